@@ -50,7 +50,7 @@ type Cluster struct {
 	// it is leased or live. It comes before viewMu.
 	meeting sync.Mutex
 	known   []member.Member // the live ones, as membership told last
-	leftOut map[string]bool // those among them that no number is left for
+	leftOut map[string]bool // those among them that no number is free for yet
 
 	viewMu sync.Mutex // serialises revise; guards roles
 	view   atomic.Pointer[view]
@@ -137,12 +137,12 @@ func (c *Cluster) connect() (err error) {
 		return err
 	}
 	c.members, err = member.New(member.Config{
-		Name: cfg.Node, Cluster: cfg.Cluster, Bind: cfg.Gossip, Advertise: cfg.Advertise, Join: cfg.Join,
+		Name: cfg.Node, Cluster: cfg.Cluster, Bind: cfg.Gossip, Advertise: cfg.Advertise, Join: cfg.Join, Resolver: cfg.Resolver,
 		Meta: member.Meta{
 			Link: c.linkAddress(), Boot: cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 			Cluster: cfg.Cluster, BlockSize: cfg.BlockSize, KeyCheck: hello.KeyCheck, Client: cfg.Client, Admin: cfg.Admin,
 		},
-		Mixed: cfg.MixedBlockSizes, Keys: cfg.Keys, Transport: cfg.Transport, Logger: cfg.Logger, Registerer: cfg.Registerer,
+		Mixed: cfg.MixedBlockSizes, MaxMembers: cfg.MaxNodes, Keys: cfg.Keys, Transport: cfg.Transport, Logger: cfg.Logger, Registerer: cfg.Registerer,
 		OnChange: c.membersChanged, OnFact: c.facts.learn,
 	})
 	return err
@@ -163,7 +163,7 @@ func (c *Cluster) linkAddress() string {
 func (c *Cluster) hello() link.Hello {
 	return link.Hello{
 		Cluster: c.cfg.Cluster, Node: c.cfg.Node, Boot: c.cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
-		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey),
+		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey), CBR: c.cfg.CBR,
 	}
 }
 
@@ -219,7 +219,9 @@ func (c *Cluster) membersChanged(live []member.Member) {
 }
 
 // takeIn makes peers of the known members, as far as there are numbers for their
-// holds. The caller holds meeting.
+// holds. Membership has a place for no more nodes than there are numbers, but a node that
+// has gone keeps its own until its lease is over; forgetGone then calls takeIn again.
+// The caller holds meeting.
 func (c *Cluster) takeIn() {
 	others := make([]member.Member, 0, len(c.known))
 	targets := make([]link.Target, 0, len(c.known))
@@ -230,7 +232,7 @@ func (c *Cluster) takeIn() {
 		}
 		if c.peers.meet(m.Name) == nil {
 			if leftOut[m.Name] = true; !c.leftOut[m.Name] {
-				c.log.Error("a node is not taken in: the cluster has as many as can be", "node", m.Name, "most", ledger.MaxHolders)
+				c.log.Info("node is taken in as soon as the load of one that has gone is given back", "node", m.Name, "most", ledger.MaxHolders)
 			}
 			continue
 		}
@@ -354,33 +356,45 @@ func (c *Cluster) isWarm() bool {
 	if c.cfg.LearnBackends && !c.followed.Load() {
 		return false
 	}
+	strangers := 0 // peers whose locations mean nothing here
 	for _, m := range live {
 		p := c.peers.get(m.Name)
 		if p == nil {
 			continue
 		}
-		if l := p.connected(); p.pull.complete() || l != nil && !c.shares(l) {
+		if l := p.connected(); l != nil && !c.shares(l) {
+			strangers++
+		} else if p.pull.complete() {
 			return true
 		}
 	}
-	return false
+	return strangers == len(live)
 }
 
-// others are the live members without this node, as membership has them now.
+// others are the live members that this node is in a cluster with, as membership has
+// them now: none while it waits for a place.
 func (c *Cluster) others() (list []member.Member) {
 	for _, m := range c.members.Members() {
-		if m.Name != c.cfg.Node && (m.State == member.Alive || m.State == member.Suspect) {
+		switch {
+		case m.Name == c.cfg.Node && m.Waiting:
+			return nil
+		case m.Name != c.cfg.Node && m.State.Live() && !m.Waiting:
 			list = append(list, m)
 		}
 	}
 	return list
 }
 
+// waits is whether a node, by name, waits for a place in the cluster.
+func (c *Cluster) waits(name string) bool {
+	return slices.ContainsFunc(c.members.Members(), func(m member.Member) bool { return m.Name == name && m.Waiting })
+}
+
 func (c *Cluster) becomeReady(why string) {
 	c.ready.Store(true)
 	c.fleetDue()
 	if len(c.others()) == 0 {
-		c.log.Info("serving without peers: none is known", "after", (c.cfg.Now() - c.started).Round(time.Millisecond))
+		c.log.Info("serving without peers: none is known, or the cluster has no place", "after", (c.cfg.Now() - c.started).Round(time.Millisecond))
 		return
 	}
 	c.log.Info("in the cluster", "members", len(c.others())+1, "locations", c.cfg.Map.Stats().Locations, "because", why, "after", (c.cfg.Now() - c.started).Round(time.Millisecond))

@@ -15,6 +15,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/state/blockmap"
+	"kvca/state/cbr"
 	"kvca/state/chain"
 	"kvca/state/enginehash"
 	"kvca/state/kvindex"
@@ -34,6 +35,10 @@ type Config struct {
 	// mean nothing to each other.
 	BlockSize int
 	HashKey   chain.Key
+	// CBR is the version of the canonical bytes that the hashes are of. Nodes of another one
+	// are let in, loads are shared with them, and locations are not. Default: cbr.Version.
+	// Tests set others.
+	CBR uint8
 	// MixedBlockSizes lets nodes with another block size in, for a rolling change:
 	// loads are shared with them, locations are not.
 	MixedBlockSizes bool
@@ -48,9 +53,15 @@ type Config struct {
 	// Join are addresses of other nodes' gossip, HOST:PORT; a name may resolve to
 	// many. None for a node that waits to be joined.
 	Join []string
+	// Resolver looks up the names in Join. Default: as member.Config has it.
+	Resolver member.Resolver
 	// Keys encrypt the gossip, nil for none; TLS protects the links, nil for none.
 	Keys member.KeySource
 	TLS  link.TLS
+
+	// MaxNodes is how many nodes the cluster has a place for, the same on all of them.
+	// Default, and at most: ledger.MaxHolders. Tests lower it.
+	MaxNodes int
 
 	// LearnBackends adds the backends that other nodes were given.
 	LearnBackends bool
@@ -63,6 +74,8 @@ type Config struct {
 	// learned, and loads. Each write wakes a process; the longer they wait, the older
 	// are the figures that others decide by. Default 5 ms.
 	NewsEvery time.Duration
+	// Version is what the node's program calls itself, for people. Default: none.
+	Version string
 	// Settings are values that should be the same on all nodes and need not be, by
 	// the names of their flags: where they differ, status says so.
 	Settings map[string]string
@@ -83,6 +96,9 @@ type Config struct {
 	// Agents are the agents that may describe backends here, asked for whenever one
 	// says something; nil: none may.
 	Agents func() agent.Credentials
+	// AgentsOnly refuses the links of other nodes. Keys has to keep them out of the
+	// gossip.
+	AgentsOnly bool
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
@@ -121,6 +137,12 @@ func (c *Config) validateCore() error {
 	if c.NewsEvery == 0 {
 		c.NewsEvery = defaultNews
 	}
+	if c.CBR == 0 {
+		c.CBR = cbr.Version
+	}
+	if c.MaxNodes == 0 {
+		c.MaxNodes = ledger.MaxHolders
+	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -130,6 +152,7 @@ func (c *Config) validateCore() error {
 			faults = append(faults, fmt.Errorf(format, args...))
 		}
 	}
+	want(c.MaxNodes >= 1 && c.MaxNodes <= ledger.MaxHolders, "cluster: MaxNodes is %d, want 1 to %d", c.MaxNodes, ledger.MaxHolders)
 	want(c.Node != "", "cluster: Node is empty, want a name that no other node has")
 	want(c.Cluster != "", "cluster: Cluster is empty, want the cluster's name")
 	want(c.Boot != 0, "cluster: Boot is 0, want a number that tells runs of the process apart")

@@ -99,7 +99,8 @@
 //
 // # Bounds
 //
-//   - nodes: 63 peers (ledger.MaxHolders);
+//   - nodes: 64 (ledger.MaxHolders). Of more, those that started last wait, each by itself,
+//     until one of the others ends (member.Config.MaxMembers);
 //   - a batch of locations: 32 KiB before it goes early, 512 KiB before what comes
 //     is dropped and all peers are dirty;
 //   - what waits for a link: the bounds of its lanes; beyond, the peer is dirty;

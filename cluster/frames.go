@@ -15,6 +15,9 @@ type handler struct{ c *Cluster }
 // Check refuses who must not be linked with; membership refuses for the same
 // reasons, this is for those that come without it.
 func (h handler) Check(peer *link.Hello) error {
+	if h.c.cfg.AgentsOnly {
+		return errors.New("this node takes agents only: start it with --cluster-secret-file, --gossip, --link or --join to have peers")
+	}
 	own := h.c.hello()
 	var faults []error
 	want := func(ok bool, format string, args ...any) {
@@ -24,6 +27,9 @@ func (h handler) Check(peer *link.Hello) error {
 	}
 	want(peer.Node != own.Node, "both nodes are named %q: give each a name of its own", own.Node)
 	want(peer.Cluster == own.Cluster, "cluster name %q here, %q at %s", own.Cluster, peer.Cluster, peer.Node)
+	for _, name := range []string{own.Node, peer.Node} {
+		want(!h.c.waits(name), "the cluster has its %d nodes, the most, and %s waits for a place", h.c.cfg.MaxNodes, name)
+	}
 	want(peer.KeyCheck == own.KeyCheck, "hash keys differ: check value %016x here, %016x at %s", own.KeyCheck, peer.KeyCheck, peer.Node)
 	if p := h.c.peers.get(peer.Node); p != nil {
 		l := p.connected()

@@ -26,11 +26,26 @@ import (
 type rogue struct {
 	mu    sync.Mutex
 	links []*link.Peer
+	heard func(kind byte, body []byte)
 }
 
-func (r *rogue) Check(*link.Hello) error        { return nil }
-func (r *rogue) Frame(*link.Peer, byte, []byte) {}
-func (r *rogue) Down(*link.Peer, error)         {}
+func (r *rogue) Check(*link.Hello) error { return nil }
+func (r *rogue) Down(*link.Peer, error)  {}
+func (r *rogue) Frame(_ *link.Peer, kind byte, body []byte) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.heard != nil {
+		r.heard(kind, body)
+	}
+}
+
+// hear has f called with each frame that comes from here on.
+func (r *rogue) hear(f func(kind byte, body []byte)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.heard = f
+}
+
 func (r *rogue) Up(p *link.Peer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -77,11 +92,13 @@ func (l *lines) Write(b []byte) (int, error) {
 	return l.b.Write(b)
 }
 
-func (l *lines) count(part string) int {
+func (l *lines) text() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return strings.Count(l.b.String(), part)
+	return l.b.String()
 }
+
+func (l *lines) count(part string) int { return strings.Count(l.text(), part) }
 
 func valueOf(c prometheus.Counter) float64 {
 	var m dto.Metric
@@ -356,5 +373,26 @@ func TestADirtyPeerComparesAndIsClean(t *testing.T) {
 			}
 			return ""
 		})
+	})
+}
+
+func TestNodeForAgentsRefusesLinksOfNodes(t *testing.T) {
+	inBubble(t, 21, func(w *world) {
+		log := &lines{}
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		w.start(1, 1, func(c *Config) { c.AgentsOnly = true })
+		hello := w.nodes[0].c.hello()
+		hello.Node, hello.Boot = "a-rogue", 99
+		r, end := w.intrude(w.nodes[0], hello)
+		defer end()
+		w.eventually("refused", 5*time.Second, func() string {
+			if log.count("takes agents only") == 0 {
+				return "no refusal in the log"
+			}
+			return ""
+		})
+		if n := len(r.to()); n != 0 {
+			t.Errorf("the rogue has %d links", n)
+		}
 	})
 }

@@ -100,7 +100,7 @@ func (c *Cluster) applyDelta(p *peer, r *wire.Reader, run *wire.Run) {
 		c.metrics.gaps.Inc()
 		p.pull.want()
 	}
-	if !apply {
+	if !apply || !c.sharesWith(p) {
 		return
 	}
 	for r.Rest() > 0 {

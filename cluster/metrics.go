@@ -16,7 +16,6 @@ type metrics struct {
 	refusals   prometheus.Counter
 	answers    *prometheus.CounterVec
 	leases     prometheus.Counter
-	owned      prometheus.Gauge
 	deltaBytes prometheus.Counter
 	overflows  prometheus.Counter
 	gaps       prometheus.Counter
@@ -47,7 +46,6 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		refusals:    counter("kvca_cluster_refusals_total", "Reservations that an owner refused this node: its least cost was above the bound, or it owned none of the backends."),
 		answers:     vec("kvca_cluster_answers_total", "Reservations of other nodes that this node decided as owner.", "answer"),
 		leases:      counter("kvca_cluster_leases_expired_total", "Nodes whose load was given back since they were silent."),
-		owned:       f.NewGauge(prometheus.GaugeOpts{Name: "kvca_cluster_owned_backends", Help: "Backends that this node owns."}),
 		deltaBytes:  counter("kvca_cluster_delta_bytes_total", "Bytes of locations told to peers as requests were routed, once for each peer."),
 		overflows:   counter("kvca_cluster_delta_overflows_total", "Times that a peer could not be told what was learned: it is dirty until it has compared."),
 		gaps:        counter("kvca_cluster_delta_gaps_total", "Gaps found in the deltas of peers."),
@@ -82,6 +80,9 @@ func (c *Cluster) registerState(reg prometheus.Registerer) {
 			return 1
 		}
 		return 0
+	})
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "kvca_cluster_owned_backends", Help: "Backends that this node owns."}, func() float64 {
+		return float64(c.countOwned())
 	})
 	if c.index != nil {
 		reg.MustRegister(newSourceMetrics(c.index))

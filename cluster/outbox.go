@@ -138,5 +138,15 @@ func (c *Cluster) remind(p *peer) {
 	}
 }
 
-// shares is whether locations mean the same at both ends of a link.
-func (c *Cluster) shares(l peerLink) bool { return l.Hello().BlockSize == c.cfg.BlockSize }
+// shares is whether locations mean the same at both ends of a link: blocks have the same
+// size and are made of the same bytes.
+func (c *Cluster) shares(l peerLink) bool {
+	hello := l.Hello()
+	return hello.BlockSize == c.cfg.BlockSize && hello.CBR == c.cfg.CBR
+}
+
+// sharesWith is whether locations mean the same at a peer.
+func (c *Cluster) sharesWith(p *peer) bool {
+	l := p.connected()
+	return l != nil && c.shares(l)
+}

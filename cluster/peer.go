@@ -65,6 +65,7 @@ type peer struct {
 	roster, gathering []Backend
 	heard             bool // a list has come
 	settings          map[string]string
+	version           string
 	subtotals         bool // all subtotals must be told: a frame of them was lost
 
 	// rosterTold is the link that the last roster went over; it belongs to tend.

@@ -152,6 +152,9 @@ func (c *Cluster) digestible(s state.Slot) (key uint64, horizon time.Duration, o
 }
 
 func (c *Cluster) applyPage(p *peer, r *wire.Reader, run *wire.Run, size int) {
+	if !c.sharesWith(p) {
+		return
+	}
 	round, now, added := r.Page(), c.cfg.Now(), 0
 	for r.Rest() > 0 {
 		r.Run(run)
@@ -239,12 +242,17 @@ func (c *Cluster) answerQuestions(ctx context.Context, p *peer) {
 	}
 }
 
-// answerDigest answers one digest; the digests given are scratch.
+// answerDigest answers one digest; the digests given are scratch. A peer to which the
+// locations here mean nothing gets the answer that there are none, or it would go on asking.
 func (c *Cluster) answerDigest(ctx context.Context, p *peer, body []byte, theirs, ours *blockmap.Digest) {
 	r := wire.NewReader(body)
 	round, limit := r.Digest(theirs)
 	if r.Bad() {
 		c.malformed(p, wire.Digest)
+		return
+	}
+	if !c.sharesWith(p) {
+		p.send(link.Bulk, wire.PageEnd, wire.AppendPageEnd(nil, round, 0, 0, false))
 		return
 	}
 	// What is not sent from here on is told by a gap.

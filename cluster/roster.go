@@ -12,14 +12,19 @@ import (
 	"kvca/state"
 )
 
-// rosterEvery is the least time between two rosters, so that a fleet that starts
-// is told a few times and not once a backend.
-const rosterEvery = 100 * time.Millisecond
+// The least time between two rosters, so that a fleet that starts is told a few times
+// and not once a backend: rosterEvery, and rosterEach more for each backend, since each
+// roster names them all.
+const (
+	rosterEvery = 100 * time.Millisecond
+	rosterEach  = 200 * time.Microsecond
+)
 
 // Bounds of what a peer may say of backends.
 const (
 	maxRoster     = 1 << 14
 	maxRosterName = 2048
+	maxVersion    = 64  // bytes; what is beyond is cut
 	rosterPart    = 500 // backends a frame
 )
 
@@ -29,6 +34,7 @@ type rosterFrame struct {
 	Last  bool `json:"last,omitempty"`
 	// Ready is whether the node knows what its peers know.
 	Ready    bool              `json:"ready,omitempty"`
+	Version  string            `json:"version,omitempty"`
 	Settings map[string]string `json:"settings,omitempty"`
 	Backends []Backend         `json:"backends"`
 }
@@ -55,7 +61,7 @@ func (c *Cluster) tend(ctx context.Context) {
 		c.followChanges(changes)
 		c.followDrains(followed)
 		c.followRosters()
-		pause.Reset(rosterEvery)
+		pause.Reset(rosterEvery + time.Duration(len(c.roster))*rosterEach)
 		select {
 		case <-ctx.Done():
 			return
@@ -80,7 +86,7 @@ func (c *Cluster) tellRoster() {
 		for first := true; first || len(rest) > 0; first = false {
 			n := min(len(rest), rosterPart)
 			b, err := json.Marshal(rosterFrame{
-				First: first, Last: n == len(rest), Ready: ready, Settings: c.cfg.Settings, Backends: rest[:n],
+				First: first, Last: n == len(rest), Ready: ready, Version: c.cfg.Version, Settings: c.cfg.Settings, Backends: rest[:n],
 			})
 			if err != nil || !p.send(link.Deltas, wire.Roster, b) {
 				p.rosterTold = nil
@@ -124,7 +130,7 @@ func (c *Cluster) hearRoster(p *peer, body []byte) {
 	}
 	if f.Last {
 		p.roster, p.gathering, p.heard = p.gathering, nil, true
-		p.settings = f.Settings
+		p.settings, p.version = f.Settings, f.Version[:min(len(f.Version), maxVersion)]
 		p.ready.Store(f.Ready)
 		c.fleetDue()
 	}

@@ -36,7 +36,7 @@ type Status struct {
 type Member struct {
 	Name    string
 	Address string // of its gossip
-	State   string // alive, suspect, left or dead
+	State   string // alive, suspect, left, dead, or waiting for a place in a full cluster
 	Ready   bool
 	Boot    string
 	LagMS   float64 // from learning to its having applied, the last one
@@ -47,6 +47,8 @@ type Member struct {
 	// HeldThere are its reservations on backends of this node.
 	HeldThere     int
 	Client, Admin string
+	// Version is what the node's program calls itself, "" while that is not known.
+	Version string
 	// Differs names what of its configuration differs without harm.
 	Differs string
 }
@@ -66,6 +68,8 @@ func (c *Cluster) Status() Status {
 	for _, m := range c.members.Members() {
 		if m.Name != c.cfg.Node {
 			s.Members = append(s.Members, c.memberStatus(&m, owned[m.Name]))
+		} else {
+			s.Members[0].State = stateOf(&m)
 		}
 	}
 	for _, p := range c.peers.all() {
@@ -89,7 +93,7 @@ func (c *Cluster) generationOf(id string) uint64 {
 func (c *Cluster) self(owned int) Member {
 	return Member{
 		Name: c.cfg.Node, Address: c.members.Address(), State: member.Alive.String(), Ready: c.Ready(), Boot: bootName(c.cfg.Boot),
-		Link: "self", Owned: owned, HeldThere: c.cfg.Ledger.HeldBy(ledger.Self), Client: c.cfg.Client, Admin: c.cfg.Admin,
+		Link: "self", Owned: owned, HeldThere: c.cfg.Ledger.HeldBy(ledger.Self), Client: c.cfg.Client, Admin: c.cfg.Admin, Version: c.cfg.Version,
 	}
 }
 
@@ -98,13 +102,16 @@ func bootName(boot uint64) string { return strconv.FormatUint(boot, 10) }
 
 func (c *Cluster) memberStatus(m *member.Member, owned int) Member {
 	s := Member{
-		Name: m.Name, Address: m.Address, State: m.State.String(), Boot: bootName(m.Meta.Boot),
+		Name: m.Name, Address: m.Address, State: stateOf(m), Boot: bootName(m.Meta.Boot),
 		Link: "down", Owned: owned, Client: m.Meta.Client, Admin: m.Meta.Admin, Differs: c.differs(m),
 	}
 	p := c.peers.get(m.Name)
 	if p == nil {
 		return s
 	}
+	p.mu.Lock()
+	s.Version = p.version
+	p.mu.Unlock()
 	s.Dirty = p.out.dirty.Load()
 	s.LagMS = float64(p.out.lag.Load()) / 1e6
 	s.HeldThere = c.cfg.Ledger.HeldBy(p.holder)
@@ -115,11 +122,24 @@ func (c *Cluster) memberStatus(m *member.Member, owned int) Member {
 	return s
 }
 
+// stateOf is what status calls the state of a member.
+func stateOf(m *member.Member) string {
+	if m.Waiting {
+		return member.WaitingState
+	}
+	return m.State.String()
+}
+
 // differs names what of a member's configuration is not as here.
 func (c *Cluster) differs(m *member.Member) string {
 	var list []string
 	if m.Meta.BlockSize != c.cfg.BlockSize {
 		list = append(list, fmt.Sprintf("block-size %d, here %d: locations are not shared", m.Meta.BlockSize, c.cfg.BlockSize))
+	}
+	if p := c.peers.get(m.Name); p != nil {
+		if l := p.connected(); l != nil && l.Hello().CBR != c.cfg.CBR {
+			list = append(list, fmt.Sprintf("prompts are named by version %d, here %d: locations are not shared", max(l.Hello().CBR, 1), c.cfg.CBR))
+		}
 	}
 	if m.Meta.MaxProtocol != maxProtocol {
 		list = append(list, fmt.Sprintf("protocol up to %d, here %d", m.Meta.MaxProtocol, maxProtocol))

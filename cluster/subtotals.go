@@ -90,13 +90,14 @@ func (c *Cluster) tellAges(now time.Duration) {
 
 func (c *Cluster) hearAges(p *peer, r *wire.Reader) {
 	v := c.view.Load()
+	known := c.sharesWith(p) // else they are ages of locations that are not here
 	for r.Rest() > 0 {
 		key, age := r.Age()
 		if r.Bad() {
 			c.malformed(p, wire.Ages)
 			return
 		}
-		if e := c.backends.of(key); e != nil && v.peer(e.slot) == p {
+		if e := c.backends.of(key); e != nil && v.peer(e.slot) == p && known {
 			e.age.Store(age)
 		}
 	}

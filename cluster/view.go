@@ -75,10 +75,29 @@ func (c *Cluster) revise() {
 		c.assume(e, place == v.self, now)
 	}
 	c.view.Store(v)
-	c.metrics.owned.Set(float64(c.countOwned(v)))
 	if old == nil || !slices.Equal(old.names, v.names) {
 		c.reassert(v, now)
 	}
+}
+
+// place gives a backend that has just come its owner. The others keep theirs: only a
+// change of members moves them.
+func (c *Cluster) place(e *entry) {
+	c.viewMu.Lock()
+	defer c.viewMu.Unlock()
+	v := *c.view.Load()
+	owner := v.ring.Index(e.key)
+	if int(e.slot) < len(v.ownerOf) {
+		v.ownerOf = slices.Clone(v.ownerOf) // readers of the former view go by the old element
+		v.ownerOf[e.slot] = uint8(owner)
+	} else {
+		for len(v.ownerOf) < int(e.slot) {
+			v.ownerOf = append(v.ownerOf, uint8(v.self))
+		}
+		v.ownerOf = append(v.ownerOf, uint8(owner)) // beyond what the former view reads
+	}
+	c.assume(e, owner == v.self, c.cfg.Now())
+	c.view.Store(&v)
 }
 
 // date says since when the view has these names.
@@ -131,7 +150,9 @@ func (c *Cluster) answersFor(v *view, e *entry, now time.Duration) bool {
 	return e.role != ledger.Follower || now < e.until
 }
 
-func (c *Cluster) countOwned(v *view) (n int) {
+// countOwned is how many backends this node owns.
+func (c *Cluster) countOwned() (n int) {
+	v := c.view.Load()
 	for _, e := range c.backends.all() {
 		if v.owner(e.slot) == v.self {
 			n++
@@ -149,7 +170,7 @@ func (c *Cluster) Open(s state.Slot, id string) {
 		return
 	}
 	e.generation.Store(c.facts.generation(id))
-	c.revise()
+	c.place(e)
 	c.fleetDue()
 	c.index.opened(e.key)
 	for _, p := range c.peers.all() {
@@ -173,6 +194,5 @@ func (c *Cluster) Close(s state.Slot) {
 		c.index.closed(e.key)
 	}
 	c.cfg.Ledger.SetRole(s, ledger.Owner)
-	c.revise()
 	c.fleetDue()
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"kvca/bench/await"
 	"kvca/proxy/backend"
 	"kvca/router"
 )
@@ -64,7 +65,7 @@ func TestADyingBackendIsNoticedByNobody(t *testing.T) {
 	defer goOn() // or a failure here would leave the engines waiting
 	for i, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			<-all
+			await.Receive(t, all)
 			if i == 0 {
 				hangUp(w, r)
 				return
@@ -144,8 +145,9 @@ func TestNoPathReachesTheEngineThroughAResponse(t *testing.T) {
 
 func TestEncodedBodiesAreRefusedClearly(t *testing.T) {
 	g := newRig(t, 1)
-	if code := codeOf(t, g.expect(415, "/v1/chat/completions", "\x1f\x8b", "Content-Encoding", "gzip")); code != "unsupported_encoding" {
-		t.Errorf("code %s", code)
+	resp := g.post("/v1/chat/completions", "\x1f\x8b", "Content-Encoding", "gzip")
+	if code := codeOf(t, read(t, resp)); resp.StatusCode != 415 || code != "unsupported_encoding" || resp.Header.Get("Accept-Encoding") != "identity" {
+		t.Errorf("status %d, code %s, header %v", resp.StatusCode, code, resp.Header)
 	}
 }
 

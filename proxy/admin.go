@@ -75,13 +75,25 @@ func NewAdmin(c AdminConfig) http.Handler {
 		mux.Handle("GET /{$}", page.Handler())
 		mux.Handle("GET /page/", page.Handler())
 	}
-	mux.HandleFunc("/debug/pprof/", pprof.Index)
-	mux.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
-	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
-	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
-	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	for path, h := range map[string]http.HandlerFunc{
+		"": pprof.Index, "cmdline": pprof.Cmdline, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,
+	} {
+		mux.HandleFunc("/debug/pprof/"+path, notFromPages(h))
+	}
 	// A web page that an operator looks at must not change anything here.
 	return http.NewCrossOriginProtection().Handler(mux)
+}
+
+// notFromPages refuses what a page of another site has a browser ask for, such as by an
+// image whose address is a profile: taking one slows the node down.
+func notFromPages(h http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if site := r.Header.Get("Sec-Fetch-Site"); site == "cross-site" || site == "same-site" {
+			adminError(w, http.StatusForbidden, "cross_site", "Profiles can't be asked for from pages of other sites: open the address by hand, or use go tool pprof.")
+			return
+		}
+		h(w, r)
+	}
 }
 
 // healthz is for a supervisor: the process serves.
@@ -128,14 +140,17 @@ func (a *admin) addBackend(w http.ResponseWriter, r *http.Request) {
 		adminError(w, http.StatusBadRequest, "invalid_json", `Expected {"id","url","weight"}: `+err.Error()+".")
 		return
 	}
-	err := a.add(backend.Config{ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Events: c.Events, Zone: c.Zone})
+	b, err := backend.Config{ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Events: c.Events, Zone: c.Zone}.Complete()
+	if err == nil {
+		err = a.add(b)
+	}
 	switch {
 	case errors.Is(err, backend.ErrExists):
 		adminError(w, http.StatusConflict, "backend_exists", err.Error())
 	case err != nil:
 		adminError(w, http.StatusBadRequest, "invalid_backend", err.Error())
 	default:
-		writeJSON(w, http.StatusCreated, map[string]string{"url": c.URL, "state": "added"})
+		writeJSON(w, http.StatusCreated, map[string]string{"id": b.ID, "url": b.URL, "state": "added"})
 	}
 }
 
@@ -157,10 +172,6 @@ func (a *admin) change(f func(id string) error) http.HandlerFunc {
 // add takes a backend in, here and at the peers. One that they can't be told of is
 // not added here either.
 func (a *admin) add(c backend.Config) error {
-	c, err := c.Complete()
-	if err != nil {
-		return err
-	}
 	if err := a.pool.Add(c); err != nil {
 		return err
 	}

@@ -108,6 +108,12 @@ func TestBackendsAreAddedDrainedAndRemovedWhileItRuns(t *testing.T) {
 			t.Errorf("%s: %d %s", body, code, text)
 		}
 	}
+	if code, text := g.adminDo("POST", "/backends", `{"url":"http://127.0.0.1:1/v1"}`); code != 201 || !strings.Contains(text, `"id": "127.0.0.1:1"`) {
+		t.Errorf("added without an id: %d %s", code, text)
+	}
+	if code, _ := g.adminDo("DELETE", "/backends/127.0.0.1:1", ""); code != 204 {
+		t.Errorf("remove: %d", code)
+	}
 	if code, _ := g.adminDo("POST", "/backends/late/drain", ""); code != 204 {
 		t.Errorf("drain: %d", code)
 	}
@@ -207,5 +213,25 @@ func TestMetricsAreClean(t *testing.T) {
 	}
 	if i := slices.IndexFunc(names, func(n string) bool { return !strings.HasPrefix(n, "kvca_") }); i >= 0 {
 		t.Errorf("%s lacks the prefix", names[i])
+	}
+}
+
+func TestPagesOfOtherSitesTakeNoProfiles(t *testing.T) {
+	g := newRig(t, 1)
+	for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200, "": 200} {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, g.admin.URL+"/debug/pprof/cmdline", http.NoBody)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if site != "" {
+			r.Header.Set("Sec-Fetch-Site", site)
+		}
+		answer, err := g.admin.Client().Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if answer.Body.Close(); answer.StatusCode != want {
+			t.Errorf("from %q: %s, want %d", site, answer.Status, want)
+		}
 	}
 }

@@ -14,7 +14,7 @@ func (x *exchange) admit() error {
 	if x.tenant == nil || x.cfg.Limiter == nil || x.admitted {
 		return nil
 	}
-	permit, refusal := x.cfg.Limiter.Admit(x.r.Context(), x.tenant, x.name.Model, x.guess())
+	permit, refusal := x.cfg.Limiter.Admit(x.r.Context(), x.tenant, x.name.Model, x.cfg.otherNames, x.guess())
 	if refusal != nil {
 		return &apiError{
 			status: http.StatusTooManyRequests, code: "rate_limit_exceeded", retryAfter: int(refusal.RetryAfter / time.Second),

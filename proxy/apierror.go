@@ -100,9 +100,15 @@ type openAIError struct {
 }
 
 type anthropicError struct {
-	Type    string `json:"type"`
-	Message string `json:"message"`
-	Code    string `json:"code"`
+	Type    string           `json:"type"`
+	Message string           `json:"message"`
+	Code    string           `json:"code"`
+	Details anthropicDetails `json:"details"`
+}
+
+// anthropicDetails has the code where Anthropic's own clients look for it.
+type anthropicDetails struct {
+	Code string `json:"error_code"`
 }
 
 // plainError is Ollama's and TGI's, which look at the first one or two members.
@@ -120,7 +126,7 @@ func (e *apiError) body(s style, requestID string) []byte {
 			Type      string         `json:"type"`
 			Error     anthropicError `json:"error"`
 			RequestID string         `json:"request_id"`
-		}{"error", anthropicError{e.kind(s), e.message, e.code}, requestID}
+		}{"error", anthropicError{e.kind(s), e.message, e.code, anthropicDetails{e.code}}, requestID}
 	} else if s == ollamaStyle || s == tgiStyle {
 		v = plainError{e.message, e.kind(s), e.code}
 	} else {
@@ -140,23 +146,38 @@ func (e *apiError) openAI(s style) openAIError {
 	return o
 }
 
-// event is the error as the last event of a stream that broke.
-func (e *apiError) event(s style, requestID string) []byte {
+// event is the error as the last event of a stream. before is what was seen of the stream,
+// nil where the error is its only event.
+func (e *apiError) event(s style, requestID string, before *watch) []byte {
 	switch s {
 	case anthropicStyle:
 		return []byte("event: error\ndata: " + string(e.body(s, requestID)) + "\n\n")
 	case responsesStyle:
-		b, _ := json.Marshal(map[string]any{
-			"type": "response.failed",
-			"response": map[string]any{
-				"id": nil, "object": "response", "status": "failed",
-				"error": map[string]string{"code": e.code, "message": e.message},
-			},
-		})
-		return []byte("event: response.failed\ndata: " + string(b) + "\n\n")
+		return e.responseFailed(before)
 	default:
 		return []byte("data: " + string(e.body(s, requestID)) + "\n\n")
 	}
+}
+
+// responseFailed is the event by which streams of the Responses API end in an error.
+// OpenAI's clients want the id that response.created had. Where there was no such event they
+// take none but an error.
+func (e *apiError) responseFailed(before *watch) []byte {
+	response := map[string]any{
+		"id": nil, "object": "response", "status": "failed",
+		"error": map[string]string{"code": e.code, "message": e.message},
+	}
+	event := map[string]any{"type": "response.failed", "sequence_number": 0, "response": response}
+	if before != nil {
+		event["sequence_number"] = before.next
+	}
+	if before != nil && before.responseID != "" {
+		response["id"] = before.responseID
+	} else {
+		event["error"] = e.openAI(responsesStyle)
+	}
+	b, _ := json.Marshal(event) // strings and numbers only: can't fail
+	return []byte("event: response.failed\ndata: " + string(b) + "\n\n")
 }
 
 // write sends the error as a whole answer.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/bench/await"
 	"kvca/router"
 )
 
@@ -101,18 +102,18 @@ func TestBodiesShareABudget(t *testing.T) {
 	inside, goOn := make(chan struct{}), make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		close(inside)
-		<-goOn
+		await.Receive(t, goOn)
 		chatAnswer(w, r)
 	})
 	done := make(chan string)
 	go func() { done <- g.expect(200, "/v1/chat/completions", chat(long(1, 900_000))) }()
-	<-inside
+	await.Receive(t, inside)
 	resp := g.post("/v1/chat/completions", chat(long(2, 900_000)))
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != 503 || code != "gateway_busy" || resp.Header.Get("Retry-After") == "" {
 		t.Errorf("status %d, code %s, headers %v", resp.StatusCode, code, resp.Header)
 	}
 	close(goOn)
-	<-done
+	await.Receive(t, done)
 }
 
 func TestUnknownPathsAndMethods(t *testing.T) {
@@ -137,6 +138,36 @@ func TestRequestIDsThatAreUnfitAreReplaced(t *testing.T) {
 		read(t, resp)
 		if got := resp.Header.Get("X-Request-Id"); got == id || len(got) != 32 {
 			t.Errorf("%q became %q", id, got)
+		}
+	}
+}
+
+// Anthropic's clients look for the id under a name of their own.
+func TestTheRequestIDHasTheNameThatTheClientLooksFor(t *testing.T) {
+	g := newRig(t, 1)
+	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Request-Id", "the engine's")
+		chatAnswer(w, r)
+	})
+	const message = `{"model":"m","max_tokens":9,"messages":[{"role":"user","content":"hi"}]}`
+	for _, c := range []struct {
+		path, body string
+		status     int
+		want       string
+	}{
+		{"/v1/messages", message, 200, "mine"},
+		{"/v1/messages/count_tokens", message, 200, "mine"},
+		{"/v1/messages", "{", 400, "mine"},
+		{"/v1/chat/completions", chat("hi"), 200, "the engine's"},
+		{"/v1/chat/completions", "{", 400, ""},
+	} {
+		resp := g.post(c.path, c.body, "X-Request-Id", "mine")
+		text := read(t, resp)
+		if resp.StatusCode != c.status || resp.Header.Get("X-Request-Id") != "mine" || strings.Join(resp.Header["Request-Id"], ",") != c.want {
+			t.Errorf("%s: %d %v", c.path, resp.StatusCode, resp.Header)
+		}
+		if c.status == 400 && c.path == "/v1/messages" && !strings.Contains(text, `"details":{"error_code":"invalid_json"}`) {
+			t.Errorf("the code is not where Anthropic's client looks for it: %s", text)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"kvca/proxy/tenant"
@@ -13,6 +14,8 @@ import (
 // Tenants knows whose key a request has. Its error is shown to the client.
 type Tenants interface {
 	Find(h http.Header) (*tenant.Tenant, error)
+	// FindAgain is Find for a request that was found before: nothing is counted.
+	FindAgain(h http.Header) (*tenant.Tenant, error)
 }
 
 // keyHeaders carry a client's key.
@@ -21,11 +24,20 @@ var keyHeaders = []string{"Authorization", "X-Api-Key", "Api-Key"}
 // authenticate finds whose request it is. A key that was checked here is no
 // business of the backend's.
 func (x *exchange) authenticate() error {
+	if x.endpoint.socket {
+		x.offered = x.r.Header[offers]
+	}
 	if x.trusted = isTrusted(x.r); x.trusted || x.cfg.Tenants == nil {
 		return nil
 	}
 	if x.endpoint.socket {
 		liftKey(x.r.Header)
+	}
+	if keyInQuery(x.r) {
+		return &apiError{
+			status: http.StatusUnauthorized, code: "invalid_api_key",
+			message: "The address has a key, and addresses stand in logs. Send it as Authorization: Bearer KEY.",
+		}
 	}
 	t, err := x.cfg.Tenants.Find(x.r.Header)
 	if err != nil {
@@ -34,9 +46,37 @@ func (x *exchange) authenticate() error {
 	}
 	x.tenant, x.trusted = t, t.Trusted
 	for _, name := range keyHeaders {
+		values := x.r.Header[name]
+		if x.hasKey = x.hasKey || values != nil; x.endpoint.socket && values != nil {
+			if x.keys == nil {
+				x.keys = make(http.Header, 1)
+			}
+			x.keys[name] = values
+		}
 		delete(x.r.Header, name)
 	}
 	return nil
+}
+
+// keyInQuery is whether a client has its key in the address only. It would be served as one
+// without a key, or the engine would write the key into its log.
+func keyInQuery(r *http.Request) bool {
+	if r.URL.RawQuery == "" || slices.ContainsFunc(keyHeaders, func(name string) bool { return r.Header.Get(name) != "" }) {
+		return false
+	}
+	for name := range r.URL.Query() {
+		switch strings.ToLower(name) {
+		case "key", "api-key", "api_key", "apikey":
+			return true
+		}
+	}
+	return false
+}
+
+// stillWelcome is whether the tenant of an open WebSocket would be let in anew.
+func (x *exchange) stillWelcome() bool {
+	t, err := x.cfg.Tenants.FindAgain(x.keys)
+	return err == nil && t.Name == x.tenant.Name && t.Allows(x.name.Model)
 }
 
 // sentence makes an error one for people.

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/proxy/record"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -26,6 +27,17 @@ func (p people) Find(h http.Header) (*tenant.Tenant, error) {
 		return t, nil
 	}
 	return nil, errors.New("no such key")
+}
+
+func (p people) FindAgain(h http.Header) (*tenant.Tenant, error) { return p.Find(h) }
+
+// Whoever puts a key where it isn't read means to be somebody.
+func TestAKeyInTheAddressIsNotServedAsNone(t *testing.T) {
+	g := newRig(t, 1, with(func(c *Config) { c.Tenants = people{"": {Name: "anonymous"}, "a": {Name: "acme"}} }))
+	for query, status := range map[string]int{"": 200, "?api-key=a": 401, "?api%5fkey=a": 401, "?Key=a": 401, "?keys=a": 200} {
+		g.expect(status, "/v1/chat/completions"+query, chat("hi"))
+	}
+	g.expect(200, "/v1/chat/completions?key=a", chat("hi"), "Authorization", "Bearer a")
 }
 
 // book is an observer that remembers.
@@ -77,14 +89,17 @@ func TestKeysDoNotReachBackendsAndPriorityIsTheTenants(t *testing.T) {
 		seen = r.Header.Clone()
 		chatAnswer(w, r)
 	})
-	for _, c := range []struct{ key, sent, want string }{
-		{"gold", "", "100"},
-		{"gold", "7", "100"},
-		{"us", "7", "7"},
+	for _, c := range []struct{ key, sent, want, vllm string }{
+		{"gold", "", "100", "-100"},
+		{"gold", "7", "100", "-100"},
+		{"us", "7", "7", "7"},
 	} {
-		g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer "+c.key, "X-Api-Key", c.key, "X-Gateway-Priority", c.sent, "X_Gateway_Priority", "9")
-		if got := seen.Get("X-Gateway-Priority"); got != c.want {
-			t.Errorf("key %s, priority %q sent: the backend is told %q, want %q", c.key, c.sent, got, c.want)
+		g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer "+c.key, "X-Api-Key", c.key, "X-Gateway-Priority", c.sent, "X_Gateway_Priority", "9",
+			"X-Vllm-Priority", c.sent, "X-Override-Priority", c.sent)
+		for name, want := range map[string]string{"X-Gateway-Priority": c.want, "X-Override-Priority": c.want, "X-Vllm-Priority": c.vllm} {
+			if got := seen.Get(name); got != want {
+				t.Errorf("key %s, priority %q sent: the backend is told %s: %q, want %q", c.key, c.sent, name, got, want)
+			}
 		}
 		for name := range seen {
 			if slices.Contains(keyHeaders, name) || c.key != "us" && strings.Contains(name, "_") {
@@ -147,6 +162,10 @@ func TestSteeringFieldsGoWhateverTheBodyCallsItself(t *testing.T) {
 		if header.Get("X-Data-Parallel-Rank") != "" {
 			t.Errorf("as %s the backend is told a rank", kind)
 		}
+	}
+	g.expect(200, "/v1/messages", `{"model":"m","max_tokens":1,"messages":[{"role":"user","content":"hi"}]}`, "Authorization", "Bearer a")
+	if !strings.Contains(seen, `"cache_salt":"salt of a"`) {
+		t.Errorf("messages were sent %s", seen)
 	}
 	g.expect(200, "/v1/chat/completions", body, "Authorization", "Bearer us")
 	if seen != body {
@@ -249,7 +268,7 @@ func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			inside <- e.id
-			<-let
+			await.Receive(t, let)
 			chatAnswer(w, r)
 		})
 	}
@@ -266,10 +285,10 @@ func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
 			codes <- resp.StatusCode
 		})
 	}
-	for range 6 {
+	for i := range 6 { // two that come at the same time may both take the last place
 		send()
+		g.await(fmt.Sprintf("request %d is served or waits", i+1), func() bool { return len(inside) == min(i+1, 2) && queue.WaitingAll() == int64(max(i-1, 0)) })
 	}
-	g.await("four wait and two are served", func() bool { return queue.WaitingAll() == 4 && len(inside) == 2 })
 	if text := g.expect(429, "/v1/chat/completions", chat("one too many")); codeOf(t, text) != "queue_full" {
 		t.Errorf("%s", text)
 	}
@@ -299,13 +318,13 @@ func TestAChangedConfigurationIsInForceForTheNextRequest(t *testing.T) {
 	began, let := make(chan struct{}), make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		began <- struct{}{}
-		<-let
+		await.Receive(t, let)
 		chatAnswer(w, r)
 	})
 	var answer *http.Response
 	var one sync.WaitGroup
 	one.Go(func() { answer = g.post("/v1/chat/completions", chat("hi")) })
-	<-began
+	await.Receive(t, began)
 	next := g.proxy.config().Config
 	next.DebugHeaders, next.Aliases = false, map[string]string{"alias": "m"}
 	if err := g.proxy.Reconfigure(next); err != nil {

@@ -44,7 +44,7 @@ type ClusterStatus struct {
 type Member struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
-	// State is alive, suspect, left or dead.
+	// State is alive, suspect, left, dead, or waiting for a place in a full cluster.
 	State string `json:"state"`
 	Ready bool   `json:"ready"`
 	// Boot changes with each start of the node's process.
@@ -64,6 +64,9 @@ type Member struct {
 	// Client and Admin are where the node serves clients and its admin API.
 	Client string `json:"client"`
 	Admin  string `json:"admin"`
+	// Version is what the node's program calls itself, "" while that is not known and of
+	// nodes that don't tell.
+	Version string `json:"version"`
 	// Differs names the settings in which the node differs from this one.
 	Differs string `json:"differs"`
 }

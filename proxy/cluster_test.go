@@ -83,7 +83,9 @@ func TestStatusShowsTheCluster(t *testing.T) {
 	if err := json.Unmarshal([]byte(text), &s); err != nil {
 		t.Fatal(err)
 	}
-	if !reflect.DeepEqual(s.Members, new(pair).Status().Members) {
+	want := new(pair).Status().Members
+	want[0].Version = g.proxy.config().Version
+	if !reflect.DeepEqual(s.Members, want) {
 		t.Errorf("members %+v", s.Members)
 	}
 	b := s.Backends[0]

@@ -42,8 +42,16 @@ type Config struct {
 	// its connection is cut, and the backend of a WebSocket none of the client's.
 	// Default 60 s.
 	WriteIdle time.Duration
+	// StreamKeepalive is how long a streamed request may have no output, at its beginning or
+	// between events, before its client is sent a comment, and how long after that the next.
+	// More than the shortest idle timeout of the load balancers in between lets them cut
+	// clients that wait for a long prefill. 0 sends none. Default 15 s.
+	StreamKeepalive time.Duration
 	// Attempts is how many backends a request may be tried on. Default 3.
 	Attempts int
+	// ShareResponses is whether tenants may use responses that others have had stored, where
+	// they know their ids.
+	ShareResponses bool
 	// Aliases gives models other names: the name a client uses to the model's
 	// own, which is what the backend is sent.
 	Aliases map[string]string
@@ -55,7 +63,8 @@ type Config struct {
 	// while none of its backends can, in order. Their answers say so in X-KVCA-Model.
 	Fallbacks map[string][]string
 	// AllowedOrigins are the origins whose pages may use the API from a browser, such
-	// as https://chat.example.com, or * for all. None: what backends say of it passes.
+	// as https://chat.example.com, or * for all. On loopback those of this host may in
+	// any case, and without keys no others.
 	AllowedOrigins []string
 	// MaxSockets is how many WebSockets may be open or on their way to be. Each holds
 	// two connections and 64 KiB. Default 1024.
@@ -107,7 +116,7 @@ func DefaultConfig() Config {
 		Node: "kvca", Cluster: chain.DefaultClusterName, Version: "dev",
 		Key:          chain.DeriveKey(chain.DefaultClusterName),
 		MaxBodyBytes: 32 << 20, BodyBudget: 1 << 30,
-		UploadIdle: 10 * time.Second, UploadLimit: 5 * time.Minute, WriteIdle: time.Minute,
+		UploadIdle: 10 * time.Second, UploadLimit: 5 * time.Minute, WriteIdle: time.Minute, StreamKeepalive: 15 * time.Second,
 		Attempts: 3, MaxSockets: 1024, SocketIdle: 10 * time.Minute,
 		Logger: slog.Default(),
 	}
@@ -128,6 +137,9 @@ func (c *Config) Validate() error {
 	}
 	if c.WriteIdle <= 0 {
 		fault("write_idle: %v must be above zero", c.WriteIdle)
+	}
+	if c.StreamKeepalive < 0 {
+		fault("stream_keepalive: %v must not be negative", c.StreamKeepalive)
 	}
 	if c.MaxActive < 0 {
 		fault("max_active: %d must not be negative", c.MaxActive)

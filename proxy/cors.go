@@ -12,7 +12,7 @@ import (
 const (
 	maxAskedHeaders = 4 << 10 // of what a preflight asks for
 	preflightAge    = "600"   // seconds for which a browser need not ask again
-	exposedHeaders  = "X-Request-Id, X-KVCA-Model, Retry-After"
+	exposedHeaders  = "X-Request-Id, Request-Id, X-KVCA-Model, Retry-After"
 	corsPrefix      = "Access-Control-"
 )
 
@@ -42,29 +42,26 @@ func (x *exchange) shareWithBrowsers() (answered bool) {
 
 // shareOrigin says in the answer's header which origin may read it.
 func (x *exchange) shareOrigin() bool {
-	if len(x.cfg.AllowedOrigins) == 0 {
-		return false
-	}
 	h, origin := x.w.Header(), x.r.Header.Get("Origin")
-	switch {
-	case slices.Contains(x.cfg.AllowedOrigins, "*"):
+	if slices.Contains(x.cfg.AllowedOrigins, "*") {
 		h["Access-Control-Allow-Origin"] = []string{"*"}
-	case origin == "", !slices.Contains(x.cfg.AllowedOrigins, strings.ToLower(origin)):
-		h["Vary"] = []string{"Origin"}
-		return false
-	default:
-		h["Vary"] = []string{"Origin"}
-		h["Access-Control-Allow-Origin"] = []string{origin}
+		h["Access-Control-Expose-Headers"] = []string{exposedHeaders}
+		return true
 	}
+	if origin != "" || len(x.cfg.AllowedOrigins) > 0 {
+		h["Vary"] = []string{"Origin"}
+	}
+	if origin == "" || !x.sharesWith(origin) {
+		return false
+	}
+	h["Access-Control-Allow-Origin"] = []string{origin}
 	h["Access-Control-Expose-Headers"] = []string{exposedHeaders}
 	return true
 }
 
-// ownSharing takes out what a backend says of origins, where the gateway decides.
+// ownSharing takes out what a backend says of origins: the gateway decides. Engines
+// often allow every page.
 func (x *exchange) ownSharing(from http.Header) {
-	if len(x.cfg.AllowedOrigins) == 0 {
-		return
-	}
 	for name := range from {
 		if strings.HasPrefix(name, corsPrefix) {
 			delete(from, name)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/bench/await"
+	"kvca/proxy/listen"
 	"kvca/router"
 )
 
@@ -85,17 +87,17 @@ func TestHTTP2WithTLSStreams(t *testing.T) {
 	g := newRig(t, 1)
 	goOn := make(chan struct{})
 	g.engines[0].answer(sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
-		<-goOn // the first chunk is with the client
+		await.Receive(t, goOn) // the first chunk is with the client
 		io.WriteString(w, lastOnes)
 	}))
 	s := httptest.NewUnstartedServer(nil)
 	s.Config = NewHTTPServer(g.proxy, g.proxy.config().Logger)
-	s.EnableHTTP2 = true
-	s.StartTLS()
+	s.Listener = listen.NewListener(s.Listener, listen.Config{TLS: certified(t)})
+	s.Start()
 	t.Cleanup(s.Close)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true} // the test's own certificate
 	defer transport.CloseIdleConnections()
-	resp, err := (&http.Client{Transport: transport}).Post(s.URL+"/v1/chat/completions", "application/json", strings.NewReader(streamed(chat("hi"))))
+	resp, err := (&http.Client{Transport: transport}).Post("https://"+s.Listener.Addr().String()+"/v1/chat/completions", "application/json", strings.NewReader(streamed(chat("hi"))))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"io"
 	"net/http"
 	"slices"
@@ -14,9 +15,9 @@ import (
 // chunkBytes is how much of an answer is read at a time.
 const chunkBytes = 32 << 10
 
-// deliver passes a backend's answer on. Nothing goes to the client before the
-// first byte of the body is there, so until then the request may still move on
-// to another backend: then it returns true and has sent nothing.
+// deliver passes a backend's answer on. Nothing of it goes to the client before its first
+// output is there, so until then the request may still move on to another backend: then it
+// returns true and has sent nothing.
 func (x *exchange) deliver(resp *http.Response, attempt int) (moved bool, err error) {
 	if resp.StatusCode == http.StatusSwitchingProtocols {
 		return false, x.tunnel(resp)
@@ -29,30 +30,31 @@ func (x *exchange) deliver(resp *http.Response, attempt int) (moved bool, err er
 	if a.good && !a.watch.events {
 		x.ticket.Begin()
 	}
-	n, err := resp.Body.Read(*buf)
-	if n == 0 && err != nil && err != io.EOF {
+	first, err := a.readFirst(*buf)
+	if a.lostEarly(first, err) {
 		return x.brokenEarly(attempt)
 	}
 	x.firstByte = time.Since(x.began)
-	if n > 0 {
-		a.watch.feed((*buf)[:n])
-	}
-	if begun := n > 0 || !a.watch.events; a.good && begun && !a.watch.failed {
-		x.ticket.Begin()
-		x.report(backend.NoFailure)
-	}
+	x.noteBegin(a)
 	x.lighten(resp)
 	x.givePlace() // a refusal may be long, and is no WebSocket
-	x.start(resp)
-	return false, x.copy(a, *buf, n, err)
+	if !a.continuesStream() && x.keepalive.stop() {
+		return false, x.refuseInStream(resp, first, err)
+	}
+	x.start(a)
+	return false, x.copy(a, first, *buf, err)
 }
 
 // answer is a backend's answer on its way to the client.
 type answer struct {
 	resp  *http.Response
 	watch *watch
-	good  bool // a 2xx that may teach
-	flush bool // each chunk goes out at once
+	good  bool  // a 2xx that may teach
+	flush bool  // each chunk goes out at once
+	held  bool  // what comes before its first output is held back
+	begun bool  // the router knows that the backend has begun it
+	sent  int64 // bytes that the client has been sent
+	torn  bool  // the last of them are the beginning of an event
 }
 
 func (x *exchange) answer(resp *http.Response) *answer {
@@ -64,30 +66,41 @@ func (x *exchange) answer(resp *http.Response) *answer {
 		flush: events || resp.ContentLength < 0,
 		watch: newWatch(x.style(), events),
 	}
-	a.watch.lines, a.watch.native = lines, x.endpoint.native
-	if resp.Header.Get("Content-Encoding") != "" {
+	a.watch.lines, a.watch.native, a.watch.known = lines, x.endpoint.native, x.endpoint.knownEvents()
+	a.watch.complete = !a.watch.native && !a.watch.known && !x.endpoint.ids
+	if coding := resp.Header.Get("Content-Encoding"); coding != "" && coding != "identity" {
 		a.watch.blind = true
 	}
 	if a.good && a.watch.style == responsesStyle { // a client may leave and ask for it again
 		a.watch.keeps = x.keepsResponse
 	}
+	a.held = x.holdsBack(a)
 	return a
 }
 
-// brokenEarly handles an answer that ended before its first byte.
+// brokenEarly handles an answer that ended before its first output.
 func (x *exchange) brokenEarly(attempt int) (bool, error) {
 	if x.r.Context().Err() != nil {
 		return false, errClientGone
 	}
 	x.report(backend.BrokenConnection)
-	if x.moveOn(attempt, true) {
+	if !x.endsEngines(backend.BrokenConnection) && x.moveOn(attempt, true) {
 		return true, nil
 	}
 	return false, x.upstreamError(&backend.Error{Backend: x.ticket.Backend.ID, Failure: backend.BrokenConnection, Err: io.ErrUnexpectedEOF})
 }
 
 // keepsResponse notes that the backend keeps a response.
-func (x *exchange) keepsResponse(id string) { x.p.pins.put(id, x.ticket.Backend.ID) }
+func (x *exchange) keepsResponse(id string) { x.remember(id, x.ticket.Backend.ID) }
+
+// remember notes who keeps a response of the request's tenant.
+func (x *exchange) remember(id, backend string) {
+	of := pin{backend: backend}
+	if x.tenant != nil {
+		of.tenant = x.tenant.Name
+	}
+	x.p.pins.put(id, of)
+}
 
 // report tells the breaker of the ticket's backend.
 func (x *exchange) report(f backend.Failure) {
@@ -111,38 +124,72 @@ func (x *exchange) lighten(resp *http.Response) {
 	}
 }
 
-// start sends the status and the headers.
-func (x *exchange) start(resp *http.Response) {
-	x.ownSharing(resp.Header)
+// unbuffered is the header by which nginx is told to pass a stream on as it comes.
+const unbuffered = "X-Accel-Buffering"
+
+// start sends the status and the headers, unless comments have gone ahead with theirs.
+func (x *exchange) start(a *answer) {
+	x.status, x.started = a.resp.StatusCode, true
+	ahead := x.keepalive.pause()
 	x.tellModel()
-	x.copyHeader(resp.Header)
-	x.status, x.started = resp.StatusCode, true
-	x.w.WriteHeader(resp.StatusCode)
+	if ahead {
+		return
+	}
+	x.ownSharing(a.resp.Header)
+	x.copyHeader(a.resp.Header)
+	if a.watch.events {
+		x.w.Header()[unbuffered] = []string{"no"}
+	}
+	x.w.WriteHeader(a.resp.StatusCode)
 }
 
-// copy sends the body: first the n bytes that were read already, with the error
-// that came with them, then what follows.
-func (x *exchange) copy(a *answer, buf []byte, n int, err error) error {
-	out := newClientWriter(x.w, x.cfg.WriteIdle, a.flush)
+// copy sends the body: first what was read already, with the error that came behind it,
+// then what follows.
+func (x *exchange) copy(a *answer, b, buf []byte, err error) error {
+	out := x.clientWriter(a.flush)
 	for {
-		if n > 0 {
-			if writeErr := out.write(buf[:n]); writeErr != nil {
+		if len(b) > 0 {
+			a.torn = !a.endsEvent(b)
+			if x.sendPart(a, out, b) != nil {
 				x.settleCut(a)
 				return errClientGone
 			}
+			a.sent += int64(len(b))
 		}
 		if err != nil {
 			break
 		}
+		var n int
 		if n, err = a.resp.Body.Read(buf); n > 0 {
 			a.watch.feed(buf[:n])
+			x.noteBegin(a)
 		}
+		b = buf[:n]
 	}
+	x.keepalive.stop()
 	if x.r.Context().Err() != nil {
-		x.settleCut(a)
-		return errClientGone
+		if !a.delivered(err) {
+			x.settleCut(a)
+			return errClientGone
+		}
+		err = io.EOF
 	}
 	return x.finish(a, out, err)
+}
+
+// sendPart sends the next bytes of the answer. Comments may come between those of a stream.
+func (x *exchange) sendPart(a *answer, out *clientWriter, b []byte) error {
+	if x.keepalive != nil && a.continuesStream() {
+		return x.keepalive.write(b, !a.torn)
+	}
+	return out.write(b)
+}
+
+// delivered is whether the client has been sent all that it waits for: many hang up behind
+// the last event, and the backend's end of the answer then never comes.
+func (a *answer) delivered(err error) bool {
+	length := a.resp.ContentLength
+	return a.watch.last || length >= 0 && a.sent >= length || err == io.EOF && !endsByClosing(a.resp)
 }
 
 // finish ends the answer: as the backend ended it, or, where the stream broke, in
@@ -176,12 +223,29 @@ func (x *exchange) finish(a *answer, out *clientWriter, err error) error {
 	return nil
 }
 
-// lastWords are what a stream that broke ends with.
+// lastWords are what a stream that broke ends with: an event on lines of its own, also
+// where the backend was lost in the middle of one.
 func (a *answer) lastWords(fault *apiError, x *exchange) []byte {
+	var words []byte
 	if a.watch.lines {
-		return append(fault.body(x.style(), x.id), '\n')
+		if a.torn {
+			words = append(words, '\n')
+		}
+		return append(append(words, fault.body(x.style(), x.id)...), '\n')
 	}
-	return fault.event(x.style(), x.id)
+	if a.torn {
+		words = append(words, "\n\n"...)
+	}
+	return append(words, fault.event(x.style(), x.id, a.watch)...)
+}
+
+// endsEvent is whether the last event in b is whole. It may say no where a line's end came
+// in a piece of its own: an empty line more is no harm.
+func (a *answer) endsEvent(b []byte) bool {
+	if a.watch.lines {
+		return bytes.HasSuffix(b, []byte("\n"))
+	}
+	return bytes.HasSuffix(b, []byte("\n\n")) || bytes.HasSuffix(b, []byte("\r\n\r\n"))
 }
 
 // learnAnswer takes what the answer says about its prompt and about itself.
@@ -201,6 +265,7 @@ func (x *exchange) learnAnswer(a *answer) {
 
 // settleCut charges what was sent of an answer that did not come to its end.
 func (x *exchange) settleCut(a *answer) {
+	a.watch.end()
 	if u, ok := a.watch.usage(); ok {
 		x.settle(u)
 		return
@@ -222,13 +287,22 @@ type clientWriter struct {
 	idle  time.Duration
 	armed time.Time
 	flush bool
+	// disarm is whether the deadline ends the answer even while nothing is being written:
+	// that of an HTTP/2 stream does.
+	disarm bool
 }
 
-func newClientWriter(w http.ResponseWriter, idle time.Duration, flush bool) *clientWriter {
-	return &clientWriter{w: w, rc: http.NewResponseController(w), idle: idle, flush: flush}
+func (x *exchange) clientWriter(flush bool) *clientWriter {
+	return &clientWriter{w: x.w, rc: http.NewResponseController(x.w), idle: x.cfg.WriteIdle, flush: flush, disarm: flush && x.r.ProtoMajor > 1}
 }
 
 func (c *clientWriter) write(b []byte) error {
+	if c.disarm {
+		defer func() {
+			c.armed = time.Time{}
+			c.rc.SetWriteDeadline(c.armed)
+		}()
+	}
 	if now := time.Now(); now.Sub(c.armed) > c.idle/10 {
 		c.armed = now
 		c.rc.SetWriteDeadline(now.Add(c.idle))

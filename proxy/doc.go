@@ -17,9 +17,10 @@
 //	              the decision, attempts, the answer                  forward.go, deliver.go
 //
 // The body is named after it was edited: what is hashed is what backends are sent.
-// Until the first byte of an answer nothing has gone to the client, so that the request
-// may move on to another backend; from then on a watch reads along, delays nothing,
-// and learns what the answer says about its prompt. Whatever happens, a panic included,
+// Until the first output of an answer (firstoutput.go) nothing of it has gone to the
+// client, so that the request may move on to another backend. A client that waits for a
+// stream gets comments meanwhile (keepalive.go). From then on a watch reads along, delays
+// nothing, and learns what the answer says about its prompt. Whatever happens, a panic included,
 // exchange.end gives back what is held: the ticket, the permit, the turn, the body.
 // Then the request's record goes to those who look on (record/): metrics, the page
 // (live/), the access log (accesslog/), the trace (trace/).
@@ -44,7 +45,9 @@
 //   - headers: 64 KiB, 10 s from the first byte; 1,000 streams of an HTTP/2 connection;
 //   - a body: Config.MaxBodyBytes, and all bodies together Config.BodyBudget; a pause of
 //     UploadIdle, UploadLimit in all;
-//   - what is kept of an answer while it passes: a line of 256 KiB, the last 16 KiB;
+//   - what is held back of a stream before its first output: 1 MiB;
+//   - what is kept of an answer while it passes: a line of 256 KiB, 2 KiB of its usage, or the
+//     last 16 KiB;
 //   - each write to a client: WriteIdle;
 //   - attempts: Config.Attempts, and retries a fifth of the traffic;
 //   - sockets: MaxSockets, those that are being opened among them; quiet for SocketIdle

@@ -57,6 +57,8 @@ func init() {
 		{path: "/v1/chat/completions", cbr: cbr.Chat, computes: true, needsModel: true},
 		{path: "/v1/completions", cbr: cbr.Completions, computes: true, needsModel: true},
 		{path: "/v1/responses", cbr: cbr.Responses, style: responsesStyle, computes: true, needsModel: true},
+		{path: "/v1/responses/compact", cbr: cbr.Responses, style: responsesStyle, computes: true, needsModel: true},
+		{path: "/v1/responses/input_tokens", cbr: cbr.Responses, style: responsesStyle, needsModel: true},
 		{path: "/v1/messages", cbr: cbr.Messages, style: anthropicStyle, computes: true, needsModel: true},
 		{path: "/v1/messages/count_tokens", style: anthropicStyle, needsModel: true},
 		{path: "/v1/embeddings", computes: true, needsModel: true},
@@ -94,12 +96,14 @@ func init() {
 		e.methods = post
 		endpoints[e.path] = e
 	}
-	for _, e := range []*endpoint{modelList, tagList, engineVersion, realtime} {
+	for _, e := range []*endpoint{root, modelList, tagList, engineVersion, realtime} {
 		endpoints[e.path] = e
 	}
 }
 
 var (
+	// root is what Ollama's client and others ask to learn whether a server is there.
+	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*exchange).greet}
 	// engineVersion is what clients of Ollama ask first.
 	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: ollamaStyle, native: true, anywhere: true}
 	realtime      = &endpoint{path: "/v1/realtime", methods: []string{http.MethodGet}, socket: true}
@@ -149,6 +153,10 @@ func plainPath(path string) bool {
 func notPlain(r rune) bool {
 	return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("-._~", r)
 }
+
+// knownEvents is whether the path's streams are events of an API that the gateway knows:
+// which of them carry output, and which is the last.
+func (e *endpoint) knownEvents() bool { return e.cbr != cbr.Other && !e.native }
 
 func (e *endpoint) allows(method string) bool {
 	for _, m := range e.methods {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/proxy/listen"
 	"kvca/proxy/record"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -43,7 +44,11 @@ type exchange struct {
 	rewritten string
 
 	tenant *tenant.Tenant // whose key it had, nil where there are no tenants
+	hasKey bool           // a key, which was checked; false for an anonymous tenant
 	permit tenant.Permit  // of the tenant's limits
+	keys   http.Header    // by which it was found, of a WebSocket
+	// offered are the subprotocols of a WebSocket, with the keys among them.
+	offered []string
 
 	place    bool        // among the WebSockets, of one that is open or to be opened
 	admitted bool        // the permit is there, which may be one without limits
@@ -56,11 +61,13 @@ type exchange struct {
 	queued    time.Duration // the wait for a turn
 	pool      string        // in which it waited
 	attempts  int
+	broken    int // attempts whose connection ended before an answer began
 	bodyBytes int64
 	used      usage
 	streamed  bool
 	firstByte time.Duration
 	started   bool // the answer's status has gone to the client
+	keepalive *keepalive
 	aborted   bool // the connection must be cut, not ended
 }
 
@@ -82,11 +89,11 @@ func (p *Proxy) begin(w http.ResponseWriter, r *http.Request) *exchange {
 // returning an error or by having answered.
 func (x *exchange) serve() {
 	x.id = requestID(x.r.Header)
-	x.w.Header()["X-Request-Id"] = []string{x.id}
+	x.tellID()
 	if x.shareWithBrowsers() {
 		return
 	}
-	for _, station := range []func() error{x.find, x.authenticate, x.handle} {
+	for _, station := range []func() error{x.checkLoop, x.find, x.checkFraming, x.authenticate, x.checkOrigin, x.handle} {
 		if err := station(); err != nil {
 			x.fail(err)
 			return
@@ -107,12 +114,27 @@ func (x *exchange) handle() error {
 	return nil
 }
 
+// checkLoop refuses a request that this gateway has sent to a backend before: the
+// backend's address leads back here. Health checks come back in the same way, for paths
+// that there may not be.
+func (x *exchange) checkLoop() error {
+	if !x.p.pool.HasPassed(x.r.Header) {
+		return nil
+	}
+	x.endpoint = x.cfg.endpointOf(x.r.URL.Path) // whose errors have a form of their own
+	return &apiError{status: http.StatusLoopDetected, code: "loop_detected", message: "The request has passed this gateway before: one of its backends leads back to it."}
+}
+
 // find looks the endpoint up.
 func (x *exchange) find() error {
 	x.endpoint = x.cfg.endpointOf(x.r.URL.Path)
 	switch e := x.endpoint; {
 	case e == nil:
-		return &apiError{status: http.StatusNotFound, code: "unknown_path", message: "There is nothing at " + quoteShort(x.r.URL.Path) + ". Paths of engines beyond the usual ones must be configured."}
+		return &apiError{status: http.StatusNotFound, code: "unknown_path", message: "There is nothing at " + quoteShort(x.r.URL.Path) + ". " + x.cfg.insteadOf(x.r.URL.Path)}
+	case e.cbr == cbr.Responses && wantsSocket(x.r):
+		// Codex takes this status at once for a server without WebSockets, others it tries again.
+		x.w.Header()["Upgrade"], x.w.Header()["Connection"] = []string{"HTTP/1.1"}, []string{"Upgrade"}
+		return &apiError{status: http.StatusUpgradeRequired, code: "no_websocket", message: "The path " + e.path + " has no WebSocket: send requests as POST."}
 	case !e.allows(x.r.Method):
 		x.w.Header()["Allow"] = e.methods
 		return &apiError{status: http.StatusMethodNotAllowed, code: "method_not_allowed", message: "The path " + e.path + " does not take " + quoteShort(x.r.Method) + "."}
@@ -120,9 +142,19 @@ func (x *exchange) find() error {
 	return nil
 }
 
+// checkFraming refuses a request that a proxy in front may have taken to end elsewhere:
+// what it thinks is the next client's request could then be part of this one's body.
+func (x *exchange) checkFraming() error {
+	if listen.AmbiguousLength(x.r) {
+		return badRequest("ambiguous_length", "The request has a Transfer-Encoding beside a Content-Length, or in HTTP/1.0, so its end is in doubt: send one of them, by HTTP/1.1.", "")
+	}
+	return nil
+}
+
 // read takes the body in whole.
 func (x *exchange) read() error {
 	if coding := x.r.Header.Get("Content-Encoding"); coding != "" && coding != "identity" {
+		x.w.Header()["Accept-Encoding"] = []string{"identity"}
 		return &apiError{status: http.StatusUnsupportedMediaType, code: "unsupported_encoding", message: "The request body is encoded as " + quoteShort(coding) + ": send it as it is, the gateway has to read it."}
 	}
 	if err := x.cfg.readBody(x.w, x.r, &x.upload); err != nil {
@@ -136,6 +168,7 @@ func (x *exchange) read() error {
 // fail answers an error that the gateway itself makes.
 func (x *exchange) fail(err error) {
 	fault := unreadable(err)
+	inStream := x.keepalive.stop()
 	// A read deadline that passes ends the context too, but the client is there.
 	gone := x.r.Context().Err() != nil && fault.status != http.StatusRequestTimeout
 	switch {
@@ -148,6 +181,10 @@ func (x *exchange) fail(err error) {
 		return
 	}
 	x.status, x.code, x.started = fault.status, fault.code, true
+	if inStream {
+		x.writeEvent(fault)
+		return
+	}
 	if x.body == nil && x.r.ContentLength != 0 {
 		x.abandonUpload()
 	}
@@ -176,6 +213,7 @@ func (x *exchange) style() style {
 // end gives everything back, on every path out, a panic included.
 func (x *exchange) end() {
 	fault := recover()
+	x.keepalive.stop()
 	if x.ticket != nil {
 		x.ticket.Close()
 	}

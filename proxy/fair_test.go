@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/proxy/tenant"
 	"kvca/state/quota"
 )
@@ -109,12 +110,12 @@ func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
 	inside, let := make(chan struct{}, 8), make(chan struct{})
 	g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
 		inside <- struct{}{}
-		<-let
+		await.Receive(t, let)
 		chatAnswer(w, r)
 	})
 	var one sync.WaitGroup
 	one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first"), "Authorization", "Bearer a") })
-	<-inside
+	await.Receive(t, inside)
 	if resp := g.post("/v1/chat/completions", chat("second"), "Authorization", "Bearer a"); resp.StatusCode == 200 {
 		t.Error("a second request ran on the model that stands in")
 	} else {
@@ -140,7 +141,7 @@ func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 				http.NotFound(w, r)
 			case strings.Contains(string(b), "slow"):
 				began <- e.id
-				<-let
+				await.Receive(t, let)
 				io.WriteString(w, `{"id":"resp_2"}`)
 			default:
 				io.WriteString(w, `{"id":"resp_1"}`)
@@ -153,7 +154,7 @@ func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 	}
 	var held sync.WaitGroup
 	held.Go(func() { g.expect(200, "/v1/responses", pinned("slow")) })
-	<-began
+	await.Receive(t, began)
 	held.Go(func() { g.expect(200, "/v1/responses", pinned("next")) })
 	g.await("the second one waits", func() bool { return queue.WaitingAll() == 1 })
 	g.expect(200, "/v1/chat/completions", chat("any backend will do"))
@@ -174,7 +175,7 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			inside <- struct{}{}
-			<-let
+			await.Receive(t, let)
 			chatAnswer(w, r)
 		})
 	}
@@ -190,7 +191,7 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 	}
 	var one sync.WaitGroup
 	one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first")) })
-	<-inside
+	await.Receive(t, inside)
 	if free, known := g.proxy.Room("m", g.pool.Print("m")); free != 5 || !known {
 		t.Errorf("%d are free beside one that is under way, want 5", free)
 	}
@@ -199,4 +200,23 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 	}
 	close(let)
 	one.Wait()
+}
+
+// A limit holds however the model is called, in the keys file and by the client.
+func TestLimitsOfAModelFollowItsNames(t *testing.T) {
+	p := newPurse()
+	g := newRig(t, 1, with(func(c *Config) {
+		c.Tenants = people{"a": {Name: "acme", PerModel: map[string]tenant.Limits{"gpt-4": {Concurrent: 1}}}}
+		c.Aliases = map[string]string{"gpt-4": "m", "best": "m"}
+		c.Limiter = tenant.NewLimiter(p, nil)
+	}))
+	p.most["acme\nm"] = 1
+	if !p.Acquire(t.Context(), "acme\nm", quota.Limit{}, 0).OK {
+		t.Fatal("the first one is refused")
+	}
+	for _, name := range []string{"gpt-4", "best", "m"} {
+		g.expect(429, "/v1/chat/completions", strings.Replace(chat("hi"), `"m"`, `"`+name+`"`, 1), "Authorization", "Bearer a")
+	}
+	p.Release("acme\nm")
+	g.expect(200, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer a")
 }

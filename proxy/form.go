@@ -3,7 +3,10 @@ package proxy
 import (
 	"bytes"
 	"mime"
+	"regexp"
 	"strings"
+
+	"golang.org/x/net/http/httpguts"
 
 	"kvca/router"
 	"kvca/state/cbr"
@@ -34,8 +37,10 @@ func (x *exchange) isForm() bool {
 // identifyForm names a request by the field "model" of its form. The form passes as
 // it is.
 func (x *exchange) identifyForm(boundary string) error {
-	spans := formFields(x.body, boundary, "model")
+	spans, clear := formFields(x.body, boundary, "model")
 	switch {
+	case !clear && x.restricted():
+		return badRequest("invalid_form", "The form has a part that engines may read in another way: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
 	case len(spans) == 0:
 		return x.identifyOnly()
 	case len(spans) > 1:
@@ -60,28 +65,51 @@ func (x *exchange) identifyForm(boundary string) error {
 
 // formFields finds the values of the fields of a name in a multipart/form-data body:
 // where they begin and end. The body is read once and nothing of it is copied; what
-// is no well-formed form is read as far as it is.
-func formFields(body []byte, boundary, name string) (values [][2]int) {
+// is no well-formed form is read as far as it is. clear is whether every parser reads
+// the same fields.
+func formFields(body []byte, boundary, name string) (values [][2]int, clear bool) {
 	delimiter := []byte("\r\n--" + boundary)
 	at, last := afterDelimiter(body, delimiter, -len("\r\n"))
+	clear = at >= 0
 	if at < 0 { // what stands before the first part means nothing
 		_, at, last = nextDelimiter(body, delimiter, 0)
 	}
 	for !last && at >= 0 {
 		head, start := partHeader(body, at)
 		if start < 0 {
-			return values
+			return values, false
 		}
 		var end int
 		// The line break that ends the header may be the one that begins the delimiter.
 		if end, at, last = nextDelimiter(body, delimiter, start-len("\r\n")); at < 0 {
-			return values
+			return values, false
 		}
+		clear = clear && plainHeader(head)
 		if fieldName(head) == name {
 			values = append(values, [2]int{start, max(start, end)})
 		}
 	}
-	return values
+	return values, clear && last
+}
+
+// A part's header as clients write it. Parsers agree on a field's name while it is there
+// once, and has neither escapes nor an encoding.
+var plainDisposition = regexp.MustCompile(`(?i)^content-disposition: *form-data *; *name=("[^"\\\r\n]*"|[\w.-]+)( *; *filename=("[^"\\\r\n]*"|[\w.-]+))?( *; *filename\*=[\w.%'-]+)? *$`)
+
+// plainHeader is whether a part's header has one plain Content-Disposition, and no line that
+// may be read as part of another one.
+func plainHeader(head []byte) bool {
+	dispositions := 0
+	for line := range bytes.SplitSeq(head, []byte("\r\n")) {
+		name, _, _ := bytes.Cut(line, []byte(":"))
+		switch {
+		case plainDisposition.Match(line):
+			dispositions++
+		case !httpguts.ValidHeaderFieldName(string(name)), bytes.ContainsAny(line, "\r\n"), strings.EqualFold(string(name), "Content-Disposition"):
+			return false
+		}
+	}
+	return dispositions == 1
 }
 
 // nextDelimiter finds the next delimiter from a place on: where it stands, where what

@@ -121,13 +121,44 @@ func TestFieldsOfForms(t *testing.T) {
 		"--b--" + field("m"):                                             {},
 	} {
 		got := []string{}
-		for _, span := range formFields([]byte(body), "b", "model") {
+		spans, _ := formFields([]byte(body), "b", "model")
+		for _, span := range spans {
 			got = append(got, body[span[0]:span[1]])
 		}
 		if strings.Join(got, "|") != strings.Join(want, "|") || len(got) != len(want) {
 			t.Errorf("%.100q: %q, want %q", body, got, want)
 		}
 	}
+}
+
+// A key that may not use all models can't hide one in a part that the gateway and an engine
+// read in two ways.
+func TestFormsThatCanBeReadInTwoWaysAreRefusedWhereModelsAreRestricted(t *testing.T) {
+	g := newRig(t, 1, with(func(c *Config) { c.Tenants = people{"key": {Name: "acme", Models: []string{"m"}}} }))
+	send := func(status int, body string) string {
+		return g.expect(status, "/v1/audio/transcriptions", body, "Authorization", "Bearer key", "Content-Type", "multipart/form-data; boundary=b")
+	}
+	model := "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nm\r\n"
+	for _, part := range []string{
+		`Content-Disposition: form-data; name="file"; filename="a.wav"` + "\r\nContent-Type: audio/wav",
+		`content-disposition: form-data; name=file; filename="ä.wav"; filename*=UTF-8''%C3%A4.wav`,
+	} {
+		send(200, model+"--b\r\n"+part+"\r\n\r\nx\r\n--b--\r\n")
+	}
+	for _, part := range []string{
+		`Content-Disposition: form-data; name="x"; name="model"`,
+		`Content-Disposition: form-data; name="x"` + "\r\n" + `Content-Disposition: form-data; name="model"`,
+		`Content-Disposition: form-data; name="x\"; name=\"model"`,
+		`Content-Disposition: form-data; name*=utf-8''model`,
+		"Content-Disposition: form-data;\r\n name=\"model\"",
+		"Content-Disposition: form-data; name=\"x\"\nContent-Disposition: form-data; name=\"model\"",
+		"Content-Type: text/plain",
+	} {
+		if code := codeOf(t, send(400, model+"--b\r\n"+part+"\r\n\r\nbig\r\n--b--\r\n")); code != "invalid_form" {
+			t.Errorf("%s: code %s", part, code)
+		}
+	}
+	send(400, strings.Replace(model, "--b", "--b \t\r\n\r\nx\r\n--b", 1)+"--b\r\n") // has no end
 }
 
 // Whatever the form, the spans are in order and within it; where Go's own reader sees
@@ -140,7 +171,8 @@ func FuzzFormFields(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte, boundary string) {
 		last := 0
 		var got []string
-		for _, span := range formFields(body, boundary, "model") {
+		spans, _ := formFields(body, boundary, "model")
+		for _, span := range spans {
 			if span[0] < last || span[1] < span[0] || span[1] > len(body) {
 				t.Fatalf("spans %v of %d bytes", span, len(body))
 			}

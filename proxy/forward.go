@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
+	"slices"
 	"time"
 
 	"kvca/proxy/backend"
@@ -16,12 +17,13 @@ type outcome struct {
 	resp    *http.Response
 	err     error
 	failure backend.Failure
-	lacks   bool // the engine says that it has no such model
+	lacks   bool // the engine says that it has no such model, or no such path
 }
 
 // mayMoveOn is whether another backend may do better: the connection failed or
 // ended before the first byte, or the backend says that it can't take the request,
-// or has unloaded the adapter that the request is for.
+// or has unloaded the adapter that the request is for, or leads back to a gateway that
+// the request has passed.
 // A 500 is not among them: the engine accepted the work and would fail again.
 func (o *outcome) mayMoveOn() bool {
 	if o.lostConnection() || o.lacks {
@@ -31,7 +33,7 @@ func (o *outcome) mayMoveOn() bool {
 		return false
 	}
 	switch o.resp.StatusCode {
-	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout, http.StatusLoopDetected:
 		return true
 	}
 	return false
@@ -40,6 +42,21 @@ func (o *outcome) mayMoveOn() bool {
 // lostConnection is whether the backend is gone, rather than unwilling.
 func (o *outcome) lostConnection() bool {
 	return o.failure == backend.ConnectFailure || o.failure == backend.BrokenConnection
+}
+
+// cameBack is whether the backend led to a gateway that the request had passed. No engine
+// has worked on it.
+func (o *outcome) cameBack() bool {
+	return o.resp != nil && o.resp.StatusCode == http.StatusLoopDetected
+}
+
+// endsEngines is whether connections have broken on the request twice, once it had been sent: it
+// may be what ends the engines, and no third one gets it. Handshakes of WebSockets give engines no work.
+func (x *exchange) endsEngines(f backend.Failure) bool {
+	if f == backend.BrokenConnection && !x.endpoint.socket {
+		x.broken++
+	}
+	return x.broken > 1
 }
 
 // forward sends the request to one backend after the other until one answers.
@@ -52,9 +69,11 @@ func (x *exchange) forward() error {
 	if err := x.takePlace(); err != nil {
 		return err
 	}
+	x.keepClientWaiting()
 	if err := x.turn(ctx); err != nil {
 		return err
 	}
+	x.leaveOut(x.p.pool.Without(x.endpoint.path))
 	x.consult()
 	var refusal *http.Response // the last answer that only said no
 	defer func() { closeBody(refusal) }()
@@ -71,7 +90,7 @@ func (x *exchange) forward() error {
 			closeBody(o.resp)
 			return errClientGone
 		}
-		if o.mayMoveOn() && x.moveOn(attempt, o.lostConnection()) {
+		if o.mayMoveOn() && !x.endsEngines(o.failure) && x.moveOn(attempt, o.lostConnection() || o.cameBack()) {
 			x.leave()
 			if o.resp != nil {
 				closeBody(refusal)
@@ -87,6 +106,13 @@ func (x *exchange) forward() error {
 			return err
 		}
 		x.leave()
+	}
+}
+
+// leaveOut has the request go to other backends, where there is one.
+func (x *exchange) leaveOut(some []*router.Backend) {
+	if len(some) > 0 && slices.ContainsFunc(x.members, func(b *router.Backend) bool { return !slices.Contains(some, b) }) {
+		x.want.Tried = append(x.want.Tried, some...)
 	}
 }
 
@@ -111,8 +137,9 @@ func (x *exchange) attempt(ctx context.Context) outcome {
 		x.gateway = time.Since(x.began) - x.queued
 		x.p.metrics.gateway(time.Since(x.named) - x.queued)
 	}
+	header := x.attemptHeader()
 	if x.span != nil {
-		x.span.Attempt(x.ticket.Backend.ID, x.r.Header)
+		x.span.Attempt(x.ticket.Backend.ID, header)
 	}
 	resp, err := x.send(ctx, b)
 	if err != nil {
@@ -123,11 +150,18 @@ func (x *exchange) attempt(ctx context.Context) outcome {
 		}
 		return o
 	}
-	o := outcome{resp: resp, failure: backend.Classify(nil, resp.StatusCode)}
+	o := outcome{resp: resp, failure: backend.ClassifyAnswer(resp)}
 	x.attempted(resp.StatusCode, o.failure)
 	if x.name.Model != "" && backend.LacksModel(resp, x.name.Model) {
 		b.Lacks(x.name.Model)
 		o.lacks = true
+	}
+	if !x.endpoint.ids && backend.SaysNoPath(resp) {
+		x.p.pool.MissPath(x.ticket.Backend, x.endpoint.path)
+		o.lacks = true
+	}
+	if o.cameBack() {
+		b.ReportLoop()
 	}
 	if o.failure != backend.NoFailure {
 		b.Report(o.failure, x.fingerprint())
@@ -175,7 +209,7 @@ func (x *exchange) fingerprint() uint64 {
 // keeps a fleet that refuses work from being asked for it three times over. A
 // backend that dies with many requests in flight is another matter: it gets no
 // more of them, and none of its clients is to notice, so the first move away from
-// a lost connection is counted and never denied.
+// a lost connection is counted and never denied. Nor is that of a request that came back.
 func (x *exchange) moveOn(attempt int, lost bool) bool {
 	if attempt >= x.cfg.Attempts || !x.another() {
 		return x.stepDown(lost)
@@ -217,10 +251,11 @@ func (x *exchange) giveUp(refusal *http.Response, err error) error {
 // upstreamError is the client's error for a failed attempt.
 func (x *exchange) upstreamError(err error) error {
 	if errors.Is(err, router.ErrNoBackend) {
-		if len(x.want.Tried) > 0 {
+		if x.attempts > 0 {
 			return &apiError{status: http.StatusBadGateway, code: "backend_failed", message: "Every backend that was tried failed before it answered. Try again."}
 		}
-		return unavailable("no_backend", "No backend of this model can take the request now. Try again shortly.")
+		list, _ := x.p.pool.Model(x.name.Model)
+		return noBackend(list)
 	}
 	switch backend.Classify(err, 0) {
 	case backend.HeaderTimeout:

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/record"
 	"kvca/router"
 )
 
@@ -30,7 +31,7 @@ func TestBodyAndHeadersPassByteForByte(t *testing.T) {
 		io.WriteString(w, "answer")
 	})
 	resp := g.post("/v1/chat/completions?a=%2F&b=c", body, "X-Custom", "kept", "Traceparent", "00-1-2-01",
-		"Connection", "X-Drop", "X-Drop", "1", "X-Gateway-Priority", "0", "X-Forwarded-For", "6.6.6.6", "Authorization", "Bearer k", "X-Request-Id", "mine-1")
+		"Connection", "X-Drop", "X-Drop", "1", "X-Gateway-Priority", "0", "X-Forwarded-For", "6.6.6.6", "Authorization", "Bearer k", "X-Request-Id", "mine-1", "Cookie", "of=another")
 	if answer := read(t, resp); answer != "answer" {
 		t.Errorf("answer %q", answer)
 	}
@@ -41,7 +42,7 @@ func TestBodyAndHeadersPassByteForByte(t *testing.T) {
 		t.Errorf("target %q", target)
 	}
 	for name, want := range map[string]string{
-		"X-Custom": "kept", "Traceparent": "00-1-2-01", "Authorization": "Bearer k", "X-Request-Id": "mine-1",
+		"X-Custom": "kept", "Traceparent": "00-1-2-01", "Authorization": "Bearer k", "Cookie": "",
 		"X-Drop": "", "Connection": "", "X-Gateway-Priority": "", "X-Forwarded-For": "127.0.0.1", "X-Forwarded-Proto": "http",
 	} {
 		if header.Get(name) != want {
@@ -50,6 +51,43 @@ func TestBodyAndHeadersPassByteForByte(t *testing.T) {
 	}
 	if resp.Header.Get("X-Engine") != "yes" || resp.Header.Get("X-Hop") != "" || resp.Header.Get("X-Request-Id") != "mine-1" {
 		t.Errorf("the answer's headers are %v", resp.Header)
+	}
+}
+
+// vLLM takes the header for its own id of the request, and two alike at once are a fault.
+func TestEnginesGetAnIDOfEachAttempt(t *testing.T) {
+	b := new(book)
+	g := newRig(t, 2, with(func(c *Config) {
+		c.Observers = []record.Observer{b}
+		c.Tenants = people{"a": {Name: "a"}, "us": {Name: "us", Trusted: true}}
+	}))
+	var mu sync.Mutex
+	var ids []string
+	for _, e := range g.engines {
+		e.answer(func(w http.ResponseWriter, r *http.Request) {
+			mu.Lock()
+			defer mu.Unlock()
+			if ids = append(ids, r.Header.Get("X-Request-Id")); len(ids) == 1 {
+				w.WriteHeader(http.StatusServiceUnavailable)
+				return
+			}
+			chatAnswer(w, r)
+		})
+	}
+	for i, key := range []string{"a", "a", "us"} {
+		resp := g.post("/v1/chat/completions", chat("hi"), "Authorization", "Bearer "+key, "X-Request-Id", "mine")
+		if read(t, resp); resp.StatusCode != 200 || resp.Header.Get("X-Request-Id") != "mine" || b.last(g, i+1).ID != "mine" {
+			t.Errorf("request %d: %d, id %q in the answer, %q in logs", i, resp.StatusCode, resp.Header.Get("X-Request-Id"), b.last(g, i+1).ID)
+		}
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	if len(ids) != 4 || ids[3] != "mine" { // the trusted client's, which may tell two engines of one request
+		t.Fatalf("the engines got %q", ids)
+	}
+	slices.Sort(ids[:3])
+	if len(slices.Compact(ids[:3])) != 3 || !strings.HasPrefix(ids[0], "mine-") || !strings.HasPrefix(ids[2], "mine-") {
+		t.Errorf("the engines got %q, want three that differ and begin with the client's", ids)
 	}
 }
 
@@ -192,6 +230,84 @@ func TestRefusalsMoveOnUnseen(t *testing.T) {
 				t.Error("the faulty backend was never asked: the test shows nothing")
 			}
 		})
+	}
+}
+
+// Overload must take no engine away from those that are left.
+func TestFullQueuesOpenNoBreaker(t *testing.T) {
+	g := newRig(t, 4)
+	full := func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(http.StatusServiceUnavailable)
+		io.WriteString(w, `{"object":"error","message":"The request queue is full.","type":"SERVICE_UNAVAILABLE","code":503}`)
+	}
+	for _, e := range g.engines {
+		e.answer(full)
+	}
+	for i := range 20 {
+		if text := g.expect(503, "/v1/chat/completions", chat(long(i, 600))); !strings.Contains(text, "queue is full") {
+			t.Errorf("the client isn't told: %s", text)
+		}
+	}
+	for _, e := range g.engines {
+		if s := g.facts(e.id).Standing(); s != router.Available || e.served.Load() == 0 {
+			t.Errorf("%s is %v after %d answers that its queue is full", e.id, s, e.served.Load())
+		}
+	}
+}
+
+// One engine of two is older and lacks a path: no client may find that out by chance.
+func TestAPathThatSomeEnginesLackIsServedByTheOthers(t *testing.T) {
+	const message = `{"model":"m","max_tokens":9,"messages":[{"role":"user","content":"hi %d"}]}`
+	for name, refusal := range map[string]string{"FastAPI": `{"detail":"Not Found"}`, "Go": "404 page not found\n", "axum": "", "llama.cpp": `{"error":{"code":404,"message":"File Not Found","type":"not_found_error"}}`} {
+		t.Run(name, func(t *testing.T) {
+			g := newRig(t, 3)
+			g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path != "/v1/messages" {
+					chatAnswer(w, r)
+					return
+				}
+				w.WriteHeader(http.StatusNotFound)
+				io.WriteString(w, refusal)
+			})
+			for i := range 40 {
+				g.expect(200, "/v1/messages", fmt.Sprintf(message, i))
+			}
+			if n := g.engines[1].served.Load(); n != 1 {
+				t.Errorf("the engine without the path was asked %d times, want once a minute", n)
+			}
+			for i := range 40 {
+				g.expect(200, "/v1/chat/completions", chat(long(i, 1000)))
+			}
+			if g.engines[1].served.Load() == 1 {
+				t.Error("it gets no requests for paths that it has")
+			}
+		})
+	}
+	g := newRig(t, 2)
+	for _, e := range g.engines {
+		e.answer(func(w http.ResponseWriter, r *http.Request) { http.NotFound(w, r) })
+	}
+	for range 3 {
+		if text := g.expect(404, "/v1/messages", fmt.Sprintf(message, 0)); !strings.Contains(text, "404 page not found") {
+			t.Errorf("where none has it, the client reads %s", text)
+		}
+	}
+}
+
+func TestARequestThatEndsEnginesIsStoppedAtTheSecond(t *testing.T) {
+	g := newRig(t, 4)
+	for _, e := range g.engines {
+		e.answer(hangUp)
+	}
+	g.expect(502, "/v1/chat/completions", chat("kill"))
+	var asked int64
+	for _, e := range g.engines {
+		asked += e.served.Load()
+	}
+	if asked != 2 {
+		t.Errorf("it was sent to %d engines, want 2", asked)
 	}
 }
 

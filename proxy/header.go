@@ -3,6 +3,8 @@ package proxy
 import (
 	"crypto/rand"
 	"encoding/hex"
+	"maps"
+	mathrand "math/rand/v2"
 	"net"
 	"net/http"
 	"net/netip"
@@ -10,6 +12,7 @@ import (
 	"strings"
 
 	"kvca/proxy/steer"
+	"kvca/state/cbr"
 )
 
 // hopByHop headers belong to one connection (RFC 9110, 7.6.1), in either
@@ -32,8 +35,13 @@ func stripHopByHop(h http.Header) {
 	}
 }
 
-// priorityHeader steers the engine's scheduler; it is never a client's to set.
-const priorityHeader = "X-Gateway-Priority"
+// These steer an engine's scheduler, and are never a client's to set: ours, with 0 or 100, and
+// those that vLLM and SGLang read.
+const (
+	priorityHeader = "X-Gateway-Priority"
+	vllmPriority   = "X-Vllm-Priority"
+	sglangPriority = "X-Override-Priority"
+)
 
 // prepareHeader makes the client's header the one that backends are sent. It is
 // changed in place: nobody else reads it after this.
@@ -41,18 +49,24 @@ func (x *exchange) prepareHeader() {
 	h := x.r.Header
 	stripHopByHop(h)
 	delete(h, "Expect")
-	x.setPriority(h)
+	if !x.endpoint.foreign {
+		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
+	}
+	if x.endpoint.cbr != cbr.Other {
+		h["Accept-Encoding"] = []string{"identity"} // what is compressed can't be read along
+	}
 	if !x.trusted {
 		dropUnderscores(h)
 	}
 	if x.cfg.Steering.Headers && !x.trusted {
 		steer.StripHeaders(h)
 	}
+	x.setPriority(h)
 	if _, ok := h["User-Agent"]; !ok {
 		h["User-Agent"] = []string{""} // or net/http adds one of its own
 	}
-	h["X-Request-Id"] = []string{x.id}
 	x.forwardedFor(h)
+	x.p.pool.MarkPassed(h)
 }
 
 // dropUnderscores takes away headers that some engines' servers take for those with
@@ -72,8 +86,12 @@ func (x *exchange) setPriority(h http.Header) {
 		return
 	}
 	delete(h, priorityHeader)
+	delete(h, vllmPriority)
+	delete(h, sglangPriority)
 	if x.cfg.EnginePriority && x.tenant != nil {
-		h[priorityHeader] = []string{strconv.Itoa(x.tenant.Priority)}
+		high := strconv.Itoa(x.tenant.Priority)
+		h[priorityHeader], h[sglangPriority] = []string{high}, []string{high}
+		h[vllmPriority] = []string{strconv.Itoa(-x.tenant.Priority)} // lower comes first there
 	}
 }
 
@@ -116,6 +134,15 @@ func (c *current) trusts(addr netip.Addr) bool {
 	return false
 }
 
+// tellID sends the request's id to the client, by each name under which clients look for it.
+func (x *exchange) tellID() {
+	h := x.w.Header()
+	h["X-Request-Id"] = []string{x.id}
+	if strings.HasPrefix(x.r.URL.Path, "/v1/messages") { // Anthropic's
+		h["Request-Id"] = h["X-Request-Id"]
+	}
+}
+
 // requestID is the client's own id if it is fit for a log line, else a new one.
 func requestID(h http.Header) string {
 	if ids := h["X-Request-Id"]; len(ids) == 1 && fitID(ids[0]) {
@@ -124,6 +151,22 @@ func requestID(h http.Header) string {
 	var b [16]byte
 	rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])
+}
+
+// attemptHeader is the header of the next attempt. It has an id of its own: vLLM takes
+// X-Request-Id for its own id of the request, and two alike at once could end its engine.
+// It begins with the request's id, so that the engine's logs can be searched for that.
+// Trusted clients steer engines, and may need an id that two engines know: theirs stays.
+func (x *exchange) attemptHeader() http.Header {
+	if x.attempts > 1 { // the attempt before may still read its own
+		x.r.Header = maps.Clone(x.r.Header)
+	}
+	id := x.id
+	if !x.trusted {
+		id += "-" + strconv.FormatUint(mathrand.Uint64(), 36) // no secret
+	}
+	x.r.Header["X-Request-Id"] = []string{id}
+	return x.r.Header
 }
 
 func fitID(id string) bool {
@@ -144,9 +187,10 @@ func (x *exchange) copyHeader(from http.Header) {
 	stripHopByHop(from)
 	to := x.w.Header()
 	for name, values := range from {
-		if name != "X-Request-Id" {
-			to[name] = values
+		if name == "X-Request-Id" || name == "Request-Id" && to[name] != nil {
+			continue // the client has the gateway's
 		}
+		to[name] = values
 	}
 	if x.cfg.DebugHeaders {
 		x.debugHeader(to)

@@ -3,7 +3,6 @@ package proxy
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"mime"
 	"net/http"
@@ -11,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"kvca/proxy/steer"
 	"kvca/router"
 	"kvca/state/cbr"
 )
@@ -42,7 +40,7 @@ func (x *exchange) identifyBody() error {
 	if len(x.body) == 0 {
 		return badRequest("invalid_json", "The request has no body: a JSON object was expected.", "")
 	}
-	if err := x.unambiguous(); err != nil {
+	if err := x.checkModelFields(); err != nil {
 		return err
 	}
 	n := x.p.namers.Get().(*namer)
@@ -62,16 +60,22 @@ func (x *exchange) identifyBody() error {
 	x.members, _ = x.p.pool.Model(name.Model)
 	x.want = router.Request{
 		Model: name.Model, Phase: name.Phase, Chain: n.hasher.Hashes(), Marks: n.hasher.Marks(), Bytes: name.Bytes,
-		SkipsCache: name.SkipsCache,
+		Media: name.Media, SkipsCache: name.SkipsCache,
 	}
 	if x.endpoint.cbr == cbr.Other && x.endpoint.computes {
 		x.want.Bytes = int64(len(x.body))
+	}
+	if x.endpoint.cbr != cbr.Other && !x.endpoint.computes { // it counts, and no cache gets the prompt
+		x.want = router.Request{Model: name.Model, Phase: name.Phase}
 	}
 	x.rewriteModel()
 	if name.PreviousResponseID == "" {
 		return nil
 	}
 	if err := x.admit(); err != nil { // before backends are asked who keeps it
+		return err
+	}
+	if err := x.checkOwner(name.PreviousResponseID, "previous_response_id"); err != nil {
 		return err
 	}
 	keeper, err := x.keeperOf(name.PreviousResponseID, x.members)
@@ -138,7 +142,7 @@ func (x *exchange) onlyModel() (string, error) {
 	}
 	models = slices.DeleteFunc(models, func(name string) bool { return !x.permitted(name) })
 	if len(models) == 0 {
-		return "", unavailable("no_backend", "No backend serves a model yet. Try again shortly.")
+		return "", noModels(x.p.pool.All())
 	}
 	return "", badRequest("missing_model", fmt.Sprintf("The request names no model, and there are several here: set \"model\" to one of %s.", strings.Join(models[:min(len(models), 20)], ", ")), "model")
 }
@@ -164,12 +168,15 @@ func (x *exchange) identifyStored() error {
 		return err
 	}
 	id, _, _ := strings.Cut(x.r.URL.Path[len(responsesPrefix):], "/")
+	if err := x.checkOwner(id, "response_id"); err != nil {
+		return err
+	}
 	b, err := x.keeperOf(id, x.p.pool.All())
 	switch {
 	case err != nil:
 		return err
 	case b == nil:
-		return &apiError{status: http.StatusNotFound, code: "response_not_found", param: "response_id", message: "No backend keeps the response " + quoteShort(id) + ": it was made elsewhere, deleted, or forgotten."}
+		return responseNotFound(id, "response_id")
 	}
 	x.want = router.Request{}
 	return x.pinTo(b, id)
@@ -183,27 +190,6 @@ func (x *exchange) readsAsJSON() bool {
 		return false
 	}
 	return !x.endpoint.foreign || x.isJSON() || bytes.HasPrefix(bytes.TrimLeft(x.body, " \t\r\n"), []byte("{"))
-}
-
-// unambiguous refuses, where the tenant may not use all models, what another parser
-// may read as another model.
-func (x *exchange) unambiguous() error {
-	if !x.restricted() {
-		return nil
-	}
-	names := []string{"model"}
-	if x.endpoint.style == ollamaStyle {
-		names = append(names, "name") // as old versions call it
-	}
-	n, err := steer.Count(x.body, names...)
-	var fault *steer.Error
-	switch {
-	case errors.As(err, &fault):
-		return badRequest(fault.Code, sentence(fault), "")
-	case n > 1:
-		return badRequest("ambiguous_model", "The request names its model more than once, in whatever spelling: send one \"model\".", "model")
-	}
-	return nil
 }
 
 // isJSON is whether the body claims to be JSON, or claims nothing.

@@ -52,7 +52,7 @@ func (x *exchange) keeperOf(id string, among []*router.Backend) (*router.Backend
 	x.p.metrics.searches.WithLabelValues(v.String()).Inc()
 	switch v {
 	case kept:
-		x.p.pins.put(id, b.ID)
+		x.remember(id, b.ID)
 		return b, nil
 	case absent:
 		x.p.pins.putAbsent(id, time.Now())

@@ -178,12 +178,8 @@ func (q *inquiry) describe(x *exchange) {
 			q.earlier = append(q.earlier, marks[i].Hash)
 		}
 	}
-	lora := ""
-	if x.p.pool.IsAdapter(x.name.Model) {
-		lora = x.name.Model
-	}
 	q.request = prompt.Request{
-		Endpoint: x.endpoint.cbr, Body: x.body, Model: x.name.Model, LoRA: lora, Salt: x.name.CacheSalt,
+		Endpoint: x.endpoint.cbr, Body: x.body, Model: x.name.Model, LoRA: x.p.pool.Adapter(x.name.Model), Salt: x.name.CacheSalt,
 		Key: key, Earlier: q.earlier, Bytes: x.name.Bytes, Engines: q.engines,
 	}
 }

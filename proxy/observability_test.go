@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	dashboardFile  = "../.deploy/grafana/kvca.json"
-	alertsFile     = "../.deploy/prometheus/alerts.yaml"
-	alertTestsFile = "../.deploy/prometheus/alerts_test.yaml"
+	dashboardFile  = "../deploy/grafana/kvca.json"
+	alertsFile     = "../deploy/prometheus/alerts.yaml"
+	alertTestsFile = "../deploy/prometheus/alerts_test.yaml"
 )
 
 // knownMetrics are the metrics of the README's table, which other tests hold against

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -9,6 +10,14 @@ import (
 
 // tagList answers /api/tags by itself.
 var tagList = &endpoint{path: "/api/tags", methods: []string{http.MethodGet, http.MethodHead}, style: ollamaStyle, local: (*exchange).listTags}
+
+// greet answers at the root, in words like Ollama's, which some clients look for.
+func (x *exchange) greet() error {
+	x.status, x.started = http.StatusOK, true
+	x.w.Header()["Content-Type"] = []string{"text/plain; charset=utf-8"}
+	_, _ = io.WriteString(x.w, "KVCA is running, for clients of OpenAI, Anthropic and Ollama\n") // a client that is gone loses nothing
+	return nil
+}
 
 // defaultTag is what Ollama adds to a name that has no tag.
 const defaultTag = ":latest"

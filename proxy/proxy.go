@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -105,6 +106,15 @@ func (p *Proxy) InFlight() int64 { return p.inFlight.Load() }
 // Ready is whether the first discovery of every backend is over.
 func (p *Proxy) Ready() bool { return p.pool.Ready() }
 
+// Knows is whether a name is that of a model that a backend has, or an alias of one.
+func (p *Proxy) Knows(name string) bool {
+	_, known := p.pool.Model(p.config().real(name))
+	if !known {
+		_, known = p.pool.Model(name + defaultTag)
+	}
+	return known
+}
+
 // ServeHTTP serves one request of a client.
 func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := p.begin(w, r)
@@ -128,7 +138,7 @@ func (x *exchange) resolve(name string) (string, *cbr.Rules, error) {
 	}
 	known := x.models()
 	if len(known) == 0 { // a restart while the engines are down must not turn 503 into 404
-		return "", nil, unavailable("no_backend", "No backend has said yet which models it serves. Try again shortly.")
+		return "", nil, noModels(p.pool.All())
 	}
 	return "", nil, unknownModel(name, known)
 }
@@ -139,6 +149,22 @@ func (c *current) real(name string) string {
 		return model
 	}
 	return name
+}
+
+// otherNames are further names of a model, sorted: its aliases, and that without Ollama's
+// default tag.
+func (c *current) otherNames(model string) []string {
+	var names []string
+	if short, tagged := strings.CutSuffix(model, defaultTag); tagged {
+		names = append(names, short)
+	}
+	for alias, of := range c.Aliases {
+		if of == model {
+			names = append(names, alias)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // rules are a model's own, else those for all models, nil for the built-in ones.

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/quota"
@@ -143,7 +144,7 @@ func TestWhoIsRefusedHasNoBackendSearched(t *testing.T) {
 	p := newPurse()
 	g := newRig(t, 4, with(func(c *Config) {
 		c.Tenants = people{"a": {Name: "a", Models: []string{"m"}, Limits: tenant.Limits{Concurrent: 1}}, "other": {Name: "other", Models: []string{"none"}}}
-		c.Limiter = tenant.NewLimiter(p, nil)
+		c.Limiter, c.ShareResponses = tenant.NewLimiter(p, nil), true // or an unknown id is refused here
 	}))
 	g.keepers()
 	ask := func(method, path, body, key string) (int, string) {
@@ -253,7 +254,7 @@ func TestSearchesAreBounded(t *testing.T) {
 	g.await("all are here", func() bool { return g.proxy.InFlight() == clients && asked.Load() == 2*maxSearches })
 	close(goOn)
 	for range clients {
-		<-done
+		await.Receive(t, done)
 	}
 }
 
@@ -270,5 +271,34 @@ func TestOddResponseIDsAreNotAskedFor(t *testing.T) {
 	now := time.Now()
 	if p.putAbsent("a", now); !p.isAbsent("a", now) || p.isAbsent("a", now.Add(absentTime)) || p.isAbsent("b", now) {
 		t.Error("absence is not remembered for its time")
+	}
+}
+
+// These names are none of a response's: the body names the model.
+func TestCountingAndCompactingGoToTheModelThatTheBodyNames(t *testing.T) {
+	g := newRig(t, 2, with(func(c *Config) {
+		c.Aliases = map[string]string{"coder": "m"}
+		c.Tenants = people{"a": {Name: "a", Models: []string{"m", "coder"}}, "other": {Name: "other", Models: []string{"none"}}}
+	}))
+	for _, e := range g.engines {
+		e.answer(func(w http.ResponseWriter, r *http.Request) {
+			body, _ := io.ReadAll(r.Body)
+			fmt.Fprintf(w, `{"path":%q,"body":%q,"input_tokens":5}`, r.URL.Path, body)
+		})
+	}
+	for _, path := range []string{"/v1/responses/input_tokens", "/v1/responses/compact"} {
+		text := g.expect(200, path, `{"model":"coder","input":"`+long(1, 9000)+`"}`, "Authorization", "Bearer a")
+		if !strings.Contains(text, `"path":"`+path+`"`) || !strings.Contains(text, `\"model\":\"m\"`) {
+			t.Errorf("%s: the engine got %.200s", path, text)
+		}
+		if code := codeOf(t, g.expect(403, path, `{"model":"m","input":"hi"}`, "Authorization", "Bearer other")); code != "model_not_allowed" {
+			t.Errorf("%s: code %s", path, code)
+		}
+		if code := codeOf(t, g.expect(404, path, `{"model":"m","previous_response_id":"resp_of_another"}`, "Authorization", "Bearer a")); code != "response_not_found" {
+			t.Errorf("%s: code %s", path, code)
+		}
+		if n := g.blocks.Stats().Locations; path == "/v1/responses/input_tokens" && n != 0 {
+			t.Errorf("counting taught %d locations", n)
+		}
 	}
 }

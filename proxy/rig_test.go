@@ -22,6 +22,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/listen"
 	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
@@ -132,7 +133,7 @@ func seeded(t *testing.T) func() uint64 {
 func start(t *testing.T, h http.Handler, log *slog.Logger) *httptest.Server {
 	s := httptest.NewUnstartedServer(h)
 	s.Config = NewHTTPServer(h, log)
-	s.Listener = Patient(s.Listener)
+	s.Listener = listen.NewListener(s.Listener, listen.Config{Name: "listen"})
 	s.Start()
 	t.Cleanup(s.Close)
 	return s

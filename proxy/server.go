@@ -4,13 +4,15 @@ import (
 	"log/slog"
 	"net/http"
 	"time"
+
+	"kvca/proxy/listen"
 )
 
 // Bounds on a client's connection. There is none on the whole of an answer,
 // since a stream may last for an hour; Config.WriteIdle bounds each write.
 const (
-	headerTimeout  = 10 * time.Second
-	keepAlive      = 2 * time.Minute
+	headerTimeout  = listen.HeaderTimeout
+	keepAlive      = listen.IdleTimeout
 	maxHeaderBytes = 64 << 10
 	maxStreams     = 1000 // of one HTTP/2 connection
 	// writeIdle is how long a client of HTTP/2 may take nothing at all from its
@@ -20,21 +22,18 @@ const (
 )
 
 // NewHTTPServer makes the server for a listener, of clients or of admins: HTTP/1.1
-// and HTTP/2, with and without TLS. The caller serves it, on a Patient listener, and
+// and HTTP/2, with and without TLS. The caller serves it, on a listen.Listener, and
 // shuts it down.
 func NewHTTPServer(h http.Handler, log *slog.Logger) *http.Server {
-	protocols := new(http.Protocols)
-	protocols.SetHTTP1(true)
-	protocols.SetHTTP2(true)
-	protocols.SetUnencryptedHTTP2(true)
-	return &http.Server{
+	s := &http.Server{
 		Handler:           h,
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       keepAlive,
 		MaxHeaderBytes:    maxHeaderBytes,
-		Protocols:         protocols,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, SendPingTimeout: 30 * time.Second, WriteByteTimeout: writeIdle},
 		// What net/http has to say is about clients that misbehave.
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
+	listen.Attach(s)
+	return s
 }

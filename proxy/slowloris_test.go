@@ -22,6 +22,7 @@ import (
 
 	"kvca/cluster/simnet"
 	"kvca/proxy/backend"
+	"kvca/proxy/listen"
 	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
@@ -79,9 +80,9 @@ func inBubble(t *testing.T, test func(b *bubble)) {
 		engines := &http.Server{Handler: b.engine}
 		serve("engine", 8000, engines, func(l net.Listener) net.Listener { return l })
 		server := NewHTTPServer(b.proxy, log)
-		serve("gateway", 8080, server, Patient)
+		serve("gateway", 8080, server, func(l net.Listener) net.Listener { return listen.NewListener(l, listen.Config{}) })
 		secure := NewHTTPServer(b.proxy, log)
-		serve("gateway", 8443, secure, func(l net.Listener) net.Listener { return tls.NewListener(Patient(l), certified(t)) })
+		serve("gateway", 8443, secure, func(l net.Listener) net.Listener { return listen.NewListener(l, listen.Config{TLS: certified(t)}) })
 		if err := pool.Add(backend.Config{ID: "e0", URL: "http://engine:8000"}); err != nil {
 			t.Fatal(err)
 		}

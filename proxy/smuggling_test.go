@@ -38,7 +38,10 @@ func TestFramingIsUnderstoodInOneWay(t *testing.T) {
 	}{
 		{"plain", post1("Content-Length: 27\r\n", smallChat), ok, false},
 		{"chunked", post1(te, chunked("1b\r\n", "\r\n0\r\n\r\n")), ok, false},
-		{"length and chunks", post1("Content-Length: 5\r\n"+te, chunked("1b\r\n", "\r\n0\r\n\r\n")), ok, true},
+		{"length and chunks", post1("Content-Length: 5\r\n"+te, chunked("1b\r\n", "\r\n0\r\n\r\n")), nil, false},
+		{"chunks and length", post1(te+"content-length: 27\r\n", chunked("1b\r\n", "\r\n0\r\n\r\n")), nil, false},
+		{"chunks and a length on a folded line", post1(te+"X: a\r\nContent-Length:\r\n 27\r\n", chunked("1b\r\n", "\r\n0\r\n\r\n")), nil, false},
+		{"chunks and a header like a length", post1(te+"X-Content-Length: 5\r\nContent-Lengths: 5\r\n", chunked("1b\r\n", "\r\n0\r\n\r\n")), ok, false},
 		{"chunks end before the length", post1("Content-Length: 200\r\n"+te, "0\r\n\r\n"+hidden), nil, false},
 		{"lengths that agree", post1("Content-Length: 27\r\nContent-Length: 27\r\n", smallChat), ok, true},
 		{"lengths that don't", post1("Content-Length: 27\r\nContent-Length: 5\r\n", smallChat), nil, false},
@@ -60,7 +63,8 @@ func TestFramingIsUnderstoodInOneWay(t *testing.T) {
 		{"coding behind a carriage return", post1("Content-Length: 27\r\nX: a\rTransfer-Encoding: chunked\r\n", smallChat), nil, false},
 		{"coding behind a zero", post1("Content-Length: 27\r\nX: a\x00\r\n"+te, smallChat), nil, false},
 		{"coding on a folded line", post1("Transfer-Encoding:\r\n chunked\r\n", chunked("1b\r\n", "\r\n0\r\n\r\n")), ok, true},
-		{"coding in HTTP/1.0", strings.Replace(post1(te+"Content-Length: 27\r\n", smallChat), "HTTP/1.1", "HTTP/1.0", 1), ok, true},
+		{"coding in HTTP/1.0", strings.Replace(post1(te+"Content-Length: 27\r\n", smallChat), "HTTP/1.1", "HTTP/1.0", 1), nil, false},
+		{"length in HTTP/1.0", strings.Replace(post1("Content-Length: 27\r\n", smallChat), "HTTP/1.1", "HTTP/1.0", 1), ok, false},
 		{"bare line feeds", strings.ReplaceAll(post1("Content-Length: 27\r\n", ""), "\r\n", "\n") + smallChat, ok, true},
 		{"chunk with an extension", post1(te, chunked("1b;a=\"b\"\r\n", "\r\n0;c\r\n\r\n")), ok, true},
 		{"chunk with an endless extension", post1(te, chunked("1b;"+strings.Repeat("a", 20<<10)+"\r\n", "\r\n0\r\n\r\n")), nil, false},
@@ -101,6 +105,46 @@ func TestFramingIsUnderstoodInOneWay(t *testing.T) {
 			}
 			if len(statuses) == 0 || len(got) > 0 && statuses[0] != 200 || len(got) == 0 && c.name != "a request in the body of a GET" && statuses[0] < 400 {
 				t.Errorf("answers %d", statuses)
+			}
+		})
+	}
+}
+
+// A request whose end is in doubt ends its connection, and no other: what stands before
+// it is served, however it comes, and what stands behind it is never read.
+func TestARequestWithTwoLengthsEndsItsConnection(t *testing.T) {
+	g, engine := newWireRig(t)
+	request := func(header, body string) string {
+		return chatLine + "\r\nHost: x\r\n" + header + "\r\n" + body
+	}
+	const te = "Transfer-Encoding: chunked\r\n"
+	chunks := "1b\r\n" + smallChat + "\r\n0\r\n\r\n"
+	good := request(te, chunks)
+	withText := "\r\nContent-Length: 3\r\n" + te + "\r\n" // white space and names in a body say nothing
+	for _, c := range []struct {
+		name, payload string
+		want          []int
+	}{
+		{"none", good + good + request("Content-Length: 27\r\n", smallChat) + good, []int{200, 200, 200, 200}},
+		{"the third", good + good + request("Content-Length: 5\r\n"+te, chunks) + good, []int{200, 200, 400}},
+		{"in a body", request(fmt.Sprintf("Content-Length: %d\r\n", len(withText)), withText) + good, []int{400, 200}},
+		{"behind an expectation", request("Expect: 100-continue\r\n"+te, chunks) + request("Content-Length: 5\r\nExpect: 100-continue\r\n"+te, chunks) + good, []int{200, 400}},
+		{"in trailers", request(te, strings.TrimSuffix(chunks, "\r\n")+"Content-Length: 1\r\n\r\n") + good, []int{200, 200}},
+		{"behind what net/http answers by itself", "OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n" + good + request(te+"Content-Length: 5\r\n", chunks) + good, []int{200, 200, 400}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			statuses := g.raw(c.payload)
+			served := 0
+			for _, status := range c.want {
+				if status == 200 {
+					served++
+				}
+			}
+			if strings.HasPrefix(c.payload, "OPTIONS") {
+				served--
+			}
+			if requests := engine.take(t); !slices.Equal(statuses, c.want) || len(requests) != served {
+				t.Errorf("answers %d, want %d; the engine was sent %d requests", statuses, c.want, len(requests))
 			}
 		})
 	}

@@ -17,6 +17,9 @@ import (
 	"kvca/state/cbr"
 )
 
+// welcomeEvery is how often a WebSocket's key is looked up again.
+const welcomeEvery = 2 * time.Second
+
 // closeGrace is how long a WebSocket may live on once one side has ended its half.
 const closeGrace = 10 * time.Second
 
@@ -24,7 +27,9 @@ const closeGrace = 10 * time.Second
 // what is said in the socket is nobody's business but the engine's.
 func (x *exchange) identifySocket() error {
 	if x.attempts == 0 && !wantsSocket(x.r) { // what asks for it is gone once it was sent
-		x.w.Header()["Upgrade"] = []string{"websocket"}
+		if x.r.ProtoMajor == 1 { // in later versions the header is a fault
+			x.w.Header()["Upgrade"], x.w.Header()["Connection"] = []string{"websocket"}, []string{"Upgrade"}
+		}
 		return &apiError{status: http.StatusUpgradeRequired, code: "upgrade_required", message: "The path " + x.endpoint.path + " is for WebSockets: connect by HTTP/1.1 with Upgrade: websocket."}
 	}
 	x.rewritten = ""
@@ -98,9 +103,28 @@ func (x *exchange) send(ctx context.Context, b *backend.Backend) (*http.Response
 // the end of one of the subprotocols that they offer.
 const keyProtocol = "openai-insecure-api-key."
 
+// offers is the header in which a client offers subprotocols, and an engine chooses one.
+const offers = "Sec-Websocket-Protocol"
+
+// chooseProtocol is the subprotocol to answer with where the engine chose none: browsers close
+// a WebSocket when none of what they offered is chosen. It is "" where none was offered, and
+// one with a key only where there is no other.
+func chooseProtocol(offered []string) (chosen string) {
+	for _, line := range offered {
+		for word := range strings.SplitSeq(line, ",") {
+			switch word = strings.TrimSpace(word); {
+			case word == "realtime":
+				return word
+			case word != "" && (chosen == "" || strings.HasPrefix(chosen, keyProtocol)):
+				chosen = word
+			}
+		}
+	}
+	return chosen
+}
+
 // liftKey takes a key out of the offered subprotocols, to where keys are looked for.
 func liftKey(h http.Header) {
-	const offers = "Sec-Websocket-Protocol"
 	var left []string
 	var keys []string
 	for _, line := range h[offers] {
@@ -132,6 +156,7 @@ type socket struct {
 	backend io.ReadWriteCloser
 	moved   atomic.Int64 // when bytes last moved, Unix nanoseconds
 	limit   atomic.Int64 // for how long none may move, in nanoseconds
+	welcome func() bool  // whether its tenant still may have it; nil without tenants
 	closing sync.Once
 	timer   *time.Timer
 }
@@ -230,6 +255,9 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	x.tellModel()
 	x.copyHeader(resp.Header)
 	head := x.w.Header()
+	if protocol := chooseProtocol(x.offered); protocol != "" && head[offers] == nil {
+		head[offers] = []string{protocol}
+	}
 	conn, buffered, err := http.NewResponseController(x.w).Hijack()
 	if err != nil {
 		return &apiError{status: http.StatusInternalServerError, code: "internal_error", message: "The connection can't be made a WebSocket."}
@@ -238,7 +266,11 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	head["Connection"], head["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
 	early := make([]byte, buffered.Reader.Buffered())
 	_, _ = io.ReadFull(buffered.Reader, early) // they are there
-	s := newSocket(conn, &impatient{ReadWriteCloser: end, idle: x.cfg.WriteIdle}, x.cfg.SocketIdle)
+	var welcome func() bool
+	if x.tenant != nil {
+		welcome = x.stillWelcome
+	}
+	s := newSocket(conn, &impatient{ReadWriteCloser: end, idle: x.cfg.WriteIdle}, x.cfg.SocketIdle, welcome)
 	defer s.leave()
 	x.p.sockets.enter(s)
 	defer x.p.sockets.leave(s)
@@ -248,13 +280,21 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	return nil
 }
 
-func newSocket(client net.Conn, backend io.ReadWriteCloser, idle time.Duration) *socket {
-	s := &socket{client: client, backend: backend}
+func newSocket(client net.Conn, backend io.ReadWriteCloser, idle time.Duration, welcome func() bool) *socket {
+	s := &socket{client: client, backend: backend, welcome: welcome}
 	s.limit.Store(int64(idle))
 	s.moved.Store(time.Now().UnixNano())
 	s.timer = time.AfterFunc(time.Hour, s.check) // which looks at the timer: only now is it there
-	s.timer.Reset(idle)
+	s.timer.Reset(s.until(idle))
 	return s
+}
+
+// until is when to look at the socket next.
+func (s *socket) until(idle time.Duration) time.Duration {
+	if s.welcome != nil {
+		return min(idle, welcomeEvery)
+	}
+	return idle
 }
 
 // leave closes what is open. The exchange ends with it.
@@ -263,11 +303,12 @@ func (s *socket) leave() {
 	s.cut()
 }
 
-// check cuts a socket in which nothing has moved for too long.
+// check cuts a socket in which nothing has moved for too long, or whose key has been removed or
+// has expired.
 func (s *socket) check() {
 	quiet := time.Duration(time.Now().UnixNano() - s.moved.Load())
-	if left := time.Duration(s.limit.Load()) - quiet; left > 0 {
-		s.timer.Reset(left)
+	if left := time.Duration(s.limit.Load()) - quiet; left > 0 && (s.welcome == nil || s.welcome()) {
+		s.timer.Reset(s.until(left))
 		return
 	}
 	s.cut()

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -12,7 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/proxy/backend"
+	"kvca/proxy/tenant"
 	"kvca/router"
 )
 
@@ -78,7 +81,9 @@ func socketEngine(talk func(accepted)) http.HandlerFunc {
 func echo(a accepted) { io.Copy(a, a.in) }
 
 func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
-	g := newRig(t, 2, func(c *Config, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"voice": "m"} })
+	g := newRig(t, 2, func(c *Config, _ *router.Config, _ *poolConfig) {
+		c.Aliases, c.AllowedOrigins = map[string]string{"voice": "m"}, []string{"https://app.example"}
+	})
 	var seen atomic.Pointer[http.Request]
 	for _, e := range g.engines {
 		e.answer(socketEngine(func(a accepted) { seen.Store(a.request); echo(a) }))
@@ -90,7 +95,7 @@ func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
 	}
 	g.await("the engine has told", func() bool { return seen.Load() != nil }) // it answers first
 	got := seen.Load()
-	if got.RequestURI != "/v1/realtime?a=%2F&model=m&b=" || got.Header.Get("Origin") != "https://app.example" || !strings.Contains(got.Header.Get("Sec-WebSocket-Protocol"), "openai-insecure-api-key.k") {
+	if got.RequestURI != "/v1/realtime?a=%2F&model=m&b=" || got.Header["Cdn-Loop"] == nil || got.Header["Origin"] != nil || !strings.Contains(got.Header.Get("Sec-WebSocket-Protocol"), "openai-insecure-api-key.k") {
 		t.Errorf("the engine was asked for %s with %v", got.RequestURI, got.Header)
 	}
 	io.WriteString(conn, frame("hello"))
@@ -186,9 +191,9 @@ func TestAClientThatLeavesBeforeItsWebSocketIsOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	fmt.Fprintf(conn, "GET /v1/realtime HTTP/1.1\r\nHost: x\r\n%s\r\n", handshake)
-	<-reached
+	await.Receive(t, reached)
 	conn.Close()
-	<-told
+	await.Receive(t, told)
 }
 
 // A backend that takes the handshake and never answers holds no place for ever, and
@@ -203,7 +208,7 @@ func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
 	if _, _, resp := g.dial("/v1/realtime", "", ""); resp.StatusCode != 504 {
 		t.Errorf("%d, want 504", resp.StatusCode)
 	}
-	<-told
+	await.Receive(t, told)
 	g.await("the place is back", func() bool { return g.places() == 0 })
 
 	g.engines[0].answer(socketEngine(echo))
@@ -300,7 +305,7 @@ func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 	close(accept)
 	got := make(map[int]int)
 	for range clients {
-		resp := <-answers
+		resp := await.Receive(t, answers)
 		if resp == nil {
 			t.FailNow()
 		}
@@ -361,7 +366,7 @@ func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
 		})
 	}
 	conn := g.knock("/v1/realtime", "", "")
-	<-reached
+	await.Receive(t, reached)
 	if n := g.places(); n != 1 {
 		t.Errorf("%d places are taken while one is opened", n)
 	}
@@ -484,5 +489,91 @@ func TestAKeyAmongSubprotocolsIsLifted(t *testing.T) {
 	h = http.Header{"Sec-Websocket-Protocol": {"realtime"}}
 	if liftKey(h); len(h) != 1 || h.Get("Sec-Websocket-Protocol") != "realtime" {
 		t.Errorf("%v", h)
+	}
+}
+
+// withdrawn are tenants of which one may lose its key.
+type withdrawn struct {
+	people
+	gone atomic.Bool
+}
+
+func (w *withdrawn) FindAgain(h http.Header) (*tenant.Tenant, error) {
+	if t, err := w.Find(h); err != nil || t.Name != "thief" || !w.gone.Load() {
+		return t, err
+	}
+	return nil, errors.New("the key is not known")
+}
+
+func TestAWebSocketEndsWithItsKey(t *testing.T) {
+	tenants := &withdrawn{people: people{"stolen": {Name: "thief"}, "good": {Name: "acme"}}}
+	g := newRig(t, 1, with(func(c *Config) { c.Tenants = tenants }))
+	g.engines[0].answer(socketEngine(echo))
+	stolen, fromStolen, _ := g.dial("/v1/realtime?model=m", "Authorization: Bearer stolen\r\n", "")
+	good, fromGood, _ := g.dial("/v1/realtime?model=m", "Authorization: Bearer good\r\n", "")
+	say := func(to net.Conn, from *bufio.Reader) error {
+		fmt.Fprint(to, "hello\n")
+		_, err := from.ReadString('\n')
+		return err
+	}
+	if err := errors.Join(say(stolen, fromStolen), say(good, fromGood)); err != nil {
+		t.Fatal(err)
+	}
+	tenants.gone.Store(true)
+	for say(stolen, fromStolen) == nil { // however much is said in it; the connection has a deadline
+		time.Sleep(10 * time.Millisecond)
+	}
+	if err := say(good, fromGood); err != nil {
+		t.Errorf("the other tenant's ended too: %v", err)
+	}
+	g.await("its place is free", func() bool { return g.places() == 1 })
+}
+
+// Browsers close a WebSocket whose engine chose none of the subprotocols that they offered.
+func TestASubprotocolIsChosenWhereTheEngineChoseNone(t *testing.T) {
+	for _, c := range []struct{ offered, chosen, want string }{
+		{"", "", ""},
+		{"realtime, openai-insecure-api-key.k", "", "realtime"},
+		{"openai-insecure-api-key.k, a, realtime", "", "realtime"},
+		{"openai-insecure-api-key.k, a, b", "", "a"},
+		{"openai-insecure-api-key.k", "", "openai-insecure-api-key.k"},
+		{"realtime, b, openai-insecure-api-key.k", "b", "b"},
+	} {
+		for name, tenants := range map[string]Tenants{"with keys": people{"k": {Name: "t"}}, "without": nil} {
+			g := newRig(t, 1, with(func(c *Config) { c.Tenants = tenants }))
+			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+				conn, _, _ := w.(http.Hijacker).Hijack()
+				defer conn.Close()
+				choice := ""
+				if c.chosen != "" {
+					choice = "Sec-WebSocket-Protocol: " + c.chosen + "\r\n"
+				}
+				io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+choice+"\r\n")
+			})
+			header := "Authorization: Bearer k\r\n"
+			if c.offered != "" {
+				header = "Sec-WebSocket-Protocol: " + c.offered + "\r\n"
+			}
+			_, _, resp := g.dial("/v1/realtime", header, "")
+			if got := strings.Join(resp.Header["Sec-Websocket-Protocol"], ","); resp.StatusCode != 101 || got != c.want {
+				t.Errorf("%s, offered %q, chosen %q: %d %q, want %q", name, c.offered, c.chosen, resp.StatusCode, got, c.want)
+			}
+		}
+	}
+}
+
+// HTTP/2 has no Upgrade header: clients take an answer with one for broken.
+func TestWhatIsNoWebSocketIsToldSoByHTTP2(t *testing.T) {
+	g := newRig(t, 1)
+	protocols := new(http.Protocols)
+	protocols.SetUnencryptedHTTP2(true)
+	transport := &http.Transport{Protocols: protocols}
+	defer transport.CloseIdleConnections()
+	resp, err := (&http.Client{Transport: transport}).Get(g.client.URL + "/v1/realtime?model=m")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if code := codeOf(t, read(t, resp)); resp.StatusCode != 426 || code != "upgrade_required" || resp.Header["Upgrade"] != nil || resp.Header["Connection"] != nil {
+		t.Errorf("%d %s %v", resp.StatusCode, code, resp.Header)
 	}
 }

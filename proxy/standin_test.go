@@ -132,6 +132,8 @@ func TestFaultsOfFallbacksAndOriginsAreNamed(t *testing.T) {
 // keyed is tenants of which there is one, with the key "k".
 type keyed struct{ tenant.Tenant }
 
+func (k *keyed) FindAgain(h http.Header) (*tenant.Tenant, error) { return k.Find(h) }
+
 func (k *keyed) Find(h http.Header) (*tenant.Tenant, error) {
 	if h.Get("Authorization") != "Bearer k" {
 		return nil, errors.New("the key is not known")

@@ -87,6 +87,7 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 	counters := a.Ledger.Counters()
 	if len(cluster.Members) > 0 {
 		cluster.Members[0].Ready = ready // a node that drains is not, whatever the cluster holds
+		cluster.Members[0].Version = cfg.Version
 	}
 	if cluster.Divergence == nil {
 		cluster.Divergence = map[string]int64{}

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"errors"
 	"net/http"
 
 	"kvca/proxy/steer"
@@ -26,12 +25,9 @@ func (x *exchange) steer() error {
 		return nil // what a form holds is no JSON to anyone
 	}
 	body, refused, err := rules.Apply(x.body)
-	var fault *steer.Error
 	switch {
-	case errors.As(err, &fault):
-		return badRequest(fault.Code, sentence(fault), "")
 	case err != nil:
-		return err
+		return unclearBody(err)
 	case refused != "":
 		return &apiError{
 			status: http.StatusForbidden, code: "field_not_allowed", param: refused,
@@ -49,19 +45,22 @@ func (x *exchange) steering() *steer.Rules {
 	if !x.trusted {
 		r.Strip, r.Refuse = x.cfg.Steering.Strip, x.cfg.Steering.Refuse
 	}
-	if x.tenant != nil && x.endpoint.salted() {
-		r.Salt = x.tenant.CacheSalt
+	if x.tenant != nil && x.tenant.CacheSalt != "" && x.endpoint.salted() {
+		r.Set = append(r.Set, steer.Member{Name: "cache_salt", Value: x.tenant.CacheSalt})
 	}
-	if len(r.Strip) == 0 && len(r.Refuse) == 0 && r.Salt == "" {
+	if x.tenant != nil && x.endpoint.cbr == cbr.Responses {
+		r.Set = append(r.Set, steer.Member{Name: "request_id", Value: x.newResponseID()})
+	}
+	if len(r.Strip) == 0 && len(r.Refuse) == 0 && len(r.Set) == 0 {
 		return nil
 	}
 	return &r
 }
 
-// salted is whether engines take a cache_salt there. Others refuse what they don't
-// know, or leave it without effect.
+// salted is whether engines take a cache_salt there, today's vLLM and SGLang all four of
+// these. Others refuse what they don't know, or leave it without effect.
 func (e *endpoint) salted() bool {
-	return e.cbr == cbr.Chat || e.cbr == cbr.Completions || e.cbr == cbr.Responses
+	return e.cbr == cbr.Chat || e.cbr == cbr.Completions || e.cbr == cbr.Responses || e.cbr == cbr.Messages
 }
 
 // replaceBody puts b in the place of the body that was read, and gives that back.

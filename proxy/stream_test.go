@@ -3,6 +3,7 @@ package proxy
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/router"
 )
 
@@ -48,7 +50,7 @@ func TestEachChunkIsFlushedAtOnce(t *testing.T) {
 		for range 5 {
 			io.WriteString(w, chunk)
 			http.NewResponseController(w).Flush()
-			<-step // goes on only when the client has it
+			await.Receive(t, step) // goes on only when the client has it
 		}
 		io.WriteString(w, lastOnes)
 	})
@@ -87,18 +89,18 @@ func TestAStreamBeginsWithItsFirstByte(t *testing.T) {
 	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).Flush()
 		close(headersOut)
-		<-goOn
+		await.Receive(t, goOn)
 		io.WriteString(w, chunk+lastOnes)
 	}))
 	done := make(chan string)
 	go func() { done <- read(t, g.post("/v1/chat/completions", streamed(chat(long(1, 1500))))) }()
-	<-headersOut
+	await.Receive(t, headersOut)
 	slot := g.facts("e0").Slot
 	if load, n := g.ledger.Load(slot), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
 		t.Errorf("after the headers: load %+v, %d locations; neither given back nor learned was right", load, n)
 	}
 	close(goOn)
-	<-done
+	await.Receive(t, done)
 	if n := g.blocks.Stats().Locations; n == 0 {
 		t.Error("nothing was learned from the stream")
 	}
@@ -110,7 +112,7 @@ func TestABrokenStreamEndsInItsAPIsWay(t *testing.T) {
 		{"/v1/chat/completions", streamed(chat("hi")), chunk, `data: {"error":{`, "[DONE]"},
 		{"/v1/completions", `{"model":"m","prompt":"hi","stream":true}`, chunk, `data: {"error":{`, "[DONE]"},
 		{"/v1/messages", `{"model":"m","max_tokens":9,"stream":true,"messages":[{"role":"user","content":"hi"}]}`, "event: message_start\ndata: {\"type\":\"message_start\",\"message\":{\"usage\":{\"input_tokens\":3}}}\n\n", "event: error\ndata: {\"type\":\"error\",\"error\":{\"type\":\"api_error\"", "message_stop"},
-		{"/v1/responses", `{"model":"m","input":"hi","stream":true}`, "event: response.created\ndata: {\"type\":\"response.created\"}\n\n", "event: response.failed\ndata: {", "response.completed"},
+		{"/v1/responses", `{"model":"m","input":"hi","stream":true}`, "event: response.output_text.delta\ndata: {\"type\":\"response.output_text.delta\"}\n\n", "event: response.failed\ndata: {", "response.completed"},
 	} {
 		t.Run(c.path, func(t *testing.T) {
 			g := newRig(t, 1)
@@ -126,6 +128,63 @@ func TestABrokenStreamEndsInItsAPIsWay(t *testing.T) {
 				t.Errorf("the stream ended with %q", rest)
 			}
 		})
+	}
+}
+
+// A client has to be able to read the error, whatever was half sent before it.
+func TestAStreamThatBreaksInAnEventEndsOnLinesOfItsOwn(t *testing.T) {
+	const line = `{"message":{"content":"a word"},"done":false}` + "\n"
+	for name, c := range map[string]struct{ path, body, kind, event, between string }{
+		"chat":      {"/v1/chat/completions", streamed(chat("hi")), "text/event-stream", chunk, "\n\n"},
+		"responses": {"/v1/responses", respond, "text/event-stream", delta, "\n\n"},
+		"Ollama":    {"/api/chat", chat("hi"), "application/x-ndjson", line, "\n"},
+	} {
+		for cut := len(c.event) - 3; cut <= len(c.event); cut++ {
+			g := newRig(t, 1)
+			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+				io.Copy(io.Discard, r.Body)
+				w.Header().Set("Content-Type", c.kind)
+				io.WriteString(w, c.event+c.event[:cut])
+				http.NewResponseController(w).Flush()
+				panic(http.ErrAbortHandler)
+			})
+			resp := g.post(c.path, c.body)
+			text, _ := io.ReadAll(resp.Body) // it is cut
+			resp.Body.Close()
+			rest, ok := strings.CutPrefix(string(text), c.event+c.event[:cut])
+			if separated := strings.HasPrefix(rest, c.between) || cut == len(c.event); !ok || !separated || !strings.Contains(rest, "stream_broken") {
+				t.Errorf("%s: behind %q came %q", name, c.event[:cut], rest)
+			}
+		}
+	}
+}
+
+// Of other paths nobody knows how their streams end, and engines of HTTP/1.0 end them by
+// closing the connection.
+func TestStreamsOfUnknownPathsMayEndWithTheConnection(t *testing.T) {
+	g := newRig(t, 1, with(func(c *Config) { c.Paths = []string{"/run/events"} }))
+	const text = "data: {\"delta\":\"a\"}\n\ndata: {\"type\":\"done\"}\n\n"
+	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		breakOff(w, text, false)
+	})
+	for path, body := range map[string]string{"/run/events": `{"x":1}`, "/v1/audio/speech": `{"model":"m","input":"x"}`} {
+		if got := g.expect(200, path, body); got != text {
+			t.Errorf("%s: the stream was %q", path, got)
+		}
+	}
+	if !strings.Contains(g.metrics(), "kvca_broken_responses_total 0") {
+		t.Error("a stream counts as broken")
+	}
+}
+
+// nginx, as it is installed, keeps a stream back until it is over, unless it is told not to.
+func TestStreamsTellNginxNotToBufferThem(t *testing.T) {
+	g := newRig(t, 1)
+	g.engines[0].answer(sse([]string{chunk, lastOnes}, nil))
+	resp := g.post("/v1/chat/completions", streamed(chat("hi")))
+	if read(t, resp); resp.Header.Get("X-Accel-Buffering") != "no" {
+		t.Errorf("the header is %v", resp.Header)
 	}
 }
 
@@ -191,12 +250,12 @@ func TestAClientThatLeavesCancelsTheBackend(t *testing.T) {
 				}
 				left <- err
 			}()
-			<-reached
+			await.Receive(t, reached)
 			if phase == "stream" {
 				g.await("the stream has begun", func() bool { return g.blocks.Stats().Locations > 0 })
 			}
 			leave()
-			if err := <-left; !errors.Is(err, context.Canceled) {
+			if err := await.Receive(t, left); !errors.Is(err, context.Canceled) {
 				t.Errorf("the client saw %v", err)
 			}
 			select {
@@ -236,7 +295,7 @@ func TestManyClientsThatLeaveLeakNothing(t *testing.T) {
 	for i := range 500 {
 		limit <- struct{}{}
 		clients.Go(func() {
-			defer func() { <-limit }()
+			defer func() { await.Receive(t, limit) }()
 			ctx, cancel := context.WithTimeout(context.Background(), time.Duration(rand.IntN(40_000))*time.Microsecond)
 			defer cancel()
 			req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+"/v1/chat/completions", strings.NewReader(streamed(chat(long(i, 3000)))))
@@ -320,5 +379,36 @@ func TestHTTP2WithoutTLS(t *testing.T) {
 	}
 	if text := read(t, resp); resp.ProtoMajor != 2 || text != chunk+lastOnes {
 		t.Errorf("HTTP/%d: %q", resp.ProtoMajor, text)
+	}
+}
+
+// OpenAI's client takes a last event only with the id of the first, and other clients sort
+// events by their numbers.
+func TestABrokenResponseEndsUnderItsOwnID(t *testing.T) {
+	const created = `data: {"type":"response.created","sequence_number":0,"response":{"id":"resp_7"}}` + "\n\n"
+	for name, c := range map[string]struct {
+		events string
+		next   float64
+		id     any
+	}{
+		"numbers":    {created + `data: {"type":"response.output_text.delta","delta":"a","sequence_number": 41}` + "\n\n", 42, "resp_7"},
+		"no numbers": {strings.Replace(created, `"sequence_number":0,`, "", 1) + `data: {"type":"response.output_text.delta","delta":"a"}` + "\n\n", 2, "resp_7"},
+		"no id":      {`data: {"type":"response.output_text.delta","delta":"a","sequence_number":3}` + "\n\n", 4, nil},
+	} {
+		g := newRig(t, 1)
+		g.engines[0].answer(sse([]string{c.events}, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+		resp := g.post("/v1/responses", respond)
+		text, _ := io.ReadAll(resp.Body) // it is cut
+		resp.Body.Close()
+		_, last, _ := strings.Cut(string(text), "event: response.failed\ndata: ")
+		var event struct {
+			Type     string
+			Number   any `json:"sequence_number"`
+			Response struct{ ID any }
+			Error    any
+		}
+		if err := json.Unmarshal([]byte(last), &event); err != nil || event.Type != "response.failed" || event.Number != c.next || event.Response.ID != c.id || (event.Error == nil) != (c.id != nil) {
+			t.Errorf("%s: the stream ended with %q, %v", name, last, err)
+		}
 	}
 }

@@ -1,9 +1,14 @@
 package proxy
 
-import "bytes"
+import (
+	"bytes"
+	"math"
+	"slices"
+)
 
-// Bounds on what is kept of an answer while it passes: a line of a stream that is
-// longer goes by unread, of an unstreamed answer only the end is kept.
+// Bounds on what is kept of an answer while it passes, in bytes: of a line of a stream that
+// is longer only the usage is read, of an unstreamed answer of an engine's own API only the
+// end.
 const (
 	maxLine = 256 << 10
 	maxTail = 16 << 10
@@ -18,16 +23,23 @@ type watch struct {
 	lines  bool // each line is an event, a JSON value
 	native bool // usage stands under an engine's own names
 	blind  bool // encoded: can't be read
+	known  bool // which events carry output, and which one is the last
 	// keeps is told under which id the engine keeps the answer; nil for nobody.
 	keeps func(id string)
 
+	output     bool   // the first output of a stream went by
 	failed     bool   // an error event went by
-	complete   bool   // the event that ends streams of this API went by
+	last       bool   // the last event of a stream went by
+	complete   bool   // as far as is known, the stream may end here
 	responseID string // of the Responses API
+	next       int64  // the sequence number of its next event
 	chunks     int64  // pieces of a stream so far, of about a token each
 
 	carry    []byte // an event line whose end has not come yet
-	overlong bool   // the line exceeds maxLine: skip to its end
+	overlong bool   // the line exceeds maxLine: scan it to its end
+	prelude  bool   // the event that is being read carries no output
+	ending   bool   // the event that is being read is the last one
+	scan     usageScanner
 	kept     []byte // what usage is read from
 	seen     usage  // what was read already
 	fed      bool
@@ -37,6 +49,9 @@ func newWatch(s style, events bool) *watch { return &watch{style: s, events: eve
 
 // feed takes the next bytes of the answer. They are not kept.
 func (w *watch) feed(b []byte) {
+	if w.blind || !w.known {
+		w.output = true
+	}
 	if w.blind {
 		return
 	}
@@ -65,12 +80,17 @@ func (w *watch) end() {
 	if len(w.carry) > 0 && !w.overlong {
 		w.line(w.carry)
 	}
+	if u := w.scan.end(); u.prompt > 0 {
+		w.see(u)
+	}
 	w.carry = nil
 }
 
 func (w *watch) hold(b []byte) {
 	if w.overlong = w.overlong || len(w.carry)+len(b) > maxLine; w.overlong {
-		w.carry = nil
+		w.scan.feed(w.carry)
+		w.scan.feed(b)
+		w.carry, w.output = nil, w.output || !w.prelude
 		return
 	}
 	w.carry = append(w.carry, b...)
@@ -79,6 +99,7 @@ func (w *watch) hold(b []byte) {
 func (w *watch) endLine(b []byte) {
 	switch {
 	case w.overlong:
+		w.hold(b)
 		w.overlong = false
 	case len(w.carry) > 0:
 		if w.hold(b); !w.overlong {
@@ -99,19 +120,43 @@ func (w *watch) line(b []byte) {
 		w.data(bytes.TrimSpace(data))
 	} else if name, ok := bytes.CutPrefix(b, []byte("event:")); ok {
 		w.event(string(bytes.TrimSpace(name)))
+	} else if len(b) < 2 { // the empty line behind an event
+		w.prelude, w.last = false, w.last || w.ending
 	}
 }
 
 func (w *watch) event(name string) {
 	switch name {
-	case "error":
-		w.failed, w.complete = true, true
-	case "response.failed":
-		w.failed, w.complete = true, true
+	case "error", "response.failed":
+		w.failed, w.complete, w.ending = true, true, true
 	case "message_stop", "response.completed", "response.incomplete":
-		w.complete = true
+		w.complete, w.ending = true, true
+	case "ping", "response.created", "response.in_progress", "response.queued":
+		w.prelude = true
+		return
 	}
+	w.output = true
 }
+
+// preludes are how events that carry no output name themselves in their data. Engines send
+// them before they have computed anything.
+var preludes = [][]byte{
+	[]byte(`"type":"response.created"`), []byte(`"type":"response.in_progress"`), []byte(`"type":"response.queued"`),
+	[]byte(`"type": "response.created"`), []byte(`"type": "response.in_progress"`), []byte(`"type": "response.queued"`),
+}
+
+// isPrelude is whether the data of an event is no output. Most engines name the event on a
+// line before.
+func (w *watch) isPrelude(b []byte) bool {
+	if w.prelude || w.style != responsesStyle {
+		return w.prelude
+	}
+	return slices.ContainsFunc(preludes, func(p []byte) bool { return bytes.Contains(b, p) })
+}
+
+// lastOwn are how the last event of engines' own streams can be told: Ollama's, llama.cpp's,
+// TGI's.
+var lastOwn = [][]byte{[]byte(`"done":true`), []byte(`"stop":true`), []byte(`"generated_text":"`)}
 
 // Engines begin an error event's data in one of these ways; the answer's own
 // chunks begin with their id, or with their type.
@@ -122,10 +167,14 @@ var errorPrefixes = [][]byte{
 
 func (w *watch) data(b []byte) {
 	if string(b) == "[DONE]" {
-		w.complete = true
+		w.complete, w.last, w.output = true, true, true
 		return
 	}
+	w.output = w.output || !w.isPrelude(b)
 	w.chunks++
+	if w.style == responsesStyle {
+		w.next = max(w.next, sequenceNumber(b)) + 1
+	}
 	for _, prefix := range errorPrefixes {
 		if bytes.HasPrefix(b, prefix) {
 			w.failed = true
@@ -134,6 +183,7 @@ func (w *watch) data(b []byte) {
 	}
 	if w.native {
 		w.complete = true // how their streams end differs, so that only an error tells
+		w.last = slices.ContainsFunc(lastOwn, func(p []byte) bool { return bytes.Contains(b, p) })
 		if mentionsOwn(b) {
 			w.kept = append(w.kept[:0], b...)
 		}
@@ -146,11 +196,25 @@ func (w *watch) data(b []byte) {
 		w.kept = append(w.kept[:0], b...) // the last one says most
 		return
 	}
-	w.seen.merge(parseUsage(b))
+	w.see(parseUsage(b))
 }
 
-// feedTail keeps the end of an unstreamed answer, where its usage stands.
+// see takes what one of several reports says.
+func (w *watch) see(u usage) {
+	if w.seen == (usage{}) {
+		w.seen = u
+		return
+	}
+	w.seen.merge(u)
+}
+
+// feedTail keeps the end of an unstreamed answer, where the usage stands in engines' own
+// APIs. In the others it has a name, by which it is found wherever it stands.
 func (w *watch) feedTail(b []byte) {
+	if !w.native {
+		w.scan.feed(b)
+		return
+	}
 	if !w.fed {
 		w.fed = true
 		w.kept = make([]byte, 0, min(max(len(b), 512), maxTail))
@@ -163,6 +227,22 @@ func (w *watch) feedTail(b []byte) {
 		w.kept = append(w.kept[:0], w.kept[over:]...)
 	}
 	w.kept = append(w.kept, b...)
+}
+
+// sequenceNumber is the number that an event of the Responses API has, 0 for none.
+func sequenceNumber(event []byte) (n int64) {
+	const name = `"sequence_number":`
+	at := bytes.Index(event, []byte(name))
+	if at < 0 {
+		return 0
+	}
+	for _, c := range bytes.TrimLeft(event[at+len(name):], " ") {
+		if c < '0' || c > '9' || n > math.MaxInt64/100 {
+			break
+		}
+		n = 10*n + int64(c-'0')
+	}
+	return n
 }
 
 // findResponseID finds the id of a stored response in the beginning of an answer.

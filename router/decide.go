@@ -30,7 +30,7 @@ func (q *question) ticket(m *model, g ledger.Grant) *Ticket {
 	b := q.eligible[chosen]
 	t := &Ticket{
 		Decision: q.decision(g, chosen), Backend: b,
-		router: r, model: m, chain: req.Chain, id: q.order.ID, bytes: req.Bytes,
+		router: r, model: m, chain: req.Chain, id: q.order.ID, bytes: req.Bytes, media: req.Media,
 		generation: r.locations.Generation(b.Slot),
 		teaches:    !req.SkipsCache && len(req.Chain)+len(req.Marks) > 0,
 	}

@@ -24,12 +24,15 @@ func (r *Router) resize(b *Backend, bytesPerToken float64) {
 	r.setMirror(b, was, blocks)
 }
 
-// observe learns the model's ratio and corrects the mirror of the backend.
+// observe learns the model's ratio and corrects the mirror of the backend. Prompts with
+// media teach neither.
 func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	if prompt <= 0 {
 		return
 	}
-	t.model.learnRatio(t.bytes, prompt)
+	if !t.media {
+		t.model.learnRatio(t.bytes, prompt)
+	}
 	r.resize(t.Backend, t.model.bytesPerToken())
 	// By the prompt's own ratio: texts differ more than models do.
 	believed := min(int64(float64(t.matched*r.cfg.BlockSize)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
@@ -38,7 +41,9 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	} else {
 		r.metrics.tokens(cached, believed)
 	}
-	r.learnMirror(t.Backend, believed, cached, int64(len(t.chain)))
+	if !t.media {
+		r.learnMirror(t.Backend, believed, cached, int64(len(t.chain)))
+	}
 }
 
 // How the size of a cache is learned that nobody tells: each prompt of which the

@@ -13,28 +13,30 @@ import (
 type registry struct {
 	mu    sync.Mutex
 	taken []bool
+	full  int // all slots below this one are taken
 }
 
 func (g *registry) take() (state.Slot, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for i, taken := range g.taken {
-		if !taken {
-			g.taken[i] = true
-			return state.Slot(i), nil
-		}
+	for g.full < len(g.taken) && g.taken[g.full] {
+		g.full++
 	}
-	if len(g.taken) >= state.MaxSlots {
+	if g.full >= state.MaxSlots {
 		return 0, fmt.Errorf("all %d slots for backends are taken: remove some", state.MaxSlots)
 	}
-	g.taken = append(g.taken, true)
-	return state.Slot(len(g.taken) - 1), nil
+	if g.full == len(g.taken) {
+		g.taken = append(g.taken, false)
+	}
+	g.taken[g.full] = true
+	return state.Slot(g.full), nil
 }
 
 func (g *registry) giveBack(s state.Slot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.taken[s] = false
+	g.full = min(g.full, int(s))
 }
 
 // Add makes a backend known. It starts without load or locations, with the

@@ -21,6 +21,9 @@ type Request struct {
 	Marks []chain.Mark
 	// Bytes is the length of the CBR, or of the body where there is none.
 	Bytes int64
+	// Media says that the prompt has media, whose tokens the CBR has at a fixed rate: what the
+	// engine counts then says nothing of how long the model's tokens are.
+	Media bool
 	// SkipsCache marks a request that computes its whole prompt whatever is
 	// cached (prompt logprobs): all of it is novel, and it teaches nothing.
 	SkipsCache bool

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
 )
@@ -295,6 +296,29 @@ func TestTheMirrorFollowsTheCacheAndTheRatio(t *testing.T) {
 	}
 }
 
+// An engine makes a few hundred to many thousand tokens of a picture, whatever the text.
+func TestPromptsWithMediaTeachNoRatio(t *testing.T) {
+	g := newRig(t, 1, nil)
+	b := g.members[0]
+	g.SetCache(b, 1280, 16)
+	held := func() int { return g.blocks.Held(b.Slot) }
+	for i := range 20 {
+		g.serve(request(cbr.Bootstrap, text(i, 2100)))
+	}
+	before := held()
+	for _, tokens := range []int64{100, 10_000} {
+		req := request(cbr.Bootstrap, text(99, 2100))
+		req.Media = true
+		ticket := g.route(req)
+		ticket.Begin()
+		ticket.Observe(tokens, 0)
+		ticket.Close()
+	}
+	if got := held(); got != before || before == 0 {
+		t.Errorf("%d locations after pictures, %d before", got, before)
+	}
+}
+
 func TestPoliciesPerModel(t *testing.T) {
 	g := newRig(t, 2, func(c *Config) { c.Policies = map[string]string{"m": "round-robin"} })
 	one, two := g.serve(request(cbr.Bootstrap, text(1, 600))), g.serve(request(cbr.Bootstrap, text(1, 600)))
@@ -379,7 +403,7 @@ func TestRunVacuumsUntilItsContextEnds(t *testing.T) {
 		}
 	}
 	cancel()
-	<-done
+	await.Receive(t, done)
 }
 
 func BenchmarkRoute(b *testing.B) {

@@ -23,6 +23,7 @@ type Ticket struct {
 	id         ledger.ID
 	generation uint64
 	bytes      int64
+	media      bool  // the bytes are in part a guess
 	matched    int   // blocks of the chain that it was believed to hold
 	predicted  int64 // tokens that the index said it holds, unpredicted without it
 	teaches    bool  // a success is worth learning

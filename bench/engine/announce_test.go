@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvca/bench/await"
 	"kvca/proxy/engine/kvevent"
 	"kvca/state/kvindex"
 	"kvca/state/virtualtime"
@@ -198,7 +199,7 @@ func TestACacheIsResetOnlyWhileIdle(t *testing.T) {
 		if reset() != false {
 			t.Error("a busy engine was reset")
 		}
-		<-busy
+		await.Receive(t, busy)
 		heard.expect(t, "a busy engine")
 
 		for range 2 {

@@ -70,12 +70,17 @@ func (q *chatRequest) conversation() (conversation, error) {
 	return conv, nil
 }
 
-// demanded is the tool that must be called, if one must: any will do, or the one of that name.
-func (q *chatRequest) demanded() (*tool, error) {
+func (q *chatRequest) offered() []tool {
 	list := make([]tool, len(q.Tools))
 	for i, t := range q.Tools {
 		list[i] = tool{t.Function.Name, t.Function.Parameters}
 	}
+	return list
+}
+
+// demanded is the tool that must be called, if one must: any will do, or the one of that name.
+func (q *chatRequest) demanded() (*tool, error) {
+	list := q.offered()
 	var named struct {
 		Function struct {
 			Name string `json:"name"`
@@ -139,6 +144,7 @@ func (c *call) chatWish(q *chatRequest) (wish, error) {
 	if w.tool, err = q.demanded(); err != nil {
 		return w, err
 	}
+	c.follow(&w, conv.messages, q.offered())
 	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/state/virtualtime"
 )
 
@@ -210,7 +211,7 @@ func TestAClientThatLeavesIsCancelledAtOnce(t *testing.T) {
 					t.Fatalf("%d requests live, want 1", s.Live())
 				}
 				leave()
-				<-gone
+				await.Receive(t, gone)
 				if s.Live() != 0 || s.Cancelled() != 1 {
 					t.Errorf("%d live, %d cancelled, want 0 and 1", s.Live(), s.Cancelled())
 				}

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"testing"
 
+	"kvca/bench/await"
 	"kvca/proxy/engine/kvevent"
 	"kvca/proxy/engine/zmtp"
 )
@@ -61,9 +62,9 @@ func TestARestartIsToldByNothingButNumbers(t *testing.T) {
 	for range 2 {
 		l.next(t)
 	}
-	<-l.connected
+	await.Receive(t, l.connected)
 	disturb(t, s, "restart")
-	<-l.connected
+	await.Receive(t, l.connected)
 	subscription(t, s)
 	ask(40, 1)
 	m := l.next(t)
@@ -109,7 +110,7 @@ func TestAnotherServerTakesThePlaceOfAKilledOne(t *testing.T) {
 			t.Errorf("life %d begins with batch %d", life, m.seq)
 		}
 		kill()
-		if err := <-ended; err != nil {
+		if err := await.Receive(t, ended); err != nil {
 			t.Fatal(err)
 		}
 		if ln, err = net.Listen("tcp", address); err != nil {

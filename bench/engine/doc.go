@@ -58,11 +58,13 @@
 // What a request's tokens are is answered by the render endpoints, /tokenize and return_token_ids, and what of them was cached by
 // the usage. ServerConfig.Lacks takes each away.
 //
+// With ServerConfig.Turns a user's text can order what the model does (script.go): so agents run through sessions of several turns.
+//
 // Paths under /sim/ are for tests: order failures (fail), disturb events or restart in place (events), make the health check fail
 // (health), drop the cache (clear), change the models (model), look inside (state).
 //
 // Each file is one concept. Of the engine: profile, pool (blocks), seq (a request), schedule (what goes into a step), run
 // (steps, accounting), event, change, engine. Of the server: driver (time), tokens, render, answer and job (text), call, stream
-// and errors (HTTP), a file or two per API, preview (prompts that are not run), announce and eventsocket (events), faults,
+// and errors (HTTP), a file or two per API, preview (prompts that are not run), script (orders in the text), announce and eventsocket (events), faults,
 // disturb, metrics.
 package engine

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/proxy/engine/kvevent"
 	"kvca/proxy/engine/zmtp"
 )
@@ -48,7 +49,7 @@ func listening(t *testing.T, c zmtp.Config) *listener {
 	go func() { ended <- zmtp.Subscribe(ctx, c, l) }()
 	t.Cleanup(func() {
 		cancel()
-		<-ended
+		await.Receive(t, ended)
 	})
 	return l
 }

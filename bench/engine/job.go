@@ -29,8 +29,9 @@ type wish struct {
 	prefix      string // for completions: the text whose last token the answer completes
 	maxTokens   int    // 0: the model decides
 	tool        *tool
-	nocache     bool // embeddings and the like neither hit nor fill the cache
-	anew        bool // what asks for the prompt's own probabilities only fills it
+	arguments   string // of its call, "" for invented ones
+	nocache     bool   // embeddings and the like neither hit nor fill the cache
+	anew        bool   // what asks for the prompt's own probabilities only fills it
 }
 
 // newJob decides the whole answer before the first step: it depends on the prompt only, and the cache must know which blocks it
@@ -50,7 +51,7 @@ func (s *Server) newJob(index int, w wish) *job {
 	if part := len(w.prefix) % tokenBytes; part > 0 {
 		j.lead = tokenBytes - part
 	}
-	j.compose(seed, w.tool)
+	j.compose(seed, w)
 	j.req = Request{PromptTokens: len(w.prompt), OutputTokens: j.length, Anew: w.anew}
 	if !w.nocache {
 		whole := continuation(j, w, unit)
@@ -61,14 +62,17 @@ func (s *Server) newJob(index int, w wish) *job {
 }
 
 // compose writes the answer: a call if a tool was demanded, text otherwise.
-func (j *job) compose(seed uint64, t *tool) {
+func (j *job) compose(seed uint64, w wish) {
 	j.answer.Role = "assistant"
-	if t == nil {
+	if w.tool == nil {
 		j.text = answerText(seed, j.length, j.lead)
 		j.answer.Content = j.text
 		return
 	}
-	j.answer.Calls = []toolCall{{ID: "call_" + strconv.FormatUint(seed, 16), Name: t.Name, Arguments: arguments(t.Schema, seed)}}
+	if w.arguments == "" {
+		w.arguments = arguments(w.tool.Schema, seed)
+	}
+	j.answer.Calls = []toolCall{{ID: "call_" + strconv.FormatUint(seed, 16), Name: w.tool.Name, Arguments: w.arguments}}
 	j.length, j.finish = len(j.answer.appendBody(nil)), "tool_calls"
 }
 

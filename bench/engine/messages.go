@@ -109,11 +109,16 @@ func (m anthropicMessage) turns() ([]message, error) {
 	return turns, nil
 }
 
-func (q *messagesRequest) demanded() (*tool, error) {
+func (q *messagesRequest) offered() []tool {
 	list := make([]tool, len(q.Tools))
 	for i, t := range q.Tools {
 		list[i] = tool{t.Name, t.Schema}
 	}
+	return list
+}
+
+func (q *messagesRequest) demanded() (*tool, error) {
+	list := q.offered()
 	switch {
 	case q.ToolChoice == nil:
 	case q.ToolChoice.Type == "any":
@@ -162,6 +167,7 @@ func (c *call) messagesJob(q *messagesRequest) (*job, string, error) {
 	if w.tool, err = q.demanded(); err != nil {
 		return nil, "", err
 	}
+	c.follow(&w, conv.messages, q.offered())
 	if err := c.checkLength(len(w.prompt), w.maxTokens); err != nil {
 		return nil, "", err
 	}

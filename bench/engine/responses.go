@@ -93,11 +93,16 @@ func (c *call) history(q *responsesRequest) ([]message, error) {
 	return append(before.turns[:len(before.turns):len(before.turns)], turns...), nil
 }
 
-func (q *responsesRequest) demanded() (*tool, error) {
+func (q *responsesRequest) offered() []tool {
 	list := make([]tool, len(q.Tools))
 	for i, t := range q.Tools {
 		list[i] = tool{t.Name, t.Schema}
 	}
+	return list
+}
+
+func (q *responsesRequest) demanded() (*tool, error) {
+	list := q.offered()
 	var named struct {
 		Name string `json:"name"`
 	}
@@ -153,6 +158,7 @@ func (c *call) responsesJob(q *responsesRequest, turns []message) (*job, string,
 	if w.tool, err = q.demanded(); err != nil {
 		return nil, "", err
 	}
+	c.follow(&w, conv.messages, q.offered())
 	if err := c.checkLength(len(w.prompt), w.maxTokens); err != nil {
 		return nil, "", err
 	}

@@ -33,6 +33,9 @@ type ServerConfig struct {
 	Seed uint64
 	// Lacks is what this server does not offer.
 	Lacks Lacks
+	// Turns has users' texts order what the model does, as script.go says, and is told of each such request, from any goroutine.
+	// nil: no text orders anything.
+	Turns func(Turn)
 	// Events announce what the cache holds. By default they do not.
 	Events Events
 }

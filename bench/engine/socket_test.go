@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/await"
 )
 
 // served runs a server on a socket until the test ends.
@@ -27,7 +29,7 @@ func served(t *testing.T, cfg ServerConfig) (*Server, string, *http.Client) {
 	t.Cleanup(func() {
 		client.CloseIdleConnections()
 		cancel()
-		if err := <-ended; err != nil {
+		if err := await.Receive(t, ended); err != nil {
 			t.Errorf("serve: %v", err)
 		}
 	})

@@ -21,6 +21,8 @@ type Running struct {
 	Name string
 	// Addr is where it serves clients, Admin where it serves what else it does.
 	Addr, Admin string
+	// Token is that of the admin API, "" for none.
+	Token string
 	// Started is how long it took until it had served a request.
 	Started time.Duration
 	*process.Child
@@ -102,6 +104,9 @@ func (r *Running) ask(ctx context.Context, method, path string, body io.Reader) 
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+r.Admin+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("ask %s for %s: %w", r.Name, path, err)
+	}
+	if r.Token != "" {
+		req.Header.Set("Authorization", "Bearer "+r.Token)
 	}
 	req.Close = true // a kept connection would count among kvca's goroutines
 	resp, err := http.DefaultClient.Do(req)

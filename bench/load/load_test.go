@@ -18,6 +18,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"kvca/bench/await"
 	"kvca/bench/fake"
 )
 
@@ -217,7 +218,7 @@ func TestBurstIsServedAtTheSameTime(t *testing.T) {
 	if res.OK != 12 || res.Failed != 0 {
 		t.Errorf("%d ok, %d failed (%v)", res.OK, res.Failed, res.Err)
 	}
-	if n := <-most; n != 12 {
+	if n := await.Receive(t, most); n != 12 {
 		t.Errorf("%d at the same time, want 12", n)
 	}
 }
@@ -313,12 +314,16 @@ func TestOnlyWhatHadNoAnswerIsSentAgain(t *testing.T) {
 }
 
 func TestSteadyTellsRefusalsFromFailures(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
 	asked := 0
 	var mu sync.Mutex
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
-		asked++
+		if asked++; asked == 100 { // of each kind there have been some
+			cancel()
+		}
 		switch {
 		case r.Header.Get("Authorization") != "Bearer k" || asked%10 == 0:
 			w.WriteHeader(http.StatusBadGateway)
@@ -329,8 +334,6 @@ func TestSteadyTellsRefusalsFromFailures(t *testing.T) {
 		}
 	}))
 	defer s.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
 	a := Steady{Addrs: []string{s.Listener.Addr().String()}, Key: "k", Model: "m", Bytes: 300, Connections: 2, Timeout: 5 * time.Second}.Run(ctx)
 	if a.OK == 0 || a.Refused == 0 || a.Failed == 0 || a.Tokens != 7*a.OK || a.Between(0, time.Hour) != a.OK || a.OK < a.Refused {
 		t.Errorf("%d ok, %d refused, %d failed, %d tokens, %d began", a.OK, a.Refused, a.Failed, a.Tokens, len(a.Began))

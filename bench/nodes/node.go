@@ -1,8 +1,11 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -27,7 +30,7 @@ type Node struct {
 // args is the command line of a node.
 func (n *Node) args() []string {
 	c := &n.cluster.Config
-	args := append(slices.Clone(n.Enter), c.Kvca, "serve", "--node-name", n.Place.Name, "--listen", n.Client, "--admin", n.Place.Admin,
+	args := append(slices.Clone(n.Enter), cmp.Or(n.Kvca, c.Kvca), "serve", "--node-name", n.Place.Name, "--listen", n.Client, "--admin", n.Place.Admin,
 		"--gossip", n.Gossip, "--link", n.Link, "--log-level", "warn")
 	joins := 0
 	for _, p := range c.Places {
@@ -39,8 +42,20 @@ func (n *Node) args() []string {
 	for i, b := range c.Backends {
 		args = append(args, "--backend", BackendID(i)+"="+b)
 	}
+	if n.isApart() {
+		args = append(args, "--admin-token-file", n.tokenFile())
+	}
 	return append(append(args, c.Flags...), n.Flags...)
 }
+
+// adminToken lets this program drain backends and take profiles of nodes that it reaches
+// over a network.
+const adminToken = "the admin token of a measured node"
+
+// isApart is whether the node runs in a namespace of its own, so as on another host.
+func (n *Node) isApart() bool { return len(n.Enter) > 0 }
+
+func (n *Node) tokenFile() string { return filepath.Join(n.cluster.Dir, "admin.token") }
 
 // BackendID is what a cluster's nodes call their i-th backend.
 func BackendID(i int) string { return fmt.Sprintf("fake-%d", i) }
@@ -48,13 +63,20 @@ func BackendID(i int) string { return fmt.Sprintf("fake-%d", i) }
 // start starts the process, and does not wait until it serves.
 func (n *Node) start(ctx context.Context) error {
 	n.starts++
+	token := ""
+	if n.isApart() {
+		token = adminToken
+		if err := os.WriteFile(n.tokenFile(), []byte(token), 0o600); err != nil {
+			return fmt.Errorf("write the admin token: %w", err)
+		}
+	}
 	child, err := process.Start(ctx, process.Spec{
 		Name: fmt.Sprintf("%s-%d", n.Place.Name, n.starts), Dir: n.cluster.Dir, Args: n.args(),
 	})
 	if err != nil {
 		return err
 	}
-	n.Running = &gateway.Running{Name: n.Place.Name, Addr: n.Client, Admin: n.Place.Admin, Child: child}
+	n.Running = &gateway.Running{Name: n.Place.Name, Addr: n.Client, Admin: n.Place.Admin, Token: token, Child: child}
 	n.down = false
 	return nil
 }

@@ -11,6 +11,8 @@ import (
 // Place is where a node runs and what it is called.
 type Place struct {
 	Name string
+	// Kvca is the path of the node's program. Default: that of the cluster.
+	Kvca string
 	// Enter is put in front of the node's command line.
 	Enter []string
 	// Client and Admin are where it serves clients and people, Gossip and Link

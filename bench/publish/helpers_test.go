@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"kvca/bench/await"
 	"kvca/cluster/simnet"
 	"kvca/proxy/engine/zmtp"
 	"kvca/state/virtualtime"
@@ -92,7 +93,7 @@ func (e *ear) Message(_ *zmtp.Conn, frames [][]byte) {
 		e.t.Errorf("batch %d is %q: want topic kv-events and payload %q", seq, frames, want)
 	}
 	if e.block != nil {
-		<-e.block
+		await.Receive(e.t, e.block)
 	}
 	e.heard <- seq
 }
@@ -132,7 +133,7 @@ func listen(t *testing.T, c zmtp.Config, e *ear) {
 	go func() { done <- zmtp.Subscribe(ctx, c, e) }()
 	t.Cleanup(func() {
 		cancel()
-		if err := <-done; !errors.Is(err, context.Canceled) {
+		if err := await.Receive(t, done); !errors.Is(err, context.Canceled) {
 			t.Errorf("Subscribe returned %v: want its context's error", err)
 		}
 	})

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/await"
 	"kvca/proxy/engine/zmtp"
 )
 
@@ -78,6 +79,6 @@ func BenchmarkBatch(b *testing.B) {
 	for range b.N {
 		p.Publish(batch)
 	}
-	<-l.reached
+	await.Receive(b, l.reached)
 	b.StopTimer()
 }

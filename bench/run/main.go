@@ -18,15 +18,17 @@
 //	go run ./bench/run drills         a node is killed, one is stopped, under load
 //	go run ./bench/run partition      a cluster in network namespaces is parted
 //	go run ./bench/run rolling        nodes and backends are restarted one by one under load
+//	go run ./bench/run mixed          nodes of an earlier version and of this one in one cluster
 //	go run ./bench/run endure         one thing after the other goes wrong around a busy cluster
 //	go run ./bench/run limits         tenants' limits over eight nodes, and fairness beside a flood
 //	go run ./bench/run saturate       what one node can take, and what it adds at half of that
 //	go run ./bench/run study          policies, traces, loads and nodes in virtual time
 //	go run ./bench/run world          the simulator and real processes with the same workload
 //	go run ./bench/run peers-install  installs the peers that are Python packages
+//	go run ./bench/run scripted       simulated engines that call agents' tools, as a process
 //	go run ./bench/run fake|plain|noise  the backends, the floor and a sender of garbage, as processes
 //
-// All but fake, plain, noise, routing and index need bin/kvca. Everything is on 127.0.0.1 and
+// All but scripted, fake, plain, noise, routing and index need bin/kvca. Everything is on 127.0.0.1 and
 // ends with the program. The exit status is 1 where a promise is broken.
 package main
 
@@ -65,8 +67,10 @@ var commands = map[string]func(ctx context.Context, args []string) error{
 	"drills":        runDrills,
 	"partition":     runPartition,
 	"rolling":       runRolling,
+	"mixed":         runMixed,
 	"endure":        runEndure,
 	"saturate":      runSaturate,
+	"scripted":      runScripted,
 	"limits":        runLimits,
 	"noise":         runNoise,
 	"study":         runStudy,

@@ -153,10 +153,15 @@ func (w *World) Rest(ctx context.Context) error {
 	return nil
 }
 
+// sameTime is how long all maps may take to be found the same. A node compares its own with one
+// peer's in ten seconds, whichever comes, and tells what it had to mend until the next time: so
+// within HealTime one pair in ten is not looked at again.
+const sameTime = 2 * time.Minute
+
 // Same waits until all maps are the same, which they can be only while no location
 // expires: a comparison leaves out what is about to.
 func (w *World) Same(ctx context.Context) error {
-	_, err := nodes.Await(ctx, HealTime, func(ctx context.Context) error { return nodes.SameMaps(ctx, w.Cluster.Nodes) })
+	_, err := nodes.Await(ctx, sameTime, func(ctx context.Context) error { return nodes.SameMaps(ctx, w.Cluster.Nodes) })
 	return err
 }
 

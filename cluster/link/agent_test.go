@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/await"
 )
 
 // agents lets the agent a0 in, by the token "right".
@@ -36,7 +38,7 @@ func (h *hub) call(t *testing.T, addr string, change func(*CallConfig)) (r *reco
 	}()
 	t.Cleanup(func() {
 		cancel()
-		<-done
+		await.Receive(t, done)
 	})
 	return r, ended
 }
@@ -85,7 +87,7 @@ func TestAgentsThatProveNothingAreRefused(t *testing.T) {
 				var fromAgents recorder
 				n := h.start(t, "n0", tc.node(&fromAgents))
 				r, ended := h.call(t, "n0", tc.call)
-				err := <-ended
+				err := await.Receive(t, ended)
 				if err == nil || !strings.Contains(err.Error(), tc.want) || !Refused(err) {
 					t.Errorf("ended with %v, want a refusal that says %q", err, tc.want)
 				}
@@ -118,7 +120,7 @@ func TestAgentStreamsToNoNodeThatDoesNotKnowTheToken(t *testing.T) {
 			t.Fatal(err)
 		}
 		fakeNode(t, c)
-		if err := <-ended; !errors.Is(err, errNoToken) {
+		if err := await.Receive(t, ended); !errors.Is(err, errNoToken) {
 			t.Errorf("ended with %v", err)
 		}
 		wantEvents(t, r, "")
@@ -173,8 +175,8 @@ func TestStoppingNodeEndsTheLinksOfAgents(t *testing.T) {
 		_, ended := h.call(t, "n0", nil)
 		settle(time.Second)
 		cancel()
-		<-stopped
-		if err := <-ended; err == nil || !strings.Contains(err.Error(), "n0 is stopping") {
+		await.Receive(t, stopped)
+		if err := await.Receive(t, ended); err == nil || !strings.Contains(err.Error(), "n0 is stopping") {
 			t.Errorf("the agent's link ended with %v", err)
 		}
 	})
@@ -210,7 +212,7 @@ func TestAgentProvesItselfUnderTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	cancel()
-	<-ended
+	await.Receive(t, ended)
 }
 
 // onUp is a receiver that says when the link is up.

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/bench/await"
 )
 
 // caller is what a handler does for calls: a request with a number, and whoever
@@ -82,7 +84,7 @@ func benchmarkCalls(b *testing.B, callers int, tlsOf func(string) TLS, waits boo
 	loopback(b, tlsOf, c, c)
 	var p *Peer
 	for range 2 {
-		q := <-c.ready
+		q := await.Receive(b, c.ready)
 		if q.Name() == "b" {
 			p = q
 		}

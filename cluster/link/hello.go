@@ -19,6 +19,9 @@ type Hello struct {
 	BlockSize                int
 	// KeyCheck is equal where both hash blocks with the same key.
 	KeyCheck uint64
+	// CBR is the version of the canonical bytes that blocks are made of: equal where both name
+	// prompts in the same way. 0 where the sender does not say, as the first released nodes.
+	CBR uint8
 	// Role is what the sender is.
 	Role Role
 	// nonce is set where an agent takes part: what its credential is proved over.
@@ -39,7 +42,9 @@ const (
 // boot (u64), key check (u64), block size (u32), cluster and node (u8 length and
 // bytes each). Integers are little endian. What follows is for later versions and
 // is skipped, so this layout never changes, whatever the protocol's version. An
-// agent's hello, and the answer to it, have a role (u8) and a nonce there.
+// agent's hello, and the answer to it, have a role (u8) and a nonce there; a node's has
+// the version of its CBR (u8), and may have more, of at most 32 bytes in all: the first
+// released nodes take longer ones for a role and a nonce.
 const (
 	helloMagic = "kvca"
 	helloFixed = len(helloMagic) + 2 + 8 + 8 + 4
@@ -77,6 +82,9 @@ func (h *Hello) append(b []byte) []byte {
 	b = append(b, uint8(len(h.Node)))
 	b = append(b, h.Node...)
 	if h.nonce == (nonce{}) {
+		if h.CBR != 0 {
+			b = append(b, h.CBR)
+		}
 		return b
 	}
 	b = append(b, uint8(h.Role))
@@ -102,9 +110,12 @@ func decodeHello(b []byte) (*Hello, error) {
 	if h.Node, b, ok = cutString(b); !ok {
 		return nil, errNotHello
 	}
-	if len(b) >= 1+len(h.nonce) {
+	switch {
+	case len(b) >= 1+len(h.nonce):
 		h.Role = Role(b[0])
 		copy(h.nonce[:], b[1:])
+	case len(b) > 0:
+		h.CBR = b[0]
 	}
 	if err := h.validate(); err != nil {
 		return nil, fmt.Errorf("hello: %w", err)

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 
+	"kvca/bench/await"
 	"kvca/state/virtualtime"
 )
 
@@ -206,7 +207,7 @@ func run(t testing.TB, l *Links) {
 	}()
 	t.Cleanup(func() {
 		cancel()
-		<-done
+		await.Receive(t, done)
 	})
 }
 

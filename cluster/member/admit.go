@@ -14,7 +14,7 @@ const (
 	otherBlockSize reason = "block_size" // another block size, and not both bear that
 	otherGossipKey reason = "gossip_key" // packets that no key of ours opens
 	noSense        reason = "malformed"  // metadata that can't be read
-	noRoom         reason = "full"       // more than maxMembers
+	noRoom         reason = "full"       // no place, or more than maxKnown
 )
 
 var reasons = []reason{otherCluster, otherProtocol, otherHashKey, otherBlockSize, otherGossipKey, noSense, noRoom}

@@ -46,6 +46,11 @@ type Config struct {
 	// Mixed bears nodes of another block size that bear this one's: for a rolling
 	// change of it. Off again, a wrong block size is noticed instead of costing hits.
 	Mixed bool
+	// MaxMembers is how many live nodes the cluster has a place for, this one included, 1 to
+	// 256. Those that started first have them; the others wait, each by itself. It
+	// must be the same on all nodes, or they disagree about who takes part. Default 256,
+	// which is also how many nodes gossip knows at all.
+	MaxMembers int
 	// Keys encrypt gossip; nil sends it in the clear, and then everyone who reaches
 	// the port and knows Cluster can pretend to be a node.
 	Keys KeySource
@@ -57,8 +62,8 @@ type Config struct {
 	Logger *slog.Logger
 	// Registerer gets kvca_cluster_*; nil registers nothing.
 	Registerer prometheus.Registerer
-	// OnChange gets the live members, this one included and suspects too, sorted by
-	// name, after they or their metadata changed; changes in quick succession come as
+	// OnChange gets the live members that have a place, this one included and suspects too,
+	// sorted by name, or this one alone while it has none, after they or their metadata changed; changes in quick succession come as
 	// one. First with this node alone. Called from Run's goroutine, like OnFact: neither
 	// may wait for the other side of a network.
 	OnChange func(live []Member)
@@ -71,6 +76,9 @@ const defaultPort = 7946
 func (c *Config) defaults() {
 	if c.Bind == "" {
 		c.Bind = fmt.Sprintf("127.0.0.1:%d", defaultPort)
+	}
+	if c.MaxMembers == 0 {
+		c.MaxMembers = maxKnown
 	}
 	if c.Resolver == nil {
 		c.Resolver = net.DefaultResolver
@@ -105,6 +113,9 @@ func (c *Config) check() (addresses, error) {
 		faults = append(faults, fmt.Errorf("own metadata: %w", err))
 	} else if _, err := c.Meta.encode(); err != nil {
 		faults = append(faults, err)
+	}
+	if c.MaxMembers < 0 || c.MaxMembers > maxKnown {
+		faults = append(faults, fmt.Errorf("the most members are %d: want 1 to %d", c.MaxMembers, maxKnown))
 	}
 	joins, err := c.joins()
 	faults = append(faults, err)

@@ -24,8 +24,8 @@ const (
 
 const (
 	crcHead   = 5
-	stateHead = 64              // more than a state's header has, less than one with a node
-	maxStates = 16 * maxMembers // nodes in a state; the dead are in it for a while
+	stateHead = 64            // more than a state's header has, less than one with a node
+	maxStates = 16 * maxKnown // nodes in a state; the dead are in it for a while
 )
 
 var errImmodest = errors.New("gossip stream claims more than a node of ours sends")

@@ -15,6 +15,10 @@
 // as label, which the gate checks before memberlist sees them and answers with both
 // names. A refusal is counted each time and logged once per peer and text.
 //
+// The cluster has a place for MaxMembers live nodes (places.go). Gossip knows more, up to 256:
+// those that started last wait, and each node computes the same ones from the roster. So
+// no message about places exists, and nodes that know none are members like others.
+//
 // # Joining
 //
 // A round resolves the configured names, adds the members lost in the last ten
@@ -39,7 +43,7 @@
 //
 // # Bounds
 //
-// 256 live members, 256 listed. 65,536 facts of 8 MiB of strings. 1,024 messages of 1,200 bytes
+// 256 live members, those that wait for a place included, 256 listed. 65,536 facts of 8 MiB of strings. 1,024 messages of 1,200 bytes
 // wait to be merged, 4,096 facts to be told; beyond, they are dropped and counted. 64
 // inbound streams of 4 MiB. Whoever knows the cluster's name and reaches the port can
 // claim anything, unless gossip keys are set.

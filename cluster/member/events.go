@@ -1,6 +1,7 @@
 package member
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -80,7 +81,7 @@ func (m *Members) judge(n *memberlist.Node) *refusal {
 	if r == nil {
 		m.mu.Lock()
 		if !m.roster.room(n.Name) {
-			r = &refusal{n.Name, noRoom, "the cluster has its most members"}
+			r = &refusal{n.Name, noRoom, fmt.Sprintf("%d nodes are known, the most, and only %d of them have a place in the cluster: run fewer nodes, or give some another --cluster-name", maxKnown, m.config.MaxMembers)}
 		}
 		m.mu.Unlock()
 	}

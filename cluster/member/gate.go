@@ -48,7 +48,7 @@ var _ memberlist.NodeAwareTransport = (*gate)(nil)
 
 const (
 	maxStreams     = 64              // open at a time from outside
-	maxStreamBytes = 4 << 20         // read from one: far above the state of maxMembers
+	maxStreamBytes = 4 << 20         // read from one: far above the state of maxKnown
 	labelPatience  = 2 * time.Second // for a stream's first bytes
 	maxAnswer      = 1024            // bytes of a refusal that are read
 )

@@ -33,7 +33,10 @@ type Members struct {
 	hurry  chan struct{} // the joiner has something to do soon
 	joined chan struct{} // closed after the first round
 
-	ends map[string]end // that are not logged yet; of deliver's goroutine
+	// What follows belongs to deliver's goroutine.
+	ends        map[string]end  // that are not logged yet
+	waiting     map[string]bool // members without a place, as OnChange was told
+	placesTaken int
 
 	leaving atomic.Bool
 	left    chan struct{} // closed when the farewell is out
@@ -67,6 +70,7 @@ func New(c Config) (*Members, error) {
 		joined: make(chan struct{}), left: make(chan struct{}),
 		learned: map[factKey]struct{}{}, ends: map[string]end{},
 	}
+	m.roster.places = c.MaxMembers
 	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitFactMult, NumNodes: m.liveCount}
 	if m.meta, err = c.Meta.encode(); err != nil {
 		return nil, err
@@ -192,7 +196,7 @@ func (m *Members) deliverNews() {
 	live := m.roster.list(alive)
 	m.mu.Unlock()
 	if changed {
-		m.config.OnChange(live)
+		m.config.OnChange(m.withPlaces(live))
 	}
 	for _, f := range m.takeLearned() {
 		m.deliverFact(f)
@@ -263,6 +267,13 @@ func (m *Members) liveCount() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.roster.live
+}
+
+// countWaiting is how many live members have no place.
+func (m *Members) countWaiting() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.roster.waiting())
 }
 
 func (m *Members) count(s State) int {

@@ -45,12 +45,16 @@ func newMetrics(reg prometheus.Registerer, m *Members) *metrics {
 	for i, r := range reasons {
 		why[i] = string(r)
 	}
-	for s, name := range states {
+	members := func(state string, count func() int) {
 		f.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "kvca_cluster_members", Help: "Members known, this node included, by state.",
-			ConstLabels: prometheus.Labels{"state": name},
-		}, func() float64 { return float64(m.count(State(s))) })
+			ConstLabels: prometheus.Labels{"state": state},
+		}, func() float64 { return float64(count()) })
 	}
+	for s, name := range states {
+		members(name, func() int { return m.count(State(s)) })
+	}
+	members(WaitingState, m.countWaiting)
 	return &metrics{
 		joins:     vec("joins_total", "Exchanges of membership that this node began, to join or to compare, by result.", "result", "ok", "failed"),
 		refused:   vec("refused_total", "Nodes, packets and streams kept out, by reason.", "reason", why...),

@@ -117,16 +117,16 @@ func TestMostMembersAreBounded(t *testing.T) {
 		meta := goodMeta()
 		meta.Cluster = n.config.Cluster
 		raw, _ := meta.encode()
-		for i := range 2 * maxMembers {
+		for i := range 2 * maxKnown {
 			stranger := &memberlist.Node{Name: fmt.Sprint("n", i), Addr: net.IP{10, 9, 9, 9}, Port: 1, Meta: raw}
 			if (hooks{n.Members}).NotifyAlive(stranger) == nil {
 				(hooks{n.Members}).NotifyJoin(stranger)
 			}
 		}
-		if got := len(n.Members.Members()); got != maxMembers {
-			t.Fatalf("%d members are listed, want %d", got, maxMembers)
+		if got := len(n.Members.Members()); got != maxKnown {
+			t.Fatalf("%d members are listed, want %d", got, maxKnown)
 		}
-		if got := n.counter("refused_total", "reason=full"); got != maxMembers+1 {
+		if got := n.counter("refused_total", "reason=full"); got != maxKnown+1 {
 			t.Fatalf("%v were refused for room", got)
 		}
 	})

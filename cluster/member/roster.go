@@ -31,10 +31,12 @@ type Member struct {
 	Meta    Meta
 	State   State
 	Since   time.Time // of State
+	// Waiting is whether a live member has no place in the cluster: see Config.MaxMembers.
+	Waiting bool
 }
 
 const (
-	maxMembers = 256
+	maxKnown   = 256              // live members, with a place or without, and listed ones
 	remembered = 10 * time.Minute // that a dead or left member is listed, and a dead one called
 )
 
@@ -42,13 +44,14 @@ const (
 type roster struct {
 	members map[string]*Member
 	live    int
+	places  int  // for live members
 	changed bool // since taken
 }
 
 // room tells whether name may become live.
 func (r *roster) room(name string) bool {
 	m := r.members[name]
-	return r.live < maxMembers || m != nil && m.State.Live()
+	return r.live < maxKnown || m != nil && m.State.Live()
 }
 
 // joined records a live member, new or returned or with other metadata.
@@ -105,9 +108,9 @@ func (r *roster) doubt(name string, suspect bool, now time.Time) {
 	}
 }
 
-// trim forgets the longest gone beyond maxMembers.
+// trim forgets the longest gone beyond maxKnown.
 func (r *roster) trim() {
-	for len(r.members) > maxMembers && len(r.members) > r.live {
+	for len(r.members) > maxKnown && len(r.members) > r.live {
 		var oldest *Member
 		for _, m := range r.members {
 			if !m.State.Live() && (oldest == nil || m.Since.Before(oldest.Since)) {
@@ -130,19 +133,23 @@ func (r *roster) expire(now time.Time) {
 // list gives those that keep wants, by name.
 func (r *roster) list(keep func(*Member) bool) []Member {
 	all := make([]Member, 0, len(r.members))
+	waiting := r.waiting()
 	for _, m := range r.members {
 		if keep(m) {
-			all = append(all, *m)
+			listed := *m
+			listed.Waiting = waiting[m.Name]
+			all = append(all, listed)
 		}
 	}
 	slices.SortFunc(all, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
 	return all
 }
 
-// count is how many are in a state.
+// count is how many are in a state, without those that wait for a place.
 func (r *roster) count(s State) (n int) {
+	waiting := r.waiting()
 	for _, m := range r.members {
-		if m.State == s {
+		if m.State == s && !waiting[m.Name] {
 			n++
 		}
 	}

@@ -1,9 +1,11 @@
 package secret
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -40,6 +42,11 @@ func Certificates(certFile, keyFile, caFile string, log *slog.Logger) (*Certs, e
 // Run looks at the files every two seconds until ctx ends.
 func (c *Certs) Run(ctx context.Context) {
 	c.watch.run(ctx, func(contents [][]byte) error {
+		for i, content := range contents {
+			if truncated(content) {
+				return fmt.Errorf("%s is not whole: a part of it begins and does not end, want complete PEM", c.watch.paths[i])
+			}
+		}
 		configs, err := newCertConfigs(contents)
 		if err != nil {
 			return err
@@ -113,4 +120,15 @@ func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, usage x509.Ext
 	}
 	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{usage}})
 	return err
+}
+
+// truncated is whether a part of a text in PEM can't be read, as in a file that is half
+// written. The library passes over such parts, so the certificates in them would be gone
+// without an error.
+func truncated(text []byte) bool {
+	parts := 0
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		parts++
+	}
+	return bytes.Count(text, []byte("-----BEGIN ")) > parts
 }

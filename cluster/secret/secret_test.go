@@ -22,6 +22,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"kvca/bench/await"
 	"kvca/state/virtualtime"
 )
 
@@ -91,7 +92,7 @@ func connect(t *testing.T, client, server configs) (atClient, atServer error) {
 	c := tls.Client(a, client.Client())
 	_, atClient = io.ReadFull(c, make([]byte, 1))
 	a.Close()
-	return atClient, <-done
+	return atClient, await.Receive(t, done)
 }
 
 func TestOnlyHoldersOfASecretConnect(t *testing.T) {
@@ -126,7 +127,7 @@ func TestPeerWithoutCertificateIsRefused(t *testing.T) {
 		b.Close()
 	}()
 	tls.Client(a, &tls.Config{InsecureSkipVerify: true}).Read(make([]byte, 1))
-	if err := <-done; err == nil {
+	if err := await.Receive(t, done); err == nil {
 		t.Error("a client without a certificate got in")
 	}
 }
@@ -261,10 +262,12 @@ func TestHalfWrittenFileIsNotTaken(t *testing.T) {
 func TestFileThatOthersCanReadIsWarnedOf(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "secret")
 	write(t, path, older)
-	os.Chmod(path, 0o644)
-	var log bytes.Buffer
-	if _, err := Open(path, slog.New(slog.NewTextHandler(&log, nil))); err != nil || !strings.Contains(log.String(), "WARN") {
-		t.Errorf("%v, log: %s", err, log.String())
+	for mode, warned := range map[os.FileMode]bool{0o640: false, 0o644: true} { // a service reads root's files by its group
+		os.Chmod(path, mode)
+		var log bytes.Buffer
+		if _, err := Open(path, slog.New(slog.NewTextHandler(&log, nil))); err != nil || strings.Contains(log.String(), "WARN") != warned {
+			t.Errorf("mode %v: %v, log: %s", mode, err, log.String())
+		}
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"os"
 	"sync/atomic"
+
+	"kvca/state"
 )
 
 // Source is the cluster secret, as its file says.
@@ -37,9 +39,8 @@ func Open(path string, log *slog.Logger) (*Source, error) {
 		return nil, fmt.Errorf("read cluster secret %s: %w", path, err)
 	}
 	s.keys.Store(k)
-	if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o077 != 0 {
-		s.log.Warn("cluster secret can be read by others than its owner",
-			slog.String("file", path), slog.String("mode", info.Mode().Perm().String()))
+	if state.OpenTo(os.Stat, path, 0o004) { // a group may be the service's own
+		s.log.Warn("cluster secret can be read by everyone on this host: chmod 600", slog.String("file", path))
 	}
 	s.log.Info("cluster secret", slog.Any("keys", k.ids))
 	return s, nil

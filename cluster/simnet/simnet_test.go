@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/goleak"
 
+	"kvca/bench/await"
 	"kvca/state/virtualtime"
 )
 
@@ -316,7 +317,7 @@ func TestSomePacketsAreOvertaken(t *testing.T) {
 		}
 		overtaken, last := 0, -1
 		for range received(b) {
-			if got := int((<-b.PacketCh()).Buf[0]); got < last {
+			if got := int(await.Receive(t, b.PacketCh()).Buf[0]); got < last {
 				overtaken++
 			} else {
 				last = got

@@ -5,13 +5,18 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
+
+	"kvca/proxy/document"
 )
 
 // Bounds on one call of the admin API.
@@ -22,7 +27,7 @@ const (
 
 func adminFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "admin", Value: "http://127.0.0.1:8081", Usage: "`URL` or HOST:PORT of a node's admin API", EnvVars: []string{"KVCA_ADMIN"}},
+		&cli.StringFlag{Name: "admin", Value: "http://127.0.0.1:8081", Usage: "`URL` or HOST[:PORT] of a node's admin API", EnvVars: []string{"KVCA_ADMIN"}},
 		&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the admin API's token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
 		&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the certificates that the node's must be signed by, in place of the system's", EnvVars: []string{"KVCA_CA_FILE"}},
 		&cli.BoolFlag{Name: "json", Usage: "print the answer as it came", DisableDefaultText: true},
@@ -52,6 +57,9 @@ func (a adminAPI) call(ctx context.Context, method, path string, body io.Reader)
 	}
 	answer, err := (&http.Client{Transport: transport}).Do(request)
 	if err != nil {
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			return nil, fmt.Errorf("ask the node: nothing answers at %s: is a node running there? --admin HOST:PORT names another one's admin API (%w)", request.URL.Host, errors.Unwrap(err))
+		}
 		return nil, fmt.Errorf("ask the node: %w", err)
 	}
 	defer answer.Body.Close()
@@ -60,24 +68,16 @@ func (a adminAPI) call(ctx context.Context, method, path string, body io.Reader)
 		return nil, fmt.Errorf("read the node's answer: %w", err)
 	}
 	if answer.StatusCode == http.StatusUnauthorized {
-		return nil, fmt.Errorf("the node answered %s: %s Want --token-file FILE, or KVCA_TOKEN_FILE", answer.Status, messageOf(text))
+		return nil, fmt.Errorf("the node answered %s: %s Want --token-file FILE, or KVCA_TOKEN_FILE", printable(answer.Status), messageOf(text))
 	}
-	if answer.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("the node answered %s: %s", answer.Status, messageOf(text))
+	if answer.StatusCode/100 != 2 {
+		return nil, fmt.Errorf("the node answered %s: %s", printable(answer.Status), messageOf(text))
 	}
 	return text, nil
 }
 
 func (a adminAPI) request(ctx context.Context, method, path string, body io.Reader) (*http.Request, error) {
-	base := a.base
-	if !strings.Contains(base, "://") {
-		scheme := "http://"
-		if a.caFile != "" {
-			scheme = "https://"
-		}
-		base = scheme + base
-	}
-	request, err := http.NewRequestWithContext(ctx, method, strings.TrimRight(base, "/")+path, body)
+	request, err := http.NewRequestWithContext(ctx, method, a.url()+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("--admin: %w", err)
 	}
@@ -85,13 +85,38 @@ func (a adminAPI) request(ctx context.Context, method, path string, body io.Read
 		request.Header.Set("Content-Type", "application/json")
 	}
 	if a.tokenFile != "" {
+		if err := checkSecretFile(a.tokenFile); err != nil {
+			return nil, fmt.Errorf("--token-file: %w", err)
+		}
 		token, err := readBounded(a.tokenFile, maxKeyBytes)
 		if err != nil {
 			return nil, fmt.Errorf("--token-file: %s %w", a.tokenFile, err)
 		}
-		request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
+		bearer, err := document.Secret(token)
+		if err != nil {
+			return nil, fmt.Errorf("--token-file: %s %w", a.tokenFile, err)
+		}
+		request.Header.Set("Authorization", "Bearer "+bearer)
 	}
 	return request, nil
+}
+
+// adminPort is where a node has its admin API unless --admin says otherwise.
+const adminPort = "8081"
+
+// url is where the admin API is. HOST alone has the usual port, a URL has its scheme's.
+func (a adminAPI) url() string {
+	base := strings.TrimRight(a.base, "/")
+	if strings.Contains(base, "://") {
+		return base
+	}
+	if _, _, err := net.SplitHostPort(base); err != nil {
+		base = net.JoinHostPort(strings.Trim(base, "[]"), adminPort)
+	}
+	if a.caFile != "" {
+		return "https://" + base
+	}
+	return "http://" + base
 }
 
 func (a adminAPI) tls() (*tls.Config, error) {
@@ -109,11 +134,11 @@ func (a adminAPI) tls() (*tls.Config, error) {
 	return &tls.Config{RootCAs: roots}, nil
 }
 
-// messageOf is the message of an error of the gateway, or the text as it came.
+// messageOf is the message of an error of the gateway, or the text that came, printable.
 func messageOf(text []byte) string {
 	var e struct{ Error struct{ Message string } }
 	if json.Unmarshal(text, &e) == nil && e.Error.Message != "" {
-		return e.Error.Message
+		return printable(e.Error.Message)
 	}
-	return strings.TrimSpace(string(text[:min(len(text), 500)]))
+	return printable(strings.TrimSpace(string(text[:min(len(text), 500)])))
 }

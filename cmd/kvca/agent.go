@@ -8,7 +8,9 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -19,8 +21,13 @@ import (
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
 	"kvca/cluster/secret"
+	"kvca/proxy/dns"
+	"kvca/proxy/document"
 	"kvca/proxy/engine/readers"
+	"kvca/proxy/engine/zmtp"
 	"kvca/state/kvindex"
+
+	"kvca/state"
 )
 
 // agentSettings are what `kvca agent` can be told.
@@ -49,8 +56,8 @@ func agentCommand() *cli.Command {
 		Description: "Reads the KV cache events of engines beside it and streams what they hold to one node of the gateway, the next one\n" +
 			"where that fails; nodes tell each other. For engines whose event sockets the nodes can't reach, or should not.\n\n" +
 			"After -- stands an engine to start and keep running, as vllm serve ...: the agent gives it free loopback ports for its\n" +
-			"events, adds --kv-events-config, and for vLLM also --enable-prefix-caching, --prefix-caching-hash-algo and PYTHONHASHSEED,\n" +
-			"where they are not given. --backend then is its id at the gateway. The engine ends with the agent, on Linux also where\n" +
+			"events, and adds --kv-events-config, and for vLLM also --enable-prefix-caching, where they are not given.\n" +
+			"--backend then is its id at the gateway. The engine ends with the agent, on Linux also where\n" +
 			"the agent is killed.\n\n" +
 			"The token is proved, never sent. The nodes have it in their --agents-file, with the backends that the agent may describe.",
 		Flags: []cli.Flag{
@@ -203,7 +210,9 @@ func runAgent(ctx context.Context, s *agentSettings, log *slog.Logger, out, errs
 		}
 		s.events.events[s.backend] = started.events
 	}
-	a, watch, err := s.open(log)
+	names := dns.New(dns.Config{Logger: log})
+	defer names.Close()
+	a, watch, err := s.open(names, log)
 	if err != nil {
 		return err
 	}
@@ -212,6 +221,7 @@ func runAgent(ctx context.Context, s *agentSettings, log *slog.Logger, out, errs
 	r := readers.New(readers.Config{
 		Fleet:  func() []readers.Backend { return s.fleet(client) },
 		Open:   func(backend string, rank int) (readers.Source, error) { return openMirror(a, backend, rank) },
+		Dial:   names.Dialer(zmtp.Connect),
 		Logger: log,
 	})
 	background, end := context.WithCancel(context.WithoutCancel(ctx))
@@ -234,13 +244,22 @@ func runAgent(ctx context.Context, s *agentSettings, log *slog.Logger, out, errs
 const askEngine = 5 * time.Second
 
 // open makes the agent, and what watches its files.
-func (s *agentSettings) open(log *slog.Logger) (*agent.Agent, func(context.Context), error) {
+func (s *agentSettings) open(names *dns.Resolver, log *slog.Logger) (*agent.Agent, func(context.Context), error) {
+	for flag, file := range map[string]string{"token-file": s.tokenFile, "cluster-secret-file": s.secretFile, "cluster-key": s.keyFile} {
+		if file != "" && state.MaybeSecret(os.Stat, file) {
+			return nil, nil, fmt.Errorf("--%s: %w", flag, state.ErrMaybeSecret)
+		}
+	}
 	text, err := readBounded(s.tokenFile, maxKeyBytes)
 	if err != nil {
 		return nil, nil, fmt.Errorf("--token-file: %q %w", s.tokenFile, err)
 	}
-	if othersRead(s.tokenFile) {
-		log.Warn("the token's file can be read by others than its owner: chmod 600 " + s.tokenFile)
+	token, err := document.Secret(text)
+	if err != nil {
+		return nil, nil, fmt.Errorf("--token-file: %q %w", s.tokenFile, err)
+	}
+	if state.OpenTo(os.Stat, s.tokenFile, 0o004) {
+		log.Warn("the token can be read by everyone on this host: chmod 600 " + s.tokenFile)
 	}
 	var tls link.TLS
 	watch := func(context.Context) {}
@@ -260,8 +279,10 @@ func (s *agentSettings) open(log *slog.Logger) (*agent.Agent, func(context.Conte
 	default:
 		log.Warn("the link to the gateway is not encrypted: tokens of prompts can be read on the way; set --cluster-secret-file")
 	}
+	dial := names.Dialer(new(net.Dialer).DialContext)
 	a, err := agent.New(agent.Config{
-		Nodes: s.nodes, Name: s.name, Token: []byte(strings.TrimSpace(string(text))), TLS: tls, Backends: s.backends(), MaxBytes: s.maxBytes, Logger: log,
+		Nodes: s.nodes, Name: s.name, Token: []byte(token), TLS: tls, Backends: s.backends(), MaxBytes: s.maxBytes, Logger: log,
+		Dial: func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, "tcp", address) },
 	})
 	return a, watch, err
 }
@@ -316,11 +337,11 @@ func (m mirror) Close() {
 }
 
 // freePort is a port of the loopback address that nobody has now.
-func freePort() (string, error) {
+func freePort() (netip.AddrPort, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return "", fmt.Errorf("find a free port: %w", err)
+		return netip.AddrPort{}, fmt.Errorf("find a free port: %w", err)
 	}
 	defer l.Close()
-	return l.Addr().String(), nil
+	return l.Addr().(*net.TCPAddr).AddrPort(), nil
 }

@@ -6,14 +6,16 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/urfave/cli/v2"
+
+	"kvca/bench/await"
 )
 
 func post(t *testing.T, url string) {
@@ -87,7 +89,7 @@ func TestAnAgentTellsTheClusterAndIsForgotten(t *testing.T) {
 		r.predicts(t, body)
 	}
 	stop()
-	if err := <-ended; err != nil {
+	if err := await.Receive(t, ended); err != nil {
 		t.Error(err)
 	}
 	for _, r := range nodes {
@@ -121,20 +123,29 @@ func TestAgentSaysWhatIsMissing(t *testing.T) {
 }
 
 func TestEnginesAreStartedWithTheirEvents(t *testing.T) {
-	t.Setenv("PYTHONHASHSEED", "")
-	argv, env := withEvents([]string{"vllm", "serve", "m", "--enable-prefix-caching"}, "tcp://127.0.0.1:1", "tcp://127.0.0.1:2")
-	line := strings.Join(argv, " ")
-	if strings.Count(line, "--enable-prefix-caching") != 1 || !strings.Contains(line, "--prefix-caching-hash-algo sha256_cbor") ||
-		!strings.Contains(line, `"enable_kv_cache_events":true`) || !strings.Contains(line, `"endpoint":"tcp://127.0.0.1:1"`) || !slices.Contains(env, "PYTHONHASHSEED=0") {
-		t.Errorf("vLLM is started as %q", line)
-	}
-	argv, env = withEvents([]string{"python", "-m", "sglang.launch_server"}, "tcp://127.0.0.1:1", "tcp://127.0.0.1:2")
-	if line := strings.Join(argv, " "); strings.Contains(line, "prefix-caching") || !strings.Contains(line, `"publisher":"zmq"`) || slices.Contains(env, "PYTHONHASHSEED=0") {
-		t.Errorf("SGLang is started as %q", line)
-	}
-	argv, _ = withEvents([]string{"vllm", `--kv-events-config={}`}, "tcp://127.0.0.1:1", "tcp://127.0.0.1:2")
-	if strings.Count(strings.Join(argv, " "), "--kv-events-config") != 1 {
-		t.Errorf("a configuration that was given is given twice: %q", argv)
+	events, replay := netip.MustParseAddrPort("127.0.0.1:5001"), netip.MustParseAddrPort("127.0.0.1:6001")
+	for _, c := range []struct {
+		command string
+		want    []string // in the command, once each
+		not     string
+	}{
+		{"vllm serve m", []string{"--enable-prefix-caching", `"enable_kv_cache_events":true`, `"endpoint":"tcp://127.0.0.1:5001"`, `"replay_endpoint":"tcp://127.0.0.1:6001"`}, "hash"},
+		{"vllm serve m --enable_prefix_caching", []string{"prefix", "--kv-events-config"}, "--enable-prefix-caching"},
+		{"vllm serve m --no-enable-prefix-caching", []string{"prefix-caching"}, " --enable-prefix-caching"},
+		{"vllm serve m --data-parallel-rank 3", []string{"tcp://127.0.0.1:4998", "tcp://127.0.0.1:5998"}, "5001"},
+		{"vllm serve m --data_parallel_rank=3", []string{"tcp://127.0.0.1:4998"}, "5001"},
+		{"vllm serve m --kv_events_config={}", []string{"events"}, "--kv-events-config"},
+		{"python -m sglang.launch_server", []string{`"publisher":"zmq"`, "tcp://127.0.0.1:5001"}, "prefix-caching"},
+	} {
+		line := strings.Join(withEvents(strings.Fields(c.command), events, replay), " ")
+		for _, want := range c.want {
+			if strings.Count(line, want) != 1 {
+				t.Errorf("%s: started as %q, want %q in it once", c.command, line, want)
+			}
+		}
+		if strings.Contains(line, c.not) {
+			t.Errorf("%s: started as %q, with %q", c.command, line, c.not)
+		}
 	}
 }
 
@@ -160,7 +171,7 @@ sleep 1000 & echo $! > "$1/child"; wait
 		t.Fatal(err)
 	}
 	stop()
-	if err := <-ended; err != nil {
+	if err := await.Receive(t, ended); err != nil {
 		t.Error(err)
 	}
 	proc := filepath.Join("/proc", strings.TrimSpace(string(pid)), "stat")

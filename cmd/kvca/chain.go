@@ -24,6 +24,7 @@ func chainCommand() *cli.Command {
 			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},
 			&cli.IntFlag{Name: "block-size", Value: 512, Usage: "size of a block in `BYTES`, a multiple of 8"},
 			&cli.StringFlag{Name: "hash-key", Usage: "secret key of the hashes, `HEX32`: 32 hex digits", DefaultText: "that of the default cluster name"},
+			&cli.StringFlag{Name: "cbr-order", Usage: "what the model's template prints first, `ORDER`: " + strings.Join(cbr.OrderNames, " or "), DefaultText: "by the model's name"},
 		},
 		Action: func(c *cli.Context) error {
 			if err := noArguments(c); err != nil {
@@ -33,7 +34,9 @@ func chainCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			report, err := chainOf(c.String("endpoint"), c.Int("block-size"), c.String("hash-key"), body)
+			report, err := chainOf(&chainOptions{
+				path: c.String("endpoint"), blockSize: c.Int("block-size"), hexKey: c.String("hash-key"), order: c.String("cbr-order"),
+			}, body)
 			if err != nil {
 				return fmt.Errorf("chain: %w", err)
 			}
@@ -52,28 +55,43 @@ type chainReport struct {
 	Hashes    []string `json:"hashes"`
 }
 
-func chainOf(path string, blockSize int, hexKey string, body []byte) (*chainReport, error) {
-	endpoint := cbr.EndpointOf(path)
+// chainOptions are the flags of kvca chain, as they are given.
+type chainOptions struct {
+	path      string
+	blockSize int
+	hexKey    string
+	order     string
+}
+
+func chainOf(o *chainOptions, body []byte) (*chainReport, error) {
+	endpoint := cbr.EndpointOf(o.path)
 	if endpoint == cbr.Other {
-		return nil, fmt.Errorf("--endpoint: %q has no chain: want one of %s", path, strings.Join(chainEndpoints(), ", "))
+		return nil, fmt.Errorf("--endpoint: %q has no chain: want one of %s", o.path, strings.Join(chainEndpoints(), ", "))
 	}
-	if err := chain.CheckBlockSize(blockSize); err != nil {
+	if err := chain.CheckBlockSize(o.blockSize); err != nil {
 		return nil, fmt.Errorf("--block-size: %w", err)
 	}
+	order, ok := cbr.ParseOrder(o.order)
+	if !ok && o.order != "" {
+		return nil, fmt.Errorf("--cbr-order: %q: want one of %s", o.order, strings.Join(cbr.OrderNames, ", "))
+	}
+	rules, err := cbr.Compile(cbr.Options{Order: order})
+	if err != nil {
+		return nil, err
+	}
 	key := chain.DeriveKey(chain.DefaultClusterName)
-	if hexKey != "" {
-		var err error
-		if key, err = chain.ParseKey(hexKey); err != nil {
+	if o.hexKey != "" {
+		if key, err = chain.ParseKey(o.hexKey); err != nil {
 			return nil, fmt.Errorf("--hash-key: %w", err)
 		}
 	}
 	var h chain.Hasher
-	h.Reset(key, blockSize)
-	request, err := cbr.New().Encode(endpoint, body, nil, &h)
+	h.Reset(key, o.blockSize)
+	request, err := cbr.New().Encode(endpoint, body, func(model string) (string, *cbr.Rules, error) { return model, rules, nil }, &h)
 	if err != nil {
 		return nil, err
 	}
-	return newChainReport(&request, blockSize, h.Hashes()), nil
+	return newChainReport(&request, o.blockSize, h.Hashes()), nil
 }
 
 // newChainReport judges the phase as routing does: without a complete block, a

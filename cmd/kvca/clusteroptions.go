@@ -7,12 +7,12 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"os"
 	"strings"
 	"time"
 
 	"kvca/cluster/agent"
 	"kvca/cluster/secret"
+	"kvca/proxy/document"
 )
 
 // off is the address of a port that is not opened.
@@ -22,14 +22,17 @@ func clusterOptions() []*option {
 	return []*option{
 		{
 			name: "gossip", value: "HOST:PORT", def: "127.0.0.1:7946",
-			usage: "where nodes find each other, TCP and UDP; off for a node that has no peers and opens no ports for any",
+			usage: "where nodes find each other, TCP and UDP; off for none. This port and that of --link are closed unless one of --gossip, --link, --join and --cluster-secret-file is given",
 			set: func(s *settings, v string) error {
-				if v == off || v == "" {
+				if on, err := document.Bool(v); v == "" || err == nil && !on { // YAML 1.1 makes false of off
 					s.cluster.gossip = ""
 					return nil
 				}
 				s.cluster.gossip = v
-				return checkAddress(v)
+				if err := checkAddress(v); err != nil {
+					return fmt.Errorf("%w, or off for none", err)
+				}
+				return nil
 			},
 		},
 		{
@@ -54,6 +57,9 @@ func clusterOptions() []*option {
 			usage: "file with a secret a line: the first encrypts gossip and links, all are accepted; read again when it changes",
 			set: func(s *settings, v string) error {
 				s.cluster.secretFile = v
+				if err := checkSecretFile(v); err != nil {
+					return err
+				}
 				_, err := secret.Open(v, slog.New(slog.DiscardHandler))
 				return err
 			},
@@ -65,7 +71,12 @@ func clusterOptions() []*option {
 		},
 		{
 			name: "cluster-key", value: "FILE", shown: "derived from the secret", usage: "its key",
-			set: text(func(s *settings) *string { return &s.cluster.keyFile }, checkFile),
+			set: text(func(s *settings) *string { return &s.cluster.keyFile }, func(v string) error {
+				if err := checkFile(v); err != nil {
+					return err
+				}
+				return checkSecretFile(v)
+			}),
 		},
 		{
 			name: "cluster-ca", value: "FILE", shown: "none", usage: "certificates that those of peers must be signed by",
@@ -80,7 +91,7 @@ func clusterOptions() []*option {
 			name: "learn-backends", shown: "true where neither --backend nor --simulate is given, else false",
 			usage: "also route to backends that peers were given; their keys and CA files are not learned",
 			set: func(s *settings, v string) error {
-				on, err := readBool(v)
+				on, err := document.Bool(v)
 				s.cluster.learn = &on
 				return err
 			},
@@ -100,23 +111,27 @@ func clusterOptions() []*option {
 // setAgentsFile takes a file of credentials. It is opened for good with the node's ports.
 func setAgentsFile(s *settings, name string) error {
 	s.cluster.agentsFile = name
+	if err := checkSecretFile(name); err != nil {
+		return err
+	}
 	content, err := readBounded(name, maxFileBytes)
 	if err != nil {
 		return fmt.Errorf("%q %w", name, err)
 	}
-	if _, err := agent.ReadCredentials(bytes.NewReader(content)); err != nil {
+	if _, err := readCredentials(content); err != nil {
 		return fmt.Errorf("%q: %w", name, err)
 	}
-	if othersRead(name) {
-		s.warn("the agents' file can be read by others than its owner: chmod 600 %s", name)
-	}
+	s.warnOfReaders("agents' file", name)
 	return nil
 }
 
-// othersRead is whether others than its owner can read a file.
-func othersRead(name string) bool {
-	info, err := os.Stat(name)
-	return err == nil && info.Mode().Perm()&0o077 != 0
+// readCredentials reads the text of an agents' file.
+func readCredentials(content []byte) (agent.Credentials, error) {
+	text, err := document.Plain(content)
+	if err != nil {
+		return agent.Credentials{}, err
+	}
+	return agent.ReadCredentials(bytes.NewReader(text))
 }
 
 // clusterSettings say how the node meets its peers.
@@ -124,6 +139,10 @@ type clusterSettings struct {
 	gossip, link string // gossip is empty for a node without peers
 	advertise    string
 	join         []string
+	// addressed is whether --gossip or --link is set, and not left at its default.
+	addressed bool
+	// agentsOnly is whether --link is open for agents and no node may join.
+	agentsOnly bool
 
 	secretFile                string
 	agentsFile                string

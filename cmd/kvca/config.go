@@ -3,37 +3,103 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
+	"os"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 )
 
 func configCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "config",
-		Usage: "work with configuration files",
-		Subcommands: []*cli.Command{{
-			Name:      "check",
-			Usage:     "say everything that is wrong with a configuration file",
-			ArgsUsage: "FILE",
-			Description: "Files that the configuration names are read too. The environment is not looked at.\n" +
-				"The exit code is 0 for a file that `kvca serve` would start with.",
-			Action: checkConfig,
-		}},
+		Name:        "config",
+		Usage:       "check settings, and show what is in force",
+		Subcommands: []*cli.Command{checkCommand(), showCommand()},
 	}
 }
 
-func checkConfig(c *cli.Context) error {
-	if c.NArg() != 1 {
-		return errors.New("config check: want one argument, the file")
+func checkCommand() *cli.Command {
+	flags, given := hiddenFlags(options())
+	return &cli.Command{
+		Name:      "check",
+		Usage:     "say everything that is wrong with a configuration file and the files that it names",
+		ArgsUsage: "[FILE]",
+		Description: "Run it as the user of the gateway: keys files, certificates and secrets are read as the node would.\n" +
+			"Flags of `kvca serve` are taken too, such as --keys-file FILE for a new keys file. The environment is not looked at.\n" +
+			"The exit code is 0 for what `kvca serve` would start with, whatever there is to warn of.",
+		Flags: append([]cli.Flag{
+			&cli.BoolFlag{Name: "strict", Usage: "let warnings fail too, such as entries of files that would be refused", DisableDefaultText: true},
+		}, flags...),
+		Action: func(c *cli.Context) error { return checkConfig(c, given) },
 	}
-	file := c.Args().First()
-	s, err := resolve(sources{file: file})
+}
+
+func checkConfig(c *cli.Context, given optionFlags) error {
+	args, err := arguments(c)
 	if err != nil {
 		return err
 	}
+	if len(args) > 1 || len(args) == 0 && !given.any() {
+		return errors.New("config check: want one argument, the file")
+	}
+	file := strings.Join(args, "")
+	s, err := resolveAndCheck(sources{file: file, flag: given.of})
 	for _, w := range s.warnings {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", w)
 	}
+	switch {
+	case err != nil:
+		return err
+	case len(s.warnings) > 0 && c.Bool("strict"):
+		return fmt.Errorf("config check: %d warnings", len(s.warnings))
+	case file == "":
+		file = "settings"
+	}
 	_, err = fmt.Fprintf(c.App.Writer, "%s: no faults\n", file)
 	return err
+}
+
+func showCommand() *cli.Command {
+	flags, given := hiddenFlags(options())
+	return &cli.Command{
+		Name:  "show",
+		Usage: "print all settings that `kvca serve` would have, and where each is from",
+		Description: "Give it the flags, the variables and the --config of the node. What it prints can be used as a configuration file;\n" +
+			"behind each value stands its flag, variable, line of the file, or default. Secrets are in files, and only those are named.",
+		Flags: append([]cli.Flag{
+			configFlag(),
+			&cli.BoolFlag{Name: "changed", Usage: "leave out what has its default", DisableDefaultText: true},
+		}, flags...),
+		Action: func(c *cli.Context) error {
+			if err := noArguments(c); err != nil {
+				return err
+			}
+			s, err := resolve(sources{flag: given.of, env: os.LookupEnv, file: configFile(c)})
+			if err != nil {
+				return err
+			}
+			s.warnOfUnknownVariables(os.Environ())
+			for _, w := range s.warnings {
+				fmt.Fprintln(c.App.ErrWriter, "warning:", w)
+			}
+			return s.writeInForce(c.App.Writer, c.Bool("changed"))
+		},
+	}
+}
+
+// writeInForce writes the settings as a configuration file, a line each, with their origins.
+func (s *settings) writeInForce(w io.Writer, changed bool) error {
+	for _, o := range options() {
+		from, known := s.origins[o.key()]
+		if !known {
+			from = byDefault
+		}
+		if changed && from == byDefault {
+			continue
+		}
+		if _, err := fmt.Fprintln(w, s.lineInForce(o, from)); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -28,9 +28,9 @@ func clusterLines(nodes []*node) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "cluster of kvca: %d of %d nodes, each turn to a random one\n  ", alive, len(nodes))
 	if calls.count > 0 {
-		fmt.Fprintf(&b, "%d owner calls, p50 %.2f ms, p99 %.2f ms; ", calls.count, 1e3*calls.quantile(0.5), 1e3*calls.quantile(0.99))
+		fmt.Fprintf(&b, "nodes asked each other %d times, p50 %.2f ms, p99 %.2f ms; ", calls.count, 1e3*calls.quantile(0.5), 1e3*calls.quantile(0.99))
 	}
-	fmt.Fprintf(&b, "%d refused, %d degraded\n", refused, degraded)
+	fmt.Fprintf(&b, "%d times they had to choose again, %d times they got no answer\n", refused, degraded)
 	return b.String()
 }
 

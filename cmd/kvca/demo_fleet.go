@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"maps"
 	"net"
-	"net/http"
 	"slices"
 	"strconv"
 	"syscall"
@@ -204,12 +203,9 @@ func (l *demoLife) end() error {
 
 // ready waits until every node knows its backends and its peers.
 func (f *demoFleet) ready(ctx context.Context) error {
-	transport := new(http.Transport)
-	defer transport.CloseIdleConnections()
-	client := &http.Client{Transport: transport, Timeout: adminTimeout}
 	for _, g := range f.gateways {
 		for _, n := range g.nodes {
-			if err := n.await(ctx, client, len(g.nodes)); err != nil {
+			if err := n.await(ctx, len(g.nodes)); err != nil {
 				return fmt.Errorf("wait for %s: %w", n.settings.proxy.Node, err)
 			}
 		}
@@ -221,18 +217,12 @@ func (f *demoFleet) ready(ctx context.Context) error {
 const meetTime = 20 * time.Second
 
 // await waits until the node takes requests, as one of that many.
-func (n *node) await(ctx context.Context, client *http.Client, members int) error {
-	// It answers when its backends are configured; before that it would not know
-	// whom to wait for.
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, n.AdminURL()+"/healthz", http.NoBody)
-	if err != nil {
-		return err
+func (n *node) await(ctx context.Context, members int) error {
+	select {
+	case <-n.started: // before that it would not know which backends to wait for
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
-	answer, err := client.Do(request)
-	if err != nil {
-		return err
-	}
-	answer.Body.Close()
 	if err := n.pool.WaitReady(ctx); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/signal"
 	"regexp"
 	"slices"
 	"strings"
@@ -83,7 +84,7 @@ func TestDemoShowsWhatTheCacheIsWorth(t *testing.T) {
 		t.Errorf("kept %.2f against %.2f, cached %.2f against %.2f",
 			cost.KeptShare(), robin.KeptShare(), cost.CachedShare(), robin.CachedShare())
 	}
-	for _, want := range []string{"kvca (cost)", "round-robin", "sim-7", "since the start", "of 3 nodes", "degraded"} {
+	for _, want := range []string{"kvca (cost)", "round-robin", "sim-7", "since the start", "of 3 nodes", "got no answer"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, &out)
 		}
@@ -127,7 +128,7 @@ func (w *interrupter) Write(p []byte) (int, error) {
 }
 
 func TestDemoThatIsInterruptedEndsWithASummary(t *testing.T) {
-	ctx, interrupt := context.WithCancel(t.Context())
+	ctx, interrupt := context.WithCancel(bounded(t))
 	out := interrupter{interrupt: interrupt}
 	var errs bytes.Buffer
 	err := newApp(strings.NewReader(""), &out, &errs).RunContext(ctx, []string{"kvca", "demo", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--backends", "2", "--sessions", "2"})
@@ -177,20 +178,31 @@ func (w *closing) Write(p []byte) (int, error) {
 var smallArgs = []string{"kvca", "demo", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--nodes", "1", "--backends", "1", "--sessions", "1"}
 
 func TestDemoThatNobodySeesEnds(t *testing.T) {
-	err := newApp(strings.NewReader(""), new(closing), io.Discard).RunContext(t.Context(), smallArgs)
+	err := newApp(strings.NewReader(""), new(closing), io.Discard).RunContext(bounded(t), smallArgs)
 	if !errors.Is(err, syscall.EIO) {
 		t.Errorf("error %v, want that of the terminal", err)
 	}
 }
 
 func TestDemoEndsWithItsTerminal(t *testing.T) {
+	heard := make(chan os.Signal, 1)
+	signal.Notify(heard, syscall.SIGHUP) // it is ignored where the tests were started by nohup
+	defer signal.Stop(heard)
 	out := interrupter{interrupt: func() {
 		if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 			t.Error(err)
 		}
 	}}
-	err := newApp(strings.NewReader(""), &out, io.Discard).RunContext(t.Context(), smallArgs)
+	err := newApp(strings.NewReader(""), &out, io.Discard).RunContext(bounded(t), smallArgs)
 	if err != nil || !strings.Contains(out.text.String(), "/\n  status    "+os.Args[0]+" status --admin http") {
 		t.Errorf("error %v, output\n%s", err, &out.text)
+	}
+}
+
+func TestDemoStartedByNohupOutlivesItsTerminal(t *testing.T) {
+	signal.Ignore(syscall.SIGHUP)
+	defer signal.Reset(syscall.SIGHUP)
+	if s := hangup(); len(s) > 0 {
+		t.Errorf("it ends with %v, which was to be ignored", s)
 	}
 }

@@ -29,7 +29,7 @@ func newEmbedded(i int, s *settings) (*embedded, error) {
 		c.Events = engine.Events{Endpoint: "tcp://127.0.0.1:0", Replay: "tcp://127.0.0.1:0", Bind: true}
 	}
 	// All have the same seed, as engines of one model answer alike.
-	e := &embedded{id: fmt.Sprintf("sim-%d", i), listener: l, server: engine.NewServer(c)}
+	e := &embedded{id: embeddedID(i), listener: l, server: engine.NewServer(c)}
 	if err := e.server.OpenEvents(); err != nil {
 		l.Close()
 		return nil, fmt.Errorf("open simulated backend %d: %w", i, err)
@@ -58,3 +58,6 @@ func (e *embedded) close() {
 	e.listener.Close()
 	e.server.Close()
 }
+
+// embeddedID names the simulated backends of a node, from 0.
+func embeddedID(i int) string { return fmt.Sprintf("sim-%d", i) }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -44,21 +43,24 @@ func explain(c *cli.Context) error {
 		return writeRaw(c.App.Writer, answer)
 	}
 	var d router.Decision
-	if err := json.Unmarshal(answer, &d); err != nil {
-		return fmt.Errorf("explain: read the node's answer: %w", err)
+	if err := readAnswer(answer, &d); err != nil {
+		return fmt.Errorf("explain: %w", err)
 	}
 	return writeDecision(c.App.Writer, &d)
 }
 
 // argumentOrInput reads the file that the argument names, or standard input.
 func argumentOrInput(c *cli.Context) ([]byte, error) {
+	args, err := arguments(c)
 	switch {
-	case c.NArg() > 1:
-		return nil, errors.New("explain: want one file at most; flags come before it")
-	case c.NArg() == 0 || c.Args().First() == "-":
+	case err != nil:
+		return nil, err
+	case len(args) > 1:
+		return nil, errors.New("explain: want one file at most")
+	case len(args) == 0 || args[0] == "-":
 		return readInput(c.App.Reader)
 	}
-	f, err := os.Open(c.Args().First())
+	f, err := os.Open(args[0])
 	if err != nil {
 		return nil, fmt.Errorf("explain: %w", err)
 	}
@@ -66,9 +68,10 @@ func argumentOrInput(c *cli.Context) ([]byte, error) {
 	return readInput(f)
 }
 
-// writeRaw writes an answer with a line's end.
+// writeRaw writes an answer in JSON with a line's end. Characters that a terminal would
+// obey are escaped, which means the same in JSON.
 func writeRaw(w io.Writer, answer []byte) error {
-	_, err := fmt.Fprintf(w, "%s\n", bytes.TrimSpace(answer))
+	_, err := fmt.Fprintln(w, escape(string(bytes.TrimSpace(answer)), "\n\t"))
 	return err
 }
 

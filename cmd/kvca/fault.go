@@ -67,22 +67,6 @@ func (fs faults) err() error {
 	return fs
 }
 
-// leaves takes a joined error apart.
-func leaves(err error) []error {
-	if err == nil {
-		return nil
-	}
-	joined, ok := err.(interface{ Unwrap() []error })
-	if !ok {
-		return []error{err}
-	}
-	var list []error
-	for _, e := range joined.Unwrap() {
-		list = append(list, leaves(e)...)
-	}
-	return list
-}
-
 // leadingWord is the name that an error begins with, as component's faults do:
 // "body_budget: 12 is less than ..." and "path "x": must begin with /".
 func leadingWord(text string) string {

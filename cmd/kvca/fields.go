@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,9 +9,15 @@ import (
 	"kvca/state/cbr"
 )
 
-// addField makes the setter of a change to what the CBR leaves out. Fields hold
-// no =, models may.
-func addField(out bool) setter {
+// fieldPlace is where a field is moved in the CBR.
+type fieldPlace func(*cbr.Options) *[]string
+
+func fieldOut(o *cbr.Options) *[]string    { return &o.Out }
+func fieldIn(o *cbr.Options) *[]string     { return &o.In }
+func fieldBehind(o *cbr.Options) *[]string { return &o.Behind }
+
+// addField makes the setter of a field's place in the CBR. Fields hold no =, models may.
+func addField(place fieldPlace) setter {
 	return func(s *settings, v string) error {
 		model, field := "", v
 		if i := strings.LastIndex(v, "="); i >= 0 {
@@ -19,14 +26,25 @@ func addField(out bool) setter {
 		if field == "" || strings.HasPrefix(v, "=") {
 			return fmt.Errorf("%q: want FIELD or MODEL=FIELD", v)
 		}
-		fields := s.fieldsOf(model)
-		if out {
-			fields.Out = append(fields.Out, field)
-			return checkFields(cbr.Options{Out: []string{field}})
-		}
-		fields.In = append(fields.In, field)
-		return checkFields(cbr.Options{In: []string{field}})
+		list, alone := place(s.fieldsOf(model)), cbr.Options{}
+		*list = append(*list, field)
+		*place(&alone) = []string{field}
+		return checkFields(alone)
 	}
+}
+
+// setOrder sets in which order a model's template prints tools and system text.
+func setOrder(s *settings, v string) error {
+	model, name := "", v
+	if i := strings.LastIndex(v, "="); i >= 0 {
+		model, name = v[:i], v[i+1:]
+	}
+	order, ok := cbr.ParseOrder(name)
+	if !ok || strings.HasPrefix(v, "=") {
+		return fmt.Errorf("%q: want ORDER or MODEL=ORDER, the order one of %s", v, strings.Join(cbr.OrderNames, ", "))
+	}
+	s.fieldsOf(model).Order = order
+	return nil
 }
 
 func checkFields(options cbr.Options) error {
@@ -44,6 +62,8 @@ func (s *settings) compileRules() (faults []error) {
 		if model != "" && all != nil {
 			options.Out = append(append([]string(nil), all.Out...), own.Out...)
 			options.In = append(append([]string(nil), all.In...), own.In...)
+			options.Behind = append(append([]string(nil), all.Behind...), own.Behind...)
+			options.Order = cmp.Or(own.Order, all.Order)
 		}
 		rules, err := cbr.Compile(options)
 		if err != nil && checkEach(options) {
@@ -64,6 +84,11 @@ func checkEach(options cbr.Options) bool {
 	}
 	for _, name := range options.In {
 		if checkFields(cbr.Options{In: []string{name}}) != nil {
+			return false
+		}
+	}
+	for _, name := range options.Behind {
+		if checkFields(cbr.Options{Behind: []string{name}}) != nil {
 			return false
 		}
 	}
@@ -88,6 +113,12 @@ func (s *settings) fieldsText() string {
 		}
 		for _, field := range options.In {
 			lines = append(lines, fmt.Sprintf("in %q %q", model, field))
+		}
+		for _, field := range options.Behind {
+			lines = append(lines, fmt.Sprintf("behind %q %q", model, field))
+		}
+		if options.Order != cbr.DefaultOrder {
+			lines = append(lines, fmt.Sprintf("order %q %d", model, options.Order))
 		}
 	}
 	slices.Sort(lines)

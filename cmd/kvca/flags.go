@@ -14,6 +14,7 @@ type optionFlag struct {
 	o      *option
 	values []string
 	given  bool
+	hidden bool // from help and completion
 }
 
 // optionFlags are the flags of one command line.
@@ -27,6 +28,26 @@ func flagsOf(table []*option) ([]cli.Flag, optionFlags) {
 		list[i], byName[o.name] = f, f
 	}
 	return list, byName
+}
+
+// hiddenFlags are flagsOf for a command that takes the flags of another one, whose help has
+// them.
+func hiddenFlags(table []*option) ([]cli.Flag, optionFlags) {
+	list, byName := flagsOf(table)
+	for _, f := range byName {
+		f.hidden = true
+	}
+	return list, byName
+}
+
+// any is whether a flag was given.
+func (fs optionFlags) any() bool {
+	for _, f := range fs {
+		if f.given {
+			return true
+		}
+	}
+	return false
 }
 
 // of is what the command line says of o.
@@ -80,7 +101,7 @@ func (f *optionFlag) String() string {
 
 func (f *optionFlag) Names() []string        { return []string{f.o.name} }
 func (f *optionFlag) IsSet() bool            { return f.given }
-func (f *optionFlag) IsVisible() bool        { return true }
+func (f *optionFlag) IsVisible() bool        { return !f.hidden }
 func (f *optionFlag) GetCategory() string    { return "" }
 func (f *optionFlag) TakesValue() bool       { return !f.o.isSwitch() }
 func (f *optionFlag) GetUsage() string       { return f.o.usage }

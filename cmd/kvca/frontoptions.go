@@ -17,11 +17,13 @@ import (
 type frontSettings struct {
 	// listenTLS and adminTLS are of the listeners of those names.
 	listenTLS, adminTLS tlsFiles
-	adminToken          string
-	keys                string // file
-	trusted             string // address of the listener for trusted clients
+	adminToken          string   // file
+	adminReadToken      string   // file
+	adminNames          []string // names that the admin API may be asked for under
+	keys                string   // file
+	trusted             string   // address of the listener for trusted clients
 	proxyProtocol       []netip.Prefix
-	maxConnections      int
+	maxConnections      int // autoConnections, or 0 for no bound
 	steering            string
 	steeringFields      []string
 	queue               tenant.QueueConfig
@@ -38,24 +40,27 @@ const (
 	steeringRefuse = "refuse"
 )
 
-func frontOptions() []*option {
-	list := append(tlsOptions("tls", "the client API", func(s *settings) *tlsFiles { return &s.front.listenTLS }),
+func listenerTLSOptions() []*option {
+	return append(tlsOptions("tls", "the client API", func(s *settings) *tlsFiles { return &s.front.listenTLS }),
 		tlsOptions("admin-tls", "the admin API", func(s *settings) *tlsFiles { return &s.front.adminTLS })...)
-	return append(list, []*option{
-		{
-			name: "admin-token-file", value: "FILE", shown: "none",
-			usage: "file with the token that the admin API asks for as a bearer token, but for /healthz and /readyz; read again when it changes",
-			set:   text(func(s *settings) *string { return &s.front.adminToken }, notEmpty),
-		},
+}
+
+func frontOptions() []*option {
+	return []*option{
 		{
 			name: "keys-file", value: "FILE", shown: "none: everyone is served",
 			usage: "file with the tenants, the hashes of their API keys and their limits; read again when it changes",
-			set:   text(func(s *settings) *string { return &s.front.keys }, notEmpty),
+			set:   text(func(s *settings) *string { return &s.front.keys }, checkSecretFile),
 		},
 		{
 			name: "trusted-listen", value: "HOST:PORT", shown: "none",
 			usage: "where clients are served without a key, and may steer engines; keep everyone else away from it",
 			set:   text(func(s *settings) *string { return &s.front.trusted }, checkAddress),
+		},
+		{
+			name: "share-responses", live: true,
+			usage: "let every tenant retrieve and continue stored responses of others whose ids it knows",
+			set:   toggle(func(s *settings) *bool { return &s.proxy.ShareResponses }),
 		},
 		{
 			name: "steering", value: "WHAT", def: steeringPass, live: true,
@@ -76,7 +81,7 @@ func frontOptions() []*option {
 			},
 		},
 		{
-			name: "engine-priority", live: true, usage: "tell engines each request's priority, as the tenant's is, in X-Gateway-Priority",
+			name: "engine-priority", live: true, usage: "tell engines each request's priority, as the tenant's is, in X-Gateway-Priority, and where vLLM and SGLang read it",
 			set: toggle(func(s *settings) *bool { return &s.proxy.EnginePriority }),
 		},
 		{
@@ -89,8 +94,9 @@ func frontOptions() []*option {
 			},
 		},
 		{
-			name: "max-client-connections", value: "N", def: "0", usage: "bound on the connections of clients; beyond it they wait to be accepted; 0 for none",
-			set: number(readCount, func(s *settings) *int { return &s.front.maxConnections }, 0, 1<<24),
+			name: "max-client-connections", value: "N", def: "auto",
+			usage: "bound on the connections of clients; beyond it the longest idle one is closed for each new one, and new ones wait while none is idle; auto: as many as the limit on open files allows; 0: no bound",
+			set:   number(readConnections, func(s *settings) *int { return &s.front.maxConnections }, autoConnections, 1<<24),
 		},
 		{
 			name: "max-active", value: "N", def: "0", live: true,
@@ -109,7 +115,7 @@ func frontOptions() []*option {
 			name: "queue-wait", value: "DURATION", def: "30s", usage: "how long a request may wait for its turn",
 			set: durationBetween(func(s *settings) *time.Duration { return &s.front.queue.MaxWait }, time.Millisecond, time.Hour),
 		},
-	}...)
+	}
 }
 
 func tlsOptions(prefix, of string, at func(*settings) *tlsFiles) []*option {
@@ -120,7 +126,10 @@ func tlsOptions(prefix, of string, at func(*settings) *tlsFiles) []*option {
 		},
 		{
 			name: prefix + "-key", value: "FILE", shown: "none", usage: "its key",
-			set: text(func(s *settings) *string { return &at(s).key }, notEmpty),
+			set: func(s *settings, v string) error {
+				at(s).key = v // of one that is at fault too: the certificate has its key
+				return checkSecretFile(v)
+			},
 		},
 		{
 			name: prefix + "-client-ca", value: "FILE", shown: "none", usage: "certificates that those of clients must be signed by; without it clients need none",
@@ -176,6 +185,10 @@ func (f *frontSettings) finish(s *settings) (faults []error) {
 	case steeringRefuse:
 		s.proxy.Steering.Refuse = fields
 	}
+	if err := f.checkTokens(); err != nil {
+		faults = append(faults, err)
+	}
+	s.warnOfOpenAddresses()
 	f.queue.MaxBytes = min(f.queue.MaxBytes, max(s.proxy.BodyBudget/2, 1))
 	return faults
 }

@@ -79,7 +79,7 @@ func indexOptions() []*option {
 		},
 		{
 			name: "max-kv-index-bytes", value: "SIZE", def: "256MiB", usage: "bound on the memory of what engines say they hold, about 48 bytes a block",
-			set: sizeBetween(func(s *settings) *int64 { return &s.index.maxBytes }, 1<<20, 1<<40),
+			set: sizeBetween(func(s *settings) *int64 { return &s.index.maxBytes }, kvindex.MinBytes, kvindex.MaxBytes),
 		},
 		{
 			name: "tokenizer", value: "[MODEL=]DIR", repeats: true,

@@ -17,6 +17,7 @@ import (
 	"kvca/proxy/engine/localmodel"
 	"kvca/proxy/engine/prompt"
 	"kvca/proxy/engine/readers"
+	"kvca/proxy/engine/zmtp"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/kvindex"
@@ -44,7 +45,9 @@ func (n *node) openKnowledge() error {
 
 // openReader makes who reads the engines' events.
 func (n *node) openReader() {
-	n.reader = readers.New(readers.Config{Fleet: n.published, Open: n.openSource, Room: n.hasRoom, Logger: n.log})
+	n.reader = readers.New(readers.Config{
+		Fleet: n.published, Open: n.openSource, Room: n.hasRoom, Dial: n.names.Dialer(zmtp.Connect), Logger: n.log,
+	})
 }
 
 // hasRoom reports whether the index has room again for what it could not take.
@@ -64,6 +67,7 @@ func (n *node) openPrompts() (*prompt.Service, error) {
 			return nil, fmt.Errorf("--tokenizer %s: %w", dir, err)
 		}
 		models[model] = m
+		n.checkOrder(model, m)
 	}
 	c.Local = func(model string) prompt.Local {
 		if own := models[model]; own != nil {
@@ -72,6 +76,22 @@ func (n *node) openPrompts() (*prompt.Service, error) {
 		return models[""]
 	}
 	return prompt.New(c)
+}
+
+// checkOrder warns where prompts are named in another order than the model's template prints.
+func (n *node) checkOrder(model string, m *localmodel.Model) {
+	printed, err := m.Order()
+	if err != nil || model == "" {
+		return
+	}
+	rules := n.settings.proxy.Rules[model]
+	if rules == nil {
+		rules = n.settings.proxy.Rules[""]
+	}
+	if order := rules.OrderOf(model); order != printed {
+		n.log.Warn("the model's chat template prints tools and system text in another order than requests are compared in: set it on all nodes",
+			"model", model, "flag", fmt.Sprintf("--cbr-order %s=%s", model, printed), "in_force", order.String())
+	}
 }
 
 // published are the backends whose events this node is to read.
@@ -158,6 +178,7 @@ func (n *node) know(ctx context.Context) {
 	defer settled.Stop()
 	for {
 		n.cover()
+		n.index.Tidy()
 		select {
 		case <-ctx.Done():
 			return

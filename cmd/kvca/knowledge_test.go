@@ -72,10 +72,8 @@ func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 					t.Errorf("fallback %q", fallback)
 				}
 			}
-			by := nodes[1].status(t).Index.Sources[0].By
-			if want := map[bool]string{true: "events", false: "peer gw-0"}[all]; by != want {
-				t.Errorf("gw-1 knows by %q, want %q", by, want)
-			}
+			by := map[bool]string{true: "events", false: "peer gw-0"}[all]
+			nodes[1].eventually(t, "told by "+by, func() bool { return nodes[1].status(t).Index.Sources[0].By == by })
 			out, errs, code := kvca(t, "", "status", "--admin", nodes[1].AdminURL())
 			if code != 0 || !strings.Contains(out, "precise index") || !strings.Contains(out, by) {
 				t.Errorf("status: %q, errors %q", out, errs)
@@ -169,7 +167,7 @@ func TestIndexSettingsThatDoNothingAreFaults(t *testing.T) {
 }
 
 func TestAgentsFilesThatOthersReadAreWarnedOf(t *testing.T) {
-	for mode, want := range map[os.FileMode]int{0o600: 0, 0o640: 1} {
+	for mode, want := range map[os.FileMode]int{0o600: 0, 0o640: 0, 0o644: 1} {
 		agents := writeFile(t, "agents", "host "+agentToken+" a\n")
 		if err := os.Chmod(agents, mode); err != nil {
 			t.Fatal(err)

@@ -38,7 +38,9 @@ func setLimits(log *slog.Logger, s *settings) {
 	}
 	soft, hard := descriptors()
 	log.Info("limits", "gomaxprocs", runtime.GOMAXPROCS(0), "gomemlimit", showLimit(limit),
-		"gogc", cmp.Or(os.Getenv("GOGC"), strconv.Itoa(gcPercent)), "file_descriptors", soft, "file_descriptors_hard", hard)
+		"gogc", cmp.Or(os.Getenv("GOGC"), strconv.Itoa(gcPercent)), "file_descriptors", soft, "file_descriptors_hard", hard,
+		"max_client_connections", s.front.clientConnections(soft))
+	s.front.checkConnections(log, soft)
 	if soft > 0 && soft < fewDescriptors {
 		log.Warn("few file descriptors: a request takes two; raise the limit (LimitNOFILE, ulimit -n)", "file_descriptors", soft)
 	}

@@ -25,10 +25,12 @@ var subcommands = []func() *cli.Command{
 	chainCommand,
 	explainCommand,
 	statusCommand,
+	backendCommand,
 	simulateCommand,
 	configCommand,
 	keyCommand,
 	completionCommand,
+	manCommand,
 	versionCommand,
 }
 
@@ -54,7 +56,7 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 		OnUsageError: func(c *cli.Context, err error, _ bool) error {
 			return fmt.Errorf("%w (see %s --help)", err, c.App.HelpName)
 		},
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "version", Usage: "say what this program was built from", DisableDefaultText: true}},
+		Flags:  []cli.Flag{&cli.BoolFlag{Name: "version", Aliases: []string{"v"}, Usage: "say what this program was built from", DisableDefaultText: true}},
 		Action: withoutCommand,
 	}
 	for _, command := range subcommands {

@@ -32,9 +32,25 @@ func TestMain(m *testing.M) {
 func kvca(t *testing.T, in string, args ...string) (out, errs string, code int) {
 	t.Helper()
 	var o, e bytes.Buffer
-	err := newApp(strings.NewReader(in), &o, &e).RunContext(context.Background(), append([]string{"kvca"}, args...))
+	err := newApp(strings.NewReader(in), &o, &e).RunContext(bounded(t), append([]string{"kvca"}, args...))
 	code = report(&e, err)
 	return o.String(), e.String(), code
+}
+
+// bounded ends with the test, and fails it after a minute: what runs until a signal comes
+// must not wait for ever where the signal is ignored.
+func bounded(t *testing.T) context.Context {
+	t.Helper()
+	ctx, end := context.WithCancel(t.Context())
+	late := time.AfterFunc(3*patience, func() {
+		t.Errorf("still running after %v", 3*patience)
+		end()
+	})
+	t.Cleanup(func() {
+		late.Stop()
+		end()
+	})
+	return ctx
 }
 
 // writeFile makes a file for one test and returns its path.

@@ -18,6 +18,7 @@ import (
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
+	"kvca/proxy/dns"
 	"kvca/proxy/engine/prompt"
 	"kvca/proxy/engine/readers"
 	"kvca/proxy/tenant"
@@ -38,12 +39,14 @@ type node struct {
 	watchers watchers
 
 	metrics   *prometheus.Registry
+	names     *dns.Resolver // of backends and peers
 	locations *blockmap.Map
 	loads     *ledger.Ledger
 	peers     *peers // nil for a node that has none
 	router    *router.Router
 	pool      *backend.Pool
 	proxy     *proxy.Proxy
+	health    http.Handler // answers /healthz and /readyz, whoever asks
 	index     *kvindex.Index
 	prompts   *prompt.Service
 	knowledge *proxy.Knowledge
@@ -57,7 +60,9 @@ type node struct {
 	level   *slog.LevelVar // of the log; nil for one that stays
 	reloads *prometheus.CounterVec
 
-	boot     uint64 // of this run of the process
+	boot     uint64        // of this run of the process
+	failed   chan error    // what the listeners and the cluster ended with
+	started  chan struct{} // closed when the configured backends are known
 	draining atomic.Bool
 	close    sync.Once
 }
@@ -66,9 +71,12 @@ type node struct {
 // it.
 func newNode(s *settings, log *slog.Logger) (*node, error) {
 	own := *s
-	n := &node{settings: &own, log: log, boot: uint64(time.Now().UnixNano())}
+	n := &node{
+		settings: &own, log: log, boot: uint64(time.Now().UnixNano()),
+		failed: make(chan error, maxListeners+1), started: make(chan struct{}),
+	}
 	n.live.Store(n.settings)
-	for _, step := range []func() error{n.openMetrics, n.openFront, n.openEngines, n.openState, n.openPeers, n.assemble} {
+	for _, step := range []func() error{n.openMetrics, n.openNames, n.openFront, n.openEngines, n.openState, n.openPeers, n.assemble} {
 		if err := step(); err != nil {
 			n.Close()
 			return nil, err
@@ -89,6 +97,15 @@ func (n *node) openMetrics() error {
 	n.reloads = promauto.With(n.metrics).NewCounterVec(prometheus.CounterOpts{
 		Name: "kvca_config_reload_total", Help: "Reloads of the configuration by result: ok, error.",
 	}, []string{"result"})
+	for _, result := range []string{"ok", "error"} {
+		n.reloads.WithLabelValues(result) // an alert on the first one needs the zero before it
+	}
+	return nil
+}
+
+// openNames makes what looks up the names of backends and peers.
+func (n *node) openNames() error {
+	n.names = dns.New(dns.Config{Logger: n.log, Registerer: n.metrics})
 	return nil
 }
 
@@ -119,6 +136,7 @@ func (n *node) assemble() (err error) {
 	s := n.settings
 	s.router.Registerer, s.pool.Registerer, s.proxy.Registerer = n.metrics, n.metrics, n.metrics
 	s.pool.Logger, s.proxy.Logger = n.log, n.log
+	s.pool.Resolver = n.names
 	if n.router, err = router.New(s.router, n.routerLoads(), n.routerLocations()); err != nil {
 		return err
 	}
@@ -153,7 +171,7 @@ func (n *node) assemble() (err error) {
 			return err
 		}
 	}
-	return n.furnish()
+	return n.openAdmin()
 }
 
 // openDiscovery makes what finds backends, where there is something to look at.
@@ -173,29 +191,24 @@ func (n *node) openDiscovery() error {
 	return nil
 }
 
-// withHealth also answers at the clients' address what load balancers ask: they look
-// where they send.
-func withHealth(clients, admin http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/readyz" || r.URL.Path == "/healthz" {
-			admin.ServeHTTP(w, r)
-			return
-		}
-		clients.ServeHTTP(w, r)
-	})
-}
-
-// furnish gives every listener what it serves.
-func (n *node) furnish() error {
-	admin, err := n.guard(proxy.NewAdmin(n.adminConfig()))
+// openAdmin makes the admin API and begins to serve it. Clients wait for openClients.
+func (n *node) openAdmin() error {
+	n.health = proxy.NewAdmin(n.adminConfig())
+	guarded, err := n.guard(n.health)
 	if err != nil {
 		return err
 	}
-	served := map[string]http.Handler{"listen": withHealth(n.proxy, admin), "admin": admin, "trusted-listen": withHealth(n.proxy.Trusted(), admin)}
-	for _, l := range n.front.listeners {
-		l.handle(served[l.flag], n)
-	}
+	n.front.of("admin").startup.open(withHealth(guarded, n.health))
 	return nil
+}
+
+// openClients begins to serve clients.
+func (n *node) openClients() {
+	close(n.started)
+	n.front.of("listen").startup.open(withHealth(n.proxy, n.health))
+	if l := n.front.of("trusted-listen"); l != nil {
+		l.startup.open(withHealth(n.proxy.Trusted(), n.health))
+	}
 }
 
 func (n *node) adminConfig() proxy.AdminConfig {
@@ -211,7 +224,14 @@ func (n *node) adminConfig() proxy.AdminConfig {
 }
 
 // awaits is whether it is still looked for the first backends.
-func (n *node) awaits() bool { return n.keeper != nil && !n.keeper.Ready() }
+func (n *node) awaits() bool {
+	select {
+	case <-n.started:
+		return n.keeper != nil && !n.keeper.Ready()
+	default:
+		return true
+	}
+}
 
 // bootName is how people see the number of a process's run.
 func bootName(boot uint64) string { return strconv.FormatUint(boot, 10) }
@@ -247,23 +267,23 @@ func (n *node) Run(ctx context.Context) error {
 	if n.keeper != nil {
 		work.Go(func() { n.keeper.Run(background) })
 	}
+	if n.front.tenants != nil {
+		work.Go(func() { n.warnOfUnknownModels(background) })
+	}
 	for _, follow := range n.front.follows {
 		work.Go(func() { follow(background) })
 	}
-	failed := make(chan error, 1+len(n.front.listeners))
 	if n.peers != nil {
-		work.Go(func() { failed <- n.peers.run(background) })
+		work.Go(func() { n.failed <- n.peers.run(background) })
 	}
-	for _, l := range n.front.listeners {
-		work.Go(func() { failed <- l.serve() })
-	}
+	n.openClients()
 	n.log.Info("serving", "clients", n.ClientURL(), "admin", n.AdminURL(), "node", n.settings.proxy.Node,
 		"cluster", n.settings.proxy.Cluster, "gossip", n.gossip(), "backends", len(n.pool.All()), "version", n.settings.proxy.Version)
 	select {
-	case err := <-failed:
+	case err := <-n.failed:
 		return err
 	case <-ctx.Done():
-		n.drain(failed)
+		n.drain(n.failed)
 		return nil
 	}
 }
@@ -274,10 +294,8 @@ func (n *node) addBackends() error {
 	for _, e := range n.engines {
 		list = append(list, e.config())
 	}
-	for _, c := range list {
-		if err := n.pool.Add(c); err != nil {
-			return err
-		}
+	if err := n.pool.AddAll(list); err != nil {
+		return err
 	}
 	if len(list) == 0 && n.keeper == nil && !(n.peers != nil && n.settings.learns()) {
 		n.log.Warn("no backends: add some with --backend, --discover or --simulate, or by POST " + n.AdminURL() + "/backends")
@@ -311,5 +329,6 @@ func (n *node) Close() {
 			e.close()
 		}
 		n.watchers.close()
+		n.names.Close()
 	})
 }

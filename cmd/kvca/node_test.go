@@ -8,10 +8,15 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
+	"kvca/bench/await"
 )
 
 // patience bounds every wait of these tests; none comes near it.
@@ -65,7 +70,7 @@ func begun(t *testing.T, n *node, client *http.Client) *running {
 	go func() { r.ended <- n.Run(ctx); close(r.ended) }()
 	t.Cleanup(func() {
 		stop()
-		<-r.ended
+		await.Receive(t, r.ended)
 		r.http.CloseIdleConnections()
 	})
 	r.until(t, "/readyz", http.StatusOK)
@@ -273,10 +278,10 @@ func TestNodeThatWasNotRunLeavesNothing(t *testing.T) {
 func TestVisitorsAreWaitedFor(t *testing.T) {
 	var v visitors
 	inside, leave := make(chan struct{}), make(chan struct{})
-	h := v.count(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { close(inside); <-leave }))
+	h := v.count(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { close(inside); await.Receive(t, leave) }))
 	var work sync.WaitGroup
 	work.Go(func() { h.ServeHTTP(nil, nil) })
-	<-inside
+	await.Receive(t, inside)
 	began := time.Now()
 	v.wait(time.Millisecond)
 	if time.Since(began) < time.Millisecond {
@@ -287,5 +292,39 @@ func TestVisitorsAreWaitedFor(t *testing.T) {
 	work.Wait()
 	if v.inside != 0 {
 		t.Errorf("%d inside", v.inside)
+	}
+}
+
+// A platform may set OpenTelemetry's variables for programs that can do more.
+func TestVariablesOfOtherProgramsDoNotKeepANodeFromServing(t *testing.T) {
+	for name, value := range map[string]string{
+		"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:4317", "OTEL_EXPORTER_OTLP_PROTOCOL": "grpc", "OTEL_EXPORTER_OTLP_TIMEOUT": "0",
+		"OTEL_TRACES_EXPORTER": "otlp,console", "OTEL_TRACES_SAMPLER": "jaeger_remote", "OTEL_BSP_MAX_QUEUE_SIZE": "many",
+		"KVCA_PORT": "tcp://10.0.0.1:8080", "KVCA_SERVICE_HOST": "10.0.0.1",
+	} {
+		t.Setenv(name, value)
+	}
+	s, err := resolve(sources{env: os.LookupEnv, flag: flagsAre(map[string][]string{
+		"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}, "simulate": {"1"},
+	})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var log lockedBuffer
+	n, err := newNode(s, slog.New(slog.NewTextHandler(&log, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience}).until(t, "/readyz", http.StatusOK)
+	if !strings.Contains(log.String(), "OTEL_EXPORTER_OTLP_PROTOCOL") {
+		t.Errorf("the log does not say that there are no traces:\n%s", &log)
+	}
+}
+
+// An alert on the first refused reload compares with the zero before it.
+func TestReloadsAreCountedFromTheStart(t *testing.T) {
+	r := run(t, map[string][]string{"simulate": {"1"}})
+	if n := testutil.CollectAndCount(r.node.reloads); n != 2 {
+		t.Errorf("%d series, want those of ok and error", n)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"kvca/proxy/document"
 )
 
 // option is one setting of `kvca serve`, whichever way it is given: as the flag
@@ -27,8 +29,8 @@ type option struct {
 	live bool
 	// set reads one value into the settings.
 	set func(*settings, string) error
-	// setMapping reads a mapping of the file, for options that take some.
-	setMapping func(*settings, item) []fault
+	// setValue reads a value of any shape in place of set, for options that take mappings.
+	setValue func(*settings, document.Value) []fault
 }
 
 // key is the option's name in a file.
@@ -81,7 +83,7 @@ func number[T cmp.Ordered](read func(string) (T, error), at func(*settings) *T, 
 // sizeBetween makes the setter of a number of bytes.
 func sizeBetween(at func(*settings) *int64, least, most int64) setter {
 	return func(s *settings, v string) error {
-		n, err := readSize(v)
+		n, err := document.Size(v)
 		if err != nil {
 			return err
 		}
@@ -105,13 +107,13 @@ func showSize(n int64) string {
 
 // durationBetween makes the setter of a duration.
 func durationBetween(at func(*settings) *time.Duration, least, most time.Duration) setter {
-	return number(readDuration, at, least, most)
+	return number(document.Duration, at, least, most)
 }
 
 // toggle makes the setter of a switch.
 func toggle(at func(*settings) *bool) setter {
 	return func(s *settings, v string) error {
-		on, err := readBool(v)
+		on, err := document.Bool(v)
 		if err != nil {
 			return err
 		}
@@ -128,13 +130,14 @@ func pair(left, right string, last bool, put func(s *settings, l, r string) (aga
 		cut = strings.LastIndex
 	}
 	return func(s *settings, v string) error {
-		i := cut(v, "=")
-		if i <= 0 || i == len(v)-1 {
+		i := max(cut(v, "="), 0)
+		l, r := strings.TrimSpace(v[:i]), strings.TrimSpace(strings.TrimPrefix(v[i:], "="))
+		if l == "" || r == "" {
 			return fmt.Errorf("%q: want %s=%s", v, left, right)
 		}
-		again, err := put(s, v[:i], v[i+1:])
+		again, err := put(s, l, r)
 		if err == nil && again {
-			err = fmt.Errorf("%q: %s is given twice: keep one", v, v[:i])
+			err = fmt.Errorf("%q: %s is given twice: keep one", v, l)
 		}
 		return err
 	}

@@ -8,23 +8,45 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/proxy/discovery"
 	"kvca/router"
 	"kvca/state/blockmap"
+	"kvca/state/cbr"
 	"kvca/state/chain"
 )
 
 // day bounds durations that nobody means to be longer.
 const day = 24 * time.Hour
 
-// options is everything that can be set, once: flags, variables, keys of the
+// optionGroup are options of one subject, as help lists them.
+type optionGroup struct {
+	title   string
+	options []*option
+}
+
+// optionGroups is everything that can be set, once: flags, variables, keys of the
 // file and the documentation are made from it.
-func options() []*option {
-	groups := [][]*option{
-		addressOptions(), frontOptions(), clusterOptions(), backendOptions(), discoveryOptions(), routingOptions(), indexOptions(), requestOptions(), lifeOptions(), watchOptions(), simulateOptions(),
+func optionGroups() []optionGroup {
+	return []optionGroup{
+		{"Addresses and names", addressOptions()},
+		{"TLS", listenerTLSOptions()},
+		{"Admin API", adminOptions()},
+		{"Keys, limits and queue", frontOptions()},
+		{"Cluster", clusterOptions()},
+		{"Backends", append(backendOptions(), discoveryOptions()...)},
+		{"Routing", routingOptions()},
+		{"What engines say they hold", indexOptions()},
+		{"Requests", requestOptions()},
+		{"Shutdown and log", lifeOptions()},
+		{"Access log and traces", watchOptions()},
+		{"Simulated backends", simulateOptions()},
 	}
-	var list []*option
-	for _, group := range groups {
-		list = append(list, group...)
+}
+
+// options are those of all groups.
+func options() (list []*option) {
+	for _, group := range optionGroups() {
+		list = append(list, group.options...)
 	}
 	return list
 }
@@ -69,8 +91,8 @@ func backendOptions() []*option {
 	return []*option{
 		{
 			name: "backend", live: true, value: "[ID=]URL", repeats: true,
-			usage: "inference server to route to; in a file also a mapping of " + strings.Join(backendKeys(), ", "),
-			set:   addBackend, setMapping: addBackendMapping,
+			usage:    "inference server to route to; in a file also a mapping of " + strings.Join(discovery.BackendKeys(), ", "),
+			setValue: addBackend,
 		},
 		{
 			name: "max-connections", value: "N", def: "1024", usage: "bound on the connections to one backend",
@@ -133,12 +155,22 @@ func routingOptions() []*option {
 		{
 			name: "cbr-out", live: true, value: "[MODEL=]FIELD", repeats: true,
 			usage: "top-level field to leave out of the CBR, beyond the built-in list; a trailing * stands for any ending",
-			set:   addField(true),
+			set:   addField(fieldOut),
 		},
 		{
 			name: "cbr-in", live: true, value: "[MODEL=]FIELD", repeats: true,
-			usage: "field of the built-in list to take into the CBR",
-			set:   addField(false),
+			usage: "field to take in before the messages: one that the engine renders and the built-in list leaves out, or does not know",
+			set:   addField(fieldIn),
+		},
+		{
+			name: "cbr-behind", live: true, value: "[MODEL=]FIELD", repeats: true,
+			usage: "field to take in behind the last message, as unknown ones are: a change of it costs one block",
+			set:   addField(fieldBehind),
+		},
+		{
+			name: "cbr-order", live: true, value: "[MODEL=]ORDER", repeats: true,
+			usage: "what the model's chat template prints first, where its name does not tell, the same on all nodes: " + strings.Join(cbr.OrderNames, " or "),
+			set:   setOrder,
 		},
 	}
 }
@@ -195,6 +227,10 @@ func requestOptions() []*option {
 		{
 			name: "write-idle", live: true, value: "DURATION", def: "1m", usage: "how long a client may take none of its answer",
 			set: durationBetween(func(s *settings) *time.Duration { return &s.proxy.WriteIdle }, time.Millisecond, day),
+		},
+		{
+			name: "stream-keepalive", live: true, value: "DURATION", def: "15s", usage: "how long the client of a stream may wait for output until it gets a comment, and then the next; 0 for never",
+			set: durationBetween(func(s *settings) *time.Duration { return &s.proxy.StreamKeepalive }, 0, day),
 		},
 		{
 			name: "max-websockets", value: "N", def: "1024", live: true, usage: "bound on the WebSockets that are open at this node or being opened",

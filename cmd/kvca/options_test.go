@@ -54,11 +54,14 @@ func TestTableOfFlags(t *testing.T) { golden(t, "testdata/flags.md", flagTable(o
 func TestOptionsAreWellFormed(t *testing.T) {
 	seen := make(map[string]bool)
 	for _, o := range options() {
-		if seen[o.name] || o.set == nil || o.usage == "" || strings.HasSuffix(o.usage, ".") {
+		if seen[o.name] || o.set == nil && o.setValue == nil || o.usage == "" || strings.HasSuffix(o.usage, ".") {
 			t.Errorf("option %s is there twice or incomplete", o.name)
 		}
 		if o.repeats && (o.def != "" || o.isSwitch()) {
 			t.Errorf("option %s repeats, and has a default or no value", o.name)
+		}
+		if strings.HasSuffix(o.variable(), "_PORT") || strings.HasSuffix(o.variable(), "_HOST") {
+			t.Errorf("%s may be set by Kubernetes, for a service whose name begins with kvca", o.variable())
 		}
 		seen[o.name] = true
 	}

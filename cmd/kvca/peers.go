@@ -48,7 +48,14 @@ func (n *node) openPeers() error {
 	if err != nil {
 		return err
 	}
+	if c.agentsOnly {
+		keys = newUnsharedKey()
+	}
 	agents, err := p.openAgents(n)
+	if err != nil {
+		return err
+	}
+	gossip, advertise, err := c.gossipAddresses(context.Background())
 	if err != nil {
 		return err
 	}
@@ -59,12 +66,12 @@ func (n *node) openPeers() error {
 	p.link = l.Addr().String()
 	s := n.settings
 	p.Cluster, err = cluster.New(cluster.Config{
-		Node: s.proxy.Node, Cluster: s.proxy.Cluster, Boot: n.boot, BlockSize: s.router.BlockSize, HashKey: s.proxy.Key,
-		Gossip: c.gossip, Link: l, Advertise: c.advertise, Join: c.join,
+		Node: s.proxy.Node, Version: s.proxy.Version, Cluster: s.proxy.Cluster, Boot: n.boot, BlockSize: s.router.BlockSize, HashKey: s.proxy.Key,
+		Gossip: gossip, Link: l, Advertise: advertise, Join: c.join, Resolver: n.names,
 		MixedBlockSizes: c.mixedBlockSizes, LearnBackends: s.learns(), OwnerBudget: c.ownerBudget,
 		Settings: s.shared(),
 		Client:   n.shown("listen"), Admin: n.shown("admin"),
-		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, Index: n.index, Named: s.index.hashesOf, Agents: agents, Fleet: p.fleet, Queue: s.proxy.Queue,
+		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, Index: n.index, Named: s.index.hashesOf, Agents: agents, AgentsOnly: c.agentsOnly, Fleet: p.fleet, Queue: s.proxy.Queue,
 		Logger: n.log, Registerer: n.metrics, Now: s.router.Now, Rand: s.router.Rand,
 	})
 	if err != nil {
@@ -124,7 +131,10 @@ func (p *peers) openAgents(n *node) (func() agent.Credentials, error) {
 	}
 	var now atomic.Pointer[agent.Credentials]
 	watch, err := secret.Follow(file, n.log, func(content []byte) error {
-		c, err := agent.ReadCredentials(bytes.NewReader(content))
+		if was := now.Load(); was != nil && len(was.Names()) > 0 && len(bytes.TrimSpace(content)) == 0 {
+			return errors.New("the agents' file is empty: want a line for each agent, or a comment such as # none to let none in")
+		}
+		c, err := readCredentials(content)
 		if err == nil {
 			now.Store(&c)
 			n.log.Info("agents that may describe backends", "agents", c.Names())
@@ -138,10 +148,15 @@ func (p *peers) openAgents(n *node) (func() agent.Credentials, error) {
 	return func() agent.Credentials { return *now.Load() }, nil
 }
 
-// taken explains an address of the cluster that can't be opened. Who ran two
-// nodes on one host before there were such ports has to be told of them.
+// taken explains an address that can't be opened. Who ran two nodes on one host before
+// there were ports of the cluster has to be told of them.
 func taken(flag string, err error) error {
-	if errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) { // memberlist gives the text alone
+	inUse := errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) // memberlist gives the text alone
+	switch {
+	case !inUse:
+	case flag != "gossip" && flag != "link":
+		return fmt.Errorf("open --%s: %w: another program has it, perhaps another node: want another port", flag, err)
+	default:
 		return fmt.Errorf("open --%s: %w: want --gossip and --link of its own for each node of a host, or --gossip off", flag, err)
 	}
 	return fmt.Errorf("open --%s: %w", flag, err)
@@ -217,7 +232,7 @@ func (p *peers) Status() proxy.ClusterStatus {
 	for i, m := range s.Members {
 		members[i] = proxy.Member{
 			Name: m.Name, Address: m.Address, State: m.State, Ready: m.Ready, Boot: m.Boot, LagMS: m.LagMS, Dirty: m.Dirty,
-			Link: m.Link, RTTMS: m.RTTMS, Owned: m.Owned, Held: m.HeldThere, Client: m.Client, Admin: m.Admin, Differs: m.Differs,
+			Link: m.Link, RTTMS: m.RTTMS, Owned: m.Owned, Held: m.HeldThere, Client: m.Client, Admin: m.Admin, Version: m.Version, Differs: m.Differs,
 		}
 	}
 	return proxy.ClusterStatus{

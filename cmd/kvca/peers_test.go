@@ -82,6 +82,9 @@ func TestNodesFindEachOtherAndAgreeOnOwners(t *testing.T) {
 	owners := make(map[string]string)
 	owned := 0
 	for _, r := range nodes {
+		r.eventually(t, "told every version", func() bool {
+			return !slices.ContainsFunc(r.status(t).Members, func(m memberStatus) bool { return m.Version == "" })
+		})
 		s := r.status(t)
 		if !s.Ready || len(s.Members) != 3 || len(s.Backends) != 2 || s.Members[0].Name != r.settings.proxy.Node || s.Members[0].Link != "self" {
 			t.Errorf("status of %s: %+v", r.settings.proxy.Node, s)

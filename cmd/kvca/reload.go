@@ -14,36 +14,22 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/document"
+	"kvca/state"
 )
 
 // lookEvery is how often the configuration file is looked at.
 const lookEvery = 2 * time.Second
 
 // textsOf is what a person would recognise of the values of an option.
-func textsOf(items []item) []string {
+func textsOf(items []document.Value) []string {
 	texts := make([]string, len(items))
 	for i, it := range items {
-		texts[i] = it.String()
+		if texts[i] = it.Text; it.Kind != document.Scalar {
+			texts[i] = it.String()
+		}
 	}
 	return texts
-}
-
-// String writes an item as one would in a file, on one line.
-func (it item) String() string {
-	var parts []string
-	switch it.kind {
-	case sequence:
-		for _, e := range it.list {
-			parts = append(parts, e.String())
-		}
-		return "[" + strings.Join(parts, ", ") + "]"
-	case mapping:
-		for _, f := range it.fields {
-			parts = append(parts, f.key+": "+f.value.String())
-		}
-		return "{" + strings.Join(parts, ", ") + "}"
-	}
-	return it.text
 }
 
 // difference is one option whose value is not what it was.
@@ -59,14 +45,18 @@ func (d difference) String() string {
 		if len(list) == 0 {
 			return "none"
 		}
-		return strings.Join(list, " ")
+		return withoutPasswords(strings.Join(list, " "))
 	}
 	return fmt.Sprintf("%s: %s -> %s", d.option.key(), show(gone), show(come))
 }
 
 // without is what of list is not in other, or all where only the order differs.
 func without(list, other []string) []string {
-	rest := slices.DeleteFunc(slices.Clone(list), func(v string) bool { return slices.Contains(other, v) })
+	others := make(map[string]bool, len(other))
+	for _, v := range other {
+		others[v] = true
+	}
+	rest := slices.DeleteFunc(slices.Clone(list), func(v string) bool { return others[v] })
 	if len(rest) == 0 && len(list) == len(other) {
 		return list
 	}
@@ -77,7 +67,7 @@ func without(list, other []string) []string {
 func (s *settings) differences(next *settings) []difference {
 	var list []difference
 	for _, o := range options() {
-		if was, now := s.given[o.key()], next.given[o.key()]; !slices.Equal(was, now) {
+		if was, now := textsOf(s.given[o.key()]), textsOf(next.given[o.key()]); !slices.Equal(was, now) {
 			list = append(list, difference{o, was, now})
 		}
 	}
@@ -103,6 +93,9 @@ func (n *node) reload() ([]difference, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := n.live.Load().checkEmptied(next); err != nil {
+		return nil, err
+	}
 	list := n.live.Load().differences(next)
 	fixed := slices.DeleteFunc(slices.Clone(list), func(d difference) bool { return d.option.live })
 	switch {
@@ -112,6 +105,20 @@ func (n *node) reload() ([]difference, error) {
 		return nil, errUnchanged
 	}
 	return list, n.apply(next)
+}
+
+// checkEmptied refuses a file, or a list in it, that has lost all that it said: that is
+// what a full disk or a failed template leaves, and would take backends away.
+func (s *settings) checkEmptied(next *settings) error {
+	if next.read.empty && !s.read.empty {
+		return fmt.Errorf("%s holds nothing any more: want the settings that it had, or {} to go back to the defaults", next.read.name)
+	}
+	for _, key := range next.read.bare {
+		if len(s.given[key]) > 0 && len(next.given[key]) == 0 {
+			return fmt.Errorf("%s: %s has nothing below it any more: want its elements, or [] for none", next.read.name, key)
+		}
+	}
+	return nil
 }
 
 // apply puts settings in force. What can be refused comes first, so that a refusal
@@ -134,6 +141,10 @@ func (n *node) apply(next *settings) error {
 		n.level.Set(next.logLevel)
 	}
 	n.live.Store(next)
+	if state.NearBound(was.read.bytes, next.read.bytes, maxFileBytes) {
+		n.log.Warn("configuration file is nearly as long as it may be: backends can stand in a file of their own, with --discover file:PATH",
+			"file", next.read.name, "bytes", next.read.bytes, "most", maxFileBytes)
+	}
 	return nil
 }
 
@@ -211,7 +222,7 @@ func (n *node) follow(ctx context.Context) {
 			}
 			n.reloadLogged("signal")
 		case <-tick.C:
-			if now := stampOf(n.settings.file); now != seen {
+			if now := stampOf(n.settings.file); now != seen && standsStill(ctx, n.settings.file, now) {
 				seen = now
 				n.reloadLogged("file changed")
 			}
@@ -231,6 +242,20 @@ func stampOf(file string) stamp {
 		return stamp{} // a file that is being replaced will be there at the next look
 	}
 	return stamp{modified: info.ModTime(), size: info.Size()}
+}
+
+// settleTime is how long a changed file must stay as it is before it is read: half a file
+// can look like a whole one.
+const settleTime = 200 * time.Millisecond
+
+// standsStill waits for settleTime and reports whether the file is the same afterwards.
+func standsStill(ctx context.Context, file string, before stamp) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(settleTime):
+		return stampOf(file) == before
+	}
 }
 
 func (n *node) reloadLogged(why string) {

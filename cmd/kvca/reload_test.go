@@ -129,6 +129,61 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 	}
 }
 
+func TestEmptiedConfigurationChangesNothing(t *testing.T) {
+	// All that can't change while it runs comes from flags, so that the file alone has the backends.
+	file := write(t, "kvca.yaml", "backend: [a=http://127.0.0.1:1]\nsteering_field: [seed]\n")
+	flags := map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}}
+	src := sources{file: file, flag: flagsAre(flags)}
+	s, err := resolve(src)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.file, s.again = file, func() (*settings, error) { return resolve(src) }
+	n, err := newNode(s, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &configured{running: begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience}), file: file}
+	for _, bad := range []struct{ text, want string }{
+		{"", "holds nothing any more"},
+		{"\xef\xbb\xbf\r\n", "holds nothing any more"},
+		{"# backend: [a=http://127.0.0.1:1]\n\n", "or {} to go back to the defaults"},
+		{"---\nnull\n", "holds nothing any more"},
+		{"backend:\n# - a=http://127.0.0.1:1\nsteering_field: [seed]\n", "backend has nothing below it any more"},
+		{"backend: [a=http://127.0.0.1:1]\nsteering_field:\n", "steering_field has nothing below it any more"},
+	} {
+		c.write(t, bad.text)
+		if _, err := c.reload(); err == nil || !strings.Contains(err.Error(), bad.want) || !strings.Contains(err.Error(), file) {
+			t.Errorf("%q: %v", bad.text, err)
+		}
+	}
+	if err := os.Remove(file); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.reload(); err == nil || !strings.Contains(err.Error(), "no such file") {
+		t.Errorf("deleted: %v", err)
+	}
+	if got := c.backendIDs(); !slices.Equal(got, []string{"a"}) {
+		t.Errorf("backends %v", got)
+	}
+	c.write(t, "backend: []\n")
+	if _, err := c.reload(); err != nil || len(c.backendIDs()) != 0 {
+		t.Errorf("none on purpose: %v, backends %v", err, c.backendIDs())
+	}
+	c.write(t, "")
+	if _, err := c.reload(); err == nil {
+		t.Error("a file that named no backends was emptied without a word")
+	}
+}
+
+func TestLongConfigurationIsWarnedOf(t *testing.T) {
+	file := write(t, "kvca.yaml", "policy: p2c\n"+strings.Repeat("#", maxFileBytes-1000))
+	s, err := resolve(sources{file: file})
+	if err != nil || !strings.Contains(strings.Join(s.warnings, "\n"), "bytes of the 1048576 that it may have") {
+		t.Errorf("got %v, %q", err, s.warnings)
+	}
+}
+
 func TestASignalReloads(t *testing.T) {
 	c := runFile(t, twoBackends)
 	c.write(t, twoBackends+"policy: p2c\nalias: [other=sim]\n")
@@ -164,7 +219,7 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 	goodCert, otherCert := contentOf(t, one.cert), contentOf(t, other.cert)
 
 	for _, f := range []struct{ name, file, good, bad, fault string }{
-		{"a key in place of its hash", keys, tenants(oldHash), tenants(newKey), "keys.yaml:3: keys: is no hash"},
+		{"a key in place of its hash", keys, tenants(oldHash), tenants(oldHash + `", "` + newKey), "keys.yaml:3: keys: is no hash"},
 		{"a limit that can't be", keys, tenants(oldHash), tenants(oldHash) + "  limits: {concurrent: -1}\n", "keys.yaml:4: limits"},
 		{"no certificate", one.cert, goodCert, "what is no certificate", "failed to find any PEM data in certificate"},
 		{"another key's certificate", one.cert, goodCert, otherCert, "private key does not match public key"},

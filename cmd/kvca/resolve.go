@@ -3,20 +3,36 @@ package main
 import (
 	"cmp"
 	"slices"
+
+	"kvca/proxy/document"
+	"kvca/state"
 )
 
 // resolve makes settings of what was given. For each option the first of flag,
 // environment, file and default counts; what a later one says is checked all
 // the same, since it will count one day. The error is of type faults and holds
 // all of them.
-func resolve(src sources) (*settings, error) {
-	r := resolver{table: options(), settings: newSettings(), origins: make(map[string]origin)}
-	inFile, wrong := src.readFile(r.table)
-	r.faults = wrong
-	for _, o := range r.table {
-		r.choose(o, &src, inFile)
+func resolve(src sources) (*settings, error) { return src.resolve(false) }
+
+// resolveAndCheck also reads the files that a node opens only when it starts, and finds
+// all that it would refuse.
+func resolveAndCheck(src sources) (*settings, error) { return src.resolve(true) }
+
+func (src *sources) resolve(check bool) (*settings, error) {
+	r := resolver{table: options(), settings: newSettings()}
+	inFile, facts, wrong := src.readFile(r.table)
+	r.faults, r.settings.read = wrong, facts
+	if state.NearBound(0, facts.bytes, maxFileBytes) {
+		r.settings.warn("%s has %d bytes of the %d that it may have: backends can stand in a file of their own, with --discover file:PATH", src.file, facts.bytes, maxFileBytes)
 	}
-	r.finish()
+	for _, o := range r.table {
+		r.choose(o, src, inFile)
+	}
+	r.settings.cluster.addressed = r.settings.origins["gossip"] != byDefault || r.settings.origins["link"] != byDefault
+	r.note(r.settings.finish())
+	if check {
+		r.note(r.settings.checkStart())
+	}
 	// Those of the file come in its order, the others behind them.
 	slices.SortStableFunc(r.faults, func(a, b fault) int {
 		return cmp.Or(-cmp.Compare(min(a.line, 1), min(b.line, 1)), cmp.Compare(a.line, b.line))
@@ -27,7 +43,6 @@ func resolve(src sources) (*settings, error) {
 type resolver struct {
 	table    []*option
 	settings *settings
-	origins  map[string]origin // of what counts, by key
 	faults   faults
 }
 
@@ -39,8 +54,8 @@ func (r *resolver) choose(o *option, src *sources, inFile map[string]given) {
 			return
 		}
 		if target == r.settings {
-			r.origins[o.key()] = g.origin
-			r.settings.given[o.key()] = textsOf(g.items)
+			r.settings.origins[o.key()] = g.origin
+			r.settings.given[o.key()] = g.items
 		}
 		r.apply(o, target, g)
 		target = newSettings() // whatever comes now is checked and forgotten
@@ -58,34 +73,33 @@ func (r *resolver) choose(o *option, src *sources, inFile map[string]given) {
 func (r *resolver) apply(o *option, to *settings, g given) {
 	for _, it := range g.items {
 		at := g.origin
-		if it.line > 0 {
-			at.line = it.line
+		if it.Line > 0 {
+			at.line = it.Line
 		}
 		switch {
-		case it.kind == mapping && o.setMapping != nil:
-			for _, f := range o.setMapping(to, it) {
+		case o.setValue != nil:
+			for _, f := range o.setValue(to, it) {
 				f.place = at.place
 				r.faults = append(r.faults, f)
 			}
-		case it.kind == unreadable: // noted when the file was read
-		case it.kind != scalar:
-			r.faults = append(r.faults, fault{at, o.key(), "holds " + it.kind.String() + ": want " + wanted(o)})
+		case it.Kind != document.Scalar:
+			r.faults = append(r.faults, fault{at, o.key(), "holds " + it.Is() + ": want " + wanted(o)})
 		default:
-			if err := o.set(to, it.text); err != nil {
+			if err := o.set(to, it.Text); err != nil {
 				r.faults = append(r.faults, fault{at, o.key(), err.Error()})
 			}
 		}
 	}
 }
 
-// finish checks the settings as a whole. A fault of two keys is put where the
+// note takes faults of the settings as a whole. One of two keys is put where the
 // first of them was set. Single values that are at fault were noted before, so
 // then only what no value accounts for is of interest.
-func (r *resolver) finish() {
+func (r *resolver) note(wrong []error) {
 	noted := r.faulty()
-	for _, err := range r.settings.finish() {
+	for _, err := range wrong {
 		key := keyOfFault(err.Error())
-		at, known := r.origins[key]
+		at, known := r.settings.origins[key]
 		if !known {
 			at = byDefault
 		}

@@ -55,7 +55,7 @@ func TestEveryFaultIsReportedAtOnceWithItsPlace(t *testing.T) {
 	file := writeFile(t, "kvca.yaml", `listen: 8080
 lisen: ":1"
 block-size: 512
-ttl: 10 minutes
+ttl: soon
 
 backend:
   - gpu-1=http://a:1
@@ -69,18 +69,18 @@ backend:
     id: gpu-3
     weight: 2000
   - url: http://f:1
-    models: one
+    models: {one: 1}
   - [nested]
 policy: best
-max_index_bytes: 96MB
-debug_headers: yes
-alias: a=b
+max_index_bytes: 96 MBit
+debug_headers: maybe
+alias: {a: {b: c}}
 ttl: 5m
 simulate:
 drain_timeout: [1s]
 body_budget: 1MiB
 `)
-	_, err := resolve(sources{flagsAre(map[string][]string{"health-interval": {"2"}}), envIs(map[string]string{"KVCA_PATH": "v1/audio"}), file})
+	_, err := resolve(sources{flagsAre(map[string][]string{"health-interval": {"two"}}), envIs(map[string]string{"KVCA_PATH": "v1/audio"}), file})
 	var got faults
 	if !errors.As(err, &got) {
 		t.Fatalf("error is %v", err)
@@ -106,8 +106,8 @@ func TestFilesThatAreNoConfiguration(t *testing.T) {
 		"- listen":                   ":1: the file holds a list",
 		"just text":                  "the file holds a single value",
 		"ttl: 1m\n---\nttl: 2m":      ":3: a second document",
-		"ttl: &x 1m\n":               ":1: YAML Anchor is not supported",
-		"ttl: !!str 1m\n":            ":1: YAML Tag is not supported",
+		"ttl: &x 1m\n":               ":1: ttl: is YAML's Anchor, which is not supported",
+		"ttl: !!str 1m\n":            ":1: ttl: is YAML's Tag, which is not supported",
 		"\n\nlisten:\n  a: 1\n":      "listen: is a mapping: want HOST:PORT",
 		"ttl: 1m\n\tadmin: \":1\"\n": ":2: ",
 	} {
@@ -166,7 +166,9 @@ func TestPairsAndFieldsByModel(t *testing.T) {
 		"model-policy": {"org/m=p2c", "a=b=random"},
 		"alias":        {"gpt-4o=llama"},
 		"cbr-out":      {"trace_id", "llama=user_*"},
-		"cbr-in":       {"llama=user"},
+		"cbr-in":       {"llama=user", "llama=think_hard"},
+		"cbr-behind":   {"verbosity"},
+		"cbr-order":    {"llama=system-first", "tools-first"},
 	})})
 	if err != nil {
 		t.Fatal(err)
@@ -185,6 +187,8 @@ func TestPairsThatAreNone(t *testing.T) {
 		"model-policy": {"=cost"},
 		"cbr-out":      {"messages"},
 		"cbr-in":       {"messages"},
+		"cbr-behind":   {"model"},
+		"cbr-order":    {"llama=backwards"},
 		"path":         {"v1/x"},
 	} {
 		if _, err := resolve(sources{flag: flagsAre(map[string][]string{name: values})}); err == nil {
@@ -233,7 +237,7 @@ func TestConfigCheck(t *testing.T) {
 }
 
 func TestShippedConfigurationHasNoFaults(t *testing.T) {
-	if _, err := resolve(sources{file: "../../.deploy/kvca.yaml"}); err != nil {
+	if _, err := resolve(sources{file: "../../deploy/kvca.yaml"}); err != nil {
 		t.Error(err)
 	}
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -20,7 +21,8 @@ func serveCommand() *cli.Command {
 		Usage: "run a gateway node",
 		Description: "A setting is taken from its flag, else from its variable, else from the file of --config, else it has its default.\n" +
 			"In variables, elements of a list are separated by commas. Keys of the file are the flags' names with _ for -.",
-		Flags: append([]cli.Flag{configFlag()}, flags...),
+		Flags:              append([]cli.Flag{configFlag()}, flags...),
+		CustomHelpTemplate: groupedHelp(configFlag()),
 		Action: func(c *cli.Context) error {
 			if err := noArguments(c); err != nil {
 				return err
@@ -30,7 +32,12 @@ func serveCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
+			s.warnOfUnknownVariables(os.Environ())
 			s.file, s.again = src.file, func() (*settings, error) { return resolve(src) }
+			s.recheck = func() error {
+				_, err := resolveAndCheck(src)
+				return err
+			}
 			return serve(c.Context, s, c.App.ErrWriter)
 		},
 	}
@@ -67,10 +74,19 @@ func serve(ctx context.Context, s *settings, logs io.Writer) error {
 	setLimits(log, s)
 	n, err := newNode(s, log)
 	if err != nil {
-		return err
+		return s.allFaults(err)
 	}
 	n.level = level
 	return n.Run(ctx)
+}
+
+// allFaults takes the first fault that a node met for all that it would have met after it.
+func (s *settings) allFaults(first error) error {
+	var all faults
+	if s.recheck != nil && errors.As(s.recheck(), &all) {
+		return all
+	}
+	return first
 }
 
 // isLoopback is whether only this host reaches an address.

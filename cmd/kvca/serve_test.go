@@ -10,16 +10,18 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"kvca/bench/await"
 )
 
 // TestSignalDrainsTheProcess runs the subcommand as it is, signal included.
 func TestSignalDrainsTheProcess(t *testing.T) {
 	t.Setenv("KVCA_LOG_FORMAT", "json")
 	logs, w := io.Pipe()
-	code := make(chan int, 1)
+	ctx, code := bounded(t), make(chan int, 1)
 	go func() {
 		app := newApp(strings.NewReader(""), io.Discard, w)
-		code <- report(io.Discard, app.RunContext(context.Background(), []string{
+		code <- report(io.Discard, app.RunContext(ctx, []string{
 			"kvca", "serve", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--gossip", "127.0.0.1:0", "--link", "127.0.0.1:0", "--simulate", "2", "--node-name", "here",
 		}))
 		w.Close()
@@ -40,7 +42,7 @@ func TestSignalDrainsTheProcess(t *testing.T) {
 			}
 		}
 	}
-	if got := <-code; got != 0 {
+	if got := await.Receive(t, code); got != 0 {
 		t.Errorf("exit code %d", got)
 	}
 	if all := strings.Join(seen, "\n"); !strings.Contains(all, "limits") || !strings.Contains(all, "drained") {
@@ -49,9 +51,9 @@ func TestSignalDrainsTheProcess(t *testing.T) {
 }
 
 func TestServeWithFaultsStartsNothing(t *testing.T) {
-	_, errs, code := kvca(t, "", "serve", "--listen", "8080", "--ttl", "1")
+	_, errs, code := kvca(t, "", "serve", "--listen", "8080", "--ttl", "soon")
 	if code != 1 || errs != "kvca: --listen: \"8080\" is no address: want HOST:PORT, such as 127.0.0.1:8080, or :8080 for every interface\n"+
-		"kvca: --ttl: \"1\" is no duration: want one such as 500ms, 60s or 10m\n" {
+		"kvca: --ttl: \"soon\" is no duration: want one such as 500ms, 60s, 10m or 1d, or a number of seconds\n" {
 		t.Errorf("code %d, errors %q", code, errs)
 	}
 }
@@ -61,7 +63,7 @@ func TestServeWithoutAnyBackendSaysSo(t *testing.T) {
 		warned int
 		more   []string
 	}{{1, nil}, {1, []string{"--gossip", "off"}}, {0, []string{"--simulate", "1"}}, {0, []string{"--join", "127.0.0.1:1"}}} {
-		ctx, stop := context.WithCancel(t.Context())
+		ctx, stop := context.WithCancel(bounded(t))
 		logs, w := io.Pipe()
 		go func() {
 			args := append([]string{"kvca", "serve", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--gossip", "127.0.0.1:0", "--link", "127.0.0.1:0"}, c.more...)

@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"time"
 
 	"kvca/bench/engine"
 	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/document"
 	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
@@ -51,17 +53,23 @@ type settings struct {
 
 	// given is what counts of each option that has a value, as it was written, by
 	// its key.
-	given map[string][]string
-	// file is the configuration file, "" for none.
+	given map[string][]document.Value
+	// origins are where what counts of each option comes from, by its key.
+	origins map[string]origin
+	// file is the configuration file, "" for none, and read what was found in it.
 	file string
+	read fileFacts
 	// again reads everything anew; nil where nothing can have changed.
 	again func() (*settings, error)
+	// recheck returns all that keeps a node from starting, as far as it can be found
+	// without one; nil inside another program.
+	recheck func() error
 }
 
 // newSettings are the settings before any option is read: what the parts start
 // from, without what options repeat.
 func newSettings() *settings {
-	s := &settings{router: router.DefaultConfig(), proxy: proxy.DefaultConfig(), fields: make(map[string]*cbr.Options), given: make(map[string][]string)}
+	s := &settings{router: router.DefaultConfig(), proxy: proxy.DefaultConfig(), fields: make(map[string]*cbr.Options), given: make(map[string][]document.Value), origins: make(map[string]origin)}
 	s.proxy.Node = "" // so that it is the host's
 	s.router.Policies = make(map[string]string)
 	s.proxy.Aliases, s.proxy.Fallbacks = make(map[string]string), make(map[string][]string)
@@ -88,29 +96,25 @@ func (s *settings) finish() []error {
 	s.proxy.UploadLimit = max(s.proxy.UploadLimit, s.proxy.UploadIdle)
 	faults := s.compileRules()
 	for _, err := range []error{s.router.Validate(), s.proxy.Validate(), s.pool.Validate()} {
-		faults = append(faults, leaves(err)...)
+		faults = append(faults, document.Faults(err)...)
 	}
+	s.cluster.closePorts()
 	faults = append(faults, s.cluster.finish()...)
 	faults = append(faults, s.front.finish(s)...)
 	faults = append(faults, s.index.finish(s.backends)...)
 	if s.simulateEvents && s.simulate == 0 {
 		faults = append(faults, errors.New("simulate_events: there is no simulated backend to publish any: want --simulate too"))
 	}
-	if s.cluster.open() {
-		s.warnOfOpenPorts()
+	faults = append(faults, s.checkAddresses()...)
+	for i := range s.simulate {
+		if slices.ContainsFunc(s.backends, func(b backend.Config) bool { return b.ID == embeddedID(i) }) {
+			faults = append(faults, fmt.Errorf("backend: %s is the id of a simulated backend too: want another one", embeddedID(i)))
+		}
 	}
+	s.warnOfOpenPorts()
+	s.warnOfOpenFiles()
+	s.warnOfTwins()
 	return faults
-}
-
-// warnOfOpenPorts tells what is in the clear towards the network.
-func (s *settings) warnOfOpenPorts() {
-	switch c := &s.cluster; {
-	case c.secretFile != "":
-	case c.certFile != "":
-		s.warn("gossip is neither encrypted nor authenticated: whoever reaches %s can pose as a node; set --cluster-secret-file", c.gossip)
-	default:
-		s.warn("the cluster's ports are neither encrypted nor authenticated: whoever reaches %s and %s can pose as a node; set --cluster-secret-file", c.gossip, c.link)
-	}
 }
 
 func (s *settings) warn(format string, args ...any) {

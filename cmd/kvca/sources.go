@@ -1,10 +1,14 @@
 package main
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
+
+	"kvca/proxy/document"
 )
 
 // maxFileBytes bounds a configuration file.
@@ -21,10 +25,20 @@ type sources struct {
 	file string
 }
 
+// fileFacts are what a reload must know of a configuration file beside its settings.
+type fileFacts struct {
+	name  string
+	bytes int
+	empty bool // it has no value at all; {} is one
+	// bare are the keys of lists that have nothing below them. [] is a list without
+	// elements.
+	bare []string
+}
+
 // given is what one source says of one option.
 type given struct {
 	origin
-	items []item
+	items []document.Value
 }
 
 // fromFlag is what the command line says of o.
@@ -48,9 +62,11 @@ func (src *sources) fromEnv(o *option) (given, bool) {
 	}
 	values := []string{text}
 	if o.repeats {
-		values = strings.Split(text, ",")
-		for i := range values {
-			values[i] = strings.TrimSpace(values[i])
+		values = nil
+		for v := range strings.SplitSeq(text, ",") {
+			if v = strings.TrimSpace(v); v != "" { // a comma at the end
+				values = append(values, v)
+			}
 		}
 	}
 	return given{origin{place: o.variable()}, scalars(values)}, true
@@ -61,58 +77,107 @@ func byDef(o *option) (given, bool) {
 	return given{byDefault, scalars([]string{o.def})}, o.def != ""
 }
 
-func scalars(values []string) []item {
-	items := make([]item, len(values))
+func scalars(values []string) []document.Value {
+	items := make([]document.Value, len(values))
 	for i, v := range values {
-		items[i] = item{kind: scalar, text: v}
+		items[i] = document.Value{Kind: document.Scalar, Text: v}
 	}
 	return items
 }
 
 // readFile reads the configuration file into what it says, by the option's key.
-func (src *sources) readFile(table []*option) (map[string]given, faults) {
+func (src *sources) readFile(table []*option) (byKey map[string]given, facts fileFacts, wrong faults) {
 	if src.file == "" {
-		return nil, nil
+		return nil, facts, nil
 	}
 	text, err := readBounded(src.file, maxFileBytes)
 	if err != nil {
-		return nil, faults{{origin{place: src.file}, "", err.Error()}}
+		return nil, facts, faults{{origin{place: src.file}, "", err.Error()}}
 	}
-	fields, wrong := document(src.file, text)
-	byKey := make(map[string]given, len(fields))
-	for _, f := range fields {
-		at := origin{src.file, f.line}
-		o := optionOf(table, f.key)
+	facts = fileFacts{name: src.file, bytes: len(text)}
+	if plain, err := document.Plain(text); err == nil { // else Read says so
+		facts.empty = holdsNothing(plain)
+	}
+	top, unread := document.Read(text)
+	for _, f := range unread {
+		wrong = append(wrong, fault{origin{src.file, f.Line}, "", f.Text})
+	}
+	if top.Kind != document.Mapping && top.Kind != document.Nothing && top.Kind != document.Unreadable {
+		wrong = append(wrong, fault{origin{src.file, top.Line}, "", "the file holds " + top.Is() + ": want a mapping such as listen: 127.0.0.1:8080"})
+	}
+	byKey = make(map[string]given, len(top.Fields))
+	for _, f := range top.Fields {
+		at := origin{src.file, f.Line}
+		o := optionOf(table, f.Key)
 		if o == nil {
-			wrong = append(wrong, fault{at, f.key, unknownKey(table, f.key)})
+			wrong = append(wrong, fault{at, f.Key, unknownKey(table, f.Key)})
 			continue
 		}
-		items, text := itemsOf(o, f.value)
-		if text != "" {
-			wrong = append(wrong, fault{at, f.key, text})
+		if f.First > 0 {
+			wrong = append(wrong, fault{at, f.Key, fmt.Sprintf("is there on line %d already: keep one", f.First)})
+			continue
 		}
-		byKey[f.key] = given{at, items}
+		if o.repeats && f.Value.Kind == document.Nothing {
+			facts.bare = append(facts.bare, f.Key)
+		}
+		items, text := itemsOf(o, f.Value)
+		if text != "" {
+			wrong = append(wrong, fault{at, f.Key, text})
+		}
+		byKey[f.Key] = given{at, items}
 	}
-	return byKey, wrong
+	return byKey, facts, wrong
 }
 
-// itemsOf checks the shape of what a file has for o.
-func itemsOf(o *option, v item) (items []item, wrong string) {
-	switch {
-	case v.kind == unreadable:
-		return nil, ""
-	case o.repeats && v.kind == nothing:
-		return nil, "" // all elements are commented out
-	case o.repeats && v.kind == sequence:
-		return v.list, ""
-	case o.repeats && v.kind == scalar:
-		return nil, fmt.Sprintf("%q is a single value: want a list of %s", v.text, o.value)
-	case o.repeats:
-		return nil, fmt.Sprintf("is %v: want a list of %s", v.kind, o.value)
-	case v.kind != scalar:
-		return nil, fmt.Sprintf("is %v: want %s", v.kind, wanted(o))
+// holdsNothing is whether a text in YAML has only white space, comments and null: what a
+// full disk or a failed template leaves.
+func holdsNothing(text []byte) bool {
+	for line := range bytes.Lines(text) {
+		switch line = bytes.TrimSpace(line); {
+		case len(line) == 0 || line[0] == '#':
+		case slices.Contains([]string{"---", "...", "null", "~"}, string(line)):
+		default:
+			return false
+		}
 	}
-	return []item{v}, ""
+	return true
+}
+
+// itemsOf checks the shape of what a file has for o. A single value is a list of one, and
+// where o takes pairs a mapping is a list of them.
+func itemsOf(o *option, v document.Value) (items []document.Value, wrong string) {
+	if !o.repeats {
+		if v.Kind != document.Scalar {
+			return nil, fmt.Sprintf("is %s: want %s", v.Is(), wanted(o))
+		}
+		return []document.Value{v}, ""
+	}
+	list, ok := v.Elements()
+	if v.Kind == document.Mapping && o.setValue == nil {
+		list, ok = pairsOf(v)
+		ok = ok && strings.Contains(o.value, "=")
+	}
+	if !ok {
+		return nil, fmt.Sprintf("is %s: want a list of %s", v.Is(), o.value)
+	}
+	return list, ""
+}
+
+// pairsOf writes a mapping of names to single values, or to lists of them, as NAME=VALUE.
+func pairsOf(v document.Value) (list []document.Value, ok bool) {
+	for _, f := range v.Fields {
+		values, isList := f.Value.Elements()
+		if !isList || len(values) == 0 {
+			return nil, false
+		}
+		for _, one := range values {
+			if one.Kind != document.Scalar {
+				return nil, false
+			}
+			list = append(list, document.Value{Line: f.Line, Kind: document.Scalar, Text: f.Key + "=" + one.Text})
+		}
+	}
+	return list, true
 }
 
 func wanted(o *option) string {
@@ -137,10 +202,12 @@ func unknownKey(table []*option, key string) string {
 	for i, o := range table {
 		names[i] = o.key()
 	}
-	if near := nearest(strings.ReplaceAll(key, "-", "_"), names); near != "" {
+	// As a flag, as a variable or as other programs have it.
+	plain := strings.TrimPrefix(strings.ToLower(strings.Trim(strings.ReplaceAll(key, "-", "_"), "_")), "kvca_")
+	if near := nearest(plain, names); near != "" {
 		return "no such key: want " + near + "?"
 	}
-	return "no such key: want one of " + strings.Join(names, ", ")
+	return "no such key: kvca serve --help lists all, with - for _"
 }
 
 // readBounded reads a file of at most limit bytes.

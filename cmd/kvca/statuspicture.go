@@ -101,7 +101,7 @@ func (p *picture) backends() []string {
 
 // order is 0 for a backend that something is wrong with, else 1.
 func (b *backendStatus) order() int {
-	if b.Health != "healthy" {
+	if b.Health != "healthy" || b.Standing == "broken" {
 		return 0
 	}
 	return 1
@@ -109,7 +109,7 @@ func (b *backendStatus) order() int {
 
 // notes are what an operator would want to know beside the tables, few of them.
 func (p *picture) notes() []string {
-	var notes []string
+	notes := p.status.problems()
 	for _, m := range p.status.Members {
 		if m.Differs != "" {
 			notes = append(notes, m.Name+" has other settings: "+m.Differs)

@@ -21,7 +21,7 @@ func busy(members, backends int) *picture {
 		s.Backends = append(s.Backends, backendStatus{ID: fmt.Sprintf("gpu-%d", i+1), Health: "healthy", Active: int64(i), Models: []string{"m"}, Owner: "gw-1"})
 	}
 	if backends > 0 {
-		s.Backends[0].Health = "unhealthy"
+		s.Backends[0].Health, s.Backends[0].LastError = "unhealthy", "health check answered 404"
 	}
 	p50, p90 := 61.0, 138.0
 	return &picture{
@@ -55,7 +55,7 @@ func TestPictureFitsEveryTerminal(t *testing.T) {
 
 func TestPictureShowsFirstWhatIsWrong(t *testing.T) {
 	p := busy(3, 40)
-	p.height = 12
+	p.height = 14
 	text := strings.Join(p.lines(), "\n")
 	if !strings.Contains(text, "gpu-1 ") || !strings.Contains(text, "more backends, less loaded") {
 		t.Errorf("the unhealthy backend, or what was left out, is missing:\n%s", text)

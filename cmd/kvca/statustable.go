@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -75,6 +74,7 @@ type memberStatus struct {
 	Owned   int     `json:"owned"`
 	Held    int     `json:"held"`
 	Client  string  `json:"client"`
+	Version string  `json:"version"`
 	Differs string  `json:"differs"`
 }
 
@@ -84,6 +84,8 @@ type backendStatus struct {
 	Learned     bool              `json:"learned"`
 	Models      []string          `json:"models"`
 	Health      string            `json:"health"`
+	Standing    string            `json:"standing"`
+	LastError   string            `json:"last_error"`
 	Peers       map[string]string `json:"peers"`
 	Owner       string            `json:"owner"`
 	Generation  uint64            `json:"generation"`
@@ -100,15 +102,15 @@ func fetchStatus(ctx context.Context, admin adminAPI) (*clusterStatus, []byte, e
 		return nil, nil, err
 	}
 	s := new(clusterStatus)
-	if err := json.Unmarshal(raw, s); err != nil {
-		return nil, nil, fmt.Errorf("read the node's answer: %w", err)
+	if err := readAnswer(raw, s); err != nil {
+		return nil, nil, err
 	}
 	return s, raw, nil
 }
 
 // The titles of the tables.
 const (
-	memberTitles  = "MEMBER\tSTATE\tREADY\tLINK\tRTT\tLAG\tDIVERGED\tOWNED\tHELD\tADDRESS\tCLIENTS"
+	memberTitles  = "MEMBER\tSTATE\tREADY\tVERSION\tLINK\tRTT\tLAG\tDIVERGED\tOWNED\tHELD\tADDRESS\tCLIENTS"
 	backendTitles = "BACKEND\tHEALTH\tOWNER\tGENERATION\tACTIVE\tNOVEL\tRUNNING\tWAITING\tKV\tMODELS\tURL"
 )
 
@@ -132,6 +134,10 @@ func writeStatus(out io.Writer, s *clusterStatus) error {
 	for i := range s.Backends {
 		fmt.Fprintln(w, s.Backends[i].row())
 	}
+	for _, why := range s.problems() {
+		fmt.Fprintf(w, "\n%s", why)
+	}
+	fmt.Fprintln(w)
 	writeIndex(w, s)
 	for _, m := range s.Members {
 		if m.Differs != "" {
@@ -169,15 +175,15 @@ func writeIndex(w io.Writer, s *clusterStatus) {
 
 // row is a member's line. Distances are told of those that there is a link with.
 func (m *memberStatus) row(divergence map[string]int64) string {
-	cells := []string{m.Name, m.State, yesNo(m.Ready), m.Link, "-", "-", "-"}
+	cells := []string{m.Name, m.State, yesNo(m.Ready), cmp.Or(m.Version, "-"), m.Link, "-", "-", "-"}
 	if m.Link == "up" {
-		cells[4], cells[5] = fmt.Sprintf("%.2f ms", m.RTTMS), fmt.Sprintf("%.0f ms", m.LagMS)
+		cells[5], cells[6] = fmt.Sprintf("%.2f ms", m.RTTMS), fmt.Sprintf("%.0f ms", m.LagMS)
 	}
 	if n, compared := divergence[m.Name]; compared && m.Link != "self" {
-		cells[6] = fmt.Sprint(n)
+		cells[7] = fmt.Sprint(n)
 	}
 	if m.Dirty {
-		cells[6] += " dirty"
+		cells[7] += " dirty"
 	}
 	return strings.Join(append(cells, fmt.Sprint(m.Owned), fmt.Sprint(m.Held), cmp.Or(m.Address, "-"), m.Client), "\t")
 }
@@ -195,6 +201,28 @@ func (b *backendStatus) row() string {
 	}
 	return fmt.Sprintf("%s\t%s\t%s\t%d\t%d\t%d\t%.0f\t%.0f\t%.0f%%\t%s\t%s", b.ID, health, b.Owner, b.Generation,
 		b.Active, b.NovelBlocks, b.Running, b.Waiting, 100*b.KVUsage, strings.Join(b.Models, ","), url)
+}
+
+// problems are why backends get no requests, a line each.
+func (s *clusterStatus) problems() (list []string) {
+	for i := range s.Backends {
+		if why := s.Backends[i].problem(); why != "" {
+			list = append(list, why)
+		}
+	}
+	return list
+}
+
+// problem is why the backend gets no requests, in one line; "" where it does, or where an
+// operator drains it.
+func (b *backendStatus) problem() string {
+	switch {
+	case b.Standing == "broken":
+		return fmt.Sprintf("%s gets no requests for a moment: too many in a row have failed there", b.ID)
+	case b.Health == "healthy", b.Health == "draining", b.LastError == "":
+		return ""
+	}
+	return fmt.Sprintf("%s is %s: %s", b.ID, b.Health, b.LastError)
 }
 
 func mebibytes(n int64) float64 { return float64(n) / (1 << 20) }

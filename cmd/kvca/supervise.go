@@ -7,11 +7,13 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -48,37 +50,70 @@ func supervise(s *agentSettings, log *slog.Logger, out, errs io.Writer) (*superv
 		return nil, err
 	}
 	p := &supervised{
-		events: "bind:tcp://" + events + ",tcp://" + replay, grace: s.grace,
+		events: fmt.Sprintf("bind:tcp://%s,tcp://%s", events, replay), grace: s.grace,
 		log: log.With("engine", filepath.Base(s.command[0])), out: out, errs: errs,
 	}
-	p.argv, p.env = withEvents(s.command, "tcp://"+events, "tcp://"+replay)
+	p.argv, p.env = withEvents(s.command, events, replay), os.Environ()
 	if _, err := exec.LookPath(p.argv[0]); err != nil {
 		return nil, fmt.Errorf("start the engine: %w", err)
 	}
 	return p, nil
 }
 
-// withEvents adds what an engine needs to publish its events, where it is not given:
-// both engines have a flag of the same name, and what else vLLM needs is its own.
-func withEvents(command []string, endpoint, replay string) (argv, env []string) {
-	argv, env = slices.Clone(command), os.Environ()
-	config := map[string]any{"publisher": "zmq", "endpoint": endpoint, "replay_endpoint": replay}
-	sglang := slices.ContainsFunc(command, func(word string) bool { return strings.Contains(word, "sglang") })
-	if !sglang {
+// withEvents adds the flags by which an engine publishes its events at two addresses of this
+// host, where they are not given: both engines have one of the same name. vLLM adds the number of
+// its data-parallel rank to the ports, so they are given that much lower.
+func withEvents(command []string, events, replay netip.AddrPort) []string {
+	argv := slices.Clone(command)
+	isSGLang := slices.ContainsFunc(command, func(word string) bool { return strings.Contains(word, "sglang") })
+	config := map[string]any{"publisher": "zmq"}
+	rank := 0
+	if !isSGLang {
 		config["enable_kv_cache_events"] = true
-		argv = withFlag(argv, "--enable-prefix-caching", "")
-		argv = withFlag(argv, "--prefix-caching-hash-algo", "sha256_cbor")
-		if os.Getenv("PYTHONHASHSEED") == "" {
-			env = append(env, "PYTHONHASHSEED=0")
+		if !hasFlag(argv, "--no-enable-prefix-caching") {
+			argv = withFlag(argv, "--enable-prefix-caching", "")
 		}
+		rank = dataParallelRank(argv)
+	}
+	for name, at := range map[string]netip.AddrPort{"endpoint": events, "replay_endpoint": replay} {
+		config[name] = fmt.Sprintf("tcp://%s:%d", at.Addr(), int(at.Port())-rank)
 	}
 	text, _ := json.Marshal(config) // strings and a bool: can't fail
-	return withFlag(argv, "--kv-events-config", string(text)), env
+	return withFlag(argv, "--kv-events-config", string(text))
+}
+
+// dataParallelRank is the rank that vLLM is given by its command, 0 without one.
+func dataParallelRank(argv []string) int {
+	for i, word := range argv {
+		name, value, joined := strings.Cut(word, "=")
+		if !isFlag(name, "--data-parallel-rank") && name != "-dpn" {
+			continue
+		}
+		if !joined && i+1 < len(argv) {
+			value = argv[i+1]
+		}
+		if rank, err := strconv.Atoi(value); err == nil && rank > 0 && rank < 1024 {
+			return rank
+		}
+	}
+	return 0
+}
+
+// isFlag is whether a word is a flag of an engine, which takes underscores too.
+func isFlag(word, name string) bool {
+	return strings.HasPrefix(word, "--") && strings.ReplaceAll(word, "_", "-") == name
+}
+
+func hasFlag(argv []string, name string) bool {
+	return slices.ContainsFunc(argv, func(word string) bool {
+		word, _, _ = strings.Cut(word, "=")
+		return isFlag(word, name)
+	})
 }
 
 // withFlag adds a flag unless the command has it.
 func withFlag(argv []string, name, value string) []string {
-	if slices.ContainsFunc(argv, func(word string) bool { return word == name || strings.HasPrefix(word, name+"=") }) {
+	if hasFlag(argv, name) {
 		return argv
 	}
 	if argv = append(argv, name); value != "" {

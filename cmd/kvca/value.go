@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // The readers below turn the text of one value into what it means. Their errors
@@ -17,30 +16,6 @@ var sizeUnits = []struct {
 	suffix string
 	bytes  int64
 }{{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}}
-
-// readSize reads a number of bytes: plain, or in KiB, MiB or GiB.
-func readSize(text string) (int64, error) {
-	number, unit := text, int64(1)
-	for _, u := range sizeUnits {
-		if head, ok := strings.CutSuffix(text, u.suffix); ok {
-			number, unit = strings.TrimSpace(head), u.bytes
-		}
-	}
-	n, err := strconv.ParseInt(number, 10, 64)
-	if err != nil || n < 0 || n > math.MaxInt64/unit {
-		return 0, fmt.Errorf("%q is no size: want bytes, or a whole number of KiB, MiB or GiB such as 96MiB", text)
-	}
-	return n * unit, nil
-}
-
-// readDuration reads a duration in Go's notation.
-func readDuration(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(text)
-	if err != nil {
-		return 0, fmt.Errorf("%q is no duration: want one such as 500ms, 60s or 10m", text)
-	}
-	return d, nil
-}
 
 func readCount(text string) (int, error) {
 	n, err := strconv.Atoi(text)
@@ -58,16 +33,6 @@ func readFloat(text string) (float64, error) {
 	return f, nil
 }
 
-func readBool(text string) (bool, error) {
-	switch text {
-	case "true":
-		return true, nil
-	case "false":
-		return false, nil
-	}
-	return false, fmt.Errorf("%q: want true or false", text)
-}
-
 // checkAddress checks an address to listen on.
 func checkAddress(text string) error {
 	_, port, err := net.SplitHostPort(text)
@@ -76,6 +41,9 @@ func checkAddress(text string) error {
 	}
 	if err != nil {
 		return fmt.Errorf("%q is no address: want HOST:PORT, such as 127.0.0.1:8080, or :8080 for every interface", text)
+	}
+	if strings.HasPrefix(text, "*") {
+		return fmt.Errorf("%q: no host is called *: want :%s for every interface", text, port)
 	}
 	return nil
 }

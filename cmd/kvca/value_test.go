@@ -3,44 +3,15 @@ package main
 import (
 	"strings"
 	"testing"
-	"time"
-)
 
-func TestSizes(t *testing.T) {
-	for text, want := range map[string]int64{
-		"0": 0, "4096": 4096, "1KiB": 1 << 10, "96MiB": 96 << 20, "2 GiB": 2 << 30, "8589934591GiB": 8589934591 << 30,
-	} {
-		if got, err := readSize(text); err != nil || got != want {
-			t.Errorf("%q: got %d, %v; want %d", text, got, err, want)
-		}
-	}
-	for _, text := range []string{"", "MiB", "-1", "1.5MiB", "96MB", "96mib", "1KiBMiB", "8589934592GiB", "9223372036854775808", "0x10"} {
-		if got, err := readSize(text); err == nil {
-			t.Errorf("%q was taken as %d", text, got)
-		} else if !strings.Contains(err.Error(), "want bytes") {
-			t.Errorf("%q: %v does not say what would be right", text, err)
-		}
-	}
-}
+	"kvca/proxy/document"
+)
 
 func TestShownSizesReadBack(t *testing.T) {
 	for _, n := range []int64{0, 1, 1023, 1024, 1536, 96 << 20, 3 << 30} {
 		text := strings.TrimSuffix(showSize(n), " bytes")
-		if got, err := readSize(text); err != nil || got != n {
+		if got, err := document.Size(text); err != nil || got != n {
 			t.Errorf("%d is shown as %q and read as %d, %v", n, text, got, err)
-		}
-	}
-}
-
-func TestDurations(t *testing.T) {
-	for text, want := range map[string]time.Duration{"0": 0, "500ms": 500 * time.Millisecond, "1m30s": 90 * time.Second} {
-		if got, err := readDuration(text); err != nil || got != want {
-			t.Errorf("%q: got %v, %v; want %v", text, got, err, want)
-		}
-	}
-	for _, text := range []string{"", "60", "1 m", "10minutes", "1d"} {
-		if _, err := readDuration(text); err == nil || !strings.Contains(err.Error(), "want one such as") {
-			t.Errorf("%q: %v", text, err)
 		}
 	}
 }

@@ -1,27 +1,36 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"runtime"
 	"runtime/debug"
+	"strconv"
+	"time"
 
 	"github.com/urfave/cli/v2"
 )
 
-// version is set by the linker; without it the module's version counts.
-var version string
+// These are set by the linker: the version, and the commit with its time in seconds since
+// 1970. Without them what Go has noted of the module and its repository counts.
+var version, commit, epoch string
 
 // build is what this program was made from.
-type build struct{ Version, Commit, Go string }
+type build struct{ Version, Commit, Date, Go string }
 
 func buildInfo() build {
-	b := build{Version: version, Commit: "unknown", Go: runtime.Version()}
+	b := build{Version: version, Commit: commit, Go: runtime.Version()}
+	if seconds, err := strconv.ParseInt(epoch, 10, 64); err == nil && seconds > 0 {
+		b.Date = time.Unix(seconds, 0).UTC().Format(time.RFC3339)
+	}
 	info, ok := debug.ReadBuildInfo()
 	if ok {
 		for _, s := range info.Settings {
 			switch {
-			case s.Key == "vcs.revision":
+			case s.Key == "vcs.revision" && commit == "":
 				b.Commit = s.Value + b.dirty(info)
+			case s.Key == "vcs.time" && b.Date == "":
+				b.Date = s.Value
 			}
 		}
 		if v := info.Main.Version; b.Version == "" && v != "" && v != "(devel)" {
@@ -31,6 +40,7 @@ func buildInfo() build {
 	if b.Version == "" {
 		b.Version = "dev"
 	}
+	b.Commit, b.Date = cmp.Or(b.Commit, "unknown"), cmp.Or(b.Date, "unknown")
 	return b
 }
 
@@ -58,6 +68,6 @@ func versionCommand() *cli.Command {
 
 func printVersion(c *cli.Context) error {
 	b := buildInfo()
-	_, err := fmt.Fprintf(c.App.Writer, "kvca %s\ncommit %s\n%s %s/%s\n", b.Version, b.Commit, b.Go, runtime.GOOS, runtime.GOARCH)
+	_, err := fmt.Fprintf(c.App.Writer, "kvca %s\ncommit %s\n%s %s/%s\ndate %s\n", b.Version, b.Commit, b.Go, runtime.GOOS, runtime.GOARCH, b.Date)
 	return err
 }

@@ -44,14 +44,13 @@ func (n *node) openWatchers() error {
 		Endpoint: s.watch.traceTo, HeadersFile: s.watch.traceHeaders, Ratio: s.watch.traceRatio, Service: s.watch.traceService,
 		Node: s.proxy.Node, Version: s.proxy.Version, Address: n.addressOf, Logger: n.log, Registerer: n.metrics,
 	}
-	if !c.Enabled() {
-		return nil
-	}
 	var err error
 	if w.tracer, err = trace.New(c); err != nil {
 		return fmt.Errorf("--trace-endpoint: %w", err)
 	}
-	s.proxy.Tracer = w.tracer
+	if w.tracer != nil {
+		s.proxy.Tracer = w.tracer
+	}
 	return nil
 }
 

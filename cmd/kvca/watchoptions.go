@@ -50,7 +50,7 @@ func watchOptions() []*option {
 		},
 		{
 			name: "trace-headers-file", value: "FILE", shown: "none", usage: "headers for the collector, a line NAME: VALUE each",
-			set: text(func(s *settings) *string { return &s.watch.traceHeaders }, notEmpty),
+			set: text(func(s *settings) *string { return &s.watch.traceHeaders }, checkSecretFile),
 		},
 		{
 			name: "trace-service", value: "NAME", shown: "OTEL_SERVICE_NAME, else kvca", usage: "the service's name in traces",

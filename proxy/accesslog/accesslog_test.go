@@ -220,6 +220,40 @@ func (h hung) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+func TestRequestsWithoutAKeyDoNotFloodTheLog(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		ratio       float64
+		change      func(*record.Record)
+		lines, next int // of 50 in a second, and of as many in the next
+	}{
+		{"no key", 0, func(*record.Record) {}, maxUnread, maxUnread},
+		{"no key, and every request is wanted", 1, func(*record.Record) {}, 50, 50},
+		{"a tenant's", 0, func(r *record.Record) { r.Tenant = "acme" }, 50, 50},
+		{"refused for its body", 0, func(r *record.Record) { r.BodyBytes = 100 }, 50, 50},
+		{"the gateway's fault", 0, func(r *record.Record) { r.Status = 503 }, 50, 50},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			virtualtime.Test(t, func(t *testing.T) {
+				out := new(buffer)
+				l := begin(t, out, func(cfg *Config) { cfg.Ratio = c.ratio })
+				r := &record.Record{ID: "r", Status: 401, Code: "invalid_api_key"}
+				c.change(r)
+				for _, want := range []int{c.lines, c.next} {
+					before := strings.Count(out.text(), "\n")
+					for range 50 {
+						l.Ended(r)
+					}
+					time.Sleep(time.Second)
+					if lines := strings.Count(out.text(), "\n") - before; lines != want {
+						t.Errorf("%d lines of 50 requests in a second, want %d", lines, want)
+					}
+				}
+			})
+		})
+	}
+}
+
 func TestFullBufferDropsAndCountsAndNeverWaits(t *testing.T) {
 	virtualtime.Test(t, func(t *testing.T) {
 		out, reg := make(hung), prometheus.NewRegistry()

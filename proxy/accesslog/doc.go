@@ -34,7 +34,9 @@
 //	predicted_cached_tokens  what the precise index foretold
 //
 // To count requests from a sample, weigh lines of kept=sample by one over the
-// ratio, and the others by one.
+// ratio, and the others by one. Requests that are refused by their header alone, such as
+// those without a valid key, have ten lines of kept=error a second; further ones are
+// sampled.
 //
 // # States and bounds
 //

@@ -17,6 +17,7 @@ type Log struct {
 	sink    *sink
 	metrics *metrics
 	random  func() float64
+	unread  secondly  // lines of requests that were refused unread
 	scratch sync.Pool // of *[]byte: lines are formatted outside the lock
 
 	mu      sync.Mutex
@@ -69,8 +70,9 @@ const (
 
 // keeps says why the request gets a line, "" where it gets none.
 func (l *Log) keeps(r *record.Record) string {
+	failed := r.Status < 100 || r.Status >= 400 || r.Code != ""
 	switch {
-	case r.Status < 100 || r.Status >= 400 || r.Code != "":
+	case failed && (!refusedUnread(r) || l.unread.allow(time.Now())):
 		return keptError
 	case l.cfg.Slow > 0 && r.Duration >= l.cfg.Slow:
 		return keptSlow
@@ -78,6 +80,33 @@ func (l *Log) keeps(r *record.Record) string {
 		return keptSample
 	}
 	return ""
+}
+
+// refusedUnread is whether the request was refused by its header alone, such as one
+// without a valid key. A client can send any number of them at hardly any cost.
+func refusedUnread(r *record.Record) bool {
+	return r.Status >= 400 && r.Status < 500 && r.Tenant == "" && r.BodyBytes == 0 && r.Attempts == 0
+}
+
+// maxUnread is how many requests a second get a line for being refused unread. Further
+// ones are sampled like requests without error.
+const maxUnread = 10
+
+// secondly lets maxUnread events of each second pass.
+type secondly struct {
+	mu     sync.Mutex
+	second int64 // Unix
+	passed int   // in it
+}
+
+func (s *secondly) allow(now time.Time) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if second := now.Unix(); second != s.second {
+		s.second, s.passed = second, 0
+	}
+	s.passed++
+	return s.passed <= maxUnread
 }
 
 // put appends a line to what is pending, or drops it.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 )
@@ -34,12 +35,43 @@ func openSink(path string, standard io.Writer) (*sink, error) {
 	return s, s.open(time.Now())
 }
 
+// Check reports whether Open could write to path. It leaves no file behind: one that an
+// administrator makes here could keep the gateway out, which runs as another user.
+func Check(path string) error {
+	if path == Standard {
+		return nil
+	}
+	info, err := os.Stat(path)
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		probe, err := os.CreateTemp(filepath.Dir(path), ".kvca-check-*")
+		if err != nil {
+			return fmt.Errorf("%s can't be made: %w", path, errors.Unwrap(err))
+		}
+		probe.Close()
+		return os.Remove(probe.Name())
+	case err != nil:
+		return err
+	case info.Mode()&os.ModeNamedPipe != 0:
+		return errNamedPipe(path)
+	}
+	file, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	return file.Close()
+}
+
+func errNamedPipe(path string) error {
+	return fmt.Errorf("%s is a named pipe: name a file, or %q for standard output", path, Standard)
+}
+
 // open opens the file and lets go of the one before. The caller holds the lock, or
 // is alone.
 func (s *sink) open(now time.Time) error {
 	// Opening a pipe waits for its reader.
 	if info, err := os.Stat(s.path); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
-		return fmt.Errorf("%s is a named pipe: name a file, or %q for standard output", s.path, Standard)
+		return errNamedPipe(s.path)
 	}
 	file, err := os.OpenFile(s.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
 	if err != nil {

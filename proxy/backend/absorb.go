@@ -36,12 +36,18 @@ func (w *watcher) scrape(ctx context.Context) process {
 		w.scrapeMisses = 0
 		return w.absorb(load)
 	}
-	if err == nil && absent(status) {
+	if err == nil && noMetrics(status) {
 		w.publishLoad(engineLoad{})
 		return processUnknown
 	}
 	w.scrapeFailed(ctx, status, err)
 	return processUnknown
+}
+
+// noMetrics reports whether the engine has no metrics, or was started without them:
+// llama.cpp answers 501 then, and 400 where it leads to others of its kind.
+func noMetrics(status int) bool {
+	return absent(status) || status == http.StatusNotImplemented || status == http.StatusBadRequest
 }
 
 func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
@@ -66,7 +72,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 func (w *watcher) planScrape(status int, load engineLoad) {
 	busy := load.Running+load.Waiting > 0 || w.pool.slots.Active(w.facts) > 0
 	switch {
-	case absent(status):
+	case noMetrics(status):
 		w.scrapeEvery = noMetricsRetry
 	case busy || w.scrapeEvery == noMetricsRetry:
 		w.scrapeEvery = w.pool.config.ScrapeInterval
@@ -91,6 +97,9 @@ func (w *watcher) absorb(load engineLoad) process {
 		w.restarted("metrics")
 	}
 	w.publishLoad(load)
+	if w.asleep = load.Asleep; w.asleep && w.isHealthy() {
+		w.judged(context.Background(), probeAsleep, errAsleep)
+	}
 	tokens := load.CacheTokens
 	w.mu.Lock()
 	if w.config.CacheTokens > 0 {

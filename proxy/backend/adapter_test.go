@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -40,7 +41,7 @@ func TestAdaptersAreFollowedWithoutLoad(t *testing.T) {
 		if got := f.serving("french"); got != "a" {
 			t.Fatalf("french is served by %q, want a", got)
 		}
-		if !f.IsAdapter("french") || f.IsAdapter("m") {
+		if f.Adapter("french") != "french" || f.Adapter("m") != "" {
 			t.Error("who is an adapter is not known")
 		}
 		f.engines["b"].lists(listing("/m", "m", "french", "greek"))
@@ -154,14 +155,28 @@ func TestModelsThatWereServedOnceAreBounded(t *testing.T) {
 		for i := range 3 * maxModels {
 			b.serve([]string{"m", fmt.Sprint("adapter-", i)})
 		}
-		f.mu.Lock()
-		f.publish()
-		f.mu.Unlock()
+		f.updateModels(b)
 		if got := f.serving(fmt.Sprint("adapter-", 3*maxModels-1)); got != "a" {
 			t.Errorf("the last one is served by %q", got)
 		}
 		if _, known := f.Model("m"); !known || len(b.engine.everServed) > maxModels {
 			t.Errorf("m known: %v; %d names are remembered", known, len(b.engine.everServed))
+		}
+	})
+}
+
+// SGLang lists adapters by their own names, and serves them as BASE:NAME.
+func TestSGLangsAdaptersAreAskedForBesideTheirBase(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		f.engines["a"].set(func(e *engine) {
+			e.listing = `{"data":[{"id":"m","owned_by":"sglang"},{"id":"french","owned_by":"sglang","root":"/loras/french","parent":"m"}]}`
+		})
+		time.Sleep(time.Minute)
+		if got := f.Models(); !slices.Equal(got, []string{"m", "m:french"}) {
+			t.Errorf("models %q", got)
+		}
+		if got := f.Adapter("m:french"); got != "french" {
+			t.Errorf("events call it %q", got)
 		}
 	})
 }

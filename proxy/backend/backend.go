@@ -30,12 +30,16 @@ type Backend struct {
 	wake   chan struct{}      // asks it for a probe now
 	early  bool               // readiness waits for its first discovery
 
+	published map[string]modelRole // its models in the pool's directory; guarded by Pool.mu
+
 	relist atomic.Bool // asks the watcher, once it is woken, for the model list
 
 	hint  atomic.Int64 // when a hint may count again, since the pool's start
 	busy  atomic.Bool  // a success would change the condition: take the lock
 	begun atomic.Bool  // has served a request since the last probe
 	count counters
+
+	loopLogged atomic.Int64 // when ReportLoop last logged, Unix nanoseconds
 
 	mu     sync.Mutex // guards what follows; taken after Pool.mu
 	cond   condition
@@ -79,7 +83,7 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 	if c.APIKey != "" {
 		b.authorization = []string{"Bearer " + c.APIKey}
 	}
-	b.probeHeader = b.authorized(http.Header{"User-Agent": {"kvca-probe"}})
+	b.probeHeader = b.ownHeader(http.Header{"User-Agent": {"kvca-probe"}})
 	b.cond.since, b.cond.drained = time.Now(), c.Draining
 	b.serve(c.Models)
 	return b, nil
@@ -150,7 +154,16 @@ func (b *Backend) refused(err error) {
 		c.lastErr = err.Error()
 	})
 	b.data.CloseIdleConnections()
+	b.forgetAddress()
 	b.probeNow()
+}
+
+// forgetAddress has the backend's name looked up before it is connected to again. What
+// answers at the old address may be another engine by then.
+func (b *Backend) forgetAddress() {
+	if r := b.pool.config.Resolver; r != nil {
+		r.Forget(b.base.Hostname())
+	}
 }
 
 // probeNow asks the watcher for a probe; one that is asked for already will do.
@@ -178,7 +191,7 @@ func (b *Backend) change(f func(c *condition, now time.Time)) {
 	before, beforeBreaker, shown := b.cond.standing(), b.cond.breaker.state, b.cond.shown()
 	f(&b.cond, now)
 	changed := b.cond.shown() != shown
-	after, breaker, why := b.cond.standing(), b.cond.breaker.state, b.cond.lastErr
+	after, breaker, why := b.cond.standing(), b.cond.breaker.state, b.cond.why()
 	b.facts.SetStanding(after)
 	speed := b.cond.speed(b.config.Weight, b.pool.config.SlowStart, now)
 	b.facts.SetSpeed(speed)

@@ -57,7 +57,7 @@ func (p *Pool) retune(c Config) error {
 		names = cardNames(cards)
 	}
 	b.serve(names)
-	p.publish()
+	p.publishModels(b)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"time"
 
 	"kvca/router"
@@ -19,7 +20,7 @@ var healthNames = [...]string{"starting", "healthy", "unhealthy"}
 func (h health) String() string { return healthNames[h] }
 
 // unhealthyAfter is how many probes in a row must fail. A refused connect needs
-// no second.
+// no second, nor does an engine that says that it sleeps.
 const unhealthyAfter = 2
 
 // slowStartFrom is the share of its weight with which a backend returns.
@@ -34,6 +35,7 @@ const (
 	probeBad             // an answer that is none
 	probeLoading         // 503: there, but not ready
 	probeRefused         // nobody listens
+	probeAsleep          // it is well, and takes no work until it is woken
 )
 
 // condition is everything that decides a backend's standing: probes, the breaker
@@ -49,6 +51,9 @@ type condition struct {
 	returned time.Time // when its slow start began; zero when over
 	gone     bool      // was refused since it last was healthy: perhaps restarted
 	lastErr  string
+	// unlisted is why it is not known which models it serves, "" where that is known. No
+	// request can go there then, whatever it answers to health checks.
+	unlisted string
 }
 
 // standing is what decisions go by.
@@ -58,7 +63,7 @@ func (c *condition) standing() router.Standing {
 		return router.Draining
 	case c.health == healthStarting:
 		return router.Starting
-	case c.health == unhealthy:
+	case c.health == unhealthy, c.unlisted != "":
 		return router.Unhealthy
 	case c.breaker.state == breakerOpen:
 		return router.Broken
@@ -68,10 +73,21 @@ func (c *condition) standing() router.Standing {
 
 // shown is the health as people and peers see it.
 func (c *condition) shown() string {
-	if c.drained {
+	switch {
+	case c.drained:
 		return router.Draining.String()
+	case c.health == healthy && c.unlisted != "":
+		return unhealthy.String()
 	}
 	return c.health.String()
+}
+
+// why is what keeps requests from the backend, as far as is known, or did so last.
+func (c *condition) why() string {
+	if c.health == unhealthy {
+		return c.lastErr
+	}
+	return cmp.Or(c.unlisted, c.lastErr)
 }
 
 // probed takes in a probe's verdict. excused says that the backend has begun an
@@ -86,7 +102,7 @@ func (c *condition) probed(v verdict, excused bool, now time.Time) {
 		c.misses = 0
 	default:
 		c.misses++
-		if v == probeRefused || c.misses >= unhealthyAfter {
+		if v == probeRefused || v == probeAsleep || c.misses >= unhealthyAfter {
 			c.down(now, v == probeRefused)
 		}
 	}

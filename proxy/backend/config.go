@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"kvca/proxy/engine/feed"
@@ -101,11 +102,29 @@ func (c Config) Complete() (Config, error) {
 	return c, err
 }
 
+// Address is where the backend is, in one spelling for all URLs that lead there.
+func (c Config) Address() string {
+	base, err := parseBase(c.URL)
+	if err != nil {
+		return c.URL
+	}
+	return base.Scheme + "://" + strings.ToLower(hostPort(base)) + base.Path
+}
+
+// CheckFiles reports whether the files that the configuration names can be used.
+func (c Config) CheckFiles() error {
+	_, err := tlsConfig(c)
+	return err
+}
+
 // resolve fills the defaults and parses the URL.
 func (c Config) resolve() (Config, *url.URL, error) {
 	base, urlErr := parseBase(c.URL)
 	if urlErr == nil && c.ID == "" {
 		c.ID = hostPort(base)
+	}
+	if urlErr == nil && strings.HasSuffix(strings.TrimRight(c.URL, "/"), "/v1") {
+		c.URL = base.String()
 	}
 	if c.Weight == 0 {
 		c.Weight = 1
@@ -182,6 +201,9 @@ func checkID(id string) error {
 }
 
 func parseBase(raw string) (*url.URL, error) {
+	if raw != "" && !strings.Contains(raw, "://") {
+		return nil, fmt.Errorf("url: %q has no scheme: want http://%s", raw, strings.TrimLeft(raw, "/"))
+	}
 	u, err := url.Parse(raw)
 	switch {
 	case err != nil:
@@ -190,14 +212,34 @@ func parseBase(raw string) (*url.URL, error) {
 		return nil, fmt.Errorf("url: %q has scheme %q: want http, https or h2c", raw, u.Scheme)
 	case u.Hostname() == "":
 		return nil, fmt.Errorf("url: %q names no host: want like http://host:8000", raw)
+	case !validPort(u.Port()):
+		return nil, fmt.Errorf("url: %q has port %s: want one from 1 to 65535", raw, u.Port())
 	case u.User != nil:
-		return nil, fmt.Errorf("url: %q holds credentials: want them in api_key", u.Redacted())
+		return nil, fmt.Errorf("url: %q holds credentials: want its key in api_key_file", u.Redacted())
 	case u.RawQuery != "" || u.Fragment != "":
 		return nil, fmt.Errorf("url: %q has a query or fragment: want a host and a path", raw)
 	}
-	u.Path = strings.TrimRight(u.Path, "/")
-	u.RawPath = strings.TrimRight(u.RawPath, "/")
-	return u, nil
+	return cutVersion(u)
+}
+
+// cutVersion takes /v1 off the end of a URL's path, where clients of OpenAI's API have it: the
+// paths of requests begin with it. The address of an endpoint is a fault.
+func cutVersion(u *url.URL) (*url.URL, error) {
+	u.Path = strings.TrimSuffix(strings.TrimRight(u.Path, "/"), "/v1")
+	u.RawPath = strings.TrimSuffix(strings.TrimRight(u.RawPath, "/"), "/v1")
+	base, endpoint, found := strings.Cut(u.Path, "/v1/")
+	if !found || !slices.Contains([]string{"chat/completions", "completions", "responses", "messages", "embeddings", "models"}, endpoint) {
+		return u, nil
+	}
+	without := *u
+	without.Path, without.RawPath = base, ""
+	return nil, fmt.Errorf("url: %q is the address of one endpoint: want %s", u, &without)
+}
+
+// validPort is whether a URL's port is one, or none is given.
+func validPort(port string) bool {
+	n, err := strconv.ParseUint(port, 10, 16)
+	return port == "" || err == nil && n > 0
 }
 
 func hostPort(u *url.URL) string {

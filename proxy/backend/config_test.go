@@ -26,14 +26,28 @@ func TestValidateNamesEveryFault(t *testing.T) {
 
 func TestURLs(t *testing.T) {
 	for url, id := range map[string]string{
-		"http://h:8000": "h:8000", "https://h/base/": "h:443", "h2c://h": "h:80", "http://[::1]:9": "[::1]:9",
+		"http://h:8000": "h:8000", "https://h/base/": "h:443", "h2c://h": "h:80", "http://[::1]:9": "[::1]:9", "http://h:65535": "h:65535",
 	} {
 		c, _, err := Config{URL: url}.resolve()
 		if err != nil || c.ID != id || c.Weight != 1 {
 			t.Errorf("%s: %+v, %v", url, c, err)
 		}
 	}
-	for _, url := range []string{"", "host:80", "http://", "http://u:p@h", "http://h?q", "http://h#f", "http://h:x", "unix:///s"} {
+	for url, want := range map[string]string{
+		"http://h:1/v1": "http://h:1", "https://h/team/v1/": "https://h/team", "http://h/v1/team": "http://h/v1/team", "http://h/": "http://h/",
+	} {
+		if c, err := (Config{URL: url}).Complete(); err != nil || c.URL != want {
+			t.Errorf("%s: %q, %v; want %q", url, c.URL, err, want)
+		}
+	}
+	for url, want := range map[string]string{
+		"http://h:1/v1/chat/completions": "want http://h:1", "127.0.0.1:8000": "want http://127.0.0.1:8000", "http://u:p@h": "api_key_file",
+	} {
+		if err := (Config{URL: url}).Validate(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v does not say %q", url, err, want)
+		}
+	}
+	for _, url := range []string{"", "host:80", "http://", "http://u:p@h", "http://h?q", "http://h#f", "http://h:x", "http://h:0", "http://h:65536", "http://h:99999", "unix:///s"} {
 		if err := (Config{URL: url}).Validate(); err == nil {
 			t.Errorf("%q is valid", url)
 		} else if strings.Contains(err.Error(), "u:p@") {

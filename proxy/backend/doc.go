@@ -64,10 +64,11 @@
 //
 // # What requests touch
 //
-// Model, All and Of read an immutable view behind an atomic pointer. A change of
-// membership or models makes a new one. Report of a success is two atomic loads
-// as long as nothing is wrong. Lock order: Pool.mu, then Backend.mu; Slots.Add is
-// called with Pool.mu held and must not call back.
+// Model, All and Of read lists that never change, behind atomic pointers. The first
+// reader after a change of membership or models copies the list that has changed
+// (directory). Report of a success is two atomic loads as long as nothing is wrong.
+// Lock order: Pool.mu, then Backend.mu, then the directory's; Slots.Add is called with
+// Pool.mu held and must not call back, except for those three.
 //
 // Do sends a long body as it lies in the caller's slice: headers in one write, the
 // body in another, without a copy (bulkConn); a short one goes out with the headers. A request that meets
@@ -77,6 +78,7 @@
 //
 // # Bounds
 //
+// Watchers: 256 healthy backends are asked at the same time, and as many others (turns).
 // Connections: MaxConns and one a backend, 16 KiB of buffers each; requests beyond
 // wait as long as their context. Answers to probes: 4 MiB. Response headers:
 // 1 MiB. Models: 1024 names of 512 bytes a backend, served ones that are gone

@@ -3,6 +3,7 @@ package backend
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"maps"
@@ -18,14 +19,16 @@ import (
 // exchange is one attempt at a request: what net/http needs to be given and what
 // it says on the way, in a single allocation. It becomes the response's body.
 type exchange struct {
-	trace    httptrace.ClientTrace
-	url      url.URL
-	body     payload
-	answer   io.ReadCloser // the response's body
-	data     []byte
-	gotAt    time.Time   // when the attempt had a connection; zero if it got none
-	reused   bool        // that had served before
-	answered atomic.Bool // the first byte of a response has arrived
+	trace  httptrace.ClientTrace
+	url    url.URL
+	body   payload
+	answer io.ReadCloser // the response's body
+	data   []byte
+	gotAt  time.Time // when the attempt had a connection; zero if it got none
+	reused bool      // that had served before
+	// roundTrip is how long the connection took to open.
+	roundTrip time.Duration
+	answered  atomic.Bool // the first byte of a response has arrived
 
 	mu      sync.Mutex
 	replays []*payload
@@ -38,8 +41,18 @@ func newExchange(ctx context.Context) (*exchange, context.Context) {
 	return e, httptrace.WithClientTrace(ctx, &e.trace)
 }
 
-func (e *exchange) gotConn(info httptrace.GotConnInfo) { e.gotAt, e.reused = time.Now(), info.Reused }
-func (e *exchange) firstByte()                         { e.answered.Store(true) }
+func (e *exchange) gotConn(info httptrace.GotConnInfo) {
+	e.gotAt, e.reused = time.Now(), info.Reused
+	c := info.Conn
+	if secure, ok := c.(*tls.Conn); ok {
+		c = secure.NetConn()
+	}
+	if own, ok := c.(bulkConn); ok {
+		e.roundTrip = own.opening
+	}
+}
+
+func (e *exchange) firstByte() { e.answered.Store(true) }
 
 // replay is the request's GetBody: net/http asks for it when it has written
 // nothing of the first.
@@ -83,11 +96,16 @@ func (e *exchange) Close() error {
 	return err
 }
 
+// noticeTime is how long this host may take to notice that a connection has ended, beside
+// the time on the way.
+const noticeTime = 50 * time.Millisecond
+
 // stale reports whether the failure means only that the connection had been
 // closed while it lay idle: it had served before and ended, within the time a
-// round trip may take, before any byte of a response.
-func (e *exchange) stale(within time.Duration) bool {
-	return e.reused && !e.answered.Load() && time.Since(e.gotAt) < within
+// round trip may take, before any byte of a response. What ends later may have been at
+// work on the request, which must not be done twice.
+func (e *exchange) stale() bool {
+	return e.reused && !e.answered.Load() && time.Since(e.gotAt) < noticeTime+2*e.roundTrip
 }
 
 // Do sends a request and returns the response, whose body the caller closes.
@@ -99,7 +117,7 @@ func (e *exchange) stale(within time.Duration) bool {
 // once more, on another one. Every other failure is returned as an *Error, for
 // Classify and Report, except for the context's own.
 func (b *Backend) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	header = b.authorized(header)
+	header = b.ownHeader(header)
 	resp, again, err := b.attempt(ctx, method, target, header, body)
 	if again {
 		b.dropIdle()
@@ -159,7 +177,7 @@ func (b *Backend) roundTrip(ctx context.Context, e *exchange, req *http.Request)
 	if failure == ConnectFailure && refused(err) {
 		b.refused(err)
 	}
-	again := failure == BrokenConnection && e.stale(b.pool.config.ConnectTimeout)
+	again := failure == BrokenConnection && e.stale()
 	return nil, again, &Error{Backend: b.config.ID, Failure: failure, Err: err}
 }
 
@@ -183,19 +201,32 @@ func (b *Backend) dropIdle() {
 	b.data.CloseIdleConnections()
 }
 
-// authorized gives the header this backend's key. The caller's map is left
-// alone: it may go to another backend next.
-func (b *Backend) authorized(header http.Header) http.Header {
-	if b.authorization == nil {
+// ownHeader is the header as this backend is sent it: with the gateway's mark against
+// loops and the backend's key. The caller's map is left alone: it may go to another
+// backend next.
+func (b *Backend) ownHeader(header http.Header) http.Header {
+	marked := b.pool.HasPassed(header)
+	if marked && b.authorization == nil {
 		return header
 	}
-	header = maps.Clone(header)
-	if header == nil {
-		header = make(http.Header, 1)
+	if header = maps.Clone(header); header == nil {
+		header = make(http.Header, 2)
 	}
-	header["Authorization"] = b.authorization
+	if !marked {
+		b.pool.MarkPassed(header)
+	}
+	if b.authorization != nil {
+		header["Authorization"] = b.authorization
+		for _, name := range clientSecrets {
+			delete(header, name)
+		}
+	}
 	return header
 }
+
+// clientSecrets are the headers, beside Authorization, by which clients may show who they
+// are. A backend with a key of its own has no use for them.
+var clientSecrets = [...]string{"X-Api-Key", "Api-Key", "Cookie"}
 
 // join sets u to the base URL with the client's path and query behind it, as they
 // are spelled.

@@ -110,6 +110,38 @@ func TestBackendThatAlwaysHangsUpIsAskedTwiceAtMost(t *testing.T) {
 	})
 }
 
+// An engine refuses a large body by its length, and closes without reading it.
+func TestAnAnswerThatComesBeforeTheWholeBodyIsTheAnswer(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			bufio.NewReaderSize(c, 1<<10).ReadString('\n')
+			io.WriteString(c, "HTTP/1.1 413 Payload Too Large\r\nContent-Length: 7\r\nConnection: close\r\n\r\ntoo big")
+			c.Close() // with a reset, since most of the body is unread
+		}
+	}()
+	b := onLoopback(t, PoolConfig{HealthInterval: time.Hour}, Config{URL: "http://" + l.Addr().String(), Models: []string{"m"}})
+	body := bytes.Repeat([]byte("x"), 8<<20)
+	for range 20 {
+		resp, err := b.Do(t.Context(), http.MethodPost, "/x", http.Header{}, body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, _ := io.ReadAll(resp.Body)
+		if resp.Body.Close(); resp.StatusCode != 413 || string(text) != "too big" {
+			t.Fatalf("%d %q", resp.StatusCode, text)
+		}
+	}
+}
+
 func TestLongPrefillThatBreaksIsNotSentAgain(t *testing.T) {
 	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
 		var seen atomic.Int32
@@ -118,7 +150,7 @@ func TestLongPrefillThatBreaksIsNotSentAgain(t *testing.T) {
 			_, _ = io.WriteString(c, okAnswer)
 			_, _, _ = request(r)
 			seen.Add(1)
-			time.Sleep(5 * time.Minute)
+			time.Sleep(200 * time.Millisecond)
 		}
 		stop := script(f.network, "x:80", probedFirst(slow, serve(9))...)
 		defer stop()
@@ -151,7 +183,7 @@ func TestRequestGoesOutAsGiven(t *testing.T) {
 			stop := script(f.network, "x:80", probedFirst(read)...)
 			defer stop()
 			b := direct(f, "x:80", Config{URL: c.base, Models: []string{"m"}, APIKey: "secret"})
-			header := http.Header{"Authorization": {"Bearer client"}, "X-Request-Id": {"1"}, "User-Agent": nil}
+			header := http.Header{"Authorization": {"Bearer client"}, "X-Request-Id": {"1"}, "User-Agent": nil, "X-Api-Key": {"client"}, "Api-Key": {"client"}, "Cookie": {"a=client"}}
 			sent := bytes.Repeat([]byte("0123456789"), 5000)
 			resp, err := b.Do(t.Context(), http.MethodPost, c.target, header, sent)
 			if err != nil {
@@ -167,7 +199,10 @@ func TestRequestGoesOutAsGiven(t *testing.T) {
 			if got.Header.Get("Authorization") != "Bearer secret" || got.Header.Get("X-Request-Id") != "1" || got.Header["Accept-Encoding"] != nil {
 				t.Errorf("header %v", got.Header)
 			}
-			if header.Get("Authorization") != "Bearer client" {
+			if h := got.Header; h["X-Api-Key"] != nil || h["Api-Key"] != nil || h["Cookie"] != nil {
+				t.Errorf("a backend with a key of its own got the client's: %v", h)
+			}
+			if header.Get("Authorization") != "Bearer client" || header.Get("X-Api-Key") != "client" {
 				t.Error("the caller's header was changed")
 			}
 		})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"syscall"
 )
 
@@ -62,6 +63,15 @@ func Classify(err error, status int) Failure {
 		return StreamFailure
 	}
 	return BrokenConnection
+}
+
+// ClassifyAnswer names the failure that an answer of Do is, by its status and, of a 503, by what
+// it says: an engine whose queue is full is well.
+func ClassifyAnswer(resp *http.Response) Failure {
+	if resp.StatusCode == http.StatusServiceUnavailable && saysFull(resp) {
+		return NoFailure
+	}
+	return classifyStatus(resp.StatusCode)
 }
 
 // classifyStatus: 501 says that the engine lacks what the client asked for.

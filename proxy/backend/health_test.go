@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -110,6 +111,76 @@ func TestEngineThatLoadsIsStarting(t *testing.T) {
 			t.Fatalf("speed %v: a first start is no return", got)
 		}
 	})
+}
+
+func TestEngineThatSleepsGetsNoRequestsUntilItIsWoken(t *testing.T) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+		state := func(awake int) func(*engine) {
+			return func(e *engine) {
+				e.metrics = fmt.Sprintf("vllm:num_requests_running{engine=\"0\"} 0\nvllm:engine_sleep_state{engine=\"0\",sleep_state=\"awake\"} %d\nvllm:engine_sleep_state{engine=\"0\",sleep_state=\"weights_offloaded\"} %d\n", awake, 1-awake)
+			}
+		}
+		e := f.engines["a"]
+		e.set(state(1))
+		time.Sleep(3 * time.Minute)
+		f.wantStanding("a", router.Available)
+		e.set(state(0))
+		time.Sleep(time.Minute)
+		f.wantStanding("a", router.Unhealthy)
+		if got := f.Status()[0].LastError; !strings.Contains(got, "asleep") {
+			t.Errorf("last error %q does not say that it sleeps", got)
+		}
+		e.set(state(1))
+		time.Sleep(5 * time.Second)
+		f.wantStanding("a", router.Available)
+		f.wantStanding("b", router.Available)
+	})
+}
+
+// SGLang's /health generates something, so that it takes a second and more.
+func TestSGLangIsAskedWhetherItIsReady(t *testing.T) {
+	const listing = `{"data":[{"id":"m","object":"model","owned_by":"sglang"}]}`
+	for _, c := range []struct {
+		name      string
+		status    int // of /ready, which older versions lack
+		asked     string
+		unhealthy int
+	}{{"with /ready", 200, "/ready", 503}, {"without", 404, "/health", 500}} {
+		t.Run(c.name, func(t *testing.T) {
+			inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+				e := f.engines["a"]
+				e.set(func(e *engine) { e.listing, e.status, e.slow = listing, c.status, 3*time.Second })
+				time.Sleep(time.Minute) // the list of models is read again
+				before := e.asked(c.asked)
+				time.Sleep(time.Minute)
+				if n := e.asked(c.asked) - before; n < 8 {
+					t.Errorf("%s was asked for %d times a minute", c.asked, n)
+				}
+				f.wantStanding("a", router.Available)
+				e.set(func(e *engine) { e.status, e.health = max(c.unhealthy, c.status), c.unhealthy })
+				time.Sleep(time.Minute)
+				f.wantStanding("a", router.Unhealthy)
+			})
+		})
+	}
+}
+
+// llama.cpp answers 501 without --metrics, and 400 as a router.
+func TestEngineWithoutMetricsIsAskedForThemSeldom(t *testing.T) {
+	for _, status := range []int{404, 400, 501} {
+		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+			e := f.engines["a"]
+			e.set(func(e *engine) { e.noMetrics = status })
+			f.slots.setActive("a", 1) // or it is idle, and asked seldom for that
+			time.Sleep(2 * time.Minute)
+			before := e.asked("/metrics")
+			time.Sleep(10 * time.Minute)
+			if n := e.asked("/metrics") - before; n > 12 {
+				t.Errorf("with status %d it was asked %d times in ten minutes", status, n)
+			}
+			f.wantStanding("a", router.Available)
+		})
+	}
 }
 
 func TestLateAnswerOfABusyEngineIsExcused(t *testing.T) {
@@ -237,5 +308,28 @@ func TestLongHealthIntervalDoesNotDelayAReturn(t *testing.T) {
 		f.engines["a"].start()
 		time.Sleep(5 * time.Second)
 		f.wantStanding("a", router.Available)
+	})
+}
+
+func TestHealthyBackendsAreNotCheckedWhileOthersAreAdded(t *testing.T) {
+	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
+		well, ill := f.engines["a"], f.engines["b"]
+		ill.set(func(e *engine) { e.health = 500 })
+		time.Sleep(10 * time.Second)
+		f.wantStanding("b", router.Unhealthy)
+		f.adding.Store(true)
+		checks, ills := well.asked("/health"), ill.asked("/health")
+		time.Sleep(time.Minute)
+		if got := well.asked("/health") - checks; got != 0 {
+			t.Errorf("the healthy one was checked %d times", got)
+		}
+		if got := ill.asked("/health") - ills; got < 20 {
+			t.Errorf("the one that is down was checked %d times in a minute", got)
+		}
+		f.adding.Store(false)
+		time.Sleep(5 * time.Second)
+		if well.asked("/health") == checks {
+			t.Error("the healthy one is not checked again")
+		}
 	})
 }

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -179,21 +180,26 @@ type engine struct {
 	models  []string
 	listing string // of /v1/models, in place of models
 	refusal string // body of a 404 to everything else
-	metrics string // empty: 404
-	status  int    // of everything else
-	hang    bool   // /health never answers
-	hits    map[string]int
-	server  *http.Server
+	metrics string // empty: none
+	// noMetrics is the status of /metrics where there are none; 0: 404.
+	noMetrics int
+	status    int           // of everything else
+	hang      bool          // /health never answers
+	slow      time.Duration // that /health takes
+	hits      map[string]int
+	server    *http.Server
 }
 
 func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.mu.Lock()
 	e.hits[r.URL.Path]++
 	health, models, metrics, status, hang := e.health, e.models, e.metrics, e.status, e.hang
-	listing, refusal := e.listing, e.refusal
+	listing, refusal, noMetrics := e.listing, e.refusal, cmp.Or(e.noMetrics, http.StatusNotFound)
+	slow := e.slow
 	e.mu.Unlock()
 	switch r.URL.Path {
 	case "/health":
+		time.Sleep(slow)
 		if hang {
 			<-r.Context().Done()
 			return
@@ -215,7 +221,7 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, `{"object":"list","data":[`+strings.Join(cards, ",")+`]}`)
 	case "/metrics":
 		if metrics == "" {
-			w.WriteHeader(http.StatusNotFound)
+			w.WriteHeader(noMetrics)
 			return
 		}
 		_, _ = io.WriteString(w, metrics)

@@ -23,6 +23,21 @@ func LacksModel(resp *http.Response, model string) bool {
 	return saysNoModel(e.peek(maxRefusalBytes), model)
 }
 
+// saysFull reports whether a 503 says that the engine's own queue is full. It reads its body,
+// which can be read again afterwards.
+func saysFull(resp *http.Response) bool {
+	e, ours := resp.Body.(*exchange)
+	if !ours || resp.Header.Get("Content-Encoding") != "" {
+		return false
+	}
+	text := bytes.ToLower(e.peek(maxRefusalBytes))
+	return slices.ContainsFunc(fullWords, func(word string) bool { return bytes.Contains(text, []byte(word)) })
+}
+
+// fullWords are in what engines say of a full queue: vLLM with --max-num-queued-reqs and SGLang
+// with --max-queued-requests name the queue, others the load.
+var fullWords = []string{"queue", "overload", "too many requests", "at capacity"}
+
 // peek reads up to limit bytes of the answer's body and puts them back.
 func (e *exchange) peek(limit int64) []byte {
 	begin, _ := io.ReadAll(io.LimitReader(e.answer, limit)) // what failed fails again for who reads on
@@ -83,9 +98,7 @@ func (b *Backend) Lacks(model string) {
 	}
 	b.engine.models = slices.Delete(slices.Clone(b.engine.models), at, at+1)
 	b.mu.Unlock()
-	b.pool.mu.Lock()
-	b.pool.publish()
-	b.pool.mu.Unlock()
+	b.pool.updateModels(b)
 	b.pool.log.Info("backend has a model no more", "backend", b.config.ID, "model", model)
 	b.relist.Store(true)
 	b.probeNow()

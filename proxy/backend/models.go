@@ -1,33 +1,33 @@
 package backend
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
+	"strings"
 )
-
-// ModelCard is what engines say of a model at /v1/models.
-type ModelCard struct {
-	ID          string `json:"id"`
-	Object      string `json:"object"`
-	Created     int64  `json:"created"`
-	OwnedBy     string `json:"owned_by"`
-	Root        string `json:"root,omitempty"`
-	Parent      string `json:"parent,omitempty"` // the base of a LoRA adapter
-	MaxModelLen int64  `json:"max_model_len,omitempty"`
-}
 
 // fetchCards reads the engine's model list. One that has none answers an empty
 // list: its models are configured.
 func (b *Backend) fetchCards(ctx context.Context) ([]ModelCard, error) {
 	var list struct{ Data []json.RawMessage }
-	status, err := b.get(ctx, "/v1/models", func(body []byte) error { return json.Unmarshal(body, &list) })
+	status, err := b.get(ctx, "/v1/models", func(body []byte) error {
+		if err := json.Unmarshal(body, &list); err != nil {
+			return notAList(body, err)
+		}
+		return nil
+	})
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read /v1/models: %w", err)
+	case status == http.StatusUnauthorized || status == http.StatusForbidden:
+		return nil, fmt.Errorf("read /v1/models: status %d: want the engine's key in api_key_file", status)
 	case status != http.StatusOK && !absent(status):
 		return nil, fmt.Errorf("read /v1/models: status %d", status)
 	}
@@ -40,11 +40,24 @@ func (b *Backend) fetchCards(ctx context.Context) ([]ModelCard, error) {
 	return cards, nil
 }
 
+// notAList says what an answer is that holds no list of models.
+func notAList(body []byte, err error) error {
+	if bytes.HasPrefix(bytes.TrimSpace(body), []byte("<")) {
+		return errors.New("the answer is a web page, not a list of models: is the address that of an inference server?")
+	}
+	return fmt.Errorf("the answer is no list of models: %w", err)
+}
+
 // readCard reads one card. Of one that has odd members the name is kept: it is
 // what requests go by, and no reason to doubt the others.
 func readCard(raw json.RawMessage) ModelCard {
 	var c ModelCard
 	if json.Unmarshal(raw, &c) == nil {
+		// SGLang lists an adapter by its own name, and takes requests for BASE:NAME. For the
+		// name alone the base model answers, without a word.
+		if c.OwnedBy == sglangOwner && c.Parent != "" && c.Parent != c.ID && !strings.HasPrefix(c.ID, c.Parent+":") {
+			c.ID = c.Parent + ":" + c.ID
+		}
 		return c
 	}
 	var name struct{ ID string }
@@ -140,11 +153,8 @@ func (b *Backend) serve(names []string) bool {
 // the order of IDs, with the least max_model_len of all, which a request may rely
 // on wherever it lands.
 func (p *Pool) ModelCards() []ModelCard {
-	p.mu.Lock()
-	backends := p.sorted()
-	p.mu.Unlock()
 	merged := make(map[string]ModelCard)
-	for _, b := range backends {
+	for _, b := range p.list() {
 		for _, c := range b.ownCards() {
 			merged[c.ID] = mergeCards(merged[c.ID], c)
 		}
@@ -183,6 +193,7 @@ func mergeCards(a, b ModelCard) ModelCard {
 		OwnedBy:     ownedBy(a, b),
 		Root:        cmp.Or(a.Root, b.Root),
 		Parent:      cmp.Or(a.Parent, b.Parent),
+		Further:     furtherOf(a, b),
 		MaxModelLen: length,
 	}
 }
@@ -195,5 +206,22 @@ func ownedBy(a, b ModelCard) string {
 	return cmp.Or(b.OwnedBy, ownerUnknown)
 }
 
+// sglangOwner is whom SGLang's models belong to.
+const sglangOwner = "sglang"
+
 // ownerUnknown stands in for models that no engine has described.
 const ownerUnknown = "kvca"
+
+// furtherOf merges engines' own members: of each the first that there is.
+func furtherOf(a, b ModelCard) map[string]json.RawMessage {
+	if len(a.Further) == 0 {
+		return b.Further
+	}
+	all := maps.Clone(a.Further)
+	for name, value := range b.Further {
+		if _, there := all[name]; !there {
+			all[name] = value
+		}
+	}
+	return all
+}

@@ -5,6 +5,8 @@ import (
 	"io"
 	"net"
 	"sync"
+	"syscall"
+	"time"
 )
 
 var errPayloadGone = errors.New("request body is no longer there")
@@ -53,14 +55,20 @@ func (p *payload) sent() bool {
 	return len(p.rest) == 0
 }
 
-// writeTo writes at most limit bytes of what is left with a single Write.
+// writeTo writes at most limit bytes of what is left with a single Write. An engine may
+// answer before it has all, and close: a body that it refuses by its length. The rest then
+// counts as written, or net/http would drop the answer for the error.
 func (p *payload) writeTo(w io.Writer, limit int64) (int64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.gone {
 		return 0, errPayloadGone
 	}
-	n, err := w.Write(p.rest[:min(limit, int64(len(p.rest)))])
+	all := min(limit, int64(len(p.rest)))
+	n, err := w.Write(p.rest[:all])
+	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
+		n, err = int(all), nil // whoever reads sees the answer, or the same error
+	}
 	p.rest = p.rest[n:]
 	return int64(n), err
 }
@@ -68,7 +76,10 @@ func (p *payload) writeTo(w io.Writer, limit int64) (int64, error) {
 // bulkConn writes a payload as it lies. net/http hands a body that exceeds its
 // write buffer to the connection's ReadFrom, which would copy it through 32 KiB:
 // thirteen writes and as many copies for a prompt of 100k tokens.
-type bulkConn struct{ net.Conn }
+type bulkConn struct {
+	net.Conn
+	opening time.Duration // that it took
+}
 
 func (c bulkConn) ReadFrom(r io.Reader) (int64, error) {
 	if limited, ok := r.(*io.LimitedReader); ok {

@@ -39,12 +39,18 @@ var (
 
 // Pool owns the backends and their watchers.
 type Pool struct {
-	config  PoolConfig
-	slots   Slots
-	log     *slog.Logger
-	started time.Time
-	view    atomic.Pointer[view]
-	metrics *collector
+	config    PoolConfig
+	slots     Slots
+	log       *slog.Logger
+	started   time.Time
+	metrics   *collector
+	directory directory
+	adding    atomic.Bool // AddAll is at work
+	meeting   atomic.Bool // pending is not zero
+	turns     *turns
+	missing   missingPaths
+	// loopName is this gateway's name in loopHeader.
+	loopName string
 
 	mu       sync.Mutex // guards what follows; taken before Backend.mu
 	backends map[string]*Backend
@@ -60,11 +66,11 @@ func NewPool(c PoolConfig, slots Slots) (*Pool, error) {
 	}
 	c = c.withDefaults()
 	p := &Pool{
-		config: c, slots: slots, log: c.Logger, started: time.Now(),
+		config: c, slots: slots, log: c.Logger, started: time.Now(), loopName: newLoopName(),
 		backends: make(map[string]*Backend),
 		settled:  make(chan struct{}),
+		turns:    newTurns(),
 	}
-	p.view.Store(newView(nil))
 	if err := p.register(); err != nil {
 		return nil, fmt.Errorf("backend pool: %w", err)
 	}
@@ -80,7 +86,7 @@ func (p *Pool) Close() {
 		return
 	}
 	p.closed = true
-	backends := p.sorted()
+	backends := p.list()
 	p.mu.Unlock()
 	for _, b := range backends {
 		b.cancel()
@@ -89,6 +95,20 @@ func (p *Pool) Close() {
 		b.stop()
 	}
 	p.unregister()
+}
+
+// AddAll adds the backends that a node starts with, up to the first one that can't be
+// added. Until all are added and met, those that were found healthy are not checked again:
+// else a large fleet on a busy machine spends more on checks than on getting ready.
+func (p *Pool) AddAll(list []Config) error {
+	p.adding.Store(true)
+	defer p.adding.Store(false)
+	for _, c := range list {
+		if err := p.Add(c); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Add begins to watch a backend. It may be chosen once it has been found healthy.
@@ -130,10 +150,12 @@ func (p *Pool) admit(b *Backend) error {
 		p.slots.SetCache(facts, b.config.CacheTokens, 0)
 	}
 	p.backends[b.config.ID] = b
-	if b.early = time.Since(p.started) < p.config.DiscoveryTimeout; b.early {
+	if b.early = p.adding.Load() || time.Since(p.started) < p.config.DiscoveryTimeout; b.early {
 		p.pending++
+		p.meeting.Store(true)
 	}
-	p.publish()
+	p.directory.add(b)
+	p.publishModels(b)
 	ctx, cancel := context.WithCancel(context.Background())
 	b.cancel = cancel
 	go b.watch(ctx)
@@ -186,7 +208,8 @@ func (p *Pool) take(id string, may func(*Backend) error) (*Backend, error) {
 		return nil, err
 	}
 	delete(p.backends, id)
-	p.publish()
+	p.directory.setModels(b, b.published, nil)
+	p.directory.remove(b)
 	return b, nil
 }
 
@@ -234,7 +257,7 @@ func (p *Pool) Probe(id string) {
 // backends of one of its models.
 func (p *Pool) eject(b *Backend, f Failure) {
 	p.mu.Lock()
-	if !p.view.Load().spare(b) {
+	if !p.maySpare(b) {
 		p.mu.Unlock()
 		return
 	}
@@ -286,6 +309,7 @@ func (p *Pool) discovered(b *Backend) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.pending--; p.pending == 0 {
+		p.meeting.Store(false)
 		close(p.settled)
 		p.settled = make(chan struct{})
 	}

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"reflect"
 	"strings"
@@ -108,18 +109,37 @@ func TestNewModelsAreDiscovered(t *testing.T) {
 }
 
 func TestModelCardsAreMerged(t *testing.T) {
-	a := &Backend{config: Config{ID: "a"}}
+	a := &Backend{config: Config{ID: "a"}, facts: &router.Backend{ID: "a"}}
 	a.setCards([]ModelCard{{ID: "m", OwnedBy: "vllm", Root: "/a", MaxModelLen: 4096, Created: 5}})
-	b := &Backend{config: Config{ID: "b", Models: []string{"m", "q"}}}
+	b := &Backend{config: Config{ID: "b", Models: []string{"m", "q"}}, facts: &router.Backend{ID: "b"}}
 	b.serve(b.config.Models)
 	b.setCards([]ModelCard{{ID: "m", MaxModelLen: 2048}, {ID: "unlisted"}})
-	p := &Pool{backends: map[string]*Backend{"a": a, "b": b}}
+	p := &Pool{}
+	p.directory.add(b)
+	p.directory.add(a)
 	want := []ModelCard{
 		{ID: "m", Object: "model", OwnedBy: "vllm", Root: "/a", MaxModelLen: 2048, Created: 5},
 		{ID: "q", Object: "model", OwnedBy: "kvca"},
 	}
 	if got := p.ModelCards(); !reflect.DeepEqual(got, want) {
 		t.Fatalf("got %+v", got)
+	}
+}
+
+// Agents size their context by what engines say, each in members of its own.
+func TestModelCardsKeepEnginesOwnMembers(t *testing.T) {
+	const said = `{"id":"m","object":"model","created":5,"owned_by":"llamacpp","capabilities":["vision"],"meta":{"n_ctx":32768}}`
+	a := readCard([]byte(said))
+	b := readCard([]byte(`{"id":"m","context_length":32768,"meta":{"n_ctx":1},"permission":[{"id":"modelperm-1"}]}`))
+	text, err := json.Marshal(mergeCards(a, b))
+	if want := `{"id":"m","object":"model","created":5,"owned_by":"llamacpp","capabilities":["vision"],"context_length":32768,"meta":{"n_ctx":32768}}`; err != nil || string(text) != want {
+		t.Errorf("got %s, want %s (%v)", text, want, err)
+	}
+	if text, err := json.Marshal(a); err != nil || string(text) != said {
+		t.Errorf("got %s, want %s (%v)", text, said, err)
+	}
+	if c := readCard([]byte(`{"id":"m","x":"` + strings.Repeat("x", maxCardBytes) + `"}`)); c.ID != "m" || c.Further != nil {
+		t.Errorf("of a long card %d members were kept", len(c.Further))
 	}
 }
 
@@ -298,5 +318,34 @@ func TestPoolUnderChange(t *testing.T) {
 				t.Errorf("%+v", s)
 			}
 		}
+	})
+}
+
+func TestServerWithoutAListOfModelsIsUnhealthyAndSaysWhy(t *testing.T) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+		e := newEngine(f.network, "x")
+		e.listing = "<html><title>Welcome to nginx!</title></html>"
+		e.start()
+		f.engines["x"] = e
+		f.add(Config{ID: "x", URL: "http://" + e.address})
+		f.add(Config{ID: "named", URL: "http://" + e.address, Models: []string{"m"}})
+		time.Sleep(5 * time.Second)
+		f.wantStanding("x", router.Unhealthy)
+		f.wantStanding("named", router.Available)
+		if s := f.backend("x").Status(); s.Health != "unhealthy" || !strings.Contains(s.LastError, "web page, not a list of models") {
+			t.Errorf("health %s, error %q", s.Health, s.LastError)
+		}
+		if log := f.log.String(); strings.Count(log, "backend unhealthy") != 1 || !strings.Contains(log, "not a list of models") {
+			t.Errorf("want one warning with the reason:\n%s", log)
+		}
+		e.set(func(e *engine) { e.listing = "" })
+		time.Sleep(modelsSlow + 5*time.Second)
+		f.wantStanding("x", router.Available)
+		if s := f.backend("x").Status(); s.Health != "healthy" || s.LastError != "" {
+			t.Errorf("health %s, error %q", s.Health, s.LastError)
+		}
+		e.set(func(e *engine) { e.listing = "<html>" })
+		time.Sleep(time.Minute)
+		f.wantStanding("x", router.Available) // its models are known
 	})
 }

@@ -80,6 +80,10 @@ type PoolConfig struct {
 	// process, and tests, put theirs here.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
+	// Resolver keeps the addresses of backends that are given by name. Default: a name is
+	// looked up at each connect, so that a name server that fails is an outage.
+	Resolver Resolver
+
 	// OnChange is called after a backend came or went, or its health changed, from
 	// any goroutine and without a lock held. It must return at once. Default: none.
 	OnChange func()
@@ -89,6 +93,14 @@ type PoolConfig struct {
 
 	// Registerer gets the pool's metrics. Default: none.
 	Registerer prometheus.Registerer
+}
+
+// Resolver turns names into addresses; *dns.Resolver is one.
+type Resolver interface {
+	// Dialer makes a dial that connects to addresses connect to names too.
+	Dialer(dial func(ctx context.Context, network, address string) (net.Conn, error)) func(ctx context.Context, network, address string) (net.Conn, error)
+	// Forget drops the addresses of a host: a backend did not answer there.
+	Forget(host string)
 }
 
 func (c PoolConfig) withDefaults() PoolConfig {

@@ -61,6 +61,8 @@ func judge(status int, err error) (verdict, error) {
 		return probeOK, nil
 	case err == nil && status == http.StatusServiceUnavailable:
 		return probeLoading, errors.New("health check answered 503")
+	case err == nil && status == http.StatusLoopDetected:
+		return probeBad, errLoop
 	case err == nil:
 		return probeBad, fmt.Errorf("health check answered %d", status)
 	case refused(err):

@@ -19,6 +19,7 @@ type engineLoad struct {
 	LoRA        []string
 	Start       float64 // of the process, seconds since 1970; 0 unknown
 	Work        float64 // tokens or requests ever processed: falls only at a restart
+	Asleep      bool    // its weights are not in use: requests wait until somebody wakes it
 }
 
 // mean of the samples of several schedulers.
@@ -36,6 +37,41 @@ func (m mean) value() (float64, bool) {
 	return min(max(m.sum/float64(m.n), 0), 1), true
 }
 
+// ranks are a figure of SGLang's, by data-parallel rank. The processes of a rank, one for each
+// part of the model, all tell of the same requests and the same tokens: the greatest counts.
+type ranks map[string]float64
+
+// add takes a sample. Of requests there is a total without a priority beside those of each.
+func (r *ranks) add(rest []byte) {
+	rank, partial := "", false
+	after := eachLabel(rest, func(name, value []byte) {
+		switch string(name) {
+		case "dp_rank":
+			rank = string(value)
+		case "priority":
+			partial = len(value) > 0
+		}
+	})
+	v, ok := sampleValue(after)
+	if !ok || v < 0 || partial || len(*r) == maxRanks && (*r)[rank] == 0 {
+		return
+	}
+	if *r == nil {
+		*r = make(ranks)
+	}
+	(*r)[rank] = max((*r)[rank], v)
+}
+
+func (r ranks) sum() (all float64) {
+	for _, v := range r {
+		all += v
+	}
+	return all
+}
+
+// maxRanks bounds the data-parallel ranks of one engine.
+const maxRanks = 1024
+
 // scraper gathers the samples that the pool wants out of one exposition.
 type scraper struct {
 	load     engineLoad
@@ -43,6 +79,9 @@ type scraper struct {
 	oldUsage mean // the name that vLLM used up to 0.11, along with the new one from 0.9.2
 	loraAt   float64
 	pages    int
+
+	running, waiting, tokens ranks // of SGLang
+	slept, awake             bool  // vLLM says whether it sleeps, and one scheduler doesn't
 }
 
 // parseMetrics reads the Prometheus text format for the few samples that are
@@ -73,6 +112,15 @@ func (s *scraper) finish() engineLoad {
 	if s.load.BlockTokens == 0 {
 		s.load.BlockTokens = s.pages
 	}
+	s.load.Asleep = s.slept && !s.awake
+	if s.running != nil || s.waiting != nil {
+		s.load.Known = true
+		s.load.Running += s.running.sum()
+		s.load.Waiting += s.waiting.sum()
+	}
+	if tokens := s.tokens.sum(); tokens < maxCacheTokens {
+		s.load.CacheTokens += int(tokens)
+	}
 	return s.load
 }
 
@@ -87,9 +135,9 @@ func (s *scraper) line(line []byte) {
 		if v, ok := sample(rest); ok {
 			s.load.Start = max(s.load.Start, v)
 		}
-	case "vllm:num_requests_running", "sglang:num_running_reqs", "tgi_batch_current_size", "llamacpp:requests_processing":
+	case "vllm:num_requests_running", "tgi_batch_current_size", "llamacpp:requests_processing":
 		s.addLoad(&s.load.Running, rest)
-	case "vllm:num_requests_waiting", "sglang:num_queue_reqs", "tgi_queue_size", "llamacpp:requests_deferred":
+	case "vllm:num_requests_waiting", "tgi_queue_size", "llamacpp:requests_deferred":
 		s.addLoad(&s.load.Waiting, rest)
 	case "vllm:kv_cache_usage_perc", "sglang:token_usage", "llamacpp:kv_cache_usage_ratio":
 		addMean(&s.usage, rest)
@@ -104,10 +152,14 @@ func (s *scraper) line(line []byte) {
 		s.cacheConfig(rest)
 	case "vllm:lora_requests_info":
 		s.lora(rest)
+	case "vllm:engine_sleep_state":
+		s.sleepState(rest)
+	case "sglang:num_running_reqs":
+		s.running.add(rest)
+	case "sglang:num_queue_reqs":
+		s.waiting.add(rest)
 	case "sglang:max_total_num_tokens":
-		if v, ok := sample(rest); ok && v > 0 && v < maxCacheTokens {
-			s.load.CacheTokens += int(v)
-		}
+		s.tokens.add(rest)
 	case "sglang:page_size":
 		if v, ok := sample(rest); ok && v > 0 && v < 1<<20 {
 			s.pages = int(v)
@@ -154,6 +206,17 @@ func (s *scraper) cacheConfig(rest []byte) {
 		s.load.CacheTokens += tokens
 	}
 	s.load.BlockTokens = max(s.load.BlockTokens, block)
+}
+
+// sleepState reads whether any of the engine's schedulers is awake.
+func (s *scraper) sleepState(rest []byte) {
+	awake := false
+	after := eachLabel(rest, func(name, value []byte) {
+		awake = awake || string(name) == "sleep_state" && string(value) == "awake"
+	})
+	if v, ok := sampleValue(after); ok && awake {
+		s.slept, s.awake = true, s.awake || v > 0
+	}
 }
 
 // lora keeps the adapters of the newest series: vLLM leaves the old ones behind,

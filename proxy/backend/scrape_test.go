@@ -35,6 +35,24 @@ func TestEveryEnginesMetricsAreRead(t *testing.T) {
 	}
 }
 
+// SGLang's processes of a tensor- or pipeline-parallel group tell each of the same tokens and
+// requests. With priorities there are samples for each one beside their total.
+func TestSGLangsRanksAreCountedOnce(t *testing.T) {
+	var text strings.Builder
+	for _, rank := range []string{"0", "1"} {
+		for _, part := range []string{"0", "1", "2", "3"} {
+			labels := `model_name="m",tp_rank="` + part + `",pp_rank="0",dp_rank="` + rank + `"`
+			text.WriteString("sglang:max_total_num_tokens{" + labels + "} 100000\n")
+			text.WriteString("sglang:num_running_reqs{" + labels + `,priority=""} 7` + "\n")
+			text.WriteString("sglang:num_running_reqs{" + labels + `,priority="1"} 5` + "\n")
+			text.WriteString("sglang:num_queue_reqs{" + labels + "} 2\n")
+		}
+	}
+	if got := parseMetrics([]byte(text.String())); got.CacheTokens != 200000 || got.Running != 14 || got.Waiting != 4 || !got.Known {
+		t.Errorf("got %+v, want 200000 tokens, 14 running, 4 waiting", got)
+	}
+}
+
 func capture(t testing.TB, name string) []byte {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", name))

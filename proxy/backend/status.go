@@ -20,7 +20,7 @@ type Status struct {
 	CacheTokens int      `json:"cache_tokens"`
 	BlockTokens int      `json:"block_tokens"`
 	LoRA        []string `json:"lora_adapters,omitempty"`
-	LastError   string   `json:"last_error,omitempty"` // of the probe or connect that took it out
+	LastError   string   `json:"last_error,omitempty"` // why it gets no requests
 	Zone        string   `json:"zone,omitempty"`
 	Weight      float64  `json:"weight"`
 	Speed       float64  `json:"speed"` // below the weight during a slow start
@@ -36,9 +36,7 @@ type countersAt struct {
 
 // Status lists the backends by ID.
 func (p *Pool) Status() []Status {
-	p.mu.Lock()
-	backends := p.sorted()
-	p.mu.Unlock()
+	backends := p.list()
 	list := make([]Status, 0, len(backends))
 	for _, b := range backends {
 		list = append(list, b.Status())
@@ -58,7 +56,7 @@ func (b *Backend) Status() Status {
 		Breaker: b.cond.breaker.state.String(), Generation: b.engine.generation,
 		Active: active, Running: load.Running, Waiting: load.Waiting, KVUsage: load.KVUsage,
 		CacheTokens: load.CacheTokens, BlockTokens: load.BlockTokens, LoRA: load.LoRA,
-		LastError: b.cond.lastErr, Zone: b.config.Zone, Weight: b.config.Weight,
+		LastError: b.cond.why(), Zone: b.config.Zone, Weight: b.config.Weight,
 		Speed:  b.cond.speed(b.config.Weight, b.pool.config.SlowStart, time.Now()),
 		counts: b.count.read(), scrape: load.Known,
 	}

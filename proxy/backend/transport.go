@@ -77,14 +77,19 @@ func protocols(scheme string) *http.Protocols {
 // dial bounds the connect by ConnectTimeout also where a Dial of the caller's
 // own does not.
 func dial(pool PoolConfig) func(context.Context, string, string) (net.Conn, error) {
+	connect := pool.Dial
+	if pool.Resolver != nil {
+		connect = pool.Resolver.Dialer(connect)
+	}
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeoutCause(ctx, pool.ConnectTimeout, errConnectTimeout)
 		defer cancel()
-		conn, err := pool.Dial(ctx, network, address)
+		began := time.Now()
+		conn, err := connect(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
-		return bulkConn{conn}, nil
+		return bulkConn{conn, time.Since(began)}, nil
 	}
 }
 

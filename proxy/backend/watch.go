@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"errors"
 	"time"
 )
 
@@ -30,6 +31,7 @@ const (
 type watcher struct {
 	*Backend
 	healthPath string
+	generates  bool // a health check has the engine generate something
 	warned     bool // that it lists no models
 	returning  bool // was available, was down, and is being met again
 
@@ -42,7 +44,8 @@ type watcher struct {
 	modelsRetry  time.Duration // doubles while the model list can't be read
 	scrapeEvery  time.Duration
 	scrapeMisses int
-	cacheTokens  int // last told
+	asleep       bool // as its metrics said last
+	cacheTokens  int  // last told
 	blockTokens  int
 	start        float64 // of the engine's process; 0 unknown
 	work         float64
@@ -50,8 +53,8 @@ type watcher struct {
 
 func (b *Backend) watch(ctx context.Context) {
 	defer close(b.done)
-	w := &watcher{Backend: b, healthPath: "/health", scrapeEvery: b.pool.config.ScrapeInterval}
-	w.first(ctx)
+	w := &watcher{Backend: b, healthPath: healthPath, scrapeEvery: b.pool.config.ScrapeInterval}
+	w.inTurn(ctx, w.first)
 	timer := time.NewTimer(w.pause())
 	defer timer.Stop()
 	for {
@@ -61,7 +64,7 @@ func (b *Backend) watch(ctx context.Context) {
 		case <-b.wake:
 			w.woken()
 		case <-timer.C:
-			w.tick(ctx)
+			w.inTurn(ctx, w.tick)
 		}
 		timer.Reset(w.pause())
 	}
@@ -90,6 +93,9 @@ func (w *watcher) first(ctx context.Context) {
 
 func (w *watcher) tick(ctx context.Context) {
 	now := time.Now()
+	if (w.pool.adding.Load() || w.pool.meeting.Load()) && w.isHealthy() {
+		w.postpone(now)
+	}
 	if !now.Before(w.nextHealth) {
 		w.probe(ctx)
 	}
@@ -102,6 +108,16 @@ func (w *watcher) tick(ctx context.Context) {
 	w.change(func(*condition, time.Time) {}) // the speed grows
 }
 
+// postpone puts off what is due by one interval.
+func (w *watcher) postpone(now time.Time) {
+	next := now.Add(jitter(w.pool.config.HealthInterval))
+	for _, due := range []*time.Time{&w.nextHealth, &w.nextScrape, &w.nextModels} {
+		if due.Before(next) {
+			*due = next
+		}
+	}
+}
+
 func (w *watcher) isHealthy() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -112,15 +128,30 @@ func (w *watcher) isHealthy() bool {
 // that its models and its generation are right when requests return to it.
 func (w *watcher) probe(ctx context.Context) {
 	w.probedAt = time.Now()
-	limit, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
+	timeout := w.pool.config.HealthTimeout
+	if w.generates {
+		timeout *= generatingChecks
+	}
+	limit, cancel := context.WithTimeout(ctx, timeout)
 	v, err := w.ask(limit)
 	cancel()
-	if v == probeOK && !w.isHealthy() {
+	switch {
+	case w.isHealthy():
+	case v == probeOK:
 		w.meet(ctx)
+	case v == probeLate && w.healthPath == healthPath && !w.probedAt.Before(w.nextModels):
+		w.discover(ctx, false) // its kind says how to ask
+	}
+	if v == probeOK && w.asleep {
+		v, err = probeAsleep, errAsleep
 	}
 	w.judged(ctx, v, err)
 	w.planHealth()
 }
+
+// errAsleep is why an engine that answers health checks gets no requests: they would wait
+// in it.
+var errAsleep = errors.New("the engine is asleep: POST /wake_up at it wakes it")
 
 // planHealth counts from the start of the last check, so that one that runs into
 // its deadline does not delay the next.
@@ -146,16 +177,46 @@ func (w *watcher) judged(ctx context.Context, v verdict, err error) {
 		}
 		c.probed(v, excused, now)
 	})
+	if v != probeOK && !w.isHealthy() {
+		w.forgetAddress()
+	}
 }
+
+// Paths of health checks.
+const (
+	readyPath  = "/ready" // of SGLang, from 1.0.1 on
+	healthPath = "/health"
+	modelsPath = "/v1/models"
+)
+
+// generatingChecks is by how much longer a check may take that has the engine generate
+// something: SGLang's /health looks for the outcome once a second.
+const generatingChecks = 3
 
 // ask does the check. An engine without /health is asked for its models.
 func (w *watcher) ask(ctx context.Context) (verdict, error) {
 	status, err := w.get(ctx, w.healthPath, nil)
-	if err == nil && absent(status) && w.healthPath != "/v1/models" {
-		w.healthPath = "/v1/models"
+	for err == nil && absent(status) && w.healthPath != modelsPath {
+		if w.healthPath == readyPath {
+			w.healthPath, w.generates = healthPath, true
+		} else {
+			w.healthPath = modelsPath
+		}
 		status, err = w.get(ctx, w.healthPath, nil)
 	}
 	return judge(status, err)
+}
+
+// chooseCheck goes by what engine it is. SGLang's /ready costs nothing, and says where it is
+// paused.
+func (w *watcher) chooseCheck(cards []ModelCard) {
+	isSGLang := len(cards) > 0 && cards[0].OwnedBy == sglangOwner
+	switch {
+	case isSGLang && w.healthPath == healthPath && !w.generates:
+		w.healthPath = readyPath
+	case !isSGLang && w.generates: // another engine has its address
+		w.generates = false
+	}
 }
 
 // meet reads what a backend is before it is used, for the first time or again.
@@ -187,9 +248,14 @@ func (w *watcher) discover(ctx context.Context, fresh bool) {
 		w.pool.log.Debug("backend models not read", "backend", w.config.ID, "error", err)
 		w.modelsRetry = min(max(2*w.modelsRetry, downInterval), modelsSlow)
 		w.nextModels = time.Now().Add(jitter(w.modelsRetry))
+		if len(w.modelNames()) == 0 {
+			w.change(func(c *condition, _ time.Time) { c.unlisted = err.Error() })
+		}
 		return
 	}
 	w.modelsRetry = 0
+	w.change(func(c *condition, _ time.Time) { c.unlisted = "" })
+	w.chooseCheck(cards)
 	if len(cards) == 0 && len(w.Config().Models) == 0 && !w.warned {
 		w.warned = true
 		w.pool.log.Warn("backend lists no models: configure them", "backend", w.config.ID)
@@ -199,9 +265,7 @@ func (w *watcher) discover(ctx context.Context, fresh bool) {
 	}
 	names, bases := w.setCards(cards)
 	if bases {
-		w.pool.mu.Lock()
-		w.pool.publish()
-		w.pool.mu.Unlock()
+		w.pool.updateModels(w.Backend)
 	}
 	if !names {
 		return

@@ -31,6 +31,9 @@ const (
 	maxErrorBytes = 64 << 10
 )
 
+// apiKeepAlive finds out within 45 s that the API server of a quiet watch has vanished.
+var apiKeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 3}
+
 // Kubernetes says where the API is and who asks it. What is empty is as in a pod.
 type Kubernetes struct {
 	// API is its base URL. Default: https, at KUBERNETES_SERVICE_HOST and _PORT.
@@ -106,7 +109,7 @@ func (a *api) connect(base string) error {
 		MaxResponseHeaderBytes: maxErrorBytes, IdleConnTimeout: time.Minute,
 	}
 	if a.dial == nil {
-		a.transport.DialContext = (&net.Dialer{Timeout: apiWait}).DialContext
+		a.transport.DialContext = (&net.Dialer{Timeout: apiWait, KeepAliveConfig: apiKeepAlive}).DialContext
 	}
 	if ca != nil {
 		roots := x509.NewCertPool()

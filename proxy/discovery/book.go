@@ -76,15 +76,50 @@ func newBook(sources int, drain time.Duration) *book {
 	return &book{answers: make([]answer, sources), own: make(map[string]*owned), retry: make(map[string]time.Time), drain: drain}
 }
 
-// hear takes what a source says.
-func (b *book) hear(source int, list []backend.Config, now time.Time) {
+// hear takes what a source says, and reports whether its backends are about to go
+// because it has just become empty, or are not any more because it names some again.
+func (b *book) hear(source int, list []backend.Config, now time.Time) emptiness {
 	a := &b.answers[source]
 	a.heard = true
-	if len(list) > 0 || len(a.list) == 0 {
+	was := !a.empty.IsZero()
+	switch {
+	case len(list) > 0 || len(a.list) == 0:
 		a.list, a.empty = list, time.Time{}
-	} else if a.empty.IsZero() {
+		if was {
+			return refilled
+		}
+	case !was:
 		a.empty = now
+		return emptied
 	}
+	return unchanged
+}
+
+// emptiness is what an answer changes about a source that may have become empty.
+type emptiness uint8
+
+const (
+	unchanged emptiness = iota
+	emptied             // its backends go after emptyFor
+	refilled            // it was emptied, and names backends again in time
+)
+
+// leaving is how many backends go with a source that stays empty: those that no other
+// source names.
+func (b *book) leaving(source int) int {
+	others := make(map[string]bool)
+	for i, a := range b.answers {
+		for _, c := range a.list {
+			others[c.ID] = others[c.ID] || i != source
+		}
+	}
+	n := 0
+	for _, c := range b.answers[source].list {
+		if !others[c.ID] {
+			n++
+		}
+	}
+	return n
 }
 
 // heard is whether every source has answered.

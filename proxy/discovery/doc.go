@@ -27,7 +27,11 @@
 //
 // A source that can't be asked leaves its last set standing. An answer without any
 // backend, after one that had some, counts only after it has stood for 30 s: a
-// hiccup of DNS must not empty a fleet, and health checks see sooner who is dead.
+// hiccup of DNS must not empty a fleet, and health checks see sooner who is dead. A
+// warning says how many backends would go.
+//
+// A file without a value is an error, and [] means no backends. In a file that is a list
+// each faulty element is refused by itself (mergeList has the rules).
 //
 // Every node discovers for itself, so give all nodes the same sources: then they
 // have the same IDs, and agree on who owns what.

@@ -3,23 +3,39 @@ package discovery
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/state"
 )
 
-// fileEvery is the time between two looks at a file.
-const fileEvery = 2 * time.Second
+const (
+	// fileEvery is the time between two looks at a file.
+	fileEvery = 2 * time.Second
+	// fileSettles is how long a changed file must stay as it is before it is read: half a
+	// list can look like a whole one.
+	fileSettles = 200 * time.Millisecond
+	// rereadFaulty is when a file with faults is read again although it has not changed:
+	// the files that it names may have.
+	rereadFaulty = 30 * time.Second
+)
 
 // fileSource follows a list of backends in a file.
 type fileSource struct {
 	progress
-	path string
-	read os.FileInfo // of what was read last, nil for nothing
-	list []backend.Config
-	err  error // what was wrong with it
+	path   string
+	read   os.FileInfo // of what was read last, nil for nothing
+	readAt time.Time
+	bytes  int              // its length
+	list   []backend.Config // what counts; nil until there was a list
+	err    error            // why the file as a whole can't be used; list stays
+	faults error            // of single elements
+
+	// left is what the list had before it became empty, at leftAt: those backends are
+	// there for emptyFor.
+	left   []backend.Config
+	leftAt time.Time
 }
 
 func newFile(spec, rest string, q *query, o Options) (Source, error) {
@@ -34,57 +50,67 @@ func (s *fileSource) Run(ctx context.Context, found func([]backend.Config)) {
 	s.poll(ctx, fileEvery, s.ask, found)
 }
 
-// ask reads the file if it is another one than before. A file that is being written
-// looks different once it is whole, so what was wrong then is read again.
-func (s *fileSource) ask(context.Context) ([]backend.Config, error) {
+// ask reads the file if it is another one than before.
+func (s *fileSource) ask(ctx context.Context) ([]backend.Config, error) {
 	info, err := os.Stat(s.path)
 	if err != nil {
 		s.read = nil
 		return nil, err
 	}
-	if s.read == nil || !sameFile(s.read, info) {
-		var text []byte
-		if text, err = readBounded(s.path, maxFileBytes); err != nil {
-			return nil, err
+	faulty := s.err != nil || s.faults != nil
+	if s.read == nil || !sameFile(s.read, info) || faulty && time.Since(s.readAt) >= rereadFaulty {
+		if s.list == nil || settled(ctx, s.path, info) {
+			if err := s.take(info); err != nil {
+				return nil, err
+			}
 		}
-		s.read = info
-		s.list, s.err = parseList(s.path, text)
+	}
+	if s.err == nil {
+		s.partly(s.faults)
 	}
 	return s.list, s.err
 }
 
+// take reads the file and merges it with what counted before.
+func (s *fileSource) take(info os.FileInfo) error {
+	text, err := readBounded(s.path, maxFileBytes)
+	if err != nil {
+		return err
+	}
+	if state.NearBound(s.bytes, len(text), maxFileBytes) {
+		s.log.Warn("backends file is nearly as long as it may be", "bytes", len(text), "most", maxFileBytes)
+	}
+	s.read, s.readAt, s.bytes = info, time.Now(), len(text)
+	elements, err := readList(s.path, text)
+	if s.err = err; err != nil {
+		return nil
+	}
+	for _, e := range elements {
+		warnOfReaders(s.log, e.key)
+	}
+	last := s.list
+	if len(last) == 0 && time.Since(s.leftAt) < emptyFor {
+		last = s.left
+	}
+	list, faults := mergeList(elements, last)
+	if len(list) == 0 && faults != nil {
+		s.err = faults // there is no good element
+		return nil
+	}
+	if len(list) == 0 && len(s.list) > 0 {
+		s.left, s.leftAt = s.list, time.Now()
+	}
+	s.list, s.faults = list, faults
+	return nil
+}
+
+// settled waits a moment and reports whether the file is still the same.
+func settled(ctx context.Context, path string, before os.FileInfo) bool {
+	pause(ctx, fileSettles)
+	now, err := os.Stat(path)
+	return err == nil && sameFile(before, now)
+}
+
 func sameFile(a, b os.FileInfo) bool {
 	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
-}
-
-// entry is one backend as a file has it.
-type entry struct {
-	ID          string   `yaml:"id"`
-	URL         string   `yaml:"url"`
-	Weight      float64  `yaml:"weight"`
-	Models      []string `yaml:"models"`
-	CacheTokens int      `yaml:"cache_tokens"`
-	APIKeyFile  string   `yaml:"api_key_file"`
-	CAFile      string   `yaml:"ca_file"`
-	ServerName  string   `yaml:"server_name"`
-	SkipVerify  bool     `yaml:"insecure_skip_verify"`
-	Events      string   `yaml:"events"`
-	Zone        string   `yaml:"zone"`
-	Draining    bool     `yaml:"draining"`
-}
-
-func (e entry) config() (backend.Config, error) {
-	c := backend.Config{
-		ID: e.ID, URL: e.URL, Weight: e.Weight, Models: e.Models, CacheTokens: e.CacheTokens,
-		CAFile: e.CAFile, ServerName: e.ServerName, InsecureSkipVerify: e.SkipVerify,
-		Events: e.Events, Zone: e.Zone, Draining: e.Draining,
-	}
-	var keyErr error
-	if e.APIKeyFile != "" {
-		if c.APIKey, keyErr = readKey(e.APIKeyFile); keyErr != nil {
-			keyErr = fmt.Errorf("api_key_file: %w", keyErr)
-		}
-	}
-	c, err := c.Complete()
-	return c, errors.Join(keyErr, err)
 }

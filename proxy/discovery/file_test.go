@@ -1,11 +1,14 @@
 package discovery
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"kvca/proxy/backend"
 	"kvca/state/virtualtime"
 )
 
@@ -21,6 +24,15 @@ const goodList = `# the fleet
   draining: true
 - {url: "http://10.0.0.3:8000", events: auto}
 `
+
+// parseList reads a list as at the start.
+func parseList(place string, text []byte) ([]backend.Config, error) {
+	elements, err := readList(place, text)
+	if err != nil {
+		return nil, err
+	}
+	return mergeList(elements, nil)
+}
 
 func TestAListIsRead(t *testing.T) {
 	list, err := parseList("list", []byte(goodList))
@@ -38,15 +50,14 @@ func TestAListIsRead(t *testing.T) {
 	if got := show(list); err != nil || got != "a=http://a:1 b:2" || list[0].Weight != 0.5 {
 		t.Errorf("JSON: %q, %v", got, err)
 	}
-	for _, empty := range []string{"", "# nothing\n", "[]", "---\n"} {
-		if list, err := parseList("list", []byte(empty)); err != nil || len(list) != 0 {
-			t.Errorf("%q: %v, %v", empty, list, err)
-		}
+	if list, err := parseList("list", []byte("[]")); err != nil || len(list) != 0 {
+		t.Errorf("[]: %v, %v", list, err)
 	}
 }
 
 func TestEveryFaultOfAListIsTold(t *testing.T) {
 	for text, wants := range map[string][]string{
+		"": {"holds nothing", "[] for none"}, " \n": {"holds nothing"}, "# - http://a:1\n": {"holds nothing"}, "---\n": {"holds nothing"}, "null": {"holds nothing"},
 		"- url: ftp://a\n- url: http://b:1\n  wieght: 2\n- http://b:1\n- http://b:1\n": {"line 1: url", "line 3:", "wieght", "line 5: id"},
 		"backends: []\n":                                    {"holds a mapping", "want a list"},
 		"- a\n---\n- b\n":                                   {"second document"},
@@ -57,11 +68,11 @@ func TestEveryFaultOfAListIsTold(t *testing.T) {
 		"- url: http://a:1\n  weight: heavy\n":              {"line 2", "weight"},
 		"- url: http://a:1\n  api_key_file: /nowhere/key\n": {"api_key_file"},
 		"- \"*=http://a:1\"\n- id: \"gpu\\u202e1\"\n  url: http://b:1\n": {"line 1: id", `"*"`, "line 2: id", "want 1 to 128 letters"},
-		strings.Repeat("[", 1000): {"nest 1000 deep"},
+		strings.Repeat("[", 1000): {"nests 1000 deep"},
 	} {
-		list, err := parseList("fleet.yaml", []byte(text))
+		_, err := parseList("fleet.yaml", []byte(text))
 		if err == nil {
-			t.Errorf("%.40q: read %q", text, show(list))
+			t.Errorf("%.40q has no fault", text)
 			continue
 		}
 		for _, want := range append(wants, "fleet.yaml") {
@@ -72,7 +83,127 @@ func TestEveryFaultOfAListIsTold(t *testing.T) {
 	}
 }
 
-func TestAFileIsFollowedAllOrNothing(t *testing.T) {
+func TestFaultyElementsAreRefusedAlone(t *testing.T) {
+	const last = "- a=http://a:1\n- {id: b, url: \"http://b:1\", weight: 2}\n- http://c:1\n"
+	for _, c := range []struct{ name, text, want, fault string }{
+		{"removals and additions take effect", "- a=http://a:1\n- {id: b, url: \"http://b:1\", wieght: 3}\n- http://d:1\n", "a=http://a:1 d:1 b=http://b:1*2", "wieght"},
+		{"a faulty element is known by its id", "- {id: b, url: \"ftp://z:1\"}\n", "b=http://b:1*2", "ftp"},
+		{"a faulty element is known by the id that its URL gives", "- {url: \"https://c:1\", weight: -1}\n", "c:1", "weight"},
+		{"a faulty element is known by its URL", "- {id: b b, url: \"http://b:1/\"}\n", "b=http://b:1*2", "b b"},
+		{"a faulty text is known by its id", "- a=ftp://a:1\n", "a=http://a:1", "ftp"},
+		{"an element that can't be told keeps all that are missing", "- http://c:1\n- [x]\n", "c:1 a=http://a:1 b=http://b:1*2", "stay until it is mended: a, b"},
+		{"a new faulty element beside all others", last + "- ftp://x\n", "a=http://a:1 b=http://b:1*2 c:1", "ftp"},
+		{"an id that stands there twice", "- a=http://z:1\n- a=http://a:1\n", "a=http://a:1", "is there on line 1 already"},
+		{"a copied id on another one's URL", "- a=http://a:1\n- a=http://b:1\n", "a=http://a:1 b=http://b:1*2", "is there on line 1 already"},
+		{"an anchor", "- a=http://a:1\n- &x http://b:1\n- http://c:1\n", "a=http://a:1 c:1 b=http://b:1*2", "not supported"},
+	} {
+		before, err := parseList("list", []byte(last))
+		if err != nil {
+			t.Fatal(err)
+		}
+		elements, err := readList("list", []byte(c.text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		list, err := mergeList(elements, before)
+		var got []string
+		for _, one := range list {
+			text := show([]backend.Config{one})
+			if one.Weight != 1 {
+				text += fmt.Sprint("*", one.Weight)
+			}
+			got = append(got, text)
+		}
+		if strings.Join(got, " ") != c.want || err == nil || !strings.Contains(err.Error(), c.fault) {
+			t.Errorf("%s: %q, want %q; fault %v", c.name, got, c.want, err)
+		}
+		if again, _ := mergeList(elements, list); len(again) != len(list) {
+			t.Errorf("%s: read again it has %q", c.name, show(again))
+		}
+	}
+}
+
+func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "fleet.yaml")
+	write := func(text string) {
+		t.Helper()
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("- http://a:1\n- http://b:1\n")
+	virtualtime.Test(t, func(t *testing.T) {
+		l := new(logs)
+		s := mustParse(t, "file:"+path, Options{Logger: l.logger()})
+		to := follow(t, s)
+		to.want(t, "a:1 b:1")
+		for _, bad := range []string{"", "\n", "# - http://a:1\n", "null\n", "- [", "backends: []", strings.Repeat("#", maxFileBytes+1), "- ftp://x\n"} {
+			write(bad)
+			failures, _ := s.(*fileSource).health()
+			later(time.Minute)
+			to.want(t, "a:1 b:1")
+			if now, _ := s.(*fileSource).health(); now < failures+20 {
+				t.Errorf("%.20q: %d failures are counted in a minute", bad, now-failures)
+			}
+		}
+		if n := l.count("holds nothing"); n != 1 {
+			t.Errorf("%d warnings of a file without a value, want one:\n%s", n, l)
+		}
+		write("[]")
+		later(2 * fileEvery)
+		to.want(t, "")
+		write("- {url: \"http://b:1\", wieght: 2}\n") // b has not gone yet
+		later(2 * fileEvery)
+		to.want(t, "b:1")
+		write("[]")
+		later(emptyFor + 2*fileEvery)
+		write("- {url: \"http://b:1\", wieght: 2}\n")
+		later(2 * fileEvery)
+		to.want(t, "")
+	})
+}
+
+func TestLongBackendsFileIsWarnedOf(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "fleet.yaml")
+	text := "- http://a:1\n" + strings.Repeat("#", maxFileBytes-1000)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	virtualtime.Test(t, func(t *testing.T) {
+		l := new(logs)
+		follow(t, mustParse(t, "file:"+path, Options{Logger: l.logger()})).want(t, "a:1")
+		later(time.Minute)
+		if n := l.count("nearly as long as it may be"); n != 1 {
+			t.Errorf("%d warnings, want one:\n%s", n, l)
+		}
+	})
+}
+
+// Half a list can look like a whole one.
+func TestFileThatIsBeingWrittenIsNotReadYet(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "fleet.yaml")
+	virtualtime.Test(t, func(t *testing.T) {
+		for _, more := range []string{"", "- http://b:1\n"} {
+			if err := os.WriteFile(path, []byte("- http://a:1\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			info, err := os.Stat(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.AfterFunc(fileSettles/2, func() {
+				if more != "" {
+					os.WriteFile(path, []byte("- http://a:1\n"+more), 0o600)
+				}
+			})
+			if got := settled(t.Context(), path, info); got != (more == "") {
+				t.Errorf("%q is written meanwhile: settled %v", more, got)
+			}
+		}
+	})
+}
+
+func TestAFileIsFollowed(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fleet.yaml")
 	write := func(text string) {
 		t.Helper()
@@ -94,9 +225,9 @@ func TestAFileIsFollowedAllOrNothing(t *testing.T) {
 		to.want(t, "a:1")
 		write("- http://b:1\n- nonsense\n")
 		later(10 * fileEvery)
-		to.want(t, "a:1")
-		if n := l.count("discovery failed"); n != 2 {
-			t.Errorf("%d warnings, want one for each fault:\n%s", n, l)
+		to.want(t, "b:1 a:1")
+		if n := l.count("refuses faulty entries"); n != 1 {
+			t.Errorf("%d warnings, want one:\n%s", n, l)
 		}
 		write("- http://b:1\n")
 		later(2 * fileEvery)
@@ -106,10 +237,26 @@ func TestAFileIsFollowedAllOrNothing(t *testing.T) {
 		}
 		later(2 * fileEvery)
 		to.want(t, "b:1")
-		if n := to.told(); n != 2 {
-			t.Errorf("told %d sets, want 2", n)
+		if n := to.told(); n != 3 {
+			t.Errorf("told %d sets, want 3", n)
 		}
 	})
+}
+
+func TestDocumentedLimitsAreThoseOfTheCode(t *testing.T) {
+	page, err := os.ReadFile("../../docs/limits.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range []string{
+		fmt.Sprintf("| `--discover file:PATH` | %d MiB |", maxFileBytes>>20),
+		fmt.Sprintf("| backends of one `--discover` source | %d,%03d |", maxFound/1000, maxFound%1000),
+		fmt.Sprintf("| EndpointSlices of one service | %d,%03d |", maxSlices/1000, maxSlices%1000),
+	} {
+		if !strings.Contains(string(page), row) {
+			t.Errorf("docs/limits.md has no row %s", row)
+		}
+	}
 }
 
 func FuzzList(f *testing.F) {
@@ -120,11 +267,11 @@ func FuzzList(f *testing.F) {
 		if len(text) > 4<<10 || strings.Contains(string(text), "api_key_file") {
 			return
 		}
-		list, err := parseList("list", text)
+		list, _ := parseList("list", text)
 		ids := make(map[string]bool)
 		for _, c := range list {
-			if err != nil || ids[c.ID] || c.Validate() != nil {
-				t.Fatalf("%+v, %v", c, err)
+			if ids[c.ID] || c.Validate() != nil {
+				t.Fatalf("%+v", c)
 			}
 			ids[c.ID] = true
 		}

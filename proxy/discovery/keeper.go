@@ -119,8 +119,17 @@ func (k *Keeper) Run(ctx context.Context) {
 // hear is called by a source, on its own goroutine.
 func (k *Keeper) hear(source int, list []backend.Config) {
 	k.mu.Lock()
-	k.book.hear(source, list, time.Now())
+	change, leaving := k.book.hear(source, list, time.Now()), 0
+	if change == emptied {
+		leaving = k.book.leaving(source)
+	}
 	k.mu.Unlock()
+	switch name := k.sources[source].String(); change {
+	case emptied:
+		k.log.Warn("discovery source has no backends any more: those that it had are drained unless it names some again in time", "source", name, "backends", leaving, "drained_in", emptyFor)
+	case refilled:
+		k.log.Info("discovery source has backends again in time: none was drained for its being empty", "source", name, "backends", len(list))
+	}
 	select {
 	case k.news <- struct{}{}:
 	default:

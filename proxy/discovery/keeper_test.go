@@ -165,6 +165,46 @@ func TestAnEmptyAnswerCountsOnceItHasStood(t *testing.T) {
 	})
 }
 
+func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
+	inKeeper(t, 2, func(t *testing.T, k *kept) {
+		const gone, back = "level=WARN msg=\"discovery source has no backends any more", "level=INFO msg=\"discovery source has backends again in time"
+		k.sources[0].say()
+		k.sources[0].say("a", "b", "c")
+		k.sources[1].say("c")
+		if k.logs.count(gone) != 0 {
+			t.Errorf("a source that never had any is warned of:\n%s", k.logs)
+		}
+		k.sources[0].say()
+		k.sources[0].say()
+		if k.logs.count(gone) != 1 || k.logs.count("source=source-0 backends=2 drained_in=30s") != 1 || k.logs.count(back) != 0 {
+			t.Errorf("want one warning with what goes:\n%s", k.logs)
+		}
+		k.sources[0].say("a")
+		k.sources[0].say("a", "b")
+		if k.logs.count(back) != 1 {
+			t.Errorf("want one line for what is back:\n%s", k.logs)
+		}
+		k.sources[0].say()
+		later(emptyFor + 2*time.Second)
+		k.sources[0].say("a")
+		if k.logs.count(gone) != 2 || k.logs.count(back) != 1 {
+			t.Errorf("want a second warning and no word of being in time:\n%s", k.logs)
+		}
+	})
+}
+
+func TestSourceNearItsBoundIsWarnedOfOnce(t *testing.T) {
+	l := new(logs)
+	p := newProgress("file:x", Options{Logger: l.logger()})
+	var told teller
+	for _, n := range []int{3000, 3300, 4000, 3200, 3300} {
+		told.tell(&p, make([]backend.Config, n), func([]backend.Config) {})
+	}
+	if n := l.count("nearly as many backends"); n != 2 {
+		t.Errorf("%d warnings, want 2:\n%s", n, l)
+	}
+}
+
 func TestChangesAreMadeInPlaceAndOtherEnginesStartAnew(t *testing.T) {
 	inKeeper(t, 1, func(t *testing.T, k *kept) {
 		c := config("a")

@@ -9,10 +9,13 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/dns"
+	"kvca/state"
 )
 
-// questionWait bounds one question to a file system or to DNS.
-const questionWait = 5 * time.Second
+// questionWait bounds one question to a file system or to DNS: it has to reach the name
+// servers that stand behind a silent one.
+const questionWait = dns.Timeout
 
 // progress is a source's spec, and what became of its questions. Only its counters
 // may be read by others than the source's goroutine.
@@ -76,6 +79,20 @@ func (p *progress) note(err error) {
 	p.noted = text
 }
 
+// partly takes in an answer of which parts are faulty, nil for none: it counts each one,
+// and the first of its kind is a warning.
+func (p *progress) partly(err error) {
+	text := ""
+	if err != nil {
+		text = err.Error()
+		p.failures.Add(1)
+	}
+	if text != "" && text != p.noted {
+		p.log.Warn("discovery refuses faulty entries, the backends that they mean stay as they were", "error", err)
+	}
+	p.noted = text
+}
+
 // poll asks every now and then until ctx ends, and tells what has changed.
 func (p *progress) poll(ctx context.Context, every time.Duration, ask func(context.Context) ([]backend.Config, error), found func([]backend.Config)) {
 	var t teller
@@ -109,6 +126,9 @@ func (t *teller) tell(p *progress, list []backend.Config, found func([]backend.C
 		p.log.Warn("discovery found too many backends", "found", len(list), "taken", maxFound)
 	}
 	t.over, list = over, list[:min(len(list), maxFound)]
+	if state.NearBound(len(t.last), len(list), maxFound) && !over {
+		p.log.Warn("discovery finds nearly as many backends as one source may have", "found", len(list), "most", maxFound)
+	}
 	if t.told && len(t.last) == len(list) && (len(list) == 0 || reflect.DeepEqual(t.last, list)) {
 		return
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"net"
 	"net/url"
@@ -14,6 +15,9 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+
+	"kvca/proxy/document"
+	"kvca/state"
 )
 
 // query is what stands behind a spec's question mark. Each key is taken once; what
@@ -22,6 +26,8 @@ type query struct {
 	values url.Values
 	known  []string
 	faults []error
+	secret bool // it holds what may be a secret: it must not be shown
+	log    *slog.Logger
 }
 
 func readQuery(raw string) (*query, error) {
@@ -110,6 +116,9 @@ func (q *query) takeShape(name string) shape {
 		s.config.Models = strings.Split(models, ",")
 	}
 	if file := q.take("api_key_file", ""); file != "" {
+		if warnOfReaders(q.log, file); state.MaybeSecret(os.Stat, file) {
+			q.secret = true
+		}
 		key, err := readKey(file)
 		if err != nil {
 			q.faults = append(q.faults, fmt.Errorf("api_key_file: %w", err))
@@ -139,15 +148,28 @@ const (
 
 // readKey reads a file that holds one key.
 func readKey(name string) (string, error) {
+	if state.MaybeSecret(os.Stat, name) {
+		return "", state.ErrMaybeSecret
+	}
 	text, err := readBounded(name, maxKeyBytes)
 	if err != nil {
 		return "", err
 	}
-	key := strings.TrimSpace(string(text))
+	key, err := document.Secret(text)
+	if err != nil {
+		return "", fmt.Errorf("%q %w", name, err)
+	}
 	if key == "" {
 		return "", fmt.Errorf("%q is empty: want a file with one key", name)
 	}
 	return key, nil
+}
+
+// warnOfReaders tells of a key that everyone on the host can read.
+func warnOfReaders(log *slog.Logger, keyFile string) {
+	if keyFile != "" && state.OpenTo(os.Stat, keyFile, 0o004) {
+		log.Warn("key of backends can be read by everyone on this host: chmod 600", "file", keyFile)
+	}
 }
 
 // readBounded reads a file of at most limit bytes.

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"kvca/bench/await"
 	"kvca/proxy/backend"
 	"kvca/state/virtualtime"
 )
@@ -105,7 +106,7 @@ func follow(t *testing.T, s Source) *sink {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); s.Run(ctx, to.found) }()
-	t.Cleanup(func() { cancel(); <-done })
+	t.Cleanup(func() { cancel(); await.Receive(t, done) })
 	return to
 }
 
@@ -284,7 +285,7 @@ func inKeeper(t *testing.T, sources int, test func(t *testing.T, k *kept)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { defer close(done); k.Run(ctx) }()
-		defer func() { cancel(); <-done }()
+		defer func() { cancel(); await.Receive(t, done) }()
 		test(t, k)
 	})
 }

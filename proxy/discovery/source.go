@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/dns"
 )
 
 const (
@@ -34,7 +35,8 @@ type Resolver interface {
 
 // Options are what sources have in common.
 type Options struct {
-	// Resolver asks DNS. Default net.DefaultResolver.
+	// Resolver asks DNS. Default dns.Strict(): an error must not look like a name
+	// without addresses, or without those of IPv4.
 	Resolver Resolver
 	// Kubernetes says where the API is. Default: as in a pod.
 	Kubernetes Kubernetes
@@ -66,7 +68,7 @@ func Parse(spec string, o Options) (Source, error) {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	if o.Resolver == nil {
-		o.Resolver = net.DefaultResolver
+		o.Resolver = dns.Strict()
 	}
 	if len(spec) > maxSpecBytes {
 		return nil, fmt.Errorf("discover: a spec of %d bytes: want at most %d", len(spec), maxSpecBytes)
@@ -86,7 +88,11 @@ func Parse(spec string, o Options) (Source, error) {
 	if err != nil {
 		return nil, fmt.Errorf("discover: %q: %w", spec, err)
 	}
+	q.log = o.Logger
 	s, err := kind(spec, rest, q, o)
+	if q.secret {
+		spec, _, _ = strings.Cut(spec, "?")
+	}
 	if err != nil {
 		return nil, fmt.Errorf("discover: %q: %w", spec, err)
 	}

@@ -1,32 +1,33 @@
 // Package listen is what stands between a socket and the HTTP server: TLS whose
 // certificates are read again when they change, the PROXY protocol of load
-// balancers, and a bound on the connections of a listener.
+// balancers, a bound on the connections of a listener, and a look at how requests of
+// HTTP/1 are framed.
 //
-// They are put together from the socket up, each around the one before:
+// They are put together from the socket up:
 //
 //	l, err := net.Listen("tcp", address)
-//	l = listen.Limit(l, "listen", maxConnections, metrics, log)
 //	l = listen.ProxyProtocol(l, trusted, log)
-//	l = proxy.Patient(l)
-//	server.TLSConfig = certificates.Config() // where there are any
-//	server.ServeTLS(l, "", "")               // else server.Serve(l)
+//	l = listen.NewListener(l, listen.Config{TLS: certificates.Config(), MaxConnections: 1000})
+//	listen.Attach(server)
+//	server.Serve(l)
 //
 // # Data and ownership
 //
 // A TLS has one immutable snapshot of its files in force, swapped whole: what is
 // wrong with any of them leaves all as they were. Connections keep the snapshot
 // they began with. Run polls the files in the caller's goroutine; no other
-// goroutine is started by this package. A connection belongs to who accepted it;
-// its PROXY header is read by the first method that needs it, so Accept never
-// waits for a client.
+// goroutine is started by this package. A connection belongs to the server that
+// accepted it; its PROXY header and its TLS handshake are read by the first method
+// that needs them, so Accept never waits for a client. A Listener's lock guards the
+// order in which its idle connections are closed.
 //
 // # Bounds
 //
 // A file may have 1 MiB. A PROXY header has to be complete within 5 s and takes at
 // most 64 KiB, which its own length field bounds; a connection whose peer is not
-// trusted holds 12 bytes until it is known to have none. Beyond the limit of
-// connections, Accept waits until one is closed or the listener is, and clients
-// wait in the kernel's queue.
+// trusted holds 12 bytes until it is known to have none. Beyond MaxConnections, Accept
+// closes the longest idle connection for a new one; while none is idle it holds the new
+// one, and further clients wait in the kernel's queue.
 //
 // Logs name files, addresses, fingerprints and times of certificates, never keys.
 package listen

@@ -1,7 +1,9 @@
 package listen
 
 import (
+	"bytes"
 	"crypto/sha256"
+	"encoding/pem"
 	"fmt"
 	"io"
 	"os"
@@ -71,4 +73,15 @@ func readFile(path string) ([]byte, error) {
 		return nil, fmt.Errorf("read %s: longer than %d bytes", path, maxFile)
 	}
 	return b, nil
+}
+
+// truncated is whether a part of a text in PEM can't be read, as in a file that is half
+// written. The library passes over such parts, so the certificates in them would be gone
+// without an error.
+func truncated(text []byte) bool {
+	parts := 0
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		parts++
+	}
+	return bytes.Count(text, []byte("-----BEGIN ")) > parts
 }

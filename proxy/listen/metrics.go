@@ -10,6 +10,7 @@ type Metrics struct {
 	expiry      *prometheus.GaugeVec
 	reloads     *prometheus.CounterVec
 	connections *prometheus.GaugeVec
+	closed      *prometheus.CounterVec
 }
 
 // NewMetrics registers the metrics; reg may be nil.
@@ -25,6 +26,9 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		connections: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "kvca_client_connections", Help: "Open connections of the listener.",
 		}, []string{"listener"}),
+		closed: f.NewCounterVec(prometheus.CounterOpts{
+			Name: "kvca_client_connections_closed_total", Help: "Idle connections that were closed to make room, by what had run out: connections or descriptors.",
+		}, []string{"listener", "reason"}),
 	}
 	m.reloads.WithLabelValues("ok")
 	m.reloads.WithLabelValues("failed")
@@ -48,10 +52,21 @@ func (m *Metrics) reloaded(err error) {
 	m.reloads.WithLabelValues(result).Inc()
 }
 
-// open is the gauge of a listener's connections.
-func (m *Metrics) open(listener string) prometheus.Gauge {
+// listenerMetrics are those of one listener.
+type listenerMetrics struct {
+	open prometheus.Gauge
+	// Idle connections that were closed because of --max-client-connections, and
+	// because the process had no file descriptor left.
+	closedForLimit, closedForDescriptors prometheus.Counter
+}
+
+func (m *Metrics) of(listener string) listenerMetrics {
 	if m == nil {
-		return prometheus.NewGauge(prometheus.GaugeOpts{Name: "unused"})
+		m = NewMetrics(nil)
 	}
-	return m.connections.WithLabelValues(listener)
+	return listenerMetrics{
+		m.connections.WithLabelValues(listener),
+		m.closed.WithLabelValues(listener, "connections"),
+		m.closed.WithLabelValues(listener, "descriptors"),
+	}
 }

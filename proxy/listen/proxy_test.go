@@ -46,6 +46,8 @@ func TestHeadersAreRead(t *testing.T) {
 		{"binary, with more behind", binary2(0x21, 0x11, four+"\x03\x00\x04abcd"+strings.Repeat("x", 60000)), "192.0.2.7:4711"},
 		{"binary, the balancer itself", binary2(0x20, 0x11, four), ""},
 		{"binary, the balancer itself, nothing", binary2(0x20, 0x00, ""), ""},
+		{"binary, the balancer itself, a family without addresses", binary2(0x20, 0x11, ""), ""},
+		{"binary, the balancer itself, an unknown family", binary2(0x20, 0x42, "abc"), ""},
 		{"binary, unspecified", binary2(0x21, 0x00, "whatever"), ""},
 		{"binary, Unix socket", binary2(0x21, 0x31, strings.Repeat("x", 216)), ""},
 	} {

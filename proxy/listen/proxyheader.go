@@ -106,6 +106,9 @@ func parseBinary(b []byte) (proxyHeader, error) {
 	if command != 0x20 && command != 0x21 {
 		return proxyHeader{}, fmt.Errorf("PROXY header: expected version 2 with command 0 or 1, got %#x", command)
 	}
+	if command == 0x20 { // the balancer itself, whose family and addresses have no meaning
+		family = 0x00
+	}
 	addresses := 0 // two addresses and two ports
 	switch family {
 	case 0x00: // unspecified
@@ -125,7 +128,7 @@ func parseBinary(b []byte) (proxyHeader, error) {
 		return proxyHeader{}, errMore
 	}
 	h := proxyHeader{size: size}
-	if command == 0x21 && (family == 0x11 || family == 0x21) {
+	if family == 0x11 || family == 0x21 {
 		width := (addresses - 4) / 2
 		addr, _ := netip.AddrFromSlice(b[binFixed : binFixed+width])
 		port := binary.BigEndian.Uint16(b[binFixed+2*width:])

@@ -31,7 +31,7 @@ type balanced struct {
 	net.Listener
 	trusted []netip.Prefix
 	log     *slog.Logger
-	seldom  seldom
+	logged  logInterval
 }
 
 // Accept does not wait for the header: whoever first needs it does.
@@ -63,7 +63,7 @@ func (l *balanced) trusts(peer net.Addr) bool {
 // complain is about peers that don't do as configured: of one who does it on each
 // connection, a line a minute is enough.
 func (l *balanced) complain(peer net.Addr, err error) {
-	if l.seldom.now(time.Now()) {
+	if l.logged.allow(time.Now()) {
 		l.log.Warn("connection closed for its PROXY header", slog.String("peer", peer.String()), slog.String("error", err.Error()))
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"kvca/state"
 )
 
 const (
@@ -159,14 +161,21 @@ func (t *TLS) look() {
 		t.fault = err.Error()
 		t.cfg.Metrics.reloaded(err)
 		t.log.Error("certificate files are no good, what was read before stays in force", slog.String("error", t.fault))
-	case changed && err == nil:
-		t.fault = ""
-		t.cfg.Metrics.reloaded(nil)
+	case err == nil:
+		t.fault = "" // the next one is logged, even if it is the same again
+		if changed {
+			t.cfg.Metrics.reloaded(nil)
+		}
 	}
 }
 
 // take puts contents in force if they are good: all of them or none. Caller holds mu.
 func (t *TLS) take(contents [][]byte) error {
+	for i, content := range contents {
+		if truncated(content) {
+			return t.describe(fmt.Errorf("%s is not whole: a part of it begins and does not end, want complete PEM", t.files.paths[i]))
+		}
+	}
 	s, err := newSnapshot(t.cfg.MinVersion, contents)
 	if err != nil {
 		return t.describe(err)
@@ -207,7 +216,7 @@ func (t *TLS) warnOfExpiry(now time.Time) {
 }
 
 func (t *TLS) warnOfMode() {
-	if info, err := os.Stat(t.cfg.KeyFile); err == nil && info.Mode().Perm()&0o007 != 0 {
-		t.log.Warn("key can be read by anyone on this host", slog.String("file", t.cfg.KeyFile), slog.String("mode", info.Mode().Perm().String()))
+	if state.OpenTo(os.Stat, t.cfg.KeyFile, 0o007) {
+		t.log.Warn("key can be read by anyone on this host: chmod 600", slog.String("file", t.cfg.KeyFile))
 	}
 }

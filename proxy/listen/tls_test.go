@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
+	"kvca/bench/await"
 	"kvca/state/virtualtime"
 )
 
@@ -55,7 +56,7 @@ func handshake(t *testing.T, c *TLS, client *tls.Config) (tls.ConnectionState, e
 			conn.Close()
 		}
 	}()
-	defer func() { <-done }()
+	defer func() { await.Receive(t, done) }()
 	client.InsecureSkipVerify = true
 	conn, err := tls.Dial("tcp", l.Addr().String(), client)
 	if err != nil {
@@ -270,20 +271,20 @@ func TestAKeyThatAnyoneCanReadIsWarnedOf(t *testing.T) {
 	}
 }
 
-// The whole of it, as it is put together for clients: a bound, the PROXY protocol, and
-// TLS with HTTP/2 above.
+// The whole of it, as it is put together for clients: the PROXY protocol, TLS and HTTP/2.
 func TestClientsOfABalancerAreSeenThroughTLS(t *testing.T) {
 	c, log, _ := open(t, newPair(t), year, nil)
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := ProxyProtocol(Limit(inner, "listen", 10, nil, nil), prefixes("127.0.0.0/8"), nil)
-	s := &http.Server{TLSConfig: c.Config(), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	l := NewListener(ProxyProtocol(inner, prefixes("127.0.0.0/8"), nil), Config{TLS: c.Config()})
+	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		io.WriteString(w, r.Proto+" "+r.RemoteAddr)
 	})}
+	Attach(s)
 	done := make(chan error)
-	go func() { done <- s.ServeTLS(l, "", "") }()
+	go func() { done <- s.Serve(l) }()
 	for _, header := range []string{"", "PROXY TCP4 192.0.2.7 10.0.0.1 4711 443\r\n"} {
 		roots := x509.NewCertPool()
 		pem, _ := os.ReadFile(c.cfg.CertFile)
@@ -314,7 +315,7 @@ func TestClientsOfABalancerAreSeenThroughTLS(t *testing.T) {
 		}
 	}
 	s.Close()
-	<-done
+	await.Receive(t, done)
 	if lines(log, "ERROR") != 0 {
 		t.Error(log)
 	}

@@ -65,6 +65,9 @@ func TestANarrowPageDoesNotScrollSideways(t *testing.T) {
 		if got := b.text(`document.scrollingElement.scrollWidth`); got != fmt.Sprint(width) {
 			t.Errorf("at %d px the page is %s px wide", width, got)
 		}
+		if got := b.text(`document.querySelector('.top nav').scrollWidth - document.querySelector('.top nav').clientWidth`); width >= 400 && got != "0" {
+			t.Errorf("at %d px %s px of the navigation are cut off", width, got)
+		}
 		b.js(`document.querySelectorAll('details').forEach((d) => { d.open = false; }); scrollTo(0, 0)`, nil)
 		b.shot(fmt.Sprintf("%d-px", width), false)
 		b.shot(fmt.Sprintf("%d-px-whole", width), true)

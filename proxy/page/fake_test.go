@@ -19,22 +19,24 @@ import (
 
 // fakeNode answers as a node of a cluster does, with traffic of its own.
 type fakeNode struct {
+	decided int // requests so far: each fourth shows its candidates
 	*httptest.Server
 	nodes, backends int
 	stepped         bool // a second passes with each question for /live, not by the clock
 	token           string
 
-	mu      sync.Mutex
-	down    bool
-	missing string // a file of the page that does not load
-	ill     bool   // some backends and a node are
-	asked   int
-	drained map[string]bool
-	random  *rand.Rand
-	began   time.Time
-	clock   time.Time
-	live    *live.Live
-	active  []int
+	mu       sync.Mutex
+	down     bool
+	readOnly bool   // it takes no changes from this browser
+	missing  string // a file of the page that does not load
+	ill      bool   // some backends and a node are
+	asked    int
+	drained  map[string]bool
+	random   *rand.Rand
+	began    time.Time
+	clock    time.Time
+	live     *live.Live
+	active   []int
 }
 
 func newFake(t testing.TB, nodes, backends int, options ...func(*fakeNode)) *fakeNode {
@@ -108,7 +110,7 @@ func (f *fakeNode) request() *record.Record {
 		d.MatchedBlocks = blocks - f.random.IntN(3)
 	}
 	d.NovelBlocks = d.ChainBlocks - d.MatchedBlocks
-	if n%4 == 0 && time.Since(f.clock) < 20*time.Second {
+	if f.decided++; f.decided%4 == 0 && time.Since(f.clock) < 20*time.Second {
 		d.Candidates = f.candidates(d, min(f.backends, 40))
 	}
 	r := &record.Record{
@@ -184,6 +186,8 @@ func (f *fakeNode) answer(w http.ResponseWriter, r *http.Request) {
 		json.NewEncoder(w).Encode(f.status())
 	case r.URL.Path == "/explain" && r.Method == http.MethodPost:
 		f.explain(w, r)
+	case f.readOnly && r.Method == http.MethodPost:
+		fakeError(w, http.StatusForbidden, "admin_read_only", "From other hosts it may only be read.")
 	case r.Method == http.MethodPost && (verb == "drain" || verb == "undrain"):
 		f.drained[id] = verb == "drain"
 		w.WriteHeader(http.StatusNoContent)

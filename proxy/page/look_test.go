@@ -235,6 +235,17 @@ func TestABackendIsDrainedOnceItIsConfirmed(t *testing.T) {
 	b.clean()
 }
 
+func TestChangeThatIsRefusedSaysWhy(t *testing.T) {
+	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.readOnly = true }), desk)
+	b.awaitLive()
+	b.js(`document.querySelector('[aria-label="Drain gpu-002"]').click()`, nil)
+	b.js(`document.querySelector('#dialog-body .primary').click()`, nil)
+	b.await(`document.querySelector('#dialog-body .fault').textContent.includes('may only be read')`)
+	if b.text(`document.getElementById('login').hidden`) != "true" {
+		t.Error("the page asks for a token that would not help")
+	}
+}
+
 func TestATokenIsAskedForAndKept(t *testing.T) {
 	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.token = "secret" }), desk)
 	b.await(`!document.getElementById('login').hidden`)
@@ -355,5 +366,23 @@ func TestARealNodeIsShown(t *testing.T) {
 	b.await(`document.querySelectorAll('#explanation-detail tbody tr').length === 2`)
 	b.js(`document.querySelector('[aria-label="Drain gpu-1"]').click(); document.querySelector('#dialog-body .primary').click()`, nil)
 	b.await(`document.querySelector('[aria-label="Undrain gpu-1"]')`)
+	b.clean()
+}
+
+func TestSentencesSayOneThing(t *testing.T) {
+	b := openFake(t, newFake(t, 1, 4), desk)
+	b.awaitLive()
+	for expression, want := range map[string]string{
+		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss', chain_blocks: 2, matched_blocks: 0}))`: "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which has 2 blocks.",
+		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss'}))`:                                     "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which is shorter than a block.",
+		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 3, matched_blocks: 1}))`:  "gpu-1 holds the longest known prefix of the prompt. It is known to hold 1 of 3 blocks.",
+		`import('/page/attention.js').then((m) => { const [f] = m.attention({ready: true, members: [], backends: []}, {degraded: 8}); return f.word + ': ' + f.text; })`: "Note: 8 requests placed in the last minute " +
+			"without asking the node that counts the backend's load: harmless unless it lasts",
+	} {
+		var got string
+		if b.js(expression, &got); got != want {
+			t.Errorf("%s: %q, want %q", expression, got, want)
+		}
+	}
 	b.clean()
 }

@@ -25,7 +25,7 @@ func (r *Rules) Apply(body []byte) (out []byte, refused string, err error) {
 		}
 		return body, refused, nil
 	}
-	return e.finish(r.Salt), "", nil
+	return e.finish(r.Set), "", nil
 }
 
 // edit is a body being read, and what has been kept of it.
@@ -37,6 +37,8 @@ type edit struct {
 	last int // where the last kept member, or the opening brace, ends in body
 	mark int // where it ends in out, once something was dropped behind it
 	end  int // where the last member ends in body
+
+	valueAt int // where the value of the member that was read last begins
 }
 
 // members reads the object and drops what the rules say.
@@ -79,7 +81,11 @@ func (e *edit) member(r *Rules) (verdict, bool) {
 	if !ok {
 		return v, e.fail(CodeInvalidJSON, "a name that is a string")
 	}
-	return v, e.byte(':', "a colon") && e.value()
+	if !e.byte(':', "a colon") {
+		return v, false
+	}
+	e.valueAt = e.pos
+	return v, e.value()
 }
 
 // drop leaves out the member that begins at start and has just been read, with
@@ -100,21 +106,24 @@ func (e *edit) drop(start int, more bool) {
 }
 
 // finish makes the new body.
-func (e *edit) finish(salt string) []byte {
-	if e.out == nil && salt == "" {
+func (e *edit) finish(set []Member) []byte {
+	if e.out == nil && len(set) == 0 {
 		return e.body
 	}
-	quoted, _ := json.Marshal(salt) // a string: can't fail
 	if e.out == nil {
-		e.out = make([]byte, 0, len(e.body)+len(quoted)+len(saltField)+8)
+		size := 0
+		for _, m := range set {
+			size += len(m.Name) + len(m.Value) + len(`,"":""`)
+		}
+		e.out = make([]byte, 0, len(e.body)+size+16) // a little for what is escaped
 	}
 	out := append(e.out, e.body[e.from:e.end]...)
-	if salt != "" {
-		if e.kept > 0 {
+	for i, m := range set {
+		if i > 0 || e.kept > 0 {
 			out = append(out, ',')
 		}
-		out = append(out, `"`+saltField+`":`...)
-		out = append(out, quoted...)
+		quoted, _ := json.Marshal(m.Value) // a string: can't fail
+		out = append(append(append(append(out, '"'), m.Name...), '"', ':'), quoted...)
 	}
 	return append(out, e.body[e.end:]...)
 }

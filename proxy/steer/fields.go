@@ -35,6 +35,7 @@ var steering = []string{
 	"X-Data-Parallel-*", "X-Dp-Rank",
 	"X-Prefill*", "X-Encoder-*", "X-Kv-Cache-Source-*", "X-Llm-D-*",
 	"X-Worker-Instance-Id", "X-Dynamo-*", "X-Epp-*",
+	"X-Override-*", "X-Vllm-*",
 }
 
 // StripHeaders takes away the headers by which a client steers an engine past the
@@ -45,6 +46,7 @@ var steering = []string{
 //     X-Encoder-*, X-Kv-Cache-Source-*, X-Llm-D-*
 //   - which worker, and which tokens (Dynamo): X-Worker-Instance-Id, X-Dynamo-*,
 //     X-Epp-*
+//   - priority, id, rank and transfers (SGLang, vLLM): X-Override-*, X-Vllm-*
 func StripHeaders(h http.Header) {
 	for name := range h {
 		if !strings.HasPrefix(name, "X-") {

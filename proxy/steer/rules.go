@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// saltField is the member that keeps the caches of tenants apart.
-const saltField = "cache_salt"
+// Member is a member of a body's object with a text for a value.
+type Member struct{ Name, Value string }
 
 // Rules are what is done with the members of a body. They must not change while
 // they are in use. The zero value, and nil, leave everything as it is.
@@ -17,13 +17,13 @@ type Rules struct {
 	// a list takes from clients what they may need, too short a one lets them
 	// choose caches, ranks and templates.
 	Strip, Refuse []string
-	// Salt is set as cache_salt, in place of the client's; "" leaves that alone.
-	Salt string
+	// Set are members that the body gets, in place of the client's own of these names.
+	Set []Member
 }
 
 // idle is whether there is nothing to do.
 func (r *Rules) idle() bool {
-	return r == nil || len(r.Strip) == 0 && len(r.Refuse) == 0 && r.Salt == ""
+	return r == nil || len(r.Strip) == 0 && len(r.Refuse) == 0 && len(r.Set) == 0
 }
 
 // verdict is what becomes of one member.
@@ -53,8 +53,10 @@ func (r *Rules) decide(matches func(rule string) bool) verdict {
 			return verdict{refused: rule}
 		}
 	}
-	if r.Salt != "" && matches(saltField) {
-		return verdict{drop: true}
+	for i := range r.Set {
+		if matches(r.Set[i].Name) {
+			return verdict{drop: true}
+		}
 	}
 	for _, rule := range r.Strip {
 		if matches(rule) {

@@ -42,7 +42,10 @@ func TestMembersAreEditedAndNothingElse(t *testing.T) {
 		{"nothing", "s", "", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := &Rules{Strip: strip, Salt: c.salt}
+			r := &Rules{Strip: strip}
+			if c.salt != "" {
+				r.Set = []Member{{"cache_salt", c.salt}}
+			}
 			body := []byte(c.body)
 			out, refused, err := r.Apply(body)
 			if string(out) != c.want || refused != "" || err != nil {
@@ -190,7 +193,7 @@ func check(t interface {
 ) {
 	fields := DefaultFields()
 	before := bytes.Clone(body)
-	r := &Rules{Strip: fields, Salt: "tenant"}
+	r := &Rules{Strip: fields, Set: []Member{{"cache_salt", "tenant"}}}
 	out, refused, err := r.Apply(body)
 	if !bytes.Equal(body, before) || refused != "" {
 		t.Errorf("%q became %q, refused %q", before, body, refused)
@@ -212,11 +215,11 @@ func check(t interface {
 		return
 	}
 	for name := range object {
-		if steered(name, fields) || strings.EqualFold(name, saltField) {
+		if steered(name, fields) || strings.EqualFold(name, "cache_salt") {
 			delete(object, name)
 		}
 	}
-	object[saltField] = "tenant"
+	object["cache_salt"] = "tenant"
 	if got := topLevel(out); !reflect.DeepEqual(got, object) {
 		t.Errorf("%q became %q: %v, want %v", body, out, got, object)
 	}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/await"
 )
 
 // What every request pays where there is room: who it is, and a look at the queue.
@@ -67,7 +69,7 @@ func BenchmarkEnterBesideAFullPool(b *testing.B) {
 		}
 	})
 	cancel()
-	<-ended
+	await.Receive(b, ended)
 }
 
 // A turn in a full queue: one leaves, one comes, all bounds are at their default.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +13,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/state"
 )
 
 // pollEvery is how often Run looks at the files.
@@ -32,19 +35,21 @@ type Directory struct {
 	seen  stamp      // at the last look
 }
 
-// Open reads the keys file. Its error joins all that is wrong with it, one error for
-// each fault, with the line where it has one.
+// Open reads the keys file. Single entries with faults are logged and not served. A file
+// that can't be used at all, or that has no good entry, is an error: it joins everything
+// that is wrong with the file, one error for each fault, with the line where it has one.
 func Open(path string, log *slog.Logger) (*Directory, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
 	d := &Directory{path: path, log: log, now: time.Now, files: []string{path}, metrics: newAuthMetrics()}
-	s, err := d.read()
-	if err != nil {
+	s, err := d.read(nil)
+	if s == nil {
 		return nil, err
 	}
 	d.snapshot.Store(s)
-	d.warn(s)
+	d.logFaults(err)
+	d.warn(&snapshot{}, s)
 	return d, nil
 }
 
@@ -59,8 +64,8 @@ func (d *Directory) Register(reg prometheus.Registerer) error {
 // Tenants are all tenants, in the order of the file and the anonymous one last.
 func (d *Directory) Tenants() []*Tenant { return slices.Clone(d.snapshot.Load().tenants) }
 
-// Run takes changes of the file until ctx ends. A file with faults is logged once and
-// changes nothing.
+// Run takes changes of the file until ctx ends. What is wrong with a file is logged
+// once.
 func (d *Directory) Run(ctx context.Context) {
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
@@ -90,43 +95,84 @@ func (d *Directory) changed() bool {
 	return still && !now.same(d.used)
 }
 
-// Reload reads the file now and takes all of it, or nothing where there is a fault.
-// What changed is logged, an error is the caller's to log.
+// Reload reads the file now. An error means that nothing of it could be used and
+// nothing has changed; it is the caller's to log. Reload logs what changed, and the
+// entries that it refuses in a file whose rest is in force.
 func (d *Directory) Reload() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	s, err := d.read()
-	if err != nil {
-		d.metrics.reload[reloadFailed].Inc()
+	before := d.snapshot.Load()
+	s, err := d.read(before)
+	d.metrics.reloaded(err)
+	if s == nil {
 		return err
 	}
-	before := d.snapshot.Swap(s)
-	d.metrics.reload[reloadOK].Inc()
+	d.snapshot.Store(s)
 	d.logDifference(before, s)
-	d.warn(s)
+	d.logFaults(err)
+	d.warn(before, s)
 	return nil
 }
 
-// read reads the files. The stamp is of a moment before, so that what changes
-// meanwhile is read again.
-func (d *Directory) read() (*snapshot, error) {
+// logFaults logs what was refused of a file that is in force.
+func (d *Directory) logFaults(err error) {
+	if err != nil {
+		d.log.Error("keys file has faulty entries: what they said before stays in force, all else of the file counts", slog.String("error", err.Error()))
+	}
+}
+
+// read reads the files and merges them with what was in force before, nil at the start.
+// It returns nil for a file that is refused as a whole; the error has all faults. The
+// stamp is of a moment before, so that what changes meanwhile is read again.
+func (d *Directory) read(before *snapshot) (*snapshot, error) {
 	d.used = stampOf(d.files)
 	text, err := readBounded(d.path, maxFileBytes)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.path, err)
 	}
-	s, err := parse(d.path, text)
-	if !slices.Equal(s.files, d.files) {
-		d.files = s.files
+	r := readText(d.path, text)
+	if !slices.Equal(r.files, d.files) {
+		d.files = r.files
 		d.used = stampOf(d.files)
 	}
-	return s, err
+	s := r.merge(before)
+	return s, r.err()
 }
 
-// warn says what is allowed but hardly meant.
-func (d *Directory) warn(s *snapshot) {
+// warn says what is allowed but hardly meant, and which bounds are near. before is what
+// was in force until now.
+func (d *Directory) warn(before, s *snapshot) {
+	for _, b := range []struct {
+		what             string
+		before, now, max int
+	}{
+		{"bytes", before.bytes, s.bytes, maxFileBytes},
+		{"tenants", len(before.tenants), len(s.tenants), maxTenants},
+		{"keys", len(before.keys), len(s.keys), maxKeys},
+	} {
+		if state.NearBound(b.before, b.now, b.max) {
+			d.log.Warn("keys file is nearly as large as it may be", slog.String("file", d.path), slog.String("of", b.what), slog.Int("has", b.now), slog.Int("most", b.max))
+		}
+	}
+	switch a := s.anonymous; {
+	case len(s.tenants) == 0:
+		d.log.Warn("keys file has no tenant: every request is refused, and a node that starts with this file ends at once", slog.String("file", d.path))
+	case a != nil && (len(a.Models) == 0 || slices.Contains(a.Models, "*")) && a.Limits == (Limits{}) && len(a.PerModel) == 0:
+		d.log.Warn("everyone is served every model without a key and without a limit: give anonymous models or limits in the keys file if that is not meant", slog.String("file", d.path))
+	}
+	if hasSalt(s) && !hasSalt(before) {
+		d.log.Warn("cache salts are set for chat, completions, responses and messages: at other endpoints, such as /generate, and at /v1/messages of engines older than vLLM 0.35 and SGLang 1.0, tenants share caches, and can tell by usage and time what others have sent", slog.String("file", d.path))
+	}
+	if names := refusedSalts(s); len(names) > 0 && !slices.Equal(names, refusedSalts(before)) {
+		d.log.Warn("vLLM refuses these tenants' cache salts, and so their requests: want at most 128 characters without @, / and \\, such as `openssl rand -hex 16` prints", slog.String("tenants", named(names)))
+	}
 	if why := exposed(d.path, s.salted); why != "" {
 		d.log.Warn("keys file is open to others", slog.String("file", d.path), slog.String("reason", why))
+	}
+	for _, file := range d.files[1:] { // the salts'
+		if state.OpenTo(os.Stat, file, 0o004) {
+			d.log.Warn("cache salt can be read by everyone on this host: chmod o-r", slog.String("file", file))
+		}
 	}
 	var idle []string
 	valid := make(map[*Tenant]bool, len(s.tenants))
@@ -143,6 +189,21 @@ func (d *Directory) warn(s *snapshot) {
 	if len(idle) > 0 {
 		d.log.Warn("tenants have no key that is valid", slog.String("tenants", named(idle)))
 	}
+}
+
+// hasSalt is whether a tenant is to be kept apart in the engines' caches.
+func hasSalt(s *snapshot) bool {
+	return slices.ContainsFunc(s.tenants, func(t *Tenant) bool { return t.CacheSalt != "" })
+}
+
+// refusedSalts are the tenants whose salts vLLM does not take.
+func refusedSalts(s *snapshot) (names []string) {
+	for _, t := range s.tenants {
+		if len(t.CacheSalt) > 128 || strings.ContainsAny(t.CacheSalt, `@/\`) {
+			names = append(names, t.Name)
+		}
+	}
+	return names
 }
 
 // named lists names for a log, not all where they are many.

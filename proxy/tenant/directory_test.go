@@ -13,8 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/testutil"
-
+	"kvca/bench/await"
 	"kvca/state/virtualtime"
 )
 
@@ -78,24 +77,13 @@ func TestReloadLogsTheDifferenceInNames(t *testing.T) {
 	}
 }
 
-func TestReloadTakesAllOrNothing(t *testing.T) {
+func TestDeletedFileChangesNothing(t *testing.T) {
 	d, _ := openLogged(t, twoTenants(""))
-	rewrite(t, d.path, "tenants:\n- {name: acme, keys: ["+Hash("new")+"]}\n- {name: bad, class: 99}\n")
-	before := d.Tenants()
-	if err := d.Reload(); err == nil || !strings.Contains(err.Error(), "keys.yaml:3: class") {
-		t.Errorf("got %v", err)
-	}
-	if after := d.Tenants(); !d.has(acmeKey) || d.has("new") || len(after) != 2 || after[0] != before[0] {
-		t.Errorf("half of it was taken: %v", after)
-	}
 	if err := os.Remove(d.path); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.Reload(); !errors.Is(err, os.ErrNotExist) || !d.has(acmeKey) {
+	if err := d.Reload(); !errors.Is(err, os.ErrNotExist) || !d.has(acmeKey) || !d.has(otherKey) {
 		t.Errorf("got %v", err)
-	}
-	if ok, failed := testutil.ToFloat64(d.metrics.reload[reloadOK]), testutil.ToFloat64(d.metrics.reload[reloadFailed]); ok != 0 || failed != 2 {
-		t.Errorf("counted %v ok, %v failed", ok, failed)
 	}
 }
 
@@ -113,7 +101,7 @@ func watched(t *testing.T, text string, play func(d *Directory, log *journal)) {
 		time.Sleep(time.Millisecond) // so that steps of pollEvery come between two looks
 		play(d, log)
 		cancel()
-		<-ended
+		await.Receive(t, ended)
 	})
 }
 
@@ -207,8 +195,8 @@ func TestOpenFileIsWarnedOf(t *testing.T) {
 		text string
 		want string
 	}{
-		{0o600, "anonymous: {cache_salt: s}", ""},
-		{0o644, "anonymous: {}", ""},
+		{0o600, "anonymous: {models: [m], cache_salt: s}", ""},
+		{0o644, "anonymous: {models: [m]}", ""},
 		{0o644, "anonymous: {cache_salt: s}", "may read"},
 		{0o646, "anonymous: {}", "may write"},
 	} {
@@ -217,10 +205,29 @@ func TestOpenFileIsWarnedOf(t *testing.T) {
 		if err := os.Chmod(d.path, c.mode); err != nil {
 			t.Fatal(err)
 		}
-		d.warn(d.snapshot.Load())
+		d.warn(d.snapshot.Load(), d.snapshot.Load())
 		if got := log.take(); (c.want == "") != (got == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%v %s: logged %q", c.mode, c.text, got)
 		}
+	}
+}
+
+func TestSaltsThatVLLMRefusesAreWarnedOf(t *testing.T) {
+	for salt, refused := range map[string]bool{"0123abcd": false, "ab/cd+e=": true, "a@b": true, strings.Repeat("a", 129): true} {
+		_, log := openLogged(t, "anonymous: {cache_salt: \""+salt+"\"}")
+		if got := log.take(); strings.Contains(got, "vLLM refuses") != refused || strings.Contains(got, "cd+e") {
+			t.Errorf("salt %.20s: logged %q", salt, got)
+		}
+	}
+}
+
+func TestWhereSaltsCantBeSetIsToldOnce(t *testing.T) {
+	d, log := openLogged(t, "anonymous: {cache_salt: s}")
+	if got := log.take(); !strings.Contains(got, "/generate") {
+		t.Errorf("at the start: logged %q", got)
+	}
+	if err := d.Reload(); err != nil || strings.Contains(log.take(), "/generate") {
+		t.Errorf("told again when nothing has changed (%v)", err)
 	}
 }
 

@@ -8,10 +8,13 @@
 // people make up are as weak as they are short, whatever the hash.
 //
 // What was read is an immutable snapshot behind an atomic pointer. Find takes a
-// request's headers to its Tenant without a lock and without an allocation. A reload
-// takes the whole file or nothing of it: a file with faults leaves the snapshot as it
-// is, also where it would have taken a key away. So what may be wrong in a hurry (no
-// keys at all, keys long expired) is a warning and no fault.
+// request's headers to its Tenant without a lock and without an allocation.
+//
+// A file that can't be read as a mapping of tenants is refused as a whole, and the
+// snapshot stays. In any other file each faulty entry is refused by itself (merger has
+// the rules), and the rest takes effect: above all a key whose line is gone ends,
+// whatever else is wrong. What may be wrong in a hurry (a tenant without keys, keys long
+// expired) is a warning and no fault.
 //
 // Run is the only goroutine, its caller's. It looks at the file and the salts' files
 // each two seconds, and logs what changed by the names of tenants and fields.
@@ -64,7 +67,8 @@
 // # Bounds
 //
 // The keys file: 1 MiB, 5,000 tenants, 10,000 keys, 1,024 models each, nested 32 deep; of
-// its faults the first 50 are told. A key: 256 bytes. The queue: MaxWaiting requests, at
+// its faults the first 50 are told. A longer file is refused as a whole; of more tenants
+// or keys the first count. A key: 256 bytes. The queue: MaxWaiting requests, at
 // most 16,384, and MaxBytes of their bodies over all pools; MaxWait each; 65,536 waiters at
 // other nodes, 4,096 pools in which they wait; the shares of at most 4,096 tenants that
 // have no request waiting are remembered for each class of a pool.

@@ -8,6 +8,9 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"kvca/proxy/document"
+	"kvca/state"
 )
 
 const (
@@ -39,13 +42,19 @@ func (f *form) saltFrom(name string, p place) (salt, path string) {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(filepath.Dir(f.path), path)
 	}
+	if _, err := os.Stat(path); err != nil && state.MaybeSecret(os.Stat, name) {
+		f.fault(p, "%v", state.ErrMaybeSecret)
+		return "", path
+	}
 	text, err := readBounded(path, maxSaltBytes+2)
 	if err != nil {
 		f.fault(p, "%.200q %v", path, err)
 		return "", path
 	}
-	salt = strings.TrimSpace(string(text))
-	if err := checkSalt(salt); err != nil {
+	if salt, err = document.Secret(text); err == nil {
+		err = checkSalt(salt)
+	}
+	if err != nil {
 		f.fault(p, "%.200q %v", path, err)
 	}
 	return salt, path
@@ -97,13 +106,10 @@ func (s stamp) same(o stamp) bool {
 
 // exposed says who else can get at the file, "" for nobody.
 func exposed(path string, salted bool) string {
-	info, err := os.Stat(path)
 	switch {
-	case err != nil:
-		return ""
-	case info.Mode().Perm()&0o002 != 0:
+	case state.OpenTo(os.Stat, path, 0o002):
 		return "everyone may write the keys file, and so give themselves a key: chmod o-w"
-	case salted && info.Mode().Perm()&0o004 != 0:
+	case salted && state.OpenTo(os.Stat, path, 0o004):
 		return "everyone may read the keys file, and there are salts in it: chmod o-r, or use cache_salt_file"
 	}
 	return ""

@@ -16,6 +16,9 @@ var (
 	ErrUnknownKey = errors.New("the key is not known")
 	// ErrExpiredKey is an ErrUnknownKey that once was known.
 	ErrExpiredKey = fmt.Errorf("%w any more: it has expired", ErrUnknownKey)
+	// ErrUnclearKey is an ErrUnknownKey whose header is not understood: taking it for none
+	// would serve a client with a key as one without.
+	ErrUnclearKey = fmt.Errorf("%w: want Authorization: Bearer KEY, not another scheme", ErrUnknownKey)
 	// ErrTwoKeys is for a request with two keys that differ: whichever was taken, it
 	// could be the one that was not meant.
 	ErrTwoKeys = errors.New("the request has two different keys: want one of Authorization, x-api-key and api-key")
@@ -26,35 +29,44 @@ var (
 // should see them.
 var KeyHeaders = [...]string{"Authorization", "X-Api-Key", "Api-Key"}
 
-// Find is whose request it is. A request without a key is the anonymous tenant's,
-// where there is one; one with a wrong key is nobody's.
+// Find is whose request it is, and counts it. A request without a key is the anonymous
+// tenant's, where there is one; one with a wrong key is nobody's.
 func (d *Directory) Find(h http.Header) (*Tenant, error) {
-	plain, ok := keyOf(h)
-	if !ok {
-		return nil, d.refuse(authAmbiguous, ErrTwoKeys)
+	t, result, err := d.find(h)
+	d.metrics.auth[result].Inc()
+	return t, err
+}
+
+// FindAgain is whose request it is by now, of one that Find has counted: its key may have
+// been removed, or have expired.
+func (d *Directory) FindAgain(h http.Header) (*Tenant, error) {
+	t, _, err := d.find(h)
+	return t, err
+}
+
+func (d *Directory) find(h http.Header) (*Tenant, authResult, error) {
+	plain, err := keyOf(h)
+	if err != nil {
+		if errors.Is(err, ErrTwoKeys) {
+			return nil, authAmbiguous, err
+		}
+		return nil, authUnknown, err
 	}
 	s := d.snapshot.Load()
 	if plain == "" {
 		if s.anonymous == nil {
-			return nil, d.refuse(authMissing, ErrNoKey)
+			return nil, authMissing, ErrNoKey
 		}
-		d.metrics.auth[authAnonymous].Inc()
-		return s.anonymous, nil
+		return s.anonymous, authAnonymous, nil
 	}
 	k := s.key(plain)
 	switch {
 	case k == nil:
-		return nil, d.refuse(authUnknown, ErrUnknownKey)
+		return nil, authUnknown, ErrUnknownKey
 	case k.expired(d.now()):
-		return nil, d.refuse(authExpired, ErrExpiredKey)
+		return nil, authExpired, ErrExpiredKey
 	}
-	d.metrics.auth[authOK].Inc()
-	return k.tenant, nil
-}
-
-func (d *Directory) refuse(result authResult, err error) error {
-	d.metrics.auth[result].Inc()
-	return err
+	return k.tenant, authOK, nil
 }
 
 // key looks a client's key up.
@@ -69,36 +81,35 @@ func (s *snapshot) key(plain string) *key {
 	return nil
 }
 
-// keyOf is the key that a request has, "" for none, and false where it has two.
-// An empty one is none: clients send the header whether or not they were given a key.
-func keyOf(h http.Header) (plain string, one bool) {
+// keyOf is the key that a request has, "" for none. An empty one is none: clients send the
+// header whether or not they were given a key. An Authorization of another scheme may be meant
+// for a proxy on the way, so it only is an error where there is no key beside it.
+func keyOf(h http.Header) (plain string, err error) {
+	foreign := false
 	for _, name := range KeyHeaders {
 		for _, value := range h[name] {
-			if name == "Authorization" {
-				value = bearer(value)
-			}
 			value = strings.Trim(value, " \t")
+			if name == "Authorization" {
+				scheme, token, _ := strings.Cut(value, " ")
+				if !strings.EqualFold(scheme, "bearer") {
+					foreign = foreign || value != ""
+					continue
+				}
+				value = strings.TrimLeft(token, " \t")
+			}
 			switch {
 			case value == "" || value == plain:
 			case plain == "":
 				plain = value
 			default:
-				return "", false
+				return "", ErrTwoKeys
 			}
 		}
 	}
-	return plain, true
-}
-
-// bearer is the token of an Authorization header, "" for other schemes, which may be
-// meant for a proxy on the way.
-func bearer(value string) string {
-	const scheme = "bearer "
-	value = strings.TrimLeft(value, " \t")
-	if len(value) < len(scheme) || !strings.EqualFold(value[:len(scheme)], scheme) {
-		return ""
+	if plain == "" && foreign {
+		return "", ErrUnclearKey
 	}
-	return value[len(scheme):]
+	return plain, nil
 }
 
 // clock is time.Now but in tests.

@@ -61,8 +61,9 @@ func TestKeyIsFoundWhereverClientsPutIt(t *testing.T) {
 		{http.Header{"X-Api-Key": {acmeKey, otherKey}}, "", ErrTwoKeys},
 		{http.Header{"X-Api-Key": {acmeKey}, "Api-Key": {"wrong"}}, "", ErrTwoKeys},
 		{http.Header{}, "", ErrNoKey},
-		{http.Header{"Authorization": {"Basic dXNlcjpwYXNz"}}, "", ErrNoKey},
-		{http.Header{"Authorization": {acmeKey}}, "", ErrNoKey},
+		{http.Header{"Authorization": {"Basic dXNlcjpwYXNz"}}, "", ErrUnclearKey},
+		{http.Header{"Authorization": {acmeKey}}, "", ErrUnclearKey},
+		{http.Header{"Authorization": {"Token " + acmeKey}, "X-Api-Key": {""}}, "", ErrUnclearKey},
 		{http.Header{"Authorization": {"Bearer"}, "X-Api-Key": {""}}, "", ErrNoKey},
 		{http.Header{"Authorization": {"Bearer " + acmeKey + "x"}}, "", ErrUnknownKey},
 		{http.Header{"Authorization": {"Bearer " + Hash(acmeKey)}}, "", ErrUnknownKey},
@@ -89,6 +90,9 @@ func TestKeyOfMaximalLengthIsFound(t *testing.T) {
 
 func TestAnonymousIsForRequestsWithoutAKeyOnly(t *testing.T) {
 	d := open(t, twoTenants("anonymous: {class: 9}\n"))
+	if _, err := d.Find(http.Header{"Authorization": {acmeKey}}); !errors.Is(err, ErrUnclearKey) {
+		t.Errorf("a key without its scheme: got %v, and it must not be anonymous", err)
+	}
 	if found, err := d.Find(http.Header{}); err != nil || found.Name != "anonymous" {
 		t.Errorf("got %v, %v", found, err)
 	}

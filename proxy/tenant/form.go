@@ -9,19 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/goccy/go-yaml"
-	"github.com/goccy/go-yaml/ast"
-	"github.com/goccy/go-yaml/parser"
-	"github.com/goccy/go-yaml/token"
+	"kvca/proxy/document"
 )
 
-const (
-	maxFaults = 50
-	// The parser's time grows with the square of how deep things nest.
-	maxNesting = 32
-)
+const maxFaults = 50
 
-// form takes the file's nodes to values and notes all that is wrong with them. No
+// form takes the file's values to settings and notes all that is wrong with them. No
 // fault shows a value from where secrets stand.
 type form struct {
 	path   string
@@ -44,7 +37,7 @@ func (p place) of(line int, name string) place {
 }
 
 // taker takes the value at a place.
-type taker func(n ast.Node, p place)
+type taker func(n document.Value, p place)
 
 func (f *form) fault(p place, format string, args ...any) {
 	if len(f.faults) == maxFaults {
@@ -63,6 +56,9 @@ func (f *form) fault(p place, format string, args ...any) {
 	f.faults = append(f.faults, errors.New(text))
 }
 
+// faultCount is how many faults there are so far.
+func (f *form) faultCount() int { return len(f.faults) + f.untold }
+
 // err joins all faults.
 func (f *form) err() error {
 	if f.untold > 0 {
@@ -71,74 +67,20 @@ func (f *form) err() error {
 	return errors.Join(f.faults...)
 }
 
-// document parses the text and returns its top node, nil for an empty file.
-func (f *form) document(text []byte) ast.Node {
-	if depth := nesting(text); depth > maxNesting {
-		f.fault(place{}, "nests %d deep: nothing here needs more than %d", depth, maxNesting)
-		return nil
-	}
-	file, err := parser.ParseBytes(text, 0, parser.AllowDuplicateMapKey())
-	if err != nil {
-		f.syntax(err)
-		return nil
-	}
-	var top ast.Node
-	for _, doc := range file.Docs {
-		switch {
-		case doc.Body == nil || doc.Body.Type() == ast.CommentType:
-		case top != nil:
-			f.fault(place{line: lineOf(doc.Body.GetToken())}, "a second document: want one mapping of tenants")
-		default:
-			top = doc.Body
-		}
+// document reads the text and returns its top value, of kind document.Unreadable where nothing
+// of it can be used.
+func (f *form) document(text []byte) document.Value {
+	top, faults := document.Read(text)
+	for _, wrong := range faults {
+		f.fault(place{line: wrong.Line}, "%s", wrong.Text)
 	}
 	return top
 }
 
-// nesting is how deep things nest at most, those in texts included: open brackets, or
-// dashes in a row, each of which begins a list in a list.
-func nesting(text []byte) (deepest int) {
-	open, dashes := 0, 0
-	for i, c := range text {
-		switch c {
-		case '[', '{':
-			open++
-		case ']', '}':
-			open--
-		}
-		switch {
-		case (c == '-' || c == '?') && i+1 < len(text) && text[i+1] == ' ':
-			dashes++
-		case c != ' ':
-			dashes = 0
-		}
-		deepest = max(deepest, open, dashes)
-	}
-	return deepest
-}
-
-// syntax notes a text that is no YAML. What the parser quotes may be a secret.
-func (f *form) syntax(err error) {
-	var known yaml.Error
-	if !errors.As(err, &known) {
-		f.fault(place{}, "no valid YAML")
-		return
-	}
-	message, _, _ := strings.Cut(known.GetMessage(), `"`)
-	f.fault(place{line: lineOf(known.GetToken())}, "no valid YAML: %s", strings.TrimRight(message, ": "))
-}
-
-func lineOf(t *token.Token) int {
-	if t == nil || t.Position == nil {
-		return 0
-	}
-	return t.Position.Line
-}
-
 // mapping hands each value of a mapping to the taker of its key.
-func (f *form) mapping(n ast.Node, p place, takers map[string]taker) {
+func (f *form) mapping(n document.Value, p place, takers map[string]taker) {
 	known := func(name string) bool { return takers[name] != nil }
-	f.fields(n, p, known, func(name string, n ast.Node, at place) {
+	f.fields(n, p, known, func(name string, n document.Value, at place) {
 		if take := takers[name]; take != nil {
 			take(n, at)
 			return
@@ -160,30 +102,24 @@ func meant(name string, takers map[string]taker) string {
 
 // fields hands each key and value of a mapping to take. A key that stands there twice
 // is taken once; one that may be a secret is shown only where it is known.
-func (f *form) fields(n ast.Node, p place, known func(name string) bool, take func(name string, n ast.Node, at place)) {
-	var values []*ast.MappingValueNode
-	switch n := n.(type) {
-	case nil, *ast.NullNode:
-	case *ast.MappingNode:
-		values = n.Values
-	case *ast.MappingValueNode:
-		values = []*ast.MappingValueNode{n}
+func (f *form) fields(n document.Value, p place, known func(name string) bool, take func(name string, n document.Value, at place)) {
+	switch n.Kind {
+	case document.Mapping:
+	case document.Nothing: // taken for {}, it could be limits that are gone
+		f.fault(p, "has nothing below it: want a mapping, {} for an empty one, or take the line out")
 	default:
 		f.wrongKind(n, p, "a mapping")
 	}
-	first := make(map[string]int, len(values))
-	for _, v := range values {
-		t := v.Key.GetToken()
-		at := place{lineOf(t), p.at}
-		if !f.secret || known(t.Value) {
-			at = p.of(at.line, show(t.Value))
+	for _, field := range n.Fields {
+		at := place{field.Line, p.at}
+		if !f.secret || known(field.Key) {
+			at = p.of(at.line, show(field.Key))
 		}
-		if line := first[t.Value]; line > 0 {
-			f.fault(at, "is there on line %d already: keep one", line)
+		if field.First > 0 {
+			f.fault(at, "is there on line %d already: keep one", field.First)
 			continue
 		}
-		first[t.Value] = max(at.line, 1)
-		take(t.Value, v.Value, at)
+		take(field.Key, field.Value, at)
 	}
 }
 
@@ -195,55 +131,35 @@ func show(text string) string {
 	return text
 }
 
-// list hands each element of a list to take.
-func (f *form) list(n ast.Node, p place, of string, take taker) {
-	switch n := n.(type) {
-	case nil, *ast.NullNode: // all elements are commented out
-	case *ast.SequenceNode:
-		for _, v := range n.Values {
-			take(v, place{lineOf(v.GetToken()), p.at})
-		}
-	default:
+// list hands each element of a list to take. A single value is a list of one.
+func (f *form) list(n document.Value, p place, of string, take taker) {
+	list, ok := n.Elements()
+	if !ok || n.Kind == document.Mapping {
 		f.wrongKind(n, p, "a list of "+of)
+		return
+	}
+	for _, e := range list {
+		take(e, place{e.Line, p.at})
 	}
 }
 
-func (f *form) wrongKind(n ast.Node, p place, want string) {
-	is := "YAML's " + n.Type().String()
-	switch n.(type) {
-	case *ast.MappingNode, *ast.MappingValueNode:
-		is = "a mapping"
-	case *ast.SequenceNode:
-		is = "a list"
-	case *ast.NullNode:
-		is = "empty"
-	case *ast.StringNode, *ast.LiteralNode, *ast.IntegerNode, *ast.FloatNode, *ast.BoolNode, *ast.InfinityNode, *ast.NanNode:
-		is = "a single value"
-	}
-	f.fault(p, "is %s: want %s", is, want)
+func (f *form) wrongKind(n document.Value, p place, want string) {
+	f.fault(p, "is %s: want %s", n.Is(), want)
 }
 
 // text reads a single value as it was written.
-func (f *form) text(n ast.Node, p place, want string) (string, bool) {
-	switch n := n.(type) {
-	case *ast.StringNode:
-		return n.Value, true
-	case *ast.LiteralNode:
-		return n.Value.Value, true
-	case *ast.IntegerNode, *ast.FloatNode, *ast.BoolNode, *ast.InfinityNode, *ast.NanNode:
-		return n.GetToken().Value, true
-	case nil:
-		f.fault(p, "is empty: want %s", want)
-	default:
+func (f *form) text(n document.Value, p place, want string) (string, bool) {
+	if n.Kind != document.Scalar {
 		f.wrongKind(n, p, want)
+		return "", false
 	}
-	return "", false
+	return n.Text, true
 }
 
 // number makes the taker of a number between two bounds.
 func (f *form) number(into *float64, least, most float64) taker {
 	want := fmt.Sprintf("a number from %v to %v", least, most)
-	return func(n ast.Node, p place) {
+	return func(n document.Value, p place) {
 		text, ok := f.text(n, p, want)
 		if !ok {
 			return
@@ -260,7 +176,7 @@ func (f *form) number(into *float64, least, most float64) taker {
 // count makes the taker of a whole number between two bounds.
 func (f *form) count(into *int, least, most int) taker {
 	want := fmt.Sprintf("a whole number from %d to %d", least, most)
-	return func(n ast.Node, p place) {
+	return func(n document.Value, p place) {
 		text, ok := f.text(n, p, want)
 		if !ok {
 			return
@@ -277,12 +193,12 @@ func (f *form) count(into *int, least, most int) taker {
 // duration makes the taker of a duration between two bounds.
 func (f *form) duration(into *time.Duration, least, most time.Duration) taker {
 	want := fmt.Sprintf("a duration from %v to %v, such as 2s", least, most)
-	return func(n ast.Node, p place) {
+	return func(n document.Value, p place) {
 		text, ok := f.text(n, p, want)
 		if !ok {
 			return
 		}
-		v, err := time.ParseDuration(text)
+		v, err := document.Duration(text)
 		if err != nil || v < least || v > most {
 			f.fault(p, "%.40q: want %s", text, want)
 			return
@@ -293,11 +209,15 @@ func (f *form) duration(into *time.Duration, least, most time.Duration) taker {
 
 // truth makes the taker of a switch.
 func (f *form) truth(into *bool) taker {
-	return func(n ast.Node, p place) {
+	return func(n document.Value, p place) {
 		text, ok := f.text(n, p, "true or false")
-		if ok && text != "true" && text != "false" {
-			f.fault(p, "%.40q: want true or false", text)
+		if !ok {
+			return
 		}
-		*into = text == "true"
+		on, err := document.Bool(text)
+		if err != nil {
+			f.fault(p, "%v", err)
+		}
+		*into = on
 	}
 }

@@ -55,13 +55,13 @@ func NewLimiter(q Quotas, reg prometheus.Registerer) *Limiter {
 }
 
 // Admit books one request of about so many tokens, with all the limits that it is
-// under or with none. The permit of a request that is refused, or that has no limits,
-// does nothing.
-func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, tokens int64) (Permit, *Refusal) {
-	whole := t.Limits.limit()
-	var part quota.Limit
+// under or with none. model is the model's own name, and others gives its further ones, by which
+// the tenant's file may call it; nil for none. The permit of a request that is refused, or that
+// has no limits, does nothing.
+func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others func(model string) []string, tokens int64) (Permit, *Refusal) {
+	whole, part := t.Limits.limit(), quota.Limit{}
 	if len(t.PerModel) > 0 {
-		limits := t.PerModel[model]
+		limits := t.limitsOf(model, others)
 		part = limits.limit()
 	}
 	if whole.None() && part.None() {
@@ -81,6 +81,20 @@ func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, tokens int
 	}
 	p.m.inFlight.Inc()
 	return Permit{p}, nil
+}
+
+// limitsOf are the limits of a model by its own name, else by the first of the others that
+// has any.
+func (t *Tenant) limitsOf(model string, others func(model string) []string) Limits {
+	if limits, ok := t.PerModel[model]; ok || others == nil {
+		return limits
+	}
+	for _, name := range others(model) {
+		if limits, ok := t.PerModel[name]; ok {
+			return limits
+		}
+	}
+	return Limits{}
 }
 
 // key is the key of a tenant's model. Names of tenants have no line breaks, so that no

@@ -52,7 +52,7 @@ func limited() *Tenant {
 func TestATenantAndItsModelAreBothBooked(t *testing.T) {
 	q := newTally()
 	l := NewLimiter(q, nil)
-	p, refusal := l.Admit(context.Background(), limited(), "big", 100)
+	p, refusal := l.Admit(context.Background(), limited(), "big", nil, 100)
 	if refusal != nil || len(q.requests) != 2 || q.tokens["acme"] != 100 {
 		t.Fatalf("%v, booked %v", refusal, q)
 	}
@@ -68,7 +68,7 @@ func TestATenantAndItsModelAreBothBooked(t *testing.T) {
 	}
 	for _, model := range []string{"small", "free"} {
 		before := len(q.requests)
-		if _, refusal := l.Admit(context.Background(), limited(), model, 1); refusal != nil || len(q.requests) != before {
+		if _, refusal := l.Admit(context.Background(), limited(), model, nil, 1); refusal != nil || len(q.requests) != before {
 			t.Errorf("%s has no limits of its own, booked %v", model, q.requests)
 		}
 	}
@@ -79,7 +79,7 @@ func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
 	q.refuse = "acme\nbig"
 	reg := prometheus.NewPedanticRegistry()
 	l := NewLimiter(q, reg)
-	p, refusal := l.Admit(context.Background(), limited(), "big", 100)
+	p, refusal := l.Admit(context.Background(), limited(), "big", nil, 100)
 	if refusal == nil || refusal.Why != "tokens" || refusal.RetryAfter != 2*time.Second {
 		t.Fatalf("refusal %+v, want tokens and 2s: whole seconds, rounded up", refusal)
 	}
@@ -101,7 +101,7 @@ func TestWhoHasNoLimitsCostsNothing(t *testing.T) {
 	l := NewLimiter(q, nil)
 	free := &Tenant{Name: "free", PerModel: map[string]Limits{"other": {Concurrent: 1}}}
 	if n := testing.AllocsPerRun(100, func() {
-		p, refusal := l.Admit(context.Background(), free, "model", 10)
+		p, refusal := l.Admit(context.Background(), free, "model", nil, 10)
 		if refusal != nil {
 			t.Fatal("refused")
 		}
@@ -116,7 +116,7 @@ func TestDegradedDecisionsAreCounted(t *testing.T) {
 	q := newTally()
 	q.degraded = true
 	l := NewLimiter(q, nil)
-	p, _ := l.Admit(context.Background(), limited(), "x", 7)
+	p, _ := l.Admit(context.Background(), limited(), "x", nil, 7)
 	if n := testutil.ToFloat64(l.metrics.decisions[1][quota.Nothing]); n != 1 {
 		t.Errorf("%v decisions without an owner counted", n)
 	}
@@ -203,7 +203,7 @@ func BenchmarkAdmitWithoutLimits(b *testing.B) {
 	l, t := NewLimiter(newTally(), nil), &Tenant{Name: "free"}
 	b.ReportAllocs()
 	for b.Loop() {
-		p, _ := l.Admit(context.Background(), t, "model", 10)
+		p, _ := l.Admit(context.Background(), t, "model", nil, 10)
 		p.Close()
 	}
 }
@@ -214,7 +214,7 @@ func BenchmarkAdmitAtALoneNode(b *testing.B) {
 	t := &Tenant{Name: "acme", Limits: Limits{RequestsPerSecond: 1e9, TokensPerSecond: 1e12, Concurrent: 10}}
 	b.ReportAllocs()
 	for b.Loop() {
-		p, refusal := l.Admit(context.Background(), t, "model", 10)
+		p, refusal := l.Admit(context.Background(), t, "model", nil, 10)
 		if refusal != nil {
 			b.Fatal(refusal)
 		}

@@ -24,11 +24,12 @@ var authNames = [authResults]string{"ok", "anonymous", "missing", "unknown", "ex
 
 const (
 	reloadOK = iota
-	reloadFailed
+	reloadError
+	reloadFailed // counts as reloadError does, by its older name
 	reloadResults
 )
 
-var reloadNames = [reloadResults]string{"ok", "failed"}
+var reloadNames = [reloadResults]string{"ok", "error", "failed"}
 
 // authMetrics count keys. Each series is there before its first event.
 type authMetrics struct {
@@ -43,7 +44,7 @@ func newAuthMetrics() *authMetrics {
 			Name: "kvca_auth_total", Help: "Requests by what became of their key: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for two that differ.",
 		}, []string{"result"}),
 		reloads: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "kvca_keys_reload_total", Help: "Readings of a changed keys file, by result; one that failed changed nothing.",
+			Name: "kvca_keys_reload_total", Help: "Readings of a changed keys file by result: ok, or error where the file or an entry of it was refused; failed is an older name for error and counts the same.",
 		}, []string{"result"}),
 	}
 	for i, name := range authNames {
@@ -53,6 +54,16 @@ func newAuthMetrics() *authMetrics {
 		m.reload[i] = m.reloads.WithLabelValues(name)
 	}
 	return m
+}
+
+// reloaded counts a reading of the keys file.
+func (m *authMetrics) reloaded(err error) {
+	if err == nil {
+		m.reload[reloadOK].Inc()
+		return
+	}
+	m.reload[reloadError].Inc()
+	m.reload[reloadFailed].Inc()
 }
 
 // shed is why a request lost its place in the queue.

@@ -16,7 +16,14 @@ func someHash(n int) string { return Hash(fmt.Sprint("test key ", n)) }
 // read parses a file's text as if it lay in an empty folder.
 func read(t *testing.T, text string) (*snapshot, error) {
 	t.Helper()
-	return parse(filepath.Join(t.TempDir(), "keys.yaml"), []byte(text))
+	return parse(filepath.Join(t.TempDir(), "keys.yaml"), text)
+}
+
+// parse reads a keys file as at the start.
+func parse(path, text string) (*snapshot, error) {
+	r := readText(path, []byte(text))
+	s := r.merge(nil)
+	return s, r.err()
 }
 
 func mustRead(t *testing.T, text string) *snapshot {
@@ -33,7 +40,7 @@ func TestFileSaysAllOfATenant(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "salt"), []byte(" from a file\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s, err := parse(filepath.Join(dir, "keys.yaml"), []byte(`
+	r := readText(filepath.Join(dir, "keys.yaml"), []byte(`
 # who comes without a key
 anonymous:
   models: [small]
@@ -64,7 +71,8 @@ tenants:
     cache_salt: in the file
     keys: [`+someHash(4)+`]
 `))
-	if err != nil {
+	s := r.merge(nil)
+	if err := r.err(); err != nil {
 		t.Fatal(err)
 	}
 	acme := &Tenant{
@@ -77,8 +85,8 @@ tenants:
 	if want := []*Tenant{acme, plain, anonymous}; !reflect.DeepEqual(s.tenants, want) {
 		t.Errorf("got %+v, %+v, %+v", *s.tenants[0], *s.tenants[1], *s.tenants[2])
 	}
-	if s.anonymous != s.tenants[2] || !s.salted || len(s.files) != 2 || len(s.keys) != 4 {
-		t.Errorf("anonymous %v, salted %v, files %q, %d keys", s.anonymous, s.salted, s.files, len(s.keys))
+	if s.anonymous != s.tenants[2] || !s.salted || len(r.files) != 2 || len(s.keys) != 4 {
+		t.Errorf("anonymous %v, salted %v, files %q, %d keys", s.anonymous, s.salted, r.files, len(s.keys))
 	}
 	for n, want := range map[int]string{1: "0001-01-01T00:00:00Z", 2: "2027-02-01T00:00:00Z", 3: "2027-01-31T17:00:00Z"} {
 		k := s.keys[digestOf(fmt.Sprint("test key ", n))]
@@ -141,16 +149,23 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{head + "priority: 50", `keys.yaml:3: priority: "50": want 0 or 100`},
 		{head + "weight: 0", `keys.yaml:3: weight: "0": want a number from 0.01 to 1000`},
 		{head + "weight: .nan", `keys.yaml:3: weight: ".nan": want a number`},
-		{head + "trusted: yes", `keys.yaml:3: trusted: "yes": want true or false`},
+		{head + "trusted: maybe", `keys.yaml:3: trusted: "maybe": want true or false`},
 		{head + "models: []", "keys.yaml:3: models: is an empty list"},
 		{head + "models: [a*b]", `keys.yaml:3: models: "a*b": want`},
-		{head + "models: a", "keys.yaml:3: models: is a single value: want a list"},
+		{head + "models: {a: b}", "keys.yaml:3: models: is a mapping: want a list"},
 		{head + "rpm: 5", "keys.yaml:3: rpm: no such key: want one of"},
 		{head + "limits: {rpm_limit: 5}", "keys.yaml:3: limits.rpm_limit: no such key: want requests_per_second, a 60th of it"},
+		{"anonymous:", "keys.yaml:1: anonymous: has nothing below it: write `anonymous: {}` to serve everyone"},
+		{head + "limits:", "keys.yaml:3: limits: has nothing below it: want a mapping"},
+		{head + "per_model:", "keys.yaml:3: per_model: has nothing below it"},
+		{head + "per_model: {m: }", "keys.yaml:3: per_model.m: has nothing below it"},
+		{head + "class: 1\n-", "keys.yaml:4: is empty: want a tenant"},
+		{"tenants:", "there is no tenant"},
+		{"tenants: []", "there is no tenant"},
 		{head + "limits: {requests_per_second: 0}", "keys.yaml:3: limits.requests_per_second: 0 would be no limit"},
 		{head + "limits: {concurrent: 0}", `keys.yaml:3: limits.concurrent: "0": want a whole number from 1`},
 		{head + "limits: {concurrent: 1, burst: 1s}", "keys.yaml:3: limits.burst: has nothing to save up"},
-		{head + "limits: {requests_per_second: 1, burst: 1}", `keys.yaml:3: limits.burst: "1": want a duration from 10ms`},
+		{head + "limits: {requests_per_second: 1, burst: 1ms}", `keys.yaml:3: limits.burst: "1ms": want a duration from 10ms`},
 		{head + "per_model: {q*: {concurrent: 1}}", "keys.yaml:3: per_model.q*: want the name of one model"},
 		{head + "models: [a]\n  per_model: {b: {concurrent: 1}}", `per_model: "b" is none of the tenant's models`},
 		{head + "cache_salt: ''", "keys.yaml:3: cache_salt: holds a salt of 0 bytes"},
@@ -231,7 +246,16 @@ func TestFileIsBounded(t *testing.T) {
 	for i := range maxTenants + 2 {
 		fmt.Fprintf(&b, "- name: t%d\n", i)
 	}
-	if _, err := read(t, b.String()); err == nil || !strings.Contains(err.Error(), "one tenant more than 5000") || strings.Count(err.Error(), "\n") != 0 {
+	s, err := read(t, b.String())
+	if err == nil || strings.Count(err.Error(), "one tenant more than 5000") != 2 || !strings.Contains(err.Error(), "keys.yaml:5003: ") || len(s.tenants) != maxTenants {
+		t.Errorf("%d tenants, %v", len(s.tenants), err)
+	}
+	b.Reset()
+	b.WriteString("tenants:\n- name: a\n  per_model:\n")
+	for i := range maxModels + 1 { // left out in silence, a model would have no limit
+		fmt.Fprintf(&b, "    m%d: {concurrent: 1}\n", i)
+	}
+	if _, err := read(t, b.String()); err == nil || !strings.Contains(err.Error(), "one model more than 1024") {
 		t.Errorf("got %v", err)
 	}
 	path := filepath.Join(t.TempDir(), "keys.yaml")
@@ -240,6 +264,23 @@ func TestFileIsBounded(t *testing.T) {
 	}
 	if _, err := Open(path, nil); err == nil || !strings.Contains(err.Error(), "longer than 1048576 bytes") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestDocumentedLimitsAreThoseOfTheCode(t *testing.T) {
+	page, err := os.ReadFile("../../docs/limits.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range []string{
+		fmt.Sprintf("| `--keys-file` | %d MiB |", maxFileBytes>>20),
+		fmt.Sprintf("| tenants in it | %d,%03d |", maxTenants/1000, maxTenants%1000),
+		fmt.Sprintf("| keys in it | %d,%03d |", maxKeys/1000, maxKeys%1000),
+		fmt.Sprintf("`per_model` limits | %d,%03d each |", maxModels/1000, maxModels%1000),
+	} {
+		if !strings.Contains(string(page), row) {
+			t.Errorf("docs/limits.md has no row %s", row)
+		}
 	}
 }
 
@@ -252,12 +293,12 @@ func FuzzParse(f *testing.F) {
 		if strings.Contains(text, "cache_salt_file") {
 			t.Skip() // reads what the text says
 		}
-		s, err := parse("keys.yaml", []byte(text))
-		if err != nil {
-			return
-		}
-		if len(s.tenants) == 0 {
+		s, err := parse("keys.yaml", text)
+		if s == nil && err == nil {
 			t.Fatal("no tenant and no fault")
+		}
+		if s == nil {
+			return
 		}
 		names := make(map[string]bool)
 		for _, u := range s.tenants {

@@ -4,17 +4,57 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/goccy/go-yaml/ast"
+	"kvca/proxy/document"
 )
+
+// keys reads the list of a tenant's keys. A hash in a faulty line is listed too: its
+// tenant keeps the key where it had it before.
+func (r *reading) keys(e *tenantEntry, n document.Value, p place) {
+	sound := make(map[digest]*key)
+	r.list(n, p, "hashes", func(n document.Value, p place) {
+		before := r.faultCount()
+		if k := r.key(n, p); r.faultCount() == before {
+			sound[k.digest] = k
+		}
+	})
+	listed := make(map[digest]bool)
+	eachHash(n, "", func(d digest, line int) {
+		if !listed[d] {
+			listed[d] = true
+			e.keys = append(e.keys, listedKey{digest: d, line: line, key: sound[d]})
+		}
+	})
+}
+
+// eachHash finds the hashes in a value of any shape. A note is none, whatever it says.
+func eachHash(n document.Value, prefix string, found func(d digest, line int)) {
+	for _, e := range n.List {
+		eachHash(e, "", found)
+	}
+	for _, f := range n.Fields {
+		switch f.Key {
+		case "note":
+		case "sha256":
+			eachHash(f.Value, hashPrefix, found)
+		default:
+			eachHash(f.Value, "", found)
+		}
+	}
+	if n.Kind == document.Scalar {
+		if d, err := parseHash(prefix + n.Text); err == nil {
+			found(d, n.Line)
+		}
+	}
+}
 
 // key reads a hash, or a mapping of a hash and what is to know of it. The parser takes
 // sha256:... without quotes for a mapping where it stands between braces: that is a
 // hash too.
-func (r *reading) key(t *Tenant, n ast.Node, p place) {
-	k := &key{tenant: t}
+func (r *reading) key(n document.Value, p place) *key {
+	k := new(key)
 	hashes := 0
 	take := func(prefix string) taker {
-		return func(n ast.Node, p place) {
+		return func(n document.Value, p place) {
 			if hashes++; hashes > 1 {
 				r.fault(p, "a second hash: want an element of the list for each")
 				return
@@ -22,13 +62,13 @@ func (r *reading) key(t *Tenant, n ast.Node, p place) {
 			r.hash(k, prefix, n, p)
 		}
 	}
-	switch n.(type) {
-	case *ast.MappingNode, *ast.MappingValueNode:
+	switch n.Kind {
+	case document.Mapping:
 		r.secretly(n, p, map[string]taker{
 			"hash":    take(""),
 			"sha256":  take(hashPrefix),
-			"expires": func(n ast.Node, p place) { r.expires(k, n, p) },
-			"note":    func(n ast.Node, p place) { r.note(k, n, p) },
+			"expires": func(n document.Value, p place) { r.expires(k, n, p) },
+			"note":    func(n document.Value, p place) { r.note(k, n, p) },
 		})
 		if hashes == 0 {
 			r.fault(p, "has no hash: want hash: sha256:... beside the rest")
@@ -36,16 +76,17 @@ func (r *reading) key(t *Tenant, n ast.Node, p place) {
 	default:
 		r.hash(k, "", n, p)
 	}
+	return k
 }
 
 // secretly is mapping where a key that isn't known may be a secret in the wrong place.
-func (r *reading) secretly(n ast.Node, p place, takers map[string]taker) {
+func (r *reading) secretly(n document.Value, p place, takers map[string]taker) {
 	r.secret = true
 	r.mapping(n, p, takers)
 	r.secret = false
 }
 
-func (r *reading) hash(k *key, prefix string, n ast.Node, p place) {
+func (r *reading) hash(k *key, prefix string, n document.Value, p place) {
 	text, ok := r.text(n, p, "a hash such as sha256:..., or a mapping with hash, expires and note")
 	if !ok {
 		return
@@ -56,20 +97,15 @@ func (r *reading) hash(k *key, prefix string, n ast.Node, p place) {
 		return
 	}
 	k.digest = d
-	if other := r.keys[d]; other != nil {
-		r.fault(p, "is the key on line %d already: a key stands for one tenant", r.lines[other])
+	if line := r.digestLine[d]; line > 0 {
+		r.fault(p, "is the key on line %d already: a key stands for one tenant", line)
 		return
 	}
-	if len(r.keys) == maxKeys {
-		r.fault(p, "one key more than %d: want fewer", maxKeys)
-	}
-	if len(r.keys) <= maxKeys {
-		r.keys[d], r.lines[k] = k, p.line
-	}
+	r.digestLine[d] = max(p.line, 1)
 }
 
 // expires reads a moment, or a day to whose end in UTC the key counts.
-func (r *reading) expires(k *key, n ast.Node, p place) {
+func (r *reading) expires(k *key, n document.Value, p place) {
 	const want = "a day such as 2027-01-31, to whose end the key counts, or a time such as 2027-01-31T18:00:00Z"
 	text, ok := r.text(n, p, want)
 	if !ok {
@@ -87,7 +123,7 @@ func (r *reading) expires(k *key, n ast.Node, p place) {
 	k.expires = at
 }
 
-func (r *reading) note(k *key, n ast.Node, p place) {
+func (r *reading) note(k *key, n document.Value, p place) {
 	want := fmt.Sprintf("a text of at most %d bytes", MaxNoteBytes)
 	text, ok := r.text(n, p, want)
 	if ok && len(text) > MaxNoteBytes {

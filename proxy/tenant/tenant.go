@@ -33,7 +33,7 @@ type Tenant struct {
 	// Limits hold for the tenant as a whole.
 	Limits Limits
 
-	// PerModel are limits of single models, by the model's own name. They hold
+	// PerModel are limits of single models, by one of the model's names. They hold
 	// beside those of the whole.
 	PerModel map[string]Limits
 

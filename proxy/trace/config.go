@@ -3,11 +3,9 @@ package trace
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
 	"os"
 	"strings"
 
@@ -25,8 +23,6 @@ type Config struct {
 	// key. They are secrets: they win over OTEL_EXPORTER_OTLP_HEADERS, which shows in the
 	// process's environment. Empty lines and those that begin with # are skipped.
 	HeadersFile string
-	// Protocol is "http/protobuf", the only one there is; empty is the same.
-	Protocol string
 	// Ratio is the share of requests that begin a trace of their own, 0 to 1; those
 	// of clients that sent a traceparent are traced as that says. Below zero:
 	// as OTEL_TRACES_SAMPLER says, else all. A traced request costs some tens of
@@ -47,45 +43,22 @@ type Config struct {
 // DefaultConfig has no traces unless the variables of OpenTelemetry ask for them.
 func DefaultConfig() Config { return Config{Ratio: -1, Logger: slog.Default()} }
 
-// Enabled is whether there is a collector to send spans to.
-func (c *Config) Enabled() bool {
-	if strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") || os.Getenv("OTEL_TRACES_EXPORTER") == "none" {
-		return false
-	}
-	endpoint, _ := c.endpoint()
-	return endpoint != ""
-}
+// The one protocol, and where a collector takes traces by it.
+const (
+	overHTTP   = "http/protobuf"
+	tracesPath = "v1/traces"
+)
 
-// endpoint is the collector's URL, and whether it is the root of all telemetry's.
-func (c *Config) endpoint() (url string, root bool) {
-	if own := cmp.Or(c.Endpoint, os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")); own != "" {
-		return own, false
-	}
-	return os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT"), true
-}
-
-// overHTTP is the one protocol.
-const overHTTP = "http/protobuf"
-
-// Validate returns all faults at once.
-func (c *Config) Validate() error {
+// validate returns all faults of the settings at once.
+func (c *Config) validate() error {
 	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
-	endpoint, _ := c.endpoint()
-	if u, err := url.Parse(endpoint); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		fault("traces: the collector's endpoint is not a URL such as http://HOST:4318")
-	} else if u.User != nil {
-		fault("traces: the collector's endpoint has a user in it: put the Authorization header into the headers file")
-	}
-	protocol := cmp.Or(c.Protocol, variable("PROTOCOL"), overHTTP)
-	if protocol != overHTTP {
-		fault("traces: protocol %q is not %s; collectors take that at port 4318", protocol, overHTTP)
+	if c.Endpoint != "" {
+		if _, err := parseEndpoint(c.Endpoint); err != nil {
+			faults = append(faults, fmt.Errorf("traces: %w", err))
+		}
 	}
 	if !(c.Ratio <= 1) {
-		fault("traces: ratio %v is not between 0 and 1, nor below zero for what OTEL_TRACES_SAMPLER says", c.Ratio)
-	}
-	if e := os.Getenv("OTEL_TRACES_EXPORTER"); e != "" && e != "otlp" && e != "none" {
-		fault("traces: OTEL_TRACES_EXPORTER=%s is not otlp or none", e)
+		faults = append(faults, fmt.Errorf("traces: ratio %v is not between 0 and 1, nor below zero for what OTEL_TRACES_SAMPLER says", c.Ratio))
 	}
 	return errors.Join(faults...)
 }

@@ -13,7 +13,7 @@
 //
 // The request's span is of kind server and named "OPERATION MODEL", or by its
 // endpoint. It has the GenAI attributes of the semantic conventions (gen_ai.*,
-// error.type), http.* of the stable ones, and:
+// error.type), http.* and url.* of the stable ones, and:
 //
 //	kvca.request_id, kvca.tenant     as in the access log
 //	kvca.phase, .policy, .reason     how it was decided
@@ -41,5 +41,6 @@
 // _CERTIFICATE, _CLIENT_CERTIFICATE, _CLIENT_KEY, _PROTOCOL (http/protobuf only),
 // OTEL_TRACES_SAMPLER and _ARG, OTEL_SERVICE_NAME, OTEL_RESOURCE_ATTRIBUTES,
 // OTEL_BSP_*, OTEL_SPAN_*_LIMIT. OTEL_SDK_DISABLED=true and OTEL_TRACES_EXPORTER=none
-// switch traces off.
+// switch traces off. One that can't be used is ignored with a warning: platforms set them
+// for other programs, too.
 package trace

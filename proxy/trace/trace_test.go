@@ -186,6 +186,7 @@ func TestSpanSaysWhatBecameOfTheRequest(t *testing.T) {
 		"gen_ai.operation.name": "chat", "gen_ai.provider.name": "kvca", "gen_ai.request.model": "best", "gen_ai.response.model": "llama",
 		"gen_ai.usage.input_tokens": "500", "gen_ai.usage.output_tokens": "100", "gen_ai.usage.cache_read.input_tokens": "400",
 		"gen_ai.request.stream": "true", "gen_ai.response.time_to_first_chunk": "0.061",
+		"url.path": "/v1/chat/completions", "url.scheme": "http",
 		"http.request.method": "POST", "http.route": "/v1/chat/completions", "http.response.status_code": "200",
 		"server.address": "10.0.0.11", "server.port": "8000",
 		"kvca.request_id": "req-1", "kvca.tenant": "acme", "kvca.attempts": "2", "kvca.queued": "0.002", "kvca.gateway": "0.00012",
@@ -357,32 +358,35 @@ func TestHeadersFileAndVariables(t *testing.T) {
 
 func TestWhetherThereIsACollector(t *testing.T) {
 	cfg := DefaultConfig()
-	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "")
-	if cfg.Enabled() {
-		t.Error("enabled without an endpoint")
-	}
-	t.Setenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://127.0.0.1:4318")
-	if !cfg.Enabled() {
-		t.Error("the variable was not heard")
-	}
-	t.Setenv("OTEL_TRACES_EXPORTER", "none")
-	if cfg.Enabled() {
-		t.Error("enabled with exporter none")
-	}
-	t.Setenv("OTEL_TRACES_EXPORTER", "")
-	t.Setenv("OTEL_SDK_DISABLED", "true")
-	if cfg.Enabled() {
-		t.Error("enabled with the SDK disabled")
+	cfg.Logger = slog.New(slog.DiscardHandler)
+	for _, c := range []struct {
+		variable, value string
+		enabled         bool
+	}{
+		{"OTEL_EXPORTER_OTLP_ENDPOINT", "", false},
+		{"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://127.0.0.1:4318", true},
+		{"OTEL_TRACES_EXPORTER", "none", false},
+		{"OTEL_TRACES_EXPORTER", "", true},
+		{"OTEL_SDK_DISABLED", "true", false},
+	} {
+		t.Setenv(c.variable, c.value)
+		tracer, err := New(cfg)
+		if err != nil || (tracer != nil) != c.enabled {
+			t.Errorf("with %s=%s: tracer %v, error %v", c.variable, c.value, tracer, err)
+		}
+		if tracer != nil {
+			tracer.Close(t.Context())
+		}
 	}
 }
 
 func TestFaultsOfTheSettingsAreAllTold(t *testing.T) {
-	cfg := Config{Endpoint: "otel:4318", Protocol: "grpc", Ratio: 1.5, Logger: slog.New(slog.DiscardHandler)}
+	cfg := Config{Endpoint: "otel:4318", Ratio: 1.5, Logger: slog.New(slog.DiscardHandler)}
 	_, err := New(cfg)
 	if err == nil {
 		t.Fatal("they were taken")
 	}
-	for _, want := range []string{"http://HOST:4318", `"grpc"`, "1.5"} {
+	for _, want := range []string{"http://HOST:4318", "1.5"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not told: %v", want, err)
 		}
@@ -468,22 +472,45 @@ func TestSpansThatTheCollectorRefusesAmongOthersAreCounted(t *testing.T) {
 	}
 }
 
-func TestVariablesThatCannotBeAreTold(t *testing.T) {
+// A platform sets variables for all its programs, so they may suit others only.
+func TestVariablesThatCannotBeUsedAreWarnedOfAndIgnored(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "soon")
 	t.Setenv("OTEL_EXPORTER_OTLP_COMPRESSION", "zstd")
 	t.Setenv("OTEL_EXPORTER_OTLP_HEADERS", "secret")
 	t.Setenv("OTEL_EXPORTER_OTLP_CERTIFICATE", filepath.Join(t.TempDir(), "none"))
-	_, err := New(Config{Endpoint: "http://127.0.0.1:4318", Logger: slog.New(slog.DiscardHandler)})
-	if err == nil {
-		t.Fatal("they were taken")
+	t.Setenv("OTEL_EXPORTER_OTLP_CLIENT_KEY", filepath.Join(t.TempDir(), "none"))
+	t.Setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
+	t.Setenv("OTEL_TRACES_EXPORTER", "otlp,console")
+	c := newCollector(t)
+	var log bytes.Buffer
+	tracer := begin(t, c, func(cfg *Config) { cfg.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+	tracer.Start(request(), time.Now()).End(ended())
+	if spans := received(t, tracer, c); len(spans) != 1 {
+		t.Errorf("%d spans came, want 1", len(spans))
 	}
-	for _, want := range []string{"_TIMEOUT", "_COMPRESSION", "_HEADERS", "_CERTIFICATE"} {
-		if !strings.Contains(err.Error(), want) {
-			t.Errorf("%s is not told: %v", want, err)
+	for _, want := range []string{"_TIMEOUT", "_COMPRESSION", "_HEADERS", "_CERTIFICATE", "_CLIENT_KEY", "_PROTOCOL", "OTEL_TRACES_EXPORTER"} {
+		if !strings.Contains(log.String(), want) {
+			t.Errorf("no warning names %s:\n%s", want, &log)
 		}
 	}
-	if strings.Contains(err.Error(), "secret") {
-		t.Errorf("a header is told: %v", err)
+	if strings.Contains(log.String(), "secret") {
+		t.Errorf("a header is in the log:\n%s", &log)
+	}
+}
+
+func TestEndpointOfAVariableThatCannotBeUsedMeansNoTraces(t *testing.T) {
+	for _, c := range []struct{ endpoint, protocol, want string }{
+		{"otel:4317", "", "OTEL_EXPORTER_OTLP_ENDPOINT"},
+		{"http://me:secret@otel:4318", "", "OTEL_EXPORTER_OTLP_ENDPOINT"},
+		{"http://otel:4317", "grpc", "--trace-endpoint http://HOST:4318"},
+	} {
+		t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", c.endpoint)
+		t.Setenv("OTEL_EXPORTER_OTLP_PROTOCOL", c.protocol)
+		var log bytes.Buffer
+		tracer, err := New(Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		if tracer != nil || err != nil || !strings.Contains(log.String(), c.want) || strings.Contains(log.String(), "secret") {
+			t.Errorf("%s, protocol %q: tracer %v, error %v, log\n%s", c.endpoint, c.protocol, tracer, err, &log)
+		}
 	}
 }
 

@@ -29,15 +29,19 @@ type Tracer struct {
 // scope is the name of what makes the spans.
 const scope = "kvca/proxy"
 
-// New begins to trace. It does not wait for the collector: one that is away costs
-// spans, which are counted.
+// New begins to trace; the Tracer is nil where no collector is set. It does not wait for
+// the collector: one that is away costs spans, which are counted. Faults of the settings are errors,
+// those of OpenTelemetry's variables are warnings.
 func New(cfg Config) (*Tracer, error) {
-	if err := cfg.Validate(); err != nil {
+	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
 	client, err := newClient(&cfg)
 	if err != nil {
 		return nil, fmt.Errorf("traces: %w", err)
+	}
+	if client == nil {
+		return nil, nil
 	}
 	metrics := newMetrics(cfg.Registerer)
 	e := newExporter(otlptrace.NewUnstarted(client), cfg.Logger, metrics)
@@ -92,6 +96,9 @@ func limits() sdk.SpanLimits {
 func (t *Tracer) Start(r *http.Request, began time.Time) record.Span {
 	ctx := propagator.Extract(context.Background(), propagation.HeaderCarrier(r.Header))
 	ctx, span := t.tracer.Start(ctx, "request", otel.WithSpanKind(otel.SpanKindServer), otel.WithTimestamp(began))
+	if span.IsRecording() {
+		span.SetAttributes(attribute.String("url.path", r.URL.Path), attribute.String("url.scheme", scheme(r)))
+	}
 	return &Span{t: t, ctx: ctx, span: span, began: began}
 }
 
@@ -111,4 +118,12 @@ func (t *Tracer) Close(ctx context.Context) error {
 		return fmt.Errorf("close traces: the collector did not take what was left in time: %w", err)
 	}
 	return nil
+}
+
+// scheme is how the client came to this node; a load balancer in front may have had TLS.
+func scheme(r *http.Request) string {
+	if r.TLS != nil {
+		return "https"
+	}
+	return "http"
 }

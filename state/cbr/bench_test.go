@@ -82,6 +82,7 @@ func bodies() map[string][]byte {
 		"unicode-400kB": chatOf(400_000, unicode, len(unicode)*40),
 		"tools-400kB":   toolChat(400_000),
 		"escapes-400kB": []byte(`{"model":"m","messages":[{"role":"user","content":"` + strings.Repeat(`\n\"\u00e9\ud83d\ude00`, 400_000/22) + `"}]}`),
+		"photo-3MB":     []byte(withMessages(userSays(`[{"type":"text","text":"what is it"},{"type":"image_url","image_url":{"url":"` + photo(3_000_000, "Ab/d") + `"}}]`))),
 		"ids-400kB":     []byte(`{"model":"m","prompt":[1` + strings.Repeat(`, 12345`, 400_000/7) + `]}`),
 	}
 }

@@ -48,6 +48,8 @@ var hostile = sync.OnceValue(func() map[string]struct{ body, code string } {
 		"100k messages":             {wrap(`,"messages":[{}` + strings.Repeat(`,{}`, 100_000) + `]`), ""},
 		"100k parts":                {wrap(`,"messages":[{"content":[{}` + strings.Repeat(`,{"text":"","type":"text"}`, 100_000) + `]}]`), ""},
 		"duplicates at each level":  {wrap(`,"x":` + nested.String()), ""},
+		"100k billing headers":      {wrap(`,"messages":[{"role":"system","content":["x-anthropic-billing-header"` + strings.Repeat(`,"x-anthropic-billing-header: a\nb"`, 400_000) + `]}]`), ""},
+		"100k pictures":             {wrap(`,"messages":[{"content":[{}` + strings.Repeat(`,{"type":"image_url"}`, 100_000) + `]}]`), ""},
 		"white space":               {strings.Repeat(" ", 10<<20), CodeInvalidJSON},
 		"no end":                    {`{"model":"` + strings.Repeat("x", 10<<20), CodeInvalidJSON},
 		"2 MB of model":             {`{"model":"` + strings.Repeat("x", 2<<20) + `"}`, ""},

@@ -4,19 +4,36 @@
 // two requests share a prefix of blocks if, and as far as, engines can share the
 // cache of their prompts.
 //
-// # What is in
+// # What is in, and where
 //
-// Whatever is not known to be harmless. The built-in list (rules.go) names the
-// top-level members that are out: sampling and output, transport and accounting.
-// All others are in, those that nobody has heard of too: a field wrongly left out
-// sends a request to a cache that does not hold its prompt, one wrongly taken in
-// splits a prefix in two. An operator may change the list for a model by Options.
-// Of the list, kv_transfer_params is in after all when it carries
+// What engines are known to render (rules.go) stands before the messages, since a change of
+// it can change the prompt from its start. What is known to change no prompt is out: sampling and
+// output, transport and accounting. Whatever is unknown stands behind the last message, as one
+// digest: clients add members that change with each request, and there such a member costs
+// the last block, not the conversation. An operator may move any member, for a model, by Options.
+// Of what is out, kv_transfer_params is in after all when it carries
 // prompt_token_ids, which replace the prompt; and max_tokens and
 // max_completion_tokens are in when truncate_prompt_tokens is negative, because
-// the prompt is then cut to leave room for that many. A content part's
-// cache_control and prompt_cache_breakpoint are out: clients move these marks to
-// the newest message on each turn, and no template prints them.
+// the prompt is then cut to leave room for that many.
+//
+// Below the top level some members are out that no engine renders. A content part's
+// cache_control and prompt_cache_breakpoint: clients move these marks to the newest message
+// on each turn. The status of a responses item, and its id unless it is found by that. The
+// line that begins with x-anthropic-billing-header at the start of a system text, and whole
+// system blocks of messages that begin so. What bounds thinking.
+//
+// # Tools and system text
+//
+// Tools stand before the leading system text, or behind it where the model's template prints
+// them so: what differs in one of them then costs the cache here what it costs the engine's.
+// System text is the member system or instructions, or else the first message of a chat, if
+// its role is system or developer. All nodes have to use the same order for a model.
+//
+// # Media
+//
+// A part with an image, audio, video or a file stands as a digest, with as many bytes behind
+// it as text of its tokens would have, by a fixed rate for each kind (media.go): a photo of 3 MB
+// in base64 is a thousand tokens to an engine.
 //
 // # What counts as the same
 //
@@ -42,8 +59,8 @@
 // have for it. The bytes F7 to FF therefore never occur in text; framing is made
 // of them, and needs no length and no escape:
 //
-//	CBR     = version endpoint member* [ F7 prompt ]
-//	version = "1"
+//	CBR     = version endpoint member* [ F7 prompt ] [ digest ]
+//	version = "2"
 //	endpoint= "c" | "p" | "r" | "m"     chat, completions, responses, messages
 //	        | "o" | "g" | "n" | "l"     engines' own: see endpoint.go
 //	member  = key value                 key: text, ended by the value's first byte
@@ -52,23 +69,28 @@
 //	        | FC member* FF             object
 //	        | FB number FF              number
 //	        | FA | F9 | F8              true, false, null
+//	        | digest
+//	digest  = F6 kind hex16 "."* FF     kind: i image, a audio, v video, f file, u unknown
+//	                                    members
 //	prompt  = value*                    chat, messages: messages; responses: items
 //	        | value*                    completions and texts for engines: one
 //	                                    string or array of token IDs for each prompt
+//	        | value* member value*      the tools, where they come behind the system text
 //	content = FD part* FF
 //	part    = FE text FF                text part with nothing but its text
+//	        | digest                    media
 //	        | value                     any other
 //
-// The members of the configuration are sorted by the bytes of their keys, and
-// those of messages and parts as well, behind a role, a type and the ID of the
+// The members of the configuration are sorted by the bytes of their keys, tools and system
+// text aside, and those of messages and parts as well, behind a role, a type and the ID of the
 // call that is answered (tool_call_id, tool_use_id). Objects below keep the order
 // they came in. The member that holds the endpoint's prompt (messages, prompt or
-// input) is the last thing in the CBR, without a name or an end: what a longer
-// conversation adds comes after everything that the shorter one has. The F7 sets
-// an empty prompt apart from none. A prompt of another kind than the endpoint
+// input) has no name and no end, and only the digest of unknown members comes behind it:
+// what a longer conversation adds comes after all messages that the shorter one has. The F7
+// sets an empty prompt apart from none. A prompt of another kind than the endpoint
 // takes is encoded as part of the configuration. The value of "content" in a
-// message, and of "system" in a request to messages, is a content unless it is
-// neither string nor array.
+// message, of "system" in a request to messages, and of what a tool has put out there and in
+// responses, is a content unless it is neither string nor array.
 //
 // A number where only its value matters is an optional minus, its significant
 // digits, and, unless it is zero, "e" and the power of ten they count: 1e2 for 100,
@@ -94,8 +116,9 @@
 //
 // # Bounds
 //
-// The output is at most twice the body and a few bytes, and scratch in proportion
-// to it: besides the output, 12 bytes for each member of the objects around the
+// The output is at most twice the body and a few bytes, besides what 256 pieces of media
+// have for their tokens (at most 4 MiB); scratch is in proportion
+// to the body: besides the output, 12 bytes for each member of the objects around the
 // place being read, and some 30 more where they have to be put in order.
 // Arrays and objects nest at most MaxDepth deep. Time is linear in the body, but
 // for the sorting of members. An Encoder keeps scratch of up to a few megabytes

@@ -1,6 +1,7 @@
 package cbr
 
 import (
+	"bytes"
 	"io"
 )
 
@@ -33,6 +34,12 @@ type Encoder struct {
 	moved   []member
 	runs    []run
 
+	// ordered is the order of the last model that was looked at by name.
+	ordered struct {
+		model string
+		order Order
+	}
+
 	endpoint   Endpoint
 	modelSpan  [2]int
 	lastModel  string // of the request before, which often has the same
@@ -40,6 +47,8 @@ type Encoder struct {
 	ends       ends   // of the last prompt read
 	followUp   bool   // of the last prompt read
 	toolResult bool   // the last content read has a tool's result
+	systemText bool   // the last message read is system text
+	media      bool   // something stands as a digest in out
 }
 
 // Resolve turns the model's name as the client gave it into the one that backends
@@ -86,7 +95,7 @@ func (e *Encoder) begin(ep Endpoint, body []byte) bool {
 	e.endpoint, e.body, e.pos, e.depth, e.err = ep, body, 0, 0, nil
 	e.out, e.members = e.out[:0], e.members[:0]
 	e.ends.count = 0
-	e.modelSpan, e.cutsPrompt, e.followUp = [2]int{}, false, false
+	e.modelSpan, e.cutsPrompt, e.followUp, e.media = [2]int{}, false, false, false
 	if !e.fits(len(body)) {
 		return false
 	}
@@ -119,6 +128,9 @@ func (e *Encoder) release() {
 	}
 	if len(e.lastModel) > maxKeptModel {
 		e.lastModel = ""
+	}
+	if len(e.ordered.model) > maxKeptModel {
+		e.ordered.model, e.ordered.order = "", DefaultOrder
 	}
 }
 
@@ -179,7 +191,12 @@ func (e *Encoder) topLevelValue(name []byte) bool {
 	case string(name) == endpoints[e.endpoint].prompt:
 		return e.prompt()
 	case e.endpoint == Messages && string(name) == "system":
-		return e.content()
+		return e.system()
+	case string(name) == "thinking":
+		return e.thinking()
+	}
+	if kind := topLevelMedia(name); kind != 0 && endpoints[e.endpoint].native {
+		return e.mediaList(kind)
 	}
 	return e.fixedValue()
 }
@@ -232,54 +249,33 @@ func (e *Encoder) missingModel(value []byte) error {
 	}
 }
 
-// write writes the CBR and returns its length: what the encoding starts with, the
-// configuration in order, and last the prompt.
-func (e *Encoder) write(w io.Writer, req *Request, f *fixed, rules *Rules) (int64, error) {
-	out := counter{w: w}
-	e.swap = append(e.swap[:0], formatVersion, endpoints[e.endpoint].letter)
-	out.write(e.swap)
-	var prompt []byte
-	for _, m := range e.members[f.base:] {
-		name, value := e.keyOf(m), e.valueOf(m)
-		switch {
-		case value[0] == tagPrompt:
-			prompt = value
-		case string(name) == "model":
-			e.swap = append(append(e.swap[:0], "model"...), tagString)
-			e.swap = append(append(e.swap, req.Model...), tagEnd)
-			out.write(e.swap)
-		case !e.leftOut(rules, name, value):
-			out.write(e.out[m.key:m.end])
-		}
-	}
-	e.writePrompt(&out, prompt)
-	return out.bytes, out.err
-}
-
-// leftOut reports whether a member stays out of the CBR. Two of the built-in list
-// come in when they do change the prompt.
-func (e *Encoder) leftOut(rules *Rules, name, value []byte) bool {
-	rendered := false
-	switch string(name) {
-	case "max_tokens", "max_completion_tokens":
-		rendered = e.cutsPrompt
-	case "kv_transfer_params":
-		rendered = isSet(field(value, "prompt_token_ids"))
-	}
-	if rendered {
-		return rules.insists(name)
-	}
-	return rules.leavesOut(name) || endpoints[e.endpoint].out.has(name)
-}
-
-// counter writes until the first error and counts the bytes.
+// counter writes until the first error and counts the bytes. Media get their length here.
 type counter struct {
-	w     io.Writer
-	bytes int64
-	err   error
+	w        io.Writer
+	bytes    int64
+	err      error
+	media    bool // there may be some
+	expanded int  // how many were
 }
 
 func (c *counter) write(p []byte) {
+	for c.media && c.expanded < maxExpanded {
+		at := bytes.IndexByte(p, tagDigest)
+		if at < 0 {
+			break
+		}
+		end := at + digestSize - 1
+		c.writePlain(p[:end])
+		for rest := mediaKind(p[at+1]).tokens() * bytesPerToken; rest > 0; rest -= len(fill) {
+			c.writePlain(fill[:min(rest, len(fill))])
+		}
+		c.expanded++
+		p = p[end:]
+	}
+	c.writePlain(p)
+}
+
+func (c *counter) writePlain(p []byte) {
 	if c.err != nil || len(p) == 0 {
 		return
 	}

@@ -22,6 +22,7 @@ var endpoints = [...]struct {
 	path   string
 	letter byte   // that stands for it in a CBR
 	prompt string // the top-level member that holds its prompt
+	system string // the top-level member that holds its system text, if there is one
 	text   bool   // the prompt is a text or token IDs, no messages
 	native bool   // an engine's own: a body need not name the model
 	out    names  // further members that can't change the prompt
@@ -29,11 +30,11 @@ var endpoints = [...]struct {
 	Other:       {path: "other"},
 	Chat:        {path: "/v1/chat/completions", letter: 'c', prompt: "messages"},
 	Completions: {path: "/v1/completions", letter: 'p', prompt: "prompt", text: true},
-	Responses:   {path: "/v1/responses", letter: 'r', prompt: "input"},
-	Messages:    {path: "/v1/messages", letter: 'm', prompt: "messages"},
+	Responses:   {path: "/v1/responses", letter: 'r', prompt: "input", system: "instructions"},
+	Messages:    {path: "/v1/messages", letter: 'm', prompt: "messages", system: "system"},
 
 	OllamaChat:     {path: "/api/chat", letter: 'o', prompt: "messages", native: true, out: ollamaOut},
-	OllamaGenerate: {path: "/api/generate", letter: 'g', prompt: "prompt", text: true, native: true, out: ollamaOut},
+	OllamaGenerate: {path: "/api/generate", letter: 'g', prompt: "prompt", system: "system", text: true, native: true, out: ollamaOut},
 	Generate:       {path: "/generate", letter: 'n', prompt: "inputs", text: true, native: true, out: generateOut},
 	Complete:       {path: "/completion", letter: 'l', prompt: "prompt", text: true, native: true, out: completeOut},
 }

@@ -13,10 +13,11 @@ type Marker interface{ Mark() }
 type ends struct {
 	start int // of the prompt, in the encoder's out
 	count int // of all messages
+	lead  int // end of the first message if that is system text, else 0
 	last  [maxEnds]int
 }
 
-func (e *Encoder) beginEnds() { e.ends.start, e.ends.count = len(e.out), 0 }
+func (e *Encoder) beginEnds() { e.ends.start, e.ends.count, e.ends.lead = len(e.out), 0, 0 }
 
 func (e *Encoder) addEnd() {
 	e.ends.last[e.ends.count%maxEnds] = len(e.out) - e.ends.start
@@ -28,18 +29,22 @@ func (e *Encoder) markedMessage() bool {
 	if !e.message() {
 		return false
 	}
-	e.addEnd()
+	if e.addEnd(); e.ends.count == 1 && e.systemText {
+		e.ends.lead = len(e.out) - e.ends.start
+	}
 	return true
 }
 
-// writePrompt writes the prompt, and tells a Marker where its messages end.
-func (e *Encoder) writePrompt(out *counter, prompt []byte) {
+// writePrompt writes the prompt, and tells a Marker where its messages end. Tools that are
+// given go in at an offset of it.
+func (e *Encoder) writePrompt(out *counter, prompt, tools []byte, at int) {
+	out.write(prompt[:at])
+	out.write(tools)
 	marker, ok := out.w.(Marker)
 	if !ok {
-		out.write(prompt)
+		out.write(prompt[at:])
 		return
 	}
-	at := 0
 	for i := max(e.ends.count-maxEnds, 0); i < e.ends.count; i++ {
 		end := e.ends.last[i%maxEnds]
 		out.write(prompt[at:end])

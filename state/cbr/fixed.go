@@ -69,7 +69,12 @@ func (e *Encoder) absent(s shape, m member) bool {
 	case part:
 		return steersCache(e.keyOf(m))
 	case item:
-		return string(e.keyOf(m)) == "type" && isText(e.valueOf(m), "message")
+		switch string(e.keyOf(m)) {
+		case "type":
+			return isText(e.valueOf(m), "message")
+		case "status", "internal_chat_message_metadata_passthrough":
+			return true
+		}
 	}
 	return false
 }

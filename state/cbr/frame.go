@@ -13,13 +13,17 @@ const (
 	tagFalse  = 0xF9
 	tagNull   = 0xF8
 	tagPrompt = 0xF7 // ends the configuration
+	tagDigest = 0xF6 // opens what stands as a digest: media, and unknown fields
 
-	tagFirst = tagPrompt // bytes from here on are framing
+	tagFirst = tagDigest // bytes from here on are framing
 )
 
-// formatVersion is the first byte of a CBR. It changes with the byte format,
-// since nodes that encode differently must not share locations.
-const formatVersion = '1'
+// Version is the version of the CBR. It changes with every change of the bytes that
+// a request gives: nodes that encode differently must not share locations. It is a
+// digit, the first byte of each CBR.
+const Version = 2
+
+const formatVersion = '0' + Version
 
 // isText reports whether an encoded value is the given string.
 func isText(value []byte, text string) bool {
@@ -78,7 +82,7 @@ func valueLen(p []byte) int {
 	open := 0
 	for i, c := range p {
 		switch c {
-		case tagString, tagArray, tagObject, tagNumber:
+		case tagString, tagArray, tagObject, tagNumber, tagDigest:
 			open++
 		case tagEnd:
 			open--

@@ -22,6 +22,8 @@ var seeds = []string{
 	`{"model":"m","system":[{"type":"text","text":"s","cache_control":{}}],"messages":[{"role":"user","content":[{"type":"tool_result"}]}]}`,
 	`{"a":1,"a":{"a":1,"b":2,"a":3},"model":"m","model":"n"}`, `{"model":"\ud800","x":"\ud83d\ude00\u0000\/"}`, `{"model":"m","x":1e999999999,"y":0.00}`,
 	`{"model":"m","kv_transfer_params":{"prompt_token_ids":[1]},"stream":true,"stream_options":{"include_usage":true}}`,
+	`{"model":"gpt-oss","tools":[1],"messages":[{"role":"system","content":"x-anthropic-billing-header\nx"},{"role":"user","content":[{"type":"image_url","image_url":"a"}]}],"x":1}`,
+	`{"model":"m","input":[{"type":"function_call_output","id":"1","status":"x","output":{"type":"computer_screenshot"}}],"thinking":{"type":"a","budget_tokens":1}}`,
 	`{"x":` + strings.Repeat("[", 300), "{\"model\":\"\xff\"}", `{"model":"m"} x`,
 }
 
@@ -85,7 +87,11 @@ func FuzzEncodeTakesWhatAStrictParserTakes(f *testing.F) {
 
 // checkOutput checks what has to hold of every CBR.
 func checkOutput(t *testing.T, body, cbr []byte, req Request) {
-	if int64(len(cbr)) != req.Bytes || len(cbr) > 2*len(body)+64 {
+	bound := 2*len(body) + 64
+	if req.Media {
+		bound += maxExpanded * video.tokens() * bytesPerToken
+	}
+	if int64(len(cbr)) != req.Bytes || len(cbr) > bound {
 		t.Fatalf("%d bytes of CBR, said to be %d, from %d", len(cbr), req.Bytes, len(body))
 	}
 	if len(cbr) > 0 {

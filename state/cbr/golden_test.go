@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"kvca/state/chain"
@@ -27,7 +28,7 @@ type golden struct {
 }
 
 // A change of these figures is a change of the byte format: nodes of both kinds
-// would not share a single location, so formatVersion has to change with them.
+// would not share a single location, so Version has to change with them.
 func TestByteFormatIsStable(t *testing.T) {
 	cases := readGolden(t)
 	for i := range cases {
@@ -59,7 +60,10 @@ func encodeGolden(t *testing.T, c *golden) (cbr string, hashes []string) {
 	for _, hash := range h.Hashes() {
 		hashes = append(hashes, fmt.Sprintf("%016x", hash))
 	}
-	return fmt.Sprintf("%q", text), hashes
+	if n := len(hashes); n > 32 { // media: the first blocks and the last ones
+		hashes = slices.Concat(hashes[:16], hashes[n-16:])
+	}
+	return fmt.Sprintf("%q", strings.ReplaceAll(text, string(fill), "<fill>")), hashes
 }
 
 func readGolden(t *testing.T) []golden {

@@ -57,6 +57,15 @@ func wantDifferent(t *testing.T, ep Endpoint, a, b string) {
 	}
 }
 
+// promptOf is a CBR without the digest of unknown members: all that a longer conversation
+// repeats.
+func promptOf(cbr string) string {
+	if at := len(cbr) - digestSize; at >= 0 && cbr[at] == tagDigest && cbr[at+1] == byte(digestUnknown) {
+		return cbr[:at]
+	}
+	return cbr
+}
+
 // chatWith is a chat with the given further top-level members.
 func chatWith(members string) string {
 	return `{"model":"m","messages":[{"role":"user","content":"hi"}]` + members + `}`
@@ -77,14 +86,21 @@ func decode(cbr []byte) (string, error) {
 	}
 	d := decoder{rest: cbr[2:]}
 	fmt.Fprintf(&d.out, "%c", cbr[1])
-	for len(d.rest) > 0 && d.rest[0] != tagPrompt {
+	for len(d.rest) > 0 && d.rest[0] != tagPrompt && d.rest[0] != tagDigest {
 		d.member()
+	}
+	if len(d.rest) > 0 && d.rest[0] == tagDigest { // there is no prompt
+		d.value()
 	}
 	if len(d.rest) > 0 {
 		d.rest = d.rest[1:]
 		d.out.WriteString(" prompt")
 		for len(d.rest) > 0 && d.err == nil {
-			d.value()
+			if d.rest[0] < tagFirst { // tools behind system text
+				d.member()
+			} else {
+				d.value()
+			}
 		}
 	}
 	return d.out.String(), d.err
@@ -127,7 +143,7 @@ func (d *decoder) value() {
 	tag := d.rest[0]
 	d.rest = d.rest[1:]
 	switch tag {
-	case tagString, tagNumber:
+	case tagString, tagNumber, tagDigest:
 		fmt.Fprintf(&d.out, " %X%q", tag&0xF, d.text())
 		d.end()
 	case tagTrue, tagFalse, tagNull:

@@ -21,6 +21,9 @@ func (e *Encoder) message() bool {
 	}
 	e.settle(&f)
 	e.judge(&f)
+	if e.systemText || f.shape == item {
+		e.dropUnrendered(&f)
+	}
 	e.members = e.members[:f.base]
 	e.out = append(e.out, tagEnd)
 	return ok
@@ -34,17 +37,30 @@ func (e *Encoder) messageShape() shape {
 }
 
 func (e *Encoder) messageValue(at int) bool {
-	if string(e.keyOf(e.members[at])) == "content" {
+	key := e.keyOf(e.members[at])
+	if string(key) == "content" {
 		return e.content()
+	}
+	switch {
+	case e.endpoint == Responses && string(key) == "output": // of a tool
+		if e.peek() == '{' {
+			return e.part()
+		}
+		return e.content()
+	case e.endpoint == OllamaChat && string(key) == "images":
+		return e.mediaList(image)
 	}
 	return e.fixedValue()
 }
 
 // judge notes what a settled message says about the request's phase.
 func (e *Encoder) judge(f *fixed) {
+	e.systemText = false
 	switch string(textOf(e.find(f, "role"))) {
 	case "assistant", "tool", "function":
 		e.followUp = true
+	case "system", "developer":
+		e.systemText = true
 	}
 	switch e.endpoint {
 	case Messages:
@@ -89,7 +105,7 @@ func (e *Encoder) part() bool {
 	f, more, ok := e.open(part)
 	for more {
 		at := len(e.members)
-		if !e.beginMember() || !e.fixedValue() {
+		if !e.beginMember() || !e.partValue(at) {
 			return false
 		}
 		e.add(&f, at)
@@ -99,9 +115,25 @@ func (e *Encoder) part() bool {
 	e.toolResult = e.toolResult || isText(e.find(&f, "type"), "tool_result")
 	if text, pure := e.pureText(&f); pure {
 		e.out = append(append(e.out[:start], tagString), text...)
+	} else if kind := e.mediaOf(&f); kind != 0 {
+		e.members = e.members[:f.base]
+		e.digestFrom(start, kind)
+		return ok
 	}
 	e.members = e.members[:f.base]
 	e.out = append(e.out, tagEnd)
+	return ok
+}
+
+// partValue reads a member's value. What a tool has put out is a content of its own in
+// messages, with texts and images.
+func (e *Encoder) partValue(at int) bool {
+	if e.endpoint != Messages || string(e.keyOf(e.members[at])) != "content" {
+		return e.fixedValue()
+	}
+	toolResult := e.toolResult
+	ok := e.content()
+	e.toolResult = toolResult
 	return ok
 }
 

@@ -23,9 +23,9 @@ func TestFirstTextStartsWithin48Bytes(t *testing.T) {
 }
 
 func TestConfigurationComesFirstInKeyOrder(t *testing.T) {
-	cbr := cbrOf(t, Chat, `{"messages":[{"role":"user","content":"LAST"}],"tools":["E"],"b":"B","model":"D","a":"A","documents":["C"]}`)
+	cbr := cbrOf(t, Chat, `{"messages":[{"role":"user","content":"LAST"}],"tools":["E"],"verbosity":"F","model":"D","cache_salt":"B","x":"X","documents":["C"]}`)
 	at := -1
-	for _, part := range []string{"1c", "a\xFEA", "b\xFEB", "documents\xFD\xFEC", "model\xFED", "tools\xFD\xFEE", "\xF7", "LAST"} {
+	for _, part := range []string{"2c", "cache_salt\xFEB", "documents\xFD\xFEC", "model\xFED", "verbosity\xFEF", "tools\xFD\xFEE", "\xF7", "LAST", "\xF6u"} {
 		next := strings.Index(cbr, part)
 		if next <= at {
 			t.Fatalf("%q is at %d, after %d, in %q", part, next, at, cbr)

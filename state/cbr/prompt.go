@@ -49,6 +49,8 @@ func (e *Encoder) completionPrompt() bool {
 			return e.list((*Encoder).fixedValue)
 		}
 		return e.elements((*Encoder).listedPrompt)
+	case '{':
+		return e.promptWithMedia()
 	}
 	return e.fixedValue()
 }
@@ -61,8 +63,38 @@ func (e *Encoder) startsWithNumber() bool {
 }
 
 func (e *Encoder) listedPrompt() bool {
-	if e.peek() == '[' {
+	switch e.peek() {
+	case '[':
 		return e.list((*Encoder).fixedValue)
+	case '{':
+		return e.promptWithMedia()
 	}
 	return e.value()
+}
+
+// promptWithMedia reads llama.cpp's form of a prompt with images: an object that has the
+// text, and the images in base64.
+func (e *Encoder) promptWithMedia() bool {
+	e.out = append(e.out, tagObject)
+	f, more, ok := e.open(part)
+	for more {
+		at := len(e.members)
+		if !e.beginMember() {
+			return false
+		}
+		if string(e.keyOf(e.members[at])) == "multimodal_data" {
+			ok = e.mediaList(image)
+		} else {
+			ok = e.fixedValue()
+		}
+		if !ok {
+			return false
+		}
+		e.add(&f, at)
+		more, ok = e.next('}')
+	}
+	e.settle(&f)
+	e.members = e.members[:f.base]
+	e.out = append(e.out, tagEnd)
+	return ok
 }

@@ -236,7 +236,7 @@ func TestAppendingMessagesKeepsEveryEarlierByte(t *testing.T) {
 			longer := c
 			longer.messages = append(c.messages[:len(c.messages):len(c.messages)], drawTurn(r))
 			before, after := cbrOf(t, ep, body(c, speller{plain: true})), cbrOf(t, ep, body(longer, speller{plain: true}))
-			if !strings.HasPrefix(after, before) || len(after) == len(before) {
+			if !strings.HasPrefix(promptOf(after), promptOf(before)) || len(after) == len(before) {
 				r.Fatalf("%s: not a proper prefix:\n%q\n%q", ep, before, after)
 			}
 		}
@@ -271,7 +271,7 @@ func TestCBRTellsChatsApart(t *testing.T) {
 func TestCanonicalNumbersKeepTheirValue(t *testing.T) {
 	shape := rapid.StringMatching(`-?(0|[1-9][0-9]{0,25})(\.[0-9]{1,25})?([eE][+-]?[0-9]{1,2})?`)
 	canonical := func(number string) string {
-		value := field([]byte("\xFC"+cbrOf(t, Chat, `{"model":"m","x":`+number+`}`)[2:]+"\xFF"), "x")
+		value := field([]byte("\xFC"+cbrOf(t, Chat, `{"model":"m","task":`+number+`}`)[2:]+"\xFF"), "task")
 		return string(value[1 : len(value)-1])
 	}
 	rapid.Check(t, func(r *rapid.T) {
@@ -291,11 +291,11 @@ func TestCanonicalNumbersKeepTheirValue(t *testing.T) {
 func TestTextIsKeptAndNothingElseIsTaken(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		raw := rapid.SliceOfN(rapid.SampledFrom([]byte("aaaaaaaaaaaaaaaaaaaa\"\\\x00\x1f\x20\x7f\x80\xbf\xc2\xe2\x82\xac\xff")), 0, 90).Draw(r, "raw")
-		body := append(append([]byte(`{"model":"m","messages":[],"x":"`), raw...), `"}`...)
+		body := append(append([]byte(`{"model":"m","messages":[],"task":"`), raw...), `"}`...)
 		var out bytes.Buffer
 		_, err := New().Encode(Chat, body, nil, &out)
 		plain := !bytes.ContainsAny(raw, "\"\\\x00\x1f") && utf8.Valid(raw)
-		if plain && (err != nil || !bytes.Contains(out.Bytes(), append(append([]byte("x\xFE"), raw...), 0xFF))) {
+		if plain && (err != nil || !bytes.Contains(out.Bytes(), append(append([]byte("task\xFE"), raw...), 0xFF))) {
 			r.Fatalf("%q: %v, %q", raw, err, out.Bytes())
 		}
 		if err == nil && !json.Valid(body) {

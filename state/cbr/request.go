@@ -26,6 +26,9 @@ type Request struct {
 	// PrivateKey says that the engine parts its cache by more than tokens, adapter
 	// and salt: SGLang's extra_key and lora_path, which its events leave out.
 	PrivateKey bool
+	// Media says that the prompt has images, audio, video or files: the CBR has bytes in
+	// place of their tokens by a fixed rate, so it tells nothing of how long tokens are.
+	Media bool
 	// Bytes is the length of the CBR.
 	Bytes int64
 }

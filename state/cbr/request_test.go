@@ -190,7 +190,7 @@ func TestResolveErrorComesBackAsItIs(t *testing.T) {
 func TestWriterErrorComesBackAsItIs(t *testing.T) {
 	full := errors.New("full")
 	for room := range 6 {
-		if _, err := New().Encode(Chat, []byte(chatWith(`,"a":1,"b":2`)), nil, &failingWriter{room, full}); (err == full) != (room < 5) {
+		if _, err := New().Encode(Chat, []byte(chatWith(`,"a":1,"b":2`)), nil, &failingWriter{room, full}); (err == full) != (room < 4) {
 			t.Errorf("room for %d writes: %v", room, err)
 		}
 	}

@@ -7,11 +7,9 @@ import (
 	"strings"
 )
 
-// builtinOut names the top-level members that cannot change the rendered prompt.
-// Everything else is in, known or not: a field wrongly left out sends a request
-// to a cache that does not hold its prompt, one wrongly taken in only splits a
-// prefix. The names come from the request models of vLLM, SGLang, TGI, llama.cpp
-// and the OpenAI client; a trailing * stands for any ending.
+// builtinOut names the top-level members that cannot change the rendered prompt. The
+// names come from the request models of vLLM, SGLang, TGI, llama.cpp and the OpenAI
+// client, and from what coding agents send; a trailing * stands for any ending.
 var builtinOut = namesOf([]string{
 	// Sampling and output.
 	"temperature", "top_p", "top_k", "min_p", "typical_p", "n", "best_of", "use_beam_search", "early_stopping",
@@ -21,16 +19,33 @@ var builtinOut = namesOf([]string{
 	"presence_penalty", "frequency_penalty", "repetition_penalty", "length_penalty", "repetition_detection",
 	"logit_bias", "logprobs", "top_logprobs", "prompt_logprobs", "logprob_token_ids", "echo",
 	"skip_special_tokens", "spaces_between_special_tokens",
-	"thinking_token_budget", "include_reasoning", "separate_reasoning", "stream_reasoning",
-	"structured_outputs", "guided_*", "structural_tag", "regex", "ebnf", "grammar",
-	"custom_logit_processor", "logits_processors", "prediction",
+	"thinking_token_budget", "include_reasoning", "separate_reasoning", "stream_reasoning", "reasoning_control",
+	"structured_outputs", "guided_*", "structural_tag", "regex", "ebnf", "grammar", "json_schema",
+	"custom_logit_processor", "logits_processors", "prediction", "sampling_logprobs_mode", "watermark", "watermarking",
 	// Transport and accounting.
-	"stream", "stream_options", "stream_interval", "include", "background", "store", "metadata", "user",
-	"safety_identifier", "service_tier", "priority", "request_id", "rid", "session_id",
-	"prompt_cache_key", "prompt_cache_options", "prompt_cache_retention", "moderation",
+	"stream", "stream_options", "stream_interval", "sse_ping_interval", "include", "background", "store", "metadata", "user",
+	"safety_identifier", "service_tier", "priority", "request_id", "rid", "session_id", "trace_id",
+	"client_metadata", "litellm_metadata", "access_programs", "betas",
+	"prompt_cache_key", "prompt_cache_options", "prompt_cache_retention", "n_cache_reuse", "moderation",
 	"kv_transfer_params", "ec_transfer_params", "bootstrap_*",
 	"routed_dp_rank", "data_parallel_rank", "disagg_prefill_dp_rank",
+	"routed_experts_prompt_start", "routed_experts_start_len", "enable_response_messages", "mm_payload",
 	"vllm_xargs", "custom_params", "custom_labels", "return_*",
+})
+
+// rendered names the top-level members that engines are known to render, or to render
+// by: they can change a prompt from its start. The prompt itself, the tools and the
+// system text have places of their own (order.go).
+var rendered = namesOf([]string{
+	"model", "messages", "input", "prompt", "tools", "tool_choice", "parallel_tool_calls", "response_format", "functions", "function_call",
+	"documents", "chat_template", "chat_template_kwargs", "reasoning_effort", "reasoning", "thinking", "task", "tool_prompt",
+	"add_generation_prompt", "continue_final_message", "add_special_tokens", "truncate_prompt_tokens", "truncation_side",
+	"media_io_kwargs", "mm_processor_kwargs", "cache_salt", "extra_key", "lora_path", "input_ids", "input_embeds", "prompt_embeds",
+	"session_params", "suffix", "verbosity", "modalities", "output_config",
+	"text", "truncation", "previous_response_id", "conversation",
+	// Of engines' own endpoints.
+	"inputs", "template", "think", "raw", "context", "images", "image_data", "audio_data", "video_data",
+	"input_prefix", "input_suffix", "input_extra", "system_prompt",
 })
 
 // Engines' own endpoints have names of their own for sampling and accounting. They
@@ -49,35 +64,52 @@ var (
 // requests would look the same.
 var alwaysIn = []string{"model", "messages", "input", "prompt"}
 
-// Options changes, for one model, what is left out of the CBR. All nodes of a
-// cluster must have the same, or they do not share prefixes.
+// Options changes, for one model, where its requests' top-level members stand in the
+// CBR. All nodes of a cluster must have the same, or they do not share prefixes. In each
+// list a trailing * stands for any ending; the first list that has a name counts.
 type Options struct {
-	// Out are further top-level members to leave out; a trailing * stands for any
-	// ending. A member left out that the engine does render makes requests with
-	// different prompts look alike: they are then sent to caches that don't help.
+	// Out are members to leave out. One that the engine does render makes requests
+	// with different prompts look alike: they are then sent to caches that don't help.
 	Out []string
-	// In are members of the built-in list to take in, by the same notation. Each
-	// distinct value of such a member starts a chain of its own.
+	// Behind are members to take in behind the last message, as unknown ones are: a
+	// change of one costs the last block. One that the engine renders before the
+	// messages makes different prompts look alike, as with Out.
+	Behind []string
+	// In are members to take in before the messages: unknown ones that the engine
+	// renders, or some of the built-in list. Each distinct value of such a member
+	// starts a chain of its own.
 	In []string
+	// Order is in which order the model's template prints tools and system text.
+	// Default: by the model's name.
+	Order Order
 }
 
 // Rules are Options made ready for use. They are immutable, so any number of
 // encoders may share them. A nil *Rules is the built-in list.
-type Rules struct{ out, in names }
+type Rules struct {
+	out, behind, in names
+	order           Order
+}
 
 // Compile checks Options and makes Rules of them. The error names every fault.
 func Compile(options Options) (*Rules, error) {
 	var faults []error
 	for _, name := range options.Out {
-		faults = append(faults, checkName(name), checkOut(name))
+		faults = append(faults, checkName(name), checkMovable("leave out", name))
+	}
+	for _, name := range options.Behind {
+		faults = append(faults, checkName(name), checkMovable("put behind the messages", name))
+		if slices.Contains(options.Out, name) {
+			faults = append(faults, fmt.Errorf("put behind the messages %q: it is to be left out too; keep one of the two", name))
+		}
 	}
 	for _, name := range options.In {
-		faults = append(faults, checkName(name), checkIn(name, options.Out))
+		faults = append(faults, checkName(name), checkIn(name, &options))
 	}
 	if err := errors.Join(faults...); err != nil {
 		return nil, err
 	}
-	return &Rules{out: namesOf(options.Out), in: namesOf(options.In)}, nil
+	return &Rules{out: namesOf(options.Out), behind: namesOf(options.Behind), in: namesOf(options.In), order: options.Order}, nil
 }
 
 func checkName(name string) error {
@@ -90,33 +122,56 @@ func checkName(name string) error {
 	return nil
 }
 
-func checkOut(name string) error {
+func checkMovable(action, name string) error {
 	set := namesOf([]string{name})
 	for _, needed := range alwaysIn {
 		if set.has([]byte(needed)) {
-			return fmt.Errorf("leave out %q: %s has to stay in, it tells prompts apart", name, needed)
+			return fmt.Errorf("%s %q: %s has to stay where it is, it tells prompts apart", action, name, needed)
 		}
 	}
 	return nil
 }
 
-func checkIn(name string, out []string) error {
-	if slices.Contains(out, name) {
-		return fmt.Errorf("take in %q: it is to be left out too; keep one of the two", name)
+func checkIn(name string, options *Options) error {
+	if slices.Contains(options.Out, name) || slices.Contains(options.Behind, name) {
+		return fmt.Errorf("take in %q: it is to be left out or put behind the messages too; keep one of them", name)
 	}
-	if !builtinOut.covers(name) {
+	if rendered.has([]byte(name)) {
 		return fmt.Errorf("take in %q: it is not left out, so it is in already", name)
 	}
 	return nil
 }
 
-// leavesOut reports whether the member of that name, which is no exception of the
-// moment, stays out of the CBR.
-func (r *Rules) leavesOut(name []byte) bool {
-	if r != nil && r.out.has(name) {
-		return true
+// place is where a top-level member stands in the CBR.
+type place uint8
+
+const (
+	outside place = iota // nowhere: it can't change the prompt
+	before               // before the messages
+	behind               // behind them
+)
+
+// placeOf is where the member of that name stands, the exceptions of the moment aside.
+func (r *Rules) placeOf(name []byte, ep Endpoint) place {
+	if r != nil {
+		switch {
+		case r.out.has(name):
+			return outside
+		case r.behind.has(name):
+			return behind
+		case r.in.has(name):
+			return before
+		}
 	}
-	return builtinOut.has(name) && (r == nil || !r.in.has(name))
+	switch {
+	case builtinOut.has(name):
+		return outside
+	case rendered.has(name) || string(name) == endpoints[ep].system:
+		return before
+	case endpoints[ep].out.has(name):
+		return outside
+	}
+	return behind
 }
 
 // insists reports whether an operator has asked for the member to be left out,
@@ -151,21 +206,4 @@ func (set *names) has(name []byte) bool {
 		}
 	}
 	return false
-}
-
-// covers reports whether a name, or at least one name that a pattern stands for,
-// may be in the set.
-func (set *names) covers(name string) bool {
-	stem, pattern := strings.CutSuffix(name, "*")
-	if !pattern {
-		return set.has([]byte(name))
-	}
-	for exact := range set.exact {
-		if strings.HasPrefix(exact, stem) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(set.prefixes, func(prefix string) bool {
-		return strings.HasPrefix(prefix, stem) || strings.HasPrefix(stem, prefix)
-	})
 }

@@ -16,7 +16,10 @@ const leftOut = `temperature top_p top_k min_p typical_p n best_of use_beam_sear
 	stream stream_options stream_interval include background store metadata user safety_identifier
 	service_tier priority request_id rid session_id prompt_cache_key prompt_cache_options prompt_cache_retention moderation
 	kv_transfer_params ec_transfer_params bootstrap_host bootstrap_port bootstrap_room routed_dp_rank data_parallel_rank
-	disagg_prefill_dp_rank vllm_xargs custom_params custom_labels return_token_ids return_hidden_states return_x`
+	disagg_prefill_dp_rank vllm_xargs custom_params custom_labels return_token_ids return_hidden_states return_x
+	client_metadata litellm_metadata trace_id access_programs betas json_schema watermark watermarking sampling_logprobs_mode
+	reasoning_control sse_ping_interval n_cache_reuse routed_experts_prompt_start routed_experts_start_len
+	enable_response_messages mm_payload`
 
 const takenIn = `tools tool_choice parallel_tool_calls response_format functions
 	function_call documents chat_template chat_template_kwargs reasoning_effort reasoning add_generation_prompt
@@ -133,13 +136,14 @@ func TestOperatorsListOverridesTheExceptions(t *testing.T) {
 
 func TestCompileNamesEveryFault(t *testing.T) {
 	_, err := Compile(Options{
-		Out: []string{"", "a*b", "model", "mess*", "*", "pro*"},
-		In:  []string{"", "tools", "zzz*", "*x"},
+		Out:    []string{"", "a*b", "model", "mess*", "*", "pro*"},
+		In:     []string{"", "tools", "*x"},
+		Behind: []string{"input", "b*c"},
 	})
 	if err == nil {
 		t.Fatal("faulty options were taken")
 	}
-	for _, want := range []string{`name ""`, `"a*b"`, `"model"`, `"mess*"`, `"*"`, `"pro*"`, `"tools"`, `"zzz*"`, `"*x"`} {
+	for _, want := range []string{`name ""`, `"a*b"`, `"model"`, `"mess*"`, `"*"`, `"pro*"`, `"tools"`, `"*x"`, `"input"`, `"b*c"`} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("no word about %s in:\n%v", want, err)
 		}
@@ -147,7 +151,10 @@ func TestCompileNamesEveryFault(t *testing.T) {
 	if _, err := Compile(Options{Out: []string{"stop"}, In: []string{"stop"}}); err == nil {
 		t.Error("a field both in and out was taken")
 	}
-	if _, err := Compile(Options{In: []string{"guided_*", "guided_json", "max_*", "guid*"}}); err != nil {
+	if _, err := Compile(Options{Out: []string{"stop"}, Behind: []string{"stop"}}); err == nil {
+		t.Error("a field both out and behind was taken")
+	}
+	if _, err := Compile(Options{In: []string{"zzz*", "guided_*", "guided_json", "max_*", "guid*"}}); err != nil {
 		t.Error(err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 
+	"kvca/bench/await"
 	"kvca/state"
 	"kvca/state/enginehash"
 )
@@ -286,7 +287,7 @@ func TestCopyByPagesAndChanges(t *testing.T) {
 			held = slices.Delete(held, at, at+1)
 		}
 	}()
-	<-begin
+	await.Receive(t, begin)
 	sending.Lock()
 	joined = true
 	sending.Unlock()
@@ -297,7 +298,7 @@ func TestCopyByPagesAndChanges(t *testing.T) {
 		c.Put(page, 2)
 		sending.Unlock()
 	}
-	<-fed
+	await.Receive(t, fed)
 	if got, want := pages(c), pages(s); len(got) != len(want) || len(got) < 500 {
 		t.Fatalf("%d keys are copied, want %d", len(got), len(want))
 	} else {
@@ -475,4 +476,24 @@ func TestHolderLeftInFewerTiersIsForgottenAtTheBound(t *testing.T) {
 		t.Errorf("%d unknown, %+v", n, b.Stats())
 	}
 	checkIndex(t, x)
+}
+
+// An engine that is gone sends no events, on whose way memory is given back otherwise.
+func TestTidyGivesBackWhatResetSourcesHeld(t *testing.T) {
+	x := newIndex(t, MinBytes)
+	s := open(t, x, Origin{Slot: 1})
+	for i := range uint32(1000) {
+		if err := s.Store(&Stored{Hashes: []uint64{uint64(i) + 1}, BlockSize: 1, Tokens: []uint32{i}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if s.Reset(); x.Stats().Blocks == 0 {
+		t.Fatal("nothing is left to tidy up: the test shows nothing")
+	}
+	for range 100 {
+		x.Tidy()
+	}
+	if left := x.Stats(); left.Blocks != 0 {
+		t.Errorf("%d blocks are counted, which nobody holds", left.Blocks)
+	}
 }

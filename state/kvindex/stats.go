@@ -5,7 +5,7 @@ import "sync/atomic"
 // Stats is what an index has.
 type Stats struct {
 	Entries  int    // blocks at sources
-	Blocks   int    // different blocks, those of reset sources included until they are swept
+	Blocks   int    // different blocks, those of reset sources included until Tidy or events sweep them
 	Bytes    int64  // memory of entries
 	MaxBytes int64  // its bound
 	Sources  int    // open ones

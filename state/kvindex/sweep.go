@@ -43,6 +43,13 @@ func (x *Index) sweep(places int) {
 	}
 }
 
+// tidyPlaces is how many places one Tidy looks at: some tenths of a millisecond.
+const tidyPlaces = 1 << 16
+
+// Tidy gives memory back that sources held which are reset or closed. Events do so on the way;
+// it is for an index to which none come any more. To be called once a second or so.
+func (x *Index) Tidy() { x.sweep(tidyPlaces) }
+
 // sweepAll goes on until nothing that is dead now is left.
 func (x *Index) sweepAll() {
 	x.sweeper.mu.Lock()

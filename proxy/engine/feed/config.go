@@ -1,9 +1,11 @@
 package feed
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"time"
 
 	"kvca/state/kvindex"
@@ -57,6 +59,9 @@ type Config struct {
 	// MaxPending bounds the bytes of live batches that wait for a replay. Default
 	// 16 MiB. Beyond, they are dropped and asked for again.
 	MaxPending int
+
+	// Dial connects to the engine's sockets. Default zmtp.Connect.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
 	// Logger gets one line for each reset and each new problem. Default: none.
 	Logger *slog.Logger

@@ -136,6 +136,7 @@ func discoverSGLang(ctx context.Context, host string, do Do) ([]Spec, error) {
 			Publisher string `json:"publisher"`
 			Host      string `json:"endpoint_host"`
 			Port      int    `json:"endpoint_port_base"`
+			Replay    int    `json:"replay_endpoint_port_base"` // from 1.0 on; 0 for none
 			Topic     string `json:"topic"`
 			Ranks     int    `json:"dp_size"`
 		} `json:"kv_events"`
@@ -154,17 +155,30 @@ func discoverSGLang(ctx context.Context, host string, do Do) ([]Spec, error) {
 	if !isWildcard(bound) {
 		return nil, fmt.Errorf("/server_info: %w", connects(bound))
 	}
-	endpoint, err := reach(bound, host)
+	ranks := func(port int) ([]string, error) {
+		endpoint, err := reach(joinTCP(strings.Trim(e.Host, "[]"), port), host)
+		if err != nil {
+			return nil, err
+		}
+		return Endpoints(endpoint, max(e.Ranks, 1))
+	}
+	events, err := ranks(e.Port)
 	if err != nil {
 		return nil, fmt.Errorf("/server_info: kv_events: %w", err)
 	}
-	list, err := Endpoints(endpoint, max(e.Ranks, 1))
-	if err != nil {
-		return nil, fmt.Errorf("/server_info: kv_events: %w", err)
+	specs := make([]Spec, len(events))
+	for rank := range specs {
+		specs[rank] = Spec{Endpoint: events[rank], Topic: e.Topic, Rank: rank}
 	}
-	specs := make([]Spec, len(list))
-	for rank := range list {
-		specs[rank] = Spec{Endpoint: list[rank], Topic: e.Topic, Rank: rank}
+	if e.Replay == 0 {
+		return specs, nil
+	}
+	replays, err := ranks(e.Replay)
+	if err != nil {
+		return nil, fmt.Errorf("/server_info: kv_events: replay: %w", err)
+	}
+	for rank := range specs {
+		specs[rank].Replay = replays[rank]
 	}
 	return specs, nil
 }

@@ -65,6 +65,10 @@ func TestEnginesAreDiscovered(t *testing.T) {
 			[]Spec{{Endpoint: "tcp://gpu-1:5557", Topic: "kv"}, {Endpoint: "tcp://gpu-1:5558", Topic: "kv", Rank: 1}},
 		},
 		{
+			"SGLang with replay", "/server_info", `{"version":"1.0.1","kv_events":{"publisher":"zmq","endpoint_host":"*","endpoint_port_base":5557,"replay_endpoint_port_base":5657,"dp_size":2}}`,
+			[]Spec{{Endpoint: "tcp://gpu-1:5557", Replay: "tcp://gpu-1:5657"}, {Endpoint: "tcp://gpu-1:5558", Replay: "tcp://gpu-1:5658", Rank: 1}},
+		},
+		{
 			"SGLang, bound to all addresses", "/server_info", `{"kv_events":{"publisher":"zmq","endpoint_host":"0.0.0.0","endpoint_port_base":5557}}`,
 			[]Spec{{Endpoint: "tcp://gpu-1:5557"}},
 		},

@@ -40,7 +40,7 @@ func (f *Feed) Run(ctx context.Context) error {
 		defer cancel()
 		fault = zmtp.Subscribe(ctx, zmtp.Config{
 			Endpoint: f.config.Endpoint, Bind: f.config.Bind, Subscribe: []string{f.config.Topic},
-			Failed: f.listener.failed, Logger: f.config.Logger,
+			Failed: f.listener.failed, Dial: f.config.Dial, Logger: f.config.Logger,
 		}, f.listener)
 	})
 	newWorker(ctx, f).run(ctx)

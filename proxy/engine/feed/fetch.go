@@ -55,7 +55,7 @@ func (f *fetcher) close() {
 // fetch returns nil once the end marker has come. Whether it takes too long is the
 // machine's to say, which ends ctx.
 func (f *fetcher) fetch(ctx context.Context, id, from uint64) error {
-	conn, err := zmtp.Dial(ctx, zmtp.Config{Endpoint: f.config.Replay, Logger: f.config.Logger}, "DEALER")
+	conn, err := zmtp.Dial(ctx, zmtp.Config{Endpoint: f.config.Replay, Dial: f.config.Dial, Logger: f.config.Logger}, "DEALER")
 	if err != nil {
 		return err
 	}

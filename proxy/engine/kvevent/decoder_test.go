@@ -239,6 +239,34 @@ func TestSGLangsMapCarriesTheSalt(t *testing.T) {
 	}
 }
 
+// SGLang has sent maps since September 2026, with the salt as a member of its own.
+func TestSGLangsMapsHaveTheirSalt(t *testing.T) {
+	stored := pairs{"type", "BlockStored", "block_hashes", list{1}, "parent_block_hash", nil, "token_ids", list{5, 6}, "block_size", 2}
+	for want, more := range map[string]pairs{
+		"s":    {"cache_salt", "s"},
+		"":     {"cache_salt", "mixed with media", "request_cache_salt", nil},
+		"mine": {"request_cache_salt", "mine", "cache_salt", "mixed with media"},
+	} {
+		if got := onlyEvent(t, append(slices.Clone(stored), more...)); got.Stored.Salt != want {
+			t.Errorf("%v: salt %q, want %q", more, got.Stored.Salt, want)
+		}
+	}
+	b := decode(t, new(kvevent.Decoder), inBatch(pack(append(slices.Clone(stored), "ownership", "pool-1")), pack(stored)))
+	if len(b.Events) != 1 || b.Skipped != 1 || b.Damaged != 0 {
+		t.Errorf("blocks of an owner that nobody here knows: %d events, %d skipped, %d damaged", len(b.Events), b.Skipped, b.Damaged)
+	}
+}
+
+// An image's tokens are beyond 32 bits there. They must neither end the engine's index nor
+// look like text.
+func TestTokensOfImagesAreTakenForMedia(t *testing.T) {
+	image := uint64(1_000_000 + 1<<61 + 77)
+	got := onlyEvent(t, pairs{"type", "BlockStored", "block_hashes", list{1}, "token_ids", list{5, image, image + 1, 6}, "block_size", 4}).Stored.Tokens
+	if len(got) != 4 || got[0] != 5 || got[3] != 6 || got[1] < 1<<31 || got[2] < 1<<31 || got[1] == got[2] {
+		t.Errorf("tokens %d", got)
+	}
+}
+
 func TestFirstOfEachPairIsTheToken(t *testing.T) {
 	e := onlyEvent(t, list{"BlockStored", list{-5, 6}, nil, list{list{10, 20}, list{20, 30}, list{30, 40000}, list{40000, 5}}, 2})
 	if want := []uint32{10, 20, 30, 40000}; !slices.Equal(e.Stored.Tokens, want) {
@@ -303,7 +331,6 @@ func malformed() map[string]any {
 		"parent is a list":       stored(2, list{}),
 		"tokens are a map":       stored(3, pairs{}),
 		"token is negative":      stored(3, list{1, -1}),
-		"token is huge":          stored(3, list{uint64(1 << 32)}),
 		"token is an empty list": stored(3, list{list{}}),
 		"token is a deep list":   stored(3, list{list{list{1}}}),
 		"token is nil":           stored(3, list{nil}),

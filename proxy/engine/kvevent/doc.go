@@ -9,6 +9,8 @@
 //	vLLM 0.24 and later  events are maps
 //	SGLang, TRT-LLM      arrays of 6 or 7; hashes are signed; SGLang puts a map with
 //	                     the cache salt where vLLM has the adapter's name
+//	SGLang since 1.0     maps with the salt as a member; request_cache_salt, where it is
+//	                     there, is the salt without the media that are mixed into it
 //
 // A batch is [time, events, rank]. What is missing at the end of an array is nil,
 // what is too much is passed over, as are unknown keys of a map. A hash is a
@@ -31,6 +33,9 @@
 // Some engines say too little. vLLM up to 0.16 has no extra keys: blocks under a
 // salt or with media look as if they had neither. SGLang never names an adapter or
 // its extra_key. What the index finds there for requests that have these is a guess.
+//
+// SGLang's tokens of images are 62 bits of the image's digest. They become ids above 1<<31, which
+// no text has. Blocks that say whose they are (ownership) are passed over.
 //
 // SGLang's EAGLE mode sends pairs of tokens, each with the one after it. The first
 // of each pair is the block's token. The engine also wants the token after a page

@@ -20,6 +20,9 @@ const (
 	fieldSpecKind
 	fieldLocality
 	fieldCounts
+	fieldSalt
+	fieldRequestSalt
+	fieldOwnership
 )
 
 var fieldNames = [...]string{
@@ -27,6 +30,7 @@ var fieldNames = [...]string{
 	fieldBlockSize: "block_size", fieldLoRAID: "lora_id", fieldMedium: "medium", fieldLoRA: "lora_name",
 	fieldExtraKeys: "extra_keys", fieldGroup: "group_idx", fieldSpecKind: "kv_cache_spec_kind",
 	fieldLocality: "locality", fieldCounts: "remaining_copy_counts",
+	fieldSalt: "cache_salt", fieldRequestSalt: "request_cache_salt", fieldOwnership: "ownership",
 }
 
 // positions are the fields of events that are arrays, the tag left out.
@@ -69,6 +73,12 @@ func fieldOf(key []byte) field {
 		return fieldLocality
 	case "remaining_copy_counts":
 		return fieldCounts
+	case "cache_salt":
+		return fieldSalt
+	case "request_cache_salt":
+		return fieldRequestSalt
+	case "ownership":
+		return fieldOwnership
 	}
 	return fieldNone
 }
@@ -88,6 +98,9 @@ type event struct {
 	loraID                 int // 0 for none
 	tier                   kvindex.Tier
 	lora, salt             string
+	requestSalt            string
+	hasRequestSalt         bool   // and it counts, not salt, which media are mixed into
+	owned                  bool   // by somebody whom only some consumers know
 	extraKeys              []byte // unread, nil for none
 	group                  int
 	specKind               string
@@ -105,7 +118,7 @@ const (
 
 func (e *event) outcome() outcome {
 	switch {
-	case e.unknownTag:
+	case e.unknownTag, e.owned:
 		return unknown
 	case e.isBroken || !e.hasTag:
 		return broken

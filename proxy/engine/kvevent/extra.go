@@ -49,6 +49,9 @@ func (d *Decoder) add(from marks) bool {
 		if len(d.extras) > from.extras {
 			out.Stored.Extras = d.extras[from.extras:len(d.extras):len(d.extras)]
 		}
+		if e.hasRequestSalt {
+			e.salt = e.requestSalt
+		}
 		if !e.hasParent {
 			out.Stored.Salt = e.salt
 		}

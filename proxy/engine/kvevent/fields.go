@@ -100,6 +100,14 @@ func (d *Decoder) value(f field, b []byte) (rest []byte, ok bool) {
 			return d.sglangMap(b)
 		}
 		rest, ok = d.string(&e.lora, b)
+	case fieldSalt:
+		rest, ok = d.string(&e.salt, b)
+	case fieldRequestSalt:
+		e.hasRequestSalt = true
+		rest, ok = d.string(&e.requestSalt, b)
+	case fieldOwnership:
+		e.owned = !isNil(b)
+		rest, ok = skip(b)
 	default:
 		rest, ok = d.word(f, b)
 	}

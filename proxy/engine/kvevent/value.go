@@ -170,8 +170,15 @@ func token(b []byte) (t uint32, rest []byte, ok bool) {
 		return t, rest, ok
 	}
 	bits, negative, rest, ok := number(b)
-	return uint32(bits), rest, ok && !negative && bits <= math.MaxUint32
+	if bits > math.MaxUint32 {
+		bits = mediaToken | (bits^bits>>32)&math.MaxUint32
+	}
+	return uint32(bits), rest, ok && !negative
 }
+
+// mediaToken is in the ids that stand for SGLang's tokens of images, which are 62 bits of the
+// image's digest. No text has them, so what follows an image matches no prompt by mistake.
+const mediaToken = 1 << 31
 
 // appendCounts reads an array of small numbers.
 func appendCounts(dst []int, b []byte) (_ []int, rest []byte, ok bool) {

@@ -10,10 +10,11 @@ import (
 var errNoPrompt = errors.New("the request has no prompt to tokenize")
 
 // spliced are the members that a tokenizer is told, besides the prompt. What it
-// does not know it ignores: reasoning_effort and tool_choice are for SGLang's, the
-// media arguments for vLLM's.
+// does not know it ignores: tool_choice, response_format and what is said of thinking are for
+// SGLang's, whose templates may go by them, the media arguments for vLLM's.
 var spliced = map[string]bool{
 	"model": true, "messages": true, "tools": true, "tool_choice": true, "reasoning_effort": true,
+	"reasoning": true, "thinking": true, "task": true, "response_format": true,
 	"add_generation_prompt": true, "continue_final_message": true, "add_special_tokens": true,
 	"chat_template": true, "mm_processor_kwargs": true, "media_io_kwargs": true,
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 	"sync"
 	"time"
 
@@ -45,6 +46,8 @@ type Config struct {
 	// a source that was not given all (Stats().Partial) is then started over by a
 	// replay. It is asked once a second at most. Default: never.
 	Room func() bool
+	// Dial connects to the engines' sockets. Default zmtp.Connect.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Logger takes what an operator should know; nil for nobody.
 	Logger *slog.Logger
 }

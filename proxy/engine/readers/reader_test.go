@@ -104,6 +104,10 @@ func (r *rig) publish(blocks uint64) {
 	}
 }
 
+// patience bounds each wait. With the race detector the index frees its memory thirty times
+// slower: seven seconds of CPU, which a busy machine takes long to give.
+const patience = 2 * time.Minute
+
 // until looks at the fleet again and again, as Run does once a second.
 func (r *rig) until(what string, ok func(Status) bool) {
 	r.t.Helper()
@@ -113,7 +117,7 @@ func (r *rig) until(what string, ok func(Status) bool) {
 		if len(list) == 1 && ok(list[0]) {
 			return
 		}
-		if time.Since(begin) > 20*time.Second {
+		if time.Since(begin) > patience {
 			r.t.Fatalf("waited in vain: %s\nstatus: %+v", what, list)
 		}
 	}

@@ -88,7 +88,7 @@ func (g *reading) openOne(spec feed.Spec) (follower, error) {
 	}
 	f, err := feed.New(feed.Config{
 		Endpoint: spec.Endpoint, Bind: spec.Bind, Replay: spec.Replay, Topic: spec.Topic, Rank: spec.Rank, Sink: source,
-		Logger: g.reader.cfg.Logger.With("backend", g.backend.ID),
+		Dial: g.reader.cfg.Dial, Logger: g.reader.cfg.Logger.With("backend", g.backend.ID),
 	})
 	if err != nil {
 		source.Close()

@@ -44,8 +44,7 @@ type Config struct {
 	// goroutine that made it. Default: none.
 	Failed func(error)
 
-	// Dial connects. Default: TCP with keep-alive, or a Unix socket. Tests put
-	// theirs here.
+	// Dial connects. Default Connect, which looks a name up each time.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
 	// Listen binds. Default: as Dial.
@@ -89,7 +88,7 @@ func (c Config) withDefaults() Config {
 		c.Failed = func(error) {}
 	}
 	if c.Dial == nil {
-		c.Dial = dial
+		c.Dial = Connect
 	}
 	if c.Listen == nil {
 		c.Listen = Listen

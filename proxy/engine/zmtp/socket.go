@@ -18,7 +18,8 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interv
 // then TCP sends no keep-alive and would retry for a quarter of an hour.
 const unsentTimeout = 25 * time.Second
 
-func dial(ctx context.Context, network, address string) (net.Conn, error) {
+// Connect is the default Dial: TCP with keep-alive, or a Unix socket.
+func Connect(ctx context.Context, network, address string) (net.Conn, error) {
 	d := net.Dialer{KeepAliveConfig: keepAlive}
 	return d.DialContext(ctx, network, address)
 }
@@ -31,7 +32,7 @@ func Listen(ctx context.Context, network, address string) (net.Listener, error) 
 	if network != "unix" || !errors.Is(err, syscall.EADDRINUSE) {
 		return l, err
 	}
-	probe, dialErr := dial(ctx, network, address)
+	probe, dialErr := Connect(ctx, network, address)
 	if dialErr == nil {
 		probe.Close()
 		return nil, err

@@ -4,6 +4,8 @@ import (
 	"net"
 	"syscall"
 	"testing"
+
+	"kvca/bench/await"
 )
 
 // A host that vanishes closes nothing: only these options tell.
@@ -32,7 +34,7 @@ func TestVanishedHostsAreFoundByTheKernel(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer dialled.Close()
-	accepted := <-server
+	accepted := await.Receive(t, server)
 	if accepted.err != nil {
 		t.Fatal(accepted.err)
 	}

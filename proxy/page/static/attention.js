@@ -47,7 +47,7 @@ function ofIndex(s) {
 function ofTraffic(minute) {
   const found = [];
   if (minute?.errors) found.push({ level: 'bad', text: `${plural(minute.errors, 'request')} of ${count(minute.requests)} failed in the last minute`, at: '#decisions' });
-  if (minute?.degraded) found.push({ level: 'warn', text: `${plural(minute.degraded, 'decision')} made without the backend's owner in the last minute`, at: '#decisions' });
+  if (minute?.degraded) found.push({ level: 'warn', word: 'Note', text: `${plural(minute.degraded, 'request')} placed in the last minute without asking the node that counts the backend's load: harmless unless it lasts`, at: '#decisions' });
   return found;
 }
 
@@ -74,7 +74,7 @@ export function showAttention(s, minute) {
     (f) => h('li', null, h('span', { class: 'mark' }), f.plain ? h('span') : h('a', { href: f.at })),
     (row, f) => {
       setAttr(row, 'class', f.level);
-      setText(row.firstElementChild, words[f.level] ?? 'Well');
+      setText(row.firstElementChild, f.word ?? words[f.level] ?? 'Well');
       setText(row.lastElementChild, f.text);
     });
 }

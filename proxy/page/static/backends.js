@@ -214,7 +214,7 @@ export class Backends {
       await ask(`/backends/${encodeURIComponent(id)}/${verb}`, { method: 'POST' });
       close();
     } catch (error) {
-      const locked = error instanceof Refused && (error.status === 401 || error.status === 403);
+      const locked = error instanceof Refused && (error.status === 401 || error.status === 403) && error.code !== 'admin_read_only';
       fault.textContent = locked ? 'The node asks for its admin token: close this and give it above.' : `Not done: ${error.message}`;
       button.disabled = false;
       if (locked) this.changed(true);

@@ -6,7 +6,7 @@ import { bytes, count, plural } from './format.js';
 export const reasons = {
   hit: ['Longest prefix', 'holds the longest known prefix of the prompt'],
   load_override: ['Less loaded', 'was cheaper than a backend that holds more of the prompt but is busier'],
-  miss: ['Nothing cached', 'was the cheapest: no eligible backend is known to hold any of the prompt, which may be shorter than a block'],
+  miss: ['Nothing cached', 'was the cheapest: no eligible backend is known to hold any of the prompt'],
   no_chain: ['Not matched', 'was the cheapest: the body was not read, or has nothing to match'],
   pinned: ['Continues', 'keeps the response that the request continues'],
   last_resort: ['Last resort', 'was tried anyway: no backend was eligible'],
@@ -16,8 +16,9 @@ export const reasons = {
 export const reasonTitle = (reason) => reasons[reason]?.[0] ?? reason;
 
 export function sentence(d) {
-  const blocks = d.chain_blocks ? ` It is known to hold ${count(d.matched_blocks)} of ${plural(d.chain_blocks, 'block')}.` : '';
-  return `${d.backend || 'No backend'} ${reasons[d.reason]?.[1] ?? d.reason}.${blocks}`;
+  const what = `${d.backend || 'No backend'} ${reasons[d.reason]?.[1] ?? d.reason}`;
+  if (d.reason === 'miss') return `${what}, which ${d.chain_blocks ? `has ${plural(d.chain_blocks, 'block')}` : 'is shorter than a block'}.`;
+  return `${what}.${d.chain_blocks ? ` It is known to hold ${count(d.matched_blocks)} of ${plural(d.chain_blocks, 'block')}.` : ''}`;
 }
 
 const unitOf = (d) => (d.block_unit === 'tokens' ? 'the engine’s blocks' : 'blocks of text');

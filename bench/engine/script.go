@@ -1,0 +1,142 @@
+package engine
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// A user's text may order what the model does, so that an agent runs through a session of several turns:
+//
+//	SCRIPT /tmp/session-1 read run write
+//
+// The engine answers with a call of a tool for each step, one after the other, and then with text. It counts the results of tools
+// since that text, so it keeps no state and any engine can take any turn. The folder, in which the files of the calls lie, is the
+// session's name. The step "long" is a text that streams for minutes.
+const scriptMark = "SCRIPT "
+
+// longAnswer is the length of a long text in tokens, if the context has room for it.
+const longAnswer = 100_000
+
+// Turn is one request of a scripted session, without any of its text.
+type Turn struct {
+	Session  string `json:"session"` // the folder
+	Model    string `json:"model"`
+	Tools    int    `json:"tools"`    // that the client offers
+	Messages int    `json:"messages"` // in the conversation so far
+	Step     int    `json:"step"`     // results of tools since the order
+	Calls    string `json:"calls"`    // the tool that the answer calls, "" for none
+}
+
+// scriptTools are the names under which agents offer tools for a step, in lower case.
+var scriptTools = map[string][]string{
+	"read":  {"read", "read_file", "view"},
+	"write": {"write", "write_file"},
+	"run":   {"bash", "shell", "exec_command", "shell_command", "run_shell_command"},
+}
+
+// follow has the answer do what the last order in the conversation says. Without an order the answer is text. What agents allow
+// for the answer's length is far more than it needs.
+func (c *call) follow(w *wish, messages []message, offered []tool) {
+	if c.s.cfg.Turns == nil {
+		return
+	}
+	w.maxTokens = 0
+	turn := Turn{Model: w.model, Tools: len(offered), Messages: len(messages)}
+	var steps []string
+	for i, m := range slices.Backward(messages) {
+		if m.Role == "tool" {
+			turn.Step++
+		}
+		if _, order, found := strings.Cut(m.Content, scriptMark); found && m.Role == "user" {
+			turn.Session, steps = readOrder(order)
+			break
+		}
+		if i == 0 {
+			return
+		}
+	}
+	if turn.Step < len(steps) {
+		if steps[turn.Step] == "long" {
+			w.maxTokens = min(longAnswer, c.s.cfg.MaxModelLen-len(w.prompt))
+		} else if t := toolFor(steps[turn.Step], offered); t != nil {
+			w.tool, turn.Calls = t, t.Name
+			w.arguments = scriptArguments(t.Schema, steps[turn.Step], turn)
+		}
+	}
+	c.s.cfg.Turns(turn)
+}
+
+// readOrder reads the folder and the steps. What agents put around the user's text is no step.
+func readOrder(order string) (folder string, steps []string) {
+	order, _, _ = strings.Cut(order, "\n")
+	words := strings.FieldsFunc(order, func(r rune) bool { return r <= ' ' || r == '"' || r == '<' })
+	if len(words) == 0 {
+		return "", nil
+	}
+	for _, word := range words[1:] {
+		if word != "long" && scriptTools[word] == nil {
+			break
+		}
+		steps = append(steps, word)
+	}
+	return words[0], steps
+}
+
+// toolFor finds the tool for a step. An agent without one for files has its shell for them.
+func toolFor(step string, offered []tool) *tool {
+	for _, names := range [][]string{scriptTools[step], scriptTools["run"]} {
+		for i := range offered {
+			if slices.Contains(names, strings.ToLower(offered[i].Name)) {
+				return &offered[i]
+			}
+		}
+	}
+	return nil
+}
+
+// scriptArguments fills in what a tool's schema requires, by the names of its members.
+func scriptArguments(schema json.RawMessage, step string, turn Turn) string {
+	var s struct {
+		Properties map[string]struct {
+			Type any               `json:"type"`
+			Enum []json.RawMessage `json:"enum"`
+		} `json:"properties"`
+		Required []string `json:"required"`
+	}
+	if json.Unmarshal(schema, &s) != nil {
+		return "{}"
+	}
+	file, command := turn.Session+"/notes.txt", "cat notes.txt"
+	if step == "write" {
+		file = fmt.Sprintf("%s/step-%d-%d.txt", turn.Session, turn.Messages, turn.Step)
+		command = "echo written > " + file
+	}
+	values := make(map[string]any, len(s.Required))
+	for _, name := range s.Required {
+		p, lower := s.Properties[name], strings.ToLower(name)
+		switch {
+		case len(p.Enum) > 0:
+			values[name] = p.Enum[0]
+		case p.Type == "array":
+			values[name] = []string{"sh", "-c", command}
+		case p.Type == "boolean":
+			values[name] = false
+		case p.Type == "integer" || p.Type == "number":
+			values[name] = 10_000 // a time-out in milliseconds, most often
+		case strings.Contains(lower, "path") || strings.Contains(lower, "file"):
+			values[name] = file
+		case lower == "cmd" || lower == "command":
+			values[name] = command
+		default:
+			values[name] = "step " + strconv.Itoa(turn.Step)
+		}
+	}
+	text, err := json.Marshal(values)
+	if err != nil {
+		return "{}"
+	}
+	return string(text)
+}

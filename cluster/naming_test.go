@@ -1,0 +1,102 @@
+package cluster
+
+import (
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
+	"kvca/state/blockmap"
+	"kvca/state/ring"
+)
+
+// Nodes that make other canonical bytes of a prompt name its blocks otherwise.
+func TestNodesThatNamePromptsOtherwiseShareLoadsOnly(t *testing.T) {
+	inBubble(t, 31, func(w *world) {
+		w.start(4, 3, func(c *Config) {
+			if c.Node < "n2" {
+				c.CBR = 1
+			}
+		})
+		w.eventually("together", 5*time.Second, w.together)
+		olds, news := path(1, 10), path(2, 10)
+		w.nodes[0].learn(0, olds)
+		w.nodes[3].learn(0, news)
+		w.nodes[0].reserve(3, 0)
+		w.eventually("loads agree", time.Second, func() string { return w.loadsAgree(3) })
+		late := &testNode{w: w, name: "n4", host: w.net.Host("n4")}
+		w.nodes = append(w.nodes, late)
+		late.run(3)
+		w.eventually("together again", 5*time.Second, w.together)
+		if got := late.matched(0, news); got != 10 {
+			t.Errorf("a new node is ready with %d of 10 blocks", got)
+		}
+		time.Sleep(20 * time.Second) // comparisons are made meanwhile
+		for i, n := range w.nodes {
+			wantOld, wantNew := 10, 0
+			if i >= 2 {
+				wantOld, wantNew = 0, 10
+			}
+			if n.matched(0, olds) != wantOld || n.matched(0, news) != wantNew {
+				t.Errorf("%s has %d blocks of the old naming and %d of the new one, want %d and %d", n.name, n.matched(0, olds), n.matched(0, news), wantOld, wantNew)
+			}
+		}
+		if s := w.nodes[0].c.Status(); s.Members[1].Differs != "" || s.Members[2].Differs == "" {
+			t.Errorf("status says %q of a node that names prompts alike, %q of another", s.Members[1].Differs, s.Members[2].Differs)
+		}
+	})
+}
+
+// A node of the first release says nothing of its CBR, tells everybody what it learns, and
+// asks everybody for what it lacks.
+func TestReleasedNodeGetsNoLocationsAndTeachesNone(t *testing.T) {
+	inBubble(t, 32, func(w *world) {
+		w.start(1, 3, nil)
+		n := w.nodes[0]
+		w.eventually("ready", 10*time.Second, w.together)
+		n.learn(0, path(1, 10))
+		hello := n.c.hello()
+		hello.Node, hello.Boot, hello.CBR = "a-released", 99, 0
+		r, end := w.intrude(n, hello)
+		defer end()
+		var deltas atomic.Int64
+		var answer atomic.Value
+		r.hear(func(kind byte, body []byte) {
+			switch kind {
+			case wire.Delta, wire.Page, wire.Digest:
+				deltas.Add(1)
+			case wire.PageEnd:
+				rd := wire.NewReader(body)
+				round, buckets, locations, more := rd.PageEnd()
+				answer.Store(fmt.Sprint(round, buckets, locations, more))
+			}
+		})
+		w.eventually("linked", 3*time.Second, func() string {
+			if len(r.to()) == 0 {
+				return "no link"
+			}
+			return ""
+		})
+		theirs := path(2, 10)
+		run := wire.Run{Key: ring.Key(backendID(1)), Generation: n.locs.Generation(n.fleet.slot(backendID(1))), Hashes: theirs}
+		p := r.to()[0]
+		p.Send(link.Deltas, wire.Delta, wire.AppendRun(wire.AppendDelta(nil, 1), &run))
+		p.Send(link.Bulk, wire.Digest, wire.AppendDigest(nil, 7, 0, new(blockmap.Digest)))
+		w.eventually("the digest is answered", time.Second, func() string {
+			if got := answer.Load(); got != "7 0 0 false" {
+				return fmt.Sprint("got ", got)
+			}
+			return ""
+		})
+		n.learn(2, path(3, 10))
+		time.Sleep(100 * time.Millisecond)
+		if got := deltas.Load(); got != 0 {
+			t.Errorf("%d frames of locations were sent", got)
+		}
+		if got := n.matched(1, theirs); got != 0 {
+			t.Errorf("%d of its blocks are believed in", got)
+		}
+	})
+}

@@ -1,0 +1,154 @@
+package cluster
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/cluster/member"
+)
+
+// places makes a cluster that has a place for most nodes.
+func places(most int) func(*Config) { return func(c *Config) { c.MaxNodes = most } }
+
+// placedAre is empty when all nodes agree that exactly the named ones are the cluster:
+// these are linked and own the same backends at each other, the others are alone.
+func (w *world) placedAre(backends int, names ...string) string {
+	slices.Sort(names)
+	owners := make(map[string]string)
+	for _, n := range w.living() {
+		v, want := n.c.view.Load(), []string{n.name}
+		placed := slices.Contains(names, n.name)
+		if placed {
+			want = names
+		}
+		if !slices.Equal(v.names, want) {
+			return fmt.Sprintf("%s is in a cluster of %v, want %v", n.name, v.names, want)
+		}
+		for i, p := range v.peers {
+			if i != v.self && (p == nil || p.connected() == nil) {
+				return fmt.Sprintf("%s has no link to %s", n.name, v.names[i])
+			}
+		}
+		if !n.c.Ready() {
+			return n.name + " is not ready"
+		}
+		for _, m := range n.c.Status().Members {
+			if waits := m.State == member.WaitingState; m.State != "dead" && m.State != "left" && waits == slices.Contains(names, m.Name) {
+				return fmt.Sprintf("%s says that %s is %s", n.name, m.Name, m.State)
+			}
+		}
+		for i := range backends {
+			id := backendID(i)
+			owner := n.c.Status().Owners(id)
+			if placed && owners[id] == "" {
+				owners[id] = owner
+			}
+			if placed && owner != owners[id] {
+				return fmt.Sprintf("%s has the owners %s and %s", id, owner, owners[id])
+			}
+		}
+	}
+	return ""
+}
+
+func TestNodesBeyondTheMostWaitAndAreNamed(t *testing.T) {
+	inBubble(t, 31, func(w *world) {
+		logs := make(map[string]*lines)
+		for i := range 7 {
+			logs[fmt.Sprint("n", i)] = &lines{}
+		}
+		w.start(7, 8, func(c *Config) {
+			c.MaxNodes = 5
+			c.Logger = slog.New(slog.NewTextHandler(logs[c.Node], nil))
+		})
+		w.eventually("the first five are the cluster", 15*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n2", "n3", "n4") })
+		for name, log := range logs {
+			for _, waiting := range []string{"n5", "n6"} {
+				if !strings.Contains(log.text(), `msg="node refused" node=`+waiting) {
+					t.Errorf("%s does not say that %s is refused", name, waiting)
+				}
+			}
+			if log.count("reason=full most=5") == 0 || log.count("--cluster-name") == 0 || log.count("nearly as many nodes as it can") == 0 || log.count("level=ERROR") > 0 {
+				t.Errorf("%s says:\n%s", name, log.text())
+			}
+		}
+		if w.nodes[6].reserveOne(8) < 0 {
+			t.Error("a waiting node does not serve")
+		}
+
+		w.nodes[2].kill()
+		w.eventually("the one that waited longest has the place", 20*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n3", "n4", "n5") })
+		w.nodes[2].restart(8)
+		time.Sleep(time.Second)
+		w.eventually("who started last waits", 20*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n3", "n4", "n5") })
+		w.nodes[0].c.Leave(t.Context())
+		w.nodes[0].kill()
+		w.eventually("the next one has the place", 20*time.Second, func() string { return w.placedAre(8, "n1", "n3", "n4", "n5", "n6") })
+	})
+}
+
+func (n *testNode) reserveOne(backends int) int {
+	b, _ := n.reserve(backends, 0)
+	return b
+}
+
+func TestHealedPartitionsAgreeWhoHasAPlace(t *testing.T) {
+	inBubble(t, 32, func(w *world) {
+		w.start(1, 8, places(4))
+		even, odd := []string{"n0", "n2", "n4"}, []string{"n1", "n3", "n5"}
+		w.net.Partition(even, odd)
+		for i := 1; i < 6; i++ {
+			n := &testNode{w: w, name: fmt.Sprint("n", i), edit: places(4)}
+			n.host = w.net.Host(n.name)
+			w.nodes = append(w.nodes, n)
+			n.run(8)
+		}
+		w.net.Partition(even, odd)
+		time.Sleep(20 * time.Second)
+		for _, n := range w.nodes {
+			if got := len(n.c.view.Load().names); got != 3 {
+				t.Fatalf("%s is in a cluster of %d, want 3 on each side", n.name, got)
+			}
+		}
+		w.net.Heal()
+		w.eventually("four of six are the cluster", time.Minute, func() string { return w.placedAre(8, "n0", "n1", "n2", "n3") })
+	})
+}
+
+// An older node takes in whom it can and knows no places. Those that do agree all the same,
+// and it goes on being one of them.
+func TestAnOlderNodeStaysInAFullCluster(t *testing.T) {
+	inBubble(t, 33, func(w *world) {
+		w.start(6, 8, func(c *Config) {
+			if c.MaxNodes = 4; c.Node == "n1" {
+				c.MaxNodes = 0
+			}
+		})
+		time.Sleep(30 * time.Second)
+		older := w.nodes[1]
+		for _, n := range w.nodes {
+			want := 4
+			switch n.name {
+			case "n1":
+				want = 6
+			case "n4", "n5":
+				want = 1
+			}
+			if got := n.c.view.Load().names; len(got) != want {
+				t.Errorf("%s is in a cluster of %v, want %d", n.name, got, want)
+			}
+			if p := older.c.peers.get(n.name); want == 4 && p.connected() == nil {
+				t.Errorf("the older node has no link to %s", n.name)
+			}
+		}
+		for range 50 {
+			if b, g := older.reserve(8, 0); b < 0 || !g.Booked {
+				t.Fatalf("the older node reserved %d, %+v", b, g)
+			}
+		}
+	})
+}

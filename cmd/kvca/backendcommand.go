@@ -1,0 +1,182 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"kvca/proxy/discovery"
+	"kvca/proxy/document"
+)
+
+func backendCommand() *cli.Command {
+	return &cli.Command{
+		Name:  "backend",
+		Usage: "add, remove and drain backends while the gateway runs",
+		Description: "A change holds at all nodes of the cluster until the last one has ended. To restart an engine:\n" +
+			"kvca backend drain ID --wait, restart it, kvca backend undrain ID.",
+		Subcommands: []*cli.Command{
+			{
+				Name: "add", Usage: "route to a further backend", ArgsUsage: "[ID=]URL",
+				Flags: append(adminFlags(),
+					&cli.Float64Flag{Name: "weight", Usage: "how fast it is beside the others, `X`", DefaultText: "1"},
+					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` that it serves, in place of what it lists itself; may be repeated"},
+					&cli.StringFlag{Name: "zone", Usage: "`NAME` of where it runs"},
+					&cli.StringFlag{Name: "events", Usage: "`ENDPOINT` of its KV cache events, or auto"}),
+				Action: addBackendByAdmin,
+			},
+			{
+				Name: "remove", Usage: "forget a backend; its requests in flight go on", ArgsUsage: "ID", Flags: adminFlags(),
+				Action: func(c *cli.Context) error { return changeBackend(c, http.MethodDelete, "", "removed") },
+			},
+			{
+				Name: "drain", Usage: "send a backend no new requests", ArgsUsage: "ID",
+				Flags: append(adminFlags(),
+					&cli.BoolFlag{Name: "wait", Usage: "wait until its requests have ended", DisableDefaultText: true},
+					&cli.DurationFlag{Name: "timeout", Usage: "bound on --wait, `DURATION`; the backend stays drained", Value: 10 * time.Minute}),
+				Action: drainBackend,
+			},
+			{
+				Name: "undrain", Usage: "send a drained backend requests again", ArgsUsage: "ID", Flags: adminFlags(),
+				Action: func(c *cli.Context) error {
+					return changeBackend(c, http.MethodPost, "/undrain", "gets requests again")
+				},
+			},
+		},
+	}
+}
+
+// oneArgument is the one argument of a command; flags may stand behind it.
+func oneArgument(c *cli.Context, want string) (string, error) {
+	args, err := arguments(c)
+	if err == nil && len(args) != 1 {
+		err = fmt.Errorf("%s: want one argument, %s (see %s --help)", c.Command.HelpName, want, c.Command.HelpName)
+	}
+	if err != nil {
+		return "", err
+	}
+	return args[0], nil
+}
+
+func addBackendByAdmin(c *cli.Context) error {
+	given, err := oneArgument(c, "[ID=]URL such as gpu-3=http://10.0.0.13:8000")
+	if err != nil {
+		return err
+	}
+	b, _, faults := discovery.ReadBackend(document.Value{Kind: document.Scalar, Text: given})
+	if len(faults) > 0 {
+		return fmt.Errorf("backend add: %s: %s", faults[0].Key, faults[0].Text)
+	}
+	b.Weight, b.Models, b.Zone, b.Events = c.Float64("weight"), c.StringSlice("model"), c.String("zone"), c.String("events")
+	body, err := json.Marshal(b)
+	if err != nil {
+		return fmt.Errorf("backend add: %w", err)
+	}
+	answer, err := adminOf(c).call(c.Context, http.MethodPost, "/backends", bytes.NewReader(body))
+	if err != nil {
+		return fmt.Errorf("backend add: %w", err)
+	}
+	return reportChange(c, answer, fmt.Sprintf("%s added: %s", b.ID, b.URL))
+}
+
+// changeBackend asks for one change of the backend that the argument names.
+func changeBackend(c *cli.Context, method, action, done string) error {
+	id, err := oneArgument(c, "the backend's id")
+	if err != nil {
+		return err
+	}
+	answer, err := adminOf(c).call(c.Context, method, "/backends/"+url.PathEscape(id)+action, nil)
+	if err != nil {
+		return fmt.Errorf("backend %s: %w", c.Command.Name, err)
+	}
+	return reportChange(c, answer, id+" "+done)
+}
+
+func reportChange(c *cli.Context, answer []byte, done string) error {
+	if c.Bool("json") {
+		return writeRaw(c.App.Writer, answer)
+	}
+	_, err := fmt.Fprintln(c.App.Writer, done)
+	return err
+}
+
+func drainBackend(c *cli.Context) error {
+	if err := changeBackend(c, http.MethodPost, "/drain", "gets no new requests"); err != nil || !c.Bool("wait") {
+		return err
+	}
+	id, err := oneArgument(c, "the backend's id")
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
+	defer cancel()
+	if err := waitUntilIdle(ctx, adminOf(c), id); err != nil {
+		return fmt.Errorf("backend drain: %w", err)
+	}
+	_, err = fmt.Fprintln(c.App.Writer, id, "has no requests any more")
+	return err
+}
+
+// idleLook is the time between two looks at a backend that drains. It has to be idle at two
+// in a row: another node may have sent it a last request before it heard of the drain.
+const idleLook = 500 * time.Millisecond
+
+// waitUntilIdle waits until no node has a request at a drained backend, or ctx ends.
+func waitUntilIdle(ctx context.Context, admin adminAPI, id string) error {
+	tick := time.NewTicker(idleLook)
+	defer tick.Stop()
+	left, idle := int64(-1), 0
+	for idle < 2 {
+		s, _, err := fetchStatus(ctx, admin)
+		switch {
+		case ctx.Err() != nil:
+		case err != nil:
+			return err
+		default:
+			b := s.backend(id)
+			if b == nil {
+				return fmt.Errorf("%s is gone: somebody removed it", id)
+			}
+			if left = b.Active; left == 0 && b.drainedEverywhere() {
+				idle++
+			} else {
+				idle = 0
+			}
+		}
+		select {
+		case <-ctx.Done():
+			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				return fmt.Errorf("%s still has %d requests: it stays drained; wait on by the same command, or see kvca status", id, max(left, 0))
+			}
+			return ctx.Err()
+		case <-tick.C:
+		}
+	}
+	return nil
+}
+
+func (s *clusterStatus) backend(id string) *backendStatus {
+	for i := range s.Backends {
+		if s.Backends[i].ID == id {
+			return &s.Backends[i]
+		}
+	}
+	return nil
+}
+
+// drainedEverywhere is whether all peers have heard that the backend is drained.
+func (b *backendStatus) drainedEverywhere() bool {
+	for _, health := range b.Peers {
+		if health != "draining" {
+			return false
+		}
+	}
+	return true
+}

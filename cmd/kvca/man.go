@@ -1,0 +1,109 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+)
+
+func manCommand() *cli.Command {
+	return &cli.Command{
+		Name:        "man",
+		Usage:       "print the manual page",
+		Description: "kvca man | man -l -",
+		Action: func(c *cli.Context) error {
+			if err := noArguments(c); err != nil {
+				return err
+			}
+			_, err := io.WriteString(c.App.Writer, manual(c.App))
+			return err
+		},
+	}
+}
+
+// manual is the manual page of section 1, in the macros of man(7).
+func manual(app *cli.App) string {
+	p := new(manPage)
+	fmt.Fprintf(p, ".TH KVCA 1 \"\" \"kvca %s\" \"User Commands\"\n", roff(buildInfo().Version))
+	p.section("NAME", "kvca - "+app.Usage)
+	p.section("SYNOPSIS", ".B kvca\n.I COMMAND\n[\\fIOPTION\\fR]... [\\fIARGUMENT\\fR]...")
+	p.section("DESCRIPTION", roff("An LLM gateway. It sends each request to the inference server that most likely still holds the KV cache of its prompt. "+
+		"Clients use it as they use OpenAI's or Anthropic's API; kvca serve runs a node, the other commands are tools around it."))
+	p.section("COMMANDS", "")
+	for _, command := range app.Commands {
+		p.command("kvca ", command)
+	}
+	p.section("OPTIONS OF KVCA SERVE", roff("Each is also a variable, KVCA_NAME, and a key of the file of --config, with _ for -. The flag counts before the variable, that before the file."))
+	for _, group := range optionGroups() {
+		fmt.Fprintf(p, ".SS %s\n", roff(group.title))
+		for _, o := range group.options {
+			p.flag(&optionFlag{o: o})
+		}
+	}
+	p.section("SIGNALS", "")
+	p.item("SIGTERM, SIGINT", "end the node: requests in flight have --drain-timeout to end; a second one ends it at once")
+	p.item("SIGHUP", "read settings, keys and certificates again, and open the access log anew")
+	p.section("EXIT STATUS", roff("0 for success, 1 for any error."))
+	p.section("FILES", "")
+	p.item("/etc/kvca/kvca.yaml", "settings of the service; kvca config check FILE says what is wrong with it")
+	p.item("/usr/share/doc/kvca", "README and a page for each topic, where the package has put them")
+	return p.String()
+}
+
+// manPage is a manual page being written.
+type manPage struct{ strings.Builder }
+
+func (p *manPage) section(title, text string) {
+	fmt.Fprintf(p, ".SH %s\n", title)
+	if text != "" {
+		p.WriteString(text + "\n")
+	}
+}
+
+// item is a term with its explanation.
+func (p *manPage) item(term, text string) {
+	fmt.Fprintf(p, ".TP\n.B %s\n%s\n", roff(term), roff(text))
+}
+
+// command lists a command with its own flags, and its subcommands.
+func (p *manPage) command(before string, c *cli.Command) {
+	if c.Hidden || c.Name == "help" {
+		return
+	}
+	name := before + c.Name
+	if len(c.Subcommands) == 0 {
+		p.item(strings.TrimSpace(name+" "+c.ArgsUsage), strings.TrimSpace(c.Usage+". "+strings.ReplaceAll(c.Description, "\n", " ")))
+		own := 0
+		for _, f := range c.Flags {
+			if _, setting := f.(*optionFlag); setting || f.Names()[0] == "help" {
+				continue
+			}
+			if own++; own == 1 {
+				p.WriteString(".RS\n")
+			}
+			p.flag(f)
+		}
+		if own > 0 {
+			p.WriteString(".RE\n")
+		}
+	}
+	for _, sub := range c.Subcommands {
+		p.command(name+" ", sub)
+	}
+}
+
+func (p *manPage) flag(f cli.Flag) {
+	form, usage, _ := strings.Cut(f.String(), "\t")
+	p.item(strings.TrimSpace(form), strings.TrimSpace(usage))
+}
+
+// roff writes a text so that troff shows it as it is.
+func roff(text string) string {
+	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, "~", `\(ti`, "^", `\(ha`, "\t", " ").Replace(text)
+	if strings.HasPrefix(text, ".") {
+		text = `\&` + text
+	}
+	return text
+}

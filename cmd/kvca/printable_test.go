@@ -1,0 +1,85 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+)
+
+// hostile clears the screen, names the window, forges a row of a table, turns the
+// direction of writing, and has the one-byte form of an escape sequence.
+const hostile = "m\x1b[2J\x1b]0;title\x07\ngpu-9\tforged\r\u202e\u009b2J\x7f"
+
+// commands are characters that no answer may bring to a terminal.
+const commands = "\x1b\x07\r\u202e\u009b\x7f"
+
+func TestPrintableKeepsWordsAndEscapesCommands(t *testing.T) {
+	for text, want := range map[string]string{
+		"Qwen/Qwen3-8B, größer 大": "Qwen/Qwen3-8B, größer 大",
+		"a\x1b[2J":                `a\u001b[2J`,
+		"a\nb\tc":                 `a\u000ab\u0009c`,
+		"a\xffb":                  "a\ufffdb",
+		"a\u202eb\U000e0001":      `a\u202eb\udb40\udc01`,
+	} {
+		if got := printable(text); got != want {
+			t.Errorf("%q becomes %q, want %q", text, got, want)
+		}
+	}
+}
+
+// hostileNode answers everything with names that hold commands to a terminal.
+func hostileNode(t *testing.T, status int) string {
+	t.Helper()
+	text, err := json.Marshal(hostile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	answer := strings.ReplaceAll(`{"node":X,"cluster":X,"version":X,"members":[{"name":X,"state":"alive","link":X,"address":X,"differs":X}],
+		"backends":[{"id":X,"url":X,"models":[X],"health":X,"owner":X,"generation":18446744073709551615,"peers":{X:X}}],
+		"tokens":{"status":X,"sources":[{"backend":X,"by":X,"state":X,"problem":X}],"tokenizers":[{"model":X,"way":X}],"distrusted":[X],"lost":[X]},
+		"backend":X,"reason":X,"candidates":[{"backend":X,"why":X}],"error":{"message":X}}`, "X", string(text))
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(status)
+		if r.URL.Path == "/cluster/status" {
+			io.WriteString(w, strings.Replace(answer, `"tokens"`, `"index"`, 1))
+			return
+		}
+		io.WriteString(w, answer)
+	}))
+	t.Cleanup(s.Close)
+	return s.URL
+}
+
+func TestAnswersOfNodesCommandNoTerminal(t *testing.T) {
+	good, bad := hostileNode(t, http.StatusOK), hostileNode(t, http.StatusTeapot)
+	for _, args := range [][]string{
+		{"status", "--admin", good}, {"status", "--admin", good, "--json"}, {"explain", "--admin", good}, {"explain", "--admin", good, "--json"}, {"status", "--admin", bad}, {"explain", "--admin", bad},
+	} {
+		out, errs, _ := kvca(t, aChat, args...)
+		if all := out + errs; strings.ContainsAny(all, commands) || strings.Contains(all, "\ngpu-9") || !strings.Contains(all, `\u001b[2J`) {
+			t.Errorf("%v prints %q", args, all)
+		}
+		if args[len(args)-1] == "--json" && !json.Valid([]byte(out)) {
+			t.Errorf("%v is no JSON: %q", args, out)
+		}
+		if args[0] == "status" && args[2] == good && !strings.Contains(out, "18446744073709551615") {
+			t.Errorf("%v lost digits of a number: %q", args, out)
+		}
+	}
+	for _, url := range []string{good, bad} {
+		p := picture{at: time.Now(), width: 500, height: 50}
+		p.status, _, p.fault = fetchStatus(t.Context(), adminAPI{base: url})
+		var screen bytes.Buffer
+		if err := draw(&screen, p.lines()); err != nil {
+			t.Fatal(err)
+		}
+		if text := screen.String(); strings.Contains(text, "\x1b[2J") || strings.ContainsAny(text, "\x07\u202e\u009b\x7f") {
+			t.Errorf("--watch draws %q", text)
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package backend
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"slices"
+)
+
+// maxCardBytes bounds what is kept of a card beyond the members that all engines share.
+const maxCardBytes = 8 << 10
+
+// ModelCard is what engines say of a model at /v1/models.
+type ModelCard struct {
+	ID          string `json:"id"`
+	Object      string `json:"object"`
+	Created     int64  `json:"created"`
+	OwnedBy     string `json:"owned_by"`
+	Root        string `json:"root,omitempty"`
+	Parent      string `json:"parent,omitempty"` // the base of a LoRA adapter
+	MaxModelLen int64  `json:"max_model_len,omitempty"`
+	// Further has an engine's own members, such as llama.cpp's meta and its context_length:
+	// agents size their context by them.
+	Further map[string]json.RawMessage `json:"-"`
+}
+
+// shared are the members that all cards have a place for; permission is vLLM's list of rights
+// that nobody checks, with another id each time.
+var shared = []string{"id", "object", "created", "owned_by", "root", "parent", "max_model_len", "permission"}
+
+// plainCard is a card without methods, as encoding/json reads and writes it.
+type plainCard ModelCard
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (c *ModelCard) UnmarshalJSON(text []byte) error {
+	var plain plainCard
+	if err := json.Unmarshal(text, &plain); err != nil {
+		return err
+	}
+	if len(text) <= maxCardBytes {
+		if err := json.Unmarshal(text, &plain.Further); err != nil {
+			return err
+		}
+		maps.DeleteFunc(plain.Further, func(name string, _ json.RawMessage) bool { return slices.Contains(shared, name) })
+	}
+	if len(plain.Further) == 0 {
+		plain.Further = nil
+	}
+	*c = ModelCard(plain)
+	return nil
+}
+
+// MarshalJSON implements json.Marshaler.
+func (c ModelCard) MarshalJSON() ([]byte, error) {
+	text, err := json.Marshal(plainCard(c))
+	if err != nil || len(c.Further) == 0 {
+		return text, err
+	}
+	further, err := json.Marshal(c.Further)
+	if err != nil {
+		return nil, err
+	}
+	return bytes.Join([][]byte{text[:len(text)-1], further[1:]}, []byte(",")), nil
+}

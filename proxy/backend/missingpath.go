@@ -1,0 +1,77 @@
+package backend
+
+import (
+	"bytes"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/router"
+)
+
+// Bounds of what is remembered of engines without a path: one that is updated has it later.
+const (
+	missingPathTime = time.Minute
+	maxMissingPaths = 4096 // over all backends
+)
+
+// missingPaths remembers which backends have no such path, as older versions of an engine.
+type missingPaths struct {
+	some atomic.Bool // or nothing has to be looked up
+	mu   sync.Mutex
+	list []missingPath
+}
+
+type missingPath struct {
+	path    string
+	backend *router.Backend
+	until   time.Time
+}
+
+// SaysNoPath reports whether an answer of Do says that the engine has nothing at the path, as
+// web servers do: a 404 of theirs says nothing of a model or a response. It reads the 404's
+// body, which can be read again afterwards.
+func SaysNoPath(resp *http.Response) bool {
+	e, ours := resp.Body.(*exchange)
+	if !ours || resp.StatusCode != http.StatusNotFound || resp.Header.Get("Content-Encoding") != "" {
+		return false
+	}
+	text := string(bytes.Join(bytes.Fields(e.peek(maxRefusalBytes)), nil))
+	// FastAPI (vLLM, SGLang), Go (Ollama), axum (TGI), llama.cpp.
+	return text == `{"detail":"NotFound"}` || text == "404pagenotfound" || text == "" || strings.Contains(text, `"FileNotFound"`)
+}
+
+// MissPath notes for a minute that a backend has no such path.
+func (p *Pool) MissPath(b *router.Backend, path string) {
+	m := &p.missing
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := time.Now()
+	m.list = slices.DeleteFunc(m.list, func(e missingPath) bool { return !now.Before(e.until) || e.backend == b && e.path == path })
+	if len(m.list) < maxMissingPaths {
+		m.list = append(m.list, missingPath{path, b, now.Add(missingPathTime)})
+	}
+	m.some.Store(true)
+}
+
+// Without are the backends that have no such path, as far as that is known.
+func (p *Pool) Without(path string) (list []*router.Backend) {
+	m := &p.missing
+	if !m.some.Load() {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := time.Now()
+	m.list = slices.DeleteFunc(m.list, func(e missingPath) bool { return !now.Before(e.until) })
+	m.some.Store(len(m.list) > 0)
+	for _, e := range m.list {
+		if e.path == path {
+			list = append(list, e.backend)
+		}
+	}
+	return list
+}

@@ -1,0 +1,67 @@
+package dns
+
+import (
+	"log/slog"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
+
+// health tells operators how lookups fare.
+type health struct {
+	log     *slog.Logger
+	lookups *prometheus.CounterVec
+	gauge   prometheus.Gauge
+
+	mu    sync.Mutex
+	names int // whose last lookup failed, and whose answer from before is in use
+}
+
+func newHealth(log *slog.Logger, reg prometheus.Registerer) *health {
+	f := promauto.With(reg)
+	h := &health{
+		log: log,
+		lookups: f.NewCounterVec(prometheus.CounterOpts{
+			Name: "kvca_dns_lookups_total", Help: "Lookups of the names of backends and peers by result: ok, not_found, failed.",
+		}, []string{"result"}),
+		gauge: f.NewGauge(prometheus.GaugeOpts{
+			Name: "kvca_dns_stale_names", Help: "Names whose last lookup failed, and whose last good addresses stay in use.",
+		}),
+	}
+	for _, result := range []string{"ok", "not_found", "failed"} {
+		h.lookups.WithLabelValues(result)
+	}
+	return h
+}
+
+// looked counts a lookup.
+func (h *health) looked(err error) {
+	result := "ok"
+	switch {
+	case notFound(err):
+		result = "not_found"
+	case err != nil:
+		result = "failed"
+	}
+	h.lookups.WithLabelValues(result).Inc()
+}
+
+// stale takes in that the answer for a name is one from before a failure, or no longer.
+// The first one is logged and so is the end of the last: name servers fail for all names.
+func (h *health) stale(name string, stale bool, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if stale {
+		h.names++
+	} else {
+		h.names--
+	}
+	h.gauge.Set(float64(h.names))
+	switch {
+	case stale && h.names == 1:
+		h.log.Warn("name lookups fail: last good addresses stay in use", "name", name, "error", err)
+	case !stale && h.names == 0:
+		h.log.Info("no name lookup fails any more")
+	}
+}

@@ -1,0 +1,17 @@
+package document
+
+// Faults takes a joined error apart, into the faults that it was made of.
+func Faults(err error) []error {
+	if err == nil {
+		return nil
+	}
+	joined, ok := err.(interface{ Unwrap() []error })
+	if !ok {
+		return []error{err}
+	}
+	var list []error
+	for _, e := range joined.Unwrap() {
+		list = append(list, Faults(e)...)
+	}
+	return list
+}

@@ -1,0 +1,144 @@
+package listen
+
+import (
+	"bufio"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/bench/await"
+	"kvca/state/virtualtime"
+)
+
+// A connection that was opened ahead of need may wait; headers that have begun may not.
+func TestAConnectionMayWaitForItsFirstRequest(t *testing.T) {
+	virtualtime.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		far := n.dial(t)
+		c := accept(t, NewListener(n, Config{}))
+		// As net/http does when it begins to wait for headers.
+		if err := c.SetReadDeadline(time.Now().Add(HeaderTimeout)); err != nil {
+			t.Fatal(err)
+		}
+		go func() {
+			time.Sleep(IdleTimeout - time.Second)
+			io.WriteString(far, "POST")
+		}()
+		b := make([]byte, 64)
+		if n, err := c.Read(b); n != 4 || err != nil {
+			t.Fatalf("a first request after %v: %d bytes, %v", IdleTimeout-time.Second, n, err)
+		}
+		began := time.Now()
+		if _, err := c.Read(b); err == nil || time.Since(began) != HeaderTimeout {
+			t.Errorf("headers that don't go on: %v after %v, want a timeout after %v", err, time.Since(began), HeaderTimeout)
+		}
+	})
+}
+
+// newSecureServer serves what a request knows of its TLS, and asks for certificates of
+// clients.
+func newSecureServer(t *testing.T) (address string, client *tls.Config) {
+	t.Helper()
+	ca, p := newAuthority(t), newPair(t)
+	cert, key := issue(t, ca, time.Hour)
+	write(t, p.cert, cert)
+	write(t, p.key, key)
+	write(t, p.ca, ca.pem)
+	certificates, err := NewTLS(TLSConfig{Listener: "listen", CertFile: p.cert, KeyFile: p.key, ClientCAFile: p.ca}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	inner, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "%s %s %v", r.Proto, r.TLS.PeerCertificates[0].Subject.CommonName, AmbiguousLength(r))
+	})}
+	Attach(server)
+	done := make(chan error, 1)
+	go func() { done <- server.Serve(NewListener(inner, Config{TLS: certificates.Config()})) }()
+	t.Cleanup(func() {
+		server.Close()
+		await.Receive(t, done)
+	})
+	own, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AddCert(ca.cert)
+	return inner.Addr().String(), &tls.Config{RootCAs: roots, ServerName: "gateway", Certificates: []tls.Certificate{own}}
+}
+
+func TestRequestsKnowTheirTLS(t *testing.T) {
+	address, config := newSecureServer(t)
+	for _, version := range []string{"HTTP/1.1", "HTTP/2.0"} {
+		transport := &http.Transport{TLSClientConfig: config.Clone(), ForceAttemptHTTP2: version == "HTTP/2.0"}
+		answer, err := (&http.Client{Transport: transport}).Get("https://" + address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, _ := io.ReadAll(answer.Body)
+		answer.Body.Close()
+		transport.CloseIdleConnections()
+		if string(text) != version+" gateway false" {
+			t.Errorf("%s: %q", version, text)
+		}
+	}
+}
+
+func TestTwoLengthsAreSeenBeneathTLS(t *testing.T) {
+	address, config := newSecureServer(t)
+	c, err := tls.Dial("tcp", address, config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	const chunked = "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n%s\r\n0\r\n\r\n"
+	fmt.Fprintf(c, chunked+chunked, "", "Content-Length: 5\r\n")
+	answers := bufio.NewReader(c)
+	for _, want := range []bool{false, true} {
+		answer, err := http.ReadResponse(answers, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if text, _ := io.ReadAll(answer.Body); string(text) != fmt.Sprint("HTTP/1.1 gateway ", want) || answer.Close != want {
+			t.Errorf("%q, closes: %v; want %v", text, answer.Close, want)
+		}
+	}
+	if _, err := answers.ReadByte(); err != io.EOF {
+		t.Errorf("behind the second answer: %v, want the end", err)
+	}
+}
+
+func TestPlainHTTPIsToldOfTLS(t *testing.T) {
+	address, _ := newSecureServer(t)
+	answer, err := http.Get("http://" + address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, _ := io.ReadAll(answer.Body)
+	if answer.Body.Close(); answer.StatusCode != 400 || !strings.Contains(string(text), "HTTPS") {
+		t.Errorf("%d %q", answer.StatusCode, text)
+	}
+}
+
+// What the listener does for a small request beside reading and writing it.
+func BenchmarkConnOfASmallRequest(b *testing.B) {
+	l := NewListener(nil, Config{MaxConnections: 10})
+	c := newConn(nil, l)
+	sent := []byte(smallRequest)
+	b.ReportAllocs()
+	for b.Loop() {
+		c.received(sent)
+		c.setState(http.StateActive)
+		c.setState(http.StateIdle)
+	}
+}

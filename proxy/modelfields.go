@@ -1,0 +1,83 @@
+package proxy
+
+import (
+	"encoding/json"
+	"errors"
+	"net/http"
+
+	"kvca/proxy/steer"
+)
+
+// adapterFields are the members by which engines take an adapter beside the model: SGLang,
+// llama.cpp and TGI, which looks in parameters.
+var adapterFields = []string{"lora_path", "lora", "adapter_id"}
+
+// checkModelFields refuses, where the tenant may not use all models, a body that another
+// parser may read as one for another model, and an adapter that is not the tenant's.
+func (x *exchange) checkModelFields() error {
+	if !x.restricted() {
+		return nil
+	}
+	names := []string{"model"}
+	if x.endpoint.style == ollamaStyle {
+		names = append(names, "name") // as old versions call it
+	}
+	models, err := steer.Find(x.body, names...)
+	if err != nil {
+		return unclearBody(err)
+	}
+	if len(models) > 1 {
+		return badRequest("ambiguous_model", "The request names its model more than once, in whatever spelling: send one \"model\".", "model")
+	}
+	adapters, err := steer.Find(x.body, adapterFields...)
+	if err != nil {
+		return unclearBody(err)
+	}
+	parameters, err := steer.Find(x.body, "parameters")
+	if err != nil {
+		return unclearBody(err)
+	}
+	for _, p := range parameters {
+		more, err := steer.Find(p, adapterFields...)
+		if err != nil {
+			return unclearBody(err)
+		}
+		adapters = append(adapters, more...)
+	}
+	for _, a := range adapters {
+		if err := x.checkAdapter(a); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// unclearBody is the answer to a body that engines may read in more than one way.
+func unclearBody(err error) error {
+	var fault *steer.Error
+	if errors.As(err, &fault) {
+		return badRequest(fault.Code, sentence(fault), "")
+	}
+	return err
+}
+
+// checkAdapter takes the value of a member that chooses adapters: null, or names that the
+// tenant may use as models.
+func (x *exchange) checkAdapter(value []byte) error {
+	var one *string
+	names := make([]*string, 1)
+	if json.Unmarshal(value, &one) == nil {
+		names[0] = one
+	} else if json.Unmarshal(value, &names) != nil {
+		return &apiError{
+			status: http.StatusForbidden, code: "model_not_allowed", param: "model",
+			message: "The request chooses adapters in a way that can't be held against the models of the key that was sent. Name the adapter as the model.",
+		}
+	}
+	for _, name := range names {
+		if name != nil && !x.permitted(*name) {
+			return forbidden(*name)
+		}
+	}
+	return nil
+}

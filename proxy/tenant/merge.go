@@ -1,0 +1,188 @@
+package tenant
+
+// snapshot is what is in force of the keys file. It never changes.
+type snapshot struct {
+	tenants   []*Tenant // in the order of the file, the anonymous one last
+	anonymous *Tenant   // nil for none
+	keys      map[digest]*key
+	salted    bool // a salt stands in the keys file itself
+	bytes     int  // length of the keys file
+}
+
+// merger makes a snapshot of a file in which single entries may be faulty. A faulty
+// entry never gives anybody more than before, and never takes away what was there:
+//
+//   - its tenant keeps its former definition, and is not served where it has none;
+//   - its keys are those that the file lists below it, so that a key whose line is
+//     gone ends whatever else is wrong;
+//   - a key that stands below two tenants stays with the one that had it, and is
+//     nobody's where neither had.
+type merger struct {
+	*reading
+	before *snapshot
+	former map[string]*Tenant        // before's tenants by name, but for the anonymous one
+	groups map[string][]*tenantEntry // the entries of each name: more than one is a fault
+	order  []string                  // of groups, as in the file
+	shared map[digest]bool           // keys that stand below more than one name
+	after  *snapshot
+}
+
+// merge makes what is to be in force of the file and of what was in force before, nil
+// at the start. It returns nil for a file that is refused as a whole; what is refused
+// of another one is among the faults.
+func (r *reading) merge(before *snapshot) *snapshot {
+	if r.refused {
+		return nil
+	}
+	start := before == nil
+	if start {
+		before = &snapshot{}
+	}
+	m := &merger{
+		reading: r, before: before, former: make(map[string]*Tenant), groups: make(map[string][]*tenantEntry), shared: make(map[digest]bool),
+		after: &snapshot{keys: make(map[digest]*key), salted: r.salted, bytes: r.bytes},
+	}
+	for _, t := range before.tenants {
+		if t != before.anonymous {
+			m.former[t.Name] = t
+		}
+	}
+	for _, e := range r.entries {
+		if e.tenant.Name == "" {
+			m.addNameless(e)
+			continue
+		}
+		m.add(e.tenant.Name, e)
+	}
+	anonymous := m.chooseAnonymous()
+	m.findShared()
+	for _, name := range m.order {
+		m.serve(name, m.groups[name])
+	}
+	if anonymous != nil {
+		m.after.anonymous = anonymous
+		m.after.tenants = append(m.after.tenants, anonymous)
+	}
+	if len(m.after.tenants) > 0 || r.noTenants && !start && r.faultCount() == 0 {
+		return m.after
+	}
+	if r.faultCount() == 0 {
+		r.fault(place{}, "there is no tenant: want a list of them under tenants, or anonymous for whoever comes without a key")
+	}
+	return nil
+}
+
+func (m *merger) add(name string, e *tenantEntry) {
+	if m.groups[name] == nil {
+		m.order = append(m.order, name)
+	}
+	m.groups[name] = append(m.groups[name], e)
+}
+
+// addNameless adds an entry whose name can't be used. Keys in it tell which tenants it
+// may mean: those that had them and that the file doesn't name elsewhere.
+func (m *merger) addNameless(e *tenantEntry) {
+	parts := make(map[string]*tenantEntry)
+	for _, l := range e.keys {
+		k := m.before.keys[l.digest]
+		if k == nil || m.nameLines[k.tenant.Name] > 0 {
+			continue
+		}
+		name := k.tenant.Name
+		if parts[name] == nil {
+			parts[name] = &tenantEntry{tenant: &Tenant{Name: name}, line: e.line, faulty: true}
+			m.add(name, parts[name])
+		}
+		parts[name].keys = append(parts[name].keys, l)
+	}
+}
+
+// chooseAnonymous is the anonymous tenant, nil for none. Where a tenant with keys has
+// its name, the one counts that was there before, else the one with keys.
+func (m *merger) chooseAnonymous() *Tenant {
+	if m.reading.anonymous == nil {
+		return nil
+	}
+	t, was := m.reading.anonymous.tenant, m.before.anonymous
+	if m.reading.anonymous.faulty || m.groups[t.Name] != nil {
+		t = was
+	}
+	if t != nil && m.groups[t.Name] != nil {
+		if m.former[t.Name] != nil {
+			return nil
+		}
+		m.groups[t.Name] = nil
+	}
+	return t
+}
+
+func (m *merger) findShared() {
+	first := make(map[digest]string)
+	for _, name := range m.order {
+		for _, e := range m.groups[name] {
+			for _, l := range e.keys {
+				if other, ok := first[l.digest]; ok && other != name {
+					m.shared[l.digest] = true
+				}
+				first[l.digest] = name
+			}
+		}
+	}
+}
+
+// serve puts a tenant in force with its keys.
+func (m *merger) serve(name string, group []*tenantEntry) {
+	t, former := m.former[name], m.former[name]
+	switch {
+	case len(group) == 0:
+		return
+	case former == nil: // of two new ones the first counts
+		group = group[:1]
+		fallthrough
+	case len(group) == 1:
+		if !group[0].faulty {
+			t = group[0].tenant
+		}
+	}
+	if t == nil {
+		return
+	}
+	if len(m.after.tenants) == maxTenants {
+		m.fault(place{line: group[0].line}, "one tenant more than %d: it is refused, want fewer", maxTenants)
+		return
+	}
+	m.after.tenants = append(m.after.tenants, t)
+	for _, e := range group {
+		for _, l := range e.keys {
+			if k := m.choose(name, l, len(group) == 1); k != nil {
+				m.addKey(t, k, l.line)
+			}
+		}
+	}
+}
+
+// choose is what counts of a key that is listed below a tenant of that name, nil for
+// nothing. A key that the tenant did not have counts only if fresh ones may.
+func (m *merger) choose(name string, l listedKey, fresh bool) *key {
+	had := m.before.keys[l.digest]
+	if had != nil && had.tenant.Name != name {
+		had = nil
+	}
+	switch {
+	case had == nil && (m.shared[l.digest] || !fresh):
+		return nil
+	case l.key == nil:
+		return had
+	}
+	return l.key
+}
+
+func (m *merger) addKey(t *Tenant, k *key, line int) {
+	switch {
+	case m.after.keys[k.digest] != nil:
+	case len(m.after.keys) == maxKeys:
+		m.fault(place{line, "keys"}, "one key more than %d: it is refused, want fewer", maxKeys)
+	default:
+		m.after.keys[k.digest] = &key{digest: k.digest, tenant: t, expires: k.expires, note: k.note}
+	}
+}

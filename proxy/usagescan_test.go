@@ -1,0 +1,52 @@
+package proxy
+
+import (
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+const someUsage = `"usage": {"prompt_tokens":700,"completion_tokens":3,"prompt_tokens_details":{"cached_tokens":512}}`
+
+func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
+	long := strings.Repeat(`word \"usage\" `, 3000)
+	for name, text := range map[string]string{
+		"at the end":        `{"text":"` + long + `",` + someUsage + `}`,
+		"before a text":     `{` + someUsage + `,"text":"` + long + `"}`,
+		"before a null":     `{` + someUsage + `,"text":"` + long + `","other":{"usage":null}}`,
+		"behind another":    `{"usage":{"prompt_tokens":1},"text":"` + long + `",` + someUsage + `}`,
+		"right behind that": `{"usage":{"prompt_tokens":1},` + someUsage + `}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			rapid.Check(t, func(t *rapid.T) {
+				var s usageScanner
+				for rest := []byte(text); len(rest) > 0; {
+					n := min(len(rest), rapid.SampledFrom([]int{1, 2, 5, 6, 7, 8, 100, 5000, 40000}).Draw(t, "piece"))
+					s.feed(rest[:n])
+					rest = rest[n:]
+				}
+				if got, want := s.end(), (usage{700, 512, 3}); got != want {
+					t.Errorf("found %+v, want %+v", got, want)
+				}
+			})
+		})
+	}
+}
+
+func TestUsageInALongEventIsCounted(t *testing.T) {
+	w := newWatch(responsesStyle, true)
+	w.known = true
+	text := opening("resp_1") + "event: response.completed\ndata: {\"response\":{\"instructions\":\"" + strings.Repeat("rule ", maxLine/4) + "\"," + someUsage + "}}\n\n"
+	for rest := text; rest != ""; {
+		n := min(len(rest), chunkBytes)
+		w.feed([]byte(rest[:n]))
+		if rest = rest[n:]; rest != "" && w.last {
+			t.Fatal("the last event is over before its end")
+		}
+	}
+	w.end()
+	if u, ok := w.usage(); !ok || u != (usage{700, 512, 3}) || !w.last {
+		t.Errorf("found %+v, %v; last event over: %v", u, ok, w.last)
+	}
+}

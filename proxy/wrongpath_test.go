@@ -1,0 +1,28 @@
+package proxy
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestAWrongPathIsAnsweredWithTheOneThatWasMeant(t *testing.T) {
+	g := newRig(t, 1, with(func(c *Config) { c.Paths = []string{"/run"} }))
+	for path, want := range map[string]string{
+		"/chat/completions":                      "/v1/chat/completions",
+		"/v1/v1/messages":                        "/v1/messages",
+		"/v1/chat/completions/":                  "/v1/chat/completions",
+		"/llm/v1/responses":                      "/v1/responses",
+		"/responses/resp_1/cancel":               "/v1/responses/resp_1/cancel",
+		"/openai/deployments/m/chat/completions": "/v1/chat/completions",
+		"/v1/run":                                "/run",
+	} {
+		if text := g.expect(404, path, "{}"); codeOf(t, text) != "unknown_path" || !strings.Contains(text, "Did you mean "+want+"?") {
+			t.Errorf("%s: %s", path, text)
+		}
+	}
+	for _, path := range []string{"/v1/nothing", "/v1", "/v1/responses/a%20b", "/v1/responses/..%2f", "/" + strings.Repeat("x/", maxGuessed) + "run"} {
+		if text := g.expect(404, path, "{}"); strings.Contains(text, "Did you mean") || !strings.Contains(text, "--path") {
+			t.Errorf("%s: %s", path, text)
+		}
+	}
+}

@@ -1,0 +1,141 @@
+package cbr
+
+import (
+	"bytes"
+
+	"github.com/dchest/siphash"
+)
+
+// mediaKind is a kind of media, by the letter that stands for it in a CBR.
+type mediaKind byte
+
+const (
+	image mediaKind = 'i'
+	audio mediaKind = 'a'
+	video mediaKind = 'v'
+	file  mediaKind = 'f'
+
+	digestUnknown mediaKind = 'u' // no media: members that no engine is known to render
+)
+
+// tokens is about how many tokens an engine makes of one piece of media. Engines differ
+// by a factor of four either way, by model and resolution; all nodes have to use the
+// same figure, or they name what follows differently. Images: a screenshot or a photo
+// that was scaled down. Audio: 40 s at 12.5 tokens a second. Video: 32 frames of 128.
+// Files: four pages of a document.
+func (k mediaKind) tokens() int {
+	switch k {
+	case image:
+		return 1024
+	case audio:
+		return 512
+	case video:
+		return 4096
+	case file:
+		return 2048
+	}
+	return 0
+}
+
+const (
+	// bytesPerToken is how many bytes of text a token of media stands for.
+	bytesPerToken = 4
+	// maxExpanded is how many pieces of media of a request have as many bytes as their
+	// tokens. Those behind have their digest alone, so that a body of a megabyte that
+	// names 20,000 images costs no more than others of its size.
+	maxExpanded = 256
+	// digestSize is the length of a digest as it is read: its tag, the kind, 16 digits and
+	// the end.
+	digestSize = 1 + 1 + 16 + 1
+)
+
+// fill is what media has behind its digest, a piece at a time.
+var fill = bytes.Repeat([]byte{'.'}, 4096)
+
+// appendDigest appends an encoded digest without its end.
+func appendDigest(out []byte, kind mediaKind, digest uint64) []byte {
+	out = append(out, tagDigest, byte(kind))
+	for shift := 60; shift >= 0; shift -= 4 {
+		out = append(out, "0123456789abcdef"[digest>>shift&15])
+	}
+	return out
+}
+
+// digestFrom replaces what was encoded from an offset on by its digest.
+func (e *Encoder) digestFrom(start int, kind mediaKind) {
+	digest := siphash.Hash(digestK0, digestK1, e.out[start:])
+	e.out = append(appendDigest(e.out[:start], kind, digest), tagEnd)
+	e.media = true
+}
+
+// kindOf is the kind of media by the type of a content part, or by the name of the member
+// that holds it; 0 for none.
+func kindOf(name []byte) mediaKind {
+	switch string(name) {
+	case "image", "image_url", "input_image", "image_pil", "image_embeds", "computer_screenshot":
+		return image
+	case "audio", "audio_url", "input_audio", "audio_embeds":
+		return audio
+	case "video", "video_url", "input_video":
+		return video
+	case "file", "input_file", "document":
+		return file
+	}
+	return 0
+}
+
+// mediaOf is the kind of media that a settled part is, 0 for none. vLLM takes parts without a
+// type too, and goes by the member that they have.
+func (e *Encoder) mediaOf(f *fixed) mediaKind {
+	if partType := textOf(e.find(f, "type")); partType != nil {
+		kind := kindOf(partType)
+		if kind == file && isWritten(e.find(f, "source")) {
+			return 0
+		}
+		return kind
+	}
+	for _, m := range e.members[f.base:] {
+		if kind := kindOf(e.keyOf(m)); kind != 0 {
+			return kind
+		}
+	}
+	return 0
+}
+
+// isWritten reports whether the source of a document is text, which engines render as such.
+func isWritten(source []byte) bool {
+	kind := field(source, "type")
+	return isText(kind, "text") || isText(kind, "content")
+}
+
+// topLevelMedia is the kind of media that a member of an engine's own endpoint has, 0 for
+// none.
+func topLevelMedia(name []byte) mediaKind {
+	switch string(name) {
+	case "images", "image_data":
+		return image
+	case "audio_data":
+		return audio
+	case "video_data":
+		return video
+	}
+	return 0
+}
+
+// mediaList reads one piece of media, or a list of them.
+func (e *Encoder) mediaList(kind mediaKind) bool {
+	one := func(e *Encoder) bool {
+		start := len(e.out)
+		if !e.fixedValue() {
+			return false
+		}
+		if e.out[start] != tagNull {
+			e.digestFrom(start, kind)
+		}
+		return true
+	}
+	if e.peek() == '[' {
+		return e.list(one)
+	}
+	return one(e)
+}

@@ -1,0 +1,168 @@
+package cbr
+
+import (
+	"io"
+	"strings"
+
+	"github.com/dchest/siphash"
+)
+
+// Order is in which order a model's template prints the tools and the leading system
+// text. All that is printed behind a difference has to be computed anew, so the CBR
+// has them in the same order.
+type Order uint8
+
+// The orders. DefaultOrder is SystemFirst for the models that are known for it by name,
+// ToolsFirst for all others.
+const (
+	DefaultOrder Order = iota
+	ToolsFirst
+	SystemFirst
+)
+
+// systemFirstModels are parts of names, in any case, of models whose templates print
+// the system text before the tools.
+var systemFirstModels = []string{"gpt-oss", "deepseek-v3.2", "qwen2.5-", "qwen3-"}
+
+// OrderNames are the orders that ParseOrder reads.
+var OrderNames = []string{"tools-first", "system-first"}
+
+// ParseOrder reads the name of an order; false for anything else.
+func ParseOrder(name string) (Order, bool) {
+	switch name {
+	case OrderNames[0]:
+		return ToolsFirst, true
+	case OrderNames[1]:
+		return SystemFirst, true
+	}
+	return DefaultOrder, false
+}
+
+// String is the name of the order.
+func (o Order) String() string {
+	if o == SystemFirst {
+		return OrderNames[1]
+	}
+	return OrderNames[0]
+}
+
+// OrderOf is the order that rules give for a model by that name.
+func (r *Rules) OrderOf(model string) Order {
+	if r != nil && r.order != DefaultOrder {
+		return r.order
+	}
+	return orderByName(model)
+}
+
+// orderOf is Rules.OrderOf, which is worked out once for requests to the same model.
+func (e *Encoder) orderOf(model string, rules *Rules) Order {
+	if rules != nil && rules.order != DefaultOrder {
+		return rules.order
+	}
+	if e.ordered.order == DefaultOrder || e.ordered.model != model {
+		e.ordered.model, e.ordered.order = model, orderByName(model)
+	}
+	return e.ordered.order
+}
+
+func orderByName(model string) Order {
+	for _, part := range systemFirstModels {
+		for at := range max(len(model)-len(part)+1, 0) {
+			if strings.EqualFold(model[at:at+len(part)], part) {
+				return SystemFirst
+			}
+		}
+	}
+	return ToolsFirst
+}
+
+// layout is what has a place of its own in the CBR, as encoded members and values.
+type layout struct {
+	tools, system, prompt []byte
+	unknown               uint64 // digest of what no engine is known to render
+	hasUnknown            bool
+}
+
+// The key of digests. It need not be secret: the chain's key is, which hashes them again.
+const digestK0, digestK1 = 0x6b766361_63627232, 0x64696765_73747321
+
+// write writes the CBR and returns its length: what the encoding starts with, the
+// configuration in order, tools and system text, the messages, and the digest of
+// unknown members.
+func (e *Encoder) write(w io.Writer, req *Request, f *fixed, rules *Rules) (int64, error) {
+	out := counter{w: w, media: e.media}
+	e.swap = append(e.swap[:0], formatVersion, endpoints[e.endpoint].letter)
+	out.write(e.swap)
+	l := e.writeConfiguration(&out, req, f, rules)
+	if e.orderOf(req.Model, rules) == SystemFirst {
+		out.write(l.system)
+		e.writePrompt(&out, l.prompt, l.tools, e.behindSystem(&l))
+	} else {
+		out.write(l.tools)
+		out.write(l.system)
+		e.writePrompt(&out, l.prompt, nil, 0)
+	}
+	if l.hasUnknown {
+		e.swap = append(appendDigest(e.swap[:0], digestUnknown, l.unknown), tagEnd)
+		out.writePlain(e.swap)
+	}
+	req.Media = out.expanded > 0
+	return out.bytes, out.err
+}
+
+// behindSystem is where in the prompt the tools stand that come behind the system text: at
+// its start, or behind the first message if that is the system text.
+func (e *Encoder) behindSystem(l *layout) int {
+	if l.system == nil && e.ends.lead > 0 {
+		return e.ends.lead
+	}
+	return min(len(l.prompt), 1)
+}
+
+// writeConfiguration writes the members that stand before all else, and returns those
+// that have a place of their own.
+func (e *Encoder) writeConfiguration(out *counter, req *Request, f *fixed, rules *Rules) (l layout) {
+	for _, m := range e.members[f.base:] {
+		name, value, encoded := e.keyOf(m), e.valueOf(m), e.out[m.key:m.end]
+		if value[0] == tagPrompt {
+			l.prompt = value
+			continue
+		}
+		if string(name) == "model" {
+			e.swap = append(append(e.swap[:0], "model"...), tagString)
+			e.swap = append(append(e.swap, req.Model...), tagEnd)
+			out.writePlain(e.swap)
+			continue
+		}
+		switch e.placeOf(rules, name, value) {
+		case before:
+			switch string(name) {
+			case "tools":
+				l.tools = encoded
+			case endpoints[e.endpoint].system:
+				l.system = encoded
+			default:
+				out.write(encoded)
+			}
+		case behind:
+			l.unknown, l.hasUnknown = siphash.Hash(digestK0^l.unknown, digestK1, encoded), true
+		}
+	}
+	return l
+}
+
+// placeOf is where a member stands. Two of those that are left out come in when they do
+// change the prompt.
+func (e *Encoder) placeOf(rules *Rules, name, value []byte) place {
+	changes := false
+	switch string(name) {
+	case "max_tokens", "max_completion_tokens":
+		changes = e.cutsPrompt
+	case "kv_transfer_params":
+		changes = isSet(field(value, "prompt_token_ids"))
+	}
+	if changes && !rules.insists(name) {
+		return before
+	}
+	return rules.placeOf(name, e.endpoint)
+}
