@@ -1,0 +1,292 @@
+"""Part E: coding agents, as npm has them, in front of two nodes. Engines answer with calls of the agents' own tools, in sessions of several
+turns. It runs in a network namespace that has loopback only; each agent has an empty environment, dummy keys and a home folder of its own.
+What is kept of a request is where it went, never its text."""
+
+import argparse
+import http.client
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+from urllib.parse import urlsplit
+
+from checks import Checks, until, want
+from node import Node, Process
+
+SESSIONS, ENGINES = 3, 4
+KEY = "dummy"
+
+
+def write(path, text):
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, "w") as f:
+        f.write(text)
+
+
+class Agent:
+    """One program, in the folder where npm has installed it. settings prepares a home folder; run is the command and the environment for one
+    text of the user, of which later ones go on with the session."""
+
+    def __init__(self, name, folder):
+        self.name, self.folder = name, folder
+
+
+class Codex(Agent):
+    def settings(self, home, base):
+        write(f"{home}/.codex/config.toml", f"""
+model = "coder"
+model_provider = "gw"
+check_for_update_on_startup = false
+[analytics]
+enabled = false
+[feedback]
+enabled = false
+[model_providers.gw]
+name = "gw"
+base_url = "{base}/v1"
+env_key = "GW_KEY"
+wire_api = "responses"
+""")
+
+    def run(self, base, text, later):
+        more = ["resume", "--last"] if later else []
+        flags = ["--skip-git-repo-check", "--dangerously-bypass-approvals-and-sandbox"]
+        return [f"{self.folder}/node_modules/.bin/codex", "exec", *flags, *more, text], {"GW_KEY": KEY}
+
+
+class Claude(Agent):
+    def settings(self, home, base):
+        pass
+
+    def run(self, base, text, later):
+        program = f"{self.folder}/node_modules/@anthropic-ai/claude-code-linux-x64/claude"
+        return [program, "-p", text, "--allowedTools", "Read,Bash,Write", *(["--continue"] if later else [])], {
+            "ANTHROPIC_BASE_URL": base, "ANTHROPIC_API_KEY": KEY, "ANTHROPIC_MODEL": "coder", "ANTHROPIC_DEFAULT_HAIKU_MODEL": "small",
+            "DISABLE_TELEMETRY": "1", "DISABLE_ERROR_REPORTING": "1", "DISABLE_AUTOUPDATER": "1",
+        }
+
+
+class OpenCode(Agent):
+    def settings(self, home, base):
+        limit = {"context": 131072, "output": 8192}
+        write(f"{home}/.config/opencode/opencode.json", json.dumps({
+            "autoupdate": False, "share": "disabled", "model": "gw/coder", "small_model": "gw/small",
+            "provider": {"gw": {
+                "npm": "@ai-sdk/openai-compatible", "name": "gw", "options": {"baseURL": base + "/v1", "apiKey": KEY},
+                "models": {name: {"name": name, "limit": limit} for name in ("coder", "small")},
+            }},
+        }))
+
+    def run(self, base, text, later):
+        program = f"{self.folder}/node_modules/opencode-linux-x64/bin/opencode"
+        return [program, "run", *(["--continue"] if later else []), text], {
+            "OPENCODE_DISABLE_AUTOUPDATE": "1", "OPENCODE_DISABLE_MODELS_FETCH": "1", "OPENCODE_DISABLE_LSP_DOWNLOAD": "1",
+        }
+
+
+class Qwen(Agent):
+    def settings(self, home, base):
+        write(f"{home}/.qwen/settings.json", json.dumps({
+            "general": {"disableAutoUpdate": True, "disableUpdateNag": True, "enableAutoUpdate": False},
+            "privacy": {"usageStatisticsEnabled": False}, "telemetry": {"enabled": False},
+            "security": {"auth": {"selectedType": "openai"}},
+        }))
+
+    def run(self, base, text, later):
+        return [f"{self.folder}/node_modules/.bin/qwen", "--yolo", *(["--continue"] if later else []), text], {
+            "OPENAI_BASE_URL": base + "/v1", "OPENAI_API_KEY": KEY, "OPENAI_MODEL": "coder",
+        }
+
+
+AGENTS = {"codex": (Codex, "/v1/responses"), "claude": (Claude, "/v1/messages"), "opencode": (OpenCode, "/v1/chat/completions"),
+          "qwen": (Qwen, "/v1/chat/completions")}
+
+
+class Fleet:
+    """The engines, two nodes in front of them, and what both say of each request."""
+
+    def __init__(self, work, kvca, bench):
+        self.work, self.turns_file = work, f"{work}/turns.json"
+        for old in ("scripted.log", "node-1.access", "node-2.access"):
+            if os.path.exists(f"{work}/{old}"):
+                os.unlink(f"{work}/{old}")
+        self.engines = Process(work, "scripted").start([bench, "scripted", "-backends", str(ENGINES), "-turns", self.turns_file])
+        _, urls = until(self.urls, 20, "the engines do not start")
+        self.names = {url: f"e{i}" for i, url in enumerate(urls)}
+        backends = [x for url, name in self.names.items() for x in ("--backend", f"{name}={url}")]
+        self.nodes = [Node(work, f"node-{i}", kvca) for i in (1, 2)]
+        for n in self.nodes:
+            n.log_file = f"{work}/{n.name}.access"
+            n.run("--join", f"127.0.0.1:{self.nodes[0].gossip}", "--access-log", n.log_file, *backends)
+        for n in self.nodes:
+            n.ready()
+
+    def urls(self):
+        with open(self.engines.log) as f:
+            lines = [line.strip() for line in f if line.startswith("http://")]
+        return lines if len(lines) == ENGINES else None
+
+    def turns(self):
+        """The requests that offer tools, in the order in which engines got them: others only ask for titles and the like."""
+        with open(self.turns_file) as f:
+            turns = [json.loads(line) for line in f]
+        return [t | {"engine": self.names[t["engine"]]} for t in turns if t["tools"]]
+
+    def served(self):
+        return [json.loads(line) for n in self.nodes for line in open(n.log_file)]
+
+    def end(self):
+        return [p.end() for p in (*self.nodes, self.engines)]
+
+
+class LongAnswer:
+    """An answer that streams from one engine until it is ended."""
+
+    mark = "long-answer-"
+
+    def __init__(self, node, engine):
+        for i in range(100):  # a new prompt goes to whichever engine is least busy
+            body = {"model": "coder", "stream": True, "messages": [{"role": "user", "content": f"{engine} {i}\nSCRIPT /long long"}]}
+            self.connection = http.client.HTTPConnection("127.0.0.1", urlsplit(node.base).port, timeout=30)
+            self.connection.request("POST", "/v1/chat/completions", json.dumps(body), {
+                "Content-Type": "application/json", "X-Request-Id": f"{self.mark}{engine}-{i}",
+            })
+            self.answer = self.connection.getresponse()
+            if self.answer.headers["X-KVCA-Backend"] == engine:
+                break
+            self.close()
+        else:
+            raise AssertionError(f"no long answer came to {engine}")
+        self.bytes, self.over = 0, False
+        threading.Thread(target=self.read, daemon=True).start()
+
+    def read(self):
+        try:
+            while piece := self.answer.read1(1 << 16):
+                self.bytes += len(piece)
+        except (OSError, ValueError, AttributeError, http.client.HTTPException):
+            pass
+        self.over = True
+
+    def close(self):
+        if self.connection.sock:
+            self.connection.sock.close()
+        self.answer.close()
+
+
+class Session:
+    """One session of an agent, in a folder and with a home of its own."""
+
+    def __init__(self, agent, fleet, homes, number):
+        self.agent, self.fleet, self.number, self.runs = agent, fleet, number, 0
+        self.folder = f"{homes}/{agent.name}-{number}"
+        write(f"{self.folder}/project/notes.txt", "Nothing of note.\n")
+
+    def say(self, steps):
+        """Has the agent act on one text of the user, through the other node than before."""
+        base = self.fleet.nodes[(self.number + self.runs) % 2].base
+        home, project = f"{self.folder}/home", f"{self.folder}/project"
+        os.makedirs(home, exist_ok=True)
+        self.agent.settings(home, base)
+        command, env = self.agent.run(base, f"SCRIPT {project} {steps}", self.runs > 0)
+        self.runs += 1
+        env = {"PATH": "/usr/local/bin:/usr/bin:/bin", "TERM": "dumb", "LANG": "C.UTF-8", "HOME": home, **env}
+        with open(f"{self.fleet.work}/{self.agent.name}-{self.number}-{self.runs}.log", "w") as log:
+            code = subprocess.run(command, cwd=project, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, timeout=90).returncode
+        want(code == 0, f"{self.agent.name} ended with {code}: see {log.name}")
+
+    def turns(self):
+        """The turns of the agent itself. Its helpers offer other tools: each number of them is a line of its own."""
+        return [t for t in self.fleet.turns() if t["session"] == f"{self.folder}/project"]
+
+
+def side_by_side(sessions, steps):
+    faults = []
+
+    def run(s):
+        try:
+            s.say(steps)
+        except Exception as fault:
+            faults.append(fault)
+
+    threads = [threading.Thread(target=run, args=(s,)) for s in sessions]
+    for t in threads:
+        t.start()
+    for t in threads:
+        t.join()
+    if faults:
+        raise faults[0]
+
+
+def kept(sessions, since):
+    """How many follow-ups went to the engine that served the turn before."""
+    stayed = followed = 0
+    for s, begun in zip(sessions, since):
+        turns = s.turns()
+        want(len(turns) >= begun + 3, f"only {len(turns) - begun} turns came: the agent did not go through its steps")
+        last = {}
+        for i, t in enumerate(turns):
+            if t["tools"] in last and i >= begun:
+                followed += 1
+                stayed += last[t["tools"]] == t["engine"]
+            last[t["tools"]] = t["engine"]
+    want(stayed >= 0.98 * followed, f"only {stayed} of {followed} follow-ups stayed")
+    return f"{stayed} of {followed} follow-ups on the engine of the turn before"
+
+
+def idle(sessions):
+    side_by_side(sessions, "read run write")
+    side_by_side(sessions, "run read")
+    return kept(sessions, [0] * len(sessions))
+
+
+def busy(sessions):
+    """The same once more, while a long answer streams from each session's engine."""
+    begun = [len(s.turns()) for s in sessions]
+    engines = sorted({s.turns()[-1]["engine"] for s in sessions})
+    answers = [LongAnswer(sessions[0].fleet.nodes[0], e) for e in engines]
+    try:
+        side_by_side(sessions, "run read write")
+        want(all(a.bytes and not a.over for a in answers), "a long answer ended early")
+    finally:
+        for a in answers:
+            a.close()
+    return f"{kept(sessions, begun)}; busy: {', '.join(engines)}"
+
+
+def unfailed(fleet):
+    """No request of an agent may have failed. Paths that no engine has are left out: Claude Code asks for one at each start."""
+    lines = [r for r in fleet.served() if r["endpoint"] != "other" and not r["request_id"].startswith(LongAnswer.mark)]
+    bad = [f"{r['method']} {r['endpoint']} {r['status']} {r.get('code', '')}" for r in lines if r["status"] >= 400]
+    want(not bad, f"{len(bad)} of {len(lines)} requests failed:", *bad[:5])
+    return f"{len(lines)} requests by two nodes"
+
+
+def main():
+    p = argparse.ArgumentParser()
+    p.add_argument("--kvca", required=True)
+    p.add_argument("--bench", required=True)
+    p.add_argument("--work", required=True)
+    p.add_argument("--report", required=True)
+    p.add_argument("--agent", action="append", default=[], help="NAME=FOLDER, where npm has installed it")
+    a = p.parse_args()
+    work, checks = os.path.abspath(a.work), Checks(a.report)
+    fleet = Fleet(work, os.path.abspath(a.kvca), os.path.abspath(a.bench))
+    # Not below the work folder: agents look for settings and a repository in the folders above. Their transcripts go with it.
+    with tempfile.TemporaryDirectory(prefix="kvca-agents-", ignore_cleanup_errors=True) as homes:
+        for spec in a.agent:
+            name, _, folder = spec.partition("=")
+            kind, api = AGENTS[name]
+            agent = kind(name, os.path.abspath(folder))
+            sessions = [Session(agent, fleet, homes, i) for i in range(SESSIONS)]
+            checks.run(f"{name} on `{api}`, {SESSIONS} sessions at once, idle engines", idle, sessions, seconds=300)
+            checks.run(f"{name}, a long answer streams from the sessions' engines", busy, sessions, seconds=200)
+    checks.run("no failed request", unfailed, fleet)
+    want(all(fleet.end()), "a process did not end by itself")
+    sys.exit(bool(checks.failed))
+
+
+if __name__ == "__main__":
+    main()
