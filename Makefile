@@ -1,6 +1,9 @@
 # make without a target prints what there is to make.
 SHELL := /bin/bash
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
+COMMIT ?= $(shell git rev-parse HEAD 2>/dev/null)
+# All times are the commit's, so that the same commit gives the same bytes.
+EPOCH ?= $(or $(SOURCE_DATE_EPOCH),$(shell git log -1 --format=%ct 2>/dev/null || echo 0))
 GO ?= go
 TOOLS := $(CURDIR)/.tools
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
@@ -16,7 +19,7 @@ run: build ## Start three nodes on eight simulated backends and show them at wor
 
 .PHONY: build
 build: ## Build bin/kvca, one static binary.
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o bin/kvca ./cmd/kvca
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.epoch=$(EPOCH)" -o bin/kvca ./cmd/kvca
 
 .PHONY: test
 test: format vet staticcheck deploy-check ## Check format, vet, staticcheck and what is deployed, and run every test with the race detector.
@@ -102,6 +105,23 @@ operate: build ## What operators do and are promised: rolling restarts, limits o
 	$(GO) run ./bench/run limits -out $(STAMP)-limits.txt
 	$(GO) run ./bench/run saturate -out $(STAMP)-saturate.txt
 
+# Nodes of every released version keep working beside those of this one.
+EARLIER ?= db6a8f5
+
+.PHONY: mixed
+mixed: build ## Nodes of an earlier version and of this one in one cluster, under load; EARLIER=COMMIT for another one.
+	rm -rf bin/earlier && mkdir -p bin/earlier
+	git archive $(EARLIER) | tar -x -C bin/earlier
+	cd bin/earlier && CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(EARLIER)" -o ../kvca-earlier ./cmd/kvca
+	rm -rf bin/earlier
+	$(GO) run ./bench/run mixed -earlier bin/kvca-earlier
+
+.PHONY: surroundings
+surroundings: build ## Three nodes behind HAProxy and nginx, and with name servers that fail; takes ten minutes, needs root.
+	$(GO) build -o bin/bench ./bench/run
+	python3 bench/surroundings/check.py balancers
+	python3 bench/surroundings/check.py names
+
 .PHONY: fuzz
 fuzz: ## Fuzz the decoders for a minute each.
 	for p in $$($(GO) list ./state/... ./cluster/...); do \
@@ -112,34 +132,34 @@ fuzz: ## Fuzz the decoders for a minute each.
 e2e: ## The Python clients, and two real vLLM engines where they can be installed.
 	OUT=$(RESULTS)/$(STAMP)-e2e.txt bash bench/e2e/run.sh
 
-# What is given to others. All times are the commit's, so that the same commit gives
-# the same bytes.
-NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.45.2
+# What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
 RELEASE ?= bin/release
-EPOCH ?= $(or $(SOURCE_DATE_EPOCH),$(shell git log -1 --format=%ct 2>/dev/null || echo 0))
 
 .PHONY: release
-release: $(TOOLS)/nfpm $(TOOLS)/cyclonedx-gomod ## Make archives, Debian packages, bills of materials and checksums in bin/release.
-	$(GO) -C .deploy/release run . -root "$(CURDIR)" -tools "$(TOOLS)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -epoch "$(EPOCH)"
+release: $(TOOLS)/cyclonedx-gomod ## Make archives, Debian packages, bills of materials and checksums in bin/release.
+	$(RUN_RELEASE) -tools "$(TOOLS)"
 
-$(TOOLS)/nfpm:
-	GOBIN=$(TOOLS) $(GO) install $(NFPM)
+.PHONY: deb
+deb: ## Make the Debian package for this machine in bin/release.
+	$(RUN_RELEASE) -deb
+
+RUN_RELEASE = $(GO) -C deploy/release run . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"
 
 $(TOOLS)/cyclonedx-gomod:
 	GOBIN=$(TOOLS) $(GO) install $(CYCLONEDX)
 
 .PHONY: release-check
-release-check: $(TOOLS)/nfpm $(TOOLS)/cyclonedx-gomod ## Make the last commit's release twice, in two places with nothing in common, and compare.
-	GO="$(GO)" TOOLS="$(TOOLS)" bash .deploy/release/twice.sh
+release-check: $(TOOLS)/cyclonedx-gomod ## Make the last commit's release twice, in two places with nothing in common, and compare.
+	GO="$(GO)" TOOLS="$(TOOLS)" bash deploy/release/twice.sh
 
 .PHONY: deploy-check
 deploy-check: tools ## Hold manifests, chart, compose file and unit against Kubernetes' types, each other and kvca's flags.
-	@out=$$($(TOOLS)/gofumpt -l .deploy) || exit 1; \
+	@out=$$($(TOOLS)/gofumpt -l deploy) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
-	cd .deploy/release && $(GO) vet . && $(GO) test .
-	cd .deploy/check && $(GO) vet . && $(GO) test .
+	cd deploy/release && $(GO) vet . && $(GO) test .
+	cd deploy/check && $(GO) vet . && $(GO) test -count=1 . # it reads files that the cache does not look at
 
 .PHONY: deploy-update
-deploy-update: ## Copy the alerting rules into the manifests and the chart.
-	cd .deploy/check && $(GO) test -run TestCopiesOfTheRulesAreCurrent . -update
+deploy-update: ## Copy the alerting rules into the manifests and the chart, and the settings' names into its schema.
+	cd deploy/check && $(GO) test -run 'TestCopiesOfTheRulesAreCurrent|TestSchemaHasTheNamesOfAllSettings' . -update

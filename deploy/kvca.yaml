@@ -38,6 +38,7 @@ backend:
 #tls_cert: /etc/kvca/tls.crt
 #tls_key: /etc/kvca/tls.key
 #admin_token_file: /etc/kvca/admin.token
+#admin_read_token_file: /etc/kvca/read.token
 
 # Engines that are found, beside or in place of backend.
 #discover: ["dns://vllm.example.com:8000"]

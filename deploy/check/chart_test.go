@@ -9,8 +9,11 @@ import (
 	"strings"
 	"testing"
 
+	monitoring "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	apps "k8s.io/api/apps/v1"
 	core "k8s.io/api/core/v1"
+	networking "k8s.io/api/networking/v1"
+	rbac "k8s.io/api/rbac/v1"
 	"sigs.k8s.io/yaml"
 )
 
@@ -28,14 +31,17 @@ func values(t *testing.T, text string) map[string]any {
 const everything = `
 autoscaling: {enabled: true}
 monitoring: {enabled: true}
+ingress: {enabled: true, hosts: [llm.example.com]}
+httpRoute: {enabled: true, parentRefs: [{name: gateway, namespace: gateway}], hostnames: [llm.example.com]}
 tls: {secret: kvca-tls}
-secrets: {adminToken: kvca-admin}
+secrets: {adminToken: kvca-admin, readToken: true}
 `
 
 func TestChartHoldsTogether(t *testing.T) {
 	cases := map[string]string{
-		"defaults":   "",
-		"everything": everything,
+		"defaults":            "",
+		"everything":          everything,
+		"no list of services": "discovery: {services: null}",
 		"no discovery": `
 discovery: {services: []}
 backends: [gpu-1=http://10.0.0.11:8000, {id: gpu-2, url: "http://10.0.0.12:8000", weight: 2}]
@@ -58,6 +64,8 @@ fullnameOverride: gateway
 nameOverride: kvca
 ports: {client: 1080, admin: 1081, gossip: 1082, link: 1083}
 service: {port: 80, type: LoadBalancer, annotations: {a: b}}
+ingress: {enabled: true, className: haproxy, hosts: [a.example.com, b.example.com], tlsSecret: certificate, annotations: {haproxy.org/timeout-server: 1h}}
+httpRoute: {enabled: true, parentRefs: [{name: gateway}]}
 `,
 		"more of everything": `
 extraArgs: [--policy, two-phase, --debug-headers]
@@ -89,6 +97,41 @@ func TestChartSettingsTakeThePlaceOfItsOwn(t *testing.T) {
 	}
 }
 
+// Whoever names backends does not mean services that they have never heard of, too.
+func TestBackendsTakeThePlaceOfTheServicesThatAreExpected(t *testing.T) {
+	for set, want := range map[string]string{
+		"backends: ['http://10.0.0.11:8000']": "<nil>",
+		"{backends: ['http://10.0.0.11:8000'], discovery: {services: [{service: mine, port: 8000}]}}": "[k8s://mine:8000]",
+	} {
+		if got := values(t, settingsOf(t, charted(t, values(t, set))))["discover"]; fmt.Sprint(got) != want {
+			t.Errorf("%s finds engines at %v, want %s", set, got, want)
+		}
+	}
+}
+
+// Kubernetes gives pods beside a service named vllm the variable VLLM_PORT=tcp://...,
+// with which vLLM refuses to start.
+func TestEnginesCanStartBehindTheServiceThatIsExpected(t *testing.T) {
+	for name, set := range map[string]*Set{"manifests": kustomized(t), "chart": charted(t, nil)} {
+		if got := values(t, settingsOf(t, set))["discover"]; fmt.Sprint(got) != "[k8s://vllm-engines:8000 k8s://vllm:8000]" {
+			t.Errorf("%s expect engines at %v: want k8s://vllm-engines:8000 and, as before, k8s://vllm:8000", name, got)
+		}
+	}
+	old := "discovery: {services: [{service: vllm, port: 8000}]}"
+	if got := values(t, settingsOf(t, charted(t, values(t, old))))["discover"]; fmt.Sprint(got) != "[k8s://vllm:8000]" {
+		t.Errorf("%s makes %v: want the service that was set", old, got)
+	}
+	for text, want := range map[string]bool{"": false, old: true} {
+		_, notes, err := Chart(chartDir, values(t, text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(notes, "VLLM_PORT") != want {
+			t.Errorf("values %q: notes speak of VLLM_PORT: %v, want %v:\n%s", text, !want, want, notes)
+		}
+	}
+}
+
 func settingsOf(t *testing.T, s *Set) string {
 	t.Helper()
 	all := All[*core.ConfigMap](s)
@@ -96,6 +139,113 @@ func settingsOf(t *testing.T, s *Set) string {
 		t.Fatalf("%d ConfigMaps: want one", len(all))
 	}
 	return all[0].Data["kvca.yaml"]
+}
+
+// Engines have whatever labels their charts give them, and the policy drops what it does
+// not know: backends are then unhealthy by time-outs that say nothing of it.
+func TestPolicyLetsNodesReachEnginesWithAnyLabels(t *testing.T) {
+	ports := "discovery: {services: [{service: a, port: 9000}, {service: b, port: http}, {service: c, port: 8000}]}"
+	for name, c := range map[string]struct {
+		set  *Set
+		want []int32
+	}{
+		"manifests":         {kustomized(t), []int32{8000, 5557, 5657}},
+		"chart":             {charted(t, nil), []int32{8000, 5557, 5657}},
+		"chart, with ports": {charted(t, values(t, ports)), []int32{8000, 5557, 5657, 9000}},
+	} {
+		rules := All[*networking.NetworkPolicy](c.set)[0].Spec.Egress
+		at := slices.IndexFunc(rules, func(r networking.NetworkPolicyEgressRule) bool {
+			return slices.ContainsFunc(r.Ports, func(p networking.NetworkPolicyPort) bool { return p.Port.IntVal == 5557 })
+		})
+		var open []int32
+		for _, p := range rules[at].Ports {
+			open = append(open, p.Port.IntVal)
+		}
+		to := rules[at].To
+		if len(to) != 1 || to[0].PodSelector == nil || len(to[0].PodSelector.MatchLabels) > 0 || to[0].NamespaceSelector != nil || !slices.Equal(open, c.want) {
+			t.Errorf("%s: nodes reach %+v at %v: want all pods of the namespace at %v", name, to, open, c.want)
+		}
+	}
+}
+
+func TestNotesNameEnginesThatThePolicyKeepsAway(t *testing.T) {
+	for text, want := range map[string]bool{
+		"": false,
+		"discovery: {services: [{service: a, namespace: kvca}]}":                                                       false,
+		"discovery: {services: [{service: a, namespace: b}]}":                                                          true,
+		"backends: ['http://10.0.0.1:8000']":                                                                           true,
+		"{backends: ['http://10.0.0.1:8000'], networkPolicy: {enabled: false}}":                                        false,
+		"{backends: ['http://10.0.0.1:8000'], networkPolicy: {enginesTo: []}}":                                         false,
+		"{backends: ['http://10.0.0.1:8000'], networkPolicy: {enginesTo: [{ipBlock: {cidr: 10.0.0.0/24}}]}}":           false,
+		"{discovery: {services: [{service: a, namespace: b}]}, networkPolicy: {enginesTo: [{namespaceSelector: {}}]}}": false,
+	} {
+		_, notes, err := Chart(chartDir, values(t, text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(notes, "networkPolicy.enginesTo") != want {
+			t.Errorf("values %q: notes name networkPolicy.enginesTo: %v, want %v:\n%s", text, !want, want, notes)
+		}
+	}
+}
+
+// The Prometheus operator skips a monitor whose secret lacks the key, and
+// kubectl create secret tls, which the notes name, makes no ca.crt.
+func TestMonitorTrustsACertificateThatTheSecretHas(t *testing.T) {
+	secured := "tls: {secret: kvca-tls, admin: true}\n"
+	for text, want := range map[string]string{
+		"monitoring: {enabled: true}":                "tls.crt",
+		"monitoring: {enabled: true, caKey: ca.crt}": "ca.crt",
+	} {
+		endpoint := All[*monitoring.ServiceMonitor](charted(t, values(t, secured+text)))[0].Spec.Endpoints[0]
+		if ca := endpoint.TLSConfig.CA.Secret; ca == nil || ca.Name != "kvca-tls" || ca.Key != want {
+			t.Errorf("%s: Prometheus trusts %+v: want %s of kvca-tls", text, ca, want)
+		}
+	}
+}
+
+func TestChartRunsWhereThePlatformChoosesUsers(t *testing.T) {
+	set := charted(t, values(t, `
+podSecurityContext: {runAsUser: null, runAsGroup: null, fsGroup: null}
+securityContext: {readOnlyRootFilesystem: false}
+`))
+	got := All[*apps.StatefulSet](set)[0].Spec.Template.Spec
+	if s := got.SecurityContext; s.RunAsUser != nil || s.RunAsGroup != nil || s.FSGroup != nil || !isTrue(s.RunAsNonRoot) || s.SeccompProfile == nil {
+		t.Errorf("pods have %+v: want no fixed IDs, and the rest as it was", s)
+	}
+	if s := got.Containers[0].SecurityContext; isTrue(s.ReadOnlyRootFilesystem) || s.Capabilities == nil {
+		t.Errorf("the container has %+v: want only the one value changed", s)
+	}
+}
+
+func TestChartTakesAServiceAccountThatIsThere(t *testing.T) {
+	for text, made := range map[string]int{"serviceAccount: {name: gateway}": 1, "serviceAccount: {create: false, name: gateway}": 0} {
+		set := charted(t, values(t, text))
+		pods, binding := All[*apps.StatefulSet](set)[0].Spec.Template.Spec.ServiceAccountName, All[*rbac.RoleBinding](set)[0].Subjects[0].Name
+		if n := len(All[*core.ServiceAccount](set)); n != made || pods != "gateway" || binding != "gateway" {
+			t.Errorf("%s: %d accounts are made, pods have %q, the role is bound to %q: want %d and gateway", text, n, pods, binding, made)
+		}
+	}
+	if _, _, err := Chart(chartDir, values(t, "serviceAccount: {create: false}")); err == nil {
+		t.Error("no service account at all was taken: want an error, since the role would be bound to one that is not there")
+	}
+}
+
+func TestChartSpreadsPodsAsTold(t *testing.T) {
+	set := charted(t, values(t, "topologySpreadConstraints: [{maxSkew: 2, topologyKey: rack, whenUnsatisfiable: DoNotSchedule}]"))
+	spread := All[*apps.StatefulSet](set)[0].Spec.Template.Spec.TopologySpreadConstraints
+	if len(spread) != 1 || spread[0].MaxSkew != 2 || spread[0].TopologyKey != "rack" || spread[0].LabelSelector == nil {
+		t.Errorf("constraints are %+v: want the one that was set, for the chart's pods", spread)
+	}
+	holds(t, set)
+}
+
+func TestChartTakesAnImageByItsDigest(t *testing.T) {
+	digest := "sha256:" + strings.Repeat("0a", 32)
+	set := charted(t, values(t, "image: {tag: '1', digest: '"+digest+"'}"))
+	if got := All[*apps.StatefulSet](set)[0].Spec.Template.Spec.Containers[0].Image; got != "kvca:1@"+digest {
+		t.Errorf("image is %s: want kvca:1@%s", got, digest)
+	}
 }
 
 func TestChartRefusesWrongValues(t *testing.T) {
@@ -108,6 +258,10 @@ func TestChartRefusesWrongValues(t *testing.T) {
 		"backends: [{id: gpu-1}]",
 		"networkPolicy: {enabled: 'yes'}",
 		"tls: {secret: Upper}",
+		"ingress: {enabled: true}",
+		"image: {digest: 0a0a}",
+		"config: {max_actve: 3}",
+		"httpRoute: {enabled: true}",
 	} {
 		if _, _, err := Chart(chartDir, values(t, text)); err == nil {
 			t.Errorf("values %q were taken: want an error", text)
@@ -171,6 +325,22 @@ func TestNotesNameTheSecretsThatPodsWaitFor(t *testing.T) {
 	for _, warning := range []string{"whoever reaches the service", "There are no engines"} {
 		if !strings.Contains(notes, warning) {
 			t.Errorf("the notes lack %q:\n%s", warning, notes)
+		}
+	}
+}
+
+func TestNotesNameDiscoveryWithoutTheRightToIt(t *testing.T) {
+	for text, want := range map[string]bool{
+		"{config: {discover: ['k8s://a:8000']}, discovery: {services: []}}": true,
+		"{config: {discover: ['dns://a:8000']}, discovery: {services: []}}": false,
+		"{config: {discover: ['k8s://a:8000']}}":                            false,
+	} {
+		_, notes, err := Chart(chartDir, values(t, text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(notes, "may not read") != want {
+			t.Errorf("values %q: notes speak of a right that lacks: %v, want %v:\n%s", text, !want, want, notes)
 		}
 	}
 }

@@ -17,7 +17,7 @@ const (
 	recipe    = "../Containerfile"
 )
 
-var components = []string{"autoscaling", "monitoring", "tls", "admin-token"}
+var components = []string{"autoscaling", "monitoring", "ingress", "httproute", "tls", "admin-token", "read-token"}
 
 // outside is what operators make beside the manifests: the example's secrets, and
 // two that only the chart can be told of.
@@ -125,7 +125,13 @@ func flagsExist(t *testing.T, used []string) {
 }
 
 func TestManifestsHoldTogether(t *testing.T) {
-	for _, on := range [][]string{nil, {"autoscaling"}, {"monitoring"}, {"tls"}, {"admin-token"}, components} {
+	for _, on := range [][]string{nil, {"autoscaling"}, {"monitoring"}, {"ingress"}, {"httproute"}, {"tls"}, {"admin-token"}, components} {
 		holds(t, kustomized(t, on...))
+	}
+}
+
+func TestCommandsWithTheHiddenFolderWork(t *testing.T) {
+	if got, err := os.Readlink("../../.deploy"); err != nil || got != "deploy" {
+		t.Errorf(".deploy leads to %q (%v): want a symbolic link to deploy", got, err)
 	}
 }

@@ -1,4 +1,4 @@
-// Package check holds what lies in .deploy against what it is about: Kubernetes'
+// Package check holds what lies in deploy/ against what it is about: Kubernetes'
 // own types, the chart and the manifests against each other, the flags that kvca
 // has, and kvca's own opinion of its files. Its tests are make deploy-check.
 //

@@ -54,6 +54,7 @@ func (s *Set) Faults(outside Outside) []string {
 	for _, m := range All[*monitoring.ServiceMonitor](s) {
 		c.monitor(m)
 	}
+	c.ways()
 	return c.faults
 }
 

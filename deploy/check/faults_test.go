@@ -12,6 +12,7 @@ import (
 	networking "k8s.io/api/networking/v1"
 	rbac "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
+	gateway "sigs.k8s.io/gateway-api/apis/v1"
 )
 
 // the is the set's only object of a type, or the first.
@@ -64,6 +65,12 @@ func TestFaultsAreFound(t *testing.T) {
 		{"there is no Role", func(s *Set) { the[*rbac.RoleBinding](s).RoleRef.Name = "view" }},
 		{"there is no ServiceAccount kvca in default", func(s *Set) { the[*rbac.RoleBinding](s).Subjects[0].Namespace = "default" }},
 		{"has no port metrics", func(s *Set) { the[*monitoring.ServiceMonitor](s).Spec.Endpoints[0].Port = "metrics" }},
+		{"leads to port http of Service kvca", func(s *Set) {
+			the[*networking.Ingress](s).Spec.Rules[0].HTTP.Paths[0].Backend.Service.Port.Name = "http"
+		}},
+		{"leads to port 80 of Service kvca", func(s *Set) {
+			*the[*gateway.HTTPRoute](s).Spec.Rules[0].BackendRefs[0].Port = 80
+		}},
 		{"selects 3 services", func(s *Set) {
 			delete(the[*monitoring.ServiceMonitor](s).Spec.Selector.MatchLabels, "app.kubernetes.io/component")
 		}},

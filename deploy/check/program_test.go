@@ -103,6 +103,36 @@ func TestSettingsAreAccepted(t *testing.T) {
 	}
 }
 
+// Whoever types the commands for the secrets has files that a node starts with.
+func TestCommandsForSecretsMakeWhatPodsNeed(t *testing.T) {
+	_, notes, err := Chart(chartDir, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct{ text, line string }{
+		"notes of the chart":   {notes, `(?m)^  (.*)$`},
+		"secrets.example.yaml": {string(read(t, filepath.Join(manifests, "secrets.example.yaml"))), `(?m)^#   (.*)$`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			script := "kubectl() { :; }\nkvca() { \"$PROGRAM\" \"$@\"; }\n"
+			for _, line := range regexp.MustCompile(c.line).FindAllStringSubmatch(c.text, -1) {
+				script += line[1] + "\n"
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+			defer cancel()
+			dir := t.TempDir()
+			shell := exec.CommandContext(ctx, "bash", "-euc", script)
+			shell.Dir, shell.Env = dir, append(os.Environ(), "PROGRAM="+program)
+			if out, err := shell.CombinedOutput(); err != nil {
+				t.Fatalf("%v\n%s\n%s", err, script, out)
+			}
+			if out, err := kvca(t, "config", "check", settings(t, settingsOf(t, charted(t, nil)), dir)); err != nil {
+				t.Errorf("a node would not start with what the commands made: %v\n%s\n%s", err, script, out)
+			}
+		})
+	}
+}
+
 func TestPlaceholdersOfSecretsAreRefused(t *testing.T) {
 	examples := placeholders(t)
 	text := string(read(t, filepath.Join(manifests, "kvca.yaml")))

@@ -10,7 +10,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-var update = flag.Bool("update", false, "write the copies of the alerting rules anew")
+var update = flag.Bool("update", false, "write copies of the alerting rules and of settings' names anew")
 
 // Where the rules are, and the copies of them: kustomize and Helm take no file from
 // outside their folders.
@@ -20,7 +20,7 @@ const (
 	rulesOfChart = chartDir + "/files/alerts.yaml"
 )
 
-const ruleHeader = `# Made of .deploy/prometheus/alerts.yaml by make deploy-update.
+const ruleHeader = `# Made of deploy/prometheus/alerts.yaml by make deploy-update.
 `
 
 func marshal(t *testing.T, v any) []byte {

@@ -18,6 +18,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/apimachinery/pkg/util/yaml"
+	gateway "sigs.k8s.io/gateway-api/apis/v1"
 )
 
 // Object is what every object of Kubernetes is.
@@ -33,7 +34,7 @@ type Set struct{ Objects []Object }
 func kinds() (*runtime.Scheme, error) {
 	s := runtime.NewScheme()
 	err := errors.Join(apps.AddToScheme(s), autoscaling.AddToScheme(s), core.AddToScheme(s), networking.AddToScheme(s),
-		policy.AddToScheme(s), rbac.AddToScheme(s), monitoring.AddToScheme(s))
+		policy.AddToScheme(s), rbac.AddToScheme(s), monitoring.AddToScheme(s), gateway.AddToScheme(s))
 	return s, err
 }
 

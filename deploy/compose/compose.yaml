@@ -1,7 +1,7 @@
 # Three nodes that route as one, on four simulated engines inside the first: no
 # GPU, no engine. From the repository's root:
 #
-#   docker compose -f .deploy/compose/compose.yaml up --build
+#   docker compose -f deploy/compose/compose.yaml up --build
 #   curl localhost:8082/v1/chat/completions -H 'Content-Type: application/json' \
 #     -d '{"model":"sim","messages":[{"role":"user","content":"hello"}]}'
 #
@@ -23,7 +23,7 @@ services:
     <<: *node
     build:
       context: ../..
-      dockerfile: .deploy/Containerfile
+      dockerfile: deploy/Containerfile
     command:
       - serve
       - --node-name=kvca-1
@@ -34,7 +34,9 @@ services:
       - --link=127.0.0.1:7947
       - --join=127.0.0.1:7956
       - --join=127.0.0.1:7966
-    # Of all three nodes: what clients use, and for this host only the admin APIs.
+    # Of all three nodes: what clients use, and for this host only the admin APIs. Those
+    # have no token, so they can only be read from outside the containers: to drain or
+    # add backends, give the nodes --admin-token-file.
     ports:
       - "8080:8080"
       - "8082:8082"

@@ -17,7 +17,7 @@ spec:
     # Clients: from anywhere, to this port only.
     - ports:
         - port: client
-    # Metrics, status and changes to the fleet.
+    # Metrics and status; changes to the fleet with the admin API's token only.
     - from:
         - namespaceSelector:
             matchLabels:
@@ -46,11 +46,10 @@ spec:
         - port: 7946
           protocol: UDP
         - port: 7947
-    # Engines: their API, their events, and the replay of those.
+    # Engines of this namespace, whatever their labels: their API, their events, and the
+    # replay of those. For a namespace elsewhere add a namespaceSelector, for hosts an ipBlock.
     - to:
-        - podSelector:
-            matchLabels:
-              app.kubernetes.io/name: vllm
+        - podSelector: {}
       ports:
         - port: 8000
         - port: 5557

@@ -16,8 +16,8 @@ spec:
       port: 8080
       targetPort: client
 ---
-# For operators and for metrics. It changes the fleet: networkpolicy.yaml says who
-# may reach it. Behind it is any one of the nodes, each with its own view.
+# For operators and for metrics. networkpolicy.yaml says who may reach it; without the
+# component admin-token it can only be read here. Behind it is any one of the nodes, each with its own view.
 apiVersion: v1
 kind: Service
 metadata:

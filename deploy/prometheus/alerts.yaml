@@ -5,13 +5,23 @@ groups:
   - name: kvca-requests
     rules:
       - alert: KVCANodeDown
-        expr: up == 0 and on (job) group by (job) (kvca_build_info)
+        # Of a node that is down only its past says that it was one.
+        expr: up == 0 and on (job) group by (job) (last_over_time(kvca_build_info[1d]))
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} can't be scraped"
           meaning: "The node is gone or its admin port can't be reached. The others own its backends by now, and requests at them go on."
           action: "Look at the node's log and its supervisor; `curl http://{{ $labels.instance }}/healthz`. The load balancer must have taken it out (/readyz)."
+      - alert: KVCAAllNodesDown
+        # Also where nodes that are gone are no targets any more, as in Kubernetes.
+        expr: group by (job) (last_over_time(kvca_build_info[1d])) unless on (job) group by (job) (kvca_build_info)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "no node of {{ $labels.job }} can be scraped"
+          meaning: "Clients most likely get no answer at all: every node is gone, or none lets Prometheus in. No other alert on them can fire meanwhile."
+          action: "Ask a node for /readyz at --listen. Look at what they share: the last rollout, configuration, network, the host. Where the job was shut down for good, silence this alert: it ends after a day."
       - alert: KVCAErrors
         expr: |
           sum by (job) (rate(kvca_requests_total{code=~"5.."}[5m]))
@@ -252,6 +262,14 @@ groups:
           summary: "{{ $labels.instance }} gets no answer of {{ $labels.source }}"
           meaning: "Backends that come and go are not noticed; those that the source named last stay in use."
           action: "The log names the error: a name that does not resolve, an API server that can't be reached or forbids to list EndpointSlices, a file with a fault."
+      - alert: KVCANamesFail
+        expr: kvca_dns_stale_names > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} can't look up {{ $value }} names"
+          meaning: "Name servers fail. Backends and peers are reached at their last good addresses; those that move can't be found, nor can a node that restarts find anybody."
+          action: "The log names one of them with the error; ask the name servers of the host's resolv.conf for it."
       - alert: KVCATelemetryLost
         expr: |
           increase(kvca_trace_spans_dropped_total{reason!="closed"}[15m]) > 0

@@ -55,6 +55,7 @@ tests:
       - { series: 'kvca_access_log_dropped_total{job="kvca",instance="a",reason="closed"}', values: '0+1x120' }
       - { series: 'kvca_cluster_name_conflicts_total{job="kvca",instance="a"}', values: '0+0x120' }
       - { series: 'kvca_discovery_errors_total{job="kvca",instance="a",source="dns://x"}', values: '4+0x120' }
+      - { series: 'kvca_dns_stale_names{job="kvca",instance="a"}', values: '0+0x120' }
     promql_expr_test:
       - { expr: 'count by (alertname) (ALERTS)', eval_time: 100m, exp_samples: [] }
 
@@ -112,6 +113,45 @@ tests:
       - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
         eval_time: 5m
         exp_samples: [{ labels: '{alertname="KVCANodeDown",instance="b"}', value: 1 }]
+
+  - name: all nodes gone, as targets that don't answer and as targets that are no more
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kvca",instance="a"}', values: '1+0x5 0+0x60' }
+      - { series: 'up{job="kvca",instance="b"}', values: '1+0x5 0+0x60' }
+      - { series: 'kvca_build_info{job="kvca",instance="a"}', values: '1+0x5 stale' }
+      - { series: 'kvca_build_info{job="kvca",instance="b"}', values: '1+0x5 stale' }
+      - { series: 'up{job="pods",instance="c"}', values: '1+0x5 stale' }
+      - { series: 'kvca_build_info{job="pods",instance="c"}', values: '1+0x5 stale' }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 5m, exp_samples: [] }
+      - expr: 'count by (alertname, job, severity) (ALERTS{alertstate="firing"})'
+        eval_time: 60m
+        exp_samples:
+          - { labels: '{alertname="KVCANodeDown",job="kvca",severity="warning"}', value: 2 }
+          - { labels: '{alertname="KVCAAllNodesDown",job="kvca",severity="critical"}', value: 1 }
+          - { labels: '{alertname="KVCAAllNodesDown",job="pods",severity="critical"}', value: 1 }
+
+  - name: the first reload of a node is refused
+    interval: 1m
+    input_series:
+      - { series: 'kvca_config_reload_total{job="kvca",instance="a",result="error"}', values: '0+0x5 1+0x20' }
+      - { series: 'kvca_config_reload_total{job="kvca",instance="a",result="ok"}', values: '0+0x25' }
+    promql_expr_test:
+      - { expr: 'ALERTS', eval_time: 5m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 8m
+        exp_samples: [{ labels: '{alertname="KVCAReloadFailed"}', value: 1 }]
+
+  - name: name servers that fail
+    interval: 1m
+    input_series:
+      - { series: 'kvca_dns_stale_names{job="kvca",instance="a"}', values: '0+0x5 2+0x20' }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 8m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: [{ labels: '{alertname="KVCANamesFail"}', value: 1 }]
 
   - name: engines that fail
     interval: 1m

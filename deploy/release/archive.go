@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -24,21 +25,41 @@ type member struct {
 }
 
 // members are an archive's files, in their order.
-func (r *release) members(p platform) []member {
+func (r *release) members(p platform) ([]member, error) {
 	list := []member{{"kvca", r.program(p), 0o755}}
 	for _, name := range []string{"LICENSE", "README.md", "CHANGELOG.md"} {
 		list = append(list, member{name, filepath.Join(r.root, name), 0o644})
 	}
-	list = append(list, member{noticeFile, filepath.Join(r.work, noticeFile), 0o644})
+	documents, err := r.documents()
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range documents {
+		list = append(list, member{name, filepath.Join(r.root, name), 0o644})
+	}
+	list = append(list, member{manualFile, filepath.Join(r.work, manualFile), 0o644}, member{noticeFile, filepath.Join(r.work, noticeFile), 0o644})
 	for _, s := range shells {
 		list = append(list, member{"completions/" + s.file, filepath.Join(r.work, s.file), 0o644})
 	}
 	if p.os == "linux" {
 		for _, name := range []string{"kvca.service", "kvca.yaml"} {
-			list = append(list, member{name, filepath.Join(r.root, ".deploy", name), 0o644})
+			list = append(list, member{name, filepath.Join(r.root, "deploy", name), 0o644})
 		}
 	}
-	return list
+	return list, nil
+}
+
+// documents are what README links to, by their paths in the repository: its pages, the
+// dashboard, the alerts, the manifests and the chart.
+func (r *release) documents() (list []string, err error) {
+	for _, folder := range []string{"docs", "deploy/grafana", "deploy/prometheus", "deploy/kubernetes", "deploy/helm"} {
+		found, err := r.filesBelow(folder)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, found...)
+	}
+	return slices.DeleteFunc(list, func(name string) bool { return strings.HasSuffix(name, "_test.yaml") }), nil
 }
 
 // result is the path of something that is given to others.
@@ -55,7 +76,11 @@ func (r *release) archive(p platform) error {
 	}
 	t := tar.NewWriter(z)
 	folder := fmt.Sprintf("kvca_%s_%s_%s/", r.version, p.os, p.arch)
-	for _, m := range r.members(p) {
+	members, err := r.members(p)
+	if err != nil {
+		return err
+	}
+	for _, m := range members {
 		content, err := os.ReadFile(m.from)
 		if err != nil {
 			return err

@@ -7,6 +7,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
+	"strconv"
 	"strings"
 )
 
@@ -38,7 +40,7 @@ func (r *release) build(ctx context.Context, p platform) error {
 
 func (r *release) goBuild(ctx context.Context, out string, env ...string) error {
 	return r.command(ctx, env, "go", "build", "-trimpath", "-buildvcs=false",
-		"-ldflags", "-s -w -buildid= -X main.version="+r.version, "-o", out, "./cmd/kvca").Run()
+		"-ldflags", "-s -w -buildid= -X main.version="+r.version+" -X main.commit="+r.commit+" -X main.epoch="+strconv.FormatInt(r.date.Unix(), 10), "-o", out, "./cmd/kvca").Run()
 }
 
 // shells are what completions are made for, and the files that shells look for.
@@ -46,10 +48,20 @@ var shells = []struct{ name, file string }{
 	{"bash", "kvca.bash"}, {"zsh", "_kvca"}, {"fish", "kvca.fish"},
 }
 
-// completions asks the program itself, built for the machine that this runs on.
+// manualFile is the manual page.
+const manualFile = "kvca.1"
+
+// completions asks the program itself for completions and its manual page.
 func (r *release) completions(ctx context.Context) error {
-	own := filepath.Join(r.work, "kvca")
-	if err := r.goBuild(ctx, own); err != nil {
+	own, err := r.ownProgram(ctx)
+	if err != nil {
+		return err
+	}
+	manual, err := r.command(ctx, nil, own, "man").Output()
+	if err != nil {
+		return fmt.Errorf("the manual page: %w", err)
+	}
+	if err := os.WriteFile(filepath.Join(r.work, manualFile), manual, 0o644); err != nil {
 		return err
 	}
 	for _, s := range shells {
@@ -62,6 +74,17 @@ func (r *release) completions(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// ownProgram is one that runs on this machine.
+func (r *release) ownProgram(ctx context.Context) (string, error) {
+	for _, p := range r.platforms {
+		if p.os == runtime.GOOS && p.arch == runtime.GOARCH {
+			return r.program(p), nil
+		}
+	}
+	own := filepath.Join(r.work, "kvca")
+	return own, r.goBuild(ctx, own)
 }
 
 // lines are the lines that a command writes.

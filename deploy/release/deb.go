@@ -1,27 +1,71 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 )
 
-// pack makes a Debian package, by .deploy/debian/nfpm.yaml.
-func (r *release) pack(ctx context.Context, p platform) error {
+// debControl is what a package says of itself, with its version and architecture.
+const debControl = `Package: kvca
+Version: %s
+Section: net
+Priority: optional
+Architecture: %s
+Maintainer: KVCA maintainers <kvca@packages.invalid>
+Depends: adduser
+Recommends: ca-certificates
+Description: LLM gateway that routes by KV cache
+ In front of a fleet of inference servers (vLLM, SGLang, TGI, llama.cpp) it
+ sends each request to the server that most likely still holds the KV cache of
+ its prompt. Several nodes route as one, without an external store.`
+
+// pack makes a Debian package.
+func (r *release) pack(p platform) error {
 	stage := filepath.Dir(r.program(p))
 	if err := r.stage(stage); err != nil {
 		return err
 	}
 	version := r.debVersion()
-	c := r.command(ctx, []string{
-		"STAGE=" + stage, "ARCH=" + p.arch, "DEB_VERSION=" + version,
-		"SOURCE_DATE_EPOCH=" + strconv.FormatInt(r.date.Unix(), 10),
-	}, filepath.Join(r.tools, "nfpm"), "package", "--config", ".deploy/debian/nfpm.yaml", "--packager", "deb",
-		"--target", filepath.Join(r.out, fmt.Sprintf("kvca_%s_%s.deb", version, p.arch)))
-	return c.Run()
+	d := &debPackage{control: fmt.Sprintf(debControl, version, p.arch), scripts: make(map[string]string), date: r.date}
+	for _, script := range []string{"postinst", "prerm", "postrm"} {
+		text, err := os.ReadFile(filepath.Join(r.root, "deploy/debian", script))
+		if err != nil {
+			return err
+		}
+		d.scripts[script] = string(text)
+	}
+	add := func(name, from string, mode int64) {
+		d.files = append(d.files, packedFile{name: name, from: from, mode: mode})
+	}
+	add("usr/bin/kvca", filepath.Join(stage, "kvca"), 0o755)
+	for name, from := range map[string]string{
+		"usr/lib/systemd/system/kvca.service":           "kvca.service",
+		"usr/share/bash-completion/completions/kvca":    "kvca.bash",
+		"usr/share/zsh/vendor-completions/_kvca":        "_kvca",
+		"usr/share/fish/vendor_completions.d/kvca.fish": "kvca.fish",
+		"usr/share/man/man1/kvca.1.gz":                  "kvca.1.gz",
+		"usr/share/doc/kvca/copyright":                  "copyright",
+		"usr/share/doc/kvca/changelog.gz":               "changelog.gz",
+		"usr/share/doc/kvca/README.md.gz":               "README.md.gz",
+		"usr/share/doc/kvca/NOTICE.gz":                  "NOTICE.gz",
+	} {
+		add(name, filepath.Join(stage, from), 0o644)
+	}
+	d.files = append(d.files, packedFile{name: "etc/kvca/kvca.yaml", from: filepath.Join(r.root, "deploy/kvca.yaml"), mode: 0o644, config: true})
+	list, err := r.documents()
+	if err != nil {
+		return err
+	}
+	for _, name := range list {
+		to := "usr/share/doc/kvca/" + name
+		if example, is := strings.CutPrefix(name, "deploy/"); is {
+			to = "usr/share/doc/kvca/examples/" + example
+		}
+		add(to, filepath.Join(r.root, name), 0o644)
+	}
+	return d.write(filepath.Join(r.out, fmt.Sprintf("kvca_%s_%s.deb", version, p.arch)))
 }
 
 // debVersion is the version as Debian orders them: one that does not begin with a
@@ -42,6 +86,9 @@ func (r *release) stage(dir string) error {
 			return err
 		}
 	}
+	if err := compress(filepath.Join(r.work, manualFile), filepath.Join(dir, manualFile+".gz")); err != nil {
+		return err
+	}
 	if err := compress(filepath.Join(r.root, "README.md"), filepath.Join(dir, "README.md.gz")); err != nil {
 		return err
 	}
@@ -60,7 +107,7 @@ func (r *release) stage(dir string) error {
 // unit writes the service as a package has it: the program is where packages put
 // programs, and it runs as the package's user, who can own secrets.
 func (r *release) unit(to string) error {
-	text, err := os.ReadFile(filepath.Join(r.root, ".deploy", "kvca.service"))
+	text, err := os.ReadFile(filepath.Join(r.root, "deploy", "kvca.service"))
 	if err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ type module struct{ path, version string }
 // modules are those of all platforms' programs, as the programs themselves say.
 func (r *release) modules() ([]module, error) {
 	var all []module
-	for _, p := range platforms {
+	for _, p := range r.platforms {
 		info, err := buildinfo.ReadFile(r.program(p))
 		if err != nil {
 			return nil, err

@@ -17,10 +17,10 @@ import (
 // example is a release of a tiny tree, whose programs are no programs.
 func example(t *testing.T, version string) *release {
 	t.Helper()
-	r := &release{root: t.TempDir(), out: t.TempDir(), work: t.TempDir(), version: version, date: time.Unix(1790000000, 0).UTC()}
+	r := &release{root: t.TempDir(), out: t.TempDir(), work: t.TempDir(), version: version, date: time.Unix(1790000000, 0).UTC(), platforms: platforms}
 	files := map[string][]string{
-		r.root: {"LICENSE", "README.md", "CHANGELOG.md", ".deploy/kvca.service", ".deploy/kvca.yaml"},
-		r.work: {noticeFile, "kvca.bash", "_kvca", "kvca.fish", "linux_amd64/kvca", "darwin_arm64/kvca"},
+		r.root: {"LICENSE", "README.md", "CHANGELOG.md", "docs/dns.md", "deploy/kvca.service", "deploy/kvca.yaml", "deploy/grafana/kvca.json", "deploy/prometheus/alerts.yaml", "deploy/prometheus/alerts_test.yaml", "deploy/kubernetes/tls/patch.yaml", "deploy/helm/kvca/Chart.yaml"},
+		r.work: {noticeFile, manualFile, "kvca.bash", "_kvca", "kvca.fish", "linux_amd64/kvca", "darwin_arm64/kvca"},
 	}
 	for dir, names := range files {
 		for _, name := range names {
@@ -63,7 +63,8 @@ func TestArchiveHasOneFolderWithThePlatformsFiles(t *testing.T) {
 		}
 		folder := "kvca_1.2.3_" + p.os + "_" + p.arch + "/"
 		names := entries(t, r.result(p, ".tar.gz"), folder)
-		if slices.Contains(names, "kvca.service") != (p.os == "linux") || !slices.Contains(names, "completions/_kvca") || names[0] != "kvca" {
+		if slices.Contains(names, "kvca.service") != (p.os == "linux") || !slices.Contains(names, "completions/_kvca") || !slices.Contains(names, "docs/dns.md") ||
+			!slices.Contains(names, "deploy/helm/kvca/Chart.yaml") || slices.Contains(names, "deploy/prometheus/alerts_test.yaml") || names[0] != "kvca" {
 			t.Errorf("archive for %v has %q", p, names)
 		}
 	}

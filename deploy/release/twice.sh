@@ -3,6 +3,7 @@
 # neither folder, build cache, time zone nor file permissions in common.
 set -euo pipefail
 version=$(git describe --tags --always)
+commit=$(git rev-parse HEAD)
 epoch=$(git log -1 --format=%ct)
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -14,7 +15,7 @@ once() {
     umask "$3"
     git archive HEAD | tar x --no-same-permissions -C "$dir/$1/source"
     TZ=$2 GOCACHE="$dir/$1/cache" make --no-print-directory -C "$dir/$1/source" release \
-      GO="${GO:-go}" TOOLS="$TOOLS" VERSION="$version" EPOCH="$epoch" RELEASE="$dir/$1/out"
+      GO="${GO:-go}" TOOLS="$TOOLS" VERSION="$version" COMMIT="$commit" EPOCH="$epoch" RELEASE="$dir/$1/out"
   )
 }
 once one UTC 022

@@ -7,10 +7,12 @@ fullnameOverride: ""
 replicas: 3
 
 image:
-  # Where you keep the image that .deploy/Containerfile makes.
+  # Where you keep the image that deploy/Containerfile makes.
   repository: kvca
   # Its tag; empty for the chart's appVersion.
   tag: ""
+  # Its digest, sha256:..., which then decides; empty for none.
+  digest: ""
   # Empty leaves it to Kubernetes: Always for the tag latest, else IfNotPresent.
   pullPolicy: ""
   # Names of secrets with the registry's credentials.
@@ -24,18 +26,26 @@ secrets:
   cluster: kvca-cluster
   # Has keys.yaml: who may use the gateway. Empty: whoever reaches it.
   keys: kvca-keys
-  # Has admin.token, which the admin API then asks for. Empty: the network policy
-  # alone keeps others away.
+  # Has admin.token, which the admin API then asks for. Empty: whom the network policy
+  # lets through may read, and only the pods themselves may change backends.
   adminToken: ""
+  # That secret also has read.token, which may only read: Prometheus gets that one.
+  readToken: false
 
 # Engines by their addresses, as in kvca's own file: ID=URL, or a mapping of id, url,
 # weight and so on.
 backends: []
 
-# Engines by the services that they are behind, found through EndpointSlices.
+# Engines by the services that they are behind, found through EndpointSlices. As they are here
+# they count only where there are no backends above.
 discovery:
   # Each a mapping of service, port and, where it is not the release's, namespace.
+  # Name no service vllm: Kubernetes then sets VLLM_PORT=tcp://... in the engines' pods,
+  # and vLLM refuses to start, unless they have enableServiceLinks: false. It is listed
+  # for those who have one all the same; a service that is not there costs nothing.
   services:
+    - service: vllm-engines
+      port: 8000
     - service: vllm
       port: 8000
 
@@ -102,25 +112,78 @@ service:
   # Such as those that choose a load balancer.
   annotations: {}
 
+# A way in from outside, for clients.
+ingress:
+  enabled: false
+  # Empty for the cluster's default class.
+  className: ""
+  # The names that clients use, such as [llm.example.com].
+  hosts: []
+  # A secret with a certificate for them. Empty: HTTP.
+  tlsSecret: ""
+  # These are for ingress-nginx, which by default cuts an answer that is silent for 60 s
+  # and refuses bodies over 1 MiB. Other controllers have their own for the same.
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
+    nginx.ingress.kubernetes.io/proxy-buffering: "off"
+    nginx.ingress.kubernetes.io/proxy-body-size: "0"
+
+# The same by the Gateway API. With tls.secret the Gateway also needs a BackendTLSPolicy.
+httpRoute:
+  enabled: false
+  # The Gateway, such as [{name: gateway, namespace: gateway}].
+  parentRefs: []
+  # The names that clients use; empty for all that the Gateway listens for.
+  hostnames: []
+
 serviceAccount:
-  # Annotations of the service account.
+  # Without it name has to be one that is there.
+  create: true
+  # Empty for the chart's own name.
+  name: ""
+  # Annotations of the service account that the chart makes.
   annotations: {}
+
+# Of the pods, and of the container. They fit namespaces that enforce the restricted
+# standard. Where the platform chooses the users, as OpenShift does, take the IDs out:
+# podSecurityContext: {runAsUser: null, runAsGroup: null, fsGroup: null}.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532 # reads the secrets
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
 
 # Annotations and labels of the pods, beside the chart's own.
 podAnnotations: {}
 podLabels: {}
 
-# Where pods may run. They are spread over zones and hosts in any case.
+# Where pods may run.
 nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
 
+# How pods are spread. Without a labelSelector they are about the chart's pods.
+topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: topology.kubernetes.io/zone
+    whenUnsatisfiable: ScheduleAnyway
+  - maxSkew: 1
+    topologyKey: kubernetes.io/hostname
+    whenUnsatisfiable: ScheduleAnyway
+
 # How many nodes may be away at once by choice.
 disruption:
   maxUnavailable: 1
 
-# Needs prometheus-adapter with the rule in .deploy/kubernetes/autoscaling.
+# Needs prometheus-adapter with the rule in deploy/kubernetes/autoscaling.
 autoscaling:
   enabled: false
   minReplicas: 3
@@ -137,12 +200,12 @@ networkPolicy:
           kubernetes.io/metadata.name: monitoring
   # Who may reach link beside the nodes: engines that run kvca agent.
   agentsFrom: []
-  # Where the engines are; empty for anywhere, on the ports below.
+  # Where the engines are: the pods of this namespace, whatever their labels. For another
+  # namespace add a namespaceSelector, for hosts an ipBlock. Empty for anywhere.
   enginesTo:
-    - podSelector:
-        matchLabels:
-          app.kubernetes.io/name: vllm
-  # Their API, their events, and the replay of those.
+    - podSelector: {}
+  # Their API, their events, and the replay of those. Ports that discovery.services names
+  # by a number are open, too.
   enginePorts: [8000, 5557, 5657]
   # Where names are looked up; the address is that of the cache that some clusters
   # run on each node.
@@ -162,5 +225,9 @@ monitoring:
   enabled: false
   # Time between two readings.
   interval: 15s
+  # With tls.admin: what of tls.secret Prometheus trusts. The certificate itself is always
+  # there. Where the secret has its authority too, as those of cert-manager, ca.crt spares
+  # failed readings until Prometheus knows a renewed certificate.
+  caKey: tls.crt
   # Labels by which your Prometheus finds the monitor and the rules.
   labels: {}

@@ -1,4 +1,4 @@
-# Made of .deploy/prometheus/alerts.yaml by make deploy-update.
+# Made of deploy/prometheus/alerts.yaml by make deploy-update.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -17,10 +17,23 @@ spec:
         meaning: The node is gone or its admin port can't be reached. The others own
           its backends by now, and requests at them go on.
         summary: '{{ $labels.instance }} can''t be scraped'
-      expr: up == 0 and on (job) group by (job) (kvca_build_info)
+      expr: up == 0 and on (job) group by (job) (last_over_time(kvca_build_info[1d]))
       for: 2m
       labels:
         severity: warning
+    - alert: KVCAAllNodesDown
+      annotations:
+        action: 'Ask a node for /readyz at --listen. Look at what they share: the
+          last rollout, configuration, network, the host. Where the job was shut down
+          for good, silence this alert: it ends after a day.'
+        meaning: 'Clients most likely get no answer at all: every node is gone, or
+          none lets Prometheus in. No other alert on them can fire meanwhile.'
+        summary: no node of {{ $labels.job }} can be scraped
+      expr: group by (job) (last_over_time(kvca_build_info[1d])) unless on (job) group
+        by (job) (kvca_build_info)
+      for: 1m
+      labels:
+        severity: critical
     - alert: KVCAErrors
       annotations:
         action: '`code` in the access log says who failed: backend_* and stream_broken
@@ -347,6 +360,18 @@ spec:
         summary: '{{ $labels.instance }} gets no answer of {{ $labels.source }}'
       expr: increase(kvca_discovery_errors_total[5m]) > 0
       for: 15m
+      labels:
+        severity: warning
+    - alert: KVCANamesFail
+      annotations:
+        action: The log names one of them with the error; ask the name servers of
+          the host's resolv.conf for it.
+        meaning: Name servers fail. Backends and peers are reached at their last good
+          addresses; those that move can't be found, nor can a node that restarts
+          find anybody.
+        summary: '{{ $labels.instance }} can''t look up {{ $value }} names'
+      expr: kvca_dns_stale_names > 0
+      for: 5m
       labels:
         severity: warning
     - alert: KVCATelemetryLost

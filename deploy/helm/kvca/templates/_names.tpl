@@ -13,6 +13,14 @@
 {{- end }}
 {{- end }}
 
+{{/* The service account of the pods. */}}
+{{- define "kvca.account" -}}
+{{- if not (or .Values.serviceAccount.create .Values.serviceAccount.name) }}
+{{- fail "serviceAccount.create is off and serviceAccount.name is empty: want the name of one that is there" }}
+{{- end }}
+{{- default (include "kvca.fullname" .) .Values.serviceAccount.name }}
+{{- end }}
+
 {{- define "kvca.selector" -}}
 app.kubernetes.io/name: {{ include "kvca.name" . }}
 app.kubernetes.io/instance: {{ .Release.Name }}

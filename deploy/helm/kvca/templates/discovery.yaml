@@ -1,6 +1,6 @@
 {{- /* What discovery reads, once in each namespace that has engines. */}}
 {{- $spaces := list }}
-{{- range .Values.discovery.services }}
+{{- range (include "kvca.services" . | fromJsonArray) }}
 {{- $spaces = append $spaces (default $.Release.Namespace .namespace) }}
 {{- end }}
 {{- range uniq $spaces }}
@@ -30,6 +30,6 @@ roleRef:
   name: {{ include "kvca.fullname" $ }}-discovery
 subjects:
   - kind: ServiceAccount
-    name: {{ include "kvca.fullname" $ }}
+    name: {{ include "kvca.account" $ }}
     namespace: {{ $.Release.Namespace }}
 {{- end }}

@@ -30,13 +30,13 @@ spec:
         ca:
           secret:
             name: {{ .Values.tls.secret }}
-            key: ca.crt
+            key: {{ .Values.monitoring.caKey }}
       {{- end }}
       {{- with .Values.secrets.adminToken }}
       authorization:
         credentials:
           name: {{ . }}
-          key: admin.token
+          key: {{ if $.Values.secrets.readToken }}read.token{{ else }}admin.token{{ end }}
       {{- end }}
 {{- with .Files.Get "files/alerts.yaml" }}
 ---

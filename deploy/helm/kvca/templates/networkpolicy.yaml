@@ -1,5 +1,14 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $p := .Values.networkPolicy }}
+{{- $ports := list }}
+{{- range $p.enginePorts }}
+{{- $ports = append $ports (int .) }}
+{{- end }}
+{{- range (include "kvca.services" . | fromJsonArray) }}
+{{- if and .port (not (kindIs "string" .port)) }}
+{{- $ports = append $ports (int .port) }}
+{{- end }}
+{{- end }}
 # Who may reach the nodes, and whom they may reach. Probes come from the node that
 # the pod runs on, which no policy keeps out.
 apiVersion: networking.k8s.io/v1
@@ -19,7 +28,7 @@ spec:
     - ports:
         - port: client
     {{- with $p.adminFrom }}
-    # Metrics, status and changes to the fleet.
+    # Metrics and status; changes to the fleet with the admin API's token only.
     - from:
         {{- toYaml . | nindent 8 }}
       ports:
@@ -51,7 +60,7 @@ spec:
           protocol: UDP
         - port: {{ .Values.ports.link }}
     - ports:
-        {{- range $p.enginePorts }}
+        {{- range uniq $ports }}
         - port: {{ . }}
         {{- end }}
       {{- with $p.enginesTo }}
@@ -64,7 +73,7 @@ spec:
         - port: 53
         - port: 53
           protocol: UDP
-    {{- if .Values.discovery.services }}
+    {{- if (include "kvca.services" . | fromJsonArray) }}
     - ports:
         - port: 443
         - port: 6443

@@ -1,7 +1,8 @@
+{{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "kvca.fullname" . }}
+  name: {{ include "kvca.account" . }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "kvca.labels" . | nindent 4 }}
@@ -10,3 +11,4 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 automountServiceAccountToken: false
+{{- end }}

@@ -22,8 +22,8 @@ spec:
       port: {{ .Values.service.port }}
       targetPort: client
 ---
-# For operators and for metrics. It changes the fleet: the network policy says who
-# may reach it. Behind it is any one of the nodes, each with its own view.
+# For operators and for metrics. The network policy says who may reach it; without
+# secrets.adminToken it can only be read here. Behind it is any one of the nodes, each with its own view.
 apiVersion: v1
 kind: Service
 metadata:

@@ -32,16 +32,15 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      serviceAccountName: {{ include "kvca.fullname" . }}
+      serviceAccountName: {{ include "kvca.account" . }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}
         - name: {{ . }}
         {{- end }}
       {{- end }}
-      {{- with .Values.discovery.services }}
-      automountServiceAccountToken: true # discovery asks the API server
-      {{- end }}
+      # Discovery asks the API server, nothing else does.
+      automountServiceAccountToken: {{ not (empty (include "kvca.services" . | fromJsonArray)) }}
       # Variables that are made of services' names (KVCA_PORT) look like settings.
       enableServiceLinks: false
       {{- if and .Values.tls.secret .Values.tls.admin }}
@@ -56,12 +55,7 @@ spec:
       priorityClassName: {{ . }}
       {{- end }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532 # reads the secrets
-        seccompProfile:
-          type: RuntimeDefault
+        {{- toYaml .Values.podSecurityContext | nindent 8 }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}
@@ -74,18 +68,20 @@ spec:
       affinity:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
-        {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
-        - maxSkew: 1
-          topologyKey: {{ . }}
-          whenUnsatisfiable: ScheduleAnyway
+        {{- range . }}
+        - {{- toYaml . | nindent 10 }}
+          {{- if not .labelSelector }}
           labelSelector:
             matchLabels:
               {{- include "kvca.selector" $ | nindent 14 }}
+          {{- end }}
         {{- end }}
+      {{- end }}
       containers:
         - name: kvca
-          image: {{ printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) }}
+          image: {{ printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
           {{- with .Values.image.pullPolicy }}
           imagePullPolicy: {{ . }}
           {{- end }}
@@ -147,6 +143,10 @@ spec:
             # For kvca status in the pod.
             - name: KVCA_TOKEN_FILE
               value: /etc/kvca/admin/admin.token
+            {{- if .Values.secrets.readToken }}
+            - name: KVCA_ADMIN_READ_TOKEN_FILE
+              value: /etc/kvca/admin/read.token
+            {{- end }}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -197,10 +197,7 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            {{- toYaml .Values.securityContext | nindent 12 }}
           # Whole folders: a file that is mounted by itself would never change.
           volumeMounts:
             - name: config

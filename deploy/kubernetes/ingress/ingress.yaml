@@ -1,0 +1,32 @@
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: kvca
+  labels:
+    app.kubernetes.io/name: kvca
+    app.kubernetes.io/instance: kvca
+  # For ingress-nginx. Other controllers have annotations of their own for the same.
+  annotations:
+    # An answer that is not streamed is silent until it is whole; 60 s is the default.
+    nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
+    # Tokens are passed on as they come.
+    nginx.ingress.kubernetes.io/proxy-buffering: "off"
+    # The gateway has a bound of its own (max_body_bytes); 1 MiB is the default here.
+    nginx.ingress.kubernetes.io/proxy-body-size: "0"
+spec:
+  # Without ingressClassName it is the cluster's default class.
+  rules:
+    - host: llm.example.com
+      http:
+        paths:
+          - path: /
+            pathType: Prefix
+            backend:
+              service:
+                name: kvca
+                port:
+                  name: client
+  # For HTTPS, with a secret that has a certificate for the name:
+  #tls:
+  #  - hosts: [llm.example.com]
+  #    secretName: llm-example-com

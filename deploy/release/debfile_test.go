@@ -1,0 +1,71 @@
+package main
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// somePackage is a package of a program and a configuration file.
+func somePackage(t *testing.T) *debPackage {
+	t.Helper()
+	dir := t.TempDir()
+	write(t, filepath.Join(dir, "program"), strings.Repeat("program ", 1000))
+	write(t, filepath.Join(dir, "settings"), "listen: :80\n")
+	return &debPackage{
+		control: strings.NewReplacer("%s", "1.2.3").Replace(strings.Replace(debControl, "Architecture: %s", "Architecture: all", 1)),
+		scripts: map[string]string{"postinst": "#!/bin/sh\n"}, date: time.Unix(1790000000, 0).UTC(),
+		files: []packedFile{
+			{name: "usr/bin/kvca", from: filepath.Join(dir, "program"), mode: 0o755},
+			{name: "etc/kvca/kvca.yaml", from: filepath.Join(dir, "settings"), mode: 0o644, config: true},
+		},
+	}
+}
+
+func TestPackagesOfEqualFilesAreEqual(t *testing.T) {
+	var made [][]byte
+	for range 2 {
+		name := filepath.Join(t.TempDir(), "kvca.deb")
+		if err := somePackage(t).write(name); err != nil {
+			t.Fatal(err)
+		}
+		text, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		made = append(made, text)
+	}
+	if !bytes.Equal(made[0], made[1]) || !bytes.HasPrefix(made[0], []byte("!<arch>\ndebian-binary   1790000000  0     0     100644  4         `\n2.0\n")) {
+		t.Errorf("two packages of equal files differ, or begin with %.80q", made[0])
+	}
+}
+
+func TestDpkgReadsThePackage(t *testing.T) {
+	if _, err := exec.LookPath("dpkg-deb"); err != nil {
+		t.Skip("there is no dpkg-deb here")
+	}
+	name := filepath.Join(t.TempDir(), "kvca.deb")
+	if err := somePackage(t).write(name); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		args []string
+		want []string
+	}{
+		{[]string{"--field", name}, []string{"Package: kvca\n", "Version: 1.2.3\n", "Installed-Size: 9\n", "\n its prompt."}},
+		{[]string{"--info", name, "conffiles"}, []string{"/etc/kvca/kvca.yaml\n"}},
+		{[]string{"--info", name, "md5sums"}, []string{"  usr/bin/kvca\n"}},
+		{[]string{"--contents", name}, []string{"drwxr-xr-x root/root", " ./\n", "./usr/bin/\n", "-rwxr-xr-x root/root", "./etc/kvca/kvca.yaml\n"}},
+	} {
+		out, err := exec.CommandContext(t.Context(), "dpkg-deb", c.args...).CombinedOutput()
+		for _, want := range c.want {
+			if err != nil || !strings.Contains(string(out), want) {
+				t.Errorf("dpkg-deb %v: %v, no %q in\n%s", c.args, err, want, out)
+			}
+		}
+	}
+}
