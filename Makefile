@@ -49,30 +49,29 @@ $(TOOLS)/staticcheck:
 $(TOOLS)/gofumpt:
 	GOBIN=$(TOOLS) $(GO) install $(GOFUMPT)
 
-STAMP := $(shell date +%Y-%m-%d)
 RESULTS := bench/results
 
 .PHONY: bench
 bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
-	$(GO) test -run '^$$' -bench . -benchmem ./state/... ./router | tee $(RESULTS)/$(STAMP)-go.txt
-	$(GO) run ./bench/run routing -out $(STAMP)-routing.txt
-	$(GO) run ./bench/run index -out $(STAMP)-index.txt
-	$(GO) run ./bench/run cpu -gateways plain,kvca -out $(STAMP)-cpu.txt
-	$(GO) run ./bench/run affinity -gateways kvca,kvca-two-phase,kvca-round-robin -out $(STAMP)-affinity.txt
-	$(GO) run ./bench/run memory -gateways kvca -out $(STAMP)-memory.txt
-	$(GO) run ./bench/run leavers -out $(STAMP)-leavers.txt
-	$(GO) run ./bench/run world -out $(STAMP)-world.txt
+	$(GO) test -run '^$$' -bench . -benchmem ./state/... ./router | tee $(RESULTS)/go.txt
+	$(GO) run ./bench/run routing -out routing.txt
+	$(GO) run ./bench/run index -out index.txt
+	$(GO) run ./bench/run cpu -gateways plain,kvca -out cpu.txt
+	$(GO) run ./bench/run affinity -gateways kvca,kvca-two-phase,kvca-round-robin -out affinity.txt
+	$(GO) run ./bench/run memory -gateways kvca -out memory.txt
+	$(GO) run ./bench/run leavers -out leavers.txt
+	$(GO) run ./bench/run world -out world.txt
 
 .PHONY: bench-cluster
 bench-cluster: build ## Measure what a cluster costs, keeps and survives.
-	$(GO) run ./bench/run affinity -nodes 1,3,8 -out $(STAMP)-cluster-affinity.txt
-	$(GO) run ./bench/run burst -out $(STAMP)-cluster-burst.txt
-	$(GO) run ./bench/run cpu -nodes 3 -rounds 5 -slice 2500ms -out $(STAMP)-cluster-cpu.txt
-	$(GO) run ./bench/run traffic -out $(STAMP)-cluster-traffic.txt
-	$(GO) run ./bench/run idle -out $(STAMP)-cluster-idle.txt
-	$(GO) run ./bench/run ready -out $(STAMP)-cluster-ready.txt
-	$(GO) run ./bench/run owner-calls -out $(STAMP)-cluster-owner-calls.txt
-	$(GO) run ./bench/run drills -out $(STAMP)-cluster-drills.txt
+	$(GO) run ./bench/run affinity -nodes 1,3,8 -out cluster-affinity.txt
+	$(GO) run ./bench/run burst -out cluster-burst.txt
+	$(GO) run ./bench/run cpu -nodes 3 -rounds 5 -slice 2500ms -out cluster-cpu.txt
+	$(GO) run ./bench/run traffic -out cluster-traffic.txt
+	$(GO) run ./bench/run idle -out cluster-idle.txt
+	$(GO) run ./bench/run ready -out cluster-ready.txt
+	$(GO) run ./bench/run owner-calls -out cluster-owner-calls.txt
+	$(GO) run ./bench/run drills -out cluster-drills.txt
 
 # Where the recorded traces lie; without them the slices in bench/trace/testdata are played.
 TRACES ?=
@@ -84,16 +83,16 @@ sim: ## Play traces in virtual time against other routers' rules; TRACES=DIR has
 .PHONY: bench-peers
 bench-peers: build ## Install the peers and measure them in the same run.
 	$(GO) run ./bench/run peers-install
-	$(GO) run ./bench/run cpu -gateways all -out $(STAMP)-cpu-peers.txt
+	$(GO) run ./bench/run cpu -gateways all -out cpu-peers.txt
 
 # The order of faults and whom they meet; the report names it.
 SEED ?= 1
 
 .PHONY: soak
 soak: build ## Two million distinct prompts, a cluster that is parted, and an hour of one fault after the other.
-	$(GO) run ./bench/run soak -out $(STAMP)-soak.txt
-	$(GO) run ./bench/run partition -out $(STAMP)-cluster-partition.txt
-	$(GO) run ./bench/run endure -time 1h -pause 3s -seed $(SEED) -out $(STAMP)-endure.txt
+	$(GO) run ./bench/run soak -out soak.txt
+	$(GO) run ./bench/run partition -out cluster-partition.txt
+	$(GO) run ./bench/run endure -time 1h -pause 3s -seed $(SEED) -out endure.txt
 
 .PHONY: soak-short
 soak-short: build ## A minute of one fault after the other around a busy cluster; SEED=N for another order.
@@ -101,9 +100,9 @@ soak-short: build ## A minute of one fault after the other around a busy cluster
 
 .PHONY: operate
 operate: build ## What operators do and are promised: rolling restarts, limits over eight nodes, a saturated node.
-	$(GO) run ./bench/run rolling -out $(STAMP)-rolling.txt
-	$(GO) run ./bench/run limits -out $(STAMP)-limits.txt
-	$(GO) run ./bench/run saturate -out $(STAMP)-saturate.txt
+	$(GO) run ./bench/run rolling -out rolling.txt
+	$(GO) run ./bench/run limits -out limits.txt
+	$(GO) run ./bench/run saturate -out saturate.txt
 
 # Nodes of every released version keep working beside those of this one.
 EARLIER ?= db6a8f5
@@ -130,7 +129,7 @@ fuzz: ## Fuzz the decoders for a minute each.
 
 .PHONY: e2e
 e2e: ## The Python clients, and two real vLLM engines where they can be installed.
-	OUT=$(RESULTS)/$(STAMP)-e2e.txt bash bench/e2e/run.sh
+	OUT=$(RESULTS)/e2e.txt bash bench/e2e/run.sh
 
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
