@@ -10,13 +10,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/cluster/simnet"
+	"kvca/bench/simtest"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/chain"
 	"kvca/state/ledger"
 	"kvca/state/ring"
-	"kvca/state/virtualtime"
 )
 
 // The harness runs real nodes (membership, links, ledgers, block maps) in virtual
@@ -31,7 +30,7 @@ const (
 // world is a cluster under test and what surrounds it.
 type world struct {
 	t     *testing.T
-	net   *simnet.Network
+	net   *simtest.Network
 	rng   *rand.Rand
 	nodes []*testNode
 	log   *slog.Logger
@@ -44,7 +43,7 @@ type world struct {
 type testNode struct {
 	w     *world
 	name  string
-	host  *simnet.Host
+	host  *simtest.Host
 	c     *Cluster
 	l     *ledger.Ledger
 	m     *blockmap.Map
@@ -130,7 +129,7 @@ func (f *testFleet) slot(id string) state.Slot {
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
-	w := &world{t: t, net: simnet.New(seed), rng: rand.New(rand.NewPCG(seed, 4)), log: slog.New(slog.DiscardHandler), epoch: time.Now()}
+	w := &world{t: t, net: simtest.NewNetwork(seed), rng: rand.New(rand.NewPCG(seed, 4)), log: slog.New(slog.DiscardHandler), epoch: time.Now()}
 	return w
 }
 
@@ -389,7 +388,7 @@ func (w *world) sameMaps() string {
 func inBubble(t *testing.T, seed uint64, f func(w *world)) {
 	t.Helper()
 	t.Logf("seed %d", seed)
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		w := newWorld(t, seed)
 		defer w.close()
 		f(w)

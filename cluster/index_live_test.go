@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/state/kvindex"
-	"kvca/state/virtualtime"
 )
 
 // driven is an engine with a life of its own: it changes while its feeds come and go.
@@ -64,7 +64,7 @@ func (d *driven) lose(n *testNode) {
 // while their blocks are copied.
 func TestSourcesAgreeAfterRandomFaults(t *testing.T) {
 	seeds := uint64(12)
-	if virtualtime.Raced {
+	if simtest.Raced {
 		seeds = 6
 	}
 	for seed := uint64(1); seed <= seeds; seed++ {

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/state"
 	"kvca/state/kvindex"
-	"kvca/state/virtualtime"
 )
 
 func slotOf(i int) state.Slot { return state.Slot(i) }
@@ -189,7 +189,7 @@ func (s *tale) disagrees() string {
 // each engine what it holds, if anybody reads it, and else nothing.
 func TestEveryNodeKnowsWhatTheTellerKnows(t *testing.T) {
 	tales := uint64(60)
-	if virtualtime.Raced {
+	if simtest.Raced {
 		tales = 20
 	}
 	for seed := uint64(1); seed <= tales; seed++ {

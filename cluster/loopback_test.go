@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/chain"
@@ -54,7 +54,7 @@ func loopbackWith(b testing.TB, count, backends int, edit func(*Config)) []*test
 			defer close(n.done)
 			n.c.Run(ctx)
 		}()
-		b.Cleanup(func() { cancel(); await.Receive(b, n.done) })
+		b.Cleanup(func() { cancel(); simtest.Receive(b, n.done) })
 		for j := range backends {
 			n.fleet.Add(Backend{ID: backendID(j)})
 		}

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"testing"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/backend"
 	"kvca/router"
 )
@@ -65,7 +65,7 @@ func TestADyingBackendIsNoticedByNobody(t *testing.T) {
 	defer goOn() // or a failure here would leave the engines waiting
 	for i, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
-			await.Receive(t, all)
+			simtest.Receive(t, all)
 			if i == 0 {
 				hangUp(w, r)
 				return

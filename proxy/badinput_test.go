@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/router"
 )
 
@@ -102,18 +102,18 @@ func TestBodiesShareABudget(t *testing.T) {
 	inside, goOn := make(chan struct{}), make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		close(inside)
-		await.Receive(t, goOn)
+		simtest.Receive(t, goOn)
 		chatAnswer(w, r)
 	})
 	done := make(chan string)
 	go func() { done <- g.expect(200, "/v1/chat/completions", chat(long(1, 900_000))) }()
-	await.Receive(t, inside)
+	simtest.Receive(t, inside)
 	resp := g.post("/v1/chat/completions", chat(long(2, 900_000)))
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != 503 || code != "gateway_busy" || resp.Header.Get("Retry-After") == "" {
 		t.Errorf("status %d, code %s, headers %v", resp.StatusCode, code, resp.Header)
 	}
 	close(goOn)
-	await.Receive(t, done)
+	simtest.Receive(t, done)
 }
 
 func TestUnknownPathsAndMethods(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/record"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -268,7 +268,7 @@ func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			inside <- e.id
-			await.Receive(t, let)
+			simtest.Receive(t, let)
 			chatAnswer(w, r)
 		})
 	}
@@ -318,13 +318,13 @@ func TestAChangedConfigurationIsInForceForTheNextRequest(t *testing.T) {
 	began, let := make(chan struct{}), make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		began <- struct{}{}
-		await.Receive(t, let)
+		simtest.Receive(t, let)
 		chatAnswer(w, r)
 	})
 	var answer *http.Response
 	var one sync.WaitGroup
 	one.Go(func() { answer = g.post("/v1/chat/completions", chat("hi")) })
-	await.Receive(t, began)
+	simtest.Receive(t, began)
 	next := g.proxy.config().Config
 	next.DebugHeaders, next.Aliases = false, map[string]string{"alias": "m"}
 	if err := g.proxy.Reconfigure(next); err != nil {

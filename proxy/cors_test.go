@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/listen"
 	"kvca/router"
 )
@@ -87,7 +87,7 @@ func TestHTTP2WithTLSStreams(t *testing.T) {
 	g := newRig(t, 1)
 	goOn := make(chan struct{})
 	g.engines[0].answer(sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
-		await.Receive(t, goOn) // the first chunk is with the client
+		simtest.Receive(t, goOn) // the first chunk is with the client
 		io.WriteString(w, lastOnes)
 	}))
 	s := httptest.NewUnstartedServer(nil)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/tenant"
 	"kvca/state/quota"
 )
@@ -110,12 +110,12 @@ func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
 	inside, let := make(chan struct{}, 8), make(chan struct{})
 	g.engines[1].answer(func(w http.ResponseWriter, r *http.Request) {
 		inside <- struct{}{}
-		await.Receive(t, let)
+		simtest.Receive(t, let)
 		chatAnswer(w, r)
 	})
 	var one sync.WaitGroup
 	one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first"), "Authorization", "Bearer a") })
-	await.Receive(t, inside)
+	simtest.Receive(t, inside)
 	if resp := g.post("/v1/chat/completions", chat("second"), "Authorization", "Bearer a"); resp.StatusCode == 200 {
 		t.Error("a second request ran on the model that stands in")
 	} else {
@@ -141,7 +141,7 @@ func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 				http.NotFound(w, r)
 			case strings.Contains(string(b), "slow"):
 				began <- e.id
-				await.Receive(t, let)
+				simtest.Receive(t, let)
 				io.WriteString(w, `{"id":"resp_2"}`)
 			default:
 				io.WriteString(w, `{"id":"resp_1"}`)
@@ -154,7 +154,7 @@ func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 	}
 	var held sync.WaitGroup
 	held.Go(func() { g.expect(200, "/v1/responses", pinned("slow")) })
-	await.Receive(t, began)
+	simtest.Receive(t, began)
 	held.Go(func() { g.expect(200, "/v1/responses", pinned("next")) })
 	g.await("the second one waits", func() bool { return queue.WaitingAll() == 1 })
 	g.expect(200, "/v1/chat/completions", chat("any backend will do"))
@@ -175,7 +175,7 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			inside <- struct{}{}
-			await.Receive(t, let)
+			simtest.Receive(t, let)
 			chatAnswer(w, r)
 		})
 	}
@@ -191,7 +191,7 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 	}
 	var one sync.WaitGroup
 	one.Go(func() { g.expect(200, "/v1/chat/completions", chat("first")) })
-	await.Receive(t, inside)
+	simtest.Receive(t, inside)
 	if free, known := g.proxy.Room("m", g.pool.Print("m")); free != 5 || !known {
 		t.Errorf("%d are free beside one that is under way, want 5", free)
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 const (
@@ -87,19 +87,19 @@ func TestNothingIsLearnedBeforeTheFirstOutput(t *testing.T) {
 	opened, goOn := make(chan struct{}), make(chan struct{})
 	g.engines[0].answer(sse([]string{opening("resp_1")}, func(w http.ResponseWriter, r *http.Request) {
 		close(opened)
-		await.Receive(t, goOn)
+		simtest.Receive(t, goOn)
 		io.WriteString(w, delta+completed)
 	}))
 	done := make(chan string)
 	go func() {
 		done <- read(t, g.post("/v1/responses", `{"model":"m","stream":true,"input":"`+long(1, 1500)+`"}`))
 	}()
-	await.Receive(t, opened)
+	simtest.Receive(t, opened)
 	if load, n := g.ledger.Load(g.facts("e0").Slot), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
 		t.Errorf("before any output: load %+v, %d locations", load, n)
 	}
 	close(goOn)
-	if got := await.Receive(t, done); got != opening("resp_1")+delta+completed {
+	if got := simtest.Receive(t, done); got != opening("resp_1")+delta+completed {
 		t.Errorf("the client got %q", got)
 	}
 	if n := g.blocks.Stats().Locations; n == 0 {
@@ -112,7 +112,7 @@ func TestTheOpeningOfABackgroundResponseIsPassedOnAtOnce(t *testing.T) {
 	g := newRig(t, 1)
 	seen := make(chan struct{})
 	g.engines[0].answer(sse([]string{opening("resp_1")}, func(w http.ResponseWriter, r *http.Request) {
-		await.Receive(t, seen)
+		simtest.Receive(t, seen)
 		io.WriteString(w, delta+completed)
 	}))
 	resp := g.post("/v1/responses", strings.Replace(respond, "{", `{"background": true,`, 1))
@@ -134,7 +134,7 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 	g := newRig(t, 1)
 	seen := make(chan struct{})
 	g.engines[0].answer(sse([]string{strings.Replace(opening("resp_1"), `"}`, `","instructions":"`+strings.Repeat("x", maxHeld)+`"}`, 1)}, func(w http.ResponseWriter, r *http.Request) {
-		await.Receive(t, seen)
+		simtest.Receive(t, seen)
 		io.WriteString(w, delta+completed)
 	}))
 	resp := g.post("/v1/responses", respond)

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -68,7 +68,7 @@ func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
 						}
 						http.NewResponseController(w).Flush()
 					}
-					await.Receive(t, goOn)
+					simtest.Receive(t, goOn)
 					panic(http.ErrAbortHandler)
 				})
 			}
@@ -94,12 +94,12 @@ func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
 	goOn, busy := make(chan struct{}), make(chan struct{}, 2)
 	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
 		busy <- struct{}{}
-		await.Receive(t, goOn)
+		simtest.Receive(t, goOn)
 		io.WriteString(w, chunk+lastOnes)
 	}))
 	done := make(chan struct{})
 	go func() { defer close(done); read(t, g.post("/v1/chat/completions", streamed(chat("first")))) }()
-	await.Receive(t, busy)
+	simtest.Receive(t, busy)
 	resp := g.post("/v1/chat/completions", streamed(chat("second")))
 	defer resp.Body.Close()
 	lines := bufio.NewReader(resp.Body)
@@ -111,7 +111,7 @@ func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
 	if rest := afterComments(t, lines); rest != chunk+lastOnes {
 		t.Errorf("behind the comments came %q", rest)
 	}
-	await.Receive(t, done)
+	simtest.Receive(t, done)
 }
 
 // What would have been an answer of its own is an event of the stream that has begun.
@@ -139,7 +139,7 @@ func TestErrorsBehindAComment(t *testing.T) {
 				goOn := make(chan struct{})
 				g.engines[0].answer(func(w http.ResponseWriter, q *http.Request) {
 					io.Copy(io.Discard, q.Body)
-					await.Receive(t, goOn)
+					simtest.Receive(t, goOn)
 					w.Header().Set("Content-Type", "application/json")
 					w.WriteHeader(r.status)
 					io.WriteString(w, r.body)
@@ -170,7 +170,7 @@ func TestTheGatewaysOwnErrorBehindAComment(t *testing.T) {
 	g := newRig(t, 1, quick)
 	goOn := make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		await.Receive(t, goOn)
+		simtest.Receive(t, goOn)
 		hangUp(w, r)
 	})
 	resp := g.post("/v1/messages", message)
@@ -189,7 +189,7 @@ func TestAStreamThatPausesHasCommentsBetweenItsEvents(t *testing.T) {
 	g := newRig(t, 1, quick)
 	step := make(chan struct{})
 	g.engines[0].answer(sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
-		await.Receive(t, step)
+		simtest.Receive(t, step)
 		for _, part := range []string{chunk[:40], chunk[40:]} {
 			io.WriteString(w, part)
 			http.NewResponseController(w).Flush()

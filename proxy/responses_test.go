@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/quota"
@@ -254,7 +254,7 @@ func TestSearchesAreBounded(t *testing.T) {
 	g.await("all are here", func() bool { return g.proxy.InFlight() == clients && asked.Load() == 2*maxSearches })
 	close(goOn)
 	for range clients {
-		await.Receive(t, done)
+		simtest.Receive(t, done)
 	}
 }
 

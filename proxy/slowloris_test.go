@@ -20,21 +20,20 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/cluster/simnet"
+	"kvca/bench/simtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/listen"
 	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
-	"kvca/state/virtualtime"
 )
 
 // bubble is a gateway with one engine, on a network in memory and in virtual time.
 type bubble struct {
 	*testing.T
-	net    *simnet.Network
+	net    *simtest.Network
 	proxy  *Proxy
-	client *simnet.Host
+	client *simtest.Host
 	engine *testEngine
 }
 
@@ -42,8 +41,8 @@ type bubble struct {
 // clients is left afterwards.
 func inBubble(t *testing.T, test func(b *bubble)) {
 	t.Helper()
-	virtualtime.Test(t, func(t *testing.T) {
-		b := &bubble{T: t, net: simnet.New(1)}
+	simtest.Test(t, func(t *testing.T) {
+		b := &bubble{T: t, net: simtest.NewNetwork(1)}
 		b.client = b.net.Host("client")
 		log := slog.New(slog.DiscardHandler)
 		rc := router.DefaultConfig()

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -191,9 +191,9 @@ func TestAClientThatLeavesBeforeItsWebSocketIsOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	fmt.Fprintf(conn, "GET /v1/realtime HTTP/1.1\r\nHost: x\r\n%s\r\n", handshake)
-	await.Receive(t, reached)
+	simtest.Receive(t, reached)
 	conn.Close()
-	await.Receive(t, told)
+	simtest.Receive(t, told)
 }
 
 // A backend that takes the handshake and never answers holds no place for ever, and
@@ -208,7 +208,7 @@ func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
 	if _, _, resp := g.dial("/v1/realtime", "", ""); resp.StatusCode != 504 {
 		t.Errorf("%d, want 504", resp.StatusCode)
 	}
-	await.Receive(t, told)
+	simtest.Receive(t, told)
 	g.await("the place is back", func() bool { return g.places() == 0 })
 
 	g.engines[0].answer(socketEngine(echo))
@@ -305,7 +305,7 @@ func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 	close(accept)
 	got := make(map[int]int)
 	for range clients {
-		resp := await.Receive(t, answers)
+		resp := simtest.Receive(t, answers)
 		if resp == nil {
 			t.FailNow()
 		}
@@ -366,7 +366,7 @@ func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
 		})
 	}
 	conn := g.knock("/v1/realtime", "", "")
-	await.Receive(t, reached)
+	simtest.Receive(t, reached)
 	if n := g.places(); n != 1 {
 		t.Errorf("%d places are taken while one is opened", n)
 	}

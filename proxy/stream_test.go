@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/router"
 )
 
@@ -50,7 +50,7 @@ func TestEachChunkIsFlushedAtOnce(t *testing.T) {
 		for range 5 {
 			io.WriteString(w, chunk)
 			http.NewResponseController(w).Flush()
-			await.Receive(t, step) // goes on only when the client has it
+			simtest.Receive(t, step) // goes on only when the client has it
 		}
 		io.WriteString(w, lastOnes)
 	})
@@ -89,18 +89,18 @@ func TestAStreamBeginsWithItsFirstByte(t *testing.T) {
 	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).Flush()
 		close(headersOut)
-		await.Receive(t, goOn)
+		simtest.Receive(t, goOn)
 		io.WriteString(w, chunk+lastOnes)
 	}))
 	done := make(chan string)
 	go func() { done <- read(t, g.post("/v1/chat/completions", streamed(chat(long(1, 1500))))) }()
-	await.Receive(t, headersOut)
+	simtest.Receive(t, headersOut)
 	slot := g.facts("e0").Slot
 	if load, n := g.ledger.Load(slot), g.blocks.Stats().Locations; load.Novel == 0 || n != 0 {
 		t.Errorf("after the headers: load %+v, %d locations; neither given back nor learned was right", load, n)
 	}
 	close(goOn)
-	await.Receive(t, done)
+	simtest.Receive(t, done)
 	if n := g.blocks.Stats().Locations; n == 0 {
 		t.Error("nothing was learned from the stream")
 	}
@@ -250,12 +250,12 @@ func TestAClientThatLeavesCancelsTheBackend(t *testing.T) {
 				}
 				left <- err
 			}()
-			await.Receive(t, reached)
+			simtest.Receive(t, reached)
 			if phase == "stream" {
 				g.await("the stream has begun", func() bool { return g.blocks.Stats().Locations > 0 })
 			}
 			leave()
-			if err := await.Receive(t, left); !errors.Is(err, context.Canceled) {
+			if err := simtest.Receive(t, left); !errors.Is(err, context.Canceled) {
 				t.Errorf("the client saw %v", err)
 			}
 			select {
@@ -295,7 +295,7 @@ func TestManyClientsThatLeaveLeakNothing(t *testing.T) {
 	for i := range 500 {
 		limit <- struct{}{}
 		clients.Go(func() {
-			defer func() { await.Receive(t, limit) }()
+			defer func() { simtest.Receive(t, limit) }()
 			ctx, cancel := context.WithTimeout(context.Background(), time.Duration(rand.IntN(40_000))*time.Microsecond)
 			defer cancel()
 			req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+"/v1/chat/completions", strings.NewReader(streamed(chat(long(i, 3000)))))

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
 )
@@ -403,7 +403,7 @@ func TestRunVacuumsUntilItsContextEnds(t *testing.T) {
 		}
 	}
 	cancel()
-	await.Receive(t, done)
+	simtest.Receive(t, done)
 }
 
 func BenchmarkRoute(b *testing.B) {

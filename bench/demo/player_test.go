@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 // play plays against a handler, which ends the play itself.
@@ -69,7 +69,7 @@ func TestConversationThatFailsIsNotContinued(t *testing.T) {
 }
 
 func TestTurnsHaveGraceAtTheEnd(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		turns, cut := context.WithCancel(t.Context())
 		stop()

@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 func TestRecentSumsForgetWhatIsOld(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		tally := NewTally()
 		tally.Add(Result{Backend: "a", Prompt: 10, TTFT: time.Second})
 		time.Sleep(5 * time.Second)

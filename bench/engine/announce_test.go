@@ -9,10 +9,9 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/engine/kvevent"
 	"kvca/state/kvindex"
-	"kvca/state/virtualtime"
 )
 
 // announcing returns a server that has not been started, whose batches go to hear.
@@ -180,7 +179,7 @@ func (b *batches) expect(t *testing.T, when string, want ...string) {
 }
 
 func TestACacheIsResetOnlyWhileIdle(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		var heard batches
 		s := announcing(ServerConfig{}, heard.hear)
 		s.Start(t.Context())
@@ -199,7 +198,7 @@ func TestACacheIsResetOnlyWhileIdle(t *testing.T) {
 		if reset() != false {
 			t.Error("a busy engine was reset")
 		}
-		await.Receive(t, busy)
+		simtest.Receive(t, busy)
 		heard.expect(t, "a busy engine")
 
 		for range 2 {
@@ -219,7 +218,7 @@ func TestACacheIsResetOnlyWhileIdle(t *testing.T) {
 
 // What the answers count as cached is what the announced blocks promise, at most all but the last token.
 func TestUsageCountsWhatTheCacheHad(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		var heard batches
 		s := announcing(ServerConfig{}, heard.hear)
 		s.Start(t.Context())
@@ -252,7 +251,7 @@ func TestUsageCountsWhatTheCacheHad(t *testing.T) {
 
 // An answer's blocks are announced as they fill up, and a follow-up finds them.
 func TestAFollowUpHitsAnnouncedBlocks(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		known := holding{}
 		s := announcing(ServerConfig{}, func(b *kvevent.Batch) { known.hear(t, b) })
 		s.Start(t.Context())

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"testing"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/engine/kvevent"
 	"kvca/proxy/engine/zmtp"
 )
@@ -62,9 +62,9 @@ func TestARestartIsToldByNothingButNumbers(t *testing.T) {
 	for range 2 {
 		l.next(t)
 	}
-	await.Receive(t, l.connected)
+	simtest.Receive(t, l.connected)
 	disturb(t, s, "restart")
-	await.Receive(t, l.connected)
+	simtest.Receive(t, l.connected)
 	subscription(t, s)
 	ask(40, 1)
 	m := l.next(t)
@@ -110,7 +110,7 @@ func TestAnotherServerTakesThePlaceOfAKilledOne(t *testing.T) {
 			t.Errorf("life %d begins with batch %d", life, m.seq)
 		}
 		kill()
-		if err := await.Receive(t, ended); err != nil {
+		if err := simtest.Receive(t, ended); err != nil {
 			t.Fatal(err)
 		}
 		if ln, err = net.Listen("tcp", address); err != nil {

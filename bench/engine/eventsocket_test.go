@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/engine/kvevent"
 	"kvca/proxy/engine/zmtp"
 )
@@ -49,7 +49,7 @@ func listening(t *testing.T, c zmtp.Config) *listener {
 	go func() { ended <- zmtp.Subscribe(ctx, c, l) }()
 	t.Cleanup(func() {
 		cancel()
-		await.Receive(t, ended)
+		simtest.Receive(t, ended)
 	})
 	return l
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 // What agents send in each API: an order, what they put behind it, and a tool's result.
@@ -34,7 +34,7 @@ func TestAnOrderInTheTextDecidesWhatIsCalled(t *testing.T) {
 		},
 	} {
 		t.Run(path, func(t *testing.T) {
-			virtualtime.Test(t, func(t *testing.T) {
+			simtest.Test(t, func(t *testing.T) {
 				var turns []Turn
 				s := started(t, ServerConfig{Turns: func(turn Turn) { turns = append(turns, turn) }})
 				c.body["model"] = "sim"
@@ -61,7 +61,7 @@ func TestAnOrderInTheTextDecidesWhatIsCalled(t *testing.T) {
 }
 
 func TestTextOrdersNothingUnlessItIsSwitchedOn(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		body := chatBody(user("SCRIPT /tmp/s run"))
 		body["tools"] = []any{m{"type": "function", "function": m{"name": "bash"}}}
 		got := object(t, ask(t, started(t, ServerConfig{}), "/v1/chat/completions", body))

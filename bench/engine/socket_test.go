@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 // served runs a server on a socket until the test ends.
@@ -29,7 +29,7 @@ func served(t *testing.T, cfg ServerConfig) (*Server, string, *http.Client) {
 	t.Cleanup(func() {
 		client.CloseIdleConnections()
 		cancel()
-		if err := await.Receive(t, ended); err != nil {
+		if err := simtest.Receive(t, ended); err != nil {
 			t.Errorf("serve: %v", err)
 		}
 	})

@@ -18,8 +18,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/await"
 	"kvca/bench/fake"
+	"kvca/bench/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -218,7 +218,7 @@ func TestBurstIsServedAtTheSameTime(t *testing.T) {
 	if res.OK != 12 || res.Failed != 0 {
 		t.Errorf("%d ok, %d failed (%v)", res.OK, res.Failed, res.Err)
 	}
-	if n := await.Receive(t, most); n != 12 {
+	if n := simtest.Receive(t, most); n != 12 {
 		t.Errorf("%d at the same time, want 12", n)
 	}
 }

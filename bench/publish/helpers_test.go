@@ -13,10 +13,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/await"
-	"kvca/cluster/simnet"
+	"kvca/bench/simtest"
 	"kvca/proxy/engine/zmtp"
-	"kvca/state/virtualtime"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -24,23 +22,23 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // world is an engine and a gateway on a network in memory, in virtual time.
 type world struct {
 	t               *testing.T
-	engine, gateway *simnet.Host
+	engine, gateway *simtest.Host
 }
 
 func bubble(t *testing.T, test func(t *testing.T, w *world)) {
 	t.Helper()
-	virtualtime.Test(t, func(t *testing.T) {
-		n := simnet.New(1)
+	simtest.Test(t, func(t *testing.T) {
+		n := simtest.NewNetwork(1)
 		t.Cleanup(n.Close)
 		test(t, &world{t: t, engine: n.Host("engine"), gateway: n.Host("gateway")})
 	})
 }
 
-func dialFrom(h *simnet.Host) func(context.Context, string, string) (net.Conn, error) {
+func dialFrom(h *simtest.Host) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, _, addr string) (net.Conn, error) { return h.Dial(ctx, addr) }
 }
 
-func listenAt(h *simnet.Host, port int) func(context.Context, string, string) (net.Listener, error) {
+func listenAt(h *simtest.Host, port int) func(context.Context, string, string) (net.Listener, error) {
 	return func(context.Context, string, string) (net.Listener, error) { return h.Listen(port) }
 }
 
@@ -93,7 +91,7 @@ func (e *ear) Message(_ *zmtp.Conn, frames [][]byte) {
 		e.t.Errorf("batch %d is %q: want topic kv-events and payload %q", seq, frames, want)
 	}
 	if e.block != nil {
-		await.Receive(e.t, e.block)
+		simtest.Receive(e.t, e.block)
 	}
 	e.heard <- seq
 }
@@ -133,7 +131,7 @@ func listen(t *testing.T, c zmtp.Config, e *ear) {
 	go func() { done <- zmtp.Subscribe(ctx, c, e) }()
 	t.Cleanup(func() {
 		cancel()
-		if err := await.Receive(t, done); !errors.Is(err, context.Canceled) {
+		if err := simtest.Receive(t, done); !errors.Is(err, context.Canceled) {
 			t.Errorf("Subscribe returned %v: want its context's error", err)
 		}
 	})

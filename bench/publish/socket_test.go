@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/engine/zmtp"
 )
 
@@ -79,6 +79,6 @@ func BenchmarkBatch(b *testing.B) {
 	for range b.N {
 		p.Publish(batch)
 	}
-	await.Receive(b, l.reached)
+	simtest.Receive(b, l.reached)
 	b.StopTimer()
 }

@@ -12,12 +12,11 @@ import (
 
 	"go.uber.org/goleak"
 
+	"kvca/bench/simtest"
 	"kvca/cluster/link"
-	"kvca/cluster/simnet"
 	"kvca/cluster/wire"
 	"kvca/state/kvindex"
 	"kvca/state/ring"
-	"kvca/state/virtualtime"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -82,9 +81,9 @@ func (h *host) holds() int {
 
 // meet runs a node and an agent of two backends in virtual time.
 func meet(t *testing.T, h *host, f func(a *Agent)) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		h.t = t
-		net := simnet.New(1)
+		net := simtest.NewNetwork(1)
 		defer net.Close()
 		net.SetStreams(time.Millisecond, 0)
 		at := net.Host("n0")

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 // agents lets the agent a0 in, by the token "right".
@@ -38,7 +38,7 @@ func (h *hub) call(t *testing.T, addr string, change func(*CallConfig)) (r *reco
 	}()
 	t.Cleanup(func() {
 		cancel()
-		await.Receive(t, done)
+		simtest.Receive(t, done)
 	})
 	return r, ended
 }
@@ -87,7 +87,7 @@ func TestAgentsThatProveNothingAreRefused(t *testing.T) {
 				var fromAgents recorder
 				n := h.start(t, "n0", tc.node(&fromAgents))
 				r, ended := h.call(t, "n0", tc.call)
-				err := await.Receive(t, ended)
+				err := simtest.Receive(t, ended)
 				if err == nil || !strings.Contains(err.Error(), tc.want) || !Refused(err) {
 					t.Errorf("ended with %v, want a refusal that says %q", err, tc.want)
 				}
@@ -120,7 +120,7 @@ func TestAgentStreamsToNoNodeThatDoesNotKnowTheToken(t *testing.T) {
 			t.Fatal(err)
 		}
 		fakeNode(t, c)
-		if err := await.Receive(t, ended); !errors.Is(err, errNoToken) {
+		if err := simtest.Receive(t, ended); !errors.Is(err, errNoToken) {
 			t.Errorf("ended with %v", err)
 		}
 		wantEvents(t, r, "")
@@ -175,8 +175,8 @@ func TestStoppingNodeEndsTheLinksOfAgents(t *testing.T) {
 		_, ended := h.call(t, "n0", nil)
 		settle(time.Second)
 		cancel()
-		await.Receive(t, stopped)
-		if err := await.Receive(t, ended); err == nil || !strings.Contains(err.Error(), "n0 is stopping") {
+		simtest.Receive(t, stopped)
+		if err := simtest.Receive(t, ended); err == nil || !strings.Contains(err.Error(), "n0 is stopping") {
 			t.Errorf("the agent's link ended with %v", err)
 		}
 	})
@@ -212,7 +212,7 @@ func TestAgentProvesItselfUnderTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	cancel()
-	await.Receive(t, ended)
+	simtest.Receive(t, ended)
 }
 
 // onUp is a receiver that says when the link is up.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 // caller is what a handler does for calls: a request with a number, and whoever
@@ -84,7 +84,7 @@ func benchmarkCalls(b *testing.B, callers int, tlsOf func(string) TLS, waits boo
 	loopback(b, tlsOf, c, c)
 	var p *Peer
 	for range 2 {
-		q := await.Receive(b, c.ready)
+		q := simtest.Receive(b, c.ready)
 		if q.Name() == "b" {
 			p = q
 		}

@@ -17,8 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 
-	"kvca/bench/await"
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -207,7 +206,7 @@ func run(t testing.TB, l *Links) {
 	}()
 	t.Cleanup(func() {
 		cancel()
-		await.Receive(t, done)
+		simtest.Receive(t, done)
 	})
 }
 
@@ -299,7 +298,7 @@ func (p *puppet) chatter() {
 // bubble runs a test in virtual time.
 func bubble(t *testing.T, f func(t *testing.T, h *hub)) {
 	t.Helper()
-	virtualtime.Test(t, func(t *testing.T) { f(t, newHub()) })
+	simtest.Test(t, func(t *testing.T) { f(t, newHub()) })
 }
 
 func settle(d time.Duration) {

@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 func pair(t *testing.T, h *hub) (a, b *node) {
@@ -486,7 +486,7 @@ func TestShutdownSaysGoodbye(t *testing.T) {
 		a.SetPeers([]Target{{Name: "b", Addr: "b"}})
 		settle(time.Second)
 		cancel()
-		await.Receive(t, done)
+		simtest.Receive(t, done)
 		wantEvents(t, &b.recorder, "up a 1, down a 1 shutdown")
 		settle(time.Millisecond)
 		wantEvents(t, &a.recorder, "up b 1, down b 1 peer")

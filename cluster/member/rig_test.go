@@ -15,8 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 
-	"kvca/cluster/simnet"
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -26,14 +25,14 @@ const port = 7946
 // rig is a cluster in one bubble.
 type rig struct {
 	t   *testing.T
-	net *simnet.Network
+	net *simtest.Network
 	all []*node
 }
 
 // node is one process.
 type node struct {
 	*Members
-	host *simnet.Host
+	host *simtest.Host
 	reg  *prometheus.Registry
 	logs *logs
 	stop context.CancelFunc
@@ -47,8 +46,8 @@ type node struct {
 // inBubble runs f in virtual time; every node is stopped after it.
 func inBubble(t *testing.T, f func(r *rig)) {
 	t.Helper()
-	virtualtime.Test(t, func(t *testing.T) {
-		r := &rig{t: t, net: simnet.New(1)}
+	simtest.Test(t, func(t *testing.T) {
+		r := &rig{t: t, net: simtest.NewNetwork(1)}
 		r.net.SetPackets(0, 0, 0, time.Millisecond, time.Millisecond)
 		r.net.SetStreams(time.Millisecond, time.Millisecond)
 		defer func() {

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 // eventually waits in real time; only the test with sockets needs it.
@@ -46,7 +46,7 @@ func TestThreeNodesMeetOverSockets(t *testing.T) {
 		}
 		n.Members = m
 		ctx, stop := context.WithCancel(t.Context())
-		defer func() { stop(); await.Receive(t, n.done) }()
+		defer func() { stop(); simtest.Receive(t, n.done) }()
 		n.stop = stop
 		go func() {
 			defer close(n.done)
@@ -59,7 +59,7 @@ func TestThreeNodesMeetOverSockets(t *testing.T) {
 	nodes[1].Tell(Fact{Kind: Drain, Subject: "s", Version: 1})
 	eventually(t, "a fact reaches the others", func() bool { return len(nodes[0].told()) == 1 && len(nodes[2].told()) == 1 })
 	nodes[2].stop()
-	await.Receive(t, nodes[2].done)
+	simtest.Receive(t, nodes[2].done)
 	eventually(t, "the third has left", func() bool { return nodes[0].of("n2").State == Left && agree(nodes[:2]) })
 }
 

@@ -22,8 +22,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/await"
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -92,7 +91,7 @@ func connect(t *testing.T, client, server configs) (atClient, atServer error) {
 	c := tls.Client(a, client.Client())
 	_, atClient = io.ReadFull(c, make([]byte, 1))
 	a.Close()
-	return atClient, await.Receive(t, done)
+	return atClient, simtest.Receive(t, done)
 }
 
 func TestOnlyHoldersOfASecretConnect(t *testing.T) {
@@ -127,7 +126,7 @@ func TestPeerWithoutCertificateIsRefused(t *testing.T) {
 		b.Close()
 	}()
 	tls.Client(a, &tls.Config{InsecureSkipVerify: true}).Read(make([]byte, 1))
-	if err := await.Receive(t, done); err == nil {
+	if err := simtest.Receive(t, done); err == nil {
 		t.Error("a client without a certificate got in")
 	}
 }
@@ -193,7 +192,7 @@ func TestDerivedKeysAreStable(t *testing.T) {
 }
 
 func TestChangedFileComesIntoForce(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "secret")
 		write(t, path, older)
 		var log bytes.Buffer
@@ -236,7 +235,7 @@ func TestChangedFileComesIntoForce(t *testing.T) {
 }
 
 func TestHalfWrittenFileIsNotTaken(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "secret")
 		write(t, path, older)
 		s, _ := Open(path, nil)
@@ -359,7 +358,7 @@ func TestCertificateThatPeersWouldRefuseIsAFault(t *testing.T) {
 }
 
 func TestChangedCertificatesComeIntoForce(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		a.issue(both...)
 		c, err := a.open()

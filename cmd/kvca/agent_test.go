@@ -15,7 +15,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 func post(t *testing.T, url string) {
@@ -89,7 +89,7 @@ func TestAnAgentTellsTheClusterAndIsForgotten(t *testing.T) {
 		r.predicts(t, body)
 	}
 	stop()
-	if err := await.Receive(t, ended); err != nil {
+	if err := simtest.Receive(t, ended); err != nil {
 		t.Error(err)
 	}
 	for _, r := range nodes {
@@ -171,7 +171,7 @@ sleep 1000 & echo $! > "$1/child"; wait
 		t.Fatal(err)
 	}
 	stop()
-	if err := await.Receive(t, ended); err != nil {
+	if err := simtest.Receive(t, ended); err != nil {
 		t.Error(err)
 	}
 	proc := filepath.Join("/proc", strings.TrimSpace(string(pid)), "stat")

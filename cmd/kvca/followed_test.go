@@ -16,11 +16,10 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/cluster/secret"
 	"kvca/proxy/listen"
 	"kvca/proxy/tenant"
-	"kvca/state/virtualtime"
 )
 
 // followed is a file that a node reads again while it runs.
@@ -50,7 +49,7 @@ func TestDamagedFilesLeaveInForceWhatTheyHeld(t *testing.T) {
 	for _, f := range followedFiles(t, log) {
 		t.Run(f.name, func(t *testing.T) {
 			good, before := contentOf(t, f.file), f.inForce()
-			virtualtime.Test(t, func(t *testing.T) {
+			simtest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				ended := make(chan struct{})
 				go func() { defer close(ended); f.run(ctx) }()
@@ -73,7 +72,7 @@ func TestDamagedFilesLeaveInForceWhatTheyHeld(t *testing.T) {
 					time.Sleep(time.Minute)
 				}
 				cancel()
-				await.Receive(t, ended)
+				simtest.Receive(t, ended)
 			})
 		})
 	}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 // patience bounds every wait of these tests; none comes near it.
@@ -70,7 +70,7 @@ func begun(t *testing.T, n *node, client *http.Client) *running {
 	go func() { r.ended <- n.Run(ctx); close(r.ended) }()
 	t.Cleanup(func() {
 		stop()
-		await.Receive(t, r.ended)
+		simtest.Receive(t, r.ended)
 		r.http.CloseIdleConnections()
 	})
 	r.until(t, "/readyz", http.StatusOK)
@@ -278,10 +278,10 @@ func TestNodeThatWasNotRunLeavesNothing(t *testing.T) {
 func TestVisitorsAreWaitedFor(t *testing.T) {
 	var v visitors
 	inside, leave := make(chan struct{}), make(chan struct{})
-	h := v.count(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { close(inside); await.Receive(t, leave) }))
+	h := v.count(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { close(inside); simtest.Receive(t, leave) }))
 	var work sync.WaitGroup
 	work.Go(func() { h.ServeHTTP(nil, nil) })
-	await.Receive(t, inside)
+	simtest.Receive(t, inside)
 	began := time.Now()
 	v.wait(time.Millisecond)
 	if time.Since(began) < time.Millisecond {

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 // TestSignalDrainsTheProcess runs the subcommand as it is, signal included.
@@ -42,7 +42,7 @@ func TestSignalDrainsTheProcess(t *testing.T) {
 			}
 		}
 	}
-	if got := await.Receive(t, code); got != 0 {
+	if got := simtest.Receive(t, code); got != 0 {
 		t.Errorf("exit code %d", got)
 	}
 	if all := strings.Join(seen, "\n"); !strings.Contains(all, "limits") || !strings.Contains(all, "drained") {

@@ -21,9 +21,9 @@ import (
 	"go.uber.org/goleak"
 	"pgregory.net/rapid"
 
+	"kvca/bench/simtest"
 	"kvca/proxy/record"
 	"kvca/router"
-	"kvca/state/virtualtime"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -234,7 +234,7 @@ func TestRequestsWithoutAKeyDoNotFloodTheLog(t *testing.T) {
 		{"the gateway's fault", 0, func(r *record.Record) { r.Status = 503 }, 50, 50},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			virtualtime.Test(t, func(t *testing.T) {
+			simtest.Test(t, func(t *testing.T) {
 				out := new(buffer)
 				l := begin(t, out, func(cfg *Config) { cfg.Ratio = c.ratio })
 				r := &record.Record{ID: "r", Status: 401, Code: "invalid_api_key"}
@@ -255,7 +255,7 @@ func TestRequestsWithoutAKeyDoNotFloodTheLog(t *testing.T) {
 }
 
 func TestFullBufferDropsAndCountsAndNeverWaits(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		out, reg := make(hung), prometheus.NewRegistry()
 		l := begin(t, out, func(c *Config) { c.MaxBytes, c.Registerer = 2*maxLine, reg })
 		l.Ended(full())
@@ -290,7 +290,7 @@ func TestFullBufferDropsAndCountsAndNeverWaits(t *testing.T) {
 }
 
 func TestLinesAreWrittenTogetherSoonOrAtHalfTheBound(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		var out buffer
 		l := begin(t, &out, func(c *Config) { c.MaxBytes = 2 * maxLine })
 		l.Ended(full())
@@ -371,7 +371,7 @@ func TestReopen(t *testing.T) {
 }
 
 func TestFileThatCannotBeWrittenIsReportedOnce(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		var log buffer
 		out := &failing{}
 		l := begin(t, out, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })

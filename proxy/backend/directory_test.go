@@ -11,10 +11,10 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvca/bench/simtest"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/ring"
-	"kvca/state/virtualtime"
 )
 
 // fromScratch is what a directory says of one model, computed from the roles of all
@@ -145,7 +145,7 @@ func TestDirectoryIsReadWhileItChanges(t *testing.T) {
 // bytesToAdd is how many bytes are allocated while n backends are added and removed.
 func bytesToAdd(t *testing.T, n int) uint64 {
 	var before, after runtime.MemStats
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		p, err := NewPool(PoolConfig{Dial: newNetwork().dial, Logger: slog.New(slog.DiscardHandler)}, newFakeSlots())
 		if err != nil {
 			t.Fatal(err)

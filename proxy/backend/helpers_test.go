@@ -18,9 +18,9 @@ import (
 
 	"go.uber.org/goleak"
 
+	"kvca/bench/simtest"
 	"kvca/router"
 	"kvca/state"
-	"kvca/state/virtualtime"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -272,7 +272,7 @@ type fleet struct {
 // inFleet runs a test in virtual time, with engines a, b, c, ... that serve "m".
 func inFleet(t *testing.T, engines int, config PoolConfig, test func(t *testing.T, f *fleet)) {
 	t.Helper()
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		f := &fleet{t: t, slots: newFakeSlots(), network: newNetwork(), engines: map[string]*engine{}, log: new(strings.Builder)}
 		config.Dial = f.network.dial
 		if config.Logger == nil {

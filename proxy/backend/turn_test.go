@@ -9,15 +9,15 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/router"
-	"kvca/state/virtualtime"
 )
 
 // TestGatewayShortOfCPUBlamesNoEngine lets each connect take 6 ms of which no two overlap,
 // as on a machine that has no more CPU time. 500 at once would take 3 s, and their
 // deadlines are 2 s.
 func TestGatewayShortOfCPUBlamesNoEngine(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		n, log, cpu := newNetwork(), new(strings.Builder), make(chan struct{}, 1)
 		dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 			select {

@@ -20,7 +20,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 // fakeAPI is an API server, as far as slices of one namespace go: TLS, tokens, pages,
@@ -53,7 +53,7 @@ type change struct {
 func inAPI(t *testing.T, test func(t *testing.T, a *fakeAPI)) {
 	t.Helper()
 	folder := t.TempDir()
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		a := &fakeAPI{
 			folder: folder, token: "first", version: 100, items: map[string]string{}, page: 500,
 			wake: make(chan struct{}), ended: make(chan struct{}),

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/proxy/backend"
-	"kvca/state/virtualtime"
 )
 
 const goodList = `# the fleet
@@ -132,7 +132,7 @@ func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
 		}
 	}
 	write("- http://a:1\n- http://b:1\n")
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		l := new(logs)
 		s := mustParse(t, "file:"+path, Options{Logger: l.logger()})
 		to := follow(t, s)
@@ -169,7 +169,7 @@ func TestLongBackendsFileIsWarnedOf(t *testing.T) {
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		l := new(logs)
 		follow(t, mustParse(t, "file:"+path, Options{Logger: l.logger()})).want(t, "a:1")
 		later(time.Minute)
@@ -182,7 +182,7 @@ func TestLongBackendsFileIsWarnedOf(t *testing.T) {
 // Half a list can look like a whole one.
 func TestFileThatIsBeingWrittenIsNotReadYet(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fleet.yaml")
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		for _, more := range []string{"", "- http://b:1\n"} {
 			if err := os.WriteFile(path, []byte("- http://a:1\n"), 0o600); err != nil {
 				t.Fatal(err)
@@ -214,7 +214,7 @@ func TestAFileIsFollowed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		l := new(logs)
 		to := follow(t, mustParse(t, "file:"+path, Options{Logger: l.logger()}))
 		if n := to.told(); n != 0 || l.count("no such file") != 1 {

@@ -13,9 +13,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/proxy/backend"
-	"kvca/state/virtualtime"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -106,7 +105,7 @@ func follow(t *testing.T, s Source) *sink {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); s.Run(ctx, to.found) }()
-	t.Cleanup(func() { cancel(); await.Receive(t, done) })
+	t.Cleanup(func() { cancel(); simtest.Receive(t, done) })
 	return to
 }
 
@@ -273,7 +272,7 @@ type kept struct {
 
 func inKeeper(t *testing.T, sources int, test func(t *testing.T, k *kept)) {
 	t.Helper()
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		k := &kept{pool: newPool(), logs: new(logs)}
 		var list []Source
 		for i := range sources {
@@ -285,7 +284,7 @@ func inKeeper(t *testing.T, sources int, test func(t *testing.T, k *kept)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { defer close(done); k.Run(ctx) }()
-		defer func() { cancel(); await.Receive(t, done) }()
+		defer func() { cancel(); simtest.Receive(t, done) }()
 		test(t, k)
 	})
 }

@@ -16,7 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 // servers are name servers that a test has under control.
@@ -83,7 +83,7 @@ var (
 // inBubble runs f in virtual time, with a resolver that asks s.
 func inBubble(t *testing.T, s *servers, f func(r *Resolver, log *bytes.Buffer)) {
 	t.Helper()
-	virtualtime.Test(t, func(*testing.T) {
+	simtest.Test(t, func(*testing.T) {
 		log := new(bytes.Buffer)
 		r := New(Config{Servers: s, Logger: slog.New(slog.NewTextHandler(log, nil))})
 		f(r, log)

@@ -12,13 +12,12 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 // A connection that was opened ahead of need may wait; headers that have begun may not.
 func TestAConnectionMayWaitForItsFirstRequest(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		far := n.dial(t)
 		c := accept(t, NewListener(n, Config{}))
@@ -66,7 +65,7 @@ func newSecureServer(t *testing.T) (address string, client *tls.Config) {
 	go func() { done <- server.Serve(NewListener(inner, Config{TLS: certificates.Config()})) }()
 	t.Cleanup(func() {
 		server.Close()
-		await.Receive(t, done)
+		simtest.Receive(t, done)
 	})
 	own, err := tls.X509KeyPair(cert, key)
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/cluster/simnet"
+	"kvca/bench/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -103,12 +103,12 @@ func write(t *testing.T, path string, content []byte) {
 // network is one listener in memory and a host that dials it.
 type network struct {
 	net.Listener
-	from *simnet.Host
+	from *simtest.Host
 }
 
 func newNetwork(t *testing.T) network {
 	t.Helper()
-	n := simnet.New(1)
+	n := simtest.NewNetwork(1)
 	t.Cleanup(n.Close)
 	l, err := n.Host("gateway").Listen(8443)
 	if err != nil {

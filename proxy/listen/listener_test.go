@@ -18,7 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 // gateway is a server behind a Listener, on a network in memory.
@@ -34,7 +34,7 @@ type gateway struct {
 // withGateway runs a test in virtual time.
 func withGateway(t *testing.T, cfg Config, test func(g *gateway)) {
 	t.Helper()
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		g := &gateway{T: t, network: newNetwork(t), metrics: NewMetrics(prometheus.NewRegistry()), log: new(logText), release: make(chan struct{})}
 		cfg.Name, cfg.Metrics, cfg.Logger = "listen", g.metrics, slog.New(slog.NewTextHandler(g.log, nil))
 		g.listener = NewListener(g.Listener, cfg)
@@ -205,7 +205,7 @@ func TestHTTP2IsIdleWithoutStreams(t *testing.T) {
 
 // The server learns of a stream a moment after its first bytes were read.
 func TestAStreamThatBeginsAfterA401IsNotCut(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		l := NewListener(n, Config{MaxConnections: 1})
 		n.dial(t)
@@ -227,7 +227,7 @@ func TestAStreamThatBeginsAfterA401IsNotCut(t *testing.T) {
 }
 
 func TestClosingTheListenerEndsAWaitForAPlace(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		l := NewListener(n, Config{MaxConnections: 1})
 		n.dial(t)

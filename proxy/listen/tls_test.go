@@ -18,8 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
-	"kvca/bench/await"
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 // open makes a TLS of a certificate that lasts for so long.
@@ -56,7 +55,7 @@ func handshake(t *testing.T, c *TLS, client *tls.Config) (tls.ConnectionState, e
 			conn.Close()
 		}
 	}()
-	defer func() { await.Receive(t, done) }()
+	defer func() { simtest.Receive(t, done) }()
 	client.InsecureSkipVerify = true
 	conn, err := tls.Dial("tcp", l.Addr().String(), client)
 	if err != nil {
@@ -135,7 +134,7 @@ func TestFaultsAreToldAllAtOnce(t *testing.T) {
 
 func TestChangedFilesComeIntoForceTogether(t *testing.T) {
 	p := newPair(t)
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		c, log, reg := open(t, p, year, nil)
 		go c.Run(t.Context())
 		wait := func() { time.Sleep(3 * pollEvery); synctest.Wait() }
@@ -225,7 +224,7 @@ func TestAFaultThatAReloadReturnedIsNotSaidOnceMore(t *testing.T) {
 // A clock that is a little behind the issuer's must not keep a certificate out for ever.
 func TestACertificateThatBeginsLaterIsTakenThen(t *testing.T) {
 	p := newPair(t)
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		c, log, _ := open(t, p, year, nil)
 		go c.Run(t.Context())
 		first := c.current.Load()
@@ -315,7 +314,7 @@ func TestClientsOfABalancerAreSeenThroughTLS(t *testing.T) {
 		}
 	}
 	s.Close()
-	await.Receive(t, done)
+	simtest.Receive(t, done)
 	if lines(log, "ERROR") != 0 {
 		t.Error(log)
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 // What every request pays where there is room: who it is, and a look at the queue.
@@ -69,7 +69,7 @@ func BenchmarkEnterBesideAFullPool(b *testing.B) {
 		}
 	})
 	cancel()
-	await.Receive(b, ended)
+	simtest.Receive(b, ended)
 }
 
 // A turn in a full queue: one leaves, one comes, all bounds are at their default.

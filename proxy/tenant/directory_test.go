@@ -13,8 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 // journal is a log that can be read while it is written.
@@ -91,7 +90,7 @@ func TestDeletedFileChangesNothing(t *testing.T) {
 func watched(t *testing.T, text string, play func(d *Directory, log *journal)) {
 	d, log := openLogged(t, text)
 	log.take()
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan struct{})
 		go func() {
@@ -101,7 +100,7 @@ func watched(t *testing.T, text string, play func(d *Directory, log *journal)) {
 		time.Sleep(time.Millisecond) // so that steps of pollEvery come between two looks
 		play(d, log)
 		cancel()
-		await.Receive(t, ended)
+		simtest.Receive(t, ended)
 	})
 }
 

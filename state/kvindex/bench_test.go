@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/state"
 )
 
@@ -323,7 +323,7 @@ func BenchmarkLookupWhileFed(b *testing.B) {
 	}
 	elapsed := time.Since(start)
 	close(stop)
-	b.ReportMetric(float64(await.Receive(b, done))/elapsed.Seconds(), "events/s")
+	b.ReportMetric(float64(simtest.Receive(b, done))/elapsed.Seconds(), "events/s")
 	slices.Sort(took)
 	b.ReportMetric(float64(took[len(took)*99/100])/1e3, "p99-µs")
 	b.ReportMetric(float64(took[len(took)-1])/1e3, "max-µs")

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 	"kvca/state"
 	"kvca/state/enginehash"
 )
@@ -287,7 +287,7 @@ func TestCopyByPagesAndChanges(t *testing.T) {
 			held = slices.Delete(held, at, at+1)
 		}
 	}()
-	await.Receive(t, begin)
+	simtest.Receive(t, begin)
 	sending.Lock()
 	joined = true
 	sending.Unlock()
@@ -298,7 +298,7 @@ func TestCopyByPagesAndChanges(t *testing.T) {
 		c.Put(page, 2)
 		sending.Unlock()
 	}
-	await.Receive(t, fed)
+	simtest.Receive(t, fed)
 	if got, want := pages(c), pages(s); len(got) != len(want) || len(got) < 500 {
 		t.Fatalf("%d keys are copied, want %d", len(got), len(want))
 	} else {

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/await"
 	"kvca/bench/kvencode"
 	"kvca/bench/publish"
+	"kvca/bench/simtest"
 	"kvca/proxy/engine/kvevent"
 	"kvca/state/kvindex"
 )
@@ -138,7 +138,7 @@ func run(t *testing.T, p *publish.Publisher, change func(*Config)) *rig {
 	go func() { done <- r.feed.Run(ctx) }()
 	r.stop = sync.OnceFunc(func() {
 		cancel()
-		if err := await.Receive(t, done); !errors.Is(err, context.Canceled) {
+		if err := simtest.Receive(t, done); !errors.Is(err, context.Canceled) {
 			t.Errorf("run: %v, want %v", err, context.Canceled)
 		}
 	})

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 func kinds(items []item) []kind {
@@ -44,7 +44,7 @@ func TestABatchLongerThanTheBoundFitsAlone(t *testing.T) {
 }
 
 func TestAReplayWaitsForRoom(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		b := newInbox(1000)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)

@@ -11,8 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/cluster/simnet"
-	"kvca/state/virtualtime"
+	"kvca/bench/simtest"
 )
 
 const port = 5557
@@ -20,8 +19,8 @@ const port = 5557
 // bubble runs a test in virtual time with two hosts, "us" and "engine".
 func bubble(t *testing.T, test func(t *testing.T, w *world)) {
 	t.Helper()
-	virtualtime.Test(t, func(t *testing.T) {
-		w := &world{t: t, net: simnet.New(1)}
+	simtest.Test(t, func(t *testing.T) {
+		w := &world{t: t, net: simtest.NewNetwork(1)}
 		w.us, w.engine = w.net.Host("us"), w.net.Host("engine")
 		t.Cleanup(w.net.Close)
 		test(t, w)
@@ -30,8 +29,8 @@ func bubble(t *testing.T, test func(t *testing.T, w *world)) {
 
 type world struct {
 	t          *testing.T
-	net        *simnet.Network
-	us, engine *simnet.Host
+	net        *simtest.Network
+	us, engine *simtest.Host
 }
 
 // config is that of a SUB at us which connects to the engine.

@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"kvca/bench/await"
+	"kvca/bench/simtest"
 )
 
 // A host that vanishes closes nothing: only these options tell.
@@ -34,7 +34,7 @@ func TestVanishedHostsAreFoundByTheKernel(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer dialled.Close()
-	accepted := await.Receive(t, server)
+	accepted := simtest.Receive(t, server)
 	if accepted.err != nil {
 		t.Fatal(accepted.err)
 	}

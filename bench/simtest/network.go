@@ -1,4 +1,4 @@
-package simnet
+package simtest
 
 import (
 	"context"
@@ -34,8 +34,8 @@ type packetFaults struct {
 
 type delay struct{ delay, jitter time.Duration }
 
-// New makes a network whose faults follow from seed.
-func New(seed uint64) *Network {
+// NewNetwork makes a network whose faults follow from seed.
+func NewNetwork(seed uint64) *Network {
 	return &Network{
 		rng:     rand.New(rand.NewPCG(seed, 0x6b766361)),
 		hosts:   map[string]*Host{},

@@ -1,4 +1,4 @@
-package virtualtime
+package simtest
 
 import (
 	"bytes"
@@ -69,13 +69,13 @@ func TestEveryBubbleIsStartedHere(t *testing.T) {
 			return err
 		}
 		text, err := os.ReadFile(path)
-		seen += bytes.Count(text, []byte("virtualtime.Test("))
+		seen += bytes.Count(text, []byte("simtest.Test("))
 		if bytes.Contains(text, []byte("synctest"+".Test(")) {
-			t.Errorf("%s calls synctest.Test: expected virtualtime.Test, which keeps the race detector whole", path)
+			t.Errorf("%s calls synctest.Test: expected simtest.Test, which keeps the race detector whole", path)
 		}
 		return err
 	})
 	if err != nil || seen < 50 {
-		t.Fatalf("%d calls of virtualtime.Test found, expected more than 50: %v", seen, err)
+		t.Fatalf("%d calls of simtest.Test found, expected more than 50: %v", seen, err)
 	}
 }

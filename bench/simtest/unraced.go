@@ -1,6 +1,6 @@
 //go:build !race
 
-package virtualtime
+package simtest
 
 // Raced is whether the race detector looks on.
 const Raced = false

@@ -1,4 +1,4 @@
-package simnet
+package simtest
 
 import (
 	"bytes"
@@ -15,9 +15,6 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/goleak"
-
-	"kvca/bench/await"
-	"kvca/state/virtualtime"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -51,8 +48,8 @@ func read(t *testing.T, c net.Conn, want string) {
 
 func TestStreamDeliversAllInOrder(t *testing.T) {
 	for _, wait := range []time.Duration{0, 3 * time.Millisecond} {
-		virtualtime.Test(t, func(t *testing.T) {
-			n := New(1)
+		Test(t, func(t *testing.T) {
+			n := NewNetwork(1)
 			n.SetStreams(wait, wait)
 			ours, theirs := pair(t, n)
 			sent := make([]byte, 300_000)
@@ -78,8 +75,8 @@ func TestStreamDeliversAllInOrder(t *testing.T) {
 }
 
 func TestStreamTakesItsTime(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(1)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(1)
 		n.SetStreams(10*time.Millisecond, 0)
 		start := time.Now()
 		ours, theirs := pair(t, n)
@@ -92,8 +89,8 @@ func TestStreamTakesItsTime(t *testing.T) {
 }
 
 func TestWriteBlocksAtTheBoundUntilItsDeadline(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		ours, _ := pair(t, New(1))
+	Test(t, func(t *testing.T) {
+		ours, _ := pair(t, NewNetwork(1))
 		_ = ours.SetWriteDeadline(time.Now().Add(time.Second))
 		sent, err := ours.Write(make([]byte, maxPipe+1))
 		if sent != maxPipe || !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -107,8 +104,8 @@ func TestWriteBlocksAtTheBoundUntilItsDeadline(t *testing.T) {
 }
 
 func TestReadEndsWhenItsDeadlineIsMoved(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		ours, _ := pair(t, New(1))
+	Test(t, func(t *testing.T) {
+		ours, _ := pair(t, NewNetwork(1))
 		time.AfterFunc(time.Second, func() { _ = ours.SetReadDeadline(time.Now()) })
 		if _, err := ours.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("read: %v, want a timeout", err)
@@ -117,8 +114,8 @@ func TestReadEndsWhenItsDeadlineIsMoved(t *testing.T) {
 }
 
 func TestCloseEndsReadsAndThePeersWrites(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		ours, theirs := pair(t, New(1))
+	Test(t, func(t *testing.T) {
+		ours, theirs := pair(t, NewNetwork(1))
 		time.AfterFunc(time.Second, func() { ours.Close() })
 		if _, err := ours.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
 			t.Fatalf("read: %v, want closed", err)
@@ -130,8 +127,8 @@ func TestCloseEndsReadsAndThePeersWrites(t *testing.T) {
 }
 
 func TestPartitionStallsStreamsAndHealLetsThemGoOn(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(1)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(1)
 		ours, theirs := pair(t, n)
 		_, _ = ours.Write([]byte("before"))
 		n.Partition([]string{"a"}, []string{"b"})
@@ -148,8 +145,8 @@ func TestPartitionStallsStreamsAndHealLetsThemGoOn(t *testing.T) {
 }
 
 func TestDialAcrossAPartitionWaitsAsLongAsItMay(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(1)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(1)
 		if _, err := n.Host("b").Listen(7); err != nil {
 			t.Fatal(err)
 		}
@@ -167,8 +164,8 @@ func TestDialAcrossAPartitionWaitsAsLongAsItMay(t *testing.T) {
 }
 
 func TestKillResetsAndRestartListensAgain(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(1)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(1)
 		b := n.Host("b")
 		l, _ := b.Listen(7)
 		ours, theirs := pair(t, n)
@@ -196,8 +193,8 @@ func TestKillResetsAndRestartListensAgain(t *testing.T) {
 }
 
 func TestCutStreamsBreaksOnlyThePair(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(1)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(1)
 		l, _ := n.Host("b").Listen(7)
 		ours, _ := pair(t, n)
 		other, err := n.Host("c").Dial(t.Context(), l.Addr().String())
@@ -215,8 +212,8 @@ func TestCutStreamsBreaksOnlyThePair(t *testing.T) {
 }
 
 func TestPausedHostNeitherReadsNorWrites(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(1)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(1)
 		ours, theirs := pair(t, n)
 		n.Host("b").Pause()
 		if _, err := ours.Write([]byte("in")); err != nil {
@@ -257,8 +254,8 @@ func TestPacketFaults(t *testing.T) {
 		{name: "receiver killed", fault: func(n *Network) { n.Host("b").Kill() }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			virtualtime.Test(t, func(t *testing.T) {
-				n := New(7)
+			Test(t, func(t *testing.T) {
+				n := NewNetwork(7)
 				a, b := n.Host("a").Packet(1), n.Host("b").Packet(1)
 				n.SetPackets(c.drop, c.duplicate, 0.1, time.Millisecond, time.Millisecond)
 				if c.fault != nil {
@@ -278,8 +275,8 @@ func TestPacketFaults(t *testing.T) {
 }
 
 func TestPausedHostReadsItsPacketsLater(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(1)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(1)
 		a, b := n.Host("a").Packet(1), n.Host("b").Packet(1)
 		n.Host("b").Pause()
 		_, _ = a.WriteTo([]byte("x"), "b:1")
@@ -291,8 +288,8 @@ func TestPausedHostReadsItsPacketsLater(t *testing.T) {
 }
 
 func TestPausedHostSendsItsPacketsLater(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(1)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(1)
 		a, b := n.Host("a").Packet(1), n.Host("b").Packet(1)
 		n.Host("a").Pause()
 		_, _ = a.WriteTo([]byte("x"), "b:1")
@@ -307,8 +304,8 @@ func TestPausedHostSendsItsPacketsLater(t *testing.T) {
 }
 
 func TestSomePacketsAreOvertaken(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
-		n := New(3)
+	Test(t, func(t *testing.T) {
+		n := NewNetwork(3)
 		n.SetPackets(0, 0, 0.3, time.Millisecond, 0)
 		a, b := n.Host("a").Packet(1), n.Host("b").Packet(1)
 		for i := range 100 {
@@ -317,7 +314,7 @@ func TestSomePacketsAreOvertaken(t *testing.T) {
 		}
 		overtaken, last := 0, -1
 		for range received(b) {
-			if got := int(await.Receive(t, b.PacketCh()).Buf[0]); got < last {
+			if got := int(Receive(t, b.PacketCh()).Buf[0]); got < last {
 				overtaken++
 			} else {
 				last = got
@@ -330,7 +327,7 @@ func TestSomePacketsAreOvertaken(t *testing.T) {
 }
 
 func TestNameResolvesToMany(t *testing.T) {
-	n := New(1)
+	n := NewNetwork(1)
 	n.Host("a")
 	n.Host("b")
 	n.Name("svc", "a", "b", "absent")

@@ -1,9 +1,7 @@
-package await
+package simtest
 
 import (
 	"testing"
-
-	"kvca/state/virtualtime"
 )
 
 // recorder is a test that notes whether it failed.
@@ -16,7 +14,7 @@ func (r *recorder) Helper()               {}
 func (r *recorder) Errorf(string, ...any) { r.failed = true }
 
 func TestReceiveEndsWithTheValueOrAtItsLimit(t *testing.T) {
-	virtualtime.Test(t, func(t *testing.T) {
+	Test(t, func(t *testing.T) {
 		ch := make(chan int, 1)
 		ch <- 7
 		r := &recorder{TB: t}

@@ -1,6 +1,5 @@
-// Package simnet is a network in memory for tests in virtual time
-// (testing/synctest): packets and streams for memberlist, streams for the peer
-// link, and the faults of a bad day. Only tests import it.
+// Package simtest runs tests in virtual time ([Test]) on an in-memory network with faults
+// ([Network]), and bounds their waits ([Receive]). Only tests import it.
 //
 // # Data
 //
@@ -31,4 +30,4 @@
 //
 // A bubble whose main function is over has no time: wait there, some seconds, for
 // what memberlist still has under way.
-package simnet
+package simtest

@@ -1,6 +1,4 @@
-// Package virtualtime runs tests in virtual time. It is testing/synctest with one thing
-// added for the race detector, and is imported by tests only.
-package virtualtime
+package simtest
 
 import (
 	"runtime"
