@@ -26,6 +26,10 @@ test: format vet staticcheck deploy-check ## Check format, vet, staticcheck and 
 	$(GO) test -race -timeout 20m ./...
 	$(GO) test -timeout 10m -run 'FollowUpsStay|TellerKnows|SourcesAgree' ./cluster
 
+.PHONY: docs
+docs: ## Regenerate the manual's tables of flags, metrics and error codes, and check its links.
+	$(GO) test ./cmd/kvca -run '^TestManual' -update
+
 .PHONY: format
 format: tools
 	@out=$$($(TOOLS)/gofumpt -l cmd state router cluster proxy bench) || exit 1; \

@@ -202,13 +202,13 @@ func TestMetricsAreClean(t *testing.T) {
 			names = append(names, strings.Fields(name)[0])
 		}
 	}
-	readme, err := os.ReadFile("../README.md")
+	manual, err := os.ReadFile("../docs/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range names {
-		if !strings.Contains(string(readme), "`"+name+"`") {
-			t.Errorf("README does not list the metric %s", name)
+		if !strings.Contains(string(manual), "`"+name+"`") {
+			t.Errorf("docs/metrics.md does not list the metric %s", name)
 		}
 	}
 	if i := slices.IndexFunc(names, func(n string) bool { return !strings.HasPrefix(n, "kvca_") }); i >= 0 {

@@ -18,20 +18,20 @@ const (
 	alertTestsFile = "../deploy/prometheus/alerts_test.yaml"
 )
 
-// knownMetrics are the metrics of the README's table, which other tests hold against
+// knownMetrics are the metrics of the manual's table, which other tests hold against
 // the registry, and their labels.
 func knownMetrics(t *testing.T) map[string][]string {
 	t.Helper()
-	readme, err := os.ReadFile("../README.md")
+	manual, err := os.ReadFile("../docs/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	known := make(map[string][]string)
-	for _, row := range regexp.MustCompile("(?m)^\\| `(kvca_[a-z_]+)` \\| ([a-z_, ]*) ?\\|").FindAllStringSubmatch(string(readme), -1) {
+	for _, row := range regexp.MustCompile("(?m)^\\| `(kvca_[a-z_]+)` \\| ([a-z_, ]*) ?\\|").FindAllStringSubmatch(string(manual), -1) {
 		known[row[1]] = strings.FieldsFunc(row[2], func(r rune) bool { return r == ',' || r == ' ' })
 	}
 	if len(known) < 50 {
-		t.Fatalf("the README's table has only %d metrics", len(known))
+		t.Fatalf("the manual's table has only %d metrics", len(known))
 	}
 	return known
 }

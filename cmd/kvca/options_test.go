@@ -2,7 +2,6 @@ package main
 
 import (
 	"flag"
-	"fmt"
 	"os"
 	"reflect"
 	"strings"
@@ -30,26 +29,6 @@ func golden(t *testing.T, file, got string) {
 		t.Errorf("%s differs (go test ./cmd/kvca -update rewrites it); got:\n%s", file, got)
 	}
 }
-
-// flagTable is the table of all flags for the documentation, in Markdown.
-func flagTable(table []*option) string {
-	var b strings.Builder
-	b.WriteString("| flag | default | what it does |\n|---|---|---|\n")
-	for _, o := range table {
-		def := o.defaultText()
-		switch {
-		case o.repeats:
-			def = "none; repeatable"
-		case o.shown == "":
-			def = "`" + def + "`"
-		}
-		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", strings.TrimSpace("--"+o.name+" "+o.value), def, o.usage)
-	}
-	return b.String()
-}
-
-// The table of flags in the documentation is a copy of this file.
-func TestTableOfFlags(t *testing.T) { golden(t, "testdata/flags.md", flagTable(options())) }
 
 func TestOptionsAreWellFormed(t *testing.T) {
 	seen := make(map[string]bool)

@@ -200,11 +200,11 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 }
 
 // What `promtool check metrics` checks, of a node with peers, and that each metric
-// has its line in the README.
+// has its line in the manual.
 func TestMetricsOfPeersAreCleanAndListed(t *testing.T) {
 	nodes := runCluster(t, 2, nil)
 	nodes[0].chat(t, conversation(4000, false))
-	readme, err := os.ReadFile("../../README.md")
+	manual, err := os.ReadFile("../../docs/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -227,8 +227,8 @@ func TestMetricsOfPeersAreCleanAndListed(t *testing.T) {
 			continue
 		}
 		families++
-		if !strings.Contains(string(readme), "`"+name+"`") {
-			t.Errorf("README does not list the metric %s", name)
+		if !strings.Contains(string(manual), "`"+name+"`") {
+			t.Errorf("docs/metrics.md does not list the metric %s", name)
 		}
 	}
 	if families < 50 {

@@ -47,9 +47,9 @@ func TestDocumentedNodesFindEachOther(t *testing.T) {
 	for _, s := range all {
 		shown[s.name] = strings.Join(s.commands, " &\n")
 	}
-	loop := regexp.MustCompile(`(?ms)^for n in 1 2 3; do$.*?^done$`).FindString(string(read(t, readme)))
+	loop := regexp.MustCompile(`(?ms)^for n in 1 2 3; do$.*?^done$`).FindString(string(read(t, clusterPage)))
 	if loop == "" {
-		t.Fatal("the README has no loop that starts three nodes on one host")
+		t.Fatal("the manual has no loop that starts three nodes on one host")
 	}
 	hosts := func(command string) string {
 		var nodes []string
@@ -62,7 +62,7 @@ func TestDocumentedNodesFindEachOther(t *testing.T) {
 		return strings.Join(nodes, " &\n")
 	}
 	for name, command := range map[string]string{
-		"README, one host": loop, "README, several nodes": hosts(shown["README, several nodes"]), "compose": shown["compose, for other containers"],
+		"one host": loop, "first cluster": hosts(shown["first cluster"]), "compose": shown["compose, for other containers"],
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer node.start(t, 3, dir, command+"\nwait")()

@@ -10,11 +10,14 @@ import (
 
 // Where things lie, from this folder.
 const (
-	manifests = "../kubernetes"
-	chartDir  = "../helm/kvca"
-	flagTable = "../../cmd/kvca/testdata/flags.md"
-	readme    = "../../README.md"
-	recipe    = "../Containerfile"
+	manifests   = "../kubernetes"
+	chartDir    = "../helm/kvca"
+	flagTable   = "../../docs/flags.md"
+	metricTable = "../../docs/metrics.md"
+	clusterPage = "../../docs/first-cluster.md"
+	tlsPage     = "../../docs/tls.md"
+	readme      = "../../README.md"
+	recipe      = "../Containerfile"
 )
 
 var components = []string{"autoscaling", "monitoring", "ingress", "httproute", "tls", "admin-token", "read-token"}
@@ -30,7 +33,7 @@ func outside(t *testing.T) Outside {
 		}
 	}
 	o.Secrets["kvca-tls"] = append(o.Secrets["kvca-tls"], "ca.crt") // cert-manager adds it
-	metrics, err := Metrics(readme)
+	metrics, err := Metrics(metricTable)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// What README says of sizing, beside what settings bound: the program itself, and
+// What docs/sizing.md says of sizing, beside what settings bound: the program itself, and
 // tokens that are remembered.
 const (
 	programBytes = 25 << 20

@@ -32,7 +32,7 @@ const (
 	fromSame     = "| a program of the same host gets | clients (`--listen`) | admin API | cluster ports |\n|---|---|---|---|\n"
 )
 
-// Addresses in the namespaces of a test. The README's set-ups are of this network.
+// Addresses in the namespaces of a test. The manual's set-ups are of this network.
 const (
 	nodeAddress  = "10.0.0.1"
 	otherAddress = "10.0.0.2"
@@ -260,12 +260,12 @@ func first(say func(at string) string) string {
 	return "closed"
 }
 
-// fromReadme finds the README's examples that start a node for the network, with the
+// fromManual finds the manual's examples that start a node for the network, with the
 // commands that come before. Those run in dir.
-func fromReadme(t *testing.T, dir string) (serve []string) {
+func fromManual(t *testing.T, dir string) (serve []string) {
 	t.Helper()
 	command := regexp.MustCompile(`(?m)^bin/kvca serve .*--listen 0\.0\.0\.0(.*\\\n)*.*$`)
-	for _, found := range regexp.MustCompile("(?ms)^```\\w*\n(.*?)^```$").FindAllStringSubmatch(string(read(t, readme)), -1) {
+	for _, found := range regexp.MustCompile("(?ms)^```\\w*\n(.*?)^```$").FindAllStringSubmatch(string(read(t, readme))+string(read(t, clusterPage))+string(read(t, tlsPage)), -1) {
 		block := found[1]
 		at := command.FindStringIndex(block)
 		if at == nil {
@@ -280,7 +280,7 @@ func fromReadme(t *testing.T, dir string) (serve []string) {
 		serve = append(serve, block[at[0]:at[1]])
 	}
 	if len(serve) != 3 {
-		t.Fatalf("the README starts nodes for the network in %d examples: want 3", len(serve))
+		t.Fatalf("the manual starts nodes for the network in %d examples: want 3", len(serve))
 	}
 	return serve
 }
@@ -309,7 +309,7 @@ func fieldPath(from *core.EnvVarSource) string {
 	return from.FieldRef.FieldPath
 }
 
-// setUps are the starts that the README and this folder show.
+// setUps are the starts that the manual and this folder show.
 func setUps(t *testing.T) (dir string, all []*setUp) {
 	t.Helper()
 	dir = secrets(t, map[string]string{"keys.yaml": placeholders(t)["keys.yaml"]})
@@ -323,7 +323,7 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 	if err := os.Symlink(program, filepath.Join(work, "bin", "kvca")); err != nil {
 		t.Fatal(err)
 	}
-	shown := fromReadme(t, work)
+	shown := fromManual(t, work)
 	compose := &setUp{name: "compose, for other containers", clients: "http:8080"}
 	for _, name := range []string{"kvca-1", "kvca-2", "kvca-3"} {
 		compose.commands = append(compose.commands, "bin/kvca "+strings.Join(composed(t).Services[name].Command, " "))
@@ -335,8 +335,8 @@ func setUps(t *testing.T) (dir string, all []*setUp) {
 	return work, []*setUp{
 		{name: "`kvca serve`", clients: "http:8080", commands: []string{"bin/kvca serve --simulate 2"}},
 		{name: "README, one node", clients: "http:8080", commands: shown[:1]},
-		{name: "README, several nodes", clients: "http:8080", commands: shown[1:2]},
-		{name: "README, TLS and keys", clients: "https:8443", commands: shown[2:]},
+		{name: "first cluster", clients: "http:8080", commands: shown[1:2]},
+		{name: "cluster with TLS and keys", clients: "https:8443", commands: shown[2:]},
 		{name: "systemd unit", clients: "http:8080", commands: []string{"bin/kvca serve --config " + settings(t, string(read(t, "../kvca.yaml")), dir)}},
 		image, compose,
 		ofPod(t, "Kubernetes, where no network policy is enforced", dir, kustomized(t)),

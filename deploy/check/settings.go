@@ -36,9 +36,9 @@ func Flags(table string) ([]string, error) {
 
 var metricRow = regexp.MustCompile("(?m)^\\| `(kvca_[a-z0-9_]+)` \\|")
 
-// Metrics reads the README's table of metrics.
-func Metrics(readme string) ([]string, error) {
-	text, err := os.ReadFile(readme)
+// Metrics reads the manual's table of metrics.
+func Metrics(table string) ([]string, error) {
+	text, err := os.ReadFile(table)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,173 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+const (
+	repository = "../../"
+	// generatedMarker separates a page's introduction from its generated tables.
+	generatedMarker = "<!-- `make docs` generates the rest of this page from the code. -->\n"
+)
+
+func readPage(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// checkGenerated compares the generated part of a page with want. With -update it
+// rewrites that part.
+func checkGenerated(t *testing.T, page, want string) {
+	t.Helper()
+	intro, got, ok := strings.Cut(readPage(t, repository+page), generatedMarker)
+	switch {
+	case !ok:
+		t.Fatalf("%s lacks the line %s", page, generatedMarker)
+	case *update:
+		golden(t, repository+page, intro+generatedMarker+want)
+	case got != want:
+		t.Errorf("%s is out of date: run make docs", page)
+	}
+}
+
+// tableCell escapes plain text for a Markdown table.
+var tableCell = strings.NewReplacer("|", `\|`, "*", `\*`, "<", `\<`).Replace
+
+func TestManualListsFlags(t *testing.T) {
+	var b strings.Builder
+	for _, group := range optionGroups() {
+		fmt.Fprintf(&b, "\n## %s\n\n| flag | default | reload | what it does |\n|---|---|---|---|\n", group.title)
+		for _, o := range group.options {
+			def, reload := o.defaultText(), ""
+			switch {
+			case o.repeats:
+				def = "none; repeatable"
+			case o.shown == "":
+				def = "`" + def + "`"
+			}
+			if o.live {
+				reload = "yes"
+			}
+			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", strings.TrimSpace("--"+o.name+" "+o.value), def, reload, tableCell(o.usage))
+		}
+	}
+	checkGenerated(t, "docs/flags.md", b.String())
+}
+
+// metricDescription parses prometheus.Desc.String, the only access to a description.
+var metricDescription = regexp.MustCompile(`fqName: "(kvca_\w+)", help: ("(?:[^"\\]|\\.)*"),.* constLabels: \{(.*)\}, variableLabels: \{(.*)\}\}`)
+
+// The table comes from descriptions, not from a scrape, so it includes the metrics that
+// have no series yet.
+func TestManualListsMetrics(t *testing.T) {
+	n := nodeWithAllFeatures(t)
+	descriptions := make(chan *prometheus.Desc)
+	go func() { n.metrics.Describe(descriptions); close(descriptions) }()
+	var rows []string
+	for d := range descriptions {
+		m := metricDescription.FindStringSubmatch(d.String())
+		if m == nil {
+			continue
+		}
+		help, _ := strconv.Unquote(m[2])
+		names := regexp.MustCompile(`="[^"]*"`).ReplaceAllString(m[3], "") + "," + m[4]
+		labels := strings.FieldsFunc(names, func(r rune) bool { return r == ',' })
+		slices.Sort(labels)
+		rows = append(rows, fmt.Sprintf("| `%s` | %s | %s |\n", m[1], strings.Join(labels, ", "), tableCell(help)))
+	}
+	if len(rows) < 100 {
+		t.Fatalf("found only %d metrics", len(rows))
+	}
+	slices.Sort(rows)
+	checkGenerated(t, "docs/metrics.md", "\n| metric | labels | meaning |\n|---|---|---|\n"+strings.Join(slices.Compact(rows), ""))
+}
+
+// nodeWithAllFeatures runs a node with every part that registers metrics. It serves no
+// request, so it sends no trace.
+func nodeWithAllFeatures(t *testing.T) *running {
+	t.Helper()
+	cert, key, _ := certificateFiles(t)
+	return run(t, map[string][]string{
+		"gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"}, "tls-cert": {cert}, "tls-key": {key},
+		"keys-file":      {write(t, "keys.yaml", "anonymous: {}\n")},
+		"agents-file":    {write(t, "agents", "agent-1 0123456789abcdef0123456789abcdef gpu-1\n")},
+		"discover":       {"file:" + write(t, "backends.yaml", "[]\n")},
+		"access-log":     {filepath.Join(t.TempDir(), "access.log")},
+		"trace-endpoint": {"http://127.0.0.1:1"}, "trace-ratio": {"0"},
+	})
+}
+
+var (
+	codeBlock    = regexp.MustCompile("(?ms)^```.*?^```$")
+	markdownLink = regexp.MustCompile(`\]\(([^)\s#]*)#?([^)\s]*)\)`)
+	heading      = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	notInAnchor  = regexp.MustCompile(`[^a-z0-9_ -]`)
+	sourcePath   = regexp.MustCompile("(?:`| \\./)((?:bench|cluster|cmd|deploy|docs|proxy|router|state)/[\\w./-]*\\w)[` ]")
+)
+
+// anchors returns the link targets that a page's headings make.
+func anchors(page string) (list []string) {
+	for _, h := range heading.FindAllStringSubmatch(codeBlock.ReplaceAllString(page, ""), -1) {
+		list = append(list, strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
+	}
+	return list
+}
+
+func manualPages(t *testing.T) []string {
+	t.Helper()
+	pages, _ := filepath.Glob(repository + "docs/*.md")
+	if len(pages) == 0 {
+		t.Fatal("found no pages")
+	}
+	return pages
+}
+
+func TestManualLinksResolve(t *testing.T) {
+	for _, page := range append(manualPages(t), repository+"README.md", repository+"CHANGELOG.md") {
+		for _, link := range markdownLink.FindAllStringSubmatch(codeBlock.ReplaceAllString(readPage(t, page), ""), -1) {
+			target, anchor := page, link[2]
+			if strings.Contains(link[1], "://") {
+				continue
+			} else if link[1] != "" {
+				target = filepath.Join(filepath.Dir(page), link[1])
+			}
+			if _, err := os.Stat(target); err != nil {
+				t.Errorf("%s: %v", page, err)
+			} else if anchor != "" && !slices.Contains(anchors(readPage(t, target)), anchor) {
+				t.Errorf("%s: %s has no heading #%s", page, target, anchor)
+			}
+		}
+	}
+}
+
+func TestManualNamesPathsThatExist(t *testing.T) {
+	for _, page := range manualPages(t) {
+		for _, path := range sourcePath.FindAllStringSubmatch(readPage(t, page), -1) {
+			if _, err := os.Stat(repository + path[1]); err != nil {
+				t.Errorf("%s: %v", page, err)
+			}
+		}
+	}
+}
+
+func TestManualPagesAreLinkedFromReadme(t *testing.T) {
+	readme := readPage(t, repository+"README.md")
+	for _, page := range manualPages(t) {
+		if name := strings.TrimPrefix(page, repository); !strings.Contains(readme, "("+name+")") {
+			t.Errorf("README.md does not link to %s", name)
+		}
+	}
+}
