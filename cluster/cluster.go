@@ -42,9 +42,7 @@ type Cluster struct {
 	backends backends
 	facts    facts
 	outbox   outbox
-	index    *index // nil: none is shared
-	quotas   *quotas
-	turns    *Turns
+	services services
 
 	// meeting is held where peers are met and forgotten: nobody is forgotten before
 	// it is leased or live. It comes before viewMu.
@@ -112,11 +110,13 @@ func newCluster(cfg Config) *Cluster {
 		started: cfg.Now(),
 	}
 	c.facts = facts{c: c, known: make(map[string]uint64), drained: make(map[string]member.Fact), fleet: make(map[string]member.Fact), digests: make(map[string]uint64)}
-	c.index = newIndex(c)
-	c.quotas = newQuotas(c)
-	c.turns = &Turns{c: c}
+	c.peers.log, c.peers.metrics = c.log, c.metrics
 	c.live.Store(new([]member.Member))
 	c.revise()
+	host := &Host{Now: cfg.Now, Logger: cfg.Logger, Registerer: cfg.Registerer, OwnerBudget: cfg.OwnerBudget, c: c}
+	for _, s := range cfg.Services {
+		c.services = append(c.services, s.Register(host))
+	}
 	return c
 }
 
@@ -128,9 +128,10 @@ func (c *Cluster) connect() (err error) {
 		Self: c.hello, Listener: cfg.Link, Dial: cfg.Dial, TLS: cfg.TLS, Handler: handler{c},
 		Logger: cfg.Logger, Registerer: cfg.Registerer, Lease: lease,
 	}
-	if c.index != nil && cfg.Agents != nil {
-		links.Agents = agents{c.index}
-		links.Token = func(name string) ([]byte, bool) { return cfg.Agents().Token(name) }
+	for _, s := range c.services {
+		if s.Agents != nil {
+			links.Agents, links.Token = s.Agents, s.AgentToken
+		}
 	}
 	c.links, err = link.New(links)
 	if err != nil {
@@ -284,11 +285,14 @@ func (c *Cluster) doBeat(n uint64, now time.Duration) {
 		c.tendPeer(p, now)
 	}
 	c.mature(now)
-	c.quotas.beat(n, now)
+	for _, s := range c.services {
+		if s.Tick != nil {
+			s.Tick(n, now)
+		}
+	}
 	if n%4 == 0 {
 		c.compare(now)
 		c.forgetGone()
-		c.index.tend(now)
 	}
 	if n%uint64(agesEvery/beatEvery) == 0 {
 		c.tellAges(now)
@@ -298,7 +302,7 @@ func (c *Cluster) doBeat(n uint64, now time.Duration) {
 func (c *Cluster) tendPeer(p *peer, now time.Duration) {
 	if p.leaseOver(now) {
 		c.cfg.Ledger.Drop(p.holder)
-		c.quotas.drop(p)
+		c.services.expire(p)
 		c.metrics.leases.Inc()
 		if c.isLive(p.name) {
 			c.log.Warn("a node is silent: its load is given back", "peer", p.name, "lease", lease)
@@ -320,7 +324,7 @@ func (c *Cluster) tendPeer(p *peer, now time.Duration) {
 	p.mu.Unlock()
 	if due {
 		c.tellHeldSet(p, now)
-		c.quotas.tellHeld(p, now)
+		c.services.resync(p, now)
 	}
 }
 

@@ -11,14 +11,11 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/cluster/agent"
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
-	"kvca/state/enginehash"
-	"kvca/state/kvindex"
 	"kvca/state/ledger"
 )
 
@@ -85,17 +82,8 @@ type Config struct {
 	Ledger *ledger.Ledger
 	Map    *blockmap.Map
 	Fleet  Fleet
-	// Queue is where requests wait for room; nil: nowhere.
-	Queue Queue
-	// Index is the precise index that is shared; nil: none is.
-	Index *kvindex.Index
-	// Named tells of a backend whose events carry no tokens how its engine hashes,
-	// and its block size; nil for others, and where no backend is of that kind. It
-	// must say the same on all nodes.
-	Named func(backend string) (*enginehash.Chain, int)
-	// Agents are the agents that may describe backends here, asked for whenever one
-	// says something; nil: none may.
-	Agents func() agent.Credentials
+	// Services are the features that share their own state over the links. Default: none.
+	Services []Service
 	// AgentsOnly refuses the links of other nodes. Keys has to keep them out of the
 	// gossip.
 	AgentsOnly bool

@@ -20,30 +20,7 @@
 //     request is routed, as a run: a parent and the new suffix; or the leaf alone
 //     where a chain was refreshed. A request that comes to nothing is retracted.
 //
-// Beside them there is the precise index, where one is given: what engines say that
-// they hold, by source (a rank of a backend). A node that reads a source, by a feed of
-// its own or from an agent, is its teller: it offers it, and each peer that does not
-// read it asks one of those that offer, the first by name that is live, and is told.
-// So each entry travels once to each node, and all have the same. A stream is numbered
-// parts in one order: a copy in pages and the changes meanwhile, then changes, reset
-// where the engine's cache is. A part that is lost costs another copy. What a peer
-// told is forgotten with its link, what an agent described with its own: agents are
-// let in by credential, for the backends that it lists, and are no peers.
-//
-// Limits of tenants hold over all nodes in the same way (state/quota): each key has an
-// owner, which hands its limit out in slices, and a request is decided from what its
-// node has in hand. What is lacking is asked for, one question a key at a time; where
-// the owner can't be had within the budget, a node goes by the limit divided by the
-// live members, and says so (degraded). What a node does not need goes back with the
-// next beat; what it holds is told with the held sets, and replaces what was
-// believed. Older nodes skip these frames: what they own is held by shares. While
-// configured limits differ, the owner goes by its own if its node has asked for the
-// key within a minute, else by the asker's.
-//
-// Requests that wait for room in a pool of backends wait at their own node; whose turn is
-// next one node says for each pool, by the same hashing (Turns carries it, state/turn
-// says what nodes tell each other). That a request has begun or ended is told behind
-// the loads that show it, so that a caller's figures are no older than what it hears.
+// Other features register as a [Service]: see the packages limits and kvsync.
 //
 // Every write wakes a process, which costs more than what is written. So news of
 // all kinds gathers for 5 ms and goes together; only questions and answers between
@@ -110,15 +87,6 @@
 //     16,384 locations, the next one others;
 //   - a question to an owner: its 64 cheapest candidates;
 //   - a peer's list of backends: 16,384; its offers of sources: as many;
-//   - changes of a source that wait to be told: 512 KiB; beyond, and beyond the lanes'
-//     bounds, the peers get another copy, after 250 ms to 16 s;
-//   - copies under way to a peer: 256 KiB; parts that wait to be applied: 4 MiB a peer;
-//     beyond, they are dropped, counted, and all that it tells is asked for anew;
-//   - keys of limits: 65,536, three quarters of them by what peers say; beyond, a key is
-//     not limited, and counted as degraded. One that is idle for 30 s is forgotten.
-//     1,024 requests wait for the answer about one key; reports go in frames of 12 KiB;
-//   - turns told behind the next loads: 4,096 a peer;
-//   - agents: 256 links, 4,096 offers each.
 //
 // # What is not promised
 //

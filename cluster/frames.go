@@ -55,7 +55,7 @@ func (c *Cluster) linkUp(l peerLink) {
 	}
 	p.in.begin()
 	p.pull.begin()
-	p.inbox.empty()
+	p.inbox.Clear()
 	p.link.Store(&attached{l})
 	c.linked.Add(1)
 	c.revise()
@@ -65,10 +65,12 @@ func (c *Cluster) linkUp(l peerLink) {
 	p.subtotals = true // all are told at the next tick, in order with the changes
 	p.mu.Unlock()
 	c.tellHeldSet(p, c.cfg.Now())
-	p.quotaDue.Store(true)
-	c.quotas.tellHeld(p, c.cfg.Now())
+	p.resyncDue.Store(true)
+	c.services.resync(p, c.cfg.Now())
 	c.fleetDue()
-	c.index.linkUp(p)
+	for _, s := range c.services {
+		notify(s.LinkUp, p)
+	}
 	c.startWorkers(p)
 }
 
@@ -92,7 +94,7 @@ func (c *Cluster) renew(p *peer, l peerLink) {
 	if p.boot != l.Boot() {
 		if p.leased {
 			c.cfg.Ledger.Drop(p.holder)
-			c.quotas.drop(p)
+			c.services.expire(p)
 		}
 		p.boot = l.Boot()
 	}
@@ -111,9 +113,9 @@ func (c *Cluster) linkDown(l peerLink) {
 	c.linked.Add(-1)
 	p.out.dirty.Store(true)
 	p.calls.abandon()
-	c.quotas.abandon(p)
-	c.turns.gone(p)
-	c.index.linkDown(p)
+	for _, s := range c.services {
+		notify(s.LinkDown, p)
+	}
 }
 
 // frame takes one frame. Those that requests wait for are handled at once.
@@ -142,44 +144,28 @@ func (c *Cluster) frame(l peerLink, kind byte, body []byte) {
 	case wire.PageAck:
 		p.credits.hear(&r)
 	case wire.Digest:
-		c.put(p, &p.questions, kind, body)
+		c.put(p, p.questions, kind, body)
 	case wire.Delta:
 		if len(body) <= smallDelta && p.inbox.idle() {
 			c.applyDelta(p, &r, &p.run)
 			return
 		}
-		c.put(p, &p.inbox, kind, body)
+		c.put(p, p.inbox, kind, body)
 	case wire.Page, wire.PageEnd, wire.Roster, wire.Facts:
-		c.put(p, &p.inbox, kind, body)
-	case wire.QuotaAsk:
-		c.quotas.hearAsk(p, l, &r)
-	case wire.QuotaGrant:
-		c.quotas.hearGrant(p, &r)
-	case wire.QuotaHeld:
-		c.quotas.hearHeld(p, &r)
-	case wire.Turn:
-		c.turns.hear(p, &r)
-	case wire.KVOffer, wire.KVWant, wire.KVPart, wire.KVAck:
-		c.index.hear(p, kind, body)
+		c.put(p, p.inbox, kind, body)
 	default:
-		c.metrics.malformed.WithLabelValues("unknown_kind").Inc()
+		if !c.services.handle(p, kind, body) {
+			c.metrics.malformed.WithLabelValues("unknown_kind").Inc()
+		}
 	}
 }
 
 // put hands a frame to a worker. What does not fit is found missing by a
 // comparison, which is begun when there is room again.
-func (c *Cluster) put(p *peer, m *mailbox, kind byte, body []byte) {
-	if !m.put(kind, body) {
-		c.metrics.dropped.Inc()
+func (c *Cluster) put(p *peer, m *Mailbox, kind byte, body []byte) {
+	if !m.Put(kind, body) {
 		p.pull.want()
 	}
 }
 
-// malformed counts a frame that can't be read, or has a part that can't, and says so once
-// a peer.
-func (c *Cluster) malformed(p *peer, kind byte) {
-	c.metrics.malformed.WithLabelValues("malformed").Inc()
-	if !p.complained.Swap(true) {
-		c.log.Warn("a peer's frame can't be read, or a part of it: that is skipped, as are others like it", "peer", p.name, "kind", kind)
-	}
-}
+func (c *Cluster) malformed(p *peer, kind byte) { p.Malformed(kind) }

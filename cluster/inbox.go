@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"sync"
 	"time"
 
@@ -48,26 +47,6 @@ func (s *receiving) ack(now time.Duration) (seq uint64, held time.Duration, due 
 	}
 	s.told = s.last
 	return s.last, now - s.applied, true
-}
-
-// work applies what comes from a peer until ctx ends.
-func (c *Cluster) work(ctx context.Context, p *peer) {
-	var run wire.Run
-	for {
-		m, ok := p.inbox.take()
-		if !ok {
-			select {
-			case <-ctx.Done():
-				return
-			case <-p.inbox.wake:
-			}
-			continue
-		}
-		if ctx.Err() != nil {
-			return
-		}
-		c.apply(p, m, &run)
-	}
 }
 
 // apply applies one frame; run is scratch.

@@ -19,10 +19,6 @@ import (
 
 // loopback runs nodes over real sockets, for benchmarks.
 func loopback(b testing.TB, count, backends int) []*testNode {
-	return loopbackWith(b, count, backends, func(*Config) {})
-}
-
-func loopbackWith(b testing.TB, count, backends int, edit func(*Config)) []*testNode {
 	w := &world{rng: rand.New(rand.NewPCG(1, 2))}
 	var join []string
 	for i := range count {
@@ -42,7 +38,6 @@ func loopbackWith(b testing.TB, count, backends int, edit func(*Config)) []*test
 			Gossip: "127.0.0.1:0", Link: link, Join: join, Ledger: n.l, Map: m, Fleet: n.fleet,
 			Logger: slog.New(slog.DiscardHandler), Now: func() time.Duration { return time.Since(epoch) }, Rand: rand.Uint64,
 		}
-		edit(&cfg)
 		n.c, err = New(cfg)
 		if err != nil {
 			b.Fatal(err)

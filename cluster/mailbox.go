@@ -1,6 +1,11 @@
 package cluster
 
-import "sync"
+import (
+	"context"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
 
 // Bounds of what waits to be applied and to be answered, a peer. What is beyond
 // is dropped, counted, and found missing by the next comparison.
@@ -9,12 +14,16 @@ const (
 	questionBytes = 1 << 18
 )
 
-// mailbox hands frames from the reader of a link to a worker, in order.
-type mailbox struct {
+// Mailbox hands frames from the reader of a link to a worker, in order.
+type Mailbox struct {
+	// MaxBytes bounds the queued bodies. Beyond it frames are dropped and counted.
+	MaxBytes int
+	dropped  prometheus.Counter
+	apply    func(mail) // of a service
+
 	mu     sync.Mutex
 	frames []mail
 	bytes  int
-	bound  int
 	busy   bool // the worker has a frame in hand
 	wake   chan struct{}
 }
@@ -24,33 +33,63 @@ type mail struct {
 	body []byte
 }
 
-func (m *mailbox) init(bound int) { m.bound, m.wake = bound, make(chan struct{}, 1) }
+func newMailbox(maxBytes int, dropped prometheus.Counter) *Mailbox {
+	return &Mailbox{MaxBytes: maxBytes, dropped: dropped, wake: make(chan struct{}, 1)}
+}
 
-// put takes a copy of the frame; false where the bound is reached.
-func (m *mailbox) put(kind byte, body []byte) bool {
+// NewMailbox returns a mailbox whose frames are passed to apply by a goroutine that lives as long
+// as the peer. Call it only while creating a [PeerState].
+func (p *peer) NewMailbox(maxBytes int, apply func(body []byte)) *Mailbox {
+	m := newMailbox(maxBytes, p.table.metrics.dropped)
+	m.apply = func(f mail) { apply(f.body) }
+	p.mailboxes = append(p.mailboxes, m)
+	return m
+}
+
+// run applies frames as they arrive, until ctx ends.
+func (m *Mailbox) run(ctx context.Context, apply func(mail)) {
+	for ctx.Err() == nil {
+		if f, ok := m.take(); ok {
+			apply(f)
+			continue
+		}
+		select {
+		case <-ctx.Done():
+		case <-m.wake:
+		}
+	}
+}
+
+// drain applies the frames that are queued.
+func (m *Mailbox) drain(apply func(mail)) {
+	for f, ok := m.take(); ok; f, ok = m.take() {
+		apply(f)
+	}
+}
+
+// Put takes a copy of the frame; false where the bound is reached.
+func (m *Mailbox) Put(kind byte, body []byte) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.bytes+len(body) > m.bound {
+	if m.bytes+len(body) > m.MaxBytes {
+		m.dropped.Inc()
 		return false
 	}
 	m.frames = append(m.frames, mail{kind, append([]byte(nil), body...)})
 	m.bytes += len(body)
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
+	nudge(m.wake)
 	return true
 }
 
 // idle is whether all frames so far have been worked off.
-func (m *mailbox) idle() bool {
+func (m *Mailbox) idle() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return !m.busy && len(m.frames) == 0
 }
 
 // take returns the next frame; to come back for one is to have done with the last.
-func (m *mailbox) take() (mail, bool) {
+func (m *Mailbox) take() (mail, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.busy = len(m.frames) > 0; !m.busy {
@@ -65,8 +104,8 @@ func (m *mailbox) take() (mail, bool) {
 	return f, true
 }
 
-// empty drops what waits.
-func (m *mailbox) empty() {
+// Clear drops what waits.
+func (m *Mailbox) Clear() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.frames, m.bytes = nil, 0

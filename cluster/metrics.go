@@ -26,8 +26,6 @@ type metrics struct {
 	comparisons prometheus.Counter
 	repaired    prometheus.Counter
 	divergence  *prometheus.GaugeVec
-
-	index indexMetrics
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -64,7 +62,6 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		m.reservations.degraded.WithLabelValues(why)
 	}
 	runs := vec("kvca_cluster_runs_total", "Runs of locations heard from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")
-	m.index = newIndexMetrics(f)
 	m.runs.applied, m.runs.void, m.runs.unknown = runs.WithLabelValues("applied"), runs.WithLabelValues("void"), runs.WithLabelValues("unknown")
 	return m
 }
@@ -84,9 +81,6 @@ func (c *Cluster) registerState(reg prometheus.Registerer) {
 	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "kvca_cluster_owned_backends", Help: "Backends that this node owns."}, func() float64 {
 		return float64(c.countOwned())
 	})
-	if c.index != nil {
-		reg.MustRegister(newSourceMetrics(c.index))
-	}
 	reg.MustRegister(&peerMetrics{
 		c:     c,
 		lag:   prometheus.NewDesc("kvca_cluster_lag_seconds", "Time from learning a location to the peer's having applied it, the last one.", []string{"peer"}, nil),

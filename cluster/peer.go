@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -31,25 +32,22 @@ type peer struct {
 
 	calls    calls
 	patience patience
-	// quotaPatience is that with questions about limits, which an older node does not
-	// know; quotaDue says that it is to be told what is held of its keys, even if
-	// that is nothing, and quotaTold what it told of its own.
-	quotaPatience patience
-	quotaDue      atomic.Bool
-	quotaTold     told
-	changes       changes
-	out           sending
-	in            receiving
-	pull          pull
-	credits       credit
+	// resyncDue is set by a new link and by a change of members; see Hooks.Resync.
+	resyncDue atomic.Bool
+	changes   changes
+	out       sending
+	in        receiving
+	pull      pull
+	credits   credit
 
 	// inbox takes what is applied in order, questions what is answered at
 	// length, both off the link's reader.
-	inbox, questions mailbox
+	inbox, questions *Mailbox
 
-	// tells is what it is told of this node's sources, hears what it tells of its own.
-	tells tells
-	hears hears
+	table *peers
+	// These belong to services, and are fixed once the peer is in the table.
+	serviceState []any
+	mailboxes    []*Mailbox
 
 	mu     sync.Mutex // guards what follows
 	boot   uint64
@@ -78,6 +76,23 @@ type peer struct {
 	reply []byte
 }
 
+// Name returns the node's name.
+func (p *peer) Name() string { return p.name }
+
+// Holder returns the number under which this node books what the peer holds.
+func (p *peer) Holder() ledger.Holder { return p.holder }
+
+// Linked reports whether the link is up.
+func (p *peer) Linked() bool { return p.link.Load() != nil }
+
+// Malformed counts a frame that can't be read in whole or in part. It logs the first of each peer.
+func (p *peer) Malformed(kind byte) {
+	p.table.metrics.malformed.WithLabelValues("malformed").Inc()
+	if !p.complained.Swap(true) {
+		p.table.log.Warn("a peer's frame can't be read, or a part of it: that is skipped, as are others like it", "peer", p.name, "kind", kind)
+	}
+}
+
 // attached is a link in an atomic pointer.
 type attached struct{ peerLink }
 
@@ -104,6 +119,10 @@ func (p *peer) send(lane link.Lane, kind byte, parts ...[]byte) bool {
 // peers are the nodes met so far. A holder's number is used again when its node
 // is neither a member nor leased.
 type peers struct {
+	log      *slog.Logger
+	metrics  *metrics
+	newState []func(*Peer) any // see PeerState
+
 	mu     sync.RWMutex
 	byName map[string]*peer
 	used   [ledger.MaxHolders]bool
@@ -127,10 +146,11 @@ func (s *peers) meet(name string) *peer {
 	for h := ledger.Self + 1; h < ledger.MaxHolders; h++ {
 		if !s.used[h] {
 			s.used[h] = true
-			p := &peer{name: name, holder: h}
-			p.inbox.init(inboxBytes)
-			p.questions.init(questionBytes)
-			p.hears.box.init(sourceInbox)
+			p := &peer{name: name, holder: h, table: s}
+			p.inbox, p.questions = newMailbox(inboxBytes, s.metrics.dropped), newMailbox(questionBytes, s.metrics.dropped)
+			for _, create := range s.newState {
+				p.serviceState = append(p.serviceState, create(p))
+			}
 			p.credits.moved = make(chan struct{}, 1)
 			if s.byName == nil {
 				s.byName = make(map[string]*peer)

@@ -40,10 +40,9 @@ func (c *Cluster) pump(ctx context.Context) {
 
 // tellNews tells each peer what is new for it.
 func (c *Cluster) tellNews() {
-	behind := c.turns.take() // before the loads that it is about
+	senders := c.services.flush()
 	batch, since, lost := c.outbox.take()
 	subtotals := c.newSubtotals()
-	sources, turn := c.index.takeNews(), copyTurn
 	for _, p := range c.peers.all() {
 		if lost {
 			p.out.dirty.Store(true)
@@ -52,21 +51,15 @@ func (c *Cluster) tellNews() {
 			l.Hold()
 			p.changes.tell(p)
 			c.tellSubtotals(p, subtotals)
-			for _, frame := range behind[p] {
-				p.send(link.Urgent, wire.Turn, frame)
-			}
 			if len(batch) > 0 && c.shares(l) {
 				c.sendDelta(p, l, batch, since)
 			}
 			c.acknowledge(p)
-			if c.index != nil {
-				c.index.tellSources(p, sources, &turn)
+			for _, send := range senders {
+				notify(send, p)
 			}
 			l.Flush()
 		}
-	}
-	if turn <= 0 {
-		nudge(c.stir)
 	}
 }
 

@@ -225,23 +225,6 @@ func (t *credit) applied() uint64 {
 	return t.bytes
 }
 
-// answerQuestions answers a peer's digests until ctx ends.
-func (c *Cluster) answerQuestions(ctx context.Context, p *peer) {
-	var theirs, ours blockmap.Digest
-	for {
-		m, ok := p.questions.take()
-		if !ok {
-			select {
-			case <-ctx.Done():
-				return
-			case <-p.questions.wake:
-			}
-			continue
-		}
-		c.answerDigest(ctx, p, m.body, &theirs, &ours)
-	}
-}
-
 // answerDigest answers one digest; the digests given are scratch. A peer to which the
 // locations here mean nothing gets the answer that there are none, or it would go on asking.
 func (c *Cluster) answerDigest(ctx context.Context, p *peer, body []byte, theirs, ours *blockmap.Digest) {

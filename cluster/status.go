@@ -28,8 +28,6 @@ type Status struct {
 	// Divergence is how many locations each peer had at the last comparison
 	// that this node lacked.
 	Divergence map[string]int64
-	// Sources are those of the precise index, by backend and rank.
-	Sources []SourceStatus
 }
 
 // Member is one node as this one sees it.
@@ -61,7 +59,7 @@ func (c *Cluster) Status() Status {
 		owned[v.names[v.owner(e.slot)]]++
 	}
 	s := Status{
-		Owners: v.ownerName, Generation: c.generationOf,
+		Owners: v.OwnerName, Generation: c.generationOf,
 		Health: make(map[string]map[string]string), Divergence: make(map[string]int64),
 	}
 	s.Members = append(s.Members, c.self(owned[c.cfg.Node]))
@@ -75,13 +73,12 @@ func (c *Cluster) Status() Status {
 	for _, p := range c.peers.all() {
 		c.addPeer(&s, p)
 	}
-	s.Sources = c.index.status()
 	s.Granted, s.Refused, s.Degraded = c.cfg.Ledger.Counters().Granted, c.count.refused.Load(), c.count.degraded.Load()
 	return s
 }
 
-// ownerName is the name of the owner of a backend.
-func (v *view) ownerName(id string) string { return v.ring.Owner(ring.Key(id)) }
+// OwnerName is the name of the owner of a backend.
+func (v *view) OwnerName(id string) string { return v.ring.Owner(ring.Key(id)) }
 
 func (c *Cluster) generationOf(id string) uint64 {
 	if e := c.backends.of(ring.Key(id)); e != nil {

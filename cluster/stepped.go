@@ -118,11 +118,9 @@ func (s *Stepped) Deliver(from string, kind byte, body []byte) (question bool) {
 	if p == nil {
 		return false
 	}
-	for m, ok := p.inbox.take(); ok; m, ok = p.inbox.take() {
-		s.apply(p, m, &s.run)
-	}
-	for m, ok := p.hears.box.take(); ok; m, ok = p.hears.box.take() {
-		s.index.apply(p, m)
+	p.inbox.drain(func(m mail) { s.apply(p, m, &s.run) })
+	for _, m := range p.mailboxes {
+		m.drain(m.apply)
 	}
 	return kind == wire.Digest
 }

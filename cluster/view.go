@@ -25,9 +25,21 @@ type view struct {
 	ownerOf []uint8
 	// term numbers the sets of names that this node has seen, since is when this one
 	// came, and sum tells sets apart on all nodes.
-	term  uint64
-	since time.Duration
-	sum   uint64
+	Term  uint64
+	Since time.Duration
+	Sum   uint64
+}
+
+// Size returns the number of live nodes, including this one.
+func (v *view) Size() int { return len(v.names) }
+
+// Peers returns one element for each live node; this node's is nil. Do not modify it.
+func (v *view) Peers() []*Peer { return v.peers }
+
+// OwnerOf returns the peer that owns a key (see ring.Key), or own if this node does.
+func (v *view) OwnerOf(key uint64) (p *Peer, own bool) {
+	i := v.ring.Index(key)
+	return v.peers[i], i == v.self
 }
 
 // alone is whether there is nobody to ask.
@@ -103,12 +115,12 @@ func (c *Cluster) place(e *entry) {
 // date says since when the view has these names.
 func (v *view) date(old *view, now time.Duration) {
 	if old != nil && slices.Equal(old.names, v.names) {
-		v.term, v.since, v.sum = old.term, old.since, old.sum
+		v.Term, v.Since, v.Sum = old.Term, old.Since, old.Sum
 		return
 	}
-	v.term, v.since, v.sum = 1, now, ring.Key(strings.Join(v.names, "\x00"))
+	v.Term, v.Since, v.Sum = 1, now, ring.Key(strings.Join(v.names, "\x00"))
 	if old != nil {
-		v.term = old.term + 1
+		v.Term = old.Term + 1
 	}
 }
 
@@ -172,7 +184,9 @@ func (c *Cluster) Open(s state.Slot, id string) {
 	e.generation.Store(c.facts.generation(id))
 	c.place(e)
 	c.fleetDue()
-	c.index.opened(e.key)
+	for _, s := range c.services {
+		notify(s.BackendOpened, e.key)
+	}
 	for _, p := range c.peers.all() {
 		p.pull.want() // what peers told of it was dropped
 	}
@@ -191,7 +205,9 @@ func (c *Cluster) Close(s state.Slot) {
 	}
 	c.backends.close(s)
 	if e != nil {
-		c.index.closed(e.key)
+		for _, s := range c.services {
+			notify(s.BackendClosed, e.key)
+		}
 	}
 	c.cfg.Ledger.SetRole(s, ledger.Owner)
 	c.fleetDue()

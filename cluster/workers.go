@@ -3,6 +3,9 @@ package cluster
 import (
 	"context"
 	"sync"
+
+	"kvca/cluster/wire"
+	"kvca/state/blockmap"
 )
 
 // workers are the goroutines that belong to peers: one applies what a peer tells,
@@ -32,10 +35,16 @@ func (c *Cluster) startWorkers(p *peer) {
 	}
 	ctx, cancel := context.WithCancel(w.ctx)
 	w.stop[p] = cancel
-	w.Go(func() { c.work(ctx, p) })
-	w.Go(func() { c.answerQuestions(ctx, p) })
-	if c.index != nil {
-		w.Go(func() { c.index.work(ctx, p) })
+	w.Go(func() {
+		var run wire.Run
+		p.inbox.run(ctx, func(m mail) { c.apply(p, m, &run) })
+	})
+	w.Go(func() {
+		var theirs, ours blockmap.Digest
+		p.questions.run(ctx, func(m mail) { c.answerDigest(ctx, p, m.body, &theirs, &ours) })
+	})
+	for _, m := range p.mailboxes {
+		w.Go(func() { m.run(ctx, m.apply) })
 	}
 }
 
@@ -69,7 +78,7 @@ func (c *Cluster) forgetGone() {
 		c.workers.end(p)
 		c.peers.forget(p)
 		c.cfg.Ledger.Drop(p.holder)
-		c.quotas.drop(p)
+		c.services.expire(p)
 		c.metrics.divergence.DeleteLabelValues(p.name)
 		freed = true
 	}

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"kvca/cluster"
+	"kvca/cluster/kvsync"
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/localmodel"
@@ -139,7 +139,7 @@ func (n *node) openSource(id string, rank int) (readers.Source, error) {
 		return nil, fmt.Errorf("open source of %s: %w", id, backend.ErrUnknown)
 	}
 	if n.peers != nil {
-		return n.peers.Feed(id, rank, model)
+		return n.peers.kvsync.Feed(id, rank, model)
 	}
 	chain, tokens := n.settings.index.hashesOf(id)
 	s, err := n.index.Open(kvindex.Origin{Slot: slot, Rank: rank, Model: model, Named: chain, BlockSize: tokens})
@@ -316,8 +316,8 @@ func (n *node) sources() []proxy.IndexSource {
 	if n.peers == nil {
 		return list
 	}
-	for _, s := range n.peers.Cluster.Status().Sources {
-		if s.Via == cluster.ViaFeed {
+	for _, s := range n.peers.kvsync.Sources() {
+		if s.Via == kvsync.ViaFeed {
 			continue // told above, with what its feed knows
 		}
 		list = append(list, proxy.IndexSource{
@@ -328,7 +328,7 @@ func (n *node) sources() []proxy.IndexSource {
 	return list
 }
 
-func toldState(s *cluster.SourceStatus) string {
+func toldState(s *kvsync.SourceStatus) string {
 	switch {
 	case s.Live:
 		return "live"

@@ -158,7 +158,7 @@ func (n *node) assemble() (err error) {
 		return err
 	}
 	if n.peers != nil {
-		s.proxy.Queue.Share(n.peers.Turns(), n.proxy.Room)
+		s.proxy.Queue.Share(n.peers.turns, n.proxy.Room)
 	}
 	if err = n.proxy.RegisterState(n.metrics, n.locations, n.loads); err != nil {
 		return err

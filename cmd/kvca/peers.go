@@ -17,6 +17,8 @@ import (
 
 	"kvca/cluster"
 	"kvca/cluster/agent"
+	"kvca/cluster/kvsync"
+	"kvca/cluster/limits"
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/cluster/secret"
@@ -30,8 +32,11 @@ import (
 // beginning: it has to be run, or closed.
 type peers struct {
 	*cluster.Cluster
-	fleet *fleet
-	link  string // where its links are accepted
+	quotas *limits.Quotas
+	turns  *limits.Turns
+	kvsync *kvsync.Service
+	fleet  *fleet
+	link   string // where its links are accepted
 	// watches look at files of secrets until their context ends.
 	watches []func(context.Context)
 	ran     atomic.Bool
@@ -65,14 +70,17 @@ func (n *node) openPeers() error {
 	}
 	p.link = l.Addr().String()
 	s := n.settings
+	p.quotas, p.turns = limits.NewQuotas(), limits.NewTurns(s.proxy.Queue)
+	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.index.hashesOf, Agents: agents, Fleet: p.fleet})
 	p.Cluster, err = cluster.New(cluster.Config{
 		Node: s.proxy.Node, Version: s.proxy.Version, Cluster: s.proxy.Cluster, Boot: n.boot, BlockSize: s.router.BlockSize, HashKey: s.proxy.Key,
 		Gossip: gossip, Link: l, Advertise: advertise, Join: c.join, Resolver: n.names,
 		MixedBlockSizes: c.mixedBlockSizes, LearnBackends: s.learns(), OwnerBudget: c.ownerBudget,
 		Settings: s.shared(),
 		Client:   n.shown("listen"), Admin: n.shown("admin"),
-		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, Index: n.index, Named: s.index.hashesOf, Agents: agents, AgentsOnly: c.agentsOnly, Fleet: p.fleet, Queue: s.proxy.Queue,
-		Logger: n.log, Registerer: n.metrics, Now: s.router.Now, Rand: s.router.Rand,
+		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, AgentsOnly: c.agentsOnly, Fleet: p.fleet,
+		Services: []cluster.Service{p.quotas, p.turns, p.kvsync},
+		Logger:   n.log, Registerer: n.metrics, Now: s.router.Now, Rand: s.router.Rand,
 	})
 	if err != nil {
 		l.Close()
@@ -213,7 +221,7 @@ func (p *peers) Added(c backend.Config) error {
 // Limits lists the limits that are in use.
 func (p *peers) Limits(most int) []proxy.LimitUse {
 	var list []proxy.LimitUse
-	for _, l := range p.LimitStatus(most) {
+	for _, l := range p.quotas.LimitStatus(most) {
 		use := proxy.LimitUse{Owner: l.Owner, Limit: proxy.Rates(l.Limit), Here: proxy.Rates(l.Here), Degraded: l.Degraded}
 		use.Tenant, use.Model, _ = strings.Cut(l.Key, "\n")
 		if l.Cluster != nil {
@@ -246,7 +254,7 @@ func (n *node) quotas() tenant.Quotas {
 	if n.peers == nil {
 		return tenant.NewLocal(n.settings.router.Now)
 	}
-	return n.peers.Cluster
+	return n.peers.quotas
 }
 
 func (n *node) routerLoads() router.Loads {

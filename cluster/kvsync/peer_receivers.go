@@ -1,15 +1,14 @@
-package cluster
+package kvsync
 
 import (
-	"context"
-
+	"kvca/cluster"
 	"kvca/cluster/wire"
 	"kvca/state/kvindex"
 )
 
 // hears is what one peer offers.
 type hears struct {
-	box    mailbox
+	box    *cluster.Mailbox
 	offers map[wire.SourceID]*offer // guarded by index.mu
 	held   []kvindex.Held           // scratch of who applies
 }
@@ -22,31 +21,27 @@ const (
 )
 
 // linkUp and linkDown follow the links of peers.
-func (x *index) linkUp(p *peer) {
-	if x == nil {
-		return
-	}
+func (x *Service) linkUp(node *cluster.Peer) {
+	p := x.peer(node)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.forget(p)
-	p.hears.box.empty()
+	p.hears.box.Clear()
 	p.tells.begin(x.feeds)
-	nudge(x.c.stir)
+	x.host.ScheduleFlush()
 }
 
-func (x *index) linkDown(p *peer) {
-	if x == nil {
-		return
-	}
+func (x *Service) linkDown(node *cluster.Peer) {
+	p := x.peer(node)
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	p.hears.box.empty()
+	p.hears.box.Clear()
 	p.tells.end()
 	x.forget(p)
 }
 
 // forget drops all that a peer has told.
-func (x *index) forget(p *peer) {
+func (x *Service) forget(p *peer) {
 	offers := p.hears.offers
 	p.hears.offers = make(map[wire.SourceID]*offer)
 	for _, o := range offers {
@@ -56,10 +51,8 @@ func (x *index) forget(p *peer) {
 
 // hear takes one frame of a peer about sources: small ones at once, so that none is
 // dropped; what is told is put before a worker.
-func (x *index) hear(p *peer, kind byte, body []byte) {
-	if x == nil {
-		return
-	}
+func (x *Service) hear(node *cluster.Peer, kind byte, body []byte) {
+	p := x.peer(node)
 	r := wire.NewReader(body)
 	switch kind {
 	case wire.KVOffer:
@@ -69,18 +62,17 @@ func (x *index) hear(p *peer, kind byte, body []byte) {
 	case wire.KVAck:
 		x.hearAck(p, &r)
 	case wire.KVPart:
-		if !p.hears.box.put(kind, body) {
-			x.c.metrics.dropped.Inc()
+		if !p.hears.box.Put(kind, body) {
 			x.overrun(p)
 		}
 	}
 	if r.Bad() {
-		x.c.malformed(p, kind)
+		p.Malformed(kind)
 	}
 }
 
 // overrun asks for all that a peer tells once more: a frame of it was dropped.
-func (x *index) overrun(p *peer) {
+func (x *Service) overrun(p *peer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, o := range p.hears.offers {
@@ -92,31 +84,14 @@ func (x *index) overrun(p *peer) {
 	}
 }
 
-// work applies what a peer tells of its sources, until ctx ends.
-func (x *index) work(ctx context.Context, p *peer) {
-	for {
-		for m, ok := p.hears.box.take(); ok; m, ok = p.hears.box.take() {
-			if ctx.Err() != nil {
-				return
-			}
-			x.apply(p, m)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-p.hears.box.wake:
-		}
-	}
-}
-
-func (x *index) apply(p *peer, m mail) {
-	r := wire.NewReader(m.body)
+func (x *Service) apply(p *peer, body []byte) {
+	r := wire.NewReader(body)
 	if x.hearPart(p, &r); r.Bad() {
-		x.c.malformed(p, m.kind)
+		p.Malformed(wire.KVPart)
 	}
 }
 
-func (x *index) hearOffer(p *peer, r *wire.Reader) {
+func (x *Service) hearOffer(p *peer, r *wire.Reader) {
 	said := r.SourceOffer()
 	if r.Bad() {
 		return
@@ -131,7 +106,7 @@ func (x *index) hearOffer(p *peer, r *wire.Reader) {
 			x.withdraw(o)
 		}
 		return
-	case p.connected() == nil || o == nil && len(p.hears.offers) >= maxPeerOffers:
+	case !p.Linked() || o == nil && len(p.hears.offers) >= maxPeerOffers:
 		return
 	case o == nil:
 		o = &offer{place: x.place(said.ID), peer: p}
@@ -142,7 +117,7 @@ func (x *index) hearOffer(p *peer, r *wire.Reader) {
 }
 
 // hearSaid takes what an offer says. The caller holds mu.
-func (x *index) hearSaid(o *offer, said *wire.SourceOffer) {
+func (x *Service) hearSaid(o *offer, said *wire.SourceOffer) {
 	o.live, o.problem = said.Live, said.Problem
 	if said.Model != "" {
 		o.model = said.Model
@@ -150,7 +125,7 @@ func (x *index) hearSaid(o *offer, said *wire.SourceOffer) {
 	x.reconsider(o.place)
 }
 
-func (x *index) hearPart(p *peer, r *wire.Reader) {
+func (x *Service) hearPart(p *peer, r *wire.Reader) {
 	part := r.Part()
 	x.mu.Lock()
 	o := p.hears.offers[part.ID]
@@ -169,7 +144,7 @@ func (x *index) hearPart(p *peer, r *wire.Reader) {
 }
 
 // put applies the blocks of a part; false where they can't be read.
-func (x *index) put(s *kvindex.Source, p *peer, r *wire.Reader, blockSize int) bool {
+func (x *Service) put(s *kvindex.Source, p *peer, r *wire.Reader, blockSize int) bool {
 	for r.Rest() > 0 {
 		held := p.hears.held[:0]
 		for r.Rest() > 0 && len(held) < sourcePage {

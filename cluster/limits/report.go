@@ -1,18 +1,14 @@
-package cluster
+package limits
 
 import (
 	"time"
 
+	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state/quota"
 )
 
-// How owners hear what a node has: what it does not need goes back with the next beat,
-// slots at once where they are scarce, and all that it holds is told with the held
-// sets of reservations: at every link, after every change of members, and every two
-// seconds. A claim that is not told for six is forgotten.
-//
 // quotaPart is the size at which a frame of reports is sent.
 const quotaPart = 12 << 10
 
@@ -29,7 +25,7 @@ func (m *quotaMail) add(k *quotaKey, r *quota.Report) {
 		b = wire.AppendQuotaHeld(nil, m.sum, false)
 	}
 	if b = wire.AppendQuotaReport(b, k.name, r); len(b) >= quotaPart {
-		p.send(link.Urgent, wire.QuotaHeld, b)
+		p.Send(link.Urgent, wire.QuotaHeld, b)
 		b = nil
 	}
 	m.bodies[p] = b
@@ -38,18 +34,18 @@ func (m *quotaMail) add(k *quotaKey, r *quota.Report) {
 func (m *quotaMail) send() {
 	for p, b := range m.bodies {
 		if b != nil {
-			p.send(link.Urgent, wire.QuotaHeld, b)
+			p.Send(link.Urgent, wire.QuotaHeld, b)
 		}
 	}
 }
 
 // beat gives back what is not needed, and looks after some of the keys.
-func (q *quotas) beat(n uint64, now time.Duration) {
+func (q *Quotas) beat(n uint64, now time.Duration) {
 	if q.count.Load() == 0 {
 		return
 	}
-	v := q.c.view.Load()
-	mail := quotaMail{sum: v.sum, bodies: make(map[*peer][]byte)}
+	v := q.host.View()
+	mail := quotaMail{sum: v.Sum, bodies: make(map[*peer][]byte)}
 	for i := range q.shards {
 		s := &q.shards[i]
 		s.mu.Lock()
@@ -69,8 +65,8 @@ func (q *quotas) beat(n uint64, now time.Duration) {
 	q.sweep(&q.shards[n%quotaShards], v, now)
 }
 
-func (q *quotas) giveBack(k *quotaKey, mail *quotaMail, now time.Duration) {
-	if !k.own && (k.owner == nil || k.owner.connected() == nil) {
+func (q *Quotas) giveBack(k *quotaKey, mail *quotaMail, now time.Duration) {
+	if !k.own && (k.owner == nil || !k.owner.Linked()) {
 		return
 	}
 	r, ok := k.hold.Return(now)
@@ -84,20 +80,20 @@ func (q *quotas) giveBack(k *quotaKey, mail *quotaMail, now time.Duration) {
 }
 
 // tellNow gives back at once what is not needed. The caller holds s.mu.
-func (q *quotas) tellNow(s *quotaShard, k *quotaKey, now time.Duration) {
+func (q *Quotas) tellNow(s *quotaShard, k *quotaKey, now time.Duration) {
 	if k.owner == nil {
 		return
 	}
 	if r, ok := k.hold.Return(now); ok {
-		s.frame = wire.AppendQuotaHeld(s.frame[:0], q.c.view.Load().sum, false)
+		s.frame = wire.AppendQuotaHeld(s.frame[:0], q.host.View().Sum, false)
 		s.frame = wire.AppendQuotaReport(s.frame, k.name, &r)
-		k.owner.send(link.Urgent, wire.QuotaHeld, s.frame)
+		k.owner.Send(link.Urgent, wire.QuotaHeld, s.frame)
 	}
 }
 
 // sweep follows changes of members for keys that nobody uses, forgets stale claims,
 // and the keys that are not in use.
-func (q *quotas) sweep(s *quotaShard, v *view, now time.Duration) {
+func (q *Quotas) sweep(s *quotaShard, v *cluster.View, now time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for name, k := range s.keys {
@@ -119,12 +115,13 @@ func (k *quotaKey) idle(now time.Duration) bool {
 
 // tellHeld tells a peer all that this node holds of its keys. A node that has never
 // had a key tells so once a view.
-func (q *quotas) tellHeld(p *peer, now time.Duration) {
-	if !p.quotaDue.Swap(false) && q.count.Load() == 0 {
+func (q *Quotas) tellHeld(to *cluster.Peer, changed bool, now time.Duration) {
+	p := q.peer(to)
+	if !changed && q.count.Load() == 0 {
 		return
 	}
-	v := q.c.view.Load()
-	mail := quotaMail{sum: v.sum, bodies: make(map[*peer][]byte)}
+	v := q.host.View()
+	mail := quotaMail{sum: v.Sum, bodies: make(map[*peer][]byte)}
 	q.each(func(_ *quotaShard, k *quotaKey) {
 		q.place(k, v, now)
 		if k.owner == p && k.hold.Holds() {
@@ -133,5 +130,5 @@ func (q *quotas) tellHeld(p *peer, now time.Duration) {
 		}
 	})
 	mail.send()
-	p.send(link.Urgent, wire.QuotaHeld, wire.AppendQuotaHeld(nil, v.sum, true))
+	p.Send(link.Urgent, wire.QuotaHeld, wire.AppendQuotaHeld(nil, v.Sum, true))
 }

@@ -1,4 +1,4 @@
-package cluster
+package limits
 
 import (
 	"fmt"
@@ -47,10 +47,10 @@ func (e *ear) take() string {
 // withEars starts nodes with such queues.
 func (w *world) withEars(count, backends int) map[string]*ear {
 	ears := make(map[string]*ear)
-	w.start(count, backends, func(c *Config) {
-		ears[c.Node] = &ear{}
-		c.Queue = ears[c.Node]
-	})
+	w.start(count, backends)
+	for _, n := range w.nodes {
+		ears[n.name] = n.ear
+	}
 	w.eventually("together", 20*time.Second, w.together)
 	return ears
 }
@@ -62,7 +62,7 @@ func TestNodesAgreeOnWhoCallsForAPool(t *testing.T) {
 		for i := range 200 {
 			pool, who := fmt.Sprint("pool ", i), ""
 			for _, n := range w.nodes {
-				caller := n.c.Turns().Caller(pool)
+				caller := n.turns.Caller(pool)
 				if caller == "" {
 					caller = n.name
 				}
@@ -91,31 +91,32 @@ func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
 		ears := w.withEars(2, 1)
 		a, b := w.nodes[0], w.nodes[1]
 		ear := ears["n1"]
-		ear.load = func() ledger.Load { return b.l.Load(b.fleet.slot("b0")) }
+		ear.load = func() ledger.Load { return b.core.Loads().Load(0) }
 		for i := range 50 {
 			time.Sleep(time.Duration(i) * 300 * time.Microsecond)
 			ear.take()
-			a.reserve(1, 0)
-			if !a.c.Turns().Tell("n1", &turn.Message{Op: turn.Booked, Pool: "p"}) {
+			id := ledger.ID{uint64(i + 1)}
+			a.core.Loads().Reserve(t.Context(), &ledger.Order{ID: id, Candidates: []ledger.Candidate{{Slowness: 1}}})
+			if !a.turns.Tell("n1", &turn.Message{Op: turn.Booked, Pool: "p"}) {
 				t.Fatal("it was not told")
 			}
 			time.Sleep(10 * time.Millisecond)
 			if got, want := ear.take(), fmt.Sprintf("n0 says %d of p, 1 active", turn.Booked); got != want {
 				t.Errorf("heard %q, want %q", got, want)
 			}
-			a.release(0)
-			a.c.Turns().Tell("n1", &turn.Message{Op: turn.Freed, Pool: "p"})
+			a.core.Loads().Release(id)
+			a.turns.Tell("n1", &turn.Message{Op: turn.Freed, Pool: "p"})
 			time.Sleep(10 * time.Millisecond)
 			if got, want := ear.take(), fmt.Sprintf("n0 says %d of p, 0 active", turn.Freed); got != want {
 				t.Errorf("heard %q, want %q", got, want)
 			}
 		}
-		a.c.Turns().TellAll(&turn.Message{Op: turn.Crowded, Pool: "p"})
+		a.turns.TellAll(&turn.Message{Op: turn.Crowded, Pool: "p"})
 		time.Sleep(time.Millisecond)
 		if got := ear.take(); !strings.HasPrefix(got, fmt.Sprintf("n0 says %d of p", turn.Crowded)) {
 			t.Errorf("heard %q", got)
 		}
-		if a.c.Turns().Tell("nobody", &turn.Message{Op: turn.Go}) || a.c.Turns().Tell("n1", &turn.Message{Op: turn.Go, Pool: strings.Repeat("x", turn.MaxName+1)}) {
+		if a.turns.Tell("nobody", &turn.Message{Op: turn.Go}) || a.turns.Tell("n1", &turn.Message{Op: turn.Go, Pool: strings.Repeat("x", turn.MaxName+1)}) {
 			t.Error("what can't be told was taken")
 		}
 		b.kill()
@@ -125,10 +126,10 @@ func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
 			}
 			return ""
 		})
-		if caller := a.c.Turns().Caller("p"); caller != "" {
+		if caller := a.turns.Caller("p"); caller != "" {
 			t.Errorf("%s calls, which can't be reached", caller)
 		}
-		if a.c.Turns().Tell("n1", &turn.Message{Op: turn.Freed, Pool: "p"}) {
+		if a.turns.Tell("n1", &turn.Message{Op: turn.Freed, Pool: "p"}) {
 			t.Error("a node that is gone was told")
 		}
 	})
@@ -142,12 +143,20 @@ func TestFramesAboutTurnsThatAreNone(t *testing.T) {
 		"cut off":     wire.AppendTurn(nil, &turn.Message{Op: turn.Wait, Pool: "p"})[:5],
 		"a long name": wire.AppendTurn(nil, &turn.Message{Op: turn.Wait, Pool: strings.Repeat("x", turn.MaxName+1)}),
 	} {
-		malformed := n.metrics.malformed.WithLabelValues("malformed")
-		was := valueOf(malformed)
+		was := n.malformed(t)
 		n.Deliver("peer", wire.Turn, body)
-		if valueOf(malformed) != was+1 {
+		if n.malformed(t) != was+1 {
 			t.Errorf("%s: it was not found malformed", name)
 		}
 	}
 	n.Deliver("peer", wire.Turn, wire.AppendTurn(nil, &turn.Message{Op: turn.Wait, Pool: "p"})) // nobody listens
+}
+
+func TestAMessageBeforeTheFirstFlushIsSentWithIt(t *testing.T) {
+	n := newLonely(t)
+	n.turns.Tell("peer", &turn.Message{Op: turn.Freed, Pool: "p"})
+	n.TellNews()
+	if last := n.heard[len(n.heard)-1]; last.kind != wire.Turn {
+		t.Errorf("the last frame is of kind %d, want the message", last.kind)
+	}
 }

@@ -1,4 +1,4 @@
-package cluster
+package kvsync
 
 import (
 	"fmt"
@@ -46,7 +46,7 @@ func (s *tale) read(n *fieldNode, e *truth) {
 		delete(s.feeds[e], n)
 		return
 	}
-	if n.backends.of(e.id().Key) == nil {
+	if _, ok := n.slot(e.backend); !ok {
 		return
 	}
 	f, err := n.Feed(e.backend, e.rank, "m")
@@ -69,19 +69,21 @@ func (s *tale) feedsOf(e *truth) (list []*Feed) {
 
 // closeBackend takes a backend away from a node, or gives it back in another slot.
 func (s *tale) closeBackend(n *fieldNode, b int) {
-	if e := n.backends.of((&truth{backend: backendID(b)}).id().Key); e != nil {
-		s.note("%s loses %s", n.name, e.id)
-		n.Stepped.Close(e.slot)
+	if slot, ok := n.slot(backendID(b)); ok {
+		s.note("%s loses %s", n.name, backendID(b))
+		n.Stepped.Close(slot)
 		for _, engine := range s.engines {
-			if engine.backend == e.id {
+			if engine.backend == backendID(b) {
 				delete(s.feeds[engine], n)
 			}
 		}
 		return
 	}
 	used := make(map[state.Slot]bool)
-	for _, e := range n.backends.all() {
-		used[e.slot] = true
+	for other := range s.backends {
+		if slot, ok := n.slot(backendID(other)); ok {
+			used[slot] = true
+		}
 	}
 	for slot := range slotOf(2 * s.backends) {
 		if !used[slot] {
@@ -138,8 +140,9 @@ func (s *tale) step() {
 
 // inboxes bounds what may wait at a node to be applied.
 func (n *fieldNode) inboxes(bytes int) {
-	for _, p := range n.peers.all() {
-		p.hears.box.bound = bytes
+	for _, node := range n.host.Peers() {
+		p := n.peer(node)
+		p.hears.box.MaxBytes = bytes
 	}
 }
 
@@ -151,7 +154,7 @@ func (s *tale) calm() {
 			n.start(s.backends)
 		}
 		for b := range s.backends {
-			if n.backends.of((&truth{backend: backendID(b)}).id().Key) == nil {
+			if _, ok := n.slot(backendID(b)); !ok {
 				s.closeBackend(n, b)
 			}
 		}
@@ -177,7 +180,7 @@ func (s *tale) calm() {
 func (s *tale) disagrees() string {
 	for _, e := range s.engines {
 		for _, n := range s.nodes {
-			if why := e.agrees(n.Cluster, len(s.feeds[e]) > 0); why != "" {
+			if why := e.agrees(n.replica, len(s.feeds[e]) > 0); why != "" {
 				return why
 			}
 		}
@@ -215,7 +218,8 @@ func TestEveryNodeKnowsWhatTheTellerKnows(t *testing.T) {
 func (s *tale) checkBounds() {
 	for _, n := range s.nodes {
 		streams := 0
-		for _, p := range n.peers.all() {
+		for _, node := range n.host.Peers() {
+			p := n.peer(node)
 			for _, t := range p.tells.all {
 				if t.active {
 					streams++
@@ -229,14 +233,14 @@ func (s *tale) checkBounds() {
 			}
 		}
 		audience := 0
-		for _, f := range n.index.feeds {
+		for _, f := range n.feeds {
 			audience += int(f.audience.Load())
 		}
 		if audience != streams {
 			s.t.Errorf("%s: %d streams, and an audience of %d", n.name, streams, audience)
 		}
-		if got := n.cfg.Index.Stats().Sources; got != len(n.index.status()) {
-			s.t.Errorf("%s: %d sources are open, %d in use", n.name, got, len(n.index.status()))
+		if got := n.cfg.Index.Stats().Sources; got != len(n.Sources()) {
+			s.t.Errorf("%s: %d sources are open, %d in use", n.name, got, len(n.Sources()))
 		}
 	}
 }

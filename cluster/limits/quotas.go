@@ -1,4 +1,4 @@
-package cluster
+package limits
 
 import (
 	"context"
@@ -7,17 +7,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/cluster"
 	"kvca/cluster/wire"
 	"kvca/state/quota"
 	"kvca/state/ring"
 )
 
-// Limits that hold over the whole cluster. Each key, a tenant or a tenant's model, is
-// owned by one node, which hands its limit out in slices; see state/quota. A request
-// is decided from what this node has in hand, and where that is too little the owner
-// is asked, one question a key at a time: those who come meanwhile wait for the same
-// answer. Who can't be had within the budget is done without: this node then goes by
-// the limit divided by the live members.
 const (
 	// maxQuotaKeys bounds the keys that are known here; what peers say makes no more
 	// than three quarters of them. A key for which there is no room is not limited.
@@ -31,8 +26,9 @@ const (
 )
 
 // quotas are the keys of limits that this node has to do with.
-type quotas struct {
-	c       *Cluster
+type Quotas struct {
+	host    *cluster.Host
+	peer    func(*cluster.Peer) *peer
 	seed    maphash.Seed
 	shards  [quotaShards]quotaShard
 	count   atomic.Int64
@@ -72,8 +68,9 @@ type quotaKey struct {
 	busy     bool
 }
 
-func newQuotas(c *Cluster) *quotas {
-	q := &quotas{c: c, seed: maphash.MakeSeed(), most: maxQuotaKeys, metrics: newQuotaMetrics(c.cfg.Registerer)}
+// NewQuotas returns the service. It is usable once a cluster has registered it.
+func NewQuotas() *Quotas {
+	q := &Quotas{seed: maphash.MakeSeed(), most: maxQuotaKeys}
 	q.waits.New = func() any { return &quotaWait{signal: make(chan struct{}, 1)} }
 	for i := range q.shards {
 		q.shards[i].keys = make(map[string]*quotaKey)
@@ -81,15 +78,46 @@ func newQuotas(c *Cluster) *quotas {
 	return q
 }
 
-func (q *quotas) shard(key string) *quotaShard {
+// peer is the state of quotas for one peer.
+type peer struct {
+	*cluster.Peer
+	// health is separate from that of reservations, because an older node answers those
+	// but ignores requests for quota.
+	health     cluster.OwnerHealth
+	lastReport told
+}
+
+// Register implements cluster.Service.
+func (q *Quotas) Register(host *cluster.Host) cluster.Hooks {
+	q.host, q.metrics = host, newQuotaMetrics(host.Registerer)
+	q.peer = cluster.PeerState(host, func(p *cluster.Peer) *peer { return &peer{Peer: p} })
+	return cluster.Hooks{
+		Kinds: []byte{wire.QuotaAsk, wire.QuotaGrant, wire.QuotaHeld}, Handle: q.handleFrame,
+		LinkDown: q.abandon, Expired: q.drop, Resync: q.tellHeld, Tick: q.beat,
+	}
+}
+
+func (q *Quotas) handleFrame(from *cluster.Peer, kind byte, body []byte) {
+	p, r := q.peer(from), wire.NewReader(body)
+	switch kind {
+	case wire.QuotaAsk:
+		q.hearAsk(p, &r)
+	case wire.QuotaGrant:
+		q.hearGrant(p, &r)
+	case wire.QuotaHeld:
+		q.hearHeld(p, &r)
+	}
+}
+
+func (q *Quotas) shard(key string) *quotaShard {
 	return &q.shards[maphash.String(q.seed, key)%quotaShards]
 }
 
 // enter is the key, made if there is room for it. The caller holds s.mu.
-func (q *quotas) enter(s *quotaShard, key string, most int64, now time.Duration) *quotaKey {
+func (q *Quotas) enter(s *quotaShard, key string, most int64, now time.Duration) *quotaKey {
 	if k := s.keys[key]; k != nil {
 		k.used = now
-		q.place(k, q.c.view.Load(), now)
+		q.place(k, q.host.View(), now)
 		return k
 	}
 	if q.count.Load() >= most || len(key) > wire.MaxQuotaKey || key == "" {
@@ -98,20 +126,20 @@ func (q *quotas) enter(s *quotaShard, key string, most int64, now time.Duration)
 	q.count.Add(1)
 	k := &quotaKey{name: key, hash: ring.Key(key), used: now}
 	s.keys[key] = k
-	q.place(k, q.c.view.Load(), now)
+	q.place(k, q.host.View(), now)
 	return k
 }
 
 // place finds the key's owner. An owner that this node becomes begins with empty
 // books. The caller holds the shard's lock.
-func (q *quotas) place(k *quotaKey, v *view, now time.Duration) {
-	if k.term == v.term {
+func (q *Quotas) place(k *quotaKey, v *cluster.View, now time.Duration) {
+	if k.term == v.Term {
 		return
 	}
 	fresh := k.term == 0
-	k.term = v.term
-	place := v.ring.Index(k.hash)
-	owner, own := v.peers[place], place == v.self
+	k.term = v.Term
+	node, own := v.OwnerOf(k.hash)
+	owner := q.peer(node)
 	if !fresh && owner == k.owner && own == k.own {
 		return
 	}
@@ -121,7 +149,7 @@ func (q *quotas) place(k *quotaKey, v *view, now time.Duration) {
 		k.wake()
 	}
 	if own {
-		k.books = quota.NewOwner(v.since)
+		k.books = quota.NewOwner(v.Since)
 		r := k.hold.Report(quota.Amount{})
 		k.books.Told(now, quota.Self, &r)
 	}
@@ -138,8 +166,8 @@ func (s *quotaShard) list(k *quotaKey) {
 // Acquire books one request of about so many tokens for a key, whose limit is
 // configured here as l. It waits for the key's owner at most as long as a reservation
 // waits for one.
-func (c *Cluster) Acquire(ctx context.Context, key string, l quota.Limit, tokens int64) quota.Verdict {
-	q, now := c.quotas, c.cfg.Now()
+func (q *Quotas) Acquire(ctx context.Context, key string, l quota.Limit, tokens int64) quota.Verdict {
+	now := q.host.Now()
 	tokens = min(max(tokens, 1), maxQuotaTokens)
 	s := q.shard(key)
 	s.mu.Lock()
@@ -159,7 +187,7 @@ func (c *Cluster) Acquire(ctx context.Context, key string, l quota.Limit, tokens
 }
 
 // decide decides without waiting, if that is possible. The caller holds s.mu.
-func (q *quotas) decide(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) (v quota.Verdict, done bool) {
+func (q *Quotas) decide(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) (v quota.Verdict, done bool) {
 	if k.hold.Take(now, tokens) {
 		if !k.own && k.hold.Low(now) {
 			q.ask(s, k, now, 0)
@@ -181,8 +209,8 @@ func (q *quotas) decide(s *quotaShard, k *quotaKey, now time.Duration, tokens in
 
 // Settle corrects the tokens that a request was booked with: by so many more, or
 // fewer where it is negative.
-func (c *Cluster) Settle(key string, tokens int64) {
-	c.quotas.change(key, func(k *quotaKey, now time.Duration) bool {
+func (q *Quotas) Settle(key string, tokens int64) {
+	q.change(key, func(k *quotaKey, now time.Duration) bool {
 		tokens = min(max(tokens, -maxQuotaTokens), maxQuotaTokens)
 		if tokens < 0 && k.isApart(now) {
 			k.alone.Settle(now, k.hold.Limit(), 0, tokens) // the owner did not give them
@@ -194,14 +222,14 @@ func (c *Cluster) Settle(key string, tokens int64) {
 }
 
 // Release ends a request: its slot is free.
-func (c *Cluster) Release(key string) {
-	c.quotas.change(key, func(k *quotaKey, now time.Duration) bool { return k.hold.Release(now) })
+func (q *Quotas) Release(key string) {
+	q.change(key, func(k *quotaKey, now time.Duration) bool { return k.hold.Release(now) })
 }
 
 // Cancel takes back an Acquire whose request did not begin, as where another key of
 // it was refused.
-func (c *Cluster) Cancel(key string, tokens int64) {
-	c.quotas.change(key, func(k *quotaKey, now time.Duration) bool {
+func (q *Quotas) Cancel(key string, tokens int64) {
+	q.change(key, func(k *quotaKey, now time.Duration) bool {
 		tokens = min(max(tokens, 1), maxQuotaTokens)
 		if k.isApart(now) {
 			k.alone.Settle(now, k.hold.Limit(), 1, -tokens)
@@ -214,8 +242,8 @@ func (c *Cluster) Cancel(key string, tokens int64) {
 
 // change changes what this node has of a key, and tells the owner where that is
 // itself, or where what is free is missed.
-func (q *quotas) change(key string, do func(k *quotaKey, now time.Duration) (urgent bool)) {
-	s, now := q.shard(key), q.c.cfg.Now()
+func (q *Quotas) change(key string, do func(k *quotaKey, now time.Duration) (urgent bool)) {
+	s, now := q.shard(key), q.host.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.keys[key]
@@ -223,7 +251,7 @@ func (q *quotas) change(key string, do func(k *quotaKey, now time.Duration) (urg
 		return
 	}
 	k.used = now
-	q.place(k, q.c.view.Load(), now)
+	q.place(k, q.host.View(), now)
 	urgent := do(k, now)
 	switch {
 	case k.own:

@@ -1,4 +1,4 @@
-package cluster
+package kvsync
 
 import (
 	"errors"
@@ -41,7 +41,7 @@ const (
 var agentDrops = []string{dropNotRegistered, dropUnwanted, dropMalformed, dropTooMany}
 
 // agents are what the links of agents tell to.
-type agents struct{ x *index }
+type agents struct{ x *Service }
 
 // Up implements link.Receiver.
 func (a agents) Up(p *link.Peer) {
@@ -52,7 +52,7 @@ func (a agents) Up(p *link.Peer) {
 	a.x.mu.Lock()
 	defer a.x.mu.Unlock()
 	a.x.agents[p] = al
-	a.x.c.metrics.index.agents.Set(float64(len(a.x.agents)))
+	a.x.metrics.agents.Set(float64(len(a.x.agents)))
 }
 
 // Down implements link.Receiver: what the agent described is forgotten.
@@ -64,7 +64,7 @@ func (a agents) Down(p *link.Peer, _ error) {
 	for _, o := range al.offers {
 		a.x.withdraw(o)
 	}
-	a.x.c.metrics.index.agents.Set(float64(len(a.x.agents)))
+	a.x.metrics.agents.Set(float64(len(a.x.agents)))
 }
 
 // Frame implements link.Receiver.
@@ -87,16 +87,16 @@ func (a agents) Frame(p *link.Peer, kind byte, body []byte) {
 }
 
 // dropped counts what an agent said in vain, and says so once in a while.
-func (x *index) dropped(al *agentLink, reason string, err error) {
-	x.c.metrics.index.dropped.WithLabelValues(reason).Inc()
+func (x *Service) dropped(al *agentLink, reason string, err error) {
+	x.metrics.dropped.WithLabelValues(reason).Inc()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.say("agent "+al.name+" "+reason, "what an agent says is dropped", fmt.Errorf("agent %s: %w", al.name, err))
 }
 
-func (x *index) credentials() agent.Credentials { return x.c.cfg.Agents() }
+func (x *Service) credentials() agent.Credentials { return x.cfg.Agents() }
 
-func (x *index) hearAgentOffer(al *agentLink, r *wire.Reader) {
+func (x *Service) hearAgentOffer(al *agentLink, r *wire.Reader) {
 	backend, said := r.AgentOffer()
 	if r.Bad() {
 		return
@@ -124,7 +124,7 @@ func (x *index) hearAgentOffer(al *agentLink, r *wire.Reader) {
 }
 
 // admit takes an offer that the agent's credential lists. The caller holds mu.
-func (x *index) admit(al *agentLink, backend string, said *wire.SourceOffer) {
+func (x *Service) admit(al *agentLink, backend string, said *wire.SourceOffer) {
 	delete(al.refused, said.ID)
 	o := al.offers[said.ID]
 	if o == nil {
@@ -138,7 +138,7 @@ func (x *index) admit(al *agentLink, backend string, said *wire.SourceOffer) {
 
 // refuse keeps an offer for when the credential lists its backend: the agent says it
 // once.
-func (x *index) refuse(al *agentLink, backend string, said wire.SourceOffer) {
+func (x *Service) refuse(al *agentLink, backend string, said wire.SourceOffer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	switch {
@@ -149,18 +149,18 @@ func (x *index) refuse(al *agentLink, backend string, said wire.SourceOffer) {
 	}
 }
 
-func (x *index) tooMany(al *agentLink, id wire.SourceID) bool {
+func (x *Service) tooMany(al *agentLink, id wire.SourceID) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return al.offers[id] == nil && len(al.offers) >= maxAgentOffers
 }
 
 // modelOf is what a backend serves, for people.
-func (x *index) modelOf(backend string) string {
-	if x.c.cfg.Fleet == nil {
+func (x *Service) modelOf(backend string) string {
+	if x.cfg.Fleet == nil {
 		return ""
 	}
-	for _, b := range x.c.cfg.Fleet.Backends() {
+	for _, b := range x.cfg.Fleet.Backends() {
 		if b.ID == backend && len(b.Models) > 0 {
 			return b.Models[0]
 		}
@@ -168,7 +168,7 @@ func (x *index) modelOf(backend string) string {
 	return ""
 }
 
-func (x *index) hearAgentPart(al *agentLink, r *wire.Reader) {
+func (x *Service) hearAgentPart(al *agentLink, r *wire.Reader) {
 	part := r.Part()
 	if r.Bad() {
 		return
@@ -196,7 +196,7 @@ func (x *index) hearAgentPart(al *agentLink, r *wire.Reader) {
 }
 
 // replay feeds a source what the engine said; false where that can't be read.
-func (x *index) replay(f *Feed, al *agentLink, r *wire.Reader) bool {
+func (x *Service) replay(f *Feed, al *agentLink, r *wire.Reader) bool {
 	for r.Rest() > 0 {
 		if r.Event(&al.event); r.Bad() {
 			return false
@@ -212,7 +212,7 @@ func (x *index) replay(f *Feed, al *agentLink, r *wire.Reader) bool {
 
 // checkAgents ends the links of agents whose credential was taken away, and their
 // offers of backends that it does not list any more. The caller holds mu.
-func (x *index) checkAgents() {
+func (x *Service) checkAgents() {
 	if len(x.agents) == 0 {
 		return
 	}
@@ -223,9 +223,9 @@ func (x *index) checkAgents() {
 			continue
 		}
 		for id, o := range al.offers {
-			if e := x.c.backends.of(id.Key); e != nil && !known.May(al.name, e.id) {
+			if backend, _, ok := x.host.Backend(id.Key); ok && !known.May(al.name, backend) {
 				delete(al.offers, id)
-				al.refused[id] = refusedOffer{e.id, wire.SourceOffer{ID: id, Live: o.live, Problem: o.problem}}
+				al.refused[id] = refusedOffer{backend, wire.SourceOffer{ID: id, Live: o.live, Problem: o.problem}}
 				x.withdraw(o)
 			}
 		}

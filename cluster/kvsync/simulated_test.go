@@ -1,4 +1,4 @@
-package cluster
+package kvsync
 
 import (
 	"fmt"
@@ -8,12 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
-	"kvca/state/blockmap"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
-	"kvca/state/ledger"
 	"kvca/state/ring"
 )
 
@@ -78,10 +77,10 @@ func (e *truth) change(rng *rand.Rand, blocks int, feeds []*Feed) {
 }
 
 // knows is what a node knows of a source: nil where it has none that is live.
-func (c *Cluster) knows(id wire.SourceID) map[uint64]kvindex.Held {
-	c.index.mu.Lock()
-	defer c.index.mu.Unlock()
-	pl := c.index.places[id]
+func (c *replica) knows(id wire.SourceID) map[uint64]kvindex.Held {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	pl := c.places[id]
 	var source *kvindex.Source
 	live := false
 	switch {
@@ -124,31 +123,31 @@ func (e *truth) expected() map[uint64]kvindex.Held {
 
 // agrees is empty where the node knows what the engine holds, or nothing where
 // nobody reads it.
-func (e *truth) agrees(c *Cluster, read bool) string {
+func (e *truth) agrees(c *replica, read bool) string {
 	got := c.knows(e.id())
 	if !read {
 		if got != nil {
-			return fmt.Sprintf("%s knows %d blocks of %s/%d, which nobody reads", c.cfg.Node, len(got), e.backend, e.rank)
+			return fmt.Sprintf("%s knows %d blocks of %s/%d, which nobody reads", c.node, len(got), e.backend, e.rank)
 		}
 		return ""
 	}
 	if got == nil {
-		return fmt.Sprintf("%s has not heard %s/%d", c.cfg.Node, e.backend, e.rank)
+		return fmt.Sprintf("%s has not heard %s/%d", c.node, e.backend, e.rank)
 	}
 	if want := e.expected(); !maps.Equal(got, want) {
-		return fmt.Sprintf("%s knows %d blocks of %s/%d, which holds %d", c.cfg.Node, len(got), e.backend, e.rank, len(want))
+		return fmt.Sprintf("%s knows %d blocks of %s/%d, which holds %d", c.node, len(got), e.backend, e.rank, len(want))
 	}
 	return e.found(c)
 }
 
 // found looks up one run of the engine's, as a request would.
-func (e *truth) found(c *Cluster) string {
-	slot := c.backends.of(e.id().Key).slot
+func (e *truth) found(c *replica) string {
+	slot, _ := c.slot(e.backend)
 	for _, r := range e.runs {
 		var res kvindex.Result
 		c.cfg.Index.Lookup(&kvindex.Prompt{Tokens: append(slices.Clone(r.Tokens), 1)}, &res)
 		if m, ok := res.Of(slot); !ok || m.Tokens != len(r.Tokens) {
-			return fmt.Sprintf("%s finds %d of %d tokens of %s/%d", c.cfg.Node, m.Tokens, len(r.Tokens), e.backend, e.rank)
+			return fmt.Sprintf("%s finds %d of %d tokens of %s/%d", c.node, m.Tokens, len(r.Tokens), e.backend, e.rank)
 		}
 		break
 	}
@@ -181,11 +180,13 @@ type frameOf struct {
 }
 
 type fieldNode struct {
-	*Stepped
-	f    *field
-	name string
-	boot uint64
-	up   bool
+	*cluster.Stepped
+	*replica
+	noIndex bool
+	f       *field
+	name    string
+	boot    uint64
+	up      bool
 }
 
 // Carry implements Surroundings: at times there is no room.
@@ -220,15 +221,16 @@ func newField(t *testing.T, seed uint64, nodes, backends int) *field {
 
 func (n *fieldNode) start(backends int) {
 	f := n.f
-	m, err := blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: testTTL})
-	if err != nil {
-		f.t.Fatal(err)
-	}
 	n.boot++
-	n.Stepped, err = NewStepped(Config{
-		Node: n.name, Cluster: "test", Boot: n.boot, BlockSize: 512, HashKey: chain.DeriveKey("test"),
-		Ledger: ledger.New(), Map: m, Index: testIndex(), Now: func() time.Duration { return f.now }, Rand: f.rng.Uint64,
-	}, n)
+	var shared Config
+	if !n.noIndex {
+		shared.Index = testIndex()
+	}
+	n.replica = &replica{New(shared), n.name}
+	cfg := nodeConfig(f.t, n.name, n.boot, n.replica)
+	cfg.Now, cfg.Rand = func() time.Duration { return f.now }, f.rng.Uint64
+	var err error
+	n.Stepped, err = cluster.NewStepped(cfg, n)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -253,7 +255,7 @@ func (f *field) link() {
 	}
 	for i, n := range f.nodes {
 		for _, o := range f.nodes[:i] {
-			if n.up && o.up && n.wires[o.name] == nil {
+			if n.up && o.up && !n.host.Peer(o.name).Linked() {
 				n.Connect(o.Hello())
 				o.Connect(n.Hello())
 			}
@@ -310,7 +312,7 @@ func (f *field) pass(d time.Duration, frames int) {
 			for _, o := range f.nodes {
 				n.Heard(o.name)
 			}
-			if f.now%BeatEvery == 0 {
+			if f.now%cluster.BeatEvery == 0 {
 				n.Beat()
 			}
 			if at, ok := n.NewsDue(); ok && at <= f.now {

@@ -1,8 +1,9 @@
-package cluster
+package limits
 
 import (
 	"sync"
 
+	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state/ring"
@@ -24,81 +25,98 @@ const maxBehind = 4096
 // Turns carries what nodes say of those who wait for room. Each pool has an owner, as
 // a backend has, which calls for it.
 type Turns struct {
-	c *Cluster
+	host  *cluster.Host
+	queue Queue
 
 	mu     sync.Mutex
-	behind map[*peer][][]byte // what is told behind the next loads
+	behind map[*cluster.Peer][][]byte // what is told behind the next loads
 }
 
-// Turns is how this node's queue speaks with those of the others.
-func (c *Cluster) Turns() *Turns { return c.turns }
+// NewTurns returns the service for a node's queue. With a nil queue it ignores all messages.
+func NewTurns(queue Queue) *Turns {
+	return &Turns{queue: queue, behind: make(map[*cluster.Peer][][]byte)}
+}
+
+// Register implements cluster.Service.
+func (t *Turns) Register(host *cluster.Host) cluster.Hooks {
+	t.host = host
+	return cluster.Hooks{Kinds: []byte{wire.Turn}, Handle: t.hear, LinkDown: t.gone, Flush: t.take}
+}
 
 // Caller is the node that calls for a pool, empty for this one, or where the link with
 // that node is down.
 func (t *Turns) Caller(pool string) string {
-	v := t.c.view.Load()
-	if v.alone() {
+	v := t.host.View()
+	if v.Size() == 1 {
 		return ""
 	}
-	p := v.peers[v.ring.Index(ring.Key("pool "+pool))]
-	if p == nil || p.connected() == nil {
+	p, _ := v.OwnerOf(ring.Key("pool " + pool))
+	if p == nil || !p.Linked() {
 		return ""
 	}
-	return p.name
+	return p.Name()
 }
 
 // Tell sends a message; false where the node can't be reached, or a name is too long.
 // What is told of requests that have begun or ended goes behind the loads that show
 // it, in at most NewsEvery and a moment.
 func (t *Turns) Tell(node string, m *turn.Message) bool {
-	p := t.c.peers.get(node)
+	p := t.host.Peer(node)
 	if p == nil || len(m.Pool) > turn.MaxName || len(m.Tenant) > turn.MaxName {
 		return false
 	}
 	frame := wire.AppendTurn(nil, m)
 	if m.Op != turn.Booked && m.Op != turn.Freed {
-		return p.send(link.Urgent, wire.Turn, frame)
+		return p.Send(link.Urgent, wire.Turn, frame)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if p.connected() == nil || len(t.behind[p]) >= maxBehind {
+	if !p.Linked() || len(t.behind[p]) >= maxBehind {
 		return false
 	}
 	t.behind[p] = append(t.behind[p], frame)
-	nudge(t.c.stir)
+	t.host.ScheduleFlush()
 	return true
 }
 
 // TellAll sends a message to all nodes.
 func (t *Turns) TellAll(m *turn.Message) {
 	frame := wire.AppendTurn(nil, m)
-	for _, p := range t.c.peers.all() {
-		p.send(link.Urgent, wire.Turn, frame)
+	for _, p := range t.host.Peers() {
+		p.Send(link.Urgent, wire.Turn, frame)
 	}
 }
 
 // take is what is to be told behind the loads that are gathered from now on.
-func (t *Turns) take() map[*peer][][]byte {
+func (t *Turns) take() func(*cluster.Peer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	behind := t.behind
-	t.behind = make(map[*peer][][]byte, len(behind))
-	return behind
+	if len(behind) == 0 {
+		return nil
+	}
+	t.behind = make(map[*cluster.Peer][][]byte, len(behind))
+	return func(p *cluster.Peer) {
+		for _, frame := range behind[p] {
+			p.Send(link.Urgent, wire.Turn, frame)
+		}
+	}
 }
 
-func (t *Turns) hear(p *peer, r *wire.Reader) {
+func (t *Turns) hear(p *cluster.Peer, _ byte, body []byte) {
+	r := wire.NewReader(body)
 	m := r.Turn()
 	if r.Bad() {
-		t.c.malformed(p, wire.Turn)
+		p.Malformed(wire.Turn)
 		return
 	}
-	if q := t.c.cfg.Queue; q != nil {
-		q.Hear(p.name, &m)
+	if q := t.queue; q != nil {
+		q.Hear(p.Name(), &m)
 	}
 }
 
-func (t *Turns) gone(p *peer) {
-	if q := t.c.cfg.Queue; q != nil {
-		q.Gone(p.name)
+func (t *Turns) gone(p *cluster.Peer) {
+	if q := t.queue; q != nil {
+		q.Gone(p.Name())
 	}
 }

@@ -1,4 +1,4 @@
-package cluster
+package kvsync
 
 import (
 	"cmp"
@@ -35,10 +35,7 @@ type SourceStatus struct {
 }
 
 // status lists the sources.
-func (x *index) status() (list []SourceStatus) {
-	if x == nil {
-		return nil
-	}
+func (x *Service) Sources() (list []SourceStatus) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, pl := range x.places {
@@ -108,11 +105,11 @@ func newIndexMetrics(f promauto.Factory) (m indexMetrics) {
 
 // sourceMetrics counts the sources when metrics are gathered.
 type sourceMetrics struct {
-	x               *index
+	x               *Service
 	sources, blocks *prometheus.Desc
 }
 
-func newSourceMetrics(x *index) *sourceMetrics {
+func newSourceMetrics(x *Service) *sourceMetrics {
 	return &sourceMetrics{
 		x:       x,
 		sources: prometheus.NewDesc("kvca_index_sources", "Sources of the precise index, by how this node has them and whether lookups see them.", []string{"via", "state"}, nil),
@@ -129,7 +126,7 @@ func (m *sourceMetrics) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (m *sourceMetrics) Collect(ch chan<- prometheus.Metric) {
 	live, down, blocks := make(map[string]int), make(map[string]int), make(map[string]int)
-	for _, s := range m.x.status() {
+	for _, s := range m.x.Sources() {
 		if blocks[s.Via] += s.Blocks; s.Live {
 			live[s.Via]++
 		} else {

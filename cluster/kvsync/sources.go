@@ -1,12 +1,10 @@
-package cluster
+package kvsync
 
 import (
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"kvca/cluster/link"
@@ -14,27 +12,6 @@ import (
 	"kvca/state/kvindex"
 	"kvca/state/ring"
 )
-
-// index shares the precise index. Of each source (what one rank of a backend holds)
-// somebody is the teller: a node that reads it, by a feed of its own or from an
-// agent. It offers the source to its peers; one that does not read it itself asks
-// one of those that offer it, and is told.
-//
-// The lock order is index.mu, then the lock of a telling or a hearing, then the
-// sources' own, then Feed.mu and news.mu.
-type index struct {
-	c      *Cluster
-	x      *kvindex.Index
-	epochs atomic.Uint64
-	news   news
-
-	mu     sync.Mutex
-	feeds  map[wire.SourceID]*Feed // what this node tells
-	places map[wire.SourceID]*place
-	agents map[*link.Peer]*agentLink
-	births uint64 // of agents' offers
-	said   map[string]time.Duration
-}
 
 // place is a source as this node knows it: who reads it, and from whom this node
 // has it.
@@ -64,7 +41,7 @@ func (o *offer) from() string {
 	if o.agent != nil {
 		return o.agent.name
 	}
-	return o.peer.name
+	return o.peer.Name()
 }
 
 // send sends a frame to whoever offers.
@@ -72,17 +49,7 @@ func (o *offer) send(lane link.Lane, kind byte, body []byte) bool {
 	if o.agent != nil {
 		return o.agent.link.Send(lane, kind, body)
 	}
-	return o.peer.send(lane, kind, body)
-}
-
-func newIndex(c *Cluster) *index {
-	if c.cfg.Index == nil {
-		return nil
-	}
-	return &index{
-		c: c, x: c.cfg.Index, feeds: make(map[wire.SourceID]*Feed), places: make(map[wire.SourceID]*place),
-		agents: make(map[*link.Peer]*agentLink), said: make(map[string]time.Duration),
-	}
+	return o.peer.Send(lane, kind, body)
 }
 
 // ownGrace is how long a feed of this node's may be down until a peer is asked for the
@@ -100,12 +67,11 @@ var (
 // it. The backend must be open. It ends with Feed.Close, and when the backend is
 // closed; then what it is fed counts nothing, and another is to be opened when the
 // backend is back.
-func (c *Cluster) Feed(backend string, rank int, model string) (*Feed, error) {
+func (x *Service) Feed(backend string, rank int, model string) (*Feed, error) {
 	fault := func(err error) (*Feed, error) {
 		return nil, fmt.Errorf("cluster: feed of backend %s rank %d: %w", backend, rank, err)
 	}
-	x := c.index
-	if x == nil {
+	if x.cfg.Index == nil {
 		return fault(errNoIndex)
 	}
 	if rank < 0 || rank > wire.MaxRank {
@@ -133,21 +99,21 @@ func (c *Cluster) Feed(backend string, rank int, model string) (*Feed, error) {
 }
 
 // origin says who a source of the place is; false where the backend is not open.
-func (x *index) origin(id wire.SourceID, model string) (kvindex.Origin, bool) {
-	e := x.c.backends.of(id.Key)
-	if e == nil {
+func (x *Service) origin(id wire.SourceID, model string) (kvindex.Origin, bool) {
+	backend, slot, ok := x.host.Backend(id.Key)
+	if !ok {
 		return kvindex.Origin{}, false
 	}
-	o := kvindex.Origin{Slot: e.slot, Rank: id.Rank, Model: model}
-	if x.c.cfg.Named != nil {
-		o.Named, o.BlockSize = x.c.cfg.Named(e.id)
+	o := kvindex.Origin{Slot: slot, Rank: id.Rank, Model: model}
+	if x.cfg.EngineHash != nil {
+		o.Named, o.BlockSize = x.cfg.EngineHash(backend)
 	}
 	return o, true
 }
 
 // place gives the place of a source, made if need be. The caller holds mu, as for
 // all that follows.
-func (x *index) place(id wire.SourceID) *place {
+func (x *Service) place(id wire.SourceID) *place {
 	pl := x.places[id]
 	if pl == nil {
 		pl = &place{id: id}
@@ -157,14 +123,14 @@ func (x *index) place(id wire.SourceID) *place {
 }
 
 // tidy drops a place that nobody reads.
-func (x *index) tidy(pl *place) {
+func (x *Service) tidy(pl *place) {
 	if pl.own == nil && len(pl.offers) == 0 && pl.chosen == nil {
 		delete(x.places, pl.id)
 	}
 }
 
 // withdraw takes an offer away.
-func (x *index) withdraw(o *offer) {
+func (x *Service) withdraw(o *offer) {
 	pl := o.place
 	pl.offers = slices.DeleteFunc(pl.offers, func(other *offer) bool { return other == o })
 	o.unwant = false
@@ -174,7 +140,7 @@ func (x *index) withdraw(o *offer) {
 
 // reconsider chooses from whom this node has a source, after anything that counts
 // for that has changed.
-func (x *index) reconsider(pl *place) {
+func (x *Service) reconsider(pl *place) {
 	best := x.best(pl)
 	if best == pl.chosen {
 		if best != nil {
@@ -185,7 +151,7 @@ func (x *index) reconsider(pl *place) {
 	if old := pl.chosen; old != nil {
 		x.drop(pl)
 		if old.agent != nil && best != nil && best.agent != nil {
-			x.c.log.Warn("another agent describes the backend: the newer one counts", "backend", x.backend(pl.id),
+			x.host.Logger.Warn("another agent describes the backend: the newer one counts", "backend", x.backend(pl.id),
 				"rank", pl.id.Rank, "agent", best.from(), "instead_of", old.from())
 		}
 	}
@@ -194,25 +160,25 @@ func (x *index) reconsider(pl *place) {
 	}
 }
 
-func (x *index) backend(id wire.SourceID) string {
-	if e := x.c.backends.of(id.Key); e != nil {
-		return e.id
+func (x *Service) backend(id wire.SourceID) string {
+	if backend, _, ok := x.host.Backend(id.Key); ok {
+		return backend
 	}
 	return fmt.Sprintf("%016x", id.Key)
 }
 
 // best is whom the source is to be had from, nil for nobody: agents before peers,
 // the newest first, peers by name; but who is live before all who are not.
-func (x *index) best(pl *place) *offer {
-	if x.c.backends.of(pl.id.Key) == nil {
+func (x *Service) best(pl *place) *offer {
+	if _, _, ok := x.host.Backend(pl.id.Key); !ok {
 		return nil
 	}
 	// A feed that has just begun will be live soon: nobody is asked meanwhile, and
 	// who was asked before is heard until then.
-	own := pl.own != nil && pl.own.serves(x.c.cfg.Now(), pl.chosen == nil)
+	own := pl.own != nil && pl.own.serves(x.host.Now(), pl.chosen == nil)
 	var best *offer
 	for _, o := range pl.offers {
-		if own || o.agent != nil && pl.own != nil || o.peer != nil && o.peer.connected() == nil {
+		if own || o.agent != nil && pl.own != nil || o.peer != nil && !o.peer.Linked() {
 			continue
 		}
 		if best == nil || better(o, best) {
@@ -231,11 +197,11 @@ func better(a, b *offer) bool {
 	case a.agent != nil:
 		return a.born > b.born
 	}
-	return strings.Compare(a.peer.name, b.peer.name) < 0
+	return strings.Compare(a.peer.Name(), b.peer.Name()) < 0
 }
 
 // choose begins to have a source from someone.
-func (x *index) choose(pl *place, o *offer) {
+func (x *Service) choose(pl *place, o *offer) {
 	origin, ok := x.origin(pl.id, o.model)
 	if !ok {
 		return
@@ -248,7 +214,7 @@ func (x *index) choose(pl *place, o *offer) {
 		}
 		o.begin(f.source, f)
 	} else {
-		source, err := x.x.Open(origin)
+		source, err := x.cfg.Index.Open(origin)
 		if err != nil {
 			x.say("open", "a source of the precise index is not opened", err)
 			return
@@ -257,11 +223,11 @@ func (x *index) choose(pl *place, o *offer) {
 	}
 	pl.chosen = o
 	o.unwant = false
-	o.ask(x.c.cfg.Now())
+	o.ask(x.host.Now())
 }
 
 // drop ends having a source from whom it was chosen to come.
-func (x *index) drop(pl *place) {
+func (x *Service) drop(pl *place) {
 	o := pl.chosen
 	pl.chosen = nil
 	if f := o.end(); f != nil {
@@ -272,10 +238,7 @@ func (x *index) drop(pl *place) {
 
 // opened and closed follow the backend of that key. closed is called when its slot is
 // its own no more, and before it is another's.
-func (x *index) opened(key uint64) {
-	if x == nil {
-		return
-	}
+func (x *Service) opened(key uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for id, pl := range x.places {
@@ -285,10 +248,7 @@ func (x *index) opened(key uint64) {
 	}
 }
 
-func (x *index) closed(key uint64) {
-	if x == nil {
-		return
-	}
+func (x *Service) closed(key uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for id, pl := range x.places {
@@ -305,8 +265,8 @@ func (x *index) closed(key uint64) {
 }
 
 // tend does what is due by time: what could not be sent, and what is not answered.
-func (x *index) tend(now time.Duration) {
-	if x == nil {
+func (x *Service) tend(n uint64, now time.Duration) {
+	if n%4 != 0 {
 		return
 	}
 	x.mu.Lock()
@@ -324,9 +284,9 @@ func (x *index) tend(now time.Duration) {
 			}
 		}
 	}
-	for _, p := range x.c.peers.all() {
-		if p.tells.owes() {
-			nudge(x.c.stir)
+	for _, p := range x.host.Peers() {
+		if x.peer(p).tells.owes() {
+			x.host.ScheduleFlush()
 		}
 	}
 	x.checkAgents()
@@ -337,8 +297,8 @@ const sayEvery = time.Minute
 
 // say logs once in a while; matters are of a closed set, with names of credentials
 // and configured backends in them.
-func (x *index) say(matter, message string, err error) {
-	now := x.c.cfg.Now()
+func (x *Service) say(matter, message string, err error) {
+	now := x.host.Now()
 	if at, ok := x.said[matter]; ok && now-at < sayEvery {
 		return
 	}
@@ -346,7 +306,7 @@ func (x *index) say(matter, message string, err error) {
 		clear(x.said)
 	}
 	x.said[matter] = now
-	x.c.log.Warn(message, "error", err)
+	x.host.Logger.Warn(message, "error", err)
 }
 
 const maxSaid = 1024

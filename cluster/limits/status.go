@@ -1,4 +1,4 @@
-package cluster
+package limits
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"kvca/cluster"
 	"kvca/state/quota"
 )
 
@@ -37,11 +38,11 @@ func ratesOf(u quota.Use) LimitRates {
 
 // LimitStatus lists the keys of limits that are known here, at most so many: those
 // that are used most first.
-func (c *Cluster) LimitStatus(most int) []LimitStatus {
-	now, v := c.cfg.Now(), c.view.Load()
+func (q *Quotas) LimitStatus(most int) []LimitStatus {
+	now, v := q.host.Now(), q.host.View()
 	var list []LimitStatus
-	c.quotas.each(func(_ *quotaShard, k *quotaKey) {
-		c.quotas.place(k, v, now)
+	q.each(func(_ *quotaShard, k *quotaKey) {
+		q.place(k, v, now)
 		list = append(list, k.status(v, now))
 	})
 	slices.SortFunc(list, func(a, b LimitStatus) int {
@@ -57,9 +58,9 @@ func (s *LimitStatus) used() float64 {
 	return s.Here.RequestsPerSecond
 }
 
-func (k *quotaKey) status(v *view, now time.Duration) LimitStatus {
+func (k *quotaKey) status(v *cluster.View, now time.Duration) LimitStatus {
 	l := k.hold.Limit()
-	s := LimitStatus{Key: k.name, Owner: v.names[v.ring.Index(k.hash)], Here: ratesOf(k.hold.Used(now)), Degraded: k.isApart(now)}
+	s := LimitStatus{Key: k.name, Owner: v.OwnerName(k.name), Here: ratesOf(k.hold.Used(now)), Degraded: k.isApart(now)}
 	if k.books != nil {
 		if own := k.books.Limit(); !own.None() {
 			l = own
@@ -97,7 +98,7 @@ func newQuotaMetrics(reg prometheus.Registerer) *quotaMetrics {
 	m := &quotaMetrics{}
 	m.granted, m.refused, m.disputed = asks.WithLabelValues("granted"), asks.WithLabelValues("refused"), asks.WithLabelValues("disputed")
 	m.degraded = quotaDegraded{full: degraded.WithLabelValues("full"), byWhy: make(map[string]prometheus.Counter)}
-	for _, why := range []string{whyDown, whyHung, whyTimeout, whyBusy, whyDisputed, whyGone} {
+	for _, why := range []string{cluster.ReasonDown, cluster.ReasonHung, cluster.ReasonTimeout, cluster.ReasonBusy, cluster.ReasonDisputed, cluster.ReasonGone} {
 		m.degraded.byWhy[why] = degraded.WithLabelValues(why)
 	}
 	return m

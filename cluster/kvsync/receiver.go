@@ -1,4 +1,4 @@
-package cluster
+package kvsync
 
 import (
 	"sync"
@@ -124,8 +124,8 @@ func (h *hearing) admit(part *wire.Part) (apply, gap bool) {
 
 // take applies a part: content applies what it has. It returns whether the stream
 // shows another state than before: whole, or at its beginning.
-func (x *index) take(o *offer, part *wire.Part, content func() bool) (turned bool) {
-	h, now := &o.hearing, x.c.cfg.Now()
+func (x *Service) take(o *offer, part *wire.Part, content func() bool) (turned bool) {
+	h, now := &o.hearing, x.host.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	apply, gap := h.admit(part)
@@ -142,7 +142,7 @@ func (x *index) take(o *offer, part *wire.Part, content func() bool) (turned boo
 	}
 	if gap {
 		h.lost = true
-		x.c.metrics.index.gaps.Inc()
+		x.metrics.gaps.Inc()
 		o.askLocked(now)
 		return false
 	}

@@ -1,26 +1,26 @@
-package cluster
+package limits
 
 import (
 	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
+	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
-	"kvca/state/blockmap"
-	"kvca/state/chain"
+	"kvca/state"
 	"kvca/state/ledger"
 	"kvca/state/quota"
 )
 
 // lonely is a node whose peer is played by the test, by the test's clock.
 type lonely struct {
-	*Stepped
+	*simNode
 	now   time.Duration
-	peer  link.Hello
 	heard []frameOf // what the peer was told
 }
 
@@ -38,22 +38,8 @@ func (n *lonely) Cut(peer string)          { n.Disconnect(peer) }
 
 func newLonely(t *testing.T) *lonely {
 	t.Helper()
-	m, err := blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: testTTL})
-	if err != nil {
-		t.Fatal(err)
-	}
 	n := &lonely{now: time.Minute}
-	n.Stepped, err = NewStepped(Config{
-		Node: "node", Cluster: "test", Boot: 1, BlockSize: 512, HashKey: chain.DeriveKey("test"),
-		Ledger: ledger.New(), Map: m, Now: func() time.Duration { return n.now }, Rand: func() uint64 { return 1 },
-	}, n)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.peer = n.Hello()
-	n.peer.Node, n.peer.Boot = "peer", 2
-	n.Meet([]link.Hello{n.peer})
-	n.Connect(n.peer)
+	n.simNode = newSimNode(t, n, func() time.Duration { return n.now })
 	return n
 }
 
@@ -61,7 +47,7 @@ func newLonely(t *testing.T) *lonely {
 func (n *lonely) key(own bool) string {
 	for i := 0; ; i++ {
 		key := fmt.Sprint("key ", i)
-		if (n.view.Load().ownerName(key) == "node") == own {
+		if (n.host.View().OwnerName(key) == "node") == own {
 			return key
 		}
 	}
@@ -69,7 +55,7 @@ func (n *lonely) key(own bool) string {
 
 // pass lets time pass, with all that is due done.
 func (n *lonely) pass(span time.Duration) {
-	for end := n.now + span; n.now < end; n.now += BeatEvery {
+	for end := n.now + span; n.now < end; n.now += cluster.BeatEvery {
 		n.Heard("peer")
 		n.Beat()
 	}
@@ -77,12 +63,12 @@ func (n *lonely) pass(span time.Duration) {
 
 func TestAPeersKeysAreBoundedAndForgotten(t *testing.T) {
 	n := newLonely(t)
-	n.quotas.most = 1000
+	n.most = 1000
 	ask := quota.Ask{Seq: 1, Limit: quota.Limit{Requests: math.Inf(1), Tokens: 5, Concurrent: 1 << 20}, Need: quota.Amount{Requests: 1, Slots: 1 << 20}}
 	for i := range 3000 {
 		n.Deliver("peer", wire.QuotaAsk, wire.AppendQuotaAsk(nil, fmt.Sprint("made up ", i), &ask))
 	}
-	if got := n.quotas.count.Load(); got != 750 {
+	if got := n.count.Load(); got != 750 {
 		t.Errorf("%d keys are known, want 750", got)
 	}
 	answer := n.heard[len(n.heard)-1]
@@ -106,7 +92,7 @@ func TestAPeersKeysAreBoundedAndForgotten(t *testing.T) {
 	n.Meet(nil)
 	n.Disconnect("peer")
 	n.pass(quotaIdle + 10*time.Second)
-	if got := n.quotas.count.Load(); got != 0 {
+	if got := n.count.Load(); got != 0 {
 		t.Errorf("%d keys are known when the peer is long gone", got)
 	}
 }
@@ -127,8 +113,8 @@ func TestAPeersClaimsOnLimitsGoWithIt(t *testing.T) {
 		t.Errorf("all slots are claimed: %+v", v)
 	}
 	n.Disconnect("peer")
-	for range 2 * lease / BeatEvery {
-		n.now += BeatEvery
+	for range 2 * lease / cluster.BeatEvery {
+		n.now += cluster.BeatEvery
 		n.Beat()
 	}
 	admitted := 0
@@ -179,7 +165,7 @@ func TestAnythingMayBeSaidOfLimits(t *testing.T) {
 			n.Beat()
 		}
 	}
-	if valueOf(n.metrics.malformed.WithLabelValues("malformed")) == 0 {
+	if n.malformed(t) == 0 {
 		t.Error("garbage was not counted")
 	}
 	for _, s := range n.LimitStatus(100) {
@@ -206,7 +192,15 @@ func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
 	if want := 5 * 50.0; !near(float64(admitted), want) {
 		t.Errorf("%d admitted in 5s, want about %v: half of the limit", admitted, want)
 	}
-	if p := n.peers.get("peer"); p.patience.hung(n.now) {
+	order := &ledger.Order{ID: ledger.ID{1}, ActiveBytes: 512, LoadScale: 1}
+	for i := range state.Slot(32) {
+		if id := backendID(int(i)); n.host.View().OwnerName(id) == "peer" {
+			n.Open(i, id)
+			order.Candidates = append(order.Candidates, ledger.Candidate{Slot: i, Slowness: 1})
+		}
+	}
+	n.Loads().Reserve(context.Background(), order)
+	if !slices.ContainsFunc(n.heard, func(f frameOf) bool { return f.kind == wire.Reserve }) {
 		t.Error("it is not asked for reservations any more")
 	}
 }

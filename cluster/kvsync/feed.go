@@ -1,4 +1,4 @@
-package cluster
+package kvsync
 
 import (
 	"sync"
@@ -12,7 +12,7 @@ import (
 // Feed is a source that this node reads: what feeds it tells Store, Remove, Reset and
 // SetLive, as if it were the source itself, and the peers hear of it.
 type Feed struct {
-	x       *index
+	x       *Service
 	place   *place
 	backend string
 	model   string
@@ -38,29 +38,29 @@ type Feed struct {
 }
 
 // openFeed opens a source that is told. The caller holds index.mu.
-func (x *index) openFeed(pl *place, backend, model, agent string) (*Feed, error) {
+func (x *Service) openFeed(pl *place, backend, model, agent string) (*Feed, error) {
 	origin, ok := x.origin(pl.id, model)
 	if !ok {
 		return nil, errNoBackend
 	}
-	source, err := x.x.Open(origin)
+	source, err := x.cfg.Index.Open(origin)
 	if err != nil {
 		return nil, err
 	}
-	f := &Feed{x: x, place: pl, backend: backend, model: model, agent: agent, source: source, liveSince: x.c.cfg.Now()}
+	f := &Feed{x: x, place: pl, backend: backend, model: model, agent: agent, source: source, liveSince: x.host.Now()}
 	source.Watch(f.gather)
 	x.feeds[pl.id] = f
-	for _, p := range x.c.peers.all() {
-		if p.connected() != nil {
-			p.tells.add(f)
+	for _, p := range x.host.Peers() {
+		if p.Linked() {
+			x.peer(p).tells.add(f)
 		}
 	}
-	nudge(x.c.stir)
+	x.host.ScheduleFlush()
 	return f, nil
 }
 
 // closeFeed ends a source that is told. The caller holds index.mu.
-func (x *index) closeFeed(f *Feed) {
+func (x *Service) closeFeed(f *Feed) {
 	f.mu.Lock()
 	f.ended, f.batch = true, nil
 	f.mu.Unlock()
@@ -69,10 +69,10 @@ func (x *index) closeFeed(f *Feed) {
 		return
 	}
 	delete(x.feeds, f.place.id)
-	for _, p := range x.c.peers.all() {
-		p.tells.remove(f)
+	for _, p := range x.host.Peers() {
+		x.peer(p).tells.remove(f)
 	}
-	nudge(x.c.stir)
+	x.host.ScheduleFlush()
 }
 
 // Store takes blocks that the engine holds now. See kvindex.Source.
@@ -106,7 +106,7 @@ func (f *Feed) setLive(on bool) bool {
 	f.mu.Lock()
 	news := !f.ended && f.live != on
 	if news {
-		f.live, f.liveSince = on, f.x.c.cfg.Now()
+		f.live, f.liveSince = on, f.x.host.Now()
 	}
 	f.mu.Unlock()
 	if news {
@@ -138,10 +138,10 @@ func (f *Feed) offerAgain() {
 	if f.x.feeds[f.place.id] != f {
 		return
 	}
-	for _, p := range f.x.c.peers.all() {
-		p.tells.offerAgain(f)
+	for _, p := range f.x.host.Peers() {
+		f.x.peer(p).tells.offerAgain(f)
 	}
-	nudge(f.x.c.stir)
+	f.x.host.ScheduleFlush()
 }
 
 // Close ends the source: what it held is forgotten, here and at the peers.
@@ -174,6 +174,11 @@ func (f *Feed) offer() wire.SourceOffer {
 // for locations: beyond, its peers get another copy.
 const sourceBytes = 512 << 10
 
+const (
+	flushBytes = 32 << 10 // of pending changes, which then go out early
+	pageBytes  = 12 << 10 // of one part, so that urgent frames never wait long behind it
+)
+
 // gather is the source's watcher. It is called with the source's lock held.
 func (f *Feed) gather(blockSize int, changes []kvindex.Held, reset bool) {
 	if f.audience.Load() == 0 {
@@ -195,10 +200,10 @@ func (f *Feed) gather(blockSize int, changes []kvindex.Held, reset bool) {
 	f.mu.Unlock()
 	if list {
 		f.x.news.add(f)
-		nudge(f.x.c.stir)
+		f.x.host.ScheduleFlush()
 	}
 	if full {
-		nudge(f.x.c.outbox.full)
+		f.x.host.FlushEarly()
 	}
 }
 
@@ -249,10 +254,7 @@ func (n *news) add(f *Feed) {
 }
 
 // takeNews gives what has changed of all feeds since it was called last.
-func (x *index) takeNews() (all []feedNews) {
-	if x == nil {
-		return nil
-	}
+func (x *Service) takeNews() (all []feedNews) {
 	n := &x.news
 	n.mu.Lock()
 	list := n.list

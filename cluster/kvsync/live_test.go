@@ -1,6 +1,7 @@
-package cluster
+package kvsync
 
 import (
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -80,7 +81,7 @@ func TestSourcesAgreeAfterRandomFaults(t *testing.T) {
 func sourcesUnderFaults(s *schedule) {
 	s.backends = 3
 	s.net.SetStreams(s.span(2*time.Millisecond), s.span(3*time.Millisecond))
-	s.start(2+s.rng.IntN(2), s.backends, func(c *Config) { c.Index = testIndex() })
+	s.start(2+s.rng.IntN(2), s.backends)
 	s.eventually("together", 20*time.Second, s.together)
 	var engines []*driven
 	var lives sync.WaitGroup
@@ -135,5 +136,97 @@ func (s *schedule) sourceFault(engines []*driven) {
 		s.pause(n)
 	case dice < 18:
 		s.part()
+	}
+}
+
+var oneSchedule = flag.Uint64("schedule", 0, "run only the schedule of this seed")
+
+// schedule is a random sequence of faults.
+type schedule struct {
+	*world
+	backends int
+	parted   bool
+	paused   map[*testNode]bool
+	happened []string
+}
+
+func newSchedule(w *world) *schedule {
+	return &schedule{world: w, backends: 3 + w.rng.IntN(6), paused: make(map[*testNode]bool)}
+}
+
+func (s *schedule) span(most time.Duration) time.Duration {
+	return time.Duration(s.rng.Int64N(int64(most)))
+}
+
+func (s *schedule) note(format string, args ...any) {
+	s.happened = append(s.happened, fmt.Sprintf(format, args...))
+}
+
+func (s *schedule) die(n *testNode) {
+	if len(s.living()) < 2 {
+		return
+	}
+	s.note("%s dies", n.name)
+	if s.paused[n] {
+		n.host.Resume()
+		delete(s.paused, n)
+	}
+	n.kill()
+}
+
+func (s *schedule) revive() {
+	for _, n := range s.nodes {
+		if !n.alive {
+			s.note("%s returns", n.name)
+			n.host.Restart()
+			n.run(s.backends)
+			return
+		}
+	}
+}
+
+func (s *schedule) pause(n *testNode) {
+	if s.paused[n] {
+		s.note("%s goes on", n.name)
+		n.host.Resume()
+		delete(s.paused, n)
+		return
+	}
+	s.note("%s stops", n.name)
+	n.host.Pause()
+	s.paused[n] = true
+}
+
+func (s *schedule) part() {
+	if s.parted {
+		s.note("whole")
+		s.net.Heal()
+		s.parted = false
+		return
+	}
+	var one, other []string
+	for _, n := range s.nodes {
+		if s.rng.IntN(100) < 50 {
+			one = append(one, n.name)
+		} else {
+			other = append(other, n.name)
+		}
+	}
+	s.note("parted %v %v", one, other)
+	s.net.Partition(one, other)
+	s.parted = true
+}
+
+func (s *schedule) repair() {
+	s.net.Heal()
+	s.net.SetPackets(0.01, 0, 0, time.Millisecond, time.Millisecond)
+	for n := range s.paused {
+		n.host.Resume()
+	}
+	for _, n := range s.nodes {
+		if !n.alive {
+			n.host.Restart()
+			n.run(s.backends)
+		}
 	}
 }

@@ -1,10 +1,11 @@
-package cluster
+package limits
 
 import (
 	"hash/maphash"
 	"sync"
 	"time"
 
+	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state/ledger"
@@ -37,21 +38,20 @@ func (t *told) is(sum uint64, since time.Duration) bool {
 	return t.sum == sum && t.at > since-learnFor
 }
 
-func (q *quotas) shardOf(key []byte) *quotaShard {
+func (q *Quotas) shardOf(key []byte) *quotaShard {
 	return &q.shards[maphash.Bytes(q.seed, key)%quotaShards]
 }
 
 // owned is the key if this node owns it, made if need be. The caller holds s.mu.
-func (q *quotas) owned(s *quotaShard, name []byte, now time.Duration) *quotaKey {
+func (q *Quotas) owned(s *quotaShard, name []byte, now time.Duration) *quotaKey {
 	k := s.keys[string(name)]
 	if k == nil {
-		v := q.c.view.Load()
-		if v.ring.Index(ring.Key(string(name))) != v.self {
+		if _, own := q.host.View().OwnerOf(ring.Key(string(name))); !own {
 			return nil
 		}
 		k = q.enter(s, string(name), q.most/4*3, now)
 	} else {
-		q.place(k, q.c.view.Load(), now)
+		q.place(k, q.host.View(), now)
 	}
 	if k == nil || !k.own {
 		return nil
@@ -61,28 +61,28 @@ func (q *quotas) owned(s *quotaShard, name []byte, now time.Duration) *quotaKey 
 }
 
 // hearAsk answers a question of a peer. It runs on the link's reader.
-func (q *quotas) hearAsk(p *peer, l peerLink, r *wire.Reader) {
+func (q *Quotas) hearAsk(p *peer, r *wire.Reader) {
 	name, a := r.QuotaKey(), r.QuotaAsk()
 	if r.Bad() {
-		q.c.malformed(p, wire.QuotaAsk)
+		p.Malformed(wire.QuotaAsk)
 		return
 	}
-	s, now := q.shardOf(name), q.c.cfg.Now()
+	s, now := q.shardOf(name), q.host.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	answer := wire.QuotaAnswer{Disputed: true}
 	if k := q.owned(s, name, now); k != nil {
-		answer = wire.QuotaAnswer{Grant: q.grant(s, k, now, p.holder, &a)}
+		answer = wire.QuotaAnswer{Grant: q.grant(s, k, now, p.Holder(), &a)}
 	}
 	answer.Seq = a.Seq
 	s.frame = wire.AppendQuotaGrant(s.frame[:0], string(name), &answer)
-	l.Send(link.Urgent, wire.QuotaGrant, s.frame)
+	p.Send(link.Urgent, wire.QuotaGrant, s.frame)
 }
 
 // grant answers a holder of a key that this node owns, and tells others to give back
 // what they do not use if that is missed now. The caller holds s.mu.
-func (q *quotas) grant(s *quotaShard, k *quotaKey, now time.Duration, holder ledger.Holder, a *quota.Ask) quota.Grant {
-	v := q.c.view.Load()
+func (q *Quotas) grant(s *quotaShard, k *quotaKey, now time.Duration, holder ledger.Holder, a *quota.Ask) quota.Grant {
+	v := q.host.View()
 	if k.books.Learning() && q.allTold(v, now) {
 		k.books.Learned()
 	}
@@ -93,13 +93,13 @@ func (q *quotas) grant(s *quotaShard, k *quotaKey, now time.Duration, holder led
 	return g
 }
 
-func (q *quotas) recall(s *quotaShard, k *quotaKey, v *view) {
+func (q *Quotas) recall(s *quotaShard, k *quotaKey, v *cluster.View) {
 	var scratch [ledger.MaxHolders]uint8
 	for _, h := range k.books.Recall(scratch[:0]) {
-		for _, p := range v.peers {
-			if p != nil && uint8(p.holder) == h {
+		for _, p := range v.Peers() {
+			if p != nil && uint8(p.Holder()) == h {
 				s.frame = wire.AppendQuotaGrant(s.frame[:0], k.name, &wire.QuotaAnswer{Recall: true})
-				p.send(link.Urgent, wire.QuotaGrant, s.frame)
+				p.Send(link.Urgent, wire.QuotaGrant, s.frame)
 			}
 		}
 	}
@@ -107,22 +107,23 @@ func (q *quotas) recall(s *quotaShard, k *quotaKey, v *view) {
 
 // allTold is whether every live node has told what it holds of this node's keys, or
 // has had its time.
-func (q *quotas) allTold(v *view, now time.Duration) bool {
-	if now-v.since >= learnFor {
+func (q *Quotas) allTold(v *cluster.View, now time.Duration) bool {
+	if now-v.Since >= learnFor {
 		return true
 	}
-	for i, p := range v.peers {
-		if i != v.self && (p == nil || !p.quotaTold.is(v.sum, v.since)) {
-			return false
+	reported := 1 // this node
+	for _, p := range v.Peers() {
+		if p != nil && q.peer(p).lastReport.is(v.Sum, v.Since) {
+			reported++
 		}
 	}
-	return true
+	return reported == v.Size()
 }
 
 // hearHeld takes reports of a peer.
-func (q *quotas) hearHeld(p *peer, r *wire.Reader) {
+func (q *Quotas) hearHeld(p *peer, r *wire.Reader) {
 	sum, last := r.QuotaHeld()
-	now := q.c.cfg.Now()
+	now := q.host.Now()
 	for r.Rest() > 0 {
 		name, t := r.QuotaKey(), r.QuotaReport()
 		if !r.Bad() {
@@ -131,33 +132,33 @@ func (q *quotas) hearHeld(p *peer, r *wire.Reader) {
 	}
 	switch {
 	case r.Bad():
-		q.c.malformed(p, wire.QuotaHeld)
+		p.Malformed(wire.QuotaHeld)
 	case last:
-		p.quotaTold.set(sum, now)
+		p.lastReport.set(sum, now)
 	}
 }
 
-func (q *quotas) told(p *peer, name []byte, t *quota.Report, now time.Duration) {
+func (q *Quotas) told(p *peer, name []byte, t *quota.Report, now time.Duration) {
 	s := q.shardOf(name)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if k := q.owned(s, name, now); k != nil {
-		k.books.Told(now, uint8(p.holder), t)
+		k.books.Told(now, uint8(p.Holder()), t)
 	}
 }
 
 // drop forgets what a peer holds: its lease is over.
-func (q *quotas) drop(p *peer) {
-	p.quotaTold.set(0, 0)
+func (q *Quotas) drop(p *cluster.Peer) {
+	q.peer(p).lastReport.set(0, 0)
 	q.each(func(_ *quotaShard, k *quotaKey) {
 		if k.books != nil {
-			k.books.Drop(uint8(p.holder))
+			k.books.Drop(uint8(p.Holder()))
 		}
 	})
 }
 
 // each calls do for all keys, under their locks.
-func (q *quotas) each(do func(s *quotaShard, k *quotaKey)) {
+func (q *Quotas) each(do func(s *quotaShard, k *quotaKey)) {
 	if q.count.Load() == 0 {
 		return
 	}

@@ -1,4 +1,4 @@
-package cluster
+package kvsync
 
 import (
 	"context"
@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
@@ -28,10 +30,8 @@ type yard struct {
 func newYard(w *world, nodes int, credentials string) *yard {
 	y := &yard{world: w}
 	y.admit(credentials)
-	w.start(nodes, 3, func(c *Config) {
-		c.Index = testIndex()
-		c.Agents = func() agent.Credentials { return *y.credentials.Load() }
-	})
+	w.agents = func() agent.Credentials { return *y.credentials.Load() }
+	w.start(nodes, 3)
 	w.eventually("together", 20*time.Second, w.together)
 	return y
 }
@@ -112,7 +112,7 @@ func (y *yard) known(e *truth, read bool) func() string {
 }
 
 func (y *yard) via(n *testNode, backend string) (s SourceStatus) {
-	for _, s := range n.c.Status().Sources {
+	for _, s := range n.c.Sources() {
 		if s.Backend == backend {
 			return s
 		}
@@ -141,7 +141,7 @@ func TestAgentsBlocksAreKnownEverywhereAndForgottenWithItsStream(t *testing.T) {
 			if ways[s.Via]++; !s.Live || !s.Whole || s.Blocks != 5 || s.BlockSize != 4 {
 				t.Errorf("%s has %+v", n.name, s)
 			}
-			if members := n.c.Status().Members; len(members) != 3 {
+			if members := n.core.Status().Members; len(members) != 3 {
 				t.Errorf("%s counts %d members: an agent is none", n.name, len(members))
 			}
 		}
@@ -236,7 +236,7 @@ func TestAgentDescribesOnlyWhatItsCredentialLists(t *testing.T) {
 			t.Error(why)
 		}
 		n := w.nodes[0].c
-		if got := valueOf(n.metrics.index.dropped.WithLabelValues(dropNotRegistered)); got == 0 {
+		if got := testutil.ToFloat64(n.metrics.dropped.WithLabelValues(dropNotRegistered)); got == 0 {
 			t.Error("nothing is counted")
 		}
 		y.admit("rack " + testToken + " b0,b1")
@@ -357,7 +357,7 @@ func TestGarbageOfAnAgentHarmsNobody(t *testing.T) {
 		w.eventually("the other agent", 5*time.Second, y.known(&good.truth, true))
 		none := &truth{backend: "b0"}
 		w.eventually("the rogue is forgotten", time.Second, y.known(none, false))
-		if got := valueOf(w.nodes[0].c.metrics.index.dropped.WithLabelValues(dropMalformed)); got == 0 {
+		if got := testutil.ToFloat64(w.nodes[0].c.metrics.dropped.WithLabelValues(dropMalformed)); got == 0 {
 			t.Error("no malformed frame is counted")
 		}
 	})

@@ -1,10 +1,12 @@
-package cluster
+package kvsync
 
 import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
@@ -26,7 +28,7 @@ func pair(t *testing.T) (f *field, e *truth, feed *Feed) {
 	}
 	e.fill(feed)
 	f.pass(time.Second, 1000)
-	if why := e.agrees(f.nodes[1].Cluster, true); why != "" {
+	if why := e.agrees(f.nodes[1].replica, true); why != "" {
 		t.Fatal(why)
 	}
 	return f, e, feed
@@ -39,7 +41,7 @@ func TestGoodbyeOfASourceIsSaidUntilItIsTaken(t *testing.T) {
 	f.pass(time.Second, 1000)
 	f.refuse = nil
 	f.pass(time.Second, 1000)
-	if why := e.agrees(f.nodes[1].Cluster, false); why != "" {
+	if why := e.agrees(f.nodes[1].replica, false); why != "" {
 		t.Error(why)
 	}
 }
@@ -56,7 +58,7 @@ func TestACopyThatIsDroppedAsAWholeIsAskedForAgain(t *testing.T) {
 	}
 	n.inboxes(sourceInbox)
 	f.pass(2*wantAgain, 1000)
-	if why := e.agrees(n.Cluster, true); why != "" {
+	if why := e.agrees(n.replica, true); why != "" {
 		t.Error(why)
 	}
 }
@@ -65,7 +67,10 @@ func TestOldNodesAreToldOffersAndNothingElse(t *testing.T) {
 	f := newField(t, 1, 2, 1)
 	sent := make(map[byte]int)
 	f.refuse = func(kind byte, _ []byte) bool { sent[kind]++; return false }
-	f.nodes[1].index = nil // as one that knows no precise index
+	f.cut(f.nodes[0], f.nodes[1])
+	f.nodes[1].noIndex = true
+	f.nodes[1].start(1)
+	f.link()
 	feed, err := f.nodes[0].Feed("b0", 0, "m")
 	if err != nil {
 		t.Fatal(err)
@@ -100,10 +105,10 @@ func TestBurstBeyondTheBoundCostsOneCopy(t *testing.T) {
 		t.Fatalf("%d bytes gather, lost %v", len(feed.batch), feed.lost)
 	}
 	f.pass(5*time.Second, 1000)
-	if why := e.agrees(f.nodes[1].Cluster, true); why != "" {
+	if why := e.agrees(f.nodes[1].replica, true); why != "" {
 		t.Error(why)
 	}
-	if got := valueOf(f.nodes[0].metrics.index.copies.overflow); got != 1 {
+	if got := testutil.ToFloat64(f.nodes[0].metrics.copies.overflow); got != 1 {
 		t.Errorf("%v copies for an overflow, want 1", got)
 	}
 	for range 10 {
@@ -112,7 +117,7 @@ func TestBurstBeyondTheBoundCostsOneCopy(t *testing.T) {
 		feed.Store(s)
 	}
 	f.pass(time.Second, 1000)
-	if why := e.agrees(f.nodes[1].Cluster, true); why != "" {
+	if why := e.agrees(f.nodes[1].replica, true); why != "" {
 		t.Error(why)
 	}
 	if longest > 16<<10 {
@@ -137,10 +142,10 @@ func TestTellerThatDisappearsIsReplacedByTheNext(t *testing.T) {
 	teller := func(want string) {
 		t.Helper()
 		f.pass(time.Second, 1000)
-		if why := e.agrees(f.nodes[2].Cluster, true); why != "" {
+		if why := e.agrees(f.nodes[2].replica, true); why != "" {
 			t.Error(why)
 		}
-		if got := f.nodes[2].index.status()[0].Teller; got != want {
+		if got := f.nodes[2].Sources()[0].Teller; got != want {
 			t.Errorf("told by %s, want %s", got, want)
 		}
 	}
@@ -165,19 +170,19 @@ func TestNodeWhoseOwnFeedIsDownIsToldByAPeer(t *testing.T) {
 	}
 	own.SetProblem("no connection")
 	f.pass(100*time.Millisecond, 1000)
-	if why := e.agrees(f.nodes[1].Cluster, true); why != "" {
+	if why := e.agrees(f.nodes[1].replica, true); why != "" {
 		t.Errorf("while the feed connects: %s", why)
 	}
 	own.SetLive(true)
 	f.pass(100*time.Millisecond, 1000)
 	own.SetLive(false)
 	f.pass(ownGrace+time.Second, 1000)
-	if why := e.agrees(f.nodes[1].Cluster, true); why != "" {
+	if why := e.agrees(f.nodes[1].replica, true); why != "" {
 		t.Error(why)
 	}
 	own.SetLive(true)
 	f.pass(time.Second, 1000)
-	list := f.nodes[1].index.status()
+	list := f.nodes[1].Sources()
 	if len(list) != 1 || list[0].Via != ViaFeed || list[0].Problem != "no connection" {
 		t.Errorf("%+v", list)
 	}
@@ -190,11 +195,11 @@ func TestOffersWithoutEndAreBounded(t *testing.T) {
 		n.Deliver("n0", wire.KVOffer, wire.AppendSourceOffer(nil, &wire.SourceOffer{ID: wire.SourceID{Key: i}, Live: true}))
 		n.Deliver("n0", wire.KVWant, wire.AppendWant(nil, wire.SourceID{Key: i}, true))
 	}
-	if got := len(n.index.places); got > maxPeerOffers {
+	if got := len(n.places); got > maxPeerOffers {
 		t.Errorf("%d sources are remembered", got)
 	}
 	f.cut(f.nodes[0], n)
-	if got := len(n.index.places); got != 0 {
+	if got := len(n.places); got != 0 {
 		t.Errorf("%d sources are remembered of a peer that is gone", got)
 	}
 }
@@ -230,7 +235,7 @@ func FuzzSourcesOfAPeer(f *testing.F) {
 func BenchmarkTell(b *testing.B) {
 	for _, copied := range []bool{true, false} {
 		b.Run(fmt.Sprintf("copy=%v", copied), func(b *testing.B) {
-			nodes := loopbackWith(b, 2, 1, func(c *Config) { c.Index = testIndex() })
+			nodes := loopback(b)
 			feed, err := nodes[0].c.Feed("b0", 0, "m")
 			if err != nil {
 				b.Fatal(err)
@@ -252,7 +257,7 @@ var benchRun = run(rand.New(rand.NewPCG(1, 1)), 100_000)
 func benchTell(b *testing.B, nodes []*testNode, feed *Feed, copied bool) {
 	known := func(n int) {
 		for end := time.Now().Add(20 * time.Second); ; time.Sleep(time.Millisecond) {
-			list := nodes[1].c.index.status()
+			list := nodes[1].c.Sources()
 			if len(list) == 1 && list[0].Blocks == n && list[0].Whole {
 				return
 			}
@@ -262,7 +267,7 @@ func benchTell(b *testing.B, nodes []*testNode, feed *Feed, copied bool) {
 		}
 	}
 	want := func(on bool) {
-		nodes[1].c.peers.get("n0").send(link.Deltas, wire.KVWant, wire.AppendWant(nil, feed.place.id, on))
+		nodes[1].c.host.Peer("n0").Send(link.Deltas, wire.KVWant, wire.AppendWant(nil, feed.place.id, on))
 	}
 	known(0)
 	if copied { // nobody is told while it fills

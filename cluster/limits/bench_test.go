@@ -1,4 +1,4 @@
-package cluster
+package limits
 
 import (
 	"context"
@@ -7,15 +7,12 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
-	"kvca/state/blockmap"
-	"kvca/state/chain"
-	"kvca/state/ledger"
 	"kvca/state/quota"
 )
 
 // generous is a peer that owns every key and gives what is wanted, at once.
 type generous struct {
-	n       *Stepped
+	n       *simNode
 	answers [][]byte
 }
 
@@ -39,26 +36,12 @@ func (g *generous) Wait(<-chan struct{}, time.Duration) bool {
 func (g *generous) RTT(string) time.Duration { return 0 }
 func (g *generous) Cut(string)               {}
 
-func newGenerous(tb testing.TB) (n *Stepped, key string) {
+func newGenerous(tb testing.TB) (n *simNode, key string) {
 	tb.Helper()
-	m, err := blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: testTTL})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	g, began := &generous{}, time.Now()
-	g.n, err = NewStepped(Config{
-		Node: "node", Cluster: "test", Boot: 1, BlockSize: 512, HashKey: chain.DeriveKey("test"),
-		Ledger: ledger.New(), Map: m, Now: func() time.Duration { return time.Since(began) }, Rand: func() uint64 { return 1 },
-	}, g)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	peer := g.n.Hello()
-	peer.Node, peer.Boot = "peer", 2
-	g.n.Meet([]link.Hello{peer})
-	g.n.Connect(peer)
+	g := &generous{}
+	g.n = newSimNode(tb, g, nil)
 	for _, key = range []string{"a", "b", "c", "d", "e", "f", "g"} {
-		if g.n.view.Load().ownerName(key) == "peer" {
+		if g.n.host.View().OwnerName(key) == "peer" {
 			break
 		}
 	}
@@ -97,10 +80,10 @@ func TestAcquireInHandAllocatesNothing(t *testing.T) {
 	n, key := newGenerous(t)
 	l := quota.Limit{Requests: 1e6, Tokens: 1e9, Concurrent: 1000}
 	n.Acquire(context.Background(), key, l, 100)
-	s := n.quotas.shard(key)
+	s := n.shard(key)
 	k := s.keys[key]
-	a := k.hold.Ask(n.cfg.Now(), 0, quota.Amount{})
-	k.hold.Apply(n.cfg.Now(), &quota.Grant{Seq: a.Seq, Limit: l, Given: quota.Amount{Requests: 1e5, Tokens: 1e8, Slots: 10}})
+	a := k.hold.Ask(n.host.Now(), 0, quota.Amount{})
+	k.hold.Apply(n.host.Now(), &quota.Grant{Seq: a.Seq, Limit: l, Given: quota.Amount{Requests: 1e5, Tokens: 1e8, Slots: 10}})
 	if got := testing.AllocsPerRun(1000, func() {
 		n.Acquire(context.Background(), key, l, 100)
 		n.Settle(key, -5)

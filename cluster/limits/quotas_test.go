@@ -1,4 +1,4 @@
-package cluster
+package limits
 
 import (
 	"context"
@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
+	"kvca/cluster"
 	"kvca/state/quota"
 	"kvca/state/ring"
 )
@@ -73,7 +76,7 @@ func (l *quotaLoad) begin(w *world, done *sync.WaitGroup) {
 	}
 }
 
-func (l *quotaLoad) request(c *Cluster, node int, began time.Time) {
+func (l *quotaLoad) request(c *Quotas, node int, began time.Time) {
 	asked := time.Now()
 	v := c.Acquire(context.Background(), l.key, l.limit, l.estimate)
 	l.mu.Lock()
@@ -143,7 +146,7 @@ func near(got, want float64) bool { return got >= 0.95*want && got <= 1.05*want 
 
 func (w *world) eight() {
 	w.net.SetStreams(200*time.Microsecond, 200*time.Microsecond)
-	w.start(8, 1, nil)
+	w.start(8, 1)
 	w.eventually("together", 20*time.Second, w.together)
 	time.Sleep(2 * time.Second) // so that empty buckets have filled
 }
@@ -196,9 +199,9 @@ func TestLimitsHoldOverEightNodes(t *testing.T) {
 
 // ownerOf is the node that owns a key, and the others.
 func (w *world) ownerOf(key string) (owner *testNode, others []*testNode) {
-	v := w.living()[0].c.view.Load()
+	v := w.living()[0].c.host.View()
 	for _, n := range w.living() {
-		if n.name == v.ring.Owner(ring.Key(key)) {
+		if n.name == v.OwnerName(key) {
 			owner = n
 		} else {
 			others = append(others, n)
@@ -254,7 +257,7 @@ func TestAKeysOwnerIsKilled(t *testing.T) {
 func TestAHolderOfSlotsIsKilled(t *testing.T) {
 	inBubble(t, 42, func(w *world) {
 		w.net.SetStreams(200*time.Microsecond, 0)
-		w.start(3, 1, nil)
+		w.start(3, 1)
 		w.eventually("together", 20*time.Second, w.together)
 		time.Sleep(2 * time.Second)
 		_, others := w.ownerOf("key")
@@ -307,7 +310,7 @@ func TestLimitsOverAPartition(t *testing.T) {
 	var parted, healed, whole time.Duration
 	inBubble(t, 43, func(w *world) {
 		w.net.SetStreams(200*time.Microsecond, 0)
-		w.start(4, 1, nil)
+		w.start(4, 1)
 		w.eventually("together", 20*time.Second, w.together)
 		began := time.Now()
 		w.play(func() {
@@ -341,7 +344,7 @@ func TestLimitsOverAPartition(t *testing.T) {
 func TestAHangingOwnerIsDoneWithout(t *testing.T) {
 	inBubble(t, 44, func(w *world) {
 		w.net.SetStreams(200*time.Microsecond, 0)
-		w.start(3, 1, nil)
+		w.start(3, 1)
 		w.eventually("together", 20*time.Second, w.together)
 		time.Sleep(time.Second)
 		owner, others := w.ownerOf("key")
@@ -359,7 +362,7 @@ func TestAHangingOwnerIsDoneWithout(t *testing.T) {
 			}
 			time.Sleep(time.Millisecond)
 		}
-		if most := trust * defaultBudget; longest > most {
+		if most := cluster.HealthyFactor * owner.c.host.OwnerBudget; longest > most {
 			t.Errorf("a request waited for %v, want %v at most", longest, most)
 		}
 		if total > 200*time.Millisecond || alone < 500 {
@@ -379,7 +382,7 @@ func TestAHangingOwnerIsDoneWithout(t *testing.T) {
 func TestABurstIsOneQuestion(t *testing.T) {
 	inBubble(t, 45, func(w *world) {
 		w.net.SetStreams(200*time.Microsecond, 0)
-		w.start(2, 1, nil)
+		w.start(2, 1)
 		w.eventually("together", 20*time.Second, w.together)
 		time.Sleep(2 * time.Second)
 		_, others := w.ownerOf("key")
@@ -397,11 +400,11 @@ func TestABurstIsOneQuestion(t *testing.T) {
 		if n := admitted.Load(); n != 60 {
 			t.Errorf("%d admitted, want 60: as many as may be under way", n)
 		}
-		if n := valueOf(c.quotas.metrics.granted) + valueOf(c.quotas.metrics.refused); n > 6 {
+		if n := testutil.ToFloat64(c.metrics.granted) + testutil.ToFloat64(c.metrics.refused); n > 6 {
 			t.Errorf("%v questions", n)
 		}
 		list := c.LimitStatus(10)
-		if len(list) != 1 || list[0].Owner == c.cfg.Node || list[0].Here.Concurrent != 60 || list[0].Limit.RequestsPerSecond != 100 || list[0].Cluster != nil {
+		if len(list) != 1 || list[0].Owner == others[0].name || list[0].Here.Concurrent != 60 || list[0].Limit.RequestsPerSecond != 100 || list[0].Cluster != nil {
 			t.Errorf("status %+v", list)
 		}
 		time.Sleep(100 * time.Millisecond)

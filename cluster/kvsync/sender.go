@@ -1,4 +1,4 @@
-package cluster
+package kvsync
 
 import (
 	"sync"
@@ -91,7 +91,7 @@ func (t *telling) fail(now time.Duration) {
 }
 
 // hearWant takes what a peer wants.
-func (x *index) hearWant(p *peer, r *wire.Reader) {
+func (x *Service) hearWant(p *peer, r *wire.Reader) {
 	id, want := r.Want()
 	if r.Bad() {
 		return
@@ -100,7 +100,7 @@ func (x *index) hearWant(p *peer, r *wire.Reader) {
 	if t == nil {
 		if want {
 			p.tells.goneAgain([]wire.SourceID{id})
-			nudge(x.c.stir)
+			x.host.ScheduleFlush()
 		}
 		return
 	}
@@ -110,19 +110,19 @@ func (x *index) hearWant(p *peer, r *wire.Reader) {
 		t.wanted = false
 		t.halt()
 	case t.active:
-		x.c.metrics.index.copies.again.Inc()
-		t.fail(x.c.cfg.Now())
+		x.metrics.copies.again.Inc()
+		t.fail(x.host.Now())
 	case !t.wanted:
-		x.c.metrics.index.copies.first.Inc()
+		x.metrics.copies.first.Inc()
 		t.wanted = true
 	}
 	t.mu.Unlock()
 	p.tells.owe(t)
-	nudge(x.c.stir)
+	x.host.ScheduleFlush()
 }
 
 // hearAck takes how far a peer has applied a stream.
-func (x *index) hearAck(p *peer, r *wire.Reader) {
+func (x *Service) hearAck(p *peer, r *wire.Reader) {
 	id, epoch, seq := r.KVAck()
 	if r.Bad() {
 		return
@@ -143,7 +143,7 @@ func (x *index) hearAck(p *peer, r *wire.Reader) {
 	}
 	t.pages = append(t.pages[:0], t.pages[n:]...)
 	if t.copying {
-		nudge(x.c.stir)
+		x.host.ScheduleFlush()
 	} else if seq >= t.lastBulk {
 		t.settled = true
 	}
@@ -151,10 +151,10 @@ func (x *index) hearAck(p *peer, r *wire.Reader) {
 
 // tellSources tells a peer what is new of this node's sources. turn is what may be
 // read for copies yet. It is called by the pump, and no one else tells.
-func (x *index) tellSources(p *peer, all []feedNews, turn *int) {
+func (x *Service) tellSources(p *peer, all []feedNews, turn *int) {
 	due, gone := p.tells.take()
 	for i, id := range gone {
-		if !p.send(changeLane, wire.KVOffer, wire.AppendSourceOffer(nil, &wire.SourceOffer{ID: id, Gone: true})) {
+		if !p.Send(changeLane, wire.KVOffer, wire.AppendSourceOffer(nil, &wire.SourceOffer{ID: id, Gone: true})) {
 			p.tells.goneAgain(gone[i:])
 			return
 		}
@@ -181,7 +181,7 @@ func (x *index) tellSources(p *peer, all []feedNews, turn *int) {
 
 // tellChanges sends one batch of changes, in parts that are not so long that what is
 // urgent would wait for one.
-func (x *index) tellChanges(p *peer, t *telling, n *feedNews) {
+func (x *Service) tellChanges(p *peer, t *telling, n *feedNews) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.active {
@@ -201,11 +201,11 @@ func (x *index) tellChanges(p *peer, t *telling, n *feedNews) {
 		from = to
 	}
 	if sent {
-		x.c.metrics.index.changeBytes.Add(float64(len(n.batch)))
+		x.metrics.changeBytes.Add(float64(len(n.batch)))
 		return
 	}
-	x.c.metrics.index.copies.overflow.Inc()
-	t.fail(x.c.cfg.Now())
+	x.metrics.copies.overflow.Inc()
+	t.fail(x.host.Now())
 	p.tells.owe(t)
 }
 
@@ -217,7 +217,7 @@ func (t *telling) send(p *peer, part *wire.Part, held []byte) bool {
 	}
 	part.ID, part.Epoch, part.Seq, part.Begin = t.f.place.id, t.epoch, t.seq+1, t.seq == 0
 	head := wire.AppendPart(nil, part)
-	if !p.send(lane, wire.KVPart, head, held) {
+	if !p.Send(lane, wire.KVPart, head, held) {
 		return false
 	}
 	if t.seq++; lane == copyLane {
@@ -228,10 +228,10 @@ func (t *telling) send(p *peer, part *wire.Part, held []byte) bool {
 
 // tellSource does what is due for a source at a peer, and says whether that is all.
 // The caller holds t.mu.
-func (x *index) tellSource(p *peer, t *telling, room, turn *int) (done bool) {
+func (x *Service) tellSource(p *peer, t *telling, room, turn *int) (done bool) {
 	if !t.offered {
 		o := t.f.offer()
-		if t.offered = p.send(changeLane, wire.KVOffer, wire.AppendSourceOffer(nil, &o)); !t.offered {
+		if t.offered = p.Send(changeLane, wire.KVOffer, wire.AppendSourceOffer(nil, &o)); !t.offered {
 			return false
 		}
 	}
@@ -239,7 +239,7 @@ func (x *index) tellSource(p *peer, t *telling, room, turn *int) (done bool) {
 		return true
 	}
 	if !t.active {
-		now := x.c.cfg.Now()
+		now := x.host.Now()
 		if now < t.due {
 			return false
 		}
@@ -250,7 +250,7 @@ func (x *index) tellSource(p *peer, t *telling, room, turn *int) (done bool) {
 		if n == 0 {
 			return false
 		}
-		x.c.metrics.index.copyBytes.Add(float64(n))
+		x.metrics.copyBytes.Add(float64(n))
 		*room -= n
 		*turn -= n
 	}

@@ -1,10 +1,11 @@
-package cluster
+package limits
 
 import (
 	"context"
 	"slices"
 	"time"
 
+	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state/quota"
@@ -31,7 +32,10 @@ type quotaWait struct {
 // wake has all who wait look again.
 func (k *quotaKey) wake() {
 	for _, w := range k.waiting {
-		nudge(w.signal)
+		select {
+		case w.signal <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -39,68 +43,67 @@ func (k *quotaKey) isApart(now time.Duration) bool { return k.apart > 0 && now-k
 
 // await asks the owner until that decides the request, or does without it. The caller
 // holds s.mu, which is given up meanwhile.
-func (q *quotas) await(ctx context.Context, s *quotaShard, k *quotaKey, tokens int64) quota.Verdict {
-	c := q.c
-	now := c.cfg.Now()
-	end := now + trust*c.cfg.OwnerBudget
+func (q *Quotas) await(ctx context.Context, s *quotaShard, k *quotaKey, tokens int64) quota.Verdict {
+	now := q.host.Now()
+	end := now + cluster.HealthyFactor*q.host.OwnerBudget
 	for extended := false; ; extended = true {
 		limit, why := q.reach(k, now, &end, extended)
 		if why == "" && (len(k.waiting) >= maxQuotaWaiting || !k.hold.Asking() && !q.ask(s, k, now, tokens)) {
-			why = whyBusy
+			why = cluster.ReasonBusy
 		}
 		if why != "" {
 			return q.doWithout(k, now, tokens, why)
 		}
 		how := q.sleep(ctx, s, k, tokens, limit)
-		now = c.cfg.Now()
-		q.place(k, c.view.Load(), now)
+		now = q.host.Now()
+		q.place(k, q.host.View(), now)
 		if v, done := q.decide(s, k, now, tokens); done {
 			return v
 		}
 		switch how {
-		case cancelled:
-			return q.doWithout(k, now, tokens, whyGone)
-		case tooLong:
+		case cluster.Cancelled:
+			return q.doWithout(k, now, tokens, cluster.ReasonGone)
+		case cluster.TimedOut:
 			if k.hold.Asking() && now-k.asked >= limit && k.owner != nil {
 				k.hold.GiveUp()
-				k.owner.quotaPatience.missed(k.asked, now)
+				k.owner.health.RecordMiss(k.asked, now)
 			}
-			return q.doWithout(k, now, tokens, whyTimeout)
+			return q.doWithout(k, now, tokens, cluster.ReasonTimeout)
 		}
 	}
 }
 
 // reach is how long the key's owner may be waited for, or why it can't be had. A far
 // owner moves the end, once.
-func (q *quotas) reach(k *quotaKey, now time.Duration, end *time.Duration, extended bool) (limit time.Duration, why string) {
+func (q *Quotas) reach(k *quotaKey, now time.Duration, end *time.Duration, extended bool) (limit time.Duration, why string) {
 	p := k.owner
-	if p == nil || p.connected() == nil {
-		return 0, whyDown
+	if p == nil || !p.Linked() {
+		return 0, cluster.ReasonDown
 	}
-	far, tooFar := p.far()
+	far, tooFar := p.MinWait()
 	switch {
 	case tooFar:
-		return 0, whyTimeout
+		return 0, cluster.ReasonTimeout
 	case now < k.disputed:
-		return 0, whyDisputed
-	case p.quotaPatience.hung(now):
-		return 0, whyHung
+		return 0, cluster.ReasonDisputed
+	case p.health.Hung(now):
+		return 0, cluster.ReasonHung
 	case now >= *end:
-		return 0, whyTimeout
+		return 0, cluster.ReasonTimeout
 	}
 	if far > *end-now && !extended {
 		*end = now + 2*far
 	}
-	return min(max(p.quotaPatience.limit(q.c.cfg.OwnerBudget), far), *end-now), ""
+	return min(max(p.health.Timeout(q.host.OwnerBudget), far), *end-now), ""
 }
 
 // sleep waits for a signal, with the lock given up.
-func (q *quotas) sleep(ctx context.Context, s *quotaShard, k *quotaKey, tokens int64, limit time.Duration) waited {
+func (q *Quotas) sleep(ctx context.Context, s *quotaShard, k *quotaKey, tokens int64, limit time.Duration) cluster.WaitResult {
 	w := q.waits.Get().(*quotaWait)
 	w.tokens = tokens
 	k.waiting = append(k.waiting, w)
 	s.mu.Unlock()
-	how := q.c.waiter.wait(ctx, w.signal, limit)
+	how := q.host.Wait(ctx, w.signal, limit)
 	s.mu.Lock()
 	k.waiting = slices.DeleteFunc(k.waiting, func(o *quotaWait) bool { return o == w })
 	select {
@@ -113,14 +116,14 @@ func (q *quotas) sleep(ctx context.Context, s *quotaShard, k *quotaKey, tokens i
 
 // ask sends a question about a key, for a request of so many tokens and for those
 // that wait, or ahead of need where tokens is 0. False: the link takes no more.
-func (q *quotas) ask(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) bool {
+func (q *Quotas) ask(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) bool {
 	behind := quota.Amount{Requests: int64(len(k.waiting)), Slots: len(k.waiting)}
 	for _, w := range k.waiting {
 		behind.Tokens += w.tokens
 	}
 	a := k.hold.Ask(now, tokens, behind)
 	s.frame = wire.AppendQuotaAsk(s.frame[:0], k.name, &a)
-	if k.owner == nil || !k.owner.send(link.Urgent, wire.QuotaAsk, s.frame) {
+	if k.owner == nil || !k.owner.Send(link.Urgent, wire.QuotaAsk, s.frame) {
 		k.hold.GiveUp()
 		return false
 	}
@@ -129,8 +132,8 @@ func (q *quotas) ask(s *quotaShard, k *quotaKey, now time.Duration, tokens int64
 }
 
 // doWithout decides by this node's share of the limit, since the owner can't be had.
-func (q *quotas) doWithout(k *quotaKey, now time.Duration, tokens int64, why string) quota.Verdict {
-	n := len(q.c.view.Load().names)
+func (q *Quotas) doWithout(k *quotaKey, now time.Duration, tokens int64, why string) quota.Verdict {
+	n := q.host.View().Size()
 	k.apart = now
 	v := k.alone.Share(now, k.hold.Limit().Share(n), k.hold.InUse(), tokens)
 	if v.OK {
@@ -141,13 +144,13 @@ func (q *quotas) doWithout(k *quotaKey, now time.Duration, tokens int64, why str
 }
 
 // hearGrant takes an owner's answer.
-func (q *quotas) hearGrant(p *peer, r *wire.Reader) {
+func (q *Quotas) hearGrant(p *peer, r *wire.Reader) {
 	name, a := r.QuotaKey(), r.QuotaGrant()
 	if r.Bad() {
-		q.c.malformed(p, wire.QuotaGrant)
+		p.Malformed(wire.QuotaGrant)
 		return
 	}
-	s, now := q.shardOf(name), q.c.cfg.Now()
+	s, now := q.shardOf(name), q.host.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.keys[string(name)]
@@ -167,13 +170,14 @@ func (q *quotas) hearGrant(p *peer, r *wire.Reader) {
 		k.hold.Apply(now, &a.Grant)
 		q.metrics.count(&a.Grant)
 	}
-	p.quotaPatience.answered()
+	p.health.RecordAnswer()
 	s.list(k)
 	k.wake()
 }
 
 // abandon ends the wait for a peer whose link is down.
-func (q *quotas) abandon(p *peer) {
+func (q *Quotas) abandon(node *cluster.Peer) {
+	p := q.peer(node)
 	q.each(func(_ *quotaShard, k *quotaKey) {
 		if k.owner == p && k.hold.Asking() {
 			k.hold.GiveUp()

@@ -1,0 +1,32 @@
+// Package limits enforces tenants' limits, and the order of waiting requests, over all nodes. It
+// has two services of the cluster: [Quotas] and [Turns].
+//
+// # Quotas
+//
+// Each key (a tenant, or a tenant's model) has one owner, chosen by rendezvous hashing. The owner
+// hands the limit out in slices (see state/quota), and a node admits requests from its slice. When
+// that runs short the node asks the owner, with one call in flight for each key. If the owner does
+// not answer in time, the node uses the limit divided by the number of live members and marks the
+// decision as degraded. That also covers keys owned by older nodes, which skip these frames.
+//
+// A node returns unused quota at the next tick, and scarce concurrency slots at once. It reports
+// everything it holds on each new link, after each change of members and every two seconds. The
+// report replaces the owner's record; a claim that is not renewed expires after six seconds.
+//
+// While nodes are configured with different limits, the owner uses its own if it has served the
+// key within the last minute, and the requester's otherwise.
+//
+// # The queue
+//
+// A request waits at the node that received it. For each pool of backends one node, the scheduler,
+// decides which waiter is next. This package only carries the messages; proxy/tenant has the
+// logic. A message that a request started or finished is sent after the load update that shows it,
+// so the scheduler never acts on loads older than the message.
+//
+// # Bounds
+//
+//   - 65,536 keys, of which peers can create three quarters. A key beyond that is not limited, and
+//     is counted as degraded. A key that is idle for 30 s is forgotten.
+//   - 1,024 requests wait for the owner of one key. Reports go in frames of 12 KiB.
+//   - 4,096 queue messages for each peer wait for the next flush.
+package limits

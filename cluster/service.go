@@ -1,0 +1,147 @@
+package cluster
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/cluster/link"
+	"kvca/state"
+)
+
+// Service is a feature that keeps its own state in step between nodes, over the cluster's links.
+// The core knows a service only through its hooks. See [Config.Services].
+type Service interface {
+	// Register is called once, while the node is built and before it has peers.
+	Register(host *Host) Hooks
+}
+
+// Hooks are the events that a service follows. Any of them may be nil. None may wait for I/O.
+type Hooks struct {
+	// Kinds are the kinds of frames that go to Handle. Handle runs on the link's reader, in
+	// order, and must not keep body.
+	Kinds  []byte
+	Handle func(from *Peer, kind byte, body []byte)
+	// LinkUp and LinkDown follow a peer's link.
+	LinkUp, LinkDown func(*Peer)
+	// Expired releases what a peer holds here: its lease ran out, or it restarted. The core
+	// may hold its own locks during the call.
+	Expired func(*Peer)
+	// Resync sends a peer everything that this node holds there: on a new link, after a change
+	// of members (in both cases changed is true), and every two seconds.
+	Resync func(to *Peer, changed bool, now time.Duration)
+	// Tick runs every BeatEvery; n counts from 1.
+	Tick func(n uint64, now time.Duration)
+	// Flush runs before the core collects its load updates. If it returns a function, that is
+	// called for each linked peer after those updates are queued, and its frames share their write.
+	Flush func() func(to *Peer)
+	// BackendOpened and BackendClosed get a backend's key. BackendClosed returns before the
+	// backend's slot is reused.
+	BackendOpened, BackendClosed func(key uint64)
+	// Agents receives the links of agents, which AgentToken authenticates. At most one service
+	// sets them.
+	Agents     link.Receiver
+	AgentToken func(name string) ([]byte, bool)
+}
+
+// services are the hooks of all registered services.
+type services []Hooks
+
+// handle passes a frame to the service that registered its kind, and reports whether one did.
+func (s services) handle(p *Peer, kind byte, body []byte) bool {
+	for i := range s {
+		if slices.Contains(s[i].Kinds, kind) {
+			s[i].Handle(p, kind, body)
+			return true
+		}
+	}
+	return false
+}
+
+func (s services) expire(p *Peer) {
+	for i := range s {
+		notify(s[i].Expired, p)
+	}
+}
+
+func (s services) resync(p *Peer, now time.Duration) {
+	changed := p.resyncDue.Swap(false)
+	for i := range s {
+		if resync := s[i].Resync; resync != nil {
+			resync(p, changed, now)
+		}
+	}
+}
+
+func (s services) flush() (senders []func(*Peer)) {
+	for i := range s {
+		if flush := s[i].Flush; flush != nil {
+			senders = append(senders, flush())
+		}
+	}
+	return senders
+}
+
+// notify calls a hook that may be nil.
+func notify[T any](hook func(T), arg T) {
+	if hook != nil {
+		hook(arg)
+	}
+}
+
+// Host is what the core offers to a service. It is safe for concurrent use.
+type Host struct {
+	// These are the node's, as in Config, with defaults applied.
+	Now         func() time.Duration
+	Logger      *slog.Logger
+	Registerer  prometheus.Registerer
+	OwnerBudget time.Duration
+
+	c *Cluster
+}
+
+// View returns the current members, which determine the owner of every key.
+func (h *Host) View() *View { return h.c.view.Load() }
+
+// Peer returns the peer of that name, or nil.
+func (h *Host) Peer(name string) *Peer { return h.c.peers.get(name) }
+
+// Peers lists all peers by name, linked or not.
+func (h *Host) Peers() []*Peer { return h.c.peers.all() }
+
+// Backend returns the id and the local slot of the backend with that key, if it is open.
+func (h *Host) Backend(key uint64) (id string, slot state.Slot, ok bool) {
+	if e := h.c.backends.of(key); e != nil {
+		return e.id, e.slot, true
+	}
+	return "", 0, false
+}
+
+// ScheduleFlush asks for a flush, which follows within Config.NewsEvery.
+func (h *Host) ScheduleFlush() { nudge(h.c.stir) }
+
+// FlushEarly ends the delay of a scheduled flush, because enough has accumulated.
+func (h *Host) FlushEarly() { nudge(h.c.outbox.full) }
+
+// Wait waits for signal until ctx ends or limit has passed on the node's clock.
+func (h *Host) Wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {
+	return h.c.waiter.wait(ctx, signal, limit)
+}
+
+// PeerState gives a service its own state for each peer, and returns the function that looks it
+// up (nil for a nil peer). The state lives as long as the peer. Call it from Register; create runs
+// under the lock of the peer table and must not look up peers.
+func PeerState[T any](h *Host, create func(*Peer) *T) func(*Peer) *T {
+	table := &h.c.peers
+	i := len(table.newState)
+	table.newState = append(table.newState, func(p *Peer) any { return create(p) })
+	return func(p *Peer) *T {
+		if p == nil {
+			return nil
+		}
+		return p.serviceState[i].(*T)
+	}
+}
