@@ -16,6 +16,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"kvca/cmd/kvca/config"
 	"kvca/proxy/document"
 )
 
@@ -85,10 +86,10 @@ func (a adminAPI) request(ctx context.Context, method, path string, body io.Read
 		request.Header.Set("Content-Type", "application/json")
 	}
 	if a.tokenFile != "" {
-		if err := checkSecretFile(a.tokenFile); err != nil {
+		if err := config.CheckSecretFile(a.tokenFile); err != nil {
 			return nil, fmt.Errorf("--token-file: %w", err)
 		}
-		token, err := readBounded(a.tokenFile, maxKeyBytes)
+		token, err := config.ReadFile(a.tokenFile, config.MaxKeyBytes)
 		if err != nil {
 			return nil, fmt.Errorf("--token-file: %s %w", a.tokenFile, err)
 		}
@@ -123,7 +124,7 @@ func (a adminAPI) tls() (*tls.Config, error) {
 	if a.caFile == "" {
 		return nil, nil
 	}
-	text, err := readBounded(a.caFile, maxKeyBytes)
+	text, err := config.ReadFile(a.caFile, config.MaxKeyBytes)
 	if err != nil {
 		return nil, fmt.Errorf("--ca-file: %s %w", a.caFile, err)
 	}

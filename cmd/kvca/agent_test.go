@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +17,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/bench/simtest"
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node"
 )
 
 func post(t *testing.T, url string) {
@@ -31,22 +34,12 @@ func post(t *testing.T, url string) {
 	}
 }
 
-// write makes a file of the test's.
-func write(t *testing.T, name, content string) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), name)
-	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
 // agentOf reads an agent's command line.
-func agentOf(t *testing.T, args ...string) (s *agentSettings, err error) {
+func agentOf(t *testing.T, args ...string) (s *config.Agent, err error) {
 	t.Helper()
 	command := agentCommand()
 	command.Action = func(c *cli.Context) error {
-		s, _, err = readAgent(c)
+		s, err = config.ReadAgent(c)
 		return nil
 	}
 	app := &cli.App{Commands: []*cli.Command{command}, ErrWriter: io.Discard, Writer: io.Discard, ExitErrHandler: func(*cli.Context, error) {}}
@@ -59,19 +52,19 @@ func agentOf(t *testing.T, args ...string) (s *agentSettings, err error) {
 const agentToken = "a-token-of-more-than-16-bytes"
 
 func TestAnAgentTellsTheClusterAndIsForgotten(t *testing.T) {
-	agents := write(t, "agents", "host "+agentToken+" sim-0,sim-1\n")
-	engines := runMember(t, "engines", nil, map[string][]string{"simulate-events": {"true"}, "gossip": {off}, "link": nil})
+	agents := simtest.WriteFile(t, "agents", "host "+agentToken+" sim-0,sim-1\n")
+	engines := runMember(t, "engines", nil, map[string][]string{"simulate-events": {"true"}, "gossip": {config.Off}, "link": nil})
 	var nodes []*running
 	for _, name := range []string{"gw-0", "gw-1"} {
 		flags := map[string][]string{"agents-file": {agents}, "simulate": nil}
-		for _, e := range engines.engines {
-			flags["backend"] = append(flags["backend"], e.id+"="+e.config().URL)
+		for _, e := range engines.SimulatedBackends() {
+			flags["backend"] = append(flags["backend"], e.ID+"="+e.URL)
 		}
 		nodes = append(nodes, runMember(t, name, nodes, flags))
 	}
-	args := []string{"--name", "host", "--token-file", write(t, "token", agentToken+"\n"), "--node", nodes[0].peers.link}
-	for _, e := range engines.engines {
-		args = append(args, "--events", e.id+"="+e.config().Events)
+	args := []string{"--name", "host", "--token-file", simtest.WriteFile(t, "token", agentToken+"\n"), "--node", nodes[0].LinkAddress()}
+	for _, e := range engines.SimulatedBackends() {
+		args = append(args, "--events", e.ID+"="+e.Events)
 	}
 	s, err := agentOf(t, args...)
 	if err != nil {
@@ -153,7 +146,7 @@ func TestEnginesAreStartedWithTheirEvents(t *testing.T) {
 // children along.
 func TestAnEngineIsKeptRunningAndEndedWhole(t *testing.T) {
 	dir := t.TempDir()
-	script := write(t, "engine.sh", `echo run >> "$1/runs"
+	script := simtest.WriteFile(t, "engine.sh", `echo run >> "$1/runs"
 if [ "$(wc -l < "$1/runs")" -lt 2 ]; then exit 3; fi
 sleep 1000 & echo $! > "$1/child"; wait
 `)
@@ -188,5 +181,63 @@ func waitFor(t *testing.T, what string, done func() bool) {
 		if time.Now().After(end) {
 			t.Fatalf("waited in vain for %s", what)
 		}
+	}
+}
+
+// A node that has ports for agents alone takes what an agent says, and no peer.
+func TestNodeForAgentsTakesNoPeers(t *testing.T) {
+	engine := runMember(t, "engines", nil, map[string][]string{"simulate": {"1"}, "simulate-events": {"true"}, "gossip": {config.Off}, "link": nil}).SimulatedBackends()[0]
+	s, err := config.Load(config.Sources{Flags: map[string][]string{
+		"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "backend": {engine.ID + "=" + engine.URL}, "agents-file": {simtest.WriteFile(t, "agents", "host "+agentToken+" sim-0\n")},
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !s.Cluster.AgentsOnly {
+		t.Fatal("an agents' file alone lets peers in")
+	}
+	s.Cluster.Gossip, s.Cluster.Link = "127.0.0.1:0", "127.0.0.1:0"
+	n, err := node.New(s, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	guarded := begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience})
+	stranger := runMember(t, "stranger", nil, map[string][]string{"join": {guarded.GossipAddress()}, "simulate": nil})
+	stranger.eventually(t, "kept out", func() bool {
+		text, err := adminAPI{base: stranger.AdminURL()}.call(t.Context(), http.MethodGet, "/metrics", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return regexp.MustCompile(`(?m)^kvca_cluster_joins_total\{result="failed"\} [1-9]`).Match(text)
+	})
+	if members := guarded.status(t).Members; len(members) != 1 {
+		t.Errorf("members are %+v, want the node alone", members)
+	}
+	told, err := agentOf(t, "--name", "host", "--token-file", simtest.WriteFile(t, "token", agentToken+"\n"), "--node", guarded.LinkAddress(), "--events", engine.ID+"="+engine.Events)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- runAgent(ctx, told, slog.New(slog.DiscardHandler), io.Discard, io.Discard) }()
+	guarded.eventually(t, "told by the agent", func() bool { return guarded.live(t) == 1 })
+	stop()
+	if err := <-ended; err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAgentsVariablesAreKnown(t *testing.T) {
+	s := new(config.Settings)
+	var environ []string
+	for _, command := range newApp(nil, nil, nil).Commands {
+		for _, f := range command.Flags {
+			if f, ok := f.(interface{ GetEnvVars() []string }); ok {
+				environ = append(environ, f.GetEnvVars()...)
+			}
+		}
+	}
+	if s.WarnUnknownVariables(environ); len(environ) == 0 || len(s.Warnings) > 0 {
+		t.Errorf("of %q these are unknown: %q", environ, s.Warnings)
 	}
 }

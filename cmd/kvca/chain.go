@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"kvca/cmd/kvca/config"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
@@ -123,7 +124,7 @@ func readInput(r io.Reader) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("read the request: %w", err)
 	case len(body) > maxInput:
-		return nil, fmt.Errorf("read the request: it is longer than %s", showSize(maxInput))
+		return nil, fmt.Errorf("read the request: it is longer than %s", config.FormatSize(maxInput))
 	}
 	return body, nil
 }

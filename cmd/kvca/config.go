@@ -3,9 +3,10 @@ package main
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
+
+	"kvca/cmd/kvca/config"
 
 	"github.com/urfave/cli/v2"
 )
@@ -19,7 +20,7 @@ func configCommand() *cli.Command {
 }
 
 func checkCommand() *cli.Command {
-	flags, given := hiddenFlags(options())
+	flags, given := config.HiddenFlags()
 	return &cli.Command{
 		Name:      "check",
 		Usage:     "say everything that is wrong with a configuration file and the files that it names",
@@ -34,24 +35,24 @@ func checkCommand() *cli.Command {
 	}
 }
 
-func checkConfig(c *cli.Context, given optionFlags) error {
+func checkConfig(c *cli.Context, given map[string][]string) error {
 	args, err := arguments(c)
 	if err != nil {
 		return err
 	}
-	if len(args) > 1 || len(args) == 0 && !given.any() {
+	if len(args) > 1 || len(args) == 0 && len(given) == 0 {
 		return errors.New("config check: want one argument, the file")
 	}
 	file := strings.Join(args, "")
-	s, err := resolveAndCheck(sources{file: file, flag: given.of})
-	for _, w := range s.warnings {
+	s, err := config.Check(config.Sources{File: file, Flags: given})
+	for _, w := range s.Warnings {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", w)
 	}
 	switch {
 	case err != nil:
 		return err
-	case len(s.warnings) > 0 && c.Bool("strict"):
-		return fmt.Errorf("config check: %d warnings", len(s.warnings))
+	case len(s.Warnings) > 0 && c.Bool("strict"):
+		return fmt.Errorf("config check: %d warnings", len(s.Warnings))
 	case file == "":
 		file = "settings"
 	}
@@ -60,7 +61,7 @@ func checkConfig(c *cli.Context, given optionFlags) error {
 }
 
 func showCommand() *cli.Command {
-	flags, given := hiddenFlags(options())
+	flags, given := config.HiddenFlags()
 	return &cli.Command{
 		Name:  "show",
 		Usage: "print all settings that `kvca serve` would have, and where each is from",
@@ -74,32 +75,15 @@ func showCommand() *cli.Command {
 			if err := noArguments(c); err != nil {
 				return err
 			}
-			s, err := resolve(sources{flag: given.of, env: os.LookupEnv, file: configFile(c)})
+			s, err := config.Load(config.Sources{Flags: given, Env: os.LookupEnv, File: configFile(c)})
 			if err != nil {
 				return err
 			}
-			s.warnOfUnknownVariables(os.Environ())
-			for _, w := range s.warnings {
+			s.WarnUnknownVariables(os.Environ())
+			for _, w := range s.Warnings {
 				fmt.Fprintln(c.App.ErrWriter, "warning:", w)
 			}
-			return s.writeInForce(c.App.Writer, c.Bool("changed"))
+			return s.Show(c.App.Writer, c.Bool("changed"))
 		},
 	}
-}
-
-// writeInForce writes the settings as a configuration file, a line each, with their origins.
-func (s *settings) writeInForce(w io.Writer, changed bool) error {
-	for _, o := range options() {
-		from, known := s.origins[o.key()]
-		if !known {
-			from = byDefault
-		}
-		if changed && from == byDefault {
-			continue
-		}
-		if _, err := fmt.Fprintln(w, s.lineInForce(o, from)); err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -14,6 +14,7 @@ import (
 
 	"kvca/bench/demo"
 	"kvca/bench/engine"
+	"kvca/cmd/kvca/config"
 )
 
 // demoSettings are what `kvca demo` can be told.
@@ -98,10 +99,10 @@ const (
 
 // check returns all that is wrong with the settings.
 func (d *demoSettings) check() error {
-	var wrong faults
+	var wrong config.Faults
 	want := func(ok bool, flag, format string, args ...any) {
 		if !ok {
-			wrong = append(wrong, fault{origin{place: "--" + flag}, flag, fmt.Sprintf(format, args...)})
+			wrong.AddFlag(flag, fmt.Sprintf(format, args...))
 		}
 	}
 	_, err := engine.ProfileNamed(d.profile)
@@ -111,7 +112,7 @@ func (d *demoSettings) check() error {
 	want(err == nil, "profile", "%v", err)
 	want(d.speed > 0 && d.speed <= maxDemoSpeed, "speed", "%v: want more than 0, at most %d", d.speed, maxDemoSpeed)
 	want(d.duration >= 0, "duration", "%v: want 0 or more", d.duration)
-	return wrong.err()
+	return wrong.Err()
 }
 
 // runDemo runs the gateways and what is shown of them, until a signal comes, the

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"kvca/cmd/kvca/node"
+
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -12,18 +14,15 @@ import (
 const ownerCalls = "kvca_cluster_owner_call_seconds"
 
 // clusterLines tell how the nodes of a gateway get on with each other.
-func clusterLines(nodes []*node) string {
+func clusterLines(nodes []*node.Node) string {
 	alive, refused, degraded := len(nodes), uint64(0), uint64(0)
 	var calls latency
 	for _, n := range nodes {
-		if n.peers == nil {
-			return ""
-		}
-		s := n.peers.Status()
-		alive = min(alive, linked(s.Members))
+		s := n.ClusterStatus()
+		alive = min(alive, node.CountLinked(s.Members))
 		refused += s.Refused
 		degraded += s.Degraded
-		calls.add(n.metrics, ownerCalls)
+		calls.add(n.Metrics(), ownerCalls)
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "cluster of kvca: %d of %d nodes, each turn to a random one\n  ", alive, len(nodes))
@@ -35,16 +34,16 @@ func clusterLines(nodes []*node) string {
 }
 
 // indexLine tells what the precise index of a gateway is worth, where it has one.
-func indexLine(nodes []*node) string {
-	held := nodes[0].index.Stats()
+func indexLine(nodes []*node.Node) string {
+	held := nodes[0].IndexStats()
 	if held.Sources == 0 {
 		return ""
 	}
 	predicted, reported, fallbacks := 0.0, 0.0, 0.0
 	for _, n := range nodes {
-		predicted += total(n.metrics, "kvca_index_predicted_tokens_total")
-		reported += total(n.metrics, "kvca_index_reported_tokens_total")
-		fallbacks += total(n.metrics, "kvca_index_fallback_total")
+		predicted += total(n.Metrics(), "kvca_index_predicted_tokens_total")
+		reported += total(n.Metrics(), "kvca_index_reported_tokens_total")
+		fallbacks += total(n.Metrics(), "kvca_index_fallback_total")
 	}
 	return fmt.Sprintf("precise index: %d blocks of %d sources; cached tokens predicted %.0f, reported %.0f; %.0f decisions without it\n",
 		held.Entries, held.Sources, predicted, reported, fallbacks)

@@ -11,21 +11,21 @@ import (
 	"slices"
 	"strconv"
 	"syscall"
-	"time"
 
-	"kvca/proxy"
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node"
 )
 
 // demoGateway is one of the gateways that are compared: one node, or several that
 // route as one.
 type demoGateway struct {
 	name  string
-	nodes []*node
+	nodes []*node.Node
 }
 
 func (g *demoGateway) backendIDs() (ids []string) {
-	for _, e := range g.nodes[0].engines {
-		ids = append(ids, e.id)
+	for _, e := range g.nodes[0].SimulatedBackends() {
+		ids = append(ids, e.ID)
 	}
 	return ids
 }
@@ -73,12 +73,12 @@ func (f *demoFleet) open(d *demoSettings, log *slog.Logger) error {
 		}
 	}
 	return f.gateways[1].add(d, log, map[string][]string{
-		"node-name": {"round-robin"}, "policy": {"round-robin"}, "gossip": {off}, "simulate": {strconv.Itoa(d.backends)},
+		"node-name": {"round-robin"}, "policy": {"round-robin"}, "gossip": {config.Off}, "simulate": {strconv.Itoa(d.backends)},
 	})
 }
 
 // member is what the i-th node of the cluster is told, given those before it.
-func (d *demoSettings) member(i int, before []*node) map[string][]string {
+func (d *demoSettings) member(i int, before []*node.Node) map[string][]string {
 	given := map[string][]string{"node-name": {fmt.Sprintf("node-%d", i)}, "gossip": {demoAny}, "link": {demoAny}}
 	if i == 0 {
 		given["listen"], given["admin"] = []string{d.listen}, []string{d.admin}
@@ -86,12 +86,11 @@ func (d *demoSettings) member(i int, before []*node) map[string][]string {
 		given["simulate-events"] = []string{strconv.FormatBool(d.precise)}
 		return given
 	}
-	given["join"] = []string{before[0].gossip()}
-	for _, e := range before[0].engines {
-		c := e.config()
-		given["backend"] = append(given["backend"], e.id+"="+c.URL)
-		if c.Events != "" {
-			given["events"] = append(given["events"], e.id+"="+c.Events)
+	given["join"] = []string{before[0].GossipAddress()}
+	for _, e := range before[0].SimulatedBackends() {
+		given["backend"] = append(given["backend"], e.ID+"="+e.URL)
+		if e.Events != "" {
+			given["events"] = append(given["events"], e.ID+"="+e.Events)
 		}
 	}
 	return given
@@ -123,11 +122,11 @@ func (g *demoGateway) add(d *demoSettings, log *slog.Logger, told map[string][]s
 		"simulate-speed": {strconv.FormatFloat(d.speed, 'g', -1, 64)},
 	}
 	maps.Copy(given, told)
-	s, err := resolve(sources{flag: func(o *option) ([]string, bool) { values, ok := given[o.name]; return values, ok }})
+	s, err := config.Load(config.Sources{Flags: given, Version: buildInfo().Version})
 	if err != nil {
 		return err
 	}
-	n, err := newNode(s, log.With("node", s.proxy.Node))
+	n, err := node.New(s, log.With("node", s.Proxy.Node))
 	if err == nil {
 		g.nodes = append(g.nodes, n)
 	}
@@ -135,7 +134,7 @@ func (g *demoGateway) add(d *demoSettings, log *slog.Logger, told map[string][]s
 }
 
 // nodes are those of all gateways.
-func (f *demoFleet) nodes() (all []*node) {
+func (f *demoFleet) nodes() (all []*node.Node) {
 	for _, g := range f.gateways {
 		all = append(all, g.nodes...)
 	}
@@ -182,13 +181,13 @@ type demoLife struct {
 }
 
 // begin runs a node; failed is told when it ends by itself.
-func begin(ctx context.Context, n *node, failed context.CancelCauseFunc) *demoLife {
+func begin(ctx context.Context, n *node.Node, failed context.CancelCauseFunc) *demoLife {
 	ctx, stop := context.WithCancel(ctx)
 	l := &demoLife{stop, make(chan error, 1)}
 	go func() {
 		err := n.Run(ctx)
 		if err != nil {
-			err = fmt.Errorf("%s: %w", n.settings.proxy.Node, err)
+			err = fmt.Errorf("%s: %w", n.Name(), err)
 			failed(err)
 		}
 		l.ended <- err
@@ -205,56 +204,10 @@ func (l *demoLife) end() error {
 func (f *demoFleet) ready(ctx context.Context) error {
 	for _, g := range f.gateways {
 		for _, n := range g.nodes {
-			if err := n.await(ctx, len(g.nodes)); err != nil {
-				return fmt.Errorf("wait for %s: %w", n.settings.proxy.Node, err)
+			if err := n.WaitReady(ctx, len(g.nodes)); err != nil {
+				return fmt.Errorf("wait for %s: %w", n.Name(), err)
 			}
 		}
 	}
 	return nil
-}
-
-// meetTime bounds the wait for peers to find each other.
-const meetTime = 20 * time.Second
-
-// await waits until the node takes requests, as one of that many.
-func (n *node) await(ctx context.Context, members int) error {
-	select {
-	case <-n.started: // before that it would not know which backends to wait for
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	if err := n.pool.WaitReady(ctx); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, meetTime, fmt.Errorf("no cluster of %d nodes within %v", members, meetTime))
-	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !n.meets(members) {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-	return nil
-}
-
-// meets is whether the node is ready as one of that many that are linked.
-func (n *node) meets(members int) bool {
-	if n.peers == nil {
-		return members == 1
-	}
-	return n.peers.Ready() && linked(n.peers.Status().Members) == members
-}
-
-// linked counts the members that route as one with the node whose view they are,
-// itself included.
-func linked(members []proxy.Member) (n int) {
-	for _, m := range members {
-		if m.State == "alive" && (m.Link == "up" || m.Link == "self") {
-			n++
-		}
-	}
-	return n
 }

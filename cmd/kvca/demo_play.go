@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/bench/demo"
+	"kvca/cmd/kvca/node"
 )
 
 // How often the table is shown: where it is drawn over the one before, and where
@@ -67,7 +68,7 @@ Try it:
 type board struct {
 	screen *demo.Screen
 	rows   []boardRow
-	nodes  []*node // of the gateway that is shown
+	nodes  []*node.Node // of the gateway that is shown
 }
 
 type boardRow struct {

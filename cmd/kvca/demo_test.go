@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"kvca/bench/demo"
+	"kvca/cmd/kvca/node"
 )
 
 // smallDemo is a demo whose users hardly think, on ports of its own.
@@ -40,8 +41,8 @@ func inFleet(t *testing.T, d *demoSettings, play func(context.Context, *demoFlee
 		t.Fatal(err)
 	}
 	for _, n := range f.nodes() {
-		if held := n.loads.Held(); held != 0 {
-			t.Errorf("%s: %d reservations are left", n.settings.proxy.Node, held)
+		if held := gauge(t, n, "kvca_reservations_held"); held != 0 {
+			t.Errorf("%s: %v reservations are left", n.Name(), held)
 		}
 	}
 }
@@ -51,9 +52,8 @@ const enoughTurns = 150
 
 // routed is about how many requests the gateway's nodes have booked.
 func (g *demoGateway) routed() (n uint64) {
-	for _, node := range g.nodes {
-		c := node.loads.Counters()
-		n += c.Granted + c.Adopted
+	for _, member := range g.nodes {
+		n += uint64(total(member.Metrics(), "kvca_decisions_total"))
 	}
 	return n
 }
@@ -205,4 +205,17 @@ func TestDemoStartedByNohupOutlivesItsTerminal(t *testing.T) {
 	if s := hangup(); len(s) > 0 {
 		t.Errorf("it ends with %v, which was to be ignored", s)
 	}
+}
+
+// gauge returns the value of a node's gauge that has no labels.
+func gauge(t *testing.T, n *node.Node, name string) float64 {
+	t.Helper()
+	families, err := n.Metrics().Gather()
+	for _, f := range families {
+		if f.GetName() == name {
+			return f.GetMetric()[0].GetGauge().GetValue()
+		}
+	}
+	t.Fatalf("no metric %s: %v", name, err)
+	return 0
 }

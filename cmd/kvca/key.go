@@ -48,7 +48,7 @@ func keyCommand() *cli.Command {
 	}
 }
 
-// hashKey prints the entry of the key on standard input. No error shows the key.
+// HashKey prints the entry of the key on standard input. No error shows the key.
 func hashKey(c *cli.Context, note string) error {
 	// A byte more than a key's, and the line's end.
 	line, err := bufio.NewReader(io.LimitReader(c.App.Reader, tenant.MaxKeyBytes+3)).ReadString('\n')

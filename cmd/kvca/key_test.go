@@ -5,13 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/bench/simtest"
 	"kvca/proxy/tenant"
 )
 
 // opens is the tenant that a file with the entry gives the key's owner.
 func opens(t *testing.T, entry, key string) *tenant.Tenant {
 	t.Helper()
-	d, err := tenant.Open(writeFile(t, "keys.yaml", "tenants:\n- name: acme\n  keys:\n  "+entry+"\n"), nil)
+	d, err := tenant.Open(simtest.WriteFile(t, "keys.yaml", "tenants:\n- name: acme\n  keys:\n  "+entry+"\n"), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

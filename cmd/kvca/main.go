@@ -1,9 +1,8 @@
 // Command kvca is the gateway and the tools around it: one small file per
 // subcommand.
 //
-// Settings go one way: option.go and options.go hold the one table of what can
-// be set, sources.go collects what was given (flag, environment, file, default),
-// resolve.go makes settings of it, and node.go assembles a node from those.
+// This package holds the subcommands. Package config reads the settings, and package
+// node runs a gateway with them.
 package main
 
 import (
@@ -13,6 +12,8 @@ import (
 	"io"
 	"os"
 	"strings"
+
+	"kvca/cmd/kvca/config"
 
 	"github.com/urfave/cli/v2"
 )
@@ -103,7 +104,7 @@ func report(w io.Writer, err error) int {
 	if err == nil {
 		return 0
 	}
-	var list faults
+	var list config.Faults
 	if !errors.As(err, &list) {
 		fmt.Fprintln(w, "kvca:", err)
 		return 1

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -51,16 +50,6 @@ func bounded(t *testing.T) context.Context {
 		end()
 	})
 	return ctx
-}
-
-// writeFile makes a file for one test and returns its path.
-func writeFile(t *testing.T, name, text string) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), name)
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
 }
 
 func TestVersionSaysWhatItWasBuiltFrom(t *testing.T) {

@@ -5,6 +5,8 @@ import (
 	"io"
 	"strings"
 
+	"kvca/cmd/kvca/config"
+
 	"github.com/urfave/cli/v2"
 )
 
@@ -36,10 +38,10 @@ func manual(app *cli.App) string {
 		p.command("kvca ", command)
 	}
 	p.section("OPTIONS OF KVCA SERVE", roff("Each is also a variable, KVCA_NAME, and a key of the file of --config, with _ for -. The flag counts before the variable, that before the file."))
-	for _, group := range optionGroups() {
-		fmt.Fprintf(p, ".SS %s\n", roff(group.title))
-		for _, o := range group.options {
-			p.flag(&optionFlag{o: o})
+	for _, group := range config.Groups() {
+		fmt.Fprintf(p, ".SS %s\n", roff(group.Title))
+		for _, o := range group.Options {
+			p.flag(o.Flag())
 		}
 	}
 	p.section("SIGNALS", "")
@@ -77,7 +79,7 @@ func (p *manPage) command(before string, c *cli.Command) {
 		p.item(strings.TrimSpace(name+" "+c.ArgsUsage), strings.TrimSpace(c.Usage+". "+strings.ReplaceAll(c.Description, "\n", " ")))
 		own := 0
 		for _, f := range c.Flags {
-			if _, setting := f.(*optionFlag); setting || f.Names()[0] == "help" {
+			if config.IsOption(f) || f.Names()[0] == "help" {
 				continue
 			}
 			if own++; own == 1 {

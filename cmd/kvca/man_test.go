@@ -3,6 +3,8 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"kvca/cmd/kvca/config"
 )
 
 func TestManualHasEveryCommandAndSetting(t *testing.T) {
@@ -11,9 +13,9 @@ func TestManualHasEveryCommandAndSetting(t *testing.T) {
 		t.Fatalf("code %d, errors %q", code, errs)
 	}
 	plain := strings.ReplaceAll(out, `\-`, "-")
-	for _, o := range options() {
-		if !strings.Contains(plain, ".B "+strings.TrimSpace("--"+o.name+" "+o.value)+"\n") {
-			t.Errorf("--%s is missing", o.name)
+	for _, o := range config.Options() {
+		if !strings.Contains(plain, ".B "+strings.TrimSpace("--"+o.Name+" "+o.Placeholder)+"\n") {
+			t.Errorf("--%s is missing", o.Name)
 		}
 	}
 	for _, command := range []string{"kvca serve", "kvca backend drain ID", "kvca config check [FILE]"} {
@@ -33,9 +35,9 @@ func TestHelpOfServeHasGroups(t *testing.T) {
 	if code != 0 {
 		t.Fatalf("code %d", code)
 	}
-	for _, group := range optionGroups() {
-		if !strings.Contains(out, "\n"+strings.ToUpper(group.title)+":\n   --"+group.options[0].name) {
-			t.Errorf("%s is missing", group.title)
+	for _, group := range config.Groups() {
+		if !strings.Contains(out, "\n"+strings.ToUpper(group.Title)+":\n   --"+group.Options[0].Name) {
+			t.Errorf("%s is missing", group.Title)
 		}
 	}
 	if !strings.Contains(out, "--config FILE") {

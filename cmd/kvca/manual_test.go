@@ -10,6 +10,9 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/bench/simtest"
+	"kvca/cmd/kvca/config"
+
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -48,20 +51,20 @@ var tableCell = strings.NewReplacer("|", `\|`, "*", `\*`, "<", `\<`).Replace
 
 func TestManualListsFlags(t *testing.T) {
 	var b strings.Builder
-	for _, group := range optionGroups() {
-		fmt.Fprintf(&b, "\n## %s\n\n| flag | default | reload | what it does |\n|---|---|---|---|\n", group.title)
-		for _, o := range group.options {
-			def, reload := o.defaultText(), ""
+	for _, group := range config.Groups() {
+		fmt.Fprintf(&b, "\n## %s\n\n| flag | default | reload | what it does |\n|---|---|---|---|\n", group.Title)
+		for _, o := range group.Options {
+			def, reload := o.DefaultText(), ""
 			switch {
-			case o.repeats:
+			case o.Repeats:
 				def = "none; repeatable"
-			case o.shown == "":
+			case o.DefaultNote == "":
 				def = "`" + def + "`"
 			}
-			if o.live {
+			if o.Reloadable {
 				reload = "yes"
 			}
-			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", strings.TrimSpace("--"+o.name+" "+o.value), def, reload, tableCell(o.usage))
+			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", strings.TrimSpace("--"+o.Name+" "+o.Placeholder), def, reload, tableCell(o.Usage))
 		}
 	}
 	checkGenerated(t, "docs/flags.md", b.String())
@@ -75,7 +78,7 @@ var metricDescription = regexp.MustCompile(`fqName: "(kvca_\w+)", help: ("(?:[^"
 func TestManualListsMetrics(t *testing.T) {
 	n := nodeWithAllFeatures(t)
 	descriptions := make(chan *prometheus.Desc)
-	go func() { n.metrics.Describe(descriptions); close(descriptions) }()
+	go func() { n.Metrics().Describe(descriptions); close(descriptions) }()
 	var rows []string
 	for d := range descriptions {
 		m := metricDescription.FindStringSubmatch(d.String())
@@ -99,12 +102,12 @@ func TestManualListsMetrics(t *testing.T) {
 // request, so it sends no trace.
 func nodeWithAllFeatures(t *testing.T) *running {
 	t.Helper()
-	cert, key, _ := certificateFiles(t)
+	cert, key, _ := simtest.CertificateFiles(t)
 	return run(t, map[string][]string{
 		"gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"}, "tls-cert": {cert}, "tls-key": {key},
-		"keys-file":      {write(t, "keys.yaml", "anonymous: {}\n")},
-		"agents-file":    {write(t, "agents", "agent-1 0123456789abcdef0123456789abcdef gpu-1\n")},
-		"discover":       {"file:" + write(t, "backends.yaml", "[]\n")},
+		"keys-file":      {simtest.WriteFile(t, "keys.yaml", "anonymous: {}\n")},
+		"agents-file":    {simtest.WriteFile(t, "agents", "agent-1 0123456789abcdef0123456789abcdef gpu-1\n")},
+		"discover":       {"file:" + simtest.WriteFile(t, "backends.yaml", "[]\n")},
 		"access-log":     {filepath.Join(t.TempDir(), "access.log")},
 		"trace-endpoint": {"http://127.0.0.1:1"}, "trace-ratio": {"0"},
 	})

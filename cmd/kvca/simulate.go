@@ -14,6 +14,7 @@ import (
 	"kvca/bench/rival"
 	"kvca/bench/sim"
 	"kvca/bench/trace"
+	"kvca/cmd/kvca/config"
 	"kvca/router"
 )
 
@@ -95,10 +96,10 @@ const (
 
 // check returns all that is wrong with the settings.
 func (s *simulateSettings) check() error {
-	var wrong faults
+	var wrong config.Faults
 	want := func(ok bool, flag, format string, args ...any) {
 		if !ok {
-			wrong = append(wrong, fault{origin{place: "--" + flag}, flag, fmt.Sprintf(format, args...)})
+			wrong.AddFlag(flag, fmt.Sprintf(format, args...))
 		}
 	}
 	want(s.file != "" || s.workload != "", "trace", "none is given: want a file, or --workload")
@@ -124,7 +125,7 @@ func (s *simulateSettings) check() error {
 	want(s.sessions == 0 || s.file != "", "sessions", "%d: a generated workload has a rate: want --trace with it, or none", s.sessions)
 	want(s.maxThink >= 0, "max-think", "%v: want 0s or more", s.maxThink)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
-	return wrong.err()
+	return wrong.Err()
 }
 
 // open reads or generates the trace.

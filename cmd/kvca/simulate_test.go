@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest"
 )
 
 // fewRequests is a Mooncake trace: two requests that begin alike, and a third.
@@ -14,7 +16,7 @@ const fewRequests = `{"timestamp": 0, "input_length": 1500, "output_length": 5, 
 `
 
 func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
-	file := writeFile(t, "trace.jsonl", fewRequests)
+	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	out, errs, code := kvca(t, "", "simulate", "--trace", file, "--policy", "cost,two-phase", "--policy", "smg", "--backends", "2", "--json")
 	if code != 0 {
 		t.Fatalf("code %d, errors %q", code, errs)
@@ -44,7 +46,7 @@ func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
 }
 
 func TestSimulateShowsATable(t *testing.T) {
-	file := writeFile(t, "trace.jsonl", fewRequests)
+	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	out, errs, code := kvca(t, "", "simulate", "--trace", file, "--limit", "2")
 	if code != 0 || !strings.Contains(out, "2 requests; 1 node, 8 backends of profile 70b, seed 1") || !strings.Contains(out, "TTFT MEAN") || strings.Count(out, "cost") != 1 {
 		t.Errorf("code %d, errors %q, output %q", code, errs, out)

@@ -86,3 +86,28 @@ func TestNodeThatIsNotThere(t *testing.T) {
 		t.Errorf("code %d, errors %q", code, errs)
 	}
 }
+
+func TestToolsReadTheNode(t *testing.T) {
+	r := run(t, simulated)
+	r.chat(t, conversation(4000, false))
+	out, errs, code := kvca(t, conversation(4000, true), "explain", "--admin", r.AdminURL())
+	for _, want := range []string{"reason   hit", "policy   cost", "CANDIDATE", "sim-0", "sim-1", "chosen"} {
+		if code != 0 || !strings.Contains(out, want) {
+			t.Errorf("explain: no %q in %q, errors %q", want, out, errs)
+		}
+	}
+	out, errs, code = kvca(t, conversation(4000, true), "explain", "--admin", r.AdminURL(), "--json")
+	if code != 0 || !json.Valid([]byte(out)) {
+		t.Errorf("explain --json: %q, errors %q", out, errs)
+	}
+	out, errs, code = kvca(t, "", "status", "--admin", r.AdminURL())
+	for _, want := range []string{"ready         yes", "MEMBER", "alive", "sim-0", "healthy"} {
+		if code != 0 || !strings.Contains(out, want) {
+			t.Errorf("status: no %q in %q, errors %q", want, out, errs)
+		}
+	}
+	_, errs, code = kvca(t, `{"model":"none"}`, "explain", "--admin", r.AdminURL())
+	if code != 1 || !strings.Contains(errs, "404") || !strings.Contains(errs, "does not exist") {
+		t.Errorf("explain of an unknown model: code %d, errors %q", code, errs)
+	}
+}

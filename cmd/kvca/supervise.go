@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -16,6 +17,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"kvca/cmd/kvca/config"
 )
 
 // supervised is an engine that the agent has started and keeps running.
@@ -40,7 +43,7 @@ const (
 // supervise makes ready to start the engine: with free ports of the loopback address
 // for its events, and with the flags that they need. vLLM connects to an endpoint
 // without a wildcard, so the agent listens there; the replay socket is always bound.
-func supervise(s *agentSettings, log *slog.Logger, out, errs io.Writer) (*supervised, error) {
+func supervise(s *config.Agent, log *slog.Logger, out, errs io.Writer) (*supervised, error) {
 	events, err := freePort()
 	if err != nil {
 		return nil, err
@@ -50,10 +53,10 @@ func supervise(s *agentSettings, log *slog.Logger, out, errs io.Writer) (*superv
 		return nil, err
 	}
 	p := &supervised{
-		events: fmt.Sprintf("bind:tcp://%s,tcp://%s", events, replay), grace: s.grace,
-		log: log.With("engine", filepath.Base(s.command[0])), out: out, errs: errs,
+		events: fmt.Sprintf("bind:tcp://%s,tcp://%s", events, replay), grace: s.Grace,
+		log: log.With("engine", filepath.Base(s.Command[0])), out: out, errs: errs,
 	}
-	p.argv, p.env = withEvents(s.command, events, replay), os.Environ()
+	p.argv, p.env = withEvents(s.Command, events, replay), os.Environ()
 	if _, err := exec.LookPath(p.argv[0]); err != nil {
 		return nil, fmt.Errorf("start the engine: %w", err)
 	}
@@ -186,4 +189,14 @@ func start(cmd *exec.Cmd) (ended <-chan error, err error) {
 		}
 	}()
 	return end, <-started
+}
+
+// freePort is a port of the loopback address that nobody has now.
+func freePort() (netip.AddrPort, error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return netip.AddrPort{}, fmt.Errorf("find a free port: %w", err)
+	}
+	defer l.Close()
+	return l.Addr().(*net.TCPAddr).AddrPort(), nil
 }

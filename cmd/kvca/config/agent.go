@@ -1,0 +1,142 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"kvca/cluster/agent"
+)
+
+// Agent are what `kvca agent` can be told.
+type Agent struct {
+	Nodes      []string
+	Name       string
+	TokenFile  string
+	Events     map[string]string // where the events of each backend are
+	Engines    map[string]string // base URLs, for those whose events are asked for
+	ranks      int
+	MaxBytes   int64
+	SecretFile string
+
+	CertFile, KeyFile, CAFile string
+
+	Backend string   // that the command is
+	Command []string // the engine to start, nil for none
+	Grace   time.Duration
+
+	LogFormat string
+	LogLevel  slog.Level
+}
+
+// ReadAgent reads the settings. It returns all faults at once.
+func ReadAgent(c *cli.Context) (*Agent, error) {
+	s := &Agent{
+		Nodes: c.StringSlice("node"), Name: c.String("name"), TokenFile: c.String("token-file"),
+		Engines:    make(map[string]string),
+		SecretFile: c.String("cluster-secret-file"), CertFile: c.String("cluster-cert"), KeyFile: c.String("cluster-key"), CAFile: c.String("cluster-ca"),
+		Backend: c.String("backend"), Command: c.Args().Slice(),
+	}
+	if s.Name == "" {
+		s.Name = hostName()
+	}
+	var wrong Faults
+	note := func(flag string, err error) {
+		if err != nil {
+			wrong.AddFlag(flag, err.Error())
+		}
+	}
+	settings := newSettings()
+	for _, v := range c.StringSlice("events") {
+		note("events", addEvents(settings, v))
+	}
+	s.Events = settings.Index.Events
+	for _, v := range c.StringSlice("engine") {
+		note("engine", s.addEngine(v))
+	}
+	for flag, set := range s.single() {
+		note(flag, set(settings, c.String(flag)))
+	}
+	for flag, err := range s.check() {
+		note(flag, err)
+	}
+	slices.SortStableFunc(wrong, func(a, b fault) int { return strings.Compare(a.place, b.place) })
+	s.LogFormat, s.LogLevel = settings.LogFormat, settings.LogLevel
+	return s, wrong.Err()
+}
+
+// single reads the flags with one value that is no text, by their names. How to log
+// goes into the settings that a node has for it.
+func (s *Agent) single() map[string]setter {
+	set := map[string]setter{
+		"max-bytes": sizeBetween(func(*Settings) *int64 { return &s.MaxBytes }, 1<<20, 1<<40),
+		"ranks":     number(readCount, func(*Settings) *int { return &s.ranks }, 1, 1024),
+		"grace":     durationBetween(func(*Settings) *time.Duration { return &s.Grace }, 0, day),
+	}
+	for _, o := range lifeOptions() {
+		if strings.HasPrefix(o.Name, "log-") {
+			set[o.Name] = o.set
+		}
+	}
+	return set
+}
+
+func (s *Agent) addEngine(v string) error {
+	id, base, found := strings.Cut(v, "=")
+	u, err := url.Parse(base)
+	if !found || id == "" || err != nil || u.Host == "" {
+		return fmt.Errorf("%q: want ID=URL, such as gpu-1=http://127.0.0.1:8000", v)
+	}
+	s.Engines[id] = strings.TrimSuffix(base, "/")
+	return nil
+}
+
+// check is what is wrong with the settings together, by flag.
+func (s *Agent) check() map[string]error {
+	wrong := make(map[string]error)
+	if len(s.Nodes) == 0 {
+		wrong["node"] = errors.New("none is given: want HOST:PORT that a node's --link is")
+	}
+	for _, node := range s.Nodes {
+		if checkPeer(node) != nil {
+			wrong["node"] = fmt.Errorf("%q is no address of a node: want HOST:PORT that its --link is, such as gw-1:7947", node)
+		}
+	}
+	if s.TokenFile == "" {
+		wrong["token-file"] = errors.New("none is given: want a file with the agent's token")
+	}
+	switch {
+	case len(s.Command) > 0 && s.Backend == "":
+		wrong["backend"] = errors.New("none is given: want the id that the started engine has at the gateway")
+	case len(s.Command) == 0 && s.Backend != "":
+		wrong["backend"] = fmt.Errorf("%q: want -- and a command behind it, or --events", s.Backend)
+	case len(s.Command) == 0 && len(s.Events) == 0:
+		wrong["events"] = errors.New("none is given: want ID=ENDPOINT, or an engine to start behind --")
+	case len(s.Command) > 0 && s.Events[s.Backend] != "":
+		wrong["events"] = fmt.Errorf("%s: the agent gives the engine that it starts an endpoint: leave it out", s.Backend)
+	}
+	for id, spec := range s.Events {
+		switch {
+		case id == EveryBackend:
+			wrong["events"] = errors.New("an agent describes the backends that are named: want their ids in place of *")
+		case spec == "auto" && s.Engines[id] == "":
+			wrong["engine"] = fmt.Errorf("none is given for %s: want %s=URL to ask where its events are", id, id)
+		}
+	}
+	return wrong
+}
+
+// Backends are the ids of all that the agent describes.
+func (s *Agent) Backends() (list []agent.Backend) {
+	for _, id := range slices.Sorted(maps.Keys(s.Events)) {
+		list = append(list, agent.Backend{ID: id, Ranks: s.ranks})
+	}
+	return list
+}

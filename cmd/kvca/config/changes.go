@@ -1,0 +1,110 @@
+package config
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"kvca/proxy/document"
+	"kvca/state"
+)
+
+// textsOf is what a person would recognise of the values of an option.
+func textsOf(items []document.Value) []string {
+	texts := make([]string, len(items))
+	for i, it := range items {
+		if texts[i] = it.Text; it.Kind != document.Scalar {
+			texts[i] = it.String()
+		}
+	}
+	return texts
+}
+
+// difference is one option whose value is not what it was.
+type difference struct {
+	option   *Option
+	was, now []string
+}
+
+func (d difference) String() string {
+	gone := without(d.was, d.now)
+	come := without(d.now, d.was)
+	show := func(list []string) string {
+		if len(list) == 0 {
+			return "none"
+		}
+		return withoutPasswords(strings.Join(list, " "))
+	}
+	return fmt.Sprintf("%s: %s -> %s", d.option.key(), show(gone), show(come))
+}
+
+// without is what of list is not in other, or all where only the order differs.
+func without(list, other []string) []string {
+	others := make(map[string]bool, len(other))
+	for _, v := range other {
+		others[v] = true
+	}
+	rest := slices.DeleteFunc(slices.Clone(list), func(v string) bool { return others[v] })
+	if len(rest) == 0 && len(list) == len(other) {
+		return list
+	}
+	return rest
+}
+
+// differences are the options whose values are others in next.
+func (s *Settings) differences(next *Settings) (list Changes) {
+	for _, o := range Options() {
+		if was, now := textsOf(s.given[o.key()]), textsOf(next.given[o.key()]); !slices.Equal(was, now) {
+			list = append(list, difference{o, was, now})
+		}
+	}
+	return list
+}
+
+// Changes are the options that a reload changes.
+type Changes []difference
+
+func (list Changes) String() string {
+	texts := make([]string, len(list))
+	for i, d := range list {
+		texts[i] = d.String()
+	}
+	return strings.Join(texts, "; ")
+}
+
+// checkEmptied refuses a file, or a list in it, that has lost all that it said: that is
+// what a full disk or a failed template leaves, and would take backends away.
+func (s *Settings) checkEmptied(next *Settings) error {
+	if next.read.empty && !s.read.empty {
+		return fmt.Errorf("%s holds nothing any more: want the settings that it had, or {} to go back to the defaults", next.read.name)
+	}
+	for _, key := range next.read.bare {
+		if len(s.given[key]) > 0 && len(next.given[key]) == 0 {
+			return fmt.Errorf("%s: %s has nothing below it any more: want its elements, or [] for none", next.read.name, key)
+		}
+	}
+	return nil
+}
+
+// Changes lists what differs in next. It returns an error if next can't be applied to a
+// running node: a changed option needs a restart, or the file was emptied.
+func (s *Settings) Changes(next *Settings) (Changes, error) {
+	if err := s.checkEmptied(next); err != nil {
+		return nil, err
+	}
+	list := s.differences(next)
+	if fixed := slices.DeleteFunc(slices.Clone(list), func(d difference) bool { return d.option.Reloadable }); len(fixed) > 0 {
+		return nil, fmt.Errorf("these take effect only after a restart, so nothing was changed: %s", fixed)
+	}
+	return list, nil
+}
+
+// WarnIfFileGrew logs a warning if the configuration file has come close to its size limit
+// since before was read.
+func (s *Settings) WarnIfFileGrew(before *Settings, log *slog.Logger) {
+	if state.NearBound(before.read.bytes, s.read.bytes, maxFileBytes) {
+		log.Warn("configuration file is nearly as long as it may be: backends can stand in a file of their own, with --discover file:PATH",
+			"file", s.read.name, "bytes", s.read.bytes, "most", maxFileBytes)
+	}
+}

@@ -1,0 +1,139 @@
+package config
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"syscall"
+	"time"
+
+	"kvca/proxy/accesslog"
+	"kvca/proxy/discovery"
+	"kvca/proxy/document"
+	"kvca/proxy/engine/localmodel"
+	"kvca/proxy/listen"
+	"kvca/proxy/tenant"
+	"kvca/proxy/trace"
+)
+
+// checkStart finds what a node would refuse when it opens its parts: files that can't be
+// read or used. It reads them as this process's user, and leaves nothing behind. Each fault
+// begins with its key. What a node starts with all the same is a warning.
+func (s *Settings) checkStart() (faults []error) {
+	note := func(key string, err error) {
+		for _, leaf := range document.Faults(err) {
+			faults = append(faults, fmt.Errorf("%s: %w", key, leaf))
+		}
+	}
+	f := &s.Access
+	s.checkTLS("tls", f.ListenTLS, note)
+	s.checkTLS("admin_tls", f.AdminTLS, note)
+	for key, file := range map[string]string{"admin_token_file": f.AdminTokenFile, "admin_read_token_file": f.AdminReadTokenFile} {
+		if file != "" {
+			_, err := readAdminToken(file)
+			note(key, err)
+		}
+	}
+	if f.KeysFile != "" {
+		refused, err := tenant.Check(f.KeysFile)
+		note("keys_file", err)
+		for _, entry := range document.Faults(refused) {
+			s.warn("keys_file: %v: this entry is refused, the rest of the file is served", entry)
+		}
+	}
+	if s.Telemetry.AccessLog.Path != "" {
+		note("access_log", accesslog.Check(s.Telemetry.AccessLog.Path))
+	}
+	if s.Telemetry.TraceEndpoint != "" {
+		note("trace_endpoint", s.checkTracer())
+	}
+	for model, dir := range s.Index.Tokenizers {
+		if _, err := localmodel.Open(dir); err != nil {
+			note("tokenizer", fmt.Errorf("%s: %w", namedModel(model, dir), err))
+		}
+	}
+	for _, b := range s.Backends {
+		if err := b.CheckFiles(); err != nil {
+			note("backend", fmt.Errorf("%s: %w", b.ID, err))
+		}
+	}
+	for _, spec := range f.Discover {
+		if err := discovery.CheckFile(spec); err != nil {
+			s.warn("discover: no backends come from %s until this is mended: %v", spec, err)
+		}
+	}
+	if text, err := ReadFile(s.Cluster.SecretFile, maxFileBytes); err == nil && document.HasMark(text) {
+		s.warn("cluster_secret_file: %s begins with a byte order mark, which is part of the secret: nodes whose file has none are kept out; save it as UTF-8 without", s.Cluster.SecretFile)
+	}
+	s.checkListening(note)
+	return faults
+}
+
+func namedModel(model, dir string) string {
+	if model == "" {
+		return dir
+	}
+	return model + "=" + dir
+}
+
+// checkTLS reads the certificates of a listener. A file that can't be read is a fault of
+// its own key.
+func (s *Settings) checkTLS(prefix string, t TLSFiles, note func(string, error)) {
+	if t.Cert == "" || t.Key == "" {
+		return // a fault already, or no TLS
+	}
+	readable := true
+	for _, file := range []struct{ key, path string }{{"_cert", t.Cert}, {"_key", t.Key}, {"_client_ca", t.ClientCA}} {
+		if file.path == "" {
+			continue
+		}
+		if _, err := ReadFile(file.path, maxFileBytes); err != nil {
+			readable = false
+			note(prefix+file.key, fmt.Errorf("%q %w", file.path, err))
+		}
+	}
+	if readable {
+		_, err := listen.NewTLS(listen.TLSConfig{CertFile: t.Cert, KeyFile: t.Key, ClientCAFile: t.ClientCA}, nil)
+		note(prefix+"_cert", err)
+	}
+}
+
+// checkTracer makes what sends spans and ends it at once: nothing is sent.
+func (s *Settings) checkTracer() error {
+	t, err := trace.New(trace.Config{Endpoint: s.Telemetry.TraceEndpoint, HeadersFile: s.Telemetry.TraceHeadersFile, Ratio: s.Telemetry.TraceRatio, Logger: slog.New(slog.DiscardHandler)})
+	if t != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		_ = t.Close(ctx) // there is nothing to send
+	}
+	return err
+}
+
+// lookupTimeout bounds the search for the address of a name to listen at.
+const lookupTimeout = 5 * time.Second
+
+// checkListening finds addresses that this process can't listen at. One that is taken is
+// fine: a node may be running.
+func (s *Settings) checkListening(note func(string, error)) {
+	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
+	defer cancel()
+	for _, at := range s.addresses() {
+		l, err := new(net.ListenConfig).Listen(ctx, "tcp", at.address)
+		switch {
+		case err == nil:
+			l.Close()
+		case errors.Is(err, syscall.EADDRINUSE):
+		case errors.Is(err, fs.ErrPermission):
+			note(at.key, fmt.Errorf("this user may not listen at %s: ports below 1024 need CAP_NET_BIND_SERVICE", at.address))
+		default:
+			note(at.key, fmt.Errorf("this host can't listen at %s: %w", at.address, errors.Unwrap(err)))
+		}
+	}
+	if s.Cluster.Gossip != "" && s.Cluster.Advertise != "" {
+		_, err := ipOf(ctx, s.Cluster.Advertise)
+		note("advertise", err)
+	}
+}

@@ -1,0 +1,111 @@
+package config
+
+import (
+	"flag"
+	"fmt"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+)
+
+// optionFlag is the flag of an option. Its values stay text: the option reads
+// them, so that a flag, a variable and a file are judged alike.
+type optionFlag struct {
+	o      *Option
+	given  map[string][]string // shared by the flags of one command
+	hidden bool                // from help and completion
+}
+
+// Flags returns a flag for each option, and the map for Sources.Flags that parsing fills.
+func Flags() ([]cli.Flag, map[string][]string) { return newFlags(false) }
+
+// HiddenFlags is like Flags, but help and completion leave the flags out.
+func HiddenFlags() ([]cli.Flag, map[string][]string) { return newFlags(true) }
+
+func newFlags(hidden bool) (list []cli.Flag, given map[string][]string) {
+	given = make(map[string][]string)
+	for _, o := range Options() {
+		list = append(list, &optionFlag{o: o, given: given, hidden: hidden})
+	}
+	return list, given
+}
+
+// Flag returns the option's flag for use in help. It can't parse values.
+func (o *Option) Flag() cli.Flag { return &optionFlag{o: o} }
+
+// IsOption reports whether f is the flag of an option.
+func IsOption(f cli.Flag) bool {
+	_, ok := f.(*optionFlag)
+	return ok
+}
+
+// Apply adds the flag to a set, as cli.Flag.
+func (f *optionFlag) Apply(set *flag.FlagSet) error {
+	delete(f.given, f.o.Name)
+	set.Var(optionValue{f}, f.o.Name, f.o.Usage)
+	return nil
+}
+
+// optionValue takes a flag's values. Of a flag that does not repeat the last
+// counts.
+type optionValue struct{ *optionFlag }
+
+func (v optionValue) Set(text string) error {
+	if !v.o.Repeats {
+		delete(v.given, v.o.Name)
+	}
+	v.given[v.o.Name] = append(v.given[v.o.Name], text)
+	return nil
+}
+
+func (v optionValue) String() string {
+	if v.optionFlag == nil {
+		return ""
+	}
+	return strings.Join(v.given[v.o.Name], ",")
+}
+
+func (v optionValue) IsBoolFlag() bool { return v.o.isSwitch() }
+
+// String is the flag's line of help: its form, a tab, and what it does.
+func (f *optionFlag) String() string {
+	form := strings.TrimSpace("--" + f.o.Name + " " + f.o.Placeholder)
+	more := ""
+	switch {
+	case f.o.Repeats:
+		more = "; may be repeated"
+	case !f.o.isSwitch(), f.o.DefaultNote != "":
+		more = fmt.Sprintf(" (default: %s)", f.o.DefaultText())
+	}
+	return fmt.Sprintf("%s\t%s%s [$%s]", form, f.o.Usage, more, f.o.variable())
+}
+
+// What completion and help ask of a flag.
+
+func (f *optionFlag) Names() []string        { return []string{f.o.Name} }
+func (f *optionFlag) IsSet() bool            { return f.given[f.o.Name] != nil }
+func (f *optionFlag) IsVisible() bool        { return !f.hidden }
+func (f *optionFlag) GetCategory() string    { return "" }
+func (f *optionFlag) TakesValue() bool       { return !f.o.isSwitch() }
+func (f *optionFlag) GetUsage() string       { return f.o.Usage }
+func (f *optionFlag) GetValue() string       { return "" }
+func (f *optionFlag) GetDefaultText() string { return f.o.DefaultText() }
+func (f *optionFlag) GetEnvVars() []string   { return nil }
+
+// GroupedHelp is the help of a command that has the options as its flags, by groups, behind
+// the flags that it has besides.
+func GroupedHelp(besides ...cli.Flag) string {
+	head, _, _ := strings.Cut(cli.CommandHelpTemplate, "{{if .VisibleFlagCategories}}")
+	var b strings.Builder
+	b.WriteString(head + "\n\nOPTIONS:\n")
+	for _, f := range besides {
+		b.WriteString("   " + f.String() + "\n")
+	}
+	for _, group := range Groups() {
+		b.WriteString("\n" + strings.ToUpper(group.Title) + ":\n")
+		for _, o := range group.Options {
+			b.WriteString("   " + o.Flag().String() + "\n")
+		}
+	}
+	return b.String()
+}

@@ -1,0 +1,33 @@
+package config
+
+import (
+	"cmp"
+	"encoding/hex"
+	"fmt"
+
+	"kvca/proxy/document"
+	"kvca/state/chain"
+)
+
+// setHashKey reads the key of the block hashes: 32 hex digits, white space around
+// them aside, or exactly 16 bytes. Neither the key nor a part of it is ever shown.
+func setHashKey(s *Settings, name string) error {
+	if err := CheckSecretFile(name); err != nil {
+		return err
+	}
+	text, err := ReadFile(name, MaxKeyBytes)
+	if err != nil {
+		return fmt.Errorf("%q %w", name, err)
+	}
+	digits, err := document.Secret(text)
+	key, broken := chain.ParseKey(digits)
+	if err = cmp.Or(err, broken); err != nil && len(text) == 16 {
+		key, err = chain.ParseKey(hex.EncodeToString(text))
+	}
+	if err != nil {
+		return fmt.Errorf("%q holds no key: want 32 hex digits or 16 bytes, found %d bytes", name, len(text))
+	}
+	s.HashKey = &key
+	s.warnOfReaders("hash key", name)
+	return nil
+}

@@ -1,0 +1,84 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+
+	"kvca/proxy/document"
+)
+
+// adminOptions say who may use the admin API.
+func adminOptions() []*Option {
+	return []*Option{
+		{
+			Name: "admin-token-file", Placeholder: "FILE", DefaultNote: "none",
+			Usage: "file with the token that the admin API asks for as a bearer token, but for /healthz and /readyz; without it only requests of this host may change anything; read again when it changes",
+			set:   text(func(s *Settings) *string { return &s.Access.AdminTokenFile }, CheckSecretFile),
+		},
+		{
+			Name: "admin-read-token-file", Placeholder: "FILE", DefaultNote: "none",
+			Usage: "file with a second token, which may only read, for Prometheus and dashboards; read again when it changes",
+			set:   text(func(s *Settings) *string { return &s.Access.AdminReadTokenFile }, CheckSecretFile),
+		},
+		{
+			Name: "admin-name", Placeholder: "NAME", Repeats: true,
+			Usage: "further name that an admin API without a token is asked for under; addresses, localhost, the host's name, --node-name and --advertise are known",
+			set: func(s *Settings, v string) error {
+				s.Access.AdminNames = append(s.Access.AdminNames, v)
+				return checkHost(v)
+			},
+		},
+	}
+}
+
+// warnOfOpenAddresses tells what the network may do at the admin API and at the listener
+// for trusted clients, and which flag keeps it out.
+func (s *Settings) warnOfOpenAddresses() {
+	f := &s.Access
+	switch {
+	case s.Admin == "" || IsLoopback(s.Admin) || f.AdminTLS.ClientCA != "":
+	case f.AdminTokenFile == "":
+		s.warn("the admin API has no token: whoever reaches %s can read the addresses of all backends and the traffic of all tenants; set --admin-token-file, or --admin 127.0.0.1:PORT", s.Admin)
+	case f.AdminTLS.Cert == "":
+		s.warn("the admin API's token crosses the network unencrypted: whoever sees the traffic of %s can change backends with it; set --admin-tls-cert and --admin-tls-key", s.Admin)
+	}
+	if f.TrustedListen != "" && !IsLoopback(f.TrustedListen) && f.ListenTLS.ClientCA == "" {
+		s.warn("whoever reaches %s, the address of --trusted-listen, is served without a key and without limits, and can steer engines; set --trusted-listen 127.0.0.1:PORT, or --tls-client-ca", f.TrustedListen)
+	}
+}
+
+// minToken is the least length of the admin API's tokens, in bytes.
+const minToken = 16
+
+// ParseAdminToken is the token in a file's content.
+func ParseAdminToken(content []byte) ([]byte, error) {
+	token, err := document.Secret(content)
+	if err != nil {
+		return nil, err
+	}
+	if len(token) < minToken {
+		return nil, fmt.Errorf("the token has %d bytes: want at least %d, such as from head -c 32 /dev/urandom | base64", len(token), minToken)
+	}
+	return []byte(token), nil
+}
+
+// readAdminToken reads a token from its file.
+func readAdminToken(file string) ([]byte, error) {
+	content, err := ReadFile(file, MaxKeyBytes)
+	if err != nil {
+		return nil, fmt.Errorf("%q %w", file, err)
+	}
+	token, err := ParseAdminToken(content)
+	if err != nil {
+		return nil, fmt.Errorf("%q: %w", file, err)
+	}
+	return token, nil
+}
+
+// checkTokens refuses a token for reading where everybody may read without one.
+func (f *Access) checkTokens() error {
+	if f.AdminReadTokenFile != "" && f.AdminTokenFile == "" {
+		return errors.New("admin_read_token_file: without --admin-token-file the admin API asks for no token: want both")
+	}
+	return nil
+}

@@ -1,0 +1,284 @@
+package config
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"kvca/cluster/agent"
+	"kvca/cluster/secret"
+	"kvca/proxy/document"
+)
+
+// Off is the address of a port that is not opened.
+const Off = "off"
+
+func clusterOptions() []*Option {
+	return []*Option{
+		{
+			Name: "gossip", Placeholder: "HOST:PORT", def: "127.0.0.1:7946",
+			Usage: "where nodes find each other, TCP and UDP; off for none. This port and that of --link are closed unless one of --gossip, --link, --join and --cluster-secret-file is given",
+			set: func(s *Settings, v string) error {
+				if on, err := document.Bool(v); v == "" || err == nil && !on { // YAML 1.1 makes false of off
+					s.Cluster.Gossip = ""
+					return nil
+				}
+				s.Cluster.Gossip = v
+				if err := checkAddress(v); err != nil {
+					return fmt.Errorf("%w, or off for none", err)
+				}
+				return nil
+			},
+		},
+		{
+			Name: "link", Placeholder: "HOST:PORT", def: "127.0.0.1:7947", Usage: "where peers connect to reserve and to share what they learn, TCP",
+			set: text(func(s *Settings) *string { return &s.Cluster.Link }, checkAddress),
+		},
+		{
+			Name: "advertise", Placeholder: "HOST", DefaultNote: "the host of --gossip and --link",
+			Usage: "address that peers reach this node by; needed where those are bound to every interface",
+			set:   text(func(s *Settings) *string { return &s.Cluster.Advertise }, checkHost),
+		},
+		{
+			Name: "join", Placeholder: "HOST:PORT", Repeats: true,
+			Usage: "gossip address of a peer, or a name that resolves to many; tried for ever",
+			set: func(s *Settings, v string) error {
+				s.Cluster.Join = append(s.Cluster.Join, v)
+				return checkPeer(v)
+			},
+		},
+		{
+			Name: "cluster-secret-file", Placeholder: "FILE", DefaultNote: "none",
+			Usage: "file with a secret a line: the first encrypts gossip and links, all are accepted; read again when it changes",
+			set: func(s *Settings, v string) error {
+				s.Cluster.SecretFile = v
+				if err := CheckSecretFile(v); err != nil {
+					return err
+				}
+				_, err := secret.Open(v, slog.New(slog.DiscardHandler))
+				return err
+			},
+		},
+		{
+			Name: "cluster-cert", Placeholder: "FILE", DefaultNote: "derived from the secret",
+			Usage: "certificate of this node's links, in PEM; with --cluster-key and --cluster-ca",
+			set:   text(func(s *Settings) *string { return &s.Cluster.CertFile }, checkFile),
+		},
+		{
+			Name: "cluster-key", Placeholder: "FILE", DefaultNote: "derived from the secret", Usage: "its key",
+			set: text(func(s *Settings) *string { return &s.Cluster.KeyFile }, func(v string) error {
+				if err := checkFile(v); err != nil {
+					return err
+				}
+				return CheckSecretFile(v)
+			}),
+		},
+		{
+			Name: "cluster-ca", Placeholder: "FILE", DefaultNote: "none", Usage: "certificates that those of peers must be signed by",
+			set: text(func(s *Settings) *string { return &s.Cluster.CAFile }, checkFile),
+		},
+		{
+			Name: "agents-file", Placeholder: "FILE", DefaultNote: "none",
+			Usage: "agents that may tell what backends hold, a line each: NAME TOKEN BACKEND[,BACKEND...]; read again when it changes",
+			set:   setAgentsFile,
+		},
+		{
+			Name: "learn-backends", DefaultNote: "true where neither --backend nor --simulate is given, else false",
+			Usage: "also route to backends that peers were given; their keys and CA files are not learned",
+			set: func(s *Settings, v string) error {
+				on, err := document.Bool(v)
+				s.Cluster.learn = &on
+				return err
+			},
+		},
+		{
+			Name: "owner-budget", Placeholder: "DURATION", def: "3ms",
+			Usage: "how long a decision waits for an owner that was found hanging, others get eight times as long; then it is made without",
+			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Cluster.OwnerBudget }, 100*time.Microsecond, time.Second),
+		},
+		{
+			Name: "mixed-block-sizes", Usage: "do not refuse peers with another --block-size; loads are shared with them, block maps are not",
+			set: toggle(func(s *Settings) *bool { return &s.Cluster.MixedBlockSizes }),
+		},
+	}
+}
+
+// setAgentsFile takes a file of credentials. It is opened for good with the node's ports.
+func setAgentsFile(s *Settings, name string) error {
+	s.Cluster.AgentsFile = name
+	if err := CheckSecretFile(name); err != nil {
+		return err
+	}
+	content, err := ReadFile(name, maxFileBytes)
+	if err != nil {
+		return fmt.Errorf("%q %w", name, err)
+	}
+	if _, err := ParseAgents(content); err != nil {
+		return fmt.Errorf("%q: %w", name, err)
+	}
+	s.warnOfReaders("agents' file", name)
+	return nil
+}
+
+// ParseAgents reads the text of an agents' file.
+func ParseAgents(content []byte) (agent.Credentials, error) {
+	text, err := document.Plain(content)
+	if err != nil {
+		return agent.Credentials{}, err
+	}
+	return agent.ReadCredentials(bytes.NewReader(text))
+}
+
+// Cluster say how the node meets its peers.
+type Cluster struct {
+	Gossip, Link string // gossip is empty for a node without peers
+	Advertise    string
+	Join         []string
+	// addressed is whether --gossip or --link is set, and not left at its default.
+	addressed bool
+	// AgentsOnly is whether --link is open for agents and no node may join.
+	AgentsOnly bool
+
+	SecretFile                string
+	AgentsFile                string
+	CertFile, KeyFile, CAFile string
+
+	learn           *bool // nil: as it follows from the backends
+	OwnerBudget     time.Duration
+	MixedBlockSizes bool
+}
+
+// LearnsBackends is whether backends are taken over from peers. A node that was given
+// some is taken at its word; one that was given none has nothing else to serve.
+func (s *Settings) LearnsBackends() bool {
+	if s.Cluster.learn != nil {
+		return *s.Cluster.learn
+	}
+	return s.HasNoBackends()
+}
+
+// HasNoBackends is whether no setting says where a backend is.
+func (s *Settings) HasNoBackends() bool {
+	return len(s.Backends) == 0 && s.Simulate == 0 && len(s.Access.Discover) == 0
+}
+
+// finish checks what follows from several settings. Its faults are keyed.
+func (c *Cluster) finish() (faults []error) {
+	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+	files := 0
+	for _, name := range []string{c.CertFile, c.KeyFile, c.CAFile} {
+		if name != "" {
+			files++
+		}
+	}
+	if files == 1 || files == 2 {
+		fault("cluster_cert: %q, cluster_key: %q, cluster_ca: %q: want all three, or none", c.CertFile, c.KeyFile, c.CAFile)
+	}
+	if c.Gossip == "" {
+		if len(c.Join) > 0 {
+			fault("join: %s: there is no gossip port to reach it from: want --gossip", strings.Join(c.Join, ", "))
+		}
+		if c.AgentsFile != "" {
+			fault("agents_file: %q: agents connect to --link, which --gossip off does not open: want --gossip", c.AgentsFile)
+		}
+		return faults
+	}
+	if files == 3 {
+		if _, err := secret.Certificates(c.CertFile, c.KeyFile, c.CAFile, slog.New(slog.DiscardHandler)); err != nil {
+			fault("cluster_cert: %w", err)
+		}
+	}
+	return append(faults, c.checkReachable()...)
+}
+
+// checkReachable refuses addresses that peers could not reach this node by.
+func (c *Cluster) checkReachable() (faults []error) {
+	if c.Advertise != "" {
+		return nil
+	}
+	for _, own := range []struct{ key, address string }{{"gossip", c.Gossip}, {"link", c.Link}} {
+		if IsUnspecified(own.address) {
+			faults = append(faults, fmt.Errorf("%s: %q is every interface, which is no address to reach it by: want --advertise with the host's", own.key, own.address))
+		} else if far := firstRemote(c.Join); far != "" && IsLoopback(own.address) {
+			faults = append(faults, fmt.Errorf("%s: %q is reached from this host only, but %s is to be joined: want an address of the network", own.key, own.address, far))
+		}
+	}
+	return faults
+}
+
+// open is whether others than this host reach the cluster's ports.
+func (c *Cluster) open() bool {
+	return c.Gossip != "" && !(IsLoopback(c.Gossip) && IsLoopback(c.Link))
+}
+
+// firstRemote is the first of the addresses that certainly is another host's.
+func firstRemote(addresses []string) string {
+	for _, a := range addresses {
+		host, _, _ := net.SplitHostPort(a)
+		if ip, err := netip.ParseAddr(host); err == nil && !ip.IsLoopback() {
+			return a
+		}
+	}
+	return ""
+}
+
+// checkPeer checks an address to connect to.
+func checkPeer(text string) error {
+	if name, srv := strings.CutPrefix(text, "srv://"); srv && name != "" && checkName(name) == nil && !strings.ContainsAny(name, "/:?") {
+		return nil
+	}
+	host, port, err := net.SplitHostPort(text)
+	if checkAddress(text) != nil || err != nil || host == "" || port == "0" {
+		return fmt.Errorf("%q is no address of a peer: want HOST:PORT, such as gw-1:7946, or srv://NAME", text)
+	}
+	return nil
+}
+
+// checkHost checks an address without a port.
+func checkHost(text string) error {
+	ip, err := netip.ParseAddr(text)
+	switch {
+	case err == nil && ip.IsUnspecified():
+		return fmt.Errorf("%q is every interface: want the address that peers reach this node by", text)
+	case err == nil:
+		return nil
+	case checkName(text) != nil || strings.ContainsAny(text, ":/[]"):
+		return fmt.Errorf("%q is no host: want an address or a name without a port, such as 10.0.0.5", text)
+	}
+	return nil
+}
+
+// checkFile checks a file's name; what is in it is read when all is known.
+func checkFile(text string) error {
+	if text == "" {
+		return errors.New("names no file: want its name")
+	}
+	return nil
+}
+
+// ComparedWithPeers are the settings that should be the same on all nodes of a cluster, and
+// need not be: where they differ, status says so.
+func (s *Settings) ComparedWithPeers() map[string]string {
+	var models []string
+	for model, policy := range s.Router.Policies {
+		models = append(models, model+"="+policy)
+	}
+	slices.Sort(models)
+	fields := sha256.Sum256([]byte(s.fieldsText()))
+	return map[string]string{
+		"policy":          s.Router.Policy,
+		"model-policy":    strings.Join(models, ","),
+		"ttl":             s.BlockMap.TTL.String(),
+		"max-index-bytes": strconv.FormatInt(s.BlockMap.MaxBytes, 10),
+		"cbr-in/cbr-out":  hex.EncodeToString(fields[:4]),
+	}
+}

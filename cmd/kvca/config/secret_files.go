@@ -1,0 +1,36 @@
+package config
+
+import (
+	"os"
+
+	"kvca/state"
+)
+
+// CheckSecretFile checks the path of a file that holds a secret. Its error does not repeat
+// what may be the secret itself.
+func CheckSecretFile(v string) error {
+	if err := notEmpty(v); err != nil {
+		return err
+	}
+	if state.MaybeSecret(os.Stat, v) {
+		return state.ErrMaybeSecret
+	}
+	return nil
+}
+
+// warnOfReaders tells of a file with a secret that everyone on the host can read. Mounted
+// secrets often are such, where only one user can get at the mount: so this is no fault.
+func (s *Settings) warnOfReaders(what, file string) {
+	if file != "" && state.OpenTo(os.Stat, file, 0o004) {
+		s.warn("the %s can be read by everyone on this host: chmod 600 %s", what, file)
+	}
+}
+
+// warnOfOpenFiles looks at the files with secrets that are opened later. Those of TLS, of
+// the cluster's secret and of tenants' salts are looked at where they are read.
+func (s *Settings) warnOfOpenFiles() {
+	s.warnOfReaders("admin API's token", s.Access.AdminTokenFile)
+	s.warnOfReaders("admin API's token for reading", s.Access.AdminReadTokenFile)
+	s.warnOfReaders("key of the links' certificate", s.Cluster.KeyFile)
+	s.warnOfReaders("file of headers for traces", s.Telemetry.TraceHeadersFile)
+}

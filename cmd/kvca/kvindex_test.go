@@ -1,0 +1,116 @@
+package main
+
+import (
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// informed starts that many nodes on backends that publish events; the first reads
+// them, the others too only where they are told to.
+func informedCluster(t *testing.T, count int, all bool) []*running {
+	t.Helper()
+	first := runMember(t, "gw-0", nil, map[string][]string{"simulate-events": {"true"}})
+	nodes := []*running{first}
+	for i := 1; i < count; i++ {
+		flags := map[string][]string{}
+		for _, e := range first.SimulatedBackends() {
+			if all {
+				flags["events"] = append(flags["events"], e.ID+"="+e.Events)
+			}
+		}
+		nodes = append(nodes, runMember(t, "gw-"+strconv.Itoa(i), nodes, flags))
+	}
+	for _, r := range nodes {
+		r.waitLinked(t, count)
+		r.eventually(t, "told by both engines", func() bool { return r.live(t) == 2 })
+	}
+	return nodes
+}
+
+// live is how many sources of the index are live.
+func (r *running) live(t *testing.T) (n int) {
+	t.Helper()
+	for _, s := range r.status(t).Index.Sources {
+		if s.State == "live" {
+			n++
+		}
+	}
+	return n
+}
+
+// predicts waits until the node predicts cached tokens for a body, and returns them.
+func (r *running) predicts(t *testing.T, body string) (tokens int) {
+	t.Helper()
+	r.eventually(t, "predicting cached tokens", func() bool {
+		resp, _ := r.chat(t, body)
+		tokens, _ = strconv.Atoi(resp.Header.Get("X-KVCA-Predicted-Tokens"))
+		return tokens > 0
+	})
+	return tokens
+}
+
+func TestNodesRouteByWhatEnginesSay(t *testing.T) {
+	for name, all := range map[string]bool{"each node reads": true, "one node reads for all": false} {
+		t.Run(name, func(t *testing.T) {
+			nodes := informedCluster(t, 2, all)
+			body := conversation(4000, false)
+			nodes[0].chat(t, body)
+			for _, r := range nodes {
+				var resp *http.Response
+				r.eventually(t, "predicting what the engine says", func() bool {
+					var text string
+					resp, text = r.chat(t, body)
+					predicted := resp.Header.Get("X-KVCA-Predicted-Tokens")
+					return predicted > "0" && strings.Contains(text, `"cached_tokens":`+predicted+",")
+				})
+				if fallback := resp.Header.Get("X-KVCA-Fallback"); fallback != "" {
+					t.Errorf("fallback %q", fallback)
+				}
+			}
+			by := map[bool]string{true: "events", false: "peer gw-0"}[all]
+			nodes[1].eventually(t, "told by "+by, func() bool { return nodes[1].status(t).Index.Sources[0].By == by })
+			out, errs, code := kvca(t, "", "status", "--admin", nodes[1].AdminURL())
+			if code != 0 || !strings.Contains(out, "precise index") || !strings.Contains(out, by) {
+				t.Errorf("status: %q, errors %q", out, errs)
+			}
+		})
+	}
+}
+
+func TestAClearedCacheIsForgotten(t *testing.T) {
+	nodes := informedCluster(t, 1, true)
+	r, body := nodes[0], conversation(4000, false)
+	r.chat(t, body)
+	r.predicts(t, body)
+	for _, e := range r.SimulatedBackends() {
+		post(t, e.URL+"/sim/clear")
+	}
+	// An engine tells it with its next step: prompts that nobody has seen reach each.
+	n := 0
+	r.eventually(t, "told that the caches are empty", func() bool {
+		n++
+		r.chat(t, strings.Replace(body, `"content":"a`, `"content":"`+strconv.Itoa(n)+` is how this one begins, `, 1))
+		return r.explained(t, body) == 0
+	})
+}
+
+// explained is how many cached tokens the node would predict.
+func (r *running) explained(t *testing.T, body string) int {
+	t.Helper()
+	out, errs, code := kvca(t, body, "explain", "--admin", r.AdminURL(), "--json")
+	if code != 0 {
+		t.Fatalf("explain: %s", errs)
+	}
+	_, rest, found := strings.Cut(out, `"predicted_cached_tokens": `)
+	if !found {
+		return 0
+	}
+	digits, _, _ := strings.Cut(rest, ",")
+	n, err := strconv.Atoi(strings.TrimSpace(digits))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}

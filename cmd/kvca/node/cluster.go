@@ -1,0 +1,268 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"kvca/cluster"
+	"kvca/cluster/agent"
+	"kvca/cluster/kvsync"
+	"kvca/cluster/limits"
+	"kvca/cluster/link"
+	"kvca/cluster/member"
+	"kvca/cluster/secret"
+	"kvca/cmd/kvca/config"
+	"kvca/proxy"
+	"kvca/proxy/backend"
+	"kvca/proxy/tenant"
+	"kvca/router"
+)
+
+// peers is the node's part in its cluster. Its sockets are open from the
+// beginning: it has to be run, or closed.
+type peers struct {
+	*cluster.Cluster
+	quotas *limits.Quotas
+	turns  *limits.Turns
+	kvsync *kvsync.Service
+	fleet  *fleet
+	link   string // where its links are accepted
+	// watches look at files of secrets until their context ends.
+	watches []func(context.Context)
+	ran     atomic.Bool
+}
+
+// openPeers makes the node's part in its cluster, if it is to have one.
+func (n *Node) openPeers() error {
+	c := &n.settings.Cluster
+	if c.Gossip == "" {
+		return nil
+	}
+	p := &peers{fleet: new(fleet)}
+	keys, tls, err := p.openSecrets(n)
+	if err != nil {
+		return err
+	}
+	if c.AgentsOnly {
+		keys = newUnsharedKey()
+	}
+	agents, err := p.openAgents(n)
+	if err != nil {
+		return err
+	}
+	gossip, advertise, err := c.GossipAddresses(context.Background())
+	if err != nil {
+		return err
+	}
+	l, err := net.Listen("tcp", c.Link)
+	if err != nil {
+		return taken("link", err)
+	}
+	p.link = l.Addr().String()
+	s := n.settings
+	p.quotas, p.turns = limits.NewQuotas(), limits.NewTurns(s.Proxy.Queue)
+	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
+	p.Cluster, err = cluster.New(cluster.Config{
+		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
+		Gossip: gossip, Link: l, Advertise: advertise, Join: c.Join, Resolver: n.names,
+		MixedBlockSizes: c.MixedBlockSizes, LearnBackends: s.LearnsBackends(), OwnerBudget: c.OwnerBudget,
+		Settings: s.ComparedWithPeers(),
+		Client:   n.shown("listen"), Admin: n.shown("admin"),
+		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
+		Services: []cluster.Service{p.quotas, p.turns, p.kvsync},
+		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
+	})
+	if err != nil {
+		l.Close()
+		return taken("gossip", err)
+	}
+	n.peers = p
+	return nil
+}
+
+// openSecrets reads what the cluster's ports are protected by. Where there are
+// certificates they are for the links, and the secret for gossip.
+func (p *peers) openSecrets(n *Node) (keys member.KeySource, tls link.TLS, err error) {
+	c := &n.settings.Cluster
+	if c.SecretFile != "" {
+		source, err := secret.Open(c.SecretFile, n.log)
+		if err != nil {
+			return nil, nil, fmt.Errorf("--cluster-secret-file: %w", err)
+		}
+		keys, tls = source, source
+		p.watches = append(p.watches, func(ctx context.Context) { source.Run(ctx, nil) })
+	}
+	if c.CertFile != "" {
+		certs, err := secret.Certificates(c.CertFile, c.KeyFile, c.CAFile, n.log)
+		if err != nil {
+			return nil, nil, fmt.Errorf("--cluster-cert: %w", err)
+		}
+		tls = certs
+		p.watches = append(p.watches, certs.Run)
+	}
+	return keys, tls, nil
+}
+
+// openAgents reads the agents that may describe backends here; nil for none.
+func (p *peers) openAgents(n *Node) (func() agent.Credentials, error) {
+	file := n.settings.Cluster.AgentsFile
+	if file == "" {
+		return nil, nil
+	}
+	var now atomic.Pointer[agent.Credentials]
+	watch, err := secret.Follow(file, n.log, func(content []byte) error {
+		if was := now.Load(); was != nil && len(was.Names()) > 0 && len(bytes.TrimSpace(content)) == 0 {
+			return errors.New("the agents' file is empty: want a line for each agent, or a comment such as # none to let none in")
+		}
+		c, err := config.ParseAgents(content)
+		if err == nil {
+			now.Store(&c)
+			n.log.Info("agents that may describe backends", "agents", c.Names())
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("--agents-file: %w", err)
+	}
+	p.watches = append(p.watches, watch)
+	return func() agent.Credentials { return *now.Load() }, nil
+}
+
+// taken explains an address that can't be opened. Who ran two nodes on one host before
+// there were ports of the cluster has to be told of them.
+func taken(flag string, err error) error {
+	inUse := errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) // memberlist gives the text alone
+	switch {
+	case !inUse:
+	case flag != "gossip" && flag != "link":
+		return fmt.Errorf("open --%s: %w: another program has it, perhaps another node: want another port", flag, err)
+	default:
+		return fmt.Errorf("open --%s: %w: want --gossip and --link of its own for each node of a host, or --gossip off", flag, err)
+	}
+	return fmt.Errorf("open --%s: %w", flag, err)
+}
+
+// run takes part in the cluster until ctx ends.
+func (p *peers) run(ctx context.Context) error {
+	if p.ran.Swap(true) {
+		return nil // closed before its turn came
+	}
+	var work sync.WaitGroup
+	defer work.Wait()
+	for _, watch := range p.watches {
+		work.Go(func() { watch(ctx) })
+	}
+	if err := p.Run(ctx); err != nil {
+		return fmt.Errorf("cluster: %w", err)
+	}
+	return nil
+}
+
+// close gives back what a node that was not run has opened.
+func (p *peers) close() {
+	if p.ran.Swap(true) {
+		return
+	}
+	over, cancel := context.WithCancel(context.Background())
+	cancel()
+	_ = p.Run(over) // it ends at once, with nothing to tell
+}
+
+// leave says goodbye, once nothing is held here any more.
+func (p *peers) leave() {
+	ctx, cancel := context.WithTimeout(context.Background(), leaveGrace)
+	defer cancel()
+	p.Leave(ctx)
+}
+
+// Added has every node add a backend.
+func (p *peers) Added(c backend.Config) error {
+	return p.Cluster.Added(cluster.Backend{
+		ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Zone: c.Zone, Events: c.Events,
+	})
+}
+
+// Limits lists the limits that are in use.
+func (p *peers) Limits(most int) []proxy.LimitUse {
+	var list []proxy.LimitUse
+	for _, l := range p.quotas.LimitStatus(most) {
+		use := proxy.LimitUse{Owner: l.Owner, Limit: proxy.Rates(l.Limit), Here: proxy.Rates(l.Here), Degraded: l.Degraded}
+		use.Tenant, use.Model, _ = strings.Cut(l.Key, "\n")
+		if l.Cluster != nil {
+			all := proxy.Rates(*l.Cluster)
+			use.Cluster = &all
+		}
+		list = append(list, use)
+	}
+	return list
+}
+
+// Status is the cluster as the admin API shows it.
+func (p *peers) Status() proxy.ClusterStatus {
+	s := p.Cluster.Status()
+	members := make([]proxy.Member, len(s.Members))
+	for i, m := range s.Members {
+		members[i] = proxy.Member{
+			Name: m.Name, Address: m.Address, State: m.State, Ready: m.Ready, Boot: m.Boot, LagMS: m.LagMS, Dirty: m.Dirty,
+			Link: m.Link, RTTMS: m.RTTMS, Owned: m.Owned, Held: m.HeldThere, Client: m.Client, Admin: m.Admin, Version: m.Version, Differs: m.Differs,
+		}
+	}
+	return proxy.ClusterStatus{
+		Members: members, Owner: s.Owners, Generation: s.Generation, Health: s.Health,
+		Refused: s.Refused, Degraded: s.Degraded, Divergence: s.Divergence,
+	}
+}
+
+// quotas hold the limits of tenants, over all nodes where there are several.
+func (n *Node) quotas() tenant.Quotas {
+	if n.peers == nil {
+		return tenant.NewLocal(n.settings.Router.Now)
+	}
+	return n.peers.quotas
+}
+
+func (n *Node) routerLoads() router.Loads {
+	if n.peers == nil {
+		return router.LocalLoads(n.loads, n.settings.Proxy.Node)
+	}
+	return n.peers.Loads()
+}
+
+func (n *Node) routerLocations() router.Locations {
+	if n.peers == nil {
+		return n.locations
+	}
+	return n.peers.Locations()
+}
+
+// openPool makes the pool, which tells the router what it finds, and the cluster
+// where there is one.
+func (n *Node) openPool() (*backend.Pool, error) {
+	if n.peers == nil {
+		return backend.NewPool(n.settings.Pool, ownSlots{n.router, n.reader})
+	}
+	n.settings.Pool.OnChange = n.peers.FleetChanged
+	pool, err := backend.NewPool(n.settings.Pool, slots{n.router, n.peers.Cluster, n.reader})
+	n.peers.fleet.pool = pool
+	return pool, err
+}
+
+// unsharedKey encrypts gossip with a key that no other node has, so that none can join.
+type unsharedKey []byte
+
+func newUnsharedKey() unsharedKey {
+	key := make(unsharedKey, 32)
+	rand.Read(key) //nolint:errcheck // never fails
+	return key
+}
+
+// GossipKeys gives the one key.
+func (k unsharedKey) GossipKeys() (primary []byte, all [][]byte) { return k, [][]byte{k} }

@@ -1,0 +1,161 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/cluster/secret"
+	"kvca/cmd/kvca/config"
+	"kvca/proxy/listen"
+	"kvca/proxy/tenant"
+)
+
+// followed is a file that a node reads again while it runs.
+type followed struct {
+	name string
+	file string
+	run  func(context.Context)
+	// inForce says what counts of the file, as text that can be compared.
+	inForce func() string
+}
+
+// Whatever becomes of a file that is followed, what it said last stays in force, and one
+// line at ERROR says so.
+func TestDamagedFilesLeaveInForceWhatTheyHeld(t *testing.T) {
+	damages := []struct {
+		name string
+		do   func(good string) (string, bool) // false: the file is deleted
+	}{
+		{"emptied", func(string) (string, bool) { return "", true }},
+		{"only white space", func(string) (string, bool) { return " \n\n", true }},
+		{"deleted", func(string) (string, bool) { return "", false }},
+		{"deleted again", func(string) (string, bool) { return "", false }},
+		{"garbage", func(string) (string, bool) { return "\x00\xff\n", true }},
+		{"half written", func(good string) (string, bool) { return good[:len(good)/2], true }},
+	}
+	log := new(lockedBuffer)
+	for _, f := range followedFiles(t, log) {
+		t.Run(f.name, func(t *testing.T) {
+			good, before := contentOf(t, f.file), f.inForce()
+			simtest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithCancel(t.Context())
+				ended := make(chan struct{})
+				go func() { defer close(ended); f.run(ctx) }()
+				for _, d := range damages {
+					logged := len(log.String())
+					if text, exists := d.do(good); exists {
+						overwrite(t, f.file, text)
+					} else if err := os.Remove(f.file); err != nil {
+						t.Fatal(err)
+					}
+					time.Sleep(time.Minute)
+					said := log.String()[logged:]
+					if n := strings.Count(said, "level=ERROR"); n != 1 {
+						t.Errorf("%s: %d errors in the log, want one:\n%s", d.name, n, said)
+					}
+					if now := f.inForce(); now != before {
+						t.Errorf("%s: %s is in force, want %s", d.name, now, before)
+					}
+					overwrite(t, f.file, good)
+					time.Sleep(time.Minute)
+				}
+				cancel()
+				simtest.Receive(t, ended)
+			})
+		})
+	}
+}
+
+// followedFiles opens each kind of file as a node does.
+func followedFiles(t *testing.T, log io.Writer) []followed {
+	t.Helper()
+	logger := config.NewLogger(log, "text", nil)
+	var list []followed
+	add := func(name, file string, run func(context.Context), inForce func() string) {
+		list = append(list, followed{name, file, run, inForce})
+	}
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	n := &Node{log: logger, settings: new(config.Settings)}
+	n.settings.Access.AdminTokenFile = simtest.WriteFile(t, "admin.token", "a-token-of-24-characters\n")
+	guarded, err := n.guard(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "let in") }))
+	check(err)
+	add("admin token", n.settings.Access.AdminTokenFile, n.front.follows[0], func() string {
+		r, w := httptest.NewRequest(http.MethodGet, "/metrics", nil), httptest.NewRecorder()
+		r.Header.Set("Authorization", "Bearer a-token-of-24-characters")
+		guarded.ServeHTTP(w, r)
+		return w.Body.String()
+	})
+
+	p := new(peers)
+	n.settings.Cluster.AgentsFile = simtest.WriteFile(t, "agents", "gpu-1 a-token-of-some-length a,b\n")
+	agents, err := p.openAgents(n)
+	check(err)
+	add("agents", n.settings.Cluster.AgentsFile, p.watches[0], func() string { return strings.Join(agents().Names(), " ") })
+
+	file := simtest.WriteFile(t, "cluster.secret", "the secret of a cluster\n")
+	source, err := secret.Open(file, logger)
+	check(err)
+	add("cluster secret", file, func(ctx context.Context) { source.Run(ctx, nil) }, func() string {
+		_, all := source.GossipKeys()
+		return string(bytes.Join(all, []byte(" ")))
+	})
+
+	cert, key, ca := simtest.CertificateFiles(t)
+	otherCert, _, otherCA := simtest.CertificateFiles(t)
+	block, _ := pem.Decode([]byte(contentOf(t, otherCert)))
+	peer, err := x509.ParseCertificate(block.Bytes)
+	check(err)
+	// Half of it ends within the second authority.
+	overwrite(t, ca, contentOf(t, ca)+contentOf(t, otherCA)+contentOf(t, ca))
+	for name, file := range map[string]string{"cluster certificate": cert, "cluster key": key, "cluster authorities": ca} {
+		certs, err := secret.Certificates(cert, key, ca, logger)
+		check(err)
+		add(name, file, certs.Run, func() string {
+			config := certs.Server()
+			err := config.VerifyConnection(tls.ConnectionState{PeerCertificates: []*x509.Certificate{peer}})
+			return fmt.Sprintf("%x, peer of the second authority: %v", sha256.Sum256(config.Certificates[0].Certificate[0]), err)
+		})
+	}
+
+	s := newSecured(t)
+	clients := simtest.WriteFile(t, "clients.pem", contentOf(t, s.cert)+contentOf(t, otherCA)+contentOf(t, s.cert))
+	for name, file := range map[string]string{"certificate": s.cert, "key": s.key, "authorities of clients": clients} {
+		served, err := listen.NewTLS(listen.TLSConfig{Listener: "listen", CertFile: s.cert, KeyFile: s.key, ClientCAFile: clients}, logger)
+		check(err)
+		first, err := served.Config().GetConfigForClient(nil)
+		check(err)
+		add(name, file, served.Run, func() string {
+			config, err := served.Config().GetConfigForClient(nil)
+			check(err)
+			return fmt.Sprintf("%x, the same authorities: %v", sha256.Sum256(config.Certificates[0].Certificate[0]), config.ClientCAs.Equal(first.ClientCAs))
+		})
+	}
+
+	keys, err := tenant.Open(s.keys, logger)
+	check(err)
+	add("keys", s.keys, keys.Run, func() string {
+		found, err := keys.Find(http.Header{"X-Api-Key": {s.tenantKey}})
+		check(err)
+		return found.Name
+	})
+	return list
+}

@@ -1,0 +1,107 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/cmd/kvca/config"
+	"kvca/proxy"
+	"kvca/proxy/backend"
+	"kvca/state/kvindex"
+)
+
+// ClientURL is where clients reach the node.
+func (n *Node) ClientURL() string { return n.front.of("listen").url() }
+
+// AdminURL is where the admin API is.
+func (n *Node) AdminURL() string { return n.front.of("admin").url() }
+
+// GossipAddress is where peers find the node, off for one that has none.
+func (n *Node) GossipAddress() string {
+	if n.peers == nil {
+		return config.Off
+	}
+	return n.peers.Cluster.Status().Members[0].Address
+}
+
+// LinkAddress is where peers and agents connect, or "off".
+func (n *Node) LinkAddress() string {
+	if n.peers == nil {
+		return config.Off
+	}
+	return n.peers.link
+}
+
+// Name is the node's name in its cluster.
+func (n *Node) Name() string { return n.settings.Proxy.Node }
+
+// Metrics holds all of the node's metrics.
+func (n *Node) Metrics() *prometheus.Registry { return n.metrics }
+
+// IndexStats describes the KV index.
+func (n *Node) IndexStats() kvindex.Stats { return n.index.Stats() }
+
+// ClusterStatus is the node's view of its cluster. It is empty if gossip is off.
+func (n *Node) ClusterStatus() proxy.ClusterStatus {
+	if n.peers == nil {
+		return proxy.ClusterStatus{}
+	}
+	return n.peers.Status()
+}
+
+// SimulatedBackends lists the backends that run inside this node.
+func (n *Node) SimulatedBackends() (list []backend.Config) {
+	for _, e := range n.engines {
+		list = append(list, e.config())
+	}
+	return list
+}
+
+// meetTime bounds the wait for peers to find each other.
+const meetTime = 20 * time.Second
+
+// WaitReady waits until the node takes requests, as one of that many.
+func (n *Node) WaitReady(ctx context.Context, members int) error {
+	select {
+	case <-n.started: // before that it would not know which backends to wait for
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	if err := n.pool.WaitReady(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, meetTime, fmt.Errorf("no cluster of %d nodes within %v", members, meetTime))
+	defer cancel()
+	tick := time.NewTicker(10 * time.Millisecond)
+	defer tick.Stop()
+	for !n.meets(members) {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// meets is whether the node is ready as one of that many that are linked.
+func (n *Node) meets(members int) bool {
+	if n.peers == nil {
+		return members == 1
+	}
+	return n.peers.Ready() && CountLinked(n.peers.Status().Members) == members
+}
+
+// CountLinked counts the members that route as one with the node whose view they are,
+// itself included.
+func CountLinked(members []proxy.Member) (n int) {
+	for _, m := range members {
+		if m.State == "alive" && (m.Link == "up" || m.Link == "self") {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,305 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
+	"kvca/bench/simtest"
+	"kvca/cmd/kvca/config"
+)
+
+// patience bounds every wait of these tests; none comes near it.
+const patience = 20 * time.Second
+
+// running is a node that runs in a test, and ends with it.
+type running struct {
+	*Node
+	stop  context.CancelFunc
+	ended chan error
+	http  *http.Client
+}
+
+// onItsOwn are settings of a node that has ports of its own and no peers, unless
+// flags say otherwise.
+func onItsOwn(t *testing.T, flags map[string][]string) *config.Settings {
+	t.Helper()
+	given := map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}}
+	for name, values := range flags {
+		given[name] = values
+	}
+	s, err := config.Load(config.Sources{Flags: given})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// run starts a node on ports of its own.
+func run(t *testing.T, flags map[string][]string) *running {
+	t.Helper()
+	return runWith(t, flags, &http.Client{Transport: &http.Transport{}, Timeout: patience})
+}
+
+// runWith starts a node that client can ask.
+func runWith(t *testing.T, flags map[string][]string, client *http.Client) *running {
+	t.Helper()
+	s := onItsOwn(t, flags)
+	n, err := New(s, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return begun(t, n, client)
+}
+
+// begun runs a node until the test ends, and returns when it is ready.
+func begun(t *testing.T, n *Node, client *http.Client) *running {
+	t.Helper()
+	ctx, stop := context.WithCancel(context.Background())
+	r := &running{Node: n, stop: stop, ended: make(chan error, 1), http: client}
+	go func() { r.ended <- n.Run(ctx); close(r.ended) }()
+	t.Cleanup(func() {
+		stop()
+		simtest.Receive(t, r.ended)
+		r.http.CloseIdleConnections()
+	})
+	r.until(t, "/readyz", http.StatusOK)
+	return r
+}
+
+// until waits for a status of the admin API.
+func (r *running) until(t *testing.T, path string, status int) {
+	t.Helper()
+	for end := time.Now().Add(patience); time.Now().Before(end); {
+		answer, err := r.http.Get(r.AdminURL() + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		answer.Body.Close()
+		if answer.StatusCode == status {
+			return
+		}
+	}
+	t.Fatalf("%s is not %d", path, status)
+}
+
+// ends waits for the node's end and returns what it ended with.
+func (r *running) ends(t *testing.T) error {
+	t.Helper()
+	select {
+	case err := <-r.ended:
+		return err
+	case <-time.After(patience):
+		t.Fatal("the node does not end")
+		return nil
+	}
+}
+
+func (r *running) chat(t *testing.T, body string) (*http.Response, string) {
+	t.Helper()
+	answer, err := r.http.Post(r.ClientURL()+"/v1/chat/completions", "application/json", strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer answer.Body.Close()
+	text, err := io.ReadAll(answer.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return answer, string(text)
+}
+
+var simulated = map[string][]string{"simulate": {"2"}, "simulate-speed": {"100"}, "debug-headers": {"true"}}
+
+// The stream is so slow that it lasts until the drain has begun.
+func TestDrainLetsAStreamEnd(t *testing.T) {
+	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"2"}})
+	answer, stream := openStream(t, r, 600)
+	defer answer.Body.Close()
+	r.stop()
+	r.until(t, "/readyz", http.StatusServiceUnavailable)
+	rest, err := io.ReadAll(stream)
+	if err != nil || !bytes.Contains(rest, []byte("[DONE]")) {
+		t.Errorf("the stream ended with %v and %q", err, rest)
+	}
+	if err := r.ends(t); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestDrainTimeoutCutsAStream(t *testing.T) {
+	r := run(t, map[string][]string{"simulate": {"1"}, "drain-timeout": {"50ms"}})
+	answer, stream := openStream(t, r, 100_000)
+	defer answer.Body.Close()
+	r.stop()
+	if err := r.ends(t); err != nil {
+		t.Error(err)
+	}
+	if rest, err := io.ReadAll(stream); err == nil && bytes.Contains(rest, []byte("[DONE]")) {
+		t.Error("the stream ended as if it were whole")
+	}
+	if held := r.loads.Held(); held != 0 {
+		t.Errorf("%d reservations are left", held)
+	}
+}
+
+// openStream begins a stream of that many tokens and reads its first bytes.
+func openStream(t *testing.T, r *running, tokens int) (*http.Response, io.Reader) {
+	t.Helper()
+	body, _ := json.Marshal(map[string]any{
+		"model": "sim", "stream": true, "max_tokens": tokens, "ignore_eos": true,
+		"messages": []any{map[string]string{"role": "user", "content": "count"}},
+	})
+	answer, err := r.http.Post(r.ClientURL()+"/v1/chat/completions", "application/json", bytes.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	first := make([]byte, 16)
+	if _, err := io.ReadFull(answer.Body, first); err != nil || answer.StatusCode != http.StatusOK {
+		t.Fatalf("status %s, error %v", answer.Status, err)
+	}
+	return answer, answer.Body
+}
+
+func TestDrainDelayKeepsServing(t *testing.T) {
+	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}, "drain-delay": {"1s"}})
+	r.stop()
+	r.until(t, "/readyz", http.StatusServiceUnavailable)
+	if answer, text := r.chat(t, aChat); answer.StatusCode != http.StatusOK {
+		t.Errorf("%s: %s", answer.Status, text)
+	}
+	if err := r.ends(t); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestNodeWithoutBackendsTakesThemAtRunTime(t *testing.T) {
+	other := run(t, simulated)
+	r := run(t, nil)
+	if answer, _ := r.chat(t, aChat); answer.StatusCode != http.StatusServiceUnavailable {
+		t.Errorf("without backends: %s", answer.Status)
+	}
+	body := `{"id":"next","url":"` + other.ClientURL() + `"}`
+	answer, err := r.http.Post(r.AdminURL()+"/backends", "application/json", strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	answer.Body.Close()
+	r.until(t, "/readyz", http.StatusOK)
+	if answer, text := r.chat(t, aChat); answer.StatusCode != http.StatusOK {
+		t.Errorf("%s: %s", answer.Status, text)
+	}
+}
+
+func TestTakenAddressIsNamed(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	for _, flag := range []string{"listen", "admin", "link", "gossip"} {
+		flags := map[string][]string{"gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"}}
+		flags[flag] = []string{l.Addr().String()}
+		if n, err := New(onItsOwn(t, flags), slog.New(slog.DiscardHandler)); err == nil {
+			n.Close()
+			t.Errorf("--%s: no error", flag)
+		} else if !strings.Contains(err.Error(), "--"+flag) || !strings.Contains(err.Error(), l.Addr().String()) {
+			t.Errorf("--%s: error is %v", flag, err)
+		}
+	}
+}
+
+func TestNodeThatWasNotRunLeavesNothing(t *testing.T) {
+	for _, gossip := range []string{"off", "127.0.0.1:0"} {
+		s := onItsOwn(t, map[string][]string{"gossip": {gossip}, "link": {"127.0.0.1:0"}, "simulate": {"1"}})
+		n, err := New(s, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		n.Close()
+		n.Close()
+	}
+}
+
+func TestVisitorsAreWaitedFor(t *testing.T) {
+	var v visitors
+	inside, leave := make(chan struct{}), make(chan struct{})
+	h := v.count(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { close(inside); simtest.Receive(t, leave) }))
+	var work sync.WaitGroup
+	work.Go(func() { h.ServeHTTP(nil, nil) })
+	simtest.Receive(t, inside)
+	began := time.Now()
+	v.wait(time.Millisecond)
+	if time.Since(began) < time.Millisecond {
+		t.Error("nobody was waited for")
+	}
+	close(leave)
+	v.wait(patience)
+	work.Wait()
+	if v.inside != 0 {
+		t.Errorf("%d inside", v.inside)
+	}
+}
+
+// A platform may set OpenTelemetry's variables for programs that can do more.
+func TestVariablesOfOtherProgramsDoNotKeepANodeFromServing(t *testing.T) {
+	for name, value := range map[string]string{
+		"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:4317", "OTEL_EXPORTER_OTLP_PROTOCOL": "grpc", "OTEL_EXPORTER_OTLP_TIMEOUT": "0",
+		"OTEL_TRACES_EXPORTER": "otlp,console", "OTEL_TRACES_SAMPLER": "jaeger_remote", "OTEL_BSP_MAX_QUEUE_SIZE": "many",
+		"KVCA_PORT": "tcp://10.0.0.1:8080", "KVCA_SERVICE_HOST": "10.0.0.1",
+	} {
+		t.Setenv(name, value)
+	}
+	s, err := config.Load(config.Sources{Env: os.LookupEnv, Flags: map[string][]string{
+		"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}, "simulate": {"1"},
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var log lockedBuffer
+	n, err := New(s, slog.New(slog.NewTextHandler(&log, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience}).until(t, "/readyz", http.StatusOK)
+	if !strings.Contains(log.String(), "OTEL_EXPORTER_OTLP_PROTOCOL") {
+		t.Errorf("the log does not say that there are no traces:\n%s", &log)
+	}
+}
+
+// An alert on the first refused reload compares with the zero before it.
+func TestReloadsAreCountedFromTheStart(t *testing.T) {
+	r := run(t, map[string][]string{"simulate": {"1"}})
+	if n := testutil.CollectAndCount(r.Node.reloads); n != 2 {
+		t.Errorf("%d series, want those of ok and error", n)
+	}
+}
+
+func TestEventsOfBackendsThatAreNotThereAreWarnedOf(t *testing.T) {
+	var logs bytes.Buffer
+	s := onItsOwn(t, map[string][]string{"simulate": {"1"}, "events": {"sim-0=auto", "gpu-9=auto", "*=auto"}})
+	n, err := New(s, slog.New(slog.NewTextHandler(&logs, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	if err := n.addBackends(); err != nil {
+		t.Fatal(err)
+	}
+	logs.Reset()
+	n.warnOfStrangers()
+	if got := logs.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "backends=gpu-9\n") {
+		t.Errorf("logged %q", got)
+	}
+}

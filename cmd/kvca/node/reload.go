@@ -1,0 +1,194 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"os/signal"
+	"reflect"
+	"slices"
+	"syscall"
+	"time"
+
+	"kvca/cmd/kvca/config"
+	"kvca/proxy/backend"
+)
+
+// lookEvery is how often the configuration file is looked at.
+const lookEvery = 2 * time.Second
+
+// EnableReload makes the node load src again on SIGHUP and when its file changes. A reload
+// sets level to the configured log level. Call it before Run.
+func (n *Node) EnableReload(src config.Sources, level *slog.LevelVar) {
+	n.reloadFrom, n.level = &src, level
+}
+
+// errUnchanged means that there was nothing to reload.
+var errUnchanged = errors.New("nothing has changed")
+
+// reload reads the settings anew and puts them in force: all of them, or none if
+// one is at fault or would need a restart.
+func (n *Node) reload() (config.Changes, error) {
+	next, err := config.Load(*n.reloadFrom)
+	if err != nil {
+		return nil, err
+	}
+	list, err := n.live.Load().Changes(next)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(list) == 0:
+		return nil, errUnchanged
+	}
+	return list, n.apply(next)
+}
+
+// apply puts settings in force. What can be refused comes first, so that a refusal
+// leaves everything as it was.
+func (n *Node) apply(next *config.Settings) error {
+	was := n.live.Load()
+	if err := n.checkBackends(was.Backends, next.Backends); err != nil {
+		return err
+	}
+	next.Proxy.Tenants, next.Proxy.Limiter, next.Proxy.Queue = was.Proxy.Tenants, was.Proxy.Limiter, was.Proxy.Queue
+	next.Proxy.Observers, next.Proxy.Tracer, next.Proxy.WantsDetail = was.Proxy.Observers, was.Proxy.Tracer, was.Proxy.WantsDetail
+	if err := n.proxy.Reconfigure(next.Proxy); err != nil {
+		return err
+	}
+	if err := n.router.SetPolicies(next.Router.Policy, next.Router.Policies); err != nil {
+		return err
+	}
+	n.applyBackends(was.Backends, next.Backends)
+	n.level.Set(next.LogLevel)
+	n.live.Store(next)
+	next.WarnIfFileGrew(was, n.log)
+	return nil
+}
+
+// byID indexes backends by what names them.
+func byID(list []backend.Config) map[string]backend.Config {
+	index := make(map[string]backend.Config, len(list))
+	for _, c := range list {
+		index[c.ID] = c
+	}
+	return index
+}
+
+// checkBackends is whether those that are new can be added.
+func (n *Node) checkBackends(were, next []backend.Config) error {
+	was, there := byID(were), make(map[string]bool)
+	for _, b := range n.pool.All() {
+		there[b.ID] = true
+	}
+	for _, c := range next {
+		if _, own := was[c.ID]; !own && there[c.ID] {
+			return fmt.Errorf("backend: %s is there already, by the admin API or from a peer: remove it there first, or leave it out", c.ID)
+		}
+	}
+	return nil
+}
+
+// applyBackends removes, changes and adds. One that changes in more than what a
+// running one can take begins anew: another address is another engine.
+func (n *Node) applyBackends(were, next []backend.Config) {
+	was, now := byID(were), byID(next)
+	for _, id := range slices.Sorted(maps.Keys(was)) {
+		if c, stays := now[id]; !stays || !was[id].Tunable(c) {
+			n.warnOf(n.pool.Remove(id))
+		}
+	}
+	for _, c := range next {
+		switch old, known := was[c.ID]; {
+		case !known || !old.Tunable(c):
+			n.warnOf(n.pool.Add(c))
+		case !reflect.DeepEqual(old, c):
+			n.warnOf(n.pool.Change(c))
+		}
+	}
+}
+
+// warnOf logs what a change of one backend met: somebody changed it meanwhile.
+func (n *Node) warnOf(err error) {
+	if err != nil {
+		n.log.Warn("reload: a backend is not as configured", "error", err)
+	}
+}
+
+// follow reloads when a signal says so and when the file has changed, until ctx
+// ends.
+func (n *Node) follow(ctx context.Context) {
+	if n.reloadFrom == nil {
+		return
+	}
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGHUP)
+	defer signal.Stop(signals)
+	tick := time.NewTicker(lookEvery)
+	defer tick.Stop()
+	seen := stampOf(n.reloadFrom.File)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-signals:
+			seen = stampOf(n.reloadFrom.File)
+			for _, read := range n.front.reloads {
+				if err := read(); err != nil {
+					n.log.Error("reload: a file is no good, what was read before stays in force", "error", err)
+				}
+			}
+			n.reloadLogged("signal")
+		case <-tick.C:
+			if now := stampOf(n.reloadFrom.File); now != seen && standsStill(ctx, n.reloadFrom.File, now) {
+				seen = now
+				n.reloadLogged("file changed")
+			}
+		}
+	}
+}
+
+// stamp tells versions of a file apart.
+type stamp struct {
+	modified time.Time
+	size     int64
+}
+
+func stampOf(file string) stamp {
+	info, err := os.Stat(file)
+	if file == "" || err != nil {
+		return stamp{} // a file that is being replaced will be there at the next look
+	}
+	return stamp{modified: info.ModTime(), size: info.Size()}
+}
+
+// settleTime is how long a changed file must stay as it is before it is read: half a file
+// can look like a whole one.
+const settleTime = 200 * time.Millisecond
+
+// standsStill waits for settleTime and reports whether the file is the same afterwards.
+func standsStill(ctx context.Context, file string, before stamp) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(settleTime):
+		return stampOf(file) == before
+	}
+}
+
+func (n *Node) reloadLogged(why string) {
+	list, err := n.reload()
+	switch {
+	case errors.Is(err, errUnchanged):
+		n.log.Info("reload: nothing has changed", "why", why)
+	case err != nil:
+		n.log.Error("reload: refused, everything stays as it is", "why", why, "error", err)
+		n.reloads.WithLabelValues("error").Inc()
+		return
+	default:
+		n.log.Info("reload: in force", "why", why, "changes", list.String())
+	}
+	n.reloads.WithLabelValues("ok").Inc()
+}
