@@ -6,11 +6,11 @@ import (
 	"kvca/state/kvindex"
 )
 
-// Event is what an agent tells of an engine: blocks that it holds now, or that it
-// holds no more in a tier. The slices of what is read are used again.
+// Event is an engine's report, relayed by an agent, that blocks were stored in or removed from a
+// tier.
 type Event struct {
-	// Removed says that Stored.Hashes are gone from Stored.Tier; nothing else of it
-	// counts then.
+	// Removed means that Stored.Hashes left Stored.Tier. The other fields of Stored are then
+	// unused.
 	Removed bool
 	Stored  kvindex.Stored
 }
@@ -52,7 +52,7 @@ func appendHashes(b []byte, list []uint64) []byte {
 	return b
 }
 
-// Event reads one event into dst, whose slices are used again.
+// Event reads one event into dst, reusing its slices.
 func (r *Reader) Event(dst *Event) {
 	flags, s := r.U8(), &dst.Stored
 	dst.Removed = flags&eventRemoved != 0

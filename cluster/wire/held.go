@@ -6,14 +6,14 @@ import (
 	"kvca/state/ledger"
 )
 
-// Op is what became of a reservation.
+// Op is a change in the state of a reservation.
 type Op byte
 
 // The changes. All may come twice, in any order, or for unknown ids.
 const (
 	OpPrefilled Op = 1 + iota
 	OpReleased
-	// OpHeld: the sender holds it, whatever was agreed before.
+	// OpHeld means that the sender holds the reservation, whether or not the owner granted it.
 	OpHeld
 )
 
@@ -25,7 +25,7 @@ type Hold struct {
 	Prefilled bool
 }
 
-// holdBytes is the least that a hold takes.
+// holdBytes is the minimum encoded size of a hold.
 const holdBytes = 16 + 8 + 1 + 1
 
 // AppendChange appends one change; key and novel matter for OpHeld.
@@ -77,8 +77,8 @@ func AppendHeldSet(b []byte, flags byte, n int) []byte {
 	return binary.AppendUvarint(append(b, flags), uint64(n))
 }
 
-// HeldSet reads a HeldSet frame up to its holds, and how many follow. Behind
-// them come the ids whose answers are on their way.
+// HeldSet reads the header of a HeldSet frame. It is followed by n holds, and then by the ids of
+// reservations that still wait for their answer.
 func (r *Reader) HeldSet() (flags byte, n int) { return r.U8(), r.Count(holdBytes) }
 
 // AppendIDs appends a counted list of ids.

@@ -7,17 +7,17 @@ import (
 	"kvca/state/kvindex"
 )
 
-// Bounds of what is told of a source. Beyond them a frame is malformed.
+// Limits on the description of a source. A frame that exceeds them is malformed.
 const (
 	// MaxRank is more than any engine's data-parallel ranks.
 	MaxRank = 1 << 16
-	// MaxWord bounds a model's name, a problem and a backend's id, in bytes.
+	// MaxWord bounds a model name, a problem text and a backend id, in bytes.
 	MaxWord = 512
 	// MaxBlockSize bounds an engine's block, in tokens.
 	MaxBlockSize = 1 << 20
 )
 
-// SourceID names what one engine holds: its backend's key, and the rank in it.
+// SourceID identifies a source of the KV index by its backend's key and its rank.
 type SourceID struct {
 	Key  uint64
 	Rank int
@@ -33,7 +33,7 @@ func (r *Reader) SourceID() SourceID {
 	return SourceID{Key: r.U64(), Rank: r.bounded(MaxRank)}
 }
 
-// bounded reads a number that is malformed beyond most.
+// bounded reads a number and marks the frame as malformed if it exceeds most.
 func (r *Reader) bounded(most uint64) int {
 	v := r.Uvarint()
 	if v > most {
@@ -53,18 +53,18 @@ func (r *Reader) word() string {
 	return string(b)
 }
 
-// appendWord appends a string, cut to what may be read.
+// appendWord appends a string, truncated to MaxWord bytes.
 func appendWord(b []byte, s string) []byte { return AppendBytes(b, []byte(s[:min(len(s), MaxWord)])) }
 
-// Offer of a source: what is told of it beside its blocks.
+// SourceOffer describes a source that the sender publishes.
 type SourceOffer struct {
 	ID SourceID
-	// Live is whether what is told is what the engine holds now.
+	// Live means that the source reflects the engine's current cache.
 	Live bool
-	// Gone ends the offer; nothing else counts then.
+	// Gone withdraws the offer. Only ID is used then.
 	Gone  bool
 	Model string
-	// Problem says in words why it is not live.
+	// Problem explains why the source is not live.
 	Problem string
 }
 
@@ -103,8 +103,8 @@ func flag(on bool, bit byte) byte {
 	return 0
 }
 
-// AppendWant appends a KVWant frame: the source is to be told from its beginning,
-// or no more.
+// AppendWant appends a KVWant frame, which subscribes to a source (with a full copy) or
+// unsubscribes.
 func AppendWant(b []byte, id SourceID, want bool) []byte {
 	return append(AppendSourceID(b, id), flag(want, 1))
 }
@@ -115,12 +115,12 @@ func (r *Reader) Want() (id SourceID, want bool) { return r.SourceID(), r.U8()&1
 // Part is the head of a KVPart or an AgentPart frame.
 type Part struct {
 	ID SourceID
-	// Epoch numbers the streams of a teller: a greater one takes the place of any
-	// before. Seq numbers the parts of a stream, from 1: one that is missing ends it.
+	// Epoch numbers a publisher's streams; a higher one replaces all earlier ones. Seq numbers the
+	// parts of a stream from 1; a gap ends the stream.
 	Epoch, Seq uint64
-	// Begin is set in the first part of a stream: nothing is known yet.
+	// Begin marks the first part of a stream. The receiver starts empty.
 	Begin bool
-	// Reset says that the engine holds nothing of what was told before this part.
+	// Reset means that the engine dropped all blocks sent before this part.
 	Reset bool
 	// Last ends the copy: what follows are changes.
 	Last bool
@@ -145,8 +145,8 @@ func AppendPart(b []byte, p *Part) []byte {
 	return binary.AppendUvarint(b, uint64(p.BlockSize))
 }
 
-// Part reads the head of a part. A KVPart frame has Held up to its end, an
-// AgentPart has Events.
+// Part reads the header of a part. The rest of a KVPart frame is read with Held, the rest of an
+// AgentPart frame with Event.
 func (r *Reader) Part() Part {
 	p := Part{ID: r.SourceID(), Epoch: r.U64(), Seq: r.Uvarint()}
 	flags := r.U8()
@@ -169,7 +169,7 @@ func (r *Reader) KVAck() (id SourceID, epoch, seq uint64) {
 // allTiers has a bit for each tier.
 const allTiers = 1<<kvindex.Tiers - 1
 
-// AppendHeld appends one block: what is gone has no sample.
+// AppendHeld appends one block. A removed block has no token sample.
 func AppendHeld(b []byte, h *kvindex.Held) []byte {
 	b = append(appendU64(b, h.Key), h.Tiers&allTiers)
 	if h.Tiers&allTiers == 0 {

@@ -8,49 +8,48 @@ const (
 	Granted
 	// Refused answers Reserve: nothing is booked.
 	Refused
-	// Changes tells an owner what became of reservations.
+	// Changes sends an owner the state changes of reservations.
 	Changes
-	// HeldSet tells an owner all that the sender holds there.
+	// HeldSet lists all of the sender's reservations on the receiver's backends.
 	HeldSet
-	// Subtotals tells everyone how much the sender holds on which backends.
+	// Subtotals broadcasts the sender's load on each backend.
 	Subtotals
-	// Ages tells everyone how old the oldest location in a full mirror is.
+	// Ages broadcasts the age of the oldest location in each full mirror.
 	Ages
-	// Delta carries what the sender has learned.
+	// Delta carries the sender's changes to the block map.
 	Delta
-	// Ack tells up to which delta the sender has applied.
+	// Ack names the last delta that the sender has applied.
 	Ack
-	// Digest asks for what the sender lacks, and says what it has.
+	// Digest summarizes the sender's block map and requests the locations that differ.
 	Digest
 	// Page answers Digest with locations.
 	Page
 	// PageEnd ends the answer to Digest.
 	PageEnd
-	// PageAck tells how much of an answer is applied.
+	// PageAck reports how many bytes of pages the sender has applied.
 	PageAck
-	// Roster tells which backends the sender knows and how it finds them.
+	// Roster lists the sender's backends and their health.
 	Roster
-	// Facts tells the small facts that the sender knows.
+	// Facts carries gossip entries over the link.
 	Facts
-	// KVOffer tells that the sender reads what an engine holds, and how that goes.
+	// KVOffer announces a source of the KV index and its state.
 	KVOffer
-	// KVWant answers KVOffer: the whole is to be told, or no more of it.
+	// KVWant subscribes to an offered source, or unsubscribes.
 	KVWant
-	// KVPart tells what an engine holds: a page of the copy, or changes.
+	// KVPart carries blocks of a source: a page of a copy, or changes.
 	KVPart
-	// KVAck tells how far parts are applied.
+	// KVAck names the last part that the sender has applied.
 	KVAck
-	// AgentOffer tells a node what an agent reads; KVWant answers it.
+	// AgentOffer announces a source that an agent reads. KVWant answers it.
 	AgentOffer
-	// AgentPart tells a node what an engine holds in the engine's words; KVAck
-	// answers it.
+	// AgentPart carries an engine's events from an agent. KVAck answers it.
 	AgentPart
 	// QuotaAsk asks the owner of a key for a part of its limit.
 	QuotaAsk
 	// QuotaGrant answers QuotaAsk, or tells a holder that slots are scarce.
 	QuotaGrant
-	// QuotaHeld tells an owner what the sender has of its keys.
+	// QuotaHeld reports the quota that the sender holds for the receiver's keys.
 	QuotaHeld
-	// Turn tells of those who wait for room in a pool; see the package turn.
+	// Turn carries a message of the shared queue; see state/queuemsg.
 	Turn
 )

@@ -17,12 +17,11 @@ func (r *Reader) Subtotals() (complete bool, n int) {
 	return r.U8()&1 != 0, r.Count(figureBytes)
 }
 
-// AppendAge appends to an Ages frame: for how many milliseconds the location has
-// been idle that the full mirror of a backend would evict next, plus one; 0 where
-// the mirror is not full.
+// AppendAge appends an element of an Ages frame. age is the idle time, in milliseconds plus one, of
+// the location that the backend's mirror would evict next, or 0 if the mirror is not full.
 func AppendAge(b []byte, key uint64, age uint64) []byte {
 	return binary.AppendUvarint(appendU64(b, key), age)
 }
 
-// Age reads an element of an Ages frame, which has them up to its end.
+// Age reads one element of an Ages frame.
 func (r *Reader) Age() (key, age uint64) { return r.U64(), r.Uvarint() }

@@ -7,7 +7,7 @@ import (
 	"kvca/state/quota"
 )
 
-// MaxQuotaKey is how long the name of a key of limits may be.
+// MaxQuotaKey is the maximum length of a quota key, in bytes.
 const MaxQuotaKey = 512
 
 // Bits of a QuotaGrant frame's flags.
@@ -20,9 +20,9 @@ const (
 // QuotaAnswer is a QuotaGrant frame without its key.
 type QuotaAnswer struct {
 	quota.Grant
-	// Recall says that nothing was asked: slots are scarce.
+	// Recall marks an unsolicited frame that asks the holder to return unused slots.
 	Recall bool
-	// Disputed says that the node asked does not own the key, as it sees it.
+	// Disputed means that the sender does not consider itself the key's owner.
 	Disputed bool
 }
 
@@ -45,7 +45,7 @@ func bit(on bool, bit byte) byte {
 	return 0
 }
 
-// span reads a time in microseconds, an hour at most.
+// span reads a duration in microseconds, capped at one hour.
 func (r *Reader) span() time.Duration {
 	return time.Duration(min(r.Uvarint(), uint64(time.Hour/time.Microsecond))) * time.Microsecond
 }
@@ -61,7 +61,7 @@ func (r *Reader) limit() quota.Limit {
 	return quota.Limit{Requests: r.F64(), Tokens: r.F64(), Concurrent: r.slots(), Burst: r.span()}
 }
 
-// slots reads how many requests are under way: as many as can be, at most.
+// slots reads a number of concurrent requests, capped at quota.MaxSlots.
 func (r *Reader) slots() int { return int(min(r.Uvarint(), quota.MaxSlots)) }
 
 func appendQuota(b []byte, a *quota.Amount) []byte {
@@ -117,9 +117,8 @@ func (r *Reader) QuotaGrant() (a QuotaAnswer) {
 	return a
 }
 
-// AppendQuotaHeld appends a QuotaHeld frame's body up to its reports, which go on to
-// its end. A last one says that the sender, who sees the members of that sum, has
-// told all that it holds of the receiver's keys.
+// AppendQuotaHeld appends the header of a QuotaHeld frame; reports fill the rest. sum identifies
+// the sender's set of members. last marks the end of a complete report.
 func AppendQuotaHeld(b []byte, sum uint64, last bool) []byte {
 	return append(appendU64(b, sum), bit(last, LastPart))
 }

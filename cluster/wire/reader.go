@@ -7,20 +7,19 @@ import (
 	"kvca/state/ledger"
 )
 
-// Reader takes a body apart. After the first read beyond its end every further
-// one gives zero, and Bad says so.
+// Reader decodes a body. After the first invalid read, Bad is true and further reads return zero.
 type Reader struct {
 	b   []byte
 	bad bool
 }
 
-// NewReader reads body, which must stay as it is meanwhile.
+// NewReader returns a reader of body, which must not change while it is read.
 func NewReader(body []byte) Reader { return Reader{b: body} }
 
-// Bad is whether more was read than there was.
+// Bad reports whether the body is malformed.
 func (r *Reader) Bad() bool { return r.bad }
 
-// Rest is how many bytes are left.
+// Rest returns the number of unread bytes.
 func (r *Reader) Rest() int { return len(r.b) }
 
 func (r *Reader) take(n int) []byte {
@@ -49,7 +48,7 @@ func (r *Reader) U64() uint64 {
 	return 0
 }
 
-// F64 reads a float; one that is no number reads as zero.
+// F64 reads a float. NaN reads as zero.
 func (r *Reader) F64() float64 {
 	f := math.Float64frombits(r.U64())
 	if math.IsNaN(f) {
@@ -69,11 +68,11 @@ func (r *Reader) Uvarint() uint64 {
 	return v
 }
 
-// Amount reads an unsigned varint that must not be negative as an int64.
+// Amount reads an unsigned varint, capped at the largest int64.
 func (r *Reader) Amount() int64 { return int64(min(r.Uvarint(), math.MaxInt64)) }
 
-// Count reads how many elements follow, each at least size bytes: more than can
-// be there is malformed.
+// Count reads the length of a list whose elements take at least size bytes each. A length that
+// can't fit in the body is malformed.
 func (r *Reader) Count(size int) int {
 	n := r.Uvarint()
 	if n > uint64(len(r.b)/size) {

@@ -13,8 +13,7 @@ func AppendDelta(b []byte, seq uint64) []byte { return appendU64(b, seq) }
 // Delta reads a Delta frame's header.
 func (r *Reader) Delta() (seq uint64) { return r.U64() }
 
-// AppendAck appends an Ack frame: deltas up to seq are applied, the last of
-// them since held ago.
+// AppendAck appends an Ack frame. Deltas up to seq are applied; held is the time since the last.
 func AppendAck(b []byte, seq uint64, held time.Duration) []byte {
 	return appendAmount(appendU64(b, seq), held.Microseconds())
 }
@@ -24,8 +23,7 @@ func (r *Reader) Ack() (seq uint64, held time.Duration) {
 	return r.U64(), time.Duration(min(r.Uvarint(), maxIdle)) * time.Microsecond
 }
 
-// AppendDigest appends a Digest frame: the sender's digest, in a round of that
-// number, which wants at most limit locations, 0 for all.
+// AppendDigest appends a Digest frame, which requests at most limit locations (0 for all).
 func AppendDigest(b []byte, round uint64, limit int, d *blockmap.Digest) []byte {
 	b = appendAmount(appendU64(b, round), int64(limit))
 	for _, v := range d {
@@ -49,7 +47,7 @@ func AppendPage(b []byte, round uint64) []byte { return appendU64(b, round) }
 // Page reads a Page frame's header.
 func (r *Reader) Page() (round uint64) { return r.U64() }
 
-// AppendPageEnd appends a PageEnd frame: what a round's answer came to.
+// AppendPageEnd appends a PageEnd frame with the totals of a round.
 func AppendPageEnd(b []byte, round uint64, buckets, locations int, more bool) []byte {
 	b = binary.AppendUvarint(appendU64(b, round), uint64(buckets))
 	b = binary.AppendUvarint(b, uint64(locations))
@@ -65,8 +63,7 @@ func (r *Reader) PageEnd() (round uint64, buckets, locations int, more bool) {
 	return r.U64(), int(min(r.Uvarint(), 1<<31)), int(min(r.Uvarint(), 1<<31)), r.U8() != 0
 }
 
-// AppendPageAck appends a PageAck frame: so many bytes of a round's pages are
-// applied.
+// AppendPageAck appends a PageAck frame with the bytes applied so far in a round.
 func AppendPageAck(b []byte, round, bytes uint64) []byte {
 	return binary.AppendUvarint(appendU64(b, round), bytes)
 }

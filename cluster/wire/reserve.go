@@ -26,7 +26,7 @@ type Offer struct {
 	Novel    int64
 }
 
-// offerBytes is the least that an offer takes.
+// offerBytes is the minimum encoded size of a candidate.
 const offerBytes = 8 + 8 + 8 + 1 + 1
 
 // AppendAsk appends a Reserve frame's body up to its candidates, n of them.
@@ -72,7 +72,7 @@ type Refusal byte
 
 // The refusals.
 const (
-	// AboveBound: the least score there is above the bound.
+	// AboveBound means that the owner's best score exceeds the bound.
 	AboveBound Refusal = iota
 	// NotOwner: the node asked owns none of the candidates in its view.
 	NotOwner
@@ -83,14 +83,15 @@ const (
 // Answer is a Granted or a Refused frame without its figures.
 type Answer struct {
 	ID ledger.ID
-	// Key is the chosen backend; of a refusal, the cheapest.
+	// Key is the chosen backend or, in a refusal, the cheapest one.
 	Key   uint64
 	Score float64
 	// Refusal matters in a Refused frame.
 	Refusal Refusal
 }
 
-// Figure is what others than the asking node hold on a backend.
+// Figure is the load on one backend. In an answer it excludes the requester's own load; in a
+// Subtotals frame it is the sender's.
 type Figure struct {
 	Key  uint64
 	Load ledger.Load

@@ -5,15 +5,14 @@ import (
 	"time"
 )
 
-// MaxRun is how many hashes one run has at most: 32 KiB of them.
+// MaxRun is the maximum number of hashes in a run (32 KiB).
 const MaxRun = 4096
 
 // Run is a path of blocks that a backend holds, or has dropped.
 type Run struct {
 	Key        uint64
 	Generation uint64
-	// Dropped says that the backend holds the hashes no more, by the sender's
-	// doing. It is a hint: it does not undo what others learn later.
+	// Dropped retracts the hashes. It is a hint: it does not undo what other nodes learn later.
 	Dropped bool
 	// Idle is how long ago the blocks were used, in whole milliseconds.
 	Idle   time.Duration
@@ -40,7 +39,7 @@ func AppendRun(b []byte, r *Run) []byte {
 	return b
 }
 
-// Run reads a run into dst, whose Hashes are used again.
+// Run reads a run into dst, reusing its Hashes.
 func (r *Reader) Run(dst *Run) {
 	dst.Key, dst.Generation = r.U64(), r.Uvarint()
 	dst.Dropped = r.U8()&1 != 0
