@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// Connections whose hello has not come yet: so many in all, and so many of
-	// one host. Beyond either a connection is closed unheard.
+	// Bounds on connections that have not finished their handshake, in total and for one host.
+	// Further ones are closed at once.
 	maxPending     = 64
 	maxPendingHost = 16
 )
 
 // accept takes connections until the listener is closed.
 func (l *Links) accept(ctx context.Context) {
-	waiting := &lobby{hosts: map[string]int{}}
+	waiting := &pendingHandshakes{hosts: map[string]int{}}
 	pause := 5 * time.Millisecond
 	for {
 		conn, err := l.c.Listener.Accept()
@@ -42,20 +42,20 @@ func (l *Links) accept(ctx context.Context) {
 			conn.Close()
 			continue
 		}
-		l.wg.Go(func() { l.receive(ctx, conn, host, waiting) })
+		l.wg.Go(func() { l.serveAccepted(ctx, conn, host, waiting) })
 	}
 }
 
 var errCrowded = errors.New("too many connections wait for their handshake")
 
-// receive takes one accepted connection through its handshake and serves it.
-func (l *Links) receive(ctx context.Context, conn net.Conn, host string, waiting *lobby) {
-	p, err := l.shake(ctx, conn, "")
+// serveAccepted takes one accepted connection through its handshake and serves it.
+func (l *Links) serveAccepted(ctx context.Context, conn net.Conn, host string, waiting *pendingHandshakes) {
+	p, err := l.handshake(ctx, conn, "")
 	waiting.leave(host)
 	if err != nil {
 		conn.Close()
 		if ctx.Err() == nil {
-			l.failed(host, err)
+			l.reportFailure(host, err)
 		}
 		return
 	}
@@ -63,16 +63,15 @@ func (l *Links) receive(ctx context.Context, conn net.Conn, host string, waiting
 		l.serveAgent(p)
 		return
 	}
-	l.serve(p) //nolint:errcheck // logged there; who dialled acts on it
+	l.serve(p) //nolint:errcheck // serve logs it, and the dialler reconnects
 }
 
-// failed counts and logs a handshake that came to nothing. who is the target's
-// name or the remote host.
-func (l *Links) failed(who string, err error) {
+// reportFailure counts and logs a failed handshake. who is the target's name or the remote host.
+func (l *Links) reportFailure(who string, err error) {
 	var r *refusal
 	if !errors.As(err, &r) {
-		l.m.failures.WithLabelValues(failure(err)).Inc()
-		l.said.warn("handshake "+failure(err), who, "peer handshake failed", err)
+		l.m.failures.WithLabelValues(failureLabel(err)).Inc()
+		l.said.warn("handshake "+failureLabel(err), who, "peer handshake failed", err)
 		return
 	}
 	by := "us"
@@ -80,19 +79,19 @@ func (l *Links) failed(who string, err error) {
 		by = "them"
 	}
 	l.m.refused.WithLabelValues(r.code.String(), by).Inc()
-	if !r.code.passing() {
+	if !r.code.temporary() {
 		l.said.warn(r.Error(), r.peer, "peer refused", err, slog.String("by", by), slog.String("reason", r.code.String()))
 	}
 }
 
-// A lobby counts who waits for the end of a handshake.
-type lobby struct {
+// pendingHandshakes counts the handshakes in progress.
+type pendingHandshakes struct {
 	mu    sync.Mutex
 	all   int
 	hosts map[string]int
 }
 
-func (w *lobby) enter(host string) bool {
+func (w *pendingHandshakes) enter(host string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.all >= maxPending || w.hosts[host] >= maxPendingHost {
@@ -103,7 +102,7 @@ func (w *lobby) enter(host string) bool {
 	return true
 }
 
-func (w *lobby) leave(host string) {
+func (w *pendingHandshakes) leave(host string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.all--

@@ -89,7 +89,7 @@ func benchmarkCalls(b *testing.B, callers int, tlsOf func(string) TLS, waits boo
 			p = q
 		}
 		if waits {
-			q.outlet.raw = nil
+			q.out.raw = nil
 		}
 	}
 	time.Sleep(10 * time.Millisecond)

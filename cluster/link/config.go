@@ -19,7 +19,7 @@ type Lane uint8
 const (
 	// Urgent is for what a request waits for: reserve, its answer, release.
 	Urgent Lane = iota
-	// Deltas is for news of the block map and of loads.
+	// Deltas is for updates of the block map and the KV index.
 	Deltas
 	// Bulk is for digests and repair pages.
 	Bulk
@@ -71,30 +71,28 @@ type Receiver interface {
 	Down(p *Peer, err error)
 }
 
-// Config says who we are, how connections are made, and what bounds hold.
+// Config describes this node, how it connects, and the bounds of its links.
 type Config struct {
-	// Self is what this node says of itself; asked for at each handshake. The
-	// name must not change.
+	// Self returns this node's hello for each handshake. The name must not change.
 	Self func() Hello
 	// Listener accepts the peers' connections. Run closes it.
 	Listener net.Listener
 	// Dial connects to a Target's Addr; default: TCP.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// TLS protects both directions; nil: plain TCP, where whoever reaches the
-	// port may speak as any node.
+	// TLS protects both directions. With nil, any host that reaches the port can pose as a node.
 	TLS TLS
 
 	Handler Handler
-	// Agents gets what comes from agents, which are no peers, and Token tells the
-	// token by which an agent of that name proves itself; both nil: none is let in.
+	// Agents receives the frames of agents, and Token returns an agent's token. If both are nil, no
+	// agent is accepted.
 	Agents Receiver
 	Token  func(agent string) (token []byte, ok bool)
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 
-	// Heartbeat is after how much silence of ours a ping is sent; default 400 ms.
-	// More than a third of Lease makes links fall for a lost packet or two.
+	// Heartbeat is the idle time after which a ping is sent; default 400 ms. Above a third of
+	// Lease, one or two lost packets close the link.
 	Heartbeat time.Duration
 	// Lease is how long a peer may be silent before the link is closed and all
 	// that it held is given back; default 1.5 s. Shorter ones mistake a pause of

@@ -11,8 +11,7 @@ import (
 const (
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = 2 * time.Second
-	// Who was refused may be let in after someone changed a setting: soon enough
-	// at 2 to 5 s, and no burden.
+	// A refused node may be accepted after a change of configuration, so it keeps trying, slowly.
 	minRefusedBackoff = 2 * time.Second
 	maxRefusedBackoff = 5 * time.Second
 )
@@ -22,7 +21,7 @@ const (
 func (l *Links) dial(ctx context.Context, t Target) {
 	backoff := minBackoff
 	for ctx.Err() == nil {
-		if old := l.linked(t); old != nil {
+		if old := l.existingLink(t); old != nil {
 			select {
 			case <-old.down:
 			case <-ctx.Done():
@@ -37,15 +36,15 @@ func (l *Links) dial(ctx context.Context, t Target) {
 		}
 		pause := jitter(backoff/2, backoff)
 		backoff = min(2*backoff, maxBackoff)
-		if r := (*refusal)(nil); errors.As(err, &r) && !r.code.passing() {
+		if r := (*refusal)(nil); errors.As(err, &r) && !r.code.temporary() {
 			pause = jitter(minRefusedBackoff, maxRefusedBackoff)
 		}
 		sleep(ctx, pause)
 	}
 }
 
-// linked returns the link that makes dialling needless.
-func (l *Links) linked(t Target) *Peer {
+// existingLink returns the existing link to the target, or nil.
+func (l *Links) existingLink(t Target) *Peer {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.links[t.Name]
@@ -64,11 +63,11 @@ func (l *Links) dialOnce(ctx context.Context, t Target) error {
 		l.m.dialFailures.Inc()
 		return fmt.Errorf("dial peer %s at %s: %w", t.Name, t.Addr, err)
 	}
-	p, err := l.shake(ctx, conn, t.Name)
+	p, err := l.handshake(ctx, conn, t.Name)
 	if err != nil {
 		conn.Close()
 		if ctx.Err() == nil {
-			l.failed(t.Name, err)
+			l.reportFailure(t.Name, err)
 		}
 		return err
 	}

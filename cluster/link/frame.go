@@ -13,8 +13,7 @@ const (
 	// frameHead is the length and the kind.
 	frameHead = 5
 
-	// baseBuffer is what a reader keeps; a longer frame gets a buffer of its own
-	// size for as long as it is there.
+	// baseBuffer is the size of a reader's buffer. A longer frame gets a temporary one.
 	baseBuffer = 64 << 10
 )
 
@@ -30,7 +29,7 @@ const (
 	kindProof  = 0xF6
 )
 
-// errGarbage ends a link: what came is no frame, or not one that may come here.
+// errGarbage ends a link that received an invalid or unexpected frame.
 var errGarbage = errors.New("garbage on the link")
 
 // appendFrame appends a frame of which size is the length of all parts together.
@@ -110,7 +109,7 @@ func (f *frameReader) fill(size int) error {
 	return err
 }
 
-// widen is for after the handshake: frames may be long, and a buffer takes many.
+// widen raises the frame limit and the buffer size after the handshake.
 func (f *frameReader) widen() {
 	f.limit = MaxFrame
 	f.makeRoom(frameHead)

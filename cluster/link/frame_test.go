@@ -126,8 +126,8 @@ func TestHighestCommonProtocolIsSpoken(t *testing.T) {
 		{[2]uint8{1, 2}, [2]uint8{3, 4}, 0},
 	} {
 		a, b := Hello{MinProtocol: c.a[0], MaxProtocol: c.a[1]}, Hello{MinProtocol: c.b[0], MaxProtocol: c.b[1]}
-		v, err := agree(&a, &b)
-		w, _ := agree(&b, &a)
+		v, err := negotiateVersion(&a, &b)
+		w, _ := negotiateVersion(&b, &a)
 		if v != c.want || w != c.want || (err == nil) != (c.want > 0) {
 			t.Errorf("%v and %v speak %d and %d: %v", c.a, c.b, v, w, err)
 		}

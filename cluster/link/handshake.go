@@ -11,33 +11,32 @@ import (
 
 var errTLS = errors.New("TLS")
 
-// A handshake is one connection on its way to become a link.
+// handshake is a connection that is not yet a link.
 type handshake struct {
 	l       *Links
 	conn    net.Conn // to be closed
-	outlet  *outlet
-	stream  net.Conn // plain: the outlet; else TLS above it
+	out     *nonblockingWriter
+	stream  net.Conn // out itself, or TLS on top of it
 	in      frameReader
 	dialled bool
 	self    Hello
 }
 
-// shake takes a connection through TLS and the two hellos. target is the name
-// that was dialled, "" for an accepted connection. Where it fails the connection
-// is still open.
-func (l *Links) shake(ctx context.Context, conn net.Conn, target string) (*Peer, error) {
-	h := &handshake{l: l, conn: conn, outlet: newOutlet(conn), dialled: target != "", self: l.c.Self()}
-	return h.perform(ctx, func() (*Peer, error) { return h.introduce(target) })
+// handshake runs TLS and the exchange of hellos. target is the dialled name, or "" for an accepted
+// connection. On failure the caller closes conn.
+func (l *Links) handshake(ctx context.Context, conn net.Conn, target string) (*Peer, error) {
+	h := &handshake{l: l, conn: conn, out: newNonblockingWriter(conn), dialled: target != "", self: l.c.Self()}
+	return h.perform(ctx, func() (*Peer, error) { return h.exchangeHellos(target) })
 }
 
-// perform secures the connection and has both sides introduced, in time.
+// perform runs TLS and then introduce, within HandshakeTimeout.
 func (h *handshake) perform(ctx context.Context, introduce func() (*Peer, error)) (*Peer, error) {
 	conn, l := h.conn, h.l
 	if err := conn.SetDeadline(time.Now().Add(l.c.HandshakeTimeout)); err != nil {
 		return nil, fmt.Errorf("handshake: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	if err := h.secure(ctx); err != nil {
+	if err := h.startTLS(ctx); err != nil {
 		return nil, err
 	}
 	h.in = frameReader{r: h.stream, limit: maxHello}
@@ -51,16 +50,16 @@ func (h *handshake) perform(ctx context.Context, introduce func() (*Peer, error)
 	return p, nil
 }
 
-func (h *handshake) secure(ctx context.Context) error {
-	h.stream = h.outlet
+func (h *handshake) startTLS(ctx context.Context) error {
+	h.stream = h.out
 	if h.l.c.TLS == nil {
 		return nil
 	}
 	var t *tls.Conn
 	if h.dialled {
-		t = tls.Client(h.outlet, h.l.c.TLS.Client())
+		t = tls.Client(h.out, h.l.c.TLS.Client())
 	} else {
-		t = tls.Server(h.outlet, h.l.c.TLS.Server())
+		t = tls.Server(h.out, h.l.c.TLS.Server())
 	}
 	h.stream = t
 	if err := t.HandshakeContext(ctx); err != nil {
@@ -69,25 +68,25 @@ func (h *handshake) secure(ctx context.Context) error {
 	return nil
 }
 
-// introduce exchanges hellos and verdicts. The dialler speaks first and says its
+// exchangeHellos exchanges hellos and verdicts. The dialler speaks first and says its
 // verdict last: each side writes only when the other reads.
-func (h *handshake) introduce(target string) (*Peer, error) {
+func (h *handshake) exchangeHellos(target string) (*Peer, error) {
 	if h.dialled {
-		if err := h.say(h.hello()); err != nil {
+		if err := h.write(h.helloFrame()); err != nil {
 			return nil, err
 		}
 	}
-	peer, err := h.hear()
+	peer, err := h.readHello()
 	if err != nil {
 		return nil, err
 	}
 	if peer.Role == AgentRole && !h.dialled {
-		return h.admitAgent(peer)
+		return h.authenticateAgent(peer)
 	}
-	p, ours := h.judge(peer, target)
-	theirs, err := h.exchange(ours)
+	p, ours := h.checkPeer(peer, target)
+	theirs, err := h.exchangeVerdicts(ours)
 	switch {
-	case ours != nil: // counts more than theirs, or than a silence of theirs
+	case ours != nil: // our refusal takes precedence
 		ours.peer = peer.Node
 		return nil, ours
 	case err != nil:
@@ -100,22 +99,22 @@ func (h *handshake) introduce(target string) (*Peer, error) {
 	return p, nil
 }
 
-// exchange says our verdict and hears theirs.
-func (h *handshake) exchange(ours *refusal) (theirs *refusal, err error) {
+// exchangeVerdicts sends our verdict and reads theirs.
+func (h *handshake) exchangeVerdicts(ours *refusal) (theirs *refusal, err error) {
 	if !h.dialled {
-		if err := h.say(append(h.hello(), verdict(ours)...)); err != nil {
+		if err := h.write(append(h.helloFrame(), verdictFrame(ours)...)); err != nil {
 			return nil, err
 		}
-		return h.verdict()
+		return h.readVerdict()
 	}
-	if theirs, err = h.verdict(); err != nil {
+	if theirs, err = h.readVerdict(); err != nil {
 		return nil, err
 	}
-	return theirs, h.say(verdict(ours))
+	return theirs, h.write(verdictFrame(ours))
 }
 
-// judge says what this side thinks of the other.
-func (h *handshake) judge(peer *Hello, target string) (*Peer, *refusal) {
+// checkPeer accepts or refuses the other side's hello.
+func (h *handshake) checkPeer(peer *Hello, target string) (*Peer, *refusal) {
 	refuse := func(c refusalCode, format string, args ...any) (*Peer, *refusal) {
 		return nil, &refusal{code: c, text: fmt.Sprintf(format, args...)}
 	}
@@ -125,7 +124,7 @@ func (h *handshake) judge(peer *Hello, target string) (*Peer, *refusal) {
 	case h.dialled && peer.Node != target:
 		return refuse(refusedName, "dialled %q, reached %q", target, peer.Node)
 	}
-	version, err := agree(&h.self, peer)
+	version, err := negotiateVersion(&h.self, peer)
 	if err != nil {
 		return refuse(refusedProtocol, "%v", err)
 	}
@@ -133,18 +132,18 @@ func (h *handshake) judge(peer *Hello, target string) (*Peer, *refusal) {
 		return refuse(refusedCheck, "%v", err)
 	}
 	p := newPeer(h, peer, version)
-	if r := h.l.objection(p); r != nil {
+	if r := h.l.checkLink(p); r != nil {
 		return nil, r
 	}
 	return p, nil
 }
 
-func (h *handshake) hello() []byte {
+func (h *handshake) helloFrame() []byte {
 	body := h.self.append(nil)
 	return appendFrame(nil, kindHello, len(body), body)
 }
 
-func verdict(r *refusal) []byte {
+func verdictFrame(r *refusal) []byte {
 	if r == nil {
 		return appendFrame(nil, kindAccept, 0)
 	}
@@ -152,14 +151,14 @@ func verdict(r *refusal) []byte {
 	return appendFrame(nil, kindRefuse, len(body), body)
 }
 
-func (h *handshake) say(b []byte) error {
+func (h *handshake) write(b []byte) error {
 	if _, err := h.stream.Write(b); err != nil {
 		return fmt.Errorf("handshake: %w", err)
 	}
 	return nil
 }
 
-func (h *handshake) hear() (*Hello, error) {
+func (h *handshake) readHello() (*Hello, error) {
 	kind, body, err := h.in.next()
 	if err != nil {
 		return nil, fmt.Errorf("read hello: %w", err)
@@ -174,7 +173,7 @@ func (h *handshake) hear() (*Hello, error) {
 	return peer, nil
 }
 
-func (h *handshake) verdict() (*refusal, error) {
+func (h *handshake) readVerdict() (*refusal, error) {
 	kind, body, err := h.in.next()
 	if err != nil {
 		return nil, fmt.Errorf("read verdict: %w", err)
@@ -183,7 +182,7 @@ func (h *handshake) verdict() (*refusal, error) {
 	case kindAccept:
 		return nil, nil
 	case kindRefuse:
-		return theirRefusal(body), nil
+		return parseRefusal(body), nil
 	}
 	return nil, fmt.Errorf("%w: kind %#x where a verdict was due", errGarbage, kind)
 }

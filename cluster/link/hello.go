@@ -11,7 +11,7 @@ import (
 type Hello struct {
 	Cluster string
 	Node    string
-	// Boot is the process: a new one with each start.
+	// Boot identifies the process. It changes with each start.
 	Boot uint64
 	// The versions of the protocol that this node speaks; the highest that both
 	// sides speak is spoken.
@@ -19,12 +19,12 @@ type Hello struct {
 	BlockSize                int
 	// KeyCheck is equal where both hash blocks with the same key.
 	KeyCheck uint64
-	// CBR is the version of the canonical bytes that blocks are made of: equal where both name
-	// prompts in the same way. 0 where the sender does not say, as the first released nodes.
+	// CBR is the version of the canonical bytes that block hashes are computed from. The first
+	// released nodes send none, which reads as 0.
 	CBR uint8
 	// Role is what the sender is.
 	Role Role
-	// nonce is set where an agent takes part: what its credential is proved over.
+	// nonce is set in the handshake of an agent, for the proofs.
 	nonce nonce
 }
 
@@ -40,7 +40,7 @@ const (
 
 // A hello is, after its kind: "kvca", lowest and highest protocol (u8 each),
 // boot (u64), key check (u64), block size (u32), cluster and node (u8 length and
-// bytes each). Integers are little endian. What follows is for later versions and
+// bytes each). Integers are little endian. The fields below are for later versions and
 // is skipped, so this layout never changes, whatever the protocol's version. An
 // agent's hello, and the answer to it, have a role (u8) and a nonce there; a node's has
 // the version of its CBR (u8), and may have more, of at most 32 bytes in all: the first
@@ -48,7 +48,7 @@ const (
 const (
 	helloMagic = "kvca"
 	helloFixed = len(helloMagic) + 2 + 8 + 8 + 4
-	// maxHello bounds what is read from someone who has not said who he is.
+	// maxHello bounds a frame before the handshake is complete.
 	maxHello = 2048
 	maxName  = 255
 )
@@ -131,8 +131,8 @@ func cutString(b []byte) (s string, rest []byte, ok bool) {
 	return string(b[1:n]), b[n:], true
 }
 
-// agree returns the version that both speak.
-func agree(a, b *Hello) (uint8, error) {
+// negotiateVersion returns the version that both speak.
+func negotiateVersion(a, b *Hello) (uint8, error) {
 	v := min(a.MaxProtocol, b.MaxProtocol)
 	if v < max(a.MinProtocol, b.MinProtocol) {
 		return 0, fmt.Errorf("no common protocol version: %s speaks %d..%d, %s speaks %d..%d",

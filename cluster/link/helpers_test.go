@@ -116,7 +116,7 @@ func (r *recorder) Frame(p *Peer, kind byte, body []byte) {
 func (r *recorder) Down(p *Peer, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	e := (*ending)(nil)
+	e := (*closeError)(nil)
 	errors.As(err, &e)
 	for i, q := range r.peers {
 		if q == p {

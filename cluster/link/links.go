@@ -7,9 +7,9 @@ import (
 	"sync"
 )
 
-// maxStrangers bounds links of nodes that membership does not know: far fewer than
+// maxUnknownNodes bounds links of nodes that membership does not know: far fewer than
 // the nodes that a cluster has room for.
-const maxStrangers = 16
+const maxUnknownNodes = 16
 
 // Links are this node's connections with its peers.
 type Links struct {
@@ -24,14 +24,14 @@ type Links struct {
 	ctx     context.Context // Run's; nil before Run
 	closed  bool
 	targets map[string]*target
-	links   map[string]*Peer // the one that counts, by name; from admission until it is down
+	links   map[string]*Peer // the current link of each node
 	agents  map[*Peer]bool
 }
 
-// target is who is to be linked with, and who dials there.
+// target is a node to keep a link with.
 type target struct {
 	Target
-	cancel context.CancelFunc // of the dialler; nil where the other side dials
+	cancel context.CancelFunc // of the dialler; nil if the other side dials
 }
 
 // New checks the configuration; Run starts.
@@ -74,9 +74,8 @@ func (l *Links) Run(ctx context.Context) {
 	l.wg.Wait()
 }
 
-// SetPeers says who is to be linked with; this node itself may be among them.
-// Links of those who are no more in it, or whose process is another now, are
-// closed. It does not wait.
+// SetPeers sets the nodes to keep links with; the list may include this node. It closes the links
+// of nodes that were removed or have restarted. It does not block.
 func (l *Links) SetPeers(targets []Target) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -100,7 +99,7 @@ func (l *Links) SetPeers(targets []Target) {
 		l.confirm(p)
 	}
 	for name := range l.m.peers {
-		l.forget(name)
+		l.dropMetrics(name)
 	}
 }
 
@@ -117,7 +116,7 @@ func (l *Links) removeTarget(t *target) {
 	}
 }
 
-// startDialler starts dialling where this is the side that does. Holds mu.
+// startDialler starts dialling where this is the side that does. The caller holds mu.
 func (l *Links) startDialler(t *target) {
 	if l.ctx == nil || l.closed || l.name > t.Name {
 		return
@@ -130,7 +129,7 @@ func (l *Links) startDialler(t *target) {
 	})
 }
 
-// confirm compares a link with what membership says. Holds mu.
+// confirm compares a link with what membership says. The caller holds mu.
 func (l *Links) confirm(p *Peer) {
 	t := l.targets[p.Name()]
 	if t != nil && (t.Boot == 0 || t.Boot == p.Boot()) {
@@ -138,7 +137,7 @@ func (l *Links) confirm(p *Peer) {
 		return
 	}
 	if !p.confirmed.Load() {
-		return // membership may lag; the keeper waits for it
+		return // membership may lag; the link has Config.Linger
 	}
 	if t == nil {
 		p.end(endedf(byNotMember, "%q is no member any more", p.Name()))
@@ -147,14 +146,14 @@ func (l *Links) confirm(p *Peer) {
 	p.end(endedf(byReplaced, "%q has restarted", p.Name()))
 }
 
-// objection is what speaks against a link before both sides have agreed.
-func (l *Links) objection(p *Peer) *refusal {
+// checkLink returns the reason to refuse a new link, or nil.
+func (l *Links) checkLink(p *Peer) *refusal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.objectionLocked(p)
+	return l.checkLinkLocked(p)
 }
 
-func (l *Links) objectionLocked(p *Peer) *refusal {
+func (l *Links) checkLinkLocked(p *Peer) *refusal {
 	if l.closed {
 		return &refusal{code: refusedClosing, text: fmt.Sprintf("%s is stopping", l.name)}
 	}
@@ -164,13 +163,13 @@ func (l *Links) objectionLocked(p *Peer) *refusal {
 		}
 		return nil
 	}
-	if l.targets[p.Name()] == nil && l.strangers() >= maxStrangers {
-		return &refusal{code: refusedCrowded, text: fmt.Sprintf("%d links of nodes that are no members", maxStrangers)}
+	if l.targets[p.Name()] == nil && l.countUnknownNodes() >= maxUnknownNodes {
+		return &refusal{code: refusedCrowded, text: fmt.Sprintf("%d links of nodes that are no members", maxUnknownNodes)}
 	}
 	return nil
 }
 
-func (l *Links) strangers() (n int) {
+func (l *Links) countUnknownNodes() (n int) {
 	for name := range l.links {
 		if l.targets[name] == nil {
 			n++
@@ -179,8 +178,8 @@ func (l *Links) strangers() (n int) {
 	return n
 }
 
-// replaces says which of two links of one node is to be kept: of one process the
-// one that the lower name dialled, which both sides see alike, else the newer one.
+// replaces reports whether p supersedes old. Between the same two processes the link dialled by the
+// lower name wins, so both sides agree. Otherwise the newer link wins.
 func (l *Links) replaces(p, old *Peer) bool {
 	proper := func(p *Peer) bool { return p.dialled == (l.name < p.Name()) }
 	return p.Boot() != old.Boot() || old.hasEnded() || proper(p) || !proper(old)
@@ -195,11 +194,11 @@ func (p *Peer) hasEnded() bool {
 	}
 }
 
-// admit makes a link the one that counts and returns the one that it replaces.
-func (l *Links) admit(p *Peer) (old *Peer, err error) {
+// registerLink makes p the node's current link, and returns the link that it replaces.
+func (l *Links) registerLink(p *Peer) (old *Peer, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if r := l.objectionLocked(p); r != nil {
+	if r := l.checkLinkLocked(p); r != nil {
 		return nil, r
 	}
 	old = l.links[p.Name()]
@@ -215,11 +214,11 @@ func (l *Links) remove(p *Peer) {
 	if l.links[p.Name()] == p {
 		delete(l.links, p.Name())
 	}
-	l.forget(p.Name())
+	l.dropMetrics(p.Name())
 }
 
-// forget drops the metrics of a node that is neither linked nor to be. Holds mu.
-func (l *Links) forget(name string) {
+// dropMetrics drops the metrics of a node that is neither linked nor a target. The caller holds mu.
+func (l *Links) dropMetrics(name string) {
 	if l.links[name] == nil && l.targets[name] == nil {
 		l.m.forget(name)
 	}
@@ -228,10 +227,10 @@ func (l *Links) forget(name string) {
 // serve runs a link from admission until it is down. The calling goroutine is its
 // reader. It says how the link ended, or that it was not admitted.
 func (l *Links) serve(p *Peer) error {
-	old, err := l.admit(p)
+	old, err := l.registerLink(p)
 	if err != nil {
-		p.m = l.m.nobody
-		p.farewell(ended(byReplaced, err))
+		p.m = l.m.unregistered
+		p.sendBye(ended(byReplaced, err))
 		p.conn.Close()
 		return err
 	}
@@ -241,43 +240,43 @@ func (l *Links) serve(p *Peer) error {
 	}
 	defer close(p.down)
 	defer l.remove(p)
-	if p.hasEnded() { // replaced itself, while it waited
-		p.farewell(p.ending)
+	if p.hasEnded() { // it was replaced in turn while waiting
+		p.sendBye(p.closeErr)
 		p.conn.Close()
-		return p.ending
+		return p.closeErr
 	}
 	return p.run()
 }
 
-// run is the life of an admitted link.
+// run serves an admitted link, with logs and metrics.
 func (p *Peer) run() error {
 	l := p.l
 	l.m.connected(p)
 	l.logUp(p)
-	p.live()
+	p.runLoops()
 	l.m.closed(p)
 	l.logDown(p)
-	return p.ending
+	return p.closeErr
 }
 
-// live is a link from Up to Down.
-func (p *Peer) live() {
+// runLoops runs the link's three loops between Up and Down.
+func (p *Peer) runLoops() {
 	p.in.widen()
-	p.in.read = func() { p.lastFrame.Store(p.since()) }
+	p.in.read = func() { p.lastFrame.Store(p.elapsed()) }
 	p.in.read()
-	p.lastSent.Store(p.since())
+	p.lastSent.Store(p.elapsed())
 	p.receiver.Up(p)
 	var wg sync.WaitGroup
-	wg.Go(p.write)
-	wg.Go(p.keep)
-	p.end(p.read())
+	wg.Go(p.writeLoop)
+	wg.Go(p.heartbeatLoop)
+	p.end(p.readLoop())
 	wg.Wait()
-	p.receiver.Down(p, p.ending)
+	p.receiver.Down(p, p.closeErr)
 }
 
 func (l *Links) logUp(p *Peer) {
 	if !p.confirmed.Load() && !l.said.first("stranger up", remoteHost(p.conn)) {
-		return // names cost a stranger nothing
+		return // limit by host, since an unknown node can make up names
 	}
 	l.c.Logger.Info("peer linked", slog.String("peer", p.Name()),
 		slog.Int("protocol", int(p.protocol)), slog.Bool("dialled", p.dialled))
@@ -288,7 +287,7 @@ func (l *Links) logDown(p *Peer) {
 		return
 	}
 	level := slog.LevelWarn
-	switch p.ending.reason {
+	switch p.closeErr.reason {
 	case byShutdown, byNotMember, byReplaced, byPeer:
 		level = slog.LevelInfo
 	case byGarbage:
@@ -297,5 +296,5 @@ func (l *Links) logDown(p *Peer) {
 		}
 	}
 	l.c.Logger.Log(context.Background(), level, "peer link down", slog.String("peer", p.Name()),
-		slog.String("reason", string(p.ending.reason)), slog.String("error", p.ending.Error()))
+		slog.String("reason", string(p.closeErr.reason)), slog.String("error", p.closeErr.Error()))
 }

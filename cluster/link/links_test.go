@@ -430,7 +430,7 @@ func TestSilentConnectionsAreBounded(t *testing.T) {
 func TestStrangersAreBounded(t *testing.T) {
 	bubble(t, func(t *testing.T, h *hub) {
 		b := h.start(t, "b", nil)
-		for i := range maxStrangers {
+		for i := range maxUnknownNodes {
 			h.puppet(t, "b", hello(fmt.Sprint("x", i), 9)).discard()
 			synctest.Wait()
 		}

@@ -5,8 +5,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// metrics are what is counted about links. The label peer is a node's name, and
-// its series are dropped when the node is neither linked nor to be.
+// metrics counts the traffic of links. A peer's series are dropped when it is neither linked nor a
+// target.
 type metrics struct {
 	sentFrames, sentBytes         *prometheus.CounterVec
 	receivedFrames, receivedBytes *prometheus.CounterVec
@@ -18,8 +18,8 @@ type metrics struct {
 	refused, failures *prometheus.CounterVec
 	dialFailures      prometheus.Counter
 
-	peers  map[string]*peerMetrics // guarded by Links.mu
-	nobody *peerMetrics            // of a link that never was; not registered
+	peers        map[string]*peerMetrics // guarded by Links.mu
+	unregistered *peerMetrics            // for agents and refused links
 }
 
 // peerMetrics are one peer's, looked up once.
@@ -35,7 +35,7 @@ type peerMetrics struct {
 func newMetrics(reg prometheus.Registerer) *metrics {
 	m := makeMetrics(reg)
 	m.peers = map[string]*peerMetrics{}
-	m.nobody = makeMetrics(nil).lookUp("")
+	m.unregistered = makeMetrics(nil).lookUp("")
 	return m
 }
 
@@ -118,7 +118,7 @@ func (m *metrics) connected(p *Peer) {
 }
 
 func (m *metrics) closed(p *Peer) {
-	m.closes.WithLabelValues(string(p.ending.reason)).Inc()
+	m.closes.WithLabelValues(string(p.closeErr.reason)).Inc()
 	p.m.up.Set(0)
 	for i := range lanes {
 		p.m.queue[i].Set(0)

@@ -27,7 +27,7 @@ func newOnceLog(log *slog.Logger) *onceLog {
 	return &onceLog{log: log, seen: map[[2]string]time.Time{}}
 }
 
-// first says whether this matter of this one has not come up lately.
+// first reports whether this matter of this one has not come up lately.
 func (o *onceLog) first(matter, who string) bool {
 	now := time.Now()
 	key := [2]string{matter, who}

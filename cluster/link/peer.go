@@ -18,12 +18,12 @@ type Peer struct {
 	dialled  bool // by us
 
 	conn   net.Conn // to be closed
-	outlet *outlet
+	out    *nonblockingWriter
 	stream net.Conn
 	in     frameReader
 
-	// born is when the link was made; the times below are nanoseconds since.
-	born      time.Time
+	// created is when the link was made; the times below are nanoseconds since.
+	created   time.Time
 	lastFrame atomic.Int64
 	lastSent  atomic.Int64
 	rtt       atomic.Int64
@@ -31,15 +31,15 @@ type Peer struct {
 	// confirmed: membership knows this process.
 	confirmed atomic.Bool
 
-	mu      sync.Mutex
-	queue   queue
-	writing bool // someone writes, and looks at the queue when he is done
-	corked  int  // who will uncork soon, and write then what is queued
-	ending  *ending
+	mu       sync.Mutex
+	queue    queue
+	writing  bool // a goroutine is writing, and checks the queue afterwards
+	corked   int  // the number of open Holds; the last Flush writes
+	closeErr *closeError
 
-	wake  chan struct{} // the writer is to write; goes with writing
+	wake  chan struct{} // hands the write role to writeLoop
 	ended chan struct{} // closed with ending set
-	down  chan struct{} // closed when the link is no more
+	down  chan struct{} // closed after Down
 
 	m *peerMetrics
 }
@@ -47,31 +47,31 @@ type Peer struct {
 func newPeer(h *handshake, hello *Hello, version uint8) *Peer {
 	return &Peer{
 		l: h.l, receiver: h.l.c.Handler, hello: *hello, protocol: version, dialled: h.dialled,
-		conn: h.conn, outlet: h.outlet, stream: h.stream,
-		born: time.Now(),
-		wake: make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
+		conn: h.conn, out: h.out, stream: h.stream,
+		created: time.Now(),
+		wake:    make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
 	}
 }
 
-// Name is the node's name.
+// Name returns the node's name.
 func (p *Peer) Name() string { return p.hello.Node }
 
-// Boot is the node's process.
+// Boot identifies the node's process.
 func (p *Peer) Boot() uint64 { return p.hello.Boot }
 
-// Hello is what the node said of itself.
+// Hello returns the node's hello.
 func (p *Peer) Hello() Hello { return p.hello }
 
 // Protocol is the version that both sides speak.
 func (p *Peer) Protocol() uint8 { return p.protocol }
 
-// RTT is the last measured time of a ping and its pong, 0 before the first.
+// RTT returns the last measured time of a ping and its pong, 0 before the first.
 func (p *Peer) RTT() time.Duration { return time.Duration(p.rtt.Load()) }
 
-// Silence is for how long nothing has been read from the peer.
-func (p *Peer) Silence() time.Duration { return time.Duration(p.since() - p.lastFrame.Load()) }
+// Silence returns the time since the last read from the peer.
+func (p *Peer) Silence() time.Duration { return time.Duration(p.elapsed() - p.lastFrame.Load()) }
 
-// Queued is how many bytes wait in a lane.
+// Queued returns how many bytes wait in a lane.
 func (p *Peer) Queued(lane Lane) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -87,28 +87,27 @@ func (p *Peer) Close(reason error) {
 	p.end(ended(byCaller, reason))
 }
 
-// end ends the link for a first reason; later ones change nothing.
-func (p *Peer) end(e *ending) {
+// end ends the link. Only the first reason is kept.
+func (p *Peer) end(e *closeError) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.ending != nil {
+	if p.closeErr != nil {
 		return
 	}
-	p.ending = e
+	p.closeErr = e
 	p.queue.drop()
 	close(p.ended)
 }
 
-// since is the link's clock.
-func (p *Peer) since() int64 { return int64(time.Since(p.born)) }
+// elapsed returns the link's clock.
+func (p *Peer) elapsed() int64 { return int64(time.Since(p.created)) }
 
-// Send queues a frame and copies its parts. It never waits. False: the link is
-// down, the lane's bound is reached, or the frame is longer than MaxFrame or of a
-// kind of the link's own; the frame will not be sent then. True is no promise
-// that it arrives: the link may end before.
+// Send copies and queues a frame without blocking. It returns false, and drops the frame, if the
+// link is down, the lane is full, the frame exceeds MaxFrame or its kind is reserved. A queued
+// frame is still lost if the link ends.
 //
-// Where nobody writes, the caller writes itself what the socket takes at once,
-// which saves waking another goroutine.
+// If no write is in progress, the caller writes what the socket accepts at once, which saves waking
+// the writer.
 func (p *Peer) Send(lane Lane, kind byte, parts ...[]byte) bool {
 	if kind >= kindLink {
 		return false
@@ -124,7 +123,7 @@ func (p *Peer) send(lane Lane, kind byte, parts [][]byte) bool {
 	p.mu.Lock()
 	waiting := p.queue.lanes[lane].bytes
 	full := waiting > 0 && waiting+frameHead+size > p.l.c.Bounds[lane]
-	if p.ending != nil || full || size >= MaxFrame {
+	if p.closeErr != nil || full || size >= MaxFrame {
 		p.mu.Unlock()
 		p.m.dropped[lane].Inc()
 		return false
@@ -135,13 +134,12 @@ func (p *Peer) send(lane Lane, kind byte, parts [][]byte) bool {
 		return true
 	}
 	p.writing = true
-	p.start(!p.bursts.Load()) // unlocks
+	p.writeAndUnlock(!p.bursts.Load()) // unlocks
 	return true
 }
 
-// Hold keeps what is sent from here on together until Flush, so that frames of one
-// lane go in one write. Every Hold needs its Flush, soon: whoever else sends
-// meanwhile waits for it too.
+// Hold delays writes until Flush, so that the frames of one lane share a write. It delays other
+// senders too, so Flush must follow soon.
 func (p *Peer) Hold() { p.cork() }
 
 // Flush ends a Hold and writes what was kept.

@@ -2,8 +2,8 @@ package link
 
 import "sync"
 
-// chunkSize is what is written at once, and so the most of a lower lane that may
-// come between an urgent frame and its turn. It is one TLS record too.
+// chunkSize is the size of one write and one TLS record. It bounds how much of a lower lane an
+// urgent frame waits behind.
 const chunkSize = 16 << 10
 
 // A chunk is a run of whole frames of one lane. A frame longer than chunkSize
@@ -72,8 +72,7 @@ func (q *queue) push(l Lane, kind byte, size int, parts [][]byte) {
 	lane.bytes += need
 }
 
-// bulkShare is how often Bulk comes before Deltas where both wait: every fourth
-// time, so that repair goes on while news is plenty.
+// bulkShare lets Bulk precede Deltas every fourth time, so that deltas can't starve repair.
 const bulkShare = 4
 
 // pop takes the chunk that is to be written next, nil if there is none.

@@ -8,25 +8,23 @@ import (
 )
 
 const (
-	// smallFrame is what is over soon, so that replies may wait for a few more.
+	// smallFrame is the size up to which a frame is handled fast enough to batch the replies.
 	smallFrame = 1 << 10
 	// corkedFrames bounds how many small frames replies wait for.
 	corkedFrames = 64
-	// burstFrames that wait behind another make a burst.
+	// burstFrames is the number of buffered frames that counts as a burst.
 	burstFrames = 2
 )
 
-// read is the reader's loop. It hands out frames until the link ends, and returns
-// why it thinks so.
+// readLoop dispatches frames until the link ends, and returns the reason.
 //
-// Where a frame and the next one are small and both are there already, what is
-// sent meanwhile waits: the replies to a burst go out in one write.
-func (p *Peer) read() *ending {
+// While more small frames are buffered it holds writes, so the replies to a burst share one write.
+func (p *Peer) readLoop() *closeError {
 	run := 0
 	for {
 		kind, body, err := p.in.next()
 		if err != nil {
-			return readEnding(err)
+			return readError(err)
 		}
 		more := len(body) <= smallFrame && run < corkedFrames && p.smallNext()
 		if more && run == 0 {
@@ -49,22 +47,21 @@ func (p *Peer) read() *ending {
 	}
 }
 
-func readEnding(err error) *ending {
+func readError(err error) *closeError {
 	if errors.Is(err, errGarbage) {
 		return ended(byGarbage, err)
 	}
 	return ended(byRead, fmt.Errorf("read: %w", err))
 }
 
-// smallNext says whether a small frame is in the buffer.
+// smallNext reports whether a small frame is in the buffer.
 func (p *Peer) smallNext() bool {
 	size, whole, err := p.in.peek()
 	return err == nil && whole && size <= smallFrame
 }
 
-// noteBurst remembers whether small frames come in numbers. Then many callers are
-// at work here or there, and what they send next is better gathered by the writer
-// than written one by one.
+// noteBurst records whether frames arrive in bursts. Senders then leave writing to the writer,
+// which batches.
 func (p *Peer) noteBurst(run int) {
 	if burst := run >= burstFrames; burst != p.bursts.Load() {
 		p.bursts.Store(burst)
@@ -80,15 +77,15 @@ func (p *Peer) cork() {
 func (p *Peer) uncork() {
 	p.mu.Lock()
 	p.corked--
-	if p.corked > 0 || p.writing || p.ending != nil || p.queue.empty() {
+	if p.corked > 0 || p.writing || p.closeErr != nil || p.queue.empty() {
 		p.mu.Unlock()
 		return
 	}
 	p.writing = true
-	p.start(true) // unlocks
+	p.writeAndUnlock(true) // unlocks
 }
 
-func (p *Peer) dispatch(kind byte, body []byte) *ending {
+func (p *Peer) dispatch(kind byte, body []byte) *closeError {
 	if kind < kindLink {
 		p.receiver.Frame(p, kind, body)
 		return nil
@@ -114,7 +111,7 @@ const pingSize = 8
 
 func (p *Peer) ping() {
 	var b [pingSize]byte
-	binary.LittleEndian.PutUint64(b[:], uint64(p.since()))
+	binary.LittleEndian.PutUint64(b[:], uint64(p.elapsed()))
 	p.send(Urgent, kindPing, [][]byte{b[:]})
 }
 
@@ -122,7 +119,7 @@ func (p *Peer) pong(body []byte) {
 	if len(body) != pingSize {
 		return
 	}
-	rtt := p.since() - int64(binary.LittleEndian.Uint64(body))
+	rtt := p.elapsed() - int64(binary.LittleEndian.Uint64(body))
 	if rtt < 0 || rtt > int64(2*p.l.c.Lease) {
 		return
 	}

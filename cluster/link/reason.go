@@ -6,7 +6,7 @@ import (
 	"os"
 )
 
-// A reason is why a link ended, for the counter; a closed set.
+// reason is why a link ended, as a label value.
 type reason string
 
 const (
@@ -21,24 +21,23 @@ const (
 	byShutdown  reason = "shutdown"   // Run's context ended
 )
 
-// An ending is why a link ended, for the counter and in words.
-type ending struct {
+// closeError is why a link ended, as a label and as an error.
+type closeError struct {
 	reason reason
 	err    error
 }
 
-func (e *ending) Error() string { return e.err.Error() }
-func (e *ending) Unwrap() error { return e.err }
+func (e *closeError) Error() string { return e.err.Error() }
+func (e *closeError) Unwrap() error { return e.err }
 
-func ended(r reason, err error) *ending { return &ending{r, err} }
+func ended(r reason, err error) *closeError { return &closeError{r, err} }
 
-func endedf(r reason, format string, args ...any) *ending {
-	return &ending{r, fmt.Errorf(format, args...)}
+func endedf(r reason, format string, args ...any) *closeError {
+	return &closeError{r, fmt.Errorf(format, args...)}
 }
 
-// said says whether the other side is told before the connection is closed:
-// where it still listens and would wonder.
-func (r reason) said() bool {
+// isSent reports whether the reason is sent to the other side before closing.
+func (r reason) isSent() bool {
 	return r == byReplaced || r == byNotMember || r == byCaller || r == byShutdown || r == byGarbage
 }
 
@@ -52,7 +51,7 @@ type refusal struct {
 
 type refusalCode uint8
 
-// Sent in refuse frames; numbers are for ever. Unknown ones count as other.
+// These values are part of the protocol. Unknown ones count as other.
 const (
 	refusedOther      refusalCode = iota
 	refusedProtocol               // no common version
@@ -73,9 +72,9 @@ func (c refusalCode) String() string {
 	return refusalNames[refusedOther]
 }
 
-// passing says whether the refusal is about the moment rather than about who the
-// peer is: no one need read of it, and dialling need not slow down.
-func (c refusalCode) passing() bool {
+// temporary reports whether the refusal is transient. Those are not logged and do not slow down
+// dialling.
+func (c refusalCode) temporary() bool {
 	return c == refusedDuplicate || c == refusedCrowded || c == refusedClosing
 }
 
@@ -94,7 +93,7 @@ func (r *refusal) body() []byte {
 	return append([]byte{byte(r.code)}, text...)
 }
 
-func theirRefusal(body []byte) *refusal {
+func parseRefusal(body []byte) *refusal {
 	r := &refusal{theirs: true}
 	if len(body) > 0 {
 		r.code = refusalCode(body[0])
@@ -103,8 +102,8 @@ func theirRefusal(body []byte) *refusal {
 	return r
 }
 
-// failure names what went wrong before a link was up, for the counter.
-func failure(err error) string {
+// failureLabel names what went wrong before a link was up, for the counter.
+func failureLabel(err error) string {
 	switch {
 	case errors.Is(err, errGarbage):
 		return "garbage"

@@ -5,54 +5,51 @@ import (
 	"time"
 )
 
-// Whoever sets writing is the one who writes, until he finds the queue empty and
-// takes it back, or wakes the writer, to whom it passes. So wake never holds more
-// than one.
+// The goroutine that sets writing has the write role. It either finds the queue empty and clears
+// the flag, or passes the role to writeLoop. So wake never holds more than one element.
 
-// start writes what is queued, or has it written. The caller holds mu, has set
-// writing, and knows that the queue is not empty; start unlocks.
+// writeAndUnlock starts writing a non-empty queue. The caller holds mu and has set writing.
 //
-// At once means: one chunk, tried once. What the socket does not take, and what
-// others queued meanwhile, is left to the writer.
-func (p *Peer) start(atOnce bool) {
-	if !atOnce || p.outlet.raw == nil || p.queue.long > 0 {
+// With atOnce it tries one non-blocking write of one chunk, and leaves the rest to writeLoop.
+func (p *Peer) writeAndUnlock(atOnce bool) {
+	if !atOnce || p.out.raw == nil || p.queue.long > 0 {
 		p.mu.Unlock()
 		p.wake <- struct{}{}
 		return
 	}
 	c := p.queue.pop()
 	p.mu.Unlock()
-	p.outlet.eager.Store(true)
-	err := p.put(c)
-	p.outlet.eager.Store(false)
-	if err == nil && (p.outlet.pending() || !p.rest()) {
+	p.out.tryOnly.Store(true)
+	err := p.writeChunk(c)
+	p.out.tryOnly.Store(false)
+	if err == nil && (p.out.pending() || !p.stopWritingIfIdle()) {
 		p.wake <- struct{}{}
 	}
 }
 
-// rest ends the writing if there is nothing to write.
-func (p *Peer) rest() bool {
+// stopWritingIfIdle gives up the write role if the queue is empty, and reports whether it did.
+func (p *Peer) stopWritingIfIdle() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.writing = !p.queue.empty()
 	return !p.writing
 }
 
-// put writes a chunk and gives it back.
-func (p *Peer) put(c *chunk) error {
+// writeChunk writes a chunk and gives it back.
+func (p *Peer) writeChunk(c *chunk) error {
 	defer c.free()
 	if _, err := p.stream.Write(c.buf); err != nil {
 		p.end(endedf(byWrite, "write %d bytes: %w", len(c.buf), err))
 		return err
 	}
-	p.lastSent.Store(p.since())
+	p.lastSent.Store(p.elapsed())
 	p.m.sentFrames[c.lane].Add(float64(c.frames))
 	p.m.sentBytes[c.lane].Add(float64(len(c.buf)))
 	return nil
 }
 
-// write is the writer's goroutine.
-func (p *Peer) write() {
+// writeLoop is the writer's goroutine.
+func (p *Peer) writeLoop() {
 	for {
 		select {
 		case <-p.ended:
@@ -66,13 +63,13 @@ func (p *Peer) write() {
 	}
 }
 
-// drain writes until nothing is left, each chunk within WriteTimeout. In the end
-// it takes the deadline away, or that would fail a sender's own attempt later.
+// drain writes the whole queue, each chunk within WriteTimeout. It then clears the deadline, which
+// would otherwise fail a sender's own write.
 func (p *Peer) drain() error {
 	if err := p.setDeadline(p.l.c.WriteTimeout); err != nil {
 		return err
 	}
-	if err := p.outlet.flush(); err != nil {
+	if err := p.out.flush(); err != nil {
 		return fmt.Errorf("write what an attempt left: %w", err)
 	}
 	for {
@@ -80,7 +77,7 @@ func (p *Peer) drain() error {
 		c := p.queue.pop()
 		p.mu.Unlock()
 		if c == nil {
-			if err := p.setDeadline(0); err != nil || p.rest() {
+			if err := p.setDeadline(0); err != nil || p.stopWritingIfIdle() {
 				return err
 			}
 			continue
@@ -88,7 +85,7 @@ func (p *Peer) drain() error {
 		if err := p.setDeadline(p.l.c.WriteTimeout); err != nil {
 			return err
 		}
-		if err := p.put(c); err != nil {
+		if err := p.writeChunk(c); err != nil {
 			return err
 		}
 	}
@@ -106,17 +103,16 @@ func (p *Peer) setDeadline(d time.Duration) error {
 	return nil
 }
 
-// farewellTimeout is short: whoever does not read at once learns it from the
-// closed connection.
-const farewellTimeout = 100 * time.Millisecond
+// byeTimeout is short, because closing the connection tells the other side anyway.
+const byeTimeout = 100 * time.Millisecond
 
-// farewell tells the other side why the link ends, if nobody is at writing.
-func (p *Peer) farewell(e *ending) {
+// sendBye sends the reason for closing, unless a write is in progress.
+func (p *Peer) sendBye(e *closeError) {
 	p.mu.Lock()
 	busy := p.writing
 	p.writing = true
 	p.mu.Unlock()
-	if busy || !e.reason.said() || p.outlet.pending() || p.setDeadline(farewellTimeout) != nil {
+	if busy || !e.reason.isSent() || p.out.pending() || p.setDeadline(byeTimeout) != nil {
 		return
 	}
 	text := e.Error()

@@ -28,8 +28,8 @@ type CallConfig struct {
 	Logger   *slog.Logger
 }
 
-// Call connects to a node as an agent and keeps the link until it ends or ctx
-// does. It returns why, and when nothing of it is left.
+// Call connects to a node as an agent, and serves the link until it ends or ctx does. It returns
+// the reason once all its goroutines have ended.
 func Call(ctx context.Context, c CallConfig) error {
 	l, err := c.links()
 	if err != nil {
@@ -41,20 +41,20 @@ func Call(ctx context.Context, c CallConfig) error {
 	if err != nil {
 		return fmt.Errorf("dial node at %s: %w", c.Addr, err)
 	}
-	h := &handshake{l: l, conn: conn, outlet: newOutlet(conn), dialled: true, self: l.c.Self()}
+	h := &handshake{l: l, conn: conn, out: newNonblockingWriter(conn), dialled: true, self: l.c.Self()}
 	p, err := h.perform(ctx, func() (*Peer, error) { return h.callNode(c.Token) })
 	if err != nil {
 		conn.Close()
 		return fmt.Errorf("call node at %s: %w", c.Addr, err)
 	}
-	p.m = l.m.nobody
+	p.m = l.m.unregistered
 	defer close(p.down)
 	defer context.AfterFunc(ctx, func() { p.end(endedf(byShutdown, "agent %s is stopping", c.Name)) })()
-	p.live()
-	return fmt.Errorf("link with node %s at %s ended: %w", p.Name(), c.Addr, p.ending)
+	p.runLoops()
+	return fmt.Errorf("link with node %s at %s ended: %w", p.Name(), c.Addr, p.closeErr)
 }
 
-// links are what a call needs of Links: bounds, times, and nobody's metrics.
+// links returns a minimal Links for one call, with unregistered metrics.
 func (c *CallConfig) links() (*Links, error) {
 	if c.Receiver == nil {
 		return nil, errors.New("link: Receiver is missing")
@@ -67,22 +67,22 @@ func (c *CallConfig) links() (*Links, error) {
 		return nil, fmt.Errorf("link: agent %q: %w", c.Name, err)
 	}
 	l := &Links{c: Config{
-		Self: func() Hello { return self }, Dial: c.Dial, TLS: c.TLS, Handler: calling{c.Receiver}, Logger: c.Logger,
+		Self: func() Hello { return self }, Dial: c.Dial, TLS: c.TLS, Handler: acceptAll{c.Receiver}, Logger: c.Logger,
 	}, name: c.Name, m: newMetrics(nil)}
 	l.c.setDefaults()
 	l.said = newOnceLog(l.c.Logger)
 	return l, nil
 }
 
-// calling is an agent's receiver as a handler: whom it calls is checked by proof.
-type calling struct{ Receiver }
+// acceptAll adapts a Receiver to Handler. It accepts every hello, because the proof authenticates the
+// node.
+type acceptAll struct{ Receiver }
 
 // Check implements Handler.
-func (calling) Check(*Hello) error { return nil }
+func (acceptAll) Check(*Hello) error { return nil }
 
-// Refused is whether a call ended since the node does not want this agent, so that
-// another try at once is of no use.
+// Refused reports whether the node rejected the agent, so that an immediate retry is useless.
 func Refused(err error) bool {
 	r := (*refusal)(nil)
-	return errors.As(err, &r) && !r.code.passing()
+	return errors.As(err, &r) && !r.code.temporary()
 }

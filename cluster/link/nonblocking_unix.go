@@ -6,7 +6,7 @@ import "syscall"
 
 const canAttempt = true
 
-// writeNow writes what fd, which does not block, takes at once.
+// writeNow writes to the non-blocking fd and returns how much it accepted.
 func writeNow(fd uintptr, b []byte) (int, error) {
 	for {
 		n, err := syscall.Write(int(fd), b)

@@ -6,31 +6,30 @@ const (
 	// probeEvery is how often the round trip is measured on a busy link, where
 	// heartbeats are not needed.
 	probeEvery = 5 * time.Second
-	// A keeper that wakes this much too late knows that this process stood still,
-	// and lets the reader see first what came meanwhile.
-	stoodStill = 200 * time.Millisecond
-	graceTime  = 100 * time.Millisecond
+	// If the timer fires this late, the process was stalled. The reader then gets graceTime to
+	// catch up before the lease is checked.
+	stallThreshold = 200 * time.Millisecond
+	graceTime      = 100 * time.Millisecond
 )
 
-// keep is the keeper's goroutine: it sends heartbeats, ends the link with its
-// lease, and closes the connection once the link has ended.
-func (p *Peer) keep() {
+// heartbeatLoop sends pings, enforces the lease, and closes the connection when the link ends.
+func (p *Peer) heartbeatLoop() {
 	p.ping()
-	probed := p.since()
+	probed := p.elapsed()
 	wait := min(p.l.c.Heartbeat, p.l.c.Lease)
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	for {
-		due := p.since() + int64(wait)
+		due := p.elapsed() + int64(wait)
 		select {
 		case <-p.ended:
-			p.farewell(p.ending)
+			p.sendBye(p.closeErr)
 			p.conn.Close()
 			return
 		case <-timer.C:
 		}
-		now := p.since()
-		if now-due > int64(stoodStill) {
+		now := p.elapsed()
+		if now-due > int64(stallThreshold) {
 			wait = graceTime
 		} else {
 			wait = p.tick(now, &probed)

@@ -13,7 +13,7 @@ import (
 // maxAgents bounds the agents that are linked at a time.
 const maxAgents = 256
 
-// nonce is a number that is used once, so that no proof is worth anything twice.
+// nonce is a random value that prevents replay of a proof.
 type nonce [32]byte
 
 func newNonce() (n nonce) {
@@ -21,14 +21,14 @@ func newNonce() (n nonce) {
 	return n
 }
 
-// The two proofs of one token; a label is for ever.
+// The labels of the two proofs. They are part of the protocol.
 const (
 	agentProof = "kvca agent proof"
 	nodeProof  = "kvca node proof"
 )
 
-// prove makes the proof that whoever has token is at this connection.
-func (h *handshake) prove(label string, token []byte, agent *Hello, node nonce) []byte {
+// computeProof returns an HMAC that proves possession of token on this connection.
+func (h *handshake) computeProof(label string, token []byte, agent *Hello, node nonce) []byte {
 	mac := hmac.New(sha256.New, token)
 	mac.Write([]byte(label))
 	mac.Write(agent.nonce[:])
@@ -38,8 +38,7 @@ func (h *handshake) prove(label string, token []byte, agent *Hello, node nonce) 
 	return mac.Sum(nil)
 }
 
-// binding is what only the two ends of a TLS connection know, so that a proof
-// can't be passed on over another one; nothing without TLS.
+// binding returns the TLS channel binding, which prevents relaying a proof. It is nil without TLS.
 func (h *handshake) binding() []byte {
 	t, ok := h.stream.(*tls.Conn)
 	if !ok {
@@ -53,11 +52,11 @@ func (h *handshake) binding() []byte {
 	return key
 }
 
-// admitAgent is the node's side of an agent's handshake, once its hello is there.
-func (h *handshake) admitAgent(agent *Hello) (*Peer, error) {
+// authenticateAgent is the node's side of an agent's handshake, once its hello is there.
+func (h *handshake) authenticateAgent(agent *Hello) (*Peer, error) {
 	h.self.nonce = newNonce()
-	p, ours := h.judgeAgent(agent)
-	if err := h.say(append(h.hello(), verdict(ours)...)); err != nil {
+	p, ours := h.checkAgent(agent)
+	if err := h.write(append(h.helloFrame(), verdictFrame(ours)...)); err != nil {
 		return nil, err
 	}
 	if ours != nil {
@@ -66,36 +65,36 @@ func (h *handshake) admitAgent(agent *Hello) (*Peer, error) {
 	}
 	token, known := h.l.c.Token(agent.Node)
 	if !known {
-		n := newNonce() // so that it takes as long to find out
+		n := newNonce() // an unknown name must take as long as a wrong token
 		token = n[:]
 	}
-	shown, err := h.proof(kindProof)
+	shown, err := h.readProof(kindProof)
 	if err != nil {
 		return nil, err
 	}
-	if !hmac.Equal(shown, h.prove(agentProof, token, agent, h.self.nonce)) || !known {
+	if !hmac.Equal(shown, h.computeProof(agentProof, token, agent, h.self.nonce)) || !known {
 		r := &refusal{code: refusedCredential, peer: "agent " + agent.Node, text: "there is no agent of that name with that token"}
-		h.say(verdict(r)) //nolint:errcheck // it is refused either way
+		h.write(verdictFrame(r)) //nolint:errcheck // it is refused either way
 		return nil, r
 	}
-	own := h.prove(nodeProof, token, agent, h.self.nonce)
-	if err := h.say(appendFrame(nil, kindAccept, len(own), own)); err != nil {
+	own := h.computeProof(nodeProof, token, agent, h.self.nonce)
+	if err := h.write(appendFrame(nil, kindAccept, len(own), own)); err != nil {
 		return nil, err
 	}
 	p.in = h.in
 	return p, nil
 }
 
-// judgeAgent says what a node thinks of an agent before it has proved itself.
-func (h *handshake) judgeAgent(agent *Hello) (*Peer, *refusal) {
+// checkAgent checks an agent's hello, before its proof.
+func (h *handshake) checkAgent(agent *Hello) (*Peer, *refusal) {
 	if h.l.c.Agents == nil {
 		return nil, &refusal{code: refusedCredential, text: "this node lets no agents in: it was given no credentials of agents"}
 	}
-	version, err := agree(&h.self, agent)
+	version, err := negotiateVersion(&h.self, agent)
 	if err != nil {
 		return nil, &refusal{code: refusedProtocol, text: err.Error()}
 	}
-	if r := h.l.agentObjection(); r != nil {
+	if r := h.l.checkAgentLimit(); r != nil {
 		return nil, r
 	}
 	p := newPeer(h, agent, version)
@@ -104,21 +103,21 @@ func (h *handshake) judgeAgent(agent *Hello) (*Peer, *refusal) {
 	return p, nil
 }
 
-// proof reads a proof, or a refusal in its place.
-func (h *handshake) proof(want byte) ([]byte, error) {
+// readProof reads a proof, or a refusal in its place.
+func (h *handshake) readProof(want byte) ([]byte, error) {
 	kind, body, err := h.in.next()
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read proof: %w", err)
 	case kind == kindRefuse:
-		return nil, theirRefusal(body)
+		return nil, parseRefusal(body)
 	case kind != want:
 		return nil, fmt.Errorf("%w: kind %#x where a proof was due", errGarbage, kind)
 	}
 	return body, nil
 }
 
-func (l *Links) agentObjection() *refusal {
+func (l *Links) checkAgentLimit() *refusal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
@@ -132,21 +131,21 @@ func (l *Links) agentObjection() *refusal {
 
 // serveAgent runs an agent's link until it is down.
 func (l *Links) serveAgent(p *Peer) {
-	p.m = l.m.nobody
-	if !l.admitAgent(p) {
-		p.farewell(endedf(byShutdown, "no room for another agent"))
+	p.m = l.m.unregistered
+	if !l.registerAgent(p) {
+		p.sendBye(endedf(byShutdown, "no room for another agent"))
 		p.conn.Close()
 		return
 	}
 	defer close(p.down)
 	defer l.removeAgent(p)
 	l.c.Logger.Info("agent linked", slog.String("agent", p.Name()), slog.String("host", remoteHost(p.conn)))
-	p.live()
+	p.runLoops()
 	l.c.Logger.Info("agent link down", slog.String("agent", p.Name()),
-		slog.String("reason", string(p.ending.reason)), slog.String("error", p.ending.Error()))
+		slog.String("reason", string(p.closeErr.reason)), slog.String("error", p.closeErr.Error()))
 }
 
-func (l *Links) admitAgent(p *Peer) bool {
+func (l *Links) registerAgent(p *Peer) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed || len(l.agents) >= maxAgents {
@@ -166,14 +165,14 @@ var errNoToken = errors.New("the node did not prove that it knows the token")
 
 // callNode is the agent's side of its handshake.
 func (h *handshake) callNode(token []byte) (*Peer, error) {
-	if err := h.say(h.hello()); err != nil {
+	if err := h.write(h.helloFrame()); err != nil {
 		return nil, err
 	}
-	node, err := h.hear()
+	node, err := h.readHello()
 	if err != nil {
 		return nil, err
 	}
-	if theirs, err := h.verdict(); err != nil {
+	if theirs, err := h.readVerdict(); err != nil {
 		return nil, err
 	} else if theirs != nil {
 		return nil, theirs
@@ -181,19 +180,19 @@ func (h *handshake) callNode(token []byte) (*Peer, error) {
 	if node.nonce == (nonce{}) {
 		return nil, fmt.Errorf("node %s knows no agents: it is of an older version", node.Node)
 	}
-	version, err := agree(&h.self, node)
+	version, err := negotiateVersion(&h.self, node)
 	if err != nil {
 		return nil, err
 	}
-	own := h.prove(agentProof, token, &h.self, node.nonce)
-	if err := h.say(appendFrame(nil, kindProof, len(own), own)); err != nil {
+	own := h.computeProof(agentProof, token, &h.self, node.nonce)
+	if err := h.write(appendFrame(nil, kindProof, len(own), own)); err != nil {
 		return nil, err
 	}
-	shown, err := h.proof(kindAccept)
+	shown, err := h.readProof(kindAccept)
 	if err != nil {
 		return nil, err
 	}
-	if !hmac.Equal(shown, h.prove(nodeProof, token, &h.self, node.nonce)) {
+	if !hmac.Equal(shown, h.computeProof(nodeProof, token, &h.self, node.nonce)) {
 		return nil, fmt.Errorf("node %s: %w", node.Node, errNoToken)
 	}
 	p := newPeer(h, node, version)

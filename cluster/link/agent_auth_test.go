@@ -148,7 +148,7 @@ func TestProofIsWorthNothingOnAnotherConnection(t *testing.T) {
 			p.expect(kindAccept)
 			if proof == "" {
 				made := &handshake{stream: c}
-				proof = string(made.prove(agentProof, []byte("right"), &self, node.nonce))
+				proof = string(made.computeProof(agentProof, []byte("right"), &self, node.nonce))
 				p.write(kindProof, proof)
 				p.expect(kindAccept)
 				continue
