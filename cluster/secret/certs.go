@@ -12,9 +12,8 @@ import (
 	"sync/atomic"
 )
 
-// Certs are a node's certificate and the authority that its peers' must be of.
-// The authority must be the cluster's own: whoever has a certificate of it may
-// speak as any node.
+// Certs are a node's certificate and the authority that must have issued its peers'. The authority
+// must be private to the cluster, because any of its certificates can pose as any node.
 type Certs struct {
 	watch   *watch
 	log     *slog.Logger
@@ -57,10 +56,10 @@ func (c *Certs) Run(ctx context.Context) {
 	})
 }
 
-// Server is how to accept a connection now. It must be asked for again for the next one.
+// Server returns the current configuration for accepting one connection.
 func (c *Certs) Server() *tls.Config { return c.current.Load().server }
 
-// Client is how to make a connection now. It must be asked for again for the next one.
+// Client returns the current configuration for dialling one connection.
 func (c *Certs) Client() *tls.Config { return c.current.Load().client }
 
 func newCertConfigs(contents [][]byte) (*certConfigs, error) {

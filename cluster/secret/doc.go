@@ -1,16 +1,12 @@
-// Package secret makes the cluster's keys out of files that an operator places on
-// each node: one shared secret, from which everything follows, or certificates of
-// a private authority for the links.
+// Package secret derives the cluster's keys from files on each node: a shared secret or, for the
+// links, certificates of a private authority.
 //
-// Of a secret file's lines the first is used for sending and all are accepted, so
-// a secret is changed in three steps without an interruption: add the new one
-// below the old one on all nodes, put it first on all nodes, take the old one
-// away. Each node sees a changed file within a few seconds; connections that are
-// there are kept.
+// The first secret in the file is used for sending, and all are accepted. To rotate without
+// interruption, do each step on all nodes: add the new secret, move it first, remove the old one.
+// Nodes notice a change within seconds and keep their connections.
 //
-// From each secret follow, by HKDF-SHA256, a gossip key (AES-256) and an ed25519
-// identity for TLS. Whoever has the secret has the identity: it says "a node of
-// this cluster", not which one.
+// HKDF-SHA256 derives a gossip key (AES-256) and an ed25519 TLS identity from each secret. The
+// identity proves membership of the cluster, not which node it is.
 //
 // Ownership: Run polls the files in the caller's goroutine; what it found is
 // swapped in at once, and all other methods may be called at any time. What is

@@ -40,9 +40,8 @@ func baseConfig(cert *tls.Certificate, verify func(tls.ConnectionState) error) *
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true,
 		VerifyConnection:            verify,
-		// Names are not what peers are known by (addresses of pods change), so
-		// the library's own check of a server is replaced by verify, which fails
-		// closed: without a certificate there is no connection.
+		// Peers are not identified by host name, since pod addresses change. verify replaces the
+		// library's check, and refuses a connection without a certificate.
 		InsecureSkipVerify: true,
 		ClientAuth:         tls.RequireAnyClientCert,
 	}

@@ -50,8 +50,7 @@ func contains(secrets [][]byte, s []byte) bool {
 	return false
 }
 
-// What is derived; a label is for ever, or nodes of two versions would not
-// understand each other.
+// The labels of the derived keys. They are part of the protocol.
 const (
 	gossipLabel   = "kvca gossip"
 	identityLabel = "kvca link identity"

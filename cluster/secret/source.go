@@ -19,7 +19,7 @@ type Source struct {
 	keys  atomic.Pointer[keys]
 }
 
-// keys are what follows from one content of the file. They don't change.
+// keys are derived from one version of the file, and are immutable.
 type keys struct {
 	gossip [][]byte // the first is used for sending
 	config *tls.Config
@@ -70,13 +70,13 @@ func (s *Source) GossipKeys() (primary []byte, all [][]byte) {
 	return k.gossip[0], k.gossip
 }
 
-// Server is how to accept a connection now. It must be asked for again for the next one.
+// Server returns the current configuration for accepting one connection.
 func (s *Source) Server() *tls.Config { return s.keys.Load().config }
 
-// Client is how to make a connection now. It must be asked for again for the next one.
+// Client returns the current configuration for dialling one connection.
 func (s *Source) Client() *tls.Config { return s.keys.Load().config }
 
-// newKeys derives all that follows from a file's content.
+// newKeys derives the keys from a file's content.
 func newKeys(content []byte) (*keys, error) {
 	secrets, err := parse(content)
 	if err != nil {
