@@ -42,7 +42,7 @@ func (f *facts) tellGeneration(id string, generation uint64) {
 // tell gives a fact of this node's to gossip, which reaches those that are not
 // linked, and to the links, which lose nothing.
 func (f *facts) tell(fact member.Fact) {
-	f.c.members.Tell(fact)
+	f.c.members.Publish(fact)
 	one, err := member.AppendFact(nil, &fact)
 	if err != nil {
 		return // gossip has said why

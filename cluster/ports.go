@@ -19,7 +19,7 @@ type membership interface {
 	Members() []member.Member
 	Joined() <-chan struct{}
 	Address() string
-	Tell(f member.Fact)
+	Publish(f member.Fact)
 	Facts() []member.Fact
 	Learn(facts []member.Fact)
 }

@@ -225,8 +225,8 @@ func (m steppedMembership) Members() []member.Member  { return m.s.live }
 func (m steppedMembership) Joined() <-chan struct{}   { return m.s.joined }
 func (m steppedMembership) Address() string           { return m.s.cfg.Node }
 
-func (m steppedMembership) Tell(f member.Fact)   { m.s.table.Merge(f) }
-func (m steppedMembership) Facts() []member.Fact { return m.s.table.All() }
+func (m steppedMembership) Publish(f member.Fact) { m.s.table.Merge(f) }
+func (m steppedMembership) Facts() []member.Fact  { return m.s.table.All() }
 
 func (m steppedMembership) Learn(facts []member.Fact) {
 	for _, f := range facts {

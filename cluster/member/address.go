@@ -11,7 +11,7 @@ import (
 
 // target is a parsed join address.
 type target struct {
-	host string // a name, or empty where ip is valid
+	host string // a name, or empty if ip is valid
 	srv  bool   // the name's SRV records say the hosts and ports
 	ip   netip.Addr
 	port uint16
@@ -135,7 +135,7 @@ func privateIP() (netip.Addr, error) {
 	return six, errors.New("gossip listens on all addresses and this host has no private one: say which to advertise")
 }
 
-// reachableFrom refuses to advertise loopback to another host.
+// reachableFrom rejects advertising a loopback address while joining another host.
 func (a addresses) reachableFrom(joins []target) error {
 	if !a.advertise.Addr().IsLoopback() {
 		return nil

@@ -22,7 +22,7 @@ type serviceResolver interface {
 	LookupSRV(ctx context.Context, service, proto, name string) (string, []*net.SRV, error)
 }
 
-// Config is what Members needs.
+// Config configures Members.
 type Config struct {
 	// Name is this node's, unique in the cluster, 1 to 128 bytes. A name that
 	// survives restarts (a pod's of a stateful set) lets the node take its own share
@@ -43,13 +43,12 @@ type Config struct {
 	Join []string
 	// Meta is what the others learn of this node. Cluster and Mixed in it are set by New.
 	Meta Meta
-	// Mixed bears nodes of another block size that bear this one's: for a rolling
-	// change of it. Off again, a wrong block size is noticed instead of costing hits.
+	// Mixed accepts nodes with another block size if they set it too. Use it only for a rolling
+	// change; without it a wrong block size is refused instead of costing cache hits.
 	Mixed bool
-	// MaxMembers is how many live nodes the cluster has a place for, this one included, 1 to
-	// 256. Those that started first have them; the others wait, each by itself. It
-	// must be the same on all nodes, or they disagree about who takes part. Default 256,
-	// which is also how many nodes gossip knows at all.
+	// MaxMembers bounds the active nodes, including this one, from 1 to 256. The nodes that started
+	// first are active; the others wait and serve alone. It must be the same on all nodes. Default
+	// 256, which is also the most that gossip tracks.
 	MaxMembers int
 	// Keys encrypt gossip; nil sends it in the clear, and then everyone who reaches
 	// the port and knows Cluster can pretend to be a node.
@@ -62,12 +61,11 @@ type Config struct {
 	Logger *slog.Logger
 	// Registerer gets kvca_cluster_*; nil registers nothing.
 	Registerer prometheus.Registerer
-	// OnChange gets the live members that have a place, this one included and suspects too,
-	// sorted by name, or this one alone while it has none, after they or their metadata changed; changes in quick succession come as
-	// one. First with this node alone. Called from Run's goroutine, like OnFact: neither
-	// may wait for the other side of a network.
+	// OnChange receives the active members (including this node and suspects) sorted by name, or
+	// only this node while it waits. It is called at the start and after changes, which may be
+	// coalesced. Like OnFact it runs on Run's goroutine and must not wait for the network.
 	OnChange func(live []Member)
-	// OnFact gets each fact that is news here and was not told by Tell.
+	// OnFact receives each new fact, except those passed to Publish.
 	OnFact func(Fact)
 }
 
@@ -101,15 +99,15 @@ type addresses struct {
 	bind, advertise netip.AddrPort
 }
 
-// check gives all faults at once.
-func (c *Config) check() (addresses, error) {
+// validate returns all faults at once.
+func (c *Config) validate() (addresses, error) {
 	var faults []error
 	for _, s := range []struct{ what, value string }{{"node name", c.Name}, {"cluster name", c.Cluster}} {
 		if s.value == "" || len(s.value) > maxName {
 			faults = append(faults, fmt.Errorf("%s %.20q has %d bytes: give it 1 to %d", s.what, s.value, len(s.value), maxName))
 		}
 	}
-	if err := c.Meta.sane(); err != nil {
+	if err := c.Meta.validate(); err != nil {
 		faults = append(faults, fmt.Errorf("own metadata: %w", err))
 	} else if _, err := c.Meta.encode(); err != nil {
 		faults = append(faults, err)

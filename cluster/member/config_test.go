@@ -40,7 +40,7 @@ func TestAdvertisedAddress(t *testing.T) {
 		if c.join != "" {
 			config.Join = []string{c.join}
 		}
-		a, err := config.check()
+		a, err := config.validate()
 		switch {
 		case c.fault != "":
 			if err == nil || !strings.Contains(err.Error(), c.fault) {
@@ -57,7 +57,7 @@ func TestUnspecifiedBindAdvertisesAPrivateAddress(t *testing.T) {
 	if _, err := privateIP(); err != nil {
 		t.Skip(err) // nothing to advertise on this machine
 	}
-	a, err := config.check()
+	a, err := config.validate()
 	if err != nil {
 		t.Fatal(err)
 	}

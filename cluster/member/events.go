@@ -7,28 +7,28 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// arrived records a live node.
-func (m *Members) arrived(n *memberlist.Node, what string) {
+// handleJoin records a live node.
+func (m *Members) handleJoin(n *memberlist.Node, what string) {
 	meta, err := decodeMeta(n.Meta)
 	if err != nil && n.Name != m.config.Name {
-		return // NotifyAlive lets none in
+		return // NotifyAlive has refused it
 	}
 	at := address(n)
 	m.mu.Lock()
-	m.roster.joined(Member{Name: n.Name, Address: at, Meta: meta}, time.Now())
+	m.known.markAlive(Member{Name: n.Name, Address: at, Meta: meta}, time.Now())
 	m.mu.Unlock()
 	m.signal(m.wake)
 	if name := n.Name; name != m.config.Name {
-		m.signal(m.hurry)
-		m.later(func() {
-			m.endsTold(func(other string, _ end) bool { return other == name })
+		m.signal(m.joinSoon)
+		m.logLater(func() {
+			m.logLosses(func(other string, _ pendingLoss) bool { return other == name })
 			m.log.Info(what, "node", name, "address", at, "boot", meta.Boot)
 		})
 	}
 }
 
-// ended records a node that left, if it said farewell, or died.
-func (m *Members) ended(n *memberlist.Node) {
+// handleLeave records a node as left if it announced its departure, and otherwise as dead.
+func (m *Members) handleLeave(n *memberlist.Node) {
 	name, at := n.Name, address(n)
 	meta, _ := decodeMeta(n.Meta)
 	state, what := Dead, "member lost"
@@ -36,52 +36,52 @@ func (m *Members) ended(n *memberlist.Node) {
 	if f, ok := m.table.Get(departure, name); name == m.config.Name || ok && f.Value == meta.Boot {
 		state, what = Left, "member left"
 	}
-	m.roster.gone(name, state, time.Now())
+	m.known.markGone(name, state, time.Now())
 	m.mu.Unlock()
 	m.signal(m.wake)
-	m.signal(m.hurry)
+	m.signal(m.joinSoon)
 	if name == m.config.Name {
 		return
 	}
 	told := func() { m.log.Info(what, "node", name, "address", at, "boot", meta.Boot) }
 	if state == Left {
-		m.later(told)
+		m.logLater(told)
 		return
 	}
-	m.later(func() { m.ends[name] = end{time.Now(), told} })
+	m.logLater(func() { m.losses[name] = pendingLoss{time.Now(), told} })
 }
 
-// end is a member's that may still turn out to be a departure: the farewell often
-// comes a moment after the news.
-type end struct {
-	at   time.Time
-	told func() // logs that it was lost
+// pendingLoss delays the log line for a lost member, because its departure fact often arrives a moment
+// later.
+type pendingLoss struct {
+	at  time.Time
+	log func() // logs that it was lost
 }
 
-// endsTold logs the ends of those who did not say farewell, or of one of them.
-func (m *Members) endsTold(due func(name string, e end) bool) {
-	for name, e := range m.ends {
+// logLosses logs and forgets the pending losses for which due is true.
+func (m *Members) logLosses(due func(name string, e pendingLoss) bool) {
+	for name, e := range m.losses {
 		if due(name, e) {
-			delete(m.ends, name)
-			e.told()
+			delete(m.losses, name)
+			e.log()
 		}
 	}
 }
 
-// doubt marks a member suspect or takes that back.
-func (m *Members) doubt(name string, suspect bool) {
+// setSuspect marks a member suspect or takes that back.
+func (m *Members) setSuspect(name string, suspect bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.roster.doubt(name, suspect, time.Now())
+	m.known.setSuspect(name, suspect, time.Now())
 }
 
-// judge decides whether a node is let in; a refusal is counted and logged.
-func (m *Members) judge(n *memberlist.Node) *refusal {
-	_, r := admitRaw(&m.config.Meta, n.Name, n.Meta)
+// checkNode decides whether a node is let in; a refusal is counted and logged.
+func (m *Members) checkNode(n *memberlist.Node) *refusal {
+	_, r := checkRawMeta(&m.config.Meta, n.Name, n.Meta)
 	if r == nil {
 		m.mu.Lock()
-		if !m.roster.room(n.Name) {
-			r = &refusal{n.Name, noRoom, fmt.Sprintf("%d nodes are known, the most, and only %d of them have a place in the cluster: run fewer nodes, or give some another --cluster-name", maxKnown, m.config.MaxMembers)}
+		if !m.known.hasRoomFor(n.Name) {
+			r = &refusal{n.Name, clusterFull, fmt.Sprintf("%d nodes are known, the most, and only %d of them have a place in the cluster: run fewer nodes, or give some another --cluster-name", maxKnown, m.config.MaxMembers)}
 		}
 		m.mu.Unlock()
 	}
@@ -95,15 +95,15 @@ func (m *Members) judge(n *memberlist.Node) *refusal {
 func (m *Members) refuse(r *refusal, at string) {
 	m.metrics.refused.WithLabelValues(string(r.reason)).Inc()
 	if m.said.first(r.peer+"\x00"+r.text, time.Now()) {
-		m.later(func() {
+		m.logLater(func() {
 			m.log.Warn("node refused", "node", r.peer, "address", at, "reason", string(r.reason), "text", r.text)
 		})
 	}
 }
 
-// later has the run loop do what must not be done under memberlist's lock. It drops
-// beyond maxNotes: these are log lines.
-func (m *Members) later(f func()) {
+// logLater has Run's goroutine call f, outside memberlist's lock. Beyond maxNotes it drops f, which
+// only logs.
+func (m *Members) logLater(f func()) {
 	select {
 	case m.notes <- f:
 	default:
@@ -117,42 +117,42 @@ func (m *Members) signal(c chan struct{}) {
 	}
 }
 
-// What the gate sees.
+// The methods of transportEvents follow.
 
-func (m *Members) foreign(label, from string) {
-	m.refuse(&refusal{hostOf(from), otherCluster, foreignText(label, m.config.Cluster)}, from)
+func (m *Members) onOtherCluster(label, from string) {
+	m.refuse(&refusal{hostOf(from), otherCluster, otherClusterText(label, m.config.Cluster)}, from)
 }
 
-func (m *Members) nonsense(transport string) {
+func (m *Members) onMalformed(transport string) {
 	m.metrics.malformed.WithLabelValues(transport).Inc()
 }
 
-func (m *Members) tooMany() { m.metrics.busy.Inc() }
+func (m *Members) onTooManyStreams() { m.metrics.busy.Inc() }
 
-func (m *Members) refusedBy(at, answer string) {
+func (m *Members) onRefusedBy(at, answer string) {
 	m.refuse(&refusal{at, otherCluster, "it says: " + answer}, at)
 }
 
-// unread refuses gossip that can't be read.
-func (m *Members) unread(from, text string) {
+// refuseUndecryptable refuses gossip that can't be read.
+func (m *Members) refuseUndecryptable(from, text string) {
 	m.refuse(&refusal{hostOf(from), otherGossipKey, text}, from)
 }
 
-// gossiped is what only memberlist's log tells; name is a node's, or where it came from.
-func (m *Members) gossiped(e event, name string) {
+// handleLogEvent handles an event parsed from memberlist's log. name is a node or a remote address.
+func (m *Members) handleLogEvent(e event, name string) {
 	switch e {
 	case suspected:
-		m.doubt(name, true)
+		m.setSuspect(name, true)
 	case undecrypted:
-		m.unread(name, "none of this node's keys opens its gossip: want the same --cluster-secret-file; each logs what it has as \"cluster secret\"")
+		m.refuseUndecryptable(name, "none of this node's keys opens its gossip: want the same --cluster-secret-file; each logs what it has as \"cluster secret\"")
 	case inClear:
-		m.unread(name, "its gossip is not encrypted, and this node has a secret: want --cluster-secret-file there too")
+		m.refuseUndecryptable(name, "its gossip is not encrypted, and this node has a secret: want --cluster-secret-file there too")
 	case noKey:
-		m.unread(name, "its gossip is encrypted, and this node has no secret: want --cluster-secret-file here too")
+		m.refuseUndecryptable(name, "its gossip is encrypted, and this node has no secret: want --cluster-secret-file here too")
 	case badPacket:
-		m.nonsense("packet")
+		m.onMalformed("packet")
 	case badStream:
-		m.nonsense("stream")
+		m.onMalformed("stream")
 	case queueFull:
 		m.metrics.queueFull.Inc()
 	case tcpOnly:

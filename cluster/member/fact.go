@@ -11,33 +11,32 @@ import (
 	"kvca/state"
 )
 
-// FactKind says what a fact is about. Kinds that a node doesn't know it keeps and
-// passes on all the same, for newer ones.
+// FactKind is the type of a fact. A node stores and forwards unknown kinds, for newer nodes.
 type FactKind uint8
 
 // Kinds of facts.
 const (
 	Generation FactKind = iota + 1 // of a backend
 	Drain                          // of a backend, by an operator
-	Digest                         // of what a node holds
+	Digest                         // of a node's settings
 	Fleet                          // that an operator added (Value 1, Text says what) or removed (0) a backend
 
-	// departure tells that the node Subject of boot Value left on purpose; memberlist
-	// does not say which of the gone ones did.
+	// departure means that the node Subject, with boot Value, left on purpose. memberlist does not
+	// report that.
 	departure FactKind = 255
 )
 
-// ofBackend is whether the subject of such a fact is a backend.
+// ofBackend reports whether the subject of such a fact is a backend.
 func (k FactKind) ofBackend() bool { return k == Generation || k == Drain || k == Fleet }
 
-// Fact is one small thing that every node should know. Of one Kind and Subject the
-// greatest (Version, Origin, Value, Text) wins.
+// Fact is a small entry that is gossiped to every node. For each Kind and Subject, the greatest
+// (Version, Origin, Value, Text) wins.
 type Fact struct {
 	Kind    FactKind
 	Subject string // a backend's id or a node's name, 1 to 256 bytes
 	Version uint64
 	Value   uint64
-	Origin  string // who says so, at most 256 bytes
+	Origin  string // the publishing node, at most 256 bytes
 	Text    string // what the kind needs besides, at most 512 bytes; older nodes drop it
 }
 
@@ -51,8 +50,8 @@ const (
 
 var errFact = errors.New("malformed fact")
 
-// after tells whether f wins over o.
-func (f *Fact) after(o *Fact) bool {
+// supersedes reports whether f wins over o.
+func (f *Fact) supersedes(o *Fact) bool {
 	switch {
 	case f.Version != o.Version:
 		return f.Version > o.Version
@@ -65,7 +64,7 @@ func (f *Fact) after(o *Fact) bool {
 	return f.Text > o.Text
 }
 
-func (f *Fact) sane() error {
+func (f *Fact) validate() error {
 	switch {
 	case f.Kind == 0:
 		return fmt.Errorf("%w: it has no kind", errFact)
@@ -84,7 +83,7 @@ func (f *Fact) sane() error {
 // AppendFact appends f's wire form: one msgpack array of kind, subject, version,
 // value, origin and, where there is one, text.
 func AppendFact(dst []byte, f *Fact) ([]byte, error) {
-	if err := f.sane(); err != nil {
+	if err := f.validate(); err != nil {
 		return dst, err
 	}
 	buf := bytes.NewBuffer(dst)
@@ -107,8 +106,8 @@ func AppendFact(dst []byte, f *Fact) ([]byte, error) {
 	return buf.Bytes(), err
 }
 
-// ParseFact reads what AppendFact wrote, whoever wrote it: what is too large or
-// nested is refused before anything is decoded or allocated for it.
+// ParseFact decodes a fact from an untrusted sender. It rejects oversized or nested input before
+// allocating.
 func ParseFact(b []byte) (Fact, error) {
 	if err := checkFact(b); err != nil {
 		return Fact{}, err
@@ -130,7 +129,7 @@ func ParseFact(b []byte) (Fact, error) {
 	if err := errors.Join(err, err1, err2, err3, err4, err5, err6); err != nil {
 		return Fact{}, fmt.Errorf("%w: %w", errFact, err)
 	}
-	return f, f.sane()
+	return f, f.validate()
 }
 
 // factShape is what each known field must be, the text that may follow too.
@@ -146,7 +145,7 @@ func checkFact(b []byte) error {
 		return fmt.Errorf("%w: %d fields", errFact, fields)
 	}
 	for i := range fields {
-		kind, size := scalar(b)
+		kind, size := peekScalar(b)
 		if kind == 0 || size > len(b) {
 			return fmt.Errorf("%w: field %d", errFact, i)
 		}
@@ -172,9 +171,9 @@ func arrayHeader(b []byte) (n int, rest []byte) {
 	return -1, nil
 }
 
-// scalar tells what begins b, 'n' a number that is not negative or 's' a string, and how many
-// bytes it says to have; 0 for anything else.
-func scalar(b []byte) (kind byte, size int) {
+// peekScalar returns the type and declared size of the first msgpack value in b: 'n' for a non-negative
+// number, 's' for a string, 0 for anything else.
+func peekScalar(b []byte) (kind byte, size int) {
 	if len(b) == 0 {
 		return 0, 0
 	}

@@ -201,7 +201,7 @@ func TestFactsReachEveryoneOnce(t *testing.T) {
 		var want []Fact
 		for i, n := range nodes {
 			f := Fact{Kind: Drain, Subject: fmt.Sprint("s", i), Version: 1, Value: uint64(i), Origin: n.config.Name}
-			n.Tell(f)
+			n.Publish(f)
 			want = append(want, f)
 		}
 		r.within(3*time.Second, "all know all", func() bool {
@@ -223,8 +223,8 @@ func TestFactsReachEveryoneOnce(t *testing.T) {
 func TestNewerFactWinsEverywhere(t *testing.T) {
 	inBubble(t, func(r *rig) {
 		nodes := r.form(3)
-		nodes[0].Tell(Fact{Kind: Drain, Subject: "s", Version: 2, Value: 20})
-		nodes[1].Tell(Fact{Kind: Drain, Subject: "s", Version: 1, Value: 10})
+		nodes[0].Publish(Fact{Kind: Drain, Subject: "s", Version: 2, Value: 20})
+		nodes[1].Publish(Fact{Kind: Drain, Subject: "s", Version: 1, Value: 10})
 		time.Sleep(5 * time.Second)
 		for _, n := range nodes {
 			if got := n.Facts(); len(got) != 1 || got[0].Value != 20 || got[0].Origin != "a" {
@@ -256,7 +256,7 @@ func TestFloodOfFactsIsBoundedAndCounted(t *testing.T) {
 		n := r.start("a", "a", nil)
 		time.Sleep(time.Second)
 		for i := range maxQueue + 100 {
-			n.Tell(Fact{Kind: Drain, Subject: fmt.Sprint(i), Version: 1})
+			n.Publish(Fact{Kind: Drain, Subject: fmt.Sprint(i), Version: 1})
 		}
 		if got := n.counter("facts_dropped_total", "reason=queue_full"); got != 100 || n.queue.NumQueued() != maxQueue {
 			t.Errorf("%v dropped, %d queued", got, n.queue.NumQueued())

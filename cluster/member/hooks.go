@@ -9,9 +9,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// hooks are memberlist's delegates. Those about nodes are called with memberlist's
-// node lock held, from any goroutine, even from Create before New has returned: they
-// touch the roster and queues and never call memberlist.
+// hooks are memberlist's delegates. Those about nodes run under memberlist's node lock, on any
+// goroutine, even before New returns. They must never call memberlist.
 type hooks struct{ m *Members }
 
 var (
@@ -23,7 +22,7 @@ var (
 	_ memberlist.PingDelegate     = hooks{}
 )
 
-// NodeMeta is what others learn of this node.
+// NodeMeta returns what others learn of this node.
 func (h hooks) NodeMeta(int) []byte { return h.m.meta }
 
 // NotifyMsg takes a fact off the packet goroutine, which reuses the buffer.
@@ -39,7 +38,7 @@ func (h hooks) NotifyMsg(b []byte) {
 	}
 }
 
-// GetBroadcasts gives facts that are still to be told.
+// GetBroadcasts returns the facts that wait to be gossiped.
 func (h hooks) GetBroadcasts(overhead, limit int) [][]byte {
 	return h.m.queue.GetBroadcasts(overhead, limit)
 }
@@ -48,54 +47,54 @@ func (h hooks) GetBroadcasts(overhead, limit int) [][]byte {
 func (h hooks) LocalState(bool) []byte        { return nil }
 func (h hooks) MergeRemoteState([]byte, bool) {}
 
-// NotifyJoin, NotifyUpdate and NotifyLeave keep the roster. Node lock held.
-func (h hooks) NotifyJoin(n *memberlist.Node) { h.m.arrived(n, "member joined") }
+// NotifyJoin, NotifyUpdate and NotifyLeave update the member list, under the node lock.
+func (h hooks) NotifyJoin(n *memberlist.Node) { h.m.handleJoin(n, "member joined") }
 
-func (h hooks) NotifyUpdate(n *memberlist.Node) { h.m.arrived(n, "member changed") }
+func (h hooks) NotifyUpdate(n *memberlist.Node) { h.m.handleJoin(n, "member changed") }
 
-func (h hooks) NotifyLeave(n *memberlist.Node) { h.m.ended(n) }
+func (h hooks) NotifyLeave(n *memberlist.Node) { h.m.handleLeave(n) }
 
-// NotifyAlive decides about each news of a live node. Node lock held.
+// NotifyAlive accepts or refuses a live node, under the node lock.
 func (h hooks) NotifyAlive(n *memberlist.Node) error {
 	if n.Name == h.m.config.Name {
 		return nil // conflicts of names are NotifyConflict's
 	}
-	if r := h.m.judge(n); r != nil {
+	if r := h.m.checkNode(n); r != nil {
 		return r
 	}
-	h.m.doubt(n.Name, false)
+	h.m.setSuspect(n.Name, false)
 	return nil
 }
 
-// NotifyMerge decides whether to join with a node, by all that it holds live; what
-// it holds this node's name for is noted. No lock held.
+// NotifyMerge refuses a merge if any of the other side's live members is incompatible. No lock is
+// held.
 func (h hooks) NotifyMerge(peers []*memberlist.Node) error {
 	for _, n := range peers {
 		if n.Name == h.m.config.Name {
-			h.m.seenAt(address(n), n.State)
+			h.m.recordOwnAddress(address(n), n.State)
 			continue
 		}
 		if n.State != memberlist.StateAlive && n.State != memberlist.StateSuspect {
 			continue
 		}
-		if r := h.m.judge(n); r != nil {
+		if r := h.m.checkNode(n); r != nil {
 			return r
 		}
 	}
 	return nil
 }
 
-// NotifyConflict hears of one name at two addresses. Node lock held.
+// NotifyConflict reports one name at two addresses, under the node lock.
 func (h hooks) NotifyConflict(existing, other *memberlist.Node) {
-	h.m.conflict(existing.Name, address(existing), address(other))
+	h.m.handleConflict(existing.Name, address(existing), address(other))
 }
 
 // AckPayload adds nothing to the answers to probes.
 func (h hooks) AckPayload() []byte { return nil }
 
-// NotifyPingComplete hears of a probe that was answered.
+// NotifyPingComplete clears the suspicion of a node that answered a probe.
 func (h hooks) NotifyPingComplete(n *memberlist.Node, _ time.Duration, _ []byte) {
-	h.m.doubt(n.Name, false)
+	h.m.setSuspect(n.Name, false)
 }
 
 func address(n *memberlist.Node) string {

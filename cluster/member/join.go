@@ -15,19 +15,19 @@ const (
 	perRound     = 3                // addresses called in one round
 	maxResolved  = 256              // addresses taken of one name
 	resolveWait  = 2 * time.Second  // for the names of one round
-	calmPause    = 15 * time.Second // between rounds when nobody is missing
-	missingPause = 3 * time.Second  // when someone is
-	briskPause   = time.Second      // while displaced, and after a change
+	idlePause    = 15 * time.Second // between rounds
+	missingPause = 3 * time.Second  // while a node is missing
+	fastPause    = time.Second      // while displaced, and after a change
 	settleRounds = 3                // after a change
 	displacedFor = 40 * time.Second // since that was last seen
 )
 
-// joiner finds other nodes, for ever. Only its goroutine touches it.
+// joiner keeps looking for other nodes. Only its own goroutine uses it.
 type joiner struct {
 	m         *Members
 	joins     []target
 	alone     int  // rounds in a row without another live node
-	missing   bool // the last round had someone to call, or a name without addresses
+	missing   bool // the last round had a node to contact, or a name did not resolve
 	unsettled int  // rounds that still compare with a live member
 }
 
@@ -42,7 +42,7 @@ func (j *joiner) run(ctx context.Context) {
 		case <-ctx.Done():
 			t.Stop()
 			return
-		case <-j.m.hurry: // something changed: the pause is shorter now
+		case <-j.m.joinSoon: // something changed: the pause is shorter now
 			t.Stop()
 			j.unsettled = settleRounds
 		case <-t.C:
@@ -52,17 +52,17 @@ func (j *joiner) run(ctx context.Context) {
 	}
 }
 
-// pause is the time between two rounds, before jitter.
+// pause returns the time between two rounds, before jitter.
 func (j *joiner) pause() time.Duration {
 	switch {
 	case j.unsettled > 0 || j.m.displaced():
-		return briskPause
+		return fastPause
 	case j.missing && j.alone > 0:
 		return min(time.Second<<min(j.alone-1, 4), missingPause)
 	case j.missing:
 		return missingPause
 	}
-	return calmPause
+	return idlePause
 }
 
 // jitter spreads d over d/2 to 3d/2.
@@ -72,7 +72,7 @@ func jitter(d time.Duration) time.Duration {
 
 // round calls up to perRound addresses that should be members and are not.
 func (j *joiner) round(ctx context.Context) {
-	live, lost := j.m.whereabouts()
+	live, lost := j.m.memberAddresses()
 	wanted, complete := j.resolve(ctx)
 	wanted = append(wanted, lost...)
 	wanted = slices.DeleteFunc(wanted, func(a string) bool { return slices.Contains(live, a) })
@@ -80,8 +80,8 @@ func (j *joiner) round(ctx context.Context) {
 	wanted = slices.Compact(wanted)
 	j.missing = len(wanted) > 0 || !complete
 	shuffle(wanted)
-	wanted = append(j.acquaintances(live), wanted...)
-	j.call(ctx, wanted[:min(len(wanted), perRound)])
+	wanted = append(j.syncTargets(live), wanted...)
+	j.joinAll(ctx, wanted[:min(len(wanted), perRound)])
 	if j.m.liveCount() > 1 {
 		j.alone = 0
 	} else {
@@ -89,11 +89,9 @@ func (j *joiner) round(ctx context.Context) {
 	}
 }
 
-// acquaintances are live members that this round calls all the same. After a change, one:
-// gossip reaches everyone most of the time, and what it missed would wait for the
-// next exchange of states. While displaced, two: those who hold this node's name for
-// another address are to hear of this one.
-func (j *joiner) acquaintances(live []string) []string {
+// syncTargets picks live members to exchange state with: one after a change, to cover what gossip
+// missed, and two while peers list this node at another address.
+func (j *joiner) syncTargets(live []string) []string {
 	n := 0
 	if j.unsettled > 0 {
 		j.unsettled--
@@ -111,12 +109,11 @@ func shuffle(s []string) {
 	rand.Shuffle(len(s), func(a, b int) { s[a], s[b] = s[b], s[a] })
 }
 
-// resolve gives the addresses that are configured now, and whether every name has
-// some: one that has none yet stands for nodes that are missing.
+// resolve returns the current join addresses, and whether every name resolved.
 func (j *joiner) resolve(ctx context.Context) (all []string, complete bool) {
 	ctx, cancel := context.WithTimeout(ctx, resolveWait)
 	defer cancel()
-	joins, complete := j.services(ctx)
+	joins, complete := j.expandSRV(ctx)
 	for _, t := range joins {
 		if t.ip.IsValid() {
 			all = append(all, t.String())
@@ -125,7 +122,7 @@ func (j *joiner) resolve(ctx context.Context) (all []string, complete bool) {
 		ips, err := j.m.config.Resolver.LookupNetIP(ctx, "ip", t.host)
 		if err != nil {
 			complete = false
-			j.unresolved(ctx, t, err)
+			j.logUnresolved(ctx, t, err)
 			continue
 		}
 		j.m.said.forget(t.String())
@@ -137,26 +134,26 @@ func (j *joiner) resolve(ctx context.Context) (all []string, complete bool) {
 	return all, complete
 }
 
-// unresolved tells of a name without addresses, unless it is this node that ends.
-func (j *joiner) unresolved(ctx context.Context, t target, err error) {
+// logUnresolved logs a name that did not resolve, unless this node is shutting down.
+func (j *joiner) logUnresolved(ctx context.Context, t target, err error) {
 	if ctx.Err() == nil || errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		j.failed("join address does not resolve, will be tried again", t.String(), err)
+		j.logFailure("join address does not resolve, will be tried again", t.String(), err)
 	}
 }
 
-// services puts the targets of SRV records in the place of their names; complete is
+// expandSRV puts the targets of SRV records in the place of their names; complete is
 // whether every name has some.
-func (j *joiner) services(ctx context.Context) (joins []target, complete bool) {
+func (j *joiner) expandSRV(ctx context.Context) (joins []target, complete bool) {
 	complete = true
 	for _, t := range j.joins {
 		if !t.srv {
 			joins = append(joins, t)
 			continue
 		}
-		records, err := j.records(ctx, t.host)
+		records, err := j.lookupSRV(ctx, t.host)
 		if err != nil {
 			complete = false
-			j.unresolved(ctx, t, err)
+			j.logUnresolved(ctx, t, err)
 			continue
 		}
 		j.m.said.forget(t.String())
@@ -165,9 +162,8 @@ func (j *joiner) services(ctx context.Context) (joins []target, complete bool) {
 	return joins, complete
 }
 
-// records are the targets of one name's SRV records. Who has priority does not
-// matter: all of them are nodes.
-func (j *joiner) records(ctx context.Context, name string) ([]target, error) {
+// lookupSRV returns the targets of a name's SRV records, ignoring priorities.
+func (j *joiner) lookupSRV(ctx context.Context, name string) ([]target, error) {
 	resolver, ok := j.m.config.Resolver.(serviceResolver)
 	if !ok {
 		return nil, errors.New("the resolver knows no SRV records")
@@ -204,9 +200,8 @@ func (j *joiner) warnLoopback(t target, ips []netip.Addr) {
 	}
 }
 
-// call exchanges states with each address, side by side: a dead one costs its
-// timeout once.
-func (j *joiner) call(ctx context.Context, addrs []string) {
+// joinAll exchanges state with all addresses in parallel, so their timeouts overlap.
+func (j *joiner) joinAll(ctx context.Context, addrs []string) {
 	if ctx.Err() != nil {
 		return
 	}
@@ -214,13 +209,13 @@ func (j *joiner) call(ctx context.Context, addrs []string) {
 	for _, a := range addrs {
 		wait.Go(func() {
 			_, err := j.m.list.Join([]string{a})
-			j.called(ctx, a, err)
+			j.recordJoin(ctx, a, err)
 		})
 	}
 	wait.Wait()
 }
 
-func (j *joiner) called(ctx context.Context, addr string, err error) {
+func (j *joiner) recordJoin(ctx context.Context, addr string, err error) {
 	if err == nil {
 		j.m.metrics.joins.WithLabelValues("ok").Inc()
 		j.m.said.forget(addr)
@@ -233,15 +228,15 @@ func (j *joiner) called(ctx context.Context, addr string, err error) {
 	if inner := errors.Unwrap(err); inner != nil {
 		err = inner // without the list's frame
 	}
-	if e, _ := find(err.Error()); e.refuses() || strings.Contains(err.Error(), refusedPrefix) {
-		j.m.log.Debug("join refused", "address", addr, "error", err) // told as a refusal
+	if e, _ := parseEvent(err.Error()); e.refuses() || strings.Contains(err.Error(), refusedPrefix) {
+		j.m.log.Debug("join refused", "address", addr, "error", err) // logged as a refusal
 		return
 	}
-	j.failed("join failed, will be tried again", addr, err)
+	j.logFailure("join failed, will be tried again", addr, err)
 }
 
-// failed logs the first failure of an address since it last worked, the others at debug.
-func (j *joiner) failed(what, addr string, err error) {
+// logFailure logs the first failure of an address since it last worked, the others at debug.
+func (j *joiner) logFailure(what, addr string, err error) {
 	if j.m.said.first(addr, time.Now()) {
 		j.m.log.Warn(what, "address", addr, "error", err)
 		return

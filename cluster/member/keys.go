@@ -28,7 +28,7 @@ func newKeys(source KeySource) (*keys, error) {
 		return nil, nil
 	}
 	k := &keys{source: source}
-	want := k.ask()
+	want := k.current()
 	if want == nil {
 		return nil, errors.New("the source of gossip keys has no primary key: gossip would go out in the clear")
 	}
@@ -40,8 +40,8 @@ func newKeys(source KeySource) (*keys, error) {
 	return k, nil
 }
 
-// ask gives the keys the source has now, the primary first; nil if it has none.
-func (k *keys) ask() [][]byte {
+// current gives the keys the source has now, the primary first; nil if it has none.
+func (k *keys) current() [][]byte {
 	primary, all := k.source.GossipKeys()
 	if len(primary) == 0 {
 		return nil
@@ -55,14 +55,13 @@ func (k *keys) ask() [][]byte {
 	return want
 }
 
-// rotate makes the ring hold what the source gives, and tells whether that changed.
-// A source that has lost its keys changes nothing: silence is no reason to talk in
-// the clear.
+// rotate updates the ring from the source and reports whether it changed. A source without keys
+// changes nothing, so gossip never falls back to clear text.
 func (k *keys) rotate() (changed bool, err error) {
 	if k == nil {
 		return false, nil
 	}
-	want := k.ask()
+	want := k.current()
 	if want == nil || slices.EqualFunc(want, k.held, bytes.Equal) {
 		return false, nil
 	}
@@ -71,9 +70,9 @@ func (k *keys) rotate() (changed bool, err error) {
 			return false, err
 		}
 	}
-	// Each UseKey puts its key in front, so that in the end the ring is in the
-	// order of want and what is to go lies behind it. That matters: RemoveKey of any
-	// but the last moves keys in place while packets are opened with them.
+	// Each UseKey moves its key to the front, which leaves the obsolete keys at the end. They must
+	// be removed from the end: otherwise RemoveKey shifts keys in place while packets are being
+	// decrypted.
 	for _, key := range slices.Backward(want) {
 		if err := k.ring.UseKey(key); err != nil {
 			return false, err

@@ -27,50 +27,50 @@ type Members struct {
 	joiner  *joiner
 	said    once
 
-	inbox  chan []byte   // messages, at most maxInbox
-	notes  chan func()   // log lines, at most maxNotes; deliver runs them
-	wake   chan struct{} // the roster or learned changed
-	hurry  chan struct{} // the joiner has something to do soon
-	joined chan struct{} // closed after the first round
+	inbox    chan []byte   // messages, at most maxInbox
+	notes    chan func()   // deferred log lines, at most maxNotes
+	wake     chan struct{} // the member list or learned changed
+	joinSoon chan struct{} // the joiner has something to do soon
+	joined   chan struct{} // closed after the first round
 
-	// What follows belongs to deliver's goroutine.
-	ends        map[string]end  // that are not logged yet
-	waiting     map[string]bool // members without a place, as OnChange was told
-	placesTaken int
+	// The fields below belong to Run's goroutine.
+	losses      map[string]pendingLoss // that are not logged yet
+	waiting     map[string]bool        // the waiting members at the last OnChange
+	activeCount int
 
 	leaving atomic.Bool
-	left    chan struct{} // closed when the farewell is out
+	left    chan struct{} // closed when the departure is sent
 
 	// mu is a leaf: nothing else is called with it held.
-	mu      sync.Mutex
-	roster  roster
-	table   Table
-	learned map[factKey]struct{} // came by Learn, not yet delivered
-	names   names
+	mu        sync.Mutex
+	known     memberList
+	table     Table
+	learned   map[factKey]struct{} // came by Learn, not yet delivered
+	conflicts nameConflicts
 }
 
 const (
 	maxNotes  = 256
-	tick      = time.Second     // keys and the roster are looked at
-	leaveWait = 2 * time.Second // for the farewell when Run ends
+	tick      = time.Second     // the interval of housekeep
+	leaveWait = 2 * time.Second // for sending the departure when Run ends
 )
 
-// New opens the sockets and begins to answer others. Run must follow, if only with a
-// context that is over: it is what closes them.
+// New opens the sockets and starts answering. Run must follow, even with a cancelled context,
+// because it closes them.
 func New(c Config) (*Members, error) {
 	c.defaults()
-	at, err := c.check()
+	at, err := c.validate()
 	if err != nil {
 		return nil, fmt.Errorf("configure membership: %w", err)
 	}
 	m := &Members{
 		config: c, log: c.Logger,
 		inbox: make(chan []byte, maxInbox), notes: make(chan func(), maxNotes),
-		wake: make(chan struct{}, 1), hurry: make(chan struct{}, 1),
+		wake: make(chan struct{}, 1), joinSoon: make(chan struct{}, 1),
 		joined: make(chan struct{}), left: make(chan struct{}),
-		learned: map[factKey]struct{}{}, ends: map[string]end{},
+		learned: map[factKey]struct{}{}, losses: map[string]pendingLoss{},
 	}
-	m.roster.places = c.MaxMembers
+	m.known.maxActive = c.MaxMembers
 	m.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitFactMult, NumNodes: m.liveCount}
 	if m.meta, err = c.Meta.encode(); err != nil {
 		return nil, err
@@ -89,7 +89,7 @@ func New(c Config) (*Members, error) {
 
 // open binds the sockets and creates memberlist on them.
 func (m *Members) open(at addresses) error {
-	logger := newGossipLog(m.log, m.gossiped)
+	logger := newGossipLog(m.log, m.handleLogEvent)
 	inner := m.config.Transport
 	if inner == nil {
 		t, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
@@ -114,7 +114,7 @@ func (m *Members) open(at addresses) error {
 		return errors.Join(fmt.Errorf("advertised gossip address: %w", err), inner.Shutdown())
 	}
 	m.self = net.JoinHostPort(ip.String(), strconv.Itoa(port))
-	g := newGate(inner, m.config.Cluster, m.keys != nil, m)
+	g := newLabelTransport(inner, m.config.Cluster, m.keys != nil, m)
 	settings.Transport = g
 	if m.list, err = memberlist.Create(settings); err != nil {
 		return errors.Join(fmt.Errorf("start gossip: %w", err), g.Shutdown())
@@ -122,10 +122,9 @@ func (m *Members) open(at addresses) error {
 	return nil
 }
 
-// retransmitMult scales how often a node gossips one message: memberlist's own at its
-// default, which leaves about one delivery in a hundred out (comparing states mends
-// that); facts more often, since they are few and small and only the link mends them:
-// one in a hundred thousand is left out.
+// These scale how often a message is gossiped. memberlist's default misses about one delivery in a
+// hundred, which state exchanges repair. Facts are few, small and repaired only over links, so they
+// are sent more often and miss one in a hundred thousand.
 const (
 	retransmitMult     = 4
 	retransmitFactMult = 10
@@ -137,7 +136,7 @@ func (m *Members) settings() *memberlist.Config {
 	h := hooks{m}
 	s := memberlist.DefaultLANConfig()
 	s.Name = m.config.Name
-	s.Label, s.SkipInboundLabelCheck = m.config.Cluster, true // the gate checks
+	s.Label, s.SkipInboundLabelCheck = m.config.Cluster, true // labelTransport checks
 	s.EnableCompression = false                               // packets are filled before they are compressed
 	s.ProbeInterval, s.ProbeTimeout = 500*time.Millisecond, 200*time.Millisecond
 	s.SuspicionMult = 3
@@ -154,13 +153,13 @@ func (m *Members) settings() *memberlist.Config {
 	return s
 }
 
-// Run joins and delivers until ctx ends; then it says farewell, if Leave did not, and
-// closes all. It is called once.
+// Run joins the cluster and delivers events until ctx ends. Then it leaves, unless Leave was
+// called, and closes the sockets. Call it once.
 func (m *Members) Run(ctx context.Context) {
 	joining, stop := context.WithCancel(ctx)
 	var wait sync.WaitGroup
 	wait.Go(func() { m.joiner.run(joining) })
-	m.deliver(ctx)
+	m.deliverLoop(ctx)
 	stop()
 	_ = m.Leave(leaveWait)
 	if err := m.list.Shutdown(); err != nil {
@@ -170,44 +169,44 @@ func (m *Members) Run(ctx context.Context) {
 	m.flushNotes()
 }
 
-// deliver calls OnChange and OnFact until ctx ends.
-func (m *Members) deliver(ctx context.Context) {
+// deliverLoop calls OnChange and OnFact until ctx ends.
+func (m *Members) deliverLoop(ctx context.Context) {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case b := <-m.inbox:
-			m.receive(b)
+			m.receiveFact(b)
 		case note := <-m.notes:
 			note()
 		case <-m.wake:
-			m.deliverNews()
+			m.deliverChanges()
 		case <-ticker.C:
 			m.housekeep()
 		}
 	}
 }
 
-func (m *Members) deliverNews() {
+func (m *Members) deliverChanges() {
 	m.mu.Lock()
-	changed := m.roster.changed
-	m.roster.changed = false
-	live := m.roster.list(alive)
+	changed := m.known.changed
+	m.known.changed = false
+	live := m.known.list(alive)
 	m.mu.Unlock()
 	if changed {
-		m.config.OnChange(m.withPlaces(live))
+		m.config.OnChange(m.activeMembers(live))
 	}
 	for _, f := range m.takeLearned() {
 		m.deliverFact(f)
 	}
 }
 
-// housekeep rotates keys, forgets who is long gone, and logs who was lost.
+// housekeep rotates keys, expires old members and logs lost ones.
 func (m *Members) housekeep() {
-	m.endsTold(func(_ string, e end) bool { return time.Since(e.at) >= tick/2 })
+	m.logLosses(func(_ string, e pendingLoss) bool { return time.Since(e.at) >= tick/2 })
 	m.mu.Lock()
-	m.roster.expire(time.Now())
+	m.known.expire(time.Now())
 	m.mu.Unlock()
 	changed, err := m.keys.rotate()
 	if err != nil && m.said.first("rotate: "+err.Error(), time.Now()) {
@@ -225,14 +224,14 @@ func (m *Members) flushNotes() {
 		case note := <-m.notes:
 			note()
 		default:
-			m.endsTold(func(string, end) bool { return true })
+			m.logLosses(func(string, pendingLoss) bool { return true })
 			return
 		}
 	}
 }
 
-// Leave tells the others that this node goes for good, and waits until that is out,
-// for timeout at most. Membership answers on until Run ends.
+// Leave announces this node's departure, and waits up to timeout for it to be sent. The node keeps
+// answering until Run ends.
 func (m *Members) Leave(timeout time.Duration) error {
 	if !m.leaving.CompareAndSwap(false, true) {
 		select {
@@ -243,7 +242,7 @@ func (m *Members) Leave(timeout time.Duration) error {
 		}
 	}
 	defer close(m.left)
-	m.Tell(m.farewell())
+	m.Publish(m.departureFact())
 	if err := m.list.Leave(timeout); err != nil {
 		return fmt.Errorf("leave: %w", err)
 	}
@@ -254,53 +253,53 @@ func (m *Members) Leave(timeout time.Duration) error {
 func (m *Members) Members() []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.roster.list(everyone)
+	return m.known.list(everyone)
 }
 
 // Joined is closed when the first round of join attempts is over, whatever came of it.
 func (m *Members) Joined() <-chan struct{} { return m.joined }
 
-// Address is where others reach this node's gossip, "ip:port".
+// Address returns where others reach this node's gossip, "ip:port".
 func (m *Members) Address() string { return m.self }
 
 func (m *Members) liveCount() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.roster.live
+	return m.known.live
 }
 
-// countWaiting is how many live members have no place.
+// countWaiting returns how many live members have no place.
 func (m *Members) countWaiting() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return len(m.roster.waiting())
+	return len(m.known.waiting())
 }
 
 func (m *Members) count(s State) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.roster.count(s)
+	return m.known.count(s)
 }
 
-// whereabouts gives the addresses of the live, this node included, and of the lost.
-func (m *Members) whereabouts() (live, lost []string) {
+// memberAddresses returns the addresses of live members, including this node, and of dead ones.
+func (m *Members) memberAddresses() (live, lost []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	live = append(live, m.self)
-	for _, o := range m.roster.list(alive) {
+	for _, o := range m.known.list(alive) {
 		live = append(live, o.Address)
 	}
-	for _, o := range m.roster.list(missing) {
+	for _, o := range m.known.list(missing) {
 		lost = append(lost, o.Address)
 	}
 	return live, lost
 }
 
-// displaced tells whether others hold this node's name for another address.
+// displaced reports whether others hold this node's name for another address.
 func (m *Members) displaced() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return !m.names.displaced.IsZero() && time.Since(m.names.displaced) < displacedFor
+	return !m.conflicts.displaced.IsZero() && time.Since(m.conflicts.displaced) < displacedFor
 }
 
 func hostOf(addr string) string {

@@ -22,16 +22,16 @@ type Meta struct {
 	BlockSize int
 	// KeyCheck tells hash keys apart without giving them away.
 	KeyCheck uint64
-	// Mixed tells whether another block size is borne. New sets it.
+	// Mixed means that the node accepts other block sizes. New sets it.
 	Mixed bool
-	// Zone is where the node runs, for people.
+	// Zone is where the node runs, for display.
 	Zone string
-	// Client and Admin are the addresses of its HTTP ports, for people.
+	// Client and Admin are its HTTP addresses, for display.
 	Client, Admin string
 }
 
-// metaLayout is the first byte. What is added at the end keeps it: older nodes skip
-// what they don't know. Only a change of what is there already raises it.
+// metaLayout is the first byte of the metadata. Appending fields does not change it, since older
+// nodes skip them.
 const metaLayout = 1
 
 const (
@@ -103,11 +103,11 @@ func decodeMeta(b []byte) (Meta, error) {
 		*s = string(rest[1 : 1+int(rest[0])])
 		rest = rest[1+len(*s):]
 	}
-	return m, m.sane()
+	return m, m.validate()
 }
 
-// sane refuses what no node of ours would say.
-func (m *Meta) sane() error {
+// validate rejects values that no node would send.
+func (m *Meta) validate() error {
 	switch {
 	case m.MinProtocol == 0 || m.MinProtocol > m.MaxProtocol:
 		return fmt.Errorf("protocol range %d..%d is none", m.MinProtocol, m.MaxProtocol)

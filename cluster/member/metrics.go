@@ -26,7 +26,7 @@ const (
 	dropMalformed = "malformed"  // it can't be read
 	dropInbox     = "inbox_full" // facts came faster than they were merged
 	dropTable     = "table_full" // maxFacts are held
-	dropQueue     = "queue_full" // too many wait to be told
+	dropQueue     = "queue_full" // too many wait to be gossiped
 )
 
 func newMetrics(reg prometheus.Registerer, m *Members) *metrics {

@@ -20,7 +20,7 @@ const (
 	onceRefill = 5 * time.Second // for one more
 )
 
-// first tells whether key is to be logged now.
+// first reports whether key is to be logged now.
 func (o *once) first(key string, now time.Time) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

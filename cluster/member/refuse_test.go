@@ -103,7 +103,7 @@ func TestAdmissionIsSymmetric(t *testing.T) {
 	}
 	for _, a := range metas {
 		for _, b := range metas {
-			x, y := admit(&a, &b, "n"), admit(&b, &a, "n")
+			x, y := checkCompatible(&a, &b, "n"), checkCompatible(&b, &a, "n")
 			if (x == nil) != (y == nil) || x != nil && x.reason != y.reason {
 				t.Fatalf("%+v and %+v disagree about each other: %v, %v", a, b, x, y)
 			}
@@ -203,7 +203,7 @@ func TestStreamsThatSayNothingAreBoundedAndClosed(t *testing.T) {
 			}
 			open = append(open, c)
 		}
-		time.Sleep(2 * labelPatience)
+		time.Sleep(2 * labelTimeout)
 		for _, c := range open {
 			if _, err := c.Read(make([]byte, 1)); err == nil {
 				t.Fatal("a silent stream got an answer")

@@ -56,7 +56,7 @@ func TestThreeNodesMeetOverSockets(t *testing.T) {
 	}
 	eventually(t, "three nodes are one cluster", func() bool { return agree(nodes) })
 	throwJunk(t, nodes[0].Address())
-	nodes[1].Tell(Fact{Kind: Drain, Subject: "s", Version: 1})
+	nodes[1].Publish(Fact{Kind: Drain, Subject: "s", Version: 1})
 	eventually(t, "a fact reaches the others", func() bool { return len(nodes[0].told()) == 1 && len(nodes[2].told()) == 1 })
 	nodes[2].stop()
 	simtest.Receive(t, nodes[2].done)

@@ -61,7 +61,7 @@ func TestSRVJoinAddresses(t *testing.T) {
 	}
 	// A resolver that knows addresses only says so.
 	j := joiner{m: &Members{config: Config{Resolver: onlyAddresses{}}}}
-	if _, err := j.records(t.Context(), "x"); err == nil || !strings.Contains(err.Error(), "SRV") {
+	if _, err := j.lookupSRV(t.Context(), "x"); err == nil || !strings.Contains(err.Error(), "SRV") {
 		t.Errorf("%v", err)
 	}
 }

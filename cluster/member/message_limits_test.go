@@ -82,7 +82,7 @@ func TestStreamsThatClaimMuchAreClosed(t *testing.T) {
 						t.Fatal(err)
 					}
 					_, _ = c.Write(withLabel(claim))
-					_ = c.SetReadDeadline(time.Now().Add(labelPatience + time.Second))
+					_ = c.SetReadDeadline(time.Now().Add(labelTimeout + time.Second))
 					if answer, _ := io.ReadAll(c); len(answer) > 0 {
 						t.Errorf("the answer is %q", answer)
 					}
@@ -186,7 +186,7 @@ func TestStatesOfOurNodesAreRead(t *testing.T) {
 		{"not a map", []byte{0x93, 1, 2, 3}, false},
 		{"an unknown field", []byte("\x81\xa1x\x01"), false},
 	} {
-		if got := modestState(c.b); got != c.want {
+		if got := stateWithinLimits(c.b); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
 	}
@@ -198,13 +198,13 @@ func FuzzBeginning(f *testing.F) {
 	f.Add(compound([]byte{0, 1}, []byte{compressMsg, 2}))
 	f.Add([]byte{hasCrcMsg, 1, 2, 3, 4, compoundMsg, 2, 0, 1, 0, 9, 5})
 	f.Fuzz(func(_ *testing.T, b []byte) {
-		inflates(b)
+		isCompressed(b)
 		ours, theirs := net.Pipe()
 		go func() {
 			_, _ = theirs.Write(b)
 			theirs.Close()
 		}()
-		begin(ours).modest()
+		newPeekConn(ours).withinLimits()
 		ours.Close()
 	})
 }

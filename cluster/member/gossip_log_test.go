@@ -26,7 +26,7 @@ func TestEventsAreFoundInGossipsLog(t *testing.T) {
 		{"[ERR] memberlist: Push/Pull with b failed: dial tcp 10.0.0.2:1: connection refused\n", 0, ""},
 	} {
 		_, text := splitLevel(c.line)
-		if e, name := find(text); e != c.want || name != c.name {
+		if e, name := parseEvent(text); e != c.want || name != c.name {
 			t.Errorf("%q is event %d of %q, want %d of %q", c.line, e, name, c.want, c.name)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// State is what is known of a member's life.
+// State is a member's liveness.
 type State uint8
 
 // The states of a member. Alive and Suspect ones are live.
@@ -21,7 +21,7 @@ var states = [...]string{"alive", "suspect", "left", "dead"}
 
 func (s State) String() string { return states[s] }
 
-// Live tells whether the member counts: a suspect one does until it is dead.
+// Live reports whether the member counts: a suspect one does until it is dead.
 func (s State) Live() bool { return s <= Suspect }
 
 // Member is one node as this one sees it.
@@ -36,26 +36,26 @@ type Member struct {
 }
 
 const (
-	maxKnown   = 256              // live members, with a place or without, and listed ones
-	remembered = 10 * time.Minute // that a dead or left member is listed, and a dead one called
+	maxKnown  = 256              // bounds the live members, and the list
+	retention = 10 * time.Minute // how long a dead or departed member stays listed
 )
 
-// roster is who is known. It has no clock and no lock of its own.
-type roster struct {
-	members map[string]*Member
-	live    int
-	places  int  // for live members
-	changed bool // since taken
+// memberList holds all known members. It has no clock and no lock.
+type memberList struct {
+	members   map[string]*Member
+	live      int
+	maxActive int  // for live members
+	changed   bool // since the last OnChange
 }
 
-// room tells whether name may become live.
-func (r *roster) room(name string) bool {
+// hasRoomFor reports whether name may become live.
+func (r *memberList) hasRoomFor(name string) bool {
 	m := r.members[name]
 	return r.live < maxKnown || m != nil && m.State.Live()
 }
 
-// joined records a live member, new or returned or with other metadata.
-func (r *roster) joined(m Member, now time.Time) {
+// markAlive records a live member, new or returned or with other metadata.
+func (r *memberList) markAlive(m Member, now time.Time) {
 	old := r.members[m.Name]
 	m.State, m.Since = Alive, now
 	if old == nil || !old.State.Live() {
@@ -71,8 +71,8 @@ func (r *roster) joined(m Member, now time.Time) {
 	r.trim()
 }
 
-// gone records that a member is no longer live: State is Left or Dead.
-func (r *roster) gone(name string, s State, now time.Time) {
+// markGone records that a member is no longer live: State is Left or Dead.
+func (r *memberList) markGone(name string, s State, now time.Time) {
 	m := r.members[name]
 	if m == nil {
 		return
@@ -85,9 +85,9 @@ func (r *roster) gone(name string, s State, now time.Time) {
 	m.State = s
 }
 
-// departed corrects a member whose farewell came after the news of its end, and tells
-// whether it did.
-func (r *roster) departed(name string, boot uint64) bool {
+// markLeft changes a dead member to left when its departure arrives late, and reports whether it
+// did.
+func (r *memberList) markLeft(name string, boot uint64) bool {
 	m := r.members[name]
 	late := m != nil && m.State == Dead && m.Meta.Boot == boot
 	if late {
@@ -96,8 +96,8 @@ func (r *roster) departed(name string, boot uint64) bool {
 	return late
 }
 
-// doubt marks a live member suspect, or takes that back.
-func (r *roster) doubt(name string, suspect bool, now time.Time) {
+// setSuspect marks a live member suspect, or takes that back.
+func (r *memberList) setSuspect(name string, suspect bool, now time.Time) {
 	m := r.members[name]
 	if m == nil || !m.State.Live() || (m.State == Suspect) == suspect {
 		return
@@ -109,7 +109,7 @@ func (r *roster) doubt(name string, suspect bool, now time.Time) {
 }
 
 // trim forgets the longest gone beyond maxKnown.
-func (r *roster) trim() {
+func (r *memberList) trim() {
 	for len(r.members) > maxKnown && len(r.members) > r.live {
 		var oldest *Member
 		for _, m := range r.members {
@@ -121,17 +121,17 @@ func (r *roster) trim() {
 	}
 }
 
-// expire forgets who has been gone for long.
-func (r *roster) expire(now time.Time) {
+// expire forgets members that have been gone for retention.
+func (r *memberList) expire(now time.Time) {
 	for name, m := range r.members {
-		if !m.State.Live() && now.Sub(m.Since) > remembered {
+		if !m.State.Live() && now.Sub(m.Since) > retention {
 			delete(r.members, name)
 		}
 	}
 }
 
-// list gives those that keep wants, by name.
-func (r *roster) list(keep func(*Member) bool) []Member {
+// list returns the members for which keep is true, by name.
+func (r *memberList) list(keep func(*Member) bool) []Member {
 	all := make([]Member, 0, len(r.members))
 	waiting := r.waiting()
 	for _, m := range r.members {
@@ -145,8 +145,8 @@ func (r *roster) list(keep func(*Member) bool) []Member {
 	return all
 }
 
-// count is how many are in a state, without those that wait for a place.
-func (r *roster) count(s State) (n int) {
+// count returns how many are in a state, without those that wait for a place.
+func (r *memberList) count(s State) (n int) {
 	waiting := r.waiting()
 	for _, m := range r.members {
 		if m.State == s && !waiting[m.Name] {

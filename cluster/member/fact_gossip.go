@@ -8,7 +8,7 @@ import (
 
 const (
 	maxInbox = 1024 // messages that wait to be merged
-	maxQueue = 4096 // facts that wait to be told
+	maxQueue = 4096 // facts that wait to be gossiped
 )
 
 // broadcast is one fact in memberlist's queue; a newer one of its name replaces it.
@@ -24,18 +24,18 @@ func (b broadcast) Message() []byte                       { return b.body }
 func (b broadcast) Finished()                             {}
 func (b broadcast) Invalidates(memberlist.Broadcast) bool { return false } // names decide
 
-// Tell makes f known to everyone: here at once, without OnFact, and by gossip to the
-// live. A fact that loses against what is known is not told. Origin is this node's name if empty.
-func (m *Members) Tell(f Fact) {
+// Publish stores f, without calling OnFact, and gossips it, unless a known fact supersedes it. An
+// empty Origin means this node.
+func (m *Members) Publish(f Fact) {
 	if f.Origin == "" {
 		f.Origin = m.config.Name
 	}
-	if f.sane() != nil {
+	if f.validate() != nil {
 		m.metrics.dropped.WithLabelValues(dropMalformed).Inc()
 		return
 	}
 	if m.merge(f) {
-		m.pass(f)
+		m.gossipFact(f)
 	}
 }
 
@@ -46,11 +46,11 @@ func (m *Members) Facts() []Fact {
 	return m.table.All()
 }
 
-// Learn takes a peer's facts that came over the link. What is news goes to OnFact, from
-// Run's goroutine, and not to gossip: the sync of each pair of nodes carries it on.
+// Learn merges facts that came over a link. New ones go to OnFact, but not to gossip, because every
+// pair of nodes syncs them.
 func (m *Members) Learn(facts []Fact) {
 	for _, f := range facts {
-		if f.sane() != nil {
+		if f.validate() != nil {
 			m.metrics.dropped.WithLabelValues(dropMalformed).Inc()
 			continue
 		}
@@ -67,11 +67,11 @@ func (m *Members) Learn(facts []Fact) {
 func (m *Members) merge(f Fact) bool {
 	m.mu.Lock()
 	verdict := m.table.Merge(f)
-	departed := verdict == Changed && f.Kind == departure && m.roster.departed(f.Subject, f.Value)
+	departed := verdict == Changed && f.Kind == departure && m.known.markLeft(f.Subject, f.Value)
 	m.mu.Unlock()
 	if departed {
-		m.later(func() {
-			delete(m.ends, f.Subject)
+		m.logLater(func() {
+			delete(m.losses, f.Subject)
 			m.log.Info("member left", "node", f.Subject, "boot", f.Value)
 		})
 	}
@@ -81,11 +81,11 @@ func (m *Members) merge(f Fact) bool {
 	return verdict == Changed
 }
 
-// pass queues f for gossip.
-func (m *Members) pass(f Fact) {
+// gossipFact queues f for gossip.
+func (m *Members) gossipFact(f Fact) {
 	body, err := AppendFact(nil, &f)
 	if err != nil {
-		return // sane was asked before
+		return // callers have validated f
 	}
 	if m.queue.NumQueued() >= maxQueue {
 		m.queue.Prune(maxQueue - 1)
@@ -95,8 +95,8 @@ func (m *Members) pass(f Fact) {
 	m.metrics.sent.Inc()
 }
 
-// receive merges a message; news is passed on once, since memberlist does not.
-func (m *Members) receive(b []byte) {
+// receiveFact merges a gossiped fact and forwards it if it is new, which memberlist does not do.
+func (m *Members) receiveFact(b []byte) {
 	f, err := ParseFact(b)
 	if err != nil {
 		m.metrics.dropped.WithLabelValues(dropMalformed).Inc()
@@ -104,7 +104,7 @@ func (m *Members) receive(b []byte) {
 	}
 	m.metrics.received.Inc()
 	if m.merge(f) {
-		m.pass(f)
+		m.gossipFact(f)
 		m.deliverFact(f)
 	}
 }
@@ -128,9 +128,9 @@ func (m *Members) takeLearned() []Fact {
 	return news
 }
 
-// farewell is the fact that this node leaves. Its version is the time, so that it wins
+// departureFact returns the fact that this node leaves. Its version is the time, so that it wins
 // over an earlier boot's.
-func (m *Members) farewell() Fact {
+func (m *Members) departureFact() Fact {
 	return Fact{
 		Kind: departure, Subject: m.config.Name, Origin: m.config.Name,
 		Version: uint64(time.Now().UnixNano()), Value: m.config.Meta.Boot,

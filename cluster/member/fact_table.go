@@ -22,21 +22,21 @@ type factKey struct {
 	subject string
 }
 
-// Verdict is what became of a fact.
-type Verdict uint8
+// MergeResult is the outcome of Merge.
+type MergeResult uint8
 
-// What Merge answers.
+// The outcomes of Merge.
 const (
-	Known   Verdict = iota // the table holds it or one that wins over it
-	Changed                // the table holds it now
-	Full                   // there is no room for another one; nothing changed
+	Known   MergeResult = iota // the table holds it or one that wins over it
+	Changed                    // the table holds it now
+	Full                       // there is no room for another one; nothing changed
 )
 
-// Merge takes f in.
-func (t *Table) Merge(f Fact) Verdict {
+// Merge stores f if it supersedes the current fact.
+func (t *Table) Merge(f Fact) MergeResult {
 	key := factKey{f.Kind, f.Subject}
 	old, ok := t.facts[key]
-	if ok && !f.after(&old) {
+	if ok && !f.supersedes(&old) {
 		return Known
 	}
 	more := len(f.Origin) + len(f.Text) - len(old.Origin) - len(old.Text)
@@ -60,7 +60,7 @@ func (t *Table) Get(kind FactKind, subject string) (Fact, bool) {
 	return f, ok
 }
 
-// Len is how many facts there are.
+// Len returns how many facts there are.
 func (t *Table) Len() int { return len(t.facts) }
 
 // All are the facts by kind and subject.

@@ -4,24 +4,24 @@ import (
 	"fmt"
 )
 
-// reason is why a peer is kept out; a closed set, a metric's label.
+// reason is why a peer is refused, as a label value.
 type reason string
 
 const (
 	otherCluster   reason = "cluster"    // another cluster's name
 	otherProtocol  reason = "protocol"   // no version of the link's protocol in common
 	otherHashKey   reason = "hash_key"   // another key of the chain
-	otherBlockSize reason = "block_size" // another block size, and not both bear that
-	otherGossipKey reason = "gossip_key" // packets that no key of ours opens
-	noSense        reason = "malformed"  // metadata that can't be read
-	noRoom         reason = "full"       // no place, or more than maxKnown
+	otherBlockSize reason = "block_size" // another block size, without Mixed on both sides
+	otherGossipKey reason = "gossip_key" // no local key decrypts its packets
+	badMeta        reason = "malformed"  // metadata that can't be read
+	clusterFull    reason = "full"       // beyond MaxMembers or maxKnown
 )
 
-var reasons = []reason{otherCluster, otherProtocol, otherHashKey, otherBlockSize, otherGossipKey, noSense, noRoom}
+var reasons = []reason{otherCluster, otherProtocol, otherHashKey, otherBlockSize, otherGossipKey, badMeta, clusterFull}
 
 const maxName = 128
 
-// refusal is an error that names both values.
+// refusal explains why a node is refused, with the values of both sides.
 type refusal struct {
 	peer   string
 	reason reason
@@ -32,8 +32,8 @@ func (r *refusal) Error() string {
 	return fmt.Sprintf("%s%s: %s", refusedPrefix, r.reason, r.text)
 }
 
-// foreignText says that a label is another cluster's.
-func foreignText(label, own string) string {
+// otherClusterText says that a label is another cluster's.
+func otherClusterText(label, own string) string {
 	return fmt.Sprintf("cluster %q is not %q: want the same --cluster-name", label, own)
 }
 
@@ -41,9 +41,9 @@ func foreignText(label, own string) string {
 // another node.
 const refusedPrefix = "kvca refused: "
 
-// admit decides whether two nodes may be of one cluster: nil if so. It is symmetric,
-// so that no pair is half joined.
-func admit(own, peer *Meta, name string) *refusal {
+// checkCompatible returns nil if two nodes can be in one cluster. It is symmetric, so both reach the same
+// result.
+func checkCompatible(own, peer *Meta, name string) *refusal {
 	no := func(why reason, format string, a ...any) *refusal {
 		return &refusal{name, why, fmt.Sprintf(format, a...)}
 	}
@@ -62,14 +62,14 @@ func admit(own, peer *Meta, name string) *refusal {
 	return nil
 }
 
-// admitRaw is admit for metadata as it came.
-func admitRaw(own *Meta, name string, raw []byte) (Meta, *refusal) {
+// checkRawMeta decodes a node's metadata and checks it with checkCompatible.
+func checkRawMeta(own *Meta, name string, raw []byte) (Meta, *refusal) {
 	if name == "" || len(name) > maxName {
-		return Meta{}, &refusal{"", noSense, fmt.Sprintf("a node's name has %d bytes, 1 to %d are right", len(name), maxName)}
+		return Meta{}, &refusal{"", badMeta, fmt.Sprintf("a node's name has %d bytes, 1 to %d are right", len(name), maxName)}
 	}
 	peer, err := decodeMeta(raw)
 	if err != nil {
-		return Meta{}, &refusal{name, noSense, fmt.Sprintf("node %q: %v", name, err)}
+		return Meta{}, &refusal{name, badMeta, fmt.Sprintf("node %q: %v", name, err)}
 	}
-	return peer, admit(own, &peer, name)
+	return peer, checkCompatible(own, &peer, name)
 }

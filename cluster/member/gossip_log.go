@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// gossipLog turns memberlist's lines into records of ours: debug, but for warnings
-// at a bounded rate. Some events show only there, so it also reads them; the texts
-// are of memberlist v0.7 and a test watches each.
+// gossipLog forwards memberlist's log to slog: at debug level, except for rate-limited warnings. It
+// also parses the events that memberlist reports nowhere else. The texts are those of memberlist
+// v0.7, and a test checks each.
 //
 // log.Logger calls Write one line at a time.
 type gossipLog struct {
@@ -21,25 +21,25 @@ type gossipLog struct {
 	skipped int       // warnings since
 }
 
-// event is something that only memberlist's log tells.
+// event is a condition that appears only in memberlist's log.
 type event uint8
 
 const (
 	suspected   event = iota + 1 // this node's probe of the named one failed
-	undecrypted                  // no key opens what came
-	inClear                      // what came is not encrypted, and this node has keys
-	noKey                        // what came is encrypted, and this node has no keys
+	undecrypted                  // no key decrypts a message
+	inClear                      // a message is not encrypted, but this node has keys
+	noKey                        // a message is encrypted, but this node has no keys
 	badPacket
 	badStream
 	queueFull // messages dropped
 	tcpOnly   // UDP fails, TCP does not
 )
 
-// refuses tells whether what came is told as a refusal.
+// refuses reports whether the event is logged as a refusal.
 func (e event) refuses() bool { return e == undecrypted || e == inClear || e == noKey }
 
-// events are the marks of each, in lower case, in the order they are looked for.
-var events = []struct {
+// eventTexts are the lower-case texts that identify each event, in matching order.
+var eventTexts = []struct {
 	mark  string
 	event event
 }{
@@ -70,12 +70,12 @@ func newGossipLog(logger *slog.Logger, on func(event, string)) *log.Logger {
 // Write takes one line.
 func (g *gossipLog) Write(line []byte) (int, error) {
 	level, text := splitLevel(string(line))
-	e, name := find(text)
+	e, name := parseEvent(text)
 	if e != 0 {
 		g.event(e, name)
 	}
 	if e.refuses() || strings.Contains(text, refusedPrefix) {
-		level = slog.LevelDebug // told as a refusal
+		level = slog.LevelDebug // logged as a refusal
 	}
 	g.emit(level, text)
 	return len(line), nil
@@ -108,16 +108,16 @@ func splitLevel(line string) (slog.Level, string) {
 	return level, strings.TrimPrefix(line, "memberlist: ")
 }
 
-// find tells which event a line is, and of which node.
-func find(text string) (event, string) {
+// parseEvent tells which event a line is, and of which node.
+func parseEvent(text string) (event, string) {
 	lower := strings.ToLower(text)
-	for _, e := range events {
+	for _, e := range eventTexts {
 		at := strings.Index(lower, e.mark)
 		if at < 0 {
 			continue
 		}
 		if e.event != suspected {
-			return e.event, origin(text)
+			return e.event, remoteAddress(text)
 		}
 		// "Suspect <name> has failed, no acks received"
 		if name, _, ok := strings.Cut(text[at+len(e.mark):], " has failed"); ok && at == 0 {
@@ -127,8 +127,8 @@ func find(text string) (event, string) {
 	return 0, ""
 }
 
-// origin is the address that a line is about, "" if it names none.
-func origin(text string) string {
+// remoteAddress returns the address that a line is about, "" if it names none.
+func remoteAddress(text string) string {
 	if _, from, ok := strings.Cut(text, " from="); ok {
 		return from
 	}

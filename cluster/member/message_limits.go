@@ -7,10 +7,10 @@ import (
 	"net"
 )
 
-// Where gossip is not encrypted, anyone may send. memberlist takes a message's word
-// for its size, up to tens of megabytes, and unpacks a thousand times of what came. So
-// the gate looks first: nodes of ours compress nothing, send no user messages by
-// streams, and tell of so many members and of no state beside them.
+// Without encryption, any host can send gossip. memberlist trusts a message's declared size, up to
+// tens of megabytes, and decompresses by up to a thousand times. So the transport first rejects
+// what our nodes never send: compression, user messages on streams, user state, and oversized
+// member lists.
 
 // memberlist's message types.
 const (
@@ -28,10 +28,10 @@ const (
 	maxStates = 16 * maxKnown // nodes in a state; the dead are in it for a while
 )
 
-var errImmodest = errors.New("gossip stream claims more than a node of ours sends")
+var errOversized = errors.New("gossip stream claims more than a node of ours sends")
 
-// inflates tells whether a packet holds something compressed.
-func inflates(b []byte) bool {
+// isCompressed reports whether a packet holds something compressed.
+func isCompressed(b []byte) bool {
 	if len(b) >= crcHead && b[0] == hasCrcMsg {
 		b = b[crcHead:]
 	}
@@ -56,19 +56,19 @@ func inflates(b []byte) bool {
 	return false
 }
 
-// begun is a stream whose beginning may be looked at before it is read.
-type begun struct {
+// peekConn is a stream whose first bytes can be inspected before they are read.
+type peekConn struct {
 	net.Conn
 	r *bufio.Reader
 }
 
-func begin(c net.Conn) *begun { return &begun{c, bufio.NewReaderSize(c, maxAnswer)} }
+func newPeekConn(c net.Conn) *peekConn { return &peekConn{c, bufio.NewReaderSize(c, maxAnswer)} }
 
-func (b *begun) Read(p []byte) (int, error) { return b.r.Read(p) }
+func (b *peekConn) Read(p []byte) (int, error) { return b.r.Read(p) }
 
-// modest waits for a stream's first bytes and tells whether a node of ours may
-// have sent them. What ends before is memberlist's to complain of.
-func (b *begun) modest() bool {
+// withinLimits waits for a stream's first bytes and reports whether one of our nodes could have sent
+// them. A stream that ends earlier is left to memberlist.
+func (b *peekConn) withinLimits() bool {
 	kind, err := b.r.Peek(1)
 	if err != nil {
 		return true
@@ -78,28 +78,28 @@ func (b *begun) modest() bool {
 		return false
 	case pushPullMsg:
 		head, _ := b.r.Peek(1 + stateHead)
-		return modestState(head[1:])
+		return stateWithinLimits(head[1:])
 	}
 	return true
 }
 
-// modestState looks at the header of an exchange of states, a small msgpack map.
-func modestState(b []byte) bool {
+// stateWithinLimits checks the header of a state exchange, a small msgpack map.
+func stateWithinLimits(b []byte) bool {
 	if len(b) == 0 || b[0]&0xf0 != 0x80 {
 		return false
 	}
 	fields := int(b[0] & 0x0f)
 	b = b[1:]
 	for range fields {
-		kind, size := scalar(b)
+		kind, size := peekScalar(b)
 		if kind != 's' || size > len(b) {
 			return false
 		}
-		name := string(b[1:size]) // of short ones; others are none that is known
+		name := string(b[1:size]) // all known names are short strings
 		if b = b[size:]; len(b) == 0 {
 			return false
 		}
-		n, size := number(b)
+		n, size := parseUint(b)
 		switch {
 		case name == "Join" && (b[0] == 0xc2 || b[0] == 0xc3):
 			size = 1
@@ -116,8 +116,8 @@ func modestState(b []byte) bool {
 	return true
 }
 
-// number reads the whole number that begins b; size 0 for anything else or less.
-func number(b []byte) (n uint64, size int) {
+// parseUint reads a non-negative msgpack integer. size is 0 if b does not start with a complete one.
+func parseUint(b []byte) (n uint64, size int) {
 	c := b[0]
 	if c < 0x80 {
 		return uint64(c), 1
