@@ -20,40 +20,40 @@ const (
 	maxProtocol = 1
 )
 
-// Agent streams its Mirrors to a node.
+// Agent streams its replicas to a node.
 type Agent struct {
-	cfg     Config
-	log     *slog.Logger
-	mirrors []*Mirror
-	byID    map[wire.SourceID]*Mirror
-	stir    chan struct{}
-	epochs  atomic.Uint64
-	node    atomic.Pointer[string]
-	problem atomic.Pointer[string]
+	cfg      Config
+	log      *slog.Logger
+	replicas []*Replica
+	byID     map[wire.SourceID]*Replica
+	changed  chan struct{}
+	epochs   atomic.Uint64
+	node     atomic.Pointer[string]
+	problem  atomic.Pointer[string]
 }
 
-// New makes an agent; its Mirrors can be fed from then on, Run streams them.
+// New returns an agent whose replicas can be fed at once. Run streams them.
 func New(cfg Config) (*Agent, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	a := &Agent{cfg: cfg, log: cfg.Logger, byID: make(map[wire.SourceID]*Mirror), stir: make(chan struct{}, 1)}
-	memory := &memory{most: cfg.MaxBytes}
+	a := &Agent{cfg: cfg, log: cfg.Logger, byID: make(map[wire.SourceID]*Replica), changed: make(chan struct{}, 1)}
+	memory := &memory{maxBytes: cfg.MaxBytes}
 	for _, b := range cfg.Backends {
 		for rank := range b.Ranks {
 			id := wire.SourceID{Key: ring.Key(b.ID), Rank: rank}
 			if other := a.byID[id]; other != nil {
 				return nil, fmt.Errorf("agent: backends %q and %q have the same key: rename one", other.backend, b.ID)
 			}
-			m := newMirror(b.ID, id, memory, a.wake)
-			a.mirrors, a.byID[id] = append(a.mirrors, m), m
+			m := newReplica(b.ID, id, memory, a.wake)
+			a.replicas, a.byID[id] = append(a.replicas, m), m
 		}
 	}
 	return a, nil
 }
 
-// Sink is where the feed of a backend's rank tells what the engine holds.
-func (a *Agent) Sink(backend string, rank int) (*Mirror, error) {
+// Sink returns the replica that receives the events of a backend's rank.
+func (a *Agent) Sink(backend string, rank int) (*Replica, error) {
 	m := a.byID[wire.SourceID{Key: ring.Key(backend), Rank: rank}]
 	if m == nil {
 		return nil, fmt.Errorf("agent: backend %q rank %d: not among the agent's backends", backend, rank)
@@ -63,7 +63,7 @@ func (a *Agent) Sink(backend string, rank int) (*Mirror, error) {
 
 func (a *Agent) wake() {
 	select {
-	case a.stir <- struct{}{}:
+	case a.changed <- struct{}{}:
 	default:
 	}
 }
@@ -72,13 +72,13 @@ func (a *Agent) wake() {
 const (
 	minPause = 50 * time.Millisecond
 	maxPause = 2 * time.Second
-	// refusedPause is for who was refused: someone must change a file.
+	// refusedPause follows a refusal, which only a change of configuration can fix.
 	refusedPause = 3 * time.Second
-	// steady is how long a link must have been up to begin with short pauses again.
-	steady = 5 * time.Second
+	// stableAfter is the uptime of a link after which the backoff starts over.
+	stableAfter = 5 * time.Second
 )
 
-// Run streams until ctx ends, and returns when nothing of it is left.
+// Run streams until ctx ends, and waits for its goroutines.
 func (a *Agent) Run(ctx context.Context) error {
 	pause := minPause
 	for i := rand.IntN(len(a.cfg.Nodes)); ; i++ {
@@ -87,10 +87,10 @@ func (a *Agent) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if time.Since(began) >= steady {
+		if time.Since(began) >= stableAfter {
 			pause = minPause
 		}
-		a.failed(err)
+		a.logFailure(err)
 		wait := pause/2 + rand.N(pause/2)
 		if pause = min(2*pause, maxPause); link.Refused(err) {
 			wait = refusedPause/2 + rand.N(refusedPause/2)
@@ -112,8 +112,8 @@ func (a *Agent) call(ctx context.Context, addr string) error {
 	})
 }
 
-// failed logs why there is no link, once for each reason.
-func (a *Agent) failed(err error) {
+// logFailure logs why there is no link, once for each reason.
+func (a *Agent) logFailure(err error) {
 	if err == nil {
 		err = errors.New("the link ended")
 	}
@@ -130,22 +130,22 @@ func (a *Agent) linked(node, addr string) {
 	a.log.Info("agent streams", "node", node, "address", addr)
 }
 
-// Status is an agent's state for people.
+// Status describes an agent, for display.
 type Status struct {
-	// Node is whom it streams to, empty while there is no link; Problem says why.
+	// Node is the node that it streams to. Without a link it is empty, and Problem says why.
 	Node, Problem string
 	Bytes         int64 // of all blocks
-	Mirrors       []MirrorStatus
+	Replicas      []ReplicaStatus
 }
 
-// MirrorStatus is the state of one Mirror.
-type MirrorStatus struct {
+// ReplicaStatus is the state of one Replica.
+type ReplicaStatus struct {
 	Backend string
 	Rank    int
-	// Live is what its feed says, Told whether the node wants it.
-	Live, Told bool
-	Problem    string
-	MirrorStats
+	// Live is set by the feed. Streaming means that the node has subscribed.
+	Live, Streaming bool
+	Problem         string
+	ReplicaStats
 }
 
 // Status describes the agent as it is now.
@@ -157,10 +157,10 @@ func (a *Agent) Status() Status {
 	if problem := a.problem.Load(); problem != nil {
 		s.Problem = *problem
 	}
-	for _, m := range a.mirrors {
+	for _, m := range a.replicas {
 		m.mu.Lock()
-		s.Mirrors = append(s.Mirrors, MirrorStatus{
-			Backend: m.backend, Rank: m.id.Rank, Live: m.live, Told: m.streaming, Problem: m.problem, MirrorStats: m.stats,
+		s.Replicas = append(s.Replicas, ReplicaStatus{
+			Backend: m.backend, Rank: m.id.Rank, Live: m.live, Streaming: m.streaming, Problem: m.problem, ReplicaStats: m.stats,
 		})
 		s.Bytes = m.memory.used.Load()
 		m.mu.Unlock()

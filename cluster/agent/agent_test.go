@@ -120,7 +120,7 @@ func meet(t *testing.T, h *host, f func(a *Agent)) {
 	})
 }
 
-func sinkOf(t *testing.T, a *Agent) *Mirror {
+func sinkOf(t *testing.T, a *Agent) *Replica {
 	m, err := a.Sink("b", 0)
 	if err != nil {
 		t.Fatal(err)
@@ -139,7 +139,7 @@ func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
 		m := sinkOf(t, a)
 		m.Store(chainOf(100))
 		after(time.Second)
-		if h.holds() != 0 || len(h.offers) != 1 || a.Status().Mirrors[0].Told {
+		if h.holds() != 0 || len(h.offers) != 1 || a.Status().Replicas[0].Streaming {
 			t.Fatalf("%d blocks are told unasked, %d offers", h.holds(), len(h.offers))
 		}
 		want := func(on bool) {
@@ -165,7 +165,7 @@ func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
 		want(true)
 		h.peer.Send(link.Deltas, wire.KVWant, wire.AppendWant(nil, wire.SourceID{Key: ring.Key("other")}, true)) // not its own
 		after(time.Second)
-		if s := a.Status(); s.Node != "n0" || s.Problem != "" || !s.Mirrors[0].Told || h.links != 1 {
+		if s := a.Status(); s.Node != "n0" || s.Problem != "" || !s.Replicas[0].Streaming || h.links != 1 {
 			t.Errorf("%+v over %d links", s, h.links)
 		}
 	})

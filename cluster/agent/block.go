@@ -2,12 +2,12 @@ package agent
 
 import "kvca/state/kvindex"
 
-// block is one block of an engine as a Mirror knows it.
+// block is one block of an engine's cache.
 type block struct {
 	hash uint64
-	// up is its parent, nil for a block that begins a prompt; children counts the
+	// parent is its parent, nil for a block that begins a prompt; children counts the
 	// blocks whose parent it is.
-	up       *block
+	parent   *block
 	children int32
 	size     int32 // of the block in tokens, as the event said
 	tokens   []uint32
@@ -17,19 +17,19 @@ type block struct {
 	salt     string
 	// counts is how often it was stored in each tier and not removed.
 	counts [kvindex.Tiers]uint32
-	// told has the tiers that the node knows of; renew says that it knows less of the
-	// block than is known here.
-	told  uint8
-	renew bool
-	// waiting is whether it stands in the queue.
-	waiting bool
+	// sentTiers has the tiers that were sent to the node. resend means that the node has only its hash,
+	// but its tokens are now known.
+	sentTiers uint8
+	resend    bool
+	// queued is whether it stands in the queue.
+	queued bool
 
 	before, after *block // in the order of parents first
 	prev, next    *block // in the queue
 }
 
-// blockBytes is what a block takes beside its tokens: itself, its place in the
-// map, and what allocation rounds up.
+// blockBytes is a block's memory without its tokens, including its map entry and allocator
+// rounding.
 const blockBytes = 232
 
 func (b *block) bytes() int64 { return blockBytes + 4*int64(cap(b.tokens)) }
@@ -44,9 +44,9 @@ func (b *block) held() (tiers uint8) {
 	return tiers
 }
 
-// idle is whether nobody needs it: it is not held, the node does not know it, and
-// no child does.
-func (b *block) idle() bool { return b.told == 0 && b.children == 0 && b.held() == 0 }
+// idle reports whether the block can be forgotten: the engine, the node and its children no longer
+// need it.
+func (b *block) idle() bool { return b.sentTiers == 0 && b.children == 0 && b.held() == 0 }
 
 // order lists blocks, each after its parent.
 type order struct{ first, last *block }
@@ -74,14 +74,14 @@ func (o *order) remove(b *block) {
 	b.before, b.after = nil, nil
 }
 
-// queue lists the blocks that the node is to be told of.
+// queue lists the blocks with unsent changes.
 type queue struct{ first, last *block }
 
 func (q *queue) push(b *block) {
-	if b.waiting {
+	if b.queued {
 		return
 	}
-	b.waiting, b.prev = true, q.last
+	b.queued, b.prev = true, q.last
 	if q.last == nil {
 		q.first = b
 	} else {
@@ -91,7 +91,7 @@ func (q *queue) push(b *block) {
 }
 
 func (q *queue) remove(b *block) {
-	if !b.waiting {
+	if !b.queued {
 		return
 	}
 	if b.prev == nil {
@@ -104,5 +104,5 @@ func (q *queue) remove(b *block) {
 	} else {
 		b.next.prev = b.prev
 	}
-	b.waiting, b.prev, b.next = false, nil, nil
+	b.queued, b.prev, b.next = false, nil, nil
 }

@@ -12,7 +12,7 @@ import (
 	"kvca/cluster/wire"
 )
 
-// Config says whom an agent streams to, and what.
+// Config sets the nodes that an agent streams to, and the backends that it describes.
 type Config struct {
 	// Nodes are the link addresses of nodes, HOST:PORT; the agent begins with one at
 	// random and goes on to the next where that one fails.

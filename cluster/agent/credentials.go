@@ -32,9 +32,8 @@ const (
 	maxAgents    = 4096
 )
 
-// ReadCredentials reads a file of lines NAME TOKEN BACKEND[,BACKEND...]; empty ones
-// and those that begin with # count nothing. It returns all faults at once, by line,
-// and none of them has a token in it.
+// ReadCredentials reads lines of the form NAME TOKEN BACKEND[,BACKEND...], skipping empty lines and
+// # comments. It returns all faults with their lines, and never quotes a token.
 func ReadCredentials(r io.Reader) (Credentials, error) {
 	c := Credentials{byName: make(map[string]credential)}
 	var faults []error
@@ -87,14 +86,14 @@ func (c *Credentials) add(fields []string) error {
 	return nil
 }
 
-// Token is the token of the agent of that name.
+// Token returns the token of the agent of that name.
 func (c Credentials) Token(name string) (token []byte, ok bool) {
 	found, ok := c.byName[name]
 	return found.token, ok
 }
 
-// May is whether the agent may describe the backend.
-func (c Credentials) May(name, backend string) bool { return c.byName[name].backends[backend] }
+// Allows reports whether the agent may describe the backend.
+func (c Credentials) Allows(name, backend string) bool { return c.byName[name].backends[backend] }
 
 // Names lists the agents.
 func (c Credentials) Names() []string { return slices.Sorted(maps.Keys(c.byName)) }

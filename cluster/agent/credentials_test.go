@@ -34,12 +34,12 @@ rack2	fedcba9876543210	b2
 		{"rack3", "b0", false},
 		{"rack1", "", false},
 	} {
-		if got := c.May(tc.name, tc.backend); got != tc.may {
+		if got := c.Allows(tc.name, tc.backend); got != tc.may {
 			t.Errorf("may %s describe %q: %v", tc.name, tc.backend, got)
 		}
 	}
 	var none Credentials
-	if _, ok := none.Token("rack1"); ok || none.May("rack1", "b0") || len(none.Names()) != 0 {
+	if _, ok := none.Token("rack1"); ok || none.Allows("rack1", "b0") || len(none.Names()) != 0 {
 		t.Error("the zero value lets someone in")
 	}
 }

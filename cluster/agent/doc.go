@@ -1,44 +1,36 @@
-// Package agent streams what engines hold to the nodes of a cluster, from beside
-// the engines: where their event sockets can't be reached from the nodes, or should
-// not be.
+// Package agent runs beside engines and streams their KV cache contents to a cluster. It is for
+// engines whose event sockets the nodes can't or should not reach.
 //
 // # Data
 //
-// An Agent has a Mirror for each backend and rank that it was configured for. A
-// feed tells the Mirror what the engine says (Store, Remove, Reset, SetLive, as a
-// source of the precise index); the Mirror keeps each block with its tokens, parent
-// and tiers, in an order in which parents come before their children. A block that
-// is gone stays, as a ghost, while children of it are there: a node that is new
-// needs it to know what they are.
+// An Agent has a Replica for each configured backend and rank, which a feed updates like a source
+// of the KV index. The Replica keeps each block with its tokens, parent and tiers, parents before
+// children. An evicted block stays as a ghost while it has children, because a newly linked node
+// needs it to identify them.
 //
-// For each block the Mirror knows what the engine holds and what the node was told.
-// Where the two differ the block waits in a queue to be told. That is all there is:
-// a new stream has been told nothing, so the whole waits, in order; a change that
-// is undone before it was told costs nothing; there is no log of changes that
-// could overflow.
+// For each block the Replica records what the engine holds and what the node was sent, and queues
+// the block while the two differ. A new stream therefore queues everything, a change that is undone
+// in time costs nothing, and there is no log that could overflow.
 //
 // # The stream
 //
-// An agent is linked with one node at a time, any one: nodes tell each other. It
-// offers its sources, the node answers which it wants, and these are told in
-// numbered parts, from the beginning. The node asks again after a gap. At most
-// 256 KiB a source are under way unacknowledged. What the node was told is
-// forgotten there when the link ends.
+// An agent links with any one node, which republishes to the others. It offers its sources, and
+// sends those that the node subscribes to in numbered parts. After a gap the node subscribes again.
+// At most 256 KiB of a source are unacknowledged. The node forgets the sources when the link ends.
 //
-// # Who owns what
+// # Concurrency
 //
-// Run owns the link and, while it is up, one goroutine that sends. Mirrors may be
-// fed by any goroutine, one at a time each; a Mirror's lock is held for one event,
-// one part, or once for the whole when a stream begins.
+// Run owns the link and one sending goroutine. Each Replica may be fed by one goroutine at a time.
+// Its lock is held for one event, for one part, or for one full pass when a stream starts.
 //
 // # Bounds
 //
-// All Mirrors together hold at most Config.MaxBytes: beyond, blocks are not taken,
-// and Status says so. Blocks of more than 16,384 tokens, and those with an adapter's
-// name or a salt of more than 512 bytes, are known by name only.
+// All replicas together hold at most Config.MaxBytes; further blocks are dropped and counted in
+// Status. Only the hash is kept of a block with more than 16,384 tokens, or with an adapter name or
+// salt of more than 512 bytes.
 //
 // # Credentials
 //
-// A node lets in the agents of its credentials file (Credentials), each of which may
-// describe the backends that stand there and no other.
+// A node accepts the agents in its credentials file (Credentials), each for the listed backends
+// only.
 package agent

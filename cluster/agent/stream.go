@@ -11,10 +11,9 @@ import (
 )
 
 const (
-	// linger is how long changes gather.
-	linger = 3 * time.Millisecond
-	// window is how much of a source may be under way, and windowParts in how many
-	// parts.
+	// flushDelay is how long changes are batched.
+	flushDelay = 3 * time.Millisecond
+	// window and windowParts bound a source's unacknowledged bytes and parts.
 	window      = 256 << 10
 	windowParts = 256
 	// ackTimeout ends a link whose node acknowledges nothing.
@@ -30,29 +29,29 @@ type stream struct {
 	done chan struct{}
 
 	mu  sync.Mutex
-	out map[*Mirror]*flight
+	out map[*Replica]*sendWindow
 }
 
-// flight is what of a source is under way.
-type flight struct {
-	epoch  uint64
-	parts  []sent
-	bytes  int
-	begun  bool // the node wants it
-	renew  bool // from the beginning
-	moving time.Time
+// sendWindow tracks the unacknowledged parts of one source.
+type sendWindow struct {
+	epoch        uint64
+	parts        []sentPart
+	bytes        int
+	subscribed   bool
+	restart      bool // a KVWant arrived and is not applied yet
+	lastProgress time.Time
 }
 
-type sent struct {
+type sentPart struct {
 	seq   uint64
 	bytes int
 }
 
 // Up implements link.Receiver: all sources are offered.
 func (s *stream) Up(p *link.Peer) {
-	s.peer, s.out = p, make(map[*Mirror]*flight)
-	for _, m := range s.a.mirrors {
-		s.out[m] = &flight{}
+	s.peer, s.out = p, make(map[*Replica]*sendWindow)
+	for _, m := range s.a.replicas {
+		s.out[m] = &sendWindow{}
 		m.forgetLink()
 	}
 	s.a.linked(p.Name(), s.addr)
@@ -61,7 +60,7 @@ func (s *stream) Up(p *link.Peer) {
 	s.done = make(chan struct{})
 	go func() {
 		defer close(s.done)
-		s.send(ctx)
+		s.sendLoop(ctx)
 	}()
 	s.a.wake()
 }
@@ -70,7 +69,7 @@ func (s *stream) Up(p *link.Peer) {
 func (s *stream) Down(*link.Peer, error) {
 	s.end()
 	<-s.done
-	for _, m := range s.a.mirrors {
+	for _, m := range s.a.replicas {
 		m.detach()
 	}
 }
@@ -81,10 +80,10 @@ func (s *stream) Frame(p *link.Peer, kind byte, body []byte) {
 	switch kind {
 	case wire.KVWant:
 		id, want := r.Want()
-		s.wanted(id, want, &r)
+		s.handleWant(id, want, &r)
 	case wire.KVAck:
 		id, epoch, seq := r.KVAck()
-		s.acked(id, epoch, seq, &r)
+		s.handleAck(id, epoch, seq, &r)
 	default:
 		return // a later version's
 	}
@@ -94,17 +93,17 @@ func (s *stream) Frame(p *link.Peer, kind byte, body []byte) {
 	s.a.wake()
 }
 
-func (s *stream) wanted(id wire.SourceID, want bool, r *wire.Reader) {
+func (s *stream) handleWant(id wire.SourceID, want bool, r *wire.Reader) {
 	m := s.a.byID[id]
 	if m == nil || r.Bad() {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.out[m].begun, s.out[m].renew = want, true
+	s.out[m].subscribed, s.out[m].restart = want, true
 }
 
-func (s *stream) acked(id wire.SourceID, epoch, seq uint64, r *wire.Reader) {
+func (s *stream) handleAck(id wire.SourceID, epoch, seq uint64, r *wire.Reader) {
 	m := s.a.byID[id]
 	if m == nil || r.Bad() {
 		return
@@ -121,11 +120,11 @@ func (s *stream) acked(id wire.SourceID, epoch, seq uint64, r *wire.Reader) {
 		n++
 	}
 	f.parts = append(f.parts[:0], f.parts[n:]...)
-	f.moving = time.Now()
+	f.lastProgress = time.Now()
 }
 
-// send tells the node what is new, until ctx ends.
-func (s *stream) send(ctx context.Context) {
+// sendLoop sends changes until ctx ends.
+func (s *stream) sendLoop(ctx context.Context) {
 	pause := time.NewTimer(time.Hour)
 	pause.Stop()
 	defer pause.Stop()
@@ -139,10 +138,10 @@ func (s *stream) send(ctx context.Context) {
 		}
 		return true
 	}
-	for wait(ackTimeout/4, s.a.stir) && wait(linger, nil) {
+	for wait(ackTimeout/4, s.a.changed) && wait(flushDelay, nil) {
 		s.peer.Hold()
-		for _, m := range s.a.mirrors {
-			if err := s.tell(m); err != nil {
+		for _, m := range s.a.replicas {
+			if err := s.sendSource(m); err != nil {
 				s.peer.Close(err)
 			}
 		}
@@ -155,14 +154,14 @@ var (
 	errSilent = errors.New("the node acknowledges nothing")
 )
 
-// tell tells the node what is new of one source, as far as the window allows.
-func (s *stream) tell(m *Mirror) error {
+// sendSource sends one source's changes, as far as its window allows.
+func (s *stream) sendSource(m *Replica) error {
 	if o, due := m.offer(); due && !s.peer.Send(link.Deltas, wire.AgentOffer, wire.AppendAgentOffer(nil, m.backend, &o)) {
 		return errBehind
 	}
-	s.turn(m)
-	for s.room(m) {
-		part, events, ok := m.take(nil)
+	s.applySubscription(m)
+	for s.hasWindow(m) {
+		part, events, ok := m.nextPart(nil)
 		if !ok {
 			return nil
 		}
@@ -170,51 +169,51 @@ func (s *stream) tell(m *Mirror) error {
 		if !s.peer.Send(link.Deltas, wire.AgentPart, head, events) {
 			return errBehind
 		}
-		s.note(m, part.Seq, len(head)+len(events))
+		s.recordSent(m, part.Seq, len(head)+len(events))
 	}
-	return s.stuck(m)
+	return s.checkProgress(m)
 }
 
-// turn begins or ends telling, as the node wants it.
-func (s *stream) turn(m *Mirror) {
+// applySubscription starts or stops a stream after a KVWant.
+func (s *stream) applySubscription(m *Replica) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.out[m]
-	if !f.renew {
+	if !f.restart {
 		return
 	}
-	f.renew = false
-	if !f.begun {
+	f.restart = false
+	if !f.subscribed {
 		m.detach()
 		return
 	}
-	f.epoch, f.parts, f.bytes, f.moving = s.a.epochs.Add(1), nil, 0, time.Now()
-	m.begin(f.epoch)
+	f.epoch, f.parts, f.bytes, f.lastProgress = s.a.epochs.Add(1), nil, 0, time.Now()
+	m.startStream(f.epoch)
 }
 
-func (s *stream) room(m *Mirror) bool {
+func (s *stream) hasWindow(m *Replica) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.out[m]
-	return f.begun && !f.renew && f.bytes < window && len(f.parts) < windowParts
+	return f.subscribed && !f.restart && f.bytes < window && len(f.parts) < windowParts
 }
 
-func (s *stream) note(m *Mirror, seq uint64, bytes int) {
+func (s *stream) recordSent(m *Replica, seq uint64, bytes int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.out[m]
 	if len(f.parts) == 0 {
-		f.moving = time.Now()
+		f.lastProgress = time.Now()
 	}
-	f.parts = append(f.parts, sent{seq, bytes})
+	f.parts = append(f.parts, sentPart{seq, bytes})
 	f.bytes += bytes
 }
 
-// stuck is an error where nothing of what is under way gets on.
-func (s *stream) stuck(m *Mirror) error {
+// checkProgress returns an error if parts have been unacknowledged for ackTimeout.
+func (s *stream) checkProgress(m *Replica) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f := s.out[m]; len(f.parts) > 0 && time.Since(f.moving) > ackTimeout {
+	if f := s.out[m]; len(f.parts) > 0 && time.Since(f.lastProgress) > ackTimeout {
 		return errSilent
 	}
 	return nil

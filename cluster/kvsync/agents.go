@@ -10,15 +10,15 @@ import (
 	"kvca/state/ring"
 )
 
-// agentLink is one agent that is linked. Its frames come from the link's reader,
-// which applies them itself: nothing else waits on that link.
+// agentLink is a connected agent. The link's reader applies its frames directly, since nothing else
+// uses that link.
 type agentLink struct {
 	name   string
 	link   *link.Peer
 	token  string
-	offers map[wire.SourceID]*offer // guarded by index.mu
-	// refused are offers that its credential does not list, until it does.
-	refused map[wire.SourceID]refusedOffer // guarded by index.mu
+	offers map[wire.SourceID]*offer // guarded by Service.mu
+	// refused keeps the offers for backends that the credential does not list yet.
+	refused map[wire.SourceID]refusedOffer // guarded by Service.mu
 	event   wire.Event                     // scratch of the reader
 }
 
@@ -30,7 +30,7 @@ type refusedOffer struct {
 // maxAgentOffers bounds what one agent may offer.
 const maxAgentOffers = 4096
 
-// Why what an agent says is dropped; a closed set.
+// Reasons for dropping an agent's frame. They are label values.
 const (
 	dropNotRegistered = "not_registered" // its credential does not list the backend
 	dropUnwanted      = "unwanted"       // this node reads the backend itself, or has it from another agent
@@ -40,11 +40,11 @@ const (
 
 var agentDrops = []string{dropNotRegistered, dropUnwanted, dropMalformed, dropTooMany}
 
-// agents are what the links of agents tell to.
-type agents struct{ x *Service }
+// agentHandler handles the links of agents.
+type agentHandler struct{ x *Service }
 
 // Up implements link.Receiver.
-func (a agents) Up(p *link.Peer) {
+func (a agentHandler) Up(p *link.Peer) {
 	al := &agentLink{name: p.Name(), link: p, offers: make(map[wire.SourceID]*offer), refused: make(map[wire.SourceID]refusedOffer)}
 	if token, ok := a.x.credentials().Token(al.name); ok {
 		al.token = string(token)
@@ -56,7 +56,7 @@ func (a agents) Up(p *link.Peer) {
 }
 
 // Down implements link.Receiver: what the agent described is forgotten.
-func (a agents) Down(p *link.Peer, _ error) {
+func (a agentHandler) Down(p *link.Peer, _ error) {
 	a.x.mu.Lock()
 	defer a.x.mu.Unlock()
 	al := a.x.agents[p]
@@ -68,26 +68,26 @@ func (a agents) Down(p *link.Peer, _ error) {
 }
 
 // Frame implements link.Receiver.
-func (a agents) Frame(p *link.Peer, kind byte, body []byte) {
+func (a agentHandler) Frame(p *link.Peer, kind byte, body []byte) {
 	a.x.mu.Lock()
 	al := a.x.agents[p]
 	a.x.mu.Unlock()
 	r := wire.NewReader(body)
 	switch kind {
 	case wire.AgentOffer:
-		a.x.hearAgentOffer(al, &r)
+		a.x.handleAgentOffer(al, &r)
 	case wire.AgentPart:
-		a.x.hearAgentPart(al, &r)
+		a.x.handleAgentPart(al, &r)
 	default:
 		return // a later version's
 	}
 	if r.Bad() {
-		a.x.dropped(al, dropMalformed, errors.New("a frame can't be read"))
+		a.x.countDropped(al, dropMalformed, errors.New("a frame can't be read"))
 	}
 }
 
-// dropped counts what an agent said in vain, and says so once in a while.
-func (x *Service) dropped(al *agentLink, reason string, err error) {
+// countDropped counts a dropped frame and logs it, rate-limited.
+func (x *Service) countDropped(al *agentLink, reason string, err error) {
 	x.metrics.dropped.WithLabelValues(reason).Inc()
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -96,18 +96,18 @@ func (x *Service) dropped(al *agentLink, reason string, err error) {
 
 func (x *Service) credentials() agent.Credentials { return x.cfg.Agents() }
 
-func (x *Service) hearAgentOffer(al *agentLink, r *wire.Reader) {
+func (x *Service) handleAgentOffer(al *agentLink, r *wire.Reader) {
 	backend, said := r.AgentOffer()
 	if r.Bad() {
 		return
 	}
 	switch {
-	case !x.credentials().May(al.name, backend) || said.ID.Key != ring.Key(backend):
-		x.refuse(al, backend, said)
-		x.dropped(al, dropNotRegistered, fmt.Errorf("it describes backend %q, which its credential does not list: add it there, or take it from the agent", backend))
+	case !x.credentials().Allows(al.name, backend) || said.ID.Key != ring.Key(backend):
+		x.deferAgentOffer(al, backend, said)
+		x.countDropped(al, dropNotRegistered, fmt.Errorf("it describes backend %q, which its credential does not list: add it there, or take it from the agent", backend))
 		return
 	case x.tooMany(al, said.ID):
-		x.dropped(al, dropTooMany, fmt.Errorf("it offers more than %d sources", maxAgentOffers))
+		x.countDropped(al, dropTooMany, fmt.Errorf("it offers more than %d sources", maxAgentOffers))
 		return
 	}
 	x.mu.Lock()
@@ -120,25 +120,25 @@ func (x *Service) hearAgentOffer(al *agentLink, r *wire.Reader) {
 		}
 		return
 	}
-	x.admit(al, backend, &said)
+	x.addAgentOffer(al, backend, &said)
 }
 
-// admit takes an offer that the agent's credential lists. The caller holds mu.
-func (x *Service) admit(al *agentLink, backend string, said *wire.SourceOffer) {
+// addAgentOffer adds an offer that the agent's credential allows. The caller holds mu.
+func (x *Service) addAgentOffer(al *agentLink, backend string, said *wire.SourceOffer) {
 	delete(al.refused, said.ID)
 	o := al.offers[said.ID]
 	if o == nil {
-		x.births++
-		o = &offer{place: x.place(said.ID), agent: al, born: x.births, model: x.modelOf(backend)}
+		x.agentOffers++
+		o = &offer{state: x.sourceFor(said.ID), agent: al, serial: x.agentOffers, model: x.modelOf(backend)}
 		al.offers[said.ID] = o
-		o.place.offers = append(o.place.offers, o)
+		o.state.offers = append(o.state.offers, o)
 	}
-	x.hearSaid(o, said)
+	x.updateOffer(o, said)
 }
 
-// refuse keeps an offer for when the credential lists its backend: the agent says it
+// deferAgentOffer keeps a refused offer in case the credential changes, because the agent sends it only
 // once.
-func (x *Service) refuse(al *agentLink, backend string, said wire.SourceOffer) {
+func (x *Service) deferAgentOffer(al *agentLink, backend string, said wire.SourceOffer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	switch {
@@ -155,7 +155,7 @@ func (x *Service) tooMany(al *agentLink, id wire.SourceID) bool {
 	return al.offers[id] == nil && len(al.offers) >= maxAgentOffers
 }
 
-// modelOf is what a backend serves, for people.
+// modelOf returns a backend's first model, for display.
 func (x *Service) modelOf(backend string) string {
 	if x.cfg.Fleet == nil {
 		return ""
@@ -168,35 +168,35 @@ func (x *Service) modelOf(backend string) string {
 	return ""
 }
 
-func (x *Service) hearAgentPart(al *agentLink, r *wire.Reader) {
+func (x *Service) handleAgentPart(al *agentLink, r *wire.Reader) {
 	part := r.Part()
 	if r.Bad() {
 		return
 	}
 	x.mu.Lock()
 	o := al.offers[part.ID]
-	unwanted := o != nil && o != o.place.chosen
+	unwanted := o != nil && o != o.state.chosen
 	if unwanted {
-		o.unwant = true
+		o.unsubscribeDue = true
 	}
 	x.mu.Unlock()
 	switch {
 	case o == nil:
-		x.dropped(al, dropNotRegistered, errors.New("it describes a backend that it may not describe, or has not offered"))
+		x.countDropped(al, dropNotRegistered, errors.New("it describes a backend that it may not describe, or has not offered"))
 		return
 	case unwanted:
-		x.dropped(al, dropUnwanted, errors.New("it describes a backend that is read here already, or that this node does not know"))
+		x.countDropped(al, dropUnwanted, errors.New("it describes a backend that is read here already, or that this node does not know"))
 		return
 	}
-	if x.take(o, &part, func() bool { return x.replay(o.feed, al, r) }) {
+	if x.applyPart(o, &part, func() bool { return x.applyEvents(o.feed, al, r) }) {
 		x.mu.Lock()
-		o.showLive(o.live)
+		o.updateVisibility(o.live)
 		x.mu.Unlock()
 	}
 }
 
-// replay feeds a source what the engine said; false where that can't be read.
-func (x *Service) replay(f *Feed, al *agentLink, r *wire.Reader) bool {
+// applyEvents applies an engine's events to a feed. It returns false if they are malformed.
+func (x *Service) applyEvents(f *Feed, al *agentLink, r *wire.Reader) bool {
 	for r.Rest() > 0 {
 		if r.Event(&al.event); r.Bad() {
 			return false
@@ -210,8 +210,8 @@ func (x *Service) replay(f *Feed, al *agentLink, r *wire.Reader) bool {
 	return true
 }
 
-// checkAgents ends the links of agents whose credential was taken away, and their
-// offers of backends that it does not list any more. The caller holds mu.
+// checkAgents applies the current credentials: it closes revoked links, and withdraws or admits
+// offers. The caller holds mu.
 func (x *Service) checkAgents() {
 	if len(x.agents) == 0 {
 		return
@@ -223,15 +223,15 @@ func (x *Service) checkAgents() {
 			continue
 		}
 		for id, o := range al.offers {
-			if backend, _, ok := x.host.Backend(id.Key); ok && !known.May(al.name, backend) {
+			if backend, _, ok := x.host.Backend(id.Key); ok && !known.Allows(al.name, backend) {
 				delete(al.offers, id)
 				al.refused[id] = refusedOffer{backend, wire.SourceOffer{ID: id, Live: o.live, Problem: o.problem}}
 				x.withdraw(o)
 			}
 		}
 		for _, was := range al.refused {
-			if known.May(al.name, was.backend) {
-				x.admit(al, was.backend, &was.said)
+			if known.Allows(al.name, was.backend) {
+				x.addAgentOffer(al, was.backend, &was.said)
 			}
 		}
 	}

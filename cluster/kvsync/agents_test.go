@@ -21,14 +21,14 @@ import (
 
 const testToken = "0123456789abcdef"
 
-// yard is a cluster of nodes with a precise index, and agents beside it.
-type yard struct {
+// agentWorld is a cluster of nodes with a precise index, and agents beside it.
+type agentWorld struct {
 	*world
 	credentials atomic.Pointer[agent.Credentials]
 }
 
-func newYard(w *world, nodes int, credentials string) *yard {
-	y := &yard{world: w}
+func newAgentWorld(w *world, nodes int, credentials string) *agentWorld {
+	y := &agentWorld{world: w}
 	y.admit(credentials)
 	w.agents = func() agent.Credentials { return *y.credentials.Load() }
 	w.start(nodes, 3)
@@ -36,7 +36,7 @@ func newYard(w *world, nodes int, credentials string) *yard {
 	return y
 }
 
-func (y *yard) admit(lines string) {
+func (y *agentWorld) admit(lines string) {
 	c, err := agent.ReadCredentials(strings.NewReader(lines))
 	if err != nil {
 		y.t.Fatal(err)
@@ -47,15 +47,15 @@ func (y *yard) admit(lines string) {
 // runAgent is an agent with its engine, on a host of its own.
 type runAgent struct {
 	*agent.Agent
-	truth
+	fakeEngine
 	host string
-	sink *agent.Mirror
+	sink *agent.Replica
 	stop func()
 }
 
 // agent runs an agent of that credential that describes backend, and calls the nodes
 // given.
-func (y *yard) agent(name, host, backend string, to ...*testNode) *runAgent {
+func (y *agentWorld) agent(name, host, backend string, to ...*testNode) *runAgent {
 	h := y.net.Host(host)
 	cfg := agent.Config{
 		Name: name, Token: []byte(testToken), Backends: []agent.Backend{{ID: backend}},
@@ -68,7 +68,7 @@ func (y *yard) agent(name, host, backend string, to ...*testNode) *runAgent {
 	if err != nil {
 		y.t.Fatal(err)
 	}
-	r := &runAgent{Agent: a, truth: truth{backend: backend, runs: make(map[uint64]*kvindex.Stored)}, host: host}
+	r := &runAgent{Agent: a, fakeEngine: fakeEngine{backend: backend, runs: make(map[uint64]*kvindex.Stored)}, host: host}
 	if r.sink, err = a.Sink(backend, 0); err != nil {
 		y.t.Fatal(err)
 	}
@@ -100,7 +100,7 @@ func (r *runAgent) store(rng *rand.Rand, runs, blocks int) {
 }
 
 // known is empty when all nodes know what the engine holds.
-func (y *yard) known(e *truth, read bool) func() string {
+func (y *agentWorld) known(e *fakeEngine, read bool) func() string {
 	return func() string {
 		for _, n := range y.living() {
 			if why := e.agrees(n.c, read); why != "" {
@@ -111,7 +111,7 @@ func (y *yard) known(e *truth, read bool) func() string {
 	}
 }
 
-func (y *yard) via(n *testNode, backend string) (s SourceStatus) {
+func (y *agentWorld) via(n *testNode, backend string) (s SourceStatus) {
 	for _, s := range n.c.Sources() {
 		if s.Backend == backend {
 			return s
@@ -122,11 +122,11 @@ func (y *yard) via(n *testNode, backend string) (s SourceStatus) {
 
 func TestAgentsBlocksAreKnownEverywhereAndForgottenWithItsStream(t *testing.T) {
 	inBubble(t, 1, func(w *world) {
-		y := newYard(w, 3, "rack "+testToken+" b0,b1")
+		y := newAgentWorld(w, 3, "rack "+testToken+" b0,b1")
 		a := y.agent("rack", "engine0", "b1", w.nodes...)
 		defer a.stop()
 		a.store(w.rng, 200, 20)
-		w.eventually("full copy", 5*time.Second, y.known(&a.truth, true))
+		w.eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
 		a.sink.Reset()
 		clear(a.runs)
 		a.store(w.rng, 5, 3)
@@ -134,7 +134,7 @@ func TestAgentsBlocksAreKnownEverywhereAndForgottenWithItsStream(t *testing.T) {
 			a.sink.Remove(s.Hashes[1:], s.Tier)
 			s.Hashes, s.Tokens = s.Hashes[:1], s.Tokens[:4]
 		}
-		w.eventually("net changes", time.Second, y.known(&a.truth, true))
+		w.eventually("net changes", time.Second, y.known(&a.fakeEngine, true))
 		ways := map[string]int{}
 		for _, n := range w.nodes {
 			s := y.via(n, "b1")
@@ -150,16 +150,16 @@ func TestAgentsBlocksAreKnownEverywhereAndForgottenWithItsStream(t *testing.T) {
 		}
 		a.sink.SetProblem("the engine's socket is down")
 		a.sink.SetLive(false)
-		w.eventually("not live", time.Second, y.known(&a.truth, false))
+		w.eventually("not live", time.Second, y.known(&a.fakeEngine, false))
 		for _, n := range w.nodes {
 			if got := y.via(n, "b1").Problem; got != "the engine's socket is down" {
 				t.Errorf("%s: the problem is %q", n.name, got)
 			}
 		}
 		a.sink.SetLive(true)
-		w.eventually("live", time.Second, y.known(&a.truth, true))
+		w.eventually("live", time.Second, y.known(&a.fakeEngine, true))
 		a.stop()
-		w.eventually("forgotten", time.Second, y.known(&a.truth, false))
+		w.eventually("forgotten", time.Second, y.known(&a.fakeEngine, false))
 		for _, n := range w.nodes {
 			if s := y.via(n, "b1"); s.Backend != "" {
 				t.Errorf("%s still has %+v", n.name, s)
@@ -170,22 +170,22 @@ func TestAgentsBlocksAreKnownEverywhereAndForgottenWithItsStream(t *testing.T) {
 
 func TestSilentAgentIsForgotten(t *testing.T) {
 	inBubble(t, 2, func(w *world) {
-		y := newYard(w, 2, "rack "+testToken+" b0")
+		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
 		a := y.agent("rack", "engine0", "b0", w.nodes...)
 		defer a.stop()
 		a.store(w.rng, 10, 10)
-		w.eventually("full copy", 5*time.Second, y.known(&a.truth, true))
+		w.eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
 		y.net.Host(a.host).Pause()
-		w.eventually("forgotten", lease+time.Second, y.known(&a.truth, false))
+		w.eventually("forgotten", lease+time.Second, y.known(&a.fakeEngine, false))
 		y.net.Host(a.host).Resume()
-		w.eventually("back", 10*time.Second, y.known(&a.truth, true))
+		w.eventually("back", 10*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
 func TestCopyThatIsCutBeginsAnew(t *testing.T) {
 	inBubble(t, 3, func(w *world) {
 		w.net.SetStreams(5*time.Millisecond, time.Millisecond)
-		y := newYard(w, 2, "rack "+testToken+" b0")
+		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
 		a := y.agent("rack", "engine0", "b0", w.nodes...)
 		defer a.stop()
 		a.store(w.rng, 400, 100)
@@ -201,38 +201,38 @@ func TestCopyThatIsCutBeginsAnew(t *testing.T) {
 		for _, s := range a.runs {
 			a.sink.Store(s)
 		}
-		w.eventually("full copy", 20*time.Second, y.known(&a.truth, true))
+		w.eventually("full copy", 20*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
 func TestAgentWithoutTheTokenIsNotHeard(t *testing.T) {
 	inBubble(t, 4, func(w *world) {
-		y := newYard(w, 1, "rack another-token-of-it b0")
+		y := newAgentWorld(w, 1, "rack another-token-of-it b0")
 		a := y.agent("rack", "engine0", "b0", w.nodes...)
 		defer a.stop()
 		a.store(w.rng, 3, 3)
 		time.Sleep(10 * time.Second)
-		if why := y.known(&a.truth, false)(); why != "" || a.Status().Node != "" {
+		if why := y.known(&a.fakeEngine, false)(); why != "" || a.Status().Node != "" {
 			t.Errorf("%s, streams to %q", why, a.Status().Node)
 		}
 		if !strings.Contains(a.Status().Problem, "no agent of that name with that token") {
 			t.Errorf("the agent says %q", a.Status().Problem)
 		}
 		y.admit("rack " + testToken + " b0")
-		w.eventually("let in", 10*time.Second, y.known(&a.truth, true))
+		w.eventually("let in", 10*time.Second, y.known(&a.fakeEngine, true))
 		y.admit("other " + testToken + " b0")
-		w.eventually("sent away", time.Second, y.known(&a.truth, false))
+		w.eventually("sent away", time.Second, y.known(&a.fakeEngine, false))
 	})
 }
 
 func TestAgentDescribesOnlyWhatItsCredentialLists(t *testing.T) {
 	inBubble(t, 5, func(w *world) {
-		y := newYard(w, 2, "rack "+testToken+" b0")
+		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
 		a := y.agent("rack", "engine0", "b1", w.nodes[0])
 		defer a.stop()
 		a.store(w.rng, 3, 3)
 		time.Sleep(5 * time.Second)
-		if why := y.known(&a.truth, false)(); why != "" {
+		if why := y.known(&a.fakeEngine, false)(); why != "" {
 			t.Error(why)
 		}
 		n := w.nodes[0].c
@@ -240,57 +240,57 @@ func TestAgentDescribesOnlyWhatItsCredentialLists(t *testing.T) {
 			t.Error("nothing is counted")
 		}
 		y.admit("rack " + testToken + " b0,b1")
-		w.eventually("listed", 5*time.Second, y.known(&a.truth, true))
+		w.eventually("listed", 5*time.Second, y.known(&a.fakeEngine, true))
 		y.admit("rack " + testToken + " b0")
-		w.eventually("not listed any more", time.Second, y.known(&a.truth, false))
+		w.eventually("not listed any more", time.Second, y.known(&a.fakeEngine, false))
 		y.admit("rack " + testToken + " b0,b1")
-		w.eventually("listed again", 5*time.Second, y.known(&a.truth, true))
+		w.eventually("listed again", 5*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
 func TestAgentGoesToAnotherNode(t *testing.T) {
 	inBubble(t, 6, func(w *world) {
-		y := newYard(w, 3, "rack "+testToken+" b0")
+		y := newAgentWorld(w, 3, "rack "+testToken+" b0")
 		a := y.agent("rack", "engine0", "b0", w.nodes...)
 		defer a.stop()
 		a.store(w.rng, 50, 10)
-		w.eventually("full copy", 5*time.Second, y.known(&a.truth, true))
+		w.eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
 		for _, n := range w.nodes {
 			if n.name == a.Status().Node {
 				n.kill()
 			}
 		}
 		a.store(w.rng, 1, 10)
-		w.eventually("known to those who live", 10*time.Second, y.known(&a.truth, true))
+		w.eventually("known to those who live", 10*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
 func TestNewerAgentTakesThePlaceOfAnOlder(t *testing.T) {
 	inBubble(t, 7, func(w *world) {
-		y := newYard(w, 2, "rack "+testToken+" b0\nother "+testToken+" b0")
+		y := newAgentWorld(w, 2, "rack "+testToken+" b0\nother "+testToken+" b0")
 		older := y.agent("rack", "engine0", "b0", w.nodes[0])
 		defer older.stop()
 		older.store(w.rng, 5, 5)
-		w.eventually("the older", 5*time.Second, y.known(&older.truth, true))
+		w.eventually("the older", 5*time.Second, y.known(&older.fakeEngine, true))
 		newer := y.agent("other", "engine1", "b0", w.nodes[0])
 		newer.store(w.rng, 4, 4)
-		w.eventually("the newer", 5*time.Second, y.known(&newer.truth, true))
-		if s := y.via(w.nodes[0], "b0"); s.Teller != "other" || s.Via != ViaAgent {
-			t.Errorf("it comes from %s %q", s.Via, s.Teller)
+		w.eventually("the newer", 5*time.Second, y.known(&newer.fakeEngine, true))
+		if s := y.via(w.nodes[0], "b0"); s.Publisher != "other" || s.Via != ViaAgent {
+			t.Errorf("it comes from %s %q", s.Via, s.Publisher)
 		}
 		newer.stop()
-		w.eventually("the older again", 5*time.Second, y.known(&older.truth, true))
+		w.eventually("the older again", 5*time.Second, y.known(&older.fakeEngine, true))
 	})
 }
 
 func TestOwnFeedComesBeforeAgents(t *testing.T) {
 	inBubble(t, 8, func(w *world) {
-		y := newYard(w, 2, "rack "+testToken+" b0")
+		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
 		a := y.agent("rack", "engine0", "b0", w.nodes[0])
 		defer a.stop()
 		a.store(w.rng, 5, 5)
-		w.eventually("the agent", 5*time.Second, y.known(&a.truth, true))
-		own := &truth{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
+		w.eventually("the agent", 5*time.Second, y.known(&a.fakeEngine, true))
+		own := &fakeEngine{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
 		f, err := w.nodes[0].c.Feed("b0", 0, "m")
 		if err != nil {
 			t.Fatal(err)
@@ -306,7 +306,7 @@ func TestOwnFeedComesBeforeAgents(t *testing.T) {
 		}
 		w.eventually("the feed", 5*time.Second, y.known(own, true))
 		f.Close()
-		w.eventually("the agent again", 5*time.Second, y.known(&a.truth, true))
+		w.eventually("the agent again", 5*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
@@ -325,7 +325,7 @@ func offerOf(backend string, id wire.SourceID) []byte {
 
 func TestGarbageOfAnAgentHarmsNobody(t *testing.T) {
 	inBubble(t, 9, func(w *world) {
-		y := newYard(w, 1, "rack "+testToken+" b0\nother "+testToken+" b1")
+		y := newAgentWorld(w, 1, "rack "+testToken+" b0\nother "+testToken+" b1")
 		good := y.agent("other", "engine1", "b1", w.nodes[0])
 		defer good.stop()
 		good.store(w.rng, 5, 5)
@@ -354,8 +354,8 @@ func TestGarbageOfAnAgentHarmsNobody(t *testing.T) {
 		})
 		<-r.down
 		t.Log(err)
-		w.eventually("the other agent", 5*time.Second, y.known(&good.truth, true))
-		none := &truth{backend: "b0"}
+		w.eventually("the other agent", 5*time.Second, y.known(&good.fakeEngine, true))
+		none := &fakeEngine{backend: "b0"}
 		w.eventually("the rogue is forgotten", time.Second, y.known(none, false))
 		if got := testutil.ToFloat64(w.nodes[0].c.metrics.dropped.WithLabelValues(dropMalformed)); got == 0 {
 			t.Error("no malformed frame is counted")

@@ -9,36 +9,36 @@ import (
 	"kvca/state/kvindex"
 )
 
-// Feed is a source that this node reads: what feeds it tells Store, Remove, Reset and
-// SetLive, as if it were the source itself, and the peers hear of it.
+// Feed is a source that this node reads and publishes. It has the write methods of kvindex.Source,
+// and replicates each change to the subscribed peers.
 type Feed struct {
 	x       *Service
-	place   *place
+	state   *sourceState
 	backend string
 	model   string
 	agent   string // empty: the feed is this node's own
 	source  *kvindex.Source
 
-	// audience counts the peers that are told its blocks.
-	audience atomic.Int32
+	// subscribers counts the peers with an active stream.
+	subscribers atomic.Int32
 
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // guards the fields below
 	live      bool
 	liveSince time.Duration // when live changed last
 	problem   string
 	ended     bool
-	// What has changed since the last news. lost says that there was too much of it;
-	// reset that the source held nothing before.
+	// The changes since the last flush. lost means that they overflowed; reset means that the
+	// source was emptied before them.
 	batch     []byte
-	cuts      []int // where the batch may be parted
+	cuts      []int // offsets at which the batch can be split
 	blockSize int
 	reset     bool
 	lost      bool
 	listed    bool
 }
 
-// openFeed opens a source that is told. The caller holds index.mu.
-func (x *Service) openFeed(pl *place, backend, model, agent string) (*Feed, error) {
+// openFeed opens a source and offers it to all peers. The caller holds Service.mu.
+func (x *Service) openFeed(pl *sourceState, backend, model, agent string) (*Feed, error) {
 	origin, ok := x.origin(pl.id, model)
 	if !ok {
 		return nil, errNoBackend
@@ -47,61 +47,61 @@ func (x *Service) openFeed(pl *place, backend, model, agent string) (*Feed, erro
 	if err != nil {
 		return nil, err
 	}
-	f := &Feed{x: x, place: pl, backend: backend, model: model, agent: agent, source: source, liveSince: x.host.Now()}
-	source.Watch(f.gather)
+	f := &Feed{x: x, state: pl, backend: backend, model: model, agent: agent, source: source, liveSince: x.host.Now()}
+	source.Watch(f.onChange)
 	x.feeds[pl.id] = f
 	for _, p := range x.host.Peers() {
 		if p.Linked() {
-			x.peer(p).tells.add(f)
+			x.peer(p).senders.add(f)
 		}
 	}
 	x.host.ScheduleFlush()
 	return f, nil
 }
 
-// closeFeed ends a source that is told. The caller holds index.mu.
+// closeFeed closes a source and withdraws its offers. The caller holds Service.mu.
 func (x *Service) closeFeed(f *Feed) {
 	f.mu.Lock()
 	f.ended, f.batch = true, nil
 	f.mu.Unlock()
 	f.source.Close()
-	if x.feeds[f.place.id] != f {
+	if x.feeds[f.state.id] != f {
 		return
 	}
-	delete(x.feeds, f.place.id)
+	delete(x.feeds, f.state.id)
 	for _, p := range x.host.Peers() {
-		x.peer(p).tells.remove(f)
+		x.peer(p).senders.remove(f)
 	}
 	x.host.ScheduleFlush()
 }
 
-// Store takes blocks that the engine holds now. See kvindex.Source.
+// Store adds blocks. See kvindex.Source.
 func (f *Feed) Store(e *kvindex.Stored) error { return f.source.Store(e) }
 
-// Remove takes that the engine holds these blocks no more in a tier.
+// Remove removes blocks from a tier, and returns how many were unknown.
 func (f *Feed) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
 	return f.source.Remove(hashes, t)
 }
 
-// Reset forgets all: the engine's cache is empty, or what it holds is not known.
+// Reset forgets all blocks, because the engine's cache is empty or unknown.
 func (f *Feed) Reset() { f.source.Reset() }
 
-// Source is the source itself, for its figures.
+// Source returns the underlying source.
 func (f *Feed) Source() *kvindex.Source { return f.source }
 
-// Stats are the source's figures.
+// Stats returns the source's statistics.
 func (f *Feed) Stats() kvindex.SourceStats { return f.source.Stats() }
 
-// SetLive says whether what is fed is what the engine holds now.
+// SetLive sets whether the feed reflects the engine's current cache.
 func (f *Feed) SetLive(on bool) {
 	f.x.mu.Lock()
 	defer f.x.mu.Unlock()
 	if f.setLive(on) && f.agent == "" {
-		f.x.reconsider(f.place)
+		f.x.choosePublisher(f.state)
 	}
 }
 
-// setLive is SetLive with index.mu held; it says whether that is news.
+// setLive is SetLive with Service.mu held. It reports whether the state changed.
 func (f *Feed) setLive(on bool) bool {
 	f.mu.Lock()
 	news := !f.ended && f.live != on
@@ -116,7 +116,7 @@ func (f *Feed) setLive(on bool) bool {
 	return news
 }
 
-// SetProblem says in words why the feed does not work, empty if it does.
+// SetProblem records why the feed does not work, or "" if it does.
 func (f *Feed) SetProblem(problem string) {
 	f.x.mu.Lock()
 	defer f.x.mu.Unlock()
@@ -133,13 +133,13 @@ func (f *Feed) setProblem(problem string) {
 	}
 }
 
-// offerAgain has the peers told what the offer is now. The caller holds index.mu.
+// offerAgain resends the offer to all peers. The caller holds Service.mu.
 func (f *Feed) offerAgain() {
-	if f.x.feeds[f.place.id] != f {
+	if f.x.feeds[f.state.id] != f {
 		return
 	}
 	for _, p := range f.x.host.Peers() {
-		f.x.peer(p).tells.offerAgain(f)
+		f.x.peer(p).senders.offerAgain(f)
 	}
 	f.x.host.ScheduleFlush()
 }
@@ -149,16 +149,15 @@ func (f *Feed) Close() {
 	f.x.mu.Lock()
 	defer f.x.mu.Unlock()
 	f.x.closeFeed(f)
-	if pl := f.place; pl.own == f {
+	if pl := f.state; pl.own == f {
 		pl.own = nil
-		f.x.reconsider(pl)
-		f.x.tidy(pl)
+		f.x.choosePublisher(pl)
+		f.x.forgetIfUnused(pl)
 	}
 }
 
-// serves is whether the feed is live; with grace also whether it was, or began, a
-// moment ago.
-func (f *Feed) serves(now time.Duration, grace bool) bool {
+// isUsable reports whether the feed is live or, with grace, was live or opened within ownGrace.
+func (f *Feed) isUsable(now time.Duration, grace bool) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.live || grace && now-f.liveSince < ownGrace
@@ -167,28 +166,27 @@ func (f *Feed) serves(now time.Duration, grace bool) bool {
 func (f *Feed) offer() wire.SourceOffer {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return wire.SourceOffer{ID: f.place.id, Live: f.live, Model: f.model, Problem: f.problem}
+	return wire.SourceOffer{ID: f.state.id, Live: f.live, Model: f.model, Problem: f.problem}
 }
 
-// sourceBytes bounds what gathers of one source between two news, as batchBytes does
-// for locations: beyond, its peers get another copy.
-const sourceBytes = 512 << 10
+// maxPendingBytes bounds a source's unsent changes. Beyond it the subscribers get a new copy.
+const maxPendingBytes = 512 << 10
 
 const (
 	flushBytes = 32 << 10 // of pending changes, which then go out early
 	pageBytes  = 12 << 10 // of one part, so that urgent frames never wait long behind it
 )
 
-// gather is the source's watcher. It is called with the source's lock held.
-func (f *Feed) gather(blockSize int, changes []kvindex.Held, reset bool) {
-	if f.audience.Load() == 0 {
-		return // whoever comes gets a copy, which this is in
+// onChange collects the source's changes. It is called with the source's lock held.
+func (f *Feed) onChange(blockSize int, changes []kvindex.Held, reset bool) {
+	if f.subscribers.Load() == 0 {
+		return // a later subscriber gets the change with its copy
 	}
 	f.mu.Lock()
 	if reset {
 		f.batch, f.cuts, f.lost, f.reset = f.batch[:0], nil, false, true
 	}
-	if f.blockSize = blockSize; len(f.batch)+maxHeld*len(changes) > sourceBytes {
+	if f.blockSize = blockSize; len(f.batch)+maxBlockBytes*len(changes) > maxPendingBytes {
 		f.batch, f.cuts, f.lost = f.batch[:0], nil, true
 	}
 	if !f.lost {
@@ -199,7 +197,7 @@ func (f *Feed) gather(blockSize int, changes []kvindex.Held, reset bool) {
 	f.listed = f.listed || list
 	f.mu.Unlock()
 	if list {
-		f.x.news.add(f)
+		f.x.changed.add(f)
 		f.x.host.ScheduleFlush()
 	}
 	if full {
@@ -220,11 +218,11 @@ func (f *Feed) append(changes []kvindex.Held) {
 	}
 }
 
-// maxHeld is the most that one block takes on the wire.
-const maxHeld = 8 + 1 + 5 + 5
+// maxBlockBytes is the most that one block takes on the wire.
+const maxBlockBytes = 8 + 1 + 5 + 5
 
-// feedNews is what has changed of a feed.
-type feedNews struct {
+// feedChanges is one feed's batch of changes.
+type feedChanges struct {
 	f         *Feed
 	batch     []byte
 	cuts      []int
@@ -233,35 +231,35 @@ type feedNews struct {
 	lost      bool
 }
 
-func (f *Feed) take() feedNews {
+func (f *Feed) takeChanges() feedChanges {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	n := feedNews{f: f, batch: f.batch, cuts: f.cuts, blockSize: f.blockSize, reset: f.reset, lost: f.lost}
+	n := feedChanges{f: f, batch: f.batch, cuts: f.cuts, blockSize: f.blockSize, reset: f.reset, lost: f.lost}
 	f.batch, f.cuts, f.reset, f.lost, f.listed = nil, nil, false, false, false
 	return n
 }
 
-// news lists the feeds that have changed.
-type news struct {
+// changedFeeds lists the feeds that have changed.
+type changedFeeds struct {
 	mu   sync.Mutex
 	list []*Feed
 }
 
-func (n *news) add(f *Feed) {
+func (n *changedFeeds) add(f *Feed) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.list = append(n.list, f)
 }
 
-// takeNews gives what has changed of all feeds since it was called last.
-func (x *Service) takeNews() (all []feedNews) {
-	n := &x.news
+// takeChanges returns and clears the changes of all feeds.
+func (x *Service) takeChanges() (all []feedChanges) {
+	n := &x.changed
 	n.mu.Lock()
 	list := n.list
 	n.list = nil
 	n.mu.Unlock()
 	for _, f := range list {
-		all = append(all, f.take())
+		all = append(all, f.takeChanges())
 	}
 	return all
 }

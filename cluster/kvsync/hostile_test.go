@@ -15,9 +15,9 @@ import (
 )
 
 // pair is two linked nodes, the first of which reads b0.
-func pair(t *testing.T) (f *field, e *truth, feed *Feed) {
-	f = newField(t, 1, 2, 2)
-	e = &truth{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
+func pair(t *testing.T) (f *simCluster, e *fakeEngine, feed *Feed) {
+	f = newSimCluster(t, 1, 2, 2)
+	e = &fakeEngine{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
 	feed, err := f.nodes[0].Feed("b0", 0, "m")
 	if err != nil {
 		t.Fatal(err)
@@ -56,15 +56,15 @@ func TestACopyThatIsDroppedAsAWholeIsAskedForAgain(t *testing.T) {
 		feed.Store(s)
 		f.pass(time.Second, 1000)
 	}
-	n.inboxes(sourceInbox)
-	f.pass(2*wantAgain, 1000)
+	n.inboxes(inboxBytes)
+	f.pass(2*copyTimeout, 1000)
 	if why := e.agrees(n.replica, true); why != "" {
 		t.Error(why)
 	}
 }
 
 func TestOldNodesAreToldOffersAndNothingElse(t *testing.T) {
-	f := newField(t, 1, 2, 1)
+	f := newSimCluster(t, 1, 2, 1)
 	sent := make(map[byte]int)
 	f.refuse = func(kind byte, _ []byte) bool { sent[kind]++; return false }
 	f.cut(f.nodes[0], f.nodes[1])
@@ -101,7 +101,7 @@ func TestBurstBeyondTheBoundCostsOneCopy(t *testing.T) {
 		e.runs[s.Hashes[0]] = s
 		feed.Store(s)
 	}
-	if len(feed.batch) > sourceBytes || !feed.lost {
+	if len(feed.batch) > maxPendingBytes || !feed.lost {
 		t.Fatalf("%d bytes gather, lost %v", len(feed.batch), feed.lost)
 	}
 	f.pass(5*time.Second, 1000)
@@ -126,8 +126,8 @@ func TestBurstBeyondTheBoundCostsOneCopy(t *testing.T) {
 }
 
 func TestTellerThatDisappearsIsReplacedByTheNext(t *testing.T) {
-	f := newField(t, 1, 3, 1)
-	e := &truth{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
+	f := newSimCluster(t, 1, 3, 1)
+	e := &fakeEngine{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
 	s := run(f.rng, 10)
 	e.runs[s.Hashes[0]] = s
 	var feeds []*Feed
@@ -145,7 +145,7 @@ func TestTellerThatDisappearsIsReplacedByTheNext(t *testing.T) {
 		if why := e.agrees(f.nodes[2].replica, true); why != "" {
 			t.Error(why)
 		}
-		if got := f.nodes[2].Sources()[0].Teller; got != want {
+		if got := f.nodes[2].Sources()[0].Publisher; got != want {
 			t.Errorf("told by %s, want %s", got, want)
 		}
 	}
@@ -195,11 +195,11 @@ func TestOffersWithoutEndAreBounded(t *testing.T) {
 		n.Deliver("n0", wire.KVOffer, wire.AppendSourceOffer(nil, &wire.SourceOffer{ID: wire.SourceID{Key: i}, Live: true}))
 		n.Deliver("n0", wire.KVWant, wire.AppendWant(nil, wire.SourceID{Key: i}, true))
 	}
-	if got := len(n.places); got > maxPeerOffers {
+	if got := len(n.sources); got > maxPeerOffers {
 		t.Errorf("%d sources are remembered", got)
 	}
 	f.cut(f.nodes[0], n)
-	if got := len(n.places); got != 0 {
+	if got := len(n.sources); got != 0 {
 		t.Errorf("%d sources are remembered of a peer that is gone", got)
 	}
 }
@@ -220,7 +220,7 @@ func FuzzSourcesOfAPeer(f *testing.F) {
 		w.pass(50*time.Millisecond, 100)
 		w.cut(w.nodes[0], w.nodes[1])
 		w.link()
-		e := &truth{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
+		e := &fakeEngine{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
 		for range 2 {
 			w.pass(time.Second, 1000)
 		}
@@ -267,7 +267,7 @@ func benchTell(b *testing.B, nodes []*testNode, feed *Feed, copied bool) {
 		}
 	}
 	want := func(on bool) {
-		nodes[1].c.host.Peer("n0").Send(link.Deltas, wire.KVWant, wire.AppendWant(nil, feed.place.id, on))
+		nodes[1].c.host.Peer("n0").Send(link.Deltas, wire.KVWant, wire.AppendWant(nil, feed.state.id, on))
 	}
 	known(0)
 	if copied { // nobody is told while it fills

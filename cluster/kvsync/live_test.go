@@ -12,15 +12,15 @@ import (
 	"kvca/state/kvindex"
 )
 
-// driven is an engine with a life of its own: it changes while its feeds come and go.
-type driven struct {
-	truth
+// liveEngine is an engine with a life of its own: it changes while its feeds come and go.
+type liveEngine struct {
+	fakeEngine
 	mu    sync.Mutex
 	rng   *rand.Rand
 	feeds map[*testNode]*Feed
 }
 
-func (d *driven) live(steps int) {
+func (d *liveEngine) live(steps int) {
 	for range steps {
 		d.mu.Lock()
 		var feeds []*Feed
@@ -39,7 +39,7 @@ func (d *driven) live(steps int) {
 }
 
 // read has a node read the engine, or no longer.
-func (d *driven) read(t *testing.T, n *testNode) {
+func (d *liveEngine) read(t *testing.T, n *testNode) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if f := d.feeds[n]; f != nil {
@@ -55,7 +55,7 @@ func (d *driven) read(t *testing.T, n *testNode) {
 	d.feeds[n] = f
 }
 
-func (d *driven) lose(n *testNode) {
+func (d *liveEngine) lose(n *testNode) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.feeds, n)
@@ -83,12 +83,12 @@ func sourcesUnderFaults(s *schedule) {
 	s.net.SetStreams(s.span(2*time.Millisecond), s.span(3*time.Millisecond))
 	s.start(2+s.rng.IntN(2), s.backends)
 	s.eventually("together", 20*time.Second, s.together)
-	var engines []*driven
+	var engines []*liveEngine
 	var lives sync.WaitGroup
 	for b := range s.backends {
-		d := &driven{
-			truth: truth{backend: backendID(b), runs: make(map[uint64]*kvindex.Stored)},
-			rng:   rand.New(rand.NewPCG(s.rng.Uint64(), 9)), feeds: make(map[*testNode]*Feed),
+		d := &liveEngine{
+			fakeEngine: fakeEngine{backend: backendID(b), runs: make(map[uint64]*kvindex.Stored)},
+			rng:        rand.New(rand.NewPCG(s.rng.Uint64(), 9)), feeds: make(map[*testNode]*Feed),
 		}
 		engines = append(engines, d)
 		d.read(s.t, s.nodes[s.rng.IntN(len(s.nodes))])
@@ -113,7 +113,7 @@ func sourcesUnderFaults(s *schedule) {
 	})
 }
 
-func (s *schedule) sourceFault(engines []*driven) {
+func (s *schedule) sourceFault(engines []*liveEngine) {
 	living := s.living()
 	n := living[s.rng.IntN(len(living))]
 	switch dice := s.rng.IntN(20); {

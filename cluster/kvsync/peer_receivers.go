@@ -6,16 +6,16 @@ import (
 	"kvca/state/kvindex"
 )
 
-// hears is what one peer offers.
-type hears struct {
+// peerReceivers holds the offers and incoming parts of one peer.
+type peerReceivers struct {
 	box    *cluster.Mailbox
-	offers map[wire.SourceID]*offer // guarded by index.mu
-	held   []kvindex.Held           // scratch of who applies
+	offers map[wire.SourceID]*offer // guarded by Service.mu
+	held   []kvindex.Held           // scratch of the mailbox's worker
 }
 
 const (
-	// sourceInbox bounds what waits to be applied of sources, a peer.
-	sourceInbox = 4 << 20
+	// inboxBytes bounds the bytes of a peer's parts that wait to be applied.
+	inboxBytes = 4 << 20
 	// maxPeerOffers bounds what a peer may offer.
 	maxPeerOffers = 1 << 14
 )
@@ -25,9 +25,9 @@ func (x *Service) linkUp(node *cluster.Peer) {
 	p := x.peer(node)
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.forget(p)
-	p.hears.box.Clear()
-	p.tells.begin(x.feeds)
+	x.withdrawAll(p)
+	p.receivers.box.Clear()
+	p.senders.begin(x.feeds)
 	x.host.ScheduleFlush()
 }
 
@@ -35,35 +35,34 @@ func (x *Service) linkDown(node *cluster.Peer) {
 	p := x.peer(node)
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	p.hears.box.Clear()
-	p.tells.end()
-	x.forget(p)
+	p.receivers.box.Clear()
+	p.senders.end()
+	x.withdrawAll(p)
 }
 
-// forget drops all that a peer has told.
-func (x *Service) forget(p *peer) {
-	offers := p.hears.offers
-	p.hears.offers = make(map[wire.SourceID]*offer)
+// withdrawAll withdraws all offers of a peer.
+func (x *Service) withdrawAll(p *peer) {
+	offers := p.receivers.offers
+	p.receivers.offers = make(map[wire.SourceID]*offer)
 	for _, o := range offers {
 		x.withdraw(o)
 	}
 }
 
-// hear takes one frame of a peer about sources: small ones at once, so that none is
-// dropped; what is told is put before a worker.
-func (x *Service) hear(node *cluster.Peer, kind byte, body []byte) {
+// handleFrame handles control frames at once, so that none is dropped, and queues parts for the worker.
+func (x *Service) handleFrame(node *cluster.Peer, kind byte, body []byte) {
 	p := x.peer(node)
 	r := wire.NewReader(body)
 	switch kind {
 	case wire.KVOffer:
-		x.hearOffer(p, &r)
+		x.handleOffer(p, &r)
 	case wire.KVWant:
-		x.hearWant(p, &r)
+		x.handleWant(p, &r)
 	case wire.KVAck:
-		x.hearAck(p, &r)
+		x.handleAck(p, &r)
 	case wire.KVPart:
-		if !p.hears.box.Put(kind, body) {
-			x.overrun(p)
+		if !p.receivers.box.Put(kind, body) {
+			x.requestAllAgain(p)
 		}
 	}
 	if r.Bad() {
@@ -71,86 +70,86 @@ func (x *Service) hear(node *cluster.Peer, kind byte, body []byte) {
 	}
 }
 
-// overrun asks for all that a peer tells once more: a frame of it was dropped.
-func (x *Service) overrun(p *peer) {
+// requestAllAgain requests all of a peer's sources again, because a part was dropped.
+func (x *Service) requestAllAgain(p *peer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, o := range p.hears.offers {
-		o.hearing.mu.Lock()
+	for _, o := range p.receivers.offers {
+		o.receiver.mu.Lock()
 		if o.source != nil && !o.lost {
-			o.lost, o.want = true, true
+			o.lost, o.requestDue = true, true
 		}
-		o.hearing.mu.Unlock()
+		o.receiver.mu.Unlock()
 	}
 }
 
-func (x *Service) apply(p *peer, body []byte) {
+func (x *Service) handlePart(p *peer, body []byte) {
 	r := wire.NewReader(body)
-	if x.hearPart(p, &r); r.Bad() {
+	if x.readPart(p, &r); r.Bad() {
 		p.Malformed(wire.KVPart)
 	}
 }
 
-func (x *Service) hearOffer(p *peer, r *wire.Reader) {
+func (x *Service) handleOffer(p *peer, r *wire.Reader) {
 	said := r.SourceOffer()
 	if r.Bad() {
 		return
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	o := p.hears.offers[said.ID]
+	o := p.receivers.offers[said.ID]
 	switch {
 	case said.Gone:
 		if o != nil {
-			delete(p.hears.offers, said.ID)
+			delete(p.receivers.offers, said.ID)
 			x.withdraw(o)
 		}
 		return
-	case !p.Linked() || o == nil && len(p.hears.offers) >= maxPeerOffers:
+	case !p.Linked() || o == nil && len(p.receivers.offers) >= maxPeerOffers:
 		return
 	case o == nil:
-		o = &offer{place: x.place(said.ID), peer: p}
-		p.hears.offers[said.ID] = o
-		o.place.offers = append(o.place.offers, o)
+		o = &offer{state: x.sourceFor(said.ID), peer: p}
+		p.receivers.offers[said.ID] = o
+		o.state.offers = append(o.state.offers, o)
 	}
-	x.hearSaid(o, &said)
+	x.updateOffer(o, &said)
 }
 
-// hearSaid takes what an offer says. The caller holds mu.
-func (x *Service) hearSaid(o *offer, said *wire.SourceOffer) {
+// updateOffer updates an offer. The caller holds mu.
+func (x *Service) updateOffer(o *offer, said *wire.SourceOffer) {
 	o.live, o.problem = said.Live, said.Problem
 	if said.Model != "" {
 		o.model = said.Model
 	}
-	x.reconsider(o.place)
+	x.choosePublisher(o.state)
 }
 
-func (x *Service) hearPart(p *peer, r *wire.Reader) {
+func (x *Service) readPart(p *peer, r *wire.Reader) {
 	part := r.Part()
 	x.mu.Lock()
-	o := p.hears.offers[part.ID]
-	if o != nil && o != o.place.chosen {
-		o.unwant = true
+	o := p.receivers.offers[part.ID]
+	if o != nil && o != o.state.chosen {
+		o.unsubscribeDue = true
 	}
 	x.mu.Unlock()
 	if o == nil || r.Bad() {
 		return
 	}
-	if x.take(o, &part, func() bool { return x.put(o.source, p, r, part.BlockSize) }) {
+	if x.applyPart(o, &part, func() bool { return x.applyBlocks(o.source, p, r, part.BlockSize) }) {
 		x.mu.Lock()
-		o.showLive(o.live)
+		o.updateVisibility(o.live)
 		x.mu.Unlock()
 	}
 }
 
-// put applies the blocks of a part; false where they can't be read.
-func (x *Service) put(s *kvindex.Source, p *peer, r *wire.Reader, blockSize int) bool {
+// applyBlocks applies the blocks of a part; false if they can't be read.
+func (x *Service) applyBlocks(s *kvindex.Source, p *peer, r *wire.Reader, blockSize int) bool {
 	for r.Rest() > 0 {
-		held := p.hears.held[:0]
-		for r.Rest() > 0 && len(held) < sourcePage {
+		held := p.receivers.held[:0]
+		for r.Rest() > 0 && len(held) < pageBlocks {
 			held = append(held, r.Held())
 		}
-		p.hears.held = held
+		p.receivers.held = held
 		if r.Bad() {
 			return false
 		}

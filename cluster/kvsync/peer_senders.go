@@ -6,20 +6,20 @@ import (
 	"kvca/cluster/wire"
 )
 
-// tells is what this node tells one peer of its sources.
-type tells struct {
-	mu   sync.Mutex
-	on   bool // the link is up
-	all  map[wire.SourceID]*telling
-	due  map[*telling]bool
-	gone []wire.SourceID
+// peerSenders holds the senders of all published sources for one peer.
+type peerSenders struct {
+	mu     sync.Mutex
+	linked bool // the link is up
+	all    map[wire.SourceID]*sender
+	due    map[*sender]bool
+	gone   []wire.SourceID
 }
 
 // begin starts over with a new link: all feeds are offered.
-func (s *tells) begin(feeds map[wire.SourceID]*Feed) {
+func (s *peerSenders) begin(feeds map[wire.SourceID]*Feed) {
 	s.end()
 	s.mu.Lock()
-	s.on, s.all, s.due = true, make(map[wire.SourceID]*telling), make(map[*telling]bool)
+	s.linked, s.all, s.due = true, make(map[wire.SourceID]*sender), make(map[*sender]bool)
 	s.mu.Unlock()
 	for _, f := range feeds {
 		s.add(f)
@@ -27,33 +27,33 @@ func (s *tells) begin(feeds map[wire.SourceID]*Feed) {
 }
 
 // end forgets all streams.
-func (s *tells) end() {
+func (s *peerSenders) end() {
 	s.mu.Lock()
 	all := s.all
-	s.on, s.all, s.due, s.gone = false, nil, nil, nil
+	s.linked, s.all, s.due, s.gone = false, nil, nil, nil
 	s.mu.Unlock()
 	for _, t := range all {
 		t.stop()
 	}
 }
 
-func (s *tells) add(f *Feed) {
+func (s *peerSenders) add(f *Feed) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.on && s.all[f.place.id] == nil {
-		t := &telling{f: f, pause: minCopyPause}
-		s.all[f.place.id] = t
+	if s.linked && s.all[f.state.id] == nil {
+		t := &sender{f: f, pause: minCopyPause}
+		s.all[f.state.id] = t
 		s.due[t] = true
 	}
 }
 
-func (s *tells) remove(f *Feed) {
+func (s *peerSenders) remove(f *Feed) {
 	s.mu.Lock()
-	t := s.all[f.place.id]
+	t := s.all[f.state.id]
 	if t != nil && t.f == f {
-		delete(s.all, f.place.id)
+		delete(s.all, f.state.id)
 		delete(s.due, t)
-		s.gone = append(s.gone, f.place.id)
+		s.gone = append(s.gone, f.state.id)
 	}
 	s.mu.Unlock()
 	if t != nil {
@@ -61,41 +61,41 @@ func (s *tells) remove(f *Feed) {
 	}
 }
 
-func (s *tells) get(id wire.SourceID) *telling {
+func (s *peerSenders) get(id wire.SourceID) *sender {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.all[id]
 }
 
-// owe says that something is to be done for a telling, or to be said of a source that
-// is no more.
-func (s *tells) owe(t *telling) {
+// markDue marks a sender as having work for the next flush.
+func (s *peerSenders) markDue(t *sender) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.all[t.f.place.id] == t {
+	if s.all[t.f.state.id] == t {
 		s.due[t] = true
 	}
 }
 
-func (s *tells) offerAgain(f *Feed) {
-	t := s.get(f.place.id)
+func (s *peerSenders) offerAgain(f *Feed) {
+	t := s.get(f.state.id)
 	if t == nil || t.f != f {
 		return
 	}
 	t.mu.Lock()
 	t.offered = false
 	t.mu.Unlock()
-	s.owe(t)
+	s.markDue(t)
 }
 
-func (s *tells) owes() bool {
+func (s *peerSenders) hasWork() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.due)+len(s.gone) > 0
 }
 
-// take gives what is due, and leaves it so: settle takes it away.
-func (s *tells) take() (due []*telling, gone []wire.SourceID) {
+// pending returns the senders with work, which stay marked until markDone, and takes the withdrawn
+// sources.
+func (s *peerSenders) pending() (due []*sender, gone []wire.SourceID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for t := range s.due {
@@ -105,20 +105,19 @@ func (s *tells) take() (due []*telling, gone []wire.SourceID) {
 	return due, gone
 }
 
-func (s *tells) settle(t *telling) {
+func (s *peerSenders) markDone(t *sender) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.due, t)
 }
 
-// maxGone bounds what waits to be said to be gone, or a peer could ask for ever more
-// of what there never was.
+// maxGone bounds the pending withdrawals, which a peer can cause by subscribing to unknown sources.
 const maxGone = 1 << 16
 
-func (s *tells) goneAgain(gone []wire.SourceID) {
+func (s *peerSenders) queueWithdrawals(gone []wire.SourceID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.on && len(s.gone) < maxGone {
+	if s.linked && len(s.gone) < maxGone {
 		s.gone = append(s.gone, gone...)
 	}
 }

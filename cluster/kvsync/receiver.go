@@ -9,88 +9,87 @@ import (
 	"kvca/state/kvindex"
 )
 
-// hearing is the stream of a source from whom it was chosen to come.
-type hearing struct {
+// receiver is the incoming stream of one source.
+type receiver struct {
 	mu     sync.Mutex
 	source *kvindex.Source // nil while it is not chosen
-	feed   *Feed           // of an agent's source: it is told on
+	feed   *Feed           // republishes an agent's source
 
-	epoch, seq uint64
-	begun      bool          // a stream has begun
-	lost       bool          // some of it: nothing counts until another begins
-	copied     bool          // the copy is whole
-	want       bool          // KVWant could not be sent
-	unacked    bool          // KVAck could not be sent
-	moved      time.Duration // when something of it came, or it was asked for
-	asked      time.Duration
+	epoch, seq   uint64
+	begun        bool          // a stream has begun
+	lost         bool          // a part is missing; ignore the rest of this stream
+	copied       bool          // the copy is whole
+	requestDue   bool          // KVWant could not be sent
+	unacked      bool          // KVAck could not be sent
+	lastActivity time.Duration // the last part or request
+	requestedAt  time.Duration
 }
 
-// wantAgain is how long nothing may come of a stream that is wanted and not whole, or
-// no longer: the copy that was asked for may have been dropped as a whole.
-const wantAgain = 5 * time.Second
+// copyTimeout is how long an incomplete stream may be silent before a new copy is requested. The
+// whole copy may have been dropped.
+const copyTimeout = 5 * time.Second
 
-// askPause is the time between two times that a source is asked for: who tells gaps
-// only must not be kept busy with copies.
-const askPause = 250 * time.Millisecond
+// requestPause limits how often a copy is requested, so that a lossy link does not cause endless
+// copying.
+const requestPause = 250 * time.Millisecond
 
-// begin takes the source that the stream goes into.
-func (h *hearing) begin(source *kvindex.Source, f *Feed) {
+// begin sets the source that receives the stream.
+func (h *receiver) begin(source *kvindex.Source, f *Feed) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.source, h.feed = source, f
 	h.epoch, h.seq, h.begun, h.lost, h.copied, h.unacked = 0, 0, false, false, false, false
 }
 
-// end forgets what was told. It gives the feed that is to be closed, where there is
-// one.
-func (h *hearing) end() *Feed {
+// end discards the stream. It returns the feed that the caller must close, if any.
+func (h *receiver) end() *Feed {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	source, f := h.source, h.feed
-	h.source, h.feed, h.want = nil, nil, false
+	h.source, h.feed, h.requestDue = nil, nil, false
 	if f == nil && source != nil {
 		source.Close()
 	}
 	return f
 }
 
-// ask asks whoever offers to tell all.
-func (o *offer) ask(now time.Duration) {
-	o.hearing.mu.Lock()
-	defer o.hearing.mu.Unlock()
-	o.askLocked(now)
+// requestCopy asks the publisher for a full copy.
+func (o *offer) requestCopy(now time.Duration) {
+	o.receiver.mu.Lock()
+	defer o.receiver.mu.Unlock()
+	o.requestCopyLocked(now)
 }
 
-func (o *offer) askLocked(now time.Duration) {
-	if o.want = o.asked != 0 && now-o.asked < askPause; o.want {
-		return // tend asks
+func (o *offer) requestCopyLocked(now time.Duration) {
+	if o.requestDue = o.requestedAt != 0 && now-o.requestedAt < requestPause; o.requestDue {
+		return // retry sends it later
 	}
-	o.moved, o.asked = now, now
-	o.want = !o.send(link.Deltas, wire.KVWant, wire.AppendWant(nil, o.place.id, true))
+	o.lastActivity, o.requestedAt = now, now
+	o.requestDue = !o.send(link.Deltas, wire.KVWant, wire.AppendWant(nil, o.state.id, true))
 }
 
-// tend does what is due by time.
-func (o *offer) tend(now time.Duration) {
-	h := &o.hearing
+// retry repeats requests and acknowledgements that failed or timed out.
+func (o *offer) retry(now time.Duration) {
+	h := &o.receiver
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.want || (h.lost || !h.copied) && now-h.moved >= wantAgain {
-		o.askLocked(now)
+	if h.requestDue || (h.lost || !h.copied) && now-h.lastActivity >= copyTimeout {
+		o.requestCopyLocked(now)
 	}
 	if h.unacked {
 		o.acknowledge()
 	}
 }
 
-// acknowledge tells how far the stream is applied. The caller holds hearing.mu.
+// acknowledge sends the number of the last applied part. The caller holds receiver.mu.
 func (o *offer) acknowledge() {
-	o.unacked = !o.send(link.Deltas, wire.KVAck, wire.AppendKVAck(nil, o.place.id, o.epoch, o.seq))
+	o.unacked = !o.send(link.Deltas, wire.KVAck, wire.AppendKVAck(nil, o.state.id, o.epoch, o.seq))
 }
 
-// showLive has lookups see the source if it is live and whole. The caller holds
-// index.mu.
-func (o *offer) showLive(live bool) {
-	h := &o.hearing
+// updateVisibility exposes the source to lookups if it is live and completely copied. The caller holds
+// Service.mu.
+func (o *offer) updateVisibility(live bool) {
+	h := &o.receiver
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
@@ -102,14 +101,14 @@ func (o *offer) showLive(live bool) {
 	}
 }
 
-// admit is what becomes of a part, by its number. The caller holds h.mu.
-func (h *hearing) admit(part *wire.Part) (apply, gap bool) {
+// checkSequence classifies a part as next in order, after a gap, or (neither) stale. The caller holds h.mu.
+func (h *receiver) checkSequence(part *wire.Part) (apply, gap bool) {
 	switch {
 	case h.source == nil:
 		return false, false
 	case part.Begin:
 		if h.begun && part.Epoch <= h.epoch {
-			return false, false // of an earlier one, late
+			return false, false // a late part of an earlier stream
 		}
 		h.epoch, h.begun, h.lost, h.copied = part.Epoch, true, false, false
 		return true, false
@@ -122,17 +121,17 @@ func (h *hearing) admit(part *wire.Part) (apply, gap bool) {
 	return !gap, gap
 }
 
-// take applies a part: content applies what it has. It returns whether the stream
-// shows another state than before: whole, or at its beginning.
-func (x *Service) take(o *offer, part *wire.Part, content func() bool) (turned bool) {
-	h, now := &o.hearing, x.host.Now()
+// applyPart checks a part's number and calls content to apply it. It reports whether a copy started or
+// finished.
+func (x *Service) applyPart(o *offer, part *wire.Part, content func() bool) (turned bool) {
+	h, now := &o.receiver, x.host.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	apply, gap := h.admit(part)
+	apply, gap := h.checkSequence(part)
 	if !apply && !gap {
 		return false
 	}
-	h.moved = now
+	h.lastActivity = now
 	if apply {
 		if part.Begin || part.Reset {
 			h.source.Reset()
@@ -143,7 +142,7 @@ func (x *Service) take(o *offer, part *wire.Part, content func() bool) (turned b
 	if gap {
 		h.lost = true
 		x.metrics.gaps.Inc()
-		o.askLocked(now)
+		o.requestCopyLocked(now)
 		return false
 	}
 	if part.Last {

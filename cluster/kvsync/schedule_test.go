@@ -12,34 +12,34 @@ import (
 
 func slotOf(i int) state.Slot { return state.Slot(i) }
 
-// tale is one story of sources on a field: who reads what, and what engines do.
-type tale struct {
-	*field
+// simSchedule is one story of sources on a field: who reads what, and what engines do.
+type simSchedule struct {
+	*simCluster
 	backends int
-	engines  []*truth
-	feeds    map[*truth]map[*fieldNode]*Feed
+	engines  []*fakeEngine
+	feeds    map[*fakeEngine]map[*simNode]*Feed
 	happened []string
 }
 
-func (s *tale) note(format string, args ...any) {
+func (s *simSchedule) note(format string, args ...any) {
 	s.happened = append(s.happened, fmt.Sprintf(format, args...))
 }
 
-func newTale(t *testing.T, seed uint64) *tale {
-	s := &tale{backends: 3, feeds: make(map[*truth]map[*fieldNode]*Feed)}
-	s.field = newField(t, seed, 2+int(seed%3), s.backends)
+func newSimSchedule(t *testing.T, seed uint64) *simSchedule {
+	s := &simSchedule{backends: 3, feeds: make(map[*fakeEngine]map[*simNode]*Feed)}
+	s.simCluster = newSimCluster(t, seed, 2+int(seed%3), s.backends)
 	for b := range s.backends {
 		for rank := range 1 + b%2 {
-			e := &truth{backend: backendID(b), rank: rank, runs: make(map[uint64]*kvindex.Stored)}
+			e := &fakeEngine{backend: backendID(b), rank: rank, runs: make(map[uint64]*kvindex.Stored)}
 			s.engines = append(s.engines, e)
-			s.feeds[e] = make(map[*fieldNode]*Feed)
+			s.feeds[e] = make(map[*simNode]*Feed)
 		}
 	}
 	return s
 }
 
 // read has a node read an engine, or no longer.
-func (s *tale) read(n *fieldNode, e *truth) {
+func (s *simSchedule) read(n *simNode, e *fakeEngine) {
 	if f := s.feeds[e][n]; f != nil {
 		s.note("%s reads %s/%d no more", n.name, e.backend, e.rank)
 		f.Close()
@@ -58,7 +58,7 @@ func (s *tale) read(n *fieldNode, e *truth) {
 	s.feeds[e][n] = f
 }
 
-func (s *tale) feedsOf(e *truth) (list []*Feed) {
+func (s *simSchedule) feedsOf(e *fakeEngine) (list []*Feed) {
 	for _, n := range s.nodes {
 		if f := s.feeds[e][n]; f != nil {
 			list = append(list, f)
@@ -68,7 +68,7 @@ func (s *tale) feedsOf(e *truth) (list []*Feed) {
 }
 
 // closeBackend takes a backend away from a node, or gives it back in another slot.
-func (s *tale) closeBackend(n *fieldNode, b int) {
+func (s *simSchedule) closeBackend(n *simNode, b int) {
 	if slot, ok := n.slot(backendID(b)); ok {
 		s.note("%s loses %s", n.name, backendID(b))
 		n.Stepped.Close(slot)
@@ -94,7 +94,7 @@ func (s *tale) closeBackend(n *fieldNode, b int) {
 	}
 }
 
-func (s *tale) step() {
+func (s *simSchedule) step() {
 	n := s.nodes[s.rng.IntN(len(s.nodes))]
 	e := s.engines[s.rng.IntN(len(s.engines))]
 	switch dice := s.rng.IntN(100); {
@@ -139,15 +139,15 @@ func (s *tale) step() {
 }
 
 // inboxes bounds what may wait at a node to be applied.
-func (n *fieldNode) inboxes(bytes int) {
+func (n *simNode) inboxes(bytes int) {
 	for _, node := range n.host.Peers() {
 		p := n.peer(node)
-		p.hears.box.MaxBytes = bytes
+		p.receivers.box.MaxBytes = bytes
 	}
 }
 
 // calm repairs all and gives it time.
-func (s *tale) calm() {
+func (s *simSchedule) calm() {
 	s.lossy = false
 	for _, n := range s.nodes {
 		if !n.up {
@@ -161,7 +161,7 @@ func (s *tale) calm() {
 	}
 	s.link()
 	for _, n := range s.nodes {
-		n.inboxes(sourceInbox)
+		n.inboxes(inboxBytes)
 	}
 	for _, e := range s.engines {
 		for _, f := range s.feedsOf(e) {
@@ -177,7 +177,7 @@ func (s *tale) calm() {
 
 // disagrees is empty when every node knows of each engine what it holds, if anybody
 // reads it, and else nothing.
-func (s *tale) disagrees() string {
+func (s *simSchedule) disagrees() string {
 	for _, e := range s.engines {
 		for _, n := range s.nodes {
 			if why := e.agrees(n.replica, len(s.feeds[e]) > 0); why != "" {
@@ -200,7 +200,7 @@ func TestEveryNodeKnowsWhatTheTellerKnows(t *testing.T) {
 			continue
 		}
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			s := newTale(t, seed)
+			s := newSimSchedule(t, seed)
 			for range 150 {
 				s.step()
 			}
@@ -215,12 +215,12 @@ func TestEveryNodeKnowsWhatTheTellerKnows(t *testing.T) {
 }
 
 // checkBounds looks whether what is told and not told any more was let go.
-func (s *tale) checkBounds() {
+func (s *simSchedule) checkBounds() {
 	for _, n := range s.nodes {
 		streams := 0
 		for _, node := range n.host.Peers() {
 			p := n.peer(node)
-			for _, t := range p.tells.all {
+			for _, t := range p.senders.all {
 				if t.active {
 					streams++
 				}
@@ -228,13 +228,13 @@ func (s *tale) checkBounds() {
 					s.t.Errorf("%s: %d bytes of pages are under way at rest", n.name, t.bytes)
 				}
 			}
-			if n := len(p.tells.due) + len(p.tells.gone); n != 0 {
+			if n := len(p.senders.due) + len(p.senders.gone); n != 0 {
 				s.t.Errorf("%d things are due at rest", n)
 			}
 		}
 		audience := 0
 		for _, f := range n.feeds {
-			audience += int(f.audience.Load())
+			audience += int(f.subscribers.Load())
 		}
 		if audience != streams {
 			s.t.Errorf("%s: %d streams, and an audience of %d", n.name, streams, audience)

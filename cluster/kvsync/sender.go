@@ -9,24 +9,22 @@ import (
 	"kvca/state/kvindex"
 )
 
-// How sources are told. To each peer that wants it a source goes as one stream of
-// numbered parts: pages of a copy first, the changes meanwhile among them, then
-// changes. All that matters is that of each key the last word is the true one:
+// A stream mixes pages of a copy with changes. For each block, the last update to arrive must be
+// the current one. Two rules ensure that:
 //
-//   - a page is read and sent under the lock that changes are sent under, so a change
-//     that is told before a page was made before the page was read;
-//   - parts of a copy go by the bulk lane, and so do changes until the peer has
-//     acknowledged all that went there; from then on they go by the lane of deltas.
+//   - A page is read and sent under the same lock as changes, so it includes every change sent
+//     before it.
+//   - Pages use the bulk lane. So do changes, until the peer has acknowledged everything on that
+//     lane; then they use the lane of deltas.
 //
-// A part that can't be sent, or that the peer misses, ends the stream; another begins
-// after a pause that grows.
+// A part that can't be sent, or is lost, ends the stream. A new one starts after a backoff.
 const (
-	// sourcePage is how many blocks a page has: about 12 KiB.
-	sourcePage = 800
-	// copyWindow is how much of all copies may be under way to a peer.
+	// pageBlocks is how many blocks a page has: about 12 KiB.
+	pageBlocks = 800
+	// copyWindow bounds the unacknowledged bytes of all copies to one peer.
 	copyWindow = 256 << 10
-	// copyTurn is how much is read for copies at one time, for all peers.
-	copyTurn = 1 << 20
+	// copyBudget bounds the bytes of pages in one flush, for all peers together.
+	copyBudget = 1 << 20
 
 	copyLane   = link.Bulk
 	changeLane = link.Deltas
@@ -35,15 +33,14 @@ const (
 	maxCopyPause = 16 * time.Second
 )
 
-// telling is one source on its way to one peer.
-type telling struct {
+// sender streams one source to one peer.
+type sender struct {
 	f *Feed
 
-	mu sync.Mutex // guards what follows
-	// wanted says that the peer wants it, offered that it knows the offer as it is.
+	mu sync.Mutex // guards the fields below
+	// wanted means that the peer has subscribed; offered, that it has the current offer.
 	wanted, offered bool
-	// active says that there is a stream; without one that is wanted, another begins
-	// at due.
+	// active means that a stream is running. Otherwise a wanted one starts at due.
 	active bool
 	due    time.Duration
 	pause  time.Duration
@@ -53,7 +50,7 @@ type telling struct {
 	copying    bool
 	cursor     uint64
 	lastBulk   uint64 // the last part that went by the bulk lane
-	settled    bool   // all of them are applied
+	bulkAcked  bool   // the peer has acknowledged lastBulk
 	pages      []pageSent
 	bytes      int // of pages
 }
@@ -64,42 +61,42 @@ type pageSent struct {
 }
 
 // stop ends the stream, if there is one.
-func (t *telling) stop() {
+func (t *sender) stop() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.wanted = false
-	t.halt()
+	t.endStream()
 }
 
-func (t *telling) halt() {
+func (t *sender) endStream() {
 	if t.active {
 		t.active, t.copying, t.pages, t.bytes = false, false, nil, 0
-		t.f.audience.Add(-1)
+		t.f.subscribers.Add(-1)
 	}
 }
 
 // fail ends a stream that the peer can't follow; another begins after a pause.
-func (t *telling) fail(now time.Duration) {
+func (t *sender) fail(now time.Duration) {
 	if t.active && now-t.began > 8*t.pause {
 		t.pause = minCopyPause
 	}
-	t.halt()
+	t.endStream()
 	if t.due <= now {
 		t.due = now + t.pause
 		t.pause = min(2*t.pause, maxCopyPause)
 	}
 }
 
-// hearWant takes what a peer wants.
-func (x *Service) hearWant(p *peer, r *wire.Reader) {
+// handleWant subscribes or unsubscribes a peer.
+func (x *Service) handleWant(p *peer, r *wire.Reader) {
 	id, want := r.Want()
 	if r.Bad() {
 		return
 	}
-	t := p.tells.get(id)
+	t := p.senders.get(id)
 	if t == nil {
 		if want {
-			p.tells.goneAgain([]wire.SourceID{id})
+			p.senders.queueWithdrawals([]wire.SourceID{id})
 			x.host.ScheduleFlush()
 		}
 		return
@@ -108,7 +105,7 @@ func (x *Service) hearWant(p *peer, r *wire.Reader) {
 	switch {
 	case !want:
 		t.wanted = false
-		t.halt()
+		t.endStream()
 	case t.active:
 		x.metrics.copies.again.Inc()
 		t.fail(x.host.Now())
@@ -117,17 +114,17 @@ func (x *Service) hearWant(p *peer, r *wire.Reader) {
 		t.wanted = true
 	}
 	t.mu.Unlock()
-	p.tells.owe(t)
+	p.senders.markDue(t)
 	x.host.ScheduleFlush()
 }
 
-// hearAck takes how far a peer has applied a stream.
-func (x *Service) hearAck(p *peer, r *wire.Reader) {
+// handleAck records how far a peer has applied a stream.
+func (x *Service) handleAck(p *peer, r *wire.Reader) {
 	id, epoch, seq := r.KVAck()
 	if r.Bad() {
 		return
 	}
-	t := p.tells.get(id)
+	t := p.senders.get(id)
 	if t == nil {
 		return
 	}
@@ -145,23 +142,23 @@ func (x *Service) hearAck(p *peer, r *wire.Reader) {
 	if t.copying {
 		x.host.ScheduleFlush()
 	} else if seq >= t.lastBulk {
-		t.settled = true
+		t.bulkAcked = true
 	}
 }
 
-// tellSources tells a peer what is new of this node's sources. turn is what may be
-// read for copies yet. It is called by the pump, and no one else tells.
-func (x *Service) tellSources(p *peer, all []feedNews, turn *int) {
-	due, gone := p.tells.take()
+// flushPeer sends a peer its pending offers, changes and pages. budget is the remaining bytes for
+// pages. Only the flush calls it.
+func (x *Service) flushPeer(p *peer, all []feedChanges, budget *int) {
+	due, gone := p.senders.pending()
 	for i, id := range gone {
 		if !p.Send(changeLane, wire.KVOffer, wire.AppendSourceOffer(nil, &wire.SourceOffer{ID: id, Gone: true})) {
-			p.tells.goneAgain(gone[i:])
+			p.senders.queueWithdrawals(gone[i:])
 			return
 		}
 	}
 	for i := range all {
-		if t := p.tells.get(all[i].f.place.id); t != nil && t.f == all[i].f {
-			x.tellChanges(p, t, &all[i])
+		if t := p.senders.get(all[i].f.state.id); t != nil && t.f == all[i].f {
+			x.sendChanges(p, t, &all[i])
 		}
 	}
 	room := copyWindow
@@ -172,16 +169,15 @@ func (x *Service) tellSources(p *peer, all []feedNews, turn *int) {
 	}
 	for _, t := range due {
 		t.mu.Lock()
-		if x.tellSource(p, t, &room, turn) {
-			p.tells.settle(t)
+		if x.sendOfferAndPages(p, t, &room, budget) {
+			p.senders.markDone(t)
 		}
 		t.mu.Unlock()
 	}
 }
 
-// tellChanges sends one batch of changes, in parts that are not so long that what is
-// urgent would wait for one.
-func (x *Service) tellChanges(p *peer, t *telling, n *feedNews) {
+// sendChanges sends a batch of changes, in parts small enough not to delay urgent frames.
+func (x *Service) sendChanges(p *peer, t *sender, n *feedChanges) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.active {
@@ -190,7 +186,7 @@ func (x *Service) tellChanges(p *peer, t *telling, n *feedNews) {
 	sent := !n.lost
 	for from, i := 0, 0; sent && (i == 0 || from < len(n.batch)); i++ {
 		part := wire.Part{Reset: n.reset && i == 0, BlockSize: n.blockSize}
-		if part.Reset && t.copying { // what is told from here on is all there is
+		if part.Reset && t.copying { // after a reset, the changes alone are complete
 			t.copying, part.Last = false, true
 		}
 		to := len(n.batch)
@@ -206,16 +202,16 @@ func (x *Service) tellChanges(p *peer, t *telling, n *feedNews) {
 	}
 	x.metrics.copies.overflow.Inc()
 	t.fail(x.host.Now())
-	p.tells.owe(t)
+	p.senders.markDue(t)
 }
 
 // send sends a part by the lane that keeps the order. The caller holds mu.
-func (t *telling) send(p *peer, part *wire.Part, held []byte) bool {
+func (t *sender) send(p *peer, part *wire.Part, held []byte) bool {
 	lane := changeLane
-	if !t.settled {
+	if !t.bulkAcked {
 		lane, part.Ack = copyLane, true
 	}
-	part.ID, part.Epoch, part.Seq, part.Begin = t.f.place.id, t.epoch, t.seq+1, t.seq == 0
+	part.ID, part.Epoch, part.Seq, part.Begin = t.f.state.id, t.epoch, t.seq+1, t.seq == 0
 	head := wire.AppendPart(nil, part)
 	if !p.Send(lane, wire.KVPart, head, held) {
 		return false
@@ -226,9 +222,9 @@ func (t *telling) send(p *peer, part *wire.Part, held []byte) bool {
 	return true
 }
 
-// tellSource does what is due for a source at a peer, and says whether that is all.
-// The caller holds t.mu.
-func (x *Service) tellSource(p *peer, t *telling, room, turn *int) (done bool) {
+// sendOfferAndPages sends a sender's pending offer and pages, and reports whether it has finished. The
+// caller holds t.mu.
+func (x *Service) sendOfferAndPages(p *peer, t *sender, room, budget *int) (done bool) {
 	if !t.offered {
 		o := t.f.offer()
 		if t.offered = p.Send(changeLane, wire.KVOffer, wire.AppendSourceOffer(nil, &o)); !t.offered {
@@ -245,32 +241,31 @@ func (x *Service) tellSource(p *peer, t *telling, room, turn *int) (done bool) {
 		}
 		t.start(x.epochs.Add(1), now)
 	}
-	for t.copying && *room > 0 && *turn > 0 {
-		n := t.page(p)
+	for t.copying && *room > 0 && *budget > 0 {
+		n := t.sendPage(p)
 		if n == 0 {
 			return false
 		}
 		x.metrics.copyBytes.Add(float64(n))
 		*room -= n
-		*turn -= n
+		*budget -= n
 	}
 	return !t.copying
 }
 
-// start begins a stream. The changes of the source are told from here on, so that
-// none is missed that the copy does not have.
-func (t *telling) start(epoch uint64, now time.Duration) {
+// start begins a stream. Changes are collected from now on, so none falls between copy and stream.
+func (t *sender) start(epoch uint64, now time.Duration) {
 	t.active, t.began = true, now
-	t.epoch, t.seq, t.lastBulk, t.settled = epoch, 0, 0, false
+	t.epoch, t.seq, t.lastBulk, t.bulkAcked = epoch, 0, 0, false
 	t.copying, t.cursor = true, 0
-	t.f.audience.Add(1)
+	t.f.subscribers.Add(1)
 }
 
-// page sends the next page of a copy and says how long it was; 0: not now.
-func (t *telling) page(p *peer) int {
-	var scratch [sourcePage]kvindex.Held
+// sendPage sends the next page and returns its size, or 0 if the link refused it.
+func (t *sender) sendPage(p *peer) int {
+	var scratch [pageBlocks]kvindex.Held
 	size := t.f.source.Stats().BlockSize
-	held, next := t.f.source.Page(t.cursor, sourcePage, scratch[:0])
+	held, next := t.f.source.Page(t.cursor, pageBlocks, scratch[:0])
 	body := make([]byte, 0, 16*len(held))
 	for i := range held {
 		body = wire.AppendHeld(body, &held[i])

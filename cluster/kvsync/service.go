@@ -33,36 +33,36 @@ type Service struct {
 	cfg     Config
 	host    *cluster.Host
 	peer    func(*cluster.Peer) *peer
-	metrics indexMetrics
+	metrics streamMetrics
 	epochs  atomic.Uint64
-	news    news
+	changed changedFeeds
 
-	mu     sync.Mutex
-	feeds  map[wire.SourceID]*Feed // the sources that this node publishes
-	places map[wire.SourceID]*place
-	agents map[*link.Peer]*agentLink
-	births uint64 // numbers the offers of agents
-	said   map[string]time.Duration
+	mu          sync.Mutex
+	feeds       map[wire.SourceID]*Feed // the sources that this node publishes
+	sources     map[wire.SourceID]*sourceState
+	agents      map[*link.Peer]*agentLink
+	agentOffers uint64 // numbers the offers of agents
+	said        map[string]time.Duration
 }
 
 // peer is the service's state for one peer.
 type peer struct {
 	*cluster.Peer
-	tells tells
-	hears hears
+	senders   peerSenders
+	receivers peerReceivers
 }
 
 // New returns the service. It is usable once a cluster has registered it.
 func New(cfg Config) *Service {
 	return &Service{
-		cfg: cfg, feeds: make(map[wire.SourceID]*Feed), places: make(map[wire.SourceID]*place),
+		cfg: cfg, feeds: make(map[wire.SourceID]*Feed), sources: make(map[wire.SourceID]*sourceState),
 		agents: make(map[*link.Peer]*agentLink), said: make(map[string]time.Duration),
 	}
 }
 
 // Register implements cluster.Service.
 func (x *Service) Register(host *cluster.Host) cluster.Hooks {
-	x.host, x.metrics = host, newIndexMetrics(promauto.With(host.Registerer))
+	x.host, x.metrics = host, newStreamMetrics(promauto.With(host.Registerer))
 	kinds := []byte{wire.KVOffer, wire.KVWant, wire.KVPart, wire.KVAck}
 	if x.cfg.Index == nil {
 		return cluster.Hooks{Kinds: kinds, Handle: func(*cluster.Peer, byte, []byte) {}}
@@ -72,16 +72,16 @@ func (x *Service) Register(host *cluster.Host) cluster.Hooks {
 	}
 	x.peer = cluster.PeerState(host, func(node *cluster.Peer) *peer {
 		p := &peer{Peer: node}
-		p.hears.box = node.NewMailbox(sourceInbox, func(body []byte) { x.apply(p, body) })
+		p.receivers.box = node.NewMailbox(inboxBytes, func(body []byte) { x.handlePart(p, body) })
 		return p
 	})
 	hooks := cluster.Hooks{
-		Kinds: kinds, Handle: x.hear,
-		LinkUp: x.linkUp, LinkDown: x.linkDown, Tick: x.tend, Flush: x.flush,
-		BackendOpened: x.opened, BackendClosed: x.closed,
+		Kinds: kinds, Handle: x.handleFrame,
+		LinkUp: x.linkUp, LinkDown: x.linkDown, Tick: x.tick, Flush: x.flush,
+		BackendOpened: x.backendOpened, BackendClosed: x.backendClosed,
 	}
 	if x.cfg.Agents != nil {
-		hooks.Agents = agents{x}
+		hooks.Agents = agentHandler{x}
 		hooks.AgentToken = func(name string) ([]byte, bool) { return x.cfg.Agents().Token(name) }
 	}
 	return hooks
@@ -89,9 +89,9 @@ func (x *Service) Register(host *cluster.Host) cluster.Hooks {
 
 // flush collects the changes of all feeds, and returns the function that sends them to a peer.
 func (x *Service) flush() func(*cluster.Peer) {
-	changes, budget := x.takeNews(), copyTurn
+	changes, budget := x.takeChanges(), copyBudget
 	return func(p *cluster.Peer) {
-		if x.tellSources(x.peer(p), changes, &budget); budget <= 0 {
+		if x.flushPeer(x.peer(p), changes, &budget); budget <= 0 {
 			x.host.ScheduleFlush()
 		}
 	}

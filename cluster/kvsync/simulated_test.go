@@ -24,17 +24,17 @@ func testIndex() *kvindex.Index {
 	return x
 }
 
-// truth is what one rank of a backend holds: runs of blocks, by their first hash.
-type truth struct {
+// fakeEngine is what one rank of a backend holds: runs of blocks, by their first hash.
+type fakeEngine struct {
 	backend string
 	rank    int
 	runs    map[uint64]*kvindex.Stored
 }
 
-func (e *truth) id() wire.SourceID { return wire.SourceID{Key: ring.Key(e.backend), Rank: e.rank} }
+func (e *fakeEngine) id() wire.SourceID { return wire.SourceID{Key: ring.Key(e.backend), Rank: e.rank} }
 
 // fill feeds all that the engine holds.
-func (e *truth) fill(f *Feed) {
+func (e *fakeEngine) fill(f *Feed) {
 	for _, first := range slices.Sorted(maps.Keys(e.runs)) {
 		f.Store(e.runs[first])
 	}
@@ -54,7 +54,7 @@ func run(rng *rand.Rand, blocks int) *kvindex.Stored {
 }
 
 // change does something at the engine, and tells all feeds of it.
-func (e *truth) change(rng *rand.Rand, blocks int, feeds []*Feed) {
+func (e *fakeEngine) change(rng *rand.Rand, blocks int, feeds []*Feed) {
 	each := func(do func(f *Feed)) {
 		for _, f := range feeds {
 			do(f)
@@ -80,7 +80,7 @@ func (e *truth) change(rng *rand.Rand, blocks int, feeds []*Feed) {
 func (c *replica) knows(id wire.SourceID) map[uint64]kvindex.Held {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	pl := c.places[id]
+	pl := c.sources[id]
 	var source *kvindex.Source
 	live := false
 	switch {
@@ -105,7 +105,7 @@ func (c *replica) knows(id wire.SourceID) map[uint64]kvindex.Held {
 }
 
 // expected is what a source that holds just this would know.
-func (e *truth) expected() map[uint64]kvindex.Held {
+func (e *fakeEngine) expected() map[uint64]kvindex.Held {
 	s, err := testIndex().Open(kvindex.Origin{Rank: e.rank})
 	if err != nil {
 		panic(err)
@@ -123,7 +123,7 @@ func (e *truth) expected() map[uint64]kvindex.Held {
 
 // agrees is empty where the node knows what the engine holds, or nothing where
 // nobody reads it.
-func (e *truth) agrees(c *replica, read bool) string {
+func (e *fakeEngine) agrees(c *replica, read bool) string {
 	got := c.knows(e.id())
 	if !read {
 		if got != nil {
@@ -141,7 +141,7 @@ func (e *truth) agrees(c *replica, read bool) string {
 }
 
 // found looks up one run of the engine's, as a request would.
-func (e *truth) found(c *replica) string {
+func (e *fakeEngine) found(c *replica) string {
 	slot, _ := c.slot(e.backend)
 	for _, r := range e.runs {
 		var res kvindex.Result
@@ -154,16 +154,16 @@ func (e *truth) found(c *replica) string {
 	return ""
 }
 
-// field is a cluster of Stepped nodes, whose frames wait in lanes that overtake each
+// simCluster is a cluster of Stepped nodes, whose frames wait in lanes that overtake each
 // other as they like.
-type field struct {
+type simCluster struct {
 	t     *testing.T
 	rng   *rand.Rand
 	now   time.Duration
 	lossy bool
 	// refuse says which kinds of frames find no room; nil: none.
 	refuse func(kind byte, body []byte) bool
-	nodes  []*fieldNode
+	nodes  []*simNode
 	lanes  map[laneID][]frameOf
 	order  []laneID // what has frames, or had
 	cuts   [][2]string
@@ -179,18 +179,18 @@ type frameOf struct {
 	body []byte
 }
 
-type fieldNode struct {
+type simNode struct {
 	*cluster.Stepped
 	*replica
 	noIndex bool
-	f       *field
+	f       *simCluster
 	name    string
 	boot    uint64
 	up      bool
 }
 
 // Carry implements Surroundings: at times there is no room.
-func (n *fieldNode) Carry(to string, lane link.Lane, kind byte, body []byte) bool {
+func (n *simNode) Carry(to string, lane link.Lane, kind byte, body []byte) bool {
 	f := n.f
 	if f.lossy && f.rng.IntN(5) == 0 || f.refuse != nil && f.refuse(kind, body) {
 		return false
@@ -203,14 +203,14 @@ func (n *fieldNode) Carry(to string, lane link.Lane, kind byte, body []byte) boo
 	return true
 }
 
-func (n *fieldNode) Wait(<-chan struct{}, time.Duration) bool { return false }
-func (n *fieldNode) RTT(string) time.Duration                 { return time.Millisecond }
-func (n *fieldNode) Cut(peer string)                          { n.f.cuts = append(n.f.cuts, [2]string{n.name, peer}) }
+func (n *simNode) Wait(<-chan struct{}, time.Duration) bool { return false }
+func (n *simNode) RTT(string) time.Duration                 { return time.Millisecond }
+func (n *simNode) Cut(peer string)                          { n.f.cuts = append(n.f.cuts, [2]string{n.name, peer}) }
 
-func newField(t *testing.T, seed uint64, nodes, backends int) *field {
-	f := &field{t: t, rng: rand.New(rand.NewPCG(seed, 8)), now: time.Second, lanes: make(map[laneID][]frameOf)}
+func newSimCluster(t *testing.T, seed uint64, nodes, backends int) *simCluster {
+	f := &simCluster{t: t, rng: rand.New(rand.NewPCG(seed, 8)), now: time.Second, lanes: make(map[laneID][]frameOf)}
 	for i := range nodes {
-		f.nodes = append(f.nodes, &fieldNode{f: f, name: fmt.Sprintf("n%d", i)})
+		f.nodes = append(f.nodes, &simNode{f: f, name: fmt.Sprintf("n%d", i)})
 	}
 	for _, n := range f.nodes {
 		n.start(backends)
@@ -219,7 +219,7 @@ func newField(t *testing.T, seed uint64, nodes, backends int) *field {
 	return f
 }
 
-func (n *fieldNode) start(backends int) {
+func (n *simNode) start(backends int) {
 	f := n.f
 	n.boot++
 	var shared Config
@@ -241,7 +241,7 @@ func (n *fieldNode) start(backends int) {
 }
 
 // link connects all who are not.
-func (f *field) link() {
+func (f *simCluster) link() {
 	for _, n := range f.nodes {
 		var others []link.Hello
 		for _, o := range f.nodes {
@@ -264,7 +264,7 @@ func (f *field) link() {
 }
 
 // cut ends a link; what is on its way is lost.
-func (f *field) cut(a, b *fieldNode) {
+func (f *simCluster) cut(a, b *simNode) {
 	for _, id := range f.order {
 		if id.from == a.name && id.to == b.name || id.from == b.name && id.to == a.name {
 			f.lanes[id] = nil
@@ -278,7 +278,7 @@ func (f *field) cut(a, b *fieldNode) {
 	}
 }
 
-func (f *field) node(name string) *fieldNode {
+func (f *simCluster) node(name string) *simNode {
 	for _, n := range f.nodes {
 		if n.name == name {
 			return n
@@ -288,7 +288,7 @@ func (f *field) node(name string) *fieldNode {
 }
 
 // deliver hands over the next frame of some lane; false where there is none.
-func (f *field) deliver() bool {
+func (f *simCluster) deliver() bool {
 	for _, i := range f.rng.Perm(len(f.order)) {
 		id := f.order[i]
 		if list := f.lanes[id]; len(list) > 0 {
@@ -303,7 +303,7 @@ func (f *field) deliver() bool {
 }
 
 // pass lets time pass: beats, news, and some frames.
-func (f *field) pass(d time.Duration, frames int) {
+func (f *simCluster) pass(d time.Duration, frames int) {
 	for end := f.now + d; f.now < end; f.now += 5 * time.Millisecond {
 		for _, n := range f.nodes {
 			if !n.up {

@@ -13,9 +13,8 @@ import (
 	"kvca/state/ring"
 )
 
-// place is a source as this node knows it: who reads it, and from whom this node
-// has it.
-type place struct {
+// sourceState lists the publishers of one source, and the one that this node uses.
+type sourceState struct {
 	id wire.SourceID
 	// own is this node's feed.
 	own    *Feed
@@ -23,28 +22,28 @@ type place struct {
 	chosen *offer
 }
 
-// offer is what a peer or an agent says that it reads.
+// offer is a source as one peer or agent publishes it.
 type offer struct {
-	place *place
-	peer  *peer      // nil: an agent's
-	agent *agentLink // nil: a peer's
-	born  uint64     // agents' offers: the newer comes first
-	hearing
+	state  *sourceState
+	peer   *peer      // nil: an agent's
+	agent  *agentLink // nil: a peer's
+	serial uint64     // orders the offers of agents; the highest wins
+	receiver
 
-	// What follows is guarded by index.mu.
+	// The fields below are guarded by Service.mu.
 	live           bool
 	model, problem string
-	unwant         bool // who offers it is to be told that it is not wanted
+	unsubscribeDue bool // an unsubscribe is still to be sent
 }
 
-func (o *offer) from() string {
+func (o *offer) publisher() string {
 	if o.agent != nil {
 		return o.agent.name
 	}
 	return o.peer.Name()
 }
 
-// send sends a frame to whoever offers.
+// send sends a frame to the publisher.
 func (o *offer) send(lane link.Lane, kind byte, body []byte) bool {
 	if o.agent != nil {
 		return o.agent.link.Send(lane, kind, body)
@@ -52,21 +51,19 @@ func (o *offer) send(lane link.Lane, kind byte, body []byte) bool {
 	return o.peer.Send(lane, kind, body)
 }
 
-// ownGrace is how long a feed of this node's may be down until a peer is asked for the
-// source.
+// ownGrace is how long a local feed may be down before this node subscribes to a peer.
 const ownGrace = 2 * time.Second
 
 // Errors of Feed.
 var (
-	errNoIndex   = errors.New("this node has no precise index")
-	errReadYet   = errors.New("it is read here already")
-	errNoBackend = errors.New("this node does not know the backend")
+	errNoIndex    = errors.New("this node has no precise index")
+	errFeedExists = errors.New("it is read here already")
+	errNoBackend  = errors.New("this node does not know the backend")
 )
 
-// Feed opens a source that this node reads, to be fed, and tells the peers that want
-// it. The backend must be open. It ends with Feed.Close, and when the backend is
-// closed; then what it is fed counts nothing, and another is to be opened when the
-// backend is back.
+// Feed opens a source that this node reads, and offers it to the peers. The backend must be open.
+// The feed ends with Close or with its backend, and ignores writes from then on; open a new one
+// when the backend returns.
 func (x *Service) Feed(backend string, rank int, model string) (*Feed, error) {
 	fault := func(err error) (*Feed, error) {
 		return nil, fmt.Errorf("cluster: feed of backend %s rank %d: %w", backend, rank, err)
@@ -80,25 +77,25 @@ func (x *Service) Feed(backend string, rank int, model string) (*Feed, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	id := wire.SourceID{Key: ring.Key(backend), Rank: rank}
-	if pl := x.places[id]; pl != nil && pl.own != nil {
-		return fault(errReadYet)
+	if pl := x.sources[id]; pl != nil && pl.own != nil {
+		return fault(errFeedExists)
 	}
-	pl := x.place(id)
+	pl := x.sourceFor(id)
 	if pl.chosen != nil && pl.chosen.agent != nil {
-		x.drop(pl) // one source is told by one of the two
+		x.unsubscribe(pl) // a local feed replaces an agent's
 	}
 	f, err := x.openFeed(pl, backend, model, "")
 	if err != nil {
-		x.reconsider(pl)
-		x.tidy(pl)
+		x.choosePublisher(pl)
+		x.forgetIfUnused(pl)
 		return fault(err)
 	}
 	pl.own = f
-	x.reconsider(pl)
+	x.choosePublisher(pl)
 	return f, nil
 }
 
-// origin says who a source of the place is; false where the backend is not open.
+// origin describes a source to the index. It returns false if the backend is not open.
 func (x *Service) origin(id wire.SourceID, model string) (kvindex.Origin, bool) {
 	backend, slot, ok := x.host.Backend(id.Key)
 	if !ok {
@@ -111,71 +108,69 @@ func (x *Service) origin(id wire.SourceID, model string) (kvindex.Origin, bool) 
 	return o, true
 }
 
-// place gives the place of a source, made if need be. The caller holds mu, as for
-// all that follows.
-func (x *Service) place(id wire.SourceID) *place {
-	pl := x.places[id]
+// sourceFor returns a source's state, creating it if needed. The caller holds mu.
+func (x *Service) sourceFor(id wire.SourceID) *sourceState {
+	pl := x.sources[id]
 	if pl == nil {
-		pl = &place{id: id}
-		x.places[id] = pl
+		pl = &sourceState{id: id}
+		x.sources[id] = pl
 	}
 	return pl
 }
 
-// tidy drops a place that nobody reads.
-func (x *Service) tidy(pl *place) {
+// forgetIfUnused forgets a source without publishers. The caller holds mu.
+func (x *Service) forgetIfUnused(pl *sourceState) {
 	if pl.own == nil && len(pl.offers) == 0 && pl.chosen == nil {
-		delete(x.places, pl.id)
+		delete(x.sources, pl.id)
 	}
 }
 
-// withdraw takes an offer away.
+// withdraw removes an offer. The caller holds mu.
 func (x *Service) withdraw(o *offer) {
-	pl := o.place
+	pl := o.state
 	pl.offers = slices.DeleteFunc(pl.offers, func(other *offer) bool { return other == o })
-	o.unwant = false
-	x.reconsider(pl)
-	x.tidy(pl)
+	o.unsubscribeDue = false
+	x.choosePublisher(pl)
+	x.forgetIfUnused(pl)
 }
 
-// reconsider chooses from whom this node has a source, after anything that counts
-// for that has changed.
-func (x *Service) reconsider(pl *place) {
-	best := x.best(pl)
+// choosePublisher switches to the best publisher of a source, if that has changed. The caller holds mu.
+func (x *Service) choosePublisher(pl *sourceState) {
+	best := x.bestOffer(pl)
 	if best == pl.chosen {
 		if best != nil {
-			best.showLive(best.live)
+			best.updateVisibility(best.live)
 		}
 		return
 	}
 	if old := pl.chosen; old != nil {
-		x.drop(pl)
+		x.unsubscribe(pl)
 		if old.agent != nil && best != nil && best.agent != nil {
-			x.host.Logger.Warn("another agent describes the backend: the newer one counts", "backend", x.backend(pl.id),
-				"rank", pl.id.Rank, "agent", best.from(), "instead_of", old.from())
+			x.host.Logger.Warn("another agent describes the backend: the newer one counts", "backend", x.backendName(pl.id),
+				"rank", pl.id.Rank, "agent", best.publisher(), "instead_of", old.publisher())
 		}
 	}
 	if best != nil {
-		x.choose(pl, best)
+		x.subscribe(pl, best)
 	}
 }
 
-func (x *Service) backend(id wire.SourceID) string {
+func (x *Service) backendName(id wire.SourceID) string {
 	if backend, _, ok := x.host.Backend(id.Key); ok {
 		return backend
 	}
 	return fmt.Sprintf("%016x", id.Key)
 }
 
-// best is whom the source is to be had from, nil for nobody: agents before peers,
-// the newest first, peers by name; but who is live before all who are not.
-func (x *Service) best(pl *place) *offer {
+// bestOffer returns the offer to use, or nil. Live offers come first; then agents, newest first; then
+// peers by name.
+func (x *Service) bestOffer(pl *sourceState) *offer {
 	if _, _, ok := x.host.Backend(pl.id.Key); !ok {
 		return nil
 	}
-	// A feed that has just begun will be live soon: nobody is asked meanwhile, and
-	// who was asked before is heard until then.
-	own := pl.own != nil && pl.own.serves(x.host.Now(), pl.chosen == nil)
+	// A local feed that just opened will be live soon. Keep an existing subscription until then,
+	// but start no new one.
+	own := pl.own != nil && pl.own.isUsable(x.host.Now(), pl.chosen == nil)
 	var best *offer
 	for _, o := range pl.offers {
 		if own || o.agent != nil && pl.own != nil || o.peer != nil && !o.peer.Linked() {
@@ -195,19 +190,19 @@ func better(a, b *offer) bool {
 	case (a.agent != nil) != (b.agent != nil):
 		return a.agent != nil
 	case a.agent != nil:
-		return a.born > b.born
+		return a.serial > b.serial
 	}
 	return strings.Compare(a.peer.Name(), b.peer.Name()) < 0
 }
 
-// choose begins to have a source from someone.
-func (x *Service) choose(pl *place, o *offer) {
+// subscribe starts receiving a source from a publisher.
+func (x *Service) subscribe(pl *sourceState, o *offer) {
 	origin, ok := x.origin(pl.id, o.model)
 	if !ok {
 		return
 	}
 	if o.agent != nil {
-		f, err := x.openFeed(pl, x.backend(pl.id), o.model, o.agent.name)
+		f, err := x.openFeed(pl, x.backendName(pl.id), o.model, o.agent.name)
 		if err != nil {
 			x.say("open", "a source of the precise index is not opened", err)
 			return
@@ -222,36 +217,35 @@ func (x *Service) choose(pl *place, o *offer) {
 		o.begin(source, nil)
 	}
 	pl.chosen = o
-	o.unwant = false
-	o.ask(x.host.Now())
+	o.unsubscribeDue = false
+	o.requestCopy(x.host.Now())
 }
 
-// drop ends having a source from whom it was chosen to come.
-func (x *Service) drop(pl *place) {
+// unsubscribe stops receiving a source from its chosen publisher.
+func (x *Service) unsubscribe(pl *sourceState) {
 	o := pl.chosen
 	pl.chosen = nil
 	if f := o.end(); f != nil {
 		x.closeFeed(f)
 	}
-	o.unwant = !o.send(link.Deltas, wire.KVWant, wire.AppendWant(nil, pl.id, false))
+	o.unsubscribeDue = !o.send(link.Deltas, wire.KVWant, wire.AppendWant(nil, pl.id, false))
 }
 
-// opened and closed follow the backend of that key. closed is called when its slot is
-// its own no more, and before it is another's.
-func (x *Service) opened(key uint64) {
+// backendOpened subscribes to the sources of a new backend.
+func (x *Service) backendOpened(key uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for id, pl := range x.places {
+	for id, pl := range x.sources {
 		if id.Key == key {
-			x.reconsider(pl)
+			x.choosePublisher(pl)
 		}
 	}
 }
 
-func (x *Service) closed(key uint64) {
+func (x *Service) backendClosed(key uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for id, pl := range x.places {
+	for id, pl := range x.sources {
 		if id.Key != key {
 			continue
 		}
@@ -259,33 +253,33 @@ func (x *Service) closed(key uint64) {
 			x.closeFeed(pl.own)
 			pl.own = nil
 		}
-		x.reconsider(pl)
-		x.tidy(pl)
+		x.choosePublisher(pl)
+		x.forgetIfUnused(pl)
 	}
 }
 
-// tend does what is due by time: what could not be sent, and what is not answered.
-func (x *Service) tend(n uint64, now time.Duration) {
+// tick retries what failed or timed out, on every fourth tick.
+func (x *Service) tick(n uint64, now time.Duration) {
 	if n%4 != 0 {
 		return
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, pl := range x.places {
+	for _, pl := range x.sources {
 		if pl.own != nil || pl.chosen == nil && len(pl.offers) > 0 {
-			x.reconsider(pl)
+			x.choosePublisher(pl)
 		}
 		if pl.chosen != nil {
-			pl.chosen.tend(now)
+			pl.chosen.retry(now)
 		}
 		for _, o := range pl.offers {
-			if o.unwant && o != pl.chosen {
-				o.unwant = !o.send(link.Deltas, wire.KVWant, wire.AppendWant(nil, pl.id, false))
+			if o.unsubscribeDue && o != pl.chosen {
+				o.unsubscribeDue = !o.send(link.Deltas, wire.KVWant, wire.AppendWant(nil, pl.id, false))
 			}
 		}
 	}
 	for _, p := range x.host.Peers() {
-		if x.peer(p).tells.owes() {
+		if x.peer(p).senders.hasWork() {
 			x.host.ScheduleFlush()
 		}
 	}

@@ -18,32 +18,32 @@ const (
 	ViaPeer  = "peer"   // another node tells it
 )
 
-// SourceStatus is one source of the precise index as this node has it.
+// SourceStatus is one source of the KV index as this node has it.
 type SourceStatus struct {
 	Backend string
 	Rank    int
 	Model   string
-	// Via is ViaFeed, ViaAgent or ViaPeer; Teller names the agent or the node.
-	Via, Teller string
-	// Live is whether lookups see it; Whole is false while a copy is under way.
+	// Via is ViaFeed, ViaAgent or ViaPeer; Publisher names the agent or the node.
+	Via, Publisher string
+	// Live is whether lookups see it; Whole is false while a copy is in flight.
 	Live, Whole bool
-	// Problem says why it does not work, as whoever reads it says.
+	// Problem is the publisher's explanation of why the source does not work.
 	Problem string
-	// Epoch numbers the streams of its teller; 0 for a feed of this node's.
+	// Epoch numbers the publisher's streams; 0 for a local feed.
 	Epoch uint64
 	kvindex.SourceStats
 }
 
-// status lists the sources.
+// Sources lists the sources by backend and rank.
 func (x *Service) Sources() (list []SourceStatus) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, pl := range x.places {
+	for _, pl := range x.sources {
 		if pl.own != nil {
 			list = append(list, pl.own.status())
 		}
 		if o := pl.chosen; o != nil {
-			list = append(list, o.status(x.backend(pl.id)))
+			list = append(list, o.status(x.backendName(pl.id)))
 		}
 	}
 	slices.SortFunc(list, func(a, b SourceStatus) int {
@@ -56,18 +56,18 @@ func (f *Feed) status() SourceStatus {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return SourceStatus{
-		Backend: f.backend, Rank: f.place.id.Rank, Model: f.model, Via: ViaFeed,
+		Backend: f.backend, Rank: f.state.id.Rank, Model: f.model, Via: ViaFeed,
 		Live: f.live, Whole: true, Problem: f.problem, SourceStats: f.source.Stats(),
 	}
 }
 
-// status is of an offer that was chosen. The caller holds index.mu.
+// status describes a chosen offer. The caller holds Service.mu.
 func (o *offer) status(backend string) SourceStatus {
-	h := &o.hearing
+	h := &o.receiver
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := SourceStatus{
-		Backend: backend, Rank: o.place.id.Rank, Model: o.model, Via: ViaPeer, Teller: o.from(),
+		Backend: backend, Rank: o.state.id.Rank, Model: o.model, Via: ViaPeer, Publisher: o.publisher(),
 		Live: o.live && h.copied, Whole: h.copied && !h.lost, Problem: o.problem, Epoch: h.epoch, SourceStats: h.source.Stats(),
 	}
 	if o.agent != nil {
@@ -76,8 +76,8 @@ func (o *offer) status(backend string) SourceStatus {
 	return s
 }
 
-// indexMetrics are what is counted about sources on their way.
-type indexMetrics struct {
+// streamMetrics counts the traffic of streams.
+type streamMetrics struct {
 	copies                 struct{ first, again, overflow prometheus.Counter }
 	copyBytes, changeBytes prometheus.Counter
 	gaps                   prometheus.Counter
@@ -85,7 +85,7 @@ type indexMetrics struct {
 	dropped                *prometheus.CounterVec
 }
 
-func newIndexMetrics(f promauto.Factory) (m indexMetrics) {
+func newStreamMetrics(f promauto.Factory) (m streamMetrics) {
 	copies := f.NewCounterVec(prometheus.CounterOpts{
 		Name: "kvca_index_copies_total", Help: "Copies of sources of the precise index that peers needed, by cause: first (they asked), again (they missed a part), overflow (a part could not be sent).",
 	}, []string{"cause"})

@@ -193,7 +193,7 @@ func getter(client *http.Client, base string) func(ctx context.Context, method, 
 }
 
 // mirror is an agent's mirror as the reader feeds it.
-type mirror struct{ *agent.Mirror }
+type mirror struct{ *agent.Replica }
 
 func openMirror(a *agent.Agent, backend string, rank int) (readers.Source, error) {
 	m, err := a.Sink(backend, rank)

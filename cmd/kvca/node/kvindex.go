@@ -322,7 +322,7 @@ func (n *Node) sources() []proxy.IndexSource {
 			continue // told above, with what its feed knows
 		}
 		list = append(list, proxy.IndexSource{
-			Backend: s.Backend, Rank: s.Rank, By: s.Via + " " + s.Teller, State: toldState(&s), Problem: s.Problem,
+			Backend: s.Backend, Rank: s.Rank, By: s.Via + " " + s.Publisher, State: toldState(&s), Problem: s.Problem,
 			Blocks: s.Blocks, BlockSize: s.BlockSize, Resets: map[string]uint64{},
 		})
 	}

@@ -77,9 +77,9 @@ func (n *node) apply(t failer, part wire.Part, events []byte) {
 }
 
 // drain takes at most so many parts and says whether all is told.
-func (n *node) drain(t failer, m *Mirror, parts int) bool {
+func (n *node) drain(t failer, m *Replica, parts int) bool {
 	for range parts {
-		part, events, ok := m.take(nil)
+		part, events, ok := m.nextPart(nil)
 		if !ok {
 			return true
 		}
@@ -117,7 +117,7 @@ func (e *engine) store() *kvindex.Stored {
 }
 
 // offload says by name alone that blocks that are held are in another tier too.
-func (e *engine) offload(m *Mirror) *kvindex.Stored {
+func (e *engine) offload(m *Replica) *kvindex.Stored {
 	s := &kvindex.Stored{Tier: kvindex.CPU}
 	for _, h := range e.hashes {
 		if b := m.blocks[h]; b != nil && b.held() != 0 && rapid.IntRange(0, 3).Draw(e.T, "offloaded") == 0 {
@@ -127,7 +127,7 @@ func (e *engine) offload(m *Mirror) *kvindex.Stored {
 	return s
 }
 
-func (m *Mirror) hasGhost(hashes []uint64) bool {
+func (m *Replica) hasGhost(hashes []uint64) bool {
 	return slices.ContainsFunc(hashes, func(h uint64) bool { return m.blocks[h] != nil && m.blocks[h].held() == 0 })
 }
 
@@ -136,7 +136,7 @@ func (m *Mirror) hasGhost(hashes []uint64) bool {
 func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		direct := newSource(t)
-		m := newMirror("b", wire.SourceID{Key: 1}, &memory{most: 1 << 30}, func() {})
+		m := newReplica("b", wire.SourceID{Key: 1}, &memory{maxBytes: 1 << 30}, func() {})
 		n := &node{source: newSource(t)}
 		e := &engine{T: t}
 		epoch := uint64(0)
@@ -165,7 +165,7 @@ func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 				}
 			case 9:
 				epoch++
-				m.begin(epoch)
+				m.startStream(epoch)
 			case 10:
 				m.detach()
 			case 11:
@@ -177,7 +177,7 @@ func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 			}
 		}
 		if !m.streaming {
-			m.begin(epoch + 1)
+			m.startStream(epoch + 1)
 		}
 		if !n.drain(t, m, 1000) {
 			t.Fatal("there is no end of parts")
@@ -190,7 +190,7 @@ func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 }
 
 // checkMirror looks whether nothing is left that nobody needs.
-func checkMirror(t failer, m *Mirror) {
+func checkMirror(t failer, m *Replica) {
 	bytes, held, listed := int64(0), 0, 0
 	for _, b := range m.blocks {
 		if bytes += b.bytes(); b.held() != 0 {
@@ -202,7 +202,7 @@ func checkMirror(t failer, m *Mirror) {
 	}
 	seen := make(map[*block]bool)
 	for b := m.order.first; b != nil; b = b.after {
-		if listed++; b.up != nil && !seen[b.up] {
+		if listed++; b.parent != nil && !seen[b.parent] {
 			t.Fatalf("block %d comes before its parent", b.hash)
 		}
 		seen[b] = true
@@ -224,16 +224,16 @@ func chainOf(n int) *kvindex.Stored {
 }
 
 func TestLongChainIsToldInBoundedParts(t *testing.T) {
-	m := newMirror("b", wire.SourceID{}, &memory{most: 1 << 30}, func() {})
+	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 30}, func() {})
 	s := chainOf(60_000) // a prompt of a million tokens
 	if err := m.Store(s); err != nil {
 		t.Fatal(err)
 	}
 	m.Remove(s.Hashes[:59_999], kvindex.GPU) // its last block needs all others
 	n := &node{source: newSource(t)}
-	m.begin(1)
+	m.startStream(1)
 	for largest := 0; ; {
-		part, events, ok := m.take(nil)
+		part, events, ok := m.nextPart(nil)
 		if !ok {
 			break
 		}
@@ -248,20 +248,20 @@ func TestLongChainIsToldInBoundedParts(t *testing.T) {
 }
 
 func TestChangeThatIsUndoneIsNotTold(t *testing.T) {
-	m := newMirror("b", wire.SourceID{}, &memory{most: 1 << 30}, func() {})
-	m.begin(1)
+	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 30}, func() {})
+	m.startStream(1)
 	n := &node{source: newSource(t)}
 	n.drain(t, m, 10)
 	s := chainOf(10)
 	m.Store(s)
 	m.Remove(s.Hashes, kvindex.GPU)
-	if _, _, ok := m.take(nil); ok || len(m.blocks) != 0 {
+	if _, _, ok := m.nextPart(nil); ok || len(m.blocks) != 0 {
 		t.Errorf("something is told, or %d blocks are left", len(m.blocks))
 	}
 }
 
 func TestFullMemoryIsSaidAndGivenBack(t *testing.T) {
-	m := newMirror("b", wire.SourceID{}, &memory{most: 40 * (blockBytes + 64)}, func() {})
+	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 40 * (blockBytes + 64)}, func() {})
 	s := chainOf(100)
 	if err := m.Store(s); !errors.Is(err, kvindex.ErrFull) || m.Stats().Blocks != 40 || m.Stats().Full != 60 {
 		t.Fatalf("%v, %+v", err, m.Stats())
@@ -274,13 +274,13 @@ func TestFullMemoryIsSaidAndGivenBack(t *testing.T) {
 }
 
 func TestBlocksOfTooLongASaltAreKnownByNameOnly(t *testing.T) {
-	m := newMirror("b", wire.SourceID{}, &memory{most: 1 << 30}, func() {})
+	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 30}, func() {})
 	s := chainOf(3)
 	s.Salt = string(make([]byte, wire.MaxWord+1))
 	if err := m.Store(s); err != nil {
 		t.Fatal(err)
 	}
-	m.begin(1)
+	m.startStream(1)
 	n := &node{source: newSource(t)}
 	n.drain(t, m, 10)
 	if got := len(holdings(n.source)); got != 0 {
@@ -292,8 +292,8 @@ func TestBlocksOfTooLongASaltAreKnownByNameOnly(t *testing.T) {
 }
 
 func BenchmarkMirror(b *testing.B) {
-	m := newMirror("b", wire.SourceID{}, &memory{most: 1 << 40}, func() {})
-	m.begin(1)
+	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 40}, func() {})
+	m.startStream(1)
 	s := chainOf(64)
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
@@ -302,7 +302,7 @@ func BenchmarkMirror(b *testing.B) {
 		}
 		m.Store(s)
 		for ok := true; ok; {
-			_, _, ok = m.take(nil)
+			_, _, ok = m.nextPart(nil)
 		}
 		m.Remove(s.Hashes, kvindex.GPU)
 	}

@@ -9,16 +9,15 @@ import (
 	"kvca/state/kvindex"
 )
 
-// maxTokens is the longest block that is known by more than its name.
+// maxTokens is the largest block whose tokens are kept.
 const maxTokens = 1 << 14
 
-// Mirror is what one rank of a backend holds: the sink of its feed. Its methods may
-// be called by any goroutine.
-type Mirror struct {
+// Replica is the agent's copy of the cache of one backend's rank. It is safe for concurrent use.
+type Replica struct {
 	backend string
 	id      wire.SourceID
 	memory  *memory
-	wake    func() // there is something to tell
+	wake    func() // wakes the sender
 
 	mu      sync.Mutex
 	blocks  map[uint64]*block
@@ -26,19 +25,19 @@ type Mirror struct {
 	words   map[string]string // adapters and salts, one copy of each
 	live    bool
 	problem string
-	stats   MirrorStats
+	stats   ReplicaStats
 
-	// What follows is how far the node was told.
+	// The state of the stream to the node.
 	streaming bool
-	offered   bool // the offer is as the node knows it
+	offered   bool // the node has the current offer
 	part      wire.Part
 	queue     queue
-	run       wire.Event // gathers
+	run       wire.Event // the event being built
 	path      []*block   // scratch
 }
 
-// MirrorStats counts what a Mirror holds and could not take.
-type MirrorStats struct {
+// ReplicaStats counts a Replica's blocks and the events that it could not apply.
+type ReplicaStats struct {
 	Blocks int
 	// Orphans are events whose parent was unknown, Unknown removals of what was not
 	// there, Full events that found no memory.
@@ -46,34 +45,33 @@ type MirrorStats struct {
 	Resets                 uint64
 }
 
-// memory is what all Mirrors of an agent take together.
+// memory is the memory budget that all replicas share.
 type memory struct {
-	used atomic.Int64
-	most int64
+	used     atomic.Int64
+	maxBytes int64
 }
 
-func (m *memory) take(n int64) bool {
-	if m.used.Add(n) > m.most {
+func (m *memory) reserve(n int64) bool {
+	if m.used.Add(n) > m.maxBytes {
 		m.used.Add(-n)
 		return false
 	}
 	return true
 }
 
-func newMirror(backend string, id wire.SourceID, m *memory, wake func()) *Mirror {
-	return &Mirror{
+func newReplica(backend string, id wire.SourceID, m *memory, wake func()) *Replica {
+	return &Replica{
 		backend: backend, id: id, memory: m, wake: wake,
 		blocks: make(map[uint64]*block), words: make(map[string]string),
 	}
 }
 
-// Store takes what the engine holds now. The errors are those of a source of the
-// precise index: ErrOrphan where the parent is unknown, ErrFull where the memory
-// does not do; then what comes after is not taken.
-func (m *Mirror) Store(e *kvindex.Stored) error {
+// Store adds blocks. It returns kvindex.ErrOrphan if the parent is unknown, and kvindex.ErrFull if
+// memory runs out; the remaining blocks are then skipped.
+func (m *Replica) Store(e *kvindex.Stored) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	known := known(e)
+	known := hasTokens(e)
 	var up *block
 	if e.HasParent {
 		up = m.blocks[e.Parent]
@@ -94,9 +92,9 @@ func (m *Mirror) Store(e *kvindex.Stored) error {
 				return kvindex.ErrFull
 			}
 		}
-		if known && b.tokens == nil && !m.identify(b, up, e, i) {
+		if known && b.tokens == nil && !m.setTokens(b, up, e, i) {
 			m.stats.Full += uint64(len(e.Hashes) - i)
-			m.drop(b)
+			m.forgetIfIdle(b)
 			return kvindex.ErrFull
 		}
 		m.count(b, min(e.Tier, kvindex.Remote), 1)
@@ -105,9 +103,9 @@ func (m *Mirror) Store(e *kvindex.Stored) error {
 	return nil
 }
 
-// add takes a new block, by name; false where there is no memory for it.
-func (m *Mirror) add(b *block) bool {
-	if !m.memory.take(b.bytes()) {
+// add adds a block without tokens. It returns false if memory is exhausted.
+func (m *Replica) add(b *block) bool {
+	if !m.memory.reserve(b.bytes()) {
 		return false
 	}
 	m.blocks[b.hash] = b
@@ -115,16 +113,16 @@ func (m *Mirror) add(b *block) bool {
 	return true
 }
 
-// identify takes what the i-th block of a run is, the child of up; false where there
-// is no memory for it. Until then it had no parent and was none.
-func (m *Mirror) identify(b, up *block, e *kvindex.Stored, i int) bool {
+// setTokens gives a hash-only block its parent and the tokens of the i-th block of e. It returns
+// false if memory is exhausted.
+func (m *Replica) setTokens(b, up *block, e *kvindex.Stored, i int) bool {
 	tokens := slices.Clone(e.Tokens[i*e.BlockSize : (i+1)*e.BlockSize])
-	if !m.memory.take(4 * int64(cap(tokens))) {
+	if !m.memory.reserve(4 * int64(cap(tokens))) {
 		return false
 	}
-	b.tokens, b.size, b.lora = tokens, int32(e.BlockSize), m.word(e.LoRA)
-	if b.up = up; up == nil {
-		b.salt = m.word(e.Salt)
+	b.tokens, b.size, b.lora = tokens, int32(e.BlockSize), m.intern(e.LoRA)
+	if b.parent = up; up == nil {
+		b.salt = m.intern(e.Salt)
 	} else {
 		up.children++
 		m.order.remove(b)
@@ -133,24 +131,23 @@ func (m *Mirror) identify(b, up *block, e *kvindex.Stored, i int) bool {
 	if b.extras = e.Extras != nil && i < len(e.Extras); b.extras {
 		b.extra = e.Extras[i]
 	}
-	if b.told != 0 {
-		b.renew = true
+	if b.sentTiers != 0 {
+		b.resend = true
 		m.queue.push(b)
 	}
 	return true
 }
 
-// known is whether a run says what its blocks are, in a form that can be told.
-func known(e *kvindex.Stored) bool {
+// hasTokens reports whether an event has tokens, within the limits of the wire format.
+func hasTokens(e *kvindex.Stored) bool {
 	return e.BlockSize > 0 && e.BlockSize <= maxTokens && len(e.Tokens) == len(e.Hashes)*e.BlockSize &&
 		len(e.LoRA) <= wire.MaxWord && len(e.Salt) <= wire.MaxWord
 }
 
-// maxWords bounds the adapters and salts that are kept once; more are kept as often
-// as they come.
+// maxWords bounds the interned adapter names and salts. Further ones are stored with each block.
 const maxWords = 1 << 14
 
-func (m *Mirror) word(s string) string {
+func (m *Replica) intern(s string) string {
 	if s == "" || len(m.words) >= maxWords {
 		return s
 	}
@@ -162,7 +159,7 @@ func (m *Mirror) word(s string) string {
 }
 
 // count notes that a block was stored in a tier, or removed from it.
-func (m *Mirror) count(b *block, t kvindex.Tier, by int) {
+func (m *Replica) count(b *block, t kvindex.Tier, by int) {
 	before := b.held()
 	b.counts[t] += uint32(by)
 	now := b.held()
@@ -176,27 +173,26 @@ func (m *Mirror) count(b *block, t kvindex.Tier, by int) {
 		m.queue.push(b)
 		m.wake()
 	}
-	m.drop(b)
+	m.forgetIfIdle(b)
 }
 
-// drop forgets a block that nobody needs, and with it parents that only it needed.
-func (m *Mirror) drop(b *block) {
+// forgetIfIdle forgets an idle block, and the ancestors that only it needed.
+func (m *Replica) forgetIfIdle(b *block) {
 	for b != nil && b.idle() {
-		up := b.up
+		up := b.parent
 		delete(m.blocks, b.hash)
 		m.order.remove(b)
 		m.queue.remove(b)
 		m.memory.used.Add(-b.bytes())
-		if b.up = nil; up != nil {
+		if b.parent = nil; up != nil {
 			up.children--
 		}
 		b = up
 	}
 }
 
-// Remove takes that the engine holds these blocks no more in a tier, and returns how
-// many of them were not known there.
-func (m *Mirror) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
+// Remove removes blocks from a tier, and returns how many were unknown.
+func (m *Replica) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, h := range hashes {
@@ -211,8 +207,8 @@ func (m *Mirror) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
 	return unknown
 }
 
-// Reset forgets all: the engine's cache is empty, or what it holds is not known.
-func (m *Mirror) Reset() {
+// Reset forgets all blocks, because the engine's cache is empty or unknown.
+func (m *Replica) Reset() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, b := range m.blocks {
@@ -228,8 +224,8 @@ func (m *Mirror) Reset() {
 	}
 }
 
-// SetLive says whether what is told is what the engine holds now.
-func (m *Mirror) SetLive(on bool) {
+// SetLive sets whether the replica reflects the engine's current cache.
+func (m *Replica) SetLive(on bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.live != on {
@@ -238,8 +234,8 @@ func (m *Mirror) SetLive(on bool) {
 	}
 }
 
-// SetProblem says in words why the feed does not work, empty if it does.
-func (m *Mirror) SetProblem(problem string) {
+// SetProblem records why the feed does not work, or "" if it does.
+func (m *Replica) SetProblem(problem string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.problem != problem {
@@ -249,7 +245,7 @@ func (m *Mirror) SetProblem(problem string) {
 }
 
 // Stats are the counts now.
-func (m *Mirror) Stats() MirrorStats {
+func (m *Replica) Stats() ReplicaStats {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.stats

@@ -5,20 +5,19 @@ import (
 	"kvca/state/kvindex"
 )
 
-// partBytes is how large a part grows before it goes.
+// partBytes is the target size of a part.
 const partBytes = 16 << 10
 
-// offer is the offer that the node does not know yet, if it is another one than it
-// knows.
-func (m *Mirror) offer() (o wire.SourceOffer, due bool) {
+// offer returns the current offer, and whether it still has to be sent.
+func (m *Replica) offer() (o wire.SourceOffer, due bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	due, m.offered = !m.offered, true
 	return wire.SourceOffer{ID: m.id, Live: m.live, Problem: m.problem}, due
 }
 
-// begin starts a stream of that number: the node knows nothing.
-func (m *Mirror) begin(epoch uint64) {
+// startStream starts a stream by queueing all blocks.
+func (m *Replica) startStream(epoch uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.endStream()
@@ -31,37 +30,36 @@ func (m *Mirror) begin(epoch uint64) {
 	}
 }
 
-// detach ends the stream; a new link is offered everything anew.
-func (m *Mirror) detach() {
+// detach ends the stream.
+func (m *Replica) detach() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.endStream()
 }
 
-// forgetLink says that there is another node, which knows of no offer.
-func (m *Mirror) forgetLink() {
+// forgetLink ends the stream and makes the offer due again, for a new link.
+func (m *Replica) forgetLink() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.endStream()
 	m.offered = false
 }
 
-func (m *Mirror) endStream() {
+func (m *Replica) endStream() {
 	m.streaming = false
 	for b := m.queue.first; b != nil; b = m.queue.first {
 		m.queue.remove(b)
 	}
 	for b := m.order.first; b != nil; {
 		after := b.after
-		b.told, b.renew = 0, false
-		m.drop(b) // and parents, which come before it
+		b.sentTiers, b.resend = 0, false
+		m.forgetIfIdle(b) // and parents, which come before it
 		b = after
 	}
 }
 
-// take makes the next part, as head and events; false where there is nothing to
-// tell.
-func (m *Mirror) take(events []byte) (part wire.Part, out []byte, ok bool) {
+// nextPart returns the header and events of the next part, or false if nothing has changed.
+func (m *Replica) nextPart(events []byte) (part wire.Part, out []byte, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.streaming || m.queue.first == nil && !m.part.Begin && !m.part.Reset && m.part.Last {
@@ -69,13 +67,12 @@ func (m *Mirror) take(events []byte) (part wire.Part, out []byte, ok bool) {
 	}
 	base := len(events)
 	for b := m.queue.first; b != nil && len(events)-base < partBytes; b = m.queue.first {
-		events = m.tell(events, b)
+		events = m.appendBlock(events, b)
 	}
 	events = m.flush(events)
 	m.part.Seq++
 	part = m.part
-	// Last is said once, in the part that empties the queue first; from then on it
-	// only remembers that.
+	// Only the first part that empties the queue is marked Last.
 	last := m.queue.first == nil
 	part.Last = last && !m.part.Last
 	m.part.Last = m.part.Last || last
@@ -83,13 +80,13 @@ func (m *Mirror) take(events []byte) (part wire.Part, out []byte, ok bool) {
 	return part, events, true
 }
 
-// tell tells the node of a block, and of the parents that it must know for it; the
-// block stays in the queue where that is too much for one part.
-func (m *Mirror) tell(events []byte, b *block) []byte {
+// appendBlock appends the events for a block and for the ancestors that the node lacks. If the ancestors
+// fill the part, the block stays queued.
+func (m *Replica) appendBlock(events []byte, b *block) []byte {
 	base := len(events)
-	if add := b.held() &^ b.told; add != 0 || b.renew {
+	if add := b.held() &^ b.sentTiers; add != 0 || b.resend {
 		m.path = m.path[:0]
-		for up := b.up; up != nil && (up.told == 0 || up.renew); up = up.up {
+		for up := b.parent; up != nil && (up.sentTiers == 0 || up.resend); up = up.parent {
 			m.path = append(m.path, up)
 		}
 		for i := len(m.path) - 1; i >= 0; i-- {
@@ -97,41 +94,41 @@ func (m *Mirror) tell(events []byte, b *block) []byte {
 				return events
 			}
 			up := m.path[i]
-			events = m.unname(events, up)
-			events = m.stored(events, up, anyTier(up.held()))
+			events = m.appendRetraction(events, up)
+			events = m.appendStored(events, up, anyTier(up.held()))
 		}
-		events = m.unname(events, b)
+		events = m.appendRetraction(events, b)
 		for t := range kvindex.Tier(kvindex.Tiers) {
-			if b.held()&^b.told&(1<<t) != 0 {
-				events = m.stored(events, b, t)
+			if b.held()&^b.sentTiers&(1<<t) != 0 {
+				events = m.appendStored(events, b, t)
 			}
 		}
 	}
 	m.queue.remove(b)
 	for t := range kvindex.Tier(kvindex.Tiers) {
-		if b.told&^b.held()&(1<<t) != 0 {
-			events = m.removed(events, b, t)
+		if b.sentTiers&^b.held()&(1<<t) != 0 {
+			events = m.appendRemoved(events, b, t)
 		}
 	}
-	m.drop(b)
+	m.forgetIfIdle(b)
 	return events
 }
 
-// unname takes back what the node was told of a block by name alone.
-func (m *Mirror) unname(events []byte, b *block) []byte {
-	if !b.renew {
+// appendRetraction removes a block that the node knows only by hash, so that it can be sent with its tokens.
+func (m *Replica) appendRetraction(events []byte, b *block) []byte {
+	if !b.resend {
 		return events
 	}
-	b.renew = false
+	b.resend = false
 	for t := range kvindex.Tier(kvindex.Tiers) {
-		if b.told&(1<<t) != 0 {
-			events = m.removed(events, b, t)
+		if b.sentTiers&(1<<t) != 0 {
+			events = m.appendRemoved(events, b, t)
 		}
 	}
 	return events
 }
 
-// anyTier is the fastest tier of those, or that of a ghost.
+// anyTier returns the fastest of the tiers, or GPU for a ghost.
 func anyTier(tiers uint8) kvindex.Tier {
 	for t := range kvindex.Tier(kvindex.Tiers) {
 		if tiers&(1<<t) != 0 {
@@ -141,16 +138,16 @@ func anyTier(tiers uint8) kvindex.Tier {
 	return kvindex.GPU
 }
 
-// stored tells that a block is in a tier. What the node is told too much of (a
-// ghost), or not enough, is told later.
-func (m *Mirror) stored(events []byte, b *block, t kvindex.Tier) []byte {
+// appendStored appends that a block is in a tier. If the node's view still differs, as for a ghost, the
+// block is queued again.
+func (m *Replica) appendStored(events []byte, b *block, t kvindex.Tier) []byte {
 	s := &m.run.Stored
 	if m.run.Removed || !m.continues(b, t) {
 		events = m.flush(events)
 		m.run.Removed = false
 		*s = kvindex.Stored{Hashes: s.Hashes, Tokens: s.Tokens, Tier: t, LoRA: b.lora, Salt: b.salt}
-		if b.up != nil {
-			s.HasParent, s.Parent = true, b.up.hash
+		if b.parent != nil {
+			s.HasParent, s.Parent = true, b.parent.hash
 		}
 		s.BlockSize = int(b.size)
 		if b.extras {
@@ -162,20 +159,20 @@ func (m *Mirror) stored(events []byte, b *block, t kvindex.Tier) []byte {
 	if b.extras {
 		s.Extras = append(s.Extras, b.extra)
 	}
-	if b.told |= 1 << t; b.told != b.held() {
+	if b.sentTiers |= 1 << t; b.sentTiers != b.held() {
 		m.queue.push(b)
 	}
 	return events
 }
 
-// continues is whether a block goes into the run that gathers.
-func (m *Mirror) continues(b *block, t kvindex.Tier) bool {
+// continues reports whether a block can extend the event being built.
+func (m *Replica) continues(b *block, t kvindex.Tier) bool {
 	s := &m.run.Stored
 	n := len(s.Hashes)
-	if b.tokens == nil { // by name: their order says nothing
+	if b.tokens == nil { // hash-only blocks have no order
 		return n > 0 && n < maxRun && s.Tier == t && s.BlockSize == int(b.size) && len(s.Tokens) == 0
 	}
-	return n > 0 && b.up != nil && b.up.hash == s.Hashes[n-1] && s.Tier == t && s.BlockSize == int(b.size) &&
+	return n > 0 && b.parent != nil && b.parent.hash == s.Hashes[n-1] && s.Tier == t && s.BlockSize == int(b.size) &&
 		s.LoRA == b.lora && (s.Extras != nil) == b.extras && len(s.Tokens) > 0 &&
 		n < maxRun && len(s.Tokens) < runTokens
 }
@@ -187,7 +184,7 @@ const (
 	runTokens = 4096
 )
 
-func (m *Mirror) removed(events []byte, b *block, t kvindex.Tier) []byte {
+func (m *Replica) appendRemoved(events []byte, b *block, t kvindex.Tier) []byte {
 	s := &m.run.Stored
 	if !m.run.Removed || s.Tier != t || len(s.Hashes) >= maxRun {
 		events = m.flush(events)
@@ -195,12 +192,12 @@ func (m *Mirror) removed(events []byte, b *block, t kvindex.Tier) []byte {
 		*s = kvindex.Stored{Hashes: s.Hashes, Tokens: s.Tokens, Tier: t}
 	}
 	s.Hashes = append(s.Hashes, b.hash)
-	b.told &^= 1 << t
+	b.sentTiers &^= 1 << t
 	return events
 }
 
-// flush ends the run that gathers.
-func (m *Mirror) flush(events []byte) []byte {
+// flush appends the event being built.
+func (m *Replica) flush(events []byte) []byte {
 	s := &m.run.Stored
 	if len(s.Hashes) > 0 {
 		events = wire.AppendEvent(events, &m.run)
