@@ -82,8 +82,8 @@ func TestAcquireInHandAllocatesNothing(t *testing.T) {
 	n.Acquire(context.Background(), key, l, 100)
 	s := n.shard(key)
 	k := s.keys[key]
-	a := k.hold.Ask(n.host.Now(), 0, quota.Amount{})
-	k.hold.Apply(n.host.Now(), &quota.Grant{Seq: a.Seq, Limit: l, Given: quota.Amount{Requests: 1e5, Tokens: 1e8, Slots: 10}})
+	a := k.share.Ask(n.host.Now(), 0, quota.Amount{})
+	k.share.Apply(n.host.Now(), &quota.Grant{Seq: a.Seq, Limit: l, Given: quota.Amount{Requests: 1e5, Tokens: 1e8, Slots: 10}})
 	if got := testing.AllocsPerRun(1000, func() {
 		n.Acquire(context.Background(), key, l, 100)
 		n.Settle(key, -5)

@@ -1,5 +1,5 @@
 // Package limits enforces tenants' limits, and the order of waiting requests, over all nodes. It
-// has two services of the cluster: [Quotas] and [Turns].
+// has two services of the cluster: [Quotas] and [QueueTransport].
 //
 // # Quotas
 //

@@ -64,8 +64,8 @@ type testNode struct {
 	host  *simtest.Host
 	core  *cluster.Cluster
 	c     *Quotas
-	turns *Turns
-	ear   *ear
+	turns *QueueTransport
+	queue *recordingQueue
 	stop  context.CancelFunc
 	done  chan struct{}
 	alive bool
@@ -103,8 +103,8 @@ func backendID(i int) string { return fmt.Sprintf("b%d", i) }
 func (n *testNode) run(backends int) {
 	w := n.w
 	w.boot++
-	n.c, n.ear = NewQuotas(), new(ear)
-	n.turns = NewTurns(n.ear)
+	n.c, n.queue = NewQuotas(), new(recordingQueue)
+	n.turns = NewQueueTransport(n.queue)
 	cfg := nodeConfig(w.t, n.name, w.boot, n.c, n.turns)
 	var err error
 	if cfg.Link, err = n.host.Listen(linkPort); err != nil {
@@ -199,13 +199,13 @@ type frameOf struct {
 type simNode struct {
 	*cluster.Stepped
 	*Quotas
-	turns    *Turns
+	turns    *QueueTransport
 	registry *prometheus.Registry
 }
 
 // newSimNode uses the real clock if now is nil.
 func newSimNode(tb testing.TB, env cluster.Surroundings, now func() time.Duration) *simNode {
-	n := &simNode{Quotas: NewQuotas(), turns: NewTurns(nil), registry: prometheus.NewRegistry()}
+	n := &simNode{Quotas: NewQuotas(), turns: NewQueueTransport(nil), registry: prometheus.NewRegistry()}
 	cfg := nodeConfig(tb, "node", 1, n.Quotas, n.turns)
 	cfg.Registerer = n.registry
 	if now != nil {

@@ -17,34 +17,34 @@ import (
 	"kvca/state/quota"
 )
 
-// lonely is a node whose peer is played by the test, by the test's clock.
-type lonely struct {
+// scriptedNode is a node whose peer is played by the test, by the test's clock.
+type scriptedNode struct {
 	*simNode
 	now   time.Duration
 	heard []frameOf // what the peer was told
 }
 
-func (n *lonely) Carry(_ string, _ link.Lane, kind byte, body []byte) bool {
+func (n *scriptedNode) Carry(_ string, _ link.Lane, kind byte, body []byte) bool {
 	n.heard = append(n.heard, frameOf{kind, body})
 	return true
 }
 
-func (n *lonely) Wait(_ <-chan struct{}, limit time.Duration) bool {
+func (n *scriptedNode) Wait(_ <-chan struct{}, limit time.Duration) bool {
 	n.now += limit
 	return false
 }
-func (n *lonely) RTT(string) time.Duration { return 0 }
-func (n *lonely) Cut(peer string)          { n.Disconnect(peer) }
+func (n *scriptedNode) RTT(string) time.Duration { return 0 }
+func (n *scriptedNode) Cut(peer string)          { n.Disconnect(peer) }
 
-func newLonely(t *testing.T) *lonely {
+func newScriptedNode(t *testing.T) *scriptedNode {
 	t.Helper()
-	n := &lonely{now: time.Minute}
+	n := &scriptedNode{now: time.Minute}
 	n.simNode = newSimNode(t, n, func() time.Duration { return n.now })
 	return n
 }
 
 // key is one that is owned here, or by the peer.
-func (n *lonely) key(own bool) string {
+func (n *scriptedNode) key(own bool) string {
 	for i := 0; ; i++ {
 		key := fmt.Sprint("key ", i)
 		if (n.host.View().OwnerName(key) == "node") == own {
@@ -54,7 +54,7 @@ func (n *lonely) key(own bool) string {
 }
 
 // pass lets time pass, with all that is due done.
-func (n *lonely) pass(span time.Duration) {
+func (n *scriptedNode) pass(span time.Duration) {
 	for end := n.now + span; n.now < end; n.now += cluster.BeatEvery {
 		n.Heard("peer")
 		n.Beat()
@@ -62,8 +62,8 @@ func (n *lonely) pass(span time.Duration) {
 }
 
 func TestAPeersKeysAreBoundedAndForgotten(t *testing.T) {
-	n := newLonely(t)
-	n.most = 1000
+	n := newScriptedNode(t)
+	n.maxKeys = 1000
 	ask := quota.Ask{Seq: 1, Limit: quota.Limit{Requests: math.Inf(1), Tokens: 5, Concurrent: 1 << 20}, Need: quota.Amount{Requests: 1, Slots: 1 << 20}}
 	for i := range 3000 {
 		n.Deliver("peer", wire.QuotaAsk, wire.AppendQuotaAsk(nil, fmt.Sprint("made up ", i), &ask))
@@ -100,7 +100,7 @@ func TestAPeersKeysAreBoundedAndForgotten(t *testing.T) {
 // What a peer claims to hold shuts a key no longer than it lives, and what it says that
 // it gives back is no more than there is room for.
 func TestAPeersClaimsOnLimitsGoWithIt(t *testing.T) {
-	n := newLonely(t)
+	n := newScriptedNode(t)
 	key, l := n.key(true), quota.Limit{Requests: 10, Concurrent: 4}
 	acquire := func() quota.Verdict { return n.Acquire(context.Background(), key, l, 1) }
 	n.pass(2 * time.Second)
@@ -131,7 +131,7 @@ func TestAPeersClaimsOnLimitsGoWithIt(t *testing.T) {
 
 // Garbage is counted, answers that nobody asked for are nothing.
 func TestAnythingMayBeSaidOfLimits(t *testing.T) {
-	n := newLonely(t)
+	n := newScriptedNode(t)
 	rng := rand.New(rand.NewPCG(9, 9))
 	own, theirs := n.key(true), n.key(false)
 	l := quota.Limit{Requests: 100, Tokens: 1000, Concurrent: 10}
@@ -168,7 +168,7 @@ func TestAnythingMayBeSaidOfLimits(t *testing.T) {
 	if n.malformed(t) == 0 {
 		t.Error("garbage was not counted")
 	}
-	for _, s := range n.LimitStatus(100) {
+	for _, s := range n.Status(100) {
 		if s.Here.Concurrent != 0 {
 			t.Errorf("%+v", s)
 		}
@@ -178,7 +178,7 @@ func TestAnythingMayBeSaidOfLimits(t *testing.T) {
 // A peer of an older version does not know of limits: what it owns is held by shares,
 // and its silence there does not make it one that hangs.
 func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
-	n := newLonely(t)
+	n := newScriptedNode(t)
 	l := quota.Limit{Requests: 100}
 	admitted, began := 0, n.now
 	for n.now < began+5*time.Second {

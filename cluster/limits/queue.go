@@ -6,46 +6,44 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state/queuemsg"
 	"kvca/state/ring"
-	"kvca/state/turn"
 )
 
-// Queue is what waits for room in pools, as the cluster sees it. Hear is called from the
-// readers of links.
+// Queue is the node's request queue. Its methods are called from the readers of links.
 type Queue interface {
-	// Hear takes what a node says.
-	Hear(node string, m *turn.Message)
-	// Gone is told of a node whose link is down.
-	Gone(node string)
+	// HandleMessage receives a message from a node.
+	HandleMessage(node string, m *queuemsg.Message)
+	// PeerDown reports that a node's link is down.
+	PeerDown(node string)
 }
 
-// maxBehind bounds what waits to be told behind the next loads, a peer.
-const maxBehind = 4096
+// maxDeferred bounds the messages for one peer that wait for the next flush.
+const maxDeferred = 4096
 
-// Turns carries what nodes say of those who wait for room. Each pool has an owner, as
-// a backend has, which calls for it.
-type Turns struct {
+// QueueTransport carries the messages of the shared queue, and picks each pool's scheduler by rendezvous
+// hashing.
+type QueueTransport struct {
 	host  *cluster.Host
 	queue Queue
 
-	mu     sync.Mutex
-	behind map[*cluster.Peer][][]byte // what is told behind the next loads
+	mu       sync.Mutex
+	deferred map[*cluster.Peer][][]byte // sent after the next load update
 }
 
-// NewTurns returns the service for a node's queue. With a nil queue it ignores all messages.
-func NewTurns(queue Queue) *Turns {
-	return &Turns{queue: queue, behind: make(map[*cluster.Peer][][]byte)}
+// NewQueueTransport returns the service for a node's queue. With a nil queue it ignores all messages.
+func NewQueueTransport(queue Queue) *QueueTransport {
+	return &QueueTransport{queue: queue, deferred: make(map[*cluster.Peer][][]byte)}
 }
 
 // Register implements cluster.Service.
-func (t *Turns) Register(host *cluster.Host) cluster.Hooks {
+func (t *QueueTransport) Register(host *cluster.Host) cluster.Hooks {
 	t.host = host
-	return cluster.Hooks{Kinds: []byte{wire.Turn}, Handle: t.hear, LinkDown: t.gone, Flush: t.take}
+	return cluster.Hooks{Kinds: []byte{wire.QueueMessage}, Handle: t.handleFrame, LinkDown: t.linkDown, Flush: t.flush}
 }
 
-// Caller is the node that calls for a pool, empty for this one, or where the link with
-// that node is down.
-func (t *Turns) Caller(pool string) string {
+// Scheduler returns the node that schedules a pool, or "" if that is this node or its link is down.
+func (t *QueueTransport) Scheduler(pool string) string {
 	v := t.host.View()
 	if v.Size() == 1 {
 		return ""
@@ -57,66 +55,65 @@ func (t *Turns) Caller(pool string) string {
 	return p.Name()
 }
 
-// Tell sends a message; false where the node can't be reached, or a name is too long.
-// What is told of requests that have begun or ended goes behind the loads that show
-// it, in at most NewsEvery and a moment.
-func (t *Turns) Tell(node string, m *turn.Message) bool {
+// Send queues a message. It returns false if the node is unreachable or a name is too long. Started
+// and Finished wait for the next flush, so they follow the load update that shows them.
+func (t *QueueTransport) Send(node string, m *queuemsg.Message) bool {
 	p := t.host.Peer(node)
-	if p == nil || len(m.Pool) > turn.MaxName || len(m.Tenant) > turn.MaxName {
+	if p == nil || len(m.Pool) > queuemsg.MaxName || len(m.Tenant) > queuemsg.MaxName {
 		return false
 	}
-	frame := wire.AppendTurn(nil, m)
-	if m.Op != turn.Booked && m.Op != turn.Freed {
-		return p.Send(link.Urgent, wire.Turn, frame)
+	frame := wire.AppendQueueMessage(nil, m)
+	if m.Op != queuemsg.Started && m.Op != queuemsg.Finished {
+		return p.Send(link.Urgent, wire.QueueMessage, frame)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !p.Linked() || len(t.behind[p]) >= maxBehind {
+	if !p.Linked() || len(t.deferred[p]) >= maxDeferred {
 		return false
 	}
-	t.behind[p] = append(t.behind[p], frame)
+	t.deferred[p] = append(t.deferred[p], frame)
 	t.host.ScheduleFlush()
 	return true
 }
 
-// TellAll sends a message to all nodes.
-func (t *Turns) TellAll(m *turn.Message) {
-	frame := wire.AppendTurn(nil, m)
+// Broadcast sends a message to all nodes.
+func (t *QueueTransport) Broadcast(m *queuemsg.Message) {
+	frame := wire.AppendQueueMessage(nil, m)
 	for _, p := range t.host.Peers() {
-		p.Send(link.Urgent, wire.Turn, frame)
+		p.Send(link.Urgent, wire.QueueMessage, frame)
 	}
 }
 
-// take is what is to be told behind the loads that are gathered from now on.
-func (t *Turns) take() func(*cluster.Peer) {
+// flush takes the deferred messages, and returns the function that sends them.
+func (t *QueueTransport) flush() func(*cluster.Peer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	behind := t.behind
+	behind := t.deferred
 	if len(behind) == 0 {
 		return nil
 	}
-	t.behind = make(map[*cluster.Peer][][]byte, len(behind))
+	t.deferred = make(map[*cluster.Peer][][]byte, len(behind))
 	return func(p *cluster.Peer) {
 		for _, frame := range behind[p] {
-			p.Send(link.Urgent, wire.Turn, frame)
+			p.Send(link.Urgent, wire.QueueMessage, frame)
 		}
 	}
 }
 
-func (t *Turns) hear(p *cluster.Peer, _ byte, body []byte) {
+func (t *QueueTransport) handleFrame(p *cluster.Peer, _ byte, body []byte) {
 	r := wire.NewReader(body)
-	m := r.Turn()
+	m := r.QueueMessage()
 	if r.Bad() {
-		p.Malformed(wire.Turn)
+		p.Malformed(wire.QueueMessage)
 		return
 	}
 	if q := t.queue; q != nil {
-		q.Hear(p.Name(), &m)
+		q.HandleMessage(p.Name(), &m)
 	}
 }
 
-func (t *Turns) gone(p *cluster.Peer) {
+func (t *QueueTransport) linkDown(p *cluster.Peer) {
 	if q := t.queue; q != nil {
-		q.Gone(p.Name())
+		q.PeerDown(p.Name())
 	}
 }

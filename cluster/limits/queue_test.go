@@ -9,24 +9,24 @@ import (
 
 	"kvca/cluster/wire"
 	"kvca/state/ledger"
-	"kvca/state/turn"
+	"kvca/state/queuemsg"
 )
 
-// ear is a queue that remembers what it hears.
-type ear struct {
+// recordingQueue is a queue that remembers what it hears.
+type recordingQueue struct {
 	mu    sync.Mutex
 	heard []string
 	// load is looked at with each message.
 	load func() ledger.Load
 }
 
-func (e *ear) note(format string, args ...any) {
+func (e *recordingQueue) note(format string, args ...any) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.heard = append(e.heard, fmt.Sprintf(format, args...))
 }
 
-func (e *ear) Hear(node string, m *turn.Message) {
+func (e *recordingQueue) HandleMessage(node string, m *queuemsg.Message) {
 	active := int64(0)
 	if e.load != nil {
 		active = e.load().Active
@@ -34,9 +34,9 @@ func (e *ear) Hear(node string, m *turn.Message) {
 	e.note("%s says %d of %s, %d active", node, m.Op, m.Pool, active)
 }
 
-func (e *ear) Gone(node string) { e.note("%s is gone", node) }
+func (e *recordingQueue) PeerDown(node string) { e.note("%s is gone", node) }
 
-func (e *ear) take() string {
+func (e *recordingQueue) take() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	text := strings.Join(e.heard, "\n")
@@ -44,12 +44,12 @@ func (e *ear) take() string {
 	return text
 }
 
-// withEars starts nodes with such queues.
-func (w *world) withEars(count, backends int) map[string]*ear {
-	ears := make(map[string]*ear)
+// withQueues starts nodes with such queues.
+func (w *world) withQueues(count, backends int) map[string]*recordingQueue {
+	ears := make(map[string]*recordingQueue)
 	w.start(count, backends)
 	for _, n := range w.nodes {
-		ears[n.name] = n.ear
+		ears[n.name] = n.queue
 	}
 	w.eventually("together", 20*time.Second, w.together)
 	return ears
@@ -57,12 +57,12 @@ func (w *world) withEars(count, backends int) map[string]*ear {
 
 func TestNodesAgreeOnWhoCallsForAPool(t *testing.T) {
 	inBubble(t, 51, func(w *world) {
-		w.withEars(4, 1)
+		w.withQueues(4, 1)
 		calls := make(map[string]int)
 		for i := range 200 {
 			pool, who := fmt.Sprint("pool ", i), ""
 			for _, n := range w.nodes {
-				caller := n.turns.Caller(pool)
+				caller := n.turns.Scheduler(pool)
 				if caller == "" {
 					caller = n.name
 				}
@@ -88,7 +88,7 @@ func TestNodesAgreeOnWhoCallsForAPool(t *testing.T) {
 func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
 	inBubble(t, 52, func(w *world) {
 		w.net.SetStreams(200*time.Microsecond, 100*time.Microsecond)
-		ears := w.withEars(2, 1)
+		ears := w.withQueues(2, 1)
 		a, b := w.nodes[0], w.nodes[1]
 		ear := ears["n1"]
 		ear.load = func() ledger.Load { return b.core.Loads().Load(0) }
@@ -97,26 +97,26 @@ func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
 			ear.take()
 			id := ledger.ID{uint64(i + 1)}
 			a.core.Loads().Reserve(t.Context(), &ledger.Order{ID: id, Candidates: []ledger.Candidate{{Slowness: 1}}})
-			if !a.turns.Tell("n1", &turn.Message{Op: turn.Booked, Pool: "p"}) {
+			if !a.turns.Send("n1", &queuemsg.Message{Op: queuemsg.Started, Pool: "p"}) {
 				t.Fatal("it was not told")
 			}
 			time.Sleep(10 * time.Millisecond)
-			if got, want := ear.take(), fmt.Sprintf("n0 says %d of p, 1 active", turn.Booked); got != want {
+			if got, want := ear.take(), fmt.Sprintf("n0 says %d of p, 1 active", queuemsg.Started); got != want {
 				t.Errorf("heard %q, want %q", got, want)
 			}
 			a.core.Loads().Release(id)
-			a.turns.Tell("n1", &turn.Message{Op: turn.Freed, Pool: "p"})
+			a.turns.Send("n1", &queuemsg.Message{Op: queuemsg.Finished, Pool: "p"})
 			time.Sleep(10 * time.Millisecond)
-			if got, want := ear.take(), fmt.Sprintf("n0 says %d of p, 0 active", turn.Freed); got != want {
+			if got, want := ear.take(), fmt.Sprintf("n0 says %d of p, 0 active", queuemsg.Finished); got != want {
 				t.Errorf("heard %q, want %q", got, want)
 			}
 		}
-		a.turns.TellAll(&turn.Message{Op: turn.Crowded, Pool: "p"})
+		a.turns.Broadcast(&queuemsg.Message{Op: queuemsg.QueueNonEmpty, Pool: "p"})
 		time.Sleep(time.Millisecond)
-		if got := ear.take(); !strings.HasPrefix(got, fmt.Sprintf("n0 says %d of p", turn.Crowded)) {
+		if got := ear.take(); !strings.HasPrefix(got, fmt.Sprintf("n0 says %d of p", queuemsg.QueueNonEmpty)) {
 			t.Errorf("heard %q", got)
 		}
-		if a.turns.Tell("nobody", &turn.Message{Op: turn.Go}) || a.turns.Tell("n1", &turn.Message{Op: turn.Go, Pool: strings.Repeat("x", turn.MaxName+1)}) {
+		if a.turns.Send("nobody", &queuemsg.Message{Op: queuemsg.Admit}) || a.turns.Send("n1", &queuemsg.Message{Op: queuemsg.Admit, Pool: strings.Repeat("x", queuemsg.MaxName+1)}) {
 			t.Error("what can't be told was taken")
 		}
 		b.kill()
@@ -126,37 +126,37 @@ func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
 			}
 			return ""
 		})
-		if caller := a.turns.Caller("p"); caller != "" {
+		if caller := a.turns.Scheduler("p"); caller != "" {
 			t.Errorf("%s calls, which can't be reached", caller)
 		}
-		if a.turns.Tell("n1", &turn.Message{Op: turn.Freed, Pool: "p"}) {
+		if a.turns.Send("n1", &queuemsg.Message{Op: queuemsg.Finished, Pool: "p"}) {
 			t.Error("a node that is gone was told")
 		}
 	})
 }
 
 func TestFramesAboutTurnsThatAreNone(t *testing.T) {
-	n := newLonely(t)
+	n := newScriptedNode(t)
 	for name, body := range map[string][]byte{
 		"empty":       nil,
-		"unknown":     wire.AppendTurn(nil, &turn.Message{Op: turn.Ops}),
-		"cut off":     wire.AppendTurn(nil, &turn.Message{Op: turn.Wait, Pool: "p"})[:5],
-		"a long name": wire.AppendTurn(nil, &turn.Message{Op: turn.Wait, Pool: strings.Repeat("x", turn.MaxName+1)}),
+		"unknown":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Ops}),
+		"cut off":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: "p"})[:5],
+		"a long name": wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: strings.Repeat("x", queuemsg.MaxName+1)}),
 	} {
 		was := n.malformed(t)
-		n.Deliver("peer", wire.Turn, body)
+		n.Deliver("peer", wire.QueueMessage, body)
 		if n.malformed(t) != was+1 {
 			t.Errorf("%s: it was not found malformed", name)
 		}
 	}
-	n.Deliver("peer", wire.Turn, wire.AppendTurn(nil, &turn.Message{Op: turn.Wait, Pool: "p"})) // nobody listens
+	n.Deliver("peer", wire.QueueMessage, wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: "p"})) // nobody listens
 }
 
 func TestAMessageBeforeTheFirstFlushIsSentWithIt(t *testing.T) {
-	n := newLonely(t)
-	n.turns.Tell("peer", &turn.Message{Op: turn.Freed, Pool: "p"})
+	n := newScriptedNode(t)
+	n.turns.Send("peer", &queuemsg.Message{Op: queuemsg.Finished, Pool: "p"})
 	n.TellNews()
-	if last := n.heard[len(n.heard)-1]; last.kind != wire.Turn {
+	if last := n.heard[len(n.heard)-1]; last.kind != wire.QueueMessage {
 		t.Errorf("the last frame is of kind %d, want the message", last.kind)
 	}
 }

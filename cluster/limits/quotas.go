@@ -14,64 +14,64 @@ import (
 )
 
 const (
-	// maxQuotaKeys bounds the keys that are known here; what peers say makes no more
-	// than three quarters of them. A key for which there is no room is not limited.
+	// maxQuotaKeys bounds the keys; peers can create three quarters of them. A key beyond the bound
+	// is not limited.
 	maxQuotaKeys = 1 << 16
-	// quotaIdle is after how long without use a key is forgotten.
+	// quotaIdle is the idle time after which a key is forgotten.
 	quotaIdle = 30 * time.Second
 	// quotaShards spread the keys over as many locks.
 	quotaShards = 64
-	// maxQuotaTokens is what a request may cost at most.
+	// maxQuotaTokens caps the cost of one request.
 	maxQuotaTokens = 1 << 40
 )
 
-// quotas are the keys of limits that this node has to do with.
+// Quotas enforces limits over all nodes. It is safe for concurrent use.
 type Quotas struct {
 	host    *cluster.Host
 	peer    func(*cluster.Peer) *peer
 	seed    maphash.Seed
 	shards  [quotaShards]quotaShard
 	count   atomic.Int64
-	most    int64 // keys, less in tests
+	maxKeys int64 // lower in tests
 	waits   sync.Pool
 	metrics *quotaMetrics
 }
 
-// quotaShard is some of the keys. Its lock guards all of them; links, the view and
-// patience have their own, taken inside.
+// quotaShard holds some of the keys under one lock. The locks of links and of OwnerHealth are taken
+// inside it.
 type quotaShard struct {
 	mu    sync.Mutex
 	keys  map[string]*quotaKey
-	busy  []*quotaKey // those that have something in hand
+	busy  []*quotaKey // keys that may have quota to return
 	frame []byte      // scratch
 }
 
-// quotaKey is one key.
+// quotaKey is this node's state for one key.
 type quotaKey struct {
 	name string
 	hash uint64
 
-	// term is the view for which owner and own hold; owner is nil where own.
+	// term is the view for which owner and own were computed. owner is nil if own is set.
 	term  uint64
 	owner *peer
 	own   bool
 
-	hold  quota.Holder
-	books *quota.Owner // where this node owns it
-	alone quota.Book   // for while the owner can't be had
+	share      quota.NodeShare
+	ownerState *quota.Owner       // set if this node owns the key
+	fallback   quota.LocalLimiter // used while the owner is unavailable
 
-	waiting  []*quotaWait
-	asked    time.Duration // when the question under way was sent
-	disputed time.Duration // until then the owner is not asked: it says that it is none
-	apart    time.Duration // when the owner was last done without
-	used     time.Duration
-	busy     bool
+	waiting     []*waiter
+	askedAt     time.Duration // when the pending ask was sent
+	pausedUntil time.Duration // see notOwnerPause
+	degradedAt  time.Duration // the last degraded decision
+	usedAt      time.Duration
+	busy        bool
 }
 
 // NewQuotas returns the service. It is usable once a cluster has registered it.
 func NewQuotas() *Quotas {
-	q := &Quotas{seed: maphash.MakeSeed(), most: maxQuotaKeys}
-	q.waits.New = func() any { return &quotaWait{signal: make(chan struct{}, 1)} }
+	q := &Quotas{seed: maphash.MakeSeed(), maxKeys: maxQuotaKeys}
+	q.waits.New = func() any { return &waiter{signal: make(chan struct{}, 1)} }
 	for i := range q.shards {
 		q.shards[i].keys = make(map[string]*quotaKey)
 	}
@@ -84,7 +84,7 @@ type peer struct {
 	// health is separate from that of reservations, because an older node answers those
 	// but ignores requests for quota.
 	health     cluster.OwnerHealth
-	lastReport told
+	lastReport reportStamp
 }
 
 // Register implements cluster.Service.
@@ -93,7 +93,7 @@ func (q *Quotas) Register(host *cluster.Host) cluster.Hooks {
 	q.peer = cluster.PeerState(host, func(p *cluster.Peer) *peer { return &peer{Peer: p} })
 	return cluster.Hooks{
 		Kinds: []byte{wire.QuotaAsk, wire.QuotaGrant, wire.QuotaHeld}, Handle: q.handleFrame,
-		LinkDown: q.abandon, Expired: q.drop, Resync: q.tellHeld, Tick: q.beat,
+		LinkDown: q.linkDown, Expired: q.dropClaims, Resync: q.sendFullReport, Tick: q.tick,
 	}
 }
 
@@ -101,11 +101,11 @@ func (q *Quotas) handleFrame(from *cluster.Peer, kind byte, body []byte) {
 	p, r := q.peer(from), wire.NewReader(body)
 	switch kind {
 	case wire.QuotaAsk:
-		q.hearAsk(p, &r)
+		q.handleAsk(p, &r)
 	case wire.QuotaGrant:
-		q.hearGrant(p, &r)
+		q.handleGrant(p, &r)
 	case wire.QuotaHeld:
-		q.hearHeld(p, &r)
+		q.handleReports(p, &r)
 	}
 }
 
@@ -113,26 +113,26 @@ func (q *Quotas) shard(key string) *quotaShard {
 	return &q.shards[maphash.String(q.seed, key)%quotaShards]
 }
 
-// enter is the key, made if there is room for it. The caller holds s.mu.
-func (q *Quotas) enter(s *quotaShard, key string, most int64, now time.Duration) *quotaKey {
+// getOrCreate returns the key, creating it if there are fewer than most; otherwise nil. The caller holds
+// s.mu.
+func (q *Quotas) getOrCreate(s *quotaShard, key string, most int64, now time.Duration) *quotaKey {
 	if k := s.keys[key]; k != nil {
-		k.used = now
-		q.place(k, q.host.View(), now)
+		k.usedAt = now
+		q.updateOwner(k, q.host.View(), now)
 		return k
 	}
 	if q.count.Load() >= most || len(key) > wire.MaxQuotaKey || key == "" {
 		return nil
 	}
 	q.count.Add(1)
-	k := &quotaKey{name: key, hash: ring.Key(key), used: now}
+	k := &quotaKey{name: key, hash: ring.Key(key), usedAt: now}
 	s.keys[key] = k
-	q.place(k, q.host.View(), now)
+	q.updateOwner(k, q.host.View(), now)
 	return k
 }
 
-// place finds the key's owner. An owner that this node becomes begins with empty
-// books. The caller holds the shard's lock.
-func (q *Quotas) place(k *quotaKey, v *cluster.View, now time.Duration) {
+// updateOwner updates the key's owner after a change of members. The caller holds the shard's lock.
+func (q *Quotas) updateOwner(k *quotaKey, v *cluster.View, now time.Duration) {
 	if k.term == v.Term {
 		return
 	}
@@ -143,106 +143,103 @@ func (q *Quotas) place(k *quotaKey, v *cluster.View, now time.Duration) {
 	if !fresh && owner == k.owner && own == k.own {
 		return
 	}
-	k.owner, k.own, k.books, k.disputed = owner, own, nil, 0
+	k.owner, k.own, k.ownerState, k.pausedUntil = owner, own, nil, 0
 	if !fresh {
-		k.hold.Moved(now)
+		k.share.OwnerChanged(now)
 		k.wake()
 	}
 	if own {
-		k.books = quota.NewOwner(v.Since)
-		r := k.hold.Report(quota.Amount{})
-		k.books.Told(now, quota.Self, &r)
+		k.ownerState = quota.NewOwner(v.Since)
+		r := k.share.Report(quota.Amount{})
+		k.ownerState.ApplyReport(now, quota.Self, &r)
 	}
 }
 
-// list has what the key has in hand looked at with each beat. The caller holds s.mu.
-func (s *quotaShard) list(k *quotaKey) {
-	if !k.busy && k.hold.InHand() {
+// trackBalance makes tick check the key while it has quota to return. The caller holds s.mu.
+func (s *quotaShard) trackBalance(k *quotaKey) {
+	if !k.busy && k.share.HasBalance() {
 		k.busy = true
 		s.busy = append(s.busy, k)
 	}
 }
 
-// Acquire books one request of about so many tokens for a key, whose limit is
-// configured here as l. It waits for the key's owner at most as long as a reservation
-// waits for one.
+// Acquire books one request with an estimate of its tokens; l is the locally configured limit. It
+// waits for the owner no longer than a reservation does.
 func (q *Quotas) Acquire(ctx context.Context, key string, l quota.Limit, tokens int64) quota.Verdict {
 	now := q.host.Now()
 	tokens = min(max(tokens, 1), maxQuotaTokens)
 	s := q.shard(key)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := q.enter(s, key, q.most, now)
+	k := q.getOrCreate(s, key, q.maxKeys, now)
 	if k == nil {
 		q.metrics.degraded.full.Inc()
 		return quota.Verdict{OK: true, Degraded: true}
 	}
-	k.hold.Demand(now, l, tokens)
-	v, done := q.decide(s, k, now, tokens)
+	k.share.RecordDemand(now, l, tokens)
+	v, done := q.tryAcquire(s, k, now, tokens)
 	if !done {
-		v = q.await(ctx, s, k, tokens)
+		v = q.askOwner(ctx, s, k, tokens)
 	}
-	s.list(k)
+	s.trackBalance(k)
 	return v
 }
 
-// decide decides without waiting, if that is possible. The caller holds s.mu.
-func (q *Quotas) decide(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) (v quota.Verdict, done bool) {
-	if k.hold.Take(now, tokens) {
-		if !k.own && k.hold.Low(now) {
-			q.ask(s, k, now, 0)
+// tryAcquire decides without waiting, if that is possible. The caller holds s.mu.
+func (q *Quotas) tryAcquire(s *quotaShard, k *quotaKey, now time.Duration, tokens int64) (v quota.Verdict, done bool) {
+	if k.share.Take(now, tokens) {
+		if !k.own && k.share.NeedsPrefetch(now) {
+			q.sendAsk(s, k, now, 0)
 		}
 		return quota.Verdict{OK: true}, true
 	}
-	if v, refused := k.hold.Refused(now, tokens); refused || !k.own {
+	if v, refused := k.share.CachedRefusal(now, tokens); refused || !k.own {
 		return v, refused
 	}
-	a := k.hold.Ask(now, tokens, quota.Amount{})
+	a := k.share.Ask(now, tokens, quota.Amount{})
 	a.Want.Slots = a.Need.Slots
 	g := q.grant(s, k, now, quota.Self, &a)
-	k.hold.Apply(now, &g)
-	if k.hold.Take(now, tokens) {
+	k.share.Apply(now, &g)
+	if k.share.Take(now, tokens) {
 		return quota.Verdict{OK: true}, true
 	}
 	return quota.Verdict{Why: g.Why, RetryAfter: g.Retry}, true
 }
 
-// Settle corrects the tokens that a request was booked with: by so many more, or
-// fewer where it is negative.
+// Settle adds tokens, which may be negative, to a booked request.
 func (q *Quotas) Settle(key string, tokens int64) {
-	q.change(key, func(k *quotaKey, now time.Duration) bool {
+	q.updateKey(key, func(k *quotaKey, now time.Duration) bool {
 		tokens = min(max(tokens, -maxQuotaTokens), maxQuotaTokens)
-		if tokens < 0 && k.isApart(now) {
-			k.alone.Settle(now, k.hold.Limit(), 0, tokens) // the owner did not give them
+		if tokens < 0 && k.isDegraded(now) {
+			k.fallback.Settle(now, k.share.Limit(), 0, tokens) // the owner did not give them
 			return false
 		}
-		k.hold.Settle(now, tokens)
+		k.share.Settle(now, tokens)
 		return false
 	})
 }
 
 // Release ends a request: its slot is free.
 func (q *Quotas) Release(key string) {
-	q.change(key, func(k *quotaKey, now time.Duration) bool { return k.hold.Release(now) })
+	q.updateKey(key, func(k *quotaKey, now time.Duration) bool { return k.share.Release(now) })
 }
 
-// Cancel takes back an Acquire whose request did not begin, as where another key of
-// it was refused.
+// Cancel undoes an Acquire whose request did not start.
 func (q *Quotas) Cancel(key string, tokens int64) {
-	q.change(key, func(k *quotaKey, now time.Duration) bool {
+	q.updateKey(key, func(k *quotaKey, now time.Duration) bool {
 		tokens = min(max(tokens, 1), maxQuotaTokens)
-		if k.isApart(now) {
-			k.alone.Settle(now, k.hold.Limit(), 1, -tokens)
-			return k.hold.Release(now)
+		if k.isDegraded(now) {
+			k.fallback.Settle(now, k.share.Limit(), 1, -tokens)
+			return k.share.Release(now)
 		}
-		k.hold.Cancel(now, tokens)
+		k.share.Cancel(now, tokens)
 		return false
 	})
 }
 
-// change changes what this node has of a key, and tells the owner where that is
-// itself, or where what is free is missed.
-func (q *Quotas) change(key string, do func(k *quotaKey, now time.Duration) (urgent bool)) {
+// updateKey applies do to a key. It reports the result at once if this node is the owner or slots are
+// scarce.
+func (q *Quotas) updateKey(key string, do func(k *quotaKey, now time.Duration) (urgent bool)) {
 	s, now := q.shard(key), q.host.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -250,15 +247,15 @@ func (q *Quotas) change(key string, do func(k *quotaKey, now time.Duration) (urg
 	if k == nil {
 		return
 	}
-	k.used = now
-	q.place(k, q.host.View(), now)
+	k.usedAt = now
+	q.updateOwner(k, q.host.View(), now)
 	urgent := do(k, now)
 	switch {
 	case k.own:
-		r := k.hold.ReturnSlots()
-		k.books.Told(now, quota.Self, &r)
+		r := k.share.ReturnSlots()
+		k.ownerState.ApplyReport(now, quota.Self, &r)
 	case urgent:
-		q.tellNow(s, k, now)
+		q.returnNow(s, k, now)
 	}
-	s.list(k)
+	s.trackBalance(k)
 }

@@ -403,13 +403,13 @@ func TestABurstIsOneQuestion(t *testing.T) {
 		if n := testutil.ToFloat64(c.metrics.granted) + testutil.ToFloat64(c.metrics.refused); n > 6 {
 			t.Errorf("%v questions", n)
 		}
-		list := c.LimitStatus(10)
+		list := c.Status(10)
 		if len(list) != 1 || list[0].Owner == others[0].name || list[0].Here.Concurrent != 60 || list[0].Limit.RequestsPerSecond != 100 || list[0].Cluster != nil {
 			t.Errorf("status %+v", list)
 		}
 		time.Sleep(100 * time.Millisecond)
 		owner, _ := w.ownerOf("key")
-		if list = owner.c.LimitStatus(10); len(list) != 1 || list[0].Cluster == nil || list[0].Cluster.Concurrent < 60 {
+		if list = owner.c.Status(10); len(list) != 1 || list[0].Cluster == nil || list[0].Cluster.Concurrent < 60 {
 			t.Errorf("the owner's status %+v", list)
 		}
 		for range 60 {
@@ -417,7 +417,7 @@ func TestABurstIsOneQuestion(t *testing.T) {
 		}
 		time.Sleep(2 * quotaIdle)
 		for _, n := range w.nodes {
-			if list := n.c.LimitStatus(10); len(list) != 0 {
+			if list := n.c.Status(10); len(list) != 0 {
 				t.Errorf("%s still knows %+v", n.name, list)
 			}
 		}

@@ -9,29 +9,29 @@ import (
 	"kvca/state/quota"
 )
 
-// quotaPart is the size at which a frame of reports is sent.
-const quotaPart = 12 << 10
+// reportFrameBytes is the size at which a frame of reports is sent.
+const reportFrameBytes = 12 << 10
 
-// quotaMail gathers reports for owners.
-type quotaMail struct {
+// reportBatch batches reports by owner.
+type reportBatch struct {
 	sum    uint64
 	bodies map[*peer][]byte
 }
 
-func (m *quotaMail) add(k *quotaKey, r *quota.Report) {
+func (m *reportBatch) add(k *quotaKey, r *quota.Report) {
 	p := k.owner
 	b := m.bodies[p]
 	if b == nil {
 		b = wire.AppendQuotaHeld(nil, m.sum, false)
 	}
-	if b = wire.AppendQuotaReport(b, k.name, r); len(b) >= quotaPart {
+	if b = wire.AppendQuotaReport(b, k.name, r); len(b) >= reportFrameBytes {
 		p.Send(link.Urgent, wire.QuotaHeld, b)
 		b = nil
 	}
 	m.bodies[p] = b
 }
 
-func (m *quotaMail) send() {
+func (m *reportBatch) send() {
 	for p, b := range m.bodies {
 		if b != nil {
 			p.Send(link.Urgent, wire.QuotaHeld, b)
@@ -39,21 +39,21 @@ func (m *quotaMail) send() {
 	}
 }
 
-// beat gives back what is not needed, and looks after some of the keys.
-func (q *Quotas) beat(n uint64, now time.Duration) {
+// tick returns unused quota, and sweeps one shard.
+func (q *Quotas) tick(n uint64, now time.Duration) {
 	if q.count.Load() == 0 {
 		return
 	}
 	v := q.host.View()
-	mail := quotaMail{sum: v.Sum, bodies: make(map[*peer][]byte)}
+	mail := reportBatch{sum: v.Sum, bodies: make(map[*peer][]byte)}
 	for i := range q.shards {
 		s := &q.shards[i]
 		s.mu.Lock()
 		keep := s.busy[:0]
 		for _, k := range s.busy {
-			q.place(k, v, now)
-			q.giveBack(k, &mail, now)
-			if k.busy = k.hold.InHand(); k.busy {
+			q.updateOwner(k, v, now)
+			q.returnUnused(k, &mail, now)
+			if k.busy = k.share.HasBalance(); k.busy {
 				keep = append(keep, k)
 			}
 		}
@@ -65,67 +65,66 @@ func (q *Quotas) beat(n uint64, now time.Duration) {
 	q.sweep(&q.shards[n%quotaShards], v, now)
 }
 
-func (q *Quotas) giveBack(k *quotaKey, mail *quotaMail, now time.Duration) {
+func (q *Quotas) returnUnused(k *quotaKey, mail *reportBatch, now time.Duration) {
 	if !k.own && (k.owner == nil || !k.owner.Linked()) {
 		return
 	}
-	r, ok := k.hold.Return(now)
+	r, ok := k.share.Return(now)
 	switch {
 	case !ok:
 	case k.own:
-		k.books.Told(now, quota.Self, &r)
+		k.ownerState.ApplyReport(now, quota.Self, &r)
 	default:
 		mail.add(k, &r)
 	}
 }
 
-// tellNow gives back at once what is not needed. The caller holds s.mu.
-func (q *Quotas) tellNow(s *quotaShard, k *quotaKey, now time.Duration) {
+// returnNow returns a key's unused quota at once. The caller holds s.mu.
+func (q *Quotas) returnNow(s *quotaShard, k *quotaKey, now time.Duration) {
 	if k.owner == nil {
 		return
 	}
-	if r, ok := k.hold.Return(now); ok {
+	if r, ok := k.share.Return(now); ok {
 		s.frame = wire.AppendQuotaHeld(s.frame[:0], q.host.View().Sum, false)
 		s.frame = wire.AppendQuotaReport(s.frame, k.name, &r)
 		k.owner.Send(link.Urgent, wire.QuotaHeld, s.frame)
 	}
 }
 
-// sweep follows changes of members for keys that nobody uses, forgets stale claims,
-// and the keys that are not in use.
+// sweep updates owners, expires stale claims and forgets idle keys.
 func (q *Quotas) sweep(s *quotaShard, v *cluster.View, now time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for name, k := range s.keys {
-		q.place(k, v, now)
-		if k.books != nil {
-			k.books.Tend(now)
+		q.updateOwner(k, v, now)
+		if k.ownerState != nil {
+			k.ownerState.ExpireClaims(now)
 		}
-		if now-k.used >= quotaIdle && k.idle(now) {
+		if now-k.usedAt >= quotaIdle && k.idle(now) {
 			delete(s.keys, name)
 			q.count.Add(-1)
 		}
 	}
 }
 
-// idle is whether nothing is lost with the key.
+// idle reports whether the key can be forgotten without loss.
 func (k *quotaKey) idle(now time.Duration) bool {
-	return !k.busy && len(k.waiting) == 0 && k.hold.Idle() && (k.books == nil || k.books.Idle(now))
+	return !k.busy && len(k.waiting) == 0 && k.share.Idle() && (k.ownerState == nil || k.ownerState.Idle(now))
 }
 
-// tellHeld tells a peer all that this node holds of its keys. A node that has never
-// had a key tells so once a view.
-func (q *Quotas) tellHeld(to *cluster.Peer, changed bool, now time.Duration) {
+// sendFullReport sends a peer a complete report on the keys that it owns. A node without keys does so
+// only when the link or the members have changed.
+func (q *Quotas) sendFullReport(to *cluster.Peer, changed bool, now time.Duration) {
 	p := q.peer(to)
 	if !changed && q.count.Load() == 0 {
 		return
 	}
 	v := q.host.View()
-	mail := quotaMail{sum: v.Sum, bodies: make(map[*peer][]byte)}
-	q.each(func(_ *quotaShard, k *quotaKey) {
-		q.place(k, v, now)
-		if k.owner == p && k.hold.Holds() {
-			r := k.hold.Report(quota.Amount{})
+	mail := reportBatch{sum: v.Sum, bodies: make(map[*peer][]byte)}
+	q.eachKey(func(_ *quotaShard, k *quotaKey) {
+		q.updateOwner(k, v, now)
+		if k.owner == p && k.share.HoldsSlots() {
+			r := k.share.Report(quota.Amount{})
 			mail.add(k, &r)
 		}
 	})

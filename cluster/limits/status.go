@@ -13,66 +13,65 @@ import (
 	"kvca/state/quota"
 )
 
-// LimitStatus is one key of limits as this node knows it.
-type LimitStatus struct {
-	Key   string     `json:"key"`
-	Owner string     `json:"owner"`
-	Limit LimitRates `json:"limit"`
-	// Here is what this node uses of it, Cluster what all do, where this node owns it.
-	Here    LimitRates  `json:"here"`
-	Cluster *LimitRates `json:"cluster,omitempty"`
+// KeyStatus is one key of limits as this node knows it.
+type KeyStatus struct {
+	Key   string `json:"key"`
+	Owner string `json:"owner"`
+	Limit Rates  `json:"limit"`
+	// Here is this node's use. Cluster is that of all nodes, and is set only at the owner.
+	Here    Rates  `json:"here"`
+	Cluster *Rates `json:"cluster,omitempty"`
 	// Degraded says that this node did without the owner within the last second.
 	Degraded bool `json:"degraded,omitempty"`
 }
 
-// LimitRates are a limit, where 0 is none, or how much of one is used.
-type LimitRates struct {
+// Rates is a limit (0 means unlimited) or its current use.
+type Rates struct {
 	RequestsPerSecond float64 `json:"requests_per_second"`
 	TokensPerSecond   float64 `json:"tokens_per_second"`
 	Concurrent        int     `json:"concurrent"`
 }
 
-func ratesOf(u quota.Use) LimitRates {
-	return LimitRates{RequestsPerSecond: u.Requests, TokensPerSecond: u.Tokens, Concurrent: u.Concurrent}
+func ratesOf(u quota.Use) Rates {
+	return Rates{RequestsPerSecond: u.Requests, TokensPerSecond: u.Tokens, Concurrent: u.Concurrent}
 }
 
-// LimitStatus lists the keys of limits that are known here, at most so many: those
-// that are used most first.
-func (q *Quotas) LimitStatus(most int) []LimitStatus {
+// Status lists the busiest keys that this node knows, up to most.
+func (q *Quotas) Status(most int) []KeyStatus {
 	now, v := q.host.Now(), q.host.View()
-	var list []LimitStatus
-	q.each(func(_ *quotaShard, k *quotaKey) {
-		q.place(k, v, now)
+	var list []KeyStatus
+	q.eachKey(func(_ *quotaShard, k *quotaKey) {
+		q.updateOwner(k, v, now)
 		list = append(list, k.status(v, now))
 	})
-	slices.SortFunc(list, func(a, b LimitStatus) int {
+	slices.SortFunc(list, func(a, b KeyStatus) int {
 		return cmp.Or(cmp.Compare(b.used(), a.used()), strings.Compare(a.Key, b.Key))
 	})
 	return list[:min(max(most, 0), len(list))]
 }
 
-func (s *LimitStatus) used() float64 {
+func (s *KeyStatus) used() float64 {
 	if s.Cluster != nil {
 		return s.Cluster.RequestsPerSecond
 	}
 	return s.Here.RequestsPerSecond
 }
 
-func (k *quotaKey) status(v *cluster.View, now time.Duration) LimitStatus {
-	l := k.hold.Limit()
-	s := LimitStatus{Key: k.name, Owner: v.OwnerName(k.name), Here: ratesOf(k.hold.Used(now)), Degraded: k.isApart(now)}
-	if k.books != nil {
-		if own := k.books.Limit(); !own.None() {
+func (k *quotaKey) status(v *cluster.View, now time.Duration) KeyStatus {
+	l := k.share.Limit()
+	s := KeyStatus{Key: k.name, Owner: v.OwnerName(k.name), Here: ratesOf(k.share.Used(now)), Degraded: k.isDegraded(now)}
+	if k.ownerState != nil {
+		if own := k.ownerState.Limit(); !own.None() {
 			l = own
 		}
-		all := ratesOf(k.books.Used(now))
+		all := ratesOf(k.ownerState.Used(now))
 		s.Cluster = &all
 	}
-	s.Limit = LimitRates{RequestsPerSecond: l.Requests, TokensPerSecond: l.Tokens, Concurrent: l.Concurrent}
+	s.Limit = Rates{RequestsPerSecond: l.Requests, TokensPerSecond: l.Tokens, Concurrent: l.Concurrent}
 	return s
 }
 
-// quotaMetrics are what is counted of limits.
+// quotaMetrics counts asks and degraded decisions.
 type quotaMetrics struct {
 	granted, refused, disputed prometheus.Counter
 

@@ -30,7 +30,7 @@ const (
 	PageAck
 	// Roster lists the sender's backends and their health.
 	Roster
-	// Facts carries gossip entries over the link.
+	// Facts carries facts (see package member) over the link.
 	Facts
 	// KVOffer announces a source of the KV index and its state.
 	KVOffer
@@ -50,6 +50,6 @@ const (
 	QuotaGrant
 	// QuotaHeld reports the quota that the sender holds for the receiver's keys.
 	QuotaHeld
-	// Turn carries a message of the shared queue; see state/queuemsg.
-	Turn
+	// QueueMessage carries a message of the shared queue; see state/queuemsg.
+	QueueMessage
 )

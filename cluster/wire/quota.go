@@ -45,20 +45,20 @@ func bit(on bool, bit byte) byte {
 	return 0
 }
 
-// span reads a duration in microseconds, capped at one hour.
-func (r *Reader) span() time.Duration {
+// duration reads a duration in microseconds, capped at one hour.
+func (r *Reader) duration() time.Duration {
 	return time.Duration(min(r.Uvarint(), uint64(time.Hour/time.Microsecond))) * time.Microsecond
 }
 
-func appendSpan(b []byte, d time.Duration) []byte { return appendAmount(b, d.Microseconds()) }
+func appendDuration(b []byte, d time.Duration) []byte { return appendAmount(b, d.Microseconds()) }
 
 func appendLimit(b []byte, l *quota.Limit) []byte {
 	b = appendF64(appendF64(b, l.Requests), l.Tokens)
-	return appendSpan(appendAmount(b, int64(l.Concurrent)), l.Burst)
+	return appendDuration(appendAmount(b, int64(l.Concurrent)), l.Burst)
 }
 
 func (r *Reader) limit() quota.Limit {
-	return quota.Limit{Requests: r.F64(), Tokens: r.F64(), Concurrent: r.slots(), Burst: r.span()}
+	return quota.Limit{Requests: r.F64(), Tokens: r.F64(), Concurrent: r.slots(), Burst: r.duration()}
 }
 
 // slots reads a number of concurrent requests, capped at quota.MaxSlots.
@@ -104,7 +104,7 @@ func (r *Reader) QuotaAsk() quota.Ask {
 func AppendQuotaGrant(b []byte, key string, a *QuotaAnswer) []byte {
 	flags := bit(a.Scarce, quotaScarce) | bit(a.Recall, quotaRecall) | bit(a.Disputed, quotaDisputed)
 	b = append(binary.AppendUvarint(AppendQuotaKey(b, key), a.Seq), flags, byte(a.Why))
-	return appendLimit(appendSpan(appendQuota(b, &a.Given), a.Retry), &a.Limit)
+	return appendLimit(appendDuration(appendQuota(b, &a.Given), a.Retry), &a.Limit)
 }
 
 // QuotaGrant reads a QuotaGrant frame behind its key.
@@ -113,7 +113,7 @@ func (r *Reader) QuotaGrant() (a QuotaAnswer) {
 	flags := r.U8()
 	a.Scarce, a.Recall, a.Disputed = flags&quotaScarce != 0, flags&quotaRecall != 0, flags&quotaDisputed != 0
 	a.Why = quota.Why(min(r.U8(), byte(quota.Concurrency)))
-	a.Given, a.Retry, a.Limit = r.quota(), r.span(), r.limit()
+	a.Given, a.Retry, a.Limit = r.quota(), r.duration(), r.limit()
 	return a
 }
 

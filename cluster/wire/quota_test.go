@@ -119,7 +119,7 @@ func FuzzReadQuota(f *testing.F) {
 				}
 			}
 		}
-		if c := limit.Clean(); c.Clean() != c || !(c.Requests >= 0) || c.Burst <= 0 {
+		if c := limit.Clamp(); c.Clamp() != c || !(c.Requests >= 0) || c.Burst <= 0 {
 			t.Errorf("%+v is not clean", c)
 		}
 	})

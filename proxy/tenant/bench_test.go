@@ -76,7 +76,7 @@ func BenchmarkEnterBesideAFullPool(b *testing.B) {
 func BenchmarkTurn(b *testing.B) {
 	for _, tenants := range []int{1, 10, 1024} {
 		b.Run(fmt.Sprintf("tenants=%d", tenants), func(b *testing.B) {
-			o := newOrder(1024, math.MaxInt64, time.Hour)
+			o := newWaitList(1024, math.MaxInt64, time.Hour)
 			entries := make([]*entry, 1024)
 			for i := range entries {
 				entries[i] = newEntry(fmt.Sprint(i%tenants), "p", 5, 1)
@@ -84,8 +84,8 @@ func BenchmarkTurn(b *testing.B) {
 			}
 			b.ReportAllocs()
 			for b.Loop() {
-				e := o.first("p", start)
-				o.take(e, start)
+				e := o.nextWaiter("p", start)
+				o.popWaiter(e, start)
 				o.arrive(e, start)
 			}
 		})

@@ -5,9 +5,8 @@ import (
 	"time"
 )
 
-// Check reads the keys file at path as Open does, and puts nothing in force. refused joins
-// the faults of single entries, without which the rest of the file would be served; err joins
-// what is wrong with a file that Open does not take.
+// Check validates the keys file at path without using it. refused joins the faults of single
+// entries, which Open would skip. err joins the faults of a file that Open would reject.
 func Check(path string) (refused, err error) {
 	d := &Directory{path: path, log: slog.New(slog.DiscardHandler), now: time.Now, files: []string{path}}
 	s, faults := d.read(nil)

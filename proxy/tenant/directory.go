@@ -20,8 +20,7 @@ import (
 // pollEvery is how often Run looks at the files.
 const pollEvery = 2 * time.Second
 
-// Directory is the keys file: who sends a request. Its methods may be called from
-// anywhere.
+// Directory maps API keys to tenants, as the keys file defines them. It is safe for concurrent use.
 type Directory struct {
 	path     string
 	log      *slog.Logger
@@ -30,9 +29,9 @@ type Directory struct {
 	snapshot atomic.Pointer[snapshot]
 
 	mu    sync.Mutex // guards reloading, not requests
-	files []string   // what was last read, or meant to be
-	used  stamp      // of what was last taken or refused
-	seen  stamp      // at the last look
+	files []string   // the files of the last read, successful or not
+	used  stamp      // at the last read
+	seen  stamp      // at the last poll
 }
 
 // Open reads the keys file. Single entries with faults are logged and not served. A file
@@ -53,7 +52,7 @@ func Open(path string, log *slog.Logger) (*Directory, error) {
 	return d, nil
 }
 
-// Register makes the directory's metrics known.
+// Register registers the directory's metrics.
 func (d *Directory) Register(reg prometheus.Registerer) error {
 	if reg == nil {
 		return nil
@@ -64,8 +63,7 @@ func (d *Directory) Register(reg prometheus.Registerer) error {
 // Tenants are all tenants, in the order of the file and the anonymous one last.
 func (d *Directory) Tenants() []*Tenant { return slices.Clone(d.snapshot.Load().tenants) }
 
-// Run takes changes of the file until ctx ends. What is wrong with a file is logged
-// once.
+// Run reloads the file when it changes, until ctx ends. It logs the faults of each version once.
 func (d *Directory) Run(ctx context.Context) {
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
@@ -84,8 +82,8 @@ func (d *Directory) Run(ctx context.Context) {
 	}
 }
 
-// changed is whether the files have changed and stand still: at a first look they may
-// be half written, and half a keys file can look like a whole one.
+// changed reports whether the files have changed and then stayed the same for one poll. A
+// half-written keys file can look like a valid one.
 func (d *Directory) changed() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -95,9 +93,8 @@ func (d *Directory) changed() bool {
 	return still && !now.same(d.used)
 }
 
-// Reload reads the file now. An error means that nothing of it could be used and
-// nothing has changed; it is the caller's to log. Reload logs what changed, and the
-// entries that it refuses in a file whose rest is in force.
+// Reload reads the file now, and logs what changed and which entries it refused. An error means
+// that the whole file was refused and nothing changed; the caller logs it.
 func (d *Directory) Reload() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -121,9 +118,9 @@ func (d *Directory) logFaults(err error) {
 	}
 }
 
-// read reads the files and merges them with what was in force before, nil at the start.
-// It returns nil for a file that is refused as a whole; the error has all faults. The
-// stamp is of a moment before, so that what changes meanwhile is read again.
+// read reads the files and merges them with the previous snapshot (nil at the start). It returns
+// nil if the whole file is refused; the error has all faults. It stamps the files before reading,
+// so a concurrent change causes another read.
 func (d *Directory) read(before *snapshot) (*snapshot, error) {
 	d.used = stampOf(d.files)
 	text, err := readBounded(d.path, maxFileBytes)
@@ -139,8 +136,7 @@ func (d *Directory) read(before *snapshot) (*snapshot, error) {
 	return s, r.err()
 }
 
-// warn says what is allowed but hardly meant, and which bounds are near. before is what
-// was in force until now.
+// warn logs settings that are valid but probably unintended, and bounds that are nearly reached.
 func (d *Directory) warn(before, s *snapshot) {
 	for _, b := range []struct {
 		what             string
@@ -164,12 +160,12 @@ func (d *Directory) warn(before, s *snapshot) {
 		d.log.Warn("cache salts are set for chat, completions, responses and messages: at other endpoints, such as /generate, and at /v1/messages of engines older than vLLM 0.35 and SGLang 1.0, tenants share caches, and can tell by usage and time what others have sent", slog.String("file", d.path))
 	}
 	if names := refusedSalts(s); len(names) > 0 && !slices.Equal(names, refusedSalts(before)) {
-		d.log.Warn("vLLM refuses these tenants' cache salts, and so their requests: want at most 128 characters without @, / and \\, such as `openssl rand -hex 16` prints", slog.String("tenants", named(names)))
+		d.log.Warn("vLLM refuses these tenants' cache salts, and so their requests: want at most 128 characters without @, / and \\, such as `openssl rand -hex 16` prints", slog.String("tenants", joinNames(names)))
 	}
-	if why := exposed(d.path, s.salted); why != "" {
+	if why := permissionProblem(d.path, s.salted); why != "" {
 		d.log.Warn("keys file is open to others", slog.String("file", d.path), slog.String("reason", why))
 	}
-	for _, file := range d.files[1:] { // the salts'
+	for _, file := range d.files[1:] { // the salt files
 		if state.OpenTo(os.Stat, file, 0o004) {
 			d.log.Warn("cache salt can be read by everyone on this host: chmod o-r", slog.String("file", file))
 		}
@@ -187,11 +183,11 @@ func (d *Directory) warn(before, s *snapshot) {
 		}
 	}
 	if len(idle) > 0 {
-		d.log.Warn("tenants have no key that is valid", slog.String("tenants", named(idle)))
+		d.log.Warn("tenants have no key that is valid", slog.String("tenants", joinNames(idle)))
 	}
 }
 
-// hasSalt is whether a tenant is to be kept apart in the engines' caches.
+// hasSalt reports whether a tenant is to be kept apart in the engines' caches.
 func hasSalt(s *snapshot) bool {
 	return slices.ContainsFunc(s.tenants, func(t *Tenant) bool { return t.CacheSalt != "" })
 }
@@ -206,8 +202,8 @@ func refusedSalts(s *snapshot) (names []string) {
 	return names
 }
 
-// named lists names for a log, not all where they are many.
-func named(names []string) string {
+// joinNames joins names for a log line, and shortens a long list.
+func joinNames(names []string) string {
 	const most = 20
 	if len(names) > most {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)

@@ -1,23 +1,22 @@
-// Package tenant says who sends a request, what it may do, and when its turn comes.
+// Package tenant authenticates requests, enforces each tenant's limits, and queues requests while
+// their backends are full.
 //
 // # Keys
 //
-// A Directory is the keys file. It holds tenants and the hashes of their keys, never
-// a key: who reads the file, the memory or a log can't send requests with what is
-// found there. A key is 256 bits of chance, so a plain SHA-256 hides it; keys that
-// people make up are as weak as they are short, whatever the hash.
+// A Directory holds the tenants of the keys file and the hashes of their keys. It never holds a
+// key, so the file, a memory dump or a log can't be used to send requests. A generated key has 256
+// random bits, for which plain SHA-256 is enough; no hash makes a short, hand-picked key strong.
 //
-// What was read is an immutable snapshot behind an atomic pointer. Find takes a
-// request's headers to its Tenant without a lock and without an allocation.
+// The contents are an immutable snapshot behind an atomic pointer. Find maps a request's headers to
+// its Tenant without a lock or an allocation.
 //
-// A file that can't be read as a mapping of tenants is refused as a whole, and the
-// snapshot stays. In any other file each faulty entry is refused by itself (merger has
-// the rules), and the rest takes effect: above all a key whose line is gone ends,
-// whatever else is wrong. What may be wrong in a hurry (a tenant without keys, keys long
-// expired) is a warning and no fault.
+// A file that is not a mapping of tenants is refused as a whole, and the previous snapshot stays.
+// Otherwise only the faulty entries are refused (see merger) and the rest takes effect. In
+// particular, removing a key's line always revokes it. Likely oversights, such as a tenant without
+// a valid key, are warnings.
 //
-// Run is the only goroutine, its caller's. It looks at the file and the salts' files
-// each two seconds, and logs what changed by the names of tenants and fields.
+// Run polls the keys file and the salt files every two seconds, and logs the names of the tenants
+// and fields that changed.
 //
 // # Limits
 //
@@ -25,51 +24,45 @@
 //
 // # Queue
 //
-// A Queue stands before a pool that has no room. Its order is a pure state machine
-// (order), which takes the time as an argument:
+// A Queue holds requests while their pool of backends is full. The order is decided by waitList, a
+// state machine without a clock:
 //
-//   - classes come strictly first to last; who has waited for half of MaxWait moves
-//     to class 0, so that no class starves another;
-//   - within a class, tenants take turns by weight (start-time fair queueing, each
-//     request costs 1);
-//   - within a tenant, who came first goes first.
+//   - Lower classes go first. After half of MaxWait a waiter moves to class 0, so no class starves.
+//   - Within a class, tenants share by weight (start-time fair queueing, at a cost of 1 a request).
+//   - Within a tenant, the order is first come, first served.
 //
-// Where the queue is full, the worst class gives way, and in it the tenant with most
-// waiters, its newest first: a flood sheds itself. A request makes at most maxGiveWay
-// others lose their place, and none unless that lets it in.
+// A full queue evicts from the lowest priority first, and there the newest request of the tenant
+// with the most waiters, so a flood evicts its own requests. An arrival evicts at most maxEvictions
+// others, and only if that makes room for it.
 //
-// Who waits does so on the goroutine of its request; there is no other. Time passes
-// by a timer that runs only while someone waits: each tick drops who waited too long
-// and asks for room, since other nodes may have made some.
-// Whether there is room shows only once those who were let in have been booked, which
-// Booked says; until then, or for settleTime, each counts as one that has its slot.
+// A request waits on its own goroutine. A timer runs while any request waits: each tick drops
+// expired waiters and checks for room, which other nodes may have freed. An admitted request does
+// not show in the pool's load until it is booked, so it counts as occupying a slot until Booked is
+// called or bookingTimeout has passed.
 //
-// There are two orders. One has who waits at this node: its bounds say who gets a place
-// here, who gives way, and who has waited too long. The other has whose turn comes next in
-// the pools that are called from here. Without other nodes both have the same waiters.
+// The queue has two lists. The local list holds this node's waiters and enforces the bounds and
+// deadlines. The scheduled list decides who is next in the pools that this node schedules. On a
+// single node both hold the same waiters.
 //
-// With Share one node calls for each pool, and everybody's waiters stand in its order of
-// calls (package turn says what nodes tell each other). The memory stays with the node
-// that has the request, as do its deadline and its place. A waiter is put before
-// another caller when the caller changes; before this node where the caller
-// can't be reached, says no, or has not said for crowdedFor that somebody waits. So two
-// nodes may call for one pool for a moment, and let in more than there is room for, but
-// nobody is forgotten: what the caller has of another node goes with the link, and what
-// was not taken back five seconds after its deadline. That somebody waits is told to all
-// nodes within a tick, so others may still pass those who came last. A caller that knows
-// other backends under the name of a pool says no, too.
+// After Share, each pool has one scheduler in the cluster, whose scheduled list holds the waiters
+// of all nodes (state/queuemsg has the messages). A request's memory and deadline stay with its own
+// node. That node schedules the waiter itself if the scheduler is unreachable, declines (for
+// example because it has other backends under the pool's name), or is silent for announceTTL. Two
+// nodes may then briefly schedule one pool and admit too many, but no waiter is lost. The scheduler
+// drops a remote waiter when its link ends, or five seconds after its deadline. Other nodes learn
+// within a tick that a pool has waiters; until then their requests can overtake.
 //
-// One mutex guards both orders. It isn't held while a room is asked, and not
-// taken at all where nobody waits. Messages are sent under it, so that they go in the
-// order in which things happened; sending does not wait. A turn costs a heap's step, an
-// arrival in a full queue a look at each tenant that waits.
+// One mutex guards both lists. It is not held while a waiter's Room is called, and not taken while
+// there are no waiters. Messages are sent under it to keep their order; sending never blocks.
+// Admitting costs one heap operation; an arrival at a full queue scans the waiting tenants.
 //
 // # Bounds
 //
-// The keys file: 1 MiB, 5,000 tenants, 10,000 keys, 1,024 models each, nested 32 deep; of
-// its faults the first 50 are told. A longer file is refused as a whole; of more tenants
-// or keys the first count. A key: 256 bytes. The queue: MaxWaiting requests, at
-// most 16,384, and MaxBytes of their bodies over all pools; MaxWait each; 65,536 waiters at
-// other nodes, 4,096 pools in which they wait; the shares of at most 4,096 tenants that
-// have no request waiting are remembered for each class of a pool.
+//   - The keys file: 1 MiB, 5,000 tenants, 10,000 keys, 1,024 models a tenant, nesting of 32. A
+//     longer file is refused; surplus tenants and keys are skipped. The first 50 faults are
+//     reported.
+//   - A key: 256 bytes.
+//   - The queue, over all pools: MaxWaiting requests (at most 16,384), MaxBytes of bodies, MaxWait
+//     each; 65,536 remote waiters; 4,096 contended pools; the shares of 4,096 idle tenants for each
+//     class of a pool.
 package tenant

@@ -35,9 +35,9 @@ func readBounded(path string, limit int64) ([]byte, error) {
 	return text, nil
 }
 
-// saltFrom reads a salt's file, white space around it aside. A relative path begins
-// where the keys file is.
-func (f *form) saltFrom(name string, p place) (salt, path string) {
+// readSaltFile reads a salt from a file and trims white space. A relative path starts at the keys
+// file's directory.
+func (f *decoder) readSaltFile(name string, p position) (salt, path string) {
 	path = name
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(filepath.Dir(f.path), path)
@@ -60,7 +60,7 @@ func (f *form) saltFrom(name string, p place) (salt, path string) {
 	return salt, path
 }
 
-// checkSalt is whether a salt can stand in a request. Its error never shows it.
+// checkSalt returns an error if a salt can't be sent in a request. The error never shows the salt.
 func checkSalt(salt string) error {
 	if salt == "" || len(salt) > maxSaltBytes {
 		return fmt.Errorf("holds a salt of %d bytes: want 1 to %d", len(salt), maxSaltBytes)
@@ -71,10 +71,10 @@ func checkSalt(salt string) error {
 	return nil
 }
 
-// stamp is what tells one state of the files from another without reading them.
+// stamp identifies a version of the files without reading them.
 type stamp []os.FileInfo
 
-// stampOf looks at each file. A link is followed: mounted secrets change by one.
+// stampOf stats each file. It follows symbolic links, through which mounted secrets are swapped.
 func stampOf(paths []string) stamp {
 	s := make(stamp, len(paths))
 	for i, path := range paths {
@@ -104,8 +104,8 @@ func (s stamp) same(o stamp) bool {
 	return true
 }
 
-// exposed says who else can get at the file, "" for nobody.
-func exposed(path string, salted bool) string {
+// permissionProblem describes unsafe permissions of the file, or returns "".
+func permissionProblem(path string, salted bool) string {
 	switch {
 	case state.OpenTo(os.Stat, path, 0o002):
 		return "everyone may write the keys file, and so give themselves a key: chmod o-w"

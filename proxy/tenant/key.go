@@ -17,7 +17,7 @@ const (
 	hashPrefix = "sha256:"
 	// MaxKeyBytes bounds a client's key.
 	MaxKeyBytes = 256
-	// MaxNoteBytes bounds what the file says of one.
+	// MaxNoteBytes bounds the note on a key.
 	MaxNoteBytes = 200
 	keyPrefix    = "kvca-"
 	keyBytes     = 32
@@ -26,7 +26,7 @@ const (
 // digest is the hash of a key.
 type digest [sha256.Size]byte
 
-// key is what the file says of one key.
+// key is one key's entry in the file.
 type key struct {
 	digest  digest
 	tenant  *Tenant
@@ -34,7 +34,7 @@ type key struct {
 	note    string
 }
 
-// NewKey makes a key from chance, and its hash for the keys file.
+// NewKey returns a random key, and its hash for the keys file.
 func NewKey() (plain, hash string) {
 	var chance [keyBytes]byte
 	rand.Read(chance[:]) // never fails: the runtime ends the program first
@@ -42,13 +42,14 @@ func NewKey() (plain, hash string) {
 	return plain, Hash(plain)
 }
 
-// Hash is how a key stands in the keys file.
+// Hash returns the form in which the keys file stores a key.
 func Hash(plain string) string {
 	sum := sha256.Sum256([]byte(plain))
 	return hashPrefix + hex.EncodeToString(sum[:])
 }
 
-// CheckKey is whether clients can send the key. Its error never shows the key.
+// CheckKey returns an error if clients can't send the key in a header. The error never shows the
+// key.
 func CheckKey(plain string) error {
 	if len(plain) == 0 || len(plain) > MaxKeyBytes {
 		return fmt.Errorf("the key has %d bytes: want 1 to %d", len(plain), MaxKeyBytes)
@@ -59,8 +60,7 @@ func CheckKey(plain string) error {
 	return nil
 }
 
-// parseHash reads a hash of the file. Its errors never show the text, which is a key
-// where someone has put one in the place of its hash.
+// parseHash parses a hash. Its errors never show the text, which may be a key pasted by mistake.
 func parseHash(text string) (digest, error) {
 	var d digest
 	digits, ok := strings.CutPrefix(text, hashPrefix)
@@ -84,8 +84,8 @@ func digestOf(plain string) digest {
 	return sha256.Sum256(buffer[:n])
 }
 
-// is compares in a time that says nothing of where two hashes differ.
-func (k *key) is(d *digest) bool { return subtle.ConstantTimeCompare(k.digest[:], d[:]) == 1 }
+// matches compares two hashes in constant time.
+func (k *key) matches(d *digest) bool { return subtle.ConstantTimeCompare(k.digest[:], d[:]) == 1 }
 
-// expired is whether the key counts no more.
+// expired reports whether the key has expired.
 func (k *key) expired(now time.Time) bool { return !k.expires.IsZero() && !now.Before(k.expires) }

@@ -6,10 +6,9 @@ import (
 	"kvca/proxy/document"
 )
 
-// reading is what the text of a keys file says, with everything that is wrong with it.
-// merge makes a snapshot of it.
-type reading struct {
-	form
+// parsedFile is a parsed keys file with all its faults. merge turns it into a snapshot.
+type parsedFile struct {
+	decoder
 	refused    bool           // the file can't be used at all
 	noTenants  bool           // it says `tenants: []`
 	entries    []*tenantEntry // in the order of the file
@@ -29,17 +28,17 @@ type tenantEntry struct {
 	keys   []listedKey
 }
 
-// listedKey is a key that stands below a tenant. Each stands there once.
+// listedKey is a key listed under a tenant. Duplicates are listed once.
 type listedKey struct {
 	digest digest
 	line   int
-	key    *key // nil where something else about it is faulty, such as its expiry
+	key    *key // nil if something else about it is faulty, such as its expiry
 }
 
 // readText reads the text of the keys file at path, and the salts' files that it names.
-func readText(path string, text []byte) *reading {
-	r := &reading{
-		form: form{path: path}, files: []string{path}, bytes: len(text),
+func readText(path string, text []byte) *parsedFile {
+	r := &parsedFile{
+		decoder: decoder{path: path}, files: []string{path}, bytes: len(text),
 		nameLines: make(map[string]int), digestLine: make(map[digest]int),
 	}
 	if top := r.document(text); top.Kind == document.Unreadable {
@@ -50,29 +49,29 @@ func readText(path string, text []byte) *reading {
 	return r
 }
 
-// topLevel reads the mapping that the file is. A list of tenants that can't be found
-// refuses the whole file: taken for an empty one, it would end the service of everyone.
-func (r *reading) topLevel(top document.Value) {
+// topLevel reads the top-level mapping. A missing list of tenants refuses the whole file, because
+// treating it as empty would lock out all clients.
+func (r *parsedFile) topLevel(top document.Value) {
 	if top.Kind != document.Mapping && top.Kind != document.Nothing {
-		r.wrongKind(top, place{line: top.Line}, "a mapping with anonymous, tenants or both")
+		r.wrongKind(top, position{line: top.Line}, "a mapping with anonymous, tenants or both")
 		r.refused = true
 	}
 	tenants, strayList := false, false
 	for _, v := range top.Fields {
-		name, p := v.Key, place{line: v.Line}
+		name, p := v.Key, position{line: v.Line}
 		if v.First > 0 {
-			r.fault(p.of(p.line, show(name)), "is there on line %d already: keep one", v.First)
+			r.fault(p.child(p.line, shorten(name)), "is there on line %d already: keep one", v.First)
 		}
 		switch name {
 		case "tenants":
 			tenants = true
 			r.tenants(v.Value, p)
 		case "anonymous":
-			e := r.tenant(v.Value, p.of(p.line, name), true)
+			e := r.tenant(v.Value, p.child(p.line, name), true)
 			e.faulty = e.faulty || v.First > 0
 			r.anonymous = e
 		default:
-			r.fault(p.of(p.line, show(name)), "no such key: want one of anonymous, tenants")
+			r.fault(p.child(p.line, shorten(name)), "no such key: want one of anonymous, tenants")
 			strayList = strayList || v.Value.Kind == document.Sequence
 			if r.anonymous == nil && misspelt(name, "anonymous") {
 				r.anonymous = &tenantEntry{tenant: &Tenant{}, line: p.line, faulty: true}
@@ -84,19 +83,19 @@ func (r *reading) topLevel(top document.Value) {
 	}
 }
 
-// misspelt is whether a key that isn't known may be meant as another one. The first
-// letter decides: old_keys, disabled_keys and the like are meant as they are written.
+// misspelt reports whether an unknown key may be a typo of another. The first letter decides, so
+// that old_keys or disabled_keys are not taken for typos.
 func misspelt(name, as string) bool {
 	return name != "" && strings.EqualFold(name[:1], as[:1])
 }
 
-func (r *reading) tenants(n document.Value, p place) {
+func (r *parsedFile) tenants(n document.Value, p position) {
 	r.noTenants = n.Kind == document.Sequence && len(n.List) == 0
 	if n.Kind == document.Mapping && n.Of("name").Kind == document.Scalar { // a single tenant
 		n = document.Value{Line: n.Line, Kind: document.Sequence, List: []document.Value{n}}
 	}
 	before := r.faultCount()
-	r.list(n, place{line: p.line}, "tenants", func(n document.Value, p place) { r.entries = append(r.entries, r.tenant(n, p, false)) })
+	r.list(n, position{line: p.line}, "tenants", func(n document.Value, p position) { r.entries = append(r.entries, r.tenant(n, p, false)) })
 	if len(r.entries) == 0 && r.faultCount() > before {
 		r.refused = true
 	}

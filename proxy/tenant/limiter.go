@@ -11,21 +11,19 @@ import (
 	"kvca/state/quota"
 )
 
-// Quotas are the limits of all nodes together: the cluster's, or a lone node's own.
+// Quotas enforces limits, over the cluster or on a single node.
 type Quotas interface {
-	// Acquire books one request of about so many tokens for a key.
+	// Acquire books one request with an estimate of its tokens.
 	Acquire(ctx context.Context, key string, l quota.Limit, tokens int64) quota.Verdict
-	// Settle corrects the tokens of one that was booked: by so many more, or fewer
-	// where it is negative.
+	// Settle adds tokens, which may be negative, to a booked request.
 	Settle(key string, tokens int64)
 	// Release says that a request has ended.
 	Release(key string)
-	// Cancel takes an Acquire back whose request did not begin.
+	// Cancel undoes an Acquire whose request did not start.
 	Cancel(key string, tokens int64)
 }
 
-// Limiter holds tenants to their limits: each tenant's own, and beside it those of
-// single models.
+// Limiter enforces each tenant's overall limits and its limits for single models.
 type Limiter struct {
 	quotas  Quotas
 	metrics *limiterMetrics
@@ -37,13 +35,13 @@ type Limiter struct {
 // modelKey is a tenant and a model that has limits of its own.
 type modelKey struct{ tenant, model string }
 
-// maxModelKeys bounds the keys of models that are kept made; they come from the keys
-// file, so that only many reloads of other ones get there. Then all are made anew.
+// maxModelKeys bounds the cache of quota keys for models; at the bound it is cleared. The names
+// come from the keys file, so only many reloads can fill it.
 const maxModelKeys = 1 << 16
 
-// Refusal says that a request is too much for its tenant.
+// Refusal describes a request that exceeds its tenant's limits.
 type Refusal struct {
-	// RetryAfter is when another try may be worth it: whole seconds, one at least.
+	// RetryAfter is the suggested wait, in whole seconds and at least one.
 	RetryAfter time.Duration
 	// Why is requests, tokens or concurrency.
 	Why string
@@ -54,10 +52,9 @@ func NewLimiter(q Quotas, reg prometheus.Registerer) *Limiter {
 	return &Limiter{quotas: q, metrics: newLimiterMetrics(reg), keys: make(map[modelKey]string)}
 }
 
-// Admit books one request of about so many tokens, with all the limits that it is
-// under or with none. model is the model's own name, and others gives its further ones, by which
-// the tenant's file may call it; nil for none. The permit of a request that is refused, or that
-// has no limits, does nothing.
+// Admit books one request, with an estimate of its tokens, against all limits that apply or against
+// none. model is the canonical name; others, which may be nil, returns the aliases that the keys
+// file may use. The permit of a refused or unlimited request does nothing.
 func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others func(model string) []string, tokens int64) (Permit, *Refusal) {
 	whole, part := t.Limits.limit(), quota.Limit{}
 	if len(t.PerModel) > 0 {
@@ -83,7 +80,7 @@ func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others fun
 	return Permit{p}, nil
 }
 
-// limitsOf are the limits of a model by its own name, else by the first of the others that
+// limitsOf returns the limits under the model's canonical name, or else under its first alias that
 // has any.
 func (t *Tenant) limitsOf(model string, others func(model string) []string) Limits {
 	if limits, ok := t.PerModel[model]; ok || others == nil {
@@ -97,7 +94,7 @@ func (t *Tenant) limitsOf(model string, others func(model string) []string) Limi
 	return Limits{}
 }
 
-// key is the key of a tenant's model. Names of tenants have no line breaks, so that no
+// key returns the key of a tenant's model. Names of tenants have no line breaks, so that no
 // two pairs make the same one.
 func (l *Limiter) key(tenant, model string) string {
 	m := modelKey{tenant, model}
@@ -117,7 +114,7 @@ func (l *Limiter) key(tenant, model string) string {
 	return key
 }
 
-// limit is what quotas call it.
+// limit converts to the type of package quota.
 func (l *Limits) limit() quota.Limit {
 	return quota.Limit{Requests: l.RequestsPerSecond, Tokens: l.TokensPerSecond, Concurrent: l.Concurrent, Burst: l.Burst}
 }
@@ -127,8 +124,8 @@ func wholeSeconds(d time.Duration) time.Duration {
 	return max((d+time.Second-1)/time.Second, 1) * time.Second
 }
 
-// Permit is a request's leave to be under way. Its copies are one permit; the zero
-// value is that of a request without limits.
+// Permit is the admission of one request. Copies share their state. The zero value stands for a
+// request without limits.
 type Permit struct{ *permit }
 
 type permit struct {
@@ -161,8 +158,8 @@ func (p *permit) acquire(ctx context.Context, limits ...quota.Limit) (v quota.Ve
 	return v
 }
 
-// Settle says how many tokens the request has used; it may be said again as that
-// grows. A request that was never settled has used what was estimated.
+// Settle records the total tokens that the request has used so far. Without a call, the estimate is
+// charged.
 func (p Permit) Settle(actual int64) {
 	if p.permit == nil {
 		return
@@ -179,7 +176,7 @@ func (p Permit) Settle(actual int64) {
 	}
 }
 
-// Close says that the request has ended, however often it is called.
+// Close ends the request. It is idempotent.
 func (p Permit) Close() {
 	if p.permit == nil || p.closed.Swap(true) {
 		return

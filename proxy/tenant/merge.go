@@ -1,6 +1,6 @@
 package tenant
 
-// snapshot is what is in force of the keys file. It never changes.
+// snapshot is an immutable version of the keys file.
 type snapshot struct {
 	tenants   []*Tenant // in the order of the file, the anonymous one last
 	anonymous *Tenant   // nil for none
@@ -9,16 +9,14 @@ type snapshot struct {
 	bytes     int  // length of the keys file
 }
 
-// merger makes a snapshot of a file in which single entries may be faulty. A faulty
-// entry never gives anybody more than before, and never takes away what was there:
+// merger builds a snapshot from a file that may have faulty entries. A faulty entry neither grants
+// nor removes anything:
 //
-//   - its tenant keeps its former definition, and is not served where it has none;
-//   - its keys are those that the file lists below it, so that a key whose line is
-//     gone ends whatever else is wrong;
-//   - a key that stands below two tenants stays with the one that had it, and is
-//     nobody's where neither had.
+//   - Its tenant keeps its previous definition. Without one it is not served.
+//   - Its keys are those that the file lists, so removing a line always revokes the key.
+//   - A key listed under two tenants stays with its previous tenant. Without one it is invalid.
 type merger struct {
-	*reading
+	*parsedFile
 	before *snapshot
 	former map[string]*Tenant        // before's tenants by name, but for the anonymous one
 	groups map[string][]*tenantEntry // the entries of each name: more than one is a fault
@@ -27,10 +25,9 @@ type merger struct {
 	after  *snapshot
 }
 
-// merge makes what is to be in force of the file and of what was in force before, nil
-// at the start. It returns nil for a file that is refused as a whole; what is refused
-// of another one is among the faults.
-func (r *reading) merge(before *snapshot) *snapshot {
+// merge combines the file with the previous snapshot (nil at the start). It returns nil if the
+// whole file is refused. Refused entries are recorded as faults.
+func (r *parsedFile) merge(before *snapshot) *snapshot {
 	if r.refused {
 		return nil
 	}
@@ -39,7 +36,7 @@ func (r *reading) merge(before *snapshot) *snapshot {
 		before = &snapshot{}
 	}
 	m := &merger{
-		reading: r, before: before, former: make(map[string]*Tenant), groups: make(map[string][]*tenantEntry), shared: make(map[digest]bool),
+		parsedFile: r, before: before, former: make(map[string]*Tenant), groups: make(map[string][]*tenantEntry), shared: make(map[digest]bool),
 		after: &snapshot{keys: make(map[digest]*key), salted: r.salted, bytes: r.bytes},
 	}
 	for _, t := range before.tenants {
@@ -57,7 +54,7 @@ func (r *reading) merge(before *snapshot) *snapshot {
 	anonymous := m.chooseAnonymous()
 	m.findShared()
 	for _, name := range m.order {
-		m.serve(name, m.groups[name])
+		m.addTenant(name, m.groups[name])
 	}
 	if anonymous != nil {
 		m.after.anonymous = anonymous
@@ -67,7 +64,7 @@ func (r *reading) merge(before *snapshot) *snapshot {
 		return m.after
 	}
 	if r.faultCount() == 0 {
-		r.fault(place{}, "there is no tenant: want a list of them under tenants, or anonymous for whoever comes without a key")
+		r.fault(position{}, "there is no tenant: want a list of them under tenants, or anonymous for whoever comes without a key")
 	}
 	return nil
 }
@@ -79,8 +76,8 @@ func (m *merger) add(name string, e *tenantEntry) {
 	m.groups[name] = append(m.groups[name], e)
 }
 
-// addNameless adds an entry whose name can't be used. Keys in it tell which tenants it
-// may mean: those that had them and that the file doesn't name elsewhere.
+// addNameless adds an entry without a valid name. It is attributed to the tenants that had its keys
+// before and are not named elsewhere in the file.
 func (m *merger) addNameless(e *tenantEntry) {
 	parts := make(map[string]*tenantEntry)
 	for _, l := range e.keys {
@@ -97,14 +94,14 @@ func (m *merger) addNameless(e *tenantEntry) {
 	}
 }
 
-// chooseAnonymous is the anonymous tenant, nil for none. Where a tenant with keys has
-// its name, the one counts that was there before, else the one with keys.
+// chooseAnonymous returns the anonymous tenant, or nil. If a tenant with keys has the same name,
+// the one that existed before wins, and otherwise the one with keys.
 func (m *merger) chooseAnonymous() *Tenant {
-	if m.reading.anonymous == nil {
+	if m.parsedFile.anonymous == nil {
 		return nil
 	}
-	t, was := m.reading.anonymous.tenant, m.before.anonymous
-	if m.reading.anonymous.faulty || m.groups[t.Name] != nil {
+	t, was := m.parsedFile.anonymous.tenant, m.before.anonymous
+	if m.parsedFile.anonymous.faulty || m.groups[t.Name] != nil {
 		t = was
 	}
 	if t != nil && m.groups[t.Name] != nil {
@@ -130,8 +127,8 @@ func (m *merger) findShared() {
 	}
 }
 
-// serve puts a tenant in force with its keys.
-func (m *merger) serve(name string, group []*tenantEntry) {
+// addTenant adds a tenant and its keys to the snapshot.
+func (m *merger) addTenant(name string, group []*tenantEntry) {
 	t, former := m.former[name], m.former[name]
 	switch {
 	case len(group) == 0:
@@ -148,22 +145,22 @@ func (m *merger) serve(name string, group []*tenantEntry) {
 		return
 	}
 	if len(m.after.tenants) == maxTenants {
-		m.fault(place{line: group[0].line}, "one tenant more than %d: it is refused, want fewer", maxTenants)
+		m.fault(position{line: group[0].line}, "one tenant more than %d: it is refused, want fewer", maxTenants)
 		return
 	}
 	m.after.tenants = append(m.after.tenants, t)
 	for _, e := range group {
 		for _, l := range e.keys {
-			if k := m.choose(name, l, len(group) == 1); k != nil {
+			if k := m.chooseKey(name, l, len(group) == 1); k != nil {
 				m.addKey(t, k, l.line)
 			}
 		}
 	}
 }
 
-// choose is what counts of a key that is listed below a tenant of that name, nil for
-// nothing. A key that the tenant did not have counts only if fresh ones may.
-func (m *merger) choose(name string, l listedKey, fresh bool) *key {
+// chooseKey returns the definition to use for a key listed under a tenant, or nil. A key that is new
+// to the tenant is accepted only if fresh is set.
+func (m *merger) chooseKey(name string, l listedKey, fresh bool) *key {
 	had := m.before.keys[l.digest]
 	if had != nil && had.tenant.Name != name {
 		had = nil
@@ -181,7 +178,7 @@ func (m *merger) addKey(t *Tenant, k *key, line int) {
 	switch {
 	case m.after.keys[k.digest] != nil:
 	case len(m.after.keys) == maxKeys:
-		m.fault(place{line, "keys"}, "one key more than %d: it is refused, want fewer", maxKeys)
+		m.fault(position{line, "keys"}, "one key more than %d: it is refused, want fewer", maxKeys)
 	default:
 		m.after.keys[k.digest] = &key{digest: k.digest, tenant: t, expires: k.expires, note: k.note}
 	}

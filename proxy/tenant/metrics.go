@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// authResult is what became of a request's key.
+// authResult is the outcome of authenticating a request.
 type authResult uint8
 
 const (
@@ -66,11 +66,11 @@ func (m *authMetrics) reloaded(err error) {
 	m.reload[reloadFailed].Inc()
 }
 
-// shed is why a request lost its place in the queue.
-type shed uint8
+// shedReason is why a request lost its place in the queue.
+type shedReason uint8
 
 const (
-	shedFull shed = iota
+	shedFull shedReason = iota
 	shedDeadline
 	shedClientGone
 	shedReasons
@@ -78,7 +78,7 @@ const (
 
 var shedNames = [shedReasons]string{"full", "deadline", "client_gone"}
 
-// Whose turns were called from here.
+// The node of an admitted waiter, seen from its scheduler.
 const (
 	turnOwn = iota
 	turnOther

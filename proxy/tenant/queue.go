@@ -11,30 +11,29 @@ import (
 )
 
 var (
-	// ErrQueueFull is for a request that got no place in the queue, or lost it to
-	// others.
+	// ErrQueueFull is for a request that found the queue full, or was evicted from it.
 	ErrQueueFull = errors.New("the queue is full")
-	// ErrWaited is for a request that waited as long as it may.
+	// ErrWaited is for a request whose time in the queue ran out.
 	ErrWaited = errors.New("the wait for a turn took too long")
 )
 
 const (
-	pollRoomEvery = 20 * time.Millisecond
-	mostWaiting   = 16384
+	pollRoomEvery   = 20 * time.Millisecond
+	maxWaitingLimit = 16384
 )
 
 // QueueConfig bounds a Queue. Zero fields take their defaults.
 type QueueConfig struct {
-	// MaxWaiting is how many requests may wait, over all pools. Too few turn away
-	// clients that a second's patience would have served; many make each wait in
-	// vain that the backends can't serve in MaxWait. Default 1024, at most 16384.
+	// MaxWaiting bounds the waiting requests over all pools. Too low, and clients are refused that
+	// a short wait would have served; too high, and requests wait for MaxWait in vain. Default
+	// 1024, at most 16384.
 	MaxWaiting int
 	// MaxBytes is how much memory the bodies of waiting requests may hold. It should
 	// stay below the proxy's budget for all bodies, else waiting requests keep
 	// others from being read. Default 256 MiB.
 	MaxBytes int64
-	// MaxWait is how long a request may wait. Longer than clients' patience, and
-	// backends work for those who have gone. Default 30 s.
+	// MaxWait bounds a request's wait. If it exceeds the clients' timeout, backends work for
+	// clients that have left. Default 30 s.
 	MaxWait time.Duration
 }
 
@@ -42,7 +41,7 @@ func (c QueueConfig) withDefaults() QueueConfig {
 	if c.MaxWaiting <= 0 {
 		c.MaxWaiting = 1024
 	}
-	c.MaxWaiting = min(c.MaxWaiting, mostWaiting)
+	c.MaxWaiting = min(c.MaxWaiting, maxWaitingLimit)
 	if c.MaxBytes <= 0 {
 		c.MaxBytes = 256 << 20
 	}
@@ -52,85 +51,79 @@ func (c QueueConfig) withDefaults() QueueConfig {
 	return c
 }
 
-// Waiter says who waits.
+// Waiter describes a waiting request.
 type Waiter struct {
 	// Tenant shares turns with others of its class, by Weight.
 	Tenant string
 	// Class is 0 for first to 9 for last.
 	Class int
-	// Weight is the tenant's share; what is out of range counts as the nearest that
-	// isn't, zero as 1.
+	// Weight is the tenant's share. It is clamped to the valid range; zero means 1.
 	Weight float64
 	// Bytes is the memory that is held while it waits.
 	Bytes int64
-	// Backends tells the set of backends apart that it waits for, 0 for any: a node that
-	// knows others under the pool's name does not call for it.
+	// Backends is a fingerprint of the pool's backends, or 0 for any. A node that has other
+	// backends under the pool's name declines to schedule the waiter.
 	Backends uint64
-	// Deadline is when it may wait no longer, zero for MaxWait from now.
+	// Deadline ends the wait. Zero means MaxWait from now.
 	Deadline time.Time
 }
 
-// Room is how many requests more a pool takes. It is called by whoever looks for the
-// next, from any goroutine, a moment after its request's Enter has returned even; it
-// must not wait, panic or call the queue.
+// Room returns how many more requests a pool can take. The queue calls it from any goroutine, even
+// shortly after Enter has returned. It must not block, panic or call the queue.
 type Room func() int
 
 // Queue lets requests in as their pool has room.
 type Queue struct {
 	config  QueueConfig
 	metrics *queueMetrics
-	// concerned is how many wait here, and are called from here, and how many pools
-	// others call for: 0 where nothing needs to be looked at. waiting is the first.
-	concerned, waiting atomic.Int64
+	// active counts local waiters, scheduled waiters and contended pools; at 0 the lock can be
+	// skipped. waiting counts local waiters.
+	active, waiting atomic.Int64
 
-	mu      sync.Mutex
-	order   *order // who waits here: who gives way, and who has waited too long
-	calls   *order // who is next in the pools that are called from here
-	timer   *time.Timer
-	running bool // the timer, or what it calls
-	share   share
+	mu        sync.Mutex
+	local     *waitList // this node's waiters: bounds, eviction and deadlines
+	scheduled *waitList // the waiters of all nodes in the pools that this node schedules
+	timer     *time.Timer
+	running   bool // the timer is set, or poll is running
+	remote    remoteQueue
 }
 
-// NewQueue makes a queue of this node's own; reg may be nil. Share makes it one of
-// all nodes.
+// NewQueue returns a queue for this node; reg may be nil. Share extends it to the cluster.
 func NewQueue(c QueueConfig, reg prometheus.Registerer) *Queue {
 	c = c.withDefaults()
 	return &Queue{
 		config: c, metrics: newQueueMetrics(reg),
-		order: newOrder(c.MaxWaiting, c.MaxBytes, c.MaxWait/2),
-		calls: newOrder(c.MaxWaiting+mostCalled, c.MaxBytes, c.MaxWait/2),
-		share: newShare(),
+		local:     newWaitList(c.MaxWaiting, c.MaxBytes, c.MaxWait/2),
+		scheduled: newWaitList(c.MaxWaiting+maxRemoteWaiters, c.MaxBytes, c.MaxWait/2),
+		remote:    newRemoteQueue(),
 	}
 }
 
-// Enter returns nil once the request may go on: at once where there is room and nobody
-// waits for the pool, on any node, else when its turn has come. Otherwise it returns
-// ErrQueueFull, ErrWaited or the context's error. The time is 0 exactly where it didn't
-// wait. Who was let in after a wait calls Booked once the room shows it.
+// Enter blocks until the request is admitted, or returns ErrQueueFull, ErrWaited or the context's
+// error. It does not wait if the pool has room and no node has waiters for it; only then is an
+// admitted request's duration 0. After a wait, the caller must call Booked.
 func (q *Queue) Enter(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
-	if !q.busy(pool) && room() > 0 {
+	if !q.hasWaiters(pool) && room() > 0 {
 		return 0, nil
 	}
 	if err := ctx.Err(); err != nil {
-		q.gone(err)
+		q.countCancelled(err)
 		return 0, err
 	}
 	return q.wait(ctx, pool, w, room)
 }
 
-// Freed is told that a request of the pool has ended. It costs an atomic load where
-// nobody waits.
+// Freed reports that a request of the pool has ended. Without waiters it costs one atomic load.
 func (q *Queue) Freed(pool string) {
-	if q.concerned.Load() > 0 && !q.freedElsewhere(pool) {
-		q.admit(pool)
+	if q.active.Load() > 0 && !q.freedElsewhere(pool) {
+		q.wakeWaiters(pool)
 	}
 }
 
-// Booked is told that a request which Enter let in after a wait has been booked, or
-// has failed to be: from now on the room tells the truth. Without it one slot of the
-// pool goes unused for settleTime.
+// Booked reports that a request admitted after a wait now shows in the pool's load, or never will.
+// Without the call, one slot stays unused for bookingTimeout.
 func (q *Queue) Booked(pool string) {
-	if q.concerned.Load() == 0 || q.bookedElsewhere(pool) {
+	if q.active.Load() == 0 || q.bookedElsewhere(pool) {
 		return
 	}
 	q.bookedHere(pool)
@@ -138,46 +131,46 @@ func (q *Queue) Booked(pool string) {
 
 func (q *Queue) bookedHere(pool string) {
 	q.mu.Lock()
-	q.calls.booked(pool)
+	q.scheduled.markBooked(pool)
 	q.mu.Unlock()
-	q.admit(pool)
+	q.wakeWaiters(pool)
 }
 
-// WaitingAll is how many wait here, over all pools.
+// WaitingAll returns the number of local waiters in all pools.
 func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
 
-// Waiting is how many wait here for the pool.
+// Waiting returns the number of local waiters for a pool.
 func (q *Queue) Waiting(pool string) int {
 	if q.waiting.Load() == 0 {
 		return 0
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.order.inLine(pool)
+	return q.local.countWaiters(pool)
 }
 
-// busy is whether somebody waits for the pool, on any node.
-func (q *Queue) busy(pool string) bool {
-	if q.concerned.Load() == 0 {
+// hasWaiters reports whether any node has a waiter for the pool.
+func (q *Queue) hasWaiters(pool string) bool {
+	if q.active.Load() == 0 {
 		return false
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.order.inLine(pool) > 0 || q.calls.inLine(pool) > 0 || q.share.isCrowded(pool, time.Now())
+	return q.local.countWaiters(pool) > 0 || q.scheduled.countWaiters(pool) > 0 || q.remote.isContended(pool, time.Now())
 }
 
 func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
-	e := q.entry(pool, w, room)
+	e := q.newEntry(pool, w, room)
 	began := time.Now()
-	if err := q.join(e, began); err != nil {
+	if err := q.enqueue(e, began); err != nil {
 		return 0, err
 	}
-	q.admit(pool) // room may have come before e was there to be told
+	q.wakeWaiters(pool) // room may have appeared before e was queued
 	var err error
 	select {
 	case err = <-e.done:
 	case <-ctx.Done():
-		err = q.leave(e, ctx.Err())
+		err = q.cancelWaiter(e, ctx.Err())
 	}
 	waited := max(time.Since(began), 1)
 	if err == nil {
@@ -186,23 +179,23 @@ func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (tim
 	return waited, err
 }
 
-// entry brings what a caller says within bounds.
-func (q *Queue) entry(pool string, w Waiter, room Room) *entry {
+// newEntry returns an entry for w, with its fields clamped.
+func (q *Queue) newEntry(pool string, w Waiter, room Room) *entry {
 	w.Bytes = max(w.Bytes, 0)
-	return &entry{Waiter: w.within(), pool: pool, room: room, done: make(chan error, 1)}
+	return &entry{Waiter: w.clamped(), pool: pool, room: room, done: make(chan error, 1)}
 }
 
-func (w Waiter) within() Waiter {
+func (w Waiter) clamped() Waiter {
 	w.Class = min(max(w.Class, 0), lowestClass)
 	if !(w.Weight > 0) {
 		w.Weight = 1
 	}
-	w.Weight = min(max(w.Weight, leastWeight), mostWeight)
+	w.Weight = min(max(w.Weight, minWeight), maxWeight)
 	return w
 }
 
-// join lets e wait, or says why not.
-func (q *Queue) join(e *entry, now time.Time) error {
+// enqueue adds e to the queue, or returns why it can't wait.
+func (q *Queue) enqueue(e *entry, now time.Time) error {
 	if last := now.Add(q.config.MaxWait); e.Deadline.IsZero() || e.Deadline.After(last) {
 		e.Deadline = last
 	}
@@ -212,32 +205,32 @@ func (q *Queue) join(e *entry, now time.Time) error {
 	}
 	q.mu.Lock()
 	e.since = now
-	out, ok := q.order.add(e)
+	out, ok := q.local.add(e)
 	for _, e := range out {
-		q.withdraw(e)
+		q.withdrawWaiter(e)
 	}
 	if ok {
-		q.put(e, now)
+		q.submitWaiter(e, now)
 	}
-	q.settle()
+	q.updateState()
 	q.mu.Unlock()
 	if !ok {
 		q.metrics.shed[shedFull].Inc()
 		return ErrQueueFull
 	}
-	q.dismiss(out, shedFull, ErrQueueFull)
+	q.failWaiters(out, shedFull, ErrQueueFull)
 	return nil
 }
 
-// leave takes e out since its client has gone. Where e was let in at the same moment,
-// its turn is another's.
-func (q *Queue) leave(e *entry, cause error) error {
+// cancelWaiter removes e because its client has left. If e was admitted at the same moment, its slot goes
+// to the next waiter.
+func (q *Queue) cancelWaiter(e *entry, cause error) error {
 	q.mu.Lock()
-	waited := q.order.drop(e)
+	waited := q.local.drop(e)
 	if waited {
-		q.withdraw(e)
+		q.withdrawWaiter(e)
 	}
-	q.settle()
+	q.updateState()
 	q.mu.Unlock()
 	if !waited {
 		if err := <-e.done; err != nil {
@@ -245,11 +238,11 @@ func (q *Queue) leave(e *entry, cause error) error {
 		}
 		q.Booked(e.pool)
 	}
-	q.gone(cause)
+	q.countCancelled(cause)
 	return cause
 }
 
-func (q *Queue) gone(cause error) {
+func (q *Queue) countCancelled(cause error) {
 	reason := shedClientGone
 	if errors.Is(cause, context.DeadlineExceeded) {
 		reason = shedDeadline
@@ -257,100 +250,99 @@ func (q *Queue) gone(cause error) {
 	q.metrics.shed[reason].Inc()
 }
 
-// dismiss tells those who were taken out of the order why.
-func (q *Queue) dismiss(out []*entry, reason shed, err error) {
+// failWaiters fails waiters that were removed from the list.
+func (q *Queue) failWaiters(out []*entry, reason shedReason, err error) {
 	for _, e := range out {
 		q.metrics.shed[reason].Inc()
 		e.done <- err
 	}
 }
 
-// admit lets in who is next in a pool, unless that is for the next look to do.
-func (q *Queue) admit(pool string) {
-	if !q.isApart(pool) {
-		q.look(pool)
+// wakeWaiters admits the next waiters, unless the pool is in fallback, where only poll does.
+func (q *Queue) wakeWaiters(pool string) {
+	if !q.inFallback(pool) {
+		q.admitWaiters(pool)
 	}
 }
 
-// look lets in who is next in a pool that is called from here, as far as there is
-// room. Those who were let in and don't show in it yet have theirs already.
-func (q *Queue) look(pool string) {
+// admitWaiters drops expired waiters and admits the next ones while the pool has room. Requests that are
+// admitted but not yet booked count against the room.
+func (q *Queue) admitWaiters(pool string) {
 	for {
 		q.mu.Lock()
 		now := time.Now()
-		late := q.order.expire(now)
+		late := q.local.expire(now)
 		for _, e := range late {
-			q.withdraw(e)
+			q.withdrawWaiter(e)
 		}
-		q.forgetLate(now)
-		e := q.calls.first(pool, now)
-		entering := q.calls.entering(pool, now)
-		q.settle()
+		q.expireScheduled(now)
+		e := q.scheduled.nextWaiter(pool, now)
+		entering := q.scheduled.countUnbooked(pool, now)
+		q.updateState()
 		q.mu.Unlock()
-		q.dismiss(late, shedDeadline, ErrWaited)
+		q.failWaiters(late, shedDeadline, ErrWaited)
 		if e == nil || e.room() <= entering {
 			return
 		}
 		q.mu.Lock()
-		if q.calls.take(e, now) { // else another was faster, or its client left
-			q.letIn(e)
+		if q.scheduled.popWaiter(e, now) { // else another goroutine was faster, or the client left
+			q.admitEntry(e)
 		}
-		q.settle()
+		q.updateState()
 		q.mu.Unlock()
 	}
 }
 
-// letIn tells e, which the order of calls has let in, that its turn has come. q.mu is
-// held.
-func (q *Queue) letIn(e *entry) {
+// admitEntry wakes the waiter of a scheduled entry, here or on another node. q.mu is held.
+func (q *Queue) admitEntry(e *entry) {
 	if e.waiter != nil {
 		q.metrics.turns[turnOwn].Inc()
-		q.release(e.waiter)
+		q.admitLocal(e.waiter)
 		return
 	}
-	q.callElsewhere(e)
+	q.admitRemote(e)
 }
 
-// settle brings what is seen from outside up to the order, and lets the timer run
-// while someone waits. q.mu is held.
-func (q *Queue) settle() {
-	n := q.order.waiting + q.calls.waiting
-	q.waiting.Store(int64(q.order.waiting))
-	q.concerned.Store(int64(n + len(q.share.crowded)))
+// updateState updates the counters and gauges, and keeps the timer running while there are waiters. q.mu
+// is held.
+func (q *Queue) updateState() {
+	n := q.local.waiting + q.scheduled.waiting
+	q.waiting.Store(int64(q.local.waiting))
+	q.active.Store(int64(n + len(q.remote.contended)))
 	for c, gauge := range q.metrics.waiting {
-		gauge.Set(float64(q.order.byClass[c]))
+		gauge.Set(float64(q.local.byClass[c]))
 	}
-	n += len(q.share.announced)
+	n += len(q.remote.announced)
 	switch {
 	case n > 0 && !q.running:
 		q.running = true
 		if q.timer == nil {
-			q.timer = time.AfterFunc(q.share.pollEvery(), q.poll)
+			q.timer = time.AfterFunc(q.remote.pollEvery(), q.poll)
 		} else {
-			q.timer.Reset(q.share.pollEvery())
+			q.timer.Reset(q.remote.pollEvery())
 		}
 	case n == 0 && q.running && q.timer.Stop():
-		q.running = false // else poll runs, and finds nobody
+		q.running = false // otherwise poll is about to run and stops by itself
 	}
 }
 
-// poll looks at every pool: deadlines pass, other nodes make room, and callers change.
+// poll checks every pool for expired waiters, room freed by other nodes, and a new scheduler.
 func (q *Queue) poll() {
 	q.mu.Lock()
 	now := time.Now()
-	q.tend(now)
-	pools := make([]string, 0, len(q.calls.lines)+1)
-	for pool := range q.calls.lines {
+	q.checkSchedulers(now)
+	pools := make([]string, 0, len(q.scheduled.pools)+1)
+	for pool := range q.scheduled.pools {
 		pools = append(pools, pool)
 	}
 	q.mu.Unlock()
-	for _, pool := range append(pools, "") { // one at least: who has waited too long is found there
-		q.look(pool)
+	for _, pool := range append(pools, "") { // at least one call, to expire local waiters
+		q.admitWaiters(pool)
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.announce(time.Now())
-	if q.running = q.order.waiting+q.calls.waiting+len(q.share.announced) > 0; q.running {
-		q.timer.Reset(q.share.pollEvery())
+	if q.running = q.local.waiting+q.scheduled.waiting+len(q.remote.announced) > 0; q.running {
+		q.timer.Reset(q.remote.pollEvery())
 	}
 }

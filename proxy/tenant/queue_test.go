@@ -124,7 +124,7 @@ func TestRoomThatNobodyTellsOfIsFoundAndNotUsedTwice(t *testing.T) {
 	})
 }
 
-// Where nobody says Booked, a slot counts as taken until settleTime is over.
+// Where nobody says Booked, a slot counts as taken until bookingTimeout is over.
 func TestASlotIsTakenWhileNobodyIsBooked(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
@@ -136,7 +136,7 @@ func TestASlotIsTakenWhileNobodyIsBooked(t *testing.T) {
 		synctest.Wait()
 		f.free.Store(2)
 		for want := 8; want > 2; want -= 2 {
-			for range settleTime / pollRoomEvery {
+			for range bookingTimeout / pollRoomEvery {
 				time.Sleep(pollRoomEvery)
 				synctest.Wait()
 				if n := q.Waiting("p"); n != want {
@@ -237,8 +237,8 @@ func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
 		var f floor
-		gone := q.entry("p", Waiter{}, f.room)
-		if err := q.join(gone, time.Now()); err != nil {
+		gone := q.newEntry("p", Waiter{}, f.room)
+		if err := q.enqueue(gone, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 		next := enter(t, q, &f, Waiter{})
@@ -246,7 +246,7 @@ func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 		if !next.waits() {
 			t.Fatal("both came in")
 		}
-		if err := q.leave(gone, context.Canceled); !errors.Is(err, context.Canceled) {
+		if err := q.cancelWaiter(gone, context.Canceled); !errors.Is(err, context.Canceled) {
 			t.Errorf("got %v", err)
 		}
 		synctest.Wait()
@@ -314,18 +314,18 @@ func TestTimerRunsOnlyWhileSomeoneWaits(t *testing.T) {
 
 func TestWaitersOutOfRangeAreBroughtBack(t *testing.T) {
 	q := NewQueue(QueueConfig{MaxWaiting: 1 << 30, MaxBytes: -1}, nil)
-	if q.config.MaxWaiting != mostWaiting || q.config.MaxBytes != 256<<20 || q.config.MaxWait != 30*time.Second {
+	if q.config.MaxWaiting != maxWaitingLimit || q.config.MaxBytes != 256<<20 || q.config.MaxWait != 30*time.Second {
 		t.Errorf("got %+v", q.config)
 	}
 	nan := 0.0
 	for in, want := range map[Waiter]Waiter{
 		{Class: -1, Weight: -3, Bytes: -1}:     {Class: 0, Weight: 1},
-		{Class: 10, Weight: 1e9}:               {Class: 9, Weight: mostWeight},
-		{Class: 3, Weight: 1e-9}:               {Class: 3, Weight: leastWeight},
+		{Class: 10, Weight: 1e9}:               {Class: 9, Weight: maxWeight},
+		{Class: 3, Weight: 1e-9}:               {Class: 3, Weight: minWeight},
 		{Class: 3, Weight: nan / nan}:          {Class: 3, Weight: 1},
 		{Class: 3, Weight: 0.5, Bytes: 1 << 9}: {Class: 3, Weight: 0.5, Bytes: 1 << 9},
 	} {
-		if got := q.entry("p", in, nil).Waiter; got != want {
+		if got := q.newEntry("p", in, nil).Waiter; got != want {
 			t.Errorf("%+v: got %+v", in, got)
 		}
 	}
@@ -400,8 +400,8 @@ func TestCrowdIsServed(t *testing.T) {
 		if served.Load() == 0 || full.Load() == 0 || left.Load() == 0 || served.Load()+full.Load()+left.Load() != 300 {
 			t.Errorf("served %d, full %d, left %d: want some of each", served.Load(), full.Load(), left.Load())
 		}
-		if q.Waiting("p") != 0 || q.order.audit() != nil || f.free.Load() != 4 {
-			t.Errorf("%d wait, %d free, %v", q.Waiting("p"), f.free.Load(), q.order.audit())
+		if q.Waiting("p") != 0 || q.local.audit() != nil || f.free.Load() != 4 {
+			t.Errorf("%d wait, %d free, %v", q.Waiting("p"), f.free.Load(), q.local.audit())
 		}
 	})
 }

@@ -15,41 +15,41 @@ const (
 	maxNameBytes    = 64
 	lowestClass     = 9
 	defaultClass    = 5
-	leastWeight     = 0.01
-	mostWeight      = 1000
-	leastPerSecond  = 1e-4
-	mostPerSecond   = 1e9
-	mostConcurrent  = 1_000_000
-	leastBurst      = 10 * time.Millisecond
-	mostBurst       = time.Hour
+	minWeight       = 0.01
+	maxWeight       = 1000
+	minPerSecond    = 1e-4
+	maxPerSecond    = 1e9
+	maxConcurrent   = 1_000_000
+	minBurst        = 10 * time.Millisecond
+	maxBurst        = time.Hour
 	defaultBurst    = time.Second
 	defaultAnonName = "anonymous"
 )
 
 // tenant reads one tenant, or the anonymous one, which has no keys.
-func (r *reading) tenant(n document.Value, p place, anonymous bool) *tenantEntry {
+func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenantEntry {
 	t := &Tenant{Class: defaultClass, Weight: 1}
 	e := &tenantEntry{tenant: t, line: p.line}
 	if anonymous {
 		t.Name = defaultAnonName
 	}
 	named := p // where the name stands
-	var salt, saltFile place
+	var salt, saltFile position
 	inKeys := 0 // faults of keys
-	takers := map[string]taker{
-		"name":            func(n document.Value, p place) { named = p; r.name(t, n, p) },
-		"models":          func(n document.Value, p place) { r.models(t, n, p) },
-		"cache_salt":      func(n document.Value, p place) { salt = p; r.salt(t, n, p) },
-		"cache_salt_file": func(n document.Value, p place) { saltFile = p; r.saltFile(t, n, p) },
-		"class":           r.count(&t.Class, 0, lowestClass),
-		"priority":        func(n document.Value, p place) { r.priority(t, n, p) },
-		"weight":          r.number(&t.Weight, leastWeight, mostWeight),
-		"trusted":         r.truth(&t.Trusted),
-		"limits":          func(n document.Value, p place) { t.Limits = r.limits(n, p) },
-		"per_model":       func(n document.Value, p place) { r.perModel(t, n, p) },
+	takers := map[string]decodeFunc{
+		"name":            func(n document.Value, p position) { named = p; r.name(t, n, p) },
+		"models":          func(n document.Value, p position) { r.models(t, n, p) },
+		"cache_salt":      func(n document.Value, p position) { salt = p; r.salt(t, n, p) },
+		"cache_salt_file": func(n document.Value, p position) { saltFile = p; r.saltFile(t, n, p) },
+		"class":           r.integer(&t.Class, 0, lowestClass),
+		"priority":        func(n document.Value, p position) { r.priority(t, n, p) },
+		"weight":          r.number(&t.Weight, minWeight, maxWeight),
+		"trusted":         r.boolean(&t.Trusted),
+		"limits":          func(n document.Value, p position) { t.Limits = r.limits(n, p) },
+		"per_model":       func(n document.Value, p position) { r.perModel(t, n, p) },
 	}
 	if !anonymous {
-		takers["keys"] = func(n document.Value, p place) {
+		takers["keys"] = func(n document.Value, p position) {
 			before := r.faultCount()
 			r.keys(e, n, p)
 			inKeys += r.faultCount() - before
@@ -70,14 +70,14 @@ func (r *reading) tenant(n document.Value, p place, anonymous bool) *tenantEntry
 	}
 	r.checkPerModel(t, p)
 	e.faulty = r.faultCount()-before > inKeys
-	r.unique(t, named)
+	r.checkUniqueName(t, named)
 	return e
 }
 
-// unique notes a tenant without a name or with another one's.
-func (r *reading) unique(t *Tenant, p place) {
+// checkUniqueName reports a missing or duplicate name.
+func (r *parsedFile) checkUniqueName(t *Tenant, p position) {
 	if t.Name == "" {
-		if p.at == "" { // else the name itself has a fault
+		if p.path == "" { // else the name itself has a fault
 			r.fault(p, "the tenant has no name: want name: and what logs and metrics shall call it")
 		}
 		return
@@ -89,7 +89,7 @@ func (r *reading) unique(t *Tenant, p place) {
 	r.nameLines[t.Name] = max(p.line, 1)
 }
 
-func (r *reading) name(t *Tenant, n document.Value, p place) {
+func (r *parsedFile) name(t *Tenant, n document.Value, p position) {
 	const want = "1 to 64 letters, digits and any of . _ - + @ : /"
 	text, ok := r.text(n, p, want)
 	if !ok {
@@ -108,9 +108,9 @@ func (r *reading) name(t *Tenant, n document.Value, p place) {
 
 // models reads names and prefixes. An empty list would allow all models, which is not
 // what it looks like.
-func (r *reading) models(t *Tenant, n document.Value, p place) {
+func (r *parsedFile) models(t *Tenant, n document.Value, p position) {
 	const want = `a model's name, or its beginning and a *`
-	r.list(n, p, "models", func(n document.Value, p place) {
+	r.list(n, p, "models", func(n document.Value, p position) {
 		text, ok := r.text(n, p, want)
 		if !ok {
 			return
@@ -128,7 +128,7 @@ func (r *reading) models(t *Tenant, n document.Value, p place) {
 	}
 }
 
-func (r *reading) salt(t *Tenant, n document.Value, p place) {
+func (r *parsedFile) salt(t *Tenant, n document.Value, p position) {
 	text, ok := r.text(n, p, "a text, or cache_salt_file")
 	if !ok {
 		return
@@ -139,7 +139,7 @@ func (r *reading) salt(t *Tenant, n document.Value, p place) {
 	t.CacheSalt, r.salted = text, true
 }
 
-func (r *reading) saltFile(t *Tenant, n document.Value, p place) {
+func (r *parsedFile) saltFile(t *Tenant, n document.Value, p position) {
 	name, ok := r.text(n, p, "a file's path")
 	if !ok {
 		return
@@ -149,11 +149,11 @@ func (r *reading) saltFile(t *Tenant, n document.Value, p place) {
 		return
 	}
 	var path string
-	t.CacheSalt, path = r.saltFrom(name, p)
+	t.CacheSalt, path = r.readSaltFile(name, p)
 	r.files = append(r.files, path)
 }
 
-func (r *reading) priority(t *Tenant, n document.Value, p place) {
+func (r *parsedFile) priority(t *Tenant, n document.Value, p position) {
 	text, ok := r.text(n, p, "0 or 100")
 	switch {
 	case text == "100":

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Tenant is one customer of the gateway: what its keys may do, and its share. One
-// that Directory.Find gave out never changes; a reload makes others.
+// Tenant is one customer of the gateway, with its permissions and limits. It is immutable; a reload
+// creates new ones.
 type Tenant struct {
 	// Name names the tenant in logs and metrics. It stands in the keys file, so
 	// that no client makes up labels.
@@ -15,8 +15,8 @@ type Tenant struct {
 	// Models are the models it may use: names, or prefixes ending in *. Empty: all.
 	Models []string
 
-	// CacheSalt keeps its prompts apart from other tenants' in the engines' caches,
-	// "" for none. It is a secret: who knows it can ask the cache what was in it.
+	// CacheSalt separates its prompts from other tenants' in the engines' caches; "" for none. It
+	// is a secret, because it allows probing the cache.
 	CacheSalt string
 
 	// Class is its place in the queue: 0 comes first, 9 last. Default 5.
@@ -47,13 +47,13 @@ type Limits struct {
 	RequestsPerSecond float64
 	// TokensPerSecond is how many tokens may be read and written.
 	TokensPerSecond float64
-	// Concurrent is how many requests may be under way at the same time.
+	// Concurrent is how many requests may be in flight at the same time.
 	Concurrent int
 	// Burst is how long a quiet tenant saves up what it does not use. Default 1s.
 	Burst time.Duration
 }
 
-// Allows is whether the tenant may use the model.
+// Allows reports whether the tenant may use the model.
 func (t *Tenant) Allows(model string) bool {
 	if len(t.Models) == 0 {
 		return true

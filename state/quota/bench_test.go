@@ -6,10 +6,10 @@ import (
 )
 
 func BenchmarkTakeInHand(b *testing.B) {
-	h, l := &Holder{}, Limit{Requests: 1e9, Tokens: 1e12, Concurrent: 1000}
+	h, l := &NodeShare{}, Limit{Requests: 1e9, Tokens: 1e12, Concurrent: 1000}
 	b.ReportAllocs()
 	for now := time.Duration(0); b.Loop(); now += time.Microsecond {
-		h.Demand(now, l, 100)
+		h.RecordDemand(now, l, 100)
 		if !h.Take(now, 100) {
 			a := h.Ask(now, 100, Amount{})
 			h.Apply(now, &Grant{Seq: a.Seq, Limit: l, Given: Amount{Requests: 1000, Tokens: 100_000, Slots: 1}})
@@ -21,7 +21,7 @@ func BenchmarkTakeInHand(b *testing.B) {
 
 func BenchmarkGrant(b *testing.B) {
 	o, l := NewOwner(0), Limit{Requests: 1e6, Tokens: 1e9, Concurrent: 1000}
-	o.Learned()
+	o.FinishLearning()
 	b.ReportAllocs()
 	seq := uint64(0)
 	for now := time.Second; b.Loop(); now += 100 * time.Microsecond {

@@ -2,15 +2,14 @@ package quota
 
 import "time"
 
-// bucket fills at a rate up to its room. It may be in debt.
+// bucket is a token bucket whose level can be negative.
 type bucket struct {
 	level float64
-	at    time.Duration // up to when it is filled
+	at    time.Duration // the time of the last refill
 }
 
-// maxDebt is how many seconds of its limit a key can be in debt: whatever a request
-// turned out to cost, the key is not shut for longer. A request that costs more than
-// that is free beyond it.
+// maxDebt caps a key's debt, in seconds of its limit, so that one large request can't block the key
+// for longer.
 const maxDebt = 15.0
 
 func (b *bucket) fill(now time.Duration, rate, room float64) {
@@ -26,7 +25,7 @@ func (b *bucket) take(n, rate, room float64) {
 	b.level = min(max(b.level-n, -maxDebt*rate), room)
 }
 
-// until is how long it takes to fill up to level.
+// until returns how long it takes to fill up to level.
 func (b *bucket) until(level, rate float64) time.Duration {
 	if b.level >= level || rate <= 0 {
 		return 0
@@ -52,8 +51,7 @@ func (m *meter) add(now time.Duration, n float64) {
 	m.count += n
 }
 
-// roll makes the rate current. The weight of a window is its length, as far as that
-// is less than all the meter remembers.
+// roll updates the moving average, weighting the window by its length.
 func (m *meter) roll(now time.Duration) {
 	passed := now - m.at
 	if passed < meterWindow {

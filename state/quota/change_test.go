@@ -44,8 +44,8 @@ func TestNewOwnerGivesFewSlotsUntilAllHaveTold(t *testing.T) {
 		if got != few {
 			t.Errorf("%d of %d slots given, want %d", got, slots, few)
 		}
-		o.Told(0, 2, &Report{Held: slots - got - 1})
-		o.Learned()
+		o.ApplyReport(0, 2, &Report{Held: slots - got - 1})
+		o.FinishLearning()
 		if n := ask(100, got); n != 1 {
 			t.Errorf("the last of %d slots is not given", slots)
 		}
@@ -63,9 +63,9 @@ func TestNewOwnerGivesFewSlotsUntilAllHaveTold(t *testing.T) {
 // has come.
 func TestClaimsAreWhatHoldersHave(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		o, h, l := NewOwner(0), &Holder{}, Limit{Concurrent: 5}
-		o.Learned()
-		h.Demand(0, l, 1)
+		o, h, l := NewOwner(0), &NodeShare{}, Limit{Concurrent: 5}
+		o.FinishLearning()
+		h.RecordDemand(0, l, 1)
 		var there, back []func() // messages under way, in order
 		now := time.Duration(0)
 		deliver := func(q *[]func()) {
@@ -89,7 +89,7 @@ func TestClaimsAreWhatHoldersHave(t *testing.T) {
 				h.Release(now)
 			case 3:
 				r, _ := h.Return(now)
-				there = append(there, func() { o.Told(now, 1, &r) })
+				there = append(there, func() { o.ApplyReport(now, 1, &r) })
 			case 4:
 				h.GiveUp()
 			case 5:
@@ -106,7 +106,7 @@ func TestClaimsAreWhatHoldersHave(t *testing.T) {
 			deliver(&back)
 		}
 		r := h.Report(Amount{})
-		o.Told(now, 1, &r)
+		o.ApplyReport(now, 1, &r)
 		if i := o.find(1); h.slots > 0 && (i < 0 || o.claims[i].slots != h.slots) || h.slots > 5 {
 			t.Fatalf("the owner knows of %+v, the holder has %d", o.claims, h.slots)
 		}
@@ -114,19 +114,19 @@ func TestClaimsAreWhatHoldersHave(t *testing.T) {
 }
 
 func TestWhatAnotherOwnerGaveIsUsedUpAndNotGivenBack(t *testing.T) {
-	h := &Holder{}
-	h.Demand(0, Limit{Requests: 100}, 1)
+	h := &NodeShare{}
+	h.RecordDemand(0, Limit{Requests: 100}, 1)
 	a := h.Ask(0, 1, Amount{})
 	h.Apply(0, &Grant{Seq: a.Seq, Limit: a.Limit, Given: Amount{Requests: 3}})
-	h.Moved(0)
+	h.OwnerChanged(0)
 	if !h.Take(time.Millisecond, 1) {
 		t.Error("what is in hand can't be used")
 	}
-	if r, ok := h.Return(time.Second); ok || h.InHand() {
+	if r, ok := h.Return(time.Second); ok || h.HasBalance() {
 		t.Errorf("%+v is given back to who did not give it, %+v is left", r, h)
 	}
 	h.Apply(time.Second, &Grant{Seq: a.Seq, Given: Amount{Requests: 3}})
-	if h.InHand() {
+	if h.HasBalance() {
 		t.Error("an answer of the owner before is taken")
 	}
 }
@@ -145,7 +145,7 @@ func TestOwnerGoesByItsOwnLimit(t *testing.T) {
 	if got := ask(1, 10); got != 20 {
 		t.Errorf("limit %v, want the owner's own", got)
 	}
-	now += 2 * ownFor
+	now += 2 * ownLimitTTL
 	if got := ask(1, 10); got != 10 {
 		t.Errorf("limit %v, want the asker's: the owner has not used its own for long", got)
 	}
@@ -155,10 +155,10 @@ func TestSharesAddUpToTheLimit(t *testing.T) {
 	l := Limit{Requests: 80, Concurrent: 16}
 	total := 0
 	for range 8 {
-		var b Book
+		var b LocalLimiter
 		inUse := 0
 		for now := time.Minute; now < time.Minute+10*time.Second; now += time.Millisecond {
-			if v := b.Share(now, l.Share(8), 0, 1); v.OK {
+			if v := b.TakeShare(now, l.Share(8), 0, 1); v.OK {
 				total++
 			} else if !v.Degraded || v.Why != Requests || v.RetryAfter <= 0 {
 				t.Fatalf("%+v", v)
@@ -177,9 +177,9 @@ func TestSharesAddUpToTheLimit(t *testing.T) {
 }
 
 func TestBookOfALoneNodeStartsFull(t *testing.T) {
-	var b Book
+	var b LocalLimiter
 	l := Limit{Requests: 10, Burst: 2 * time.Second}
-	b.Full(0, l)
+	b.Fill(0, l)
 	n := 0
 	for b.Take(0, l, 0, 1).OK {
 		n++

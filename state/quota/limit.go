@@ -8,22 +8,20 @@ import (
 // Limit is what one key may use over the whole cluster. A field that is zero
 // bounds nothing.
 type Limit struct {
-	// Requests and Tokens are a second.
+	// Requests and Tokens are per second.
 	Requests, Tokens float64
-	// Concurrent is how many requests may be under way at the same time.
+	// Concurrent is how many requests may be in flight at the same time.
 	Concurrent int
-	// Burst is how long a quiet key saves up what it does not use; 0: one second.
-	// It counts as a tenth of a second at least, or what gathers between two
-	// questions would be lost.
+	// Burst is for how long an idle key accumulates quota. Default: one second. The minimum is 100
+	// ms, so that no quota is lost between two asks.
 	Burst time.Duration
 }
 
-// Bounds of what a limit or an amount may say, whoever says it. Sums of what all
-// holders say stay far within an int64 and what a float64 counts exactly.
+// Caps on limits and amounts, which keep the sums over all holders exact in an int64 and a float64.
 const (
 	maxRate   = 1e12
 	maxTokens = int64(1) << 40
-	// MaxSlots bounds the requests of one node that are under way for one key.
+	// MaxSlots bounds the requests of one node that are in flight for one key.
 	MaxSlots = 1 << 20
 
 	defaultBurst = time.Second
@@ -31,9 +29,8 @@ const (
 	maxBurst     = time.Hour
 )
 
-// Clean is the limit with what makes no sense cut off: a negative rate bounds
-// nothing.
-func (l Limit) Clean() Limit {
+// Clamp returns the limit clamped to valid ranges. A negative rate means unlimited.
+func (l Limit) Clamp() Limit {
 	rate := func(r float64) float64 {
 		if !(r > 0) { // NaN too
 			return 0
@@ -49,11 +46,11 @@ func (l Limit) Clean() Limit {
 	return l
 }
 
-// None is whether nothing is bounded.
+// None reports whether nothing is bounded.
 func (l Limit) None() bool { return l.Requests <= 0 && l.Tokens <= 0 && l.Concurrent <= 0 }
 
-// Share is one node's part where n nodes must do without the owner. Each may have
-// one request under way, however few all together may.
+// Share returns one of n equal parts of the limit. Each part allows at least one concurrent
+// request.
 func (l Limit) Share(n int) Limit {
 	n = max(n, 1)
 	l.Requests /= float64(n)
@@ -64,16 +61,15 @@ func (l Limit) Share(n int) Limit {
 	return l
 }
 
-// room is how much a bucket of that rate holds: at least one, and a tenth of a second
-// more, so that what gathers until it is asked for is not lost.
-func (l Limit) room(rate float64) float64 {
+// capacity returns the size of a bucket: the burst (at least 1), plus 100 ms for the time between asks.
+func (l Limit) capacity(rate float64) float64 {
 	return max(rate*l.Burst.Seconds(), 1) + rate*minBurst.Seconds()
 }
 
-// Why says what was short.
+// Why names the limit that refused a request.
 type Why uint8
 
-// What may be short.
+// The limits.
 const (
 	Nothing Why = iota
 	Requests
@@ -83,7 +79,7 @@ const (
 
 var whyNames = [...]string{"", "requests", "tokens", "concurrency"}
 
-// String is the reason's name in metrics and errors, "" for Nothing.
+// String returns the reason's name in metrics and errors, "" for Nothing.
 func (w Why) String() string {
 	if int(w) < len(whyNames) {
 		return whyNames[w]
@@ -94,22 +90,21 @@ func (w Why) String() string {
 // Verdict is whether a request may begin.
 type Verdict struct {
 	OK bool
-	// RetryAfter is when a refused one may be worth another try.
+	// RetryAfter is the suggested wait after a refusal.
 	RetryAfter time.Duration
-	// Why is what was short, Nothing where it may begin.
+	// Why is Nothing if the request is admitted.
 	Why Why
-	// Degraded says that the owner of the key could not be asked: the node went by
-	// its share of the limit.
+	// Degraded means that the owner was unreachable and the node used its equal part of the limit.
 	Degraded bool
 }
 
-// Amount is so much of each of the three.
+// Amount is a quantity of quota.
 type Amount struct {
 	Requests, Tokens int64
 	Slots            int
 }
 
-// has is whether it has any of that.
+// has reports whether the amount includes any of that kind.
 func (a Amount) has(w Why) bool {
 	switch w {
 	case Requests:
@@ -120,8 +115,8 @@ func (a Amount) has(w Why) bool {
 	return w == Concurrency && a.Slots > 0
 }
 
-// clean cuts an amount to what one node can need.
-func (a Amount) clean() Amount {
+// clamp cuts an amount to what one node can need.
+func (a Amount) clamp() Amount {
 	return Amount{
 		Requests: min(max(a.Requests, 0), maxTokens),
 		Tokens:   min(max(a.Tokens, 0), maxTokens),
@@ -129,7 +124,7 @@ func (a Amount) clean() Amount {
 	}
 }
 
-// seconds is d seconds as a duration, as long as can be at most.
+// seconds converts to a duration, capped at maxBurst.
 func seconds(d float64) time.Duration {
 	if d >= maxBurst.Seconds() {
 		return maxBurst

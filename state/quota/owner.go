@@ -6,62 +6,60 @@ import (
 )
 
 const (
-	// pace is how long a holder waits before it asks again, where it got less than it
-	// wanted. Shorter, and a flood that is refused becomes a flood of questions.
-	pace = 20 * time.Millisecond
+	// askInterval is how long a holder waits after a partial grant. Shorter, and a flood of refused
+	// requests becomes a flood of asks.
+	askInterval = 20 * time.Millisecond
 	// slotRetry is the same where all slots are taken: one may come free at any time.
 	slotRetry = 5 * time.Millisecond
-	// ownFor is how long the owner goes by the limit that it was last asked with by its
-	// own node, whatever others say.
-	ownFor = time.Minute
-	// claimFor is after how long a claim that is not told again is forgotten: what was
-	// to end it was lost.
-	claimFor = 6 * time.Second
-	// activeFor is how long a holder counts as one of those who share.
-	activeFor = 5 * pace
+	// ownLimitTTL is how long the owner prefers its own node's limit after that node's last ask.
+	ownLimitTTL = time.Minute
+	// claimTTL expires a claim that is not renewed, in case its release was lost.
+	claimTTL = 6 * time.Second
+	// activeFor is how long after its last ask or report a holder gets an equal part.
+	activeFor = 5 * askInterval
 )
 
 // Self is this node among the holders.
 const Self = 0
 
-// Owner is the books of one key at the node that owns it. It is not safe for
-// concurrent use.
+// Owner is the state of one key on the node that owns it. It is not safe for concurrent use.
 type Owner struct {
 	limit Limit
-	owned time.Duration // when its own node was last asked
+	owned time.Duration // the last ask of the owner's own node
 	isOwn bool          // limit is of its own node
 
 	requests, tokens bucket
 	claims           []claim
 
-	// learning says that others may hold slots which were not told yet, and leeway how
-	// many may be given meanwhile all the same.
+	// learning means that some holders have not reported their slots yet. leeway is how many slots
+	// may be granted meanwhile.
 	learning bool
 	leeway   int
 
-	clock float64 // of turns: see turn.go
+	clock float64 // virtual time; see fairness.go
 
 	given, givenTokens meter
 }
 
 // claim is what one holder has.
 type claim struct {
-	holder uint8
-	scarce bool // it was told that slots are scarce
-	slots  int
-	seq    uint64 // of its last question
-	last   int    // how many slots the answer gave
-	told   time.Duration
-	turn
+	holder    uint8
+	scarce    bool // it was told that slots are scarce
+	slots     int
+	seq       uint64 // of its last ask
+	last      int    // how many slots the answer gave
+	renewedAt time.Duration
+	fairness
 }
 
-// NewOwner makes the books of a key that this node owns since then. It starts with
-// nothing: what there was may have been given out by the owner before.
+// NewOwner returns the state of a key that this node has owned since the given time. The buckets
+// were empty then, because the previous owner may have granted everything.
 func NewOwner(since time.Duration) *Owner {
 	return &Owner{requests: bucket{at: since}, tokens: bucket{at: since}, learning: true, leeway: -1}
 }
 
-// claim is the holder's, made if need be. It is valid until the next call.
+// claim returns the holder's claim, creating it if needed. The pointer is valid until the next
+// call.
 func (o *Owner) claim(holder uint8) *claim {
 	if i := o.find(holder); i >= 0 {
 		return &o.claims[i]
@@ -74,20 +72,20 @@ func (o *Owner) find(holder uint8) int {
 	return slices.IndexFunc(o.claims, func(c claim) bool { return c.holder == holder })
 }
 
-// Learned says that all who may hold slots have told so.
-func (o *Owner) Learned() { o.learning = false }
+// FinishLearning records that all holders have reported their slots.
+func (o *Owner) FinishLearning() { o.learning = false }
 
-// Learning is whether Learned is still to be said.
+// Learning reports whether reports are still missing.
 func (o *Owner) Learning() bool { return o.learning }
 
-// adopt takes the limit of a question, unless its own node's is another.
-func (o *Owner) adopt(now time.Duration, holder uint8, l Limit) {
+// adoptLimit takes over the requester's limit, unless the own node's limit is still valid.
+func (o *Owner) adoptLimit(now time.Duration, holder uint8, l Limit) {
 	if holder == Self {
 		o.owned, o.isOwn = now, true
-	} else if o.isOwn = o.isOwn && now-o.owned < ownFor; o.isOwn {
+	} else if o.isOwn = o.isOwn && now-o.owned < ownLimitTTL; o.isOwn {
 		l = o.limit
 	}
-	if l = l.Clean(); l != o.limit {
+	if l = l.Clamp(); l != o.limit {
 		o.limit = l
 		if o.learning {
 			o.leeway = max(l.Concurrent/16, 1)
@@ -98,49 +96,48 @@ func (o *Owner) adopt(now time.Duration, holder uint8, l Limit) {
 
 func (o *Owner) fill(now time.Duration) {
 	l := &o.limit
-	o.requests.fill(now, l.Requests, l.room(l.Requests))
-	o.tokens.fill(now, l.Tokens, l.room(l.Tokens))
+	o.requests.fill(now, l.Requests, l.capacity(l.Requests))
+	o.tokens.fill(now, l.Tokens, l.capacity(l.Tokens))
 }
 
-// Grant answers a question: all of what is needed, and of what is wanted as much as
-// the others leave, or nothing.
+// Grant answers an ask. It grants nothing, or all of Need and a fair part of Want.
 func (o *Owner) Grant(now time.Duration, holder uint8, a *Ask) Grant {
-	o.adopt(now, holder, a.Limit)
+	o.adoptLimit(now, holder, a.Limit)
 	need, want := o.limited(a.Need), o.limited(a.Want)
 	c := o.claim(holder)
-	c.slots, c.seq, c.last, c.told = min(max(a.Held, 0), MaxSlots), a.Seq, 0, now
+	c.slots, c.seq, c.last, c.renewedAt = min(max(a.Held, 0), MaxSlots), a.Seq, 0, now
 	g := Grant{Seq: a.Seq, Limit: o.limit}
-	there := o.there()
-	waiting, before := o.others(now, c)
-	if why, retry := o.short(there, need); why != Nothing {
-		g.Why, g.Retry = why, max(retry, pace)
+	there := o.available()
+	waiting, before := o.waitingHolders(now, c)
+	if why, retry := o.shortage(there, need); why != Nothing {
+		g.Why, g.Retry = why, max(retry, askInterval)
 		if why == Concurrency {
 			g.Retry = slotRetry
 		}
-	} else if before && o.tight(there, need, want, waiting) {
-		g.Why, g.Retry = o.scarcest(need), slotRetry
+	} else if before && o.contended(there, need, want, waiting) {
+		g.Why, g.Retry = o.yieldReason(need), slotRetry
 	}
 	if g.Why != Nothing {
 		if need != (Amount{}) {
-			c.at = now + g.Retry
+			c.retryAt = now + g.Retry
 		}
-		return o.flag(g, c)
+		return o.markScarce(g, c)
 	}
-	o.give(now, c, &g, need, o.part(now, c, there, want, waiting))
+	o.bookGrant(now, c, &g, need, o.fairPart(now, c, there, want, waiting))
 	switch {
 	case want.Requests > g.Given.Requests:
-		g.Why, g.Retry = Requests, pace
+		g.Why, g.Retry = Requests, askInterval
 	case want.Tokens > g.Given.Tokens:
-		g.Why, g.Retry = Tokens, pace
+		g.Why, g.Retry = Tokens, askInterval
 	case want.Slots > g.Given.Slots:
 		g.Why, g.Retry = Concurrency, slotRetry
 	}
-	return o.flag(g, c)
+	return o.markScarce(g, c)
 }
 
-// limited is an amount of what the owner limits: the asker may have other limits.
+// limited zeroes the kinds that the owner does not limit; the requester's limits may differ.
 func (o *Owner) limited(a Amount) Amount {
-	a = a.clean()
+	a = a.clamp()
 	if o.limit.Requests <= 0 {
 		a.Requests = 0
 	}
@@ -153,13 +150,13 @@ func (o *Owner) limited(a Amount) Amount {
 	return a
 }
 
-// there is what could be given.
-func (o *Owner) there() Amount {
-	return Amount{Requests: int64(o.requests.level), Tokens: int64(o.tokens.level), Slots: o.free()}
+// available returns the quota that can be granted now.
+func (o *Owner) available() Amount {
+	return Amount{Requests: int64(o.requests.level), Tokens: int64(o.tokens.level), Slots: o.freeSlots()}
 }
 
-// free is how many slots nobody has.
-func (o *Owner) free() int {
+// freeSlots returns the number of unclaimed slots.
+func (o *Owner) freeSlots() int {
 	free := o.limit.Concurrent
 	for i := range o.claims {
 		free -= o.claims[i].slots
@@ -170,10 +167,9 @@ func (o *Owner) free() int {
 	return max(free, 0)
 }
 
-// short is what does not suffice for the need, and for how long. Tokens may be had
-// while there are any: a request that costs more than there is puts the key in debt,
-// or a long prompt would wait for ever behind short ones.
-func (o *Owner) short(there, need Amount) (why Why, retry time.Duration) {
+// shortage returns which kind can't cover the need, and for how long. Any positive number of tokens
+// suffices; see the package documentation.
+func (o *Owner) shortage(there, need Amount) (why Why, retry time.Duration) {
 	if need.Slots > there.Slots {
 		why = Concurrency
 	}
@@ -188,51 +184,49 @@ func (o *Owner) short(there, need Amount) (why Why, retry time.Duration) {
 	return why, retry
 }
 
-// part is how much of what is there the holder may have: its part where others were
-// refused or there is little, else what it wants.
-func (o *Owner) part(now time.Duration, c *claim, there, want Amount, waiting int) Amount {
-	sharers := int64(o.sharers(now, c))
+// fairPart returns how much of want the holder may have. Under contention that is an equal part.
+func (o *Owner) fairPart(now time.Duration, c *claim, there, want Amount, waiting int) Amount {
+	sharers := int64(o.activeHolders(now, c))
 	l := &o.limit
 	a := Amount{Requests: there.Requests, Tokens: max(there.Tokens, 0), Slots: there.Slots / (waiting + 1)}
-	if waiting > 0 || a.Requests < int64(l.room(l.Requests)/2) {
+	if waiting > 0 || a.Requests < int64(l.capacity(l.Requests)/2) {
 		a.Requests /= sharers
 	}
-	if waiting > 0 || a.Tokens < int64(l.room(l.Tokens)/2) {
+	if waiting > 0 || a.Tokens < int64(l.capacity(l.Tokens)/2) {
 		a.Tokens /= sharers
 	}
 	return Amount{Requests: min(want.Requests, a.Requests), Tokens: min(want.Tokens, a.Tokens), Slots: min(want.Slots, a.Slots)}
 }
 
-// give books what is given: the part, and at least the need.
-func (o *Owner) give(now time.Duration, c *claim, g *Grant, need, part Amount) {
+// bookGrant books a grant of part, but at least need.
+func (o *Owner) bookGrant(now time.Duration, c *claim, g *Grant, need, part Amount) {
 	l := &o.limit
 	g.Given = Amount{Requests: max(need.Requests, part.Requests), Tokens: max(need.Tokens, part.Tokens), Slots: max(need.Slots, part.Slots)}
-	o.requests.take(float64(g.Given.Requests), l.Requests, l.room(l.Requests))
-	o.tokens.take(float64(g.Given.Tokens), l.Tokens, l.room(l.Tokens))
+	o.requests.take(float64(g.Given.Requests), l.Requests, l.capacity(l.Requests))
+	o.tokens.take(float64(g.Given.Tokens), l.Tokens, l.capacity(l.Tokens))
 	c.slots, c.last = c.slots+g.Given.Slots, g.Given.Slots
 	if o.learning {
 		o.leeway = max(o.leeway-g.Given.Slots, 0)
 	}
 	o.given.add(now, float64(g.Given.Requests))
 	o.givenTokens.add(now, float64(g.Given.Tokens))
-	o.served(c, g.Given)
+	o.advanceTag(c, g.Given)
 }
 
-// scarceSlots is whether slots that are not used would be missed, with so many free.
+// scarceSlots reports whether so few slots are free that unused ones should be recalled.
 func (o *Owner) scarceSlots(free int) bool {
 	return o.limit.Concurrent > 0 && free < max(o.limit.Concurrent/4, 2)
 }
 
-func (o *Owner) flag(g Grant, c *claim) Grant {
-	g.Scarce = o.scarceSlots(o.free())
+func (o *Owner) markScarce(g Grant, c *claim) Grant {
+	g.Scarce = o.scarceSlots(o.freeSlots())
 	c.scarce = g.Scarce
 	return g
 }
 
-// Recall lists the holders that are to be told that slots are scarce: those that have
-// some and do not know.
+// Recall appends the holders that have slots and do not yet know that slots are scarce.
 func (o *Owner) Recall(dst []uint8) []uint8 {
-	if !o.scarceSlots(o.free()) {
+	if !o.scarceSlots(o.freeSlots()) {
 		return dst
 	}
 	for i := range o.claims {
@@ -244,25 +238,25 @@ func (o *Owner) Recall(dst []uint8) []uint8 {
 	return dst
 }
 
-// Told takes a report.
-func (o *Owner) Told(now time.Duration, holder uint8, r *Report) {
+// ApplyReport applies a holder's report.
+func (o *Owner) ApplyReport(now time.Duration, holder uint8, r *Report) {
 	i := o.find(holder)
 	if i < 0 && r.Held <= 0 && r.Back == (Amount{}) {
 		return
 	}
 	c := o.claim(holder)
 	if r.Seq < c.seq {
-		return // an answer is under way that it does not know of
+		return // the report predates the holder's last ask
 	}
-	c.slots, c.told = min(max(r.Held, 0), MaxSlots), now
+	c.slots, c.renewedAt = min(max(r.Held, 0), MaxSlots), now
 	if r.Seq == c.seq && !r.Applied {
 		c.slots = min(c.slots+c.last, MaxSlots)
 	}
-	o.back(now, r.Back)
+	o.refund(now, r.Back)
 }
 
-// back takes what a holder gives back, as far as there is room for it.
-func (o *Owner) back(now time.Duration, a Amount) {
+// refund puts returned quota back into the buckets, up to their size.
+func (o *Owner) refund(now time.Duration, a Amount) {
 	if a == (Amount{}) || o.limit.None() {
 		return
 	}
@@ -270,8 +264,8 @@ func (o *Owner) back(now time.Duration, a Amount) {
 	l := &o.limit
 	requests := min(max(a.Requests, 0), maxTokens)
 	tokens := min(max(a.Tokens, -maxTokens), maxTokens)
-	o.requests.take(-float64(requests), l.Requests, l.room(l.Requests))
-	o.tokens.take(-float64(tokens), l.Tokens, l.room(l.Tokens))
+	o.requests.take(-float64(requests), l.Requests, l.capacity(l.Requests))
+	o.tokens.take(-float64(tokens), l.Tokens, l.capacity(l.Tokens))
 	o.given.add(now, -float64(requests))
 	o.givenTokens.add(now, -float64(tokens))
 }
@@ -283,16 +277,16 @@ func (o *Owner) Drop(holder uint8) {
 	}
 }
 
-// Tend forgets claims that nobody tells any more; its own node's are never stale.
-func (o *Owner) Tend(now time.Duration) {
-	o.claims = slices.DeleteFunc(o.claims, func(c claim) bool { return c.holder != Self && now-c.told > claimFor })
+// ExpireClaims drops the claims of other nodes that were not renewed.
+func (o *Owner) ExpireClaims(now time.Duration) {
+	o.claims = slices.DeleteFunc(o.claims, func(c claim) bool { return c.holder != Self && now-c.renewedAt > claimTTL })
 }
 
-// Idle is whether nothing would be lost with these books.
+// Idle reports whether the buckets are full and no slots are claimed.
 func (o *Owner) Idle(now time.Duration) bool {
 	o.fill(now)
 	l := &o.limit
-	full := func(b *bucket, rate float64) bool { return rate <= 0 || b.level >= l.room(rate) }
+	full := func(b *bucket, rate float64) bool { return rate <= 0 || b.level >= l.capacity(rate) }
 	for i := range o.claims {
 		if o.claims[i].slots > 0 {
 			return false
@@ -301,7 +295,7 @@ func (o *Owner) Idle(now time.Duration) bool {
 	return full(&o.requests, l.Requests) && full(&o.tokens, l.Tokens)
 }
 
-// Used is how much all nodes use, as far as the owner knows.
+// Used returns how much all nodes use, as far as the owner knows.
 func (o *Owner) Used(now time.Duration) Use {
 	o.given.roll(now)
 	o.givenTokens.roll(now)
@@ -312,5 +306,5 @@ func (o *Owner) Used(now time.Duration) Use {
 	return u
 }
 
-// Limit is what the owner goes by.
+// Limit returns the limit that the owner applies.
 func (o *Owner) Limit() Limit { return o.limit }

@@ -217,7 +217,7 @@ func TestOwnerGivesNoMoreThanThereIs(t *testing.T) {
 			h := rapid.IntRange(0, 3).Draw(t, "holder")
 			if rapid.IntRange(0, 4).Draw(t, "what") == 0 {
 				held[h] = rapid.IntRange(0, held[h]).Draw(t, "released")
-				o.Told(now, uint8(h), &Report{Seq: seqs[h], Applied: true, Held: held[h]})
+				o.ApplyReport(now, uint8(h), &Report{Seq: seqs[h], Applied: true, Held: held[h]})
 				continue
 			}
 			seqs[h]++
@@ -236,7 +236,7 @@ func TestOwnerGivesNoMoreThanThereIs(t *testing.T) {
 			}
 		}
 		span := (now - began).Seconds()
-		c := l.Clean()
+		c := l.Clamp()
 		if most := c.Requests*span + 1e-6; float64(given.Requests) > most {
 			t.Fatalf("%d requests are given, %v have come", given.Requests, most)
 		}
@@ -256,27 +256,27 @@ func TestAnythingMayBeSaid(t *testing.T) {
 		return Limit{Requests: rate.Draw(t, "rate"), Tokens: rate.Draw(t, "rate"), Concurrent: rapid.Int().Draw(t, "n"), Burst: time.Duration(rapid.Int64().Draw(t, "burst"))}
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		o, h, now := NewOwner(0), &Holder{}, time.Duration(0)
+		o, h, now := NewOwner(0), &NodeShare{}, time.Duration(0)
 		for range 20 {
 			now += time.Duration(rapid.Int64Range(0, 1e10).Draw(t, "passed"))
 			switch rapid.IntRange(0, 4).Draw(t, "what") {
 			case 0:
 				o.Grant(now, rapid.Uint8().Draw(t, "holder"), &Ask{rapid.Uint64().Draw(t, "seq"), limit(t), rapid.Int().Draw(t, "held"), amount(t), amount(t)})
 			case 1:
-				o.Told(now, rapid.Uint8().Draw(t, "holder"), &Report{rapid.Uint64().Draw(t, "seq"), rapid.Bool().Draw(t, "applied"), rapid.Int().Draw(t, "held"), amount(t)})
+				o.ApplyReport(now, rapid.Uint8().Draw(t, "holder"), &Report{rapid.Uint64().Draw(t, "seq"), rapid.Bool().Draw(t, "applied"), rapid.Int().Draw(t, "held"), amount(t)})
 			case 2:
 				a := h.Ask(now, 1, amount(t))
 				h.Apply(now, &Grant{a.Seq, limit(t), amount(t), time.Duration(rapid.Int64().Draw(t, "retry")), Why(rapid.Uint8().Draw(t, "why")), true})
 			case 3:
-				h.Demand(now, limit(t), rapid.Int64Range(1, maxTokens).Draw(t, "cost"))
+				h.RecordDemand(now, limit(t), rapid.Int64Range(1, maxTokens).Draw(t, "cost"))
 				h.Take(now, 1)
 				h.Settle(now, rapid.Int64().Draw(t, "settled"))
 				h.Return(now)
 			case 4:
 				o.Recall(nil)
-				o.Tend(now)
+				o.ExpireClaims(now)
 			}
-			if free := o.free(); free < 0 || free > MaxSlots {
+			if free := o.freeSlots(); free < 0 || free > MaxSlots {
 				t.Fatalf("%d slots are free", free)
 			}
 			for _, level := range []float64{o.requests.level, o.tokens.level} {

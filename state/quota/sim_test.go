@@ -25,7 +25,7 @@ type sim struct {
 }
 
 type simNode struct {
-	hold    Holder
+	hold    NodeShare
 	pending []pending
 	ends    []ending
 	rate    float64 // of arrivals
@@ -50,7 +50,7 @@ const (
 
 func newSim(seed uint64, nodes int, l Limit) *sim {
 	s := &sim{rng: rand.New(rand.NewPCG(seed, 1)), now: time.Hour, limit: l, owner: NewOwner(time.Hour), admitted: make([]int, nodes)}
-	s.owner.Learned()
+	s.owner.FinishLearning()
 	s.cost = func() (int64, int64) { return 1, 1 }
 	for range nodes {
 		s.nodes = append(s.nodes, &simNode{next: -s.rng.ExpFloat64()})
@@ -92,13 +92,13 @@ func (s *sim) turn(i int) {
 	n.ends = keep
 	for n.next += n.rate * step.Seconds(); n.next >= 0; n.next -= s.rng.ExpFloat64() {
 		estimate, actual := s.cost()
-		n.hold.Demand(s.now, s.limit, estimate)
+		n.hold.RecordDemand(s.now, s.limit, estimate)
 		n.pending = append(n.pending, pending{estimate, actual, s.now + patience})
 	}
 	waiting := n.pending[:0]
 	for _, p := range n.pending {
 		if !s.try(i, p) && s.now < p.until {
-			if _, refused := n.hold.Refused(s.now, p.tokens); !refused {
+			if _, refused := n.hold.CachedRefusal(s.now, p.tokens); !refused {
 				waiting = append(waiting, p)
 			}
 		}
@@ -113,27 +113,27 @@ func (s *sim) giveBack(i int) {
 	h := &s.nodes[i].hold
 	if i == Self {
 		r := h.ReturnSlots()
-		s.owner.Told(s.now, Self, &r)
+		s.owner.ApplyReport(s.now, Self, &r)
 		if s.now%(50*step) == 0 {
 			r, _ = h.Return(s.now)
-			s.owner.Told(s.now, Self, &r)
+			s.owner.ApplyReport(s.now, Self, &r)
 		}
 	} else if r, ok := h.Return(s.now); ok {
-		s.mail = append(s.mail, func() { s.owner.Told(s.now, uint8(i), &r) })
+		s.mail = append(s.mail, func() { s.owner.ApplyReport(s.now, uint8(i), &r) })
 	}
 }
 
 func (s *sim) try(i int, p pending) bool {
 	n := s.nodes[i]
 	if !n.hold.Take(s.now, p.tokens) {
-		if _, refused := n.hold.Refused(s.now, p.tokens); refused || n.hold.Asking() {
+		if _, refused := n.hold.CachedRefusal(s.now, p.tokens); refused || n.hold.Asking() {
 			return false
 		}
 		s.ask(i, p.tokens)
 		if i != Self || !n.hold.Take(s.now, p.tokens) {
 			return false
 		}
-	} else if i != Self && n.hold.Low(s.now) {
+	} else if i != Self && n.hold.NeedsPrefetch(s.now) {
 		s.ask(i, 0)
 	}
 	s.admitted[i]++
@@ -164,7 +164,7 @@ func (s *sim) ask(i int, tokens int64) {
 func (s *sim) recall() {
 	for _, h := range s.owner.Recall(nil) {
 		s.mail = append(s.mail, func() {
-			s.nodes[h].hold.Recalled(s.now)
+			s.nodes[h].hold.MarkScarce(s.now)
 			s.giveBack(int(h))
 		})
 	}

@@ -8,8 +8,7 @@ type Ring struct {
 	hashes []uint64 // Key of each name
 }
 
-// New returns the ring of the named nodes, in whatever order and however often
-// each is named.
+// New returns the ring of the named nodes. Order and duplicates do not matter.
 func New(names []string) *Ring {
 	sorted := slices.Clone(names)
 	slices.Sort(sorted)
@@ -21,7 +20,7 @@ func New(names []string) *Ring {
 	return r
 }
 
-// Owner is the name of the node that owns the backend with this key, "" where
+// Owner returns the name of the node that owns the backend with this key, "" where
 // there is no node.
 func (r *Ring) Owner(key uint64) string {
 	i := r.Index(key)
@@ -31,7 +30,7 @@ func (r *Ring) Owner(key uint64) string {
 	return r.names[i]
 }
 
-// Index is the owner's place in Names, -1 where there is no node.
+// Index returns the owner's place in Names, -1 where there is no node.
 func (r *Ring) Index(key uint64) int {
 	owner, most := -1, uint64(0)
 	for i, hash := range r.hashes {

@@ -31,7 +31,7 @@ import (
 type peers struct {
 	*cluster.Cluster
 	quotas *limits.Quotas
-	turns  *limits.Turns
+	queue  *limits.QueueTransport
 	kvsync *kvsync.Service
 	fleet  *fleet
 	link   string // where its links are accepted
@@ -68,7 +68,7 @@ func (n *Node) openPeers() error {
 	}
 	p.link = l.Addr().String()
 	s := n.settings
-	p.quotas, p.turns = limits.NewQuotas(), limits.NewTurns(s.Proxy.Queue)
+	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(s.Proxy.Queue)
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
 	p.Cluster, err = cluster.New(cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
@@ -77,7 +77,7 @@ func (n *Node) openPeers() error {
 		Settings: s.ComparedWithPeers(),
 		Client:   n.shown("listen"), Admin: n.shown("admin"),
 		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
-		Services: []cluster.Service{p.quotas, p.turns, p.kvsync},
+		Services: []cluster.Service{p.quotas, p.queue, p.kvsync},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
 	if err != nil {
@@ -193,7 +193,7 @@ func (p *peers) Added(c backend.Config) error {
 // Limits lists the limits that are in use.
 func (p *peers) Limits(most int) []proxy.LimitUse {
 	var list []proxy.LimitUse
-	for _, l := range p.quotas.LimitStatus(most) {
+	for _, l := range p.quotas.Status(most) {
 		use := proxy.LimitUse{Owner: l.Owner, Limit: proxy.Rates(l.Limit), Here: proxy.Rates(l.Here), Degraded: l.Degraded}
 		use.Tenant, use.Model, _ = strings.Cut(l.Key, "\n")
 		if l.Cluster != nil {

@@ -155,7 +155,7 @@ func (n *Node) assemble() (err error) {
 		return err
 	}
 	if n.peers != nil {
-		s.Proxy.Queue.Share(n.peers.turns, n.proxy.Room)
+		s.Proxy.Queue.Share(n.peers.queue, n.proxy.Room)
 	}
 	if err = n.proxy.RegisterState(n.metrics, n.locations, n.loads); err != nil {
 		return err

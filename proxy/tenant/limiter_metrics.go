@@ -9,8 +9,8 @@ import (
 	"kvca/state/quota"
 )
 
-// limiterMetrics are what is counted of requests under limits. Names of tenants come
-// from the keys file, never from a client.
+// limiterMetrics counts requests that have limits. Tenant labels come from the keys file, never
+// from a client.
 type limiterMetrics struct {
 	decisions [2][4]prometheus.Counter // degraded, why
 
@@ -34,8 +34,7 @@ const (
 	otherTenants = "(others)"
 )
 
-// results are how a decision is called where the owner of the key was asked, or had
-// given something to go by, and where not.
+// results are the label values of decisions: normal ones, then degraded ones.
 var results = [2][4]string{
 	{"granted", "refused_requests", "refused_tokens", "refused_concurrency"},
 	{"degraded_granted", "degraded_refused_requests", "degraded_refused_tokens", "degraded_refused_concurrency"},

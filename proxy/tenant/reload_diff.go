@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// difference is what a reload changed, in names: values may be secrets.
+// difference lists what a reload changed. It holds names only, because values may be secrets.
 type difference struct {
 	added, removed []string
 	changed        []string // tenant: fields
@@ -16,8 +16,8 @@ type difference struct {
 
 func (d *difference) none() bool { return len(d.added)+len(d.removed)+len(d.changed) == 0 }
 
-// differ compares two states of the file, in the order of their own.
-func differ(before, after *snapshot) difference {
+// diffSnapshots compares two snapshots, in file order.
+func diffSnapshots(before, after *snapshot) difference {
 	var d difference
 	old := make(map[string]*Tenant, len(before.tenants))
 	for _, t := range before.tenants {
@@ -31,7 +31,7 @@ func differ(before, after *snapshot) difference {
 			d.added = append(d.added, t.Name)
 			continue
 		}
-		fields := t.changes(was)
+		fields := t.changedFields(was)
 		if !maps.Equal(oldKeys[was], newKeys[t]) {
 			fields = append(fields, "keys")
 		}
@@ -50,8 +50,8 @@ func differ(before, after *snapshot) difference {
 	return d
 }
 
-// changes are the names of the fields that differ, keys aside.
-func (t *Tenant) changes(was *Tenant) (fields []string) {
+// changedFields returns the names of the fields that differ, except keys.
+func (t *Tenant) changedFields(was *Tenant) (fields []string) {
 	for _, f := range []struct {
 		name    string
 		differs bool
@@ -72,7 +72,7 @@ func (t *Tenant) changes(was *Tenant) (fields []string) {
 	return fields
 }
 
-// keysByTenant is what each tenant's keys are, and until when.
+// keysByTenant returns each tenant's keys with their expiry and note.
 func (s *snapshot) keysByTenant() map[*Tenant]map[digest]string {
 	all := make(map[*Tenant]map[digest]string, len(s.tenants))
 	for d, k := range s.keys {
@@ -85,11 +85,11 @@ func (s *snapshot) keysByTenant() map[*Tenant]map[digest]string {
 }
 
 func (d *Directory) logDifference(before, after *snapshot) {
-	diff := differ(before, after)
+	diff := diffSnapshots(before, after)
 	if diff.none() {
 		d.log.Info("keys file read again, nothing changed", slog.String("file", d.path))
 		return
 	}
 	d.log.Info("keys file changed", slog.String("file", d.path), slog.Int("tenants", len(after.tenants)), slog.Int("keys", len(after.keys)),
-		slog.String("added", named(diff.added)), slog.String("removed", named(diff.removed)), slog.String("changed", named(diff.changed)))
+		slog.String("added", joinNames(diff.added)), slog.String("removed", joinNames(diff.removed)), slog.String("changed", joinNames(diff.changed)))
 }

@@ -12,33 +12,30 @@ import (
 var (
 	// ErrNoKey is for a request without a key, where the file knows no anonymous.
 	ErrNoKey = errors.New("no key: want Authorization: Bearer KEY, x-api-key: KEY, or api-key: KEY")
-	// ErrUnknownKey is for a key that stands for no tenant, now.
+	// ErrUnknownKey is for a key that belongs to no tenant.
 	ErrUnknownKey = errors.New("the key is not known")
 	// ErrExpiredKey is an ErrUnknownKey that once was known.
 	ErrExpiredKey = fmt.Errorf("%w any more: it has expired", ErrUnknownKey)
-	// ErrUnclearKey is an ErrUnknownKey whose header is not understood: taking it for none
-	// would serve a client with a key as one without.
+	// ErrUnclearKey is an ErrUnknownKey for an unsupported Authorization scheme. Ignoring the
+	// header would serve an authenticated client as anonymous.
 	ErrUnclearKey = fmt.Errorf("%w: want Authorization: Bearer KEY, not another scheme", ErrUnknownKey)
-	// ErrTwoKeys is for a request with two keys that differ: whichever was taken, it
-	// could be the one that was not meant.
+	// ErrTwoKeys is for a request with two different keys, since either choice could be wrong.
 	ErrTwoKeys = errors.New("the request has two different keys: want one of Authorization, x-api-key and api-key")
 )
 
-// KeyHeaders are the headers that a key may stand in, in canonical form: those of
-// OpenAI's API, Anthropic's and Azure's. They are the gateway's own: no backend
-// should see them.
+// KeyHeaders are the headers that can carry a key (OpenAI's, Anthropic's, Azure's), in canonical
+// form. They must not be forwarded to backends.
 var KeyHeaders = [...]string{"Authorization", "X-Api-Key", "Api-Key"}
 
-// Find is whose request it is, and counts it. A request without a key is the anonymous
-// tenant's, where there is one; one with a wrong key is nobody's.
+// Find returns the request's tenant and counts the result. A request without a key belongs to the
+// anonymous tenant, if there is one. A wrong key is always an error.
 func (d *Directory) Find(h http.Header) (*Tenant, error) {
 	t, result, err := d.find(h)
 	d.metrics.auth[result].Inc()
 	return t, err
 }
 
-// FindAgain is whose request it is by now, of one that Find has counted: its key may have
-// been removed, or have expired.
+// FindAgain repeats Find without counting, to notice a key that was removed or expired since.
 func (d *Directory) FindAgain(h http.Header) (*Tenant, error) {
 	t, _, err := d.find(h)
 	return t, err
@@ -75,15 +72,15 @@ func (s *snapshot) key(plain string) *key {
 		return nil
 	}
 	sum := digestOf(plain)
-	if k := s.keys[sum]; k != nil && k.is(&sum) {
+	if k := s.keys[sum]; k != nil && k.matches(&sum) {
 		return k
 	}
 	return nil
 }
 
-// keyOf is the key that a request has, "" for none. An empty one is none: clients send the
-// header whether or not they were given a key. An Authorization of another scheme may be meant
-// for a proxy on the way, so it only is an error where there is no key beside it.
+// keyOf returns the request's key, or "". An empty header is no key, because clients send it either
+// way. An Authorization header with another scheme may be meant for a proxy, so it is an error only
+// if no other header has a key.
 func keyOf(h http.Header) (plain string, err error) {
 	foreign := false
 	for _, name := range KeyHeaders {
@@ -112,5 +109,5 @@ func keyOf(h http.Header) (plain string, err error) {
 	return plain, nil
 }
 
-// clock is time.Now but in tests.
+// clock is time.Now, except in tests.
 type clock func() time.Time

@@ -126,7 +126,7 @@ type Part struct {
 	Last bool
 	// Ack asks for an acknowledgement.
 	Ack bool
-	// BlockSize is that of the blocks, in tokens; 0 where it is not known yet.
+	// BlockSize is that of the blocks, in tokens; 0 if it is not known yet.
 	BlockSize int
 }
 

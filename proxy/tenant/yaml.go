@@ -14,39 +14,39 @@ import (
 
 const maxFaults = 50
 
-// form takes the file's values to settings and notes all that is wrong with them. No
-// fault shows a value from where secrets stand.
-type form struct {
-	path   string
-	secret bool // keys of mappings aren't shown now
-	faults []error
-	untold int
+// decoder converts YAML values to settings and collects all faults. It never quotes a value that may
+// be a secret.
+type decoder struct {
+	path    string
+	secret  bool // hide unknown mapping keys in faults
+	faults  []error
+	omitted int
 }
 
-// place is where a value stands.
-type place struct {
+// position is the location of a value in the file.
+type position struct {
 	line int
-	at   string // the keys that lead to it, from the tenant on
+	path string // the path of keys, starting at the tenant
 }
 
-func (p place) of(line int, name string) place {
-	if p.at != "" {
-		name = p.at + "." + name
+func (p position) child(line int, name string) position {
+	if p.path != "" {
+		name = p.path + "." + name
 	}
-	return place{line, name}
+	return position{line, name}
 }
 
-// taker takes the value at a place.
-type taker func(n document.Value, p place)
+// decodeFunc decodes the value at a position.
+type decodeFunc func(n document.Value, p position)
 
-func (f *form) fault(p place, format string, args ...any) {
+func (f *decoder) fault(p position, format string, args ...any) {
 	if len(f.faults) == maxFaults {
-		f.untold++
+		f.omitted++
 		return
 	}
 	text := fmt.Sprintf(format, args...)
-	if p.at != "" {
-		text = p.at + ": " + text
+	if p.path != "" {
+		text = p.path + ": " + text
 	}
 	if p.line > 0 {
 		text = fmt.Sprintf("%s:%d: %s", f.path, p.line, text)
@@ -56,41 +56,41 @@ func (f *form) fault(p place, format string, args ...any) {
 	f.faults = append(f.faults, errors.New(text))
 }
 
-// faultCount is how many faults there are so far.
-func (f *form) faultCount() int { return len(f.faults) + f.untold }
+// faultCount returns how many faults there are so far.
+func (f *decoder) faultCount() int { return len(f.faults) + f.omitted }
 
 // err joins all faults.
-func (f *form) err() error {
-	if f.untold > 0 {
-		return errors.Join(append(f.faults, fmt.Errorf("%s: and %d faults more", f.path, f.untold))...)
+func (f *decoder) err() error {
+	if f.omitted > 0 {
+		return errors.Join(append(f.faults, fmt.Errorf("%s: and %d faults more", f.path, f.omitted))...)
 	}
 	return errors.Join(f.faults...)
 }
 
 // document reads the text and returns its top value, of kind document.Unreadable where nothing
 // of it can be used.
-func (f *form) document(text []byte) document.Value {
+func (f *decoder) document(text []byte) document.Value {
 	top, faults := document.Read(text)
 	for _, wrong := range faults {
-		f.fault(place{line: wrong.Line}, "%s", wrong.Text)
+		f.fault(position{line: wrong.Line}, "%s", wrong.Text)
 	}
 	return top
 }
 
-// mapping hands each value of a mapping to the taker of its key.
-func (f *form) mapping(n document.Value, p place, takers map[string]taker) {
+// mapping passes each value of a mapping to the function for its key.
+func (f *decoder) mapping(n document.Value, p position, takers map[string]decodeFunc) {
 	known := func(name string) bool { return takers[name] != nil }
-	f.fields(n, p, known, func(name string, n document.Value, at place) {
+	f.fields(n, p, known, func(name string, n document.Value, at position) {
 		if take := takers[name]; take != nil {
 			take(n, at)
 			return
 		}
-		f.fault(at, "no such key: want %s", meant(name, takers))
+		f.fault(at, "no such key: want %s", suggestKey(name, takers))
 	})
 }
 
-// meant is what to write in place of a key that isn't there.
-func meant(name string, takers map[string]taker) string {
+// suggestKey suggests a replacement for an unknown key.
+func suggestKey(name string, takers map[string]decodeFunc) string {
 	for word, key := range map[string]string{"rpm": "requests_per_second", "requests_per_minute": "requests_per_second", "tpm": "tokens_per_second", "tokens_per_minute": "tokens_per_second"} {
 		if strings.HasPrefix(name, word) && takers[key] != nil {
 			return key + ", a 60th of it"
@@ -100,20 +100,20 @@ func meant(name string, takers map[string]taker) string {
 	return "one of " + strings.Join(names, ", ")
 }
 
-// fields hands each key and value of a mapping to take. A key that stands there twice
-// is taken once; one that may be a secret is shown only where it is known.
-func (f *form) fields(n document.Value, p place, known func(name string) bool, take func(name string, n document.Value, at place)) {
+// fields passes each key and value of a mapping to take. It reports and skips duplicates. If keys
+// may be secrets, faults show only the known ones.
+func (f *decoder) fields(n document.Value, p position, known func(name string) bool, take func(name string, n document.Value, at position)) {
 	switch n.Kind {
 	case document.Mapping:
-	case document.Nothing: // taken for {}, it could be limits that are gone
+	case document.Nothing: // treating it as {} could silently drop limits
 		f.fault(p, "has nothing below it: want a mapping, {} for an empty one, or take the line out")
 	default:
 		f.wrongKind(n, p, "a mapping")
 	}
 	for _, field := range n.Fields {
-		at := place{field.Line, p.at}
+		at := position{field.Line, p.path}
 		if !f.secret || known(field.Key) {
-			at = p.of(at.line, show(field.Key))
+			at = p.child(at.line, shorten(field.Key))
 		}
 		if field.First > 0 {
 			f.fault(at, "is there on line %d already: keep one", field.First)
@@ -123,8 +123,8 @@ func (f *form) fields(n document.Value, p place, known func(name string) bool, t
 	}
 }
 
-// show shortens what a fault quotes.
-func show(text string) string {
+// shorten shortens what a fault quotes.
+func shorten(text string) string {
 	if quoted := fmt.Sprintf("%.64q", text); len(quoted) != len(text)+2 {
 		return quoted
 	}
@@ -132,23 +132,23 @@ func show(text string) string {
 }
 
 // list hands each element of a list to take. A single value is a list of one.
-func (f *form) list(n document.Value, p place, of string, take taker) {
+func (f *decoder) list(n document.Value, p position, of string, take decodeFunc) {
 	list, ok := n.Elements()
 	if !ok || n.Kind == document.Mapping {
 		f.wrongKind(n, p, "a list of "+of)
 		return
 	}
 	for _, e := range list {
-		take(e, place{e.Line, p.at})
+		take(e, position{e.Line, p.path})
 	}
 }
 
-func (f *form) wrongKind(n document.Value, p place, want string) {
+func (f *decoder) wrongKind(n document.Value, p position, want string) {
 	f.fault(p, "is %s: want %s", n.Is(), want)
 }
 
 // text reads a single value as it was written.
-func (f *form) text(n document.Value, p place, want string) (string, bool) {
+func (f *decoder) text(n document.Value, p position, want string) (string, bool) {
 	if n.Kind != document.Scalar {
 		f.wrongKind(n, p, want)
 		return "", false
@@ -156,10 +156,10 @@ func (f *form) text(n document.Value, p place, want string) (string, bool) {
 	return n.Text, true
 }
 
-// number makes the taker of a number between two bounds.
-func (f *form) number(into *float64, least, most float64) taker {
+// number returns a decoder for a number between two bounds.
+func (f *decoder) number(into *float64, least, most float64) decodeFunc {
 	want := fmt.Sprintf("a number from %v to %v", least, most)
-	return func(n document.Value, p place) {
+	return func(n document.Value, p position) {
 		text, ok := f.text(n, p, want)
 		if !ok {
 			return
@@ -173,10 +173,10 @@ func (f *form) number(into *float64, least, most float64) taker {
 	}
 }
 
-// count makes the taker of a whole number between two bounds.
-func (f *form) count(into *int, least, most int) taker {
+// integer returns a decoder for an integer between two bounds.
+func (f *decoder) integer(into *int, least, most int) decodeFunc {
 	want := fmt.Sprintf("a whole number from %d to %d", least, most)
-	return func(n document.Value, p place) {
+	return func(n document.Value, p position) {
 		text, ok := f.text(n, p, want)
 		if !ok {
 			return
@@ -190,10 +190,10 @@ func (f *form) count(into *int, least, most int) taker {
 	}
 }
 
-// duration makes the taker of a duration between two bounds.
-func (f *form) duration(into *time.Duration, least, most time.Duration) taker {
+// duration returns a decoder for a duration between two bounds.
+func (f *decoder) duration(into *time.Duration, least, most time.Duration) decodeFunc {
 	want := fmt.Sprintf("a duration from %v to %v, such as 2s", least, most)
-	return func(n document.Value, p place) {
+	return func(n document.Value, p position) {
 		text, ok := f.text(n, p, want)
 		if !ok {
 			return
@@ -207,9 +207,9 @@ func (f *form) duration(into *time.Duration, least, most time.Duration) taker {
 	}
 }
 
-// truth makes the taker of a switch.
-func (f *form) truth(into *bool) taker {
-	return func(n document.Value, p place) {
+// boolean returns a decoder for true or false.
+func (f *decoder) boolean(into *bool) decodeFunc {
+	return func(n document.Value, p position) {
 		text, ok := f.text(n, p, "true or false")
 		if !ok {
 			return

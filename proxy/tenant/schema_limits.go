@@ -9,23 +9,23 @@ import (
 	"kvca/proxy/document"
 )
 
-// limits reads limits. Zero means none in Limits, and looks like nothing at all in a
-// file: so it is refused.
-func (r *reading) limits(n document.Value, p place) Limits {
+// limits reads limits. It refuses zero, which means "unlimited" in Limits but reads as "nothing
+// allowed".
+func (r *parsedFile) limits(n document.Value, p position) Limits {
 	var l Limits
 	before := r.faultCount()
-	var burst place
-	r.mapping(n, p, map[string]taker{
+	var burst position
+	r.mapping(n, p, map[string]decodeFunc{
 		"requests_per_second": r.rate(&l.RequestsPerSecond),
 		"tokens_per_second":   r.rate(&l.TokensPerSecond),
-		"concurrent":          r.count(&l.Concurrent, 1, mostConcurrent),
-		"burst": func(n document.Value, p place) {
+		"concurrent":          r.integer(&l.Concurrent, 1, maxConcurrent),
+		"burst": func(n document.Value, p position) {
 			burst = p
-			r.duration(&l.Burst, leastBurst, mostBurst)(n, p)
+			r.duration(&l.Burst, minBurst, maxBurst)(n, p)
 		},
 	})
 	rated := l.RequestsPerSecond > 0 || l.TokensPerSecond > 0
-	if burst.at != "" && !rated && r.faultCount() == before {
+	if burst.path != "" && !rated && r.faultCount() == before {
 		r.fault(burst, "has nothing to save up: want it beside requests_per_second or tokens_per_second")
 	}
 	if rated && l.Burst == 0 {
@@ -34,9 +34,9 @@ func (r *reading) limits(n document.Value, p place) Limits {
 	return l
 }
 
-func (r *reading) rate(into *float64) taker {
-	take := r.number(into, leastPerSecond, mostPerSecond)
-	return func(n document.Value, p place) {
+func (r *parsedFile) rate(into *float64) decodeFunc {
+	take := r.number(into, minPerSecond, maxPerSecond)
+	return func(n document.Value, p position) {
 		if v, err := strconv.ParseFloat(n.Text, 64); err == nil && v == 0 {
 			r.fault(p, "0 would be no limit: leave it out for none; a tenant that shall send nothing gets no keys")
 			return
@@ -45,9 +45,9 @@ func (r *reading) rate(into *float64) taker {
 	}
 }
 
-func (r *reading) perModel(t *Tenant, n document.Value, p place) {
+func (r *parsedFile) perModel(t *Tenant, n document.Value, p position) {
 	t.PerModel = make(map[string]Limits)
-	r.fields(n, p, nil, func(model string, n document.Value, p place) {
+	r.fields(n, p, nil, func(model string, n document.Value, p position) {
 		if model == "" || len(model) > maxModelBytes || strings.HasSuffix(model, "*") {
 			r.fault(p, "want the name of one model, without a *")
 		}
@@ -59,8 +59,8 @@ func (r *reading) perModel(t *Tenant, n document.Value, p place) {
 	})
 }
 
-// checkPerModel notes limits that could never hold.
-func (r *reading) checkPerModel(t *Tenant, p place) {
+// checkPerModel reports limits on models that the tenant may not use.
+func (r *parsedFile) checkPerModel(t *Tenant, p position) {
 	for _, model := range slices.Sorted(maps.Keys(t.PerModel)) {
 		if !t.Allows(model) {
 			r.fault(p, "per_model: %.80q is none of the tenant's models: want it among models, or not here", model)

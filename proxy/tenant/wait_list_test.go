@@ -19,17 +19,17 @@ func newEntry(tenant, pool string, class int, weight float64) *entry {
 }
 
 // arrive adds who waits from now on.
-func (o *order) arrive(e *entry, now time.Time) (out []*entry, ok bool) {
+func (o *waitList) arrive(e *entry, now time.Time) (out []*entry, ok bool) {
 	e.since = now
 	return o.add(e)
 }
 
 // audit counts again what the order counts.
-func (o *order) audit() error {
+func (o *waitList) audit() error {
 	waiting, bytes := 0, int64(0)
 	var byClass [classes]int
 	tenants := make(map[string]int)
-	for pool, l := range o.lines {
+	for pool, l := range o.pools {
 		inLine := 0
 		for c := range l.class {
 			t := &l.class[c]
@@ -38,7 +38,7 @@ func (o *order) audit() error {
 					return fmt.Errorf("flow of %s in class %d is torn", f.tenant, c)
 				}
 				for e := f.first; e != nil; e = e.next {
-					if e.pool != pool || e.Tenant != f.tenant || e.turns != t || e.flow != f || e.next != nil && (e.next.seq <= e.seq || e.next.prev != e) {
+					if e.pool != pool || e.Tenant != f.tenant || e.queue != t || e.flow != f || e.next != nil && (e.next.seq <= e.seq || e.next.prev != e) {
 						return fmt.Errorf("entry %d is out of order", e.seq)
 					}
 					inLine++
@@ -71,7 +71,7 @@ func (o *order) audit() error {
 
 // scene drives an order with arbitrary calls beside a list of who waits.
 type scene struct {
-	o       *order
+	o       *waitList
 	now     time.Time
 	waiting []*entry
 }
@@ -103,7 +103,7 @@ func (s *scene) arrive(t *rapid.T) {
 		return
 	}
 	s.waiting = append(s.waiting, e)
-	if slices.Contains(out, e) || len(out) > maxGiveWay {
+	if slices.Contains(out, e) || len(out) > maxEvictions {
 		t.Fatalf("%d gave way", len(out))
 	}
 	for _, v := range out {
@@ -117,7 +117,7 @@ func (s *scene) arrive(t *rapid.T) {
 // takeNext checks the rules of who is next.
 func (s *scene) takeNext(t *rapid.T) {
 	pool := rapid.SampledFrom([]string{"p", "q"}).Draw(t, "pool")
-	e := s.o.first(pool, s.now)
+	e := s.o.nextWaiter(pool, s.now)
 	for _, w := range s.waiting {
 		if w.pool != pool {
 			continue
@@ -137,7 +137,7 @@ func (s *scene) takeNext(t *rapid.T) {
 	if !slices.Contains(s.waiting, e) || e.pool != pool {
 		t.Fatal("one is next who does not wait there")
 	}
-	if !s.o.take(e, s.now) || s.o.take(e, s.now) || s.o.drop(e) {
+	if !s.o.popWaiter(e, s.now) || s.o.popWaiter(e, s.now) || s.o.drop(e) {
 		t.Fatal("want one turn each")
 	}
 	s.forget(e)
@@ -169,7 +169,7 @@ func (s *scene) pass(t *rapid.T) {
 // order, and tenants' requests in theirs.
 func TestOrderKeepsItsRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := &scene{o: newOrder(rapid.IntRange(1, 12).Draw(t, "max"), 100, 15*time.Second), now: start}
+		s := &scene{o: newWaitList(rapid.IntRange(1, 12).Draw(t, "max"), 100, 15*time.Second), now: start}
 		t.Repeat(map[string]func(*rapid.T){
 			"arrive": s.arrive, "arrive too": s.arrive, "next": s.takeNext, "leave": s.leave, "pass": s.pass,
 			"": func(t *rapid.T) {
@@ -188,7 +188,7 @@ func TestOrderKeepsItsRules(t *testing.T) {
 // two of them differ by no more than one turn each.
 func TestTurnsAreSharedByWeight(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		o := newOrder(mostWaiting, math.MaxInt64, time.Hour)
+		o := newWaitList(maxWaitingLimit, math.MaxInt64, time.Hour)
 		weights := rapid.SliceOfN(rapid.Float64Range(0.1, 10), 2, 6).Draw(t, "weights")
 		class := rapid.IntRange(0, 9).Draw(t, "class")
 		arrive := func(i int) { o.arrive(newEntry(fmt.Sprint(i), "p", class, weights[i]), start) }
@@ -198,8 +198,8 @@ func TestTurnsAreSharedByWeight(t *testing.T) {
 		}
 		served := make([]float64, len(weights))
 		serve := func() {
-			e := o.first("p", start)
-			o.take(e, start)
+			e := o.nextWaiter("p", start)
+			o.popWaiter(e, start)
 			var i int
 			fmt.Sscan(e.Tenant, &i)
 			served[i]++
@@ -227,7 +227,7 @@ func TestTurnsAreSharedByWeight(t *testing.T) {
 // comes: one round of the tenants there.
 func TestNoClassStarvesAnother(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		o := newOrder(mostWaiting, math.MaxInt64, 15*time.Second)
+		o := newWaitList(maxWaitingLimit, math.MaxInt64, 15*time.Second)
 		tenants := rapid.IntRange(1, 8).Draw(t, "tenants")
 		poor := newEntry("poor", "p", rapid.IntRange(1, 9).Draw(t, "class"), 1)
 		o.arrive(poor, start)
@@ -237,8 +237,8 @@ func TestNoClassStarvesAnother(t *testing.T) {
 			for range 2 { // twice what can be served
 				o.arrive(newEntry(fmt.Sprint(rapid.IntRange(1, tenants).Draw(t, "who")), "p", 0, 1), now)
 			}
-			e := o.first("p", now)
-			o.take(e, now)
+			e := o.nextWaiter("p", now)
+			o.popWaiter(e, now)
 			if now.Sub(start) >= o.aging {
 				rounds++
 			}
@@ -259,21 +259,21 @@ func TestNoClassStarvesAnother(t *testing.T) {
 // waiters those have.
 func TestNoTenantStarvesBehindAFlood(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		o := newOrder(mostWaiting, math.MaxInt64, time.Hour)
+		o := newWaitList(maxWaitingLimit, math.MaxInt64, time.Hour)
 		floods := rapid.IntRange(1, 10).Draw(t, "floods")
 		for i := range floods * rapid.IntRange(1, 50).Draw(t, "each") {
 			o.arrive(newEntry(fmt.Sprint(i%floods), "p", 5, 1), start)
 		}
 		for range rapid.IntRange(0, 20).Draw(t, "before") {
-			if e := o.first("p", start); e != nil {
-				o.take(e, start)
+			if e := o.nextWaiter("p", start); e != nil {
+				o.popWaiter(e, start)
 			}
 		}
 		quiet := newEntry("quiet", "p", 5, 1)
 		o.arrive(quiet, start)
 		for turns := 1; ; turns++ {
-			e := o.first("p", start)
-			o.take(e, start)
+			e := o.nextWaiter("p", start)
+			o.popWaiter(e, start)
 			if e == quiet {
 				return
 			}
@@ -289,7 +289,7 @@ func TestNoTenantStarvesBehindAFlood(t *testing.T) {
 func TestFloodShedsItself(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const room = 32
-		o := newOrder(room, math.MaxInt64, time.Hour)
+		o := newWaitList(room, math.MaxInt64, time.Hour)
 		quiet := 0
 		for range rapid.IntRange(50, 200).Draw(t, "arrivals") {
 			who := "flood"
@@ -313,7 +313,7 @@ func TestFloodShedsItself(t *testing.T) {
 }
 
 func TestWorstClassGivesWayFirstAndItsNewest(t *testing.T) {
-	o := newOrder(3, math.MaxInt64, time.Hour)
+	o := newWaitList(3, math.MaxInt64, time.Hour)
 	old, young, better := newEntry("a", "p", 9, 1), newEntry("a", "q", 9, 1), newEntry("b", "p", 3, 1)
 	for _, e := range []*entry{old, young, better} {
 		if _, ok := o.arrive(e, start); !ok {
@@ -332,30 +332,30 @@ func TestWorstClassGivesWayFirstAndItsNewest(t *testing.T) {
 
 // A large body may take the place of a few, not of many, and none is lost in vain.
 func TestLargeBodyTakesFewPlaces(t *testing.T) {
-	o := newOrder(100, 100, time.Hour)
+	o := newWaitList(100, 100, time.Hour)
 	for i := range 100 {
 		o.arrive(newEntry(fmt.Sprint(i), "p", 9, 1), start)
 	}
 	big := newEntry("big", "p", 0, 1)
-	big.Bytes = maxGiveWay + 1
+	big.Bytes = maxEvictions + 1
 	if out, ok := o.arrive(big, start); ok || out != nil || o.waiting != 100 || o.audit() != nil {
 		t.Errorf("got %d, %v, %v", len(out), ok, o.audit())
 	}
-	big.Bytes = maxGiveWay
-	if out, ok := o.arrive(big, start); !ok || len(out) != maxGiveWay || o.audit() != nil {
+	big.Bytes = maxEvictions
+	if out, ok := o.arrive(big, start); !ok || len(out) != maxEvictions || o.audit() != nil {
 		t.Errorf("got %d, %v, %v", len(out), ok, o.audit())
 	}
 }
 
 // Many tenants that come once leave no trace without end.
 func TestIdleTenantsAreForgotten(t *testing.T) {
-	o := newOrder(10, math.MaxInt64, time.Hour)
+	o := newWaitList(10, math.MaxInt64, time.Hour)
 	o.arrive(newEntry("stays", "p", 5, 1000), start)
 	o.arrive(newEntry("stays", "p", 5, 1000), start)
 	for i := range 3 * maxIdle {
 		e := newEntry(fmt.Sprint(i), "p", 5, 0.01)
 		o.arrive(e, start)
-		o.take(e, start)
+		o.popWaiter(e, start)
 	}
 	if err := o.audit(); err != nil {
 		t.Error(err)
@@ -365,20 +365,20 @@ func TestIdleTenantsAreForgotten(t *testing.T) {
 // Aging reorders the turns while they are gone through: nobody is passed over.
 func TestAllWhoHaveAgedAreOfClassZero(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		o := newOrder(mostWaiting, math.MaxInt64, 15*time.Second)
+		o := newWaitList(maxWaitingLimit, math.MaxInt64, 15*time.Second)
 		now := start
 		for range rapid.IntRange(50, 100).Draw(t, "arrivals") {
 			now = now.Add(rapid.SampledFrom([]time.Duration{0, 0, 0, 0, 0, 0, 0, 0, 5 * time.Second}).Draw(t, "step"))
 			who := fmt.Sprint(rapid.IntRange(1, 30).Draw(t, "who"))
 			o.arrive(newEntry(who, "p", 9, rapid.Float64Range(0.1, 10).Draw(t, "weight")), now)
 			if rapid.IntRange(0, 2).Draw(t, "serve") == 0 {
-				o.take(o.first("p", now), now)
+				o.popWaiter(o.nextWaiter("p", now), now)
 			}
-			if o.first("p", now) == nil {
+			if o.nextWaiter("p", now) == nil {
 				continue
 			}
 			for c := 1; c < classes; c++ {
-				for _, f := range o.lines["p"].class[c].busy {
+				for _, f := range o.pools["p"].class[c].busy {
 					if now.Sub(f.first.since) >= o.aging {
 						t.Fatalf("one of %s waits in class %d for %v", f.tenant, c, now.Sub(f.first.since))
 					}

@@ -5,49 +5,48 @@ import "container/heap"
 // maxIdle is how many tenants without waiters are remembered in each class of a pool.
 const maxIdle = 4096
 
-// turns are those of one class of one pool: weighted shares by start-time fair
-// queueing. Each tenant's first waiter has a start tag; the least goes next and puts
-// the tenant's tag on by 1/weight. A tenant that comes back begins at the clock, the
-// tag of who went last: it has saved nothing up, but what it took before still counts.
-type turns struct {
+// fairQueue orders one class of one pool by start-time fair queueing. Each tenant has a start tag. The
+// lowest tag goes next and then advances by 1/weight. A returning tenant starts no earlier than the
+// clock (the last tag served): it saves nothing up while idle, but its earlier use still counts.
+type fairQueue struct {
 	clock float64
 	flows map[string]*flow // by tenant, idle ones included
-	busy  byTurn           // those with waiters
+	busy  flowHeap         // those with waiters
 }
 
 // flow is one tenant's waiters, oldest first.
 type flow struct {
 	tenant      string
-	start       float64 // of the first waiter, of the next to come where there is none
+	start       float64 // the start tag of its next waiter
 	first, last *entry
 	index       int // in busy
 }
 
-// byTurn is a heap of flows: the least start comes first, the oldest of the same.
-type byTurn []*flow
+// flowHeap orders flows by start tag, then by arrival.
+type flowHeap []*flow
 
-func (b byTurn) Len() int { return len(b) }
+func (b flowHeap) Len() int { return len(b) }
 
-func (b byTurn) Less(i, j int) bool {
+func (b flowHeap) Less(i, j int) bool {
 	if b[i].start != b[j].start {
 		return b[i].start < b[j].start
 	}
 	return b[i].first.seq < b[j].first.seq
 }
 
-func (b byTurn) Swap(i, j int) {
+func (b flowHeap) Swap(i, j int) {
 	b[i], b[j] = b[j], b[i]
 	b[i].index, b[j].index = i, j
 }
 
-// Push is heap.Push's.
-func (b *byTurn) Push(f any) {
+// Push implements heap.Interface.
+func (b *flowHeap) Push(f any) {
 	f.(*flow).index = len(*b)
 	*b = append(*b, f.(*flow))
 }
 
-// Pop is heap.Remove's.
-func (b *byTurn) Pop() any {
+// Pop implements heap.Interface.
+func (b *flowHeap) Pop() any {
 	end := len(*b) - 1
 	f := (*b)[end]
 	(*b)[end] = nil
@@ -55,30 +54,30 @@ func (b *byTurn) Pop() any {
 	return f
 }
 
-// next is whose turn it is, nil where nobody waits.
-func (t *turns) next() *entry {
+// next returns the next waiter, or nil.
+func (t *fairQueue) next() *entry {
 	if len(t.busy) == 0 {
 		return nil
 	}
 	return t.busy[0].first
 }
 
-// charge counts the turn of e, which is its flow's first as a rule; others count alike.
-func (t *turns) charge(e *entry) {
+// charge advances the tag of e's tenant.
+func (t *fairQueue) charge(e *entry) {
 	t.clock = max(t.clock, e.flow.start)
 	e.flow.start += 1 / e.Weight
 	heap.Fix(&t.busy, e.flow.index)
 }
 
 // insert puts e where it belongs by its arrival.
-func (t *turns) insert(e *entry) {
+func (t *fairQueue) insert(e *entry) {
 	f := t.flow(e.Tenant)
 	was := f.first
 	before := f.last
 	for before != nil && before.seq > e.seq {
 		before = before.prev
 	}
-	e.turns, e.flow, e.prev = t, f, before
+	e.queue, e.flow, e.prev = t, f, before
 	if before == nil {
 		e.next, f.first = f.first, e
 	} else {
@@ -98,7 +97,7 @@ func (t *turns) insert(e *entry) {
 	}
 }
 
-func (t *turns) remove(e *entry) {
+func (t *fairQueue) remove(e *entry) {
 	f := e.flow
 	if e.prev == nil {
 		f.first = e.next
@@ -119,11 +118,11 @@ func (t *turns) remove(e *entry) {
 	case e.prev == nil:
 		heap.Fix(&t.busy, f.index)
 	}
-	e.turns, e.flow, e.prev, e.next = nil, nil, nil, nil
+	e.queue, e.flow, e.prev, e.next = nil, nil, nil, nil
 }
 
 // idle remembers a flow without waiters while its tenant is ahead of the others.
-func (t *turns) idle(f *flow) {
+func (t *fairQueue) idle(f *flow) {
 	if f.start <= t.clock {
 		delete(t.flows, f.tenant)
 	} else if len(t.flows)-len(t.busy) > maxIdle {
@@ -131,8 +130,8 @@ func (t *turns) idle(f *flow) {
 	}
 }
 
-// forget drops the idle flows whose lead is used up; all of them where that isn't enough.
-func (t *turns) forget() {
+// forget drops the idle flows that are no longer ahead, or all idle flows if that is not enough.
+func (t *fairQueue) forget() {
 	for _, all := range []bool{false, true} {
 		for tenant, f := range t.flows {
 			if f.first == nil && (all || f.start <= t.clock) {
@@ -145,7 +144,7 @@ func (t *turns) forget() {
 	}
 }
 
-func (t *turns) flow(tenant string) *flow {
+func (t *fairQueue) flow(tenant string) *flow {
 	f := t.flows[tenant]
 	if f == nil {
 		if t.flows == nil {

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
-	"kvca/state/turn"
+	"kvca/state/queuemsg"
 )
 
 // street is nodes that share the pool "p", which is called from the first of them that
@@ -28,7 +28,7 @@ type street struct {
 	least int64           // that ever were free
 	cut   map[[2]int]bool // from, to
 	mute  map[int]bool    // what it says is lost, and its links stay up
-	ways  map[[2]int]chan *turn.Message
+	ways  map[[2]int]chan *queuemsg.Message
 	done  chan struct{}
 	work  sync.WaitGroup
 }
@@ -41,7 +41,7 @@ type end struct {
 
 func (e end) up(to int) bool { return !e.s.cut[[2]int{e.self, to}] && !e.s.cut[[2]int{to, e.self}] }
 
-func (e end) Caller(string) string {
+func (e end) Scheduler(string) string {
 	e.s.mu.Lock()
 	defer e.s.mu.Unlock()
 	for i := range e.self {
@@ -52,7 +52,7 @@ func (e end) Caller(string) string {
 	return ""
 }
 
-func (e end) Tell(node string, m *turn.Message) bool {
+func (e end) Send(node string, m *queuemsg.Message) bool {
 	to, _ := strconv.Atoi(node)
 	e.s.mu.Lock()
 	defer e.s.mu.Unlock()
@@ -65,10 +65,10 @@ func (e end) Tell(node string, m *turn.Message) bool {
 	return true
 }
 
-func (e end) TellAll(m *turn.Message) {
+func (e end) Broadcast(m *queuemsg.Message) {
 	for i := range e.s.nodes {
 		if i != e.self {
-			e.Tell(strconv.Itoa(i), m)
+			e.Send(strconv.Itoa(i), m)
 		}
 	}
 }
@@ -76,7 +76,7 @@ func (e end) TellAll(m *turn.Message) {
 func newStreet(n, slots int, delay time.Duration) *street {
 	s := &street{
 		delay: delay, cut: make(map[[2]int]bool), mute: make(map[int]bool),
-		ways: make(map[[2]int]chan *turn.Message), done: make(chan struct{}),
+		ways: make(map[[2]int]chan *queuemsg.Message), done: make(chan struct{}),
 	}
 	s.free.Store(int64(slots))
 	for i := range n {
@@ -88,7 +88,7 @@ func newStreet(n, slots int, delay time.Duration) *street {
 	}
 	for from := range n {
 		for to := range n {
-			way := make(chan *turn.Message, 1<<16)
+			way := make(chan *queuemsg.Message, 1<<16)
 			s.ways[[2]int{from, to}] = way
 			s.work.Go(func() { s.carry(way, from, to) })
 		}
@@ -96,7 +96,7 @@ func newStreet(n, slots int, delay time.Duration) *street {
 	return s
 }
 
-func (s *street) carry(way <-chan *turn.Message, from, to int) {
+func (s *street) carry(way <-chan *queuemsg.Message, from, to int) {
 	for {
 		select {
 		case <-s.done:
@@ -107,7 +107,7 @@ func (s *street) carry(way <-chan *turn.Message, from, to int) {
 			lost := s.cut[[2]int{from, to}]
 			s.mu.Unlock()
 			if !lost {
-				s.nodes[to].Hear(strconv.Itoa(from), m)
+				s.nodes[to].HandleMessage(strconv.Itoa(from), m)
 			}
 		}
 	}
@@ -119,24 +119,24 @@ func (s *street) part(a, b int, cut bool) {
 	s.cut[[2]int{a, b}], s.cut[[2]int{b, a}] = cut, cut
 	s.mu.Unlock()
 	if cut {
-		s.nodes[a].Gone(strconv.Itoa(b))
-		s.nodes[b].Gone(strconv.Itoa(a))
+		s.nodes[a].PeerDown(strconv.Itoa(b))
+		s.nodes[b].PeerDown(strconv.Itoa(a))
 	}
 }
 
 // audit finds what is left of those who don't wait any more.
 func (s *street) audit() error {
 	for i, q := range s.nodes {
-		if err := q.order.audit(); err != nil {
+		if err := q.local.audit(); err != nil {
 			return fmt.Errorf("node %d: %w", i, err)
 		}
-		if err := q.calls.audit(); err != nil {
+		if err := q.scheduled.audit(); err != nil {
 			return fmt.Errorf("calls of node %d: %w", i, err)
 		}
-		h := &q.share
-		if q.order.waiting+q.calls.waiting+len(h.waits)+len(h.callers)+len(h.called)+len(h.announced) > 0 {
+		h := &q.remote
+		if q.local.waiting+q.scheduled.waiting+len(h.localByID)+len(h.schedulers)+len(h.remoteWaiters)+len(h.announced) > 0 {
 			return fmt.Errorf("node %d: left are %d waiters, %d calls, %d numbers, %d callers, %d called, %d announced",
-				i, q.order.waiting, q.calls.waiting, len(h.waits), len(h.callers), len(h.called), len(h.announced))
+				i, q.local.waiting, q.scheduled.waiting, len(h.localByID), len(h.schedulers), len(h.remoteWaiters), len(h.announced))
 		}
 	}
 	return nil

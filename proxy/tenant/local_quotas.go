@@ -8,7 +8,7 @@ import (
 	"kvca/state/quota"
 )
 
-// Local are the limits of a node that has no cluster. It is safe for concurrent use.
+// Local implements Quotas for a node without a cluster. It is safe for concurrent use.
 type Local struct {
 	now func() time.Duration
 
@@ -18,19 +18,19 @@ type Local struct {
 }
 
 type localKey struct {
-	book  quota.Book
+	book  quota.LocalLimiter
 	limit quota.Limit
 	inUse int
 }
 
 const (
-	// maxLocalKeys bounds the keys; one for which there is no room is not limited.
+	// maxLocalKeys bounds the keys. A key beyond the bound is not limited.
 	maxLocalKeys = 1 << 16
-	// sweepEvery is the time between two looks for keys that are not in use.
+	// sweepEvery is the interval at which idle keys are removed.
 	sweepEvery = 10 * time.Second
 )
 
-// NewLocal makes limits by that clock, which counts from any moment.
+// NewLocal returns quotas that use the monotonic clock now.
 func NewLocal(now func() time.Duration) *Local {
 	return &Local{now: now, keys: make(map[string]*localKey)}
 }
@@ -47,7 +47,7 @@ func (q *Local) Acquire(_ context.Context, key string, l quota.Limit, tokens int
 			return quota.Verdict{OK: true, Degraded: true}
 		}
 		k = &localKey{}
-		k.book.Full(now, l)
+		k.book.Fill(now, l)
 		q.keys[key] = k
 	}
 	k.limit = l
@@ -85,7 +85,7 @@ func (q *Local) change(key string, do func(k *localKey, now time.Duration)) {
 	}
 }
 
-// sweep forgets, now and then, the keys that are as new ones. The caller holds mu.
+// sweep removes idle keys, at most once in sweepEvery. The caller holds mu.
 func (q *Local) sweep(now time.Duration) {
 	if now-q.swept < sweepEvery {
 		return

@@ -9,9 +9,9 @@ import (
 
 // keys reads the list of a tenant's keys. A hash in a faulty line is listed too: its
 // tenant keeps the key where it had it before.
-func (r *reading) keys(e *tenantEntry, n document.Value, p place) {
+func (r *parsedFile) keys(e *tenantEntry, n document.Value, p position) {
 	sound := make(map[digest]*key)
-	r.list(n, p, "hashes", func(n document.Value, p place) {
+	r.list(n, p, "hashes", func(n document.Value, p position) {
 		before := r.faultCount()
 		if k := r.key(n, p); r.faultCount() == before {
 			sound[k.digest] = k
@@ -26,7 +26,7 @@ func (r *reading) keys(e *tenantEntry, n document.Value, p place) {
 	})
 }
 
-// eachHash finds the hashes in a value of any shape. A note is none, whatever it says.
+// eachHash finds the hashes in a value of any shape, except in notes.
 func eachHash(n document.Value, prefix string, found func(d digest, line int)) {
 	for _, e := range n.List {
 		eachHash(e, "", found)
@@ -47,14 +47,13 @@ func eachHash(n document.Value, prefix string, found func(d digest, line int)) {
 	}
 }
 
-// key reads a hash, or a mapping of a hash and what is to know of it. The parser takes
-// sha256:... without quotes for a mapping where it stands between braces: that is a
-// hash too.
-func (r *reading) key(n document.Value, p place) *key {
+// key reads a hash, or a mapping with a hash, an expiry and a note. Inside braces YAML parses an
+// unquoted sha256:... as a mapping, so that form is accepted too.
+func (r *parsedFile) key(n document.Value, p position) *key {
 	k := new(key)
 	hashes := 0
-	take := func(prefix string) taker {
-		return func(n document.Value, p place) {
+	take := func(prefix string) decodeFunc {
+		return func(n document.Value, p position) {
 			if hashes++; hashes > 1 {
 				r.fault(p, "a second hash: want an element of the list for each")
 				return
@@ -64,11 +63,11 @@ func (r *reading) key(n document.Value, p place) *key {
 	}
 	switch n.Kind {
 	case document.Mapping:
-		r.secretly(n, p, map[string]taker{
+		r.secretMapping(n, p, map[string]decodeFunc{
 			"hash":    take(""),
 			"sha256":  take(hashPrefix),
-			"expires": func(n document.Value, p place) { r.expires(k, n, p) },
-			"note":    func(n document.Value, p place) { r.note(k, n, p) },
+			"expires": func(n document.Value, p position) { r.expires(k, n, p) },
+			"note":    func(n document.Value, p position) { r.note(k, n, p) },
 		})
 		if hashes == 0 {
 			r.fault(p, "has no hash: want hash: sha256:... beside the rest")
@@ -79,14 +78,14 @@ func (r *reading) key(n document.Value, p place) *key {
 	return k
 }
 
-// secretly is mapping where a key that isn't known may be a secret in the wrong place.
-func (r *reading) secretly(n document.Value, p place, takers map[string]taker) {
+// secretMapping is mapping, but never quotes an unknown key, which may be a misplaced secret.
+func (r *parsedFile) secretMapping(n document.Value, p position, takers map[string]decodeFunc) {
 	r.secret = true
 	r.mapping(n, p, takers)
 	r.secret = false
 }
 
-func (r *reading) hash(k *key, prefix string, n document.Value, p place) {
+func (r *parsedFile) hash(k *key, prefix string, n document.Value, p position) {
 	text, ok := r.text(n, p, "a hash such as sha256:..., or a mapping with hash, expires and note")
 	if !ok {
 		return
@@ -104,8 +103,8 @@ func (r *reading) hash(k *key, prefix string, n document.Value, p place) {
 	r.digestLine[d] = max(p.line, 1)
 }
 
-// expires reads a moment, or a day to whose end in UTC the key counts.
-func (r *reading) expires(k *key, n document.Value, p place) {
+// expires reads a time, or a date, which means the end of that day in UTC.
+func (r *parsedFile) expires(k *key, n document.Value, p position) {
 	const want = "a day such as 2027-01-31, to whose end the key counts, or a time such as 2027-01-31T18:00:00Z"
 	text, ok := r.text(n, p, want)
 	if !ok {
@@ -123,7 +122,7 @@ func (r *reading) expires(k *key, n document.Value, p place) {
 	k.expires = at
 }
 
-func (r *reading) note(k *key, n document.Value, p place) {
+func (r *parsedFile) note(k *key, n document.Value, p position) {
 	want := fmt.Sprintf("a text of at most %d bytes", MaxNoteBytes)
 	text, ok := r.text(n, p, want)
 	if ok && len(text) > MaxNoteBytes {

@@ -1,0 +1,39 @@
+package wire
+
+import (
+	"encoding/binary"
+
+	"kvca/state/queuemsg"
+)
+
+// AppendQueueMessage appends a Turn frame.
+func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
+	b = appendName(append(b, byte(m.Op)), m.Pool)
+	b = appendName(binary.AppendUvarint(b, m.ID), m.Tenant)
+	return appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
+}
+
+// QueueMessage reads a Turn frame.
+func (r *Reader) QueueMessage() (m queuemsg.Message) {
+	m.Op, m.Pool = queuemsg.Op(r.U8()), r.name()
+	m.ID, m.Tenant = r.Uvarint(), r.name()
+	m.Class, m.Weight, m.Waited, m.Left, m.Backends = r.U8(), r.F64(), r.duration(), r.duration(), r.U64()
+	if m.Op == 0 || m.Op >= queuemsg.Ops {
+		r.bad = true
+	}
+	return m
+}
+
+func appendName(b []byte, name string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(name))), name...)
+}
+
+// name reads the name of a pool or a tenant.
+func (r *Reader) name() string {
+	b := r.Bytes()
+	if len(b) > queuemsg.MaxName {
+		r.bad, r.b = true, nil
+		return ""
+	}
+	return string(b)
+}

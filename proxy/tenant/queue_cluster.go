@@ -1,0 +1,416 @@
+package tenant
+
+import (
+	"cmp"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"kvca/state/queuemsg"
+)
+
+const (
+	// maxRemoteWaiters bounds the remote waiters that this node schedules.
+	maxRemoteWaiters = 65536
+	// maxContended bounds the pools with remote waiters that are tracked.
+	maxContended = 4096
+	// A scheduler announces a pool with waiters every announceEvery, valid for announceTTL. A
+	// scheduler that is silent for longer is avoided for fallbackFor.
+	announceEvery = 300 * time.Millisecond
+	announceTTL   = time.Second
+	fallbackFor   = 5 * time.Second
+	// remoteGrace is how long a remote waiter is kept past its deadline, if its node does not
+	// withdraw it.
+	remoteGrace = 5 * time.Second
+)
+
+// Peers are the other nodes of a cluster.
+type Peers interface {
+	// Scheduler returns the node that schedules a pool, or "" if that is this node or unreachable.
+	Scheduler(pool string) string
+	// Send queues a message without blocking, and reports whether it could.
+	Send(node string, m *queuemsg.Message) bool
+	// Broadcast sends a message to all reachable nodes.
+	Broadcast(m *queuemsg.Message)
+}
+
+// remoteQueue is the queue's state about other nodes. Queue.mu guards it.
+type remoteQueue struct {
+	peers Peers // nil on a single node
+	// room returns the free slots of a pool with remote waiters; see Queue.Share.
+	room func(pool string, backends uint64) (int, bool)
+
+	// schedulers has the pools with local waiters; localByID has those waiters.
+	schedulers map[string]*scheduler
+	localByID  map[uint64]*entry
+	lastID     uint64
+
+	// remoteWaiters are the remote waiters that this node schedules. announced is when each pool was last
+	// announced as having waiters.
+	remoteWaiters map[remoteID]*entry
+	announced     map[string]time.Time
+
+	// contended is when another scheduler last announced waiters for each pool.
+	contended map[string]time.Time
+}
+
+// remoteID identifies a waiter on another node.
+type remoteID struct {
+	node string
+	id   uint64
+}
+
+// scheduler is the node that decides who is next in a pool with local waiters.
+type scheduler struct {
+	node          string    // "" for this one
+	lastSeen      time.Time // its last announcement, or when it was chosen
+	fallbackUntil time.Time // this node schedules the pool itself until then
+}
+
+func newRemoteQueue() remoteQueue {
+	return remoteQueue{
+		schedulers: make(map[string]*scheduler), localByID: make(map[uint64]*entry), remoteWaiters: make(map[remoteID]*entry),
+		announced: make(map[string]time.Time), contended: make(map[string]time.Time),
+	}
+}
+
+// Share joins the queue with those of the other nodes, so that all waiters for a pool have one
+// order. Call it once, before Enter; earlier messages are dropped.
+//
+// room follows the rules of [Room]. known is false if the pool does not exist here, or if backends
+// is neither 0 nor the fingerprint of its backends.
+func (q *Queue) Share(peers Peers, room func(pool string, backends uint64) (free int, known bool)) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.remote.peers, q.remote.room = peers, room
+}
+
+// schedulerOf returns the pool's scheduler, choosing one if needed. q.mu is held.
+func (q *Queue) schedulerOf(pool string, now time.Time) *scheduler {
+	p := q.remote.schedulers[pool]
+	if p == nil {
+		p = &scheduler{node: q.remote.lookupScheduler(pool), lastSeen: now}
+		q.remote.schedulers[pool] = p
+	}
+	return p
+}
+
+func (s *remoteQueue) lookupScheduler(pool string) string {
+	if s.peers == nil {
+		return ""
+	}
+	return s.peers.Scheduler(pool)
+}
+
+// submitWaiter registers the local waiter e with its scheduler. q.mu is held.
+func (q *Queue) submitWaiter(e *entry, now time.Time) {
+	if e.id == 0 {
+		q.remote.lastID++
+		e.id = q.remote.lastID
+		q.remote.localByID[e.id] = e
+	}
+	p := q.schedulerOf(e.pool, now)
+	if p.node != "" && !q.remote.peers.Send(p.node, q.waitMessage(e, now)) {
+		p.fallbackUntil = now.Add(fallbackFor)
+		q.switchScheduler(e.pool, p, "", now)
+		return
+	}
+	if p.node == "" && e.scheduled == nil {
+		e.scheduled = &entry{Waiter: e.Waiter, pool: e.pool, since: e.since, room: e.room, waiter: e}
+		e.scheduled.Bytes, e.scheduled.Deadline = 0, e.Deadline.Add(time.Hour) // it is removed together with e
+		q.scheduled.add(e.scheduled)
+	}
+}
+
+func (q *Queue) waitMessage(e *entry, now time.Time) *queuemsg.Message {
+	return &queuemsg.Message{
+		Op: queuemsg.Wait, Pool: e.pool, ID: e.id, Tenant: e.Tenant, Class: uint8(e.Class), Weight: e.Weight,
+		Waited: now.Sub(e.since), Left: e.Deadline.Sub(now), Backends: e.Backends,
+	}
+}
+
+// withdrawWaiter removes e from its scheduler. q.mu is held.
+func (q *Queue) withdrawWaiter(e *entry) {
+	delete(q.remote.localByID, e.id)
+	if e.scheduled != nil {
+		q.scheduled.drop(e.scheduled)
+		e.scheduled = nil
+	} else if p := q.remote.schedulers[e.pool]; p != nil && p.node != "" {
+		q.remote.peers.Send(p.node, &queuemsg.Message{Op: queuemsg.Leave, Pool: e.pool, ID: e.id})
+	}
+	q.forgetScheduler(e.pool)
+}
+
+// forgetScheduler forgets the scheduler of a pool without local waiters.
+func (q *Queue) forgetScheduler(pool string) {
+	if q.local.countWaiters(pool) == 0 {
+		delete(q.remote.schedulers, pool)
+	}
+}
+
+// admitLocal admits a local waiter.
+func (q *Queue) admitLocal(e *entry) {
+	q.local.drop(e)
+	e.scheduled = nil
+	delete(q.remote.localByID, e.id)
+	q.forgetScheduler(e.pool)
+	e.done <- nil
+}
+
+// switchScheduler moves a pool's local waiters to another scheduler, in order of arrival. q.mu is held.
+func (q *Queue) switchScheduler(pool string, p *scheduler, node string, now time.Time) {
+	old := p.node
+	p.node, p.lastSeen = node, now
+	l := q.local.pools[pool]
+	if l == nil {
+		return
+	}
+	var all []*entry
+	for c := range l.class {
+		for _, f := range l.class[c].busy {
+			for e := f.first; e != nil; e = e.next {
+				all = append(all, e)
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b *entry) int { return cmp.Compare(a.seq, b.seq) })
+	for _, e := range all {
+		switch {
+		case e.scheduled != nil:
+			q.scheduled.drop(e.scheduled)
+			e.scheduled = nil
+		case old != "":
+			q.remote.peers.Send(old, &queuemsg.Message{Op: queuemsg.Leave, Pool: pool, ID: e.id})
+		}
+	}
+	for _, e := range all {
+		if q.submitWaiter(e, now); p.node != node {
+			return // the node was unreachable, so all waiters have moved again
+		}
+	}
+}
+
+// checkSchedulers replaces schedulers that changed or went silent. q.mu is held.
+func (q *Queue) checkSchedulers(now time.Time) {
+	for pool, p := range q.remote.schedulers {
+		if p.node != "" && now.Sub(p.lastSeen) > announceTTL {
+			p.fallbackUntil = now.Add(fallbackFor)
+		}
+		node := ""
+		if !now.Before(p.fallbackUntil) {
+			node = q.remote.lookupScheduler(pool)
+		}
+		if node != p.node {
+			q.switchScheduler(pool, p, node, now)
+		}
+	}
+}
+
+// pollEvery returns the time until the next poll. It has jitter, because nodes in fallback compete
+// for room by polling.
+func (s *remoteQueue) pollEvery() time.Duration {
+	if s.peers == nil {
+		return pollRoomEvery
+	}
+	return pollRoomEvery/2 + rand.N(pollRoomEvery)
+}
+
+// inFallback reports whether this node schedules a pool in place of its scheduler. Free slots then go
+// to the node that polls first; otherwise a node that has all slots would keep them.
+func (q *Queue) inFallback(pool string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	p := q.remote.schedulers[pool]
+	return p != nil && p.node == "" && time.Now().Before(p.fallbackUntil)
+}
+
+// freedElsewhere notifies a remote scheduler that a request of a contended pool ended, and reports
+// whether it did.
+func (q *Queue) freedElsewhere(pool string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return (q.remote.schedulers[pool] != nil || q.remote.isContended(pool, time.Now())) && q.notifyScheduler(pool, queuemsg.Finished)
+}
+
+func (q *Queue) bookedElsewhere(pool string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.notifyScheduler(pool, queuemsg.Started)
+}
+
+// notifyScheduler sends op to the pool's scheduler. It returns false if that is this node or
+// unreachable. q.mu is held.
+func (q *Queue) notifyScheduler(pool string, op queuemsg.Op) bool {
+	node := ""
+	if p := q.remote.schedulers[pool]; p != nil {
+		node = p.node
+	} else {
+		node = q.remote.lookupScheduler(pool)
+	}
+	return node != "" && q.remote.peers.Send(node, &queuemsg.Message{Op: op, Pool: pool})
+}
+
+// isContended reports whether another scheduler has waiters for the pool. q.mu is held.
+func (s *remoteQueue) isContended(pool string, now time.Time) bool {
+	at, ok := s.contended[pool]
+	if ok && now.Sub(at) > announceTTL {
+		delete(s.contended, pool)
+		return false
+	}
+	return ok
+}
+
+// admitRemote admits a waiter on another node. q.mu is held.
+func (q *Queue) admitRemote(e *entry) {
+	delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
+	q.metrics.turns[turnOther].Inc()
+	q.remote.peers.Send(e.node, &queuemsg.Message{Op: queuemsg.Admit, Pool: e.pool, ID: e.id}) // if this fails, PeerDown follows
+}
+
+// expireScheduled drops scheduled entries that were never withdrawn.
+func (q *Queue) expireScheduled(now time.Time) {
+	for _, e := range q.scheduled.expire(now) {
+		if e.waiter == nil {
+			delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
+		} else {
+			e.waiter.scheduled = nil
+		}
+	}
+}
+
+// announce broadcasts which of the pools scheduled here have waiters. q.mu is held.
+func (q *Queue) announce(now time.Time) {
+	s := &q.remote
+	if s.peers == nil {
+		return
+	}
+	for pool := range q.scheduled.pools {
+		if now.Sub(s.announced[pool]) >= announceEvery {
+			s.announced[pool] = now
+			s.peers.Broadcast(&queuemsg.Message{Op: queuemsg.QueueNonEmpty, Pool: pool})
+		}
+	}
+	for pool := range s.announced {
+		if q.scheduled.countWaiters(pool) == 0 {
+			delete(s.announced, pool)
+			s.peers.Broadcast(&queuemsg.Message{Op: queuemsg.QueueEmpty, Pool: pool})
+		}
+	}
+}
+
+// HandleMessage handles a message from another node.
+func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
+	q.mu.Lock()
+	if q.remote.peers == nil {
+		q.mu.Unlock()
+		return
+	}
+	now := time.Now()
+	look := false
+	switch m.Op {
+	case queuemsg.Wait:
+		look = q.handleWait(node, m, now)
+	case queuemsg.Leave:
+		look = q.handleLeave(node, m)
+	case queuemsg.Started:
+		q.scheduled.markBooked(m.Pool)
+		look = true
+	case queuemsg.Finished:
+		look = true
+	case queuemsg.Admit:
+		q.handleAdmit(node, m)
+	case queuemsg.Decline:
+		if p := q.remote.schedulers[m.Pool]; p != nil && p.node == node {
+			p.fallbackUntil = now.Add(fallbackFor)
+			q.switchScheduler(m.Pool, p, "", now)
+			look = true
+		}
+	case queuemsg.QueueNonEmpty:
+		q.handleNonEmpty(node, m.Pool, now)
+	case queuemsg.QueueEmpty:
+		delete(q.remote.contended, m.Pool)
+	}
+	q.updateState()
+	q.mu.Unlock()
+	if look {
+		q.wakeWaiters(m.Pool)
+	}
+	if m.Op == queuemsg.Wait {
+		q.mu.Lock()
+		q.announce(time.Now())
+		q.updateState()
+		q.mu.Unlock()
+	}
+}
+
+// handleWait schedules a remote waiter, or declines.
+func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool {
+	at := remoteID{node, m.ID}
+	_, known := q.remote.room(m.Pool, m.Backends)
+	if !known || len(q.remote.remoteWaiters) >= maxRemoteWaiters || q.remote.remoteWaiters[at] != nil {
+		q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
+		return false
+	}
+	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Deadline: now.Add(m.Left + remoteGrace)}
+	pool, room := m.Pool, q.remote.room
+	e := &entry{Waiter: w.clamped(), pool: pool, since: now.Add(-m.Waited), node: node, id: m.ID, room: func() int {
+		if free, known := room(pool, 0); known {
+			return free
+		}
+		return math.MaxInt // there is nothing to wait for any more
+	}}
+	q.remote.remoteWaiters[at] = e
+	q.scheduled.add(e)
+	return true
+}
+
+// handleLeave removes a remote waiter. If it was already admitted, its slot is freed.
+func (q *Queue) handleLeave(node string, m *queuemsg.Message) bool {
+	at := remoteID{node, m.ID}
+	e := q.remote.remoteWaiters[at]
+	if e == nil {
+		q.scheduled.markBooked(m.Pool)
+		return true
+	}
+	delete(q.remote.remoteWaiters, at)
+	q.scheduled.drop(e)
+	return false
+}
+
+// handleAdmit admits a local waiter on its scheduler's word, unless it has left.
+func (q *Queue) handleAdmit(node string, m *queuemsg.Message) {
+	e, p := q.remote.localByID[m.ID], q.remote.schedulers[m.Pool]
+	if e != nil && p != nil && p.node == node && e.pool == m.Pool {
+		q.admitLocal(e)
+	}
+}
+
+// handleNonEmpty records that a pool has waiters.
+func (q *Queue) handleNonEmpty(node, pool string, now time.Time) {
+	if p := q.remote.schedulers[pool]; p != nil && p.node == node {
+		p.lastSeen = now
+	}
+	if _, ok := q.remote.contended[pool]; ok || len(q.remote.contended) < maxContended {
+		q.remote.contended[pool] = now
+	}
+}
+
+// PeerDown drops an unreachable node's waiters, and takes over the local waiters that it scheduled.
+func (q *Queue) PeerDown(node string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for at, e := range q.remote.remoteWaiters {
+		if at.node == node {
+			delete(q.remote.remoteWaiters, at)
+			q.scheduled.drop(e)
+		}
+	}
+	now := time.Now()
+	for pool, p := range q.remote.schedulers {
+		if p.node == node {
+			q.switchScheduler(pool, p, "", now)
+		}
+	}
+	q.updateState()
+}

@@ -1,0 +1,60 @@
+// Package queuemsg defines the messages of the queue that nodes share. Each pool of backends has
+// one scheduler, a node that knows the waiters of all nodes and decides which is next.
+//
+// A node registers each waiter with the scheduler (Wait) and withdraws it if it gives up (Leave).
+// The scheduler admits it (Admit). The node reports when the request is booked (Started) and when
+// it ends (Finished), each after the load update that shows it. The scheduler broadcasts whether a
+// pool has waiters (QueueNonEmpty, QueueEmpty), so that new requests do not overtake them.
+//
+// Any message may be lost. If the scheduler is silent for a second, a node schedules its own
+// waiters.
+package queuemsg
+
+import "time"
+
+// Op is the type of a message.
+type Op uint8
+
+// The values are part of the peer protocol.
+const (
+	// Wait registers a waiter with the scheduler.
+	Wait Op = 1 + iota
+	// Leave withdraws a waiter, even if it was admitted meanwhile.
+	Leave
+	// Started reports that an admitted request shows in the loads, or never will.
+	Started
+	// Finished says that a request of the pool has ended.
+	Finished
+	// Admit admits a waiter.
+	Admit
+	// Decline refuses to schedule the pool.
+	Decline
+	// QueueNonEmpty is broadcast periodically while the pool has waiters.
+	QueueNonEmpty
+	// QueueEmpty is broadcast when the last waiter has gone.
+	QueueEmpty
+
+	// Ops is more than any Op.
+	Ops
+)
+
+// MaxName bounds the name of a pool or of a tenant in a message, in bytes.
+const MaxName = 1024
+
+// Message is one message between a node and a scheduler.
+type Message struct {
+	Op Op
+	// Pool names the pool of backends.
+	Pool string
+	// ID is the waiter's number on its node, for Wait, Leave and Admit.
+	ID uint64
+
+	// The remaining fields describe the waiter, for Wait only. Class 0 is first. Waited and Left
+	// are its elapsed and remaining time. Backends is the fingerprint of the pool's backends; a
+	// scheduler that has others declines.
+	Tenant       string
+	Class        uint8
+	Weight       float64
+	Waited, Left time.Duration
+	Backends     uint64
+}

@@ -1,0 +1,328 @@
+package quota
+
+import (
+	"math"
+	"time"
+)
+
+const (
+	// sliceDuration is how long a grant should last at the node's recent rate. Longer means fewer calls to
+	// the owner, and more unused quota.
+	sliceDuration = 100 * time.Millisecond
+	// spareSlotsFor is the same for free slots, while they are not scarce.
+	spareSlotsFor = 50 * time.Millisecond
+	// scarceFor is how long a node returns free slots at once after a recall.
+	scarceFor = time.Second
+	// maxRefusalAge caps how long a refusal is cached, since limits may be raised.
+	maxRefusalAge = time.Second
+	// minPrefetch is the smallest slice that is worth prefetching.
+	minPrefetch = 4
+)
+
+// NodeShare is the part of one key's quota that the owner has granted to this node. It is not safe for
+// concurrent use.
+type NodeShare struct {
+	configured Limit // as configured here
+	limit      Limit // as the owner has it
+
+	requests, tokens int64 // available; tokens may be negative
+	slots, inUse     int   // slots includes those in use
+	grantedAt        time.Duration
+	fromOldOwner     bool // the quota came from a previous owner
+
+	demand, demandTokens meter // all requests, including refused ones
+	spent, spentTokens   meter // what was admitted
+
+	seq     uint64 // of the last Ask
+	applied uint64 // of the last Grant applied
+	asking  bool
+
+	// The last refusal is cached until refusedUntil. retryAt is when the owner expects to have
+	// quota again.
+	refusedUntil, retryAt time.Duration
+	why                   Why
+	scarceUntil           time.Duration // until then free slots are given back at once
+}
+
+// Ask requests quota from the owner of a key.
+type Ask struct {
+	// Seq numbers the requester's asks for the key.
+	Seq uint64
+	// Limit is as configured at the asker.
+	Limit Limit
+	// Held is how many slots the asker has.
+	Held int
+	// Need is what the waiting request lacks, or zero for a prefetch. Want also covers the requests
+	// expected next.
+	Need, Want Amount
+}
+
+// Grant answers an Ask.
+type Grant struct {
+	Seq uint64
+	// Limit is the limit that the owner applies.
+	Limit Limit
+	// Given is all of what was needed, or nothing.
+	Given Amount
+	// Retry is how long to wait before asking again. Why names what is exhausted.
+	Retry time.Duration
+	Why   Why
+	// Scarce says that slots which are not used are to be given back at once.
+	Scarce bool
+}
+
+// Report states the slots that a holder has, replacing the owner's record, and returns unused
+// quota.
+type Report struct {
+	Seq     uint64
+	Applied bool // Held includes the grant for Seq
+	Held    int
+	// Back is what is given back; Tokens may be negative: a debt.
+	Back Amount
+}
+
+// RecordDemand records the arrival of a request, and the locally configured limit.
+func (h *NodeShare) RecordDemand(now time.Duration, l Limit, tokens int64) {
+	if l != h.configured {
+		h.configured, h.limit = l, l.Clamp()
+	}
+	h.demand.add(now, 1)
+	if h.limit.Tokens > 0 {
+		h.demandTokens.add(now, float64(tokens))
+	}
+}
+
+// Take admits a request if the share covers it.
+func (h *NodeShare) Take(now time.Duration, tokens int64) bool {
+	if h.shortfall(tokens) != (Amount{}) {
+		return false
+	}
+	if h.limit.Requests > 0 {
+		h.requests--
+	}
+	if h.limit.Tokens > 0 {
+		h.tokens -= tokens
+	}
+	h.begin(now, tokens)
+	return true
+}
+
+// TakeDegraded begins a request that was admitted without the owner.
+func (h *NodeShare) TakeDegraded(now time.Duration, tokens int64) { h.begin(now, tokens) }
+
+func (h *NodeShare) begin(now time.Duration, tokens int64) {
+	h.inUse++
+	h.slots = max(h.slots, h.inUse)
+	h.spent.add(now, 1)
+	if h.limit.Tokens > 0 {
+		h.spentTokens.add(now, float64(tokens))
+	}
+}
+
+// shortfall returns the part of a request that the share does not cover.
+func (h *NodeShare) shortfall(tokens int64) (a Amount) {
+	if h.limit.Requests > 0 && h.requests < 1 {
+		a.Requests = 1
+	}
+	if h.limit.Tokens > 0 && h.tokens < tokens {
+		a.Tokens = min(tokens-h.tokens, maxTokens)
+	}
+	if h.limit.Concurrent > 0 && h.inUse >= h.slots {
+		a.Slots = 1
+	}
+	return a
+}
+
+// CachedRefusal returns the cached refusal, if it is still valid and applies to this request.
+func (h *NodeShare) CachedRefusal(now time.Duration, tokens int64) (v Verdict, ok bool) {
+	if now >= h.refusedUntil || !h.shortfall(tokens).has(h.why) {
+		return v, false
+	}
+	return Verdict{Why: h.why, RetryAfter: h.retryAt - now}, true
+}
+
+// Asking reports whether an answer is awaited.
+func (h *NodeShare) Asking() bool { return h.asking }
+
+// NeedsPrefetch reports whether the share is about to run out.
+func (h *NodeShare) NeedsPrefetch(now time.Duration) bool {
+	if h.asking || now < h.refusedUntil {
+		return false
+	}
+	low := func(limit, rate float64, have int64) bool {
+		worth := rate * sliceDuration.Seconds()
+		return limit > 0 && worth >= minPrefetch && float64(2*have) < worth
+	}
+	return low(h.limit.Requests, h.demand.rate, h.requests) || low(h.limit.Tokens, h.demandTokens.rate, h.tokens)
+}
+
+// Ask builds the next request to the owner. tokens is the cost of the waiting request, or 0 for a
+// prefetch; behind is the sum of other waiting requests. From now on, grants for earlier asks carry
+// no slots.
+func (h *NodeShare) Ask(now time.Duration, tokens int64, behind Amount) Ask {
+	h.seq++
+	h.asking = true
+	a := Ask{Seq: h.seq, Limit: h.configured, Held: h.slots}
+	if tokens > 0 {
+		a.Need = h.shortfall(tokens)
+	}
+	a.Want = a.Need
+	h.demand.roll(now)
+	h.demandTokens.roll(now)
+	if h.limit.Requests > 0 {
+		a.Want.Requests = max(a.Need.Requests+behind.Requests, prefetchAmount(h.demand.rate)-max(h.requests, 0))
+	}
+	if h.limit.Tokens > 0 {
+		a.Want.Tokens = max(a.Need.Tokens+behind.Tokens, prefetchAmount(h.demandTokens.rate)-max(h.tokens, 0))
+	}
+	if h.limit.Concurrent > 0 && a.Need.Slots > 0 {
+		a.Want.Slots += behind.Slots + h.spareSlots(now)
+	}
+	return a
+}
+
+// prefetchAmount returns one slice of a rate, or 0 if the rate is too low to prefetch.
+func prefetchAmount(rate float64) int64 {
+	if worth := rate * sliceDuration.Seconds(); worth >= minPrefetch/2 {
+		return int64(min(math.Ceil(worth), float64(maxTokens)))
+	}
+	return 0
+}
+
+// spareSlots returns how many free slots may be kept.
+func (h *NodeShare) spareSlots(now time.Duration) int {
+	if now < h.scarceUntil {
+		return 0
+	}
+	return int(min(h.demand.rate*spareSlotsFor.Seconds(), MaxSlots))
+}
+
+// Apply adds a grant. A grant for an earlier ask adds no slots, because the owner no longer counts
+// them.
+func (h *NodeShare) Apply(now time.Duration, g *Grant) {
+	if g.Seq > h.seq || g.Seq <= h.applied {
+		return
+	}
+	given := g.Given.clamp()
+	h.requests = min(h.requests+given.Requests, maxTokens)
+	h.tokens = min(h.tokens+given.Tokens, maxTokens)
+	h.grantedAt = now
+	if g.Scarce {
+		h.scarceUntil = now + scarceFor
+	}
+	if g.Seq < h.seq {
+		return
+	}
+	h.applied, h.asking = g.Seq, false
+	h.slots = min(h.slots+given.Slots, MaxSlots)
+	if !g.Limit.None() {
+		h.limit = g.Limit.Clamp()
+	}
+	h.refusedUntil, h.why = 0, Nothing
+	if g.Retry > 0 && g.Why != Nothing {
+		h.retryAt, h.refusedUntil, h.why = now+g.Retry, now+min(g.Retry, maxRefusalAge), g.Why
+	}
+}
+
+// MarkScarce records that the owner is short of slots.
+func (h *NodeShare) MarkScarce(now time.Duration) { h.scarceUntil = now + scarceFor }
+
+// GiveUp ends the wait for an answer, which may come yet.
+func (h *NodeShare) GiveUp() { h.asking = false }
+
+// OwnerChanged records a new owner. The remaining quota stays usable for one slice and is not returned.
+func (h *NodeShare) OwnerChanged(now time.Duration) {
+	h.asking, h.fromOldOwner, h.grantedAt = false, true, now
+	h.applied = h.seq // answers of the old owner are void
+	h.refusedUntil, h.scarceUntil = 0, 0
+}
+
+// Settle charges additional tokens, or refunds them if tokens is negative.
+func (h *NodeShare) Settle(now time.Duration, tokens int64) {
+	if h.limit.Tokens <= 0 {
+		return
+	}
+	tokens = min(max(tokens, -maxTokens), maxTokens)
+	h.tokens = max(h.tokens-tokens, -int64(min(maxDebt*h.limit.Tokens, float64(maxTokens))))
+	h.spentTokens.add(now, float64(tokens))
+}
+
+// Release ends a request, and says whether slots are to be given back at once.
+func (h *NodeShare) Release(now time.Duration) (urgent bool) {
+	h.inUse = max(h.inUse-1, 0)
+	return h.limit.Concurrent > 0 && h.slots > h.inUse && now < h.scarceUntil
+}
+
+// Cancel takes a request back that has not begun.
+func (h *NodeShare) Cancel(now time.Duration, tokens int64) {
+	if h.limit.Requests > 0 {
+		h.requests++
+	}
+	h.Settle(now, -tokens)
+	h.Release(now)
+}
+
+// HasBalance reports whether Return may have something to return, now or later.
+func (h *NodeShare) HasBalance() bool {
+	return h.requests != 0 || h.tokens != 0 || h.slots > h.inUse
+}
+
+// Return gives up unused slots and any quota beyond the recent rate. ok is false if there is
+// nothing to report. Quota from a previous owner is dropped.
+func (h *NodeShare) Return(now time.Duration) (r Report, ok bool) {
+	h.demand.roll(now)
+	h.demandTokens.roll(now)
+	if kept := h.inUse + h.spareSlots(now); h.slots > kept {
+		h.slots, ok = kept, h.limit.Concurrent > 0
+	}
+	if now-h.grantedAt >= sliceDuration {
+		r.Back.Requests = max(h.requests-prefetchAmount(h.demand.rate), 0)
+		r.Back.Tokens = max(h.tokens-prefetchAmount(h.demandTokens.rate), 0)
+		if h.fromOldOwner {
+			r.Back = Amount{}
+			h.requests, h.tokens, h.fromOldOwner = 0, min(h.tokens, 0), false
+		}
+	}
+	if h.tokens < 0 {
+		r.Back.Tokens = h.tokens
+	}
+	h.requests -= r.Back.Requests
+	h.tokens -= r.Back.Tokens
+	return h.Report(r.Back), ok || r.Back != Amount{}
+}
+
+// ReturnSlots returns all free slots. The owner's node uses it, since asking again is free there.
+func (h *NodeShare) ReturnSlots() Report {
+	h.slots = h.inUse
+	return h.Report(Amount{})
+}
+
+// Report builds a report that returns back.
+func (h *NodeShare) Report(back Amount) Report {
+	return Report{Seq: h.seq, Applied: h.applied == h.seq, Held: h.slots, Back: back}
+}
+
+// HoldsSlots reports whether the node has slots, or may be about to get some.
+func (h *NodeShare) HoldsSlots() bool { return h.limit.Concurrent > 0 && (h.slots > 0 || h.asking) }
+
+// Idle reports whether the key is not in use here, nor owes anything.
+func (h *NodeShare) Idle() bool { return h.inUse == 0 && !h.asking && !h.HasBalance() }
+
+// Limit returns the owner's limit or, before the first grant, the local one.
+func (h *NodeShare) Limit() Limit { return h.limit }
+
+// InUse returns how many requests are in flight here.
+func (h *NodeShare) InUse() int { return h.inUse }
+
+// Used returns how much is used by this node.
+func (h *NodeShare) Used(now time.Duration) Use {
+	h.spent.roll(now)
+	h.spentTokens.roll(now)
+	return Use{Requests: h.spent.rate, Tokens: h.spentTokens.rate, Concurrent: h.inUse}
+}
+
+// Use is how much of a key is used.
+type Use struct {
+	Requests, Tokens float64 // recent rates, per second
+	Concurrent       int
+}
