@@ -13,6 +13,7 @@ import (
 	"kvca/cluster/wire"
 	"kvca/state/enginehash"
 	"kvca/state/kvindex"
+	"kvca/state/ratelog"
 )
 
 // Config describes the KV index that a node shares.
@@ -30,19 +31,19 @@ type Config struct {
 
 // Service shares a node's KV index with its peers. See the package documentation.
 type Service struct {
-	cfg     Config
-	host    *cluster.Host
-	peer    func(*cluster.Peer) *peer
-	metrics streamMetrics
-	epochs  atomic.Uint64
-	changed changedFeeds
+	cfg      Config
+	host     *cluster.Host
+	peer     func(*cluster.Peer) *peer
+	metrics  streamMetrics
+	logLimit ratelog.Limiter
+	epochs   atomic.Uint64
+	changed  changedFeeds
 
 	mu          sync.Mutex
 	feeds       map[wire.SourceID]*Feed // the sources that this node publishes
 	sources     map[wire.SourceID]*sourceState
 	agents      map[*link.Peer]*agentLink
 	agentOffers uint64 // numbers the offers of agents
-	said        map[string]time.Duration
 }
 
 // peer is the service's state for one peer.
@@ -56,7 +57,7 @@ type peer struct {
 func New(cfg Config) *Service {
 	return &Service{
 		cfg: cfg, feeds: make(map[wire.SourceID]*Feed), sources: make(map[wire.SourceID]*sourceState),
-		agents: make(map[*link.Peer]*agentLink), said: make(map[string]time.Duration),
+		agents: make(map[*link.Peer]*agentLink), logLimit: ratelog.Limiter{Every: time.Minute},
 	}
 }
 

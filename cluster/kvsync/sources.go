@@ -204,14 +204,14 @@ func (x *Service) subscribe(pl *sourceState, o *offer) {
 	if o.agent != nil {
 		f, err := x.openFeed(pl, x.backendName(pl.id), o.model, o.agent.name)
 		if err != nil {
-			x.say("open", "a source of the precise index is not opened", err)
+			x.warn("open", "a source of the precise index is not opened", err)
 			return
 		}
 		o.begin(f.source, f)
 	} else {
 		source, err := x.cfg.Index.Open(origin)
 		if err != nil {
-			x.say("open", "a source of the precise index is not opened", err)
+			x.warn("open", "a source of the precise index is not opened", err)
 			return
 		}
 		o.begin(source, nil)
@@ -286,21 +286,9 @@ func (x *Service) tick(n uint64, now time.Duration) {
 	x.checkAgents()
 }
 
-// sayEvery is the time between two lines of one matter.
-const sayEvery = time.Minute
-
-// say logs once in a while; matters are of a closed set, with names of credentials
-// and configured backends in them.
-func (x *Service) say(matter, message string, err error) {
-	now := x.host.Now()
-	if at, ok := x.said[matter]; ok && now-at < sayEvery {
-		return
+// warn logs at most once a minute for each topic.
+func (x *Service) warn(topic, message string, err error) {
+	if x.logLimit.Allow(topic, time.Time{}.Add(x.host.Now())) {
+		x.host.Logger.Warn(message, "error", err)
 	}
-	if len(x.said) >= maxSaid {
-		clear(x.said)
-	}
-	x.said[matter] = now
-	x.host.Logger.Warn(message, "error", err)
 }
-
-const maxSaid = 1024

@@ -29,7 +29,7 @@ func (l *Links) accept(ctx context.Context) {
 			return
 		}
 		if err != nil { // out of file descriptors, most likely
-			l.said.warn("accept", "", "accept peer connection", err)
+			l.warn("accept", "", "accept peer connection", err)
 			sleep(ctx, pause)
 			pause = min(2*pause, time.Second)
 			continue
@@ -38,7 +38,7 @@ func (l *Links) accept(ctx context.Context) {
 		host := remoteHost(conn)
 		if !waiting.enter(host) {
 			l.m.failures.WithLabelValues("crowded").Inc()
-			l.said.warn("crowded", host, "peer connection closed unheard", errCrowded)
+			l.warn("crowded", host, "peer connection closed unheard", errCrowded)
 			conn.Close()
 			continue
 		}
@@ -71,7 +71,7 @@ func (l *Links) reportFailure(who string, err error) {
 	var r *refusal
 	if !errors.As(err, &r) {
 		l.m.failures.WithLabelValues(failureLabel(err)).Inc()
-		l.said.warn("handshake "+failureLabel(err), who, "peer handshake failed", err)
+		l.warn("handshake "+failureLabel(err), who, "peer handshake failed", err)
 		return
 	}
 	by := "us"
@@ -80,7 +80,7 @@ func (l *Links) reportFailure(who string, err error) {
 	}
 	l.m.refused.WithLabelValues(r.code.String(), by).Inc()
 	if !r.code.temporary() {
-		l.said.warn(r.Error(), r.peer, "peer refused", err, slog.String("by", by), slog.String("reason", r.code.String()))
+		l.warn(r.Error(), r.peer, "peer refused", err, slog.String("by", by), slog.String("reason", r.code.String()))
 	}
 }
 

@@ -70,7 +70,6 @@ func (c *CallConfig) links() (*Links, error) {
 		Self: func() Hello { return self }, Dial: c.Dial, TLS: c.TLS, Handler: acceptAll{c.Receiver}, Logger: c.Logger,
 	}, name: c.Name, m: newMetrics(nil)}
 	l.c.setDefaults()
-	l.said = newOnceLog(l.c.Logger)
 	return l, nil
 }
 

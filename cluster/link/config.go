@@ -1,6 +1,7 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -111,25 +112,13 @@ type Config struct {
 }
 
 func (c *Config) setDefaults() {
-	durations := []struct {
-		v *time.Duration
-		d time.Duration
-	}{
-		{&c.Heartbeat, 400 * time.Millisecond},
-		{&c.Lease, 1500 * time.Millisecond},
-		{&c.WriteTimeout, 5 * time.Second},
-		{&c.HandshakeTimeout, 3 * time.Second},
-		{&c.Linger, 5 * time.Second},
-	}
-	for _, d := range durations {
-		if *d.v == 0 {
-			*d.v = d.d
-		}
-	}
+	c.Heartbeat = cmp.Or(c.Heartbeat, 400*time.Millisecond)
+	c.Lease = cmp.Or(c.Lease, 1500*time.Millisecond)
+	c.WriteTimeout = cmp.Or(c.WriteTimeout, 5*time.Second)
+	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, 3*time.Second)
+	c.Linger = cmp.Or(c.Linger, 5*time.Second)
 	for i, d := range [lanes]int{4 << 20, 4 << 20, 1 << 20} {
-		if c.Bounds[i] == 0 {
-			c.Bounds[i] = d
-		}
+		c.Bounds[i] = cmp.Or(c.Bounds[i], d)
 	}
 	if c.Dial == nil {
 		c.Dial = func(ctx context.Context, addr string) (net.Conn, error) {

@@ -3,8 +3,10 @@ package link
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"sync"
+	"time"
+
+	"kvca/state/ratelog"
 )
 
 // maxUnknownNodes bounds links of nodes that membership does not know: far fewer than
@@ -13,10 +15,10 @@ const maxUnknownNodes = 16
 
 // Links are this node's connections with its peers.
 type Links struct {
-	c    Config
-	name string
-	m    *metrics
-	said *onceLog
+	c        Config
+	name     string
+	m        *metrics
+	logLimit ratelog.Limiter
 
 	wg sync.WaitGroup // all goroutines but Run's own
 
@@ -42,7 +44,7 @@ func New(c Config) (*Links, error) {
 	}
 	return &Links{
 		c: c, name: c.Self().Node,
-		m: newMetrics(c.Registerer), said: newOnceLog(c.Logger),
+		m: newMetrics(c.Registerer), logLimit: ratelog.Limiter{Every: 10 * time.Minute},
 		targets: map[string]*target{}, links: map[string]*Peer{}, agents: map[*Peer]bool{},
 	}, nil
 }
@@ -272,29 +274,4 @@ func (p *Peer) runLoops() {
 	p.end(p.readLoop())
 	wg.Wait()
 	p.receiver.Down(p, p.closeErr)
-}
-
-func (l *Links) logUp(p *Peer) {
-	if !p.confirmed.Load() && !l.said.first("stranger up", remoteHost(p.conn)) {
-		return // limit by host, since an unknown node can make up names
-	}
-	l.c.Logger.Info("peer linked", slog.String("peer", p.Name()),
-		slog.Int("protocol", int(p.protocol)), slog.Bool("dialled", p.dialled))
-}
-
-func (l *Links) logDown(p *Peer) {
-	if !p.confirmed.Load() && !l.said.first("stranger down", remoteHost(p.conn)) {
-		return
-	}
-	level := slog.LevelWarn
-	switch p.closeErr.reason {
-	case byShutdown, byNotMember, byReplaced, byPeer:
-		level = slog.LevelInfo
-	case byGarbage:
-		if !l.said.first("garbage", p.Name()) {
-			return
-		}
-	}
-	l.c.Logger.Log(context.Background(), level, "peer link down", slog.String("peer", p.Name()),
-		slog.String("reason", string(p.closeErr.reason)), slog.String("error", p.closeErr.Error()))
 }

@@ -134,13 +134,26 @@ func (p *Peer) send(lane Lane, kind byte, parts [][]byte) bool {
 		return true
 	}
 	p.writing = true
-	p.writeAndUnlock(!p.bursts.Load()) // unlocks
+	p.writeAndUnlock(!p.bursts.Load())
 	return true
 }
 
 // Hold delays writes until Flush, so that the frames of one lane share a write. It delays other
 // senders too, so Flush must follow soon.
-func (p *Peer) Hold() { p.cork() }
+func (p *Peer) Hold() {
+	p.mu.Lock()
+	p.corked++
+	p.mu.Unlock()
+}
 
-// Flush ends a Hold and writes what was kept.
-func (p *Peer) Flush() { p.uncork() }
+// Flush ends a Hold and writes what is queued.
+func (p *Peer) Flush() {
+	p.mu.Lock()
+	p.corked--
+	if p.corked > 0 || p.writing || p.closeErr != nil || p.queue.empty() {
+		p.mu.Unlock()
+		return
+	}
+	p.writing = true
+	p.writeAndUnlock(true)
+}

@@ -28,7 +28,7 @@ func (p *Peer) readLoop() *closeError {
 		}
 		more := len(body) <= smallFrame && run < corkedFrames && p.smallNext()
 		if more && run == 0 {
-			p.cork()
+			p.Hold()
 		}
 		e := p.dispatch(kind, body)
 		p.m.received(len(body) + frameHead)
@@ -37,7 +37,7 @@ func (p *Peer) readLoop() *closeError {
 		} else {
 			p.noteBurst(run)
 			if run > 0 {
-				p.uncork()
+				p.Flush()
 				run = 0
 			}
 		}
@@ -66,23 +66,6 @@ func (p *Peer) noteBurst(run int) {
 	if burst := run >= burstFrames; burst != p.bursts.Load() {
 		p.bursts.Store(burst)
 	}
-}
-
-func (p *Peer) cork() {
-	p.mu.Lock()
-	p.corked++
-	p.mu.Unlock()
-}
-
-func (p *Peer) uncork() {
-	p.mu.Lock()
-	p.corked--
-	if p.corked > 0 || p.writing || p.closeErr != nil || p.queue.empty() {
-		p.mu.Unlock()
-		return
-	}
-	p.writing = true
-	p.writeAndUnlock(true) // unlocks
 }
 
 func (p *Peer) dispatch(kind byte, body []byte) *closeError {

@@ -125,7 +125,7 @@ func (j *joiner) resolve(ctx context.Context) (all []string, complete bool) {
 			j.logUnresolved(ctx, t, err)
 			continue
 		}
-		j.m.said.forget(t.String())
+		j.m.logLimit.Forget(t.String())
 		j.warnLoopback(t, ips)
 		for _, ip := range ips[:min(len(ips), maxResolved)] {
 			all = append(all, t.at(ip))
@@ -156,7 +156,7 @@ func (j *joiner) expandSRV(ctx context.Context) (joins []target, complete bool) 
 			j.logUnresolved(ctx, t, err)
 			continue
 		}
-		j.m.said.forget(t.String())
+		j.m.logLimit.Forget(t.String())
 		joins = append(joins, records...)
 	}
 	return joins, complete
@@ -192,7 +192,7 @@ func (j *joiner) warnLoopback(t target, ips []netip.Addr) {
 		return
 	}
 	for _, ip := range ips {
-		if !ip.IsLoopback() && j.m.said.first("loopback "+t.String(), time.Now()) {
+		if !ip.IsLoopback() && j.m.logLimit.Allow("loopback "+t.String(), time.Now()) {
 			j.m.log.Warn("gossip advertises loopback: the nodes of the join address cannot reach it",
 				"join", t.String(), "resolved", ip.String(), "advertised", j.m.self)
 			return
@@ -218,7 +218,7 @@ func (j *joiner) joinAll(ctx context.Context, addrs []string) {
 func (j *joiner) recordJoin(ctx context.Context, addr string, err error) {
 	if err == nil {
 		j.m.metrics.joins.WithLabelValues("ok").Inc()
-		j.m.said.forget(addr)
+		j.m.logLimit.Forget(addr)
 		return
 	}
 	if ctx.Err() != nil {
@@ -237,7 +237,7 @@ func (j *joiner) recordJoin(ctx context.Context, addr string, err error) {
 
 // logFailure logs the first failure of an address since it last worked, the others at debug.
 func (j *joiner) logFailure(what, addr string, err error) {
-	if j.m.said.first(addr, time.Now()) {
+	if j.m.logLimit.Allow(addr, time.Now()) {
 		j.m.log.Warn(what, "address", addr, "error", err)
 		return
 	}

@@ -11,21 +11,23 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/state/ratelog"
+
 	"github.com/hashicorp/memberlist"
 )
 
 // Members is this node's membership.
 type Members struct {
-	config  Config
-	meta    []byte // config.Meta encoded
-	self    string // the address others reach
-	log     *slog.Logger
-	metrics *metrics
-	list    *memberlist.Memberlist
-	keys    *keys
-	queue   *memberlist.TransmitLimitedQueue
-	joiner  *joiner
-	said    once
+	config   Config
+	meta     []byte // config.Meta encoded
+	self     string // the address others reach
+	log      *slog.Logger
+	metrics  *metrics
+	list     *memberlist.Memberlist
+	keys     *keys
+	queue    *memberlist.TransmitLimitedQueue
+	joiner   *joiner
+	logLimit ratelog.Limiter
 
 	inbox    chan []byte   // messages, at most maxInbox
 	notes    chan func()   // deferred log lines, at most maxNotes
@@ -64,7 +66,7 @@ func New(c Config) (*Members, error) {
 		return nil, fmt.Errorf("configure membership: %w", err)
 	}
 	m := &Members{
-		config: c, log: c.Logger,
+		config: c, log: c.Logger, logLimit: ratelog.Limiter{Burst: 20},
 		inbox: make(chan []byte, maxInbox), notes: make(chan func(), maxNotes),
 		wake: make(chan struct{}, 1), joinSoon: make(chan struct{}, 1),
 		joined: make(chan struct{}), left: make(chan struct{}),
@@ -209,7 +211,7 @@ func (m *Members) housekeep() {
 	m.known.expire(time.Now())
 	m.mu.Unlock()
 	changed, err := m.keys.rotate()
-	if err != nil && m.said.first("rotate: "+err.Error(), time.Now()) {
+	if err != nil && m.logLimit.Allow("rotate: "+err.Error(), time.Now()) {
 		m.log.Error("gossip keys not changed", "error", err)
 	}
 	if changed {

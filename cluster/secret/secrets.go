@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 const (
@@ -42,12 +43,7 @@ func parse(content []byte) ([][]byte, error) {
 }
 
 func contains(secrets [][]byte, s []byte) bool {
-	for _, known := range secrets {
-		if bytes.Equal(known, s) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(secrets, func(known []byte) bool { return bytes.Equal(known, s) })
 }
 
 // The labels of the derived keys. They are part of the protocol.

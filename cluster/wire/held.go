@@ -55,10 +55,7 @@ func AppendHold(b []byte, h *Hold) []byte {
 	b = appendID(b, h.ID)
 	b = appendU64(b, h.Key)
 	b = appendAmount(b, h.Novel)
-	if h.Prefilled {
-		return append(b, 1)
-	}
-	return append(b, 0)
+	return append(b, flag(h.Prefilled, 1))
 }
 
 // Hold reads one hold.

@@ -5,11 +5,7 @@ import "encoding/binary"
 // AppendSubtotals appends a Subtotals frame's body up to its n figures. A
 // complete one says that the sender holds nothing on any other backend.
 func AppendSubtotals(b []byte, complete bool, n int) []byte {
-	flags := byte(0)
-	if complete {
-		flags = 1
-	}
-	return binary.AppendUvarint(append(b, flags), uint64(n))
+	return binary.AppendUvarint(append(b, flag(complete, 1)), uint64(n))
 }
 
 // Subtotals reads a Subtotals frame up to its figures, and how many follow.

@@ -37,14 +37,6 @@ func (r *Reader) Varint() int64 {
 	return v
 }
 
-// bit is that bit where on is set.
-func bit(on bool, bit byte) byte {
-	if on {
-		return bit
-	}
-	return 0
-}
-
 // duration reads a duration in microseconds, capped at one hour.
 func (r *Reader) duration() time.Duration {
 	return time.Duration(min(r.Uvarint(), uint64(time.Hour/time.Microsecond))) * time.Microsecond
@@ -102,7 +94,7 @@ func (r *Reader) QuotaAsk() quota.Ask {
 
 // AppendQuotaGrant appends a QuotaGrant frame.
 func AppendQuotaGrant(b []byte, key string, a *QuotaAnswer) []byte {
-	flags := bit(a.Scarce, quotaScarce) | bit(a.Recall, quotaRecall) | bit(a.Disputed, quotaDisputed)
+	flags := flag(a.Scarce, quotaScarce) | flag(a.Recall, quotaRecall) | flag(a.Disputed, quotaDisputed)
 	b = append(binary.AppendUvarint(AppendQuotaKey(b, key), a.Seq), flags, byte(a.Why))
 	return appendLimit(appendDuration(appendQuota(b, &a.Given), a.Retry), &a.Limit)
 }
@@ -120,7 +112,7 @@ func (r *Reader) QuotaGrant() (a QuotaAnswer) {
 // AppendQuotaHeld appends the header of a QuotaHeld frame; reports fill the rest. sum identifies
 // the sender's set of members. last marks the end of a complete report.
 func AppendQuotaHeld(b []byte, sum uint64, last bool) []byte {
-	return append(appendU64(b, sum), bit(last, LastPart))
+	return append(appendU64(b, sum), flag(last, LastPart))
 }
 
 // QuotaHeld reads a QuotaHeld frame up to its reports.
@@ -128,7 +120,7 @@ func (r *Reader) QuotaHeld() (sum uint64, last bool) { return r.U64(), r.U8()&La
 
 // AppendQuotaReport appends the report on a key.
 func AppendQuotaReport(b []byte, key string, t *quota.Report) []byte {
-	b = append(binary.AppendUvarint(AppendQuotaKey(b, key), t.Seq), bit(t.Applied, 1))
+	b = append(binary.AppendUvarint(AppendQuotaKey(b, key), t.Seq), flag(t.Applied, 1))
 	return appendQuota(appendAmount(b, int64(t.Held)), &t.Back)
 }
 

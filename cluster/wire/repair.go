@@ -51,10 +51,7 @@ func (r *Reader) Page() (round uint64) { return r.U64() }
 func AppendPageEnd(b []byte, round uint64, buckets, locations int, more bool) []byte {
 	b = binary.AppendUvarint(appendU64(b, round), uint64(buckets))
 	b = binary.AppendUvarint(b, uint64(locations))
-	if more {
-		return append(b, 1)
-	}
-	return append(b, 0)
+	return append(b, flag(more, 1))
 }
 
 // PageEnd reads a PageEnd frame: in how many buckets the two differ, how many

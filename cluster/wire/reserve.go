@@ -35,11 +35,7 @@ func AppendAsk(b []byte, a *Ask, n int) []byte {
 	b = appendF64(b, a.Bound)
 	b = appendF64(b, a.ActiveBytes)
 	b = appendF64(b, a.LoadScale)
-	flags := byte(0)
-	if a.ByRequests {
-		flags = 1
-	}
-	b = append(b, flags)
+	b = append(b, flag(a.ByRequests, 1))
 	b = appendU64(b, a.Tie)
 	return binary.AppendUvarint(b, uint64(n))
 }

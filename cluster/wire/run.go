@@ -25,18 +25,10 @@ type Run struct {
 func AppendRun(b []byte, r *Run) []byte {
 	b = appendU64(b, r.Key)
 	b = binary.AppendUvarint(b, r.Generation)
-	flags := byte(0)
-	if r.Dropped {
-		flags = 1
-	}
-	b = append(b, flags)
+	b = append(b, flag(r.Dropped, 1))
 	b = appendAmount(b, r.Idle.Milliseconds())
 	b = appendU64(b, r.Parent)
-	b = binary.AppendUvarint(b, uint64(len(r.Hashes)))
-	for _, h := range r.Hashes {
-		b = appendU64(b, h)
-	}
-	return b
+	return appendHashes(b, r.Hashes)
 }
 
 // Run reads a run into dst, reusing its Hashes.
