@@ -28,7 +28,7 @@ type Events struct {
 	// Form is how events are written: "vllm" by default, as since 0.24; "vllm-array-6", -7, -8, -9, -10 and -12 as before; "sglang".
 	// "-digests" after one of vLLM's writes whole digests instead of 64-bit numbers.
 	Form string
-	// Rank is the data-parallel rank that the batches are of.
+	// Rank is the data-parallel rank of the server's first engine; further ones count on from it.
 	Rank int
 	// OneCopy gives a name only to the first copy of a content that was computed more than once. By default each copy is stored
 	// and removed, as in vLLM.
@@ -113,6 +113,10 @@ func (a *announcer) add(c Change) {
 		for i := range c.Hashes {
 			a.events = append(a.events, kvencode.Event{Kind: kvevent.Removed, Hashes: c.Hashes[i : i+1], Medium: medium})
 		}
+	case OffloadStored: // a placeholder: no tokens, size or parent
+		a.events = append(a.events, kvencode.Event{Kind: kvevent.Stored, Hashes: c.Hashes, Medium: "CPU"})
+	case OffloadRemoved:
+		a.events = append(a.events, kvencode.Event{Kind: kvevent.Removed, Hashes: c.Hashes, Medium: "CPU"})
 	case Cleared:
 		a.events = append(a.events, kvencode.Event{Kind: kvevent.Cleared})
 	}

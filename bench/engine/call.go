@@ -17,6 +17,7 @@ type call struct {
 	r         *http.Request
 	fault     string // what is to go wrong once the answer has begun
 	anthropic bool
+	rank      *rank // computes the answer; nil for endpoints that compute nothing
 }
 
 // ServeHTTP answers as vLLM's server would.
@@ -36,7 +37,7 @@ func (s *Server) routes() *http.ServeMux {
 		"/v1/score":                 (*call).score,
 		"/score":                    (*call).score,
 	} {
-		mux.HandleFunc("POST "+path, s.inference(&s.faults, h))
+		mux.HandleFunc("POST "+path, s.inference(&s.faults, scheduled(h)))
 	}
 	for path, h := range map[string]func(*call) error{
 		"/v1/chat/completions/render": unless(lacks.Render, errScaleOut, (*call).previewChat),
@@ -46,6 +47,11 @@ func (s *Server) routes() *http.ServeMux {
 	} {
 		mux.HandleFunc("POST "+path, s.inference(&s.textFaults, h))
 	}
+	if !lacks.AgentRender {
+		mux.HandleFunc("POST /v1/messages/render", s.inference(&s.textFaults, unless(lacks.Render, errScaleOut, (*call).previewMessages)))
+		mux.HandleFunc("POST /v1/responses/render", s.inference(&s.textFaults, unless(lacks.Render, errScaleOut, (*call).previewResponse)))
+	}
+	s.addSleepRoutes(mux)
 	s.addPlainRoutes(mux)
 	s.addEventRoutes(mux)
 	s.addHooks(mux)
@@ -102,13 +108,19 @@ func (c *call) answer(v any) error {
 	return nil
 }
 
+var errTooLarge = &apiError{Status: http.StatusRequestEntityTooLarge, Kind: "BadRequestError", Message: "request body too large"}
+
 // decode reads the body into v. It reads to the end, without which a server does not notice that the client leaves.
 func (c *call) decode(v any) error {
+	if c.r.ContentLength > c.s.cfg.MaxBodyBytes {
+		c.w.Header().Set("Connection", "close")
+		return errTooLarge
+	}
 	body, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, c.s.cfg.MaxBodyBytes))
 	var big *http.MaxBytesError
 	switch {
 	case errors.As(err, &big):
-		return &apiError{Status: http.StatusRequestEntityTooLarge, Kind: "BadRequestError", Message: "request body too large"}
+		return errTooLarge
 	case err != nil:
 		return errClientGone
 	}
@@ -162,7 +174,7 @@ func (c *call) created() int64 { return time.Now().Unix() }
 
 // complete waits for whole answers.
 func (c *call) complete(jobs []*job) error {
-	if err := c.s.driver.follow(c.r.Context(), jobs, func() error { return nil }); err != nil {
+	if err := c.run(jobs, func() error { return nil }); err != nil {
 		return err
 	}
 	for _, j := range jobs {

@@ -12,6 +12,10 @@ const (
 	Removed
 	// Cleared says that all blocks have.
 	Cleared
+	// OffloadStored says that one block was copied to the CPU tier (Engine.Offload).
+	OffloadStored
+	// OffloadRemoved says that the CPU tier evicted one block.
+	OffloadRemoved
 )
 
 // Change is something that happened to what an engine has cached. A block that is hit, pinned or released does not change.

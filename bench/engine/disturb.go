@@ -4,7 +4,7 @@ import (
 	"kvca/bench/publish"
 )
 
-// disturbance is the body of POST /sim/events.
+// disturbance is the body of POST /sim/events. It applies to the first rank.
 type disturbance struct {
 	// Mode is one of publish's faults (lost, hole, twice, swapped, short-replay), which happens to the next batches or replays, or
 	// restart, which happens at once: an empty cache that nobody is told of, and numbers from 0.
@@ -22,7 +22,7 @@ func (c *call) disturbEvents() (any, error) {
 		return nil, badRequest("mode", "this server publishes no events: start it with ServerConfig.Events")
 	}
 	if o.Mode == "restart" {
-		c.s.Inspect(func(e *Engine) {
+		c.s.driver.inspect(func(e *Engine) {
 			e.Restart()
 			p.Restart()
 		})

@@ -58,6 +58,9 @@
 // What a request's tokens are is answered by the render endpoints, /tokenize and return_token_ids, and what of them was cached by
 // the usage. ServerConfig.Lacks takes each away.
 //
+// A server may have several data-parallel ranks (rank.go) and a CPU tier (offload.go). It can sleep, and it refuses requests when
+// its queue is full (admission.go).
+//
 // With ServerConfig.Turns a user's text can order what the model does (script.go): so agents run through sessions of several turns.
 //
 // Paths under /sim/ are for tests: order failures (fail), disturb events or restart in place (events), make the health check fail

@@ -24,6 +24,8 @@ type Engine struct {
 	journal *journal      // nil: nobody watches
 	shown   gauges
 	stats   Stats
+
+	offloaded *offloadTier // nil: no CPU tier
 }
 
 // New returns an idle engine with an empty cache.
@@ -167,7 +169,7 @@ func (e *Engine) Stats() Stats { return e.stats }
 
 // Clear drops the cache's content. Live requests go on.
 func (e *Engine) Clear() {
-	e.pool.clear()
+	e.clearCache()
 	if e.journal != nil {
 		e.journal.cleared()
 		e.run.cutAt(e.clock, e.clock)
@@ -176,7 +178,7 @@ func (e *Engine) Clear() {
 
 // Restart drops the cache's content like Clear and tells nobody, as a process that begins anew. Live requests go on.
 func (e *Engine) Restart() {
-	e.pool.clear()
+	e.clearCache()
 	if e.journal != nil {
 		e.journal.forget()
 	}

@@ -17,11 +17,11 @@ const (
 )
 
 // newAnnouncer has the engine's changes told, if the server is to announce them. A form that is none is reported by OpenEvents.
-func newAnnouncer(cfg ServerConfig, e *Engine) *announcer {
+func newAnnouncer(cfg ServerConfig, rank int, e *Engine) *announcer {
 	if !cfg.Events.on() {
 		return nil
 	}
-	a := &announcer{rank: cfg.Events.Rank, unit: cfg.Profile.BlockTokens}
+	a := &announcer{rank: cfg.Events.Rank + rank, unit: cfg.Profile.BlockTokens}
 	a.form, _ = cfg.Events.form()
 	e.Watch(a.tell)
 	if !cfg.Events.OneCopy {
@@ -40,28 +40,35 @@ func (s *Server) OpenEvents() error {
 	if _, err := cfg.form(); err != nil {
 		return err
 	}
-	p, err := publish.New(publish.Config{
-		Endpoint: cfg.Endpoint, Bind: cfg.Bind, Replay: cfg.Replay, Topic: cfg.Topic, Buffer: cfg.Buffer, OldReplay: cfg.OldReplay,
-	})
-	if err != nil {
-		return fmt.Errorf("open event sockets: %w", err)
+	for i, r := range s.ranks {
+		p, err := publish.New(publish.Config{
+			Endpoint: rankEndpoint(cfg.Endpoint, i), Bind: cfg.Bind, Replay: rankEndpoint(cfg.Replay, i),
+			Topic: cfg.Topic, Buffer: cfg.Buffer, OldReplay: cfg.OldReplay,
+		})
+		if err != nil {
+			for _, opened := range s.ranks[:i] {
+				opened.closeEvents()
+				opened.publisher.Store(nil)
+			}
+			return fmt.Errorf("open event sockets: %w", err)
+		}
+		r.publisher.Store(p)
+		r.driver.inspect(func(*Engine) { r.announcer.send = p.Publish })
 	}
-	s.publisher.Store(p)
-	s.driver.inspect(func(*Engine) { s.announcer.send = p.Publish })
 	return nil
 }
 
 // closeEvents ends the announcements. The driver has stopped; a handler may still bring the engine up to date.
-func (s *Server) closeEvents() {
-	p := s.publisher.Load()
+func (r *rank) closeEvents() {
+	p := r.publisher.Load()
 	if p == nil {
 		return
 	}
-	s.driver.inspect(func(*Engine) { s.announcer.send = nil })
+	r.driver.inspect(func(*Engine) { r.announcer.send = nil })
 	_ = p.Close() // its listeners were open
 }
 
-// EventSockets returns the addresses behind Events' endpoints, ports filled in; empty before OpenEvents, and where there is none.
+// EventSockets returns the first rank's addresses, ports filled in; empty before OpenEvents, and where there is none.
 func (s *Server) EventSockets() (endpoint, replay string) {
 	p := s.publisher.Load()
 	if p == nil {
@@ -85,22 +92,24 @@ type eventSource struct {
 // eventSources lists where events can be had, by rank.
 func (s *Server) eventSources() map[string]eventSource {
 	list := map[string]eventSource{}
-	endpoint, replay := s.EventSockets()
-	if endpoint == "" {
-		return list
-	}
 	cfg := s.cfg.Events
-	src := eventSource{
-		Enabled: true, Publisher: "zmq", Endpoint: cfg.asConfigured(endpoint), Buffer: cfg.Buffer, HWM: highWater, MaxQueue: maxQueue,
-		Topic: cfg.Topic,
+	for i, r := range s.ranks {
+		p := r.publisher.Load()
+		if p == nil {
+			continue
+		}
+		src := eventSource{
+			Enabled: true, Publisher: "zmq", Endpoint: cfg.asConfigured(p.Endpoint()), Buffer: cfg.Buffer, HWM: highWater, MaxQueue: maxQueue,
+			Topic: cfg.Topic,
+		}
+		if src.Buffer <= 0 {
+			src.Buffer = ringSize
+		}
+		if replay := p.ReplayEndpoint(); replay != "" {
+			src.Replay = &replay
+		}
+		list[strconv.Itoa(cfg.Rank+i)] = src
 	}
-	if src.Buffer <= 0 {
-		src.Buffer = ringSize
-	}
-	if replay != "" {
-		src.Replay = &replay
-	}
-	list[strconv.Itoa(cfg.Rank)] = src
 	return list
 }
 
@@ -136,7 +145,7 @@ func (s *Server) serverInfo() map[string]sglangEvents {
 	colon := strings.LastIndexByte(address, ':')
 	port, _ := strconv.Atoi(address[colon+1:]) // 0 where it is no TCP address
 	return map[string]sglangEvents{
-		"kv_events": {"zmq", address[:max(colon, 0)], port, s.cfg.Events.Topic, s.cfg.Profile.BlockTokens, 1},
+		"kv_events": {"zmq", address[:max(colon, 0)], port, s.cfg.Events.Topic, s.cfg.Profile.BlockTokens, len(s.ranks)},
 	}
 }
 

@@ -134,11 +134,12 @@ func (c *call) messages() error {
 	if err := c.decode(&q); err != nil {
 		return err
 	}
-	j, model, err := c.messagesJob(&q)
+	w, err := c.messagesWish(&q)
 	if err != nil {
 		return err
 	}
-	reply := anthropicReply{id: c.id("msg_"), model: model, job: j}
+	j := c.s.newJob(0, w)
+	reply := anthropicReply{id: c.id("msg_"), model: w.model, job: j}
 	if q.Stream {
 		return reply.stream(c.stream())
 	}
@@ -148,30 +149,27 @@ func (c *call) messages() error {
 	return c.answer(reply.message(reply.blocks(), reply.stopReason()))
 }
 
-func (c *call) messagesJob(q *messagesRequest) (*job, string, error) {
+func (c *call) messagesWish(q *messagesRequest) (wish, error) {
 	if q.Messages == nil {
-		return nil, "", missing("messages")
+		return wish{}, missing("messages")
 	}
 	if q.MaxTokens == nil {
-		return nil, "", missing("max_tokens")
+		return wish{}, missing("max_tokens")
 	}
 	w, err := c.wish(sampling{Model: q.Model, MaxTokens: q.MaxTokens})
 	if err != nil {
-		return nil, "", err
+		return wish{}, err
 	}
 	conv, err := q.conversation()
 	if err != nil {
-		return nil, "", err
+		return wish{}, err
 	}
 	w.prompt, w.salt = conv.render(true), q.CacheSalt
 	if w.tool, err = q.demanded(); err != nil {
-		return nil, "", err
+		return wish{}, err
 	}
 	c.follow(&w, conv.messages, q.offered())
-	if err := c.checkLength(len(w.prompt), w.maxTokens); err != nil {
-		return nil, "", err
-	}
-	return c.s.newJob(0, w), w.model, nil
+	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }
 
 func (c *call) countTokens() error {

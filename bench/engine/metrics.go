@@ -37,24 +37,41 @@ func one(name, kind, help string, value float64) family {
 // metrics writes the exposition by hand, under vLLM's names: no registry, no collector goroutine.
 func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	model := s.cfg.Model
-	for _, f := range s.families() {
+	byRank := make([][]family, len(s.ranks))
+	for i, r := range s.ranks {
+		byRank[i] = s.families(r)
+	}
+	for k, f := range byRank[0] {
 		_, _ = fmt.Fprintf(w, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, f.kind)
-		for _, m := range f.samples {
-			_, _ = fmt.Fprintf(w, "%s{engine=\"0\",model_name=%q%s} %g\n", f.name, model, m.labels, m.value)
+		for i, families := range byRank {
+			for _, m := range families[k].samples {
+				_, _ = fmt.Fprintf(w, "%s{engine=\"%d\",model_name=%q%s} %g\n", f.name, s.cfg.Events.Rank+i, s.cfg.Model, m.labels, m.value)
+			}
 		}
 	}
 	_, _ = fmt.Fprintf(w, "# HELP process_start_time_seconds Start time of the process since unix epoch in seconds.\n"+
 		"# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds %d\n", s.born.Unix())
 	p := s.cfg.Profile
-	_, _ = fmt.Fprintf(w, "# HELP vllm:cache_config_info Information of the LLMEngine CacheConfig\n# TYPE vllm:cache_config_info gauge\n"+
-		"vllm:cache_config_info{block_size=\"%d\",cache_dtype=\"auto\",enable_prefix_caching=\"True\",engine=\"0\","+
-		"kv_cache_size_tokens=\"%d\",num_gpu_blocks=\"%d\"} 1\n", p.BlockTokens, p.KVTokens, p.KVTokens/p.BlockTokens)
+	_, _ = fmt.Fprintf(w, "# HELP vllm:cache_config_info Information of the LLMEngine CacheConfig\n# TYPE vllm:cache_config_info gauge\n")
+	for i := range s.ranks {
+		_, _ = fmt.Fprintf(w, "vllm:cache_config_info{block_size=\"%d\",cache_dtype=\"auto\",enable_prefix_caching=\"True\",engine=\"%d\","+
+			"kv_cache_size_tokens=\"%d\",num_gpu_blocks=\"%d\"} 1\n", p.BlockTokens, s.cfg.Events.Rank+i, p.KVTokens, p.KVTokens/p.BlockTokens)
+	}
 }
 
-func (s *Server) families() []family {
-	st, ends := s.state(), &s.endings
+// families are the metrics of one rank. How requests ended is counted for the whole server and shown at the first.
+func (s *Server) families(r *rank) []family {
+	st, ends, awake := r.state(), &s.endings, 1.0
+	if r != s.rank {
+		ends = new(endings)
+	}
+	if s.asleep.Load() != nil {
+		awake = 0
+	}
 	return []family{
+		{"vllm:engine_sleep_state", "gauge", "1 for the state that the engine is in.", []sample{
+			{`,sleep_state="awake"`, awake}, {`,sleep_state="weights_offloaded"`, 1 - awake},
+		}},
 		one("vllm:num_requests_running", "gauge", "Number of requests in model execution batches.", float64(st.Running)),
 		one("vllm:num_requests_waiting", "gauge", "Number of requests waiting to be processed.", float64(st.Queued)),
 		one("vllm:kv_cache_usage_perc", "gauge", "KV-cache usage. 1 means 100 percent usage.", st.KVUsage),

@@ -104,7 +104,7 @@ func (s *Server) addHooks(mux *http.ServeMux) {
 
 var done = json.RawMessage(`{"ok":true}`)
 
-// State is what GET /sim/state answers.
+// State is what GET /sim/state answers: sums over the ranks, and their mean KVUsage.
 type State struct {
 	Live         int     `json:"live"`
 	Cancelled    int     `json:"cancelled"`
@@ -124,19 +124,9 @@ type State struct {
 }
 
 func (s *Server) state() (st State) {
-	s.Inspect(func(e *Engine) {
-		stats := e.Stats()
-		st = State{
-			Live: len(s.driver.tickets), Cancelled: int(s.driver.cancelled), Running: e.Running(), Waiting: e.Waiting(), Queued: e.Queued(),
-			Blocks: e.Blocks(), CachedBlocks: e.CachedBlocks(), KVUsage: e.KVUsage(), PromptTokens: stats.PromptTokens,
-			CachedTokens: stats.CachedTokens, OutputTokens: stats.OutputTokens, Finished: stats.Finished, Preemptions: stats.Preemptions,
-		}
-		if s.announcer != nil {
-			st.Batches = s.announcer.batches
-		}
-	})
-	if p := s.publisher.Load(); p != nil {
-		st.Subscribers = p.Subscribers()
+	for _, r := range s.ranks {
+		r.addState(&st)
 	}
+	st.KVUsage /= float64(len(s.ranks))
 	return st
 }

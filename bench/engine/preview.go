@@ -87,6 +87,39 @@ func (c *call) previewCompletions() error {
 	return c.whole(list)
 }
 
+// previewMessages renders a request of Anthropic's API.
+func (c *call) previewMessages() error {
+	var q messagesRequest
+	if err := c.decode(&q); err != nil {
+		return err
+	}
+	w, err := c.messagesWish(&q)
+	if err != nil {
+		return err
+	}
+	return c.whole(c.preview(c.id("chatcmpl-"), w, sampling{Stream: q.Stream, CacheSalt: &q.CacheSalt}))
+}
+
+// previewResponse renders a request of the Responses API. The renderer does not know stored responses.
+func (c *call) previewResponse() error {
+	var q responsesRequest
+	if err := c.decode(&q); err != nil {
+		return err
+	}
+	if q.Previous != nil {
+		return badRequest("previous_response_id", "the render endpoint does not take previous_response_id")
+	}
+	turns, err := q.turns()
+	if err != nil {
+		return err
+	}
+	w, err := c.responsesWish(&q, turns)
+	if err != nil {
+		return err
+	}
+	return c.whole(c.preview(c.id("resp_"), w, sampling{Stream: q.Stream, CacheSalt: q.CacheSalt}))
+}
+
 // whole answers at once, unless a failure in the middle of the answer is ordered.
 func (c *call) whole(v any) error {
 	if err := c.breakUnstreamed(); err != nil {
@@ -99,6 +132,8 @@ func (c *call) whole(v any) error {
 type Lacks struct {
 	// Render refuses the render endpoints, as vLLM's server does unless it is started with --enable-scale-out.
 	Render bool
+	// AgentRender has no /v1/messages/render and /v1/responses/render, as older versions of vLLM.
+	AgentRender bool
 	// Tokenize has no /tokenize and /detokenize.
 	Tokenize bool
 	// TokenIDs ignores return_token_ids.

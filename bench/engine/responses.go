@@ -127,11 +127,12 @@ func (c *call) createResponse() error {
 	if err != nil {
 		return err
 	}
-	j, model, err := c.responsesJob(&q, turns)
+	w, err := c.responsesWish(&q, turns)
 	if err != nil {
 		return err
 	}
-	reply := responsesReply{c: c, id: c.id("resp_"), item: c.id("msg_"), created: c.created(), model: model, q: &q, turns: turns, job: j}
+	j := c.s.newJob(0, w)
+	reply := responsesReply{c: c, id: c.id("resp_"), item: c.id("msg_"), created: c.created(), model: w.model, q: &q, turns: turns, job: j}
 	if q.Stream {
 		return reply.stream(c.stream())
 	}
@@ -141,10 +142,10 @@ func (c *call) createResponse() error {
 	return c.answer(reply.keep())
 }
 
-func (c *call) responsesJob(q *responsesRequest, turns []message) (*job, string, error) {
+func (c *call) responsesWish(q *responsesRequest, turns []message) (wish, error) {
 	w, err := c.wish(sampling{Model: q.Model, MaxTokens: q.MaxOutputTokens, CacheSalt: q.CacheSalt})
 	if err != nil {
-		return nil, "", err
+		return wish{}, err
 	}
 	parts := make([]json.RawMessage, len(q.Tools))
 	for i, t := range q.Tools {
@@ -156,11 +157,8 @@ func (c *call) responsesJob(q *responsesRequest, turns []message) (*job, string,
 	}
 	w.prompt = conv.render(true)
 	if w.tool, err = q.demanded(); err != nil {
-		return nil, "", err
+		return wish{}, err
 	}
 	c.follow(&w, conv.messages, q.offered())
-	if err := c.checkLength(len(w.prompt), w.maxTokens); err != nil {
-		return nil, "", err
-	}
-	return c.s.newJob(0, w), w.model, nil
+	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }

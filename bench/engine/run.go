@@ -203,9 +203,11 @@ func (e *Engine) name(s *seq, i int) {
 	h, ok := s.hash(i, s.PromptTokens/e.p.BlockTokens)
 	switch {
 	case !ok:
+		return
 	case e.journal == nil:
 		e.pool.register(s.held[i], h)
 	case e.pool.register(s.held[i], h):
 		e.journal.stored(s, i, s.PromptTokens/e.p.BlockTokens)
 	}
+	e.offload(h)
 }

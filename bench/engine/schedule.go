@@ -158,7 +158,7 @@ func (e *Engine) reserve(s *seq) bool {
 	for s.held = found; len(s.held) < blocks; {
 		s.held = append(s.held, e.pool.take())
 	}
-	s.computed, s.running = hits*e.p.BlockTokens, true
+	s.computed, s.running = e.loadOffloaded(s, hits, limit)*e.p.BlockTokens, true
 	e.countAdmission(s)
 	return true
 }

@@ -7,8 +7,6 @@ import (
 	"net/http"
 	"sync/atomic"
 	"time"
-
-	"kvca/bench/publish"
 )
 
 // ServerConfig describes a simulated inference server.
@@ -27,8 +25,15 @@ type ServerConfig struct {
 	HeadersWithFirstToken bool
 	// MaxModelLen is the longest prompt and answer together; 131,072 tokens by default, and never more than the cache holds.
 	MaxModelLen int
-	// MaxBodyBytes bounds a request's body; 64 MiB by default.
+	// MaxBodyBytes bounds a request's body; 64 MiB by default. A longer Content-Length is refused before the body is read, and the
+	// connection is closed.
 	MaxBodyBytes int64
+	// MaxQueued is how many requests may run or wait; further ones get 503. 0: no limit.
+	MaxQueued int
+	// Ranks is how many data-parallel engines stand behind the address, each as Profile describes it; 1 by default.
+	Ranks int
+	// OffloadBlocks is the size of each rank's CPU tier, which events announce by placeholders. 0: none.
+	OffloadBlocks int
 	// Seed changes all answers.
 	Seed uint64
 	// Lacks is what this server does not offer.
@@ -48,6 +53,7 @@ func (c ServerConfig) withDefaults() ServerConfig {
 		c.Profile = Profile8B
 	}
 	c.Profile = c.Profile.withDefaults()
+	c.Ranks = max(c.Ranks, 1)
 	if c.Speedup <= 0 {
 		c.Speedup = 1
 	}
@@ -65,7 +71,6 @@ func (c ServerConfig) withDefaults() ServerConfig {
 type Server struct {
 	cfg        ServerConfig
 	engineUnit int
-	driver     *driver
 	mux        *http.ServeMux
 	models     *models
 	faults     faults
@@ -74,49 +79,54 @@ type Server struct {
 	ids        atomic.Uint64
 	born       time.Time
 	endings    endings
-	announcer  *announcer                        // nil: events are off
-	publisher  atomic.Pointer[publish.Publisher] // nil: not open
+
+	*rank    // the first of ranks
+	ranks    []*rank
+	balanced atomic.Uint64                 // requests that named no rank
+	asleep   atomic.Pointer[chan struct{}] // closed on waking; nil while awake
 }
 
 // NewServer returns a server that has not been started.
 func NewServer(cfg ServerConfig) *Server {
 	cfg = cfg.withDefaults()
 	s := &Server{
-		cfg: cfg, engineUnit: cfg.Profile.BlockTokens, driver: newDriver(cfg.Profile, cfg.Speedup),
+		cfg: cfg, engineUnit: cfg.Profile.BlockTokens, ranks: newRanks(cfg),
 		models: newModels(cfg), responses: newResponseStore(), born: time.Now(),
 	}
-	s.announcer = newAnnouncer(cfg, s.driver.engine)
+	s.rank = s.ranks[0]
 	s.mux = s.routes()
 	return s
 }
 
 // Start begins the engine's time. It ends with ctx or with Close, whichever is first. A second call does nothing. Events are
 // published only if OpenEvents has been called.
-func (s *Server) Start(ctx context.Context) { s.driver.launch(ctx) }
+func (s *Server) Start(ctx context.Context) {
+	for _, r := range s.ranks {
+		r.driver.launch(ctx)
+	}
+}
 
 // Close stops the engine as if it had been killed: answers in the making are cut off. It waits for the engine's goroutine and for
 // those of the event sockets.
 func (s *Server) Close() {
-	s.driver.close()
-	s.closeEvents()
+	for _, r := range s.ranks {
+		r.driver.close()
+		r.closeEvents()
+	}
 }
 
 // Live is how many requests wait for the engine or for the rest of their answer.
-func (s *Server) Live() int {
-	n := 0
-	s.driver.inspect(func(*Engine) { n = len(s.driver.tickets) })
-	return n
-}
+func (s *Server) Live() int { return s.state().Live }
 
 // Cancelled is how many requests ended because their client left.
-func (s *Server) Cancelled() int {
-	n := 0
-	s.driver.inspect(func(*Engine) { n = int(s.driver.cancelled) })
-	return n
-}
+func (s *Server) Cancelled() int { return s.state().Cancelled }
 
-// Inspect runs f on the engine between two steps. f must not keep it, nor submit to it.
-func (s *Server) Inspect(f func(*Engine)) { s.driver.inspect(f) }
+// Inspect runs f on each rank's engine between two steps. f must not keep it, nor submit to it.
+func (s *Server) Inspect(f func(*Engine)) {
+	for _, r := range s.ranks {
+		r.driver.inspect(f)
+	}
+}
 
 // uvicorn closes a connection that has been idle for so long.
 const keepAlive = 5 * time.Second

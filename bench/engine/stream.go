@@ -65,7 +65,7 @@ func (st *stream) flush() error {
 func (st *stream) follow(jobs []*job, news func(*job)) error {
 	seen := make([]int, len(jobs))
 	ended := make([]bool, len(jobs))
-	return st.c.s.driver.follow(st.c.r.Context(), jobs, func() error {
+	return st.c.run(jobs, func() error {
 		for i, j := range jobs {
 			if j.bad {
 				return errStopped

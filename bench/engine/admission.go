@@ -1,0 +1,56 @@
+package engine
+
+import "net/http"
+
+// errQueueFull is vLLM's answer at --max-num-queued-reqs. The text does not mention a queue.
+var errQueueFull = &apiError{
+	Status: http.StatusServiceUnavailable, Kind: "Service Unavailable",
+	Message: "The engine is currently busy and cannot accept new requests. Please try again later or on a different instance.",
+}
+
+// scheduled wraps an endpoint whose requests go to a rank: it refuses them while the queue is full.
+func scheduled(h func(*call) error) func(*call) error {
+	return func(c *call) (err error) {
+		c.rank, err = c.s.chooseRank(c.r.Header)
+		if limit := c.s.cfg.MaxQueued; limit > 0 && c.s.Live() >= limit {
+			err = errQueueFull
+		}
+		if err != nil {
+			c.discardBody()
+			return err
+		}
+		return h(c)
+	}
+}
+
+// run has the call's rank compute the jobs, once the engine is awake. See driver.follow for step.
+func (c *call) run(jobs []*job, step func() error) error {
+	if woken := c.s.asleep.Load(); woken != nil {
+		select {
+		case <-*woken:
+		case <-c.r.Context().Done():
+			return errClientGone
+		case <-c.rank.driver.stopped:
+			return errStopped
+		}
+	}
+	return c.rank.driver.follow(c.r.Context(), jobs, step)
+}
+
+// addSleepRoutes adds vLLM's sleep mode. A sleeping engine has dropped its cache, passes health checks, and holds new requests
+// until it is woken.
+func (s *Server) addSleepRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST /sleep", func(http.ResponseWriter, *http.Request) {
+		if woken := make(chan struct{}); s.asleep.CompareAndSwap(nil, &woken) {
+			s.Inspect((*Engine).Clear)
+		}
+	})
+	mux.HandleFunc("POST /wake_up", func(http.ResponseWriter, *http.Request) {
+		if woken := s.asleep.Swap(nil); woken != nil {
+			close(*woken)
+		}
+	})
+	mux.HandleFunc("GET /is_sleeping", s.plain(func(*call) (any, error) {
+		return map[string]bool{"is_sleeping": s.asleep.Load() != nil}, nil
+	}))
+}

@@ -1,0 +1,88 @@
+package engine
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+
+	"kvca/bench/publish"
+)
+
+// rank is one data-parallel engine behind a server's address. It has its own cache, queue and event sockets.
+type rank struct {
+	driver    *driver
+	announcer *announcer                        // nil: events are off
+	publisher atomic.Pointer[publish.Publisher] // nil: not open
+}
+
+func newRanks(cfg ServerConfig) []*rank {
+	ranks := make([]*rank, cfg.Ranks)
+	for i := range ranks {
+		d := newDriver(cfg.Profile, cfg.Speedup)
+		if cfg.OffloadBlocks > 0 {
+			d.engine.Offload(cfg.OffloadBlocks)
+		}
+		ranks[i] = &rank{driver: d, announcer: newAnnouncer(cfg, i, d.engine)}
+	}
+	return ranks
+}
+
+// chooseRank returns the rank that the header X-data-parallel-rank names. Without one it returns the rank with the fewest
+// requests, taking equal ones in turn: like vLLM's balancer it does not look at caches.
+func (s *Server) chooseRank(h http.Header) (*rank, error) {
+	if n, err := strconv.Atoi(h.Get("X-Data-Parallel-Rank")); err == nil {
+		if n < 0 || n >= len(s.ranks) {
+			return nil, badRequest("", "data_parallel_rank %d is out of range [0, %d).", n, len(s.ranks))
+		}
+		return s.ranks[n], nil
+	}
+	if len(s.ranks) == 1 {
+		return s.rank, nil
+	}
+	first := s.balanced.Add(1) % uint64(len(s.ranks))
+	inTurn := slices.Concat(s.ranks[first:], s.ranks[:first])
+	return slices.MinFunc(inTurn, func(a, b *rank) int { return a.state().Live - b.state().Live }), nil
+}
+
+// state is the rank's part of the server's State.
+func (r *rank) state() (st State) {
+	r.addState(&st)
+	return st
+}
+
+func (r *rank) addState(st *State) {
+	r.driver.inspect(func(e *Engine) {
+		stats := e.Stats()
+		st.Live += len(r.driver.tickets)
+		st.Cancelled += int(r.driver.cancelled)
+		st.Running += e.Running()
+		st.Waiting += e.Waiting()
+		st.Queued += e.Queued()
+		st.Blocks += e.Blocks()
+		st.CachedBlocks += e.CachedBlocks()
+		st.KVUsage += e.KVUsage()
+		st.PromptTokens += stats.PromptTokens
+		st.CachedTokens += stats.CachedTokens
+		st.OutputTokens += stats.OutputTokens
+		st.Finished += stats.Finished
+		st.Preemptions += stats.Preemptions
+		if r.announcer != nil {
+			st.Batches += r.announcer.batches
+		}
+	})
+	if p := r.publisher.Load(); p != nil {
+		st.Subscribers += p.Subscribers()
+	}
+}
+
+// rankEndpoint adds a rank's number to the port of an endpoint, as engines do. Port 0 stays: each rank takes a free one.
+func rankEndpoint(endpoint string, rank int) string {
+	colon := strings.LastIndexByte(endpoint, ':')
+	port, err := strconv.Atoi(endpoint[colon+1:])
+	if err != nil || port == 0 {
+		return endpoint
+	}
+	return endpoint[:colon+1] + strconv.Itoa(port+rank)
+}
