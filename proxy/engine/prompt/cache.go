@@ -11,6 +11,7 @@ import (
 
 // entry is a prompt whose tokens are known. It is never changed.
 type entry struct {
+	key    uint64 // Request.Key
 	tokens []uint32
 	media  []kvindex.Media
 	salt   string

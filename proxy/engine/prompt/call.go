@@ -24,11 +24,14 @@ type call struct {
 type dialect func(ctx context.Context, c *call) (found, error)
 
 // dialects are the ways that ask engines.
-var dialects = [wayLocal]dialect{
+var dialects = [allWays]dialect{
 	wayRender:   askRender,
 	wayTokenize: askTokenize,
 	wayLlamaCPP: askLlamaCPP,
 	wayTGI:      askTGI,
+
+	wayRenderMessages:  askRender,
+	wayRenderResponses: askRender,
 }
 
 // unreachableError is an engine that could not be asked, or broke off: another one

@@ -14,6 +14,8 @@
 //	tgi       /chat_tokenize, or /tokenize
 //	local     Config.Local, from the model's files
 //
+// Requests to /v1/messages and /v1/responses can only be rendered, each by its own endpoint.
+//
 // The local way costs no round trip, so it comes first as soon as a self-test has
 // found it equal to what the engine says (Config.Preference may say otherwise).
 // What is known of a way is known for a model, and is one of: untested; works;

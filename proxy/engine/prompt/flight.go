@@ -12,6 +12,7 @@ import (
 // for. It goes on when none does any more, as long as there is room for it.
 type flight struct {
 	key       uint64
+	cacheKey  uint64
 	name      string
 	endpoint  cbr.Endpoint
 	body      []byte   // our own copy
@@ -62,7 +63,7 @@ func (s *Service) register(r *Request) (f *flight, begun bool, failure *Failure)
 		return f, false, nil
 	}
 	m := s.model(r.Model)
-	plan := m.plan(time.Now(), s.cfg.RetryAfter, local, s.cfg.Preference)
+	plan := m.plan(r.Endpoint, time.Now(), s.cfg.RetryAfter, local, s.cfg.Preference)
 	if failure := s.refuse(r, m, plan); failure != nil {
 		return nil, false, failure
 	}
@@ -82,6 +83,8 @@ func (s *Service) refuse(r *Request, m *model, plan []way) *Failure {
 	switch {
 	case s.closed:
 		return &Failure{EngineError, errClosed}
+	case len(plan) == 0 && agentWays[r.Endpoint] != 0:
+		return failed(UnsupportedEndpoint, "model %s: the engines have no %s/render", r.Model, r.Endpoint)
 	case len(plan) == 0 && problem != "":
 		return failed(Mismatch, "model %s: %s", r.Model, problem)
 	case len(plan) == 0:
@@ -97,7 +100,7 @@ func (s *Service) refuse(r *Request, m *model, plan []way) *Failure {
 // newFlight is a flight with its first waiter, yet without what is copied.
 func (s *Service) newFlight(r *Request, m *model, plan []way) *flight {
 	f := &flight{
-		key: r.Key, name: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m, begin: time.Now(),
+		key: r.Key, cacheKey: r.cacheKey(), name: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m, begin: time.Now(),
 		bodyBytes: int64(len(r.Body)), waiters: 1, done: make(chan struct{}),
 	}
 	f.ctx, f.cancel = context.WithTimeout(s.ctx, s.cfg.CallTimeout)
@@ -161,7 +164,8 @@ func (s *Service) fly(f *flight) {
 	defer f.cancel()
 	e, failure := s.search(f)
 	if e != nil {
-		s.cache.put(f.key, e)
+		e.key = f.key
+		s.cache.put(f.cacheKey, e)
 	}
 	s.count.flight(time.Since(f.begin))
 	s.mu.Lock()

@@ -28,6 +28,9 @@ var mediaTypes = map[string]bool{
 	"video_url": true, "video": true, "prompt_embeds": true, "file": true, "input_file": true,
 }
 
+// messageLists names the member that holds an endpoint's messages.
+var messageLists = map[cbr.Endpoint]string{cbr.Chat: "messages", cbr.Messages: "messages", cbr.Responses: "input"}
+
 // inspect looks through a request. What can't be read has no traits: the engine
 // will say what is wrong with it.
 func inspect(endpoint cbr.Endpoint, body []byte) traits {
@@ -35,7 +38,7 @@ func inspect(endpoint cbr.Endpoint, body []byte) traits {
 	w := walker{decoder(body)}
 	_ = w.members(func(name string) error {
 		switch {
-		case name == "messages" && endpoint == cbr.Chat && w.d.PeekKind() == '[':
+		case name == messageLists[endpoint] && name != "" && w.d.PeekKind() == '[':
 			t.media = false // of several, the last counts
 			return w.elements(func(int) error { return t.message(w) })
 		case beyond[name] && !w.null():
@@ -59,7 +62,7 @@ func (t *traits) message(w walker) error {
 		return w.d.SkipValue()
 	}
 	return w.members(func(name string) error {
-		if name == "content" && w.d.PeekKind() == '[' {
+		if (name == "content" || name == "output") && w.d.PeekKind() == '[' {
 			return w.elements(func(int) error { return t.part(w) })
 		}
 		return w.d.SkipValue()
@@ -72,6 +75,9 @@ func (t *traits) part(w walker) error {
 	}
 	return w.members(func(name string) error {
 		t.media = t.media || mediaTypes[name]
+		if name == "content" && w.d.PeekKind() == '[' { // of a tool's result
+			return w.elements(func(int) error { return t.part(w) })
+		}
 		if name != "type" || w.d.PeekKind() != '"' {
 			return w.d.SkipValue()
 		}

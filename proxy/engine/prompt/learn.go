@@ -13,7 +13,7 @@ func (s *Service) Learn(r *Request, promptTokens []uint32) {
 	if r.Key == 0 || len(promptTokens) == 0 || len(promptTokens) > 4*idLimit(r)+1<<20 {
 		return
 	}
-	e := &entry{source: FromCache}
+	e := &entry{key: r.Key, source: FromCache}
 	if known := s.cache.get(r.Key); known != nil {
 		right := slices.Equal(known.tokens, promptTokens)
 		s.check(r.Model, known, promptTokens, right)

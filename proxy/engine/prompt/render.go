@@ -1,7 +1,9 @@
 package prompt
 
 import (
+	"bytes"
 	"context"
+	"slices"
 
 	"kvca/state/cbr"
 )
@@ -11,7 +13,12 @@ import (
 // prompts and is answered by a list.
 func askRender(ctx context.Context, c *call) (found, error) {
 	var f found
-	err := c.post(ctx, c.endpoint.String()+"/render", c.body, func(a *answerReader) (err error) {
+	body := c.body
+	if end := bytes.LastIndexByte(body, '}'); c.media > 0 && end > 0 {
+		// The answer then has no tensors. Older engines ignore the member.
+		body = slices.Concat(body[:end], []byte(`,"mm_payload":"none"}`))
+	}
+	err := c.post(ctx, c.endpoint.String()+"/render", body, func(a *answerReader) (err error) {
 		if c.endpoint == cbr.Completions {
 			f, err = a.renderedFirst()
 		} else {

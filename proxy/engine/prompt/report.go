@@ -39,7 +39,9 @@ func (s *Service) report(name string, now time.Time) Report {
 	defer m.mu.Unlock()
 	r := Report{Model: name}
 	for w := range m.ways {
-		r.Ways = append(r.Ways, m.ways[w].report(way(w), now, local))
+		if one := m.ways[w].report(way(w), now, local); way(w) < ways || one.State != "untested" || one.Problem != "" {
+			r.Ways = append(r.Ways, one)
+		}
 	}
 	for _, w := range m.order(now, local, s.cfg.Preference) {
 		if m.ways[w].works || w == wayLocal {

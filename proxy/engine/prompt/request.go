@@ -1,6 +1,7 @@
 package prompt
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -26,6 +27,9 @@ type Request struct {
 	// Key names the whole prompt exactly: two requests of one key have the same
 	// tokens. 0 means that it has no name and can't be remembered.
 	Key uint64
+	// LastMessage names the prompt up to the end of its last message, as the next turn's Earlier
+	// will. It differs from Key where unknown fields follow. 0 means Key.
+	LastMessage uint64
 	// Earlier are keys that name beginnings of this prompt, the newest first: the
 	// turns before.
 	Earlier []uint64
@@ -35,6 +39,9 @@ type Request struct {
 	// not answer at all.
 	Engines []Engine
 }
+
+// cacheKey is where the request's tokens are remembered.
+func (r *Request) cacheKey() uint64 { return cmp.Or(r.LastMessage, r.Key) }
 
 // Where an Answer's tokens come from. Further dialects of an engine's tokenizer
 // count as FromTokenize.

@@ -86,7 +86,7 @@ func (f *flight) arrive(w way, epoch uint32, t traits, got found) (*entry, *Fail
 // beyond says why a way can't be asked about such a request; nil where it can.
 func (t traits) beyond(w way) *Failure {
 	switch {
-	case w == wayRender:
+	case w.renders():
 		return nil
 	case t.media:
 		return failed(MediaUnknown, "only a renderer knows the tokens of media")
@@ -112,6 +112,9 @@ func (s *Service) verdict(f *flight, w way, err error) (next bool, failure *Fail
 		return true, &Failure{EngineError, fmt.Errorf("tokenize locally: %w", err)}
 	case meansAbsent(err, f.model.works(w)):
 		f.model.isAbsent(w, time.Now().Add(s.cfg.RetryAfter), err.Error())
+		if w >= ways {
+			return false, &Failure{UnsupportedEndpoint, err}
+		}
 		return true, &Failure{NoTokenizer, err}
 	case errors.Is(err, errNoPrompt):
 		return false, &Failure{UnsupportedEndpoint, err}

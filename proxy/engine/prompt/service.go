@@ -94,7 +94,7 @@ func (s *Service) Tokens(ctx context.Context, r *Request) (Answer, *Failure) {
 }
 
 func (s *Service) tokens(ctx context.Context, r *Request) (Answer, *Failure) {
-	if e := s.cache.get(r.Key); e != nil {
+	if e := s.cache.get(r.cacheKey()); e != nil && e.key == r.Key {
 		return r.answer(e, FromCache), nil
 	}
 	if r.Endpoint == cbr.Completions {
@@ -102,7 +102,7 @@ func (s *Service) tokens(ctx context.Context, r *Request) (Answer, *Failure) {
 			return r.answer(&entry{tokens: ids, several: several}, FromBody), nil
 		}
 	}
-	if r.Endpoint != cbr.Chat && r.Endpoint != cbr.Completions {
+	if r.Endpoint != cbr.Chat && r.Endpoint != cbr.Completions && agentWays[r.Endpoint] == 0 {
 		return Answer{}, failed(UnsupportedEndpoint, "tokens of requests to %s can't be asked for", r.Endpoint)
 	}
 	f, failure := s.join(r)

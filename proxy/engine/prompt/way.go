@@ -4,6 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"kvca/state/cbr"
 )
 
 // way is a way of finding tokens, in the order in which they are tried.
@@ -16,17 +18,30 @@ const (
 	wayTGI
 	wayLocal
 
-	ways // how many there are
+	ways // how many there are for chats and completions
 )
 
-var wayNames = [ways]string{"render", "tokenize", "llamacpp", "tgi", "local"}
+// The agents' APIs have one way each, their own render endpoint. An engine may lack these and
+// still render chats, so they have a state of their own. Self-tests leave them out: there is
+// nothing to compare them with.
+const (
+	wayRenderMessages = ways + iota
+	wayRenderResponses
+	allWays
+)
+
+var agentWays = map[cbr.Endpoint]way{cbr.Messages: wayRenderMessages, cbr.Responses: wayRenderResponses}
+
+func (w way) renders() bool { return w == wayRender || w >= ways }
+
+var wayNames = [allWays]string{"render", "tokenize", "llamacpp", "tgi", "local", "render_messages", "render_responses"}
 
 func (w way) String() string { return wayNames[w] }
 
 // source is what an Answer calls the way.
 func (w way) source() string {
 	switch w {
-	case wayRender:
+	case wayRender, wayRenderMessages, wayRenderResponses:
 		return FromRender
 	case wayLocal:
 		return FromLocal
@@ -76,15 +91,20 @@ func (c *checks) add(right bool) bool {
 // model is what is known of the ways for one model.
 type model struct {
 	mu   sync.Mutex
-	ways [ways]wayState
+	ways [allWays]wayState
 }
 
 // plan lists the ways to try for a request, the best first. A way whose absence is
 // long ago is in it again, for this one request: others wait for what comes of it.
-func (m *model) plan(now time.Time, retry time.Duration, local bool, p Preference) []way {
+func (m *model) plan(endpoint cbr.Endpoint, now time.Time, retry time.Duration, local bool, p Preference) []way {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	list := m.order(now, local, p)
+	var list []way
+	if own, ok := agentWays[endpoint]; !ok {
+		list = m.order(now, local, p)
+	} else if !now.Before(m.ways[own].absent) {
+		list = []way{own}
+	}
 	for _, w := range list {
 		if s := &m.ways[w]; !s.absent.IsZero() {
 			s.absent = now.Add(retry)
