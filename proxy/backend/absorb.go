@@ -31,12 +31,16 @@ func (w *watcher) scrape(ctx context.Context) process {
 	defer cancel()
 	var load engineLoad
 	status, err := w.get(ctx, "/metrics", func(body []byte) error { load = parseMetrics(body); return nil })
+	if err == nil && noMetrics(status) && w.isSGLang {
+		status, err = w.get(ctx, loadsPath, func(body []byte) (err error) { load, err = parseLoads(body); return err })
+	}
 	w.planScrape(status, load)
 	if err == nil && status == http.StatusOK {
 		w.scrapeMisses = 0
 		return w.absorb(load)
 	}
 	if err == nil && noMetrics(status) {
+		w.asleep = false // another engine has the address
 		w.publishLoad(engineLoad{})
 		return processUnknown
 	}

@@ -22,7 +22,8 @@ type Backend struct {
 	data          *http.Transport
 	probes        *http.Transport
 	outline       *http.Request // what every request starts as a copy of
-	authorization []string
+	keyHeader     string        // carries authorization
+	authorization []string      // nil without a key
 	probeHeader   http.Header
 
 	cancel context.CancelFunc // ends the watcher
@@ -44,6 +45,8 @@ type Backend struct {
 	mu     sync.Mutex // guards what follows; taken after Pool.mu
 	cond   condition
 	engine engineState
+	// rankActive counts this node's requests that name a data-parallel rank, by rank.
+	rankActive map[int]int
 }
 
 // counters only grow.
@@ -81,7 +84,10 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 	}
 	b.outline = &http.Request{Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Host: base.Host}
 	if c.APIKey != "" {
-		b.authorization = []string{"Bearer " + c.APIKey}
+		b.keyHeader, b.authorization = "Authorization", []string{"Bearer " + c.APIKey}
+		if c.APIKeyHeader != "" {
+			b.keyHeader, b.authorization = http.CanonicalHeaderKey(c.APIKeyHeader), []string{c.APIKey}
+		}
 	}
 	b.probeHeader = b.ownHeader(http.Header{"User-Agent": {"kvca-probe"}})
 	b.cond.since, b.cond.drained = time.Now(), c.Draining
@@ -151,7 +157,7 @@ func (b *Backend) failed(f Failure, chain uint64) {
 func (b *Backend) refused(err error) {
 	b.change(func(c *condition, now time.Time) {
 		c.down(now, true)
-		c.lastErr = err.Error()
+		c.lastErr, c.lastVerdict = err.Error(), probeRefused
 	})
 	b.data.CloseIdleConnections()
 	b.forgetAddress()

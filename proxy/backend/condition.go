@@ -51,6 +51,8 @@ type condition struct {
 	returned time.Time // when its slow start began; zero when over
 	gone     bool      // was refused since it last was healthy: perhaps restarted
 	lastErr  string
+	// lastVerdict is that of the last probe or refused connect.
+	lastVerdict verdict
 	// unlisted is why it is not known which models it serves, "" where that is known. No
 	// request can go there then, whatever it answers to health checks.
 	unlisted string
@@ -90,9 +92,23 @@ func (c *condition) why() string {
 	return cmp.Or(c.unlisted, c.lastErr)
 }
 
+// reason is why in one word of a closed set, for programs; "" for a healthy backend.
+func (c *condition) reason() string {
+	if c.health == healthy && c.unlisted != "" {
+		return "no_model_list"
+	}
+	if c.health == healthy {
+		return ""
+	}
+	return [...]string{
+		probeLate: "timeout", probeBad: "check_failed", probeLoading: "not_ready", probeRefused: "unreachable", probeAsleep: "asleep",
+	}[c.lastVerdict]
+}
+
 // probed takes in a probe's verdict. excused says that the backend has begun an
 // answer since the last probe, so that a late answer is a matter of load.
 func (c *condition) probed(v verdict, excused bool, now time.Time) {
+	c.lastVerdict = v
 	switch {
 	case v == probeOK:
 		c.up(now)

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/net/http/httpguts"
+
 	"kvca/proxy/engine/feed"
 	"kvca/state"
 )
@@ -44,6 +46,10 @@ type Config struct {
 	// APIKey is sent to the engine as a bearer token in place of whatever the
 	// client sent. Default: none, the client's own header passes.
 	APIKey string `json:"-"`
+
+	// APIKeyHeader names a header that carries APIKey exactly as it is, for a proxy in front of
+	// the engine: X-Api-Key, or Authorization with a key "Basic ...". Default: a bearer token.
+	APIKeyHeader string `json:"-"`
 
 	// CAFile holds the PEM certificates that the engine's certificate is checked
 	// against. Default: the system's. Only with https.
@@ -139,6 +145,9 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	if strings.ContainsAny(c.APIKey, "\r\n\x00") {
 		faults = append(faults, errors.New("api_key: holds a line break: want one line"))
 	}
+	if c.APIKeyHeader != "" && (c.APIKey == "" || !httpguts.ValidHeaderFieldName(c.APIKeyHeader)) {
+		faults = append(faults, errors.New("api_key_header: want a header's name, such as X-Api-Key, and its value in api_key_file"))
+	}
 	if c.Events != "" {
 		if _, err := feed.ParseSpec(c.Events); err != nil {
 			faults = append(faults, fmt.Errorf("events: %w", err))
@@ -215,7 +224,7 @@ func parseBase(raw string) (*url.URL, error) {
 	case !validPort(u.Port()):
 		return nil, fmt.Errorf("url: %q has port %s: want one from 1 to 65535", raw, u.Port())
 	case u.User != nil:
-		return nil, fmt.Errorf("url: %q holds credentials: want its key in api_key_file", u.Redacted())
+		return nil, fmt.Errorf("url: %q holds credentials: want its key in api_key_file, for basic authentication with api_key_header", u.Redacted())
 	case u.RawQuery != "" || u.Fragment != "":
 		return nil, fmt.Errorf("url: %q has a query or fragment: want a host and a path", raw)
 	}

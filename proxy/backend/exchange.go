@@ -216,17 +216,17 @@ func (b *Backend) ownHeader(header http.Header) http.Header {
 		b.pool.MarkPassed(header)
 	}
 	if b.authorization != nil {
-		header["Authorization"] = b.authorization
 		for _, name := range clientSecrets {
 			delete(header, name)
 		}
+		header[b.keyHeader] = b.authorization
 	}
 	return header
 }
 
-// clientSecrets are the headers, beside Authorization, by which clients may show who they
+// clientSecrets are the headers by which clients may show who they
 // are. A backend with a key of its own has no use for them.
-var clientSecrets = [...]string{"X-Api-Key", "Api-Key", "Cookie"}
+var clientSecrets = [...]string{"Authorization", "X-Api-Key", "Api-Key", "Cookie"}
 
 // join sets u to the base URL with the client's path and query behind it, as they
 // are spelled.

@@ -339,3 +339,20 @@ func TestConnectionsAreBoundedAndProbesDoNotWaitForThem(t *testing.T) {
 		}
 	})
 }
+
+func TestABackendsKeyGoesInTheHeaderThatIsConfigured(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		for _, name := range []string{"x-api-key", "Authorization"} {
+			f.add(Config{ID: name, URL: "http://a:80", APIKey: "Basic dTpw", APIKeyHeader: name})
+			h := f.backend(name).ownHeader(http.Header{"Authorization": {"Bearer client"}})
+			if h.Get(name) != "Basic dTpw" || h.Get("Authorization") == "Bearer client" {
+				t.Errorf("%s: the engine gets %v", name, h)
+			}
+		}
+		for _, c := range []Config{{APIKeyHeader: "X-Key"}, {APIKeyHeader: "X Key", APIKey: "k"}} {
+			if c.URL = "http://a"; c.Validate() == nil {
+				t.Errorf("%+v is accepted", c)
+			}
+		}
+	})
+}

@@ -333,3 +333,53 @@ func TestHealthyBackendsAreNotCheckedWhileOthersAreAdded(t *testing.T) {
 		}
 	})
 }
+
+func TestSGLangWithoutMetricsIsAskedForItsLoads(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		for restarts, start := range []string{"1000.5", "2000.5"} {
+			f.engines["a"].set(func(e *engine) {
+				e.listing = `{"data":[{"id":"m","owned_by":"sglang"}]}`
+				e.loads = `{"process_start_time":` + start + `,"loads":[
+{"dp_rank":0,"num_running_reqs":3,"num_waiting_reqs":1,"max_total_num_tokens":500,"token_usage":0.75},
+{"dp_rank":1,"num_running_reqs":2,"max_total_num_tokens":500,"token_usage":0.25}]}`
+			})
+			time.Sleep(10 * time.Second)
+			if s := f.Status()[0]; s.Running != 5 || s.Waiting != 1 || s.CacheTokens != 1000 || s.KVUsage != 0.5 || int(s.Generation) != restarts {
+				t.Errorf("after %d restarts: %+v", restarts, s)
+			}
+		}
+	})
+}
+
+func TestAnEmptyModelListIsIgnoredForAWhile(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		f.engines["a"].set(func(e *engine) { e.models = []string{} })
+		for _, want := range []int{1, 0} {
+			time.Sleep(emptyListGrace * 3 / 4)
+			if list, _ := f.Model("m"); len(list) != want {
+				t.Errorf("%d backends serve the model, want %d", len(list), want)
+			}
+		}
+	})
+}
+
+func TestStatusHasTheReasonOfAnUnhealthyBackend(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		for _, c := range []struct {
+			want   string
+			change func(*engine)
+		}{
+			{"asleep", func(e *engine) { e.metrics = `vllm:engine_sleep_state{sleep_state="awake"} 0` }},
+			{"", func(e *engine) { e.metrics = "" }}, // another engine, without metrics
+			{"not_ready", func(e *engine) { e.health = 503 }},
+			{"check_failed", func(e *engine) { e.health = 500 }},
+			{"timeout", func(e *engine) { e.hang = true }},
+		} {
+			f.engines["a"].set(c.change)
+			time.Sleep(2 * time.Minute)
+			if got := f.Status()[0].Reason; got != c.want {
+				t.Errorf("reason %q, want %q", got, c.want)
+			}
+		}
+	})
+}

@@ -181,6 +181,7 @@ type engine struct {
 	listing string // of /v1/models, in place of models
 	refusal string // body of a 404 to everything else
 	metrics string // empty: none
+	loads   string // of SGLang's /v1/loads
 	// noMetrics is the status of /metrics where there are none; 0: 404.
 	noMetrics int
 	status    int           // of everything else
@@ -195,7 +196,7 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.hits[r.URL.Path]++
 	health, models, metrics, status, hang := e.health, e.models, e.metrics, e.status, e.hang
 	listing, refusal, noMetrics := e.listing, e.refusal, cmp.Or(e.noMetrics, http.StatusNotFound)
-	slow := e.slow
+	slow, loads := e.slow, e.loads
 	e.mu.Unlock()
 	switch r.URL.Path {
 	case "/health":
@@ -219,6 +220,8 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			cards = append(cards, fmt.Sprintf(`{"id":%q,"object":"model","created":7,"owned_by":"vllm","root":"/m","parent":null,"max_model_len":2048}`, m))
 		}
 		_, _ = io.WriteString(w, `{"object":"list","data":[`+strings.Join(cards, ",")+`]}`)
+	case "/v1/loads":
+		_, _ = io.WriteString(w, loads)
 	case "/metrics":
 		if metrics == "" {
 			w.WriteHeader(noMetrics)

@@ -30,13 +30,21 @@ func saysFull(resp *http.Response) bool {
 	if !ours || resp.Header.Get("Content-Encoding") != "" {
 		return false
 	}
-	text := bytes.ToLower(e.peek(maxRefusalBytes))
+	return MeansFullQueue(e.peek(maxRefusalBytes))
+}
+
+// MeansFullQueue reports whether the text of an engine's 503 or 429 says that it has too much work.
+func MeansFullQueue(text []byte) bool {
+	text = bytes.ToLower(text)
 	return slices.ContainsFunc(fullWords, func(word string) bool { return bytes.Contains(text, []byte(word)) })
 }
 
-// fullWords are in what engines say of a full queue: vLLM with --max-num-queued-reqs and SGLang
-// with --max-queued-requests name the queue, others the load.
-var fullWords = []string{"queue", "overload", "too many requests", "at capacity"}
+// fullWords occur in what engines say of a full queue.
+var fullWords = []string{
+	"busy", "backlog", // vLLM: --max-num-queued-reqs, --max-num-queued-tokens
+	"queue", "higher priority", // SGLang: --max-queued-requests
+	"overload", "too many requests", "at capacity",
+}
 
 // peek reads up to limit bytes of the answer's body and puts them back.
 func (e *exchange) peek(limit int64) []byte {

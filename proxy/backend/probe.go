@@ -60,7 +60,7 @@ func judge(status int, err error) (verdict, error) {
 	case err == nil && status/100 == 2:
 		return probeOK, nil
 	case err == nil && status == http.StatusServiceUnavailable:
-		return probeLoading, errors.New("health check answered 503")
+		return probeLoading, errors.New("health check answered 503: the engine is loading, paused or has failed")
 	case err == nil && status == http.StatusLoopDetected:
 		return probeBad, errLoop
 	case err == nil:

@@ -19,7 +19,12 @@ type engineLoad struct {
 	LoRA        []string
 	Start       float64 // of the process, seconds since 1970; 0 unknown
 	Work        float64 // tokens or requests ever processed: falls only at a restart
-	Asleep      bool    // its weights are not in use: requests wait until somebody wakes it
+	Asleep      bool    // its weights are not in use: requests wait until it is woken
+	// RankRequests are the running and waiting requests of each rank; nil for a single rank.
+	RankRequests ranks
+	// HitAlignment is the step of cache hits in tokens, 0 unknown. In hybrid models it exceeds
+	// the block size of events.
+	HitAlignment int
 }
 
 // mean of the samples of several schedulers.
@@ -37,23 +42,29 @@ func (m mean) value() (float64, bool) {
 	return min(max(m.sum/float64(m.n), 0), 1), true
 }
 
-// ranks are a figure of SGLang's, by data-parallel rank. The processes of a rank, one for each
-// part of the model, all tell of the same requests and the same tokens: the greatest counts.
-type ranks map[string]float64
+// ranks is one figure by data-parallel rank. SGLang runs a process for each part of the model,
+// and those of one rank all report the same requests and tokens: the greatest value counts.
+type ranks map[int]float64
 
 // add takes a sample. Of requests there is a total without a priority beside those of each.
 func (r *ranks) add(rest []byte) {
-	rank, partial := "", false
+	rank, partial := 0, false
 	after := eachLabel(rest, func(name, value []byte) {
 		switch string(name) {
 		case "dp_rank":
-			rank = string(value)
+			rank = number(value)
 		case "priority":
 			partial = len(value) > 0
 		}
 	})
-	v, ok := sampleValue(after)
-	if !ok || v < 0 || partial || len(*r) == maxRanks && (*r)[rank] == 0 {
+	if v, ok := sampleValue(after); ok && v >= 0 && !partial {
+		r.set(rank, v)
+	}
+}
+
+// set raises a rank's figure to v. Ranks beyond maxRanks are ignored.
+func (r *ranks) set(rank int, v float64) {
+	if len(*r) == maxRanks && (*r)[rank] == 0 {
 		return
 	}
 	if *r == nil {
@@ -68,9 +79,6 @@ func (r ranks) sum() (all float64) {
 	}
 	return all
 }
-
-// maxRanks bounds the data-parallel ranks of one engine.
-const maxRanks = 1024
 
 // scraper gathers the samples that the pool wants out of one exposition.
 type scraper struct {
@@ -117,6 +125,12 @@ func (s *scraper) finish() engineLoad {
 		s.load.Known = true
 		s.load.Running += s.running.sum()
 		s.load.Waiting += s.waiting.sum()
+	}
+	for rank, running := range s.running {
+		s.load.RankRequests.set(rank, running+s.waiting[rank])
+	}
+	if len(s.load.RankRequests) < 2 {
+		s.load.RankRequests = nil
 	}
 	if tokens := s.tokens.sum(); tokens < maxCacheTokens {
 		s.load.CacheTokens += int(tokens)
@@ -171,8 +185,15 @@ func (s *scraper) line(line []byte) {
 func wanted(c byte) bool { return c == 'p' || c == 'v' || c == 's' || c == 't' || c == 'l' }
 
 func (s *scraper) addLoad(to *float64, rest []byte) {
-	if v, ok := sample(rest); ok && v >= 0 {
+	rank := 0
+	after := eachLabel(rest, func(name, value []byte) {
+		if string(name) == "engine" {
+			rank = number(value)
+		}
+	})
+	if v, ok := sampleValue(after); ok && v >= 0 {
 		*to += v
+		s.load.RankRequests.set(rank, s.load.RankRequests[rank]+v)
 		s.load.Known = true
 	}
 }
@@ -192,6 +213,8 @@ func (s *scraper) cacheConfig(rest []byte) {
 			tokens = number(value)
 		case "num_gpu_blocks":
 			blocks = number(value)
+		case "cache_hit_alignment_tokens":
+			s.load.HitAlignment = number(value)
 		case "block_size":
 			block = number(value)
 		}

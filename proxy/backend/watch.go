@@ -16,6 +16,7 @@ const (
 	modelsInterval   = 5 * time.Second // adapters come and go at run time
 	leastModelsGap   = time.Second     // between readings of the list that are asked for
 	modelsSlow       = 30 * time.Second
+	emptyListGrace   = time.Minute // an empty model list is ignored for so long: rolling updates cause them
 	noMetricsRetry   = time.Minute // for engines without /metrics
 	busyBeat         = 100 * time.Millisecond
 	idleBeat         = 500 * time.Millisecond
@@ -32,6 +33,7 @@ type watcher struct {
 	*Backend
 	healthPath string
 	generates  bool // a health check has the engine generate something
+	isSGLang   bool // as its model list says
 	warned     bool // that it lists no models
 	returning  bool // was available, was down, and is being met again
 
@@ -40,6 +42,7 @@ type watcher struct {
 	nextScrape time.Time
 	nextModels time.Time
 	modelsAt   time.Time // of the last reading
+	listedAt   time.Time // of the last reading that had models
 
 	modelsRetry  time.Duration // doubles while the model list can't be read
 	scrapeEvery  time.Duration
@@ -211,6 +214,10 @@ func (w *watcher) ask(ctx context.Context) (verdict, error) {
 // paused.
 func (w *watcher) chooseCheck(cards []ModelCard) {
 	isSGLang := len(cards) > 0 && cards[0].OwnedBy == sglangOwner
+	if isSGLang && !w.isSGLang && w.scrapeEvery == noMetricsRetry {
+		w.nextScrape = time.Now() // it may have loadsPath
+	}
+	w.isSGLang = isSGLang
 	switch {
 	case isSGLang && w.healthPath == healthPath && !w.generates:
 		w.healthPath = readyPath
@@ -255,6 +262,11 @@ func (w *watcher) discover(ctx context.Context, fresh bool) {
 	}
 	w.modelsRetry = 0
 	w.change(func(c *condition, _ time.Time) { c.unlisted = "" })
+	if len(cards) > 0 {
+		w.listedAt = w.modelsAt
+	} else if time.Since(w.listedAt) < emptyListGrace {
+		return
+	}
 	w.chooseCheck(cards)
 	if len(cards) == 0 && len(w.Config().Models) == 0 && !w.warned {
 		w.warned = true

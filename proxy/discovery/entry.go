@@ -28,6 +28,7 @@ var entryFields = []struct {
 	{"models", (*entry).setModels},
 	{"cache_tokens", (*entry).setCacheTokens},
 	{"api_key_file", (*entry).setKey},
+	{"api_key_header", entryText(func(e *entry) *string { return &e.config.APIKeyHeader })},
 	{"ca_file", entryText(func(e *entry) *string { return &e.config.CAFile })},
 	{"insecure_skip_verify", entryBool(func(e *entry) *bool { return &e.config.InsecureSkipVerify })},
 	{"zone", entryText(func(e *entry) *string { return &e.config.Zone })},

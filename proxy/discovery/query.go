@@ -115,6 +115,7 @@ func (q *query) takeShape(name string) shape {
 	if models := q.take("models", ""); models != "" {
 		s.config.Models = strings.Split(models, ",")
 	}
+	s.config.APIKeyHeader = q.take("api_key_header", "")
 	if file := q.take("api_key_file", ""); file != "" {
 		if warnOfReaders(q.log, file); state.MaybeSecret(os.Stat, file) {
 			q.secret = true

@@ -55,7 +55,7 @@ var (
 	generateOut = namesOf([]string{"parameters", "sampling_params"})
 	completeOut = namesOf([]string{
 		"n_predict", "n_probs", "n_keep", "n_discard", "n_indent", "n_cmpl", "id_slot", "cache_prompt", "samplers", "json_schema",
-		"dynatemp_*", "xtc_*", "dry_*", "mirostat*", "repeat_last_n", "repeat_penalty", "top_n_sigma", "min_keep",
+		"adaptive_*", "dynatemp_*", "xtc_*", "dry_*", "mirostat*", "repeat_last_n", "repeat_penalty", "top_n_sigma", "min_keep",
 		"t_max_*", "timings_per_token", "post_sampling_probs", "response_fields",
 	})
 )

@@ -336,7 +336,13 @@ func (w *world) checkList(t failer) {
 			listed += len(b.Holders)
 		}
 	}
-	if want := w.x.Stats().Entries; listed != want {
+	want := 0
+	for _, s := range w.x.numbers.holders {
+		if s != nil && s.live {
+			want += s.Stats().Blocks
+		}
+	}
+	if listed != want {
 		t.Fatalf("%d entries are listed, want %d", listed, want)
 	}
 }

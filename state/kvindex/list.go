@@ -38,13 +38,18 @@ const listScan = 1 << 14
 
 // List appends at most limit blocks to dst, in the order of keys, from a cursor on: 0
 // begins, and 0 comes back at the end. Fewer than limit, or none, may come before the
-// end. A block that is there all the while is listed once.
+// end. A block that is there all the while is listed once. Like a lookup it sees live sources only.
 func (x *Index) List(f Filter, cursor uint64, limit int, dst []Block) ([]Block, uint64) {
 	if limit < 1 {
 		return dst, cursor
 	}
 	x.mu.Lock()
-	sources := append([]*Source(nil), x.numbers.holders...)
+	sources := make([]*Source, len(x.numbers.holders))
+	for n, s := range x.numbers.holders {
+		if s != nil && s.live {
+			sources[n] = s
+		}
+	}
 	x.mu.Unlock()
 	next := x.scan(cursor, listScan, 1, func(s *shard, hash uint64) bool {
 		if b, ok := s.block(hash, sources, &f); ok {

@@ -1,6 +1,8 @@
 package kvindex
 
 import (
+	"slices"
+
 	"kvca/state"
 	"kvca/state/enginehash"
 )
@@ -26,6 +28,8 @@ type Result struct {
 	slots []state.Slot
 	rows  []row // by slot
 	stamp uint32
+	// byRank has the matches of all backends with several ranks.
+	byRank []seatMatch
 
 	walk walk
 	keys []uint64
@@ -65,13 +69,40 @@ func (r *Result) Of(s state.Slot) (m Match, ok bool) {
 	return m, true
 }
 
+// RankMatch is how many leading tokens of a prompt one data-parallel rank holds.
+type RankMatch struct{ Rank, Tokens int }
+
+type seatMatch struct {
+	seat
+	tokens int
+}
+
+// AppendRanks appends a match for each live rank of a backend, by number. It appends nothing for
+// a backend with a single one.
+func (r *Result) AppendRanks(dst []RankMatch, s state.Slot) []RankMatch {
+	if r.view == nil || len(r.view.ranks[s]) < 2 {
+		return dst
+	}
+	ranks, from := r.view.ranks[s], len(dst)
+	for _, rank := range ranks {
+		dst = append(dst, RankMatch{Rank: rank})
+	}
+	for _, m := range r.byRank {
+		if m.slot == s {
+			at, _ := slices.BinarySearch(ranks, int(m.rank))
+			dst[from+at].Tokens = max(dst[from+at].Tokens, m.tokens)
+		}
+	}
+	return dst
+}
+
 // Slots are the backends that hold anything of the prompt, in no order. The slice
 // is valid until the next lookup.
 func (r *Result) Slots() []state.Slot { return r.slots }
 
 // begin empties the result for a lookup in a view.
 func (r *Result) begin(v *view) {
-	r.view, r.slots = v, r.slots[:0]
+	r.view, r.slots, r.byRank = v, r.slots[:0], r.byRank[:0]
 	if r.stamp++; r.stamp == 0 {
 		clear(r.rows)
 		r.stamp = 1
@@ -83,6 +114,9 @@ func (r *Result) begin(v *view) {
 func (r *Result) add(at seat, tokens int, slower [Tiers - 1]int32) {
 	for int(at.slot) >= len(r.rows) {
 		r.rows = append(r.rows, make([]row, int(at.slot)+1-len(r.rows))...)
+	}
+	if at.hasSiblings {
+		r.byRank = append(r.byRank, seatMatch{at, tokens})
 	}
 	old := &r.rows[at.slot]
 	now := row{stamp: r.stamp, rank: at.rank, tokens: int32(tokens), slower: slower}

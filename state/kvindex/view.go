@@ -1,6 +1,8 @@
 package kvindex
 
 import (
+	"slices"
+
 	"kvca/state"
 	"kvca/state/enginehash"
 )
@@ -12,12 +14,16 @@ type view struct {
 	seats    []seat   // by number
 	slots    []uint64 // a bit for each backend with a live source
 	sizes    []int32  // by slot: tokens of a block there, 0 not learned yet
+	// ranks has the live ranks of each backend, sorted; nil where none has several.
+	ranks map[state.Slot][]int
 }
 
 // seat is whose number it is.
 type seat struct {
 	slot state.Slot
 	rank int32
+	// hasSiblings says that the backend has further live ranks.
+	hasSiblings bool
 }
 
 // family is the live sources that know a prompt by the same keys.
@@ -43,11 +49,13 @@ func (x *Index) publish() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	v := &view{seats: make([]seat, len(x.numbers.holders))}
+	severalRanks := false
 	for n, s := range x.numbers.holders {
 		if s == nil || !s.live {
 			continue
 		}
-		v.seats[n] = seat{s.origin.Slot, int32(s.origin.Rank)}
+		v.seats[n] = seat{slot: s.origin.Slot, rank: int32(s.origin.Rank)}
+		severalRanks = severalRanks || v.heard(s.origin.Slot)
 		for len(v.slots) <= int(s.origin.Slot/64) {
 			v.slots = append(v.slots, 0)
 		}
@@ -60,7 +68,27 @@ func (x *Index) publish() {
 			v.sizes[s.origin.Slot] = int32(size)
 		}
 	}
+	if severalRanks {
+		v.listRanks(x.numbers.holders)
+	}
 	x.view.Store(v)
+}
+
+// listRanks fills ranks and marks the seats of backends that have several. Index.mu is held.
+func (v *view) listRanks(sources []*Source) {
+	v.ranks = make(map[state.Slot][]int)
+	for _, s := range sources {
+		if s == nil || !s.live {
+			continue
+		}
+		list := v.ranks[s.origin.Slot]
+		if at, found := slices.BinarySearch(list, s.origin.Rank); !found {
+			v.ranks[s.origin.Slot] = slices.Insert(list, at, s.origin.Rank)
+		}
+	}
+	for n := range v.seats {
+		v.seats[n].hasSiblings = len(v.ranks[v.seats[n].slot]) > 1
+	}
 }
 
 func (v *view) join(s *Source, blockSize int, n number) {

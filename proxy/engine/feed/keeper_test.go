@@ -51,6 +51,7 @@ func TestWhatEventsSayIsKept(t *testing.T) {
 		{"no copies are left, however many were counted", [][]kvencode.Event{events(stored(1, 2), stored(1, 2), with(removed(1, 2), left(0, 1)))}, "2@gpu"},
 		{"cleared", [][]kvencode.Event{events(stored(1), clearedEvent(), stored(2))}, "2@gpu"},
 		{"another tier", [][]kvencode.Event{events(stored(1), with(stored(1), func(e *kvencode.Event) { e.Medium = "CPU" }), removed(1))}, "1@cpu"},
+		{"storage", [][]kvencode.Event{events(stored(1), with(stored(1), func(e *kvencode.Event) { e.Medium = "STORAGE" }), removed(1))}, "1@ssd"},
 		{"elsewhere", [][]kvencode.Event{events(with(stored(1), func(e *kvencode.Event) { e.Remote = true }), stored(2))}, "2@gpu"},
 		{"another group, and its removal", [][]kvencode.Event{events(
 			with(stored(1, 2), group(0, "full_attention")), with(stored(1, 3), group(1, "sliding_window")), with(removed(1), group(1, "")),

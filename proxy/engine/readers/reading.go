@@ -132,6 +132,10 @@ func (g *reading) tell() {
 func (g *reading) expect() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	// It is not known which rank answered, and a rank without requests has nothing to publish.
+	if len(g.feeds) > 1 && slices.ContainsFunc(g.feeds, func(f follower) bool { return f.Status().Batches > 0 }) {
+		return
+	}
 	for _, f := range g.feeds {
 		f.Expect()
 	}
