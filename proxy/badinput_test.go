@@ -27,7 +27,6 @@ func TestBadInputIsRefusedInShape(t *testing.T) {
 		{"not JSON", `hello`, 400, "invalid_json"},
 		{"trailing garbage", chat("hi") + "x", 400, "invalid_json"},
 		{"two values", chat("hi") + chat("hi"), 400, "invalid_json"},
-		{"BOM", "\ufeff" + chat("hi"), 400, "invalid_json"},
 		{"an array", `[]`, 400, "not_an_object"},
 		{"null", `null`, 400, "not_an_object"},
 		{"a string", `"x"`, 400, "not_an_object"},

@@ -74,6 +74,9 @@ type Config struct {
 	SocketIdle time.Duration
 	// Paths are further engine paths that are passed through.
 	Paths []string
+	// PathPrefixes may stand before any path of the client API, and are not sent to backends:
+	// /llm serves /llm/v1/models. A last segment * stands for any one name.
+	PathPrefixes []string
 	// TrustedProxies may set X-Forwarded-For, -Proto and -Host; from anyone else
 	// these are replaced.
 	TrustedProxies []netip.Prefix
@@ -159,6 +162,9 @@ func (c *Config) Validate() error {
 		fault("max_websockets %d must not be negative and websocket_idle %v must be above zero", c.MaxSockets, c.SocketIdle)
 	}
 	faults = append(faults, c.fallbackFaults(), c.originFaults())
+	for _, prefix := range c.PathPrefixes {
+		faults = append(faults, CheckPathPrefix(prefix))
+	}
 	for _, path := range c.Paths {
 		if path == "" || path[0] != '/' {
 			fault("path %q: must begin with /", path)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/state/cbr"
 )
 
 // chunkBytes is how much of an answer is read at a time.
@@ -33,6 +34,10 @@ func (x *exchange) deliver(resp *http.Response, attempt int) (moved bool, err er
 	first, err := a.readFirst(*buf)
 	if a.lostEarly(first, err) {
 		return x.brokenEarly(attempt)
+	}
+	// SGLang says inside a stream of status 200 that its queue is full.
+	if a.held && a.watch.queueFull && x.moveOn(attempt, false) {
+		return true, nil
 	}
 	x.firstByte = time.Since(x.began)
 	x.noteBegin(a)
@@ -160,7 +165,7 @@ func (x *exchange) copy(a *answer, b, buf []byte, err error) error {
 			break
 		}
 		var n int
-		if n, err = a.resp.Body.Read(buf); n > 0 {
+		if n, err = a.read(buf, x.cancel); n > 0 {
 			a.watch.feed(buf[:n])
 			x.noteBegin(a)
 		}
@@ -175,6 +180,23 @@ func (x *exchange) copy(a *answer, b, buf []byte, err error) error {
 		err = io.EOF
 	}
 	return x.finish(a, out, err)
+}
+
+// errorGrace is how long a stream may stay silent behind the engine's own error event. Some
+// engines never end it, which would hold the client and the reservation.
+const errorGrace = time.Second
+
+// read reads the next part of the answer. cancel ends the request to the backend.
+func (a *answer) read(buf []byte, cancel func()) (int, error) {
+	if !a.watch.failed || !a.watch.known || a.torn {
+		return a.resp.Body.Read(buf)
+	}
+	defer time.AfterFunc(errorGrace, cancel).Stop()
+	n, err := a.resp.Body.Read(buf)
+	if err != nil && n == 0 {
+		a.watch.complete, err = true, io.EOF // the client has its error, and needs no second one
+	}
+	return n, err
 }
 
 // sendPart sends the next bytes of the answer. Comments may come between those of a stream.
@@ -210,7 +232,9 @@ func (x *exchange) finish(a *answer, out *clientWriter, err error) error {
 		return nil
 	}
 	if a.watch.failed {
-		x.report(backend.StreamFailure)
+		if !a.watch.queueFull {
+			x.report(backend.StreamFailure)
+		}
 		x.p.metrics.engineErrors.Inc()
 	} else if a.good {
 		x.learnAnswer(a)
@@ -259,6 +283,9 @@ func (x *exchange) learnAnswer(a *answer) {
 		x.learnIndex(u)
 		x.p.metrics.usage(x.name.Model, u)
 	} else {
+		if x.endpoint.computes && x.endpoint.cbr != cbr.Other {
+			x.p.metrics.noUsage.WithLabelValues(x.name.Model).Inc()
+		}
 		x.settle(usage{prompt: x.guess(), completion: a.watch.chunks})
 	}
 }

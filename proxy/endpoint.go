@@ -32,6 +32,8 @@ type endpoint struct {
 	needsModel bool
 	// ids is whether the path ends in the id of a response.
 	ids bool
+	// takesSalt is whether engines take a cache_salt there although the path has no CBR.
+	takesSalt bool
 	// native is whether the path is an engine's own, and usage stands under the
 	// engine's own names.
 	native bool
@@ -74,6 +76,10 @@ func init() {
 		{path: "/v1/images/edits", computes: true, form: true},
 		{path: "/v1/images/variations", computes: true, form: true},
 
+		{path: "/v1/chat/completions/batch", computes: true, takesSalt: true},
+		{path: "/v1/decisions", computes: true},
+		{path: "/v1/systemone", computes: true},
+		{path: "/v2/embed", computes: true},
 		{path: "/v1/classify", computes: true},
 		{path: "/v1/tokenize"},
 		{path: "/v1/detokenize"},

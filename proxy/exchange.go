@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -68,7 +69,8 @@ type exchange struct {
 	firstByte time.Duration
 	started   bool // the answer's status has gone to the client
 	keepalive *keepalive
-	aborted   bool // the connection must be cut, not ended
+	cancel    context.CancelFunc // ends the request to the backend
+	aborted   bool               // the connection must be cut, not ended
 }
 
 // statusClientGone stands in metrics and logs for requests whose client left
@@ -89,6 +91,7 @@ func (p *Proxy) begin(w http.ResponseWriter, r *http.Request) *exchange {
 // returning an error or by having answered.
 func (x *exchange) serve() {
 	x.id = requestID(x.r.Header)
+	x.cfg.stripPrefix(x.r.URL)
 	x.tellID()
 	if x.shareWithBrowsers() {
 		return
@@ -162,6 +165,9 @@ func (x *exchange) read() error {
 	}
 	x.body = x.upload.bytes()
 	x.bodyBytes = int64(len(x.body))
+	if !x.endpoint.foreign { // some Windows tools write a byte order mark, which not all engines take
+		x.body = bytes.TrimPrefix(x.body, []byte("\xef\xbb\xbf"))
+	}
 	return nil
 }
 

@@ -66,6 +66,7 @@ func (x *exchange) forward() error {
 	x.want.Detail = x.cfg.Logger.Enabled(x.r.Context(), slog.LevelDebug) || x.cfg.WantsDetail != nil && x.cfg.WantsDetail()
 	ctx, cancel := context.WithCancel(x.r.Context())
 	defer cancel()
+	x.cancel = cancel
 	if err := x.takePlace(); err != nil {
 		return err
 	}
@@ -138,6 +139,9 @@ func (x *exchange) attempt(ctx context.Context) outcome {
 		x.p.metrics.gateway(time.Since(x.named) - x.queued)
 	}
 	header := x.attemptHeader()
+	if x.want.Index != nil {
+		x.inquiry.chooseRank(b, header, x.body)
+	}
 	if x.span != nil {
 		x.span.Attempt(x.ticket.Backend.ID, header)
 	}

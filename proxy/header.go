@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"kvca/proxy/steer"
-	"kvca/state/cbr"
 )
 
 // hopByHop headers belong to one connection (RFC 9110, 7.6.1), in either
@@ -52,7 +51,10 @@ func (x *exchange) prepareHeader() {
 	if !x.endpoint.foreign {
 		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
 	}
-	if x.endpoint.cbr != cbr.Other {
+	if x.tenant != nil && x.tenant.CacheSalt != "" {
+		delete(h, "X-Cache-Salt") // an engine that reads it must not prefer it to the tenant's
+	}
+	if x.endpoint.computes && !x.endpoint.foreign {
 		h["Accept-Encoding"] = []string{"identity"} // what is compressed can't be read along
 	}
 	if !x.trusted {

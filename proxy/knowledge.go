@@ -3,11 +3,13 @@ package proxy
 import (
 	"errors"
 	"log/slog"
+	"maps"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/engine/prompt"
 	"kvca/router"
 	"kvca/state/kvindex"
@@ -82,6 +84,12 @@ type inquiry struct {
 	index   router.IndexAnswer
 	engines []prompt.Engine
 	earlier []uint64
+
+	// Of the last attempt:
+	backend *backend.Backend
+	ranks   []kvindex.RankMatch // of the backend, none where it has one
+	rank    kvindex.RankMatch   // that the request was sent to, if hasRank
+	hasRank bool
 }
 
 // consult asks the index about the request, where engines of its model tell it what
@@ -133,6 +141,8 @@ func (k *Knowledge) inquire(x *exchange) (why string) {
 		return privateKey
 	case !k.heard(x.members):
 		return noSource
+	case x.name.PreviousResponseID != "", x.endpoint.path != x.endpoint.cbr.String():
+		return prompt.UnsupportedEndpoint // the body is not the prompt that the engine computes
 	case !k.credit.may(x.name.Model, k.cfg.Now()):
 		return distrusted
 	}
@@ -182,11 +192,19 @@ func (q *inquiry) describe(x *exchange) {
 		Endpoint: x.endpoint.cbr, Body: x.body, Model: x.name.Model, LoRA: x.p.pool.Adapter(x.name.Model), Salt: x.name.CacheSalt,
 		Key: key, Earlier: q.earlier, Bytes: x.name.Bytes, Engines: q.engines,
 	}
+	if len(marks) > 0 {
+		q.request.LastMessage = marks[len(marks)-1].Hash
+	}
 }
 
 // dismiss gives the inquiry back.
 func (x *exchange) dismiss() {
 	if q := x.inquiry; q != nil {
+		if q.releaseRank() { // another model may be tried next; the last attempt may still read its header
+			x.r.Header = maps.Clone(x.r.Header)
+			delete(x.r.Header, rankHeader)
+		}
+		q.backend = nil
 		clear(q.engines)
 		q.request, q.answer, x.inquiry, x.want.Index = prompt.Request{}, prompt.Answer{}, nil, nil
 		x.cfg.Knowledge.inquiries.Put(q)

@@ -385,7 +385,7 @@ func (g *informed) getJSON(path string, into any) {
 }
 
 // metric is the value of one series.
-func (g *informed) metric(series string) (value float64) {
+func (g *rig) metric(series string) (value float64) {
 	g.Helper()
 	for line := range strings.Lines(g.metrics()) {
 		if rest, ok := strings.CutPrefix(line, series+" "); ok {

@@ -95,6 +95,9 @@ func (a *admin) indexStatus() indexStatus {
 	}
 	if covered(a.pool.All()) {
 		s.Status = "learning"
+		if slices.ContainsFunc(s.Sources, func(s IndexSource) bool { return s.Batches > 0 && s.State == "connecting" }) {
+			s.Status = "lost" // events came, and their socket has closed
+		}
 	}
 	if slices.ContainsFunc(a.pool.All(), func(b *router.Backend) bool { return k.cfg.Index.Heard(b.Slot) }) {
 		s.Status = "live"

@@ -20,6 +20,7 @@ type metrics struct {
 	prompt        *prometheus.CounterVec
 	cached        *prometheus.CounterVec
 	completion    *prometheus.CounterVec
+	noUsage       *prometheus.CounterVec
 	retries       prometheus.Counter
 	retriesDenied prometheus.Counter
 	brokenStreams prometheus.Counter
@@ -57,6 +58,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		prompt:        perModel("kvca_usage_prompt_tokens_total", "Prompt tokens, as engines reported them."),
 		cached:        perModel("kvca_usage_cached_tokens_total", "Prompt tokens served from the cache, as engines reported them."),
 		completion:    perModel("kvca_usage_completion_tokens_total", "Generated tokens, as engines reported them."),
+		noUsage:       perModel("kvca_usage_missing_total", "Generated answers that reported no tokens, such as streams without include_usage."),
 		retries:       counter("kvca_retries_total", "Requests that moved on to another backend."),
 		retriesDenied: counter("kvca_retries_denied_total", "Requests that could have moved on, had the budget of retries not been spent."),
 		brokenStreams: counter("kvca_broken_responses_total", "Answers that broke off after they had begun."),

@@ -60,7 +60,7 @@ func (x *exchange) steering() *steer.Rules {
 // salted is whether engines take a cache_salt there, today's vLLM and SGLang all four of
 // these. Others refuse what they don't know, or leave it without effect.
 func (e *endpoint) salted() bool {
-	return e.cbr == cbr.Chat || e.cbr == cbr.Completions || e.cbr == cbr.Responses || e.cbr == cbr.Messages
+	return e.takesSalt || e.cbr == cbr.Chat || e.cbr == cbr.Completions || e.cbr == cbr.Responses || e.cbr == cbr.Messages
 }
 
 // replaceBody puts b in the place of the body that was read, and gives that back.

@@ -100,9 +100,18 @@ func (k *Knowledge) judge(model string, b *router.Backend, q *inquiry, predicted
 	if !heard {
 		return
 	}
+	severalRanks, alignment := q.backend.CacheLayout()
+	if q.hasRank {
+		m.Rank, predicted = q.rank.Rank, int64(q.rank.Tokens)
+	} else if severalRanks || len(q.ranks) > 0 {
+		return // it is not known which rank's cache the answer tells of
+	}
+	if alignment > 0 {
+		predicted -= predicted % int64(alignment)
+	}
 	k.metrics.predicted.WithLabelValues(b.ID).Add(float64(predicted))
 	k.metrics.reported.WithLabelValues(b.ID).Add(float64(u.cached))
-	block, wrong := int64(max(m.BlockSize, unknownBlock)), ""
+	block, wrong := int64(max(m.BlockSize, alignment, unknownBlock)), ""
 	switch {
 	case u.cached+block <= predicted:
 		// It has evicted them, and the event was lost or is on its way.

@@ -3,7 +3,10 @@ package proxy
 import (
 	"bytes"
 	"math"
+	"net/http"
 	"slices"
+
+	"kvca/proxy/backend"
 )
 
 // Bounds on what is kept of an answer while it passes, in bytes: of a line of a stream that
@@ -29,6 +32,7 @@ type watch struct {
 
 	output     bool   // the first output of a stream went by
 	failed     bool   // an error event went by
+	queueFull  bool   // it says that the engine has too much work
 	last       bool   // the last event of a stream went by
 	complete   bool   // as far as is known, the stream may end here
 	responseID string // of the Responses API
@@ -120,6 +124,8 @@ func (w *watch) line(b []byte) {
 		w.data(bytes.TrimSpace(data))
 	} else if name, ok := bytes.CutPrefix(b, []byte("event:")); ok {
 		w.event(string(bytes.TrimSpace(name)))
+	} else if bytes.HasPrefix(b, []byte("error:")) { // llama.cpp's
+		w.failed, w.output = true, true
 	} else if len(b) < 2 { // the empty line behind an event
 		w.prelude, w.last = false, w.last || w.ending
 	}
@@ -174,10 +180,11 @@ func (w *watch) data(b []byte) {
 	w.chunks++
 	if w.style == responsesStyle {
 		w.next = max(w.next, sequenceNumber(b)) + 1
+		w.queueFull = w.failed && w.meansFullQueue(b)
 	}
 	for _, prefix := range errorPrefixes {
 		if bytes.HasPrefix(b, prefix) {
-			w.failed = true
+			w.failed, w.queueFull = true, w.meansFullQueue(b)
 			return
 		}
 	}
@@ -197,6 +204,15 @@ func (w *watch) data(b []byte) {
 		return
 	}
 	w.see(parseUsage(b))
+}
+
+// meansFullQueue reports whether the data of an error event tells of a full queue. It looks at the
+// error object only, since response.failed repeats the request's instructions.
+func (w *watch) meansFullQueue(b []byte) bool {
+	b = b[max(bytes.Index(b, []byte(`"error":`)), 0):]
+	b, _, _ = bytes.Cut(b, []byte("}"))
+	code := number(b, []byte(`"code"`), http.StatusServiceUnavailable) // not all APIs have a number
+	return (code == http.StatusServiceUnavailable || code == http.StatusTooManyRequests) && backend.MeansFullQueue(b)
 }
 
 // see takes what one of several reports says.
