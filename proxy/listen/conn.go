@@ -16,7 +16,7 @@ const (
 	// HeaderTimeout is for the header of a request, and for a TLS handshake, each from
 	// its first byte on.
 	HeaderTimeout = 10 * time.Second
-	// IdleTimeout is for the time before a first request and between two: clients open
+	// IdleTimeout is the default for the time before a first request and between two: clients open
 	// connections ahead of need.
 	IdleTimeout = 2 * time.Minute
 )
@@ -56,10 +56,10 @@ type Conn struct {
 }
 
 func newConn(transport net.Conn, l *Listener) *Conn {
-	c := &Conn{listener: l, transport: transport, Conn: &openingConn{Conn: transport}}
+	c := &Conn{listener: l, transport: transport, Conn: &openingConn{Conn: transport, idle: l.IdleTimeout()}}
 	if l.cfg.TLS != nil {
 		c.secure = tls.Server(c.Conn, l.cfg.TLS)
-		c.Conn = &openingConn{Conn: c.secure}
+		c.Conn = &openingConn{Conn: c.secure, idle: l.IdleTimeout()}
 	}
 	return c
 }
@@ -104,7 +104,7 @@ func (c *Conn) received(b []byte) bool {
 // handshake has a deadline of its own for writes; the one for reads begins with the
 // client's first byte.
 func (c *Conn) handshake() error {
-	c.secure.SetWriteDeadline(time.Now().Add(IdleTimeout + HeaderTimeout)) // what fails here fails the handshake
+	c.secure.SetWriteDeadline(time.Now().Add(c.listener.IdleTimeout() + HeaderTimeout)) // what fails here fails the handshake
 	if err := c.secure.Handshake(); err != nil {
 		c.handshakeFailed(err)
 		return &net.OpError{Op: "read", Net: "tcp", Err: err} // an error that net/http does not answer
@@ -157,18 +157,19 @@ func (c *Conn) Close() error {
 // still sends: else the answer would be lost to a reset.
 func (c *Conn) CloseWrite() error { return closeWrite(c.Conn) }
 
-// openingConn is a connection whose client may stay silent for IdleTimeout at first. The
+// openingConn is a connection whose client may stay silent for idle at first. The
 // server sets a deadline for a header, or a handshake, before any of it has come: that
 // counts from the first byte on.
 type openingConn struct {
 	net.Conn
+	idle  time.Duration
 	begun atomic.Bool
 }
 
 // SetReadDeadline leaves deadlines alone that have passed, which end a read at once.
 func (c *openingConn) SetReadDeadline(t time.Time) error {
 	if now := time.Now(); !c.begun.Load() && t.After(now) {
-		t = now.Add(IdleTimeout)
+		t = now.Add(c.idle)
 	}
 	return c.Conn.SetReadDeadline(t)
 }

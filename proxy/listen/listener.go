@@ -1,6 +1,7 @@
 package listen
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"log/slog"
@@ -22,6 +23,8 @@ type Config struct {
 	// Too low a bound has clients connect again and again; too high a one lets them take
 	// the file descriptors that connections to backends need.
 	MaxConnections int
+	// IdleTimeout is how long a connection may stay without a request. Default: [IdleTimeout].
+	IdleTimeout time.Duration
 	// OutOfDescriptors is called where a connection can't be accepted because the
 	// process has no file descriptor left; it may close idle connections of all
 	// listeners. It may be nil.
@@ -200,3 +203,7 @@ func (i *logInterval) allow(now time.Time) bool {
 	last := i.last.Load()
 	return now.UnixNano()-last >= int64(time.Minute) && i.last.CompareAndSwap(last, now.UnixNano())
 }
+
+// IdleTimeout is how long the listener waits for a connection's first request. Give its HTTP server
+// the same for later ones.
+func (l *Listener) IdleTimeout() time.Duration { return cmp.Or(l.cfg.IdleTimeout, IdleTimeout) }

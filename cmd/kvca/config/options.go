@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/proxy"
 	"kvca/proxy/discovery"
 	"kvca/router"
 	"kvca/state/blockmap"
@@ -211,6 +212,17 @@ func requestOptions() []*Option {
 					return fmt.Errorf("%q is no path: want one such as /v1/audio/transcriptions", v)
 				}
 				s.Proxy.Paths = append(s.Proxy.Paths, v)
+				return nil
+			},
+		},
+		{
+			Name: "path-prefix", Reloadable: true, Placeholder: "/PREFIX", Repeats: true,
+			Usage: "prefix that clients may put before any path, such as /llm; a last segment * stands for any name",
+			set: func(s *Settings, v string) error {
+				if err := proxy.CheckPathPrefix(v); err != nil {
+					return err
+				}
+				s.Proxy.PathPrefixes = append(s.Proxy.PathPrefixes, v)
 				return nil
 			},
 		},

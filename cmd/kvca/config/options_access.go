@@ -21,11 +21,13 @@ type Access struct {
 	KeysFile            string   // file
 	TrustedListen       string   // address of the listener for trusted clients
 	ProxyProtocol       []netip.Prefix
-	maxConnections      int // autoConnections, or 0 for no bound
-	steering            string
-	steeringFields      []string
-	Queue               tenant.QueueConfig
-	Discover            []string
+	// ClientIdle is how long a client's connection stays open without a request.
+	ClientIdle     time.Duration
+	maxConnections int // autoConnections, or 0 for no bound
+	steering       string
+	steeringFields []string
+	Queue          tenant.QueueConfig
+	Discover       []string
 }
 
 // TLSFiles are the certificate of a listener, its key, and who signs clients'.
@@ -95,6 +97,11 @@ func frontOptions() []*Option {
 			Name: "max-client-connections", Placeholder: "N", def: "auto",
 			Usage: "bound on the connections of clients; beyond it the longest idle one is closed for each new one, and new ones wait while none is idle; auto: as many as the limit on open files allows; 0: no bound",
 			set:   number(readConnections, func(s *Settings) *int { return &s.Access.maxConnections }, autoConnections, 1<<24),
+		},
+		{
+			Name: "client-idle", Placeholder: "DURATION", def: "2m",
+			Usage: "how long a client's connection stays open without a request; set it above the idle timeout of a load balancer in front",
+			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Access.ClientIdle }, time.Second, day),
 		},
 		{
 			Name: "max-active", Placeholder: "N", def: "0", Reloadable: true,

@@ -96,7 +96,7 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles, metrics
 		return nil, taken(flag, err)
 	}
 	openFiles, _ := descriptors()
-	cfg := listen.Config{Name: flag, OutOfDescriptors: f.closeIdle, Logger: n.log}
+	cfg := listen.Config{Name: flag, IdleTimeout: s.Access.ClientIdle, OutOfDescriptors: f.closeIdle, Logger: n.log}
 	if l.tls != nil {
 		cfg.TLS = l.tls.Config()
 	}
@@ -125,6 +125,7 @@ func (f *front) closeIdle() {
 func (l *listener) start(failed chan<- error, log *slog.Logger) {
 	l.startup, l.served = newStartupHandler(), make(chan struct{})
 	l.server = proxy.NewHTTPServer(l.visitors.count(l.startup), log)
+	l.server.IdleTimeout = l.IdleTimeout()
 	go func() {
 		defer close(l.served)
 		failed <- l.serve()
