@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"kvca/bench/load"
 )
 
 // Bounds of a player's waits.
@@ -86,7 +88,7 @@ func (p *Player) converse(ctx, turns context.Context, t *talk) {
 func (p *Player) turn(turns context.Context, t *talk) error {
 	ctx, cancel := context.WithTimeoutCause(turns, turnLimit, fmt.Errorf("no whole answer within %v", turnLimit))
 	defer cancel()
-	a, err := chat(ctx, p.client, p.URLs[rand.IntN(len(p.URLs))], t.ask())
+	a, err := load.StreamChat(ctx, p.client, p.URLs[rand.IntN(len(p.URLs))], t.ask())
 	if turns.Err() != nil {
 		return turns.Err()
 	}
@@ -98,8 +100,8 @@ func (p *Player) turn(turns context.Context, t *talk) error {
 		return err
 	}
 	p.Tally.Add(Result{
-		Backend: a.backend, FollowUp: t.backend != "", Kept: a.backend == t.backend,
-		Prompt: a.prompt, Cached: a.cached, TTFT: a.ttft,
+		Backend: a.Backend, FollowUp: t.backend != "", Kept: a.Backend == t.backend,
+		Prompt: a.Prompt, Cached: a.Cached, TTFT: a.TTFT,
 	})
 	t.hear(a)
 	return nil

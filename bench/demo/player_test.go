@@ -33,7 +33,7 @@ func TestPlayerCountsWhatItsClientsSee(t *testing.T) {
 	var served atomic.Int64
 	s := play(t, 4, func(stop func(), w http.ResponseWriter, _ *http.Request) {
 		n := served.Add(1)
-		w.Header().Set(headerBackend, "only")
+		w.Header().Set("X-KVCA-Backend", "only")
 		io.WriteString(w, roleEvent+textEvent+usageEvent+doneEvent)
 		if n == 100 {
 			stop()
@@ -88,7 +88,7 @@ func TestTurnsGoToEveryNode(t *testing.T) {
 	p := Player{Script: small(), Sessions: 4, Tally: NewTally()}
 	for i := range served {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set(headerBackend, "only")
+			w.Header().Set("X-KVCA-Backend", "only")
 			io.WriteString(w, roleEvent+textEvent+usageEvent+doneEvent)
 			served[i].Add(1)
 			if served[0].Load() >= 10 && served[1].Load() >= 10 && served[2].Load() >= 10 {
@@ -106,3 +106,10 @@ func TestTurnsGoToEveryNode(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 }
+
+const (
+	roleEvent  = `data: {"choices":[{"delta":{"role":"assistant","content":""}}]}` + "\n\n"
+	textEvent  = `data: {"choices":[{"delta":{"content":"ab"}}]}` + "\n\n"
+	usageEvent = `data: {"choices":[],"usage":{"prompt_tokens":40,"prompt_tokens_details":{"cached_tokens":32}}}` + "\n\n"
+	doneEvent  = "data: [DONE]\n\n"
+)

@@ -52,9 +52,9 @@ func (t *talk) question() string {
 }
 
 // hear takes an answer into the conversation.
-func (t *talk) hear(a *answer) {
-	t.say("assistant", a.text)
-	t.backend = a.backend
+func (t *talk) hear(a *load.StreamAnswer) {
+	t.say("assistant", a.Text)
+	t.backend = a.Backend
 }
 
 func (t *talk) over() bool { return t.done >= t.turns }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"testing"
+
+	"kvca/bench/load"
 )
 
 func small() Script {
@@ -20,7 +22,7 @@ func hold(s Script, session, n int) [][]byte {
 	for !t.over() {
 		asked = append(asked, t.ask())
 		t.pause()
-		t.hear(&answer{text: "so \"be\" it\n", backend: "b"})
+		t.hear(&load.StreamAnswer{Text: "so \"be\" it\n", Backend: "b"})
 	}
 	return asked
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/kvencode"
+	"kvca/bench/publish"
 	"kvca/proxy/engine/kvevent"
 )
 
@@ -38,19 +38,19 @@ type Events struct {
 func (e Events) on() bool { return e.Endpoint != "" }
 
 // form finds out how events are to be written.
-func (e Events) form() (kvencode.Form, error) {
+func (e Events) form() (publish.Form, error) {
 	name, digests := strings.CutSuffix(e.Form, "-digests")
-	form := kvencode.VLLM()
+	form := publish.VLLM()
 	switch array, ok := strings.CutPrefix(name, "vllm-array-"); {
 	case name == "" && !digests, name == "vllm":
 	case name == "sglang" && !digests:
-		form = kvencode.SGLang()
+		form = publish.SGLang()
 	case ok:
 		n, err := strconv.Atoi(array)
 		if err != nil || n < 6 || n > 12 || n == 11 {
 			return form, fmt.Errorf("form of events %q: an array has 6, 7, 8, 9, 10 or 12 elements", e.Form)
 		}
-		form = kvencode.VLLMArray(n)
+		form = publish.VLLMArray(n)
 	default:
 		return form, fmt.Errorf("form of events %q: want vllm, vllm-array-6 to -12, with -digests or without, or sglang", e.Form)
 	}
@@ -68,13 +68,13 @@ type origin struct {
 
 // announcer turns changes of the cache into batches. It is called with the engine at rest.
 type announcer struct {
-	form    kvencode.Form
+	form    publish.Form
 	rank    int
 	unit    int
 	send    func(payload []byte) // nil: nobody can hear
 	batches uint64
 	// Scratch space of tell.
-	events []kvencode.Event
+	events []publish.Event
 	buf    []byte
 }
 
@@ -87,9 +87,9 @@ func (a *announcer) tell(_ time.Duration, changes []Change) {
 	for _, c := range changes {
 		a.add(c)
 	}
-	b := kvencode.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Rank: a.rank, HasRank: true, Events: a.events}
+	b := publish.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Rank: a.rank, HasRank: true, Events: a.events}
 	a.batches++
-	a.buf = kvencode.Append(a.buf[:0], a.form, &b)
+	a.buf = publish.AppendBatch(a.buf[:0], a.form, &b)
 	a.send(a.buf) // keeps none of it
 	clear(a.events)
 }
@@ -105,19 +105,19 @@ func (a *announcer) add(c Change) {
 	switch c.Kind {
 	case Stored:
 		o := c.Ref.(*origin)
-		a.events = append(a.events, kvencode.Event{
+		a.events = append(a.events, publish.Event{
 			Kind: kvevent.Stored, Hashes: c.Hashes, Parent: c.Parent, HasParent: c.HasParent, BlockSize: a.unit, Medium: medium,
 			SpecKind: specKind, Tokens: o.ids[c.First*a.unit : (c.First+len(c.Hashes))*a.unit], LoRA: o.adapter, Salt: o.salt,
 		})
 	case Removed:
 		for i := range c.Hashes {
-			a.events = append(a.events, kvencode.Event{Kind: kvevent.Removed, Hashes: c.Hashes[i : i+1], Medium: medium})
+			a.events = append(a.events, publish.Event{Kind: kvevent.Removed, Hashes: c.Hashes[i : i+1], Medium: medium})
 		}
 	case OffloadStored: // a placeholder: no tokens, size or parent
-		a.events = append(a.events, kvencode.Event{Kind: kvevent.Stored, Hashes: c.Hashes, Medium: "CPU"})
+		a.events = append(a.events, publish.Event{Kind: kvevent.Stored, Hashes: c.Hashes, Medium: "CPU"})
 	case OffloadRemoved:
-		a.events = append(a.events, kvencode.Event{Kind: kvevent.Removed, Hashes: c.Hashes, Medium: "CPU"})
+		a.events = append(a.events, publish.Event{Kind: kvevent.Removed, Hashes: c.Hashes, Medium: "CPU"})
 	case Cleared:
-		a.events = append(a.events, kvencode.Event{Kind: kvevent.Cleared})
+		a.events = append(a.events, publish.Event{Kind: kvevent.Cleared})
 	}
 }

@@ -2,8 +2,6 @@ package load
 
 import (
 	"slices"
-
-	"kvca/bench/fake"
 )
 
 // Affinity is where the turns of conversations were served.
@@ -18,7 +16,7 @@ type Affinity struct {
 }
 
 // AffinityOf reads it from what the backends saw.
-func AffinityOf(served []fake.Served, backends int) Affinity {
+func AffinityOf(served []Served, backends int) Affinity {
 	a := Affinity{PerBackend: make([]int, backends)}
 	type turn struct{ conversation, turn int }
 	at := make(map[turn]int, len(served))

@@ -41,11 +41,7 @@ func (l Balanced) Run(ctx context.Context) *Result {
 		running.Go(func() { l.connection(ctx, pace.pace(began, i), uint64(i), &results[i]) })
 	}
 	running.Wait()
-	total := &Result{Elapsed: time.Since(began)}
-	for i := range results {
-		total.add(&results[i])
-	}
-	return total
+	return sumResults(results, began)
 }
 
 func (l Balanced) connection(ctx context.Context, wait func(context.Context), number uint64, res *Result) {

@@ -41,11 +41,7 @@ func (b Burst) Run(ctx context.Context) *Result {
 	began := time.Now()
 	close(start)
 	running.Wait()
-	total := &Result{Elapsed: time.Since(began)}
-	for i := range results {
-		total.add(&results[i])
-	}
-	return total
+	return sumResults(results, began)
 }
 
 // take sends a request, unless it has failed already, and counts what comes of it.

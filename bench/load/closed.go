@@ -51,11 +51,7 @@ func (l Closed) Run(ctx context.Context) *Result {
 		running.Go(func() { l.connection(ctx, l.pace(began, i), &results[i]) })
 	}
 	running.Wait()
-	total := &Result{Elapsed: time.Since(began)}
-	for i := range results {
-		total.add(&results[i])
-	}
-	return total
+	return sumResults(results, began)
 }
 
 // pace makes what waits for the next moment to send of connection i.
@@ -67,12 +63,7 @@ func (l Closed) pace(began time.Time, i int) func(context.Context) {
 	return func(ctx context.Context) {
 		due := began.Add(time.Duration(float64(sent) / l.Rate * float64(time.Second)))
 		sent += l.Connections
-		t := time.NewTimer(time.Until(due))
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-		}
+		_ = Sleep(ctx, time.Until(due)) // the caller checks ctx
 	}
 }
 
@@ -126,4 +117,12 @@ func (r *Result) add(o *Result) {
 	if r.Err == nil {
 		r.Err = o.Err
 	}
+}
+
+func sumResults(results []Result, began time.Time) *Result {
+	total := &Result{Elapsed: time.Since(began)}
+	for i := range results {
+		total.add(&results[i])
+	}
+	return total
 }

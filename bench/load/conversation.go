@@ -2,8 +2,6 @@ package load
 
 import (
 	"math/rand/v2"
-
-	"kvca/bench/fake"
 )
 
 // Script describes conversations.
@@ -47,7 +45,7 @@ func newConversation(s *Script, id int) *conversation {
 
 // ask is the body of the next turn: all that was said, and a new question.
 func (c *conversation) ask() []byte {
-	question := fake.Marker(c.id, c.turn) + " " + Text(c.rand, c.script.UserBytes)
+	question := Marker(c.id, c.turn) + " " + Text(c.rand, c.script.UserBytes)
 	c.messages = append(c.messages, message("user", question))
 	c.turn++
 	return body(c.script.Model, false, c.messages)

@@ -10,8 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"kvca/bench/fake"
 )
 
 // Stage is where in its request a client leaves.
@@ -96,7 +94,7 @@ func (l Leave) client(id int) Leaver {
 }
 
 func (l Leave) request(id int, stream bool, r *rand.Rand) []byte {
-	return Request(body(l.Model, stream, []string{message("user", fake.Marker(id, 0)+Text(r, l.BodyBytes))}))
+	return Request(body(l.Model, stream, []string{message("user", Marker(id, 0)+Text(r, l.BodyBytes))}))
 }
 
 // act takes a client to the moment at which it leaves.

@@ -18,17 +18,16 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/fake"
 	"kvca/bench/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func fleet(t *testing.T, change func(*fake.Config)) (*fake.Fleet, string) {
+func fleet(t *testing.T, change func(*FakeConfig)) (*FakeFleet, string) {
 	t.Helper()
-	cfg := fake.DefaultConfig()
+	cfg := DefaultFakeConfig()
 	change(&cfg)
-	f, err := fake.Start(cfg)
+	f, err := StartFakes(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +122,7 @@ func TestConversationRepeatsWhatWasSaid(t *testing.T) {
 }
 
 func TestAffinityCountsKeptFollowUps(t *testing.T) {
-	a := AffinityOf([]fake.Served{
+	a := AffinityOf([]Served{
 		{Conversation: 0, Turn: 0, Backend: 1},
 		{Conversation: 1, Turn: 0, Backend: 0},
 		{Conversation: 0, Turn: 1, Backend: 1},
@@ -135,7 +134,7 @@ func TestAffinityCountsKeptFollowUps(t *testing.T) {
 }
 
 func TestClosedLoopCountsEveryRequest(t *testing.T) {
-	f, addr := fleet(t, func(c *fake.Config) { c.Backends = 1 })
+	f, addr := fleet(t, func(c *FakeConfig) { c.Backends = 1 })
 	l := Closed{Addr: addr, Connections: 4, Requests: Distinct("fake", 2048, 500, 1), Duration: time.Minute, Timeout: time.Second}
 	res := l.Run(t.Context())
 	if res.OK != 500 || res.Failed != 0 || f.Stats().Backends[0].Requests != 500 {
@@ -151,7 +150,7 @@ func TestClosedLoopReportsFailures(t *testing.T) {
 }
 
 func TestTalkPlaysEveryTurn(t *testing.T) {
-	f, addr := fleet(t, func(c *fake.Config) { c.Backends = 1 })
+	f, addr := fleet(t, func(c *FakeConfig) { c.Backends = 1 })
 	talk := Talk{
 		Addrs: []string{addr, addr}, Connections: 3, Timeout: time.Second,
 		Script: Script{Model: "fake", Conversations: 7, Turns: 4, UserBytes: 60, Seed: 1},
@@ -164,7 +163,7 @@ func TestTalkPlaysEveryTurn(t *testing.T) {
 }
 
 func TestLeaversAreSeenToLeave(t *testing.T) {
-	f, addr := fleet(t, func(c *fake.Config) {
+	f, addr := fleet(t, func(c *FakeConfig) {
 		c.Backends, c.Delay, c.ChunkDelay = 1, 50*time.Millisecond, 5*time.Millisecond
 	})
 	leavers := Leave{
@@ -191,7 +190,7 @@ func TestLeaversAreSeenToLeave(t *testing.T) {
 }
 
 func TestPacedLoopKeepsItsRate(t *testing.T) {
-	f, addr := fleet(t, func(c *fake.Config) { c.Backends = 1 })
+	f, addr := fleet(t, func(c *FakeConfig) { c.Backends = 1 })
 	l := Closed{Addr: addr, Connections: 4, Requests: Same(Chat("fake", 300, false, 1)), Rate: 100, Duration: 300 * time.Millisecond, Timeout: 5 * time.Second}
 	res := l.Run(t.Context())
 	if res.OK < 1 || res.OK > 31 || res.Failed != 0 || f.Stats().Backends[0].Requests != res.OK {
@@ -200,7 +199,7 @@ func TestPacedLoopKeepsItsRate(t *testing.T) {
 }
 
 func TestBurstIsServedAtTheSameTime(t *testing.T) {
-	f, addr := fleet(t, func(c *fake.Config) { c.Backends, c.Delay = 1, time.Second })
+	f, addr := fleet(t, func(c *FakeConfig) { c.Backends, c.Delay = 1, time.Second })
 	b := Burst{Addrs: []string{addr, addr}, Timeout: 10 * time.Second}
 	for i := range 12 {
 		b.Bodies = append(b.Bodies, Chat("fake", 300, false, uint64(i)))
@@ -224,7 +223,7 @@ func TestBurstIsServedAtTheSameTime(t *testing.T) {
 }
 
 func TestHeldStreamsEndWhenTheirClientsLeave(t *testing.T) {
-	f, addr := fleet(t, func(c *fake.Config) { c.Backends, c.ChunkDelay = 1, time.Minute })
+	f, addr := fleet(t, func(c *FakeConfig) { c.Backends, c.ChunkDelay = 1, time.Minute })
 	h, err := Hold(t.Context(), addr, [][]byte{Chat("fake", 300, true, 1), Chat("fake", 300, true, 2)}, 5*time.Second)
 	if err != nil {
 		t.Fatal(err)

@@ -37,11 +37,7 @@ func (t Talk) Run(ctx context.Context) *Result {
 	open.Wait()
 	close(waiting)
 	running.Wait()
-	total := &Result{Elapsed: time.Since(began)}
-	for i := range results {
-		total.add(&results[i])
-	}
-	return total
+	return sumResults(results, began)
 }
 
 func (t Talk) connection(ctx context.Context, waiting chan *conversation, open *sync.WaitGroup, res *Result) {

@@ -26,4 +26,9 @@
 // is held once, however many hold it. Beyond its queue a subscriber misses batches,
 // as with libzmq. 64 connections a socket; more are closed at once. One replay is
 // sent at a time, others wait.
+//
+// # Encoding
+//
+// [AppendBatch] writes batches of KV cache events as engines do: for simulated
+// engines, and to test what reads them.
 package publish

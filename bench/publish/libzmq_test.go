@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/publish/libzmq"
+	"kvca/bench/simtest"
 	"kvca/proxy/engine/zmtp"
 )
 
@@ -52,7 +52,7 @@ func awaitSubscriber(t *testing.T, p *Publisher) {
 	}
 }
 
-func expectBatches(t *testing.T, s *libzmq.Script, first, end int) {
+func expectBatches(t *testing.T, s *simtest.ZMQScript, first, end int) {
 	t.Helper()
 	for i := first; i < end; i++ {
 		if got, want := s.Line(), fmt.Sprintf("%s %d %s", topic, i, payload(i)); got != want {
@@ -65,7 +65,7 @@ func TestLibzmqHearsAPublisherThatBinds(t *testing.T) {
 	for name, endpoint := range map[string]string{"tcp": "tcp://*:0", "ipc": "ipc://" + filepath.Join(t.TempDir(), "kv")} {
 		t.Run(name, func(t *testing.T) {
 			p := opened(t, Config{Endpoint: endpoint})
-			s := libzmq.Start(t, subscribe, "connect", p.Endpoint(), "0")
+			s := simtest.StartZMQ(t, subscribe, "connect", p.Endpoint(), "0")
 			s.Line()
 			awaitSubscriber(t, p)
 			publish(p, 0, 100)
@@ -79,7 +79,7 @@ func TestLibzmqHearsAPublisherThatBinds(t *testing.T) {
 }
 
 func TestLibzmqHearsAPublisherThatConnects(t *testing.T) {
-	s := libzmq.Start(t, subscribe, "bind", "tcp://127.0.0.1:*", "0")
+	s := simtest.StartZMQ(t, subscribe, "bind", "tcp://127.0.0.1:*", "0")
 	p := opened(t, Config{Endpoint: s.Line()})
 	awaitSubscriber(t, p)
 	publish(p, 0, 100)
@@ -110,7 +110,7 @@ func TestLibzmqHasItsHeartbeatsAnswered(t *testing.T) {
 			return counting{l, &accepted}, err
 		},
 	})
-	s := libzmq.Start(t, subscribe, "connect", p.Endpoint(), "100")
+	s := simtest.StartZMQ(t, subscribe, "connect", p.Endpoint(), "100")
 	s.Line()
 	awaitSubscriber(t, p)
 	time.Sleep(1500 * time.Millisecond) // the library's clock is the real one
@@ -135,7 +135,7 @@ while True:
 func TestLibzmqGetsItsReplay(t *testing.T) {
 	p := opened(t, Config{Endpoint: "tcp://*:0", Replay: "tcp://*:0"})
 	publish(p, 0, 4)
-	s := libzmq.Start(t, askFromTwo, p.ReplayEndpoint())
+	s := simtest.StartZMQ(t, askFromTwo, p.ReplayEndpoint())
 	for i := 2; i < 4; i++ {
 		if got, want := s.Line(), fmt.Sprintf(",%x,%016x,%x", topic, i, payload(i)); got != want {
 			t.Errorf("libzmq got %s: want %s", got, want)

@@ -7,10 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
 	"kvca/bench/load"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 // mix is one kind of conversation.
@@ -53,7 +52,7 @@ func runAffinity(ctx context.Context, args []string) (err error) {
 			Model: model, Conversations: *conversations, Turns: *turns, Seed: s.seed,
 		}}, *delay)
 	}
-	names, err := gateway.Choose(s.gateways)
+	names, err := testbed.ChooseGateways(s.gateways)
 	if err != nil {
 		return err
 	}
@@ -82,7 +81,7 @@ func runAffinity(ctx context.Context, args []string) (err error) {
 // affinityRow starts a gateway and backends of its own for each kind, so that
 // none finds what another has left.
 func affinityRow(ctx context.Context, s *settings, t *report.Table, name string, m mix, talk load.Talk, delay time.Duration) error {
-	cfg := fake.DefaultConfig()
+	cfg := load.DefaultFakeConfig()
 	cfg.Delay = delay
 	r, err := newQuietRig(ctx, s, cfg)
 	if err != nil {

@@ -6,10 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/bench/fake"
 	"kvca/bench/load"
-	"kvca/bench/nodes"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 // runBurst sends requests at the same moment to idle backends and counts how many
@@ -23,7 +22,7 @@ func runBurst(ctx context.Context, args []string) error {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	return onCluster(ctx, s, clusterFakes(*delay), *size, func(r *rig, c *nodes.Cluster) error {
+	return onCluster(ctx, s, clusterFakes(*delay), *size, func(r *rig, c *testbed.Cluster) error {
 		r.Printf("%d simultaneous requests over %d nodes, %d idle backends that answer in %v, new prompts of 2 kB\n\n", *requests, *size, clusterBackends, *delay)
 		t := &report.Table{Header: []string{"round", "requests per backend", "least", "most", "failed", "took"}}
 		even := 0
@@ -46,7 +45,7 @@ func runBurst(ctx context.Context, args []string) error {
 }
 
 // burst sends one burst and tells whether it was even.
-func burst(ctx context.Context, r *rig, c *nodes.Cluster, t *report.Table, round, requests int) (bool, error) {
+func burst(ctx context.Context, r *rig, c *testbed.Cluster, t *report.Table, round, requests int) (bool, error) {
 	if err := atRest(ctx, c.Nodes); err != nil {
 		return false, err
 	}
@@ -54,7 +53,7 @@ func burst(ctx context.Context, r *rig, c *nodes.Cluster, t *report.Table, round
 	if err != nil {
 		return false, err
 	}
-	b := load.Burst{Addrs: nodes.Addrs(c.Nodes), Timeout: requestTime}
+	b := load.Burst{Addrs: testbed.Addrs(c.Nodes), Timeout: requestTime}
 	for i := range requests {
 		b.Bodies = append(b.Bodies, load.Chat(model, 2<<10, false, uint64(round*requests+i)+r.seed<<32))
 	}
@@ -70,7 +69,7 @@ func burst(ctx context.Context, r *rig, c *nodes.Cluster, t *report.Table, round
 }
 
 // perBackend is what each backend was asked between two readings.
-func perBackend(before, after fake.Stats) (got []int, least, most int) {
+func perBackend(before, after load.FakeStats) (got []int, least, most int) {
 	for i, b := range after.Backends {
 		n := int(b.Requests - before.Backends[i].Requests)
 		got = append(got, n)

@@ -8,10 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
-	"kvca/bench/nodes"
-	"kvca/bench/process"
+	"kvca/bench/load"
+	"kvca/bench/testbed"
 )
 
 const (
@@ -22,37 +20,37 @@ const (
 )
 
 // clusterFakes are the backends of a cluster.
-func clusterFakes(delay time.Duration) fake.Config {
-	cfg := fake.DefaultConfig()
+func clusterFakes(delay time.Duration) load.FakeConfig {
+	cfg := load.DefaultFakeConfig()
 	cfg.Backends, cfg.Delay = clusterBackends, delay
 	return cfg
 }
 
 // newClusterRig starts backends and begins a report that says what is measured.
-func newClusterRig(ctx context.Context, s *settings, cfg fake.Config) (*rig, error) {
+func newClusterRig(ctx context.Context, s *settings, cfg load.FakeConfig) (*rig, error) {
 	r, err := newRig(ctx, s, cfg)
 	if err != nil {
 		return nil, err
 	}
-	r.Printf("kvca %s\n\n", gateway.Version(ctx, "kvca", &r.env))
+	r.Printf("kvca %s\n\n", testbed.GatewayVersion(ctx, "kvca", &r.env))
 	return r, nil
 }
 
 // cluster starts n nodes in front of the rig's backends.
-func (r *rig) cluster(ctx context.Context, n int) (*nodes.Cluster, error) {
-	places, err := nodes.Local(n)
+func (r *rig) cluster(ctx context.Context, n int) (*testbed.Cluster, error) {
+	places, err := testbed.LocalPlaces(n)
 	if err != nil {
 		return nil, err
 	}
-	return nodes.Start(ctx, r.clusterConfig(places))
+	return testbed.StartCluster(ctx, r.clusterConfig(places))
 }
 
-func (r *rig) clusterConfig(places []nodes.Place) nodes.Config {
-	return nodes.Config{Kvca: r.env.Kvca, Dir: r.env.Dir, Places: places, Backends: r.env.Backends, Flags: r.env.KvcaFlags}
+func (r *rig) clusterConfig(places []testbed.Place) testbed.ClusterConfig {
+	return testbed.ClusterConfig{Kvca: r.env.Kvca, Dir: r.env.Dir, Places: places, Backends: r.env.Backends, Flags: r.env.KvcaFlags}
 }
 
 // withCluster does something with a new cluster of n nodes.
-func (r *rig) withCluster(ctx context.Context, n int, do func(c *nodes.Cluster) error) error {
+func (r *rig) withCluster(ctx context.Context, n int, do func(c *testbed.Cluster) error) error {
 	c, err := r.cluster(ctx, n)
 	if err != nil {
 		return err
@@ -62,13 +60,13 @@ func (r *rig) withCluster(ctx context.Context, n int, do func(c *nodes.Cluster) 
 }
 
 // onCluster is a command that needs nothing but backends and a cluster.
-func onCluster(ctx context.Context, s *settings, cfg fake.Config, n int, do func(r *rig, c *nodes.Cluster) error) (err error) {
+func onCluster(ctx context.Context, s *settings, cfg load.FakeConfig, n int, do func(r *rig, c *testbed.Cluster) error) (err error) {
 	r, err := newClusterRig(ctx, s, cfg)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	return r.withCluster(ctx, n, func(c *nodes.Cluster) error { return do(r, c) })
+	return r.withCluster(ctx, n, func(c *testbed.Cluster) error { return do(r, c) })
 }
 
 // counts reads a list of numbers with commas between them.
@@ -84,22 +82,18 @@ func counts(list string) ([]int, error) {
 	return ns, nil
 }
 
-// cpuOf is the CPU time that the nodes have used so far.
-func cpuOf(list []*nodes.Node) (time.Duration, error) {
-	var sum time.Duration
-	for _, n := range list {
-		usage, err := process.UsageOf(n.PID)
-		if err != nil {
-			return 0, fmt.Errorf("read usage of %s: %w", n.Place.Name, err)
-		}
+// cpuOf returns the CPU time that the nodes have used together.
+func cpuOf(list []*testbed.Node) (sum time.Duration, err error) {
+	all, err := usages(list)
+	for _, usage := range all {
 		sum += usage.CPU
 	}
-	return sum, nil
+	return sum, err
 }
 
 // metricsOf asks all nodes for their metrics.
-func metricsOf(ctx context.Context, list []*nodes.Node) ([]gateway.Metrics, error) {
-	all := make([]gateway.Metrics, len(list))
+func metricsOf(ctx context.Context, list []*testbed.Node) ([]testbed.Metrics, error) {
+	all := make([]testbed.Metrics, len(list))
 	for i, n := range list {
 		m, err := n.Metrics(ctx)
 		if err != nil {
@@ -111,8 +105,8 @@ func metricsOf(ctx context.Context, list []*nodes.Node) ([]gateway.Metrics, erro
 }
 
 // atRest waits until no node knows of any load.
-func atRest(ctx context.Context, list []*nodes.Node) error {
-	if _, err := nodes.Await(ctx, 10*time.Second, func(ctx context.Context) error { return nodes.AtRest(ctx, list) }); err != nil {
+func atRest(ctx context.Context, list []*testbed.Node) error {
+	if _, err := testbed.Await(ctx, 10*time.Second, func(ctx context.Context) error { return testbed.AtRest(ctx, list) }); err != nil {
 		return fmt.Errorf("wait for rest: %w", err)
 	}
 	return nil

@@ -7,11 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
 	"kvca/bench/load"
-	"kvca/bench/process"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 // shape is one kind of request whose CPU is measured.
@@ -32,9 +30,9 @@ var shapes = []shape{
 
 // contender is a gateway under measurement.
 type contender struct {
-	*gateway.Running
+	*testbed.Gateway
 	version   string
-	idle, end process.Usage
+	idle, end testbed.Usage
 	// cost holds CPU per request in microseconds, by shape and round.
 	cost [][]float64
 	// latency holds the p99 of each shape's last round.
@@ -71,11 +69,11 @@ func runCPU(ctx context.Context, args []string) (err error) {
 		}
 		return runClusterCPU(ctx, c, ns, *rate)
 	}
-	names, err := gateway.Choose(c.gateways)
+	names, err := testbed.ChooseGateways(c.gateways)
 	if err != nil {
 		return err
 	}
-	cfg := fake.DefaultConfig()
+	cfg := load.DefaultFakeConfig()
 	cfg.ChunkDelay = c.chunkDelay
 	r, err := newRig(ctx, c.settings, cfg)
 	if err != nil {
@@ -105,9 +103,9 @@ func (c *cpuRun) startAll(ctx context.Context, r *rig, names []string) ([]*conte
 			r.Printf("* left out: %s\n", ends(err))
 			continue
 		}
-		usage, err := process.UsageOf(g.PID)
+		usage, err := testbed.UsageOf(g.PID)
 		list = append(list, &contender{
-			Running: g, version: gateway.Version(ctx, name, &r.env), idle: usage,
+			Gateway: g, version: testbed.GatewayVersion(ctx, name, &r.env), idle: usage,
 			cost: make([][]float64, len(shapes)), latency: make([]time.Duration, len(shapes)),
 		})
 		if err != nil {
@@ -139,7 +137,7 @@ func (c *cpuRun) measure(ctx context.Context, list []*contender) error {
 		}
 	}
 	for _, g := range list {
-		usage, err := process.UsageOf(g.PID)
+		usage, err := testbed.UsageOf(g.PID)
 		if err != nil {
 			return fmt.Errorf("read usage of %s: %w", g.Name, err)
 		}
@@ -152,13 +150,13 @@ func (c *cpuRun) measure(ctx context.Context, list []*contender) error {
 func (c *cpuRun) visit(ctx context.Context, g *contender, i int, requests load.Requests) error {
 	loop := load.Closed{Addr: g.Addr, Connections: connections, Requests: requests, Duration: c.slice / 10, Timeout: requestTime}
 	loop.Run(ctx)
-	before, err := process.UsageOf(g.PID)
+	before, err := testbed.UsageOf(g.PID)
 	if err != nil {
 		return fmt.Errorf("read usage of %s: %w", g.Name, err)
 	}
 	loop.Duration = c.slice
 	res := loop.Run(ctx)
-	after, err := process.UsageOf(g.PID)
+	after, err := testbed.UsageOf(g.PID)
 	if err != nil {
 		return fmt.Errorf("read usage of %s: %w", g.Name, err)
 	}

@@ -7,8 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"kvca/bench/gateway"
-	"kvca/bench/nodes"
+	"kvca/bench/testbed"
 )
 
 // What a node says of its reservations: how those were decided that an owner
@@ -19,7 +18,7 @@ const (
 )
 
 // decided lists how reservations were decided between two readings of all nodes.
-func decided(before, after []gateway.Metrics) string {
+func decided(before, after []testbed.Metrics) string {
 	var parts []string
 	for _, m := range []struct{ metric, label, prefix string }{{decidedTotal, "kind", ""}, {degradedTotal, "reason", "degraded, "}} {
 		grown := map[string]float64{}
@@ -38,14 +37,14 @@ func decided(before, after []gateway.Metrics) string {
 	return orNone(strings.Join(parts, "; "))
 }
 
-func addBy(sum map[string]float64, samples []gateway.Sample, label string, sign float64) {
+func addBy(sum map[string]float64, samples []testbed.Sample, label string, sign float64) {
 	for _, s := range samples {
 		sum[s.Labels[label]] += sign * s.Value
 	}
 }
 
 // decidedSoFar lists how a new cluster's reservations were decided.
-func decidedSoFar(ctx context.Context, list []*nodes.Node) (string, error) {
+func decidedSoFar(ctx context.Context, list []*testbed.Node) (string, error) {
 	all, err := metricsOf(ctx, list)
 	if err != nil {
 		return "", err

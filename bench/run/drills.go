@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/bench/drills"
-	"kvca/bench/nodes"
 	"kvca/bench/report"
+	"kvca/bench/soak"
+	"kvca/bench/testbed"
 )
 
 // What is promised of a node that is lost.
@@ -31,16 +31,16 @@ func runDrills(ctx context.Context, args []string) error {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	return onCluster(ctx, s, drills.Fakes(), clusterNodes, func(r *rig, c *nodes.Cluster) error {
-		rig := drills.New(c, r.stats, model)
+	return onCluster(ctx, s, soak.DrillFakes(), clusterNodes, func(r *rig, c *testbed.Cluster) error {
+		rig := soak.NewDrill(c, r.stats, model)
 		r.Printf("%d nodes, %d backends that answer in %v, %.0f short requests a second at each node, 16 streams held at each\n\n",
-			clusterNodes, clusterBackends, drills.Fakes().Delay, rig.Rate)
+			clusterNodes, clusterBackends, soak.DrillFakes().Delay, rig.Rate)
 		err := killRounds(ctx, r, rig, *rounds)
 		return errors.Join(err, stopRounds(ctx, r, rig, *rounds, *stopped))
 	})
 }
 
-func killRounds(ctx context.Context, r *rig, rig *drills.Rig, rounds int) error {
+func killRounds(ctx context.Context, r *rig, rig *soak.Drill, rounds int) error {
 	t := &report.Table{Header: []string{
 		"kill -9", "requests at the others", "failed", "slowest, ms", "load gone, s", "owned again, s", "same name ready, s", "all see it, loads exact, s",
 	}}
@@ -63,7 +63,7 @@ func killRounds(ctx context.Context, r *rig, rig *drills.Rig, rounds int) error 
 	)
 }
 
-func stopRounds(ctx context.Context, r *rig, rig *drills.Rig, rounds int, pause time.Duration) error {
+func stopRounds(ctx context.Context, r *rig, rig *soak.Drill, rounds int, pause time.Duration) error {
 	t := &report.Table{Header: []string{
 		"SIGSTOP", "requests at the others", "failed", "slowest before, ms", "while stopped, ms", "after, ms", "machine late by, ms", "own requests, failed", "whole again, s", "loads exact, s",
 	}}
@@ -80,7 +80,7 @@ func stopRounds(ctx context.Context, r *rig, rig *drills.Rig, rounds int, pause 
 			millis(s.Before.Slowest), millis(s.During.Slowest), millis(s.After.Slowest), millis(lateBy),
 			fmt.Sprintf("%d, %d", s.Own.Requests, s.Own.Failed), secs(s.Whole), secs(s.Exact))
 		failed += s.Before.Failed + s.During.Failed + s.After.Failed
-		worst, lateWorst = max(worst, s.During.Slowest-drills.Fakes().Delay), max(lateWorst, lateBy)
+		worst, lateWorst = max(worst, s.During.Slowest-soak.DrillFakes().Delay), max(lateWorst, lateBy)
 	}
 	r.Printf("\n%s\n", t)
 	return errors.Join(

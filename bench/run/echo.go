@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/process"
+	"kvca/bench/testbed"
 )
 
 // A bare call: so many bytes there and back over one TCP connection between two
@@ -45,7 +45,7 @@ func runEcho(ctx context.Context, args []string) error {
 
 // bareCalls are calls to an echo in another process, made at a rate beside a load.
 type bareCalls struct {
-	echo  *process.Child
+	echo  *testbed.Child
 	conn  net.Conn
 	stop  context.CancelFunc
 	done  chan struct{}
@@ -57,7 +57,7 @@ type bareCalls struct {
 func (r *rig) callBare(ctx context.Context, rate float64) (*bareCalls, error) {
 	b := &bareCalls{done: make(chan struct{})}
 	var err error
-	b.echo, err = process.Start(ctx, process.Spec{Name: "echo", Dir: r.env.Dir, Args: []string{r.env.Self, "echo"}})
+	b.echo, err = testbed.StartChild(ctx, testbed.ChildSpec{Name: "echo", Dir: r.env.Dir, Args: []string{r.env.Self, "echo"}})
 	if err != nil {
 		return nil, err
 	}

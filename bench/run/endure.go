@@ -11,10 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/drills"
-	"kvca/bench/netns"
-	"kvca/bench/nodes"
+	"kvca/bench/load"
 	"kvca/bench/soak"
+	"kvca/bench/testbed"
 )
 
 const (
@@ -34,8 +33,8 @@ type endurance struct {
 	*rig
 	world   *soak.World
 	clients *soak.Clients
-	lab     *netns.Lab // nil where the machine can't have one
-	peak    []int64    // of resident memory
+	lab     *testbed.Lab // nil where the machine can't have one
+	peak    []int64      // of resident memory
 	start   []soak.Level
 	lasts   time.Duration
 }
@@ -123,7 +122,7 @@ func (e *endurance) prepare(ctx context.Context, seed uint64, rate float64) (err
 	if e.lasts > shortRun {
 		cfg.Flags = append(cfg.Flags, "--ttl", shortTTL.String())
 	}
-	if w.Cluster, err = nodes.Start(ctx, cfg); err != nil {
+	if w.Cluster, err = testbed.StartCluster(ctx, cfg); err != nil {
 		return err
 	}
 	w.Begin(ctx)
@@ -137,15 +136,15 @@ func (e *endurance) prepare(ctx context.Context, seed uint64, rate float64) (err
 }
 
 // places are in network namespaces, if they are to be had.
-func (e *endurance) places(ctx context.Context) (places []nodes.Place, host string, err error) {
+func (e *endurance) places(ctx context.Context) (places []testbed.Place, host string, err error) {
 	names := make([]string, clusterNodes)
 	for i := range names {
 		names[i] = fmt.Sprintf("node-%d", i)
 	}
-	lab, err := netns.New(ctx, names, netns.Faults{Delay: 200 * time.Microsecond})
-	if errors.Is(err, netns.ErrMissing) {
+	lab, err := testbed.NewLab(ctx, names, testbed.NetFaults{Delay: 200 * time.Microsecond})
+	if errors.Is(err, testbed.ErrNoNamespaces) {
 		e.Printf("nodes are on 127.0.0.1: %v\n", err)
-		places, err = nodes.Local(clusterNodes)
+		places, err = testbed.LocalPlaces(clusterNodes)
 		return places, "127.0.0.1", err
 	}
 	if err != nil {
@@ -168,7 +167,7 @@ func unlike(i int) (delay, chunkDelay time.Duration) {
 }
 
 // configuration is the n-th version of the file of all nodes.
-func configuration(engines []*drills.Engine, n int) []byte {
+func configuration(engines []*soak.Engine, n int) []byte {
 	var b strings.Builder
 	fmt.Fprintf(&b, "debug_headers: true\npolicy: %s\nwrite_idle: %ds\nbackend:\n", []string{"cost", "two-phase"}[n%2], 60+n)
 	for i, e := range engines {
@@ -195,13 +194,13 @@ func (e *endurance) faults(only string) []soak.Fault {
 
 // warm lets clients come and go once, and returns what nodes use after that.
 func (e *endurance) warm(ctx context.Context) ([]soak.Level, error) {
-	balancer := nodes.Watch(ctx, e.world.Cluster.Nodes, 100*time.Millisecond)
+	balancer := testbed.StartBalancer(ctx, e.world.Cluster.Nodes, 100*time.Millisecond)
 	defer balancer.Close()
 	e.clients.Ready, e.clients.Why = balancer.Ready, balancer.Why
 	short, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	e.clients.Run(short)
-	if err := sleep(ctx, 6*time.Second); err != nil { // idle connections to backends are kept for 4 s
+	if err := load.Sleep(ctx, 6*time.Second); err != nil { // idle connections to backends are kept for 4 s
 		return nil, err
 	}
 	return soak.Levels(ctx, e.world.Cluster.Nodes)
@@ -209,7 +208,7 @@ func (e *endurance) warm(ctx context.Context) ([]soak.Level, error) {
 
 // run does the faults under load and watches memory.
 func (e *endurance) run(ctx context.Context, seed uint64, lasts, pause time.Duration, list []soak.Fault) error {
-	balancer := nodes.Watch(ctx, e.world.Cluster.Nodes, 100*time.Millisecond)
+	balancer := testbed.StartBalancer(ctx, e.world.Cluster.Nodes, 100*time.Millisecond)
 	defer balancer.Close()
 	e.clients.Ready, e.clients.Why = balancer.Ready, balancer.Why
 	ctx, cancel := context.WithTimeout(ctx, lasts)
@@ -220,7 +219,7 @@ func (e *endurance) run(ctx context.Context, seed uint64, lasts, pause time.Dura
 	go func() { defer close(watchDone); e.peak = e.world.Watch(loadCtx) }()
 	err := e.world.Run(ctx, seed, pause, list)
 	if err == nil {
-		err = sleep(loadCtx, 2*time.Second)
+		err = load.Sleep(loadCtx, 2*time.Second)
 	}
 	stop()
 	<-clientsDone
@@ -303,14 +302,4 @@ func runNoise(ctx context.Context, addrs []string) error {
 	conns, packets := soak.Noise(ctx, addrs, 2*time.Second)
 	_, err := fmt.Printf("%d connections and %d packets", conns, packets)
 	return err
-}
-
-// sleep waits, unless ctx ends before.
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
 }

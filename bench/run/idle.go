@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/bench/nodes"
-	"kvca/bench/process"
+	"kvca/bench/load"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 // idleCores is what an idle node of a cluster may take of a core.
@@ -23,15 +23,15 @@ func runIdle(ctx context.Context, args []string) error {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	return onCluster(ctx, s, clusterFakes(0), *size, func(r *rig, c *nodes.Cluster) error {
-		if err := pause(ctx, *settle); err != nil {
+	return onCluster(ctx, s, clusterFakes(0), *size, func(r *rig, c *testbed.Cluster) error {
+		if err := load.Sleep(ctx, *settle); err != nil {
 			return err
 		}
 		before, err := usages(c.Nodes)
 		if err != nil {
 			return err
 		}
-		if err := pause(ctx, *span); err != nil {
+		if err := load.Sleep(ctx, *span); err != nil {
 			return err
 		}
 		after, err := usages(c.Nodes)
@@ -51,20 +51,10 @@ func runIdle(ctx context.Context, args []string) error {
 	})
 }
 
-func usages(list []*nodes.Node) ([]process.Usage, error) {
-	all, faults := make([]process.Usage, len(list)), make([]error, len(list))
+func usages(list []*testbed.Node) ([]testbed.Usage, error) {
+	all, faults := make([]testbed.Usage, len(list)), make([]error, len(list))
 	for i, n := range list {
-		all[i], faults[i] = process.UsageOf(n.PID)
+		all[i], faults[i] = testbed.UsageOf(n.PID)
 	}
 	return all, errors.Join(faults...)
-}
-
-// pause waits, unless ctx ends before.
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
 }

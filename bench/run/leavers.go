@@ -8,10 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
 	"kvca/bench/load"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 // cancelTime is how soon a backend must see that the client has gone.
@@ -27,7 +26,7 @@ func runLeavers(ctx context.Context, args []string) (err error) {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	cfg := fake.DefaultConfig()
+	cfg := load.DefaultFakeConfig()
 	cfg.Delay, cfg.ChunkDelay = l.Prefill, 10*time.Millisecond
 	l.StreamFor, l.Seed = cfg.ChunkDelay*time.Duration(cfg.Chunks), s.seed
 	r, err := newRig(ctx, s, cfg)
@@ -57,7 +56,7 @@ func runLeavers(ctx context.Context, args []string) (err error) {
 
 // goroutinesAtRest is the most goroutines in a few samples after the idle
 // connection of the first request is gone: health checks come and go.
-func goroutinesAtRest(ctx context.Context, g *gateway.Running) (int, error) {
+func goroutinesAtRest(ctx context.Context, g *testbed.Gateway) (int, error) {
 	most := 0
 	for i := range 24 {
 		time.Sleep(250 * time.Millisecond)
@@ -72,7 +71,7 @@ func goroutinesAtRest(ctx context.Context, g *gateway.Running) (int, error) {
 	return most, nil
 }
 
-func judgeLeavers(ctx context.Context, r *rig, g *gateway.Running, leavers []load.Leaver) error {
+func judgeLeavers(ctx context.Context, r *rig, g *testbed.Gateway, leavers []load.Leaver) error {
 	status, err := g.AwaitIdle(ctx, 2*time.Second)
 	if err != nil {
 		return err
@@ -97,7 +96,7 @@ func judgeLeavers(ctx context.Context, r *rig, g *gateway.Running, leavers []loa
 	)
 }
 
-func judgeGoroutines(ctx context.Context, r *rig, g *gateway.Running, start int, settle time.Duration) error {
+func judgeGoroutines(ctx context.Context, r *rig, g *testbed.Gateway, start int, settle time.Duration) error {
 	deadline := time.Now().Add(settle)
 	for {
 		n, profile, err := g.Goroutines(ctx)
@@ -127,9 +126,9 @@ type departures struct {
 
 // matchLeavers puts both ends of each request together. A request that ended
 // within cancelTime of the leaving may have been answered meanwhile.
-func matchLeavers(leavers []load.Leaver, served []fake.Served) *departures {
+func matchLeavers(leavers []load.Leaver, served []load.Served) *departures {
 	d := &departures{byStage: map[load.Stage]*struct{ left, arrived, cancelled, answered int }{}}
-	at := make(map[int]fake.Served, len(served))
+	at := make(map[int]load.Served, len(served))
 	for _, s := range served {
 		at[s.Conversation] = s
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"kvca/bench/load"
-	"kvca/bench/nodes"
+	"kvca/bench/testbed"
 	"kvca/proxy/tenant"
 )
 
@@ -49,7 +49,7 @@ var limited = []struct{ name, limits string }{
 // limitRig is a cluster with tenants.
 type limitRig struct {
 	*rig
-	cluster *nodes.Cluster
+	cluster *testbed.Cluster
 	keys    map[string]string
 	lasts   time.Duration
 }
@@ -75,13 +75,13 @@ func runLimits(ctx context.Context, args []string) (err error) {
 	r.Printf("%d nodes, %d backends that answer in %v, more or less by up to %v; each for %v after %v to warm up\n\n", limitNodes, clusterBackends, serveTime, serveSpread, *lasts, limitWarm)
 	r.env.KvcaFlags = append(r.env.KvcaFlags, "--keys-file", file)
 	plain := r.env.KvcaFlags
-	broken := r.withCluster(ctx, limitNodes, func(c *nodes.Cluster) error {
+	broken := r.withCluster(ctx, limitNodes, func(c *testbed.Cluster) error {
 		l := &limitRig{rig: r, cluster: c, keys: keys, lasts: *lasts}
 		return errors.Join(l.rates(ctx), l.tokens(ctx), l.concurrency(ctx), l.fair(ctx, "beside a tenant with limits", "loud"), l.orphaned(ctx))
 	})
 	r.env.KvcaFlags = append(plain[:len(plain):len(plain)], "--max-active", fmt.Sprint(maxActive))
 	for _, n := range []int{1, limitNodes} {
-		broken = errors.Join(broken, r.withCluster(ctx, n, func(c *nodes.Cluster) error {
+		broken = errors.Join(broken, r.withCluster(ctx, n, func(c *testbed.Cluster) error {
 			l := &limitRig{rig: r, cluster: c, keys: keys, lasts: *lasts}
 			return l.fair(ctx, fmt.Sprintf("in the queue, %d nodes, %d at once on each backend,", n, maxActive), "flood")
 		}))
@@ -107,10 +107,10 @@ func keysFile(dir string) (file string, keys map[string]string, err error) {
 }
 
 // flood is a tenant's clients that send more than it may.
-func (l *limitRig) flood(name string, list []*nodes.Node) load.Steady {
+func (l *limitRig) flood(name string, list []*testbed.Node) load.Steady {
 	l.seed += 1 << 20
 	return load.Steady{
-		Addrs: nodes.Addrs(list), Key: l.keys[name], Model: model, Bytes: 2 << 10, Rate: floodRate, Connections: 64,
+		Addrs: testbed.Addrs(list), Key: l.keys[name], Model: model, Bytes: 2 << 10, Rate: floodRate, Connections: 64,
 		Warm: limitWarm, Timeout: requestTime, Seed: l.seed,
 	}
 }
@@ -155,7 +155,7 @@ func (l *limitRig) concurrency(ctx context.Context) error {
 	var watch sync.WaitGroup
 	began := time.Now()
 	watch.Go(func() {
-		for sleep(watching, 20*time.Millisecond) == nil {
+		for load.Sleep(watching, 20*time.Millisecond) == nil {
 			s, err := l.stats(ctx)
 			if err != nil || time.Since(began) < limitWarm {
 				continue
@@ -233,14 +233,14 @@ func (l *limitRig) orphaned(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	flood.Addrs = nodes.Addrs(l.cluster.Others(owner))
+	flood.Addrs = testbed.Addrs(l.cluster.Others(owner))
 	began := time.Now().Add(limitWarm)
 	lasts := max(l.lasts, 4*takeover)
 	during, stop := context.WithTimeout(ctx, limitWarm+lasts)
 	defer stop()
 	done := make(chan *load.Admitted, 1)
 	go func() { done <- flood.Run(during) }()
-	_ = sleep(ctx, limitWarm+lasts/2) // where it is cut short, the result says so
+	_ = load.Sleep(ctx, limitWarm+lasts/2) // where it is cut short, the result says so
 	killed := time.Since(began)
 	owner.Kill()
 	a := <-done
@@ -255,8 +255,8 @@ func (l *limitRig) orphaned(ctx context.Context) error {
 }
 
 // owner is the node that holds a tenant's limit.
-func (l *limitRig) owner(ctx context.Context, name string) (*nodes.Node, error) {
-	all, err := nodes.Statuses(ctx, l.cluster.Nodes)
+func (l *limitRig) owner(ctx context.Context, name string) (*testbed.Node, error) {
+	all, err := testbed.Statuses(ctx, l.cluster.Nodes)
 	if err != nil {
 		return nil, err
 	}

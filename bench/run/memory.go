@@ -6,11 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
 	"kvca/bench/load"
-	"kvca/bench/process"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 // runMemory sends distinct prompts and reads what memory the gateway has then.
@@ -23,11 +21,11 @@ func runMemory(ctx context.Context, args []string) (err error) {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	names, err := gateway.Choose(s.gateways)
+	names, err := testbed.ChooseGateways(s.gateways)
 	if err != nil {
 		return err
 	}
-	r, err := newRig(ctx, s, fake.DefaultConfig())
+	r, err := newRig(ctx, s, load.DefaultFakeConfig())
 	if err != nil {
 		return err
 	}
@@ -52,19 +50,19 @@ func runMemory(ctx context.Context, args []string) (err error) {
 	return errors.Join(verdicts...)
 }
 
-func flood(ctx context.Context, r *rig, t *report.Table, name string, loop load.Closed) (process.Usage, error) {
+func flood(ctx context.Context, r *rig, t *report.Table, name string, loop load.Closed) (testbed.Usage, error) {
 	g, err := r.start(ctx, name)
 	if err != nil {
-		return process.Usage{}, err
+		return testbed.Usage{}, err
 	}
 	defer g.Close()
-	before, err := process.UsageOf(g.PID)
+	before, err := testbed.UsageOf(g.PID)
 	if err != nil {
 		return before, err
 	}
 	loop.Addr = g.Addr
 	res := loop.Run(ctx)
-	after, err := process.UsageOf(g.PID)
+	after, err := testbed.UsageOf(g.PID)
 	if err != nil {
 		return after, err
 	}
@@ -76,7 +74,7 @@ func flood(ctx context.Context, r *rig, t *report.Table, name string, loop load.
 }
 
 // idleFault is an error where load is left though nobody asks for anything.
-func idleFault(ctx context.Context, g *gateway.Running) error {
+func idleFault(ctx context.Context, g *testbed.Gateway) error {
 	status, err := g.AwaitIdle(ctx, 5*time.Second)
 	if err != nil {
 		return err

@@ -7,10 +7,9 @@ import (
 	"os"
 	"time"
 
-	"kvca/bench/gateway"
 	"kvca/bench/load"
-	"kvca/bench/nodes"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 // runMixed has nodes of an earlier version and of this one serve the same backends, as a
@@ -31,34 +30,34 @@ func runMixed(ctx context.Context, args []string) error {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	places, err := nodes.Local(4)
+	places, err := testbed.LocalPlaces(4)
 	if err != nil {
 		return err
 	}
 	for i := range places[:2] {
 		places[i].Kvca = absolute(*earlier)
 	}
-	c, err := nodes.Start(ctx, r.clusterConfig(places))
+	c, err := testbed.StartCluster(ctx, r.clusterConfig(places))
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	r.Printf("two nodes of kvca %s, two of this version, %d backends, %d conversations of 4 turns in each round, each turn to a random node of those that are named\n\n",
-		gateway.Version(ctx, "kvca", &gateway.Env{Kvca: absolute(*earlier)}), clusterBackends, *conversations)
+		testbed.GatewayVersion(ctx, "kvca", &testbed.Env{Kvca: absolute(*earlier)}), clusterBackends, *conversations)
 	return r.mixedRounds(ctx, c, *conversations)
 }
 
-func (r *rig) mixedRounds(ctx context.Context, c *nodes.Cluster, conversations int) error {
+func (r *rig) mixedRounds(ctx context.Context, c *testbed.Cluster, conversations int) error {
 	earlier, later := c.Nodes[:2], c.Nodes[2:]
 	t := &report.Table{Header: []string{"nodes asked", "failed", "follow-ups kept", "locations learned by each node"}}
 	var faults error
 	failed, strange := int64(0), 0
 	for i, round := range []struct {
 		name  string
-		asked []*nodes.Node
+		asked []*testbed.Node
 		first int // of the two nodes that may learn nothing, -1 for none
 	}{{"all", c.Nodes, -1}, {"earlier", earlier, 2}, {"this version", later, 0}} {
-		talk := load.Talk{Addrs: nodes.Addrs(round.asked), Connections: connections, Timeout: requestTime, Script: load.Script{
+		talk := load.Talk{Addrs: testbed.Addrs(round.asked), Connections: connections, Timeout: requestTime, Script: load.Script{
 			Model: model, Conversations: conversations, Turns: 4, Seed: r.seed + uint64(i), SystemBytes: 4096, UserBytes: 1024,
 		}}
 		res, kept, learned, err := r.mixedRound(ctx, c, talk)
@@ -80,7 +79,7 @@ func (r *rig) mixedRounds(ctx context.Context, c *nodes.Cluster, conversations i
 
 // mixedRound plays conversations, and tells how many follow-ups stayed and how many locations
 // each node has learned.
-func (r *rig) mixedRound(ctx context.Context, c *nodes.Cluster, talk load.Talk) (res *load.Result, kept load.Affinity, learned []int, err error) {
+func (r *rig) mixedRound(ctx context.Context, c *testbed.Cluster, talk load.Talk) (res *load.Result, kept load.Affinity, learned []int, err error) {
 	before, err := locationsAt(ctx, c.Nodes)
 	if err != nil {
 		return nil, kept, nil, err
@@ -107,8 +106,8 @@ func (r *rig) mixedRound(ctx context.Context, c *nodes.Cluster, talk load.Talk) 
 }
 
 // locationsAt is how many locations each node knows.
-func locationsAt(ctx context.Context, list []*nodes.Node) ([]int, error) {
-	all, err := nodes.Statuses(ctx, list)
+func locationsAt(ctx context.Context, list []*testbed.Node) ([]int, error) {
+	all, err := testbed.Statuses(ctx, list)
 	if err != nil {
 		return nil, err
 	}

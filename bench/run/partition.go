@@ -7,9 +7,8 @@ import (
 	"net"
 	"time"
 
-	"kvca/bench/drills"
-	"kvca/bench/netns"
-	"kvca/bench/nodes"
+	"kvca/bench/soak"
+	"kvca/bench/testbed"
 )
 
 // runPartition parts a cluster in network namespaces over a lossy wire. Where the
@@ -18,7 +17,7 @@ func runPartition(ctx context.Context, args []string) (err error) {
 	s := newSettings("partition", "")
 	size := s.flags.Int("nodes", clusterNodes, "nodes; the first half of them is parted from the others")
 	apart := s.flags.Duration("time", 30*time.Second, "how long they are parted")
-	var f netns.Faults
+	var f testbed.NetFaults
 	s.flags.DurationVar(&f.Delay, "delay", 500*time.Microsecond, "delay of a packet between nodes, each way")
 	s.flags.Float64Var(&f.Loss, "loss", 0.01, "share of packets between nodes that are lost")
 	if err := s.parse(args); err != nil {
@@ -28,8 +27,8 @@ func runPartition(ctx context.Context, args []string) (err error) {
 	for i := range names {
 		names[i] = fmt.Sprintf("node-%d", i)
 	}
-	lab, err := netns.New(ctx, names, f)
-	if errors.Is(err, netns.ErrMissing) {
+	lab, err := testbed.NewLab(ctx, names, f)
+	if errors.Is(err, testbed.ErrNoNamespaces) {
 		fmt.Println("partition: left out:", err)
 		return nil
 	}
@@ -37,20 +36,20 @@ func runPartition(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, lab.Close()) }()
-	cfg := drills.Fakes()
+	cfg := soak.DrillFakes()
 	cfg.Host = lab.Machine()
 	r, err := newClusterRig(ctx, s, cfg)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	c, err := nodes.Start(ctx, r.clusterConfig(spaces(lab, names)))
+	c, err := testbed.StartCluster(ctx, r.clusterConfig(spaces(lab, names)))
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	r.Printf("%d nodes in network namespaces, %v and %.1f %% loss each way between them, parted for %v\n\n", *size, f.Delay, f.Loss*100, *apart)
-	rig := drills.New(c, r.stats, model)
+	rig := soak.NewDrill(c, r.stats, model)
 	rig.Limit = time.Minute
 	p, err := rig.Partition(ctx, lab, *apart)
 	if err != nil {
@@ -60,11 +59,11 @@ func runPartition(ctx context.Context, args []string) (err error) {
 }
 
 // spaces are the places of the nodes in a lab.
-func spaces(lab *netns.Lab, names []string) []nodes.Place {
-	places := make([]nodes.Place, len(names))
+func spaces(lab *testbed.Lab, names []string) []testbed.Place {
+	places := make([]testbed.Place, len(names))
 	for i, name := range names {
 		host, peers := lab.Host(i), lab.Peers(i)
-		places[i] = nodes.Place{
+		places[i] = testbed.Place{
 			Name: name, Enter: lab.Enter(i), Client: net.JoinHostPort(host, "8080"), Admin: net.JoinHostPort(host, "8081"),
 			Gossip: net.JoinHostPort(peers, "7946"), Link: net.JoinHostPort(peers, "7947"),
 		}
@@ -72,7 +71,7 @@ func spaces(lab *netns.Lab, names []string) []nodes.Place {
 	return places
 }
 
-func judgePartition(r *rig, lab *netns.Lab, p *drills.Parted) error {
+func judgePartition(r *rig, lab *testbed.Lab, p *soak.Parted) error {
 	n := lab.Counts()
 	r.Printf("packets: %d carried, %d lost, %d cut, %d dropped\nbefore: %d requests, %d failed, p50 %s ms, slowest %s ms\n",
 		n.Carried, n.Lost, n.Cut, n.Dropped, p.Before.Requests, p.Before.Failed, millis(p.Before.Median), millis(p.Before.Slowest))

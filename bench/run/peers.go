@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"kvca/bench/gateway"
+	"kvca/bench/testbed"
 )
 
 // runPeersInstall installs each peer, and goes on where one can't be. nginx comes
@@ -18,13 +18,13 @@ func runPeersInstall(ctx context.Context, args []string) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
-	env := &gateway.Env{Venvs: absolute(filepath.Join(*dir, ".venv"))}
-	for _, peer := range gateway.Peers() {
-		if err := gateway.Install(ctx, peer, env.Venvs, os.Stderr); err != nil {
+	env := &testbed.Env{Venvs: absolute(filepath.Join(*dir, ".venv"))}
+	for _, peer := range testbed.Peers() {
+		if err := testbed.InstallPeers(ctx, peer, env.Venvs, os.Stderr); err != nil {
 			fmt.Printf("%s: %v\n", peer, err)
 			continue
 		}
-		fmt.Printf("%s: %s\n", peer, gateway.Version(ctx, peer, env))
+		fmt.Printf("%s: %s\n", peer, testbed.GatewayVersion(ctx, peer, env))
 	}
 	fmt.Println("nginx: install it with the system's package manager (nginx-light will do)")
 	return ctx.Err()

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"kvca/bench/load"
-	"kvca/bench/nodes"
+	"kvca/bench/testbed"
 )
 
 const (
@@ -38,7 +38,7 @@ func runReady(ctx context.Context, args []string) (err error) {
 	}
 	const block = 512 // bytes, kvca's default
 	f.prompts, f.seed = f.locations/int64(f.bytes/block-1)+1, s.seed
-	places, err := nodes.Local(clusterNodes)
+	places, err := testbed.LocalPlaces(clusterNodes)
 	if err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func runReady(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	c, err := nodes.Start(ctx, r.clusterConfig(places[:clusterNodes-1]))
+	c, err := testbed.StartCluster(ctx, r.clusterConfig(places[:clusterNodes-1]))
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func runReady(ctx context.Context, args []string) (err error) {
 
 // fill asks for distinct prompts until the cluster knows enough, and waits until
 // all its nodes know the same.
-func (f *filling) fill(ctx context.Context, r *rig, c *nodes.Cluster) error {
+func (f *filling) fill(ctx context.Context, r *rig, c *testbed.Cluster) error {
 	began := time.Now()
 	res, err := evenly(ctx, c.Nodes, load.Closed{
 		Connections: connections / 2, Requests: load.Distinct(model, f.bytes, f.prompts, f.seed), Duration: 2 * time.Minute, Timeout: requestTime,
@@ -68,7 +68,7 @@ func (f *filling) fill(ctx context.Context, r *rig, c *nodes.Cluster) error {
 	if err != nil {
 		return err
 	}
-	took, err := nodes.Await(ctx, 30*time.Second, func(ctx context.Context) error { return nodes.SameMaps(ctx, c.Nodes) })
+	took, err := testbed.Await(ctx, 30*time.Second, func(ctx context.Context) error { return testbed.SameMaps(ctx, c.Nodes) })
 	if err != nil {
 		return fmt.Errorf("wait until the maps are the same: %w", err)
 	}
@@ -85,7 +85,7 @@ func (f *filling) fill(ctx context.Context, r *rig, c *nodes.Cluster) error {
 }
 
 // join starts the new node again and again, each time with nothing.
-func (f *filling) join(ctx context.Context, r *rig, c *nodes.Cluster, p nodes.Place, rounds int) error {
+func (f *filling) join(ctx context.Context, r *rig, c *testbed.Cluster, p testbed.Place, rounds int) error {
 	asked := f.followUps()
 	n, took, err := c.StartOne(ctx, p)
 	var slowest time.Duration
@@ -93,10 +93,10 @@ func (f *filling) join(ctx context.Context, r *rig, c *nodes.Cluster, p nodes.Pl
 	for round := range rounds {
 		if round > 0 {
 			n.Kill()
-			if err := pause(ctx, time.Second); err != nil {
+			if err := load.Sleep(ctx, time.Second); err != nil {
 				return err
 			}
-			took, err = n.Restart(ctx, nodes.StartTime)
+			took, err = n.Restart(ctx, testbed.StartTime)
 		}
 		if err != nil {
 			return err
@@ -132,7 +132,7 @@ func (f *filling) followUps() [][]byte {
 
 // matching counts the bodies of which a new node matches as many blocks as an
 // old one does. The new one is asked for all of them first.
-func matching(ctx context.Context, fresh, old *nodes.Node, bodies [][]byte) (same int, err error) {
+func matching(ctx context.Context, fresh, old *testbed.Node, bodies [][]byte) (same int, err error) {
 	var got []int
 	for _, b := range bodies {
 		d, err := fresh.Explain(ctx, b)

@@ -11,11 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
 	"kvca/bench/load"
-	"kvca/bench/process"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 const (
@@ -62,13 +60,13 @@ func (s *settings) report() (*report.Writer, error) {
 // rig is fake backends, and what gateways are started with. close ends all of it.
 type rig struct {
 	*report.Writer
-	env   gateway.Env
+	env   testbed.Env
 	seed  uint64
-	fakes *process.Child
+	fakes *testbed.Child
 }
 
 // newRig starts the backends that cfg describes and begins the report.
-func newRig(ctx context.Context, s *settings, cfg fake.Config) (*rig, error) {
+func newRig(ctx context.Context, s *settings, cfg load.FakeConfig) (*rig, error) {
 	r, err := newQuietRig(ctx, s, cfg)
 	if err != nil {
 		return nil, err
@@ -80,7 +78,7 @@ func newRig(ctx context.Context, s *settings, cfg fake.Config) (*rig, error) {
 }
 
 // newQuietRig starts the backends alone, for a caller with a report of its own.
-func newQuietRig(ctx context.Context, s *settings, cfg fake.Config) (*rig, error) {
+func newQuietRig(ctx context.Context, s *settings, cfg load.FakeConfig) (*rig, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("find this program: %w", err)
@@ -89,7 +87,7 @@ func newQuietRig(ctx context.Context, s *settings, cfg fake.Config) (*rig, error
 	if err != nil {
 		return nil, fmt.Errorf("make a folder for logs: %w", err)
 	}
-	r := &rig{seed: s.seed, env: gateway.Env{
+	r := &rig{seed: s.seed, env: testbed.Env{
 		Kvca: absolute(s.kvca), Self: self, Venvs: absolute(filepath.Join(s.bench, ".venv")), Dir: dir,
 		KvcaFlags: strings.Fields(s.kvcaFlags),
 	}}
@@ -99,9 +97,9 @@ func newQuietRig(ctx context.Context, s *settings, cfg fake.Config) (*rig, error
 	return r, nil
 }
 
-func (r *rig) startFakes(ctx context.Context, cfg fake.Config) error {
+func (r *rig) startFakes(ctx context.Context, cfg load.FakeConfig) error {
 	var err error
-	r.fakes, err = process.Start(ctx, process.Spec{Name: "fake", Dir: r.env.Dir, Args: []string{
+	r.fakes, err = testbed.StartChild(ctx, testbed.ChildSpec{Name: "fake", Dir: r.env.Dir, Args: []string{
 		r.env.Self, "fake", "-host", cfg.Host, "-backends", strconv.Itoa(cfg.Backends), "-model", cfg.Model, "-delay", cfg.Delay.String(), "-spread", cfg.Spread.String(),
 		"-chunks", strconv.Itoa(cfg.Chunks), "-chunk-delay", cfg.ChunkDelay.String(),
 	}})
@@ -122,12 +120,12 @@ func (r *rig) startFakes(ctx context.Context, cfg fake.Config) error {
 }
 
 // start starts a gateway; its error tells where one is not installed.
-func (r *rig) start(ctx context.Context, name string) (*gateway.Running, error) {
-	return gateway.Start(ctx, name, &r.env, load.Chat(model, 1<<10, false, 0))
+func (r *rig) start(ctx context.Context, name string) (*testbed.Gateway, error) {
+	return testbed.StartGateway(ctx, name, &r.env, load.Chat(model, 1<<10, false, 0))
 }
 
-func (r *rig) stats(ctx context.Context) (fake.Stats, error) {
-	return fake.Fetch(ctx, r.env.Backends[0])
+func (r *rig) stats(ctx context.Context) (load.FakeStats, error) {
+	return load.FetchFakeStats(ctx, r.env.Backends[0])
 }
 
 // close ends the backends and writes the report.

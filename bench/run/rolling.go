@@ -7,10 +7,9 @@ import (
 	"strconv"
 	"time"
 
-	"kvca/bench/drills"
-	"kvca/bench/fake"
-	"kvca/bench/nodes"
-	"kvca/bench/process"
+	"kvca/bench/load"
+	"kvca/bench/soak"
+	"kvca/bench/testbed"
 )
 
 // runRolling restarts three nodes and eight backends, one by one, under load.
@@ -38,8 +37,8 @@ func runRolling(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	r.env.KvcaFlags = append(r.env.KvcaFlags, "--drain-delay", delay.String())
-	return r.withCluster(ctx, clusterNodes, func(c *nodes.Cluster) error {
-		rolled, err := drills.New(c, r.stats, model).Rolling(ctx, engines, *rate)
+	return r.withCluster(ctx, clusterNodes, func(c *testbed.Cluster) error {
+		rolled, err := soak.NewDrill(c, r.stats, model).Rolling(ctx, engines, *rate)
 		if rolled != nil && rolled.Result != nil {
 			r.Printf("%d nodes and %d backends restarted one by one, %.0f requests a second, half of them streams of 400 ms\n\n", clusterNodes, len(engines), *rate)
 			r.Printf("%d requests in %.0f s, %d failed, %d sent again on a new connection, p50 %v, p99 %v, slowest %v\n",
@@ -60,17 +59,17 @@ func runRolling(ctx context.Context, args []string) (err error) {
 
 // startEngines starts backends in processes of their own, in the place of the rig's.
 // pace says how long each takes to begin an answer, and between two events of a stream.
-func (r *rig) startEngines(ctx context.Context, n int, host string, pace func(i int) (delay, chunkDelay time.Duration)) ([]*drills.Engine, error) {
-	ports, err := process.FreePorts(n)
+func (r *rig) startEngines(ctx context.Context, n int, host string, pace func(i int) (delay, chunkDelay time.Duration)) ([]*soak.Engine, error) {
+	ports, err := testbed.FreePorts(n)
 	if err != nil {
 		return nil, err
 	}
 	r.env.Backends = nil
-	var engines []*drills.Engine
+	var engines []*soak.Engine
 	for i, port := range ports {
-		e := &drills.Engine{ID: nodes.BackendID(i), URL: "http://" + net.JoinHostPort(host, strconv.Itoa(port))}
+		e := &soak.Engine{ID: testbed.BackendID(i), URL: "http://" + net.JoinHostPort(host, strconv.Itoa(port))}
 		delay, chunkDelay := pace(i)
-		e.Start = func(ctx context.Context) (*process.Child, error) {
+		e.Start = func(ctx context.Context) (*testbed.Child, error) {
 			return r.startEngine(ctx, e, "-host", host, "-port", strconv.Itoa(port), "-delay", delay.String(), "-chunk-delay", chunkDelay.String())
 		}
 		engines = append(engines, e)
@@ -82,14 +81,14 @@ func (r *rig) startEngines(ctx context.Context, n int, host string, pace func(i 
 	return engines, nil
 }
 
-func (r *rig) startEngine(ctx context.Context, e *drills.Engine, flags ...string) (*process.Child, error) {
-	child, err := process.Start(ctx, process.Spec{
+func (r *rig) startEngine(ctx context.Context, e *soak.Engine, flags ...string) (*testbed.Child, error) {
+	child, err := testbed.StartChild(ctx, testbed.ChildSpec{
 		Name: "engine-" + e.ID, Dir: r.env.Dir, Args: append([]string{r.env.Self, "fake", "-backends", "1", "-model", model}, flags...),
 	})
 	if err != nil {
 		return nil, err
 	}
-	err = child.Await(ctx, 10*time.Second, func() error { _, err := fake.Fetch(ctx, e.URL); return err })
+	err = child.Await(ctx, 10*time.Second, func() error { _, err := load.FetchFakeStats(ctx, e.URL); return err })
 	if err != nil {
 		child.Close()
 		return nil, err

@@ -9,8 +9,17 @@ import (
 	"time"
 
 	"kvca/bench/report"
-	"kvca/bench/routing"
 )
+
+// The routing command measures a decision alone: walk, choose and reserve, on a real
+// router with a real block map and ledger, without HTTP, and without the
+// encoding and hashing that come before.
+//
+// What a decision costs depends on how many backends there are, on how long the
+// chain is and on who holds its blocks. So there are three kinds of requests:
+// cold ones of which nothing is known; follow-ups of which all but the last two
+// blocks are known, on one backend; and hot ones that begin with a prefix which
+// every backend holds and go on with blocks that are new.
 
 // routed is one size of fleet and chain; most is what the p99 of a decision may
 // take, 0 where nothing is promised.
@@ -45,7 +54,7 @@ func runRouting(ctx context.Context, args []string) (err error) {
 	broken := false
 	for _, size := range routedSizes {
 		for _, goroutines := range []int{1, 2} {
-			cfg := routing.Config{
+			cfg := routingConfig{
 				Backends: size.backends, Blocks: *blocks, Chain: size.chain, Decisions: size.decisions, Goroutines: goroutines, Seed: s.seed,
 			}
 			kept, err := routingRows(ctx, t, cfg, size.most, min(max(*rounds, 1), 5))
@@ -62,14 +71,14 @@ func runRouting(ctx context.Context, args []string) (err error) {
 	return nil
 }
 
-func routingRows(ctx context.Context, t *report.Table, cfg routing.Config, most time.Duration, rounds int) (kept bool, err error) {
-	fleet, err := routing.New(cfg)
+func routingRows(ctx context.Context, t *report.Table, cfg routingConfig, most time.Duration, rounds int) (kept bool, err error) {
+	fleet, err := newRoutingFleet(cfg)
 	if err != nil {
 		return false, err
 	}
 	kept = true
-	for _, shape := range routing.Shapes {
-		var timings []routing.Timing
+	for _, shape := range routingShapes {
+		var timings []routingTiming
 		for round := range rounds {
 			timing, err := fleet.Measure(ctx, shape, uint64(round))
 			if err != nil {
@@ -94,8 +103,8 @@ func routingRows(ctx context.Context, t *report.Table, cfg routing.Config, most 
 	return kept, nil
 }
 
-func medianTiming(timings []routing.Timing) routing.Timing {
-	sorted := slices.SortedFunc(slices.Values(timings), func(a, b routing.Timing) int { return cmp.Compare(a.Route.P99, b.Route.P99) })
+func medianTiming(timings []routingTiming) routingTiming {
+	sorted := slices.SortedFunc(slices.Values(timings), func(a, b routingTiming) int { return cmp.Compare(a.Route.P99, b.Route.P99) })
 	return sorted[len(sorted)/2]
 }
 

@@ -11,10 +11,9 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
 	"kvca/bench/load"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 func TestMedian(t *testing.T) {
@@ -62,7 +61,7 @@ func TestLeaversAreMatchedWithWhatBackendsSaw(t *testing.T) {
 		{Stage: load.Stream, Finished: true},
 		{Stage: load.Prefill, Err: errors.New("refused")},
 	}
-	d := matchLeavers(leavers, []fake.Served{
+	d := matchLeavers(leavers, []load.Served{
 		{Conversation: 1, Cancelled: true, Ended: left.Add(4 * time.Millisecond)},
 		{Conversation: 2, Ended: left.Add(time.Millisecond)},
 		{Conversation: 3, Ended: left.Add(time.Second)},
@@ -108,9 +107,9 @@ func TestCountsOfNodes(t *testing.T) {
 }
 
 func TestPerBackendCountsBetweenReadings(t *testing.T) {
-	stats := func(n ...int64) (s fake.Stats) {
+	stats := func(n ...int64) (s load.FakeStats) {
 		for _, requests := range n {
-			s.Backends = append(s.Backends, fake.BackendStats{Requests: requests})
+			s.Backends = append(s.Backends, load.BackendStats{Requests: requests})
 		}
 		return s
 	}
@@ -121,8 +120,8 @@ func TestPerBackendCountsBetweenReadings(t *testing.T) {
 }
 
 func TestDecidedCountsByKindAndReason(t *testing.T) {
-	reading := func(own, timeout float64) []gateway.Metrics {
-		return []gateway.Metrics{{
+	reading := func(own, timeout float64) []testbed.Metrics {
+		return []testbed.Metrics{{
 			decidedTotal:  {{Labels: map[string]string{"kind": "own"}, Value: own}},
 			degradedTotal: {{Labels: map[string]string{"reason": "timeout"}, Value: timeout}},
 		}}

@@ -9,10 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
 	"kvca/bench/load"
-	"kvca/bench/process"
+	"kvca/bench/testbed"
 )
 
 // What is promised of a node at half of what saturates it.
@@ -35,7 +33,7 @@ func runSaturate(ctx context.Context, args []string) (err error) {
 	if err != nil {
 		return err
 	}
-	r, err := newClusterRig(ctx, s, fake.DefaultConfig())
+	r, err := newClusterRig(ctx, s, load.DefaultFakeConfig())
 	if err != nil {
 		return err
 	}
@@ -58,7 +56,7 @@ func runSaturate(ctx context.Context, args []string) (err error) {
 }
 
 // saturation sends as much as the node can take.
-func (r *rig) saturation(ctx context.Context, g *gateway.Running, h hammer, lasts time.Duration) (*load.Result, error) {
+func (r *rig) saturation(ctx context.Context, g *testbed.Gateway, h hammer, lasts time.Duration) (*load.Result, error) {
 	res, err := h(ctx, g.Addr, 0, lasts)
 	if err != nil {
 		return nil, err
@@ -67,7 +65,7 @@ func (r *rig) saturation(ctx context.Context, g *gateway.Running, h hammer, last
 	if err != nil {
 		return nil, err
 	}
-	usage, err := process.UsageOf(g.PID)
+	usage, err := testbed.UsageOf(g.PID)
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +83,7 @@ const rounds = 4
 
 // half compares the node with its backends, and with a bare Go proxy in front of them,
 // at a rate that all can take.
-func (r *rig) half(ctx context.Context, g *gateway.Running, rate float64, lasts time.Duration, quiet bool) error {
+func (r *rig) half(ctx context.Context, g *testbed.Gateway, rate float64, lasts time.Duration, quiet bool) error {
 	floor, err := r.start(ctx, "plain")
 	if err != nil {
 		return err

@@ -10,14 +10,14 @@ import (
 	"strings"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/plain"
+	"kvca/bench/load"
+	"kvca/bench/testbed"
 )
 
 // runFake serves fake backends until it is ended, after it has printed their
 // base URLs, one a line.
 func runFake(ctx context.Context, args []string) error {
-	cfg := fake.DefaultConfig()
+	cfg := load.DefaultFakeConfig()
 	f := flag.NewFlagSet("fake", flag.ContinueOnError)
 	f.StringVar(&cfg.Host, "host", cfg.Host, "address that they listen on")
 	f.IntVar(&cfg.Port, "port", cfg.Port, "the first one's port, 0 for any")
@@ -30,7 +30,7 @@ func runFake(ctx context.Context, args []string) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
-	fleet, err := fake.Start(cfg)
+	fleet, err := load.StartFakes(cfg)
 	if err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func runPlain(ctx context.Context, args []string) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
-	proxy, err := plain.New(strings.Split(*backends, ","))
+	proxy, err := testbed.NewPlainProxy(strings.Split(*backends, ","))
 	if err != nil {
 		return err
 	}

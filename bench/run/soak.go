@@ -6,10 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/gateway"
 	"kvca/bench/load"
-	"kvca/bench/process"
+	"kvca/bench/testbed"
 )
 
 // soakBase is what kvca may take beyond the configured bound of its block map.
@@ -30,7 +28,7 @@ func runSoak(ctx context.Context, args []string) (err error) {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	r, err := newRig(ctx, s, fake.DefaultConfig())
+	r, err := newRig(ctx, s, load.DefaultFakeConfig())
 	if err != nil {
 		return err
 	}
@@ -50,7 +48,7 @@ func runSoak(ctx context.Context, args []string) (err error) {
 }
 
 // underLoad runs the loop and samples kvca every second until it ends.
-func underLoad(ctx context.Context, r *rig, g *gateway.Running, loop load.Closed) (*load.Result, samples, error) {
+func underLoad(ctx context.Context, r *rig, g *testbed.Gateway, loop load.Closed) (*load.Result, samples, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan *load.Result, 1)
 	go func() { done <- loop.Run(ctx) }()
@@ -73,8 +71,8 @@ func underLoad(ctx context.Context, r *rig, g *gateway.Running, loop load.Closed
 }
 
 // take samples, and prints every thirtieth sample.
-func (s *samples) take(ctx context.Context, r *rig, g *gateway.Running) error {
-	usage, err := process.UsageOf(g.PID)
+func (s *samples) take(ctx context.Context, r *rig, g *testbed.Gateway) error {
+	usage, err := testbed.UsageOf(g.PID)
 	if err != nil {
 		return fmt.Errorf("kvca has ended: %w: %s", err, g.Log())
 	}
@@ -92,7 +90,7 @@ func (s *samples) take(ctx context.Context, r *rig, g *gateway.Running) error {
 	return nil
 }
 
-func judgeSoak(ctx context.Context, r *rig, g *gateway.Running, count int64, res *load.Result, seen samples) error {
+func judgeSoak(ctx context.Context, r *rig, g *testbed.Gateway, count int64, res *load.Result, seen samples) error {
 	r.Printf("\n%d prompts in %.0f s, %d failed, p50 %v, p99 %v\n\n", res.OK, res.Elapsed.Seconds(), res.Failed,
 		res.Latency.Quantile(0.5).Round(10*time.Microsecond), res.Latency.Quantile(0.99).Round(10*time.Microsecond))
 	if err := ctx.Err(); err != nil {
@@ -102,7 +100,7 @@ func judgeSoak(ctx context.Context, r *rig, g *gateway.Running, count int64, res
 	if err != nil {
 		return err
 	}
-	usage, err := process.UsageOf(g.PID)
+	usage, err := testbed.UsageOf(g.PID)
 	if err != nil {
 		return err
 	}

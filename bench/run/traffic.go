@@ -5,10 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/bench/gateway"
 	"kvca/bench/load"
-	"kvca/bench/nodes"
 	"kvca/bench/report"
+	"kvca/bench/testbed"
 )
 
 // What a node says of its links.
@@ -30,7 +29,7 @@ func runTraffic(ctx context.Context, args []string) error {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	return onCluster(ctx, s, clusterFakes(0), *size, func(r *rig, c *nodes.Cluster) error {
+	return onCluster(ctx, s, clusterFakes(0), *size, func(r *rig, c *testbed.Cluster) error {
 		r.Printf("%d nodes, %.0f requests a second of %d bytes in all, %d backends; bytes of frames between nodes, a node and a second\n\n",
 			*size, *rate, *bytes, clusterBackends)
 		t := &report.Table{Header: []string{"prompts", "requests/s", "sent, kB/s", "received, kB/s"}}
@@ -55,7 +54,7 @@ func runTraffic(ctx context.Context, args []string) error {
 	})
 }
 
-func trafficRow(ctx context.Context, c *nodes.Cluster, t *report.Table, name string, loop load.Closed) error {
+func trafficRow(ctx context.Context, c *testbed.Cluster, t *report.Table, name string, loop load.Closed) error {
 	warm := loop
 	warm.Duration = loop.Duration / 10
 	if _, err := evenly(ctx, c.Nodes, warm); err != nil {
@@ -96,7 +95,7 @@ func trafficRow(ctx context.Context, c *nodes.Cluster, t *report.Table, name str
 	return nil
 }
 
-func sumOf(all []gateway.Metrics, metric string, labels ...string) (sum float64) {
+func sumOf(all []testbed.Metrics, metric string, labels ...string) (sum float64) {
 	for _, m := range all {
 		sum += m.Sum(metric, labels...)
 	}

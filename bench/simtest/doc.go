@@ -30,4 +30,12 @@
 //
 // A bubble whose main function is over has no time: wait there, some seconds, for
 // what memberlist still has under way.
+//
+// # The real libzmq
+//
+// [StartZMQ] runs small Python scripts on the real library, for tests that ask
+// whether our side of the wire is understood. Only tests import it.
+//
+// A script talks with its test in lines: what it prints is read with Line, what it
+// reads from its standard input is sent with Say. It is killed with the test.
 package simtest

@@ -37,7 +37,7 @@ func (h *Host) Packet(port int) memberlist.Transport {
 	defer h.net.mu.Unlock()
 	l, err := h.listen(port)
 	if err != nil {
-		panic(fmt.Sprintf("simnet: open port %d of %s: %v", port, h.name, err))
+		panic(fmt.Sprintf("simtest: open port %d of %s: %v", port, h.name, err))
 	}
 	p := &packetPort{host: h, port: port, ch: make(chan *memberlist.Packet, maxPackets), streams: l}
 	h.ports[port] = p

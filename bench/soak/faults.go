@@ -8,9 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"kvca/bench/fake"
-	"kvca/bench/nodes"
-	"kvca/bench/process"
+	"kvca/bench/load"
+	"kvca/bench/testbed"
 )
 
 // Fault is one thing that goes wrong.
@@ -44,7 +43,7 @@ func Faults() []Fault {
 	}
 }
 
-func (w *World) anyNode(r *rand.Rand, e *Event) *nodes.Node {
+func (w *World) anyNode(r *rand.Rand, e *Event) *testbed.Node {
 	n := w.Cluster.Nodes[r.IntN(len(w.Cluster.Nodes))]
 	e.Target = n.Place.Name
 	return n
@@ -53,7 +52,7 @@ func (w *World) anyNode(r *rand.Rand, e *Event) *nodes.Node {
 func killNode(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	n := w.anyNode(r, e)
 	n.Kill()
-	if err := sleep(ctx, between(r, 200*time.Millisecond, 3*time.Second)); err != nil {
+	if err := load.Sleep(ctx, between(r, 200*time.Millisecond, 3*time.Second)); err != nil {
 		return err
 	}
 	took, err := n.Restart(w.life, HealTime)
@@ -67,7 +66,7 @@ func stopNode(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	if err := n.Stop(); err != nil {
 		return err
 	}
-	return errors.Join(sleep(ctx, lasts), n.Continue())
+	return errors.Join(load.Sleep(ctx, lasts), n.Continue())
 }
 
 func part(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
@@ -81,7 +80,7 @@ func part(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	}
 	w.Net.Partition([]string{alone.Place.Name}, others)
 	defer w.Net.Heal()
-	return sleep(ctx, lasts)
+	return load.Sleep(ctx, lasts)
 }
 
 func killBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
@@ -89,7 +88,7 @@ func killBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	e.Target = b.ID
 	b.Kill()
 	e.Ended = time.Now()
-	if err := sleep(ctx, between(r, 100*time.Millisecond, 3*time.Second)); err != nil {
+	if err := load.Sleep(ctx, between(r, 100*time.Millisecond, 3*time.Second)); err != nil {
 		return err
 	}
 	return b.Run(w.life)
@@ -101,17 +100,17 @@ func stopBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	if err := b.Stop(); err != nil {
 		return err
 	}
-	return errors.Join(sleep(ctx, lasts), b.Continue())
+	return errors.Join(load.Sleep(ctx, lasts), b.Continue())
 }
 
 func lie(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
-	b, kinds := w.Engines[r.IntN(len(w.Engines))], fake.Garbages()
+	b, kinds := w.Engines[r.IntN(len(w.Engines))], load.Garbages()
 	kind := kinds[r.IntN(len(kinds))]
 	e.Target, e.Detail = b.ID, kind.String()
-	if err := fake.Lie(ctx, b.URL, kind); err != nil {
+	if err := load.SetGarbage(ctx, b.URL, kind); err != nil {
 		return err
 	}
-	return errors.Join(sleep(ctx, between(r, time.Second, 3*time.Second)), fake.Lie(ctx, b.URL, fake.Sound))
+	return errors.Join(load.Sleep(ctx, between(r, time.Second, 3*time.Second)), load.SetGarbage(ctx, b.URL, load.Sound))
 }
 
 func blockLog(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
@@ -119,7 +118,7 @@ func blockLog(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	e.Target, e.Detail = w.Cluster.Nodes[0].Place.Name, "for "+lasts.Round(time.Millisecond).String()
 	w.Log.Block()
 	defer w.Log.Drain()
-	return sleep(ctx, lasts)
+	return load.Sleep(ctx, lasts)
 }
 
 // jumps are where a clock is set; each is undone after a second or two.
@@ -136,7 +135,7 @@ func jump(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	if err := c.Move(by); err != nil {
 		return err
 	}
-	return errors.Join(sleep(ctx, between(r, time.Second, 3*time.Second)), c.Move(0))
+	return errors.Join(load.Sleep(ctx, between(r, time.Second, 3*time.Second)), c.Move(0))
 }
 
 // starve takes the node's last descriptors by connections that say nothing.
@@ -151,7 +150,7 @@ func starve(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 		return err
 	}
 	e.Detail = fmt.Sprintf("%d idle connections for %d descriptors", len(clients), w.Descriptors)
-	return sleep(ctx, between(r, time.Second, 3*time.Second))
+	return load.Sleep(ctx, between(r, time.Second, 3*time.Second))
 }
 
 // makeNoise sends garbage from within the network of the nodes.
@@ -165,7 +164,7 @@ func makeNoise(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	for _, n := range w.Cluster.Nodes {
 		args = append(args, n.Gossip, n.Link)
 	}
-	child, err := process.Start(ctx, process.Spec{Name: fmt.Sprintf("noise-%d", w.noises), Dir: w.Dir, Args: args})
+	child, err := testbed.StartChild(ctx, testbed.ChildSpec{Name: fmt.Sprintf("noise-%d", w.noises), Dir: w.Dir, Args: args})
 	if err != nil {
 		return err
 	}
@@ -190,5 +189,5 @@ func reload(ctx context.Context, w *World, _ *rand.Rand, e *Event) error {
 			return err
 		}
 	}
-	return sleep(ctx, time.Second)
+	return load.Sleep(ctx, time.Second)
 }

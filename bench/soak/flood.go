@@ -8,6 +8,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"kvca/bench/load"
 )
 
 // flood is connections that say nothing, or half of a request.
@@ -70,7 +72,7 @@ func Noise(ctx context.Context, addrs []string, lasts time.Duration) (conns, pac
 func noise(ctx context.Context, network, addr string) (sent int64) {
 	starts := [][]byte{nil, {0x16, 0x03, 0x01, 0x7f, 0xff}, []byte("GET / HTTP/1.1\r\n\r\n"), {0x7f, 0xff, 0xff, 0xff}, {0, 0, 0, 0}, []byte("KVCA")}
 	var d net.Dialer
-	for i := 0; sleep(ctx, 5*time.Millisecond) == nil; i++ {
+	for i := 0; load.Sleep(ctx, 5*time.Millisecond) == nil; i++ {
 		c, err := d.DialContext(ctx, network, addr)
 		if err != nil {
 			continue

@@ -9,8 +9,7 @@ import (
 	"regexp"
 	"time"
 
-	"kvca/bench/nodes"
-	"kvca/bench/process"
+	"kvca/bench/testbed"
 )
 
 // Level is what a node uses.
@@ -20,8 +19,8 @@ type Level struct {
 }
 
 // LevelOf looks at a node. What it asks costs the node some of both for a moment.
-func LevelOf(ctx context.Context, n *nodes.Node) (l Level, err error) {
-	use, err := process.UsageOf(n.PID)
+func LevelOf(ctx context.Context, n *testbed.Node) (l Level, err error) {
+	use, err := testbed.UsageOf(n.PID)
 	if err != nil {
 		return l, fmt.Errorf("look at %s: %w", n.Place.Name, err)
 	}
@@ -36,7 +35,7 @@ func LevelOf(ctx context.Context, n *nodes.Node) (l Level, err error) {
 }
 
 // Levels looks at several nodes.
-func Levels(ctx context.Context, list []*nodes.Node) ([]Level, error) {
+func Levels(ctx context.Context, list []*testbed.Node) ([]Level, error) {
 	all := make([]Level, len(list))
 	for i, n := range list {
 		var err error
@@ -55,8 +54,8 @@ const quietTime = 30 * time.Second
 
 // Settle waits until each node uses no more goroutines and descriptors than it did,
 // and returns what it uses then.
-func Settle(ctx context.Context, list []*nodes.Node, before []Level) (after []Level, err error) {
-	_, err = nodes.Await(ctx, quietTime, func(ctx context.Context) error {
+func Settle(ctx context.Context, list []*testbed.Node, before []Level) (after []Level, err error) {
+	_, err = testbed.Await(ctx, quietTime, func(ctx context.Context) error {
 		if after, err = Levels(ctx, list); err != nil {
 			return err
 		}

@@ -14,7 +14,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/bench/fake"
 	"kvca/bench/load"
 )
 
@@ -128,7 +127,7 @@ func (w *worker) exchange(f *Failure, req *http.Request) (r reply, stale bool) {
 		return reply{f: f, err: err}, reused.Load() && !answered.Load()
 	}
 	defer resp.Body.Close()
-	f.Status, f.Backend, f.Garbage = resp.StatusCode, resp.Header.Get("X-KVCA-Backend"), resp.Header.Get(fake.GarbageHeader)
+	f.Status, f.Backend, f.Garbage = resp.StatusCode, resp.Header.Get("X-KVCA-Backend"), resp.Header.Get(load.GarbageHeader)
 	text, err := io.ReadAll(resp.Body)
 	f.Begun = len(text) > 0
 	if err == nil && resp.StatusCode != http.StatusOK {
@@ -178,7 +177,7 @@ func (w *worker) converse(ctx context.Context, f *Failure, addr string) error {
 
 // mark is by what a backend knows the conversation, and says what it holds of it: an
 // engine that seems to have lost everything would have its blocks forgotten.
-func (w *worker) mark() string { return fake.Marker(w.conversation, w.turn) + " " }
+func (w *worker) mark() string { return load.Marker(w.conversation, w.turn) + " " }
 
 // upload sends a body piece by piece, with pauses shorter than the gateway allows.
 func (w *worker) upload(ctx context.Context, f *Failure, addr string) error {

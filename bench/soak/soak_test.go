@@ -17,7 +17,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/fake"
+	"kvca/bench/load"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -80,7 +80,7 @@ func clientsOf(addr string) *Clients {
 }
 
 func TestClientsFindNoFaultWithASoundServer(t *testing.T) {
-	fleet, err := fake.Start(fake.DefaultConfig())
+	fleet, err := load.StartFakes(load.DefaultFakeConfig())
 	if err != nil {
 		t.Fatal(err)
 	}

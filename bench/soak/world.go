@@ -8,10 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/bench/drills"
-	"kvca/bench/fake"
-	"kvca/bench/nodes"
-	"kvca/bench/process"
+	"kvca/bench/load"
+	"kvca/bench/testbed"
 )
 
 // HealTime is how soon after a fault nothing of it may be left.
@@ -19,14 +17,14 @@ const HealTime = 30 * time.Second
 
 // World is a cluster and what can be done to it.
 type World struct {
-	Cluster *nodes.Cluster
-	Engines []*drills.Engine
+	Cluster *testbed.Cluster
+	Engines []*Engine
 	// Net cuts the network between nodes; nil where that can't be done.
-	Net drills.Net
+	Net Net
 	// Log is the pipe that the first node writes its access log to.
 	Log *Pipe
 	// Starved is the node that may have few descriptors, as many as Descriptors.
-	Starved     *nodes.Node
+	Starved     *testbed.Node
 	Descriptors int
 	// Configure writes the configuration file of all nodes, another one for each n.
 	Configure func(n int) error
@@ -57,9 +55,9 @@ func (w *World) note() {
 // ended. It may run beside Run.
 func (w *World) Watch(ctx context.Context) []int64 {
 	peak := make([]int64, len(w.pids))
-	for sleep(ctx, 500*time.Millisecond) == nil {
+	for load.Sleep(ctx, 500*time.Millisecond) == nil {
 		for i := range peak {
-			if use, err := process.UsageOf(int(w.pids[i].Load())); err == nil { // else it is between two lives
+			if use, err := testbed.UsageOf(int(w.pids[i].Load())); err == nil { // else it is between two lives
 				peak[i] = max(peak[i], use.RSS)
 			}
 		}
@@ -82,7 +80,7 @@ func (w *World) Run(ctx context.Context, seed uint64, pause time.Duration, fault
 	r := rand.New(rand.NewPCG(seed, 99))
 	for {
 		for _, i := range r.Perm(len(faults)) {
-			if err := sleep(ctx, pause/2+upTo(r, pause)); err != nil {
+			if err := load.Sleep(ctx, pause/2+upTo(r, pause)); err != nil {
 				return nil // the time is over
 			}
 			if err := w.do(faults[i], r); err != nil {
@@ -103,7 +101,7 @@ func (w *World) do(f Fault, r *rand.Rand) error {
 		e.Ended = time.Now()
 	}
 	if err == nil {
-		_, err = nodes.Await(ctx, HealTime, w.healed)
+		_, err = testbed.Await(ctx, HealTime, w.healed)
 	}
 	e.Healed = time.Now()
 	w.History.event(e)
@@ -118,10 +116,10 @@ func (w *World) do(f Fault, r *rand.Rand) error {
 
 // healed finds fault where something of a fault is left.
 func (w *World) healed(ctx context.Context) error {
-	if err := errors.Join(nodes.Whole(ctx, w.Cluster.Nodes), nodes.Owned(ctx, w.Cluster.Nodes)); err != nil {
+	if err := errors.Join(testbed.Whole(ctx, w.Cluster.Nodes), testbed.Owned(ctx, w.Cluster.Nodes)); err != nil {
 		return err
 	}
-	all, err := nodes.Statuses(ctx, w.Cluster.Nodes)
+	all, err := testbed.Statuses(ctx, w.Cluster.Nodes)
 	if err != nil {
 		return err
 	}
@@ -143,10 +141,10 @@ func (w *World) Rest(ctx context.Context) error {
 		is   func(context.Context) error
 	}{
 		{"the cluster is whole", w.healed},
-		{"no node knows of any load", func(ctx context.Context) error { return nodes.AtRest(ctx, w.Cluster.Nodes) }},
+		{"no node knows of any load", func(ctx context.Context) error { return testbed.AtRest(ctx, w.Cluster.Nodes) }},
 		{"no backend has a request", w.idle},
 	} {
-		if _, err := nodes.Await(ctx, HealTime, goal.is); err != nil {
+		if _, err := testbed.Await(ctx, HealTime, goal.is); err != nil {
 			return fmt.Errorf("wait until %s: %w", goal.what, err)
 		}
 	}
@@ -161,7 +159,7 @@ const sameTime = 2 * time.Minute
 // Same waits until all maps are the same, which they can be only while no location
 // expires: a comparison leaves out what is about to.
 func (w *World) Same(ctx context.Context) error {
-	_, err := nodes.Await(ctx, sameTime, func(ctx context.Context) error { return nodes.SameMaps(ctx, w.Cluster.Nodes) })
+	_, err := testbed.Await(ctx, sameTime, func(ctx context.Context) error { return testbed.SameMaps(ctx, w.Cluster.Nodes) })
 	return err
 }
 
@@ -171,7 +169,7 @@ func (w *World) Agree(ctx context.Context, bodies [][]byte) (held int, err error
 	if len(bodies) == 0 {
 		return 0, errors.New("no prompt was answered of late")
 	}
-	_, err = nodes.Await(ctx, HealTime, func(ctx context.Context) error {
+	_, err = testbed.Await(ctx, HealTime, func(ctx context.Context) error {
 		held = 0
 		for i, body := range bodies {
 			is, err := w.agree(ctx, body)
@@ -220,7 +218,7 @@ func (w *World) agree(ctx context.Context, body []byte) (is bool, err error) {
 func (w *World) idle(ctx context.Context) error {
 	var faults []error
 	for _, e := range w.Engines {
-		s, err := fake.Fetch(ctx, e.URL)
+		s, err := load.FetchFakeStats(ctx, e.URL)
 		if err != nil {
 			return err
 		}
@@ -229,18 +227,6 @@ func (w *World) idle(ctx context.Context) error {
 		}
 	}
 	return errors.Join(faults...)
-}
-
-// sleep waits, unless ctx ends before.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-t.C:
-		return nil
-	}
 }
 
 func upTo(r *rand.Rand, d time.Duration) time.Duration {

@@ -3,7 +3,7 @@ package feed
 import (
 	"testing"
 
-	"kvca/bench/kvencode"
+	"kvca/bench/publish"
 	"kvca/state/kvindex"
 )
 
@@ -18,8 +18,8 @@ func (discard) SetLive(bool)                      {}
 // BenchmarkBatch takes a batch of one request's prefill, 64 blocks of 16 tokens and
 // as many evictions, from the socket's frames to the sink.
 func BenchmarkBatch(b *testing.B) {
-	e := kvencode.Event{Kind: 0, BlockSize: 16, Medium: "GPU", SpecKind: "full_attention"}
-	list := []kvencode.Event{}
+	e := publish.Event{Kind: 0, BlockSize: 16, Medium: "GPU", SpecKind: "full_attention"}
+	list := []publish.Event{}
 	for i := range uint64(64) {
 		e.Hashes = append(e.Hashes, i<<40)
 		list = append(list, removed(i<<41))

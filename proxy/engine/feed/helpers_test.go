@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/kvencode"
 	"kvca/bench/publish"
 	"kvca/bench/simtest"
 	"kvca/proxy/engine/kvevent"
@@ -75,22 +74,22 @@ func (h *holder) holds() (string, bool) {
 	return strings.Join(slices.Sorted(maps.Keys(h.copies)), " "), h.live
 }
 
-func stored(hashes ...uint64) kvencode.Event {
-	return kvencode.Event{Kind: kvevent.Stored, Hashes: hashes, BlockSize: 1, Tokens: make([]uint32, len(hashes)), Medium: "GPU"}
+func stored(hashes ...uint64) publish.Event {
+	return publish.Event{Kind: kvevent.Stored, Hashes: hashes, BlockSize: 1, Tokens: make([]uint32, len(hashes)), Medium: "GPU"}
 }
 
-func removed(hashes ...uint64) kvencode.Event {
-	return kvencode.Event{Kind: kvevent.Removed, Hashes: hashes, Medium: "GPU"}
+func removed(hashes ...uint64) publish.Event {
+	return publish.Event{Kind: kvevent.Removed, Hashes: hashes, Medium: "GPU"}
 }
 
-func clearedEvent() kvencode.Event { return kvencode.Event{Kind: kvevent.Cleared} }
+func clearedEvent() publish.Event { return publish.Event{Kind: kvevent.Cleared} }
 
 var clock float64
 
 // payload is a batch as vLLM sends it; no two are the same, since a time is in it.
-func payload(events ...kvencode.Event) []byte {
+func payload(events ...publish.Event) []byte {
 	clock++
-	return kvencode.Append(nil, kvencode.VLLM(), &kvencode.Batch{Time: clock, HasRank: true, Events: events})
+	return publish.AppendBatch(nil, publish.VLLM(), &publish.Batch{Time: clock, HasRank: true, Events: events})
 }
 
 // rig is a feed between a simulated engine and a sink.
@@ -146,7 +145,7 @@ func run(t *testing.T, p *publish.Publisher, change func(*Config)) *rig {
 	return r
 }
 
-func (r *rig) publish(events ...kvencode.Event) { r.pub.Publish(payload(events...)) }
+func (r *rig) publish(events ...publish.Event) { r.pub.Publish(payload(events...)) }
 
 // until waits for what other goroutines do.
 func (r *rig) until(what string, ok func() bool) {

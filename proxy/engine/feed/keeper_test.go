@@ -3,10 +3,10 @@ package feed
 import (
 	"testing"
 
-	"kvca/bench/kvencode"
+	"kvca/bench/publish"
 )
 
-func keep(t *testing.T, batches ...[]kvencode.Event) (*holder, *keeper) {
+func keep(t *testing.T, batches ...[]publish.Event) (*holder, *keeper) {
 	t.Helper()
 	sink := newHolder()
 	k := &keeper{sink: sink, counts: &counts{}}
@@ -18,45 +18,45 @@ func keep(t *testing.T, batches ...[]kvencode.Event) (*holder, *keeper) {
 	return sink, k
 }
 
-func events(list ...kvencode.Event) []kvencode.Event { return list }
+func events(list ...publish.Event) []publish.Event { return list }
 
-func with(e kvencode.Event, change func(*kvencode.Event)) kvencode.Event {
+func with(e publish.Event, change func(*publish.Event)) publish.Event {
 	change(&e)
 	return e
 }
 
-func left(n ...int) func(*kvencode.Event) {
-	return func(e *kvencode.Event) { e.Counts = n }
+func left(n ...int) func(*publish.Event) {
+	return func(e *publish.Event) { e.Counts = n }
 }
 
-func group(n int, kind string) func(*kvencode.Event) {
-	return func(e *kvencode.Event) { e.Group, e.SpecKind = n, kind }
+func group(n int, kind string) func(*publish.Event) {
+	return func(e *publish.Event) { e.Group, e.SpecKind = n, kind }
 }
 
 func TestWhatEventsSayIsKept(t *testing.T) {
 	for _, c := range []struct {
 		name    string
-		batches [][]kvencode.Event
+		batches [][]publish.Event
 		want    string
 	}{
-		{"stored and removed", [][]kvencode.Event{events(stored(1, 2, 3)), events(removed(2))}, "1@gpu 3@gpu"},
-		{"removed before stored in one batch", [][]kvencode.Event{events(stored(1)), events(removed(1), stored(1))}, "1@gpu"},
-		{"stored twice, removed once", [][]kvencode.Event{events(stored(1), stored(1), removed(1))}, "1@gpu"},
-		{"stored twice, removed twice", [][]kvencode.Event{events(stored(1), stored(1), removed(1), removed(1))}, ""},
-		{"many removed one by one, in two tiers", [][]kvencode.Event{events(
-			stored(1, 2, 3), with(stored(1, 2), func(e *kvencode.Event) { e.Medium = "CPU" }), removed(1), removed(3),
-			with(removed(2), func(e *kvencode.Event) { e.Medium = "CPU" }), removed(2), stored(4),
+		{"stored and removed", [][]publish.Event{events(stored(1, 2, 3)), events(removed(2))}, "1@gpu 3@gpu"},
+		{"removed before stored in one batch", [][]publish.Event{events(stored(1)), events(removed(1), stored(1))}, "1@gpu"},
+		{"stored twice, removed once", [][]publish.Event{events(stored(1), stored(1), removed(1))}, "1@gpu"},
+		{"stored twice, removed twice", [][]publish.Event{events(stored(1), stored(1), removed(1), removed(1))}, ""},
+		{"many removed one by one, in two tiers", [][]publish.Event{events(
+			stored(1, 2, 3), with(stored(1, 2), func(e *publish.Event) { e.Medium = "CPU" }), removed(1), removed(3),
+			with(removed(2), func(e *publish.Event) { e.Medium = "CPU" }), removed(2), stored(4),
 		)}, "1@cpu 4@gpu"},
-		{"copies are left", [][]kvencode.Event{events(stored(1), with(removed(1), left(3)))}, "1@gpu"},
-		{"no copies are left, however many were counted", [][]kvencode.Event{events(stored(1, 2), stored(1, 2), with(removed(1, 2), left(0, 1)))}, "2@gpu"},
-		{"cleared", [][]kvencode.Event{events(stored(1), clearedEvent(), stored(2))}, "2@gpu"},
-		{"another tier", [][]kvencode.Event{events(stored(1), with(stored(1), func(e *kvencode.Event) { e.Medium = "CPU" }), removed(1))}, "1@cpu"},
-		{"storage", [][]kvencode.Event{events(stored(1), with(stored(1), func(e *kvencode.Event) { e.Medium = "STORAGE" }), removed(1))}, "1@ssd"},
-		{"elsewhere", [][]kvencode.Event{events(with(stored(1), func(e *kvencode.Event) { e.Remote = true }), stored(2))}, "2@gpu"},
-		{"another group, and its removal", [][]kvencode.Event{events(
+		{"copies are left", [][]publish.Event{events(stored(1), with(removed(1), left(3)))}, "1@gpu"},
+		{"no copies are left, however many were counted", [][]publish.Event{events(stored(1, 2), stored(1, 2), with(removed(1, 2), left(0, 1)))}, "2@gpu"},
+		{"cleared", [][]publish.Event{events(stored(1), clearedEvent(), stored(2))}, "2@gpu"},
+		{"another tier", [][]publish.Event{events(stored(1), with(stored(1), func(e *publish.Event) { e.Medium = "CPU" }), removed(1))}, "1@cpu"},
+		{"storage", [][]publish.Event{events(stored(1), with(stored(1), func(e *publish.Event) { e.Medium = "STORAGE" }), removed(1))}, "1@ssd"},
+		{"elsewhere", [][]publish.Event{events(with(stored(1), func(e *publish.Event) { e.Remote = true }), stored(2))}, "2@gpu"},
+		{"another group, and its removal", [][]publish.Event{events(
 			with(stored(1, 2), group(0, "full_attention")), with(stored(1, 3), group(1, "sliding_window")), with(removed(1), group(1, "")),
 		)}, "1@gpu 2@gpu"},
-		{"the main group shows late", [][]kvencode.Event{events(
+		{"the main group shows late", [][]publish.Event{events(
 			with(stored(1, 2), group(0, "")), with(stored(3), group(1, "full_attention")),
 		)}, "3@gpu"},
 	} {

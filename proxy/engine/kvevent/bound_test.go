@@ -7,7 +7,7 @@ import (
 	"runtime/debug"
 	"testing"
 
-	"kvca/bench/kvencode"
+	"kvca/bench/publish"
 	"kvca/proxy/engine/kvevent"
 )
 
@@ -116,10 +116,10 @@ func TestEventsBeyondTheBoundAreDamaged(t *testing.T) {
 }
 
 // batch is what an engine that has just prefilled sends: n events of so many blocks.
-func batch(events, blocks int) *kvencode.Batch {
-	b := &kvencode.Batch{Time: 1.5, HasRank: true}
+func batch(events, blocks int) *publish.Batch {
+	b := &publish.Batch{Time: 1.5, HasRank: true}
 	for i := range events {
-		e := kvencode.Event{BlockSize: 16, Medium: "GPU", LoRA: "sql", Salt: "tenant", Group: 0, SpecKind: "full_attention"}
+		e := publish.Event{BlockSize: 16, Medium: "GPU", LoRA: "sql", Salt: "tenant", Group: 0, SpecKind: "full_attention"}
 		for j := range blocks {
 			e.Hashes = append(e.Hashes, uint64(i*blocks+j+1)*0x9e3779b97f4a7c15)
 		}
@@ -133,8 +133,8 @@ func batch(events, blocks int) *kvencode.Batch {
 
 func TestSteadyStateAllocatesNothing(t *testing.T) {
 	for what, form := range forms() {
-		payload := kvencode.Append(nil, form, batch(20, 30))
-		small := kvencode.Append(nil, form, batch(3, 1))
+		payload := publish.AppendBatch(nil, form, batch(20, 30))
+		small := publish.AppendBatch(nil, form, batch(3, 1))
 		var d kvevent.Decoder
 		if n := testing.AllocsPerRun(20, func() {
 			for _, p := range [][]byte{payload, small} {
@@ -150,7 +150,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 
 func TestMemoryOfAnUnusualBatchIsGivenBack(t *testing.T) {
 	var d kvevent.Decoder
-	huge, small := kvencode.Append(nil, kvencode.VLLM(), batch(2, 30_000)), kvencode.Append(nil, kvencode.VLLM(), batch(1, 1))
+	huge, small := publish.AppendBatch(nil, publish.VLLM(), batch(2, 30_000)), publish.AppendBatch(nil, publish.VLLM(), batch(1, 1))
 	heap := func() uint64 {
 		runtime.GC()
 		var m runtime.MemStats
@@ -170,10 +170,10 @@ func TestMemoryOfAnUnusualBatchIsGivenBack(t *testing.T) {
 	runtime.KeepAlive(huge)
 }
 
-func forms() map[string]kvencode.Form {
-	all := map[string]kvencode.Form{"map": kvencode.VLLM(), "map, digests": kvencode.VLLM().Digests(), "sglang": kvencode.SGLang()}
+func forms() map[string]publish.Form {
+	all := map[string]publish.Form{"map": publish.VLLM(), "map, digests": publish.VLLM().Digests(), "sglang": publish.SGLang()}
 	for n, name := range map[int]string{6: "array 6", 7: "array 7", 8: "array 8", 9: "array 9", 10: "array 10", 12: "array 12"} {
-		all[name] = kvencode.VLLMArray(n)
+		all[name] = publish.VLLMArray(n)
 	}
 	return all
 }
@@ -181,19 +181,19 @@ func forms() map[string]kvencode.Form {
 func BenchmarkDecode(b *testing.B) {
 	for _, row := range []struct {
 		name           string
-		form           kvencode.Form
+		form           publish.Form
 		events, blocks int
 	}{
-		{"map/1x512", kvencode.VLLM(), 1, 512},
-		{"map/512x1", kvencode.VLLM(), 512, 1},
-		{"map/1x1", kvencode.VLLM(), 1, 1},
-		{"array/1x512", kvencode.VLLMArray(12), 1, 512},
-		{"array/512x1", kvencode.VLLMArray(12), 512, 1},
-		{"array/1x1", kvencode.VLLMArray(12), 1, 1},
-		{"sglang/512x1", kvencode.SGLang(), 512, 1},
+		{"map/1x512", publish.VLLM(), 1, 512},
+		{"map/512x1", publish.VLLM(), 512, 1},
+		{"map/1x1", publish.VLLM(), 1, 1},
+		{"array/1x512", publish.VLLMArray(12), 1, 512},
+		{"array/512x1", publish.VLLMArray(12), 512, 1},
+		{"array/1x1", publish.VLLMArray(12), 1, 1},
+		{"sglang/512x1", publish.SGLang(), 512, 1},
 	} {
 		b.Run(row.name, func(b *testing.B) {
-			payload := kvencode.Append(nil, row.form, batch(row.events, row.blocks))
+			payload := publish.AppendBatch(nil, row.form, batch(row.events, row.blocks))
 			var d kvevent.Decoder
 			b.ReportAllocs()
 			b.SetBytes(int64(len(payload)))
@@ -216,7 +216,7 @@ func FuzzDecode(f *testing.F) {
 		f.Add(raw)
 	}
 	for _, form := range forms() {
-		f.Add(kvencode.Append(nil, form, batch(2, 2)))
+		f.Add(publish.AppendBatch(nil, form, batch(2, 2)))
 	}
 	for _, event := range malformed() {
 		raw, err := hex.DecodeString(inBatch(pack(storedArray()), pack(event)))

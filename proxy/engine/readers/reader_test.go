@@ -8,7 +8,6 @@ import (
 
 	"go.uber.org/goleak"
 
-	"kvca/bench/kvencode"
 	"kvca/bench/publish"
 	"kvca/proxy/engine/kvevent"
 	"kvca/state"
@@ -99,8 +98,8 @@ func (r *rig) fill() {
 
 func (r *rig) publish(blocks uint64) {
 	for i := range blocks {
-		e := kvencode.Event{Kind: kvevent.Stored, Hashes: []uint64{1<<40 + i}, BlockSize: 1, Tokens: []uint32{1<<30 + uint32(i)}, Medium: "GPU"}
-		r.engine.Publish(kvencode.Append(nil, kvencode.VLLM(), &kvencode.Batch{HasRank: true, Events: []kvencode.Event{e}}))
+		e := publish.Event{Kind: kvevent.Stored, Hashes: []uint64{1<<40 + i}, BlockSize: 1, Tokens: []uint32{1<<30 + uint32(i)}, Medium: "GPU"}
+		r.engine.Publish(publish.AppendBatch(nil, publish.VLLM(), &publish.Batch{HasRank: true, Events: []publish.Event{e}}))
 	}
 }
 

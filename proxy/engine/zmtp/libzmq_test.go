@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"kvca/bench/publish/libzmq"
+	"kvca/bench/simtest"
 )
 
 // publish is an engine's publisher. Arguments: bind or connect, endpoint, PING
@@ -100,7 +100,7 @@ func libConfig(endpoint string) Config {
 	return Config{Endpoint: endpoint, Subscribe: []string{"kv"}}
 }
 
-func expectLine(t *testing.T, s *libzmq.Script, want string) {
+func expectLine(t *testing.T, s *simtest.ZMQScript, want string) {
 	t.Helper()
 	if got := s.Line(); got != want {
 		t.Fatalf("libzmq says %q: want %q", got, want)
@@ -120,7 +120,7 @@ func TestLibzmqPublisherThatBindsIsHeard(t *testing.T) {
 			} else if name == "ipv6" {
 				t.Skipf("no IPv6 loopback: %v", err)
 			}
-			s, c := libzmq.Start(t, publish, "bind", endpoint, "0", "0"), newCounter(t)
+			s, c := simtest.StartZMQ(t, publish, "bind", endpoint, "0", "0"), newCounter(t)
 			subscribe(t, libConfig(s.Line()), c)
 			expectLine(t, s, subscribedLine)
 			s.Say("1000")
@@ -148,7 +148,7 @@ func bound(t *testing.T, h Handler) (endpoint string) {
 
 func TestLibzmqPublisherThatConnectsIsHeard(t *testing.T) {
 	c := newCounter(t)
-	s := libzmq.Start(t, publish, "connect", bound(t, c), "0", "0")
+	s := simtest.StartZMQ(t, publish, "connect", bound(t, c), "0", "0")
 	s.Line()
 	expectLine(t, s, subscribedLine)
 	s.Say("1000")
@@ -156,7 +156,7 @@ func TestLibzmqPublisherThatConnectsIsHeard(t *testing.T) {
 }
 
 func TestLibzmqPublisherIsHeardAgainAfterItsRestart(t *testing.T) {
-	s, c := libzmq.Start(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
+	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
 	endpoint := s.Line()
 	subscribe(t, libConfig(endpoint), c)
 	expectLine(t, s, subscribedLine)
@@ -164,7 +164,7 @@ func TestLibzmqPublisherIsHeardAgainAfterItsRestart(t *testing.T) {
 	c.awaitMessages(10)
 	s.Stop()
 	c.await("the loss", func() bool { return c.disconnected.Load() == 1 })
-	s = libzmq.Start(t, publish, "bind", endpoint, "0", "0")
+	s = simtest.StartZMQ(t, publish, "bind", endpoint, "0", "0")
 	s.Line()
 	expectLine(t, s, subscribedLine)
 	s.Say("20")
@@ -173,7 +173,7 @@ func TestLibzmqPublisherIsHeardAgainAfterItsRestart(t *testing.T) {
 
 // A publisher with heartbeats drops whoever doesn't answer its PINGs in 2 s.
 func TestLibzmqHeartbeatsAreAnswered(t *testing.T) {
-	s, c := libzmq.Start(t, publish, "bind", "tcp://127.0.0.1:*", "300", "2000"), newCounter(t)
+	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "300", "2000"), newCounter(t)
 	conf := libConfig(s.Line())
 	conf.Heartbeat = 700 * time.Millisecond // ours, which libzmq has to answer within 2.1 s
 	subscribe(t, conf, c)
@@ -190,7 +190,7 @@ func TestLibzmqHeartbeatsAreAnswered(t *testing.T) {
 
 // A publisher that is stopped, as on a host that hangs, is noticed by our PINGs.
 func TestLibzmqPublisherThatHangsIsDropped(t *testing.T) {
-	s, c := libzmq.Start(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
+	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
 	conf := libConfig(s.Line())
 	conf.Heartbeat = 100 * time.Millisecond
 	subscribe(t, conf, c)
@@ -219,7 +219,7 @@ while True:
 
 func TestLibzmqRouterReplaysToOurDealer(t *testing.T) {
 	const batches = 10000
-	s := libzmq.Start(t, replay, fmt.Sprint(batches))
+	s := simtest.StartZMQ(t, replay, fmt.Sprint(batches))
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	d, err := Dial(ctx, libConfig(s.Line()), "DEALER")
@@ -245,7 +245,7 @@ func TestLibzmqRouterReplaysToOurDealer(t *testing.T) {
 }
 
 func TestLibzmqSocketOfAnotherTypeIsRefused(t *testing.T) {
-	s := libzmq.Start(t, replay, "0")
+	s := simtest.StartZMQ(t, replay, "0")
 	r := newRecorder()
 	c := libConfig(s.Line())
 	c.Failed = r.Failed
@@ -261,7 +261,7 @@ func TestLibzmqSocketOfAnotherTypeIsRefused(t *testing.T) {
 
 func TestLibzmqThroughput(t *testing.T) {
 	const messages = 100_000
-	s, c := libzmq.Start(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
+	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
 	subscribe(t, libConfig(s.Line()), c)
 	expectLine(t, s, subscribedLine)
 	start := time.Now()

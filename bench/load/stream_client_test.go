@@ -1,0 +1,75 @@
+package load
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestStreamIsReadToItsEnd(t *testing.T) {
+	const events = `data: {"choices":[{"delta":{"role":"assistant","content":""}}]}
+
+data: {"choices":[{"delta":{"content":"a b"}}]}
+
+data: {"choices":[{"delta":{"content":" c"}}]}
+
+`
+	const usage = `data: {"choices":[],"usage":{"prompt_tokens":9,"completion_tokens":2,"prompt_tokens_details":{"cached_tokens":4}}}
+
+`
+	const end = "data: [DONE]\n\n"
+	r := streamReader{began: time.Now()}
+	err := r.read(strings.NewReader(events + usage + end))
+	a := r.answer
+	if err != nil || a.Text != "a b c" || a.Prompt != 9 || a.Output != 2 || a.Cached != 4 || a.FirstEvent <= 0 {
+		t.Errorf("answer %+v, %v", a, err)
+	}
+	for _, cut := range []string{events, events + end, events + usage} {
+		if err := new(streamReader).read(strings.NewReader(cut)); !errors.Is(err, errBroken) && !errors.Is(err, errUncounted) {
+			t.Errorf("%q: %v", cut, err)
+		}
+	}
+}
+
+const (
+	roleEvent  = `data: {"choices":[{"delta":{"role":"assistant","content":""}}]}` + "\n\n"
+	textEvent  = `data: {"choices":[{"delta":{"content":"ab"}}]}` + "\n\n"
+	usageEvent = `data: {"choices":[],"usage":{"prompt_tokens":40,"prompt_tokens_details":{"cached_tokens":32}}}` + "\n\n"
+	doneEvent  = "data: [DONE]\n\n"
+)
+
+func TestAnswerIsPutTogetherFromItsStream(t *testing.T) {
+	r := streamReader{began: time.Now().Add(-time.Second)}
+	if err := r.read(strings.NewReader(roleEvent + textEvent + textEvent + usageEvent + doneEvent)); err != nil {
+		t.Fatal(err)
+	}
+	if a := r.answer; a.Text != "abab" || a.Prompt != 40 || a.Cached != 32 || a.TTFT < time.Second {
+		t.Errorf("answer is %+v", a)
+	}
+}
+
+func TestRoleIsNoFirstToken(t *testing.T) {
+	r := streamReader{began: time.Now().Add(-time.Second)}
+	if err := r.read(strings.NewReader(roleEvent + usageEvent + doneEvent)); err != nil || r.answer.TTFT != 0 {
+		t.Errorf("first token after %v, error %v", r.answer.TTFT, err)
+	}
+}
+
+func TestUnfinishedStreamIsAnError(t *testing.T) {
+	for stream, want := range map[string]error{
+		textEvent + usageEvent: errBroken,
+		textEvent + doneEvent:  errUncounted,
+		"":                     errBroken,
+	} {
+		var r streamReader
+		if err := r.read(strings.NewReader(stream)); !errors.Is(err, want) {
+			t.Errorf("%q: %v", stream, err)
+		}
+	}
+	var r streamReader
+	err := r.read(strings.NewReader(textEvent + `data: {"error":{"message":"engine died"}}` + "\n\n" + doneEvent))
+	if err == nil || !strings.Contains(err.Error(), "engine died") {
+		t.Errorf("an error in the stream: %v", err)
+	}
+}
