@@ -206,7 +206,7 @@ func (c *Cluster) Leave(ctx context.Context) {
 		limit = time.Until(end)
 	}
 	if err := c.members.Leave(limit); err != nil {
-		c.log.Info("nobody took the goodbye: who is there notices within seconds", "error", err)
+		c.log.Info("could not announce the departure; peers will notice within seconds", "error", err)
 	}
 }
 
@@ -233,7 +233,7 @@ func (c *Cluster) takeIn() {
 		}
 		if c.peers.meet(m.Name) == nil {
 			if leftOut[m.Name] = true; !c.leftOut[m.Name] {
-				c.log.Info("node is taken in as soon as the load of one that has gone is given back", "node", m.Name, "most", ledger.MaxHolders)
+				c.log.Info("node joins as soon as the lease of a departed node has expired", "node", m.Name, "most", ledger.MaxHolders)
 			}
 			continue
 		}
@@ -305,7 +305,7 @@ func (c *Cluster) tendPeer(p *peer, now time.Duration) {
 		c.services.expire(p)
 		c.metrics.leases.Inc()
 		if c.isLive(p.name) {
-			c.log.Warn("a node is silent: its load is given back", "peer", p.name, "lease", lease)
+			c.log.Warn("a node is silent: its reservations are released", "peer", p.name, "lease", lease)
 		}
 		if l := p.connected(); l != nil {
 			l.Close(fmt.Errorf("silent for %v", lease))
@@ -339,14 +339,14 @@ func (c *Cluster) warm(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-limit.C:
-			c.becomeReady("no peer has told all it knows in time")
+			c.becomeReady("the initial sync timed out")
 			return
 		case <-joined:
 			joined = nil
 		case <-c.warmed:
 		}
 		if joined == nil && c.isWarm() {
-			c.becomeReady("a peer has told all it knows")
+			c.becomeReady("the initial sync is complete")
 			return
 		}
 	}
@@ -398,7 +398,7 @@ func (c *Cluster) becomeReady(why string) {
 	c.ready.Store(true)
 	c.fleetDue()
 	if len(c.others()) == 0 {
-		c.log.Info("serving without peers: none is known, or the cluster has no place", "after", (c.cfg.Now() - c.started).Round(time.Millisecond))
+		c.log.Info("serving without peers: none is known, or the cluster is full", "after", (c.cfg.Now() - c.started).Round(time.Millisecond))
 		return
 	}
 	c.log.Info("in the cluster", "members", len(c.others())+1, "locations", c.cfg.Map.Stats().Locations, "because", why, "after", (c.cfg.Now() - c.started).Round(time.Millisecond))

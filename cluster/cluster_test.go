@@ -352,7 +352,7 @@ func TestALeftOutNodeIsTakenInLater(t *testing.T) {
 		if w.together() == "" {
 			t.Fatal("there was a number left")
 		}
-		if n := log.count("node is taken in as soon as"); n != 1 {
+		if n := log.count("node joins as soon as"); n != 1 {
 			t.Errorf("that a node is left out was said %d times, want once", n)
 		}
 		w.eventually("together", 15*time.Second, w.together)

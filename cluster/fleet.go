@@ -16,10 +16,10 @@ func (c *Cluster) Added(b Backend) error {
 	b.Health, b.Learned = "", false
 	text, err := json.Marshal(b)
 	if err != nil {
-		return fmt.Errorf("tell of backend %s: %w", b.ID, err)
+		return fmt.Errorf("publish backend %s: %w", b.ID, err)
 	}
 	if len(text) > member.MaxFactText {
-		return fmt.Errorf("tell of backend %s: its URL and models take %d bytes, at most %d fit: add it on each node", b.ID, len(text), member.MaxFactText)
+		return fmt.Errorf("publish backend %s: its URL and models take %d bytes, at most %d fit: add it on each node", b.ID, len(text), member.MaxFactText)
 	}
 	c.facts.tellFleet(b.ID, string(text), true)
 	return nil
@@ -74,7 +74,7 @@ func differs(b *Backend, text string) bool {
 func (c *Cluster) drop(b Backend) {
 	c.log.Warn("an operator removed a backend, or replaced it, through the admin API of a node", "backend", b.ID, "url", b.URL)
 	if err := c.cfg.Fleet.Drop(b.ID); err != nil {
-		c.log.Warn("a backend that was removed at a peer is not removed here", "backend", b.ID, "error", err)
+		c.log.Warn("cannot remove a backend that was removed at a peer", "backend", b.ID, "error", err)
 	}
 }
 
@@ -89,6 +89,6 @@ func (c *Cluster) bring(id, text string) {
 		err = c.cfg.Fleet.Add(b)
 	}
 	if err != nil {
-		c.log.Warn("a backend that was added at a peer is not added here", "backend", id, "error", err)
+		c.log.Warn("cannot add a backend that was added at a peer", "backend", id, "error", err)
 	}
 }

@@ -125,7 +125,7 @@ func (m *mentions) Write(line []byte) (int, error) {
 func TestADrainOfABackendThatIsGoneIsNoFault(t *testing.T) {
 	for _, gone := range []bool{true, false} {
 		inBubble(t, 34, func(w *world) {
-			warned := &mentions{text: "drain is not followed"}
+			warned := &mentions{text: "cannot apply a peer's drain"}
 			w.log = slog.New(slog.NewTextHandler(warned, nil))
 			w.start(2, 2, nil)
 			w.eventually("together", 5*time.Second, w.together)

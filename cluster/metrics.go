@@ -38,14 +38,14 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		ownerCall: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "kvca_cluster_owner_call_seconds", Help: "Time that a reservation at another node takes, of those that were answered.",
+			Name: "kvca_cluster_owner_call_seconds", Help: "Duration of answered reservation calls to other nodes.",
 			Buckets: []float64{10e-6, 20e-6, 30e-6, 50e-6, 75e-6, 100e-6, 150e-6, 200e-6, 300e-6, 500e-6, 750e-6, 1e-3, 1.5e-3, 2e-3, 3e-3, 5e-3, 10e-3, 25e-3},
 		}),
 		refusals:    counter("kvca_cluster_refusals_total", "Reservations that an owner refused this node: its least cost was above the bound, or it owned none of the backends."),
 		answers:     vec("kvca_cluster_answers_total", "Reservations of other nodes that this node decided as owner.", "answer"),
-		leases:      counter("kvca_cluster_leases_expired_total", "Nodes whose load was given back since they were silent."),
-		deltaBytes:  counter("kvca_cluster_delta_bytes_total", "Bytes of locations told to peers as requests were routed, once for each peer."),
-		overflows:   counter("kvca_cluster_delta_overflows_total", "Times that a peer could not be told what was learned: it is dirty until it has compared."),
+		leases:      counter("kvca_cluster_leases_expired_total", "Silent nodes whose reservations were released."),
+		deltaBytes:  counter("kvca_cluster_delta_bytes_total", "Bytes of block map deltas sent, summed over peers."),
+		overflows:   counter("kvca_cluster_delta_overflows_total", "Times that a delta could not be sent, which leaves the peer dirty until its next repair."),
 		gaps:        counter("kvca_cluster_delta_gaps_total", "Gaps found in the deltas of peers."),
 		dropped:     counter("kvca_cluster_frames_dropped_total", "Frames of peers that were dropped since too much waited to be applied."),
 		malformed:   vec("kvca_cluster_malformed_total", "Frames of peers that could not be read, wholly or in part, or are of unknown kind.", "reason"),
@@ -57,11 +57,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	kinds := vec("kvca_cluster_reservations_total", "Reservations by how they were decided: own (this node owns the backend), granted (another owner did), clear (one candidate led so far that its owner was told, not asked). Those without an owner are counted as degraded.", "kind")
 	m.reservations.own, m.reservations.granted, m.reservations.clear = kinds.WithLabelValues("own"), kinds.WithLabelValues("granted"), kinds.WithLabelValues("clear")
-	m.reservations.degraded = vec("kvca_cluster_degraded_total", "Reservations decided without the owner, by why it could not be had.", "reason")
+	m.reservations.degraded = vec("kvca_cluster_degraded_total", "Reservations decided without the owner, by why it was unavailable.", "reason")
 	for _, why := range []string{whyDown, whyHung, whyTimeout, whyBusy, whyDisputed, whyGone} {
 		m.reservations.degraded.WithLabelValues(why)
 	}
-	runs := vec("kvca_cluster_runs_total", "Runs of locations heard from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")
+	runs := vec("kvca_cluster_runs_total", "Runs of locations received from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")
 	m.runs.applied, m.runs.void, m.runs.unknown = runs.WithLabelValues("applied"), runs.WithLabelValues("void"), runs.WithLabelValues("unknown")
 	return m
 }
@@ -72,7 +72,7 @@ func (c *Cluster) registerState(reg prometheus.Registerer) {
 		return
 	}
 	f := promauto.With(reg)
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "kvca_cluster_ready", Help: "1 where this node knows what its peers know."}, func() float64 {
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "kvca_cluster_ready", Help: "1 once the initial sync with peers has finished or timed out."}, func() float64 {
 		if c.Ready() {
 			return 1
 		}
@@ -83,8 +83,8 @@ func (c *Cluster) registerState(reg prometheus.Registerer) {
 	})
 	reg.MustRegister(&peerMetrics{
 		c:     c,
-		lag:   prometheus.NewDesc("kvca_cluster_lag_seconds", "Time from learning a location to the peer's having applied it, the last one.", []string{"peer"}, nil),
-		dirty: prometheus.NewDesc("kvca_cluster_peer_dirty", "1 where the peer lacks something that could not be told, until it has compared.", []string{"peer"}, nil),
+		lag:   prometheus.NewDesc("kvca_cluster_lag_seconds", "Time from learning a location until the peer applied it, for the latest delta.", []string{"peer"}, nil),
+		dirty: prometheus.NewDesc("kvca_cluster_peer_dirty", "1 if the peer missed a delta, until its next repair.", []string{"peer"}, nil),
 		held:  prometheus.NewDesc("kvca_cluster_peer_reservations", "Reservations that the peer holds on backends that this node owns.", []string{"peer"}, nil),
 	})
 }

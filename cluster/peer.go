@@ -89,7 +89,7 @@ func (p *peer) Linked() bool { return p.link.Load() != nil }
 func (p *peer) Malformed(kind byte) {
 	p.table.metrics.malformed.WithLabelValues("malformed").Inc()
 	if !p.complained.Swap(true) {
-		p.table.log.Warn("a peer's frame can't be read, or a part of it: that is skipped, as are others like it", "peer", p.name, "kind", kind)
+		p.table.log.Warn("a peer's frame can't be read and is skipped; further ones are only counted", "peer", p.name, "kind", kind)
 	}
 }
 

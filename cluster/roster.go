@@ -150,7 +150,7 @@ func (c *Cluster) followDrains(followed map[string]bool) {
 		}
 		followed[id] = on
 		if err := c.cfg.Fleet.Drain(id, on); err != nil && c.routesTo(id) {
-			c.log.Warn("a peer's drain is not followed", "backend", id, "drain", on, "error", err)
+			c.log.Warn("cannot apply a peer's drain", "backend", id, "drain", on, "error", err)
 		}
 	}
 }
@@ -235,12 +235,12 @@ func (c *Cluster) add(b Backend) {
 	b.Learned, b.Health = true, ""
 	if err := c.cfg.Fleet.Add(b); err != nil {
 		c.refusedBackends[b.ID] = b.URL
-		c.log.Warn("a peer's backend is not taken over", "backend", b.ID, "url", b.URL, "error", err)
+		c.log.Warn("cannot add a peer's backend", "backend", b.ID, "url", b.URL, "error", err)
 	}
 }
 
 func (c *Cluster) remove(id string) {
 	if err := c.cfg.Fleet.Remove(id); err != nil {
-		c.log.Warn("a learned backend is not removed", "backend", id, "error", err)
+		c.log.Warn("cannot remove a learned backend", "backend", id, "error", err)
 	}
 }

@@ -89,7 +89,7 @@ func (a agentHandler) Frame(p *link.Peer, kind byte, body []byte) {
 // countDropped counts a dropped frame and logs it, rate-limited.
 func (x *Service) countDropped(al *agentLink, reason string, err error) {
 	x.metrics.dropped.WithLabelValues(reason).Inc()
-	x.warn("agent "+al.name+" "+reason, "what an agent says is dropped", fmt.Errorf("agent %s: %w", al.name, err))
+	x.warn("agent "+al.name+" "+reason, "dropped a frame from an agent", fmt.Errorf("agent %s: %w", al.name, err))
 }
 
 func (x *Service) credentials() agent.Credentials { return x.cfg.Agents() }

@@ -204,14 +204,14 @@ func (x *Service) subscribe(pl *sourceState, o *offer) {
 	if o.agent != nil {
 		f, err := x.openFeed(pl, x.backendName(pl.id), o.model, o.agent.name)
 		if err != nil {
-			x.warn("open", "a source of the precise index is not opened", err)
+			x.warn("open", "cannot open a source of the KV index", err)
 			return
 		}
 		o.begin(f.source, f)
 	} else {
 		source, err := x.cfg.Index.Open(origin)
 		if err != nil {
-			x.warn("open", "a source of the precise index is not opened", err)
+			x.warn("open", "cannot open a source of the KV index", err)
 			return
 		}
 		o.begin(source, nil)

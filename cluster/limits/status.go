@@ -89,10 +89,10 @@ func (d *quotaDegraded) why(why string) prometheus.Counter { return d.byWhy[why]
 func newQuotaMetrics(reg prometheus.Registerer) *quotaMetrics {
 	f := promauto.With(reg)
 	asks := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_cluster_limit_asks_total", Help: "Answers of other nodes to questions about limits: granted, refused, disputed (that node does not think that it owns the key).",
+		Name: "kvca_cluster_limit_asks_total", Help: "Answers of other nodes to requests for quota: granted, refused, disputed (that node does not think that it owns the key).",
 	}, []string{"answer"})
 	degraded := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_cluster_limit_degraded_total", Help: "Requests decided by this node's share of a limit, by why the owner of the key could not be had; full: there was no room for the key, and no limit.",
+		Name: "kvca_cluster_limit_degraded_total", Help: "Requests decided by this node's share of a limit, by why the key's owner was unavailable; full: there was no room for the key, and no limit.",
 	}, []string{"reason"})
 	m := &quotaMetrics{}
 	m.granted, m.refused, m.disputed = asks.WithLabelValues("granted"), asks.WithLabelValues("refused"), asks.WithLabelValues("disputed")

@@ -38,7 +38,7 @@ func (l *Links) accept(ctx context.Context) {
 		host := remoteHost(conn)
 		if !waiting.enter(host) {
 			l.m.failures.WithLabelValues("crowded").Inc()
-			l.warn("crowded", host, "peer connection closed unheard", errCrowded)
+			l.warn("crowded", host, "peer connection closed before its handshake", errCrowded)
 			conn.Close()
 			continue
 		}

@@ -64,7 +64,7 @@ func makeMetrics(reg prometheus.Registerer) *metrics {
 		refused:  counter("refused_total", "Handshakes that one side refused, by reason and side.", "reason", "by"),
 		failures: counter("handshake_failures_total", "Connections that ended before the handshake was over, by reason.", "reason"),
 		dialFailures: f.NewCounter(prometheus.CounterOpts{
-			Name: "kvca_link_dial_failures_total", Help: "Dials of peers that came to no connection.",
+			Name: "kvca_link_dial_failures_total", Help: "Failed attempts to connect to peers.",
 		}),
 	}
 }

@@ -240,7 +240,7 @@ func (m *Members) Leave(timeout time.Duration) error {
 		case <-m.left:
 			return nil
 		case <-time.After(timeout):
-			return errors.New("leave: the farewell is still not out")
+			return errors.New("leave: the departure has not been sent yet")
 		}
 	}
 	defer close(m.left)

@@ -58,10 +58,10 @@ func newMetrics(reg prometheus.Registerer, m *Members) *metrics {
 	return &metrics{
 		joins:     vec("joins_total", "Exchanges of membership that this node began, to join or to compare, by result.", "result", "ok", "failed"),
 		refused:   vec("refused_total", "Nodes, packets and streams kept out, by reason.", "reason", why...),
-		sent:      counter("facts_sent_total", "Facts queued for gossip: told here or passed on."),
+		sent:      counter("facts_sent_total", "Facts queued for gossip: published here or forwarded."),
 		received:  counter("facts_received_total", "Facts that came by gossip, known ones included."),
 		dropped:   vec("facts_dropped_total", "Facts dropped, by reason.", "reason", dropMalformed, dropInbox, dropTable, dropQueue),
-		malformed: vec("gossip_malformed_total", "What came to the gossip port and made no sense.", "transport", "packet", "stream"),
+		malformed: vec("gossip_malformed_total", "Malformed packets and streams on the gossip port.", "transport", "packet", "stream"),
 		busy:      counter("gossip_streams_refused_total", "Streams to the gossip port closed at once because too many were open."),
 		conflicts: counter("name_conflicts_total", "Pairs of live nodes found to have one name."),
 		queueFull: counter("gossip_messages_dropped_total", "Gossip messages dropped because memberlist's queue was full."),

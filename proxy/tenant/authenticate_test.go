@@ -129,7 +129,7 @@ func TestEachResultIsCounted(t *testing.T) {
 		d.Find(h)
 	}
 	want := `
-		# HELP kvca_auth_total Requests by what became of their key: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for two that differ.
+		# HELP kvca_auth_total Requests by result of authentication: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for two that differ.
 		# TYPE kvca_auth_total counter
 		kvca_auth_total{result="ambiguous"} 1
 		kvca_auth_total{result="anonymous"} 0

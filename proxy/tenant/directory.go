@@ -76,7 +76,7 @@ func (d *Directory) Run(ctx context.Context) {
 				continue
 			}
 			if err := d.Reload(); err != nil {
-				d.log.Error("changed keys file is no good, what was read before stays in force", slog.String("error", err.Error()))
+				d.log.Error("changed keys file is invalid; the previous version stays in force", slog.String("error", err.Error()))
 			}
 		}
 	}
@@ -114,7 +114,7 @@ func (d *Directory) Reload() error {
 // logFaults logs what was refused of a file that is in force.
 func (d *Directory) logFaults(err error) {
 	if err != nil {
-		d.log.Error("keys file has faulty entries: what they said before stays in force, all else of the file counts", slog.String("error", err.Error()))
+		d.log.Error("keys file has faulty entries: their previous version stays in force, and the rest of the file is applied", slog.String("error", err.Error()))
 	}
 }
 

@@ -56,7 +56,7 @@ func newLimiterMetrics(reg prometheus.Registerer) *limiterMetrics {
 		}, []string{"tenant"}),
 		tenants: make(map[string]*tenantMetrics),
 	}
-	decisions := vec("kvca_limit_decisions_total", "Requests of tenants with limits by result: granted, or refused_ and what was short; with degraded_ before it where the owner of a key could not be had, and this node went by its share.", "result")
+	decisions := vec("kvca_limit_decisions_total", "Requests of tenants with limits by result: granted, or refused_ and what was short; with degraded_ before it if the key's owner was unavailable and this node used its share.", "result")
 	for degraded, row := range results {
 		for why, result := range row {
 			m.decisions[degraded][why] = decisions.WithLabelValues(result)

@@ -41,7 +41,7 @@ type authMetrics struct {
 func newAuthMetrics() *authMetrics {
 	m := &authMetrics{
 		results: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "kvca_auth_total", Help: "Requests by what became of their key: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for two that differ.",
+			Name: "kvca_auth_total", Help: "Requests by result of authentication: ok, anonymous for none where that is allowed, else missing, unknown, expired, or ambiguous for two that differ.",
 		}, []string{"result"}),
 		reloads: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "kvca_keys_reload_total", Help: "Readings of a changed keys file by result: ok, or error where the file or an entry of it was refused; failed is an older name for error and counts the same.",
@@ -104,10 +104,10 @@ func newQueueMetrics(reg prometheus.Registerer) *queueMetrics {
 		Name: "kvca_queue_shed_total", Help: "Requests that lost their place in the queue or got none: the queue was full, their deadline passed, or their client left.",
 	}, []string{"reason"})
 	turns := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_queue_turns_total", Help: "Turns that were called from this node, by whose request it was: its own, or another node's.",
+		Name: "kvca_queue_turns_total", Help: "Waiters that this node admitted as scheduler, by their node: own or other.",
 	}, []string{"node"})
 	m := &queueMetrics{waited: f.NewHistogram(prometheus.HistogramOpts{
-		Name: "kvca_queue_wait_seconds", Help: "How long requests waited that had to wait and were let in.",
+		Name: "kvca_queue_wait_seconds", Help: "Time in the queue of requests that waited and were admitted.",
 		Buckets: []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20, 30, 60, 120},
 	})}
 	for c := range m.waiting {
