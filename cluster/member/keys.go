@@ -73,7 +73,7 @@ func (k *keys) rotate() (changed bool, err error) {
 	// Each UseKey moves its key to the front, which leaves the obsolete keys at the end. They must
 	// be removed from the end: otherwise RemoveKey shifts keys in place while packets are being
 	// decrypted.
-	for _, key := range slices.Backward(want) {
+	for _, key := range slices.Backward(keysToPromote(k.ring.GetKeys(), want)) {
 		if err := k.ring.UseKey(key); err != nil {
 			return false, err
 		}
@@ -90,4 +90,18 @@ func (k *keys) rotate() (changed bool, err error) {
 
 func has(keys [][]byte, key []byte) bool {
 	return slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) })
+}
+
+// keysToPromote returns the fewest keys that must move to the front of ring so that it
+// begins with want. Each of them is briefly the key that encrypts, so a key that was only
+// appended must not be among them: peers may not have it yet.
+func keysToPromote(ring, want [][]byte) [][]byte {
+	rest := slices.Clone(ring)
+	for i, key := range want {
+		if slices.EqualFunc(rest[:len(want)-i], want[i:], bytes.Equal) {
+			return want[:i]
+		}
+		rest = slices.DeleteFunc(rest, func(k []byte) bool { return bytes.Equal(k, key) })
+	}
+	return want
 }

@@ -128,3 +128,16 @@ func TestRingHoldsWhatTheSourceGives(t *testing.T) {
 		}
 	})
 }
+
+func TestRotationEncryptsOnlyWithThePrimaryKey(t *testing.T) {
+	old, next := key(1), key(2)
+	for step, c := range map[string]struct{ ring, want [][]byte }{
+		"append":  {[][]byte{old, next}, [][]byte{old, next}},
+		"promote": {[][]byte{old, next}, [][]byte{next, old}},
+		"remove":  {[][]byte{next, old}, [][]byte{next}},
+	} {
+		if got := keysToPromote(c.ring, c.want); len(got) > 1 {
+			t.Errorf("%s: %d keys encrypt in turn", step, len(got))
+		}
+	}
+}
