@@ -329,22 +329,6 @@ func TestNotesNameTheSecretsThatPodsWaitFor(t *testing.T) {
 	}
 }
 
-func TestNotesNameDiscoveryWithoutTheRightToIt(t *testing.T) {
-	for text, want := range map[string]bool{
-		"{config: {discover: ['k8s://a:8000']}, discovery: {services: []}}": true,
-		"{config: {discover: ['dns://a:8000']}, discovery: {services: []}}": false,
-		"{config: {discover: ['k8s://a:8000']}}":                            false,
-	} {
-		_, notes, err := Chart(chartDir, values(t, text))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if strings.Contains(notes, "may not read") != want {
-			t.Errorf("values %q: notes speak of a right that lacks: %v, want %v:\n%s", text, !want, want, notes)
-		}
-	}
-}
-
 func TestChartAndManifestsAreTheSame(t *testing.T) {
 	for name, pair := range map[string][2]*Set{
 		"defaults":   {kustomized(t), charted(t, nil)},
@@ -419,4 +403,24 @@ func firstDifference(a, b string) string {
 	}
 	from := max(0, i-200)
 	return "manifests: ..." + a[from:min(len(a), i+200)] + "\nchart: ..." + b[from:min(len(b), i+200)]
+}
+
+func TestDiscoveryInConfigGetsItsTokenAndRole(t *testing.T) {
+	for discover, want := range map[string][]string{
+		"['dns://a:8000']":            nil,
+		"'k8s://gpus/a:9000'":         {"gpus"},
+		"['k8s://a:http?weight=2']":   {"kvca"},
+		"['k8s://a', 'k8s://gpus/b']": {"gpus", "kvca"},
+	} {
+		set := charted(t, values(t, "{config: {discover: "+discover+"}, discovery: {services: []}}"))
+		var spaces []string
+		for _, role := range All[*rbac.Role](set) {
+			spaces = append(spaces, role.Namespace)
+		}
+		slices.Sort(spaces)
+		token := *All[*apps.StatefulSet](set)[0].Spec.Template.Spec.AutomountServiceAccountToken
+		if !slices.Equal(spaces, want) || token != (want != nil) {
+			t.Errorf("%s: roles in %v, token %v; want roles in %v", discover, spaces, token, want)
+		}
+	}
 }

@@ -56,6 +56,8 @@ spec:
       containers:
         - name: kvca
           image: kvca
+          # kubectl describe then shows why the settings were refused.
+          terminationMessagePolicy: FallbackToLogsOnError
           args: [serve, --config, /etc/kvca/config/kvca.yaml]
           env:
             - name: KVCA_NODE_NAME

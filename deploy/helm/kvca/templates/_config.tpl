@@ -8,6 +8,17 @@
 {{- toJson $services }}
 {{- end }}
 
+{{/* The services whose endpoints the pods may read: those above, and those in config.discover. */}}
+{{- define "kvca.watched" -}}
+{{- $services := include "kvca.services" . | fromJsonArray }}
+{{- range regexFindAll `"k8s://[^"?]+` (toJson .Values.config.discover) -1 }}
+{{- $path := splitList "/" (trimPrefix `"k8s://` .) }}
+{{- $address := splitList ":" (last $path) }}
+{{- $services = append $services (dict "namespace" (join "" (initial $path)) "service" (first $address) "port" (atoi (last $address))) }}
+{{- end }}
+{{- toJson $services }}
+{{- end }}
+
 {{/* kvca's own file: what follows from the values, and over it the value config. */}}
 {{- define "kvca.config" -}}
 {{- $admin := printf "%s-admin" (include "kvca.fullname" .) }}

@@ -1,6 +1,6 @@
 {{- /* What discovery reads, once in each namespace that has engines. */}}
 {{- $spaces := list }}
-{{- range (include "kvca.services" . | fromJsonArray) }}
+{{- range (include "kvca.watched" . | fromJsonArray) }}
 {{- $spaces = append $spaces (default $.Release.Namespace .namespace) }}
 {{- end }}
 {{- range uniq $spaces }}

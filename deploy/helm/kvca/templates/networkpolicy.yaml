@@ -4,7 +4,7 @@
 {{- range $p.enginePorts }}
 {{- $ports = append $ports (int .) }}
 {{- end }}
-{{- range (include "kvca.services" . | fromJsonArray) }}
+{{- range (include "kvca.watched" . | fromJsonArray) }}
 {{- if and .port (not (kindIs "string" .port)) }}
 {{- $ports = append $ports (int .port) }}
 {{- end }}
@@ -73,7 +73,7 @@ spec:
         - port: 53
         - port: 53
           protocol: UDP
-    {{- if (include "kvca.services" . | fromJsonArray) }}
+    {{- if (include "kvca.watched" . | fromJsonArray) }}
     - ports:
         - port: 443
         - port: 6443

@@ -40,7 +40,7 @@ spec:
         {{- end }}
       {{- end }}
       # Discovery asks the API server, nothing else does.
-      automountServiceAccountToken: {{ not (empty (include "kvca.services" . | fromJsonArray)) }}
+      automountServiceAccountToken: {{ not (empty (include "kvca.watched" . | fromJsonArray)) }}
       # Variables that are made of services' names (KVCA_PORT) look like settings.
       enableServiceLinks: false
       {{- if and .Values.tls.secret .Values.tls.admin }}
@@ -82,6 +82,8 @@ spec:
       containers:
         - name: kvca
           image: {{ printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
+          # kubectl describe then shows why the settings were refused.
+          terminationMessagePolicy: FallbackToLogsOnError
           {{- with .Values.image.pullPolicy }}
           imagePullPolicy: {{ . }}
           {{- end }}
