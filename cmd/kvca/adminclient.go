@@ -102,9 +102,6 @@ func (a adminAPI) request(ctx context.Context, method, path string, body io.Read
 	return request, nil
 }
 
-// adminPort is where a node has its admin API unless --admin says otherwise.
-const adminPort = "8081"
-
 // url is where the admin API is. HOST alone has the usual port, a URL has its scheme's.
 func (a adminAPI) url() string {
 	base := strings.TrimRight(a.base, "/")
@@ -112,7 +109,7 @@ func (a adminAPI) url() string {
 		return base
 	}
 	if _, _, err := net.SplitHostPort(base); err != nil {
-		base = net.JoinHostPort(strings.Trim(base, "[]"), adminPort)
+		base = net.JoinHostPort(strings.Trim(base, "[]"), config.AdminPort)
 	}
 	if a.caFile != "" {
 		return "https://" + base

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -26,9 +27,10 @@ func checkCommand() *cli.Command {
 		Usage:     "say everything that is wrong with a configuration file and the files that it names",
 		ArgsUsage: "[FILE]",
 		Description: "Run it as the user of the gateway: keys files, certificates and secrets are read as the node would.\n" +
-			"Flags of `kvca serve` are taken too, such as --keys-file FILE for a new keys file. The environment is not looked at.\n" +
+			"Flags of `kvca serve` are taken too, such as --keys-file FILE for a new keys file. Variables count only with --env.\n" +
 			"The exit code is 0 for what `kvca serve` would start with, whatever there is to warn of.",
 		Flags: append([]cli.Flag{
+			&cli.BoolFlag{Name: "env", Usage: "also read KVCA_* variables, as kvca serve does", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "strict", Usage: "let warnings fail too, such as entries of files that would be refused", DisableDefaultText: true},
 		}, flags...),
 		Action: func(c *cli.Context) error { return checkConfig(c, given) },
@@ -40,11 +42,18 @@ func checkConfig(c *cli.Context, given map[string][]string) error {
 	if err != nil {
 		return err
 	}
-	if len(args) > 1 || len(args) == 0 && len(given) == 0 {
+	if len(args) > 1 || len(args) == 0 && len(given) == 0 && !c.Bool("env") {
 		return errors.New("config check: want one argument, the file")
 	}
 	file := strings.Join(args, "")
-	s, err := config.Check(config.Sources{File: file, Flags: given})
+	src := config.Sources{File: file, Flags: given}
+	if c.Bool("env") {
+		src.Env, src.File = os.LookupEnv, cmp.Or(file, os.Getenv("KVCA_CONFIG"))
+	}
+	s, err := config.Check(src)
+	if c.Bool("env") {
+		s.WarnUnknownVariables(os.Environ())
+	}
 	for _, w := range s.Warnings {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", w)
 	}

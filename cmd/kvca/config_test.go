@@ -202,3 +202,19 @@ func TestErrorsNeverShowASecretThatCameForItsFile(t *testing.T) {
 		t.Errorf("a path that leads nowhere: %v", err)
 	}
 }
+
+// The systemd unit takes variables from a file, and its check has to agree with its start.
+func TestCheckReadsVariablesOnlyOnRequest(t *testing.T) {
+	file := simtest.WriteFile(t, "kvca.yaml", "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\nsimulate_events: true\n")
+	t.Setenv("KVCA_SIMULATE", "1")
+	if _, _, code := kvca(t, "", "config", "check", file); code != 1 {
+		t.Error("the variable counted without --env")
+	}
+	if _, errs, code := kvca(t, "", "config", "check", "--env", file); code != 0 {
+		t.Errorf("with --env: %s", errs)
+	}
+	t.Setenv("KVCA_TTL", "soon")
+	if _, errs, code := kvca(t, "", "config", "check", "--env", file); code != 1 || !strings.Contains(errs, "KVCA_TTL") {
+		t.Errorf("an invalid variable: code %d, errors %q", code, errs)
+	}
+}

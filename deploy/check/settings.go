@@ -14,7 +14,7 @@ import (
 
 // otherFlags are flags of kvca that are no settings; the last two are those of
 // kvca status.
-var otherFlags = []string{"--config", "--token-file", "--ca-file"}
+var otherFlags = []string{"--config", "--env", "--token-file", "--ca-file"}
 
 var flagRow = regexp.MustCompile("(?m)^\\| `(--[a-z0-9-]+)[^`]*` \\|")
 

@@ -197,7 +197,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests that the precise index should decide are left to the block map"
           meaning: "The index is not asked: no tokens in time, no source, or its predictions do not come true."
-          action: "kvca_index_fallback_total by reason, and the table of reasons in the README."
+          action: "kvca_index_fallback_total by reason, and the table of reasons in docs/kv-index.md."
       - alert: KVCAEventsSilent
         expr: max by (job, backend, rank) (kvca_events_live) == 0
         for: 5m
@@ -215,7 +215,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the memory for what it knows in use"
           meaning: "What was learned is forgotten before its time, so follow-ups miss caches that are still there."
-          action: "Raise --max-index-bytes (the block map) or --max-kv-index-bytes (the precise index) on all nodes; see Sizing in the README."
+          action: "Raise --max-index-bytes (the block map) or --max-kv-index-bytes (the precise index) on all nodes; see docs/sizing.md."
 
   - name: kvca-tenants
     rules:

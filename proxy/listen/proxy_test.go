@@ -248,3 +248,25 @@ func TestAnyoneElseWithoutHeaderPasses(t *testing.T) {
 		}
 	}
 }
+
+func TestRequiredHeaderIsAskedOfTrustedPeersOnly(t *testing.T) {
+	for _, c := range []struct {
+		trusted, sent, read string
+		warnings            int
+	}{
+		{"10.0.0.0/8", "PROXY UNKNOWN\r\nGET", "GET", 0},
+		{"10.0.0.0/8", "GET", "", 1},
+		{"10.0.0.0/8", "", "", 0},
+		{"192.0.2.0/24", "GET", "GET", 0},
+	} {
+		simtest.Test(t, func(t *testing.T) {
+			n, log := newNetwork(t), new(logText)
+			l := RequireProxyProtocol(n, prefixes(c.trusted), slog.New(slog.NewTextHandler(log, nil)))
+			defer trickle(n.dial(t), c.sent, 100)()
+			text, err := readN(accept(t, l), 3)
+			if closed := errors.Is(err, errNoHeader); closed != (c.read == "") || !closed && text != c.read || lines(log, "WARN") != c.warnings {
+				t.Errorf("%+v: read %q, %v; log %s", c, text, err, log)
+			}
+		})
+	}
+}

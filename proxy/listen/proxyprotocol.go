@@ -27,11 +27,23 @@ func ProxyProtocol(l net.Listener, trusted []netip.Prefix, log *slog.Logger) net
 	return &balanced{Listener: l, trusted: trusted, log: log}
 }
 
+// RequireProxyProtocol is like ProxyProtocol, but closes connections from the trusted
+// networks that have no header. A balancer that sends none then fails at once, instead of
+// letting its clients forge theirs unnoticed.
+func RequireProxyProtocol(l net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
+	b := ProxyProtocol(l, trusted, log).(*balanced)
+	b.required = true
+	return b
+}
+
+var errNoHeader = errors.New("no PROXY header, but --proxy-protocol-required is set: enable it at the load balancer")
+
 type balanced struct {
 	net.Listener
-	trusted []netip.Prefix
-	log     *slog.Logger
-	logged  logInterval
+	required bool
+	trusted  []netip.Prefix
+	log      *slog.Logger
+	logged   logInterval
 }
 
 // Accept does not wait for the header: whoever first needs it does.
@@ -82,9 +94,14 @@ func (c *announced) header() error {
 	c.once.Do(func() {
 		c.Conn.SetReadDeadline(time.Now().Add(headerTime)) // what fails here fails the read
 		var h proxyHeader
-		if h, c.rest, c.err = readProxyHeader(c.Conn); c.err != nil {
+		if h, c.rest, c.err = readProxyHeader(c.Conn); c.err == nil && h.size == 0 && c.listener.required {
+			c.err = errNoHeader
+		}
+		if c.err != nil {
 			c.Conn.Close()
-			c.listener.complain(c.Conn.RemoteAddr(), c.err)
+			if c.err != errNoHeader || len(c.rest) > 0 { // TCP health checks send nothing
+				c.listener.complain(c.Conn.RemoteAddr(), c.err)
+			}
 			return
 		}
 		if h.client.IsValid() {

@@ -63,7 +63,7 @@ func addressOptions() []*Option {
 		{
 			Name: "admin", Placeholder: "HOST:PORT", def: "127.0.0.1:8081",
 			Usage: "where status, metrics and changes to backends are served; keep clients away from it",
-			set:   text(func(s *Settings) *string { return &s.Admin }, checkAddress),
+			set:   setAdmin,
 		},
 		{
 			Name: "node-name", Placeholder: "NAME", DefaultNote: "the host's name", Usage: "this node's name in the cluster",

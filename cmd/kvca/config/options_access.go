@@ -1,6 +1,7 @@
 package config
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -14,13 +15,14 @@ import (
 // Access are who may reach the node, and how.
 type Access struct {
 	// ListenTLS and AdminTLS are of the listeners of those names.
-	ListenTLS, AdminTLS TLSFiles
-	AdminTokenFile      string   // file
-	AdminReadTokenFile  string   // file
-	AdminNames          []string // names that the admin API may be asked for under
-	KeysFile            string   // file
-	TrustedListen       string   // address of the listener for trusted clients
-	ProxyProtocol       []netip.Prefix
+	ListenTLS, AdminTLS   TLSFiles
+	AdminTokenFile        string   // file
+	AdminReadTokenFile    string   // file
+	AdminNames            []string // names that the admin API may be asked for under
+	KeysFile              string   // file
+	TrustedListen         string   // address of the listener for trusted clients
+	ProxyProtocol         []netip.Prefix
+	ProxyProtocolRequired bool
 	// ClientIdle is how long a client's connection stays open without a request.
 	ClientIdle     time.Duration
 	maxConnections int // autoConnections, or 0 for no bound
@@ -92,6 +94,10 @@ func frontOptions() []*Option {
 				s.Access.ProxyProtocol = append(s.Access.ProxyProtocol, prefix)
 				return err
 			},
+		},
+		{
+			Name: "proxy-protocol-required", Usage: "close connections from the --proxy-protocol networks that send no PROXY header",
+			set: toggle(func(s *Settings) *bool { return &s.Access.ProxyProtocolRequired }),
 		},
 		{
 			Name: "max-client-connections", Placeholder: "N", def: "auto",
@@ -174,6 +180,9 @@ func (f *Access) finish(s *Settings) (faults []error) {
 		if t.ClientCA != "" && t.Cert == "" {
 			faults = append(faults, fmt.Errorf("%s_client_ca: there is no TLS to ask for certificates: want %s_cert and %s_key too", prefix, prefix, prefix))
 		}
+	}
+	if f.ProxyProtocolRequired && len(f.ProxyProtocol) == 0 {
+		faults = append(faults, errors.New("proxy_protocol_required: no network is named: want --proxy-protocol too"))
 	}
 	s.Proxy.Steering = proxy.Steering{Headers: f.steering != steeringPass}
 	fields := append(steer.DefaultFields(), f.steeringFields...)

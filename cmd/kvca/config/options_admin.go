@@ -3,6 +3,8 @@ package config
 import (
 	"errors"
 	"fmt"
+	"net"
+	"strings"
 
 	"kvca/proxy/document"
 )
@@ -81,4 +83,17 @@ func (f *Access) checkTokens() error {
 		return errors.New("admin_read_token_file: without --admin-token-file the admin API asks for no token: want both")
 	}
 	return nil
+}
+
+// AdminPort is the admin API's port where an address has none.
+const AdminPort = "8081"
+
+// setAdmin takes HOST:PORT or HOST, as the commands that call the admin API do. A number
+// alone is a port without its colon, and is refused.
+func setAdmin(s *Settings, v string) error {
+	host := strings.Trim(v, "[]")
+	if net.ParseIP(host) != nil || checkHost(v) == nil && strings.Trim(v, "0123456789") != "" {
+		v = net.JoinHostPort(host, AdminPort)
+	}
+	return text(func(s *Settings) *string { return &s.Admin }, checkAddress)(s, v)
 }

@@ -72,3 +72,21 @@ func TestSecretsMayBeginWithAByteOrderMark(t *testing.T) {
 		t.Errorf("token %q, %v", got, err)
 	}
 }
+
+func TestAdminAddressMayLeaveThePortOut(t *testing.T) {
+	for given, want := range map[string]string{
+		"127.0.0.2": "127.0.0.2:8081", "0.0.0.0": "0.0.0.0:8081", "localhost": "localhost:8081", "::1": "[::1]:8081", "[::1]": "[::1]:8081",
+		":9000": ":9000", "8081": "", "*": "", "http://gw": "",
+	} {
+		s, err := Load(Sources{Flags: map[string][]string{"admin": {given}}})
+		if s.Admin != want || (err == nil) != (want != "") {
+			t.Errorf("%q: %q, %v; want %q", given, s.Admin, err, want)
+		}
+	}
+}
+
+func TestRequiredProxyHeaderNeedsANetwork(t *testing.T) {
+	if _, err := Load(Sources{Flags: map[string][]string{"proxy-protocol-required": {"true"}}}); err == nil || !strings.Contains(err.Error(), "want --proxy-protocol") {
+		t.Errorf("got %v", err)
+	}
+}

@@ -102,7 +102,9 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles, metrics
 	}
 	if flag != "admin" {
 		cfg.Metrics, cfg.MaxConnections = metrics, s.Access.ClientConnections(openFiles)
-		if len(s.Access.ProxyProtocol) > 0 {
+		if s.Access.ProxyProtocolRequired {
+			raw = listen.RequireProxyProtocol(raw, s.Access.ProxyProtocol, n.log)
+		} else if len(s.Access.ProxyProtocol) > 0 {
 			raw = listen.ProxyProtocol(raw, s.Access.ProxyProtocol, n.log)
 		}
 	}

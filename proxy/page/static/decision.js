@@ -86,7 +86,7 @@ export function candidateTable(d) {
   grow();
   return h('div', null,
     h('div', { class: 'scroll', role: 'region', 'aria-label': 'Candidates', tabindex: 0 }, element), more,
-    h('p', { class: 'note' }, 'Load and cost are in bytes of prompt text that a backend has yet to compute; the least cost wins.'));
+    h('p', { class: 'note' }, 'Load and cost are in bytes of prompt text that a backend has yet to compute; the lowest cost wins. Besides load, the cost counts the uncached part of the prompt, cache pressure, another zone and moving a conversation, so a busier backend can win.'));
 }
 
 export function rawJSON(value) {

@@ -9,3 +9,7 @@ setTimeout(function () {
   document.getElementById('loading').hidden = true;
   document.getElementById('connection').hidden = true;
 }, 10000 / speed);
+
+setTimeout(function () {
+  document.getElementById('loading').textContent = 'Still waiting for the node: it may be overloaded, or the network slow.';
+}, 3000 / speed);

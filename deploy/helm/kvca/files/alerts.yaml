@@ -254,8 +254,7 @@ groups:
       severity: warning
   - alert: KVCAIndexFallback
     annotations:
-      action: kvca_index_fallback_total by reason, and the table of reasons in the
-        README.
+      action: kvca_index_fallback_total by reason, and the table of reasons in docs/kv-index.md.
       meaning: 'The index is not asked: no tokens in time, no source, or its predictions
         do not come true.'
       summary: '{{ $value | humanizePercentage }} of requests that the precise index
@@ -280,7 +279,7 @@ groups:
   - alert: KVCAMemoryNearBound
     annotations:
       action: Raise --max-index-bytes (the block map) or --max-kv-index-bytes (the
-        precise index) on all nodes; see Sizing in the README.
+        precise index) on all nodes; see docs/sizing.md.
       meaning: What was learned is forgotten before its time, so follow-ups miss caches
         that are still there.
       summary: '{{ $labels.instance }} has {{ $value | humanizePercentage }} of the
