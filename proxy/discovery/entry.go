@@ -180,7 +180,7 @@ func (e *entry) setCacheTokens(v document.Value) error {
 	if err != nil {
 		return err
 	}
-	if e.config.CacheTokens, err = strconv.Atoi(text); err != nil {
+	if e.config.CacheTokens, err = document.Int(text); err != nil {
 		e.config.CacheTokens = 0
 		return fmt.Errorf("%.40q is no whole number: want one such as 400000", text)
 	}

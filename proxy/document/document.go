@@ -116,6 +116,9 @@ func Read(text []byte) (Value, []Fault) {
 	if depth := nesting(text); depth > maxNesting {
 		return refused(0, "nests %d deep: nothing here needs more than %d", depth, maxNesting)
 	}
+	if start := bytes.TrimSpace(text); bytes.HasPrefix(start, []byte("//")) || bytes.HasPrefix(start, []byte("/*")) {
+		return refused(0, "begins with a %s comment, which neither JSON nor YAML has: want #", start[:2])
+	}
 	text = withPlainSpaces(text)
 	file, err := parser.ParseBytes(text, 0, parser.AllowDuplicateMapKey())
 	if err != nil {

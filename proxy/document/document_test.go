@@ -115,3 +115,9 @@ func whole(v Value) bool {
 	}
 	return ok
 }
+
+func TestCommentsOfOtherLanguagesAreNamed(t *testing.T) {
+	if _, faults := Read([]byte("// exported\n{\"a\":1}")); len(faults) != 1 || !strings.Contains(faults[0].Text, "// comment") {
+		t.Errorf("faults %v", faults)
+	}
+}

@@ -47,6 +47,3 @@ func Secret(text []byte) (string, error) {
 	text, err := Plain(text)
 	return string(bytes.TrimSpace(text)), err
 }
-
-// HasMark reports whether a text begins with a byte order mark.
-func HasMark(text []byte) bool { return bytes.HasPrefix(text, mark) }

@@ -20,6 +20,16 @@ func Bool(text string) (bool, error) {
 	return false, fmt.Errorf("%.40q: want true or false", text)
 }
 
+// Int reads a whole number, also in the forms that spreadsheets and Helm write: 1200.0 and
+// 1e+06. It refuses 1.000, which means a thousand in many countries.
+func Int(text string) (int, error) {
+	n, err := strconv.Atoi(strings.TrimSuffix(text, ".0"))
+	if f, bad := strconv.ParseFloat(text, 64); bad == nil && strings.ContainsAny(text, "eE") && f == math.Trunc(f) && math.Abs(f) <= math.MaxInt32 {
+		return int(f), nil
+	}
+	return n, err
+}
+
 // durations are what a unit stands for beside those of time.ParseDuration.
 var durations = map[string]time.Duration{
 	"": time.Second, "sec": time.Second, "second": time.Second, "seconds": time.Second,

@@ -52,3 +52,11 @@ func TestDurations(t *testing.T) {
 		}
 	}
 }
+
+func TestWholeNumbersAsProgramsWriteThem(t *testing.T) {
+	for text, want := range map[string]int{"1200": 1200, "1200.0": 1200, "1e+06": 1000000, "1.2E3": 1200, "1.000": 0, "1.5": 0, "1e-1": 0, "1e99": 0, "1,000": 0, ".0": 0} {
+		if got, err := Int(text); got != want || (err == nil) != (want != 0) {
+			t.Errorf("%q: %d, %v; want %d", text, got, err, want)
+		}
+	}
+}

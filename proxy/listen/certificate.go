@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"kvca/proxy/document"
 )
 
 // snapshot is what follows from one content of the files. It does not change.
@@ -22,6 +24,12 @@ type snapshot struct {
 // newSnapshot makes a configuration of the certificate with its chain, the key,
 // and, if there are three contents, the authorities of clients.
 func newSnapshot(minVersion uint16, contents [][]byte) (*snapshot, error) {
+	for i, content := range contents {
+		var err error
+		if contents[i], err = document.Plain(content); err != nil {
+			return nil, fmt.Errorf("a PEM file %w", err)
+		}
+	}
 	pair, err := tls.X509KeyPair(contents[0], contents[1])
 	if err != nil {
 		return nil, err

@@ -90,7 +90,7 @@ func (r *parsedFile) checkUniqueName(t *Tenant, p position) {
 }
 
 func (r *parsedFile) name(t *Tenant, n document.Value, p position) {
-	const want = "1 to 64 letters, digits and any of . _ - + @ : /"
+	const want = "1 to 64 ASCII letters, digits and any of . _ - + @ : /"
 	text, ok := r.text(n, p, want)
 	if !ok {
 		return

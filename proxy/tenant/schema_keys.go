@@ -116,7 +116,7 @@ func (r *parsedFile) expires(k *key, n document.Value, p position) {
 	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil || at.IsZero() {
-		r.fault(p, "is neither: want %s", want)
+		r.fault(p, "is not an ISO 8601 date: want %s", want)
 		return
 	}
 	k.expires = at

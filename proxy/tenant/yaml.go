@@ -181,7 +181,7 @@ func (f *decoder) integer(into *int, least, most int) decodeFunc {
 		if !ok {
 			return
 		}
-		v, err := strconv.Atoi(text)
+		v, err := document.Int(text)
 		if err != nil || v < least || v > most {
 			f.fault(p, "%.40q: want %s", text, want)
 			return

@@ -29,8 +29,8 @@ func (s *Settings) checkStart() (faults []error) {
 		}
 	}
 	f := &s.Access
-	s.checkTLS("tls", f.ListenTLS, note)
-	s.checkTLS("admin_tls", f.AdminTLS, note)
+	s.checkTLS("listen", "tls", f.ListenTLS, note)
+	s.checkTLS("admin", "admin_tls", f.AdminTLS, note)
 	for key, file := range map[string]string{"admin_token_file": f.AdminTokenFile, "admin_read_token_file": f.AdminReadTokenFile} {
 		if file != "" {
 			_, err := readAdminToken(file)
@@ -65,9 +65,6 @@ func (s *Settings) checkStart() (faults []error) {
 			s.warn("discover: no backends come from %s until this is mended: %v", spec, err)
 		}
 	}
-	if text, err := ReadFile(s.Cluster.SecretFile, maxFileBytes); err == nil && document.HasMark(text) {
-		s.warn("cluster_secret_file: %s begins with a byte order mark, which is part of the secret: nodes whose file has none are kept out; save it as UTF-8 without", s.Cluster.SecretFile)
-	}
 	s.checkListening(note)
 	return faults
 }
@@ -81,7 +78,7 @@ func namedModel(model, dir string) string {
 
 // checkTLS reads the certificates of a listener. A file that can't be read is a fault of
 // its own key.
-func (s *Settings) checkTLS(prefix string, t TLSFiles, note func(string, error)) {
+func (s *Settings) checkTLS(listener, prefix string, t TLSFiles, note func(string, error)) {
 	if t.Cert == "" || t.Key == "" {
 		return // a fault already, or no TLS
 	}
@@ -96,7 +93,7 @@ func (s *Settings) checkTLS(prefix string, t TLSFiles, note func(string, error))
 		}
 	}
 	if readable {
-		_, err := listen.NewTLS(listen.TLSConfig{CertFile: t.Cert, KeyFile: t.Key, ClientCAFile: t.ClientCA}, nil)
+		_, err := listen.NewTLS(listen.TLSConfig{Listener: listener, CertFile: t.Cert, KeyFile: t.Key, ClientCAFile: t.ClientCA}, nil)
 		note(prefix+"_cert", err)
 	}
 }

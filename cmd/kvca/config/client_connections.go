@@ -3,7 +3,8 @@ package config
 import (
 	"fmt"
 	"log/slog"
-	"strconv"
+
+	"kvca/proxy/document"
 )
 
 // autoConnections stands for as many client connections as the limit on open files
@@ -15,7 +16,7 @@ func readConnections(text string) (int, error) {
 	if text == "auto" {
 		return autoConnections, nil
 	}
-	n, err := strconv.Atoi(text)
+	n, err := document.Int(text)
 	if err != nil || n < 0 || n > 1<<24 {
 		return 0, fmt.Errorf("%q is no number of connections: want one up to %d such as 1000, 0 for no bound, or auto", text, 1<<24)
 	}

@@ -275,7 +275,7 @@ func lifeOptions() []*Option {
 		{
 			Name: "log-level", Reloadable: true, Placeholder: "LEVEL", def: "info", Usage: "least level that is logged: debug, info, warn, error",
 			set: func(s *Settings, v string) error {
-				if err := oneOf(v, "debug", "info", "warn", "error"); err != nil {
+				if err := oneOf(strings.ToLower(v), "debug", "info", "warn", "error"); err != nil {
 					return err
 				}
 				return s.LogLevel.UnmarshalText([]byte(v))

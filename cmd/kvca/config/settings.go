@@ -104,6 +104,10 @@ func (s *Settings) finish() []error {
 	s.warnOfOpenPorts()
 	s.warnOfOpenFiles()
 	s.warnOfTwins()
+	s.warnSecretEncoding()
+	if s.read.empty {
+		s.warn("%s holds no settings, so the defaults apply: write {} if that is intended", s.read.name)
+	}
 	return faults
 }
 

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -85,8 +86,37 @@ func TestAdminAddressMayLeaveThePortOut(t *testing.T) {
 	}
 }
 
+func TestEncodingThatChangesTheClusterSecretIsWarnedOf(t *testing.T) {
+	const one, two = "0123456789abcdef", "fedcba9876543210"
+	for text, warnings := range map[string]int{one + "\r\n" + two + "\r\n": 0, one + "\r": 0, one + "\r" + two: 1, "\xef\xbb\xbf" + one: 1, "\xff\xfe" + one: 1} {
+		if s := mustLoad(t, map[string][]string{"cluster-secret-file": {simtest.WriteFile(t, "secret", text)}}); len(s.Warnings) != warnings {
+			t.Errorf("%q: warnings %q, want %d", text, s.Warnings, warnings)
+		}
+	}
+}
+
 func TestRequiredProxyHeaderNeedsANetwork(t *testing.T) {
 	if _, err := Load(Sources{Flags: map[string][]string{"proxy-protocol-required": {"true"}}}); err == nil || !strings.Contains(err.Error(), "want --proxy-protocol") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestEmptyFileIsWarnedOf(t *testing.T) {
+	for text, warnings := range map[string]int{"": 1, "{}": 0, "log_level: WARN": 0} {
+		if s, err := Load(Sources{File: simtest.WriteFile(t, "kvca.yaml", text)}); err != nil || len(s.Warnings) != warnings {
+			t.Errorf("%q: %v, warnings %q, want %d", text, err, s.Warnings, warnings)
+		}
+	}
+}
+
+func TestCertificatesMayBeSavedByAnyEditor(t *testing.T) {
+	cert, key, _ := simtest.CertificateFiles(t)
+	text, err := os.ReadFile(cert)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert = simtest.WriteFile(t, "tls.crt", "\xef\xbb\xbf"+strings.ReplaceAll(string(text), "\n", "\r"))
+	if _, err := Check(Sources{Flags: map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "tls-cert": {cert}, "tls-key": {key}}}); err != nil {
+		t.Error(err)
 	}
 }

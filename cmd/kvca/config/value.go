@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
+
+	"kvca/proxy/document"
 )
 
 // The readers below turn the text of one value into what it means. Their errors
@@ -19,7 +21,7 @@ var sizeUnits = []struct {
 }{{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}}
 
 func readCount(text string) (int, error) {
-	n, err := strconv.Atoi(text)
+	n, err := document.Int(text)
 	if err != nil {
 		return 0, fmt.Errorf("%q is no whole number: want one such as 4", text)
 	}
