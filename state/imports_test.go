@@ -11,12 +11,13 @@ import (
 // What each room of the house may import of the others, apart from itself.
 // Tests may look further: a test of the proxy may run a simulated engine.
 var mayImport = map[string][]string{
-	"state":   {},
-	"router":  {"state"},
-	"cluster": {"state"},
-	"proxy":   {"router", "state"},
-	"bench":   {"state", "router", "cluster", "proxy"},
-	"cmd":     {"state", "router", "cluster", "proxy", "bench"},
+	"state":    {},
+	"internal": {},
+	"router":   {"state"},
+	"cluster":  {"internal", "state"},
+	"proxy":    {"internal", "router", "state"},
+	"bench":    {"state", "router", "cluster", "proxy"},
+	"cmd":      {"internal", "state", "router", "cluster", "proxy", "bench"},
 }
 
 // The core may use of the standard library what neither waits, nor reads a

@@ -1,21 +1,21 @@
 package secret
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
 	"sync/atomic"
+
+	"kvca/internal/filewatch"
 )
 
 // Certs are a node's certificate and the authority that must have issued its peers'. The authority
 // must be private to the cluster, because any of its certificates can pose as any node.
 type Certs struct {
-	watch   *watch
+	watch   *filewatch.Watcher
 	log     *slog.Logger
 	current atomic.Pointer[certConfigs]
 }
@@ -25,8 +25,8 @@ type certConfigs struct{ server, client *tls.Config }
 // Certificates reads PEM files: the node's certificate with its chain, its key,
 // and the authority's certificates.
 func Certificates(certFile, keyFile, caFile string, log *slog.Logger) (*Certs, error) {
-	c := &Certs{watch: newWatch(log, certFile, keyFile, caFile), log: orDiscard(log)}
-	contents, err := c.watch.first()
+	c := &Certs{watch: filewatch.New(maxFile, certFile, keyFile, caFile), log: orDiscard(log)}
+	contents, err := c.watch.Read()
 	if err != nil {
 		return nil, fmt.Errorf("open certificates: %w", err)
 	}
@@ -40,11 +40,9 @@ func Certificates(certFile, keyFile, caFile string, log *slog.Logger) (*Certs, e
 
 // Run looks at the files every two seconds until ctx ends.
 func (c *Certs) Run(ctx context.Context) {
-	c.watch.run(ctx, func(contents [][]byte) error {
-		for i, content := range contents {
-			if truncated(content) {
-				return fmt.Errorf("%s is not whole: a part of it begins and does not end, want complete PEM", c.watch.paths[i])
-			}
+	c.watch.Run(ctx, c.log, func(contents [][]byte) error {
+		if err := c.watch.CheckPEM(contents); err != nil {
+			return err
 		}
 		configs, err := newCertConfigs(contents)
 		if err != nil {
@@ -119,15 +117,4 @@ func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, usage x509.Ext
 	}
 	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{usage}})
 	return err
-}
-
-// truncated is whether a part of a text in PEM can't be read, as in a file that is half
-// written. The library passes over such parts, so the certificates in them would be gone
-// without an error.
-func truncated(text []byte) bool {
-	parts := 0
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		parts++
-	}
-	return bytes.Count(text, []byte("-----BEGIN ")) > parts
 }

@@ -23,6 +23,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/bench/simtest"
+	"kvca/internal/filewatch"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -209,7 +210,7 @@ func TestChangedFileComesIntoForce(t *testing.T) {
 			} else {
 				write(t, path, content)
 			}
-			time.Sleep(10 * pollEvery)
+			time.Sleep(10 * filewatch.Interval)
 			synctest.Wait()
 			primary, _ := s.GossipKeys()
 			return primary
@@ -241,15 +242,15 @@ func TestHalfWrittenFileIsNotTaken(t *testing.T) {
 		s, _ := Open(path, nil)
 		go s.Run(t.Context(), nil)
 		write(t, path, newer[:20])
-		time.Sleep(pollEvery + time.Second)
+		time.Sleep(filewatch.Interval + time.Second)
 		write(t, path, newer)
-		time.Sleep(pollEvery)
+		time.Sleep(filewatch.Interval)
 		synctest.Wait()
 		old, _ := open(t, older).GossipKeys()
 		if now, _ := s.GossipKeys(); !bytes.Equal(now, old) {
 			t.Error("a content that was there for one look is in force")
 		}
-		time.Sleep(pollEvery)
+		time.Sleep(filewatch.Interval)
 		synctest.Wait()
 		want, _ := open(t, newer).GossipKeys()
 		if now, _ := s.GossipKeys(); !bytes.Equal(now, want) {
@@ -368,12 +369,12 @@ func TestChangedCertificatesComeIntoForce(t *testing.T) {
 		go c.Run(t.Context())
 		before := c.Server()
 		write(t, a.path("node.key"), "of another certificate")
-		time.Sleep(10 * pollEvery)
+		time.Sleep(10 * filewatch.Interval)
 		if synctest.Wait(); c.Server() != before {
 			t.Error("a key that does not fit changed the configuration")
 		}
 		a.issue(both...)
-		time.Sleep(10 * pollEvery)
+		time.Sleep(10 * filewatch.Interval)
 		if synctest.Wait(); c.Server() == before {
 			t.Error("the new certificate is not in force")
 		}

@@ -9,12 +9,13 @@ import (
 	"os"
 	"sync/atomic"
 
+	"kvca/internal/filewatch"
 	"kvca/state"
 )
 
 // Source is the cluster secret, as its file says.
 type Source struct {
-	watch *watch
+	watch *filewatch.Watcher
 	log   *slog.Logger
 	keys  atomic.Pointer[keys]
 }
@@ -29,8 +30,8 @@ type keys struct {
 // Open reads a secret file. Whoever can read it is a node of the cluster, so it
 // warns where others than its owner can.
 func Open(path string, log *slog.Logger) (*Source, error) {
-	s := &Source{watch: newWatch(log, path), log: orDiscard(log)}
-	contents, err := s.watch.first()
+	s := &Source{watch: filewatch.New(maxFile, path), log: orDiscard(log)}
+	contents, err := s.watch.Read()
 	if err != nil {
 		return nil, fmt.Errorf("open cluster secret: %w", err)
 	}
@@ -49,7 +50,7 @@ func Open(path string, log *slog.Logger) (*Source, error) {
 // Run looks at the file every two seconds until ctx ends. onChange is called
 // after new secrets have come into force; it may be nil.
 func (s *Source) Run(ctx context.Context, onChange func()) {
-	s.watch.run(ctx, func(contents [][]byte) error {
+	s.watch.Run(ctx, s.log, func(contents [][]byte) error {
 		k, err := newKeys(contents[0])
 		if err != nil {
 			return err

@@ -17,6 +17,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/cmd/kvca/config"
+	"kvca/internal/filewatch"
 	"kvca/proxy/document"
 )
 
@@ -89,7 +90,7 @@ func (a adminAPI) request(ctx context.Context, method, path string, body io.Read
 		if err := config.CheckSecretFile(a.tokenFile); err != nil {
 			return nil, fmt.Errorf("--token-file: %w", err)
 		}
-		token, err := config.ReadFile(a.tokenFile, config.MaxKeyBytes)
+		token, err := filewatch.ReadSetting(a.tokenFile, config.MaxKeyBytes)
 		if err != nil {
 			return nil, fmt.Errorf("--token-file: %s %w", a.tokenFile, err)
 		}
@@ -121,7 +122,7 @@ func (a adminAPI) tls() (*tls.Config, error) {
 	if a.caFile == "" {
 		return nil, nil
 	}
-	text, err := config.ReadFile(a.caFile, config.MaxKeyBytes)
+	text, err := filewatch.ReadSetting(a.caFile, config.MaxKeyBytes)
 	if err != nil {
 		return nil, fmt.Errorf("--ca-file: %s %w", a.caFile, err)
 	}

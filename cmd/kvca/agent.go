@@ -19,6 +19,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/secret"
 	"kvca/cmd/kvca/config"
+	"kvca/internal/filewatch"
 	"kvca/proxy/dns"
 	"kvca/proxy/document"
 	"kvca/proxy/engine/readers"
@@ -123,7 +124,7 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 			return nil, nil, fmt.Errorf("--%s: %w", flag, state.ErrMaybeSecret)
 		}
 	}
-	text, err := config.ReadFile(s.TokenFile, config.MaxKeyBytes)
+	text, err := filewatch.ReadSetting(s.TokenFile, config.MaxKeyBytes)
 	if err != nil {
 		return nil, nil, fmt.Errorf("--token-file: %q %w", s.TokenFile, err)
 	}

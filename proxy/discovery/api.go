@@ -16,6 +16,8 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"kvca/internal/filewatch"
 )
 
 const (
@@ -69,7 +71,7 @@ func (a *api) close() {
 
 // namespace is the pod's own.
 func (a *api) namespace() (string, error) {
-	text, err := readBounded(a.NamespaceFile, maxKeyBytes)
+	text, err := filewatch.Read(a.NamespaceFile, maxKeyBytes)
 	if err != nil {
 		return "", fmt.Errorf("not in a pod (%w): name the namespace, as in k8s://NAMESPACE/SERVICE", err)
 	}
@@ -96,7 +98,7 @@ func (a *api) connect(base string) error {
 	var ca []byte
 	if strings.HasPrefix(base, "https:") {
 		var err error
-		if ca, err = readBounded(a.CAFile, maxFileBytes); err != nil {
+		if ca, err = filewatch.Read(a.CAFile, maxFileBytes); err != nil {
 			return fmt.Errorf("read the API's CA: %w", err)
 		}
 	}

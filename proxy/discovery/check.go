@@ -3,6 +3,8 @@ package discovery
 import (
 	"errors"
 	"strings"
+
+	"kvca/internal/filewatch"
 )
 
 // CheckFile reads the list of backends that a spec file:PATH names, and joins all that is
@@ -13,7 +15,7 @@ func CheckFile(spec string) error {
 		return nil
 	}
 	path, _, _ = strings.Cut(path, "?")
-	text, err := readBounded(path, maxFileBytes)
+	text, err := filewatch.Read(path, maxFileBytes)
 	if err != nil {
 		return err
 	}

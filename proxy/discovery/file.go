@@ -6,16 +6,12 @@ import (
 	"os"
 	"time"
 
+	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
 	"kvca/state"
 )
 
 const (
-	// fileEvery is the time between two looks at a file.
-	fileEvery = 2 * time.Second
-	// fileSettles is how long a changed file must stay as it is before it is read: half a
-	// list can look like a whole one.
-	fileSettles = 200 * time.Millisecond
 	// rereadFaulty is when a file with faults is read again although it has not changed:
 	// the files that it names may have.
 	rereadFaulty = 30 * time.Second
@@ -25,7 +21,7 @@ const (
 type fileSource struct {
 	progress
 	path   string
-	read   os.FileInfo // of what was read last, nil for nothing
+	read   filewatch.Stamp // of what was read last, nil for nothing
 	readAt time.Time
 	bytes  int              // its length
 	list   []backend.Config // what counts; nil until there was a list
@@ -47,7 +43,7 @@ func newFile(spec, rest string, q *query, o Options) (Source, error) {
 
 // Run looks at the file until ctx ends.
 func (s *fileSource) Run(ctx context.Context, found func([]backend.Config)) {
-	s.poll(ctx, fileEvery, s.ask, found)
+	s.poll(ctx, filewatch.Interval, s.ask, found)
 }
 
 // ask reads the file if it is another one than before.
@@ -57,10 +53,11 @@ func (s *fileSource) ask(ctx context.Context) ([]backend.Config, error) {
 		s.read = nil
 		return nil, err
 	}
+	stamp := filewatch.Stamp{info}
 	faulty := s.err != nil || s.faults != nil
-	if s.read == nil || !sameFile(s.read, info) || faulty && time.Since(s.readAt) >= rereadFaulty {
-		if s.list == nil || settled(ctx, s.path, info) {
-			if err := s.take(info); err != nil {
+	if !stamp.Equal(s.read) || faulty && time.Since(s.readAt) >= rereadFaulty {
+		if s.list == nil || stamp.Settled(ctx, s.path) {
+			if err := s.take(stamp); err != nil {
 				return nil, err
 			}
 		}
@@ -72,15 +69,15 @@ func (s *fileSource) ask(ctx context.Context) ([]backend.Config, error) {
 }
 
 // take reads the file and merges it with what counted before.
-func (s *fileSource) take(info os.FileInfo) error {
-	text, err := readBounded(s.path, maxFileBytes)
+func (s *fileSource) take(stamp filewatch.Stamp) error {
+	text, err := filewatch.Read(s.path, maxFileBytes)
 	if err != nil {
 		return err
 	}
 	if state.NearBound(s.bytes, len(text), maxFileBytes) {
 		s.log.Warn("backends file is nearly as long as it may be", "bytes", len(text), "most", maxFileBytes)
 	}
-	s.read, s.readAt, s.bytes = info, time.Now(), len(text)
+	s.read, s.readAt, s.bytes = stamp, time.Now(), len(text)
 	elements, err := readList(s.path, text)
 	if s.err = err; err != nil {
 		return nil
@@ -102,15 +99,4 @@ func (s *fileSource) take(info os.FileInfo) error {
 	}
 	s.list, s.faults = list, faults
 	return nil
-}
-
-// settled waits a moment and reports whether the file is still the same.
-func settled(ctx context.Context, path string, before os.FileInfo) bool {
-	pause(ctx, fileSettles)
-	now, err := os.Stat(path)
-	return err == nil && sameFile(before, now)
-}
-
-func sameFile(a, b os.FileInfo) bool {
-	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
 )
 
@@ -150,15 +151,15 @@ func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
 			t.Errorf("%d warnings of a file without a value, want one:\n%s", n, l)
 		}
 		write("[]")
-		later(2 * fileEvery)
+		later(2 * filewatch.Interval)
 		to.want(t, "")
 		write("- {url: \"http://b:1\", wieght: 2}\n") // b has not gone yet
-		later(2 * fileEvery)
+		later(2 * filewatch.Interval)
 		to.want(t, "b:1")
 		write("[]")
-		later(emptyFor + 2*fileEvery)
+		later(emptyFor + 2*filewatch.Interval)
 		write("- {url: \"http://b:1\", wieght: 2}\n")
-		later(2 * fileEvery)
+		later(2 * filewatch.Interval)
 		to.want(t, "")
 	})
 }
@@ -191,12 +192,12 @@ func TestFileThatIsBeingWrittenIsNotReadYet(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			time.AfterFunc(fileSettles/2, func() {
+			time.AfterFunc(filewatch.SettleTime/2, func() {
 				if more != "" {
 					os.WriteFile(path, []byte("- http://a:1\n"+more), 0o600)
 				}
 			})
-			if got := settled(t.Context(), path, info); got != (more == "") {
+			if got := (filewatch.Stamp{info}).Settled(t.Context(), path); got != (more == "") {
 				t.Errorf("%q is written meanwhile: settled %v", more, got)
 			}
 		}
@@ -221,21 +222,21 @@ func TestAFileIsFollowed(t *testing.T) {
 			t.Errorf("told %d sets of no file:\n%s", n, l)
 		}
 		write("- http://a:1\n")
-		later(2 * fileEvery)
+		later(2 * filewatch.Interval)
 		to.want(t, "a:1")
 		write("- http://b:1\n- nonsense\n")
-		later(10 * fileEvery)
+		later(10 * filewatch.Interval)
 		to.want(t, "b:1 a:1")
 		if n := l.count("refuses faulty entries"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, l)
 		}
 		write("- http://b:1\n")
-		later(2 * fileEvery)
+		later(2 * filewatch.Interval)
 		to.want(t, "b:1")
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
-		later(2 * fileEvery)
+		later(2 * filewatch.Interval)
 		to.want(t, "b:1")
 		if n := to.told(); n != 3 {
 			t.Errorf("told %d sets, want 3", n)

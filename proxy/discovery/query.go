@@ -3,7 +3,6 @@ package discovery
 import (
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -14,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
 
 	"kvca/proxy/document"
@@ -152,7 +152,7 @@ func readKey(name string) (string, error) {
 	if state.MaybeSecret(os.Stat, name) {
 		return "", state.ErrMaybeSecret
 	}
-	text, err := readBounded(name, maxKeyBytes)
+	text, err := filewatch.Read(name, maxKeyBytes)
 	if err != nil {
 		return "", err
 	}
@@ -171,23 +171,6 @@ func warnOfReaders(log *slog.Logger, keyFile string) {
 	if keyFile != "" && state.OpenTo(os.Stat, keyFile, 0o004) {
 		log.Warn("key of backends can be read by everyone on this host: chmod 600", "file", keyFile)
 	}
-}
-
-// readBounded reads a file of at most limit bytes.
-func readBounded(name string, limit int64) ([]byte, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", name, err)
-	}
-	if int64(len(text)) > limit {
-		return nil, fmt.Errorf("%s is longer than %d bytes: want a smaller file", name, limit)
-	}
-	return text, nil
 }
 
 func readPort(text string) (uint16, error) {

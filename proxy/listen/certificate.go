@@ -22,7 +22,8 @@ type snapshot struct {
 }
 
 // newSnapshot makes a configuration of the certificate with its chain, the key,
-// and, if there are three contents, the authorities of clients.
+// and, if there are three contents, the authorities of clients. It normalizes the
+// encoding of contents in place.
 func newSnapshot(minVersion uint16, contents [][]byte) (*snapshot, error) {
 	for i, content := range contents {
 		var err error

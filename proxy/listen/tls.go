@@ -1,8 +1,8 @@
 package listen
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -12,11 +12,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/internal/filewatch"
 	"kvca/state"
 )
 
 const (
-	pollEvery = 2 * time.Second
+	maxFile = 1 << 20 // bytes; a CA bundle may be long
 	// A certificate that has less than that left is warned of, once a day.
 	warnBefore = 14 * 24 * time.Hour
 	warnEvery  = 24 * time.Hour
@@ -62,7 +63,7 @@ type TLS struct {
 	current atomic.Pointer[snapshot]
 
 	mu     sync.Mutex // of what follows: Run and Reload look at the same files
-	files  files
+	files  *filewatch.Watcher
 	fault  string // what was last said to be wrong with them
 	warned time.Time
 }
@@ -80,11 +81,12 @@ func NewTLS(cfg TLSConfig, log *slog.Logger) (*TLS, error) {
 		log = slog.New(slog.DiscardHandler)
 	}
 	t := &TLS{cfg: cfg, log: log.With(slog.String("listener", cfg.Listener))}
-	t.files.paths = []string{cfg.CertFile, cfg.KeyFile}
+	paths := []string{cfg.CertFile, cfg.KeyFile}
 	if cfg.ClientCAFile != "" {
-		t.files.paths = append(t.files.paths, cfg.ClientCAFile)
+		paths = append(paths, cfg.ClientCAFile)
 	}
-	contents, err := t.files.now()
+	t.files = filewatch.New(maxFile, paths...)
+	contents, err := t.files.Read()
 	if err != nil {
 		return nil, openFault(err)
 	}
@@ -115,7 +117,7 @@ func (t *TLS) Config() *tls.Config {
 func (t *TLS) Reload() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	contents, err := t.files.now()
+	contents, err := t.files.Read()
 	if err != nil {
 		err = openFault(err)
 	} else {
@@ -133,23 +135,15 @@ func openFault(err error) error { return fmt.Errorf("open certificate: %w", err)
 // Run looks at the files every two seconds, and warns of a certificate that will
 // expire, until ctx ends.
 func (t *TLS) Run(ctx context.Context) {
-	ticker := time.NewTicker(pollEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-			t.look()
-		}
-	}
+	filewatch.Poll(ctx, t.look)
 }
 
 func (t *TLS) look() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	defer func() { t.warnOfExpiry(time.Now()) }()
-	contents, changed, err := t.files.changed()
+	contents, err := t.files.Changed()
+	changed := contents != nil
 	switch {
 	case err != nil:
 		err = openFault(err)
@@ -171,17 +165,12 @@ func (t *TLS) look() {
 
 // take puts contents in force if they are good: all of them or none. Caller holds mu.
 func (t *TLS) take(contents [][]byte) error {
-	for i, content := range contents {
-		if truncated(content) {
-			return t.describe(fmt.Errorf("%s is not whole: a part of it begins and does not end, want complete PEM", t.files.paths[i]))
-		}
-	}
 	s, err := newSnapshot(t.cfg.MinVersion, contents)
-	if err != nil {
+	if err = cmp.Or(t.files.CheckPEM(contents), err); err != nil {
 		return t.describe(err)
 	}
 	if err := s.valid(time.Now()); err != nil {
-		t.files.used = [sha256.Size]byte{} // it may become valid: look again
+		t.files.Retry() // it may become valid: look again
 		return t.describe(err)
 	}
 	t.warned = time.Time{}

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"kvca/bench/simtest"
+	"kvca/internal/filewatch"
 )
 
 // open makes a TLS of a certificate that lasts for so long.
@@ -137,7 +138,7 @@ func TestChangedFilesComeIntoForceTogether(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		c, log, reg := open(t, p, year, nil)
 		go c.Run(t.Context())
-		wait := func() { time.Sleep(3 * pollEvery); synctest.Wait() }
+		wait := func() { time.Sleep(3 * filewatch.Interval); synctest.Wait() }
 		first := c.current.Load()
 		second, secondKey := issue(t, nil, 2*year)
 		stays := func(what string, errors int) {

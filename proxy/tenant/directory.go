@@ -14,11 +14,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/internal/filewatch"
 	"kvca/state"
 )
-
-// pollEvery is how often Run looks at the files.
-const pollEvery = 2 * time.Second
 
 // Directory maps API keys to tenants, as the keys file defines them. It is safe for concurrent use.
 type Directory struct {
@@ -28,10 +26,10 @@ type Directory struct {
 	metrics  *authMetrics
 	snapshot atomic.Pointer[snapshot]
 
-	mu    sync.Mutex // guards reloading, not requests
-	files []string   // the files of the last read, successful or not
-	used  stamp      // at the last read
-	seen  stamp      // at the last poll
+	mu    sync.Mutex      // guards reloading, not requests
+	files []string        // the files of the last read, successful or not
+	used  filewatch.Stamp // at the last read
+	seen  filewatch.Stamp // at the last poll
 }
 
 // Open reads the keys file. Single entries with faults are logged and not served. A file
@@ -65,21 +63,14 @@ func (d *Directory) Tenants() []*Tenant { return slices.Clone(d.snapshot.Load().
 
 // Run reloads the file when it changes, until ctx ends. It logs the faults of each version once.
 func (d *Directory) Run(ctx context.Context) {
-	ticker := time.NewTicker(pollEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
+	filewatch.Poll(ctx, func() {
+		if !d.changed() {
 			return
-		case <-ticker.C:
-			if !d.changed() {
-				continue
-			}
-			if err := d.Reload(); err != nil {
-				d.log.Error("changed keys file is invalid; the previous version stays in force", slog.String("error", err.Error()))
-			}
 		}
-	}
+		if err := d.Reload(); err != nil {
+			d.log.Error("changed keys file is invalid; the previous version stays in force", slog.String("error", err.Error()))
+		}
+	})
 }
 
 // changed reports whether the files have changed and then stayed the same for one poll. A
@@ -87,10 +78,10 @@ func (d *Directory) Run(ctx context.Context) {
 func (d *Directory) changed() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	now := stampOf(d.files)
-	still := now.same(d.seen)
+	now := filewatch.StampOf(d.files...)
+	still := now.Equal(d.seen)
 	d.seen = now
-	return still && !now.same(d.used)
+	return still && !now.Equal(d.used)
 }
 
 // Reload reads the file now, and logs what changed and which entries it refused. An error means
@@ -122,15 +113,15 @@ func (d *Directory) logFaults(err error) {
 // nil if the whole file is refused; the error has all faults. It stamps the files before reading,
 // so a concurrent change causes another read.
 func (d *Directory) read(before *snapshot) (*snapshot, error) {
-	d.used = stampOf(d.files)
-	text, err := readBounded(d.path, maxFileBytes)
+	d.used = filewatch.StampOf(d.files...)
+	text, err := filewatch.ReadSetting(d.path, maxFileBytes)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.path, err)
 	}
 	r := readText(d.path, text)
 	if !slices.Equal(r.files, d.files) {
 		d.files = r.files
-		d.used = stampOf(d.files)
+		d.used = filewatch.StampOf(d.files...)
 	}
 	s := r.merge(before)
 	return s, r.err()

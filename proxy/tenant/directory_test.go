@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/internal/filewatch"
 )
 
 // journal is a log that can be read while it is written.
@@ -97,7 +98,7 @@ func watched(t *testing.T, text string, play func(d *Directory, log *journal)) {
 			defer close(ended)
 			d.Run(ctx)
 		}()
-		time.Sleep(time.Millisecond) // so that steps of pollEvery come between two looks
+		time.Sleep(time.Millisecond) // so that steps of filewatch.Interval come between two looks
 		play(d, log)
 		cancel()
 		simtest.Receive(t, ended)
@@ -106,18 +107,18 @@ func watched(t *testing.T, text string, play func(d *Directory, log *journal)) {
 
 func TestChangedFileIsTakenOnceItStandsStill(t *testing.T) {
 	watched(t, twoTenants(""), func(d *Directory, log *journal) {
-		time.Sleep(5 * pollEvery)
+		time.Sleep(5 * filewatch.Interval)
 		if got := log.take(); got != "" {
 			t.Errorf("nothing changed, logged %s", got)
 		}
 		rewrite(t, d.path, "tenants:\n- {name: acme}\n") // half written, and valid
-		time.Sleep(pollEvery)
+		time.Sleep(filewatch.Interval)
 		rewrite(t, d.path, twoTenants("- {name: third, keys: ["+Hash("third")+"]}\n"))
-		time.Sleep(pollEvery)
+		time.Sleep(filewatch.Interval)
 		if !d.has(acmeKey) || d.has("third") {
 			t.Error("a file that changes was taken")
 		}
-		time.Sleep(pollEvery)
+		time.Sleep(filewatch.Interval)
 		if got := log.take(); !d.has("third") || strings.Count(got, "\n") != 1 || !strings.Contains(got, "added=third") {
 			t.Errorf("logged %s", got)
 		}
@@ -127,17 +128,17 @@ func TestChangedFileIsTakenOnceItStandsStill(t *testing.T) {
 func TestFileWithFaultsIsLoggedOnce(t *testing.T) {
 	watched(t, twoTenants(""), func(d *Directory, log *journal) {
 		rewrite(t, d.path, "tenants: [}")
-		time.Sleep(10 * pollEvery)
+		time.Sleep(10 * filewatch.Interval)
 		if got := log.take(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "stays in force") || !d.has(acmeKey) {
 			t.Errorf("logged %s", got)
 		}
 		os.Remove(d.path)
-		time.Sleep(10 * pollEvery)
+		time.Sleep(10 * filewatch.Interval)
 		if got := log.take(); strings.Count(got, "\n") != 1 || !d.has(acmeKey) {
 			t.Errorf("logged %s", got)
 		}
 		rewrite(t, d.path, "anonymous: {}")
-		time.Sleep(3 * pollEvery)
+		time.Sleep(3 * filewatch.Interval)
 		if d.has(acmeKey) || len(d.Tenants()) != 1 {
 			t.Error("the repaired file was not taken")
 		}

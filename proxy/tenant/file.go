@@ -2,13 +2,13 @@ package tenant
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"unicode"
 	"unicode/utf8"
 
+	"kvca/internal/filewatch"
 	"kvca/proxy/document"
 	"kvca/state"
 )
@@ -17,23 +17,6 @@ const (
 	maxFileBytes = 1 << 20 // half a second to parse
 	maxSaltBytes = 256
 )
-
-// readBounded reads a file of at most limit bytes.
-func readBounded(path string, limit int64) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, fmt.Errorf("can't be read (%w): want a readable file", err)
-	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if err != nil {
-		return nil, fmt.Errorf("can't be read (%w): want a readable file", err)
-	}
-	if int64(len(text)) > limit {
-		return nil, fmt.Errorf("is longer than %d bytes: want a smaller file", limit)
-	}
-	return text, nil
-}
 
 // readSaltFile reads a salt from a file and trims white space. A relative path starts at the keys
 // file's directory.
@@ -46,7 +29,7 @@ func (f *decoder) readSaltFile(name string, p position) (salt, path string) {
 		f.fault(p, "%v", state.ErrMaybeSecret)
 		return "", path
 	}
-	text, err := readBounded(path, maxSaltBytes+2)
+	text, err := filewatch.ReadSetting(path, maxSaltBytes+2)
 	if err != nil {
 		f.fault(p, "%.200q %v", path, err)
 		return "", path
@@ -69,39 +52,6 @@ func checkSalt(salt string) error {
 		return fmt.Errorf("holds a salt with bytes that are no text: want one line of it, such as `openssl rand -hex 32` prints")
 	}
 	return nil
-}
-
-// stamp identifies a version of the files without reading them.
-type stamp []os.FileInfo
-
-// stampOf stats each file. It follows symbolic links, through which mounted secrets are swapped.
-func stampOf(paths []string) stamp {
-	s := make(stamp, len(paths))
-	for i, path := range paths {
-		if info, err := os.Stat(path); err == nil {
-			s[i] = info
-		}
-	}
-	return s
-}
-
-func (s stamp) same(o stamp) bool {
-	if len(s) != len(o) {
-		return false
-	}
-	for i, a := range s {
-		b := o[i]
-		if a == nil || b == nil {
-			if a != b {
-				return false
-			}
-			continue
-		}
-		if a.Size() != b.Size() || !a.ModTime().Equal(b.ModTime()) || !os.SameFile(a, b) {
-			return false
-		}
-	}
-	return true
 }
 
 // permissionProblem describes unsafe permissions of the file, or returns "".

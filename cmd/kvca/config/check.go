@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"kvca/internal/filewatch"
 	"kvca/proxy/accesslog"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
@@ -87,7 +88,7 @@ func (s *Settings) checkTLS(listener, prefix string, t TLSFiles, note func(strin
 		if file.path == "" {
 			continue
 		}
-		if _, err := ReadFile(file.path, maxFileBytes); err != nil {
+		if _, err := filewatch.ReadSetting(file.path, maxFileBytes); err != nil {
 			readable = false
 			note(prefix+file.key, fmt.Errorf("%q %w", file.path, err))
 		}

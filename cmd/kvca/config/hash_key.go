@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"fmt"
 
+	"kvca/internal/filewatch"
 	"kvca/proxy/document"
 	"kvca/state/chain"
 )
@@ -15,7 +16,7 @@ func setHashKey(s *Settings, name string) error {
 	if err := CheckSecretFile(name); err != nil {
 		return err
 	}
-	text, err := ReadFile(name, MaxKeyBytes)
+	text, err := filewatch.ReadSetting(name, MaxKeyBytes)
 	if err != nil {
 		return fmt.Errorf("%q %w", name, err)
 	}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 
+	"kvca/internal/filewatch"
 	"kvca/proxy/document"
 )
 
@@ -66,7 +67,7 @@ func ParseAdminToken(content []byte) ([]byte, error) {
 
 // readAdminToken reads a token from its file.
 func readAdminToken(file string) ([]byte, error) {
-	content, err := ReadFile(file, MaxKeyBytes)
+	content, err := filewatch.ReadSetting(file, MaxKeyBytes)
 	if err != nil {
 		return nil, fmt.Errorf("%q %w", file, err)
 	}

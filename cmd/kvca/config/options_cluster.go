@@ -16,6 +16,7 @@ import (
 
 	"kvca/cluster/agent"
 	"kvca/cluster/secret"
+	"kvca/internal/filewatch"
 	"kvca/proxy/document"
 )
 
@@ -118,7 +119,7 @@ func setAgentsFile(s *Settings, name string) error {
 	if err := CheckSecretFile(name); err != nil {
 		return err
 	}
-	content, err := ReadFile(name, maxFileBytes)
+	content, err := filewatch.ReadSetting(name, maxFileBytes)
 	if err != nil {
 		return fmt.Errorf("%q %w", name, err)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 
+	"kvca/internal/filewatch"
 	"kvca/proxy/document"
 	"kvca/state"
 )
@@ -40,7 +41,7 @@ func (s *Settings) warnOfOpenFiles() {
 // warnSecretEncoding warns if an editor's encoding has become part of the cluster secret.
 // Removing it would change the keys of running clusters, and so split them in an upgrade.
 func (s *Settings) warnSecretEncoding() {
-	text, _ := ReadFile(s.Cluster.SecretFile, maxFileBytes) // the option reports errors
+	text, _ := filewatch.ReadSetting(s.Cluster.SecretFile, maxFileBytes) // the option reports errors
 	text = bytes.TrimSpace(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")))
 	if plain, _ := document.Plain(text); !bytes.Equal(plain, text) {
 		s.warn("cluster_secret_file: %s has a byte order mark, UTF-16 or CR line ends, which count as part of the secret: nodes with a plain copy are rejected; save it as plain UTF-8", s.Cluster.SecretFile)

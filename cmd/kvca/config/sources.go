@@ -3,11 +3,10 @@ package config
 import (
 	"bytes"
 	"fmt"
-	"io"
-	"os"
 	"slices"
 	"strings"
 
+	"kvca/internal/filewatch"
 	"kvca/proxy/document"
 )
 
@@ -88,7 +87,7 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]given, facts fil
 	if src.File == "" {
 		return nil, facts, nil
 	}
-	text, err := ReadFile(src.File, maxFileBytes)
+	text, err := filewatch.ReadSetting(src.File, maxFileBytes)
 	if err != nil {
 		return nil, facts, Faults{{origin{place: src.File}, "", err.Error()}}
 	}
@@ -206,21 +205,4 @@ func unknownKey(table []*Option, key string) string {
 		return "no such key: want " + near + "?"
 	}
 	return "no such key: kvca serve --help lists all, with - for _"
-}
-
-// ReadFile reads a file of at most limit bytes.
-func ReadFile(name string, limit int64) ([]byte, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, fmt.Errorf("can't be read (%w): want a readable file", err)
-	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if err != nil {
-		return nil, fmt.Errorf("can't be read (%w): want a readable file", err)
-	}
-	if int64(len(text)) > limit {
-		return nil, fmt.Errorf("is longer than %s: want a smaller file", FormatSize(limit))
-	}
-	return text, nil
 }

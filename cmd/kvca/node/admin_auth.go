@@ -12,7 +12,6 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"kvca/cluster/secret"
 	"kvca/cmd/kvca/config"
 )
 
@@ -43,7 +42,7 @@ func (n *Node) guard(h http.Handler) (http.Handler, error) {
 // returns tells whether a text is that token.
 func (n *Node) followToken(flag, file string) (is func(string) bool, err error) {
 	var now atomic.Pointer[[sha256.Size]byte]
-	follow, err := secret.Follow(file, n.log, func(content []byte) error {
+	follow, err := n.followFile(file, func(content []byte) error {
 		token, err := config.ParseAdminToken(content)
 		if err != nil {
 			return err

@@ -118,7 +118,7 @@ func (p *peers) openAgents(n *Node) (func() agent.Credentials, error) {
 		return nil, nil
 	}
 	var now atomic.Pointer[agent.Credentials]
-	watch, err := secret.Follow(file, n.log, func(content []byte) error {
+	watch, err := n.followFile(file, func(content []byte) error {
 		if was := now.Load(); was != nil && len(was.Names()) > 0 && len(bytes.TrimSpace(content)) == 0 {
 			return errors.New("the agents' file is empty: want a line for each agent, or a comment such as # none to let none in")
 		}

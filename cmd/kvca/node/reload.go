@@ -14,11 +14,9 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/config"
+	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
 )
-
-// lookEvery is how often the configuration file is looked at.
-const lookEvery = 2 * time.Second
 
 // EnableReload makes the node load src again on SIGHUP and when its file changes. A reload
 // sets level to the configured log level. Call it before Run.
@@ -126,15 +124,15 @@ func (n *Node) follow(ctx context.Context) {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGHUP)
 	defer signal.Stop(signals)
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(filewatch.Interval)
 	defer tick.Stop()
-	seen := stampOf(n.reloadFrom.File)
+	seen := filewatch.StampOf(n.reloadFrom.File)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-signals:
-			seen = stampOf(n.reloadFrom.File)
+			seen = filewatch.StampOf(n.reloadFrom.File)
 			for _, read := range n.front.reloads {
 				if err := read(); err != nil {
 					n.log.Error("reload: a file is no good, what was read before stays in force", "error", err)
@@ -142,39 +140,11 @@ func (n *Node) follow(ctx context.Context) {
 			}
 			n.reloadLogged("signal")
 		case <-tick.C:
-			if now := stampOf(n.reloadFrom.File); now != seen && standsStill(ctx, n.reloadFrom.File, now) {
+			if now := filewatch.StampOf(n.reloadFrom.File); !now.Equal(seen) && now.Settled(ctx, n.reloadFrom.File) {
 				seen = now
 				n.reloadLogged("file changed")
 			}
 		}
-	}
-}
-
-// stamp tells versions of a file apart.
-type stamp struct {
-	modified time.Time
-	size     int64
-}
-
-func stampOf(file string) stamp {
-	info, err := os.Stat(file)
-	if file == "" || err != nil {
-		return stamp{} // a file that is being replaced will be there at the next look
-	}
-	return stamp{modified: info.ModTime(), size: info.Size()}
-}
-
-// settleTime is how long a changed file must stay as it is before it is read: half a file
-// can look like a whole one.
-const settleTime = 200 * time.Millisecond
-
-// standsStill waits for settleTime and reports whether the file is the same afterwards.
-func standsStill(ctx context.Context, file string, before stamp) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(settleTime):
-		return stampOf(file) == before
 	}
 }
 
@@ -191,4 +161,20 @@ func (n *Node) reloadLogged(why string) {
 		n.log.Info("reload: in force", "why", why, "changes", list.String())
 	}
 	n.reloads.WithLabelValues("ok").Inc()
+}
+
+// followFile passes a secret file's content to apply, and again on each change while the
+// returned function runs. Only an error with the first content is returned; later ones are logged.
+func (n *Node) followFile(path string, apply func(content []byte) error) (run func(context.Context), err error) {
+	w := filewatch.New(config.MaxKeyBytes, path)
+	contents, err := w.Read()
+	if err != nil {
+		return nil, err
+	}
+	if err := apply(contents[0]); err != nil {
+		return nil, fmt.Errorf("read %s: %w", path, err)
+	}
+	return func(ctx context.Context) {
+		w.Run(ctx, n.log, func(contents [][]byte) error { return apply(contents[0]) })
+	}, nil
 }
