@@ -7,8 +7,8 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// CheckFile reads the list of backends that a spec file:PATH names, and joins all that is
-// wrong with it. It is nil for specs of other kinds, which would have to ask others.
+// CheckFile returns all errors in the file of a file:PATH spec. It does not check other sources,
+// which would need the network.
 func CheckFile(spec string) error {
 	path, is := strings.CutPrefix(spec, "file:")
 	if !is {

@@ -11,13 +11,14 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/dns"
 )
 
 // dnsSource finds a backend at each address of a name.
 type dnsSource struct {
-	progress
-	shape
-	resolver Resolver
+	sourceStatus
+	backendTemplate
+	resolver dns.NameServers
 	host     string
 	port     uint16
 	family   string
@@ -29,28 +30,28 @@ func newDNS(spec, rest string, q *query, o Options) (Source, error) {
 	if err != nil || host == "" {
 		return nil, errors.New("want dns://NAME:PORT")
 	}
-	s := &dnsSource{progress: newProgress(spec, o), resolver: o.Resolver, host: host}
-	s.shape, s.interval = q.takeShape(host), q.takeInterval()
+	s := &dnsSource{sourceStatus: newSourceStatus(spec, o), resolver: o.Resolver, host: host}
+	s.backendTemplate, s.interval = q.readTemplate(host), q.readInterval()
 	s.family = q.oneOf("family", "one", "one", "4", "6", "any")
 	s.port, err = readPort(text)
-	return s, errors.Join(err, q.end())
+	return s, errors.Join(err, q.err())
 }
 
 // Run asks for the addresses until ctx ends.
 func (s *dnsSource) Run(ctx context.Context, found func([]backend.Config)) {
-	s.poll(ctx, s.interval, s.ask, found)
+	s.poll(ctx, s.interval, s.lookup, found)
 }
 
-func (s *dnsSource) ask(ctx context.Context) ([]backend.Config, error) {
+func (s *dnsSource) lookup(ctx context.Context) ([]backend.Config, error) {
 	ips, err := s.resolver.LookupNetIP(ctx, "ip", s.host)
-	if absent(err) {
-		s.note(fmt.Errorf("%s has no address", s.host))
+	if dns.NotFound(err) {
+		s.warnUnusable(fmt.Errorf("%s has no address", s.host))
 		return nil, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up %s: %w", s.host, err)
 	}
-	s.note(nil)
+	s.warnUnusable(nil)
 	for i := range ips {
 		ips[i] = ips[i].Unmap()
 	}
@@ -62,8 +63,8 @@ func (s *dnsSource) ask(ctx context.Context) ([]backend.Config, error) {
 	return list, nil
 }
 
-// ofFamily picks addresses. By default those of IPv4, if there are any: an engine
-// with two addresses would else be two backends.
+// ofFamily filters addresses by family. The default prefers IPv4, so that a dual-stack engine does
+// not become two backends.
 func ofFamily(family string, ips []netip.Addr) []netip.Addr {
 	four := slices.DeleteFunc(slices.Clone(ips), netip.Addr.Is6)
 	six := slices.DeleteFunc(slices.Clone(ips), netip.Addr.Is4)
@@ -76,12 +77,12 @@ func ofFamily(family string, ips []netip.Addr) []netip.Addr {
 	return six
 }
 
-// srvSource finds a backend at each target of a name's SRV records. Priorities and
-// weights of the records don't count: the router weighs load by itself.
+// srvSource finds a backend at each target of a name's SRV records. It ignores their priorities and
+// weights, because the router balances load itself.
 type srvSource struct {
-	progress
-	shape
-	resolver Resolver
+	sourceStatus
+	backendTemplate
+	resolver dns.NameServers
 	name     string
 	interval time.Duration
 }
@@ -90,26 +91,26 @@ func newSRV(spec, rest string, q *query, o Options) (Source, error) {
 	if rest == "" || strings.ContainsAny(rest, ":/") {
 		return nil, errors.New("want srv://NAME, such as srv://_http._tcp.vllm.default.svc.cluster.local")
 	}
-	s := &srvSource{progress: newProgress(spec, o), resolver: o.Resolver, name: rest}
-	s.shape, s.interval = q.takeShape(""), q.takeInterval()
-	return s, q.end()
+	s := &srvSource{sourceStatus: newSourceStatus(spec, o), resolver: o.Resolver, name: rest}
+	s.backendTemplate, s.interval = q.readTemplate(""), q.readInterval()
+	return s, q.err()
 }
 
 // Run asks for the records until ctx ends.
 func (s *srvSource) Run(ctx context.Context, found func([]backend.Config)) {
-	s.poll(ctx, s.interval, s.ask, found)
+	s.poll(ctx, s.interval, s.lookup, found)
 }
 
-func (s *srvSource) ask(ctx context.Context) ([]backend.Config, error) {
+func (s *srvSource) lookup(ctx context.Context) ([]backend.Config, error) {
 	_, records, err := s.resolver.LookupSRV(ctx, "", "", s.name)
-	if absent(err) {
-		s.note(fmt.Errorf("%s has no SRV record", s.name))
+	if dns.NotFound(err) {
+		s.warnUnusable(fmt.Errorf("%s has no SRV record", s.name))
 		return nil, nil
 	}
 	if err != nil && len(records) == 0 {
 		return nil, fmt.Errorf("look up SRV records of %s: %w", s.name, err)
 	}
-	s.note(nil)
+	s.warnUnusable(nil)
 	var list []backend.Config
 	for _, r := range records {
 		if host := strings.TrimSuffix(r.Target, "."); host != "" && r.Port != 0 {
@@ -118,11 +119,4 @@ func (s *srvSource) ask(ctx context.Context) ([]backend.Config, error) {
 	}
 	slices.SortFunc(list, func(a, b backend.Config) int { return strings.Compare(a.ID, b.ID) })
 	return slices.CompactFunc(list, func(a, b backend.Config) bool { return a.ID == b.ID }), nil
-}
-
-// absent reports whether DNS says that there is no such name or record, rather than
-// nothing.
-func absent(err error) bool {
-	var d *net.DNSError
-	return errors.As(err, &d) && d.IsNotFound && !d.IsTemporary && !d.IsTimeout
 }

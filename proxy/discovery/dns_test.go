@@ -58,7 +58,7 @@ func TestAddressesOfANameAreFollowed(t *testing.T) {
 			t.Errorf("told %d times of the same set", got)
 		}
 		n.set(nil, "10.0.0.3")
-		later(2 * usualInterval)
+		later(2 * defaultInterval)
 		to.want(t, "10.0.0.3:8000")
 		n.set(&net.DNSError{Err: "server misbehaving", IsTemporary: true})
 		later(time.Minute)
@@ -67,13 +67,13 @@ func TestAddressesOfANameAreFollowed(t *testing.T) {
 			t.Errorf("%d warnings of one failure:\n%s", got, l)
 		}
 		n.set(&net.DNSError{Err: "no such host", IsNotFound: true})
-		later(2 * usualInterval)
+		later(2 * defaultInterval)
 		to.want(t, "")
 		if got := to.told(); got != 3 {
 			t.Errorf("told %d sets, want 3", got)
 		}
 		n.set(nil, "fd00::2")
-		later(2 * usualInterval)
+		later(2 * defaultInterval)
 		to.want(t, "[fd00::2]:8000")
 	})
 }
@@ -115,18 +115,18 @@ func TestRealAnswersAreUnderstood(t *testing.T) {
 		33: {srvData(8000, "pod-a", "test"), srvData(9000, "pod-b", "test")},
 	})}
 	a := mustParse(t, "dns://fleet.test.:8000", Options{Resolver: r}).(*dnsSource)
-	list, err := a.ask(t.Context())
+	list, err := a.lookup(t.Context())
 	if got := show(list); err != nil || got != "10.0.0.7:8000 10.0.0.8:8000" {
 		t.Errorf("%q, %v", got, err)
 	}
 	s := mustParse(t, "srv://fleet.test.", Options{Resolver: r}).(*srvSource)
-	list, err = s.ask(t.Context())
+	list, err = s.lookup(t.Context())
 	if got := show(list); err != nil || got != "pod-a.test:8000 pod-b.test:9000" {
 		t.Errorf("%q, %v", got, err)
 	}
 	none := &net.Resolver{PreferGo: true, Dial: serveDNS(nil)}
 	gone := mustParse(t, "dns://fleet.test.:8000", Options{Resolver: none}).(*dnsSource)
-	if list, err := gone.ask(t.Context()); err != nil || len(list) != 0 {
+	if list, err := gone.lookup(t.Context()); err != nil || len(list) != 0 {
 		t.Errorf("a name without addresses: %v, %v", list, err)
 	}
 }

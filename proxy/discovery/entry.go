@@ -11,10 +11,10 @@ import (
 	"kvca/proxy/document"
 )
 
-// entry is one backend as a file has it, being read.
+// entry is a backend being parsed.
 type entry struct {
 	config  backend.Config
-	keyFile string // of its key, "" for none
+	keyFile string // its API key file, or ""
 }
 
 // entryFields are the keys of a backend that is written as a mapping.
@@ -37,7 +37,7 @@ var entryFields = []struct {
 	{drainingKey, entryBool(func(e *entry) *bool { return &e.config.Draining })},
 }
 
-// drainingKey is the one key that only lists outside the settings have.
+// drainingKey is allowed in discovery files, but not in the settings.
 const drainingKey = "draining"
 
 // BackendKeys are the keys of a backend that is written as a mapping in the settings.
@@ -65,9 +65,8 @@ func (f EntryFault) Error() string {
 	return fmt.Sprintf("line %d: %s: %s", f.Line, f.Key, f.Text)
 }
 
-// ReadBackend reads one backend of the settings: a text [ID=]URL, or a mapping of
-// BackendKeys. keyFile is the file that its key is from, "" for none. The configuration is
-// complete where there is no fault; else it has what can be read.
+// ReadBackend parses one backend of the settings: [ID=]URL, or a mapping of BackendKeys. keyFile is
+// its API key file, or "". If there are faults, c is incomplete.
 func ReadBackend(v document.Value) (c backend.Config, keyFile string, faults []EntryFault) {
 	return readBackend(v, BackendKeys())
 }
@@ -90,7 +89,7 @@ func readBackend(v document.Value, keys []string) (backend.Config, string, []Ent
 			faults = append(faults, EntryFault{line, key, text})
 		}
 	}
-	lines := map[string]int{"url": v.Line, "id": v.Line} // where a key that is missing is missed
+	lines := map[string]int{"url": v.Line, "id": v.Line} // the line to report for a missing key
 	for _, f := range v.Fields {
 		lines[f.Key] = f.Line
 		if err := e.set(f, keys); err != nil {
@@ -109,8 +108,7 @@ func readBackend(v document.Value, keys []string) (backend.Config, string, []Ent
 	return c, e.keyFile, faults
 }
 
-// splitShort makes a mapping of [ID=]URL. A URL may hold a = of its own, but not before its
-// scheme's end.
+// splitShort converts [ID=]URL to a mapping. A = after :// belongs to the URL.
 func splitShort(v document.Value) document.Value {
 	text := func(s string) document.Value { return document.Value{Line: v.Line, Kind: document.Scalar, Text: s} }
 	m := document.Value{Line: v.Line, Kind: document.Mapping}
@@ -129,7 +127,7 @@ func (e *entry) set(f document.Field, keys []string) error {
 	}
 	for _, known := range entryFields {
 		if known.key == f.Key && slices.Contains(keys, f.Key) {
-			if f.Value.Kind == document.Nothing { // as programs export what is not there
+			if f.Value.Kind == document.Nothing { // exporters write null for unset values
 				return nil
 			}
 			return known.set(e, f.Value)
@@ -138,8 +136,8 @@ func (e *entry) set(f document.Field, keys []string) error {
 	return fmt.Errorf("no such key: want one of %s", strings.Join(keys, ", "))
 }
 
-// single is the text of a value that has to be one.
-func single(v document.Value) (string, error) {
+// scalarText returns the text of a scalar, or an error.
+func scalarText(v document.Value) (string, error) {
 	if v.Kind != document.Scalar {
 		return "", fmt.Errorf("is %s: want a single value", v.Is())
 	}
@@ -148,14 +146,14 @@ func single(v document.Value) (string, error) {
 
 func entryText(at func(*entry) *string) func(*entry, document.Value) error {
 	return func(e *entry, v document.Value) (err error) {
-		*at(e), err = single(v)
+		*at(e), err = scalarText(v)
 		return err
 	}
 }
 
 func entryBool(at func(*entry) *bool) func(*entry, document.Value) error {
 	return func(e *entry, v document.Value) error {
-		text, err := single(v)
+		text, err := scalarText(v)
 		if err == nil {
 			*at(e), err = document.Bool(text)
 		}
@@ -164,7 +162,7 @@ func entryBool(at func(*entry) *bool) func(*entry, document.Value) error {
 }
 
 func (e *entry) setWeight(v document.Value) error {
-	text, err := single(v)
+	text, err := scalarText(v)
 	if err != nil {
 		return err
 	}
@@ -176,7 +174,7 @@ func (e *entry) setWeight(v document.Value) error {
 }
 
 func (e *entry) setCacheTokens(v document.Value) error {
-	text, err := single(v)
+	text, err := scalarText(v)
 	if err != nil {
 		return err
 	}
@@ -193,7 +191,7 @@ func (e *entry) setModels(v document.Value) error {
 		return fmt.Errorf("is %s: want a list of names", v.Is())
 	}
 	for _, name := range list {
-		text, err := single(name)
+		text, err := scalarText(name)
 		if err != nil {
 			return err
 		}
@@ -202,9 +200,9 @@ func (e *entry) setModels(v document.Value) error {
 	return nil
 }
 
-// setKey reads the key from its file: it has no place in a configuration.
+// setKey reads the API key from its file. Configurations never hold the key itself.
 func (e *entry) setKey(v document.Value) error {
-	name, err := single(v)
+	name, err := scalarText(v)
 	if err != nil {
 		return err
 	}

@@ -12,24 +12,23 @@ import (
 )
 
 const (
-	// rereadFaulty is when a file with faults is read again although it has not changed:
-	// the files that it names may have.
+	// rereadFaulty is how often an unchanged file with errors is reread: the key files it names may
+	// have been fixed.
 	rereadFaulty = 30 * time.Second
 )
 
 // fileSource follows a list of backends in a file.
 type fileSource struct {
-	progress
+	sourceStatus
 	path   string
-	read   filewatch.Stamp // of what was read last, nil for nothing
+	read   filewatch.Stamp // at the last read, or nil
 	readAt time.Time
 	bytes  int              // its length
-	list   []backend.Config // what counts; nil until there was a list
+	list   []backend.Config // in effect; nil before the first valid list
 	err    error            // why the file as a whole can't be used; list stays
 	faults error            // of single elements
 
-	// left is what the list had before it became empty, at leftAt: those backends are
-	// there for emptyFor.
+	// left is the list before it became empty at leftAt. Its backends stay for emptyGrace.
 	left   []backend.Config
 	leftAt time.Time
 }
@@ -38,16 +37,16 @@ func newFile(spec, rest string, q *query, o Options) (Source, error) {
 	if rest == "" {
 		return nil, errors.New("want file:PATH")
 	}
-	return &fileSource{progress: newProgress(spec, o), path: rest}, q.end()
+	return &fileSource{sourceStatus: newSourceStatus(spec, o), path: rest}, q.err()
 }
 
-// Run looks at the file until ctx ends.
+// Run polls the file until ctx ends.
 func (s *fileSource) Run(ctx context.Context, found func([]backend.Config)) {
-	s.poll(ctx, filewatch.Interval, s.ask, found)
+	s.poll(ctx, filewatch.Interval, s.lookup, found)
 }
 
-// ask reads the file if it is another one than before.
-func (s *fileSource) ask(ctx context.Context) ([]backend.Config, error) {
+// lookup returns the current list, rereading the file if it changed.
+func (s *fileSource) lookup(ctx context.Context) ([]backend.Config, error) {
 	info, err := os.Stat(s.path)
 	if err != nil {
 		s.read = nil
@@ -57,19 +56,19 @@ func (s *fileSource) ask(ctx context.Context) ([]backend.Config, error) {
 	faulty := s.err != nil || s.faults != nil
 	if !stamp.Equal(s.read) || faulty && time.Since(s.readAt) >= rereadFaulty {
 		if s.list == nil || stamp.Settled(ctx, s.path) {
-			if err := s.take(stamp); err != nil {
+			if err := s.load(stamp); err != nil {
 				return nil, err
 			}
 		}
 	}
 	if s.err == nil {
-		s.partly(s.faults)
+		s.warnInvalidEntries(s.faults)
 	}
 	return s.list, s.err
 }
 
-// take reads the file and merges it with what counted before.
-func (s *fileSource) take(stamp filewatch.Stamp) error {
+// load reads the file and merges it with the previous list.
+func (s *fileSource) load(stamp filewatch.Stamp) error {
 	text, err := filewatch.Read(s.path, maxFileBytes)
 	if err != nil {
 		return err
@@ -83,10 +82,10 @@ func (s *fileSource) take(stamp filewatch.Stamp) error {
 		return nil
 	}
 	for _, e := range elements {
-		warnOfReaders(s.log, e.key)
+		warnIfWorldReadable(s.log, e.key)
 	}
 	last := s.list
-	if len(last) == 0 && time.Since(s.leftAt) < emptyFor {
+	if len(last) == 0 && time.Since(s.leftAt) < emptyGrace {
 		last = s.left
 	}
 	list, faults := mergeList(elements, last)

@@ -157,7 +157,7 @@ func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
 		later(2 * filewatch.Interval)
 		to.want(t, "b:1")
 		write("[]")
-		later(emptyFor + 2*filewatch.Interval)
+		later(emptyGrace + 2*filewatch.Interval)
 		write("- {url: \"http://b:1\", wieght: 2}\n")
 		later(2 * filewatch.Interval)
 		to.want(t, "")

@@ -13,7 +13,7 @@ func TestAVanishedAPIServerIsNoticedWithin45Seconds(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
-	var a api
+	var a kubeClient
 	if err := a.connect("http://" + server.Addr().String()); err != nil {
 		t.Fatal(err)
 	}

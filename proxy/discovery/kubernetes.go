@@ -12,47 +12,46 @@ import (
 )
 
 const (
-	// relistEvery is how long a list is followed by watching: what a watch has missed
-	// is found then.
+	// relistEvery is the time between full lists, which recover events that a watch missed.
 	relistEvery  = 10 * time.Minute
 	backoffFirst = time.Second
-	backoffMost  = 30 * time.Second
-	// briefWatch is so short that a watch which ends by itself is a failure.
+	backoffMax   = 30 * time.Second
+	// A watch that ends without an event within briefWatch has failed.
 	briefWatch = time.Second
 	maxSlices  = 1000
 )
 
-// kubeSource follows the endpoints of one service. Its fields are its goroutine's.
+// kubeSource follows the endpoints of one service. Only Run's goroutine uses its fields.
 type kubeSource struct {
-	progress
-	teller
-	shape
-	api                api
+	sourceStatus
+	changeFilter
+	backendTemplate
+	api                kubeClient
 	namespace, service string
 	port               portChoice
 
 	slices  map[string]*endpointSlice
-	version string // resourceVersion that a watch goes on from; "" for none
+	version string // resourceVersion to resume the watch from, or ""
 	listed  time.Time
 	backoff time.Duration
 }
 
 func newKubernetes(spec, rest string, q *query, o Options) (Source, error) {
-	s := &kubeSource{progress: newProgress(spec, o), api: api{Kubernetes: o.Kubernetes.withDefaults()}}
-	s.shape = q.takeShape("")
+	s := &kubeSource{sourceStatus: newSourceStatus(spec, o), api: kubeClient{Kubernetes: o.Kubernetes.withDefaults()}}
+	s.backendTemplate = q.readTemplate("")
 	service := rest
 	if namespace, name, found := strings.Cut(rest, "/"); found {
-		if s.namespace, service = namespace, name; !isLabel(namespace) {
+		if s.namespace, service = namespace, name; !isKubeName(namespace) {
 			q.faults = append(q.faults, fmt.Errorf("namespace %q: want a name as Kubernetes has them", namespace))
 		}
 	}
 	name, port, colon := strings.Cut(service, ":")
-	if s.service = name; !isLabel(name) || colon && port == "" {
+	if s.service = name; !isKubeName(name) || colon && port == "" {
 		q.faults = append(q.faults, errors.New("want k8s://[NAMESPACE/]SERVICE[:PORT]"))
 	}
 	var err error
 	s.port, err = readPortChoice(port)
-	return s, errors.Join(err, q.end())
+	return s, errors.Join(err, q.err())
 }
 
 // Run lists and watches until ctx ends.
@@ -64,11 +63,11 @@ func (s *kubeSource) Run(ctx context.Context, found func([]backend.Config)) {
 			continue
 		}
 		if errors.Is(err, errGone) {
-			s.version = "" // its versions are forgotten there: no failure
+			s.version = "" // expected now and then: list again
 		} else {
-			s.failed(err)
+			s.recordFailure(err)
 		}
-		s.wait(ctx)
+		s.backOff(ctx)
 	}
 }
 
@@ -80,10 +79,10 @@ func (s *kubeSource) step(ctx context.Context, found func([]backend.Config)) err
 	return s.list(ctx, found)
 }
 
-// wait is the time until the API is asked again, twice as long each time.
-func (s *kubeSource) wait(ctx context.Context) {
-	s.backoff = min(max(2*s.backoff, backoffFirst), backoffMost)
-	pause(ctx, time.Duration((0.5+0.5*rand.Float64())*float64(s.backoff)))
+// backOff sleeps with exponential backoff and jitter.
+func (s *kubeSource) backOff(ctx context.Context) {
+	s.backoff = min(max(2*s.backoff, backoffFirst), backoffMax)
+	sleep(ctx, time.Duration((0.5+0.5*rand.Float64())*float64(s.backoff)))
 }
 
 func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) error {
@@ -99,32 +98,32 @@ func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) err
 		return err
 	}
 	s.slices, s.version, s.listed = all, version, time.Now()
-	s.changed(found)
+	s.reportBackends(found)
 	return nil
 }
 
 func (s *kubeSource) watch(ctx context.Context, found func([]backend.Config)) error {
-	began, heard := time.Now(), false
+	began, gotEvent := time.Now(), false
 	err := s.api.watch(ctx, s.namespace, s.service, s.version, func(e *event) error {
-		if err := s.take(e); err != nil {
+		if err := s.applyEvent(e); err != nil {
 			return err
 		}
-		s.backoff, heard = 0, true
-		s.changed(found)
+		s.backoff, gotEvent = 0, true
+		s.reportBackends(found)
 		return nil
 	})
-	if err == nil && !heard && time.Since(began) < briefWatch {
+	if err == nil && !gotEvent && time.Since(began) < briefWatch {
 		return errors.New("the watch ended as soon as it had begun")
 	}
 	if err == nil {
 		s.backoff = 0
-		s.ok()
+		s.recordSuccess()
 	}
 	return err
 }
 
-// take enters one event of a watch.
-func (s *kubeSource) take(e *event) error {
+// applyEvent applies one watch event.
+func (s *kubeSource) applyEvent(e *event) error {
 	switch e.Type {
 	case "BOOKMARK":
 	case "ADDED", "MODIFIED":
@@ -143,9 +142,9 @@ func (s *kubeSource) take(e *event) error {
 	return nil
 }
 
-func (s *kubeSource) changed(found func([]backend.Config)) {
-	list, odd := backendsOf(s.slices, s.port, s.shape)
-	s.ok()
-	s.note(odd)
-	s.tell(&s.progress, list, found)
+func (s *kubeSource) reportBackends(found func([]backend.Config)) {
+	list, odd := backendsOf(s.slices, s.port, s.backendTemplate)
+	s.recordSuccess()
+	s.warnUnusable(odd)
+	s.reportIfChanged(&s.sourceStatus, list, found)
 }

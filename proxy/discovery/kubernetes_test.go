@@ -106,7 +106,7 @@ func TestWhatAWatchHasMissedIsFoundByTheNextList(t *testing.T) {
 		a.mu.Lock()
 		a.items = map[string]string{}
 		a.mu.Unlock()
-		later(relistEvery + watchFor + watchSlack) // its watch is cut by its deadline at the latest
+		later(relistEvery + watchDuration + watchSlack) // its watch is cut by its deadline at the latest
 		later(time.Minute)
 		to.want(t, "")
 	})
@@ -127,7 +127,7 @@ func TestTheTokenIsReadAnewWhenItRotates(t *testing.T) {
 			t.Errorf("told %d times of a token that is refused:\n%s", n, l)
 		}
 		a.write(t, "token", "second")
-		later(2 * backoffMost)
+		later(2 * backoffMax)
 		a.set("vllm-a", slice("vllm-a", pod("vllm-9", "10.1.0.9", "ttf")))
 		to.want(t, "vllm-9.models:8000=http://10.1.0.9:8000")
 		if strings.Contains(l.String(), "first") || strings.Contains(l.String(), "second") {
@@ -156,7 +156,7 @@ func TestAFailingAPIIsAskedEverMoreSeldomAndTheLastSetStays(t *testing.T) {
 			t.Errorf("%d failures, last success %v ago", failures, time.Since(success))
 		}
 		a.answerWith(0)
-		later(2 * backoffMost)
+		later(2 * backoffMax)
 		a.set("vllm-a", slice("vllm-a", pod("vllm-1", "10.1.0.6", "ttf")))
 		to.want(t, "vllm-1.models:8000=http://10.1.0.6:8000")
 		if l.count("discovery answers again") == 0 {
@@ -248,7 +248,7 @@ func TestPortsAndAddressesOfSlices(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		list, err := backendsOf(parsed(t, c.slices...), choice, shape{scheme: "http"})
+		list, err := backendsOf(parsed(t, c.slices...), choice, backendTemplate{scheme: "http"})
 		if got := show(list); got != c.want {
 			t.Errorf("%s: found %q, want %q", name, got, c.want)
 		}
@@ -266,8 +266,8 @@ func FuzzEvents(f *testing.F) {
 	f.Add(`{"type":"ADDED","object":` + sliceOf("b", "IPv6", `{"port":70000},{"name":"http","port":-1}`, bare6) + "}")
 	f.Fuzz(func(t *testing.T, text string) {
 		s := &kubeSource{slices: make(map[string]*endpointSlice)}
-		_ = readEvents(strings.NewReader(text), s.take) // any error will do
-		list, _ := backendsOf(s.slices, s.port, shape{scheme: "http", config: backend.Config{}})
+		_ = readEvents(strings.NewReader(text), s.applyEvent) // any error will do
+		list, _ := backendsOf(s.slices, s.port, backendTemplate{scheme: "http", config: backend.Config{}})
 		ids := make(map[string]bool)
 		for _, c := range list {
 			if ids[c.ID] || c.Validate() != nil {

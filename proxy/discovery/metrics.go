@@ -6,27 +6,26 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// observed is a source that tells how it fares; those that Parse makes do.
-type observed interface {
+// measuredSource is a source with metrics, as all from Parse are.
+type measuredSource interface {
 	health() (failures uint64, success time.Time)
 }
 
-// collector reads the keeper when Prometheus asks. Its label comes from the
-// configuration.
+// collector reads the Reconciler at each scrape. Its label values come from the configuration.
 type collector struct {
-	keeper                    *Keeper
+	reconciler                *Reconciler
 	backends, errors, success *prometheus.Desc
 }
 
-func newCollector(k *Keeper) *collector {
+func newCollector(k *Reconciler) *collector {
 	desc := func(name, help string) *prometheus.Desc {
 		return prometheus.NewDesc("kvca_discovery_"+name, help, []string{"source"}, nil)
 	}
 	return &collector{
-		keeper:   k,
-		backends: desc("backends", "Backends that the source names, those that are draining included."),
-		errors:   desc("errors_total", "Questions that the source did not answer, and answers that could not be used."),
-		success:  desc("last_success_seconds", "When the source last answered, in seconds since 1970; 0 for never."),
+		reconciler: k,
+		backends:   desc("backends", "Backends that the source lists, including draining ones."),
+		errors:     desc("errors_total", "Failed lookups and unusable answers of the source."),
+		success:    desc("last_success_seconds", "When the source last answered, in seconds since 1970; 0 for never."),
 	}
 }
 
@@ -39,12 +38,12 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 
 // Collect reads every source once.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
-	for i, s := range c.keeper.sources {
-		c.keeper.mu.Lock()
-		found := len(c.keeper.book.answers[i].list)
-		c.keeper.mu.Unlock()
+	for i, s := range c.reconciler.sources {
+		c.reconciler.mu.Lock()
+		found := len(c.reconciler.planner.answers[i].list)
+		c.reconciler.mu.Unlock()
 		out <- prometheus.MustNewConstMetric(c.backends, prometheus.GaugeValue, float64(found), s.String())
-		o, ok := s.(observed)
+		o, ok := s.(measuredSource)
 		if !ok {
 			continue
 		}

@@ -16,7 +16,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// The keeper beside the real pool and router: what is gone is waited for by the
+// The reconciler beside the real pool and router: what is gone is waited for by the
 // requests that are booked on it, and its slot is free afterwards.
 func TestTheRealPoolFollows(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
@@ -35,7 +35,7 @@ func TestTheRealPoolFollows(t *testing.T) {
 		}
 		defer pool.Close()
 		s := &said{name: "source", sets: make(chan []backend.Config)}
-		k := NewKeeper(pool, []Source{s}, nil, nil)
+		k := NewReconciler(pool, []Source{s}, nil, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { defer close(done); k.Run(ctx) }()

@@ -20,13 +20,12 @@ import (
 	"kvca/state"
 )
 
-// query is what stands behind a spec's question mark. Each key is taken once; what
-// nobody has taken is a fault.
+// query is the part of a spec after "?". Keys that no source reads are errors.
 type query struct {
 	values url.Values
 	known  []string
 	faults []error
-	secret bool // it holds what may be a secret: it must not be shown
+	secret bool // it may hold a secret, so errors must not show it
 	log    *slog.Logger
 }
 
@@ -38,8 +37,8 @@ func readQuery(raw string) (*query, error) {
 	return &query{values: values}, nil
 }
 
-// take gives the value of a key, its default where it is not there.
-func (q *query) take(key, def string) string {
+// readText returns a key's value, or def, and marks the key as known.
+func (q *query) readText(key, def string) string {
 	q.known = append(q.known, key)
 	switch list := q.values[key]; {
 	case len(list) == 0:
@@ -52,18 +51,18 @@ func (q *query) take(key, def string) string {
 	}
 }
 
-// oneOf takes a key that has few values.
+// oneOf reads a key whose value must be in want.
 func (q *query) oneOf(key, def string, want ...string) string {
-	v := q.take(key, def)
+	v := q.readText(key, def)
 	if !slices.Contains(want, v) {
 		q.faults = append(q.faults, fmt.Errorf("%s: %q: want one of %s", key, v, strings.Join(want, ", ")))
 	}
 	return v
 }
 
-// takeNumber takes a key whose value is a number.
-func (q *query) takeNumber(key string) float64 {
-	text := q.take(key, "0")
+// readNumber reads a numeric key.
+func (q *query) readNumber(key string) float64 {
+	text := q.readText(key, "0")
 	v, err := strconv.ParseFloat(text, 64)
 	if err != nil {
 		q.faults = append(q.faults, fmt.Errorf("%s: %q: want a number", key, text))
@@ -72,24 +71,24 @@ func (q *query) takeNumber(key string) float64 {
 }
 
 const (
-	usualInterval = 10 * time.Second
-	leastInterval = time.Second
-	mostInterval  = time.Hour
+	defaultInterval = 10 * time.Second
+	minInterval     = time.Second
+	maxInterval     = time.Hour
 )
 
-// takeInterval takes the time between two questions.
-func (q *query) takeInterval() time.Duration {
-	text := q.take("interval", usualInterval.String())
+// readInterval reads the time between lookups.
+func (q *query) readInterval() time.Duration {
+	text := q.readText("interval", defaultInterval.String())
 	d, err := time.ParseDuration(text)
-	if err != nil || d < leastInterval || d > mostInterval {
-		q.faults = append(q.faults, fmt.Errorf("interval: %q: want %v to %v", text, leastInterval, mostInterval))
-		return usualInterval
+	if err != nil || d < minInterval || d > maxInterval {
+		q.faults = append(q.faults, fmt.Errorf("interval: %q: want %v to %v", text, minInterval, maxInterval))
+		return defaultInterval
 	}
 	return d
 }
 
-// end reports every fault, keys that nobody knows among them.
-func (q *query) end() error {
+// err returns all errors, including those for unknown keys.
+func (q *query) err() error {
 	for _, key := range slices.Sorted(maps.Keys(q.values)) {
 		if !slices.Contains(q.known, key) {
 			q.faults = append(q.faults, fmt.Errorf("%s: no such key: want one of %s", key, strings.Join(slices.Sorted(slices.Values(q.known)), ", ")))
@@ -98,26 +97,25 @@ func (q *query) end() error {
 	return errors.Join(q.faults...)
 }
 
-// shape is what the backends of one source have in common.
-type shape struct {
+// backendTemplate holds the settings that all backends of a source share.
+type backendTemplate struct {
 	scheme string
 	config backend.Config
 }
 
-// takeShape takes the keys that all but files have. name is what certificates are
-// checked for, where the spec does not say.
-func (q *query) takeShape(name string) shape {
-	s := shape{scheme: q.oneOf("scheme", "http", "http", "https", "h2c")}
+// readTemplate reads the shared backend settings. name is the default TLS server name.
+func (q *query) readTemplate(name string) backendTemplate {
+	s := backendTemplate{scheme: q.oneOf("scheme", "http", "http", "https", "h2c")}
 	s.config = backend.Config{
-		Weight: q.takeNumber("weight"), CAFile: q.take("ca_file", ""), ServerName: q.take("server_name", ""),
-		Events: q.take("events", ""), Zone: q.take("zone", ""),
+		Weight: q.readNumber("weight"), CAFile: q.readText("ca_file", ""), ServerName: q.readText("server_name", ""),
+		Events: q.readText("events", ""), Zone: q.readText("zone", ""),
 	}
-	if models := q.take("models", ""); models != "" {
+	if models := q.readText("models", ""); models != "" {
 		s.config.Models = strings.Split(models, ",")
 	}
-	s.config.APIKeyHeader = q.take("api_key_header", "")
-	if file := q.take("api_key_file", ""); file != "" {
-		if warnOfReaders(q.log, file); state.MaybeSecret(os.Stat, file) {
+	s.config.APIKeyHeader = q.readText("api_key_header", "")
+	if file := q.readText("api_key_file", ""); file != "" {
+		if warnIfWorldReadable(q.log, file); state.MaybeSecret(os.Stat, file) {
 			q.secret = true
 		}
 		key, err := readKey(file)
@@ -136,7 +134,7 @@ func (q *query) takeShape(name string) shape {
 }
 
 // at is the backend at a host and port.
-func (s shape) at(host string, port uint16) backend.Config {
+func (s backendTemplate) at(host string, port uint16) backend.Config {
 	c, address := s.config, net.JoinHostPort(host, strconv.Itoa(int(port)))
 	c.ID, c.URL = address, s.scheme+"://"+address
 	return c
@@ -166,8 +164,8 @@ func readKey(name string) (string, error) {
 	return key, nil
 }
 
-// warnOfReaders tells of a key that everyone on the host can read.
-func warnOfReaders(log *slog.Logger, keyFile string) {
+// warnIfWorldReadable warns if all users of the host can read the key file.
+func warnIfWorldReadable(log *slog.Logger, keyFile string) {
 	if keyFile != "" && state.OpenTo(os.Stat, keyFile, 0o004) {
 		log.Warn("key of backends can be read by everyone on this host: chmod 600", "file", keyFile)
 	}

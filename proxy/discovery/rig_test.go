@@ -262,15 +262,15 @@ func config(id string) backend.Config {
 	return c
 }
 
-// kept runs a keeper over sources in a bubble.
+// kept runs a reconciler over sources in a bubble.
 type kept struct {
-	*Keeper
+	*Reconciler
 	pool    *fakePool
 	sources []*said
 	logs    *logs
 }
 
-func inKeeper(t *testing.T, sources int, test func(t *testing.T, k *kept)) {
+func inReconciler(t *testing.T, sources int, test func(t *testing.T, k *kept)) {
 	t.Helper()
 	simtest.Test(t, func(t *testing.T) {
 		k := &kept{pool: newPool(), logs: new(logs)}
@@ -280,7 +280,7 @@ func inKeeper(t *testing.T, sources int, test func(t *testing.T, k *kept)) {
 			k.sources = append(k.sources, s)
 			list = append(list, s)
 		}
-		k.Keeper = NewKeeper(k.pool, list, k.logs.logger(), nil)
+		k.Reconciler = NewReconciler(k.pool, list, k.logs.logger(), nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { defer close(done); k.Run(ctx) }()

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
-	"net/netip"
 	"strings"
 
 	"kvca/proxy/backend"
@@ -22,30 +20,23 @@ const (
 type Source interface {
 	// String is its spec, and its label in metrics.
 	String() string
-	// Run asks until ctx ends, and calls found with the whole set, at first and
-	// whenever it has changed. It logs and counts what fails; the last set stays.
+	// Run calls found with the whole list, first and after each change, until ctx ends. It logs and
+	// counts failures, which leave the last list in effect.
 	Run(ctx context.Context, found func([]backend.Config))
-}
-
-// Resolver is what sources need of DNS; *net.Resolver is one.
-type Resolver interface {
-	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
-	LookupSRV(ctx context.Context, service, proto, name string) (string, []*net.SRV, error)
 }
 
 // Options are what sources have in common.
 type Options struct {
-	// Resolver asks DNS. Default dns.Strict(): an error must not look like a name
-	// without addresses, or without those of IPv4.
-	Resolver Resolver
+	// Resolver defaults to dns.Strict(), so that a failure can't look like a name without (IPv4)
+	// addresses.
+	Resolver dns.NameServers
 	// Kubernetes says where the API is. Default: as in a pod.
 	Kubernetes Kubernetes
 	// Logger gets one line per event an operator would act on. Default: none.
 	Logger *slog.Logger
 }
 
-// kinds are the sources by the scheme of their spec. rest is what stands between
-// the scheme and the query.
+// kinds maps a spec's scheme to its constructor. rest is the text between scheme and query.
 var kinds = map[string]func(spec, rest string, q *query, o Options) (Source, error){
 	"file": newFile,
 	"dns":  newDNS,
@@ -55,14 +46,9 @@ var kinds = map[string]func(spec, rest string, q *query, o Options) (Source, err
 
 const wantSpec = "want file:PATH, dns://NAME:PORT, srv://NAME or k8s://[NAMESPACE/]SERVICE[:PORT]"
 
-// Parse makes the source that a spec names. It asks nobody yet. The specs are
-//
-//	file:PATH                             a list of backends, followed as it changes
-//	dns://NAME:PORT                       the addresses of a name
-//	srv://NAME                            the targets of a name's SRV records
-//	k8s://[NAMESPACE/]SERVICE[:PORT]      the endpoints of a service
-//
-// and all but the first take ?KEY=VALUE&... for what their backends have in common.
+// Parse returns the source for a spec, without contacting it. The forms are file:PATH,
+// dns://NAME:PORT, srv://NAME and k8s://[NAMESPACE/]SERVICE[:PORT]. All but the first take common
+// backend settings as ?KEY=VALUE&....
 func Parse(spec string, o Options) (Source, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)

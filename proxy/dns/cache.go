@@ -13,19 +13,19 @@ import (
 // cache holds the last good answer for each name in use.
 type cache[T any] struct {
 	background
-	ask func(ctx context.Context, name string) ([]T, error)
+	resolve func(ctx context.Context, name string) ([]T, error)
 
 	mu     sync.Mutex
 	closed bool
 	names  map[string]*record[T]
 }
 
-// record is what is known of one name. The cache's lock guards it.
+// record is the cache entry of one name. The cache's lock guards it.
 type record[T any] struct {
 	answer  []T           // empty for none
 	at      time.Time     // of the answer
-	missing time.Time     // since when servers say that there is no such name; zero if they don't
-	failing bool          // the last lookup failed, the answer is one from before
+	missing time.Time     // when servers began to answer NXDOMAIN, or zero
+	failing bool          // the last lookup failed, so answer is stale
 	err     error         // of the last lookup
 	used    time.Time     // when it was last asked for
 	lookup  chan struct{} // closed when the lookup under way ends; nil for none
@@ -33,10 +33,10 @@ type record[T any] struct {
 }
 
 func newCache[T any](b background, ask func(context.Context, string) ([]T, error)) *cache[T] {
-	return &cache[T]{background: b, ask: ask, names: make(map[string]*record[T])}
+	return &cache[T]{background: b, resolve: ask, names: make(map[string]*record[T])}
 }
 
-// get returns the last good answer, or waits for a lookup as long as ctx.
+// get returns the last good answer. Without one it waits for a lookup until ctx ends.
 func (c *cache[T]) get(ctx context.Context, name string) ([]T, error) {
 	c.mu.Lock()
 	if c.closed {
@@ -46,7 +46,7 @@ func (c *cache[T]) get(ctx context.Context, name string) ([]T, error) {
 	r := c.names[name]
 	if r == nil && len(c.names) >= maxNames {
 		c.mu.Unlock()
-		return c.ask(ctx, name)
+		return c.resolve(ctx, name)
 	}
 	if r == nil {
 		r = new(record[T])
@@ -57,7 +57,7 @@ func (c *cache[T]) get(ctx context.Context, name string) ([]T, error) {
 		defer c.mu.Unlock()
 		return r.answer, nil
 	}
-	ended := c.start(name, r, c.urgent)
+	ended := c.startLookup(name, r, c.urgent)
 	c.mu.Unlock()
 	select {
 	case <-ended:
@@ -72,15 +72,15 @@ func (c *cache[T]) get(ctx context.Context, name string) ([]T, error) {
 	return nil, r.err
 }
 
-// renewed waits for a new answer, as long as ctx.
-func (c *cache[T]) renewed(ctx context.Context, name string) ([]T, error) {
+// getFresh waits for a new lookup until ctx ends.
+func (c *cache[T]) getFresh(ctx context.Context, name string) ([]T, error) {
 	c.mu.Lock()
 	r := c.names[name]
 	if r == nil || c.closed {
 		c.mu.Unlock()
 		return c.get(ctx, name)
 	}
-	ended := c.start(name, r, c.urgent)
+	ended := c.startLookup(name, r, c.urgent)
 	c.mu.Unlock()
 	select {
 	case <-ended:
@@ -90,9 +90,9 @@ func (c *cache[T]) renewed(ctx context.Context, name string) ([]T, error) {
 	}
 }
 
-// start begins a lookup, unless one is under way, and returns what is closed at its end.
-// The cache is locked. places bounds how many there are at once.
-func (c *cache[T]) start(name string, r *record[T], places chan struct{}) <-chan struct{} {
+// startLookup begins a lookup unless one is running, and returns a channel that closes when it ends.
+// slots limits concurrent lookups. The caller holds mu.
+func (c *cache[T]) startLookup(name string, r *record[T], slots chan struct{}) <-chan struct{} {
 	if r.lookup != nil {
 		return r.lookup
 	}
@@ -102,47 +102,47 @@ func (c *cache[T]) start(name string, r *record[T], places chan struct{}) <-chan
 	}
 	r.lookup = make(chan struct{})
 	c.work.Go(func() {
-		answer, err := c.lookUp(name, places)
+		answer, err := c.lookUp(name, slots)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.take(name, r, answer, err)
+		c.storeResult(name, r, answer, err)
 		close(r.lookup)
 		r.lookup = nil
 	})
 	return r.lookup
 }
 
-func (c *cache[T]) lookUp(name string, places chan struct{}) ([]T, error) {
+func (c *cache[T]) lookUp(name string, slots chan struct{}) ([]T, error) {
 	select {
-	case places <- struct{}{}:
-		defer func() { <-places }()
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
 	case <-c.ctx.Done():
 		return nil, net.ErrClosed
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, Timeout)
 	defer cancel()
-	answer, err := c.ask(ctx, name)
+	answer, err := c.resolve(ctx, name)
 	if err == nil && len(answer) == 0 {
 		err = &net.DNSError{Err: "no such host", Name: name, IsNotFound: true}
 	}
 	return answer[:min(len(answer), maxAnswers)], err
 }
 
-// take takes in what a lookup came to, and plans the next one. The cache is locked.
-func (c *cache[T]) take(name string, r *record[T], answer []T, err error) {
+// storeResult stores a lookup's result and schedules the next. The caller holds mu.
+func (c *cache[T]) storeResult(name string, r *record[T], answer []T, err error) {
 	now := time.Now()
 	r.err = err
 	switch {
 	case err == nil:
 		r.answer, r.at, r.missing = answer, now, time.Time{}
-	case !notFound(err):
+	case !NotFound(err):
 		r.missing = time.Time{}
 	case r.missing.IsZero():
 		r.missing = now
 	case now.Sub(r.missing) >= goneAfter:
 		r.answer = nil
 	}
-	c.health.looked(err)
+	c.health.countLookup(err)
 	c.setFailing(r, name, err != nil && len(r.answer) > 0)
 	if c.closed || len(r.answer) == 0 || now.Sub(r.used) >= unusedAfter {
 		c.drop(name, r)
@@ -152,13 +152,12 @@ func (c *cache[T]) take(name string, r *record[T], answer []T, err error) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if !c.closed && c.names[name] == r {
-			c.start(name, r, c.refresh)
+			c.startLookup(name, r, c.refresh)
 		}
 	})
 }
 
-// forget drops what is known of a name, unless name servers have just said so: a failure
-// from before that answer is no reason to ask them again.
+// forget drops a name's answer, unless it is so new that the caller's failure predates it.
 func (c *cache[T]) forget(name string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -185,11 +184,11 @@ func (c *cache[T]) drop(name string, r *record[T]) {
 func (c *cache[T]) setFailing(r *record[T], name string, failing bool) {
 	if r.failing != failing {
 		r.failing = failing
-		c.health.stale(name, failing, r.err)
+		c.health.setStale(name, failing, r.err)
 	}
 }
 
-// close ends what is planned. Lookups under way end with the background's context.
+// close cancels scheduled lookups. Running ones end with the background context.
 func (c *cache[T]) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -199,8 +198,8 @@ func (c *cache[T]) close() {
 	}
 }
 
-// notFound is whether name servers say that there is no such name or record.
-func notFound(err error) bool {
+// NotFound reports whether name servers answered that the name or record does not exist.
+func NotFound(err error) bool {
 	var d *net.DNSError
 	return errors.As(err, &d) && d.IsNotFound && !d.IsTemporary && !d.IsTimeout
 }

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -13,7 +14,7 @@ const (
 	// nextAttempt is how long an address may take before the next one is tried beside it
 	// (RFC 8305, section 5).
 	nextAttempt = 250 * time.Millisecond
-	// movedWait is how long a failed connect waits to hear whether the name has moved.
+	// movedWait is how long a failed dial waits for new addresses.
 	movedWait = 250 * time.Millisecond
 	// maxAttempts bounds the addresses that one connect tries.
 	maxAttempts = 8
@@ -22,8 +23,8 @@ const (
 // DialFunc connects to an address, as net.Dialer.DialContext does.
 type DialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Dialer makes dial, which connects to IP addresses, connect to names too. A connect that
-// fails at all last good addresses is tried at new ones, where the name has moved.
+// Dialer wraps dial so that it resolves names through the cache. If all cached addresses fail, it
+// looks the name up again and tries any new ones.
 func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(address)
@@ -33,7 +34,7 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 		if _, err := netip.ParseAddr(host); err == nil {
 			return dial(ctx, network, address)
 		}
-		ips, err := r.addresses.get(ctx, fold(host))
+		ips, err := r.addresses.get(ctx, strings.ToLower(host))
 		if err != nil {
 			return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 		}
@@ -43,7 +44,7 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 		}
 		limit, cancel := context.WithTimeout(ctx, movedWait)
 		defer cancel()
-		moved, lookupErr := r.addresses.renewed(limit, fold(host))
+		moved, lookupErr := r.addresses.getFresh(limit, strings.ToLower(host))
 		if moved = without(moved, ips); lookupErr != nil || len(moved) == 0 {
 			return nil, err
 		}
@@ -51,19 +52,18 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 	}
 }
 
-// without is what of list is not in other.
+// without returns the addresses in list that are not in other.
 func without(list, other []netip.Addr) []netip.Addr {
 	return slices.DeleteFunc(slices.Clone(list), func(ip netip.Addr) bool { return slices.Contains(other, ip) })
 }
 
-// attempt is what became of a connect.
+// attempt is the result of one dial.
 type attempt struct {
 	conn net.Conn
 	err  error
 }
 
-// dialAny connects to the first address that answers. It returns the error of the first
-// one where none does.
+// dialAny connects to the first address that answers, or returns the errors of all.
 func dialAny(ctx context.Context, dial DialFunc, network, port string, ips []netip.Addr) (net.Conn, error) {
 	ips = ips[:min(len(ips), maxAttempts)]
 	ctx, cancel := context.WithCancel(ctx)

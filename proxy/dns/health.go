@@ -8,14 +8,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// health tells operators how lookups fare.
+// health logs and counts lookups.
 type health struct {
 	log     *slog.Logger
 	lookups *prometheus.CounterVec
 	gauge   prometheus.Gauge
 
 	mu    sync.Mutex
-	names int // whose last lookup failed, and whose answer from before is in use
+	names int // with a stale answer in use
 }
 
 func newHealth(log *slog.Logger, reg prometheus.Registerer) *health {
@@ -35,11 +35,11 @@ func newHealth(log *slog.Logger, reg prometheus.Registerer) *health {
 	return h
 }
 
-// looked counts a lookup.
-func (h *health) looked(err error) {
+// countLookup counts a lookup.
+func (h *health) countLookup(err error) {
 	result := "ok"
 	switch {
-	case notFound(err):
+	case NotFound(err):
 		result = "not_found"
 	case err != nil:
 		result = "failed"
@@ -47,9 +47,9 @@ func (h *health) looked(err error) {
 	h.lookups.WithLabelValues(result).Inc()
 }
 
-// stale takes in that the answer for a name is one from before a failure, or no longer.
-// The first one is logged and so is the end of the last: name servers fail for all names.
-func (h *health) stale(name string, stale bool, err error) {
+// setStale records that a name's answer became stale or fresh. Name servers fail for all names at
+// once, so only the first failure and the last recovery are logged.
+func (h *health) setStale(name string, stale bool, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if stale {

@@ -1,17 +1,13 @@
-// Package dns looks up the names of backends and peers apart from the connections
-// to them, and keeps their last good addresses while name servers fail.
+// Package dns resolves the names of backends and peers in the background, and keeps their last good
+// addresses while name servers fail.
 //
-// A name is looked up when it is first needed and every ten seconds from then on. Who
-// asks for it gets the last good answer at once. That answer is dropped when
+// A name is looked up on first use and then every ten seconds. Callers get the last good answer
+// immediately. It is dropped after 30 s of NXDOMAIN, or by Forget after a failed health check,
+// because another pod may reuse the address.
 //
-//   - the name servers have said for half a minute that there is no such name, or
-//   - Forget is called, since the address failed a health check: addresses of pods are
-//     used again, so an engine that is down must not be looked for at an old one.
-//
-// Errors are strict: where one server, one address family or one entry of the search list
-// fails, the whole lookup has failed. Otherwise a hiccup would look like a name without
-// addresses, or without those of IPv4. A lookup lasts long enough to reach the servers
-// that stand behind a silent one.
+// Errors are strict: if one server, address family or search domain fails, the whole lookup fails.
+// Otherwise a glitch would look like a name without (IPv4) addresses. A lookup lasts long enough to
+// try the next server after a silent one.
 package dns
 
 import (
@@ -33,12 +29,12 @@ const Timeout = 30 * time.Second
 
 const (
 	refreshEvery = 10 * time.Second // between two lookups of a name that is in use
-	freshFor     = 2 * time.Second  // that an answer can't be blamed for what failed before it
-	goneAfter    = 30 * time.Second // that a name must be missing before its answer is dropped
-	unusedAfter  = 24 * time.Hour   // since its last use, until a name is looked up no more
-	maxNames     = 1 << 14          // that are remembered, of each kind; others are looked up at each use
-	maxLookups   = 32               // at once in the background, and as many that a caller waits for
-	maxAnswers   = 256              // addresses or records that are taken of one name
+	freshFor     = 2 * time.Second  // Forget keeps answers younger than this
+	goneAfter    = 30 * time.Second // NXDOMAIN for this long drops the answer
+	unusedAfter  = 24 * time.Hour   // names unused for this long are dropped
+	maxNames     = 1 << 14          // per cache; further names are looked up at each use
+	maxLookups   = 32               // concurrent refreshes, and as many urgent lookups
+	maxAnswers   = 256              // addresses or records per name
 )
 
 // NameServers answers lookups; *net.Resolver is one.
@@ -47,10 +43,10 @@ type NameServers interface {
 	LookupSRV(ctx context.Context, service, proto, name string) (string, []*net.SRV, error)
 }
 
-// Strict asks the name servers each time, and takes no error for an empty answer.
+// Strict returns an uncached resolver that never turns an error into an empty answer.
 func Strict() *net.Resolver { return &net.Resolver{PreferGo: true, StrictErrors: true} }
 
-// Config says what a Resolver asks. Its zero value is ready to use.
+// Config configures a Resolver. The zero value is ready to use.
 type Config struct {
 	// Servers are asked. Default Strict().
 	Servers NameServers
@@ -61,21 +57,20 @@ type Config struct {
 	Registerer prometheus.Registerer
 }
 
-// Resolver is the names in use with their last good answers. It has the methods of
-// net.Resolver that its users need. Close ends it.
+// Resolver is a caching substitute for net.Resolver. Close it after use.
 type Resolver struct {
 	addresses *cache[netip.Addr]
 	services  *cache[*net.SRV]
 	background
 }
 
-// background is what lookups of all kinds share.
+// background is shared by both caches.
 type background struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	work    *sync.WaitGroup
-	refresh chan struct{} // a place for each lookup that nobody waits for
-	urgent  chan struct{} // and for each of the others
+	refresh chan struct{} // semaphore for refreshes
+	urgent  chan struct{} // semaphore for lookups that a caller waits for
 	health  *health
 }
 
@@ -108,7 +103,7 @@ func New(c Config) *Resolver {
 	}
 }
 
-// Close ends all lookups and waits for them. What is asked afterwards fails.
+// Close cancels all lookups and waits for them. Later calls fail.
 func (r *Resolver) Close() {
 	r.addresses.close()
 	r.services.close()
@@ -116,13 +111,13 @@ func (r *Resolver) Close() {
 	r.work.Wait()
 }
 
-// LookupNetIP returns the addresses of host that were last good, or waits for the first
-// answer as long as ctx. network is "ip", "ip4" or "ip6".
+// LookupNetIP returns the last good addresses of host, or waits for the first answer until ctx
+// ends. network is "ip", "ip4" or "ip6".
 func (r *Resolver) LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error) {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return []netip.Addr{ip}, nil
 	}
-	all, err := r.addresses.get(ctx, fold(host))
+	all, err := r.addresses.get(ctx, strings.ToLower(host))
 	if err != nil {
 		return nil, err
 	}
@@ -136,18 +131,15 @@ func (r *Resolver) LookupNetIP(ctx context.Context, network, host string) ([]net
 	return list, nil
 }
 
-// LookupSRV returns the records of name that were last good, or waits for the first answer
-// as long as ctx. service and proto are part of name, and have to be empty.
+// LookupSRV is like LookupNetIP for SRV records. name must be complete, and service and proto
+// empty.
 func (r *Resolver) LookupSRV(ctx context.Context, service, proto, name string) (string, []*net.SRV, error) {
 	if service != "" || proto != "" {
 		return "", nil, &net.DNSError{Err: "want the whole name, such as _gossip._tcp.kvca", Name: name}
 	}
-	records, err := r.services.get(ctx, fold(name))
+	records, err := r.services.get(ctx, strings.ToLower(name))
 	return name, slices.Clone(records), err
 }
 
-// Forget drops the addresses of host: they count again once name servers confirm them.
-func (r *Resolver) Forget(host string) { r.addresses.forget(fold(host)) }
-
-// fold makes one name of its spellings.
-func fold(name string) string { return strings.ToLower(name) }
+// Forget drops the addresses of host until name servers confirm them again.
+func (r *Resolver) Forget(host string) { r.addresses.forget(strings.ToLower(host)) }

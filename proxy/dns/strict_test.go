@@ -57,7 +57,7 @@ func TestHalfAnAnswerIsAnError(t *testing.T) {
 	defer cancel()
 	ips, err := r.LookupNetIP(ctx, "ip", "engine.example.")
 	var failed *net.DNSError
-	if !errors.As(err, &failed) || notFound(err) {
+	if !errors.As(err, &failed) || NotFound(err) {
 		t.Errorf("%v, %v: want an error that does not say that the name is missing", ips, err)
 	}
 }

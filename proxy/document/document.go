@@ -1,10 +1,8 @@
-// Package document reads the files that operators write, all in the same way: settings,
-// keys and lists of backends. They are YAML, or JSON, which is YAML too. Values stay as they
-// were written: 1.10 is the text 1.10, and whoever wants a number reads it with a function
-// of this package.
+// Package document is the strict YAML (and JSON) reader for settings, keys files and backend lists.
 //
-// Anchors, aliases, tags and further documents are refused: a file that means something else
-// than it shows can't be checked by reading it.
+// Values stay text, so 1.10 does not become 1.1; callers convert them with this package's
+// functions. Anchors, aliases, tags and second documents are refused, so that a file means what it
+// shows.
 package document
 
 import (
@@ -25,7 +23,7 @@ type Kind uint8
 
 // The kinds.
 const (
-	Nothing    Kind = iota // null, or a key with nothing behind it
+	Nothing    Kind = iota // null, or a key without a value
 	Scalar                 // a single value, in Text
 	Sequence               // a list, in List
 	Mapping                // in Fields
@@ -38,7 +36,7 @@ func (k Kind) String() string { return kindNames[k] }
 
 // Value is one value of a file.
 type Value struct {
-	Line   int // from 1; 0 for what stands in no file
+	Line   int // from 1; 0 if it is not from a file
 	Kind   Kind
 	Text   string
 	List   []Value
@@ -61,7 +59,7 @@ func (v Value) Is() string {
 	return v.Kind.String()
 }
 
-// Of is the value of a key, of kind Nothing where there is no such key.
+// Of returns a key's value, of kind Nothing if the key is absent.
 func (v Value) Of(key string) Value {
 	for _, f := range v.Fields {
 		if f.Key == key {
@@ -71,8 +69,8 @@ func (v Value) Of(key string) Value {
 	return Value{}
 }
 
-// Elements is a list, and a single value or mapping taken for a list of one, as people write
-// it. ok is false for what is neither; a list whose elements are all commented out has none.
+// Elements returns the value as a list: a scalar or mapping is a list of one, and null is empty. ok
+// is false for an unreadable value.
 func (v Value) Elements() (list []Value, ok bool) {
 	switch v.Kind {
 	case Sequence:
@@ -85,8 +83,8 @@ func (v Value) Elements() (list []Value, ok bool) {
 	return nil, false
 }
 
-// Fault is what is wrong with a text as a whole. It never quotes the text, where secrets may
-// stand.
+// Fault is an error in a document's syntax or encoding. It never quotes the text, which may hold
+// secrets.
 type Fault struct {
 	Line int // 0 for no single line
 	Text string
@@ -99,12 +97,11 @@ func (f Fault) Error() string {
 	return f.Text
 }
 
-// maxNesting bounds how deep things nest: the parser's time grows with the square of it, and
-// no file needs more.
+// maxNesting limits nesting, because the parser's time grows with its square.
 const maxNesting = 32
 
-// Read reads a text. The value is Unreadable where nothing of it can be used, and there is a
-// fault then; a fault beside another value is of what was left out.
+// Read parses a text. If none of it is usable, it returns an Unreadable value and a fault.
+// Otherwise faults describe skipped parts.
 func Read(text []byte) (Value, []Fault) {
 	refused := func(line int, format string, args ...any) (Value, []Fault) {
 		return Value{Kind: Unreadable, Text: "unreadable"}, []Fault{{line, fmt.Sprintf(format, args...)}}
@@ -142,8 +139,8 @@ func Read(text []byte) (Value, []Fault) {
 	return top, faults
 }
 
-// nesting is how deep things nest at most, those in texts included: open brackets, or
-// dashes in a row, each of which begins a list in a list.
+// nesting estimates the nesting depth from open brackets and consecutive dashes, including those in
+// strings.
 func nesting(text []byte) (deepest int) {
 	open, dashes := 0, 0
 	for i, c := range text {
@@ -164,7 +161,7 @@ func nesting(text []byte) (deepest int) {
 	return deepest
 }
 
-// syntaxFault is where a text is no YAML and why. What the parser quotes may be a secret.
+// syntaxFault returns a syntax error's line and message, without quoted text that may be secret.
 func syntaxFault(err error) (line int, message string) {
 	var known yaml.Error
 	if !errors.As(err, &known) {
@@ -184,9 +181,9 @@ func lineOf(t *token.Token) int {
 	return t.Position.Line
 }
 
-// converter makes values of the parser's nodes.
+// converter turns the parser's nodes into Values.
 type converter struct {
-	damaged bool // the text has bytes that are no UTF-8; the parser has U+FFFD for them
+	damaged bool // the text has invalid UTF-8, which the parser replaces by U+FFFD
 }
 
 func (c converter) value(n ast.Node) Value {
@@ -224,8 +221,8 @@ func (c converter) value(n ast.Node) Value {
 	return v
 }
 
-// isOneWord is whether a pair is a single word with a colon in it, such as llama3:8b. The
-// parser takes it for a pair in a list between braces.
+// isOneWord reports whether a pair is really one word with a colon, such as llama3:8b, which the
+// parser splits in flow style.
 func isOneWord(n *ast.MappingValueNode) bool {
 	key, colon, value := n.Key.GetToken(), n.Start, n.Value.GetToken()
 	if key == nil || colon == nil || value == nil || key.Type == token.DoubleQuoteType || key.Type == token.SingleQuoteType {

@@ -6,14 +6,13 @@ import (
 	"regexp"
 )
 
-// mark is the byte order mark in UTF-8, which Notepad and PowerShell put before a text.
-var mark = []byte("\xef\xbb\xbf")
+// byteOrderMark is the byte order mark in UTF-8, which Notepad and PowerShell put before a text.
+var byteOrderMark = []byte("\xef\xbb\xbf")
 
-// errUTF16 is a text as PowerShell 5 writes it by >.
+// errUTF16 reports the encoding that PowerShell 5's > writes.
 var errUTF16 = errors.New("is UTF-16: save it as UTF-8, in PowerShell by Set-Content -Encoding utf8")
 
-// Plain is a file's text without its byte order mark and with plain line ends. The error is of
-// a text that is no UTF-8 as a whole.
+// Plain strips a byte order mark and converts line ends to \n. It refuses UTF-16.
 func Plain(text []byte) ([]byte, error) {
 	head := text[:min(len(text), 4)]
 	switch {
@@ -22,27 +21,27 @@ func Plain(text []byte) ([]byte, error) {
 	case len(head) >= 2 && (head[0] == 0) != (head[1] == 0):
 		return nil, errUTF16
 	}
-	text = bytes.TrimPrefix(text, mark)
+	text = bytes.TrimPrefix(text, byteOrderMark)
 	if bytes.IndexByte(text, '\r') >= 0 {
 		text = bytes.ReplaceAll(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), []byte("\r"), []byte("\n"))
 	}
 	return text, nil
 }
 
-// wideSpace is a non-breaking space where YAML wants a plain one: in an indentation or behind
-// a key. Web pages and word processors put it there, and nobody sees it.
-var wideSpace = regexp.MustCompile(`(?m)^([ -]*(?:[A-Za-z0-9_]+:)?)\x{a0}`)
+// nonBreakingSpace matches a non-breaking space in an indentation or after a key, as web pages and word
+// processors insert it.
+var nonBreakingSpace = regexp.MustCompile(`(?m)^([ -]*(?:[A-Za-z0-9_]+:)?)\x{a0}`)
 
 // withPlainSpaces replaces such spaces.
 func withPlainSpaces(text []byte) []byte {
-	for wideSpace.Match(text) {
-		text = wideSpace.ReplaceAll(text, []byte("$1 "))
+	for nonBreakingSpace.Match(text) {
+		text = nonBreakingSpace.ReplaceAll(text, []byte("$1 "))
 	}
 	return text
 }
 
-// Secret is what a file holds that has one secret and nothing else: its text without a byte
-// order mark and without white space around it.
+// Secret returns the secret in a file's content, without a byte order mark or surrounding white
+// space.
 func Secret(text []byte) (string, error) {
 	text, err := Plain(text)
 	return string(bytes.TrimSpace(text)), err

@@ -1,6 +1,6 @@
 package document
 
-// Faults takes a joined error apart, into the faults that it was made of.
+// Faults flattens an error made by errors.Join.
 func Faults(err error) []error {
 	if err == nil {
 		return nil

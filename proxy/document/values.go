@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// Bool reads a switch in the spellings of YAML, in any letter case, and 1 and 0 as variables
-// have them.
+// Bool parses YAML's boolean spellings in any case, and 1 and 0.
 func Bool(text string) (bool, error) {
 	switch strings.ToLower(text) {
 	case "true", "yes", "on", "1":
@@ -30,7 +29,7 @@ func Int(text string) (int, error) {
 	return n, err
 }
 
-// durations are what a unit stands for beside those of time.ParseDuration.
+// durations are the units beyond those of time.ParseDuration.
 var durations = map[string]time.Duration{
 	"": time.Second, "sec": time.Second, "second": time.Second, "seconds": time.Second,
 	"min": time.Minute, "minute": time.Minute, "minutes": time.Minute,
@@ -57,8 +56,7 @@ func Duration(text string) (time.Duration, error) {
 	return time.Duration(n * float64(of)), nil
 }
 
-// sizes are what a unit stands for: with an i powers of 1,024, else of 1,000, as for
-// Kubernetes.
+// sizes are the size units. As in Kubernetes, those with an i are powers of 1,024.
 var sizes = map[string]int64{
 	"": 1, "b": 1, "byte": 1, "bytes": 1,
 	"k": 1e3, "m": 1e6, "g": 1e9, "t": 1e12, "kb": 1e3, "mb": 1e6, "gb": 1e9, "tb": 1e12,
@@ -80,7 +78,7 @@ func Size(text string) (int64, error) {
 	return n * of, nil
 }
 
-// cutUnit cuts a number from the letters behind it.
+// cutUnit splits a number from its trailing letters.
 func cutUnit(text string) (number, unit string) {
 	number = strings.TrimRightFunc(text, func(r rune) bool { return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' })
 	return strings.TrimSpace(number), text[len(number):]

@@ -26,7 +26,7 @@ func (v Value) String() string {
 	return "null"
 }
 
-// plainText needs no quotes, wherever it stands.
+// plainText matches text that never needs quotes.
 var plainText = regexp.MustCompile(`^[A-Za-z0-9_/][A-Za-z0-9_./:=@%+*-]*$`)
 
 // key quotes every key with a colon: the parser may end it at the first one.

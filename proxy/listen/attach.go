@@ -7,13 +7,12 @@ import (
 	"time"
 )
 
-// Attach prepares a server, whose handler is set, to serve a Listener: it speaks HTTP/1
-// and HTTP/2, connections are told when their requests end, and requests get the TLS
-// state of their connection.
+// Attach prepares a server to serve a Listener with HTTP/1 and HTTP/2. It tracks which connections
+// are idle and gives requests their TLS state. Set the handler first.
 func Attach(s *http.Server) {
 	s.Protocols = new(http.Protocols)
 	s.Protocols.SetHTTP1(true)
-	s.Protocols.SetUnencryptedHTTP2(true) // with TLS too, since a Conn takes it off
+	s.Protocols.SetUnencryptedHTTP2(true) // also for TLS, which Conn terminates
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		if c, ok := c.(*Conn); ok {
 			return context.WithValue(ctx, connKey{}, c)
@@ -53,17 +52,16 @@ func (h attached) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.unauthorized.Store(w.Header()["Www-Authenticate"] != nil)
 }
 
-// AmbiguousLength is whether a request of HTTP/1 had a Transfer-Encoding beside a
-// Content-Length, or in HTTP/1.0: another server on its way may have taken it to end
-// elsewhere, and its rest for a request of its own. It should be refused; its connection
-// is closed in any case. Handlers may ask until they return.
+// AmbiguousLength reports whether an HTTP/1 request had Transfer-Encoding together with
+// Content-Length, or in HTTP/1.0, which allows request smuggling. The handler should refuse it; the
+// connection is closed either way. It is valid until the handler returns.
 func AmbiguousLength(r *http.Request) bool {
 	c := connOf(r)
 	return c != nil && r.ProtoMajor == 1 && c.ambiguous.Load() == c.answered+1
 }
 
-// setState is told by net/http of each request of HTTP/1 that has been answered, and of
-// the first and the last of the streams that HTTP/2 has at a time.
+// setState is the ConnState hook. A connection becomes idle after each HTTP/1 response, and when
+// its last HTTP/2 stream ends.
 func (c *Conn) setState(state http.ConnState) {
 	l := c.listener
 	l.mu.Lock()
@@ -72,11 +70,11 @@ func (c *Conn) setState(state http.ConnState) {
 	case http.StateHijacked:
 		c.hijacked = true // no Read is under way
 	case http.StateActive:
-		l.places.setBusy(c)
+		l.slots.setBusy(c)
 	case http.StateIdle:
 		c.answered++
 		if c.http2 || c.begun == c.answered { // else the next one has begun to arrive
-			l.places.setIdle(c, time.Now())
+			l.slots.setIdle(c, time.Now())
 			l.notify()
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"kvca/proxy/document"
 )
 
-// snapshot is what follows from one content of the files. It does not change.
+// snapshot is one immutable version of the parsed files.
 type snapshot struct {
 	config      *tls.Config
 	fingerprint string    // SHA-256 of the certificate, in hex
@@ -50,10 +50,10 @@ func newSnapshot(minVersion uint16, contents [][]byte) (*snapshot, error) {
 		config.SessionTicketsDisabled = true
 	}
 	s := &snapshot{config: config}
-	return s, s.describe(pair.Certificate)
+	return s, s.parseChain(pair.Certificate)
 }
 
-func (s *snapshot) describe(chain [][]byte) error {
+func (s *snapshot) parseChain(chain [][]byte) error {
 	for i, der := range chain {
 		c, err := x509.ParseCertificate(der)
 		if err != nil {
@@ -73,8 +73,8 @@ func (s *snapshot) describe(chain [][]byte) error {
 	return nil
 }
 
-// valid says what is wrong with the certificate's time.
-func (s *snapshot) valid(now time.Time) error {
+// checkValidity returns an error if now is outside the certificate's validity.
+func (s *snapshot) checkValidity(now time.Time) error {
 	switch {
 	case now.After(s.expires):
 		return fmt.Errorf("the certificate or one of its chain expired at %s", s.expires.UTC().Format(time.RFC3339))

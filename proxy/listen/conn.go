@@ -21,9 +21,8 @@ const (
 	IdleTimeout = 2 * time.Minute
 )
 
-// Conn is a client's connection as the HTTP server reads and writes it, without TLS. To
-// net/http it is a plain one, over which it speaks HTTP/1 and, with prior knowledge,
-// HTTP/2: that is how both can be looked at here. Attach gives requests their TLS state.
+// Conn is a client connection with TLS terminated. net/http sees plain HTTP/1 or prior-knowledge
+// HTTP/2, which lets Conn inspect the bytes. Attach restores the TLS state.
 type Conn struct {
 	net.Conn // the plain text
 	listener *Listener
@@ -32,23 +31,23 @@ type Conn struct {
 	secure    *tls.Conn            // nil without TLS
 	tlsState  *tls.ConnectionState // nil before the handshake has ended
 
-	framing framing // of Read only
-	// ambiguous is framing's, for handlers.
+	framing framing // used only by Read
+	// ambiguous is a copy of framing.ambiguous for handlers.
 	ambiguous atomic.Int64
-	// answered counts requests of HTTP/1 whose answers are complete. The server's own
-	// goroutine of the connection writes it, with the lock of the listener.
+	// answered counts complete HTTP/1 responses. The connection's server goroutine writes it under the
+	// listener's lock.
 	answered int64
 	// hijacked is whether a handler has taken the connection, for a WebSocket.
 	hijacked bool
 	// unauthorized is whether the last answer was a 401.
 	unauthorized atomic.Bool
 
-	// What follows is locked by the listener.
+	// The listener's lock guards the remaining fields.
 
-	begun    int64 // requests of HTTP/1 of which a byte has come
+	begun    int64 // HTTP/1 requests that have begun to arrive
 	http2    bool
 	lastRead time.Time // of HTTP/2, while it is idle
-	released bool      // it has no place, and is closed or about to be
+	released bool      // it has lost its slot and is being closed
 
 	queue          *idleQueue // nil while a request is in flight
 	previous, next *Conn
@@ -56,10 +55,10 @@ type Conn struct {
 }
 
 func newConn(transport net.Conn, l *Listener) *Conn {
-	c := &Conn{listener: l, transport: transport, Conn: &openingConn{Conn: transport, idle: l.IdleTimeout()}}
+	c := &Conn{listener: l, transport: transport, Conn: &firstByteConn{Conn: transport, idle: l.IdleTimeout()}}
 	if l.cfg.TLS != nil {
 		c.secure = tls.Server(c.Conn, l.cfg.TLS)
-		c.Conn = &openingConn{Conn: c.secure, idle: l.IdleTimeout()}
+		c.Conn = &firstByteConn{Conn: c.secure, idle: l.IdleTimeout()}
 	}
 	return c
 }
@@ -78,8 +77,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// received notes what has come. It is false if the connection was closed for another
-// one just before.
+// received scans incoming bytes. It returns false if the connection was just evicted.
 func (c *Conn) received(b []byte) bool {
 	f, l := &c.framing, c.listener
 	begun := f.requests
@@ -94,7 +92,7 @@ func (c *Conn) received(b []byte) bool {
 	defer l.mu.Unlock()
 	c.begun, c.http2 = f.requests, f.part == notHTTP1
 	if !c.http2 {
-		l.places.setBusy(c)
+		l.slots.setBusy(c)
 	} else if c.queue != nil {
 		c.lastRead = time.Now() // the start of a request, or a mere ping
 	}
@@ -119,7 +117,7 @@ func (c *Conn) handshake() error {
 func (c *Conn) handshakeFailed(err error) {
 	var header tls.RecordHeaderError
 	if errors.As(err, &header) && header.Conn != nil && looksLikeHTTP(header.RecordHeader) {
-		// A client that does not take the answer needs none.
+		// A failed write needs no handling: the connection closes.
 		io.WriteString(header.Conn, "HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")
 		header.Conn.Close()
 	}
@@ -138,13 +136,13 @@ func looksLikeHTTP(start [5]byte) bool {
 	return false
 }
 
-// Close gives the connection's place to the next one.
+// Close closes the connection and frees its slot.
 func (c *Conn) Close() error {
 	err := c.Conn.Close()
 	l := c.listener
 	l.mu.Lock()
 	first := !c.released
-	l.places.release(c)
+	l.slots.release(c)
 	l.mu.Unlock()
 	if first {
 		l.metrics.open.Dec()
@@ -153,28 +151,28 @@ func (c *Conn) Close() error {
 	return err
 }
 
-// CloseWrite ends this side's half, as net/http does before it closes on a client that
-// still sends: else the answer would be lost to a reset.
+// CloseWrite half-closes the connection. net/http does that if the client is still sending, so that
+// a reset does not destroy the response.
 func (c *Conn) CloseWrite() error { return closeWrite(c.Conn) }
 
-// openingConn is a connection whose client may stay silent for idle at first. The
-// server sets a deadline for a header, or a handshake, before any of it has come: that
-// counts from the first byte on.
-type openingConn struct {
+// firstByteConn lets a new connection stay silent for idle. net/http sets the header deadline before
+// any byte has arrived; this type restarts it at the first byte.
+type firstByteConn struct {
 	net.Conn
 	idle  time.Duration
 	begun atomic.Bool
 }
 
-// SetReadDeadline leaves deadlines alone that have passed, which end a read at once.
-func (c *openingConn) SetReadDeadline(t time.Time) error {
+// SetReadDeadline extends a deadline before the first byte, unless it is in the past and so aborts
+// a read.
+func (c *firstByteConn) SetReadDeadline(t time.Time) error {
 	if now := time.Now(); !c.begun.Load() && t.After(now) {
 		t = now.Add(c.idle)
 	}
 	return c.Conn.SetReadDeadline(t)
 }
 
-func (c *openingConn) Read(b []byte) (int, error) {
+func (c *firstByteConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 && !c.begun.Load() {
 		c.begun.Store(true)
@@ -183,13 +181,13 @@ func (c *openingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func (c *openingConn) CloseWrite() error { return closeWrite(c.Conn) }
+func (c *firstByteConn) CloseWrite() error { return closeWrite(c.Conn) }
 
-var errNoHalves = errors.New("the connection has no halves to close")
+var errNoHalfClose = errors.New("the connection has no halves to close")
 
 func closeWrite(c net.Conn) error {
 	if half, ok := c.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
-	return errNoHalves
+	return errNoHalfClose
 }

@@ -1,9 +1,7 @@
-// Package listen is what stands between a socket and the HTTP server: TLS whose
-// certificates are read again when they change, the PROXY protocol of load
-// balancers, a bound on the connections of a listener, and a look at how requests of
-// HTTP/1 are framed.
+// Package listen sits between a socket and the HTTP server. It provides TLS with reloaded
+// certificates, the PROXY protocol, a connection limit, and detection of request smuggling.
 //
-// They are put together from the socket up:
+// Stack them from the socket up:
 //
 //	l, err := net.Listen("tcp", address)
 //	l = listen.ProxyProtocol(l, trusted, log)
@@ -13,8 +11,8 @@
 //
 // # Data and ownership
 //
-// A TLS has one immutable snapshot of its files in force, swapped whole: what is
-// wrong with any of them leaves all as they were. Connections keep the snapshot
+// A TLS holds one immutable snapshot of its files and replaces it as a whole, so an
+// error in one file changes nothing. Connections keep the snapshot
 // they began with. Run polls the files in the caller's goroutine; no other
 // goroutine is started by this package. A connection belongs to the server that
 // accepted it; its PROXY header and its TLS handshake are read by the first method

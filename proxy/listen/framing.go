@@ -5,14 +5,12 @@ import (
 	"math"
 )
 
-// framing follows the requests of an HTTP/1 connection in the bytes that the server
-// reads. It finds where each request begins, and which of them another reader could
-// take to end elsewhere: net/http deletes a Content-Length that stands beside a
-// Transfer-Encoding before any handler sees the request (RFC 9112, section 6.1).
+// framing tracks request boundaries in an HTTP/1 byte stream to detect request smuggling. Handlers
+// can't: net/http deletes a Content-Length that comes with a Transfer-Encoding (RFC 9112, section
+// 6.1).
 //
-// It agrees with net/http on every request that net/http accepts. It is laxer about
-// the others: net/http closes the connection on them, so nothing follows from what is
-// found there. The zero value is at the start of a connection.
+// It agrees with net/http on every request that net/http accepts. It is laxer about the others,
+// which close the connection anyway. The zero value is ready for a new connection.
 type framing struct {
 	part messagePart
 	// requests is how many have begun.
@@ -67,7 +65,7 @@ func (f *framing) scan(b []byte) {
 	}
 }
 
-// scanLine follows the current line and returns what is behind it.
+// scanLine consumes bytes up to the end of the current line and returns the rest.
 func (f *framing) scanLine(b []byte) []byte {
 	end := bytes.IndexByte(b, '\n')
 	piece := b
@@ -122,8 +120,8 @@ func (f *framing) endLine() {
 	}
 }
 
-// endHeader decides how the body is framed, as net/http does: HTTP/1.0 has no
-// transfer codings, and in HTTP/1.1 they count for more than a length.
+// endHeader decides how the body is framed, as net/http does: HTTP/1.0 has no transfer codings, and
+// in HTTP/1.1 they override a length.
 func (f *framing) endHeader() {
 	h := &f.header
 	old := h.version == version10
@@ -140,7 +138,7 @@ func (f *framing) endHeader() {
 	}
 }
 
-// endData goes on behind a body or a chunk.
+// endData advances past a body or a chunk.
 func (f *framing) endData() {
 	if f.part == bodyBytes {
 		f.part = betweenRequests
@@ -161,7 +159,7 @@ const (
 	codingName = "transfer-encoding:"
 )
 
-// requestHeader is what the header of one request says of its framing.
+// requestHeader collects the framing headers of one request.
 type requestHeader struct {
 	version              uint64 // see version10
 	length               uint64 // in bytes; valid if net/http accepts the request
@@ -250,7 +248,7 @@ func (s *chunkSize) scan(piece []byte) {
 		if s.ended = s.ended || digit < 0; s.ended {
 			return
 		}
-		if s.size < math.MaxInt64>>4 { // net/http takes none that could be read to its end
+		if s.size < math.MaxInt64>>4 { // larger chunks could never be read to their end
 			s.size = s.size<<4 | uint64(digit)
 		}
 	}

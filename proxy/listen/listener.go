@@ -7,27 +7,26 @@ import (
 	"log/slog"
 	"net"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
+
+	"kvca/state/ratelog"
 )
 
 // Config configures a Listener.
 type Config struct {
-	// Name is the listener's in logs and metrics, such as "listen" or "admin".
+	// Name identifies the listener in logs and metrics, such as "listen" or "admin".
 	Name string
-	// TLS is what clients have to speak; nil for plain HTTP.
+	// TLS is nil for plain HTTP.
 	TLS *tls.Config
-	// MaxConnections bounds the open connections, 0 for no bound. Beyond it, the longest
-	// idle connection is closed for each new one, and new ones wait while none is idle.
-	// Too low a bound has clients connect again and again; too high a one lets them take
-	// the file descriptors that connections to backends need.
+	// MaxConnections limits open connections; 0 means no limit. At the limit, a new connection evicts
+	// the longest idle one, or waits if none is idle. If it is too low, clients keep reconnecting. If
+	// it is too high, they use up the descriptors needed for backends.
 	MaxConnections int
 	// IdleTimeout is how long a connection may stay without a request. Default: [IdleTimeout].
 	IdleTimeout time.Duration
-	// OutOfDescriptors is called where a connection can't be accepted because the
-	// process has no file descriptor left; it may close idle connections of all
-	// listeners. It may be nil.
+	// OutOfDescriptors, if not nil, is called when Accept fails for lack of file descriptors. It may
+	// close idle connections of all listeners.
 	OutOfDescriptors func()
 	// Metrics may be nil.
 	Metrics *Metrics
@@ -35,70 +34,67 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Listener accepts connections of clients for an http.Server that was prepared by
-// Attach. It bounds them, and takes TLS off them.
+// Listener limits client connections and terminates TLS for an http.Server prepared by Attach.
 type Listener struct {
 	net.Listener
 	cfg     Config
 	metrics listenerMetrics
 	closing sync.Once
 	closed  chan struct{}
-	// changed has a value once a place may have become free for an Accept that waits.
+	// changed wakes a waiting Accept when a slot may be free.
 	changed chan struct{}
 
-	mu     sync.Mutex
-	places places
+	mu    sync.Mutex
+	slots connSlots
 
-	// What follows belongs to Accept.
-	evicted             int // connections closed for others since that was last logged
-	failed              int // connections not accepted since that was last logged
-	logEvicted, logBusy logInterval
-	logFailed           logInterval
+	// Only Accept uses the remaining fields.
+	evicted  int // connections closed for others since that was last logged
+	failed   int // connections not accepted since that was last logged
+	logLimit ratelog.Limiter
 }
 
-// NewListener wraps l, which it closes with itself.
+// NewListener wraps l. Closing the result closes l.
 func NewListener(l net.Listener, cfg Config) *Listener {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	return &Listener{
-		Listener: l, cfg: cfg, metrics: cfg.Metrics.of(cfg.Name), places: places{max: cfg.MaxConnections},
-		closed: make(chan struct{}), changed: make(chan struct{}, 1),
+		Listener: l, cfg: cfg, metrics: cfg.Metrics.of(cfg.Name), slots: connSlots{max: cfg.MaxConnections},
+		closed: make(chan struct{}), changed: make(chan struct{}, 1), logLimit: ratelog.Limiter{Every: time.Minute},
 	}
 }
 
-// Accept returns the next connection, a *Conn, as soon as there is a place for it. It
-// does not wait for anything that the client sends. One goroutine may call it at a time,
-// as http.Server does.
+// Accept returns the next *Conn once a slot is free, without waiting for client data. Only one
+// goroutine may call it at a time.
 func (l *Listener) Accept() (net.Conn, error) {
 	transport, err := l.Listener.Accept()
 	if err != nil {
 		l.acceptFailed(err)
 		return nil, err
 	}
-	if err := l.waitForPlace(); err != nil {
+	if err := l.waitForSlot(); err != nil {
 		transport.Close()
 		return nil, err
 	}
 	c := newConn(transport, l)
 	l.mu.Lock()
-	l.places.setIdle(c, time.Now())
+	l.slots.setIdle(c, time.Now())
 	l.mu.Unlock()
 	return c, nil
 }
 
-// waitForPlace takes a place for a connection. It fails only once the listener is closed.
-func (l *Listener) waitForPlace() error {
+// waitForSlot takes a connection slot. It fails only if the listener is closed.
+func (l *Listener) waitForSlot() error {
 	for {
 		now := time.Now()
 		l.mu.Lock()
-		evicted, retry, ok := l.places.take(now)
+		evicted, retry, ok := l.slots.acquire(now)
 		l.mu.Unlock()
 		if evicted != nil {
 			evicted.transport.Close()
 			l.metrics.closedForLimit.Inc()
 			l.evicted++
-			l.warnOfEviction(now)
+			l.warnEvicted(now)
 		}
 		if ok {
 			if evicted == nil {
@@ -106,7 +102,7 @@ func (l *Listener) waitForPlace() error {
 			}
 			return nil
 		}
-		if retry == 0 && l.logBusy.allow(now) {
+		if retry == 0 && l.logLimit.Allow("busy", now) {
 			l.cfg.Logger.Warn("all client connections have requests in flight: new ones wait; raise --max-client-connections",
 				slog.String("listener", l.cfg.Name), slog.Int("limit", l.cfg.MaxConnections))
 		}
@@ -116,8 +112,8 @@ func (l *Listener) waitForPlace() error {
 	}
 }
 
-func (l *Listener) warnOfEviction(now time.Time) {
-	if !l.logEvicted.allow(now) {
+func (l *Listener) warnEvicted(now time.Time) {
+	if !l.logLimit.Allow("evicted", now) {
 		return
 	}
 	l.cfg.Logger.Warn("client connections are at their limit: the longest idle ones are closed to make room",
@@ -125,7 +121,7 @@ func (l *Listener) warnOfEviction(now time.Time) {
 	l.evicted = 0
 }
 
-// waitForChange waits until a place may be free, for at most limit if that is not 0.
+// waitForChange waits until a slot may be free, or for limit if that is not 0.
 func (l *Listener) waitForChange(limit time.Duration) error {
 	var late <-chan time.Time
 	if limit > 0 {
@@ -154,20 +150,19 @@ func (l *Listener) acceptFailed(err error) {
 			l.cfg.OutOfDescriptors()
 		}
 	}
-	if l.failed++; l.logFailed.allow(time.Now()) {
+	if l.failed++; l.logLimit.Allow("failed", time.Now()) {
 		l.cfg.Logger.Error(message, slog.String("listener", l.cfg.Name), slog.Int("times", l.failed), slog.String("error", err.Error()))
 		l.failed = 0
 	}
 }
 
-// CloseIdle closes a quarter of the connections that are idle, the longest idle ones,
-// and at least one if there is any.
+// CloseIdle closes the longest idle quarter of the idle connections, rounded up.
 func (l *Listener) CloseIdle() {
 	now := time.Now()
 	l.mu.Lock()
 	var evicted []*Conn
-	for range (l.places.idle.length + l.places.unauthorized.length + 3) / 4 {
-		c, _ := l.places.evict(now)
+	for range (l.slots.idle.length + l.slots.unauthorized.length + 3) / 4 {
+		c, _ := l.slots.evict(now)
 		if c == nil {
 			break
 		}
@@ -182,26 +177,18 @@ func (l *Listener) CloseIdle() {
 	l.notify()
 }
 
-// Close ends the listener, and an Accept that waits for a place.
+// Close closes the listener and aborts a waiting Accept.
 func (l *Listener) Close() error {
 	l.closing.Do(func() { close(l.closed) })
 	return l.Listener.Close()
 }
 
-// notify has an Accept that waits look for a place again.
+// notify wakes a waiting Accept.
 func (l *Listener) notify() {
 	select {
 	case l.changed <- struct{}{}:
 	default:
 	}
-}
-
-// logInterval lets one line a minute into the log.
-type logInterval struct{ last atomic.Int64 }
-
-func (i *logInterval) allow(now time.Time) bool {
-	last := i.last.Load()
-	return now.UnixNano()-last >= int64(time.Minute) && i.last.CompareAndSwap(last, now.UnixNano())
 }
 
 // IdleTimeout is how long the listener waits for a connection's first request. Give its HTTP server

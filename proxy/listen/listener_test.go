@@ -216,11 +216,11 @@ func TestAStreamThatBeginsAfterA401IsNotCut(t *testing.T) {
 		c.setState(http.StateIdle)
 		time.Sleep(time.Minute)
 		c.received([]byte("a frame"))
-		if evicted, retry, ok := l.places.take(time.Now()); evicted != nil || retry != settleTime || ok {
+		if evicted, retry, ok := l.slots.acquire(time.Now()); evicted != nil || retry != minIdleTime || ok {
 			t.Errorf("just when a frame came: closed %v, retry in %v", evicted != nil, retry)
 		}
-		time.Sleep(settleTime)
-		if evicted, _, ok := l.places.take(time.Now()); evicted != c || !ok {
+		time.Sleep(minIdleTime)
+		if evicted, _, ok := l.slots.acquire(time.Now()); evicted != c || !ok {
 			t.Error("an idle connection keeps its place")
 		}
 	})

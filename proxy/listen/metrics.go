@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Metrics are those of all listeners of a process. A nil *Metrics counts nothing.
+// Metrics is shared by all listeners of a process. A nil *Metrics counts nothing.
 type Metrics struct {
 	expiry      *prometheus.GaugeVec
 	reloads     *prometheus.CounterVec

@@ -62,7 +62,7 @@ func TestHeadersAreRead(t *testing.T) {
 			}
 			all := []byte(c.header)
 			for n := range all {
-				if _, err := parseProxyHeader(all[:n]); !errors.Is(err, errMore) {
+				if _, err := parseProxyHeader(all[:n]); !errors.Is(err, errIncomplete) {
 					t.Fatalf("of %d bytes: %v, want more", n, err)
 				}
 			}
@@ -93,7 +93,7 @@ func TestFaultyHeadersAreErrors(t *testing.T) {
 		binary2(0x21, 0x21, four),
 		binary2(0x21, 0x31, four),
 	} {
-		if h, err := parseProxyHeader([]byte(header)); err == nil || errors.Is(err, errMore) {
+		if h, err := parseProxyHeader([]byte(header)); err == nil || errors.Is(err, errIncomplete) {
 			t.Errorf("%q: %+v, %v", header, h, err)
 		}
 	}
@@ -110,13 +110,13 @@ func FuzzProxyHeader(f *testing.F) {
 		switch {
 		case h.size < 0 || h.size > len(b) || err != nil && h != (proxyHeader{}):
 			t.Fatalf("%+v, %v of %d bytes", h, err, len(b))
-		case errors.Is(err, errMore) && len(b) >= binFixed+1<<16:
+		case errors.Is(err, errIncomplete) && len(b) >= binFixed+1<<16:
 			t.Fatal("wants more than a header can have")
 		case h.size > 0: // what follows a header doesn't matter
 			if again, err := parseProxyHeader(b[:h.size]); again != h || err != nil {
 				t.Fatalf("%+v alone is %+v, %v", h, again, err)
 			}
-		case err == nil && (begins(b, textStart) || begins(b, binStart)):
+		case err == nil && (matchesPrefix(b, textStart) || matchesPrefix(b, binStart)):
 			t.Fatalf("%q passes as no header", b)
 		}
 	})
@@ -181,7 +181,7 @@ func TestATrustedPeersFaultyHeaderEndsTheConnection(t *testing.T) {
 			if n, err := server.Read(make([]byte, 100)); n > 0 || err == nil {
 				t.Errorf("%s: read %d bytes, %v", name, n, err)
 			}
-			if took := time.Since(began); took != 0 && took != headerTime {
+			if took := time.Since(began); took != 0 && took != proxyHeaderTimeout {
 				t.Errorf("%s: it took %v", name, took)
 			}
 			if _, err := client.Read(make([]byte, 1)); err == nil {
@@ -202,7 +202,7 @@ func TestATrustedPeerThatWaitsHasNoHeader(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		client, server, _ := meet(t, "10.0.0.0/8")
 		began := time.Now()
-		if got := server.RemoteAddr().String(); got != client.LocalAddr().String() || time.Since(began) != headerTime {
+		if got := server.RemoteAddr().String(); got != client.LocalAddr().String() || time.Since(began) != proxyHeaderTimeout {
 			t.Errorf("client %s after %v", got, time.Since(began))
 		}
 		go func() {

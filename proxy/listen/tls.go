@@ -18,7 +18,7 @@ import (
 
 const (
 	maxFile = 1 << 20 // bytes; a CA bundle may be long
-	// A certificate that has less than that left is warned of, once a day.
+	// Expiry warnings begin warnBefore ahead and repeat daily.
 	warnBefore = 14 * 24 * time.Hour
 	warnEvery  = 24 * time.Hour
 )
@@ -27,12 +27,10 @@ const (
 type TLSConfig struct {
 	// Listener names it in logs and metrics, such as "listen" or "admin".
 	Listener string
-	// CertFile holds the certificate and its chain, KeyFile its key, both in PEM.
-	// They may change at any time, in any order: they are taken once they belong
-	// together.
+	// CertFile holds the certificate chain and KeyFile its key, in PEM. They may be replaced in any
+	// order, and take effect once they match.
 	CertFile, KeyFile string
-	// ClientCAFile holds the authorities of which one must have signed a client's
-	// certificate, without which there is no connection. "" asks for none.
+	// ClientCAFile, if set, requires client certificates signed by one of its authorities.
 	ClientCAFile string
 	// MinVersion is the lowest version spoken: tls.VersionTLS12, the default, or
 	// tls.VersionTLS13, which keeps out clients older than about 2018.
@@ -56,20 +54,20 @@ func (c *TLSConfig) Validate() error {
 	return errors.Join(faults...)
 }
 
-// TLS is the TLS of a listener, as its files say.
+// TLS holds a listener's certificates and reloads them when their files change.
 type TLS struct {
 	cfg     TLSConfig
 	log     *slog.Logger
 	current atomic.Pointer[snapshot]
 
-	mu     sync.Mutex // of what follows: Run and Reload look at the same files
-	files  *filewatch.Watcher
-	fault  string // what was last said to be wrong with them
-	warned time.Time
+	mu        sync.Mutex // guards the remaining fields against concurrent Run and Reload
+	files     *filewatch.Watcher
+	lastError string // the last error reported
+	warned    time.Time
 }
 
-// NewTLS reads the files. An expired certificate is an error in the log and no
-// more, so that a restart does not turn a warning of clients into an outage.
+// NewTLS reads the files. It only logs an expired certificate, so that a restart does not turn
+// client warnings into an outage.
 func NewTLS(cfg TLSConfig, log *slog.Logger) (*TLS, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -92,16 +90,15 @@ func NewTLS(cfg TLSConfig, log *slog.Logger) (*TLS, error) {
 	}
 	s, err := newSnapshot(cfg.MinVersion, contents)
 	if err != nil {
-		return nil, t.describe(err)
+		return nil, t.wrapError(err)
 	}
-	t.warnOfMode()
+	t.warnIfWorldReadable()
 	t.use(s)
-	t.warnOfExpiry(time.Now())
+	t.warnIfExpiring(time.Now())
 	return t, nil
 }
 
-// Config is for tls.NewListener or http.Server. It stays the same; what is in
-// force is looked up for each connection.
+// Config returns a configuration that uses the current certificates for each new connection.
 func (t *TLS) Config() *tls.Config {
 	return &tls.Config{
 		MinVersion: t.cfg.MinVersion,
@@ -112,8 +109,8 @@ func (t *TLS) Config() *tls.Config {
 	}
 }
 
-// Reload reads the files now. After an error, which is the caller's to log, what was
-// read before stays in force.
+// Reload reads the files now. On error the previous certificates stay in use, and the caller logs
+// it.
 func (t *TLS) Reload() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -121,57 +118,56 @@ func (t *TLS) Reload() error {
 	if err != nil {
 		err = openFault(err)
 	} else {
-		err = t.take(contents)
+		err = t.apply(contents)
 	}
 	t.cfg.Metrics.reloaded(err)
-	if t.fault = ""; err != nil {
-		t.fault = err.Error()
+	if t.lastError = ""; err != nil {
+		t.lastError = err.Error()
 	}
 	return err
 }
 
 func openFault(err error) error { return fmt.Errorf("open certificate: %w", err) }
 
-// Run looks at the files every two seconds, and warns of a certificate that will
-// expire, until ctx ends.
+// Run polls the files and warns of expiry until ctx ends.
 func (t *TLS) Run(ctx context.Context) {
-	filewatch.Poll(ctx, t.look)
+	filewatch.Poll(ctx, t.poll)
 }
 
-func (t *TLS) look() {
+func (t *TLS) poll() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	defer func() { t.warnOfExpiry(time.Now()) }()
+	defer func() { t.warnIfExpiring(time.Now()) }()
 	contents, err := t.files.Changed()
 	changed := contents != nil
 	switch {
 	case err != nil:
 		err = openFault(err)
 	case changed:
-		err = t.take(contents)
+		err = t.apply(contents)
 	}
 	switch {
-	case err != nil && err.Error() != t.fault:
-		t.fault = err.Error()
+	case err != nil && err.Error() != t.lastError:
+		t.lastError = err.Error()
 		t.cfg.Metrics.reloaded(err)
-		t.log.Error("certificate files are no good, what was read before stays in force", slog.String("error", t.fault))
+		t.log.Error("certificate files are invalid; the previous version stays in force", slog.String("error", t.lastError))
 	case err == nil:
-		t.fault = "" // the next one is logged, even if it is the same again
+		t.lastError = "" // the next one is logged, even if it is the same again
 		if changed {
 			t.cfg.Metrics.reloaded(nil)
 		}
 	}
 }
 
-// take puts contents in force if they are good: all of them or none. Caller holds mu.
-func (t *TLS) take(contents [][]byte) error {
+// apply validates the contents and starts using them, all or none. The caller holds mu.
+func (t *TLS) apply(contents [][]byte) error {
 	s, err := newSnapshot(t.cfg.MinVersion, contents)
 	if err = cmp.Or(t.files.CheckPEM(contents), err); err != nil {
-		return t.describe(err)
+		return t.wrapError(err)
 	}
-	if err := s.valid(time.Now()); err != nil {
-		t.files.Retry() // it may become valid: look again
-		return t.describe(err)
+	if err := s.checkValidity(time.Now()); err != nil {
+		t.files.Retry() // it may not be valid yet
+		return t.wrapError(err)
 	}
 	t.warned = time.Time{}
 	t.use(s)
@@ -185,18 +181,18 @@ func (t *TLS) use(s *snapshot) {
 		slog.String("sha256", s.fingerprint), slog.Time("expires", s.expires))
 }
 
-func (t *TLS) describe(err error) error {
+func (t *TLS) wrapError(err error) error {
 	return fmt.Errorf("read certificate %s and key %s of --%s: %w", t.cfg.CertFile, t.cfg.KeyFile, t.cfg.Listener, err)
 }
 
-// warnOfExpiry says once a day that the certificate in force must be replaced.
-func (t *TLS) warnOfExpiry(now time.Time) {
+// warnIfExpiring logs once a day if the current certificate must be replaced.
+func (t *TLS) warnIfExpiring(now time.Time) {
 	s := t.current.Load()
 	if now.Before(s.expires.Add(-warnBefore)) && !now.Before(s.begins) || now.Sub(t.warned) < warnEvery {
 		return
 	}
 	t.warned = now
-	if err := s.valid(now); err != nil {
+	if err := s.checkValidity(now); err != nil {
 		t.log.Error("clients will refuse the certificate", slog.String("error", err.Error()), slog.String("sha256", s.fingerprint))
 		return
 	}
@@ -204,7 +200,7 @@ func (t *TLS) warnOfExpiry(now time.Time) {
 		slog.String("file", t.cfg.CertFile), slog.String("sha256", s.fingerprint))
 }
 
-func (t *TLS) warnOfMode() {
+func (t *TLS) warnIfWorldReadable() {
 	if state.OpenTo(os.Stat, t.cfg.KeyFile, 0o007) {
 		t.log.Warn("key can be read by anyone on this host: chmod 600", slog.String("file", t.cfg.KeyFile))
 	}

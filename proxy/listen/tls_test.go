@@ -206,14 +206,14 @@ func TestAFaultThatAReloadReturnedIsNotSaidOnceMore(t *testing.T) {
 				t.Errorf("the error %v does not name %s", err, p.cert)
 			}
 			for range 3 {
-				c.look()
+				c.poll()
 			}
 			if n := lines(log, "ERROR"); n != 0 {
 				t.Errorf("said %d times more:\n%s", n, log)
 			}
 			write(t, p.cert, other)
 			for range 3 {
-				c.look()
+				c.poll()
 			}
 			if n := lines(log, "ERROR"); n != 1 {
 				t.Errorf("another fault was said %d times:\n%s", n, log)
@@ -252,7 +252,7 @@ func TestExpiryIsWarnedOfOnceADay(t *testing.T) {
 		day              float64
 		warnings, errors int
 	}{{1, 0, 0}, {1.9, 0, 0}, {2.1, 1, 0}, {3, 1, 0}, {3.2, 2, 0}, {15.9, 3, 0}, {16.1, 3, 0}, {17, 3, 1}, {17.5, 3, 1}, {18.1, 3, 2}} {
-		c.warnOfExpiry(issued.Add(time.Duration(step.day * 24 * float64(time.Hour))))
+		c.warnIfExpiring(issued.Add(time.Duration(step.day * 24 * float64(time.Hour))))
 		if lines(log, "WARN") != step.warnings || lines(log, "ERROR") != step.errors {
 			t.Errorf("day %v: want %d warnings and %d errors in\n%s", step.day, step.warnings, step.errors, log)
 		}

@@ -55,7 +55,7 @@ type Node struct {
 	reader    *readers.Reader
 	engines   []*embedded
 
-	keeper *discovery.Keeper // nil where backends are not looked for
+	keeper *discovery.Reconciler // nil where backends are not looked for
 
 	// live are the settings in force: settings, but for what a reload has changed.
 	live       atomic.Pointer[config.Settings]
@@ -182,7 +182,7 @@ func (n *Node) openDiscovery() error {
 		sources = append(sources, source)
 	}
 	if len(sources) > 0 {
-		n.keeper = discovery.NewKeeper(n.pool, sources, n.log, n.metrics)
+		n.keeper = discovery.NewReconciler(n.pool, sources, n.log, n.metrics)
 		n.keeper.DrainTimeout = n.settings.DrainTimeout
 	}
 	return nil

@@ -10,57 +10,59 @@ import (
 	"strings"
 )
 
-// The PROXY protocol, https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt
+// The PROXY protocol, https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt. The library
+// pires/go-proxyproto (v0.15.0) can't replace this parser: it refuses a version 1 header that
+// arrives in pieces, and some version 2 headers that this listener accepts.
 
 const (
-	textStart = "PROXY "
-	textMost  = 107 // the longest line of version 1, with its end
-	binStart  = "\r\n\r\n\x00\r\nQUIT\n"
-	binFixed  = 16
+	textStart     = "PROXY "
+	maxTextHeader = 107 // the longest line of version 1, with its end
+	binStart      = "\r\n\r\n\x00\r\nQUIT\n"
+	binFixed      = 16
 )
 
-// A proxyHeader is what a load balancer says of a connection.
+// proxyHeader is a parsed PROXY header.
 type proxyHeader struct {
-	// client is invalid where the balancer speaks for itself, or can't say.
+	// client is invalid for the balancer's own connections and for unknown clients.
 	client netip.AddrPort
 	size   int // of the header in bytes; 0 where there is none
 }
 
-var errMore = errors.New("the header is not complete")
+var errIncomplete = errors.New("the header is not complete")
 
-// parseProxyHeader reads the header at the start of a connection. errMore asks for
-// more bytes; no header is no error.
+// parseProxyHeader parses the start of a connection. It returns errIncomplete if it needs more bytes, and
+// a zero header if there is none.
 func parseProxyHeader(b []byte) (proxyHeader, error) {
 	switch {
-	case begins(b, textStart):
+	case matchesPrefix(b, textStart):
 		if len(b) < len(textStart) {
-			return proxyHeader{}, errMore
+			return proxyHeader{}, errIncomplete
 		}
 		return parseText(b)
-	case begins(b, binStart):
+	case matchesPrefix(b, binStart):
 		if len(b) < binFixed {
-			return proxyHeader{}, errMore
+			return proxyHeader{}, errIncomplete
 		}
 		return parseBinary(b)
 	}
 	return proxyHeader{}, nil
 }
 
-// begins is whether b begins with the start, as far as there are bytes.
-func begins(b []byte, start string) bool {
+// matchesPrefix reports whether b and start agree up to the shorter one's length.
+func matchesPrefix(b []byte, start string) bool {
 	n := min(len(b), len(start))
 	return string(b[:n]) == start[:n]
 }
 
 // parseText reads version 1: PROXY TCP4 192.0.2.1 192.0.2.2 56324 443
 func parseText(b []byte) (proxyHeader, error) {
-	line := b[:min(len(b), textMost)]
+	line := b[:min(len(b), maxTextHeader)]
 	end := bytes.IndexByte(line, '\n')
 	if end < 0 {
-		if len(b) >= textMost {
-			return proxyHeader{}, fmt.Errorf("PROXY line: expected its end within %d bytes", textMost)
+		if len(b) >= maxTextHeader {
+			return proxyHeader{}, fmt.Errorf("PROXY line: expected its end within %d bytes", maxTextHeader)
 		}
-		return proxyHeader{}, errMore
+		return proxyHeader{}, errIncomplete
 	}
 	text, ok := strings.CutSuffix(string(line[:end]), "\r")
 	if !ok {
@@ -74,7 +76,7 @@ func parseText(b []byte) (proxyHeader, error) {
 	if len(words) != 6 || words[1] != "TCP4" && words[1] != "TCP6" {
 		return proxyHeader{}, fmt.Errorf("PROXY line: expected TCP4 or TCP6, two addresses and two ports, got %q", text)
 	}
-	for i := range 2 { // the destination too: a faulty line is not half believed
+	for i := range 2 { // validate the destination too
 		addr, err := netip.ParseAddr(words[2+i])
 		if err != nil || addr.Is4() != (words[1] == "TCP4") || addr.Zone() != "" {
 			return proxyHeader{}, fmt.Errorf("PROXY line: expected an address of %s, got %q", words[1], words[2+i])
@@ -98,15 +100,14 @@ func parsePort(s string) (uint16, error) {
 	return uint16(port), nil
 }
 
-// parseBinary reads version 2. What follows the addresses, certificates of clients
-// and the like, is passed over.
+// parseBinary parses version 2 and skips the TLVs after the addresses.
 func parseBinary(b []byte) (proxyHeader, error) {
 	command, family := b[12], b[13]
 	size := binFixed + int(binary.BigEndian.Uint16(b[14:]))
 	if command != 0x20 && command != 0x21 {
 		return proxyHeader{}, fmt.Errorf("PROXY header: expected version 2 with command 0 or 1, got %#x", command)
 	}
-	if command == 0x20 { // the balancer itself, whose family and addresses have no meaning
+	if command == 0x20 { // LOCAL: the family and addresses are ignored
 		family = 0x00
 	}
 	addresses := 0 // two addresses and two ports
@@ -125,7 +126,7 @@ func parseBinary(b []byte) (proxyHeader, error) {
 		return proxyHeader{}, fmt.Errorf("PROXY header: expected %d bytes of addresses, got %d", addresses, size-binFixed)
 	}
 	if len(b) < size {
-		return proxyHeader{}, errMore
+		return proxyHeader{}, errIncomplete
 	}
 	h := proxyHeader{size: size}
 	if family == 0x11 || family == 0x21 {

@@ -9,13 +9,12 @@ import (
 	"kvca/proxy/backend"
 )
 
-// mergeList is the list that counts where single elements of a file may be faulty. A
-// faulty element leaves the backend that it means as it was in last, the list before. If
-// it can't be told which one it means, every backend stays that is missing in the file.
-// The error has the faults, nil for none.
+// mergeList returns the backends of a file in which some elements may be invalid, and their errors.
+// An invalid element keeps its backend's configuration from last, the previous list. If it matches
+// no backend there, all backends missing from the file are kept.
 func mergeList(elements []element, last []backend.Config) ([]backend.Config, error) {
 	list := []backend.Config{}
-	place := make(map[string]int, len(elements)) // of an id in list
+	place := make(map[string]int, len(elements)) // index in list, by ID
 	add := func(c backend.Config) {
 		place[c.ID] = len(list)
 		list = append(list, c)
@@ -32,14 +31,14 @@ func mergeList(elements []element, last []backend.Config) ([]backend.Config, err
 			continue
 		}
 		faults = append(faults, e.err)
-		before, found := e.find(last, place)
+		before, found := e.findPrevious(last, place)
 		i, listed := place[before.ID]
 		switch {
 		case !found:
 			unclear = true
 		case !listed:
 			add(before)
-		case e.config.ID == before.ID: // two elements have its id: it stays as it was
+		case e.config.ID == before.ID: // a duplicate ID: keep the previous configuration
 			list[i] = before
 		}
 	}
@@ -54,14 +53,14 @@ func mergeList(elements []element, last []backend.Config) ([]backend.Config, err
 		}
 	}
 	if len(missing) > 0 {
-		faults = append([]error{fmt.Errorf("a faulty element may mean any backend that is missing in the file, so these stay until it is mended: %s", shorten(missing))}, faults...)
+		faults = append([]error{fmt.Errorf("a faulty element may mean any backend that is missing in the file, so these stay until it is mended: %s", joinNames(missing))}, faults...)
 	}
 	return list, joinFaults(faults)
 }
 
-// find is the backend of last that a faulty element means: the one with its id, its URL,
-// or the id that its URL gives. One that no other element has comes first.
-func (e element) find(last []backend.Config, listed map[string]int) (backend.Config, bool) {
+// findPrevious returns the backend in last that an invalid element refers to by ID, URL or default ID. It
+// prefers one that no other element lists.
+func (e element) findPrevious(last []backend.Config, listed map[string]int) (backend.Config, bool) {
 	url := strings.TrimRight(e.config.URL, "/")
 	byURL, err := backend.Config{URL: e.config.URL}.Complete()
 	means := func(c backend.Config) bool {
@@ -89,8 +88,8 @@ func joinFaults(faults []error) error {
 	return errors.Join(faults...)
 }
 
-// shorten lists names for a log, not all where they are many.
-func shorten(names []string) string {
+// joinNames joins up to 20 names for a log line.
+func joinNames(names []string) string {
 	const most = 20
 	if more := len(names) - most; more > 0 {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), more)

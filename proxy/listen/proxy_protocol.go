@@ -10,55 +10,55 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"kvca/state/ratelog"
 )
 
-// headerTime is how long a PROXY header may take from the connection on. A
-// connection that has sent nothing by then has none.
-const headerTime = 5 * time.Second
+// proxyHeaderTimeout is the deadline for a PROXY header. A connection that is silent for this long has
+// none.
+const proxyHeaderTimeout = 5 * time.Second
 
-// ProxyProtocol is a listener behind load balancers that say by the PROXY protocol,
-// version 1 or 2, who the client is. Peers in the trusted networks are believed,
-// and may also send no header; a header of anyone else ends the connection. It
-// stands below TLS, since that is where balancers put the header.
+// ProxyProtocol wraps l to read client addresses from PROXY headers, version 1 or 2. The header is
+// optional from the trusted networks, and closes the connection from any other. Use it below TLS.
 func ProxyProtocol(l net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &balanced{Listener: l, trusted: trusted, log: log}
+	return &proxyListener{Listener: l, trusted: trusted, log: log, logged: ratelog.Limiter{Every: time.Minute}}
 }
 
 // RequireProxyProtocol is like ProxyProtocol, but closes connections from the trusted
 // networks that have no header. A balancer that sends none then fails at once, instead of
 // letting its clients forge theirs unnoticed.
 func RequireProxyProtocol(l net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
-	b := ProxyProtocol(l, trusted, log).(*balanced)
+	b := ProxyProtocol(l, trusted, log).(*proxyListener)
 	b.required = true
 	return b
 }
 
 var errNoHeader = errors.New("no PROXY header, but --proxy-protocol-required is set: enable it at the load balancer")
 
-type balanced struct {
+type proxyListener struct {
 	net.Listener
 	required bool
 	trusted  []netip.Prefix
 	log      *slog.Logger
-	logged   logInterval
+	logged   ratelog.Limiter
 }
 
-// Accept does not wait for the header: whoever first needs it does.
-func (l *balanced) Accept() (net.Conn, error) {
+// Accept does not wait for the header. The first method that needs it reads it.
+func (l *proxyListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
 	if l.trusts(c.RemoteAddr()) {
-		return &announced{Conn: c, listener: l}, nil
+		return &trustedConn{Conn: c, listener: l}, nil
 	}
-	return &wary{Conn: c, listener: l}, nil
+	return &untrustedConn{Conn: c, listener: l}, nil
 }
 
-func (l *balanced) trusts(peer net.Addr) bool {
+func (l *proxyListener) trusts(peer net.Addr) bool {
 	tcp, ok := peer.(*net.TCPAddr)
 	if !ok {
 		return false
@@ -72,27 +72,26 @@ func (l *balanced) trusts(peer net.Addr) bool {
 	return false
 }
 
-// complain is about peers that don't do as configured: of one who does it on each
-// connection, a line a minute is enough.
-func (l *balanced) complain(peer net.Addr, err error) {
-	if l.logged.allow(time.Now()) {
+// warnRefused logs a refused connection, at most once a minute.
+func (l *proxyListener) warnRefused(peer net.Addr, err error) {
+	if l.logged.Allow("", time.Now()) {
 		l.log.Warn("connection closed for its PROXY header", slog.String("peer", peer.String()), slog.String("error", err.Error()))
 	}
 }
 
-// announced is a connection of a trusted peer. Its methods wait for the header.
-type announced struct {
+// trustedConn is a connection from a trusted network. Its methods wait for the header.
+type trustedConn struct {
 	net.Conn
-	listener *balanced
+	listener *proxyListener
 	once     sync.Once
 	client   net.Addr // nil where the header names none
 	rest     []byte   // read with the header and not yet given to Read
 	err      error
 }
 
-func (c *announced) header() error {
+func (c *trustedConn) header() error {
 	c.once.Do(func() {
-		c.Conn.SetReadDeadline(time.Now().Add(headerTime)) // what fails here fails the read
+		c.Conn.SetReadDeadline(time.Now().Add(proxyHeaderTimeout)) // what fails here fails the read
 		var h proxyHeader
 		if h, c.rest, c.err = readProxyHeader(c.Conn); c.err == nil && h.size == 0 && c.listener.required {
 			c.err = errNoHeader
@@ -100,7 +99,7 @@ func (c *announced) header() error {
 		if c.err != nil {
 			c.Conn.Close()
 			if c.err != errNoHeader || len(c.rest) > 0 { // TCP health checks send nothing
-				c.listener.complain(c.Conn.RemoteAddr(), c.err)
+				c.listener.warnRefused(c.Conn.RemoteAddr(), c.err)
 			}
 			return
 		}
@@ -117,7 +116,7 @@ func readProxyHeader(r io.Reader) (proxyHeader, []byte, error) {
 	b := make([]byte, 0, 256)
 	for {
 		h, err := parseProxyHeader(b)
-		if !errors.Is(err, errMore) {
+		if !errors.Is(err, errIncomplete) {
 			return h, b[h.size:], err
 		}
 		if len(b) == cap(b) {
@@ -128,14 +127,14 @@ func readProxyHeader(r io.Reader) (proxyHeader, []byte, error) {
 		switch {
 		case err == nil || n > 0:
 		case len(b) == 0 && (err == io.EOF || errors.Is(err, os.ErrDeadlineExceeded)):
-			return proxyHeader{}, nil, nil // a check whether the port is open, or one that waits
+			return proxyHeader{}, nil, nil // a TCP health check, or a connection opened ahead of need
 		default:
 			return proxyHeader{}, nil, fmt.Errorf("read PROXY header after %d bytes: %w", len(b), err)
 		}
 	}
 }
 
-func (c *announced) Read(b []byte) (int, error) {
+func (c *trustedConn) Read(b []byte) (int, error) {
 	if err := c.header(); err != nil {
 		return 0, err
 	}
@@ -149,8 +148,8 @@ func (c *announced) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// RemoteAddr is the client's, as the header says, else the peer's.
-func (c *announced) RemoteAddr() net.Addr {
+// RemoteAddr returns the client address from the header, or else the peer's.
+func (c *trustedConn) RemoteAddr() net.Addr {
 	if c.header(); c.client != nil {
 		return c.client
 	}
@@ -158,7 +157,7 @@ func (c *announced) RemoteAddr() net.Addr {
 }
 
 // SetReadDeadline waits for the header, whose own deadline would undo it.
-func (c *announced) SetReadDeadline(t time.Time) error {
+func (c *trustedConn) SetReadDeadline(t time.Time) error {
 	if err := c.header(); err != nil {
 		return err
 	}
@@ -166,44 +165,44 @@ func (c *announced) SetReadDeadline(t time.Time) error {
 }
 
 // SetDeadline is the same for both directions.
-func (c *announced) SetDeadline(t time.Time) error {
+func (c *trustedConn) SetDeadline(t time.Time) error {
 	if err := c.header(); err != nil {
 		return err
 	}
 	return c.Conn.SetDeadline(t)
 }
 
-// CloseWrite ends this side's half, where the connection has halves.
-func (c *announced) CloseWrite() error { return closeWrite(c.Conn) }
+// CloseWrite half-closes the connection if it supports that.
+func (c *trustedConn) CloseWrite() error { return closeWrite(c.Conn) }
 
 var errNotTrusted = errors.New("a PROXY header of a peer in none of the trusted networks")
 
-// wary is a connection of anyone else: it breaks as soon as its first bytes are
-// those of a PROXY header, which are none of HTTP or TLS.
-type wary struct {
+// untrustedConn is a connection from any other network. It closes if it starts with a PROXY signature, which
+// HTTP and TLS never do.
+type untrustedConn struct {
 	net.Conn
-	listener *balanced
+	listener *proxyListener
 	start    [len(binStart)]byte
 	seen     int // bytes of start
-	clear    bool
+	checked  bool
 }
 
-func (c *wary) Read(b []byte) (int, error) {
+func (c *untrustedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if c.clear || n == 0 {
+	if c.checked || n == 0 {
 		return n, err
 	}
 	c.seen += copy(c.start[c.seen:], b[:n])
 	switch seen := c.start[:c.seen]; {
-	case c.seen >= len(textStart) && begins(seen, textStart), c.seen == len(binStart) && begins(seen, binStart):
+	case c.seen >= len(textStart) && matchesPrefix(seen, textStart), c.seen == len(binStart) && matchesPrefix(seen, binStart):
 		c.Conn.Close()
-		c.listener.complain(c.RemoteAddr(), errNotTrusted)
+		c.listener.warnRefused(c.RemoteAddr(), errNotTrusted)
 		return 0, errNotTrusted
-	case !begins(seen, textStart) && !begins(seen, binStart):
-		c.clear = true
+	case !matchesPrefix(seen, textStart) && !matchesPrefix(seen, binStart):
+		c.checked = true
 	}
 	return n, err
 }
 
-// CloseWrite ends this side's half, where the connection has halves.
-func (c *wary) CloseWrite() error { return closeWrite(c.Conn) }
+// CloseWrite half-closes the connection if it supports that.
+func (c *untrustedConn) CloseWrite() error { return closeWrite(c.Conn) }

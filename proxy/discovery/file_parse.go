@@ -11,15 +11,14 @@ import (
 // element is one backend of a list as its file has it.
 type element struct {
 	line   int
-	config backend.Config // of a faulty one its ID and URL, as far as they can be read
-	key    string         // file of its key, "" for none
-	err    error          // nil for one without a fault
+	config backend.Config // if invalid, only the ID and URL that could be read
+	key    string         // its API key file, or ""
+	err    error          // nil if valid
 }
 
-// readList reads a list of backends, YAML or JSON. An element is a mapping with the keys
-// that the configuration has, and draining, or a text [ID=]URL. An error is about the text as
-// a whole; faults of single elements are in them. A text without a value is an error, since
-// that is what a failed export or a full disk leaves: no backends are [].
+// readList parses a YAML or JSON list of backends. The error concerns the whole text; each element
+// carries its own. An empty text is an error, because a failed export or a full disk leaves one. An
+// empty list is [].
 func readList(place string, text []byte) ([]element, error) {
 	top, faults := document.Read(text)
 	if len(faults) > 0 {
@@ -54,8 +53,7 @@ func readList(place string, text []byte) ([]element, error) {
 	return list, nil
 }
 
-// identity is a text that tells which backend a faulty element means: its id or URL, "" where
-// it has none.
+// identity returns the id or url of an invalid element, or "".
 func identity(v document.Value, key string) string {
 	if v.Kind == document.Scalar {
 		v = splitShort(v)

@@ -12,7 +12,7 @@ import (
 )
 
 func TestWhatIsFoundIsAddedOnce(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.sources[0].say("a", "b")
 		k.want(t, "add a, add b")
 		k.sources[0].say("a", "b", "c")
@@ -23,7 +23,7 @@ func TestWhatIsFoundIsAddedOnce(t *testing.T) {
 }
 
 func TestWhatVanishesIsDrainedAndRemovedWhenItsRequestsHaveEnded(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.sources[0].say("a", "b")
 		k.pool.setActive("b", 2)
 		k.pool.happened()
@@ -38,12 +38,12 @@ func TestWhatVanishesIsDrainedAndRemovedWhenItsRequestsHaveEnded(t *testing.T) {
 }
 
 func TestRequestsThatDoNotEndAreWaitedForUntilTheDrainTimeout(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.sources[0].say("a", "b")
 		k.pool.setActive("b", 1)
 		k.pool.happened()
 		k.sources[0].say("a")
-		later(usualDrain - 2*time.Second)
+		later(defaultDrainTimeout - 2*time.Second)
 		k.want(t, "drain b")
 		later(4 * time.Second)
 		k.want(t, "remove b")
@@ -51,7 +51,7 @@ func TestRequestsThatDoNotEndAreWaitedForUntilTheDrainTimeout(t *testing.T) {
 }
 
 func TestWhatReturnsInTimeIsUndrained(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.sources[0].say("a", "b")
 		k.pool.setActive("b", 1)
 		k.pool.happened()
@@ -65,7 +65,7 @@ func TestWhatReturnsInTimeIsUndrained(t *testing.T) {
 }
 
 func TestWhatDrainsIsKeptWhileItIsNamed(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.sources[0].say("a", "new!")
 		k.want(t, "add a")
 		k.sources[0].say("a!", "new")
@@ -81,7 +81,7 @@ func TestWhatDrainsIsKeptWhileItIsNamed(t *testing.T) {
 }
 
 func TestTheOperatorsDrainIsNotEnded(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.sources[0].say("a", "b")
 		k.pool.Drain("b")
 		k.pool.setActive("b", 1)
@@ -95,7 +95,7 @@ func TestTheOperatorsDrainIsNotEnded(t *testing.T) {
 }
 
 func TestWhatTheOperatorRemovesStaysAwayUntilItVanishesAndReturns(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.sources[0].say("a", "b")
 		k.pool.Remove("b")
 		k.pool.happened()
@@ -109,7 +109,7 @@ func TestWhatTheOperatorRemovesStaysAwayUntilItVanishesAndReturns(t *testing.T) 
 }
 
 func TestBackendsOfOthersAreNotTouched(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		if err := k.pool.Add(config("mine")); err != nil {
 			t.Fatal(err)
 		}
@@ -127,7 +127,7 @@ func TestBackendsOfOthersAreNotTouched(t *testing.T) {
 }
 
 func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
-	inKeeper(t, 2, func(t *testing.T, k *kept) {
+	inReconciler(t, 2, func(t *testing.T, k *kept) {
 		k.sources[1].say("a", "b")
 		k.want(t, "add a, add b")
 		k.sources[0].say("b!", "c")
@@ -147,7 +147,7 @@ func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
 }
 
 func TestAnEmptyAnswerCountsOnceItHasStood(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.sources[0].say("a", "b")
 		k.pool.happened()
 		k.sources[0].say()
@@ -166,7 +166,7 @@ func TestAnEmptyAnswerCountsOnceItHasStood(t *testing.T) {
 }
 
 func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
-	inKeeper(t, 2, func(t *testing.T, k *kept) {
+	inReconciler(t, 2, func(t *testing.T, k *kept) {
 		const gone, back = "level=WARN msg=\"discovery source has no backends any more", "level=INFO msg=\"discovery source has backends again in time"
 		k.sources[0].say()
 		k.sources[0].say("a", "b", "c")
@@ -185,7 +185,7 @@ func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
 			t.Errorf("want one line for what is back:\n%s", k.logs)
 		}
 		k.sources[0].say()
-		later(emptyFor + 2*time.Second)
+		later(emptyGrace + 2*time.Second)
 		k.sources[0].say("a")
 		if k.logs.count(gone) != 2 || k.logs.count(back) != 1 {
 			t.Errorf("want a second warning and no word of being in time:\n%s", k.logs)
@@ -195,10 +195,10 @@ func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
 
 func TestSourceNearItsBoundIsWarnedOfOnce(t *testing.T) {
 	l := new(logs)
-	p := newProgress("file:x", Options{Logger: l.logger()})
-	var told teller
+	p := newSourceStatus("file:x", Options{Logger: l.logger()})
+	var told changeFilter
 	for _, n := range []int{3000, 3300, 4000, 3200, 3300} {
-		told.tell(&p, make([]backend.Config, n), func([]backend.Config) {})
+		told.reportIfChanged(&p, make([]backend.Config, n), func([]backend.Config) {})
 	}
 	if n := l.count("nearly as many backends"); n != 2 {
 		t.Errorf("%d warnings, want 2:\n%s", n, l)
@@ -206,7 +206,7 @@ func TestSourceNearItsBoundIsWarnedOfOnce(t *testing.T) {
 }
 
 func TestChangesAreMadeInPlaceAndOtherEnginesStartAnew(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		c := config("a")
 		say := func() { k.sources[0].sets <- []backend.Config{c} }
 		say()
@@ -230,7 +230,7 @@ func TestChangesAreMadeInPlaceAndOtherEnginesStartAnew(t *testing.T) {
 }
 
 func TestWhatThePoolRefusesIsTriedAgain(t *testing.T) {
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		k.pool.refuse["a"] = true
 		k.sources[0].say("a", "b")
 		k.want(t, "add b")
@@ -246,7 +246,7 @@ func TestWhatThePoolRefusesIsTriedAgain(t *testing.T) {
 }
 
 func TestReadyIsWhenEachSourceHasAnsweredOrLateEnough(t *testing.T) {
-	inKeeper(t, 2, func(t *testing.T, k *kept) {
+	inReconciler(t, 2, func(t *testing.T, k *kept) {
 		k.sources[0].say("a")
 		if k.Ready() {
 			t.Error("ready before the second source has answered")
@@ -256,7 +256,7 @@ func TestReadyIsWhenEachSourceHasAnsweredOrLateEnough(t *testing.T) {
 			t.Error("not ready though each source has answered")
 		}
 	})
-	inKeeper(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *kept) {
 		later(readyAfter - time.Millisecond)
 		if k.Ready() {
 			t.Error("ready too soon")
@@ -271,15 +271,15 @@ func TestReadyIsWhenEachSourceHasAnsweredOrLateEnough(t *testing.T) {
 func TestMetricsSayWhatEachSourceFinds(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	s := mustParse(t, "dns://fleet:80", Options{}).(*dnsSource)
-	s.failed(errFake)
-	s.failed(errFake)
-	k := NewKeeper(newPool(), []Source{s, s}, nil, reg)
-	k.hear(0, []backend.Config{config("a"), config("b!")})
+	s.recordFailure(errFake)
+	s.recordFailure(errFake)
+	k := NewReconciler(newPool(), []Source{s, s}, nil, reg)
+	k.handleAnswer(0, []backend.Config{config("a"), config("b!")})
 	want := `
-# HELP kvca_discovery_backends Backends that the source names, those that are draining included.
+# HELP kvca_discovery_backends Backends that the source lists, including draining ones.
 # TYPE kvca_discovery_backends gauge
 kvca_discovery_backends{source="dns://fleet:80"} 2
-# HELP kvca_discovery_errors_total Questions that the source did not answer, and answers that could not be used.
+# HELP kvca_discovery_errors_total Failed lookups and unusable answers of the source.
 # TYPE kvca_discovery_errors_total counter
 kvca_discovery_errors_total{source="dns://fleet:80"} 2
 # HELP kvca_discovery_last_success_seconds When the source last answered, in seconds since 1970; 0 for never.

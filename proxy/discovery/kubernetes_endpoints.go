@@ -40,9 +40,8 @@ type endpoint struct {
 	Zone       string     `json:"zone"`
 }
 
-// conditions that are missing mean what an endpoint that works would say. The third
-// one, serving, is what the pod says even while it terminates: no reason to send it
-// more.
+// conditions default to those of a working endpoint. The third condition, serving, is ignored
+// because it stays true while a pod terminates.
 type conditions struct {
 	Ready       *bool `json:"ready"`
 	Terminating *bool `json:"terminating"`
@@ -55,9 +54,8 @@ type objectRef struct {
 	UID       string `json:"uid"`
 }
 
-// usable is whether an endpoint may get new requests. One that terminates may not,
-// though it still serves: what it was given would be cut off. A service that
-// publishes unready addresses says of all that they are ready.
+// usable reports whether an endpoint may get new requests. A terminating one may not, because its
+// answers would be cut off. With publishNotReadyAddresses, all endpoints report ready.
 func (c conditions) usable() bool {
 	return (c.Ready == nil || *c.Ready) && (c.Terminating == nil || !*c.Terminating)
 }
@@ -75,26 +73,25 @@ func readPortChoice(text string) (portChoice, error) {
 	if n, err := strconv.ParseUint(text, 10, 16); err == nil && n > 0 {
 		return portChoice{number: uint16(n)}, nil
 	}
-	if !isLabel(text) || len(text) > 15 {
+	if !isKubeName(text) || len(text) > 15 {
 		return portChoice{}, fmt.Errorf("port %q: want a port's name or its number", text)
 	}
 	return portChoice{name: text}, nil
 }
 
-// usualPort is the name that is taken where a service has several ports and none
-// was asked for.
-const usualPort = "http"
+// defaultPortName is the port to use if a service has several and the spec names none.
+const defaultPortName = "http"
 
-// of is the number of the port in one slice, which has the pods' ports, not the
-// service's. A headless service need not name any: then a number counts as it is.
-func (p portChoice) of(s *endpointSlice) (uint16, error) {
+// numberIn returns the chosen port's number in a slice, which lists pod ports. A headless service may
+// list none; a given number is then used as it is.
+func (p portChoice) numberIn(s *endpointSlice) (uint16, error) {
 	if p.number != 0 && len(s.Ports) == 0 {
 		return p.number, nil
 	}
 	known := make([]string, 0, len(s.Ports))
 	for i := range s.Ports {
 		name, number := s.Ports[i].read()
-		if number != 0 && p.picks(name, number, len(s.Ports)) {
+		if number != 0 && p.matches(name, number, len(s.Ports)) {
 			return number, nil
 		}
 		known = append(known, fmt.Sprintf("%q (%d)", name, number))
@@ -102,14 +99,14 @@ func (p portChoice) of(s *endpointSlice) (uint16, error) {
 	return 0, fmt.Errorf("slice %s has the ports %s: name one of them in the spec", s.Metadata.Name, strings.Join(known, ", "))
 }
 
-func (p portChoice) picks(name string, number uint16, of int) bool {
+func (p portChoice) matches(name string, number uint16, of int) bool {
 	switch {
 	case p.number != 0:
 		return number == p.number
 	case p.name != "":
 		return name == p.name
 	}
-	return of == 1 || name == usualPort
+	return of == 1 || name == defaultPortName
 }
 
 // read gives the port's name, "" for none, and its number, 0 for none.
@@ -123,29 +120,27 @@ func (p *slicePort) read() (name string, number uint16) {
 	return name, number
 }
 
-// backendsOf turns slices into backends, by ID. An endpoint may stand in two slices
-// for a moment, and with two addresses in slices of two families: one that is usable
-// counts before one that is not, and IPv4 before IPv6. What can't be used is left
-// out and told.
-func backendsOf(slicesByName map[string]*endpointSlice, p portChoice, s shape) ([]backend.Config, error) {
+// backendsOf converts slices to backends, sorted by ID. If an endpoint is in several slices, a
+// usable entry wins, then IPv4. Invalid endpoints are skipped and returned as errors.
+func backendsOf(slicesByName map[string]*endpointSlice, p portChoice, s backendTemplate) ([]backend.Config, error) {
 	ordered := slices.SortedFunc(maps.Values(slicesByName), func(a, b *endpointSlice) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), strings.Compare(a.Metadata.Name, b.Metadata.Name))
 	})
 	byID := make(map[string]backend.Config)
 	var faults []error
 	for _, one := range ordered {
-		faults = append(faults, one.enter(byID, p, s)...)
+		faults = append(faults, one.addBackends(byID, p, s)...)
 	}
 	list := slices.SortedFunc(maps.Values(byID), func(a, b backend.Config) int { return strings.Compare(a.ID, b.ID) })
 	return list, errors.Join(faults[:min(len(faults), maxFaults)]...)
 }
 
-// enter adds a slice's endpoints to those of others.
-func (es *endpointSlice) enter(byID map[string]backend.Config, p portChoice, s shape) (faults []error) {
+// addBackends adds the slice's endpoints to byID.
+func (es *endpointSlice) addBackends(byID map[string]backend.Config, p portChoice, s backendTemplate) (faults []error) {
 	if len(es.Endpoints) == 0 {
 		return nil
 	}
-	port, err := p.of(es)
+	port, err := p.numberIn(es)
 	if err != nil {
 		return []error{err}
 	}
@@ -162,7 +157,7 @@ func (es *endpointSlice) enter(byID map[string]backend.Config, p portChoice, s s
 	return faults
 }
 
-// maxFaults bounds what one warning says.
+// maxFaults bounds the errors in one warning.
 const maxFaults = 10
 
 // rank puts IPv4 before the other families.
@@ -173,9 +168,8 @@ func rank(s *endpointSlice) int {
 	return 1
 }
 
-// backend is an endpoint as the pool knows it. Its addresses are all of one engine,
-// so the first will do.
-func (e *endpoint) backend(port uint16, s shape) backend.Config {
+// backend converts an endpoint. All its addresses lead to one engine, so it uses the first.
+func (e *endpoint) backend(port uint16, s backendTemplate) backend.Config {
 	host := ""
 	if len(e.Addresses) > 0 {
 		host = e.Addresses[0]
@@ -183,21 +177,21 @@ func (e *endpoint) backend(port uint16, s shape) backend.Config {
 	c := s.at(host, port)
 	if pod := e.TargetRef; pod != nil && pod.Kind == "Pod" && pod.Name != "" {
 		id := pod.Name + "." + pod.Namespace + ":" + strconv.Itoa(int(port))
-		if state.CheckBackendID(id) == nil { // one that is too long has its address
+		if state.CheckBackendID(id) == nil { // if too long, the address stays the ID
 			c.ID = id
 		}
 		c.Instance = pod.UID
 	}
 	c.Zone = cmp.Or(e.Zone, c.Zone)
 	c.Draining = !e.Conditions.usable()
-	if net.ParseIP(host) == nil && !isLabel(host) {
-		c.URL = "" // nothing that can be called: a fault
+	if net.ParseIP(host) == nil && !isKubeName(host) {
+		c.URL = "" // makes validation fail
 	}
 	return c
 }
 
-// isLabel reports whether text is a name as Kubernetes has them.
-func isLabel(text string) bool {
+// isKubeName reports whether text is a valid Kubernetes name.
+func isKubeName(text string) bool {
 	ok := func(r rune) bool { return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' }
 	inner := func(r rune) bool { return ok(r) || r == '-' || r == '.' }
 	if text == "" || len(text) > 253 || !ok(rune(text[0])) || !ok(rune(text[len(text)-1])) {

@@ -16,7 +16,7 @@ var errFake = errors.New("no answer")
 
 // world is a book and a pool that does as it says, in the test's own time.
 type world struct {
-	book    *book
+	book    *planner
 	pool    *fakePool
 	now     time.Time
 	foreign map[string]bool
@@ -28,9 +28,9 @@ func (w *world) turn() []step {
 		pool[s.ID] = s
 	}
 	steps, _ := w.book.plan(w.now, pool)
-	k := Keeper{pool: w.pool}
+	k := Reconciler{pool: w.pool}
 	for _, s := range steps {
-		w.book.done(s, k.do(s), w.now)
+		w.book.recordResult(s, k.applyStep(s), w.now)
 	}
 	return steps
 }
@@ -40,7 +40,7 @@ func (w *world) turn() []step {
 func TestThePoolBecomesWhatTheSourcesName(t *testing.T) {
 	ids := []string{"a", "b", "c", "d"}
 	rapid.Check(t, func(t *rapid.T) {
-		w := &world{book: newBook(2, usualDrain), pool: newPool(), now: time.Unix(1e9, 0), foreign: map[string]bool{}}
+		w := &world{book: newPlanner(2, defaultDrainTimeout), pool: newPool(), now: time.Unix(1e9, 0), foreign: map[string]bool{}}
 		id := rapid.SampledFrom(ids)
 		for range rapid.IntRange(1, 40).Draw(t, "turns") {
 			switch rapid.IntRange(0, 6).Draw(t, "what") {
@@ -52,7 +52,7 @@ func TestThePoolBecomesWhatTheSourcesName(t *testing.T) {
 					c.Weight = float64(rapid.IntRange(1, 2).Draw(t, "weight"))
 					list = append(list, c)
 				}
-				w.book.hear(rapid.IntRange(0, 1).Draw(t, "source"), list, w.now)
+				w.book.setAnswer(rapid.IntRange(0, 1).Draw(t, "source"), list, w.now)
 			case 3:
 				w.now = w.now.Add(time.Duration(rapid.IntRange(1, 90).Draw(t, "seconds")) * time.Second)
 			case 4:
@@ -69,7 +69,7 @@ func TestThePoolBecomesWhatTheSourcesName(t *testing.T) {
 			}
 			for _, s := range w.turn() {
 				if w.foreign[s.config.ID] {
-					t.Fatalf("%v %s, which is somebody else's", s.verb, s.config.ID)
+					t.Fatalf("%v %s, which is somebody else's", s.action, s.config.ID)
 				}
 			}
 		}

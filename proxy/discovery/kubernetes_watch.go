@@ -11,20 +11,19 @@ import (
 	"strconv"
 )
 
-// event is one of a watch, read.
+// event is a decoded watch event.
 type event struct {
 	Type  string
-	slice endpointSlice // of a bookmark, only its version
+	slice endpointSlice // a bookmark has only the version
 }
 
-// watch follows a service from a version on, until the API ends it, which is no
-// error, or ctx does.
-func (a *api) watch(ctx context.Context, namespace, service, version string, take func(*event) error) error {
-	ctx, cancel := context.WithTimeout(ctx, watchFor+watchSlack)
+// watch passes each event after version to take. It returns nil when the server ends the watch.
+func (a *kubeClient) watch(ctx context.Context, namespace, service, version string, take func(*event) error) error {
+	ctx, cancel := context.WithTimeout(ctx, watchDuration+watchSlack)
 	defer cancel()
 	body, err := a.get(ctx, namespace, service, url.Values{
 		"watch": {"1"}, "allowWatchBookmarks": {"true"}, "resourceVersion": {version},
-		"timeoutSeconds": {strconv.Itoa(int(jitter(watchFor).Seconds()))},
+		"timeoutSeconds": {strconv.Itoa(int(jitter(watchDuration).Seconds()))},
 	})
 	if err != nil {
 		return fmt.Errorf("watch the slices of %s: %w", service, err)
@@ -38,7 +37,7 @@ func (a *api) watch(ctx context.Context, namespace, service, version string, tak
 
 // readEvents reads a watch's events to its end.
 func readEvents(r io.Reader, take func(*event) error) error {
-	limit := &rationed{r: r, left: maxEventBytes}
+	limit := &eventLimiter{r: r, left: maxEventBytes}
 	d := json.NewDecoder(limit)
 	for {
 		var raw struct {
@@ -82,13 +81,13 @@ func readEvent(kind string, object []byte) (*event, error) {
 	return e, nil
 }
 
-// rationed ends a stream whose next event is too long.
-type rationed struct {
+// eventLimiter fails once a single event exceeds maxEventBytes.
+type eventLimiter struct {
 	r    io.Reader
 	left int
 }
 
-func (l *rationed) Read(b []byte) (int, error) {
+func (l *eventLimiter) Read(b []byte) (int, error) {
 	if l.left <= 0 {
 		return 0, fmt.Errorf("an event of more than %d bytes", maxEventBytes)
 	}

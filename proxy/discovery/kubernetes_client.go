@@ -23,8 +23,8 @@ import (
 const (
 	accountFolder = "/var/run/secrets/kubernetes.io/serviceaccount/"
 
-	apiWait       = 15 * time.Second // for a page, and for a watch to begin
-	watchFor      = 5 * time.Minute  // the API ends a watch after that
+	apiTimeout    = 15 * time.Second // for a page, and for a watch to begin
+	watchDuration = 5 * time.Minute  // the API ends a watch after that
 	watchSlack    = 30 * time.Second
 	pageItems     = 100
 	maxPages      = 20
@@ -33,17 +33,17 @@ const (
 	maxErrorBytes = 64 << 10
 )
 
-// apiKeepAlive finds out within 45 s that the API server of a quiet watch has vanished.
+// apiKeepAlive detects a vanished API server within 45 s during a quiet watch.
 var apiKeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 3}
 
-// Kubernetes says where the API is and who asks it. What is empty is as in a pod.
+// Kubernetes locates the API server and the credentials. Empty fields default to a pod's.
 type Kubernetes struct {
 	// API is its base URL. Default: https, at KUBERNETES_SERVICE_HOST and _PORT.
 	API string
 	// TokenFile, CAFile and NamespaceFile are the service account's.
 	TokenFile, CAFile, NamespaceFile string
 
-	dial func(ctx context.Context, network, address string) (net.Conn, error) // of tests
+	dial func(ctx context.Context, network, address string) (net.Conn, error) // set by tests
 }
 
 func (k Kubernetes) withDefaults() Kubernetes {
@@ -56,33 +56,33 @@ func (k Kubernetes) withDefaults() Kubernetes {
 // errGone says that the API has forgotten a resourceVersion: list again.
 var errGone = errors.New("the resource version is gone")
 
-// api asks the API. It belongs to one goroutine.
-type api struct {
+// kubeClient is a Kubernetes API client for one goroutine.
+type kubeClient struct {
 	Kubernetes
 	transport *http.Transport
 	ca        []byte // what the transport trusts
 }
 
-func (a *api) close() {
+func (a *kubeClient) close() {
 	if a.transport != nil {
 		a.transport.CloseIdleConnections()
 	}
 }
 
 // namespace is the pod's own.
-func (a *api) namespace() (string, error) {
+func (a *kubeClient) namespace() (string, error) {
 	text, err := filewatch.Read(a.NamespaceFile, maxKeyBytes)
 	if err != nil {
 		return "", fmt.Errorf("not in a pod (%w): name the namespace, as in k8s://NAMESPACE/SERVICE", err)
 	}
 	name := strings.TrimSpace(string(text))
-	if !isLabel(name) {
+	if !isKubeName(name) {
 		return "", fmt.Errorf("%s holds no namespace: %.80q", a.NamespaceFile, name)
 	}
 	return name, nil
 }
 
-func (a *api) base() (string, error) {
+func (a *kubeClient) base() (string, error) {
 	if a.API != "" {
 		return strings.TrimRight(a.API, "/"), nil
 	}
@@ -93,8 +93,8 @@ func (a *api) base() (string, error) {
 	return "https://" + net.JoinHostPort(host, port), nil
 }
 
-// connect makes the transport, anew where the CA has changed.
-func (a *api) connect(base string) error {
+// connect creates the transport, and replaces it when the CA changes.
+func (a *kubeClient) connect(base string) error {
 	var ca []byte
 	if strings.HasPrefix(base, "https:") {
 		var err error
@@ -107,11 +107,11 @@ func (a *api) connect(base string) error {
 	}
 	a.close()
 	a.transport = &http.Transport{
-		DialContext: a.dial, TLSHandshakeTimeout: apiWait, ResponseHeaderTimeout: apiWait,
+		DialContext: a.dial, TLSHandshakeTimeout: apiTimeout, ResponseHeaderTimeout: apiTimeout,
 		MaxResponseHeaderBytes: maxErrorBytes, IdleConnTimeout: time.Minute,
 	}
 	if a.dial == nil {
-		a.transport.DialContext = (&net.Dialer{Timeout: apiWait, KeepAliveConfig: apiKeepAlive}).DialContext
+		a.transport.DialContext = (&net.Dialer{Timeout: apiTimeout, KeepAliveConfig: apiKeepAlive}).DialContext
 	}
 	if ca != nil {
 		roots := x509.NewCertPool()
@@ -125,9 +125,9 @@ func (a *api) connect(base string) error {
 	return nil
 }
 
-// get asks for slices of a service. The token is read each time, since it rotates,
-// and goes over TLS only. A redirect is not followed: it would carry it elsewhere.
-func (a *api) get(ctx context.Context, namespace, service string, more url.Values) (io.ReadCloser, error) {
+// get requests a service's EndpointSlices. It rereads the rotating token and sends it only over
+// TLS. It follows no redirects, which would leak the token.
+func (a *kubeClient) get(ctx context.Context, namespace, service string, more url.Values) (io.ReadCloser, error) {
 	base, err := a.base()
 	if err == nil {
 		err = a.connect(base)
@@ -156,7 +156,7 @@ func (a *api) get(ctx context.Context, namespace, service string, more url.Value
 	}
 	if resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close()
-		return nil, refused(resp, namespace)
+		return nil, statusError(resp, namespace)
 	}
 	return resp.Body, nil
 }
@@ -168,9 +168,9 @@ type apiStatus struct {
 	Message string `json:"message"`
 }
 
-func refused(resp *http.Response, namespace string) error {
+func statusError(resp *http.Response, namespace string) error {
 	var status apiStatus
-	text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // what is missing is not told
+	text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // the message is optional
 	_ = json.Unmarshal(text, &status)
 	switch resp.StatusCode {
 	case http.StatusGone:
@@ -181,8 +181,8 @@ func refused(resp *http.Response, namespace string) error {
 	return fmt.Errorf("the API answers %d (%.300s): want 200", resp.StatusCode, status.Message)
 }
 
-// list reads all slices of a service, page by page, and the version they are of.
-func (a *api) list(ctx context.Context, namespace, service string) (map[string]*endpointSlice, string, error) {
+// list returns all of a service's slices and their resourceVersion.
+func (a *kubeClient) list(ctx context.Context, namespace, service string) (map[string]*endpointSlice, string, error) {
 	all, next := make(map[string]*endpointSlice), ""
 	for range maxPages {
 		var page struct {
@@ -210,8 +210,8 @@ func (a *api) list(ctx context.Context, namespace, service string) (map[string]*
 	return nil, "", fmt.Errorf("list the slices of %s: more than %d pages", service, maxPages)
 }
 
-func (a *api) page(ctx context.Context, namespace, service, next string, into any) error {
-	ctx, cancel := context.WithTimeout(ctx, apiWait)
+func (a *kubeClient) page(ctx context.Context, namespace, service, next string, into any) error {
+	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 	defer cancel()
 	query := url.Values{"limit": {fmt.Sprint(pageItems)}}
 	if next != "" {

@@ -1,0 +1,149 @@
+package discovery
+
+import (
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"reflect"
+	"sync/atomic"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/dns"
+	"kvca/state"
+)
+
+// lookupTimeout bounds one lookup. It leaves time to try the next name server after a silent one.
+const lookupTimeout = dns.Timeout
+
+// sourceStatus logs and counts the outcomes of a source's lookups. Other goroutines may read only the
+// counters.
+type sourceStatus struct {
+	spec string
+	log  *slog.Logger
+
+	failures atomic.Uint64
+	success  atomic.Int64 // time of the last answer in Unix nanoseconds, or 0
+
+	lastError   string // the last error; cleared by an answer
+	lastWarning string // the last warning about an answer's content
+}
+
+func newSourceStatus(spec string, o Options) sourceStatus {
+	return sourceStatus{spec: spec, log: o.Logger.With("source", spec)}
+}
+
+// String is the spec.
+func (p *sourceStatus) String() string { return p.spec }
+
+// health returns the values of the source's metrics.
+func (p *sourceStatus) health() (failures uint64, success time.Time) {
+	if at := p.success.Load(); at != 0 {
+		success = time.Unix(0, at)
+	}
+	return p.failures.Load(), success
+}
+
+// recordSuccess records a successful lookup.
+func (p *sourceStatus) recordSuccess() {
+	p.success.Store(time.Now().UnixNano())
+	if p.lastError != "" {
+		p.lastError = ""
+		p.log.Info("discovery answers again")
+	}
+}
+
+// recordFailure records a failed lookup. Repeats of an error are logged at debug level.
+func (p *sourceStatus) recordFailure(err error) {
+	p.failures.Add(1)
+	level := slog.LevelWarn
+	if p.lastError == err.Error() {
+		level = slog.LevelDebug
+	}
+	p.lastError = err.Error()
+	p.log.Log(context.Background(), level, "discovery failed, the last backends stay", "error", err)
+}
+
+// warnUnusable logs and counts an unusable part of an answer, once until err changes. nil clears it.
+func (p *sourceStatus) warnUnusable(err error) {
+	text := ""
+	if err != nil {
+		text = err.Error()
+	}
+	if text != "" && text != p.lastWarning {
+		p.failures.Add(1)
+		p.log.Warn("discovery found what it can't use", "error", err)
+	}
+	p.lastWarning = text
+}
+
+// warnInvalidEntries counts every answer with invalid entries, and logs once until err changes. nil clears it.
+func (p *sourceStatus) warnInvalidEntries(err error) {
+	text := ""
+	if err != nil {
+		text = err.Error()
+		p.failures.Add(1)
+	}
+	if text != "" && text != p.lastWarning {
+		p.log.Warn("discovery refuses faulty entries, the backends that they mean stay as they were", "error", err)
+	}
+	p.lastWarning = text
+}
+
+// poll calls ask at jittered intervals until ctx ends, and passes changed lists to found.
+func (p *sourceStatus) poll(ctx context.Context, every time.Duration, ask func(context.Context) ([]backend.Config, error), found func([]backend.Config)) {
+	var t changeFilter
+	for ctx.Err() == nil {
+		limit, cancel := context.WithTimeout(ctx, lookupTimeout)
+		list, err := ask(limit)
+		cancel()
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err != nil:
+			p.recordFailure(err)
+		default:
+			p.recordSuccess()
+			t.reportIfChanged(p, list, found)
+		}
+		sleep(ctx, jitter(every))
+	}
+}
+
+// changeFilter passes on a list only if it differs from the previous one.
+type changeFilter struct {
+	last     []backend.Config
+	reported bool
+	over     bool // the last list exceeded maxFound
+}
+
+func (t *changeFilter) reportIfChanged(p *sourceStatus, list []backend.Config, found func([]backend.Config)) {
+	over := len(list) > maxFound
+	if over && !t.over {
+		p.log.Warn("discovery found too many backends", "found", len(list), "taken", maxFound)
+	}
+	t.over, list = over, list[:min(len(list), maxFound)]
+	if state.NearBound(len(t.last), len(list), maxFound) && !over {
+		p.log.Warn("discovery finds nearly as many backends as one source may have", "found", len(list), "most", maxFound)
+	}
+	if t.reported && len(t.last) == len(list) && (len(list) == 0 || reflect.DeepEqual(t.last, list)) {
+		return
+	}
+	t.last, t.reported = list, true
+	found(list)
+}
+
+// sleep waits, or ends with ctx.
+func sleep(ctx context.Context, d time.Duration) {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+	case <-t.C:
+	}
+}
+
+// jitter keeps nodes out of step: 0.9 to 1.1 times d.
+func jitter(d time.Duration) time.Duration {
+	return time.Duration((0.9 + 0.2*rand.Float64()) * float64(d))
+}
