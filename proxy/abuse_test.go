@@ -17,7 +17,7 @@ import (
 // Clients who announce bodies and send none must not take the budget from those
 // who send theirs.
 func TestAnnouncedBodiesBookNothing(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 4<<20 })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 4<<20 })
 	for range 100 {
 		conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/kvlookup"
 	"kvca/proxy/live"
 	"kvca/proxy/page"
 	"kvca/router"
@@ -34,8 +35,8 @@ type AdminConfig struct {
 	Draining func() bool
 	// Cluster is the cluster that the node is in; nil for a node that is alone.
 	Cluster Cluster
-	// Sources lists who tells the precise index what; nil for nobody.
-	Sources func() []IndexSource
+	// KVIndex is the node's KV index; nil for none.
+	KVIndex *kvlookup.Client
 	// Client and Admin are where the node serves.
 	Client, Admin string
 	// Boot identifies this run of the process.
@@ -53,9 +54,6 @@ func NewAdmin(c AdminConfig) http.Handler {
 	a := &admin{AdminConfig: c, pool: c.Proxy.pool}
 	if a.Cluster == nil {
 		a.Cluster = &alone{Member{Name: c.Proxy.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}, a.pool}
-	}
-	if a.Sources == nil {
-		a.Sources = func() []IndexSource { return nil }
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", a.healthz)

@@ -192,3 +192,9 @@ func (e *apiError) write(w http.ResponseWriter, s style, requestID string) {
 	w.WriteHeader(e.status)
 	w.Write(b) // a client that is gone loses nothing
 }
+
+// sentence gives an error's text a capital letter and a full stop.
+func sentence(err error) string {
+	text := err.Error()
+	return strings.ToUpper(text[:min(1, len(text))]) + text[min(1, len(text)):] + "."
+}

@@ -97,7 +97,7 @@ func (zeros) Read(b []byte) (int, error) {
 }
 
 func TestBodiesShareABudget(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 1<<20 })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 1<<20 })
 	inside, goOn := make(chan struct{}), make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		close(inside)

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -52,16 +53,12 @@ func (b *budget) give(n int64) { b.used.Add(-n) }
 
 // upload is one body that is being read or held.
 type upload struct {
+	data      []byte // what backends get; in buf unless it was edited
+	unspliced []byte // data before the model's name was replaced, if it was
+
 	buf    *[]byte
 	booked int64 // bytes of the budget
 	budget *budget
-}
-
-func (u *upload) bytes() []byte {
-	if u.buf == nil {
-		return nil
-	}
-	return *u.buf
 }
 
 // release gives the buffer and its share of the budget back; once is enough,
@@ -72,7 +69,7 @@ func (u *upload) release() {
 		u.buf = nil
 	}
 	u.budget.give(u.booked)
-	u.booked = 0
+	u.booked, u.data, u.unspliced = 0, nil, nil
 }
 
 // reserve makes room for n bytes in all.
@@ -81,11 +78,10 @@ func (u *upload) reserve(n int64) error {
 		return nil
 	}
 	next := takeBuffer(n)
-	if more := int64(cap(*next)) - u.booked; !u.budget.take(more) {
+	if err := u.book(cap(*next)); err != nil {
 		giveBuffer(next)
-		return unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, its limit. Try again shortly.", u.budget.used.Load()))
+		return err
 	}
-	u.booked = int64(cap(*next))
 	if u.buf != nil {
 		*next = append(*next, *u.buf...)
 		giveBuffer(u.buf)
@@ -94,12 +90,21 @@ func (u *upload) reserve(n int64) error {
 	return nil
 }
 
-// replace gives the buffer back for b, which the budget has to have room for.
-func (u *upload) replace(b []byte) error {
-	if more := int64(cap(b)) - u.booked; !u.budget.take(more) {
+// book sets the body's share of the budget to n bytes, or returns 503.
+func (u *upload) book(n int) error {
+	if !u.budget.take(int64(n) - u.booked) {
 		return unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, its limit. Try again shortly.", u.budget.used.Load()))
 	}
-	u.booked = int64(cap(b))
+	u.booked = int64(n)
+	return nil
+}
+
+// replace makes b the body, and returns the buffer to its pool.
+func (u *upload) replace(b []byte) error {
+	if err := u.book(cap(b)); err != nil {
+		return err
+	}
+	u.data = b
 	if u.buf != nil {
 		giveBuffer(u.buf)
 		u.buf = nil
@@ -136,6 +141,7 @@ func (c *current) readBody(w http.ResponseWriter, r *http.Request, u *upload) er
 				return tooLarge(limit)
 			}
 			clock.stop()
+			u.data = *u.buf
 			return nil
 		case err != nil:
 			return uploadError(r, err)
@@ -203,4 +209,21 @@ func tooLarge(limit int64) error {
 		status: http.StatusRequestEntityTooLarge, code: "body_too_large",
 		message: fmt.Sprintf("The request body exceeds %d bytes, the limit of this gateway.", limit),
 	}
+}
+
+// readBody is the stage that reads the whole body.
+func (x *exchange) readBody() error {
+	c := &x.client
+	if coding := c.r.Header.Get("Content-Encoding"); coding != "" && coding != "identity" {
+		c.w.Header()["Accept-Encoding"] = []string{"identity"}
+		return &apiError{status: http.StatusUnsupportedMediaType, code: "unsupported_encoding", message: "The request body is encoded as " + quoteShort(coding) + ": send it as it is, the gateway has to read it."}
+	}
+	if err := x.cfg.readBody(c.w, c.r, &x.body); err != nil {
+		return err
+	}
+	c.bodyRead, x.result.BodyBytes = true, int64(len(x.body.data))
+	if !c.endpoint.foreign { // some Windows tools write a byte order mark, which not all engines take
+		x.body.data = bytes.TrimPrefix(x.body.data, []byte("\xef\xbb\xbf"))
+	}
+	return nil
 }

@@ -33,7 +33,7 @@ func (p people) FindAgain(h http.Header) (*tenant.Tenant, error) { return p.Find
 
 // Whoever puts a key where it isn't read means to be somebody.
 func TestAKeyInTheAddressIsNotServedAsNone(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) { c.Tenants = people{"": {Name: "anonymous"}, "a": {Name: "acme"}} }))
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"": {Name: "anonymous"}, "a": {Name: "acme"}} }))
 	for query, status := range map[string]int{"": 200, "?api-key=a": 401, "?api%5fkey=a": 401, "?Key=a": 401, "?keys=a": 200} {
 		g.expect(status, "/v1/chat/completions"+query, chat("hi"))
 	}
@@ -72,12 +72,12 @@ func (b *book) last(g *rig, n int) (r record.Record) {
 	return r
 }
 
-func with(edit func(*Config)) rigOption {
-	return func(c *Config, _ *router.Config, _ *poolConfig) { edit(c) }
+func with(edit func(*rigConfig)) rigOption {
+	return func(c *rigConfig, _ *router.Config, _ *poolConfig) { edit(c) }
 }
 
 func TestKeysDoNotReachBackendsAndPriorityIsTheTenants(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) {
+	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.EnginePriority = true
 		c.Tenants = people{
 			"gold": {Name: "gold", Priority: 100},
@@ -113,7 +113,7 @@ func TestKeysDoNotReachBackendsAndPriorityIsTheTenants(t *testing.T) {
 }
 
 func TestATenantSeesItsModelsOnly(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) {
+	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.Tenants = people{"a": {Name: "a", Models: []string{"m"}}, "b": {Name: "b", Models: []string{"other*"}}}
 		c.Aliases = map[string]string{"alias": "m"}
 	}))
@@ -142,7 +142,7 @@ func TestATenantSeesItsModelsOnly(t *testing.T) {
 }
 
 func TestSteeringFieldsGoWhateverTheBodyCallsItself(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) {
+	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.Steering = Steering{Strip: []string{"id_slot", "bootstrap_*"}, Headers: true}
 		c.Tenants = people{"a": {Name: "a", CacheSalt: "salt of a"}, "us": {Name: "us", Trusted: true}}
 	}))
@@ -178,7 +178,7 @@ func TestSteeringFieldsGoWhateverTheBodyCallsItself(t *testing.T) {
 }
 
 func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) {
+	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.Tenants = people{"a": {Name: "a", Models: []string{"small"}}}
 		c.Paths = []string{"/own"}
 	}))
@@ -231,7 +231,7 @@ func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 
 func TestEachRequestHasARecord(t *testing.T) {
 	b := new(book)
-	g := newRig(t, 2, with(func(c *Config) {
+	g := newRig(t, 2, with(func(c *rigConfig) {
 		c.Observers = []record.Observer{b}
 		c.Tenants = people{"a": {Name: "acme"}}
 		c.Aliases = map[string]string{"alias": "m"}
@@ -263,7 +263,7 @@ func TestEachRequestHasARecord(t *testing.T) {
 func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
 	queue := tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 4, MaxWait: time.Minute}, nil)
 	b := new(book)
-	g := newRig(t, 2, with(func(c *Config) { c.MaxActive, c.Queue, c.Observers = 1, queue, []record.Observer{b} }))
+	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue, c.Observers = 1, queue, []record.Observer{b} }))
 	inside, let := make(chan string, 16), make(chan struct{})
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {

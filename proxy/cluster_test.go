@@ -61,7 +61,7 @@ func (p *pair) Status() ClusterStatus {
 func inPair(g *rig) *pair {
 	p := new(pair)
 	p.ready.Store(true)
-	g.admin = start(g.T, NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, Cluster: p}), g.proxy.config().Logger)
+	g.admin = start(g.T, NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, Cluster: p}), g.proxy.services.Logger)
 	return p
 }
 
@@ -98,7 +98,7 @@ func TestStatusShowsTheCluster(t *testing.T) {
 }
 
 func TestMetricsSayWhatTheClusterKnowsOfBackends(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *backend.PoolConfig) { c.Node = "here" })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *backend.PoolConfig) { c.Node = "here" })
 	if err := g.proxy.RegisterCluster(g.registry, inPair(g)); err != nil {
 		t.Fatal(err)
 	}

@@ -9,31 +9,57 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/record"
 	"kvca/proxy/tenant"
+	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
 
-// Config configures a Proxy. Start from DefaultConfig.
-type Config struct {
-	// Node is this node's name, for the debug headers and the status.
-	Node string
-	// Cluster is the cluster's name.
-	Cluster string
-	// Version is the program's.
-	Version string
-	// Key is the hash key of the chain. It is secret: who knows it can probe
-	// which prompts others have sent.
+// Services are the parts that a Proxy works with, for as long as it lives. Router and Pool are
+// required; the others may be nil.
+type Services struct {
+	Router *router.Router
+	Pool   *backend.Pool
+	// Tenants checks API keys. Without it every client is served.
+	Tenants Tenants
+	// Limiter holds tenants to their limits.
+	Limiter *tenant.Limiter
+	// Queue holds the requests beyond Config.MaxActive.
+	Queue   *tenant.Queue
+	KVIndex KVIndex
+	// Observers get a record of each finished request.
+	Observers []record.Observer
+	// WantsDetail reports whether the next decision should list its candidates for observers.
+	WantsDetail func() bool
+	// Tracer makes a span of each request.
+	Tracer record.Tracer
+	// Logger takes events; per-request lines are at debug level. Default: slog's.
+	Logger *slog.Logger
+	// Registerer takes the metrics.
+	Registerer prometheus.Registerer
+}
+
+// Fixed are the settings that only a restart changes.
+type Fixed struct {
+	// Node, Cluster and Version name this node, its cluster and the program, for status and headers.
+	Node, Cluster, Version string
+	// Key is the chain's hash key. It is secret: with it a client could probe which prompts others
+	// have sent.
 	Key chain.Key
+	// BodyBudget bounds the bytes of all bodies in flight, each held until its answer has begun or
+	// failed for good. Beyond it requests get 503. Default 1 GiB.
+	BodyBudget int64
+}
+
+// Config holds a Proxy's settings, which Reconfigure replaces. Start from DefaultConfig.
+type Config struct {
+	Fixed
 	// MaxBodyBytes bounds one request's body. Too small refuses long prompts
 	// with images, too large lets one client take much of BodyBudget. Default
 	// 32 MiB.
 	MaxBodyBytes int64
-	// BodyBudget bounds the memory of all bodies in flight, held until the
-	// answer has begun or failed for good. Beyond it requests get 503. Default
-	// 1 GiB.
-	BodyBudget int64
 	// UploadIdle is how long a body may pause, UploadLimit how long it may take
 	// in all. Too short cuts clients on poor links, too long lets slow ones
 	// hold connections. Defaults 10 s and 5 min.
@@ -80,10 +106,6 @@ type Config struct {
 	// TrustedProxies may set X-Forwarded-For, -Proto and -Host; from anyone else
 	// these are replaced.
 	TrustedProxies []netip.Prefix
-	// Tenants knows clients by their keys; nil serves everyone.
-	Tenants Tenants
-	// Limiter holds tenants to their limits; nil: they have none.
-	Limiter *tenant.Limiter
 	// Steering is what is done with fields that steer engines.
 	Steering Steering
 	// MaxActive is how many requests a backend of weight 1 should have at the same
@@ -91,37 +113,20 @@ type Config struct {
 	// waits. Less than an engine runs at once wastes it, much more lets a flood
 	// queue up in the engine, where nobody can be preferred.
 	MaxActive int
-	// Queue is where they wait; nil: nowhere.
-	Queue *tenant.Queue
 	// EnginePriority tells engines each request's priority, 0 or 100, as the
 	// tenant's is, in the header X-Gateway-Priority.
 	EnginePriority bool
-	// Observers are told of each request that has ended.
-	Observers []record.Observer
-	// WantsDetail is whether the next decision should list its candidates for
-	// observers; nil for never.
-	WantsDetail func() bool
-	// Tracer makes a span of each request; nil for none.
-	Tracer record.Tracer
-	// Knowledge is the precise index; nil for none.
-	Knowledge *Knowledge
 	// DebugHeaders adds X-KVCA-* headers to answers.
 	DebugHeaders bool
-	// Logger takes events; per-request lines are at debug level.
-	Logger *slog.Logger
-	// Registerer takes the metrics; nil for none.
-	Registerer prometheus.Registerer
 }
 
 // DefaultConfig is what `kvca serve` starts from.
 func DefaultConfig() Config {
 	return Config{
-		Node: "kvca", Cluster: chain.DefaultClusterName, Version: "dev",
-		Key:          chain.DeriveKey(chain.DefaultClusterName),
-		MaxBodyBytes: 32 << 20, BodyBudget: 1 << 30,
-		UploadIdle: 10 * time.Second, UploadLimit: 5 * time.Minute, WriteIdle: time.Minute, StreamKeepalive: 15 * time.Second,
+		Fixed:        Fixed{Node: "kvca", Cluster: chain.DefaultClusterName, Version: "dev", Key: chain.DeriveKey(chain.DefaultClusterName), BodyBudget: 1 << 30},
+		MaxBodyBytes: 32 << 20,
+		UploadIdle:   10 * time.Second, UploadLimit: 5 * time.Minute, WriteIdle: time.Minute, StreamKeepalive: 15 * time.Second,
 		Attempts: 3, MaxSockets: 1024, SocketIdle: 10 * time.Minute,
-		Logger: slog.Default(),
 	}
 }
 

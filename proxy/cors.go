@@ -18,40 +18,37 @@ const (
 
 // shareWithBrowsers lets pages of allowed origins read the answer, and answers
 // OPTIONS itself: then it returns true.
-func (x *exchange) shareWithBrowsers() (answered bool) {
-	allowed := x.shareOrigin()
-	if x.r.Method != http.MethodOptions {
+func (c *client) shareWithBrowsers() (answered bool) {
+	allowed := c.shareOrigin()
+	if c.r.Method != http.MethodOptions || c.endpoint == nil {
 		return false
 	}
-	if x.endpoint = x.cfg.endpointOf(x.r.URL.Path); x.endpoint == nil {
-		return false
-	}
-	h, methods := x.w.Header(), strings.Join(append(slices.Clone(x.endpoint.methods), http.MethodOptions), ", ")
+	h, methods := c.w.Header(), strings.Join(append(slices.Clone(c.endpoint.methods), http.MethodOptions), ", ")
 	h["Allow"] = []string{methods}
-	if allowed && x.r.Header.Get("Access-Control-Request-Method") != "" {
+	if allowed && c.r.Header.Get("Access-Control-Request-Method") != "" {
 		h["Access-Control-Allow-Methods"] = []string{methods}
 		h["Access-Control-Max-Age"] = []string{preflightAge}
-		if asked := x.r.Header.Get("Access-Control-Request-Headers"); asked != "" && len(asked) <= maxAskedHeaders {
+		if asked := c.r.Header.Get("Access-Control-Request-Headers"); asked != "" && len(asked) <= maxAskedHeaders {
 			h["Access-Control-Allow-Headers"] = []string{asked}
 		}
 	}
-	x.status, x.started = http.StatusNoContent, true
-	x.w.WriteHeader(x.status)
+	c.status, c.started = http.StatusNoContent, true
+	c.w.WriteHeader(c.status)
 	return true
 }
 
 // shareOrigin says in the answer's header which origin may read it.
-func (x *exchange) shareOrigin() bool {
-	h, origin := x.w.Header(), x.r.Header.Get("Origin")
-	if slices.Contains(x.cfg.AllowedOrigins, "*") {
+func (c *client) shareOrigin() bool {
+	h, origin := c.w.Header(), c.r.Header.Get("Origin")
+	if slices.Contains(c.cfg.AllowedOrigins, "*") {
 		h["Access-Control-Allow-Origin"] = []string{"*"}
 		h["Access-Control-Expose-Headers"] = []string{exposedHeaders}
 		return true
 	}
-	if origin != "" || len(x.cfg.AllowedOrigins) > 0 {
+	if origin != "" || len(c.cfg.AllowedOrigins) > 0 {
 		h["Vary"] = []string{"Origin"}
 	}
-	if origin == "" || !x.sharesWith(origin) {
+	if origin == "" || !c.sharesWith(origin) {
 		return false
 	}
 	h["Access-Control-Allow-Origin"] = []string{origin}
@@ -61,13 +58,13 @@ func (x *exchange) shareOrigin() bool {
 
 // ownSharing takes out what a backend says of origins: the gateway decides. Engines
 // often allow every page.
-func (x *exchange) ownSharing(from http.Header) {
+func (c *client) ownSharing(from http.Header) {
 	for name := range from {
 		if strings.HasPrefix(name, corsPrefix) {
 			delete(from, name)
 		}
 	}
-	if ours, theirs := x.w.Header()["Vary"], from["Vary"]; ours != nil && theirs != nil {
+	if ours, theirs := c.w.Header()["Vary"], from["Vary"]; ours != nil && theirs != nil {
 		from["Vary"] = append(slices.Clone(theirs), ours...)
 	}
 }

@@ -31,7 +31,7 @@ func (g *rig) do(method, path string, header ...string) *http.Response {
 
 func TestPagesOfAllowedOriginsMayReadAnswers(t *testing.T) {
 	const app = "https://app.example"
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.AllowedOrigins = []string{app} })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.AllowedOrigins = []string{app} })
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 		w.Header().Set("Access-Control-Allow-Origin", "*") // the gateway's word counts
@@ -91,7 +91,7 @@ func TestHTTP2WithTLSStreams(t *testing.T) {
 		io.WriteString(w, lastOnes)
 	}))
 	s := httptest.NewUnstartedServer(nil)
-	s.Config = NewHTTPServer(g.proxy, g.proxy.config().Logger)
+	s.Config = NewHTTPServer(g.proxy, g.proxy.services.Logger)
 	s.Listener = listen.NewListener(s.Listener, listen.Config{TLS: certified(t)})
 	s.Start()
 	t.Cleanup(s.Close)

@@ -46,7 +46,7 @@ type endpoint struct {
 	// foreign is whether the operator named the path: nothing is known of its bodies.
 	foreign bool
 	// local answers without a backend, nil for what goes to one.
-	local func(*exchange) error
+	local func(*client, *modelResolver) error
 }
 
 var post = []string{http.MethodPost}
@@ -109,7 +109,7 @@ func init() {
 
 var (
 	// root is what Ollama's client and others ask to learn whether a server is there.
-	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*exchange).greet}
+	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*client).greet}
 	// engineVersion is what clients of Ollama ask first.
 	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: ollamaStyle, native: true, anywhere: true}
 	realtime      = &endpoint{path: "/v1/realtime", methods: []string{http.MethodGet}, socket: true}
@@ -163,12 +163,3 @@ func notPlain(r rune) bool {
 // knownEvents is whether the path's streams are events of an API that the gateway knows:
 // which of them carry output, and which is the last.
 func (e *endpoint) knownEvents() bool { return e.cbr != cbr.Other && !e.native }
-
-func (e *endpoint) allows(method string) bool {
-	for _, m := range e.methods {
-		if m == method {
-			return true
-		}
-	}
-	return false
-}

@@ -1,9 +1,11 @@
 package proxy
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 
+	"kvca/proxy/kvlookup"
 	"kvca/router"
 	"kvca/state/cbr"
 )
@@ -11,7 +13,7 @@ import (
 // explain answers what would be decided now for a request's body. It sends,
 // books and learns nothing.
 func (a *admin) explain(w http.ResponseWriter, r *http.Request) {
-	decision, err := a.Proxy.explain(w, r)
+	decision, err := a.decide(w, r)
 	switch {
 	case errors.Is(err, errClientGone):
 	case err != nil:
@@ -25,40 +27,28 @@ func (a *admin) explain(w http.ResponseWriter, r *http.Request) {
 // backend that it covers.
 type explanation struct {
 	router.Decision
-	CachedTokens map[string]cachedRecord `json:"cached_tokens,omitempty"`
+	CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`
 }
 
-func (p *Proxy) explain(w http.ResponseWriter, r *http.Request) (*explanation, error) {
-	path := r.URL.Query().Get("endpoint")
-	if path == "" {
-		path = cbr.Chat.String()
-	}
-	cfg := p.config()
-	endpoint := cfg.endpoints[path]
-	if endpoint == nil {
+// decide runs a request's stages up to the decision.
+func (a *admin) decide(w http.ResponseWriter, r *http.Request) (*explanation, error) {
+	path := cmp.Or(r.URL.Query().Get("endpoint"), cbr.Chat.String())
+	x := a.Proxy.newExchange(w, r)
+	defer x.releaseBuffers()
+	if x.client.endpoint = x.cfg.endpoints[path]; x.client.endpoint == nil {
 		return nil, badRequest("unknown_endpoint", "There is no endpoint "+quoteShort(path)+": use a path of the client API, such as /v1/completions.", "endpoint")
 	}
-	x := &exchange{p: p, cfg: cfg, w: w, r: r, endpoint: endpoint}
-	x.upload.budget = &p.budget
-	defer x.forget()
-	defer x.dismiss()
-	if err := x.read(); err != nil {
+	if err := runStages(x.readBody, x.filterBody, x.identify); err != nil {
 		return nil, err
 	}
-	if err := x.steer(); err != nil {
-		return nil, err
-	}
-	if err := x.identify(); err != nil {
-		return nil, err
-	}
-	x.consult()
-	decision, err := p.router.Explain(&x.want, x.members)
+	x.lookupKVIndex(true)
+	decision, err := a.Proxy.router.Explain(&x.routing.request, x.routing.backends)
 	if err != nil {
 		return nil, x.upstreamError(err)
 	}
 	e := &explanation{Decision: decision}
-	if k := cfg.Knowledge; k != nil {
-		e.CachedTokens = k.records.all(x.members)
+	if a.KVIndex != nil {
+		e.CachedTokens = a.KVIndex.Predictions(x.routing.backends)
 	}
 	return e, nil
 }

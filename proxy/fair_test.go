@@ -65,7 +65,7 @@ func (p *purse) spent(key string) (tokens int64, under int) {
 
 func TestAStreamThatIsLeftEarlyIsPaidFor(t *testing.T) {
 	p := newPurse()
-	g := newRig(t, 1, with(func(c *Config) {
+	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{TokensPerSecond: 1}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
@@ -98,7 +98,7 @@ func TestAStreamThatIsLeftEarlyIsPaidFor(t *testing.T) {
 func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
 	p := newPurse()
 	p.most["a\nspare"] = 1
-	g := newRig(t, 1, with(func(c *Config) {
+	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.Tenants = people{"a": {Name: "a", PerModel: map[string]tenant.Limits{"m": {Concurrent: 9}, "spare": {Concurrent: 1}}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 		c.Fallbacks = map[string][]string{"m": {"spare"}}
@@ -130,7 +130,7 @@ func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
 
 func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 	queue := tenant.NewQueue(tenant.QueueConfig{MaxWait: time.Minute}, nil)
-	g := newRig(t, 2, with(func(c *Config) { c.MaxActive, c.Queue = 1, queue }))
+	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue = 1, queue }))
 	let := make(chan struct{})
 	began := make(chan string, 8)
 	for _, e := range g.engines {
@@ -165,12 +165,12 @@ func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 
 func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 	most := 0
-	g := newRig(t, 2, with(func(c *Config) { c.MaxActive = most }))
+	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive = most }))
 	if _, known := g.proxy.Room("m", 0); known {
 		t.Error("there is room to wait for where nobody waits")
 	}
 	most = 3
-	g = newRig(t, 2, with(func(c *Config) { c.MaxActive = most }))
+	g = newRig(t, 2, with(func(c *rigConfig) { c.MaxActive = most }))
 	inside, let := make(chan struct{}, 8), make(chan struct{})
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
@@ -205,7 +205,7 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 // A limit holds however the model is called, in the keys file and by the client.
 func TestLimitsOfAModelFollowItsNames(t *testing.T) {
 	p := newPurse()
-	g := newRig(t, 1, with(func(c *Config) {
+	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.Tenants = people{"a": {Name: "acme", PerModel: map[string]tenant.Limits{"gpt-4": {Concurrent: 1}}}}
 		c.Aliases = map[string]string{"gpt-4": "m", "best": "m"}
 		c.Limiter = tenant.NewLimiter(p, nil)

@@ -3,6 +3,7 @@ package proxy
 import (
 	"bytes"
 	"io"
+	"net/http"
 
 	"kvca/proxy/backend"
 )
@@ -11,39 +12,51 @@ import (
 // that repeats longer instructions in `response.created` has its stream passed on at once.
 const maxHeld = 1 << 20
 
-// holdsBack is whether what comes before the first output is kept from the client, so that
-// the request can still move on. A response that is made in the background goes on without
-// its connection: its client needs the id at once, and no other backend may make it again.
-func (x *exchange) holdsBack(a *answer) bool {
-	return a.good && a.watch.events && !a.watch.blind && a.watch.known && !(a.watch.style == responsesStyle && inBackground(x.body))
-}
-
-// readFirst reads what is to be passed on first: up to the first output where the answer is
-// held back, else whatever comes. It is in buf if that has room for it. An error came
-// behind it.
-func (a *answer) readFirst(buf []byte) (first []byte, err error) {
-	for {
-		n, err := a.resp.Body.Read(buf)
-		if n > 0 {
-			a.watch.feed(buf[:n])
-		}
-		enough := !a.held || a.watch.output || len(first)+n > maxHeld || err != nil
-		if enough && first == nil {
-			return buf[:n], err
-		}
-		if first = append(first, buf[:n]...); enough {
-			return first, err
-		}
+// awaitOutput reads a response up to its first output, once. The client gets nothing before that,
+// so a failure on the way can still be retried: it is noted in o.
+//
+// A response begins for the router with its headers if it is not streamed, and with its first
+// output (noteBegin) if it is.
+func (x *exchange) awaitOutput(o *outcome) {
+	if o.resp == nil || o.answer != nil || o.status() == http.StatusSwitchingProtocols {
+		return
+	}
+	a := newAnswer(o.resp, x.client.endpoint, x.body.data)
+	o.answer, x.result.Streamed = a, a.watch.events
+	if a.good && a.watch.style == responsesStyle { // a client may leave and ask for it again
+		a.watch.keeps = func(id string) { x.p.pins.put(id, pin{x.ticket.Backend.ID, x.caller.name()}) }
+	}
+	if a.good && !a.watch.events {
+		x.ticket.Begin()
+	}
+	switch a.readFirst(x.cancel); {
+	case !a.lostEarly():
+		o.refused = a.held && a.watch.queueFull // SGLang says so inside a stream of status 200
+	case x.client.r.Context().Err() != nil:
+		o.err = errClientGone
+	default:
+		o.failure, o.err = backend.BrokenConnection, io.ErrUnexpectedEOF
+		x.report(o.failure)
 	}
 }
 
-// lostEarly is whether the answer ended before there was anything to pass on, though the
-// backend did not end it.
-func (a *answer) lostEarly(first []byte, err error) bool {
+// readFirst reads the first chunk. If the answer is held back, that is all up to the first output.
+func (a *answer) readFirst(cancel func()) {
+	var held []byte
+	for a.read(cancel); a.held && !a.watch.output && len(held)+len(a.chunk) <= maxHeld && a.err == nil; a.read(cancel) {
+		held = append(held, a.chunk...)
+	}
+	if held != nil {
+		a.chunk = append(held, a.chunk...)
+	}
+}
+
+// lostEarly reports whether the connection broke before there was anything to send.
+func (a *answer) lostEarly() bool {
 	switch {
-	case err == nil, a.held && a.watch.output, !a.held && len(first) > 0:
+	case a.err == nil, a.held && a.watch.output, !a.held && len(a.chunk) > 0:
 		return false
-	case err == io.EOF:
+	case a.err == io.EOF:
 		return a.held && !a.watch.complete && endsByClosing(a.resp)
 	}
 	return true

@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
-	"kvca/router"
 	"kvca/state/cbr"
 )
 
@@ -18,50 +17,6 @@ const (
 	// speech is a megabyte or two, and some 3,000 tokens.
 	formShare = 128
 )
-
-// formBoundary is what parts the fields of a form, "" where the request is none.
-func (x *exchange) formBoundary() string {
-	kind, params, err := mime.ParseMediaType(x.r.Header.Get("Content-Type"))
-	if err != nil || kind != "multipart/form-data" {
-		return ""
-	}
-	return params["boundary"]
-}
-
-// isForm is whether the body is a form, where the endpoint takes any: elsewhere what
-// calls itself one may be read as JSON, and is.
-func (x *exchange) isForm() bool {
-	return (x.endpoint.form || x.endpoint.foreign) && x.formBoundary() != ""
-}
-
-// identifyForm names a request by the field "model" of its form. The form passes as
-// it is.
-func (x *exchange) identifyForm(boundary string) error {
-	spans, clear := formFields(x.body, boundary, "model")
-	switch {
-	case !clear && x.restricted():
-		return badRequest("invalid_form", "The form has a part that engines may read in another way: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
-	case len(spans) == 0:
-		return x.identifyOnly()
-	case len(spans) > 1:
-		return badRequest("invalid_form", "The form has more than one field \"model\": send one.", "model")
-	}
-	name := string(x.body[spans[0][0]:spans[0][1]])
-	model, _, err := x.resolveModel(name)
-	if err != nil {
-		return err
-	}
-	x.name = cbr.Request{Model: model, ClientModel: name, ModelSpan: spans[0]}
-	x.members, _ = x.p.pool.Model(model)
-	x.want = router.Request{Model: model}
-	if x.endpoint.computes {
-		x.want.Bytes = int64(len(x.body)) / formShare
-	}
-	if name != model {
-		x.splice([]byte(model))
-	}
-	return nil
-}
 
 // formFields finds the values of the fields of a name in a multipart/form-data body:
 // where they begin and end. The body is read once and nothing of it is copied; what
@@ -175,4 +130,43 @@ func fieldName(head []byte) string {
 		}
 	}
 	return ""
+}
+
+// formBoundary is what parts the fields of a form, "" where the request is none.
+func (c *client) formBoundary() string {
+	kind, params, err := mime.ParseMediaType(c.r.Header.Get("Content-Type"))
+	if err != nil || kind != "multipart/form-data" {
+		return ""
+	}
+	return params["boundary"]
+}
+
+// isForm reports whether the body is a multipart form at an endpoint that takes forms. Elsewhere an
+// engine may parse it as JSON, so the gateway does too.
+func (c *client) isForm() bool {
+	return (c.endpoint.form || c.endpoint.foreign) && c.formBoundary() != ""
+}
+
+// identifyForm names a request by the field "model" of its form. The form passes as
+// it is.
+func (r *routing) identifyForm(boundary string) error {
+	spans, clear := formFields(r.body.data, boundary, "model")
+	switch {
+	case !clear && r.models.caller.restricted():
+		return badRequest("invalid_form", "The form has a part that engines may read in another way: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
+	case len(spans) == 0:
+		return r.identifyOnly()
+	case len(spans) > 1:
+		return badRequest("invalid_form", "The form has more than one field \"model\": send one.", "model")
+	}
+	name := string(r.body.data[spans[0][0]:spans[0][1]])
+	model, _, err := r.models.resolveModel(name)
+	if err != nil {
+		return err
+	}
+	r.setModel(cbr.Request{Model: model, ClientModel: name, ModelSpan: spans[0]}, len(r.body.data)/formShare)
+	if name != model {
+		r.spliceModel([]byte(model))
+	}
+	return nil
 }

@@ -36,7 +36,7 @@ func formOf(t testing.TB, fields ...string) (body, kind string) {
 }
 
 func TestAFormGoesToItsModelAndPassesByteForByte(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"whisper-1": "w"} })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"whisper-1": "w"} })
 	ears := g.addEngine("ears", "w")
 	g.waitReady()
 	g.await("both models are known", func() bool { return len(g.pool.Models()) == 2 })
@@ -134,7 +134,7 @@ func TestFieldsOfForms(t *testing.T) {
 // A key that may not use all models can't hide one in a part that the gateway and an engine
 // read in two ways.
 func TestFormsThatCanBeReadInTwoWaysAreRefusedWhereModelsAreRestricted(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) { c.Tenants = people{"key": {Name: "acme", Models: []string{"m"}}} }))
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"key": {Name: "acme", Models: []string{"m"}}} }))
 	send := func(status int, body string) string {
 		return g.expect(status, "/v1/audio/transcriptions", body, "Authorization", "Bearer key", "Content-Type", "multipart/form-data; boundary=b")
 	}

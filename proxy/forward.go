@@ -9,256 +9,139 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/record"
 	"kvca/router"
 )
 
-// outcome is what came of one attempt.
-type outcome struct {
-	resp    *http.Response
-	err     error
-	failure backend.Failure
-	lacks   bool // the engine says that it has no such model, or no such path
-}
-
-// mayMoveOn is whether another backend may do better: the connection failed or
-// ended before the first byte, or the backend says that it can't take the request,
-// or has unloaded the adapter that the request is for, or leads back to a gateway that
-// the request has passed.
-// A 500 is not among them: the engine accepted the work and would fail again.
-func (o *outcome) mayMoveOn() bool {
-	if o.lostConnection() || o.lacks {
-		return true
-	}
-	if o.resp == nil {
-		return false
-	}
-	switch o.resp.StatusCode {
-	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout, http.StatusLoopDetected:
-		return true
-	}
-	return false
-}
-
-// lostConnection is whether the backend is gone, rather than unwilling.
-func (o *outcome) lostConnection() bool {
-	return o.failure == backend.ConnectFailure || o.failure == backend.BrokenConnection
-}
-
-// cameBack is whether the backend led to a gateway that the request had passed. No engine
-// has worked on it.
-func (o *outcome) cameBack() bool {
-	return o.resp != nil && o.resp.StatusCode == http.StatusLoopDetected
-}
-
-// endsEngines is whether connections have broken on the request twice, once it had been sent: it
-// may be what ends the engines, and no third one gets it. Handshakes of WebSockets give engines no work.
-func (x *exchange) endsEngines(f backend.Failure) bool {
-	if f == backend.BrokenConnection && !x.endpoint.socket {
-		x.broken++
-	}
-	return x.broken > 1
-}
-
-// forward sends the request to one backend after the other until one answers.
+// forward is the last stage: it waits in the queue, asks the KV index, and tries backends.
 func (x *exchange) forward() error {
-	x.prepareHeader()
-	x.p.retries.request(x.began)
-	x.want.Detail = x.cfg.Logger.Enabled(x.r.Context(), slog.LevelDebug) || x.cfg.WantsDetail != nil && x.cfg.WantsDetail()
-	ctx, cancel := context.WithCancel(x.r.Context())
+	c, r, s := &x.client, &x.routing, &x.p.services
+	x.caller.prepareHeader(c)
+	x.p.pool.MarkPassed(c.r.Header)
+	x.p.retries.request(x.result.Began)
+	r.request.Detail = s.Logger.Enabled(c.r.Context(), slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
+	ctx, cancel := context.WithCancel(c.r.Context())
 	defer cancel()
 	x.cancel = cancel
 	if err := x.takePlace(); err != nil {
 		return err
 	}
-	x.keepClientWaiting()
+	if x.cfg.StreamKeepalive > 0 && r.parsed.Stream && c.endpoint.knownEvents() {
+		c.keepalive = startKeepalive(c.clientWriter(true), x.cfg.StreamKeepalive)
+	}
 	if err := x.turn(ctx); err != nil {
 		return err
 	}
-	x.leaveOut(x.p.pool.Without(x.endpoint.path))
-	x.consult()
-	var refusal *http.Response // the last answer that only said no
-	defer func() { closeBody(refusal) }()
-	for attempt := 1; ; attempt++ {
-		err := x.route(ctx)
-		if attempt == 1 {
-			x.booked()
-		}
-		if err != nil {
-			return x.giveUp(refusal, err)
-		}
-		o := x.attempt(ctx)
-		if ctx.Err() != nil {
-			closeBody(o.resp)
-			return errClientGone
-		}
-		if o.mayMoveOn() && !x.endsEngines(o.failure) && x.moveOn(attempt, o.lostConnection() || o.cameBack()) {
-			x.leave()
-			if o.resp != nil {
-				closeBody(refusal)
-				refusal = o.resp
-			}
-			continue
-		}
-		if o.err != nil {
-			return x.giveUp(refusal, o.err)
-		}
-		moved, err := x.deliver(o.resp, attempt)
-		if !moved {
-			return err
-		}
-		x.leave()
+	r.leaveOut(x.p.pool.Without(c.endpoint.path))
+	x.lookupKVIndex(false)
+	return x.retryLoop(ctx)
+}
+
+// leaveOut excludes some backends from the decision, unless no other is left.
+func (r *routing) leaveOut(some []*router.Backend) {
+	if len(some) > 0 && slices.ContainsFunc(r.backends, func(b *router.Backend) bool { return !slices.Contains(some, b) }) {
+		r.request.Tried = append(r.request.Tried, some...)
 	}
 }
 
-// leaveOut has the request go to other backends, where there is one.
-func (x *exchange) leaveOut(some []*router.Backend) {
-	if len(some) > 0 && slices.ContainsFunc(x.members, func(b *router.Backend) bool { return !slices.Contains(some, b) }) {
-		x.want.Tried = append(x.want.Tried, some...)
-	}
+// outcome is the result of one attempt.
+type outcome struct {
+	resp    *http.Response // nil if no headers came
+	answer  *answer        // nil until resp is read up to its first output
+	err     error          // why there is nothing to send to the client
+	failure backend.Failure
+	refused bool // the engine lacks the model or the path, or its stream tells of a full queue
 }
 
-// route chooses a backend and reserves it.
-func (x *exchange) route(ctx context.Context) error {
-	ticket, err := x.p.router.Route(ctx, &x.want, x.members)
-	if err != nil {
-		return err
+// close releases the backend's response.
+func (o *outcome) close() {
+	if o.resp != nil {
+		o.resp.Body.Close()
 	}
-	x.ticket = ticket
-	return nil
+	if o.answer != nil {
+		chunkBuffers.Put(o.answer.buf)
+	}
+	*o = outcome{}
 }
 
-// attempt sends the request to the ticket's backend, up to the headers of its
-// answer, and tells its breaker.
-func (x *exchange) attempt(ctx context.Context) outcome {
+// attempt sends the request to the ticket's backend, waits for the response's headers, and reports
+// failures to the backend's breaker.
+func (x *exchange) attempt(ctx context.Context) (o outcome) {
 	b := x.p.pool.Of(x.ticket.Backend)
 	if b == nil {
 		return outcome{failure: backend.ConnectFailure, err: errors.New("the backend was removed")}
 	}
-	if x.attempts++; x.attempts == 1 {
-		x.gateway = time.Since(x.began) - x.queued
-		x.p.metrics.gateway(time.Since(x.named) - x.queued)
+	if x.result.Attempts++; x.result.Attempts == 1 {
+		x.result.Gateway = time.Since(x.result.Began) - x.result.Queued
+		x.p.metrics.gateway(time.Since(x.routing.parsedAt) - x.result.Queued)
 	}
-	header := x.attemptHeader()
-	if x.want.Index != nil {
-		x.inquiry.chooseRank(b, header, x.body)
+	header := x.query.WithRank(x.attemptHeader(), b, x.body.data)
+	if x.client.endpoint.socket {
+		o.resp, o.err = b.Upgrade(ctx, x.routing.target(), header)
+	} else {
+		o.resp, o.err = b.Do(ctx, x.client.r.Method, x.routing.target(), header, x.body.data)
 	}
-	if x.span != nil {
-		x.span.Attempt(x.ticket.Backend.ID, header)
+	if o.err != nil {
+		o.failure = backend.Classify(o.err, 0)
+	} else {
+		o.failure, o.refused = backend.ClassifyAnswer(o.resp), x.noteRefusal(b, o.resp)
 	}
-	resp, err := x.send(ctx, b)
-	if err != nil {
-		o := outcome{err: err, failure: backend.Classify(err, 0)}
-		x.attempted(0, o.failure)
-		if ctx.Err() == nil {
-			b.Report(o.failure, x.fingerprint())
-		}
-		return o
-	}
-	o := outcome{resp: resp, failure: backend.ClassifyAnswer(resp)}
-	x.attempted(resp.StatusCode, o.failure)
-	if x.name.Model != "" && backend.LacksModel(resp, x.name.Model) {
-		b.Lacks(x.name.Model)
-		o.lacks = true
-	}
-	if !x.endpoint.ids && backend.SaysNoPath(resp) {
-		x.p.pool.MissPath(x.ticket.Backend, x.endpoint.path)
-		o.lacks = true
-	}
-	if o.cameBack() {
-		b.ReportLoop()
-	}
-	if o.failure != backend.NoFailure {
-		b.Report(o.failure, x.fingerprint())
+	o.endSpan(x.span)
+	if o.failure != backend.NoFailure && (o.err == nil || ctx.Err() == nil) {
+		b.Report(o.failure, x.routing.fingerprint())
 	}
 	return o
 }
 
-// target is the path and query that backends are sent: the endpoint's own spelling,
-// so that nobody behind reads another path than was looked up.
-func (x *exchange) target() string {
-	switch {
-	case x.endpoint.ids:
-		return x.r.URL.RequestURI() // of plain names only
-	case x.r.URL.RawQuery == "":
-		return x.endpoint.path
-	}
-	return x.endpoint.path + "?" + x.r.URL.RawQuery
-}
-
-// attempted ends the span of an attempt.
-func (x *exchange) attempted(status int, f backend.Failure) {
-	if x.span == nil {
-		return
-	}
-	failure := ""
-	if f != backend.NoFailure {
-		failure = f.String()
-	}
-	x.span.Attempted(status, failure)
-}
-
-// fingerprint tells prompts apart, so that one which fails everywhere is not
-// taken for a fleet that fails.
-func (x *exchange) fingerprint() uint64 {
-	if x.print != 0 {
-		return x.print
-	}
-	if n := len(x.want.Chain); n > 0 {
-		return x.want.Chain[n-1]
-	}
-	return uint64(x.want.Bytes)
-}
-
-// moveOn is whether the request may be tried on one more backend. The budget
-// keeps a fleet that refuses work from being asked for it three times over. A
-// backend that dies with many requests in flight is another matter: it gets no
-// more of them, and none of its clients is to notice, so the first move away from
-// a lost connection is counted and never denied. Nor is that of a request that came back.
-func (x *exchange) moveOn(attempt int, lost bool) bool {
-	if attempt >= x.cfg.Attempts || !x.another() {
-		return x.stepDown(lost)
-	}
-	if !x.p.retries.allow(time.Now(), lost && attempt == 1) {
-		x.p.metrics.retriesDenied.Inc()
-		return false
-	}
-	x.p.metrics.retries.Inc()
-	return true
-}
-
-// another is whether a backend is left that may be tried.
-func (x *exchange) another() bool {
-	for _, b := range x.members {
-		if b != x.ticket.Backend && b.Standing() != router.Draining && !x.tried(b) {
-			return true
-		}
+// noteRefusal tells the pool of a loop, a missing model or a missing path. It reports whether the
+// response is one of the last two.
+func (x *exchange) noteRefusal(b *backend.Backend, resp *http.Response) bool {
+	switch model, e := x.routing.parsed.Model, x.client.endpoint; {
+	case model != "" && backend.LacksModel(resp, model):
+		b.Lacks(model)
+		return true
+	case !e.ids && backend.SaysNoPath(resp):
+		x.p.pool.MissPath(x.ticket.Backend, e.path)
+		return true
+	case resp.StatusCode == http.StatusLoopDetected:
+		b.ReportLoop()
 	}
 	return false
 }
 
-// leave ends the attempt on the ticket's backend.
-func (x *exchange) leave() {
-	x.ticket.Close()
-	x.want.Tried = append(x.want.Tried, x.ticket.Backend)
+// status is that of the response, 0 for none.
+func (o *outcome) status() int {
+	if o.resp == nil {
+		return 0
+	}
+	return o.resp.StatusCode
 }
 
-// giveUp answers with what is best to say once nothing more is tried: the last
-// backend's own refusal, else an error of ours.
-func (x *exchange) giveUp(refusal *http.Response, err error) error {
-	if refusal != nil {
-		_, err := x.deliver(refusal, x.cfg.Attempts)
-		return err
+// endSpan ends the attempt's part of a trace, if there is one.
+func (o *outcome) endSpan(span record.Span) {
+	switch {
+	case span == nil:
+	case o.failure == backend.NoFailure:
+		span.Attempted(o.status(), "")
+	default:
+		span.Attempted(o.status(), o.failure.String())
 	}
-	return x.upstreamError(err)
+}
+
+// report tells the breaker of the ticket's backend how the request went.
+func (x *exchange) report(f backend.Failure) {
+	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
+		b.Report(f, x.routing.fingerprint())
+	}
 }
 
 // upstreamError is the client's error for a failed attempt.
 func (x *exchange) upstreamError(err error) error {
 	if errors.Is(err, router.ErrNoBackend) {
-		if x.attempts > 0 {
+		if x.result.Attempts > 0 {
 			return &apiError{status: http.StatusBadGateway, code: "backend_failed", message: "Every backend that was tried failed before it answered. Try again."}
 		}
-		list, _ := x.p.pool.Model(x.name.Model)
+		list, _ := x.p.pool.Model(x.routing.parsed.Model)
 		return noBackend(list)
 	}
 	switch backend.Classify(err, 0) {
@@ -270,11 +153,5 @@ func (x *exchange) upstreamError(err error) error {
 		return &apiError{status: http.StatusBadGateway, code: "backend_unreachable", message: "The backend could not be reached. Try again."}
 	default:
 		return &apiError{status: http.StatusBadGateway, code: "backend_failed", message: "The backend closed the connection before it answered. Try again."}
-	}
-}
-
-func closeBody(resp *http.Response) {
-	if resp != nil {
-		resp.Body.Close()
 	}
 }

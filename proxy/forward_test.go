@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/kvlookup"
 	"kvca/proxy/record"
 	"kvca/router"
 )
@@ -57,7 +58,7 @@ func TestBodyAndHeadersPassByteForByte(t *testing.T) {
 // vLLM takes the header for its own id of the request, and two alike at once are a fault.
 func TestEnginesGetAnIDOfEachAttempt(t *testing.T) {
 	b := new(book)
-	g := newRig(t, 2, with(func(c *Config) {
+	g := newRig(t, 2, with(func(c *rigConfig) {
 		c.Observers = []record.Observer{b}
 		c.Tenants = people{"a": {Name: "a"}, "us": {Name: "us", Trusted: true}}
 	}))
@@ -92,7 +93,7 @@ func TestEnginesGetAnIDOfEachAttempt(t *testing.T) {
 }
 
 func TestTrustedProxyTellsTheClient(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.TrustedProxies = prefixes("127.0.0.0/8") })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.TrustedProxies = prefixes("127.0.0.0/8") })
 	var header http.Header
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) { header = r.Header.Clone(); chatAnswer(w, r) })
 	g.expect(200, "/v1/chat/completions", chat("hi"), "X-Forwarded-For", "6.6.6.6", "X-Forwarded-Proto", "https")
@@ -403,7 +404,7 @@ func TestNoBackendLeft(t *testing.T) {
 }
 
 func TestAnAliasIsSplicedAndSharesThePrefix(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"gpt-x": "m"} })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"gpt-x": "m"} })
 	var got string
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		b, _ := io.ReadAll(r.Body)
@@ -458,7 +459,7 @@ func TestAResponseIsContinuedWhereItIsKept(t *testing.T) {
 }
 
 func TestOtherEndpointsAreRoutedAndCounted(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.Paths = []string{"/v1/audio/transcriptions"} })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Paths = []string{"/v1/audio/transcriptions"} })
 	var active int64
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		active = g.ledger.Load(g.facts("e0").Slot).Active
@@ -480,12 +481,17 @@ func TestOtherEndpointsAreRoutedAndCounted(t *testing.T) {
 	}
 }
 
+// panicsOnce is a KV index with a bug.
+type panicsOnce struct{ sync.Once }
+
+func (p *panicsOnce) Lookup(context.Context, kvlookup.Prompt, *router.Request) *kvlookup.Query {
+	p.Do(func() { panic("boom") })
+	return nil
+}
+
 func TestAPanicIsAnsweredAndLeaksNothing(t *testing.T) {
-	g := newRig(t, 1)
-	namers := g.proxy.namers.New
-	g.proxy.namers.New = func() any { panic("boom") }
+	g := newRig(t, 1, with(func(c *rigConfig) { c.KVIndex = new(panicsOnce) }))
 	code := codeOf(t, g.expect(500, "/v1/chat/completions", chat("hi")))
-	g.proxy.namers.New = namers
 	if code != "internal_error" || !strings.Contains(g.log.String(), "boom") {
 		t.Errorf("code %s; log %s", code, g.log)
 	}

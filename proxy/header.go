@@ -5,9 +5,7 @@ import (
 	"encoding/hex"
 	"maps"
 	mathrand "math/rand/v2"
-	"net"
 	"net/http"
-	"net/netip"
 	"strconv"
 	"strings"
 
@@ -42,35 +40,6 @@ const (
 	sglangPriority = "X-Override-Priority"
 )
 
-// prepareHeader makes the client's header the one that backends are sent. It is
-// changed in place: nobody else reads it after this.
-func (x *exchange) prepareHeader() {
-	h := x.r.Header
-	stripHopByHop(h)
-	delete(h, "Expect")
-	if !x.endpoint.foreign {
-		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
-	}
-	if x.tenant != nil && x.tenant.CacheSalt != "" {
-		delete(h, "X-Cache-Salt") // an engine that reads it must not prefer it to the tenant's
-	}
-	if x.endpoint.computes && !x.endpoint.foreign {
-		h["Accept-Encoding"] = []string{"identity"} // what is compressed can't be read along
-	}
-	if !x.trusted {
-		dropUnderscores(h)
-	}
-	if x.cfg.Steering.Headers && !x.trusted {
-		steer.StripHeaders(h)
-	}
-	x.setPriority(h)
-	if _, ok := h["User-Agent"]; !ok {
-		h["User-Agent"] = []string{""} // or net/http adds one of its own
-	}
-	x.forwardedFor(h)
-	x.p.pool.MarkPassed(h)
-}
-
 // dropUnderscores takes away headers that some engines' servers take for those with
 // hyphens, as nginx does: X_Gateway_Priority would be the client's own.
 func dropUnderscores(h http.Header) {
@@ -78,70 +47,6 @@ func dropUnderscores(h http.Header) {
 		if strings.Contains(name, "_") {
 			delete(h, name)
 		}
-	}
-}
-
-// setPriority says the tenant's priority to the engine's scheduler, where that is
-// switched on. A client's own word counts only where it is trusted.
-func (x *exchange) setPriority(h http.Header) {
-	if x.trusted {
-		return
-	}
-	delete(h, priorityHeader)
-	delete(h, vllmPriority)
-	delete(h, sglangPriority)
-	if x.cfg.EnginePriority && x.tenant != nil {
-		high := strconv.Itoa(x.tenant.Priority)
-		h[priorityHeader], h[sglangPriority] = []string{high}, []string{high}
-		h[vllmPriority] = []string{strconv.Itoa(-x.tenant.Priority)} // lower comes first there
-	}
-}
-
-// forwardedFor says who the client is. What the client itself said of that
-// counts only if it is a proxy that the operator trusts.
-func (x *exchange) forwardedFor(h http.Header) {
-	host, _, err := net.SplitHostPort(x.r.RemoteAddr)
-	if err != nil {
-		host = x.r.RemoteAddr
-	}
-	prior := h["X-Forwarded-For"]
-	if len(x.cfg.TrustedProxies) == 0 || !x.cfg.trusts(parseAddr(host)) {
-		delete(h, "Forwarded")
-		prior = nil
-		h["X-Forwarded-Host"] = []string{x.r.Host}
-		h["X-Forwarded-Proto"] = []string{scheme(x.r)}
-	}
-	if len(prior) > 0 {
-		host = strings.Join(prior, ", ") + ", " + host
-	}
-	h["X-Forwarded-For"] = []string{host}
-}
-
-func scheme(r *http.Request) string {
-	if r.TLS != nil {
-		return "https"
-	}
-	return "http"
-}
-
-func (c *current) trusts(addr netip.Addr) bool {
-	if !addr.IsValid() {
-		return false
-	}
-	for _, prefix := range c.TrustedProxies {
-		if prefix.Contains(addr) {
-			return true
-		}
-	}
-	return false
-}
-
-// tellID sends the request's id to the client, by each name under which clients look for it.
-func (x *exchange) tellID() {
-	h := x.w.Header()
-	h["X-Request-Id"] = []string{x.id}
-	if strings.HasPrefix(x.r.URL.Path, "/v1/messages") { // Anthropic's
-		h["Request-Id"] = h["X-Request-Id"]
 	}
 }
 
@@ -153,22 +58,6 @@ func requestID(h http.Header) string {
 	var b [16]byte
 	rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])
-}
-
-// attemptHeader is the header of the next attempt. It has an id of its own: vLLM takes
-// X-Request-Id for its own id of the request, and two alike at once could end its engine.
-// It begins with the request's id, so that the engine's logs can be searched for that.
-// Trusted clients steer engines, and may need an id that two engines know: theirs stays.
-func (x *exchange) attemptHeader() http.Header {
-	if x.attempts > 1 { // the attempt before may still read its own
-		x.r.Header = maps.Clone(x.r.Header)
-	}
-	id := x.id
-	if !x.trusted {
-		id += "-" + strconv.FormatUint(mathrand.Uint64(), 36) // no secret
-	}
-	x.r.Header["X-Request-Id"] = []string{id}
-	return x.r.Header
 }
 
 func fitID(id string) bool {
@@ -183,18 +72,102 @@ func fitID(id string) bool {
 	return true
 }
 
+// prepareHeader turns the client's header, in place, into the one that backends get.
+func (who *caller) prepareHeader(c *client) {
+	h := c.r.Header
+	stripHopByHop(h)
+	delete(h, "Expect")
+	if !c.endpoint.foreign {
+		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
+	}
+	if who.tenant != nil && who.tenant.CacheSalt != "" {
+		delete(h, "X-Cache-Salt") // an engine that reads it must not prefer it to the tenant's
+	}
+	if c.endpoint.computes && !c.endpoint.foreign {
+		h["Accept-Encoding"] = []string{"identity"} // what is compressed can't be read along
+	}
+	if !who.trusted {
+		dropUnderscores(h)
+	}
+	if c.cfg.Steering.Headers && !who.trusted {
+		steer.StripHeaders(h)
+	}
+	who.setPriority(h, c.cfg.EnginePriority)
+	if _, ok := h["User-Agent"]; !ok {
+		h["User-Agent"] = []string{""} // or net/http adds one of its own
+	}
+	c.forwardedFor(h)
+}
+
+// setPriority passes the tenant's priority to the engine's scheduler, if that is switched on. Only
+// a trusted client may set its own.
+func (who *caller) setPriority(h http.Header, enabled bool) {
+	if who.trusted {
+		return
+	}
+	delete(h, priorityHeader)
+	delete(h, vllmPriority)
+	delete(h, sglangPriority)
+	if enabled && who.tenant != nil {
+		high := strconv.Itoa(who.tenant.Priority)
+		h[priorityHeader], h[sglangPriority] = []string{high}, []string{high}
+		h[vllmPriority] = []string{strconv.Itoa(-who.tenant.Priority)} // lower comes first there
+	}
+}
+
+// attemptHeader is the header of the next attempt. It has an id of its own: vLLM takes
+// X-Request-Id for its own id of the request, and two alike at once could end its engine.
+// It begins with the request's id, so that the engine's logs can be searched for that.
+// Trusted clients steer engines, and may need an id that two engines know: theirs stays.
+func (x *exchange) attemptHeader() http.Header {
+	if x.result.Attempts > 1 { // the attempt before may still read its own
+		x.client.r.Header = maps.Clone(x.client.r.Header)
+	}
+	id := x.client.id
+	if !x.caller.trusted {
+		id += "-" + strconv.FormatUint(mathrand.Uint64(), 36) // no secret
+	}
+	x.client.r.Header["X-Request-Id"] = []string{id}
+	if x.span != nil {
+		x.span.Attempt(x.ticket.Backend.ID, x.client.r.Header)
+	}
+	return x.client.r.Header
+}
+
 // copyHeader gives the client the backend's headers, apart from those of its
 // connection, and keeps ours.
-func (x *exchange) copyHeader(from http.Header) {
+func (c *client) copyHeader(from http.Header) {
 	stripHopByHop(from)
-	to := x.w.Header()
+	to := c.w.Header()
 	for name, values := range from {
 		if name == "X-Request-Id" || name == "Request-Id" && to[name] != nil {
 			continue // the client has the gateway's
 		}
 		to[name] = values
 	}
-	if x.cfg.DebugHeaders {
-		x.debugHeader(to)
+}
+
+// setRoutingHeaders names the model of a fallback, and adds the debug headers.
+func (x *exchange) setRoutingHeaders(h http.Header) {
+	if x.routing.models.fallbackFor != "" && h["X-Kvca-Model"] == nil {
+		h["X-Kvca-Model"] = []string{x.routing.parsed.Model}
+	}
+	if !x.cfg.DebugHeaders {
+		return
+	}
+	d := &x.ticket.Decision
+	h["X-Kvca-Node"] = []string{x.cfg.Node}
+	h["X-Kvca-Backend"] = []string{d.Backend}
+	h["X-Kvca-Reason"] = []string{string(d.Reason)}
+	h["X-Kvca-Matched-Blocks"] = []string{strconv.Itoa(d.MatchedBlocks)}
+	h["X-Kvca-Chain-Blocks"] = []string{strconv.Itoa(d.ChainBlocks)}
+	if tokens, ok := x.ticket.Predicted(); ok {
+		h["X-Kvca-Predicted-Tokens"] = []string{strconv.FormatInt(tokens, 10)}
+	}
+	if d.Index != "" {
+		h["X-Kvca-Index"] = []string{d.Index}
+	}
+	if d.Fallback != "" {
+		h["X-Kvca-Fallback"] = []string{d.Fallback}
 	}
 }

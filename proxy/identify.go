@@ -2,199 +2,201 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
-	"fmt"
 	"mime"
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"kvca/router"
 	"kvca/state/cbr"
+	"kvca/state/chain"
 )
 
-// identify names the request: its model, its chain, and the backends that may
-// take it.
+// routing is what the router needs to know of a request: its model, its chain, and the backends
+// that may take it. identify fills it, and fills it again for a fallback model.
+type routing struct {
+	client    *client
+	body      *upload
+	models    modelResolver
+	blockSize int
+
+	parser    *namer // owns request.Chain; nil unless a JSON body was parsed
+	parsed    cbr.Request
+	parsedAt  time.Time
+	request   router.Request
+	backends  []*router.Backend
+	print     uint64 // the fingerprint, kept when the chain is released
+	rewritten string // the path and query for backends, "" for the client's
+}
+
+// identify is the stage that finds the request's model, chain and candidates.
 func (x *exchange) identify() error {
-	var err error
-	switch e := x.endpoint; {
-	case e.ids:
-		err = x.identifyStored()
-	case e.socket:
-		err = x.identifySocket()
-	case e.anywhere:
-		x.members, x.want = x.p.pool.All(), router.Request{}
-	case e.needsModel || len(x.body) > 0 && x.readsAsJSON():
-		err = x.identifyBody()
-	default:
-		err = x.identifyOther()
-	}
-	x.named = time.Now()
+	err := runStages(x.routing.identify, x.pinStoredResponse)
+	x.routing.parsedAt = time.Now()
 	return err
 }
 
-// identifyBody reads the body. Endpoints that can do without a model fall back
-// on the only one there is.
-func (x *exchange) identifyBody() error {
-	if len(x.body) == 0 {
+func (r *routing) identify() error {
+	e := r.client.endpoint
+	r.models.ollama = e.style == ollamaStyle
+	switch {
+	case e.ids, e.anywhere:
+		r.backends, r.request = r.models.pool.All(), router.Request{}
+		return nil
+	case e.socket:
+		return r.identifySocket()
+	case e.needsModel || len(r.body.data) > 0 && r.client.readsAsJSON(r.body.data):
+		return r.identifyBody()
+	}
+	return r.identifyOther()
+}
+
+// setModel makes the model's backends the candidates. work is the prefill work in bytes, which
+// counts only at endpoints that compute.
+func (r *routing) setModel(parsed cbr.Request, work int) {
+	r.parsed, r.request = parsed, router.Request{Model: parsed.Model, Phase: parsed.Phase}
+	r.backends, _ = r.models.pool.Model(parsed.Model)
+	if r.client.endpoint.computes {
+		r.request.Bytes = int64(work)
+	}
+}
+
+// identifyBody parses a JSON body. Endpoints that need no model use the only one there is.
+func (r *routing) identifyBody() error {
+	e := r.client.endpoint
+	if len(r.body.data) == 0 {
 		return badRequest("invalid_json", "The request has no body: a JSON object was expected.", "")
 	}
-	if err := x.checkModelFields(); err != nil {
+	if err := r.models.caller.checkModelFields(e, r.body.data); err != nil {
 		return err
 	}
-	n := x.p.namers.Get().(*namer)
-	x.namer, n.x = n, x
-	name, err := x.encode(n)
-	if name.PreviousResponseID != "" && x.instead.model != "" {
-		x.instead.excluded = true // no other model has what its own has kept
-		name, err = x.encode(n)
+	r.parser = namers.Get().(*namer)
+	r.parser.models = &r.models
+	parsed, err := r.parse()
+	if parsed.PreviousResponseID != "" && r.models.fallbackFor != "" {
+		r.models.noFallback = true // another model does not have the stored response
+		parsed, err = r.parse()
 	}
 	if err != nil {
-		if fault, ok := err.(*cbr.Error); ok && fault.Code == "missing_model" && !x.endpoint.needsModel {
-			return x.identifyOnly()
+		if fault, ok := err.(*cbr.Error); ok && fault.Code == "missing_model" && !e.needsModel {
+			return r.identifyOnly()
 		}
 		return err
 	}
-	x.name = name
-	x.members, _ = x.p.pool.Model(name.Model)
-	x.want = router.Request{
-		Model: name.Model, Phase: name.Phase, Chain: n.hasher.Hashes(), Marks: n.hasher.Marks(), Bytes: name.Bytes,
-		Media: name.Media, SkipsCache: name.SkipsCache,
+	r.setModel(parsed, len(r.body.data))
+	if q := &r.request; e.cbr == cbr.Other {
+		q.SkipsCache = parsed.SkipsCache
+	} else if e.computes { // counting tokens puts nothing into a cache
+		q.Chain, q.Marks = r.parser.hasher.Hashes(), r.parser.hasher.Marks()
+		q.Bytes, q.Media, q.SkipsCache = parsed.Bytes, parsed.Media, parsed.SkipsCache
 	}
-	if x.endpoint.cbr == cbr.Other && x.endpoint.computes {
-		x.want.Bytes = int64(len(x.body))
+	if parsed.ClientModel != parsed.Model && parsed.ClientModel != "" { // an alias or a fallback
+		quoted, _ := json.Marshal(parsed.Model) // a string: can't fail
+		r.spliceModel(quoted)
 	}
-	if x.endpoint.cbr != cbr.Other && !x.endpoint.computes { // it counts, and no cache gets the prompt
-		x.want = router.Request{Model: name.Model, Phase: name.Phase}
-	}
-	x.rewriteModel()
-	if name.PreviousResponseID == "" {
-		return nil
-	}
-	if err := x.admit(); err != nil { // before backends are asked who keeps it
-		return err
-	}
-	if err := x.checkOwner(name.PreviousResponseID, "previous_response_id"); err != nil {
-		return err
-	}
-	keeper, err := x.keeperOf(name.PreviousResponseID, x.members)
-	if err != nil || keeper == nil { // whom nobody knows of, the engine refuses in its own words
-		return err
-	}
-	return x.pinTo(keeper, name.PreviousResponseID)
+	return nil
 }
 
-// encode reads the body and cuts what can change its prompt into blocks.
-func (x *exchange) encode(n *namer) (cbr.Request, error) {
-	n.hasher.Reset(x.cfg.Key, x.p.router.BlockSize())
-	return n.encoder.Encode(x.endpoint.cbr, x.body, n.resolver, &n.hasher)
+// namer is the pooled scratch memory for turning a body into its chain.
+type namer struct {
+	encoder cbr.Encoder
+	hasher  chain.Hasher
+	// The encoder calls resolve as soon as it has the model's name, since the model decides how
+	// the rest is encoded. resolve forwards to models: a new method value would be an allocation.
+	models  *modelResolver
+	resolve func(string) (string, *cbr.Rules, error)
 }
 
-// returnNamer gives the scratch of naming the body back.
-func (x *exchange) returnNamer() {
-	if x.namer != nil {
-		x.namer.x = nil
-		x.p.namers.Put(x.namer)
-		x.namer = nil
+var namers = sync.Pool{New: func() any {
+	n := new(namer)
+	n.resolve = func(name string) (string, *cbr.Rules, error) { return n.models.resolveModel(name) }
+	return n
+}}
+
+// parse encodes the body and hashes its blocks.
+func (r *routing) parse() (cbr.Request, error) {
+	r.parser.hasher.Reset(r.client.cfg.Key, r.blockSize)
+	return r.parser.encoder.Encode(r.client.endpoint.cbr, r.body.data, r.parser.resolve, &r.parser.hasher)
+}
+
+// releaseParser returns the parser to its pool. The chain is invalid afterwards.
+func (r *routing) releaseParser() {
+	if r.parser != nil {
+		r.print, r.request.Chain, r.parser.models = r.fingerprint(), nil, nil
+		namers.Put(r.parser)
+		r.parser = nil
 	}
 }
 
-// rewriteModel splices the model's own name in for a configured alias, or another
-// model's that stands in for it: the one rewrite there is.
-func (x *exchange) rewriteModel() {
-	if x.name.ClientModel == x.name.Model || x.name.ClientModel == "" {
-		return
+// fingerprint tells prompts apart, so that one prompt that fails everywhere opens no breaker.
+func (r *routing) fingerprint() uint64 {
+	if n := len(r.request.Chain); n > 0 {
+		return r.request.Chain[n-1]
 	}
-	quoted, _ := json.Marshal(x.name.Model) // a string: can't fail
-	x.splice(quoted)
+	return cmp.Or(r.print, uint64(r.request.Bytes))
 }
 
-// splice puts another name where the body names the model, and touches no other byte.
-func (x *exchange) splice(name []byte) {
-	span := x.name.ModelSpan
-	body := make([]byte, 0, len(x.body)+len(name))
-	body = append(body, x.body[:span[0]]...)
-	body = append(body, name...)
-	x.instead.unspliced, x.body = x.body, append(body, x.body[span[1]:]...)
+// spliceModel replaces the model's name in the body, and changes no other byte.
+func (r *routing) spliceModel(name []byte) {
+	b, span := r.body, r.parsed.ModelSpan
+	b.unspliced, b.data = b.data, slices.Concat(b.data[:span[0]], name, b.data[span[1]:])
 }
 
-// identifyOther takes a body that is no JSON, or none.
-func (x *exchange) identifyOther() error {
-	if x.isForm() {
-		return x.identifyForm(x.formBoundary())
+// identifyOther handles a request whose body is empty or not JSON.
+func (r *routing) identifyOther() error {
+	if r.client.isForm() {
+		return r.identifyForm(r.client.formBoundary())
 	}
-	if x.restricted() && len(x.body) > 0 {
+	if r.models.caller.restricted() && len(r.body.data) > 0 {
 		return &apiError{
 			status: http.StatusForbidden, code: "model_not_allowed", param: "model",
 			message: "The model of this body can't be read, and the key that was sent may not use all of them. Send JSON, or a form.",
 		}
 	}
-	return x.identifyOnly()
+	return r.identifyOnly()
 }
 
-// onlyModel is the model of a request that names none: fine while there is just one
-// to take it.
-func (x *exchange) onlyModel() (string, error) {
-	models := x.p.pool.Models()
-	if len(models) == 1 && x.permitted(models[0]) {
-		return models[0], nil
+// identifyOnly handles a request that names no model.
+func (r *routing) identifyOnly() error {
+	model, err := r.models.onlyModel()
+	if err == nil {
+		r.setModel(cbr.Request{Model: model}, len(r.body.data))
 	}
-	models = slices.DeleteFunc(models, func(name string) bool { return !x.permitted(name) })
-	if len(models) == 0 {
-		return "", noModels(x.p.pool.All())
-	}
-	return "", badRequest("missing_model", fmt.Sprintf("The request names no model, and there are several here: set \"model\" to one of %s.", strings.Join(models[:min(len(models), 20)], ", ")), "model")
+	return err
 }
 
-// identifyOnly takes a request that names no model.
-func (x *exchange) identifyOnly() error {
-	model, err := x.onlyModel()
-	if err != nil {
-		return err
+// target is the path and query for backends. It has the endpoint's own spelling, so that no server
+// behind the gateway reads another path than the one that was checked.
+func (r *routing) target() string {
+	switch e, u := r.client.endpoint, r.client.r.URL; {
+	case r.rewritten != "":
+		return r.rewritten
+	case e.ids:
+		return u.RequestURI() // of plain names only
+	case u.RawQuery == "":
+		return e.path
+	default:
+		return e.path + "?" + u.RawQuery
 	}
-	x.name.Model = model
-	x.members, _ = x.p.pool.Model(model)
-	x.want = router.Request{Model: model}
-	if x.endpoint.computes {
-		x.want.Bytes = int64(len(x.body))
-	}
-	return nil
 }
 
-// identifyStored finds the backend that keeps a response.
-func (x *exchange) identifyStored() error {
-	if err := x.admit(); err != nil { // before backends are asked who keeps it
-		return err
-	}
-	id, _, _ := strings.Cut(x.r.URL.Path[len(responsesPrefix):], "/")
-	if err := x.checkOwner(id, "response_id"); err != nil {
-		return err
-	}
-	b, err := x.keeperOf(id, x.p.pool.All())
-	switch {
-	case err != nil:
-		return err
-	case b == nil:
-		return responseNotFound(id, "response_id")
-	}
-	x.want = router.Request{}
-	return x.pinTo(b, id)
-}
-
-// readsAsJSON is whether the body is to be read. Engines read what they take for JSON
-// whatever it calls itself, and so do we: on our own endpoints all but forms, on those
-// that the operator named what claims to be JSON or begins like it.
-func (x *exchange) readsAsJSON() bool {
-	if x.isForm() {
+// readsAsJSON reports whether the body is parsed. Engines parse JSON whatever its Content-Type, so
+// the gateway parses all but forms. At the paths of --path it parses what claims to be JSON or
+// begins like it.
+func (c *client) readsAsJSON(body []byte) bool {
+	if c.isForm() {
 		return false
 	}
-	return !x.endpoint.foreign || x.isJSON() || bytes.HasPrefix(bytes.TrimLeft(x.body, " \t\r\n"), []byte("{"))
+	return !c.endpoint.foreign || c.isJSON() || bytes.HasPrefix(bytes.TrimLeft(body, " \t\r\n"), []byte("{"))
 }
 
 // isJSON is whether the body claims to be JSON, or claims nothing.
-func (x *exchange) isJSON() bool {
-	t := x.r.Header.Get("Content-Type")
+func (c *client) isJSON() bool {
+	t := c.r.Header.Get("Content-Type")
 	if t == "" {
 		return true
 	}

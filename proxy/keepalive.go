@@ -107,10 +107,3 @@ func (k *keepalive) stop() (sent bool) {
 	k.timer.Stop()
 	return k.sent
 }
-
-// keepClientWaiting starts the comments where the client asked for a stream of events.
-func (x *exchange) keepClientWaiting() {
-	if x.cfg.StreamKeepalive > 0 && x.name.Stream && x.endpoint.knownEvents() {
-		x.keepalive = startKeepalive(x.clientWriter(true), x.cfg.StreamKeepalive)
-	}
-}

@@ -16,7 +16,7 @@ import (
 const message = `{"model":"m","max_tokens":9,"stream":true,"messages":[{"role":"user","content":"hi"}]}`
 
 // quick makes comments come every few milliseconds.
-var quick = with(func(c *Config) { c.StreamKeepalive = 5 * time.Millisecond })
+var quick = with(func(c *rigConfig) { c.StreamKeepalive = 5 * time.Millisecond })
 
 // readComments reads the given number of comments, and fails for anything else.
 func readComments(t testing.TB, lines *bufio.Reader, n int) {
@@ -88,7 +88,7 @@ func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
 }
 
 func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
-	g := newRig(t, 1, quick, with(func(c *Config) {
+	g := newRig(t, 1, quick, with(func(c *rigConfig) {
 		c.MaxActive, c.Queue = 1, tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 4, MaxWait: time.Minute}, nil)
 	}))
 	goOn, busy := make(chan struct{}), make(chan struct{}, 2)
@@ -135,7 +135,7 @@ func TestErrorsBehindAComment(t *testing.T) {
 		for name, r := range refusals {
 			t.Run(path+" "+name, func(t *testing.T) {
 				b := new(book)
-				g := newRig(t, 1, quick, with(func(c *Config) { c.Observers = append(c.Observers, b) }))
+				g := newRig(t, 1, quick, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
 				goOn := make(chan struct{})
 				g.engines[0].answer(func(w http.ResponseWriter, q *http.Request) {
 					io.Copy(io.Discard, q.Body)
@@ -226,7 +226,7 @@ func TestOtherAnswersHaveNoComments(t *testing.T) {
 	}{
 		"unstreamed":   {"/v1/chat/completions", chat("hi"), quick},
 		"Ollama":       {"/api/chat", streamed(chat("hi")), quick},
-		"switched off": {"/v1/chat/completions", streamed(chat("hi")), with(func(c *Config) { c.StreamKeepalive = 0 })},
+		"switched off": {"/v1/chat/completions", streamed(chat("hi")), with(func(c *rigConfig) { c.StreamKeepalive = 0 })},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newRig(t, 1, c.option)
@@ -251,7 +251,7 @@ func TestAClientThatHangsUpBehindTheLastEventWasServed(t *testing.T) {
 	for name, c := range final {
 		t.Run(name, func(t *testing.T) {
 			b := new(book)
-			g := newRig(t, 1, with(func(c *Config) { c.Observers = append(c.Observers, b) }))
+			g := newRig(t, 1, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
 			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 				io.Copy(io.Discard, r.Body)
 				w.Header().Set("Content-Type", c.kind)
@@ -277,7 +277,7 @@ func TestAClientThatHangsUpBehindTheLastEventWasServed(t *testing.T) {
 func TestAClientThatHangsUpBeforeTheLastEventHasLeft(t *testing.T) {
 	for path, body := range map[string]string{"/v1/chat/completions": streamed(chat("hi")), "/generate_stream": `{"inputs":"hi"}`} {
 		b := new(book)
-		g := newRig(t, 1, with(func(c *Config) { c.Observers = append(c.Observers, b) }))
+		g := newRig(t, 1, with(func(c *rigConfig) { c.Observers = append(c.Observers, b) }))
 		g.engines[0].answer(sse([]string{chunk}, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
 		resp := g.post(path, body)
 		if _, err := io.ReadFull(resp.Body, make([]byte, len(chunk))); err != nil {
@@ -307,7 +307,7 @@ func TestAWebSocketOnResponsesIsRefusedForGood(t *testing.T) {
 // An HTTP/2 stream has a timer of its own for writes, which ends it although nothing is
 // being written.
 func TestAnHTTP2StreamMayPauseForLongerThanAWrite(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) { c.WriteIdle, c.StreamKeepalive = 50*time.Millisecond, 20*time.Millisecond }))
+	g := newRig(t, 1, with(func(c *rigConfig) { c.WriteIdle, c.StreamKeepalive = 50*time.Millisecond, 20*time.Millisecond }))
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 		time.Sleep(150 * time.Millisecond)

@@ -12,6 +12,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/prompt"
+	"kvca/proxy/kvlookup"
 	"kvca/router"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
@@ -24,7 +25,7 @@ type informed struct {
 	sources map[string]*kvindex.Source
 }
 
-func newInformed(t *testing.T, engines int, edit func(*KnowledgeConfig)) *informed {
+func newInformed(t *testing.T, engines int, edit func(*kvlookup.Config)) *informed {
 	x, err := kvindex.New(kvindex.Config{Key: chain.DeriveKey("test"), MaxBytes: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
@@ -35,14 +36,12 @@ func newInformed(t *testing.T, engines int, edit func(*KnowledgeConfig)) *inform
 	}
 	t.Cleanup(prompts.Close)
 	g := &informed{index: x, sources: make(map[string]*kvindex.Source)}
-	g.rig = newRig(t, engines, func(c *Config, _ *router.Config, _ *backend.PoolConfig) {
-		k := KnowledgeConfig{Index: x, Prompts: prompts, Logger: c.Logger, Registerer: c.Registerer}
+	g.rig = newRig(t, engines, func(c *rigConfig, _ *router.Config, _ *backend.PoolConfig) {
+		k := kvlookup.Config{Index: x, Prompts: prompts, Logger: c.Logger, Registerer: c.Registerer}
 		if edit != nil {
 			edit(&k)
 		}
-		if c.Knowledge, err = NewKnowledge(k); err != nil {
-			t.Fatal(err)
-		}
+		c.lookup = &k
 	})
 	for _, b := range g.pool.All() {
 		b.SetPrecise(true)
@@ -117,8 +116,8 @@ func TestWithoutASourceTheMapDecidesAndItIsSaid(t *testing.T) {
 		s.SetLive(false)
 	}
 	resp := g.post("/v1/chat/completions", aboutCaches)
-	if why := resp.Header.Get("X-KVCA-Fallback"); why != noSource {
-		t.Errorf("fallback %q, want %q", why, noSource)
+	if why := resp.Header.Get("X-KVCA-Fallback"); why != "no_source" {
+		t.Errorf("fallback %q, want %q", why, "no_source")
 	}
 	if got := g.metric(`kvca_index_fallback_total{reason="no_source"}`); got != 1 {
 		t.Errorf("%v fallbacks counted, want 1", got)
@@ -128,24 +127,24 @@ func TestWithoutASourceTheMapDecidesAndItIsSaid(t *testing.T) {
 // When whoever told of a model goes, nobody is to believe that nothing has changed.
 func TestTheLossOfAnIndexIsSaid(t *testing.T) {
 	clock := time.Duration(0)
-	g := newInformed(t, 2, func(c *KnowledgeConfig) { c.Now = func() time.Duration { return clock } })
+	g := newInformed(t, 2, func(c *kvlookup.Config) { c.Now = func() time.Duration { return clock } })
 	g.post("/v1/chat/completions", aboutCaches)
 	for _, b := range g.pool.All() {
 		g.sources[b.ID].Close()
 		b.SetPrecise(false)
 	}
 	resp := g.post("/v1/chat/completions", aboutCaches)
-	if why := resp.Header.Get("X-KVCA-Fallback"); why != noSource {
-		t.Errorf("fallback %q, want %q", why, noSource)
+	if why := resp.Header.Get("X-KVCA-Fallback"); why != "no_source" {
+		t.Errorf("fallback %q, want %q", why, "no_source")
 	}
 	var s clusterStatus
 	g.getJSON("/cluster/status", &s)
 	if s.Index.Status != "lost" || len(s.Index.Lost) != 1 || s.Index.Lost[0] != "m" {
 		t.Errorf("status of the index: %+v, want the model m to be lost", s.Index)
 	}
-	clock += lossSaid
+	clock += time.Hour
 	if resp := g.post("/v1/chat/completions", aboutCaches); resp.Header.Get("X-KVCA-Index") != "" {
-		t.Errorf("%v later it is still said: %v", lossSaid, resp.Header)
+		t.Errorf("%v later it is still said: %v", time.Hour, resp.Header)
 	}
 }
 
@@ -170,8 +169,8 @@ func TestAPrivateCacheKeyIsNoBusinessOfTheIndex(t *testing.T) {
 	g := newInformed(t, 2, nil)
 	g.stores("e0", 4)
 	body := strings.Replace(aboutCaches, `"model"`, `"extra_key":"tenant-1","model"`, 1)
-	if why := g.post("/v1/chat/completions", body).Header.Get("X-KVCA-Fallback"); why != privateKey {
-		t.Errorf("fallback %q, want %q", why, privateKey)
+	if why := g.post("/v1/chat/completions", body).Header.Get("X-KVCA-Fallback"); why != "private_key" {
+		t.Errorf("fallback %q, want %q", why, "private_key")
 	}
 }
 
@@ -209,23 +208,24 @@ func TestEvictedBlocksAreForgotten(t *testing.T) {
 }
 
 func TestAnIndexThatIsWrongAllTheTimeIsLeftAlone(t *testing.T) {
+	const answersUntilBan = 24
 	clock := time.Duration(0)
-	g := newInformed(t, 1, func(c *KnowledgeConfig) {
+	g := newInformed(t, 1, func(c *kvlookup.Config) {
 		c.Now = func() time.Duration { return clock }
 		c.Logger = slog.New(slog.DiscardHandler) // it warns, as it should
 	})
 	g.engines[0].answer(g.renders(t, 100, 80)) // and the index knows of none
-	for range creditLeast {
+	for range answersUntilBan {
 		if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "" {
-			t.Fatalf("fallback %q before %d answers", why, creditLeast)
+			t.Fatalf("fallback %q before %d answers", why, answersUntilBan)
 		}
 	}
-	if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != distrusted {
-		t.Errorf("fallback %q after %d wrong predictions, want %q", why, creditLeast, distrusted)
+	if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "distrusted" {
+		t.Errorf("fallback %q after %d wrong predictions, want %q", why, answersUntilBan, "distrusted")
 	}
-	clock += firstBan
+	clock += time.Minute
 	if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "" {
-		t.Errorf("fallback %q after %v, want another try", why, firstBan)
+		t.Errorf("fallback %q after %v, want another try", why, time.Minute)
 	}
 }
 
@@ -270,12 +270,12 @@ func TestOfSeveralPromptsNothingIsJudged(t *testing.T) {
 }
 
 func TestLoadDecidesWhereNothingIsToBeBelieved(t *testing.T) {
-	g := newInformed(t, 2, func(c *KnowledgeConfig) { c.Unbelieved = map[string]bool{"m": true} })
+	g := newInformed(t, 2, func(c *kvlookup.Config) { c.LoadOnly = map[string]bool{"m": true} })
 	g.post("/v1/chat/completions", aboutCaches)
 	for _, s := range g.sources {
 		s.SetLive(false)
 	}
-	if d := g.explain(aboutCaches); d.Reason != router.ReasonMiss || d.Fallback != noSource {
+	if d := g.explain(aboutCaches); d.Reason != router.ReasonMiss || d.Fallback != "no_source" {
 		t.Errorf("%+v, want a miss: nothing is to be believed", d)
 	}
 }
@@ -292,7 +292,7 @@ func TestTheIndexIsListedPageByPage(t *testing.T) {
 			BlockCount int      `json:"block_count"`
 			Models     []string `json:"models"`
 			Next       string   `json:"next"`
-			Blocks     []kvBlock
+			Blocks     []kvlookup.Block
 		}
 		g.getJSON("/internal/kv-index?limit=2&tier=gpu&model=m&cursor="+cursor, &page)
 		if page.Status != "live" || page.BlockCount != 6 || len(page.Models) != 1 {
@@ -326,35 +326,6 @@ func TestTheIndexIsListedPageByPage(t *testing.T) {
 		if resp.StatusCode != code {
 			t.Errorf("%s: status %d, want %d", query, resp.StatusCode, code)
 		}
-	}
-}
-
-func TestCreditIsEarnedAgain(t *testing.T) {
-	c := newCredit()
-	wrong := func(n int, now time.Duration) (ban time.Duration) {
-		for range n {
-			ban = max(ban, c.saw("m", true, now))
-		}
-		return ban
-	}
-	if ban := wrong(creditLeast-1, 0); ban != 0 {
-		t.Fatalf("banned for %v before there was evidence", ban)
-	}
-	if ban := wrong(1, 0); ban != firstBan || c.may("m", firstBan-1) || !c.may("m", firstBan) {
-		t.Fatalf("banned for %v, want %v", ban, firstBan)
-	}
-	if ban := wrong(creditLeast, firstBan); ban != 2*firstBan {
-		t.Errorf("banned for %v the second time, want twice as long", ban)
-	}
-	now := 10 * firstBan
-	for range creditWindow {
-		c.saw("m", false, now)
-	}
-	if ban := wrong(creditWindow, now); ban != firstBan {
-		t.Errorf("banned for %v after a good time, want %v", ban, firstBan)
-	}
-	if got := c.banned(now); len(got) != 1 || got[0] != "m" {
-		t.Errorf("banned %v", got)
 	}
 }
 

@@ -1,11 +1,13 @@
 package proxy
 
 import (
+	"net/http"
 	"strconv"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"kvca/proxy/record"
 )
@@ -88,4 +90,29 @@ func (m *metrics) usage(model string, u usage) {
 	if u.cached > 0 {
 		m.cached.WithLabelValues(model).Add(float64(u.cached))
 	}
+}
+
+// countFallback counts an answer that another model gave for this one; "" counts nothing.
+func (m *metrics) countFallback(model string) {
+	if model != "" {
+		m.standIns.WithLabelValues(model).Inc()
+	}
+}
+
+// observe adds an observation and, where its request is traced, the trace as the
+// exemplar of its bucket: the way from a slow bucket to one request that was slow.
+func observe(h prometheus.Observer, v float64, trace string) {
+	if trace != "" {
+		if e, ok := h.(prometheus.ExemplarObserver); ok {
+			e.ObserveWithExemplar(v, prometheus.Labels{"trace_id": trace})
+			return
+		}
+	}
+	h.Observe(v)
+}
+
+// metricsHandler serves the metrics. Exemplars are only in the OpenMetrics format,
+// which a scraper has to ask for, as Prometheus does.
+func metricsHandler(g prometheus.Gatherer) http.Handler {
+	return promhttp.HandlerFor(g, promhttp.HandlerOpts{Timeout: 10 * time.Second, EnableOpenMetrics: true})
 }

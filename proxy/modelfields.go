@@ -14,26 +14,26 @@ var adapterFields = []string{"lora_path", "lora", "adapter_id"}
 
 // checkModelFields refuses, where the tenant may not use all models, a body that another
 // parser may read as one for another model, and an adapter that is not the tenant's.
-func (x *exchange) checkModelFields() error {
-	if !x.restricted() {
+func (who *caller) checkModelFields(e *endpoint, body []byte) error {
+	if !who.restricted() {
 		return nil
 	}
 	names := []string{"model"}
-	if x.endpoint.style == ollamaStyle {
+	if e.style == ollamaStyle {
 		names = append(names, "name") // as old versions call it
 	}
-	models, err := steer.Find(x.body, names...)
+	models, err := steer.Find(body, names...)
 	if err != nil {
 		return unclearBody(err)
 	}
 	if len(models) > 1 {
 		return badRequest("ambiguous_model", "The request names its model more than once, in whatever spelling: send one \"model\".", "model")
 	}
-	adapters, err := steer.Find(x.body, adapterFields...)
+	adapters, err := steer.Find(body, adapterFields...)
 	if err != nil {
 		return unclearBody(err)
 	}
-	parameters, err := steer.Find(x.body, "parameters")
+	parameters, err := steer.Find(body, "parameters")
 	if err != nil {
 		return unclearBody(err)
 	}
@@ -45,7 +45,7 @@ func (x *exchange) checkModelFields() error {
 		adapters = append(adapters, more...)
 	}
 	for _, a := range adapters {
-		if err := x.checkAdapter(a); err != nil {
+		if err := who.checkAdapter(a); err != nil {
 			return err
 		}
 	}
@@ -63,7 +63,7 @@ func unclearBody(err error) error {
 
 // checkAdapter takes the value of a member that chooses adapters: null, or names that the
 // tenant may use as models.
-func (x *exchange) checkAdapter(value []byte) error {
+func (who *caller) checkAdapter(value []byte) error {
 	var one *string
 	names := make([]*string, 1)
 	if json.Unmarshal(value, &one) == nil {
@@ -75,7 +75,7 @@ func (x *exchange) checkAdapter(value []byte) error {
 		}
 	}
 	for _, name := range names {
-		if name != nil && !x.permitted(*name) {
+		if name != nil && !who.permitted(*name) {
 			return forbidden(*name)
 		}
 	}

@@ -4,7 +4,7 @@ import "testing"
 
 // An adapter is a model like any other, whichever member of the body it is named in.
 func TestAdaptersBesideTheModelAreHeldAgainstTheTenantsModels(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) {
+	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.Tenants = people{"key": {Name: "acme", Models: []string{"m", "our-*"}}, "all": {Name: "all"}}
 	}))
 	send := func(status int, key, more string) string {

@@ -12,15 +12,15 @@ import (
 const modelsPrefix = "/v1/models/"
 
 // modelList is what the gateway answers by itself.
-var modelList = &endpoint{path: "/v1/models", methods: []string{http.MethodGet, http.MethodHead}, local: (*exchange).listModels}
+var modelList = &endpoint{path: "/v1/models", methods: []string{http.MethodGet, http.MethodHead}, local: (*client).listModels}
 
 // listModels answers /v1/models and /v1/models/{model}: what the backends list,
 // merged, and the aliases under their own names; of those what the client may use.
-func (x *exchange) listModels() error {
-	cards := x.cards()
-	name, one := strings.CutPrefix(x.r.URL.Path, modelsPrefix)
+func (c *client) listModels(m *modelResolver) error {
+	cards := m.cards()
+	name, one := strings.CutPrefix(c.r.URL.Path, modelsPrefix)
 	if !one {
-		x.answerJSON(struct {
+		c.answerJSON(struct {
 			Object string              `json:"object"`
 			Data   []backend.ModelCard `json:"data"`
 		}{"list", cards})
@@ -28,34 +28,23 @@ func (x *exchange) listModels() error {
 	}
 	for _, card := range cards {
 		if card.ID == name {
-			x.answerJSON(card)
+			c.answerJSON(card)
 			return nil
 		}
 	}
-	return unknownModel(name, x.models())
-}
-
-func (x *exchange) answerJSON(v any) {
-	x.status, x.started = http.StatusOK, true
-	writeJSON(x.w, x.status, v)
-}
-
-// models are the names that the client may use, sorted.
-func (x *exchange) models() []string {
-	names := x.cfg.models(x.p.pool)
-	return slices.DeleteFunc(names, func(name string) bool { return !x.permitted(x.cfg.real(name)) })
+	return unknownModel(name, m.models())
 }
 
 // cards are the models' cards; an alias has the card of its model with the alias
 // for a name and the model for a root.
-func (x *exchange) cards() []backend.ModelCard {
-	cards := x.p.pool.ModelCards()
+func (m *modelResolver) cards() []backend.ModelCard {
+	cards := m.pool.ModelCards()
 	if cards == nil {
 		cards = []backend.ModelCard{}
 	}
-	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !x.permitted(c.ID) })
+	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.caller.permitted(c.ID) })
 	own := len(cards)
-	for alias, model := range x.cfg.Aliases {
+	for alias, model := range m.cfg.Aliases {
 		for _, card := range cards[:own] {
 			if card.ID == model {
 				card.ID, card.Root = alias, model

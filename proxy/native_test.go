@@ -127,7 +127,7 @@ func TestEnginesUsageIsReadUnderItsOwnNames(t *testing.T) {
 		"TGI has none": {`{"generated_text":"x","details":{"generated_tokens":3}}`, usage{0, -1, 0}},
 		"no lies":      {`{"prompt_eval_count":10,"cached_tokens":20}`, usage{10, 10, 0}},
 	} {
-		w := newWatch(ollamaStyle, false)
+		w := &watch{style: ollamaStyle, events: false}
 		w.native = true
 		w.feed([]byte(c.answer))
 		w.end()
@@ -155,7 +155,7 @@ func TestNativeErrorsHaveTheirAPIsShape(t *testing.T) {
 }
 
 func TestOllamasOtherPaths(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) {
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 		c.Aliases = map[string]string{"gpt": "llama3:latest"}
 	})
 	llama := g.addEngine("llama", "llama3:latest")

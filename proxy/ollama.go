@@ -9,32 +9,7 @@ import (
 )
 
 // tagList answers /api/tags by itself.
-var tagList = &endpoint{path: "/api/tags", methods: []string{http.MethodGet, http.MethodHead}, style: ollamaStyle, local: (*exchange).listTags}
-
-// greet answers at the root, in words like Ollama's, which some clients look for.
-func (x *exchange) greet() error {
-	x.status, x.started = http.StatusOK, true
-	x.w.Header()["Content-Type"] = []string{"text/plain; charset=utf-8"}
-	_, _ = io.WriteString(x.w, "KVCA is running, for clients of OpenAI, Anthropic and Ollama\n") // a client that is gone loses nothing
-	return nil
-}
-
-// defaultTag is what Ollama adds to a name that has no tag.
-const defaultTag = ":latest"
-
-// tagged is the name with its default tag, where backends know it only by that.
-func (x *exchange) tagged(name string) string {
-	if strings.Contains(name, ":") {
-		return name
-	}
-	if _, known := x.p.pool.Model(x.cfg.real(name)); known {
-		return name
-	}
-	if _, known := x.p.pool.Model(name + defaultTag); known {
-		return name + defaultTag
-	}
-	return name
-}
+var tagList = &endpoint{path: "/api/tags", methods: []string{http.MethodGet, http.MethodHead}, style: ollamaStyle, local: (*client).listTags}
 
 // ollamaModel is a model as Ollama lists it. Sizes and digests are the engines' own
 // affair; clients want the members to be there.
@@ -55,17 +30,42 @@ type ollamaDetails struct {
 }
 
 // listTags lists the models that the client may use.
-func (x *exchange) listTags() error {
+func (c *client) listTags(m *modelResolver) error {
 	models := []ollamaModel{}
-	for _, card := range x.cards() {
+	for _, card := range m.cards() {
 		models = append(models, ollamaModel{
 			Name: card.ID, Model: card.ID, ModifiedAt: time.Unix(card.Created, 0).UTC(),
 			Details: ollamaDetails{ParentModel: card.Root, Families: []string{}},
 		})
 	}
 	slices.SortFunc(models, func(a, b ollamaModel) int { return strings.Compare(a.Name, b.Name) })
-	x.answerJSON(struct {
+	c.answerJSON(struct {
 		Models []ollamaModel `json:"models"`
 	}{models})
 	return nil
+}
+
+// greet answers at the root, in words like Ollama's, which some clients look for.
+func (c *client) greet(*modelResolver) error {
+	c.status, c.started = http.StatusOK, true
+	c.w.Header()["Content-Type"] = []string{"text/plain; charset=utf-8"}
+	_, _ = io.WriteString(c.w, "KVCA is running, for clients of OpenAI, Anthropic and Ollama\n") // a client that is gone loses nothing
+	return nil
+}
+
+// defaultTag is what Ollama adds to a name that has no tag.
+const defaultTag = ":latest"
+
+// tagged is the name with its default tag, where backends know it only by that.
+func (m *modelResolver) tagged(name string) string {
+	if strings.Contains(name, ":") {
+		return name
+	}
+	if _, known := m.pool.Model(m.cfg.real(name)); known {
+		return name
+	}
+	if _, known := m.pool.Model(name + defaultTag); known {
+		return name + defaultTag
+	}
+	return name
 }

@@ -20,21 +20,21 @@ import (
 //
 // Engines don't see the origin of a request that is permitted: one with a list of its own,
 // such as Ollama, would refuse it.
-func (x *exchange) checkOrigin() error {
-	origin := x.r.Header.Get("Origin")
+func (c *client) checkOrigin(hasKey bool) error {
+	origin := c.r.Header.Get("Origin")
 	if origin == "" {
 		return nil
 	}
-	local := onLoopback(x.r)
+	local := onLoopback(c.r)
 	switch {
-	case x.sharesWith(origin), isSameOrigin(x.r.Header):
-	case local && !x.hasKey,
-		x.endpoint.socket && (local || len(x.cfg.AllowedOrigins) > 0) && !isOriginOf(x.r.Host, origin):
+	case c.sharesWith(origin), isSameOrigin(c.r.Header):
+	case local && !hasKey,
+		c.endpoint.socket && (local || len(c.cfg.AllowedOrigins) > 0) && !isOriginOf(c.r.Host, origin):
 		return &apiError{status: http.StatusForbidden, code: "foreign_origin", message: "Pages of the origin " + quoteShort(origin) + " may not use this gateway. Its operator can permit them with --allow-origin."}
-	case !x.hasKey:
+	case !hasKey:
 		return nil
 	}
-	delete(x.r.Header, "Origin")
+	delete(c.r.Header, "Origin")
 	return nil
 }
 
@@ -48,10 +48,10 @@ func isSameOrigin(h http.Header) bool {
 
 // sharesWith is whether pages of an origin may use the API and read its answers. On
 // loopback those of this host may, without being listed.
-func (x *exchange) sharesWith(origin string) bool {
-	allowed := x.cfg.AllowedOrigins
+func (c *client) sharesWith(origin string) bool {
+	allowed := c.cfg.AllowedOrigins
 	return slices.Contains(allowed, "*") || slices.Contains(allowed, strings.ToLower(origin)) ||
-		onLoopback(x.r) && isLocalOrigin(origin)
+		onLoopback(c.r) && isLocalOrigin(origin)
 }
 
 // appSchemes are the schemes of origins that desktop applications and editors give to

@@ -65,7 +65,7 @@ func TestWebPagesNeedPermission(t *testing.T) {
 		{name: "a socket of a listed page", address: network, path: socket, origin: listed[0], allowed: listed, shared: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			g := newRig(t, 1, with(func(cfg *Config) {
+			g := newRig(t, 1, with(func(cfg *rigConfig) {
 				cfg.AllowedOrigins = c.allowed
 				if c.key != "" {
 					cfg.Tenants = people{"ada": {Name: "ada"}, "": {Name: "anonymous"}}
@@ -95,7 +95,7 @@ func TestWebPagesNeedPermission(t *testing.T) {
 // An engine may look at origins itself, as Ollama does, and knows nothing of what the
 // gateway allows. What it allows is no business of the client's.
 func TestEnginesDoNotDecideAboutOrigins(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) { c.Tenants = people{"ada": {Name: "ada"}} }))
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"ada": {Name: "ada"}} }))
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header["Origin"] != nil {
 			w.WriteHeader(http.StatusForbidden)

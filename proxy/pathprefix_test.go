@@ -11,7 +11,7 @@ import (
 )
 
 func TestWhatEnginesGetOfPathAndBody(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) {
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 		c.PathPrefixes = []string{"/llm", "/openai/deployments/*"}
 	})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {

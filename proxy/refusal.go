@@ -16,29 +16,27 @@ func (a *answer) continuesStream() bool {
 	return a.good && a.watch.events && !a.watch.lines && !a.watch.blind
 }
 
-// refuseInStream passes an answer on that is no stream, where the client has had the headers
-// of one: as the API's error event, with the engine's own text. first and err are what was
-// read of it.
-func (x *exchange) refuseInStream(resp *http.Response, first []byte, err error) error {
-	if err == nil {
-		var rest []byte
-		rest, _ = io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
+// refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
+// as the API's error event, with the engine's own text.
+func (c *client) refuseInStream(a *answer) {
+	resp, first := a.resp, a.chunk
+	if a.err == nil {
+		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
 		first = append(first[:len(first):len(first)], rest...)
 	}
 	fault := refusalFault(resp.StatusCode, first)
 	if resp.StatusCode < 400 {
 		fault = &apiError{status: http.StatusBadGateway, code: "not_streamed", message: "The backend answered a streamed request with " + quoteShort(resp.Header.Get("Content-Type")) + "."}
-		x.code = fault.code
+		c.code = fault.code
 	}
-	x.status, x.started = fault.status, true
-	x.writeEvent(fault)
-	return nil
+	c.status, c.started = fault.status, true
+	c.writeEvent(fault)
 }
 
 // writeEvent sends an error as the only event of a stream. A client that is gone loses
 // nothing.
-func (x *exchange) writeEvent(fault *apiError) {
-	x.clientWriter(true).write(fault.event(x.style(), x.id, nil))
+func (c *client) writeEvent(fault *apiError) {
+	c.clientWriter(true).write(fault.event(c.style(), c.id, nil))
 }
 
 // refusalFault reads an engine's refusal in the shapes that engines give it.

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"kvca/state/chain"
+
 	"github.com/dchest/siphash"
 )
 
@@ -19,38 +21,36 @@ import (
 
 const responseIDPrefix = "resp_"
 
-// newResponseID is the id for a response of the request's tenant: 64 bits of chance and the
-// mark, in hex digits as engines write them.
-func (x *exchange) newResponseID() string {
-	var chance [8]byte
-	rand.Read(chance[:]) // never fails: the runtime ends the program first
-	n := binary.LittleEndian.Uint64(chance[:])
-	return fmt.Sprintf("%s%016x%016x", responseIDPrefix, n, x.responseMark(n))
+// newResponseID makes an id of 64 random bits and the tenant's mark, in hex as engines write ids.
+func (who *caller) newResponseID(key chain.Key) string {
+	var random [8]byte
+	rand.Read(random[:]) // never fails: the runtime ends the program first
+	n := binary.LittleEndian.Uint64(random[:])
+	return fmt.Sprintf("%s%016x%016x", responseIDPrefix, n, who.responseMark(key, n))
 }
 
-// responseMark ties an id's chance to the request's tenant. Nobody can move a response to
-// another tenant by it, since the engine knows it by its whole id only.
-func (x *exchange) responseMark(chance uint64) uint64 {
-	text := binary.LittleEndian.AppendUint64(make([]byte, 0, 64), chance)
-	return siphash.Hash(x.cfg.Key.K0, x.cfg.Key.K1, append(text, x.tenant.Name...))
+// responseMark ties an id's random half to the tenant. Replacing the mark gives access to nothing,
+// since the engine knows a response only by its whole id.
+func (who *caller) responseMark(key chain.Key, random uint64) uint64 {
+	text := binary.LittleEndian.AppendUint64(make([]byte, 0, 64), random)
+	return siphash.Hash(key.K0, key.K1, append(text, who.tenant.Name...))
 }
 
-// checkOwner refuses a response of another tenant, in the same words as one that there is not.
-func (x *exchange) checkOwner(id, param string) error {
-	if x.tenant == nil || x.cfg.ShareResponses || x.p.pins.madeBy(id, x.tenant.Name) {
-		return nil
+// ownsResponse reports whether the caller's tenant made a response. Without a tenant it owns all.
+func (who *caller) ownsResponse(id string, key chain.Key, known *pins) bool {
+	if who.tenant == nil || known.madeBy(id, who.tenant.Name) {
+		return true
 	}
 	digits, ok := strings.CutPrefix(id, responseIDPrefix)
-	if ok && len(digits) == 32 {
-		chance, err := strconv.ParseUint(digits[:16], 16, 64)
-		mark, err2 := strconv.ParseUint(digits[16:], 16, 64)
-		if err == nil && err2 == nil && mark == x.responseMark(chance) {
-			return nil
-		}
+	if !ok || len(digits) != 32 {
+		return false
 	}
-	return responseNotFound(id, param)
+	random, err := strconv.ParseUint(digits[:16], 16, 64)
+	mark, err2 := strconv.ParseUint(digits[16:], 16, 64)
+	return err == nil && err2 == nil && mark == who.responseMark(key, random)
 }
 
+// responseNotFound is the error both for an unknown response and for another tenant's.
 func responseNotFound(id, param string) *apiError {
 	return &apiError{
 		status: http.StatusNotFound, code: "response_not_found", param: param,

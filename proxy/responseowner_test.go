@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"kvca/proxy/tenant"
 )
 
 // storing makes each engine keep responses under the ids that requests ask for, as vLLM and
@@ -39,8 +41,8 @@ func (g *rig) storing(own bool) {
 }
 
 func TestStoredResponsesBelongToTheirTenant(t *testing.T) {
-	tenants := with(func(c *Config) { c.Tenants = people{"a": {Name: "acme"}, "b": {Name: "other"}} })
-	shared := with(func(c *Config) { c.ShareResponses = true })
+	tenants := with(func(c *rigConfig) { c.Tenants = people{"a": {Name: "acme"}, "b": {Name: "other"}} })
+	shared := with(func(c *rigConfig) { c.ShareResponses = true })
 	for _, c := range []struct {
 		name    string
 		own     bool // ids are the engines' own
@@ -96,11 +98,11 @@ func TestStoredResponsesBelongToTheirTenant(t *testing.T) {
 }
 
 func BenchmarkCheckOwner(b *testing.B) {
-	x := &exchange{cfg: &current{}, p: &Proxy{pins: newPins()}, tenant: people{"a": {Name: "acme"}}["a"]}
-	id := x.newResponseID()
+	who, key, known := caller{tenant: &tenant.Tenant{Name: "acme"}}, DefaultConfig().Key, newPins(nil, nil)
+	id := who.newResponseID(key)
 	for b.Loop() {
-		if err := x.checkOwner(id, ""); err != nil {
-			b.Fatal(err)
+		if !who.ownsResponse(id, key, known) {
+			b.Fatal("the tenant does not own its response")
 		}
 	}
 }

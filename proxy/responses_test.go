@@ -37,13 +37,13 @@ func (g *rig) keepers() {
 
 // secondNode is another gateway in front of the same backends, which has seen nothing.
 func (g *rig) secondNode() *httptest.Server {
-	cfg := g.proxy.config().Config
-	cfg.Registerer = nil
-	p, err := New(cfg, g.router, g.pool)
+	services := g.proxy.services
+	services.Registerer = nil
+	p, err := New(g.proxy.config().Config, services)
 	if err != nil {
 		g.Fatal(err)
 	}
-	return start(g.T, p, cfg.Logger)
+	return start(g.T, p, services.Logger)
 }
 
 func postTo(t testing.TB, url, body string) *http.Response {
@@ -142,7 +142,7 @@ func TestADrainedBackendStillAnswersForWhatItKeeps(t *testing.T) {
 // A search asks every backend: who may not send a request may not have one begun either.
 func TestWhoIsRefusedHasNoBackendSearched(t *testing.T) {
 	p := newPurse()
-	g := newRig(t, 4, with(func(c *Config) {
+	g := newRig(t, 4, with(func(c *rigConfig) {
 		c.Tenants = people{"a": {Name: "a", Models: []string{"m"}, Limits: tenant.Limits{Concurrent: 1}}, "other": {Name: "other", Models: []string{"none"}}}
 		c.Limiter, c.ShareResponses = tenant.NewLimiter(p, nil), true // or an unknown id is refused here
 	}))
@@ -267,16 +267,16 @@ func TestOddResponseIDsAreNotAskedFor(t *testing.T) {
 			t.Errorf("%q: %v", id, !want)
 		}
 	}
-	p := newPins()
+	p := newPins(nil, nil)
 	now := time.Now()
-	if p.putAbsent("a", now); !p.isAbsent("a", now) || p.isAbsent("a", now.Add(absentTime)) || p.isAbsent("b", now) {
+	if p.absent.Add("a", now); !p.isAbsent("a", now) || p.isAbsent("a", now.Add(absentTime)) || p.isAbsent("b", now) {
 		t.Error("absence is not remembered for its time")
 	}
 }
 
 // These names are none of a response's: the body names the model.
 func TestCountingAndCompactingGoToTheModelThatTheBodyNames(t *testing.T) {
-	g := newRig(t, 2, with(func(c *Config) {
+	g := newRig(t, 2, with(func(c *rigConfig) {
 		c.Aliases = map[string]string{"coder": "m"}
 		c.Tenants = people{"a": {Name: "a", Models: []string{"m", "coder"}}, "other": {Name: "other", Models: []string{"none"}}}
 	}))

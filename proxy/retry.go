@@ -1,58 +1,111 @@
 package proxy
 
 import (
-	"sync"
+	"context"
+	"net/http"
+	"slices"
 	"time"
+
+	"kvca/proxy/backend"
+	"kvca/router"
 )
 
-// Retries may be a fifth of the traffic, so that a fleet in trouble isn't
-// drowned by them, but a quiet gateway may always make ten a second.
+// step is what follows an attempt.
+type step uint8
+
 const (
-	retryShare   = 0.2
-	retryFloor   = 10 // a second
-	retrySeconds = 10 // the window
+	noRetry      step = iota // give the client the attempt's outcome
+	retryBackend             // try another backend of the model
+	retryModel               // try a fallback model
 )
 
-// retryBudget counts requests and retries over the last seconds. The zero value
-// is ready.
-type retryBudget struct {
-	mu      sync.Mutex
-	seconds [retrySeconds]struct {
-		at                int64
-		requests, retries int
-	}
-}
+// maxBrokenConnections is how many connections may break under one request. The request may be
+// what kills the engines, so no further engine gets it.
+const maxBrokenConnections = 2
 
-func (b *retryBudget) slot(now time.Time) int {
-	at := now.Unix()
-	i := int(at % retrySeconds)
-	if b.seconds[i].at != at {
-		b.seconds[i].at, b.seconds[i].requests, b.seconds[i].retries = at, 0, 0
-	}
-	return i
-}
-
-func (b *retryBudget) request(now time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.seconds[b.slot(now)].requests++
-}
-
-// allow books one retry, if the window has room for it or it must be.
-func (b *retryBudget) allow(now time.Time, must bool) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	current := b.slot(now)
-	requests, retries := 0, 0
-	for _, s := range b.seconds {
-		if now.Unix()-s.at < retrySeconds {
-			requests += s.requests
-			retries += s.retries
+// retryLoop tries one backend after another, and answers the client.
+func (x *exchange) retryLoop(ctx context.Context) error {
+	var last, refusal outcome // refusal is the latest error status, for the client if nothing better comes
+	defer last.close()
+	defer refusal.close()
+	broken := 0
+	for attempt := 1; ; attempt++ {
+		ticket, err := x.p.router.Route(ctx, &x.routing.request, x.routing.backends)
+		if attempt == 1 && x.result.Queued > 0 {
+			x.p.services.Queue.Booked(x.queuePool) // it counts in the ledger now, or never will
 		}
+		if err != nil {
+			return x.respond(&outcome{err: err}, &refusal)
+		}
+		x.ticket = ticket
+		if last = x.attempt(ctx); ctx.Err() != nil {
+			return errClientGone
+		}
+		if !last.retryable() {
+			x.awaitOutput(&last) // which may make it retryable
+		}
+		if last.failure == backend.BrokenConnection && !x.client.endpoint.socket { // a handshake is no work
+			broken++
+		}
+
+		switch next := x.decideRetry(&last, attempt, broken); {
+		case next == noRetry, !x.p.spendRetry(&last, next, attempt):
+			return x.respond(&last, &refusal)
+		case next == retryModel:
+			if err := x.switchModel(); err != nil { // the client gets its own model's failure
+				return x.respond(&last, &refusal)
+			}
+		}
+		x.p.metrics.retries.Inc()
+		ticket.Close()
+		x.routing.request.Tried = append(x.routing.request.Tried, ticket.Backend)
+		if last.resp != nil && last.answer == nil {
+			last, refusal = refusal, last
+		}
+		last.close()
 	}
-	if !must && float64(retries) >= max(retryShare*float64(requests), retryFloor*retrySeconds) {
-		return false
+}
+
+// decideRetry chooses the step after an attempt. It changes nothing.
+func (x *exchange) decideRetry(o *outcome, attempt, broken int) step {
+	r := &x.routing
+	untried := func(b *router.Backend) bool {
+		return b != x.ticket.Backend && b.Standing() != router.Draining && !slices.Contains(r.request.Tried, b)
 	}
-	b.seconds[current].retries++
-	return true
+	switch {
+	case !o.retryable(), broken >= maxBrokenConnections:
+		return noRetry
+	case attempt < x.cfg.Attempts && slices.ContainsFunc(r.backends, untried):
+		return retryBackend
+	case r.request.Pin == nil && r.models.nextFallback(r.parsed.Model) != "":
+		return retryModel
+	}
+	return noRetry
+}
+
+// retryable reports whether another backend may do better. A 500 is not retried: the engine
+// accepted the work, and another would fail on it too.
+func (o *outcome) retryable() bool {
+	switch o.status() {
+	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+		return true
+	}
+	return o.refused || o.engineLost()
+}
+
+// engineLost reports whether there was no engine to answer: the connection failed, or it led back
+// to a gateway.
+func (o *outcome) engineLost() bool {
+	return o.failure == backend.ConnectFailure || o.failure == backend.BrokenConnection || o.status() == http.StatusLoopDetected
+}
+
+// spendRetry takes a retry from the budget, and reports whether there was one. The first move away
+// from a lost engine is never denied, nor is a fallback model after one: an engine may die with any
+// number of requests in flight, and none of their clients should notice.
+func (p *Proxy) spendRetry(o *outcome, next step, attempt int) bool {
+	allowed := p.retries.allow(time.Now(), o.engineLost() && (attempt == 1 || next == retryModel))
+	if !allowed {
+		p.metrics.retriesDenied.Inc()
+	}
+	return allowed
 }

@@ -22,6 +22,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/kvlookup"
 	"kvca/proxy/listen"
 	"kvca/router"
 	"kvca/state/blockmap"
@@ -78,13 +79,20 @@ func chatAnswer(w http.ResponseWriter, r *http.Request) {
 	io.WriteString(w, `{"id":"chatcmpl-1","object":"chat.completion","created":1,"model":"m","choices":[{"index":0,"message":{"role":"assistant","content":"fine"},"finish_reason":"stop"}],"usage":{"prompt_tokens":100,"completion_tokens":1,"total_tokens":101,"prompt_tokens_details":{"cached_tokens":60}}}`)
 }
 
-type rigOption func(*Config, *router.Config, *backend.PoolConfig)
+// rigConfig is all that options may set of a rig's proxy.
+type rigConfig struct {
+	Config
+	Services
+	lookup *kvlookup.Config // nil for no KV index
+}
+
+type rigOption func(*rigConfig, *router.Config, *backend.PoolConfig)
 
 func newRig(t *testing.T, engines int, options ...rigOption) *rig {
 	t.Helper()
 	g := &rig{T: t, log: new(syncBuffer), registry: prometheus.NewRegistry(), ledger: ledger.New()}
 	log := slog.New(slog.NewTextHandler(g.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	cfg, rc := DefaultConfig(), router.DefaultConfig()
+	cfg, rc := rigConfig{Config: DefaultConfig()}, router.DefaultConfig()
 	pc := backend.PoolConfig{HealthInterval: 50 * time.Millisecond, SlowStart: -1, Logger: log, Registerer: g.registry}
 	cfg.Logger, cfg.Registerer, rc.Registerer, cfg.DebugHeaders = log, g.registry, g.registry, true
 	rc.Rand = seeded(t)
@@ -102,14 +110,23 @@ func newRig(t *testing.T, engines int, options ...rigOption) *rig {
 		t.Fatal(err)
 	}
 	t.Cleanup(g.pool.Close)
-	if g.proxy, err = New(cfg, g.router, g.pool); err != nil {
+	cfg.Router, cfg.Pool = g.router, g.pool
+	var index *kvlookup.Client
+	if cfg.lookup != nil {
+		cfg.lookup.Pool = g.pool
+		if index, err = kvlookup.New(*cfg.lookup); err != nil {
+			t.Fatal(err)
+		}
+		cfg.KVIndex = index
+	}
+	if g.proxy, err = New(cfg.Config, cfg.Services); err != nil {
 		t.Fatal(err)
 	}
 	if err := g.proxy.RegisterState(g.registry, g.blocks, g.ledger); err != nil {
 		t.Fatal(err)
 	}
 	g.client = start(t, g.proxy, log)
-	g.admin = start(t, NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry}), log)
+	g.admin = start(t, NewAdmin(AdminConfig{Proxy: g.proxy, Map: g.blocks, Ledger: g.ledger, Gatherer: g.registry, KVIndex: index}), log)
 	for i := range engines {
 		g.addEngine(fmt.Sprintf("e%d", i), "m")
 	}

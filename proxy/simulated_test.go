@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -17,6 +16,7 @@ import (
 	"kvca/bench/engine"
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/readers"
+	"kvca/proxy/kvlookup"
 	"kvca/router"
 	"kvca/state/kvindex"
 )
@@ -178,11 +178,11 @@ func TestAPrefixInTheCPUTierIsPredicted(t *testing.T) {
 }
 
 func TestBlocksOfASourceThatIsDownAreNotListed(t *testing.T) {
-	g := newInformed(t, 1, nil)
+	g := newInformed(t, 1, func(c *kvlookup.Config) {
+		c.Sources = func() []kvlookup.Source { return []kvlookup.Source{{Backend: "e0", State: "connecting", Batches: 1}} }
+	})
 	g.stores("e0", 4)
 	g.sources["e0"].SetLive(false)
-	down := func() []IndexSource { return []IndexSource{{Backend: "e0", State: "connecting", Batches: 1}} }
-	g.admin = start(t, NewAdmin(AdminConfig{Proxy: g.proxy, Gatherer: g.registry, Sources: down}), slog.New(slog.DiscardHandler))
 	var page struct {
 		Status string
 		Blocks []any

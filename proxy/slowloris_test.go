@@ -62,8 +62,7 @@ func inBubble(t *testing.T, test func(b *bubble)) {
 			t.Fatal(err)
 		}
 		cfg := DefaultConfig()
-		cfg.Logger = log
-		if b.proxy, err = New(cfg, r, pool); err != nil {
+		if b.proxy, err = New(cfg, Services{Router: r, Pool: pool, Logger: log}); err != nil {
 			t.Fatal(err)
 		}
 		b.engine = &testEngine{id: "e0", model: "m"}

@@ -81,7 +81,7 @@ func socketEngine(talk func(accepted)) http.HandlerFunc {
 func echo(a accepted) { io.Copy(a, a.in) }
 
 func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
-	g := newRig(t, 2, func(c *Config, _ *router.Config, _ *poolConfig) {
+	g := newRig(t, 2, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 		c.Aliases, c.AllowedOrigins = map[string]string{"voice": "m"}, []string{"https://app.example"}
 	})
 	var seen atomic.Pointer[http.Request]
@@ -199,7 +199,7 @@ func TestAClientThatLeavesBeforeItsWebSocketIsOpen(t *testing.T) {
 // A backend that takes the handshake and never answers holds no place for ever, and
 // counts as failed.
 func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
-	g := newRig(t, 1, func(_ *Config, _ *router.Config, p *poolConfig) { p.UpgradeTimeout = 50 * time.Millisecond })
+	g := newRig(t, 1, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.UpgradeTimeout = 50 * time.Millisecond })
 	told := make(chan struct{})
 	g.engines[0].answer(func(_ http.ResponseWriter, r *http.Request) {
 		<-r.Context().Done()
@@ -225,7 +225,7 @@ func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
 }
 
 func TestAQuietWebSocketIsCut(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.SocketIdle = 50 * time.Millisecond })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.SocketIdle = 50 * time.Millisecond })
 	g.engines[0].answer(socketEngine(echo))
 	_, r, _ := g.dial("/v1/realtime", "", "")
 	if _, err := r.ReadByte(); err == nil {
@@ -255,7 +255,7 @@ func TestWebSocketsAreCutTogether(t *testing.T) {
 }
 
 func TestWebSocketsHaveABound(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
 	g.engines[0].answer(socketEngine(echo))
 	first, _, resp := g.dial("/v1/realtime", "", "")
 	if resp.StatusCode != 101 {
@@ -275,7 +275,7 @@ func TestWebSocketsHaveABound(t *testing.T) {
 // Opening one takes as long as the backend likes: those on their way count as well.
 func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 	const most, clients = 3, 20
-	g := newRig(t, 2, func(c *Config, _ *router.Config, _ *poolConfig) { c.MaxSockets = most })
+	g := newRig(t, 2, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = most })
 	accept := make(chan struct{})
 	for _, e := range g.engines {
 		open := socketEngine(echo)
@@ -321,7 +321,7 @@ func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 }
 
 func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
-	g := newRig(t, 2, func(c *Config, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
+	g := newRig(t, 2, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
 	over := make(chan struct{})
 	defer close(over)
 	for _, c := range []struct {
@@ -389,7 +389,7 @@ func TestABackendThatReadsNothingOfAWebSocketIsCut(t *testing.T) {
 		{name: "over TLS, its client leaves", tls: true, abandons: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			g := newRig(t, 0, with(func(c *Config) { c.WriteIdle, c.SocketIdle = 200*time.Millisecond, time.Hour }))
+			g := newRig(t, 0, with(func(c *rigConfig) { c.WriteIdle, c.SocketIdle = 200*time.Millisecond, time.Hour }))
 			over := make(chan struct{})
 			defer close(over)
 			g.addSilent(c.tls, c.talks, over)
@@ -507,7 +507,7 @@ func (w *withdrawn) FindAgain(h http.Header) (*tenant.Tenant, error) {
 
 func TestAWebSocketEndsWithItsKey(t *testing.T) {
 	tenants := &withdrawn{people: people{"stolen": {Name: "thief"}, "good": {Name: "acme"}}}
-	g := newRig(t, 1, with(func(c *Config) { c.Tenants = tenants }))
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = tenants }))
 	g.engines[0].answer(socketEngine(echo))
 	stolen, fromStolen, _ := g.dial("/v1/realtime?model=m", "Authorization: Bearer stolen\r\n", "")
 	good, fromGood, _ := g.dial("/v1/realtime?model=m", "Authorization: Bearer good\r\n", "")
@@ -540,7 +540,7 @@ func TestASubprotocolIsChosenWhereTheEngineChoseNone(t *testing.T) {
 		{"realtime, b, openai-insecure-api-key.k", "b", "b"},
 	} {
 		for name, tenants := range map[string]Tenants{"with keys": people{"k": {Name: "t"}}, "without": nil} {
-			g := newRig(t, 1, with(func(c *Config) { c.Tenants = tenants }))
+			g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = tenants }))
 			g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 				conn, _, _ := w.(http.Hijacker).Hijack()
 				defer conn.Close()

@@ -14,7 +14,7 @@ import (
 
 // newFallbackRig has the model m on e0 and n on "spare", which stands in for it.
 func newFallbackRig(t *testing.T) (*rig, *atomic.Pointer[string]) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) {
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 		c.Aliases = map[string]string{"gpt": "m"}
 		c.Fallbacks = map[string][]string{"m": {"nowhere", "n"}, "gone": {"n"}}
 	})
@@ -143,11 +143,7 @@ func (k *keyed) Find(h http.Header) (*tenant.Tenant, error) {
 
 func TestATenantGetsNoModelThatIsNotItsOwn(t *testing.T) {
 	g, _ := newFallbackRig(t)
-	cfg := g.proxy.config().Config
-	cfg.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"m"}}}
-	if err := g.proxy.Reconfigure(cfg); err != nil {
-		t.Fatal(err)
-	}
+	g.proxy.services.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"m"}}} // before the first request
 	g.engines[0].answer(status(503))
 	if text := g.expect(503, "/v1/chat/completions", chat("hi"), "Authorization", "Bearer k"); !strings.Contains(text, "engine says 503") {
 		t.Errorf("answer %s", text)
@@ -159,7 +155,7 @@ func TestATenantGetsNoModelThatIsNotItsOwn(t *testing.T) {
 
 // A browser can send its key in the subprotocols only. The engine does not see it.
 func TestAKeyAmongSubprotocolsOpensAWebSocket(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.Tenants = &keyed{tenant.Tenant{Name: "t"}} })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Tenants = &keyed{tenant.Tenant{Name: "t"}} })
 	g.engines[0].answer(socketEngine(func(a accepted) { io.WriteString(a, a.request.Header.Get("Sec-WebSocket-Protocol")) }))
 	_, _, resp := g.dial("/v1/realtime", "Sec-WebSocket-Protocol: realtime\r\n", "")
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != 401 || code != "invalid_api_key" {

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/kvlookup"
 )
 
 // clusterStatus is the answer of /cluster/status; its names are part of the
@@ -17,7 +18,7 @@ type clusterStatus struct {
 	Members      []Member         `json:"members"`
 	Backends     []backendStatus  `json:"backends"`
 	BlockMap     blockMapStatus   `json:"block_map"`
-	Index        indexStatus      `json:"index"`
+	Index        kvlookup.Status  `json:"index"`
 	Reservations reservations     `json:"reservations"`
 	Divergence   map[string]int64 `json:"divergence"`
 	Limits       []LimitUse       `json:"limits,omitempty"`
@@ -97,7 +98,7 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 		Members:  cluster.Members,
 		Backends: a.backendStatus(&cluster),
 		BlockMap: a.blockMapStatus(),
-		Index:    a.indexStatus(),
+		Index:    a.KVIndex.Status(),
 		Reservations: reservations{
 			Held: a.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded,
 		},

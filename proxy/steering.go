@@ -17,14 +17,14 @@ type Steering struct {
 	Headers bool
 }
 
-// steer edits the body: an untrusted client's fields go, and a tenant's cache salt
-// takes the place of the client's. The request is named by what backends are sent.
-func (x *exchange) steer() error {
-	rules := x.steering()
-	if rules == nil || len(x.body) == 0 || x.isForm() {
+// filterBody removes an untrusted client's steering fields and sets the tenant's cache salt. It
+// runs before identify, so the hashes are those of what backends get.
+func (x *exchange) filterBody() error {
+	rules := x.caller.steering(&x.client)
+	if rules == nil || len(x.body.data) == 0 || x.client.isForm() {
 		return nil // what a form holds is no JSON to anyone
 	}
-	body, refused, err := rules.Apply(x.body)
+	body, refused, err := rules.Apply(x.body.data)
 	switch {
 	case err != nil:
 		return unclearBody(err)
@@ -33,23 +33,23 @@ func (x *exchange) steer() error {
 			status: http.StatusForbidden, code: "field_not_allowed", param: refused,
 			message: "The field " + quoteShort(refused) + " steers the engine and is not allowed here. Leave it out.",
 		}
-	case len(body) > 0 && &body[0] != &x.body[0]:
-		return x.replaceBody(body)
+	case len(body) > 0 && &body[0] != &x.body.data[0]:
+		return x.body.replace(body)
 	}
 	return nil
 }
 
 // steering are the rules for this request, nil for none.
-func (x *exchange) steering() *steer.Rules {
+func (who *caller) steering(c *client) *steer.Rules {
 	var r steer.Rules
-	if !x.trusted {
-		r.Strip, r.Refuse = x.cfg.Steering.Strip, x.cfg.Steering.Refuse
+	if !who.trusted {
+		r.Strip, r.Refuse = c.cfg.Steering.Strip, c.cfg.Steering.Refuse
 	}
-	if x.tenant != nil && x.tenant.CacheSalt != "" && x.endpoint.salted() {
-		r.Set = append(r.Set, steer.Member{Name: "cache_salt", Value: x.tenant.CacheSalt})
+	if who.tenant != nil && who.tenant.CacheSalt != "" && c.endpoint.salted() {
+		r.Set = append(r.Set, steer.Member{Name: "cache_salt", Value: who.tenant.CacheSalt})
 	}
-	if x.tenant != nil && x.endpoint.cbr == cbr.Responses {
-		r.Set = append(r.Set, steer.Member{Name: "request_id", Value: x.newResponseID()})
+	if who.tenant != nil && c.endpoint.cbr == cbr.Responses {
+		r.Set = append(r.Set, steer.Member{Name: "request_id", Value: who.newResponseID(c.cfg.Key)})
 	}
 	if len(r.Strip) == 0 && len(r.Refuse) == 0 && len(r.Set) == 0 {
 		return nil
@@ -61,13 +61,4 @@ func (x *exchange) steering() *steer.Rules {
 // these. Others refuse what they don't know, or leave it without effect.
 func (e *endpoint) salted() bool {
 	return e.takesSalt || e.cbr == cbr.Chat || e.cbr == cbr.Completions || e.cbr == cbr.Responses || e.cbr == cbr.Messages
-}
-
-// replaceBody puts b in the place of the body that was read, and gives that back.
-func (x *exchange) replaceBody(b []byte) error {
-	if err := x.upload.replace(b); err != nil {
-		return err
-	}
-	x.body = b
-	return nil
 }

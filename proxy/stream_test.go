@@ -162,7 +162,7 @@ func TestAStreamThatBreaksInAnEventEndsOnLinesOfItsOwn(t *testing.T) {
 // Of other paths nobody knows how their streams end, and engines of HTTP/1.0 end them by
 // closing the connection.
 func TestStreamsOfUnknownPathsMayEndWithTheConnection(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) { c.Paths = []string{"/run/events"} }))
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{"/run/events"} }))
 	const text = "data: {\"delta\":\"a\"}\n\ndata: {\"type\":\"done\"}\n\n"
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
@@ -324,7 +324,7 @@ func TestAClientThatLeavesDuringItsUpload(t *testing.T) {
 }
 
 func TestASlowUploadIsRefused(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.UploadIdle = 50 * time.Millisecond })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.UploadIdle = 50 * time.Millisecond })
 	conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -341,7 +341,7 @@ func TestASlowUploadIsRefused(t *testing.T) {
 }
 
 func TestAClientThatTakesNothingIsCut(t *testing.T) {
-	g := newRig(t, 1, func(c *Config, _ *router.Config, _ *poolConfig) { c.WriteIdle = 100 * time.Millisecond })
+	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.WriteIdle = 100 * time.Millisecond })
 	stopped := make(chan struct{})
 	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
 		defer close(stopped)

@@ -30,24 +30,38 @@ func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 	return p.router.Room(members, cfg.MaxActive), len(members) > 0
 }
 
-// turn waits until the pool has room for the request. In place of the engines'
-// own queues, which know neither tenants nor deadlines, it waits here, and is sent
-// to whoever is best by then.
+// defaultClass is that of clients without a tenant.
+const defaultClass = 5
+
+func overloaded(code, message string) *apiError {
+	return &apiError{status: http.StatusTooManyRequests, code: code, message: message, retryAfter: 2}
+}
+
+// waiting is how many requests wait for their turn.
+func (p *Proxy) waiting() int64 {
+	if q := p.services.Queue; q != nil {
+		return q.WaitingAll()
+	}
+	return 0
+}
+
+// turn waits until the pool has room for the request. Engines' queues know neither tenants nor
+// deadlines, so the request waits here, and is routed afterwards.
 func (x *exchange) turn(ctx context.Context) error {
-	if x.cfg.MaxActive == 0 || x.cfg.Queue == nil || !x.endpoint.computes && !x.endpoint.socket {
+	if x.cfg.MaxActive == 0 || x.p.services.Queue == nil || !x.client.endpoint.computes && !x.client.endpoint.socket {
 		return nil // what computes nothing, such as the cancelling of a response, takes nobody's turn
 	}
-	r, members, most := x.p.router, x.members, x.cfg.MaxActive
-	w := tenant.Waiter{Class: defaultClass, Bytes: x.upload.booked}
-	if t := x.tenant; t != nil {
+	r, members, most := x.p.router, x.routing.backends, x.cfg.MaxActive
+	w := tenant.Waiter{Class: defaultClass, Bytes: x.body.booked}
+	if t := x.caller.tenant; t != nil {
 		w.Tenant, w.Class, w.Weight = t.Name, t.Class, t.Weight
 	}
-	x.pool, w.Backends = x.want.Model, x.p.pool.Print(x.want.Model)
-	if x.want.Pin != nil { // it waits for one backend, and must not stand before those who don't
-		x.pool += pinned + x.want.Pin.ID
+	x.queuePool, w.Backends = x.routing.request.Model, x.p.pool.Print(x.routing.request.Model)
+	if x.routing.request.Pin != nil { // it waits for one backend, and must not stand before those who don't
+		x.queuePool += pinned + x.routing.request.Pin.ID
 	}
 	var err error
-	x.queued, err = x.cfg.Queue.Enter(ctx, x.pool, w, func() int { return r.Room(members, most) })
+	x.result.Queued, err = x.p.services.Queue.Enter(ctx, x.queuePool, w, func() int { return r.Room(members, most) })
 	switch {
 	case err == nil:
 		return nil
@@ -59,31 +73,9 @@ func (x *exchange) turn(ctx context.Context) error {
 	return errClientGone
 }
 
-// defaultClass is that of clients without a tenant.
-const defaultClass = 5
-
-func overloaded(code, message string) *apiError {
-	return &apiError{status: http.StatusTooManyRequests, code: code, message: message, retryAfter: 2}
-}
-
-// booked tells the queue that a request which had to wait counts now, or never will.
-func (x *exchange) booked() {
-	if x.queued > 0 {
-		x.cfg.Queue.Booked(x.pool)
-	}
-}
-
-// freed tells the queue that the request is over.
+// freed tells the queue that the request has ended.
 func (x *exchange) freed() {
-	if x.cfg.MaxActive > 0 && x.cfg.Queue != nil && x.ticket != nil {
-		x.cfg.Queue.Freed(x.pool)
+	if x.cfg.MaxActive > 0 && x.p.services.Queue != nil && x.ticket != nil {
+		x.p.services.Queue.Freed(x.queuePool)
 	}
-}
-
-// waiting is how many requests wait for their turn.
-func (p *Proxy) waiting() int64 {
-	if q := p.config().Queue; q != nil {
-		return q.WaitingAll()
-	}
-	return 0
 }

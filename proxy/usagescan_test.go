@@ -35,7 +35,7 @@ func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
 }
 
 func TestUsageInALongEventIsCounted(t *testing.T) {
-	w := newWatch(responsesStyle, true)
+	w := &watch{style: responsesStyle, events: true}
 	w.known = true
 	text := opening("resp_1") + "event: response.completed\ndata: {\"response\":{\"instructions\":\"" + strings.Repeat("rule ", maxLine/4) + "\"," + someUsage + "}}\n\n"
 	for rest := text; rest != ""; {

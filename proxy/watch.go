@@ -49,8 +49,6 @@ type watch struct {
 	fed      bool
 }
 
-func newWatch(s style, events bool) *watch { return &watch{style: s, events: events} }
-
 // feed takes the next bytes of the answer. They are not kept.
 func (w *watch) feed(b []byte) {
 	if w.blind || !w.known {

@@ -6,7 +6,7 @@ import (
 )
 
 func TestAWrongPathIsAnsweredWithTheOneThatWasMeant(t *testing.T) {
-	g := newRig(t, 1, with(func(c *Config) { c.Paths = []string{"/run"} }))
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{"/run"} }))
 	for path, want := range map[string]string{
 		"/chat/completions":                      "/v1/chat/completions",
 		"/v1/v1/messages":                        "/v1/messages",

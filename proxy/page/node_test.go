@@ -58,8 +58,8 @@ func realNode(t *testing.T) string {
 	t.Cleanup(pool.Close)
 	seen := live.New(live.Config{})
 	cfg := proxy.DefaultConfig()
-	cfg.Node, cfg.Logger, cfg.Registerer, cfg.Observers = "gw-1", log, registry, []record.Observer{seen}
-	p, err := proxy.New(cfg, routes, pool)
+	cfg.Node = "gw-1"
+	p, err := proxy.New(cfg, proxy.Services{Router: routes, Pool: pool, Logger: log, Registerer: registry, Observers: []record.Observer{seen}})
 	check(err)
 	for i := range 2 {
 		e := httptest.NewServer(http.HandlerFunc(engine))

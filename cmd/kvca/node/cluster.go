@@ -68,7 +68,7 @@ func (n *Node) openPeers() error {
 	}
 	p.link = l.Addr().String()
 	s := n.settings
-	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(s.Proxy.Queue)
+	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(n.services.Queue)
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
 	p.Cluster, err = cluster.New(cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,

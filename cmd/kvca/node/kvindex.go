@@ -13,12 +13,12 @@ import (
 
 	"kvca/cluster/kvsync"
 	"kvca/cmd/kvca/config"
-	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/localmodel"
 	"kvca/proxy/engine/prompt"
 	"kvca/proxy/engine/readers"
 	"kvca/proxy/engine/zmtp"
+	"kvca/proxy/kvlookup"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/kvindex"
@@ -33,14 +33,15 @@ func (n *Node) openKnowledge() error {
 		return err
 	}
 	n.prompts = prompts
-	n.knowledge, err = proxy.NewKnowledge(proxy.KnowledgeConfig{
-		Index: n.index, Prompts: prompts, Unbelieved: s.Index.LoadOnly, Logger: n.log, Registerer: n.metrics, Now: s.Router.Now,
+	n.knowledge, err = kvlookup.New(kvlookup.Config{
+		Pool: n.pool, Sources: n.sources,
+		Index: n.index, Prompts: prompts, LoadOnly: s.Index.LoadOnly, Logger: n.log, Registerer: n.metrics, Now: s.Router.Now,
 		Expect: func(b *router.Backend) { n.reader.Expect(b.ID) },
 	})
 	if err != nil {
 		return err
 	}
-	s.Proxy.Knowledge = n.knowledge
+	n.services.KVIndex = n.knowledge
 	return nil
 }
 
@@ -291,8 +292,8 @@ func (n *Node) testTokenizer(ctx context.Context, model string, engines []prompt
 
 // sources lists who tells the index what: the engines that this node reads, then what
 // peers and agents tell.
-func (n *Node) sources() []proxy.IndexSource {
-	var list []proxy.IndexSource
+func (n *Node) sources() []kvlookup.Source {
+	var list []kvlookup.Source
 	scraped := make(map[string]int)
 	for _, b := range n.pool.Status() {
 		scraped[b.ID] = b.BlockTokens
@@ -307,7 +308,7 @@ func (n *Node) sources() []proxy.IndexSource {
 				resets[reason] = count
 			}
 		}
-		list = append(list, proxy.IndexSource{
+		list = append(list, kvlookup.Source{
 			Backend: s.Backend, Rank: s.Rank, By: "events", State: s.Feed.State, Problem: s.Problem,
 			Blocks: s.Held.Blocks, BlockSize: s.Held.BlockSize,
 			Batches: s.Feed.Batches, Events: s.Feed.Events, Gaps: s.Feed.Gaps, Replays: s.Feed.Replays,
@@ -321,7 +322,7 @@ func (n *Node) sources() []proxy.IndexSource {
 		if s.Via == kvsync.ViaFeed {
 			continue // told above, with what its feed knows
 		}
-		list = append(list, proxy.IndexSource{
+		list = append(list, kvlookup.Source{
 			Backend: s.Backend, Rank: s.Rank, By: s.Via + " " + s.Publisher, State: toldState(&s), Problem: s.Problem,
 			Blocks: s.Blocks, BlockSize: s.BlockSize, Resets: map[string]uint64{},
 		})

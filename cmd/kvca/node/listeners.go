@@ -75,7 +75,7 @@ func (n *Node) openFront() error {
 			return fmt.Errorf("--keys-file: %w", err)
 		}
 		f.follows, f.reloads = append(f.follows, f.tenants.Run), append(f.reloads, f.tenants.Reload)
-		s.Proxy.Tenants = f.tenants
+		n.services.Tenants = f.tenants
 	}
 	return nil
 }

@@ -23,6 +23,7 @@ import (
 	"kvca/proxy/dns"
 	"kvca/proxy/engine/prompt"
 	"kvca/proxy/engine/readers"
+	"kvca/proxy/kvlookup"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/blockmap"
@@ -48,10 +49,11 @@ type Node struct {
 	router    *router.Router
 	pool      *backend.Pool
 	proxy     *proxy.Proxy
-	health    http.Handler // answers /healthz and /readyz, whoever asks
+	services  proxy.Services // of the proxy, filled as they are opened
+	health    http.Handler   // answers /healthz and /readyz, whoever asks
 	index     *kvindex.Index
 	prompts   *prompt.Service
-	knowledge *proxy.Knowledge
+	knowledge *kvlookup.Client
 	reader    *readers.Reader
 	engines   []*embedded
 
@@ -123,7 +125,7 @@ func (n *Node) openState() (err error) {
 	if n.locations, err = blockmap.New(n.settings.BlockMap); err != nil {
 		return err
 	}
-	n.settings.Proxy.Queue = tenant.NewQueue(n.settings.Access.Queue, n.metrics)
+	n.services.Queue = tenant.NewQueue(n.settings.Access.Queue, n.metrics)
 	n.index, err = kvindex.New(kvindex.Config{Key: n.settings.Proxy.Key, MaxBytes: n.settings.Index.MaxBytes})
 	return err
 }
@@ -131,8 +133,8 @@ func (n *Node) openState() (err error) {
 // assemble makes the parts around the core, outwards.
 func (n *Node) assemble() (err error) {
 	s := n.settings
-	s.Router.Registerer, s.Pool.Registerer, s.Proxy.Registerer = n.metrics, n.metrics, n.metrics
-	s.Pool.Logger, s.Proxy.Logger = n.log, n.log
+	s.Router.Registerer, s.Pool.Registerer, n.services.Registerer = n.metrics, n.metrics, n.metrics
+	s.Pool.Logger, n.services.Logger = n.log, n.log
 	s.Pool.Resolver = n.names
 	if n.router, err = router.New(s.Router, n.routerLoads(), n.routerLocations()); err != nil {
 		return err
@@ -144,23 +146,21 @@ func (n *Node) assemble() (err error) {
 	if err = n.openKnowledge(); err != nil {
 		return err
 	}
-	s.Proxy.Limiter = tenant.NewLimiter(n.quotas(), n.metrics)
+	n.services.Limiter = tenant.NewLimiter(n.quotas(), n.metrics)
 	if err = n.openWatchers(); err != nil {
 		return err
 	}
-	if n.proxy, err = proxy.New(s.Proxy, n.router, n.pool); err != nil {
+	n.services.Router, n.services.Pool = n.router, n.pool
+	if n.proxy, err = proxy.New(s.Proxy, n.services); err != nil {
 		return err
 	}
 	if err = n.openDiscovery(); err != nil {
 		return err
 	}
 	if n.peers != nil {
-		s.Proxy.Queue.Share(n.peers.queue, n.proxy.Room)
+		n.services.Queue.Share(n.peers.queue, n.proxy.Room)
 	}
 	if err = n.proxy.RegisterState(n.metrics, n.locations, n.loads); err != nil {
-		return err
-	}
-	if err = n.proxy.RegisterIndex(n.metrics, n.sources); err != nil {
 		return err
 	}
 	if n.peers != nil {
@@ -211,7 +211,7 @@ func (n *Node) openClients() {
 func (n *Node) adminConfig() proxy.AdminConfig {
 	c := proxy.AdminConfig{
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
-		Sources: n.sources, Live: n.watchers.live, Awaits: n.awaits, Draining: n.draining.Load, Boot: bootName(n.boot),
+		KVIndex: n.knowledge, Live: n.watchers.live, Awaits: n.awaits, Draining: n.draining.Load, Boot: bootName(n.boot),
 		Client: n.shown("listen"), Admin: n.shown("admin"),
 	}
 	if n.peers != nil {

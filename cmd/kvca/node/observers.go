@@ -28,9 +28,9 @@ func (n *Node) openWatchers() error {
 	s, w := n.settings, &n.watchers
 	w.live = live.New(live.Config{
 		InFlight: func() int64 { return n.proxy.InFlight() },
-		Queued:   func() int64 { return n.settings.Proxy.Queue.WaitingAll() },
+		Queued:   func() int64 { return n.services.Queue.WaitingAll() },
 	})
-	s.Proxy.Observers, s.Proxy.WantsDetail = []record.Observer{w.live}, w.live.WantsDetail
+	n.services.Observers, n.services.WantsDetail = []record.Observer{w.live}, w.live.WantsDetail
 	if c := s.Telemetry.AccessLog; c.Path != "" {
 		key := binary.LittleEndian.AppendUint64(nil, s.Proxy.Key.K0)
 		c.Key, c.MaxBytes, c.Logger, c.Registerer = binary.LittleEndian.AppendUint64(key, s.Proxy.Key.K1), accesslog.DefaultConfig().MaxBytes, n.log, n.metrics
@@ -38,7 +38,7 @@ func (n *Node) openWatchers() error {
 		if w.log, err = accesslog.Open(c); err != nil {
 			return fmt.Errorf("--access-log: %w", err)
 		}
-		s.Proxy.Observers = append(s.Proxy.Observers, w.log)
+		n.services.Observers = append(n.services.Observers, w.log)
 		n.front.reloads = append(n.front.reloads, w.log.Reopen)
 	}
 	c := trace.Config{
@@ -50,7 +50,7 @@ func (n *Node) openWatchers() error {
 		return fmt.Errorf("--trace-endpoint: %w", err)
 	}
 	if w.tracer != nil {
-		s.Proxy.Tracer = w.tracer
+		n.services.Tracer = w.tracer
 	}
 	return nil
 }

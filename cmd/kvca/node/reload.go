@@ -51,8 +51,6 @@ func (n *Node) apply(next *config.Settings) error {
 	if err := n.checkBackends(was.Backends, next.Backends); err != nil {
 		return err
 	}
-	next.Proxy.Tenants, next.Proxy.Limiter, next.Proxy.Queue = was.Proxy.Tenants, was.Proxy.Limiter, was.Proxy.Queue
-	next.Proxy.Observers, next.Proxy.Tracer, next.Proxy.WantsDetail = was.Proxy.Observers, was.Proxy.Tracer, was.Proxy.WantsDetail
 	if err := n.proxy.Reconfigure(next.Proxy); err != nil {
 		return err
 	}

@@ -1,7 +1,8 @@
-package proxy
+package kvlookup
 
 import (
 	"bytes"
+	"maps"
 	"net/http"
 	"strconv"
 
@@ -11,30 +12,30 @@ import (
 // rankHeader tells vLLM and SGLang which data-parallel rank is to compute a request.
 const rankHeader = "X-Data-Parallel-Rank"
 
-// chooseRank names in the header of an attempt the rank of b that holds the prompt, where b has
-// several. A client that may steer engines keeps its own choice.
-func (q *inquiry) chooseRank(b *backend.Backend, h http.Header, body []byte) {
-	if q.releaseRank() {
-		delete(h, rankHeader) // of the attempt before
+// WithRank returns the header for an attempt on b. If one of b's data-parallel ranks holds the
+// prompt, that is a copy of h which names the rank. A rank that the client has named is kept.
+func (q *Query) WithRank(h http.Header, b *backend.Backend, body []byte) http.Header {
+	if q == nil || q.answer.Held == nil {
+		return h
 	}
+	q.releaseRank() // of the previous attempt
 	q.backend, q.ranks = b, q.held.AppendRanks(q.ranks[:0], b.Facts().Slot)
 	if len(q.ranks) == 0 || namesRank(h, body) {
-		return
+		return h
 	}
 	var local int
 	if q.rank, local, q.hasRank = b.ReserveRank(q.ranks); q.hasRank {
+		h = maps.Clone(h)
 		h[rankHeader] = []string{strconv.Itoa(local)}
 	}
+	return h
 }
 
-// releaseRank ends the reservation of a rank, and reports whether there was one.
-func (q *inquiry) releaseRank() bool {
-	if !q.hasRank {
-		return false
+func (q *Query) releaseRank() {
+	if q.hasRank {
+		q.hasRank = false
+		q.backend.ReleaseRank(q.rank.Rank)
 	}
-	q.hasRank = false
-	q.backend.ReleaseRank(q.rank.Rank)
-	return true
 }
 
 // namesRank reports whether the client has chosen a rank. Quotes inside JSON strings are escaped,

@@ -2,16 +2,14 @@ package proxy
 
 import (
 	"context"
-	"net"
 	"net/http"
-	"net/netip"
 	"slices"
 	"strings"
 
 	"kvca/proxy/tenant"
 )
 
-// Tenants knows whose key a request has. Its error is shown to the client.
+// Tenants finds the tenant of a request by its API key. Its errors are shown to the client.
 type Tenants interface {
 	Find(h http.Header) (*tenant.Tenant, error)
 	// FindAgain is Find for a request that was found before: nothing is counted.
@@ -21,39 +19,60 @@ type Tenants interface {
 // keyHeaders carry a client's key.
 var keyHeaders = []string{"Authorization", "X-Api-Key", "Api-Key"}
 
-// authenticate finds whose request it is. A key that was checked here is no
-// business of the backend's.
-func (x *exchange) authenticate() error {
-	if x.endpoint.socket {
-		x.offered = x.r.Header[offers]
+// caller is the sender of a request, with its rights and its share of the limits.
+type caller struct {
+	tenant  *tenant.Tenant // nil where there are no tenants
+	hasKey  bool           // a key was checked; false for the anonymous tenant
+	trusted bool           // it may steer engines and set its own priority
+
+	permit   tenant.Permit
+	admitted bool // permit is valid; it may be one without limits
+
+	// Of a WebSocket:
+	keys    http.Header // the key headers, to check them again while it is open
+	offered []string    // the subprotocols, keys included
+}
+
+// name is the tenant's name, "" without one.
+func (who *caller) name() string {
+	if who.tenant == nil {
+		return ""
 	}
-	if x.trusted = isTrusted(x.r); x.trusted || x.cfg.Tenants == nil {
+	return who.tenant.Name
+}
+
+// authenticate finds the request's tenant. It removes the key, so that backends do not see it.
+func (who *caller) authenticate(c *client, tenants Tenants) error {
+	if c.endpoint.socket {
+		who.offered = c.r.Header[offers]
+	}
+	if who.trusted = isTrusted(c.r); who.trusted || tenants == nil {
 		return nil
 	}
-	if x.endpoint.socket {
-		liftKey(x.r.Header)
+	if c.endpoint.socket {
+		liftKey(c.r.Header)
 	}
-	if keyInQuery(x.r) {
+	if keyInQuery(c.r) {
 		return &apiError{
 			status: http.StatusUnauthorized, code: "invalid_api_key",
 			message: "The address has a key, and addresses stand in logs. Send it as Authorization: Bearer KEY.",
 		}
 	}
-	t, err := x.cfg.Tenants.Find(x.r.Header)
+	t, err := tenants.Find(c.r.Header)
 	if err != nil {
-		x.w.Header()["Www-Authenticate"] = []string{`Bearer realm="kvca"`}
+		c.w.Header()["Www-Authenticate"] = []string{`Bearer realm="kvca"`}
 		return &apiError{status: http.StatusUnauthorized, code: "invalid_api_key", message: sentence(err)}
 	}
-	x.tenant, x.trusted = t, t.Trusted
+	who.tenant, who.trusted = t, t.Trusted
 	for _, name := range keyHeaders {
-		values := x.r.Header[name]
-		if x.hasKey = x.hasKey || values != nil; x.endpoint.socket && values != nil {
-			if x.keys == nil {
-				x.keys = make(http.Header, 1)
+		values := c.r.Header[name]
+		if who.hasKey = who.hasKey || values != nil; c.endpoint.socket && values != nil {
+			if who.keys == nil {
+				who.keys = make(http.Header, 1)
 			}
-			x.keys[name] = values
+			who.keys[name] = values
 		}
-		delete(x.r.Header, name)
+		delete(c.r.Header, name)
 	}
 	return nil
 }
@@ -73,23 +92,17 @@ func keyInQuery(r *http.Request) bool {
 	return false
 }
 
-// stillWelcome is whether the tenant of an open WebSocket would be let in anew.
-func (x *exchange) stillWelcome() bool {
-	t, err := x.cfg.Tenants.FindAgain(x.keys)
-	return err == nil && t.Name == x.tenant.Name && t.Allows(x.name.Model)
-}
-
-// sentence makes an error one for people.
-func sentence(err error) string {
-	text := err.Error()
-	return strings.ToUpper(text[:min(1, len(text))]) + text[min(1, len(text)):] + "."
+// stillWelcome reports whether the key of an open WebSocket is still valid for its model.
+func (who *caller) stillWelcome(tenants Tenants, model string) bool {
+	t, err := tenants.FindAgain(who.keys)
+	return err == nil && t.Name == who.tenant.Name && t.Allows(model)
 }
 
 // permitted is whether the request's tenant may use a model.
-func (x *exchange) permitted(model string) bool { return x.tenant == nil || x.tenant.Allows(model) }
+func (who *caller) permitted(model string) bool { return who.tenant == nil || who.tenant.Allows(model) }
 
 // restricted is whether there are models that its tenant may not use.
-func (x *exchange) restricted() bool { return x.tenant != nil && len(x.tenant.Models) > 0 }
+func (who *caller) restricted() bool { return who.tenant != nil && len(who.tenant.Models) > 0 }
 
 // forbidden refuses a model that exists and is not the tenant's to use.
 func forbidden(model string) *apiError {
@@ -112,36 +125,3 @@ func (p *Proxy) Trusted() http.Handler {
 
 // isTrusted is whether the request came to a listener for trusted clients.
 func isTrusted(r *http.Request) bool { return r.Context().Value(trustedKey{}) != nil }
-
-// client is the address of who sent the request: the last one that no trusted
-// proxy has.
-func (c *current) client(r *http.Request) netip.Addr {
-	host, _, err := net.SplitHostPort(r.RemoteAddr)
-	if err != nil {
-		host = r.RemoteAddr
-	}
-	addr := parseAddr(host)
-	if len(c.TrustedProxies) == 0 || !c.trusts(addr) {
-		return addr
-	}
-	hops := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
-	for i := len(hops) - 1; i >= 0; i-- {
-		hop := parseAddr(strings.TrimSpace(hops[i]))
-		if !hop.IsValid() {
-			return addr
-		}
-		if addr = hop; !c.trusts(addr) {
-			return addr
-		}
-	}
-	return addr
-}
-
-// parseAddr is the zero address for what is none.
-func parseAddr(text string) netip.Addr {
-	addr, err := netip.ParseAddr(text)
-	if err != nil {
-		return netip.Addr{}
-	}
-	return addr.Unmap().WithZone("")
-}

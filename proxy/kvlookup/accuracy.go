@@ -1,4 +1,4 @@
-package proxy
+package kvlookup
 
 import (
 	"math/bits"
@@ -6,10 +6,9 @@ import (
 	"time"
 )
 
-// How an index that is wrong about a model is found out: of the last answers, up to
-// creditWindow, more than a quarter were not what was predicted, and at least
-// creditLeast were seen. A wrong template or tokenizer errs every time; a cache that
-// thrashes, now and then.
+// The index is not used for a model if over a quarter of its last predictions were wrong, out of at
+// least creditLeast and at most creditWindow. A wrong template or tokenizer errs every time, a
+// thrashing cache only now and then.
 const (
 	creditWindow = 64
 	creditLeast  = 24
@@ -21,13 +20,13 @@ const (
 	creditModels = 4096
 )
 
-// credit is whether predictions of each model come true.
+// credit tracks for each model whether predictions come true.
 type credit struct {
 	mu     sync.Mutex
 	models map[string]*standing
 }
 
-// standing is what became of a model's last predictions: a bit each, 1 for wrong.
+// standing has a bit for each of a model's last predictions, and its current ban.
 type standing struct {
 	wrong, seen uint64
 	until, ban  time.Duration
@@ -43,8 +42,7 @@ func (t *credit) may(model string, now time.Duration) bool {
 	return r == nil || now >= r.until
 }
 
-// saw takes what became of one prediction, and says for how long the index is not
-// asked about the model from now on, 0 where nothing has changed.
+// saw records one prediction. If that starts a ban, it returns its length.
 func (t *credit) saw(model string, wrong bool, now time.Duration) (ban time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -1,33 +1,27 @@
-package proxy
+package kvlookup
 
 import (
+	"slices"
 	"sync"
 	"time"
 )
 
-// covers remembers which models the index covered lately, so that the loss of whoever
-// told of them is not silent.
+// covers remembers which models the index covered recently, so that losing their sources shows.
 type covers struct {
 	mu   sync.Mutex
 	last map[string]time.Duration // when a model was covered
 }
 
-const (
-	// lossSaid is for how long it is said that a model's index was lost: after that it
-	// has been taken away on purpose.
-	lossSaid = time.Hour
-	// noted is how long one note of a model will do.
-	noted = time.Second
-)
+// lossSaid is how long a model without sources is reported. After that it counts as intended.
+const lossSaid = time.Hour
 
 // is notes that the index covers a model.
 func (c *covers) is(model string, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if last, known := c.last[model]; known && now-last < noted || !known && len(c.last) >= creditModels {
-		return
+	if _, known := c.last[model]; known || len(c.last) < creditModels {
+		c.last[model] = now
 	}
-	c.last[model] = now
 }
 
 // was is whether the index covered a model within the last hour.
@@ -38,16 +32,12 @@ func (c *covers) was(model string, now time.Duration) bool {
 	return known && now-last < lossSaid
 }
 
-// lost are the models that it covered and that none of covered is.
+// lost lists the models that were covered recently and are not among covered.
 func (c *covers) lost(now time.Duration, covered []string) (models []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	is := make(map[string]bool)
-	for _, model := range covered {
-		is[model] = true
-	}
 	for model, last := range c.last {
-		if !is[model] && now-last < lossSaid {
+		if now-last < lossSaid && !slices.Contains(covered, model) {
 			models = append(models, model)
 		}
 	}

@@ -14,9 +14,8 @@ import (
 	"kvca/router"
 )
 
-// A response that was made through another node, or before this one started, is not
-// remembered here: then the backends are asked who keeps it. That needs no state of
-// the cluster, and what they say is true.
+// This node does not remember a response that was made through another node, or before it started.
+// It then asks the backends, which needs no cluster state.
 const (
 	searchTime     = 3 * time.Second // in all: a busy engine may take a while
 	searchParallel = 16              // backends that are asked at a time
@@ -34,10 +33,12 @@ const (
 	unclear // it did not answer
 )
 
-// keeperOf finds which of the backends keeps a response, nil for none of them. The
-// error says that this can't be told now.
-func (x *exchange) keeperOf(id string, among []*router.Backend) (*router.Backend, error) {
-	if b := x.p.pins.keeper(id, among); b != nil {
+func (v verdict) String() string { return [...]string{"absent", "found", "unclear"}[v] }
+
+// findBackend returns the backend that stores a response, or nil if none does. It returns an error
+// if a backend that may have it does not answer.
+func (p *pins) findBackend(c *client, tenant, id string, among []*router.Backend) (*router.Backend, error) {
+	if b := p.keeper(id, among); b != nil {
 		return b, nil
 	}
 	switch {
@@ -45,54 +46,36 @@ func (x *exchange) keeperOf(id string, among []*router.Backend) (*router.Backend
 		return nil, nil
 	case len(among) == 1:
 		return among[0], nil // its own answer says best whether it does
-	case !fitResponseID(id), x.p.pins.isAbsent(id, time.Now()):
+	case !fitResponseID(id), p.isAbsent(id, time.Now()):
 		return nil, nil
 	}
-	b, v := x.search(id, among)
-	x.p.metrics.searches.WithLabelValues(v.String()).Inc()
+	b, v := p.search(c, id, among)
+	p.results.WithLabelValues(v.String()).Inc()
 	switch v {
 	case kept:
-		x.remember(id, b.ID)
+		p.put(id, pin{b.ID, tenant})
 		return b, nil
 	case absent:
-		x.p.pins.putAbsent(id, time.Now())
+		p.absent.Add(id, time.Now())
 		return nil, nil
 	}
 	return nil, keeperAway(id)
 }
 
-func (v verdict) String() string { return [...]string{"absent", "found", "unclear"}[v] }
-
-// keeperAway is the answer where only a backend that is away can have the response.
-func keeperAway(id string) *apiError {
-	e := unavailable("response_unavailable", "The backend that keeps the response "+quoteShort(id)+" can't be asked now. Try again, or send the whole conversation instead.")
-	e.param = "response_id"
-	return e
-}
-
-// pinTo leaves the request to the one backend that can answer it.
-func (x *exchange) pinTo(b *router.Backend, id string) error {
-	if s := b.Standing(); s == router.Unhealthy || s == router.Starting {
-		return keeperAway(id)
-	}
-	x.members, x.want.Pin = []*router.Backend{b}, b
-	return nil
-}
-
-// search asks the backends. A backend that is away may be the one.
-func (x *exchange) search(id string, among []*router.Backend) (*router.Backend, verdict) {
-	ctx, cancel := context.WithTimeout(x.r.Context(), searchTime)
+// search asks the backends, several at a time, until one has the response.
+func (p *pins) search(c *client, id string, among []*router.Backend) (*router.Backend, verdict) {
+	ctx, cancel := context.WithTimeout(c.r.Context(), searchTime)
 	defer cancel()
 	select {
-	case x.p.pins.searches <- struct{}{}:
-		defer func() { <-x.p.pins.searches }()
+	case p.searches <- struct{}{}:
+		defer func() { <-p.searches }()
 	case <-ctx.Done():
 		return nil, unclear
 	}
-	if b := x.p.pins.keeper(id, among); b != nil { // found while this one waited
+	if b := p.keeper(id, among); b != nil { // found while this one waited
 		return b, kept
 	}
-	if x.p.pins.isAbsent(id, time.Now()) {
+	if p.isAbsent(id, time.Now()) {
 		return nil, absent
 	}
 	var (
@@ -100,14 +83,14 @@ func (x *exchange) search(id string, among []*router.Backend) (*router.Backend, 
 		doubt   atomic.Bool
 		found   atomic.Pointer[router.Backend]
 		askers  sync.WaitGroup
-		header  = x.searchHeader()
+		header  = c.searchHeader()
 		ask     = "/v1/responses/" + url.PathEscape(id)
 		workers = min(searchParallel, len(among))
 	)
 	for range workers {
 		askers.Go(func() {
 			for i := next.Add(1) - 1; int(i) < len(among) && ctx.Err() == nil; i = next.Add(1) - 1 {
-				switch keeps(ctx, x.p.pool.Of(among[i]), ask, id, header) {
+				switch keeps(ctx, p.pool.Of(among[i]), ask, id, header) {
 				case kept:
 					found.Store(among[i])
 					cancel()
@@ -128,10 +111,10 @@ func (x *exchange) search(id string, among []*router.Backend) (*router.Backend, 
 }
 
 // searchHeader is what backends are asked with: engines may want the client's key.
-func (x *exchange) searchHeader() http.Header {
-	h := http.Header{"User-Agent": {"kvca"}, "X-Request-Id": {x.id}}
+func (c *client) searchHeader() http.Header {
+	h := http.Header{"User-Agent": {"kvca"}, "X-Request-Id": {c.id}}
 	for _, name := range keyHeaders {
-		if values := x.r.Header[name]; values != nil {
+		if values := c.r.Header[name]; values != nil {
 			h[name] = values
 		}
 	}

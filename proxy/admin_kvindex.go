@@ -1,0 +1,61 @@
+package proxy
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+
+	"kvca/router"
+	"kvca/state/kvindex"
+)
+
+// Bounds of a page of the index.
+const (
+	kvPage    = 100
+	maxKVPage = 1000
+)
+
+// kvIndex serves one page of the KV index's blocks.
+func (a *admin) kvIndex(w http.ResponseWriter, r *http.Request) {
+	if filter, cursor, limit, fault := a.kvQuery(r); fault != nil {
+		fault.write(w, openAIStyle, "")
+	} else {
+		writeJSON(w, http.StatusOK, a.KVIndex.List(filter, cursor, limit))
+	}
+}
+
+// kvQuery reads the filters model, worker and tier, and cursor and limit.
+func (a *admin) kvQuery(r *http.Request) (f kvindex.Filter, cursor uint64, limit int, fault *apiError) {
+	q := r.URL.Query()
+	f.Model = q.Get("model")
+	if worker := q.Get("worker"); worker != "" {
+		i := slices.IndexFunc(a.pool.All(), func(b *router.Backend) bool { return b.ID == worker })
+		if i < 0 {
+			return f, 0, 0, &apiError{status: http.StatusNotFound, code: "backend_not_found", param: "worker", message: "There is no backend " + quoteShort(worker) + "."}
+		}
+		f.Slot, f.BySlot = a.pool.All()[i].Slot, true
+	}
+	if tier := q.Get("tier"); tier != "" {
+		t, known := kvindex.TierOf(tier)
+		if !known {
+			return f, 0, 0, badRequest("invalid_tier", "There is no tier "+quoteShort(tier)+": use gpu, cpu, ssd or remote.", "tier")
+		}
+		f.Tier, f.ByTier = t, true
+	}
+	limit = kvPage
+	if text := q.Get("limit"); text != "" {
+		n, err := strconv.Atoi(text)
+		if err != nil || n < 1 || n > maxKVPage {
+			return f, 0, 0, badRequest("invalid_limit", "The limit "+quoteShort(text)+" can't be: use 1 to "+strconv.Itoa(maxKVPage)+".", "limit")
+		}
+		limit = n
+	}
+	if text := q.Get("cursor"); text != "" {
+		n, err := strconv.ParseUint(text, 10, 64)
+		if err != nil {
+			return f, 0, 0, badRequest("invalid_cursor", "The cursor "+quoteShort(text)+" can't be: use the \"next\" of the page before.", "cursor")
+		}
+		cursor = n
+	}
+	return f, cursor, limit, nil
+}

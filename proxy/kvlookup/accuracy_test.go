@@ -1,0 +1,35 @@
+package kvlookup
+
+import (
+	"testing"
+	"time"
+)
+
+func TestCreditIsEarnedAgain(t *testing.T) {
+	c := newCredit()
+	wrong := func(n int, now time.Duration) (ban time.Duration) {
+		for range n {
+			ban = max(ban, c.saw("m", true, now))
+		}
+		return ban
+	}
+	if ban := wrong(creditLeast-1, 0); ban != 0 {
+		t.Fatalf("banned for %v before there was evidence", ban)
+	}
+	if ban := wrong(1, 0); ban != firstBan || c.may("m", firstBan-1) || !c.may("m", firstBan) {
+		t.Fatalf("banned for %v, want %v", ban, firstBan)
+	}
+	if ban := wrong(creditLeast, firstBan); ban != 2*firstBan {
+		t.Errorf("banned for %v the second time, want twice as long", ban)
+	}
+	now := 10 * firstBan
+	for range creditWindow {
+		c.saw("m", false, now)
+	}
+	if ban := wrong(creditWindow, now); ban != firstBan {
+		t.Errorf("banned for %v after a good time, want %v", ban, firstBan)
+	}
+	if got := c.banned(now); len(got) != 1 || got[0] != "m" {
+		t.Errorf("banned %v", got)
+	}
+}

@@ -1,0 +1,112 @@
+package kvlookup
+
+import (
+	"sync"
+	"time"
+
+	"kvca/router"
+)
+
+const (
+	novelTokens  = 512 // so many new tokens fill a block of any engine
+	minTolerance = 16  // in tokens, for an engine whose block size is not known yet
+)
+
+// Observe compares the ticket's prediction with the tokens that the engine reported, and corrects
+// the index. cached is negative if the engine did not report it.
+func (q *Query) Observe(ticket *router.Ticket, promptTokens, cached int64) {
+	if q == nil {
+		return
+	}
+	if expect := q.client.cfg.Expect; expect != nil && promptTokens-max(cached, 0) >= novelTokens && ticket.Backend.Precise() {
+		expect(ticket.Backend)
+	}
+	predicted, ok := ticket.Predicted()
+	switch length := int64(q.answer.Tokens); {
+	case !ok, q.tokens.Several: // the engine reports the sum over several prompts
+	case promptTokens != length:
+		q.client.metrics.lengths.Inc()
+		q.recordAccuracy(true, "the engine counts other tokens than were looked up", "counted", promptTokens, "looked_up", length)
+	case cached >= 0:
+		q.compare(ticket.Backend, predicted, cached)
+	}
+}
+
+// compare checks a prediction of cached tokens. A difference of one block does not count against
+// the index: the block may have come or gone while the request waited.
+func (q *Query) compare(b *router.Backend, predicted, cached int64) {
+	c := q.client
+	m, live := q.held.Of(b.Slot)
+	severalRanks, alignment := q.backend.CacheLayout()
+	if q.hasRank {
+		m.Rank, predicted = q.rank.Rank, int64(q.rank.Tokens)
+	} else if !live || severalRanks || len(q.ranks) > 0 {
+		return // the index does not know the cache that answered
+	}
+	if alignment > 0 {
+		predicted -= predicted % int64(alignment)
+	}
+	c.metrics.predicted.WithLabelValues(b.ID).Add(float64(predicted))
+	c.metrics.reported.WithLabelValues(b.ID).Add(float64(cached))
+	block, one := int64(max(m.BlockSize, alignment, minTolerance)), Predictions{Predicted: predicted, Reported: cached}
+	switch {
+	case cached+block <= predicted:
+		// The engine has evicted them, and the event was lost or is on its way.
+		c.cfg.Index.Forget(b.Slot, m.Rank, &q.tokens.Prompt, int(cached))
+		c.metrics.wrong.WithLabelValues(b.ID, "less").Inc()
+		one.Less = 1
+	case predicted+block <= cached:
+		c.metrics.wrong.WithLabelValues(b.ID, "more").Inc()
+		one.More = 1
+	}
+	c.records.add(b.ID, one)
+	q.recordAccuracy(max(predicted-cached, cached-predicted) > block, "engines report other cached tokens than the index predicts",
+		"backend", b.ID, "predicted", predicted, "reported", cached)
+}
+
+// recordAccuracy counts one prediction, and warns if the index is no longer used for the model.
+func (q *Query) recordAccuracy(wrong bool, why string, attrs ...any) {
+	c, model := q.client, q.request.Model
+	if ban := c.credit.saw(model, wrong, c.cfg.Now()); ban > 0 {
+		c.metrics.distrusted.Inc()
+		c.cfg.Logger.Warn("the KV index is wrong about a model: the block map decides for a while",
+			append([]any{"model", model, "why", why, "for", ban.Round(time.Second)}, attrs...)...)
+	}
+}
+
+// Predictions sums up how well the index predicted one backend's cache. Scripts rely on its names.
+type Predictions struct {
+	// Predicted and Reported are cached tokens, of the answers that report them.
+	Predicted int64 `json:"predicted"`
+	Reported  int64 `json:"reported"`
+	// Answers counts those. In Less and More of them the engine was off by a block or more.
+	Answers uint64 `json:"answers"`
+	Less    uint64 `json:"less"`
+	More    uint64 `json:"more"`
+}
+
+// records has the predictions of each backend since the process started.
+type records struct {
+	mu sync.Mutex
+	of map[string]Predictions
+}
+
+func (r *records) add(backend string, one Predictions) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	p := r.of[backend]
+	r.of[backend] = Predictions{p.Predicted + one.Predicted, p.Reported + one.Reported, p.Answers + 1, p.Less + one.Less, p.More + one.More}
+}
+
+// Predictions returns the sums of those backends that have any, by ID.
+func (c *Client) Predictions(backends []*router.Backend) map[string]Predictions {
+	c.records.mu.Lock()
+	defer c.records.mu.Unlock()
+	list := make(map[string]Predictions)
+	for _, b := range backends {
+		if p, ok := c.records.of[b.ID]; ok {
+			list[b.ID] = p
+		}
+	}
+	return list
+}

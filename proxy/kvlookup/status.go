@@ -1,0 +1,111 @@
+package kvlookup
+
+import (
+	"slices"
+
+	"kvca/proxy/engine/prompt"
+	"kvca/router"
+)
+
+// Source is the event stream of one rank of a backend. Scripts rely on its names.
+type Source struct {
+	Backend string `json:"backend"`
+	Rank    int    `json:"rank"`
+	// By is where the events come from: "events" (this node reads them), "agent NAME" or "peer NAME".
+	By string `json:"by"`
+	// State is connecting, replaying, live or degraded.
+	State     string `json:"state"`
+	Blocks    int    `json:"blocks"`
+	BlockSize int    `json:"block_size"`
+	// Problem says what an operator should look at, empty for nothing.
+	Problem string            `json:"problem"`
+	Batches uint64            `json:"batches"`
+	Events  uint64            `json:"events"`
+	Gaps    uint64            `json:"gaps"`
+	Replays uint64            `json:"replays"`
+	Resets  map[string]uint64 `json:"resets"`
+	Damaged uint64            `json:"damaged"`
+	Dropped uint64            `json:"dropped"`
+}
+
+// byEvents is a source that this node reads itself.
+const byEvents = "events"
+
+// Status is the index's part of /cluster/status.
+type Status struct {
+	Status   string   `json:"status"` // disabled, learning, live, or lost
+	Entries  int      `json:"entries"`
+	Blocks   int      `json:"blocks"`
+	Bytes    int64    `json:"bytes"`
+	MaxBytes int64    `json:"max_bytes"`
+	Dropped  uint64   `json:"dropped"`
+	Sources  []Source `json:"sources"`
+	// Tokenizers says how the prompts of each model are tokenized, and why not
+	// otherwise.
+	Tokenizers []TokenizerStatus `json:"tokenizers"`
+	// Lost are the models that the index covered within the last hour and of which
+	// nobody tells any more.
+	Lost []string `json:"lost"`
+	// Distrusted are the models that the block map decides for, since predictions
+	// did not come true.
+	Distrusted []string `json:"distrusted"`
+}
+
+// TokenizerStatus says how a model's prompts are tokenized.
+type TokenizerStatus struct {
+	Model   string            `json:"model"`
+	Way     string            `json:"way"` // render, tokenize, llamacpp, tgi or local; empty for none
+	Problem string            `json:"problem"`
+	Ways    map[string]string `json:"ways"` // the state of each, and why
+}
+
+func newTokenizerStatus(r prompt.Report) TokenizerStatus {
+	s := TokenizerStatus{Model: r.Model, Way: r.Way, Problem: r.Problem, Ways: make(map[string]string)}
+	for _, way := range r.Ways {
+		s.Ways[way.Way] = way.State
+		if way.Problem != "" {
+			s.Ways[way.Way] += ": " + way.Problem
+		}
+	}
+	return s
+}
+
+// Status describes the index. On nil it says "disabled".
+func (c *Client) Status() Status {
+	s := Status{Status: "disabled", Sources: []Source{}, Tokenizers: []TokenizerStatus{}, Distrusted: []string{}, Lost: []string{}}
+	if c == nil {
+		return s
+	}
+	held := c.cfg.Index.Stats()
+	s.Entries, s.Blocks, s.Bytes, s.MaxBytes, s.Dropped = held.Entries, held.Blocks, held.Bytes, held.MaxBytes, held.Dropped
+	s.Sources = append(s.Sources, c.cfg.Sources()...)
+	for _, model := range c.indexModels() {
+		s.Tokenizers = append(s.Tokenizers, newTokenizerStatus(c.cfg.Prompts.Report(model)))
+	}
+	s.Distrusted = append(s.Distrusted, c.credit.banned(c.cfg.Now())...)
+	slices.Sort(s.Distrusted)
+	if s.Lost = append(s.Lost, c.covers.lost(c.cfg.Now(), c.indexModels())...); len(s.Lost) > 0 {
+		slices.Sort(s.Lost)
+		s.Status = "lost"
+	}
+	if covered(c.cfg.Pool.All()) {
+		s.Status = "learning"
+		if slices.ContainsFunc(s.Sources, func(s Source) bool { return s.Batches > 0 && s.State == "connecting" }) {
+			s.Status = "lost" // events came, and their socket has closed
+		}
+	}
+	if slices.ContainsFunc(c.cfg.Pool.All(), func(b *router.Backend) bool { return c.cfg.Index.Heard(b.Slot) }) {
+		s.Status = "live"
+	}
+	return s
+}
+
+func (c *Client) indexModels() []string {
+	models := []string{}
+	for _, model := range c.cfg.Pool.Models() {
+		if members, _ := c.cfg.Pool.Model(model); covered(members) {
+			models = append(models, model)
+		}
+	}
+	return models
+}

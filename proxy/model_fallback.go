@@ -1,0 +1,88 @@
+package proxy
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"kvca/proxy/tenant"
+	"kvca/router"
+)
+
+// chooseFallback returns the model that answers in place of one without an available backend, or
+// "" if the model itself is to be tried.
+func (m *modelResolver) chooseFallback(model string) string {
+	m.fallbackFor = ""
+	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.caller.permitted(model) || m.canTake(model) {
+		return ""
+	}
+	other := m.nextFallback(model)
+	if other != "" {
+		m.fallbackFor = model
+	}
+	return other
+}
+
+// nextFallback returns the first fallback, other than the current model, that can take the request,
+// or "".
+func (m *modelResolver) nextFallback(current string) string {
+	for _, other := range m.cfg.Fallbacks[cmp.Or(m.fallbackFor, current)] {
+		if other != current && m.caller.permitted(other) && m.canTake(other) {
+			return other
+		}
+	}
+	return ""
+}
+
+// canTake reports whether the model has an available backend and has not failed this request.
+func (m *modelResolver) canTake(model string) bool {
+	if slices.Contains(m.failed, model) {
+		return false
+	}
+	members, _ := m.pool.Model(model)
+	return slices.ContainsFunc(members, func(b *router.Backend) bool { return b.Standing() == router.Available })
+}
+
+// switchModel gives up the current model. It parses the body again for the next fallback, and books
+// the request against that model's limits.
+func (x *exchange) switchModel() error {
+	r := &x.routing
+	r.models.failed = append(r.models.failed, r.parsed.Model)
+	x.ticket.Close() // it refers to the old chain
+	x.closeQuery()
+	r.releaseParser()
+	if x.body.unspliced != nil {
+		x.body.data, x.body.unspliced = x.body.unspliced, nil
+	}
+	detail := r.request.Detail
+	if err := x.identify(); err != nil {
+		return err
+	}
+	r.request.Detail, r.print = detail, 0
+	x.caller.permit.Close()
+	x.caller.permit, x.caller.admitted = tenant.Permit{}, false
+	return x.admit()
+}
+
+// fallbackFaults are the faults of Config.Fallbacks.
+func (c *Config) fallbackFaults() error {
+	var faults []error
+	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+	for model, others := range c.Fallbacks {
+		if real, alias := c.Aliases[model]; alias || model == "" {
+			fault("fallback of %q: want a model's own name, not an alias (of %q)", model, real)
+		}
+		if len(others) == 0 {
+			fault("fallback of %q: names no model", model)
+		}
+		for i, other := range others {
+			_, alias := c.Aliases[other]
+			if strings.TrimSpace(other) == "" || other == model || alias || slices.Contains(others[:i], other) {
+				fault("fallback of %q: %q is empty, an alias, the model itself, or named twice: want other models' own names", model, other)
+			}
+		}
+	}
+	return errors.Join(faults...)
+}
