@@ -53,7 +53,7 @@ type admin struct {
 func NewAdmin(c AdminConfig) http.Handler {
 	a := &admin{AdminConfig: c, pool: c.Proxy.pool}
 	if a.Cluster == nil {
-		a.Cluster = &alone{Member{Name: c.Proxy.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}, a.pool}
+		a.Cluster = &singleNode{Member{Name: c.Proxy.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}, a.pool}
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", a.healthz)
@@ -76,15 +76,15 @@ func NewAdmin(c AdminConfig) http.Handler {
 	for path, h := range map[string]http.HandlerFunc{
 		"": pprof.Index, "cmdline": pprof.Cmdline, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,
 	} {
-		mux.HandleFunc("/debug/pprof/"+path, notFromPages(h))
+		mux.HandleFunc("/debug/pprof/"+path, refuseCrossSite(h))
 	}
 	// A web page that an operator looks at must not change anything here.
 	return http.NewCrossOriginProtection().Handler(mux)
 }
 
-// notFromPages refuses what a page of another site has a browser ask for, such as by an
+// refuseCrossSite refuses what a page of another site has a browser ask for, such as by an
 // image whose address is a profile: taking one slows the node down.
-func notFromPages(h http.HandlerFunc) http.HandlerFunc {
+func refuseCrossSite(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if site := r.Header.Get("Sec-Fetch-Site"); site == "cross-site" || site == "same-site" {
 			adminError(w, http.StatusForbidden, "cross_site", "Profiles can't be asked for from pages of other sites: open the address by hand, or use go tool pprof.")

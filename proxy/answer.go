@@ -16,33 +16,33 @@ var chunkBuffers = sync.Pool{New: func() any { b := make([]byte, chunkBytes); re
 
 // answer is a backend's response on its way to the client.
 type answer struct {
-	resp  *http.Response
-	watch watch
-	buf   *[]byte // from chunkBuffers
+	resp    *http.Response
+	scanner responseScanner
+	buf     *[]byte // from chunkBuffers
 	// chunk has been read and not yet sent; err came behind it.
 	chunk []byte
 	err   error
 
-	good  bool  // the status is 2xx
-	held  bool  // what comes before the first output is held back
-	begun bool  // the router knows that the backend has begun
-	sent  int64 // bytes sent to the client
-	torn  bool  // they end in the middle of an event
+	success  bool  // the status is 2xx
+	heldBack bool  // what comes before the first output is held back
+	begun    bool  // the router knows that the backend has begun
+	sent     int64 // bytes sent to the client
+	midEvent bool  // they end in the middle of an event
 }
 
 // newAnswer prepares the reading of the response to a request with this body.
 func newAnswer(resp *http.Response, e *endpoint, body []byte) *answer {
 	kind, coding := resp.Header.Get("Content-Type"), resp.Header.Get("Content-Encoding")
-	a := &answer{resp: resp, good: resp.StatusCode/100 == 2, buf: chunkBuffers.Get().(*[]byte)}
-	w := &a.watch
-	w.style, w.native, w.known = e.style, e.native, e.knownEvents()
-	w.lines = strings.HasPrefix(kind, "application/x-ndjson")
-	w.events = w.lines || strings.HasPrefix(kind, "text/event-stream")
-	w.complete = !w.native && !w.known && !e.ids
-	w.blind = coding != "" && coding != "identity"
+	a := &answer{resp: resp, success: resp.StatusCode/100 == 2, buf: chunkBuffers.Get().(*[]byte)}
+	w := &a.scanner
+	w.style, w.native, w.knownEvents = e.style, e.native, e.knownEvents()
+	w.jsonLines = strings.HasPrefix(kind, "application/x-ndjson")
+	w.events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
+	w.complete = !w.native && !w.knownEvents && !e.hasResponseID
+	w.compressed = coding != "" && coding != "identity"
 	// A background response goes on without its connection: its client needs the id at once, and
 	// no other backend may make it again.
-	a.held = a.good && w.events && !w.blind && w.known && !(e.style == responsesStyle && inBackground(body))
+	a.heldBack = a.success && w.events && !w.compressed && w.knownEvents && !(e.style == responsesStyle && inBackground(body))
 	return a
 }
 
@@ -52,15 +52,15 @@ const errorGrace = time.Second
 
 // read reads and scans the next chunk. cancel ends the request to the backend.
 func (a *answer) read(cancel func()) {
-	afterError := a.watch.failed && a.watch.known && !a.torn
+	afterError := a.scanner.failed && a.scanner.knownEvents && !a.midEvent
 	if afterError {
 		defer time.AfterFunc(errorGrace, cancel).Stop()
 	}
 	n, err := a.resp.Body.Read(*a.buf)
 	if a.chunk, a.err = (*a.buf)[:n], err; n > 0 {
-		a.watch.feed(a.chunk)
+		a.scanner.feed(a.chunk)
 	} else if afterError && err != nil {
-		a.watch.complete, a.err = true, io.EOF // the client has its error, and needs no second one
+		a.scanner.complete, a.err = true, io.EOF // the client has its error, and needs no second one
 	}
 }
 
@@ -68,12 +68,12 @@ func (a *answer) read(cancel func()) {
 // last event, before the backend has ended the response.
 func (a *answer) delivered() bool {
 	length := a.resp.ContentLength
-	return a.watch.last || length >= 0 && a.sent >= length || a.err == io.EOF && !endsByClosing(a.resp)
+	return a.scanner.sawLast || length >= 0 && a.sent >= length || a.err == io.EOF && !endsByClosing(a.resp)
 }
 
 // broken reports whether a response that has ended was cut off.
 func (a *answer) broken() bool {
-	return a.err != io.EOF || a.watch.events && !a.watch.blind && a.good && !a.watch.complete && endsByClosing(a.resp)
+	return a.err != io.EOF || a.scanner.events && !a.scanner.compressed && a.success && !a.scanner.complete && endsByClosing(a.resp)
 }
 
 // endsByClosing is whether only the end of the connection ends the body, so that
@@ -82,26 +82,26 @@ func endsByClosing(resp *http.Response) bool {
 	return resp.ProtoMajor == 1 && resp.ContentLength < 0 && len(resp.TransferEncoding) == 0
 }
 
-// lastWords returns the error event that ends a broken stream. It stands on lines of its own, even
+// streamErrorEvent returns the error event that ends a broken stream. It stands on lines of its own, even
 // if the backend was lost in the middle of an event.
-func (a *answer) lastWords(fault *apiError, c *client) []byte {
+func (a *answer) streamErrorEvent(fault *apiError, c *client) []byte {
 	var words []byte
-	if a.watch.lines {
-		if a.torn {
+	if a.scanner.jsonLines {
+		if a.midEvent {
 			words = append(words, '\n')
 		}
 		return append(append(words, fault.body(c.style(), c.id)...), '\n')
 	}
-	if a.torn {
+	if a.midEvent {
 		words = append(words, "\n\n"...)
 	}
-	return append(words, fault.event(c.style(), c.id, &a.watch)...)
+	return append(words, fault.event(c.style(), c.id, &a.scanner)...)
 }
 
 // endsEvent is whether the last event in b is whole. It may say no where a line's end came
 // in a piece of its own: an empty line more is no harm.
 func (a *answer) endsEvent(b []byte) bool {
-	if a.watch.lines {
+	if a.scanner.jsonLines {
 		return bytes.HasSuffix(b, []byte("\n"))
 	}
 	return bytes.HasSuffix(b, []byte("\n\n")) || bytes.HasSuffix(b, []byte("\r\n\r\n"))

@@ -33,7 +33,7 @@ func unavailable(code, message string) *apiError {
 }
 
 // The error that a body which can't be read deserves.
-func unreadable(err error) *apiError {
+func asAPIError(err error) *apiError {
 	var api *apiError
 	if errors.As(err, &api) {
 		return api
@@ -69,7 +69,7 @@ func quoteShort(s string) string {
 }
 
 // kind is the error's type in OpenAI's and Anthropic's words.
-func (e *apiError) kind(s style) string {
+func (e *apiError) kind(s apiStyle) string {
 	switch {
 	case e.status == http.StatusNotFound:
 		return "not_found_error"
@@ -119,7 +119,7 @@ type plainError struct {
 }
 
 // body is the error as the endpoint's API shapes errors.
-func (e *apiError) body(s style, requestID string) []byte {
+func (e *apiError) body(s apiStyle, requestID string) []byte {
 	var v any
 	if s == anthropicStyle {
 		v = struct {
@@ -138,7 +138,7 @@ func (e *apiError) body(s style, requestID string) []byte {
 	return b
 }
 
-func (e *apiError) openAI(s style) openAIError {
+func (e *apiError) openAI(s apiStyle) openAIError {
 	o := openAIError{Message: e.message, Type: e.kind(s), Code: e.code}
 	if e.param != "" {
 		o.Param = &e.param
@@ -148,7 +148,7 @@ func (e *apiError) openAI(s style) openAIError {
 
 // event is the error as the last event of a stream. before is what was seen of the stream,
 // nil where the error is its only event.
-func (e *apiError) event(s style, requestID string, before *watch) []byte {
+func (e *apiError) event(s apiStyle, requestID string, before *responseScanner) []byte {
 	switch s {
 	case anthropicStyle:
 		return []byte("event: error\ndata: " + string(e.body(s, requestID)) + "\n\n")
@@ -162,14 +162,14 @@ func (e *apiError) event(s style, requestID string, before *watch) []byte {
 // responseFailed is the event by which streams of the Responses API end in an error.
 // OpenAI's clients want the id that response.created had. Where there was no such event they
 // take none but an error.
-func (e *apiError) responseFailed(before *watch) []byte {
+func (e *apiError) responseFailed(before *responseScanner) []byte {
 	response := map[string]any{
 		"id": nil, "object": "response", "status": "failed",
 		"error": map[string]string{"code": e.code, "message": e.message},
 	}
 	event := map[string]any{"type": "response.failed", "sequence_number": 0, "response": response}
 	if before != nil {
-		event["sequence_number"] = before.next
+		event["sequence_number"] = before.nextSequence
 	}
 	if before != nil && before.responseID != "" {
 		response["id"] = before.responseID
@@ -181,7 +181,7 @@ func (e *apiError) responseFailed(before *watch) []byte {
 }
 
 // write sends the error as a whole answer.
-func (e *apiError) write(w http.ResponseWriter, s style, requestID string) {
+func (e *apiError) write(w http.ResponseWriter, s apiStyle, requestID string) {
 	b := e.body(s, requestID)
 	h := w.Header()
 	h.Set("Content-Type", "application/json")

@@ -29,28 +29,28 @@ type caller struct {
 	admitted bool // permit is valid; it may be one without limits
 
 	// Of a WebSocket:
-	keys    http.Header // the key headers, to check them again while it is open
-	offered []string    // the subprotocols, keys included
+	keys         http.Header // the key headers, to check them again while it is open
+	subprotocols []string    // the subprotocols, keys included
 }
 
 // name is the tenant's name, "" without one.
-func (who *caller) name() string {
-	if who.tenant == nil {
+func (cl *caller) name() string {
+	if cl.tenant == nil {
 		return ""
 	}
-	return who.tenant.Name
+	return cl.tenant.Name
 }
 
 // authenticate finds the request's tenant. It removes the key, so that backends do not see it.
-func (who *caller) authenticate(c *client, tenants Tenants) error {
+func (cl *caller) authenticate(c *client, tenants Tenants) error {
 	if c.endpoint.socket {
-		who.offered = c.r.Header[offers]
+		cl.subprotocols = c.r.Header[protocolHeader]
 	}
-	if who.trusted = isTrusted(c.r); who.trusted || tenants == nil {
+	if cl.trusted = isTrusted(c.r); cl.trusted || tenants == nil {
 		return nil
 	}
 	if c.endpoint.socket {
-		liftKey(c.r.Header)
+		moveKeyToHeader(c.r.Header)
 	}
 	if keyInQuery(c.r) {
 		return &apiError{
@@ -63,14 +63,14 @@ func (who *caller) authenticate(c *client, tenants Tenants) error {
 		c.w.Header()["Www-Authenticate"] = []string{`Bearer realm="kvca"`}
 		return &apiError{status: http.StatusUnauthorized, code: "invalid_api_key", message: sentence(err)}
 	}
-	who.tenant, who.trusted = t, t.Trusted
+	cl.tenant, cl.trusted = t, t.Trusted
 	for _, name := range keyHeaders {
 		values := c.r.Header[name]
-		if who.hasKey = who.hasKey || values != nil; c.endpoint.socket && values != nil {
-			if who.keys == nil {
-				who.keys = make(http.Header, 1)
+		if cl.hasKey = cl.hasKey || values != nil; c.endpoint.socket && values != nil {
+			if cl.keys == nil {
+				cl.keys = make(http.Header, 1)
 			}
-			who.keys[name] = values
+			cl.keys[name] = values
 		}
 		delete(c.r.Header, name)
 	}
@@ -92,20 +92,20 @@ func keyInQuery(r *http.Request) bool {
 	return false
 }
 
-// stillWelcome reports whether the key of an open WebSocket is still valid for its model.
-func (who *caller) stillWelcome(tenants Tenants, model string) bool {
-	t, err := tenants.FindAgain(who.keys)
-	return err == nil && t.Name == who.tenant.Name && t.Allows(model)
+// keyStillValid reports whether the key of an open WebSocket is still valid for its model.
+func (cl *caller) keyStillValid(tenants Tenants, model string) bool {
+	t, err := tenants.FindAgain(cl.keys)
+	return err == nil && t.Name == cl.tenant.Name && t.Allows(model)
 }
 
-// permitted is whether the request's tenant may use a model.
-func (who *caller) permitted(model string) bool { return who.tenant == nil || who.tenant.Allows(model) }
+// mayUse is whether the request's tenant may use a model.
+func (cl *caller) mayUse(model string) bool { return cl.tenant == nil || cl.tenant.Allows(model) }
 
-// restricted is whether there are models that its tenant may not use.
-func (who *caller) restricted() bool { return who.tenant != nil && len(who.tenant.Models) > 0 }
+// hasModelList is whether there are models that its tenant may not use.
+func (cl *caller) hasModelList() bool { return cl.tenant != nil && len(cl.tenant.Models) > 0 }
 
-// forbidden refuses a model that exists and is not the tenant's to use.
-func forbidden(model string) *apiError {
+// modelNotAllowed refuses a model that exists and is not the tenant's to use.
+func modelNotAllowed(model string) *apiError {
 	return &apiError{
 		status: http.StatusForbidden, code: "model_not_allowed", param: "model",
 		message: "The model " + quoteShort(model) + " may not be used with the key that was sent, or without one. GET /v1/models lists those that may.",

@@ -17,31 +17,31 @@ import (
 // sent again. Buffers are pooled by powers of two, the smallest of 4 KiB.
 const smallestBuffer = 12
 
-var buffers [40 - smallestBuffer]sync.Pool
+var bodyBuffers [40 - smallestBuffer]sync.Pool
 
-// takeBuffer returns a buffer whose capacity is at least n.
-func takeBuffer(n int64) *[]byte {
+// getBuffer returns a buffer whose capacity is at least n.
+func getBuffer(n int64) *[]byte {
 	class := max(bits.Len64(uint64(max(n, 1)-1)), smallestBuffer) - smallestBuffer
-	if b, ok := buffers[class].Get().(*[]byte); ok {
+	if b, ok := bodyBuffers[class].Get().(*[]byte); ok {
 		return b
 	}
 	b := make([]byte, 0, 1<<(class+smallestBuffer))
 	return &b
 }
 
-func giveBuffer(b *[]byte) {
+func putBuffer(b *[]byte) {
 	class := bits.Len64(uint64(cap(*b)-1)) - smallestBuffer
 	*b = (*b)[:0]
-	buffers[class].Put(b)
+	bodyBuffers[class].Put(b)
 }
 
-// budget bounds the bytes that bodies take together.
-type budget struct {
+// bodyBudget bounds the bytes that bodies take together.
+type bodyBudget struct {
 	limit int64
 	used  atomic.Int64
 }
 
-func (b *budget) take(n int64) bool {
+func (b *bodyBudget) reserve(n int64) bool {
 	if b.used.Add(n) <= b.limit {
 		return true
 	}
@@ -49,50 +49,50 @@ func (b *budget) take(n int64) bool {
 	return false
 }
 
-func (b *budget) give(n int64) { b.used.Add(-n) }
+func (b *bodyBudget) release(n int64) { b.used.Add(-n) }
 
-// upload is one body that is being read or held.
-type upload struct {
+// requestBody is one body that is being read or held.
+type requestBody struct {
 	data      []byte // what backends get; in buf unless it was edited
 	unspliced []byte // data before the model's name was replaced, if it was
 
 	buf    *[]byte
 	booked int64 // bytes of the budget
-	budget *budget
+	budget *bodyBudget
 }
 
 // release gives the buffer and its share of the budget back; once is enough,
 // twice does no harm. Nobody may read the body any more.
-func (u *upload) release() {
+func (u *requestBody) release() {
 	if u.buf != nil {
-		giveBuffer(u.buf)
+		putBuffer(u.buf)
 		u.buf = nil
 	}
-	u.budget.give(u.booked)
+	u.budget.release(u.booked)
 	u.booked, u.data, u.unspliced = 0, nil, nil
 }
 
-// reserve makes room for n bytes in all.
-func (u *upload) reserve(n int64) error {
+// grow makes room for n bytes in all.
+func (u *requestBody) grow(n int64) error {
 	if u.buf != nil && n <= int64(cap(*u.buf)) {
 		return nil
 	}
-	next := takeBuffer(n)
+	next := getBuffer(n)
 	if err := u.book(cap(*next)); err != nil {
-		giveBuffer(next)
+		putBuffer(next)
 		return err
 	}
 	if u.buf != nil {
 		*next = append(*next, *u.buf...)
-		giveBuffer(u.buf)
+		putBuffer(u.buf)
 	}
 	u.buf = next
 	return nil
 }
 
 // book sets the body's share of the budget to n bytes, or returns 503.
-func (u *upload) book(n int) error {
-	if !u.budget.take(int64(n) - u.booked) {
+func (u *requestBody) book(n int) error {
+	if !u.budget.reserve(int64(n) - u.booked) {
 		return unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, its limit. Try again shortly.", u.budget.used.Load()))
 	}
 	u.booked = int64(n)
@@ -100,28 +100,28 @@ func (u *upload) book(n int) error {
 }
 
 // replace makes b the body, and returns the buffer to its pool.
-func (u *upload) replace(b []byte) error {
+func (u *requestBody) replace(b []byte) error {
 	if err := u.book(cap(b)); err != nil {
 		return err
 	}
 	u.data = b
 	if u.buf != nil {
-		giveBuffer(u.buf)
+		putBuffer(u.buf)
 		u.buf = nil
 	}
 	return nil
 }
 
-// trust is how many times what has arrived of a body an announced length may
+// maxReserveFactor is how many times what has arrived of a body an announced length may
 // book: enough that a long body is rarely moved, and not so much that clients who
 // announce bodies and send none take the budget from those who do.
-const trust = 16
+const maxReserveFactor = 16
 
 var errClientGone = errors.New("the client left")
 
 // readBody reads the whole body within the limits of size and time. Its errors
 // are *apiError, or errClientGone.
-func (c *current) readBody(w http.ResponseWriter, r *http.Request, u *upload) error {
+func (c *activeConfig) readBody(w http.ResponseWriter, r *http.Request, u *requestBody) error {
 	size, limit := r.ContentLength, c.MaxBodyBytes
 	if size > limit {
 		return tooLarge(limit)
@@ -129,13 +129,13 @@ func (c *current) readBody(w http.ResponseWriter, r *http.Request, u *upload) er
 	if size == 0 {
 		return nil
 	}
-	clock := uploadClock{rc: http.NewResponseController(w), idle: c.UploadIdle, end: time.Now().Add(c.UploadLimit)}
+	clock := uploadDeadline{rc: http.NewResponseController(w), idle: c.UploadIdle, end: time.Now().Add(c.UploadLimit)}
 	for arrived := int64(0); ; arrived = int64(len(*u.buf)) {
-		want := min(max(arrived+1, min(size, trust*arrived)), limit+1)
-		if err := u.reserve(want); err != nil {
+		want := min(max(arrived+1, min(size, maxReserveFactor*arrived)), limit+1)
+		if err := u.grow(want); err != nil {
 			return err
 		}
-		switch err := fill(u.buf, r.Body, &clock, size); {
+		switch err := fillBuffer(u.buf, r.Body, &clock, size); {
 		case err == io.EOF:
 			if int64(len(*u.buf)) > limit {
 				return tooLarge(limit)
@@ -151,8 +151,8 @@ func (c *current) readBody(w http.ResponseWriter, r *http.Request, u *upload) er
 	}
 }
 
-// fill reads until the buffer is full (nil) or the body has ended (io.EOF).
-func fill(buf *[]byte, body io.Reader, clock *uploadClock, size int64) error {
+// fillBuffer reads until the buffer is full (nil) or the body has ended (io.EOF).
+func fillBuffer(buf *[]byte, body io.Reader, clock *uploadDeadline, size int64) error {
 	for len(*buf) < cap(*buf) {
 		clock.arm()
 		b := *buf
@@ -168,8 +168,8 @@ func fill(buf *[]byte, body io.Reader, clock *uploadClock, size int64) error {
 	return nil
 }
 
-// uploadClock keeps a read deadline ahead of a body that makes progress.
-type uploadClock struct {
+// uploadDeadline keeps a read deadline ahead of a body that makes progress.
+type uploadDeadline struct {
 	rc    *http.ResponseController
 	idle  time.Duration
 	end   time.Time
@@ -177,7 +177,7 @@ type uploadClock struct {
 }
 
 // arm moves the deadline, at most ten times per idle limit.
-func (c *uploadClock) arm() {
+func (c *uploadDeadline) arm() {
 	now := time.Now()
 	if now.Sub(c.armed) < c.idle/10 {
 		return
@@ -191,7 +191,7 @@ func (c *uploadClock) arm() {
 }
 
 // stop lifts the deadline once the body is there: what follows is the watch for a client that leaves.
-func (c *uploadClock) stop() { c.rc.SetReadDeadline(time.Time{}) }
+func (c *uploadDeadline) stop() { c.rc.SetReadDeadline(time.Time{}) }
 
 func uploadError(r *http.Request, err error) error {
 	switch {
@@ -222,7 +222,7 @@ func (x *exchange) readBody() error {
 		return err
 	}
 	c.bodyRead, x.result.BodyBytes = true, int64(len(x.body.data))
-	if !c.endpoint.foreign { // some Windows tools write a byte order mark, which not all engines take
+	if !c.endpoint.custom { // some Windows tools write a byte order mark, which not all engines take
 		x.body.data = bytes.TrimPrefix(x.body.data, []byte("\xef\xbb\xbf"))
 	}
 	return nil

@@ -15,7 +15,7 @@ import (
 // client is the client's side of an exchange: its HTTP request, and how far the response has come.
 // It knows nothing of models, tenants or backends.
 type client struct {
-	cfg      *current
+	cfg      *activeConfig
 	w        http.ResponseWriter
 	r        *http.Request
 	id       string
@@ -50,7 +50,7 @@ func (c *client) checkRequest(pool *backend.Pool) error {
 	case pool.HasPassed(c.r.Header): // comes first: health checks loop too, on paths that are not served
 		return &apiError{status: http.StatusLoopDetected, code: "loop_detected", message: "The request has passed this gateway before: one of its backends leads back to it."}
 	case e == nil:
-		return &apiError{status: http.StatusNotFound, code: "unknown_path", message: "There is nothing at " + quoteShort(c.r.URL.Path) + ". " + c.cfg.insteadOf(c.r.URL.Path)}
+		return &apiError{status: http.StatusNotFound, code: "unknown_path", message: "There is nothing at " + quoteShort(c.r.URL.Path) + ". " + c.cfg.pathHint(c.r.URL.Path)}
 	case e.cbr == cbr.Responses && wantsSocket(c.r):
 		// On this status Codex switches to HTTP at once. On others it tries again.
 		h["Upgrade"], h["Connection"] = []string{"HTTP/1.1"}, []string{"Upgrade"}
@@ -67,7 +67,7 @@ func (c *client) checkRequest(pool *backend.Pool) error {
 
 // fail answers an error that the gateway itself makes.
 func (c *client) fail(err error) {
-	fault := unreadable(err)
+	fault := asAPIError(err)
 	inStream := c.keepalive.stop()
 	// A read deadline that passes ends the context too, but the client is there.
 	gone := c.r.Context().Err() != nil && fault.status != http.StatusRequestTimeout
@@ -82,7 +82,7 @@ func (c *client) fail(err error) {
 	}
 	c.status, c.code, c.started = fault.status, fault.code, true
 	if inStream {
-		c.writeEvent(fault)
+		c.writeErrorEvent(fault)
 		return
 	}
 	if !c.bodyRead && c.r.ContentLength != 0 {
@@ -103,7 +103,7 @@ func (c *client) abandonUpload() {
 	http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(drainTime))
 }
 
-func (c *client) style() style {
+func (c *client) style() apiStyle {
 	if c.endpoint == nil {
 		return openAIStyle
 	}
@@ -115,7 +115,7 @@ func (c *client) answerJSON(v any) {
 	writeJSON(c.w, c.status, v)
 }
 
-// clientWriter writes to the client. A client that takes nothing for a while is
+// newWriter writes to the client. A client that takes nothing for a while is
 // cut off by a deadline that each write may move.
 type clientWriter struct {
 	w     http.ResponseWriter
@@ -128,7 +128,7 @@ type clientWriter struct {
 	disarm bool
 }
 
-func (c *client) clientWriter(flush bool) *clientWriter {
+func (c *client) newWriter(flush bool) *clientWriter {
 	return &clientWriter{w: c.w, rc: http.NewResponseController(c.w), idle: c.cfg.WriteIdle, flush: flush, disarm: flush && c.r.ProtoMajor > 1}
 }
 

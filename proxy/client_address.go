@@ -7,14 +7,14 @@ import (
 	"strings"
 )
 
-// client returns the client's address: the last hop that is not a trusted proxy.
-func (c *current) client(r *http.Request) netip.Addr {
+// clientAddress returns the client's address: the last hop that is not a trusted proxy.
+func (c *activeConfig) clientAddress(r *http.Request) netip.Addr {
 	host, _, err := net.SplitHostPort(r.RemoteAddr)
 	if err != nil {
 		host = r.RemoteAddr
 	}
 	addr := parseAddr(host)
-	if len(c.TrustedProxies) == 0 || !c.trusts(addr) {
+	if len(c.TrustedProxies) == 0 || !c.trustsProxy(addr) {
 		return addr
 	}
 	hops := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
@@ -23,7 +23,7 @@ func (c *current) client(r *http.Request) netip.Addr {
 		if !hop.IsValid() {
 			return addr
 		}
-		if addr = hop; !c.trusts(addr) {
+		if addr = hop; !c.trustsProxy(addr) {
 			return addr
 		}
 	}
@@ -39,14 +39,14 @@ func parseAddr(text string) netip.Addr {
 	return addr.Unmap().WithZone("")
 }
 
-// forwardedFor sets X-Forwarded-*. The request's own values count only if a trusted proxy sent them.
-func (c *client) forwardedFor(h http.Header) {
+// setForwardedHeaders sets X-Forwarded-*. The request's own values count only if a trusted proxy sent them.
+func (c *client) setForwardedHeaders(h http.Header) {
 	host, _, err := net.SplitHostPort(c.r.RemoteAddr)
 	if err != nil {
 		host = c.r.RemoteAddr
 	}
 	prior := h["X-Forwarded-For"]
-	if len(c.cfg.TrustedProxies) == 0 || !c.cfg.trusts(parseAddr(host)) {
+	if len(c.cfg.TrustedProxies) == 0 || !c.cfg.trustsProxy(parseAddr(host)) {
 		delete(h, "Forwarded")
 		prior = nil
 		h["X-Forwarded-Host"] = []string{c.r.Host}
@@ -65,7 +65,7 @@ func scheme(r *http.Request) string {
 	return "http"
 }
 
-func (c *current) trusts(addr netip.Addr) bool {
+func (c *activeConfig) trustsProxy(addr netip.Addr) bool {
 	if !addr.IsValid() {
 		return false
 	}

@@ -71,19 +71,19 @@ type Member struct {
 	Differs string `json:"differs"`
 }
 
-// alone is the cluster of a node that has no peers and opens no ports for any.
-type alone struct {
+// singleNode is the cluster of a node that has no peers and opens no ports for any.
+type singleNode struct {
 	self Member
 	pool *backend.Pool
 }
 
-func (a *alone) Ready() bool                { return true }
-func (a *alone) Drained(string, bool)       {}
-func (a *alone) Added(backend.Config) error { return nil }
-func (a *alone) Limits(int) []LimitUse      { return nil }
-func (a *alone) Removed(string)             {}
+func (a *singleNode) Ready() bool                { return true }
+func (a *singleNode) Drained(string, bool)       {}
+func (a *singleNode) Added(backend.Config) error { return nil }
+func (a *singleNode) Limits(int) []LimitUse      { return nil }
+func (a *singleNode) Removed(string)             {}
 
-func (a *alone) Status() ClusterStatus {
+func (a *singleNode) Status() ClusterStatus {
 	self := a.self
 	self.Owned = len(a.pool.All())
 	return ClusterStatus{Members: []Member{self}, Owner: func(string) string { return a.self.Name }}

@@ -16,10 +16,10 @@ const (
 	corsPrefix      = "Access-Control-"
 )
 
-// shareWithBrowsers lets pages of allowed origins read the answer, and answers
+// handleCORS lets pages of allowed origins read the answer, and answers
 // OPTIONS itself: then it returns true.
-func (c *client) shareWithBrowsers() (answered bool) {
-	allowed := c.shareOrigin()
+func (c *client) handleCORS() (answered bool) {
+	allowed := c.setAllowOrigin()
 	if c.r.Method != http.MethodOptions || c.endpoint == nil {
 		return false
 	}
@@ -37,8 +37,8 @@ func (c *client) shareWithBrowsers() (answered bool) {
 	return true
 }
 
-// shareOrigin says in the answer's header which origin may read it.
-func (c *client) shareOrigin() bool {
+// setAllowOrigin says in the answer's header which origin may read it.
+func (c *client) setAllowOrigin() bool {
 	h, origin := c.w.Header(), c.r.Header.Get("Origin")
 	if slices.Contains(c.cfg.AllowedOrigins, "*") {
 		h["Access-Control-Allow-Origin"] = []string{"*"}
@@ -48,7 +48,7 @@ func (c *client) shareOrigin() bool {
 	if origin != "" || len(c.cfg.AllowedOrigins) > 0 {
 		h["Vary"] = []string{"Origin"}
 	}
-	if origin == "" || !c.sharesWith(origin) {
+	if origin == "" || !c.allowsOrigin(origin) {
 		return false
 	}
 	h["Access-Control-Allow-Origin"] = []string{origin}
@@ -56,9 +56,9 @@ func (c *client) shareOrigin() bool {
 	return true
 }
 
-// ownSharing takes out what a backend says of origins: the gateway decides. Engines
+// stripBackendCORS takes out what a backend says of origins: the gateway decides. Engines
 // often allow every page.
-func (c *client) ownSharing(from http.Header) {
+func (c *client) stripBackendCORS(from http.Header) {
 	for name := range from {
 		if strings.HasPrefix(name, corsPrefix) {
 			delete(from, name)

@@ -1,58 +1,54 @@
-// Package proxy is the way of a request: from a client's headers to the last byte of
-// the answer. It serves the client API and the admin API; what it decides with, and
-// what it sends with, are other packages'.
+// Package proxy serves the client API and the admin API. It takes a request from its headers to
+// the last byte of its answer. Package router chooses the backend, package backend connects to it.
 //
-// # A request's way
+// # Stages of a request
 //
-// An exchange is one request. It belongs to the goroutine that net/http serves it on,
-// and passes stations; each ends it by an error or by having answered:
+// An exchange (exchange.go) runs the stages in this order. Each may end the request with an error.
 //
-//	find          the endpoint of the path                            endpoint.go
-//	authenticate  whose key it has                                    caller.go, tenant/
-//	read          the body, within its bounds                         body.go
-//	steer         fields that steer engines go, a cache salt comes    steering.go, steer/
-//	identify      model and canonical bytes, cut into a chain         identify.go, form.go
-//	admit         the tenant's limits                                 admit.go, tenant/
-//	forward       the wait for a turn, what the precise index knows,  turn.go, knowledge.go,
-//	              the decision, attempts, the answer                  forward.go, deliver.go
+//	checkRequest   path, method, loops                        client.go, endpoint.go
+//	authenticate   the tenant of the API key                  auth.go, tenant/
+//	checkOrigin    requests of web pages                      origin.go, cors.go
+//	readBody       the whole body, within its bounds          body.go
+//	filterBody     removes steering fields, sets the salt     body_filter.go, bodyfilter/
+//	identify       model, chain and candidate backends        identify.go, model_resolver.go
+//	checkLimits    the tenant's rate limits                   limits.go
+//	waitInQueue    until the model's backends have room       queue.go
+//	lookupKVIndex  what the engines hold of the prompt        kvindex.go, kvlookup/
+//	retryLoop      route, send, wait for the first output     retry.go, forward.go, first_output.go
+//	respond        copy the answer, learn from its usage      respond.go, response_scanner.go
 //
-// The body is named after it was edited: what is hashed is what backends are sent.
-// Until the first output of an answer (firstoutput.go) nothing of it has gone to the
-// client, so that the request may move on to another backend. A client that waits for a
-// stream gets comments meanwhile (keepalive.go). From then on a watch reads along, delays
-// nothing, and learns what the answer says about its prompt. Whatever happens, a panic included,
-// exchange.end gives back what is held: the ticket, the permit, the turn, the body.
-// Then the request's record goes to those who look on (record/): metrics, the page
-// (live/), the access log (accesslog/), the trace (trace/).
+// The state of a request is split by subject: client (HTTP), caller (tenant), requestBody, routing
+// (the router's input), and an outcome with its answer for each attempt.
 //
-// WebSockets (socket.go) pass the same stations; after the backend's 101 the handler's
-// goroutine copies one way and a second one, which it waits for, the other.
+// The client gets nothing of an answer before its first output, so the request can be retried until
+// then. A waiting stream gets comments (keepalive.go). In every case, a panic included,
+// exchange.end releases the ticket, the permit and the body, and hands the request's record to
+// metrics and Services.Observers.
+//
+// WebSockets pass the same stages (websocket.go). After the backend's 101 the handler's goroutine
+// copies one direction, and waits for a second goroutine that copies the other.
 //
 // # Configuration
 //
-// What is in force is one immutable value, replaced whole (Proxy.Reconfigure). An
-// exchange goes by the one that it began with, to its end.
+// Services stay for the life of a Proxy. Config is an immutable value that Proxy.Reconfigure
+// replaces. A request uses the one that it began with.
 //
-// # Who may touch what
+// # Concurrency
 //
-// A Proxy's methods may be called from any goroutine; what exchanges share is atomic or
-// has a lock of its own, never held while anything waits: the budget of bodies, the
-// budget of retries, the pins of responses, the sockets that are open. The pool
-// (backend/), the router and the tenants' queue and limits guard themselves.
+// A Proxy is safe for concurrent use. Requests share the body budget, the retry budget, the
+// locations of stored responses and the set of WebSockets. Each is atomic or has its own lock,
+// which is never held during a wait.
 //
 // # Bounds
 //
-//   - headers: 64 KiB, 10 s from the first byte; 1,000 streams of an HTTP/2 connection;
-//   - a body: Config.MaxBodyBytes, and all bodies together Config.BodyBudget; a pause of
-//     UploadIdle, UploadLimit in all;
-//   - what is held back of a stream before its first output: 1 MiB;
-//   - what is kept of an answer while it passes: a line of 256 KiB, 2 KiB of its usage, or the
-//     last 16 KiB;
-//   - each write to a client: WriteIdle;
-//   - attempts: Config.Attempts, and retries a fifth of the traffic;
-//   - sockets: MaxSockets, those that are being opened among them; quiet for SocketIdle
-//     at most; a side that takes nothing of what the other sends: WriteIdle;
-//   - pins of responses: a bounded cache; questions after one that nobody here knows:
-//     16 at a time, 3 s, 32 searches, see keeper.go;
-//   - who waits for a turn: the tenants' queue.
+//   - Headers: 64 KiB, 10 s from the first byte; 1,000 streams on an HTTP/2 connection.
+//   - Bodies: MaxBodyBytes each, BodyBudget together; pauses of UploadIdle, UploadLimit in all.
+//   - Held back before a stream's first output: 1 MiB.
+//   - Kept of a passing answer: a line of 256 KiB, 2 KiB of its usage, or its last 16 KiB.
+//   - Each write to a client, or to a WebSocket's backend: WriteIdle.
+//   - Attempts: Config.Attempts a request; retries are a fifth of the traffic at most.
+//   - WebSockets: MaxSockets, handshakes included; silent for SocketIdle at most.
+//   - Stored responses: a bounded cache; 32 searches at a time, each for 3 s and with 16 requests
+//     in flight (response_lookup.go).
+//   - Waiters: the bounds of Services.Queue.
 package proxy

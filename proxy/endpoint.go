@@ -7,15 +7,15 @@ import (
 	"kvca/state/cbr"
 )
 
-// style is how an API shapes its errors and ends its streams.
-type style uint8
+// apiStyle is how an API shapes its errors and ends its streams.
+type apiStyle uint8
 
 const (
-	openAIStyle    style = iota // error objects; streams end in [DONE]
-	anthropicStyle              // typed error objects; streams of named events
-	responsesStyle              // OpenAI's error objects; streams of named events
-	ollamaStyle                 // errors and the lines of streams are plain objects
-	tgiStyle                    // errors are plain objects; streams of events
+	openAIStyle    apiStyle = iota // error objects; streams end in [DONE]
+	anthropicStyle                 // typed error objects; streams of named events
+	responsesStyle                 // OpenAI's error objects; streams of named events
+	ollamaStyle                    // errors and the lines of streams are plain objects
+	tgiStyle                       // errors are plain objects; streams of events
 )
 
 // endpoint is one path of the client API. Its path is a label of metrics, so a
@@ -24,14 +24,14 @@ type endpoint struct {
 	path    string
 	methods []string
 	cbr     cbr.Endpoint
-	style   style
+	style   apiStyle
 	// computes is whether the prompt is prefill work; tokenizing is none.
 	computes bool
 	// needsModel is whether a body without a model is refused; else the only
 	// model there is answers.
 	needsModel bool
-	// ids is whether the path ends in the id of a response.
-	ids bool
+	// hasResponseID is whether the path ends in the id of a response.
+	hasResponseID bool
 	// takesSalt is whether engines take a cache_salt there although the path has no CBR.
 	takesSalt bool
 	// native is whether the path is an engine's own, and usage stands under the
@@ -39,12 +39,12 @@ type endpoint struct {
 	native bool
 	// socket is whether the path is for WebSockets.
 	socket bool
-	// anywhere is whether any backend can answer, of whatever model.
-	anywhere bool
+	// anyBackend is whether any backend can answer, of whatever model.
+	anyBackend bool
 	// form is whether bodies may be forms.
 	form bool
-	// foreign is whether the operator named the path: nothing is known of its bodies.
-	foreign bool
+	// custom is whether the operator named the path: nothing is known of its bodies.
+	custom bool
 	// local answers without a backend, nil for what goes to one.
 	local func(*client, *modelResolver) error
 }
@@ -109,28 +109,28 @@ func init() {
 
 var (
 	// root is what Ollama's client and others ask to learn whether a server is there.
-	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*client).greet}
+	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*client).serveRoot}
 	// engineVersion is what clients of Ollama ask first.
-	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: ollamaStyle, native: true, anywhere: true}
+	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: ollamaStyle, native: true, anyBackend: true}
 	realtime      = &endpoint{path: "/v1/realtime", methods: []string{http.MethodGet}, socket: true}
 )
 
 // storedResponse serves /v1/responses/{id} and what lies below it: only the
 // backend that made the response knows it.
 var storedResponse = &endpoint{
-	path: "/v1/responses/{id}", style: responsesStyle, ids: true,
+	path: "/v1/responses/{id}", style: responsesStyle, hasResponseID: true,
 	methods: []string{http.MethodGet, http.MethodPost, http.MethodDelete},
 }
 
 // passThrough makes the endpoint of a path that the operator configured.
 func passThrough(path string) *endpoint {
-	return &endpoint{path: path, computes: true, foreign: true, methods: []string{http.MethodGet, http.MethodPost}}
+	return &endpoint{path: path, computes: true, custom: true, methods: []string{http.MethodGet, http.MethodPost}}
 }
 
 const responsesPrefix = "/v1/responses/"
 
 // endpointOf finds the endpoint of a path, nil for none.
-func (c *current) endpointOf(path string) *endpoint {
+func (c *activeConfig) endpointOf(path string) *endpoint {
 	if e := c.endpoints[path]; e != nil {
 		return e
 	}

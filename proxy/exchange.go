@@ -17,11 +17,11 @@ import (
 // releases everything, whatever happens there.
 type exchange struct {
 	p   *Proxy
-	cfg *current
+	cfg *activeConfig
 
 	client  client // the HTTP request and its response
 	caller  caller // the tenant and its rights
-	body    upload
+	body    requestBody
 	routing routing // the model, the prompt's chain and the candidates
 
 	queuePool     string             // the pool in whose queue it waited
@@ -36,7 +36,7 @@ type exchange struct {
 
 // newExchange connects the stages of a request. It reserves nothing.
 func (p *Proxy) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
-	x := &exchange{p: p, cfg: p.config(), body: upload{budget: &p.budget}}
+	x := &exchange{p: p, cfg: p.config(), body: requestBody{budget: &p.budget}}
 	x.client = client{cfg: x.cfg, w: w, r: r}
 	x.routing = routing{
 		client: &x.client, body: &x.body, blockSize: p.router.BlockSize(),
@@ -62,7 +62,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serve runs the stages. It returns nil once the client has an answer.
 func (x *exchange) serve() error {
 	c := &x.client
-	if c.open(); c.shareWithBrowsers() {
+	if c.open(); c.handleCORS() {
 		return nil
 	}
 	if err := c.checkRequest(x.p.pool); err != nil {
@@ -77,7 +77,7 @@ func (x *exchange) serve() error {
 	if c.endpoint.local != nil {
 		return c.endpoint.local(c, &x.routing.models)
 	}
-	return runStages(x.readBody, x.filterBody, x.identify, x.admit, x.forward)
+	return runStages(x.readBody, x.filterBody, x.identify, x.checkLimits, x.forward)
 }
 
 // runStages stops at the first error.
@@ -97,15 +97,15 @@ func (x *exchange) end() {
 	if x.ticket != nil {
 		x.ticket.Close()
 	}
-	x.freed()
-	x.givePlace()
+	x.notifyQueue()
+	x.releaseSocketSlot()
 	x.caller.permit.Close()
 	if fault != nil {
-		x.panicked(fault)
+		x.handlePanic(fault)
 	}
 	x.releaseBuffers()
 	x.p.inFlight.Add(-1)
-	x.record()
+	x.publishRecord()
 	if x.client.aborted {
 		panic(http.ErrAbortHandler) // net/http cuts the connection and logs nothing
 	}
@@ -118,8 +118,8 @@ func (x *exchange) releaseBuffers() {
 	x.closeQuery()
 }
 
-// panicked answers for a fault in the gateway's own code.
-func (x *exchange) panicked(fault any) {
+// handlePanic answers for a fault in the gateway's own code.
+func (x *exchange) handlePanic(fault any) {
 	x.p.metrics.panics.Inc()
 	x.p.services.Logger.Error("request panicked", "fault", fault, "request_id", x.client.id, "stack", string(debug.Stack()))
 	if x.client.started {
@@ -129,9 +129,9 @@ func (x *exchange) panicked(fault any) {
 	x.client.fail(&apiError{status: http.StatusInternalServerError, code: "internal_error", message: "The gateway failed on this request; it has been logged. Request id: " + x.client.id + "."})
 }
 
-// record reports the finished request to metrics, the trace, observers and the debug log.
-func (x *exchange) record() {
-	r := x.summary()
+// publishRecord reports the finished request to metrics, the trace, observers and the debug log.
+func (x *exchange) publishRecord() {
+	r := x.finalRecord()
 	x.p.metrics.request(r)
 	if x.span != nil {
 		x.span.End(r)
@@ -153,13 +153,13 @@ func (x *exchange) record() {
 	log.LogAttrs(context.Background(), slog.LevelDebug, "request", attrs...)
 }
 
-// summary completes the record. It returns a copy, since observers may keep it.
-func (x *exchange) summary() *record.Record {
+// finalRecord completes the record. It returns a copy, since observers may keep it.
+func (x *exchange) finalRecord() *record.Record {
 	r, c, parsed := x.result, &x.client, &x.routing.parsed
 	r.ID, r.Method, r.Status, r.Code = c.id, c.r.Method, c.status, c.code
 	r.Endpoint, r.Model, r.Duration = "other", parsed.Model, time.Since(r.Began)
 	if len(x.p.services.Observers) > 0 {
-		r.Client = x.cfg.client(c.r)
+		r.Client = x.cfg.clientAddress(c.r)
 	}
 	if c.endpoint != nil {
 		r.Endpoint = c.endpoint.path

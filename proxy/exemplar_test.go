@@ -26,8 +26,8 @@ func exposition(t *testing.T, reg *prometheus.Registry, accept string) string {
 func TestExemplarNamesTheTraceToScrapersThatAskForIt(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	m := newMetrics(reg)
-	observe(m.duration.WithLabelValues("/v1/chat/completions"), 0.3, "0af7651916cd43dd8448eb211c80319c")
-	observe(m.duration.WithLabelValues("/v1/chat/completions"), 0.003, "")
+	observeWithExemplar(m.duration.WithLabelValues("/v1/chat/completions"), 0.3, "0af7651916cd43dd8448eb211c80319c")
+	observeWithExemplar(m.duration.WithLabelValues("/v1/chat/completions"), 0.003, "")
 	const exemplar = `# {trace_id="0af7651916cd43dd8448eb211c80319c"} 0.3`
 	open := exposition(t, reg, "application/openmetrics-text;version=1.0.0")
 	if strings.Count(open, exemplar) != 1 {

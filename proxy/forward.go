@@ -18,27 +18,27 @@ func (x *exchange) forward() error {
 	c, r, s := &x.client, &x.routing, &x.p.services
 	x.caller.prepareHeader(c)
 	x.p.pool.MarkPassed(c.r.Header)
-	x.p.retries.request(x.result.Began)
+	x.p.retries.countRequest(x.result.Began)
 	r.request.Detail = s.Logger.Enabled(c.r.Context(), slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
 	ctx, cancel := context.WithCancel(c.r.Context())
 	defer cancel()
 	x.cancel = cancel
-	if err := x.takePlace(); err != nil {
+	if err := x.acquireSocketSlot(); err != nil {
 		return err
 	}
 	if x.cfg.StreamKeepalive > 0 && r.parsed.Stream && c.endpoint.knownEvents() {
-		c.keepalive = startKeepalive(c.clientWriter(true), x.cfg.StreamKeepalive)
+		c.keepalive = startKeepalive(c.newWriter(true), x.cfg.StreamKeepalive)
 	}
-	if err := x.turn(ctx); err != nil {
+	if err := x.waitInQueue(ctx); err != nil {
 		return err
 	}
-	r.leaveOut(x.p.pool.Without(c.endpoint.path))
+	r.excludeBackends(x.p.pool.Without(c.endpoint.path))
 	x.lookupKVIndex(false)
 	return x.retryLoop(ctx)
 }
 
-// leaveOut excludes some backends from the decision, unless no other is left.
-func (r *routing) leaveOut(some []*router.Backend) {
+// excludeBackends excludes some backends from the decision, unless no other is left.
+func (r *routing) excludeBackends(some []*router.Backend) {
 	if len(some) > 0 && slices.ContainsFunc(r.backends, func(b *router.Backend) bool { return !slices.Contains(some, b) }) {
 		r.request.Tried = append(r.request.Tried, some...)
 	}
@@ -100,7 +100,7 @@ func (x *exchange) noteRefusal(b *backend.Backend, resp *http.Response) bool {
 	case model != "" && backend.LacksModel(resp, model):
 		b.Lacks(model)
 		return true
-	case !e.ids && backend.SaysNoPath(resp):
+	case !e.hasResponseID && backend.SaysNoPath(resp):
 		x.p.pool.MissPath(x.ticket.Backend, e.path)
 		return true
 	case resp.StatusCode == http.StatusLoopDetected:
@@ -128,8 +128,8 @@ func (o *outcome) endSpan(span record.Span) {
 	}
 }
 
-// report tells the breaker of the ticket's backend how the request went.
-func (x *exchange) report(f backend.Failure) {
+// reportToBreaker tells the breaker of the ticket's backend how the request went.
+func (x *exchange) reportToBreaker(f backend.Failure) {
 	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
 		b.Report(f, x.routing.fingerprint())
 	}

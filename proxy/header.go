@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"kvca/proxy/steer"
+	"kvca/proxy/bodyfilter"
 )
 
 // hopByHop headers belong to one connection (RFC 9110, 7.6.1), in either
@@ -52,7 +52,7 @@ func dropUnderscores(h http.Header) {
 
 // requestID is the client's own id if it is fit for a log line, else a new one.
 func requestID(h http.Header) string {
-	if ids := h["X-Request-Id"]; len(ids) == 1 && fitID(ids[0]) {
+	if ids := h["X-Request-Id"]; len(ids) == 1 && validRequestID(ids[0]) {
 		return ids[0]
 	}
 	var b [16]byte
@@ -60,7 +60,7 @@ func requestID(h http.Header) string {
 	return hex.EncodeToString(b[:])
 }
 
-func fitID(id string) bool {
+func validRequestID(id string) bool {
 	if id == "" || len(id) > 128 {
 		return false
 	}
@@ -73,45 +73,45 @@ func fitID(id string) bool {
 }
 
 // prepareHeader turns the client's header, in place, into the one that backends get.
-func (who *caller) prepareHeader(c *client) {
+func (cl *caller) prepareHeader(c *client) {
 	h := c.r.Header
 	stripHopByHop(h)
 	delete(h, "Expect")
-	if !c.endpoint.foreign {
+	if !c.endpoint.custom {
 		delete(h, "Cookie") // no engine's API has any; browsers send those of other programs on this host
 	}
-	if who.tenant != nil && who.tenant.CacheSalt != "" {
+	if cl.tenant != nil && cl.tenant.CacheSalt != "" {
 		delete(h, "X-Cache-Salt") // an engine that reads it must not prefer it to the tenant's
 	}
-	if c.endpoint.computes && !c.endpoint.foreign {
+	if c.endpoint.computes && !c.endpoint.custom {
 		h["Accept-Encoding"] = []string{"identity"} // what is compressed can't be read along
 	}
-	if !who.trusted {
+	if !cl.trusted {
 		dropUnderscores(h)
 	}
-	if c.cfg.Steering.Headers && !who.trusted {
-		steer.StripHeaders(h)
+	if c.cfg.Steering.Headers && !cl.trusted {
+		bodyfilter.StripHeaders(h)
 	}
-	who.setPriority(h, c.cfg.EnginePriority)
+	cl.setPriority(h, c.cfg.EnginePriority)
 	if _, ok := h["User-Agent"]; !ok {
 		h["User-Agent"] = []string{""} // or net/http adds one of its own
 	}
-	c.forwardedFor(h)
+	c.setForwardedHeaders(h)
 }
 
 // setPriority passes the tenant's priority to the engine's scheduler, if that is switched on. Only
 // a trusted client may set its own.
-func (who *caller) setPriority(h http.Header, enabled bool) {
-	if who.trusted {
+func (cl *caller) setPriority(h http.Header, enabled bool) {
+	if cl.trusted {
 		return
 	}
 	delete(h, priorityHeader)
 	delete(h, vllmPriority)
 	delete(h, sglangPriority)
-	if enabled && who.tenant != nil {
-		high := strconv.Itoa(who.tenant.Priority)
+	if enabled && cl.tenant != nil {
+		high := strconv.Itoa(cl.tenant.Priority)
 		h[priorityHeader], h[sglangPriority] = []string{high}, []string{high}
-		h[vllmPriority] = []string{strconv.Itoa(-who.tenant.Priority)} // lower comes first there
+		h[vllmPriority] = []string{strconv.Itoa(-cl.tenant.Priority)} // lower comes first there
 	}
 }
 

@@ -20,17 +20,17 @@ import (
 // that may take it. identify fills it, and fills it again for a fallback model.
 type routing struct {
 	client    *client
-	body      *upload
+	body      *requestBody
 	models    modelResolver
 	blockSize int
 
-	parser    *namer // owns request.Chain; nil unless a JSON body was parsed
-	parsed    cbr.Request
-	parsedAt  time.Time
-	request   router.Request
-	backends  []*router.Backend
-	print     uint64 // the fingerprint, kept when the chain is released
-	rewritten string // the path and query for backends, "" for the client's
+	parser           *bodyParser // owns request.Chain; nil unless a JSON body was parsed
+	parsed           cbr.Request
+	parsedAt         time.Time
+	request          router.Request
+	backends         []*router.Backend
+	savedFingerprint uint64 // the fingerprint, kept when the chain is released
+	rewrittenTarget  string // the path and query for backends, "" for the client's
 }
 
 // identify is the stage that finds the request's model, chain and candidates.
@@ -44,7 +44,7 @@ func (r *routing) identify() error {
 	e := r.client.endpoint
 	r.models.ollama = e.style == ollamaStyle
 	switch {
-	case e.ids, e.anywhere:
+	case e.hasResponseID, e.anyBackend:
 		r.backends, r.request = r.models.pool.All(), router.Request{}
 		return nil
 	case e.socket:
@@ -52,7 +52,7 @@ func (r *routing) identify() error {
 	case e.needsModel || len(r.body.data) > 0 && r.client.readsAsJSON(r.body.data):
 		return r.identifyBody()
 	}
-	return r.identifyOther()
+	return r.identifyNonJSON()
 }
 
 // setModel makes the model's backends the candidates. work is the prefill work in bytes, which
@@ -74,7 +74,7 @@ func (r *routing) identifyBody() error {
 	if err := r.models.caller.checkModelFields(e, r.body.data); err != nil {
 		return err
 	}
-	r.parser = namers.Get().(*namer)
+	r.parser = bodyParsers.Get().(*bodyParser)
 	r.parser.models = &r.models
 	parsed, err := r.parse()
 	if parsed.PreviousResponseID != "" && r.models.fallbackFor != "" {
@@ -83,7 +83,7 @@ func (r *routing) identifyBody() error {
 	}
 	if err != nil {
 		if fault, ok := err.(*cbr.Error); ok && fault.Code == "missing_model" && !e.needsModel {
-			return r.identifyOnly()
+			return r.identifyWithoutModel()
 		}
 		return err
 	}
@@ -101,8 +101,8 @@ func (r *routing) identifyBody() error {
 	return nil
 }
 
-// namer is the pooled scratch memory for turning a body into its chain.
-type namer struct {
+// bodyParser is the pooled scratch memory for turning a body into its chain.
+type bodyParser struct {
 	encoder cbr.Encoder
 	hasher  chain.Hasher
 	// The encoder calls resolve as soon as it has the model's name, since the model decides how
@@ -111,8 +111,8 @@ type namer struct {
 	resolve func(string) (string, *cbr.Rules, error)
 }
 
-var namers = sync.Pool{New: func() any {
-	n := new(namer)
+var bodyParsers = sync.Pool{New: func() any {
+	n := new(bodyParser)
 	n.resolve = func(name string) (string, *cbr.Rules, error) { return n.models.resolveModel(name) }
 	return n
 }}
@@ -126,8 +126,8 @@ func (r *routing) parse() (cbr.Request, error) {
 // releaseParser returns the parser to its pool. The chain is invalid afterwards.
 func (r *routing) releaseParser() {
 	if r.parser != nil {
-		r.print, r.request.Chain, r.parser.models = r.fingerprint(), nil, nil
-		namers.Put(r.parser)
+		r.savedFingerprint, r.request.Chain, r.parser.models = r.fingerprint(), nil, nil
+		bodyParsers.Put(r.parser)
 		r.parser = nil
 	}
 }
@@ -137,7 +137,7 @@ func (r *routing) fingerprint() uint64 {
 	if n := len(r.request.Chain); n > 0 {
 		return r.request.Chain[n-1]
 	}
-	return cmp.Or(r.print, uint64(r.request.Bytes))
+	return cmp.Or(r.savedFingerprint, uint64(r.request.Bytes))
 }
 
 // spliceModel replaces the model's name in the body, and changes no other byte.
@@ -146,22 +146,22 @@ func (r *routing) spliceModel(name []byte) {
 	b.unspliced, b.data = b.data, slices.Concat(b.data[:span[0]], name, b.data[span[1]:])
 }
 
-// identifyOther handles a request whose body is empty or not JSON.
-func (r *routing) identifyOther() error {
+// identifyNonJSON handles a request whose body is empty or not JSON.
+func (r *routing) identifyNonJSON() error {
 	if r.client.isForm() {
 		return r.identifyForm(r.client.formBoundary())
 	}
-	if r.models.caller.restricted() && len(r.body.data) > 0 {
+	if r.models.caller.hasModelList() && len(r.body.data) > 0 {
 		return &apiError{
 			status: http.StatusForbidden, code: "model_not_allowed", param: "model",
 			message: "The model of this body can't be read, and the key that was sent may not use all of them. Send JSON, or a form.",
 		}
 	}
-	return r.identifyOnly()
+	return r.identifyWithoutModel()
 }
 
-// identifyOnly handles a request that names no model.
-func (r *routing) identifyOnly() error {
+// identifyWithoutModel handles a request that names no model.
+func (r *routing) identifyWithoutModel() error {
 	model, err := r.models.onlyModel()
 	if err == nil {
 		r.setModel(cbr.Request{Model: model}, len(r.body.data))
@@ -173,9 +173,9 @@ func (r *routing) identifyOnly() error {
 // behind the gateway reads another path than the one that was checked.
 func (r *routing) target() string {
 	switch e, u := r.client.endpoint, r.client.r.URL; {
-	case r.rewritten != "":
-		return r.rewritten
-	case e.ids:
+	case r.rewrittenTarget != "":
+		return r.rewrittenTarget
+	case e.hasResponseID:
 		return u.RequestURI() // of plain names only
 	case u.RawQuery == "":
 		return e.path
@@ -191,7 +191,7 @@ func (c *client) readsAsJSON(body []byte) bool {
 	if c.isForm() {
 		return false
 	}
-	return !c.endpoint.foreign || c.isJSON() || bytes.HasPrefix(bytes.TrimLeft(body, " \t\r\n"), []byte("{"))
+	return !c.endpoint.custom || c.isJSON() || bytes.HasPrefix(bytes.TrimLeft(body, " \t\r\n"), []byte("{"))
 }
 
 // isJSON is whether the body claims to be JSON, or claims nothing.

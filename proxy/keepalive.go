@@ -67,7 +67,7 @@ func (k *keepalive) comment() error {
 		h := k.out.w.Header()
 		h["Content-Type"] = []string{"text/event-stream; charset=utf-8"}
 		h["Cache-Control"] = []string{"no-cache"}
-		h[unbuffered] = []string{"no"}
+		h[nginxBufferingHeader] = []string{"no"}
 		k.out.w.WriteHeader(http.StatusOK)
 	}
 	k.wrote = time.Now()

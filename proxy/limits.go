@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// admit books the request against its tenant's limits, once. Only the engine counts tokens, so it
+// checkLimits books the request against its tenant's limits, once. Only the engine counts tokens, so it
 // books an estimate, which settle corrects.
-func (x *exchange) admit() error {
-	who, limiter := &x.caller, x.p.services.Limiter
-	if who.tenant == nil || limiter == nil || who.admitted {
+func (x *exchange) checkLimits() error {
+	cl, limiter := &x.caller, x.p.services.Limiter
+	if cl.tenant == nil || limiter == nil || cl.admitted {
 		return nil
 	}
-	permit, refusal := limiter.Admit(x.client.r.Context(), who.tenant, x.routing.parsed.Model, x.cfg.otherNames, x.routing.guess())
+	permit, refusal := limiter.Admit(x.client.r.Context(), cl.tenant, x.routing.parsed.Model, x.cfg.otherNames, x.routing.estimateTokens())
 	if refusal != nil {
 		return &apiError{
 			status: http.StatusTooManyRequests, code: "rate_limit_exceeded", retryAfter: int(refusal.RetryAfter / time.Second),
 			message: "The limit of " + limitNames[refusal.Why] + " is reached for this key. Try again later.",
 		}
 	}
-	who.permit, who.admitted = permit, true
+	cl.permit, cl.admitted = permit, true
 	return nil
 }
 
@@ -31,22 +31,22 @@ var limitNames = map[string]string{
 // bytesPerToken is that of English text in the large vocabularies.
 const bytesPerToken = 4
 
-// guess estimates the request's tokens from its prefill work.
-func (r *routing) guess() int64 {
+// estimateTokens estimates the request's tokens from its prefill work.
+func (r *routing) estimateTokens() int64 {
 	if !r.client.endpoint.computes {
 		return 1
 	}
 	return max(r.request.Bytes/bytesPerToken, 1)
 }
 
-// settle charges the tenant for an answer, whole or cut off: what the engine reported, or else the
+// chargeUsage charges the tenant for an answer, whole or cut off: what the engine reported, or else the
 // estimate and a token for each event. It returns the engine's report.
-func (x *exchange) settle(a *answer) (u usage, reported bool) {
-	a.watch.end()
-	if u, reported = a.watch.usage(); reported {
+func (x *exchange) chargeUsage(a *answer) (u usage, reported bool) {
+	a.scanner.end()
+	if u, reported = a.scanner.usage(); reported {
 		x.caller.permit.Settle(u.prompt + max(u.completion, 0))
 	} else {
-		x.caller.permit.Settle(x.routing.guess() + a.watch.chunks)
+		x.caller.permit.Settle(x.routing.estimateTokens() + a.scanner.chunks)
 	}
 	return u, reported
 }

@@ -15,22 +15,22 @@ import (
 // metrics are what the proxy counts about requests. Labels come from closed
 // sets: endpoints of the table, models that a backend serves, codes of HTTP.
 type metrics struct {
-	requests      *prometheus.CounterVec
-	firstByte     *prometheus.HistogramVec
-	duration      *prometheus.HistogramVec
-	gatewayTime   prometheus.Histogram
-	prompt        *prometheus.CounterVec
-	cached        *prometheus.CounterVec
-	completion    *prometheus.CounterVec
-	noUsage       *prometheus.CounterVec
-	retries       prometheus.Counter
-	retriesDenied prometheus.Counter
-	brokenStreams prometheus.Counter
-	engineErrors  prometheus.Counter
-	panics        prometheus.Counter
-	searches      *prometheus.CounterVec
-	standIns      *prometheus.CounterVec
-	sockets       prometheus.Gauge
+	requests       *prometheus.CounterVec
+	firstByte      *prometheus.HistogramVec
+	duration       *prometheus.HistogramVec
+	gatewayTime    prometheus.Histogram
+	prompt         *prometheus.CounterVec
+	cached         *prometheus.CounterVec
+	completion     *prometheus.CounterVec
+	noUsage        *prometheus.CounterVec
+	retries        prometheus.Counter
+	retriesDenied  prometheus.Counter
+	brokenStreams  prometheus.Counter
+	engineErrors   prometheus.Counter
+	panics         prometheus.Counter
+	searches       *prometheus.CounterVec
+	modelFallbacks *prometheus.CounterVec
+	sockets        prometheus.Gauge
 }
 
 // From a millisecond to ten minutes: a queued prefill may take minutes.
@@ -69,16 +69,16 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		searches: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "kvca_response_searches_total", Help: "Times that backends were asked which of them keeps a response, by what came of it: found, absent, unclear.",
 		}, []string{"result"}),
-		standIns: perModel("kvca_fallback_models_total", "Requests that another model answered, by the model that they were for."),
-		sockets:  f.NewGauge(prometheus.GaugeOpts{Name: "kvca_websockets", Help: "WebSockets that are open."}),
+		modelFallbacks: perModel("kvca_fallback_models_total", "Requests that another model answered, by the model that they were for."),
+		sockets:        f.NewGauge(prometheus.GaugeOpts{Name: "kvca_websockets", Help: "WebSockets that are open."}),
 	}
 }
 
 func (m *metrics) request(r *record.Record) {
 	m.requests.WithLabelValues(r.Endpoint, r.Model, strconv.Itoa(r.Status)).Inc()
-	observe(m.duration.WithLabelValues(r.Endpoint), r.Duration.Seconds(), r.Trace)
+	observeWithExemplar(m.duration.WithLabelValues(r.Endpoint), r.Duration.Seconds(), r.Trace)
 	if r.FirstByte > 0 {
-		observe(m.firstByte.WithLabelValues(r.Endpoint), r.FirstByte.Seconds(), r.Trace)
+		observeWithExemplar(m.firstByte.WithLabelValues(r.Endpoint), r.FirstByte.Seconds(), r.Trace)
 	}
 }
 
@@ -95,13 +95,13 @@ func (m *metrics) usage(model string, u usage) {
 // countFallback counts an answer that another model gave for this one; "" counts nothing.
 func (m *metrics) countFallback(model string) {
 	if model != "" {
-		m.standIns.WithLabelValues(model).Inc()
+		m.modelFallbacks.WithLabelValues(model).Inc()
 	}
 }
 
-// observe adds an observation and, where its request is traced, the trace as the
+// observeWithExemplar adds an observation and, where its request is traced, the trace as the
 // exemplar of its bucket: the way from a slow bucket to one request that was slow.
-func observe(h prometheus.Observer, v float64, trace string) {
+func observeWithExemplar(h prometheus.Observer, v float64, trace string) {
 	if trace != "" {
 		if e, ok := h.(prometheus.ExemplarObserver); ok {
 			e.ObserveWithExemplar(v, prometheus.Labels{"trace_id": trace})

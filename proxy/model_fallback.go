@@ -15,7 +15,7 @@ import (
 // "" if the model itself is to be tried.
 func (m *modelResolver) chooseFallback(model string) string {
 	m.fallbackFor = ""
-	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.caller.permitted(model) || m.canTake(model) {
+	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.caller.mayUse(model) || m.hasAvailableBackend(model) {
 		return ""
 	}
 	other := m.nextFallback(model)
@@ -29,15 +29,15 @@ func (m *modelResolver) chooseFallback(model string) string {
 // or "".
 func (m *modelResolver) nextFallback(current string) string {
 	for _, other := range m.cfg.Fallbacks[cmp.Or(m.fallbackFor, current)] {
-		if other != current && m.caller.permitted(other) && m.canTake(other) {
+		if other != current && m.caller.mayUse(other) && m.hasAvailableBackend(other) {
 			return other
 		}
 	}
 	return ""
 }
 
-// canTake reports whether the model has an available backend and has not failed this request.
-func (m *modelResolver) canTake(model string) bool {
+// hasAvailableBackend reports whether the model has an available backend and has not failed this request.
+func (m *modelResolver) hasAvailableBackend(model string) bool {
 	if slices.Contains(m.failed, model) {
 		return false
 	}
@@ -60,10 +60,10 @@ func (x *exchange) switchModel() error {
 	if err := x.identify(); err != nil {
 		return err
 	}
-	r.request.Detail, r.print = detail, 0
+	r.request.Detail, r.savedFingerprint = detail, 0
 	x.caller.permit.Close()
 	x.caller.permit, x.caller.admitted = tenant.Permit{}, false
-	return x.admit()
+	return x.checkLimits()
 }
 
 // fallbackFaults are the faults of Config.Fallbacks.

@@ -14,7 +14,7 @@ import (
 // applies aliases, the tenant's rights and fallback models.
 type modelResolver struct {
 	pool   *backend.Pool
-	cfg    *current
+	cfg    *activeConfig
 	caller *caller
 	ollama bool // a name may lack its default tag
 
@@ -32,25 +32,25 @@ func (m *modelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 		}
 	}
 	if m.ollama {
-		name = m.tagged(name)
+		name = m.withDefaultTag(name)
 	}
-	name = cmp.Or(m.chooseFallback(m.cfg.real(name)), name)
-	model = m.cfg.real(name)
+	name = cmp.Or(m.chooseFallback(m.cfg.resolveAlias(name)), name)
+	model = m.cfg.resolveAlias(name)
 	if _, known := m.pool.Model(model); !known {
-		return "", nil, m.unknown(name)
+		return "", nil, m.unknownModelError(name)
 	}
-	if !m.caller.permitted(model) {
-		return "", nil, forbidden(name)
+	if !m.caller.mayUse(model) {
+		return "", nil, modelNotAllowed(name)
 	}
-	return model, m.cfg.rules(model), nil
+	return model, m.cfg.cbrRules(model), nil
 }
 
-// unknown is the error for a model that no backend has listed.
-func (m *modelResolver) unknown(name string) error {
+// unknownModelError is the error for a model that no backend has listed.
+func (m *modelResolver) unknownModelError(name string) error {
 	if !m.pool.Ready() {
 		return unavailable("starting", "The gateway is still asking its backends which models they serve. Try again shortly.")
 	}
-	known := m.models()
+	known := m.visibleNames()
 	if len(known) == 0 { // a restart while the engines are down must not turn 503 into 404
 		return noModels(m.pool.All())
 	}
@@ -60,18 +60,18 @@ func (m *modelResolver) unknown(name string) error {
 // onlyModel returns the model for a request that names none, if only one is served.
 func (m *modelResolver) onlyModel() (string, error) {
 	models := m.pool.Models()
-	if len(models) == 1 && m.caller.permitted(models[0]) {
+	if len(models) == 1 && m.caller.mayUse(models[0]) {
 		return models[0], nil
 	}
-	models = slices.DeleteFunc(models, func(name string) bool { return !m.caller.permitted(name) })
+	models = slices.DeleteFunc(models, func(name string) bool { return !m.caller.mayUse(name) })
 	if len(models) == 0 {
 		return "", noModels(m.pool.All())
 	}
 	return "", badRequest("missing_model", fmt.Sprintf("The request names no model, and there are several here: set \"model\" to one of %s.", strings.Join(models[:min(len(models), 20)], ", ")), "model")
 }
 
-// models are the names that the client may use, aliases included, sorted.
-func (m *modelResolver) models() []string {
+// visibleNames are the names that the client may use, aliases included, sorted.
+func (m *modelResolver) visibleNames() []string {
 	names := m.pool.Models()
 	for alias, model := range m.cfg.Aliases {
 		if _, known := m.pool.Model(model); known {
@@ -79,11 +79,11 @@ func (m *modelResolver) models() []string {
 		}
 	}
 	slices.Sort(names)
-	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !m.caller.permitted(m.cfg.real(name)) })
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !m.caller.mayUse(m.cfg.resolveAlias(name)) })
 }
 
-// real is the name that backends know a model by.
-func (c *current) real(name string) string {
+// resolveAlias is the name that backends know a model by.
+func (c *activeConfig) resolveAlias(name string) string {
 	if model, ok := c.Aliases[name]; ok {
 		return model
 	}
@@ -92,7 +92,7 @@ func (c *current) real(name string) string {
 
 // otherNames are further names of a model, sorted: its aliases, and that without Ollama's
 // default tag.
-func (c *current) otherNames(model string) []string {
+func (c *activeConfig) otherNames(model string) []string {
 	var names []string
 	if short, tagged := strings.CutSuffix(model, defaultTag); tagged {
 		names = append(names, short)
@@ -106,8 +106,8 @@ func (c *current) otherNames(model string) []string {
 	return names
 }
 
-// rules are a model's own, else those for all models, nil for the built-in ones.
-func (c *current) rules(model string) *cbr.Rules {
+// cbrRules are a model's own, else those for all models, nil for the built-in ones.
+func (c *activeConfig) cbrRules(model string) *cbr.Rules {
 	if own := c.Rules[model]; own != nil {
 		return own
 	}

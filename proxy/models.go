@@ -17,7 +17,7 @@ var modelList = &endpoint{path: "/v1/models", methods: []string{http.MethodGet, 
 // listModels answers /v1/models and /v1/models/{model}: what the backends list,
 // merged, and the aliases under their own names; of those what the client may use.
 func (c *client) listModels(m *modelResolver) error {
-	cards := m.cards()
+	cards := m.visibleCards()
 	name, one := strings.CutPrefix(c.r.URL.Path, modelsPrefix)
 	if !one {
 		c.answerJSON(struct {
@@ -32,17 +32,17 @@ func (c *client) listModels(m *modelResolver) error {
 			return nil
 		}
 	}
-	return unknownModel(name, m.models())
+	return unknownModel(name, m.visibleNames())
 }
 
-// cards are the models' cards; an alias has the card of its model with the alias
+// visibleCards are the models' cards; an alias has the card of its model with the alias
 // for a name and the model for a root.
-func (m *modelResolver) cards() []backend.ModelCard {
+func (m *modelResolver) visibleCards() []backend.ModelCard {
 	cards := m.pool.ModelCards()
 	if cards == nil {
 		cards = []backend.ModelCard{}
 	}
-	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.caller.permitted(c.ID) })
+	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.caller.mayUse(c.ID) })
 	own := len(cards)
 	for alias, model := range m.cfg.Aliases {
 		for _, card := range cards[:own] {

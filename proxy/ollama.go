@@ -32,7 +32,7 @@ type ollamaDetails struct {
 // listTags lists the models that the client may use.
 func (c *client) listTags(m *modelResolver) error {
 	models := []ollamaModel{}
-	for _, card := range m.cards() {
+	for _, card := range m.visibleCards() {
 		models = append(models, ollamaModel{
 			Name: card.ID, Model: card.ID, ModifiedAt: time.Unix(card.Created, 0).UTC(),
 			Details: ollamaDetails{ParentModel: card.Root, Families: []string{}},
@@ -45,8 +45,8 @@ func (c *client) listTags(m *modelResolver) error {
 	return nil
 }
 
-// greet answers at the root, in words like Ollama's, which some clients look for.
-func (c *client) greet(*modelResolver) error {
+// serveRoot answers at the root, in words like Ollama's, which some clients look for.
+func (c *client) serveRoot(*modelResolver) error {
 	c.status, c.started = http.StatusOK, true
 	c.w.Header()["Content-Type"] = []string{"text/plain; charset=utf-8"}
 	_, _ = io.WriteString(c.w, "KVCA is running, for clients of OpenAI, Anthropic and Ollama\n") // a client that is gone loses nothing
@@ -56,12 +56,12 @@ func (c *client) greet(*modelResolver) error {
 // defaultTag is what Ollama adds to a name that has no tag.
 const defaultTag = ":latest"
 
-// tagged is the name with its default tag, where backends know it only by that.
-func (m *modelResolver) tagged(name string) string {
+// withDefaultTag is the name with its default tag, where backends know it only by that.
+func (m *modelResolver) withDefaultTag(name string) string {
 	if strings.Contains(name, ":") {
 		return name
 	}
-	if _, known := m.pool.Model(m.cfg.real(name)); known {
+	if _, known := m.pool.Model(m.cfg.resolveAlias(name)); known {
 		return name
 	}
 	if _, known := m.pool.Model(name + defaultTag); known {

@@ -27,7 +27,7 @@ func (c *client) checkOrigin(hasKey bool) error {
 	}
 	local := onLoopback(c.r)
 	switch {
-	case c.sharesWith(origin), isSameOrigin(c.r.Header):
+	case c.allowsOrigin(origin), isSameOrigin(c.r.Header):
 	case local && !hasKey,
 		c.endpoint.socket && (local || len(c.cfg.AllowedOrigins) > 0) && !isOriginOf(c.r.Host, origin):
 		return &apiError{status: http.StatusForbidden, code: "foreign_origin", message: "Pages of the origin " + quoteShort(origin) + " may not use this gateway. Its operator can permit them with --allow-origin."}
@@ -46,9 +46,9 @@ func isSameOrigin(h http.Header) bool {
 	return site == "same-origin" || site == "none"
 }
 
-// sharesWith is whether pages of an origin may use the API and read its answers. On
+// allowsOrigin is whether pages of an origin may use the API and read its answers. On
 // loopback those of this host may, without being listed.
-func (c *client) sharesWith(origin string) bool {
+func (c *client) allowsOrigin(origin string) bool {
 	allowed := c.cfg.AllowedOrigins
 	return slices.Contains(allowed, "*") || slices.Contains(allowed, strings.ToLower(origin)) ||
 		onLoopback(c.r) && isLocalOrigin(origin)

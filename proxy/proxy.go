@@ -14,16 +14,16 @@ import (
 // Proxy serves the client API. It is an http.Handler; its methods may be called
 // from any goroutine.
 type Proxy struct {
-	current  atomic.Pointer[current]
-	pool     *backend.Pool
-	router   *router.Router
-	services Services
-	budget   budget
-	retries  retryBudget
-	pins     *pins
-	sockets  sockets
-	metrics  *metrics
-	inFlight atomic.Int64
+	current   atomic.Pointer[activeConfig]
+	pool      *backend.Pool
+	router    *router.Router
+	services  Services
+	budget    bodyBudget
+	retries   retryBudget
+	responses *responseLocator
+	sockets   socketSet
+	metrics   *metrics
+	inFlight  atomic.Int64
 }
 
 // New makes a proxy, or returns all faults of cfg.
@@ -32,21 +32,21 @@ func New(cfg Config, s Services) (*Proxy, error) {
 		return nil, fmt.Errorf("configure proxy: %w", err)
 	}
 	s.Logger = cmp.Or(s.Logger, slog.Default())
-	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: budget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
-	p.pins = newPins(s.Pool, p.metrics.searches)
-	p.current.Store(newCurrent(cfg))
+	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: bodyBudget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
+	p.responses = newResponseLocator(s.Pool, p.metrics.searches)
+	p.current.Store(newActiveConfig(cfg))
 	return p, nil
 }
 
-// current is a configuration that is in force. A request goes by one from its
+// activeConfig is a configuration that is in force. A request goes by one from its
 // first header to its last byte, whatever is changed meanwhile.
-type current struct {
+type activeConfig struct {
 	Config
 	endpoints map[string]*endpoint
 }
 
-func newCurrent(cfg Config) *current {
-	c := &current{cfg, make(map[string]*endpoint, len(endpoints)+len(cfg.Paths))}
+func newActiveConfig(cfg Config) *activeConfig {
+	c := &activeConfig{cfg, make(map[string]*endpoint, len(endpoints)+len(cfg.Paths))}
 	maps.Copy(c.endpoints, endpoints)
 	for _, path := range cfg.Paths {
 		if c.endpoints[path] == nil {
@@ -57,7 +57,7 @@ func newCurrent(cfg Config) *current {
 }
 
 // config is the configuration that is in force.
-func (p *Proxy) config() *current { return p.current.Load() }
+func (p *Proxy) config() *activeConfig { return p.current.Load() }
 
 // Reconfigure applies cfg, except cfg.Fixed, to new requests. On an error it changes nothing.
 func (p *Proxy) Reconfigure(cfg Config) error {
@@ -65,7 +65,7 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 		return fmt.Errorf("reconfigure proxy: %w", err)
 	}
 	cfg.Fixed = p.config().Fixed
-	p.current.Store(newCurrent(cfg))
+	p.current.Store(newActiveConfig(cfg))
 	return nil
 }
 
@@ -77,7 +77,7 @@ func (p *Proxy) Ready() bool { return p.pool.Ready() }
 
 // Knows is whether a name is that of a model that a backend has, or an alias of one.
 func (p *Proxy) Knows(name string) bool {
-	_, known := p.pool.Model(p.config().real(name))
+	_, known := p.pool.Model(p.config().resolveAlias(name))
 	if !known {
 		_, known = p.pool.Model(name + defaultTag)
 	}

@@ -27,19 +27,19 @@ func (x *exchange) respond(o, refusal *outcome) error {
 	a := o.answer
 	x.result.FirstByte = time.Since(x.result.Began)
 	x.noteBegin(a)
-	x.lighten(a.resp)
-	x.givePlace() // a refusal may be long, and is no WebSocket
+	x.releaseBody(a.resp)
+	x.releaseSocketSlot() // a refusal may be long, and is no WebSocket
 	if !a.continuesStream() && x.client.keepalive.stop() {
 		x.client.refuseInStream(a)
 		return nil
 	}
-	x.start(a)
-	return x.copy(a)
+	x.sendHeader(a)
+	return x.copyBody(a)
 }
 
-// lighten releases the request's body and chain once the answer has begun, since a stream may last
+// releaseBody releases the request's body and chain once the answer has begun, since a stream may last
 // for minutes.
-func (x *exchange) lighten(resp *http.Response) {
+func (x *exchange) releaseBody(resp *http.Response) {
 	if b, ok := resp.Body.(interface{ TryRelease() bool }); ok && b.TryRelease() {
 		if x.body.release(); x.ticket.Spent() {
 			x.routing.releaseParser()
@@ -47,30 +47,30 @@ func (x *exchange) lighten(resp *http.Response) {
 	}
 }
 
-// unbuffered is the header by which nginx is told to pass a stream on as it comes.
-const unbuffered = "X-Accel-Buffering"
+// nginxBufferingHeader is the header by which nginx is told to pass a stream on as it comes.
+const nginxBufferingHeader = "X-Accel-Buffering"
 
-// start sends the status and the headers, unless keep-alive comments have sent theirs.
-func (x *exchange) start(a *answer) {
+// sendHeader sends the status and the headers, unless keep-alive comments have sent theirs.
+func (x *exchange) sendHeader(a *answer) {
 	c := &x.client
 	c.status, c.started = a.resp.StatusCode, true
 	x.p.metrics.countFallback(x.routing.models.fallbackFor)
 	if c.keepalive.pause() {
 		return
 	}
-	c.ownSharing(a.resp.Header)
+	c.stripBackendCORS(a.resp.Header)
 	c.copyHeader(a.resp.Header)
 	x.setRoutingHeaders(c.w.Header())
-	if a.watch.events {
-		c.w.Header()[unbuffered] = []string{"no"}
+	if a.scanner.events {
+		c.w.Header()[nginxBufferingHeader] = []string{"no"}
 	}
 	c.w.WriteHeader(c.status)
 }
 
-// copy sends the body chunk by chunk.
-func (x *exchange) copy(a *answer) error {
+// copyBody sends the body chunk by chunk.
+func (x *exchange) copyBody(a *answer) error {
 	c := &x.client
-	out := c.clientWriter(a.watch.events || a.resp.ContentLength < 0)
+	out := c.newWriter(a.scanner.events || a.resp.ContentLength < 0)
 	err := c.sendChunk(a, out)
 	for err == nil && a.err == nil {
 		a.read(x.cancel)
@@ -80,13 +80,13 @@ func (x *exchange) copy(a *answer) error {
 	c.keepalive.stop()
 	gone := c.r.Context().Err() != nil
 	if err != nil || gone && !a.delivered() {
-		x.settle(a)
+		x.chargeUsage(a)
 		return errClientGone
 	}
 	if gone {
 		a.err = io.EOF
 	}
-	x.finish(a, out)
+	x.finishResponse(a, out)
 	return nil
 }
 
@@ -95,35 +95,35 @@ func (c *client) sendChunk(a *answer, out *clientWriter) error {
 	if len(a.chunk) == 0 {
 		return nil
 	}
-	a.torn = !a.endsEvent(a.chunk)
+	a.midEvent = !a.endsEvent(a.chunk)
 	a.sent += int64(len(a.chunk))
 	if c.keepalive != nil && a.continuesStream() {
-		return c.keepalive.write(a.chunk, !a.torn)
+		return c.keepalive.write(a.chunk, !a.midEvent)
 	}
 	return out.write(a.chunk)
 }
 
-// finish ends the response as the backend did. A broken stream gets its API's error event, and
+// finishResponse ends the response as the backend did. A broken stream gets its API's error event, and
 // then its connection is cut.
-func (x *exchange) finish(a *answer, out *clientWriter) {
-	switch a.watch.end(); {
+func (x *exchange) finishResponse(a *answer, out *clientWriter) {
+	switch a.scanner.end(); {
 	case a.broken():
-		x.settle(a)
-		x.report(backend.StreamFailure)
+		x.chargeUsage(a)
+		x.reportToBreaker(backend.StreamFailure)
 		x.p.metrics.brokenStreams.Inc()
-		if a.watch.events && !a.watch.blind {
+		if a.scanner.events && !a.scanner.compressed {
 			fault := &apiError{status: http.StatusBadGateway, code: "stream_broken", message: "The backend's stream ended before it was complete."}
-			out.write(a.lastWords(fault, &x.client)) // best effort: the connection is cut next
+			out.write(a.streamErrorEvent(fault, &x.client)) // best effort: the connection is cut next
 		}
 		out.rc.Flush()
 		x.client.aborted = true
 		return
-	case a.watch.failed:
-		if !a.watch.queueFull {
-			x.report(backend.StreamFailure)
+	case a.scanner.failed:
+		if !a.scanner.queueFull {
+			x.reportToBreaker(backend.StreamFailure)
 		}
 		x.p.metrics.engineErrors.Inc()
-	case a.good:
+	case a.success:
 		x.learnUsage(a)
 	}
 	for name, values := range a.resp.Trailer {
@@ -136,7 +136,7 @@ func (x *exchange) finish(a *answer, out *clientWriter) {
 // learnUsage passes the engine's token counts to the limits, the router, the KV index and metrics.
 func (x *exchange) learnUsage(a *answer) {
 	e, model := x.client.endpoint, x.routing.parsed.Model
-	u, reported := x.settle(a)
+	u, reported := x.chargeUsage(a)
 	if !reported {
 		if e.computes && e.cbr != cbr.Other {
 			x.p.metrics.noUsage.WithLabelValues(model).Inc()

@@ -24,21 +24,21 @@ const (
 	searchBytes    = 64 << 10        // of an answer, in which its id must stand
 )
 
-// verdict is what one backend says of a response, or all of them.
-type verdict uint8
+// searchResult is what one backend says of a response, or all of them.
+type searchResult uint8
 
 const (
-	absent verdict = iota
-	kept
-	unclear // it did not answer
+	responseAbsent searchResult = iota
+	responseFound
+	searchFailed // it did not answer
 )
 
-func (v verdict) String() string { return [...]string{"absent", "found", "unclear"}[v] }
+func (v searchResult) String() string { return [...]string{"absent", "found", "unclear"}[v] }
 
 // findBackend returns the backend that stores a response, or nil if none does. It returns an error
 // if a backend that may have it does not answer.
-func (p *pins) findBackend(c *client, tenant, id string, among []*router.Backend) (*router.Backend, error) {
-	if b := p.keeper(id, among); b != nil {
+func (p *responseLocator) findBackend(c *client, tenant, id string, among []*router.Backend) (*router.Backend, error) {
+	if b := p.cachedBackend(id, among); b != nil {
 		return b, nil
 	}
 	switch {
@@ -46,37 +46,37 @@ func (p *pins) findBackend(c *client, tenant, id string, among []*router.Backend
 		return nil, nil
 	case len(among) == 1:
 		return among[0], nil // its own answer says best whether it does
-	case !fitResponseID(id), p.isAbsent(id, time.Now()):
+	case !validResponseID(id), p.isAbsent(id, time.Now()):
 		return nil, nil
 	}
 	b, v := p.search(c, id, among)
 	p.results.WithLabelValues(v.String()).Inc()
 	switch v {
-	case kept:
-		p.put(id, pin{b.ID, tenant})
+	case responseFound:
+		p.put(id, responseLocation{b.ID, tenant})
 		return b, nil
-	case absent:
+	case responseAbsent:
 		p.absent.Add(id, time.Now())
 		return nil, nil
 	}
-	return nil, keeperAway(id)
+	return nil, responseUnavailable(id)
 }
 
 // search asks the backends, several at a time, until one has the response.
-func (p *pins) search(c *client, id string, among []*router.Backend) (*router.Backend, verdict) {
+func (p *responseLocator) search(c *client, id string, among []*router.Backend) (*router.Backend, searchResult) {
 	ctx, cancel := context.WithTimeout(c.r.Context(), searchTime)
 	defer cancel()
 	select {
 	case p.searches <- struct{}{}:
 		defer func() { <-p.searches }()
 	case <-ctx.Done():
-		return nil, unclear
+		return nil, searchFailed
 	}
-	if b := p.keeper(id, among); b != nil { // found while this one waited
-		return b, kept
+	if b := p.cachedBackend(id, among); b != nil { // found while this one waited
+		return b, responseFound
 	}
 	if p.isAbsent(id, time.Now()) {
-		return nil, absent
+		return nil, responseAbsent
 	}
 	var (
 		next    atomic.Int64
@@ -90,11 +90,11 @@ func (p *pins) search(c *client, id string, among []*router.Backend) (*router.Ba
 	for range workers {
 		askers.Go(func() {
 			for i := next.Add(1) - 1; int(i) < len(among) && ctx.Err() == nil; i = next.Add(1) - 1 {
-				switch keeps(ctx, p.pool.Of(among[i]), ask, id, header) {
-				case kept:
+				switch askForResponse(ctx, p.pool.Of(among[i]), ask, id, header) {
+				case responseFound:
 					found.Store(among[i])
 					cancel()
-				case unclear:
+				case searchFailed:
 					doubt.Store(true)
 				}
 			}
@@ -103,11 +103,11 @@ func (p *pins) search(c *client, id string, among []*router.Backend) (*router.Ba
 	askers.Wait()
 	switch b := found.Load(); {
 	case b != nil:
-		return b, kept
+		return b, responseFound
 	case doubt.Load() || ctx.Err() != nil:
-		return nil, unclear
+		return nil, searchFailed
 	}
-	return nil, absent
+	return nil, responseAbsent
 }
 
 // searchHeader is what backends are asked with: engines may want the client's key.
@@ -121,32 +121,32 @@ func (c *client) searchHeader() http.Header {
 	return h
 }
 
-// keeps asks one backend, nil for one that has been removed.
-func keeps(ctx context.Context, b *backend.Backend, path, id string, header http.Header) verdict {
+// askForResponse asks one backend, nil for one that has been removed.
+func askForResponse(ctx context.Context, b *backend.Backend, path, id string, header http.Header) searchResult {
 	if b == nil {
-		return absent
+		return responseAbsent
 	}
 	if s := b.Facts().Standing(); s == router.Unhealthy || s == router.Starting {
-		return unclear
+		return searchFailed
 	}
 	resp, err := b.Do(ctx, http.MethodGet, path, header, nil)
 	if err != nil {
-		return unclear
+		return searchFailed
 	}
 	defer resp.Body.Close()
 	beginning, err := io.ReadAll(io.LimitReader(resp.Body, searchBytes))
 	switch {
 	case err != nil, resp.StatusCode >= 500 && resp.StatusCode != http.StatusNotImplemented:
-		return unclear
+		return searchFailed
 	case resp.StatusCode == http.StatusOK && bytes.Contains(beginning, []byte(`"`+id+`"`)):
-		return kept
+		return responseFound
 	}
-	return absent
+	return responseAbsent
 }
 
-// fitResponseID is whether an id may be one that an engine made: others are not worth
+// validResponseID is whether an id may be one that an engine made: others are not worth
 // asking for.
-func fitResponseID(id string) bool {
+func validResponseID(id string) bool {
 	if id == "" || len(id) > maxResponseID || id[0] == '.' {
 		return false
 	}

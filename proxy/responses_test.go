@@ -263,11 +263,11 @@ func TestOddResponseIDsAreNotAskedFor(t *testing.T) {
 		"resp_1": true, "resp-A.b": true, "": false, "..": false, "a/b": false, "a b": false, "a?b": false, "ä": false,
 		strings.Repeat("x", maxResponseID): true, strings.Repeat("x", maxResponseID+1): false,
 	} {
-		if fitResponseID(id) != want {
+		if validResponseID(id) != want {
 			t.Errorf("%q: %v", id, !want)
 		}
 	}
-	p := newPins(nil, nil)
+	p := newResponseLocator(nil, nil)
 	now := time.Now()
 	if p.absent.Add("a", now); !p.isAbsent("a", now) || p.isAbsent("a", now.Add(absentTime)) || p.isAbsent("b", now) {
 		t.Error("absence is not remembered for its time")

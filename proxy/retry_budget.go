@@ -32,7 +32,7 @@ func (b *retryBudget) slot(now time.Time) int {
 	return i
 }
 
-func (b *retryBudget) request(now time.Time) {
+func (b *retryBudget) countRequest(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.seconds[b.slot(now)].requests++

@@ -12,7 +12,7 @@ import (
 // since a stream may last for an hour; Config.WriteIdle bounds each write.
 const (
 	headerTimeout  = listen.HeaderTimeout
-	keepAlive      = listen.IdleTimeout
+	idleTimeout    = listen.IdleTimeout
 	maxHeaderBytes = 64 << 10
 	maxStreams     = 1000 // of one HTTP/2 connection
 	// writeIdle is how long a client of HTTP/2 may take nothing at all from its
@@ -28,7 +28,7 @@ func NewHTTPServer(h http.Handler, log *slog.Logger) *http.Server {
 	s := &http.Server{
 		Handler:           h,
 		ReadHeaderTimeout: headerTimeout,
-		IdleTimeout:       keepAlive,
+		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, SendPingTimeout: 30 * time.Second, WriteByteTimeout: writeIdle},
 		// What net/http has to say is about clients that misbehave.

@@ -23,7 +23,7 @@ import (
 
 // simulated is a gateway whose KV index follows the event sockets of one simulated engine.
 type simulated struct {
-	*informed
+	*indexRig
 	engine *engine.Server
 	url    string
 	reader *readers.Reader
@@ -36,7 +36,7 @@ func (eventSource) SetProblem(string) {}
 func newSimulated(t *testing.T, cfg engine.ServerConfig) *simulated {
 	cfg.Model, cfg.Speedup = "m", 200
 	cfg.Events.Endpoint, cfg.Events.Replay, cfg.Events.Bind = "tcp://127.0.0.1:0", "tcp://127.0.0.1:0", true
-	g := &simulated{informed: newInformed(t, 0, nil), engine: engine.NewServer(cfg)}
+	g := &simulated{indexRig: newIndexRig(t, 0, nil), engine: engine.NewServer(cfg)}
 	g.engine.Start(t.Context())
 	t.Cleanup(g.engine.Close)
 	server := httptest.NewServer(g.engine)
@@ -178,7 +178,7 @@ func TestAPrefixInTheCPUTierIsPredicted(t *testing.T) {
 }
 
 func TestBlocksOfASourceThatIsDownAreNotListed(t *testing.T) {
-	g := newInformed(t, 1, func(c *kvlookup.Config) {
+	g := newIndexRig(t, 1, func(c *kvlookup.Config) {
 		c.Sources = func() []kvlookup.Source { return []kvlookup.Source{{Backend: "e0", State: "connecting", Batches: 1}} }
 	})
 	g.stores("e0", 4)
@@ -194,7 +194,7 @@ func TestBlocksOfASourceThatIsDownAreNotListed(t *testing.T) {
 
 // A hybrid model announces small blocks and hits in large steps.
 func TestHitsThatTheEngineRoundsDownAreNoEviction(t *testing.T) {
-	g := newInformed(t, 0, nil)
+	g := newIndexRig(t, 0, nil)
 	e := &testEngine{model: "m"}
 	e.answer(g.renders(t, 100, 64))
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

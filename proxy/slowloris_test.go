@@ -223,7 +223,7 @@ func TestManyIdleConnectionsAreClosed(t *testing.T) {
 			synctest.Wait()
 		}
 		b.served()
-		time.Sleep(keepAlive + time.Second)
+		time.Sleep(idleTimeout + time.Second)
 		for _, c := range idle {
 			if _, after := ended(c); after != 0 {
 				b.Fatalf("a connection was open for %v more", after)
@@ -405,11 +405,11 @@ func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
 		}
 		whole := strings.Replace(post1("Content-Length: 27\r\n", smallChat), "close", "keep-alive", 1)
 		c := b.dial(8443)
-		time.Sleep(keepAlive - time.Second)
+		time.Sleep(idleTimeout - time.Second)
 		s := secure(c, "http/1.1")
 		answers := bufio.NewReader(s)
 		for range 3 {
-			time.Sleep(keepAlive - time.Second)
+			time.Sleep(idleTimeout - time.Second)
 			io.WriteString(s, whole)
 			resp, err := http.ReadResponse(answers, nil)
 			if err != nil || resp.StatusCode != 200 {
@@ -430,7 +430,7 @@ func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
 			b.Errorf("a handshake that does not go on: %v", after)
 		}
 		c = b.dial(8443)
-		if _, after := ended(c); after > keepAlive {
+		if _, after := ended(c); after > idleTimeout {
 			b.Errorf("a connection without a handshake: %v", after)
 		}
 		// HTTP/2 has pauses of its own.

@@ -257,7 +257,7 @@ func TestNoHeaderOfAClientPassesForOneOfTheGateways(t *testing.T) {
 			}
 			r := requests[0]
 			for name, want := range map[string]func(string) bool{
-				"X-Request-Id":      fitID,
+				"X-Request-Id":      validRequestID,
 				"X-Forwarded-For":   func(v string) bool { return v == "127.0.0.1" },
 				"X-Forwarded-Host":  func(v string) bool { return v == "x" },
 				"X-Forwarded-Proto": func(v string) bool { return v == "http" },

@@ -53,8 +53,8 @@ type queueStatus struct {
 	Waiting int64 `json:"waiting"`
 }
 
-// mostLimits bounds the tenants that status lists.
-const mostLimits = 1000
+// maxListedLimits bounds the tenants that status lists.
+const maxListedLimits = 1000
 
 type backendStatus struct {
 	backend.Status
@@ -103,8 +103,8 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 			Held: a.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded,
 		},
 		Divergence: cluster.Divergence,
-		Limits:     a.Cluster.Limits(mostLimits),
-		Queue:      queueStatus{Waiting: a.Proxy.waiting()},
+		Limits:     a.Cluster.Limits(maxListedLimits),
+		Queue:      queueStatus{Waiting: a.Proxy.queueLength()},
 	})
 }
 

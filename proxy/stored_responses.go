@@ -4,8 +4,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	lru "github.com/hashicorp/golang-lru/v2"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
 	"kvca/router"
@@ -13,26 +13,26 @@ import (
 
 // Bounds on what is remembered of stored responses, which take about 200 bytes each.
 const (
-	maxPins       = 1 << 16
-	maxAbsent     = 1 << 12
-	maxResponseID = 128 // bytes; longer ids are not remembered
+	maxResponseLocations = 1 << 16
+	maxAbsent            = 1 << 12
+	maxResponseID        = 128 // bytes; longer ids are not remembered
 )
 
-// pin is the backend that stores a response, and the tenant that made it ("" for none).
-type pin struct{ backend, tenant string }
+// responseLocation is the backend that stores a response, and the tenant that made it ("" for none).
+type responseLocation struct{ backend, tenant string }
 
-// pins finds the backend that stores a response of /v1/responses. It remembers ids, the least
+// responseLocator finds the backend that stores a response of /v1/responses. It remembers ids, the least
 // recently used evicted first, and asks the backends about others.
-type pins struct {
+type responseLocator struct {
 	pool     *backend.Pool
 	results  *prometheus.CounterVec // of searches
-	cache    *lru.Cache[string, pin]
+	cache    *lru.Cache[string, responseLocation]
 	absent   *lru.Cache[string, time.Time] // when a search found nothing
 	searches chan struct{}                 // semaphore
 }
 
-func newPins(pool *backend.Pool, results *prometheus.CounterVec) *pins {
-	return &pins{pool, results, newLRU[pin](maxPins), newLRU[time.Time](maxAbsent), make(chan struct{}, maxSearches)}
+func newResponseLocator(pool *backend.Pool, results *prometheus.CounterVec) *responseLocator {
+	return &responseLocator{pool, results, newLRU[responseLocation](maxResponseLocations), newLRU[time.Time](maxAbsent), make(chan struct{}, maxSearches)}
 }
 
 func newLRU[V any](size int) *lru.Cache[string, V] {
@@ -43,25 +43,25 @@ func newLRU[V any](size int) *lru.Cache[string, V] {
 	return cache
 }
 
-func (p *pins) put(response string, of pin) {
+func (p *responseLocator) put(response string, of responseLocation) {
 	if len(response) <= maxResponseID {
 		p.cache.Add(response, of)
 	}
 }
 
 // madeBy is whether the response is remembered as the tenant's.
-func (p *pins) madeBy(response, tenant string) bool {
+func (p *responseLocator) madeBy(response, tenant string) bool {
 	of, known := p.cache.Peek(response)
 	return known && of.tenant == tenant
 }
 
-func (p *pins) isAbsent(response string, now time.Time) bool {
+func (p *responseLocator) isAbsent(response string, now time.Time) bool {
 	since, known := p.absent.Get(response)
 	return known && now.Sub(since) < absentTime
 }
 
-// keeper returns the backend that is remembered for a response, or nil if it is not among these.
-func (p *pins) keeper(response string, among []*router.Backend) *router.Backend {
+// cachedBackend returns the backend that is remembered for a response, or nil if it is not among these.
+func (p *responseLocator) cachedBackend(response string, among []*router.Backend) *router.Backend {
 	of, known := p.cache.Get(response)
 	if !known {
 		return nil
@@ -76,7 +76,7 @@ func (p *pins) keeper(response string, among []*router.Backend) *router.Backend 
 
 // pinStoredResponse restricts a request that names a stored response to the backend that has it.
 func (x *exchange) pinStoredResponse() error {
-	r, inPath := &x.routing, x.client.endpoint.ids
+	r, inPath := &x.routing, x.client.endpoint.hasResponseID
 	id, param := r.parsed.PreviousResponseID, "previous_response_id"
 	if inPath {
 		id, _, _ = strings.Cut(x.client.r.URL.Path[len(responsesPrefix):], "/")
@@ -85,13 +85,13 @@ func (x *exchange) pinStoredResponse() error {
 	if id == "" {
 		return nil
 	}
-	if err := x.admit(); err != nil { // a search is work for the backends
+	if err := x.checkLimits(); err != nil { // a search is work for the backends
 		return err
 	}
-	if !x.cfg.ShareResponses && !x.caller.ownsResponse(id, x.cfg.Key, x.p.pins) {
+	if !x.cfg.ShareResponses && !x.caller.ownsResponse(id, x.cfg.Key, x.p.responses) {
 		return responseNotFound(id, param)
 	}
-	b, err := x.p.pins.findBackend(&x.client, x.caller.name(), id, r.backends)
+	b, err := x.p.responses.findBackend(&x.client, x.caller.name(), id, r.backends)
 	switch {
 	case err != nil:
 		return err
@@ -100,14 +100,14 @@ func (x *exchange) pinStoredResponse() error {
 	case b == nil:
 		return nil // an engine refuses it in its own words
 	case b.Standing() == router.Unhealthy, b.Standing() == router.Starting:
-		return keeperAway(id)
+		return responseUnavailable(id)
 	}
 	r.backends, r.request.Pin = []*router.Backend{b}, b
 	return nil
 }
 
-// keeperAway is the error where only a backend that is down can have the response.
-func keeperAway(id string) *apiError {
+// responseUnavailable is the error where only a backend that is down can have the response.
+func responseUnavailable(id string) *apiError {
 	e := unavailable("response_unavailable", "The backend that keeps the response "+quoteShort(id)+" can't be asked now. Try again, or send the whole conversation instead.")
 	e.param = "response_id"
 	return e

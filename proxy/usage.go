@@ -18,12 +18,12 @@ func (u *usage) merge(v usage) {
 }
 
 // usage is what the answer said, once it has gone by.
-func (w *watch) usage() (usage, bool) {
-	u := w.seen
-	if len(w.kept) > 0 {
-		u = parseUsage(w.kept)
+func (w *responseScanner) usage() (usage, bool) {
+	u := w.reported
+	if len(w.usageText) > 0 {
+		u = parseUsage(w.usageText)
 		if w.native {
-			u = parseOwn(w.kept)
+			u = parseNativeUsage(w.usageText)
 		}
 	}
 	return u, u.prompt > 0
@@ -48,23 +48,23 @@ var (
 // Engines' own endpoints report beside the answer, under names of their own: SGLang,
 // Ollama, llama.cpp.
 var (
-	ownPromptKeys = [][]byte{[]byte(`"prompt_tokens"`), []byte(`"prompt_eval_count"`), []byte(`"tokens_evaluated"`)}
-	ownCachedKeys = [][]byte{[]byte(`"cached_tokens"`), []byte(`"cache_n"`)}
-	ownOutputKeys = [][]byte{[]byte(`"completion_tokens"`), []byte(`"eval_count"`), []byte(`"tokens_predicted"`)}
+	nativePromptKeys = [][]byte{[]byte(`"prompt_tokens"`), []byte(`"prompt_eval_count"`), []byte(`"tokens_evaluated"`)}
+	nativeCachedKeys = [][]byte{[]byte(`"cached_tokens"`), []byte(`"cache_n"`)}
+	nativeOutputKeys = [][]byte{[]byte(`"completion_tokens"`), []byte(`"eval_count"`), []byte(`"tokens_predicted"`)}
 )
 
-func mentionsOwn(b []byte) bool {
-	return firstNumber(b, ownPromptKeys, 0) > 0
+func hasNativeUsage(b []byte) bool {
+	return firstNumber(b, nativePromptKeys, 0) > 0
 }
 
-// parseOwn reads what an engine reports at an endpoint of its own.
-func parseOwn(b []byte) usage {
-	u := usage{prompt: firstNumber(b, ownPromptKeys, 0), cached: firstNumber(b, ownCachedKeys, -1), completion: firstNumber(b, ownOutputKeys, 0)}
+// parseNativeUsage reads what an engine reports at an endpoint of its own.
+func parseNativeUsage(b []byte) usage {
+	u := usage{prompt: firstNumber(b, nativePromptKeys, 0), cached: firstNumber(b, nativeCachedKeys, -1), completion: firstNumber(b, nativeOutputKeys, 0)}
 	u.cached = min(u.cached, u.prompt)
 	return u
 }
 
-func mentionsPrompt(b []byte) bool {
+func hasPromptTokens(b []byte) bool {
 	return bytes.Contains(b, promptKeys[0]) || bytes.Contains(b, promptKeys[1])
 }
 
@@ -76,8 +76,8 @@ func parseUsage(b []byte) usage {
 	}
 	b = b[at:]
 	u := usage{prompt: firstNumber(b, promptKeys, 0), cached: firstNumber(b, cachedKeys, -1), completion: firstNumber(b, outputKeys, 0)}
-	if read := number(b, anthropicRead, -1); read >= 0 {
-		u.prompt += read + number(b, anthropicWrite, 0)
+	if read := numberAfter(b, anthropicRead, -1); read >= 0 {
+		u.prompt += read + numberAfter(b, anthropicWrite, 0)
 	}
 	u.cached = min(u.cached, u.prompt)
 	return u
@@ -85,16 +85,16 @@ func parseUsage(b []byte) usage {
 
 func firstNumber(b []byte, keys [][]byte, absent int64) int64 {
 	for _, key := range keys {
-		if n := number(b, key, absent); n != absent {
+		if n := numberAfter(b, key, absent); n != absent {
 			return n
 		}
 	}
 	return absent
 }
 
-// number is the whole number that follows a quoted name, absent where there is
+// numberAfter is the whole number that follows a quoted name, absent where there is
 // none. Twelve digits are more tokens than any prompt has.
-func number(b, key []byte, absent int64) int64 {
+func numberAfter(b, key []byte, absent int64) int64 {
 	at := bytes.Index(b, key)
 	if at < 0 {
 		return absent

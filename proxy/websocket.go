@@ -22,7 +22,7 @@ func (r *routing) identifySocket() error {
 		}
 		return &apiError{status: http.StatusUpgradeRequired, code: "upgrade_required", message: "The path " + r.client.endpoint.path + " is for WebSockets: connect by HTTP/1.1 with Upgrade: websocket."}
 	}
-	r.rewritten = ""
+	r.rewrittenTarget = ""
 	query, err := url.ParseQuery(r.client.r.URL.RawQuery)
 	if err != nil {
 		return badRequest("invalid_query", "The query can't be read without doubt: "+err.Error()+".", "")
@@ -33,7 +33,7 @@ func (r *routing) identifySocket() error {
 	}
 	name := strings.Join(names, "")
 	if name == "" {
-		return r.identifyOnly()
+		return r.identifyWithoutModel()
 	}
 	model, _, err := r.models.resolveModel(name)
 	if err != nil {
@@ -41,7 +41,7 @@ func (r *routing) identifySocket() error {
 	}
 	r.setModel(cbr.Request{Model: model, ClientModel: name}, 0)
 	if name != model {
-		r.rewritten = r.client.r.URL.EscapedPath() + "?" + withModel(r.client.r.URL.RawQuery, model)
+		r.rewrittenTarget = r.client.r.URL.EscapedPath() + "?" + withModel(r.client.r.URL.RawQuery, model)
 	}
 	return nil
 }
@@ -68,8 +68,8 @@ func withModel(query, model string) string {
 // the end of one of the subprotocols that they offer.
 const keyProtocol = "openai-insecure-api-key."
 
-// offers is the header in which a client offers subprotocols, and an engine chooses one.
-const offers = "Sec-Websocket-Protocol"
+// protocolHeader is the header in which a client offers subprotocols, and an engine chooses one.
+const protocolHeader = "Sec-Websocket-Protocol"
 
 // chooseProtocol is the subprotocol to answer with where the engine chose none: browsers close
 // a WebSocket when none of what they offered is chosen. It is "" where none was offered, and
@@ -88,11 +88,11 @@ func chooseProtocol(offered []string) (chosen string) {
 	return chosen
 }
 
-// liftKey takes a key out of the offered subprotocols, to where keys are looked for.
-func liftKey(h http.Header) {
+// moveKeyToHeader takes a key out of the offered subprotocols, to where keys are looked for.
+func moveKeyToHeader(h http.Header) {
 	var left []string
 	var keys []string
-	for _, line := range h[offers] {
+	for _, line := range h[protocolHeader] {
 		for word := range strings.SplitSeq(line, ",") {
 			word = strings.TrimSpace(word)
 			if found, ok := strings.CutPrefix(word, keyProtocol); ok {
@@ -105,8 +105,8 @@ func liftKey(h http.Header) {
 	if len(keys) == 0 {
 		return
 	}
-	if delete(h, offers); len(left) > 0 {
-		h[offers] = []string{strings.Join(left, ", ")}
+	if delete(h, protocolHeader); len(left) > 0 {
+		h[protocolHeader] = []string{strings.Join(left, ", ")}
 	}
 	if h["Authorization"] == nil {
 		h["Authorization"] = []string{"Bearer " + keys[0]}
@@ -114,23 +114,23 @@ func liftKey(h http.Header) {
 	h["Api-Key"] = append(h["Api-Key"], keys...) // keys that differ are for Find to refuse
 }
 
-// takePlace counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,
+// acquireSocketSlot counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,
 // so that concurrent handshakes stay within the bound, and none waits in vain.
-func (x *exchange) takePlace() error {
+func (x *exchange) acquireSocketSlot() error {
 	if !x.client.endpoint.socket {
 		return nil
 	}
-	if x.hasSocketSlot = x.p.sockets.take(x.cfg.MaxSockets); !x.hasSocketSlot {
+	if x.hasSocketSlot = x.p.sockets.acquireSlot(x.cfg.MaxSockets); !x.hasSocketSlot {
 		return unavailable("gateway_busy", "The gateway has as many WebSockets open as it may. Try again shortly.")
 	}
 	return nil
 }
 
-// givePlace undoes takePlace. A second call does nothing.
-func (x *exchange) givePlace() {
+// releaseSocketSlot undoes acquireSocketSlot. A second call does nothing.
+func (x *exchange) releaseSocketSlot() {
 	if x.hasSocketSlot {
 		x.hasSocketSlot = false
-		x.p.sockets.give()
+		x.p.sockets.releaseSlot()
 	}
 }
 
@@ -138,20 +138,20 @@ func (x *exchange) givePlace() {
 func (x *exchange) tunnel(resp *http.Response) error {
 	end, ok := resp.Body.(io.ReadWriteCloser)
 	if !ok || !strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
-		x.report(backend.BrokenConnection)
+		x.reportToBreaker(backend.BrokenConnection)
 		return x.upstreamError(&backend.Error{Backend: x.ticket.Backend.ID, Failure: backend.BrokenConnection, Err: errors.New("it switched to a protocol that nobody asked for")})
 	}
 	x.p.metrics.sockets.Inc()
 	defer x.p.metrics.sockets.Dec()
 	x.ticket.Begin()
-	x.report(backend.NoFailure)
+	x.reportToBreaker(backend.NoFailure)
 	x.result.FirstByte = time.Since(x.result.Began)
 	x.p.metrics.countFallback(x.routing.models.fallbackFor)
 	x.client.copyHeader(resp.Header)
 	head := x.client.w.Header()
 	x.setRoutingHeaders(head)
-	if protocol := chooseProtocol(x.caller.offered); protocol != "" && head[offers] == nil {
-		head[offers] = []string{protocol}
+	if protocol := chooseProtocol(x.caller.subprotocols); protocol != "" && head[protocolHeader] == nil {
+		head[protocolHeader] = []string{protocol}
 	}
 	conn, buffered, err := http.NewResponseController(x.client.w).Hijack()
 	if err != nil {
@@ -161,15 +161,15 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	head["Connection"], head["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
 	early := make([]byte, buffered.Reader.Buffered())
 	_, _ = io.ReadFull(buffered.Reader, early) // they are there
-	var welcome func() bool
+	var keyValid func() bool
 	if x.caller.tenant != nil {
-		welcome = func() bool { return x.caller.stillWelcome(x.p.services.Tenants, x.routing.parsed.Model) }
+		keyValid = func() bool { return x.caller.keyStillValid(x.p.services.Tenants, x.routing.parsed.Model) }
 	}
-	s := newSocket(conn, &impatient{ReadWriteCloser: end, idle: x.cfg.WriteIdle}, x.cfg.SocketIdle, welcome)
-	defer s.leave()
-	x.p.sockets.enter(s)
-	defer x.p.sockets.leave(s)
-	if s.greet(head, early, x.cfg.WriteIdle) {
+	s := newSocketTunnel(conn, &backendWriter{ReadWriteCloser: end, idle: x.cfg.WriteIdle}, x.cfg.SocketIdle, keyValid)
+	defer s.close()
+	x.p.sockets.add(s)
+	defer x.p.sockets.remove(s)
+	if s.sendHandshake(head, early, x.cfg.WriteIdle) {
 		s.run(x.cfg.WriteIdle)
 	}
 	return nil

@@ -7,51 +7,51 @@ import (
 )
 
 // The index is not used for a model if over a quarter of its last predictions were wrong, out of at
-// least creditLeast and at most creditWindow. A wrong template or tokenizer errs every time, a
+// least minPredictions and at most accuracyWindow. A wrong template or tokenizer errs every time, a
 // thrashing cache only now and then.
 const (
-	creditWindow = 64
-	creditLeast  = 24
+	accuracyWindow = 64
+	minPredictions = 24
 	// It is asked again after firstBan, and after twice as long each time that it is
-	// found wrong again, up to lastBan.
+	// found wrong again, up to maxBan.
 	firstBan = time.Minute
-	lastBan  = 30 * time.Minute
-	// creditModels bounds how many models are watched. Models come from engines.
-	creditModels = 4096
+	maxBan   = 30 * time.Minute
+	// maxModels bounds how many models are watched. Models come from engines.
+	maxModels = 4096
 )
 
-// credit tracks for each model whether predictions come true.
-type credit struct {
+// accuracy tracks for each model whether predictions come true.
+type accuracy struct {
 	mu     sync.Mutex
-	models map[string]*standing
+	models map[string]*history
 }
 
-// standing has a bit for each of a model's last predictions, and its current ban.
-type standing struct {
+// history has a bit for each of a model's last predictions, and its current ban.
+type history struct {
 	wrong, seen uint64
 	until, ban  time.Duration
 }
 
-func newCredit() *credit { return &credit{models: make(map[string]*standing)} }
+func newAccuracy() *accuracy { return &accuracy{models: make(map[string]*history)} }
 
-// may is whether the index may be asked about a model.
-func (t *credit) may(model string, now time.Duration) bool {
+// trusted is whether the index may be asked about a model.
+func (t *accuracy) trusted(model string, now time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := t.models[model]
 	return r == nil || now >= r.until
 }
 
-// saw records one prediction. If that starts a ban, it returns its length.
-func (t *credit) saw(model string, wrong bool, now time.Duration) (ban time.Duration) {
+// record records one prediction. If that starts a ban, it returns its length.
+func (t *accuracy) record(model string, wrong bool, now time.Duration) (ban time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := t.models[model]
 	if r == nil {
-		if len(t.models) >= creditModels {
+		if len(t.models) >= maxModels {
 			return 0
 		}
-		r = new(standing)
+		r = new(history)
 		t.models[model] = r
 	}
 	if now < r.until {
@@ -62,19 +62,19 @@ func (t *credit) saw(model string, wrong bool, now time.Duration) (ban time.Dura
 		r.wrong |= 1
 	}
 	seen, bad := bits.OnesCount64(r.seen), bits.OnesCount64(r.wrong)
-	if seen >= creditLeast && 4*bad > seen {
-		r.ban = min(max(2*r.ban, firstBan), lastBan)
+	if seen >= minPredictions && 4*bad > seen {
+		r.ban = min(max(2*r.ban, firstBan), maxBan)
 		r.wrong, r.seen, r.until = 0, 0, now+r.ban
 		return r.ban
 	}
-	if seen == creditWindow && 16*bad <= seen {
+	if seen == accuracyWindow && 16*bad <= seen {
 		r.ban = 0 // it has earned a first ban again
 	}
 	return 0
 }
 
 // banned lists the models that the index is not asked about.
-func (t *credit) banned(now time.Duration) (models []string) {
+func (t *accuracy) banned(now time.Duration) (models []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for model, r := range t.models {

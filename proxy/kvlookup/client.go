@@ -38,12 +38,12 @@ type Config struct {
 
 // Client looks requests up in the KV index. It is safe for concurrent use.
 type Client struct {
-	cfg     Config
-	metrics *knowledgeMetrics
-	credit  *credit
-	records records
-	covers  covers
-	queries sync.Pool
+	cfg         Config
+	metrics     *metrics
+	accuracy    *accuracy
+	predictions predictionStats
+	coverage    coverage
+	queries     sync.Pool
 }
 
 // New makes a client and registers its metrics.
@@ -59,9 +59,9 @@ func New(cfg Config) (*Client, error) {
 		began := time.Now()
 		cfg.Now = func() time.Duration { return time.Since(began) }
 	}
-	c := &Client{cfg: cfg, credit: newCredit(), metrics: newKnowledgeMetrics(cfg.Registerer)}
-	c.records.of = make(map[string]Predictions)
-	c.covers.last = make(map[string]time.Duration)
+	c := &Client{cfg: cfg, accuracy: newAccuracy(), metrics: newMetrics(cfg.Registerer)}
+	c.predictions.byBackend = make(map[string]Predictions)
+	c.coverage.last = make(map[string]time.Duration)
 	c.queries.New = func() any { return &Query{client: c} }
 	if cfg.Registerer == nil {
 		return c, nil

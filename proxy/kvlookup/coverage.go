@@ -6,38 +6,38 @@ import (
 	"time"
 )
 
-// covers remembers which models the index covered recently, so that losing their sources shows.
-type covers struct {
+// coverage remembers which models the index covered recently, so that losing their sources shows.
+type coverage struct {
 	mu   sync.Mutex
 	last map[string]time.Duration // when a model was covered
 }
 
-// lossSaid is how long a model without sources is reported. After that it counts as intended.
-const lossSaid = time.Hour
+// reportLossFor is how long a model without sources is reported. After that it counts as intended.
+const reportLossFor = time.Hour
 
-// is notes that the index covers a model.
-func (c *covers) is(model string, now time.Duration) {
+// markCovered notes that the index covers a model.
+func (c *coverage) markCovered(model string, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, known := c.last[model]; known || len(c.last) < creditModels {
+	if _, known := c.last[model]; known || len(c.last) < maxModels {
 		c.last[model] = now
 	}
 }
 
-// was is whether the index covered a model within the last hour.
-func (c *covers) was(model string, now time.Duration) bool {
+// recentlyCovered is whether the index covered a model within the last hour.
+func (c *coverage) recentlyCovered(model string, now time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	last, known := c.last[model]
-	return known && now-last < lossSaid
+	return known && now-last < reportLossFor
 }
 
-// lost lists the models that were covered recently and are not among covered.
-func (c *covers) lost(now time.Duration, covered []string) (models []string) {
+// missing lists the models that were covered recently and are not among covered.
+func (c *coverage) missing(now time.Duration, covered []string) (models []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for model, last := range c.last {
-		if now-last < lossSaid && !slices.Contains(covered, model) {
+		if now-last < reportLossFor && !slices.Contains(covered, model) {
 			models = append(models, model)
 		}
 	}

@@ -39,7 +39,7 @@ func (c *Client) List(filter kvindex.Filter, cursor uint64, limit int) Page {
 	for i := range list {
 		page.Blocks = append(page.Blocks, rowsOf(&list[i], names, &filter)...)
 	}
-	page.Models, page.Next = c.indexModels(), next
+	page.Models, page.Next = c.coveredModels(), next
 	return page
 }
 

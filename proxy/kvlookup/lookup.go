@@ -52,13 +52,13 @@ type Query struct {
 // index covers none of the backends; otherwise route.Index is valid until the query is closed.
 func (c *Client) Lookup(ctx context.Context, p Prompt, route *router.Request) (q *Query) {
 	if model := p.Parsed.Model; covered(p.Backends) {
-		c.covers.is(model, c.cfg.Now())
+		c.coverage.markCovered(model, c.cfg.Now())
 		q = c.queries.Get().(*Query)
 		route.Unbelieved = c.cfg.LoadOnly[model] || c.cfg.LoadOnly[""]
 		if route.Fallback = q.run(ctx, &p); route.Fallback == "" {
 			route.Index = &q.answer
 		}
-	} else if c.covers.was(model, c.cfg.Now()) { // its sources are gone
+	} else if c.coverage.recentlyCovered(model, c.cfg.Now()) { // its sources are gone
 		route.Fallback = noSource
 	}
 	if route.Fallback != "" && !p.DryRun {
@@ -82,7 +82,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 		return noSource
 	case p.Parsed.PreviousResponseID != "", p.Path != p.Endpoint.String():
 		return prompt.UnsupportedEndpoint // the body is not the prompt that the engine computes
-	case !c.credit.may(p.Parsed.Model, c.cfg.Now()):
+	case !c.accuracy.trusted(p.Parsed.Model, c.cfg.Now()):
 		return distrusted
 	}
 	began := c.cfg.Now()

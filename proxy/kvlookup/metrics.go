@@ -9,8 +9,8 @@ import (
 	"kvca/proxy/engine/prompt"
 )
 
-// knowledgeMetrics count lookups and how right they were. Labels are backends and closed sets.
-type knowledgeMetrics struct {
+// metrics count lookups and how right they were. Labels are backends and closed sets.
+type metrics struct {
 	tokens, lookup      prometheus.Histogram
 	sources             *prometheus.CounterVec
 	predicted, reported *prometheus.CounterVec
@@ -19,7 +19,7 @@ type knowledgeMetrics struct {
 	lengths, distrusted prometheus.Counter
 }
 
-func newKnowledgeMetrics(reg prometheus.Registerer) *knowledgeMetrics {
+func newMetrics(reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	vec := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
@@ -27,7 +27,7 @@ func newKnowledgeMetrics(reg prometheus.Registerer) *knowledgeMetrics {
 	seconds := func(name, help string, first float64) prometheus.Histogram {
 		return f.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(first, 2, 14)})
 	}
-	m := &knowledgeMetrics{
+	m := &metrics{
 		tokens:     seconds("kvca_index_tokens_seconds", "Time that a request waited for its tokens.", 5e-5),
 		lookup:     seconds("kvca_index_lookup_seconds", "Time to look a prompt up in the precise index, hashing included.", 2e-6),
 		sources:    vec("kvca_index_tokens_total", "Requests whose tokens were found, by how.", "source"),

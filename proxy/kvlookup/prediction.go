@@ -59,7 +59,7 @@ func (q *Query) compare(b *router.Backend, predicted, cached int64) {
 		c.metrics.wrong.WithLabelValues(b.ID, "more").Inc()
 		one.More = 1
 	}
-	c.records.add(b.ID, one)
+	c.predictions.add(b.ID, one)
 	q.recordAccuracy(max(predicted-cached, cached-predicted) > block, "engines report other cached tokens than the index predicts",
 		"backend", b.ID, "predicted", predicted, "reported", cached)
 }
@@ -67,7 +67,7 @@ func (q *Query) compare(b *router.Backend, predicted, cached int64) {
 // recordAccuracy counts one prediction, and warns if the index is no longer used for the model.
 func (q *Query) recordAccuracy(wrong bool, why string, attrs ...any) {
 	c, model := q.client, q.request.Model
-	if ban := c.credit.saw(model, wrong, c.cfg.Now()); ban > 0 {
+	if ban := c.accuracy.record(model, wrong, c.cfg.Now()); ban > 0 {
 		c.metrics.distrusted.Inc()
 		c.cfg.Logger.Warn("the KV index is wrong about a model: the block map decides for a while",
 			append([]any{"model", model, "why", why, "for", ban.Round(time.Second)}, attrs...)...)
@@ -85,26 +85,26 @@ type Predictions struct {
 	More    uint64 `json:"more"`
 }
 
-// records has the predictions of each backend since the process started.
-type records struct {
-	mu sync.Mutex
-	of map[string]Predictions
+// predictionStats has the predictions of each backend since the process started.
+type predictionStats struct {
+	mu        sync.Mutex
+	byBackend map[string]Predictions
 }
 
-func (r *records) add(backend string, one Predictions) {
+func (r *predictionStats) add(backend string, one Predictions) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p := r.of[backend]
-	r.of[backend] = Predictions{p.Predicted + one.Predicted, p.Reported + one.Reported, p.Answers + 1, p.Less + one.Less, p.More + one.More}
+	p := r.byBackend[backend]
+	r.byBackend[backend] = Predictions{p.Predicted + one.Predicted, p.Reported + one.Reported, p.Answers + 1, p.Less + one.Less, p.More + one.More}
 }
 
 // Predictions returns the sums of those backends that have any, by ID.
 func (c *Client) Predictions(backends []*router.Backend) map[string]Predictions {
-	c.records.mu.Lock()
-	defer c.records.mu.Unlock()
+	c.predictions.mu.Lock()
+	defer c.predictions.mu.Unlock()
 	list := make(map[string]Predictions)
 	for _, b := range backends {
-		if p, ok := c.records.of[b.ID]; ok {
+		if p, ok := c.predictions.byBackend[b.ID]; ok {
 			list[b.ID] = p
 		}
 	}

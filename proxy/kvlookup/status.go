@@ -79,12 +79,12 @@ func (c *Client) Status() Status {
 	held := c.cfg.Index.Stats()
 	s.Entries, s.Blocks, s.Bytes, s.MaxBytes, s.Dropped = held.Entries, held.Blocks, held.Bytes, held.MaxBytes, held.Dropped
 	s.Sources = append(s.Sources, c.cfg.Sources()...)
-	for _, model := range c.indexModels() {
+	for _, model := range c.coveredModels() {
 		s.Tokenizers = append(s.Tokenizers, newTokenizerStatus(c.cfg.Prompts.Report(model)))
 	}
-	s.Distrusted = append(s.Distrusted, c.credit.banned(c.cfg.Now())...)
+	s.Distrusted = append(s.Distrusted, c.accuracy.banned(c.cfg.Now())...)
 	slices.Sort(s.Distrusted)
-	if s.Lost = append(s.Lost, c.covers.lost(c.cfg.Now(), c.indexModels())...); len(s.Lost) > 0 {
+	if s.Lost = append(s.Lost, c.coverage.missing(c.cfg.Now(), c.coveredModels())...); len(s.Lost) > 0 {
 		slices.Sort(s.Lost)
 		s.Status = "lost"
 	}
@@ -100,7 +100,7 @@ func (c *Client) Status() Status {
 	return s
 }
 
-func (c *Client) indexModels() []string {
+func (c *Client) coveredModels() []string {
 	models := []string{}
 	for _, model := range c.cfg.Pool.Models() {
 		if members, _ := c.cfg.Pool.Model(model); covered(members) {

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"kvca/proxy"
+	"kvca/proxy/bodyfilter"
 	"kvca/proxy/discovery"
-	"kvca/proxy/steer"
 	"kvca/proxy/tenant"
 )
 
@@ -185,7 +185,7 @@ func (f *Access) finish(s *Settings) (faults []error) {
 		faults = append(faults, errors.New("proxy_protocol_required: no network is named: want --proxy-protocol too"))
 	}
 	s.Proxy.Steering = proxy.Steering{Headers: f.steering != steeringPass}
-	fields := append(steer.DefaultFields(), f.steeringFields...)
+	fields := append(bodyfilter.DefaultFields(), f.steeringFields...)
 	switch f.steering {
 	case steeringStrip:
 		s.Proxy.Steering.Strip = fields

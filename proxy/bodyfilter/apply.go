@@ -1,4 +1,4 @@
-package steer
+package bodyfilter
 
 import "encoding/json"
 

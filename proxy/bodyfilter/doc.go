@@ -1,4 +1,4 @@
-// Package steer edits the top-level members of a request's JSON body: it takes
+// Package bodyfilter edits the top-level members of a request's JSON body: it takes
 // away or refuses those that steer an engine past the gateway, and gives a tenant
 // its own cache salt. All other bytes stay as the client sent them.
 //
@@ -22,4 +22,4 @@
 // allocated unless something is edited; then one buffer of the body's size.
 // Values nest at most MaxDepth deep. Rules are read only: any number of
 // goroutines may apply the same ones.
-package steer
+package bodyfilter

@@ -194,7 +194,7 @@ func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 		})
 	}
 	for path, e := range g.proxy.config().endpoints {
-		if e.local != nil || e.socket || e.anywhere {
+		if e.local != nil || e.socket || e.anyBackend {
 			continue
 		}
 		for _, body := range []string{
@@ -205,7 +205,7 @@ func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 				continue // a name like any other
 			}
 			kinds := []string{"application/json", "text/plain", "application/x-www-form-urlencoded", ""}
-			if !e.form && !e.foreign {
+			if !e.form && !e.custom {
 				kinds = append(kinds, "multipart/form-data; boundary=b")
 			}
 			for _, kind := range kinds {
@@ -360,7 +360,7 @@ func TestKeysOfAWebSocketAreAllLookedAt(t *testing.T) {
 		if c.authorization != "" {
 			h.Set("Authorization", c.authorization)
 		}
-		liftKey(h)
+		moveKeyToHeader(h)
 		var keys []string
 		for _, name := range []string{"Authorization", "Api-Key"} {
 			for _, value := range h[name] {

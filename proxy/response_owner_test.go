@@ -98,7 +98,7 @@ func TestStoredResponsesBelongToTheirTenant(t *testing.T) {
 }
 
 func BenchmarkCheckOwner(b *testing.B) {
-	who, key, known := caller{tenant: &tenant.Tenant{Name: "acme"}}, DefaultConfig().Key, newPins(nil, nil)
+	who, key, known := caller{tenant: &tenant.Tenant{Name: "acme"}}, DefaultConfig().Key, newResponseLocator(nil, nil)
 	id := who.newResponseID(key)
 	for b.Loop() {
 		if !who.ownsResponse(id, key, known) {

@@ -482,12 +482,12 @@ func TestWhatIsNoWebSocketIsToldSo(t *testing.T) {
 
 func TestAKeyAmongSubprotocolsIsLifted(t *testing.T) {
 	h := http.Header{"Sec-Websocket-Protocol": {"realtime, openai-insecure-api-key.kvca-1", "openai-beta.realtime-v1"}}
-	liftKey(h)
+	moveKeyToHeader(h)
 	if h.Get("Authorization") != "Bearer kvca-1" || h.Get("Sec-Websocket-Protocol") != "realtime, openai-beta.realtime-v1" {
 		t.Errorf("%v", h)
 	}
 	h = http.Header{"Sec-Websocket-Protocol": {"realtime"}}
-	if liftKey(h); len(h) != 1 || h.Get("Sec-Websocket-Protocol") != "realtime" {
+	if moveKeyToHeader(h); len(h) != 1 || h.Get("Sec-Websocket-Protocol") != "realtime" {
 		t.Errorf("%v", h)
 	}
 }

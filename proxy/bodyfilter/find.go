@@ -1,4 +1,4 @@
-package steer
+package bodyfilter
 
 // Find returns the values, as they stand, of all members of a body's object that have one of
 // the names: with escapes decoded and without regard to case, since parsers differ in which

@@ -22,23 +22,23 @@ import (
 const responseIDPrefix = "resp_"
 
 // newResponseID makes an id of 64 random bits and the tenant's mark, in hex as engines write ids.
-func (who *caller) newResponseID(key chain.Key) string {
+func (cl *caller) newResponseID(key chain.Key) string {
 	var random [8]byte
 	rand.Read(random[:]) // never fails: the runtime ends the program first
 	n := binary.LittleEndian.Uint64(random[:])
-	return fmt.Sprintf("%s%016x%016x", responseIDPrefix, n, who.responseMark(key, n))
+	return fmt.Sprintf("%s%016x%016x", responseIDPrefix, n, cl.responseMark(key, n))
 }
 
 // responseMark ties an id's random half to the tenant. Replacing the mark gives access to nothing,
 // since the engine knows a response only by its whole id.
-func (who *caller) responseMark(key chain.Key, random uint64) uint64 {
+func (cl *caller) responseMark(key chain.Key, random uint64) uint64 {
 	text := binary.LittleEndian.AppendUint64(make([]byte, 0, 64), random)
-	return siphash.Hash(key.K0, key.K1, append(text, who.tenant.Name...))
+	return siphash.Hash(key.K0, key.K1, append(text, cl.tenant.Name...))
 }
 
 // ownsResponse reports whether the caller's tenant made a response. Without a tenant it owns all.
-func (who *caller) ownsResponse(id string, key chain.Key, known *pins) bool {
-	if who.tenant == nil || known.madeBy(id, who.tenant.Name) {
+func (cl *caller) ownsResponse(id string, key chain.Key, known *responseLocator) bool {
+	if cl.tenant == nil || known.madeBy(id, cl.tenant.Name) {
 		return true
 	}
 	digits, ok := strings.CutPrefix(id, responseIDPrefix)
@@ -47,7 +47,7 @@ func (who *caller) ownsResponse(id string, key chain.Key, known *pins) bool {
 	}
 	random, err := strconv.ParseUint(digits[:16], 16, 64)
 	mark, err2 := strconv.ParseUint(digits[16:], 16, 64)
-	return err == nil && err2 == nil && mark == who.responseMark(key, random)
+	return err == nil && err2 == nil && mark == cl.responseMark(key, random)
 }
 
 // responseNotFound is the error both for an unknown response and for another tenant's.

@@ -18,14 +18,14 @@ import (
 	"kvca/state/kvindex"
 )
 
-// informed is a rig whose engines tell what they hold, through the test's hands.
-type informed struct {
+// indexRig is a rig whose engines tell what they hold, through the test's hands.
+type indexRig struct {
 	*rig
 	index   *kvindex.Index
 	sources map[string]*kvindex.Source
 }
 
-func newInformed(t *testing.T, engines int, edit func(*kvlookup.Config)) *informed {
+func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config)) *indexRig {
 	x, err := kvindex.New(kvindex.Config{Key: chain.DeriveKey("test"), MaxBytes: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
@@ -35,7 +35,7 @@ func newInformed(t *testing.T, engines int, edit func(*kvlookup.Config)) *inform
 		t.Fatal(err)
 	}
 	t.Cleanup(prompts.Close)
-	g := &informed{index: x, sources: make(map[string]*kvindex.Source)}
+	g := &indexRig{index: x, sources: make(map[string]*kvindex.Source)}
 	g.rig = newRig(t, engines, func(c *rigConfig, _ *router.Config, _ *backend.PoolConfig) {
 		k := kvlookup.Config{Index: x, Prompts: prompts, Logger: c.Logger, Registerer: c.Registerer}
 		if edit != nil {
@@ -60,7 +60,7 @@ func newInformed(t *testing.T, engines int, edit func(*kvlookup.Config)) *inform
 
 // renders is an engine whose prompts all have the tokens 0, 1, 2 and so on, as many
 // as length says, and that reports so many of them as cached.
-func (g *informed) renders(t *testing.T, length, cached int) http.HandlerFunc {
+func (g *indexRig) renders(t *testing.T, length, cached int) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if !strings.HasSuffix(r.URL.Path, "/render") {
 			io.Copy(io.Discard, r.Body)
@@ -81,7 +81,7 @@ func (g *informed) renders(t *testing.T, length, cached int) http.HandlerFunc {
 }
 
 // stores lets an engine tell that it holds the first blocks of the prompt.
-func (g *informed) stores(id string, blocks int) {
+func (g *indexRig) stores(id string, blocks int) {
 	g.Helper()
 	e := kvindex.Stored{BlockSize: 16}
 	for i := range blocks {
@@ -98,7 +98,7 @@ func (g *informed) stores(id string, blocks int) {
 const aboutCaches = `{"model":"m","messages":[{"role":"user","content":"What is a prefix cache, and why does it make the time to the first token shorter?"}]}`
 
 func TestARequestGoesToWhomTheIndexSays(t *testing.T) {
-	g := newInformed(t, 3, nil)
+	g := newIndexRig(t, 3, nil)
 	g.stores("e1", 4)
 	resp := g.post("/v1/chat/completions", aboutCaches)
 	if at, tokens := resp.Header.Get("X-KVCA-Backend"), resp.Header.Get("X-KVCA-Predicted-Tokens"); at != "e1" || tokens != "64" {
@@ -111,7 +111,7 @@ func TestARequestGoesToWhomTheIndexSays(t *testing.T) {
 }
 
 func TestWithoutASourceTheMapDecidesAndItIsSaid(t *testing.T) {
-	g := newInformed(t, 2, nil)
+	g := newIndexRig(t, 2, nil)
 	for _, s := range g.sources {
 		s.SetLive(false)
 	}
@@ -127,7 +127,7 @@ func TestWithoutASourceTheMapDecidesAndItIsSaid(t *testing.T) {
 // When whoever told of a model goes, nobody is to believe that nothing has changed.
 func TestTheLossOfAnIndexIsSaid(t *testing.T) {
 	clock := time.Duration(0)
-	g := newInformed(t, 2, func(c *kvlookup.Config) { c.Now = func() time.Duration { return clock } })
+	g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.Now = func() time.Duration { return clock } })
 	g.post("/v1/chat/completions", aboutCaches)
 	for _, b := range g.pool.All() {
 		g.sources[b.ID].Close()
@@ -149,7 +149,7 @@ func TestTheLossOfAnIndexIsSaid(t *testing.T) {
 }
 
 func TestEngineThatCantTokenizeIsAFallback(t *testing.T) {
-	g := newInformed(t, 2, nil)
+	g := newIndexRig(t, 2, nil)
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			if strings.HasSuffix(r.URL.Path, "/completions") {
@@ -166,7 +166,7 @@ func TestEngineThatCantTokenizeIsAFallback(t *testing.T) {
 }
 
 func TestAPrivateCacheKeyIsNoBusinessOfTheIndex(t *testing.T) {
-	g := newInformed(t, 2, nil)
+	g := newIndexRig(t, 2, nil)
 	g.stores("e0", 4)
 	body := strings.Replace(aboutCaches, `"model"`, `"extra_key":"tenant-1","model"`, 1)
 	if why := g.post("/v1/chat/completions", body).Header.Get("X-KVCA-Fallback"); why != "private_key" {
@@ -176,7 +176,7 @@ func TestAPrivateCacheKeyIsNoBusinessOfTheIndex(t *testing.T) {
 
 // The salt is part of a block's name: another tenant's blocks are no hit.
 func TestASaltedRequestMatchesItsOwnBlocksOnly(t *testing.T) {
-	g := newInformed(t, 1, nil)
+	g := newIndexRig(t, 1, nil)
 	g.stores("e0", 4)
 	salted := strings.Replace(aboutCaches, `"model"`, `"cache_salt":"s1","model"`, 1)
 	if d := g.explain(salted); d.PredictedTokens != 0 || d.Index != "whole" {
@@ -195,7 +195,7 @@ func TestASaltedRequestMatchesItsOwnBlocksOnly(t *testing.T) {
 }
 
 func TestEvictedBlocksAreForgotten(t *testing.T) {
-	g := newInformed(t, 1, nil)
+	g := newIndexRig(t, 1, nil)
 	g.stores("e0", 5)
 	g.engines[0].answer(g.renders(t, 100, 32))
 	g.post("/v1/chat/completions", aboutCaches)
@@ -210,7 +210,7 @@ func TestEvictedBlocksAreForgotten(t *testing.T) {
 func TestAnIndexThatIsWrongAllTheTimeIsLeftAlone(t *testing.T) {
 	const answersUntilBan = 24
 	clock := time.Duration(0)
-	g := newInformed(t, 1, func(c *kvlookup.Config) {
+	g := newIndexRig(t, 1, func(c *kvlookup.Config) {
 		c.Now = func() time.Duration { return clock }
 		c.Logger = slog.New(slog.DiscardHandler) // it warns, as it should
 	})
@@ -230,7 +230,7 @@ func TestAnIndexThatIsWrongAllTheTimeIsLeftAlone(t *testing.T) {
 }
 
 func TestOtherLengthsThanLookedUpAreWrongToo(t *testing.T) {
-	g := newInformed(t, 1, nil)
+	g := newIndexRig(t, 1, nil)
 	render := g.renders(t, 100, 0)
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/render") {
@@ -246,7 +246,7 @@ func TestOtherLengthsThanLookedUpAreWrongToo(t *testing.T) {
 }
 
 func TestOfSeveralPromptsNothingIsJudged(t *testing.T) {
-	g := newInformed(t, 1, nil)
+	g := newIndexRig(t, 1, nil)
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/render") {
 			io.WriteString(w, `[{"token_ids":[0,1,2]},{"token_ids":[3,4]}]`)
@@ -270,7 +270,7 @@ func TestOfSeveralPromptsNothingIsJudged(t *testing.T) {
 }
 
 func TestLoadDecidesWhereNothingIsToBeBelieved(t *testing.T) {
-	g := newInformed(t, 2, func(c *kvlookup.Config) { c.LoadOnly = map[string]bool{"m": true} })
+	g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.LoadOnly = map[string]bool{"m": true} })
 	g.post("/v1/chat/completions", aboutCaches)
 	for _, s := range g.sources {
 		s.SetLive(false)
@@ -281,7 +281,7 @@ func TestLoadDecidesWhereNothingIsToBeBelieved(t *testing.T) {
 }
 
 func TestTheIndexIsListedPageByPage(t *testing.T) {
-	g := newInformed(t, 2, nil)
+	g := newIndexRig(t, 2, nil)
 	g.stores("e0", 6)
 	g.stores("e1", 3)
 	seen, pages := 0, 0
@@ -331,14 +331,14 @@ func TestTheIndexIsListedPageByPage(t *testing.T) {
 
 // post sends a request and reads the answer to its end, so that what it teaches has
 // been learned.
-func (g *informed) post(path, body string) *http.Response {
+func (g *indexRig) post(path, body string) *http.Response {
 	g.Helper()
 	resp := g.rig.post(path, body)
 	read(g, resp)
 	return resp
 }
 
-func (g *informed) explain(body string) (d router.Decision) {
+func (g *indexRig) explain(body string) (d router.Decision) {
 	g.Helper()
 	status, text := g.adminDo(http.MethodPost, "/explain", body)
 	if err := json.Unmarshal([]byte(text), &d); err != nil || status != http.StatusOK {
@@ -347,7 +347,7 @@ func (g *informed) explain(body string) (d router.Decision) {
 	return d
 }
 
-func (g *informed) getJSON(path string, into any) {
+func (g *indexRig) getJSON(path string, into any) {
 	g.Helper()
 	status, text := g.adminDo(http.MethodGet, path, "")
 	if err := json.Unmarshal([]byte(text), into); err != nil || status != http.StatusOK {

@@ -8,7 +8,7 @@ import (
 
 // stripPrefix removes the first of Config.PathPrefixes that leaves the path of an endpoint. What
 // is left may lack its /v1, as Azure's paths do.
-func (c *current) stripPrefix(u *url.URL) {
+func (c *activeConfig) stripPrefix(u *url.URL) {
 	if len(c.PathPrefixes) == 0 || c.endpointOf(u.Path) != nil {
 		return
 	}

@@ -11,15 +11,15 @@ import (
 	"kvca/router"
 )
 
-// pinned stands between a model and the one backend of it that a pool is.
-const pinned = "\n"
+// pinSeparator stands between a model and the one backend of it that a pool is.
+const pinSeparator = "\n"
 
 // Room is how many requests more a pool takes that requests at other nodes wait for;
 // false where there is no such pool here, or nobody waits, or it has other backends than
 // those that Print of the pool says, unless that is 0.
 func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 	cfg := p.config()
-	model, id, pin := strings.Cut(pool, pinned)
+	model, id, pin := strings.Cut(pool, pinSeparator)
 	members, ok := p.pool.Model(model)
 	if cfg.MaxActive == 0 || !ok || backends != 0 && backends != p.pool.Print(model) {
 		return 0, false
@@ -37,17 +37,17 @@ func overloaded(code, message string) *apiError {
 	return &apiError{status: http.StatusTooManyRequests, code: code, message: message, retryAfter: 2}
 }
 
-// waiting is how many requests wait for their turn.
-func (p *Proxy) waiting() int64 {
+// queueLength is how many requests wait for their turn.
+func (p *Proxy) queueLength() int64 {
 	if q := p.services.Queue; q != nil {
 		return q.WaitingAll()
 	}
 	return 0
 }
 
-// turn waits until the pool has room for the request. Engines' queues know neither tenants nor
+// waitInQueue waits until the pool has room for the request. Engines' queues know neither tenants nor
 // deadlines, so the request waits here, and is routed afterwards.
-func (x *exchange) turn(ctx context.Context) error {
+func (x *exchange) waitInQueue(ctx context.Context) error {
 	if x.cfg.MaxActive == 0 || x.p.services.Queue == nil || !x.client.endpoint.computes && !x.client.endpoint.socket {
 		return nil // what computes nothing, such as the cancelling of a response, takes nobody's turn
 	}
@@ -58,7 +58,7 @@ func (x *exchange) turn(ctx context.Context) error {
 	}
 	x.queuePool, w.Backends = x.routing.request.Model, x.p.pool.Print(x.routing.request.Model)
 	if x.routing.request.Pin != nil { // it waits for one backend, and must not stand before those who don't
-		x.queuePool += pinned + x.routing.request.Pin.ID
+		x.queuePool += pinSeparator + x.routing.request.Pin.ID
 	}
 	var err error
 	x.result.Queued, err = x.p.services.Queue.Enter(ctx, x.queuePool, w, func() int { return r.Room(members, most) })
@@ -73,8 +73,8 @@ func (x *exchange) turn(ctx context.Context) error {
 	return errClientGone
 }
 
-// freed tells the queue that the request has ended.
-func (x *exchange) freed() {
+// notifyQueue tells the queue that the request has ended.
+func (x *exchange) notifyQueue() {
 	if x.cfg.MaxActive > 0 && x.p.services.Queue != nil && x.ticket != nil {
 		x.p.services.Queue.Freed(x.queuePool)
 	}

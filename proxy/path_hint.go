@@ -5,18 +5,18 @@ import "strings"
 // maxGuessed is the longest path, in bytes, for which the one that was meant is looked for.
 const maxGuessed = 256
 
-// insteadOf says what to do about a path at which there is nothing.
-func (c *current) insteadOf(path string) string {
-	if meant := c.meantPath(path); meant != "" {
+// pathHint says what to do about a path at which there is nothing.
+func (c *activeConfig) pathHint(path string) string {
+	if meant := c.suggestPath(path); meant != "" {
 		return "Did you mean " + meant + "?"
 	}
 	return "Paths of engines beyond the usual ones must be configured (--path)."
 }
 
-// meantPath is the path that a client most likely wanted, "" where nobody can tell. Most clients
+// suggestPath is the path that a client most likely wanted, "" where nobody can tell. Most clients
 // that are wrong have a base address with /v1 too often or not at all, with a prefix that
 // belongs to another gateway, or with a slash too many.
-func (c *current) meantPath(path string) string {
+func (c *activeConfig) suggestPath(path string) string {
 	if len(path) > maxGuessed {
 		return ""
 	}

@@ -3,7 +3,7 @@ package proxy
 import (
 	"net/http"
 
-	"kvca/proxy/steer"
+	"kvca/proxy/bodyfilter"
 	"kvca/state/cbr"
 )
 
@@ -20,14 +20,14 @@ type Steering struct {
 // filterBody removes an untrusted client's steering fields and sets the tenant's cache salt. It
 // runs before identify, so the hashes are those of what backends get.
 func (x *exchange) filterBody() error {
-	rules := x.caller.steering(&x.client)
+	rules := x.caller.filterRules(&x.client)
 	if rules == nil || len(x.body.data) == 0 || x.client.isForm() {
 		return nil // what a form holds is no JSON to anyone
 	}
 	body, refused, err := rules.Apply(x.body.data)
 	switch {
 	case err != nil:
-		return unclearBody(err)
+		return ambiguousBodyError(err)
 	case refused != "":
 		return &apiError{
 			status: http.StatusForbidden, code: "field_not_allowed", param: refused,
@@ -39,17 +39,17 @@ func (x *exchange) filterBody() error {
 	return nil
 }
 
-// steering are the rules for this request, nil for none.
-func (who *caller) steering(c *client) *steer.Rules {
-	var r steer.Rules
-	if !who.trusted {
+// filterRules are the rules for this request, nil for none.
+func (cl *caller) filterRules(c *client) *bodyfilter.Rules {
+	var r bodyfilter.Rules
+	if !cl.trusted {
 		r.Strip, r.Refuse = c.cfg.Steering.Strip, c.cfg.Steering.Refuse
 	}
-	if who.tenant != nil && who.tenant.CacheSalt != "" && c.endpoint.salted() {
-		r.Set = append(r.Set, steer.Member{Name: "cache_salt", Value: who.tenant.CacheSalt})
+	if cl.tenant != nil && cl.tenant.CacheSalt != "" && c.endpoint.acceptsCacheSalt() {
+		r.Set = append(r.Set, bodyfilter.Member{Name: "cache_salt", Value: cl.tenant.CacheSalt})
 	}
-	if who.tenant != nil && c.endpoint.cbr == cbr.Responses {
-		r.Set = append(r.Set, steer.Member{Name: "request_id", Value: who.newResponseID(c.cfg.Key)})
+	if cl.tenant != nil && c.endpoint.cbr == cbr.Responses {
+		r.Set = append(r.Set, bodyfilter.Member{Name: "request_id", Value: cl.newResponseID(c.cfg.Key)})
 	}
 	if len(r.Strip) == 0 && len(r.Refuse) == 0 && len(r.Set) == 0 {
 		return nil
@@ -57,8 +57,8 @@ func (who *caller) steering(c *client) *steer.Rules {
 	return &r
 }
 
-// salted is whether engines take a cache_salt there, today's vLLM and SGLang all four of
+// acceptsCacheSalt is whether engines take a cache_salt there, today's vLLM and SGLang all four of
 // these. Others refuse what they don't know, or leave it without effect.
-func (e *endpoint) salted() bool {
+func (e *endpoint) acceptsCacheSalt() bool {
 	return e.takesSalt || e.cbr == cbr.Chat || e.cbr == cbr.Completions || e.cbr == cbr.Responses || e.cbr == cbr.Messages
 }

@@ -144,7 +144,7 @@ func (c *client) formBoundary() string {
 // isForm reports whether the body is a multipart form at an endpoint that takes forms. Elsewhere an
 // engine may parse it as JSON, so the gateway does too.
 func (c *client) isForm() bool {
-	return (c.endpoint.form || c.endpoint.foreign) && c.formBoundary() != ""
+	return (c.endpoint.form || c.endpoint.custom) && c.formBoundary() != ""
 }
 
 // identifyForm names a request by the field "model" of its form. The form passes as
@@ -152,10 +152,10 @@ func (c *client) isForm() bool {
 func (r *routing) identifyForm(boundary string) error {
 	spans, clear := formFields(r.body.data, boundary, "model")
 	switch {
-	case !clear && r.models.caller.restricted():
+	case !clear && r.models.caller.hasModelList():
 		return badRequest("invalid_form", "The form has a part that engines may read in another way: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
 	case len(spans) == 0:
-		return r.identifyOnly()
+		return r.identifyWithoutModel()
 	case len(spans) > 1:
 		return badRequest("invalid_form", "The form has more than one field \"model\": send one.", "model")
 	}

@@ -21,7 +21,7 @@ func (s *usageScanner) feed(b []byte) {
 			n := min(len(b), maxUsageObject-len(s.kept))
 			s.kept, b = append(s.kept, b[:n]...), b[n:]
 			if len(s.kept) == maxUsageObject {
-				s.settle()
+				s.parseKept()
 			}
 			continue
 		}
@@ -52,9 +52,9 @@ func (s *usageScanner) keepEnd(b []byte) {
 	s.kept = append(s.kept[:0], b[max(0, len(b)-most):]...)
 }
 
-// settle reads what was kept. A name without numbers behind it changes nothing, such as
+// parseKept reads what was kept. A name without numbers behind it changes nothing, such as
 // that of a null.
-func (s *usageScanner) settle() {
+func (s *usageScanner) parseKept() {
 	if u := parseUsage(s.kept); s.found && u.prompt > 0 {
 		s.seen = u
 	}
@@ -63,6 +63,6 @@ func (s *usageScanner) settle() {
 
 // end returns what was reported, once the text has gone by; its prompt is 0 where nothing was.
 func (s *usageScanner) end() usage {
-	s.settle()
+	s.parseKept()
 	return s.seen
 }

@@ -35,18 +35,18 @@ func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
 }
 
 func TestUsageInALongEventIsCounted(t *testing.T) {
-	w := &watch{style: responsesStyle, events: true}
-	w.known = true
+	w := &responseScanner{style: responsesStyle, events: true}
+	w.knownEvents = true
 	text := opening("resp_1") + "event: response.completed\ndata: {\"response\":{\"instructions\":\"" + strings.Repeat("rule ", maxLine/4) + "\"," + someUsage + "}}\n\n"
 	for rest := text; rest != ""; {
 		n := min(len(rest), chunkBytes)
 		w.feed([]byte(rest[:n]))
-		if rest = rest[n:]; rest != "" && w.last {
+		if rest = rest[n:]; rest != "" && w.sawLast {
 			t.Fatal("the last event is over before its end")
 		}
 	}
 	w.end()
-	if u, ok := w.usage(); !ok || u != (usage{700, 512, 3}) || !w.last {
-		t.Errorf("found %+v, %v; last event over: %v", u, ok, w.last)
+	if u, ok := w.usage(); !ok || u != (usage{700, 512, 3}) || !w.sawLast {
+		t.Errorf("found %+v, %v; last event over: %v", u, ok, w.sawLast)
 	}
 }

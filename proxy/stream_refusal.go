@@ -13,7 +13,7 @@ const maxRefusal = 64 << 10
 
 // continuesStream is whether the answer can follow comments that the client has had.
 func (a *answer) continuesStream() bool {
-	return a.good && a.watch.events && !a.watch.lines && !a.watch.blind
+	return a.success && a.scanner.events && !a.scanner.jsonLines && !a.scanner.compressed
 }
 
 // refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
@@ -24,23 +24,23 @@ func (c *client) refuseInStream(a *answer) {
 		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
 		first = append(first[:len(first):len(first)], rest...)
 	}
-	fault := refusalFault(resp.StatusCode, first)
+	fault := parseEngineError(resp.StatusCode, first)
 	if resp.StatusCode < 400 {
 		fault = &apiError{status: http.StatusBadGateway, code: "not_streamed", message: "The backend answered a streamed request with " + quoteShort(resp.Header.Get("Content-Type")) + "."}
 		c.code = fault.code
 	}
 	c.status, c.started = fault.status, true
-	c.writeEvent(fault)
+	c.writeErrorEvent(fault)
 }
 
-// writeEvent sends an error as the only event of a stream. A client that is gone loses
+// writeErrorEvent sends an error as the only event of a stream. A client that is gone loses
 // nothing.
-func (c *client) writeEvent(fault *apiError) {
-	c.clientWriter(true).write(fault.event(c.style(), c.id, nil))
+func (c *client) writeErrorEvent(fault *apiError) {
+	c.newWriter(true).write(fault.event(c.style(), c.id, nil))
 }
 
-// refusalFault reads an engine's refusal in the shapes that engines give it.
-func refusalFault(status int, body []byte) *apiError {
+// parseEngineError reads an engine's refusal in the shapes that engines give it.
+func parseEngineError(status int, body []byte) *apiError {
 	type detail struct {
 		Message string
 		Code    any

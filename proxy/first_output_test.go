@@ -133,13 +133,13 @@ func TestTheOpeningOfABackgroundResponseIsPassedOnAtOnce(t *testing.T) {
 func TestWhatIsHeldBackIsBounded(t *testing.T) {
 	g := newRig(t, 1)
 	seen := make(chan struct{})
-	g.engines[0].answer(sse([]string{strings.Replace(opening("resp_1"), `"}`, `","instructions":"`+strings.Repeat("x", maxHeld)+`"}`, 1)}, func(w http.ResponseWriter, r *http.Request) {
+	g.engines[0].answer(sse([]string{strings.Replace(opening("resp_1"), `"}`, `","instructions":"`+strings.Repeat("x", maxHeldBytes)+`"}`, 1)}, func(w http.ResponseWriter, r *http.Request) {
 		simtest.Receive(t, seen)
 		io.WriteString(w, delta+completed)
 	}))
 	resp := g.post("/v1/responses", respond)
 	defer resp.Body.Close()
-	if _, err := io.ReadFull(resp.Body, make([]byte, maxHeld)); err != nil {
+	if _, err := io.ReadFull(resp.Body, make([]byte, maxHeldBytes)); err != nil {
 		t.Fatal(err)
 	}
 	close(seen)

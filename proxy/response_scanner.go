@@ -17,49 +17,49 @@ const (
 	maxTail = 16 << 10
 )
 
-// watch reads along in an answer, without delaying or changing it: whether the
+// responseScanner reads along in an answer, without delaying or changing it: whether the
 // engine reports an error inside it, whether it is complete, what the prompt cost,
 // and under which id the engine keeps it.
-type watch struct {
-	style  style
-	events bool // a stream of events, else one JSON value
-	lines  bool // each line is an event, a JSON value
-	native bool // usage stands under an engine's own names
-	blind  bool // encoded: can't be read
-	known  bool // which events carry output, and which one is the last
-	// keeps is told under which id the engine keeps the answer; nil for nobody.
-	keeps func(id string)
+type responseScanner struct {
+	style       apiStyle
+	events      bool // a stream of events, else one JSON value
+	jsonLines   bool // each line is an event, a JSON value
+	native      bool // usage stands under an engine's own names
+	compressed  bool // encoded: can't be read
+	knownEvents bool // which events carry output, and which one is the last
+	// onResponseID is told under which id the engine keeps the answer; nil for nobody.
+	onResponseID func(id string)
 
-	output     bool   // the first output of a stream went by
-	failed     bool   // an error event went by
-	queueFull  bool   // it says that the engine has too much work
-	last       bool   // the last event of a stream went by
-	complete   bool   // as far as is known, the stream may end here
-	responseID string // of the Responses API
-	next       int64  // the sequence number of its next event
-	chunks     int64  // pieces of a stream so far, of about a token each
+	sawOutput    bool   // the first output of a stream went by
+	failed       bool   // an error event went by
+	queueFull    bool   // it says that the engine has too much work
+	sawLast      bool   // the last event of a stream went by
+	complete     bool   // as far as is known, the stream may end here
+	responseID   string // of the Responses API
+	nextSequence int64  // the sequence number of its next event
+	chunks       int64  // pieces of a stream so far, of about a token each
 
-	carry    []byte // an event line whose end has not come yet
-	overlong bool   // the line exceeds maxLine: scan it to its end
-	prelude  bool   // the event that is being read carries no output
-	ending   bool   // the event that is being read is the last one
-	scan     usageScanner
-	kept     []byte // what usage is read from
-	seen     usage  // what was read already
-	fed      bool
+	partialLine []byte // an event line whose end has not come yet
+	overlong    bool   // the line exceeds maxLine: scan it to its end
+	prelude     bool   // the event that is being read carries no output
+	ending      bool   // the event that is being read is the last one
+	scan        usageScanner
+	usageText   []byte // what usage is read from
+	reported    usage  // what was read already
+	fed         bool
 }
 
 // feed takes the next bytes of the answer. They are not kept.
-func (w *watch) feed(b []byte) {
-	if w.blind || !w.known {
-		w.output = true
+func (w *responseScanner) feed(b []byte) {
+	if w.compressed || !w.knownEvents {
+		w.sawOutput = true
 	}
-	if w.blind {
+	if w.compressed {
 		return
 	}
 	if w.style == responsesStyle && w.responseID == "" {
-		if w.responseID = findResponseID(b); w.responseID != "" && w.keeps != nil {
-			w.keeps(w.responseID)
+		if w.responseID = findResponseID(b); w.responseID != "" && w.onResponseID != nil {
+			w.onResponseID(w.responseID)
 		}
 	}
 	if !w.events {
@@ -69,7 +69,7 @@ func (w *watch) feed(b []byte) {
 	for len(b) > 0 {
 		end := bytes.IndexByte(b, '\n')
 		if end < 0 {
-			w.hold(b)
+			w.bufferLine(b)
 			return
 		}
 		w.endLine(b[:end])
@@ -78,58 +78,58 @@ func (w *watch) feed(b []byte) {
 }
 
 // end takes the last line, which may lack its line feed.
-func (w *watch) end() {
-	if len(w.carry) > 0 && !w.overlong {
-		w.line(w.carry)
+func (w *responseScanner) end() {
+	if len(w.partialLine) > 0 && !w.overlong {
+		w.scanLine(w.partialLine)
 	}
 	if u := w.scan.end(); u.prompt > 0 {
-		w.see(u)
+		w.mergeUsage(u)
 	}
-	w.carry = nil
+	w.partialLine = nil
 }
 
-func (w *watch) hold(b []byte) {
-	if w.overlong = w.overlong || len(w.carry)+len(b) > maxLine; w.overlong {
-		w.scan.feed(w.carry)
+func (w *responseScanner) bufferLine(b []byte) {
+	if w.overlong = w.overlong || len(w.partialLine)+len(b) > maxLine; w.overlong {
+		w.scan.feed(w.partialLine)
 		w.scan.feed(b)
-		w.carry, w.output = nil, w.output || !w.prelude
+		w.partialLine, w.sawOutput = nil, w.sawOutput || !w.prelude
 		return
 	}
-	w.carry = append(w.carry, b...)
+	w.partialLine = append(w.partialLine, b...)
 }
 
-func (w *watch) endLine(b []byte) {
+func (w *responseScanner) endLine(b []byte) {
 	switch {
 	case w.overlong:
-		w.hold(b)
+		w.bufferLine(b)
 		w.overlong = false
-	case len(w.carry) > 0:
-		if w.hold(b); !w.overlong {
-			w.line(w.carry)
+	case len(w.partialLine) > 0:
+		if w.bufferLine(b); !w.overlong {
+			w.scanLine(w.partialLine)
 		}
 		w.overlong = false
 	default:
-		w.line(b)
+		w.scanLine(b)
 	}
-	w.carry = w.carry[:0]
+	w.partialLine = w.partialLine[:0]
 }
 
-// line reads one line of a stream of events.
-func (w *watch) line(b []byte) {
-	if w.lines {
-		w.data(bytes.TrimSpace(b))
+// scanLine reads one line of a stream of events.
+func (w *responseScanner) scanLine(b []byte) {
+	if w.jsonLines {
+		w.scanData(bytes.TrimSpace(b))
 	} else if data, ok := bytes.CutPrefix(b, []byte("data:")); ok {
-		w.data(bytes.TrimSpace(data))
+		w.scanData(bytes.TrimSpace(data))
 	} else if name, ok := bytes.CutPrefix(b, []byte("event:")); ok {
-		w.event(string(bytes.TrimSpace(name)))
+		w.scanEventName(string(bytes.TrimSpace(name)))
 	} else if bytes.HasPrefix(b, []byte("error:")) { // llama.cpp's
-		w.failed, w.output = true, true
+		w.failed, w.sawOutput = true, true
 	} else if len(b) < 2 { // the empty line behind an event
-		w.prelude, w.last = false, w.last || w.ending
+		w.prelude, w.sawLast = false, w.sawLast || w.ending
 	}
 }
 
-func (w *watch) event(name string) {
+func (w *responseScanner) scanEventName(name string) {
 	switch name {
 	case "error", "response.failed":
 		w.failed, w.complete, w.ending = true, true, true
@@ -139,7 +139,7 @@ func (w *watch) event(name string) {
 		w.prelude = true
 		return
 	}
-	w.output = true
+	w.sawOutput = true
 }
 
 // preludes are how events that carry no output name themselves in their data. Engines send
@@ -151,16 +151,16 @@ var preludes = [][]byte{
 
 // isPrelude is whether the data of an event is no output. Most engines name the event on a
 // line before.
-func (w *watch) isPrelude(b []byte) bool {
+func (w *responseScanner) isPrelude(b []byte) bool {
 	if w.prelude || w.style != responsesStyle {
 		return w.prelude
 	}
 	return slices.ContainsFunc(preludes, func(p []byte) bool { return bytes.Contains(b, p) })
 }
 
-// lastOwn are how the last event of engines' own streams can be told: Ollama's, llama.cpp's,
+// nativeEndMarkers are how the last event of engines' own streams can be told: Ollama's, llama.cpp's,
 // TGI's.
-var lastOwn = [][]byte{[]byte(`"done":true`), []byte(`"stop":true`), []byte(`"generated_text":"`)}
+var nativeEndMarkers = [][]byte{[]byte(`"done":true`), []byte(`"stop":true`), []byte(`"generated_text":"`)}
 
 // Engines begin an error event's data in one of these ways; the answer's own
 // chunks begin with their id, or with their type.
@@ -169,15 +169,15 @@ var errorPrefixes = [][]byte{
 	[]byte(`{"type":"error"`), []byte(`{"type": "error"`),
 }
 
-func (w *watch) data(b []byte) {
+func (w *responseScanner) scanData(b []byte) {
 	if string(b) == "[DONE]" {
-		w.complete, w.last, w.output = true, true, true
+		w.complete, w.sawLast, w.sawOutput = true, true, true
 		return
 	}
-	w.output = w.output || !w.isPrelude(b)
+	w.sawOutput = w.sawOutput || !w.isPrelude(b)
 	w.chunks++
 	if w.style == responsesStyle {
-		w.next = max(w.next, sequenceNumber(b)) + 1
+		w.nextSequence = max(w.nextSequence, sequenceNumber(b)) + 1
 		w.queueFull = w.failed && w.meansFullQueue(b)
 	}
 	for _, prefix := range errorPrefixes {
@@ -188,59 +188,59 @@ func (w *watch) data(b []byte) {
 	}
 	if w.native {
 		w.complete = true // how their streams end differs, so that only an error tells
-		w.last = slices.ContainsFunc(lastOwn, func(p []byte) bool { return bytes.Contains(b, p) })
-		if mentionsOwn(b) {
-			w.kept = append(w.kept[:0], b...)
+		w.sawLast = slices.ContainsFunc(nativeEndMarkers, func(p []byte) bool { return bytes.Contains(b, p) })
+		if hasNativeUsage(b) {
+			w.usageText = append(w.usageText[:0], b...)
 		}
 		return
 	}
-	if !mentionsPrompt(b) {
+	if !hasPromptTokens(b) {
 		return
 	}
 	if w.style == openAIStyle {
-		w.kept = append(w.kept[:0], b...) // the last one says most
+		w.usageText = append(w.usageText[:0], b...) // the last one says most
 		return
 	}
-	w.see(parseUsage(b))
+	w.mergeUsage(parseUsage(b))
 }
 
 // meansFullQueue reports whether the data of an error event tells of a full queue. It looks at the
 // error object only, since response.failed repeats the request's instructions.
-func (w *watch) meansFullQueue(b []byte) bool {
+func (w *responseScanner) meansFullQueue(b []byte) bool {
 	b = b[max(bytes.Index(b, []byte(`"error":`)), 0):]
 	b, _, _ = bytes.Cut(b, []byte("}"))
-	code := number(b, []byte(`"code"`), http.StatusServiceUnavailable) // not all APIs have a number
+	code := numberAfter(b, []byte(`"code"`), http.StatusServiceUnavailable) // not all APIs have a number
 	return (code == http.StatusServiceUnavailable || code == http.StatusTooManyRequests) && backend.MeansFullQueue(b)
 }
 
-// see takes what one of several reports says.
-func (w *watch) see(u usage) {
-	if w.seen == (usage{}) {
-		w.seen = u
+// mergeUsage takes what one of several reports says.
+func (w *responseScanner) mergeUsage(u usage) {
+	if w.reported == (usage{}) {
+		w.reported = u
 		return
 	}
-	w.seen.merge(u)
+	w.reported.merge(u)
 }
 
 // feedTail keeps the end of an unstreamed answer, where the usage stands in engines' own
 // APIs. In the others it has a name, by which it is found wherever it stands.
-func (w *watch) feedTail(b []byte) {
+func (w *responseScanner) feedTail(b []byte) {
 	if !w.native {
 		w.scan.feed(b)
 		return
 	}
 	if !w.fed {
 		w.fed = true
-		w.kept = make([]byte, 0, min(max(len(b), 512), maxTail))
+		w.usageText = make([]byte, 0, min(max(len(b), 512), maxTail))
 	}
 	if len(b) >= maxTail {
-		w.kept = append(w.kept[:0], b[len(b)-maxTail:]...)
+		w.usageText = append(w.usageText[:0], b[len(b)-maxTail:]...)
 		return
 	}
-	if over := len(w.kept) + len(b) - maxTail; over > 0 {
-		w.kept = append(w.kept[:0], w.kept[over:]...)
+	if over := len(w.usageText) + len(b) - maxTail; over > 0 {
+		w.usageText = append(w.usageText[:0], w.usageText[over:]...)
 	}
-	w.kept = append(w.kept, b...)
+	w.usageText = append(w.usageText, b...)
 }
 
 // sequenceNumber is the number that an event of the Responses API has, 0 for none.

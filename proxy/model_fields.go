@@ -5,7 +5,7 @@ import (
 	"errors"
 	"net/http"
 
-	"kvca/proxy/steer"
+	"kvca/proxy/bodyfilter"
 )
 
 // adapterFields are the members by which engines take an adapter beside the model: SGLang,
@@ -14,47 +14,47 @@ var adapterFields = []string{"lora_path", "lora", "adapter_id"}
 
 // checkModelFields refuses, where the tenant may not use all models, a body that another
 // parser may read as one for another model, and an adapter that is not the tenant's.
-func (who *caller) checkModelFields(e *endpoint, body []byte) error {
-	if !who.restricted() {
+func (cl *caller) checkModelFields(e *endpoint, body []byte) error {
+	if !cl.hasModelList() {
 		return nil
 	}
 	names := []string{"model"}
 	if e.style == ollamaStyle {
 		names = append(names, "name") // as old versions call it
 	}
-	models, err := steer.Find(body, names...)
+	models, err := bodyfilter.Find(body, names...)
 	if err != nil {
-		return unclearBody(err)
+		return ambiguousBodyError(err)
 	}
 	if len(models) > 1 {
 		return badRequest("ambiguous_model", "The request names its model more than once, in whatever spelling: send one \"model\".", "model")
 	}
-	adapters, err := steer.Find(body, adapterFields...)
+	adapters, err := bodyfilter.Find(body, adapterFields...)
 	if err != nil {
-		return unclearBody(err)
+		return ambiguousBodyError(err)
 	}
-	parameters, err := steer.Find(body, "parameters")
+	parameters, err := bodyfilter.Find(body, "parameters")
 	if err != nil {
-		return unclearBody(err)
+		return ambiguousBodyError(err)
 	}
 	for _, p := range parameters {
-		more, err := steer.Find(p, adapterFields...)
+		more, err := bodyfilter.Find(p, adapterFields...)
 		if err != nil {
-			return unclearBody(err)
+			return ambiguousBodyError(err)
 		}
 		adapters = append(adapters, more...)
 	}
 	for _, a := range adapters {
-		if err := who.checkAdapter(a); err != nil {
+		if err := cl.checkAdapter(a); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// unclearBody is the answer to a body that engines may read in more than one way.
-func unclearBody(err error) error {
-	var fault *steer.Error
+// ambiguousBodyError is the answer to a body that engines may read in more than one way.
+func ambiguousBodyError(err error) error {
+	var fault *bodyfilter.Error
 	if errors.As(err, &fault) {
 		return badRequest(fault.Code, sentence(fault), "")
 	}
@@ -63,7 +63,7 @@ func unclearBody(err error) error {
 
 // checkAdapter takes the value of a member that chooses adapters: null, or names that the
 // tenant may use as models.
-func (who *caller) checkAdapter(value []byte) error {
+func (cl *caller) checkAdapter(value []byte) error {
 	var one *string
 	names := make([]*string, 1)
 	if json.Unmarshal(value, &one) == nil {
@@ -75,8 +75,8 @@ func (who *caller) checkAdapter(value []byte) error {
 		}
 	}
 	for _, name := range names {
-		if name != nil && !who.permitted(*name) {
-			return forbidden(*name)
+		if name != nil && !cl.mayUse(*name) {
+			return modelNotAllowed(*name)
 		}
 	}
 	return nil

@@ -8,9 +8,9 @@ import (
 	"kvca/proxy/backend"
 )
 
-// maxHeld bounds what is held back of a stream before its first output, in bytes. An engine
+// maxHeldBytes bounds what is held back of a stream before its first output, in bytes. An engine
 // that repeats longer instructions in `response.created` has its stream passed on at once.
-const maxHeld = 1 << 20
+const maxHeldBytes = 1 << 20
 
 // awaitOutput reads a response up to its first output, once. The client gets nothing before that,
 // so a failure on the way can still be retried: it is noted in o.
@@ -22,28 +22,28 @@ func (x *exchange) awaitOutput(o *outcome) {
 		return
 	}
 	a := newAnswer(o.resp, x.client.endpoint, x.body.data)
-	o.answer, x.result.Streamed = a, a.watch.events
-	if a.good && a.watch.style == responsesStyle { // a client may leave and ask for it again
-		a.watch.keeps = func(id string) { x.p.pins.put(id, pin{x.ticket.Backend.ID, x.caller.name()}) }
+	o.answer, x.result.Streamed = a, a.scanner.events
+	if a.success && a.scanner.style == responsesStyle { // a client may leave and ask for it again
+		a.scanner.onResponseID = func(id string) { x.p.responses.put(id, responseLocation{x.ticket.Backend.ID, x.caller.name()}) }
 	}
-	if a.good && !a.watch.events {
+	if a.success && !a.scanner.events {
 		x.ticket.Begin()
 	}
 	switch a.readFirst(x.cancel); {
 	case !a.lostEarly():
-		o.refused = a.held && a.watch.queueFull // SGLang says so inside a stream of status 200
+		o.refused = a.heldBack && a.scanner.queueFull // SGLang says so inside a stream of status 200
 	case x.client.r.Context().Err() != nil:
 		o.err = errClientGone
 	default:
 		o.failure, o.err = backend.BrokenConnection, io.ErrUnexpectedEOF
-		x.report(o.failure)
+		x.reportToBreaker(o.failure)
 	}
 }
 
 // readFirst reads the first chunk. If the answer is held back, that is all up to the first output.
 func (a *answer) readFirst(cancel func()) {
 	var held []byte
-	for a.read(cancel); a.held && !a.watch.output && len(held)+len(a.chunk) <= maxHeld && a.err == nil; a.read(cancel) {
+	for a.read(cancel); a.heldBack && !a.scanner.sawOutput && len(held)+len(a.chunk) <= maxHeldBytes && a.err == nil; a.read(cancel) {
 		held = append(held, a.chunk...)
 	}
 	if held != nil {
@@ -54,10 +54,10 @@ func (a *answer) readFirst(cancel func()) {
 // lostEarly reports whether the connection broke before there was anything to send.
 func (a *answer) lostEarly() bool {
 	switch {
-	case a.err == nil, a.held && a.watch.output, !a.held && len(a.chunk) > 0:
+	case a.err == nil, a.heldBack && a.scanner.sawOutput, !a.heldBack && len(a.chunk) > 0:
 		return false
 	case a.err == io.EOF:
-		return a.held && !a.watch.complete && endsByClosing(a.resp)
+		return a.heldBack && !a.scanner.complete && endsByClosing(a.resp)
 	}
 	return true
 }
@@ -65,12 +65,12 @@ func (a *answer) lostEarly() bool {
 // noteBegin tells the router and the breaker once the backend has begun a successful
 // response.
 func (x *exchange) noteBegin(a *answer) {
-	if a.begun || !a.good || a.watch.failed || a.watch.events && !a.watch.output {
+	if a.begun || !a.success || a.scanner.failed || a.scanner.events && !a.scanner.sawOutput {
 		return
 	}
 	a.begun = true
 	x.ticket.Begin()
-	x.report(backend.NoFailure)
+	x.reportToBreaker(backend.NoFailure)
 }
 
 // inBackground is whether a body asks for a response that is made in the background. Quotes
