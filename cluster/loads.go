@@ -117,6 +117,7 @@ type attempt struct {
 	o        *ledger.Order
 	s        *scratch
 	end      time.Duration // when no owner is waited for any more
+	backoffs int           // pauses so far
 	extended bool          // a far owner has been waited for
 	// uncertain did not answer in time and may have booked the request.
 	uncertain *peer
@@ -124,6 +125,9 @@ type attempt struct {
 
 func (a *attempt) reserve(ctx context.Context) ledger.Grant {
 	for asks := 0; ; asks++ {
+		if asks == backoffAfter && a.backOff(ctx) {
+			asks = 0
+		}
 		place, bound := a.cheapest()
 		if asks >= maxAsks {
 			bound = math.Inf(1)
@@ -143,6 +147,35 @@ func (a *attempt) reserve(ctx context.Context) ledger.Grant {
 			return a.degraded(place, why)
 		}
 	}
+}
+
+// In a burst all nodes ask the same cheapest owner, which grants one request and refuses
+// the others. They would all move on together, and at the last, unconditional try all be
+// booked on one backend. So a large request that keeps being refused pauses for a time
+// in proportion to its work. That lines the burst up, the smallest first.
+const (
+	// backoffAfter is the number of refusals before a pause, maxBackoffs that of pauses.
+	backoffAfter = 3
+	maxBackoffs  = 2
+	// backoffBytes of novel work pause for a millisecond: 0.5 to 2 % of their prefill.
+	backoffBytes = 8 << 10
+	// Requests whose pause would be below minBackoff go on at once.
+	minBackoff = 2 * time.Millisecond
+	maxBackoff = 128 * time.Millisecond
+)
+
+// backOff pauses and surveys the loads again. It reports whether it did.
+func (a *attempt) backOff(ctx context.Context) bool {
+	place, _ := a.cheapest()
+	pause := time.Duration(a.o.Candidates[a.s.best[place].Index].Novel) * time.Millisecond / backoffBytes
+	if pause < minBackoff || a.backoffs == maxBackoffs {
+		return false
+	}
+	a.backoffs++
+	a.c.waiter.wait(ctx, nil, min(pause, maxBackoff))
+	a.s.best = a.c.cfg.Ledger.Survey(a.o, a.v.ownerOf, a.s.best)
+	a.end, a.extended = a.c.cfg.Now()+trust*a.c.cfg.OwnerBudget, false
+	return true
 }
 
 // cheapest is the place of the owner with the least score, and the least score
