@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -125,6 +126,7 @@ type peers struct {
 
 	mu     sync.RWMutex
 	byName map[string]*peer
+	sorted []*peer
 	used   [ledger.MaxHolders]bool
 }
 
@@ -156,6 +158,7 @@ func (s *peers) meet(name string) *peer {
 				s.byName = make(map[string]*peer)
 			}
 			s.byName[name] = p
+			s.sort()
 			return p
 		}
 	}
@@ -168,20 +171,21 @@ func (s *peers) forget(p *peer) {
 	defer s.mu.Unlock()
 	if s.byName[p.name] == p {
 		delete(s.byName, p.name)
+		s.sort()
 		s.used[p.holder] = false
 	}
 }
 
-// all lists the peers by name.
+// all lists the peers by name. The list is shared and must not be changed.
 func (s *peers) all() []*peer {
 	s.mu.RLock()
-	list := make([]*peer, 0, len(s.byName))
-	for _, p := range s.byName {
-		list = append(list, p)
-	}
-	s.mu.RUnlock()
-	slices.SortFunc(list, func(a, b *peer) int { return strings.Compare(a.name, b.name) })
-	return list
+	defer s.mu.RUnlock()
+	return s.sorted
+}
+
+// sort replaces the sorted list after a change. The caller holds mu.
+func (s *peers) sort() {
+	s.sorted = slices.SortedFunc(maps.Values(s.byName), func(a, b *peer) int { return strings.Compare(a.name, b.name) })
 }
 
 // leaseOver is whether the lease has just run out; it says so once.

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -131,15 +132,7 @@ func (c *Cluster) compare(now time.Duration) {
 
 // linkedPeers are the peers that locations are shared with now.
 func (c *Cluster) linkedPeers() []*peer {
-	list := c.peers.all()
-	n := 0
-	for _, p := range list {
-		if l := p.connected(); l != nil && c.shares(l) {
-			list[n] = p
-			n++
-		}
-	}
-	return list[:n]
+	return slices.DeleteFunc(slices.Clone(c.peers.all()), func(p *peer) bool { return !c.sharesWith(p) })
 }
 
 // digestible tells what of a slot's locations counts in a digest, and as what.
