@@ -109,7 +109,7 @@ func (h *Host) View() *View { return h.c.view.Load() }
 // Peer returns the peer of that name, or nil.
 func (h *Host) Peer(name string) *Peer { return h.c.peers.get(name) }
 
-// Peers lists all peers by name, linked or not.
+// Peers lists all peers by name, linked or not. The list must not be changed.
 func (h *Host) Peers() []*Peer { return h.c.peers.all() }
 
 // Backend returns the id and the local slot of the backend with that key, if it is open.
@@ -119,6 +119,17 @@ func (h *Host) Backend(key uint64) (id string, slot state.Slot, ok bool) {
 	}
 	return "", 0, false
 }
+
+// BackendKey returns the key of the backend in a slot, if it is open.
+func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) {
+	if e := h.c.backends.at(slot); e != nil {
+		return e.key, true
+	}
+	return 0, false
+}
+
+// SharesLocations reports whether a peer is linked and names prompts as this node does.
+func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
 
 // ScheduleFlush asks for a flush, which follows within Config.NewsEvery.
 func (h *Host) ScheduleFlush() { nudge(h.c.stir) }

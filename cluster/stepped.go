@@ -144,6 +144,10 @@ func (s *Stepped) Beat() {
 	s.doBeat(s.beats, s.cfg.Now())
 }
 
+// SkipBeats says that the beats of so much time were left out, since nothing happened.
+// The next routine comparison is put off by as long.
+func (s *Stepped) SkipBeats(d time.Duration) { s.compareDue += d }
+
 // NewsDue is when TellNews is to be called, false where there is nothing to tell.
 // It is to be asked after each call that may have made news.
 func (s *Stepped) NewsDue() (at time.Duration, ok bool) {

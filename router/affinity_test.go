@@ -10,8 +10,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// session is one conversation that is held turn by turn.
-type session struct {
+// conversation is one conversation that is held turn by turn.
+type conversation struct {
 	seed, turn int
 	history    []string
 	last       string
@@ -20,12 +20,12 @@ type session struct {
 }
 
 // agenda orders sessions by their next event.
-type agenda []*session
+type agenda []*conversation
 
 func (a agenda) Len() int           { return len(a) }
 func (a agenda) Less(i, j int) bool { return a[i].at < a[j].at }
 func (a agenda) Swap(i, j int)      { a[i], a[j] = a[j], a[i] }
-func (a *agenda) Push(x any)        { *a = append(*a, x.(*session)) }
+func (a *agenda) Push(x any)        { *a = append(*a, x.(*conversation)) }
 func (a *agenda) Pop() any          { s := (*a)[len(*a)-1]; *a = (*a)[:len(*a)-1]; return s }
 
 // converse holds conversations of five turns in virtual time, so many at once,
@@ -40,14 +40,14 @@ func (g *rig) converse(conversations, atOnce, shared, turn int) (kept, most floa
 	var due agenda
 	begin := func(at time.Duration) {
 		if next++; next <= conversations {
-			heap.Push(&due, &session{seed: next, history: []string{prompt}, at: at})
+			heap.Push(&due, &conversation{seed: next, history: []string{prompt}, at: at})
 		}
 	}
 	for i := range atOnce {
 		begin(time.Duration(i) * time.Millisecond / 10)
 	}
 	for len(due) > 0 {
-		s := heap.Pop(&due).(*session)
+		s := heap.Pop(&due).(*conversation)
 		g.clock = s.at
 		if s.ticket == nil {
 			s.history = append(s.history, text(s.seed*100+s.turn, turn))

@@ -37,23 +37,25 @@ type Backend struct {
 	Slot     state.Slot
 	precise  atomic.Bool   // the precise index covers it
 	remote   atomic.Bool   // it runs in another zone than this node
+	slots    atomic.Int32  // requests that it runs at once, 0 unknown
+	room     atomic.Int32  // requests that its cache holds at once, 0 for no matter
 	slow     atomic.Uint64 // 1/speed, as float64 bits
 	bypass   atomic.Int64
-	room     atomic.Int64  // requests that its cache holds at once, 0 for no matter
 	mirror   atomic.Int64  // bound on its locations in blocks, 0 none
 	pressure atomic.Uint64 // on its cache: when, in milliseconds, and in levels (see cost.go)
 	usage    atomic.Uint64 // share of its cache in use, as float64 bits
 
 	cacheTokens atomic.Int64 // size of its KV cache, 0 unknown
 	learned     atomic.Int64 // when an observation last counted for its mirror, 0 never
+	queue       *engineQueue
 
 	// ID names the backend for people; it is unique in the fleet.
 	ID string
-	_  [128 - 96]byte // whole cache lines, so that none is shared
+	_  [128 - 104]byte // whole cache lines, so that none is shared
 }
 
 func newBackend(id string, slot state.Slot) *Backend {
-	b := &Backend{ID: id, Slot: slot}
+	b := &Backend{ID: id, Slot: slot, queue: new(engineQueue)}
 	b.SetStanding(Starting)
 	b.SetSpeed(1)
 	return b
@@ -113,7 +115,7 @@ func (b *Backend) SetUsage(usage float64, running int64) {
 	if usage > crowded && running > 0 {
 		room = max(int64(full*float64(min(running, mostRunning))/min(usage, 1)), 1)
 	}
-	b.room.Store(room)
+	b.room.Store(int32(room))
 }
 
 // SetBypass records how many running and waiting requests the engine reported

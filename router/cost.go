@@ -58,18 +58,41 @@ type CostConfig struct {
 	// the next one idles. Where the node or a backend has no zone it counts nothing.
 	// Default 4 KiB.
 	CrossZone float64
+	// Resume is the share of a session's last prompt that its backend is assumed to hold
+	// after the block map has expired it. At 0 a slightly busy backend loses a session that
+	// returns from a pause; at 1 a guess counts as much as a match. Default 0.25.
+	Resume float64
+	// Resident is what a new agent session pays for each byte of the sessions that live on
+	// a backend. At 0 sessions gather where the load happens to be low at their start; far
+	// above 0.2 they outweigh queues. Default 0.05.
+	Resident float64
+	// Occupied is what a new session pays on a backend that has sessions, as a multiple of
+	// what copying its known prefix costs. Above 1 a shared system prompt no longer keeps a
+	// team on one backend while others idle. It has no effect once all have sessions.
+	// Default 1.25.
+	Occupied float64
+	// SlotWait is how much the time in an engine's own queue counts, against the same time
+	// of prefill. At 0 a hot prefix fills an engine with few slots while others idle; far
+	// above 1 conversations give up their cache for a short wait. Default 0.5.
+	SlotWait float64
 }
 
 // DefaultCost are the constants that the defaults use: what bench/study found to
 // be good on all of its workloads, not the best on any.
 func DefaultCost() CostConfig {
-	return CostConfig{NovelFactor: 4, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Queue: 200_000, Slow: 0.05, Crowd: 2048, CrossZone: 4096}
+	return CostConfig{
+		NovelFactor: 4, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Queue: 200_000, Slow: 0.05, Crowd: 2048, CrossZone: 4096,
+		Resume: 0.25, Resident: 0.05, Occupied: 1.25, SlotWait: 0.5,
+	}
 }
 
 func (c *CostConfig) validate() error {
 	if c.NovelFactor < 0 || c.FanHalf <= 0 || c.Move < 0 || c.Pressure <= 0 || c.Evict < 0 || c.Queue <= 0 || c.Slow < 0 || c.Crowd < 0 {
 		return fmt.Errorf("cost: novel factor %v, move %v, evict %v, slow %v and crowd %v must not be negative, fan half %v, pressure %v and queue %v must be above zero",
 			c.NovelFactor, c.Move, c.Evict, c.Slow, c.Crowd, c.FanHalf, c.Pressure, c.Queue)
+	}
+	if !(min(c.Resume, c.Resident, c.Occupied, c.SlotWait) >= 0) {
+		return fmt.Errorf("cost: resume %v, resident %v, occupied %v and slot wait %v must not be negative", c.Resume, c.Resident, c.Occupied, c.SlotWait)
 	}
 	if !(c.CrossZone >= 0) || math.IsInf(c.CrossZone, 0) {
 		return fmt.Errorf("cost: cross zone %v must be a number of bytes from 0 on", c.CrossZone)
@@ -103,6 +126,7 @@ func (p costPolicy) order(q *question) {
 	d.prepare(q, p.c)
 	// Somebody served the turn before, if more is held than what is shared.
 	own := q.req.Phase == cbr.FollowUp && q.longest > d.sharedBytes
+	sharers := q.copySharers()
 	for i := range q.facts {
 		f, held, level := &q.facts[i], q.held[i], 0
 		if f.mirrored {
@@ -110,13 +134,16 @@ func (p costPolicy) order(q *question) {
 		}
 		cost := d.alone(held)
 		if held < d.sharedBytes {
-			cost += d.tail(level, held)
+			cost += d.tail(level, held) / sharers
 		}
 		if level > 0 {
 			cost *= 1 + p.c.Evict*float64(level)/levels
 		}
 		if f.room > 0 {
 			cost += p.c.Crowd * float64(q.beyondRoom(f))
+		}
+		if f.slots > 0 {
+			cost += p.c.SlotWait * q.slotWait(i)
 		}
 		cost += p.c.Slow * (f.slowness - 1) * float64(q.novel(held))
 		if own && held < q.longest {
@@ -127,6 +154,7 @@ func (p costPolicy) order(q *question) {
 		}
 		q.offer(i, cost)
 	}
+	p.addSessionCosts(q, own)
 }
 
 // beyondRoom is how many requests a backend would have beyond those that its cache

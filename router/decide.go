@@ -55,7 +55,9 @@ func (q *question) ticket(m *model, g ledger.Grant) *Ticket {
 	if q.indexed(chosen) && req.Index.Whole {
 		t.predicted = int64(t.Decision.PredictedTokens)
 	}
-	t.announce(matched)
+	t.announce(matched, q.walk.Idle)
+	t.timing = q.startTiming(chosen)
+	q.openSession(t)
 	return t
 }
 
@@ -68,7 +70,7 @@ func (q *question) decision(g ledger.Grant, i int) Decision {
 	d := Decision{
 		Phase: q.phase.String(), Policy: q.router.PolicyOf(q.req.Model), Reason: q.reason(i),
 		ChainBlocks: q.chainBlocks(), MatchedBlocks: matched, NovelBlocks: q.chainBlocks() - matched,
-		Backend: b.ID, Owner: g.Owner, Degraded: g.Degraded, BlockUnit: unitCBR,
+		Backend: b.ID, Owner: g.Owner, Degraded: g.Degraded, BlockUnit: unitCBR, Session: q.sessionOutcome(i),
 	}
 	switch {
 	case q.req.Fallback != "":

@@ -44,6 +44,10 @@ type Decision struct {
 	Index string `json:"index,omitempty"`
 	// Fallback says why it was not asked.
 	Fallback string `json:"fallback,omitempty"`
+	// Session says how the chosen backend relates to the request's session: "kept" if it
+	// served the last turn, "parent" if it serves the subagent's parent or siblings, "moved"
+	// if another one did, "new" if none is known to. It is empty without a session.
+	Session string `json:"session,omitempty"`
 	// PredictedTokens is how many of the prompt's tokens the index says the backend
 	// holds.
 	PredictedTokens int         `json:"predicted_cached_tokens,omitempty"`

@@ -17,8 +17,9 @@ const maxModels = 4096
 
 // model is what the router keeps per model.
 type model struct {
-	policy atomic.Pointer[policy]
-	ratio  atomic.Uint64 // float64 bits: bytes of CBR per token
+	policy  atomic.Pointer[policy]
+	ratio   atomic.Uint64 // float64 bits: bytes of CBR per token
+	prefill rate          // bytes of CBR that a backend of ordinary speed computes
 }
 
 func newModel(p policy) *model {

@@ -35,6 +35,7 @@ type Locations interface {
 	Void(s state.Slot)
 	SetMirror(s state.Slot, blocks int)
 	Held(s state.Slot) int
+	TTL() time.Duration
 	Age(s state.Slot, now time.Duration) (age time.Duration, full bool)
 	Vacuum(now time.Duration, limit int) (expired int, more bool)
 }

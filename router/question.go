@@ -8,6 +8,7 @@ import (
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
+	"kvca/state/session"
 )
 
 // question is one decision in the making: the request, who may take it, what is
@@ -33,12 +34,14 @@ type question struct {
 	lastResort bool
 	// known is what the precise index says of each of the eligible, empty where it
 	// says nothing; ratio is how many bytes of the CBR a token stands for.
-	known    []known
-	ratio    float64
-	walk     blockmap.Walk
-	mark     mark
-	order    ledger.Order
-	discount discount
+	known     []known
+	ratio     float64
+	walk      blockmap.Walk
+	mark      mark
+	order     ledger.Order
+	discount  discount
+	hint      sessionHint
+	residents []session.Residents
 }
 
 type fact struct {
@@ -46,6 +49,7 @@ type fact struct {
 	pressure uint64 // as Backend has it
 	bypass   int64
 	room     int64 // requests that its cache holds at once, 0 for no matter
+	slots    int32 // requests that it runs at once, 0 unknown
 	slot     state.Slot
 	mirrored bool // its mirror has a bound, and may be full
 	precise  bool // the index covers it
@@ -93,13 +97,20 @@ func (q *question) weigh() {
 
 func (q *question) weighSome(holders []state.Slot) {
 	for _, s := range holders {
-		if int(s) >= len(q.place) {
-			continue
-		}
-		if i := int(q.place[s]); i < len(q.facts) && q.facts[i].slot == s {
+		if i := q.placeOf(s); i >= 0 {
 			q.weighOne(i)
 		}
 	}
+}
+
+// placeOf is the place of slot s among the eligible, -1 if it is not eligible.
+func (q *question) placeOf(s state.Slot) int {
+	if int(s) < len(q.place) {
+		if i := int(q.place[s]); i < len(q.facts) && q.facts[i].slot == s {
+			return i
+		}
+	}
+	return -1
 }
 
 func (q *question) weighOne(i int) {
@@ -135,6 +146,7 @@ func (r *Router) ask(req *Request, members []*Backend) *question {
 	r.locations.Walk(req.Chain, q.now, &q.walk)
 	q.findMark()
 	q.weigh()
+	q.findSession()
 	q.order = ledger.Order{
 		Candidates:  slices.Grow(q.order.Candidates[:0], len(q.eligible)),
 		ActiveBytes: r.cfg.ActiveBytes,
@@ -180,7 +192,7 @@ func (q *question) take(b *Backend) {
 	q.place[b.Slot] = int32(len(q.eligible))
 	q.eligible = append(q.eligible, b)
 	q.facts = append(q.facts, fact{
-		slowness: b.slowness(), pressure: b.pressure.Load(), bypass: b.Bypass(), slot: b.Slot, room: b.room.Load(),
-		mirrored: b.mirror.Load() != 0, precise: b.precise.Load(), remote: b.remote.Load(),
+		slowness: b.slowness(), pressure: b.pressure.Load(), bypass: b.Bypass(), slot: b.Slot, room: int64(b.room.Load()),
+		mirrored: b.mirror.Load() != 0, precise: b.precise.Load(), remote: b.remote.Load(), slots: b.slots.Load(),
 	})
 }

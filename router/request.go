@@ -35,6 +35,8 @@ type Request struct {
 	// Unbelieved leaves what the index does not know to load: nothing is believed of
 	// backends that it does not cover.
 	Unbelieved bool
+	// Session is the session that the request belongs to.
+	Session Session
 	// Pin is the backend that alone can answer (it keeps the response that this
 	// one continues), nil for none.
 	Pin *Backend

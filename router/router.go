@@ -13,6 +13,7 @@ import (
 
 	"kvca/state/chain"
 	"kvca/state/ledger"
+	"kvca/state/session"
 )
 
 // ErrNoBackend means that no backend of the model may be tried: none is
@@ -48,6 +49,8 @@ type Config struct {
 	Guard   Guard
 	// Tiers is what a block counts for that lies in a slower tier of its engine.
 	Tiers TierWeights
+	// Sessions remembers where sessions were served; nil for a table of the router's own.
+	Sessions Sessions
 	// Now is the monotonic time since the node's epoch.
 	Now func() time.Duration
 	// Rand gives random numbers: ids and ties. Tests seed it.
@@ -114,6 +117,9 @@ type Router struct {
 func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("configure router: %w", err)
+	}
+	if cfg.Sessions == nil {
+		cfg.Sessions = new(session.Table)
 	}
 	r := &Router{cfg: cfg, loads: loads, locations: locations, metrics: newMetrics(cfg.Registerer)}
 	r.teller, _ = locations.(Teller)

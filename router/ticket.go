@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvca/state/ledger"
+	"kvca/state/session"
 )
 
 // Ticket is one reservation and what is still owed for it. Its methods may be
@@ -23,10 +24,12 @@ type Ticket struct {
 	id         ledger.ID
 	generation uint64
 	bytes      int64
-	media      bool  // the bytes are in part a guess
-	matched    int   // blocks of the chain that it was believed to hold
-	predicted  int64 // tokens that the index said it holds, unpredicted without it
-	teaches    bool  // a success is worth learning
+	media      bool        // the bytes are in part a guess
+	matched    int         // blocks of the chain that it was believed to hold
+	predicted  int64       // tokens that the index said it holds, unpredicted without it
+	teaches    bool        // a success is worth learning
+	session    session.Key // of which a success is the last turn, 0 for none
+	timing     timing
 
 	mu       sync.Mutex
 	begun    bool
@@ -54,8 +57,15 @@ func (t *Ticket) Begin() {
 		return
 	}
 	t.begun = true
+	now := t.router.now()
 	if t.teaches {
-		t.learn(t.router.now())
+		t.learn(now)
+	}
+	if t.session != 0 {
+		t.recordTurn(t.session, t.bytes, now)
+	}
+	if t.timing.prefill > 0 {
+		t.model.prefill.add(t.timing.prefill, now-t.timing.routed)
 	}
 	t.unexpect()
 	t.router.loads.Prefilled(t.id)
@@ -68,6 +78,9 @@ func (t *Ticket) Begin() {
 func (t *Ticket) learn(now time.Duration) {
 	l, slot := t.router.locations, t.Backend.Slot
 	if t.announced {
+		if now-t.timing.routed >= resendAfterWait {
+			t.router.teller.Announce(slot, t.generation, t.marked(), 0)
+		}
 		t.router.teller.Confirm(slot, t.generation, t.marked(), now)
 	} else {
 		l.Learn(slot, t.generation, t.marked(), now)
@@ -85,15 +98,32 @@ func (t *Ticket) marked() []uint64 {
 	return append(t.chain, t.mark)
 }
 
-// announce tells the peers what the backend is about to hold, where that is
-// anything new.
-func (t *Ticket) announce(known int) {
+// Peers get a chain as its new blocks, which is of no use to one that has just evicted or
+// expired the blocks before them: it would miss the conversation at every later turn. Nodes
+// drop old blocks at slightly different times, so chains that may be old are sent whole.
+const (
+	// resendAfterIdle is the idle time from which a known prefix is sent again.
+	resendAfterIdle = 30 * time.Second
+	// resendAfterWait is the time to the first output from which the chain is sent a second
+	// time: the peers' copy would be that much older than this node's.
+	resendAfterWait = 5 * time.Second
+)
+
+// announce tells the peers what the backend is about to hold, if anything is new. It holds
+// the first known blocks already, unused for the time idle.
+func (t *Ticket) announce(known int, idle time.Duration) {
 	r := t.router
-	if r.teller == nil || !t.teaches || known == len(t.chain) && (t.mark == 0 || r.holds(t.Backend.Slot, t.mark)) {
+	if r.teller == nil || !t.teaches {
+		return
+	}
+	from := known
+	if idle >= min(resendAfterIdle, r.locations.TTL()/2) {
+		from = 0
+	} else if known == len(t.chain) && (t.mark == 0 || r.holds(t.Backend.Slot, t.mark)) {
 		return
 	}
 	t.known = known
-	t.announced = r.teller.Announce(t.Backend.Slot, t.generation, t.marked(), known)
+	t.announced = r.teller.Announce(t.Backend.Slot, t.generation, t.marked(), from)
 }
 
 // Close ends the request, however it ended, and gives back all that is still
@@ -108,6 +138,9 @@ func (t *Ticket) Close() {
 	t.unexpect()
 	if t.announced && !t.begun {
 		t.router.teller.Retract(t.Backend.Slot, t.generation, t.marked(), t.known)
+	}
+	if t.begun && t.timing.departures > 0 {
+		t.Backend.queue.departures.add(t.timing.departures, t.router.now()-t.timing.routed)
 	}
 	t.router.loads.Release(t.id)
 }

@@ -52,4 +52,6 @@ const (
 	QuotaHeld
 	// QueueMessage carries a message of the shared queue; see state/queuemsg.
 	QueueMessage
+	// Sessions lists the last turns of sessions. It goes only to peers that share locations.
+	Sessions
 )

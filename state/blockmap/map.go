@@ -1,6 +1,9 @@
 package blockmap
 
-import "sync"
+import (
+	"sync"
+	"time"
+)
 
 // maxPiece is how many locations are written for each hold of the lock, so that
 // a reader never waits for a whole long chain.
@@ -61,6 +64,9 @@ func newMap(c Config, entries, pairs uint32) *Map {
 		tentative: newTentative(pairs),
 	}
 }
+
+// TTL is how long a location is kept without use.
+func (m *Map) TTL() time.Duration { return time.Duration(m.ttl) << tickBits }
 
 // capacity is how many locations the map can have.
 func (m *Map) capacity() int { return int(m.entries.limit) - 1 }

@@ -23,6 +23,8 @@ type Walk struct {
 	// of the chain, at least 1. Requests under way that part from the chain
 	// behind a block count as continuations of it too.
 	Fan []uint32
+	// Idle is how long the deepest known block has been unused, at the first of its locations.
+	Idle time.Duration
 
 	holders []state.Slot
 	slots   []depth
@@ -68,7 +70,7 @@ func (w *Walk) Expected(s state.Slot) int {
 func (w *Walk) Holders() []state.Slot { return w.holders }
 
 func (w *Walk) begin() {
-	w.Divergence = 0
+	w.Divergence, w.Idle = 0, 0
 	w.Replicas, w.holders, w.path = w.Replicas[:0], w.holders[:0], w.path[:0]
 	w.epoch++
 	if w.epoch == 0 {
@@ -149,6 +151,9 @@ func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 	}
 	w.fit(m.slots.top.Load()) // in the last hold of the lock: there may be new ones
 	m.ascend(chain, t, w)
+	if w.Divergence > 0 {
+		w.Idle = time.Duration(m.idle(m.entries.at(w.path[w.Divergence-1].entry).deadline, t)) << tickBits
+	}
 	m.mu.RUnlock()
 	w.fanOut(len(chain))
 	m.tentative.walk(chain, w, &m.slots)

@@ -19,6 +19,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/cluster/secret"
+	"kvca/cluster/sessionsync"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
@@ -70,6 +71,8 @@ func (n *Node) openPeers() error {
 	s := n.settings
 	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(n.services.Queue)
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
+	sessions := sessionsync.New(n.locations)
+	s.Router.Sessions = sessions
 	p.Cluster, err = cluster.New(cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
 		Gossip: gossip, Link: l, Advertise: advertise, Join: c.Join, Resolver: n.names,
@@ -77,7 +80,7 @@ func (n *Node) openPeers() error {
 		Settings: s.ComparedWithPeers(),
 		Client:   n.shown("listen"), Admin: n.shown("admin"),
 		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
-		Services: []cluster.Service{p.quotas, p.queue, p.kvsync},
+		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, sessions},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
 	if err != nil {

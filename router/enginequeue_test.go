@@ -1,0 +1,53 @@
+package router
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/state/cbr"
+)
+
+func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
+	type readings = [][2]int64 // running, waiting
+	for name, c := range map[string]struct {
+		readings readings
+		want     int32
+	}{
+		"no queue":          {readings{{4, 0}, {4, 0}}, 0},
+		"once":              {readings{{4, 9}}, 0},
+		"steady, then idle": {readings{{4, 9}, {4, 2}, {0, 0}}, 4},
+		"more ran later":    {readings{{4, 9}, {4, 2}, {5, 0}}, 0},
+		"long prompts":      {readings{{30, 0}, {2, 5}, {2, 5}}, 0},
+		"set up anew":       {append(readings{{30, 0}}, slices.Repeat(readings{{2, 5}}, fewerSlotsReadings)...), 2},
+	} {
+		b := newBackend("a", 0)
+		for _, r := range c.readings {
+			b.SetQueue(r[0], r[1])
+		}
+		if got := b.slots.Load(); got != c.want {
+			t.Errorf("%s: %d slots, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestPrefixIsCopiedWhenWaitingTakesLonger(t *testing.T) {
+	for answerTime, wantCopy := range map[time.Duration]bool{200 * time.Millisecond: false, 30 * time.Second: true} {
+		g, document := newRig(t, 3, nil), text(0, 120_000)
+		take := func(i int, d time.Duration) *Backend {
+			ticket := g.route(request(cbr.Bootstrap, document, text(i, 100)))
+			g.clock += d
+			ticket.Begin()
+			ticket.Close()
+			return ticket.Backend
+		}
+		holder := take(1, 2*time.Second) // the prefill
+		holder.SetQueue(1, 1)
+		holder.SetQueue(1, 1)
+		take(2, answerTime)
+		holder.SetBypass(2)
+		if copied := take(3, 0) != holder; copied != wantCopy {
+			t.Errorf("behind two answers of %v, with a prefill of 2 s: copied is %v", answerTime, copied)
+		}
+	}
+}

@@ -1,0 +1,116 @@
+package router
+
+import (
+	"time"
+
+	"kvca/state/cbr"
+	"kvca/state/session"
+)
+
+// Session says which session a request belongs to. The zero value is none.
+type Session struct {
+	// Key names the session, or the subagent within one.
+	Key session.Key
+	// Parent names the session that started this subagent, 0 for none.
+	Parent session.Key
+	// Agent says that more turns are expected: the client named the session or offers
+	// tools. Other conversations count as sessions from their second turn on.
+	Agent bool
+}
+
+// MinSessionBytes is the least CBR of a conversation that gets a Session although its
+// client names none. Shorter prompts are cheap to compute anywhere.
+const MinSessionBytes = 16 << 10
+
+// Sessions remembers the last turn of each session: a session.Table, or one that also
+// tells the peers.
+type Sessions interface {
+	Record(turn session.Turn)
+	Last(key session.Key, now time.Duration) (session.Turn, bool)
+	Residents(scratch []session.Residents, now time.Duration) []session.Residents
+}
+
+// sessionHint is what the session table knows of one request.
+type sessionHint struct {
+	// known says that the session has a last turn on an eligible backend.
+	known bool
+	// backend is the place among the eligible of that backend, or else of the parent's;
+	// -1 for neither.
+	backend int
+	// expired is how many leading bytes that backend may still hold although the block
+	// map has forgotten them.
+	expired int64
+}
+
+// inSession reports whether the request counts as a turn of a session.
+func (q *Request) inSession() bool {
+	return q.Session.Key != 0 && !q.SkipsCache && !q.Unbelieved && (q.Session.Agent || q.Phase == cbr.FollowUp)
+}
+
+// findSession looks up where the request's session, or its parent, was served last.
+func (q *question) findSession() {
+	q.hint = sessionHint{backend: -1}
+	if !q.req.inSession() {
+		return
+	}
+	last, i := q.lastTurn(q.req.Session.Key)
+	if i < 0 {
+		_, q.hint.backend = q.lastTurn(q.req.Session.Parent)
+		return
+	}
+	q.hint = sessionHint{known: true, backend: i}
+	// Within the TTL the block map knows better, and the KV index always does.
+	expired := q.now-last.At >= q.router.locations.TTL() && !q.indexed(i)
+	if bytes := min(last.Bytes, q.req.Bytes); expired && q.req.Phase == cbr.FollowUp && bytes > q.longest {
+		q.hint.expired = bytes
+	}
+}
+
+// lastTurn returns a session's last turn and its backend's place among the eligible: -1
+// if there is none, or the backend has lost its cache since.
+func (q *question) lastTurn(key session.Key) (session.Turn, int) {
+	last, ok := q.router.cfg.Sessions.Last(key, q.now)
+	if !ok || last.Generation != q.router.locations.Generation(last.Slot) {
+		return last, -1
+	}
+	return last, q.placeOf(last.Slot)
+}
+
+// sessionOutcome is Decision.Session for the eligible backend i.
+func (q *question) sessionOutcome(i int) string {
+	switch {
+	case !q.req.inSession():
+		return ""
+	case q.hint.backend < 0:
+		return "new"
+	case q.hint.backend != i:
+		return "moved"
+	case q.hint.known:
+		return "kept"
+	}
+	return "parent"
+}
+
+// openSession books a new session on the ticket's backend before it is answered, so that
+// agents that start together see each other.
+func (q *question) openSession(t *Ticket) {
+	// A request without history in a known session is a side request, such as for a
+	// title. It says nothing of where the conversation is.
+	if !q.req.inSession() || q.hint.known && q.req.Phase != cbr.FollowUp {
+		return
+	}
+	t.session = q.req.Session.Key
+	if q.hint.known || !q.req.Session.Agent {
+		return
+	}
+	t.recordTurn(t.session, 0, q.now)
+	if parent := q.req.Session.Parent; parent != 0 {
+		if _, known := q.router.cfg.Sessions.Last(parent, q.now); !known {
+			t.recordTurn(parent, 0, q.now) // the parent uses another model: siblings meet here
+		}
+	}
+}
+
+func (t *Ticket) recordTurn(key session.Key, bytes int64, now time.Duration) {
+	t.router.cfg.Sessions.Record(session.Turn{Key: key, Slot: t.Backend.Slot, Generation: t.generation, Bytes: bytes, At: now})
+}

@@ -1,0 +1,162 @@
+// Package session remembers which backend served each session's last turn, and how much
+// recent work lives on each backend.
+//
+// The block map forgets a prompt after minutes, but an agent's session lasts for hours and
+// an engine with room keeps its cache as long. One small entry a session bridges that gap.
+// An entry is a hint: a wrong one costs a slower answer, never a wrong one.
+//
+// The table starts no goroutine and reads no clock. All methods are safe for concurrent use.
+package session
+
+import (
+	"container/list"
+	"math"
+	"sync"
+	"time"
+
+	"kvca/state"
+)
+
+const (
+	// MaxSessions bounds the table, to about 8 MiB. Beyond it the least recently used
+	// session is dropped.
+	MaxSessions = 1 << 16
+	// MaxIdle is how long a session is remembered without a turn.
+	MaxIdle = 24 * time.Hour
+	// maxBytes bounds the size of one prompt, whatever a peer reports.
+	maxBytes = 1 << 30
+)
+
+// fadeTime is the idle time after which a session counts 37 % towards Residents.
+const fadeTime = 10 * time.Minute
+
+// Key names a session of one tenant on one model. It is a keyed hash; 0 means no session.
+type Key uint64
+
+// Turn is the last request of a session.
+type Turn struct {
+	Key Key
+	// Slot is the backend, and Generation its generation in the block map at that time.
+	Slot       state.Slot
+	Generation uint64
+	// Bytes is the prompt's length in bytes of CBR, 0 until a first answer has begun.
+	Bytes int64
+	// At is the time since the node's epoch. It is negative for a turn that a peer
+	// served before this node started.
+	At time.Duration
+}
+
+// Residents sums up the sessions of one backend. Each counts less the longer it is idle.
+type Residents struct {
+	Sessions float64
+	Bytes    float64 // of CBR
+	// Generation is the backend's generation that the sums belong to.
+	Generation uint64
+}
+
+// Table holds the last turn of each session. The zero value is ready.
+type Table struct {
+	mu    sync.Mutex
+	byKey map[Key]*list.Element
+	turns list.List // of *Turn, the most recently used first
+	// residents are indexed by slot. All sums are as of the time base, so that reading
+	// thousands of them takes one exponential.
+	residents []Residents
+	base      time.Duration
+}
+
+// Record stores a turn, unless a later one of its session is known. Recording the same
+// turns again or in another order gives the same result, while their times differ.
+func (t *Table) Record(turn Turn) {
+	turn.Bytes = min(max(turn.Bytes, 0), maxBytes)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.rebase(turn.At)
+	e := t.byKey[turn.Key]
+	switch {
+	case e != nil && e.Value.(*Turn).At > turn.At:
+		return
+	case e == nil && len(t.byKey) < MaxSessions:
+		e = t.turns.PushFront(new(Turn))
+	case e == nil:
+		e = t.turns.Back()
+		t.remove(e.Value.(*Turn))
+	default:
+		t.remove(e.Value.(*Turn))
+	}
+	if t.byKey == nil {
+		t.byKey = make(map[Key]*list.Element)
+	}
+	*e.Value.(*Turn), t.byKey[turn.Key] = turn, e
+	t.turns.MoveToFront(e)
+	t.count(&turn, 1)
+}
+
+func (t *Table) remove(turn *Turn) {
+	t.count(turn, -1)
+	delete(t.byKey, turn.Key)
+}
+
+// count adds a turn to its backend's residents, or with the sign -1 takes it away.
+func (t *Table) count(turn *Turn, sign float64) {
+	if missing := int(turn.Slot) + 1 - len(t.residents); missing > 0 {
+		t.residents = append(t.residents, make([]Residents, missing)...)
+	}
+	r := &t.residents[turn.Slot]
+	if turn.Generation > r.Generation {
+		*r = Residents{Generation: turn.Generation}
+	}
+	if turn.Generation == r.Generation {
+		weight := sign * fade(t.base-turn.At)
+		r.Sessions = max(r.Sessions+weight, 0)
+		r.Bytes = max(r.Bytes+weight*float64(turn.Bytes), 0)
+	}
+}
+
+// rebase moves the sums to now, before new weights would grow beyond a float's precision.
+func (t *Table) rebase(now time.Duration) {
+	if now-t.base > fadeTime {
+		scale(t.residents, fade(now-t.base))
+		t.base = now
+	}
+}
+
+func fade(idle time.Duration) float64 { return math.Exp(-float64(idle) / float64(fadeTime)) }
+
+func scale(residents []Residents, factor float64) {
+	for i := range residents {
+		residents[i].Sessions *= factor
+		residents[i].Bytes *= factor
+	}
+}
+
+// Last returns a session's last turn; false if it is unknown or idle for more than MaxIdle.
+func (t *Table) Last(key Key, now time.Duration) (Turn, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.byKey[key]; e != nil && now-e.Value.(*Turn).At <= MaxIdle {
+		return *e.Value.(*Turn), true
+	}
+	return Turn{}, false
+}
+
+// Residents returns the residents of all backends by slot, in the memory of scratch. Slots
+// beyond the result's end have none.
+func (t *Table) Residents(scratch []Residents, now time.Duration) []Residents {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	scratch = append(scratch[:0], t.residents...)
+	scale(scratch, fade(now-t.base))
+	return scratch
+}
+
+// Recent returns the last turns of the n most recently used sessions, the oldest first.
+func (t *Table) Recent(n int) []Turn {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	turns := make([]Turn, min(n, len(t.byKey)))
+	for i, e := len(turns)-1, t.turns.Front(); i >= 0; i, e = i-1, e.Next() {
+		turns[i] = *e.Value.(*Turn)
+	}
+	return turns
+}
