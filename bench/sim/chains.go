@@ -8,6 +8,7 @@ import (
 	"kvca/state/cbr"
 	"kvca/state/chain"
 	"kvca/state/ring"
+	sessions "kvca/state/session"
 )
 
 // unitBytes is how many bytes of CBR one name of the trace stands for.
@@ -27,6 +28,22 @@ func ask(r *trace.Request, blockSize int) *router.Request {
 		Model: model, Phase: phase, Chain: blocksOf(r.Names, blockSize), Marks: marksOf(r.Marks, blockSize),
 		Bytes: int64(r.PromptTokens) * trace.BytesPerToken,
 	}
+}
+
+// sessionOf is the session that the proxy would find: an agent's by its headers, a long
+// conversation's by its opening.
+func sessionOf(j *job) router.Session {
+	r := j.request
+	const opening = router.MinSessionBytes / unitBytes
+	switch {
+	case r.Agent != 0:
+		return router.Session{Key: sessions.Key(r.Agent), Parent: sessions.Key(r.Parent), Agent: true}
+	case len(r.Names) < opening:
+		return router.Session{}
+	case r.Marks == nil: // the trace knows neither messages nor conversations
+		return router.Session{Key: sessions.Key(r.Names[opening-1])}
+	}
+	return router.Session{Key: sessions.Key(j.session.number + 1)}
 }
 
 // model is the one model that is served.

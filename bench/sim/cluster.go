@@ -7,6 +7,7 @@ import (
 
 	"kvca/cluster"
 	"kvca/cluster/link"
+	"kvca/cluster/sessionsync"
 	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/chain"
@@ -37,6 +38,8 @@ type many struct {
 	lives []*life // by node, nil while it is killed
 	boots uint64
 	alone int // decisions of nodes that were killed without an owner's word
+	// busyUntil is until when nodes beat at least; see quiet.
+	busyUntil time.Duration
 }
 
 func newMany(s *simulation) (*many, error) {
@@ -51,6 +54,7 @@ func newMany(s *simulation) (*many, error) {
 		}
 		m.lives[i] = l
 	}
+	m.busyUntil = readyAfter
 	m.meet()
 	for i, a := range m.lives {
 		for _, b := range m.lives[:i] {
@@ -100,6 +104,7 @@ func (m *many) disconnect(a, b *life) {
 }
 
 func (m *many) route(j *job, answer decided) {
+	m.wake()
 	l := m.lives[j.node]
 	m.tasks.start(func() { answer(l.node.route(context.Background(), j)) })
 	l.settle()
@@ -116,6 +121,7 @@ func (m *many) end(j *job) {
 }
 
 func (m *many) settle(j *job) {
+	m.wake()
 	if l := m.lives[j.node]; l != nil {
 		l.settle()
 	}
@@ -219,6 +225,8 @@ type life struct {
 	asked  []int  // nodes whose digests wait for an answer
 	busy   bool   // one is being answered
 	over   bool
+	// asleep is when the node left out its first beat, 0 while it beats.
+	asleep time.Duration
 }
 
 func (m *many) newLife(number int) (*life, error) {
@@ -231,9 +239,12 @@ func (m *many) newLife(number int) (*life, error) {
 	l := &life{many: m, number: number, name: nodeName(number), ledger: ledger.New(), waits: waits{tasks: m.tasks}}
 	l.news = &event{place: absent, do: l.tellNews}
 	cfg := s.nodeConfig(number)
+	sessions := sessionsync.New(blocks)
+	cfg.router.Sessions = sessions
 	l.step, err = cluster.NewStepped(cluster.Config{
 		Node: l.name, Cluster: clusterName, Boot: m.boots, BlockSize: cfg.router.BlockSize, HashKey: chain.DeriveKey(clusterName),
 		NewsEvery: s.cfg.News, Ledger: l.ledger, Map: blocks, Now: cfg.router.Now, Rand: cfg.router.Rand,
+		Services: []cluster.Service{sessions},
 	}, l)
 	if err != nil {
 		return nil, err
@@ -256,6 +267,10 @@ func beatOffset(number int) time.Duration {
 
 func (l *life) beat() {
 	if l.over {
+		return
+	}
+	if l.many.quiet() {
+		l.asleep = l.many.sim.loop.now
 		return
 	}
 	l.many.each(func(o *life) {

@@ -149,6 +149,7 @@ func (n *node) scrape(servers []*server) {
 	for number, v := range servers {
 		if b := n.members[number]; b != nil && v.up {
 			b.SetUsage(v.KVUsage(), int64(v.Running()))
+			b.SetQueue(int64(v.Running()), int64(v.Queued()))
 		}
 	}
 }
@@ -185,6 +186,7 @@ func (n *node) void(number int) {
 // ask is the question of j for the router.
 func (n *node) ask(j *job) *router.Request {
 	r := ask(j.request, n.router.BlockSize())
+	r.Session = sessionOf(j)
 	if n.heard != nil {
 		r.Index = n.lookup(j.request)
 	}

@@ -97,6 +97,14 @@ func (l *agentLine) root() string {
 // parent is the chain that spawned this one, "" for the session's own.
 func (l *agentLine) parent() string { return l.Chain[:max(strings.LastIndexByte(l.Chain, '/'), 0)] }
 
+// keyOf names a chain on the line's model, 0 for no chain.
+func (l *agentLine) keyOf(chain string) uint64 {
+	if chain == "" {
+		return 0
+	}
+	return mix(ring.Key(chain), ring.Key(l.Model))
+}
+
 func (l *agentLine) names() []uint64 {
 	t := text{
 		name:  mix(ring.Key(l.root()), ring.Key(l.Model)),

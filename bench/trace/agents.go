@@ -80,7 +80,7 @@ func (a *agents) request(l *agentLine) error {
 		place = len(a.open)
 		a.open = append(a.open, Request{
 			After: c.after, Think: think, PromptTokens: *l.Input, OutputTokens: max(*l.Output, 1),
-			Names: l.names(), FollowUp: c.records > 0,
+			Names: l.names(), FollowUp: c.records > 0, Agent: l.keyOf(l.Chain), Parent: l.keyOf(l.parent()),
 		})
 	}
 	c.step(l, place, think)

@@ -31,6 +31,8 @@ type Request struct {
 	Marks []Mark
 	// FollowUp tells that the request continues an earlier one, that is, has an answer in its prompt.
 	FollowUp bool
+	// Agent names the agent or sub-agent, as its session headers do, and Parent the agent that started a sub-agent. 0: none.
+	Agent, Parent uint64
 }
 
 // Mark names the first Tokens tokens of a prompt.
