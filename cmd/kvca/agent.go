@@ -32,30 +32,29 @@ import (
 func agentCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "agent",
-		Usage:     "tell a gateway what the engines of this host hold in their caches",
+		Usage:     "forward the KV events of this host's engines to the gateway",
 		ArgsUsage: "[-- COMMAND [ARGUMENT...]]",
-		Description: "Reads the KV cache events of engines beside it and streams what they hold to one node of the gateway, the next one\n" +
-			"where that fails; nodes tell each other. For engines whose event sockets the nodes can't reach, or should not.\n\n" +
-			"After -- stands an engine to start and keep running, as vllm serve ...: the agent gives it free loopback ports for its\n" +
-			"events, and adds --kv-events-config, and for vLLM also --enable-prefix-caching, where they are not given.\n" +
-			"--backend then is its id at the gateway. The engine ends with the agent, on Linux also where\n" +
-			"the agent is killed.\n\n" +
-			"The token is proved, never sent. The nodes have it in their --agents-file, with the backends that the agent may describe.",
+		Description: "Use it if the nodes can't or should not reach the engines' event sockets. It streams the engines' cached blocks to\n" +
+			"one node, which shares them with its peers, and fails over to the next node.\n\n" +
+			"A command after --, such as vllm serve ..., is started and kept running as the backend --backend. The agent adds\n" +
+			"--kv-events-config with free loopback ports, and --enable-prefix-caching for vLLM, unless they are given. The engine\n" +
+			"stops with the agent, on Linux even if the agent is killed.\n\n" +
+			"The nodes' --agents-file lists the agent's token and backends. The token is proved, never sent.",
 		Flags: []cli.Flag{
-			&cli.StringSliceFlag{Name: "node", Usage: "`HOST:PORT` that a node's --link is; repeatable", EnvVars: []string{"KVCA_NODE"}},
+			&cli.StringSliceFlag{Name: "node", Usage: "a node's --link address, `HOST:PORT`; repeatable", EnvVars: []string{"KVCA_NODE"}},
 			&cli.StringFlag{Name: "name", Usage: "the agent's `NAME` in the nodes' --agents-file", DefaultText: "the host's name", EnvVars: []string{"KVCA_NAME"}},
 			&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the agent's token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
 			&cli.StringSliceFlag{Name: "events", Usage: "`ID=ENDPOINT[,REPLAY]` of a backend, as in kvca serve; repeatable", EnvVars: []string{"KVCA_EVENTS"}},
 			&cli.StringSliceFlag{Name: "engine", Usage: "`ID=URL` of a backend's engine, which is asked where --events has ID=auto; repeatable", EnvVars: []string{"KVCA_ENGINE"}},
 			&cli.StringFlag{Name: "backend", Usage: "`ID` of the engine that the command starts", EnvVars: []string{"KVCA_BACKEND"}},
 			&cli.StringFlag{Name: "ranks", Usage: "`N` data-parallel ranks of each backend", Value: "1"},
-			&cli.StringFlag{Name: "max-bytes", Usage: "bound of `SIZE` on the memory of all that engines hold, about 300 bytes a block", Value: "512MiB"},
+			&cli.StringFlag{Name: "max-bytes", Usage: "memory limit for all engines' blocks, `SIZE`; about 300 bytes each", Value: "512MiB"},
 			&cli.StringFlag{Name: "cluster-secret-file", Usage: "`FILE` with the cluster's secret, for TLS with its nodes", EnvVars: []string{"KVCA_CLUSTER_SECRET_FILE"}},
 			&cli.StringFlag{Name: "cluster-cert", Usage: "certificate `FILE` for TLS with the nodes, in place of the secret"},
 			&cli.StringFlag{Name: "cluster-key", Usage: "its key `FILE`"},
 			&cli.StringFlag{Name: "cluster-ca", Usage: "`FILE` with what the nodes' certificates are signed by"},
 			&cli.StringFlag{Name: "grace", Usage: "`DURATION` that the started engine has to end", Value: "1m"},
-			&cli.StringFlag{Name: "log-level", Usage: "least `LEVEL` that is logged: debug, info, warn or error", Value: "info"},
+			&cli.StringFlag{Name: "log-level", Usage: "lowest `LEVEL` to log: debug, info, warn or error", Value: "info"},
 			&cli.StringFlag{Name: "log-format", Usage: "`FORMAT` of the log: text or json", Value: "text"},
 		},
 		Action: func(c *cli.Context) error {
@@ -68,15 +67,14 @@ func agentCommand() *cli.Command {
 	}
 }
 
-// runAgent streams until a signal comes, or ctx ends, or the engine that it started
-// can't be started at all.
+// runAgent streams events until a signal comes or ctx ends.
 func runAgent(ctx context.Context, s *config.Agent, log *slog.Logger, out, errs io.Writer) error {
 	ctx, stop := untilSignal(ctx, log)
 	defer stop()
-	var started *supervised
+	var started *supervisor
 	if len(s.Command) > 0 {
 		var err error
-		if started, err = supervise(s, log, out, errs); err != nil {
+		if started, err = newSupervisor(s, log, out, errs); err != nil {
 			return err
 		}
 		s.Events[s.Backend] = started.events
@@ -91,7 +89,7 @@ func runAgent(ctx context.Context, s *config.Agent, log *slog.Logger, out, errs 
 	defer client.CloseIdleConnections()
 	r := readers.New(readers.Config{
 		Fleet:  func() []readers.Backend { return agentEngines(s, client) },
-		Open:   func(backend string, rank int) (readers.Source, error) { return openMirror(a, backend, rank) },
+		Open:   func(backend string, rank int) (readers.Source, error) { return openAgentSource(a, backend, rank) },
 		Dial:   names.Dialer(zmtp.Connect),
 		Logger: log,
 	})
@@ -117,7 +115,7 @@ const (
 	maxEngineAnswer = 1 << 20 // bytes
 )
 
-// openAgent makes the agent, and what watches its files.
+// openAgent returns the agent and a function that follows its secret files.
 func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.Agent, func(context.Context), error) {
 	for flag, file := range map[string]string{"token-file": s.TokenFile, "cluster-secret-file": s.SecretFile, "cluster-key": s.KeyFile} {
 		if file != "" && state.MaybeSecret(os.Stat, file) {
@@ -161,7 +159,7 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 	return a, watch, err
 }
 
-// agentEngines is what the reader is to read: always the same.
+// agentEngines lists the engines whose events the agent reads.
 func agentEngines(s *config.Agent, client *http.Client) (list []readers.Backend) {
 	for id, spec := range s.Events {
 		b := readers.Backend{ID: id, Events: spec, Host: "127.0.0.1"}
@@ -169,15 +167,15 @@ func agentEngines(s *config.Agent, client *http.Client) (list []readers.Backend)
 			if u, err := url.Parse(base); err == nil {
 				b.Host = u.Hostname()
 			}
-			b.Do = getter(client, base)
+			b.Do = engineFetcher(client, base)
 		}
 		list = append(list, b)
 	}
 	return list
 }
 
-// getter asks an engine for a page.
-func getter(client *http.Client, base string) func(ctx context.Context, method, target string) ([]byte, int, error) {
+// engineFetcher returns a function that fetches a path from an engine.
+func engineFetcher(client *http.Client, base string) func(ctx context.Context, method, target string) ([]byte, int, error) {
 	return func(ctx context.Context, method, target string) ([]byte, int, error) {
 		req, err := http.NewRequestWithContext(ctx, method, base+target, http.NoBody)
 		if err != nil {
@@ -193,19 +191,19 @@ func getter(client *http.Client, base string) func(ctx context.Context, method, 
 	}
 }
 
-// mirror is an agent's mirror as the reader feeds it.
-type mirror struct{ *agent.Replica }
+// agentSource adapts an agent's copy of an engine's blocks to the event reader.
+type agentSource struct{ *agent.Replica }
 
-func openMirror(a *agent.Agent, backend string, rank int) (readers.Source, error) {
+func openAgentSource(a *agent.Agent, backend string, rank int) (readers.Source, error) {
 	m, err := a.Sink(backend, rank)
-	return mirror{m}, err
+	return agentSource{m}, err
 }
 
-// Stats are the mirror's figures, as far as it has them.
-func (m mirror) Stats() kvindex.SourceStats { return kvindex.SourceStats{} }
+// Stats is empty, because an agent serves no status.
+func (m agentSource) Stats() kvindex.SourceStats { return kvindex.SourceStats{} }
 
-// Close forgets what was told: the engine is not read any more.
-func (m mirror) Close() {
+// Close discards the engine's blocks.
+func (m agentSource) Close() {
 	m.SetLive(false)
 	m.Reset()
 }

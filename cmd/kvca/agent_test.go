@@ -150,7 +150,7 @@ func TestAnEngineIsKeptRunningAndEndedWhole(t *testing.T) {
 if [ "$(wc -l < "$1/runs")" -lt 2 ]; then exit 3; fi
 sleep 1000 & echo $! > "$1/child"; wait
 `)
-	p := &supervised{argv: []string{"sh", script, dir}, env: os.Environ(), grace: 5 * time.Second, log: slog.New(slog.DiscardHandler), out: io.Discard, errs: io.Discard}
+	p := &supervisor{argv: []string{"sh", script, dir}, env: os.Environ(), grace: 5 * time.Second, log: slog.New(slog.DiscardHandler), out: io.Discard, errs: io.Discard}
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- p.run(ctx) }()
@@ -177,7 +177,7 @@ sleep 1000 & echo $! > "$1/child"; wait
 // waitFor waits until what other processes do has come about.
 func waitFor(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !done(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(waitLimit); !done(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("waited in vain for %s", what)
 		}
@@ -201,10 +201,10 @@ func TestNodeForAgentsTakesNoPeers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	guarded := begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience})
+	guarded := begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 	stranger := runMember(t, "stranger", nil, map[string][]string{"join": {guarded.GossipAddress()}, "simulate": nil})
 	stranger.eventually(t, "kept out", func() bool {
-		text, err := adminAPI{base: stranger.AdminURL()}.call(t.Context(), http.MethodGet, "/metrics", nil)
+		text, err := adminClient{base: stranger.AdminURL()}.call(t.Context(), http.MethodGet, "/metrics", nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -8,8 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// arguments are a command's arguments without the flags that stand among them or behind
-// them, which it sets: people write them in any order. What follows -- is no flag.
+// arguments returns a command's positional arguments and applies any flags among them, up to --.
 func arguments(c *cli.Context) (list []string, err error) {
 	rest := c.Args().Slice()
 	for len(rest) > 0 {

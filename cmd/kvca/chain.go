@@ -20,7 +20,7 @@ const maxInput = cbr.MaxBody
 func chainCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "chain",
-		Usage: "name the blocks of the request on standard input",
+		Usage: "print the block hashes of the request on standard input",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},
 			&cli.IntFlag{Name: "block-size", Value: 512, Usage: "size of a block in `BYTES`, a multiple of 8"},
@@ -95,8 +95,8 @@ func chainOf(o *chainOptions, body []byte) (*chainReport, error) {
 	return newChainReport(&request, o.blockSize, h.Hashes()), nil
 }
 
-// newChainReport judges the phase as routing does: without a complete block, a
-// request is a bootstrap one whatever its roles are.
+// newChainReport reports the phase as the router does: without a complete block it is always
+// bootstrap.
 func newChainReport(r *cbr.Request, blockSize int, hashes []uint64) *chainReport {
 	report := &chainReport{
 		Endpoint: r.Endpoint.String(), Phase: r.Phase.String(), CBRBytes: r.Bytes,

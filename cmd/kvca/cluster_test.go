@@ -53,7 +53,7 @@ func runMember(t *testing.T, name string, before []*running, flags map[string][]
 // eventually waits for what must come.
 func (r *running) eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !is(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(waitLimit); !is(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%s: not %s; status %+v", r.Name(), what, r.status(t))
 		}
@@ -62,7 +62,7 @@ func (r *running) eventually(t *testing.T, what string, is func() bool) {
 
 func (r *running) status(t *testing.T) *clusterStatus {
 	t.Helper()
-	s, _, err := fetchStatus(t.Context(), adminAPI{base: r.AdminURL()})
+	s, _, err := fetchStatus(t.Context(), adminClient{base: r.AdminURL()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,7 +210,7 @@ func TestMetricsOfPeersAreCleanAndListed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := adminAPI{base: nodes[0].AdminURL()}.call(t.Context(), http.MethodGet, "/metrics", nil)
+	text, err := adminClient{base: nodes[0].AdminURL()}.call(t.Context(), http.MethodGet, "/metrics", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

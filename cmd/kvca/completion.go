@@ -8,8 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Scripts by the shell they are for. Each asks the program itself what may come
-// next, so they never go stale.
+// completionScripts, by shell, ask the program for completions, so they never go stale.
 var completionScripts = map[string]string{
 	"bash": `_kvca() {
   local cur="${COMP_WORDS[COMP_CWORD]}"

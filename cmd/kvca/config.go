@@ -24,11 +24,11 @@ func checkCommand() *cli.Command {
 	flags, given := config.HiddenFlags()
 	return &cli.Command{
 		Name:      "check",
-		Usage:     "say everything that is wrong with a configuration file and the files that it names",
+		Usage:     "list all errors in a configuration file and the files it names",
 		ArgsUsage: "[FILE]",
 		Description: "Run it as the user of the gateway: keys files, certificates and secrets are read as the node would.\n" +
 			"Flags of `kvca serve` are taken too, such as --keys-file FILE for a new keys file. Variables count only with --env.\n" +
-			"The exit code is 0 for what `kvca serve` would start with, whatever there is to warn of.",
+			"The exit code is 0 if `kvca serve` would start, even with warnings.",
 		Flags: append([]cli.Flag{
 			&cli.BoolFlag{Name: "env", Usage: "also read KVCA_* variables, as kvca serve does", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "strict", Usage: "let warnings fail too, such as entries of files that would be refused", DisableDefaultText: true},
@@ -75,10 +75,10 @@ func showCommand() *cli.Command {
 		Name:  "show",
 		Usage: "print all settings that `kvca serve` would have, and where each is from",
 		Description: "Give it the flags, the variables and the --config of the node. What it prints can be used as a configuration file;\n" +
-			"behind each value stands its flag, variable, line of the file, or default. Secrets are in files, and only those are named.",
+			"a comment gives each value's flag, variable or line. Secrets are shown only as file names.",
 		Flags: append([]cli.Flag{
 			configFlag(),
-			&cli.BoolFlag{Name: "changed", Usage: "leave out what has its default", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "changed", Usage: "omit default values", DisableDefaultText: true},
 		}, flags...),
 		Action: func(c *cli.Context) error {
 			if err := noArguments(c); err != nil {

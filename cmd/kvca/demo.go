@@ -17,13 +17,11 @@ import (
 	"kvca/cmd/kvca/config"
 )
 
-// demoSettings are what `kvca demo` can be told.
+// demoSettings holds the settings of `kvca demo`.
 type demoSettings struct {
-	// listen and admin are the addresses of the gateway's first node; the others,
-	// and the gateway that it is compared with, have ports of their own.
+	// listen and admin are the first node's addresses. All other nodes use free ports.
 	listen, admin string
-	// anyListen and anyAdmin let an address that is taken be replaced by another
-	// port, where nobody asked for it.
+	// anyListen and anyAdmin allow another port if the default is in use.
 	anyListen, anyAdmin bool
 
 	nodes    int
@@ -34,13 +32,12 @@ type demoSettings struct {
 	precise  bool
 	duration time.Duration // 0 for no end
 	script   demo.Script
-	// program is how this one was started, for the commands that are shown.
+	// program is os.Args[0], for the example commands.
 	program string
 }
 
-// Defaults of the demo's size. Engines at the speed of real ones give times to
-// the first token that are those of real ones; so many conversations keep eight
-// of them busy, and two cores well below their limit.
+// The demo's default size. Real-time engines give realistic latencies. This many conversations keep
+// eight of them busy without saturating two cores.
 const (
 	demoNodes    = 3
 	demoBackends = 8
@@ -66,9 +63,9 @@ func demoCommand() *cli.Command {
 			&cli.IntFlag{Name: "sessions", Usage: "`N` conversations at a time with each gateway", Value: demoSessions},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "8b"},
 			&cli.Float64Flag{Name: "speed", Usage: "the backends are `X` times as fast as real ones", Value: demoSpeed},
-			&cli.BoolFlag{Name: "precise", Usage: "let the backends publish what they hold, and the cluster go by that", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "precise", Usage: "route by the backends' KV events", DisableDefaultText: true},
 			&cli.DurationFlag{Name: "duration", Usage: "`DURATION` to end after; 0 for none", DefaultText: "0s"},
-			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` of all that is said", Value: 1},
+			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` of the conversations", Value: 1},
 		},
 		Action: func(c *cli.Context) error {
 			if err := noArguments(c); err != nil {
@@ -88,8 +85,7 @@ func demoCommand() *cli.Command {
 	}
 }
 
-// Bounds of what may be asked for: every session is a connection to each node,
-// every backend a server.
+// Limits of the demo's size. Each session connects to each node, and each backend is a server.
 const (
 	maxDemoNodes    = 16
 	maxDemoBackends = 256
@@ -115,14 +111,13 @@ func (d *demoSettings) check() error {
 	return wrong.Err()
 }
 
-// runDemo runs the gateways and what is shown of them, until a signal comes, the
-// duration is over, or nobody can see it any more.
+// runDemo runs the demo until a signal comes, its duration ends or its output fails.
 func runDemo(c *cli.Context, d *demoSettings) error {
 	out := c.App.Writer
 	screen := demo.NewScreen(out, isTerminal(out))
 	logs := c.App.ErrWriter
 	if isTerminal(out) {
-		logs = screen // or the log would be written into the picture
+		logs = screen // so that log lines do not overwrite the table
 	}
 	ctx, stop := untilSignal(c.Context, slog.New(slog.DiscardHandler), hangup()...)
 	defer stop()
@@ -140,8 +135,7 @@ func runDemo(c *cli.Context, d *demoSettings) error {
 	return err
 }
 
-// hangup is the signal of a terminal that is closed, unless whoever started the
-// program wants it to outlive that (nohup).
+// hangup returns SIGHUP, unless the program runs under nohup.
 func hangup() []os.Signal {
 	if signal.Ignored(syscall.SIGHUP) {
 		return nil

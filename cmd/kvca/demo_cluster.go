@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -13,7 +14,7 @@ import (
 // ownerCalls is the histogram of how long owners took to answer.
 const ownerCalls = "kvca_cluster_owner_call_seconds"
 
-// clusterLines tell how the nodes of a gateway get on with each other.
+// clusterLines summarizes the members and the calls between them.
 func clusterLines(nodes []*node.Node) string {
 	alive, refused, degraded := len(nodes), uint64(0), uint64(0)
 	var calls latency
@@ -33,7 +34,7 @@ func clusterLines(nodes []*node.Node) string {
 	return b.String()
 }
 
-// indexLine tells what the precise index of a gateway is worth, where it has one.
+// indexLine summarizes the KV index's predictions, or returns "" if it has no sources.
 func indexLine(nodes []*node.Node) string {
 	held := nodes[0].IndexStats()
 	if held.Sources == 0 {
@@ -41,17 +42,17 @@ func indexLine(nodes []*node.Node) string {
 	}
 	predicted, reported, fallbacks := 0.0, 0.0, 0.0
 	for _, n := range nodes {
-		predicted += total(n.Metrics(), "kvca_index_predicted_tokens_total")
-		reported += total(n.Metrics(), "kvca_index_reported_tokens_total")
-		fallbacks += total(n.Metrics(), "kvca_index_fallback_total")
+		predicted += sumCounter(n.Metrics(), "kvca_index_predicted_tokens_total")
+		reported += sumCounter(n.Metrics(), "kvca_index_reported_tokens_total")
+		fallbacks += sumCounter(n.Metrics(), "kvca_index_fallback_total")
 	}
 	return fmt.Sprintf("precise index: %d blocks of %d sources; cached tokens predicted %.0f, reported %.0f; %.0f decisions without it\n",
 		held.Entries, held.Sources, predicted, reported, fallbacks)
 }
 
-// total is the sum of a counter's series.
-func total(from prometheus.Gatherer, name string) (sum float64) {
-	families, _ := from.Gather() // what it can't gather is not shown
+// sumCounter is the sum of a counter's series.
+func sumCounter(from prometheus.Gatherer, name string) (sum float64) {
+	families, _ := from.Gather() // show whatever was gathered
 	for _, f := range families {
 		if f.GetName() != name {
 			continue
@@ -71,7 +72,7 @@ type latency struct {
 
 // add adds all series of a histogram.
 func (l *latency) add(from prometheus.Gatherer, name string) {
-	families, _ := from.Gather() // what it can't gather is not shown
+	families, _ := from.Gather() // show whatever was gathered
 	for _, f := range families {
 		if f.GetName() != name {
 			continue
@@ -89,16 +90,10 @@ func (l *latency) add(from prometheus.Gatherer, name string) {
 	}
 }
 
-// quantile is where the share q of the values lies below, as well as the buckets
-// tell; beyond the last bound it is that bound.
+// quantile interpolates the q-quantile, capped at the last bucket's bound.
 func (l *latency) quantile(q float64) float64 {
-	bounds := make([]float64, 0, len(l.buckets))
-	for bound := range l.buckets {
-		bounds = append(bounds, bound)
-	}
-	slices.Sort(bounds)
 	rank, lower, below := q*float64(l.count), 0.0, uint64(0)
-	for _, bound := range bounds {
+	for _, bound := range slices.Sorted(maps.Keys(l.buckets)) {
 		if n := l.buckets[bound]; float64(n) >= rank && n > below {
 			return lower + (bound-lower)*(rank-float64(below))/float64(n-below)
 		}

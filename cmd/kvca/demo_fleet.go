@@ -37,8 +37,7 @@ func (g *demoGateway) clientURLs() (urls []string) {
 	return urls
 }
 
-// demoFleet are the gateways of a demo. The first is the one that is shown, which
-// others may use too.
+// demoFleet holds the demo's gateways. The first is KVCA, whose address is shown.
 type demoFleet struct {
 	gateways []demoGateway
 	log      slog.LevelVar
@@ -68,7 +67,7 @@ func openFleet(d *demoSettings, logs, notes io.Writer) (*demoFleet, error) {
 // and join it.
 func (f *demoFleet) open(d *demoSettings, log *slog.Logger) error {
 	for i := range d.nodes {
-		if err := f.gateways[0].add(d, log, d.member(i, f.gateways[0].nodes)); err != nil {
+		if err := f.gateways[0].add(d, log, d.nodeFlags(i, f.gateways[0].nodes)); err != nil {
 			return err
 		}
 	}
@@ -77,8 +76,8 @@ func (f *demoFleet) open(d *demoSettings, log *slog.Logger) error {
 	})
 }
 
-// member is what the i-th node of the cluster is told, given those before it.
-func (d *demoSettings) member(i int, before []*node.Node) map[string][]string {
+// nodeFlags returns the flags of the i-th node, given the nodes before it.
+func (d *demoSettings) nodeFlags(i int, before []*node.Node) map[string][]string {
 	given := map[string][]string{"node-name": {fmt.Sprintf("node-%d", i)}, "gossip": {demoAny}, "link": {demoAny}}
 	if i == 0 {
 		given["listen"], given["admin"] = []string{d.listen}, []string{d.admin}
@@ -96,7 +95,7 @@ func (d *demoSettings) member(i int, before []*node.Node) map[string][]string {
 	return given
 }
 
-// demoAny is an address whose port nobody has to know.
+// demoAny is a loopback address with a free port.
 const demoAny = "127.0.0.1:0"
 
 // freeAddress is the address, or one with any port if it is taken.
@@ -114,14 +113,13 @@ func freeAddress(flag, address string, notes io.Writer) string {
 	return net.JoinHostPort(host, "0")
 }
 
-// add assembles a node from what it is told. What the environment says of real
-// ones has no part in it.
-func (g *demoGateway) add(d *demoSettings, log *slog.Logger, told map[string][]string) error {
+// add creates a node from flags alone, ignoring the environment.
+func (g *demoGateway) add(d *demoSettings, log *slog.Logger, flags map[string][]string) error {
 	given := map[string][]string{
 		"listen": {demoAny}, "admin": {demoAny}, "debug-headers": {"true"}, "simulate-profile": {d.profile},
 		"simulate-speed": {strconv.FormatFloat(d.speed, 'g', -1, 64)},
 	}
-	maps.Copy(given, told)
+	maps.Copy(given, flags)
 	s, err := config.Load(config.Sources{Flags: given, Version: buildInfo().Version})
 	if err != nil {
 		return err
@@ -148,25 +146,24 @@ func (f *demoFleet) close() {
 	}
 }
 
-// run runs the nodes, calls play when all take requests, and ends them when it
-// returns. The context that play gets ends with ctx or when a node fails. All of
-// them have ended when run returns.
+// run starts the nodes, calls play once all are ready, and then stops them and waits. play's
+// context ends with ctx or when a node fails.
 func (f *demoFleet) run(ctx context.Context, play func(context.Context)) error {
 	playing, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	var lives []*demoLife
+	var lives []*runningNode
 	for _, n := range f.nodes() {
-		lives = append(lives, begin(context.WithoutCancel(ctx), n, stop))
+		lives = append(lives, startNode(context.WithoutCancel(ctx), n, stop))
 	}
-	err := f.ready(playing)
+	err := f.waitReady(playing)
 	if err == nil {
 		play(playing)
 	}
 	if ctx.Err() != nil {
-		err = nil // who ends the demo while it starts has seen enough
+		err = nil // interrupted during startup
 	}
-	// One after another, since a goodbye needs somebody to hear it, and the first
-	// last, since it has the backends. That they miss each other then is no news.
+	// Stop one at a time, so that each has a peer to announce its departure to. The first node hosts
+	// the backends and goes last. Warnings about missing peers are expected.
 	f.log.Set(slog.LevelError)
 	for _, l := range slices.Backward(lives) {
 		err = errors.Join(err, l.end())
@@ -174,16 +171,16 @@ func (f *demoFleet) run(ctx context.Context, play func(context.Context)) error {
 	return err
 }
 
-// demoLife is a node that runs.
-type demoLife struct {
+// runningNode is a running node.
+type runningNode struct {
 	stop  context.CancelFunc
 	ended chan error
 }
 
-// begin runs a node; failed is told when it ends by itself.
-func begin(ctx context.Context, n *node.Node, failed context.CancelCauseFunc) *demoLife {
+// startNode runs a node and calls failed if it stops with an error.
+func startNode(ctx context.Context, n *node.Node, failed context.CancelCauseFunc) *runningNode {
 	ctx, stop := context.WithCancel(ctx)
-	l := &demoLife{stop, make(chan error, 1)}
+	l := &runningNode{stop, make(chan error, 1)}
 	go func() {
 		err := n.Run(ctx)
 		if err != nil {
@@ -195,13 +192,13 @@ func begin(ctx context.Context, n *node.Node, failed context.CancelCauseFunc) *d
 	return l
 }
 
-func (l *demoLife) end() error {
+func (l *runningNode) end() error {
 	l.stop()
 	return <-l.ended
 }
 
-// ready waits until every node knows its backends and its peers.
-func (f *demoFleet) ready(ctx context.Context) error {
+// waitReady waits until every node knows its backends and its peers.
+func (f *demoFleet) waitReady(ctx context.Context) error {
 	for _, g := range f.gateways {
 		for _, n := range g.nodes {
 			if err := n.WaitReady(ctx, len(g.nodes)); err != nil {

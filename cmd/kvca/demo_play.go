@@ -12,8 +12,7 @@ import (
 	"kvca/cmd/kvca/node"
 )
 
-// How often the table is shown: where it is drawn over the one before, and where
-// each is printed below it.
+// How often the table is redrawn on a terminal, and printed elsewhere.
 const (
 	drawInterval  = time.Second
 	printInterval = 5 * time.Second
@@ -22,17 +21,16 @@ const (
 // demoModel is what the simulated backends serve.
 const demoModel = "sim"
 
-// playDemo holds the conversations and shows the table until ctx ends or the
-// demo's duration is over. When it returns nothing of it is left, and the last
-// table, which it returns too, has been shown.
+// playDemo runs the conversations and shows the table until ctx or the demo's duration ends. It
+// waits for them to finish, then shows and returns the final table.
 func playDemo(ctx context.Context, d *demoSettings, f *demoFleet, screen *demo.Screen) []demo.Row {
-	greet(screen, d, f)
+	printIntro(screen, d, f)
 	if d.duration > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, d.duration)
 		defer cancel()
 	}
-	b, players := cast(d, f, screen)
+	b, players := newBoard(d, f, screen)
 	var playing sync.WaitGroup
 	for _, p := range players {
 		playing.Go(func() { p.Run(ctx) })
@@ -43,8 +41,8 @@ func playDemo(ctx context.Context, d *demoSettings, f *demoFleet, screen *demo.S
 	return b.draw()
 }
 
-// greet says where the gateway is and how to try it.
-func greet(w io.Writer, d *demoSettings, f *demoFleet) {
+// printIntro says where the gateway is and how to try it.
+func printIntro(w io.Writer, d *demoSettings, f *demoFleet) {
 	nodes := f.gateways[0].nodes
 	url, admin := nodes[0].ClientURL(), nodes[0].AdminURL()
 	fmt.Fprintf(w, `KVCA, %d nodes that route as one in front of %d simulated backends (%s, %g times real speed), beside round-robin
@@ -74,11 +72,11 @@ type board struct {
 type boardRow struct {
 	name   string
 	tally  *demo.Tally
-	failed bool // its first error has been told
+	failed bool // its first error has been printed
 }
 
-// cast gives each gateway its player and its row.
-func cast(d *demoSettings, f *demoFleet, screen *demo.Screen) (*board, []*demo.Player) {
+// newBoard creates a player and a table row for each gateway.
+func newBoard(d *demoSettings, f *demoFleet, screen *demo.Screen) (*board, []*demo.Player) {
 	b := &board{screen: screen, nodes: f.gateways[0].nodes}
 	var players []*demo.Player
 	for _, g := range f.gateways {
@@ -107,8 +105,7 @@ func (b *board) show(ctx context.Context) {
 	}
 }
 
-// draw shows the table as it is now, below the first error of each gateway, which
-// is told once.
+// draw shows the current table. It prints each gateway's first error once.
 func (b *board) draw() []demo.Row {
 	list := make([]demo.Row, len(b.rows))
 	for i := range b.rows {

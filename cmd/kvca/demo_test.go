@@ -53,7 +53,7 @@ const enoughTurns = 150
 // routed is about how many requests the gateway's nodes have booked.
 func (g *demoGateway) routed() (n uint64) {
 	for _, member := range g.nodes {
-		n += uint64(total(member.Metrics(), "kvca_decisions_total"))
+		n += uint64(sumCounter(member.Metrics(), "kvca_decisions_total"))
 	}
 	return n
 }
@@ -63,7 +63,7 @@ func TestDemoShowsWhatTheCacheIsWorth(t *testing.T) {
 	var out bytes.Buffer
 	var rows []demo.Row
 	inFleet(t, d, func(ctx context.Context, f *demoFleet) {
-		ctx, end := context.WithTimeout(ctx, 3*patience)
+		ctx, end := context.WithTimeout(ctx, 3*waitLimit)
 		defer end()
 		go func() {
 			defer end()
@@ -95,7 +95,7 @@ func TestDemoPrintsACurlLineThatWorks(t *testing.T) {
 	d := smallDemo()
 	inFleet(t, d, func(ctx context.Context, f *demoFleet) {
 		var out bytes.Buffer
-		greet(&out, d, f)
+		printIntro(&out, d, f)
 		line := regexp.MustCompile(`(?m)^  curl -si (\S+) -H 'Content-Type: (\S+)' -d '(.+)'$`).FindStringSubmatch(out.String())
 		if line == nil {
 			t.Fatalf("no such line in\n%s", &out)

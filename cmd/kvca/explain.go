@@ -35,7 +35,7 @@ func explain(c *cli.Context) error {
 		return err
 	}
 	path := "/explain?endpoint=" + url.QueryEscape(c.String("endpoint"))
-	answer, err := adminOf(c).call(c.Context, http.MethodPost, path, bytes.NewReader(body))
+	answer, err := newAdminClient(c).call(c.Context, http.MethodPost, path, bytes.NewReader(body))
 	if err != nil {
 		return fmt.Errorf("explain: %w", err)
 	}
@@ -68,8 +68,7 @@ func argumentOrInput(c *cli.Context) ([]byte, error) {
 	return readInput(f)
 }
 
-// writeRaw writes an answer in JSON with a line's end. Characters that a terminal would
-// obey are escaped, which means the same in JSON.
+// writeRaw prints a JSON answer with terminal control characters escaped.
 func writeRaw(w io.Writer, answer []byte) error {
 	_, err := fmt.Fprintln(w, escape(string(bytes.TrimSpace(answer)), "\n\t"))
 	return err

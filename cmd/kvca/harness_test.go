@@ -16,8 +16,8 @@ import (
 	"kvca/cmd/kvca/node"
 )
 
-// patience bounds every wait of these tests; none comes near it.
-const patience = 20 * time.Second
+// waitLimit bounds every wait of these tests; none comes near it.
+const waitLimit = 20 * time.Second
 
 // running is a node that runs in a test, and ends with it.
 type running struct {
@@ -45,7 +45,7 @@ func onItsOwn(t *testing.T, flags map[string][]string) *config.Settings {
 // run starts a node on ports of its own.
 func run(t *testing.T, flags map[string][]string) *running {
 	t.Helper()
-	return runWith(t, flags, &http.Client{Transport: &http.Transport{}, Timeout: patience})
+	return runWith(t, flags, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 }
 
 // runWith starts a node that client can ask.
@@ -77,7 +77,7 @@ func begun(t *testing.T, n *node.Node, client *http.Client) *running {
 // until waits for a status of the admin API.
 func (r *running) until(t *testing.T, path string, status int) {
 	t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(waitLimit); time.Now().Before(end); {
 		answer, err := r.http.Get(r.AdminURL() + path)
 		if err != nil {
 			t.Fatal(err)
@@ -96,7 +96,7 @@ func (r *running) ends(t *testing.T) error {
 	select {
 	case err := <-r.ended:
 		return err
-	case <-time.After(patience):
+	case <-time.After(waitLimit):
 		t.Fatal("the node does not end")
 		return nil
 	}

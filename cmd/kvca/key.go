@@ -12,9 +12,8 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// weakKey is from how many characters on a key of letters and digits can't be guessed
-// from its hash.
-const weakKey = 20
+// minSafeKeyLength is the length below which a key can be guessed from its hash.
+const minSafeKeyLength = 20
 
 func keyCommand() *cli.Command {
 	return &cli.Command{
@@ -27,10 +26,10 @@ func keyCommand() *cli.Command {
 			&cli.StringFlag{Name: "note", Usage: "`TEXT` that says in the file whose key it is"},
 		},
 		Action: func(c *cli.Context) error {
-			if c.Args().Present() { // which is not shown: it may be a key
+			if c.Args().Present() { // the error omits the argument, which may be a key
 				return errors.New("key: unexpected argument: a key comes on standard input, where other users don't see it: kvca key --hash < FILE")
 			}
-			note, err := noteOf(c.String("note"))
+			note, err := checkNote(c.String("note"))
 			if err != nil {
 				return fmt.Errorf("key: --note: %w", err)
 			}
@@ -48,9 +47,9 @@ func keyCommand() *cli.Command {
 	}
 }
 
-// HashKey prints the entry of the key on standard input. No error shows the key.
+// hashKey prints the entry for the key on standard input. No error shows the key.
 func hashKey(c *cli.Context, note string) error {
-	// A byte more than a key's, and the line's end.
+	// Read one byte more than the longest key, plus CRLF.
 	line, err := bufio.NewReader(io.LimitReader(c.App.Reader, tenant.MaxKeyBytes+3)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("read the key from standard input: %w", err)
@@ -59,8 +58,8 @@ func hashKey(c *cli.Context, note string) error {
 	if err := tenant.CheckKey(plain); err != nil {
 		return fmt.Errorf("standard input: %w", err)
 	}
-	if len(plain) < weakKey {
-		fmt.Fprintf(c.App.ErrWriter, "kvca: key: warning: a key of %d characters can be guessed from its hash: want %d or more by chance, as `kvca key` makes them\n", len(plain), weakKey)
+	if len(plain) < minSafeKeyLength {
+		fmt.Fprintf(c.App.ErrWriter, "kvca: key: warning: a key of %d characters can be guessed from its hash: want %d or more by chance, as `kvca key` makes them\n", len(plain), minSafeKeyLength)
 	}
 	_, err = fmt.Fprintln(c.App.Writer, keyEntry(tenant.Hash(plain), note))
 	return err
@@ -74,8 +73,8 @@ func keyEntry(hash, note string) string {
 	return fmt.Sprintf("- {hash: %q, note: %q}", hash, note)
 }
 
-// noteOf checks a note, which has to come back from the file as it was.
-func noteOf(note string) (string, error) {
+// checkNote validates a note so that it survives being written to YAML.
+func checkNote(note string) (string, error) {
 	if len(note) > tenant.MaxNoteBytes || strings.IndexFunc(note, func(r rune) bool { return r < ' ' || r == 0x7f || r == '\ufffd' }) >= 0 {
 		return "", fmt.Errorf("%.40q can't be used: want one line of at most %d bytes", note, tenant.MaxNoteBytes)
 	}

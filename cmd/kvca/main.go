@@ -1,8 +1,5 @@
-// Command kvca is the gateway and the tools around it: one small file per
-// subcommand.
-//
-// This package holds the subcommands. Package config reads the settings, and package
-// node runs a gateway with them.
+// Command kvca is the gateway and its tools. This package holds the subcommands, in files named
+// after them. Package config reads the settings, and package node runs a gateway.
 package main
 
 import (
@@ -57,7 +54,7 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 		OnUsageError: func(c *cli.Context, err error, _ bool) error {
 			return fmt.Errorf("%w (see %s --help)", err, c.App.HelpName)
 		},
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "version", Aliases: []string{"v"}, Usage: "say what this program was built from", DisableDefaultText: true}},
+		Flags:  []cli.Flag{&cli.BoolFlag{Name: "version", Aliases: []string{"v"}, Usage: "print the version, commit and date", DisableDefaultText: true}},
 		Action: withoutCommand,
 	}
 	for _, command := range subcommands {
@@ -66,8 +63,7 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 	return app
 }
 
-// withoutCommand is what the program does where no subcommand is named, or none that
-// there is.
+// withoutCommand handles a missing or unknown subcommand.
 func withoutCommand(c *cli.Context) error {
 	switch {
 	case c.Args().Present():
@@ -78,8 +74,7 @@ func withoutCommand(c *cli.Context) error {
 	return cli.ShowAppHelp(c)
 }
 
-// withUsageErrors makes a command answer a flag that it can't take with one line,
-// not with the whole of its help.
+// withUsageErrors makes a command report a bad flag in one line instead of printing its help.
 func withUsageErrors(c *cli.Command) *cli.Command {
 	c.OnUsageError = usageError
 	for _, sub := range c.Subcommands {
@@ -98,8 +93,7 @@ func usageError(c *cli.Context, err error, _ bool) error {
 	return fmt.Errorf("%w%s (see %s --help)", err, hint, c.Command.HelpName)
 }
 
-// report writes an error and returns the exit code: 0 for none, 1 otherwise.
-// Faults of a configuration are written one a line.
+// report prints an error, one fault per line, and returns the exit code.
 func report(w io.Writer, err error) int {
 	if err == nil {
 		return 0

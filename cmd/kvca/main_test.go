@@ -17,7 +17,7 @@ import (
 func TestMain(m *testing.M) {
 	code := m.Run()
 	left := goleak.Find()
-	for end := time.Now().Add(patience); left != nil && time.Now().Before(end); {
+	for end := time.Now().Add(waitLimit); left != nil && time.Now().Before(end); {
 		left = goleak.Find()
 	}
 	if left != nil {
@@ -41,8 +41,8 @@ func kvca(t *testing.T, in string, args ...string) (out, errs string, code int) 
 func bounded(t *testing.T) context.Context {
 	t.Helper()
 	ctx, end := context.WithCancel(t.Context())
-	late := time.AfterFunc(3*patience, func() {
-		t.Errorf("still running after %v", 3*patience)
+	late := time.AfterFunc(3*waitLimit, func() {
+		t.Errorf("still running after %v", 3*waitLimit)
 		end()
 	})
 	t.Cleanup(func() {

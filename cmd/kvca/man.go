@@ -19,14 +19,14 @@ func manCommand() *cli.Command {
 			if err := noArguments(c); err != nil {
 				return err
 			}
-			_, err := io.WriteString(c.App.Writer, manual(c.App))
+			_, err := io.WriteString(c.App.Writer, renderManPage(c.App))
 			return err
 		},
 	}
 }
 
-// manual is the manual page of section 1, in the macros of man(7).
-func manual(app *cli.App) string {
+// renderManPage is the manual page of section 1, in the macros of man(7).
+func renderManPage(app *cli.App) string {
 	p := new(manPage)
 	fmt.Fprintf(p, ".TH KVCA 1 \"\" \"kvca %s\" \"User Commands\"\n", roff(buildInfo().Version))
 	p.section("NAME", "kvca - "+app.Usage)
@@ -101,7 +101,7 @@ func (p *manPage) flag(f cli.Flag) {
 	p.item(strings.TrimSpace(form), strings.TrimSpace(usage))
 }
 
-// roff writes a text so that troff shows it as it is.
+// roff escapes text for troff.
 func roff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, "~", `\(ti`, "^", `\(ha`, "\t", " ").Replace(text)
 	if strings.HasPrefix(text, ".") {

@@ -9,15 +9,14 @@ import (
 	"unicode/utf16"
 )
 
-// What a server says can hold text of engines, peers and clients. A terminal takes some
-// characters for commands, so none of those may reach it: they are shown escaped.
+// A node's answers hold text from engines, peers and clients. It is escaped so that it can't send
+// commands to the terminal.
 
-// printable escapes what a terminal would not show as a character, line breaks and tabs
-// among them.
+// printable escapes unprintable characters, including line breaks and tabs.
 func printable(text string) string { return escape(text, "") }
 
-// escape writes the characters that are not printable as JSON does, but for those of
-// keep. Bytes that are no text become U+FFFD.
+// escape writes unprintable characters as JSON escapes, except those in keep. Invalid UTF-8 becomes
+// U+FFFD.
 func escape(text, keep string) string {
 	var b strings.Builder
 	for _, r := range text {
@@ -32,11 +31,11 @@ func escape(text, keep string) string {
 	return b.String()
 }
 
-// readAnswer reads a server's answer in JSON, with all of its texts printable.
+// readAnswer decodes a node's JSON answer and escapes all its strings.
 func readAnswer(raw []byte, into any) error {
 	var answer any
 	d := json.NewDecoder(bytes.NewReader(raw))
-	d.UseNumber() // counters are longer than a float64 is exact
+	d.UseNumber() // counters may exceed a float64's precision
 	if err := d.Decode(&answer); err != nil {
 		return fmt.Errorf("read the node's answer: %w", err)
 	}

@@ -72,8 +72,8 @@ func TestAnswersOfNodesCommandNoTerminal(t *testing.T) {
 		}
 	}
 	for _, url := range []string{good, bad} {
-		p := picture{at: time.Now(), width: 500, height: 50}
-		p.status, _, p.fault = fetchStatus(t.Context(), adminAPI{base: url})
+		p := statusScreen{at: time.Now(), width: 500, height: 50}
+		p.status, _, p.fault = fetchStatus(t.Context(), adminClient{base: url})
 		var screen bytes.Buffer
 		if err := draw(&screen, p.lines()); err != nil {
 			t.Fatal(err)

@@ -62,7 +62,7 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 	if s.HashKey == nil && !config.IsLoopback(s.Listen) {
 		log.Info("the hash key follows from the cluster's name: clients that know it can find out which prompts others send; set --hash-key-file")
 	}
-	// A node without peers says the same once it has its address.
+	// A node without gossip logs this itself, with its admin address.
 	if s.HasNoBackends() && s.LearnsBackends() && s.Cluster.Gossip != "" && len(s.Cluster.Join) == 0 {
 		log.Warn("no backends, and no node to learn of any from: give --backend, --discover or --join, or add some by POST /backends of the admin API")
 	}
@@ -76,9 +76,8 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 	return n.Run(ctx)
 }
 
-// untilSignal makes a context that ends with the first signal: SIGTERM, SIGINT or
-// one of those given. The second ends the process at once: whoever sends it has
-// waited long enough.
+// untilSignal returns a context that ends on SIGTERM, SIGINT or one of further. A second signal
+// exits the process.
 func untilSignal(ctx context.Context, log *slog.Logger, further ...os.Signal) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	signals := make(chan os.Signal, 2)

@@ -18,7 +18,7 @@ import (
 	"kvca/router"
 )
 
-// simulateSettings are what `kvca simulate` can be told.
+// simulateSettings holds the settings of `kvca simulate`.
 type simulateSettings struct {
 	file, workload  string // one of them
 	policies        []string
@@ -82,7 +82,7 @@ func simulateCommand() *cli.Command {
 	}
 }
 
-// sharings are what nodes of a rival may tell each other.
+// sharings are the kinds of state that a rival's nodes can share.
 var sharings = map[string]rival.Sharing{"nothing": rival.Nothing, "map": rival.Map, "map-and-loads": rival.MapAndLoads}
 
 // Bounds of the simulation's size.
@@ -149,8 +149,7 @@ func (s *simulateSettings) config(policy string) (sim.Config, error) {
 	}, err
 }
 
-// simulate runs the policies one after the other. JSON comes as they end, the
-// table with the last.
+// simulate runs each policy in turn. It prints JSON after each run, or a table at the end.
 func simulate(c *cli.Context, s *simulateSettings) error {
 	t, err := s.open() // a signal ends the process, as nothing is to be tidied up yet
 	if err != nil {

@@ -23,7 +23,7 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 	return w.Flush()
 }
 
-// named is the run's policy, and whether it went by events.
+// named returns the run's policy, marked if it used KV events.
 func named(r *sim.Result) string {
 	if r.Precise {
 		return r.Policy + " (precise)"
@@ -31,8 +31,7 @@ func named(r *sim.Result) string {
 	return r.Policy
 }
 
-// figure is a dash where there was nothing to measure: no follow-ups, no word in
-// the trace of what they follow, never a request a backend.
+// figure formats a value, or a dash if the run gave nothing to measure it by.
 func figure(x float64) string {
 	if x == 0 {
 		return "-"

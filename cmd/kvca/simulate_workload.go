@@ -9,9 +9,8 @@ import (
 	"kvca/bench/trace"
 )
 
-// workloads are what can be generated, at the seed and as many times as fast. Each
-// keeps eight backends busy and leaves their queues short, of the profile 70b, of
-// 32b for ladder73.
+// workloads are the generators, which take a seed and a speed factor. Each keeps eight 70b backends
+// (32b for ladder73) busy with short queues.
 var workloads = map[string]func(seed uint64, speed float64) *trace.Trace{
 	"tenants":  tenants,
 	"ladder37": func(seed uint64, speed float64) *trace.Trace { return ladder(trace.Ladder37, 10, seed, speed) },
@@ -48,7 +47,7 @@ func burst(seed uint64, speed float64) *trace.Trace {
 	})
 }
 
-// keepFirst leaves so many requests at most, in whole sessions; 0 leaves all.
+// keepFirst truncates a trace to a number of requests, in whole sessions; 0 keeps all.
 func keepFirst(t *trace.Trace, limit int) error {
 	if limit == 0 {
 		return nil

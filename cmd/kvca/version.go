@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// These are set by the linker: the version, and the commit with its time in seconds since
-// 1970. Without them what Go has noted of the module and its repository counts.
+// The linker sets the version, the commit and its Unix time. The defaults come from Go's build
+// info.
 var version, commit, epoch string
 
 // build is what this program was made from.
@@ -44,7 +44,7 @@ func buildInfo() build {
 	return b
 }
 
-// dirty marks a build of a tree with changes that are in no commit.
+// dirty returns "-dirty" for a build with uncommitted changes.
 func (build) dirty(info *debug.BuildInfo) string {
 	for _, s := range info.Settings {
 		if s.Key == "vcs.modified" && s.Value == "true" {
@@ -56,7 +56,7 @@ func (build) dirty(info *debug.BuildInfo) string {
 
 func versionCommand() *cli.Command {
 	return &cli.Command{
-		Name: "version", Usage: "say what this program was built from",
+		Name: "version", Usage: "print the version, commit and date",
 		Action: func(c *cli.Context) error {
 			if err := noArguments(c); err != nil {
 				return err

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// boundAddress is an address that the node listens at, by the key that sets it.
+// boundAddress is a listen address and the key that sets it.
 type boundAddress struct{ key, address string }
 
-// addresses are all that the node listens at by TCP.
+// addresses returns the node's TCP listen addresses.
 func (s *Settings) addresses() []boundAddress {
 	list := []boundAddress{{"listen", s.Listen}, {"admin", s.Admin}}
 	if s.Access.TrustedListen != "" {
@@ -38,8 +38,8 @@ func (s *Settings) checkAddresses() (faults []error) {
 	return faults
 }
 
-// sameAddress is whether only one of two listeners can have its address. Every interface
-// takes the port on all of them.
+// sameAddress reports whether two listeners would collide. A wildcard host collides with every
+// host.
 func sameAddress(a, b string) bool {
 	hostA, portA, errA := net.SplitHostPort(a)
 	hostB, portB, errB := net.SplitHostPort(b)
@@ -56,32 +56,33 @@ func plainLoopback(host string) string {
 	return CanonicalHost(host)
 }
 
-// IsLoopback is whether only this host reaches an address.
+// IsLoopback reports whether HOST:PORT is reachable only from this host.
 func IsLoopback(address string) bool {
 	host, _, _ := net.SplitHostPort(address)
 	ip, err := netip.ParseAddr(host)
 	return host == "localhost" || err == nil && ip.IsLoopback()
 }
 
+// IsUnspecified reports whether HOST:PORT binds every interface.
 func IsUnspecified(address string) bool {
 	host, _, _ := net.SplitHostPort(address)
 	ip, err := netip.ParseAddr(host)
 	return host == "" || err == nil && ip.IsUnspecified()
 }
 
-// CanonicalHost is a host in the one spelling that is compared.
+// CanonicalHost lowercases a host name and removes its trailing dot.
 func CanonicalHost(host string) string { return strings.ToLower(strings.TrimSuffix(host, ".")) }
 
-// resolveLimit bounds the search for the addresses of the node's own names.
-const resolveLimit = 10 * time.Second
+// resolveTimeout bounds the lookup of the node's own names.
+const resolveTimeout = 10 * time.Second
 
-// GossipAddresses are where gossip is bound and what peers are told, both as IP addresses:
-// gossip knows no names. Every interface is bound in the family of the advertised address.
+// GossipAddresses resolves the bind and advertise addresses, because memberlist takes no names. A
+// wildcard binds in the advertised address's family.
 func (c *Cluster) GossipAddresses(ctx context.Context) (bind, advertise string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, resolveLimit)
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	if advertise = c.Advertise; advertise != "" {
-		if advertise, err = ipOf(ctx, advertise); err != nil {
+		if advertise, err = resolveIP(ctx, advertise); err != nil {
 			return "", "", fmt.Errorf("--advertise: %w", err)
 		}
 	}
@@ -89,7 +90,7 @@ func (c *Cluster) GossipAddresses(ctx context.Context) (bind, advertise string, 
 	switch {
 	case err != nil:
 	case host != "":
-		host, err = ipOf(ctx, host)
+		host, err = resolveIP(ctx, host)
 	case strings.Contains(advertise, ":"):
 		host = "::"
 	default:
@@ -101,8 +102,8 @@ func (c *Cluster) GossipAddresses(ctx context.Context) (bind, advertise string, 
 	return net.JoinHostPort(host, port), advertise, nil
 }
 
-// ipOf is an address as it is, or the first one of a name, of IPv4 where there is one.
-func ipOf(ctx context.Context, host string) (string, error) {
+// resolveIP resolves a host to one IP address, preferring IPv4.
+func resolveIP(ctx context.Context, host string) (string, error) {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return host, nil
 	}

@@ -15,20 +15,20 @@ import (
 	"kvca/cluster/agent"
 )
 
-// Agent are what `kvca agent` can be told.
+// Agent holds the settings of `kvca agent`.
 type Agent struct {
 	Nodes      []string
 	Name       string
 	TokenFile  string
-	Events     map[string]string // where the events of each backend are
-	Engines    map[string]string // base URLs, for those whose events are asked for
+	Events     map[string]string // event endpoints by backend ID
+	Engines    map[string]string // base URLs by backend ID, for ID=auto
 	ranks      int
 	MaxBytes   int64
 	SecretFile string
 
 	CertFile, KeyFile, CAFile string
 
-	Backend string   // that the command is
+	Backend string   // ID of the engine that Command starts
 	Command []string // the engine to start, nil for none
 	Grace   time.Duration
 
@@ -61,7 +61,7 @@ func ReadAgent(c *cli.Context) (*Agent, error) {
 	for _, v := range c.StringSlice("engine") {
 		note("engine", s.addEngine(v))
 	}
-	for flag, set := range s.single() {
+	for flag, set := range s.setters() {
 		note(flag, set(settings, c.String(flag)))
 	}
 	for flag, err := range s.check() {
@@ -72,15 +72,14 @@ func ReadAgent(c *cli.Context) (*Agent, error) {
 	return s, wrong.Err()
 }
 
-// single reads the flags with one value that is no text, by their names. How to log
-// goes into the settings that a node has for it.
-func (s *Agent) single() map[string]setter {
+// setters returns setters for the flags that need parsing. The log flags share those of a node.
+func (s *Agent) setters() map[string]setter {
 	set := map[string]setter{
 		"max-bytes": sizeBetween(func(*Settings) *int64 { return &s.MaxBytes }, 1<<20, 1<<40),
 		"ranks":     number(readCount, func(*Settings) *int { return &s.ranks }, 1, 1024),
 		"grace":     durationBetween(func(*Settings) *time.Duration { return &s.Grace }, 0, day),
 	}
-	for _, o := range lifeOptions() {
+	for _, o := range shutdownOptions() {
 		if strings.HasPrefix(o.Name, "log-") {
 			set[o.Name] = o.set
 		}
@@ -98,7 +97,7 @@ func (s *Agent) addEngine(v string) error {
 	return nil
 }
 
-// check is what is wrong with the settings together, by flag.
+// check returns missing and conflicting settings, by flag.
 func (s *Agent) check() map[string]error {
 	wrong := make(map[string]error)
 	if len(s.Nodes) == 0 {
@@ -133,7 +132,7 @@ func (s *Agent) check() map[string]error {
 	return wrong
 }
 
-// Backends are the ids of all that the agent describes.
+// Backends lists the backends that the agent reports on, sorted by ID.
 func (s *Agent) Backends() (list []agent.Backend) {
 	for _, id := range slices.Sorted(maps.Keys(s.Events)) {
 		list = append(list, agent.Backend{ID: id, Ranks: s.ranks})

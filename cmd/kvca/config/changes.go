@@ -10,7 +10,7 @@ import (
 	"kvca/state"
 )
 
-// textsOf is what a person would recognise of the values of an option.
+// textsOf formats an option's values for comparison and logs.
 func textsOf(items []document.Value) []string {
 	texts := make([]string, len(items))
 	for i, it := range items {
@@ -21,25 +21,25 @@ func textsOf(items []document.Value) []string {
 	return texts
 }
 
-// difference is one option whose value is not what it was.
-type difference struct {
+// change is one changed option.
+type change struct {
 	option   *Option
 	was, now []string
 }
 
-func (d difference) String() string {
+func (d change) String() string {
 	gone := without(d.was, d.now)
 	come := without(d.now, d.was)
 	show := func(list []string) string {
 		if len(list) == 0 {
 			return "none"
 		}
-		return withoutPasswords(strings.Join(list, " "))
+		return maskCredentials(strings.Join(list, " "))
 	}
 	return fmt.Sprintf("%s: %s -> %s", d.option.key(), show(gone), show(come))
 }
 
-// without is what of list is not in other, or all where only the order differs.
+// without returns the values of list that other lacks, or all of them if only the order differs.
 func without(list, other []string) []string {
 	others := make(map[string]bool, len(other))
 	for _, v := range other {
@@ -52,18 +52,18 @@ func without(list, other []string) []string {
 	return rest
 }
 
-// differences are the options whose values are others in next.
+// differences lists the options that have other values in next.
 func (s *Settings) differences(next *Settings) (list Changes) {
 	for _, o := range Options() {
 		if was, now := textsOf(s.given[o.key()]), textsOf(next.given[o.key()]); !slices.Equal(was, now) {
-			list = append(list, difference{o, was, now})
+			list = append(list, change{o, was, now})
 		}
 	}
 	return list
 }
 
 // Changes are the options that a reload changes.
-type Changes []difference
+type Changes []change
 
 func (list Changes) String() string {
 	texts := make([]string, len(list))
@@ -73,15 +73,15 @@ func (list Changes) String() string {
 	return strings.Join(texts, "; ")
 }
 
-// checkEmptied refuses a file, or a list in it, that has lost all that it said: that is
-// what a full disk or a failed template leaves, and would take backends away.
+// checkEmptied refuses a file or list that has become blank. A full disk or a failed template does
+// that, and applying it would remove backends.
 func (s *Settings) checkEmptied(next *Settings) error {
-	if next.read.empty && !s.read.empty {
-		return fmt.Errorf("%s holds nothing any more: want the settings that it had, or {} to go back to the defaults", next.read.name)
+	if next.file.empty && !s.file.empty {
+		return fmt.Errorf("%s holds nothing any more: want the settings that it had, or {} to go back to the defaults", next.file.name)
 	}
-	for _, key := range next.read.bare {
+	for _, key := range next.file.bare {
 		if len(s.given[key]) > 0 && len(next.given[key]) == 0 {
-			return fmt.Errorf("%s: %s has nothing below it any more: want its elements, or [] for none", next.read.name, key)
+			return fmt.Errorf("%s: %s has nothing below it any more: want its elements, or [] for none", next.file.name, key)
 		}
 	}
 	return nil
@@ -94,7 +94,7 @@ func (s *Settings) Changes(next *Settings) (Changes, error) {
 		return nil, err
 	}
 	list := s.differences(next)
-	if fixed := slices.DeleteFunc(slices.Clone(list), func(d difference) bool { return d.option.Reloadable }); len(fixed) > 0 {
+	if fixed := slices.DeleteFunc(slices.Clone(list), func(d change) bool { return d.option.Reloadable }); len(fixed) > 0 {
 		return nil, fmt.Errorf("these take effect only after a restart, so nothing was changed: %s", fixed)
 	}
 	return list, nil
@@ -103,8 +103,8 @@ func (s *Settings) Changes(next *Settings) (Changes, error) {
 // WarnIfFileGrew logs a warning if the configuration file has come close to its size limit
 // since before was read.
 func (s *Settings) WarnIfFileGrew(before *Settings, log *slog.Logger) {
-	if state.NearBound(before.read.bytes, s.read.bytes, maxFileBytes) {
+	if state.NearBound(before.file.bytes, s.file.bytes, maxFileBytes) {
 		log.Warn("configuration file is nearly as long as it may be: backends can stand in a file of their own, with --discover file:PATH",
-			"file", s.read.name, "bytes", s.read.bytes, "most", maxFileBytes)
+			"file", s.file.name, "bytes", s.file.bytes, "most", maxFileBytes)
 	}
 }

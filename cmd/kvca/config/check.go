@@ -20,9 +20,9 @@ import (
 	"kvca/proxy/trace"
 )
 
-// checkStart finds what a node would refuse when it opens its parts: files that can't be
-// read or used. It reads them as this process's user, and leaves nothing behind. Each fault
-// begins with its key. What a node starts with all the same is a warning.
+// checkStart tries the files and addresses that a node opens at startup, as the current user and
+// without side effects. Each fault begins with its key. Problems that would not stop a node become
+// warnings.
 func (s *Settings) checkStart() (faults []error) {
 	note := func(key string, err error) {
 		for _, leaf := range document.Faults(err) {
@@ -61,7 +61,7 @@ func (s *Settings) checkStart() (faults []error) {
 			note("backend", fmt.Errorf("%s: %w", b.ID, err))
 		}
 	}
-	for _, spec := range f.Discover {
+	for _, spec := range s.Discover {
 		if err := discovery.CheckFile(spec); err != nil {
 			s.warn("discover: no backends come from %s until this is mended: %v", spec, err)
 		}
@@ -77,8 +77,7 @@ func namedModel(model, dir string) string {
 	return model + "=" + dir
 }
 
-// checkTLS reads the certificates of a listener. A file that can't be read is a fault of
-// its own key.
+// checkTLS loads a listener's certificates. It reports an unreadable file under that file's key.
 func (s *Settings) checkTLS(listener, prefix string, t TLSFiles, note func(string, error)) {
 	if t.Cert == "" || t.Key == "" {
 		return // a fault already, or no TLS
@@ -99,7 +98,7 @@ func (s *Settings) checkTLS(listener, prefix string, t TLSFiles, note func(strin
 	}
 }
 
-// checkTracer makes what sends spans and ends it at once: nothing is sent.
+// checkTracer creates and closes a tracer without sending anything.
 func (s *Settings) checkTracer() error {
 	t, err := trace.New(trace.Config{Endpoint: s.Telemetry.TraceEndpoint, HeadersFile: s.Telemetry.TraceHeadersFile, Ratio: s.Telemetry.TraceRatio, Logger: slog.New(slog.DiscardHandler)})
 	if t != nil {
@@ -110,11 +109,10 @@ func (s *Settings) checkTracer() error {
 	return err
 }
 
-// lookupTimeout bounds the search for the address of a name to listen at.
+// lookupTimeout bounds the lookup of listen addresses.
 const lookupTimeout = 5 * time.Second
 
-// checkListening finds addresses that this process can't listen at. One that is taken is
-// fine: a node may be running.
+// checkListening tries to bind each address. One in use is fine, because a node may be running.
 func (s *Settings) checkListening(note func(string, error)) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
@@ -131,7 +129,7 @@ func (s *Settings) checkListening(note func(string, error)) {
 		}
 	}
 	if s.Cluster.Gossip != "" && s.Cluster.Advertise != "" {
-		_, err := ipOf(ctx, s.Cluster.Advertise)
+		_, err := resolveIP(ctx, s.Cluster.Advertise)
 		note("advertise", err)
 	}
 }

@@ -7,8 +7,7 @@ import (
 	"kvca/proxy/document"
 )
 
-// autoConnections stands for as many client connections as the limit on open files
-// allows.
+// autoConnections derives the connection limit from the limit on open files.
 const autoConnections = -1
 
 // readConnections reads a number of connections, or auto.
@@ -23,15 +22,15 @@ func readConnections(text string) (int, error) {
 	return n, nil
 }
 
-// Descriptors that are kept from clients: for the admin API, other nodes, health checks
-// and files. It is an eighth of them, but at least minReservedDescriptors.
+// An eighth of the descriptors, at least minReservedDescriptors, is reserved for the admin API,
+// peers, health checks and files.
 const (
 	minReservedDescriptors = 64
 	minClientConnections   = 16
 )
 
-// maxClientConnections is how many connections of clients fit a limit on open files,
-// where each may need one to a backend as well.
+// maxClientConnections returns how many clients fit in openFiles if each also needs a backend
+// connection.
 func maxClientConnections(openFiles uint64) int {
 	openFiles = min(openFiles, 1<<24)
 	reserved := max(openFiles/8, minReservedDescriptors)
@@ -46,8 +45,8 @@ func (f *Access) clientListeners() int {
 	return 1
 }
 
-// ClientConnections bounds the connections of each listener of clients; 0 is for no
-// bound. openFiles is the limit on file descriptors, 0 if unknown.
+// ClientConnections returns the connection limit of each client listener, or 0 for none. openFiles
+// is the descriptor limit, or 0 if unknown.
 func (f *Access) ClientConnections(openFiles uint64) int {
 	switch {
 	case f.maxConnections != autoConnections:
@@ -58,8 +57,8 @@ func (f *Access) ClientConnections(openFiles uint64) int {
 	return maxClientConnections(openFiles) / f.clientListeners()
 }
 
-// WarnTooManyConnections warns of a number of connections that an operator has set and that
-// the process can't have.
+// WarnTooManyConnections warns if the configured connection limit needs more than openFiles
+// descriptors.
 func (f *Access) WarnTooManyConnections(log *slog.Logger, openFiles uint64) {
 	fits := maxClientConnections(openFiles) / f.clientListeners()
 	if openFiles > 0 && f.maxConnections > fits {

@@ -4,12 +4,11 @@ import (
 	"strings"
 )
 
-// closePorts decides whether the node has peers at all. The cluster's ports are open
-// only where a setting asks for peers: a program that can connect to them, and is not
-// kept out by a secret, can change the backends of the whole cluster.
+// closePorts turns gossip off unless a setting asks for peers. Without a secret, any program that
+// reaches the cluster's ports could change the backends.
 func (c *Cluster) closePorts() {
 	switch {
-	case c.addressed || len(c.Join) > 0 || c.SecretFile != "":
+	case c.portsGiven || len(c.Join) > 0 || c.SecretFile != "":
 	case c.AgentsFile != "":
 		c.AgentsOnly = true
 	default:
@@ -17,12 +16,11 @@ func (c *Cluster) closePorts() {
 	}
 }
 
-// warnOfOpenPorts tells what other programs can do at the cluster's ports, and which
-// flag keeps them out. Ports on loopback are worth a warning where the node asks for a
-// token or for keys, since they lead past both.
-func (s *Settings) warnOfOpenPorts() {
-	c, guards := &s.Cluster, s.guards()
-	if c.Gossip == "" || c.AgentsOnly || c.SecretFile != "" || !c.open() && guards == "" {
+// warnOpenClusterPorts warns about cluster ports without a secret. On loopback it warns only if they
+// bypass an admin token or API keys.
+func (s *Settings) warnOpenClusterPorts() {
+	c, guards := &s.Cluster, s.credentialNames()
+	if c.Gossip == "" || c.AgentsOnly || c.SecretFile != "" || !c.onNetwork() && guards == "" {
 		return
 	}
 	what, ports := "the cluster's ports are", c.Gossip+" and "+c.Link
@@ -30,7 +28,7 @@ func (s *Settings) warnOfOpenPorts() {
 		what, ports = "gossip is", c.Gossip
 	}
 	who, harm := "whoever reaches "+ports, "can pose as a node"
-	if !c.open() {
+	if !c.onNetwork() {
 		who = "any program of this host that connects to " + ports
 	}
 	if guards != "" {
@@ -39,8 +37,8 @@ func (s *Settings) warnOfOpenPorts() {
 	s.warn("%s neither encrypted nor authenticated: %s %s; set --cluster-secret-file", what, who, harm)
 }
 
-// guards names what else keeps strangers from backends and prompts; "" for nothing.
-func (s *Settings) guards() string {
+// credentialNames names the configured credentials, or returns "".
+func (s *Settings) credentialNames() string {
 	var list []string
 	if s.Access.AdminTokenFile != "" {
 		list = append(list, "the admin API's token")

@@ -7,13 +7,13 @@ import (
 
 // origin is where a value came from.
 type origin struct {
-	// place is the flag with its dashes, the variable's name, or the file's.
+	// place is a flag with its dashes, a variable name or a file name.
 	place string
 	// line is the line in a file, 0 elsewhere.
 	line int
 }
 
-// byDefault is the origin of what nobody has set.
+// byDefault is the origin of default values.
 var byDefault = origin{place: "default"}
 
 func (o origin) String() string {
@@ -23,8 +23,8 @@ func (o origin) String() string {
 	return o.place
 }
 
-// names is whether the place is called like the key, as a flag and a variable are.
-func (o origin) names(key string) bool {
+// isNamedLike reports whether the origin is the flag or variable of key, so a message need not repeat it.
+func (o origin) isNamedLike(key string) bool {
 	name, flag := strings.CutPrefix(o.place, "--")
 	if !flag {
 		name, _ = strings.CutPrefix(o.place, "KVCA_")
@@ -33,22 +33,21 @@ func (o origin) names(key string) bool {
 	return o.line == 0 && plain(name) == plain(key)
 }
 
-// fault is one thing wrong with a configuration. Its text says where it stands,
-// which key it is, what the value is and what would be right.
+// fault is one configuration error. Its text quotes the value and says what would be right.
 type fault struct {
 	origin
-	key  string // as in a file; empty where the fault is about no key
+	key  string // in its file spelling, or ""
 	text string
 }
 
 func (f fault) String() string {
-	if f.key == "" || f.names(f.key) {
+	if f.key == "" || f.isNamedLike(f.key) {
 		return fmt.Sprintf("%v: %s", f.origin, f.text)
 	}
 	return fmt.Sprintf("%v: %s: %s", f.origin, f.key, f.text)
 }
 
-// Faults are all that is wrong, in the order of the file.
+// Faults is an error that lists all faults, in file order.
 type Faults []fault
 
 func (fs Faults) Error() string {
@@ -64,7 +63,7 @@ func (fs *Faults) AddFlag(flag, text string) {
 	*fs = append(*fs, fault{origin{place: "--" + flag}, flag, text})
 }
 
-// Err is nil where there is no fault.
+// Err returns fs, or nil if it is empty.
 func (fs Faults) Err() error {
 	if len(fs) == 0 {
 		return nil
@@ -72,8 +71,7 @@ func (fs Faults) Err() error {
 	return fs
 }
 
-// leadingWord is the name that an error begins with, as component's faults do:
-// "body_budget: 12 is less than ..." and "path "x": must begin with /".
+// leadingWord returns the key that a component's error begins with, as in "body_budget: 12 is ...".
 func leadingWord(text string) string {
 	end := strings.IndexFunc(text, func(r rune) bool { return r != '_' && (r < 'a' || r > 'z') })
 	if end < 0 {

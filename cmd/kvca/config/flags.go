@@ -8,8 +8,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// optionFlag is the flag of an option. Its values stay text: the option reads
-// them, so that a flag, a variable and a file are judged alike.
+// optionFlag is an option's cli.Flag. It only collects text, so that flags, variables and files are
+// parsed by the same code.
 type optionFlag struct {
 	o      *Option
 	given  map[string][]string // shared by the flags of one command
@@ -46,8 +46,7 @@ func (f *optionFlag) Apply(set *flag.FlagSet) error {
 	return nil
 }
 
-// optionValue takes a flag's values. Of a flag that does not repeat the last
-// counts.
+// optionValue collects a flag's values. Unless the option repeats, the last one wins.
 type optionValue struct{ *optionFlag }
 
 func (v optionValue) Set(text string) error {
@@ -80,7 +79,7 @@ func (f *optionFlag) String() string {
 	return fmt.Sprintf("%s\t%s%s [$%s]", form, f.o.Usage, more, f.o.variable())
 }
 
-// What completion and help ask of a flag.
+// The remaining methods serve help and completion.
 
 func (f *optionFlag) Names() []string        { return []string{f.o.Name} }
 func (f *optionFlag) IsSet() bool            { return f.given[f.o.Name] != nil }
@@ -92,8 +91,7 @@ func (f *optionFlag) GetValue() string       { return "" }
 func (f *optionFlag) GetDefaultText() string { return f.o.DefaultText() }
 func (f *optionFlag) GetEnvVars() []string   { return nil }
 
-// GroupedHelp is the help of a command that has the options as its flags, by groups, behind
-// the flags that it has besides.
+// GroupedHelp returns a help template that lists the given flags, then the options by group.
 func GroupedHelp(besides ...cli.Flag) string {
 	head, _, _ := strings.Cut(cli.CommandHelpTemplate, "{{if .VisibleFlagCategories}}")
 	var b strings.Builder

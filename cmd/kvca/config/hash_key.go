@@ -10,8 +10,7 @@ import (
 	"kvca/state/chain"
 )
 
-// setHashKey reads the key of the block hashes: 32 hex digits, white space around
-// them aside, or exactly 16 bytes. Neither the key nor a part of it is ever shown.
+// setHashKey reads the hash key: 32 hex digits or exactly 16 bytes. Errors never show any of it.
 func setHashKey(s *Settings, name string) error {
 	if err := CheckSecretFile(name); err != nil {
 		return err
@@ -29,6 +28,6 @@ func setHashKey(s *Settings, name string) error {
 		return fmt.Errorf("%q holds no key: want 32 hex digits or 16 bytes, found %d bytes", name, len(text))
 	}
 	s.HashKey = &key
-	s.warnOfReaders("hash key", name)
+	s.warnIfWorldReadable("hash key", name)
 	return nil
 }

@@ -20,12 +20,11 @@ type Option struct {
 	def string
 	// DefaultNote describes a default that is not a fixed text.
 	DefaultNote string
-	// Repeats is whether there may be several: the flag is given again, the
-	// variable is cut at commas, the file has a list.
+	// Repeats makes the option a list: a repeated flag, a comma-separated variable or a YAML list.
 	Repeats bool
 	// Usage is one sentence for help and for the table of flags.
 	Usage string
-	// Reloadable is whether a change of the file takes effect while the node runs.
+	// Reloadable means that a change in the file takes effect without a restart.
 	Reloadable bool
 	// set reads one value into the settings.
 	set func(*Settings, string) error
@@ -39,10 +38,10 @@ func (o *Option) key() string { return strings.ReplaceAll(o.Name, "-", "_") }
 // variable is the option's name in the environment.
 func (o *Option) variable() string { return "KVCA_" + strings.ToUpper(o.key()) }
 
-// isSwitch is whether the flag stands for true without a value.
+// isSwitch reports whether the option is a boolean flag.
 func (o *Option) isSwitch() bool { return o.Placeholder == "" }
 
-// DefaultText is the default for people.
+// DefaultText returns the default as help shows it.
 func (o *Option) DefaultText() string {
 	if o.isSwitch() {
 		return cmp.Or(o.DefaultNote, o.def, "false")
@@ -53,7 +52,7 @@ func (o *Option) DefaultText() string {
 // setter reads one value into the settings.
 type setter = func(*Settings, string) error
 
-// text makes the setter of a text that check approves of.
+// text returns a setter for a string that check validates.
 func text(at func(*Settings) *string, check func(string) error) setter {
 	return func(s *Settings, v string) error {
 		if err := check(v); err != nil {
@@ -64,8 +63,7 @@ func text(at func(*Settings) *string, check func(string) error) setter {
 	}
 }
 
-// number makes the setter of anything that is read from text, ordered, and
-// bounded.
+// number returns a setter for a value from least to most.
 func number[T cmp.Ordered](read func(string) (T, error), at func(*Settings) *T, least, most T) setter {
 	return func(s *Settings, v string) error {
 		n, err := read(v)
@@ -80,7 +78,7 @@ func number[T cmp.Ordered](read func(string) (T, error), at func(*Settings) *T, 
 	}
 }
 
-// sizeBetween makes the setter of a number of bytes.
+// sizeBetween returns a setter for a size in bytes.
 func sizeBetween(at func(*Settings) *int64, least, most int64) setter {
 	return func(s *Settings, v string) error {
 		n, err := document.Size(v)
@@ -95,12 +93,12 @@ func sizeBetween(at func(*Settings) *int64, least, most int64) setter {
 	}
 }
 
-// durationBetween makes the setter of a duration.
+// durationBetween returns a setter for a duration.
 func durationBetween(at func(*Settings) *time.Duration, least, most time.Duration) setter {
 	return number(document.Duration, at, least, most)
 }
 
-// toggle makes the setter of a switch.
+// toggle returns a setter for a boolean.
 func toggle(at func(*Settings) *bool) setter {
 	return func(s *Settings, v string) error {
 		on, err := document.Bool(v)
@@ -112,8 +110,8 @@ func toggle(at func(*Settings) *bool) setter {
 	}
 }
 
-// pair makes the setter of LEFT=RIGHT, where each left side may come once. Left
-// names may hold a = themselves where last is true, right ones where it is not.
+// pair returns a setter for LEFT=RIGHT. It splits at the last = if last is set, else at the first.
+// put reports duplicates.
 func pair(left, right string, last bool, put func(s *Settings, l, r string) (again bool, err error)) setter {
 	cut := strings.Index
 	if last {

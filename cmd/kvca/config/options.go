@@ -2,8 +2,6 @@ package config
 
 import (
 	"fmt"
-	"io"
-	"log/slog"
 	"math"
 	"slices"
 	"strings"
@@ -11,42 +9,40 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/proxy"
-	"kvca/proxy/discovery"
 	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
 
-// day bounds durations that nobody means to be longer.
+// day is the upper bound of most durations.
 const day = 24 * time.Hour
 
-// Group are options of one subject, as help lists them.
+// Group is one section of options in help and the manual.
 type Group struct {
 	Title   string
 	Options []*Option
 }
 
-// Groups is everything that can be set, once: flags, variables, keys of the
-// file and the documentation are made from it.
+// Groups returns the table of all options.
 func Groups() []Group {
 	return []Group{
 		{"Addresses and names", addressOptions()},
 		{"TLS", listenerTLSOptions()},
 		{"Admin API", adminOptions()},
-		{"Keys, limits and queue", frontOptions()},
+		{"Keys, limits and queue", accessOptions()},
 		{"Cluster", clusterOptions()},
 		{"Backends", append(backendOptions(), discoveryOptions()...)},
 		{"Routing", routingOptions()},
-		{"What engines say they hold", indexOptions()},
+		{"KV index", indexOptions()},
 		{"Requests", requestOptions()},
-		{"Shutdown and log", lifeOptions()},
-		{"Access log and traces", watchOptions()},
+		{"Shutdown and log", shutdownOptions()},
+		{"Access log and traces", telemetryOptions()},
 		{"Simulated backends", simulateOptions()},
 	}
 }
 
-// Options are those of all groups.
+// Options returns the options of all groups.
 func Options() (list []*Option) {
 	for _, group := range Groups() {
 		list = append(list, group.Options...)
@@ -57,12 +53,12 @@ func Options() (list []*Option) {
 func addressOptions() []*Option {
 	return []*Option{
 		{
-			Name: "listen", Placeholder: "HOST:PORT", def: "127.0.0.1:8080", Usage: "where clients are served",
+			Name: "listen", Placeholder: "HOST:PORT", def: "127.0.0.1:8080", Usage: "address of the client API",
 			set: text(func(s *Settings) *string { return &s.Listen }, checkAddress),
 		},
 		{
 			Name: "admin", Placeholder: "HOST:PORT", def: "127.0.0.1:8081",
-			Usage: "where status, metrics and changes to backends are served; keep clients away from it",
+			Usage: "address of the admin API, metrics and dashboard; keep clients away from it",
 			set:   setAdmin,
 		},
 		{
@@ -80,40 +76,12 @@ func addressOptions() []*Option {
 		},
 		{
 			Name: "trusted-proxy", Reloadable: true, Placeholder: "CIDR", Repeats: true,
-			Usage: "network whose X-Forwarded-* headers are believed",
+			Usage: "network whose X-Forwarded-* headers are trusted",
 			set: func(s *Settings, v string) error {
 				prefix, err := readPrefix(v)
 				s.Proxy.TrustedProxies = append(s.Proxy.TrustedProxies, prefix)
 				return err
 			},
-		},
-	}
-}
-
-func backendOptions() []*Option {
-	return []*Option{
-		{
-			Name: "backend", Reloadable: true, Placeholder: "[ID=]URL", Repeats: true,
-			Usage:    "inference server to route to; in a file also a mapping of " + strings.Join(discovery.BackendKeys(), ", "),
-			setValue: addBackend,
-		},
-		{
-			Name: "max-connections", Placeholder: "N", def: "1024", Usage: "bound on the connections to one backend",
-			set: number(readCount, func(s *Settings) *int { return &s.Pool.MaxConns }, 1, 1<<20),
-		},
-		{
-			Name: "health-interval", Placeholder: "DURATION", def: "2s", Usage: "time between two health checks of a backend",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.Pool.HealthInterval }, 10*time.Millisecond, time.Hour),
-		},
-		{
-			Name: "connect-timeout", Placeholder: "DURATION", def: "2s",
-			Usage: "bound on name lookup, connect and TLS handshake with a backend, each",
-			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Pool.ConnectTimeout }, time.Millisecond, time.Hour),
-		},
-		{
-			Name: "header-timeout", Placeholder: "DURATION", def: "0s",
-			Usage: "bound on the wait for a backend's response headers; 0 for none, since a queued prefill may take minutes",
-			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Pool.HeaderTimeout }, 0, day),
 		},
 	}
 }
@@ -135,7 +103,7 @@ func routingOptions() []*Option {
 		},
 		{
 			Name: "block-size", Placeholder: "BYTES", def: "512",
-			Usage: "size of a block in bytes of CBR, a multiple of 8, the same on all nodes",
+			Usage: "block size in bytes of the canonical request (CBR); a multiple of 8, the same on all nodes",
 			set: func(s *Settings, v string) error {
 				n, err := readCount(v)
 				if err == nil {
@@ -148,31 +116,31 @@ func routingOptions() []*Option {
 			},
 		},
 		{
-			Name: "ttl", Placeholder: "DURATION", def: "10m", Usage: "how long a location is believed in without use",
+			Name: "ttl", Placeholder: "DURATION", def: "10m", Usage: "how long an unused entry stays in the block map",
 			set: durationBetween(func(s *Settings) *time.Duration { return &s.BlockMap.TTL }, blockmap.MinTTL, blockmap.MaxTTL),
 		},
 		{
-			Name: "max-index-bytes", Placeholder: "SIZE", def: "96MiB", Usage: "bound on the memory of the block map",
+			Name: "max-index-bytes", Placeholder: "SIZE", def: "96MiB", Usage: "memory limit of the block map",
 			set: sizeBetween(func(s *Settings) *int64 { return &s.BlockMap.MaxBytes }, blockmap.MinBytes, blockmap.MaxBytes),
 		},
 		{
 			Name: "cbr-out", Reloadable: true, Placeholder: "[MODEL=]FIELD", Repeats: true,
-			Usage: "top-level field to leave out of the CBR, beyond the built-in list; a trailing * stands for any ending",
+			Usage: "extra top-level field to ignore when matching prompts; a trailing * matches any suffix",
 			set:   addField(fieldOut),
 		},
 		{
 			Name: "cbr-in", Reloadable: true, Placeholder: "[MODEL=]FIELD", Repeats: true,
-			Usage: "field to take in before the messages: one that the engine renders and the built-in list leaves out, or does not know",
+			Usage: "field to hash before the messages, because the engine renders it into the prompt",
 			set:   addField(fieldIn),
 		},
 		{
 			Name: "cbr-behind", Reloadable: true, Placeholder: "[MODEL=]FIELD", Repeats: true,
-			Usage: "field to take in behind the last message, as unknown ones are: a change of it costs one block",
+			Usage: "field to hash after the last message, like unknown fields, so that a change costs one block",
 			set:   addField(fieldBehind),
 		},
 		{
 			Name: "cbr-order", Reloadable: true, Placeholder: "[MODEL=]ORDER", Repeats: true,
-			Usage: "what the model's chat template prints first, where its name does not tell, the same on all nodes: " + strings.Join(cbr.OrderNames, " or "),
+			Usage: "what the model's chat template prints first, if the default for its name is wrong; the same on all nodes: " + strings.Join(cbr.OrderNames, " or "),
 			set:   setOrder,
 		},
 	}
@@ -181,7 +149,7 @@ func routingOptions() []*Option {
 func requestOptions() []*Option {
 	return []*Option{
 		{
-			Name: "alias", Reloadable: true, Placeholder: "NAME=MODEL", Repeats: true, Usage: "another name for a model; backends are sent the model's own",
+			Name: "alias", Reloadable: true, Placeholder: "NAME=MODEL", Repeats: true, Usage: "another name for a model; backends get the real name",
 			set: pair("NAME", "MODEL", false, func(s *Settings, name, model string) (bool, error) {
 				_, again := s.Proxy.Aliases[name]
 				s.Proxy.Aliases[name] = model
@@ -190,7 +158,7 @@ func requestOptions() []*Option {
 		},
 		{
 			Name: "fallback", Reloadable: true, Placeholder: "MODEL=OTHER", Repeats: true,
-			Usage: "model that answers where no backend of the first can take a request; several are tried in order",
+			Usage: "model that answers when no backend of MODEL can; several are tried in order",
 			set: pair("MODEL", "OTHER", true, func(s *Settings, model, other string) (bool, error) {
 				again := slices.Contains(s.Proxy.Fallbacks[model], other)
 				s.Proxy.Fallbacks[model] = append(s.Proxy.Fallbacks[model], other)
@@ -206,7 +174,7 @@ func requestOptions() []*Option {
 			},
 		},
 		{
-			Name: "path", Reloadable: true, Placeholder: "/PATH", Repeats: true, Usage: "further engine path to pass through",
+			Name: "path", Reloadable: true, Placeholder: "/PATH", Repeats: true, Usage: "extra engine path to pass through",
 			set: func(s *Settings, v string) error {
 				if !strings.HasPrefix(v, "/") || strings.ContainsAny(v, " ?#\t\r\n") {
 					return fmt.Errorf("%q is no path: want one such as /v1/audio/transcriptions", v)
@@ -227,11 +195,11 @@ func requestOptions() []*Option {
 			},
 		},
 		{
-			Name: "max-body-bytes", Reloadable: true, Placeholder: "SIZE", def: "32MiB", Usage: "bound on one request's body",
+			Name: "max-body-bytes", Reloadable: true, Placeholder: "SIZE", def: "32MiB", Usage: "size limit of a request body",
 			set: sizeBetween(func(s *Settings) *int64 { return &s.Proxy.MaxBodyBytes }, 1<<10, 256<<30),
 		},
 		{
-			Name: "body-budget", Placeholder: "SIZE", def: "1GiB", Usage: "bound on the memory of all bodies in flight",
+			Name: "body-budget", Placeholder: "SIZE", def: "1GiB", Usage: "memory limit for all request bodies in flight",
 			set: sizeBetween(func(s *Settings) *int64 { return &s.Proxy.BodyBudget }, 1<<10, 1<<50),
 		},
 		{
@@ -239,41 +207,41 @@ func requestOptions() []*Option {
 			set: durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.UploadIdle }, time.Millisecond, time.Hour),
 		},
 		{
-			Name: "write-idle", Reloadable: true, Placeholder: "DURATION", def: "1m", Usage: "how long a client may take none of its answer",
+			Name: "write-idle", Reloadable: true, Placeholder: "DURATION", def: "1m", Usage: "how long a client may stop reading its answer",
 			set: durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.WriteIdle }, time.Millisecond, day),
 		},
 		{
-			Name: "stream-keepalive", Reloadable: true, Placeholder: "DURATION", def: "15s", Usage: "how long the client of a stream may wait for output until it gets a comment, and then the next; 0 for never",
+			Name: "stream-keepalive", Reloadable: true, Placeholder: "DURATION", def: "15s", Usage: "interval of keep-alive comments in a silent stream; 0 for none",
 			set: durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.StreamKeepalive }, 0, day),
 		},
 		{
-			Name: "max-websockets", Placeholder: "N", def: "1024", Reloadable: true, Usage: "bound on the WebSockets that are open at this node or being opened",
+			Name: "max-websockets", Placeholder: "N", def: "1024", Reloadable: true, Usage: "limit on this node's WebSockets, including those being opened",
 			set: number(readCount, func(s *Settings) *int { return &s.Proxy.MaxSockets }, 1, 1<<20),
 		},
 		{
-			Name: "websocket-idle", Placeholder: "DURATION", def: "10m", Reloadable: true, Usage: "how long nothing may pass in a WebSocket in either direction",
+			Name: "websocket-idle", Placeholder: "DURATION", def: "10m", Reloadable: true, Usage: "how long a WebSocket may be silent in both directions",
 			set: durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.SocketIdle }, time.Second, day),
 		},
 		{
-			Name: "debug-headers", Reloadable: true, Usage: "add X-KVCA-* headers, which tell the decision, to answers",
+			Name: "debug-headers", Reloadable: true, Usage: "add X-KVCA-* headers with the routing decision to answers",
 			set: toggle(func(s *Settings) *bool { return &s.Proxy.DebugHeaders }),
 		},
 	}
 }
 
-func lifeOptions() []*Option {
+func shutdownOptions() []*Option {
 	return []*Option{
 		{
 			Name: "drain-delay", Reloadable: true, Placeholder: "DURATION", def: "0s",
-			Usage: "time between not being ready and refusing connections, for load balancers to notice",
+			Usage: "how long a stopping node keeps accepting connections, so that load balancers see /readyz fail first",
 			set:   durationBetween(func(s *Settings) *time.Duration { return &s.DrainDelay }, 0, day),
 		},
 		{
-			Name: "drain-timeout", Reloadable: true, Placeholder: "DURATION", def: "60s", Usage: "time that requests in flight have to end at shutdown",
+			Name: "drain-timeout", Reloadable: true, Placeholder: "DURATION", def: "60s", Usage: "how long requests in flight may take to finish at shutdown",
 			set: durationBetween(func(s *Settings) *time.Duration { return &s.DrainTimeout }, 0, day),
 		},
 		{
-			Name: "log-level", Reloadable: true, Placeholder: "LEVEL", def: "info", Usage: "least level that is logged: debug, info, warn, error",
+			Name: "log-level", Reloadable: true, Placeholder: "LEVEL", def: "info", Usage: "lowest level to log: debug, info, warn or error",
 			set: func(s *Settings, v string) error {
 				if err := oneOf(strings.ToLower(v), "debug", "info", "warn", "error"); err != nil {
 					return err
@@ -295,14 +263,14 @@ func simulateOptions() []*Option {
 			set: number(readCount, func(s *Settings) *int { return &s.Simulate }, 0, 1024),
 		},
 		{
-			Name: "simulate-profile", Placeholder: "PROFILE", def: "8b", Usage: "what the simulated backends are: 8b, 32b or 70b",
+			Name: "simulate-profile", Placeholder: "PROFILE", def: "8b", Usage: "model size of the simulated backends: 8b, 32b or 70b",
 			set: func(s *Settings, v string) (err error) {
 				s.SimulateProfile, err = engine.ProfileNamed(v)
 				return err
 			},
 		},
 		{
-			Name: "simulate-speed", Placeholder: "X", def: "1", Usage: "how many times faster than real ones the simulated backends are",
+			Name: "simulate-speed", Placeholder: "X", def: "1", Usage: "speed of the simulated backends relative to real ones",
 			set: number(readFloat, func(s *Settings) *float64 { return &s.SimulateSpeed }, math.SmallestNonzeroFloat32, 1e6),
 		},
 		{
@@ -312,14 +280,5 @@ func simulateOptions() []*Option {
 	}
 }
 
-// SimulatedID names the simulated backends of a node, from 0.
+// SimulatedID returns the ID of a node's i-th simulated backend.
 func SimulatedID(i int) string { return fmt.Sprintf("sim-%d", i) }
-
-// NewLogger makes a log of the format, text or json.
-func NewLogger(w io.Writer, format string, level slog.Leveler) *slog.Logger {
-	options := &slog.HandlerOptions{Level: level}
-	if format == "json" {
-		return slog.New(slog.NewJSONHandler(w, options))
-	}
-	return slog.New(slog.NewTextHandler(w, options))
-}

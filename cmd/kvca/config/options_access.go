@@ -8,19 +8,18 @@ import (
 
 	"kvca/proxy"
 	"kvca/proxy/bodyfilter"
-	"kvca/proxy/discovery"
 	"kvca/proxy/tenant"
 )
 
-// Access are who may reach the node, and how.
+// Access holds the settings of listeners, authentication and the queue.
 type Access struct {
-	// ListenTLS and AdminTLS are of the listeners of those names.
+	// ListenTLS protects the client listeners, AdminTLS the admin listener.
 	ListenTLS, AdminTLS   TLSFiles
-	AdminTokenFile        string   // file
-	AdminReadTokenFile    string   // file
-	AdminNames            []string // names that the admin API may be asked for under
-	KeysFile              string   // file
-	TrustedListen         string   // address of the listener for trusted clients
+	AdminTokenFile        string
+	AdminReadTokenFile    string
+	AdminNames            []string // extra Host names of the admin API
+	KeysFile              string
+	TrustedListen         string // address of the listener for trusted clients
 	ProxyProtocol         []netip.Prefix
 	ProxyProtocolRequired bool
 	// ClientIdle is how long a client's connection stays open without a request.
@@ -29,13 +28,12 @@ type Access struct {
 	steering       string
 	steeringFields []string
 	Queue          tenant.QueueConfig
-	Discover       []string
 }
 
-// TLSFiles are the certificate of a listener, its key, and who signs clients'.
+// TLSFiles names a listener's certificate, key and client CA files.
 type TLSFiles struct{ Cert, Key, ClientCA string }
 
-// Words of --steering.
+// Values of --steering.
 const (
 	steeringPass   = "pass"
 	steeringStrip  = "strip"
@@ -47,33 +45,33 @@ func listenerTLSOptions() []*Option {
 		tlsOptions("admin-tls", "the admin API", func(s *Settings) *TLSFiles { return &s.Access.AdminTLS })...)
 }
 
-func frontOptions() []*Option {
+func accessOptions() []*Option {
 	return []*Option{
 		{
 			Name: "keys-file", Placeholder: "FILE", DefaultNote: "none: everyone is served",
-			Usage: "file with the tenants, the hashes of their API keys and their limits; read again when it changes",
+			Usage: "file with tenants, the hashes of their API keys, and their limits; reloaded on change",
 			set:   text(func(s *Settings) *string { return &s.Access.KeysFile }, CheckSecretFile),
 		},
 		{
 			Name: "trusted-listen", Placeholder: "HOST:PORT", DefaultNote: "none",
-			Usage: "where clients are served without a key, and may steer engines; keep everyone else away from it",
+			Usage: "address for clients that need no key and may steer engines; keep all others away from it",
 			set:   text(func(s *Settings) *string { return &s.Access.TrustedListen }, checkAddress),
 		},
 		{
 			Name: "share-responses", Reloadable: true,
-			Usage: "let every tenant retrieve and continue stored responses of others whose ids it knows",
+			Usage: "let tenants retrieve and continue each other's stored responses",
 			set:   toggle(func(s *Settings) *bool { return &s.Proxy.ShareResponses }),
 		},
 		{
 			Name: "steering", Placeholder: "WHAT", def: steeringPass, Reloadable: true,
-			Usage: "what is done with fields of clients by which they steer engines past the gateway (kv_transfer_params, input_ids, chat_template and others): pass, strip, or refuse with 403",
+			Usage: "what to do with request fields that steer engines past the gateway (kv_transfer_params, input_ids, chat_template and others): pass, strip, or refuse with 403",
 			set: text(func(s *Settings) *string { return &s.Access.steering }, func(v string) error {
 				return oneOf(v, steeringPass, steeringStrip, steeringRefuse)
 			}),
 		},
 		{
 			Name: "steering-field", Placeholder: "FIELD", Repeats: true, Reloadable: true,
-			Usage: "further top-level field that steers engines; a trailing * stands for any ending",
+			Usage: "extra top-level field that steers engines; a trailing * matches any suffix",
 			set: func(s *Settings, v string) error {
 				s.Access.steeringFields = append(s.Access.steeringFields, v)
 				if v == "" || v == "*" {
@@ -83,12 +81,12 @@ func frontOptions() []*Option {
 			},
 		},
 		{
-			Name: "engine-priority", Reloadable: true, Usage: "tell engines each request's priority, as the tenant's is, in X-Gateway-Priority, and where vLLM and SGLang read it",
+			Name: "engine-priority", Reloadable: true, Usage: "send the tenant's priority to engines, in X-Gateway-Priority and the headers that vLLM and SGLang read",
 			set: toggle(func(s *Settings) *bool { return &s.Proxy.EnginePriority }),
 		},
 		{
 			Name: "proxy-protocol", Placeholder: "CIDR", Repeats: true,
-			Usage: "network of load balancers that say by the PROXY protocol who the client is",
+			Usage: "network of load balancers that send the client's address by the PROXY protocol",
 			set: func(s *Settings, v string) error {
 				prefix, err := readPrefix(v)
 				s.Access.ProxyProtocol = append(s.Access.ProxyProtocol, prefix)
@@ -101,7 +99,7 @@ func frontOptions() []*Option {
 		},
 		{
 			Name: "max-client-connections", Placeholder: "N", def: "auto",
-			Usage: "bound on the connections of clients; beyond it the longest idle one is closed for each new one, and new ones wait while none is idle; auto: as many as the limit on open files allows; 0: no bound",
+			Usage: "limit on client connections; at the limit a new one replaces the longest idle one, or waits; auto: derived from the limit on open files; 0: no limit",
 			set:   number(readConnections, func(s *Settings) *int { return &s.Access.maxConnections }, autoConnections, 1<<24),
 		},
 		{
@@ -111,19 +109,19 @@ func frontOptions() []*Option {
 		},
 		{
 			Name: "max-active", Placeholder: "N", def: "0", Reloadable: true,
-			Usage: "requests that a backend of weight 1 should have at once; beyond it, over all backends of a model, requests wait their turn here; 0: none waits",
+			Usage: "concurrent requests per backend of weight 1; when a model's backends together are full, further requests wait in the gateway; 0: no queue",
 			set:   number(readCount, func(s *Settings) *int { return &s.Proxy.MaxActive }, 0, 1<<20),
 		},
 		{
-			Name: "queue-size", Placeholder: "N", def: "1024", Usage: "requests that may wait for their turn at this node",
+			Name: "queue-size", Placeholder: "N", def: "1024", Usage: "limit on requests in this node's queue",
 			set: number(readCount, func(s *Settings) *int { return &s.Access.Queue.MaxWaiting }, 1, 16384),
 		},
 		{
-			Name: "queue-bytes", Placeholder: "SIZE", def: "256MiB", Usage: "bound on the memory of the bodies that wait",
+			Name: "queue-bytes", Placeholder: "SIZE", def: "256MiB", Usage: "memory limit for the bodies of queued requests",
 			set: sizeBetween(func(s *Settings) *int64 { return &s.Access.Queue.MaxBytes }, 1<<20, 1<<40),
 		},
 		{
-			Name: "queue-wait", Placeholder: "DURATION", def: "30s", Usage: "how long a request may wait for its turn",
+			Name: "queue-wait", Placeholder: "DURATION", def: "30s", Usage: "how long a request may wait in the queue",
 			set: durationBetween(func(s *Settings) *time.Duration { return &s.Access.Queue.MaxWait }, time.Millisecond, time.Hour),
 		},
 	}
@@ -132,46 +130,24 @@ func frontOptions() []*Option {
 func tlsOptions(prefix, of string, at func(*Settings) *TLSFiles) []*Option {
 	return []*Option{
 		{
-			Name: prefix + "-cert", Placeholder: "FILE", DefaultNote: "none: no TLS", Usage: "certificate of " + of + " and its chain, in PEM; read again when it changes",
+			Name: prefix + "-cert", Placeholder: "FILE", DefaultNote: "none: no TLS", Usage: "certificate chain of " + of + ", in PEM; reloaded on change",
 			set: text(func(s *Settings) *string { return &at(s).Cert }, notEmpty),
 		},
 		{
-			Name: prefix + "-key", Placeholder: "FILE", DefaultNote: "none", Usage: "its key",
+			Name: prefix + "-key", Placeholder: "FILE", DefaultNote: "none", Usage: "private key of --" + prefix + "-cert",
 			set: func(s *Settings, v string) error {
-				at(s).Key = v // of one that is at fault too: the certificate has its key
+				at(s).Key = v // even if invalid, to avoid a second fault for a missing key
 				return CheckSecretFile(v)
 			},
 		},
 		{
-			Name: prefix + "-client-ca", Placeholder: "FILE", DefaultNote: "none", Usage: "certificates that those of clients must be signed by; without it clients need none",
+			Name: prefix + "-client-ca", Placeholder: "FILE", DefaultNote: "none", Usage: "require client certificates signed by these authorities",
 			set: text(func(s *Settings) *string { return &at(s).ClientCA }, notEmpty),
 		},
 	}
 }
 
-func discoveryOptions() []*Option {
-	return []*Option{
-		{
-			Name: "discover", Placeholder: "SPEC", Repeats: true,
-			Usage: "where backends are found: file:PATH, dns://NAME:PORT, srv://NAME, or k8s://[NAMESPACE/]SERVICE[:PORT]; what all have in common follows as ?KEY=VALUE",
-			set: func(s *Settings, v string) error {
-				s.Access.Discover = append(s.Access.Discover, v)
-				_, err := discovery.Parse(v, discovery.Options{})
-				return err
-			},
-		},
-		{
-			Name: "zone", Placeholder: "NAME", DefaultNote: "none", Usage: "where this node runs; backends of another zone cost --cross-zone-cost more",
-			set: text(func(s *Settings) *string { return &s.Pool.Zone }, notEmpty),
-		},
-		{
-			Name: "cross-zone-cost", Placeholder: "BYTES", def: "4096", Usage: "what a backend of another zone costs besides, in bytes of prompt",
-			set: number(readFloat, func(s *Settings) *float64 { return &s.Router.Cost.CrossZone }, 0, 1<<40),
-		},
-	}
-}
-
-// finish checks what hangs together, and makes what the proxy goes by.
+// finish validates related settings and derives the proxy's steering rules.
 func (f *Access) finish(s *Settings) (faults []error) {
 	for prefix, t := range map[string]TLSFiles{"tls": f.ListenTLS, "admin_tls": f.AdminTLS} {
 		if (t.Cert == "") != (t.Key == "") {
@@ -195,7 +171,7 @@ func (f *Access) finish(s *Settings) (faults []error) {
 	if err := f.checkTokens(); err != nil {
 		faults = append(faults, err)
 	}
-	s.warnOfOpenAddresses()
+	s.warnOpenListeners()
 	f.Queue.MaxBytes = min(f.Queue.MaxBytes, max(s.Proxy.BodyBudget/2, 1))
 	return faults
 }

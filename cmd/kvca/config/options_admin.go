@@ -10,22 +10,22 @@ import (
 	"kvca/proxy/document"
 )
 
-// adminOptions say who may use the admin API.
+// adminOptions control access to the admin API.
 func adminOptions() []*Option {
 	return []*Option{
 		{
 			Name: "admin-token-file", Placeholder: "FILE", DefaultNote: "none",
-			Usage: "file with the token that the admin API asks for as a bearer token, but for /healthz and /readyz; without it only requests of this host may change anything; read again when it changes",
+			Usage: "file with the bearer token that the admin API requires, except for /healthz and /readyz; without it other hosts may only read; reloaded on change",
 			set:   text(func(s *Settings) *string { return &s.Access.AdminTokenFile }, CheckSecretFile),
 		},
 		{
 			Name: "admin-read-token-file", Placeholder: "FILE", DefaultNote: "none",
-			Usage: "file with a second token, which may only read, for Prometheus and dashboards; read again when it changes",
+			Usage: "file with a second, read-only token for Prometheus and dashboards; reloaded on change",
 			set:   text(func(s *Settings) *string { return &s.Access.AdminReadTokenFile }, CheckSecretFile),
 		},
 		{
 			Name: "admin-name", Placeholder: "NAME", Repeats: true,
-			Usage: "further name that an admin API without a token is asked for under; addresses, localhost, the host's name, --node-name and --advertise are known",
+			Usage: "extra host name that an admin API without a token answers to, besides addresses, localhost, the host name, --node-name and --advertise",
 			set: func(s *Settings, v string) error {
 				s.Access.AdminNames = append(s.Access.AdminNames, v)
 				return checkHost(v)
@@ -34,9 +34,8 @@ func adminOptions() []*Option {
 	}
 }
 
-// warnOfOpenAddresses tells what the network may do at the admin API and at the listener
-// for trusted clients, and which flag keeps it out.
-func (s *Settings) warnOfOpenAddresses() {
+// warnOpenListeners warns if the admin API or the trusted listener is unprotected on the network.
+func (s *Settings) warnOpenListeners() {
 	f := &s.Access
 	switch {
 	case s.Admin == "" || IsLoopback(s.Admin) || f.AdminTLS.ClientCA != "":
@@ -50,10 +49,10 @@ func (s *Settings) warnOfOpenAddresses() {
 	}
 }
 
-// minToken is the least length of the admin API's tokens, in bytes.
+// minToken is the minimum length of an admin token in bytes.
 const minToken = 16
 
-// ParseAdminToken is the token in a file's content.
+// ParseAdminToken returns the token in a file's content, or an error if it is too short.
 func ParseAdminToken(content []byte) ([]byte, error) {
 	token, err := document.Secret(content)
 	if err != nil {
@@ -78,7 +77,7 @@ func readAdminToken(file string) ([]byte, error) {
 	return token, nil
 }
 
-// checkTokens refuses a token for reading where everybody may read without one.
+// checkTokens refuses a read token without the main token, since it would protect nothing.
 func (f *Access) checkTokens() error {
 	if f.AdminReadTokenFile != "" && f.AdminTokenFile == "" {
 		return errors.New("admin_read_token_file: without --admin-token-file the admin API asks for no token: want both")

@@ -9,14 +9,14 @@ import (
 	"kvca/state/cbr"
 )
 
-// fieldPlace is where a field is moved in the CBR.
+// fieldPlace selects one of the CBR's field lists.
 type fieldPlace func(*cbr.Options) *[]string
 
 func fieldOut(o *cbr.Options) *[]string    { return &o.Out }
 func fieldIn(o *cbr.Options) *[]string     { return &o.In }
 func fieldBehind(o *cbr.Options) *[]string { return &o.Behind }
 
-// addField makes the setter of a field's place in the CBR. Fields hold no =, models may.
+// addField returns a setter for [MODEL=]FIELD. Only the model may contain =.
 func addField(place fieldPlace) setter {
 	return func(s *Settings, v string) error {
 		model, field := "", v
@@ -26,10 +26,9 @@ func addField(place fieldPlace) setter {
 		if field == "" || strings.HasPrefix(v, "=") {
 			return fmt.Errorf("%q: want FIELD or MODEL=FIELD", v)
 		}
-		list, alone := place(s.fieldsOf(model)), cbr.Options{}
+		list := place(s.fieldsOf(model))
 		*list = append(*list, field)
-		*place(&alone) = []string{field}
-		return checkFields(alone)
+		return checkField(place, field)
 	}
 }
 
@@ -47,13 +46,14 @@ func setOrder(s *Settings, v string) error {
 	return nil
 }
 
-func checkFields(options cbr.Options) error {
+func checkField(place fieldPlace, name string) error {
+	var options cbr.Options
+	*place(&options) = []string{name}
 	_, err := cbr.Compile(options)
 	return err
 }
 
-// compileRules makes the rules of each model. What is said of every model holds
-// for the named ones too.
+// compileRules compiles each model's CBR rules, which include those given for all models.
 func (s *Settings) compileRules() (faults []error) {
 	s.Proxy.Rules = make(map[string]*cbr.Rules, len(s.fields))
 	all := s.fields[""]
@@ -74,28 +74,18 @@ func (s *Settings) compileRules() (faults []error) {
 	return faults
 }
 
-// checkEach is whether every field is fine by itself, so that a fault lies in
-// their combination and has not been reported with the field.
+// checkEach reports whether each field is valid alone. If so, an error is in their combination and
+// has not been reported yet.
 func checkEach(options cbr.Options) bool {
-	for _, name := range options.Out {
-		if checkFields(cbr.Options{Out: []string{name}}) != nil {
-			return false
-		}
-	}
-	for _, name := range options.In {
-		if checkFields(cbr.Options{In: []string{name}}) != nil {
-			return false
-		}
-	}
-	for _, name := range options.Behind {
-		if checkFields(cbr.Options{Behind: []string{name}}) != nil {
+	for _, place := range []fieldPlace{fieldOut, fieldIn, fieldBehind} {
+		if slices.ContainsFunc(*place(&options), func(name string) bool { return checkField(place, name) != nil }) {
 			return false
 		}
 	}
 	return true
 }
 
-// fieldsOf are the changes to the CBR of one model.
+// fieldsOf returns a model's CBR options, creating them if needed.
 func (s *Settings) fieldsOf(model string) *cbr.Options {
 	if s.fields[model] == nil {
 		s.fields[model] = new(cbr.Options)
@@ -103,8 +93,7 @@ func (s *Settings) fieldsOf(model string) *cbr.Options {
 	return s.fields[model]
 }
 
-// fieldsText is all changes to what the CBR leaves out, the same for the same
-// changes in any order.
+// fieldsText returns all CBR options in a canonical form, for comparison between nodes.
 func (s *Settings) fieldsText() string {
 	var lines []string
 	for model, options := range s.fields {

@@ -27,9 +27,9 @@ func clusterOptions() []*Option {
 	return []*Option{
 		{
 			Name: "gossip", Placeholder: "HOST:PORT", def: "127.0.0.1:7946",
-			Usage: "where nodes find each other, TCP and UDP; off for none. This port and that of --link are closed unless one of --gossip, --link, --join and --cluster-secret-file is given",
+			Usage: "address for cluster membership, TCP and UDP, or off; this port and --link stay closed unless --gossip, --link, --join or --cluster-secret-file is given",
 			set: func(s *Settings, v string) error {
-				if on, err := document.Bool(v); v == "" || err == nil && !on { // YAML 1.1 makes false of off
+				if on, err := document.Bool(v); v == "" || err == nil && !on { // YAML 1.1 turns off into false
 					s.Cluster.Gossip = ""
 					return nil
 				}
@@ -41,17 +41,17 @@ func clusterOptions() []*Option {
 			},
 		},
 		{
-			Name: "link", Placeholder: "HOST:PORT", def: "127.0.0.1:7947", Usage: "where peers connect to reserve and to share what they learn, TCP",
+			Name: "link", Placeholder: "HOST:PORT", def: "127.0.0.1:7947", Usage: "address where peers connect to reserve load and share state, TCP",
 			set: text(func(s *Settings) *string { return &s.Cluster.Link }, checkAddress),
 		},
 		{
 			Name: "advertise", Placeholder: "HOST", DefaultNote: "the host of --gossip and --link",
-			Usage: "address that peers reach this node by; needed where those are bound to every interface",
+			Usage: "address that peers reach this node at; required if --gossip or --link binds every interface",
 			set:   text(func(s *Settings) *string { return &s.Cluster.Advertise }, checkHost),
 		},
 		{
 			Name: "join", Placeholder: "HOST:PORT", Repeats: true,
-			Usage: "gossip address of a peer, or a name that resolves to many; tried for ever",
+			Usage: "gossip address of a peer, or a name that resolves to several; retried for ever",
 			set: func(s *Settings, v string) error {
 				s.Cluster.Join = append(s.Cluster.Join, v)
 				return checkPeer(v)
@@ -59,7 +59,7 @@ func clusterOptions() []*Option {
 		},
 		{
 			Name: "cluster-secret-file", Placeholder: "FILE", DefaultNote: "none",
-			Usage: "file with a secret a line: the first encrypts gossip and links, all are accepted; read again when it changes",
+			Usage: "file with one secret per line: the first encrypts gossip and links, all are accepted; reloaded on change",
 			set: func(s *Settings, v string) error {
 				s.Cluster.SecretFile = v
 				if err := CheckSecretFile(v); err != nil {
@@ -75,7 +75,7 @@ func clusterOptions() []*Option {
 			set:   text(func(s *Settings) *string { return &s.Cluster.CertFile }, checkFile),
 		},
 		{
-			Name: "cluster-key", Placeholder: "FILE", DefaultNote: "derived from the secret", Usage: "its key",
+			Name: "cluster-key", Placeholder: "FILE", DefaultNote: "derived from the secret", Usage: "private key of --cluster-cert",
 			set: text(func(s *Settings) *string { return &s.Cluster.KeyFile }, func(v string) error {
 				if err := checkFile(v); err != nil {
 					return err
@@ -84,17 +84,17 @@ func clusterOptions() []*Option {
 			}),
 		},
 		{
-			Name: "cluster-ca", Placeholder: "FILE", DefaultNote: "none", Usage: "certificates that those of peers must be signed by",
+			Name: "cluster-ca", Placeholder: "FILE", DefaultNote: "none", Usage: "authorities that must have signed the peers' certificates",
 			set: text(func(s *Settings) *string { return &s.Cluster.CAFile }, checkFile),
 		},
 		{
 			Name: "agents-file", Placeholder: "FILE", DefaultNote: "none",
-			Usage: "agents that may tell what backends hold, a line each: NAME TOKEN BACKEND[,BACKEND...]; read again when it changes",
+			Usage: "file of permitted KV event agents, one NAME TOKEN BACKEND[,BACKEND...] per line; reloaded on change",
 			set:   setAgentsFile,
 		},
 		{
-			Name: "learn-backends", DefaultNote: "true where neither --backend nor --simulate is given, else false",
-			Usage: "also route to backends that peers were given; their keys and CA files are not learned",
+			Name: "learn-backends", DefaultNote: "true without --backend, --discover and --simulate",
+			Usage: "also route to the backends of peers; their API keys and CA files are not shared",
 			set: func(s *Settings, v string) error {
 				on, err := document.Bool(v)
 				s.Cluster.learn = &on
@@ -103,17 +103,17 @@ func clusterOptions() []*Option {
 		},
 		{
 			Name: "owner-budget", Placeholder: "DURATION", def: "3ms",
-			Usage: "how long a decision waits for an owner that was found hanging, others get eight times as long; then it is made without",
+			Usage: "timeout for a reservation at a peer that has been hanging; a healthy peer gets eight times as long; after it the node decides alone",
 			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Cluster.OwnerBudget }, 100*time.Microsecond, time.Second),
 		},
 		{
-			Name: "mixed-block-sizes", Usage: "do not refuse peers with another --block-size; loads are shared with them, block maps are not",
+			Name: "mixed-block-sizes", Usage: "accept peers with another --block-size, sharing loads but not block maps",
 			set: toggle(func(s *Settings) *bool { return &s.Cluster.MixedBlockSizes }),
 		},
 	}
 }
 
-// setAgentsFile takes a file of credentials. It is opened for good with the node's ports.
+// setAgentsFile validates the agents file. The node opens it again to follow it.
 func setAgentsFile(s *Settings, name string) error {
 	s.Cluster.AgentsFile = name
 	if err := CheckSecretFile(name); err != nil {
@@ -126,7 +126,7 @@ func setAgentsFile(s *Settings, name string) error {
 	if _, err := ParseAgents(content); err != nil {
 		return fmt.Errorf("%q: %w", name, err)
 	}
-	s.warnOfReaders("agents' file", name)
+	s.warnIfWorldReadable("agents' file", name)
 	return nil
 }
 
@@ -139,27 +139,27 @@ func ParseAgents(content []byte) (agent.Credentials, error) {
 	return agent.ReadCredentials(bytes.NewReader(text))
 }
 
-// Cluster say how the node meets its peers.
+// Cluster holds the settings for gossip, links and agents.
 type Cluster struct {
-	Gossip, Link string // gossip is empty for a node without peers
+	Gossip, Link string // Gossip is empty for a node without peers
 	Advertise    string
 	Join         []string
-	// addressed is whether --gossip or --link is set, and not left at its default.
-	addressed bool
-	// AgentsOnly is whether --link is open for agents and no node may join.
+	// portsGiven is true if --gossip or --link was given.
+	portsGiven bool
+	// AgentsOnly opens the link port for agents but lets no node join.
 	AgentsOnly bool
 
 	SecretFile                string
 	AgentsFile                string
 	CertFile, KeyFile, CAFile string
 
-	learn           *bool // nil: as it follows from the backends
+	learn           *bool // nil if not given
 	OwnerBudget     time.Duration
 	MixedBlockSizes bool
 }
 
-// LearnsBackends is whether backends are taken over from peers. A node that was given
-// some is taken at its word; one that was given none has nothing else to serve.
+// LearnsBackends reports whether the node uses its peers' backends. By default it does if it has
+// none.
 func (s *Settings) LearnsBackends() bool {
 	if s.Cluster.learn != nil {
 		return *s.Cluster.learn
@@ -167,12 +167,12 @@ func (s *Settings) LearnsBackends() bool {
 	return s.HasNoBackends()
 }
 
-// HasNoBackends is whether no setting says where a backend is.
+// HasNoBackends reports whether no backend is listed, simulated or discovered.
 func (s *Settings) HasNoBackends() bool {
-	return len(s.Backends) == 0 && s.Simulate == 0 && len(s.Access.Discover) == 0
+	return len(s.Backends) == 0 && s.Simulate == 0 && len(s.Discover) == 0
 }
 
-// finish checks what follows from several settings. Its faults are keyed.
+// finish validates related settings. Each fault begins with its key.
 func (c *Cluster) finish() (faults []error) {
 	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
 	files := 0
@@ -216,12 +216,12 @@ func (c *Cluster) checkReachable() (faults []error) {
 	return faults
 }
 
-// open is whether others than this host reach the cluster's ports.
-func (c *Cluster) open() bool {
+// onNetwork reports whether other hosts can reach the cluster's ports.
+func (c *Cluster) onNetwork() bool {
 	return c.Gossip != "" && !(IsLoopback(c.Gossip) && IsLoopback(c.Link))
 }
 
-// firstRemote is the first of the addresses that certainly is another host's.
+// firstRemote returns the first address with a non-loopback IP, or "".
 func firstRemote(addresses []string) string {
 	for _, a := range addresses {
 		host, _, _ := net.SplitHostPort(a)
@@ -258,7 +258,7 @@ func checkHost(text string) error {
 	return nil
 }
 
-// checkFile checks a file's name; what is in it is read when all is known.
+// checkFile refuses an empty file name. The content is checked later.
 func checkFile(text string) error {
 	if text == "" {
 		return errors.New("names no file: want its name")
@@ -266,8 +266,7 @@ func checkFile(text string) error {
 	return nil
 }
 
-// ComparedWithPeers are the settings that should be the same on all nodes of a cluster, and
-// need not be: where they differ, status says so.
+// ComparedWithPeers returns the settings that status reports if they differ between nodes.
 func (s *Settings) ComparedWithPeers() map[string]string {
 	var models []string
 	for model, policy := range s.Router.Policies {

@@ -17,31 +17,27 @@ import (
 	"kvca/state/kvindex"
 )
 
-// KVIndex say what the precise index is made of.
+// KVIndex holds the settings of the KV index and of tokenizing.
 type KVIndex struct {
-	// Events say where the KV cache events of each backend are, by its ID; those
-	// under EveryBackend are of all others.
+	// Events maps backend IDs, or EveryBackend, to event endpoints.
 	Events map[string]string
 	// newest is the backend that --events was last given for.
 	newest string
-	// hashes compute the block hashes of engines whose events carry no tokens, by
-	// backend; EveryBackend as above.
+	// hashes is keyed like Events, for engines whose events carry no tokens.
 	hashes map[string]blockHashes
 	// MaxBytes bounds the index's memory.
 	MaxBytes int64
-	// Prompts finds tokens; tokenizers are folders by model, that under "" is for
-	// every model without its own.
+	// Prompts configures tokenizing. Tokenizers maps models to folders; "" is the default.
 	Prompts    prompt.Config
 	Tokenizers map[string]string
-	// LoadOnly are the models, "" for all, for which load decides where the index
-	// does not know.
+	// LoadOnly marks the models ("" for all) that fall back to load instead of the block map.
 	LoadOnly map[string]bool
 }
 
-// EveryBackend stands for all backends that nothing else is said of.
+// EveryBackend is the key for all backends without an entry of their own.
 const EveryBackend = "*"
 
-// EventsOf says where a backend's events are, empty for nowhere.
+// EventsOf returns a backend's event endpoints, or "". own, from the backend's settings, wins.
 func (x *KVIndex) EventsOf(id, own string) string {
 	switch {
 	case own != "":
@@ -52,7 +48,7 @@ func (x *KVIndex) EventsOf(id, own string) string {
 	return x.Events[EveryBackend]
 }
 
-// finish checks what follows from several settings. Its faults are keyed.
+// finish validates related settings. Each fault begins with its key.
 func (x *KVIndex) finish(backends []backend.Config) (faults []error) {
 	if x.Prompts.Preference == prompt.PreferLocal && len(x.Tokenizers) == 0 {
 		faults = append(faults, errors.New("tokens: local: there is no tokenizer here: want --tokenizer, or auto"))
@@ -69,26 +65,26 @@ func indexOptions() []*Option {
 	return []*Option{
 		{
 			Name: "events", Placeholder: "ID=ENDPOINT[,REPLAY]", Repeats: true,
-			Usage: "where a backend's KV cache events are, * for every backend: a tcp:// endpoint to connect to, bind:tcp://... to let the engine connect, or auto to ask it",
+			Usage: "a backend's KV event source (* for all): a tcp:// endpoint, bind:tcp://... to let the engine connect, or auto to ask it",
 			set:   addEvents,
 		},
 		{
 			Name: "block-hashes", Placeholder: "ID=ALGORITHM/TOKENS[/SEED]", Repeats: true,
-			Usage: "how an engine whose events carry no tokens hashes its blocks of so many tokens, * for every backend: sha256_cbor, sha256, xxhash_cbor or xxhash, by its PYTHONHASHSEED",
+			Usage: "hash algorithm (sha256_cbor, sha256, xxhash_cbor or xxhash), block size and PYTHONHASHSEED of an engine whose events carry no tokens; * for all backends",
 			set:   addHashes,
 		},
 		{
-			Name: "max-kv-index-bytes", Placeholder: "SIZE", def: "256MiB", Usage: "bound on the memory of what engines say they hold, about 48 bytes a block",
+			Name: "max-kv-index-bytes", Placeholder: "SIZE", def: "256MiB", Usage: "memory limit of the KV index, about 48 bytes per block",
 			set: sizeBetween(func(s *Settings) *int64 { return &s.Index.MaxBytes }, kvindex.MinBytes, kvindex.MaxBytes),
 		},
 		{
 			Name: "tokenizer", Placeholder: "[MODEL=]DIR", Repeats: true,
-			Usage: "folder with tokenizer.json and the chat template of a model, to tokenize here once a self-test agrees with the engine",
+			Usage: "folder with a model's tokenizer.json and chat template, used once a self-test agrees with the engine",
 			set:   addTokenizer,
 		},
 		{
 			Name: "tokens", Placeholder: "WAY", def: string(prompt.Auto),
-			Usage: "who tokenizes: auto (a --tokenizer that agrees with the engine, else the engine), engine, or local (a --tokenizer, unproven)",
+			Usage: "where prompts are tokenized: auto (a --tokenizer that agrees with the engine, else the engine), engine, or local (a --tokenizer, without waiting for the self-test)",
 			set: func(s *Settings, v string) error {
 				s.Index.Prompts.Preference = prompt.Preference(v)
 				return oneOf(v, string(prompt.Auto), string(prompt.PreferEngine), string(prompt.PreferLocal))
@@ -96,46 +92,46 @@ func indexOptions() []*Option {
 		},
 		{
 			Name: "token-budget", Placeholder: "DURATION", def: "20ms",
-			Usage: "how long a request waits for its tokens, or 3 % of its expected prefill where that is more; then the block map decides",
+			Usage: "how long a request waits for its tokens, or 3 % of its expected prefill if that is longer; then the block map decides",
 			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Index.Prompts.Budget }, time.Millisecond, 250*time.Millisecond),
 		},
 		{
 			Name: "index-fallback", Placeholder: "[MODEL=]WAY", Repeats: true,
-			Usage: "what decides where the index does not know: map (the default) or load",
-			set:   addFallback,
+			Usage: "what decides when the KV index has no answer: map (the default) or load",
+			set:   addIndexFallback,
 		},
 		{
-			Name: "weights", Placeholder: "NAME=X,...", def: "cache=0.5,tier=0.3,load=0.2", Usage: "weights of the policy weighted",
+			Name: "weights", Placeholder: "NAME=X,...", def: "cache=0.5,tier=0.3,load=0.2", Usage: "weights for the weighted policy",
 			set: func(s *Settings, v string) error {
 				w := &s.Router.Weights
-				return readParts(v, map[string]*float64{"cache": &w.Cache, "tier": &w.Tier, "load": &w.Load})
+				return readWeights(v, map[string]*float64{"cache": &w.Cache, "tier": &w.Tier, "load": &w.Load})
 			},
 		},
 		{
-			Name: "min-blocks", Placeholder: "N", def: "1", Usage: "blocks that must be held before the policy weighted looks at caches",
+			Name: "min-blocks", Placeholder: "N", def: "1", Usage: "fewest cached blocks that the weighted policy takes into account",
 			set: number(readCount, func(s *Settings) *int { return &s.Router.Weights.MinBlocks }, 0, 1<<20),
 		},
 		{
 			Name: "guard", Placeholder: "REQUESTS,FACTOR", DefaultNote: "off",
-			Usage: "let load decide in the policies weighted and two-phase where those that hold the prompt exceed the least-loaded by both",
+			Usage: "in the weighted and two-phase policies, route by load if the backends with the prompt exceed the least loaded one by both margins",
 			set:   setGuard,
 		},
 		{
 			Name: "tier-weights", Placeholder: "TIER=X,...", def: "gpu=1,cpu=0.7,ssd=0.4,remote=0.2",
-			Usage: "what a cached block counts for by the tier it lies in",
+			Usage: "value of a cached block in each storage tier",
 			set: func(s *Settings, v string) error {
 				parts := make(map[string]*float64)
 				for t := range kvindex.Tier(kvindex.Tiers) {
 					parts[t.String()] = &s.Router.Tiers[t]
 				}
-				return readParts(v, parts)
+				return readWeights(v, parts)
 			},
 		},
 	}
 }
 
-// addEvents reads ID=ENDPOINT[,REPLAY]. Variables are cut at commas: what has no ID is
-// the replay endpoint of the backend before.
+// addEvents parses ID=ENDPOINT[,REPLAY]. Variables are split at commas, so a value without an ID is
+// the previous backend's replay endpoint.
 func addEvents(s *Settings, v string) error {
 	x := &s.Index
 	if x.newest != "" && !strings.Contains(v, "=") && strings.Contains(v, "://") && !strings.Contains(x.Events[x.newest], ",") {
@@ -185,7 +181,7 @@ func addHashes(s *Settings, v string) error {
 	return err
 }
 
-// HashesOf is how a backend's engine hashes its blocks; nil where tokens are matched.
+// HashesOf returns an engine's hash chain and block size, or nil if its events carry tokens.
 func (x *KVIndex) HashesOf(id string) (*enginehash.Chain, int) {
 	h, own := x.hashes[id]
 	if !own {
@@ -194,8 +190,8 @@ func (x *KVIndex) HashesOf(id string) (*enginehash.Chain, int) {
 	return h.chain, h.tokens
 }
 
-// modelled cuts [MODEL=]VALUE.
-func modelled(v string) (model, value string) {
+// cutModel splits [MODEL=]VALUE.
+func cutModel(v string) (model, value string) {
 	if i := strings.Index(v, "="); i > 0 {
 		return v[:i], v[i+1:]
 	}
@@ -203,7 +199,7 @@ func modelled(v string) (model, value string) {
 }
 
 func addTokenizer(s *Settings, v string) error {
-	model, dir := modelled(v)
+	model, dir := cutModel(v)
 	if dir == "" {
 		return fmt.Errorf("%q: want DIR or MODEL=DIR", v)
 	}
@@ -218,8 +214,8 @@ func addTokenizer(s *Settings, v string) error {
 	return f.Close()
 }
 
-func addFallback(s *Settings, v string) error {
-	model, way := modelled(v)
+func addIndexFallback(s *Settings, v string) error {
+	model, way := cutModel(v)
 	if oneOf(way, "map", "load") != nil {
 		return fmt.Errorf("%q: want [MODEL=]WAY, where WAY is map or load", v)
 	}
@@ -227,8 +223,8 @@ func addFallback(s *Settings, v string) error {
 	return nil
 }
 
-// readParts reads NAME=X,NAME=X. What is not named stays as it is.
-func readParts(v string, parts map[string]*float64) error {
+// readWeights parses NAME=X,NAME=X and leaves the other values unchanged.
+func readWeights(v string, parts map[string]*float64) error {
 	for part := range strings.SplitSeq(v, ",") {
 		name, text, found := strings.Cut(strings.TrimSpace(part), "=")
 		at := parts[name]

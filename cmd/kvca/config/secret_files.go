@@ -9,8 +9,8 @@ import (
 	"kvca/state"
 )
 
-// CheckSecretFile checks the path of a file that holds a secret. Its error does not repeat
-// what may be the secret itself.
+// CheckSecretFile validates the path of a secret file. Its error omits the value, which may be the
+// secret.
 func CheckSecretFile(v string) error {
 	if err := notEmpty(v); err != nil {
 		return err
@@ -21,21 +21,21 @@ func CheckSecretFile(v string) error {
 	return nil
 }
 
-// warnOfReaders tells of a file with a secret that everyone on the host can read. Mounted
-// secrets often are such, where only one user can get at the mount: so this is no fault.
-func (s *Settings) warnOfReaders(what, file string) {
+// warnIfWorldReadable warns if all users can read a secret file. It is not a fault, because mounted
+// secrets often have that mode inside a private mount.
+func (s *Settings) warnIfWorldReadable(what, file string) {
 	if file != "" && state.OpenTo(os.Stat, file, 0o004) {
 		s.warn("the %s can be read by everyone on this host: chmod 600 %s", what, file)
 	}
 }
 
-// warnOfOpenFiles looks at the files with secrets that are opened later. Those of TLS, of
-// the cluster's secret and of tenants' salts are looked at where they are read.
-func (s *Settings) warnOfOpenFiles() {
-	s.warnOfReaders("admin API's token", s.Access.AdminTokenFile)
-	s.warnOfReaders("admin API's token for reading", s.Access.AdminReadTokenFile)
-	s.warnOfReaders("key of the links' certificate", s.Cluster.KeyFile)
-	s.warnOfReaders("file of headers for traces", s.Telemetry.TraceHeadersFile)
+// warnWorldReadableSecrets checks the modes of secret files that are opened later. TLS keys, the cluster
+// secret and salts are checked where they are read.
+func (s *Settings) warnWorldReadableSecrets() {
+	s.warnIfWorldReadable("admin API's token", s.Access.AdminTokenFile)
+	s.warnIfWorldReadable("admin API's token for reading", s.Access.AdminReadTokenFile)
+	s.warnIfWorldReadable("key of the links' certificate", s.Cluster.KeyFile)
+	s.warnIfWorldReadable("file of headers for traces", s.Telemetry.TraceHeadersFile)
 }
 
 // warnSecretEncoding warns if an editor's encoding has become part of the cluster secret.

@@ -18,8 +18,7 @@ import (
 	"kvca/state/chain"
 )
 
-// Settings are all that a node is made from: the configurations of its parts,
-// and what belongs to none of them. Options write into it.
+// Settings is the complete configuration of a node. Options write into it.
 type Settings struct {
 	Listen, Admin string
 	Router        router.Config
@@ -27,16 +26,15 @@ type Settings struct {
 	Pool          backend.PoolConfig
 	BlockMap      blockmap.Config
 	Backends      []backend.Config
+	Discover      []string // specs of backend sources
 	Cluster       Cluster
 	Index         KVIndex
 	Access        Access
 	Telemetry     Telemetry
 
-	// HashKey is the key that a file gave, nil to derive it from the cluster's
-	// name.
+	// HashKey is nil if the key is derived from the cluster name.
 	HashKey *chain.Key
-	// fields are the changes to what stays out of the CBR, by model; those of
-	// every model are under "".
+	// fields holds the CBR options by model; "" applies to all.
 	fields map[string]*cbr.Options
 
 	DrainDelay, DrainTimeout time.Duration
@@ -48,23 +46,21 @@ type Settings struct {
 	SimulateSpeed   float64
 	SimulateEvents  bool
 
-	// Warnings are what an operator should know and nothing fails for.
+	// Warnings are problems that do not stop a node.
 	Warnings []string
 
-	// given is what counts of each option that has a value, as it was written, by
-	// its key.
+	// given holds the winning values as written, by option key.
 	given map[string][]document.Value
-	// origins are where what counts of each option comes from, by its key.
+	// origins holds their sources, by option key.
 	origins map[string]origin
-	// read describes the configuration file, if there is one.
-	read fileFacts
+	// file describes the configuration file, if there is one.
+	file fileInfo
 }
 
-// newSettings are the settings before any option is read: what the parts start
-// from, without what options repeat.
+// newSettings returns the components' defaults, before any option is applied.
 func newSettings() *Settings {
 	s := &Settings{Router: router.DefaultConfig(), Proxy: proxy.DefaultConfig(), fields: make(map[string]*cbr.Options), given: make(map[string][]document.Value), origins: make(map[string]origin)}
-	s.Proxy.Node = "" // so that it is the host's
+	s.Proxy.Node = "" // finish fills in the host name
 	s.Router.Policies = make(map[string]string)
 	s.Proxy.Aliases, s.Proxy.Fallbacks = make(map[string]string), make(map[string][]string)
 	s.Index = KVIndex{
@@ -73,7 +69,7 @@ func newSettings() *Settings {
 	return s
 }
 
-// finish fills in what follows from other settings. Its faults are keyed.
+// finish derives and validates what depends on several options. Each fault begins with its key.
 func (s *Settings) finish() []error {
 	if s.Proxy.Node == "" {
 		s.Proxy.Node = hostName()
@@ -101,12 +97,12 @@ func (s *Settings) finish() []error {
 			faults = append(faults, fmt.Errorf("backend: %s is the id of a simulated backend too: want another one", SimulatedID(i)))
 		}
 	}
-	s.warnOfOpenPorts()
-	s.warnOfOpenFiles()
-	s.warnOfTwins()
+	s.warnOpenClusterPorts()
+	s.warnWorldReadableSecrets()
+	s.warnDuplicateServers()
 	s.warnSecretEncoding()
-	if s.read.empty {
-		s.warn("%s holds no settings, so the defaults apply: write {} if that is intended", s.read.name)
+	if s.file.empty {
+		s.warn("%s holds no settings, so the defaults apply: write {} if that is intended", s.file.name)
 	}
 	return faults
 }

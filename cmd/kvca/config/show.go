@@ -8,19 +8,18 @@ import (
 	"kvca/proxy/document"
 )
 
-// lineInForce is one setting as a line of a configuration file, with its origin as a comment.
-// One that has no value is a comment as a whole.
-func (s *Settings) lineInForce(o *Option, from origin) string {
+// formatSetting formats a setting as a YAML line with its origin. An unset one is commented out.
+func (s *Settings) formatSetting(o *Option, from origin) string {
 	key, items := o.key(), s.given[o.key()]
 	value := document.Value{Kind: document.Sequence, List: items}.String()
 	if !o.Repeats && len(items) > 0 {
 		value = items[0].String()
 	}
-	value = withoutPasswords(value)
+	value = maskCredentials(value)
 	if from != byDefault {
 		return fmt.Sprintf("%s: %s  # %v", key, value, from)
 	}
-	derived, why := s.derived(key)
+	derived, why := s.computedDefault(key)
 	switch {
 	case derived != "":
 		return fmt.Sprintf("%s: %s  # default: %s", key, document.Value{Kind: document.Scalar, Text: derived}.String(), why)
@@ -32,9 +31,8 @@ func (s *Settings) lineInForce(o *Option, from origin) string {
 	return fmt.Sprintf("%s: %s  # default", key, value)
 }
 
-// derived is what a setting that was not given has by the host or by other settings, and
-// why; "" for one that has a fixed default.
-func (s *Settings) derived(key string) (value, why string) {
+// computedDefault returns a computed default and its reason, or "" if the default is fixed.
+func (s *Settings) computedDefault(key string) (value, why string) {
 	switch {
 	case key == "node_name":
 		return s.Proxy.Node, "the host's name"
@@ -50,10 +48,11 @@ func (s *Settings) derived(key string) (value, why string) {
 
 var userInfo = regexp.MustCompile(`://[^/@\s]*@`)
 
-// withoutPasswords masks who is named before the host of a URL.
-func withoutPasswords(text string) string { return userInfo.ReplaceAllString(text, "://xxxxx@") }
+// maskCredentials masks the credentials in URLs.
+func maskCredentials(text string) string { return userInfo.ReplaceAllString(text, "://xxxxx@") }
 
-// Show writes the settings as a configuration file, a line each, with their origins.
+// Show writes the settings as a configuration file with their origins. If changed is set, it omits
+// defaults.
 func (s *Settings) Show(w io.Writer, changed bool) error {
 	for _, o := range Options() {
 		from, known := s.origins[o.key()]
@@ -63,7 +62,7 @@ func (s *Settings) Show(w io.Writer, changed bool) error {
 		if changed && from == byDefault {
 			continue
 		}
-		if _, err := fmt.Fprintln(w, s.lineInForce(o, from)); err != nil {
+		if _, err := fmt.Fprintln(w, s.formatSetting(o, from)); err != nil {
 			return err
 		}
 	}

@@ -25,37 +25,36 @@ type Sources struct {
 	File string
 }
 
-// fileFacts are what a reload must know of a configuration file beside its settings.
-type fileFacts struct {
+// fileInfo describes a configuration file for the checks of a reload.
+type fileInfo struct {
 	name  string
 	bytes int
-	empty bool // it has no value at all; {} is one
-	// bare are the keys of lists that have nothing below them. [] is a list without
-	// elements.
+	empty bool // it has no value, not even {}
+	// bare lists the keys of lists that have no value, not even [].
 	bare []string
 }
 
-// given is what one source says of one option.
-type given struct {
+// sourceValues holds one source's values for one option.
+type sourceValues struct {
 	origin
 	items []document.Value
 }
 
-// fromFlag is what the command line says of o.
-func (src *Sources) fromFlag(o *Option) (given, bool) {
+// fromFlag returns the command line's values for o.
+func (src *Sources) fromFlag(o *Option) (sourceValues, bool) {
 	values, ok := src.Flags[o.Name]
-	return given{origin{place: "--" + o.Name}, scalars(values)}, ok
+	return sourceValues{origin{place: "--" + o.Name}, scalars(values)}, ok
 }
 
-// fromEnv is what the environment says of o. Elements of a list are separated
-// by commas; what holds a comma itself has to go into a file or a flag.
-func (src *Sources) fromEnv(o *Option) (given, bool) {
+// fromEnv returns the environment's values for o. Lists are split at commas, so a value with a
+// comma needs a flag or the file.
+func (src *Sources) fromEnv(o *Option) (sourceValues, bool) {
 	if src.Env == nil {
-		return given{}, false
+		return sourceValues{}, false
 	}
 	text, ok := src.Env(o.variable())
 	if !ok || text == "" {
-		return given{}, false
+		return sourceValues{}, false
 	}
 	values := []string{text}
 	if o.Repeats {
@@ -66,12 +65,12 @@ func (src *Sources) fromEnv(o *Option) (given, bool) {
 			}
 		}
 	}
-	return given{origin{place: o.variable()}, scalars(values)}, true
+	return sourceValues{origin{place: o.variable()}, scalars(values)}, true
 }
 
-// byDef is the option's default.
-func byDef(o *Option) (given, bool) {
-	return given{byDefault, scalars([]string{o.def})}, o.def != ""
+// fromDefault returns the option's default.
+func fromDefault(o *Option) (sourceValues, bool) {
+	return sourceValues{byDefault, scalars([]string{o.def})}, o.def != ""
 }
 
 func scalars(values []string) []document.Value {
@@ -82,8 +81,8 @@ func scalars(values []string) []document.Value {
 	return items
 }
 
-// readFile reads the configuration file into what it says, by the option's key.
-func (src *Sources) readFile(table []*Option) (byKey map[string]given, facts fileFacts, wrong Faults) {
+// readFile returns the configuration file's values by option key.
+func (src *Sources) readFile(table []*Option) (byKey map[string]sourceValues, facts fileInfo, wrong Faults) {
 	if src.File == "" {
 		return nil, facts, nil
 	}
@@ -91,9 +90,9 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]given, facts fil
 	if err != nil {
 		return nil, facts, Faults{{origin{place: src.File}, "", err.Error()}}
 	}
-	facts = fileFacts{name: src.File, bytes: len(text)}
-	if plain, err := document.Plain(text); err == nil { // else Read says so
-		facts.empty = holdsNothing(plain)
+	facts = fileInfo{name: src.File, bytes: len(text)}
+	if plain, err := document.Plain(text); err == nil { // Read reports the error
+		facts.empty = isBlank(plain)
 	}
 	top, unread := document.Read(text)
 	for _, f := range unread {
@@ -102,7 +101,7 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]given, facts fil
 	if top.Kind != document.Mapping && top.Kind != document.Nothing && top.Kind != document.Unreadable {
 		wrong = append(wrong, fault{origin{src.File, top.Line}, "", "the file holds " + top.Is() + ": want a mapping such as listen: 127.0.0.1:8080"})
 	}
-	byKey = make(map[string]given, len(top.Fields))
+	byKey = make(map[string]sourceValues, len(top.Fields))
 	for _, f := range top.Fields {
 		at := origin{src.File, f.Line}
 		o := optionOf(table, f.Key)
@@ -121,14 +120,13 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]given, facts fil
 		if text != "" {
 			wrong = append(wrong, fault{at, f.Key, text})
 		}
-		byKey[f.Key] = given{at, items}
+		byKey[f.Key] = sourceValues{at, items}
 	}
 	return byKey, facts, wrong
 }
 
-// holdsNothing is whether a text in YAML has only white space, comments and null: what a
-// full disk or a failed template leaves.
-func holdsNothing(text []byte) bool {
+// isBlank reports whether a YAML text has only white space, comments and null.
+func isBlank(text []byte) bool {
 	for line := range bytes.Lines(text) {
 		switch line = bytes.TrimSpace(line); {
 		case len(line) == 0 || line[0] == '#':
@@ -140,8 +138,8 @@ func holdsNothing(text []byte) bool {
 	return true
 }
 
-// itemsOf checks the shape of what a file has for o. A single value is a list of one, and
-// where o takes pairs a mapping is a list of them.
+// itemsOf returns a file's value for o as a list, or what is wrong with its shape. If o takes
+// pairs, it accepts a mapping.
 func itemsOf(o *Option, v document.Value) (items []document.Value, wrong string) {
 	if !o.Repeats {
 		if v.Kind != document.Scalar {
@@ -160,7 +158,7 @@ func itemsOf(o *Option, v document.Value) (items []document.Value, wrong string)
 	return list, ""
 }
 
-// pairsOf writes a mapping of names to single values, or to lists of them, as NAME=VALUE.
+// pairsOf converts a mapping of names to values, or to lists of values, into NAME=VALUE items.
 func pairsOf(v document.Value) (list []document.Value, ok bool) {
 	for _, f := range v.Fields {
 		values, isList := f.Value.Elements()
@@ -193,15 +191,15 @@ func optionOf(table []*Option, key string) *Option {
 	return nil
 }
 
-// unknownKey says that there is no such key, and which one may be meant.
+// unknownKey returns the message for an unknown key, with a suggestion.
 func unknownKey(table []*Option, key string) string {
 	names := make([]string, len(table))
 	for i, o := range table {
 		names[i] = o.key()
 	}
-	// As a flag, as a variable or as other programs have it.
+	// The key may be spelled like a flag or a variable.
 	plain := strings.TrimPrefix(strings.ToLower(strings.Trim(strings.ReplaceAll(key, "-", "_"), "_")), "kvca_")
-	if near := nearest(plain, names); near != "" {
+	if near := suggest(plain, names); near != "" {
 		return "no such key: want " + near + "?"
 	}
 	return "no such key: kvca serve --help lists all, with - for _"

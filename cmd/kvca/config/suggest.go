@@ -1,19 +1,18 @@
 package config
 
-// nearest is the name that takes the fewest edits to become word, empty where
-// even that one takes more than two.
-func nearest(word string, names []string) string {
+// suggest returns the name closest to word, or "" if none is within two edits.
+func suggest(word string, names []string) string {
 	best, fewest := "", 3
 	for _, name := range names {
-		if n := edits(word, name); n < fewest {
+		if n := editDistance(word, name); n < fewest {
 			best, fewest = name, n
 		}
 	}
 	return best
 }
 
-// edits counts the letters to insert, drop or replace to get from a to b.
-func edits(a, b string) int {
+// editDistance returns the Levenshtein distance of a and b.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

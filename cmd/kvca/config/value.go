@@ -6,14 +6,14 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
 	"kvca/proxy/document"
 )
 
-// The readers below turn the text of one value into what it means. Their errors
-// quote the value and say what would be right.
+// The errors of these parsers quote the value and say what would be right.
 
 var sizeUnits = []struct {
 	suffix string
@@ -74,15 +74,13 @@ func checkName(text string) error {
 
 // oneOf checks a choice.
 func oneOf(text string, names ...string) error {
-	for _, n := range names {
-		if n == text {
-			return nil
-		}
+	if slices.Contains(names, text) {
+		return nil
 	}
 	return fmt.Errorf("%q: want one of %s", text, strings.Join(names, ", "))
 }
 
-// FormatSize writes a size in the largest unit that it is a whole number of.
+// FormatSize formats n bytes in the largest unit that divides it.
 func FormatSize(n int64) string {
 	for i := len(sizeUnits) - 1; i >= 0; i-- {
 		if u := sizeUnits[i]; n >= u.bytes && n%u.bytes == 0 {

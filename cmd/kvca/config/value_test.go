@@ -45,7 +45,7 @@ func TestPrefixes(t *testing.T) {
 func TestNearestName(t *testing.T) {
 	names := []string{"listen", "admin", "ttl", "drain_delay"}
 	for word, want := range map[string]string{"lisen": "listen", "drain_dealy": "drain_delay", "ttls": "ttl", "gossip": ""} {
-		if got := nearest(word, names); got != want {
+		if got := suggest(word, names); got != want {
 			t.Errorf("%s: got %q, want %q", word, got, want)
 		}
 	}

@@ -6,17 +6,17 @@ import (
 	"strings"
 )
 
-// otherVariables are those that other commands than serve read, and --config.
+// otherVariables are valid variables that are not options.
 var otherVariables = []string{
 	"KVCA_CONFIG", "KVCA_TOKEN_FILE", "KVCA_CA_FILE", "KVCA_NODE", "KVCA_NAME", "KVCA_ENGINE",
 }
 
-// ofService is what Kubernetes adds to a service's name for the variables that it gives pods:
-// for a service kvca they begin as ours.
-var ofService = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)$`)
+// kubernetesSuffix matches the suffixes of variables that Kubernetes creates for a service, such as
+// KVCA_PORT.
+var kubernetesSuffix = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)$`)
 
-// WarnUnknownVariables tells of variables that look like settings and are none, since they
-// have no effect. Their values are not shown.
+// WarnUnknownVariables adds a warning for each KVCA_* variable that has no effect. It never shows
+// values.
 func (s *Settings) WarnUnknownVariables(environ []string) {
 	known := slices.Clone(otherVariables)
 	for _, o := range Options() {
@@ -24,10 +24,10 @@ func (s *Settings) WarnUnknownVariables(environ []string) {
 	}
 	for _, v := range environ {
 		name, _, _ := strings.Cut(v, "=")
-		if !strings.HasPrefix(name, "KVCA_") || slices.Contains(known, name) || ofService.MatchString(name) {
+		if !strings.HasPrefix(name, "KVCA_") || slices.Contains(known, name) || kubernetesSuffix.MatchString(name) {
 			continue
 		}
-		if near := nearest(name, known); near != "" {
+		if near := suggest(name, known); near != "" {
 			s.warn("the variable %s is no setting and has no effect: want %s?", name, near)
 			continue
 		}

@@ -174,7 +174,7 @@ func (n *Node) assemble() (err error) {
 // openDiscovery makes what finds backends, where there is something to look at.
 func (n *Node) openDiscovery() error {
 	var sources []discovery.Source
-	for _, spec := range n.settings.Access.Discover {
+	for _, spec := range n.settings.Discover {
 		source, err := discovery.Parse(spec, discovery.Options{Logger: n.log})
 		if err != nil {
 			return fmt.Errorf("--discover: %w", err)

@@ -11,7 +11,7 @@ import (
 )
 
 // busy is a picture of a cluster with so many members and backends.
-func busy(members, backends int) *picture {
+func busy(members, backends int) *statusScreen {
 	s := &clusterStatus{Node: "gw-1", Cluster: "kvca", Version: "1.2.3", Ready: true, Divergence: map[string]int64{}}
 	s.BlockMap.MaxBytes = 96 << 20
 	for i := range members {
@@ -24,7 +24,7 @@ func busy(members, backends int) *picture {
 		s.Backends[0].Health, s.Backends[0].LastError = "unhealthy", "health check answered 404"
 	}
 	p50, p90 := 61.0, 138.0
-	return &picture{
+	return &statusScreen{
 		status: s, width: 120, height: 24, at: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 		traffic: &traffic{Over: 60, Requests: 2670, Errors: 6, PromptTokens: 1000, CachedTokens: 794, OutputTokens: 60000, P50: &p50, P90: &p90, InFlight: 12},
 	}
@@ -76,7 +76,7 @@ func TestDrawingAgainDoesNotClearTheScreen(t *testing.T) {
 
 func TestTrafficIsShownWhereTheNodeTellsIt(t *testing.T) {
 	admin := answering(t, 200, `{"now":1,"window_s":600,"last_minute":{"over_s":10,"requests":445,"errors":0,"refused":5,"prompt_tokens":1000,"cached_tokens":794,"output_tokens":100,"ttft_p50_ms":61,"ttft_p90_ms":138,"in_flight":3,"queued":1},"seconds":[]}`)
-	got := fetchTraffic(t.Context(), adminAPI{base: admin})
+	got := fetchTraffic(t.Context(), adminClient{base: admin})
 	if got == nil {
 		t.Fatal("there is none")
 	}
@@ -85,7 +85,7 @@ func TestTrafficIsShownWhereTheNodeTellsIt(t *testing.T) {
 	if text := strings.Join(got.lines(), "\n"); text != want {
 		t.Errorf("%s\nwant %s", text, want)
 	}
-	if fetchTraffic(t.Context(), adminAPI{base: answering(t, 404, "404 page not found")}) != nil {
+	if fetchTraffic(t.Context(), adminClient{base: answering(t, 404, "404 page not found")}) != nil {
 		t.Error("a node without /live has traffic")
 	}
 	if got := strings.Join((&traffic{}).lines(), "\n"); strings.Contains(got, "NaN") || strings.Contains(got, "first byte") {

@@ -23,11 +23,11 @@ type traffic struct {
 	Queued       int64    `json:"queued"`
 }
 
-// endOfTime asks /live for no single seconds.
+// endOfTime is a value of since for which /live lists no individual seconds.
 const endOfTime = "9000000000"
 
-// fetchTraffic gets the last minute's traffic, nil where the node does not tell it.
-func fetchTraffic(ctx context.Context, admin adminAPI) *traffic {
+// fetchTraffic returns the last minute's traffic, or nil if it is unavailable.
+func fetchTraffic(ctx context.Context, admin adminClient) *traffic {
 	raw, err := admin.call(ctx, http.MethodGet, "/live?since="+endOfTime, nil)
 	if err != nil {
 		return nil
@@ -41,7 +41,7 @@ func fetchTraffic(ctx context.Context, admin adminAPI) *traffic {
 	return live.Minute
 }
 
-// lines are of rates; what there was none of is left out.
+// lines formats the traffic as rates, omitting those without data.
 func (t *traffic) lines() []string {
 	over := cmp.Or(t.Over, 1)
 	first := fmt.Sprintf("%.1f requests/s, %.1f errors/s, %.1f refused/s, %d in flight, %d waiting",

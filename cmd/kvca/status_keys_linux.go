@@ -6,11 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// keyPoll is how often readKeys looks whether it is to end, in milliseconds.
+// keyPoll is how often readKeys checks whether to stop, in milliseconds.
 const keyPoll = 100
 
-// readKeys calls quit when the key q is struck, until what it returns is called, which
-// also gives back the terminal as it was. Where in is no terminal it does nothing.
+// readKeys calls quit when q is pressed. stop ends that and restores the terminal. It does nothing
+// if in is not a terminal.
 func readKeys(in *os.File, quit func()) (stop func()) {
 	if in == nil {
 		return func() {}
@@ -21,7 +21,7 @@ func readKeys(in *os.File, quit func()) (stop func()) {
 		return func() {}
 	}
 	single := *before
-	single.Lflag &^= unix.ICANON | unix.ECHO // keys come at once and unseen; ctrl-C stays
+	single.Lflag &^= unix.ICANON | unix.ECHO // unbuffered and without echo; Ctrl-C still works
 	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &single); err != nil {
 		return func() {}
 	}
@@ -47,7 +47,7 @@ func readKeys(in *os.File, quit func()) (stop func()) {
 	}
 }
 
-// nextKey is 0 where none is struck within keyPoll.
+// nextKey returns the key pressed within keyPoll, or 0.
 func nextKey(fd int) byte {
 	ready := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 	if n, err := unix.Poll(ready, keyPoll); err != nil || n == 0 {

@@ -21,8 +21,8 @@ import (
 	"kvca/cmd/kvca/config"
 )
 
-// supervised is an engine that the agent has started and keeps running.
-type supervised struct {
+// supervisor starts an engine and restarts it when it exits.
+type supervisor struct {
 	argv   []string
 	env    []string
 	events string // where its events are, as --events takes it
@@ -32,18 +32,17 @@ type supervised struct {
 	errs   io.Writer
 }
 
-// Pauses before an engine that has ended is started again. One that has run for
-// steadyRun begins with the first.
+// Restart delays double from firstRestart to lastRestart, and reset after a run of steadyRun.
 const (
 	firstRestart = time.Second
 	lastRestart  = 30 * time.Second
 	steadyRun    = time.Minute
 )
 
-// supervise makes ready to start the engine: with free ports of the loopback address
-// for its events, and with the flags that they need. vLLM connects to an endpoint
-// without a wildcard, so the agent listens there; the replay socket is always bound.
-func supervise(s *config.Agent, log *slog.Logger, out, errs io.Writer) (*supervised, error) {
+// newSupervisor prepares the engine's command with free loopback ports for its events. vLLM connects to
+// an endpoint without a wildcard, so the agent listens there. The engine always binds the replay
+// socket.
+func newSupervisor(s *config.Agent, log *slog.Logger, out, errs io.Writer) (*supervisor, error) {
 	events, err := freePort()
 	if err != nil {
 		return nil, err
@@ -52,7 +51,7 @@ func supervise(s *config.Agent, log *slog.Logger, out, errs io.Writer) (*supervi
 	if err != nil {
 		return nil, err
 	}
-	p := &supervised{
+	p := &supervisor{
 		events: fmt.Sprintf("bind:tcp://%s,tcp://%s", events, replay), grace: s.Grace,
 		log: log.With("engine", filepath.Base(s.Command[0])), out: out, errs: errs,
 	}
@@ -63,9 +62,8 @@ func supervise(s *config.Agent, log *slog.Logger, out, errs io.Writer) (*supervi
 	return p, nil
 }
 
-// withEvents adds the flags by which an engine publishes its events at two addresses of this
-// host, where they are not given: both engines have one of the same name. vLLM adds the number of
-// its data-parallel rank to the ports, so they are given that much lower.
+// withEvents adds the flags that make vLLM or SGLang publish events, unless they are given. vLLM
+// adds its data-parallel rank to the ports, so the rank is subtracted here.
 func withEvents(command []string, events, replay netip.AddrPort) []string {
 	argv := slices.Clone(command)
 	isSGLang := slices.ContainsFunc(command, func(word string) bool { return strings.Contains(word, "sglang") })
@@ -102,7 +100,7 @@ func dataParallelRank(argv []string) int {
 	return 0
 }
 
-// isFlag is whether a word is a flag of an engine, which takes underscores too.
+// isFlag reports whether word is the named flag. Engines also accept underscores.
 func isFlag(word, name string) bool {
 	return strings.HasPrefix(word, "--") && strings.ReplaceAll(word, "_", "-") == name
 }
@@ -126,10 +124,10 @@ func withFlag(argv []string, name, value string) []string {
 }
 
 // run keeps the engine running until ctx ends, and then ends it.
-func (p *supervised) run(ctx context.Context) error {
+func (p *supervisor) run(ctx context.Context) error {
 	for wait := firstRestart; ; wait = min(2*wait, lastRestart) {
 		began := time.Now()
-		err := p.once(ctx)
+		err := p.runOnce(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -145,25 +143,25 @@ func (p *supervised) run(ctx context.Context) error {
 	}
 }
 
-// once runs the engine once. When ctx ends it is asked to end, and killed with its
-// children after the time of grace.
-func (p *supervised) once(ctx context.Context) error {
+// runOnce runs the engine until it exits. When ctx ends it sends SIGTERM, and after the grace period
+// kills the process group.
+func (p *supervisor) runOnce(ctx context.Context) error {
 	cmd := exec.Command(p.argv[0], p.argv[1:]...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = p.env, p.out, p.errs
 	cmd.WaitDelay = time.Second // children that keep the output open
-	ownGroup(cmd)
-	ended, err := start(cmd)
+	setProcessGroup(cmd)
+	ended, err := startProcess(cmd)
 	if err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
 	p.log.Info("engine started", "pid", cmd.Process.Pid, "command", strings.Join(p.argv, " "))
 	select {
 	case err := <-ended:
-		killGroup(cmd) // what it has left behind would hold its port
+		killGroup(cmd) // leftover children would hold its port
 		return err
 	case <-ctx.Done():
 	}
-	endGroup(cmd)
+	terminateGroup(cmd)
 	select {
 	case err := <-ended:
 		killGroup(cmd)
@@ -175,9 +173,9 @@ func (p *supervised) once(ctx context.Context) error {
 	}
 }
 
-// start starts a command. It is a thread whose end tells the command that the agent has
-// ended (see ownGroup), so one stays with it until it ends by itself.
-func start(cmd *exec.Cmd) (ended <-chan error, err error) {
+// startProcess starts cmd on a locked OS thread, because Linux sends the parent-death signal when the
+// starting thread exits.
+func startProcess(cmd *exec.Cmd) (ended <-chan error, err error) {
 	started, end := make(chan error), make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
@@ -191,7 +189,7 @@ func start(cmd *exec.Cmd) (ended <-chan error, err error) {
 	return end, <-started
 }
 
-// freePort is a port of the loopback address that nobody has now.
+// freePort returns a loopback port that is currently unused.
 func freePort() (netip.AddrPort, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -20,20 +20,20 @@ func backendCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "backend",
 		Usage: "add, remove and drain backends while the gateway runs",
-		Description: "A change holds at all nodes of the cluster until the last one has ended. To restart an engine:\n" +
+		Description: "Changes apply to all nodes, and are lost when the last node stops. To restart an engine:\n" +
 			"kvca backend drain ID --wait, restart it, kvca backend undrain ID.",
 		Subcommands: []*cli.Command{
 			{
-				Name: "add", Usage: "route to a further backend", ArgsUsage: "[ID=]URL",
+				Name: "add", Usage: "add a backend", ArgsUsage: "[ID=]URL",
 				Flags: append(adminFlags(),
-					&cli.Float64Flag{Name: "weight", Usage: "how fast it is beside the others, `X`", DefaultText: "1"},
+					&cli.Float64Flag{Name: "weight", Usage: "its capacity relative to the others, `X`", DefaultText: "1"},
 					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` that it serves, in place of what it lists itself; may be repeated"},
-					&cli.StringFlag{Name: "zone", Usage: "`NAME` of where it runs"},
+					&cli.StringFlag{Name: "zone", Usage: "`NAME` of its zone"},
 					&cli.StringFlag{Name: "events", Usage: "`ENDPOINT` of its KV cache events, or auto"}),
 				Action: addBackendByAdmin,
 			},
 			{
-				Name: "remove", Usage: "forget a backend; its requests in flight go on", ArgsUsage: "ID", Flags: adminFlags(),
+				Name: "remove", Usage: "remove a backend; its requests in flight continue", ArgsUsage: "ID", Flags: adminFlags(),
 				Action: func(c *cli.Context) error { return changeBackend(c, http.MethodDelete, "", "removed") },
 			},
 			{
@@ -53,7 +53,7 @@ func backendCommand() *cli.Command {
 	}
 }
 
-// oneArgument is the one argument of a command; flags may stand behind it.
+// oneArgument returns a command's only argument. Flags may follow it.
 func oneArgument(c *cli.Context, want string) (string, error) {
 	args, err := arguments(c)
 	if err == nil && len(args) != 1 {
@@ -79,20 +79,20 @@ func addBackendByAdmin(c *cli.Context) error {
 	if err != nil {
 		return fmt.Errorf("backend add: %w", err)
 	}
-	answer, err := adminOf(c).call(c.Context, http.MethodPost, "/backends", bytes.NewReader(body))
+	answer, err := newAdminClient(c).call(c.Context, http.MethodPost, "/backends", bytes.NewReader(body))
 	if err != nil {
 		return fmt.Errorf("backend add: %w", err)
 	}
 	return reportChange(c, answer, fmt.Sprintf("%s added: %s", b.ID, b.URL))
 }
 
-// changeBackend asks for one change of the backend that the argument names.
+// changeBackend sends one admin request about the backend that the argument names.
 func changeBackend(c *cli.Context, method, action, done string) error {
 	id, err := oneArgument(c, "the backend's id")
 	if err != nil {
 		return err
 	}
-	answer, err := adminOf(c).call(c.Context, method, "/backends/"+url.PathEscape(id)+action, nil)
+	answer, err := newAdminClient(c).call(c.Context, method, "/backends/"+url.PathEscape(id)+action, nil)
 	if err != nil {
 		return fmt.Errorf("backend %s: %w", c.Command.Name, err)
 	}
@@ -117,20 +117,20 @@ func drainBackend(c *cli.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
 	defer cancel()
-	if err := waitUntilIdle(ctx, adminOf(c), id); err != nil {
+	if err := waitUntilIdle(ctx, newAdminClient(c), id); err != nil {
 		return fmt.Errorf("backend drain: %w", err)
 	}
 	_, err = fmt.Fprintln(c.App.Writer, id, "has no requests any more")
 	return err
 }
 
-// idleLook is the time between two looks at a backend that drains. It has to be idle at two
-// in a row: another node may have sent it a last request before it heard of the drain.
-const idleLook = 500 * time.Millisecond
+// drainPollInterval is how often a draining backend is polled. It must be idle twice in a row, because a
+// peer may send a last request before it learns of the drain.
+const drainPollInterval = 500 * time.Millisecond
 
 // waitUntilIdle waits until no node has a request at a drained backend, or ctx ends.
-func waitUntilIdle(ctx context.Context, admin adminAPI, id string) error {
-	tick := time.NewTicker(idleLook)
+func waitUntilIdle(ctx context.Context, admin adminClient, id string) error {
+	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
 	left, idle := int64(-1), 0
 	for idle < 2 {
@@ -142,7 +142,7 @@ func waitUntilIdle(ctx context.Context, admin adminAPI, id string) error {
 		default:
 			b := s.backend(id)
 			if b == nil {
-				return fmt.Errorf("%s is gone: somebody removed it", id)
+				return fmt.Errorf("%s was removed during the wait", id)
 			}
 			if left = b.Active; left == 0 && b.drainedEverywhere() {
 				idle++
@@ -153,7 +153,7 @@ func waitUntilIdle(ctx context.Context, admin adminAPI, id string) error {
 		select {
 		case <-ctx.Done():
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return fmt.Errorf("%s still has %d requests: it stays drained; wait on by the same command, or see kvca status", id, max(left, 0))
+				return fmt.Errorf("%s still has %d requests: it stays drained; run the command again to keep waiting, or see kvca status", id, max(left, 0))
 			}
 			return ctx.Err()
 		case <-tick.C:
@@ -171,7 +171,7 @@ func (s *clusterStatus) backend(id string) *backendStatus {
 	return nil
 }
 
-// drainedEverywhere is whether all peers have heard that the backend is drained.
+// drainedEverywhere reports whether all peers see the backend as draining.
 func (b *backendStatus) drainedEverywhere() bool {
 	for _, health := range b.Peers {
 		if health != "draining" {

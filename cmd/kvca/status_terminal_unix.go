@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminalSize is that of the terminal, false where f is none.
+// terminalSize returns the terminal's size, or false if f is not one.
 func terminalSize(f *os.File) (width, height int, ok bool) {
 	if f == nil {
 		return 0, 0, false

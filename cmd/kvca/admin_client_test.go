@@ -18,7 +18,7 @@ func TestAddressesOfTheAdminAPI(t *testing.T) {
 		{"[::1]:9000", "", "http://[::1]:9000"},
 		{"https://gw.example/", "", "https://gw.example"},
 	} {
-		if got := (adminAPI{base: c.given, caFile: c.caFile}).url(); got != c.want {
+		if got := (adminClient{base: c.given, caFile: c.caFile}).url(); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.given, got, c.want)
 		}
 	}
@@ -34,12 +34,12 @@ func TestNodeThatDoesNotRunIsNamedWithTheFlag(t *testing.T) {
 func TestStatusReachesAnAdminAPIWithTLSAndAToken(t *testing.T) {
 	cert, key, ca := simtest.CertificateFiles(t)
 	token := simtest.WriteFile(t, "admin.token", strings.Repeat("t", 32))
-	trust, err := adminAPI{caFile: ca}.tls()
+	trust, err := adminClient{caFile: ca}.tls()
 	if err != nil {
 		t.Fatal(err)
 	}
 	r := runWith(t, map[string][]string{"admin-tls-cert": {cert}, "admin-tls-key": {key}, "admin-token-file": {token}},
-		&http.Client{Transport: &http.Transport{TLSClientConfig: trust}, Timeout: patience})
+		&http.Client{Transport: &http.Transport{TLSClientConfig: trust}, Timeout: waitLimit})
 	if _, errs, code := kvca(t, "", "status", "--admin", r.AdminURL(), "--ca-file", ca, "--token-file", token); code != 0 {
 		t.Errorf("with the token: %s", errs)
 	}

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// picture is what `status --watch` shows on a terminal at a time.
-type picture struct {
+// statusScreen is one frame of `status --watch`.
+type statusScreen struct {
 	status        *clusterStatus
 	traffic       *traffic // nil: unknown
 	fault         error    // why there is no status
@@ -18,9 +18,9 @@ type picture struct {
 	width, height int
 }
 
-// lines are at most as many and as wide as the terminal. What does not fit of the
-// tables is counted: first backends go, the least loaded of them, then members.
-func (p *picture) lines() []string {
+// lines renders the frame to fit the terminal. It drops the least loaded backends first, then
+// members.
+func (p *statusScreen) lines() []string {
 	head := fmt.Sprintf("kvca status  %s  (q or ctrl-C ends)", p.at.Format(time.TimeOnly))
 	if p.fault != nil {
 		return p.fit([]string{head, "", "no status: " + p.fault.Error(), "asked again every second"})
@@ -36,9 +36,9 @@ func (p *picture) lines() []string {
 	return p.fit(slices.Concat(lines, members, backends, notes))
 }
 
-// fit cuts what is too wide or too much. The last column stays free: what is erased
-// after a character there takes it along on some terminals.
-func (p *picture) fit(lines []string) []string {
+// fit crops lines to the terminal. The last column stays empty, because some terminals erase it
+// with the rest of the line.
+func (p *statusScreen) fit(lines []string) []string {
 	lines = lines[:min(len(lines), max(p.height, 0))]
 	for i, line := range lines {
 		if r := []rune(line); len(r) >= p.width {
@@ -48,8 +48,8 @@ func (p *picture) fit(lines []string) []string {
 	return lines
 }
 
-// node is what there is to say of the node as a whole.
-func (p *picture) node() []string {
+// node returns the summary lines.
+func (p *statusScreen) node() []string {
 	s := p.status
 	m, r := &s.BlockMap, &s.Reservations
 	state := "ready"
@@ -74,7 +74,7 @@ func (p *picture) node() []string {
 	return append(lines, line)
 }
 
-func (p *picture) members() []string {
+func (p *statusScreen) members() []string {
 	rows := make([]string, 0, len(p.status.Members))
 	for i := range p.status.Members {
 		rows = append(rows, p.status.Members[i].row(p.status.Divergence))
@@ -82,8 +82,8 @@ func (p *picture) members() []string {
 	return rows
 }
 
-// backends are sorted: first those that something is wrong with, then by load.
-func (p *picture) backends() []string {
+// backends returns the backends' rows: problems first, then by load.
+func (p *statusScreen) backends() []string {
 	list := make([]*backendStatus, 0, len(p.status.Backends))
 	for i := range p.status.Backends {
 		list = append(list, &p.status.Backends[i])
@@ -107,8 +107,8 @@ func (b *backendStatus) order() int {
 	return 1
 }
 
-// notes are what an operator would want to know beside the tables, few of them.
-func (p *picture) notes() []string {
+// notes returns the first few problems, for display below the tables.
+func (p *statusScreen) notes() []string {
 	notes := p.status.problems()
 	for _, m := range p.status.Members {
 		if m.Differs != "" {
@@ -129,7 +129,7 @@ func (p *picture) notes() []string {
 	return notes
 }
 
-// table aligns rows of cells that tabs part.
+// table aligns tab-separated rows.
 func table(titles string, rows []string) []string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
@@ -137,7 +137,7 @@ func table(titles string, rows []string) []string {
 	for _, row := range rows {
 		fmt.Fprintln(w, row)
 	}
-	w.Flush() // a Builder takes all
+	w.Flush() // a Builder never fails
 	return strings.Split(strings.TrimSuffix(b.String(), "\n"), "\n")
 }
 
@@ -146,7 +146,7 @@ func shorten(lines []string, keep int, of string) []string {
 	if len(lines) <= keep {
 		return lines
 	}
-	if keep < 3 { // a blank one, the titles and the count say less than nothing
+	if keep < 3 { // no room for the blank line, the titles and the count
 		return nil
 	}
 	return append(lines[:keep-1:keep-1], fmt.Sprintf("... %d more %s", len(lines)-keep+1, of))

@@ -96,7 +96,7 @@ type backendStatus struct {
 	KVUsage     float64           `json:"kv_usage"`
 }
 
-func fetchStatus(ctx context.Context, admin adminAPI) (*clusterStatus, []byte, error) {
+func fetchStatus(ctx context.Context, admin adminClient) (*clusterStatus, []byte, error) {
 	raw, err := admin.call(ctx, http.MethodGet, "/cluster/status", nil)
 	if err != nil {
 		return nil, nil, err
@@ -114,8 +114,7 @@ const (
 	backendTitles = "BACKEND\tHEALTH\tOWNER\tGENERATION\tACTIVE\tNOVEL\tRUNNING\tWAITING\tKV\tMODELS\tURL"
 )
 
-// writeStatus writes the status for people: the node, then its peers, then the
-// backends. What is as it should be takes no room of its own.
+// writeStatus prints the node, its peers and the backends, followed by any problems.
 func writeStatus(out io.Writer, s *clusterStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	m, r := &s.BlockMap, &s.Reservations
@@ -147,8 +146,7 @@ func writeStatus(out io.Writer, s *clusterStatus) error {
 	return w.Flush()
 }
 
-// writeIndex writes what the precise index is told, and by whom; nothing where nobody
-// is to tell it anything.
+// writeIndex prints the KV index and its sources, unless it is disabled.
 func writeIndex(w io.Writer, s *clusterStatus) {
 	x := &s.Index
 	if len(x.Sources) == 0 && (x.Status == "disabled" || x.Status == "") {
@@ -165,7 +163,7 @@ func writeIndex(w io.Writer, s *clusterStatus) {
 		fmt.Fprintf(w, "tokens of %s\tpredictions did not come true: the block map decides for a while\n", model)
 	}
 	for _, model := range x.Lost {
-		fmt.Fprintf(w, "cache of %s\tnobody tells of it any more: the block map decides\n", model)
+		fmt.Fprintf(w, "cache of %s\tits KV events have stopped: the block map decides\n", model)
 	}
 	fmt.Fprintln(w, "\nSOURCE\tRANK\tBY\tSTATE\tBLOCKS\tBLOCK SIZE\tPROBLEM")
 	for _, o := range x.Sources {
@@ -173,7 +171,7 @@ func writeIndex(w io.Writer, s *clusterStatus) {
 	}
 }
 
-// row is a member's line. Distances are told of those that there is a link with.
+// row formats a member. Latencies are shown only if its link is up.
 func (m *memberStatus) row(divergence map[string]int64) string {
 	cells := []string{m.Name, m.State, yesNo(m.Ready), cmp.Or(m.Version, "-"), m.Link, "-", "-", "-"}
 	if m.Link == "up" {
@@ -188,7 +186,7 @@ func (m *memberStatus) row(divergence map[string]int64) string {
 	return strings.Join(append(cells, fmt.Sprint(m.Owned), fmt.Sprint(m.Held), cmp.Or(m.Address, "-"), m.Client), "\t")
 }
 
-// row is a backend's line; peers that see another health are named with it.
+// row formats a backend, naming peers that disagree about its health.
 func (b *backendStatus) row() string {
 	health, url := b.Health, b.URL
 	for _, peer := range slices.Sorted(maps.Keys(b.Peers)) {
@@ -203,7 +201,7 @@ func (b *backendStatus) row() string {
 		b.Active, b.NovelBlocks, b.Running, b.Waiting, 100*b.KVUsage, strings.Join(b.Models, ","), url)
 }
 
-// problems are why backends get no requests, a line each.
+// problems returns a line for each backend that gets no requests.
 func (s *clusterStatus) problems() (list []string) {
 	for i := range s.Backends {
 		if why := s.Backends[i].problem(); why != "" {
@@ -213,8 +211,7 @@ func (s *clusterStatus) problems() (list []string) {
 	return list
 }
 
-// problem is why the backend gets no requests, in one line; "" where it does, or where an
-// operator drains it.
+// problem says why a backend gets no requests. It returns "" if it is fine or draining.
 func (b *backendStatus) problem() string {
 	switch {
 	case b.Standing == "broken":

@@ -4,5 +4,5 @@ package main
 
 import "os"
 
-// readKeys knows no keys here; ctrl-C ends the picture.
+// readKeys does nothing on this platform; Ctrl-C quits.
 func readKeys(*os.File, func()) (stop func()) { return func() {} }

@@ -36,17 +36,16 @@ func adminFlags() []cli.Flag {
 	}
 }
 
-// adminAPI is a node's admin API, and what it takes to be let in. Files are read for
-// each call, since they may change.
-type adminAPI struct{ base, tokenFile, caFile string }
+// adminClient is a client of a node's admin API. It rereads its token and CA files for each call.
+type adminClient struct{ base, tokenFile, caFile string }
 
-// adminOf is the admin API that the flags name.
-func adminOf(c *cli.Context) adminAPI {
-	return adminAPI{c.String("admin"), c.String("token-file"), c.String("ca-file")}
+// newAdminClient returns the client that the flags describe.
+func newAdminClient(c *cli.Context) adminClient {
+	return adminClient{c.String("admin"), c.String("token-file"), c.String("ca-file")}
 }
 
 // call sends a request and returns the answer's body.
-func (a adminAPI) call(ctx context.Context, method, path string, body io.Reader) ([]byte, error) {
+func (a adminClient) call(ctx context.Context, method, path string, body io.Reader) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
 	defer cancel()
 	request, err := a.request(ctx, method, path, body)
@@ -78,7 +77,7 @@ func (a adminAPI) call(ctx context.Context, method, path string, body io.Reader)
 	return text, nil
 }
 
-func (a adminAPI) request(ctx context.Context, method, path string, body io.Reader) (*http.Request, error) {
+func (a adminClient) request(ctx context.Context, method, path string, body io.Reader) (*http.Request, error) {
 	request, err := http.NewRequestWithContext(ctx, method, a.url()+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("--admin: %w", err)
@@ -103,8 +102,8 @@ func (a adminAPI) request(ctx context.Context, method, path string, body io.Read
 	return request, nil
 }
 
-// url is where the admin API is. HOST alone has the usual port, a URL has its scheme's.
-func (a adminAPI) url() string {
+// url returns the base URL. A bare HOST gets the default admin port.
+func (a adminClient) url() string {
 	base := strings.TrimRight(a.base, "/")
 	if strings.Contains(base, "://") {
 		return base
@@ -118,7 +117,7 @@ func (a adminAPI) url() string {
 	return "http://" + base
 }
 
-func (a adminAPI) tls() (*tls.Config, error) {
+func (a adminClient) tls() (*tls.Config, error) {
 	if a.caFile == "" {
 		return nil, nil
 	}
@@ -133,7 +132,7 @@ func (a adminAPI) tls() (*tls.Config, error) {
 	return &tls.Config{RootCAs: roots}, nil
 }
 
-// messageOf is the message of an error of the gateway, or the text that came, printable.
+// messageOf returns the escaped message of an error response, or the start of its body.
 func messageOf(text []byte) string {
 	var e struct{ Error struct{ Message string } }
 	if json.Unmarshal(text, &e) == nil && e.Error.Message != "" {

@@ -18,7 +18,7 @@ const supervisesFor = "KVCA_TEST_SUPERVISES_FOR"
 
 func TestAnEngineEndsWithAnAgentThatIsKilled(t *testing.T) {
 	if file := os.Getenv(supervisesFor); file != "" {
-		p := &supervised{argv: []string{"sh", "-c", `echo $$ > "$0"; exec sleep 1000`, file}, env: os.Environ(), grace: time.Second, log: slog.New(slog.DiscardHandler), out: io.Discard, errs: io.Discard}
+		p := &supervisor{argv: []string{"sh", "-c", `echo $$ > "$0"; exec sleep 1000`, file}, env: os.Environ(), grace: time.Second, log: slog.New(slog.DiscardHandler), out: io.Discard, errs: io.Discard}
 		t.Fatal(p.run(t.Context()))
 	}
 	file := filepath.Join(t.TempDir(), "pid")

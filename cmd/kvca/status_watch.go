@@ -13,11 +13,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// watchInterval is the time between two pictures of `status --watch`.
+// watchInterval is the refresh interval of `status --watch`.
 const watchInterval = time.Second
 
-// watchStatus shows the status until the context ends: on a terminal as one picture
-// that is drawn again, else as one block after the other.
+// watchStatus shows the status until interrupted: redrawn on a terminal, otherwise block after
+// block.
 func watchStatus(c *cli.Context) error {
 	ctx, stop := signal.NotifyContext(c.Context, os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -64,7 +64,7 @@ func showBlock(c *cli.Context) error {
 		return err
 	}
 	lines := []string{""}
-	if t := fetchTraffic(c.Context, adminOf(c)); t != nil {
+	if t := fetchTraffic(c.Context, newAdminClient(c)); t != nil {
 		lines = append(lines, t.lines()...)
 	}
 	lines = append(lines, time.Now().Format(time.DateTime), "")
@@ -72,19 +72,19 @@ func showBlock(c *cli.Context) error {
 	return err
 }
 
-// drawStatus draws one picture. A node that does not answer is not the end: it may
-// be starting again.
+// drawStatus draws one screen. It shows errors instead of failing, since the node may be
+// restarting.
 func drawStatus(c *cli.Context, out *os.File) error {
-	p := picture{at: time.Now()}
+	p := statusScreen{at: time.Now()}
 	p.width, p.height, _ = terminalSize(out)
-	p.status, _, p.fault = fetchStatus(c.Context, adminOf(c))
+	p.status, _, p.fault = fetchStatus(c.Context, newAdminClient(c))
 	if p.fault == nil {
-		p.traffic = fetchTraffic(c.Context, adminOf(c))
+		p.traffic = fetchTraffic(c.Context, newAdminClient(c))
 	}
 	return draw(out, p.lines())
 }
 
-// What a terminal is told; see ECMA-48 and xterm's ctlseqs.
+// Terminal control sequences; see ECMA-48 and xterm's ctlseqs.
 const (
 	enterScreen = "\x1b[?1049h\x1b[?25l" // another screen, without cursor
 	leaveScreen = "\x1b[?25h\x1b[?1049l"
@@ -93,7 +93,7 @@ const (
 	restBelow   = "\x1b[J"
 )
 
-// onScreen gives back the terminal as it was found.
+// onScreen runs f on the alternate screen and restores the terminal afterwards.
 func onScreen(out io.Writer, f func() error) error {
 	if _, err := io.WriteString(out, enterScreen); err != nil {
 		return err
@@ -102,7 +102,7 @@ func onScreen(out io.Writer, f func() error) error {
 	return f()
 }
 
-// draw writes over the picture before: what does not change does not flicker.
+// draw overwrites the previous screen without clearing it, to avoid flicker.
 func draw(out io.Writer, lines []string) error {
 	text := home
 	for i, line := range lines {

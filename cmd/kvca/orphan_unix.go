@@ -1,7 +1,0 @@
-//go:build unix && !linux
-
-package main
-
-import "syscall"
-
-func endWithUs(*syscall.SysProcAttr) {} // only Linux can
