@@ -14,7 +14,7 @@ type serializer interface {
 	// text appends a string by itself.
 	text(dst []byte, s string) []byte
 	// block appends a block: parent, tokens and extras.
-	block(dst, parent []byte, tokens []uint32, extras []extra, untagged bool) []byte
+	block(dst, parent []byte, tokens []uint32, extras []extra) []byte
 }
 
 // algorithm is a way of hashing blocks.

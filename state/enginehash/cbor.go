@@ -20,7 +20,7 @@ func (cbor) text(dst []byte, s string) []byte {
 	return append(cborHead(dst, cborText, uint64(len(s))), s...)
 }
 
-func (c cbor) block(dst, parent []byte, tokens []uint32, extras []extra, untagged bool) []byte {
+func (c cbor) block(dst, parent []byte, tokens []uint32, extras []extra) []byte {
 	dst = cborHead(dst, cborArray, 3)
 	dst = append(cborHead(dst, cborBytes, uint64(len(parent))), parent...)
 	dst = cborHead(dst, cborArray, uint64(len(tokens)))
@@ -32,20 +32,16 @@ func (c cbor) block(dst, parent []byte, tokens []uint32, extras []extra, untagge
 	}
 	dst = cborHead(dst, cborArray, uint64(len(extras)))
 	for i := range extras {
-		dst = c.extra(dst, &extras[i], untagged)
+		dst = c.extra(dst, &extras[i])
 	}
 	return dst
 }
 
-func (c cbor) extra(dst []byte, e *extra, untagged bool) []byte {
-	switch {
-	case untagged && e.kind == extraMedia:
-		return cborInt(c.text(cborHead(dst, cborArray, 2), e.a), e.offset)
-	case untagged:
-		return c.text(dst, e.a)
-	case e.kind == extraLoRA:
+func (c cbor) extra(dst []byte, e *extra) []byte {
+	switch e.kind {
+	case extraLoRA:
 		return c.text(c.text(c.text(cborHead(dst, cborArray, 3), tagLoRA), e.a), e.b)
-	case e.kind == extraMedia:
+	case extraMedia:
 		return cborInt(c.text(c.text(cborHead(dst, cborArray, 3), tagMedia), e.a), e.offset)
 	default:
 		return c.text(c.text(cborHead(dst, cborArray, 2), tagSalt), e.a)

@@ -35,9 +35,8 @@ type Media struct {
 // Chain computes the hashes of one configuration of engines.
 type Chain struct {
 	algorithm
-	none     [maxDigest]byte
-	untagged bool
-	scratch  *sync.Pool // of *scratch
+	none    [maxDigest]byte
+	scratch *sync.Pool // of *scratch
 }
 
 // scratch is what the computation of one block's digest needs.
@@ -68,19 +67,8 @@ func New(name, seed string) (*Chain, error) {
 	return c, nil
 }
 
-// Untagged is the same chain as engines before the tags of extras compute it. It
-// differs where a prompt has an adapter, media or a salt.
-func (c *Chain) Untagged() *Chain {
-	u := *c
-	u.untagged = true
-	return &u
-}
-
 // Name is the algorithm's, as given to New.
 func (c *Chain) Name() string { return c.name }
-
-// DigestSize is the length of a digest in bytes.
-func (c *Chain) DigestSize() int { return c.size }
 
 // Append appends the wire hashes of the prompt's full blocks. A block size below 1
 // has no blocks.
@@ -88,13 +76,6 @@ func (c *Chain) Append(dst []uint64, p *Prompt, blockSize int) []uint64 {
 	c.each(p, blockSize, func(digest []byte) {
 		dst = append(dst, binary.BigEndian.Uint64(digest[len(digest)-8:]))
 	})
-	return dst
-}
-
-// AppendDigests appends the whole digests of the prompt's full blocks one after
-// the other, as engines name blocks where VLLM_KV_EVENTS_USE_INT_BLOCK_HASHES=0.
-func (c *Chain) AppendDigests(dst []byte, p *Prompt, blockSize int) []byte {
-	c.each(p, blockSize, func(digest []byte) { dst = append(dst, digest...) })
 	return dst
 }
 
@@ -113,7 +94,7 @@ func (c *Chain) each(p *Prompt, blockSize int, yield func(digest []byte)) {
 			media = media[1:]
 		}
 		s.extras = appendExtras(s.extras[:0], p, media, from, to)
-		s.bytes = c.serial.block(s.bytes[:0], s.digest[:c.size], p.Tokens[from:to], s.extras, c.untagged)
+		s.bytes = c.serial.block(s.bytes[:0], s.digest[:c.size], p.Tokens[from:to], s.extras)
 		c.hash(&s.digest, s.bytes)
 		yield(s.digest[:c.size])
 	}

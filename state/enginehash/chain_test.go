@@ -91,14 +91,12 @@ func TestExtrasChangeWhatTheyConcern(t *testing.T) {
 		{"media to the second block's end", func(p *Prompt) { p.Media = []Media{{ID: "x", Offset: 31, Length: 1}} }, 1},
 	} {
 		for name := range algorithms {
-			for _, c := range []*Chain{mustNew(t, name, "0"), mustNew(t, name, "0").Untagged()} {
-				p := plain
-				row.set(&p)
-				a, b := c.Append(nil, &plain, 16), c.Append(nil, &p, 16)
-				for i := range a {
-					if same := a[i] == b[i]; same != (i < row.first) {
-						t.Errorf("%s, %s: block %d equal: %v", name, row.what, i, same)
-					}
+			c, p := mustNew(t, name, "0"), plain
+			row.set(&p)
+			a, b := c.Append(nil, &plain, 16), c.Append(nil, &p, 16)
+			for i := range a {
+				if same := a[i] == b[i]; same != (i < row.first) {
+					t.Errorf("%s, %s: block %d equal: %v", name, row.what, i, same)
 				}
 			}
 		}

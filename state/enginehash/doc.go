@@ -28,10 +28,9 @@
 //
 // In this order: the adapter in each block, the media items that overlap the
 // block, the cache salt in the first block. Engines since 0.32 at the latest tag
-// them, and hash the adapter's path too; Untagged gives the form before that.
+// them, and hash the adapter's path too; the untagged form of older engines is not computed.
 //
-//	tagged    ["lora", name, path]  ["mm", id, offset from the block's start]  ["cache_salt", salt]
-//	untagged  name                  [id, offset from the block's start]        salt
+//	["lora", name, path]  ["mm", id, offset from the block's start]  ["cache_salt", salt]
 //
 // Prompt embeddings are not known to a gateway and not covered.
 //

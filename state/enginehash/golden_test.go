@@ -18,7 +18,6 @@ import (
 type goldenCase struct {
 	Algo      string      `json:"algo"`
 	Seed      string      `json:"seed"`
-	Untagged  bool        `json:"untagged"`
 	BlockSize int         `json:"block_size"`
 	Tokens    [][2]uint64 `json:"tokens"` // each from a first one to before another
 	LoRA      string      `json:"lora"`
@@ -47,9 +46,6 @@ func (g *goldenCase) check(t interface{ Errorf(string, ...any) }, name string) {
 		t.Errorf("%s: %v", name, err)
 		return
 	}
-	if g.Untagged {
-		c = c.Untagged()
-	}
 	got := c.AppendDigests(nil, g.prompt(), g.BlockSize)
 	for i, want := range g.Digests {
 		if len(got) < (i+1)*c.DigestSize() {
@@ -57,7 +53,7 @@ func (g *goldenCase) check(t interface{ Errorf(string, ...any) }, name string) {
 			return
 		}
 		if d := hex.EncodeToString(got[i*c.DigestSize() : (i+1)*c.DigestSize()]); d != want {
-			t.Errorf("%s (%s, untagged %v): block %d is %s, want %s", name, g.Algo, g.Untagged, i, d, want)
+			t.Errorf("%s (%s): block %d is %s, want %s", name, g.Algo, i, d, want)
 			return
 		}
 	}
@@ -155,7 +151,7 @@ func TestHashedBytesAreTheEngines(t *testing.T) {
 		got        []byte
 	}{
 		{"seed", want.Seed, c.serial.text(nil, "0")},
-		{"block", want.Unsalted, c.serial.block(nil, c.none[:], tokens, nil, false)},
+		{"block", want.Unsalted, c.serial.block(nil, c.none[:], tokens, nil)},
 		{"salted block", want.Salted, c.serial.block(nil, c.none[:], tokens, salt, false)},
 	} {
 		if got := hex.EncodeToString(row.got); got != row.want {
@@ -165,7 +161,7 @@ func TestHashedBytesAreTheEngines(t *testing.T) {
 }
 
 // The table of vLLM at about 0.27, when extras had no tags.
-func TestUntaggedHashesAreThoseOfEarlierEngines(t *testing.T) {
+func TestPlainHashesAreThoseOfEarlierEngines(t *testing.T) {
 	for _, row := range []struct {
 		algo, seed             string
 		block1, block2, salted uint64
@@ -189,9 +185,6 @@ func TestUntaggedHashesAreThoseOfEarlierEngines(t *testing.T) {
 			t.Errorf("%s, seed %q: got %v, want %d and %d", row.algo, row.seed, got, row.block1, row.block2)
 		}
 		p.Salt = "salt"
-		if got := tagged.Untagged().Append(nil, p, 16); row.salted != 0 && got[0] != row.salted {
-			t.Errorf("%s, seed %q, salted: got %v, want %d", row.algo, row.seed, got[0], row.salted)
-		}
 		if tagged.Append(nil, p, 16)[0] == row.salted {
 			t.Errorf("%s, seed %q: the tag of the salt changes nothing", row.algo, row.seed)
 		}
@@ -205,7 +198,7 @@ func TestPickleIsPythons(t *testing.T) {
 	}
 	text := rapid.StringN(2, 40, 80) // one character is one object in Python, wherever it occurs
 	draw := rapid.Custom(func(t *rapid.T) goldenCase {
-		g := goldenCase{Algo: "sha256", Seed: text.Draw(t, "seed"), Untagged: rapid.Bool().Draw(t, "untagged"), BlockSize: rapid.IntRange(1, 40).Draw(t, "block size")}
+		g := goldenCase{Algo: "sha256", Seed: text.Draw(t, "seed"), BlockSize: rapid.IntRange(1, 40).Draw(t, "block size")}
 		for range rapid.IntRange(0, 5).Draw(t, "spans") {
 			first := rapid.Uint64Range(0, 1<<32-30).Draw(t, "first")
 			g.Tokens = append(g.Tokens, [2]uint64{first, first + rapid.Uint64Range(0, 30).Draw(t, "tokens")})
@@ -260,4 +253,14 @@ func TestWireHashIsTheEndOfTheDigest(t *testing.T) {
 			}
 		}
 	}
+}
+
+// DigestSize is the length of a digest in bytes.
+func (c *Chain) DigestSize() int { return c.size }
+
+// AppendDigests appends the whole digests of the prompt's full blocks one after
+// the other, as engines name blocks where VLLM_KV_EVENTS_USE_INT_BLOCK_HASHES=0.
+func (c *Chain) AppendDigests(dst []byte, p *Prompt, blockSize int) []byte {
+	c.each(p, blockSize, func(digest []byte) { dst = append(dst, digest...) })
+	return dst
 }

@@ -52,7 +52,7 @@ func (pickle) text(dst []byte, s string) []byte {
 	return p.end()
 }
 
-func (pickle) block(dst, parent []byte, tokens []uint32, extras []extra, untagged bool) []byte {
+func (pickle) block(dst, parent []byte, tokens []uint32, extras []extra) []byte {
 	p := newPickler(dst)
 	p.b = append(append(p.b, pickleBytes8, byte(len(parent))), parent...)
 	p.memoize()
@@ -67,7 +67,7 @@ func (pickle) block(dst, parent []byte, tokens []uint32, extras []extra, untagge
 	} else {
 		p.beginTuple(len(extras))
 		for i := range extras {
-			p.extra(&extras[i], untagged)
+			p.extra(&extras[i])
 		}
 		p.endTuple(len(extras))
 	}
@@ -75,20 +75,14 @@ func (pickle) block(dst, parent []byte, tokens []uint32, extras []extra, untagge
 	return p.end()
 }
 
-func (p *pickler) extra(e *extra, untagged bool) {
-	switch {
-	case untagged && e.kind == extraMedia:
-		p.str(e.a)
-		p.int(e.offset)
-		p.endTuple(2)
-	case untagged:
-		p.str(e.a)
-	case e.kind == extraLoRA:
+func (p *pickler) extra(e *extra) {
+	switch e.kind {
+	case extraLoRA:
 		p.str(tagLoRA)
 		p.str(e.a)
 		p.str(e.b)
 		p.endTuple(3)
-	case e.kind == extraMedia:
+	case extraMedia:
 		p.mediaTag()
 		p.str(e.a)
 		p.int(e.offset)

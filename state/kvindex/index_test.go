@@ -235,7 +235,6 @@ func (w *world) check(t *rapid.T, r *Result) {
 	want := w.m.lookup(p)
 	for _, x := range []*Index{w.x, w.copied} {
 		x.Lookup(p, r)
-		var slots []state.Slot
 		for s := range state.Slot(8) {
 			got, ok := r.Of(s)
 			got.BlockSize = 0 // the model does not say
@@ -243,14 +242,6 @@ func (w *world) check(t *rapid.T, r *Result) {
 			if ok != heard || ok != x.Heard(s) || got != match {
 				t.Fatalf("slot %d: got %+v, %v, want %+v, %v of %+v", s, got, ok, match, heard, p)
 			}
-			if match.Tokens > 0 {
-				slots = append(slots, s)
-			}
-		}
-		got := slices.Clone(r.Slots())
-		slices.Sort(got)
-		if !slices.Equal(got, slots) {
-			t.Fatalf("Slots() = %v, want %v", got, slots)
 		}
 	}
 }

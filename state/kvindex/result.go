@@ -25,7 +25,6 @@ type Match struct {
 // time.
 type Result struct {
 	view  *view
-	slots []state.Slot
 	rows  []row // by slot
 	stamp uint32
 	// byRank has the matches of all backends with several ranks.
@@ -96,13 +95,9 @@ func (r *Result) AppendRanks(dst []RankMatch, s state.Slot) []RankMatch {
 	return dst
 }
 
-// Slots are the backends that hold anything of the prompt, in no order. The slice
-// is valid until the next lookup.
-func (r *Result) Slots() []state.Slot { return r.slots }
-
 // begin empties the result for a lookup in a view.
 func (r *Result) begin(v *view) {
-	r.view, r.slots, r.byRank = v, r.slots[:0], r.byRank[:0]
+	r.view, r.byRank = v, r.byRank[:0]
 	if r.stamp++; r.stamp == 0 {
 		clear(r.rows)
 		r.stamp = 1
@@ -120,12 +115,9 @@ func (r *Result) add(at seat, tokens int, slower [Tiers - 1]int32) {
 	}
 	old := &r.rows[at.slot]
 	now := row{stamp: r.stamp, rank: at.rank, tokens: int32(tokens), slower: slower}
-	if old.stamp != r.stamp {
-		r.slots = append(r.slots, at.slot)
-	} else if !now.better(old) {
-		return
+	if old.stamp != r.stamp || now.better(old) {
+		*old = now
 	}
-	*old = now
 }
 
 func (r *row) better(o *row) bool {

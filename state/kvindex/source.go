@@ -133,9 +133,6 @@ func (s *Source) firstBlockSize() int64 {
 	return int64(s.origin.BlockSize)
 }
 
-// Origin is what the source was opened with.
-func (s *Source) Origin() Origin { return s.origin }
-
 // Watch has w called with the net changes of keys after each Store, Remove, Put,
 // Reset and Forget that has any, by the goroutine that called that and one
 // at a time. The changes are valid during the call; reset means that the source holds

@@ -234,11 +234,11 @@ func TestNumbersAreUsedAgain(t *testing.T) {
 		if err := last.Store(stored(1, 2)); err != nil {
 			t.Fatal(err)
 		}
-		if got := tokensOf(x, p, last.Origin().Slot); got != 4 {
+		if got := tokensOf(x, p, last.origin.Slot); got != 4 {
 			t.Fatalf("%d tokens", got)
 		}
 		last.Reset()
-		if got := tokensOf(x, p, last.Origin().Slot); got != 0 {
+		if got := tokensOf(x, p, last.origin.Slot); got != 0 {
 			t.Fatalf("%d tokens after Reset", got)
 		}
 	}

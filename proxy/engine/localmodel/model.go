@@ -46,12 +46,6 @@ func Open(dir string) (*Model, error) {
 	return m, nil
 }
 
-// NoChat is why chat requests aren't supported, nil if they are.
-func (m *Model) NoChat() error { return m.noChat }
-
-// Vocabulary is one more than the highest token id.
-func (m *Model) Vocabulary() int { return m.tokens.Vocabulary() }
-
 // rendersItself are the kinds of models that vLLM has renderers in code for.
 var rendersItself = []string{"gpt_oss", "deepseek_v32", "deepseek_v4", "kimi_k3"}
 

@@ -187,8 +187,8 @@ func TestOpenSaysWhichFileIsBad(t *testing.T) {
 		t.Errorf("empty folder: got %v", err)
 	}
 	m, err := small(t, map[string]string{"chat_template.jinja": "{% if %}"})
-	if err != nil || m.NoChat() == nil {
-		t.Errorf("bad template: got %v, %v, want a model without chat", err, m.NoChat())
+	if err != nil || m.noChat == nil {
+		t.Errorf("bad template: got %v, %v, want a model without chat", err, m.noChat)
 	}
 }
 

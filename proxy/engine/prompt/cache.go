@@ -18,9 +18,8 @@ type entry struct {
 	// several is whether these are the first of more than one prompt.
 	several bool
 	source  string
-	// by is the way that it was found, nil where the engine itself told with an
-	// answer; epoch is that way's at the time. A way that has been thrown out takes
-	// what it found with it.
+	// by is the method that found the tokens, and epoch its epoch at the time. The entry is stale
+	// once that method has been dropped.
 	by    *wayState
 	epoch uint32
 }
@@ -88,10 +87,4 @@ func (c *cache) put(key uint64, e *entry) {
 	for c.bytes += size; c.bytes > c.maxBytes; {
 		c.list.RemoveOldest()
 	}
-}
-
-func (c *cache) size() (entries int, bytes int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.list.Len(), c.bytes
 }

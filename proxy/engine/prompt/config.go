@@ -1,6 +1,7 @@
 package prompt
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -25,8 +26,8 @@ const (
 	// PreferEngine asks engines; the local way, if proven equal, only where none of
 	// them can tell.
 	PreferEngine Preference = "engine"
-	// PreferLocal takes the local way from the start, unproven. What engines report
-	// of their prompts still throws it out where it is wrong.
+	// PreferLocal takes the local way from the start, unproven. A self-test still drops it
+	// if it is wrong.
 	PreferLocal Preference = "local"
 )
 
@@ -106,31 +107,24 @@ func (c Config) validate() error {
 }
 
 func (c Config) withDefaults(processors int) Config {
-	orElse(&c.Budget, 20*time.Millisecond)
-	orElse(&c.BudgetShare, 0.03)
-	orElse(&c.MaxBudget, max(c.Budget, 250*time.Millisecond))
+	c.Budget = cmp.Or(c.Budget, 20*time.Millisecond)
+	c.BudgetShare = cmp.Or(c.BudgetShare, 0.03)
+	c.MaxBudget = cmp.Or(c.MaxBudget, max(c.Budget, 250*time.Millisecond))
 	c.Budget = min(c.Budget, c.MaxBudget)
-	orElse(&c.PrefillRate, 8000)
-	orElse(&c.CacheBytes, 64<<20)
-	orElse(&c.MaxBackground, 64)
-	orElse(&c.CallTimeout, 10*time.Second)
-	orElse(&c.MaxPerEngine, 16)
-	orElse(&c.MaxBodyBytes, 256<<20)
-	orElse(&c.LocalParallel, processors)
-	orElse(&c.RetryAfter, 5*time.Minute)
-	orElse(&c.SelfTestTimeout, 15*time.Second)
-	orElse(&c.Preference, Auto)
+	c.PrefillRate = cmp.Or(c.PrefillRate, 8000)
+	c.CacheBytes = cmp.Or(c.CacheBytes, 64<<20)
+	c.MaxBackground = cmp.Or(c.MaxBackground, 64)
+	c.CallTimeout = cmp.Or(c.CallTimeout, 10*time.Second)
+	c.MaxPerEngine = cmp.Or(c.MaxPerEngine, 16)
+	c.MaxBodyBytes = cmp.Or(c.MaxBodyBytes, 256<<20)
+	c.LocalParallel = cmp.Or(c.LocalParallel, processors)
+	c.RetryAfter = cmp.Or(c.RetryAfter, 5*time.Minute)
+	c.SelfTestTimeout = cmp.Or(c.SelfTestTimeout, 15*time.Second)
+	c.Preference = cmp.Or(c.Preference, Auto)
 	if c.Local == nil {
 		c.Local = func(string) Local { return nil }
 	}
 	return c
-}
-
-func orElse[T comparable](v *T, standard T) {
-	var zero T
-	if *v == zero {
-		*v = standard
-	}
 }
 
 // bytesPerToken is what a token takes of a CBR, on average.

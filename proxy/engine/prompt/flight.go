@@ -23,7 +23,6 @@ type flight struct {
 	model     *model
 	ctx       context.Context
 	cancel    context.CancelFunc
-	begin     time.Time
 	bodyBytes int64
 
 	// Of the service's lock:
@@ -72,7 +71,6 @@ func (s *Service) register(r *Request) (f *flight, begun bool, failure *Failure)
 		s.flights[r.Key] = f
 	}
 	s.bodyBytes += f.bodyBytes
-	s.inFlight++
 	s.wg.Add(1)
 	return f, true, nil
 }
@@ -100,7 +98,7 @@ func (s *Service) refuse(r *Request, m *model, plan []way) *Failure {
 // newFlight is a flight with its first waiter, yet without what is copied.
 func (s *Service) newFlight(r *Request, m *model, plan []way) *flight {
 	f := &flight{
-		key: r.Key, cacheKey: r.cacheKey(), name: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m, begin: time.Now(),
+		key: r.Key, cacheKey: r.cacheKey(), name: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m,
 		bodyBytes: int64(len(r.Body)), waiters: 1, done: make(chan struct{}),
 	}
 	f.ctx, f.cancel = context.WithTimeout(s.ctx, s.cfg.CallTimeout)
@@ -167,12 +165,10 @@ func (s *Service) fly(f *flight) {
 		e.key = f.key
 		s.cache.put(f.cacheKey, e)
 	}
-	s.count.flight(time.Since(f.begin))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.forget(f)
 	s.bodyBytes -= f.bodyBytes
-	s.inFlight--
 	if f.background {
 		s.background--
 	}

@@ -236,3 +236,26 @@ func (c *cutter) Do(context.Context, string, string, http.Header, []byte) (*http
 	text := io.MultiReader(strings.NewReader(`{"token_ids":[1,`), iotest.ErrReader(errors.New("reset by peer")))
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(text)}, nil
 }
+
+func (c *cache) size() (entries int, bytes int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.list.Len(), c.bytes
+}
+
+// sizes is what a service holds.
+type sizes struct {
+	CacheEntries, InFlight, Background int
+	CacheBytes, BodyBytes              int64
+}
+
+func (s *Service) sizes() (st sizes) {
+	st.CacheEntries, st.CacheBytes = s.cache.size()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	st.Background, st.BodyBytes = s.background, s.bodyBytes
+	for _, calls := range s.busy {
+		st.InFlight += calls
+	}
+	return st
+}

@@ -2,13 +2,10 @@ package prompt
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 
 	"github.com/go-json-experiment/json/jsontext"
 )
-
-var errNotObject = errors.New("not a JSON object")
 
 // lenient reads JSON as engines do: a key may repeat, a string may hold anything.
 var lenient = []jsontext.Options{jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true)}
@@ -16,56 +13,6 @@ var lenient = []jsontext.Options{jsontext.AllowDuplicateNames(true), jsontext.Al
 // decoder reads b where it lies.
 func decoder(b []byte) *jsontext.Decoder {
 	return jsontext.NewDecoder(bytes.NewBuffer(b), lenient...)
-}
-
-// eachMember calls f with the members of an object in their order, each value as
-// it is spelled. Values lie in b.
-func eachMember(b []byte, f func(name string, value []byte) error) error {
-	d := decoder(b)
-	if d.PeekKind() != '{' {
-		return errNotObject
-	}
-	if _, err := d.ReadToken(); err != nil {
-		return err
-	}
-	for d.PeekKind() != '}' {
-		name, err := d.ReadToken()
-		if err != nil {
-			return err
-		}
-		text := name.String()
-		value, err := d.ReadValue()
-		if err != nil {
-			return err
-		}
-		if err := f(text, value); err != nil {
-			return err
-		}
-	}
-	_, err := d.ReadToken()
-	return err
-}
-
-// eachElement calls f with the elements of an array.
-func eachElement(b []byte, f func(value []byte) error) error {
-	d := decoder(b)
-	if kind := d.PeekKind(); kind != '[' {
-		return fmt.Errorf("not a JSON array but %v", kind)
-	}
-	if _, err := d.ReadToken(); err != nil {
-		return err
-	}
-	for d.PeekKind() != ']' {
-		value, err := d.ReadValue()
-		if err != nil {
-			return err
-		}
-		if err := f(value); err != nil {
-			return err
-		}
-	}
-	_, err := d.ReadToken()
-	return err
 }
 
 func isNull(value []byte) bool { return len(value) == 0 || string(value) == "null" }
@@ -89,16 +36,6 @@ func unquote(value []byte) string {
 	return string(text)
 }
 
-// first is the first element of an array, as it is spelled.
-func first(list []byte) []byte {
-	var found []byte
-	_ = eachElement(list, func(v []byte) error {
-		found = v
-		return errNotObject // enough
-	})
-	return found
-}
-
 // quote spells a text so that it can stand between quotes.
 func quote(text string) (string, error) {
 	quoted, err := jsontext.AppendQuote(nil, text)
@@ -106,4 +43,26 @@ func quote(text string) (string, error) {
 		return "", fmt.Errorf("member name: %w", err)
 	}
 	return string(quoted[1 : len(quoted)-1]), nil
+}
+
+// eachMember calls f with the members of an object in their order. Values are slices of b.
+func eachMember(b []byte, f func(name string, value []byte) error) error {
+	w := walker{decoder(b)}
+	return w.members(func(name string) error {
+		value, err := w.d.ReadValue()
+		if err != nil {
+			return err
+		}
+		return f(name, value)
+	})
+}
+
+// first returns the first element of an array as it is spelled, or nil.
+func first(list []byte) []byte {
+	d := decoder(list)
+	if open, err := d.ReadToken(); err != nil || open.Kind() != '[' {
+		return nil
+	}
+	value, _ := d.ReadValue() // nil on an error
+	return value
 }

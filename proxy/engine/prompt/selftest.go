@@ -152,3 +152,14 @@ func (m *model) isDropped(w way) bool {
 	defer m.mu.Unlock()
 	return m.ways[w].dropped
 }
+
+// differ says where two lists of tokens part, for people.
+func differ(got, want []uint32) string {
+	n := min(len(got), len(want))
+	for i := range n {
+		if got[i] != want[i] {
+			return fmt.Sprintf("token %d is %d, the engine's %d", i, got[i], want[i])
+		}
+	}
+	return fmt.Sprintf("%d tokens, the engine's %d", len(got), len(want))
+}

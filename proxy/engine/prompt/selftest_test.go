@@ -172,3 +172,19 @@ func TestSelfTestIsBounded(t *testing.T) {
 		}
 	})
 }
+
+func TestSelfTestDropsAWrongTokenizerWithItsTokensAndRestoresIt(t *testing.T) {
+	e, wrong := &double{id: "a", handler: vllm()}, true
+	s := newService(t, Config{Preference: PreferLocal, Local: withLocal(func(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
+		if wrong {
+			return []uint32{7}, nil
+		}
+		return trueLocal(endpoint, body)
+	})})
+	want(t, s, chat(1, e), FromLocal, []uint32{7})
+	s.SelfTest(t.Context(), "m", []Engine{e})
+	want(t, s, chat(1, e), FromRender, hiIDs)
+	wrong = false
+	s.SelfTest(t.Context(), "m", []Engine{e})
+	want(t, s, chat(2, e), FromLocal, hiIDs)
+}

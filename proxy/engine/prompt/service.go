@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"runtime"
 	"sync"
-	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
@@ -24,7 +23,6 @@ type Service struct {
 	cache  *cache
 	models *lru.Cache[string, *model]
 	cores  chan struct{} // held while tokenizing locally
-	count  counters
 
 	ctx  context.Context // of calls; ends with Close
 	stop context.CancelFunc
@@ -33,7 +31,6 @@ type Service struct {
 	mu         sync.Mutex
 	closed     bool
 	flights    map[uint64]*flight // by key, while others may join
-	inFlight   int
 	background int
 	bodyBytes  int64
 	busy       map[string]int // calls in flight by engine, none without
@@ -81,7 +78,6 @@ func (s *Service) model(name string) *model {
 // Tokens returns the tokens of a request, or those of an earlier turn where they
 // can't be had within the budget. Any goroutine may call it.
 func (s *Service) Tokens(ctx context.Context, r *Request) (Answer, *Failure) {
-	begin := time.Now()
 	answer, failure := s.tokens(ctx, r)
 	if failure != nil {
 		if e := s.earlier(r); e != nil {
@@ -89,7 +85,6 @@ func (s *Service) Tokens(ctx context.Context, r *Request) (Answer, *Failure) {
 			answer.Exact, answer.Miss, failure = false, failure, nil
 		}
 	}
-	s.count.request(&answer, failure, time.Since(begin))
 	return answer, failure
 }
 

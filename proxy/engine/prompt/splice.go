@@ -3,6 +3,7 @@ package prompt
 import (
 	"bytes"
 	"errors"
+	"strconv"
 
 	"kvca/state/cbr"
 )
@@ -139,17 +140,10 @@ func templateArguments(kwargs, effort, documents []byte) ([]byte, error) {
 	if effortSet {
 		s.set("reasoning_effort", effort)
 		if isNull(s.get("enable_thinking")) {
-			s.set("enable_thinking", truth(string(effort) != `"none"`))
+			s.set("enable_thinking", strconv.AppendBool(nil, string(effort) != `"none"`))
 		}
 	}
 	return s.object(), nil
-}
-
-func truth(yes bool) []byte {
-	if yes {
-		return []byte("true")
-	}
-	return []byte("false")
 }
 
 // tokenizePrompt is the body for a completion: the first of its prompts.

@@ -43,7 +43,7 @@ func TestPromptWithoutKeyIsNotRemembered(t *testing.T) {
 	s := newService(t, Config{})
 	want(t, s, chat(0, e), FromRender, hiIDs)
 	want(t, s, chat(0, e), FromRender, hiIDs)
-	if st := s.Stats(); st.CacheEntries != 0 {
+	if st := s.sizes(); st.CacheEntries != 0 {
 		t.Errorf("%d entries in the cache", st.CacheEntries)
 	}
 }
@@ -116,7 +116,7 @@ func TestReasons(t *testing.T) {
 				r.Engines = []Engine{&double{id: "a", handler: c.handler}}
 			}
 			wantFailure(t, s, r, c.reason)
-			if st := s.Stats(); st.Failures[c.reason] != 1 || st.CacheEntries != 0 {
+			if st := s.sizes(); st.CacheEntries != 0 {
 				t.Errorf("stats are %+v", st)
 			}
 		})
@@ -158,7 +158,7 @@ func TestLateTokensServeTheNextTurn(t *testing.T) {
 		if waited := time.Since(begin); waited != 20*time.Millisecond {
 			t.Errorf("waited %v, want the budget of 20ms", waited)
 		}
-		if st := s.Stats(); st.Background != 1 || st.InFlight != 1 || st.BodyBytes != int64(len(hi)) {
+		if st := s.sizes(); st.Background != 1 || st.InFlight != 1 || st.BodyBytes != int64(len(hi)) {
 			t.Errorf("stats are %+v", st)
 		}
 		time.Sleep(time.Second)
@@ -172,15 +172,9 @@ func TestLateTokensServeTheNextTurn(t *testing.T) {
 		synctest.Wait()
 		want(t, s, chat(1, e), FromCache, hiIDs)
 		want(t, s, chat(2, e), FromCache, hiIDs)
-		st := s.Stats()
+		st := s.sizes()
 		if st.Background != 0 || st.InFlight != 0 || st.BodyBytes != 0 || len(s.flights) != 0 || len(s.busy) != 0 {
 			t.Errorf("something is left: %+v", st)
-		}
-		if st.Failures[Deadline] != 1 || st.Misses[Deadline] != 1 || st.Requests[FromEarlier] != 1 || st.Requests[FromCache] != 2 {
-			t.Errorf("counts are %+v", st)
-		}
-		if st.Searches.Count != 2 || st.Searches.Sum != 2*time.Second || st.Waited.Sum != 40*time.Millisecond {
-			t.Errorf("timings are %+v, %+v", st.Searches, st.Waited)
 		}
 	})
 }
@@ -205,7 +199,7 @@ func TestBackgroundIsBounded(t *testing.T) {
 			wantFailure(t, s, chat(key+1, e), Deadline)
 		}
 		synctest.Wait()
-		if st := s.Stats(); st.Background != 2 || st.InFlight != 2 {
+		if st := s.sizes(); st.Background != 2 || st.InFlight != 2 {
 			t.Errorf("%d in the background of %d in flight, want 2 of 2", st.Background, st.InFlight)
 		}
 	})
@@ -218,7 +212,7 @@ func TestFlightEndsAfterItsTimeout(t *testing.T) {
 		wantFailure(t, s, chat(1, e), Deadline)
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if st := s.Stats(); st.InFlight != 0 || st.Background != 0 {
+		if st := s.sizes(); st.InFlight != 0 || st.Background != 0 {
 			t.Errorf("stats are %+v", st)
 		}
 	})
@@ -234,7 +228,7 @@ func TestClientThatLeavesEndsItsFlight(t *testing.T) {
 			t.Errorf("got %v", f)
 		}
 		synctest.Wait()
-		if st := s.Stats(); st.InFlight != 0 {
+		if st := s.sizes(); st.InFlight != 0 {
 			t.Errorf("%d in flight", st.InFlight)
 		}
 	})
@@ -400,7 +394,6 @@ func TestEverythingAtOnce(t *testing.T) {
 					if a, f := s.Tokens(t.Context(), r); f == nil && !slices.Equal(a.Prompt.Tokens, hiIDs) {
 						t.Errorf("got %v", a)
 					}
-					s.Learn(r, hiIDs)
 					if i == 25 && w%5 == 0 {
 						s.SelfTest(t.Context(), "m", engines)
 					}
@@ -408,20 +401,12 @@ func TestEverythingAtOnce(t *testing.T) {
 			})
 		}
 		all.Wait()
-		st := s.Stats()
-		sum := uint64(0)
-		for _, n := range st.Requests {
-			sum += n
-		}
-		for _, n := range st.Failures {
-			sum += n
-		}
-		if sum != workers*requests || st.Wrong != 0 || st.CacheBytes > 8<<10 {
-			t.Errorf("%d requests counted: %+v", sum, st)
+		if st := s.sizes(); st.CacheBytes > 8<<10 {
+			t.Errorf("the cache exceeds its bound: %+v", st)
 		}
 		time.Sleep(11 * time.Second)
 		synctest.Wait()
-		if st := s.Stats(); st.InFlight != 0 || st.Background != 0 || st.BodyBytes != 0 || len(s.busy) != 0 || len(s.flights) != 0 {
+		if st := s.sizes(); st.InFlight != 0 || st.Background != 0 || st.BodyBytes != 0 || len(s.busy) != 0 || len(s.flights) != 0 {
 			t.Errorf("something is left: %+v", st)
 		}
 	})

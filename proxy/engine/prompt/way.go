@@ -57,35 +57,10 @@ type wayState struct {
 	dropped bool      // found wrong; until a self-test finds it right
 	proven  bool      // local only: a self-test found it equal to the engine's
 	problem string    // why it is not used, for people
-	checks  checks
-	failed  int    // calls since one that worked
-	failure string // the last of them
+	failed  int       // calls since one that worked
+	failure string    // the last of them
 	// epoch counts how often the way has been thrown out.
 	epoch atomic.Uint32
-}
-
-// checks are the last comparisons with what engines said of their own prompts.
-type checks struct {
-	wrong uint32 // a bit each, the newest lowest
-}
-
-// A way is thrown out when so many of the last so many comparisons failed.
-const (
-	maxWrong    = 3
-	checkWindow = 20
-)
-
-// add takes one more comparison and reports whether there are too many that failed.
-func (c *checks) add(right bool) bool {
-	c.wrong = c.wrong << 1 & (1<<checkWindow - 1)
-	if !right {
-		c.wrong |= 1
-	}
-	n := 0
-	for bits := c.wrong; bits != 0; bits &= bits - 1 {
-		n++
-	}
-	return n >= maxWrong
 }
 
 // model is what is known of the ways for one model.
@@ -181,27 +156,14 @@ func (m *model) isAbsent(w way, until time.Time, why string) {
 	}
 }
 
-// checked takes what a comparison of ids of a way's epoch came to, and reports
-// whether the way is thrown out by it.
-func (m *model) checked(s *wayState, epoch uint32, right bool, problem string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if s.dropped || s.epoch.Load() != epoch || !s.checks.add(right) {
-		return false
-	}
-	s.drop(problem)
-	return true
-}
-
 // drop throws a way out, and with it all that it found.
 func (s *wayState) drop(problem string) {
 	s.dropped, s.proven, s.problem = true, false, problem
-	s.checks = checks{}
 	s.epoch.Add(1)
 }
 
 // restore takes a way in again.
 func (s *wayState) restore() {
-	s.dropped, s.problem, s.absent, s.checks = false, "", time.Time{}, checks{}
+	s.dropped, s.problem, s.absent = false, "", time.Time{}
 	s.failed, s.failure = 0, ""
 }

@@ -40,20 +40,7 @@ func Compile(source string, special map[string]string) (*Template, error) {
 	}, nil
 }
 
-// Render renders the body of a chat request, as the client sent it.
-func (t *Template) Render(body []byte) (string, error) {
-	v, err := jinja.ReadJSON(body)
-	if err != nil {
-		return "", fmt.Errorf("chat request: %w", err)
-	}
-	request, ok := v.(*jinja.Dict)
-	if !ok {
-		return "", errors.New("chat request: want a JSON object")
-	}
-	return t.RenderRequest(request)
-}
-
-// RenderRequest is Render of a request that has been read, which stays as it is.
+// RenderRequest renders a parsed chat request, and does not change it.
 func (t *Template) RenderRequest(request *jinja.Dict) (string, error) {
 	if err := supported(request); err != nil {
 		return "", err

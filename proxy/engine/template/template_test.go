@@ -2,10 +2,13 @@ package template
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"kvca/proxy/engine/template/jinja"
 )
 
 const show = `{% for m in messages %}{{ m.role }}={{ m.content }};{% endfor %}`
@@ -96,4 +99,17 @@ func FuzzRender(f *testing.F) {
 			}
 		}
 	})
+}
+
+// Render renders the body of a chat request, as the client sent it.
+func (t *Template) Render(body []byte) (string, error) {
+	v, err := jinja.ReadJSON(body)
+	if err != nil {
+		return "", fmt.Errorf("chat request: %w", err)
+	}
+	request, ok := v.(*jinja.Dict)
+	if !ok {
+		return "", errors.New("chat request: want a JSON object")
+	}
+	return t.RenderRequest(request)
 }

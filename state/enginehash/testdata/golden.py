@@ -28,15 +28,14 @@ def algorithm(name):
 
 
 def extras(case, start, end):
-    bare = case.get("untagged", False)
     keys = []
     if case.get("lora"):
-        keys.append(case["lora"] if bare else ("lora", case["lora"], case["lora_path"]))
+        keys.append(("lora", case["lora"], case["lora_path"]))
     for ident, offset, length in case.get("media") or []:
         if offset < end and offset + length > start:
-            keys.append((ident, offset - start) if bare else ("mm", ident, offset - start))
+            keys.append(("mm", ident, offset - start))
     if start == 0 and case.get("salt"):
-        keys.append(case["salt"] if bare else ("cache_salt", case["salt"]))
+        keys.append(("cache_salt", case["salt"]))
     return tuple(keys) or None
 
 
