@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"bytes"
-	"math"
 	"net/http"
 	"slices"
 
@@ -177,7 +176,7 @@ func (w *responseScanner) scanData(b []byte) {
 	w.sawOutput = w.sawOutput || !w.isPrelude(b)
 	w.chunks++
 	if w.style == responsesStyle {
-		w.nextSequence = max(w.nextSequence, sequenceNumber(b)) + 1
+		w.nextSequence = max(w.nextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
 		w.queueFull = w.failed && w.meansFullQueue(b)
 	}
 	for _, prefix := range errorPrefixes {
@@ -241,22 +240,6 @@ func (w *responseScanner) feedTail(b []byte) {
 		w.usageText = append(w.usageText[:0], w.usageText[over:]...)
 	}
 	w.usageText = append(w.usageText, b...)
-}
-
-// sequenceNumber is the number that an event of the Responses API has, 0 for none.
-func sequenceNumber(event []byte) (n int64) {
-	const name = `"sequence_number":`
-	at := bytes.Index(event, []byte(name))
-	if at < 0 {
-		return 0
-	}
-	for _, c := range bytes.TrimLeft(event[at+len(name):], " ") {
-		if c < '0' || c > '9' || n > math.MaxInt64/100 {
-			break
-		}
-		n = 10*n + int64(c-'0')
-	}
-	return n
 }
 
 // findResponseID finds the id of a stored response in the beginning of an answer.

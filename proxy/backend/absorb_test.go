@@ -109,7 +109,7 @@ func TestOversizedMetricsAreAFailure(t *testing.T) {
 		f.engines["a"] = e
 		f.add(Config{ID: "a", URL: "http://a:80"})
 		time.Sleep(10 * time.Second)
-		if got := f.backend("a").Status().counts.scrapeFailures; got == 0 {
+		if got := f.backend("a").Status().counts.scrapeFailures.Load(); got == 0 {
 			t.Fatal("no failure counted")
 		}
 	})

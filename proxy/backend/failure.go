@@ -68,7 +68,7 @@ func Classify(err error, status int) Failure {
 // ClassifyAnswer names the failure that an answer of Do is, by its status and, of a 503, by what
 // it says: an engine whose queue is full is well.
 func ClassifyAnswer(resp *http.Response) Failure {
-	if resp.StatusCode == http.StatusServiceUnavailable && saysFull(resp) {
+	if text, ok := peekRefusal(resp, http.StatusServiceUnavailable); ok && MeansFullQueue(text) {
 		return NoFailure
 	}
 	return classifyStatus(resp.StatusCode)

@@ -1,10 +1,7 @@
 package backend
 
 import (
-	"bytes"
-	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -29,19 +26,6 @@ type missingPath struct {
 	path    string
 	backend *router.Backend
 	until   time.Time
-}
-
-// SaysNoPath reports whether an answer of Do says that the engine has nothing at the path, as
-// web servers do: a 404 of theirs says nothing of a model or a response. It reads the 404's
-// body, which can be read again afterwards.
-func SaysNoPath(resp *http.Response) bool {
-	e, ours := resp.Body.(*exchange)
-	if !ours || resp.StatusCode != http.StatusNotFound || resp.Header.Get("Content-Encoding") != "" {
-		return false
-	}
-	text := string(bytes.Join(bytes.Fields(e.peek(maxRefusalBytes)), nil))
-	// FastAPI (vLLM, SGLang), Go (Ollama), axum (TGI), llama.cpp.
-	return text == `{"detail":"NotFound"}` || text == "404pagenotfound" || text == "" || strings.Contains(text, `"FileNotFound"`)
 }
 
 // MissPath notes for a minute that a backend has no such path.

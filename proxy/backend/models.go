@@ -225,3 +225,20 @@ func furtherOf(a, b ModelCard) map[string]json.RawMessage {
 	}
 	return all
 }
+
+// Lacks takes a model off the backend's list after the engine has refused it, as for an unloaded
+// adapter, and has the list read again soon. A configured list stays as it is.
+func (b *Backend) Lacks(model string) {
+	b.mu.Lock()
+	at := slices.Index(b.engine.models, model)
+	if at < 0 || len(b.config.Models) > 0 {
+		b.mu.Unlock()
+		return
+	}
+	b.engine.models = slices.Delete(slices.Clone(b.engine.models), at, at+1)
+	b.mu.Unlock()
+	b.pool.updateModels(b)
+	b.pool.log.Info("backend has a model no more", "backend", b.config.ID, "model", model)
+	b.relist.Store(true)
+	b.probeNow()
+}

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"kvca/router"
 )
 
@@ -43,7 +45,7 @@ type Pool struct {
 	slots     Slots
 	log       *slog.Logger
 	started   time.Time
-	metrics   *collector
+	metrics   prometheus.Collector
 	directory directory
 	adding    atomic.Bool // AddAll is at work
 	meeting   atomic.Bool // pending is not zero

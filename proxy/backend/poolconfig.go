@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -104,25 +105,16 @@ type Resolver interface {
 }
 
 func (c PoolConfig) withDefaults() PoolConfig {
-	duration := func(d *time.Duration, def time.Duration) {
-		if *d == 0 {
-			*d = def
-		}
-	}
-	duration(&c.HealthInterval, 2*time.Second)
-	duration(&c.HealthTimeout, 2*time.Second)
-	duration(&c.ScrapeInterval, time.Second)
-	duration(&c.ConnectTimeout, 2*time.Second)
-	duration(&c.UpgradeTimeout, 10*time.Second)
-	duration(&c.IdleTimeout, 4*time.Second)
-	duration(&c.SlowStart, 10*time.Second)
-	duration(&c.DiscoveryTimeout, 3*time.Second)
-	if c.MaxConns == 0 {
-		c.MaxConns = 1024
-	}
-	if c.BreakerFailures == 0 {
-		c.BreakerFailures = 3
-	}
+	c.HealthInterval = cmp.Or(c.HealthInterval, 2*time.Second)
+	c.HealthTimeout = cmp.Or(c.HealthTimeout, 2*time.Second)
+	c.ScrapeInterval = cmp.Or(c.ScrapeInterval, time.Second)
+	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 2*time.Second)
+	c.UpgradeTimeout = cmp.Or(c.UpgradeTimeout, 10*time.Second)
+	c.IdleTimeout = cmp.Or(c.IdleTimeout, 4*time.Second)
+	c.SlowStart = cmp.Or(c.SlowStart, 10*time.Second)
+	c.DiscoveryTimeout = cmp.Or(c.DiscoveryTimeout, 3*time.Second)
+	c.MaxConns = cmp.Or(c.MaxConns, 1024)
+	c.BreakerFailures = cmp.Or(c.BreakerFailures, 3)
 	if c.Dial == nil {
 		c.Dial = (&net.Dialer{Timeout: c.ConnectTimeout, KeepAliveConfig: keepAlive}).DialContext
 	}

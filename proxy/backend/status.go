@@ -26,13 +26,8 @@ type Status struct {
 	Weight      float64  `json:"weight"`
 	Speed       float64  `json:"speed"` // below the weight during a slow start
 
-	counts countersAt
+	counts *counters
 	scrape bool // the engine exposes its load
-}
-
-type countersAt struct {
-	staleRetries, probeFailures, scrapeFailures uint64
-	opens                                       [len(failureNames)]uint64
 }
 
 // Status lists the backends by ID.
@@ -59,22 +54,10 @@ func (b *Backend) Status() Status {
 		CacheTokens: load.CacheTokens, BlockTokens: load.BlockTokens, LoRA: load.LoRA,
 		LastError: b.cond.why(), Reason: b.cond.reason(), Zone: b.config.Zone, Weight: b.config.Weight,
 		Speed:  b.cond.speed(b.config.Weight, b.pool.config.SlowStart, time.Now()),
-		counts: b.count.read(), scrape: load.Known,
+		counts: &b.count, scrape: load.Known,
 	}
 	if b.config.CacheTokens > 0 {
 		s.CacheTokens = b.config.CacheTokens
 	}
 	return s
-}
-
-func (c *counters) read() countersAt {
-	at := countersAt{
-		staleRetries:   c.staleRetries.Load(),
-		probeFailures:  c.probeFailures.Load(),
-		scrapeFailures: c.scrapeFailures.Load(),
-	}
-	for i := range at.opens {
-		at.opens[i] = c.opens[i].Load()
-	}
-	return at
 }

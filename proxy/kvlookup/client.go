@@ -26,7 +26,7 @@ type Config struct {
 	LoadOnly map[string]bool
 	// Expect is called after a backend has computed new blocks, so it must publish events. Optional.
 	Expect func(*router.Backend)
-	// Sources lists the event sources, for status and metrics. Optional.
+	// Sources returns a new list of the event sources, for status and metrics. Optional.
 	Sources func() []Source
 	// Logger takes warnings; nil for none.
 	Logger *slog.Logger
@@ -66,5 +66,5 @@ func New(cfg Config) (*Client, error) {
 	if cfg.Registerer == nil {
 		return c, nil
 	}
-	return c, cfg.Registerer.Register(c.newCollector())
+	return c, c.registerState(cfg.Registerer)
 }

@@ -1,12 +1,16 @@
 package kvlookup
 
 import (
+	"errors"
+	"slices"
 	"strconv"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"kvca/internal/collect"
 	"kvca/proxy/engine/prompt"
+	"kvca/state/kvindex"
 )
 
 // metrics count lookups and how right they were. Labels are backends and closed sets.
@@ -47,83 +51,44 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return m
 }
 
-// indexMetrics reads the precise index and its sources when the metrics are gathered.
-type indexMetrics struct {
-	k       *Client
-	sources func() []Source
+// registerState adds the metrics of the index's size, and of the sources that this node reads
+// itself. The cluster counts the others.
+func (c *Client) registerState(reg prometheus.Registerer) error {
+	size := collect.One(c.cfg.Index.Stats)
+	size.Gauge("kvca_index_entries", "Entries of the precise index: blocks, once for each source that holds them.",
+		func(s kvindex.Stats) float64 { return float64(s.Entries) })
+	size.Gauge("kvca_index_blocks", "Distinct blocks in the precise index.",
+		func(s kvindex.Stats) float64 { return float64(s.Blocks) })
+	size.Gauge("kvca_index_bytes", "Memory that the precise index takes.",
+		func(s kvindex.Stats) float64 { return float64(s.Bytes) })
+	size.Gauge("kvca_index_max_bytes", "Bound on the memory of the precise index.",
+		func(s kvindex.Stats) float64 { return float64(s.MaxBytes) })
+	size.Counter("kvca_index_dropped_total", "Blocks that the precise index had no room for.",
+		func(s kvindex.Stats) float64 { return float64(s.Dropped) })
 
-	entries, blocks, bytes, maxBytes, dropped *prometheus.Desc
-	live, batches, events, gaps, replays      *prometheus.Desc
-	resets, damaged, lost                     *prometheus.Desc
-}
-
-// newCollector makes the metrics of the index's size and of its sources.
-func (c *Client) newCollector() prometheus.Collector {
-	desc := func(name, help string, labels ...string) *prometheus.Desc {
-		return prometheus.NewDesc("kvca_"+name, help, labels, nil)
+	own := func() []Source {
+		return slices.DeleteFunc(c.cfg.Sources(), func(s Source) bool { return s.By != byEvents })
 	}
-	source := func(name, help string, labels ...string) *prometheus.Desc {
-		return desc("events_"+name, help, append([]string{"backend", "rank"}, labels...)...)
-	}
-	return &indexMetrics{
-		k: c, sources: c.cfg.Sources,
-		entries:  desc("index_entries", "Entries of the precise index: blocks, once for each source that holds them."),
-		blocks:   desc("index_blocks", "Distinct blocks in the precise index."),
-		bytes:    desc("index_bytes", "Memory that the precise index takes."),
-		maxBytes: desc("index_max_bytes", "Bound on the memory of the precise index."),
-		dropped:  desc("index_dropped_total", "Blocks that the precise index had no room for."),
-		live:     source("live", "1 where this node knows what the engine holds, 0 where it does not."),
-		batches:  source("batches_total", "Batches of KV cache events that were applied."),
-		events:   source("total", "KV cache events in them."),
-		gaps:     source("gaps_total", "Times that batches were missing."),
-		replays:  source("replays_total", "Times that the engine was asked for them again."),
-		resets:   source("resets_total", "Times that what was known of the engine was forgotten.", "reason"),
-		damaged:  source("damaged_total", "Batches that could not be read."),
-		lost:     source("dropped_total", "Batches that this node had no room for; they are asked for again."),
-	}
-}
-
-// Describe names the series.
-func (m *indexMetrics) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{
-		m.entries, m.blocks, m.bytes, m.maxBytes, m.dropped, m.live, m.batches, m.events, m.gaps, m.replays, m.resets, m.damaged, m.lost,
-	} {
-		ch <- d
-	}
-}
-
-// Collect reads them all.
-func (m *indexMetrics) Collect(ch chan<- prometheus.Metric) {
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
-	}
-	counter := func(d *prometheus.Desc, v uint64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(v), labels...)
-	}
-	held := m.k.cfg.Index.Stats()
-	gauge(m.entries, float64(held.Entries))
-	gauge(m.blocks, float64(held.Blocks))
-	gauge(m.bytes, float64(held.Bytes))
-	gauge(m.maxBytes, float64(held.MaxBytes))
-	counter(m.dropped, held.Dropped)
-	for _, s := range m.sources() {
-		if s.By != byEvents {
-			continue // counted by the cluster
-		}
-		rank := strconv.Itoa(s.Rank)
-		live := 0.0
-		if s.State == "live" {
-			live = 1
-		}
-		gauge(m.live, live, s.Backend, rank)
-		counter(m.batches, s.Batches, s.Backend, rank)
-		counter(m.events, s.Events, s.Backend, rank)
-		counter(m.gaps, s.Gaps, s.Backend, rank)
-		counter(m.replays, s.Replays, s.Backend, rank)
-		counter(m.damaged, s.Damaged, s.Backend, rank)
-		counter(m.lost, s.Dropped, s.Backend, rank)
-		for reason, n := range s.Resets {
-			counter(m.resets, n, s.Backend, rank, reason)
-		}
-	}
+	events := collect.Rows(own, func(s Source) []string { return []string{s.Backend, strconv.Itoa(s.Rank)} }, "backend", "rank")
+	events.Gauge("kvca_events_live", "1 where this node knows what the engine holds, 0 where it does not.",
+		func(s Source) float64 { return collect.Bool(s.State == "live") })
+	events.Counter("kvca_events_batches_total", "Batches of KV cache events that were applied.",
+		func(s Source) float64 { return float64(s.Batches) })
+	events.Counter("kvca_events_total", "KV cache events in them.",
+		func(s Source) float64 { return float64(s.Events) })
+	events.Counter("kvca_events_gaps_total", "Times that batches were missing.",
+		func(s Source) float64 { return float64(s.Gaps) })
+	events.Counter("kvca_events_replays_total", "Times that the engine was asked for them again.",
+		func(s Source) float64 { return float64(s.Replays) })
+	events.CounterVec("kvca_events_resets_total", "Times that what was known of the engine was forgotten.", "reason",
+		func(s Source, emit collect.Emit) {
+			for reason, n := range s.Resets {
+				emit(reason, float64(n))
+			}
+		})
+	events.Counter("kvca_events_damaged_total", "Batches that could not be read.",
+		func(s Source) float64 { return float64(s.Damaged) })
+	events.Counter("kvca_events_dropped_total", "Batches that this node had no room for; they are asked for again.",
+		func(s Source) float64 { return float64(s.Dropped) })
+	return errors.Join(reg.Register(size), reg.Register(events))
 }
