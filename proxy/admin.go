@@ -12,9 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/dashboard"
 	"kvca/proxy/kvlookup"
-	"kvca/proxy/live"
-	"kvca/proxy/page"
 	"kvca/router"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
@@ -28,7 +27,7 @@ type AdminConfig struct {
 	// Gatherer gives the metrics.
 	Gatherer prometheus.Gatherer
 	// Live is what the page shows of the last minutes; nil for no page.
-	Live *live.Live
+	Live *dashboard.History
 	// Awaits is whether the node still looks for its first backends; nil for no.
 	Awaits func() bool
 	// Draining is whether the node is on its way out: it then reports not ready.
@@ -70,8 +69,8 @@ func NewAdmin(c AdminConfig) http.Handler {
 	if c.Live != nil {
 		mux.HandleFunc("GET /live", c.Live.ServeLive)
 		mux.HandleFunc("GET /decisions", c.Live.ServeDecisions)
-		mux.Handle("GET /{$}", page.Handler())
-		mux.Handle("GET /page/", page.Handler())
+		mux.Handle("GET /{$}", dashboard.Handler())
+		mux.Handle("GET /page/", dashboard.Handler())
 	}
 	for path, h := range map[string]http.HandlerFunc{
 		"": pprof.Index, "cmdline": pprof.Cmdline, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
-	"kvca/proxy/record"
+	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -43,10 +43,10 @@ func TestAKeyInTheAddressIsNotServedAsNone(t *testing.T) {
 // book is an observer that remembers.
 type book struct {
 	mu   sync.Mutex
-	list []record.Record
+	list []observe.Record
 }
 
-func (b *book) Ended(r *record.Record) {
+func (b *book) Ended(r *observe.Record) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	c := *r
@@ -58,7 +58,7 @@ func (b *book) Ended(r *record.Record) {
 }
 
 // last waits for the n-th record.
-func (b *book) last(g *rig, n int) (r record.Record) {
+func (b *book) last(g *rig, n int) (r observe.Record) {
 	g.Helper()
 	g.await(fmt.Sprintf("record %d", n), func() bool {
 		b.mu.Lock()
@@ -232,7 +232,7 @@ func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 func TestEachRequestHasARecord(t *testing.T) {
 	b := new(book)
 	g := newRig(t, 2, with(func(c *rigConfig) {
-		c.Observers = []record.Observer{b}
+		c.Observers = []observe.Observer{b}
 		c.Tenants = people{"a": {Name: "acme"}}
 		c.Aliases = map[string]string{"alias": "m"}
 		c.TrustedProxies = prefixes("127.0.0.0/8", "10.0.0.0/8")
@@ -263,7 +263,7 @@ func TestEachRequestHasARecord(t *testing.T) {
 func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
 	queue := tenant.NewQueue(tenant.QueueConfig{MaxWaiting: 4, MaxWait: time.Minute}, nil)
 	b := new(book)
-	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue, c.Observers = 1, queue, []record.Observer{b} }))
+	g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue, c.Observers = 1, queue, []observe.Observer{b} }))
 	inside, let := make(chan string, 16), make(chan struct{})
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {

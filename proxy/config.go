@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/record"
+	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/cbr"
@@ -30,11 +30,11 @@ type Services struct {
 	Queue   *tenant.Queue
 	KVIndex KVIndex
 	// Observers get a record of each finished request.
-	Observers []record.Observer
+	Observers []observe.Observer
 	// WantsDetail reports whether the next decision should list its candidates for observers.
 	WantsDetail func() bool
 	// Tracer makes a span of each request.
-	Tracer record.Tracer
+	Tracer observe.Tracer
 	// Logger takes events; per-request lines are at debug level. Default: slog's.
 	Logger *slog.Logger
 	// Registerer takes the metrics.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/kvlookup"
-	"kvca/proxy/record"
+	"kvca/proxy/observe"
 	"kvca/router"
 )
 
@@ -30,8 +30,8 @@ type exchange struct {
 	ticket        *router.Ticket     // of the last attempt
 	cancel        context.CancelFunc // ends the requests to backends
 
-	span   record.Span   // nil without traces
-	result record.Record // times and counts so far
+	span   observe.Span   // nil without traces
+	result observe.Record // times and counts so far
 }
 
 // newExchange connects the stages of a request. It reserves nothing.
@@ -42,7 +42,7 @@ func (p *Proxy) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
 		client: &x.client, body: &x.body, blockSize: p.router.BlockSize(),
 		models: modelResolver{pool: p.pool, cfg: x.cfg, caller: &x.caller},
 	}
-	x.result = record.Record{Began: time.Now(), PromptTokens: -1, CachedTokens: -1, OutputTokens: -1}
+	x.result = observe.Record{Began: time.Now(), PromptTokens: -1, CachedTokens: -1, OutputTokens: -1}
 	return x
 }
 
@@ -154,7 +154,7 @@ func (x *exchange) publishRecord() {
 }
 
 // finalRecord completes the record. It returns a copy, since observers may keep it.
-func (x *exchange) finalRecord() *record.Record {
+func (x *exchange) finalRecord() *observe.Record {
 	r, c, parsed := x.result, &x.client, &x.routing.parsed
 	r.ID, r.Method, r.Status, r.Code = c.id, c.r.Method, c.status, c.code
 	r.Endpoint, r.Model, r.Duration = "other", parsed.Model, time.Since(r.Began)

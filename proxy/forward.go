@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/record"
+	"kvca/proxy/observe"
 	"kvca/router"
 )
 
@@ -118,7 +118,7 @@ func (o *outcome) status() int {
 }
 
 // endSpan ends the attempt's part of a trace, if there is one.
-func (o *outcome) endSpan(span record.Span) {
+func (o *outcome) endSpan(span observe.Span) {
 	switch {
 	case span == nil:
 	case o.failure == backend.NoFailure:

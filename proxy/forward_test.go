@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"kvca/proxy/kvlookup"
-	"kvca/proxy/record"
+	"kvca/proxy/observe"
 	"kvca/router"
 )
 
@@ -59,7 +59,7 @@ func TestBodyAndHeadersPassByteForByte(t *testing.T) {
 func TestEnginesGetAnIDOfEachAttempt(t *testing.T) {
 	b := new(book)
 	g := newRig(t, 2, with(func(c *rigConfig) {
-		c.Observers = []record.Observer{b}
+		c.Observers = []observe.Observer{b}
 		c.Tenants = people{"a": {Name: "a"}, "us": {Name: "us", Trusted: true}}
 	}))
 	var mu sync.Mutex

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"kvca/proxy/record"
+	"kvca/proxy/observe"
 )
 
 // metrics are what the proxy counts about requests. Labels come from closed
@@ -74,7 +74,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 }
 
-func (m *metrics) request(r *record.Record) {
+func (m *metrics) request(r *observe.Record) {
 	m.requests.WithLabelValues(r.Endpoint, r.Model, strconv.Itoa(r.Status)).Inc()
 	observeWithExemplar(m.duration.WithLabelValues(r.Endpoint), r.Duration.Seconds(), r.Trace)
 	if r.FirstByte > 0 {

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"kvca/internal/filewatch"
-	"kvca/proxy/accesslog"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
 	"kvca/proxy/engine/localmodel"
 	"kvca/proxy/listen"
+	"kvca/proxy/observe/accesslog"
+	"kvca/proxy/observe/trace"
 	"kvca/proxy/tenant"
-	"kvca/proxy/trace"
 )
 
 // checkStart tries the files and addresses that a node opens at startup, as the current user and

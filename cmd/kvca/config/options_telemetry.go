@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"time"
 
-	"kvca/proxy/accesslog"
+	"kvca/proxy/observe/accesslog"
 )
 
 // Telemetry holds the settings of the access log and of traces.

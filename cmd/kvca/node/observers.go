@@ -6,16 +6,16 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/proxy/accesslog"
 	"kvca/proxy/backend"
-	"kvca/proxy/live"
-	"kvca/proxy/record"
-	"kvca/proxy/trace"
+	"kvca/proxy/dashboard"
+	"kvca/proxy/observe"
+	"kvca/proxy/observe/accesslog"
+	"kvca/proxy/observe/trace"
 )
 
 // watchers are who looks on as requests end.
 type watchers struct {
-	live   *live.Live
+	live   *dashboard.History
 	log    *accesslog.Log // nil without
 	tracer *trace.Tracer  // nil without
 }
@@ -26,11 +26,11 @@ const watchersGrace = 3 * time.Second
 // openWatchers makes who looks on, before the proxy that they look on.
 func (n *Node) openWatchers() error {
 	s, w := n.settings, &n.watchers
-	w.live = live.New(live.Config{
+	w.live = dashboard.NewHistory(dashboard.HistoryConfig{
 		InFlight: func() int64 { return n.proxy.InFlight() },
 		Queued:   func() int64 { return n.services.Queue.WaitingAll() },
 	})
-	n.services.Observers, n.services.WantsDetail = []record.Observer{w.live}, w.live.WantsDetail
+	n.services.Observers, n.services.WantsDetail = []observe.Observer{w.live}, w.live.WantsDetail
 	if c := s.Telemetry.AccessLog; c.Path != "" {
 		key := binary.LittleEndian.AppendUint64(nil, s.Proxy.Key.K0)
 		c.Key, c.MaxBytes, c.Logger, c.Registerer = binary.LittleEndian.AppendUint64(key, s.Proxy.Key.K1), accesslog.DefaultConfig().MaxBytes, n.log, n.metrics

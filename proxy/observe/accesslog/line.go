@@ -1,0 +1,221 @@
+package accesslog
+
+import (
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"kvca/proxy/observe"
+)
+
+// maxValue bounds untrusted values, in bytes. maxLine is enough for a whole escaped line.
+const (
+	maxValue = 256
+	maxLine  = 8 << 10
+)
+
+// format appends the request's line.
+func (l *Log) format(b []byte, r *observe.Record, kept string) []byte {
+	e := encoder{b: b, json: l.cfg.Format == JSON}
+	e.open()
+	e.time("time", r.Began)
+	e.text("kept", kept)
+	e.text("request_id", r.ID)
+	e.text("trace_id", r.Trace)
+	e.client("client", l.client, r)
+	e.text("method", r.Method)
+	e.text("endpoint", r.Endpoint)
+	e.text("model", r.Model)
+	e.text("alias", r.Alias)
+	e.text("tenant", r.Tenant)
+	e.number("status", int64(r.Status))
+	e.text("code", r.Code)
+	e.outcome(r)
+	if r.Decision != nil {
+		e.decision(r)
+	}
+	return e.close()
+}
+
+func (e *encoder) outcome(r *observe.Record) {
+	e.seconds("duration", r.Duration)
+	e.seconds("first_byte", r.FirstByte)
+	e.seconds("gateway", r.Gateway)
+	e.seconds("queued", r.Queued)
+	e.count("body_bytes", r.BodyBytes)
+	e.count("attempts", int64(r.Attempts))
+	e.known("prompt_tokens", r.PromptTokens)
+	e.known("cached_tokens", r.CachedTokens)
+	e.known("output_tokens", r.OutputTokens)
+	e.flag("streamed", r.Streamed)
+}
+
+func (e *encoder) decision(r *observe.Record) {
+	d := r.Decision
+	e.text("backend", d.Backend)
+	e.text("owner", d.Owner)
+	e.text("phase", d.Phase)
+	e.text("policy", d.Policy)
+	e.text("reason", string(d.Reason))
+	e.number("chain_blocks", int64(d.ChainBlocks))
+	e.number("matched_blocks", int64(d.MatchedBlocks))
+	e.number("novel_blocks", int64(d.NovelBlocks))
+	e.text("block_unit", d.BlockUnit)
+	e.flag("degraded", d.Degraded)
+	e.text("index", d.Index)
+	e.text("fallback", d.Fallback)
+	e.count("predicted_cached_tokens", int64(d.PredictedTokens))
+}
+
+// encoder appends members of a flat object, as JSON or as key=value.
+type encoder struct {
+	b       []byte
+	json    bool
+	started bool // the next member needs a separator
+}
+
+func (e *encoder) open() {
+	if e.json {
+		e.b = append(e.b, '{')
+	}
+}
+
+func (e *encoder) close() []byte {
+	if e.json {
+		e.b = append(e.b, '}')
+	}
+	return append(e.b, '\n')
+}
+
+// key begins a member and returns its offset, so that the caller can undo it.
+func (e *encoder) key(name string) (at int) {
+	at = len(e.b)
+	switch {
+	case e.started && e.json:
+		e.b = append(e.b, ',')
+	case e.started:
+		e.b = append(e.b, ' ')
+	}
+	if e.json {
+		e.b = append(e.b, '"')
+		e.b = append(e.b, name...)
+		e.b = append(e.b, '"', ':')
+		return at
+	}
+	e.b = append(e.b, name...)
+	e.b = append(e.b, '=')
+	return at
+}
+
+// text appends a string unless it is empty. Escaping keeps clients from forging lines.
+func (e *encoder) text(name, v string) {
+	if v == "" {
+		return
+	}
+	e.key(name)
+	e.started = true
+	v = truncate(v)
+	switch {
+	case e.json:
+		e.b, _ = jsontext.AppendQuote(e.b, v) // v is valid UTF-8
+	case plain(v):
+		e.b = append(e.b, v...)
+	default:
+		e.b = strconv.AppendQuote(e.b, v)
+	}
+}
+
+// truncate shortens v to maxValue bytes of valid UTF-8.
+func truncate(v string) string {
+	if len(v) > maxValue {
+		end := maxValue
+		for end > 0 && !utf8.RuneStart(v[end]) {
+			end--
+		}
+		v = v[:end]
+	}
+	if !utf8.ValidString(v) {
+		return strings.ToValidUTF8(v, "\ufffd")
+	}
+	return v
+}
+
+// plain reports whether v needs no quotes.
+func plain(v string) bool {
+	for i := range len(v) {
+		if c := v[i]; c <= ' ' || c >= 0x7f || c == '"' || c == '=' || c == '\\' {
+			return false
+		}
+	}
+	return true
+}
+
+func (e *encoder) client(name string, c *addressMask, r *observe.Record) {
+	at := e.key(name)
+	if e.json {
+		e.b = append(e.b, '"')
+	}
+	before := len(e.b)
+	e.b = c.append(e.b, r.Client)
+	if len(e.b) == before {
+		e.b = e.b[:at]
+		return
+	}
+	e.started = true
+	if e.json {
+		e.b = append(e.b, '"')
+	}
+}
+
+func (e *encoder) number(name string, v int64) {
+	e.key(name)
+	e.started = true
+	e.b = strconv.AppendInt(e.b, v, 10)
+}
+
+// count appends v unless it is 0.
+func (e *encoder) count(name string, v int64) {
+	if v != 0 {
+		e.number(name, v)
+	}
+}
+
+// known appends v unless it is negative, which means unknown.
+func (e *encoder) known(name string, v int64) {
+	if v >= 0 {
+		e.number(name, v)
+	}
+}
+
+// seconds appends d unless it is 0.
+func (e *encoder) seconds(name string, d time.Duration) {
+	if d <= 0 {
+		return
+	}
+	e.key(name)
+	e.started = true
+	e.b = strconv.AppendFloat(e.b, float64(d.Microseconds())/1e6, 'f', -1, 64)
+}
+
+func (e *encoder) flag(name string, v bool) {
+	if v {
+		e.key(name)
+		e.started = true
+		e.b = append(e.b, "true"...)
+	}
+}
+
+func (e *encoder) time(name string, t time.Time) {
+	e.key(name)
+	e.started = true
+	if e.json {
+		e.b = append(e.b, '"')
+	}
+	e.b = t.UTC().AppendFormat(e.b, "2006-01-02T15:04:05.000Z")
+	if e.json {
+		e.b = append(e.b, '"')
+	}
+}

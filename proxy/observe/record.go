@@ -1,0 +1,73 @@
+// Package observe defines the record of a finished request and the interfaces that receive it.
+// Observers must not slow requests down, and never see a prompt.
+//
+// The access log and span tracing are subpackages, so that the proxy does not depend on the
+// OpenTelemetry SDK. Package dashboard is another observer.
+package observe
+
+import (
+	"net/http"
+	"net/netip"
+	"time"
+
+	"kvca/router"
+)
+
+// Record describes one request. The request owns it, so an Observer must copy what it keeps.
+type Record struct {
+	// ID is the request's X-Request-Id.
+	ID string
+	// Trace is the id of the trace that the request belongs to, "" for none.
+	Trace string
+	// Client is the peer's address, or the one that a trusted proxy reports.
+	Client netip.Addr
+	// Endpoint comes from the table of endpoints, never from the client's path.
+	Method, Endpoint string
+	// Model is the real name. Alias is the client's name for it, if different.
+	Model, Alias string
+	// Tenant is "" without a keys file.
+	Tenant string
+	// Began is when its headers had been read.
+	Began time.Time
+	// Duration runs to the last byte written and FirstByte to the backend's first. Gateway runs to the
+	// first attempt, excluding Queued, the wait in the queue. Each is 0 if not reached.
+	Duration, FirstByte, Gateway, Queued time.Duration
+	// Status is 499 if the client left first. Code is the gateway's own error code, or "".
+	Status int
+	Code   string
+	// BodyBytes is the size of the request's body.
+	BodyBytes int64
+	// Attempts is how many backends were tried.
+	Attempts int
+	// Token counts are the engine's, -1 if not reported.
+	PromptTokens, CachedTokens, OutputTokens int64
+	// Streamed is whether the answer was a stream of events.
+	Streamed bool
+	// Decision is how it was routed, nil where no backend was chosen. It has no
+	// candidates unless details were asked for.
+	Decision *router.Decision
+}
+
+// Observer receives each finished request on that request's goroutine. It must not block.
+type Observer interface {
+	Ended(r *Record)
+}
+
+// Tracer begins spans.
+type Tracer interface {
+	// Start begins a request's span, continuing the trace in its headers.
+	Start(r *http.Request, began time.Time) Span
+}
+
+// Span traces one request.
+type Span interface {
+	// TraceID is "" where the request is not sampled.
+	TraceID() string
+	// Attempt begins a child span for a backend and puts its context into h. It ends any open one.
+	Attempt(backend string, h http.Header)
+	// Attempted ends that span with the backend's status (or 0) and a failure from a closed set (or
+	// "").
+	Attempted(status int, failure string)
+	// End closes the span.
+	End(r *Record)
+}
