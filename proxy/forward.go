@@ -32,7 +32,7 @@ func (x *exchange) forward() error {
 	if err := x.waitInQueue(ctx); err != nil {
 		return err
 	}
-	r.excludeBackends(x.p.pool.Without(c.endpoint.path))
+	r.excludeBackends(x.p.pool.BackendsWithoutPath(c.endpoint.path))
 	x.lookupKVIndex(false)
 	return x.retryLoop(ctx)
 }
@@ -98,10 +98,10 @@ func (x *exchange) attempt(ctx context.Context) (o outcome) {
 func (x *exchange) noteRefusal(b *backend.Backend, resp *http.Response) bool {
 	switch model, e := x.routing.parsed.Model, x.client.endpoint; {
 	case model != "" && backend.LacksModel(resp, model):
-		b.Lacks(model)
+		b.ReportMissingModel(model)
 		return true
-	case !e.hasResponseID && backend.SaysNoPath(resp):
-		x.p.pool.MissPath(x.ticket.Backend, e.path)
+	case !e.hasResponseID && backend.LacksPath(resp):
+		x.p.pool.ReportMissingPath(x.ticket.Backend, e.path)
 		return true
 	case resp.StatusCode == http.StatusLoopDetected:
 		b.ReportLoop()

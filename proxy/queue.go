@@ -21,7 +21,7 @@ func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 	cfg := p.config()
 	model, id, pin := strings.Cut(pool, pinSeparator)
 	members, ok := p.pool.Model(model)
-	if cfg.MaxActive == 0 || !ok || backends != 0 && backends != p.pool.Print(model) {
+	if cfg.MaxActive == 0 || !ok || backends != 0 && backends != p.pool.Fingerprint(model) {
 		return 0, false
 	}
 	if pin {
@@ -56,7 +56,7 @@ func (x *exchange) waitInQueue(ctx context.Context) error {
 	if t := x.caller.tenant; t != nil {
 		w.Tenant, w.Class, w.Weight = t.Name, t.Class, t.Weight
 	}
-	x.queuePool, w.Backends = x.routing.request.Model, x.p.pool.Print(x.routing.request.Model)
+	x.queuePool, w.Backends = x.routing.request.Model, x.p.pool.Fingerprint(x.routing.request.Model)
 	if x.routing.request.Pin != nil { // it waits for one backend, and must not stand before those who don't
 		x.queuePool += pinSeparator + x.routing.request.Pin.ID
 	}

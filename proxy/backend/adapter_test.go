@@ -64,7 +64,7 @@ func TestAnEngineThatLacksAnAdapterIsBelievedAtOnce(t *testing.T) {
 		time.Sleep(7 * time.Second)
 		e, asked := f.engines["a"], f.engines["a"].asked("/v1/models")
 		e.lists(listing("/m", "m"))
-		f.backend("a").Lacks("french")
+		f.backend("a").ReportMissingModel("french")
 		if got := f.serving("french"); got != "b" {
 			t.Fatalf("served by %q, want b", got)
 		}
@@ -73,14 +73,14 @@ func TestAnEngineThatLacksAnAdapterIsBelievedAtOnce(t *testing.T) {
 			t.Error("its list was not read again")
 		}
 		e.lists(listing("/m", "m", "french"))
-		f.backend("a").Lacks("never heard of")
+		f.backend("a").ReportMissingModel("never heard of")
 		time.Sleep(7 * time.Second)
 		if got := f.serving("french"); got != "a b" {
 			t.Errorf("loaded again, it is served by %q", got)
 		}
 		asked = e.asked("/v1/models")
 		for range 1000 {
-			f.backend("a").Lacks("french")
+			f.backend("a").ReportMissingModel("french")
 			time.Sleep(time.Millisecond)
 		}
 		if got := e.asked("/v1/models") - asked; got > 2 {
@@ -92,7 +92,7 @@ func TestAnEngineThatLacksAnAdapterIsBelievedAtOnce(t *testing.T) {
 func TestNothingIsTakenOffAConfiguredList(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
 		f.add(Config{ID: "x", URL: "http://a:80", Models: []string{"mine"}})
-		f.backend("x").Lacks("mine")
+		f.backend("x").ReportMissingModel("mine")
 		if got := f.serving("mine"); got != "x" {
 			t.Errorf("served by %q, want x", got)
 		}
@@ -153,7 +153,7 @@ func TestModelsThatWereServedOnceAreBounded(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
 		b := f.backend("a")
 		for i := range 3 * maxModels {
-			b.serve([]string{"m", fmt.Sprint("adapter-", i)})
+			b.setModels([]string{"m", fmt.Sprint("adapter-", i)})
 		}
 		f.updateModels(b)
 		if got := f.serving(fmt.Sprint("adapter-", 3*maxModels-1)); got != "a" {

@@ -15,30 +15,30 @@ import (
 // Backend is one engine as the pool knows it: the connections to it, its
 // condition, and what it last said of itself.
 type Backend struct {
-	config        Config // Weight, Models, CacheTokens and Zone are guarded by mu, the rest is fixed
-	base          *url.URL
-	pool          *Pool
-	facts         *router.Backend
-	data          *http.Transport
-	probes        *http.Transport
-	outline       *http.Request // what every request starts as a copy of
-	keyHeader     string        // carries authorization
-	authorization []string      // nil without a key
-	probeHeader   http.Header
+	config          Config // Weight, Models, CacheTokens and Zone are guarded by mu, the rest is fixed
+	base            *url.URL
+	pool            *Pool
+	facts           *router.Backend
+	data            *http.Transport
+	probes          *http.Transport
+	requestTemplate *http.Request // what every request starts as a copy of
+	keyHeader       string        // carries authorization
+	authorization   []string      // nil without a key
+	probeHeader     http.Header
 
-	cancel context.CancelFunc // ends the watcher
-	done   chan struct{}      // closed when it has ended
-	wake   chan struct{}      // asks it for a probe now
-	early  bool               // readiness waits for its first discovery
+	cancel      context.CancelFunc // ends the watcher
+	done        chan struct{}      // closed when it has ended
+	wake        chan struct{}      // asks it for a probe now
+	blocksReady bool               // readiness waits for its first discovery
 
 	published map[string]modelRole // its models in the pool's directory; guarded by Pool.mu
 
 	relist atomic.Bool // asks the watcher, once it is woken, for the model list
 
-	hint  atomic.Int64 // when a hint may count again, since the pool's start
-	busy  atomic.Bool  // a success would change the condition: take the lock
-	begun atomic.Bool  // has served a request since the last probe
-	count counters
+	nextPeerProbe    atomic.Int64 // when a hint may count again, since the pool's start
+	degraded         atomic.Bool  // a success would change the condition: take the lock
+	servedSinceProbe atomic.Bool  // has served a request since the last probe
+	count            counters
 
 	loopLogged atomic.Int64 // when ReportLoop last logged, Unix nanoseconds
 
@@ -82,16 +82,16 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 		wire.Scheme = "http"
 		b.base = &wire
 	}
-	b.outline = &http.Request{Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Host: base.Host}
+	b.requestTemplate = &http.Request{Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Host: base.Host}
 	if c.APIKey != "" {
 		b.keyHeader, b.authorization = "Authorization", []string{"Bearer " + c.APIKey}
 		if c.APIKeyHeader != "" {
 			b.keyHeader, b.authorization = http.CanonicalHeaderKey(c.APIKeyHeader), []string{c.APIKey}
 		}
 	}
-	b.probeHeader = b.ownHeader(http.Header{"User-Agent": {"kvca-probe"}})
+	b.probeHeader = b.outgoingHeader(http.Header{"User-Agent": {"kvca-probe"}})
 	b.cond.since, b.cond.drained = time.Now(), c.Draining
-	b.serve(c.Models)
+	b.setModels(c.Models)
 	return b, nil
 }
 
@@ -113,7 +113,7 @@ func (b *Backend) Config() Config {
 func (b *Backend) Health() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.cond.shown()
+	return b.cond.publicHealth()
 }
 
 // Report tells the backend's breaker what a request came to. chain names the
@@ -124,40 +124,40 @@ func (b *Backend) Report(f Failure, chain uint64) {
 	switch f {
 	case LocalFailure:
 	case NoFailure:
-		b.succeeded()
+		b.recordSuccess()
 	default:
-		b.failed(f, chain)
+		b.recordFailure(f, chain)
 	}
 }
 
-func (b *Backend) succeeded() {
-	if !b.begun.Load() {
-		b.begun.Store(true)
+func (b *Backend) recordSuccess() {
+	if !b.servedSinceProbe.Load() {
+		b.servedSinceProbe.Store(true)
 	}
-	if !b.busy.Load() {
+	if !b.degraded.Load() {
 		return
 	}
-	b.change(func(c *condition, now time.Time) { c.succeeded(now) })
+	b.updateCondition(func(c *condition, now time.Time) { c.succeeded(now) })
 	if b.facts.Standing() == router.Unhealthy {
 		b.probeNow()
 	}
 }
 
-func (b *Backend) failed(f Failure, chain uint64) {
+func (b *Backend) recordFailure(f Failure, chain uint64) {
 	var ripe bool
-	b.change(func(c *condition, _ time.Time) {
-		ripe = c.breaker.fail(f, chain, b.pool.config.BreakerFailures)
+	b.updateCondition(func(c *condition, _ time.Time) {
+		ripe = c.breaker.recordFailure(f, chain, b.pool.config.BreakerFailures)
 	})
 	if ripe {
 		b.pool.eject(b, f)
 	}
 }
 
-// refused takes the backend out at once: nobody listens there.
-func (b *Backend) refused(err error) {
-	b.change(func(c *condition, now time.Time) {
-		c.down(now, true)
-		c.lastErr, c.lastVerdict = err.Error(), probeRefused
+// markUnreachable takes the backend out at once: nobody listens there.
+func (b *Backend) markUnreachable(err error) {
+	b.updateCondition(func(c *condition, now time.Time) {
+		c.markDown(now, true)
+		c.lastErr, c.lastProbe = err.Error(), probeRefused
 	})
 	b.data.CloseIdleConnections()
 	b.forgetAddress()
@@ -183,30 +183,30 @@ func (b *Backend) probeNow() {
 // hintEvery is the least time between two probes that peers cause.
 const hintEvery = time.Second
 
-// hinted reports whether a peer's hint at the time now may cause a probe.
-func (b *Backend) hinted(now time.Duration) bool {
-	next := b.hint.Load()
-	return int64(now) >= next && b.hint.CompareAndSwap(next, int64(now+hintEvery))
+// allowPeerProbe reports whether a peer's hint at the time now may cause a probe.
+func (b *Backend) allowPeerProbe(now time.Duration) bool {
+	next := b.nextPeerProbe.Load()
+	return int64(now) >= next && b.nextPeerProbe.CompareAndSwap(next, int64(now+hintEvery))
 }
 
-// change is the only way that the condition changes: it publishes the facts that
+// updateCondition is the only way that the condition changes: it publishes the facts that
 // decisions read and logs what became of them.
-func (b *Backend) change(f func(c *condition, now time.Time)) {
+func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 	now := time.Now()
 	b.mu.Lock()
-	before, beforeBreaker, shown := b.cond.standing(), b.cond.breaker.state, b.cond.shown()
+	before, beforeBreaker, shown := b.cond.standing(), b.cond.breaker.state, b.cond.publicHealth()
 	f(&b.cond, now)
-	changed := b.cond.shown() != shown
-	after, breaker, why := b.cond.standing(), b.cond.breaker.state, b.cond.why()
+	changed := b.cond.publicHealth() != shown
+	after, breaker, why := b.cond.standing(), b.cond.breaker.state, b.cond.errorText()
 	b.facts.SetStanding(after)
 	speed := b.cond.speed(b.config.Weight, b.pool.config.SlowStart, now)
 	b.facts.SetSpeed(speed)
 	if speed == b.config.Weight {
-		b.cond.returned = time.Time{}
+		b.cond.slowStartAt = time.Time{}
 	}
-	b.busy.Store(b.cond.health == unhealthy || !b.cond.breaker.clean())
+	b.degraded.Store(b.cond.health == unhealthy || !b.cond.breaker.clean())
 	b.mu.Unlock()
-	b.log(before, after, why)
+	b.logTransition(before, after, why)
 	if beforeBreaker == breakerOpen && breaker == breakerClosed && after == router.Available {
 		b.pool.log.Info("backend breaker closed", "backend", b.config.ID)
 	}
@@ -215,7 +215,7 @@ func (b *Backend) change(f func(c *condition, now time.Time)) {
 	}
 }
 
-func (b *Backend) log(before, after router.Standing, why string) {
+func (b *Backend) logTransition(before, after router.Standing, why string) {
 	switch {
 	case before == after:
 	case after == router.Available:

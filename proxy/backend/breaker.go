@@ -3,8 +3,8 @@ package backend
 import "time"
 
 const (
-	breakerFirst = time.Second // how long a breaker stays open the first time
-	breakerMost  = 4 * time.Second
+	minBreakerBackoff = time.Second // how long a breaker stays open the first time
+	maxBreakerBackoff = 4 * time.Second
 )
 
 type breakerState uint8
@@ -26,18 +26,18 @@ func (s breakerState) String() string { return breakerNames[s] }
 // opening only once prompts of two different chains have failed, so that one
 // prompt that fails everywhere opens nothing.
 type breaker struct {
-	state    breakerState
-	failures int
-	chain    uint64 // of the first of the failures
-	several  bool   // another chain has failed since, or a failure that no prompt causes
-	backoff  time.Duration
-	until    time.Time // open at least till then
-	reason   Failure   // of the last opening
+	state          breakerState
+	failures       int
+	chain          uint64 // of the first of the failures
+	backendAtFault bool   // another chain has failed since, or a failure that no prompt causes
+	backoff        time.Duration
+	until          time.Time // open at least till then
+	reason         Failure   // of the last opening
 }
 
-// fail counts a failure and reports whether the breaker should open. Whether it
+// recordFailure counts a failure and reports whether the breaker should open. Whether it
 // does is for the pool to say, which keeps half of its backends in.
-func (b *breaker) fail(f Failure, chain uint64, threshold int) bool {
+func (b *breaker) recordFailure(f Failure, chain uint64, threshold int) bool {
 	if b.state == breakerOpen {
 		return false
 	}
@@ -45,19 +45,19 @@ func (b *breaker) fail(f Failure, chain uint64, threshold int) bool {
 		b.chain = chain
 	}
 	b.failures++
-	b.several = b.several || chain != b.chain || !f.dependsOnPrompt()
-	return b.ripe(threshold)
+	b.backendAtFault = b.backendAtFault || chain != b.chain || !f.dependsOnPrompt()
+	return b.shouldOpen(threshold)
 }
 
-// ripe reports whether the failures so far are enough to open.
-func (b *breaker) ripe(threshold int) bool {
-	return b.state != breakerOpen && b.several && (b.state == breakerHalfOpen || b.failures >= threshold)
+// shouldOpen reports whether the failures so far are enough to open.
+func (b *breaker) shouldOpen(threshold int) bool {
+	return b.state != breakerOpen && b.backendAtFault && (b.state == breakerHalfOpen || b.failures >= threshold)
 }
 
 // open ejects the backend for twice as long as the last time; spread, from 0 to
 // 1, keeps the breakers of a fleet from closing in step.
 func (b *breaker) open(f Failure, now time.Time, spread float64) {
-	b.backoff = min(max(2*b.backoff, breakerFirst), breakerMost)
+	b.backoff = min(max(2*b.backoff, minBreakerBackoff), maxBreakerBackoff)
 	b.state, b.reason = breakerOpen, f
 	b.until = now.Add(time.Duration((0.9 + 0.1*spread) * float64(b.backoff)))
 }

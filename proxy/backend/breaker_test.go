@@ -37,7 +37,7 @@ func TestBreakerCountsFailuresInARow(t *testing.T) {
 					b.reset()
 					continue
 				}
-				ripe = b.fail(r.f, r.chain, 3)
+				ripe = b.recordFailure(r.f, r.chain, 3)
 			}
 			if ripe != c.opens {
 				t.Fatalf("ripe = %v, want %v", ripe, c.opens)
@@ -50,7 +50,7 @@ func TestBreakerBackoffDoublesToItsMost(t *testing.T) {
 	var b breaker
 	now := time.Unix(0, 0)
 	for i, want := range []time.Duration{1, 2, 4, 4} {
-		b.fail(BrokenConnection, 1, 1)
+		b.recordFailure(BrokenConnection, 1, 1)
 		b.open(BadStatus, now, 1)
 		if got := b.until.Sub(now); got != want*time.Second {
 			t.Fatalf("opening %d: %v, want %v", i, got, want*time.Second)
@@ -70,15 +70,15 @@ func TestBreakerBackoffDoublesToItsMost(t *testing.T) {
 
 func TestHalfOpenBreakerOpensAtTheNextFailure(t *testing.T) {
 	var b breaker
-	b.fail(BadStatus, 1, 3)
-	b.fail(BadStatus, 1, 3)
-	b.fail(BadStatus, 2, 3)
+	b.recordFailure(BadStatus, 1, 3)
+	b.recordFailure(BadStatus, 1, 3)
+	b.recordFailure(BadStatus, 2, 3)
 	b.open(BadStatus, time.Unix(0, 0), 0)
-	if b.fail(BadStatus, 3, 3) {
+	if b.recordFailure(BadStatus, 3, 3) {
 		t.Fatal("an open breaker is ripe")
 	}
 	b.halfOpen()
-	if !b.fail(BadStatus, 1, 3) {
+	if !b.recordFailure(BadStatus, 1, 3) {
 		t.Fatal("one failure should do")
 	}
 }
@@ -92,7 +92,7 @@ func TestOnePromptNeverOpensABreaker(t *testing.T) {
 			f := rapid.SampledFrom([]Failure{NoFailure, BadStatus, StreamFailure, HeaderTimeout}).Draw(t, "f")
 			if f == NoFailure {
 				b.reset()
-			} else if b.fail(f, chain, 3) {
+			} else if b.recordFailure(f, chain, 3) {
 				t.Fatal("ripe")
 			}
 		}

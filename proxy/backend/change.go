@@ -15,7 +15,7 @@ func (p *Pool) Change(c Config) error {
 	if err != nil {
 		return fmt.Errorf("change backend: %w", err)
 	}
-	if err := p.retune(c); err != nil {
+	if err := p.applyChange(c); err != nil {
 		return fmt.Errorf("change backend %s: %w", c.ID, err)
 	}
 	p.log.Info("backend changed", "backend", c.ID, "weight", c.Weight, "models", c.Models, "cache_tokens", c.CacheTokens, "zone", c.Zone)
@@ -29,9 +29,9 @@ func (c Config) Tunable(next Config) bool {
 	return reflect.DeepEqual(c, next)
 }
 
-// retune holds the pool's lock throughout: a backend that is taken out meanwhile
+// applyChange holds the pool's lock throughout: a backend that is taken out meanwhile
 // gives its slot to another one.
-func (p *Pool) retune(c Config) error {
+func (p *Pool) applyChange(c Config) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	b := p.backends[c.ID]
@@ -46,7 +46,7 @@ func (p *Pool) retune(c Config) error {
 	b.config.Models, b.config.CacheTokens = slices.Clone(c.Models), c.CacheTokens
 	load, cards := b.engine.load, b.engine.cards
 	b.mu.Unlock()
-	b.change(func(*condition, time.Time) {}) // the speed follows the weight
+	b.updateCondition(func(*condition, time.Time) {}) // the speed follows the weight
 	b.facts.SetRemote(p.remote(c.Zone))
 	if c.CacheTokens > 0 {
 		load.CacheTokens = c.CacheTokens
@@ -56,7 +56,7 @@ func (p *Pool) retune(c Config) error {
 	if len(names) == 0 {
 		names = cardNames(cards)
 	}
-	b.serve(names)
+	b.setModels(names)
 	p.publishModels(b)
 	return nil
 }

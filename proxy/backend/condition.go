@@ -26,36 +26,36 @@ const unhealthyAfter = 2
 // slowStartFrom is the share of its weight with which a backend returns.
 const slowStartFrom = 0.1
 
-// verdict is what a probe found.
-type verdict uint8
+// probeResult is what a probe found.
+type probeResult uint8
 
 const (
-	probeOK      verdict = iota
-	probeLate            // no answer in time
-	probeBad             // an answer that is none
-	probeLoading         // 503: there, but not ready
-	probeRefused         // nobody listens
-	probeAsleep          // it is well, and takes no work until it is woken
+	probeOK      probeResult = iota
+	probeTimeout             // no answer in time
+	probeBad                 // an answer that is none
+	probeLoading             // 503: there, but not ready
+	probeRefused             // nobody listens
+	probeAsleep              // it is well, and takes no work until it is woken
 )
 
 // condition is everything that decides a backend's standing: probes, the breaker
 // and the operator's drain. It is a plain state machine: its owner holds the lock
 // and brings the time.
 type condition struct {
-	health   health
-	breaker  breaker
-	drained  bool
-	served   bool      // was available once: what comes after is a return
-	misses   int       // failed probes in a row
-	since    time.Time // of the health
-	returned time.Time // when its slow start began; zero when over
-	gone     bool      // was refused since it last was healthy: perhaps restarted
-	lastErr  string
-	// lastVerdict is that of the last probe or refused connect.
-	lastVerdict verdict
-	// unlisted is why it is not known which models it serves, "" where that is known. No
+	health       health
+	breaker      breaker
+	drained      bool
+	wasAvailable bool      // was available once: what comes after is a return
+	misses       int       // failed probes in a row
+	since        time.Time // of the health
+	slowStartAt  time.Time // when its slow start began; zero when over
+	wasRefused   bool      // was refused since it last was healthy: perhaps restarted
+	lastErr      string
+	// lastProbe is that of the last probe or refused connect.
+	lastProbe probeResult
+	// modelListErr is why it is not known which models it serves, "" where that is known. No
 	// request can go there then, whatever it answers to health checks.
-	unlisted string
+	modelListErr string
 }
 
 // standing is what decisions go by.
@@ -65,7 +65,7 @@ func (c *condition) standing() router.Standing {
 		return router.Draining
 	case c.health == healthStarting:
 		return router.Starting
-	case c.health == unhealthy, c.unlisted != "":
+	case c.health == unhealthy, c.modelListErr != "":
 		return router.Unhealthy
 	case c.breaker.state == breakerOpen:
 		return router.Broken
@@ -73,100 +73,100 @@ func (c *condition) standing() router.Standing {
 	return router.Available
 }
 
-// shown is the health as people and peers see it.
-func (c *condition) shown() string {
+// publicHealth is the health as people and peers see it.
+func (c *condition) publicHealth() string {
 	switch {
 	case c.drained:
 		return router.Draining.String()
-	case c.health == healthy && c.unlisted != "":
+	case c.health == healthy && c.modelListErr != "":
 		return unhealthy.String()
 	}
 	return c.health.String()
 }
 
-// why is what keeps requests from the backend, as far as is known, or did so last.
-func (c *condition) why() string {
+// errorText is what keeps requests from the backend, as far as is known, or did so last.
+func (c *condition) errorText() string {
 	if c.health == unhealthy {
 		return c.lastErr
 	}
-	return cmp.Or(c.unlisted, c.lastErr)
+	return cmp.Or(c.modelListErr, c.lastErr)
 }
 
 // reason is why in one word of a closed set, for programs; "" for a healthy backend.
 func (c *condition) reason() string {
-	if c.health == healthy && c.unlisted != "" {
+	if c.health == healthy && c.modelListErr != "" {
 		return "no_model_list"
 	}
 	if c.health == healthy {
 		return ""
 	}
 	return [...]string{
-		probeLate: "timeout", probeBad: "check_failed", probeLoading: "not_ready", probeRefused: "unreachable", probeAsleep: "asleep",
-	}[c.lastVerdict]
+		probeTimeout: "timeout", probeBad: "check_failed", probeLoading: "not_ready", probeRefused: "unreachable", probeAsleep: "asleep",
+	}[c.lastProbe]
 }
 
-// probed takes in a probe's verdict. excused says that the backend has begun an
+// applyProbe takes in a probe's verdict. excused says that the backend has begun an
 // answer since the last probe, so that a late answer is a matter of load.
-func (c *condition) probed(v verdict, excused bool, now time.Time) {
-	c.lastVerdict = v
+func (c *condition) applyProbe(v probeResult, excused bool, now time.Time) {
+	c.lastProbe = v
 	switch {
 	case v == probeOK:
-		c.up(now)
-	case v == probeLate && excused && c.health == healthy:
+		c.markUp(now)
+	case v == probeTimeout && excused && c.health == healthy:
 		c.misses = 0
 	case v == probeLoading && c.health == healthStarting:
 		c.misses = 0
 	default:
 		c.misses++
 		if v == probeRefused || v == probeAsleep || c.misses >= unhealthyAfter {
-			c.down(now, v == probeRefused)
+			c.markDown(now, v == probeRefused)
 		}
 	}
 }
 
-// up makes the backend healthy, and half-opens a breaker whose time is over.
+// markUp makes the backend healthy, and half-opens a breaker whose time is over.
 // Coming back from an outage it starts slowly, with a clean slate.
-func (c *condition) up(now time.Time) {
+func (c *condition) markUp(now time.Time) {
 	c.misses = 0
 	switch {
 	case c.health != healthy:
-		c.health, c.since, c.gone = healthy, now, false
+		c.health, c.since, c.wasRefused = healthy, now, false
 		c.breaker.reset()
-		if c.served {
-			c.returned = now
+		if c.wasAvailable {
+			c.slowStartAt = now
 		}
 	case c.breaker.due(now):
 		c.breaker.halfOpen()
-		c.returned = now
+		c.slowStartAt = now
 	default:
 		return
 	}
-	c.served, c.lastErr = true, ""
+	c.wasAvailable, c.lastErr = true, ""
 }
 
-func (c *condition) down(now time.Time, refused bool) {
-	c.gone = c.gone || refused
+func (c *condition) markDown(now time.Time, refused bool) {
+	c.wasRefused = c.wasRefused || refused
 	if c.health == unhealthy {
 		return
 	}
-	c.health, c.since, c.returned = unhealthy, now, time.Time{}
+	c.health, c.since, c.slowStartAt = unhealthy, now, time.Time{}
 }
 
 // succeeded takes in a request that was served. It closes the breaker, also from
 // open: the router tries a broken backend when it has no other.
 func (c *condition) succeeded(now time.Time) {
 	if c.breaker.state == breakerOpen {
-		c.returned = now
+		c.slowStartAt = now
 	}
 	c.breaker.reset()
 }
 
 // speed is the share of its weight at which the backend may be loaded now.
 func (c *condition) speed(weight float64, slowStart time.Duration, now time.Time) float64 {
-	if c.returned.IsZero() {
+	if c.slowStartAt.IsZero() {
 		return weight
 	}
-	return weight * SlowStart(now.Sub(c.returned), slowStart)
+	return weight * SlowStart(now.Sub(c.slowStartAt), slowStart)
 }
 
 // SlowStart is the share of its weight at which a backend may be loaded that

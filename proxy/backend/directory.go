@@ -26,19 +26,19 @@ type directory struct {
 // backendSet is the backends of one model, or all. A model that no backend serves now
 // but one has served is known, with an empty list.
 type backendSet struct {
-	sorted   []*router.Backend // by ID
-	print    uint64            // tells sets apart: see Pool.Print
-	known    int               // backends that serve the model or have served it
-	adapters int               // backends that say the model is an adapter
+	sorted      []*router.Backend // by ID
+	fingerprint uint64            // tells sets apart: see Pool.Print
+	known       int               // backends that serve the model or have served it
+	adapters    int               // backends that say the model is an adapter
 
 	copied atomic.Pointer[backendList] // what readers get; nil after a change
 }
 
 // backendList is a backendSet as readers see it. It is never changed.
 type backendList struct {
-	backends []*router.Backend
-	print    uint64
-	adapter  bool
+	backends    []*router.Backend
+	fingerprint uint64
+	adapter     bool
 }
 
 // modelRole is what one backend has to do with a model name. The zero value means that
@@ -55,7 +55,7 @@ func (d *directory) read(s *backendSet) *backendList {
 	if l := s.copied.Load(); l != nil {
 		return l
 	}
-	l := &backendList{backends: slices.Clone(s.sorted), print: s.print, adapter: s.adapters > 0}
+	l := &backendList{backends: slices.Clone(s.sorted), fingerprint: s.fingerprint, adapter: s.adapters > 0}
 	s.copied.Store(l)
 	return l
 }
@@ -136,13 +136,13 @@ func (s *backendSet) find(id string) (at int, found bool) {
 func (s *backendSet) insert(b *router.Backend) {
 	if at, found := s.find(b.ID); !found {
 		s.sorted = slices.Insert(s.sorted, at, b)
-		s.print ^= ring.Key(b.ID)
+		s.fingerprint ^= ring.Key(b.ID)
 	}
 }
 
 func (s *backendSet) remove(b *router.Backend) {
 	if at, found := s.find(b.ID); found {
 		s.sorted = slices.Delete(s.sorted, at, at+1)
-		s.print ^= ring.Key(b.ID)
+		s.fingerprint ^= ring.Key(b.ID)
 	}
 }

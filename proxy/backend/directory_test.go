@@ -27,7 +27,7 @@ func fromScratch(backends []*Backend, name string) *backendList {
 		list.adapter = list.adapter || role.adapter
 		if role.served {
 			list.backends = append(list.backends, b.facts)
-			list.print ^= ring.Key(b.facts.ID)
+			list.fingerprint ^= ring.Key(b.facts.ID)
 		}
 	}
 	if !known {
@@ -48,7 +48,7 @@ func sameList(a, b *backendList) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return slices.Equal(a.backends, b.backends) && a.print == b.print && a.adapter == b.adapter
+	return slices.Equal(a.backends, b.backends) && a.fingerprint == b.fingerprint && a.adapter == b.adapter
 }
 
 // TestDirectoryEqualsOneMadeFromScratch changes a directory at random, and reads it in

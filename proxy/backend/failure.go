@@ -82,13 +82,13 @@ func classifyStatus(status int) Failure {
 	return NoFailure
 }
 
-// refused reports whether err says that nobody listens at the address.
-func refused(err error) bool {
+// isRefused reports whether err says that nobody listens at the address.
+func isRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// exhausted reports whether err says that this process or host lacks something.
-func exhausted(err error) bool {
+// isOutOfResources reports whether err says that this process or host lacks something.
+func isOutOfResources(err error) bool {
 	for _, lack := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM} {
 		if errors.Is(err, lack) {
 			return true

@@ -18,11 +18,11 @@ func (p *Pool) Model(name string) (list []*router.Backend, known bool) {
 	return l.backends, true
 }
 
-// Print tells the sets of backends apart that serve a model at different nodes: equal
+// Fingerprint tells the sets of backends apart that serve a model at different nodes: equal
 // sets have equal ones. It is 0 for none.
-func (p *Pool) Print(model string) uint64 {
+func (p *Pool) Fingerprint(model string) uint64 {
 	if l := p.directory.readModel(model); l != nil {
-		return l.print
+		return l.fingerprint
 	}
 	return 0
 }
@@ -110,9 +110,9 @@ func (b *Backend) modelRoles() map[string]modelRole {
 	return roles
 }
 
-// maySpare reports whether b's breaker may open: no model of b may have more than half
+// mayEject reports whether b's breaker may open: no model of b may have more than half
 // of its backends ejected. p.mu is held.
-func (p *Pool) maySpare(b *Backend) bool {
+func (p *Pool) mayEject(b *Backend) bool {
 	serves := false
 	for name, role := range b.published {
 		if !role.served {

@@ -25,11 +25,11 @@ func (p *Pool) register() error {
 	t.Counter("kvca_backend_restarts_total", "Restarts of the engine that were noticed, each voiding its locations.",
 		func(s Status) float64 { return float64(s.Generation) })
 	t.Gauge("kvca_backend_engine_running_requests", "Requests the engine says it runs.",
-		func(s Status) float64 { return collect.If(s.scrape, s.Running) })
+		func(s Status) float64 { return collect.If(s.hasLoad, s.Running) })
 	t.Gauge("kvca_backend_engine_waiting_requests", "Requests the engine says are queued.",
-		func(s Status) float64 { return collect.If(s.scrape, s.Waiting) })
+		func(s Status) float64 { return collect.If(s.hasLoad, s.Waiting) })
 	t.Gauge("kvca_backend_engine_kv_usage_ratio", "Share of the KV cache the engine says is in use.",
-		func(s Status) float64 { return collect.If(s.scrape, s.KVUsage) })
+		func(s Status) float64 { return collect.If(s.hasLoad, s.KVUsage) })
 	t.Gauge("kvca_backend_engine_cache_tokens", "Size of the engine's KV cache in tokens, 0 if unknown.",
 		func(s Status) float64 { return float64(s.CacheTokens) })
 	t.CounterVec("kvca_backend_breaker_opens_total", "Times the backend's breaker opened.", "reason",

@@ -28,7 +28,7 @@ func (b *Backend) fetchCards(ctx context.Context) ([]ModelCard, error) {
 		return nil, fmt.Errorf("read /v1/models: %w", err)
 	case status == http.StatusUnauthorized || status == http.StatusForbidden:
 		return nil, fmt.Errorf("read /v1/models: status %d: want the engine's key in api_key_file", status)
-	case status != http.StatusOK && !absent(status):
+	case status != http.StatusOK && !isMissingPath(status):
 		return nil, fmt.Errorf("read /v1/models: status %d", status)
 	}
 	var cards []ModelCard
@@ -83,14 +83,14 @@ func (b *Backend) setCards(cards []ModelCard) (names, bases bool) {
 	b.engine.cards = cards
 	configured := len(b.config.Models) > 0
 	b.mu.Unlock()
-	names = !configured && b.serve(cardNames(cards))
+	names = !configured && b.setModels(cardNames(cards))
 	return names, names || bases
 }
 
-// otherModels reports whether what the engine lists now comes from another engine
+// isOtherEngine reports whether what the engine lists now comes from another engine
 // than what it listed before: none of its base models is left, or one of them has
 // other weights. Adapters come and go while an engine runs.
-func (b *Backend) otherModels(cards []ModelCard) bool {
+func (b *Backend) isOtherEngine(cards []ModelCard) bool {
 	b.mu.Lock()
 	before := baseModels(b.engine.cards)
 	b.mu.Unlock()
@@ -120,11 +120,11 @@ func baseModels(cards []ModelCard) map[string]string {
 	return roots
 }
 
-// serve sets the names that the backend serves and reports whether they changed.
+// setModels sets the names that the backend serves and reports whether they changed.
 // Names once served stay known, so that clients of a model whose last backend is
 // away read 503, not 404; maxModels bounds them: beyond, one that is served no more
 // is forgotten for each new one, as adapters come and go for months.
-func (b *Backend) serve(names []string) bool {
+func (b *Backend) setModels(names []string) bool {
 	names = distinct(slices.Clone(names))
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -155,7 +155,7 @@ func (b *Backend) serve(names []string) bool {
 func (p *Pool) ModelCards() []ModelCard {
 	merged := make(map[string]ModelCard)
 	for _, b := range p.list() {
-		for _, c := range b.ownCards() {
+		for _, c := range b.servedCards() {
 			merged[c.ID] = mergeCards(merged[c.ID], c)
 		}
 	}
@@ -167,8 +167,8 @@ func (p *Pool) ModelCards() []ModelCard {
 	return cards
 }
 
-// ownCards has a card for each name that the backend serves.
-func (b *Backend) ownCards() []ModelCard {
+// servedCards has a card for each name that the backend serves.
+func (b *Backend) servedCards() []ModelCard {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	cards := make([]ModelCard, 0, len(b.engine.models))
@@ -193,7 +193,7 @@ func mergeCards(a, b ModelCard) ModelCard {
 		OwnedBy:     ownedBy(a, b),
 		Root:        cmp.Or(a.Root, b.Root),
 		Parent:      cmp.Or(a.Parent, b.Parent),
-		Further:     furtherOf(a, b),
+		Extra:       mergeExtra(a, b),
 		MaxModelLen: length,
 	}
 }
@@ -212,13 +212,13 @@ const sglangOwner = "sglang"
 // ownerUnknown stands in for models that no engine has described.
 const ownerUnknown = "kvca"
 
-// furtherOf merges engines' own members: of each the first that there is.
-func furtherOf(a, b ModelCard) map[string]json.RawMessage {
-	if len(a.Further) == 0 {
-		return b.Further
+// mergeExtra merges engines' own members: of each the first that there is.
+func mergeExtra(a, b ModelCard) map[string]json.RawMessage {
+	if len(a.Extra) == 0 {
+		return b.Extra
 	}
-	all := maps.Clone(a.Further)
-	for name, value := range b.Further {
+	all := maps.Clone(a.Extra)
+	for name, value := range b.Extra {
 		if _, there := all[name]; !there {
 			all[name] = value
 		}
@@ -226,9 +226,9 @@ func furtherOf(a, b ModelCard) map[string]json.RawMessage {
 	return all
 }
 
-// Lacks takes a model off the backend's list after the engine has refused it, as for an unloaded
+// ReportMissingModel takes a model off the backend's list after the engine has refused it, as for an unloaded
 // adapter, and has the list read again soon. A configured list stays as it is.
-func (b *Backend) Lacks(model string) {
+func (b *Backend) ReportMissingModel(model string) {
 	b.mu.Lock()
 	at := slices.Index(b.engine.models, model)
 	if at < 0 || len(b.config.Models) > 0 {

@@ -41,16 +41,16 @@ var (
 
 // Pool owns the backends and their watchers.
 type Pool struct {
-	config    PoolConfig
-	slots     Slots
-	log       *slog.Logger
-	started   time.Time
-	metrics   prometheus.Collector
-	directory directory
-	adding    atomic.Bool // AddAll is at work
-	meeting   atomic.Bool // pending is not zero
-	turns     *turns
-	missing   missingPaths
+	config       PoolConfig
+	slots        Slots
+	log          *slog.Logger
+	started      time.Time
+	metrics      prometheus.Collector
+	directory    directory
+	adding       atomic.Bool // AddAll is at work
+	discovering  atomic.Bool // pending is not zero
+	probeLimiter *probeLimiter
+	missing      missingPaths
 	// loopName is this gateway's name in loopHeader.
 	loopName string
 
@@ -69,9 +69,9 @@ func NewPool(c PoolConfig, slots Slots) (*Pool, error) {
 	c = c.withDefaults()
 	p := &Pool{
 		config: c, slots: slots, log: c.Logger, started: time.Now(), loopName: newLoopName(),
-		backends: make(map[string]*Backend),
-		settled:  make(chan struct{}),
-		turns:    newTurns(),
+		backends:     make(map[string]*Backend),
+		settled:      make(chan struct{}),
+		probeLimiter: newProbeLimiter(),
 	}
 	if err := p.register(); err != nil {
 		return nil, fmt.Errorf("backend pool: %w", err)
@@ -123,7 +123,7 @@ func (p *Pool) Add(c Config) error {
 	if err != nil {
 		return fmt.Errorf("add backend %s: %w", c.ID, err)
 	}
-	if err := p.admit(b); err != nil {
+	if err := p.insertBackend(b); err != nil {
 		return fmt.Errorf("add backend %s: %w", c.ID, err)
 	}
 	p.log.Info("backend added", "backend", c.ID, "url", c.URL, "learned", c.Learned)
@@ -131,7 +131,7 @@ func (p *Pool) Add(c Config) error {
 	return nil
 }
 
-func (p *Pool) admit(b *Backend) error {
+func (p *Pool) insertBackend(b *Backend) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -152,9 +152,9 @@ func (p *Pool) admit(b *Backend) error {
 		p.slots.SetCache(facts, b.config.CacheTokens, 0)
 	}
 	p.backends[b.config.ID] = b
-	if b.early = p.adding.Load() || time.Since(p.started) < p.config.DiscoveryTimeout; b.early {
+	if b.blocksReady = p.adding.Load() || time.Since(p.started) < p.config.DiscoveryTimeout; b.blocksReady {
 		p.pending++
-		p.meeting.Store(true)
+		p.discovering.Store(true)
 	}
 	p.directory.add(b)
 	p.publishModels(b)
@@ -167,19 +167,19 @@ func (p *Pool) admit(b *Backend) error {
 // Remove forgets a backend that this node was given. Requests in flight go on.
 // A learned one would be back at once, so it is refused with ErrLearned.
 func (p *Pool) Remove(id string) error {
-	return p.remove(id, func(b *Backend) error { return refuse(b.config.Learned, ErrLearned) })
+	return p.remove(id, func(b *Backend) error { return errorIf(b.config.Learned, ErrLearned) })
 }
 
 // Forget removes a backend that was learned and that no peer names any more.
 func (p *Pool) Forget(id string) error {
-	return p.remove(id, func(b *Backend) error { return refuse(!b.config.Learned, ErrUnknown) })
+	return p.remove(id, func(b *Backend) error { return errorIf(!b.config.Learned, ErrUnknown) })
 }
 
 // Drop forgets a backend, whoever named it. Whoever keeps naming a learned one
 // brings it back, so all peers have to be told.
 func (p *Pool) Drop(id string) error { return p.remove(id, func(*Backend) error { return nil }) }
 
-func refuse(when bool, err error) error {
+func errorIf(when bool, err error) error {
 	if when {
 		return err
 	}
@@ -187,7 +187,7 @@ func refuse(when bool, err error) error {
 }
 
 func (p *Pool) remove(id string, may func(*Backend) error) error {
-	b, err := p.take(id, may)
+	b, err := p.detachBackend(id, may)
 	if err != nil {
 		return fmt.Errorf("remove backend %s: %w", id, err)
 	}
@@ -198,8 +198,8 @@ func (p *Pool) remove(id string, may func(*Backend) error) error {
 	return nil
 }
 
-// take takes a backend out of the pool's lists, if it may.
-func (p *Pool) take(id string, may func(*Backend) error) (*Backend, error) {
+// detachBackend takes a backend out of the pool's lists, if it may.
+func (p *Pool) detachBackend(id string, may func(*Backend) error) (*Backend, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	b := p.backends[id]
@@ -237,7 +237,7 @@ func (p *Pool) setDrained(id string, drained bool) error {
 		return fmt.Errorf("drain backend %s: %w", id, ErrUnknown)
 	}
 	changed := false
-	b.change(func(c *condition, _ time.Time) { c.drained, changed = drained, c.drained != drained })
+	b.updateCondition(func(c *condition, _ time.Time) { c.drained, changed = drained, c.drained != drained })
 	if changed {
 		p.log.Info("backend drain changed", "backend", id, "draining", drained)
 	}
@@ -250,7 +250,7 @@ func (p *Pool) Probe(id string) {
 	p.mu.Lock()
 	b := p.backends[id]
 	p.mu.Unlock()
-	if b != nil && b.hinted(time.Since(p.started)) {
+	if b != nil && b.allowPeerProbe(time.Since(p.started)) {
 		b.probeNow()
 	}
 }
@@ -259,13 +259,13 @@ func (p *Pool) Probe(id string) {
 // backends of one of its models.
 func (p *Pool) eject(b *Backend, f Failure) {
 	p.mu.Lock()
-	if !p.maySpare(b) {
+	if !p.mayEject(b) {
 		p.mu.Unlock()
 		return
 	}
 	opened := false
-	b.change(func(c *condition, now time.Time) {
-		if opened = c.breaker.ripe(p.config.BreakerFailures); opened {
+	b.updateCondition(func(c *condition, now time.Time) {
+		if opened = c.breaker.shouldOpen(p.config.BreakerFailures); opened {
 			c.breaker.open(f, now, spread())
 		}
 	})
@@ -303,15 +303,15 @@ func (p *Pool) WaitReady(ctx context.Context) error {
 	}
 }
 
-// discovered ends a backend's part in readiness.
-func (p *Pool) discovered(b *Backend) {
-	if !b.early {
+// finishDiscovery ends a backend's part in readiness.
+func (p *Pool) finishDiscovery(b *Backend) {
+	if !b.blocksReady {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.pending--; p.pending == 0 {
-		p.meeting.Store(false)
+		p.discovering.Store(false)
 		close(p.settled)
 		p.settled = make(chan struct{})
 	}

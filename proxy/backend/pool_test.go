@@ -112,7 +112,7 @@ func TestModelCardsAreMerged(t *testing.T) {
 	a := &Backend{config: Config{ID: "a"}, facts: &router.Backend{ID: "a"}}
 	a.setCards([]ModelCard{{ID: "m", OwnedBy: "vllm", Root: "/a", MaxModelLen: 4096, Created: 5}})
 	b := &Backend{config: Config{ID: "b", Models: []string{"m", "q"}}, facts: &router.Backend{ID: "b"}}
-	b.serve(b.config.Models)
+	b.setModels(b.config.Models)
 	b.setCards([]ModelCard{{ID: "m", MaxModelLen: 2048}, {ID: "unlisted"}})
 	p := &Pool{}
 	p.directory.add(b)
@@ -138,8 +138,8 @@ func TestModelCardsKeepEnginesOwnMembers(t *testing.T) {
 	if text, err := json.Marshal(a); err != nil || string(text) != said {
 		t.Errorf("got %s, want %s (%v)", text, said, err)
 	}
-	if c := readCard([]byte(`{"id":"m","x":"` + strings.Repeat("x", maxCardBytes) + `"}`)); c.ID != "m" || c.Further != nil {
-		t.Errorf("of a long card %d members were kept", len(c.Further))
+	if c := readCard([]byte(`{"id":"m","x":"` + strings.Repeat("x", maxCardBytes) + `"}`)); c.ID != "m" || c.Extra != nil {
+		t.Errorf("of a long card %d members were kept", len(c.Extra))
 	}
 }
 

@@ -24,7 +24,7 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 // get asks the engine for a path on the watcher's own connection and hands the
 // answer to read, whose argument is valid only during the call.
 func (b *Backend) get(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
-	req := b.outline.WithContext(ctx)
+	req := b.requestTemplate.WithContext(ctx)
 	u := *b.base
 	u.Path, u.RawPath = b.base.Path+path, ""
 	req.Method, req.URL, req.Header = http.MethodGet, &u, b.probeHeader
@@ -54,8 +54,8 @@ func recycle(buf *bytes.Buffer) {
 	}
 }
 
-// judge turns the outcome of a health check into a verdict.
-func judge(status int, err error) (verdict, error) {
+// classifyProbe turns the outcome of a health check into a verdict.
+func classifyProbe(status int, err error) (probeResult, error) {
 	switch {
 	case err == nil && status/100 == 2:
 		return probeOK, nil
@@ -65,15 +65,15 @@ func judge(status int, err error) (verdict, error) {
 		return probeBad, errLoop
 	case err == nil:
 		return probeBad, fmt.Errorf("health check answered %d", status)
-	case refused(err):
+	case isRefused(err):
 		return probeRefused, err
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
-		return probeLate, fmt.Errorf("health check: %w", err)
+		return probeTimeout, fmt.Errorf("health check: %w", err)
 	}
 	return probeBad, fmt.Errorf("health check: %w", err)
 }
 
-// absent reports whether the engine has no such path.
-func absent(status int) bool {
+// isMissingPath reports whether the engine has no such path.
+func isMissingPath(status int) bool {
 	return status == http.StatusNotFound || status == http.StatusMethodNotAllowed
 }

@@ -15,20 +15,20 @@ const maxRefusalBytes = 4 << 10
 // peekRefusal returns the beginning of the body of an answer of Do, if it has this status and is not
 // compressed. The body can still be read whole afterwards.
 func peekRefusal(resp *http.Response, status int) (text []byte, ok bool) {
-	e, ours := resp.Body.(*exchange)
+	e, ours := resp.Body.(*roundTrip)
 	if !ours || resp.StatusCode != status || resp.Header.Get("Content-Encoding") != "" {
 		return nil, false
 	}
-	text, _ = io.ReadAll(io.LimitReader(e.answer, maxRefusalBytes)) // the next reader gets the error too
-	e.answer = struct {
+	text, _ = io.ReadAll(io.LimitReader(e.responseBody, maxRefusalBytes)) // the next reader gets the error too
+	e.responseBody = struct {
 		io.Reader
 		io.Closer
-	}{io.MultiReader(bytes.NewReader(text), e.answer), e.answer}
+	}{io.MultiReader(bytes.NewReader(text), e.responseBody), e.responseBody}
 	return text, true
 }
 
-// SaysNoPath reports whether an answer of Do is a web server's 404 for an unknown path.
-func SaysNoPath(resp *http.Response) bool {
+// LacksPath reports whether an answer of Do is a web server's 404 for an unknown path.
+func LacksPath(resp *http.Response) bool {
 	body, ok := peekRefusal(resp, http.StatusNotFound)
 	if !ok {
 		return false

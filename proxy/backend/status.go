@@ -26,8 +26,8 @@ type Status struct {
 	Weight      float64  `json:"weight"`
 	Speed       float64  `json:"speed"` // below the weight during a slow start
 
-	counts *counters
-	scrape bool // the engine exposes its load
+	counts  *counters
+	hasLoad bool // the engine exposes its load
 }
 
 // Status lists the backends by ID.
@@ -48,13 +48,13 @@ func (b *Backend) Status() Status {
 	load := b.engine.load
 	s := Status{
 		ID: b.config.ID, URL: b.config.URL, Learned: b.config.Learned, Models: b.engine.models,
-		Health: b.cond.shown(), Standing: b.cond.standing().String(),
+		Health: b.cond.publicHealth(), Standing: b.cond.standing().String(),
 		Breaker: b.cond.breaker.state.String(), Generation: b.engine.generation,
 		Active: active, Running: load.Running, Waiting: load.Waiting, KVUsage: load.KVUsage,
 		CacheTokens: load.CacheTokens, BlockTokens: load.BlockTokens, LoRA: load.LoRA,
-		LastError: b.cond.why(), Reason: b.cond.reason(), Zone: b.config.Zone, Weight: b.config.Weight,
+		LastError: b.cond.errorText(), Reason: b.cond.reason(), Zone: b.config.Zone, Weight: b.config.Weight,
 		Speed:  b.cond.speed(b.config.Weight, b.pool.config.SlowStart, time.Now()),
-		counts: &b.count, scrape: load.Known,
+		counts: &b.count, hasLoad: load.Known,
 	}
 	if b.config.CacheTokens > 0 {
 		s.CacheTokens = b.config.CacheTokens

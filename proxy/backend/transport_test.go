@@ -197,7 +197,7 @@ func TestFailuresHaveNames(t *testing.T) {
 func TestLackOfDescriptorsIsNoBackendsFault(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
 		lack := &net.OpError{Op: "dial", Err: os.NewSyscallError("socket", syscall.EMFILE)}
-		e := new(exchange)
+		e := new(roundTrip)
 		if got := e.failure(lack); got != LocalFailure {
 			t.Fatalf("got %v", got)
 		}
@@ -207,7 +207,7 @@ func TestLackOfDescriptorsIsNoBackendsFault(t *testing.T) {
 		}
 		w := &watcher{Backend: b}
 		for range 9 {
-			w.judged(t.Context(), probeBad, lack)
+			w.recordProbe(t.Context(), probeBad, lack)
 		}
 		f.wantStanding("a", router.Available)
 	})

@@ -65,7 +65,7 @@ func TestBackendsThatHangDelayNoOthers(t *testing.T) {
 		f.network.mu.Lock()
 		f.network.black["hangs:80"] = true
 		f.network.mu.Unlock()
-		for i := range maxTurns + maxTurns/2 {
+		for i := range maxConcurrentProbes + maxConcurrentProbes/2 {
 			f.add(Config{ID: fmt.Sprint("hangs-", i), URL: "http://hangs:80"})
 		}
 		time.Sleep(10 * time.Second)

@@ -344,7 +344,7 @@ func TestABackendsKeyGoesInTheHeaderThatIsConfigured(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
 		for _, name := range []string{"x-api-key", "Authorization"} {
 			f.add(Config{ID: name, URL: "http://a:80", APIKey: "Basic dTpw", APIKeyHeader: name})
-			h := f.backend(name).ownHeader(http.Header{"Authorization": {"Bearer client"}})
+			h := f.backend(name).outgoingHeader(http.Header{"Authorization": {"Bearer client"}})
 			if h.Get(name) != "Basic dTpw" || h.Get("Authorization") == "Bearer client" {
 				t.Errorf("%s: the engine gets %v", name, h)
 			}

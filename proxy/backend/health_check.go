@@ -57,24 +57,24 @@ type watcher struct {
 func (b *Backend) watch(ctx context.Context) {
 	defer close(b.done)
 	w := &watcher{Backend: b, healthPath: healthPath, scrapeEvery: b.pool.config.ScrapeInterval}
-	w.inTurn(ctx, w.first)
-	timer := time.NewTimer(w.pause())
+	w.withProbeSlot(ctx, w.firstProbe)
+	timer := time.NewTimer(w.untilNext())
 	defer timer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-b.wake:
-			w.woken()
+			w.handleWake()
 		case <-timer.C:
-			w.inTurn(ctx, w.tick)
+			w.withProbeSlot(ctx, w.tick)
 		}
-		timer.Reset(w.pause())
+		timer.Reset(w.untilNext())
 	}
 }
 
-// woken plans what somebody asked for.
-func (w *watcher) woken() {
+// handleWake plans what somebody asked for.
+func (w *watcher) handleWake() {
 	if asked := w.probedAt.Add(leastProbeGap); asked.Before(w.nextHealth) {
 		w.nextHealth = asked
 	}
@@ -86,9 +86,9 @@ func (w *watcher) woken() {
 	}
 }
 
-// first is the discovery that readiness waits for.
-func (w *watcher) first(ctx context.Context) {
-	defer w.pool.discovered(w.Backend)
+// firstProbe is the discovery that readiness waits for.
+func (w *watcher) firstProbe(ctx context.Context) {
+	defer w.pool.finishDiscovery(w.Backend)
 	ctx, cancel := context.WithTimeout(ctx, w.pool.config.DiscoveryTimeout)
 	defer cancel()
 	w.probe(ctx)
@@ -96,7 +96,7 @@ func (w *watcher) first(ctx context.Context) {
 
 func (w *watcher) tick(ctx context.Context) {
 	now := time.Now()
-	if (w.pool.adding.Load() || w.pool.meeting.Load()) && w.isHealthy() {
+	if (w.pool.adding.Load() || w.pool.discovering.Load()) && w.isHealthy() {
 		w.postpone(now)
 	}
 	if !now.Before(w.nextHealth) {
@@ -106,9 +106,9 @@ func (w *watcher) tick(ctx context.Context) {
 		w.scrape(ctx)
 	}
 	if w.isHealthy() && !now.Before(w.nextModels) {
-		w.discover(ctx, false)
+		w.readModels(ctx, false)
 	}
-	w.change(func(*condition, time.Time) {}) // the speed grows
+	w.updateCondition(func(*condition, time.Time) {}) // the speed grows
 }
 
 // postpone puts off what is due by one interval.
@@ -136,19 +136,19 @@ func (w *watcher) probe(ctx context.Context) {
 		timeout *= generatingChecks
 	}
 	limit, cancel := context.WithTimeout(ctx, timeout)
-	v, err := w.ask(limit)
+	v, err := w.checkHealth(limit)
 	cancel()
 	switch {
 	case w.isHealthy():
 	case v == probeOK:
-		w.meet(ctx)
-	case v == probeLate && w.healthPath == healthPath && !w.probedAt.Before(w.nextModels):
-		w.discover(ctx, false) // its kind says how to ask
+		w.inspectEngine(ctx)
+	case v == probeTimeout && w.healthPath == healthPath && !w.probedAt.Before(w.nextModels):
+		w.readModels(ctx, false) // its kind says how to ask
 	}
 	if v == probeOK && w.asleep {
 		v, err = probeAsleep, errAsleep
 	}
-	w.judged(ctx, v, err)
+	w.recordProbe(ctx, v, err)
 	w.planHealth()
 }
 
@@ -166,19 +166,19 @@ func (w *watcher) planHealth() {
 	}
 }
 
-func (w *watcher) judged(ctx context.Context, v verdict, err error) {
-	if v != probeOK && (ctx.Err() == context.Canceled || exhausted(err)) {
+func (w *watcher) recordProbe(ctx context.Context, v probeResult, err error) {
+	if v != probeOK && (ctx.Err() == context.Canceled || isOutOfResources(err)) {
 		return // it is the watcher that ends, or the gateway that lacks something
 	}
-	excused := w.begun.Swap(false)
+	excused := w.servedSinceProbe.Swap(false)
 	if v != probeOK {
 		w.count.probeFailures.Add(1)
 	}
-	w.change(func(c *condition, now time.Time) {
+	w.updateCondition(func(c *condition, now time.Time) {
 		if err != nil {
 			c.lastErr = err.Error()
 		}
-		c.probed(v, excused, now)
+		c.applyProbe(v, excused, now)
 	})
 	if v != probeOK && !w.isHealthy() {
 		w.forgetAddress()
@@ -196,10 +196,10 @@ const (
 // something: SGLang's /health looks for the outcome once a second.
 const generatingChecks = 3
 
-// ask does the check. An engine without /health is asked for its models.
-func (w *watcher) ask(ctx context.Context) (verdict, error) {
+// checkHealth does the check. An engine without /health is asked for its models.
+func (w *watcher) checkHealth(ctx context.Context) (probeResult, error) {
 	status, err := w.get(ctx, w.healthPath, nil)
-	for err == nil && absent(status) && w.healthPath != modelsPath {
+	for err == nil && isMissingPath(status) && w.healthPath != modelsPath {
 		if w.healthPath == readyPath {
 			w.healthPath, w.generates = healthPath, true
 		} else {
@@ -207,12 +207,12 @@ func (w *watcher) ask(ctx context.Context) (verdict, error) {
 		}
 		status, err = w.get(ctx, w.healthPath, nil)
 	}
-	return judge(status, err)
+	return classifyProbe(status, err)
 }
 
-// chooseCheck goes by what engine it is. SGLang's /ready costs nothing, and says where it is
+// chooseHealthPath goes by what engine it is. SGLang's /ready costs nothing, and says where it is
 // paused.
-func (w *watcher) chooseCheck(cards []ModelCard) {
+func (w *watcher) chooseHealthPath(cards []ModelCard) {
 	isSGLang := len(cards) > 0 && cards[0].OwnedBy == sglangOwner
 	if isSGLang && !w.isSGLang && w.scrapeEvery == noMetricsRetry {
 		w.nextScrape = time.Now() // it may have loadsPath
@@ -226,26 +226,26 @@ func (w *watcher) chooseCheck(cards []ModelCard) {
 	}
 }
 
-// meet reads what a backend is before it is used, for the first time or again.
-func (w *watcher) meet(ctx context.Context) {
+// inspectEngine reads what a backend is before it is used, for the first time or again.
+func (w *watcher) inspectEngine(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
 	defer cancel()
 	w.mu.Lock()
-	suspect := w.cond.gone && w.cond.served
-	w.returning = w.cond.served
+	suspect := w.cond.wasRefused && w.cond.wasAvailable
+	w.returning = w.cond.wasAvailable
 	w.mu.Unlock()
 	same := w.scrape(ctx)
 	w.returning = false
 	if suspect && same == processUnknown {
-		w.restarted("refused connections")
+		w.markRestarted("refused connections")
 		same = processNew
 	}
-	w.discover(ctx, same == processNew)
+	w.readModels(ctx, same == processNew)
 }
 
-// discover reads the models; what was known stays when they can't be read. Other
+// readModels reads the models; what was known stays when they can't be read. Other
 // models are another engine, unless it is known already that this is a fresh one.
-func (w *watcher) discover(ctx context.Context, fresh bool) {
+func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	w.modelsAt = time.Now()
 	w.nextModels = w.modelsAt.Add(jitter(modelsInterval))
 	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
@@ -256,24 +256,24 @@ func (w *watcher) discover(ctx context.Context, fresh bool) {
 		w.modelsRetry = min(max(2*w.modelsRetry, downInterval), modelsSlow)
 		w.nextModels = time.Now().Add(jitter(w.modelsRetry))
 		if len(w.modelNames()) == 0 {
-			w.change(func(c *condition, _ time.Time) { c.unlisted = err.Error() })
+			w.updateCondition(func(c *condition, _ time.Time) { c.modelListErr = err.Error() })
 		}
 		return
 	}
 	w.modelsRetry = 0
-	w.change(func(c *condition, _ time.Time) { c.unlisted = "" })
+	w.updateCondition(func(c *condition, _ time.Time) { c.modelListErr = "" })
 	if len(cards) > 0 {
 		w.listedAt = w.modelsAt
 	} else if time.Since(w.listedAt) < emptyListGrace {
 		return
 	}
-	w.chooseCheck(cards)
+	w.chooseHealthPath(cards)
 	if len(cards) == 0 && len(w.Config().Models) == 0 && !w.warned {
 		w.warned = true
 		w.pool.log.Warn("backend lists no models: configure them", "backend", w.config.ID)
 	}
-	if !fresh && w.otherModels(cards) {
-		w.restarted("other models")
+	if !fresh && w.isOtherEngine(cards) {
+		w.markRestarted("other models")
 	}
 	names, bases := w.setCards(cards)
 	if bases {
@@ -305,8 +305,8 @@ func (w *watcher) healthInterval() time.Duration {
 	return downSlow
 }
 
-// pause is the time to the next thing to do.
-func (w *watcher) pause() time.Duration {
+// untilNext is the time to the next thing to do.
+func (w *watcher) untilNext() time.Duration {
 	next := w.nextHealth
 	earlier := func(t time.Time) {
 		if t.Before(next) {
@@ -318,7 +318,7 @@ func (w *watcher) pause() time.Duration {
 		earlier(w.nextModels)
 	}
 	w.mu.Lock()
-	slow, open, until := !w.cond.returned.IsZero(), w.cond.breaker.state == breakerOpen, w.cond.breaker.until
+	slow, open, until := !w.cond.slowStartAt.IsZero(), w.cond.breaker.state == breakerOpen, w.cond.breaker.until
 	w.mu.Unlock()
 	if slow {
 		earlier(time.Now().Add(max(w.pool.config.SlowStart/slowStartSteps, time.Millisecond)))
@@ -345,7 +345,7 @@ func (w *watcher) onBeat(next time.Time) time.Duration {
 // idle reports whether nothing happens here that a later look would miss.
 func (w *watcher) idle() bool {
 	w.mu.Lock()
-	calm := w.cond.health == healthy && w.cond.breaker.clean() && w.cond.returned.IsZero()
+	calm := w.cond.health == healthy && w.cond.breaker.clean() && w.cond.slowStartAt.IsZero()
 	w.mu.Unlock()
 	return calm && w.scrapeEvery > w.pool.config.ScrapeInterval && w.pool.slots.Active(w.facts) == 0
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// restarted starts a new generation: what was learned of the cache is void.
-func (w *watcher) restarted(sign string) {
+// markRestarted starts a new generation: what was learned of the cache is void.
+func (w *watcher) markRestarted(sign string) {
 	w.mu.Lock()
 	w.engine.generation++
 	w.mu.Unlock()
@@ -37,7 +37,7 @@ func (w *watcher) scrape(ctx context.Context) process {
 	w.planScrape(status, load)
 	if err == nil && status == http.StatusOK {
 		w.scrapeMisses = 0
-		return w.absorb(load)
+		return w.applyMetrics(load)
 	}
 	if err == nil && noMetrics(status) {
 		w.asleep = false // another engine has the address
@@ -51,7 +51,7 @@ func (w *watcher) scrape(ctx context.Context) process {
 // noMetrics reports whether the engine has no metrics, or was started without them:
 // llama.cpp answers 501 then, and 400 where it leads to others of its kind.
 func noMetrics(status int) bool {
-	return absent(status) || status == http.StatusNotImplemented || status == http.StatusBadRequest
+	return isMissingPath(status) || status == http.StatusNotImplemented || status == http.StatusBadRequest
 }
 
 func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
@@ -66,7 +66,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 		err = fmt.Errorf("status %d", status)
 	}
 	w.pool.log.Debug("backend metrics not read", "backend", w.config.ID, "error", err)
-	if refused(err) {
+	if isRefused(err) {
 		w.probeNow()
 	}
 }
@@ -94,15 +94,15 @@ func (w *watcher) dueScrape() time.Time {
 	return w.nextScrape
 }
 
-// absorb takes in what the engine said.
-func (w *watcher) absorb(load engineLoad) process {
-	p := w.identify(load)
+// applyMetrics takes in what the engine said.
+func (w *watcher) applyMetrics(load engineLoad) process {
+	p := w.detectRestart(load)
 	if p == processNew {
-		w.restarted("metrics")
+		w.markRestarted("metrics")
 	}
 	w.publishLoad(load)
 	if w.asleep = load.Asleep; w.asleep && w.isHealthy() {
-		w.judged(context.Background(), probeAsleep, errAsleep)
+		w.recordProbe(context.Background(), probeAsleep, errAsleep)
 	}
 	tokens := load.CacheTokens
 	w.mu.Lock()
@@ -117,13 +117,13 @@ func (w *watcher) absorb(load engineLoad) process {
 	return p
 }
 
-// workersApart is how far apart, in seconds, the workers of one engine may start.
-const workersApart = 60
+// maxWorkerStartGap is how far apart, in seconds, the workers of one engine may start.
+const maxWorkerStartGap = 60
 
-// identify compares the process with the one met before. A start time that goes
+// detectRestart compares the process with the one met before. A start time that goes
 // back is another worker behind the same address, no restart. After an outage one
 // that goes far back is another engine: its address has passed to an older one.
-func (w *watcher) identify(load engineLoad) (p process) {
+func (w *watcher) detectRestart(load engineLoad) (p process) {
 	defer func() {
 		if w.work = load.Work; p == processNew {
 			w.start = load.Start
@@ -133,7 +133,7 @@ func (w *watcher) identify(load engineLoad) (p process) {
 	switch {
 	case load.Start > 0 && w.start > 0 && load.Start > w.start+0.5:
 		return processNew
-	case load.Start > 0 && w.returning && load.Start < w.start-workersApart:
+	case load.Start > 0 && w.returning && load.Start < w.start-maxWorkerStartGap:
 		return processNew
 	case load.Start > 0 && w.start > 0:
 		return processSame

@@ -28,8 +28,8 @@ type missingPath struct {
 	until   time.Time
 }
 
-// MissPath notes for a minute that a backend has no such path.
-func (p *Pool) MissPath(b *router.Backend, path string) {
+// ReportMissingPath notes for a minute that a backend has no such path.
+func (p *Pool) ReportMissingPath(b *router.Backend, path string) {
 	m := &p.missing
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -41,8 +41,8 @@ func (p *Pool) MissPath(b *router.Backend, path string) {
 	m.some.Store(true)
 }
 
-// Without are the backends that have no such path, as far as that is known.
-func (p *Pool) Without(path string) (list []*router.Backend) {
+// BackendsWithoutPath are the backends that have no such path, as far as that is known.
+func (p *Pool) BackendsWithoutPath(path string) (list []*router.Backend) {
 	m := &p.missing
 	if !m.some.Load() {
 		return nil

@@ -19,14 +19,14 @@ type ModelCard struct {
 	Root        string `json:"root,omitempty"`
 	Parent      string `json:"parent,omitempty"` // the base of a LoRA adapter
 	MaxModelLen int64  `json:"max_model_len,omitempty"`
-	// Further has an engine's own members, such as llama.cpp's meta and its context_length:
+	// Extra has an engine's own members, such as llama.cpp's meta and its context_length:
 	// agents size their context by them.
-	Further map[string]json.RawMessage `json:"-"`
+	Extra map[string]json.RawMessage `json:"-"`
 }
 
-// shared are the members that all cards have a place for; permission is vLLM's list of rights
+// commonMembers are the members that all cards have a place for; permission is vLLM's list of rights
 // that nobody checks, with another id each time.
-var shared = []string{"id", "object", "created", "owned_by", "root", "parent", "max_model_len", "permission"}
+var commonMembers = []string{"id", "object", "created", "owned_by", "root", "parent", "max_model_len", "permission"}
 
 // plainCard is a card without methods, as encoding/json reads and writes it.
 type plainCard ModelCard
@@ -38,13 +38,13 @@ func (c *ModelCard) UnmarshalJSON(text []byte) error {
 		return err
 	}
 	if len(text) <= maxCardBytes {
-		if err := json.Unmarshal(text, &plain.Further); err != nil {
+		if err := json.Unmarshal(text, &plain.Extra); err != nil {
 			return err
 		}
-		maps.DeleteFunc(plain.Further, func(name string, _ json.RawMessage) bool { return slices.Contains(shared, name) })
+		maps.DeleteFunc(plain.Extra, func(name string, _ json.RawMessage) bool { return slices.Contains(commonMembers, name) })
 	}
-	if len(plain.Further) == 0 {
-		plain.Further = nil
+	if len(plain.Extra) == 0 {
+		plain.Extra = nil
 	}
 	*c = ModelCard(plain)
 	return nil
@@ -53,10 +53,10 @@ func (c *ModelCard) UnmarshalJSON(text []byte) error {
 // MarshalJSON implements json.Marshaler.
 func (c ModelCard) MarshalJSON() ([]byte, error) {
 	text, err := json.Marshal(plainCard(c))
-	if err != nil || len(c.Further) == 0 {
+	if err != nil || len(c.Extra) == 0 {
 		return text, err
 	}
-	further, err := json.Marshal(c.Further)
+	further, err := json.Marshal(c.Extra)
 	if err != nil {
 		return nil, err
 	}

@@ -16,56 +16,56 @@ import (
 	"time"
 )
 
-// exchange is one attempt at a request: what net/http needs to be given and what
+// roundTrip is one attempt at a request: what net/http needs to be given and what
 // it says on the way, in a single allocation. It becomes the response's body.
-type exchange struct {
-	trace  httptrace.ClientTrace
-	url    url.URL
-	body   payload
-	answer io.ReadCloser // the response's body
-	data   []byte
-	gotAt  time.Time // when the attempt had a connection; zero if it got none
-	reused bool      // that had served before
-	// roundTrip is how long the connection took to open.
-	roundTrip time.Duration
-	answered  atomic.Bool // the first byte of a response has arrived
+type roundTrip struct {
+	trace        httptrace.ClientTrace
+	url          url.URL
+	body         bodyReader
+	responseBody io.ReadCloser // the response's body
+	data         []byte
+	gotAt        time.Time // when the attempt had a connection; zero if it got none
+	reused       bool      // that had served before
+	// connectTime is how long the connection took to open.
+	connectTime time.Duration
+	answered    atomic.Bool // the first byte of a response has arrived
 
 	mu      sync.Mutex
-	replays []*payload
+	replays []*bodyReader
 }
 
-func newExchange(ctx context.Context) (*exchange, context.Context) {
-	e := new(exchange)
+func newRoundTrip(ctx context.Context) (*roundTrip, context.Context) {
+	e := new(roundTrip)
 	e.trace.GotConn = e.gotConn
 	e.trace.GotFirstResponseByte = e.firstByte
 	return e, httptrace.WithClientTrace(ctx, &e.trace)
 }
 
-func (e *exchange) gotConn(info httptrace.GotConnInfo) {
+func (e *roundTrip) gotConn(info httptrace.GotConnInfo) {
 	e.gotAt, e.reused = time.Now(), info.Reused
 	c := info.Conn
 	if secure, ok := c.(*tls.Conn); ok {
 		c = secure.NetConn()
 	}
 	if own, ok := c.(bulkConn); ok {
-		e.roundTrip = own.opening
+		e.connectTime = own.opening
 	}
 }
 
-func (e *exchange) firstByte() { e.answered.Store(true) }
+func (e *roundTrip) firstByte() { e.answered.Store(true) }
 
 // replay is the request's GetBody: net/http asks for it when it has written
 // nothing of the first.
-func (e *exchange) replay() (io.ReadCloser, error) {
+func (e *roundTrip) replay() (io.ReadCloser, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	p := &payload{rest: e.data}
+	p := &bodyReader{rest: e.data}
 	e.replays = append(e.replays, p)
 	return p, nil
 }
 
 // release lets go of the caller's body.
-func (e *exchange) release() {
+func (e *roundTrip) release() {
 	e.body.detach()
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -78,7 +78,7 @@ func (e *exchange) release() {
 // TryRelease ends the use of the request's body if it has been sent whole, and
 // reports whether it has. A response that takes long need not hold its request:
 // callers find the method on the response's body.
-func (e *exchange) TryRelease() bool {
+func (e *roundTrip) TryRelease() bool {
 	if !e.body.sent() {
 		return false
 	}
@@ -87,11 +87,11 @@ func (e *exchange) TryRelease() bool {
 }
 
 // Read reads the response's body.
-func (e *exchange) Read(b []byte) (int, error) { return e.answer.Read(b) }
+func (e *roundTrip) Read(b []byte) (int, error) { return e.responseBody.Read(b) }
 
 // Close closes the response's body, and with it ends the use of the request's.
-func (e *exchange) Close() error {
-	err := e.answer.Close()
+func (e *roundTrip) Close() error {
+	err := e.responseBody.Close()
 	e.release()
 	return err
 }
@@ -104,8 +104,8 @@ const noticeTime = 50 * time.Millisecond
 // closed while it lay idle: it had served before and ended, within the time a
 // round trip may take, before any byte of a response. What ends later may have been at
 // work on the request, which must not be done twice.
-func (e *exchange) stale() bool {
-	return e.reused && !e.answered.Load() && time.Since(e.gotAt) < noticeTime+2*e.roundTrip
+func (e *roundTrip) stale() bool {
+	return e.reused && !e.answered.Load() && time.Since(e.gotAt) < noticeTime+2*e.connectTime
 }
 
 // Do sends a request and returns the response, whose body the caller closes.
@@ -117,7 +117,7 @@ func (e *exchange) stale() bool {
 // once more, on another one. Every other failure is returned as an *Error, for
 // Classify and Report, except for the context's own.
 func (b *Backend) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	header = b.ownHeader(header)
+	header = b.outgoingHeader(header)
 	resp, again, err := b.attempt(ctx, method, target, header, body)
 	if again {
 		b.dropIdle()
@@ -127,20 +127,20 @@ func (b *Backend) Do(ctx context.Context, method, target string, header http.Hea
 }
 
 func (b *Backend) attempt(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, bool, error) {
-	e, traced := newExchange(ctx)
-	b.join(&e.url, target)
-	req := b.outline.WithContext(traced)
+	e, traced := newRoundTrip(ctx)
+	b.joinURL(&e.url, target)
+	req := b.requestTemplate.WithContext(traced)
 	req.Method, req.URL, req.Header = method, &e.url, header
-	e.carry(req, body)
-	return b.roundTrip(ctx, e, req)
+	e.attachBody(req, body)
+	return b.send(ctx, e, req)
 }
 
 // smallBody fits into the write buffer along with ordinary headers.
 const smallBody = 6 << 10
 
-// carry gives the request its body. net/http writes headers and body at once only
+// attachBody gives the request its body. net/http writes headers and body at once only
 // for the readers it knows; for a small body that is worth a copy.
-func (e *exchange) carry(req *http.Request, body []byte) {
+func (e *roundTrip) attachBody(req *http.Request, body []byte) {
 	req.ContentLength = int64(len(body))
 	switch {
 	case len(body) == 0:
@@ -154,15 +154,15 @@ func (e *exchange) carry(req *http.Request, body []byte) {
 	}
 }
 
-// roundTrip makes one attempt and reports whether it is worth another on a fresh
+// send makes one attempt and reports whether it is worth another on a fresh
 // connection.
-func (b *Backend) roundTrip(ctx context.Context, e *exchange, req *http.Request) (*http.Response, bool, error) {
+func (b *Backend) send(ctx context.Context, e *roundTrip, req *http.Request) (*http.Response, bool, error) {
 	resp, err := b.data.RoundTrip(req)
 	if err == nil && switched(req, resp) {
 		return resp, false, nil
 	}
 	if err == nil && resp.StatusCode >= 200 {
-		e.answer, resp.Body = resp.Body, e
+		e.responseBody, resp.Body = resp.Body, e
 		return resp, false, nil
 	}
 	if err == nil { // a 101 that was not asked for, and what is below 100 is no status
@@ -174,17 +174,17 @@ func (b *Backend) roundTrip(ctx context.Context, e *exchange, req *http.Request)
 		return nil, false, ctx.Err()
 	}
 	failure := e.failure(err)
-	if failure == ConnectFailure && refused(err) {
-		b.refused(err)
+	if failure == ConnectFailure && isRefused(err) {
+		b.markUnreachable(err)
 	}
 	again := failure == BrokenConnection && e.stale()
 	return nil, again, &Error{Backend: b.config.ID, Failure: failure, Err: err}
 }
 
-func (e *exchange) failure(err error) Failure {
+func (e *roundTrip) failure(err error) Failure {
 	timeout, _ := err.(interface{ Timeout() bool })
 	switch {
-	case e.gotAt.IsZero() && exhausted(err):
+	case e.gotAt.IsZero() && isOutOfResources(err):
 		return LocalFailure
 	case e.gotAt.IsZero():
 		return ConnectFailure
@@ -201,10 +201,10 @@ func (b *Backend) dropIdle() {
 	b.data.CloseIdleConnections()
 }
 
-// ownHeader is the header as this backend is sent it: with the gateway's mark against
+// outgoingHeader is the header as this backend is sent it: with the gateway's mark against
 // loops and the backend's key. The caller's map is left alone: it may go to another
 // backend next.
-func (b *Backend) ownHeader(header http.Header) http.Header {
+func (b *Backend) outgoingHeader(header http.Header) http.Header {
 	marked := b.pool.HasPassed(header)
 	if marked && b.authorization == nil {
 		return header
@@ -228,9 +228,9 @@ func (b *Backend) ownHeader(header http.Header) http.Header {
 // are. A backend with a key of its own has no use for them.
 var clientSecrets = [...]string{"Authorization", "X-Api-Key", "Api-Key", "Cookie"}
 
-// join sets u to the base URL with the client's path and query behind it, as they
+// joinURL sets u to the base URL with the client's path and query behind it, as they
 // are spelled.
-func (b *Backend) join(u *url.URL, target string) {
+func (b *Backend) joinURL(u *url.URL, target string) {
 	*u = *b.base
 	path, query, found := strings.Cut(target, "?")
 	u.RawQuery, u.ForceQuery = query, found && query == ""

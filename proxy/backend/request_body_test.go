@@ -6,8 +6,8 @@ import (
 )
 
 func TestADetachedBodyEndsAsItStood(t *testing.T) {
-	read := func(p *payload, n int) (int, error) { return p.Read(make([]byte, n)) }
-	whole := &payload{rest: []byte("body")}
+	read := func(p *bodyReader, n int) (int, error) { return p.Read(make([]byte, n)) }
+	whole := &bodyReader{rest: []byte("body")}
 	if n, err := read(whole, 10); n != 4 || err != nil || !whole.sent() {
 		t.Fatalf("%d, %v", n, err)
 	}
@@ -15,16 +15,16 @@ func TestADetachedBodyEndsAsItStood(t *testing.T) {
 	if n, err := read(whole, 10); n != 0 || err != io.EOF {
 		t.Errorf("a body that was read whole gives %d, %v after it is detached", n, err)
 	}
-	part := &payload{rest: []byte("body")}
+	part := &bodyReader{rest: []byte("body")}
 	if n, err := read(part, 2); n != 2 || err != nil || part.sent() {
 		t.Fatalf("%d, %v", n, err)
 	}
 	part.detach()
-	if n, err := read(part, 10); n != 0 || err != errPayloadGone {
+	if n, err := read(part, 10); n != 0 || err != errBodyReleased {
 		t.Errorf("a body that was cut gives %d, %v", n, err)
 	}
 	part.detach()
-	if _, err := read(part, 10); err != errPayloadGone {
+	if _, err := read(part, 10); err != errBodyReleased {
 		t.Errorf("detached twice: %v", err)
 	}
 }

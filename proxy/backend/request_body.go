@@ -9,23 +9,23 @@ import (
 	"time"
 )
 
-var errPayloadGone = errors.New("request body is no longer there")
+var errBodyReleased = errors.New("request body is no longer there")
 
-// payload reads a request body out of a slice that somebody else owns. Once
+// bodyReader reads a request body out of a slice that somebody else owns. Once
 // detached it touches the slice no more, so that the owner may use it again while
 // net/http still holds the reader.
-type payload struct {
+type bodyReader struct {
 	mu   sync.Mutex // held while the slice is read, during a write to the backend too
 	rest []byte
 	gone bool
 }
 
-func (p *payload) Read(b []byte) (int, error) {
+func (p *bodyReader) Read(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case p.gone:
-		return 0, errPayloadGone
+		return 0, errBodyReleased
 	case len(p.rest) == 0:
 		return 0, io.EOF
 	}
@@ -35,19 +35,19 @@ func (p *payload) Read(b []byte) (int, error) {
 }
 
 // Close is net/http's: it has read what it wants.
-func (p *payload) Close() error { return nil }
+func (p *bodyReader) Close() error { return nil }
 
 // detach waits for a write in progress, which ends with its connection. A body that
 // has been read whole still ends in io.EOF: net/http asks once more, and takes
 // anything else for a broken request.
-func (p *payload) detach() {
+func (p *bodyReader) detach() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rest, p.gone = nil, p.gone || len(p.rest) > 0
 }
 
 // sent reports whether all has been read, without waiting for a write in progress.
-func (p *payload) sent() bool {
+func (p *bodyReader) sent() bool {
 	if !p.mu.TryLock() {
 		return false
 	}
@@ -58,11 +58,11 @@ func (p *payload) sent() bool {
 // writeTo writes at most limit bytes of what is left with a single Write. An engine may
 // answer before it has all, and close: a body that it refuses by its length. The rest then
 // counts as written, or net/http would drop the answer for the error.
-func (p *payload) writeTo(w io.Writer, limit int64) (int64, error) {
+func (p *bodyReader) writeTo(w io.Writer, limit int64) (int64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.gone {
-		return 0, errPayloadGone
+		return 0, errBodyReleased
 	}
 	all := min(limit, int64(len(p.rest)))
 	n, err := w.Write(p.rest[:all])
@@ -83,7 +83,7 @@ type bulkConn struct {
 
 func (c bulkConn) ReadFrom(r io.Reader) (int64, error) {
 	if limited, ok := r.(*io.LimitedReader); ok {
-		if p, ok := limited.R.(*payload); ok {
+		if p, ok := limited.R.(*bodyReader); ok {
 			n, err := p.writeTo(c.Conn, limited.N)
 			limited.N -= n
 			return n, err

@@ -21,7 +21,7 @@ type engineLoad struct {
 	Work        float64 // tokens or requests ever processed: falls only at a restart
 	Asleep      bool    // its weights are not in use: requests wait until it is woken
 	// RankRequests are the running and waiting requests of each rank; nil for a single rank.
-	RankRequests ranks
+	RankRequests rankValues
 	// HitAlignment is the step of cache hits in tokens, 0 unknown. In hybrid models it exceeds
 	// the block size of events.
 	HitAlignment int
@@ -42,12 +42,12 @@ func (m mean) value() (float64, bool) {
 	return min(max(m.sum/float64(m.n), 0), 1), true
 }
 
-// ranks is one figure by data-parallel rank. SGLang runs a process for each part of the model,
+// rankValues is one figure by data-parallel rank. SGLang runs a process for each part of the model,
 // and those of one rank all report the same requests and tokens: the greatest value counts.
-type ranks map[int]float64
+type rankValues map[int]float64
 
 // add takes a sample. Of requests there is a total without a priority beside those of each.
-func (r *ranks) add(rest []byte) {
+func (r *rankValues) add(rest []byte) {
 	rank, partial := 0, false
 	after := eachLabel(rest, func(name, value []byte) {
 		switch string(name) {
@@ -63,17 +63,17 @@ func (r *ranks) add(rest []byte) {
 }
 
 // set raises a rank's figure to v. Ranks beyond maxRanks are ignored.
-func (r *ranks) set(rank int, v float64) {
+func (r *rankValues) set(rank int, v float64) {
 	if len(*r) == maxRanks && (*r)[rank] == 0 {
 		return
 	}
 	if *r == nil {
-		*r = make(ranks)
+		*r = make(rankValues)
 	}
 	(*r)[rank] = max((*r)[rank], v)
 }
 
-func (r ranks) sum() (all float64) {
+func (r rankValues) sum() (all float64) {
 	for _, v := range r {
 		all += v
 	}
@@ -88,8 +88,8 @@ type scraper struct {
 	loraAt   float64
 	pages    int
 
-	running, waiting, tokens ranks // of SGLang
-	slept, awake             bool  // vLLM says whether it sleeps, and one scheduler doesn't
+	running, waiting, tokens rankValues // of SGLang
+	slept, awake             bool       // vLLM says whether it sleeps, and one scheduler doesn't
 }
 
 // parseMetrics reads the Prometheus text format for the few samples that are
@@ -140,7 +140,7 @@ func (s *scraper) finish() engineLoad {
 
 func (s *scraper) line(line []byte) {
 	end := bytes.IndexAny(line[:min(len(line), 64)], "{ \t")
-	if end < 0 || !wanted(line[0]) {
+	if end < 0 || !hasKnownPrefix(line[0]) {
 		return
 	}
 	name, rest := line[:end], line[end:]
@@ -181,8 +181,8 @@ func (s *scraper) line(line []byte) {
 	}
 }
 
-// wanted looks at a name's first letter: process_, vllm:, sglang:, tgi_, llamacpp:.
-func wanted(c byte) bool { return c == 'p' || c == 'v' || c == 's' || c == 't' || c == 'l' }
+// hasKnownPrefix looks at a name's first letter: process_, vllm:, sglang:, tgi_, llamacpp:.
+func hasKnownPrefix(c byte) bool { return c == 'p' || c == 'v' || c == 's' || c == 't' || c == 'l' }
 
 func (s *scraper) addLoad(to *float64, rest []byte) {
 	rank := 0
