@@ -60,11 +60,11 @@ type TokenizerStatus struct {
 }
 
 func newTokenizerStatus(r prompt.Report) TokenizerStatus {
-	s := TokenizerStatus{Model: r.Model, Way: r.Way, Problem: r.Problem, Ways: make(map[string]string)}
-	for _, way := range r.Ways {
-		s.Ways[way.Way] = way.State
+	s := TokenizerStatus{Model: r.Model, Way: r.Method, Problem: r.Problem, Ways: make(map[string]string)}
+	for _, way := range r.Methods {
+		s.Ways[way.Method] = way.State
 		if way.Problem != "" {
-			s.Ways[way.Way] += ": " + way.Problem
+			s.Ways[way.Method] += ": " + way.Problem
 		}
 	}
 	return s

@@ -278,16 +278,16 @@ func (n *Node) testTokenizer(ctx context.Context, model string, engines []prompt
 		return
 	}
 	said[model] = text
-	if report.Way == "" {
-		n.log.Warn("prompts can't be tokenized: the block map decides", "model", model, "problem", report.Problem, "ways", report.Ways)
+	if report.Method == "" {
+		n.log.Warn("prompts can't be tokenized: the block map decides", "model", model, "problem", report.Problem, "ways", report.Methods)
 		return
 	}
-	for _, way := range report.Ways {
-		if way.Way == "local" && way.State == "mismatch" {
+	for _, way := range report.Methods {
+		if way.Method == "local" && way.State == "mismatch" {
 			n.log.Warn("the tokenizer's folder does not match the engine and is not used", "model", model, "problem", way.Problem)
 		}
 	}
-	n.log.Info("prompts are tokenized", "model", model, "way", report.Way, "ways", report.Ways)
+	n.log.Info("prompts are tokenized", "model", model, "way", report.Method, "ways", report.Methods)
 }
 
 // sources lists who tells the index what: the engines that this node reads, then what

@@ -30,8 +30,8 @@ func answerBytes(ids, media int) int64 {
 	return min(maxAnswer, bytesPerAnswer+bytesPerID*int64(ids)+bytesPerMedia*int64(media))
 }
 
-// found is what an engine said of a prompt.
-type found struct {
+// tokenResult is what an engine said of a prompt.
+type tokenResult struct {
 	tokens []uint32
 	media  []kvindex.Media
 	salt   string
@@ -108,8 +108,8 @@ func (a *answerReader) text() (string, error) {
 	return unquote(raw), err
 }
 
-// whole is a whole number that an int32 can hold.
-func (a *answerReader) whole() (int, error) {
+// readInt is a whole number that an int32 can hold.
+func (a *answerReader) readInt() (int, error) {
 	raw, err := a.d.ReadValue()
 	if err != nil {
 		return 0, err
@@ -121,9 +121,9 @@ func (a *answerReader) whole() (int, error) {
 	return int(n), nil
 }
 
-// rendered reads the answer of a renderer.
-func (a *answerReader) rendered() (found, error) {
-	var f found
+// readRendered reads the answer of a renderer.
+func (a *answerReader) readRendered() (tokenResult, error) {
+	var f tokenResult
 	err := a.members(func(name string) (err error) {
 		switch name {
 		case "token_ids":
@@ -141,14 +141,14 @@ func (a *answerReader) rendered() (found, error) {
 	return f, err
 }
 
-// renderedFirst reads the first of a list of such answers.
-func (a *answerReader) renderedFirst() (f found, err error) {
+// readFirstRendered reads the first of a list of such answers.
+func (a *answerReader) readFirstRendered() (f tokenResult, err error) {
 	err = a.elements(func(i int) (err error) {
 		if i > 0 {
 			f.several = true
 			return a.d.SkipValue()
 		}
-		f, err = a.rendered()
+		f, err = a.readRendered()
 		return err
 	})
 	return f, err
@@ -169,7 +169,7 @@ func (a *answerReader) features() ([]kvindex.Media, error) {
 		case name == "mm_hashes" && !a.null():
 			return byModality(a, hashes, a.text)
 		case name == "mm_placeholders" && !a.null():
-			return byModality(a, places, a.place)
+			return byModality(a, places, a.readPlaceholder)
 		case name == "mm_hashes" || name == "mm_placeholders":
 			return nil
 		}
@@ -178,7 +178,7 @@ func (a *answerReader) features() ([]kvindex.Media, error) {
 	if err != nil {
 		return nil, err
 	}
-	return pair(hashes, places)
+	return pairMedia(hashes, places)
 }
 
 func byModality[T any](a *answerReader, into map[string][]T, read func() (T, error)) error {
@@ -198,13 +198,13 @@ func byModality[T any](a *answerReader, into map[string][]T, read func() (T, err
 	})
 }
 
-func (a *answerReader) place() (m kvindex.Media, err error) {
+func (a *answerReader) readPlaceholder() (m kvindex.Media, err error) {
 	err = a.members(func(name string) (err error) {
 		switch name {
 		case "offset":
-			m.Offset, err = a.whole()
+			m.Offset, err = a.readInt()
 		case "length":
-			m.Length, err = a.whole()
+			m.Length, err = a.readInt()
 		default:
 			err = a.d.SkipValue()
 		}
@@ -213,7 +213,7 @@ func (a *answerReader) place() (m kvindex.Media, err error) {
 	return m, err
 }
 
-func pair(hashes map[string][]string, places map[string][]kvindex.Media) ([]kvindex.Media, error) {
+func pairMedia(hashes map[string][]string, places map[string][]kvindex.Media) ([]kvindex.Media, error) {
 	var all []kvindex.Media
 	for modality, at := range places {
 		ids := hashes[modality]
@@ -229,9 +229,9 @@ func pair(hashes map[string][]string, places map[string][]kvindex.Media) ([]kvin
 	return all, nil
 }
 
-// listed reads the answer of a tokenizer: ids under the name tokens.
-func (a *answerReader) listed() (found, error) {
-	var f found
+// readTokenList reads the answer of a tokenizer: ids under the name tokens.
+func (a *answerReader) readTokenList() (tokenResult, error) {
+	var f tokenResult
 	err := a.members(func(name string) (err error) {
 		if name != "tokens" {
 			return a.d.SkipValue()

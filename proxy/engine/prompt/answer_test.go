@@ -71,23 +71,23 @@ func TestRealAnswersHoldTheTokensThatWereComputed(t *testing.T) {
 	for _, name := range []string{"plain", "system", "followup"} {
 		want := actual(t, "chat_actual_"+name)
 		_, answer := load(t, "chat_render_"+name)
-		if f, err := reader(answer).rendered(); err != nil || !slices.Equal(f.tokens, want) || f.salt != "" || f.media != nil {
+		if f, err := reader(answer).readRendered(); err != nil || !slices.Equal(f.tokens, want) || f.salt != "" || f.media != nil {
 			t.Errorf("render %s: got %v, %v; want %v", name, f, err, want)
 		}
 		_, answer = load(t, "tokenize_"+name)
-		if f, err := reader(answer).listed(); err != nil || !slices.Equal(f.tokens, want) {
+		if f, err := reader(answer).readTokenList(); err != nil || !slices.Equal(f.tokens, want) {
 			t.Errorf("tokenize %s: got %v, %v; want %v", name, f, err, want)
 		}
 	}
 	want := actual(t, "completions_actual")
 	for _, name := range []string{"completions_render", "completions_render_list"} {
 		_, answer := load(t, name)
-		if f, err := reader(answer).renderedFirst(); err != nil || !slices.Equal(f.tokens, want) {
+		if f, err := reader(answer).readFirstRendered(); err != nil || !slices.Equal(f.tokens, want) {
 			t.Errorf("%s: got %v, %v; want %v", name, f, err, want)
 		}
 	}
 	_, answer := load(t, "completions_render_salt")
-	if f, err := reader(answer).renderedFirst(); err != nil || f.salt != "abc" || !slices.Equal(f.tokens, []uint32{1, 2, 3}) {
+	if f, err := reader(answer).readFirstRendered(); err != nil || f.salt != "abc" || !slices.Equal(f.tokens, []uint32{1, 2, 3}) {
 		t.Errorf("salt: got %v, %v", f, err)
 	}
 }
@@ -150,7 +150,7 @@ func TestPlacesWithoutHashesAreRefused(t *testing.T) {
 		`{"token_ids":[1],"features":{"mm_hashes":{"image":["a"]},"mm_placeholders":{"image":[{"offset":-1,"length":2}]}}}`,
 		`{"token_ids":[1],"features":[]}`, `{"token_ids":[1]`, `[]`, ``, `{"token_ids":7}`, `{"token_ids":[1],"token_ids":[2]}`, `{"token_ids":[1]]`, `{"token_ids":[1]"x":1}`, `{"token_ids"[1]}`,
 	} {
-		if f, err := reader([]byte(text)).rendered(); err == nil {
+		if f, err := reader([]byte(text)).readRendered(); err == nil {
 			t.Errorf("%s: got %+v", text, f)
 		}
 	}
@@ -165,18 +165,18 @@ func FuzzAnswer(f *testing.F) {
 	f.Add([]byte(`[{"id":1},{"id":2}]`))
 	f.Add([]byte(`{"token_ids" : [1, 2] ,"features":null,"token_ids":[3]}`))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		_, _ = reader(text).listed()
-		_, _ = reader(text).renderedFirst()
+		_, _ = reader(text).readTokenList()
+		_, _ = reader(text).readFirstRendered()
 		// In small pieces it reads the same.
-		whole, err1 := reader(text).rendered()
-		pieces, err2 := newAnswerReader(iotest.OneByteReader(bytes.NewReader(text)), 1<<20).rendered()
+		whole, err1 := reader(text).readRendered()
+		pieces, err2 := newAnswerReader(iotest.OneByteReader(bytes.NewReader(text)), 1<<20).readRendered()
 		if (err1 == nil) != (err2 == nil) || err1 == nil && !reflect.DeepEqual(whole, pieces) {
 			t.Fatalf("got %v, %v in one piece, %v, %v in many", whole, err1, pieces, err2)
 		}
 		if ids, err := reader(text).idObjects(); err == nil && len(ids) > len(text)/8 {
 			t.Fatalf("%d ids of %d bytes", len(ids), len(text))
 		}
-		got, err := reader(text).rendered()
+		got, err := reader(text).readRendered()
 		if err != nil {
 			return
 		}
@@ -205,7 +205,7 @@ func BenchmarkRendered(b *testing.B) {
 	b.SetBytes(int64(len(text)))
 	b.ReportAllocs()
 	for b.Loop() {
-		if f, err := reader(text).rendered(); err != nil || len(f.tokens) != len(ids) {
+		if f, err := reader(text).readRendered(); err != nil || len(f.tokens) != len(ids) {
 			b.Fatal(err)
 		}
 	}

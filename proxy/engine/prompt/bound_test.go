@@ -87,7 +87,7 @@ func TestCallsThatKeepFailingAreToldUntilOneWorks(t *testing.T) {
 		inner.ServeHTTP(w, r)
 	})}
 	s := newService(t, Config{})
-	render := func() WayReport { return s.Report("m").Ways[wayRender] }
+	render := func() MethodReport { return s.Report("m").Methods[methodRender] }
 	want(t, s, chat(1, e), FromRender, hiIDs)
 	broken = true
 	for i := range 5 {
@@ -115,7 +115,7 @@ func TestCallsThatRunOutOfTimeAreFailures(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if r := s.Report("m").Ways[wayRender]; !strings.HasPrefix(r.Problem, "the last 3 calls failed: ") {
+		if r := s.Report("m").Methods[methodRender]; !strings.HasPrefix(r.Problem, "the last 3 calls failed: ") {
 			t.Errorf("report is %+v", r)
 		}
 	})
@@ -127,7 +127,7 @@ func TestLocalThatKeepsFailingIsTold(t *testing.T) {
 	for i := range 3 {
 		want(t, s, chat(uint64(1+i), e), FromRender, hiIDs)
 	}
-	if r := s.Report("m").Ways[wayLocal]; !strings.Contains(r.Problem, "the last 3 calls failed: no merges") {
+	if r := s.Report("m").Methods[methodLocal]; !strings.Contains(r.Problem, "the last 3 calls failed: no merges") {
 		t.Errorf("report is %+v", r)
 	}
 }

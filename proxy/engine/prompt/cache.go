@@ -18,10 +18,10 @@ type entry struct {
 	// several is whether these are the first of more than one prompt.
 	several bool
 	source  string
-	// by is the method that found the tokens, and epoch its epoch at the time. The entry is stale
+	// foundBy is the method that found the tokens, and epoch its epoch at the time. The entry is stale
 	// once that method has been dropped.
-	by    *wayState
-	epoch uint32
+	foundBy *methodState
+	epoch   uint32
 }
 
 // entryBytes is what an entry takes besides its tokens: the entry, its place in
@@ -36,7 +36,7 @@ func (e *entry) bytes() int64 {
 	return n
 }
 
-func (e *entry) stale() bool { return e.by != nil && e.by.epoch.Load() != e.epoch }
+func (e *entry) stale() bool { return e.foundBy != nil && e.foundBy.epoch.Load() != e.epoch }
 
 // cache remembers prompts by key, the least recently used forgotten first. It is
 // bounded in bytes: an entry that exceeds the bound by itself is not taken.

@@ -12,7 +12,7 @@ func TestCacheStaysWithinItsBytes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const most = 4096
 		c := newCache(most)
-		by := new(wayState)
+		by := new(methodState)
 		for range rapid.IntRange(1, 200).Draw(t, "steps") {
 			key := rapid.Uint64Range(0, 20).Draw(t, "key")
 			switch rapid.IntRange(0, 5).Draw(t, "step") {
@@ -22,7 +22,7 @@ func TestCacheStaysWithinItsBytes(t *testing.T) {
 				by.epoch.Add(1)
 			default:
 				e := &entry{
-					tokens: make([]uint32, rapid.IntRange(0, 1200).Draw(t, "tokens")), by: by, epoch: by.epoch.Load(),
+					tokens: make([]uint32, rapid.IntRange(0, 1200).Draw(t, "tokens")), foundBy: by, epoch: by.epoch.Load(),
 					media: make([]kvindex.Media, rapid.IntRange(0, 2).Draw(t, "media")),
 				}
 				c.put(key, e)

@@ -21,17 +21,17 @@ type call struct {
 }
 
 // dialect asks an engine for the tokens of a call's request.
-type dialect func(ctx context.Context, c *call) (found, error)
+type dialect func(ctx context.Context, c *call) (tokenResult, error)
 
 // dialects are the ways that ask engines.
-var dialects = [allWays]dialect{
-	wayRender:   askRender,
-	wayTokenize: askTokenize,
-	wayLlamaCPP: askLlamaCPP,
-	wayTGI:      askTGI,
+var dialects = [allMethods]dialect{
+	methodRender:   askRender,
+	methodTokenize: askTokenize,
+	methodLlamaCPP: askLlamaCPP,
+	methodTGI:      askTGI,
 
-	wayRenderMessages:  askRender,
-	wayRenderResponses: askRender,
+	methodRenderMessages:  askRender,
+	methodRenderResponses: askRender,
 }
 
 // unreachableError is an engine that could not be asked, or broke off: another one
@@ -58,7 +58,7 @@ var errNoTokens = errors.New("the answer has no tokens")
 
 // Whether an error means that an engine has no such way. Of a way that has worked,
 // some answers mean that the request is to blame.
-func meansAbsent(err error, worked bool) bool {
+func isUnsupported(err error, worked bool) bool {
 	var s *statusError
 	if !errors.As(err, &s) {
 		return errors.Is(err, errNoTokens) && !worked
@@ -72,8 +72,8 @@ func meansAbsent(err error, worked bool) bool {
 	return false
 }
 
-// meansNext reports whether another engine should be asked.
-func meansNext(err error) bool {
+// tryNextEngine reports whether another engine should be asked.
+func tryNextEngine(err error) bool {
 	var u *unreachableError
 	var s *statusError
 	return errors.As(err, &u) || errors.As(err, &s) && s.status >= 500 && s.status != http.StatusNotImplemented
@@ -92,7 +92,7 @@ func (c *call) post(ctx context.Context, target string, body []byte, read func(*
 	if resp.StatusCode != http.StatusOK {
 		return &statusError{target: c.engine.ID() + target, status: resp.StatusCode, text: excerpt(resp.Body)}
 	}
-	watched := &watchedReader{r: resp.Body}
+	watched := &errorRecorder{r: resp.Body}
 	most := answerBytes(c.limit, c.media)
 	bounded := &io.LimitedReader{R: watched, N: most}
 	err = read(newAnswerReader(bounded, c.limit))
@@ -109,13 +109,13 @@ func (c *call) post(ctx context.Context, target string, body []byte, read func(*
 	return nil
 }
 
-// watchedReader tells an answer that broke off from one that makes no sense.
-type watchedReader struct {
+// errorRecorder tells an answer that broke off from one that makes no sense.
+type errorRecorder struct {
 	r   io.Reader
 	err error
 }
 
-func (w *watchedReader) Read(b []byte) (int, error) {
+func (w *errorRecorder) Read(b []byte) (int, error) {
 	n, err := w.r.Read(b)
 	if err != nil && err != io.EOF { // as io.Reader has it, unwrapped
 		w.err = err
@@ -130,7 +130,7 @@ func excerpt(r io.Reader) string {
 }
 
 // needTokens is the last step of every dialect.
-func needTokens(f found, err error) (found, error) {
+func needTokens(f tokenResult, err error) (tokenResult, error) {
 	if err == nil && len(f.tokens) == 0 {
 		err = errNoTokens
 	}

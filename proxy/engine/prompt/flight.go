@@ -13,13 +13,13 @@ import (
 type flight struct {
 	key       uint64
 	cacheKey  uint64
-	name      string
+	modelName string
 	endpoint  cbr.Endpoint
 	body      []byte   // our own copy
 	limit     int      // token ids
 	media     int      // length of a body that has media, else 0
 	engines   []Engine // those to ask, in turn
-	plan      []way
+	plan      []method
 	model     *model
 	ctx       context.Context
 	cancel    context.CancelFunc
@@ -35,25 +35,25 @@ type flight struct {
 	failure *Failure
 }
 
-// join returns the flight for a request, a new one if there is none yet, with the
+// joinFlight returns the flight for a request, a new one if there is none yet, with the
 // caller among its waiters.
-func (s *Service) join(r *Request) (*flight, *Failure) {
-	f, begun, failure := s.register(r)
+func (s *Service) joinFlight(r *Request) (*flight, *Failure) {
+	f, begun, failure := s.registerFlight(r)
 	if !begun {
 		return f, failure
 	}
 	// Only fly reads these, so those who have joined meanwhile don't mind.
-	f.body, f.engines = bytes.Clone(r.Body), turns(r.Key, r.Engines)
+	f.body, f.engines = bytes.Clone(r.Body), chooseEngines(r.Key, r.Engines)
 	go func() {
 		defer s.wg.Done()
-		s.fly(f)
+		s.runFlight(f)
 	}()
 	return f, nil
 }
 
-// register finds or enters a flight. One that is new is counted, and the caller
+// registerFlight finds or enters a flight. One that is new is counted, and the caller
 // has to begin it.
-func (s *Service) register(r *Request) (f *flight, begun bool, failure *Failure) {
+func (s *Service) registerFlight(r *Request) (f *flight, begun bool, failure *Failure) {
 	local := s.cfg.Local(r.Model) != nil
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,7 +63,7 @@ func (s *Service) register(r *Request) (f *flight, begun bool, failure *Failure)
 	}
 	m := s.model(r.Model)
 	plan := m.plan(r.Endpoint, time.Now(), s.cfg.RetryAfter, local, s.cfg.Preference)
-	if failure := s.refuse(r, m, plan); failure != nil {
+	if failure := s.checkFlight(r, m, plan); failure != nil {
 		return nil, false, failure
 	}
 	f = s.newFlight(r, m, plan)
@@ -75,30 +75,30 @@ func (s *Service) register(r *Request) (f *flight, begun bool, failure *Failure)
 	return f, true, nil
 }
 
-// refuse says why no flight can be begun; nil if one can. The lock is held.
-func (s *Service) refuse(r *Request, m *model, plan []way) *Failure {
-	problem := m.mistaken()
+// checkFlight says why no flight can be begun; nil if one can. The lock is held.
+func (s *Service) checkFlight(r *Request, m *model, plan []method) *Failure {
+	problem := m.mismatchProblem()
 	switch {
 	case s.closed:
 		return &Failure{EngineError, errClosed}
-	case len(plan) == 0 && agentWays[r.Endpoint] != 0:
-		return failed(UnsupportedEndpoint, "model %s: the engines have no %s/render", r.Model, r.Endpoint)
+	case len(plan) == 0 && agentMethods[r.Endpoint] != 0:
+		return newFailure(UnsupportedEndpoint, "model %s: the engines have no %s/render", r.Model, r.Endpoint)
 	case len(plan) == 0 && problem != "":
-		return failed(Mismatch, "model %s: %s", r.Model, problem)
+		return newFailure(Mismatch, "model %s: %s", r.Model, problem)
 	case len(plan) == 0:
-		return failed(NoTokenizer, "model %s: no engine has a tokenizer to ask", r.Model)
-	case len(r.Engines) == 0 && plan[0] != wayLocal:
-		return failed(NoTokenizer, "model %s: no engine to ask", r.Model)
+		return newFailure(NoTokenizer, "model %s: no engine has a tokenizer to ask", r.Model)
+	case len(r.Engines) == 0 && plan[0] != methodLocal:
+		return newFailure(NoTokenizer, "model %s: no engine to ask", r.Model)
 	case s.bodyBytes+int64(len(r.Body)) > s.cfg.MaxBodyBytes:
-		return failed(Overloaded, "calls in flight hold %d bytes: want at most %d", s.bodyBytes, s.cfg.MaxBodyBytes)
+		return newFailure(Overloaded, "calls in flight hold %d bytes: want at most %d", s.bodyBytes, s.cfg.MaxBodyBytes)
 	}
 	return nil
 }
 
 // newFlight is a flight with its first waiter, yet without what is copied.
-func (s *Service) newFlight(r *Request, m *model, plan []way) *flight {
+func (s *Service) newFlight(r *Request, m *model, plan []method) *flight {
 	f := &flight{
-		key: r.Key, cacheKey: r.cacheKey(), name: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m,
+		key: r.Key, cacheKey: r.cacheKey(), modelName: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m,
 		bodyBytes: int64(len(r.Body)), waiters: 1, done: make(chan struct{}),
 	}
 	f.ctx, f.cancel = context.WithTimeout(s.ctx, s.cfg.CallTimeout)
@@ -109,28 +109,28 @@ func (s *Service) newFlight(r *Request, m *model, plan []way) *flight {
 // and a template adds some of its own.
 func idLimit(r *Request) int { return 2*int(max(r.Bytes, int64(len(r.Body)))) + 4096 }
 
-// wait waits for a flight as long as the budget and ctx allow.
-func (s *Service) wait(ctx context.Context, f *flight, budget time.Duration) *Failure {
+// awaitFlight waits for a flight as long as the budget and ctx allow.
+func (s *Service) awaitFlight(ctx context.Context, f *flight, budget time.Duration) *Failure {
 	timer := time.NewTimer(budget)
 	defer timer.Stop()
 	select {
 	case <-f.done:
 	case <-timer.C:
-		if !s.leave(f, true) {
-			return failed(Deadline, "the tokens were not there within %v", budget)
+		if !s.leaveFlight(f, true) {
+			return newFailure(Deadline, "the tokens were not there within %v", budget)
 		}
 	case <-ctx.Done():
-		if !s.leave(f, false) {
+		if !s.leaveFlight(f, false) {
 			return &Failure{Deadline, ctx.Err()}
 		}
 	}
 	return f.failure
 }
 
-// leave takes a waiter off a flight and reports whether the flight is done after
+// leaveFlight takes a waiter off a flight and reports whether the flight is done after
 // all. One that nobody waits for goes on if it is worth it: its tokens serve the
 // next turn.
-func (s *Service) leave(f *flight, worth bool) (done bool) {
+func (s *Service) leaveFlight(f *flight, worth bool) (done bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	select {
@@ -145,29 +145,29 @@ func (s *Service) leave(f *flight, worth bool) (done bool) {
 		f.background = true
 		s.background++
 	default:
-		s.forget(f)
+		s.removeFlight(f)
 		f.cancel()
 	}
 	return false
 }
 
-// forget lets no more requests join. The lock is held.
-func (s *Service) forget(f *flight) {
+// removeFlight lets no more requests join. The lock is held.
+func (s *Service) removeFlight(f *flight) {
 	if s.flights[f.key] == f {
 		delete(s.flights, f.key)
 	}
 }
 
-func (s *Service) fly(f *flight) {
+func (s *Service) runFlight(f *flight) {
 	defer f.cancel()
-	e, failure := s.search(f)
+	e, failure := s.tryMethods(f)
 	if e != nil {
 		e.key = f.key
 		s.cache.put(f.cacheKey, e)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.forget(f)
+	s.removeFlight(f)
 	s.bodyBytes -= f.bodyBytes
 	if f.background {
 		s.background--

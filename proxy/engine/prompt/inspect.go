@@ -6,17 +6,17 @@ import (
 	"kvca/state/cbr"
 )
 
-// traits are what a request holds that tokenizers, other than the engine's own
+// requirements are what a request holds that tokenizers, other than the engine's own
 // renderer, can't be told or don't know.
-type traits struct {
+type requirements struct {
 	media bool
 	// member is the last top-level member of that kind.
 	member string
 }
 
-// beyond are top-level members that change the prompt in ways only the engine
+// rendererOnlyFields are top-level members that change the prompt in ways only the engine
 // itself applies, if they are set.
-var beyond = map[string]bool{
+var rendererOnlyFields = map[string]bool{
 	"truncate_prompt_tokens": true, "prompt_embeds": true, "input_ids": true, "session_params": true, "suffix": true,
 }
 
@@ -33,17 +33,17 @@ var messageLists = map[cbr.Endpoint]string{cbr.Chat: "messages", cbr.Messages: "
 
 // inspect looks through a request. What can't be read has no traits: the engine
 // will say what is wrong with it.
-func inspect(endpoint cbr.Endpoint, body []byte) traits {
-	var t traits
+func inspect(endpoint cbr.Endpoint, body []byte) requirements {
+	var t requirements
 	w := walker{decoder(body)}
 	_ = w.members(func(name string) error {
 		switch {
 		case name == messageLists[endpoint] && name != "" && w.d.PeekKind() == '[':
 			t.media = false // of several, the last counts
-			return w.elements(func(int) error { return t.message(w) })
-		case beyond[name] && !w.null():
+			return w.elements(func(int) error { return t.scanMessage(w) })
+		case rendererOnlyFields[name] && !w.null():
 			t.member = name
-		case beyond[name]:
+		case rendererOnlyFields[name]:
 			return nil
 		case name == "kv_transfer_params":
 			value, err := w.d.ReadValue()
@@ -57,26 +57,26 @@ func inspect(endpoint cbr.Endpoint, body []byte) traits {
 	return t
 }
 
-func (t *traits) message(w walker) error {
+func (t *requirements) scanMessage(w walker) error {
 	if w.d.PeekKind() != '{' {
 		return w.d.SkipValue()
 	}
 	return w.members(func(name string) error {
 		if (name == "content" || name == "output") && w.d.PeekKind() == '[' {
-			return w.elements(func(int) error { return t.part(w) })
+			return w.elements(func(int) error { return t.scanPart(w) })
 		}
 		return w.d.SkipValue()
 	})
 }
 
-func (t *traits) part(w walker) error {
+func (t *requirements) scanPart(w walker) error {
 	if w.d.PeekKind() != '{' { // a string, which is text
 		return w.d.SkipValue()
 	}
 	return w.members(func(name string) error {
 		t.media = t.media || mediaTypes[name]
 		if name == "content" && w.d.PeekKind() == '[' { // of a tool's result
-			return w.elements(func(int) error { return t.part(w) })
+			return w.elements(func(int) error { return t.scanPart(w) })
 		}
 		if name != "type" || w.d.PeekKind() != '"' {
 			return w.d.SkipValue()

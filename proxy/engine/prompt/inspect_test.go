@@ -36,7 +36,7 @@ func BenchmarkInspect(b *testing.B) {
 }
 
 func TestTraits(t *testing.T) {
-	for body, want := range map[string]traits{
+	for body, want := range map[string]requirements{
 		hi: {},
 		`{"messages":[{"content":["text",{"type":"text","text":"image_url"}]}],"suffix":null}`:      {},
 		`{"messages":[{"content":[{"type":"text"},{"text":"x","type":"inp\u0075t_audio"}]}]}`:       {media: true},

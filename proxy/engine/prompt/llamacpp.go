@@ -9,18 +9,18 @@ import (
 
 // askLlamaCPP asks llama.cpp's server: the text of a chat first, by the request
 // itself, and then its tokens, with special tokens as the server itself has them.
-func askLlamaCPP(ctx context.Context, c *call) (found, error) {
+func askLlamaCPP(ctx context.Context, c *call) (tokenResult, error) {
 	text, err := c.llamaText(ctx)
 	if err != nil {
-		return found{}, err
+		return tokenResult{}, err
 	}
 	var s splicer
 	s.set("content", text)
 	s.set("add_special", []byte("true"))
 	s.set("parse_special", []byte("true"))
-	var f found
+	var f tokenResult
 	err = c.post(ctx, "/tokenize", s.object(), func(a *answerReader) (err error) {
-		f, err = a.listed()
+		f, err = a.readTokenList()
 		return err
 	})
 	return needTokens(f, err)

@@ -9,17 +9,17 @@ import (
 // Report is how a model's tokens are found.
 type Report struct {
 	Model string
-	// Way is the way that requests take: render, tokenize, llamacpp, tgi or local;
+	// Method is the way that requests take: render, tokenize, llamacpp, tgi or local;
 	// empty if none has answered yet.
-	Way string
+	Method string
 	// Problem says why there is none.
 	Problem string
-	Ways    []WayReport
+	Methods []MethodReport
 }
 
-// WayReport is what is known of one way.
-type WayReport struct {
-	Way string
+// MethodReport is what is known of one way.
+type MethodReport struct {
+	Method string
 	// State is ready, untested, absent, mismatch, unproven (local: not held against an
 	// engine yet) or none (local: the model has no files).
 	State string
@@ -38,18 +38,18 @@ func (s *Service) report(name string, now time.Time) Report {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	r := Report{Model: name}
-	for w := range m.ways {
-		if one := m.ways[w].report(way(w), now, local); way(w) < ways || one.State != "untested" || one.Problem != "" {
-			r.Ways = append(r.Ways, one)
+	for w := range m.methods {
+		if one := m.methods[w].report(method(w), now, local); method(w) < chatMethods || one.State != "untested" || one.Problem != "" {
+			r.Methods = append(r.Methods, one)
 		}
 	}
 	for _, w := range m.order(now, local, s.cfg.Preference) {
-		if m.ways[w].works || w == wayLocal {
-			r.Way = w.String()
+		if m.methods[w].works || w == methodLocal {
+			r.Method = w.String()
 			break
 		}
 	}
-	if r.Way == "" {
+	if r.Method == "" {
 		r.Problem = "no way of finding tokens has answered"
 	}
 	return r
@@ -59,23 +59,23 @@ func (s *Service) report(name string, now time.Time) Report {
 const fewFailures = 2
 
 // failures says how the last calls failed, empty where they did not.
-func (s *wayState) failures() string {
+func (s *methodState) failures() string {
 	if s.failed <= fewFailures {
 		return ""
 	}
 	return fmt.Sprintf("the last %d calls failed: %s", s.failed, s.failure)
 }
 
-func (s *wayState) report(w way, now time.Time, local bool) WayReport {
-	r := WayReport{Way: w.String(), Problem: s.problem}
+func (s *methodState) report(w method, now time.Time, local bool) MethodReport {
+	r := MethodReport{Method: w.String(), Problem: s.problem}
 	switch {
-	case w == wayLocal && !local:
+	case w == methodLocal && !local:
 		r.State, r.Problem = "none", ""
 	case s.dropped:
 		r.State = "mismatch"
 	case now.Before(s.absent):
 		r.State = "absent"
-	case w == wayLocal && !s.proven:
+	case w == methodLocal && !s.proven:
 		r.State = "unproven"
 	case s.works:
 		r.State = "ready"

@@ -101,6 +101,6 @@ func (f *Failure) Error() string { return f.Reason + ": " + f.Err.Error() }
 // Unwrap returns the cause.
 func (f *Failure) Unwrap() error { return f.Err }
 
-func failed(reason, format string, args ...any) *Failure {
+func newFailure(reason, format string, args ...any) *Failure {
 	return &Failure{Reason: reason, Err: fmt.Errorf(format, args...)}
 }

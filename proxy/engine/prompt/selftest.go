@@ -11,10 +11,10 @@ import (
 
 // trial is what a way made of the probes.
 type trial struct {
-	ids    [][]uint32 // by probe, nil where the engine would not
-	absent error      // it has no such way
-	err    error      // it could not be tried
-	odd    string     // the probes that it would not
+	ids     [][]uint32 // by probe, nil where the engine would not
+	absent  error      // it has no such way
+	err     error      // it could not be tried
+	skipped string     // the probes that it would not
 }
 
 func (t *trial) ok() bool { return t.absent == nil && t.err == nil }
@@ -28,38 +28,38 @@ func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) R
 	defer cancel()
 	defer context.AfterFunc(s.ctx, cancel)()
 	m := s.model(name)
-	var trials [ways]*trial
-	reference := ways
-	for w := range ways {
-		if w == wayLocal && s.cfg.Local(name) == nil || (w == wayLlamaCPP || w == wayTGI) && reference != ways {
+	var trials [chatMethods]*trial
+	reference := chatMethods
+	for w := range chatMethods {
+		if w == methodLocal && s.cfg.Local(name) == nil || (w == methodLlamaCPP || w == methodTGI) && reference != chatMethods {
 			continue // there is no such way, or no need to look for it
 		}
-		trials[w] = s.try(ctx, w, name, engines)
-		if w != wayLocal && trials[w].ok() && (reference == ways || m.isDropped(reference) && !m.isDropped(w)) {
+		trials[w] = s.runTrial(ctx, w, name, engines)
+		if w != methodLocal && trials[w].ok() && (reference == chatMethods || m.isDropped(reference) && !m.isDropped(w)) {
 			reference = w
 		}
 	}
-	m.judge(trials, reference, time.Now().Add(s.cfg.RetryAfter))
+	m.applyTrials(trials, reference, time.Now().Add(s.cfg.RetryAfter))
 	return s.report(name, time.Now())
 }
 
-// try asks one way for all probes.
-func (s *Service) try(ctx context.Context, w way, name string, engines []Engine) *trial {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.SelfTestTimeout/time.Duration(ways))
+// runTrial asks one way for all probes.
+func (s *Service) runTrial(ctx context.Context, w method, name string, engines []Engine) *trial {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.SelfTestTimeout/time.Duration(chatMethods))
 	defer cancel()
 	t := &trial{ids: make([][]uint32, len(probes))}
 	for i := range probes {
 		p := &probes[i]
-		f := &flight{name: name, endpoint: p.endpoint, body: p.body(name), limit: 1 << 16, engines: engines[:min(len(engines), maxTurns)]}
-		got, err := s.ask(ctx, w, f)
+		f := &flight{modelName: name, endpoint: p.endpoint, body: p.body(name), limit: 1 << 16, engines: engines[:min(len(engines), maxEnginesAsked)]}
+		got, err := s.callMethod(ctx, w, f)
 		switch {
 		case err == nil:
 			t.ids[i] = got.tokens
-		case i == 0 && w != wayLocal && meansAbsent(err, false):
+		case i == 0 && w != methodLocal && isUnsupported(err, false):
 			t.absent = err
 			return t
-		case i > 0 && refused(err) || w == wayLocal:
-			t.odd += fmt.Sprintf("; not tested: %s (%v)", p.name, err)
+		case i > 0 && isRefusal(err) || w == methodLocal:
+			t.skipped += fmt.Sprintf("; not tested: %s (%v)", p.name, err)
 		default:
 			t.err = fmt.Errorf("probe %s: %w", p.name, err)
 			return t
@@ -68,16 +68,16 @@ func (s *Service) try(ctx context.Context, w way, name string, engines []Engine)
 	return t
 }
 
-// refused reports whether an engine would not answer such a request. Some say so
+// isRefusal reports whether an engine would not answer such a request. Some say so
 // with a 500 (llama.cpp's, of tools that it was not started for).
-func refused(err error) bool {
+func isRefusal(err error) bool {
 	var s *statusError
 	return errors.As(err, &s) && s.status <= http.StatusInternalServerError || errors.Is(err, errNoTokens)
 }
 
-// against compares two ways by the probes that both took, and returns what is
+// compare compares two ways by the probes that both took, and returns what is
 // wrong; compared is how many there were.
-func (t *trial) against(reference *trial) (problem string, compared int) {
+func (t *trial) compare(reference *trial) (problem string, compared int) {
 	for i, want := range reference.ids {
 		got := t.ids[i]
 		if want == nil || got == nil {
@@ -85,35 +85,35 @@ func (t *trial) against(reference *trial) (problem string, compared int) {
 		}
 		compared++
 		if problem == "" && !slices.Equal(got, want) {
-			problem = "probe " + probes[i].name + ": " + differ(got, want)
+			problem = "probe " + probes[i].name + ": " + firstDifference(got, want)
 		}
 	}
 	return problem, compared
 }
 
-// judge takes the trials' outcome over.
-func (m *model) judge(trials [ways]*trial, reference way, retry time.Time) {
+// applyTrials takes the trials' outcome over.
+func (m *model) applyTrials(trials [chatMethods]*trial, reference method, retry time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for w, t := range trials {
-		s := &m.ways[w]
+		s := &m.methods[w]
 		switch {
 		case t == nil:
 		case t.absent != nil:
 			s.works, s.absent, s.problem = false, retry, t.absent.Error()
 		case t.err != nil:
-			s.note(t.err.Error())
-		case reference == ways: // a local way, with nothing to hold it against
-			s.note("no engine to hold it against" + t.odd)
+			s.setProblem(t.err.Error())
+		case reference == chatMethods: // a local way, with nothing to hold it against
+			s.setProblem("no engine to hold it against" + t.skipped)
 		default:
-			problem, compared := t.against(trials[reference])
-			s.judge(way(w), t, problem, compared == 0 || way(w) == wayLocal && compared < reference.tried(trials))
+			problem, compared := t.compare(trials[reference])
+			s.applyTrial(method(w), t, problem, compared == 0 || method(w) == methodLocal && compared < reference.probesAnswered(trials))
 		}
 	}
 }
 
-// tried is how many probes the reference took.
-func (w way) tried(trials [ways]*trial) (n int) {
+// probesAnswered is how many probes the reference took.
+func (w method) probesAnswered(trials [chatMethods]*trial) (n int) {
 	for _, ids := range trials[w].ids {
 		if ids != nil {
 			n++
@@ -122,39 +122,39 @@ func (w way) tried(trials [ways]*trial) (n int) {
 	return n
 }
 
-// judge of one way: what is not the same is thrown out; a local way has to take
+// applyTrial of one way: what is not the same is thrown out; a local way has to take
 // every probe that the engine took.
-func (s *wayState) judge(w way, t *trial, problem string, short bool) {
+func (s *methodState) applyTrial(w method, t *trial, problem string, short bool) {
 	switch {
 	case problem != "":
 		s.drop(problem)
 	case short:
 		s.proven = false
-		s.note("not comparable" + t.odd)
+		s.setProblem("not comparable" + t.skipped)
 	default:
 		s.restore()
-		s.works, s.proven = true, w == wayLocal
-		if t.odd != "" {
-			s.problem = t.odd[2:]
+		s.works, s.proven = true, w == methodLocal
+		if t.skipped != "" {
+			s.problem = t.skipped[2:]
 		}
 	}
 }
 
-// note says why a way was not tested, unless it has a graver problem.
-func (s *wayState) note(problem string) {
+// setProblem says why a way was not tested, unless it has a graver problem.
+func (s *methodState) setProblem(problem string) {
 	if !s.dropped {
 		s.problem = problem
 	}
 }
 
-func (m *model) isDropped(w way) bool {
+func (m *model) isDropped(w method) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.ways[w].dropped
+	return m.methods[w].dropped
 }
 
-// differ says where two lists of tokens part, for people.
-func differ(got, want []uint32) string {
+// firstDifference says where two lists of tokens part, for people.
+func firstDifference(got, want []uint32) string {
 	n := min(len(got), len(want))
 	for i := range n {
 		if got[i] != want[i] {

@@ -13,14 +13,14 @@ import (
 	"kvca/state/cbr"
 )
 
-func state(r Report, w way) string { return r.Ways[w].State }
+func state(r Report, w method) string { return r.Methods[w].State }
 
 func TestLocalIsUsedOnceProven(t *testing.T) {
 	e := &double{id: "a", handler: vllm()}
 	s := newService(t, Config{Local: withLocal(trueLocal)})
 	want(t, s, chat(1, e), FromRender, hiIDs)
 	r := s.SelfTest(t.Context(), "m", []Engine{e})
-	if r.Way != "local" || state(r, wayRender) != "ready" || state(r, wayTokenize) != "ready" || r.Problem != "" {
+	if r.Method != "local" || state(r, methodRender) != "ready" || state(r, methodTokenize) != "ready" || r.Problem != "" {
 		t.Errorf("report is %+v", r)
 	}
 	before := len(e.questions())
@@ -50,7 +50,7 @@ func TestLocalThatDiffersIsNotUsed(t *testing.T) {
 		e := &double{id: "a", handler: vllm()}
 		s := newService(t, Config{Local: withLocal(wrong)})
 		r := s.SelfTest(t.Context(), "m", []Engine{e})
-		if got := r.Ways[wayLocal]; r.Way != "render" || got.State != "mismatch" && got.State != "unproven" || got.Problem == "" {
+		if got := r.Methods[methodLocal]; r.Method != "render" || got.State != "mismatch" && got.State != "unproven" || got.Problem == "" {
 			t.Errorf("%s: report is %+v", name, r)
 		}
 		want(t, s, chat(1, e), FromRender, hiIDs)
@@ -63,8 +63,8 @@ func TestPreferenceSaysWhenLocalIsUsed(t *testing.T) {
 	want(t, s, chat(1, e), FromLocal, hiIDs)
 
 	s = newService(t, Config{Local: withLocal(trueLocal), Preference: PreferEngine})
-	if r := s.SelfTest(t.Context(), "m", []Engine{e}); r.Way != "render" {
-		t.Errorf("way is %q, want render", r.Way)
+	if r := s.SelfTest(t.Context(), "m", []Engine{e}); r.Method != "render" {
+		t.Errorf("way is %q, want render", r.Method)
 	}
 	want(t, s, chat(1, e), FromRender, hiIDs)
 	e.kill(true)
@@ -86,7 +86,7 @@ func TestTokenizerThatDiffersFromTheRendererIsNotUsed(t *testing.T) {
 	e := &double{id: "a", handler: handler}
 	s := newService(t, Config{})
 	r := s.SelfTest(t.Context(), "m", []Engine{e})
-	if r.Way != "render" || state(r, wayTokenize) != "mismatch" || !strings.HasPrefix(r.Ways[wayTokenize].Problem, "probe plain") {
+	if r.Method != "render" || state(r, methodTokenize) != "mismatch" || !strings.HasPrefix(r.Methods[methodTokenize].Problem, "probe plain") {
 		t.Errorf("report is %+v", r)
 	}
 	delete(handler, chatRender)
@@ -97,23 +97,23 @@ func TestSelfTestFindsTheDialect(t *testing.T) {
 	for name, c := range map[string]struct {
 		handler http.Handler
 		way     string
-		absent  []way
+		absent  []method
 	}{
 		"vllm":     {vllm(), "render", nil},
-		"sglang":   {tokenizerOnly(), "tokenize", []way{wayRender}},
-		"llamacpp": {llamaCPP(), "llamacpp", []way{wayRender, wayTokenize}},
-		"tgi":      {tgi(), "tgi", []way{wayRender, wayTokenize, wayLlamaCPP}},
-		"none":     {routes{}, "", []way{wayRender, wayTokenize, wayLlamaCPP, wayTGI}},
+		"sglang":   {tokenizerOnly(), "tokenize", []method{methodRender}},
+		"llamacpp": {llamaCPP(), "llamacpp", []method{methodRender, methodTokenize}},
+		"tgi":      {tgi(), "tgi", []method{methodRender, methodTokenize, methodLlamaCPP}},
+		"none":     {routes{}, "", []method{methodRender, methodTokenize, methodLlamaCPP, methodTGI}},
 	} {
 		e := &double{id: "a", handler: c.handler}
 		s := newService(t, Config{})
 		r := s.SelfTest(t.Context(), "m", []Engine{e})
-		if r.Way != c.way || (r.Way == "") != (r.Problem != "") {
+		if r.Method != c.way || (r.Method == "") != (r.Problem != "") {
 			t.Errorf("%s: report is %+v", name, r)
 		}
-		for w := range wayLocal {
+		for w := range methodLocal {
 			if got := state(r, w) == "absent"; got != slices.Contains(c.absent, w) {
-				t.Errorf("%s: %s is %s (%s)", name, w, state(r, w), r.Ways[w].Problem)
+				t.Errorf("%s: %s is %s (%s)", name, w, state(r, w), r.Methods[w].Problem)
 			}
 		}
 		before := len(e.questions())
@@ -139,7 +139,7 @@ func TestProbeThatTheEngineRefusesIsLeftOut(t *testing.T) {
 	})}
 	s := newService(t, Config{Local: withLocal(trueLocal)})
 	r := s.SelfTest(t.Context(), "m", []Engine{e})
-	if r.Way != "local" || !strings.Contains(r.Ways[wayRender].Problem, "not tested: tools") {
+	if r.Method != "local" || !strings.Contains(r.Methods[methodRender].Problem, "not tested: tools") {
 		t.Errorf("report is %+v", r)
 	}
 }
@@ -149,10 +149,10 @@ func TestSelfTestOfDeadEngineChangesNothing(t *testing.T) {
 	s := newService(t, Config{Local: withLocal(trueLocal)})
 	s.SelfTest(t.Context(), "m", []Engine{e})
 	e.kill(true)
-	if r := s.SelfTest(t.Context(), "m", []Engine{e}); r.Way != "local" || !strings.Contains(r.Ways[wayRender].Problem, "refused") {
+	if r := s.SelfTest(t.Context(), "m", []Engine{e}); r.Method != "local" || !strings.Contains(r.Methods[methodRender].Problem, "refused") {
 		t.Errorf("report is %+v", r)
 	}
-	if r := s.SelfTest(t.Context(), "n", nil); r.Way != "" || state(r, wayLocal) != "unproven" {
+	if r := s.SelfTest(t.Context(), "n", nil); r.Method != "" || state(r, methodLocal) != "unproven" {
 		t.Errorf("report without engines is %+v", r)
 	}
 	for i := range probes {
@@ -167,7 +167,7 @@ func TestSelfTestIsBounded(t *testing.T) {
 		s := newTimed(t, Config{Local: withLocal(trueLocal)})
 		begin := time.Now()
 		r := s.SelfTest(t.Context(), "m", []Engine{&double{id: "a", handler: slow(time.Hour, vllm())}})
-		if took := time.Since(begin); took > 15*time.Second || r.Way != "" {
+		if took := time.Since(begin); took > 15*time.Second || r.Method != "" {
 			t.Errorf("took %v: %+v", took, r)
 		}
 	})

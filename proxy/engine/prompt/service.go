@@ -80,7 +80,7 @@ func (s *Service) model(name string) *model {
 func (s *Service) Tokens(ctx context.Context, r *Request) (Answer, *Failure) {
 	answer, failure := s.tokens(ctx, r)
 	if failure != nil {
-		if e := s.earlier(r); e != nil {
+		if e := s.earlierTurn(r); e != nil {
 			answer = r.answer(e, FromEarlier)
 			answer.Exact, answer.Miss, failure = false, failure, nil
 		}
@@ -93,25 +93,25 @@ func (s *Service) tokens(ctx context.Context, r *Request) (Answer, *Failure) {
 		return r.answer(e, FromCache), nil
 	}
 	if r.Endpoint == cbr.Completions {
-		if ids, several := givenIDs(r.Body); ids != nil {
+		if ids, several := idsInRequest(r.Body); ids != nil {
 			return r.answer(&entry{tokens: ids, several: several}, FromBody), nil
 		}
 	}
-	if r.Endpoint != cbr.Chat && r.Endpoint != cbr.Completions && agentWays[r.Endpoint] == 0 {
-		return Answer{}, failed(UnsupportedEndpoint, "tokens of requests to %s can't be asked for", r.Endpoint)
+	if r.Endpoint != cbr.Chat && r.Endpoint != cbr.Completions && agentMethods[r.Endpoint] == 0 {
+		return Answer{}, newFailure(UnsupportedEndpoint, "tokens of requests to %s can't be asked for", r.Endpoint)
 	}
-	f, failure := s.join(r)
+	f, failure := s.joinFlight(r)
 	if failure != nil {
 		return Answer{}, failure
 	}
-	if failure := s.wait(ctx, f, s.cfg.budget(r.Bytes)); failure != nil {
+	if failure := s.awaitFlight(ctx, f, s.cfg.budget(r.Bytes)); failure != nil {
 		return Answer{}, failure
 	}
 	return r.answer(f.entry, f.entry.source), nil
 }
 
-// earlier is the newest of the turns before whose tokens are remembered.
-func (s *Service) earlier(r *Request) *entry {
+// earlierTurn is the newest of the turns before whose tokens are remembered.
+func (s *Service) earlierTurn(r *Request) *entry {
 	for _, key := range r.Earlier {
 		if e := s.cache.get(key); e != nil {
 			return e

@@ -22,7 +22,7 @@ func TestSimulatedEngineTellsTheTokensItComputes(t *testing.T) {
 	if f != nil || len(a.Prompt.Tokens) != expected.Tokens() {
 		t.Errorf("got %d tokens, %v; want %d", len(a.Prompt.Tokens), f, expected.Tokens())
 	}
-	if report := s.SelfTest(t.Context(), "m", []Engine{e}); report.Way != "render" && report.Way != "tokenize" {
+	if report := s.SelfTest(t.Context(), "m", []Engine{e}); report.Method != "render" && report.Method != "tokenize" {
 		t.Errorf("report is %+v", report)
 	}
 }

@@ -9,12 +9,12 @@ import (
 
 // askTGI asks text-generation-inference: its tokenizers answer with a list of
 // objects, one a token.
-func askTGI(ctx context.Context, c *call) (found, error) {
-	var f found
+func askTGI(ctx context.Context, c *call) (tokenResult, error) {
+	var f tokenResult
 	if c.endpoint == cbr.Completions {
 		body, err := tgiPrompt(c.body)
 		if err != nil {
-			return found{}, err
+			return tokenResult{}, err
 		}
 		err = c.post(ctx, "/tokenize", body, func(a *answerReader) (err error) {
 			f.tokens, err = a.idObjects()
@@ -57,7 +57,7 @@ func (a *answerReader) idObjects() ([]uint32, error) {
 			if name != "id" {
 				return a.d.SkipValue()
 			}
-			id, err = a.whole()
+			id, err = a.readInt()
 			return err
 		})
 		if err == nil && id < 0 {

@@ -3,14 +3,14 @@ package prompt
 import "context"
 
 // askTokenize asks /tokenize as vLLM and SGLang have it, with a body of its own.
-func askTokenize(ctx context.Context, c *call) (found, error) {
+func askTokenize(ctx context.Context, c *call) (tokenResult, error) {
 	body, err := tokenizeBody(c.endpoint, c.body)
 	if err != nil {
-		return found{}, err
+		return tokenResult{}, err
 	}
-	var f found
+	var f tokenResult
 	err = c.post(ctx, "/tokenize", body, func(a *answerReader) (err error) {
-		f, err = a.listed()
+		f, err = a.readTokenList()
 		return err
 	})
 	return needTokens(f, err)

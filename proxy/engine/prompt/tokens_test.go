@@ -315,7 +315,7 @@ func TestNextEngineOnlyForOneThatDoesNotAnswer(t *testing.T) {
 func TestSamePromptAsksTheSameEngine(t *testing.T) {
 	a, b := &double{id: "a", handler: vllm()}, &double{id: "b", handler: vllm()}
 	for key := range uint64(50) {
-		x, y := turns(key+1, []Engine{a, b}), turns(key+1, []Engine{b, a})
+		x, y := chooseEngines(key+1, []Engine{a, b}), chooseEngines(key+1, []Engine{b, a})
 		if x[0] != y[0] {
 			t.Fatalf("key %d: the choice depends on the order of engines", key+1)
 		}

@@ -10,10 +10,10 @@ import (
 
 var errNoPrompt = errors.New("the request has no prompt to tokenize")
 
-// spliced are the members that a tokenizer is told, besides the prompt. What it
+// tokenizeFields are the members that a tokenizer is told, besides the prompt. What it
 // does not know it ignores: tool_choice, response_format and what is said of thinking are for
 // SGLang's, whose templates may go by them, the media arguments for vLLM's.
-var spliced = map[string]bool{
+var tokenizeFields = map[string]bool{
 	"model": true, "messages": true, "tools": true, "tool_choice": true, "reasoning_effort": true,
 	"reasoning": true, "thinking": true, "task": true, "response_format": true,
 	"add_generation_prompt": true, "continue_final_message": true, "add_special_tokens": true,
@@ -91,7 +91,7 @@ func tokenizeBody(endpoint cbr.Endpoint, body []byte) ([]byte, error) {
 			kwargs = value
 		case name == "documents":
 			documents = value
-		case spliced[name]:
+		case tokenizeFields[name]:
 			s.set(name, value)
 		}
 		return nil
