@@ -39,7 +39,7 @@ func BenchmarkBatch(b *testing.B) {
 	for i := range b.N {
 		number(frame[1], uint64(i))
 		f.listener.Message(nil, frame)
-		w.turn(b.Context())
+		w.drainInbox(b.Context())
 	}
 	b.ReportMetric(float64(65*b.N)/b.Elapsed().Seconds(), "events/s")
 	if w.machine.counts.batches != uint64(b.N) {

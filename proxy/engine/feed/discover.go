@@ -80,7 +80,7 @@ func discoverVLLM(ctx context.Context, host string, do Do) ([]Spec, error) {
 		specs = append(specs, spec)
 	}
 	slices.SortFunc(specs, func(a, b Spec) int { return cmp.Compare(a.Rank, b.Rank) })
-	return spread(specs)
+	return offsetRankPorts(specs)
 }
 
 func (v *vllmSource) spec(host string, rank int) (Spec, error) {
@@ -89,29 +89,29 @@ func (v *vllmSource) spec(host string, rank int) (Spec, error) {
 			v.Enabled == nil || *v.Enabled, v.Publisher)
 	}
 	if !strings.HasPrefix(v.Endpoint, "ipc://") && !strings.Contains(v.Endpoint, "*") && !strings.Contains(v.Endpoint, "::") {
-		return Spec{}, connects(v.Endpoint)
+		return Spec{}, notListeningError(v.Endpoint)
 	}
-	endpoint, err := reach(v.Endpoint, host)
+	endpoint, err := reachableEndpoint(v.Endpoint, host)
 	if err != nil {
 		return Spec{}, fmt.Errorf("endpoint: %w", err)
 	}
 	spec := Spec{Endpoint: endpoint, Topic: v.Topic, Rank: rank}
 	if v.Replay != "" {
-		if spec.Replay, err = reach(v.Replay, host); err != nil {
+		if spec.Replay, err = reachableEndpoint(v.Replay, host); err != nil {
 			return Spec{}, fmt.Errorf("replay_endpoint: %w", err)
 		}
 	}
 	return spec, nil
 }
 
-// connects is the fault of an engine that will not listen.
-func connects(endpoint string) error {
+// notListeningError is the fault of an engine that will not listen.
+func notListeningError(endpoint string) error {
 	return fmt.Errorf("the engine connects to %.100s and does not listen, since the endpoint has neither * nor ::: expected "+
 		`"endpoint":"tcp://*:5557" in --kv-events-config, or let it connect to this gateway and give bind:tcp://0.0.0.0:PORT here`, endpoint)
 }
 
-// spread gives ranks their own ports where the engine listed the same for all.
-func spread(specs []Spec) ([]Spec, error) {
+// offsetRankPorts gives ranks their own ports where the engine listed the same for all.
+func offsetRankPorts(specs []Spec) ([]Spec, error) {
 	base := specs[0]
 	for i := range specs[1:] {
 		s := &specs[i+1]
@@ -153,10 +153,10 @@ func discoverSGLang(ctx context.Context, host string, do Do) ([]Spec, error) {
 	}
 	bound := joinTCP(strings.Trim(e.Host, "[]"), e.Port)
 	if !isWildcard(bound) {
-		return nil, fmt.Errorf("/server_info: %w", connects(bound))
+		return nil, fmt.Errorf("/server_info: %w", notListeningError(bound))
 	}
 	ranks := func(port int) ([]string, error) {
-		endpoint, err := reach(joinTCP(strings.Trim(e.Host, "[]"), port), host)
+		endpoint, err := reachableEndpoint(joinTCP(strings.Trim(e.Host, "[]"), port), host)
 		if err != nil {
 			return nil, err
 		}
@@ -183,9 +183,9 @@ func discoverSGLang(ctx context.Context, host string, do Do) ([]Spec, error) {
 	return specs, nil
 }
 
-// reach is where an address that an engine binds is reached from here: a wildcard
+// reachableEndpoint is where an address that an engine binds is reached from here: a wildcard
 // at the backend's host, and loopback too unless the backend is on this machine.
-func reach(bound, host string) (string, error) {
+func reachableEndpoint(bound, host string) (string, error) {
 	if strings.HasPrefix(bound, "ipc://") {
 		return bound, checkEndpoint(bound, false)
 	}

@@ -16,12 +16,12 @@ func (w *worker) reset(why Reason) {
 
 func (w *worker) setLive(live bool) { w.config.Sink.SetLive(live) }
 
-func (w *worker) ask(id, from uint64) { w.fetcher.ask(id, from) }
+func (w *worker) startReplay(id, from uint64) { w.fetcher.start(id, from) }
 
-func (w *worker) hangUp() { w.fetcher.hangUp() }
+func (w *worker) cancelReplay() { w.fetcher.abort() }
 
-// telling is what the log was told last.
-type telling struct {
+// loggedStatus is what the log was told last.
+type loggedStatus struct {
 	problem bool
 	at      time.Time
 }
@@ -30,20 +30,20 @@ type telling struct {
 // numbers in them.
 const tellEvery = 10 * time.Second
 
-// tell makes the turn's results visible.
-func (w *worker) tell(dropped uint64) {
+// publishStatus makes the turn's results visible.
+func (w *worker) publishStatus(dropped uint64) {
 	m := w.machine
 	before := w.status.Load()
 	s := &snapshot{
 		state: m.state(), problem: m.problem(), silent: m.silence.silent,
-		next: m.floor(), counts: m.counts, last: w.last,
+		next: m.nextNeeded(), counts: m.counts, last: w.last,
 	}
 	s.counts.dropped += dropped
 	w.status.Store(s)
 	if s.problem == before.problem || (s.problem != "") == w.telling.problem && time.Since(w.telling.at) < tellEvery {
 		return
 	}
-	w.telling = telling{s.problem != "", time.Now()}
+	w.telling = loggedStatus{s.problem != "", time.Now()}
 	log := w.config.Logger.With("endpoint", w.config.Endpoint, "rank", w.config.Rank)
 	if s.problem == "" {
 		log.Info("event source is whole again")

@@ -52,8 +52,8 @@ func (f *Feed) Run(ctx context.Context) error {
 // Expect says that a request was answered that must have caused events: it had
 // blocks that the engine did not hold. Any goroutine may call it.
 func (f *Feed) Expect() {
-	if f.expected.Add(1) == expectedLeast {
-		f.inbox.poke()
+	if f.expected.Add(1) == minExpected {
+		f.inbox.signal()
 	}
 }
 
@@ -72,16 +72,16 @@ func (f *Feed) Resync() { f.inbox.put(item{kind: resyncMark}) }
 type worker struct {
 	*Feed
 	machine *machine
-	keeper  keeper
+	keeper  applier
 	fetcher fetcher
 	last    time.Time
-	telling telling
+	telling loggedStatus
 }
 
 func newWorker(ctx context.Context, f *Feed) *worker {
 	w := &worker{Feed: f}
 	w.machine = newMachine(&f.config, w, f.config.Now())
-	w.keeper = keeper{sink: f.config.Sink, counts: &w.machine.counts}
+	w.keeper = applier{sink: f.config.Sink, counts: &w.machine.counts}
 	w.fetcher = fetcher{ctx: ctx, config: &f.config, inbox: f.inbox}
 	return w
 }
@@ -97,7 +97,7 @@ func (w *worker) run(ctx context.Context) {
 		case <-w.inbox.wake:
 		case <-timer.C:
 		}
-		w.turn(ctx)
+		w.drainInbox(ctx)
 		if at := w.machine.deadline(); at > 0 {
 			timer.Reset(max(at-w.config.Now(), 0))
 		} else {
@@ -116,9 +116,9 @@ func (w *worker) end() {
 	w.status.Store(&s)
 }
 
-// turn does all there is to do.
-func (w *worker) turn(ctx context.Context) {
-	items, dropped := w.inbox.take()
+// drainInbox does all there is to do.
+func (w *worker) drainInbox(ctx context.Context) {
+	items, dropped := w.inbox.takeAll()
 	for i := range items {
 		if ctx.Err() != nil {
 			return
@@ -128,10 +128,10 @@ func (w *worker) turn(ctx context.Context) {
 	}
 	now := w.config.Now()
 	if n := w.expected.Swap(0); n > 0 && w.machine.mode != connecting {
-		w.machine.silence.expect(now, int(min(n, expectedLeast)), w.config.SilentAfter)
+		w.machine.silence.expect(now, int(min(n, minExpected)), w.config.SilentAfter)
 	}
 	w.machine.tick(now)
-	w.tell(dropped)
+	w.publishStatus(dropped)
 }
 
 func (w *worker) handle(i *item) {
@@ -139,14 +139,14 @@ func (w *worker) handle(i *item) {
 	switch i.kind {
 	case liveBatch:
 		w.last = time.Now()
-		m.arrived(now, i.batch)
+		m.handleLive(now, i.batch)
 	case replayBatch:
 		w.last = time.Now()
-		m.replayed(now, i.id, i.batch)
+		m.handleReplayed(now, i.id, i.batch)
 	case replayEnd:
-		m.ended(now, i.id)
+		m.handleReplayEnd(now, i.id)
 	case replayFailed:
-		m.failed(now, i.id, i.err)
+		m.handleReplayError(now, i.id, i.err)
 	case connectionUp:
 		m.connected(now)
 	case connectionDown:
@@ -154,11 +154,11 @@ func (w *worker) handle(i *item) {
 	case connectionFailed:
 		m.unreachable(i.err)
 	case otherEngine:
-		m.other()
+		m.handleOtherEngine()
 	case malformed:
 		m.malformed(i.err)
 	case lossMark:
-		m.lost(now)
+		m.handleDropped(now)
 	case voidMark:
 		m.void()
 	case resyncMark:

@@ -272,7 +272,7 @@ func TestAFeedThatEndsLeavesASinkThatClaimsNothing(t *testing.T) {
 func TestSilenceIsNoticedThroughExpect(t *testing.T) {
 	r := run(t, engine(t, false), func(c *Config) { c.SilentAfter = 20 * time.Millisecond })
 	r.live()
-	for range expectedLeast {
+	for range minExpected {
 		r.feed.Expect()
 	}
 	r.until("silent", func() bool { return r.feed.Status().Silent })

@@ -18,9 +18,9 @@ type fetcher struct {
 	done   chan struct{}      // closed when it has ended, and all before it
 }
 
-// ask begins a replay; what comes of it goes to the inbox under id.
-func (f *fetcher) ask(id, from uint64) {
-	f.hangUp()
+// start begins a replay; what comes of it goes to the inbox under id.
+func (f *fetcher) start(id, from uint64) {
+	f.abort()
 	ctx, cancel := context.WithCancel(f.ctx)
 	before, done := f.done, make(chan struct{})
 	f.cancel, f.done = cancel, done
@@ -38,7 +38,7 @@ func (f *fetcher) ask(id, from uint64) {
 	}()
 }
 
-func (f *fetcher) hangUp() {
+func (f *fetcher) abort() {
 	if f.cancel != nil {
 		f.cancel()
 	}
@@ -46,7 +46,7 @@ func (f *fetcher) hangUp() {
 
 // close ends the replay and waits for it.
 func (f *fetcher) close() {
-	f.hangUp()
+	f.abort()
 	if f.done != nil {
 		<-f.done
 	}
@@ -60,7 +60,7 @@ func (f *fetcher) fetch(ctx context.Context, id, from uint64) error {
 		return err
 	}
 	defer conn.Close()
-	if err := conn.Send(question(from)...); err != nil {
+	if err := conn.Send(replayRequest(from)...); err != nil {
 		return fmt.Errorf("ask %s for a replay: %w", f.config.Replay, err)
 	}
 	for {
@@ -68,7 +68,7 @@ func (f *fetcher) fetch(ctx context.Context, id, from uint64) error {
 		if err != nil {
 			return fmt.Errorf("replay from %s: %w", f.config.Replay, err)
 		}
-		seq, payload, end, err := reply(frames)
+		seq, payload, end, err := parseReply(frames)
 		if end || err != nil {
 			return err
 		}

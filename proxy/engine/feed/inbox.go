@@ -31,8 +31,8 @@ type item struct {
 	err   error
 }
 
-// mostKept is how many items' room is kept after a rush.
-const mostKept = 1024
+// maxSpareItems is how many items' room is kept after a rush.
+const maxSpareItems = 1024
 
 func (i *item) size() int { return len(i.batch.payload) + perBatch }
 
@@ -63,7 +63,7 @@ func (b *inbox) put(i item) {
 	b.mu.Lock()
 	b.add(i)
 	b.mu.Unlock()
-	b.poke()
+	b.signal()
 }
 
 // putLive adds a live batch, or drops it. It never waits.
@@ -83,7 +83,7 @@ func (b *inbox) putLive(batch batch) {
 		b.add(i)
 	}
 	b.mu.Unlock()
-	b.poke()
+	b.signal()
 }
 
 // putMalformed adds word of a message that was none, where it is not among others.
@@ -93,7 +93,7 @@ func (b *inbox) putMalformed(err error) {
 		b.add(item{kind: malformed, err: err})
 	}
 	b.mu.Unlock()
-	b.poke()
+	b.signal()
 }
 
 // putReplay adds a batch of a replay, once there is room.
@@ -104,7 +104,7 @@ func (b *inbox) putReplay(ctx context.Context, i item) error {
 			b.replay += i.size()
 			b.add(i)
 			b.mu.Unlock()
-			b.poke()
+			b.signal()
 			return nil
 		}
 		room := b.room
@@ -119,21 +119,21 @@ func (b *inbox) putReplay(ctx context.Context, i item) error {
 
 func (b *inbox) add(i item) { b.items = append(b.items, i) }
 
-func (b *inbox) poke() {
+func (b *inbox) signal() {
 	select {
 	case b.wake <- struct{}{}:
 	default:
 	}
 }
 
-// take is all there is, valid until the next call, and how many batches were
+// takeAll is all there is, valid until the next call, and how many batches were
 // dropped until now.
-func (b *inbox) take() ([]item, uint64) {
+func (b *inbox) takeAll() ([]item, uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	items := b.items
 	clear(b.spare) // payloads of the last take
-	if cap(b.spare) > mostKept {
+	if cap(b.spare) > maxSpareItems {
 		b.spare = nil
 	}
 	b.items, b.spare = b.spare[:0], items

@@ -22,12 +22,12 @@ func TestLiveBatchesBeyondTheBoundAreDroppedAndMarkedOnce(t *testing.T) {
 	for seq := range uint64(10) {
 		b.putLive(newBatch(seq, make([]byte, 400)))
 	}
-	items, dropped := b.take()
+	items, dropped := b.takeAll()
 	if len(items) != 2 || items[1].kind != lossMark || dropped != 9 {
 		t.Errorf("items of kinds %d, %d dropped; want one batch, one mark and 9", kinds(items), dropped)
 	}
 	b.putLive(newBatch(10, make([]byte, 400)))
-	if items, _ := b.take(); len(items) != 1 || items[0].batch.seq != 10 {
+	if items, _ := b.takeAll(); len(items) != 1 || items[0].batch.seq != 10 {
 		t.Errorf("items of kinds %d, want the next batch", kinds(items))
 	}
 }
@@ -38,7 +38,7 @@ func TestABatchLongerThanTheBoundFitsAlone(t *testing.T) {
 	if err := b.putReplay(t.Context(), item{kind: replayBatch, batch: newBatch(0, make([]byte, 1000))}); err != nil {
 		t.Fatal(err)
 	}
-	if items, dropped := b.take(); len(items) != 2 || dropped != 0 {
+	if items, dropped := b.takeAll(); len(items) != 2 || dropped != 0 {
 		t.Errorf("items of kinds %d, %d dropped; want both", kinds(items), dropped)
 	}
 }
@@ -60,7 +60,7 @@ func TestAReplayWaitsForRoom(t *testing.T) {
 		if len(done) > 0 {
 			t.Fatal("a second batch was taken beyond the bound")
 		}
-		b.take()
+		b.takeAll()
 		if err := <-done; err != nil {
 			t.Errorf("after room was made: %v", err)
 		}

@@ -19,7 +19,7 @@ type listener struct {
 	open []*zmtp.Conn // the newest, last, alone speaks
 }
 
-func (l *listener) speaks(c *zmtp.Conn) bool {
+func (l *listener) isCurrent(c *zmtp.Conn) bool {
 	return len(l.open) > 0 && l.open[len(l.open)-1] == c
 }
 
@@ -35,7 +35,7 @@ func (l *listener) Connected(c *zmtp.Conn) {
 
 // Message never waits: a reader that does would have the engine drop batches.
 func (l *listener) Message(c *zmtp.Conn, frames [][]byte) {
-	seq, payload, err := numbered(frames)
+	seq, payload, err := parseBatch(frames)
 	var b batch
 	if err == nil {
 		b = newBatch(seq, bytes.Clone(payload))
@@ -43,7 +43,7 @@ func (l *listener) Message(c *zmtp.Conn, frames [][]byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case !l.speaks(c):
+	case !l.isCurrent(c):
 		l.foreign.Add(1)
 	case err != nil:
 		l.inbox.putMalformed(err)
@@ -57,7 +57,7 @@ func (l *listener) Message(c *zmtp.Conn, frames [][]byte) {
 func (l *listener) Disconnected(c *zmtp.Conn, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	spoke := l.speaks(c)
+	spoke := l.isCurrent(c)
 	l.open = slices.DeleteFunc(l.open, func(o *zmtp.Conn) bool { return o == c })
 	if !spoke {
 		return

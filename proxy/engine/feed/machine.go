@@ -16,24 +16,24 @@ const (
 )
 
 const (
-	downAfter   = 5 * time.Second        // Config.DownAfter, by default
-	silentAfter = 30 * time.Second       // Config.SilentAfter, by default
-	stallAfter  = 3 * time.Second        // of a replay that says nothing, by default
-	longAfter   = 10 * time.Second       // of replaying without an end that is worth a word
-	retryStep   = 500 * time.Millisecond // before the second try; twice that before the third
-	maxTries    = 3                      // of replays in a row that fail; of useless ones without a pause, and with one
-	trustBelow  = 500                    // batches: the engine's socket drops what a reader of 1,000 leaves
-	maxAsks     = 128                    // of replays in one recovery, whatever they bring
-	coolFirst   = time.Second            // no replay after one that was of no use
-	coolMost    = 30 * time.Second
-	coolForgets = time.Minute // a cool-down that is over for so long begins small again
+	downAfter     = 5 * time.Second        // Config.DownAfter, by default
+	silentAfter   = 30 * time.Second       // Config.SilentAfter, by default
+	stallAfter    = 3 * time.Second        // of a replay that says nothing, by default
+	longAfter     = 10 * time.Second       // of replaying without an end that is worth a word
+	retryStep     = 500 * time.Millisecond // before the second try; twice that before the third
+	maxTries      = 3                      // of replays in a row that fail; of useless ones without a pause, and with one
+	trustBelow    = 500                    // batches: the engine's socket drops what a reader of 1,000 leaves
+	maxAsks       = 128                    // of replays in one recovery, whatever they bring
+	minCoolDown   = time.Second            // no replay after one that was of no use
+	maxCoolDown   = 30 * time.Second
+	coolDownReset = time.Minute // a cool-down that is over for so long begins small again
 )
 
 // outcome is what became of a batch that was applied.
 type outcome uint8
 
 const (
-	taken     outcome = iota
+	applied   outcome = iota
 	cleared           // and in it the engine forgot all that came before
 	regrouped         // and it showed that what was taken before was of the wrong blocks
 	damaged           // nothing of it was taken, for a reason
@@ -45,10 +45,10 @@ type effects interface {
 	apply(payload []byte) (outcome, error)
 	reset(Reason)
 	setLive(bool)
-	// ask begins a replay and ends the one before. What comes of it is told with id.
-	ask(id, from uint64)
-	// hangUp ends a replay that nobody needs any more.
-	hangUp()
+	// startReplay begins a replay and ends the one before. What comes of it is told with id.
+	startReplay(id, from uint64)
+	// cancelReplay ends a replay that nobody needs any more.
+	cancelReplay()
 }
 
 // batch is a numbered payload, from either socket.
@@ -72,7 +72,7 @@ type machine struct {
 	counts counts
 
 	mode    mode
-	shown   bool          // SetLive(true) was the last word
+	isLive  bool          // SetLive(true) was the last word
 	downAt  time.Duration // where connecting
 	downErr error
 	dropped bool // the socket has been down for so long that nothing is known any more
@@ -84,20 +84,20 @@ type machine struct {
 	summed bool
 
 	// The live stream of this connection. It never goes back on its own.
-	heard    batch // without payload
-	hasHeard bool
-	resumed  bool // without a replay socket: the first batch must be next
+	lastLive    batch // without payload
+	hasLastLive bool
+	resumed     bool // without a replay socket: the first batch must be next
 
 	pending  pending
 	replay   replay
 	recovery recovery
 	trust    int // batches in a replay from which on its end is doubted
 
-	cool      time.Duration
-	coolUntil time.Duration
-	stale     bool   // a replay would have helped and could not be had: tried again after coolUntil
-	doubt     string // why what is known is less than what the engine holds
-	silence   silence
+	cool       time.Duration
+	coolUntil  time.Duration
+	stale      bool   // a replay would have helped and could not be had: tried again after coolUntil
+	incomplete string // why what is known is less than what the engine holds
+	silence    silenceDetector
 }
 
 func newMachine(c *Config, fx effects, now time.Duration) *machine {
@@ -116,30 +116,30 @@ func (m *machine) mayReplay(now time.Duration) bool {
 // speaks now: with a replay socket the last batch is compared, without one the
 // first batch must follow the last.
 func (m *machine) connected(now time.Duration) {
-	m.fx.hangUp()
-	m.hasHeard, m.dropped, m.downErr = false, false, nil
+	m.fx.cancelReplay()
+	m.hasLastLive, m.dropped, m.downErr = false, false, nil
 	m.pending.clear()
 	m.silence.clear()
 	if !m.canReplay() {
 		m.resumed = m.begun
-		m.golive()
+		m.goLive()
 		return
 	}
 	m.replay = replay{}
 	if m.begun && m.summed {
-		m.request(now, m.next-1, verify)
+		m.requestReplay(now, m.next-1, verify)
 	} else {
 		m.begun = false
-		m.request(now, 0, fresh)
+		m.requestReplay(now, 0, fresh)
 	}
 }
 
-// other forgets all, since another process than the one heard is about to speak.
-func (m *machine) other() {
+// handleOtherEngine forgets all, since another process than the one heard is about to speak.
+func (m *machine) handleOtherEngine() {
 	if m.begun {
 		m.reset(ResetRestart)
 	}
-	m.begun, m.summed, m.doubt = false, false, ""
+	m.begun, m.summed, m.incomplete = false, false, ""
 }
 
 // disconnected keeps what is known for a while: connections break for less than a
@@ -148,7 +148,7 @@ func (m *machine) disconnected(now time.Duration, err error) {
 	if m.mode == connecting {
 		return
 	}
-	m.fx.hangUp()
+	m.fx.cancelReplay()
 	m.mode, m.downAt, m.downErr = connecting, now, err
 	m.replay.active = false
 	m.pending.clear()
@@ -166,7 +166,7 @@ func (m *machine) unreachable(err error) {
 // missing from those that follow.
 func (m *machine) malformed(err error) {
 	m.counts.damaged++
-	m.doubt = fmt.Sprintf("%v: does %s belong to another program?", err, m.config.Endpoint)
+	m.incomplete = fmt.Sprintf("%v: does %s belong to another program?", err, m.config.Endpoint)
 }
 
 // tick is called at deadline or later.
@@ -178,15 +178,15 @@ func (m *machine) tick(now time.Duration) {
 		}
 	case m.mode == replaying && m.replay.active:
 		if now-m.replay.progress >= m.config.stallAfter {
-			m.failed(now, m.replay.id, errStalled)
+			m.handleReplayError(now, m.replay.id, errStalled)
 		}
 	case m.mode == replaying:
 		if now >= m.replay.retryAt {
-			m.again(now)
+			m.requestMissing(now)
 		}
 	case m.stale && now >= m.coolUntil:
-		m.replay = replay{err: m.replay.err, vain: m.replay.vain}
-		m.request(now, 0, fresh)
+		m.replay = replay{err: m.replay.err, failedInARow: m.replay.failedInARow}
+		m.requestReplay(now, 0, fresh)
 	}
 	if m.mode == replaying {
 		m.recovery.took = now - m.recovery.since
@@ -229,11 +229,11 @@ func (m *machine) resync() { m.stale = m.canReplay() }
 
 func (m *machine) dropAll() {
 	m.dropped = true
-	m.show(false)
+	m.setLive(false)
 	if m.begun {
 		m.reset(ResetDown)
 	}
-	m.begun, m.summed, m.stale, m.doubt = false, false, false, ""
+	m.begun, m.summed, m.stale, m.incomplete = false, false, false, ""
 }
 
 func (m *machine) reset(why Reason) {
@@ -241,23 +241,23 @@ func (m *machine) reset(why Reason) {
 	m.fx.reset(why)
 }
 
-func (m *machine) show(live bool) {
-	if m.shown != live {
-		m.shown = live
+func (m *machine) setLive(live bool) {
+	if m.isLive != live {
+		m.isLive = live
 		m.fx.setLive(live)
 	}
 }
 
-func (m *machine) golive() {
+func (m *machine) goLive() {
 	m.mode = live
-	m.show(true)
+	m.setLive(true)
 }
 
 // coolDown is called after a replay that did not help: the next one waits.
 func (m *machine) coolDown(now time.Duration) {
-	if now-m.coolUntil > coolForgets {
+	if now-m.coolUntil > coolDownReset {
 		m.cool = 0
 	}
-	m.cool = min(max(2*m.cool, coolFirst), coolMost)
+	m.cool = min(max(2*m.cool, minCoolDown), maxCoolDown)
 	m.coolUntil = now + m.cool
 }

@@ -42,14 +42,15 @@ func (s *script) apply(payload []byte) (outcome, error) {
 	case strings.HasPrefix(text, "clear"):
 		return cleared, nil
 	}
-	return taken, nil
+	return applied, nil
 }
 func (s *script) reset(r Reason) { s.did = append(s.did, "reset:"+r.String()) }
 func (s *script) setLive(b bool) {
 	s.did = append(s.did, map[bool]string{true: "live", false: "dead"}[b])
 }
-func (s *script) ask(id, n uint64) { s.id = id; s.did = append(s.did, fmt.Sprint("ask:", n)) }
-func (s *script) hangUp()          {}
+
+func (s *script) startReplay(id, n uint64) { s.id = id; s.did = append(s.did, fmt.Sprint("ask:", n)) }
+func (s *script) cancelReplay()            {}
 
 func (s *script) play(line string) {
 	for word := range strings.FieldsSeq(line) {
@@ -65,11 +66,11 @@ func (s *script) word(w string) {
 	case w == "down":
 		m.disconnected(s.now, errors.New("cut"))
 	case w == "end":
-		m.ended(s.now, s.id)
+		m.handleReplayEnd(s.now, s.id)
 	case w == "fail":
-		m.failed(s.now, s.id, errors.New("refused"))
+		m.handleReplayError(s.now, s.id, errors.New("refused"))
 	case w == "lost":
-		m.lost(s.now)
+		m.handleDropped(s.now)
 	case w == "void":
 		m.void()
 	case w == "resync":
@@ -109,10 +110,10 @@ func (s *script) batch(w string) {
 	}
 	b := newBatch(seq, []byte(rest))
 	if isReplay {
-		s.m.replayed(s.now, s.id, b)
+		s.m.handleReplayed(s.now, s.id, b)
 		return
 	}
-	s.m.arrived(s.now, b)
+	s.m.handleLive(s.now, b)
 }
 
 type machineCase struct {
@@ -409,7 +410,7 @@ func TestUselessAnswersBecomeRare(t *testing.T) {
 					if !s.m.replay.active {
 						break
 					}
-					for _, a := range answers(s.m.floor()) {
+					for _, a := range answers(s.m.nextNeeded()) {
 						s.word(fmt.Sprint("r", a))
 					}
 				}

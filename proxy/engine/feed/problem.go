@@ -17,11 +17,11 @@ func (m *machine) problem() string {
 			m.config.Endpoint, m.config.SilentAfter, m.config.Topic)
 	case m.stale && m.replay.err != nil:
 		return fmt.Sprintf("the replay socket %s failed %d times in a row (%v), so blocks stored before are unknown: "+
-			"is it the engine's replay_endpoint, and may this host connect to it?", m.config.Replay, m.replay.vain, m.replay.err)
+			"is it the engine's replay_endpoint, and may this host connect to it?", m.config.Replay, m.replay.failedInARow, m.replay.err)
 	case m.mode == replaying && m.recovery.took >= longAfter:
 		return m.problemLong()
 	}
-	return m.doubt
+	return m.incomplete
 }
 
 func (m *machine) problemDown() string {
@@ -48,7 +48,7 @@ func (m *machine) problemLong() string {
 		m.config.Replay, m.recovery.took.Truncate(time.Second), m.recovery.batches, cause)
 }
 
-func (m *machine) doubtLate(seq uint64) string {
+func (m *machine) problemLateStart(seq uint64) string {
 	switch {
 	case seq == 0:
 		return ""
@@ -60,7 +60,7 @@ func (m *machine) doubtLate(seq uint64) string {
 		"it is stored again; set replay_endpoint in --kv-events-config, and here", seq)
 }
 
-func (m *machine) doubtGap(expected, came uint64) string {
+func (m *machine) problemGap(expected, came uint64) string {
 	missing := fmt.Sprintf("batch %d came, expected %d: those between are lost, and what was known with them", came, expected)
 	if m.canReplay() {
 		return missing + "; the replay socket did not have them: a larger hwm and buffer_steps in --kv-events-config lose less"
@@ -68,12 +68,12 @@ func (m *machine) doubtGap(expected, came uint64) string {
 	return missing + "; with replay_endpoint in --kv-events-config, set here too, they could be asked for"
 }
 
-func (m *machine) doubtBack(seq uint64) string {
+func (m *machine) problemRewind(seq uint64) string {
 	return fmt.Sprintf("batch %d came after later ones on one connection, so all is forgotten: "+
 		"do two engines publish to this endpoint? Each needs its own", seq)
 }
 
-func (m *machine) doubtDamaged(seq uint64, why error) string {
+func (m *machine) problemDamaged(seq uint64, why error) string {
 	return fmt.Sprintf("batch %d could not be read, so what was known is forgotten (%v): expected vLLM's or SGLang's KV events; "+
 		"does this endpoint belong to another program, or to a later version of the engine?", seq, why)
 }

@@ -8,8 +8,8 @@ import (
 
 var errStalled = errors.New("no answer in time")
 
-// unordered is an answer in which no batch had the number that came next.
-func unordered(want uint64) error {
+// outOfOrderError is an answer in which no batch had the number that came next.
+func outOfOrderError(want uint64) error {
 	return fmt.Errorf("its answers did not go on at batch %d, which is missing", want)
 }
 
@@ -36,54 +36,54 @@ const (
 
 // replay is the one that is asked for, or will be at retryAt.
 type replay struct {
-	active   bool
-	id       uint64
-	purpose  purpose
-	answered bool   // a batch came
-	useful   bool   // a batch of it was taken
-	ordered  bool   // and it had the number that came next
-	batches  int    // that came
-	blind    bool   // something is missing that no waiting batch shows
-	before   uint64 // batches below were published when it was asked
-	progress time.Duration
-	retryAt  time.Duration
-	tries    int // failed in a row
-	useless  int // in a row brought nothing in order
-	asks     int // in this recovery
-	err      error
-	vain     int // how many in a row came to nothing before it was given up
+	active       bool
+	id           uint64
+	purpose      purpose
+	answered     bool   // a batch came
+	useful       bool   // a batch of it was taken
+	ordered      bool   // and it had the number that came next
+	batches      int    // that came
+	hiddenGap    bool   // something is missing that no waiting batch shows
+	before       uint64 // batches below were published when it was asked
+	progress     time.Duration
+	retryAt      time.Duration
+	tries        int // failed in a row
+	useless      int // in a row brought nothing in order
+	asks         int // in this recovery
+	err          error
+	failedInARow int // how many in a row came to nothing before it was given up
 }
 
-// request asks for all from a number on. The recovery's counts go on.
-func (m *machine) request(now time.Duration, from uint64, p purpose) {
+// requestReplay asks for all from a number on. The recovery's counts go on.
+func (m *machine) requestReplay(now time.Duration, from uint64, p purpose) {
 	m.counts.replays++
 	r := &m.replay
 	*r = replay{
 		active: true, id: m.counts.replays, purpose: p, progress: now,
-		blind: r.blind, before: m.pending.end(), tries: r.tries, useless: r.useless, asks: r.asks + 1, err: r.err, vain: r.vain,
+		hiddenGap: r.hiddenGap, before: m.pending.end(), tries: r.tries, useless: r.useless, asks: r.asks + 1, err: r.err, failedInARow: r.failedInARow,
 	}
 	if m.mode != replaying {
 		m.mode, m.recovery = replaying, recovery{since: now}
 	}
-	m.fx.ask(r.id, from)
+	m.fx.startReplay(r.id, from)
 }
 
-// more asks for what a replay has not brought. One that brought nothing in order may
+// continueReplay asks for what a replay has not brought. One that brought nothing in order may
 // have met holes in the ring; a socket that speaks of other numbers altogether does so
 // each time, and is asked ever more slowly, then no more.
-func (m *machine) more(now time.Duration) {
+func (m *machine) continueReplay(now time.Duration) {
 	r := &m.replay
 	if r.ordered {
-		m.again(now)
+		m.requestMissing(now)
 		return
 	}
 	r.useless++
-	r.err = unordered(m.next)
+	r.err = outOfOrderError(m.next)
 	switch pauses := r.useless - maxTries; {
 	case pauses < 0:
-		m.again(now)
+		m.requestMissing(now)
 	case pauses < maxTries:
-		m.fx.hangUp()
+		m.fx.cancelReplay()
 		r.active = false
 		r.retryAt = now + retryStep<<pauses
 	default:
@@ -91,33 +91,33 @@ func (m *machine) more(now time.Duration) {
 	}
 }
 
-// again asks for what is still missing.
-func (m *machine) again(now time.Duration) {
+// requestMissing asks for what is still missing.
+func (m *machine) requestMissing(now time.Duration) {
 	r := &m.replay
 	switch {
 	case r.asks >= maxAsks:
 		m.giveUp(now)
 	case r.purpose == verify && !r.answered:
-		m.request(now, m.next-1, verify)
+		m.requestReplay(now, m.next-1, verify)
 	case r.purpose == fresh && !r.answered:
-		m.request(now, 0, fresh)
+		m.requestReplay(now, 0, fresh)
 	default:
-		m.request(now, m.next, fill)
+		m.requestReplay(now, m.next, fill)
 	}
 }
 
 // startOver forgets what is known and asks for all there is: another process
 // speaks, or one that can't be told from another.
 func (m *machine) startOver(now time.Duration, why Reason) {
-	m.show(false)
+	m.setLive(false)
 	m.reset(why)
-	m.begun, m.summed, m.doubt = false, false, ""
+	m.begun, m.summed, m.incomplete = false, false, ""
 	m.replay = replay{}
-	m.request(now, 0, fresh)
+	m.requestReplay(now, 0, fresh)
 }
 
-// replayed takes one batch of a replay.
-func (m *machine) replayed(now time.Duration, id uint64, b batch) {
+// handleReplayed takes one batch of a replay.
+func (m *machine) handleReplayed(now time.Duration, id uint64, b batch) {
 	r := &m.replay
 	if !r.active || r.id != id {
 		return
@@ -130,28 +130,28 @@ func (m *machine) replayed(now time.Duration, id uint64, b batch) {
 		r.progress = now
 	}
 	if first && r.purpose == verify {
-		m.verified(now, b)
+		m.verifyLastBatch(now, b)
 		return
 	}
 	if first && r.purpose == fresh {
-		m.renew(b)
+		m.beginFullReplay(b)
 	}
 	switch {
 	case b.seq < m.next:
 	case b.seq == m.next:
-		m.take(b)
+		m.applyBatch(b)
 		r.useful, r.ordered, r.tries, r.useless = true, true, 0, 0
 	case first && r.purpose == fill:
-		m.hole(now, b) // the engine does not have it
+		m.skipHole(now, b) // the engine does not have it
 		r.useful, r.tries = true, 0
 	default:
-		m.more(now) // pieces were lost on the way
+		m.continueReplay(now) // pieces were lost on the way
 	}
 }
 
-// verified compares the batch that was applied last with what the engine sent
+// verifyLastBatch compares the batch that was applied last with what the engine sent
 // under its number.
-func (m *machine) verified(now time.Duration, b batch) {
+func (m *machine) verifyLastBatch(now time.Duration, b batch) {
 	switch {
 	case b.seq == m.next-1 && b.sum == m.sum:
 		m.replay.purpose = fill
@@ -162,27 +162,27 @@ func (m *machine) verified(now time.Duration, b batch) {
 	}
 }
 
-// renew begins with the first batch of all there is. What is known until now
+// beginFullReplay begins with the first batch of all there is. What is known until now
 // stays until it comes.
-func (m *machine) renew(b batch) {
+func (m *machine) beginFullReplay(b batch) {
 	if m.begun {
 		m.reset(ResetResync)
 	}
 	m.begun, m.next, m.stale = true, b.seq, false
-	m.doubt = m.doubtLate(b.seq)
+	m.incomplete = m.problemLateStart(b.seq)
 }
 
-// hole is called with the batch after some that the engine no longer has. That is
+// skipHole is called with the batch after some that the engine no longer has. That is
 // an answer, but one that made asking worth little.
-func (m *machine) hole(now time.Duration, b batch) {
+func (m *machine) skipHole(now time.Duration, b batch) {
 	m.coolDown(now)
-	m.lose(b)
+	m.resetAtGap(b)
 }
 
-// ended is the marker after the last batch that the engine has. Some may have been
+// handleReplayEnd is the marker after the last batch that the engine has. Some may have been
 // lost before it: only numbers that follow each other count, and after a long
 // replay an answer that brings nothing more.
-func (m *machine) ended(now time.Duration, id uint64) {
+func (m *machine) handleReplayEnd(now time.Duration, id uint64) {
 	r := &m.replay
 	if !r.active || r.id != id {
 		return
@@ -196,52 +196,52 @@ func (m *machine) ended(now time.Duration, id uint64) {
 		m.stale = false // there is nothing that would help
 		if !m.begun {
 			// It had published nothing when it was asked. What waits may not begin there.
-			m.begun, m.next, m.summed, m.doubt = true, 0, false, ""
+			m.begun, m.next, m.summed, m.incomplete = true, 0, false, ""
 		}
 	case r.batches >= m.trust:
-		m.more(now)
+		m.continueReplay(now)
 		return
 	}
-	m.settle(now)
+	m.drainPending(now)
 }
 
-// settle takes the live batches that waited, and goes live if nothing is missing
+// drainPending takes the live batches that waited, and goes live if nothing is missing
 // among them.
-func (m *machine) settle(now time.Duration) {
+func (m *machine) drainPending(now time.Duration) {
 	m.replay.purpose = fill
 	for m.pending.first() != nil {
 		b := m.pending.pop()
 		switch {
 		case !m.begun:
-			m.adopt(b)
+			m.startAt(b)
 		case b.seq < m.next:
 		case b.seq == m.next:
-			m.take(b)
+			m.applyBatch(b)
 		case m.replay.useful || b.seq >= m.replay.before:
 			m.pending.add(b, m.next)
-			m.more(now)
+			m.continueReplay(now)
 			return
 		default:
-			m.hole(now, b)
+			m.skipHole(now, b)
 			m.replay.useful = true // of a later one that is missing nothing is known
 		}
 	}
 	if m.pending.lossy {
-		m.pending.lossy, m.replay.blind = false, true
-		m.more(now)
+		m.pending.lossy, m.replay.hiddenGap = false, true
+		m.continueReplay(now)
 		return
 	}
 	m.replay.err = nil
-	m.golive()
+	m.goLive()
 }
 
-// failed is a replay that broke off: refused, cut, or silent.
-func (m *machine) failed(now time.Duration, id uint64, err error) {
+// handleReplayError is a replay that broke off: refused, cut, or silent.
+func (m *machine) handleReplayError(now time.Duration, id uint64, err error) {
 	r := &m.replay
 	if !r.active || r.id != id {
 		return
 	}
-	m.fx.hangUp()
+	m.fx.cancelReplay()
 	r.active, r.err = false, err
 	r.tries++
 	if r.tries >= maxTries {
@@ -254,12 +254,12 @@ func (m *machine) failed(now time.Duration, id uint64, err error) {
 // giveUp goes on without a replay. What can't be shown to be complete is forgotten;
 // all there is will be asked for after the cool-down.
 func (m *machine) giveUp(now time.Duration) {
-	m.fx.hangUp()
+	m.fx.cancelReplay()
 	m.replay.active = false
-	m.replay.vain = max(m.replay.tries, m.replay.useless)
+	m.replay.failedInARow = max(m.replay.tries, m.replay.useless)
 	m.coolDown(now)
 	m.stale = true
-	unsure := m.replay.blind || m.pending.lossy || !m.hasHeard
+	unsure := m.replay.hiddenGap || m.pending.lossy || !m.hasLastLive
 	m.pending.lossy = false
 	switch {
 	case !m.begun:
@@ -271,19 +271,19 @@ func (m *machine) giveUp(now time.Duration) {
 		m.begun = false
 	}
 	for m.pending.first() != nil {
-		m.afterwards(m.pending.pop())
+		m.applyWithoutReplay(m.pending.pop())
 	}
-	m.golive()
+	m.goLive()
 }
 
-// afterwards takes a live batch that waited for a replay in vain.
-func (m *machine) afterwards(b batch) {
+// applyWithoutReplay takes a live batch that waited for a replay in vain.
+func (m *machine) applyWithoutReplay(b batch) {
 	switch {
 	case !m.begun:
-		m.adopt(b)
+		m.startAt(b)
 	case b.seq == m.next:
-		m.take(b)
+		m.applyBatch(b)
 	case b.seq > m.next:
-		m.lose(b)
+		m.resetAtGap(b)
 	}
 }

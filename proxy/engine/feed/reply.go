@@ -6,10 +6,10 @@ import (
 	"math"
 )
 
-// numbered takes a message apart from its end, since what comes before the number
+// parseBatch takes a message apart from its end, since what comes before the number
 // differs: a topic, or none in replies before vLLM 0.26. The payload is the
 // message's own memory.
-func numbered(frames [][]byte) (seq uint64, payload []byte, err error) {
+func parseBatch(frames [][]byte) (seq uint64, payload []byte, err error) {
 	if len(frames) < 2 {
 		return 0, nil, fmt.Errorf("a message of %d frames came, expected topic, number and batch", len(frames))
 	}
@@ -20,13 +20,13 @@ func numbered(frames [][]byte) (seq uint64, payload []byte, err error) {
 	return binary.BigEndian.Uint64(number), payload, nil
 }
 
-// reply reads one message of a replay. Its first frame is the empty delimiter of a
+// parseReply reads one message of a replay. Its first frame is the empty delimiter of a
 // socket that was asked by request.
-func reply(frames [][]byte) (seq uint64, payload []byte, end bool, err error) {
+func parseReply(frames [][]byte) (seq uint64, payload []byte, end bool, err error) {
 	if len(frames) > 0 && len(frames[0]) == 0 {
 		frames = frames[1:]
 	}
-	seq, payload, err = numbered(frames)
+	seq, payload, err = parseBatch(frames)
 	if err != nil {
 		return 0, nil, false, fmt.Errorf("replay: %w", err)
 	}
@@ -39,8 +39,8 @@ func reply(frames [][]byte) (seq uint64, payload []byte, end bool, err error) {
 	return seq, payload, false, nil
 }
 
-// question is what a replay is asked for with. Without the delimiter the engine
+// replayRequest is what a replay is asked for with. Without the delimiter the engine
 // does not answer.
-func question(from uint64) [][]byte {
+func replayRequest(from uint64) [][]byte {
 	return [][]byte{{}, binary.BigEndian.AppendUint64(nil, from)}
 }

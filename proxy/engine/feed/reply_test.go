@@ -47,7 +47,7 @@ func TestRecordedReplaysAreRead(t *testing.T) {
 	for name, messages := range recorded(t) {
 		var got []uint64
 		for i, m := range messages {
-			seq, payload, end, err := reply(m)
+			seq, payload, end, err := parseReply(m)
 			if err != nil {
 				t.Fatalf("%s, message %d: %v", name, i, err)
 			}
@@ -90,7 +90,7 @@ func TestReplaysOfAllFormsAreRead(t *testing.T) {
 		{"a short number", []string{"", "07", "90"}, 0, false, "1 bytes, expected 8"},
 		{"an end with a batch", []string{"", last, "90"}, 0, false, "end marker"},
 	} {
-		seq, _, end, err := reply(frames(t, c.parts...))
+		seq, _, end, err := parseReply(frames(t, c.parts...))
 		if c.fault != "" {
 			if err == nil || !strings.Contains(err.Error(), c.fault) {
 				t.Errorf("%s: error %v, want one with %q", c.name, err, c.fault)
@@ -124,7 +124,7 @@ func FuzzReply(f *testing.F) {
 				message, rest = append(message, rest[:k]), rest[k:]
 			}
 		}
-		seq, payload, end, err := reply(message)
+		seq, payload, end, err := parseReply(message)
 		switch {
 		case err != nil && (end || payload != nil):
 			t.Error("an error and a batch")

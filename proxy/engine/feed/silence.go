@@ -2,12 +2,12 @@ package feed
 
 import "time"
 
-// expectedLeast is how many requests must have gone by without an event before
+// minExpected is how many requests must have gone by without an event before
 // that means anything: one may have hit the cache in whole.
-const expectedLeast = 3
+const minExpected = 3
 
-// silence notices that requests flow and no events come.
-type silence struct {
+// silenceDetector notices that requests flow and no events come.
+type silenceDetector struct {
 	expected int
 	waiting  bool
 	since    time.Duration
@@ -19,29 +19,29 @@ type silence struct {
 
 // expect counts requests that must cause events. An event that came a while before
 // may have been theirs: requests end later than their blocks are stored.
-func (s *silence) expect(now time.Duration, n int, limit time.Duration) {
+func (s *silenceDetector) expect(now time.Duration, n int, limit time.Duration) {
 	if s.any && now-s.last < limit {
 		return
 	}
-	s.expected = min(s.expected+n, expectedLeast)
-	if s.expected == expectedLeast && !s.waiting {
+	s.expected = min(s.expected+n, minExpected)
+	if s.expected == minExpected && !s.waiting {
 		s.waiting, s.since = true, now
 	}
 }
 
-// heard is called when an event came.
-func (s *silence) heard(now time.Duration) { *s = silence{any: true, last: now} }
+// noteEvent is called when an event came.
+func (s *silenceDetector) noteEvent(now time.Duration) { *s = silenceDetector{any: true, last: now} }
 
 // clear begins anew: none could come.
-func (s *silence) clear() { *s = silence{any: s.any, last: s.last} }
+func (s *silenceDetector) clear() { *s = silenceDetector{any: s.any, last: s.last} }
 
-func (s *silence) tick(now, limit time.Duration) {
+func (s *silenceDetector) tick(now, limit time.Duration) {
 	if s.waiting && now-s.since >= limit {
 		s.silent = true
 	}
 }
 
-func (s *silence) deadline(limit time.Duration) time.Duration {
+func (s *silenceDetector) deadline(limit time.Duration) time.Duration {
 	if s.waiting && !s.silent {
 		return max(s.since+limit, 1)
 	}

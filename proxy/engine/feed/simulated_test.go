@@ -109,7 +109,7 @@ func (w *world) apply(payload []byte) (outcome, error) {
 		w.ahead, w.since = false, seq
 	}
 	_, events, _ := strings.Cut(text, ": ")
-	result := taken
+	result := applied
 	for word := range strings.FieldsSeq(events) {
 		block, _ := strconv.Atoi(word[1:])
 		switch word[0] {
@@ -133,11 +133,11 @@ func (w *world) reset(Reason) {
 
 func (w *world) setLive(live bool) { w.isLive = live }
 
-func (w *world) ask(id, from uint64) {
+func (w *world) startReplay(id, from uint64) {
 	w.replays.id, w.replays.answers, w.replays.open = id, w.engine.from(from), true
 }
 
-func (w *world) hangUp() { w.replays.open = false }
+func (w *world) cancelReplay() { w.replays.open = false }
 
 func (w *world) actions() map[string]func(*rapid.T) {
 	return map[string]func(*rapid.T){
@@ -181,7 +181,7 @@ func (w *world) actions() map[string]func(*rapid.T) {
 		"own loss": func(*rapid.T) {
 			if w.up && len(w.wire) > 0 {
 				w.wire = w.wire[1:]
-				w.m.lost(w.now)
+				w.m.handleDropped(w.now)
 			}
 		},
 		"replay": func(t *rapid.T) { w.answer(rapid.IntRange(1, 20).Draw(t, "batches")) },
@@ -192,7 +192,7 @@ func (w *world) actions() map[string]func(*rapid.T) {
 			}
 		},
 		"resync":        func(*rapid.T) { w.m.resync() },
-		"replay breaks": func(*rapid.T) { w.m.failed(w.now, w.replays.id, errors.New("cut")) },
+		"replay breaks": func(*rapid.T) { w.m.handleReplayError(w.now, w.replays.id, errors.New("cut")) },
 		"wait":          func(t *rapid.T) { w.wait(time.Duration(rapid.IntRange(1, 6000).Draw(t, "ms")) * time.Millisecond) },
 	}
 }
@@ -234,7 +234,7 @@ func (w *world) deliver(n int) {
 		if w.mistakable(b) {
 			continue
 		}
-		w.m.arrived(w.now, b)
+		w.m.handleLive(w.now, b)
 	}
 }
 
@@ -270,12 +270,12 @@ func (w *world) answer(n int) {
 		id := w.replays.id
 		if len(w.replays.answers) == 0 {
 			w.replays.open = false
-			w.m.ended(w.now, id)
+			w.m.handleReplayEnd(w.now, id)
 			continue
 		}
 		b := w.replays.answers[0]
 		w.replays.answers = w.replays.answers[1:]
-		w.m.replayed(w.now, id, b)
+		w.m.handleReplayed(w.now, id, b)
 	}
 }
 

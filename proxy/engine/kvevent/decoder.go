@@ -65,20 +65,20 @@ func (d *Decoder) events(b []byte, n int) (rest []byte, ok bool) {
 	d.batch.Events = slices.Grow(d.batch.Events, min(n, MaxEvents, len(b)/leastEvent))
 	for d.number = 0; d.number < n; d.number++ {
 		if d.number == MaxEvents {
-			d.damaged(n-d.number, "is beyond the most that a batch may have")
+			d.countDamaged(n-d.number, "is beyond the most that a batch may have")
 			return b, false
 		}
-		if b, ok = d.one(b); !ok {
-			d.damaged(n-d.number, "has no end: the message was cut, or is not MessagePack")
+		if b, ok = d.decodeEvent(b); !ok {
+			d.countDamaged(n-d.number, "has no end: the message was cut, or is not MessagePack")
 			return b, false
 		}
 	}
 	return b, true
 }
 
-// one reads one event and adds it to the batch. What a broken one has left in the
+// decodeEvent reads one event and adds it to the batch. What a broken one has left in the
 // slices is nobody's.
-func (d *Decoder) one(b []byte) (rest []byte, ok bool) {
+func (d *Decoder) decodeEvent(b []byte) (rest []byte, ok bool) {
 	before := marks{len(d.hashes), len(d.tokens), len(d.extras), len(d.counts)}
 	d.event = event{group: -1}
 	rest, ok = d.read(b)
@@ -91,14 +91,14 @@ func (d *Decoder) one(b []byte) (rest []byte, ok bool) {
 	}
 	switch outcome {
 	case broken:
-		d.damaged(1, d.event.problem())
+		d.countDamaged(1, d.event.problem())
 	case unknown:
 		d.batch.Skipped++
 	}
 	return rest, true
 }
 
-func (d *Decoder) damaged(events int, problem string) {
+func (d *Decoder) countDamaged(events int, problem string) {
 	if d.batch.Damaged == 0 {
 		d.batch.Problem = fmt.Sprintf("event %d of the batch %s", d.number, problem)
 	}

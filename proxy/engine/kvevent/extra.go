@@ -110,7 +110,7 @@ func (d *Decoder) blockExtras(b []byte, first bool) (digest uint64, rest []byte,
 		digest, held = mixBare(digest, held), s
 	}
 	if first && !d.event.hasParent && len(held) > 0 {
-		d.event.salt = d.names.of(held)
+		d.event.salt = d.names.intern(held)
 		held = nil
 	}
 	return mixBare(digest, held), b, ok
@@ -121,7 +121,7 @@ func (d *Decoder) blockExtras(b []byte, first bool) (digest uint64, rest []byte,
 func (d *Decoder) isAdapter(s []byte, first bool) bool {
 	e := &d.event
 	if first && e.lora == "" && e.loraID != 0 {
-		e.lora = d.names.of(s)
+		e.lora = d.names.intern(s)
 	}
 	return e.lora != "" && e.lora == string(s)
 }
@@ -130,7 +130,7 @@ func (d *Decoder) isAdapter(s []byte, first bool) bool {
 // known. No request names it, so its blocks are not taken for the base model's.
 func (d *Decoder) adapter(id int) string {
 	var name [32]byte
-	return d.names.of(strconv.AppendInt(append(name[:0], "\x00lora_id "...), int64(id), 10))
+	return d.names.intern(strconv.AppendInt(append(name[:0], "\x00lora_id "...), int64(id), 10))
 }
 
 // mixBare mixes a media item without an offset into a digest.

@@ -109,13 +109,13 @@ func (d *Decoder) value(f field, b []byte) (rest []byte, ok bool) {
 		e.owned = !isNil(b)
 		rest, ok = skip(b)
 	default:
-		rest, ok = d.word(f, b)
+		rest, ok = d.enumValue(f, b)
 	}
 	return rest, ok
 }
 
-// word reads the fields that are names of a closed set.
-func (d *Decoder) word(f field, b []byte) (rest []byte, ok bool) {
+// enumValue reads the fields that are names of a closed set.
+func (d *Decoder) enumValue(f field, b []byte) (rest []byte, ok bool) {
 	e := &d.event
 	s, rest, ok := text(b)
 	if !ok {
@@ -130,7 +130,7 @@ func (d *Decoder) word(f field, b []byte) (rest []byte, ok bool) {
 	case fieldMedium:
 		e.tier = d.names.tier(s)
 	case fieldSpecKind:
-		e.specKind = d.names.of(s)
+		e.specKind = d.names.intern(s)
 	case fieldLocality:
 		e.remote = len(s) > 0 && string(s) != "LOCAL"
 	}
@@ -140,7 +140,7 @@ func (d *Decoder) word(f field, b []byte) (rest []byte, ok bool) {
 func (d *Decoder) string(into *string, b []byte) (rest []byte, ok bool) {
 	s, rest, ok := text(b)
 	if ok {
-		*into = d.names.of(s)
+		*into = d.names.intern(s)
 	}
 	return rest, ok
 }

@@ -26,11 +26,11 @@ type Groups struct {
 	main                        int    // plus one; 0: none
 }
 
-// Judge learns from an event and says whether it is to be applied to the index.
+// Filter learns from an event and says whether it is to be applied to the index.
 // Where reset is true, what was applied before was another group's: forget all of
 // it first. Spans that don't fill their blocks and blocks of odd sizes in the main
 // group are the index's to judge; it has to know them for their removal.
-func (g *Groups) Judge(e *Event) (apply, reset bool) {
+func (g *Groups) Filter(e *Event) (apply, reset bool) {
 	if e.Kind == Cleared {
 		return true, false
 	}

@@ -93,7 +93,7 @@ func TestMainGroupIsFound(t *testing.T) {
 	} {
 		var g kvevent.Groups
 		for i, s := range row.steps {
-			if apply, reset := g.Judge(s.event); apply != s.apply || reset != s.reset {
+			if apply, reset := g.Filter(s.event); apply != s.apply || reset != s.reset {
 				t.Errorf("%s: step %d: apply %v, reset %v, want %v, %v", row.what, i, apply, reset, s.apply, s.reset)
 			}
 		}
@@ -118,7 +118,7 @@ func TestIndexHoldsOneGroupOnly(t *testing.T) {
 		for range rapid.IntRange(0, 60).Draw(t, "events") {
 			group := rapid.IntRange(0, 5).Draw(t, "group")
 			e := storedIn(group, kindOf[group], rapid.Bool().Draw(t, "dense"))
-			apply, reset := g.Judge(e)
+			apply, reset := g.Filter(e)
 			if reset {
 				indexed, resets = nil, resets+1
 			}

@@ -29,8 +29,8 @@ type names struct {
 	mediums map[string]kvindex.Tier
 }
 
-// of is b as a string that may be kept. Long ones are copied each time.
-func (n *names) of(b []byte) string {
+// intern is b as a string that may be kept. Long ones are copied each time.
+func (n *names) intern(b []byte) string {
 	if len(b) == 0 {
 		return ""
 	}

@@ -56,8 +56,8 @@ type Config struct {
 type Reader struct {
 	cfg Config
 
-	mu   sync.Mutex // guards what follows
-	read map[string]*reading
+	mu            sync.Mutex // guards what follows
+	subscriptions map[string]*subscription
 }
 
 // New makes a reader; Run gives it life.
@@ -68,21 +68,21 @@ func New(c Config) *Reader {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Reader{cfg: c, read: make(map[string]*reading)}
+	return &Reader{cfg: c, subscriptions: make(map[string]*subscription)}
 }
 
-// lookEvery is the time between two looks at the fleet.
-const lookEvery = time.Second
+// reconcileInterval is the time between two looks at the fleet.
+const reconcileInterval = time.Second
 
 // Run reads until ctx ends, and returns when nothing of it is left.
 func (r *Reader) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	defer work.Wait()
 	defer r.stop(nil)
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(reconcileInterval)
 	defer tick.Stop()
 	for {
-		r.look(ctx, &work)
+		r.reconcile(ctx, &work)
 		select {
 		case <-ctx.Done():
 			return
@@ -91,8 +91,8 @@ func (r *Reader) Run(ctx context.Context) {
 	}
 }
 
-// look begins and ends readings as the fleet has changed.
-func (r *Reader) look(ctx context.Context, work *sync.WaitGroup) {
+// reconcile begins and ends readings as the fleet has changed.
+func (r *Reader) reconcile(ctx context.Context, work *sync.WaitGroup) {
 	fleet := r.cfg.Fleet()
 	wanted := make(map[string]*Backend, len(fleet))
 	for i := range fleet {
@@ -103,14 +103,14 @@ func (r *Reader) look(ctx context.Context, work *sync.WaitGroup) {
 	defer r.mu.Unlock()
 	room, healed := sync.OnceValue(r.cfg.Room), false
 	for id, b := range wanted {
-		if one := r.read[id]; one != nil {
-			one.tell()
-			healed = healed || one.heal(time.Now(), room)
+		if one := r.subscriptions[id]; one != nil {
+			one.publishProblems()
+			healed = healed || one.resyncPartial(time.Now(), room)
 			continue
 		}
 		ctx, cancel := context.WithCancel(ctx)
-		one := &reading{reader: r, backend: *b, cancel: cancel, done: make(chan struct{})}
-		r.read[id] = one
+		one := &subscription{reader: r, backend: *b, cancel: cancel, done: make(chan struct{})}
+		r.subscriptions[id] = one
 		work.Go(func() {
 			defer close(one.done)
 			one.run(ctx)
@@ -122,10 +122,10 @@ func (r *Reader) look(ctx context.Context, work *sync.WaitGroup) {
 // sources are closed before others of the same name are opened.
 func (r *Reader) stop(wanted map[string]*Backend) {
 	r.mu.Lock()
-	var over []*reading
-	for id, one := range r.read {
+	var over []*subscription
+	for id, one := range r.subscriptions {
 		if b := wanted[id]; b == nil || b.Incarnation != one.backend.Incarnation || b.Events != one.backend.Events {
-			delete(r.read, id)
+			delete(r.subscriptions, id)
 			over = append(over, one)
 		}
 	}
@@ -142,7 +142,7 @@ func (r *Reader) stop(wanted map[string]*Backend) {
 // new blocks: an engine that never tells of any is found out by it.
 func (r *Reader) Expect(backend string) {
 	r.mu.Lock()
-	one := r.read[backend]
+	one := r.subscriptions[backend]
 	r.mu.Unlock()
 	if one != nil {
 		one.expect()
@@ -154,7 +154,7 @@ func (r *Reader) Expect(backend string) {
 // could take the new engine's first batch for the old one's next.
 func (r *Reader) Void(backend string) {
 	r.mu.Lock()
-	one := r.read[backend]
+	one := r.subscriptions[backend]
 	r.mu.Unlock()
 	if one != nil {
 		one.void()

@@ -111,7 +111,7 @@ const patience = 2 * time.Minute
 func (r *rig) until(what string, ok func(Status) bool) {
 	r.t.Helper()
 	for begin := time.Now(); ; time.Sleep(time.Millisecond) {
-		r.reader.look(r.t.Context(), &r.work)
+		r.reader.reconcile(r.t.Context(), &r.work)
 		list := r.reader.Status()
 		if len(list) == 1 && ok(list[0]) {
 			return
@@ -163,7 +163,7 @@ func TestASourceWithoutRoomOrReplayStaysAsItIs(t *testing.T) {
 		r.until(name+": partial", r.partial)
 		r.other.Close()
 		for range 20 {
-			r.reader.look(t.Context(), &r.work)
+			r.reader.reconcile(t.Context(), &r.work)
 		}
 		if s := r.reader.Status()[0]; s.Feed.Resets["resync"] != 0 || !r.partial(s) {
 			t.Errorf("%s: status %+v, want no resync and the problem", name, s)
@@ -172,7 +172,7 @@ func TestASourceWithoutRoomOrReplayStaysAsItIs(t *testing.T) {
 }
 
 func TestHealingIsEverMoreRare(t *testing.T) {
-	var h heal
+	var h resyncBackoff
 	now := time.Now()
 	var at []time.Duration
 	for d := time.Duration(0); d < time.Hour; d += time.Second {

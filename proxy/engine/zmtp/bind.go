@@ -43,7 +43,7 @@ func (s *subscriber) accept(ctx context.Context, l net.Listener, publishers *syn
 		case room <- struct{}{}:
 			publishers.Go(func() {
 				defer func() { <-room }()
-				s.admit(ctx, nc)
+				s.serveAccepted(ctx, nc)
 			})
 		default:
 			nc.Close()
@@ -52,8 +52,8 @@ func (s *subscriber) accept(ctx context.Context, l net.Listener, publishers *syn
 	}
 }
 
-// admit serves one publisher to its end.
-func (s *subscriber) admit(ctx context.Context, nc net.Conn) {
+// serveAccepted serves one publisher to its end.
+func (s *subscriber) serveAccepted(ctx context.Context, nc net.Conn) {
 	c, err := open(ctx, nc, s.Config, "SUB")
 	if err != nil {
 		s.failed(ctx, fmt.Errorf("handshake with a publisher at %s: %w", s.Endpoint, err))

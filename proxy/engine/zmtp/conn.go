@@ -87,9 +87,9 @@ func connect(ctx context.Context, c Config, socketType, network, address string)
 func open(ctx context.Context, nc net.Conn, c Config, socketType string) (*Conn, error) {
 	boundUnsent(nc)
 	conn := newConn(ctx, nc, c, socketType)
-	conn.unhook = context.AfterFunc(ctx, conn.shut)
-	if err := conn.shake(); err != nil {
-		err = conn.because(err)
+	conn.unhook = context.AfterFunc(ctx, conn.closeWithError)
+	if err := conn.handshake(); err != nil {
+		err = conn.closeCause(err)
 		conn.Close()
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func open(ctx context.Context, nc net.Conn, c Config, socketType string) (*Conn,
 func newConn(ctx context.Context, nc net.Conn, c Config, socketType string) *Conn {
 	conn := &Conn{c: c, net: nc, socketType: socketType, ctx: ctx, unhook: func() bool { return true }}
 	conn.in = reader{
-		src:        bufio.NewReaderSize(pulse{conn}, readBuffer),
+		src:        bufio.NewReaderSize(heartbeatReader{conn}, readBuffer),
 		maxFrame:   c.MaxFrame,
 		maxMessage: c.MaxMessage,
 	}
@@ -119,10 +119,10 @@ func (c *Conn) Receive() ([][]byte, error) {
 			return frames, nil
 		}
 		if err == nil {
-			frames, err = c.obey(command)
+			frames, err = c.handleCommand(command)
 		}
 		if err != nil {
-			return nil, c.because(err)
+			return nil, c.closeCause(err)
 		}
 		if frames != nil {
 			return frames, nil
@@ -130,8 +130,8 @@ func (c *Conn) Receive() ([][]byte, error) {
 	}
 }
 
-// obey does what a command asks for; a subscription becomes a message.
-func (c *Conn) obey(command []byte) ([][]byte, error) {
+// handleCommand does what a command asks for; a subscription becomes a message.
+func (c *Conn) handleCommand(command []byte) ([][]byte, error) {
 	name, rest, err := splitCommand(command)
 	if err != nil {
 		return nil, err
@@ -218,8 +218,8 @@ func (c *Conn) write(b []byte) error {
 		_, err = c.net.Write(b)
 	}
 	if err != nil {
-		c.shut()
-		return c.because(fmt.Errorf("send: %w", err))
+		c.closeWithError()
+		return c.closeCause(fmt.Errorf("send: %w", err))
 	}
 	return nil
 }
@@ -227,16 +227,16 @@ func (c *Conn) write(b []byte) error {
 // Close ends the connection. A Receive that waits returns.
 func (c *Conn) Close() error {
 	c.unhook()
-	c.shut()
+	c.closeWithError()
 	return nil
 }
 
-// shut closes the socket once; who comes second waits for the first.
-func (c *Conn) shut() { c.close.Do(func() { c.net.Close() }) }
+// closeWithError closes the socket once; who comes second waits for the first.
+func (c *Conn) closeWithError() { c.close.Do(func() { c.net.Close() }) }
 
-// because names the context as the reason where it is one: the error of a socket
+// closeCause names the context as the reason where it is one: the error of a socket
 // that it has closed says nothing.
-func (c *Conn) because(err error) error {
+func (c *Conn) closeCause(err error) error {
 	if c.ctx.Err() != nil {
 		return c.ctx.Err()
 	}

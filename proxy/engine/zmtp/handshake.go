@@ -26,8 +26,8 @@ var greeting = func() (g [greetingBytes]byte) {
 	return g
 }()
 
-// shake exchanges greetings and READY commands.
-func (c *Conn) shake() error {
+// handshake exchanges greetings and READY commands.
+func (c *Conn) handshake() error {
 	if err := c.net.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return err
 	}

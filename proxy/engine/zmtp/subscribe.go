@@ -45,7 +45,7 @@ func Subscribe(ctx context.Context, c Config, h Handler) error {
 	if c.Bind {
 		attempt = s.listen
 	}
-	s.forever(ctx, attempt)
+	s.retryLoop(ctx, attempt)
 	return ctx.Err()
 }
 
@@ -60,9 +60,9 @@ type subscriber struct {
 	loggedAt  time.Time
 }
 
-// forever repeats attempt until ctx ends, ever slower, but at first again after
+// retryLoop repeats attempt until ctx ends, ever slower, but at first again after
 // one that has lasted.
-func (s *subscriber) forever(ctx context.Context, attempt func(context.Context)) {
+func (s *subscriber) retryLoop(ctx context.Context, attempt func(context.Context)) {
 	most := 2 * minBackoff
 	for ctx.Err() == nil {
 		start := time.Now()

@@ -11,8 +11,8 @@ import (
 	"kvca/state/kvindex"
 )
 
-// reading is one backend that is read.
-type reading struct {
+// subscription is one backend that is read.
+type subscription struct {
 	reader  *Reader
 	backend Backend
 	cancel  context.CancelFunc
@@ -20,39 +20,39 @@ type reading struct {
 
 	mu      sync.Mutex // guards what follows
 	problem string     // why there are no feeds
-	feeds   []follower
+	feeds   []rankFeed
 }
 
-// follower is a feed with its source.
-type follower struct {
+// rankFeed is a feed with its source.
+type rankFeed struct {
 	*feed.Feed
-	rank   int
-	replay bool
-	source Source
-	heal   *heal // guarded by the reading's mu
+	rank    int
+	replay  bool
+	source  Source
+	backoff *resyncBackoff // guarded by the reading's mu
 }
 
 // run reads until ctx ends: first where, then what.
-func (g *reading) run(ctx context.Context) {
+func (g *subscription) run(ctx context.Context) {
 	log := g.reader.cfg.Logger.With("backend", g.backend.ID)
 	for wait := firstPause; ; wait = min(2*wait, lastPause) {
 		err := g.open(ctx)
 		if err == nil {
 			break
 		}
-		if g.settle(err.Error()) {
+		if g.setProblem(err.Error()) {
 			log.Warn("kv cache events can't be read", "error", err)
 		}
 		if !pause(ctx, wait) {
 			return
 		}
 	}
-	g.settle("")
-	g.follow(ctx)
+	g.setProblem("")
+	g.runFeeds(ctx)
 }
 
-// settle says what is wrong, and whether that is news.
-func (g *reading) settle(problem string) bool {
+// setProblem says what is wrong, and whether that is news.
+func (g *subscription) setProblem(problem string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	was := g.problem
@@ -61,12 +61,12 @@ func (g *reading) settle(problem string) bool {
 }
 
 // open makes a feed and a source for each rank, or none at all.
-func (g *reading) open(ctx context.Context) error {
+func (g *subscription) open(ctx context.Context) error {
 	specs, err := g.backend.specs(ctx)
 	if err != nil {
 		return err
 	}
-	var feeds []follower
+	var feeds []rankFeed
 	for _, spec := range specs {
 		f, err := g.openOne(spec)
 		if err != nil {
@@ -81,10 +81,10 @@ func (g *reading) open(ctx context.Context) error {
 	return nil
 }
 
-func (g *reading) openOne(spec feed.Spec) (follower, error) {
+func (g *subscription) openOne(spec feed.Spec) (rankFeed, error) {
 	source, err := g.reader.cfg.Open(g.backend.ID, spec.Rank)
 	if err != nil {
-		return follower{}, err
+		return rankFeed{}, err
 	}
 	f, err := feed.New(feed.Config{
 		Endpoint: spec.Endpoint, Bind: spec.Bind, Replay: spec.Replay, Topic: spec.Topic, Rank: spec.Rank, Sink: source,
@@ -92,18 +92,18 @@ func (g *reading) openOne(spec feed.Spec) (follower, error) {
 	})
 	if err != nil {
 		source.Close()
-		return follower{}, err
+		return rankFeed{}, err
 	}
-	return follower{f, spec.Rank, spec.Replay != "", source, new(heal)}, nil
+	return rankFeed{f, spec.Rank, spec.Replay != "", source, new(resyncBackoff)}, nil
 }
 
-// follow runs the feeds until ctx ends; then what they told is forgotten.
-func (g *reading) follow(ctx context.Context) {
+// runFeeds runs the feeds until ctx ends; then what they told is forgotten.
+func (g *subscription) runFeeds(ctx context.Context) {
 	var work sync.WaitGroup
 	for _, f := range g.feeds {
 		work.Go(func() {
 			if err := f.Run(ctx); err != nil && !errors.Is(err, context.Canceled) {
-				g.settle(err.Error())
+				g.setProblem(err.Error())
 				g.reader.cfg.Logger.Warn("kv cache events are not read any more", "backend", g.backend.ID, "rank", f.rank, "error", err)
 			}
 		})
@@ -113,27 +113,27 @@ func (g *reading) follow(ctx context.Context) {
 	closeAll(g.feeds)
 }
 
-func closeAll(feeds []follower) {
+func closeAll(feeds []rankFeed) {
 	for _, f := range feeds {
 		f.source.Close()
 	}
 }
 
-// tell passes on what is wrong with each feed.
-func (g *reading) tell() {
+// publishProblems passes on what is wrong with each feed.
+func (g *subscription) publishProblems() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, f := range g.feeds {
 		status, held := f.Status(), f.source.Stats()
-		f.source.SetProblem(cmp.Or(g.problem, status.Problem, full(&held)))
+		f.source.SetProblem(cmp.Or(g.problem, status.Problem, indexFullProblem(&held)))
 	}
 }
 
-func (g *reading) expect() {
+func (g *subscription) expect() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	// It is not known which rank answered, and a rank without requests has nothing to publish.
-	if len(g.feeds) > 1 && slices.ContainsFunc(g.feeds, func(f follower) bool { return f.Status().Batches > 0 }) {
+	if len(g.feeds) > 1 && slices.ContainsFunc(g.feeds, func(f rankFeed) bool { return f.Status().Batches > 0 }) {
 		return
 	}
 	for _, f := range g.feeds {
@@ -141,7 +141,7 @@ func (g *reading) expect() {
 	}
 }
 
-func (g *reading) void() {
+func (g *subscription) void() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, f := range g.feeds {
@@ -166,8 +166,8 @@ type Status struct {
 // Status lists what is read, by backend and rank.
 func (r *Reader) Status() []Status {
 	r.mu.Lock()
-	all := make([]*reading, 0, len(r.read))
-	for _, one := range r.read {
+	all := make([]*subscription, 0, len(r.subscriptions))
+	for _, one := range r.subscriptions {
 		all = append(all, one)
 	}
 	r.mu.Unlock()
@@ -181,7 +181,7 @@ func (r *Reader) Status() []Status {
 	return list
 }
 
-func (g *reading) status() []Status {
+func (g *subscription) status() []Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if len(g.feeds) == 0 {
@@ -190,7 +190,7 @@ func (g *reading) status() []Status {
 	var list []Status
 	for _, f := range g.feeds {
 		s := Status{Backend: g.backend.ID, Rank: f.rank, Feed: f.Status(), Held: f.source.Stats()}
-		s.Problem = cmp.Or(g.problem, s.Feed.Problem, full(&s.Held))
+		s.Problem = cmp.Or(g.problem, s.Feed.Problem, indexFullProblem(&s.Held))
 		list = append(list, s)
 	}
 	return list

@@ -6,10 +6,10 @@ import (
 	"kvca/bench/publish"
 )
 
-func keep(t *testing.T, batches ...[]publish.Event) (*holder, *keeper) {
+func keep(t *testing.T, batches ...[]publish.Event) (*holder, *applier) {
 	t.Helper()
 	sink := newHolder()
-	k := &keeper{sink: sink, counts: &counts{}}
+	k := &applier{sink: sink, counts: &counts{}}
 	for i, events := range batches {
 		if o, err := k.apply(payload(events...)); o == damaged {
 			t.Fatalf("batch %d: %v", i, err)
@@ -84,10 +84,10 @@ func TestOutcomesTellTheMachine(t *testing.T) {
 		payload []byte
 		want    outcome
 	}{
-		{payload(stored(1)), taken},
-		{payload(), taken},
+		{payload(stored(1)), applied},
+		{payload(), applied},
 		{payload(clearedEvent()), cleared},
-		{payload(with(stored(1), group(3, ""))), taken},
+		{payload(with(stored(1), group(3, ""))), applied},
 		{payload(with(stored(1), group(4, "mla_attention"))), regrouped},
 		{[]byte("garbage"), damaged},
 		{nil, damaged},

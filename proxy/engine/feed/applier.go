@@ -7,8 +7,8 @@ import (
 	"kvca/state/kvindex"
 )
 
-// keeper tells the sink what batches say. It belongs to the worker.
-type keeper struct {
+// applier tells the sink what batches say. It belongs to the worker.
+type applier struct {
 	sink    Sink
 	counts  *counts
 	decoder kvevent.Decoder
@@ -22,7 +22,7 @@ type keeper struct {
 
 // apply takes a batch in whole or not at all. Events are applied in their order:
 // removals come before the stores that took the room.
-func (k *keeper) apply(payload []byte) (outcome, error) {
+func (k *applier) apply(payload []byte) (outcome, error) {
 	b, err := k.decoder.Decode(payload)
 	if err != nil {
 		return damaged, err
@@ -30,11 +30,11 @@ func (k *keeper) apply(payload []byte) (outcome, error) {
 	if b.Damaged > 0 {
 		return damaged, errors.New(b.Problem)
 	}
-	result := taken
+	result := applied
 	for i := range b.Events {
 		e := &b.Events[i]
 		k.counts.events++
-		apply, reset := k.groups.Judge(e)
+		apply, reset := k.groups.Filter(e)
 		if reset {
 			k.flush()
 			k.counts.resets[ResetGroups]++
@@ -44,7 +44,7 @@ func (k *keeper) apply(payload []byte) (outcome, error) {
 		if !apply {
 			continue
 		}
-		if k.event(e) {
+		if k.applyEvent(e) {
 			result = cleared
 		}
 	}
@@ -52,9 +52,9 @@ func (k *keeper) apply(payload []byte) (outcome, error) {
 	return result, nil
 }
 
-// event applies one event and reports whether it cleared the cache. What the sink
+// applyEvent applies one event and reports whether it cleared the cache. What the sink
 // does not take it counts itself.
-func (k *keeper) event(e *kvevent.Event) (clears bool) {
+func (k *applier) applyEvent(e *kvevent.Event) (clears bool) {
 	switch e.Kind {
 	case kvevent.Stored:
 		k.flush()
@@ -75,7 +75,7 @@ const maxCopies = 1 << 12
 
 // remove counts down one copy a hash, unless the engine says how many are left: of
 // those with none left all go, whatever was counted here.
-func (k *keeper) remove(e *kvevent.Event) {
+func (k *applier) remove(e *kvevent.Event) {
 	if len(e.Counts) != len(e.Hashes) {
 		if e.Tier != k.tier {
 			k.flush()
@@ -95,7 +95,7 @@ func (k *keeper) remove(e *kvevent.Event) {
 const maxRemoved = 1 << 12
 
 // flush tells the sink what was removed.
-func (k *keeper) flush() {
+func (k *applier) flush() {
 	if len(k.removed) > 0 {
 		k.sink.Remove(k.removed, k.tier)
 	}
@@ -104,7 +104,7 @@ func (k *keeper) flush() {
 	}
 }
 
-func (k *keeper) removeAll(hash []uint64, t kvindex.Tier) {
+func (k *applier) removeAll(hash []uint64, t kvindex.Tier) {
 	for range maxCopies {
 		if k.sink.Remove(hash, t) > 0 {
 			return

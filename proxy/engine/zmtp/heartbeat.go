@@ -12,12 +12,12 @@ import (
 // maxMissed is how many intervals in a row may pass without a byte.
 const maxMissed = 3
 
-// pulse reads from the connection's socket and keeps the heartbeat meanwhile.
-type pulse struct{ c *Conn }
+// heartbeatReader reads from the connection's socket and keeps the heartbeat meanwhile.
+type heartbeatReader struct{ c *Conn }
 
 // Read waits for bytes, one interval at a time. Intervals count only while we
 // wait here: a handler that was slow must not make the peer look silent.
-func (p pulse) Read(b []byte) (int, error) {
+func (p heartbeatReader) Read(b []byte) (int, error) {
 	c := p.c
 	if !c.up || c.c.Heartbeat < 0 {
 		return c.net.Read(b)
