@@ -78,7 +78,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 	switch {
 	case p.Parsed.PrivateKey:
 		return privateKey
-	case !slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return b.Precise() && c.cfg.Index.Heard(b.Slot) }):
+	case !slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return b.Precise() && c.cfg.Index.HasLiveSource(b.Slot) }):
 		return noSource
 	case p.Parsed.PreviousResponseID != "", p.Path != p.Endpoint.String():
 		return prompt.UnsupportedEndpoint // the body is not the prompt that the engine computes

@@ -94,7 +94,7 @@ func (c *Client) Status() Status {
 			s.Status = "lost" // events came, and their socket has closed
 		}
 	}
-	if slices.ContainsFunc(c.cfg.Pool.All(), func(b *router.Backend) bool { return c.cfg.Index.Heard(b.Slot) }) {
+	if slices.ContainsFunc(c.cfg.Pool.All(), func(b *router.Backend) bool { return c.cfg.Index.HasLiveSource(b.Slot) }) {
 		s.Status = "live"
 	}
 	return s

@@ -56,7 +56,7 @@ type Index struct {
 	key    chain.Key
 	budget budget
 	blocks *pool[uint64]
-	known  *pool[known]
+	known  *pool[knownBlock]
 
 	shards    []shard
 	shardBits uint
@@ -66,8 +66,8 @@ type Index struct {
 
 	sweeper sweeper
 
-	mu      sync.Mutex // guards what follows; a source's locks are taken before it
-	numbers numbers
+	mu  sync.Mutex // guards what follows; a source's locks are taken before it
+	ids sourceIDs
 }
 
 // New makes an empty index. Memory is taken as it is needed.
@@ -77,7 +77,7 @@ func New(c Config) (*Index, error) {
 	}
 	x := &Index{key: c.Key}
 	x.budget.limit = c.MaxBytes
-	x.blocks, x.known = newPool[uint64](&x.budget), newPool[known](&x.budget)
+	x.blocks, x.known = newPool[uint64](&x.budget), newPool[knownBlock](&x.budget)
 	for x.shardBits < maxShardBits && bytesPerShard<<(x.shardBits+1) <= c.MaxBytes {
 		x.shardBits++
 	}
@@ -91,12 +91,12 @@ func New(c Config) (*Index, error) {
 
 // shardOf returns the shard of a key, and the key's hash in it.
 func (x *Index) shardOf(key uint64) (s *shard, hash uint64) {
-	return &x.shards[key>>(64-x.shardBits)], x.turn(key)
+	return &x.shards[key>>(64-x.shardBits)], x.rotateKey(key)
 }
 
-func (x *Index) turn(key uint64) uint64 { return key<<x.shardBits | key>>(64-x.shardBits) }
+func (x *Index) rotateKey(key uint64) uint64 { return key<<x.shardBits | key>>(64-x.shardBits) }
 
 func (x *Index) keyOf(hash uint64) uint64 { return hash>>x.shardBits | hash<<(64-x.shardBits) }
 
-// Heard tells whether a live source of a backend exists.
-func (x *Index) Heard(s state.Slot) bool { return x.view.Load().heard(s) }
+// HasLiveSource tells whether a live source of a backend exists.
+func (x *Index) HasLiveSource(s state.Slot) bool { return x.view.Load().hasLiveSource(s) }

@@ -20,7 +20,7 @@ func checkIndex(t failer, x *Index) {
 	for i := range x.shards {
 		s := &x.shards[i]
 		var entries []moved[uint64]
-		blocks, groups, holders := 0, map[uint64]bool{}, map[number]bool{}
+		blocks, groups, holders := 0, map[uint64]bool{}, map[sourceID]bool{}
 		for place := range uint64(len(s.table.chunks)) << chunkBits {
 			at := s.table.at(place)
 			if at.hash() == 0 {
@@ -57,9 +57,9 @@ func checkIndex(t failer, x *Index) {
 		owned += s.table.owned
 	}
 	bytes := int64(owned+len(x.blocks.spare)) * x.blocks.size()
-	for _, s := range x.numbers.holders {
+	for _, s := range x.ids.holders {
 		if s != nil {
-			bytes += int64(s.known.owned)*x.known.size() + int64(len(s.more))*holdingBytes
+			bytes += int64(s.known.owned)*x.known.size() + int64(len(s.extraRefs))*keyTierBytes
 		}
 	}
 	bytes += int64(len(x.known.spare)) * x.known.size()
@@ -239,7 +239,7 @@ func (w *world) check(t *rapid.T, r *Result) {
 			got, ok := r.Of(s)
 			got.BlockSize = 0 // the model does not say
 			match, heard := want[s]
-			if ok != heard || ok != x.Heard(s) || got != match {
+			if ok != heard || ok != x.HasLiveSource(s) || got != match {
 				t.Fatalf("slot %d: got %+v, %v, want %+v, %v of %+v", s, got, ok, match, heard, p)
 			}
 		}
@@ -251,7 +251,7 @@ func TestIndexIsWhatItsModelIs(t *testing.T) {
 		w, r := newWorld(t), Result{}
 		// Numbers begin a few before a group's end, so that there are more groups than one.
 		used := uint64(1)<<rapid.SampledFrom([]int{0, 30, groupSize - 3}).Draw(t, "used") - 1
-		w.x.numbers.taken[0], w.copied.numbers.taken[0] = used, used
+		w.x.ids.taken[0], w.copied.ids.taken[0] = used, used
 		for i := range rapid.IntRange(1, 30).Draw(t, "sources") {
 			w.open(t, Origin{Slot: state.Slot(i % 7), Rank: i / 7, Model: fmt.Sprint("m", i%2)})
 			if rapid.IntRange(0, 3).Draw(t, "live") > 0 {
@@ -328,7 +328,7 @@ func (w *world) checkList(t failer) {
 		}
 	}
 	want := 0
-	for _, s := range w.x.numbers.holders {
+	for _, s := range w.x.ids.holders {
 		if s != nil && s.live {
 			want += s.Stats().Blocks
 		}

@@ -13,7 +13,7 @@ func (x *Index) LookupKeys(keys []uint64, blockSize, tokens int, r *Result) {
 			continue
 		}
 		r.size = blockSize
-		r.walk.begin(f, len(v.seats))
+		r.walk.begin(f, len(v.sources))
 		for rest := keys[:max(min((tokens-1)/blockSize, len(keys)), 0)]; len(rest) > 0; {
 			n := min(len(rest), batch)
 			if !x.walkBatch(r, rest[:n]) {
@@ -29,7 +29,7 @@ func (x *Index) LookupKeys(keys []uint64, blockSize, tokens int, r *Result) {
 func (x *Index) Forget(s state.Slot, rank int, p *Prompt, fromTokens int) {
 	x.mu.Lock()
 	var found *Source
-	for _, o := range x.numbers.holders {
+	for _, o := range x.ids.holders {
 		if o != nil && o.live && o.origin.Slot == s && o.origin.Rank == rank {
 			found = o
 		}

@@ -34,7 +34,7 @@ func (k *keyer) root(blockSize int, lora, salt string) {
 // next returns the key of the next block.
 func (k *keyer) next(tokens []uint32, extra uint64) uint64 {
 	if extra == 0 && len(tokens)%2 == 0 {
-		k.last = never0(plainKey(k.key, k.last, tokens))
+		k.last = nonZero(plainKey(k.key, k.last, tokens))
 		return k.last
 	}
 	size := 8 + 4*len(tokens)
@@ -49,7 +49,7 @@ func (k *keyer) next(tokens []uint32, extra uint64) uint64 {
 	if extra != 0 {
 		b = binary.LittleEndian.AppendUint64(b, extra)
 	}
-	k.last = never0(siphash.Hash(k.key.K0, k.key.K1, b))
+	k.last = nonZero(siphash.Hash(k.key.K0, k.key.K1, b))
 	return k.last
 }
 
@@ -106,25 +106,25 @@ func plainKey(key chain.Key, last uint64, tokens []uint32) uint64 {
 	return v0 ^ v1 ^ v2 ^ v3
 }
 
-// named returns the key of a block that an engine calls hash, by an algorithm's print.
-func named(key chain.Key, hash, print uint64) uint64 {
+// keyOfEngineHash returns the key of a block that an engine calls hash, by an algorithm's print.
+func keyOfEngineHash(key chain.Key, hash, print uint64) uint64 {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:], hash)
 	binary.LittleEndian.PutUint64(b[8:], print)
-	return never0(siphash.Hash(key.K0, key.K1, b[:]))
+	return nonZero(siphash.Hash(key.K0, key.K1, b[:]))
 }
 
-// never0 keeps 0 free: it stands for no key.
-func never0(key uint64) uint64 {
+// nonZero keeps 0 free: it stands for no key.
+func nonZero(key uint64) uint64 {
 	if key == 0 {
 		return 1
 	}
 	return key
 }
 
-// printOf tells chains apart by what they do: chains of equal prints name the same
+// fingerprintOf tells chains apart by what they do: chains of equal prints name the same
 // prompts alike. It is never 0, which stands for matching on tokens.
-func printOf(c *enginehash.Chain) uint64 {
+func fingerprintOf(c *enginehash.Chain) uint64 {
 	if c == nil {
 		return 0
 	}

@@ -44,8 +44,8 @@ func (x *Index) List(f Filter, cursor uint64, limit int, dst []Block) ([]Block, 
 		return dst, cursor
 	}
 	x.mu.Lock()
-	sources := make([]*Source, len(x.numbers.holders))
-	for n, s := range x.numbers.holders {
+	sources := make([]*Source, len(x.ids.holders))
+	for n, s := range x.ids.holders {
 		if s != nil && s.live {
 			sources[n] = s
 		}
@@ -83,7 +83,7 @@ func (s *shard) block(hash uint64, all []*Source, f *Filter) (b Block, ok bool) 
 	return b, true
 }
 
-func (b *Block) add(n number, tiers uint8, sources []*Source, f *Filter) {
+func (b *Block) add(n sourceID, tiers uint8, sources []*Source, f *Filter) {
 	if int(n) >= len(sources) || sources[n] == nil {
 		return
 	}

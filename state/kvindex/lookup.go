@@ -19,7 +19,7 @@ func (x *Index) Lookup(p *Prompt, r *Result) {
 			continue
 		}
 		r.size = f.blockSize
-		r.walk.begin(f, len(v.seats))
+		r.walk.begin(f, len(v.sources))
 		x.follow(p, r, f, blocks)
 		r.walk.end(r)
 	}
@@ -54,7 +54,7 @@ func (x *Index) followNamed(p *Prompt, r *Result, f *family, blocks int) {
 	r.prompt.Tokens = nil
 	keys := r.keys[:min(blocks, len(r.keys))]
 	for i, h := range keys {
-		keys[i] = named(x.key, h, f.print)
+		keys[i] = keyOfEngineHash(x.key, h, f.fingerprint)
 	}
 	for len(keys) > 0 {
 		n := min(len(keys), batch)
@@ -75,11 +75,11 @@ func (x *Index) walkBatch(r *Result, keys []uint64) bool {
 	r.walk.touched += touch(x.spots(keys, &spots))
 	found := x.findAll(keys, &spots)
 	for i, key := range keys[:found] {
-		t, hash := &x.shards[key>>(64-x.shardBits)].table, x.turn(key)
-		if r.walk.again(t, spots[i].place, hash) {
+		t, hash := &x.shards[key>>(64-x.shardBits)].table, x.rotateKey(key)
+		if r.walk.sameHolders(t, spots[i].place, hash) {
 			continue
 		}
-		r.walk.gather(t, spots[i].place, hash)
+		r.walk.readHolders(t, spots[i].place, hash)
 		if !r.walk.step(r) {
 			return false
 		}

@@ -27,7 +27,7 @@ func (s *Source) pagePiece(cursor uint64, limit int, dst []Held) ([]Held, uint64
 		return dst, 0
 	}
 	if s.keyed {
-		return s.x.pageKeyed(s.number, cursor, limit, dst)
+		return s.x.pageKeyed(s.id, cursor, limit, dst)
 	}
 	place, ok := s.known.seek(cursor)
 	for range limit {
@@ -52,7 +52,7 @@ func (s *Source) pageOne(key uint64, dst []Held) []Held {
 	}
 	shard, hash := s.x.shardOf(key)
 	shard.mu.Lock()
-	tiers, sample := shard.tiers(hash, s.number)
+	tiers, sample := shard.tiers(hash, s.id)
 	shard.mu.Unlock()
 	if tiers == 0 {
 		return dst
@@ -62,8 +62,8 @@ func (s *Source) pageOne(key uint64, dst []Held) []Held {
 
 // pageKeyed finds what a source holds among all blocks: one that is fed in keys has
 // no list of its own.
-func (x *Index) pageKeyed(n number, cursor uint64, limit int, dst []Held) ([]Held, uint64) {
-	return dst, x.scan(cursor, pagePiece, bite, func(s *shard, hash uint64) bool {
+func (x *Index) pageKeyed(n sourceID, cursor uint64, limit int, dst []Held) ([]Held, uint64) {
+	return dst, x.scan(cursor, pagePiece, sweepStep, func(s *shard, hash uint64) bool {
 		if tiers, sample := s.tiers(hash, n); tiers != 0 {
 			dst = append(dst, Held{Key: x.keyOf(hash), Tiers: tiers, Sample: unpackSample(sample)})
 			limit--
@@ -79,7 +79,7 @@ func (x *Index) scan(cursor uint64, blocks, hold int, f func(s *shard, hash uint
 	shift := 64 - x.shardBits
 	for at := cursor >> shift; at < uint64(len(x.shards)); at++ {
 		for cursor>>shift == at {
-			last, seen, more := x.shards[at].scan(x.turn(cursor), min(blocks, hold), f)
+			last, seen, more := x.shards[at].scan(x.rotateKey(cursor), min(blocks, hold), f)
 			if seen == 0 {
 				break
 			}

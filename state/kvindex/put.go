@@ -10,8 +10,8 @@ func (s *Source) Put(h []Held, blockSize int) {
 	s.mu.Lock()
 	s.put(h, blockSize)
 	s.mu.Unlock()
-	s.x.sweep(bite + sweepPerBlock*len(h))
-	s.tell()
+	s.x.sweep(sweepStep + sweepPerBlock*len(h))
+	s.notifyWatcher()
 }
 
 func (s *Source) put(h []Held, blockSize int) {
@@ -25,11 +25,11 @@ func (s *Source) put(h []Held, blockSize int) {
 	}
 	if s.keyed = true; size == 0 {
 		s.blockSize.Store(int64(blockSize))
-		s.x.publish()
+		s.x.publishView()
 	}
 	for i := range h {
 		if i%batch == 0 {
-			s.lookAtKeys(h[i:min(i+batch, len(h))])
+			s.prefetchKeys(h[i:min(i+batch, len(h))])
 		}
 		if !s.putOne(&h[i]) {
 			s.counts.dropped.Add(1)
@@ -40,11 +40,11 @@ func (s *Source) put(h []Held, blockSize int) {
 
 func (s *Source) putOne(h *Held) bool {
 	tiers, sample := h.Tiers&(1<<Tiers-1), packSample(h.Sample[0], h.Sample[1])
-	key := never0(h.Key)
-	_, ok := s.change(key, 0, tiers, sample)
+	key := nonZero(h.Key)
+	_, ok := s.changeTiers(key, 0, tiers, sample)
 	if !ok && s.x.sweeper.due.Load() > 0 {
-		s.x.sweep(hungry)
-		_, ok = s.change(key, 0, tiers, sample)
+		s.x.sweep(sweepWhenFull)
+		_, ok = s.changeTiers(key, 0, tiers, sample)
 	}
 	return ok
 }

@@ -11,20 +11,20 @@ func (s *Source) Remove(hashes []uint64, t Tier) (unknown int) {
 	s.mu.Lock()
 	for i, hash := range hashes {
 		if i%batch == 0 {
-			s.lookAhead(hashes[i:min(i+batch, len(hashes))], nil, 0)
+			s.prefetch(hashes[i:min(i+batch, len(hashes))], nil, 0)
 		}
-		if !s.drop(s.x.mix(hash), t) {
+		if !s.removeCopy(s.x.mix(hash), t) {
 			unknown++
 		}
 	}
 	s.mu.Unlock()
 	s.counts.unknown.Add(uint64(unknown))
-	s.x.sweep(bite + sweepPerBlock*len(hashes))
-	s.tell()
+	s.x.sweep(sweepStep + sweepPerBlock*len(hashes))
+	s.notifyWatcher()
 	return unknown
 }
 
-func (s *Source) drop(hash uint64, t Tier) bool {
+func (s *Source) removeCopy(hash uint64, t Tier) bool {
 	place, ok := s.known.find(hash)
 	if !ok {
 		return false
@@ -37,18 +37,18 @@ func (s *Source) drop(hash uint64, t Tier) bool {
 	k.copies = k.copies.set(t, n-1)
 	if k.copies == 0 {
 		s.known.remove(place)
-		s.known.settle()
+		s.known.shrinkStep()
 	}
-	if n == 1 && key != 0 && !s.fewer(holding{key, t}) {
-		if _, ok := s.change(key, ^(uint8(1) << t), 0, 0); !ok {
-			s.lose(key)
+	if n == 1 && key != 0 && !s.decref(keyTier{key, t}) {
+		if _, ok := s.changeTiers(key, ^(uint8(1) << t), 0, 0); !ok {
+			s.dropForMemory(key)
 		}
 	}
 	return true
 }
 
-// lose notes that a key is held no longer for want of memory to note where it still is.
-func (s *Source) lose(key uint64) {
+// dropForMemory notes that a key is held no longer for want of memory to note where it still is.
+func (s *Source) dropForMemory(key uint64) {
 	s.releaseAll(key)
 	s.counts.dropped.Add(1)
 	s.counts.partial.Store(true)
@@ -62,7 +62,7 @@ func (s *Source) Forget(p *Prompt, fromTokens int) {
 		return
 	}
 	from := min(max(fromTokens, 0), len(p.Tokens)) / size
-	keys := s.x.keys(p, size, s.origin.Named, s.print)
+	keys := s.x.keys(p, size, s.origin.Named, s.fingerprint)
 	s.feed.Lock()
 	defer s.feed.Unlock()
 	if int(s.blockSize.Load()) != size || from >= len(keys) {
@@ -70,12 +70,12 @@ func (s *Source) Forget(p *Prompt, fromTokens int) {
 	}
 	s.mu.Lock()
 	for _, key := range keys[from:] {
-		if before, _ := s.change(key, 0, 0, 0); before != 0 {
+		if before, _ := s.changeTiers(key, 0, 0, 0); before != 0 {
 			s.releaseAll(key)
 		}
 	}
 	s.mu.Unlock()
-	s.tell()
+	s.notifyWatcher()
 }
 
 // keys are those of all full blocks of a prompt.
@@ -83,7 +83,7 @@ func (x *Index) keys(p *Prompt, blockSize int, c *enginehash.Chain, print uint64
 	if c != nil {
 		hashes := c.Append(nil, enginePrompt(p, nil), blockSize)
 		for i, h := range hashes {
-			hashes[i] = named(x.key, h, print)
+			hashes[i] = keyOfEngineHash(x.key, h, print)
 		}
 		return hashes
 	}

@@ -26,9 +26,9 @@ func (t *table[V]) dense() int {
 	return int(t.a)
 }
 
-// settle gives some places back where the table has far too many, and tells whether
+// shrinkStep gives some places back where the table has far too many, and tells whether
 // there are more. Places are others after it.
-func (t *table[V]) settle() bool {
+func (t *table[V]) shrinkStep() bool {
 	limit := shrinkLoad
 	if t.loose {
 		limit = looseShrinkLoad

@@ -28,7 +28,7 @@ type Result struct {
 	rows  []row // by slot
 	stamp uint32
 	// byRank has the matches of all backends with several ranks.
-	byRank []seatMatch
+	byRank []sourceMatch
 
 	walk walk
 	keys []uint64
@@ -49,7 +49,7 @@ type row struct {
 // Of is what a backend holds: that of its best rank. ok is false where the index
 // has no live source of it, and so knows nothing.
 func (r *Result) Of(s state.Slot) (m Match, ok bool) {
-	if r.view == nil || !r.view.heard(s) {
+	if r.view == nil || !r.view.hasLiveSource(s) {
 		return Match{}, false
 	}
 	if int(s) < len(r.view.sizes) {
@@ -71,8 +71,8 @@ func (r *Result) Of(s state.Slot) (m Match, ok bool) {
 // RankMatch is how many leading tokens of a prompt one data-parallel rank holds.
 type RankMatch struct{ Rank, Tokens int }
 
-type seatMatch struct {
-	seat
+type sourceMatch struct {
+	sourceRef
 	tokens int
 }
 
@@ -106,12 +106,12 @@ func (r *Result) begin(v *view) {
 
 // add notes what one source holds. The best of a backend counts: most tokens, then
 // least of them in slow tiers, then the lowest rank.
-func (r *Result) add(at seat, tokens int, slower [Tiers - 1]int32) {
+func (r *Result) add(at sourceRef, tokens int, slower [Tiers - 1]int32) {
 	for int(at.slot) >= len(r.rows) {
 		r.rows = append(r.rows, make([]row, int(at.slot)+1-len(r.rows))...)
 	}
 	if at.hasSiblings {
-		r.byRank = append(r.byRank, seatMatch{at, tokens})
+		r.byRank = append(r.byRank, sourceMatch{at, tokens})
 	}
 	old := &r.rows[at.slot]
 	now := row{stamp: r.stamp, rank: at.rank, tokens: int32(tokens), slower: slower}

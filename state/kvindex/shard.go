@@ -29,22 +29,22 @@ const (
 	groupTiersAt = groupSize + groupBits
 )
 
-// number is what a source is called in the entries.
-type number uint16
+// sourceID is what a source is called in the entries.
+type sourceID uint16
 
-func (n number) group() uint64 { return uint64(n) / groupSize }
-func (n number) bit() uint64   { return 1 << (n % groupSize) }
+func (n sourceID) group() uint64 { return uint64(n) / groupSize }
+func (n sourceID) bit() uint64   { return 1 << (n % groupSize) }
 
 // member is the number of a group's source that a bit's position stands for.
-func member(group uint64, at int) number { return number(group*groupSize + uint64(at)) }
+func member(group uint64, at int) sourceID { return sourceID(group*groupSize + uint64(at)) }
 
-func headOf(n number, tiers uint8, sample uint64) uint64 {
+func headOf(n sourceID, tiers uint8, sample uint64) uint64 {
 	return headBit | uint64(n)<<sourceAt | uint64(tiers)<<tiersAt | sample
 }
 
-func headSource(v uint64) number { return number(v >> sourceAt) }
-func headTiers(v uint64) uint8   { return uint8(v>>tiersAt) & (1<<Tiers - 1) }
-func sampleOf(v uint64) uint64   { return v & sampleBoth }
+func headSource(v uint64) sourceID { return sourceID(v >> sourceAt) }
+func headTiers(v uint64) uint8     { return uint8(v>>tiersAt) & (1<<Tiers - 1) }
+func sampleOf(v uint64) uint64     { return v & sampleBoth }
 
 // groupIn is a group of those that have a block in some tiers, without sources.
 func groupIn(group uint64, tiers uint8) uint64 {
@@ -81,10 +81,10 @@ type shard struct {
 	blocks int
 }
 
-// holdBy changes the tiers in which a source holds a block to before&keep | add,
+// setHolder changes the tiers in which a source holds a block to before&keep | add,
 // under the lock. ok is false where there is no memory for that: nothing is changed then
 // where the source was only to hold it in more tiers, and else it holds it no longer.
-func (s *shard) holdBy(hash uint64, n number, keep, add uint8, sample uint64) (before, after uint8, ok bool) {
+func (s *shard) setHolder(hash uint64, n sourceID, keep, add uint8, sample uint64) (before, after uint8, ok bool) {
 	s.table.loose = s.table.n >= looseEntries*s.blocks
 	room := keep|add == 0 || s.table.reserve()
 	head, place := s.locate(hash, n)
@@ -115,15 +115,15 @@ func (s *shard) changeHead(place, hash uint64, tiers uint8, sample uint64) {
 	}
 	*v = *v&^(0xf<<tiersAt) | uint64(tiers)<<tiersAt
 	if tiers == 0 {
-		s.behead(place, hash)
-		s.table.settle()
+		s.removeHead(place, hash)
+		s.table.shrinkStep()
 	}
 }
 
 // move takes a source from the group at a place to the one of other tiers, or of none.
 // Where there is no memory for that it stays if it would have more tiers, and
 // else it is taken out: it returns what tiers it has.
-func (s *shard) move(head, place, hash uint64, n number, tiers uint8, room bool) (after uint8, ok bool) {
+func (s *shard) move(head, place, hash uint64, n sourceID, tiers uint8, room bool) (after uint8, ok bool) {
 	v := s.table.val(place)
 	before, alone := groupTiers(*v), *v&groupSources == n.bit()
 	if tiers == before {
@@ -141,12 +141,12 @@ func (s *shard) move(head, place, hash uint64, n number, tiers uint8, room bool)
 		tiers, ok = 0, false
 	}
 	s.leave(place, n)
-	s.table.settle()
+	s.table.shrinkStep()
 	return tiers, ok
 }
 
 // leave takes a source out of the group at a place, which goes if it was the last.
-func (s *shard) leave(place uint64, n number) {
+func (s *shard) leave(place uint64, n sourceID) {
 	v := s.table.val(place)
 	if *v &^= n.bit(); *v&groupSources == 0 {
 		s.table.remove(place)
@@ -163,7 +163,7 @@ const nowhere = 1<<64 - 1
 
 // locate returns the place of a block's head, or where it would be put, and that of the
 // entry which a source is in, or nowhere.
-func (s *shard) locate(hash uint64, n number) (head, place uint64) {
+func (s *shard) locate(hash uint64, n sourceID) (head, place uint64) {
 	head, ok := s.table.find(hash)
 	if !ok {
 		return head, nowhere
@@ -181,7 +181,7 @@ func (s *shard) locate(hash uint64, n number) (head, place uint64) {
 }
 
 // enter adds a source to a block's holders, the first of which is its head.
-func (s *shard) enter(head, hash uint64, n number, tiers uint8, sample uint64, room bool) bool {
+func (s *shard) enter(head, hash uint64, n sourceID, tiers uint8, sample uint64, room bool) bool {
 	if s.table.hashAt(head) == hash {
 		return s.join(head, hash, n, tiers, room)
 	}
@@ -194,7 +194,7 @@ func (s *shard) enter(head, hash uint64, n number, tiers uint8, sample uint64, r
 
 // join adds a source to the group of its tiers, which becomes the block's last entry
 // where there is none; that needs room.
-func (s *shard) join(head, hash uint64, n number, tiers uint8, room bool) bool {
+func (s *shard) join(head, hash uint64, n sourceID, tiers uint8, room bool) bool {
 	group := groupIn(n.group(), tiers)
 	place := head + 1
 	for ; s.table.hashAt(place) == hash; place++ {
@@ -206,9 +206,9 @@ func (s *shard) join(head, hash uint64, n number, tiers uint8, room bool) bool {
 	return room && s.table.insert(place, hash, group|n.bit())
 }
 
-// behead takes the holder out of a block's head: another holder takes its place,
+// removeHead takes the holder out of a block's head: another holder takes its place,
 // or the block goes.
-func (s *shard) behead(place, hash uint64) {
+func (s *shard) removeHead(place, hash uint64) {
 	if s.table.hashAt(place+1) != hash {
 		s.table.remove(place)
 		s.blocks--
@@ -221,7 +221,7 @@ func (s *shard) behead(place, hash uint64) {
 }
 
 // tiers is in which tiers a source holds a block, under the lock.
-func (s *shard) tiers(hash uint64, n number) (tiers uint8, sample uint64) {
+func (s *shard) tiers(hash uint64, n sourceID) (tiers uint8, sample uint64) {
 	head, place := s.locate(hash, n)
 	if place == nowhere {
 		return 0, 0

@@ -48,66 +48,66 @@ var (
 // time; all else by anybody. They may be called in any order by anybody, in fact;
 // what is lost then is only the order.
 type Source struct {
-	x      *Index
-	origin Origin
-	print  uint64 // of origin.Named
-	live   bool   // guarded by Index.mu
+	x           *Index
+	origin      Origin
+	fingerprint uint64 // of origin.Named
+	live        bool   // guarded by Index.mu
 
 	blockSize atomic.Int64 // 0: not learned yet
 	counts    counts
 
 	// feed is held by whatever changes the source, the watcher's call included. mu
 	// guards what Page reads; it is never held while the watcher is called.
-	feed    sync.Mutex
-	watch   func(blockSize int, changes []Held, reset bool)
-	changes []Held
-	keyer   keyer
-	ahead   ahead
+	feed       sync.Mutex
+	watch      func(blockSize int, changes []Held, reset bool)
+	changes    []Held
+	keyer      keyer
+	prefetcher prefetcher
 
-	mu     sync.Mutex
-	closed bool
-	keyed  bool // fed by Put
-	number number
-	known  table[known]
-	more   map[holding]uint32
+	mu        sync.Mutex
+	closed    bool
+	keyed     bool // fed by Put
+	id        sourceID
+	known     table[knownBlock]
+	extraRefs map[keyTier]uint32
 }
 
-// known is a block that the source has named: the key, 0 for one that can't be
+// knownBlock is a block that the source has named: the key, 0 for one that can't be
 // indexed, and how many copies there are in each tier. The hash of its entry is
 // the engine's, mixed.
-type known struct {
+type knownBlock struct {
 	low, high uint32 // key
-	copies    copies
+	copies    refcounts
 }
 
-func (k *known) key() uint64 { return uint64(k.low) | uint64(k.high)<<32 }
+func (k *knownBlock) key() uint64 { return uint64(k.low) | uint64(k.high)<<32 }
 
-func (k *known) setKey(key uint64) { k.low, k.high = uint32(key), uint32(key>>32) }
+func (k *knownBlock) setKey(key uint64) { k.low, k.high = uint32(key), uint32(key>>32) }
 
-// holding is a key in a tier. More than one name of the engine's may stand for it,
+// keyTier is a key in a tier. More than one name of the engine's may stand for it,
 // where its hashes depend on something that its events don't show; such a key is
 // held until all of them are gone.
-type holding struct {
+type keyTier struct {
 	key  uint64
 	tier Tier
 }
 
-// holdingBytes is what an entry of Source.more costs.
-const holdingBytes = 64
+// keyTierBytes is what an entry of Source.more costs.
+const keyTierBytes = 64
 
 // Open makes a source. Lookups see it from SetLive on.
 func (x *Index) Open(o Origin) (*Source, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
-	s := &Source{x: x, origin: o, print: printOf(o.Named), known: newTable(x.known)}
+	s := &Source{x: x, origin: o, fingerprint: fingerprintOf(o.Named), known: newTable(x.known)}
 	s.keyer.key = x.key
 	s.blockSize.Store(s.firstBlockSize())
 	n, ok := x.renumber(s)
 	if !ok {
 		return nil, errNumbers
 	}
-	s.number = n
+	s.id = n
 	return s, nil
 }
 
@@ -144,8 +144,8 @@ func (s *Source) Watch(w func(blockSize int, changes []Held, reset bool)) {
 	s.watch = w
 }
 
-// tell is called with feed held and mu not.
-func (s *Source) tell() {
+// notifyWatcher is called with feed held and mu not.
+func (s *Source) notifyWatcher() {
 	if s.watch != nil && len(s.changes) > 0 {
 		s.watch(int(s.blockSize.Load()), s.changes, false)
 	}
@@ -171,7 +171,7 @@ func (s *Source) setLive(live bool) {
 	s.live = live
 	s.x.mu.Unlock()
 	if changed {
-		s.x.publish()
+		s.x.publishView()
 	}
 }
 
@@ -183,20 +183,20 @@ func (s *Source) Reset() {
 	if s.closed {
 		return
 	}
-	s.void()
+	s.dropAll()
 	s.counts.resets.Add(1)
 	if s.watch != nil {
 		s.watch(int(s.blockSize.Load()), nil, true)
 	}
 }
 
-// void empties the source. What it had is left to the sweep, under a number that
+// dropAll empties the source. What it had is left to the sweep, under a number that
 // is dead; only where 65,535 numbers are taken is it swept here and now.
-func (s *Source) void() {
+func (s *Source) dropAll() {
 	s.mu.Lock()
-	if old := s.number; s.counts.blocks.Load() > 0 {
+	if old := s.id; s.counts.blocks.Load() > 0 {
 		if n, ok := s.x.renumber(s); ok {
-			s.number = n
+			s.id = n
 			s.x.retire(old)
 		} else {
 			s.x.purge(old)
@@ -204,14 +204,14 @@ func (s *Source) void() {
 	}
 	s.empty()
 	s.mu.Unlock()
-	s.x.publish()
+	s.x.publishView()
 }
 
 // empty forgets what is known but in the blocks. mu is held.
 func (s *Source) empty() {
 	s.known.discard()
-	s.x.budget.give(int64(len(s.more)) * holdingBytes)
-	s.more = nil
+	s.x.budget.give(int64(len(s.extraRefs)) * keyTierBytes)
+	s.extraRefs = nil
 	s.keyed = false
 	s.counts.blocks.Store(0)
 	s.counts.partial.Store(false)
@@ -228,13 +228,13 @@ func (s *Source) Close() {
 	s.mu.Lock()
 	s.closed = true
 	s.x.dropped.Add(s.counts.dropped.Load())
-	s.x.retire(s.number)
+	s.x.retire(s.id)
 	s.empty()
 	s.mu.Unlock()
 	s.x.mu.Lock()
 	s.live = false
 	s.x.mu.Unlock()
-	s.x.publish()
+	s.x.publishView()
 }
 
 // mix makes an engine's hash uniform, and never 0. Engines' hashes may be small
@@ -243,5 +243,5 @@ func (x *Index) mix(hash uint64) uint64 {
 	h := hash ^ x.key.K1
 	h = (h ^ h>>32) * 0xd6e8feb86659fd93
 	h = (h ^ h>>32) * 0xd6e8feb86659fd93
-	return never0(h ^ h>>32)
+	return nonZero(h ^ h>>32)
 }

@@ -206,7 +206,7 @@ func TestClosedSourceTakesNothing(t *testing.T) {
 	if err := s.Store(stored(1)); err != ErrClosed {
 		t.Error(err)
 	}
-	if page, next := s.Page(0, 10, nil); len(page) != 0 || next != 0 || x.Heard(3) || s.Remove([]uint64{1}, GPU) != 1 {
+	if page, next := s.Page(0, 10, nil); len(page) != 0 || next != 0 || x.HasLiveSource(3) || s.Remove([]uint64{1}, GPU) != 1 {
 		t.Error("a closed source holds something")
 	}
 	if st := x.Stats(); st.Sources != 0 || st.Entries != 0 {
@@ -245,8 +245,8 @@ func TestNumbersAreUsedAgain(t *testing.T) {
 	sources[5].Store(stored(1, 2))
 	sources[5].Close()
 	s := open(t, x, Origin{Slot: 7})
-	if got := tokensOf(x, p, 7); got != 0 || s.number != 5 {
-		t.Errorf("number %d holds %d tokens of the source before", s.number, got)
+	if got := tokensOf(x, p, 7); got != 0 || s.id != 5 {
+		t.Errorf("number %d holds %d tokens of the source before", s.id, got)
 	}
 	checkIndex(t, x)
 }
@@ -346,7 +346,7 @@ func TestLookupsWhileEverythingChanges(t *testing.T) {
 				if m, ok := r.Of(2); ok && m.Tokens > 600 {
 					t.Errorf("%+v", m)
 				}
-				x.Heard(2)
+				x.HasLiveSource(2)
 			}
 		})
 	}

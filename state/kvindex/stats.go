@@ -16,7 +16,7 @@ type Stats struct {
 func (x *Index) Stats() Stats {
 	st := Stats{Bytes: x.budget.used.Load(), MaxBytes: x.budget.limit, Dropped: x.dropped.Load()}
 	x.mu.Lock()
-	for _, s := range x.numbers.holders {
+	for _, s := range x.ids.holders {
 		if s != nil {
 			st.Sources++
 			st.Entries += int(s.counts.blocks.Load())

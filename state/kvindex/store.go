@@ -12,8 +12,8 @@ func (s *Source) Store(e *Stored) error {
 	s.mu.Lock()
 	err := s.store(e)
 	s.mu.Unlock()
-	s.x.sweep(bite + sweepPerBlock*len(e.Hashes))
-	s.tell()
+	s.x.sweep(sweepStep + sweepPerBlock*len(e.Hashes))
+	s.notifyWatcher()
 	return err
 }
 
@@ -28,10 +28,10 @@ type run struct {
 type runKind uint8
 
 const (
-	chained  runKind = iota // keys come from tokens
-	byName                  // keys come from the engine's hashes
-	nameless                // new blocks can't be indexed, but are known
-	marking                 // only tiers of known blocks
+	chained      runKind = iota // keys come from tokens
+	byEngineHash                // keys come from the engine's hashes
+	unindexable                 // new blocks can't be indexed, but are known
+	tierOnly                    // only tiers of known blocks
 )
 
 func (s *Source) store(e *Stored) error {
@@ -39,16 +39,16 @@ func (s *Source) store(e *Stored) error {
 		return ErrClosed
 	}
 	r := run{Stored: e, tier: min(e.Tier, Remote)}
-	err := s.plan(&r)
+	err := s.classifyRun(&r)
 	if err == ErrOrphan {
 		s.counts.orphans.Add(uint64(len(e.Hashes)))
 		return err
 	}
 	for i := range e.Hashes {
 		if i%batch == 0 {
-			s.lookAhead(e.Hashes[i:min(i+batch, len(e.Hashes))], &r, i)
+			s.prefetch(e.Hashes[i:min(i+batch, len(e.Hashes))], &r, i)
 		}
-		if !s.take(&r, i) && !s.retry(&r, i) {
+		if !s.storeBlock(&r, i) && !s.sweepAndStore(&r, i) {
 			s.counts.dropped.Add(uint64(len(e.Hashes) - i))
 			s.counts.partial.Store(true)
 			return ErrFull
@@ -57,27 +57,27 @@ func (s *Source) store(e *Stored) error {
 	return err
 }
 
-// retry takes a block after looking for memory that is void.
-func (s *Source) retry(r *run, i int) bool {
+// sweepAndStore takes a block after looking for memory that is void.
+func (s *Source) sweepAndStore(r *run, i int) bool {
 	if s.x.sweeper.due.Load() == 0 {
 		return false
 	}
-	s.x.sweep(hungry)
-	return s.take(r, i)
+	s.x.sweep(sweepWhenFull)
+	return s.storeBlock(r, i)
 }
 
-// plan decides what an event's new blocks are, and begins their chain.
-func (s *Source) plan(r *run) error {
+// classifyRun decides what an event's new blocks are, and begins their chain.
+func (s *Source) classifyRun(r *run) error {
 	n, size := len(r.Hashes), int(s.blockSize.Load())
 	named := s.origin.Named != nil
-	r.kind = nameless
+	r.kind = unindexable
 	switch {
 	case len(r.Tokens) == 0 && (named || r.BlockSize == 0):
-		if r.kind = marking; named {
-			r.kind = byName
+		if r.kind = tierOnly; named {
+			r.kind = byEngineHash
 		}
 		if r.BlockSize != 0 && r.BlockSize != size {
-			r.kind = nameless
+			r.kind = unindexable
 			return ErrBlockSize
 		}
 		return nil
@@ -90,22 +90,22 @@ func (s *Source) plan(r *run) error {
 	}
 	r.size = r.BlockSize
 	if named {
-		r.kind = byName
+		r.kind = byEngineHash
 		return nil
 	}
-	if !s.begin(r) {
+	if !s.beginChain(r) {
 		return ErrOrphan
 	}
 	if r.kind = chained; size == 0 && n > 0 {
 		s.blockSize.Store(int64(r.BlockSize))
-		s.x.publish()
+		s.x.publishView()
 	}
 	return nil
 }
 
-// begin puts the key before a run's first block into the keyer; false where it is
+// beginChain puts the key before a run's first block into the keyer; false where it is
 // not known.
-func (s *Source) begin(r *run) bool {
+func (s *Source) beginChain(r *run) bool {
 	if !r.HasParent {
 		s.keyer.root(r.BlockSize, r.LoRA, r.Salt)
 		return true
@@ -118,31 +118,31 @@ func (s *Source) begin(r *run) bool {
 	return s.keyer.last != 0
 }
 
-// take adds one copy of the i-th block; false where there is no memory for it.
-func (s *Source) take(r *run, i int) bool {
+// storeBlock adds one copy of the i-th block; false where there is no memory for it.
+func (s *Source) storeBlock(r *run, i int) bool {
 	hash, room := s.x.mix(r.Hashes[i]), s.known.reserve()
 	place, ok := s.known.find(hash)
 	if ok {
-		return s.again(r, i, s.known.val(place))
+		return s.storeCopy(r, i, s.known.val(place))
 	}
-	if r.kind == marking {
+	if r.kind == tierOnly {
 		s.counts.skipped.Add(1)
 		return true
 	}
 	last := s.keyer.last
-	k := known{copies: copies(0).set(r.tier, 1)}
+	k := knownBlock{copies: refcounts(0).set(r.tier, 1)}
 	k.setKey(s.keyOf(r, i))
 	if !room || !s.known.insert(place, hash, k) {
 		s.keyer.last = last
 		return false
 	}
-	if r.kind == nameless {
+	if r.kind == unindexable {
 		s.counts.skipped.Add(1)
 		return true
 	}
-	before, ok := s.hold(k.key(), 1<<r.tier, r.sample(i))
+	before, ok := s.addTiers(k.key(), 1<<r.tier, r.sample(i))
 	if ok && before>>r.tier&1 != 0 {
-		ok = s.another(holding{k.key(), r.tier})
+		ok = s.incref(keyTier{k.key(), r.tier})
 	}
 	if !ok {
 		s.known.remove(place)
@@ -151,38 +151,38 @@ func (s *Source) take(r *run, i int) bool {
 	return ok
 }
 
-// again adds one copy of a block that is known.
-func (s *Source) again(r *run, i int, k *known) bool {
+// storeCopy adds one copy of a block that is known.
+func (s *Source) storeCopy(r *run, i int, k *knownBlock) bool {
 	had, bit := k.copies.of(r.tier), uint8(1)<<r.tier
 	if k.key() == 0 {
-		if r.kind != chained && r.kind != byName {
+		if r.kind != chained && r.kind != byEngineHash {
 			k.copies = k.copies.set(r.tier, had+1)
 			return true
 		}
-		return s.identify(r, i, k)
+		return s.indexKnownBlock(r, i, k)
 	}
 	s.keyer.last = k.key()
-	before, ok := s.hold(k.key(), bit, r.sample(i))
+	before, ok := s.addTiers(k.key(), bit, r.sample(i))
 	switch {
 	case !ok:
 		return false
 	case before&bit == 0:
 		had = 0 // what it had before is forgotten
-	case had == 0 && !s.another(holding{k.key(), r.tier}):
+	case had == 0 && !s.incref(keyTier{k.key(), r.tier}):
 		return false
 	}
 	k.copies = k.copies.set(r.tier, had+1)
 	return true
 }
 
-// identify indexes a block that was known by name only.
-func (s *Source) identify(r *run, i int, k *known) bool {
+// indexKnownBlock indexes a block that was known by name only.
+func (s *Source) indexKnownBlock(r *run, i int, k *knownBlock) bool {
 	last := s.keyer.last
 	key, copies := s.keyOf(r, i), k.copies.set(r.tier, k.copies.of(r.tier)+1)
-	before, ok := s.hold(key, copies.tiers(), r.sample(i))
+	before, ok := s.addTiers(key, copies.tiers(), r.sample(i))
 	for t := range Tier(Tiers) {
 		if ok && before&copies.tiers()>>t&1 != 0 {
-			ok = s.another(holding{key, t})
+			ok = s.incref(keyTier{key, t})
 		}
 	}
 	if !ok {
@@ -197,10 +197,10 @@ func (s *Source) identify(r *run, i int, k *known) bool {
 // keyOf computes the key of the i-th block; 0 for one that can't be indexed.
 func (s *Source) keyOf(r *run, i int) uint64 {
 	switch r.kind {
-	case byName:
-		return named(s.x.key, r.Hashes[i], s.print)
+	case byEngineHash:
+		return keyOfEngineHash(s.x.key, r.Hashes[i], s.fingerprint)
 	case chained:
-		if next := s.ahead.next[i%batch]; next.key != 0 && next.last == s.keyer.last {
+		if next := s.prefetcher.next[i%batch]; next.key != 0 && next.last == s.keyer.last {
 			s.keyer.last = next.key
 			return next.key
 		}
@@ -216,7 +216,7 @@ func (s *Source) keyOf(r *run, i int) uint64 {
 // sample is the first two tokens of the i-th block, where it has them.
 func (r *run) sample(i int) uint64 {
 	var first, second uint32
-	if r.size > 0 && r.kind != nameless {
+	if r.size > 0 && r.kind != unindexable {
 		first = r.Tokens[i*r.size]
 		if r.size > 1 {
 			second = r.Tokens[i*r.size+1]
@@ -225,17 +225,17 @@ func (r *run) sample(i int) uint64 {
 	return packSample(first, second)
 }
 
-// hold adds tiers in which the source holds a key.
-func (s *Source) hold(key uint64, tiers uint8, sample uint64) (before uint8, ok bool) {
-	return s.change(key, 0xf, tiers, sample)
+// addTiers adds tiers in which the source holds a key.
+func (s *Source) addTiers(key uint64, tiers uint8, sample uint64) (before uint8, ok bool) {
+	return s.changeTiers(key, 0xf, tiers, sample)
 }
 
-// change changes the tiers in which the source holds a key to before&keep | add,
-// and notes what is to be told. ok is false as holdBy has it.
-func (s *Source) change(key uint64, keep, add uint8, sample uint64) (before uint8, ok bool) {
+// changeTiers changes the tiers in which the source holds a key to before&keep | add,
+// and notes what is to be told. ok is false as setHolder has it.
+func (s *Source) changeTiers(key uint64, keep, add uint8, sample uint64) (before uint8, ok bool) {
 	shard, hash := s.x.shardOf(key)
 	shard.mu.Lock()
-	before, after, ok := shard.holdBy(hash, s.number, keep, add, sample)
+	before, after, ok := shard.setHolder(hash, s.id, keep, add, sample)
 	shard.mu.Unlock()
 	if before == after {
 		return before, ok
@@ -252,42 +252,42 @@ func (s *Source) change(key uint64, keep, add uint8, sample uint64) (before uint
 	return before, ok
 }
 
-// another counts one name more that stands for a key in a tier.
-func (s *Source) another(h holding) bool {
-	if s.more[h] == 0 {
-		if !s.x.budget.take(holdingBytes) {
+// incref counts one name more that stands for a key in a tier.
+func (s *Source) incref(h keyTier) bool {
+	if s.extraRefs[h] == 0 {
+		if !s.x.budget.take(keyTierBytes) {
 			return false
 		}
-		if s.more == nil {
-			s.more = make(map[holding]uint32)
+		if s.extraRefs == nil {
+			s.extraRefs = make(map[keyTier]uint32)
 		}
 	}
-	s.more[h]++
+	s.extraRefs[h]++
 	return true
 }
 
-// fewer takes one of those back; false where there is none.
-func (s *Source) fewer(h holding) bool {
-	switch s.more[h] {
+// decref takes one of those back; false where there is none.
+func (s *Source) decref(h keyTier) bool {
+	switch s.extraRefs[h] {
 	case 0:
 		return false
 	case 1:
 		s.release(h)
 	default:
-		s.more[h]--
+		s.extraRefs[h]--
 	}
 	return true
 }
 
-func (s *Source) release(h holding) {
-	if _, ok := s.more[h]; ok {
-		delete(s.more, h)
-		s.x.budget.give(holdingBytes)
+func (s *Source) release(h keyTier) {
+	if _, ok := s.extraRefs[h]; ok {
+		delete(s.extraRefs, h)
+		s.x.budget.give(keyTierBytes)
 	}
 }
 
 func (s *Source) releaseAll(key uint64) {
 	for t := range Tier(Tiers) {
-		s.release(holding{key, t})
+		s.release(keyTier{key, t})
 	}
 }

@@ -6,16 +6,16 @@ import (
 )
 
 const (
-	// bite is how many places a shard's lock is held for at most.
-	bite = 64
+	// sweepStep is how many places a shard's lock is held for at most.
+	sweepStep = 64
 	// Whoever writes sweeps so many places for each block, and a bite for each
 	// event.
 	sweepPerBlock = 8
 	// maxSettle is how often a shard is made smaller after each bite: enough that
 	// it is as small as its entries allow when the sweep leaves it.
 	maxSettle = 16
-	// hungry is how many places a writer that finds no memory sweeps.
-	hungry = 1 << 14
+	// sweepWhenFull is how many places a writer that finds no memory sweeps.
+	sweepWhenFull = 1 << 14
 )
 
 // sweeper takes dead sources out of the entries, shard by shard in the order of
@@ -25,7 +25,7 @@ type sweeper struct {
 	due atomic.Int32 // dead numbers
 
 	mu    sync.Mutex // guards what follows; taken before a shard's
-	dying []number   // what this pass takes out
+	dying []sourceID // what this pass takes out
 	mask  []uint64   // by group: the dying
 	shard int
 	hash  uint64 // where it goes on in the shard
@@ -38,8 +38,8 @@ func (x *Index) sweep(places int) {
 		return
 	}
 	defer x.sweeper.mu.Unlock()
-	for places > 0 && x.sweepBite() {
-		places -= bite
+	for places > 0 && x.sweepOnce() {
+		places -= sweepStep
 	}
 }
 
@@ -55,7 +55,7 @@ func (x *Index) sweepAll() {
 	x.sweeper.mu.Lock()
 	defer x.sweeper.mu.Unlock()
 	for passes := 0; passes < 2; {
-		if !x.sweepBite() {
+		if !x.sweepOnce() {
 			return
 		}
 		if len(x.sweeper.dying) == 0 {
@@ -64,8 +64,8 @@ func (x *Index) sweepAll() {
 	}
 }
 
-// sweepBite sweeps one bite; false where nothing is dead.
-func (x *Index) sweepBite() bool {
+// sweepOnce sweeps one bite; false where nothing is dead.
+func (x *Index) sweepOnce() bool {
 	w := &x.sweeper
 	if len(w.dying) == 0 && !x.beginPass() {
 		return false
@@ -73,7 +73,7 @@ func (x *Index) sweepBite() bool {
 	s := &x.shards[w.shard]
 	next, more := s.sweep(w.hash, w.mask)
 	for range maxSettle {
-		if !s.settle() {
+		if !s.shrinkStep() {
 			break
 		}
 	}
@@ -90,7 +90,7 @@ func (x *Index) sweepBite() bool {
 func (x *Index) beginPass() bool {
 	w := &x.sweeper
 	x.mu.Lock()
-	w.dying, x.numbers.dead = x.numbers.dead, nil
+	w.dying, x.ids.dead = x.ids.dead, nil
 	x.mu.Unlock()
 	if len(w.dying) == 0 {
 		return false
@@ -103,7 +103,7 @@ func (x *Index) beginPass() bool {
 	return true
 }
 
-func maskIn(mask []uint64, n number) []uint64 {
+func maskIn(mask []uint64, n sourceID) []uint64 {
 	for uint64(len(mask)) <= n.group() {
 		mask = append(mask, 0)
 	}
@@ -112,7 +112,7 @@ func maskIn(mask []uint64, n number) []uint64 {
 }
 
 // purge takes a number out of the entries, now.
-func (x *Index) purge(n number) {
+func (x *Index) purge(n sourceID) {
 	mask := maskIn(nil, n)
 	for i := range x.shards {
 		for hash, more := uint64(0), true; more; {
@@ -124,16 +124,16 @@ func (x *Index) purge(n number) {
 func (x *Index) endPass() {
 	w := &x.sweeper
 	x.mu.Lock()
-	x.numbers.free(w.dying)
+	x.ids.free(w.dying)
 	w.due.Add(-int32(len(w.dying)))
 	x.mu.Unlock()
 	w.dying = nil
 }
 
-func (s *shard) settle() bool {
+func (s *shard) shrinkStep() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.table.settle()
+	return s.table.shrinkStep()
 }
 
 // sweep takes the sources of the mask out of a bite of entries from a hash on, and returns
@@ -148,7 +148,7 @@ func (s *shard) sweep(from uint64, mask []uint64) (next uint64, more bool) {
 			place, ok = s.table.seek(from)
 			continue
 		}
-		if seen >= bite {
+		if seen >= sweepStep {
 			return hash, true
 		}
 		seen += s.clean(place, hash, mask)
@@ -179,7 +179,7 @@ func (s *shard) clean(place, hash uint64, mask []uint64) (seen int) {
 	}
 	n := headSource(*s.table.val(place))
 	if g := n.group(); g < uint64(len(mask)) && mask[g]&n.bit() != 0 {
-		s.behead(place, hash)
+		s.removeHead(place, hash)
 	}
 	return seen + 1
 }

@@ -94,7 +94,7 @@ func TestTableKeepsOrderWhileItGrowsAndShrinks(t *testing.T) {
 					}
 					tab.remove(place)
 					want = slices.Delete(want, i, i+1)
-					tab.settle()
+					tab.shrinkStep()
 				}
 			}
 			checkTable(t, &tab, want)
@@ -134,7 +134,7 @@ func TestTableGivesMemoryBackAsItShrinks(t *testing.T) {
 	for i, h := range hashes {
 		place, _ := tab.find(h)
 		tab.remove(place)
-		tab.settle()
+		tab.shrinkStep()
 		if n := len(hashes) - i - 1; n > 20_000 && float64(b.used.Load()) > 36*float64(n) {
 			t.Fatalf("%d bytes for %d entries", b.used.Load(), n)
 		}

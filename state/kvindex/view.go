@@ -11,15 +11,15 @@ import (
 // them changes, and never written after.
 type view struct {
 	families []family
-	seats    []seat   // by number
-	slots    []uint64 // a bit for each backend with a live source
-	sizes    []int32  // by slot: tokens of a block there, 0 not learned yet
+	sources  []sourceRef // by number
+	slots    []uint64    // a bit for each backend with a live source
+	sizes    []int32     // by slot: tokens of a block there, 0 not learned yet
 	// ranks has the live ranks of each backend, sorted; nil where none has several.
 	ranks map[state.Slot][]int
 }
 
-// seat is whose number it is.
-type seat struct {
+// sourceRef is whose number it is.
+type sourceRef struct {
 	slot state.Slot
 	rank int32
 	// hasSiblings says that the backend has further live ranks.
@@ -28,10 +28,10 @@ type seat struct {
 
 // family is the live sources that know a prompt by the same keys.
 type family struct {
-	blockSize int
-	named     *enginehash.Chain
-	print     uint64
-	groups    []members
+	blockSize   int
+	named       *enginehash.Chain
+	fingerprint uint64
+	groups      []members
 }
 
 // members are sources of a group, a bit each.
@@ -40,28 +40,28 @@ type members struct {
 	sources uint64
 }
 
-func (v *view) heard(s state.Slot) bool {
+func (v *view) hasLiveSource(s state.Slot) bool {
 	return int(s/64) < len(v.slots) && v.slots[s/64]>>(s%64)&1 != 0
 }
 
-// publish makes a new view.
-func (x *Index) publish() {
+// publishView makes a new view.
+func (x *Index) publishView() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	v := &view{seats: make([]seat, len(x.numbers.holders))}
+	v := &view{sources: make([]sourceRef, len(x.ids.holders))}
 	severalRanks := false
-	for n, s := range x.numbers.holders {
+	for n, s := range x.ids.holders {
 		if s == nil || !s.live {
 			continue
 		}
-		v.seats[n] = seat{slot: s.origin.Slot, rank: int32(s.origin.Rank)}
-		severalRanks = severalRanks || v.heard(s.origin.Slot)
+		v.sources[n] = sourceRef{slot: s.origin.Slot, rank: int32(s.origin.Rank)}
+		severalRanks = severalRanks || v.hasLiveSource(s.origin.Slot)
 		for len(v.slots) <= int(s.origin.Slot/64) {
 			v.slots = append(v.slots, 0)
 		}
 		v.slots[s.origin.Slot/64] |= 1 << (s.origin.Slot % 64)
 		if size := int(s.blockSize.Load()); size > 0 {
-			v.join(s, size, number(n))
+			v.join(s, size, sourceID(n))
 			for len(v.sizes) <= int(s.origin.Slot) {
 				v.sizes = append(v.sizes, 0)
 			}
@@ -69,7 +69,7 @@ func (x *Index) publish() {
 		}
 	}
 	if severalRanks {
-		v.listRanks(x.numbers.holders)
+		v.listRanks(x.ids.holders)
 	}
 	x.view.Store(v)
 }
@@ -86,20 +86,20 @@ func (v *view) listRanks(sources []*Source) {
 			v.ranks[s.origin.Slot] = slices.Insert(list, at, s.origin.Rank)
 		}
 	}
-	for n := range v.seats {
-		v.seats[n].hasSiblings = len(v.ranks[v.seats[n].slot]) > 1
+	for n := range v.sources {
+		v.sources[n].hasSiblings = len(v.ranks[v.sources[n].slot]) > 1
 	}
 }
 
-func (v *view) join(s *Source, blockSize int, n number) {
+func (v *view) join(s *Source, blockSize int, n sourceID) {
 	i := 0
 	for ; i < len(v.families); i++ {
-		if f := &v.families[i]; f.blockSize == blockSize && f.print == s.print {
+		if f := &v.families[i]; f.blockSize == blockSize && f.fingerprint == s.fingerprint {
 			break
 		}
 	}
 	if i == len(v.families) {
-		v.families = append(v.families, family{blockSize: blockSize, named: s.origin.Named, print: s.print})
+		v.families = append(v.families, family{blockSize: blockSize, named: s.origin.Named, fingerprint: s.fingerprint})
 	}
 	f := &v.families[i]
 	if last := len(f.groups) - 1; last < 0 || f.groups[last].group != n.group() {

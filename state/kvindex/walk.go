@@ -10,7 +10,7 @@ type walk struct {
 	lower   []lowerGroup       // who has the next block, and not on the GPU
 	last    []uint64           // entries of the block before, where nobody in them is in lower
 	slow    [][Tiers - 1]int32 // by number: blocks whose fastest tier is not the GPU
-	dirty   []number           // those of slow that are not 0
+	dirty   []sourceID         // those of slow that are not 0
 	blocks  int
 	touched uint64
 }
@@ -46,10 +46,10 @@ func (w *walk) begin(f *family, numbers int) {
 	}
 }
 
-// again tells whether the next block, whose head is at a place, has the holders of the
+// sameHolders tells whether the next block, whose head is at a place, has the holders of the
 // one before, as most blocks of a prompt do: the walk goes on with the same sources then.
 // It is called under the lock of the block's shard, as gather.
-func (w *walk) again(t *table[uint64], place, hash uint64) bool {
+func (w *walk) sameHolders(t *table[uint64], place, hash uint64) bool {
 	if len(w.last) == 0 || *t.val(place)&^sampleBoth != w.last[0] {
 		return false
 	}
@@ -66,11 +66,11 @@ func (w *walk) again(t *table[uint64], place, hash uint64) bool {
 	return true
 }
 
-// gather reads the holders of the next block.
-func (w *walk) gather(t *table[uint64], place, hash uint64) {
+// readHolders reads the holders of the next block.
+func (w *walk) readHolders(t *table[uint64], place, hash uint64) {
 	v := *t.val(place)
 	n := headSource(v)
-	w.have(n.group(), n.bit(), headTiers(v))
+	w.addHolders(n.group(), n.bit(), headTiers(v))
 	w.last = append(w.last[:0], v&^sampleBoth)
 	for place++; ; place++ {
 		e := t.at(place)
@@ -78,7 +78,7 @@ func (w *walk) gather(t *table[uint64], place, hash uint64) {
 			break
 		}
 		v := e.val
-		w.have(groupOf(v), v&groupSources, groupTiers(v))
+		w.addHolders(groupOf(v), v&groupSources, groupTiers(v))
 		w.last = append(w.last, v)
 	}
 	if len(w.lower) > 0 {
@@ -86,7 +86,7 @@ func (w *walk) gather(t *table[uint64], place, hash uint64) {
 	}
 }
 
-func (w *walk) have(group, sources uint64, tiers uint8) {
+func (w *walk) addHolders(group, sources uint64, tiers uint8) {
 	if group >= uint64(len(w.at)) || w.at[group] == 0 {
 		return
 	}
@@ -102,7 +102,7 @@ func (w *walk) step(r *Result) bool {
 	for i := 0; i < len(w.alive); {
 		g := &w.alive[i]
 		if lost := g.sources &^ g.have; lost != 0 {
-			w.leave(r, g.group, lost)
+			w.recordMatches(r, g.group, lost)
 		}
 		g.sources, g.have = g.sources&g.have, 0
 		if g.sources != 0 {
@@ -118,14 +118,14 @@ func (w *walk) step(r *Result) bool {
 		w.alive = w.alive[:last]
 	}
 	if len(w.lower) > 0 {
-		w.slower()
+		w.countSlowTiers()
 	}
 	w.blocks++
 	return len(w.alive) > 0
 }
 
-// slower counts the block for those who go on and don't have it on the GPU.
-func (w *walk) slower() {
+// countSlowTiers counts the block for those who go on and don't have it on the GPU.
+func (w *walk) countSlowTiers() {
 	for _, l := range w.lower {
 		at := w.at[l.group]
 		if at == 0 {
@@ -145,8 +145,8 @@ func (w *walk) slower() {
 	w.lower = w.lower[:0]
 }
 
-// leave notes what sources of a group hold: the blocks so far.
-func (w *walk) leave(r *Result, group, sources uint64) {
+// recordMatches notes what sources of a group hold: the blocks so far.
+func (w *walk) recordMatches(r *Result, group, sources uint64) {
 	if w.blocks == 0 {
 		return
 	}
@@ -160,14 +160,14 @@ func (w *walk) leave(r *Result, group, sources uint64) {
 		for t := range slower {
 			slower[t] *= size
 		}
-		r.add(r.view.seats[n], w.blocks*r.size, slower)
+		r.add(r.view.sources[n], w.blocks*r.size, slower)
 	}
 }
 
 // end notes what all do that are left.
 func (w *walk) end(r *Result) {
 	for _, g := range w.alive {
-		w.leave(r, g.group, g.sources)
+		w.recordMatches(r, g.group, g.sources)
 	}
 	w.alive = w.alive[:0]
 }

@@ -224,7 +224,7 @@ func (n *Node) cover() {
 	for _, facts := range n.pool.All() {
 		if b := n.pool.Of(facts); b != nil {
 			c := b.Config()
-			facts.SetPrecise(n.settings.Index.EventsOf(c.ID, c.Events) != "" || n.index.Heard(facts.Slot))
+			facts.SetPrecise(n.settings.Index.EventsOf(c.ID, c.Events) != "" || n.index.HasLiveSource(facts.Slot))
 		}
 	}
 }

@@ -367,7 +367,7 @@ func TestAnIndexIsFed(t *testing.T) {
 		return ok && m.Tokens == 4
 	})
 	r.stop()
-	if x.Heard(3) {
+	if x.HasLiveSource(3) {
 		t.Error("a feed that has ended is still heard")
 	}
 }

@@ -24,10 +24,10 @@ func touch[V any](spots []spot[V]) (sum uint64) {
 	return sum
 }
 
-// ahead is what is done for a few blocks of an event before they are taken one by one.
+// prefetcher is what is done for a few blocks of an event before they are taken one by one.
 // It belongs to whoever holds Source.feed.
-type ahead struct {
-	known   [batch]spot[known]
+type prefetcher struct {
+	known   [batch]spot[knownBlock]
 	keys    [batch]uint64 // of those blocks that have one, in order
 	next    [batch]step
 	touched uint64
@@ -36,10 +36,10 @@ type ahead struct {
 // step is the key of the block after another, computed ahead; 0: it is not.
 type step struct{ last, key uint64 }
 
-// lookAhead gets ready for the next blocks of an event, at most a batch: one by one they
+// prefetch gets ready for the next blocks of an event, at most a batch: one by one they
 // would wait for memory five times each. A run's keys are computed on the way.
-func (s *Source) lookAhead(hashes []uint64, r *run, from int) {
-	a := &s.ahead
+func (s *Source) prefetch(hashes []uint64, r *run, from int) {
+	a := &s.prefetcher
 	if a.next[0] = (step{}); len(hashes) == 1 {
 		return // nothing to wait for together
 	}
@@ -54,7 +54,7 @@ func (s *Source) lookAhead(hashes []uint64, r *run, from int) {
 		switch {
 		case ok:
 			s.keyer.last = s.known.val(place).key()
-		case r == nil || r.kind != chained && r.kind != byName:
+		case r == nil || r.kind != chained && r.kind != byEngineHash:
 			continue
 		default:
 			last := s.keyer.last
@@ -66,20 +66,20 @@ func (s *Source) lookAhead(hashes []uint64, r *run, from int) {
 		}
 	}
 	s.keyer.last = chain
-	a.touched += s.x.touch(keys)
+	a.touched += s.x.prefetchBlocks(keys)
 }
 
-// lookAtKeys is lookAhead for what another node tells.
-func (s *Source) lookAtKeys(h []Held) {
-	a := &s.ahead
+// prefetchKeys is prefetch for what another node tells.
+func (s *Source) prefetchKeys(h []Held) {
+	a := &s.prefetcher
 	for i := range h {
-		a.keys[i] = never0(h[i].Key)
+		a.keys[i] = nonZero(h[i].Key)
 	}
-	a.touched += s.x.touch(a.keys[:len(h)])
+	a.touched += s.x.prefetchBlocks(a.keys[:len(h)])
 }
 
-// touch has the processor read where the blocks of at most a batch of keys are.
-func (x *Index) touch(keys []uint64) uint64 {
+// prefetchBlocks has the processor read where the blocks of at most a batch of keys are.
+func (x *Index) prefetchBlocks(keys []uint64) uint64 {
 	var spots [batch]spot[uint64]
 	locked := x.shardsOf(keys)
 	x.lock(&locked)
@@ -90,7 +90,7 @@ func (x *Index) touch(keys []uint64) uint64 {
 // spots is where the searches for some keys begin. The locks of their shards are held.
 func (x *Index) spots(keys []uint64, spots *[batch]spot[uint64]) []spot[uint64] {
 	for i, key := range keys {
-		spots[i] = x.shards[key>>(64-x.shardBits)].table.spot(x.turn(key))
+		spots[i] = x.shards[key>>(64-x.shardBits)].table.spot(x.rotateKey(key))
 	}
 	return spots[:len(keys)]
 }

@@ -5,19 +5,19 @@ import (
 	"math/bits"
 )
 
-// numbers gives sources their numbers. One that is given back may still be in the
+// sourceIDs gives sources their numbers. One that is given back may still be in the
 // entries: it is dead until the sweep has been through all of them.
-type numbers struct {
+type sourceIDs struct {
 	holders []*Source                      // by number; nil: free or dead
 	taken   [(MaxSources + 63) / 64]uint64 // dead ones included
-	dead    []number                       // not seen by the sweep yet
+	dead    []sourceID                     // not seen by the sweep yet
 }
 
 // errNumbers is what Open says where every number is in use.
 var errNumbers = errors.New("precise index: open source: 65535 sources are open already; close those of backends that are gone")
 
 // assign gives s the lowest free number, so that groups are dense. Index.mu is held.
-func (n *numbers) assign(s *Source) (number, bool) {
+func (n *sourceIDs) assign(s *Source) (sourceID, bool) {
 	for i, word := range n.taken {
 		if word == 1<<64-1 {
 			continue
@@ -31,19 +31,19 @@ func (n *numbers) assign(s *Source) (number, bool) {
 			n.holders = append(n.holders, nil)
 		}
 		n.holders[free] = s
-		return number(free), true
+		return sourceID(free), true
 	}
 	return 0, false
 }
 
 // retire takes a number from its source: nobody sees its entries any more.
-func (n *numbers) retire(old number) {
+func (n *sourceIDs) retire(old sourceID) {
 	n.holders[old] = nil
 	n.dead = append(n.dead, old)
 }
 
 // free makes numbers that are in no entry usable again.
-func (n *numbers) free(swept []number) {
+func (n *sourceIDs) free(swept []sourceID) {
 	for _, old := range swept {
 		n.taken[old/64] &^= 1 << (old % 64)
 	}
@@ -51,23 +51,23 @@ func (n *numbers) free(swept []number) {
 
 // renumber gives a source that is to be empty a number that is in no entry. Where
 // all are taken it waits for the sweep: ok is false where even that has freed none.
-func (x *Index) renumber(s *Source) (n number, ok bool) {
+func (x *Index) renumber(s *Source) (n sourceID, ok bool) {
 	x.mu.Lock()
-	n, ok = x.numbers.assign(s)
+	n, ok = x.ids.assign(s)
 	x.mu.Unlock()
 	for try := 0; !ok && try < 2; try++ {
 		x.sweepAll()
 		x.mu.Lock()
-		n, ok = x.numbers.assign(s)
+		n, ok = x.ids.assign(s)
 		x.mu.Unlock()
 	}
 	return n, ok
 }
 
 // retire gives a number back.
-func (x *Index) retire(n number) {
+func (x *Index) retire(n sourceID) {
 	x.mu.Lock()
-	x.numbers.retire(n)
+	x.ids.retire(n)
 	x.sweeper.due.Add(1)
 	x.mu.Unlock()
 }
