@@ -7,7 +7,7 @@ import "encoding/json"
 // is to be refused. The error is an *Error: what the rules do to this body would
 // depend on who reads it, so it must not be sent.
 func (r *Rules) Apply(body []byte) (out []byte, refused string, err error) {
-	if r.idle() || len(body) == 0 {
+	if r.empty() || len(body) == 0 {
 		return body, "", nil
 	}
 	e := edit{scanner: scanner{body: body}}
@@ -72,12 +72,12 @@ func (e *edit) members(r *Rules) (refused string, ok bool) {
 }
 
 // member moves past a key and its value.
-func (e *edit) member(r *Rules) (verdict, bool) {
+func (e *edit) member(r *Rules) (action, bool) {
 	start := e.pos
 	if !e.string() {
-		return verdict{}, false
+		return action{}, false
 	}
-	v, ok := r.judge(e.body[start:e.pos])
+	v, ok := r.actionFor(e.body[start:e.pos])
 	if !ok {
 		return v, e.fail(CodeInvalidJSON, "a name that is a string")
 	}

@@ -21,25 +21,25 @@ type Rules struct {
 	Set []Member
 }
 
-// idle is whether there is nothing to do.
-func (r *Rules) idle() bool {
+// empty is whether there is nothing to do.
+func (r *Rules) empty() bool {
 	return r == nil || len(r.Strip) == 0 && len(r.Refuse) == 0 && len(r.Set) == 0
 }
 
-// verdict is what becomes of one member.
-type verdict struct {
+// action is what becomes of one member.
+type action struct {
 	refused string // the rule that refuses it
 	drop    bool
 }
 
-// judge decides on the member whose key is quoted, with its quotes.
-func (r *Rules) judge(quoted []byte) (verdict, bool) {
+// actionFor decides on the member whose key is quoted, with its quotes.
+func (r *Rules) actionFor(quoted []byte) (action, bool) {
 	key := quoted[1 : len(quoted)-1]
 	for _, c := range key {
 		if c == '\\' || c >= utf8.RuneSelf {
 			var name string
 			if json.Unmarshal(quoted, &name) != nil {
-				return verdict{}, false
+				return action{}, false
 			}
 			return r.decide(func(rule string) bool { return matchesText(rule, name) }), true
 		}
@@ -47,23 +47,23 @@ func (r *Rules) judge(quoted []byte) (verdict, bool) {
 	return r.decide(func(rule string) bool { return matchesPlain(rule, key) }), true
 }
 
-func (r *Rules) decide(matches func(rule string) bool) verdict {
+func (r *Rules) decide(matches func(rule string) bool) action {
 	for _, rule := range r.Refuse {
 		if matches(rule) {
-			return verdict{refused: rule}
+			return action{refused: rule}
 		}
 	}
 	for i := range r.Set {
 		if matches(r.Set[i].Name) {
-			return verdict{drop: true}
+			return action{drop: true}
 		}
 	}
 	for _, rule := range r.Strip {
 		if matches(rule) {
-			return verdict{drop: true}
+			return action{drop: true}
 		}
 	}
-	return verdict{}
+	return action{}
 }
 
 // matchesPlain compares a rule with a key of plain ASCII: nearly all keys are.

@@ -156,7 +156,7 @@ func (e *Encoder) topLevel() (f fixed, ok bool) {
 	if e.space(); e.pos < len(e.body) {
 		return f, e.unexpected("the end of the body")
 	}
-	e.settleTopLevel(&f)
+	e.sortTopLevel(&f)
 	return f, true
 }
 
@@ -201,9 +201,9 @@ func (e *Encoder) topLevelValue(name []byte) bool {
 	return e.fixedValue()
 }
 
-// settleTopLevel is settle without moving any bytes: they are written member by
+// sortTopLevel is settle without moving any bytes: they are written member by
 // member anyway.
-func (e *Encoder) settleTopLevel(f *fixed) {
+func (e *Encoder) sortTopLevel(f *fixed) {
 	if f.settled {
 		return
 	}

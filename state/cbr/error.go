@@ -38,11 +38,11 @@ func (e *Encoder) unexpected(want string) bool {
 }
 
 func (e *Encoder) invalid(at int, want string) bool {
-	return e.fail(CodeInvalidJSON, at, "the request body is not valid JSON: byte %d should be %s, but is %s; send one JSON object in UTF-8", at, want, e.found(at))
+	return e.fail(CodeInvalidJSON, at, "the request body is not valid JSON: byte %d should be %s, but is %s; send one JSON object in UTF-8", at, want, e.describeByte(at))
 }
 
-// found describes the byte at an offset, for a message.
-func (e *Encoder) found(at int) string {
+// describeByte describes the byte at an offset, for a message.
+func (e *Encoder) describeByte(at int) string {
 	if at >= len(e.body) {
 		return "the end of the body"
 	}

@@ -113,10 +113,10 @@ func (s shape) rank(key []byte) int {
 	return 3
 }
 
-// settle brings the object's members into order, each once, without the absent.
+// sortMembers brings the object's members into order, each once, without the absent.
 // They stay in the encoder's list from f.base on, for the caller to look at and
 // to remove.
-func (e *Encoder) settle(f *fixed) {
+func (e *Encoder) sortMembers(f *fixed) {
 	if f.settled {
 		return
 	}

@@ -19,8 +19,8 @@ func (e *Encoder) message() bool {
 		e.add(&f, at)
 		more, ok = e.next('}')
 	}
-	e.settle(&f)
-	e.judge(&f)
+	e.sortMembers(&f)
+	e.noteRole(&f)
 	if e.systemText || f.shape == item {
 		e.dropUnrendered(&f)
 	}
@@ -53,8 +53,8 @@ func (e *Encoder) messageValue(at int) bool {
 	return e.fixedValue()
 }
 
-// judge notes what a settled message says about the request's phase.
-func (e *Encoder) judge(f *fixed) {
+// noteRole notes what a settled message says about the request's phase.
+func (e *Encoder) noteRole(f *fixed) {
 	e.systemText = false
 	switch string(textOf(e.find(f, "role"))) {
 	case "assistant", "tool", "function":
@@ -111,7 +111,7 @@ func (e *Encoder) part() bool {
 		e.add(&f, at)
 		more, ok = e.next('}')
 	}
-	e.settle(&f)
+	e.sortMembers(&f)
 	e.toolResult = e.toolResult || isText(e.find(&f, "type"), "tool_result")
 	if text, pure := e.pureText(&f); pure {
 		e.out = append(append(e.out[:start], tagString), text...)

@@ -161,7 +161,7 @@ func (e *Encoder) placeOf(rules *Rules, name, value []byte) place {
 	case "kv_transfer_params":
 		changes = isSet(field(value, "prompt_token_ids"))
 	}
-	if changes && !rules.insists(name) {
+	if changes && !rules.forcesOut(name) {
 		return before
 	}
 	return rules.placeOf(name, e.endpoint)

@@ -93,7 +93,7 @@ func (e *Encoder) promptWithMedia() bool {
 		e.add(&f, at)
 		more, ok = e.next('}')
 	}
-	e.settle(&f)
+	e.sortMembers(&f)
 	e.members = e.members[:f.base]
 	e.out = append(e.out, tagEnd)
 	return ok

@@ -174,9 +174,9 @@ func (r *Rules) placeOf(name []byte, ep Endpoint) place {
 	return behind
 }
 
-// insists reports whether an operator has asked for the member to be left out,
+// forcesOut reports whether an operator has asked for the member to be left out,
 // which overrides the exceptions to the built-in list.
-func (r *Rules) insists(name []byte) bool { return r != nil && r.out.has(name) }
+func (r *Rules) forcesOut(name []byte) bool { return r != nil && r.out.has(name) }
 
 // names is a set of member names and of prefixes of them.
 type names struct {
