@@ -152,7 +152,7 @@ func TestHashedBytesAreTheEngines(t *testing.T) {
 	}{
 		{"seed", want.Seed, c.serial.text(nil, "0")},
 		{"block", want.Unsalted, c.serial.block(nil, c.none[:], tokens, nil)},
-		{"salted block", want.Salted, c.serial.block(nil, c.none[:], tokens, salt, false)},
+		{"salted block", want.Salted, c.serial.block(nil, c.none[:], tokens, salt)},
 	} {
 		if got := hex.EncodeToString(row.got); got != row.want {
 			t.Errorf("%s: got %s, want %s", row.what, got, row.want)
