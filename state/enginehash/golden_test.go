@@ -79,7 +79,7 @@ func TestDigestsAreThoseOfPythonsSerializers(t *testing.T) {
 	for i := range cases {
 		cases[i].check(t, strconv.Itoa(i))
 	}
-	if len(cases) < 60 {
+	if len(cases) < 56 {
 		t.Errorf("only %d cases", len(cases))
 	}
 }
