@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/prompt"
+	"kvca/proxy/engine/tokens"
 	"kvca/proxy/kvlookup"
 	"kvca/router"
 	"kvca/state/chain"
@@ -30,7 +30,7 @@ func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config)) *indexR
 	if err != nil {
 		t.Fatal(err)
 	}
-	prompts, err := prompt.New(prompt.Config{Budget: 250 * time.Millisecond}) // a test's machine may be slow
+	prompts, err := tokens.New(tokens.Config{Budget: 250 * time.Millisecond}) // a test's machine may be slow
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -160,8 +160,8 @@ func TestEngineThatCantTokenizeIsAFallback(t *testing.T) {
 		})
 	}
 	resp := g.post("/v1/chat/completions", aboutCaches)
-	if why := resp.Header.Get("X-KVCA-Fallback"); resp.StatusCode != 200 || why != prompt.NoTokenizer {
-		t.Errorf("status %d, fallback %q, want 200 and %q", resp.StatusCode, why, prompt.NoTokenizer)
+	if why := resp.Header.Get("X-KVCA-Fallback"); resp.StatusCode != 200 || why != tokens.NoTokenizer {
+		t.Errorf("status %d, fallback %q, want 200 and %q", resp.StatusCode, why, tokens.NoTokenizer)
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/readers"
+	"kvca/proxy/engine/events"
 	"kvca/proxy/kvlookup"
 	"kvca/router"
 	"kvca/state/kvindex"
@@ -26,7 +26,7 @@ type simulated struct {
 	*indexRig
 	engine *engine.Server
 	url    string
-	reader *readers.Reader
+	reader *events.Reader
 }
 
 type eventSource struct{ *kvindex.Source }
@@ -47,11 +47,11 @@ func newSimulated(t *testing.T, cfg engine.ServerConfig) *simulated {
 	}
 	facts := g.facts("sim")
 	facts.SetPrecise(true)
-	g.reader = readers.New(readers.Config{
-		Fleet: func() []readers.Backend {
-			return []readers.Backend{{ID: "sim", Host: "127.0.0.1", Events: "auto", Do: g.askEngine}}
+	g.reader = events.New(events.Config{
+		Fleet: func() []events.Backend {
+			return []events.Backend{{ID: "sim", Host: "127.0.0.1", Events: "auto", Do: g.askEngine}}
 		},
-		Open: func(_ string, rank int) (readers.Source, error) {
+		Open: func(_ string, rank int) (events.Source, error) {
 			s, err := g.index.Open(kvindex.Origin{Slot: facts.Slot, Rank: rank, Model: "m"})
 			return eventSource{s}, err
 		},

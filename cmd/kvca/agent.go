@@ -22,7 +22,7 @@ import (
 	"kvca/internal/filewatch"
 	"kvca/proxy/dns"
 	"kvca/proxy/document"
-	"kvca/proxy/engine/readers"
+	"kvca/proxy/engine/events"
 	"kvca/proxy/engine/zmtp"
 	"kvca/state/kvindex"
 
@@ -87,9 +87,9 @@ func runAgent(ctx context.Context, s *config.Agent, log *slog.Logger, out, errs 
 	}
 	client := &http.Client{Timeout: engineTimeout}
 	defer client.CloseIdleConnections()
-	r := readers.New(readers.Config{
-		Fleet:  func() []readers.Backend { return agentEngines(s, client) },
-		Open:   func(backend string, rank int) (readers.Source, error) { return openAgentSource(a, backend, rank) },
+	r := events.New(events.Config{
+		Fleet:  func() []events.Backend { return agentEngines(s, client) },
+		Open:   func(backend string, rank int) (events.Source, error) { return openAgentSource(a, backend, rank) },
 		Dial:   names.Dialer(zmtp.Connect),
 		Logger: log,
 	})
@@ -160,9 +160,9 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 }
 
 // agentEngines lists the engines whose events the agent reads.
-func agentEngines(s *config.Agent, client *http.Client) (list []readers.Backend) {
+func agentEngines(s *config.Agent, client *http.Client) (list []events.Backend) {
 	for id, spec := range s.Events {
-		b := readers.Backend{ID: id, Events: spec, Host: "127.0.0.1"}
+		b := events.Backend{ID: id, Events: spec, Host: "127.0.0.1"}
 		if base := s.Engines[id]; base != "" {
 			if u, err := url.Parse(base); err == nil {
 				b.Host = u.Hostname()
@@ -194,7 +194,7 @@ func engineFetcher(client *http.Client, base string) func(ctx context.Context, m
 // agentSource adapts an agent's copy of an engine's blocks to the event reader.
 type agentSource struct{ *agent.Replica }
 
-func openAgentSource(a *agent.Agent, backend string, rank int) (readers.Source, error) {
+func openAgentSource(a *agent.Agent, backend string, rank int) (events.Source, error) {
 	m, err := a.Sink(backend, rank)
 	return agentSource{m}, err
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/prompt"
+	"kvca/proxy/engine/tokens"
 	"kvca/router"
 	"kvca/state/kvindex"
 )
@@ -19,7 +19,7 @@ import (
 type Config struct {
 	Index *kvindex.Index
 	// Prompts finds the tokens of requests.
-	Prompts *prompt.Service
+	Prompts *tokens.Service
 	Pool    *backend.Pool
 	// LoadOnly names the models that are routed by load, not by the block map, when the index can't
 	// answer. "" stands for all models.

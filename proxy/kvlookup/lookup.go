@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/prompt"
+	"kvca/proxy/engine/tokens"
 	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -35,8 +35,8 @@ type Prompt struct {
 // Its methods do nothing on nil.
 type Query struct {
 	client  *Client
-	request prompt.Request
-	tokens  prompt.Answer
+	request tokens.Request
+	tokens  tokens.Answer
 	held    kvindex.Result
 	answer  router.IndexAnswer // Held is nil if the index could not answer
 
@@ -81,7 +81,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 	case !slices.ContainsFunc(p.Backends, func(b *router.Backend) bool { return b.Precise() && c.cfg.Index.HasLiveSource(b.Slot) }):
 		return noSource
 	case p.Parsed.PreviousResponseID != "", p.Path != p.Endpoint.String():
-		return prompt.UnsupportedEndpoint // the body is not the prompt that the engine computes
+		return tokens.UnsupportedEndpoint // the body is not the prompt that the engine computes
 	case !c.accuracy.trusted(p.Parsed.Model, c.cfg.Now()):
 		return distrusted
 	}
@@ -104,7 +104,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 // setRequest describes the prompt for the token service, reusing the slices of the last request.
 func (q *Query) setRequest(p *Prompt) {
 	pool, r := q.client.cfg.Pool, &q.request
-	*r = prompt.Request{
+	*r = tokens.Request{
 		Endpoint: p.Endpoint, Body: p.Body, Model: p.Parsed.Model, LoRA: pool.Adapter(p.Parsed.Model), Salt: p.Parsed.CacheSalt,
 		Key: p.Hasher.Sum(), Bytes: p.Parsed.Bytes, Earlier: r.Earlier[:0], Engines: r.Engines[:0],
 	}
@@ -127,7 +127,7 @@ func (q *Query) Close() {
 	if q != nil {
 		q.releaseRank()
 		clear(q.request.Engines)
-		q.tokens, q.answer, q.backend = prompt.Answer{}, router.IndexAnswer{}, nil
+		q.tokens, q.answer, q.backend = tokens.Answer{}, router.IndexAnswer{}, nil
 		q.client.queries.Put(q)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"kvca/internal/collect"
-	"kvca/proxy/engine/prompt"
+	"kvca/proxy/engine/tokens"
 	"kvca/state/kvindex"
 )
 
@@ -42,10 +42,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		distrusted: f.NewCounter(prometheus.CounterOpts{Name: "kvca_index_distrusted_total", Help: "Times that a model was left to the block map since predictions did not come true."}),
 	}
 	m.fallbacks = vec("kvca_index_fallback_total", "Requests for models with a precise index that were decided by the block map or by load, by why.", "reason")
-	for _, reason := range append([]string{noSource, privateKey, distrusted}, prompt.Reasons[:]...) {
+	for _, reason := range append([]string{noSource, privateKey, distrusted}, tokens.Reasons[:]...) {
 		m.fallbacks.WithLabelValues(reason)
 	}
-	for _, source := range prompt.Sources {
+	for _, source := range tokens.Sources {
 		m.sources.WithLabelValues(source)
 	}
 	return m

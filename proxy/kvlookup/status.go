@@ -3,7 +3,7 @@ package kvlookup
 import (
 	"slices"
 
-	"kvca/proxy/engine/prompt"
+	"kvca/proxy/engine/tokens"
 	"kvca/router"
 )
 
@@ -59,7 +59,7 @@ type TokenizerStatus struct {
 	Ways    map[string]string `json:"ways"` // the state of each, and why
 }
 
-func newTokenizerStatus(r prompt.Report) TokenizerStatus {
+func newTokenizerStatus(r tokens.Report) TokenizerStatus {
 	s := TokenizerStatus{Model: r.Model, Way: r.Method, Problem: r.Problem, Ways: make(map[string]string)}
 	for _, way := range r.Methods {
 		s.Ways[way.Method] = way.State

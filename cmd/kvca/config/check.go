@@ -13,7 +13,7 @@ import (
 	"kvca/internal/filewatch"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
-	"kvca/proxy/engine/localmodel"
+	"kvca/proxy/engine/localtokens"
 	"kvca/proxy/listen"
 	"kvca/proxy/observe/accesslog"
 	"kvca/proxy/observe/trace"
@@ -52,7 +52,7 @@ func (s *Settings) checkStart() (faults []error) {
 		note("trace_endpoint", s.checkTracer())
 	}
 	for model, dir := range s.Index.Tokenizers {
-		if _, err := localmodel.Open(dir); err != nil {
+		if _, err := localtokens.Open(dir); err != nil {
 			note("tokenizer", fmt.Errorf("%s: %w", namedModel(model, dir), err))
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/feed"
-	"kvca/proxy/engine/prompt"
+	"kvca/proxy/engine/tokens"
 	"kvca/state/enginehash"
 	"kvca/state/kvindex"
 )
@@ -28,7 +28,7 @@ type KVIndex struct {
 	// MaxBytes bounds the index's memory.
 	MaxBytes int64
 	// Prompts configures tokenizing. Tokenizers maps models to folders; "" is the default.
-	Prompts    prompt.Config
+	Prompts    tokens.Config
 	Tokenizers map[string]string
 	// LoadOnly marks the models ("" for all) that fall back to load instead of the block map.
 	LoadOnly map[string]bool
@@ -50,7 +50,7 @@ func (x *KVIndex) EventsOf(id, own string) string {
 
 // finish validates related settings. Each fault begins with its key.
 func (x *KVIndex) finish(backends []backend.Config) (faults []error) {
-	if x.Prompts.Preference == prompt.PreferLocal && len(x.Tokenizers) == 0 {
+	if x.Prompts.Preference == tokens.PreferLocal && len(x.Tokenizers) == 0 {
 		faults = append(faults, errors.New("tokens: local: there is no tokenizer here: want --tokenizer, or auto"))
 	}
 	for _, b := range backends {
@@ -83,11 +83,11 @@ func indexOptions() []*Option {
 			set:   addTokenizer,
 		},
 		{
-			Name: "tokens", Placeholder: "WAY", def: string(prompt.Auto),
+			Name: "tokens", Placeholder: "WAY", def: string(tokens.Auto),
 			Usage: "where prompts are tokenized: auto (a --tokenizer that agrees with the engine, else the engine), engine, or local (a --tokenizer, without waiting for the self-test)",
 			set: func(s *Settings, v string) error {
-				s.Index.Prompts.Preference = prompt.Preference(v)
-				return oneOf(v, string(prompt.Auto), string(prompt.PreferEngine), string(prompt.PreferLocal))
+				s.Index.Prompts.Preference = tokens.Preference(v)
+				return oneOf(v, string(tokens.Auto), string(tokens.PreferEngine), string(tokens.PreferLocal))
 			},
 		},
 		{

@@ -3,7 +3,7 @@ package node
 import (
 	"kvca/cluster"
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/readers"
+	"kvca/proxy/engine/events"
 	"kvca/router"
 )
 
@@ -12,7 +12,7 @@ import (
 type slots struct {
 	*router.Router
 	cluster *cluster.Cluster
-	read    *readers.Reader
+	read    *events.Reader
 }
 
 // Add makes a backend known here, then to the peers.
@@ -40,7 +40,7 @@ func (s slots) Void(b *router.Backend) {
 // ownSlots tells the router of a node without peers, and who reads the events.
 type ownSlots struct {
 	*router.Router
-	read *readers.Reader
+	read *events.Reader
 }
 
 // Void begins a new generation.

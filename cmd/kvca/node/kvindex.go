@@ -14,9 +14,9 @@ import (
 	"kvca/cluster/kvsync"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/backend"
-	"kvca/proxy/engine/localmodel"
-	"kvca/proxy/engine/prompt"
-	"kvca/proxy/engine/readers"
+	"kvca/proxy/engine/events"
+	"kvca/proxy/engine/localtokens"
+	"kvca/proxy/engine/tokens"
 	"kvca/proxy/engine/zmtp"
 	"kvca/proxy/kvlookup"
 	"kvca/router"
@@ -47,7 +47,7 @@ func (n *Node) openKnowledge() error {
 
 // openReader makes who reads the engines' events.
 func (n *Node) openReader() {
-	n.reader = readers.New(readers.Config{
+	n.reader = events.New(events.Config{
 		Fleet: n.published, Open: n.openSource, Room: n.hasRoom, Dial: n.names.Dialer(zmtp.Connect), Logger: n.log,
 	})
 }
@@ -60,28 +60,28 @@ func (n *Node) hasRoom() bool {
 
 // openPrompts opens the models' tokenizers; one that can't be read is an error now,
 // rather than a fallback for ever.
-func (n *Node) openPrompts() (*prompt.Service, error) {
+func (n *Node) openPrompts() (*tokens.Service, error) {
 	c := n.settings.Index.Prompts
-	models := make(map[string]prompt.Local)
+	models := make(map[string]tokens.Local)
 	for model, dir := range n.settings.Index.Tokenizers {
-		m, err := localmodel.Open(dir)
+		m, err := localtokens.Open(dir)
 		if err != nil {
 			return nil, fmt.Errorf("--tokenizer %s: %w", dir, err)
 		}
 		models[model] = m
 		n.checkOrder(model, m)
 	}
-	c.Local = func(model string) prompt.Local {
+	c.Local = func(model string) tokens.Local {
 		if own := models[model]; own != nil {
 			return own
 		}
 		return models[""]
 	}
-	return prompt.New(c)
+	return tokens.New(c)
 }
 
 // checkOrder warns where prompts are named in another order than the model's template prints.
-func (n *Node) checkOrder(model string, m *localmodel.Model) {
+func (n *Node) checkOrder(model string, m *localtokens.Model) {
 	printed, err := m.Order()
 	if err != nil || model == "" {
 		return
@@ -97,23 +97,23 @@ func (n *Node) checkOrder(model string, m *localmodel.Model) {
 }
 
 // published are the backends whose events this node is to read.
-func (n *Node) published() []readers.Backend {
-	var list []readers.Backend
+func (n *Node) published() []events.Backend {
+	var list []events.Backend
 	for _, facts := range n.pool.All() {
 		b := n.pool.Of(facts)
 		if b == nil {
 			continue
 		}
 		c := b.Config()
-		events := n.settings.Index.EventsOf(c.ID, c.Events)
-		if events == "" || facts.Standing() == router.Starting {
+		spec := n.settings.Index.EventsOf(c.ID, c.Events)
+		if spec == "" || facts.Standing() == router.Starting {
 			continue
 		}
 		host := ""
 		if u, err := url.Parse(c.URL); err == nil {
 			host = u.Hostname()
 		}
-		list = append(list, readers.Backend{ID: c.ID, Incarnation: facts, Host: host, Events: events, Do: asker(b)})
+		list = append(list, events.Backend{ID: c.ID, Incarnation: facts, Host: host, Events: spec, Do: asker(b)})
 	}
 	return list
 }
@@ -135,7 +135,7 @@ func asker(b *backend.Backend) func(ctx context.Context, method, target string) 
 }
 
 // openSource opens a source of the index, which peers are told of where there are any.
-func (n *Node) openSource(id string, rank int) (readers.Source, error) {
+func (n *Node) openSource(id string, rank int) (events.Source, error) {
 	slot, model, ok := n.slotOf(id)
 	if !ok {
 		return nil, fmt.Errorf("open source of %s: %w", id, backend.ErrUnknown)
@@ -257,7 +257,7 @@ func (n *Node) testTokenizers(ctx context.Context) {
 }
 
 // enginesOf are the backends of a covered model that answer.
-func (n *Node) enginesOf(model string) (engines []prompt.Engine) {
+func (n *Node) enginesOf(model string) (engines []tokens.Engine) {
 	members, _ := n.pool.Model(model)
 	if !slices.ContainsFunc(members, (*router.Backend).Precise) {
 		return nil
@@ -271,7 +271,7 @@ func (n *Node) enginesOf(model string) (engines []prompt.Engine) {
 }
 
 // testTokenizer tests one model, and says what came of it where that is news.
-func (n *Node) testTokenizer(ctx context.Context, model string, engines []prompt.Engine, said map[string]string) {
+func (n *Node) testTokenizer(ctx context.Context, model string, engines []tokens.Engine, said map[string]string) {
 	report := n.prompts.SelfTest(ctx, model, engines)
 	text := fmt.Sprintf("%+v", report)
 	if ctx.Err() != nil || said[model] == text {

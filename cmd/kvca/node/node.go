@@ -21,8 +21,8 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
 	"kvca/proxy/dns"
-	"kvca/proxy/engine/prompt"
-	"kvca/proxy/engine/readers"
+	"kvca/proxy/engine/events"
+	"kvca/proxy/engine/tokens"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -52,9 +52,9 @@ type Node struct {
 	services  proxy.Services // of the proxy, filled as they are opened
 	health    http.Handler   // answers /healthz and /readyz, whoever asks
 	index     *kvindex.Index
-	prompts   *prompt.Service
+	prompts   *tokens.Service
 	knowledge *kvlookup.Client
-	reader    *readers.Reader
+	reader    *events.Reader
 	engines   []*embedded
 
 	keeper *discovery.Reconciler // nil where backends are not looked for

@@ -1,0 +1,197 @@
+package events
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"kvca/proxy/engine/feed"
+	"kvca/state/kvindex"
+)
+
+// subscription is one backend that is read.
+type subscription struct {
+	reader  *Reader
+	backend Backend
+	cancel  context.CancelFunc
+	done    chan struct{}
+
+	mu      sync.Mutex // guards what follows
+	problem string     // why there are no feeds
+	feeds   []rankFeed
+}
+
+// rankFeed is a feed with its source.
+type rankFeed struct {
+	*feed.Feed
+	rank    int
+	replay  bool
+	source  Source
+	backoff *resyncBackoff // guarded by the reading's mu
+}
+
+// run reads until ctx ends: first where, then what.
+func (g *subscription) run(ctx context.Context) {
+	log := g.reader.cfg.Logger.With("backend", g.backend.ID)
+	for wait := firstPause; ; wait = min(2*wait, lastPause) {
+		err := g.open(ctx)
+		if err == nil {
+			break
+		}
+		if g.setProblem(err.Error()) {
+			log.Warn("kv cache events can't be read", "error", err)
+		}
+		if !pause(ctx, wait) {
+			return
+		}
+	}
+	g.setProblem("")
+	g.runFeeds(ctx)
+}
+
+// setProblem says what is wrong, and whether that is news.
+func (g *subscription) setProblem(problem string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	was := g.problem
+	g.problem = problem
+	return was != problem
+}
+
+// open makes a feed and a source for each rank, or none at all.
+func (g *subscription) open(ctx context.Context) error {
+	specs, err := g.backend.specs(ctx)
+	if err != nil {
+		return err
+	}
+	var feeds []rankFeed
+	for _, spec := range specs {
+		f, err := g.openOne(spec)
+		if err != nil {
+			closeAll(feeds)
+			return err
+		}
+		feeds = append(feeds, f)
+	}
+	g.mu.Lock()
+	g.feeds = feeds
+	g.mu.Unlock()
+	return nil
+}
+
+func (g *subscription) openOne(spec feed.Spec) (rankFeed, error) {
+	source, err := g.reader.cfg.Open(g.backend.ID, spec.Rank)
+	if err != nil {
+		return rankFeed{}, err
+	}
+	f, err := feed.New(feed.Config{
+		Endpoint: spec.Endpoint, Bind: spec.Bind, Replay: spec.Replay, Topic: spec.Topic, Rank: spec.Rank, Sink: source,
+		Dial: g.reader.cfg.Dial, Logger: g.reader.cfg.Logger.With("backend", g.backend.ID),
+	})
+	if err != nil {
+		source.Close()
+		return rankFeed{}, err
+	}
+	return rankFeed{f, spec.Rank, spec.Replay != "", source, new(resyncBackoff)}, nil
+}
+
+// runFeeds runs the feeds until ctx ends; then what they told is forgotten.
+func (g *subscription) runFeeds(ctx context.Context) {
+	var work sync.WaitGroup
+	for _, f := range g.feeds {
+		work.Go(func() {
+			if err := f.Run(ctx); err != nil && !errors.Is(err, context.Canceled) {
+				g.setProblem(err.Error())
+				g.reader.cfg.Logger.Warn("kv cache events are not read any more", "backend", g.backend.ID, "rank", f.rank, "error", err)
+			}
+		})
+	}
+	work.Wait()
+	<-ctx.Done()
+	closeAll(g.feeds)
+}
+
+func closeAll(feeds []rankFeed) {
+	for _, f := range feeds {
+		f.source.Close()
+	}
+}
+
+// publishProblems passes on what is wrong with each feed.
+func (g *subscription) publishProblems() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, f := range g.feeds {
+		status, held := f.Status(), f.source.Stats()
+		f.source.SetProblem(cmp.Or(g.problem, status.Problem, indexFullProblem(&held)))
+	}
+}
+
+func (g *subscription) expect() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	// It is not known which rank answered, and a rank without requests has nothing to publish.
+	if len(g.feeds) > 1 && slices.ContainsFunc(g.feeds, func(f rankFeed) bool { return f.Status().Batches > 0 }) {
+		return
+	}
+	for _, f := range g.feeds {
+		f.Expect()
+	}
+}
+
+func (g *subscription) void() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, f := range g.feeds {
+		if !f.replay {
+			f.Void()
+		}
+	}
+}
+
+// Status is one rank of a backend that is read, or a backend of which it is not
+// known yet where to read.
+type Status struct {
+	Backend string
+	Rank    int
+	// Problem says what an operator should look at, empty for nothing.
+	Problem string
+	// Feed is the event stream, Held what it came to.
+	Feed feed.Status
+	Held kvindex.SourceStats
+}
+
+// Status lists what is read, by backend and rank.
+func (r *Reader) Status() []Status {
+	r.mu.Lock()
+	all := make([]*subscription, 0, len(r.subscriptions))
+	for _, one := range r.subscriptions {
+		all = append(all, one)
+	}
+	r.mu.Unlock()
+	var list []Status
+	for _, one := range all {
+		list = append(list, one.status()...)
+	}
+	slices.SortFunc(list, func(a, b Status) int {
+		return cmp.Or(cmp.Compare(a.Backend, b.Backend), cmp.Compare(a.Rank, b.Rank))
+	})
+	return list
+}
+
+func (g *subscription) status() []Status {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if len(g.feeds) == 0 {
+		return []Status{{Backend: g.backend.ID, Problem: cmp.Or(g.problem, "it is being found out where its events are"), Feed: feed.Status{State: "connecting"}}}
+	}
+	var list []Status
+	for _, f := range g.feeds {
+		s := Status{Backend: g.backend.ID, Rank: f.rank, Feed: f.Status(), Held: f.source.Stats()}
+		s.Problem = cmp.Or(g.problem, s.Feed.Problem, indexFullProblem(&s.Held))
+		list = append(list, s)
+	}
+	return list
+}

@@ -1,0 +1,42 @@
+package localtokens
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"kvca/proxy/engine/template/jinja"
+	"kvca/state/cbr"
+)
+
+// orderProbe is a request whose system text and tool are found again in the prompt.
+const orderProbe = `{"messages":[{"role":"system","content":"SYSTEM-TEXT"},{"role":"user","content":"Hello."}],
+	"tools":[{"type":"function","function":{"name":"TOOL-NAME","description":"A tool.","parameters":{"type":"object","properties":{}}}}]}`
+
+// Order is in which order the chat template prints tools and system text. The error says
+// why that can't be told.
+func (m *Model) Order() (cbr.Order, error) {
+	if m.noChat != nil {
+		return cbr.DefaultOrder, m.noChat
+	}
+	v, err := jinja.ReadJSON([]byte(orderProbe))
+	if err != nil {
+		return cbr.DefaultOrder, fmt.Errorf("read probe: %w", err)
+	}
+	chat := m.chat
+	if m.withTool != nil {
+		chat = m.withTool
+	}
+	prompt, err := chat.RenderRequest(v.(*jinja.Dict))
+	if err != nil {
+		return cbr.DefaultOrder, fmt.Errorf("render probe: %w", err)
+	}
+	system, tool := strings.Index(prompt, "SYSTEM-TEXT"), strings.Index(prompt, "TOOL-NAME")
+	switch {
+	case system < 0 || tool < 0:
+		return cbr.DefaultOrder, errors.New("the chat template prints no system text or no tools")
+	case system < tool:
+		return cbr.SystemFirst, nil
+	}
+	return cbr.ToolsFirst, nil
+}

@@ -1,0 +1,90 @@
+package tokens
+
+import (
+	"bytes"
+
+	"kvca/state/cbr"
+)
+
+// requirements are what a request holds that tokenizers, other than the engine's own
+// renderer, can't be told or don't know.
+type requirements struct {
+	media bool
+	// member is the last top-level member of that kind.
+	member string
+}
+
+// rendererOnlyFields are top-level members that change the prompt in ways only the engine
+// itself applies, if they are set.
+var rendererOnlyFields = map[string]bool{
+	"truncate_prompt_tokens": true, "prompt_embeds": true, "input_ids": true, "session_params": true, "suffix": true,
+}
+
+// mediaTypes are the content parts that are not text. vLLM also takes parts without
+// a type, which are what their member says.
+var mediaTypes = map[string]bool{
+	"image_url": true, "input_image": true, "image_embeds": true, "image_pil": true, "image": true,
+	"audio_url": true, "input_audio": true, "audio_embeds": true, "audio": true,
+	"video_url": true, "video": true, "prompt_embeds": true, "file": true, "input_file": true,
+}
+
+// messageLists names the member that holds an endpoint's messages.
+var messageLists = map[cbr.Endpoint]string{cbr.Chat: "messages", cbr.Messages: "messages", cbr.Responses: "input"}
+
+// inspect looks through a request. What can't be read has no traits: the engine
+// will say what is wrong with it.
+func inspect(endpoint cbr.Endpoint, body []byte) requirements {
+	var t requirements
+	w := walker{decoder(body)}
+	_ = w.members(func(name string) error {
+		switch {
+		case name == messageLists[endpoint] && name != "" && w.d.PeekKind() == '[':
+			t.media = false // of several, the last counts
+			return w.elements(func(int) error { return t.scanMessage(w) })
+		case rendererOnlyFields[name] && !w.null():
+			t.member = name
+		case rendererOnlyFields[name]:
+			return nil
+		case name == "kv_transfer_params":
+			value, err := w.d.ReadValue()
+			if bytes.Contains(value, []byte(`"prompt_token_ids"`)) {
+				t.member = name
+			}
+			return err
+		}
+		return w.d.SkipValue()
+	})
+	return t
+}
+
+func (t *requirements) scanMessage(w walker) error {
+	if w.d.PeekKind() != '{' {
+		return w.d.SkipValue()
+	}
+	return w.members(func(name string) error {
+		if (name == "content" || name == "output") && w.d.PeekKind() == '[' {
+			return w.elements(func(int) error { return t.scanPart(w) })
+		}
+		return w.d.SkipValue()
+	})
+}
+
+func (t *requirements) scanPart(w walker) error {
+	if w.d.PeekKind() != '{' { // a string, which is text
+		return w.d.SkipValue()
+	}
+	return w.members(func(name string) error {
+		t.media = t.media || mediaTypes[name]
+		if name == "content" && w.d.PeekKind() == '[' { // of a tool's result
+			return w.elements(func(int) error { return t.scanPart(w) })
+		}
+		if name != "type" || w.d.PeekKind() != '"' {
+			return w.d.SkipValue()
+		}
+		kind, err := w.d.ReadToken()
+		if err == nil {
+			t.media = t.media || mediaTypes[kind.String()]
+		}
+		return err
+	})
+}

@@ -1,0 +1,169 @@
+package tokens
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/state/cbr"
+)
+
+// method is a way of finding tokens, in the order in which they are tried.
+type method int
+
+const (
+	methodRender method = iota
+	methodTokenize
+	methodLlamaCPP
+	methodTGI
+	methodLocal
+
+	chatMethods // how many there are for chats and completions
+)
+
+// The agents' APIs have one way each, their own render endpoint. An engine may lack these and
+// still render chats, so they have a state of their own. Self-tests leave them out: there is
+// nothing to compare them with.
+const (
+	methodRenderMessages = chatMethods + iota
+	methodRenderResponses
+	allMethods
+)
+
+var agentMethods = map[cbr.Endpoint]method{cbr.Messages: methodRenderMessages, cbr.Responses: methodRenderResponses}
+
+func (w method) renders() bool { return w == methodRender || w >= chatMethods }
+
+var methodNames = [allMethods]string{"render", "tokenize", "llamacpp", "tgi", "local", "render_messages", "render_responses"}
+
+func (w method) String() string { return methodNames[w] }
+
+// source is what an Answer calls the way.
+func (w method) source() string {
+	switch w {
+	case methodRender, methodRenderMessages, methodRenderResponses:
+		return FromRender
+	case methodLocal:
+		return FromLocal
+	}
+	return FromTokenize
+}
+
+// methodState is what is known of a way for one model. The model's lock guards all
+// but epoch.
+type methodState struct {
+	works   bool      // it has answered, and not been absent since
+	absent  time.Time // when it is tried again, zero if it is not known to be absent
+	dropped bool      // found wrong; until a self-test finds it right
+	proven  bool      // local only: a self-test found it equal to the engine's
+	problem string    // why it is not used, for people
+	failed  int       // calls since one that worked
+	failure string    // the last of them
+	// epoch counts how often the way has been thrown out.
+	epoch atomic.Uint32
+}
+
+// model is what is known of the ways for one model.
+type model struct {
+	mu      sync.Mutex
+	methods [allMethods]methodState
+}
+
+// plan lists the ways to try for a request, the best first. A way whose absence is
+// long ago is in it again, for this one request: others wait for what comes of it.
+func (m *model) plan(endpoint cbr.Endpoint, now time.Time, retry time.Duration, local bool, p Preference) []method {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var list []method
+	if own, ok := agentMethods[endpoint]; !ok {
+		list = m.order(now, local, p)
+	} else if !now.Before(m.methods[own].absent) {
+		list = []method{own}
+	}
+	for _, w := range list {
+		if s := &m.methods[w]; !s.absent.IsZero() {
+			s.absent = now.Add(retry)
+		}
+	}
+	return list
+}
+
+// order lists the ways that may be used, the best first. The lock is held.
+func (m *model) order(now time.Time, local bool, p Preference) []method {
+	l := &m.methods[methodLocal]
+	local = local && !l.dropped && (l.proven || p == PreferLocal)
+	list := make([]method, 0, chatMethods)
+	if local && p != PreferEngine {
+		list = append(list, methodLocal)
+	}
+	for w := range methodLocal {
+		s := &m.methods[w]
+		if !s.dropped && !now.Before(s.absent) {
+			list = append(list, w)
+		}
+	}
+	if local && p == PreferEngine {
+		list = append(list, methodLocal)
+	}
+	return list
+}
+
+// mismatchProblem is the problem of a way that was thrown out, empty if none was.
+func (m *model) mismatchProblem() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for w := range m.methods {
+		if s := &m.methods[w]; s.dropped {
+			return method(w).String() + ": " + s.problem
+		}
+	}
+	return ""
+}
+
+func (m *model) works(w method) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.methods[w].works
+}
+
+func (m *model) markWorking(w method) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := &m.methods[w]
+	s.works, s.absent = true, time.Time{}
+	s.failed, s.failure = 0, ""
+	if !s.dropped {
+		s.problem = ""
+	}
+}
+
+// recordFailure counts a call that came to nothing, though the way is there.
+func (m *model) recordFailure(w method, why string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := &m.methods[w]
+	s.failed++
+	s.failure = why
+}
+
+func (m *model) markAbsent(w method, until time.Time, why string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := &m.methods[w]
+	s.works, s.absent = false, until
+	if !s.dropped {
+		s.problem = why
+	}
+}
+
+// drop throws a way out, and with it all that it found.
+func (s *methodState) drop(problem string) {
+	s.dropped, s.proven, s.problem = true, false, problem
+	s.epoch.Add(1)
+}
+
+// restore takes a way in again.
+func (s *methodState) restore() {
+	s.dropped, s.problem, s.absent = false, "", time.Time{}
+	s.failed, s.failure = 0, ""
+}

@@ -1,0 +1,90 @@
+package tokens
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+)
+
+// Report is how a model's tokens are found.
+type Report struct {
+	Model string
+	// Method is the way that requests take: render, tokenize, llamacpp, tgi or local;
+	// empty if none has answered yet.
+	Method string
+	// Problem says why there is none.
+	Problem string
+	Methods []MethodReport
+}
+
+// MethodReport is what is known of one way.
+type MethodReport struct {
+	Method string
+	// State is ready, untested, absent, mismatch, unproven (local: not held against an
+	// engine yet) or none (local: the model has no files).
+	State string
+	// Problem says, beside the state, why it is not ready, what was not tested, and how its last calls
+	// failed where several did since one that worked.
+	Problem string
+}
+
+// Report says how a model's tokens are found now.
+func (s *Service) Report(model string) Report { return s.report(model, time.Now()) }
+
+// report says which way the next request of a model takes, and what each is.
+func (s *Service) report(name string, now time.Time) Report {
+	m := s.model(name)
+	local := s.cfg.Local(name) != nil
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	r := Report{Model: name}
+	for w := range m.methods {
+		if one := m.methods[w].report(method(w), now, local); method(w) < chatMethods || one.State != "untested" || one.Problem != "" {
+			r.Methods = append(r.Methods, one)
+		}
+	}
+	for _, w := range m.order(now, local, s.cfg.Preference) {
+		if m.methods[w].works || w == methodLocal {
+			r.Method = w.String()
+			break
+		}
+	}
+	if r.Method == "" {
+		r.Problem = "no way of finding tokens has answered"
+	}
+	return r
+}
+
+// fewFailures are no problem: a request may be to blame.
+const fewFailures = 2
+
+// failures says how the last calls failed, empty where they did not.
+func (s *methodState) failures() string {
+	if s.failed <= fewFailures {
+		return ""
+	}
+	return fmt.Sprintf("the last %d calls failed: %s", s.failed, s.failure)
+}
+
+func (s *methodState) report(w method, now time.Time, local bool) MethodReport {
+	r := MethodReport{Method: w.String(), Problem: s.problem}
+	switch {
+	case w == methodLocal && !local:
+		r.State, r.Problem = "none", ""
+	case s.dropped:
+		r.State = "mismatch"
+	case now.Before(s.absent):
+		r.State = "absent"
+	case w == methodLocal && !s.proven:
+		r.State = "unproven"
+	case s.works:
+		r.State = "ready"
+	default:
+		r.State = "untested"
+	}
+	switch r.State {
+	case "ready", "untested", "unproven":
+		r.Problem = cmp.Or(s.failures(), r.Problem)
+	}
+	return r
+}

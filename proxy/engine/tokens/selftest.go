@@ -1,0 +1,165 @@
+package tokens
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+)
+
+// trial is what a way made of the probes.
+type trial struct {
+	ids     [][]uint32 // by probe, nil where the engine would not
+	absent  error      // it has no such way
+	err     error      // it could not be tried
+	skipped string     // the probes that it would not
+}
+
+func (t *trial) ok() bool { return t.absent == nil && t.err == nil }
+
+// SelfTest asks for the tokens of a few probes by every way, and takes those that
+// agree: with the engine's renderer, or where there is none with the first of its
+// tokenizers. A way that was thrown out is taken in again if it agrees. It returns
+// within Config.SelfTestTimeout, of which each way has its share.
+func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) Report {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.ctx, cancel)()
+	m := s.model(name)
+	var trials [chatMethods]*trial
+	reference := chatMethods
+	for w := range chatMethods {
+		if w == methodLocal && s.cfg.Local(name) == nil || (w == methodLlamaCPP || w == methodTGI) && reference != chatMethods {
+			continue // there is no such way, or no need to look for it
+		}
+		trials[w] = s.runTrial(ctx, w, name, engines)
+		if w != methodLocal && trials[w].ok() && (reference == chatMethods || m.isDropped(reference) && !m.isDropped(w)) {
+			reference = w
+		}
+	}
+	m.applyTrials(trials, reference, time.Now().Add(s.cfg.RetryAfter))
+	return s.report(name, time.Now())
+}
+
+// runTrial asks one way for all probes.
+func (s *Service) runTrial(ctx context.Context, w method, name string, engines []Engine) *trial {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.SelfTestTimeout/time.Duration(chatMethods))
+	defer cancel()
+	t := &trial{ids: make([][]uint32, len(probes))}
+	for i := range probes {
+		p := &probes[i]
+		f := &flight{modelName: name, endpoint: p.endpoint, body: p.body(name), limit: 1 << 16, engines: engines[:min(len(engines), maxEnginesAsked)]}
+		got, err := s.callMethod(ctx, w, f)
+		switch {
+		case err == nil:
+			t.ids[i] = got.tokens
+		case i == 0 && w != methodLocal && isUnsupported(err, false):
+			t.absent = err
+			return t
+		case i > 0 && isRefusal(err) || w == methodLocal:
+			t.skipped += fmt.Sprintf("; not tested: %s (%v)", p.name, err)
+		default:
+			t.err = fmt.Errorf("probe %s: %w", p.name, err)
+			return t
+		}
+	}
+	return t
+}
+
+// isRefusal reports whether an engine would not answer such a request. Some say so
+// with a 500 (llama.cpp's, of tools that it was not started for).
+func isRefusal(err error) bool {
+	var s *statusError
+	return errors.As(err, &s) && s.status <= http.StatusInternalServerError || errors.Is(err, errNoTokens)
+}
+
+// compare compares two ways by the probes that both took, and returns what is
+// wrong; compared is how many there were.
+func (t *trial) compare(reference *trial) (problem string, compared int) {
+	for i, want := range reference.ids {
+		got := t.ids[i]
+		if want == nil || got == nil {
+			continue
+		}
+		compared++
+		if problem == "" && !slices.Equal(got, want) {
+			problem = "probe " + probes[i].name + ": " + firstDifference(got, want)
+		}
+	}
+	return problem, compared
+}
+
+// applyTrials takes the trials' outcome over.
+func (m *model) applyTrials(trials [chatMethods]*trial, reference method, retry time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for w, t := range trials {
+		s := &m.methods[w]
+		switch {
+		case t == nil:
+		case t.absent != nil:
+			s.works, s.absent, s.problem = false, retry, t.absent.Error()
+		case t.err != nil:
+			s.setProblem(t.err.Error())
+		case reference == chatMethods: // a local way, with nothing to hold it against
+			s.setProblem("no engine to hold it against" + t.skipped)
+		default:
+			problem, compared := t.compare(trials[reference])
+			s.applyTrial(method(w), t, problem, compared == 0 || method(w) == methodLocal && compared < reference.probesAnswered(trials))
+		}
+	}
+}
+
+// probesAnswered is how many probes the reference took.
+func (w method) probesAnswered(trials [chatMethods]*trial) (n int) {
+	for _, ids := range trials[w].ids {
+		if ids != nil {
+			n++
+		}
+	}
+	return n
+}
+
+// applyTrial of one way: what is not the same is thrown out; a local way has to take
+// every probe that the engine took.
+func (s *methodState) applyTrial(w method, t *trial, problem string, short bool) {
+	switch {
+	case problem != "":
+		s.drop(problem)
+	case short:
+		s.proven = false
+		s.setProblem("not comparable" + t.skipped)
+	default:
+		s.restore()
+		s.works, s.proven = true, w == methodLocal
+		if t.skipped != "" {
+			s.problem = t.skipped[2:]
+		}
+	}
+}
+
+// setProblem says why a way was not tested, unless it has a graver problem.
+func (s *methodState) setProblem(problem string) {
+	if !s.dropped {
+		s.problem = problem
+	}
+}
+
+func (m *model) isDropped(w method) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.methods[w].dropped
+}
+
+// firstDifference says where two lists of tokens part, for people.
+func firstDifference(got, want []uint32) string {
+	n := min(len(got), len(want))
+	for i := range n {
+		if got[i] != want[i] {
+			return fmt.Sprintf("token %d is %d, the engine's %d", i, got[i], want[i])
+		}
+	}
+	return fmt.Sprintf("%d tokens, the engine's %d", len(got), len(want))
+}
