@@ -89,7 +89,7 @@ func TestTokenForReadingChangesNothing(t *testing.T) {
 	n := &Node{log: slog.New(slog.DiscardHandler), settings: onItsOwn(t, map[string][]string{
 		"admin-token-file": {simtest.WriteFile(t, "admin.token", adminSecret+"\n")}, "admin-read-token-file": {simtest.WriteFile(t, "read.token", reading+"\n")},
 	})}
-	h, err := n.guard(letsIn)
+	h, err := n.protectAdmin(letsIn)
 	if err != nil {
 		t.Fatal(err)
 	}

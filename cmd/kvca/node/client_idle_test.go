@@ -10,7 +10,7 @@ import (
 func TestIdleConnectionsAreClosedAfterClientIdle(t *testing.T) {
 	r := run(t, map[string][]string{"client-idle": {"1s"}})
 	for _, request := range []string{"", "GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n"} {
-		conn, err := net.Dial("tcp", r.front.of("listen").Addr().String())
+		conn, err := net.Dial("tcp", r.listeners.byFlag("listen").Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}

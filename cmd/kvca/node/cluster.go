@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
-	"sync"
 	"sync/atomic"
-	"syscall"
 
 	"kvca/cluster"
 	"kvca/cluster/agent"
@@ -27,35 +25,33 @@ import (
 	"kvca/router"
 )
 
-// peers is the node's part in its cluster. Its sockets are open from the
-// beginning: it has to be run, or closed.
+// peers is the node's cluster membership. Its sockets are open from the start, so it must be run or
+// closed.
 type peers struct {
 	*cluster.Cluster
 	quotas *limits.Quotas
 	queue  *limits.QueueTransport
 	kvsync *kvsync.Service
-	fleet  *fleet
+	fleet  *poolAdapter
 	link   string // where its links are accepted
-	// watches look at files of secrets until their context ends.
-	watches []func(context.Context)
-	ran     atomic.Bool
+	ran    atomic.Bool
 }
 
-// openPeers makes the node's part in its cluster, if it is to have one.
+// openPeers opens the cluster's ports, unless gossip is off.
 func (n *Node) openPeers() error {
 	c := &n.settings.Cluster
 	if c.Gossip == "" {
 		return nil
 	}
-	p := &peers{fleet: new(fleet)}
-	keys, tls, err := p.openSecrets(n)
+	p := &peers{fleet: new(poolAdapter)}
+	keys, tls, err := n.openSecrets()
 	if err != nil {
 		return err
 	}
 	if c.AgentsOnly {
 		keys = newUnsharedKey()
 	}
-	agents, err := p.openAgents(n)
+	agents, err := n.openAgents()
 	if err != nil {
 		return err
 	}
@@ -65,7 +61,7 @@ func (n *Node) openPeers() error {
 	}
 	l, err := net.Listen("tcp", c.Link)
 	if err != nil {
-		return taken("link", err)
+		return listenError("link", err)
 	}
 	p.link = l.Addr().String()
 	s := n.settings
@@ -75,25 +71,25 @@ func (n *Node) openPeers() error {
 	s.Router.Sessions = sessions
 	p.Cluster, err = cluster.New(cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
-		Gossip: gossip, Link: l, Advertise: advertise, Join: c.Join, Resolver: n.names,
+		Gossip: gossip, Link: l, Advertise: advertise, Join: c.Join, Resolver: n.resolver,
 		MixedBlockSizes: c.MixedBlockSizes, LearnBackends: s.LearnsBackends(), OwnerBudget: c.OwnerBudget,
 		Settings: s.ComparedWithPeers(),
-		Client:   n.shown("listen"), Admin: n.shown("admin"),
+		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
 		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, sessions},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
 	if err != nil {
 		l.Close()
-		return taken("gossip", err)
+		return listenError("gossip", err)
 	}
 	n.peers = p
 	return nil
 }
 
-// openSecrets reads what the cluster's ports are protected by. Where there are
-// certificates they are for the links, and the secret for gossip.
-func (p *peers) openSecrets(n *Node) (keys member.KeySource, tls link.TLS, err error) {
+// openSecrets loads the keys for gossip and links. Certificates, if given, replace the secret for
+// links.
+func (n *Node) openSecrets() (keys member.KeySource, tls link.TLS, err error) {
 	c := &n.settings.Cluster
 	if c.SecretFile != "" {
 		source, err := secret.Open(c.SecretFile, n.log)
@@ -101,7 +97,7 @@ func (p *peers) openSecrets(n *Node) (keys member.KeySource, tls link.TLS, err e
 			return nil, nil, fmt.Errorf("--cluster-secret-file: %w", err)
 		}
 		keys, tls = source, source
-		p.watches = append(p.watches, func(ctx context.Context) { source.Run(ctx, nil) })
+		n.fileWatchers = append(n.fileWatchers, func(ctx context.Context) { source.Run(ctx, nil) })
 	}
 	if c.CertFile != "" {
 		certs, err := secret.Certificates(c.CertFile, c.KeyFile, c.CAFile, n.log)
@@ -109,13 +105,13 @@ func (p *peers) openSecrets(n *Node) (keys member.KeySource, tls link.TLS, err e
 			return nil, nil, fmt.Errorf("--cluster-cert: %w", err)
 		}
 		tls = certs
-		p.watches = append(p.watches, certs.Run)
+		n.fileWatchers = append(n.fileWatchers, certs.Run)
 	}
 	return keys, tls, nil
 }
 
-// openAgents reads the agents that may describe backends here; nil for none.
-func (p *peers) openAgents(n *Node) (func() agent.Credentials, error) {
+// openAgents follows the agents file and returns a getter for its credentials, or nil without one.
+func (n *Node) openAgents() (func() agent.Credentials, error) {
 	file := n.settings.Cluster.AgentsFile
 	if file == "" {
 		return nil, nil
@@ -135,33 +131,14 @@ func (p *peers) openAgents(n *Node) (func() agent.Credentials, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--agents-file: %w", err)
 	}
-	p.watches = append(p.watches, watch)
+	n.fileWatchers = append(n.fileWatchers, watch)
 	return func() agent.Credentials { return *now.Load() }, nil
-}
-
-// taken explains an address that can't be opened. Who ran two nodes on one host before
-// there were ports of the cluster has to be told of them.
-func taken(flag string, err error) error {
-	inUse := errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) // memberlist gives the text alone
-	switch {
-	case !inUse:
-	case flag != "gossip" && flag != "link":
-		return fmt.Errorf("open --%s: %w: another program has it, perhaps another node: want another port", flag, err)
-	default:
-		return fmt.Errorf("open --%s: %w: want --gossip and --link of its own for each node of a host, or --gossip off", flag, err)
-	}
-	return fmt.Errorf("open --%s: %w", flag, err)
 }
 
 // run takes part in the cluster until ctx ends.
 func (p *peers) run(ctx context.Context) error {
 	if p.ran.Swap(true) {
-		return nil // closed before its turn came
-	}
-	var work sync.WaitGroup
-	defer work.Wait()
-	for _, watch := range p.watches {
-		work.Go(func() { watch(ctx) })
+		return nil // already closed
 	}
 	if err := p.Run(ctx); err != nil {
 		return fmt.Errorf("cluster: %w", err)
@@ -169,24 +146,24 @@ func (p *peers) run(ctx context.Context) error {
 	return nil
 }
 
-// close gives back what a node that was not run has opened.
+// close releases the sockets of a cluster that never ran.
 func (p *peers) close() {
 	if p.ran.Swap(true) {
 		return
 	}
 	over, cancel := context.WithCancel(context.Background())
 	cancel()
-	_ = p.Run(over) // it ends at once, with nothing to tell
+	_ = p.Run(over) // returns at once
 }
 
-// leave says goodbye, once nothing is held here any more.
+// leave announces the node's departure. Call it after the last request has ended.
 func (p *peers) leave() {
 	ctx, cancel := context.WithTimeout(context.Background(), leaveGrace)
 	defer cancel()
 	p.Leave(ctx)
 }
 
-// Added has every node add a backend.
+// Added tells all nodes to add a backend.
 func (p *peers) Added(c backend.Config) error {
 	return p.Cluster.Added(cluster.Backend{
 		ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Zone: c.Zone, Events: c.Events,
@@ -224,7 +201,7 @@ func (p *peers) Status() proxy.ClusterStatus {
 	}
 }
 
-// quotas hold the limits of tenants, over all nodes where there are several.
+// quotas returns the tenants' rate limiter: cluster-wide if there are peers.
 func (n *Node) quotas() tenant.Quotas {
 	if n.peers == nil {
 		return tenant.NewLocal(n.settings.Router.Now)
@@ -246,14 +223,13 @@ func (n *Node) routerLocations() router.Locations {
 	return n.peers.Locations()
 }
 
-// openPool makes the pool, which tells the router what it finds, and the cluster
-// where there is one.
+// openPool creates the backend pool and connects it to the router and the cluster.
 func (n *Node) openPool() (*backend.Pool, error) {
 	if n.peers == nil {
-		return backend.NewPool(n.settings.Pool, ownSlots{n.router, n.reader})
+		return backend.NewPool(n.settings.Pool, localRegistry{n.router, n.reader})
 	}
 	n.settings.Pool.OnChange = n.peers.FleetChanged
-	pool, err := backend.NewPool(n.settings.Pool, slots{n.router, n.peers.Cluster, n.reader})
+	pool, err := backend.NewPool(n.settings.Pool, clusterRegistry{n.router, n.peers.Cluster, n.reader})
 	n.peers.fleet.pool = pool
 	return pool, err
 }

@@ -7,57 +7,54 @@ import (
 	"time"
 )
 
-// Bounds of a shutdown beyond what the operator sets: how long handlers have to
-// return once their connections are cut, peers to be told, and scrapers to finish.
+// Fixed shutdown timeouts: for handlers whose connections were closed, for admin requests, and for
+// leaving the cluster.
 const (
 	handlerGrace = 5 * time.Second
 	adminGrace   = time.Second
 	leaveGrace   = 2 * time.Second
 )
 
-// drain takes the node out of service: it says so, gives load balancers time to
-// notice, lets requests end, and cuts what has not ended in time. Then nothing is
-// held here any more, and it leaves its cluster. The admin API answers until that is
-// over.
+// drain fails readiness, waits for load balancers to notice, lets requests finish or cuts them off,
+// and leaves the cluster. The admin API stays up until the end.
 func (n *Node) drain(failed <-chan error) {
 	n.draining.Store(true)
-	s := n.live.Load()
+	s := n.current.Load()
 	n.log.Info("draining", "delay", s.DrainDelay, "timeout", s.DrainTimeout, "in_flight", n.proxy.InFlight())
 	if s.DrainDelay > 0 {
 		delay := time.NewTimer(s.DrainDelay)
 		defer delay.Stop()
 		select {
 		case <-delay.C:
-		case <-failed: // nobody is served any more
+		case <-failed: // a listener failed, so there is no point in waiting
 		}
 	}
 	n.drainClients(s.DrainTimeout)
 	if n.peers != nil {
 		n.peers.leave()
 	}
-	_ = shutdown(n.front.of("admin").server, adminGrace) // Close cuts what is left
+	_ = shutdown(n.listeners.byFlag("admin").server, adminGrace) // Close cuts what is left
 	n.log.Info("drained")
 }
 
-// drainClients lets the requests on all listeners of clients end, at the same time,
-// and cuts what has not ended in time. Server.Shutdown knows nothing of WebSockets,
-// the visitors do.
+// drainClients shuts down all client listeners in parallel and cuts off requests after limit. It
+// also waits for handlers, because Server.Shutdown ignores WebSockets.
 func (n *Node) drainClients(limit time.Duration) {
 	end := time.Now().Add(limit)
 	var ending sync.WaitGroup
-	for _, l := range n.front.listeners {
+	for _, l := range n.listeners.all {
 		if l.flag == "admin" {
 			continue
 		}
 		ending.Go(func() {
 			err := shutdown(l.server, limit)
-			if err == nil && l.visitors.wait(time.Until(end)) {
+			if err == nil && l.handlers.wait(time.Until(end)) {
 				return
 			}
 			n.log.Warn("requests cut", "listener", l.flag, "in_flight", n.proxy.InFlight(), "timeout", limit)
 			l.server.Close()
 			n.proxy.CutSockets()
-			l.visitors.wait(handlerGrace)
+			l.handlers.wait(handlerGrace)
 		})
 	}
 	ending.Wait()
@@ -69,40 +66,38 @@ func shutdown(s *http.Server, limit time.Duration) error {
 	return s.Shutdown(ctx)
 }
 
-// visitors counts requests in their handlers. net/http waits for connections,
-// not for handlers: after a cut they are still on their way out, and what they
-// use must not go before them.
-type visitors struct {
-	mu     sync.Mutex
-	inside int
-	empty  chan struct{} // closed when the last leaves; nil while nobody waits
+// inFlight counts running handlers. net/http waits only for connections, but handlers outlive a
+// closed connection and still use the node's parts.
+type inFlight struct {
+	mu      sync.Mutex
+	running int
+	empty   chan struct{} // closed when the count reaches 0; nil without waiters
 }
 
-// count makes a handler that counts its requests.
-func (v *visitors) count(h http.Handler) http.Handler {
+// track makes a handler that counts its requests.
+func (v *inFlight) track(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		v.mu.Lock()
-		v.inside++
+		v.running++
 		v.mu.Unlock()
-		defer v.leave()
+		defer v.done()
 		h.ServeHTTP(w, r)
 	})
 }
 
-func (v *visitors) leave() {
+func (v *inFlight) done() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.inside--; v.inside == 0 && v.empty != nil {
+	if v.running--; v.running == 0 && v.empty != nil {
 		close(v.empty)
 		v.empty = nil
 	}
 }
 
-// wait waits until nobody is inside, at most for limit, and reports whether that is
-// so.
-func (v *visitors) wait(limit time.Duration) bool {
+// wait reports whether all handlers returned within limit.
+func (v *inFlight) wait(limit time.Duration) bool {
 	v.mu.Lock()
-	if v.inside == 0 {
+	if v.running == 0 {
 		v.mu.Unlock()
 		return true
 	}

@@ -31,7 +31,7 @@ func TestBlocksGoWhenTheEventSocketStaysClosed(t *testing.T) {
 			Blocks []any
 		}
 		for end := time.Now().Add(20 * time.Second); page.Status != status || page.Count > 0 != hasBlocks || len(page.Blocks) != page.Count; time.Sleep(100 * time.Millisecond) {
-			resp, err := server.Client().Get("http://" + r.front.of("admin").Addr().String() + "/internal/kv-index")
+			resp, err := server.Client().Get("http://" + r.listeners.byFlag("admin").Addr().String() + "/internal/kv-index")
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -96,20 +96,19 @@ func followedFiles(t *testing.T, log io.Writer) []followed {
 
 	n := &Node{log: logger, settings: new(config.Settings)}
 	n.settings.Access.AdminTokenFile = simtest.WriteFile(t, "admin.token", "a-token-of-24-characters\n")
-	guarded, err := n.guard(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "let in") }))
+	guarded, err := n.protectAdmin(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "let in") }))
 	check(err)
-	add("admin token", n.settings.Access.AdminTokenFile, n.front.follows[0], func() string {
+	add("admin token", n.settings.Access.AdminTokenFile, n.fileWatchers[0], func() string {
 		r, w := httptest.NewRequest(http.MethodGet, "/metrics", nil), httptest.NewRecorder()
 		r.Header.Set("Authorization", "Bearer a-token-of-24-characters")
 		guarded.ServeHTTP(w, r)
 		return w.Body.String()
 	})
 
-	p := new(peers)
 	n.settings.Cluster.AgentsFile = simtest.WriteFile(t, "agents", "gpu-1 a-token-of-some-length a,b\n")
-	agents, err := p.openAgents(n)
+	agents, err := n.openAgents()
 	check(err)
-	add("agents", n.settings.Cluster.AgentsFile, p.watches[0], func() string { return strings.Join(agents().Names(), " ") })
+	add("agents", n.settings.Cluster.AgentsFile, n.fileWatchers[1], func() string { return strings.Join(agents().Names(), " ") })
 
 	file := simtest.WriteFile(t, "cluster.secret", "the secret of a cluster\n")
 	source, err := secret.Open(file, logger)

@@ -14,12 +14,12 @@ import (
 )
 
 // ClientURL is where clients reach the node.
-func (n *Node) ClientURL() string { return n.front.of("listen").url() }
+func (n *Node) ClientURL() string { return n.listeners.byFlag("listen").url() }
 
 // AdminURL is where the admin API is.
-func (n *Node) AdminURL() string { return n.front.of("admin").url() }
+func (n *Node) AdminURL() string { return n.listeners.byFlag("admin").url() }
 
-// GossipAddress is where peers find the node, off for one that has none.
+// GossipAddress is where peers join the node, or "off".
 func (n *Node) GossipAddress() string {
 	if n.peers == nil {
 		return config.Off
@@ -60,10 +60,10 @@ func (n *Node) SimulatedBackends() (list []backend.Config) {
 	return list
 }
 
-// meetTime bounds the wait for peers to find each other.
-const meetTime = 20 * time.Second
+// joinTimeout bounds the wait for peers to find each other.
+const joinTimeout = 20 * time.Second
 
-// WaitReady waits until the node takes requests, as one of that many.
+// WaitReady waits until the node is ready in a cluster of that many linked members.
 func (n *Node) WaitReady(ctx context.Context, members int) error {
 	select {
 	case <-n.started: // before that it would not know which backends to wait for
@@ -73,11 +73,11 @@ func (n *Node) WaitReady(ctx context.Context, members int) error {
 	if err := n.pool.WaitReady(ctx); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, meetTime, fmt.Errorf("no cluster of %d nodes within %v", members, meetTime))
+	ctx, cancel := context.WithTimeoutCause(ctx, joinTimeout, fmt.Errorf("no cluster of %d nodes within %v", members, joinTimeout))
 	defer cancel()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for !n.meets(members) {
+	for !n.readyWith(members) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -87,16 +87,15 @@ func (n *Node) WaitReady(ctx context.Context, members int) error {
 	return nil
 }
 
-// meets is whether the node is ready as one of that many that are linked.
-func (n *Node) meets(members int) bool {
+// readyWith reports whether the node is ready in a cluster of that many linked members.
+func (n *Node) readyWith(members int) bool {
 	if n.peers == nil {
 		return members == 1
 	}
 	return n.peers.Ready() && CountLinked(n.peers.Status().Members) == members
 }
 
-// CountLinked counts the members that route as one with the node whose view they are,
-// itself included.
+// CountLinked counts the live, linked members of a node's view, including the node itself.
 func CountLinked(members []proxy.Member) (n int) {
 	for _, m := range members {
 		if m.State == "alive" && (m.Link == "up" || m.Link == "self") {

@@ -1,13 +1,14 @@
 package node
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
+	"syscall"
 
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
@@ -15,17 +16,11 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// front is what stands between clients and the proxy: listeners, certificates and
-// keys.
-type front struct {
-	listeners []*listener
-	// opening is held where listeners are added, since those that are there serve.
-	opening sync.Mutex
-	tenants *tenant.Directory
-	// follows look at files until their context ends.
-	follows []func(context.Context)
-	// reloads read files now.
-	reloads []func() error
+// listenerSet holds the node's HTTP listeners.
+type listenerSet struct {
+	all []*listener
+	// mu guards the list during startup, when the first listeners already serve.
+	mu sync.Mutex
 }
 
 // maxListeners is how many addresses a node serves at most.
@@ -38,13 +33,13 @@ type listener struct {
 	tls      *listen.TLS // nil without
 	server   *http.Server
 	startup  *startupHandler // in front of what the node serves
-	visitors visitors
+	handlers inFlight
 	served   chan struct{} // closed when serving has ended
 }
 
-// openFront opens the listeners and reads what protects them.
-func (n *Node) openFront() error {
-	f, s := &n.front, n.settings
+// openListeners opens and starts serving the client, admin and trusted listeners.
+func (n *Node) openListeners() error {
+	f, s := &n.listeners, n.settings
 	metrics := listen.NewMetrics(n.metrics)
 	for _, l := range []struct {
 		flag, address string
@@ -61,27 +56,31 @@ func (n *Node) openFront() error {
 		if err != nil {
 			return err
 		}
-		f.opening.Lock()
-		f.listeners = append(f.listeners, one)
-		f.opening.Unlock()
+		f.mu.Lock()
+		f.all = append(f.all, one)
+		f.mu.Unlock()
 		one.start(n.failed, n.log)
 	}
-	if s.Access.KeysFile != "" {
-		var err error
-		if f.tenants, err = tenant.Open(s.Access.KeysFile, n.log); err != nil {
+	return nil
+}
+
+// openTenants reads the keys file, if there is one.
+func (n *Node) openTenants() (err error) {
+	if s := n.settings; s.Access.KeysFile != "" {
+		if n.tenants, err = tenant.Open(s.Access.KeysFile, n.log); err != nil {
 			return fmt.Errorf("--keys-file: %w", err)
 		}
-		if err = f.tenants.Register(n.metrics); err != nil {
+		if err = n.tenants.Register(n.metrics); err != nil {
 			return fmt.Errorf("--keys-file: %w", err)
 		}
-		f.follows, f.reloads = append(f.follows, f.tenants.Run), append(f.reloads, f.tenants.Reload)
-		n.services.Tenants = f.tenants
+		n.fileWatchers, n.onHangup = append(n.fileWatchers, n.tenants.Run), append(n.onHangup, n.tenants.Reload)
+		n.services.Tenants = n.tenants
 	}
 	return nil
 }
 
 func (n *Node) openListener(flag, address string, files config.TLSFiles, metrics *listen.Metrics) (*listener, error) {
-	f, s := &n.front, n.settings
+	f, s := &n.listeners, n.settings
 	l := &listener{flag: flag}
 	if files.Cert != "" {
 		t, err := listen.NewTLS(listen.TLSConfig{Listener: flag, CertFile: files.Cert, KeyFile: files.Key, ClientCAFile: files.ClientCA, Metrics: metrics}, n.log)
@@ -89,11 +88,11 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles, metrics
 			return nil, fmt.Errorf("TLS of --%s: %w", flag, err)
 		}
 		l.tls = t
-		f.follows, f.reloads = append(f.follows, t.Run), append(f.reloads, t.Reload)
+		n.fileWatchers, n.onHangup = append(n.fileWatchers, t.Run), append(n.onHangup, t.Reload)
 	}
 	raw, err := net.Listen("tcp", address)
 	if err != nil {
-		return nil, taken(flag, err)
+		return nil, listenError(flag, err)
 	}
 	openFiles, _ := descriptors()
 	cfg := listen.Config{Name: flag, IdleTimeout: s.Access.ClientIdle, OutOfDescriptors: f.closeIdle, Logger: n.log}
@@ -112,21 +111,19 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles, metrics
 	return l, nil
 }
 
-// closeIdle closes idle connections of all listeners, since the process has no file
-// descriptor left for a new one.
-func (f *front) closeIdle() {
-	f.opening.Lock()
-	defer f.opening.Unlock()
-	for _, l := range f.listeners {
+// closeIdle frees file descriptors by closing idle connections of all listeners.
+func (f *listenerSet) closeIdle() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, l := range f.all {
 		l.CloseIdle()
 	}
 }
 
-// start serves the listener until close or a shutdown of its server. failed gets what
-// it ended with, nil for such an end.
+// start serves in the background and sends the result to failed: nil after a shutdown or close.
 func (l *listener) start(failed chan<- error, log *slog.Logger) {
 	l.startup, l.served = newStartupHandler(), make(chan struct{})
-	l.server = proxy.NewHTTPServer(l.visitors.count(l.startup), log)
+	l.server = proxy.NewHTTPServer(l.handlers.track(l.startup), log)
 	l.server.IdleTimeout = l.IdleTimeout()
 	go func() {
 		defer close(l.served)
@@ -154,17 +151,30 @@ func (l *listener) url() string {
 
 // close ends the listener and its connections at once.
 func (l *listener) close() {
-	l.server.Close() // what it may fail with is a listener that is closed
+	l.server.Close() // can only fail if already closed
 	l.Listener.Close()
 	<-l.served
 }
 
-// of is the listener of a flag, nil for none.
-func (f *front) of(flag string) *listener {
-	for _, l := range f.listeners {
+// byFlag returns the listener that a flag configures, or nil.
+func (f *listenerSet) byFlag(flag string) *listener {
+	for _, l := range f.all {
 		if l.flag == flag {
 			return l
 		}
 	}
 	return nil
+}
+
+// listenError adds the flag to a listen error, and advice if the address is in use.
+func listenError(flag string, err error) error {
+	inUse := errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) // memberlist gives the text alone
+	switch {
+	case !inUse:
+	case flag != "gossip" && flag != "link":
+		return fmt.Errorf("open --%s: %w: another program has it, perhaps another node: want another port", flag, err)
+	default:
+		return fmt.Errorf("open --%s: %w: want --gossip and --link of its own for each node of a host, or --gossip off", flag, err)
+	}
+	return fmt.Errorf("open --%s: %w", flag, err)
 }

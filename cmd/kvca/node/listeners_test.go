@@ -61,7 +61,7 @@ func newSecured(t *testing.T) *secured {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(cert))
-	s.http = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}, Timeout: patience}
+	s.http = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}, Timeout: waitLimit}
 	t.Cleanup(s.http.CloseIdleConnections)
 	return s
 }
@@ -132,7 +132,7 @@ func TestNobodyGetsInWithoutAKey(t *testing.T) {
 			t.Errorf("%s where clients are served: %d %s", path, status, text)
 		}
 	}
-	trusted := r.front.of("trusted-listen").url() + "/v1/chat/completions"
+	trusted := r.listeners.byFlag("trusted-listen").url() + "/v1/chat/completions"
 	if status, text := s.ask(t, http.MethodPost, trusted, "", strings.Replace(aChat, "{", `{"kv_transfer_params":{},`, 1)); status != 200 {
 		t.Errorf("a trusted client that steers: %d %s", status, text)
 	}

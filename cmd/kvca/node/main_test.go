@@ -14,7 +14,7 @@ import (
 func TestMain(m *testing.M) {
 	code := m.Run()
 	left := goleak.Find()
-	for end := time.Now().Add(patience); left != nil && time.Now().Before(end); {
+	for end := time.Now().Add(waitLimit); left != nil && time.Now().Before(end); {
 		left = goleak.Find()
 	}
 	if left != nil {

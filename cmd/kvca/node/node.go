@@ -31,57 +31,58 @@ import (
 	"kvca/state/ledger"
 )
 
-// Node is one gateway with all its parts: make it with New, give it its life
-// with Run. Its listeners are open from the beginning, so addresses with port 0
-// are known, and an address that is taken is an error before anything runs.
+// Node is one gateway. New opens its ports, so they are known, or found in use, before Run.
 type Node struct {
 	settings *config.Settings
 	log      *slog.Logger
 
-	front    front
-	watchers watchers
+	listeners listenerSet
+	observers observers
+	tenants   *tenant.Directory // nil without a keys file
+
+	fileWatchers []func(context.Context) // each follows files until its context ends
+	onHangup     []func() error          // each rereads or reopens files on SIGHUP
 
 	metrics   *prometheus.Registry
-	names     *dns.Resolver // of backends and peers
+	resolver  *dns.Resolver // of backends and peers
 	locations *blockmap.Map
 	loads     *ledger.Ledger
-	peers     *peers // nil for a node that has none
+	peers     *peers // nil if gossip is off
 	router    *router.Router
 	pool      *backend.Pool
 	proxy     *proxy.Proxy
 	services  proxy.Services // of the proxy, filled as they are opened
 	health    http.Handler   // answers /healthz and /readyz, whoever asks
 	index     *kvindex.Index
-	prompts   *tokens.Service
+	tokens    *tokens.Service
 	knowledge *kvlookup.Client
 	reader    *events.Reader
-	engines   []*embedded
+	engines   []*simulatedBackend
 
-	keeper *discovery.Reconciler // nil where backends are not looked for
+	discovery *discovery.Reconciler // nil without --discover
 
-	// live are the settings in force: settings, but for what a reload has changed.
-	live       atomic.Pointer[config.Settings]
+	// current holds the settings as of the last reload.
+	current    atomic.Pointer[config.Settings]
 	reloadFrom *config.Sources // nil without EnableReload
 	level      *slog.LevelVar  // likewise
 	reloads    *prometheus.CounterVec
 
-	boot     uint64        // of this run of the process
-	failed   chan error    // what the listeners and the cluster ended with
+	boot     uint64        // identifies this run of the process
+	failed   chan error    // results of the listeners and the cluster
 	started  chan struct{} // closed when the configured backends are known
 	draining atomic.Bool
 	close    sync.Once
 }
 
-// New assembles a node, which leaves s as it is. The caller runs it, or closes
-// it.
+// New assembles a node without changing s. The caller must call Run or Close.
 func New(s *config.Settings, log *slog.Logger) (*Node, error) {
 	own := *s
 	n := &Node{
 		settings: &own, log: log, boot: uint64(time.Now().UnixNano()),
 		failed: make(chan error, maxListeners+1), started: make(chan struct{}),
 	}
-	n.live.Store(n.settings)
-	for _, step := range []func() error{n.openMetrics, n.openNames, n.openFront, n.openEngines, n.openState, n.openPeers, n.assemble} {
+	n.current.Store(n.settings)
+	for _, step := range []func() error{n.openMetrics, n.openResolver, n.openListeners, n.openTenants, n.openSimulated, n.openState, n.openPeers, n.assemble} {
 		if err := step(); err != nil {
 			n.Close()
 			return nil, err
@@ -97,20 +98,20 @@ func (n *Node) openMetrics() error {
 		Name: "kvca_config_reload_total", Help: "Reloads of the configuration by result: ok, error.",
 	}, []string{"result"})
 	for _, result := range []string{"ok", "error"} {
-		n.reloads.WithLabelValues(result) // an alert on the first one needs the zero before it
+		n.reloads.WithLabelValues(result) // increase() needs the initial zero
 	}
 	return nil
 }
 
-// openNames makes what looks up the names of backends and peers.
-func (n *Node) openNames() error {
-	n.names = dns.New(dns.Config{Logger: n.log, Registerer: n.metrics})
+// openResolver creates the DNS cache for backends and peers.
+func (n *Node) openResolver() error {
+	n.resolver = dns.New(dns.Config{Logger: n.log, Registerer: n.metrics})
 	return nil
 }
 
-func (n *Node) openEngines() error {
+func (n *Node) openSimulated() error {
 	for i := range n.settings.Simulate {
-		e, err := newEmbedded(i, n.settings)
+		e, err := newSimulatedBackend(i, n.settings)
 		if err != nil {
 			return err
 		}
@@ -119,7 +120,7 @@ func (n *Node) openEngines() error {
 	return nil
 }
 
-// openState makes the core.
+// openState creates the ledger, the block map, the queue and the KV index.
 func (n *Node) openState() (err error) {
 	n.loads = ledger.New()
 	if n.locations, err = blockmap.New(n.settings.BlockMap); err != nil {
@@ -130,24 +131,24 @@ func (n *Node) openState() (err error) {
 	return err
 }
 
-// assemble makes the parts around the core, outwards.
+// assemble creates the router, the pool, the proxy and their services, in dependency order.
 func (n *Node) assemble() (err error) {
 	s := n.settings
 	s.Router.Registerer, s.Pool.Registerer, n.services.Registerer = n.metrics, n.metrics, n.metrics
 	s.Pool.Logger, n.services.Logger = n.log, n.log
-	s.Pool.Resolver = n.names
+	s.Pool.Resolver = n.resolver
 	if n.router, err = router.New(s.Router, n.routerLoads(), n.routerLocations()); err != nil {
 		return err
 	}
-	n.openReader()
+	n.openEventReader()
 	if n.pool, err = n.openPool(); err != nil {
 		return err
 	}
-	if err = n.openKnowledge(); err != nil {
+	if err = n.openKVLookup(); err != nil {
 		return err
 	}
 	n.services.Limiter = tenant.NewLimiter(n.quotas(), n.metrics)
-	if err = n.openWatchers(); err != nil {
+	if err = n.openObservers(); err != nil {
 		return err
 	}
 	n.services.Router, n.services.Pool = n.router, n.pool
@@ -171,7 +172,7 @@ func (n *Node) assemble() (err error) {
 	return n.openAdmin()
 }
 
-// openDiscovery makes what finds backends, where there is something to look at.
+// openDiscovery creates the discovery sources, if there are any.
 func (n *Node) openDiscovery() error {
 	var sources []discovery.Source
 	for _, spec := range n.settings.Discover {
@@ -182,8 +183,8 @@ func (n *Node) openDiscovery() error {
 		sources = append(sources, source)
 	}
 	if len(sources) > 0 {
-		n.keeper = discovery.NewReconciler(n.pool, sources, n.log, n.metrics)
-		n.keeper.DrainTimeout = n.settings.DrainTimeout
+		n.discovery = discovery.NewReconciler(n.pool, sources, n.log, n.metrics)
+		n.discovery.DrainTimeout = n.settings.DrainTimeout
 	}
 	return nil
 }
@@ -191,19 +192,19 @@ func (n *Node) openDiscovery() error {
 // openAdmin makes the admin API and begins to serve it. Clients wait for openClients.
 func (n *Node) openAdmin() error {
 	n.health = proxy.NewAdmin(n.adminConfig())
-	guarded, err := n.guard(n.health)
+	guarded, err := n.protectAdmin(n.health)
 	if err != nil {
 		return err
 	}
-	n.front.of("admin").startup.open(withHealth(guarded, n.health))
+	n.listeners.byFlag("admin").startup.open(withHealth(guarded, n.health))
 	return nil
 }
 
 // openClients begins to serve clients.
 func (n *Node) openClients() {
 	close(n.started)
-	n.front.of("listen").startup.open(withHealth(n.proxy, n.health))
-	if l := n.front.of("trusted-listen"); l != nil {
+	n.listeners.byFlag("listen").startup.open(withHealth(n.proxy, n.health))
+	if l := n.listeners.byFlag("trusted-listen"); l != nil {
 		l.startup.open(withHealth(n.proxy.Trusted(), n.health))
 	}
 }
@@ -211,8 +212,8 @@ func (n *Node) openClients() {
 func (n *Node) adminConfig() proxy.AdminConfig {
 	c := proxy.AdminConfig{
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
-		KVIndex: n.knowledge, Live: n.watchers.live, Awaits: n.awaits, Draining: n.draining.Load, Boot: bootName(n.boot),
-		Client: n.shown("listen"), Admin: n.shown("admin"),
+		KVIndex: n.knowledge, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: bootName(n.boot),
+		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers
@@ -220,22 +221,22 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 	return c
 }
 
-// awaits is whether it is still looked for the first backends.
-func (n *Node) awaits() bool {
+// discovering reports whether the first backends are still being added or discovered.
+func (n *Node) discovering() bool {
 	select {
 	case <-n.started:
-		return n.keeper != nil && !n.keeper.Ready()
+		return n.discovery != nil && !n.discovery.Ready()
 	default:
 		return true
 	}
 }
 
-// bootName is how people see the number of a process's run.
+// bootName formats a boot number for status.
 func bootName(boot uint64) string { return strconv.FormatUint(boot, 10) }
 
-// shown is a listener's address as others may use it, as far as is known.
-func (n *Node) shown(flag string) string {
-	address := n.front.of(flag).Addr().String()
+// advertisedAddress returns a listener's address, with --advertise in place of a wildcard host.
+func (n *Node) advertisedAddress(flag string) string {
+	address := n.listeners.byFlag(flag).Addr().String()
 	host := n.settings.Cluster.Advertise
 	if _, port, err := net.SplitHostPort(address); err == nil && host != "" && config.IsUnspecified(address) {
 		return net.JoinHostPort(host, port)
@@ -243,8 +244,8 @@ func (n *Node) shown(flag string) string {
 	return address
 }
 
-// Run serves until ctx ends, then drains, and returns when nothing of the node
-// is left. It returns nil after a drain, even one that its time limit has cut.
+// Run serves until ctx ends, then drains and closes the node. It returns nil even if the drain
+// timed out.
 func (n *Node) Run(ctx context.Context) error {
 	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var work sync.WaitGroup
@@ -258,16 +259,16 @@ func (n *Node) Run(ctx context.Context) error {
 		return err
 	}
 	work.Go(func() { n.router.Run(background) })
-	work.Go(func() { n.know(background) })
-	work.Go(func() { n.watchers.live.Run(background) })
-	work.Go(func() { n.follow(background) })
-	if n.keeper != nil {
-		work.Go(func() { n.keeper.Run(background) })
+	work.Go(func() { n.runKVIndex(background) })
+	work.Go(func() { n.observers.history.Run(background) })
+	work.Go(func() { n.reloadLoop(background) })
+	if n.discovery != nil {
+		work.Go(func() { n.discovery.Run(background) })
 	}
-	if n.front.tenants != nil {
-		work.Go(func() { n.warnOfUnknownModels(background) })
+	if n.tenants != nil {
+		work.Go(func() { n.warnUnknownModels(background) })
 	}
-	for _, follow := range n.front.follows {
+	for _, follow := range n.fileWatchers {
 		work.Go(func() { follow(background) })
 	}
 	if n.peers != nil {
@@ -291,27 +292,26 @@ func (n *Node) addBackends() error {
 	if err := n.pool.AddAll(list); err != nil {
 		return err
 	}
-	if len(list) == 0 && n.keeper == nil && !(n.peers != nil && n.settings.LearnsBackends()) {
+	if len(list) == 0 && n.discovery == nil && !(n.peers != nil && n.settings.LearnsBackends()) {
 		n.log.Warn("no backends: add some with --backend, --discover or --simulate, or by POST " + n.AdminURL() + "/backends")
 	}
 	return nil
 }
 
-// Close ends everything at once. It is for a node that was not run; Run does it
-// by itself.
+// Close stops the node without draining. Run calls it itself.
 func (n *Node) Close() {
 	n.close.Do(func() {
-		for _, l := range n.front.listeners {
+		for _, l := range n.listeners.all {
 			l.close()
 		}
 		if n.proxy != nil {
 			n.proxy.CutSockets()
 		}
-		for _, l := range n.front.listeners {
-			l.visitors.wait(handlerGrace)
+		for _, l := range n.listeners.all {
+			l.handlers.wait(handlerGrace)
 		}
-		if n.prompts != nil {
-			n.prompts.Close()
+		if n.tokens != nil {
+			n.tokens.Close()
 		}
 		if n.pool != nil {
 			n.pool.Close()
@@ -322,7 +322,7 @@ func (n *Node) Close() {
 		for _, e := range n.engines {
 			e.close()
 		}
-		n.watchers.close()
-		n.names.Close()
+		n.observers.close()
+		n.resolver.Close()
 	})
 }

@@ -20,8 +20,8 @@ import (
 	"kvca/cmd/kvca/config"
 )
 
-// patience bounds every wait of these tests; none comes near it.
-const patience = 20 * time.Second
+// waitLimit bounds every wait of these tests; none comes near it.
+const waitLimit = 20 * time.Second
 
 // running is a node that runs in a test, and ends with it.
 type running struct {
@@ -49,7 +49,7 @@ func onItsOwn(t *testing.T, flags map[string][]string) *config.Settings {
 // run starts a node on ports of its own.
 func run(t *testing.T, flags map[string][]string) *running {
 	t.Helper()
-	return runWith(t, flags, &http.Client{Transport: &http.Transport{}, Timeout: patience})
+	return runWith(t, flags, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 }
 
 // runWith starts a node that client can ask.
@@ -81,7 +81,7 @@ func begun(t *testing.T, n *Node, client *http.Client) *running {
 // until waits for a status of the admin API.
 func (r *running) until(t *testing.T, path string, status int) {
 	t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(waitLimit); time.Now().Before(end); {
 		answer, err := r.http.Get(r.AdminURL() + path)
 		if err != nil {
 			t.Fatal(err)
@@ -100,7 +100,7 @@ func (r *running) ends(t *testing.T) error {
 	select {
 	case err := <-r.ended:
 		return err
-	case <-time.After(patience):
+	case <-time.After(waitLimit):
 		t.Fatal("the node does not end")
 		return nil
 	}
@@ -233,9 +233,9 @@ func TestNodeThatWasNotRunLeavesNothing(t *testing.T) {
 }
 
 func TestVisitorsAreWaitedFor(t *testing.T) {
-	var v visitors
+	var v inFlight
 	inside, leave := make(chan struct{}), make(chan struct{})
-	h := v.count(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { close(inside); simtest.Receive(t, leave) }))
+	h := v.track(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { close(inside); simtest.Receive(t, leave) }))
 	var work sync.WaitGroup
 	work.Go(func() { h.ServeHTTP(nil, nil) })
 	simtest.Receive(t, inside)
@@ -245,10 +245,10 @@ func TestVisitorsAreWaitedFor(t *testing.T) {
 		t.Error("nobody was waited for")
 	}
 	close(leave)
-	v.wait(patience)
+	v.wait(waitLimit)
 	work.Wait()
-	if v.inside != 0 {
-		t.Errorf("%d inside", v.inside)
+	if v.running != 0 {
+		t.Errorf("%d inside", v.running)
 	}
 }
 
@@ -272,7 +272,7 @@ func TestVariablesOfOtherProgramsDoNotKeepANodeFromServing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience}).until(t, "/readyz", http.StatusOK)
+	begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit}).until(t, "/readyz", http.StatusOK)
 	if !strings.Contains(log.String(), "OTEL_EXPORTER_OTLP_PROTOCOL") {
 		t.Errorf("the log does not say that there are no traces:\n%s", &log)
 	}
@@ -298,7 +298,7 @@ func TestEventsOfBackendsThatAreNotThereAreWarnedOf(t *testing.T) {
 		t.Fatal(err)
 	}
 	logs.Reset()
-	n.warnOfStrangers()
+	n.warnUnknownBackends()
 	if got := logs.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "backends=gpu-9\n") {
 		t.Errorf("logged %q", got)
 	}

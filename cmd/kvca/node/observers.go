@@ -13,33 +13,33 @@ import (
 	"kvca/proxy/observe/trace"
 )
 
-// watchers are who looks on as requests end.
-type watchers struct {
-	live   *dashboard.History
-	log    *accesslog.Log // nil without
-	tracer *trace.Tracer  // nil without
+// observers receive a record of every finished request.
+type observers struct {
+	history   *dashboard.History
+	accessLog *accesslog.Log // nil without
+	tracer    *trace.Tracer  // nil without
 }
 
-// watchersGrace is how long the last lines and spans may take on their way out.
-const watchersGrace = 3 * time.Second
+// flushTimeout bounds the flush of log lines and spans at shutdown.
+const flushTimeout = 3 * time.Second
 
-// openWatchers makes who looks on, before the proxy that they look on.
-func (n *Node) openWatchers() error {
-	s, w := n.settings, &n.watchers
-	w.live = dashboard.NewHistory(dashboard.HistoryConfig{
+// openObservers creates the history, access log and tracer. It must run before the proxy is created.
+func (n *Node) openObservers() error {
+	s, w := n.settings, &n.observers
+	w.history = dashboard.NewHistory(dashboard.HistoryConfig{
 		InFlight: func() int64 { return n.proxy.InFlight() },
 		Queued:   func() int64 { return n.services.Queue.WaitingAll() },
 	})
-	n.services.Observers, n.services.WantsDetail = []observe.Observer{w.live}, w.live.WantsDetail
+	n.services.Observers, n.services.WantsDetail = []observe.Observer{w.history}, w.history.WantsDetail
 	if c := s.Telemetry.AccessLog; c.Path != "" {
 		key := binary.LittleEndian.AppendUint64(nil, s.Proxy.Key.K0)
 		c.Key, c.MaxBytes, c.Logger, c.Registerer = binary.LittleEndian.AppendUint64(key, s.Proxy.Key.K1), accesslog.DefaultConfig().MaxBytes, n.log, n.metrics
 		var err error
-		if w.log, err = accesslog.Open(c); err != nil {
+		if w.accessLog, err = accesslog.Open(c); err != nil {
 			return fmt.Errorf("--access-log: %w", err)
 		}
-		n.services.Observers = append(n.services.Observers, w.log)
-		n.front.reloads = append(n.front.reloads, w.log.Reopen)
+		n.services.Observers = append(n.services.Observers, w.accessLog)
+		n.onHangup = append(n.onHangup, w.accessLog.Reopen)
 	}
 	c := trace.Config{
 		Endpoint: s.Telemetry.TraceEndpoint, HeadersFile: s.Telemetry.TraceHeadersFile, Ratio: s.Telemetry.TraceRatio, Service: s.Telemetry.TraceService,
@@ -62,26 +62,26 @@ func (n *Node) addressOf(id string) string {
 			continue
 		}
 		if found := n.pool.Of(b); found != nil {
-			return defaultID(found.Config().URL)
+			return hostPort(found.Config().URL)
 		}
 	}
 	return ""
 }
 
-// close sends and writes what is left.
-func (w *watchers) close() {
-	ctx, cancel := context.WithTimeout(context.Background(), watchersGrace)
+// close flushes the access log and the traces.
+func (w *observers) close() {
+	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
-	if w.log != nil {
-		_ = w.log.Close(ctx) // its counters tell of lines that were lost
+	if w.accessLog != nil {
+		_ = w.accessLog.Close(ctx) // lost lines are counted in metrics
 	}
 	if w.tracer != nil {
 		_ = w.tracer.Close(ctx)
 	}
 }
 
-// defaultID is host:port of a valid URL.
-func defaultID(address string) string {
+// hostPort is host:port of a valid URL.
+func hostPort(address string) string {
 	c, err := backend.Config{URL: address}.Complete()
 	if err != nil {
 		return ""

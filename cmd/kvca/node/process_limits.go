@@ -14,22 +14,18 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
 
-// gcPercent is how much garbage may gather before a collection, in per cent of
-// what is live, where GOGC does not say. Most of what lives is the block map,
-// which holds no pointers: a collection does not look into it, so collections
-// stay cheap however large it is, while the usual 100 would let garbage grow as
-// large as the map before the first. Processor time per request was the same at
-// 50, 100 and 200 with an empty map, which is the worst case for a low value. With
-// a full map of 96 MiB, 50 left 6 MB to the 64 that are promised beyond the bound.
+// gcPercent is the default for GOGC. The block map is most of the heap and holds no pointers, so
+// collections are cheap, while 100 would let garbage grow as large as the map. CPU per request was
+// the same at 50, 100 and 200 with an empty map, the worst case for a low value. With a full map of
+// 96 MiB, 50 came within 6 MB of the 64 MB allowed beyond it.
 const gcPercent = 33
 
 // fewDescriptors is the number of file descriptors below which an operator is
 // warned: a request takes two, a client's and a backend's.
 const fewDescriptors = 4096
 
-// SetProcessLimits fits the process to its control group and says what came of it. The
-// runtime has set GOMAXPROCS from the group's CPU quota already, and has raised
-// the soft limit on file descriptors to the hard one; both are only logged.
+// SetProcessLimits sets GOGC and GOMEMLIMIT for the whole process and logs its limits. The Go
+// runtime has already set GOMAXPROCS and raised the descriptor limit.
 func SetProcessLimits(log *slog.Logger, s *config.Settings) {
 	if _, set := os.LookupEnv("GOGC"); !set {
 		debug.SetGCPercent(gcPercent)
@@ -52,7 +48,7 @@ func SetProcessLimits(log *slog.Logger, s *config.Settings) {
 	}
 }
 
-// showLimit writes the memory limit, which is the greatest number for none.
+// showLimit formats the memory limit; MaxInt64 means none.
 func showLimit(limit int64) string {
 	if limit == math.MaxInt64 {
 		return "none"

@@ -27,14 +27,13 @@ func (n *Node) EnableReload(src config.Sources, level *slog.LevelVar) {
 // errUnchanged means that there was nothing to reload.
 var errUnchanged = errors.New("nothing has changed")
 
-// reload reads the settings anew and puts them in force: all of them, or none if
-// one is at fault or would need a restart.
+// reload loads the settings and applies all changes, or none if one is invalid or needs a restart.
 func (n *Node) reload() (config.Changes, error) {
 	next, err := config.Load(*n.reloadFrom)
 	if err != nil {
 		return nil, err
 	}
-	list, err := n.live.Load().Changes(next)
+	list, err := n.current.Load().Changes(next)
 	switch {
 	case err != nil:
 		return nil, err
@@ -44,10 +43,9 @@ func (n *Node) reload() (config.Changes, error) {
 	return list, n.apply(next)
 }
 
-// apply puts settings in force. What can be refused comes first, so that a refusal
-// leaves everything as it was.
+// apply switches to next. Steps that can fail come first, so that an error changes nothing.
 func (n *Node) apply(next *config.Settings) error {
-	was := n.live.Load()
+	was := n.current.Load()
 	if err := n.checkBackends(was.Backends, next.Backends); err != nil {
 		return err
 	}
@@ -59,12 +57,12 @@ func (n *Node) apply(next *config.Settings) error {
 	}
 	n.applyBackends(was.Backends, next.Backends)
 	n.level.Set(next.LogLevel)
-	n.live.Store(next)
+	n.current.Store(next)
 	next.WarnIfFileGrew(was, n.log)
 	return nil
 }
 
-// byID indexes backends by what names them.
+// byID indexes backends by ID.
 func byID(list []backend.Config) map[string]backend.Config {
 	index := make(map[string]backend.Config, len(list))
 	for _, c := range list {
@@ -73,7 +71,7 @@ func byID(list []backend.Config) map[string]backend.Config {
 	return index
 }
 
-// checkBackends is whether those that are new can be added.
+// checkBackends refuses new backends whose IDs are already in the pool.
 func (n *Node) checkBackends(were, next []backend.Config) error {
 	was, there := byID(were), make(map[string]bool)
 	for _, b := range n.pool.All() {
@@ -87,35 +85,34 @@ func (n *Node) checkBackends(were, next []backend.Config) error {
 	return nil
 }
 
-// applyBackends removes, changes and adds. One that changes in more than what a
-// running one can take begins anew: another address is another engine.
+// applyBackends removes, changes and adds backends. One that can't change in place, such as for a
+// new address, is replaced.
 func (n *Node) applyBackends(were, next []backend.Config) {
 	was, now := byID(were), byID(next)
 	for _, id := range slices.Sorted(maps.Keys(was)) {
 		if c, stays := now[id]; !stays || !was[id].Tunable(c) {
-			n.warnOf(n.pool.Remove(id))
+			n.logBackendError(n.pool.Remove(id))
 		}
 	}
 	for _, c := range next {
 		switch old, known := was[c.ID]; {
 		case !known || !old.Tunable(c):
-			n.warnOf(n.pool.Add(c))
+			n.logBackendError(n.pool.Add(c))
 		case !reflect.DeepEqual(old, c):
-			n.warnOf(n.pool.Change(c))
+			n.logBackendError(n.pool.Change(c))
 		}
 	}
 }
 
-// warnOf logs what a change of one backend met: somebody changed it meanwhile.
-func (n *Node) warnOf(err error) {
+// logBackendError logs a backend change that lost a race with the admin API or a peer.
+func (n *Node) logBackendError(err error) {
 	if err != nil {
 		n.log.Warn("reload: a backend is not as configured", "error", err)
 	}
 }
 
-// follow reloads when a signal says so and when the file has changed, until ctx
-// ends.
-func (n *Node) follow(ctx context.Context) {
+// reloadLoop reloads on SIGHUP and when the configuration file changes, until ctx ends.
+func (n *Node) reloadLoop(ctx context.Context) {
 	if n.reloadFrom == nil {
 		return
 	}
@@ -131,9 +128,9 @@ func (n *Node) follow(ctx context.Context) {
 			return
 		case <-signals:
 			seen = filewatch.StampOf(n.reloadFrom.File)
-			for _, read := range n.front.reloads {
+			for _, read := range n.onHangup {
 				if err := read(); err != nil {
-					n.log.Error("reload: a file is no good, what was read before stays in force", "error", err)
+					n.log.Error("reload: a file is invalid; the previous version stays in force", "error", err)
 				}
 			}
 			n.reloadLogged("signal")

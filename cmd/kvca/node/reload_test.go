@@ -52,7 +52,7 @@ func runFile(t *testing.T, text string) *configured {
 		t.Fatal(err)
 	}
 	n.EnableReload(src, level)
-	c.running = begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience})
+	c.running = begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 	return c
 }
 
@@ -144,7 +144,7 @@ func TestEmptiedConfigurationChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.EnableReload(src, new(slog.LevelVar))
-	c := &configured{running: begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience}), file: file}
+	c := &configured{running: begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit}), file: file}
 	for _, bad := range []struct{ text, want string }{
 		{"", "holds nothing any more"},
 		{"\xef\xbb\xbf\r\n", "holds nothing any more"},
@@ -254,7 +254,7 @@ func (c *configured) hangUp(t *testing.T) (said string) {
 	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(waitLimit); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if said = c.log.String()[before:]; strings.Contains(said, "reload: nothing has changed") {
 			return said
 		}
@@ -282,7 +282,7 @@ func overwrite(t *testing.T, file, text string) {
 // logs waits for a line of the log that holds all of the texts.
 func (c *configured) logs(t *testing.T, texts ...string) {
 	t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(waitLimit); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		for line := range strings.Lines(c.log.String()) {
 			if !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(line, text) }) {
 				return

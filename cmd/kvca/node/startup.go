@@ -9,9 +9,8 @@ import (
 // startupWait bounds how long a request waits for a node that is starting.
 const startupWait = 30 * time.Second
 
-// startupHandler serves a listener from the moment that it is open. Until the node
-// behind it can take requests it answers health checks by itself: the process is alive
-// and not ready. All other requests wait, at most startupWait.
+// startupHandler serves a listener while the node starts. It answers health checks itself (alive,
+// not ready) and holds other requests for up to startupWait.
 type startupHandler struct {
 	opened chan struct{} // closed by open
 	next   http.Handler  // set before opened is closed
@@ -19,7 +18,7 @@ type startupHandler struct {
 
 func newStartupHandler() *startupHandler { return &startupHandler{opened: make(chan struct{})} }
 
-// open hands all requests on to next, those that wait too. It may be called once.
+// open passes waiting and future requests to next. Call it once.
 func (h *startupHandler) open(next http.Handler) {
 	h.next = next
 	close(h.opened)
@@ -54,9 +53,8 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// withHealth answers health checks before anything else looks at the request, whoever
-// asks and by whatever name: load balancers send the address that they know, or no
-// Host at all.
+// withHealth answers health checks before any access control, because load balancers send any Host,
+// or none.
 func withHealth(next, health http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/readyz" || r.URL.Path == "/healthz" {

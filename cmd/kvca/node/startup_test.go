@@ -21,7 +21,7 @@ func rawStatus(t *testing.T, address string, lines ...string) int {
 		return 0
 	}
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(waitLimit)); err != nil {
 		t.Error(err)
 	}
 	fmt.Fprint(c, strings.Join(append(lines, "", ""), "\r\n"))
@@ -37,7 +37,7 @@ func rawStatus(t *testing.T, address string, lines ...string) int {
 // Load balancers send the address that they know as Host, or none in HTTP/1.0.
 func TestHealthChecksAreAnsweredByAnyName(t *testing.T) {
 	r := run(t, map[string][]string{"trusted-listen": {"127.0.0.1:0"}})
-	for _, l := range r.front.listeners {
+	for _, l := range r.listeners.all {
 		for _, path := range []string{"/readyz", "/healthz"} {
 			for _, lines := range [][]string{
 				{"GET " + path + " HTTP/1.1", "Host: 10.0.0.1:8080"},
@@ -53,7 +53,7 @@ func TestHealthChecksAreAnsweredByAnyName(t *testing.T) {
 			}
 		}
 	}
-	if status := rawStatus(t, r.front.of("admin").Addr().String(), "GET /cluster/status HTTP/1.1", "Host: 10.0.0.1:8080"); status != http.StatusForbidden {
+	if status := rawStatus(t, r.listeners.byFlag("admin").Addr().String(), "GET /cluster/status HTTP/1.1", "Host: 10.0.0.1:8080"); status != http.StatusForbidden {
 		t.Errorf("the admin API by another name: %d", status)
 	}
 }
@@ -65,8 +65,8 @@ func TestHealthChecksAreAnsweredWhileTheNodeStarts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	clients := n.front.of("listen").Addr().String()
-	for _, address := range []string{clients, n.front.of("admin").Addr().String()} {
+	clients := n.listeners.byFlag("listen").Addr().String()
+	for _, address := range []string{clients, n.listeners.byFlag("admin").Addr().String()} {
 		if status := rawStatus(t, address, "GET /healthz HTTP/1.0"); status != http.StatusOK {
 			t.Errorf("/healthz at %s: %d", address, status)
 		}
@@ -81,13 +81,13 @@ func TestHealthChecksAreAnsweredWhileTheNodeStarts(t *testing.T) {
 		t.Errorf("a client was answered before the node runs: %d", status)
 	case <-time.After(50 * time.Millisecond):
 	}
-	begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: patience})
+	begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 	select {
 	case status := <-early:
 		if status != http.StatusOK {
 			t.Errorf("a client that waited: %d", status)
 		}
-	case <-time.After(patience):
+	case <-time.After(waitLimit):
 		t.Error("a client that waited is not served")
 	}
 }

@@ -10,16 +10,15 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// How often names in the keys file are held against the backends' models, and how many of
-// those that nobody knows one warning names.
+// How often the keys file's models are checked, and how many one warning lists.
 const (
 	compareModelsEvery = 30 * time.Second
-	mostUnknownModels  = 20
+	maxListedModels    = 20
 )
 
-// warnOfUnknownModels logs names of the keys file that no backend has, each new one once: a
-// limit for a misspelt model holds for nothing. It runs until ctx ends.
-func (n *Node) warnOfUnknownModels(ctx context.Context) {
+// warnUnknownModels warns once about each model in the keys file that no backend serves, since a
+// limit on a misspelt model has no effect. It runs until ctx ends.
+func (n *Node) warnUnknownModels(ctx context.Context) {
 	tick := time.NewTicker(compareModelsEvery)
 	defer tick.Stop()
 	var warned []string
@@ -32,17 +31,16 @@ func (n *Node) warnOfUnknownModels(ctx context.Context) {
 		if !n.proxy.Ready() {
 			continue
 		}
-		unknown := unknownModels(n.front.tenants.Tenants(), n.proxy.Knows)
+		unknown := unknownModels(n.tenants.Tenants(), n.proxy.Knows)
 		added := slices.DeleteFunc(slices.Clone(unknown), func(name string) bool { return slices.Contains(warned, name) })
 		if warned = unknown; len(added) > 0 {
-			list := strings.Join(added[:min(len(added), mostUnknownModels)], ", ")
-			n.log.Warn("keys file names models that no backend has: limits for them hold for nothing", "count", len(added), "models", list)
+			list := strings.Join(added[:min(len(added), maxListedModels)], ", ")
+			n.log.Warn("keys file names models that no backend has: their limits have no effect", "count", len(added), "models", list)
 		}
 	}
 }
 
-// unknownModels are the names in tenants' per_model and models that are known to nobody, as
-// TENANT: MODEL, sorted. Beginnings of names are left out.
+// unknownModels lists the tenants' unknown model names as TENANT: MODEL, skipping prefixes.
 func unknownModels(tenants []*tenant.Tenant, known func(model string) bool) (list []string) {
 	for _, t := range tenants {
 		names := slices.Clone(t.Models)

@@ -9,12 +9,11 @@ import (
 	sdk "go.opentelemetry.io/otel/sdk/trace"
 )
 
-// queue stands before the SDK's batches, which drop what they have no room for
-// without saying so: it lets in no more than they hold, and counts the others.
+// queue counts the spans that don't fit the SDK's batch processor, which would drop them silently.
 type queue struct {
 	sdk.SpanProcessor
 	bound   int64
-	waiting *atomic.Int64 // let in and not yet handed to the collector or lost
+	waiting *atomic.Int64 // accepted and not yet exported or lost
 	closed  atomic.Bool
 	metrics *metrics
 }

@@ -1,0 +1,111 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"kvca/proxy/engine/localtokens"
+	"kvca/proxy/engine/tokens"
+	"kvca/router"
+)
+
+// openTokenizers loads the local tokenizers. An unreadable one fails startup instead of causing
+// fallbacks for ever.
+func (n *Node) openTokenizers() (*tokens.Service, error) {
+	c := n.settings.Index.Prompts
+	models := make(map[string]tokens.Local)
+	for model, dir := range n.settings.Index.Tokenizers {
+		m, err := localtokens.Open(dir)
+		if err != nil {
+			return nil, fmt.Errorf("--tokenizer %s: %w", dir, err)
+		}
+		models[model] = m
+		n.checkOrder(model, m)
+	}
+	c.Local = func(model string) tokens.Local {
+		if own := models[model]; own != nil {
+			return own
+		}
+		return models[""]
+	}
+	return tokens.New(c)
+}
+
+// checkOrder warns if the CBR orders tools and system text differently from the model's template.
+func (n *Node) checkOrder(model string, m *localtokens.Model) {
+	printed, err := m.Order()
+	if err != nil || model == "" {
+		return
+	}
+	rules := n.settings.Proxy.Rules[model]
+	if rules == nil {
+		rules = n.settings.Proxy.Rules[""]
+	}
+	if order := rules.OrderOf(model); order != printed {
+		n.log.Warn("the model's chat template prints tools and system text in another order than requests are compared in: set it on all nodes",
+			"model", model, "flag", fmt.Sprintf("--cbr-order %s=%s", model, printed), "in_force", order.String())
+	}
+}
+
+// Models are checked for a due self-test every selfTestPoll, and retested every selfTestInterval.
+const (
+	selfTestPoll     = 2 * time.Second
+	selfTestInterval = 10 * time.Minute
+)
+
+// testTokenizers runs each covered model's self-test once an engine is available, and then
+// periodically.
+func (n *Node) testTokenizers(ctx context.Context) {
+	due, logged := make(map[string]time.Time), make(map[string]string)
+	tick := time.NewTicker(selfTestPoll)
+	defer tick.Stop()
+	for {
+		for _, model := range n.pool.Models() {
+			if engines := n.enginesOf(model); len(engines) > 0 && time.Now().After(due[model]) {
+				due[model] = time.Now().Add(selfTestInterval)
+				n.testTokenizer(ctx, model, engines, logged)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// enginesOf returns a model's available backends, or nil if the index does not cover it.
+func (n *Node) enginesOf(model string) (engines []tokens.Engine) {
+	members, _ := n.pool.Model(model)
+	if !slices.ContainsFunc(members, (*router.Backend).Precise) {
+		return nil
+	}
+	for _, routed := range members {
+		if b := n.pool.Of(routed); b != nil && routed.Standing() == router.Available {
+			engines = append(engines, b)
+		}
+	}
+	return engines
+}
+
+// testTokenizer tests one model and logs the result if it changed.
+func (n *Node) testTokenizer(ctx context.Context, model string, engines []tokens.Engine, logged map[string]string) {
+	report := n.tokens.SelfTest(ctx, model, engines)
+	text := fmt.Sprintf("%+v", report)
+	if ctx.Err() != nil || logged[model] == text {
+		return
+	}
+	logged[model] = text
+	if report.Method == "" {
+		n.log.Warn("prompts can't be tokenized: the block map decides", "model", model, "problem", report.Problem, "ways", report.Methods)
+		return
+	}
+	for _, way := range report.Methods {
+		if way.Method == "local" && way.State == "mismatch" {
+			n.log.Warn("the tokenizer's folder does not match the engine and is not used", "model", model, "problem", way.Problem)
+		}
+	}
+	n.log.Info("prompts are tokenized", "model", model, "way", report.Method, "ways", report.Methods)
+}
