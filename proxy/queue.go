@@ -60,6 +60,7 @@ func (x *exchange) waitInQueue(ctx context.Context) error {
 	if x.routing.request.Pin != nil { // it waits for one backend, and must not stand before those who don't
 		x.queuePool += pinSeparator + x.routing.request.Pin.ID
 	}
+	w.Cached = func() float64 { return r.CachedShare(&x.routing.request, members) }
 	var err error
 	x.result.Queued, err = x.p.services.Queue.Enter(ctx, x.queuePool, w, func() int { return r.Room(members, most) })
 	switch {

@@ -199,6 +199,14 @@ func (r *Router) Explain(req *Request, members []*Backend) (Decision, error) {
 	return d, nil
 }
 
+// CachedShare returns the largest share of the prompt that one of members is known to
+// hold, 0 to 1. It books and learns nothing.
+func (r *Router) CachedShare(req *Request, members []*Backend) float64 {
+	q := r.ask(req, members)
+	defer q.done()
+	return float64(q.longest) / float64(max(req.Bytes, 1))
+}
+
 // Run vacuums expired locations until ctx ends.
 func (r *Router) Run(ctx context.Context) {
 	tick := time.NewTicker(vacuumInterval)

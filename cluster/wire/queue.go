@@ -10,7 +10,8 @@ import (
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = appendName(append(b, byte(m.Op)), m.Pool)
 	b = appendName(binary.AppendUvarint(b, m.ID), m.Tenant)
-	return appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
+	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
+	return appendDuration(b, m.HeadStart)
 }
 
 // QueueMessage reads a Turn frame.
@@ -18,6 +19,9 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	m.Op, m.Pool = queuemsg.Op(r.U8()), r.name()
 	m.ID, m.Tenant = r.Uvarint(), r.name()
 	m.Class, m.Weight, m.Waited, m.Left, m.Backends = r.U8(), r.F64(), r.duration(), r.duration(), r.U64()
+	if r.Rest() > 0 {
+		m.HeadStart = r.duration()
+	}
 	if m.Op == 0 || m.Op >= queuemsg.Ops {
 		r.bad = true
 	}

@@ -14,7 +14,7 @@ type fairQueue struct {
 	busy  flowHeap         // those with waiters
 }
 
-// flow is one tenant's waiters, oldest first.
+// flow is one tenant's waiters, in the order of entry.goesBefore.
 type flow struct {
 	tenant      string
 	start       float64 // the start tag of its next waiter
@@ -69,12 +69,12 @@ func (t *fairQueue) charge(e *entry) {
 	heap.Fix(&t.busy, e.flow.index)
 }
 
-// insert puts e where it belongs by its arrival.
+// insert puts e where it belongs in its flow.
 func (t *fairQueue) insert(e *entry) {
 	f := t.flow(e.Tenant)
 	was := f.first
 	before := f.last
-	for before != nil && before.seq > e.seq {
+	for before != nil && e.goesBefore(before) {
 		before = before.prev
 	}
 	e.queue, e.flow, e.prev = t, f, before

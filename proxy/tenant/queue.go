@@ -64,6 +64,9 @@ type Waiter struct {
 	// Backends is a fingerprint of the pool's backends, or 0 for any. A node that has other
 	// backends under the pool's name declines to schedule the waiter.
 	Backends uint64
+	// Cached returns the share of the prompt that a backend holds, 0 to 1; nil means none. It is
+	// called once, and only if the request has to wait. See HeadStart.
+	Cached func() float64
 	// Deadline ends the wait. Zero means MaxWait from now.
 	Deadline time.Time
 }
@@ -161,6 +164,9 @@ func (q *Queue) hasWaiters(pool string) bool {
 
 func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
 	e := q.newEntry(pool, w, room)
+	if w.Cached != nil {
+		e.headStart = HeadStart(w.Cached(), q.config.MaxWait)
+	}
 	began := time.Now()
 	if err := q.enqueue(e, began); err != nil {
 		return 0, err
@@ -192,6 +198,13 @@ func (w Waiter) clamped() Waiter {
 	}
 	w.Weight = min(max(w.Weight, minWeight), maxWeight)
 	return w
+}
+
+// HeadStart is by how much a waiter counts as having arrived earlier than the others of its tenant.
+// A conversation that waits loses its cache to those that run, and then has to compute it again, so
+// serving warm ones first raises throughput. No waiter is passed for more than half of maxWait.
+func HeadStart(cached float64, maxWait time.Duration) time.Duration {
+	return time.Duration(min(max(cached, 0), 1) * float64(maxWait/2))
 }
 
 // enqueue adds e to the queue, or returns why it can't wait.

@@ -117,7 +117,7 @@ func (q *Queue) submitWaiter(e *entry, now time.Time) {
 		return
 	}
 	if p.node == "" && e.scheduled == nil {
-		e.scheduled = &entry{Waiter: e.Waiter, pool: e.pool, since: e.since, room: e.room, waiter: e}
+		e.scheduled = &entry{Waiter: e.Waiter, pool: e.pool, since: e.since, headStart: e.headStart, room: e.room, waiter: e}
 		e.scheduled.Bytes, e.scheduled.Deadline = 0, e.Deadline.Add(time.Hour) // it is removed together with e
 		q.scheduled.add(e.scheduled)
 	}
@@ -126,7 +126,7 @@ func (q *Queue) submitWaiter(e *entry, now time.Time) {
 func (q *Queue) waitMessage(e *entry, now time.Time) *queuemsg.Message {
 	return &queuemsg.Message{
 		Op: queuemsg.Wait, Pool: e.pool, ID: e.id, Tenant: e.Tenant, Class: uint8(e.Class), Weight: e.Weight,
-		Waited: now.Sub(e.since), Left: e.Deadline.Sub(now), Backends: e.Backends,
+		Waited: now.Sub(e.since), Left: e.Deadline.Sub(now), Backends: e.Backends, HeadStart: e.headStart,
 	}
 }
 
@@ -354,7 +354,7 @@ func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool
 	}
 	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Deadline: now.Add(m.Left + remoteGrace)}
 	pool, room := m.Pool, q.remote.room
-	e := &entry{Waiter: w.clamped(), pool: pool, since: now.Add(-m.Waited), node: node, id: m.ID, room: func() int {
+	e := &entry{Waiter: w.clamped(), pool: pool, since: now.Add(-m.Waited), headStart: min(m.HeadStart, q.scheduled.aging), node: node, id: m.ID, room: func() int {
 		if free, known := room(pool, 0); known {
 			return free
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -318,14 +319,14 @@ func TestWaitersOutOfRangeAreBroughtBack(t *testing.T) {
 		t.Errorf("got %+v", q.config)
 	}
 	nan := 0.0
-	for in, want := range map[Waiter]Waiter{
+	for in, want := range map[*Waiter]Waiter{
 		{Class: -1, Weight: -3, Bytes: -1}:     {Class: 0, Weight: 1},
 		{Class: 10, Weight: 1e9}:               {Class: 9, Weight: maxWeight},
 		{Class: 3, Weight: 1e-9}:               {Class: 3, Weight: minWeight},
 		{Class: 3, Weight: nan / nan}:          {Class: 3, Weight: 1},
 		{Class: 3, Weight: 0.5, Bytes: 1 << 9}: {Class: 3, Weight: 0.5, Bytes: 1 << 9},
 	} {
-		if got := q.newEntry("p", in, nil).Waiter; got != want {
+		if got := q.newEntry("p", *in, nil).Waiter; !reflect.DeepEqual(got, want) {
 			t.Errorf("%+v: got %+v", in, got)
 		}
 	}

@@ -19,6 +19,8 @@ type entry struct {
 	pool  string
 	since time.Time
 	seq   uint64 // in the order of arrival
+	// headStart moves it ahead within its flow; see HeadStart.
+	headStart time.Duration
 
 	tenantCount *int       // how many of its tenant wait
 	queue       *fairQueue // where it waits, nil once it doesn't
@@ -34,6 +36,14 @@ type entry struct {
 	node      string
 	scheduled *entry
 	waiter    *entry
+}
+
+// goesBefore reports whether e is served before another waiter of the same flow.
+func (e *entry) goesBefore(other *entry) bool {
+	if lead := other.since.Sub(e.since) + e.headStart - other.headStart; lead != 0 {
+		return lead > 0
+	}
+	return e.seq < other.seq
 }
 
 // waitList decides which waiter is next and which is evicted. It has no clock and is not safe for
@@ -102,7 +112,7 @@ func (o *waitList) add(e *entry) (out []*entry, ok bool) {
 	return out, true
 }
 
-// evictionVictim returns the waiter to evict: in the lowest priority, the newest of the tenant with the most
+// evictionVictim returns the waiter to evict: in the lowest priority, the last of the tenant with the most
 // waiters.
 func (o *waitList) evictionVictim() (worst *entry) {
 	class, most := -1, 0
@@ -144,13 +154,14 @@ func (o *waitList) promoteOld(l *poolQueue, now time.Time) {
 		t := &l.class[c]
 		o.heads = append(o.heads[:0], t.busy...) // the heap changes below
 		for _, f := range o.heads {
-			for f.first != nil && now.Sub(f.first.since) >= o.aging {
-				e := f.first
+			for e, next := f.first, f.first; e != nil; e = next {
+				next = e.next
+				if now.Sub(e.since) < o.aging {
+					l.nextPromotion = earlier(l.nextPromotion, e.since.Add(o.aging))
+					continue
+				}
 				t.remove(e)
 				l.class[0].insert(e)
-			}
-			if f.first != nil {
-				l.nextPromotion = earlier(l.nextPromotion, f.first.since.Add(o.aging))
 			}
 		}
 	}

@@ -390,3 +390,26 @@ func TestAllWhoHaveAgedAreOfClassZero(t *testing.T) {
 		}
 	})
 }
+
+func TestWarmWaitersPassColdOnesOfTheirTenantForAWhile(t *testing.T) {
+	const maxWait = 30 * time.Second
+	o := newWaitList(10, 10, maxWait/2)
+	arrive := func(second time.Duration, cached float64) *entry {
+		e := newEntry("team", "m", 5, 1)
+		e.headStart = HeadStart(cached, maxWait)
+		o.arrive(e, start.Add(second*time.Second))
+		return e
+	}
+	expect := func(second time.Duration, want *entry, why string) {
+		now := start.Add(second * time.Second)
+		if o.nextWaiter("m", now) != want || !o.popWaiter(want, now) {
+			t.Fatalf("at second %d: want %s", second, why)
+		}
+	}
+	cold, lukewarm, warm := arrive(0, 0), arrive(5, 0.2), arrive(6, 1)
+	expect(7, warm, "the warm one")
+	late := arrive(14, 1)
+	expect(15, cold, "the cold one, which has waited for half its time")
+	expect(16, late, "the second warm one")
+	expect(17, lukewarm, "the last one")
+}

@@ -57,4 +57,6 @@ type Message struct {
 	Weight       float64
 	Waited, Left time.Duration
 	Backends     uint64
+	// HeadStart moves the waiter ahead of its tenant's others. Older nodes neither send nor read it.
+	HeadStart time.Duration
 }
