@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"kvca/proxy/kvlookup"
+	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/cbr"
 )
@@ -38,6 +39,9 @@ func (a *admin) decide(w http.ResponseWriter, r *http.Request) (*explanation, er
 	if x.client.endpoint = x.cfg.endpoints[path]; x.client.endpoint == nil {
 		return nil, badRequest("unknown_endpoint", "There is no endpoint "+quoteShort(path)+": use a path of the client API, such as /v1/completions.", "endpoint")
 	}
+	if name := r.URL.Query().Get("tenant"); name != "" { // sessions are kept apart by this name
+		x.caller.tenant = &tenant.Tenant{Name: name}
+	}
 	if err := runStages(x.readBody, x.filterBody, x.identify); err != nil {
 		return nil, err
 	}
@@ -46,6 +50,7 @@ func (a *admin) decide(w http.ResponseWriter, r *http.Request) (*explanation, er
 	if err != nil {
 		return nil, x.upstreamError(err)
 	}
+	decision.PrefixChange = a.Proxy.prefixChanges.explain(&x.routing)
 	e := &explanation{Decision: decision}
 	if a.KVIndex != nil {
 		e.CachedTokens = a.KVIndex.Predictions(x.routing.backends)

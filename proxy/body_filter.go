@@ -17,11 +17,11 @@ type Steering struct {
 	Headers bool
 }
 
-// filterBody removes an untrusted client's steering fields and sets the tenant's cache salt. It
-// runs before identify, so the hashes are those of what backends get.
+// filterBody removes an untrusted client's steering fields and the configured system lines, and sets
+// the tenant's cache salt. It runs before identify, so the hashes are those of what backends get.
 func (x *exchange) filterBody() error {
 	rules := x.caller.filterRules(&x.client)
-	if rules == nil || len(x.body.data) == 0 || x.client.isForm() {
+	if rules == nil && len(x.cfg.DropSystemLines) == 0 || len(x.body.data) == 0 || x.client.isForm() {
 		return nil // what a form holds is no JSON to anyone
 	}
 	body, refused, err := rules.Apply(x.body.data)
@@ -33,7 +33,11 @@ func (x *exchange) filterBody() error {
 			status: http.StatusForbidden, code: "field_not_allowed", param: refused,
 			message: "The field " + quoteShort(refused) + " steers the engine and is not allowed here. Leave it out.",
 		}
-	case len(body) > 0 && &body[0] != &x.body.data[0]:
+	}
+	if len(x.cfg.DropSystemLines) > 0 && x.client.endpoint.cbr != cbr.Other {
+		body = bodyfilter.DropSystemLines(body, x.cfg.DropSystemLines)
+	}
+	if len(body) > 0 && &body[0] != &x.body.data[0] {
 		return x.body.replace(body)
 	}
 	return nil

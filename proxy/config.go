@@ -108,6 +108,8 @@ type Config struct {
 	TrustedProxies []netip.Prefix
 	// Steering is what is done with fields that steer engines.
 	Steering Steering
+	// DropSystemLines are the beginnings of lines that are removed from system texts.
+	DropSystemLines []string
 	// MaxActive is how many requests a backend of weight 1 should have at the same
 	// time. Beyond it, over all backends of a model, requests wait in Queue. 0: none
 	// waits. Less than an engine runs at once wastes it, much more lets a flood

@@ -77,7 +77,11 @@ func (x *exchange) serve() error {
 	if c.endpoint.local != nil {
 		return c.endpoint.local(c, &x.routing.models)
 	}
-	return runStages(x.readBody, x.filterBody, x.identify, x.checkLimits, x.forward)
+	if err := runStages(x.readBody, x.filterBody, x.identify, x.checkLimits); err != nil {
+		return err
+	}
+	x.p.prefixChanges.observe(&x.routing)
+	return x.forward()
 }
 
 // runStages stops at the first error.

@@ -29,6 +29,7 @@ type routing struct {
 	parsedAt         time.Time
 	request          router.Request
 	backends         []*router.Backend
+	conversation     uint64 // hash of tenant, model and first message; 0 without messages
 	savedFingerprint uint64 // the fingerprint, kept when the chain is released
 	rewrittenTarget  string // the path and query for backends, "" for the client's
 }
@@ -93,6 +94,7 @@ func (r *routing) identifyBody() error {
 	} else if e.computes { // counting tokens puts nothing into a cache
 		q.Chain, q.Marks = r.parser.hasher.Hashes(), r.parser.hasher.Marks()
 		q.Bytes, q.Media, q.SkipsCache = parsed.Bytes, parsed.Media, parsed.SkipsCache
+		r.identifyConversation()
 	}
 	if parsed.ClientModel != parsed.Model && parsed.ClientModel != "" { // an alias or a fallback
 		quoted, _ := json.Marshal(parsed.Model) // a string: can't fail
@@ -105,6 +107,7 @@ func (r *routing) identifyBody() error {
 type bodyParser struct {
 	encoder cbr.Encoder
 	hasher  chain.Hasher
+	outline cbr.Outline // of the parsed body
 	// The encoder calls resolve as soon as it has the model's name, since the model decides how
 	// the rest is encoded. resolve forwards to models: a new method value would be an allocation.
 	models  *modelResolver
@@ -120,13 +123,16 @@ var bodyParsers = sync.Pool{New: func() any {
 // parse encodes the body and hashes its blocks.
 func (r *routing) parse() (cbr.Request, error) {
 	r.parser.hasher.Reset(r.client.cfg.Key, r.blockSize)
-	return r.parser.encoder.Encode(r.client.endpoint.cbr, r.body.data, r.parser.resolve, &r.parser.hasher)
+	parsed, err := r.parser.encoder.Encode(r.client.endpoint.cbr, r.body.data, r.parser.resolve, &r.parser.hasher)
+	r.parser.outline = r.parser.encoder.TakeOutline()
+	return parsed, err
 }
 
 // releaseParser returns the parser to its pool. The chain is invalid afterwards.
 func (r *routing) releaseParser() {
 	if r.parser != nil {
 		r.savedFingerprint, r.request.Chain, r.parser.models = r.fingerprint(), nil, nil
+		r.parser.outline = cbr.Outline{}
 		bodyParsers.Put(r.parser)
 		r.parser = nil
 	}

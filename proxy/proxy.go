@@ -14,16 +14,17 @@ import (
 // Proxy serves the client API. It is an http.Handler; its methods may be called
 // from any goroutine.
 type Proxy struct {
-	current   atomic.Pointer[activeConfig]
-	pool      *backend.Pool
-	router    *router.Router
-	services  Services
-	budget    bodyBudget
-	retries   retryBudget
-	responses *responseLocator
-	sockets   socketSet
-	metrics   *metrics
-	inFlight  atomic.Int64
+	current       atomic.Pointer[activeConfig]
+	pool          *backend.Pool
+	router        *router.Router
+	services      Services
+	budget        bodyBudget
+	retries       retryBudget
+	responses     *responseLocator
+	sockets       socketSet
+	metrics       *metrics
+	prefixChanges *prefixChanges
+	inFlight      atomic.Int64
 }
 
 // New makes a proxy, or returns all faults of cfg.
@@ -34,6 +35,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	s.Logger = cmp.Or(s.Logger, slog.Default())
 	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: bodyBudget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
 	p.responses = newResponseLocator(s.Pool, p.metrics.searches)
+	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
 	p.current.Store(newActiveConfig(cfg))
 	return p, nil
 }

@@ -10,19 +10,20 @@ import (
 // clusterStatus is the answer of /cluster/status; its names are part of the
 // interface that scripts rely on.
 type clusterStatus struct {
-	Node         string           `json:"node"`
-	Cluster      string           `json:"cluster"`
-	Version      string           `json:"version"`
-	Ready        bool             `json:"ready"`
-	InFlight     int64            `json:"in_flight"`
-	Members      []Member         `json:"members"`
-	Backends     []backendStatus  `json:"backends"`
-	BlockMap     blockMapStatus   `json:"block_map"`
-	Index        kvlookup.Status  `json:"index"`
-	Reservations reservations     `json:"reservations"`
-	Divergence   map[string]int64 `json:"divergence"`
-	Limits       []LimitUse       `json:"limits,omitempty"`
-	Queue        queueStatus      `json:"queue"`
+	Node          string           `json:"node"`
+	Cluster       string           `json:"cluster"`
+	Version       string           `json:"version"`
+	Ready         bool             `json:"ready"`
+	InFlight      int64            `json:"in_flight"`
+	Members       []Member         `json:"members"`
+	Backends      []backendStatus  `json:"backends"`
+	BlockMap      blockMapStatus   `json:"block_map"`
+	Index         kvlookup.Status  `json:"index"`
+	Reservations  reservations     `json:"reservations"`
+	Divergence    map[string]int64 `json:"divergence"`
+	Limits        []LimitUse       `json:"limits,omitempty"`
+	Queue         queueStatus      `json:"queue"`
+	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
 }
 
 // LimitUse is how much of a tenant's limits is used. Its names are part of the
@@ -102,9 +103,10 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 		Reservations: reservations{
 			Held: a.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded,
 		},
-		Divergence: cluster.Divergence,
-		Limits:     a.Cluster.Limits(maxListedLimits),
-		Queue:      queueStatus{Waiting: a.Proxy.queueLength()},
+		Divergence:    cluster.Divergence,
+		Limits:        a.Cluster.Limits(maxListedLimits),
+		Queue:         queueStatus{Waiting: a.Proxy.queueLength()},
+		PrefixChanges: a.Proxy.prefixChanges.list(),
 	})
 }
 

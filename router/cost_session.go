@@ -23,7 +23,7 @@ func (p costPolicy) addSessionCosts(q *question, continues bool) {
 	case continues:
 	case h.backend >= 0:
 		if q.held[h.backend] == q.longest {
-			q.prefer(h.backend, p.c.Move)
+			q.prefer(h.backend, min(p.c.Move, float64(q.req.Bytes))) // a short prompt has little to gain
 		}
 	case s.Key != 0 && (s.Agent || q.req.Phase == cbr.Bootstrap):
 		p.addResidentCosts(q)

@@ -48,6 +48,9 @@ type Decision struct {
 	// served the last turn, "parent" if it serves the subagent's parent or siblings, "moved"
 	// if another one did, "new" if none is known to. It is empty without a session.
 	Session string `json:"session,omitempty"`
+	// PrefixChange is where the request parts from its conversation's last turn, if that is in
+	// its tools or system text. The proxy fills it in for explanations.
+	PrefixChange string `json:"prefix_change,omitempty"`
 	// PredictedTokens is how many of the prompt's tokens the index says the backend
 	// holds.
 	PredictedTokens int         `json:"predicted_cached_tokens,omitempty"`

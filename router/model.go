@@ -76,6 +76,11 @@ func (m *models) add(name string) *model {
 	return found
 }
 
+// Tokens estimates how many tokens of a model so many bytes of CBR are.
+func (r *Router) Tokens(model string, bytes int64) int64 {
+	return int64(float64(bytes) / r.models.get(model).bytesPerToken())
+}
+
 func (m *model) bytesPerToken() float64 {
 	if bits := m.ratio.Load(); bits != 0 {
 		return math.Float64frombits(bits)

@@ -24,7 +24,8 @@ func explainCommand() *cli.Command {
 		Description: "Reads the request's body from FILE, or from standard input. Nothing is sent to a backend,\n" +
 			"and nothing is booked.",
 		Flags: append(adminFlags(),
-			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"}),
+			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},
+			&cli.StringFlag{Name: "tenant", Usage: "`NAME` of the tenant whose sessions and earlier turns count"}),
 		Action: explain,
 	}
 }
@@ -34,7 +35,7 @@ func explain(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	path := "/explain?endpoint=" + url.QueryEscape(c.String("endpoint"))
+	path := "/explain?endpoint=" + url.QueryEscape(c.String("endpoint")) + "&tenant=" + url.QueryEscape(c.String("tenant"))
 	answer, err := newAdminClient(c).call(c.Context, http.MethodPost, path, bytes.NewReader(body))
 	if err != nil {
 		return fmt.Errorf("explain: %w", err)
@@ -85,6 +86,12 @@ func writeDecision(out io.Writer, d *router.Decision) error {
 	fmt.Fprintf(w, "phase\t%s\n", d.Phase)
 	fmt.Fprintf(w, "policy\t%s\n", d.Policy)
 	fmt.Fprintf(w, "blocks\t%d of %d matched, %d novel (%s)\n", d.MatchedBlocks, d.ChainBlocks, d.NovelBlocks, d.BlockUnit)
+	if d.Session != "" {
+		fmt.Fprintf(w, "session\t%s\n", d.Session)
+	}
+	if d.PrefixChange != "" {
+		fmt.Fprintf(w, "prefix\tparts from the last turn at %s\n", d.PrefixChange)
+	}
 	fmt.Fprintf(w, "owner\t%s%s\n\n", d.Owner, degraded)
 	fmt.Fprintln(w, "CANDIDATE\tELIGIBLE\tMATCHED\tLOAD\tCOST\tWHY")
 	for _, b := range d.Candidates {

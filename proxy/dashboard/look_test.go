@@ -376,6 +376,8 @@ func TestSentencesSayOneThing(t *testing.T) {
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss', chain_blocks: 2, matched_blocks: 0}))`: "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which has 2 blocks.",
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss'}))`:                                     "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which is shorter than a block.",
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 3, matched_blocks: 1}))`:  "gpu-1 holds the longest known prefix of the prompt. It is known to hold 1 of 3 blocks.",
+		`import('/page/attention.js').then((m) => m.attention({ready: true, members: [], backends: [], prefix_changes: [{model: 'm', where: 'tool 2', requests: 3, lost_tokens: 90}]})[0].text)`: "m: 3 requests " +
+			"parted from the last turn, the latest at tool 2. About 90 tokens lost",
 		`import('/page/attention.js').then((m) => { const [f] = m.attention({ready: true, members: [], backends: []}, {degraded: 8}); return f.word + ': ' + f.text; })`: "Note: 8 requests placed in the last minute " +
 			"without asking the node that counts the backend's load: harmless unless it lasts",
 	} {

@@ -42,13 +42,14 @@ type Encoder struct {
 
 	endpoint   Endpoint
 	modelSpan  [2]int
-	lastModel  string // of the request before, which often has the same
-	cutsPrompt bool   // the engine cuts the prompt to leave room for the answer
-	ends       ends   // of the last prompt read
-	followUp   bool   // of the last prompt read
-	toolResult bool   // the last content read has a tool's result
-	systemText bool   // the last message read is system text
-	media      bool   // something stands as a digest in out
+	lastModel  string  // of the request before, which often has the same
+	cutsPrompt bool    // the engine cuts the prompt to leave room for the answer
+	ends       ends    // of the last prompt read
+	outline    Outline // of the last request, until it is taken
+	followUp   bool    // of the last prompt read
+	toolResult bool    // the last content read has a tool's result
+	systemText bool    // the last message read is system text
+	media      bool    // something stands as a digest in out
 }
 
 // Resolve turns the model's name as the client gave it into the one that backends
@@ -94,7 +95,8 @@ func (e *Encoder) begin(ep Endpoint, body []byte) bool {
 	}
 	e.endpoint, e.body, e.pos, e.depth, e.err = ep, body, 0, 0, nil
 	e.out, e.members = e.out[:0], e.members[:0]
-	e.ends.count = 0
+	e.beginEnds()
+	e.outline = Outline{}
 	e.modelSpan, e.cutsPrompt, e.followUp, e.media = [2]int{}, false, false, false
 	if !e.fits(len(body)) {
 		return false

@@ -14,10 +14,12 @@ type ends struct {
 	start int // of the prompt, in the encoder's out
 	count int // of all messages
 	lead  int // end of the first message if that is system text, else 0
-	last  [maxEnds]int
+	// head is the end of all leading system messages, opening that of the message behind them.
+	head, opening int
+	last          [maxEnds]int
 }
 
-func (e *Encoder) beginEnds() { e.ends.start, e.ends.count, e.ends.lead = len(e.out), 0, 0 }
+func (e *Encoder) beginEnds() { e.ends = ends{start: len(e.out), head: 1} }
 
 func (e *Encoder) addEnd() {
 	e.ends.last[e.ends.count%maxEnds] = len(e.out) - e.ends.start
@@ -31,6 +33,13 @@ func (e *Encoder) markedMessage() bool {
 	}
 	if e.addEnd(); e.ends.count == 1 && e.systemText {
 		e.ends.lead = len(e.out) - e.ends.start
+	}
+	switch end := len(e.out) - e.ends.start; {
+	case e.ends.opening > 0:
+	case e.systemText:
+		e.ends.head = end
+	default:
+		e.ends.opening = end
 	}
 	return true
 }

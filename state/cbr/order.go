@@ -94,7 +94,9 @@ func (e *Encoder) write(w io.Writer, req *Request, f *fixed, rules *Rules) (int6
 	e.swap = append(e.swap[:0], formatVersion, endpoints[e.endpoint].letter)
 	out.write(e.swap)
 	l := e.writeConfiguration(&out, req, f, rules)
-	if e.orderOf(req.Model, rules) == SystemFirst {
+	order := e.orderOf(req.Model, rules)
+	e.keepOutline(f, &l, order)
+	if order == SystemFirst {
 		out.write(l.system)
 		e.writePrompt(&out, l.prompt, l.tools, e.behindSystem(&l))
 	} else {

@@ -33,6 +33,7 @@ func (e *Encoder) userItem() bool {
 	}
 	e.out = append(e.out, tagEnd)
 	e.addEnd()
+	e.ends.opening = len(e.out) - e.ends.start
 	return true
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 	"time"
 
 	"kvca/proxy"
@@ -77,6 +78,17 @@ func accessOptions() []*Option {
 				if v == "" || v == "*" {
 					return fmt.Errorf("%q is no field: want a name such as cache_salt, or one that ends in *", v)
 				}
+				return nil
+			},
+		},
+		{
+			Name: "drop-system-line", Placeholder: "TEXT", Repeats: true, Reloadable: true,
+			Usage: "remove lines that start with this text, such as a time stamp, from system texts before they reach an engine",
+			set: func(s *Settings, v string) error {
+				if v = strings.TrimLeft(v, " \t"); v == "" || strings.Contains(v, "\n") {
+					return fmt.Errorf("%q is not the start of a line: want a text such as \"Current time:\"", v)
+				}
+				s.Proxy.DropSystemLines = append(s.Proxy.DropSystemLines, v)
 				return nil
 			},
 		},

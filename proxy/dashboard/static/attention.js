@@ -44,6 +44,14 @@ function ofIndex(s) {
   return found;
 }
 
+function ofPrefixChanges(s) {
+  return (s.prefix_changes ?? []).slice(0, 3).map((c) => ({
+    level: 'warn',
+    at: '#decisions',
+    text: `${c.tenant ? `${c.tenant}, ` : ''}${c.model}: ${plural(c.requests, 'request')} parted from the last turn, the latest at ${c.where}. About ${plural(c.lost_tokens, 'token')} lost`,
+  }));
+}
+
 function ofTraffic(minute) {
   const found = [];
   if (minute?.errors) found.push({ level: 'bad', text: `${plural(minute.errors, 'request')} of ${count(minute.requests)} failed in the last minute`, at: '#decisions' });
@@ -55,7 +63,7 @@ function ofTraffic(minute) {
 export function attention(s, minute) {
   const found = [];
   if (!s.ready) found.push({ level: 'bad', text: `${s.node} is not ready: it gets no requests from a load balancer`, at: '#cluster' });
-  found.push(...ofMembers(s), ...ofBackends(s), ...ofTraffic(minute), ...ofIndex(s));
+  found.push(...ofMembers(s), ...ofBackends(s), ...ofTraffic(minute), ...ofIndex(s), ...ofPrefixChanges(s));
   const rank = { bad: 0, warn: 1 };
   return found.sort((a, b) => rank[a.level] - rank[b.level]).slice(0, 12);
 }

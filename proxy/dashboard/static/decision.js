@@ -33,6 +33,8 @@ export function factsOf(d) {
     ['Policy', d.policy], ['Phase', d.phase],
     ['Owner', d.owner || 'this node'],
   ];
+  if (d.session) list.push(['Session', d.session]);
+  if (d.prefix_change) list.push(['Prefix', `parts from the last turn at ${d.prefix_change}`]);
   if (d.degraded) list.push(['Degraded', 'decided without the owner']);
   if (d.index) list.push(['Precise index', indexWords[d.index] + (d.fallback ? `: ${d.fallback}` : '')]);
   if (d.predicted_cached_tokens) list.push(['Predicted cached', plural(d.predicted_cached_tokens, 'token')]);

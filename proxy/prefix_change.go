@@ -1,0 +1,96 @@
+package proxy
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"kvca/router"
+	"kvca/state/prefixchange"
+)
+
+const (
+	// Status lists at most maxPrefixChanges, each for prefixChangeShown after its last request.
+	maxPrefixChanges  = 16
+	prefixChangeShown = 10 * time.Minute
+)
+
+// PrefixChange sums up the recent turns of one tenant and model whose tools or system text differed
+// from those of the turn before. Its JSON form is part of /cluster/status.
+type PrefixChange struct {
+	Model  string `json:"model"`
+	Tenant string `json:"tenant,omitempty"`
+	// Where is the place of the latest change, such as "byte 79 of the system text".
+	Where      string `json:"where"`
+	Requests   int64  `json:"requests"`
+	LostTokens int64  `json:"lost_tokens"`
+	last       time.Time
+}
+
+// prefixChanges reports conversations that lose their cache by changing their own prefix.
+type prefixChanges struct {
+	detector   *prefixchange.Detector
+	router     *router.Router
+	lostTokens *prometheus.CounterVec
+
+	mu     sync.Mutex
+	recent []PrefixChange // the latest first
+}
+
+func newPrefixChanges(r *router.Router, reg prometheus.Registerer) *prefixChanges {
+	return &prefixChanges{
+		detector: prefixchange.New(), router: r,
+		lostTokens: promauto.With(reg).NewCounterVec(prometheus.CounterOpts{
+			Name: "kvca_prefix_change_lost_tokens_total",
+			Help: "Estimated prompt tokens that engines must compute again because a conversation's tools or system text changed between turns.",
+		}, []string{"model"}),
+	}
+}
+
+// observe compares an admitted request with its conversation's last turn.
+func (p *prefixChanges) observe(r *routing) {
+	if r.conversation == 0 {
+		return
+	}
+	change := p.detector.Observe(r.conversation, &r.parser.outline)
+	if change.Where == "" {
+		return
+	}
+	c := PrefixChange{
+		Model: r.parsed.Model, Tenant: r.models.caller.name(), Where: change.Where, Requests: 1,
+		LostTokens: p.router.Tokens(r.parsed.Model, int64(change.LostBytes)), last: time.Now(),
+	}
+	p.lostTokens.WithLabelValues(c.Model).Add(float64(c.LostTokens))
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.dropOld()
+	if i := slices.IndexFunc(p.recent, func(o PrefixChange) bool { return o.Model == c.Model && o.Tenant == c.Tenant }); i >= 0 {
+		c.Requests += p.recent[i].Requests
+		c.LostTokens += p.recent[i].LostTokens
+		p.recent = slices.Delete(p.recent, i, i+1)
+	}
+	p.recent = slices.Insert(p.recent[:min(len(p.recent), maxPrefixChanges-1)], 0, c)
+}
+
+// dropOld removes what is no longer shown. The caller holds mu.
+func (p *prefixChanges) dropOld() {
+	p.recent = slices.DeleteFunc(p.recent, func(c PrefixChange) bool { return time.Since(c.last) > prefixChangeShown })
+}
+
+func (p *prefixChanges) list() []PrefixChange {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.dropOld()
+	return slices.Clone(p.recent)
+}
+
+// explain says where a request parts from its conversation's last turn, "" if it does not.
+func (p *prefixChanges) explain(r *routing) string {
+	if r.conversation == 0 {
+		return ""
+	}
+	return p.detector.Peek(r.conversation, &r.parser.outline).Where
+}

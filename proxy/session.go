@@ -1,0 +1,92 @@
+package proxy
+
+import (
+	"bytes"
+	"cmp"
+	"net/http"
+
+	"github.com/dchest/siphash"
+
+	"kvca/router"
+	"kvca/state/cbr"
+	"kvca/state/chain"
+	"kvca/state/session"
+)
+
+// The headers by which agents name their session and a subagent's parent. The first one
+// that is set counts.
+var (
+	sessionHeaders = []string{"X-Claude-Code-Session-Id", "Thread-Id", "Session-Id", "X-Opencode-Session-Id", "X-Session-Id", "X-Session-Affinity"}
+	parentHeaders  = []string{"X-Codex-Parent-Thread-Id", "X-Opencode-Parent-Session-Id", "X-Parent-Session-Id"}
+)
+
+const (
+	// subagentHeader names a subagent of Claude Code, which sends its parent's session id.
+	subagentHeader = "X-Claude-Code-Agent-Id"
+	// openingSample is how many bytes at each end of the first message name a conversation.
+	openingSample = 256
+)
+
+// keyHasher derives the keys of sessions. It starts from the cluster's secret, the tenant and the
+// model, so no client can name another tenant's session.
+type keyHasher chain.Key
+
+func (h keyHasher) with(name []byte) keyHasher {
+	return keyHasher{K0: siphash.Hash(h.K0, h.K1, name), K1: h.K1}
+}
+
+func (h keyHasher) key() session.Key { return session.Key(h.K0) }
+
+// identifyConversation sets the request's session, and names its conversation by the first message.
+func (r *routing) identifyConversation() {
+	opening := r.parser.outline.Opening
+	n := min(len(opening), openingSample)
+	scope := keyHasher(r.client.cfg.Key).with([]byte(r.models.caller.name())).with([]byte(r.parsed.Model))
+	if r.conversation = 0; n > 0 {
+		r.conversation = scope.with(opening[:n]).with(opening[len(opening)-n:]).K0
+	}
+	r.request.Session = r.identifySession(scope)
+}
+
+// identifySession finds the session by the name that the client gives it. A long conversation
+// without a name is known by its beginning.
+func (r *routing) identifySession(scope keyHasher) router.Session {
+	header, outline, q := r.client.r.Header, &r.parser.outline, &r.request
+	name := cmp.Or(firstHeader(header, sessionHeaders...), string(sessionField(outline)))
+	if name == "" {
+		blocks := max(router.MinSessionBytes/r.blockSize, 1)
+		if len(q.Chain) < blocks || r.conversation == 0 {
+			return router.Session{}
+		}
+		return router.Session{Key: session.Key(r.conversation ^ q.Chain[blocks-1]), Agent: outline.HasTools}
+	}
+	named := scope.with([]byte(name))
+	s := router.Session{Key: named.key(), Agent: true}
+	if subagent := firstHeader(header, subagentHeader); subagent != "" {
+		s.Key, s.Parent = named.with([]byte(subagent)).key(), s.Key
+	} else if parent := firstHeader(header, parentHeaders...); parent != "" {
+		s.Parent = scope.with([]byte(parent)).key()
+	}
+	return s
+}
+
+// sessionField is the session's name in the body, which survives proxies that drop headers.
+func sessionField(o *cbr.Outline) []byte {
+	switch {
+	case len(o.SessionID) > 0:
+		return o.SessionID
+	case bytes.Contains(o.UserID, []byte("session")): // Claude Code's; others name a person
+		return o.UserID
+	}
+	return o.CacheKey
+}
+
+// firstHeader returns the first value that is not empty. The names must be canonical.
+func firstHeader(h http.Header, names ...string) string {
+	for _, name := range names {
+		if values := h[name]; len(values) > 0 && values[0] != "" {
+			return values[0]
+		}
+	}
+	return ""
+}

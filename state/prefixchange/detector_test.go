@@ -1,0 +1,93 @@
+package prefixchange
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"kvca/state/cbr"
+)
+
+const (
+	firstTurn  = `{"role":"user","content":"hello"}`
+	secondTurn = firstTurn + `,{"role":"assistant","content":"yes"},{"role":"user","content":"go on"}`
+	chatForm   = `"messages":[{"role":"system","content":"It is %s. Be kind."},%s]`
+)
+
+func outline(t *testing.T, endpoint cbr.Endpoint, form, variable, messages string) *cbr.Outline {
+	t.Helper()
+	e := cbr.New()
+	if _, err := e.Encode(endpoint, fmt.Appendf(nil, `{"model":"m",`+form+`}`, variable, messages), nil, io.Discard); err != nil {
+		t.Fatal(err)
+	}
+	return new(e.TakeOutline())
+}
+
+func TestChangeIsLocatedInEveryAPI(t *testing.T) {
+	for _, c := range []struct {
+		endpoint   cbr.Endpoint
+		form, want string
+	}{
+		{cbr.Chat, chatForm, "byte 9 of the system text"},
+		{cbr.Chat, `"messages":[{"role":"system","content":"ab"},{"role":"developer","content":"%s"},%s]`, "byte 5 of the system text"},
+		{cbr.Chat, `"tools":[{"a":[1]},{"b":"%s"},{}],"messages":[%s]`, "tool 2"},
+		{cbr.Messages, `"system":[{"type":"text","text":"a\n"},{"type":"text","text":"%s"}],"messages":[%s]`, "byte 5 of the system text"},
+		{cbr.Responses, `"instructions":"%s","input":[%s]`, "byte 3 of the system text"},
+	} {
+		d := New()
+		first, second := outline(t, c.endpoint, c.form, "9:01", firstTurn), outline(t, c.endpoint, c.form, "9:02", secondTurn)
+		d.Observe(1, first)
+		before, got, after := d.Peek(1, second), d.Observe(1, second), d.Peek(1, second)
+		if got.Where != c.want || got.LostBytes <= len(first.Messages) || before != got || after != got {
+			t.Errorf("%s: found %+v, peeked %+v and %+v; want %s", c.form, got, before, after, c.want)
+		}
+		if again := d.Observe(1, second); again != (Change{}) {
+			t.Errorf("%s: a retry counts as %+v", c.form, again)
+		}
+	}
+}
+
+func TestOtherRequestsAreNoChange(t *testing.T) {
+	for name, turns := range map[string][][2]string{
+		"a clean conversation": {{"a", firstTurn}, {"a", secondTurn}},
+		"two that open alike":  {{"a", firstTurn}, {"b", firstTurn}, {"a", secondTurn}},
+		"another history":      {{"a", secondTurn}, {"b", strings.Replace(secondTurn, "yes", "no", 1) + "," + firstTurn}},
+	} {
+		d := New()
+		for _, turn := range turns {
+			if got := d.Observe(1, outline(t, cbr.Chat, chatForm, turn[0], turn[1])); got != (Change{}) {
+				t.Errorf("%s: found %+v", name, got)
+			}
+		}
+	}
+}
+
+func TestPeekingCannotSpellOutAText(t *testing.T) {
+	d, answers := New(), 0
+	d.Observe(1, outline(t, cbr.Chat, chatForm, "secret", firstTurn))
+	for guess := 'a'; guess <= 'z'; guess++ {
+		if d.Peek(1, outline(t, cbr.Chat, chatForm, string(guess), secondTurn)).Where != "" {
+			answers++
+		}
+	}
+	if answers != maxPeeks {
+		t.Errorf("%d guesses were answered, want %d", answers, maxPeeks)
+	}
+}
+
+func TestRingNeverReturnsAnOverwrittenText(t *testing.T) {
+	var ring textRing
+	random, texts := rand.New(rand.NewPCG(1, 2)), [][]byte{nil}
+	for i := 1; i < 200; i++ {
+		texts = append(texts, bytes.Repeat([]byte{byte(i)}, 1+random.IntN(maxTextBytes)))
+		ring.put(uint64(i), texts[i])
+		for k, want := range texts {
+			if got := ring.get(uint64(k)); !bytes.Equal(got, want) && (got != nil || i-k < 30) {
+				t.Fatalf("after %d texts, text %d reads as %d other bytes", i, k, len(got))
+			}
+		}
+	}
+}
