@@ -1,6 +1,9 @@
 package rival
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 // blockCost is Dynamo's cost in blocks, the lowest of which wins (temperature 0):
 //
@@ -31,4 +34,42 @@ func (d blockCost) choose(q *question) int {
 		prefill := float64(l.prefill+prompt)/float64(q.unit) - d.credit*float64(q.match[b])
 		return d.prefillScale*max(prefill, 0) + float64(l.blocks+blocks-q.busy[b])
 	})
+}
+
+// twoTier is Dynamo's two-tier cost function: the fewest requests where load is uneven or no
+// worker holds enough of the prompt, else the least loaded of those that hold the most.
+//
+// Source: ai-dynamo/dynamo, pull request 14498.
+type twoTier thresholds
+
+func (t twoTier) choose(q *question) int {
+	longest := 0
+	for _, b := range q.live {
+		longest = max(longest, q.match[b])
+	}
+	if thresholds(t).loadDecides(q, longest) {
+		return q.leastRequests()
+	}
+	return q.cheapest(func(b int) float64 {
+		if q.match[b] < longest {
+			return math.Inf(1)
+		}
+		return float64(q.loads[b].requests)
+	})
+}
+
+// stickySessions is Dynamo's hard session affinity: the cost in blocks places a session's first
+// request, and all others follow while that worker is up. Here a binding never expires, all
+// gateways know it at once, and subagents share their parent's.
+//
+// Source: ai-dynamo/dynamo, pull request 14521.
+type stickySessions map[uint64]int
+
+func (s stickySessions) choose(q *question) int {
+	b, bound := s[q.request.Session]
+	if !bound || q.down[b] {
+		b = blockCost{1, 1}.choose(q)
+		s[q.request.Session] = b
+	}
+	return b
 }

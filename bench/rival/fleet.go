@@ -55,6 +55,8 @@ type Config struct {
 	// CacheTokens is the size of one engine's KV cache. No rival here sizes its
 	// belief by it.
 	CacheTokens int
+	// PrefillRate is the prompt tokens that an engine computes in a second, 0 if unknown.
+	PrefillRate float64
 	// Gateways is how many gateways route; 0 is 1.
 	Gateways int
 	Sharing  Sharing

@@ -335,3 +335,31 @@ func TestTheOracleWeighsLoadAgainstNovelty(t *testing.T) {
 		t.Errorf("oracle-3.5: %v, %v", f, err)
 	}
 }
+
+func TestRulesByEventsLeaveTheHolderAtTheirOwnPoint(t *testing.T) {
+	// 8,064 cached tokens outweigh seven requests of 1,024; the two tiers change at 33 requests.
+	for name, want := range map[string]int{"smg-prefill-cost": 8, "dynamo-two-tier": 33} {
+		r, request := newRig(t, name, 2), prompt(1, 63)
+		for _, unit := range request.Names {
+			r.engines[1].held[unit] = true
+		}
+		got := 0
+		for got < 100 && r.Route(0, request, 0).Backend == 1 {
+			got++
+		}
+		if got != want {
+			t.Errorf("%s sent %d requests to the holder, want %d", name, got, want)
+		}
+	}
+}
+
+func TestStickySessionMovesOnlyWhenItsWorkerIsDown(t *testing.T) {
+	r := newRig(t, "dynamo-sessions", 4)
+	home := r.Route(0, prompt(1, 100), 0).Backend
+	if got := r.Route(0, fork(2, 1, 50, 50), time.Hour).Backend; got != home {
+		t.Errorf("the session moved from %d to %d", home, got)
+	}
+	if r.Remove(home); r.Route(0, prompt(1, 100), time.Hour).Backend == home {
+		t.Error("the session stayed on a worker that is down")
+	}
+}

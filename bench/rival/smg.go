@@ -1,6 +1,9 @@
 package rival
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // thresholds is SMG's cache_aware in its approximate modes: the shortest queue
 // where load is uneven, else whoever has the prompt's beginning if that is enough
@@ -36,12 +39,35 @@ func smgTree(chars int, every time.Duration) func(*Config) retention {
 }
 
 func (t thresholds) choose(q *question) int {
-	least, most := q.spread()
-	if most-least > t.absolute && float64(most) > t.relative*float64(least) {
-		return q.leastRequests()
-	}
-	if float64(q.depth*q.unit) <= t.match*float64(q.request.PromptTokens) {
+	if t.loadDecides(q, q.depth) {
 		return q.leastRequests()
 	}
 	return q.holder
+}
+
+// loadDecides reports whether load is uneven, or so many matched units are too few.
+func (t thresholds) loadDecides(q *question, matched int) bool {
+	least, most := q.spread()
+	uneven := most-least > t.absolute && float64(most) > t.relative*float64(least)
+	return uneven || float64(matched*q.unit) <= t.match*float64(q.request.PromptTokens)
+}
+
+// prefillCost is SMG's prefill_cost: the lowest estimate of seconds wins.
+//
+//	(uncached tokens + those reserved + allowance * requests) / rate + pressure * usage / (1 - usage)
+//
+// Source: smg-project/smg, docs/prefill_cost.md, with its defaults and the engines' true rate.
+type prefillCost struct {
+	allowance int     // tokens for each request under way
+	pressure  float64 // seconds
+	rate      float64 // tokens a second
+}
+
+func newPrefillCost(c *Config) rule { return prefillCost{1024, 0.15, cmp.Or(c.PrefillRate, 2000)} }
+
+func (p prefillCost) choose(q *question) int {
+	return q.cheapest(func(b int) float64 {
+		l, usage := &q.loads[b], min(q.figures[b].usage, 0.99)
+		return float64(q.unmatched(b)+l.prefill+p.allowance*l.requests)/p.rate + p.pressure*usage/(1-usage)
+	})
 }

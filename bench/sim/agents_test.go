@@ -66,3 +66,13 @@ func TestPeersKeepAPromptAsLongAsItsOwnNode(t *testing.T) {
 		t.Errorf("%.2f of the follow-ups kept their engine", r.Kept)
 	}
 }
+
+func TestWarmFirstShortensSessionsWhenCachesAreTooSmall(t *testing.T) {
+	tr := pausingAgents(12, 100_000, make([]time.Duration, 6)...)
+	cfg := Config{Policy: "cost", Profile: engine.Profile70B, MaxActive: 2}
+	_, byArrival := play(t, cfg, tr)
+	cfg.QueueWait = time.Hour
+	if _, warm := play(t, cfg, tr); warm.SessionS > byArrival.SessionS/2 || warm.Failed > 0 {
+		t.Errorf("sessions last %.0f s, and %.0f s by arrival; %d failed", warm.SessionS, byArrival.SessionS, warm.Failed)
+	}
+}

@@ -32,6 +32,7 @@ type session struct {
 	*trace.Session
 	number uint64
 	stage  int
+	began  time.Duration
 	left   int
 	served []int // by request: the backend that answered, nobody where none has
 }
@@ -98,7 +99,7 @@ func (c *clients) startNext() {
 	if c.next == len(c.trace.Sessions) {
 		return
 	}
-	s := &session{Session: &c.trace.Sessions[c.next], number: uint64(c.next), stage: c.stage}
+	s := &session{Session: &c.trace.Sessions[c.next], number: uint64(c.next), stage: c.stage, began: c.sim.loop.now}
 	c.next++
 	s.left = len(s.Requests)
 	if s.left == 0 {
@@ -182,10 +183,12 @@ func (s *simulation) over(j *job) {
 	c := s.clients
 	delete(c.live, j)
 	c.left--
+	s.admitNext()
 	s.figures.over(j)
 	c.follow(j.session, j.index)
 	if j.session.left--; j.session.left == 0 {
 		c.open--
+		s.figures.sessions.add((s.loop.now - j.session.began).Seconds())
 		c.ended()
 	}
 }

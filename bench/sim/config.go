@@ -51,6 +51,12 @@ type Config struct {
 	// Precise lets the engines publish what they hold, and the product's nodes go by
 	// that in place of what they believe.
 	Precise bool
+	// NoSessions hides from the product which session a request belongs to.
+	NoSessions bool
+	// MaxActive and QueueWait are the product's flags of these names, for one undisturbed node.
+	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival.
+	MaxActive int
+	QueueWait time.Duration
 	// Disturb is what goes wrong, or is changed, in the course of the run.
 	Disturb []Disturbance
 	// Window is the time that one element of Result.Windows stands for; 0 for none.
@@ -155,6 +161,8 @@ func (c Config) Validate() error {
 	want(c.Slower >= 0 && c.Slower <= maxSlower, "slower: %v: want 0 to %d", c.Slower, maxSlower)
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)
+	want(c.MaxActive == 0 || c.MaxActive > 0 && c.isProduct() && c.Nodes <= 1 && len(c.Disturb) == 0,
+		"max active: %d: want 0, or more on one undisturbed node of the product", c.MaxActive)
 	want(c.Window >= 0, "window: %v: want 0s or more", c.Window)
 	want(fitsUnits(c.Router.BlockSize), "block size: %d: want a divisor or a multiple of the %d bytes of the trace's unit", c.Router.BlockSize, unitBytes)
 	for i := range c.Disturb {

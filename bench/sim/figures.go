@@ -18,7 +18,8 @@ type figures struct {
 	ttfts          []float64
 	windows        []window
 	stages         []stage
-	spread         float64 // sum of the samples' coefficients of variation
+	spread         float64   // sum of the samples' coefficients of variation
+	sessions       variation // of their lengths in seconds
 	samples        int
 }
 

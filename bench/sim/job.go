@@ -60,7 +60,7 @@ func (s *simulation) arrive(j *job) {
 		s.later(j, hop, func() { s.resend(j) })
 		return
 	}
-	s.route(j)
+	s.enqueue(j)
 }
 
 func (s *simulation) route(j *job) {

@@ -27,8 +27,9 @@ type node struct {
 // nodeConfig is what a node is made of.
 type nodeConfig struct {
 	// router has its clock and its randomness.
-	router   router.Config
-	backends int
+	router     router.Config
+	backends   int
+	noSessions bool
 	// cacheTokens is what is known of the size of an engine's cache, 0 for nothing.
 	cacheTokens int
 	// weight is the weight of a backend.
@@ -186,7 +187,9 @@ func (n *node) void(number int) {
 // ask is the question of j for the router.
 func (n *node) ask(j *job) *router.Request {
 	r := ask(j.request, n.router.BlockSize())
-	r.Session = sessionOf(j)
+	if !n.cfg.noSessions {
+		r.Session = sessionOf(j)
+	}
 	if n.heard != nil {
 		r.Index = n.lookup(j.request)
 	}

@@ -22,6 +22,8 @@ type Result struct {
 	Kept float64 `json:"kept,omitempty"`
 	// TTFT is from the arrival at a gateway to the first token at the client.
 	TTFT Distribution `json:"ttft_s"`
+	// SessionS is the mean time from a session's start to its last answer.
+	SessionS float64 `json:"session_s"`
 	// LoadCoV is the coefficient of variation of active requests over the
 	// backends, averaged over time.
 	LoadCoV float64 `json:"load_cov"`
@@ -79,7 +81,7 @@ func (s *simulation) result() *Result {
 		HitRate: f.all.hitRate(), FollowUpHitRate: f.followUps.hitRate(), Kept: ratio(float64(f.kept), float64(f.turns)),
 		TTFT: distributionOf(f.ttfts), TTFTs: f.ttfts,
 		LoadCoV: ratio(f.spread, float64(f.samples)), ServedCoV: f.servedCoV(), MaxMeanComputed: f.maxMean(),
-		VirtualS: s.loop.now.Seconds(),
+		VirtualS: s.loop.now.Seconds(), SessionS: f.sessions.mean(),
 	}
 	for i, w := range f.windows {
 		r.Windows = append(r.Windows, Window{

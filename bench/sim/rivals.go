@@ -25,6 +25,7 @@ func newRivals(s *simulation) (*rivals, error) {
 	fleet, err := rival.New(s.cfg.Policy, rival.Config{
 		Engines: list, CacheTokens: s.cfg.Profile.KVTokens, Gateways: s.cfg.Nodes, Sharing: s.cfg.Sharing,
 		Delay: s.cfg.Delay, UnitTokens: trace.UnitTokens, Rand: s.chance(chanceRivals).Uint64,
+		PrefillRate: ratio(1, s.cfg.Profile.PerPromptToken.Seconds()),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("make rival: %w", err)

@@ -34,6 +34,7 @@ type simulation struct {
 	clients *clients
 	gate    gateway
 	figures figures
+	queue   queue
 	// starting are nodes that were started and are not ready.
 	starting []bool
 }

@@ -93,6 +93,9 @@ func nodes() Experiment {
 			}
 		}
 	}
+	for _, c := range agentNodeCases() {
+		e.Cases = append(e.Cases, c, c.on(8))
+	}
 	e.Show = func(page *Page, r *Results) {
 		page.Say("%v at %.0f %% of saturation, the first %d requests, each at a node that chance names. The product's nodes are %v from each other; what "+
 			"rivals' nodes share arrives after %v.", crowd, 100*copes, crowdRequests, networkDelay, sharedDelay)
@@ -109,6 +112,7 @@ func nodes() Experiment {
 		page.Table(nodesTable(r))
 		one, eight := r.Of(teams()[0].on(1)), r.Of(teams()[1].on(8))
 		page.Judge(againstOne("eight nodes, "+slowNewsSays+",", one, eight)...)
+		showAgentNodes(page, r)
 	}
 	return e
 }

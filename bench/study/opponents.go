@@ -25,12 +25,12 @@ func policies() []string {
 // are compared with: they have a run per seed, the others one.
 var contenders = []string{
 	"cost", "two-phase", "oracle", "smg", "llm-d", "llm-d-no-hit-lru", "llm-d-affinity", "llm-d-precise", "dynamo", "dynamo-events", "aibrix",
-	"bounded-hash-100",
+	"bounded-hash-100", "smg-prefill-cost", "dynamo-two-tier", "dynamo-sessions",
 }
 
 // informed are the rules that see what is in engines' caches at every moment, as
 // from events without a delay. The default policy has learned what it knows.
-var informed = []string{"llm-d-precise", "dynamo-events"}
+var informed = []string{"llm-d-precise", "dynamo-events", "smg-prefill-cost", "dynamo-two-tier"}
 
 // unopposed are the policies that are no opponents: ours, and one that sees what
 // no gateway can.
@@ -91,7 +91,7 @@ func opponents() Experiment {
 	}
 	e.Show = func(page *Page, r *Results) {
 		page.Say("%d backends, one node, %.0f %% of the rate that saturates the default policy. Opponents are all but `cost` and `two-phase`, which are "+
-			"ours, and `oracle`, which sees true caches and exact loads. `llm-d-precise` and `dynamo-events` see true caches too, as from events without a delay. Figures are means over seeds, with the least and the largest in brackets; "+
+			"ours, and `oracle`, which sees true caches and exact loads. `llm-d-precise`, `dynamo-events`, `dynamo-two-tier` and `smg-prefill-cost` see true caches too, as from events without a delay. Figures are means over seeds, with the least and the largest in brackets; "+
 			"policies without brackets in the tables of places had one seed.", backends, 100*copes)
 		showContest(page, r)
 		for _, p := range places() {

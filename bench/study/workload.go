@@ -45,25 +45,15 @@ var workloads = map[string]workload{
 			return trace.Open(path, trace.Options{Seed: seed, Limit: limit})
 		},
 	},
-	"agent": {
-		says:     fmt.Sprintf("recorded coding-agent sessions, the first %d requests, in a closed loop with their think times, at most 5 minutes; the seed decides the sessions' order", agentRequests),
-		requests: agentRequests, seconds: 2, recorded: "agent_sessions.jsonl.gz", slice: "agents_5.jsonl.gz",
-		open: func(path string, seed uint64, limit int) (*trace.Trace, error) {
-			if limit == 0 {
-				limit = agentRequests
-			}
-			t, err := trace.Open(path, trace.Options{Limit: limit, MaxThink: agentThink})
-			if err == nil {
-				shuffle(t, seed)
-			}
-			return t, err
-		},
-	},
-	"tenants-1":    tenants(0),
-	"tenants-20":   tenants(1),
-	"tenants-200":  tenants(2),
-	"tenants-1000": tenants(3),
-	"tenants-50":   tenants(4),
+	"agent":          agents(),
+	"agent-recorded": agentsAsRecorded(),
+	"agent-team":     editedAgents("the agent sessions with one system prompt of 30 kB for all", shareSystemPrompt),
+	"agent-stamped":  editedAgents("the agent sessions with a first line that changes each turn", changeFirstLine),
+	"tenants-1":      tenants(0),
+	"tenants-20":     tenants(1),
+	"tenants-200":    tenants(2),
+	"tenants-1000":   tenants(3),
+	"tenants-50":     tenants(4),
 	"fleet": {
 		says:     fmt.Sprintf("%d tenants' short conversations, %.4g sessions a second, about 820 requests a second for 180 s", fleetTenants.Tenants, fleetSessions),
 		requests: 148_000, seconds: 14,
@@ -76,6 +66,23 @@ var workloads = map[string]workload{
 	"ladder-73": ladder(trace.Ladder73, "llm-d's 73 % capacity case: 150 prefixes of 6,000 tokens"),
 	"climb-37":  staged(trace.Ladder37, trace.Stages37, "llm-d's 37 % capacity case: 83 prefixes of 8,000 tokens, three questions of 1,000 each"),
 	"climb-73":  staged(trace.Ladder73, trace.Stages73, "llm-d's 73 % capacity case: 150 prefixes of 6,000 tokens, five questions of 1,200 each"),
+}
+
+func agents() workload {
+	return workload{
+		says:     fmt.Sprintf("recorded coding-agent sessions, the first %d requests, in a closed loop with their think times, at most 5 minutes; the seed decides the sessions' order", agentRequests),
+		requests: agentRequests, seconds: 2, recorded: "agent_sessions.jsonl.gz", slice: "agents_5.jsonl.gz",
+		open: func(path string, seed uint64, limit int) (*trace.Trace, error) {
+			if limit == 0 {
+				limit = agentRequests
+			}
+			t, err := trace.Open(path, trace.Options{Limit: limit, MaxThink: agentThink})
+			if err == nil {
+				shuffle(t, seed)
+			}
+			return t, err
+		},
+	}
 }
 
 // staged is a ladder as it was climbed where its figures were taken.
