@@ -120,7 +120,9 @@ func drainBackend(c *cli.Context) error {
 	if err := waitUntilIdle(ctx, newAdminClient(c), id); err != nil {
 		return fmt.Errorf("backend drain: %w", err)
 	}
-	_, err = fmt.Fprintln(c.App.Writer, id, "has no requests any more")
+	if !c.Bool("json") {
+		_, err = fmt.Fprintln(c.App.Writer, id, "has no requests any more")
+	}
 	return err
 }
 

@@ -125,9 +125,11 @@ func TestNamesAndTimesStandOnOneLine(t *testing.T) {
 func TestAPageThatDoesNotStartSaysSo(t *testing.T) {
 	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.missing = "/page/series.js" }), view{width: 1440, height: 900, query: "?speed=50"})
 	b.await(`!document.getElementById('late').hidden && document.getElementById('loading').hidden`)
+	b.await(`document.getElementById('loading').textContent.startsWith('Still waiting')`)
 	b.shot("late", false)
 	b.node.set(func() { b.node.missing = "" })
-	b.js(`document.querySelector('#late a').click()`, nil)
+	// Navigate waits for the new page. After a click, the next script could hit the old one.
+	b.do(chromedp.Navigate(b.text(`document.querySelector('#late a').href`) + "?speed=50"))
 	b.awaitLive()
 	b.js(`new Promise((done) => setTimeout(done, 400))`, nil) // twice as long as it waited
 	if got := b.text(`document.getElementById('late').hidden`); got != "true" {

@@ -50,6 +50,8 @@ func (s *Settings) checkStart() (faults []error) {
 	}
 	if s.Telemetry.TraceEndpoint != "" {
 		note("trace_endpoint", s.checkTracer())
+	} else if s.Telemetry.TraceHeadersFile != "" { // an OTEL_* variable may name the collector
+		note("trace_headers_file", s.checkTracer())
 	}
 	for model, dir := range s.Index.Tokenizers {
 		if _, err := localtokens.Open(dir); err != nil {

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
+
+	"kvca/internal/filewatch"
+	"kvca/proxy/document"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/net/http/httpguts"
@@ -71,12 +73,12 @@ func (c *Config) headers() (map[string]string, error) {
 	if c.HeadersFile == "" {
 		return nil, nil
 	}
-	text, err := os.ReadFile(c.HeadersFile)
+	text, err := filewatch.Read(c.HeadersFile, maxHeaders)
 	if err != nil {
 		return nil, fmt.Errorf("read the headers file: %w", err)
 	}
-	if len(text) > maxHeaders {
-		return nil, fmt.Errorf("the headers file %s has %d bytes, more than %d", c.HeadersFile, len(text), maxHeaders)
+	if text, err = document.Plain(text); err != nil {
+		return nil, fmt.Errorf("the headers file %s %w", c.HeadersFile, err)
 	}
 	return parseHeaders(text)
 }
