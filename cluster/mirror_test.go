@@ -11,11 +11,9 @@ import (
 func (n *testNode) heldSet(b int) map[uint64]bool {
 	set := make(map[uint64]bool)
 	var cursor blockmap.Cursor
-	var all blockmap.Buckets
-	all.All()
 	s := n.fleet.slot(backendID(b))
 	for done := false; !done; {
-		done = n.m.Page(&cursor, s, &all, endless, n.c.cfg.Now(), 512, func(_, hash uint64, _ time.Duration) { set[hash] = true })
+		done = n.m.Page(&cursor, s, nil, endless, n.c.cfg.Now(), 512, func(_, hash uint64, _ time.Duration) { set[hash] = true })
 	}
 	return set
 }

@@ -25,7 +25,7 @@ func checkClosure(m *Map, now time.Duration) error {
 			block = e.parent
 		}
 		p := m.parent(m.entries.at(block))
-		if p == 0 || m.incs.at(uint32(e.inc)).dead || expired(e.deadline, uint32(ticks(now))) || m.entries.at(p).version&ragged != 0 {
+		if p == 0 || m.incs.at(uint32(e.inc)).dead || expired(e.deadline, uint32(ticks(now))) || m.entries.at(p).version&incompletePrefix != 0 {
 			return nil
 		}
 		before := m.find(p, e.inc)

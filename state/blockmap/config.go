@@ -25,9 +25,9 @@ type Config struct {
 	// a fixed base: 24 bytes a backend and 30 bytes a generation that has
 	// locations, void ones included; under 3 MiB where every number is in use.
 	MaxBytes int64
-	// TTL is how long a location is believed in without being refreshed. Too
+	// TTL is how long a location is used without being refreshed. Too
 	// short, and slow conversations lose their cache; too long, and blocks are
-	// believed in that the engine has evicted, where no mirror says better.
+	// used that the engine has evicted, where no mirror says better.
 	TTL time.Duration
 }
 

@@ -8,7 +8,7 @@ import (
 )
 
 // digestBuckets is how many parts of the map are compared apart. It, Bucket and
-// mark are part of what nodes tell each other and can't change alone.
+// digestTerm are part of what nodes tell each other and can't change alone.
 const (
 	digestBuckets = 1 << digestBits
 	digestBits    = 12
@@ -40,25 +40,9 @@ func (b *Buckets) Set(i int) { b[i/64] |= 1 << (i % 64) }
 
 func (b *Buckets) Has(i int) bool { return b[i/64]>>(i%64)&1 != 0 }
 
-// All puts every bucket in.
-func (b *Buckets) All() {
-	for i := range b {
-		b[i] = 1<<64 - 1
-	}
-}
-
-func (b *Buckets) Empty() bool { return *b == Buckets{} }
-
-func (b *Buckets) Count() (n int) {
-	for _, word := range b {
-		n += bits.OnesCount64(word)
-	}
-	return n
-}
-
-// mark is what a location adds to its bucket: the finalizer of MurmurHash3, so
+// digestTerm is what a location adds to its bucket: the finalizer of MurmurHash3, so
 // that locations that differ in anything differ in half of their bits.
-func mark(hash, key uint64) uint64 {
+func digestTerm(hash, key uint64) uint64 {
 	x := hash ^ bits.RotateLeft64(key*0x9E3779B97F4A7C15, 32)
 	x = (x ^ x>>33) * 0xFF51AFD7ED558CCD
 	x = (x ^ x>>33) * 0xC4CEB9FE1A85EC53
@@ -70,9 +54,9 @@ func mark(hash, key uint64) uint64 {
 // is about to go. It is less where the TTL is below 40 s.
 const endTime = 5 * time.Second
 
-// told returns the soonest deadline of what is told and counted: what has been
+// minSharedDeadline returns the soonest deadline of what is told and counted: what has been
 // used within the horizon, and is not about to end.
-func (m *Map) told(horizon time.Duration, now uint32) (deadline uint32) {
+func (m *Map) minSharedDeadline(horizon time.Duration, now uint32) (deadline uint32) {
 	idle := uint32(min(ticks(horizon), uint64(m.ttl)))
 	return now + max(m.ttl-idle, min(uint32(ticks(endTime)), m.ttl/8))
 }
@@ -89,7 +73,7 @@ func (m *Map) Digest(d *Digest, now time.Duration, of func(state.Slot) (key uint
 	slots := make([]digestSlot, m.slots.top.Load())
 	for s := range slots {
 		if key, horizon, ok := of(state.Slot(s)); ok {
-			slots[s] = digestSlot{key: key, soonest: m.told(horizon, t), ok: true}
+			slots[s] = digestSlot{key: key, soonest: m.minSharedDeadline(horizon, t), ok: true}
 		}
 	}
 	for from := uint32(1); from != 0; {
@@ -123,7 +107,7 @@ func (m *Map) digestPiece(d *Digest, from uint32, slots []digestSlot) (next uint
 			continue
 		}
 		hash := m.hash(e)
-		d[Bucket(hash)] ^= mark(hash, s.key)
+		d[Bucket(hash)] ^= digestTerm(hash, s.key)
 	}
 	if end == m.entries.used {
 		return 0

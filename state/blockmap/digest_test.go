@@ -37,7 +37,7 @@ func TestDigestsAreTheSameOnEveryVersion(t *testing.T) {
 		if got := Bucket(c.hash); got != c.bucket {
 			t.Errorf("bucket of %x is %d, want %d", c.hash, got, c.bucket)
 		}
-		if got := mark(c.hash, c.key); got != c.mark {
+		if got := digestTerm(c.hash, c.key); got != c.mark {
 			t.Errorf("mark of %x and %d is %x, want %x", c.hash, c.key, got, c.mark)
 		}
 	}

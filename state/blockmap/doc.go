@@ -28,7 +28,7 @@
 // leaves no tombstones. Blocks learned together mostly lie in a row, so a walk
 // looks beside the last block first, and asks the index only where a branch
 // begins; where it must, it loads what the next lookups need in one go, since
-// cache misses are most of the time there (see warm.go). Entries and buckets live in chunks without pointers
+// cache misses are most of the time there (see prefetch.go). Entries and buckets live in chunks without pointers
 // that are taken as the map fills and are kept.
 //
 // An incarnation is one backend slot between two voids. Void marks it dead and
@@ -50,6 +50,12 @@
 // the holders only where the number changes, and a system prompt of 64 blocks
 // on 1,000 backends costs 1,000 visits instead of 64,000. And the holders of the
 // deepest block hold all before it.
+//
+//	system {a, b} -- question 1 {a} -- answer 1 {a}
+//	             \-- question 2 {b}
+//
+// Here a walk to answer 1 reads the holders of that block and of system, and skips
+// question 1, which has as many as the block behind it.
 //
 // Forget breaks the rule where another branch of the forgotten prefix stays.
 // The parent is then marked, or the tie between it and its child is cut where
@@ -78,8 +84,7 @@
 // SetMirror, Expect, Unexpect and Vacuum write, at most 64 locations (Learn and
 // Merge: plus as many evictions and twice as many of the mirror) for each hold
 // of a lock, then let readers in. Walk and Cursor values belong to one goroutine. Nothing here starts a goroutine or reads
-// a clock: the owner calls Vacuum when NextDeadline says so, and at least every
-// few days.
+// a clock: the owner calls Vacuum regularly, and at least every few days.
 //
 // # Time
 //
@@ -92,13 +97,13 @@
 // its idle time is told, not its deadline, since clocks differ. Its place in the
 // backend's list is looked for from both ends and beside its parent, 64 steps
 // each way; a snapshot, which comes newest first, finds it in one. Where there
-// is none so near, the list is loose from then on: a location may have a place
+// is none so near, the list is unsorted from then on: a location may have a place
 // that is more recent than its deadline says, or be near the oldest end before
 // some that end sooner. Vacuum and eviction then find those later than they
 // should. What the structures below rely on holds all the same: a block's
 // place is more recent than that of the blocks after it, or it is marked; and
-// a key of the heap is only ever too early or, in a loose list, as late as
-// the list itself. Nothing is believed in past its deadline.
+// a key of the heap is only ever too early or, in an unsorted list, as late as
+// the list itself. Nothing is used past its deadline.
 //
 // # What nodes compare
 //

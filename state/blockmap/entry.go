@@ -19,16 +19,16 @@ type entry struct {
 	count        uint16 // locations of the block; 0 in a further location and in a free entry
 	fan          uint16 // blocks whose parent is this one; stays at maxFan once there
 	// version distinguishes the blocks that this entry has carried while others
-	// called it their parent; its top bit is the ragged mark.
+	// called it their parent; its top bit is incompletePrefix.
 	version       uint8
 	parentVersion uint8
 }
 
 const (
 	maxFan = 1<<16 - 1
-	// ragged marks a block whose locations may lack one that a child of it
+	// incompletePrefix marks a block whose locations may lack one that a child of it
 	// has, since Forget took it. A walk visits such a block in any case.
-	ragged = 1 << 7
+	incompletePrefix = 1 << 7
 )
 
 // furtherKey is where the index keeps the further location of a block for an
@@ -90,8 +90,8 @@ func (m *Map) find(b uint32, inc uint16) uint32 {
 	return 0
 }
 
-// take returns an unused entry; makeRoom has seen to it that there is one.
-func (m *Map) take() uint32 {
+// allocEntry returns an unused entry; makeRoom has seen to it that there is one.
+func (m *Map) allocEntry() uint32 {
 	m.locations++
 	if i := m.free; i != 0 {
 		m.free = m.entries.at(i).newer
@@ -102,9 +102,9 @@ func (m *Map) take() uint32 {
 	return i
 }
 
-func (m *Map) release(i uint32) {
+func (m *Map) freeEntry(i uint32) {
 	e := m.entries.at(i)
-	*e = entry{newer: m.free, version: e.version &^ ragged}
+	*e = entry{newer: m.free, version: e.version &^ incompletePrefix}
 	m.free = i
 	m.locations--
 }
@@ -124,7 +124,7 @@ func (m *Map) indexRemove(i uint32, e *entry) {
 
 // addBlock adds an unknown block with its first location.
 func (m *Map) addBlock(hash uint64, parent uint32, inc uint16, deadline uint32) uint32 {
-	i := m.take()
+	i := m.allocEntry()
 	e := m.entries.at(i)
 	*e = entry{hash: hash, deadline: deadline, inc: inc, count: 1, version: e.version}
 	m.indexAdd(i, e)
@@ -136,7 +136,7 @@ func (m *Map) addBlock(hash uint64, parent uint32, inc uint16, deadline uint32) 
 
 // addFurther adds a location to a known block.
 func (m *Map) addFurther(b uint32, inc uint16, deadline uint32) uint32 {
-	i := m.take()
+	i := m.allocEntry()
 	e, block := m.entries.at(i), m.entries.at(b)
 	*e = entry{
 		hash: uint64(furtherKey(block.hash, inc)), parent: b, more: block.more,
@@ -165,7 +165,7 @@ func (m *Map) remove(i uint32) {
 	default:
 		m.promote(i, e)
 	}
-	m.settle(inc)
+	m.afterRemoval(inc)
 }
 
 func (m *Map) removeFurther(i uint32, e *entry) {
@@ -180,7 +180,7 @@ func (m *Map) removeFurther(i uint32, e *entry) {
 	}
 	block.count--
 	m.indexRemove(i, e)
-	m.release(i)
+	m.freeEntry(i)
 }
 
 // promote puts a further location of block b in the place of its first one.
@@ -201,10 +201,10 @@ func (m *Map) removeBlock(i uint32, e *entry) {
 	if e.fan > 0 {
 		// Children outlive it: they must not take the entry's next block for
 		// their parent.
-		e.version = (e.version + 1) &^ ragged
+		e.version = (e.version + 1) &^ incompletePrefix
 	}
 	m.indexRemove(i, e)
-	m.release(i)
+	m.freeEntry(i)
 	m.blocks--
 }
 
@@ -214,7 +214,7 @@ func (m *Map) parent(e *entry) uint32 {
 		return 0
 	}
 	p := m.entries.at(e.parent)
-	if p.count == 0 || p.version&^ragged != e.parentVersion {
+	if p.count == 0 || p.version&^incompletePrefix != e.parentVersion {
 		return 0
 	}
 	return e.parent
@@ -227,7 +227,7 @@ func (m *Map) adopt(b, parent uint32) {
 		return
 	}
 	p := m.entries.at(parent)
-	e.parent, e.parentVersion = parent, p.version&^ragged
+	e.parent, e.parentVersion = parent, p.version&^incompletePrefix
 	if p.fan < maxFan {
 		p.fan++
 	}

@@ -74,7 +74,7 @@ func (t *tentative) walk(chain []uint64, w *Walk, slots *slots) {
 			t.mu.RLock()
 		}
 	}
-	w.partings()
+	w.addTentativeFanOut()
 	w.fit(slots.top.Load())
 	again := true
 	for i := len(w.path) - 1; i >= 0; i-- {
@@ -95,7 +95,7 @@ func (t *tentative) visit(hash uint64, i int, w *Walk, slots *slots) (again bool
 	for j := b.pairs; j != 0; {
 		p := t.pairs.at(j)
 		if p.live > 0 && p.generation == uint32(slots.generation(p.slot)) {
-			w.awaited(p.slot, i+1)
+			w.addTentativeHolder(p.slot, i+1)
 		} else {
 			again = true
 		}

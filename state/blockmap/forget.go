@@ -32,7 +32,7 @@ func (m *Map) forgetPiece(s state.Slot, chain []uint64) {
 			continue
 		}
 		if e := m.entries.at(b); e.fan > 0 {
-			e.version |= ragged
+			e.version |= incompletePrefix
 		}
 		m.remove(location)
 	}

@@ -14,15 +14,15 @@ type incarnation struct {
 	slot           state.Slot
 	next           uint16 // next dead or free incarnation
 	dead           bool
-	loose          bool // see place.go
+	unsorted       bool // see place.go
 }
 
 const maxIncarnations = 1 << 16 // the reserved 0 included
 
-// current returns the incarnation of a slot, begun if need be; 0 where there
+// currentIncarnation returns the incarnation of a slot, begun if need be; 0 where there
 // are 65,535 already and the dead ones hold so much that reclaiming a piece of
 // it has freed none.
-func (m *Map) current(s state.Slot, st *slotState) uint16 {
+func (m *Map) currentIncarnation(s state.Slot, st *slotState) uint16 {
 	if st.inc != 0 {
 		return st.inc
 	}
@@ -43,8 +43,8 @@ func (m *Map) current(s state.Slot, st *slotState) uint16 {
 	return id
 }
 
-// bury queues an incarnation with locations for reclaiming.
-func (m *Map) bury(id uint16) {
+// queueForReclaim queues an incarnation with locations for reclaiming.
+func (m *Map) queueForReclaim(id uint16) {
 	in := m.incs.at(uint32(id))
 	in.dead = true
 	if m.lastDead != 0 {
@@ -59,8 +59,8 @@ func (m *Map) bury(id uint16) {
 func (m *Map) reclaim(n int) (reclaimed int) {
 	for reclaimed < n && m.firstDead != 0 {
 		in := m.incs.at(uint32(m.firstDead))
-		if reclaimed%warmGroup == 0 && n > 1 {
-			m.touched += m.warmOldest(in)
+		if reclaimed%prefetchGroup == 0 && n > 1 {
+			m.touched += m.prefetchOldest(in)
 		}
 		m.remove(in.oldest)
 		reclaimed++
@@ -69,15 +69,15 @@ func (m *Map) reclaim(n int) (reclaimed int) {
 	return reclaimed
 }
 
-// settle follows every removal of a location of an incarnation.
-func (m *Map) settle(id uint16) {
+// afterRemoval follows every removal of a location of an incarnation.
+func (m *Map) afterRemoval(id uint16) {
 	in := m.incs.at(uint32(id))
 	if in.count == 0 {
-		m.soonest.remove(&m.incs, id)
-		in.loose = false
+		m.expiry.remove(&m.incs, id)
+		in.unsorted = false
 	}
 	if !in.dead {
-		m.publish(in)
+		m.publishAge(in)
 		return
 	}
 	if in.count > 0 {

@@ -12,10 +12,10 @@ func TestSizesAreWhatTheBoundAssumes(t *testing.T) {
 	if n := unsafe.Sizeof(entry{}) + 4; n != bytesPerLocation {
 		t.Errorf("a location takes %d bytes, the bound assumes %d", n, bytesPerLocation)
 	}
-	if n := unsafe.Sizeof(awaitedPair{}) + 4; n != bytesPerPair {
+	if n := unsafe.Sizeof(tentativePair{}) + 4; n != bytesPerPair {
 		t.Errorf("a tentative pair takes %d bytes, the bound assumes %d", n, bytesPerPair)
 	}
-	if n := unsafe.Sizeof(awaitedBlock{}) + 4; n != bytesPerAwaited {
+	if n := unsafe.Sizeof(tentativeBlock{}) + 4; n != bytesPerAwaited {
 		t.Errorf("a tentative block takes %d bytes, the bound assumes %d", n, bytesPerAwaited)
 	}
 }
@@ -117,7 +117,7 @@ func checkLists(m *Map) error {
 			if uint32(e.inc) != id || e.older != last {
 				return fmt.Errorf("list of incarnation %d is broken at %d", id, i)
 			}
-			if last != 0 && !in.loose && before(e.deadline, m.entries.at(last).deadline) {
+			if last != 0 && !in.unsorted && before(e.deadline, m.entries.at(last).deadline) {
 				return fmt.Errorf("list of incarnation %d is out of order at %d", id, i)
 			}
 			last = i
@@ -138,11 +138,11 @@ func checkLists(m *Map) error {
 }
 
 func checkHeap(m *Map) error {
-	h := m.soonest.heap
+	h := m.expiry.heap
 	in := map[uint16]bool{}
 	for at := 1; at < len(h); at++ {
 		x := m.incs.at(uint32(h[at]))
-		if x.at != uint32(at) || x.count == 0 || !x.loose && before(m.entries.at(x.oldest).deadline, x.key) {
+		if x.at != uint32(at) || x.count == 0 || !x.unsorted && before(m.entries.at(x.oldest).deadline, x.key) {
 			return fmt.Errorf("heap is wrong at %d", at)
 		}
 		if at > 1 && before(x.key, m.incs.at(uint32(h[at/2])).key) {

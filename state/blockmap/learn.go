@@ -47,7 +47,7 @@ func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, n
 	if st.generation.Load() != gen {
 		return false
 	}
-	inc := m.current(s, st)
+	inc := m.currentIncarnation(s, st)
 	if inc == 0 {
 		return false
 	}
@@ -70,7 +70,7 @@ func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, n
 		news.First = lo + l.known
 	}
 	m.trim(st, in, 2*m.piece)
-	m.publish(in)
+	m.publishAge(in)
 	return true
 }
 
@@ -102,16 +102,16 @@ func (m *Map) deadline(in *incarnation, now uint32) uint32 {
 // learnBlocks finds or adds the locations from the root on, where each block
 // has its parent at hand, then links them from the leaf on.
 func (m *Map) learnBlocks(l *learner, chain []uint64) {
-	warmed := 1
+	prefetched := 1
 	for i, hash := range chain {
 		last := l.parent
 		l.path[i] = m.learnBlock(l, hash)
 		if l.added == 0 {
 			l.known = i + 1
 		}
-		if i >= warmed && (l.parent != last+1 || l.added > 0) {
-			m.touched += m.warm(chain[i+1:])
-			warmed = i + warmGroup
+		if i >= prefetched && (l.parent != last+1 || l.added > 0) {
+			m.touched += m.prefetch(chain[i+1:])
+			prefetched = i + prefetchGroup
 		}
 	}
 	l.idle = m.idle(m.entries.at(l.path[len(chain)-1]).deadline, l.now)
@@ -148,7 +148,7 @@ func (m *Map) adoptOrphan(b, parent uint32) {
 		return
 	}
 	m.adopt(b, parent)
-	m.entries.at(parent).version |= ragged
+	m.entries.at(parent).version |= incompletePrefix
 }
 
 // makeRoom evicts until n locations can be added: the void ones first, then the
@@ -158,9 +158,9 @@ func (m *Map) makeRoom(n int, now uint32) {
 		if m.reclaim(1) > 0 {
 			continue
 		}
-		in, i := m.due()
-		if k%warmGroup == 0 {
-			m.touched += m.warmOldest(in)
+		in, i := m.nextToExpire()
+		if k%prefetchGroup == 0 {
+			m.touched += m.prefetchOldest(in)
 		}
 		if expired(m.entries.at(i).deadline, now) {
 			m.expired++

@@ -12,7 +12,7 @@ func (m *Map) append(i uint32, e *entry) {
 	in.newest = i
 	in.count++
 	if in.at == 0 {
-		m.soonest.push(&m.incs, e.inc, e.deadline)
+		m.expiry.push(&m.incs, e.inc, e.deadline)
 	}
 }
 

@@ -25,12 +25,12 @@ type Map struct {
 	index   index
 	free    uint32 // first free entry, linked by newer
 	incs    pool[incarnation]
-	soonest soonest
+	expiry  expiryHeap
 	clock   uint64 // latest time seen, in ticks
 
 	freeInc, firstDead, lastDead uint16
 
-	touched uint32 // see warm.go
+	touched uint32 // see prefetch.go
 
 	blocks, locations                       int
 	expired, evicted, mirrorEvicted, voided uint64
@@ -60,7 +60,7 @@ func newMap(c Config, entries, pairs uint32) *Map {
 		entries:   newPool[entry](entries),
 		index:     newIndex(entries),
 		incs:      newPool[incarnation](maxIncarnations),
-		soonest:   newSoonest(),
+		expiry:    newExpiryHeap(),
 		tentative: newTentative(pairs),
 	}
 }

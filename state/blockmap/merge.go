@@ -47,7 +47,7 @@ func (m *Map) Merge(s state.Slot, gen uint64, r Run, extend bool, now time.Durat
 	if extend {
 		m.extend(&g, r)
 	} else {
-		m.fill(&g, r)
+		m.repair(&g, r)
 	}
 	return g.added
 }
@@ -69,12 +69,12 @@ type merger struct {
 	gap    bool   // the block before is known, and not for this slot
 }
 
-// begin follows the taking of the lock and tells whether to go on.
-func (m *Map) begin(g *merger) bool {
+// beginMerge follows the taking of the lock and tells whether to go on.
+func (m *Map) beginMerge(g *merger) bool {
 	if g.st.generation.Load() != g.gen {
 		return false
 	}
-	g.inc = m.current(g.slot, g.st)
+	g.inc = m.currentIncarnation(g.slot, g.st)
 	if g.inc == 0 {
 		return false
 	}
@@ -88,8 +88,8 @@ func (g *merger) pass(b, held uint32) {
 	g.parent, g.held, g.gap = b, held, b != 0 && held == 0
 }
 
-// enter makes block b the block before.
-func (m *Map) enter(g *merger, b uint32) {
+// enterBlock makes block b the block before.
+func (m *Map) enterBlock(g *merger, b uint32) {
 	held := uint32(0)
 	if b != 0 {
 		held = m.find(b, g.inc)
@@ -97,11 +97,11 @@ func (m *Map) enter(g *merger, b uint32) {
 	g.pass(b, held)
 }
 
-// tear marks the block before where what comes after it has a location that it
+// markIncompletePrefix marks the block before where what comes after it has a location that it
 // lacks, so that walks don't infer its holders.
-func (m *Map) tear(g *merger) {
+func (m *Map) markIncompletePrefix(g *merger) {
 	if g.gap {
-		m.entries.at(g.parent).version |= ragged
+		m.entries.at(g.parent).version |= incompletePrefix
 	}
 }
 
@@ -167,33 +167,33 @@ func (m *Map) extend(g *merger, r Run) {
 func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.begin(g) {
+	if !m.beginMerge(g) {
 		return false
 	}
 	m.makeRoom(max(0, hi-max(lo, known)), uint32(g.now))
 	if g.pass(0, 0); lo > 0 {
-		m.enter(g, m.lookup(chain[lo-1]))
+		m.enterBlock(g, m.lookup(chain[lo-1]))
 		g.gap = g.gap && lo <= known // else the next piece closes it
 	}
-	at := m.recent(g.in, g.deadline)
+	at := m.newestPosition(g.in, g.deadline)
 	var path [maxPiece]uint32
-	warmed := 0
+	prefetched := 0
 	for i, hash := range chain[lo:hi] {
-		if i >= warmed && (lo+i >= known || i > 0 && path[i-1] == 0) {
-			m.touched += m.warm(chain[lo+i : hi])
-			warmed = i + warmGroup
+		if i >= prefetched && (lo+i >= known || i > 0 && path[i-1] == 0) {
+			m.touched += m.prefetch(chain[lo+i : hi])
+			prefetched = i + prefetchGroup
 		}
 		path[i] = m.extendBlock(g, hash, lo+i >= known)
 	}
 	if hi < len(chain) {
 		if b := m.lookup(chain[hi]); b != 0 {
 			m.adoptOrphan(b, g.parent)
-			m.tear(g)
+			m.markIncompletePrefix(g)
 		}
 	}
 	m.relinkPath(g, path[:hi-lo], at)
 	m.trim(g.st, g.in, 2*m.piece)
-	m.publish(g.in)
+	m.publishAge(g.in)
 	return true
 }
 
@@ -218,7 +218,7 @@ func (m *Map) extendBlock(g *merger, hash uint64, add bool) (location uint32) {
 		g.added++
 	}
 	if location != 0 {
-		m.tear(g)
+		m.markIncompletePrefix(g)
 	}
 	g.pass(b, location)
 	return location
@@ -235,7 +235,7 @@ func (m *Map) relinkPath(g *merger, path []uint32, at uint32) {
 		e := m.entries.at(path[i])
 		if !before(g.deadline, e.deadline) {
 			e.deadline = g.deadline
-		} else if !g.in.loose {
+		} else if !g.in.unsorted {
 			continue
 		}
 		m.move(path[i], e, at)

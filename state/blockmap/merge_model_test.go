@@ -18,7 +18,7 @@ type location struct {
 	hash uint64
 }
 
-// locations returns all that is believed in, with deadlines, by looking at every
+// locations returns all that is used, with deadlines, by looking at every
 // entry.
 func locations(m *Map, now time.Duration) map[location]uint32 {
 	all := map[location]uint32{}
@@ -144,7 +144,7 @@ func TestMapAgreesWithModelWhenMerging(t *testing.T) {
 		actions := x.actions("Forget", "SetMirror")
 		actions["Extend"], actions["Fill"], actions[""] = x.Extend, x.Fill, x.checkClosed
 		if x.m.steps < maxSteps {
-			delete(actions, "VacuumAll") // it may leave something behind in a loose list
+			delete(actions, "VacuumAll") // it may leave something behind in an unsorted list
 		}
 		t.Repeat(actions)
 		x.finish(t)

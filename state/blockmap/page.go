@@ -60,7 +60,7 @@ func (m *Map) Page(c *Cursor, s state.Slot, b *Buckets, horizon, now time.Durati
 		return true
 	}
 	t := uint32(ticks(now))
-	p := pager{soonest: m.told(horizon, t), now: t, buckets: b}
+	p := pager{soonest: m.minSharedDeadline(horizon, t), now: t, buckets: b}
 	for limit > 0 && !done {
 		p.n = 0
 		n := min(limit, pagePiece)
@@ -98,7 +98,7 @@ func (m *Map) pagePiece(c *Cursor, st *slotState, p *pager, limit int) (done boo
 	for ; i != 0 && limit > 0; limit-- {
 		e := m.entries.at(i)
 		if before(e.deadline, p.soonest) {
-			if !in.loose {
+			if !in.unsorted {
 				return true
 			}
 		} else if !c.resuming || !before(c.soonest, e.deadline) {

@@ -174,7 +174,7 @@ func TestPagesMakeAnEmptyMapTheSame(t *testing.T) {
 		}
 	}
 	for id := uint32(1); id < b.incs.used; id++ {
-		if b.incs.at(id).loose {
+		if b.incs.at(id).unsorted {
 			t.Error("a list is in no strict order")
 		}
 	}

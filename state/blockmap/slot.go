@@ -68,7 +68,7 @@ func (m *Map) Void(s state.Slot) {
 	if st.inc == 0 || m.incs.at(uint32(st.inc)).count == 0 {
 		return
 	}
-	m.bury(st.inc)
+	m.queueForReclaim(st.inc)
 	st.inc = 0
 	st.age.Store(0)
 }
@@ -95,7 +95,7 @@ func (m *Map) shrink(st *slotState) bool {
 	}
 	in := m.incs.at(uint32(st.inc))
 	more := m.trim(st, in, m.piece)
-	m.publish(in)
+	m.publishAge(in)
 	return more
 }
 
@@ -113,9 +113,9 @@ func (m *Map) trim(st *slotState, in *incarnation, limit int) bool {
 	return in.count > mirror
 }
 
-// publish tells Age about a live incarnation after its oldest location or its
+// publishAge tells Age about a live incarnation after its oldest location or its
 // number of locations has changed.
-func (m *Map) publish(in *incarnation) {
+func (m *Map) publishAge(in *incarnation) {
 	st := m.slots.get(in.slot)
 	word := uint64(0)
 	if mirror := st.mirror.Load(); mirror > 0 && in.count >= mirror {

@@ -18,9 +18,9 @@ type tentative struct {
 	dropped atomic.Uint64
 
 	mu      sync.RWMutex // guards all below
-	blocks  pool[awaitedBlock]
+	blocks  pool[tentativeBlock]
 	byHash  index
-	pairs   pool[awaitedPair]
+	pairs   pool[tentativePair]
 	byPair  index
 	free    uint32 // free blocks, linked by chain
 	freeP   uint32 // free pairs, linked by chain
@@ -28,8 +28,8 @@ type tentative struct {
 	inUseBl uint32
 }
 
-// awaitedBlock is a block with pairs.
-type awaitedBlock struct {
+// tentativeBlock is a block with pairs.
+type tentativeBlock struct {
 	hash  uint64
 	chain uint32 // next of its bucket
 	pairs uint32 // first pair
@@ -38,8 +38,8 @@ type awaitedBlock struct {
 	requests uint32
 }
 
-// awaitedPair is a slot that is going to hold a block.
-type awaitedPair struct {
+// tentativePair is a slot that is going to hold a block.
+type tentativePair struct {
 	block          uint32
 	chain          uint32 // next of its bucket
 	next, previous uint32 // pairs of the same block
@@ -59,8 +59,8 @@ func tentativeLimit(maxBytes int64) uint32 {
 
 func newTentative(limit uint32) tentative {
 	return tentative{
-		blocks: newPool[awaitedBlock](limit), byHash: newIndex(limit),
-		pairs: newPool[awaitedPair](limit), byPair: newIndex(limit),
+		blocks: newPool[tentativeBlock](limit), byHash: newIndex(limit),
+		pairs: newPool[tentativePair](limit), byPair: newIndex(limit),
 	}
 }
 
@@ -115,7 +115,7 @@ func (t *tentative) expect(hash uint64, s state.Slot, generation uint32) bool {
 }
 
 // renew sets apart what a void has made stale.
-func (p *awaitedPair) renew(generation uint32) {
+func (p *tentativePair) renew(generation uint32) {
 	if p.generation != generation {
 		p.stale += p.live
 		p.live, p.generation = 0, generation
@@ -134,7 +134,7 @@ func (t *tentative) addBlock(hash uint64) uint32 {
 		})
 	}
 	head := t.byHash.head(uint32(hash))
-	*t.blocks.at(i) = awaitedBlock{hash: hash, chain: *head}
+	*t.blocks.at(i) = tentativeBlock{hash: hash, chain: *head}
 	*head = i
 	t.inUseBl++
 	return i
@@ -152,7 +152,7 @@ func (t *tentative) addPair(block uint32, s state.Slot, generation uint32) uint3
 		})
 	}
 	head, b := t.byPair.head(pairKey(block, s)), t.blocks.at(block)
-	*t.pairs.at(i) = awaitedPair{block: block, slot: s, generation: generation, chain: *head, next: b.pairs}
+	*t.pairs.at(i) = tentativePair{block: block, slot: s, generation: generation, chain: *head, next: b.pairs}
 	*head = i
 	if b.pairs != 0 {
 		t.pairs.at(b.pairs).previous = i
@@ -188,7 +188,7 @@ func (t *tentative) unexpect(hash uint64, s state.Slot, generation uint32) {
 	}
 }
 
-func (t *tentative) removePair(i uint32, p *awaitedPair) {
+func (t *tentative) removePair(i uint32, p *tentativePair) {
 	b := t.blocks.at(p.block)
 	if p.next != 0 {
 		t.pairs.at(p.next).previous = p.previous
@@ -207,19 +207,19 @@ func (t *tentative) removePair(i uint32, p *awaitedPair) {
 		link = &t.pairs.at(*link).chain
 	}
 	*link = p.chain
-	*p = awaitedPair{chain: t.freeP}
+	*p = tentativePair{chain: t.freeP}
 	t.freeP = i
 	t.inUse--
 	t.count.Add(-1)
 }
 
-func (t *tentative) removeBlock(i uint32, b *awaitedBlock) {
+func (t *tentative) removeBlock(i uint32, b *tentativeBlock) {
 	link := t.byHash.head(uint32(b.hash))
 	for *link != i {
 		link = &t.blocks.at(*link).chain
 	}
 	*link = b.chain
-	*b = awaitedBlock{chain: t.free}
+	*b = tentativeBlock{chain: t.free}
 	t.free = i
 	t.inUseBl--
 }

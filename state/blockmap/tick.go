@@ -8,7 +8,7 @@ const tickBits = 20
 
 func ticks(d time.Duration) uint64 { return uint64(max(d, 0)) >> tickBits }
 
-// ttlTicks rounds down: a location is never believed in after its TTL, and ends
+// ttlTicks rounds down: a location is never used after its TTL, and ends
 // up to two ticks early.
 func ttlTicks(ttl time.Duration) uint32 { return uint32(ticks(ttl)) }
 

@@ -25,35 +25,18 @@ func (m *Map) vacuumPiece(now uint64, limit int) (removed int, more bool) {
 		return removed, true
 	}
 	for {
-		in, i := m.due()
+		in, i := m.nextToExpire()
 		if i == 0 || !expired(m.entries.at(i).deadline, uint32(now)) {
 			return removed, false
 		}
 		if removed >= limit {
 			return removed, true
 		}
-		if removed%warmGroup == 0 {
-			m.touched += m.warmOldest(in)
+		if removed%prefetchGroup == 0 {
+			m.touched += m.prefetchOldest(in)
 		}
 		m.remove(i)
 		m.expired++
 		removed++
 	}
-}
-
-// NextDeadline is when Vacuum has something to do: 0 while there are void
-// locations, else the soonest deadline; false if the map is empty.
-func (m *Map) NextDeadline() (time.Duration, bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.firstDead != 0 {
-		return 0, true
-	}
-	_, i := m.due()
-	if i == 0 {
-		return 0, false
-	}
-	// The 32 bits of a deadline are near those of the clock.
-	ahead := int32(m.entries.at(i).deadline - uint32(m.clock))
-	return time.Duration(max(int64(m.clock)+int64(ahead), 0)) << tickBits, true
 }

@@ -30,7 +30,7 @@ type Walk struct {
 	slots   []depth
 	epoch   uint32 // a depth of another epoch is of another walk
 	path    []step
-	touched uint32 // see warm.go
+	touched uint32 // see prefetch.go
 }
 
 // depth is how many leading blocks one slot holds.
@@ -40,10 +40,10 @@ type depth struct {
 
 // step is a known block of the chain.
 type step struct {
-	entry  uint32
-	count  uint32
-	fan    uint16
-	ragged bool
+	entry            uint32
+	count            uint32
+	fan              uint16
+	incompletePrefix bool
 	// requests are those under way with the block, on the way through the
 	// tentative locations.
 	requests uint32
@@ -69,7 +69,7 @@ func (w *Walk) Expected(s state.Slot) int {
 // Holders are the slots with Expected above 0, each once, in no order.
 func (w *Walk) Holders() []state.Slot { return w.holders }
 
-func (w *Walk) begin() {
+func (w *Walk) reset() {
 	w.Divergence, w.Idle = 0, 0
 	w.Replicas, w.holders, w.path = w.Replicas[:0], w.holders[:0], w.path[:0]
 	w.epoch++
@@ -86,16 +86,16 @@ func (w *Walk) fit(top uint32) {
 	}
 }
 
-// learned notes that s holds the first n blocks; the deepest is noted first.
-func (w *Walk) learned(s state.Slot, n int) {
+// addHolder notes that s holds the first n blocks; the deepest is noted first.
+func (w *Walk) addHolder(s state.Slot, n int) {
 	if d := &w.slots[s]; d.epoch != w.epoch {
 		*d = depth{epoch: w.epoch, matched: uint32(n), expected: uint32(n)}
 		w.holders = append(w.holders, s)
 	}
 }
 
-// awaited notes that s is going to hold the first n blocks.
-func (w *Walk) awaited(s state.Slot, n int) {
+// addTentativeHolder notes that s is going to hold the first n blocks.
+func (w *Walk) addTentativeHolder(s state.Slot, n int) {
 	d := &w.slots[s]
 	if d.epoch != w.epoch {
 		*d = depth{epoch: w.epoch}
@@ -119,10 +119,10 @@ func (w *Walk) fanOut(n int) {
 	}
 }
 
-// partings raises Fan by what is under way: as many requests as leave this chain
+// addTentativeFanOut raises Fan by what is under way: as many requests as leave this chain
 // behind a block, or end there, have followed it with something else. In a burst
 // that is known long before the first answer teaches it.
-func (w *Walk) partings() {
+func (w *Walk) addTentativeFanOut() {
 	largest, deeper := uint32(1), uint32(0)
 	for i := len(w.path) - 1; i >= 0; i-- {
 		requests := w.path[i].requests
@@ -137,7 +137,7 @@ func (w *Walk) partings() {
 // Walk finds out what is known of chain at time now. It takes read locks only.
 func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 	t := uint32(ticks(now))
-	w.begin()
+	w.reset()
 	m.mu.RLock()
 	for rest := chain; len(rest) > 0; {
 		n := min(len(rest), walkPiece)
@@ -161,33 +161,33 @@ func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 
 // descend looks blocks up until one is unknown, which it tells.
 func (m *Map) descend(chain []uint64, now uint32, w *Walk) bool {
-	last, warmed := uint32(0), 1
+	last, prefetched := uint32(0), 1
 	for i, hash := range chain {
 		b := m.follow(last, hash)
 		if b == 0 {
 			return false
 		}
-		if b != last+1 && i >= warmed {
-			w.touched += m.warm(chain[i+1:])
-			warmed = i + warmGroup
+		if b != last+1 && i >= prefetched {
+			w.touched += m.prefetch(chain[i+1:])
+			prefetched = i + prefetchGroup
 		}
 		last = b
 		e := m.entries.at(b)
-		if !m.believed(e, now) {
+		if !m.hasLiveLocation(e, now) {
 			return false
 		}
 		if last := len(w.path) - 1; last >= 0 && m.parent(e) != w.path[last].entry {
 			// It outlived its parent, which then came back without it.
-			w.path[last].ragged = true
+			w.path[last].incompletePrefix = true
 		}
-		w.path = append(w.path, step{entry: b, count: uint32(e.count), fan: e.fan, ragged: e.version&ragged != 0})
+		w.path = append(w.path, step{entry: b, count: uint32(e.count), fan: e.fan, incompletePrefix: e.version&incompletePrefix != 0})
 	}
 	return true
 }
 
-// believed tells whether block e has a location that is neither void nor
+// hasLiveLocation tells whether block e has a location that is neither void nor
 // expired; nearly always the first one is.
-func (m *Map) believed(e *entry, now uint32) bool {
+func (m *Map) hasLiveLocation(e *entry, now uint32) bool {
 	for {
 		if !expired(e.deadline, now) && !m.incs.at(uint32(e.inc)).dead {
 			return true
@@ -209,7 +209,7 @@ func (m *Map) ascend(chain []uint64, now uint32, w *Walk) {
 	w.Divergence = len(w.path)
 	again := true
 	for i := len(w.path) - 1; i >= 0; i-- {
-		if at := &w.path[i]; !again && !at.ragged && at.count == w.path[i+1].count {
+		if at := &w.path[i]; !again && !at.incompletePrefix && at.count == w.path[i+1].count {
 			continue
 		}
 		again = m.visit(chain[i], i, now, w)
@@ -236,7 +236,7 @@ func (m *Map) visit(hash uint64, i int, now uint32, w *Walk) (again bool) {
 		case expired(e.deadline, now):
 			again = true
 		default:
-			w.learned(in.slot, i+1)
+			w.addHolder(in.slot, i+1)
 		}
 		if e.more == 0 {
 			return again

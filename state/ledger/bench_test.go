@@ -49,7 +49,7 @@ func BenchmarkSurvey(b *testing.B) {
 	}
 }
 
-// A peer's full set is told every two seconds, and most of it is known.
+// A peer's full set is reported every two seconds, and most of it is known.
 func BenchmarkReassert(b *testing.B) {
 	for _, n := range []int{100, 10_000} {
 		held := make([]Held, n)

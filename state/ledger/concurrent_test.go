@@ -14,7 +14,7 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 	l := New()
 	var wg sync.WaitGroup
 	for h := Holder(1); h <= 4; h++ {
-		held := make([]Held, 2*piece)
+		held := make([]Held, 2*adoptBatch)
 		for i := range held {
 			held[i] = Held{ID: ID{uint64(i), uint64(h)}, Slot: state.Slot(i % 4), Novel: 10}
 		}
@@ -45,7 +45,7 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 	}
 	wg.Wait()
 	for s := range state.Slot(4) {
-		if got, want := l.Load(s), (Load{Novel: 4 * piece / 2 * 10, Active: 4 * piece / 2}); got != want {
+		if got, want := l.Load(s), (Load{Novel: 4 * adoptBatch / 2 * 10, Active: 4 * adoptBatch / 2}); got != want {
 			t.Errorf("slot %d: %+v, want %+v", s, got, want)
 		}
 	}

@@ -23,11 +23,11 @@ func (l *Ledger) newHold(s state.Slot, novel int64) hold {
 	return hold{novel: min(max(novel, 0), maxNovel), slot: s, incarnation: l.row(s).incarnation}
 }
 
-// current is whether the hold's backend is still the one in its slot.
-func (l *Ledger) current(n hold) bool { return l.rows[n.slot].incarnation == n.incarnation }
+// isCurrent is whether the hold's backend is still the one in its slot.
+func (l *Ledger) isCurrent(n hold) bool { return l.rows[n.slot].incarnation == n.incarnation }
 
-// room is whether a new hold of h may be booked.
-func (l *Ledger) room(h Holder, id ID) bool {
+// canBook is whether a new hold of h may be booked.
+func (l *Ledger) canBook(h Holder, id ID) bool {
 	held := l.forPeers
 	if h == Self {
 		held = len(l.holders[Self].holds)
@@ -43,41 +43,41 @@ func (l *Ledger) room(h Holder, id ID) bool {
 	return true
 }
 
-// set books n for h: in place of what it held under the id, or where it held
+// setHold books n for h: in place of what it held under the id, or where it held
 // nothing, if there is room.
-func (l *Ledger) set(h Holder, t *holder, id ID, n, was hold, held bool) bool {
+func (l *Ledger) setHold(h Holder, t *holder, id ID, n, was hold, held bool) bool {
 	switch {
 	case held:
-		l.giveBack(h, t, was)
-	case !l.room(h, id):
+		l.subtractHold(h, t, was)
+	case !l.canBook(h, id):
 		return false
 	case h != Self:
 		l.forPeers++
 	}
 	t.holds[id] = n
-	l.count(h, t, n.slot, n.load())
+	l.addLoad(h, t, n.slot, n.load())
 	return true
 }
 
-// remove gives a hold back and forgets it.
-func (l *Ledger) remove(h Holder, t *holder, id ID, n hold) {
-	l.giveBack(h, t, n)
+// removeHold gives a hold back and forgets it.
+func (l *Ledger) removeHold(h Holder, t *holder, id ID, n hold) {
+	l.subtractHold(h, t, n)
 	delete(t.holds, id)
 	if h != Self {
 		l.forPeers--
 	}
 }
 
-// giveBack takes a hold out of the sums, where it still counts.
-func (l *Ledger) giveBack(h Holder, t *holder, n hold) {
-	if l.current(n) {
-		l.count(h, t, n.slot, Load{}.minus(n.load()))
+// subtractHold takes a hold out of the sums, where it still counts.
+func (l *Ledger) subtractHold(h Holder, t *holder, n hold) {
+	if l.isCurrent(n) {
+		l.addLoad(h, t, n.slot, Load{}.minus(n.load()))
 	}
 }
 
-// count adds d to all sums that h's holds on slot s, which has a row, are in.
+// addLoad adds d to all sums that h's holds on slot s, which has a row, are in.
 // This node's own are in its view whatever the role.
-func (l *Ledger) count(h Holder, t *holder, s state.Slot, d Load) {
+func (l *Ledger) addLoad(h Holder, t *holder, s state.Slot, d Load) {
 	if int(s) >= len(t.booked) {
 		t.booked = grown(t.booked, s)
 	}
@@ -88,7 +88,7 @@ func (l *Ledger) count(h Holder, t *holder, s state.Slot, d Load) {
 		return
 	}
 	l.rows[s].granted.add(d)
-	l.look(s)
+	l.updateView(s)
 }
 
 // Where is the slot that this node's own reservation of that id is booked on;
@@ -100,7 +100,7 @@ func (l *Ledger) Where(id ID) (state.Slot, bool) {
 	return n.slot, ok
 }
 
-// Prefilled gives back the novel-block load of one of this node's reservations:
+// Prefilled releases the novel-block load of one of this node's reservations:
 // its backend has begun to respond. It returns false where there was none left to
 // give back.
 func (l *Ledger) Prefilled(id ID) bool { return l.PrefilledFor(Self, id) }
@@ -109,7 +109,7 @@ func (l *Ledger) Prefilled(id ID) bool { return l.PrefilledFor(Self, id) }
 func (l *Ledger) PrefilledFor(h Holder, id ID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t := l.known(h)
+	t := l.findHolder(h)
 	if t == nil {
 		return false
 	}
@@ -117,15 +117,15 @@ func (l *Ledger) PrefilledFor(h Holder, id ID) bool {
 	if !ok || n.prefilled {
 		return false
 	}
-	if l.current(n) {
-		l.count(h, t, n.slot, Load{Novel: -n.novel})
+	if l.isCurrent(n) {
+		l.addLoad(h, t, n.slot, Load{Novel: -n.novel})
 	}
 	n.prefilled = true
 	t.holds[id] = n
 	return true
 }
 
-// Release gives back all that one of this node's reservations still holds, and
+// Release releases all that one of this node's reservations still holds, and
 // remembers the id so that whatever would book it later books nothing. It returns
 // false where the id was unknown, which is no error.
 func (l *Ledger) Release(id ID) bool { return l.ReleaseFor(Self, id) }
@@ -135,7 +135,7 @@ func (l *Ledger) ReleaseFor(h Holder, id ID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.released.add(id.of(h))
-	t := l.known(h)
+	t := l.findHolder(h)
 	if t == nil {
 		return false
 	}
@@ -143,6 +143,6 @@ func (l *Ledger) ReleaseFor(h Holder, id ID) bool {
 	if !ok {
 		return false
 	}
-	l.remove(h, t, id, n)
+	l.removeHold(h, t, id, n)
 	return true
 }

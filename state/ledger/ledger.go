@@ -18,7 +18,7 @@ type ID [2]uint64
 type Counters struct {
 	Granted  uint64 // reservations booked here for this node's own requests
 	ForPeers uint64 // reservations booked here for peers
-	Adopted  uint64 // holds taken over as their holder told them: granted elsewhere, or lost here
+	Adopted  uint64 // holds taken over as their holder reported them: granted elsewhere, or lost here
 	Late     uint64 // not booked, because they came after their own release
 	Full     uint64 // not booked, because MaxHeld were live
 }
@@ -41,13 +41,13 @@ type Ledger struct {
 	forPeers int          // live holds of all peers
 	changed  []state.Slot // where Self's subtotal may have changed since Changes
 	noted    []state.Slot // where a note may be live
-	released recent
+	released releasedIDs
 	counters Counters
 }
 
 // New returns an empty ledger, in which this node owns every backend.
 func New() *Ledger {
-	l := &Ledger{released: newRecent()}
+	l := &Ledger{released: newReleasedIDs()}
 	l.holders[Self] = newHolder()
 	return l
 }
@@ -74,7 +74,7 @@ func (l *Ledger) Held() int { return l.HeldBy(Self) }
 func (l *Ledger) HeldBy(h Holder) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if t := l.known(h); t != nil {
+	if t := l.findHolder(h); t != nil {
 		return len(t.holds)
 	}
 	return 0
@@ -87,8 +87,8 @@ func (l *Ledger) Counters() Counters {
 	return l.counters
 }
 
-// Reset makes slot s a new backend without load, whoever held or told what. What
-// is still held of the one before is given back to nobody. The role stays.
+// Reset makes slot s a new backend without load. Reservations on the previous
+// backend no longer count. The role stays.
 func (l *Ledger) Reset(s state.Slot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -102,7 +102,7 @@ func (l *Ledger) Reset(s state.Slot) {
 			t.forget(s)
 		}
 	}
-	r.granted, r.told, r.noteLeft = Load{}, Load{}, 0
+	r.granted, r.reported, r.noteLeft = Load{}, Load{}, 0
 	r.incarnation++
-	l.look(s)
+	l.updateView(s)
 }

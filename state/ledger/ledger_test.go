@@ -158,7 +158,7 @@ func TestConcurrentReservationsStayIndivisible(t *testing.T) {
 
 // Messages about a few ids arrive lost, doubled and in any order: no total is
 // ever negative, each equals what the live holds add up to, and when the holder
-// has told what it really holds (nothing), all are zero.
+// has reported what it really holds (nothing), all are zero.
 func TestTotalsSurviveLossDuplicationAndReordering(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := New()
@@ -205,7 +205,7 @@ func check(t *rapid.T, l *Ledger) {
 		}
 		booked := make([]Load, len(l.rows))
 		for _, n := range holder.holds {
-			if l.current(n) {
+			if l.isCurrent(n) {
 				booked[n.slot] = booked[n.slot].plus(n.load())
 			}
 		}
@@ -214,7 +214,7 @@ func check(t *rapid.T, l *Ledger) {
 			if got := at(holder.booked, slot); got != booked[s] || got.Active < 0 || got.Novel < 0 {
 				t.Fatalf("slot %d: %+v is booked for %d, its holds add up to %+v", s, got, h, booked[s])
 			}
-			told[s] = told[s].plus(at(holder.told, slot))
+			told[s] = told[s].plus(at(holder.reported, slot))
 			if Holder(h) != Self {
 				granted[s] = granted[s].plus(booked[s])
 			}
@@ -233,8 +233,8 @@ func check(t *rapid.T, l *Ledger) {
 
 func checkRow(t *rapid.T, l *Ledger, s state.Slot, granted, told Load) {
 	r := l.rows[s]
-	if r.granted != granted || r.told != told {
-		t.Fatalf("slot %d: granted %+v, want %+v; told %+v, want %+v", s, r.granted, granted, r.told, told)
+	if r.granted != granted || r.reported != told {
+		t.Fatalf("slot %d: granted %+v, want %+v; told %+v, want %+v", s, r.granted, granted, r.reported, told)
 	}
 	own := l.Own(s)
 	if view := l.Load(s); view != own.plus(r.others()) || view.Active < own.Active || view.Novel < own.Novel {
@@ -261,14 +261,14 @@ func TestReplaceTakesThePlaceOfWhatWasHeld(t *testing.T) {
 }
 
 func TestRecentReleasesAreBounded(t *testing.T) {
-	r := newRecent()
-	for i := range uint64(5 * forgetAfter) {
+	r := newReleasedIDs()
+	for i := range uint64(5 * releasedPerGeneration) {
 		r.add(ID{i, 0})
 	}
-	if n := len(r.young) + len(r.old); n > 2*forgetAfter {
-		t.Errorf("%d ids remembered, at most %d allowed", n, 2*forgetAfter)
+	if n := len(r.young) + len(r.old); n > 2*releasedPerGeneration {
+		t.Errorf("%d ids remembered, at most %d allowed", n, 2*releasedPerGeneration)
 	}
-	if !r.has(ID{4*forgetAfter + 1, 0}) || r.has(ID{1, 0}) {
+	if !r.has(ID{4*releasedPerGeneration + 1, 0}) || r.has(ID{1, 0}) {
 		t.Error("the latest releases are remembered, the oldest are not")
 	}
 }

@@ -5,9 +5,9 @@ import "kvca/state"
 // Bounds on what one hold, one peer's subtotal and one note may claim, so that no
 // sum of them can overflow, whatever a peer sends. No request is that large.
 const (
-	maxNovel = 1 << 40
-	maxTold  = 1 << 55
-	maxNote  = 1 << 60
+	maxNovel    = 1 << 40
+	maxReported = 1 << 55
+	maxNote     = 1 << 60
 )
 
 // Load is what is reserved on one backend.
@@ -35,7 +35,7 @@ func (l Load) minus(o Load) Load { return Load{l.Novel - o.Novel, l.Active - o.A
 
 func (l Load) greater(o Load) Load { return Load{max(l.Novel, o.Novel), max(l.Active, o.Active)} }
 
-func (l Load) within(most int64) Load {
+func (l Load) clamped(most int64) Load {
 	return Load{min(max(l.Novel, 0), most), min(max(l.Active, 0), most)}
 }
 

@@ -6,8 +6,8 @@ import (
 	"kvca/state"
 )
 
-// piece is how many holds are taken over before others get the lock.
-const piece = 512
+// adoptBatch is how many holds are taken over before others get the lock.
+const adoptBatch = 512
 
 // Held is one live reservation as its holder knows it.
 type Held struct {
@@ -28,7 +28,7 @@ func (l *Ledger) Adopt(h Holder, d Held) bool {
 }
 
 func (l *Ledger) adopt(h Holder, d *Held) bool {
-	t := l.enter(h)
+	t := l.ensureHolder(h)
 	if t == nil {
 		return false
 	}
@@ -41,7 +41,7 @@ func (l *Ledger) adopt(h Holder, d *Held) bool {
 			return true
 		}
 	}
-	ok := l.set(h, t, d.ID, n, was, held)
+	ok := l.setHold(h, t, d.ID, n, was, held)
 	if ok && !held {
 		l.counters.Adopted++
 	}
@@ -65,7 +65,7 @@ func (l *Ledger) Replace(h Holder, held []Held, pending []ID) {
 		keep[id] = struct{}{}
 	}
 	l.removeOthers(h, keep)
-	for some := range slices.Chunk(held, piece) {
+	for some := range slices.Chunk(held, adoptBatch) {
 		l.adoptAll(h, some)
 	}
 }
@@ -73,13 +73,13 @@ func (l *Ledger) Replace(h Holder, held []Held, pending []ID) {
 func (l *Ledger) removeOthers(h Holder, keep map[ID]struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t := l.known(h)
+	t := l.findHolder(h)
 	if t == nil {
 		return
 	}
 	for id, n := range t.holds {
 		if _, ok := keep[id]; !ok {
-			l.remove(h, t, id, n)
+			l.removeHold(h, t, id, n)
 		}
 	}
 }
@@ -99,12 +99,12 @@ func (l *Ledger) Holds(h Holder, dst []Held, keep func(state.Slot) bool) []Held 
 	dst = slices.Grow(dst, l.HeldBy(h))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t := l.known(h)
+	t := l.findHolder(h)
 	if t == nil {
 		return dst
 	}
 	for id, n := range t.holds {
-		if l.current(n) && (keep == nil || keep(n.slot)) {
+		if l.isCurrent(n) && (keep == nil || keep(n.slot)) {
 			dst = append(dst, Held{ID: id, Slot: n.slot, Novel: n.novel, Prefilled: n.prefilled})
 		}
 	}

@@ -86,7 +86,7 @@ func TestReplaceDoesNotBookWhatWasReleased(t *testing.T) {
 
 func TestReplaceTakesSetsOfAnySize(t *testing.T) {
 	l := New()
-	for _, n := range []int{1, piece, 3*piece + 1, 0} {
+	for _, n := range []int{1, adoptBatch, 3*adoptBatch + 1, 0} {
 		held := make([]Held, n)
 		for i := range held {
 			held[i] = Held{ID: ID{uint64(i), 2}, Slot: state.Slot(i % 7), Novel: 2}

@@ -72,9 +72,9 @@ func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t := l.enter(h)
+	t := l.ensureHolder(h)
 	was, held := t.holds[o.ID]
-	if held && l.current(was) {
+	if held && l.isCurrent(was) {
 		if i := indexOf(o.Candidates, was.slot); i >= 0 {
 			return Grant{Index: i, Booked: true}, true
 		}
@@ -84,7 +84,7 @@ func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 		return g, false
 	}
 	c := &o.Candidates[g.Index]
-	g.Booked = l.set(h, t, o.ID, l.newHold(c.Slot, c.Novel), was, held)
+	g.Booked = l.setHold(h, t, o.ID, l.newHold(c.Slot, c.Novel), was, held)
 	if g.Booked {
 		l.counters.granted(h)
 	}

@@ -2,7 +2,7 @@ package ledger
 
 import "kvca/state"
 
-// Role is what this node is to one backend. It decides whose word counts for
+// Role is what this node is to one backend. It decides which figure counts for
 // what others hold there.
 type Role uint8
 
@@ -10,11 +10,11 @@ const (
 	// Owner is the one node that grants reservations on the backend: what it
 	// granted is what others hold. A lone node owns all.
 	Owner Role = iota
-	// Learning is an owner of late, to whom holders have yet to say what the
-	// owner before granted: others hold the greater of granted and told.
+	// Learning has just become the owner and does not yet know all reservations
+	// of the previous one: others hold the greater of granted and reported.
 	Learning
 	// Follower asks the owner: others hold what the owner noted lately, else
-	// what the peers told.
+	// what the peers reported.
 	Follower
 )
 
@@ -29,7 +29,7 @@ var neverSent = Load{-1, -1}
 // earlier one no longer count.
 type row struct {
 	granted     Load // sum of what peers hold here
-	told        Load // sum of what peers told of themselves
+	reported    Load // sum of what peers reported of themselves
 	note        Load // what the owner said of others
 	sent        Load // Self's subtotal at the last Changes
 	incarnation uint32
@@ -45,11 +45,11 @@ func (r *row) others() Load {
 	case r.role == Owner:
 		return r.granted
 	case r.role == Learning:
-		return r.granted.greater(r.told)
+		return r.granted.greater(r.reported)
 	case r.noteLeft > 0:
 		return r.note
 	default:
-		return r.told
+		return r.reported
 	}
 }
 
@@ -58,7 +58,7 @@ func (l *Ledger) SetRole(s state.Slot, role Role) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.row(s).role = role
-	l.look(s)
+	l.updateView(s)
 }
 
 // row returns slot s's row, growing the tables; the caller holds the lock.
@@ -69,7 +69,7 @@ func (l *Ledger) row(s state.Slot) *row {
 	return &l.rows[s]
 }
 
-// look renews the view of slot s, which has a row. It follows every change.
-func (l *Ledger) look(s state.Slot) {
+// updateView renews the view of slot s, which has a row. It follows every change.
+func (l *Ledger) updateView(s state.Slot) {
 	l.views[s] = at(l.holders[Self].booked, s).plus(l.rows[s].others())
 }

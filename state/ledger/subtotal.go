@@ -26,7 +26,7 @@ func (l *Ledger) Changes(dst []Subtotal) []Subtotal {
 
 // Subtotals appends all subtotals that are not zero, as the last call of Changes
 // left them: what has changed since comes with the next, and what is back by then
-// at what it was need not be told.
+// at what it was need not be reported.
 func (l *Ledger) Subtotals(dst []Subtotal) []Subtotal {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -68,7 +68,7 @@ func TestSubtotalsAreAllThatThisNodeHolds(t *testing.T) {
 	}
 }
 
-// A peer that is told all subtotals at any time, and every change, knows the
+// A peer that is reported all subtotals at any time, and every change, knows the
 // truth after the last changes.
 func TestWhoIsToldSubtotalsAndChangesKnowsTheTruth(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -89,7 +89,7 @@ func TestWhoIsToldSubtotalsAndChangesKnowsTheTruth(t *testing.T) {
 				l.Release(id)
 			case 3:
 				tell(l.Changes(nil))
-			case 4: // a new link: what was told before is void
+			case 4: // a new link: what was reported before is void
 				peer.Drop(1)
 				tell(l.Subtotals(nil))
 			}

@@ -95,7 +95,7 @@ func TestOwnHoldsComeAndGoBesideANote(t *testing.T) {
 }
 
 // What an owner answers leaves out what the asking node holds, which it knows
-// better itself: granted to it here, told by it, or both.
+// better itself: granted to it here, reported by it, or both.
 func TestOthersLeaveOutTheAskingNode(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))

@@ -1,23 +1,23 @@
 package blockmap
 
-// soonest is a heap of the incarnations that have locations, by the deadline of
+// expiryHeap is a heap of the incarnations that have locations, by the deadline of
 // the oldest. Its keys are lazy: an incarnation's oldest location is refreshed
 // or removed without telling the heap, which can only move the true deadline
 // back, and the key is set right when it comes to the top. Position 0 is
 // unused, so that incarnation.at is 0 for those outside.
-type soonest struct {
+type expiryHeap struct {
 	heap []uint16
 }
 
-func newSoonest() soonest { return soonest{heap: make([]uint16, 1)} }
+func newExpiryHeap() expiryHeap { return expiryHeap{heap: make([]uint16, 1)} }
 
-func (h *soonest) push(incs *pool[incarnation], id uint16, key uint32) {
+func (h *expiryHeap) push(incs *pool[incarnation], id uint16, key uint32) {
 	h.heap = append(h.heap, id)
 	incs.at(uint32(id)).key = key
 	h.up(incs, uint32(len(h.heap)-1))
 }
 
-func (h *soonest) remove(incs *pool[incarnation], id uint16) {
+func (h *expiryHeap) remove(incs *pool[incarnation], id uint16) {
 	at := incs.at(uint32(id)).at
 	last := uint32(len(h.heap) - 1)
 	moved := h.heap[last]
@@ -33,7 +33,7 @@ func (h *soonest) remove(incs *pool[incarnation], id uint16) {
 
 // lower is for a location that became the oldest with a sooner deadline than
 // the one before it had.
-func (h *soonest) lower(incs *pool[incarnation], id uint16, key uint32) {
+func (h *expiryHeap) lower(incs *pool[incarnation], id uint16, key uint32) {
 	in := incs.at(uint32(id))
 	if before(key, in.key) {
 		in.key = key
@@ -41,7 +41,7 @@ func (h *soonest) lower(incs *pool[incarnation], id uint16, key uint32) {
 	}
 }
 
-func (h *soonest) up(incs *pool[incarnation], at uint32) {
+func (h *expiryHeap) up(incs *pool[incarnation], at uint32) {
 	id := h.heap[at]
 	in := incs.at(uint32(id))
 	for at > 1 {
@@ -56,7 +56,7 @@ func (h *soonest) up(incs *pool[incarnation], at uint32) {
 	h.heap[at], in.at = id, at
 }
 
-func (h *soonest) down(incs *pool[incarnation], at uint32) {
+func (h *expiryHeap) down(incs *pool[incarnation], at uint32) {
 	id := h.heap[at]
 	in := incs.at(uint32(id))
 	for {
@@ -77,7 +77,7 @@ func (h *soonest) down(incs *pool[incarnation], at uint32) {
 
 // lesser returns the one of positions at and at+1 that has the sooner key, 0 if
 // neither exists.
-func (h *soonest) lesser(incs *pool[incarnation], at uint32) uint32 {
+func (h *expiryHeap) lesser(incs *pool[incarnation], at uint32) uint32 {
 	n := uint32(len(h.heap))
 	switch {
 	case at >= n:
@@ -90,10 +90,10 @@ func (h *soonest) lesser(incs *pool[incarnation], at uint32) uint32 {
 	return at
 }
 
-// due returns the incarnation with the location that is the soonest to expire,
+// nextToExpire returns the incarnation with the location that is the soonest to expire,
 // and that location; 0 if there is none. Void incarnations must be gone.
-func (m *Map) due() (inc *incarnation, oldest uint32) {
-	h := &m.soonest
+func (m *Map) nextToExpire() (inc *incarnation, oldest uint32) {
+	h := &m.expiry
 	for len(h.heap) > 1 {
 		in := m.incs.at(uint32(h.heap[1]))
 		deadline := m.entries.at(in.oldest).deadline

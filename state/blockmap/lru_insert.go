@@ -3,10 +3,10 @@ package blockmap
 // What is merged has its place among the backend's locations by its deadline, and
 // that place is looked for nearby only, since the list may be as long as the map.
 // Where it isn't found, a place is taken that is newer than those of the blocks
-// after it, and the list is loose from then on until it is empty: it is in no
+// after it, and the list is unsorted from then on until it is empty: it is in no
 // strict order of deadlines. Then the soonest to expire may be behind one that
 // is later, so vacuum and eviction find it later than they should, by as much
-// as the two differ. Nothing is believed in past its deadline for that.
+// as the two differ. Nothing is used past its deadline for that.
 
 // maxSteps bounds each search for a place, so that it takes microseconds.
 const maxSteps = 64
@@ -22,7 +22,7 @@ func (m *Map) insert(i uint32, e *entry, at uint32) {
 	e.older = at
 	if at == 0 {
 		e.newer, in.oldest = in.oldest, i
-		m.soonest.lower(&m.incs, e.inc, e.deadline)
+		m.expiry.lower(&m.incs, e.inc, e.deadline)
 	} else {
 		x := m.entries.at(at)
 		e.newer, x.newer = x.newer, i
@@ -40,12 +40,12 @@ func (m *Map) move(i uint32, e *entry, at uint32) {
 	m.insert(i, e, at)
 }
 
-// recent returns the entry beside which a location with that deadline is the
-// most recent of those that aren't later. In a loose list that is the newest
+// newestPosition returns the entry beside which a location with that deadline is the
+// most recent of those that aren't later. In an unsorted list that is the newest
 // entry: what is moved there is surely newer than the blocks after it, and news
 // is hardly older than what is learned here.
-func (m *Map) recent(in *incarnation, deadline uint32) (at uint32) {
-	if in.loose {
+func (m *Map) newestPosition(in *incarnation, deadline uint32) (at uint32) {
+	if in.unsorted {
 		return in.newest
 	}
 	at, found := m.fromNewest(in, deadline)
@@ -55,14 +55,14 @@ func (m *Map) recent(in *incarnation, deadline uint32) (at uint32) {
 	if before(deadline, m.entries.at(in.oldest).deadline) {
 		return 0
 	}
-	in.loose = true
+	in.unsorted = true
 	return in.newest
 }
 
-// beside returns the entry beside which a location with that deadline belongs
+// positionBehindParent returns the entry beside which a location with that deadline belongs
 // if it has to be older than the one of its parent, which is no sooner to
 // expire; parent may be 0.
-func (m *Map) beside(in *incarnation, deadline, parent uint32) (at uint32) {
+func (m *Map) positionBehindParent(in *incarnation, deadline, parent uint32) (at uint32) {
 	if in.oldest == 0 || !before(m.entries.at(in.oldest).deadline, deadline) {
 		return 0
 	}
@@ -78,7 +78,7 @@ func (m *Map) beside(in *incarnation, deadline, parent uint32) (at uint32) {
 	if at, found = m.fromOldest(in, deadline); found {
 		return at
 	}
-	in.loose = true
+	in.unsorted = true
 	if parent != 0 {
 		return m.entries.at(parent).older
 	}

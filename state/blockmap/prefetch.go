@@ -6,21 +6,21 @@ package blockmap
 // way at once. The functions here do those loads ahead of the work, a group at
 // a time. Their results mean nothing; they are returned so that the loads stay.
 
-const warmGroup = 16
+const prefetchGroup = 16
 
-// warm touches what lookups of the first hashes of chain will touch, and what the
+// prefetch touches what lookups of the first hashes of chain will touch, and what the
 // index moves while it grows by as many.
-func (m *Map) warm(chain []uint64) (touched uint32) {
-	var keys [warmGroup]uint32
+func (m *Map) prefetch(chain []uint64) (touched uint32) {
+	var keys [prefetchGroup]uint32
 	n := copyKeys(&keys, chain)
 	if m.free == 0 {
-		touched = m.warmSplits(n)
+		touched = m.prefetchSplits(n)
 	}
-	return touched + m.warmKeys(&keys, n)
+	return touched + m.prefetchKeys(&keys, n)
 }
 
-// warmSplits touches the first elements of the buckets that are split next.
-func (m *Map) warmSplits(n int) (touched uint32) {
+// prefetchSplits touches the first elements of the buckets that are split next.
+func (m *Map) prefetchSplits(n int) (touched uint32) {
 	x := &m.index
 	for b := x.heads.used; n > 0; n-- {
 		from := b & (x.mask >> 1)
@@ -35,27 +35,27 @@ func (m *Map) warmSplits(n int) (touched uint32) {
 	return touched
 }
 
-func copyKeys(keys *[warmGroup]uint32, chain []uint64) int {
-	n := min(len(chain), warmGroup)
+func copyKeys(keys *[prefetchGroup]uint32, chain []uint64) int {
+	n := min(len(chain), prefetchGroup)
 	for i, hash := range chain[:n] {
 		keys[i] = uint32(hash)
 	}
 	return n
 }
 
-// warmOldest touches what removing the oldest locations of an incarnation will.
-func (m *Map) warmOldest(in *incarnation) (touched uint32) {
-	var keys [warmGroup]uint32
+// prefetchOldest touches what removing the oldest locations of an incarnation will.
+func (m *Map) prefetchOldest(in *incarnation) (touched uint32) {
+	var keys [prefetchGroup]uint32
 	n := 0
-	for i := in.oldest; i != 0 && n < warmGroup; n++ {
+	for i := in.oldest; i != 0 && n < prefetchGroup; n++ {
 		e := m.entries.at(i)
 		keys[n] = uint32(e.hash)
 		i = e.newer
 	}
-	return m.warmKeys(&keys, n)
+	return m.prefetchKeys(&keys, n)
 }
 
-func (m *Map) warmKeys(keys *[warmGroup]uint32, n int) (touched uint32) {
+func (m *Map) prefetchKeys(keys *[prefetchGroup]uint32, n int) (touched uint32) {
 	for i, key := range keys[:n] {
 		keys[i] = *m.index.head(key)
 	}
@@ -65,15 +65,15 @@ func (m *Map) warmKeys(keys *[warmGroup]uint32, n int) (touched uint32) {
 	return touched
 }
 
-// warmGrowth touches what the index will move when entries never used before are
+// prefetchGrowth touches what the index will move when entries never used before are
 // taken, as they are while the map fills.
-func (m *Map) warmGrowth() (touched uint32) {
+func (m *Map) prefetchGrowth() (touched uint32) {
 	if m.free != 0 {
 		return 0
 	}
-	var keys [warmGroup]uint32
+	var keys [prefetchGroup]uint32
 	for k := range keys {
 		keys[k] = m.index.splits(uint32(k))
 	}
-	return m.warmKeys(&keys, warmGroup)
+	return m.prefetchKeys(&keys, prefetchGroup)
 }

@@ -10,12 +10,12 @@ func (l *Ledger) Tell(h Holder, s state.Slot, sub Load) {
 	if h == Self || h >= MaxHolders {
 		return
 	}
-	t, r := l.enter(h), l.row(s)
-	sub = sub.within(maxTold)
-	t.told = grown(t.told, s)
-	r.told = r.told.minus(t.told[s]).plus(sub)
-	t.told[s] = sub
-	l.look(s)
+	t, r := l.ensureHolder(h), l.row(s)
+	sub = sub.clamped(maxReported)
+	t.reported = grown(t.reported, s)
+	r.reported = r.reported.minus(t.reported[s]).plus(sub)
+	t.reported[s] = sub
+	l.updateView(s)
 }
 
 // Note records what the owner of the backend in slot s said of others' load on
@@ -24,15 +24,15 @@ func (l *Ledger) Note(s state.Slot, others Load) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r := l.row(s)
-	r.note, r.noteLeft = others.within(maxNote), noteEpochs
+	r.note, r.noteLeft = others.clamped(maxNote), noteEpochs
 	if !r.noted {
 		r.noted = true
 		l.noted = append(l.noted, s)
 	}
-	l.look(s)
+	l.updateView(s)
 }
 
-// NextEpoch lets notes age: call it as often as peers tell their subtotals.
+// NextEpoch lets notes age: call it as often as peers report their subtotals.
 func (l *Ledger) NextEpoch() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -43,12 +43,12 @@ func (l *Ledger) NextEpoch() {
 		if r.noted = r.noteLeft > 0; r.noted {
 			live = append(live, s)
 		}
-		l.look(s)
+		l.updateView(s)
 	}
 	l.noted = live
 }
 
-// Others is the load of slot s as seen here, less what h itself holds or told:
+// Others is the load of slot s as seen here, less what h itself holds or reported:
 // what an owner answers to h, which knows its own best.
 func (l *Ledger) Others(h Holder, s state.Slot) Load {
 	l.mu.Lock()
@@ -60,11 +60,11 @@ func (l *Ledger) Others(h Holder, s state.Slot) Load {
 	if h == Self {
 		return r.others()
 	}
-	if t := l.known(h); t != nil {
-		told := at(t.told, s)
+	if t := l.findHolder(h); t != nil {
+		told := at(t.reported, s)
 		r.granted = r.granted.minus(at(t.booked, s))
-		r.told = r.told.minus(told)
-		r.note = r.note.minus(told).within(maxNote)
+		r.reported = r.reported.minus(told)
+		r.note = r.note.minus(told).clamped(maxNote)
 	}
 	return at(l.holders[Self].booked, s).plus(r.others())
 }

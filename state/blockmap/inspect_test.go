@@ -1,0 +1,39 @@
+package blockmap
+
+import (
+	"math/bits"
+	"time"
+)
+
+// NextDeadline is when Vacuum has something to do: 0 while there are void
+// locations, else the soonest deadline; false if the map is empty.
+func (m *Map) NextDeadline() (time.Duration, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.firstDead != 0 {
+		return 0, true
+	}
+	_, i := m.nextToExpire()
+	if i == 0 {
+		return 0, false
+	}
+	// The 32 bits of a deadline are near those of the clock.
+	ahead := int32(m.entries.at(i).deadline - uint32(m.clock))
+	return time.Duration(max(int64(m.clock)+int64(ahead), 0)) << tickBits, true
+}
+
+// All puts every bucket in.
+func (b *Buckets) All() {
+	for i := range b {
+		b[i] = 1<<64 - 1
+	}
+}
+
+func (b *Buckets) Empty() bool { return *b == Buckets{} }
+
+func (b *Buckets) Count() (n int) {
+	for _, word := range b {
+		n += bits.OnesCount64(word)
+	}
+	return n
+}
