@@ -30,19 +30,19 @@ func (s Standing) String() string { return standingNames[s] }
 // at the same time.
 type Backend struct {
 	// What every decision reads comes first, side by side: with thousands of backends
-	// the way to their memory is what takes time.
+	// cache misses take most of the time.
 
 	standing atomic.Uint32
 	// Slot is its number in the block map and the ledger.
 	Slot     state.Slot
-	precise  atomic.Bool   // the precise index covers it
+	precise  atomic.Bool   // the KV index covers it
 	remote   atomic.Bool   // it runs in another zone than this node
 	slots    atomic.Int32  // requests that it runs at once, 0 unknown
-	room     atomic.Int32  // requests that its cache holds at once, 0 for no matter
+	room     atomic.Int32  // requests that its cache holds at once, 0 for no limit
 	slow     atomic.Uint64 // 1/speed, as float64 bits
 	bypass   atomic.Int64
 	mirror   atomic.Int64  // bound on its locations in blocks, 0 none
-	pressure atomic.Uint64 // on its cache: when, in milliseconds, and in levels (see cost.go)
+	pressure atomic.Uint64 // on its cache: when, in milliseconds, and in levels (see cost_discount.go)
 	usage    atomic.Uint64 // share of its cache in use, as float64 bits
 
 	cacheTokens atomic.Int64 // size of its KV cache, 0 unknown
@@ -82,11 +82,11 @@ func (b *Backend) SetSpeed(s float64) {
 	b.slow.Store(math.Float64bits(1 / min(s, 1000)))
 }
 
-// SetPrecise says whether the precise index covers the backend: then it holds what
+// SetPrecise says whether the KV index covers the backend: then it holds what
 // the index says, and nothing where that has heard nothing of it.
 func (b *Backend) SetPrecise(on bool) { b.precise.Store(on) }
 
-// Precise is whether the precise index covers the backend.
+// Precise is whether the KV index covers the backend.
 func (b *Backend) Precise() bool { return b.precise.Load() }
 
 // SetRemote says whether the backend runs in another zone than this node.
@@ -98,13 +98,13 @@ func (b *Backend) Remote() bool { return b.remote.Load() }
 // Bypass is the number of requests the engine reports beyond ours.
 func (b *Backend) Bypass() int64 { return b.bypass.Load() }
 
-// Above crowded of its cache in use an engine is near the point where requests
-// wait for others to end, though it could compute; at full it is there.
+// Above crowdedUsage of its cache in use an engine is near the point where requests
+// wait for others to end, though it could compute; at fullUsage it is there.
 const (
-	crowded = 0.5
-	full    = 0.9
-	// mostRunning is more than any engine runs at once.
-	mostRunning = 1 << 20
+	crowdedUsage = 0.5
+	fullUsage    = 0.9
+	// maxRunning is more than any engine runs at once.
+	maxRunning = 1 << 20
 )
 
 // SetUsage records what share of its cache the engine has in use, 0 to 1, for how
@@ -112,8 +112,8 @@ const (
 func (b *Backend) SetUsage(usage float64, running int64) {
 	b.usage.Store(math.Float64bits(min(max(usage, 0), 1)))
 	room := int64(0)
-	if usage > crowded && running > 0 {
-		room = max(int64(full*float64(min(running, mostRunning))/min(usage, 1)), 1)
+	if usage > crowdedUsage && running > 0 {
+		room = max(int64(fullUsage*float64(min(running, maxRunning))/min(usage, 1)), 1)
 	}
 	b.room.Store(int32(room))
 }

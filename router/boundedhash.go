@@ -17,9 +17,9 @@ const (
 // until that one is too busy; then to the next in the prompt's own order.
 type boundedHash struct{}
 
-func (boundedHash) looks() bool { return false }
+func (boundedHash) usesPrompt() bool { return false }
 
-func (boundedHash) order(q *question) {
+func (boundedHash) order(q *selection) {
 	if len(q.req.Chain) == 0 {
 		leastRequest{}.order(q)
 		return
@@ -40,11 +40,11 @@ func (boundedHash) order(q *question) {
 	if best < 0 {
 		best = spare
 	}
-	q.offer(best, 0)
+	q.addCandidate(best, 0)
 }
 
 // requestBound is the number of active requests at which a backend is full.
-func (q *question) requestBound() uint64 {
+func (q *selection) requestBound() uint64 {
 	total := int64(1)
 	for _, b := range q.eligible {
 		total += q.router.Active(b)

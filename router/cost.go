@@ -100,44 +100,48 @@ func (c *CostConfig) validate() error {
 	return nil
 }
 
-// costPolicy is the default: one continuous cost in bytes of CBR,
+// costPolicy is the default: one continuous cost in bytes of CBR, with no thresholds. A
+// backend that holds the prefix wins until waiting for it costs more than computing the
+// prefix elsewhere. Its core is
 //
-//	load(b) + K * (1 + e p(b)) * sum over novel blocks i of 1 / (1 + (1 - p(b)) * (fan(i) - 1) / (c S))
+//	load(b) + K * (1 + Evict * p(b)) * sum over novel blocks i of 1 / (1 + (1 - p(b)) * (fan(i) - 1) / (FanHalf * S))
 //
-// with K = k * (1 + Q / Queue), where Q is the mean novel-block load: what is
-// computed delays all who wait. S is how much of the chain is shared, in KiB;
-// fan(i) is the largest fan-out at or after block i of the chain. p(b) is the
-// pressure on b's cache, exp(-age/Pressure), 0 while it has room, where age is how
-// long the block that goes next has been idle: the nearer it is to 1, the likelier
-// a copy pushes out what others would have hit.
+//	K       NovelFactor * (1 + mean novel-block load / Queue)
+//	S       the shared part of the chain, in KiB
+//	fan(i)  the largest fan-out at or after block i
+//	p(b)    cache pressure: exp(-idle time of the next block to be evicted / Pressure), 0 with room
 //
-// A backend of less than full speed costs Slow times what the request's own work
-// takes longer there, and one whose cache is full of requests that run Crowd for
-// each that it would have to wait for. One of another zone costs CrossZone more. It
-// has no threshold: a backend that holds the prefix wins until waiting for it
-// costs more than computing the prefix elsewhere, and a prefix that many share is
-// cheap to copy.
+// These terms are added. The last column is the section of bench/study that measures each.
+//
+//	Move       for leaving the backend of the last turn                  defaults
+//	Crowd      for each request beyond those that the cache holds        defaults
+//	Slow       times the extra time of the request on a slow backend     uneven
+//	SlotWait   times the wait in the engine's queue (engine_queue.go)    sessions
+//	Resume     for leaving a session's backend (cost_session.go)         sessions
+//	Resident   for the sessions that live on the backend                 sessions
+//	Occupied   for a backend that has sessions at all                    sessions
+//	CrossZone  for a backend in another zone
 type costPolicy struct{ c CostConfig }
 
-func (costPolicy) looks() bool { return true }
+func (costPolicy) usesPrompt() bool { return true }
 
-func (p costPolicy) order(q *question) {
+func (p costPolicy) order(q *selection) {
 	d := &q.discount
 	d.prepare(q, p.c)
-	// Somebody served the turn before, if more is held than what is shared.
+	// A backend that holds more than the shared prefix served the turn before.
 	own := q.req.Phase == cbr.FollowUp && q.longest > d.sharedBytes
 	sharers := q.copySharers()
-	for i := range q.facts {
-		f, held, level := &q.facts[i], q.held[i], 0
+	for i := range q.states {
+		f, held, level := &q.states[i], q.held[i], 0
 		if f.mirrored {
 			level = q.pressure(i, p.c.Pressure)
 		}
-		cost := d.alone(held)
+		cost := d.unsharedCost(held)
 		if held < d.sharedBytes {
-			cost += d.tail(level, held) / sharers
+			cost += d.sharedCost(level, held) / sharers
 		}
 		if level > 0 {
-			cost *= 1 + p.c.Evict*float64(level)/levels
+			cost *= 1 + p.c.Evict*float64(level)/pressureLevels
 		}
 		if f.room > 0 {
 			cost += p.c.Crowd * float64(q.beyondRoom(f))
@@ -152,115 +156,32 @@ func (p costPolicy) order(q *question) {
 		if f.remote {
 			cost += p.c.CrossZone
 		}
-		q.offer(i, cost)
+		q.addCandidate(i, cost)
 	}
 	p.addSessionCosts(q, own)
 }
 
 // beyondRoom is how many requests a backend would have beyond those that its cache
 // holds.
-func (q *question) beyondRoom(f *fact) int64 {
+func (q *selection) beyondRoom(f *backendState) int64 {
 	return max(q.router.loads.Load(f.slot).Active+f.bypass+1-f.room, 0)
 }
 
-// sampled is how many of the eligible are looked at for the mean load.
-const sampled = 64
+// meanLoadSample is how many of the eligible are looked at for the mean load.
+const meanLoadSample = 64
 
 // meanNovel is the mean novel-block load of the eligible, over their speed.
-func (q *question) meanNovel() float64 {
-	n := len(q.facts)
+func (q *selection) meanNovel() float64 {
+	n := len(q.states)
 	step, first := 1, 0
-	if n > sampled {
-		step = n / sampled
+	if n > meanLoadSample {
+		step = n / meanLoadSample
 		first = int(q.order.Tie % uint64(step))
 	}
 	sum, count := 0.0, 0
 	for i := first; i < n; i += step {
-		sum += float64(q.router.loads.Load(q.facts[i].slot).Novel) * q.facts[i].slowness
+		sum += float64(q.router.loads.Load(q.states[i].slot).Novel) * q.states[i].slowness
 		count++
 	}
 	return sum / float64(count)
-}
-
-// levels is how finely p(b) is told apart: the cost of a chain's tail is worked
-// out once per level that occurs, not once per backend.
-const levels = 64
-
-// pressureKept is how long a pressure is taken from what it was: it moves on a scale
-// of minutes, and working it out for thousands of backends takes longer than all else.
-const pressureKept = 250 * time.Millisecond
-
-// pressure is p(b) in levels, for the eligible backend i.
-func (q *question) pressure(i int, scale time.Duration) int {
-	f, now := &q.facts[i], uint64(q.now/time.Millisecond)+1 // 0 stands for never
-	if was := f.pressure >> 8; was != 0 && now-was < uint64(pressureKept/time.Millisecond) {
-		return int(f.pressure & 0xff)
-	}
-	level := 0
-	if age, full := q.router.locations.Age(f.slot, q.now); full {
-		level = pressureLevel(age, scale)
-	}
-	q.eligible[i].pressure.Store(now<<8 | uint64(level))
-	return level
-}
-
-func pressureLevel(age, scale time.Duration) int {
-	return int(math.Round(levels * math.Exp(-float64(age)/float64(scale))))
-}
-
-// discount knows, for every level of pressure, what the tail of the chain from block m
-// on costs. Only blocks whose fan-out is above one are discounted, and since
-// fan(i) never grows along a chain they are its first ones: shared of them.
-type discount struct {
-	fan        []uint32
-	shared     int
-	perByte    float64 // cost of a byte that is not discounted
-	bytes      int64   // of the whole request
-	blockBytes int64
-	// sharedBytes are those of the shared blocks.
-	sharedBytes int64
-	c           CostConfig
-	tails       [levels + 1][]float64 // tails[p][m]: cost of the shared blocks from m on
-	known       [levels + 1]bool
-}
-
-func (d *discount) prepare(q *question, c CostConfig) {
-	d.c, d.fan = c, q.walk.Fan
-	d.blockBytes, d.bytes, d.perByte = int64(q.router.cfg.BlockSize), q.req.Bytes, c.NovelFactor
-	d.perByte *= 1 + q.meanNovel()/c.Queue
-	d.shared = 0
-	for d.shared < len(d.fan) && d.fan[d.shared] > 1 {
-		d.shared++
-	}
-	d.sharedBytes = int64(d.shared) * d.blockBytes
-	d.known = [levels + 1]bool{}
-}
-
-// alone is what the novel bytes that are not shared cost, with held bytes there.
-func (d *discount) alone(held int64) float64 {
-	return float64(max(d.bytes-max(held, d.sharedBytes), 0)) * d.perByte
-}
-
-// tail is what the shared blocks beyond held bytes cost at a level of pressure;
-// held is less than what is shared.
-func (d *discount) tail(level int, held int64) float64 {
-	if !d.known[level] {
-		d.fill(level)
-	}
-	return d.tails[level][held/d.blockBytes]
-}
-
-func (d *discount) fill(level int) {
-	d.known[level] = true
-	tail := d.tails[level][:0]
-	for range d.shared {
-		tail = append(tail, 0)
-	}
-	sum, room := 0.0, 1-float64(level)/levels
-	half := max(d.c.FanHalf*float64(d.sharedBytes)/1024, 1)
-	for i := d.shared - 1; i >= 0; i-- {
-		sum += d.perByte * float64(d.blockBytes) / (1 + room*float64(d.fan[i]-1)/half)
-		tail[i] = sum
-	}
-	d.tails[level] = tail
 }

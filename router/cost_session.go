@@ -14,7 +14,7 @@ const (
 // addSessionCosts adds the terms for sessions to the candidates, which are all the eligible
 // in their order. continues says that a backend is known to hold the turn before, so that
 // no hint is needed.
-func (p costPolicy) addSessionCosts(q *question, continues bool) {
+func (p costPolicy) addSessionCosts(q *selection, continues bool) {
 	switch h, s := q.hint, q.req.Session; {
 	case h.expired > 0:
 		// A system prompt that only another backend is known to hold must not draw it away.
@@ -31,7 +31,7 @@ func (p costPolicy) addSessionCosts(q *question, continues bool) {
 }
 
 // prefer makes all candidates but the one at place i dearer by cost.
-func (q *question) prefer(i int, cost float64) {
+func (q *selection) prefer(i int, cost float64) {
 	for k := range q.order.Candidates {
 		if k != i {
 			q.order.Candidates[k].Cost += cost
@@ -40,7 +40,7 @@ func (q *question) prefer(i int, cost float64) {
 }
 
 // addResidentCosts charges a new session for the sessions that live on each backend.
-func (p costPolicy) addResidentCosts(q *question) {
+func (p costPolicy) addResidentCosts(q *selection) {
 	q.residents = q.router.cfg.Sessions.Residents(q.residents, q.now)
 	occupied := p.c.Occupied * q.discount.perByte * float64(q.longest)
 	for i := range q.order.Candidates {

@@ -7,15 +7,15 @@ import (
 	"kvca/state/ledger"
 )
 
-// decide lets the policy write the order. A pin and the last resort come before
-// any policy. It returns false where there is nobody to choose.
-func (q *question) decide(p policy) bool {
+// writeOrder lets the policy write the order. A pin and the last resort come before
+// any policy. It returns false if no backend is eligible.
+func (q *selection) writeOrder(p policy) bool {
 	if len(q.eligible) == 0 {
 		return false
 	}
 	if q.req.Pin != nil {
 		if i := slices.Index(q.eligible, q.req.Pin); i >= 0 {
-			q.offer(i, 0)
+			q.addCandidate(i, 0)
 			return true
 		}
 	}
@@ -23,8 +23,8 @@ func (q *question) decide(p policy) bool {
 	return true
 }
 
-// ticket turns a grant into what the request carries on with.
-func (q *question) ticket(m *model, g ledger.Grant) *Ticket {
+// newTicket turns a grant into what the request carries on with.
+func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 	r, req := q.router, q.req
 	chosen := int(q.order.Candidates[g.Index].Ref)
 	b := q.eligible[chosen]
@@ -32,13 +32,13 @@ func (q *question) ticket(m *model, g ledger.Grant) *Ticket {
 		Decision: q.decision(g, chosen), Backend: b,
 		router: r, model: m, chain: req.Chain, id: q.order.ID, bytes: req.Bytes, media: req.Media,
 		generation: r.locations.Generation(b.Slot),
-		teaches:    !req.SkipsCache && len(req.Chain)+len(req.Marks) > 0,
+		cacheable:  !req.SkipsCache && len(req.Chain)+len(req.Marks) > 0,
 	}
 	if n := len(req.Marks); n > 0 {
 		t.mark = req.Marks[n-1].Hash
 	}
 	if q.mark.bytes > 0 && q.mark.heldBy(b.Slot) {
-		t.before = q.mark.single[0]
+		t.previousMark = q.mark.single[0]
 	}
 	if req.Detail {
 		t.Decision.Candidates = q.candidates(q.eligible, b.ID)
@@ -48,7 +48,7 @@ func (q *question) ticket(m *model, g ledger.Grant) *Ticket {
 		matched = q.walk.Matched(b.Slot)
 	}
 	t.matched = matched
-	if t.teaches && (matched == 0 || len(req.Chain)-matched > r.cfg.ExpectAbove) {
+	if t.cacheable && (matched == 0 || len(req.Chain)-matched > r.cfg.ExpectAbove) {
 		t.expected = r.locations.Expect(b.Slot, req.Chain)
 	}
 	t.predicted = unpredicted
@@ -62,7 +62,7 @@ func (q *question) ticket(m *model, g ledger.Grant) *Ticket {
 }
 
 // decision records that the eligible backend i was chosen.
-func (q *question) decision(g ledger.Grant, i int) Decision {
+func (q *selection) decision(g ledger.Grant, i int) Decision {
 	b, matched := q.eligible[i], 0
 	if !q.req.SkipsCache {
 		matched = q.walk.Matched(b.Slot)
@@ -75,9 +75,9 @@ func (q *question) decision(g ledger.Grant, i int) Decision {
 	switch {
 	case q.req.Fallback != "":
 		d.Index, d.Fallback = indexFallback, q.req.Fallback
-	case len(q.known) > 0 && q.req.Index.Whole:
+	case len(q.indexMatches) > 0 && q.req.Index.Whole:
 		d.Index = indexWhole
-	case len(q.known) > 0:
+	case len(q.indexMatches) > 0:
 		d.Index = indexBeginning
 	}
 	if q.indexed(i) {
@@ -87,15 +87,15 @@ func (q *question) decision(g ledger.Grant, i int) Decision {
 }
 
 // reason names the branch by which the eligible backend i was chosen.
-func (q *question) reason(i int) Reason {
+func (q *selection) reason(i int) Reason {
 	switch {
 	case q.lastResort:
 		return ReasonLastResort
 	case q.req.Pin != nil && q.eligible[i] == q.req.Pin:
 		return ReasonPinned
-	case !q.router.models.get(q.req.Model).rule().looks():
+	case !q.router.models.get(q.req.Model).currentPolicy().usesPrompt():
 		return ReasonPolicy
-	case q.chainBlocks() == 0 && len(q.req.Marks) == 0 && len(q.known) == 0:
+	case q.chainBlocks() == 0 && len(q.req.Marks) == 0 && len(q.indexMatches) == 0:
 		return ReasonNoChain
 	}
 	switch {
@@ -109,7 +109,7 @@ func (q *question) reason(i int) Reason {
 }
 
 // candidates lists what the decision thought of each member.
-func (q *question) candidates(members []*Backend, chosen string) []Candidate {
+func (q *selection) candidates(members []*Backend, chosen string) []Candidate {
 	offered := make(map[state.Slot]*ledger.Candidate, len(q.order.Candidates))
 	for i := range q.order.Candidates {
 		offered[q.order.Candidates[i].Slot] = &q.order.Candidates[i]
@@ -121,9 +121,9 @@ func (q *question) candidates(members []*Backend, chosen string) []Candidate {
 	return list
 }
 
-func (q *question) candidate(b *Backend, offer *ledger.Candidate, chosen bool) Candidate {
+func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) Candidate {
 	c := Candidate{Backend: b.ID, Load: q.loadOf(b.Slot, b.Bypass(), b.slowness())}
-	q.tellHeld(&c, b)
+	q.describeMatch(&c, b)
 	c.Eligible, c.Why = offer != nil, "costs more"
 	switch {
 	case chosen:
@@ -144,8 +144,8 @@ func (q *question) candidate(b *Backend, offer *ledger.Candidate, chosen bool) C
 	return c
 }
 
-// tellHeld says what is known of the prompt at a member, and from where.
-func (q *question) tellHeld(c *Candidate, b *Backend) {
+// describeMatch says what is known of the prompt at a member, and from where.
+func (q *selection) describeMatch(c *Candidate, b *Backend) {
 	c.MatchedBlocks, c.Index = q.walk.Matched(b.Slot), "map"
 	if q.req.Index == nil || q.req.SkipsCache || !b.Precise() {
 		return

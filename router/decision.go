@@ -36,9 +36,9 @@ type Decision struct {
 	Owner         string `json:"owner"`
 	Degraded      bool   `json:"degraded"`
 	// BlockUnit is "cbr" where blocks are segments of the canonical bytes, "tokens"
-	// where they are the engine's own, since the precise index answered.
+	// where they are the engine's own, since the KV index answered.
 	BlockUnit string `json:"block_unit"`
-	// Index is what part the precise index had: "whole" where it was asked for the
+	// Index is what part the KV index had: "whole" where it was asked for the
 	// whole prompt, "beginning" where only that was known in time, "fallback" where
 	// it covers the model and was not asked, empty where it does not cover it.
 	Index string `json:"index,omitempty"`

@@ -12,8 +12,8 @@
 // The Ticket that Route returns carries these steps and takes each at most once,
 // so a handler that defers Close can't leak load, whatever happens to it.
 //
-// The router sees the rest of the system through two interfaces of its own,
-// Loads and Locations. On one node they are the ledger and the block map; in a
+// The router sees the rest of the system through three interfaces: Loads, Locations
+// and Sessions. On one node they are the ledger, the block map and the session table; in a
 // cluster the same interfaces ask owners and tell peers. Facts about backends
 // (standing, speed, traffic that bypasses us) are written into Backend by the
 // pool that watches the engines; the router only reads them.

@@ -16,7 +16,7 @@ type Guard struct {
 }
 
 // trips is whether the order's candidates are all too busy.
-func (g Guard) trips(q *question) bool {
+func (g Guard) trips(q *selection) bool {
 	if g.Absolute <= 0 {
 		return false
 	}

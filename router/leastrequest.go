@@ -3,9 +3,9 @@ package router
 // leastRequest takes the backend with the fewest active requests.
 type leastRequest struct{}
 
-func (leastRequest) looks() bool { return false }
+func (leastRequest) usesPrompt() bool { return false }
 
-func (leastRequest) order(q *question) {
+func (leastRequest) order(q *selection) {
 	q.order.ByRequests = true
-	q.offerAll()
+	q.addAllCandidates()
 }

@@ -6,8 +6,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// mark is the longest request that this one continues, as far as it is known who
-// served it.
+// mark is the longest request that this one continues, among those whose backend
+// is known.
 type mark struct {
 	bytes      int64 // its length, 0 where none is known
 	blockBytes int64 // its complete blocks' share of that
@@ -19,9 +19,9 @@ func (m *mark) heldBy(s state.Slot) bool { return m.walk.Matched(s) > 0 }
 
 // findMark looks a follow-up's marks up, the longest first; those inside blocks
 // that are known already add nothing. A request without an answer in it continues
-// nobody's, even if it repeats one: a short question that many ask is no reason
+// no other one, even if it repeats one: a short question that many ask is no reason
 // to send them all to one backend.
-func (q *question) findMark() {
+func (q *selection) findMark() {
 	q.mark.bytes = 0
 	if q.req.SkipsCache || q.req.Phase != cbr.FollowUp {
 		return
@@ -41,8 +41,8 @@ func (q *question) findMark() {
 
 // holds is whether slot s is known to hold the block or mark of that hash.
 func (r *Router) holds(s state.Slot, hash uint64) bool {
-	q := r.questions.Get().(*question)
-	defer r.questions.Put(q)
+	q := r.selections.Get().(*selection)
+	defer r.selections.Put(q)
 	q.mark.single[0] = hash
 	r.locations.Walk(q.mark.single[:], r.now(), &q.mark.walk)
 	return q.mark.walk.Matched(s) > 0

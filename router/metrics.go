@@ -41,7 +41,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 }
 
-func (m *metrics) decided(d *Decision, took time.Duration) {
+func (m *metrics) countDecision(d *Decision, took time.Duration) {
 	m.decisions.WithLabelValues(d.Policy, string(d.Reason)).Inc()
 	if d.Degraded {
 		m.degraded.Inc()
@@ -52,7 +52,7 @@ func (m *metrics) decided(d *Decision, took time.Duration) {
 	m.seconds.Observe(took.Seconds())
 }
 
-func (m *metrics) tokens(cached, predicted int64) {
+func (m *metrics) countTokens(cached, predicted int64) {
 	if cached >= 0 {
 		m.predicted.Add(float64(predicted))
 		m.reported.Add(float64(cached))

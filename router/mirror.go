@@ -37,27 +37,25 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	// By the prompt's own ratio: texts differ more than models do.
 	believed := min(int64(float64(t.matched*r.cfg.BlockSize)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
 	if known, ok := t.Predicted(); ok {
-		r.metrics.tokens(cached, known)
+		r.metrics.countTokens(cached, known)
 	} else {
-		r.metrics.tokens(cached, believed)
+		r.metrics.countTokens(cached, believed)
 	}
 	if !t.media {
 		r.learnMirror(t.Backend, believed, cached, int64(len(t.chain)))
 	}
 }
 
-// How the size of a cache is learned that nobody tells: each prompt of which the
-// engine had less than was believed makes its mirror smaller, each that was
-// there as believed, while the mirror is full, a little larger, and each of which
-// there was more than believed as much larger as the first makes it smaller. It
-// settles where about one in seventeen is believed in for too long. Simulated
-// agents wait 5 to 24 % longer than where the size is known.
+// An unknown cache size is learned from answers. Fewer cached tokens than predicted shrink
+// the mirror. While it is full, a right prediction grows it a little, and more tokens than
+// predicted grow it as fast as a miss shrinks it. It settles where about one prediction in
+// seventeen is too high. Simulated agents wait 5 to 24 % longer than with a known size.
 const (
-	smallEvidence = 256 // tokens: of fewer, blocks that are not complete say as much
-	asBelieved    = 0.9 // share of the predicted tokens that must have been there
-	shrinkBy      = 32  // a part of the mirror, as growBy
-	growBy        = 512
-	leastMirror   = 16 // blocks
+	minEvidenceTokens = 256 // tokens: below this, partial blocks explain the difference
+	minHitShare       = 0.9 // share of the predicted tokens that must have been there
+	shrinkBy          = 32  // a part of the mirror, as growBy
+	growBy            = 512
+	minMirror         = 16 // blocks
 	// learnEvery is the time between two observations that count: an engine that has
 	// dropped its cache has less of every prompt for a while, whatever it holds.
 	learnEvery = 500 * time.Millisecond
@@ -66,7 +64,7 @@ const (
 // learnMirror corrects the mirror of a backend of unknown size.
 // A prompt is so many blocks long; predicted and cached are in tokens.
 func (r *Router) learnMirror(b *Backend, predicted, cached, blocks int64) {
-	if b.cacheTokens.Load() != 0 || cached < 0 || max(predicted, cached) < smallEvidence {
+	if b.cacheTokens.Load() != 0 || cached < 0 || max(predicted, cached) < minEvidenceTokens {
 		return
 	}
 	now, last := r.now(), b.learned.Load()
@@ -76,21 +74,21 @@ func (r *Router) learnMirror(b *Backend, predicted, cached, blocks int64) {
 	was := b.mirror.Load()
 	_, full := r.locations.Age(b.Slot, now)
 	switch {
-	case float64(cached) < asBelieved*float64(predicted):
+	case float64(cached) < minHitShare*float64(predicted):
 		size := was
 		if size == 0 {
 			size = int64(r.locations.Held(b.Slot))
 		}
 		// At least this prompt is there: it has just been computed.
-		r.setMirror(b, was, max(size-size/shrinkBy-1, blocks, leastMirror))
-	case full && cached-predicted >= smallEvidence:
+		r.setMirror(b, was, max(size-size/shrinkBy-1, blocks, minMirror))
+	case full && cached-predicted >= minEvidenceTokens:
 		r.setMirror(b, was, was+was/shrinkBy+1)
 	case full:
 		r.setMirror(b, was, was+was/growBy+1)
 	}
 }
 
-// setMirror changes the mirror, unless somebody else has done so meanwhile.
+// setMirror changes the mirror, unless another request has done so meanwhile.
 func (r *Router) setMirror(b *Backend, was, blocks int64) {
 	if blocks != was && b.mirror.CompareAndSwap(was, blocks) {
 		r.locations.SetMirror(b.Slot, int(blocks))

@@ -49,8 +49,8 @@ func (m *models) get(name string) *model {
 	return m.add(name)
 }
 
-// rule is the policy that decides now.
-func (m *model) rule() policy { return *m.policy.Load() }
+// currentPolicy is the policy that decides now.
+func (m *model) currentPolicy() policy { return *m.policy.Load() }
 
 // each calls f for every model that has a state, the shared one as "".
 func (m *models) each(f func(name string, m *model)) {

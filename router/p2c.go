@@ -4,14 +4,14 @@ package router
 // requests (Mitzenmacher, The Power of Two Choices, 2001).
 type twoChoices struct{}
 
-func (twoChoices) looks() bool { return false }
+func (twoChoices) usesPrompt() bool { return false }
 
-func (twoChoices) order(q *question) {
+func (twoChoices) order(q *selection) {
 	q.order.ByRequests = true
 	n := uint64(len(q.eligible))
 	first := q.router.cfg.Rand() % n
-	q.offer(int(first), 0)
+	q.addCandidate(int(first), 0)
 	if n > 1 {
-		q.offer(int((first+1+q.router.cfg.Rand()%(n-1))%n), 0)
+		q.addCandidate(int((first+1+q.router.cfg.Rand()%(n-1))%n), 0)
 	}
 }

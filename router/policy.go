@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// policy turns a question into an order. A policy belongs to one model; its
+// policy turns a selection into an order. A policy belongs to one model; its
 // methods may be called from any goroutine.
 type policy interface {
 	// order writes q.order: at least one candidate, all of them eligible. There
 	// is at least one eligible backend.
-	order(q *question)
-	// looks is whether the policy takes the prompt into account.
-	looks() bool
+	order(q *selection)
+	// usesPrompt is whether the policy takes the prompt into account.
+	usesPrompt() bool
 }
 
 // Policies by the name that operators select them by.

@@ -16,7 +16,7 @@ type registry struct {
 	full  int // all slots below this one are taken
 }
 
-func (g *registry) take() (state.Slot, error) {
+func (g *registry) acquireSlot() (state.Slot, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for g.full < len(g.taken) && g.taken[g.full] {
@@ -32,7 +32,7 @@ func (g *registry) take() (state.Slot, error) {
 	return state.Slot(g.full), nil
 }
 
-func (g *registry) giveBack(s state.Slot) {
+func (g *registry) releaseSlot(s state.Slot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.taken[s] = false
@@ -42,7 +42,7 @@ func (g *registry) giveBack(s state.Slot) {
 // Add makes a backend known. It starts without load or locations, with the
 // standing Starting. It fails only when state.MaxSlots backends are known.
 func (r *Router) Add(id string) (*Backend, error) {
-	s, err := r.slots.take()
+	s, err := r.slots.acquireSlot()
 	if err != nil {
 		return nil, fmt.Errorf("add backend %s: %w", id, err)
 	}
@@ -58,7 +58,7 @@ func (r *Router) Remove(b *Backend) {
 	b.SetStanding(Draining)
 	r.locations.Void(b.Slot)
 	r.loads.Reset(b.Slot)
-	r.slots.giveBack(b.Slot)
+	r.slots.releaseSlot(b.Slot)
 }
 
 // Void begins a new generation of b: its engine restarted or dropped its cache,

@@ -24,7 +24,7 @@ var ErrNoBackend = errors.New("no backend is left to try")
 type Config struct {
 	// BlockSize is the size of a block in bytes of CBR, a multiple of 8. All
 	// nodes of a cluster use the same. Small blocks match more exactly and cost
-	// more memory: 48 bytes a block and backend.
+	// more memory: 44 bytes a block and backend.
 	BlockSize int
 	// Policy names the policy of models that Policies does not name.
 	Policy string
@@ -39,7 +39,7 @@ type Config struct {
 	// Fewer are computed before another request could share them, and to expect
 	// them means to book the whole chain before them. Default 2.
 	ExpectAbove int
-	// MirrorShare is how much of an engine's cache is believed in, as a share of its
+	// MirrorShare is how much of an engine's cache the block map mirrors, as a share of its
 	// size. Less, and blocks that are still there are taken for evicted; more, and
 	// evicted ones for there. Default 0.95.
 	MirrorShare float64
@@ -102,15 +102,15 @@ func (c *Config) Validate() error {
 
 // Router decides where requests go. See the package's documentation.
 type Router struct {
-	cfg       Config
-	loads     Loads
-	locations Locations
-	teller    Teller // the same as locations, nil where nobody is to be told
-	slots     registry
-	choice    atomic.Pointer[choice]
-	models    *models
-	metrics   *metrics
-	questions sync.Pool
+	cfg         Config
+	loads       Loads
+	locations   Locations
+	announcer   Announcer // the same as locations, nil without a cluster
+	slots       registry
+	policyNames atomic.Pointer[policyNames]
+	models      *models
+	metrics     *metrics
+	selections  sync.Pool
 }
 
 // New makes a router that books on loads and learns into locations.
@@ -122,24 +122,24 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 		cfg.Sessions = new(session.Table)
 	}
 	r := &Router{cfg: cfg, loads: loads, locations: locations, metrics: newMetrics(cfg.Registerer)}
-	r.teller, _ = locations.(Teller)
-	r.questions.New = func() any { return new(question) }
-	r.choice.Store(&choice{cfg.Policy, cfg.Policies})
+	r.announcer, _ = locations.(Announcer)
+	r.selections.New = func() any { return new(selection) }
+	r.policyNames.Store(&policyNames{cfg.Policy, cfg.Policies})
 	r.models = newModels(func(name string) *model {
 		return newModel(policies[r.PolicyOf(name)](&r.cfg))
 	})
 	return r, nil
 }
 
-// choice is which policy decides for which model.
-type choice struct {
+// policyNames is which policy decides for which model.
+type policyNames struct {
 	policy   string
 	perModel map[string]string
 }
 
 // PolicyOf is the name of the policy that decides for a model.
 func (r *Router) PolicyOf(model string) string {
-	c := r.choice.Load()
+	c := r.policyNames.Load()
 	if name := c.perModel[model]; name != "" {
 		return name
 	}
@@ -154,7 +154,7 @@ func (r *Router) SetPolicies(policy string, perModel map[string]string) error {
 	if err := next.Validate(); err != nil {
 		return fmt.Errorf("set policies: %w", err)
 	}
-	r.choice.Store(&choice{policy, perModel})
+	r.policyNames.Store(&policyNames{policy, perModel})
 	r.models.each(func(name string, m *model) {
 		p := policies[r.PolicyOf(name)](&r.cfg)
 		m.policy.Store(&p)
@@ -172,25 +172,25 @@ func (r *Router) now() time.Duration { return r.cfg.Now() }
 // The only error is ErrNoBackend.
 func (r *Router) Route(ctx context.Context, req *Request, members []*Backend) (*Ticket, error) {
 	began := r.now()
-	q := r.ask(req, members)
-	defer q.done()
+	q := r.newSelection(req, members)
+	defer q.release()
 	m := r.models.get(req.Model)
-	if !q.decide(m.rule()) {
+	if !q.writeOrder(m.currentPolicy()) {
 		return nil, ErrNoBackend
 	}
 	q.order.ID = ledger.ID{r.cfg.Rand(), r.cfg.Rand()}
 	grant := r.loads.Reserve(ctx, &q.order)
-	t := q.ticket(m, grant)
-	r.metrics.decided(&t.Decision, r.now()-began)
+	t := q.newTicket(m, grant)
+	r.metrics.countDecision(&t.Decision, r.now()-began)
 	return t, nil
 }
 
 // Explain answers what Route would decide now, with every candidate, and books
 // and learns nothing.
 func (r *Router) Explain(req *Request, members []*Backend) (Decision, error) {
-	q := r.ask(req, members)
-	defer q.done()
-	if !q.decide(r.models.get(req.Model).rule()) {
+	q := r.newSelection(req, members)
+	defer q.release()
+	if !q.writeOrder(r.models.get(req.Model).currentPolicy()) {
 		return Decision{}, ErrNoBackend
 	}
 	grant := r.loads.Peek(&q.order)
@@ -202,8 +202,8 @@ func (r *Router) Explain(req *Request, members []*Backend) (Decision, error) {
 // CachedShare returns the largest share of the prompt that one of members is known to
 // hold, 0 to 1. It books and learns nothing.
 func (r *Router) CachedShare(req *Request, members []*Backend) float64 {
-	q := r.ask(req, members)
-	defer q.done()
+	q := r.newSelection(req, members)
+	defer q.release()
 	return float64(q.longest) / float64(max(req.Bytes, 1))
 }
 

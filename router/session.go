@@ -44,11 +44,11 @@ type sessionHint struct {
 
 // inSession reports whether the request counts as a turn of a session.
 func (q *Request) inSession() bool {
-	return q.Session.Key != 0 && !q.SkipsCache && !q.Unbelieved && (q.Session.Agent || q.Phase == cbr.FollowUp)
+	return q.Session.Key != 0 && !q.SkipsCache && !q.LoadOnly && (q.Session.Agent || q.Phase == cbr.FollowUp)
 }
 
 // findSession looks up where the request's session, or its parent, was served last.
-func (q *question) findSession() {
+func (q *selection) findSession() {
 	q.hint = sessionHint{backend: -1}
 	if !q.req.inSession() {
 		return
@@ -68,7 +68,7 @@ func (q *question) findSession() {
 
 // lastTurn returns a session's last turn and its backend's place among the eligible: -1
 // if there is none, or the backend has lost its cache since.
-func (q *question) lastTurn(key session.Key) (session.Turn, int) {
+func (q *selection) lastTurn(key session.Key) (session.Turn, int) {
 	last, ok := q.router.cfg.Sessions.Last(key, q.now)
 	if !ok || last.Generation != q.router.locations.Generation(last.Slot) {
 		return last, -1
@@ -77,7 +77,7 @@ func (q *question) lastTurn(key session.Key) (session.Turn, int) {
 }
 
 // sessionOutcome is Decision.Session for the eligible backend i.
-func (q *question) sessionOutcome(i int) string {
+func (q *selection) sessionOutcome(i int) string {
 	switch {
 	case !q.req.inSession():
 		return ""
@@ -93,7 +93,7 @@ func (q *question) sessionOutcome(i int) string {
 
 // openSession books a new session on the ticket's backend before it is answered, so that
 // agents that start together see each other.
-func (q *question) openSession(t *Ticket) {
+func (q *selection) openSession(t *Ticket) {
 	// A request without history in a known session is a side request, such as for a
 	// title. It says nothing of where the conversation is.
 	if !q.req.inSession() || q.hint.known && q.req.Phase != cbr.FollowUp {

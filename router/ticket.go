@@ -16,24 +16,24 @@ type Ticket struct {
 	// Backend is where the request goes.
 	Backend *Backend
 
-	router     *Router
-	model      *model
-	chain      []uint64
-	mark       uint64 // of the whole request, 0 for none
-	before     uint64 // of the request before, where this backend served it
-	id         ledger.ID
-	generation uint64
-	bytes      int64
-	media      bool        // the bytes are in part a guess
-	matched    int         // blocks of the chain that it was believed to hold
-	predicted  int64       // tokens that the index said it holds, unpredicted without it
-	teaches    bool        // a success is worth learning
-	session    session.Key // of which a success is the last turn, 0 for none
-	timing     timing
+	router       *Router
+	model        *model
+	chain        []uint64
+	mark         uint64 // of the whole request, 0 for none
+	previousMark uint64 // of the request before, where this backend served it
+	id           ledger.ID
+	generation   uint64
+	bytes        int64
+	media        bool        // the bytes are in part a guess
+	matched      int         // blocks of the chain that it was believed to hold
+	predicted    int64       // tokens that the index said it holds, unpredicted without it
+	cacheable    bool        // a success is worth learning
+	session      session.Key // of which a success is the last turn, 0 for none
+	timing       timing
 
 	mu       sync.Mutex
 	begun    bool
-	over     bool
+	closed   bool
 	expected bool // the chain is tentatively the backend's
 	// announced is whether peers were told of the chain from the block known on.
 	announced bool
@@ -53,12 +53,12 @@ func (t *Ticket) Predicted() (tokens int64, ok bool) { return t.predicted, t.pre
 func (t *Ticket) Begin() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.begun || t.over {
+	if t.begun || t.closed {
 		return
 	}
 	t.begun = true
 	now := t.router.now()
-	if t.teaches {
+	if t.cacheable {
 		t.learn(now)
 	}
 	if t.session != 0 {
@@ -79,19 +79,19 @@ func (t *Ticket) learn(now time.Duration) {
 	l, slot := t.router.locations, t.Backend.Slot
 	if t.announced {
 		if now-t.timing.routed >= resendAfterWait {
-			t.router.teller.Announce(slot, t.generation, t.marked(), 0)
+			t.router.announcer.Announce(slot, t.generation, t.chainWithMark(), 0)
 		}
-		t.router.teller.Confirm(slot, t.generation, t.marked(), now)
+		t.router.announcer.Confirm(slot, t.generation, t.chainWithMark(), now)
 	} else {
-		l.Learn(slot, t.generation, t.marked(), now)
+		l.Learn(slot, t.generation, t.chainWithMark(), now)
 	}
-	if t.before != 0 && t.mark != 0 && t.before != t.mark {
-		l.Forget(slot, []uint64{t.before}, 0)
+	if t.previousMark != 0 && t.mark != 0 && t.previousMark != t.mark {
+		l.Forget(slot, []uint64{t.previousMark}, 0)
 	}
 }
 
-// marked is the chain with the request's mark behind it, if it has one.
-func (t *Ticket) marked() []uint64 {
+// chainWithMark is the chain with the request's mark behind it, if it has one.
+func (t *Ticket) chainWithMark() []uint64 {
 	if t.mark == 0 {
 		return t.chain
 	}
@@ -113,7 +113,7 @@ const (
 // the first known blocks already, unused for the time idle.
 func (t *Ticket) announce(known int, idle time.Duration) {
 	r := t.router
-	if r.teller == nil || !t.teaches {
+	if r.announcer == nil || !t.cacheable {
 		return
 	}
 	from := known
@@ -123,7 +123,7 @@ func (t *Ticket) announce(known int, idle time.Duration) {
 		return
 	}
 	t.known = known
-	t.announced = r.teller.Announce(t.Backend.Slot, t.generation, t.marked(), from)
+	t.announced = r.announcer.Announce(t.Backend.Slot, t.generation, t.chainWithMark(), from)
 }
 
 // Close ends the request, however it ended, and gives back all that is still
@@ -131,13 +131,13 @@ func (t *Ticket) announce(known int, idle time.Duration) {
 func (t *Ticket) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.over {
+	if t.closed {
 		return
 	}
-	t.over = true
+	t.closed = true
 	t.unexpect()
 	if t.announced && !t.begun {
-		t.router.teller.Retract(t.Backend.Slot, t.generation, t.marked(), t.known)
+		t.router.announcer.Retract(t.Backend.Slot, t.generation, t.chainWithMark(), t.known)
 	}
 	if t.begun && t.timing.departures > 0 {
 		t.Backend.queue.departures.add(t.timing.departures, t.router.now()-t.timing.routed)
@@ -161,5 +161,5 @@ func (t *Ticket) unexpect() {
 func (t *Ticket) Spent() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return !t.expected && (t.begun || t.over || !t.teaches)
+	return !t.expected && (t.begun || t.closed || !t.cacheable)
 }

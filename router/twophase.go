@@ -4,43 +4,43 @@ import "kvca/state/cbr"
 
 // twoPhase is the reference rule: a bootstrap request goes to the least-loaded
 // backend, a follow-up to the least-loaded of those that hold the block before
-// the divergence point. Where no eligible backend holds it, everyone may take it.
+// the divergence point. Where no eligible backend holds it, all may take it.
 type twoPhase struct{ guard Guard }
 
-func (twoPhase) looks() bool { return true }
+func (twoPhase) usesPrompt() bool { return true }
 
-func (p twoPhase) order(q *question) {
+func (p twoPhase) order(q *selection) {
 	if q.phase == cbr.FollowUp && !q.req.SkipsCache {
-		p.offerReplicas(q)
+		p.addReplicas(q)
 		if len(q.order.Candidates) > 0 && !p.guard.trips(q) {
 			return
 		}
-		q.withdraw()
+		q.clearCandidates()
 	}
-	q.offerAll()
+	q.addAllCandidates()
 }
 
-// offerAll makes everyone eligible a candidate, so that load alone decides.
-func (q *question) offerAll() {
+// addAllCandidates makes every eligible backend a candidate, so that load alone decides.
+func (q *selection) addAllCandidates() {
 	for i := range q.eligible {
-		q.offer(i, 0)
+		q.addCandidate(i, 0)
 	}
 }
 
-// withdraw takes all offers back.
-func (q *question) withdraw() {
+// clearCandidates empties the order.
+func (q *selection) clearCandidates() {
 	q.order.Candidates = q.order.Candidates[:0]
 }
 
-// offerReplicas makes those candidates that hold the block before the divergence
+// addReplicas makes those candidates that hold the block before the divergence
 // point; where the index knows the prompt, those that hold most of it.
-func (p twoPhase) offerReplicas(q *question) {
-	known := len(q.known) > 0
+func (p twoPhase) addReplicas(q *selection) {
+	known := len(q.indexMatches) > 0
 	for i, b := range q.eligible {
 		switch {
 		case known && q.held[i] > 0 && q.held[i] == q.longest,
-			!known && !q.req.Unbelieved && q.walk.Divergence > 0 && q.walk.Matched(b.Slot) >= q.walk.Divergence:
-			q.offer(i, 0)
+			!known && !q.req.LoadOnly && q.walk.Divergence > 0 && q.walk.Matched(b.Slot) >= q.walk.Divergence:
+			q.addCandidate(i, 0)
 		}
 	}
 }

@@ -50,52 +50,52 @@ func (w Weights) validate() error {
 // where load is (1 - KV use) / (1 + requests). The last part is no straight line, and
 // owners decide by one: it enters the cost as it is now, and further requests count
 // by its slope where it is steepest among the candidates, so that many requests at
-// once still part.
+// once still spread.
 type weighted struct {
 	w     Weights
 	guard Guard
 }
 
-func (weighted) looks() bool { return true }
+func (weighted) usesPrompt() bool { return true }
 
-func (p weighted) order(q *question) {
+func (p weighted) order(q *selection) {
 	least := int64(p.w.MinBlocks) * int64(q.router.cfg.BlockSize)
 	cached := q.longest > 0 && q.longest >= least && !p.tooBusy(q)
 	q.order.ByRequests, q.order.LoadScale = true, 0
-	for i := range q.facts {
+	for i := range q.states {
 		score := 0.0
 		if cached && q.held[i] > 0 {
 			score = p.w.Cache*min(float64(q.held[i])/float64(max(q.req.Bytes, 1)), 1) + p.w.Tier*q.tier(i)
 		}
-		idle, slope := q.idle(i)
+		idle, slope := q.idleScore(i)
 		q.order.LoadScale = max(q.order.LoadScale, p.w.Load*slope)
-		q.offer(i, -score-p.w.Load*idle)
+		q.addCandidate(i, -score-p.w.Load*idle)
 	}
-	q.forgive()
+	q.subtractCurrentLoad()
 }
 
-// tier is how fast what the eligible backend i holds can be read. Of what is only
-// believed nothing else is known than that it was on the GPU.
-func (q *question) tier(i int) float64 {
-	if q.indexed(i) && q.known[i].Tokens > 0 {
-		return q.known[i].tier
+// tier is how fast what the eligible backend i holds can be read. The block map
+// knows no tiers, so its blocks count as on the GPU.
+func (q *selection) tier(i int) float64 {
+	if q.indexed(i) && q.indexMatches[i].Tokens > 0 {
+		return q.indexMatches[i].tier
 	}
 	return 1
 }
 
-// idle is the load part of the score of the eligible backend i, and how much of it
+// idleScore is the load part of the score of the eligible backend i, and how much of it
 // the next request takes. A slower backend's requests count for more.
-func (q *question) idle(i int) (idle, slope float64) {
-	f := &q.facts[i]
+func (q *selection) idleScore(i int) (idle, slope float64) {
+	f := &q.states[i]
 	free := 1 - math.Float64frombits(q.eligible[i].usage.Load())
 	requests := float64(q.router.loads.Load(f.slot).Active+f.bypass) * f.slowness
 	idle = free / (1 + requests)
 	return idle, idle - free/(1+requests+f.slowness)
 }
 
-// forgive takes the load that is there already out of the costs: it is in the idle
-// parts, and the owner adds it once more.
-func (q *question) forgive() {
+// subtractCurrentLoad removes the current load from the candidates' costs, because the
+// owner adds it again when it chooses.
+func (q *selection) subtractCurrentLoad() {
 	for i := range q.order.Candidates {
 		c := &q.order.Candidates[i]
 		load := float64(q.router.loads.Load(c.Slot).Active+c.Bypass) * c.Slowness
@@ -104,11 +104,11 @@ func (q *question) forgive() {
 }
 
 // tooBusy is whether the guard trips for those that hold the longest prefix.
-func (p weighted) tooBusy(q *question) bool {
-	defer q.withdraw()
+func (p weighted) tooBusy(q *selection) bool {
+	defer q.clearCandidates()
 	for i, held := range q.held {
 		if held == q.longest {
-			q.offer(i, 0)
+			q.addCandidate(i, 0)
 		}
 	}
 	return p.guard.trips(q)

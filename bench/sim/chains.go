@@ -17,9 +17,9 @@ const unitBytes = trace.UnitTokens * trace.BytesPerToken
 // maxMarks is how many marks the product's hasher keeps of one request.
 const maxMarks = 8
 
-// ask is what the product's router is asked for a request of the trace, in
+// routerRequest is what the product's router is asked for a request of the trace, in
 // blocks of blockSize bytes.
-func ask(r *trace.Request, blockSize int) *router.Request {
+func routerRequest(r *trace.Request, blockSize int) *router.Request {
 	phase := cbr.Bootstrap
 	if r.FollowUp {
 		phase = cbr.FollowUp

@@ -37,16 +37,16 @@ type session struct {
 	served []int // by request: the backend that answered, nobody where none has
 }
 
-// patience is how long a client looks for a node before it gives up, and pause
+// clientTimeout is how long a client looks for a node before it gives up, and pause
 // the time between two looks.
 const (
-	patience = time.Minute
-	pause    = time.Second
+	clientTimeout    = time.Minute
+	clientRetryPause = time.Second
 )
 
 func newClients(s *simulation, t *trace.Trace) *clients {
 	c := &clients{
-		sim: s, trace: t, rand: s.chance(chanceClients), up: make([]bool, s.cfg.Nodes),
+		sim: s, trace: t, rand: s.newRand(chanceClients), up: make([]bool, s.cfg.Nodes),
 		left: t.Requests(), live: make(map[*job]struct{}),
 	}
 	for i := range c.up {
@@ -108,7 +108,7 @@ func (c *clients) startNext() {
 	}
 	s.served = make([]int, s.left)
 	for i := range s.served {
-		s.served[i] = nobody
+		s.served[i] = none
 	}
 	c.open++
 	c.mostOpen = max(c.mostOpen, c.open)
@@ -135,16 +135,16 @@ func (c *clients) send(j *job) {
 // out to be down.
 func (s *simulation) resend(j *job) {
 	j.leg++
-	j.backend, j.tried, j.ticket = nobody, nil, nil
-	if j.node = s.clients.pick(); j.node != nobody {
+	j.backend, j.tried, j.ticket = none, nil, nil
+	if j.node = s.clients.pick(); j.node != none {
 		s.later(j, hop, func() { s.arrive(j) })
 		return
 	}
-	if s.loop.now-j.sent >= patience {
+	if s.loop.now-j.sent >= clientTimeout {
 		s.fail(j)
 		return
 	}
-	s.later(j, pause, func() { s.resend(j) })
+	s.later(j, clientRetryPause, func() { s.resend(j) })
 }
 
 // pick is a random node that is up.
@@ -156,7 +156,7 @@ func (c *clients) pick() int {
 		}
 	}
 	if n == 0 {
-		return nobody
+		return none
 	}
 	k := c.rand.IntN(n)
 	for i, up := range c.up {
@@ -167,7 +167,7 @@ func (c *clients) pick() int {
 			k--
 		}
 	}
-	return nobody
+	return none
 }
 
 // at lists the requests that a node has, in the order in which they were sent.

@@ -29,46 +29,46 @@ const (
 // clusterName is what the simulated nodes derive their hash key from.
 const clusterName = "simulation"
 
-// many is the product on many nodes: each a router, a ledger, a block map and a
+// productCluster is the product on many nodes: each a router, a ledger, a block map and a
 // cluster.Stepped, with a network of the simulation between them.
-type many struct {
+type productCluster struct {
 	sim   *simulation
 	net   *network
 	tasks *tasks
-	lives []*life // by node, nil while it is killed
+	nodes []*clusterNode // by node, nil while it is killed
 	boots uint64
 	alone int // decisions of nodes that were killed without an owner's word
 	// busyUntil is until when nodes beat at least; see quiet.
 	busyUntil time.Duration
 }
 
-func newMany(s *simulation) (*many, error) {
-	m := &many{
-		sim: s, tasks: &tasks{loop: &s.loop}, lives: make([]*life, s.cfg.Nodes),
-		net: &network{loop: &s.loop, rng: s.chance(chanceNetwork), delay: s.cfg.Delay, loss: s.cfg.Loss, wires: make(map[[2]int]*wire)},
+func newProductCluster(s *simulation) (*productCluster, error) {
+	m := &productCluster{
+		sim: s, tasks: &tasks{loop: &s.loop}, nodes: make([]*clusterNode, s.cfg.Nodes),
+		net: &network{loop: &s.loop, rng: s.newRand(chanceNetwork), delay: s.cfg.Delay, loss: s.cfg.Loss, wires: make(map[[2]int]*wire)},
 	}
-	for i := range m.lives {
-		l, err := m.newLife(i)
+	for i := range m.nodes {
+		l, err := m.newClusterNode(i)
 		if err != nil {
 			return nil, err
 		}
-		m.lives[i] = l
+		m.nodes[i] = l
 	}
 	m.busyUntil = readyAfter
 	m.meet()
-	for i, a := range m.lives {
-		for _, b := range m.lives[:i] {
+	for i, a := range m.nodes {
+		for _, b := range m.nodes[:i] {
 			m.connect(a, b)
 		}
 	}
-	s.loop.every(scrapeInterval, func() { m.each(func(l *life) { l.node.scrape(s.engines.servers) }) })
-	s.loop.every(vacuumInterval, func() { m.each(func(l *life) { l.node.vacuum(s.loop.now) }) })
+	s.loop.every(scrapeInterval, func() { m.each(func(l *clusterNode) { l.node.scrape(s.engines.servers) }) })
+	s.loop.every(vacuumInterval, func() { m.each(func(l *clusterNode) { l.node.vacuum(s.loop.now) }) })
 	return m, nil
 }
 
 // each is for every node that lives, in order.
-func (m *many) each(do func(*life)) {
-	for _, l := range m.lives {
+func (m *productCluster) each(do func(*clusterNode)) {
+	for _, l := range m.nodes {
 		if l != nil {
 			do(l)
 		}
@@ -76,10 +76,10 @@ func (m *many) each(do func(*life)) {
 }
 
 // meet tells every node who lives.
-func (m *many) meet() {
-	m.each(func(l *life) {
+func (m *productCluster) meet() {
+	m.each(func(l *clusterNode) {
 		var others []link.Hello
-		m.each(func(o *life) {
+		m.each(func(o *clusterNode) {
 			if o != l {
 				others = append(others, o.step.Hello())
 			}
@@ -89,58 +89,58 @@ func (m *many) meet() {
 	})
 }
 
-func (m *many) connect(a, b *life) {
+func (m *productCluster) connect(a, b *clusterNode) {
 	a.step.Connect(b.step.Hello())
 	b.step.Connect(a.step.Hello())
 	a.settle()
 	b.settle()
 }
 
-func (m *many) disconnect(a, b *life) {
+func (m *productCluster) disconnect(a, b *clusterNode) {
 	a.step.Disconnect(b.name)
 	b.step.Disconnect(a.name)
 	a.settle()
 	b.settle()
 }
 
-func (m *many) route(j *job, answer decided) {
+func (m *productCluster) route(j *job, answer decided) {
 	m.wake()
-	l := m.lives[j.node]
+	l := m.nodes[j.node]
 	m.tasks.start(func() { answer(l.node.route(context.Background(), j)) })
 	l.settle()
 }
 
-func (m *many) begin(j *job) {
+func (m *productCluster) begin(j *job) {
 	begin(j)
 	m.settle(j)
 }
 
-func (m *many) end(j *job) {
+func (m *productCluster) end(j *job) {
 	end(j)
 	m.settle(j)
 }
 
-func (m *many) settle(j *job) {
+func (m *productCluster) settle(j *job) {
 	m.wake()
-	if l := m.lives[j.node]; l != nil {
+	if l := m.nodes[j.node]; l != nil {
 		l.settle()
 	}
 }
 
 // onAll does something on every node, which notice it by themselves.
-func (m *many) onAll(do func(*life)) {
-	m.each(func(l *life) {
+func (m *productCluster) onAll(do func(*clusterNode)) {
+	m.each(func(l *clusterNode) {
 		do(l)
 		l.settle()
 	})
 }
 
-func (m *many) lost(backend int) {
-	m.onAll(func(l *life) { l.node.set(backend, router.Unhealthy) })
+func (m *productCluster) lost(backend int) {
+	m.onAll(func(l *clusterNode) { l.node.set(backend, router.Unhealthy) })
 }
 
-func (m *many) back(backend int) {
-	m.onAll(func(l *life) {
+func (m *productCluster) back(backend int) {
+	m.onAll(func(l *clusterNode) {
 		if b := l.node.members[backend]; b != nil {
 			l.step.Restarted(b.Slot)
 			b.SetStanding(router.Available)
@@ -149,19 +149,23 @@ func (m *many) back(backend int) {
 	})
 }
 
-func (m *many) removed(backend int) { m.onAll(func(l *life) { l.node.remove(backend) }) }
+func (m *productCluster) removed(backend int) {
+	m.onAll(func(l *clusterNode) { l.node.remove(backend) })
+}
 
 // added can't fail: there is a slot, since there was one before.
-func (m *many) added(backend int) { m.onAll(func(l *life) { _ = l.node.add(backend) }) }
+func (m *productCluster) added(backend int) {
+	m.onAll(func(l *clusterNode) { _ = l.node.add(backend) })
+}
 
 // killed ends a node's process. Its peers' connections to it break at once; that
 // it is gone they notice later.
-func (m *many) killed(number int) {
-	dead := m.lives[number]
-	m.lives[number] = nil
+func (m *productCluster) killed(number int) {
+	dead := m.nodes[number]
+	m.nodes[number] = nil
 	m.alone += dead.step.Degraded()
 	dead.end()
-	m.each(func(l *life) {
+	m.each(func(l *clusterNode) {
 		l.step.Disconnect(dead.name)
 		l.settle()
 	})
@@ -169,16 +173,16 @@ func (m *many) killed(number int) {
 }
 
 // started begins another run of a killed node's process, which knows nothing.
-func (m *many) started(number int, ready func()) {
-	l, err := m.newLife(number)
+func (m *productCluster) started(number int, ready func()) {
+	l, err := m.newClusterNode(number)
 	if err != nil {
 		return // it can't fail: it is as the first time
 	}
 	began := m.sim.loop.now
 	m.sim.loop.after(joining, func() {
-		m.lives[number] = l
+		m.nodes[number] = l
 		m.meet()
-		m.each(func(o *life) {
+		m.each(func(o *clusterNode) {
 			if o != l {
 				m.connect(l, o)
 			}
@@ -187,7 +191,7 @@ func (m *many) started(number int, ready func()) {
 	})
 }
 
-func (m *many) awaitReady(l *life, began time.Duration, ready func()) {
+func (m *productCluster) awaitReady(l *clusterNode, began time.Duration, ready func()) {
 	if l.over {
 		return
 	}
@@ -198,23 +202,23 @@ func (m *many) awaitReady(l *life, began time.Duration, ready func()) {
 	m.sim.loop.after(readyLook, func() { m.awaitReady(l, began, ready) })
 }
 
-func (m *many) report(r *Result) {
+func (m *productCluster) report(r *Result) {
 	r.Degraded = m.alone
-	m.each(func(l *life) { r.Degraded += l.step.Degraded() })
+	m.each(func(l *clusterNode) { r.Degraded += l.step.Degraded() })
 	if s := m.sim.loop.now.Seconds(); s > 0 {
-		r.PeerBytesPerS = float64(m.net.bytes) / float64(len(m.lives)) / s
+		r.PeerBytesPerS = float64(m.net.bytes) / float64(len(m.nodes)) / s
 	}
 }
 
 // close ends what still waits.
-func (m *many) close() {
+func (m *productCluster) close() {
 	m.tasks.closed = true
-	m.each(func(l *life) { l.end() })
+	m.each(func(l *clusterNode) { l.end() })
 }
 
-// life is one run of a node's process.
-type life struct {
-	many   *many
+// clusterNode is one run of a node's process.
+type clusterNode struct {
+	many   *productCluster
 	number int
 	name   string
 	node   *node
@@ -229,14 +233,14 @@ type life struct {
 	asleep time.Duration
 }
 
-func (m *many) newLife(number int) (*life, error) {
+func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	s := m.sim
 	blocks, err := blockmap.New(blockmap.Config{MaxBytes: s.cfg.MaxIndexBytes, TTL: s.cfg.TTL})
 	if err != nil {
 		return nil, fmt.Errorf("make block map: %w", err)
 	}
 	m.boots++
-	l := &life{many: m, number: number, name: nodeName(number), ledger: ledger.New(), waits: waits{tasks: m.tasks}}
+	l := &clusterNode{many: m, number: number, name: nodeName(number), ledger: ledger.New(), waits: waits{tasks: m.tasks}}
 	l.news = &event{place: absent, do: l.tellNews}
 	cfg := s.nodeConfig(number)
 	sessions := sessionsync.New(blocks)
@@ -265,7 +269,7 @@ func beatOffset(number int) time.Duration {
 	return cluster.BeatEvery + time.Duration(number)*1700*time.Microsecond%cluster.BeatEvery
 }
 
-func (l *life) beat() {
+func (l *clusterNode) beat() {
 	if l.over {
 		return
 	}
@@ -273,7 +277,7 @@ func (l *life) beat() {
 		l.asleep = l.many.sim.loop.now
 		return
 	}
-	l.many.each(func(o *life) {
+	l.many.each(func(o *clusterNode) {
 		if o != l {
 			l.step.Heard(o.name)
 		}
@@ -284,7 +288,7 @@ func (l *life) beat() {
 }
 
 // settle does what is due after anything that the node has done.
-func (l *life) settle() {
+func (l *clusterNode) settle() {
 	if l.over {
 		return
 	}
@@ -296,7 +300,7 @@ func (l *life) settle() {
 	}
 }
 
-func (l *life) tellNews() {
+func (l *clusterNode) tellNews() {
 	if l.over {
 		return
 	}
@@ -305,7 +309,7 @@ func (l *life) tellNews() {
 }
 
 // Carry implements cluster.Surroundings.
-func (l *life) Carry(to string, _ link.Lane, kind byte, body []byte) bool {
+func (l *clusterNode) Carry(to string, _ link.Lane, kind byte, body []byte) bool {
 	o := l.many.named(to)
 	if o == nil || l.over {
 		return false
@@ -314,8 +318,8 @@ func (l *life) Carry(to string, _ link.Lane, kind byte, body []byte) bool {
 	return true
 }
 
-func (m *many) named(name string) *life {
-	for _, l := range m.lives {
+func (m *productCluster) named(name string) *clusterNode {
+	for _, l := range m.nodes {
 		if l != nil && l.name == name {
 			return l
 		}
@@ -324,7 +328,7 @@ func (m *many) named(name string) *life {
 }
 
 // take delivers frames, unless the connection that they came over is gone.
-func (l *life) take(from *life, frames []frame) {
+func (l *clusterNode) take(from *clusterNode, frames []frame) {
 	if l.over || from.over {
 		return
 	}
@@ -338,7 +342,7 @@ func (l *life) take(from *life, frames []frame) {
 }
 
 // answer answers the digests that have come, one after the other.
-func (l *life) answer() {
+func (l *clusterNode) answer() {
 	if l.busy || len(l.asked) == 0 {
 		return
 	}
@@ -354,7 +358,7 @@ func (l *life) answer() {
 }
 
 // Wait implements cluster.Surroundings.
-func (l *life) Wait(signal <-chan struct{}, limit time.Duration) bool {
+func (l *clusterNode) Wait(signal <-chan struct{}, limit time.Duration) bool {
 	if l.over {
 		return false
 	}
@@ -362,11 +366,11 @@ func (l *life) Wait(signal <-chan struct{}, limit time.Duration) bool {
 }
 
 // RTT implements cluster.Surroundings.
-func (l *life) RTT(string) time.Duration { return 2 * l.many.sim.cfg.Delay }
+func (l *clusterNode) RTT(string) time.Duration { return 2 * l.many.sim.cfg.Delay }
 
 // Cut implements cluster.Surroundings: the connection ends a moment later, as
 // the node may be in the midst of something.
-func (l *life) Cut(peer string) {
+func (l *clusterNode) Cut(peer string) {
 	m := l.many
 	m.sim.loop.after(0, func() {
 		if o := m.named(peer); o != nil && !l.over {
@@ -376,7 +380,7 @@ func (l *life) Cut(peer string) {
 }
 
 // end ends the process.
-func (l *life) end() {
+func (l *clusterNode) end() {
 	l.over = true
 	l.node.end()
 	l.waits.close()

@@ -14,8 +14,8 @@ import (
 
 // atRest says what is left of load on some node, "" for nothing: what a node holds
 // itself at once, what it believes of others after they have told it.
-func (m *many) atRest() (why string) {
-	m.each(func(l *life) {
+func (m *productCluster) atRest() (why string) {
+	m.each(func(l *clusterNode) {
 		if n := l.ledger.Held(); n != 0 {
 			why = fmt.Sprintf("%s holds %d reservations", l.name, n)
 		}
@@ -35,10 +35,10 @@ func playAndSettle(t *testing.T, cfg Config, tr *trace.Trace) (r *Result, why st
 	if err := s.playOpen(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return s.result(), s.gate.(*many).settled(t)
+	return s.result(), s.gate.(*productCluster).settled(t)
 }
 
-func (m *many) settled(t *testing.T) (why string) {
+func (m *productCluster) settled(t *testing.T) (why string) {
 	end := m.sim.loop.now + 2*time.Minute
 	if err := m.sim.loop.run(t.Context(), func() bool { return m.sim.loop.now >= end }); err != nil {
 		t.Fatal(err)
@@ -46,7 +46,7 @@ func (m *many) settled(t *testing.T) (why string) {
 	if why := m.atRest(); why != "" {
 		return why
 	}
-	m.each(func(l *life) {
+	m.each(func(l *clusterNode) {
 		for _, b := range l.node.present {
 			if load := l.step.Loads().Load(b.Slot); load != (ledger.Load{}) {
 				why = fmt.Sprintf("%s sees %+v on %s", l.name, load, b.ID)

@@ -102,7 +102,7 @@ func TestClientsWaitForTheOnlyNode(t *testing.T) {
 		t.Errorf("ended at %v: %+v", s.loop.now, r)
 	}
 	cfg.Disturb = cfg.Disturb[:1]
-	if s, r = play(t, cfg, singles(time.Millisecond, prompt(1, 300))); r.Failed != 1 || s.loop.now < patience || s.loop.now > patience+2*time.Second {
+	if s, r = play(t, cfg, singles(time.Millisecond, prompt(1, 300))); r.Failed != 1 || s.loop.now < clientTimeout || s.loop.now > clientTimeout+2*time.Second {
 		t.Errorf("ended at %v: %+v", s.loop.now, r)
 	}
 }
@@ -146,7 +146,7 @@ func TestEveryRequestEndsOnceInAnySchedule(t *testing.T) {
 		if p, ok := s.gate.(*product); ok && p.ledger.Held() != 0 {
 			t.Fatalf("%d reservations are left", p.ledger.Held())
 		}
-		if m, ok := s.gate.(*many); ok {
+		if m, ok := s.gate.(*productCluster); ok {
 			if why := m.atRest(); why != "" {
 				t.Fatal(why)
 			}

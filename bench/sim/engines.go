@@ -34,7 +34,7 @@ func newEngines(s *simulation) *engines {
 	for i := range e.servers {
 		v := &server{of: e, number: i, live: make(map[uint64]*job), up: true, listed: true, Engine: engine.New(s.cfg.profileOf(i))}
 		v.wake = event{place: absent, do: v.advance}
-		v.emit = v.hear
+		v.emit = v.handleEvent
 		e.servers[i] = v
 	}
 	return e
@@ -60,7 +60,7 @@ func (e *engines) submit(backend int, j *job) {
 
 // cancel withdraws a request, wherever it is.
 func (e *engines) cancel(j *job) {
-	if j.backend == nobody {
+	if j.backend == none {
 		return
 	}
 	v := e.servers[j.backend]
@@ -107,7 +107,7 @@ func (v *server) arm() {
 	v.of.sim.loop.drop(&v.wake)
 }
 
-func (v *server) hear(ev engine.Event) {
+func (v *server) handleEvent(ev engine.Event) {
 	j := v.live[ev.ID]
 	if j == nil {
 		return // withdrawn

@@ -98,8 +98,8 @@ func (e *events) leave(n *node) {
 	}
 }
 
-// heard is what a node knows from the engines themselves.
-type heard struct {
+// nodeIndex is what a node knows from the engines themselves.
+type nodeIndex struct {
 	index   *kvindex.Index
 	sources []*kvindex.Source // by number, nil where the backend is removed
 	held    kvindex.Result
@@ -109,16 +109,16 @@ type heard struct {
 // maxIndex bounds a node's index, far beyond what any simulated fleet holds.
 const maxIndex = 4 << 30
 
-func newHeard(backends int) *heard {
+func newNodeIndex(backends int) *nodeIndex {
 	index, err := kvindex.New(kvindex.Config{Key: chain.DeriveKey(clusterName), MaxBytes: maxIndex})
 	if err != nil {
 		panic(err) // the bounds are ours
 	}
-	return &heard{index: index, sources: make([]*kvindex.Source, backends)}
+	return &nodeIndex{index: index, sources: make([]*kvindex.Source, backends)}
 }
 
 // open makes the source of a backend.
-func (h *heard) open(number int, slot state.Slot) error {
+func (h *nodeIndex) open(number int, slot state.Slot) error {
 	s, err := h.index.Open(kvindex.Origin{Slot: slot, Model: model})
 	if err != nil {
 		return err
@@ -128,7 +128,7 @@ func (h *heard) open(number int, slot state.Slot) error {
 	return nil
 }
 
-func (h *heard) close(number int) {
+func (h *nodeIndex) close(number int) {
 	if s := h.sources[number]; s != nil {
 		s.Close()
 		h.sources[number] = nil
@@ -137,18 +137,18 @@ func (h *heard) close(number int) {
 
 // hear takes what an engine has published.
 func (n *node) hear(number int, told []kvindex.Held, cleared bool) {
-	if n.heard == nil || n.heard.sources[number] == nil {
+	if n.index == nil || n.index.sources[number] == nil {
 		return
 	}
 	if cleared {
-		n.heard.sources[number].Reset()
+		n.index.sources[number].Reset()
 	}
-	n.heard.sources[number].Put(told, trace.UnitTokens)
+	n.index.sources[number].Put(told, trace.UnitTokens)
 }
 
 // lookup is what the index says of a request. The answer is good until the next.
 func (n *node) lookup(r *trace.Request) *router.IndexAnswer {
-	h := n.heard
+	h := n.index
 	h.index.LookupKeys(r.Names, trace.UnitTokens, r.PromptTokens, &h.held)
 	h.answer = router.IndexAnswer{Held: &h.held, Tokens: r.PromptTokens, Whole: true}
 	return &h.answer

@@ -38,7 +38,7 @@ func TestEventsTellWhatEnginesHold(t *testing.T) {
 			for _, of := range s.events.held {
 				held += len(of)
 			}
-			if got := n.heard.index.Stats().Entries; got != held || held == 0 {
+			if got := n.index.index.Stats().Entries; got != held || held == 0 {
 				t.Errorf("%d nodes: one knows %d blocks, the engines hold %d", nodes, got, held)
 			}
 		}

@@ -85,7 +85,7 @@ func (f *figures) prefilled(j *job) {
 	}
 	served, after := j.session.served, j.request.After
 	served[j.index] = j.backend
-	if !j.request.FollowUp || after < 0 || served[after] == nobody {
+	if !j.request.FollowUp || after < 0 || served[after] == none {
 		return
 	}
 	f.turns++

@@ -40,5 +40,5 @@ type gateway interface {
 // decided takes a decision.
 type decided func(backend int, ticket any)
 
-// nobody stands for a backend where there is none.
-const nobody = -1
+// none stands for a backend where there is none.
+const none = -1

@@ -75,7 +75,7 @@ func (s *simulation) route(j *job) {
 
 func (s *simulation) decided(j *job, backend int, ticket any) {
 	j.backend, j.ticket = backend, ticket
-	if backend == nobody {
+	if backend == none {
 		s.fail(j)
 		return
 	}

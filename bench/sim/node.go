@@ -21,7 +21,7 @@ type node struct {
 	members   []*router.Backend // by number, nil where removed
 	present   []*router.Backend // the same without gaps: what a decision chooses from
 	numbers   map[*router.Backend]int
-	heard     *heard // what the engines tell, nil where nobody listens
+	index     *nodeIndex // what the engines tell, nil where nobody listens
 }
 
 // nodeConfig is what a node is made of.
@@ -53,7 +53,7 @@ func newNode(cfg nodeConfig, loads router.Loads, locations router.Locations) (*n
 		members: make([]*router.Backend, cfg.backends), numbers: make(map[*router.Backend]int),
 	}
 	if cfg.events != nil {
-		n.heard = newHeard(cfg.backends)
+		n.index = newNodeIndex(cfg.backends)
 	}
 	for i := range cfg.backends {
 		if err := n.add(i); err != nil {
@@ -92,11 +92,11 @@ func (n *node) add(number int) error {
 	}
 	n.members[number], n.numbers[b] = b, number
 	n.list()
-	if n.heard == nil {
+	if n.index == nil {
 		return nil
 	}
 	b.SetPrecise(true)
-	if err := n.heard.open(number, b.Slot); err != nil {
+	if err := n.index.open(number, b.Slot); err != nil {
 		return err
 	}
 	n.cfg.events.recall(n, number)
@@ -109,8 +109,8 @@ func (n *node) remove(number int) {
 	if b == nil {
 		return
 	}
-	if n.heard != nil {
-		n.heard.close(number)
+	if n.index != nil {
+		n.index.close(number)
 	}
 	n.members[number] = nil
 	delete(n.numbers, b)
@@ -184,13 +184,13 @@ func (n *node) void(number int) {
 	}
 }
 
-// ask is the question of j for the router.
-func (n *node) ask(j *job) *router.Request {
-	r := ask(j.request, n.router.BlockSize())
+// routerRequest is the question of j for the router.
+func (n *node) routerRequest(j *job) *router.Request {
+	r := routerRequest(j.request, n.router.BlockSize())
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)
 	}
-	if n.heard != nil {
+	if n.index != nil {
 		r.Index = n.lookup(j.request)
 	}
 	for _, number := range j.tried {
@@ -204,9 +204,9 @@ func (n *node) ask(j *job) *router.Request {
 // route decides for j. The only error that the router has is that no backend is
 // left to try.
 func (n *node) route(ctx context.Context, j *job) (backend int, ticket any) {
-	t, err := n.router.Route(ctx, n.ask(j), n.present)
+	t, err := n.router.Route(ctx, n.routerRequest(j), n.present)
 	if err != nil {
-		return nobody, nil
+		return none, nil
 	}
 	return n.numbers[t.Backend], t
 }

@@ -48,7 +48,7 @@ func (p *product) start() (err error) {
 func (s *simulation) nodeConfig(number int) nodeConfig {
 	cfg := nodeConfig{router: s.cfg.Router, backends: s.cfg.Backends, weight: s.cfg.weightOf, events: s.events, noSessions: s.cfg.NoSessions}
 	cfg.router.Now = func() time.Duration { return s.loop.now }
-	cfg.router.Rand = s.chance(chanceNodes + number).Uint64
+	cfg.router.Rand = s.newRand(chanceNodes + number).Uint64
 	cfg.router.Registerer = nil
 	if s.cfg.Mirror == Known {
 		cfg.cacheTokens = s.cfg.Profile.KVTokens

@@ -29,7 +29,7 @@ func (s *simulation) enqueue(j *job) {
 		return
 	}
 	n := s.gate.(*product).node
-	rank := s.loop.now - tenant.HeadStart(n.router.CachedShare(n.ask(j), n.present), s.cfg.QueueWait)
+	rank := s.loop.now - tenant.HeadStart(n.router.CachedShare(n.routerRequest(j), n.present), s.cfg.QueueWait)
 	i, _ := slices.BinarySearchFunc(q.waiters, rank+1, func(w waiter, rank time.Duration) int { return cmp.Compare(w.rank, rank) })
 	q.waiters = slices.Insert(q.waiters, i, waiter{j, rank})
 }

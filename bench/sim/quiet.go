@@ -10,16 +10,16 @@ import "kvca/cluster"
 const beatsAfterEvent = 4
 
 // quiet reports whether the nodes may stop beating until the next call of wake.
-func (m *many) quiet() bool {
+func (m *productCluster) quiet() bool {
 	cfg := &m.sim.cfg
 	return m.sim.loop.now > m.busyUntil && cfg.Loss == 0 && len(cfg.Disturb) == 0
 }
 
 // wake lets all nodes beat again, each in its own rhythm: a request starts, begins or ends.
-func (m *many) wake() {
+func (m *productCluster) wake() {
 	now, cfg := m.sim.loop.now, &m.sim.cfg
 	m.busyUntil = max(m.busyUntil, now+beatsAfterEvent*cluster.BeatEvery+cfg.News+4*cfg.Delay)
-	m.each(func(l *life) {
+	m.each(func(l *clusterNode) {
 		if l.asleep == 0 {
 			return
 		}

@@ -24,7 +24,7 @@ func newRivals(s *simulation) (*rivals, error) {
 	}
 	fleet, err := rival.New(s.cfg.Policy, rival.Config{
 		Engines: list, CacheTokens: s.cfg.Profile.KVTokens, Gateways: s.cfg.Nodes, Sharing: s.cfg.Sharing,
-		Delay: s.cfg.Delay, UnitTokens: trace.UnitTokens, Rand: s.chance(chanceRivals).Uint64,
+		Delay: s.cfg.Delay, UnitTokens: trace.UnitTokens, Rand: s.newRand(chanceRivals).Uint64,
 		PrefillRate: ratio(1, s.cfg.Profile.PerPromptToken.Seconds()),
 	})
 	if err != nil {
@@ -40,7 +40,7 @@ func (r *rivals) route(j *job, decided decided) {
 		PromptTokens: j.request.PromptTokens, OutputTokens: j.request.OutputTokens,
 	}, r.sim.loop.now)
 	if t == nil {
-		decided(nobody, nil)
+		decided(none, nil)
 		return
 	}
 	decided(t.Backend, t)

@@ -63,7 +63,7 @@ func (s *simulation) newGateway() (gateway, error) {
 	case !s.cfg.isProduct():
 		return newRivals(s)
 	case s.cfg.Nodes > 1:
-		return newMany(s)
+		return newProductCluster(s)
 	default:
 		return newProduct(s)
 	}
@@ -95,6 +95,6 @@ const (
 	chanceNodes // and those after it, one a node
 )
 
-func (s *simulation) chance(concern int) *rand.Rand {
+func (s *simulation) newRand(concern int) *rand.Rand {
 	return rand.New(rand.NewPCG(s.cfg.Seed, uint64(concern)))
 }

@@ -54,7 +54,7 @@ func (c *Client) Lookup(ctx context.Context, p Prompt, route *router.Request) (q
 	if model := p.Parsed.Model; covered(p.Backends) {
 		c.coverage.markCovered(model, c.cfg.Now())
 		q = c.queries.Get().(*Query)
-		route.Unbelieved = c.cfg.LoadOnly[model] || c.cfg.LoadOnly[""]
+		route.LoadOnly = c.cfg.LoadOnly[model] || c.cfg.LoadOnly[""]
 		if route.Fallback = q.run(ctx, &p); route.Fallback == "" {
 			route.Index = &q.answer
 		}

@@ -40,10 +40,10 @@ type Locations interface {
 	Vacuum(now time.Duration, limit int) (expired int, more bool)
 }
 
-// Teller is what Locations that many nodes share can do besides: tell the others
-// early. The next turn of a conversation may come to another node right after the
-// answer, and a batch that has left by then need not hurry.
-type Teller interface {
+// Announcer is implemented by Locations that a cluster shares. Peers learn a chain when its
+// request is routed, not when it is answered, because the next turn may reach another node
+// right after the answer.
+type Announcer interface {
 	// Announce tells that s is about to hold chain, whose first known blocks it
 	// holds already. False: nothing was told, and Learn will tell it.
 	Announce(s state.Slot, generation uint64, chain []uint64, known int) bool
@@ -53,22 +53,22 @@ type Teller interface {
 	Retract(s state.Slot, generation uint64, chain []uint64, known int)
 }
 
-// local is a ledger that this node alone decides on.
-type local struct {
+// localLoads is a ledger that this node alone decides on.
+type localLoads struct {
 	*ledger.Ledger
 	node string
 }
 
 // LocalLoads books on l, which no other node shares; node is its name.
-func LocalLoads(l *ledger.Ledger, node string) Loads { return local{l, node} }
+func LocalLoads(l *ledger.Ledger, node string) Loads { return localLoads{l, node} }
 
-func (l local) Reserve(_ context.Context, o *ledger.Order) ledger.Grant {
+func (l localLoads) Reserve(_ context.Context, o *ledger.Order) ledger.Grant {
 	g := l.Ledger.Reserve(o)
 	g.Owner = l.node
 	return g
 }
 
-func (l local) Peek(o *ledger.Order) ledger.Grant {
+func (l localLoads) Peek(o *ledger.Order) ledger.Grant {
 	g := l.Ledger.Peek(o)
 	g.Owner = l.node
 	return g

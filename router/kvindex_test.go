@@ -88,7 +88,7 @@ func TestABackendThatTheIndexDoesNotCoverIsBelievedIn(t *testing.T) {
 	if at := g.serve(req); at != "b" {
 		t.Errorf("went to %s, want b: the map says that it holds all, the index that a holds three blocks", at)
 	}
-	req.Unbelieved = true
+	req.LoadOnly = true
 	if at := g.serve(req); at != "a" {
 		t.Errorf("went to %s, want a, where nothing is to be believed", at)
 	}

@@ -56,15 +56,15 @@ func (b *Backend) SetQueue(running, waiting int64) {
 	}
 	if e.readings++; e.readings >= fewerSlotsReadings || e.readings >= slotReadings && running == e.peak {
 		e.peak = running
-		b.slots.Store(int32(min(running, mostRunning)))
+		b.slots.Store(int32(min(running, maxRunning)))
 	}
 }
 
 // slotWait is how long the request would wait for a slot of the eligible backend i, as
 // the bytes of CBR that the model computes in that time. The backend's novel-block load
 // is part of that wait and counts already, so it is taken off.
-func (q *question) slotWait(i int) float64 {
-	f := &q.facts[i]
+func (q *selection) slotWait(i int) float64 {
+	f := &q.states[i]
 	load := q.router.loads.Load(f.slot)
 	ahead := f.ahead(load)
 	if ahead == 0 {
@@ -77,7 +77,7 @@ func (q *question) slotWait(i int) float64 {
 
 // ahead is how many requests must end before the backend has a slot for one more; 0 if its
 // slots are unknown.
-func (f *fact) ahead(load ledger.Load) int64 {
+func (f *backendState) ahead(load ledger.Load) int64 {
 	if f.slots == 0 {
 		return 0
 	}
@@ -88,14 +88,14 @@ func (f *fact) ahead(load ledger.Load) int64 {
 // split, at least 1. While all its holders have a queue, a copy serves as many as wait
 // for each slot.
 // A prefix with two continuations is no more than an edited conversation.
-func (q *question) copySharers() float64 {
+func (q *selection) copySharers() float64 {
 	d := &q.discount
 	if d.shared == 0 || q.longest < d.sharedBytes {
 		return 1
 	}
 	sharers := int64(d.fan[d.shared-1]) - 1
-	for i := 0; i < len(q.facts) && sharers > 1; i++ {
-		if f := &q.facts[i]; q.held[i] >= d.sharedBytes {
+	for i := 0; i < len(q.states) && sharers > 1; i++ {
+		if f := &q.states[i]; q.held[i] >= d.sharedBytes {
 			sharers = min(sharers, max(f.ahead(q.router.loads.Load(f.slot))/int64(max(f.slots, 1)), 1))
 		}
 	}
@@ -114,8 +114,8 @@ type timing struct {
 }
 
 // startTiming begins to measure a request that was booked on the eligible backend i.
-func (q *question) startTiming(i int) timing {
-	f, t := &q.facts[i], timing{routed: q.now}
+func (q *selection) startTiming(i int) timing {
+	f, t := &q.states[i], timing{routed: q.now}
 	sample := q.novel(q.held[i]) >= minPrefillSample && q.hint.expired == 0
 	if !sample && f.slots == 0 {
 		return t
