@@ -111,4 +111,7 @@ showTheme();
 
 const poller = new Poller(round, tell);
 setAttr(document.body, 'data-started', 'true'); // late.js waits for it
+// On a slow network late.js may have given up already.
+setHidden($('late'), true);
+setHidden($('connection'), false);
 if (!document.hidden) poller.now();
