@@ -28,9 +28,9 @@ type AdminConfig struct {
 	Gatherer prometheus.Gatherer
 	// Live is what the page shows of the last minutes; nil for no page.
 	Live *dashboard.History
-	// Awaits is whether the node still looks for its first backends; nil for no.
+	// Awaits says whether the node still looks for its first backends; nil for no.
 	Awaits func() bool
-	// Draining is whether the node is on its way out: it then reports not ready.
+	// Draining says whether the node is on its way out: it then reports not ready.
 	Draining func() bool
 	// Cluster is the cluster that the node is in; nil for a node that is alone.
 	Cluster Cluster
@@ -166,8 +166,8 @@ func (a *admin) change(f func(id string) error) http.HandlerFunc {
 	}
 }
 
-// add takes a backend in, here and at the peers. One that they can't be told of is
-// not added here either.
+// add adds a backend here and at the peers. If it can't be sent to them, it is not added here
+// either.
 func (a *admin) add(c backend.Config) error {
 	if err := a.pool.Add(c); err != nil {
 		return err
@@ -178,8 +178,8 @@ func (a *admin) add(c backend.Config) error {
 	return nil
 }
 
-// remove ends a backend, here and at the peers. They are told first, or one that
-// they were given would be back at once.
+// remove removes a backend at the peers first and then here. Otherwise they would announce it again
+// at once.
 func (a *admin) remove(id string) error {
 	if !slices.ContainsFunc(a.pool.All(), func(b *router.Backend) bool { return b.ID == id }) {
 		return fmt.Errorf("remove backend %s: %w", id, backend.ErrUnknown)

@@ -24,7 +24,7 @@ func (a *admin) explain(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// explanation is a decision, and how right the precise index has been about each
+// explanation is a decision, and how right the KV index has been about each
 // backend that it covers.
 type explanation struct {
 	router.Decision

@@ -76,7 +76,7 @@ func (a *answer) broken() bool {
 	return a.err != io.EOF || a.scanner.events && !a.scanner.compressed && a.success && !a.scanner.complete && endsByClosing(a.resp)
 }
 
-// endsByClosing is whether only the end of the connection ends the body, so that
+// endsByClosing reports whether only the end of the connection ends the body, so that
 // a complete answer can't be told from a broken one by HTTP alone.
 func endsByClosing(resp *http.Response) bool {
 	return resp.ProtoMajor == 1 && resp.ContentLength < 0 && len(resp.TransferEncoding) == 0
@@ -98,7 +98,7 @@ func (a *answer) streamErrorEvent(fault *apiError, c *client) []byte {
 	return append(words, fault.event(c.style(), c.id, &a.scanner)...)
 }
 
-// endsEvent is whether the last event in b is whole. It may say no where a line's end came
+// endsEvent reports whether the last event in b is whole. It may say no where a line's end came
 // in a piece of its own: an empty line more is no harm.
 func (a *answer) endsEvent(b []byte) bool {
 	if a.scanner.jsonLines {

@@ -77,7 +77,7 @@ func (cl *caller) authenticate(c *client, tenants Tenants) error {
 	return nil
 }
 
-// keyInQuery is whether a client has its key in the address only. It would be served as one
+// keyInQuery reports whether a client has its key in the address only. It would be served as one
 // without a key, or the engine would write the key into its log.
 func keyInQuery(r *http.Request) bool {
 	if r.URL.RawQuery == "" || slices.ContainsFunc(keyHeaders, func(name string) bool { return r.Header.Get(name) != "" }) {
@@ -98,10 +98,10 @@ func (cl *caller) keyStillValid(tenants Tenants, model string) bool {
 	return err == nil && t.Name == cl.tenant.Name && t.Allows(model)
 }
 
-// mayUse is whether the request's tenant may use a model.
+// mayUse reports whether the request's tenant may use a model.
 func (cl *caller) mayUse(model string) bool { return cl.tenant == nil || cl.tenant.Allows(model) }
 
-// hasModelList is whether there are models that its tenant may not use.
+// hasModelList reports whether there are models that its tenant may not use.
 func (cl *caller) hasModelList() bool { return cl.tenant != nil && len(cl.tenant.Models) > 0 }
 
 // modelNotAllowed refuses a model that exists and is not the tenant's to use.
@@ -123,5 +123,5 @@ func (p *Proxy) Trusted() http.Handler {
 	})
 }
 
-// isTrusted is whether the request came to a listener for trusted clients.
+// isTrusted reports whether the request came to a listener for trusted clients.
 func isTrusted(r *http.Request) bool { return r.Context().Value(trustedKey{}) != nil }

@@ -61,8 +61,8 @@ type requestBody struct {
 	budget *bodyBudget
 }
 
-// release gives the buffer and its share of the budget back; once is enough,
-// twice does no harm. Nobody may read the body any more.
+// release frees the buffer and its share of the budget. The body must not be read afterwards. A
+// second call does nothing.
 func (u *requestBody) release() {
 	if u.buf != nil {
 		putBuffer(u.buf)
@@ -112,9 +112,8 @@ func (u *requestBody) replace(b []byte) error {
 	return nil
 }
 
-// maxReserveFactor is how many times what has arrived of a body an announced length may
-// book: enough that a long body is rarely moved, and not so much that clients who
-// announce bodies and send none take the budget from those who do.
+// maxReserveFactor limits a buffer to this multiple of the bytes received, whatever Content-Length
+// says. A long body is then rarely moved, and clients that send nothing can't use up the budget.
 const maxReserveFactor = 16
 
 var errClientGone = errors.New("the client left")

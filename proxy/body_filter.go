@@ -13,7 +13,7 @@ type Steering struct {
 	// Strip are the fields that are taken away, Refuse those for which a request is
 	// refused: names of top-level members, where a trailing * stands for any ending.
 	Strip, Refuse []string
-	// Headers is whether headers that do the same are taken away.
+	// Headers says whether headers that do the same are taken away.
 	Headers bool
 }
 
@@ -22,7 +22,7 @@ type Steering struct {
 func (x *exchange) filterBody() error {
 	rules := x.caller.filterRules(&x.client)
 	if rules == nil && len(x.cfg.DropSystemLines) == 0 || len(x.body.data) == 0 || x.client.isForm() {
-		return nil // what a form holds is no JSON to anyone
+		return nil // no engine parses a form as JSON
 	}
 	body, refused, err := rules.Apply(x.body.data)
 	switch {
@@ -61,7 +61,7 @@ func (cl *caller) filterRules(c *client) *bodyfilter.Rules {
 	return &r
 }
 
-// acceptsCacheSalt is whether engines take a cache_salt there, today's vLLM and SGLang all four of
+// acceptsCacheSalt reports whether engines take a cache_salt there, today's vLLM and SGLang all four of
 // these. Others refuse what they don't know, or leave it without effect.
 func (e *endpoint) acceptsCacheSalt() bool {
 	return e.takesSalt || e.cbr == cbr.Chat || e.cbr == cbr.Completions || e.cbr == cbr.Responses || e.cbr == cbr.Messages

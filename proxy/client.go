@@ -123,7 +123,7 @@ type clientWriter struct {
 	idle  time.Duration
 	armed time.Time
 	flush bool
-	// disarm is whether the deadline ends the answer even while nothing is being written:
+	// disarm says whether the deadline ends the answer even while nothing is being written:
 	// that of an HTTP/2 stream does.
 	disarm bool
 }

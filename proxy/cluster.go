@@ -5,7 +5,7 @@ import "kvca/proxy/backend"
 // Cluster is what the admin API needs of the cluster that the node is in. Its
 // methods may be called from any goroutine.
 type Cluster interface {
-	// Ready is whether this node knows what its peers know, or has waited for it
+	// Ready says whether this node knows what its peers know, or has waited for it
 	// long enough.
 	Ready() bool
 	// Drained tells the peers that the operator drained a backend here, or ended
@@ -52,7 +52,7 @@ type Member struct {
 	// LagMS is how long the last location that was learned here took until the node
 	// had it too.
 	LagMS float64 `json:"lag_ms"`
-	// Dirty is whether the node has missed news of ours and is being repaired.
+	// Dirty says whether the node has missed news of ours and is being repaired.
 	Dirty bool `json:"dirty"`
 	// Link is up or down, or self for this node.
 	Link  string  `json:"link"`

@@ -75,7 +75,7 @@ type Config struct {
 	StreamKeepalive time.Duration
 	// Attempts is how many backends a request may be tried on. Default 3.
 	Attempts int
-	// ShareResponses is whether tenants may use responses that others have had stored, where
+	// ShareResponses says whether tenants may use responses that others have had stored, where
 	// they know their ids.
 	ShareResponses bool
 	// Aliases gives models other names: the name a client uses to the model's
@@ -95,8 +95,8 @@ type Config struct {
 	// MaxSockets is how many WebSockets may be open or on their way to be. Each holds
 	// two connections and 64 KiB. Default 1024.
 	MaxSockets int
-	// SocketIdle is how long a WebSocket may be quiet. Too short cuts people who think,
-	// too long keeps those whose network is gone. Default 10 min.
+	// SocketIdle is how long a WebSocket may be quiet. Too short cuts users who pause, too long
+	// keeps clients whose network is gone. Default 10 min.
 	SocketIdle time.Duration
 	// Paths are further engine paths that are passed through.
 	Paths []string
@@ -113,7 +113,7 @@ type Config struct {
 	// MaxActive is how many requests a backend of weight 1 should have at the same
 	// time. Beyond it, over all backends of a model, requests wait in Queue. 0: none
 	// waits. Less than an engine runs at once wastes it, much more lets a flood
-	// queue up in the engine, where nobody can be preferred.
+	// queue up in the engine, which knows no tenants.
 	MaxActive int
 	// EnginePriority tells engines each request's priority, 0 or 100, as the
 	// tenant's is, in the header X-Gateway-Priority.

@@ -25,25 +25,25 @@ type endpoint struct {
 	methods []string
 	cbr     cbr.Endpoint
 	style   apiStyle
-	// computes is whether the prompt is prefill work; tokenizing is none.
+	// computes says whether the prompt is prefill work; tokenizing is none.
 	computes bool
-	// needsModel is whether a body without a model is refused; else the only
+	// needsModel says whether a body without a model is refused; else the only
 	// model there is answers.
 	needsModel bool
-	// hasResponseID is whether the path ends in the id of a response.
+	// hasResponseID says whether the path ends in the id of a response.
 	hasResponseID bool
-	// takesSalt is whether engines take a cache_salt there although the path has no CBR.
+	// takesSalt says whether engines take a cache_salt there although the path has no CBR.
 	takesSalt bool
-	// native is whether the path is an engine's own, and usage stands under the
+	// native says whether the path is an engine's own, and usage stands under the
 	// engine's own names.
 	native bool
-	// socket is whether the path is for WebSockets.
+	// socket says whether the path is for WebSockets.
 	socket bool
-	// anyBackend is whether any backend can answer, of whatever model.
+	// anyBackend says whether any backend can answer, of whatever model.
 	anyBackend bool
-	// form is whether bodies may be forms.
+	// form says whether bodies may be forms.
 	form bool
-	// custom is whether the operator named the path: nothing is known of its bodies.
+	// custom says whether the operator named the path: nothing is known of its bodies.
 	custom bool
 	// local answers without a backend, nil for what goes to one.
 	local func(*client, *modelResolver) error
@@ -143,9 +143,8 @@ func (c *activeConfig) endpointOf(path string) *endpoint {
 	return nil
 }
 
-// plainPath is whether each segment is a name that nobody reads in another way: what
-// stands before the engine might decode or resolve others, and a client would reach
-// any path of it.
+// plainPath reports whether no segment of a path can be decoded or resolved to something else.
+// Otherwise a proxy in front of the engine could let a client reach any of its paths.
 func plainPath(path string) bool {
 	for segment := range strings.SplitSeq(path, "/") {
 		if strings.Trim(segment, ".") == "" || strings.IndexFunc(segment, notPlain) >= 0 {
@@ -155,11 +154,11 @@ func plainPath(path string) bool {
 	return true
 }
 
-// notPlain is whether a character is none of those that a URL never encodes.
+// notPlain reports whether a URL may have to encode the character.
 func notPlain(r rune) bool {
 	return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("-._~", r)
 }
 
-// knownEvents is whether the path's streams are events of an API that the gateway knows:
+// knownEvents reports whether the path's streams are events of an API that the gateway knows:
 // which of them carry output, and which is the last.
 func (e *endpoint) knownEvents() bool { return e.cbr != cbr.Other && !e.native }

@@ -73,7 +73,7 @@ func (x *exchange) noteBegin(a *answer) {
 	x.reportToBreaker(backend.NoFailure)
 }
 
-// inBackground is whether a body asks for a response that is made in the background. Quotes
+// inBackground reports whether a body asks for a response that is made in the background. Quotes
 // inside strings are escaped, so the name is a member's.
 func inBackground(body []byte) bool {
 	name := []byte(`"background"`)

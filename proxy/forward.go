@@ -50,7 +50,7 @@ type outcome struct {
 	answer  *answer        // nil until resp is read up to its first output
 	err     error          // why there is nothing to send to the client
 	failure backend.Failure
-	refused bool // the engine lacks the model or the path, or its stream tells of a full queue
+	refused bool // the engine lacks the model or the path, or its stream reports a full queue
 }
 
 // close releases the backend's response.

@@ -200,7 +200,7 @@ func (c *client) readsAsJSON(body []byte) bool {
 	return !c.endpoint.custom || c.isJSON() || bytes.HasPrefix(bytes.TrimLeft(body, " \t\r\n"), []byte("{"))
 }
 
-// isJSON is whether the body claims to be JSON, or claims nothing.
+// isJSON reports whether the body claims to be JSON, or claims nothing.
 func (c *client) isJSON() bool {
 	t := c.r.Header.Get("Content-Type")
 	if t == "" {

@@ -23,7 +23,7 @@ func (x *exchange) checkLimits() error {
 	return nil
 }
 
-// limitNames are the kinds of limits for people.
+// limitNames are the kinds of limits as error messages name them.
 var limitNames = map[string]string{
 	"requests": "requests a second", "tokens": "tokens a second", "concurrency": "requests at the same time",
 }

@@ -51,7 +51,7 @@ func formFields(body []byte, boundary, name string) (values [][2]int, clear bool
 // once, and has neither escapes nor an encoding.
 var plainDisposition = regexp.MustCompile(`(?i)^content-disposition: *form-data *; *name=("[^"\\\r\n]*"|[\w.-]+)( *; *filename=("[^"\\\r\n]*"|[\w.-]+))?( *; *filename\*=[\w.%'-]+)? *$`)
 
-// plainHeader is whether a part's header has one plain Content-Disposition, and no line that
+// plainHeader reports whether a part's header has one plain Content-Disposition, and no line that
 // may be read as part of another one.
 func plainHeader(head []byte) bool {
 	dispositions := 0
@@ -132,7 +132,7 @@ func fieldName(head []byte) string {
 	return ""
 }
 
-// formBoundary is what parts the fields of a form, "" where the request is none.
+// formBoundary returns the boundary of a multipart form, or "" for another body.
 func (c *client) formBoundary() string {
 	kind, params, err := mime.ParseMediaType(c.r.Header.Get("Content-Type"))
 	if err != nil || kind != "multipart/form-data" {

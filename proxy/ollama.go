@@ -11,8 +11,8 @@ import (
 // tagList answers /api/tags by itself.
 var tagList = &endpoint{path: "/api/tags", methods: []string{http.MethodGet, http.MethodHead}, style: ollamaStyle, local: (*client).listTags}
 
-// ollamaModel is a model as Ollama lists it. Sizes and digests are the engines' own
-// affair; clients want the members to be there.
+// ollamaModel is a model as Ollama lists it. The gateway knows no sizes and digests, but clients
+// need the members.
 type ollamaModel struct {
 	Name       string        `json:"name"`
 	Model      string        `json:"model"`

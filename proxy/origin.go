@@ -38,7 +38,7 @@ func (c *client) checkOrigin(hasKey bool) error {
 	return nil
 }
 
-// isSameOrigin is whether the browser says that the page comes from where it sends the
+// isSameOrigin reports whether the browser says that the page comes from where it sends the
 // request. It says so only if the name is protected by TLS or is the browser's own host, so
 // a page can't claim it by having its name lead here.
 func isSameOrigin(h http.Header) bool {
@@ -46,7 +46,7 @@ func isSameOrigin(h http.Header) bool {
 	return site == "same-origin" || site == "none"
 }
 
-// allowsOrigin is whether pages of an origin may use the API and read its answers. On
+// allowsOrigin reports whether pages of an origin may use the API and read its answers. On
 // loopback those of this host may, without being listed.
 func (c *client) allowsOrigin(origin string) bool {
 	allowed := c.cfg.AllowedOrigins
@@ -58,7 +58,7 @@ func (c *client) allowsOrigin(origin string) bool {
 // their own pages. No web page has one: its origin is http, https or null.
 var appSchemes = []string{"app", "file", "tauri", "vscode-file", "vscode-webview"}
 
-// isLocalOrigin is whether an origin is this host's: a page that a server here has
+// isLocalOrigin reports whether an origin is this host's: a page that a server here has
 // delivered, or one of an application.
 func isLocalOrigin(origin string) bool {
 	u, err := url.Parse(origin)
@@ -73,13 +73,13 @@ func isLocalOrigin(origin string) bool {
 	return host == "localhost" || strings.HasSuffix(host, ".localhost") || err == nil && (addr.IsLoopback() || addr.IsUnspecified())
 }
 
-// isOriginOf is whether an origin is the one of a Host header.
+// isOriginOf reports whether an origin is the one of a Host header.
 func isOriginOf(host, origin string) bool {
 	_, name, _ := strings.Cut(origin, "://")
 	return strings.EqualFold(name, host)
 }
 
-// onLoopback is whether the request came to a loopback address of this host.
+// onLoopback reports whether the request came to a loopback address of this host.
 func onLoopback(r *http.Request) bool {
 	switch addr := r.Context().Value(http.LocalAddrContextKey).(type) {
 	case *net.TCPAddr:

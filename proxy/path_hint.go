@@ -13,9 +13,9 @@ func (c *activeConfig) pathHint(path string) string {
 	return "Paths of engines beyond the usual ones must be configured (--path)."
 }
 
-// suggestPath is the path that a client most likely wanted, "" where nobody can tell. Most clients
-// that are wrong have a base address with /v1 too often or not at all, with a prefix that
-// belongs to another gateway, or with a slash too many.
+// suggestPath is the path that a client most likely wanted, "" if there is none. Most clients that
+// are wrong have a base address with /v1 too often or not at all, with a prefix that belongs to
+// another gateway, or with a slash too many.
 func (c *activeConfig) suggestPath(path string) string {
 	if len(path) > maxGuessed {
 		return ""

@@ -74,10 +74,10 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 // InFlight is the number of requests that are being served.
 func (p *Proxy) InFlight() int64 { return p.inFlight.Load() }
 
-// Ready is whether the first discovery of every backend is over.
+// Ready reports whether the first discovery of every backend is over.
 func (p *Proxy) Ready() bool { return p.pool.Ready() }
 
-// Knows is whether a name is that of a model that a backend has, or an alias of one.
+// Knows reports whether a name is that of a model that a backend has, or an alias of one.
 func (p *Proxy) Knows(name string) bool {
 	_, known := p.pool.Model(p.config().resolveAlias(name))
 	if !known {

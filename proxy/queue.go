@@ -14,9 +14,9 @@ import (
 // pinSeparator stands between a model and the one backend of it that a pool is.
 const pinSeparator = "\n"
 
-// Room is how many requests more a pool takes that requests at other nodes wait for;
-// false where there is no such pool here, or nobody waits, or it has other backends than
-// those that Print of the pool says, unless that is 0.
+// Room returns how many more requests a pool can take. known is false if there is no queue or no
+// such pool here, or if its backends differ from the caller's. backends is their fingerprint; 0
+// skips that check.
 func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 	cfg := p.config()
 	model, id, pin := strings.Cut(pool, pinSeparator)
@@ -37,7 +37,7 @@ func overloaded(code, message string) *apiError {
 	return &apiError{status: http.StatusTooManyRequests, code: code, message: message, retryAfter: 2}
 }
 
-// queueLength is how many requests wait for their turn.
+// queueLength is the number of waiters.
 func (p *Proxy) queueLength() int64 {
 	if q := p.services.Queue; q != nil {
 		return q.WaitingAll()
@@ -49,7 +49,7 @@ func (p *Proxy) queueLength() int64 {
 // deadlines, so the request waits here, and is routed afterwards.
 func (x *exchange) waitInQueue(ctx context.Context) error {
 	if x.cfg.MaxActive == 0 || x.p.services.Queue == nil || !x.client.endpoint.computes && !x.client.endpoint.socket {
-		return nil // what computes nothing, such as the cancelling of a response, takes nobody's turn
+		return nil // a request that computes nothing, such as a cancellation, does not wait
 	}
 	r, members, most := x.p.router, x.routing.backends, x.cfg.MaxActive
 	w := tenant.Waiter{Class: defaultClass, Bytes: x.body.booked}
@@ -57,7 +57,7 @@ func (x *exchange) waitInQueue(ctx context.Context) error {
 		w.Tenant, w.Class, w.Weight = t.Name, t.Class, t.Weight
 	}
 	x.queuePool, w.Backends = x.routing.request.Model, x.p.pool.Fingerprint(x.routing.request.Model)
-	if x.routing.request.Pin != nil { // it waits for one backend, and must not stand before those who don't
+	if x.routing.request.Pin != nil { // it waits for one backend, and must not block other waiters
 		x.queuePool += pinSeparator + x.routing.request.Pin.ID
 	}
 	w.Cached = func() float64 { return r.CachedShare(&x.routing.request, members) }

@@ -47,7 +47,7 @@ func (x *exchange) releaseBody(resp *http.Response) {
 	}
 }
 
-// nginxBufferingHeader is the header by which nginx is told to pass a stream on as it comes.
+// nginxBufferingHeader switches off nginx's buffering of a stream.
 const nginxBufferingHeader = "X-Accel-Buffering"
 
 // sendHeader sends the status and the headers, unless keep-alive comments have sent theirs.

@@ -20,7 +20,7 @@ const (
 	searchTime     = 3 * time.Second // in all: a busy engine may take a while
 	searchParallel = 16              // backends that are asked at a time
 	maxSearches    = 32              // that go on at a time; more wait, within searchTime
-	absentTime     = 5 * time.Second // for which nobody is asked again about an unknown id
+	absentTime     = 5 * time.Second // an id that was not found is not searched again for so long
 	searchBytes    = 64 << 10        // of an answer, in which its id must stand
 )
 
@@ -144,7 +144,7 @@ func askForResponse(ctx context.Context, b *backend.Backend, path, id string, he
 	return responseAbsent
 }
 
-// validResponseID is whether an id may be one that an engine made: others are not worth
+// validResponseID reports whether an id may be one that an engine made: others are not worth
 // asking for.
 func validResponseID(id string) bool {
 	if id == "" || len(id) > maxResponseID || id[0] == '.' {

@@ -26,7 +26,7 @@ type responseScanner struct {
 	native      bool // usage stands under an engine's own names
 	compressed  bool // encoded: can't be read
 	knownEvents bool // which events carry output, and which one is the last
-	// onResponseID is told under which id the engine keeps the answer; nil for nobody.
+	// onResponseID is called with the id of a stored response; may be nil.
 	onResponseID func(id string)
 
 	sawOutput    bool   // the first output of a stream went by
@@ -148,7 +148,7 @@ var preludes = [][]byte{
 	[]byte(`"type": "response.created"`), []byte(`"type": "response.in_progress"`), []byte(`"type": "response.queued"`),
 }
 
-// isPrelude is whether the data of an event is no output. Most engines name the event on a
+// isPrelude reports whether the data of an event is no output. Most engines name the event on a
 // line before.
 func (w *responseScanner) isPrelude(b []byte) bool {
 	if w.prelude || w.style != responsesStyle {
@@ -157,8 +157,7 @@ func (w *responseScanner) isPrelude(b []byte) bool {
 	return slices.ContainsFunc(preludes, func(p []byte) bool { return bytes.Contains(b, p) })
 }
 
-// nativeEndMarkers are how the last event of engines' own streams can be told: Ollama's, llama.cpp's,
-// TGI's.
+// nativeEndMarkers identify the last event of engines' own streams: Ollama's, llama.cpp's, TGI's.
 var nativeEndMarkers = [][]byte{[]byte(`"done":true`), []byte(`"stop":true`), []byte(`"generated_text":"`)}
 
 // Engines begin an error event's data in one of these ways; the answer's own
@@ -203,7 +202,7 @@ func (w *responseScanner) scanData(b []byte) {
 	w.mergeUsage(parseUsage(b))
 }
 
-// meansFullQueue reports whether the data of an error event tells of a full queue. It looks at the
+// meansFullQueue reports whether the data of an error event reports a full queue. It looks at the
 // error object only, since response.failed repeats the request's instructions.
 func (w *responseScanner) meansFullQueue(b []byte) bool {
 	b = b[max(bytes.Index(b, []byte(`"error":`)), 0):]

@@ -129,7 +129,7 @@ func (b *bubble) dial(port int) net.Conn {
 	return c
 }
 
-// served is whether another client is served at once.
+// served reports whether another client is served at once.
 func (b *bubble) served() {
 	b.Helper()
 	c := b.dial(8080)

@@ -39,7 +39,7 @@ type LimitUse struct {
 	Limit   Rates  `json:"limit"`
 	Here    Rates  `json:"here"`
 	Cluster *Rates `json:"cluster,omitempty"`
-	// Degraded is whether this node did without the owner within the last second.
+	// Degraded says whether this node did without the owner within the last second.
 	Degraded bool `json:"degraded,omitempty"`
 }
 

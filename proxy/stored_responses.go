@@ -49,7 +49,7 @@ func (p *responseLocator) put(response string, of responseLocation) {
 	}
 }
 
-// madeBy is whether the response is remembered as the tenant's.
+// madeBy reports whether the response is remembered as the tenant's.
 func (p *responseLocator) madeBy(response, tenant string) bool {
 	of, known := p.cache.Peek(response)
 	return known && of.tenant == tenant

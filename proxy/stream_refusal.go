@@ -11,7 +11,7 @@ import (
 // maxRefusal bounds what is read of a refusal that becomes an event, in bytes.
 const maxRefusal = 64 << 10
 
-// continuesStream is whether the answer can follow comments that the client has had.
+// continuesStream reports whether the answer can follow comments that the client has had.
 func (a *answer) continuesStream() bool {
 	return a.success && a.scanner.events && !a.scanner.jsonLines && !a.scanner.compressed
 }

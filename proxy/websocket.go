@@ -46,7 +46,7 @@ func (r *routing) identifySocket() error {
 	return nil
 }
 
-// wantsSocket is whether the request asks for a WebSocket in the way of HTTP/1.1.
+// wantsSocket reports whether the request asks for a WebSocket in the way of HTTP/1.1.
 func wantsSocket(r *http.Request) bool {
 	return r.ProtoMajor == 1 && strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && httpguts.HeaderValuesContainsToken(r.Header["Connection"], "upgrade")
 }

@@ -17,8 +17,8 @@ const keyRecheckInterval = 2 * time.Second
 // closeGrace is how long a WebSocket may live on once one side has ended its half.
 const closeGrace = 10 * time.Second
 
-// socketTunnel is an open WebSocket: bytes pass between its two ends, and nobody looks at
-// them. Two goroutines carry it; the exchange waits for both.
+// socketTunnel is an open WebSocket: bytes pass between its two ends, unparsed. Two goroutines
+// carry it; the exchange waits for both.
 type socketTunnel struct {
 	client     net.Conn
 	backend    io.ReadWriteCloser
@@ -72,9 +72,8 @@ func (s *socketSet) remove(one *socketTunnel) {
 	delete(s.open, one)
 }
 
-// CutSockets ends every WebSocket, for good. A server that shuts down knows nothing
-// of them: whoever drains it calls this once their time is over, and then waits for
-// their handlers.
+// CutSockets closes every WebSocket and refuses new ones. http.Server.Shutdown ignores WebSockets,
+// so call this when the drain time is over, and then wait for their handlers.
 func (p *Proxy) CutSockets() {
 	p.sockets.mu.Lock()
 	defer p.sockets.mu.Unlock()

@@ -71,7 +71,7 @@ type announcer struct {
 	form    publish.Form
 	rank    int
 	unit    int
-	send    func(payload []byte) // nil: nobody can hear
+	send    func(payload []byte) // nil until the sockets are open
 	batches uint64
 	// Scratch space of tell.
 	events []publish.Event

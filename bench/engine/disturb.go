@@ -6,8 +6,9 @@ import (
 
 // disturbance is the body of POST /sim/events. It applies to the first rank.
 type disturbance struct {
-	// Mode is one of publish's faults (lost, hole, twice, swapped, short-replay), which happens to the next batches or replays, or
-	// restart, which happens at once: an empty cache that nobody is told of, and numbers from 0.
+	// Mode is one of publish's faults (lost, hole, twice, swapped, short-replay), which happens to
+	// the next batches or replays, or restart, which happens at once: an empty cache without an
+	// event, and numbers from 0.
 	Mode  string `json:"mode"`
 	Count *int   `json:"count"` // how often; 1 by default
 }

@@ -1,4 +1,5 @@
-// Package engine simulates an LLM inference server: what its prefix cache holds, how long its steps take, who waits for whom.
+// Package engine simulates an LLM inference server: what its prefix cache holds, how long its steps
+// take, which requests wait.
 //
 // # The engine
 //
@@ -34,11 +35,12 @@
 //
 // # What the cache holds
 //
-// Watch has the engine tell what changes in its cache: runs of blocks stored and blocks removed, in order, all of a step together
-// when the step ends. A hit changes nothing. What Clear drops is told with the next step, however late that comes; Restart tells
-// nothing, as a new process would. Whoever keeps count of the changes knows the cache but for the step that is running. In virtual
-// time an observer gets the names of blocks, and through Request.Ref whatever else it knows of the request. Without one nothing is
-// collected.
+// Watch has the engine tell what changes in its cache: runs of blocks stored and blocks removed, in
+// order, all of a step together when the step ends. A hit changes nothing. What Clear drops is told
+// with the next step, however late that comes; Restart tells nothing, as a new process would. A
+// watcher that follows the changes knows the cache but for the step that is running. In virtual
+// time an observer gets the names of blocks, and through Request.Ref whatever else it knows of the
+// request. Without one nothing is collected.
 //
 // # The server
 //
@@ -49,11 +51,13 @@
 // the tokens with which it was generated. The answer depends on the prompt and the seed only. It is decided before the first
 // step, so the cache knows which blocks it will fill.
 //
-// With ServerConfig.Events it publishes the changes as a real engine does, through package publish: one batch a step, in the form
-// of any release of vLLM or of SGLang, with the ids of the simulated tokenizer, the cache salt of a run that begins a prompt, and
-// each model but the first as an adapter. Block names are the engine's own 64-bit chain, which means nothing to others. Batches go
-// out while the engine is at rest; the publisher's queues are bounded and a subscriber that does not keep up misses some, so
-// nobody can hold the engine up. The server owns the publisher: OpenEvents or Serve opens its sockets, Close ends them.
+// With ServerConfig.Events it publishes the changes as a real engine does, through package publish:
+// one batch a step, in the form of any release of vLLM or of SGLang, with the ids of the simulated
+// tokenizer, the cache salt of a run that begins a prompt, and each model but the first as an
+// adapter. Block names are the engine's own 64-bit chain, which means nothing to others. Batches go
+// out while the engine is at rest; the publisher's queues are bounded and a subscriber that does
+// not keep up misses some, so no subscriber can delay the engine. The server owns the publisher:
+// OpenEvents or Serve opens its sockets, Close ends them.
 //
 // What a request's tokens are is answered by the render endpoints, /tokenize and return_token_ids, and what of them was cached by
 // the usage. ServerConfig.Lacks takes each away.

@@ -21,7 +21,7 @@ type Engine struct {
 	maxRun  int           // steps that one run may span; a test's knob
 	refused []*seq        // to be reported as Rejected
 	marks   []mark        // scratch space of fill
-	journal *journal      // nil: nobody watches
+	journal *journal      // nil without Watch
 	shown   gauges
 	stats   Stats
 
@@ -176,7 +176,8 @@ func (e *Engine) Clear() {
 	}
 }
 
-// Restart drops the cache's content like Clear and tells nobody, as a process that begins anew. Live requests go on.
+// Restart drops the cache's content like Clear but reports nothing, as a process that begins anew.
+// Live requests go on.
 func (e *Engine) Restart() {
 	e.clearCache()
 	if e.journal != nil {

@@ -16,7 +16,7 @@ const (
 	ringSize  = 10_000
 )
 
-// newAnnouncer has the engine's changes told, if the server is to announce them. A form that is none is reported by OpenEvents.
+// newAnnouncer watches the engine's cache if events are on. OpenEvents reports an invalid form.
 func newAnnouncer(cfg ServerConfig, rank int, e *Engine) *announcer {
 	if !cfg.Events.on() {
 		return nil
@@ -30,8 +30,9 @@ func newAnnouncer(cfg ServerConfig, rank int, e *Engine) *announcer {
 	return a
 }
 
-// OpenEvents opens the sockets of ServerConfig.Events; Close closes them. Serve does it, unless it has been done before, which one
-// does who wants to know the addresses first. Whatever the cache changes before is never heard of. Without Events it does nothing.
+// OpenEvents opens the sockets of ServerConfig.Events; Close closes them. Serve calls it too; call
+// it earlier to learn the addresses. Earlier changes of the cache are not published. Without Events
+// it does nothing.
 func (s *Server) OpenEvents() error {
 	cfg := s.cfg.Events
 	if s.announcer == nil || s.publisher.Load() != nil {
@@ -149,7 +150,7 @@ func (s *Server) serverInfo() map[string]sglangEvents {
 	}
 }
 
-// addEventRoutes adds what tells of the events, and what disturbs them. Each kind of engine tells by a page of its own.
+// addEventRoutes adds what reports the events, and what disturbs them. Each kind of engine tells by a page of its own.
 func (s *Server) addEventRoutes(mux *http.ServeMux) {
 	switch {
 	case s.cfg.Lacks.EventSources:

@@ -28,7 +28,7 @@ type pool struct {
 
 	plain   bool               // neither of the two: evicting is what a long simulation does most
 	copies  map[uint64][]int32 // further blocks of the same content, oldest first; nil: they have no name
-	journal *journal           // nil: nobody watches
+	journal *journal           // nil without Watch
 }
 
 func newPool(size int) *pool {

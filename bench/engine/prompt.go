@@ -2,8 +2,8 @@ package engine
 
 import "encoding/json"
 
-// Prompt is a chat's prompt as a Server's engine has it, for those who must know what is in a cache without asking: the tokens
-// into which a body renders, and the names of their blocks.
+// Prompt is a chat's prompt as a Server's engine has it, for callers that must know what is in a
+// cache without asking: the tokens into which a body renders, and the names of their blocks.
 type Prompt struct {
 	// Ends are where the prompt's messages end, in the order of the messages.
 	Ends []End

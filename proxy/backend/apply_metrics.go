@@ -16,7 +16,7 @@ func (w *watcher) markRestarted(sign string) {
 	w.pool.log.Warn("backend restarted", "backend", w.config.ID, "sign", sign)
 }
 
-// process says whether a scrape met the same process as the one before.
+// process says whether two scrapes reached the same engine process.
 type process uint8
 
 const (
@@ -94,7 +94,7 @@ func (w *watcher) dueScrape() time.Time {
 	return w.nextScrape
 }
 
-// applyMetrics takes in what the engine said.
+// applyMetrics records what the engine said.
 func (w *watcher) applyMetrics(load engineLoad) process {
 	p := w.detectRestart(load)
 	if p == processNew {
@@ -120,9 +120,9 @@ func (w *watcher) applyMetrics(load engineLoad) process {
 // maxWorkerStartGap is how far apart, in seconds, the workers of one engine may start.
 const maxWorkerStartGap = 60
 
-// detectRestart compares the process with the one met before. A start time that goes
-// back is another worker behind the same address, no restart. After an outage one
-// that goes far back is another engine: its address has passed to an older one.
+// detectRestart compares the engine's process with that of the last scrape. An earlier start time
+// means another worker behind the same address, not a restart. After an outage, a much earlier one
+// means that an older engine has taken over the address.
 func (w *watcher) detectRestart(load engineLoad) (p process) {
 	defer func() {
 		if w.work = load.Work; p == processNew {

@@ -116,10 +116,10 @@ func (b *Backend) Health() string {
 	return b.cond.publicHealth()
 }
 
-// Report tells the backend's breaker what a request came to. chain names the
-// prompt: a fingerprint of its chain, the same for the same prompt on every
-// backend, of the body where there is no chain. A success is reported when the
-// response begins. A request that its client abandoned is not reported.
+// Report tells the backend's breaker how a request went. chain names the prompt: a fingerprint of
+// its chain, the same for the same prompt on every backend, of the body where there is no chain. A
+// success is reported when the response begins. A request that its client abandoned is not
+// reported.
 func (b *Backend) Report(f Failure, chain uint64) {
 	switch f {
 	case LocalFailure:
@@ -153,7 +153,7 @@ func (b *Backend) recordFailure(f Failure, chain uint64) {
 	}
 }
 
-// markUnreachable takes the backend out at once: nobody listens there.
+// markUnreachable makes the backend unhealthy at once, after a refused connect.
 func (b *Backend) markUnreachable(err error) {
 	b.updateCondition(func(c *condition, now time.Time) {
 		c.markDown(now, true)

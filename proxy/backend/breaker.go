@@ -19,8 +19,8 @@ var breakerNames = [...]string{"closed", "open", "half-open"}
 
 func (s breakerState) String() string { return breakerNames[s] }
 
-// breaker judges a backend by what requests to it came to. It is a plain state
-// machine: its owner holds the lock and brings the time.
+// breaker is a backend's circuit breaker. It is a plain state machine: the caller holds the lock
+// and passes the time.
 //
 // Failures count since the last success. Those a prompt may cause count toward
 // opening only once prompts of two different chains have failed, so that one

@@ -23,7 +23,7 @@ func (p *Pool) Change(c Config) error {
 	return nil
 }
 
-// Tunable is whether Change can make next of a backend that is as c says.
+// Tunable reports whether Change can make next of a backend that is as c says.
 func (c Config) Tunable(next Config) bool {
 	next.Weight, next.Zone, next.Models, next.CacheTokens = c.Weight, c.Zone, c.Models, c.CacheTokens
 	return reflect.DeepEqual(c, next)
@@ -61,7 +61,7 @@ func (p *Pool) applyChange(c Config) error {
 	return nil
 }
 
-// remote is whether a backend's zone is known to be another than the node's.
+// remote reports whether a backend's zone is known to be another than the node's.
 func (p *Pool) remote(zone string) bool {
 	return p.config.Zone != "" && zone != "" && zone != p.config.Zone
 }

@@ -10,7 +10,7 @@ import (
 type health uint8
 
 const (
-	healthStarting health = iota // no verdict yet
+	healthStarting health = iota // not checked yet
 	healthy
 	unhealthy
 )
@@ -32,9 +32,9 @@ type probeResult uint8
 const (
 	probeOK      probeResult = iota
 	probeTimeout             // no answer in time
-	probeBad                 // an answer that is none
+	probeBad                 // an error status or a broken answer
 	probeLoading             // 503: there, but not ready
-	probeRefused             // nobody listens
+	probeRefused             // the connect was refused
 	probeAsleep              // it is well, and takes no work until it is woken
 )
 
@@ -105,8 +105,8 @@ func (c *condition) reason() string {
 	}[c.lastProbe]
 }
 
-// applyProbe takes in a probe's verdict. excused says that the backend has begun an
-// answer since the last probe, so that a late answer is a matter of load.
+// applyProbe records a probe's result. excused says that the backend has begun an answer since the
+// last probe, so that a late answer is a matter of load.
 func (c *condition) applyProbe(v probeResult, excused bool, now time.Time) {
 	c.lastProbe = v
 	switch {
@@ -152,7 +152,7 @@ func (c *condition) markDown(now time.Time, refused bool) {
 	c.health, c.since, c.slowStartAt = unhealthy, now, time.Time{}
 }
 
-// succeeded takes in a request that was served. It closes the breaker, also from
+// succeeded records a request that was served. It closes the breaker, also from
 // open: the router tries a broken backend when it has no other.
 func (c *condition) succeeded(now time.Time) {
 	if c.breaker.state == breakerOpen {

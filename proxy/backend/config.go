@@ -18,11 +18,10 @@ import (
 
 // Config describes one backend.
 type Config struct {
-	// ID names the backend in status, logs, metrics and decisions, and decides
-	// with the nodes' names who owns it. Default: host:port of the URL. It has 1 to
-	// 128 letters, digits, and . _ - : @ [ ] %: see state.CheckBackendID. Two
-	// backends can't share one; an ID that changes with each start of the engine
-	// makes the fleet forget what the engine's cache holds.
+	// ID names the backend in status, logs, metrics and decisions, and decides with the nodes'
+	// names which node owns it. Default: host:port of the URL. It has 1 to 128 letters, digits, and
+	// . _ - : @ [ ] %: see state.CheckBackendID. Two backends can't share one; an ID that changes
+	// with each start of the engine makes the fleet forget what the engine's cache holds.
 	ID string `json:"id"`
 
 	// URL is the base that request paths are appended to: http, https or h2c
@@ -33,14 +32,14 @@ type Config struct {
 	// counts for less on a faster backend: 2 draws about twice the work of 1.
 	Weight float64 `json:"weight,omitempty"`
 
-	// Models lists the names that the backend serves. Default: what it answers at
-	// /v1/models, asked again every five seconds, so that adapters which come and go
-	// are followed. A list given here is believed whatever the engine says.
+	// Models lists the names that the backend serves. Default: what it answers at /v1/models, asked
+	// again every five seconds, so that adapters which come and go are followed. A list given here
+	// overrides the engine's.
 	Models []string `json:"models,omitempty"`
 
-	// CacheTokens is the size of the engine's KV cache in tokens. Default 0: as
-	// its metrics say, else unknown. Too large and evicted blocks are believed
-	// in; too small and blocks that are there are computed elsewhere.
+	// CacheTokens is the size of the engine's KV cache in tokens. Default 0: as its metrics say,
+	// else unknown. Too large and evicted blocks count as cached; too small and blocks that are
+	// there are computed elsewhere.
 	CacheTokens int `json:"cache_tokens,omitempty"`
 
 	// APIKey is sent to the engine as a bearer token in place of whatever the
@@ -55,14 +54,13 @@ type Config struct {
 	// against. Default: the system's. Only with https.
 	CAFile string `json:"ca_file,omitempty"`
 
-	// InsecureSkipVerify accepts any certificate: whoever answers at that address
-	// reads every prompt. Only with https.
+	// InsecureSkipVerify accepts any certificate: any server at that address reads every prompt.
+	// Only with https.
 	InsecureSkipVerify bool `json:"insecure_skip_verify,omitempty"`
 
-	// Events says where the engine publishes its KV cache events: a tcp:// or ipc://
-	// endpoint, a comma and its replay endpoint if it has one; bind: before the first
-	// where the engine connects to us; or auto to ask it. Default: none, and what it
-	// holds is only believed.
+	// Events says where the engine publishes its KV cache events: a tcp:// or ipc:// endpoint, a
+	// comma and its replay endpoint if it has one; bind: before the first where the engine connects
+	// to us; or auto to ask it. Default: none, and what it holds is only estimated.
 	Events string `json:"events,omitempty"`
 
 	// ServerName is the name that the engine's certificate is checked for. Default:
@@ -79,8 +77,8 @@ type Config struct {
 	// else than the engine knows: a pod's UID. Default: none.
 	Instance string `json:"-"`
 
-	// Draining says that the backend is to get no new requests yet, or any more: who
-	// found it says that it is not ready, or about to end.
+	// Draining keeps new requests from the backend. Discovery sets it for one that is not ready or
+	// is about to stop.
 	Draining bool `json:"-"`
 
 	// Learned says that a peer named the backend, not this node's operator: it
@@ -89,7 +87,7 @@ type Config struct {
 }
 
 const (
-	// What is said to be larger than this is not believed: a million gigabytes.
+	// A larger cache size is taken for an error.
 	maxCacheTokens = 1 << 40
 	maxModelBytes  = 512
 	maxModels      = 1024 // names one backend may serve; what is beyond is ignored
@@ -245,7 +243,7 @@ func cutVersion(u *url.URL) (*url.URL, error) {
 	return nil, fmt.Errorf("url: %q is the address of one endpoint: want %s", u, &without)
 }
 
-// validPort is whether a URL's port is one, or none is given.
+// validPort reports whether a URL's port is one, or none is given.
 func validPort(port string) bool {
 	n, err := strconv.ParseUint(port, 10, 16)
 	return port == "" || err == nil && n > 0

@@ -13,9 +13,9 @@ import (
 // directory says which backends there are and which of them serve a model. Readers get
 // sorted lists that never change, mostly without a lock.
 //
-// A change edits the directory's own list in place and drops the readers' copy of it;
-// the next reader makes a new copy. So adding n backends costs n edits, and copies only
-// for those who read in between.
+// A change edits the directory's own list in place and drops the readers' copy of it; the next
+// reader makes a new copy. So adding n backends costs n edits, and copies only if there are reads
+// in between.
 type directory struct {
 	mu     sync.Mutex // guards the sets; no other lock is taken while it is held
 	all    backendSet

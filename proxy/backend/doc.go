@@ -16,8 +16,8 @@
 //
 // # What decides a standing
 //
-// condition and breaker are plain state machines: they take a verdict, a time and
-// return what follows. Three inputs meet there:
+// condition and breaker are plain state machines: they take a result and a time, and return what
+// follows. Three inputs meet there:
 //
 //   - the watcher's probes: two that fail in a row take a backend out, one that
 //     succeeds brings it back. A late answer counts only if the backend has begun
@@ -49,18 +49,17 @@
 //
 // # Models and adapters
 //
-// A backend serves what it lists at /v1/models, read every five seconds, so that a
-// LoRA adapter which an engine loads or unloads at run time is followed without a
-// request for it: each name has the backends that list it. An engine that answers
-// that it has no such model (LacksModel) is believed at once (Lacks): it gets no
+// A backend serves what it lists at /v1/models, read every five seconds, so that a LoRA adapter
+// which an engine loads or unloads at run time is followed without a request for it: each name has
+// the backends that list it. An engine that answers that it has no such model (LacksModel) gets no
 // more requests for it until it lists it again, and its list is read within a second.
 //
 // # Zones
 //
-// A backend of another zone than the node's (PoolConfig.Zone) is remote to it, which
-// the cost policy lets count for a little. Zones say nothing about who owns a
-// backend: ownership follows names alone, so that all nodes agree on it without
-// asking, and a reservation is a small message where an answer is a long stream.
+// A backend of another zone than the node's (PoolConfig.Zone) is remote to it, which the cost
+// policy lets count for a little. Zones say nothing about which node owns a backend: ownership
+// follows names alone, so that all nodes agree on it without asking, and a reservation is a small
+// message where an answer is a long stream.
 //
 // # What requests touch
 //
@@ -78,11 +77,10 @@
 //
 // # Bounds
 //
-// Watchers: 256 healthy backends are asked at the same time, and as many others (turns).
-// Connections: MaxConns and one a backend, 16 KiB of buffers each; requests beyond
-// wait as long as their context. Answers to probes: 4 MiB. Response headers:
-// 1 MiB. Models: 1024 names of 512 bytes a backend, served ones that are gone
-// included. Every probe has HealthTimeout, every connect ConnectTimeout. The first
-// byte of an answer has no deadline unless HeaderTimeout is set: a vanished host is
-// found by TCP keep-alive in half a minute.
+// Watchers: 256 healthy backends are asked at the same time, and as many others (probeLimiter).
+// Connections: MaxConns and one a backend, 16 KiB of buffers each; requests beyond wait as long as
+// their context. Answers to probes: 4 MiB. Response headers: 1 MiB. Models: 1024 names of 512 bytes
+// a backend, served ones that are gone included. Every probe has HealthTimeout, every connect
+// ConnectTimeout. The first byte of an answer has no deadline unless HeaderTimeout is set: a
+// vanished host is found by TCP keep-alive in half a minute.
 package backend

@@ -8,8 +8,7 @@ import (
 	"syscall"
 )
 
-// Failure is what a request to a backend came to, as far as the backend's
-// breaker and a retry are concerned.
+// Failure is the kind of a failed request, for the circuit breaker and for retries.
 type Failure uint8
 
 // The kinds of failure.
@@ -82,7 +81,7 @@ func classifyStatus(status int) Failure {
 	return NoFailure
 }
 
-// isRefused reports whether err says that nobody listens at the address.
+// isRefused reports whether a connect was refused or had no route.
 func isRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }

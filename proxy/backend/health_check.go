@@ -35,7 +35,7 @@ type watcher struct {
 	generates  bool // a health check has the engine generate something
 	isSGLang   bool // as its model list says
 	warned     bool // that it lists no models
-	returning  bool // was available, was down, and is being met again
+	returning  bool // is being inspected after an outage
 
 	probedAt   time.Time
 	nextHealth time.Time
@@ -48,7 +48,7 @@ type watcher struct {
 	scrapeEvery  time.Duration
 	scrapeMisses int
 	asleep       bool // as its metrics said last
-	cacheTokens  int  // last told
+	cacheTokens  int  // last passed to Slots.SetCache
 	blockTokens  int
 	start        float64 // of the engine's process; 0 unknown
 	work         float64
@@ -73,7 +73,7 @@ func (b *Backend) watch(ctx context.Context) {
 	}
 }
 
-// handleWake plans what somebody asked for.
+// handleWake schedules the probe, and perhaps the reading of the model list, that was asked for.
 func (w *watcher) handleWake() {
 	if asked := w.probedAt.Add(leastProbeGap); asked.Before(w.nextHealth) {
 		w.nextHealth = asked
@@ -127,8 +127,8 @@ func (w *watcher) isHealthy() bool {
 	return w.cond.health == healthy
 }
 
-// probe checks the backend's health. A backend that comes back is met first, so
-// that its models and its generation are right when requests return to it.
+// probe checks the backend's health. A backend that comes back is inspected first, so that its
+// models and its generation are right when requests return to it.
 func (w *watcher) probe(ctx context.Context) {
 	w.probedAt = time.Now()
 	timeout := w.pool.config.HealthTimeout

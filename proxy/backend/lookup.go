@@ -27,8 +27,8 @@ func (p *Pool) Fingerprint(model string) uint64 {
 	return 0
 }
 
-// Adapter is what engines' events call a model that is an adapter on top of another one, ""
-// for one that is none: the name is then part of what names its cached blocks.
+// Adapter returns the name that KV events use for a LoRA adapter, or "" for a base model. The name
+// is part of the identity of its cached blocks.
 func (p *Pool) Adapter(model string) string {
 	if l := p.directory.readModel(model); l == nil || !l.adapter {
 		return ""
@@ -126,7 +126,7 @@ func (p *Pool) mayEject(b *Backend) bool {
 	return serves || halfRemains(p.All(), b.facts)
 }
 
-// halfRemains is whether at least half of the backends are not ejected once next is.
+// halfRemains reports whether at least half of the backends are not ejected once next is.
 func halfRemains(backends []*router.Backend, next *router.Backend) bool {
 	ejected := 1
 	for _, b := range backends {

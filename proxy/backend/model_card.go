@@ -24,8 +24,8 @@ type ModelCard struct {
 	Extra map[string]json.RawMessage `json:"-"`
 }
 
-// commonMembers are the members that all cards have a place for; permission is vLLM's list of rights
-// that nobody checks, with another id each time.
+// commonMembers are not kept in ModelCard.Extra. All have a field but permission, vLLM's unused
+// list of rights, whose id changes with each answer.
 var commonMembers = []string{"id", "object", "created", "owned_by", "root", "parent", "max_model_len", "permission"}
 
 // plainCard is a card without methods, as encoding/json reads and writes it.

@@ -75,7 +75,7 @@ func cardNames(cards []ModelCard) []string {
 	return names
 }
 
-// setCards takes in what the engine lists, and reports whether the names changed, and
+// setCards records what the engine lists, and reports whether the names changed, and
 // whether they or what they stand on did. A configured list is the list, whatever the engine says.
 func (b *Backend) setCards(cards []ModelCard) (names, bases bool) {
 	b.mu.Lock()
@@ -206,10 +206,10 @@ func ownedBy(a, b ModelCard) string {
 	return cmp.Or(b.OwnedBy, ownerUnknown)
 }
 
-// sglangOwner is whom SGLang's models belong to.
+// sglangOwner is the owned_by of SGLang's model cards.
 const sglangOwner = "sglang"
 
-// ownerUnknown stands in for models that no engine has described.
+// ownerUnknown is the owned_by of models that no engine has described.
 const ownerUnknown = "kvca"
 
 // mergeExtra merges engines' own members: of each the first that there is.

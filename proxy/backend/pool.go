@@ -99,9 +99,9 @@ func (p *Pool) Close() {
 	p.unregister()
 }
 
-// AddAll adds the backends that a node starts with, up to the first one that can't be
-// added. Until all are added and met, those that were found healthy are not checked again:
-// else a large fleet on a busy machine spends more on checks than on getting ready.
+// AddAll adds the backends that a node starts with, up to the first one that can't be added. Until
+// all are added and checked once, those that were found healthy are not checked again: else a large
+// fleet on a busy machine spends more on checks than on getting ready.
 func (p *Pool) AddAll(list []Config) error {
 	p.adding.Store(true)
 	defer p.adding.Store(false)
@@ -175,8 +175,8 @@ func (p *Pool) Forget(id string) error {
 	return p.remove(id, func(b *Backend) error { return errorIf(!b.config.Learned, ErrUnknown) })
 }
 
-// Drop forgets a backend, whoever named it. Whoever keeps naming a learned one
-// brings it back, so all peers have to be told.
+// Drop removes a backend, configured or learned. A peer that still announces a learned one brings
+// it back, so the caller must remove it at the peers too.
 func (p *Pool) Drop(id string) error { return p.remove(id, func(*Backend) error { return nil }) }
 
 func errorIf(when bool, err error) error {
@@ -244,8 +244,8 @@ func (p *Pool) setDrained(id string, drained bool) error {
 	return nil
 }
 
-// Probe asks for a probe now: somebody else sees another health than this node
-// does. At most one a second is granted to each backend.
+// Probe asks for a probe now: a peer sees another health than this node does. At most one a second
+// is granted to each backend.
 func (p *Pool) Probe(id string) {
 	p.mu.Lock()
 	b := p.backends[id]

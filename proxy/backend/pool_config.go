@@ -20,9 +20,9 @@ type PoolConfig struct {
 	// more requests to an engine whose port is open and whose core is dead.
 	HealthInterval time.Duration
 
-	// HealthTimeout bounds one check. Default 2 s. Shorter takes busy engines for
-	// dead ones; longer delays the verdict on one that hangs. A backend that has
-	// begun an answer since the last check is not blamed for a late one.
+	// HealthTimeout bounds one check. Default 2 s. Shorter takes busy engines for dead ones; longer
+	// delays the detection of one that hangs. A backend that has begun an answer since the last
+	// check is not blamed for a late one.
 	HealthTimeout time.Duration
 
 	// ScrapeInterval is the time between two readings of the metrics of a backend

@@ -54,7 +54,7 @@ func recycle(buf *bytes.Buffer) {
 	}
 }
 
-// classifyProbe turns the outcome of a health check into a verdict.
+// classifyProbe classifies the answer to a health check.
 func classifyProbe(status int, err error) (probeResult, error) {
 	switch {
 	case err == nil && status/100 == 2:

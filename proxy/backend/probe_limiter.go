@@ -13,9 +13,9 @@ import (
 // engines that are well are taken for dead.
 const maxConcurrentProbes = 256
 
-// A watcher that waits much longer than usual for its backend waits for one that hangs:
-// that costs nothing, so its turn goes to another one. How long that takes follows the
-// time of the turns that were answered, within these bounds.
+// A probe that takes much longer than usual waits for a backend that hangs. That costs no CPU, so
+// its slot goes to another probe. The time allowed follows that of answered probes, within these
+// bounds.
 const (
 	minSlotTime    = 250 * time.Millisecond
 	maxSlotTime    = 2 * time.Second
@@ -24,29 +24,28 @@ const (
 
 // probeLimiter bounds how many watchers are at work.
 type probeLimiter struct {
-	// Backends that hang do not delay the checks of healthy ones, which have turns of
-	// their own.
+	// Backends that hang do not delay the checks of healthy ones, which have slots of their own.
 	healthy, others chan struct{}
-	smoothed        atomic.Int64 // smoothed time of a turn that was answered, in nanoseconds
+	smoothed        atomic.Int64 // time of an answered probe, in nanoseconds
 }
 
 func newProbeLimiter() *probeLimiter {
 	return &probeLimiter{healthy: make(chan struct{}, maxConcurrentProbes), others: make(chan struct{}, maxConcurrentProbes)}
 }
 
-// limit is how long a turn counts at most.
+// limit is how long a probe may hold its slot.
 func (t *probeLimiter) limit() time.Duration {
 	return min(max(slotTimeFactor*time.Duration(t.smoothed.Load()), minSlotTime), maxSlotTime)
 }
 
-// observe takes in how long a turn took.
+// observe records how long an answered probe took.
 func (t *probeLimiter) observe(took time.Duration) {
 	usual := t.smoothed.Load()
 	t.smoothed.Store(usual + (int64(took)-usual)/8) // one that is lost to another watcher's does no harm
 }
 
-// withProbeSlot runs work when it is this watcher's turn, or at once when ctx has ended. The
-// wait is no part of the deadlines that work sets.
+// withProbeSlot runs work when a slot is free, or at once when ctx has ended. The wait is no part
+// of the deadlines that work sets.
 func (w *watcher) withProbeSlot(ctx context.Context, work func(context.Context)) {
 	t := w.pool.probeLimiter
 	places := t.others

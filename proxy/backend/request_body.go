@@ -11,9 +11,8 @@ import (
 
 var errBodyReleased = errors.New("request body is no longer there")
 
-// bodyReader reads a request body out of a slice that somebody else owns. Once
-// detached it touches the slice no more, so that the owner may use it again while
-// net/http still holds the reader.
+// bodyReader reads a request body from the caller's slice. After detach it does not touch the
+// slice, so the caller may reuse it while net/http still holds the reader.
 type bodyReader struct {
 	mu   sync.Mutex // held while the slice is read, during a write to the backend too
 	rest []byte
@@ -67,7 +66,7 @@ func (p *bodyReader) writeTo(w io.Writer, limit int64) (int64, error) {
 	all := min(limit, int64(len(p.rest)))
 	n, err := w.Write(p.rest[:all])
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
-		n, err = int(all), nil // whoever reads sees the answer, or the same error
+		n, err = int(all), nil // the read gets the answer, or the same error
 	}
 	p.rest = p.rest[n:]
 	return int64(n), err

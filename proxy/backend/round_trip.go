@@ -224,8 +224,8 @@ func (b *Backend) outgoingHeader(header http.Header) http.Header {
 	return header
 }
 
-// clientSecrets are the headers by which clients may show who they
-// are. A backend with a key of its own has no use for them.
+// clientSecrets are the headers that carry clients' credentials. A backend with a key of its own
+// has no use for them.
 var clientSecrets = [...]string{"Authorization", "X-Api-Key", "Api-Key", "Cookie"}
 
 // joinURL sets u to the base URL with the client's path and query behind it, as they

@@ -37,7 +37,7 @@ func (b *Backend) Upgrade(ctx context.Context, target string, header http.Header
 
 var errNoUpgrade = errors.New("no answer to the handshake")
 
-// switched is whether the answer is the 101 that was asked for.
+// switched reports whether the answer is the 101 that was asked for.
 func switched(req *http.Request, resp *http.Response) bool {
 	return resp.StatusCode == http.StatusSwitchingProtocols && req.Header["Upgrade"] != nil
 }

@@ -2,10 +2,9 @@ package bodyfilter
 
 import "encoding/json"
 
-// Apply returns the body as the rules want it: body itself where they change
-// nothing, else a new one. refused is the rule of a member for which the request
-// is to be refused. The error is an *Error: what the rules do to this body would
-// depend on who reads it, so it must not be sent.
+// Apply returns the body as the rules want it: body itself where they change nothing, else a new
+// one. refused is the rule of a member for which the request is to be refused. The error is an
+// *Error: what the rules do to this body would depend on the parser, so it must not be sent.
 func (r *Rules) Apply(body []byte) (out []byte, refused string, err error) {
 	if r.empty() || len(body) == 0 {
 		return body, "", nil

@@ -11,10 +11,9 @@
 // order mark, UTF-16 and UTF-32 (Python's parser tells them by their zero bytes),
 // comments, text after the object, brackets that do not match.
 //
-// What stands inside of strings and of nested values is not judged, since it can't
-// move the end of a member: whoever calls Apply has the body read by package cbr
-// afterwards, which is strict. A body that is no object for any parser passes
-// unchanged.
+// What stands inside of strings and of nested values is not judged, since it can't move the end of
+// a member: the caller of Apply has the body read by package cbr afterwards, which is strict. A
+// body that is no object for any parser passes unchanged.
 //
 // # Bounds
 //

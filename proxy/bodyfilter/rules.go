@@ -21,7 +21,7 @@ type Rules struct {
 	Set []Member
 }
 
-// empty is whether there is nothing to do.
+// empty reports whether there is nothing to do.
 func (r *Rules) empty() bool {
 	return r == nil || len(r.Strip) == 0 && len(r.Refuse) == 0 && len(r.Set) == 0
 }

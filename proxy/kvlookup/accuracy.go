@@ -34,7 +34,7 @@ type history struct {
 
 func newAccuracy() *accuracy { return &accuracy{models: make(map[string]*history)} }
 
-// trusted is whether the index may be asked about a model.
+// trusted reports whether the index may be asked about a model.
 func (t *accuracy) trusted(model string, now time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -24,7 +24,7 @@ func (c *coverage) markCovered(model string, now time.Duration) {
 	}
 }
 
-// recentlyCovered is whether the index covered a model within the last hour.
+// recentlyCovered reports whether the index covered a model within the last hour.
 func (c *coverage) recentlyCovered(model string, now time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -43,8 +43,8 @@ type Status struct {
 	// Tokenizers says how the prompts of each model are tokenized, and why not
 	// otherwise.
 	Tokenizers []TokenizerStatus `json:"tokenizers"`
-	// Lost are the models that the index covered within the last hour and of which
-	// nobody tells any more.
+	// Lost are the models that the index covered within the last hour and that have no source any
+	// more.
 	Lost []string `json:"lost"`
 	// Distrusted are the models that the block map decides for, since predictions
 	// did not come true.

@@ -61,8 +61,8 @@ func (ep Endpoint) String() string {
 // Phase says how a request is to be routed, as far as its text tells.
 type Phase uint8
 
-// The phases. A request shorter than one block is a bootstrap request whatever
-// its phase says; that is for the caller to see, who knows the block size.
+// The phases. A request shorter than one block is a bootstrap request whatever its phase says; the
+// caller, which knows the block size, checks that.
 const (
 	Bootstrap Phase = iota
 	FollowUp

@@ -1,6 +1,6 @@
 package cbr
 
-// Request is what reading a body told about it, besides its CBR.
+// Request is what the encoder found in a body, besides its CBR.
 type Request struct {
 	Endpoint Endpoint
 	// Model is the model's name after aliases have been resolved, ClientModel the

@@ -48,8 +48,8 @@ var rendered = namesOf([]string{
 	"input_prefix", "input_suffix", "input_extra", "system_prompt",
 })
 
-// Engines' own endpoints have names of their own for sampling and accounting. They
-// are out there only: elsewhere nobody knows what they mean.
+// Engines' own endpoints have names of their own for sampling and accounting. They are out there
+// only: elsewhere their meaning is unknown.
 var (
 	ollamaOut   = namesOf([]string{"options", "keep_alive", "format"})
 	generateOut = namesOf([]string{"parameters", "sampling_params"})

@@ -20,9 +20,9 @@
 //
 // # Seed
 //
-// The seed is the engine's PYTHONHASHSEED. Engines without one use a constant for
-// the SHA-256 algorithms (since about vLLM 0.28) and something random for the
-// others: nobody else can know those hashes, and New says so.
+// The seed is the engine's PYTHONHASHSEED. Engines without one use a constant for the SHA-256
+// algorithms (since about vLLM 0.28) and something random for the others: those hashes can't be
+// computed, and New returns an error.
 //
 // # Extras
 //

@@ -27,11 +27,10 @@ type Config struct {
 	// Key is the cluster's hash key. All nodes need the same one: what they tell
 	// each other is keys. It is a secret, as the block map's is.
 	Key chain.Key
-	// MaxBytes bounds the memory of entries, each a block at a source: 46 bytes for a
-	// block that one source has, 26 where a hundred have it. At the bound new
-	// blocks are not taken, and the source says that it is partial. Too small, and
-	// engines are believed to hold less than they do; too large costs only memory.
-	// Beside it there is a fixed base of about a kilobyte a source.
+	// MaxBytes bounds the memory of entries, each a block at a source: 46 bytes for a block that
+	// one source has, 26 where a hundred have it. At the bound new blocks are not taken, and the
+	// source says that it is partial. Too small, and engines seem to hold less than they do; too
+	// large costs only memory. Beside it there is a fixed base of about a kilobyte a source.
 	MaxBytes int64
 }
 
@@ -98,5 +97,5 @@ func (x *Index) rotateKey(key uint64) uint64 { return key<<x.shardBits | key>>(6
 
 func (x *Index) keyOf(hash uint64) uint64 { return hash>>x.shardBits | hash<<(64-x.shardBits) }
 
-// HasLiveSource tells whether a live source of a backend exists.
+// HasLiveSource reports whether a live source of a backend exists.
 func (x *Index) HasLiveSource(s state.Slot) bool { return x.view.Load().hasLiveSource(s) }

@@ -1,5 +1,5 @@
-// Package kvindex knows exactly which engine holds which block of which prompt: it
-// is told by the engines' own events, or by other nodes that are.
+// Package kvindex knows exactly which engine holds which block of which prompt: it is fed by the
+// engines' KV events, directly or through peers.
 //
 // # Keys
 //
@@ -35,15 +35,14 @@
 //     about three times as long. A block that has the holders of the one before, as most
 //     of a prompt's have, is only compared with it.
 //
-// A source has a number in the entries. Reset and Close give it up, in constant time:
-// lookups don't see a dead number, and whoever writes next sweeps some of the
-// entries, until a dead number is in none and can be given out again. The sweep
-// goes by hash, as paging does: entries move only in that order, so neither misses
-// one.
+// A source has a number in the entries. Reset and Close give it up, in constant time: lookups don't
+// see a dead number, and each write sweeps some of the entries, until a dead number is in none and
+// can be given out again. The sweep goes by hash, as paging does: entries move only in that order,
+// so neither misses one.
 //
 // # Copies and names
 //
-// An engine that has a block twice says so twice, and tells of each end. Copies are
+// An engine that has a block twice says so twice, and reports each end. Copies are
 // counted by the engine's hash and tier. More than one hash of a source may
 // come to the same key, where the engine's depends on something that its events do
 // not show: the key is held until the last of them is gone. What Forget took is
@@ -51,14 +50,14 @@
 //
 // # Who may touch what
 //
-// Lookup, Heard, List and all Stats may be called by any goroutine at any time, Page
-// and Forget, too. The rest of a source's methods belong to its feeder.
+// Lookup, HasLiveSource, List and all Stats may be called by any goroutine at any time, Page and
+// Forget, too. The rest of a source's methods belong to its feeder.
 //
-// Locks are taken in this order: Source.feed, Source.mu, sweeper.mu, Index.mu or
-// a shard's. A lookup takes those of the shards of 16 blocks at a time, in order,
-// for about a microsecond, and so does who feeds a source, to have the processor read
-// the memory of 16 blocks at once. Changes take one shard's lock at a time, for one block, or
-// for 64 places of the sweep. Lookups see the live sources as they were in one moment (view).
+// Locks are taken in this order: Source.feed, Source.mu, sweeper.mu, Index.mu or a shard's. A
+// lookup takes those of the shards of 16 blocks at a time, in order, for about a microsecond, and
+// so does a source's feeder, to have the processor read the memory of 16 blocks at once. Changes
+// take one shard's lock at a time, for one block, or for 64 places of the sweep. Lookups see the
+// live sources as they were in one moment (view).
 //
 // # Bounds
 //

@@ -64,6 +64,6 @@ type Held struct {
 	Key uint64
 	// Tiers has the bit 1<<t for each tier t that holds it; 0 means gone.
 	Tiers uint8
-	// Sample are the block's first two tokens, for people.
+	// Sample are the block's first two tokens, for the admin API.
 	Sample [2]uint32
 }

@@ -32,8 +32,8 @@ type Holder struct {
 	Tiers  uint8
 }
 
-// listScan bounds the blocks that one List looks at, so that a filter that chooses
-// few holds nobody up.
+// listScan bounds the blocks that one List looks at, so that a filter that chooses few does not
+// delay lookups.
 const listScan = 1 << 14
 
 // List appends at most limit blocks to dst, in the order of keys, from a cursor on: 0

@@ -25,7 +25,7 @@ func (x *Index) Lookup(p *Prompt, r *Result) {
 	}
 }
 
-// follow walks along a prompt until nobody holds it.
+// follow walks along a prompt until no source holds it.
 func (x *Index) follow(p *Prompt, r *Result, f *family, blocks int) {
 	if f.named != nil {
 		x.followNamed(p, r, f, blocks)
@@ -65,8 +65,8 @@ func (x *Index) followNamed(p *Prompt, r *Result, f *family, blocks int) {
 	}
 }
 
-// walkBatch walks along at most batch blocks; false where nobody holds the
-// last. It takes the locks of their shards in order.
+// walkBatch walks along at most batch blocks; false where no source holds the last. It takes the
+// locks of their shards in order.
 func (x *Index) walkBatch(r *Result, keys []uint64) bool {
 	locked := x.shardsOf(keys)
 	x.lock(&locked)

@@ -3,11 +3,10 @@ package kvindex
 // pagePiece is how many entries are looked at for each hold of a lock.
 const pagePiece = 256
 
-// Page appends what the source holds to dst, at most limit keys from a cursor on:
-// 0 begins, and 0 comes back at the end. What changes meanwhile may be missed or
-// told as it was; the watcher tells of it. Who holds one lock of his own around
-// Page and the sending of what it returned, and in the watcher around the sending
-// of the changes, sends them in the order in which they are true. A key may be told twice.
+// Page appends what the source holds to dst, at most limit keys from a cursor on: 0 begins, and 0
+// comes back at the end. A concurrent change may be missed, but the watcher reports it. To send
+// pages and changes in their true order, hold one lock around Page and its sending, and around the
+// watcher's sending. A key may come twice.
 func (s *Source) Page(cursor uint64, limit int, dst []Held) ([]Held, uint64) {
 	for limit > 0 {
 		before := len(dst)

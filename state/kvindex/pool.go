@@ -19,9 +19,9 @@ const (
 // not look into it.
 type chunk[V any] [chunkLen]entry[V]
 
-// entry is a hash, 0 where the place is empty, and what is known of it. They lie side by
-// side: whoever finds the one wants the other, and memory is what takes the time. The hash
-// is in two halves so that an entry needs no padding whatever V is.
+// entry is a hash, 0 where the place is empty, and what is known of it. They lie side by side: a
+// lookup needs both, and memory is what takes the time. The hash is in two halves so that an entry
+// needs no padding whatever V is.
 type entry[V any] struct {
 	low, high uint32
 	val       V
@@ -55,13 +55,13 @@ func (b *budget) take(bytes int64) bool {
 
 func (b *budget) give(bytes int64) { b.used.Add(-bytes) }
 
-// maxSpare is how many empty chunks a pool keeps for whoever needs one next.
+// maxSpare is how many empty chunks a pool keeps for reuse.
 const maxSpare = 8
 
 // pool hands out the chunks of one kind of table.
 type pool[V any] struct {
 	budget *budget
-	void   *chunk[V] // stands for chunks that nobody has written to; never written
+	void   *chunk[V] // shared by all empty chunks; read-only
 
 	mu     sync.Mutex
 	spare  []*chunk[V]

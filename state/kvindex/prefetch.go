@@ -24,8 +24,8 @@ func touch[V any](spots []spot[V]) (sum uint64) {
 	return sum
 }
 
-// prefetcher is what is done for a few blocks of an event before they are taken one by one.
-// It belongs to whoever holds Source.feed.
+// prefetcher holds what is computed for the next few blocks of an event before they are stored.
+// Source.feed guards it.
 type prefetcher struct {
 	known   [batch]spot[knownBlock]
 	keys    [batch]uint64 // of those blocks that have one, in order

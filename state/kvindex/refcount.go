@@ -1,8 +1,7 @@
 package kvindex
 
-// refcounts counts the copies of a block in each tier: an engine may have several and
-// tells of each one's end. Beyond what fits they are not counted, so the block is
-// believed gone too early then.
+// refcounts counts the copies of a block in each tier: an engine may have several and reports each
+// one's end. Beyond what fits they are not counted, so the block is removed too early then.
 //
 //	remote 6 | ssd 6 | cpu 6 | gpu 14
 type refcounts uint32

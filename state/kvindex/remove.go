@@ -47,15 +47,16 @@ func (s *Source) removeCopy(hash uint64, t Tier) bool {
 	return true
 }
 
-// dropForMemory notes that a key is held no longer for want of memory to note where it still is.
+// dropForMemory counts a key that was dropped because there was no memory to record its remaining
+// tiers.
 func (s *Source) dropForMemory(key uint64) {
 	s.releaseAll(key)
 	s.counts.dropped.Add(1)
 	s.counts.partial.Store(true)
 }
 
-// Forget is told that the source has evidently evicted what it was believed to
-// hold of a prompt from a token on: that is gone until it is stored anew.
+// Forget removes a prompt's blocks from a token on, after an answer has shown that the engine
+// evicted them. The next Store adds them again.
 func (s *Source) Forget(p *Prompt, fromTokens int) {
 	size := int(s.blockSize.Load())
 	if size == 0 {

@@ -26,8 +26,8 @@ func (t *table[V]) dense() int {
 	return int(t.a)
 }
 
-// shrinkStep gives some places back where the table has far too many, and tells whether
-// there are more. Places are others after it.
+// shrinkStep shrinks a table with far too many places by one step, and reports whether it can
+// shrink further. It moves entries.
 func (t *table[V]) shrinkStep() bool {
 	limit := shrinkLoad
 	if t.loose {
@@ -49,8 +49,8 @@ func (t *table[V]) grow() bool {
 	if !t.rehome(low, t.f, low, t.f, low) {
 		return false
 	}
-	// What is left of low is kept at a, the rest has gone to b: in between there are
-	// chunks that nobody needs for a while.
+	// What is left of low is kept at a, the rest has gone to b: in between there are chunks that
+	// are unused for a while.
 	if low&chunkMask/resizeBatch == chunkLen/resizeBatch/2 {
 		t.disown(low>>chunkBits + 1)
 	}

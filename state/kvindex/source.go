@@ -10,12 +10,12 @@ import (
 	"kvca/state/enginehash"
 )
 
-// Origin says who a source is.
+// Origin identifies a source.
 type Origin struct {
 	Slot state.Slot
 	// Rank is the data-parallel rank within the backend.
 	Rank int
-	// Model is for people.
+	// Model is shown by the admin API.
 	Model string
 	// Named computes the engine's own hashes, for an engine whose events carry no
 	// tokens; nil matches on tokens.
@@ -27,8 +27,7 @@ type Origin struct {
 
 // What Store says of an event that it has not taken as it is.
 var (
-	// ErrOrphan: the parent is not known, so nobody can say what the blocks are.
-	// Nothing is taken.
+	// ErrOrphan: the parent is not known, so the blocks' keys can't be computed. Nothing is taken.
 	ErrOrphan = errors.New("stored blocks have a parent that was never stored or can't be indexed")
 	// ErrSpan: the tokens are not those of the blocks that are named. The blocks are
 	// known by name, so that their removal is no error, and not indexed.
@@ -43,10 +42,9 @@ var (
 	ErrClosed = errors.New("stored blocks of a source that is closed")
 )
 
-// Source is one stream of events: a backend's, or one of its data-parallel ranks.
-// Store, Remove, Put, Reset, SetLive and Close are called by its feeder, one at a
-// time; all else by anybody. They may be called in any order by anybody, in fact;
-// what is lost then is only the order.
+// Source is one stream of events: a backend's, or one of its data-parallel ranks. Store, Remove,
+// Put, Reset, SetLive and Close are called by its feeder, one at a time; all else by any goroutine.
+// Concurrent changes are safe too, but their order is undefined.
 type Source struct {
 	x           *Index
 	origin      Origin

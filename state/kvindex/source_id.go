@@ -36,7 +36,7 @@ func (n *sourceIDs) assign(s *Source) (sourceID, bool) {
 	return 0, false
 }
 
-// retire takes a number from its source: nobody sees its entries any more.
+// retire takes a number from its source: its entries become invisible.
 func (n *sourceIDs) retire(old sourceID) {
 	n.holders[old] = nil
 	n.dead = append(n.dead, old)

@@ -9,7 +9,7 @@ type Stats struct {
 	Bytes    int64  // memory of entries
 	MaxBytes int64  // its bound
 	Sources  int    // open ones
-	Dropped  uint64 // blocks not taken for want of memory
+	Dropped  uint64 // blocks dropped at the memory bound
 }
 
 // Stats looks at every source and every shard.
@@ -40,7 +40,7 @@ type counts struct {
 	orphans, unknown, skipped, dropped, resets atomic.Uint64
 }
 
-// SourceStats is what a source has, and what it was told that it could not use.
+// SourceStats counts a source's blocks, and the events that it could not use.
 type SourceStats struct {
 	Blocks    int    // blocks held
 	BlockSize int    // tokens a block; 0: not learned yet
@@ -48,7 +48,7 @@ type SourceStats struct {
 	Orphans   uint64 // blocks whose parent was not known
 	Unknown   uint64 // removals of what was not held
 	Skipped   uint64 // blocks that can't be indexed
-	Dropped   uint64 // blocks not taken for want of memory
+	Dropped   uint64 // blocks dropped at the memory bound
 	Resets    uint64
 }
 

@@ -230,8 +230,8 @@ func (s *Source) addTiers(key uint64, tiers uint8, sample uint64) (before uint8,
 	return s.changeTiers(key, 0xf, tiers, sample)
 }
 
-// changeTiers changes the tiers in which the source holds a key to before&keep | add,
-// and notes what is to be told. ok is false as setHolder has it.
+// changeTiers changes the tiers in which the source holds a key to before&keep | add, and notes the
+// change for the watcher. ok is false as setHolder has it.
 func (s *Source) changeTiers(key uint64, keep, add uint8, sample uint64) (before uint8, ok bool) {
 	shard, hash := s.x.shardOf(key)
 	shard.mu.Lock()
@@ -266,7 +266,7 @@ func (s *Source) incref(h keyTier) bool {
 	return true
 }
 
-// decref takes one of those back; false where there is none.
+// decref undoes one incref. It returns false if there was none.
 func (s *Source) decref(h keyTier) bool {
 	switch s.extraRefs[h] {
 	case 0:

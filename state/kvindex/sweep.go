@@ -8,19 +8,18 @@ import (
 const (
 	// sweepStep is how many places a shard's lock is held for at most.
 	sweepStep = 64
-	// Whoever writes sweeps so many places for each block, and a bite for each
-	// event.
+	// Each write sweeps so many places for each block, and one sweepStep for each event.
 	sweepPerBlock = 8
-	// maxSettle is how often a shard is made smaller after each bite: enough that
-	// it is as small as its entries allow when the sweep leaves it.
+	// maxSettle is how often a shard is made smaller after each step: enough that it is as small as
+	// its entries allow when the sweep leaves it.
 	maxSettle = 16
 	// sweepWhenFull is how many places a writer that finds no memory sweeps.
 	sweepWhenFull = 1 << 14
 )
 
-// sweeper takes dead sources out of the entries, shard by shard in the order of
-// hashes. A number that was dead when a pass began is in no entry after it: nobody
-// writes a dead number, and entries that move keep their order.
+// sweeper takes dead sources out of the entries, shard by shard in the order of hashes. A number
+// that was dead when a pass began is in no entry after it: a dead number is never written, and
+// entries that move keep their order.
 type sweeper struct {
 	due atomic.Int32 // dead numbers
 
@@ -31,8 +30,8 @@ type sweeper struct {
 	hash  uint64 // where it goes on in the shard
 }
 
-// sweep goes over about so many places if there is anything to sweep for, and
-// nobody else does so now.
+// sweep goes over about so many places if there is anything to sweep for, and no other sweep is
+// running.
 func (x *Index) sweep(places int) {
 	if x.sweeper.due.Load() == 0 || !x.sweeper.mu.TryLock() {
 		return
@@ -46,8 +45,8 @@ func (x *Index) sweep(places int) {
 // tidyPlaces is how many places one Tidy looks at: some tenths of a millisecond.
 const tidyPlaces = 1 << 16
 
-// Tidy gives memory back that sources held which are reset or closed. Events do so on the way;
-// it is for an index to which none come any more. To be called once a second or so.
+// Tidy frees memory of sources that were reset or closed. Events do so too, but none may come. Call
+// it about once a second.
 func (x *Index) Tidy() { x.sweep(tidyPlaces) }
 
 // sweepAll goes on until nothing that is dead now is left.
@@ -64,7 +63,7 @@ func (x *Index) sweepAll() {
 	}
 }
 
-// sweepOnce sweeps one bite; false where nothing is dead.
+// sweepOnce sweeps one step. It returns false if there is no dead source.
 func (x *Index) sweepOnce() bool {
 	w := &x.sweeper
 	if len(w.dying) == 0 && !x.beginPass() {
@@ -136,7 +135,7 @@ func (s *shard) shrinkStep() bool {
 	return s.table.shrinkStep()
 }
 
-// sweep takes the sources of the mask out of a bite of entries from a hash on, and returns
+// sweep takes the sources of the mask out of up to sweepStep entries from a hash on, and returns
 // where to go on.
 func (s *shard) sweep(from uint64, mask []uint64) (next uint64, more bool) {
 	s.mu.Lock()

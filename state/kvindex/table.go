@@ -28,11 +28,10 @@ const (
 // its place is the home or the next places after it, and there is no empty place
 // between the two. Several entries may have the same hash; they lie side by side.
 //
-// It grows by a few places at a time. Between a and b places, entries whose home among
-// a is below f are kept at that, all others at their home among b. Growing lowers
-// f and spreads out what had its home there; shrinking raises it. Both homes rise
-// with the hash and b >= a, so the order holds throughout, and whoever goes through
-// a table by hash misses nothing, whatever moves meanwhile.
+// It grows by a few places at a time. Between a and b places, entries whose home among a is below f
+// are kept at that, all others at their home among b. Growing lowers f and spreads out what had its
+// home there; shrinking raises it. Both homes rise with the hash and b >= a, so the order holds
+// throughout, and a scan by hash misses nothing, whatever moves meanwhile.
 //
 // Hashes must be uniform and not 0.
 type table[V any] struct {

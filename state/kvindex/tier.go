@@ -39,8 +39,8 @@ var mediums = map[string]Tier{
 	"obj": Remote, "external": Remote, "remote": Remote,
 }
 
-// TierOf is the tier of an engine's medium, by its name in any case. A name that
-// nobody has heard of is Remote and not known: it counts least.
+// TierOf is the tier of an engine's medium, by its name in any case. An unknown name is Remote and
+// not known: it counts least.
 func TierOf(medium string) (t Tier, known bool) {
 	t, known = mediums[strings.ToLower(medium)]
 	if !known {

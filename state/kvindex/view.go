@@ -74,7 +74,7 @@ func (x *Index) publishView() {
 	x.view.Store(v)
 }
 
-// listRanks fills ranks and marks the seats of backends that have several. Index.mu is held.
+// listRanks fills ranks and marks the sources of backends that have several. Index.mu is held.
 func (v *view) listRanks(sources []*Source) {
 	v.ranks = make(map[state.Slot][]int)
 	for _, s := range sources {

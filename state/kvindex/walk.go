@@ -7,8 +7,8 @@ import "math/bits"
 type walk struct {
 	alive   []aliveGroup
 	at      []uint16           // by group: its place in alive, plus one
-	lower   []lowerGroup       // who has the next block, and not on the GPU
-	last    []uint64           // entries of the block before, where nobody in them is in lower
+	lower   []lowerGroup       // sources that have the next block, but not on the GPU
+	last    []uint64           // entries of the previous block, if none of their sources is in lower
 	slow    [][Tiers - 1]int32 // by number: blocks whose fastest tier is not the GPU
 	dirty   []sourceID         // those of slow that are not 0
 	blocks  int
@@ -19,7 +19,7 @@ type walk struct {
 type aliveGroup struct {
 	group   uint64
 	sources uint64
-	have    uint64 // who holds the next block
+	have    uint64 // sources that hold the next block
 }
 
 // lowerGroup is sources of a group whose fastest tier for a block is not the GPU.
@@ -46,7 +46,7 @@ func (w *walk) begin(f *family, numbers int) {
 	}
 }
 
-// sameHolders tells whether the next block, whose head is at a place, has the holders of the
+// sameHolders reports whether the next block, whose head is at a place, has the holders of the
 // one before, as most blocks of a prompt do: the walk goes on with the same sources then.
 // It is called under the lock of the block's shard, as gather.
 func (w *walk) sameHolders(t *table[uint64], place, hash uint64) bool {
@@ -96,8 +96,8 @@ func (w *walk) addHolders(group, sources uint64, tiers uint8) {
 	}
 }
 
-// step ends the walk for those who don't hold the next block, and goes on with the
-// others; false where nobody is left.
+// step ends the walk for sources that don't hold the next block, and goes on with the others; false
+// where none is left.
 func (w *walk) step(r *Result) bool {
 	for i := 0; i < len(w.alive); {
 		g := &w.alive[i]
@@ -124,7 +124,7 @@ func (w *walk) step(r *Result) bool {
 	return len(w.alive) > 0
 }
 
-// countSlowTiers counts the block for those who go on and don't have it on the GPU.
+// countSlowTiers counts the block for sources that go on and don't have it on the GPU.
 func (w *walk) countSlowTiers() {
 	for _, l := range w.lower {
 		at := w.at[l.group]

@@ -32,7 +32,7 @@ type Source interface {
 	// SetProblem says why it does not work, empty if it does.
 	SetProblem(problem string)
 	Stats() kvindex.SourceStats
-	// Close ends it: what it was told is forgotten.
+	// Close ends the source and removes its blocks from the index.
 	Close()
 }
 
@@ -48,7 +48,7 @@ type Config struct {
 	Room func() bool
 	// Dial connects to the engines' sockets. Default zmtp.Connect.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Logger takes what an operator should know; nil for nobody.
+	// Logger takes what an operator should know; nil for none.
 	Logger *slog.Logger
 }
 
@@ -139,7 +139,7 @@ func (r *Reader) stop(wanted map[string]*Backend) {
 }
 
 // Expect tells that a request was answered on a backend which must have computed
-// new blocks: an engine that never tells of any is found out by it.
+// new blocks: an engine that never reports any is found out by it.
 func (r *Reader) Expect(backend string) {
 	r.mu.Lock()
 	one := r.subscriptions[backend]

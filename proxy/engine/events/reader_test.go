@@ -124,7 +124,7 @@ func (r *rig) until(what string, ok func(Status) bool) {
 
 const blocks = 2000
 
-// whole is whether all is known again, and nothing said against it.
+// whole reports whether all is known again, and nothing said against it.
 func (r *rig) whole(s Status) bool {
 	return s.Held.Blocks == blocks && !s.Held.Partial && s.Problem == "" && r.source.told() == "" && s.Feed.State == "live"
 }

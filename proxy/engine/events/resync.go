@@ -34,7 +34,7 @@ func (h *resyncBackoff) due(now time.Time) bool {
 	return true
 }
 
-// indexFullProblem is the problem of a source that has not taken all that it was told.
+// indexFullProblem describes a source whose blocks did not all fit into the index.
 func indexFullProblem(held *kvindex.SourceStats) string {
 	if !held.Partial {
 		return ""

@@ -97,7 +97,7 @@ func (g *subscription) openOne(spec feed.Spec) (rankFeed, error) {
 	return rankFeed{f, spec.Rank, spec.Replay != "", source, new(resyncBackoff)}, nil
 }
 
-// runFeeds runs the feeds until ctx ends; then what they told is forgotten.
+// runFeeds runs the feeds until ctx ends; then it closes their sources.
 func (g *subscription) runFeeds(ctx context.Context) {
 	var work sync.WaitGroup
 	for _, f := range g.feeds {
@@ -158,7 +158,7 @@ type Status struct {
 	Rank    int
 	// Problem says what an operator should look at, empty for nothing.
 	Problem string
-	// Feed is the event stream, Held what it came to.
+	// Feed describes the event stream, Held its blocks in the index.
 	Feed feed.Status
 	Held kvindex.SourceStats
 }

@@ -13,9 +13,8 @@ type applier struct {
 	counts  *counts
 	decoder kvevent.Decoder
 	groups  kvevent.Groups
-	// removed are hashes that the sink is still to be told of, of one tier: an engine
-	// names each block that it evicts in an event of its own, and the index takes
-	// many at a time in half the time.
+	// removed are hashes not yet passed to the sink, of one tier: an engine names each block that
+	// it evicts in an event of its own, and the index takes many at a time in half the time.
 	removed []uint64
 	tier    kvindex.Tier
 }
@@ -91,7 +90,7 @@ func (k *applier) remove(e *kvevent.Event) {
 	}
 }
 
-// maxRemoved is how many hashes the keeper keeps room for between batches.
+// maxRemoved is how many hashes the applier keeps room for between batches.
 const maxRemoved = 1 << 12
 
 // flush tells the sink what was removed.

@@ -1,4 +1,4 @@
-// Package feed keeps one source of the precise index true to one engine: it
+// Package feed keeps one source of the KV index true to one engine: it
 // subscribes to the engine's KV cache events, heals what is lost through the
 // engine's replay socket, notices restarts, and forgets what it can't vouch for.
 //
@@ -40,9 +40,9 @@
 // A live stream may lag behind a replay: what it brings twice is skipped. Its own
 // numbers only grow on one connection; one that falls is a restart behind a broker.
 //
-// One restart can't be told: without a replay socket, where the first batch heard of
-// the new process has exactly the number that the old one would have used next.
-// Whoever knows of the restart otherwise calls Void.
+// One kind of restart goes unnoticed: there is no replay socket, and the new process's first batch
+// has exactly the number that the old one would have used next. A caller that learns of a restart
+// in another way calls Void.
 //
 // # The shell
 //

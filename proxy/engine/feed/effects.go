@@ -20,7 +20,7 @@ func (w *worker) startReplay(id, from uint64) { w.fetcher.start(id, from) }
 
 func (w *worker) cancelReplay() { w.fetcher.abort() }
 
-// loggedStatus is what the log was told last.
+// loggedStatus is the status that was logged last.
 type loggedStatus struct {
 	problem bool
 	at      time.Time
@@ -30,7 +30,7 @@ type loggedStatus struct {
 // numbers in them.
 const tellEvery = 10 * time.Second
 
-// publishStatus makes the turn's results visible.
+// publishStatus makes the current state visible to Status.
 func (w *worker) publishStatus(dropped uint64) {
 	m := w.machine
 	before := w.status.Load()

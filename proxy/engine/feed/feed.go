@@ -63,9 +63,8 @@ func (f *Feed) Expect() {
 // feed notices, and a Void that comes later forgets what was learned since.
 func (f *Feed) Void() { f.inbox.put(item{kind: voidMark}) }
 
-// Resync has all there is asked for again, since the sink has not taken all that it
-// was told. What is known stays until the answer begins. Without a replay socket
-// there is nobody to ask, and nothing happens.
+// Resync requests a full replay, for a sink that had to drop blocks. The known blocks stay until
+// the replay begins. Without a replay socket it does nothing.
 func (f *Feed) Resync() { f.inbox.put(item{kind: resyncMark}) }
 
 // worker is the one goroutine that touches machine and sink.
@@ -106,7 +105,7 @@ func (w *worker) run(ctx context.Context) {
 	}
 }
 
-// end leaves a sink that claims nothing, since nobody keeps it true.
+// end empties the sink, since no events will keep it current.
 func (w *worker) end() {
 	w.fetcher.close()
 	w.config.Sink.SetLive(false)

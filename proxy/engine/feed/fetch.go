@@ -18,7 +18,7 @@ type fetcher struct {
 	done   chan struct{}      // closed when it has ended, and all before it
 }
 
-// start begins a replay; what comes of it goes to the inbox under id.
+// start begins a replay. Its batches and its end go to the inbox under id.
 func (f *fetcher) start(id, from uint64) {
 	f.abort()
 	ctx, cancel := context.WithCancel(f.ctx)

@@ -52,8 +52,8 @@ func (l *listener) Message(c *zmtp.Conn, frames [][]byte) {
 	}
 }
 
-// Disconnected lets the next newest speak, if there is one: that is a connection
-// to another process than the one heard until now.
+// Disconnected switches to the next newest connection, if there is one. That belongs to another
+// process.
 func (l *listener) Disconnected(c *zmtp.Conn, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -70,7 +70,7 @@ func (l *listener) Disconnected(c *zmtp.Conn, err error) {
 	}
 }
 
-// failed is told of each connection that did not come about.
+// failed is called for each failed connect.
 func (l *listener) failed(err error) {
 	l.inbox.put(item{kind: connectionFailed, err: err})
 }

@@ -70,7 +70,7 @@ func (m *machine) handleGap(now time.Duration, b batch) {
 	m.requestReplay(now, m.next, fill)
 }
 
-// handleDropped is called when this gateway dropped live batches for want of room.
+// handleDropped is called when this gateway dropped live batches because the inbox was full.
 func (m *machine) handleDropped(now time.Duration) {
 	switch {
 	case m.mode == replaying:
@@ -84,8 +84,8 @@ func (m *machine) handleDropped(now time.Duration) {
 	}
 }
 
-// resetAtGap gives up what is known, since b follows batches that nobody can bring back:
-// a block stored before may have been removed in one of them.
+// resetAtGap gives up what is known, since b follows batches that can't be replayed: a block stored
+// before may have been removed in one of them.
 func (m *machine) resetAtGap(b batch) {
 	m.reset(ResetGap)
 	m.incomplete = m.problemGap(m.next, b.seq)

@@ -45,9 +45,9 @@ type effects interface {
 	apply(payload []byte) (outcome, error)
 	reset(Reason)
 	setLive(bool)
-	// startReplay begins a replay and ends the one before. What comes of it is told with id.
+	// startReplay begins a replay and ends the one before. Its results carry id.
 	startReplay(id, from uint64)
-	// cancelReplay ends a replay that nobody needs any more.
+	// cancelReplay ends the running replay.
 	cancelReplay()
 }
 
@@ -134,7 +134,7 @@ func (m *machine) connected(now time.Duration) {
 	}
 }
 
-// handleOtherEngine forgets all, since another process than the one heard is about to speak.
+// handleOtherEngine forgets all blocks, since the next events come from another process.
 func (m *machine) handleOtherEngine() {
 	if m.begun {
 		m.reset(ResetRestart)
@@ -220,7 +220,7 @@ func (m *machine) deadline() time.Duration {
 	return d
 }
 
-// void forgets what is known, since the engine was told to, or is known to have
+// void forgets what is known, since the engine has cleared its cache, or is known to have
 // restarted. The stream goes on.
 func (m *machine) void() { m.reset(ResetVoid) }
 

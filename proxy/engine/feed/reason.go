@@ -7,7 +7,7 @@ type Reason uint8
 
 // The reasons, a closed set.
 const (
-	ResetGap     Reason = iota // batches are missing that nobody has any more
+	ResetGap     Reason = iota // batches are missing and can't be replayed
 	ResetRestart               // another process publishes, or can't be told from another
 	ResetWrapped               // the replay ring no longer has the batch that was applied last
 	ResetDamaged               // a batch could not be read

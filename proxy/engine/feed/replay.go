@@ -51,7 +51,7 @@ type replay struct {
 	useless      int // in a row brought nothing in order
 	asks         int // in this recovery
 	err          error
-	failedInARow int // how many in a row came to nothing before it was given up
+	failedInARow int // attempts before it was given up
 }
 
 // requestReplay asks for all from a number on. The recovery's counts go on.
@@ -276,7 +276,7 @@ func (m *machine) giveUp(now time.Duration) {
 	m.goLive()
 }
 
-// applyWithoutReplay takes a live batch that waited for a replay in vain.
+// applyWithoutReplay takes a live batch that waited for a replay that failed.
 func (m *machine) applyWithoutReplay(b batch) {
 	switch {
 	case !m.begun:

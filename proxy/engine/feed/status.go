@@ -36,7 +36,7 @@ func (m *machine) state() string {
 	return "live"
 }
 
-// snapshot is what Status is made of. The worker makes one after each turn.
+// snapshot is what Status is made of. The worker makes one after each drainInbox.
 type snapshot struct {
 	state, problem string
 	silent         bool
@@ -45,7 +45,7 @@ type snapshot struct {
 	last           time.Time
 }
 
-// Status is the feed's state as of now. It waits for nobody.
+// Status returns the feed's current state without blocking.
 func (f *Feed) Status() Status {
 	s := f.status.Load()
 	status := Status{

@@ -76,8 +76,8 @@ func (d *Decoder) events(b []byte, n int) (rest []byte, ok bool) {
 	return b, true
 }
 
-// decodeEvent reads one event and adds it to the batch. What a broken one has left in the
-// slices is nobody's.
+// decodeEvent reads one event and adds it to the batch. A broken event may leave unused entries in
+// the slices.
 func (d *Decoder) decodeEvent(b []byte) (rest []byte, ok bool) {
 	before := marks{len(d.hashes), len(d.tokens), len(d.extras), len(d.counts)}
 	d.event = event{group: -1}
@@ -105,7 +105,7 @@ func (d *Decoder) countDamaged(events int, problem string) {
 	d.batch.Damaged += events
 }
 
-// rank reads the batch's third element. One that is no rank is none.
+// rank reads the batch's third element. An invalid value is ignored.
 func (d *Decoder) rank(b []byte) {
 	if rank, _, ok := count(b, -1); ok && rank >= 0 {
 		d.batch.Rank, d.batch.HasRank = rank, true

@@ -100,7 +100,7 @@ type event struct {
 	lora, salt             string
 	requestSalt            string
 	hasRequestSalt         bool   // and it counts, not salt, which media are mixed into
-	owned                  bool   // by somebody whom only some consumers know
+	owned                  bool   // by a storage backend that this package does not know
 	extraKeys              []byte // unread, nil for none
 	group                  int
 	specKind               string

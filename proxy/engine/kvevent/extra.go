@@ -116,7 +116,7 @@ func (d *Decoder) blockExtras(b []byte, first bool) (digest uint64, rest []byte,
 	return mixBare(digest, held), b, ok
 }
 
-// isAdapter says whether the first of a block's extra keys is the adapter's name.
+// isAdapter reports whether the first of a block's extra keys is the adapter's name.
 // Where only the adapter's number is known it has to be, and names it.
 func (d *Decoder) isAdapter(s []byte, first bool) bool {
 	e := &d.event

@@ -13,8 +13,8 @@ import (
 const orderProbe = `{"messages":[{"role":"system","content":"SYSTEM-TEXT"},{"role":"user","content":"Hello."}],
 	"tools":[{"type":"function","function":{"name":"TOOL-NAME","description":"A tool.","parameters":{"type":"object","properties":{}}}}]}`
 
-// Order is in which order the chat template prints tools and system text. The error says
-// why that can't be told.
+// Order reports in which order the chat template prints tools and system text, or why that is
+// unknown.
 func (m *Model) Order() (cbr.Order, error) {
 	if m.noChat != nil {
 		return cbr.DefaultOrder, m.noChat

@@ -9,8 +9,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// ErrUnsupported is what a request gives whose tokens can't be told here. Any other
-// error means that the engine will refuse the request, too.
+// ErrUnsupported means that a request's tokens can't be computed here. Any other error means that
+// the engine will refuse the request, too.
 var ErrUnsupported = template.ErrUnsupported
 
 // Tokens are those of a request's prompt, of the first one if there are several.

@@ -88,7 +88,7 @@ func arguments(function *jinja.Dict) (*jinja.Dict, error) {
 	return &jinja.Dict{}, nil
 }
 
-// looser is whether Python might read what isn't JSON: it knows numbers that aren't
+// looser reports whether Python might read what isn't JSON: it knows numbers that aren't
 // finite, and halves of surrogate pairs; and a text nested too deep for us may be fine.
 func looser(text string) bool {
 	return strings.Contains(text, "NaN") || strings.Contains(text, "Infinity") ||

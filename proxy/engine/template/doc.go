@@ -21,10 +21,9 @@
 //
 // # What is refused
 //
-// A request whose prompt can't be told gives ErrUnsupported. One that the engine
-// refuses too gives another error: a template that raises an exception, a tool call
-// without a function. An engine that takes what is refused here loses nothing but the
-// precise lookup.
+// A request whose prompt can't be rendered here gives ErrUnsupported. One that the engine refuses
+// too gives another error: a template that raises an exception, a tool call without a function. An
+// engine that takes what is refused here loses nothing but the lookup in the KV index.
 //
 // A template that asks for the date is given this machine's, at the time of rendering.
 //

@@ -10,14 +10,14 @@ import (
 	"kvca/proxy/engine/template/jinja"
 )
 
-// ErrUnsupported is what a request gives whose prompt can't be told from it here.
+// ErrUnsupported means that a request's prompt can't be rendered here.
 var ErrUnsupported = errors.New("prompt can't be rendered here")
 
 // Template is a model's chat template.
 type Template struct {
 	compiled *jinja.Template
 	special  map[string]string
-	// developer is whether the template knows of developer messages.
+	// developer says whether the template knows of developer messages.
 	developer bool
 	// source is looked into for members of the final message to continue.
 	source string

@@ -150,5 +150,5 @@ func (t *Tokenizer) readAdded(tokens []added) error {
 	return nil
 }
 
-// absent is whether a part of the file is left out.
+// absent reports whether a part of the file is left out.
 func absent(v jsontext.Value) bool { return len(v) == 0 || bytes.Equal(v, []byte("null")) }

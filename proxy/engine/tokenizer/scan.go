@@ -6,8 +6,7 @@ package tokenizer
 // contractions are what may follow an apostrophe.
 var contractions = []string{"s", "t", "re", "ve", "m", "ll", "d"}
 
-// contraction is (?i:'s|'t|'re|'ve|'m|'ll|'d). The long s is an s to whoever ignores
-// case.
+// contraction is (?i:'s|'t|'re|'ve|'m|'ll|'d). The long s matches s when case is ignored.
 func (r *reader) contraction(i int, ignoreCase bool) int {
 	if i >= len(r.s) || r.s[i] != '\'' {
 		return i

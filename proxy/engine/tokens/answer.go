@@ -35,15 +35,15 @@ type tokenResult struct {
 	tokens []uint32
 	media  []kvindex.Media
 	salt   string
-	// expanded is whether the tokens of media are known to be counted in.
+	// expanded says whether the tokens of media are known to be counted in.
 	expanded bool
-	// several is whether these are the first of more than one prompt.
+	// several says whether these are the first of more than one prompt.
 	several bool
 }
 
-// answerReader reads an answer as it arrives. No tree is built: of all that a
-// renderer tells, only what is wanted is kept. What is skipped is held for a moment,
-// a string in whole (a picture's tensors): who makes the reader bounds it.
+// answerReader reads an answer as it arrives. No tree is built: of all that a renderer tells, only
+// what is wanted is kept. What is skipped is held for a moment, a string in whole (a picture's
+// tensors): the caller bounds it.
 type answerReader struct {
 	walker
 	r     io.Reader // what d reads

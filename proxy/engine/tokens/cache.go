@@ -15,7 +15,7 @@ type entry struct {
 	tokens []uint32
 	media  []kvindex.Media
 	salt   string
-	// several is whether these are the first of more than one prompt.
+	// several says whether these are the first of more than one prompt.
 	several bool
 	source  string
 	// foundBy is the method that found the tokens, and epoch its epoch at the time. The entry is stale

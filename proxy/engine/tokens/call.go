@@ -23,7 +23,7 @@ type call struct {
 // dialect asks an engine for the tokens of a call's request.
 type dialect func(ctx context.Context, c *call) (tokenResult, error)
 
-// dialects are the ways that ask engines.
+// dialects are the methods that ask engines.
 var dialects = [allMethods]dialect{
 	methodRender:   askRender,
 	methodTokenize: askTokenize,
@@ -41,7 +41,7 @@ type unreachableError struct{ err error }
 func (e *unreachableError) Error() string { return e.err.Error() }
 func (e *unreachableError) Unwrap() error { return e.err }
 
-// statusError is an answer that is none.
+// statusError is an answer with an error status.
 type statusError struct {
 	target string
 	status int
@@ -56,7 +56,7 @@ func (e *statusError) Error() string {
 // has such a path, but for other questions.
 var errNoTokens = errors.New("the answer has no tokens")
 
-// Whether an error means that an engine has no such way. Of a way that has worked,
+// Whether an error means that an engine has no such method. Of a method that has worked,
 // some answers mean that the request is to blame.
 func isUnsupported(err error, worked bool) bool {
 	var s *statusError
@@ -79,7 +79,7 @@ func tryNextEngine(err error) bool {
 	return errors.As(err, &u) || errors.As(err, &s) && s.status >= 500 && s.status != http.StatusNotImplemented
 }
 
-// asJSON is not changed by anybody.
+// asJSON is shared and must not be changed.
 var asJSON = http.Header{"Content-Type": {"application/json"}, "Accept": {"application/json"}}
 
 // post asks and reads the answer.
@@ -123,7 +123,7 @@ func (w *errorRecorder) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// excerpt is the beginning of an error's text, for people.
+// excerpt is the beginning of an error's text, for messages.
 func excerpt(r io.Reader) string {
 	text, _ := io.ReadAll(io.LimitReader(r, 256))
 	return strings.ToValidUTF8(strings.TrimSpace(string(text)), "?")

@@ -9,8 +9,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// Local finds tokens without asking anybody: from a model's tokenizer and chat
-// template. It is called by several goroutines at once and must not keep body.
+// Local finds tokens without asking an engine: from a model's tokenizer and chat template. It is
+// called by several goroutines at once and must not keep body.
 type Local interface {
 	Tokens(endpoint cbr.Endpoint, body []byte) ([]uint32, error)
 }
@@ -20,13 +20,13 @@ type Preference string
 
 // The preferences.
 const (
-	// Auto takes the local way as soon as a self-test has found it equal to the
+	// Auto takes the local method as soon as a self-test has found it equal to the
 	// engine's own: it costs no round trip.
 	Auto Preference = "auto"
-	// PreferEngine asks engines; the local way, if proven equal, only where none of
+	// PreferEngine asks engines; the local method, if proven equal, only where none of
 	// them can tell.
 	PreferEngine Preference = "engine"
-	// PreferLocal takes the local way from the start, unproven. A self-test still drops it
+	// PreferLocal takes the local method from the start, unproven. A self-test still drops it
 	// if it is wrong.
 	PreferLocal Preference = "local"
 )
@@ -65,13 +65,13 @@ type Config struct {
 	// many as there are processors.
 	LocalParallel int
 
-	// RetryAfter is when a way that an engine did not have is tried again; 5 minutes
+	// RetryAfter is when a method that an engine did not have is tried again; 5 minutes
 	// by default.
 	RetryAfter time.Duration
 	// SelfTestTimeout bounds one SelfTest; 15 s by default.
 	SelfTestTimeout time.Duration
 
-	// Local returns a model's local way, nil where it has none. It is asked for each
+	// Local returns a model's local method, nil where it has none. It is asked for each
 	// request and must be quick.
 	Local func(model string) Local
 	// Preference says when it is used; Auto by default.

@@ -1,9 +1,9 @@
 // Package tokens finds the tokens of a request, within a budget: what the precise
 // index is asked by.
 //
-// # Ways
+// # Methods
 //
-// There are five ways, tried in this order; each is a small file.
+// There are five methods, tried in this order; each is a small file.
 //
 //	render    vLLM's renderer takes the request itself, byte for byte: exact by
 //	          construction, media included
@@ -16,27 +16,25 @@
 //
 // Requests to /v1/messages and /v1/responses can only be rendered, each by its own endpoint.
 //
-// The local way costs no round trip, so it comes first as soon as a self-test has
+// The local method costs no round trip, so it comes first as soon as a self-test has
 // found it equal to what the engine says (Config.Preference may say otherwise).
-// What is known of a way is known for a model, and is one of: untested; works;
+// What is known of a method is known for a model, and is one of: untested; works;
 // absent (no such path, or an answer that means it: tried again by one request
 // every few minutes); dropped (it was wrong; until a self-test finds it right). A
-// way that was dropped takes what it had found out of the cache with it. A prompt
-// that came as token ids needs no way at all.
+// method that was dropped takes what it had found out of the cache with it. A prompt
+// that came as token ids needs no method at all.
 //
 // # A request's path
 //
-// The cache is asked first. Then the request joins the flight for its key, or
-// begins one; equal requests share it. It waits for as long as its budget, which
-// grows with the prefill that is at stake. A flight that nobody waits for any more
-// goes on in the background, and what it finds serves the next turn. A request that
-// gets no tokens of its own gets those of the newest turn before that are in the
-// cache, a true beginning of its prompt, and else the reason why not.
+// The cache is asked first. Then the request joins the flight for its key, or begins one; equal
+// requests share it. It waits for as long as its budget, which grows with the prefill that is at
+// stake. A flight without waiters goes on in the background, and what it finds serves the next
+// turn. A request that gets no tokens of its own gets those of the newest turn before that are in
+// the cache, a true beginning of its prompt, and else the reason why not.
 //
-// That they are a beginning is the caller's word for it (Request.Earlier). A
-// template may end a prompt with something that the next turn's does not repeat
-// (an empty thought, say): some tokens in the last block, which a lookup then
-// finds in nobody's cache.
+// The caller guarantees that they are a prefix (Request.Earlier). A template may end a prompt with
+// something that the next turn's does not repeat (an empty thought, say): some tokens in the last
+// block, which a lookup then finds in no cache.
 //
 // One engine is asked, by rendezvous of the key; others, up to three in all, only
 // if it can't be reached, breaks off or answers with 5xx.

@@ -42,7 +42,7 @@ func (s *Service) joinFlight(r *Request) (*flight, *Failure) {
 	if !begun {
 		return f, failure
 	}
-	// Only fly reads these, so those who have joined meanwhile don't mind.
+	// Only runFlight reads these, so they need no lock.
 	f.body, f.engines = bytes.Clone(r.Body), chooseEngines(r.Key, r.Engines)
 	go func() {
 		defer s.wg.Done()
@@ -127,9 +127,8 @@ func (s *Service) awaitFlight(ctx context.Context, f *flight, budget time.Durati
 	return f.failure
 }
 
-// leaveFlight takes a waiter off a flight and reports whether the flight is done after
-// all. One that nobody waits for goes on if it is worth it: its tokens serve the
-// next turn.
+// leaveFlight takes a waiter off a flight and reports whether the flight is done after all. One
+// without waiters goes on if it is worth it: its tokens serve the next turn.
 func (s *Service) leaveFlight(f *flight, worth bool) (done bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

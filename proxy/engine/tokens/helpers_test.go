@@ -152,7 +152,7 @@ func always(status int, text string) http.Handler {
 	})
 }
 
-// localDouble is a local way by function.
+// localDouble is a local method by function.
 type localDouble func(endpoint cbr.Endpoint, body []byte) ([]uint32, error)
 
 func (f localDouble) Tokens(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {

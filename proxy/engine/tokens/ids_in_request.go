@@ -2,9 +2,9 @@ package tokens
 
 import "bytes"
 
-// idsInRequest returns the tokens of a completions request whose prompt is token ids
-// already: nobody has to be asked. Of several prompts the first counts. It is nil
-// for every other prompt, and where the engine will not take them as they are.
+// idsInRequest returns the tokens of a completions request whose prompt is token ids already: no
+// engine has to be asked. Of several prompts the first counts. It is nil for every other prompt,
+// and where the engine will not take them as they are.
 func idsInRequest(body []byte) (ids []uint32, several bool) {
 	var prompt []byte
 	changed := false

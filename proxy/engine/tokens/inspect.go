@@ -6,8 +6,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// requirements are what a request holds that tokenizers, other than the engine's own
-// renderer, can't be told or don't know.
+// requirements are the parts of a request that only the engine's renderer can handle.
 type requirements struct {
 	media bool
 	// member is the last top-level member of that kind.

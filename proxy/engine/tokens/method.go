@@ -8,7 +8,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// method is a way of finding tokens, in the order in which they are tried.
+// method is a method of finding tokens, in the order in which they are tried.
 type method int
 
 const (
@@ -21,7 +21,7 @@ const (
 	chatMethods // how many there are for chats and completions
 )
 
-// The agents' APIs have one way each, their own render endpoint. An engine may lack these and
+// The agents' APIs have one method each, their own render endpoint. An engine may lack these and
 // still render chats, so they have a state of their own. Self-tests leave them out: there is
 // nothing to compare them with.
 const (
@@ -38,7 +38,7 @@ var methodNames = [allMethods]string{"render", "tokenize", "llamacpp", "tgi", "l
 
 func (w method) String() string { return methodNames[w] }
 
-// source is what an Answer calls the way.
+// source is what an Answer calls the method.
 func (w method) source() string {
 	switch w {
 	case methodRender, methodRenderMessages, methodRenderResponses:
@@ -49,28 +49,28 @@ func (w method) source() string {
 	return FromTokenize
 }
 
-// methodState is what is known of a way for one model. The model's lock guards all
+// methodState is what is known of a method for one model. The model's lock guards all
 // but epoch.
 type methodState struct {
 	works   bool      // it has answered, and not been absent since
 	absent  time.Time // when it is tried again, zero if it is not known to be absent
 	dropped bool      // found wrong; until a self-test finds it right
 	proven  bool      // local only: a self-test found it equal to the engine's
-	problem string    // why it is not used, for people
+	problem string    // why it is not used, for the status
 	failed  int       // calls since one that worked
 	failure string    // the last of them
-	// epoch counts how often the way has been thrown out.
+	// epoch counts how often the method has been dropped.
 	epoch atomic.Uint32
 }
 
-// model is what is known of the ways for one model.
+// model is what is known of the methods for one model.
 type model struct {
 	mu      sync.Mutex
 	methods [allMethods]methodState
 }
 
-// plan lists the ways to try for a request, the best first. A way whose absence is
-// long ago is in it again, for this one request: others wait for what comes of it.
+// plan lists the methods to try for a request, the best first. An absent method is listed again
+// after the retry time, for one request only.
 func (m *model) plan(endpoint cbr.Endpoint, now time.Time, retry time.Duration, local bool, p Preference) []method {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -88,7 +88,7 @@ func (m *model) plan(endpoint cbr.Endpoint, now time.Time, retry time.Duration, 
 	return list
 }
 
-// order lists the ways that may be used, the best first. The lock is held.
+// order lists the methods that may be used, the best first. The lock is held.
 func (m *model) order(now time.Time, local bool, p Preference) []method {
 	l := &m.methods[methodLocal]
 	local = local && !l.dropped && (l.proven || p == PreferLocal)
@@ -108,7 +108,7 @@ func (m *model) order(now time.Time, local bool, p Preference) []method {
 	return list
 }
 
-// mismatchProblem is the problem of a way that was thrown out, empty if none was.
+// mismatchProblem is the problem of a method that was dropped, empty if none was.
 func (m *model) mismatchProblem() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -137,7 +137,7 @@ func (m *model) markWorking(w method) {
 	}
 }
 
-// recordFailure counts a call that came to nothing, though the way is there.
+// recordFailure counts a failed call of a method that the engine has.
 func (m *model) recordFailure(w method, why string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -156,13 +156,13 @@ func (m *model) markAbsent(w method, until time.Time, why string) {
 	}
 }
 
-// drop throws a way out, and with it all that it found.
+// drop throws a method out, and with it all that it found.
 func (s *methodState) drop(problem string) {
 	s.dropped, s.proven, s.problem = true, false, problem
 	s.epoch.Add(1)
 }
 
-// restore takes a way in again.
+// restore takes a method in again.
 func (s *methodState) restore() {
 	s.dropped, s.problem, s.absent = false, "", time.Time{}
 	s.failed, s.failure = 0, ""

@@ -6,7 +6,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// probe is a request whose tokens every way should agree on.
+// probe is a request whose tokens every method should agree on.
 type probe struct {
 	name     string
 	endpoint cbr.Endpoint

@@ -9,7 +9,7 @@ import (
 // Report is how a model's tokens are found.
 type Report struct {
 	Model string
-	// Method is the way that requests take: render, tokenize, llamacpp, tgi or local;
+	// Method is the method that requests take: render, tokenize, llamacpp, tgi or local;
 	// empty if none has answered yet.
 	Method string
 	// Problem says why there is none.
@@ -17,7 +17,7 @@ type Report struct {
 	Methods []MethodReport
 }
 
-// MethodReport is what is known of one way.
+// MethodReport is what is known of one method.
 type MethodReport struct {
 	Method string
 	// State is ready, untested, absent, mismatch, unproven (local: not held against an
@@ -31,7 +31,7 @@ type MethodReport struct {
 // Report says how a model's tokens are found now.
 func (s *Service) Report(model string) Report { return s.report(model, time.Now()) }
 
-// report says which way the next request of a model takes, and what each is.
+// report says which method the next request of a model takes, and what each is.
 func (s *Service) report(name string, now time.Time) Report {
 	m := s.model(name)
 	local := s.cfg.Local(name) != nil

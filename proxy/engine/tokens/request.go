@@ -35,8 +35,8 @@ type Request struct {
 	Earlier []uint64
 	// Bytes is the length of the CBR.
 	Bytes int64
-	// Engines are those who may be asked. One is; another only where that one does
-	// not answer at all.
+	// Engines may be asked for the tokens. One is chosen; the next is tried only if it does not
+	// answer.
 	Engines []Engine
 }
 
@@ -62,10 +62,10 @@ var Sources = [...]string{FromRender, FromTokenize, FromLocal, FromCache, FromEa
 type Answer struct {
 	// Prompt shares its slices with the cache: they are never written to.
 	Prompt kvindex.Prompt
-	// Exact is whether these are all the tokens. Otherwise they are those of an
+	// Exact says whether these are all the tokens. Otherwise they are those of an
 	// earlier turn, a true beginning of the prompt.
 	Exact bool
-	// Several is whether the request has more prompts, of which this is the first: what
+	// Several says whether the request has more prompts, of which this is the first: what
 	// an engine reports is of all of them.
 	Several bool
 	// Source is one of Sources.
@@ -76,7 +76,7 @@ type Answer struct {
 
 // Why there are no tokens.
 const (
-	NoTokenizer         = "no_tokenizer"         // nobody to ask, or none of those asked can tell
+	NoTokenizer         = "no_tokenizer"         // no engine or local tokenizer can tokenize
 	Deadline            = "deadline"             // not within the budget
 	EngineError         = "engine_error"         // refused, broken off, or not to be understood
 	UnsupportedEndpoint = "unsupported_endpoint" // requests of this kind can't be asked about

@@ -9,20 +9,20 @@ import (
 	"time"
 )
 
-// trial is what a way made of the probes.
+// trial is what a method made of the probes.
 type trial struct {
 	ids     [][]uint32 // by probe, nil where the engine would not
-	absent  error      // it has no such way
+	absent  error      // it has no such method
 	err     error      // it could not be tried
 	skipped string     // the probes that it would not
 }
 
 func (t *trial) ok() bool { return t.absent == nil && t.err == nil }
 
-// SelfTest asks for the tokens of a few probes by every way, and takes those that
+// SelfTest asks for the tokens of a few probes by every method, and takes those that
 // agree: with the engine's renderer, or where there is none with the first of its
-// tokenizers. A way that was thrown out is taken in again if it agrees. It returns
-// within Config.SelfTestTimeout, of which each way has its share.
+// tokenizers. A method that was dropped is taken in again if it agrees. It returns
+// within Config.SelfTestTimeout, of which each method has its share.
 func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) Report {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -32,7 +32,7 @@ func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) R
 	reference := chatMethods
 	for w := range chatMethods {
 		if w == methodLocal && s.cfg.Local(name) == nil || (w == methodLlamaCPP || w == methodTGI) && reference != chatMethods {
-			continue // there is no such way, or no need to look for it
+			continue // there is no such method, or no need to look for it
 		}
 		trials[w] = s.runTrial(ctx, w, name, engines)
 		if w != methodLocal && trials[w].ok() && (reference == chatMethods || m.isDropped(reference) && !m.isDropped(w)) {
@@ -43,7 +43,7 @@ func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) R
 	return s.report(name, time.Now())
 }
 
-// runTrial asks one way for all probes.
+// runTrial asks one method for all probes.
 func (s *Service) runTrial(ctx context.Context, w method, name string, engines []Engine) *trial {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.SelfTestTimeout/time.Duration(chatMethods))
 	defer cancel()
@@ -75,7 +75,7 @@ func isRefusal(err error) bool {
 	return errors.As(err, &s) && s.status <= http.StatusInternalServerError || errors.Is(err, errNoTokens)
 }
 
-// compare compares two ways by the probes that both took, and returns what is
+// compare compares two methods by the probes that both took, and returns what is
 // wrong; compared is how many there were.
 func (t *trial) compare(reference *trial) (problem string, compared int) {
 	for i, want := range reference.ids {
@@ -103,7 +103,7 @@ func (m *model) applyTrials(trials [chatMethods]*trial, reference method, retry 
 			s.works, s.absent, s.problem = false, retry, t.absent.Error()
 		case t.err != nil:
 			s.setProblem(t.err.Error())
-		case reference == chatMethods: // a local way, with nothing to hold it against
+		case reference == chatMethods: // a local method, with nothing to hold it against
 			s.setProblem("no engine to hold it against" + t.skipped)
 		default:
 			problem, compared := t.compare(trials[reference])
@@ -122,7 +122,7 @@ func (w method) probesAnswered(trials [chatMethods]*trial) (n int) {
 	return n
 }
 
-// applyTrial of one way: what is not the same is thrown out; a local way has to take
+// applyTrial of one method: what is not the same is dropped; a local method has to take
 // every probe that the engine took.
 func (s *methodState) applyTrial(w method, t *trial, problem string, short bool) {
 	switch {
@@ -140,7 +140,7 @@ func (s *methodState) applyTrial(w method, t *trial, problem string, short bool)
 	}
 }
 
-// setProblem says why a way was not tested, unless it has a graver problem.
+// setProblem says why a method was not tested, unless it has a graver problem.
 func (s *methodState) setProblem(problem string) {
 	if !s.dropped {
 		s.problem = problem
@@ -153,7 +153,7 @@ func (m *model) isDropped(w method) bool {
 	return m.methods[w].dropped
 }
 
-// firstDifference says where two lists of tokens part, for people.
+// firstDifference describes where two lists of tokens first differ.
 func firstDifference(got, want []uint32) string {
 	n := min(len(got), len(want))
 	for i := range n {

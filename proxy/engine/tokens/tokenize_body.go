@@ -10,9 +10,9 @@ import (
 
 var errNoPrompt = errors.New("the request has no prompt to tokenize")
 
-// tokenizeFields are the members that a tokenizer is told, besides the prompt. What it
-// does not know it ignores: tool_choice, response_format and what is said of thinking are for
-// SGLang's, whose templates may go by them, the media arguments for vLLM's.
+// tokenizeFields are the members that a tokenizer gets, besides the prompt. What it does not know
+// it ignores: tool_choice, response_format and what is said of thinking are for SGLang's, whose
+// templates may go by them, the media arguments for vLLM's.
 var tokenizeFields = map[string]bool{
 	"model": true, "messages": true, "tools": true, "tool_choice": true, "reasoning_effort": true,
 	"reasoning": true, "thinking": true, "task": true, "response_format": true,

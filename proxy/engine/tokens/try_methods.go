@@ -38,7 +38,7 @@ func chooseEngines(key uint64, engines []Engine) []Engine {
 	return list
 }
 
-// tryMethods tries the flight's ways in turn until one can tell.
+// tryMethods tries the flight's methods in turn until one returns tokens.
 func (s *Service) tryMethods(f *flight) (*entry, *Failure) {
 	t := inspect(f.endpoint, f.body)
 	if t.media { // a picture's tokens are more than the bytes of its name
@@ -72,7 +72,7 @@ func (s *Service) tryMethods(f *flight) (*entry, *Failure) {
 	return nil, last
 }
 
-// newEntry makes an entry of what a way found.
+// newEntry makes an entry of what a method found.
 func (f *flight) newEntry(w method, epoch uint32, t requirements, got tokenResult) (*entry, *Failure) {
 	f.model.markWorking(w)
 	if t.media && !got.expanded {
@@ -83,7 +83,7 @@ func (f *flight) newEntry(w method, epoch uint32, t requirements, got tokenResul
 	return e, nil
 }
 
-// unmetBy says why a way can't be asked about such a request; nil where it can.
+// unmetBy says why a method can't be asked about such a request; nil where it can.
 func (t requirements) unmetBy(w method) *Failure {
 	switch {
 	case w.renders():
@@ -96,14 +96,14 @@ func (t requirements) unmetBy(w method) *Failure {
 	return nil
 }
 
-// classifyError says what an error of a way means, and whether the next one is tried.
+// classifyError says what an error of a method means, and whether the next one is tried.
 func (s *Service) classifyError(f *flight, w method, err error) (next bool, failure *Failure) {
 	var own *Failure
 	switch {
 	case errors.As(err, &own):
 		return false, own
 	case f.ctx.Err() != nil:
-		if errors.Is(f.ctx.Err(), context.DeadlineExceeded) { // and not that nobody waits any more
+		if errors.Is(f.ctx.Err(), context.DeadlineExceeded) { // not cancelled by its last waiter
 			f.model.recordFailure(w, err.Error())
 		}
 		return false, &Failure{Deadline, err}
@@ -123,7 +123,7 @@ func (s *Service) classifyError(f *flight, w method, err error) (next bool, fail
 	return false, &Failure{EngineError, err}
 }
 
-// callMethod asks one way: the first engine that answers at all, or nobody.
+// callMethod runs one method: locally, or on the first engine that answers.
 func (s *Service) callMethod(ctx context.Context, w method, f *flight) (tokenResult, error) {
 	if w == methodLocal {
 		return s.askLocal(ctx, f)

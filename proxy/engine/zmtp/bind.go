@@ -22,8 +22,8 @@ func (s *subscriber) listen(ctx context.Context) {
 	s.accept(ctx, l, &publishers)
 }
 
-// accept starts a goroutine for each publisher. Beyond maxPublishers a connection
-// is closed at once: left in the backlog its publisher would believe itself heard.
+// accept starts a goroutine for each publisher. Beyond maxPublishers a connection is closed at
+// once: left in the backlog it would look connected to its publisher.
 func (s *subscriber) accept(ctx context.Context, l net.Listener, publishers *sync.WaitGroup) {
 	room := make(chan struct{}, maxPublishers)
 	for {

@@ -231,7 +231,7 @@ func (c *Conn) Close() error {
 	return nil
 }
 
-// closeWithError closes the socket once; who comes second waits for the first.
+// closeWithError closes the socket once; a second caller waits for the first.
 func (c *Conn) closeWithError() { c.close.Do(func() { c.net.Close() }) }
 
 // closeCause names the context as the reason where it is one: the error of a socket

@@ -50,8 +50,8 @@ func (c *Conn) handshake() error {
 	return nil
 }
 
-// readGreeting judges each part as soon as it is there, since whoever speaks
-// another protocol may never send the rest.
+// readGreeting checks each part as soon as it is there, since a peer that speaks another protocol
+// may never send the rest.
 func (c *Conn) readGreeting() error {
 	var g [greetingBytes]byte
 	read := func(part []byte) error {

@@ -41,8 +41,8 @@ func (p heartbeatReader) Read(b []byte) (int, error) {
 	}
 }
 
-// ping sends a PING if one is due, also while messages come: the peer that was
-// told a time to live counts what it hears from us.
+// ping sends a PING if one is due, also while messages come: the peer applies our time to live to
+// what it receives.
 func (c *Conn) ping(now time.Time) error {
 	if now.Before(c.nextPing) {
 		return nil

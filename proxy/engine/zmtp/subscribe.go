@@ -140,7 +140,7 @@ func (s *subscriber) connected(c *Conn) {
 	s.Logger.Info("event socket connected", "endpoint", s.Endpoint, "peer", c.Peer())
 }
 
-// failed tells of an attempt that came to nothing; the log gets what is new.
+// failed reports a failed connect. Only a new error is logged.
 func (s *subscriber) failed(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return

@@ -27,7 +27,7 @@ func Compile(source string) (t *Template, err error) {
 	return &Template{body: b, iterates: p.survey.iteratesContent(), steps: MaxSteps}, nil
 }
 
-// IteratesContent is whether the template loops over the parts of a message's
+// IteratesContent reports whether the template loops over the parts of a message's
 // content, and so wants them as a list.
 func (t *Template) IteratesContent() bool { return t.iterates }
 

@@ -36,7 +36,7 @@ type lexer struct {
 	pos    int
 	line   int
 	tokens []token
-	// fresh is whether what was read last ended a line: spaces before a block that
+	// fresh says whether what was read last ended a line: spaces before a block that
 	// comes next are its indentation.
 	fresh bool
 }

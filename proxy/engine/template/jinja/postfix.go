@@ -127,7 +127,7 @@ func (p *parser) test(of expr) expr {
 	return exprFunc(func(f *frame) Value { return !truth(e.eval(f)) })
 }
 
-// beginsArgument is whether the argument of a test comes, which needs no parentheses.
+// beginsArgument reports whether the argument of a test comes, which needs no parentheses.
 func (p *parser) beginsArgument() bool {
 	switch t := p.peek(); t.kind {
 	case name:

@@ -37,7 +37,7 @@ func (s *survey) macro(name string, params []string) func() {
 	return func() { s.within = s.within[:len(s.within)-1] }
 }
 
-// iteratesContent is whether some loop goes over the content of a message, by the
+// iteratesContent reports whether some loop goes over the content of a message, by the
 // rules that vLLM has for it: such a template gets content as a list of parts.
 func (s *survey) iteratesContent() bool {
 	messages := s.messageNames()
@@ -103,7 +103,7 @@ func (s *survey) contentParameters(holdsContent func(expr) bool) [][]string {
 	return bound
 }
 
-// accesses is whether an expression is a name, or its member of that key, perhaps
+// accesses reports whether an expression is a name, or its member of that key, perhaps
 // filtered, tested or sliced.
 func accesses(e expr, of, key string) bool {
 	switch e := e.(type) {
