@@ -81,8 +81,8 @@ func NewAdmin(c AdminConfig) http.Handler {
 	return http.NewCrossOriginProtection().Handler(mux)
 }
 
-// refuseCrossSite refuses what a page of another site has a browser ask for, such as by an
-// image whose address is a profile: taking one slows the node down.
+// refuseCrossSite refuses requests that another site's page causes, such as by an image whose
+// address is a profile. Taking a profile slows the node down.
 func refuseCrossSite(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if site := r.Header.Get("Sec-Fetch-Site"); site == "cross-site" || site == "same-site" {

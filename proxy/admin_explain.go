@@ -24,8 +24,7 @@ func (a *admin) explain(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// explanation is a decision, and how right the KV index has been about each
-// backend that it covers.
+// explanation is a decision, with the KV index's accuracy for each backend that it covers.
 type explanation struct {
 	router.Decision
 	CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`

@@ -159,9 +159,8 @@ func (e *apiError) event(s apiStyle, requestID string, before *responseScanner) 
 	}
 }
 
-// responseFailed is the event by which streams of the Responses API end in an error.
-// OpenAI's clients want the id that response.created had. Where there was no such event they
-// take none but an error.
+// responseFailed is the error event of the Responses API. OpenAI's clients require the id of
+// response.created. If that event never came, they need a top-level error member.
 func (e *apiError) responseFailed(before *responseScanner) []byte {
 	response := map[string]any{
 		"id": nil, "object": "response", "status": "failed",

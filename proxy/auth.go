@@ -115,8 +115,7 @@ func modelNotAllowed(model string) *apiError {
 // trustedKey marks the contexts of requests to a listener for trusted clients.
 type trustedKey struct{}
 
-// Trusted serves clients that the operator trusts as itself: they need no key, and
-// may steer engines. Everything else is as for any client.
+// Trusted returns the handler for trusted clients. They need no key and may steer engines.
 func (p *Proxy) Trusted() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), trustedKey{}, true)))

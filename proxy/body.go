@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// A request's body is held whole: it is named before it is sent, and it may be
-// sent again. Buffers are pooled by powers of two, the smallest of 4 KiB.
+// A request's body is held whole: it is hashed before it is sent, and it may be sent again. Buffers
+// are pooled by powers of two, the smallest of 4 KiB.
 const smallestBuffer = 12
 
 var bodyBuffers [40 - smallestBuffer]sync.Pool
@@ -189,7 +189,7 @@ func (c *uploadDeadline) arm() {
 	c.rc.SetReadDeadline(deadline) // a writer without deadlines is bounded by its server's
 }
 
-// stop lifts the deadline once the body is there: what follows is the watch for a client that leaves.
+// stop lifts the deadline after the body. The server's further reads only detect a disconnect.
 func (c *uploadDeadline) stop() { c.rc.SetReadDeadline(time.Time{}) }
 
 func uploadError(r *http.Request, err error) error {

@@ -7,8 +7,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// Steering is what is done with fields by which a client steers an engine past the
-// gateway. Trusted clients may use them all.
+// Steering configures the filter for fields that let a client bypass the gateway's routing. Trusted
+// clients are exempt.
 type Steering struct {
 	// Strip are the fields that are taken away, Refuse those for which a request is
 	// refused: names of top-level members, where a trailing * stands for any ending.
@@ -61,8 +61,8 @@ func (cl *caller) filterRules(c *client) *bodyfilter.Rules {
 	return &r
 }
 
-// acceptsCacheSalt reports whether engines take a cache_salt there, today's vLLM and SGLang all four of
-// these. Others refuse what they don't know, or leave it without effect.
+// acceptsCacheSalt reports whether vLLM and SGLang take a cache_salt at the endpoint. Elsewhere an
+// engine refuses or ignores it.
 func (e *endpoint) acceptsCacheSalt() bool {
 	return e.takesSalt || e.cbr == cbr.Chat || e.cbr == cbr.Completions || e.cbr == cbr.Responses || e.cbr == cbr.Messages
 }

@@ -115,8 +115,8 @@ func (c *client) answerJSON(v any) {
 	writeJSON(c.w, c.status, v)
 }
 
-// newWriter writes to the client. A client that takes nothing for a while is
-// cut off by a deadline that each write may move.
+// clientWriter writes to the client. A client that takes nothing for a while is cut off by a
+// deadline that each write may move.
 type clientWriter struct {
 	w     http.ResponseWriter
 	rc    *http.ResponseController

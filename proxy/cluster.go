@@ -52,7 +52,7 @@ type Member struct {
 	// LagMS is how long the last location that was learned here took until the node
 	// had it too.
 	LagMS float64 `json:"lag_ms"`
-	// Dirty says whether the node has missed news of ours and is being repaired.
+	// Dirty says whether the node has missed block map updates and is being repaired.
 	Dirty bool `json:"dirty"`
 	// Link is up or down, or self for this node.
 	Link  string  `json:"link"`

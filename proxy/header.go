@@ -40,8 +40,8 @@ const (
 	sglangPriority = "X-Override-Priority"
 )
 
-// dropUnderscores takes away headers that some engines' servers take for those with
-// hyphens, as nginx does: X_Gateway_Priority would be the client's own.
+// dropUnderscores removes headers with underscores, as nginx does. Some servers read them as
+// hyphens, so X_Gateway_Priority would bypass setPriority.
 func dropUnderscores(h http.Header) {
 	for name := range h {
 		if strings.Contains(name, "_") {
@@ -84,7 +84,7 @@ func (cl *caller) prepareHeader(c *client) {
 		delete(h, "X-Cache-Salt") // an engine that reads it must not prefer it to the tenant's
 	}
 	if c.endpoint.computes && !c.endpoint.custom {
-		h["Accept-Encoding"] = []string{"identity"} // what is compressed can't be read along
+		h["Accept-Encoding"] = []string{"identity"} // the scanner can't read compressed answers
 	}
 	if !cl.trusted {
 		dropUnderscores(h)

@@ -13,8 +13,8 @@ var waitingComment = []byte(": waiting\n\n")
 // while, so that a load balancer in between does not take the connection for dead. Comments
 // commit to no backend: a request whose answer has not begun can still move on.
 //
-// It writes from a goroutine of its own. From its start on, nothing else may touch the answer
-// or its header, but by write, after pause, or after stop.
+// It writes from a goroutine of its own. While it runs, write the response only through write, or
+// after pause or stop.
 type keepalive struct {
 	out      *clientWriter
 	interval time.Duration // without output, until a comment comes

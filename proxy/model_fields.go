@@ -12,8 +12,8 @@ import (
 // llama.cpp and TGI, which looks in parameters.
 var adapterFields = []string{"lora_path", "lora", "adapter_id"}
 
-// checkModelFields refuses, where the tenant may not use all models, a body that another
-// parser may read as one for another model, and an adapter that is not the tenant's.
+// checkModelFields guards a tenant's model list. It refuses a body in which another parser may find
+// another model, and adapters that are not on the list.
 func (cl *caller) checkModelFields(e *endpoint, body []byte) error {
 	if !cl.hasModelList() {
 		return nil
@@ -71,7 +71,7 @@ func (cl *caller) checkAdapter(value []byte) error {
 	} else if json.Unmarshal(value, &names) != nil {
 		return &apiError{
 			status: http.StatusForbidden, code: "model_not_allowed", param: "model",
-			message: "The request chooses adapters in a way that can't be held against the models of the key that was sent. Name the adapter as the model.",
+			message: "The request chooses adapters in a way that can't be checked against the models of the key that was sent. Name the adapter as the model.",
 		}
 	}
 	for _, name := range names {

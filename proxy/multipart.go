@@ -147,8 +147,7 @@ func (c *client) isForm() bool {
 	return (c.endpoint.form || c.endpoint.custom) && c.formBoundary() != ""
 }
 
-// identifyForm names a request by the field "model" of its form. The form passes as
-// it is.
+// identifyForm takes the request's model from the form field "model".
 func (r *routing) identifyForm(boundary string) error {
 	spans, clear := formFields(r.body.data, boundary, "model")
 	switch {

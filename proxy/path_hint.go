@@ -2,10 +2,10 @@ package proxy
 
 import "strings"
 
-// maxGuessed is the longest path, in bytes, for which the one that was meant is looked for.
+// maxGuessed is the longest path, in bytes, that suggestPath looks at.
 const maxGuessed = 256
 
-// pathHint says what to do about a path at which there is nothing.
+// pathHint is the advice in the error for an unknown path.
 func (c *activeConfig) pathHint(path string) string {
 	if meant := c.suggestPath(path); meant != "" {
 		return "Did you mean " + meant + "?"

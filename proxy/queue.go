@@ -11,7 +11,7 @@ import (
 	"kvca/router"
 )
 
-// pinSeparator stands between a model and the one backend of it that a pool is.
+// pinSeparator joins a model and a backend's ID into the name of a queue for that backend alone.
 const pinSeparator = "\n"
 
 // Room returns how many more requests a pool can take. known is false if there is no queue or no

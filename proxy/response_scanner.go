@@ -8,17 +8,15 @@ import (
 	"kvca/proxy/backend"
 )
 
-// Bounds on what is kept of an answer while it passes, in bytes: of a line of a stream that
-// is longer only the usage is read, of an unstreamed answer of an engine's own API only the
-// end.
+// Bounds on the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage.
+// Of a longer unstreamed answer of an engine's own API it reads only the end.
 const (
 	maxLine = 256 << 10
 	maxTail = 16 << 10
 )
 
-// responseScanner reads along in an answer, without delaying or changing it: whether the
-// engine reports an error inside it, whether it is complete, what the prompt cost,
-// and under which id the engine keeps it.
+// responseScanner inspects an answer as it passes, without delaying or changing it. It finds error
+// events, the first output, the end, the token counts, and the id of a stored response.
 type responseScanner struct {
 	style       apiStyle
 	events      bool // a stream of events, else one JSON value
@@ -202,7 +200,7 @@ func (w *responseScanner) scanData(b []byte) {
 	w.mergeUsage(parseUsage(b))
 }
 
-// meansFullQueue reports whether the data of an error event reports a full queue. It looks at the
+// meansFullQueue reports whether the data of an error event means a full queue. It looks at the
 // error object only, since response.failed repeats the request's instructions.
 func (w *responseScanner) meansFullQueue(b []byte) bool {
 	b = b[max(bytes.Index(b, []byte(`"error":`)), 0):]

@@ -139,7 +139,7 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	end, ok := resp.Body.(io.ReadWriteCloser)
 	if !ok || !strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
 		x.reportToBreaker(backend.BrokenConnection)
-		return x.upstreamError(&backend.Error{Backend: x.ticket.Backend.ID, Failure: backend.BrokenConnection, Err: errors.New("it switched to a protocol that nobody asked for")})
+		return x.upstreamError(&backend.Error{Backend: x.ticket.Backend.ID, Failure: backend.BrokenConnection, Err: errors.New("it switched to an unexpected protocol")})
 	}
 	x.p.metrics.sockets.Inc()
 	defer x.p.metrics.sockets.Dec()

@@ -32,12 +32,12 @@ type socketTunnel struct {
 // socketSet are those that are open.
 type socketSet struct {
 	mu     sync.Mutex
-	taken  int // places, of open ones and of those that are being opened
+	taken  int // slots of open WebSockets and of handshakes
 	open   map[*socketTunnel]struct{}
 	closed bool // no more are opened
 }
 
-// acquireSlot takes a place, or returns false where most are taken.
+// acquireSlot takes a slot, or returns false at the limit.
 func (s *socketSet) acquireSlot(most int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -195,14 +195,6 @@ func (w *timedWriter) Write(b []byte) (int, error) {
 	return w.Conn.Write(b)
 }
 
-// CloseWrite ends the gateway's half of the client's connection.
-func (w *timedWriter) CloseWrite() error {
-	if half, ok := w.Conn.(interface{ CloseWrite() error }); ok {
-		return half.CloseWrite()
-	}
-	return errors.ErrUnsupported
-}
-
 // backendWriter cuts off a backend that takes nothing for a while: a client that has left
 // is not noticed while what it sent waits.
 type backendWriter struct {
@@ -222,4 +214,12 @@ func (b *backendWriter) CloseWrite() error {
 		return half.CloseWrite()
 	}
 	return b.Close()
+}
+
+// CloseWrite ends the gateway's half of the client's connection.
+func (w *timedWriter) CloseWrite() error {
+	if half, ok := w.Conn.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return errors.ErrUnsupported
 }

@@ -238,7 +238,7 @@ func (b *Backend) ReportMissingModel(model string) {
 	b.engine.models = slices.Delete(slices.Clone(b.engine.models), at, at+1)
 	b.mu.Unlock()
 	b.pool.updateModels(b)
-	b.pool.log.Info("backend has a model no more", "backend", b.config.ID, "model", model)
+	b.pool.log.Info("backend no longer serves a model", "backend", b.config.ID, "model", model)
 	b.relist.Store(true)
 	b.probeNow()
 }

@@ -33,15 +33,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		tokens:     seconds("kvca_index_tokens_seconds", "Time that a request waited for its tokens.", 5e-5),
-		lookup:     seconds("kvca_index_lookup_seconds", "Time to look a prompt up in the precise index, hashing included.", 2e-6),
+		lookup:     seconds("kvca_index_lookup_seconds", "Time to look a prompt up in the KV index, hashing included.", 2e-6),
 		sources:    vec("kvca_index_tokens_total", "Requests whose tokens were found, by how.", "source"),
-		predicted:  vec("kvca_index_predicted_tokens_total", "Cached tokens that the precise index predicted, of answers that report them.", "backend"),
+		predicted:  vec("kvca_index_predicted_tokens_total", "Cached tokens that the KV index predicted, of answers that report them.", "backend"),
 		reported:   vec("kvca_index_reported_tokens_total", "Cached tokens that engines reported of the same answers.", "backend"),
 		wrong:      vec("kvca_index_wrong_total", "Predictions that were off by a block or more: the engine reported less, and was corrected, or more.", "backend", "reported"),
 		lengths:    f.NewCounter(prometheus.CounterOpts{Name: "kvca_index_length_mismatch_total", Help: "Prompts that the engine counted other tokens of than were looked up."}),
 		distrusted: f.NewCounter(prometheus.CounterOpts{Name: "kvca_index_distrusted_total", Help: "Times that a model was left to the block map since predictions did not come true."}),
 	}
-	m.fallbacks = vec("kvca_index_fallback_total", "Requests for models with a precise index that were decided by the block map or by load, by why.", "reason")
+	m.fallbacks = vec("kvca_index_fallback_total", "Requests for models with a KV index that were decided by the block map or by load, by reason.", "reason")
 	for _, reason := range append([]string{noSource, privateKey, distrusted}, tokens.Reasons[:]...) {
 		m.fallbacks.WithLabelValues(reason)
 	}
@@ -55,15 +55,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 // itself. The cluster counts the others.
 func (c *Client) registerState(reg prometheus.Registerer) error {
 	size := collect.One(c.cfg.Index.Stats)
-	size.Gauge("kvca_index_entries", "Entries of the precise index: blocks, once for each source that holds them.",
+	size.Gauge("kvca_index_entries", "Entries of the KV index: blocks, once for each source that holds them.",
 		func(s kvindex.Stats) float64 { return float64(s.Entries) })
-	size.Gauge("kvca_index_blocks", "Distinct blocks in the precise index.",
+	size.Gauge("kvca_index_blocks", "Distinct blocks in the KV index.",
 		func(s kvindex.Stats) float64 { return float64(s.Blocks) })
-	size.Gauge("kvca_index_bytes", "Memory that the precise index takes.",
+	size.Gauge("kvca_index_bytes", "Memory that the KV index takes.",
 		func(s kvindex.Stats) float64 { return float64(s.Bytes) })
-	size.Gauge("kvca_index_max_bytes", "Bound on the memory of the precise index.",
+	size.Gauge("kvca_index_max_bytes", "Bound on the memory of the KV index.",
 		func(s kvindex.Stats) float64 { return float64(s.MaxBytes) })
-	size.Counter("kvca_index_dropped_total", "Blocks that the precise index had no room for.",
+	size.Counter("kvca_index_dropped_total", "Blocks that the KV index had no room for.",
 		func(s kvindex.Stats) float64 { return float64(s.Dropped) })
 
 	own := func() []Source {

@@ -38,7 +38,7 @@ type Config struct {
 func (c Config) Validate() error {
 	var faults []error
 	if c.MaxBytes < MinBytes || c.MaxBytes > MaxBytes {
-		faults = append(faults, fmt.Errorf("precise index: MaxBytes is %d, want %d to %d", c.MaxBytes, int64(MinBytes), int64(MaxBytes)))
+		faults = append(faults, fmt.Errorf("KV index: MaxBytes is %d, want %d to %d", c.MaxBytes, int64(MinBytes), int64(MaxBytes)))
 	}
 	return errors.Join(faults...)
 }

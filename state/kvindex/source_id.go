@@ -14,7 +14,7 @@ type sourceIDs struct {
 }
 
 // errNumbers is what Open says where every number is in use.
-var errNumbers = errors.New("precise index: open source: 65535 sources are open already; close those of backends that are gone")
+var errNumbers = errors.New("KV index: open source: 65535 sources are open already; close those of backends that are gone")
 
 // assign gives s the lowest free number, so that groups are dense. Index.mu is held.
 func (n *sourceIDs) assign(s *Source) (sourceID, bool) {

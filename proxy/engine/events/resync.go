@@ -51,7 +51,7 @@ func (g *subscription) resyncPartial(now time.Time, room func() bool) bool {
 		if !f.replay || !f.source.Stats().Partial || f.Status().State != "live" || !room() || !f.backoff.due(now) {
 			continue
 		}
-		g.reader.cfg.Logger.Info("the index has room again: all is asked for", "backend", g.backend.ID, "rank", f.rank)
+		g.reader.cfg.Logger.Info("the KV index has room again: requesting a full replay", "backend", g.backend.ID, "rank", f.rank)
 		f.Resync()
 		return true
 	}

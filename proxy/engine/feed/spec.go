@@ -71,7 +71,7 @@ func (s *Spec) checkReplay() error {
 	case s.Replay == s.Endpoint:
 		return fmt.Errorf("%q is the event endpoint: want the engine's replay_endpoint, a socket of its own", s.Replay)
 	case isWildcard(s.Replay):
-		return fmt.Errorf("%q: nobody can connect to a wildcard: want the engine's host in its place", s.Replay)
+		return fmt.Errorf("%q: can't connect to a wildcard: want the engine's host in its place", s.Replay)
 	}
 	return checkEndpoint(s.Replay, false)
 }
@@ -79,7 +79,7 @@ func (s *Spec) checkReplay() error {
 // checkEndpoint finds what no socket could use.
 func checkEndpoint(endpoint string, bind bool) error {
 	if !bind && isWildcard(endpoint) {
-		return fmt.Errorf("%q: nobody can connect to a wildcard: want the engine's host in its place, or bind:%s for an engine that connects here", endpoint, endpoint)
+		return fmt.Errorf("%q: can't connect to a wildcard: want the engine's host in its place, or bind:%s for an engine that connects here", endpoint, endpoint)
 	}
 	_, _, err := zmtp.Address(endpoint, bind)
 	if err != nil {

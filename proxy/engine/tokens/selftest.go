@@ -104,7 +104,7 @@ func (m *model) applyTrials(trials [chatMethods]*trial, reference method, retry 
 		case t.err != nil:
 			s.setProblem(t.err.Error())
 		case reference == chatMethods: // a local method, with nothing to hold it against
-			s.setProblem("no engine to hold it against" + t.skipped)
+			s.setProblem("no engine to compare it with" + t.skipped)
 		default:
 			problem, compared := t.compare(trials[reference])
 			s.applyTrial(method(w), t, problem, compared == 0 || method(w) == methodLocal && compared < reference.probesAnswered(trials))
