@@ -392,3 +392,17 @@ func TestARealtimeAddressNamesOneModel(t *testing.T) {
 		t.Errorf("%d requests reached the backend", n)
 	}
 }
+
+func TestATenantsSaltCoversBatchesAndReplacesTheHeader(t *testing.T) {
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"a": {Name: "a", CacheSalt: "ours"}} }))
+	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		fmt.Fprintf(w, "%s %s", body, r.Header.Get("X-Cache-Salt"))
+	})
+	for _, path := range []string{"/v1/chat/completions/batch", "/v1/messages"} {
+		got := g.expect(200, path, chat("hi"), "Authorization", "Bearer a", "X-Cache-Salt", "theirs")
+		if !strings.Contains(got, `"cache_salt":"ours"`) || strings.Contains(got, "theirs") {
+			t.Errorf("%s: the engine got %s", path, got)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package tokens
 import (
 	"bytes"
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"kvca/state/cbr"
@@ -98,5 +99,12 @@ func BenchmarkTokenizeBody(b *testing.B) {
 		if _, err := tokenizeBody(cbr.Chat, body.Bytes()); err != nil {
 			b.Fatal(err)
 		}
+	}
+}
+
+func TestTokenizerGetsWhatSGLangsTemplatesRead(t *testing.T) {
+	const members = `"messages":[],"thinking":{"type":"enabled"},"reasoning":{"effort":"low"},"task":"t","response_format":{"type":"text"}`
+	if got, err := tokenizeBody(cbr.Chat, []byte(`{"seed":1,`+members+`}`)); err != nil || !strings.HasPrefix(string(got), "{"+members) {
+		t.Errorf("got %s, %v", got, err)
 	}
 }
