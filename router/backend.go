@@ -54,7 +54,8 @@ type Backend struct {
 	_  [128 - 104]byte // whole cache lines, so that none is shared
 }
 
-func newBackend(id string, slot state.Slot) *Backend {
+// NewBackend makes the facts of a backend that is starting. Router.Add also registers them.
+func NewBackend(id string, slot state.Slot) *Backend {
 	b := &Backend{ID: id, Slot: slot, queue: new(engineQueue)}
 	b.SetStanding(Starting)
 	b.SetSpeed(1)

@@ -21,7 +21,7 @@ func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
 		"long prompts":      {readings{{30, 0}, {2, 5}, {2, 5}}, 0},
 		"set up anew":       {append(readings{{30, 0}}, slices.Repeat(readings{{2, 5}}, fewerSlotsReadings)...), 2},
 	} {
-		b := newBackend("a", 0)
+		b := NewBackend("a", 0)
 		for _, r := range c.readings {
 			b.SetQueue(r[0], r[1])
 		}

@@ -49,7 +49,7 @@ func (r *Router) Add(id string) (*Backend, error) {
 	r.loads.Reset(s)
 	r.locations.Void(s)
 	r.locations.SetMirror(s, 0)
-	return newBackend(id, s), nil
+	return NewBackend(id, s), nil
 }
 
 // Remove forgets a backend: its locations are void and its slot is free. Tickets

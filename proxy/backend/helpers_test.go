@@ -42,10 +42,8 @@ func newFakeSlots() *fakeSlots {
 func (s *fakeSlots) Add(id string) (*router.Backend, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b := &router.Backend{ID: id, Slot: s.next}
+	b := router.NewBackend(id, s.next)
 	s.next++
-	b.SetStanding(router.Starting)
-	b.SetSpeed(1)
 	return b, nil
 }
 
