@@ -192,3 +192,16 @@ func TestOllamasOtherPaths(t *testing.T) {
 		t.Errorf("of several models none was named: code %s", code)
 	}
 }
+
+func TestTheRootAnswersClientsThatLookForAServer(t *testing.T) {
+	g := newRig(t, 1)
+	for _, ask := range []func(string) (*http.Response, error){g.client.Client().Head, g.client.Client().Get} {
+		resp, err := ask(g.client.URL + "/")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if read(t, resp); resp.StatusCode != http.StatusOK {
+			t.Errorf("%s /: status %d", resp.Request.Method, resp.StatusCode)
+		}
+	}
+}

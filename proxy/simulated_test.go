@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -189,6 +190,10 @@ func TestBlocksOfASourceThatIsDownAreNotListed(t *testing.T) {
 	}
 	if g.getJSON("/internal/kv-index", &page); page.Status != "lost" || len(page.Blocks) > 0 {
 		t.Errorf("got %+v, want the status lost and no blocks", page)
+	}
+	var status struct{ Index kvlookup.Status }
+	if g.getJSON("/cluster/status", &status); !slices.Equal(status.Index.Lost, []string{"m"}) {
+		t.Errorf("lost models: %v, want m", status.Index.Lost)
 	}
 }
 

@@ -84,17 +84,16 @@ func (c *Client) Status() Status {
 	}
 	s.Distrusted = append(s.Distrusted, c.accuracy.banned(c.cfg.Now())...)
 	slices.Sort(s.Distrusted)
-	if s.Lost = append(s.Lost, c.coverage.missing(c.cfg.Now(), c.coveredModels())...); len(s.Lost) > 0 {
+	s.Lost = append(s.Lost, c.coverage.missing(c.cfg.Now(), c.coveredModels())...)
+	disconnected := c.disconnectedModels(s.Sources)
+	if s.Lost = append(s.Lost, disconnected...); len(s.Lost) > 0 {
 		slices.Sort(s.Lost)
 		s.Status = "lost"
 	}
-	if covered(c.cfg.Pool.All()) {
+	if covered(c.cfg.Pool.All()) && len(disconnected) == 0 {
 		s.Status = "learning"
-		if slices.ContainsFunc(s.Sources, func(s Source) bool { return s.Batches > 0 && s.State == "connecting" }) {
-			s.Status = "lost" // events came, and their socket has closed
-		}
 	}
-	if slices.ContainsFunc(c.cfg.Pool.All(), func(b *router.Backend) bool { return c.cfg.Index.HasLiveSource(b.Slot) }) {
+	if c.anyLive(c.cfg.Pool.All()) {
 		s.Status = "live"
 	}
 	return s
@@ -108,4 +107,20 @@ func (c *Client) coveredModels() []string {
 		}
 	}
 	return models
+}
+
+// disconnectedModels lists the models without a live source whose engines did send events before.
+func (c *Client) disconnectedModels(sources []Source) []string {
+	closed := make(map[string]bool)
+	for _, s := range sources {
+		closed[s.Backend] = closed[s.Backend] || s.Batches > 0 && s.State == "connecting"
+	}
+	return slices.DeleteFunc(c.coveredModels(), func(model string) bool {
+		backends, _ := c.cfg.Pool.Model(model)
+		return c.anyLive(backends) || !slices.ContainsFunc(backends, func(b *router.Backend) bool { return closed[b.ID] })
+	})
+}
+
+func (c *Client) anyLive(backends []*router.Backend) bool {
+	return slices.ContainsFunc(backends, func(b *router.Backend) bool { return c.cfg.Index.HasLiveSource(b.Slot) })
 }

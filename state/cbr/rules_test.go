@@ -52,7 +52,7 @@ func TestAllOtherFieldsAreIn(t *testing.T) {
 func TestEnginesOwnNamesAreLeftOutAtTheirEndpointsOnly(t *testing.T) {
 	for ep, names := range map[Endpoint]string{
 		OllamaChat: "options keep_alive format", OllamaGenerate: "options keep_alive format",
-		Generate: "parameters sampling_params", Complete: "n_predict cache_prompt id_slot dry_base mirostat_tau t_max_predict_ms",
+		Generate: "parameters sampling_params", Complete: "n_predict cache_prompt id_slot adaptive_target dry_base mirostat_tau t_max_predict_ms",
 	} {
 		for _, name := range strings.Fields(names) {
 			wantSame(t, ep, chatWith(""), chatWith(`,"`+name+`":{"a":1}`))
