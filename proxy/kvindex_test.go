@@ -137,7 +137,7 @@ func TestTheLossOfAnIndexIsSaid(t *testing.T) {
 	if why := resp.Header.Get("X-KVCA-Fallback"); why != "no_source" {
 		t.Errorf("fallback %q, want %q", why, "no_source")
 	}
-	var s clusterStatus
+	var s Status
 	g.getJSON("/cluster/status", &s)
 	if s.Index.Status != "lost" || len(s.Index.Lost) != 1 || s.Index.Lost[0] != "m" {
 		t.Errorf("status of the index: %+v, want the model m to be lost", s.Index)

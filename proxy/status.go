@@ -7,16 +7,16 @@ import (
 	"kvca/proxy/kvlookup"
 )
 
-// clusterStatus is the answer of /cluster/status; its names are part of the
+// Status is the answer of /cluster/status; its names are part of the
 // interface that scripts rely on.
-type clusterStatus struct {
+type Status struct {
 	Node          string           `json:"node"`
 	Cluster       string           `json:"cluster"`
 	Version       string           `json:"version"`
 	Ready         bool             `json:"ready"`
 	InFlight      int64            `json:"in_flight"`
 	Members       []Member         `json:"members"`
-	Backends      []backendStatus  `json:"backends"`
+	Backends      []BackendStatus  `json:"backends"`
 	BlockMap      blockMapStatus   `json:"block_map"`
 	Index         kvlookup.Status  `json:"index"`
 	Reservations  reservations     `json:"reservations"`
@@ -57,7 +57,7 @@ type queueStatus struct {
 // maxListedLimits bounds the tenants that status lists.
 const maxListedLimits = 1000
 
-type backendStatus struct {
+type BackendStatus struct {
 	backend.Status
 	Owner string `json:"owner"`
 	// Generation is the cluster's: restarts that any node has seen.
@@ -94,7 +94,7 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 	if cluster.Divergence == nil {
 		cluster.Divergence = map[string]int64{}
 	}
-	writeJSON(w, http.StatusOK, clusterStatus{
+	writeJSON(w, http.StatusOK, Status{
 		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: ready, InFlight: a.Proxy.InFlight(),
 		Members:  cluster.Members,
 		Backends: a.backendStatus(&cluster),
@@ -110,15 +110,15 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 	})
 }
 
-func (a *admin) backendStatus(cluster *ClusterStatus) []backendStatus {
+func (a *admin) backendStatus(cluster *ClusterStatus) []BackendStatus {
 	blockSize := int64(a.Proxy.router.BlockSize())
 	novelOf := make(map[string]int64)
 	for _, b := range a.pool.All() {
 		novelOf[b.ID] = a.Ledger.Load(b.Slot).Novel
 	}
-	list := []backendStatus{}
+	list := []BackendStatus{}
 	for _, s := range a.pool.Status() {
-		b := backendStatus{
+		b := BackendStatus{
 			Status: s, Owner: cluster.Owner(s.ID), Generation: s.Generation,
 			NovelBlocks: (novelOf[s.ID] + blockSize - 1) / blockSize, Peers: cluster.Health[s.ID],
 		}

@@ -75,7 +75,7 @@ func degradedAt(ctx context.Context, list []*testbed.Node) (sum int64, err error
 		return 0, err
 	}
 	for _, s := range all {
-		sum += s.Reservations.Degraded
+		sum += int64(s.Reservations.Degraded)
 	}
 	return sum, nil
 }

@@ -113,7 +113,7 @@ func locationsAt(ctx context.Context, list []*testbed.Node) ([]int, error) {
 	}
 	counts := make([]int, len(all))
 	for i, s := range all {
-		counts[i] = int(s.BlockMap.Locations)
+		counts[i] = s.BlockMap.Locations
 	}
 	return counts, nil
 }

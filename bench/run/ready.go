@@ -78,7 +78,7 @@ func (f *filling) fill(ctx context.Context, r *rig, c *testbed.Cluster) error {
 	}
 	r.Printf("%d prompts of %d bytes at %d nodes in %.1f s, maps the same %.1f s later: %d locations\n\n", res.OK, f.bytes, len(c.Nodes),
 		time.Since(began).Seconds()-took.Seconds(), took.Seconds(), status.BlockMap.Locations)
-	if status.BlockMap.Locations < f.locations {
+	if int64(status.BlockMap.Locations) < f.locations {
 		return fmt.Errorf("%d locations were learned, want %d", status.BlockMap.Locations, f.locations)
 	}
 	return nil

@@ -107,7 +107,7 @@ func (r *Drill) reunite(ctx context.Context, p *Parted) (err error) {
 	}
 	s, err := all[0].Status(ctx)
 	if err == nil {
-		p.Locations = s.BlockMap.Locations
+		p.Locations = int64(s.BlockMap.Locations)
 	}
 	return err
 }

@@ -8,6 +8,7 @@ import (
 
 	"kvca/bench/load"
 	"kvca/bench/testbed"
+	"kvca/proxy"
 )
 
 // Rolled is what was seen of a rolling restart.
@@ -82,7 +83,7 @@ func (r *Drill) rollBackend(ctx context.Context, e *Engine, rolled *Rolled) erro
 	if err := n.DrainBackend(ctx, e.ID, true); err != nil {
 		return err
 	}
-	took, err := r.await(ctx, "no node has a request on "+e.ID, r.each(func(b testbed.Backend) error {
+	took, err := r.await(ctx, "no node has a request on "+e.ID, r.each(func(b proxy.BackendStatus) error {
 		if b.ID == e.ID && (b.Health != "draining" || b.Active > 0) {
 			return fmt.Errorf("%s is %s with %d active", b.ID, b.Health, b.Active)
 		}
@@ -99,7 +100,7 @@ func (r *Drill) rollBackend(ctx context.Context, e *Engine, rolled *Rolled) erro
 	if err := n.DrainBackend(ctx, e.ID, false); err != nil {
 		return err
 	}
-	took, err = r.await(ctx, e.ID+" is healthy", r.each(func(b testbed.Backend) error {
+	took, err = r.await(ctx, e.ID+" is healthy", r.each(func(b proxy.BackendStatus) error {
 		if b.ID == e.ID && b.Health != "healthy" {
 			return fmt.Errorf("%s is %s", b.ID, b.Health)
 		}
@@ -110,7 +111,7 @@ func (r *Drill) rollBackend(ctx context.Context, e *Engine, rolled *Rolled) erro
 }
 
 // each looks at every backend as every node sees it.
-func (r *Drill) each(look func(testbed.Backend) error) check {
+func (r *Drill) each(look func(proxy.BackendStatus) error) check {
 	return func(ctx context.Context) error {
 		statuses, err := testbed.Statuses(ctx, r.Cluster.Nodes)
 		if err != nil {

@@ -8,59 +8,12 @@ import (
 	"os/exec"
 	"strings"
 	"time"
+
+	"kvca/proxy"
 )
 
-// Status is what is used of kvca's /cluster/status.
-type Status struct {
-	Node         string    `json:"node"`
-	Ready        bool      `json:"ready"`
-	Members      []Member  `json:"members"`
-	Backends     []Backend `json:"backends"`
-	BlockMap     BlockMap  `json:"block_map"`
-	Reservations struct {
-		Held     int64 `json:"held"`
-		Granted  int64 `json:"granted"`
-		Refused  int64 `json:"refused"`
-		Degraded int64 `json:"degraded"`
-	} `json:"reservations"`
-	// Limits are the limits in use, and which node hands each out.
-	Limits []struct {
-		Tenant string `json:"tenant"`
-		Owner  string `json:"owner"`
-	} `json:"limits"`
-	// Divergence is how many entries of the block map a peer has other than this
-	// node, by its name.
-	Divergence map[string]int64 `json:"divergence"`
-}
-
-// Member is a node as this node sees it.
-type Member struct {
-	Name  string `json:"name"`
-	State string `json:"state"`
-	Ready bool   `json:"ready"`
-	Dirty bool   `json:"dirty"`
-	Link  string `json:"link"`
-}
-
-// Backend is a backend as this node sees it; its load is that of all nodes.
-type Backend struct {
-	ID          string `json:"id"`
-	Health      string `json:"health"`
-	Owner       string `json:"owner"`
-	Active      int64  `json:"active"`
-	NovelBlocks int64  `json:"novel_blocks"`
-}
-
-// BlockMap is how much a node knows.
-type BlockMap struct {
-	Blocks    int64 `json:"blocks"`
-	Locations int64 `json:"locations"`
-	Tentative int64 `json:"tentative"`
-	Bytes     int64 `json:"bytes"`
-	MaxBytes  int64 `json:"max_bytes"`
-	Expired   int64 `json:"expired"`
-	Evicted   int64 `json:"evicted"`
-}
+// Status is the answer of /cluster/status.
+type Status proxy.Status
 
 // Load says what load is left, "" for none.
 func (s *Status) Load() string {

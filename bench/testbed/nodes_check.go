@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"kvca/bench/load"
+	"kvca/proxy"
 )
 
 // Statuses asks several nodes at the same time how they are.
@@ -39,7 +40,7 @@ func each(ctx context.Context, list []*Node, check func(n *Node, s *Status) erro
 // is another, linked.
 func Whole(ctx context.Context, list []*Node) error {
 	return each(ctx, list, func(n *Node, s *Status) error {
-		seen := map[string]Member{}
+		seen := map[string]proxy.Member{}
 		for _, m := range s.Members {
 			seen[m.Name] = m
 		}
@@ -81,7 +82,7 @@ func Exact(ctx context.Context, list []*Node, fleet func(context.Context) (load.
 		if err != nil {
 			return err
 		}
-		views := map[string]Backend{}
+		views := map[string]proxy.BackendStatus{}
 		for _, b := range s.Backends {
 			views[b.ID] = b
 		}
@@ -107,7 +108,7 @@ func AtRest(ctx context.Context, list []*Node) error {
 
 // SameMaps finds fault where two nodes' block maps differ.
 func SameMaps(ctx context.Context, list []*Node) error {
-	first := int64(-1)
+	first := -1
 	return each(ctx, list, func(n *Node, s *Status) error {
 		if first < 0 {
 			first = s.BlockMap.Locations

@@ -12,6 +12,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"kvca/proxy"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
 )
@@ -142,11 +143,11 @@ func waitUntilIdle(ctx context.Context, admin adminClient, id string) error {
 		case err != nil:
 			return err
 		default:
-			b := s.backend(id)
+			b := findBackend(s, id)
 			if b == nil {
 				return fmt.Errorf("%s was removed during the wait", id)
 			}
-			if left = b.Active; left == 0 && b.drainedEverywhere() {
+			if left = b.Active; left == 0 && drainedEverywhere(b) {
 				idle++
 			} else {
 				idle = 0
@@ -164,7 +165,7 @@ func waitUntilIdle(ctx context.Context, admin adminClient, id string) error {
 	return nil
 }
 
-func (s *clusterStatus) backend(id string) *backendStatus {
+func findBackend(s *proxy.Status, id string) *proxy.BackendStatus {
 	for i := range s.Backends {
 		if s.Backends[i].ID == id {
 			return &s.Backends[i]
@@ -174,7 +175,7 @@ func (s *clusterStatus) backend(id string) *backendStatus {
 }
 
 // drainedEverywhere reports whether all peers see the backend as draining.
-func (b *backendStatus) drainedEverywhere() bool {
+func drainedEverywhere(b *proxy.BackendStatus) bool {
 	for _, health := range b.Peers {
 		if health != "draining" {
 			return false

@@ -14,7 +14,7 @@ func TestBackendsAreChangedByCommand(t *testing.T) {
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}})
 	at := []string{"--admin", r.AdminURL()}
 	health := func(id string) string {
-		if b := r.status(t).backend(id); b != nil {
+		if b := findBackend(r.status(t), id); b != nil {
 			return b.Health
 		}
 		return "none"

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/proxy"
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 )
@@ -60,7 +61,7 @@ func (r *running) eventually(t *testing.T, what string, is func() bool) {
 	}
 }
 
-func (r *running) status(t *testing.T) *clusterStatus {
+func (r *running) status(t *testing.T) *proxy.Status {
 	t.Helper()
 	s, _, err := fetchStatus(t.Context(), adminClient{base: r.AdminURL()})
 	if err != nil {
@@ -70,10 +71,10 @@ func (r *running) status(t *testing.T) *clusterStatus {
 }
 
 // backend is a backend's status, nil where the node does not know it.
-func (r *running) backend(t *testing.T, id string) *backendStatus {
+func (r *running) backend(t *testing.T, id string) *proxy.BackendStatus {
 	t.Helper()
 	all := r.status(t).Backends
-	if i := slices.IndexFunc(all, func(b backendStatus) bool { return b.ID == id }); i >= 0 {
+	if i := slices.IndexFunc(all, func(b proxy.BackendStatus) bool { return b.ID == id }); i >= 0 {
 		return &all[i]
 	}
 	return nil
@@ -85,7 +86,7 @@ func TestNodesFindEachOtherAndAgreeOnOwners(t *testing.T) {
 	owned := 0
 	for _, r := range nodes {
 		r.eventually(t, "told every version", func() bool {
-			return !slices.ContainsFunc(r.status(t).Members, func(m memberStatus) bool { return m.Version == "" })
+			return !slices.ContainsFunc(r.status(t).Members, func(m proxy.Member) bool { return m.Version == "" })
 		})
 		s := r.status(t)
 		if !s.Ready || len(s.Members) != 3 || len(s.Backends) != 2 || s.Members[0].Name != r.Name() || s.Members[0].Link != "self" {
@@ -191,8 +192,8 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 	for _, r := range nodes[:2] {
 		r.eventually(t, "told of the goodbye", func() bool {
 			s := r.status(t)
-			gone := slices.ContainsFunc(s.Members, func(m memberStatus) bool { return m.Name == "gw-2" && m.State == "left" })
-			kept := !slices.ContainsFunc(s.Backends, func(b backendStatus) bool { return b.Owner == "gw-2" })
+			gone := slices.ContainsFunc(s.Members, func(m proxy.Member) bool { return m.Name == "gw-2" && m.State == "left" })
+			kept := !slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.Owner == "gw-2" })
 			return gone && kept
 		})
 	}

@@ -7,13 +7,16 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"kvca/proxy"
+	"kvca/proxy/dashboard"
 )
 
 // statusScreen is one frame of `status --watch`.
 type statusScreen struct {
-	status        *clusterStatus
-	traffic       *traffic // nil: unknown
-	fault         error    // why there is no status
+	status        *proxy.Status
+	traffic       *dashboard.Minute // nil: unknown
+	fault         error             // why there is no status
 	at            time.Time
 	width, height int
 }
@@ -64,7 +67,7 @@ func (p *statusScreen) node() []string {
 	}
 	lines := []string{fmt.Sprintf("%s of %s, %s, %s, %d of %d members alive", s.Node, s.Cluster, s.Version, state, alive, len(s.Members))}
 	if p.traffic != nil {
-		lines = append(lines, p.traffic.lines()...)
+		lines = append(lines, trafficLines(p.traffic)...)
 	}
 	line := fmt.Sprintf("block map %d locations, %.1f of %.1f MiB; reservations %d held, %d granted, %d refused, %d degraded",
 		m.Locations, mebibytes(m.Bytes), mebibytes(m.MaxBytes), r.Held, r.Granted, r.Refused, r.Degraded)
@@ -77,30 +80,30 @@ func (p *statusScreen) node() []string {
 func (p *statusScreen) members() []string {
 	rows := make([]string, 0, len(p.status.Members))
 	for i := range p.status.Members {
-		rows = append(rows, p.status.Members[i].row(p.status.Divergence))
+		rows = append(rows, memberRow(&p.status.Members[i], p.status.Divergence))
 	}
 	return rows
 }
 
 // backends returns the backends' rows: problems first, then by load.
 func (p *statusScreen) backends() []string {
-	list := make([]*backendStatus, 0, len(p.status.Backends))
+	list := make([]*proxy.BackendStatus, 0, len(p.status.Backends))
 	for i := range p.status.Backends {
 		list = append(list, &p.status.Backends[i])
 	}
-	slices.SortFunc(list, func(a, b *backendStatus) int {
-		return cmp.Or(cmp.Compare(a.order(), b.order()), cmp.Compare(b.Active, a.Active),
+	slices.SortFunc(list, func(a, b *proxy.BackendStatus) int {
+		return cmp.Or(cmp.Compare(healthOrder(a), healthOrder(b)), cmp.Compare(b.Active, a.Active),
 			cmp.Compare(b.NovelBlocks, a.NovelBlocks), cmp.Compare(a.ID, b.ID))
 	})
 	rows := make([]string, 0, len(list))
 	for _, b := range list {
-		rows = append(rows, b.row())
+		rows = append(rows, backendRow(b))
 	}
 	return rows
 }
 
-// order is 0 for a backend that something is wrong with, else 1.
-func (b *backendStatus) order() int {
+// healthOrder is 0 for a backend that something is wrong with, else 1.
+func healthOrder(b *proxy.BackendStatus) int {
 	if b.Health != "healthy" || b.Standing == "broken" {
 		return 0
 	}
@@ -109,7 +112,7 @@ func (b *backendStatus) order() int {
 
 // notes returns the first few problems, for display below the tables.
 func (p *statusScreen) notes() []string {
-	notes := p.status.problems()
+	notes := backendProblems(p.status)
 	for _, m := range p.status.Members {
 		if m.Differs != "" {
 			notes = append(notes, m.Name+" has other settings: "+m.Differs)

@@ -8,17 +8,21 @@ import (
 	"testing"
 	"time"
 	"unicode/utf8"
+
+	"kvca/proxy"
+	"kvca/proxy/backend"
+	"kvca/proxy/dashboard"
 )
 
 // busy is a picture of a cluster with so many members and backends.
 func busy(members, backends int) *statusScreen {
-	s := &clusterStatus{Node: "gw-1", Cluster: "kvca", Version: "1.2.3", Ready: true, Divergence: map[string]int64{}}
+	s := &proxy.Status{Node: "gw-1", Cluster: "kvca", Version: "1.2.3", Ready: true, Divergence: map[string]int64{}}
 	s.BlockMap.MaxBytes = 96 << 20
 	for i := range members {
-		s.Members = append(s.Members, memberStatus{Name: fmt.Sprintf("gw-%d", i+1), State: "alive", Ready: true, Link: "up", Address: fmt.Sprintf("10.0.0.%d:7946", i+1)})
+		s.Members = append(s.Members, proxy.Member{Name: fmt.Sprintf("gw-%d", i+1), State: "alive", Ready: true, Link: "up", Address: fmt.Sprintf("10.0.0.%d:7946", i+1)})
 	}
 	for i := range backends {
-		s.Backends = append(s.Backends, backendStatus{ID: fmt.Sprintf("gpu-%d", i+1), Health: "healthy", Active: int64(i), Models: []string{"m"}, Owner: "gw-1"})
+		s.Backends = append(s.Backends, proxy.BackendStatus{Status: backend.Status{ID: fmt.Sprintf("gpu-%d", i+1), Health: "healthy", Active: int64(i), Models: []string{"m"}}, Owner: "gw-1"})
 	}
 	if backends > 0 {
 		s.Backends[0].Health, s.Backends[0].LastError = "unhealthy", "health check answered 404"
@@ -26,7 +30,7 @@ func busy(members, backends int) *statusScreen {
 	p50, p90 := 61.0, 138.0
 	return &statusScreen{
 		status: s, width: 120, height: 24, at: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
-		traffic: &traffic{Over: 60, Requests: 2670, Errors: 6, PromptTokens: 1000, CachedTokens: 794, OutputTokens: 60000, P50: &p50, P90: &p90, InFlight: 12},
+		traffic: &dashboard.Minute{Over: 60, Traffic: dashboard.Traffic{Requests: 2670, Errors: 6, PromptTokens: 1000, CachedTokens: 794, OutputTokens: 60000, P50: &p50, P90: &p90, InFlight: 12}},
 	}
 }
 
@@ -82,13 +86,13 @@ func TestTrafficIsShownWhereTheNodeTellsIt(t *testing.T) {
 	}
 	const want = "44.5 requests/s, 0.0 errors/s, 0.5 refused/s, 3 in flight, 1 waiting\n" +
 		"10 tokens/s out, 79.4 % of prompt tokens cached, first byte p50 61 ms, p90 138 ms"
-	if text := strings.Join(got.lines(), "\n"); text != want {
+	if text := strings.Join(trafficLines(got), "\n"); text != want {
 		t.Errorf("%s\nwant %s", text, want)
 	}
 	if fetchTraffic(t.Context(), adminClient{base: answering(t, 404, "404 page not found")}) != nil {
 		t.Error("a node without /live has traffic")
 	}
-	if got := strings.Join((&traffic{}).lines(), "\n"); strings.Contains(got, "NaN") || strings.Contains(got, "first byte") {
+	if got := strings.Join(trafficLines(&dashboard.Minute{}), "\n"); strings.Contains(got, "NaN") || strings.Contains(got, "first byte") {
 		t.Error(got)
 	}
 }

@@ -10,98 +10,16 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+
+	"kvca/proxy"
 )
 
-// clusterStatus is what of /cluster/status is shown.
-type clusterStatus struct {
-	Node     string          `json:"node"`
-	Cluster  string          `json:"cluster"`
-	Version  string          `json:"version"`
-	Ready    bool            `json:"ready"`
-	Members  []memberStatus  `json:"members"`
-	Backends []backendStatus `json:"backends"`
-	BlockMap struct {
-		Blocks    int64  `json:"blocks"`
-		Locations int64  `json:"locations"`
-		Bytes     int64  `json:"bytes"`
-		MaxBytes  int64  `json:"max_bytes"`
-		Expired   uint64 `json:"expired"`
-		Evicted   uint64 `json:"evicted"`
-	} `json:"block_map"`
-	Reservations struct {
-		Held     int64  `json:"held"`
-		Granted  uint64 `json:"granted"`
-		Refused  uint64 `json:"refused"`
-		Degraded uint64 `json:"degraded"`
-	} `json:"reservations"`
-	Divergence map[string]int64 `json:"divergence"`
-	Index      struct {
-		Status     string         `json:"status"`
-		Entries    int64          `json:"entries"`
-		Bytes      int64          `json:"bytes"`
-		MaxBytes   int64          `json:"max_bytes"`
-		Sources    []sourceStatus `json:"sources"`
-		Tokenizers []struct {
-			Model   string            `json:"model"`
-			Way     string            `json:"way"`
-			Problem string            `json:"problem"`
-			Ways    map[string]string `json:"ways"`
-		} `json:"tokenizers"`
-		Distrusted []string `json:"distrusted"`
-		Lost       []string `json:"lost"`
-	} `json:"index"`
-}
-
-type sourceStatus struct {
-	Backend   string `json:"backend"`
-	Rank      int    `json:"rank"`
-	By        string `json:"by"`
-	State     string `json:"state"`
-	Blocks    int64  `json:"blocks"`
-	BlockSize int    `json:"block_size"`
-	Problem   string `json:"problem"`
-}
-
-type memberStatus struct {
-	Name    string  `json:"name"`
-	Address string  `json:"address"`
-	State   string  `json:"state"`
-	Ready   bool    `json:"ready"`
-	LagMS   float64 `json:"lag_ms"`
-	Dirty   bool    `json:"dirty"`
-	Link    string  `json:"link"`
-	RTTMS   float64 `json:"rtt_ms"`
-	Owned   int     `json:"owned"`
-	Held    int     `json:"held"`
-	Client  string  `json:"client"`
-	Version string  `json:"version"`
-	Differs string  `json:"differs"`
-}
-
-type backendStatus struct {
-	ID          string            `json:"id"`
-	URL         string            `json:"url"`
-	Learned     bool              `json:"learned"`
-	Models      []string          `json:"models"`
-	Health      string            `json:"health"`
-	Standing    string            `json:"standing"`
-	LastError   string            `json:"last_error"`
-	Peers       map[string]string `json:"peers"`
-	Owner       string            `json:"owner"`
-	Generation  uint64            `json:"generation"`
-	Active      int64             `json:"active"`
-	NovelBlocks int64             `json:"novel_blocks"`
-	Running     float64           `json:"running"`
-	Waiting     float64           `json:"waiting"`
-	KVUsage     float64           `json:"kv_usage"`
-}
-
-func fetchStatus(ctx context.Context, admin adminClient) (*clusterStatus, []byte, error) {
+func fetchStatus(ctx context.Context, admin adminClient) (*proxy.Status, []byte, error) {
 	raw, err := admin.call(ctx, http.MethodGet, "/cluster/status", nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	s := new(clusterStatus)
+	s := new(proxy.Status)
 	if err := readAnswer(raw, s); err != nil {
 		return nil, nil, err
 	}
@@ -115,7 +33,7 @@ const (
 )
 
 // writeStatus prints the node, its peers and the backends, followed by any problems.
-func writeStatus(out io.Writer, s *clusterStatus) error {
+func writeStatus(out io.Writer, s *proxy.Status) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	m, r := &s.BlockMap, &s.Reservations
 	fmt.Fprintf(w, "node\t%s\n", s.Node)
@@ -127,13 +45,13 @@ func writeStatus(out io.Writer, s *clusterStatus) error {
 	fmt.Fprintf(w, "reservations\t%d held, %d granted, %d refused, %d degraded\n\n", r.Held, r.Granted, r.Refused, r.Degraded)
 	fmt.Fprintln(w, memberTitles)
 	for i := range s.Members {
-		fmt.Fprintln(w, s.Members[i].row(s.Divergence))
+		fmt.Fprintln(w, memberRow(&s.Members[i], s.Divergence))
 	}
 	fmt.Fprintln(w, "\n"+backendTitles)
 	for i := range s.Backends {
-		fmt.Fprintln(w, s.Backends[i].row())
+		fmt.Fprintln(w, backendRow(&s.Backends[i]))
 	}
-	for _, why := range s.problems() {
+	for _, why := range backendProblems(s) {
 		fmt.Fprintf(w, "\n%s", why)
 	}
 	fmt.Fprintln(w)
@@ -147,7 +65,7 @@ func writeStatus(out io.Writer, s *clusterStatus) error {
 }
 
 // writeIndex prints the KV index and its sources, unless it is disabled.
-func writeIndex(w io.Writer, s *clusterStatus) {
+func writeIndex(w io.Writer, s *proxy.Status) {
 	x := &s.Index
 	if len(x.Sources) == 0 && (x.Status == "disabled" || x.Status == "") {
 		return
@@ -171,8 +89,8 @@ func writeIndex(w io.Writer, s *clusterStatus) {
 	}
 }
 
-// row formats a member. Latencies are shown only if its link is up.
-func (m *memberStatus) row(divergence map[string]int64) string {
+// memberRow formats a member. Latencies are shown only if its link is up.
+func memberRow(m *proxy.Member, divergence map[string]int64) string {
 	cells := []string{m.Name, m.State, yesNo(m.Ready), cmp.Or(m.Version, "-"), m.Link, "-", "-", "-"}
 	if m.Link == "up" {
 		cells[5], cells[6] = fmt.Sprintf("%.2f ms", m.RTTMS), fmt.Sprintf("%.0f ms", m.LagMS)
@@ -186,8 +104,8 @@ func (m *memberStatus) row(divergence map[string]int64) string {
 	return strings.Join(append(cells, fmt.Sprint(m.Owned), fmt.Sprint(m.Held), cmp.Or(m.Address, "-"), m.Client), "\t")
 }
 
-// row formats a backend, naming peers that disagree about its health.
-func (b *backendStatus) row() string {
+// backendRow formats a backend, naming peers that disagree about its health.
+func backendRow(b *proxy.BackendStatus) string {
 	health, url := b.Health, b.URL
 	for _, peer := range slices.Sorted(maps.Keys(b.Peers)) {
 		if seen := b.Peers[peer]; seen != b.Health {
@@ -201,18 +119,18 @@ func (b *backendStatus) row() string {
 		b.Active, b.NovelBlocks, b.Running, b.Waiting, 100*b.KVUsage, strings.Join(b.Models, ","), url)
 }
 
-// problems returns a line for each backend that gets no requests.
-func (s *clusterStatus) problems() (list []string) {
+// backendProblems returns a line for each backend that gets no requests.
+func backendProblems(s *proxy.Status) (list []string) {
 	for i := range s.Backends {
-		if why := s.Backends[i].problem(); why != "" {
+		if why := backendProblem(&s.Backends[i]); why != "" {
 			list = append(list, why)
 		}
 	}
 	return list
 }
 
-// problem says why a backend gets no requests. It returns "" if it is fine or draining.
-func (b *backendStatus) problem() string {
+// backendProblem says why a backend gets no requests. It returns "" if it is fine or draining.
+func backendProblem(b *proxy.BackendStatus) string {
 	switch {
 	case b.Standing == "broken":
 		return fmt.Sprintf("%s gets no requests for a moment: too many in a row have failed there", b.ID)

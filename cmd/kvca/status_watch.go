@@ -65,7 +65,7 @@ func showBlock(c *cli.Context) error {
 	}
 	lines := []string{""}
 	if t := fetchTraffic(c.Context, newAdminClient(c)); t != nil {
-		lines = append(lines, t.lines()...)
+		lines = append(lines, trafficLines(t)...)
 	}
 	lines = append(lines, time.Now().Format(time.DateTime), "")
 	_, err := fmt.Fprintln(c.App.Writer, strings.Join(lines, "\n"))
