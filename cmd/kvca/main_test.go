@@ -98,7 +98,7 @@ func TestCompletionScripts(t *testing.T) {
 func TestCompletionOffersFlags(t *testing.T) {
 	args := os.Args
 	defer func() { os.Args = args }()
-	os.Args = []string{"kvca", "serve", "--dr", "--generate-bash-completion"}
+	os.Args = []string{"kvca", "serve", "--dra", "--generate-bash-completion"}
 	out, _, _ := kvca(t, "", os.Args[1:]...)
 	if out != "--drain-delay\n--drain-timeout\n" {
 		t.Errorf("got %q", out)

@@ -118,7 +118,7 @@ var (
 	markdownLink = regexp.MustCompile(`\]\(([^)\s#]*)#?([^)\s]*)\)`)
 	heading      = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	notInAnchor  = regexp.MustCompile(`[^a-z0-9_ -]`)
-	sourcePath   = regexp.MustCompile("(?:`| \\./)((?:bench|cluster|cmd|deploy|docs|proxy|router|state)/[\\w./-]*\\w)[` ]")
+	sourcePath   = regexp.MustCompile("(?:`| \\./)((?:bench|cluster|cmd|deploy|docs|internal|proxy|router|state)/[\\w./-]*\\w)[` ]")
 )
 
 // anchors returns the link targets that a page's headings make.
@@ -171,6 +171,25 @@ func TestManualPagesAreLinkedFromReadme(t *testing.T) {
 	for _, page := range manualPages(t) {
 		if name := strings.TrimPrefix(page, repository); !strings.Contains(readme, "("+name+")") {
 			t.Errorf("README.md does not link to %s", name)
+		}
+	}
+}
+
+func TestManualListsPackagesAndDependencies(t *testing.T) {
+	page := readPage(t, repository+"docs/development.md")
+	for folder := range parsePackages(t, "cluster", "cmd", "internal", "proxy", "router", "state") {
+		if name := strings.TrimPrefix(folder, repository); strings.Count(name, "/") <= 1 && !strings.Contains(page, "`"+name+"`") {
+			t.Errorf("docs/development.md does not list the package %s", name)
+		}
+	}
+	// Indirect requirements end in a comment. Submodules go by their first two elements.
+	direct := regexp.MustCompile(`(?m)^\t(?:github.com/)?([^/\s]+/(?:x/)?[^/\s]+)\S* v\S+$`).FindAllStringSubmatch(readPage(t, repository+"go.mod"), -1)
+	if len(direct) == 0 {
+		t.Fatal("found no dependencies")
+	}
+	for _, module := range direct {
+		if !strings.Contains(page, module[1]) {
+			t.Errorf("docs/development.md does not list the dependency %s", module[1])
 		}
 	}
 }

@@ -18,7 +18,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	f := promauto.With(reg)
 	m := &Metrics{
 		expiry: f.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "kvca_tls_certificate_expiry_seconds", Help: "When the listener's certificate, or the first of its chain, expires, in seconds since 1970.",
+			Name: "kvca_tls_certificate_expiry_seconds", Help: "Unix time of the earliest expiry in the listener's certificate chain.",
 		}, []string{"listener"}),
 		reloads: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "kvca_tls_reload_total", Help: "Times that changed certificate files were read, by result: ok or failed.",

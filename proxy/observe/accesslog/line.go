@@ -70,7 +70,8 @@ func (e *encoder) decision(r *observe.Record) {
 	e.count("predicted_cached_tokens", int64(d.PredictedTokens))
 }
 
-// encoder appends members of a flat object, as JSON or as key=value.
+// encoder appends members of a flat object, as JSON or as key=value. slog's text handler
+// would change the format: it writes short times as 5e-05.
 type encoder struct {
 	b       []byte
 	json    bool

@@ -13,7 +13,7 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	dropped := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_access_log_dropped_total", Help: "Lines of the access log that were lost: full (the file is slower than requests), write (it can't be written), closed (after its end).",
+		Name: "kvca_access_log_dropped_total", Help: "Lost access log lines, by reason: full (the disk is too slow), write (a write failed), closed (after shutdown).",
 	}, []string{"reason"})
 	return &metrics{
 		lines:  f.NewCounter(prometheus.CounterOpts{Name: "kvca_access_log_lines_total", Help: "Lines of the access log that were written."}),
