@@ -1,7 +1,10 @@
 package discovery
 
 import (
+	"math"
 	"time"
+
+	"kvca/internal/collect"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -11,48 +14,31 @@ type measuredSource interface {
 	health() (failures uint64, success time.Time)
 }
 
-// collector reads the Reconciler at each scrape. Its label values come from the configuration.
-type collector struct {
-	reconciler                *Reconciler
-	backends, errors, success *prometheus.Desc
+// sourceMetrics are one source's values at a scrape. NaN leaves a series out.
+type sourceMetrics struct {
+	spec                            string
+	backends, failures, lastSuccess float64
 }
 
-func newCollector(k *Reconciler) *collector {
-	desc := func(name, help string) *prometheus.Desc {
-		return prometheus.NewDesc("kvca_discovery_"+name, help, []string{"source"}, nil)
-	}
-	return &collector{
-		reconciler: k,
-		backends:   desc("backends", "Backends that the source lists, including draining ones."),
-		errors:     desc("errors_total", "Failed lookups and unusable answers of the source."),
-		success:    desc("last_success_seconds", "When the source last answered, in seconds since 1970; 0 for never."),
-	}
+// newCollector reads the Reconciler at each scrape. Its label values come from the configuration.
+func newCollector(r *Reconciler) prometheus.Collector {
+	t := collect.Rows(r.sourceMetrics, func(s sourceMetrics) []string { return []string{s.spec} }, "source")
+	t.Gauge("kvca_discovery_backends", "Backends that the source lists, including draining ones.", func(s sourceMetrics) float64 { return s.backends })
+	t.Counter("kvca_discovery_errors_total", "Failed lookups and unusable answers of the source.", func(s sourceMetrics) float64 { return s.failures })
+	t.Gauge("kvca_discovery_last_success_seconds", "When the source last answered, in seconds since 1970; 0 for never.", func(s sourceMetrics) float64 { return s.lastSuccess })
+	return t
 }
 
-// Describe names the series.
-func (c *collector) Describe(out chan<- *prometheus.Desc) {
-	out <- c.backends
-	out <- c.errors
-	out <- c.success
-}
-
-// Collect reads every source once.
-func (c *collector) Collect(out chan<- prometheus.Metric) {
-	for i, s := range c.reconciler.sources {
-		c.reconciler.mu.Lock()
-		found := len(c.reconciler.planner.answers[i].list)
-		c.reconciler.mu.Unlock()
-		out <- prometheus.MustNewConstMetric(c.backends, prometheus.GaugeValue, float64(found), s.String())
-		o, ok := s.(measuredSource)
-		if !ok {
-			continue
+func (r *Reconciler) sourceMetrics() (rows []sourceMetrics) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i, s := range r.sources {
+		row := sourceMetrics{s.String(), float64(len(r.planner.answers[i].list)), math.NaN(), math.NaN()}
+		if measured, ok := s.(measuredSource); ok {
+			failures, at := measured.health()
+			row.failures, row.lastSuccess = float64(failures), float64(max(at.UnixMilli(), 0))/1e3
 		}
-		failures, at := o.health()
-		success := 0.0
-		if !at.IsZero() {
-			success = float64(at.UnixMilli()) / 1e3
-		}
-		out <- prometheus.MustNewConstMetric(c.errors, prometheus.CounterValue, float64(failures), s.String())
-		out <- prometheus.MustNewConstMetric(c.success, prometheus.GaugeValue, success, s.String())
+		rows = append(rows, row)
 	}
+	return rows
 }

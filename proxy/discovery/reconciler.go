@@ -59,7 +59,7 @@ func NewReconciler(pool Pool, sources []Source, log *slog.Logger, reg prometheus
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	k := &Reconciler{
+	r := &Reconciler{
 		DrainTimeout: defaultDrainTimeout,
 		pool:         pool, log: log, changed: make(chan struct{}, 1), planner: newPlanner(0, 0), warned: make(map[conflict]bool),
 	}
@@ -70,30 +70,30 @@ func NewReconciler(pool Pool, sources []Source, log *slog.Logger, reg prometheus
 			continue
 		}
 		named[s.String()] = true
-		k.sources = append(k.sources, s)
+		r.sources = append(r.sources, s)
 	}
-	k.planner = newPlanner(len(k.sources), defaultDrainTimeout)
+	r.planner = newPlanner(len(r.sources), defaultDrainTimeout)
 	if reg != nil {
-		reg.MustRegister(newCollector(k))
+		reg.MustRegister(newCollector(r))
 	}
-	return k
+	return r
 }
 
 // Ready reports whether each source has answered once, or Run has waited for that
 // long enough.
-func (k *Reconciler) Ready() bool { return k.ready.Load() }
+func (r *Reconciler) Ready() bool { return r.ready.Load() }
 
 // Run follows the sources until ctx ends and waits for them to stop. It leaves the backends in the
 // pool.
-func (k *Reconciler) Run(ctx context.Context) {
-	k.mu.Lock()
-	k.planner.drainTimeout = k.DrainTimeout
-	k.mu.Unlock()
-	k.ready.Store(len(k.sources) == 0)
+func (r *Reconciler) Run(ctx context.Context) {
+	r.mu.Lock()
+	r.planner.drainTimeout = r.DrainTimeout
+	r.mu.Unlock()
+	r.ready.Store(len(r.sources) == 0)
 	var work sync.WaitGroup
 	defer work.Wait()
-	for i, s := range k.sources {
-		work.Go(func() { s.Run(ctx, func(list []backend.Config) { k.handleAnswer(i, list) }) })
+	for i, s := range r.sources {
+		work.Go(func() { s.Run(ctx, func(list []backend.Config) { r.handleAnswer(i, list) }) })
 	}
 	readyTimeout := time.NewTimer(readyAfter)
 	defer readyTimeout.Stop()
@@ -103,92 +103,92 @@ func (k *Reconciler) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-k.changed:
-			k.reconcile()
+		case <-r.changed:
+			r.reconcile()
 		case <-recheck.C:
-			if k.hasPendingWork() {
-				k.reconcile()
+			if r.hasPendingWork() {
+				r.reconcile()
 			}
 		case <-readyTimeout.C:
-			k.ready.Store(true)
+			r.ready.Store(true)
 		}
 	}
 }
 
 // handleAnswer is called by a source, on its own goroutine.
-func (k *Reconciler) handleAnswer(source int, list []backend.Config) {
-	k.mu.Lock()
-	change, leaving := k.planner.setAnswer(source, list, time.Now()), 0
+func (r *Reconciler) handleAnswer(source int, list []backend.Config) {
+	r.mu.Lock()
+	change, leaving := r.planner.setAnswer(source, list, time.Now()), 0
 	if change == emptied {
-		leaving = k.planner.countExclusive(source)
+		leaving = r.planner.countExclusive(source)
 	}
-	k.mu.Unlock()
-	switch name := k.sources[source].String(); change {
+	r.mu.Unlock()
+	switch name := r.sources[source].String(); change {
 	case emptied:
-		k.log.Warn("discovery source has no backends any more: those that it had are drained unless it names some again in time", "source", name, "backends", leaving, "drained_in", emptyGrace)
+		r.log.Warn("discovery source has no backends any more: those that it had are drained unless it names some again in time", "source", name, "backends", leaving, "drained_in", emptyGrace)
 	case refilled:
-		k.log.Info("discovery source has backends again in time: none was drained for its being empty", "source", name, "backends", len(list))
+		r.log.Info("discovery source has backends again in time: none was drained for its being empty", "source", name, "backends", len(list))
 	}
 	select {
-	case k.changed <- struct{}{}:
+	case r.changed <- struct{}{}:
 	default:
 	}
 }
 
-func (k *Reconciler) hasPendingWork() bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.planner.hasPendingWork()
+func (r *Reconciler) hasPendingWork() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.planner.hasPendingWork()
 }
 
 // reconcile makes the pool agree with the sources. The pool is called without the
 // lock, since removing a backend waits for its watcher.
-func (k *Reconciler) reconcile() {
+func (r *Reconciler) reconcile() {
 	pool := make(map[string]backend.Status)
-	for _, s := range k.pool.Status() {
+	for _, s := range r.pool.Status() {
 		pool[s.ID] = s
 	}
-	k.mu.Lock()
-	steps, conflicts := k.planner.plan(time.Now(), pool)
-	answered := k.planner.allAnswered()
-	k.mu.Unlock()
-	k.warnConflicts(conflicts)
+	r.mu.Lock()
+	steps, conflicts := r.planner.plan(time.Now(), pool)
+	answered := r.planner.allAnswered()
+	r.mu.Unlock()
+	r.warnConflicts(conflicts)
 	for _, s := range steps {
-		err := k.applyStep(s)
-		k.mu.Lock()
-		k.planner.recordResult(s, err, time.Now())
-		k.mu.Unlock()
+		err := r.applyStep(s)
+		r.mu.Lock()
+		r.planner.recordResult(s, err, time.Now())
+		r.mu.Unlock()
 		if err != nil && !errors.Is(err, backend.ErrUnknown) && !errors.Is(err, backend.ErrClosed) {
-			k.log.Warn("discovery: the pool refuses", "step", s.action.String(), "backend", s.config.ID, "error", err)
+			r.log.Warn("discovery: the pool refuses", "step", s.action.String(), "backend", s.config.ID, "error", err)
 		}
 	}
 	if answered {
-		k.ready.Store(true)
+		r.ready.Store(true)
 	}
 }
 
-func (k *Reconciler) applyStep(s step) error {
+func (r *Reconciler) applyStep(s step) error {
 	switch s.action {
 	case actionAdd:
-		return k.pool.Add(s.config)
+		return r.pool.Add(s.config)
 	case actionChange:
-		return k.pool.Change(s.config)
+		return r.pool.Change(s.config)
 	case actionDrain:
-		return k.pool.Drain(s.config.ID)
+		return r.pool.Drain(s.config.ID)
 	case actionUndrain:
-		return k.pool.Undrain(s.config.ID)
+		return r.pool.Undrain(s.config.ID)
 	default:
-		return k.pool.Remove(s.config.ID)
+		return r.pool.Remove(s.config.ID)
 	}
 }
 
 // warnConflicts logs each conflict once for as long as it lasts.
-func (k *Reconciler) warnConflicts(conflicts []conflict) {
+func (r *Reconciler) warnConflicts(conflicts []conflict) {
 	now := make(map[conflict]bool, len(conflicts))
 	for _, c := range conflicts {
-		if now[c] = true; !k.warned[c] {
-			k.log.Warn("discovery: a backend's id is taken, the first one counts", "backend", c.id, "source", k.sources[c.source].String(), "taken_by", c.holderName(k.sources))
+		if now[c] = true; !r.warned[c] {
+			r.log.Warn("discovery: a backend's id is taken, the first one counts", "backend", c.id, "source", r.sources[c.source].String(), "taken_by", c.holderName(r.sources))
 		}
 	}
-	k.warned = now
+	r.warned = now
 }
