@@ -41,7 +41,7 @@ func Open(path string, log *slog.Logger) (*Source, error) {
 	}
 	s.keys.Store(k)
 	if state.OpenTo(os.Stat, path, 0o004) { // a group may be the service's own
-		s.log.Warn("cluster secret can be read by everyone on this host: chmod 600", slog.String("file", path))
+		s.log.Warn("cluster secret can be read by everyone on this host: chmod o-rwx", slog.String("file", path))
 	}
 	s.log.Info("cluster secret", slog.Any("keys", k.ids))
 	return s, nil

@@ -131,7 +131,7 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 		return nil, nil, fmt.Errorf("--token-file: %q %w", s.TokenFile, err)
 	}
 	if state.OpenTo(os.Stat, s.TokenFile, 0o004) {
-		log.Warn("the token can be read by everyone on this host: chmod 600 " + s.TokenFile)
+		log.Warn("the token can be read by everyone on this host: chmod o-rwx " + s.TokenFile)
 	}
 	var tls link.TLS
 	watch := func(context.Context) {}

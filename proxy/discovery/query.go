@@ -167,7 +167,7 @@ func readKey(name string) (string, error) {
 // warnIfWorldReadable warns if all users of the host can read the key file.
 func warnIfWorldReadable(log *slog.Logger, keyFile string) {
 	if keyFile != "" && state.OpenTo(os.Stat, keyFile, 0o004) {
-		log.Warn("key of backends can be read by everyone on this host: chmod 600", "file", keyFile)
+		log.Warn("key of backends can be read by everyone on this host: chmod o-rwx", "file", keyFile)
 	}
 }
 

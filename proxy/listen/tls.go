@@ -202,6 +202,6 @@ func (t *TLS) warnIfExpiring(now time.Time) {
 
 func (t *TLS) warnIfWorldReadable() {
 	if state.OpenTo(os.Stat, t.cfg.KeyFile, 0o007) {
-		t.log.Warn("key can be read by anyone on this host: chmod 600", slog.String("file", t.cfg.KeyFile))
+		t.log.Warn("key can be read by anyone on this host: chmod o-rwx", slog.String("file", t.cfg.KeyFile))
 	}
 }

@@ -68,6 +68,10 @@ func (s *Settings) checkStart() (faults []error) {
 			s.warn("discover: no backends come from %s until this is mended: %v", spec, err)
 		}
 	}
+	// A node logs these itself when it opens the files.
+	s.warnIfWorldReadable("cluster secret", s.Cluster.SecretFile)
+	s.warnIfWorldReadable("TLS key", f.ListenTLS.Key)
+	s.warnIfWorldReadable("admin API's TLS key", f.AdminTLS.Key)
 	s.checkListening(note)
 	return faults
 }

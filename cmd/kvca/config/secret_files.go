@@ -25,7 +25,7 @@ func CheckSecretFile(v string) error {
 // secrets often have that mode inside a private mount.
 func (s *Settings) warnIfWorldReadable(what, file string) {
 	if file != "" && state.OpenTo(os.Stat, file, 0o004) {
-		s.warn("the %s can be read by everyone on this host: chmod 600 %s", what, file)
+		s.warn("the %s can be read by everyone on this host: chmod o-rwx %s", what, file)
 	}
 }
 

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"errors"
 	"os"
 	"strings"
 	"testing"
@@ -24,9 +25,25 @@ func TestSecretsThatEveryoneCanReadAreWarnedOf(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, f := range []string{token, hash, engine, headers} {
-			if warned := strings.Contains(strings.Join(found.Warnings, "\n"), "chmod 600 "+f); warned != open {
+			if warned := strings.Contains(strings.Join(found.Warnings, "\n"), "chmod o-rwx "+f); warned != open {
 				t.Errorf("%s with mode %v: warned %v, want %v", f, mode, warned, open)
 			}
+		}
+	}
+}
+
+func TestCheckWarnsOfWorldReadableKeysAsANodeDoes(t *testing.T) {
+	cert, key, _ := simtest.CertificateFiles(t)
+	secret, free := simtest.WriteFile(t, "secret", strings.Repeat("s", 32)), []string{"127.0.0.1:0"}
+	for mode, warnings := range map[os.FileMode]int{0o640: 0, 0o644: 2} {
+		if err := errors.Join(os.Chmod(key, mode), os.Chmod(secret, mode)); err != nil {
+			t.Fatal(err)
+		}
+		s, err := Check(Sources{Flags: map[string][]string{
+			"listen": free, "admin": free, "gossip": free, "link": free, "tls-cert": {cert}, "tls-key": {key}, "cluster-secret-file": {secret},
+		}})
+		if err != nil || len(s.Warnings) != warnings {
+			t.Errorf("mode %v: %v, warnings %q, want %d", mode, err, s.Warnings, warnings)
 		}
 	}
 }
