@@ -147,7 +147,8 @@ release: $(TOOLS)/cyclonedx-gomod ## Make archives, Debian packages, bills of ma
 deb: ## Make the Debian package for this machine in bin/release.
 	$(RUN_RELEASE) -deb
 
-RUN_RELEASE = $(GO) -C deploy/release run . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"
+# The flags are those of the binary, so that the standard library is compiled once.
+RUN_RELEASE = CGO_ENABLED=0 $(GO) -C deploy/release run -trimpath . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"
 
 $(TOOLS)/cyclonedx-gomod:
 	GOBIN=$(TOOLS) $(GO) install $(CYCLONEDX)
