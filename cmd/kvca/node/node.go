@@ -52,7 +52,7 @@ type Node struct {
 	pool      *backend.Pool
 	proxy     *proxy.Proxy
 	services  proxy.Services // of the proxy, filled as they are opened
-	health    http.Handler   // answers /healthz and /readyz, whoever asks
+	health    http.Handler   // answers /healthz and /readyz without access control
 	index     *kvindex.Index
 	tokens    *tokens.Service
 	knowledge *kvlookup.Client

@@ -1,4 +1,4 @@
-// Requests to the node that served the page, and to nobody else.
+// Requests to the node that served the page (the only host it contacts).
 
 const key = 'kvca-token';
 const deadline = 8000; // ms

@@ -24,7 +24,7 @@ function ofMembers(s) {
     const say = (level, text) => found.push({ level, text: `${m.name} ${text}`, at: '#cluster' });
     if (m.state === 'dead' || m.state === 'suspect') say('bad', `is ${m.state}`);
     else if (m.state === 'alive' && m.link === 'down') say('bad', 'is alive, but the link to it is down');
-    else if (m.dirty) say('warn', 'has missed news and is being repaired');
+    else if (m.dirty) say('warn', 'has missed updates and is being repaired');
     if (m.differs) say('warn', `is configured differently: ${m.differs}`);
   }
   return found;
@@ -36,7 +36,7 @@ function ofIndex(s) {
   const index = s.index ?? {};
   const troubled = (index.sources ?? []).filter((source) => source.problem || source.state === 'degraded');
   if (troubled.length) say('warn', `${plural(troubled.length, 'source')} of KV cache events in trouble: ${names([...new Set(troubled.map((t) => t.backend))])}`);
-  for (const model of index.lost ?? []) say('bad', `Nobody tells any more what ${model} has cached`);
+  for (const model of index.lost ?? []) say('bad', `KV events for ${model} have stopped`);
   for (const model of index.distrusted ?? []) say('warn', `Predictions for ${model} did not come true: the block map decides`);
   for (const t of index.tokenizers ?? []) {
     if (!t.way) say('warn', `Prompts of ${t.model} can't be tokenized${t.problem ? `: ${t.problem}` : ''}`);

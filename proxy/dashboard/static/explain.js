@@ -102,7 +102,7 @@ export class Explain {
       factList(factsOf(d)),
       h('h3', null, `${plural(d.candidates.length, 'candidate')}`),
       candidateTable(d),
-      records.length ? h('p', { class: 'note' }, `The precise index has a record of predictions for ${count(records.length)} of them: see the JSON.`) : '',
+      records.length ? h('p', { class: 'note' }, `The KV index has a record of predictions for ${count(records.length)} of them: see the JSON.`) : '',
       rawJSON(d),
     );
   }

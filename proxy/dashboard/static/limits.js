@@ -1,4 +1,4 @@
-// Tenants and their limits, the precise index, and what this node holds.
+// Tenants and their limits, the KV index, and what this node holds.
 
 import { $, facts, h, keyed, setHidden, setText, table, whole } from './dom.js';
 import { bytes, count, names, none, plural, rate, share } from './format.js';
@@ -12,7 +12,7 @@ const indexWords = {
   disabled: 'Off: no engine is asked what it holds, the block map decides. Start with --events to switch it on.',
   learning: 'Switched on, and nothing heard yet: the block map decides.',
   live: 'Live: engines say what they hold, and decisions go by it.',
-  lost: 'Lost: of the models below nobody tells any more. The block map decides.',
+  lost: 'Lost: KV events for the models below have stopped. The block map decides.',
 };
 
 export class Limits {
@@ -22,7 +22,7 @@ export class Limits {
       { title: 'At once', num: true },
     ]);
     $('tenants').append(this.tenants.element);
-    this.sources = table('Sources of the precise index, those in trouble first', [
+    this.sources = table('Sources of the KV index, those in trouble first', [
       { title: 'Backend' }, { title: 'Rank', num: true }, { title: 'Told by' }, { title: 'State' }, { title: 'Blocks', num: true },
       { title: 'Gaps', num: true }, { title: 'Problem' },
     ]);
@@ -81,7 +81,7 @@ export class Limits {
     setHidden($('sources'), !sources.length);
     const trouble = (s) => (s.problem ? 0 : s.state === 'live' ? 2 : 1);
     const list = [...sources].sort((a, b) => trouble(a) - trouble(b) || a.backend.localeCompare(b.backend, 'en', { numeric: true }) || a.rank - b.rank);
-    setText(this.sources.element.caption, `Sources of the precise index, those in trouble first${list.length > shown ? `: ${shown} of ${count(list.length)}` : ''}`);
+    setText(this.sources.element.caption, `Sources of the KV index, those in trouble first${list.length > shown ? `: ${shown} of ${count(list.length)}` : ''}`);
     keyed(this.sources.body, list.slice(0, shown), (s) => `${s.backend} ${s.rank} ${s.by}`,
       (s) => h('tr', null, h('th', { scope: 'row', class: whole(s.backend) }, s.backend), ['num', null, null, 'num', 'num', null].map((c) => h('td', { class: c }))),
       (row, s) => [count(s.rank), s.by, s.state, count(s.blocks), count(s.gaps), s.problem].forEach((text, i) => setText(row.cells[i + 1], text ?? '')));

@@ -1,5 +1,5 @@
 // Asks again and again: one round at a time, slower while the node does not answer,
-// not at all while nobody looks.
+// not at all while the page is hidden.
 
 import { Refused } from './api.js';
 
