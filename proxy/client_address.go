@@ -4,6 +4,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 )
 
@@ -66,13 +67,5 @@ func scheme(r *http.Request) string {
 }
 
 func (c *activeConfig) trustsProxy(addr netip.Addr) bool {
-	if !addr.IsValid() {
-		return false
-	}
-	for _, prefix := range c.TrustedProxies {
-		if prefix.Contains(addr) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(c.TrustedProxies, func(p netip.Prefix) bool { return p.Contains(addr) })
 }

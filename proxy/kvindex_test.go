@@ -3,6 +3,7 @@ package proxy
 import (
 	"encoding/json"
 	"fmt"
+	"go/build"
 	"io"
 	"log/slog"
 	"net/http"
@@ -368,4 +369,16 @@ func (g *rig) metric(series string) (value float64) {
 	}
 	g.Fatalf("no series %s", series)
 	return 0
+}
+
+func TestTheProxyReachesTokensAndEventsOnlyThroughKVLookup(t *testing.T) {
+	pkg, err := build.ImportDir(".", 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, imported := range pkg.Imports {
+		if strings.HasPrefix(imported, "kvca/proxy/engine/") {
+			t.Errorf("package proxy imports %s", imported)
+		}
+	}
 }

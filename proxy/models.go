@@ -39,9 +39,6 @@ func (c *client) listModels(m *modelResolver) error {
 // for a name and the model for a root.
 func (m *modelResolver) visibleCards() []backend.ModelCard {
 	cards := m.pool.ModelCards()
-	if cards == nil {
-		cards = []backend.ModelCard{}
-	}
 	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.caller.mayUse(c.ID) })
 	own := len(cards)
 	for alias, model := range m.cfg.Aliases {

@@ -83,6 +83,7 @@ func parseUsage(b []byte) usage {
 	return u
 }
 
+// firstNumber is numberAfter of the first key that b has.
 func firstNumber(b []byte, keys [][]byte, absent int64) int64 {
 	for _, key := range keys {
 		if n := numberAfter(b, key, absent); n != absent {

@@ -159,10 +159,7 @@ func (p *Pool) ModelCards() []ModelCard {
 			merged[c.ID] = mergeCards(merged[c.ID], c)
 		}
 	}
-	cards := make([]ModelCard, 0, len(merged))
-	for _, c := range merged {
-		cards = append(cards, c)
-	}
+	cards := slices.AppendSeq(make([]ModelCard, 0, len(merged)), maps.Values(merged))
 	slices.SortFunc(cards, func(a, b ModelCard) int { return cmp.Compare(a.ID, b.ID) })
 	return cards
 }
@@ -217,12 +214,9 @@ func mergeExtra(a, b ModelCard) map[string]json.RawMessage {
 	if len(a.Extra) == 0 {
 		return b.Extra
 	}
-	all := maps.Clone(a.Extra)
-	for name, value := range b.Extra {
-		if _, there := all[name]; !there {
-			all[name] = value
-		}
-	}
+	all := make(map[string]json.RawMessage)
+	maps.Copy(all, b.Extra)
+	maps.Copy(all, a.Extra)
 	return all
 }
 

@@ -47,9 +47,6 @@ func (g *Groups) Filter(e *Event) (apply, reset bool) {
 	return g.main == e.Group+1, before != 0 && g.main != before
 }
 
-// Main is the main group, -1 while there is none.
-func (g *Groups) Main() int { return g.main - 1 }
-
 // Forget is for a source that has restarted, perhaps with another model.
 func (g *Groups) Forget() { *g = Groups{} }
 

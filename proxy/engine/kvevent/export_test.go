@@ -1,0 +1,4 @@
+package kvevent
+
+// Main is the main group, -1 while there is none.
+func (g *Groups) Main() int { return g.main - 1 }
