@@ -10,8 +10,8 @@ import (
 	"kvca/state/ring"
 )
 
-// entry is one backend as this node knows it.
-type entry struct {
+// backendState is one backend as this node knows it.
+type backendState struct {
 	id   string
 	key  uint64
 	slot state.Slot
@@ -20,30 +20,30 @@ type entry struct {
 	// adopted is when the generation last came from a peer, 0 never.
 	adopted atomic.Int64
 	// age is how long the oldest location in its full mirror has been idle, as
-	// the owner says, in milliseconds plus one; 0 where it is not full.
+	// the owner says, in milliseconds plus one; 0 if it is not full.
 	age atomic.Uint64
 
-	// What follows belongs to Cluster.viewMu.
+	// ownership.mu guards the fields below.
 	role ledger.Role
 	// until is when learning ends, or when a former owner stops answering.
 	until time.Duration
 }
 
-// backends finds entries by slot and by key. It is read for every frame and
+// backendTable finds entries by slot and by key. It is read for every frame and
 // written when the fleet changes.
-type backends struct {
+type backendTable struct {
 	mu     sync.RWMutex
-	bySlot []*entry
-	byKey  map[uint64]*entry
+	bySlot []*backendState
+	byKey  map[uint64]*backendState
 }
 
-// open enters a backend; nil where the slot or the key is taken.
-func (b *backends) open(s state.Slot, id string) *entry {
+// open adds a backend. It returns nil if another one has the same key.
+func (b *backendTable) open(s state.Slot, id string) *backendState {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	e := &entry{id: id, key: ring.Key(id), slot: s}
+	e := &backendState{id: id, key: ring.Key(id), slot: s}
 	if b.byKey == nil {
-		b.byKey = make(map[uint64]*entry)
+		b.byKey = make(map[uint64]*backendState)
 	}
 	if b.byKey[e.key] != nil {
 		return nil
@@ -55,7 +55,7 @@ func (b *backends) open(s state.Slot, id string) *entry {
 	return e
 }
 
-func (b *backends) close(s state.Slot) {
+func (b *backendTable) close(s state.Slot) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if int(s) < len(b.bySlot) && b.bySlot[s] != nil {
@@ -64,8 +64,8 @@ func (b *backends) close(s state.Slot) {
 	}
 }
 
-// at is the backend in slot s, nil for none.
-func (b *backends) at(s state.Slot) *entry {
+// atSlot returns the backend in slot s, nil for none.
+func (b *backendTable) atSlot(s state.Slot) *backendState {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	if int(s) < len(b.bySlot) {
@@ -74,18 +74,18 @@ func (b *backends) at(s state.Slot) *entry {
 	return nil
 }
 
-// of is the backend of that key, nil for one that this node does not know.
-func (b *backends) of(key uint64) *entry {
+// withKey returns the backend of that key, nil for one that this node does not know.
+func (b *backendTable) withKey(key uint64) *backendState {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	return b.byKey[key]
 }
 
 // all lists the backends in the order of their slots.
-func (b *backends) all() []*entry {
+func (b *backendTable) all() []*backendState {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	list := make([]*entry, 0, len(b.byKey))
+	list := make([]*backendState, 0, len(b.byKey))
 	for _, e := range b.bySlot {
 		if e != nil {
 			list = append(list, e)

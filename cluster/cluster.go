@@ -26,7 +26,7 @@ const (
 	maxProtocol = 1
 )
 
-// readyAfter bounds how long a new node waits for what its peers know.
+// readyAfter bounds how long a new node waits for its initial sync.
 const readyAfter = 5 * time.Second
 
 // Cluster is this node's part of the cluster. See the package's documentation.
@@ -36,22 +36,22 @@ type Cluster struct {
 	metrics *metrics
 
 	members  membership
-	links    linkage
+	links    linkManager
 	waiter   waiter
-	peers    peers
-	backends backends
-	facts    facts
+	peers    peerTable
+	backends backendTable
+	facts    factStore
 	outbox   outbox
 	services services
 
-	// meeting is held where peers are met and forgotten: nobody is forgotten before
-	// it is leased or live. It comes before viewMu.
-	meeting sync.Mutex
-	known   []member.Member // the live ones, as membership told last
-	leftOut map[string]bool // those among them that no number is free for yet
+	// peersMu is held while peers are added and removed, so that a peer is not removed before its
+	// lease has begun.
+	peersMu sync.Mutex
+	known   []member.Member // the live members, as last reported
+	leftOut map[string]bool // live members for which no holder number is free yet
 
 	viewMu sync.Mutex // serialises revise; guards roles
-	view   atomic.Pointer[view]
+	view   atomic.Pointer[View]
 	live   atomic.Pointer[[]member.Member] // without this node
 
 	linked    atomic.Int64 // links that are up
@@ -67,26 +67,24 @@ type Cluster struct {
 
 	workers workers
 
-	// What follows belongs to beat.
-	digest     *blockmap.Digest
-	compareDue time.Duration
-	rounds     uint64
+	// The fields below belong to beat.
+	digest    *blockmap.Digest
+	repairDue time.Duration
+	rounds    uint64
 
-	// What follows belongs to pump.
+	// The fields below belong to pump.
 	changedSubtotals []ledger.Subtotal
 
-	// What follows belongs to tend.
+	// The fields below belong to tend.
 	roster          []Backend
 	rosterReady     bool
-	hinted          map[string]string
+	probed          map[string]string
 	refusedBackends map[string]string
-	// givenBy is which backends each peer was given, those of peers that are gone
-	// included.
-	givenBy map[string]map[string]bool
+	// configuredOn lists the backends configured on each peer, including departed peers.
+	configuredOn map[string]map[string]bool
 }
 
-// New makes this node's part of a cluster; Run gives it life. Until then it is a
-// cluster of one.
+// New opens this node's gossip sockets. Until Run is called, it acts as a cluster of one.
 func New(cfg Config) (*Cluster, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -105,14 +103,14 @@ func newCluster(cfg Config) *Cluster {
 		cfg: cfg, log: cfg.Logger, metrics: newMetrics(cfg.Registerer),
 		waiter: newClockWaiter(), outbox: newOutbox(), scratches: newScratches(), digest: new(blockmap.Digest),
 		stir: make(chan struct{}, 1), fleetChanged: make(chan struct{}, 1), warmed: make(chan struct{}, 1),
-		hinted: make(map[string]string), refusedBackends: make(map[string]string),
-		givenBy: make(map[string]map[string]bool),
-		started: cfg.Now(),
+		probed: make(map[string]string), refusedBackends: make(map[string]string),
+		configuredOn: make(map[string]map[string]bool),
+		started:      cfg.Now(),
 	}
-	c.facts = facts{c: c, known: make(map[string]uint64), drained: make(map[string]member.Fact), fleet: make(map[string]member.Fact), digests: make(map[string]uint64)}
+	c.facts = factStore{c: c, generations: make(map[string]uint64), drained: make(map[string]member.Fact), fleet: make(map[string]member.Fact), digests: make(map[string]uint64)}
 	c.peers.log, c.peers.metrics = c.log, c.metrics
 	c.live.Store(new([]member.Member))
-	c.revise()
+	c.rebuildView()
 	host := &Host{Now: cfg.Now, Logger: cfg.Logger, Registerer: cfg.Registerer, OwnerBudget: cfg.OwnerBudget, c: c}
 	for _, s := range cfg.Services {
 		c.services = append(c.services, s.Register(host))
@@ -125,7 +123,7 @@ func (c *Cluster) connect() (err error) {
 	cfg := &c.cfg
 	hello := c.hello()
 	links := link.Config{
-		Self: c.hello, Listener: cfg.Link, Dial: cfg.Dial, TLS: cfg.TLS, Handler: handler{c},
+		Self: c.hello, Listener: cfg.Link, Dial: cfg.Dial, TLS: cfg.TLS, Handler: linkHandler{c},
 		Logger: cfg.Logger, Registerer: cfg.Registerer, Lease: lease,
 	}
 	for _, s := range c.services {
@@ -144,12 +142,12 @@ func (c *Cluster) connect() (err error) {
 			Cluster: cfg.Cluster, BlockSize: cfg.BlockSize, KeyCheck: hello.KeyCheck, Client: cfg.Client, Admin: cfg.Admin,
 		},
 		Mixed: cfg.MixedBlockSizes, MaxMembers: cfg.MaxNodes, Keys: cfg.Keys, Transport: cfg.Transport, Logger: cfg.Logger, Registerer: cfg.Registerer,
-		OnChange: c.membersChanged, OnFact: c.facts.learn,
+		OnChange: c.membersChanged, OnFact: c.facts.apply,
 	})
 	return err
 }
 
-// linkAddress is where others reach this node's links.
+// linkAddress returns where others reach this node's links.
 func (c *Cluster) linkAddress() string {
 	address := c.cfg.Link.Addr().String()
 	if c.cfg.Advertise == "" {
@@ -168,7 +166,7 @@ func (c *Cluster) hello() link.Hello {
 	}
 }
 
-// keyCheck is equal for equal keys and tells nothing else about them.
+// keyCheck returns a value for comparing hash keys that does not reveal the key.
 func keyCheck(key chain.Key) uint64 {
 	var secret [16]byte
 	binary.LittleEndian.PutUint64(secret[:], key.K0)
@@ -178,19 +176,18 @@ func keyCheck(key chain.Key) uint64 {
 	return binary.LittleEndian.Uint64(mac.Sum(nil))
 }
 
-// Loads is where the router books work.
+// Loads returns the router's interface for reservations.
 func (c *Cluster) Loads() *Loads { return &Loads{c} }
 
-// Locations is where the router learns into.
+// Locations returns the router's interface to the block map.
 func (c *Cluster) Locations() *Locations { return &Locations{c.cfg.Map, c} }
 
-// Run takes part in the cluster until ctx ends, and returns when nothing of it is
-// left.
+// Run takes part in the cluster until ctx ends, and waits for all its goroutines.
 func (c *Cluster) Run(ctx context.Context) error {
 	c.workers.begin(ctx)
-	c.facts.tellSettings()
+	c.facts.publishSettings()
 	var work sync.WaitGroup
-	for _, part := range []func(context.Context){c.members.Run, c.links.Run, c.beat, c.pump, c.tend, c.warm} {
+	for _, part := range []func(context.Context){c.members.Run, c.links.Run, c.beatLoop, c.flushLoop, c.syncLoop, c.awaitSync} {
 		work.Go(func() { part(ctx) })
 	}
 	work.Wait()
@@ -198,8 +195,8 @@ func (c *Cluster) Run(ctx context.Context) error {
 	return nil
 }
 
-// Leave tells the others that this node goes, so that its slice is owned again at
-// once. It comes before the end of Run's context.
+// Leave announces this node's departure, so that its backends get new owners at once. Call it
+// before cancelling Run.
 func (c *Cluster) Leave(ctx context.Context) {
 	limit := time.Second
 	if end, ok := ctx.Deadline(); ok {
@@ -210,20 +207,17 @@ func (c *Cluster) Leave(ctx context.Context) {
 	}
 }
 
-// membersChanged takes the live members as membership sees them. It runs on the
-// membership's own goroutine.
+// membersChanged receives the live members, on the membership's goroutine.
 func (c *Cluster) membersChanged(live []member.Member) {
-	c.meeting.Lock()
-	defer c.meeting.Unlock()
+	c.peersMu.Lock()
+	defer c.peersMu.Unlock()
 	c.known = live
-	c.takeIn()
+	c.updatePeers()
 }
 
-// takeIn makes peers of the known members, as far as there are numbers for their
-// holds. Membership has a place for no more nodes than there are numbers, but a node that
-// has gone keeps its own until its lease is over; forgetGone then calls takeIn again.
-// The caller holds meeting.
-func (c *Cluster) takeIn() {
+// updatePeers creates a peer for each live member that can get a holder number. A departed node keeps
+// its number until its lease ends; removeGonePeers then calls this again. The caller holds peersMu.
+func (c *Cluster) updatePeers() {
 	others := make([]member.Member, 0, len(c.known))
 	targets := make([]link.Target, 0, len(c.known))
 	leftOut := make(map[string]bool)
@@ -231,7 +225,7 @@ func (c *Cluster) takeIn() {
 		if m.Name == c.cfg.Node {
 			continue
 		}
-		if c.peers.meet(m.Name) == nil {
+		if c.peers.getOrCreate(m.Name) == nil {
 			if leftOut[m.Name] = true; !c.leftOut[m.Name] {
 				c.log.Info("node joins as soon as the lease of a departed node has expired", "node", m.Name, "most", ledger.MaxHolders)
 			}
@@ -243,8 +237,8 @@ func (c *Cluster) takeIn() {
 	c.leftOut = leftOut
 	c.live.Store(&others)
 	c.links.SetPeers(targets)
-	c.revise()
-	nudge(c.warmed)
+	c.rebuildView()
+	signal(c.warmed)
 }
 
 func (c *Cluster) isLive(name string) bool {
@@ -260,13 +254,12 @@ func (c *Cluster) liveNames() []string {
 	return names
 }
 
-// beatEvery is the time between two looks at what is due, and the epoch of the
-// ledger's notes.
-const beatEvery = 50 * time.Millisecond
+// BeatEvery is the interval of periodic work, and the epoch of the ledger's notes.
+const BeatEvery = 50 * time.Millisecond
 
-// beat does what is due by time, until ctx ends.
-func (c *Cluster) beat(ctx context.Context) {
-	tick := time.NewTicker(beatEvery)
+// beatLoop runs periodic work until ctx ends.
+func (c *Cluster) beatLoop(ctx context.Context) {
+	tick := time.NewTicker(BeatEvery)
 	defer tick.Stop()
 	for n := uint64(1); ; n++ {
 		select {
@@ -274,33 +267,33 @@ func (c *Cluster) beat(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		c.doBeat(n, c.cfg.Now())
+		c.beat(n, c.cfg.Now())
 	}
 }
 
-// doBeat does what is due at the beat of that number.
-func (c *Cluster) doBeat(n uint64, now time.Duration) {
+// beat runs the work that is due at beat n.
+func (c *Cluster) beat(n uint64, now time.Duration) {
 	c.cfg.Ledger.NextEpoch()
 	for _, p := range c.peers.all() {
-		c.tendPeer(p, now)
+		c.maintainPeer(p, now)
 	}
-	c.mature(now)
+	c.finishHandovers(now)
 	for _, s := range c.services {
 		if s.Tick != nil {
 			s.Tick(n, now)
 		}
 	}
 	if n%4 == 0 {
-		c.compare(now)
-		c.forgetGone()
+		c.startRepairs(now)
+		c.removeGonePeers()
 	}
-	if n%uint64(agesEvery/beatEvery) == 0 {
-		c.tellAges(now)
+	if n%uint64(agesEvery/BeatEvery) == 0 {
+		c.sendAges(now)
 	}
 }
 
-func (c *Cluster) tendPeer(p *peer, now time.Duration) {
-	if p.leaseOver(now) {
+func (c *Cluster) maintainPeer(p *Peer, now time.Duration) {
+	if p.expireLease(now) {
 		c.cfg.Ledger.Drop(p.holder)
 		c.services.expire(p)
 		c.metrics.leases.Inc()
@@ -315,22 +308,22 @@ func (c *Cluster) tendPeer(p *peer, now time.Duration) {
 		return
 	}
 	c.acknowledge(p)
-	c.remind(p)
+	c.revealGap(p)
 	p.mu.Lock()
 	due := now >= p.heldDue
-	if p.subtotals {
-		nudge(c.stir)
+	if p.needsSubtotals {
+		signal(c.stir)
 	}
 	p.mu.Unlock()
 	if due {
-		c.tellHeldSet(p, now)
+		c.syncHeldSet(p, now)
 		c.services.resync(p, now)
 	}
 }
 
-// warm waits until this node knows what its peers know: one of them has been
-// compared with, there is nobody to ask, or readyAfter is over.
-func (c *Cluster) warm(ctx context.Context) {
+// awaitSync marks the node ready once it has synced with one peer, has no peers, or readyAfter has
+// passed.
+func (c *Cluster) awaitSync(ctx context.Context) {
 	limit := time.NewTimer(readyAfter)
 	defer limit.Stop()
 	joined := c.members.Joined()
@@ -345,22 +338,22 @@ func (c *Cluster) warm(ctx context.Context) {
 			joined = nil
 		case <-c.warmed:
 		}
-		if joined == nil && c.isWarm() {
+		if joined == nil && c.isSynced() {
 			c.becomeReady("the initial sync is complete")
 			return
 		}
 	}
 }
 
-func (c *Cluster) isWarm() bool {
-	live := c.others() // what OnChange has told may be a moment behind
+func (c *Cluster) isSynced() bool {
+	live := c.activePeers() // the view may lag behind membership
 	if len(live) == 0 {
 		return true
 	}
 	if c.cfg.LearnBackends && !c.followed.Load() {
 		return false
 	}
-	strangers := 0 // peers whose locations mean nothing here
+	strangers := 0 // peers with incompatible block hashes
 	for _, m := range live {
 		p := c.peers.get(m.Name)
 		if p == nil {
@@ -368,16 +361,15 @@ func (c *Cluster) isWarm() bool {
 		}
 		if l := p.connected(); l != nil && !c.shares(l) {
 			strangers++
-		} else if p.pull.complete() {
+		} else if p.repair.complete() {
 			return true
 		}
 	}
 	return strangers == len(live)
 }
 
-// others are the live members that this node is in a cluster with, as membership has
-// them now: none while it waits for a place.
-func (c *Cluster) others() (list []member.Member) {
+// activePeers returns the other active members, or none while this node is waiting.
+func (c *Cluster) activePeers() (list []member.Member) {
 	for _, m := range c.members.Members() {
 		switch {
 		case m.Name == c.cfg.Node && m.Waiting:
@@ -389,20 +381,20 @@ func (c *Cluster) others() (list []member.Member) {
 	return list
 }
 
-// waits is whether a node, by name, waits for a place in the cluster.
-func (c *Cluster) waits(name string) bool {
+// isWaiting reports whether a node is waiting because the cluster is full.
+func (c *Cluster) isWaiting(name string) bool {
 	return slices.ContainsFunc(c.members.Members(), func(m member.Member) bool { return m.Name == name && m.Waiting })
 }
 
 func (c *Cluster) becomeReady(why string) {
 	c.ready.Store(true)
 	c.fleetDue()
-	if len(c.others()) == 0 {
+	if len(c.activePeers()) == 0 {
 		c.log.Info("serving without peers: none is known, or the cluster is full", "after", (c.cfg.Now() - c.started).Round(time.Millisecond))
 		return
 	}
-	c.log.Info("in the cluster", "members", len(c.others())+1, "locations", c.cfg.Map.Stats().Locations, "because", why, "after", (c.cfg.Now() - c.started).Round(time.Millisecond))
+	c.log.Info("in the cluster", "members", len(c.activePeers())+1, "locations", c.cfg.Map.Stats().Locations, "because", why, "after", (c.cfg.Now() - c.started).Round(time.Millisecond))
 }
 
-// Ready is whether this node knows what its peers know, as far as it could.
+// Ready reports whether the initial sync has finished or timed out.
 func (c *Cluster) Ready() bool { return c.ready.Load() }

@@ -119,7 +119,7 @@ func TestAStoppedOwnerDelaysNobodyBeyondTheBudget(t *testing.T) {
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
-		if longest > (trust+1)*defaultBudget {
+		if longest > (HealthyFactor+1)*defaultBudget {
 			t.Errorf("a request waited for %v", longest)
 		}
 		w.nodes[2].host.Resume()
@@ -340,9 +340,9 @@ func TestALeftOutNodeIsTakenInLater(t *testing.T) {
 		w.start(1, 4, nil)
 		n0 := w.nodes[0]
 		for i := 1; i < ledger.MaxHolders; i++ { // gone ones, whose leases are long
-			p := n0.c.peers.meet(fmt.Sprint("gone-", i))
+			p := n0.c.peers.getOrCreate(fmt.Sprint("gone-", i))
 			p.mu.Lock()
-			p.leased, p.last = true, n0.c.cfg.Now()+20*time.Second
+			p.leased, p.lastSeen = true, n0.c.cfg.Now()+20*time.Second
 			p.mu.Unlock()
 		}
 		n1 := &testNode{w: w, name: "n1", host: w.net.Host("n1")}

@@ -19,7 +19,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// Config says who this node is and what it shares.
+// Config describes this node and the state that it shares.
 type Config struct {
 	// Node is this node's name: stable over restarts, since ownership follows it,
 	// and unique in the cluster.
@@ -56,27 +56,25 @@ type Config struct {
 	Keys member.KeySource
 	TLS  link.TLS
 
-	// MaxNodes is how many nodes the cluster has a place for, the same on all of them.
-	// Default, and at most: ledger.MaxHolders. Tests lower it.
+	// MaxNodes bounds the active nodes, and must be the same on all. The default and maximum is
+	// ledger.MaxHolders.
 	MaxNodes int
 
 	// LearnBackends adds the backends that other nodes were given.
 	LearnBackends bool
-	// OwnerBudget is how long a request waits for an owner that was found hanging,
-	// until this node decides alone; others get eight times as long, and all at least
-	// two round trips, up to a quarter of a second. The longer, the more a hung owner
-	// delays requests. Default 3 ms.
+	// OwnerBudget is the timeout for an owner that has recently missed calls; a healthy owner gets
+	// HealthyFactor times as long. Either gets at least two round trips, up to 250 ms. After the
+	// timeout this node decides alone. Default 3 ms.
 	OwnerBudget time.Duration
-	// NewsEvery is the least time between two writes of news to a peer: what was
-	// learned, and loads. Each write wakes a process; the longer they wait, the older
-	// are the figures that others decide by. Default 5 ms.
-	NewsEvery time.Duration
-	// Version is what the node's program calls itself, for people. Default: none.
+	// FlushEvery is the minimum interval between two flushes of loads and deltas. Shorter costs more
+	// CPU; longer makes peers decide on older data. Default 5 ms.
+	FlushEvery time.Duration
+	// Version is the program's version, for display.
 	Version string
-	// Settings are values that should be the same on all nodes and need not be, by
-	// the names of their flags: where they differ, status says so.
+	// Settings are values, by flag name, that should be equal on all nodes. Status reports
+	// differences.
 	Settings map[string]string
-	// Client and Admin are this node's addresses for people.
+	// Client and Admin are this node's HTTP addresses, for display.
 	Client, Admin string
 
 	Ledger *ledger.Ledger
@@ -103,7 +101,7 @@ type Config struct {
 // Defaults of Config.
 const (
 	defaultBudget = 3 * time.Millisecond
-	defaultNews   = 5 * time.Millisecond
+	defaultFlush  = 5 * time.Millisecond
 )
 
 func (c *Config) validate() error {
@@ -117,13 +115,13 @@ func (c *Config) validate() error {
 	return errors.Join(faults...)
 }
 
-// validateCore sets defaults and checks what every node needs, a Stepped one too.
+// validateCore sets defaults and checks the fields that a SimNode needs too.
 func (c *Config) validateCore() error {
 	if c.OwnerBudget == 0 {
 		c.OwnerBudget = defaultBudget
 	}
-	if c.NewsEvery == 0 {
-		c.NewsEvery = defaultNews
+	if c.FlushEvery == 0 {
+		c.FlushEvery = defaultFlush
 	}
 	if c.CBR == 0 {
 		c.CBR = cbr.Version
@@ -147,7 +145,7 @@ func (c *Config) validateCore() error {
 	want(c.Ledger != nil && c.Map != nil, "cluster: Ledger and Map must be given")
 	want(c.Now != nil && c.Rand != nil, "cluster: Now and Rand must be given")
 	want(c.OwnerBudget > 0 && c.OwnerBudget <= time.Second, "cluster: OwnerBudget is %v, want more than 0, at most 1s", c.OwnerBudget)
-	want(c.NewsEvery > 0 && c.NewsEvery <= time.Second, "cluster: NewsEvery is %v, want more than 0, at most 1s", c.NewsEvery)
+	want(c.FlushEvery > 0 && c.FlushEvery <= time.Second, "cluster: NewsEvery is %v, want more than 0, at most 1s", c.FlushEvery)
 	return errors.Join(faults...)
 }
 
@@ -160,7 +158,7 @@ type Fleet interface {
 	// Add takes a backend that a peer was given (learned), or that an operator gave
 	// to all nodes.
 	Add(b Backend) error
-	// Drop ends a backend, whoever gave it: an operator removed it.
+	// Drop removes a backend of any origin, because an operator removed it.
 	Drop(id string) error
 	// Remove ends a learned backend that no peer names any more.
 	Remove(id string) error
@@ -170,7 +168,7 @@ type Fleet interface {
 	Probe(id string)
 }
 
-// Backend is what nodes tell each other about a backend.
+// Backend describes a backend to other nodes.
 type Backend struct {
 	ID          string   `json:"id"`
 	URL         string   `json:"url"`
@@ -178,11 +176,11 @@ type Backend struct {
 	Weight      float64  `json:"weight,omitempty"`
 	CacheTokens int      `json:"cache_tokens,omitempty"`
 	Zone        string   `json:"zone,omitempty"`
-	// Events is where the engine's KV cache events are, for a backend that an
-	// operator gave to all nodes; of others each node reads what it was told to.
+	// Events is the address of the engine's KV cache events. It is set only for backends added
+	// through the admin API.
 	Events string `json:"events,omitempty"`
-	// Health is as the telling node sees it.
+	// Health is the sender's view.
 	Health string `json:"health,omitempty"`
-	// Learned is whether the telling node has it from others.
+	// Learned means that the sender got the backend from a peer.
 	Learned bool `json:"learned,omitempty"`
 }

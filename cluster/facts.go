@@ -13,47 +13,46 @@ import (
 	"kvca/cluster/wire"
 )
 
-// facts are the small, rare things that every node should know: generations of
-// backends and what operators drain. They ride gossip, and are told whole over
-// each new link, since gossip alone loses some.
-type facts struct {
+// factStore holds the rare updates that every node needs: generations of backends, operators' changes,
+// and digests of settings. They are gossiped, and also sent over links, since gossip loses some.
+type factStore struct {
 	c *Cluster
 
-	mu      sync.Mutex
-	known   map[string]uint64 // generation by backend
-	drained map[string]member.Fact
-	fleet   map[string]member.Fact // what operators added and removed
-	digests map[string]uint64      // of settings, by node
+	mu          sync.Mutex
+	generations map[string]uint64 // generation by backend
+	drained     map[string]member.Fact
+	fleet       map[string]member.Fact // what operators added and removed
+	digests     map[string]uint64      // of settings, by node
 }
 
-func (f *facts) generation(id string) uint64 {
+func (f *factStore) generation(id string) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.known[id]
+	return f.generations[id]
 }
 
-func (f *facts) tellGeneration(id string, generation uint64) {
+func (f *factStore) publishGeneration(id string, generation uint64) {
 	f.mu.Lock()
-	f.known[id] = max(f.known[id], generation)
+	f.generations[id] = max(f.generations[id], generation)
 	f.mu.Unlock()
-	f.tell(member.Fact{Kind: member.Generation, Subject: id, Version: generation, Value: generation, Origin: f.c.cfg.Node})
+	f.publish(member.Fact{Kind: member.Generation, Subject: id, Version: generation, Value: generation, Origin: f.c.cfg.Node})
 }
 
-// tell gives a fact of this node's to gossip, which reaches those that are not
-// linked, and to the links, which lose nothing.
-func (f *facts) tell(fact member.Fact) {
+// publish sends a fact by gossip, which reaches unlinked nodes, and over the links, which are
+// reliable.
+func (f *factStore) publish(fact member.Fact) {
 	f.c.members.Publish(fact)
 	one, err := member.AppendFact(nil, &fact)
 	if err != nil {
-		return // gossip has said why
+		return // membership has counted it
 	}
 	b := wire.AppendBytes(nil, one)
 	for _, p := range f.c.peers.all() {
-		p.send(link.Deltas, wire.Facts, b)
+		p.Send(link.Deltas, wire.Facts, b)
 	}
 }
 
-func (f *facts) tellDrain(id string, on bool) {
+func (f *factStore) publishDrain(id string, on bool) {
 	f.mu.Lock()
 	fact := member.Fact{Kind: member.Drain, Subject: id, Version: f.drained[id].Version + 1, Origin: f.c.cfg.Node}
 	if on {
@@ -61,20 +60,19 @@ func (f *facts) tellDrain(id string, on bool) {
 	}
 	f.drained[id] = fact
 	f.mu.Unlock()
-	f.tell(fact)
+	f.publish(fact)
 }
 
-// learn takes a fact that is new to this node. It runs on the membership's own
-// goroutine.
-func (f *facts) learn(fact member.Fact) {
+// apply applies a new fact, on the membership's goroutine.
+func (f *factStore) apply(fact member.Fact) {
 	switch fact.Kind {
 	case member.Generation:
 		f.mu.Lock()
-		f.known[fact.Subject] = max(f.known[fact.Subject], fact.Value)
+		f.generations[fact.Subject] = max(f.generations[fact.Subject], fact.Value)
 		f.mu.Unlock()
 		for _, e := range f.c.backends.all() {
 			if e.id == fact.Subject {
-				f.c.adopt(e, fact.Value)
+				f.c.adoptGeneration(e, fact.Value)
 			}
 		}
 	case member.Digest:
@@ -94,9 +92,8 @@ func (f *facts) learn(fact member.Fact) {
 	}
 }
 
-// tellFleet tells that this node's operator added a backend, or removed it. One
-// that is added begins undrained.
-func (f *facts) tellFleet(id, text string, added bool) {
+// publishFleetChange publishes that an operator added or removed a backend. Adding also clears a drain.
+func (f *factStore) publishFleetChange(id, text string, added bool) {
 	f.mu.Lock()
 	fact := member.Fact{Kind: member.Fleet, Subject: id, Version: f.fleet[id].Version + 1, Origin: f.c.cfg.Node, Text: text}
 	if added {
@@ -105,21 +102,21 @@ func (f *facts) tellFleet(id, text string, added bool) {
 	f.fleet[id] = fact
 	drained := added && f.drained[id].Value != 0
 	f.mu.Unlock()
-	f.tell(fact)
+	f.publish(fact)
 	if drained {
-		f.tellDrain(id, false)
+		f.publishDrain(id, false)
 	}
 }
 
 // changes are what operators have added and removed, by backend.
-func (f *facts) changes() map[string]member.Fact {
+func (f *factStore) changes() map[string]member.Fact {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.fleet)
 }
 
-// removed is whether an operator has removed a backend and nobody added it since.
-func (f *facts) removed(id string) bool {
+// removed reports whether an operator's last change to a backend was its removal.
+func (f *factStore) removed(id string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fact, known := f.fleet[id]
@@ -127,7 +124,7 @@ func (f *facts) removed(id string) bool {
 }
 
 // frames sends all that is known, as Facts frames.
-func (f *facts) frames(send func([]byte)) {
+func (f *factStore) frames(send func([]byte)) {
 	var b []byte
 	for _, fact := range f.c.members.Facts() {
 		one, err := member.AppendFact(nil, &fact)
@@ -144,17 +141,17 @@ func (f *facts) frames(send func([]byte)) {
 	}
 }
 
-func (f *facts) tellAll(p *peer) {
-	f.frames(func(b []byte) { p.send(link.Deltas, wire.Facts, b) })
+func (f *factStore) sendAll(p *Peer) {
+	f.frames(func(b []byte) { p.Send(link.Deltas, wire.Facts, b) })
 }
 
-// hear takes a peer's facts, and returns how many can't be.
-func (f *facts) hear(r *wire.Reader) (unread int) {
+// handleFacts merges a peer's facts, and returns how many were malformed.
+func (f *factStore) handleFacts(r *wire.Reader) (unread int) {
 	var list []member.Fact
 	for r.Rest() > 0 {
 		fact, err := member.ParseFact(r.Bytes())
 		switch {
-		case r.Bad(): // the frame itself is
+		case r.Bad(): // the caller counts the frame
 		case err != nil:
 			unread++
 		default:
@@ -168,7 +165,7 @@ func (f *facts) hear(r *wire.Reader) (unread int) {
 }
 
 // drains are the backends that operators have drained or undrained somewhere.
-func (f *facts) drains() map[string]bool {
+func (f *factStore) drains() map[string]bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	list := make(map[string]bool, len(f.drained))
@@ -178,17 +175,16 @@ func (f *facts) drains() map[string]bool {
 	return list
 }
 
-// Drained tells the cluster that this node's operator drains a backend, or does
-// no more.
-func (c *Cluster) Drained(id string, on bool) { c.facts.tellDrain(id, on) }
+// Drained publishes that an operator drained or undrained a backend.
+func (c *Cluster) Drained(id string, on bool) { c.facts.publishDrain(id, on) }
 
-// tellSettings tells a digest of this node's settings, by which others see that
-// they differ, linked or not.
-func (f *facts) tellSettings() {
-	f.tell(member.Fact{Kind: member.Digest, Subject: f.c.cfg.Node, Version: f.c.cfg.Boot, Value: digestOf(f.c.cfg.Settings), Origin: f.c.cfg.Node})
+// publishSettings publishes a digest of this node's settings, so that even unlinked nodes notice a
+// difference.
+func (f *factStore) publishSettings() {
+	f.publish(member.Fact{Kind: member.Digest, Subject: f.c.cfg.Node, Version: f.c.cfg.Boot, Value: digestOf(f.c.cfg.Settings), Origin: f.c.cfg.Node})
 }
 
-// digestOf is the same for the same settings.
+// digestOf returns the same for the same settings.
 func digestOf(settings map[string]string) uint64 {
 	h := sha256.New()
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
@@ -197,8 +193,8 @@ func digestOf(settings map[string]string) uint64 {
 	return binary.LittleEndian.Uint64(h.Sum(nil))
 }
 
-// settingsDiffer is whether a node's settings are known to be not as here.
-func (f *facts) settingsDiffer(node string) bool {
+// settingsDiffer reports whether a node's settings are known to be not as here.
+func (f *factStore) settingsDiffer(node string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	digest, ok := f.digests[node]

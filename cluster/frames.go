@@ -8,13 +8,12 @@ import (
 	"kvca/cluster/wire"
 )
 
-// handler is the cluster as its links see it. Calls for one link come from its
-// reader, in order; what takes long goes to the peer's workers.
-type handler struct{ c *Cluster }
+// linkHandler receives the events of links. Each link's reader calls it in order; slow work goes to the
+// peer's workers.
+type linkHandler struct{ c *Cluster }
 
-// Check refuses who must not be linked with; membership refuses for the same
-// reasons, this is for those that come without it.
-func (h handler) Check(peer *link.Hello) error {
+// Check refuses incompatible nodes. Membership does the same, but a link can arrive without it.
+func (h linkHandler) Check(peer *link.Hello) error {
 	if h.c.cfg.AgentsOnly {
 		return errors.New("this node takes agents only: start it with --cluster-secret-file, --gossip, --link or --join to have peers")
 	}
@@ -28,7 +27,7 @@ func (h handler) Check(peer *link.Hello) error {
 	want(peer.Node != own.Node, "both nodes are named %q: give each a name of its own", own.Node)
 	want(peer.Cluster == own.Cluster, "cluster name %q here, %q at %s", own.Cluster, peer.Cluster, peer.Node)
 	for _, name := range []string{own.Node, peer.Node} {
-		want(!h.c.waits(name), "the cluster has its %d nodes, the most, and %s waits for a place", h.c.cfg.MaxNodes, name)
+		want(!h.c.isWaiting(name), "the cluster has its %d nodes, the most, and %s waits for a place", h.c.cfg.MaxNodes, name)
 	}
 	want(peer.KeyCheck == own.KeyCheck, "hash keys differ: check value %016x here, %016x at %s", own.KeyCheck, peer.KeyCheck, peer.Node)
 	if p := h.c.peers.get(peer.Node); p != nil {
@@ -39,32 +38,32 @@ func (h handler) Check(peer *link.Hello) error {
 	return errors.Join(faults...)
 }
 
-// Up, Down and Frame are what the links tell. See linkUp, linkDown and frame.
-func (h handler) Up(l *link.Peer) { h.c.linkUp(l) }
+// Up, Down and Frame implement link.Receiver.
+func (h linkHandler) Up(l *link.Peer) { h.c.linkUp(l) }
 
-func (h handler) Down(l *link.Peer, _ error) { h.c.linkDown(l) }
+func (h linkHandler) Down(l *link.Peer, _ error) { h.c.linkDown(l) }
 
-func (h handler) Frame(l *link.Peer, kind byte, body []byte) { h.c.frame(l, kind, body) }
+func (h linkHandler) Frame(l *link.Peer, kind byte, body []byte) { h.c.handleFrame(l, kind, body) }
 
-// linkUp begins a link: the peer is told all that it needs to go by.
+// linkUp attaches a new link and sends the peer this node's state.
 func (c *Cluster) linkUp(l peerLink) {
-	p := c.meet(l)
+	p := c.leasePeer(l)
 	if p == nil {
 		l.Close(errors.New("too many nodes: no number is left for its reservations"))
 		return
 	}
 	p.in.begin()
-	p.pull.begin()
+	p.repair.begin()
 	p.inbox.Clear()
 	p.link.Store(&attached{l})
 	c.linked.Add(1)
-	c.revise()
-	c.facts.tellAll(p)
+	c.rebuildView()
+	c.facts.sendAll(p)
 	p.mu.Lock()
-	p.told = true
-	p.subtotals = true // all are told at the next tick, in order with the changes
+	p.sentHolds = true
+	p.needsSubtotals = true // sent with the next flush, in order with the changes
 	p.mu.Unlock()
-	c.tellHeldSet(p, c.cfg.Now())
+	c.syncHeldSet(p, c.cfg.Now())
 	p.resyncDue.Store(true)
 	c.services.resync(p, c.cfg.Now())
 	c.fleetDue()
@@ -74,21 +73,20 @@ func (c *Cluster) linkUp(l peerLink) {
 	c.startWorkers(p)
 }
 
-// meet gives the peer of a new link, with its lease begun; nil where there is no
-// room for it.
-func (c *Cluster) meet(l peerLink) *peer {
-	c.meeting.Lock()
-	defer c.meeting.Unlock()
-	p := c.peers.meet(l.Name())
+// leasePeer returns the peer for a new link and starts its lease. It returns nil if no holder number is
+// free.
+func (c *Cluster) leasePeer(l peerLink) *Peer {
+	c.peersMu.Lock()
+	defer c.peersMu.Unlock()
+	p := c.peers.getOrCreate(l.Name())
 	if p != nil {
-		c.renew(p, l)
+		c.startLease(p, l)
 	}
 	return p
 }
 
-// renew begins the peer's lease. Another run of its process holds nothing of what
-// the one before did.
-func (c *Cluster) renew(p *peer, l peerLink) {
+// startLease starts the peer's lease, and releases what an earlier boot of it held.
+func (c *Cluster) startLease(p *Peer, l peerLink) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.boot != l.Boot() {
@@ -98,7 +96,7 @@ func (c *Cluster) renew(p *peer, l peerLink) {
 		}
 		p.boot = l.Boot()
 	}
-	p.leased, p.last = true, c.cfg.Now()
+	p.leased, p.lastSeen = true, c.cfg.Now()
 }
 
 // linkDown ends a link. What the peer holds counts until its lease is over.
@@ -108,7 +106,7 @@ func (c *Cluster) linkDown(l peerLink) {
 		return
 	}
 	p.mu.Lock()
-	p.last = c.cfg.Now() - l.Silence()
+	p.lastSeen = c.cfg.Now() - l.Silence()
 	p.mu.Unlock()
 	c.linked.Add(-1)
 	p.out.dirty.Store(true)
@@ -118,8 +116,8 @@ func (c *Cluster) linkDown(l peerLink) {
 	}
 }
 
-// frame takes one frame. Those that requests wait for are handled at once.
-func (c *Cluster) frame(l peerLink, kind byte, body []byte) {
+// handleFrame dispatches one frame. Frames that requests wait for are handled at once.
+func (c *Cluster) handleFrame(l peerLink, kind byte, body []byte) {
 	p := c.peers.get(l.Name())
 	if p == nil || p.connected() != l {
 		return
@@ -127,32 +125,32 @@ func (c *Cluster) frame(l peerLink, kind byte, body []byte) {
 	r := wire.NewReader(body)
 	switch kind {
 	case wire.Reserve:
-		c.decide(p, l, &r)
+		c.handleReserve(p, l, &r)
 	case wire.Granted, wire.Refused:
-		p.patience.answered()
+		p.health.RecordAnswer()
 		p.calls.deliver(kind == wire.Granted, &r)
 	case wire.Changes:
-		c.change(p, &r)
+		c.handleChanges(p, &r)
 	case wire.HeldSet:
-		c.heldSet(p, &r)
+		c.handleHeldSet(p, &r)
 	case wire.Subtotals:
-		c.hearSubtotals(p, &r)
+		c.handlePeerLoads(p, &r)
 	case wire.Ages:
-		c.hearAges(p, &r)
+		c.handleAges(p, &r)
 	case wire.Ack:
-		c.acked(p, &r)
+		c.handleAck(p, &r)
 	case wire.PageAck:
-		p.credits.hear(&r)
+		p.window.handleAck(&r)
 	case wire.Digest:
-		c.put(p, p.questions, kind, body)
+		c.enqueue(p, p.digests, kind, body)
 	case wire.Delta:
 		if len(body) <= smallDelta && p.inbox.idle() {
 			c.applyDelta(p, &r, &p.run)
 			return
 		}
-		c.put(p, p.inbox, kind, body)
+		c.enqueue(p, p.inbox, kind, body)
 	case wire.Page, wire.PageEnd, wire.Roster, wire.Facts:
-		c.put(p, p.inbox, kind, body)
+		c.enqueue(p, p.inbox, kind, body)
 	default:
 		if !c.services.handle(p, kind, body) {
 			c.metrics.malformed.WithLabelValues("unknown_kind").Inc()
@@ -160,12 +158,9 @@ func (c *Cluster) frame(l peerLink, kind byte, body []byte) {
 	}
 }
 
-// put hands a frame to a worker. What does not fit is found missing by a
-// comparison, which is begun when there is room again.
-func (c *Cluster) put(p *peer, m *Mailbox, kind byte, body []byte) {
+// enqueue queues a frame for a worker. If the mailbox is full, it schedules a repair.
+func (c *Cluster) enqueue(p *Peer, m *Mailbox, kind byte, body []byte) {
 	if !m.Put(kind, body) {
-		p.pull.want()
+		p.repair.request()
 	}
 }
-
-func (c *Cluster) malformed(p *peer, kind byte) { p.Malformed(kind) }

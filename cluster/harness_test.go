@@ -372,7 +372,7 @@ func (w *world) sameMaps() string {
 	var first blockmap.Digest
 	for i, n := range w.living() {
 		var d blockmap.Digest
-		n.m.Digest(&d, n.c.cfg.Now(), n.c.digestible)
+		n.m.Digest(&d, n.c.cfg.Now(), n.c.digestScope)
 		if i == 0 {
 			first = d
 			continue

@@ -241,7 +241,7 @@ func TestAPeersClaimsGoWithIt(t *testing.T) {
 			}
 			return ""
 		})
-		e := w.nodes[0].c.backends.at(w.nodes[0].fleet.slot("b1"))
+		e := w.nodes[0].c.backends.atSlot(w.nodes[0].fleet.slot("b1"))
 		claim := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: e.key})
 		claim = claim[:len(claim)-2]
 		claim = append(claim, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 9) // novel: nearly 2^63
@@ -265,7 +265,7 @@ func TestWhoDisagreesIsRefused(t *testing.T) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.start(1, 1, nil)
-		own := handler{w.nodes[0].c}
+		own := linkHandler{w.nodes[0].c}
 		same := w.nodes[0].c.hello()
 		same.Node = "other"
 		if err := own.Check(&same); err != nil {

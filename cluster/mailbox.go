@@ -7,11 +7,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Bounds of what waits to be applied and to be answered, a peer. What is beyond
-// is dropped, counted, and found missing by the next comparison.
+// Bounds on a peer's queued updates and digests, in bytes. The next repair recovers dropped frames.
 const (
-	inboxBytes    = 4 << 20
-	questionBytes = 1 << 18
+	inboxBytes       = 4 << 20
+	digestQueueBytes = 1 << 18
 )
 
 // Mailbox hands frames from the reader of a link to a worker, in order.
@@ -19,16 +18,16 @@ type Mailbox struct {
 	// MaxBytes bounds the queued bodies. Beyond it frames are dropped and counted.
 	MaxBytes int
 	dropped  prometheus.Counter
-	apply    func(mail) // of a service
+	apply    func(queuedFrame) // of a service
 
 	mu     sync.Mutex
-	frames []mail
+	frames []queuedFrame
 	bytes  int
-	busy   bool // the worker has a frame in hand
+	busy   bool // the worker is applying a frame
 	wake   chan struct{}
 }
 
-type mail struct {
+type queuedFrame struct {
 	kind byte
 	body []byte
 }
@@ -39,17 +38,17 @@ func newMailbox(maxBytes int, dropped prometheus.Counter) *Mailbox {
 
 // NewMailbox returns a mailbox whose frames are passed to apply by a goroutine that lives as long
 // as the peer. Call it only while creating a [PeerState].
-func (p *peer) NewMailbox(maxBytes int, apply func(body []byte)) *Mailbox {
+func (p *Peer) NewMailbox(maxBytes int, apply func(body []byte)) *Mailbox {
 	m := newMailbox(maxBytes, p.table.metrics.dropped)
-	m.apply = func(f mail) { apply(f.body) }
+	m.apply = func(f queuedFrame) { apply(f.body) }
 	p.mailboxes = append(p.mailboxes, m)
 	return m
 }
 
 // run applies frames as they arrive, until ctx ends.
-func (m *Mailbox) run(ctx context.Context, apply func(mail)) {
+func (m *Mailbox) run(ctx context.Context, apply func(queuedFrame)) {
 	for ctx.Err() == nil {
-		if f, ok := m.take(); ok {
+		if f, ok := m.pop(); ok {
 			apply(f)
 			continue
 		}
@@ -61,13 +60,13 @@ func (m *Mailbox) run(ctx context.Context, apply func(mail)) {
 }
 
 // drain applies the frames that are queued.
-func (m *Mailbox) drain(apply func(mail)) {
-	for f, ok := m.take(); ok; f, ok = m.take() {
+func (m *Mailbox) drain(apply func(queuedFrame)) {
+	for f, ok := m.pop(); ok; f, ok = m.pop() {
 		apply(f)
 	}
 }
 
-// Put takes a copy of the frame; false where the bound is reached.
+// Put queues a copy of the frame. It returns false if the mailbox is full.
 func (m *Mailbox) Put(kind byte, body []byte) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -75,28 +74,28 @@ func (m *Mailbox) Put(kind byte, body []byte) bool {
 		m.dropped.Inc()
 		return false
 	}
-	m.frames = append(m.frames, mail{kind, append([]byte(nil), body...)})
+	m.frames = append(m.frames, queuedFrame{kind, append([]byte(nil), body...)})
 	m.bytes += len(body)
-	nudge(m.wake)
+	signal(m.wake)
 	return true
 }
 
-// idle is whether all frames so far have been worked off.
+// idle reports whether all queued frames have been applied.
 func (m *Mailbox) idle() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return !m.busy && len(m.frames) == 0
 }
 
-// take returns the next frame; to come back for one is to have done with the last.
-func (m *Mailbox) take() (mail, bool) {
+// pop returns the next frame, and marks the previous one as applied.
+func (m *Mailbox) pop() (queuedFrame, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.busy = len(m.frames) > 0; !m.busy {
-		return mail{}, false
+		return queuedFrame{}, false
 	}
 	f := m.frames[0]
-	m.frames[0] = mail{}
+	m.frames[0] = queuedFrame{}
 	if m.frames = m.frames[1:]; len(m.frames) == 0 {
 		m.frames = nil
 	}

@@ -5,8 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// metrics are what the cluster counts. Those of membership and of links are
-// their own.
+// metrics are the core's. Membership, links and services have their own.
 type metrics struct {
 	ownerCall    prometheus.Histogram
 	reservations struct {
@@ -58,7 +57,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	kinds := vec("kvca_cluster_reservations_total", "Reservations by how they were decided: own (this node owns the backend), granted (another owner did), clear (one candidate led so far that its owner was told, not asked). Those without an owner are counted as degraded.", "kind")
 	m.reservations.own, m.reservations.granted, m.reservations.clear = kinds.WithLabelValues("own"), kinds.WithLabelValues("granted"), kinds.WithLabelValues("clear")
 	m.reservations.degraded = vec("kvca_cluster_degraded_total", "Reservations decided without the owner, by why it was unavailable.", "reason")
-	for _, why := range []string{whyDown, whyHung, whyTimeout, whyBusy, whyDisputed, whyGone} {
+	for _, why := range []string{ReasonDown, ReasonHung, ReasonTimeout, ReasonBusy, ReasonDisputed, ReasonGone} {
 		m.reservations.degraded.WithLabelValues(why)
 	}
 	runs := vec("kvca_cluster_runs_total", "Runs of locations received from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")

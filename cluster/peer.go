@@ -18,78 +18,76 @@ import (
 // link may be silent.
 const lease = 1500 * time.Millisecond
 
-// peer is another node, by its name, over any number of links and runs of its
-// process.
-type peer struct {
+// Peer is another node, identified by its name across links and restarts.
+type Peer struct {
 	name   string
 	holder ledger.Holder
 
 	// link is the link now, nil while there is none.
 	link atomic.Pointer[attached]
-	// complained is whether a malformed frame of it was logged.
-	complained atomic.Bool
-	// ready is whether it says that it knows what its peers know.
+	// loggedMalformed is whether a malformed frame of it was logged.
+	loggedMalformed atomic.Bool
+	// ready is the peer's own report of its readiness.
 	ready atomic.Bool
 
-	calls    calls
-	patience patience
+	calls  calls
+	health OwnerHealth
 	// resyncDue is set by a new link and by a change of members; see Hooks.Resync.
 	resyncDue atomic.Bool
-	changes   changes
-	out       sending
-	in        receiving
-	pull      pull
-	credits   credit
+	changes   changeBuffer
+	out       deltaSender
+	in        deltaReceiver
+	repair    repairState
+	window    pageWindow
 
-	// inbox takes what is applied in order, questions what is answered at
-	// length, both off the link's reader.
-	inbox, questions *Mailbox
+	// inbox queues updates and digests queues repair requests, each for its own worker.
+	inbox, digests *Mailbox
 
-	table *peers
+	table *peerTable
 	// These belong to services, and are fixed once the peer is in the table.
 	serviceState []any
 	mailboxes    []*Mailbox
 
-	mu     sync.Mutex // guards what follows
-	boot   uint64
-	leased bool          // its holds and subtotals count
-	last   time.Duration // when it was last heard
-	// heldDue is when the full set of holds is told next; told whether the last
-	// one was not empty.
-	heldDue time.Duration
-	told    bool
-	// held gathers the parts of a set that it tells.
+	mu       sync.Mutex // guards the fields below
+	boot     uint64
+	leased   bool          // its holds and subtotals count
+	lastSeen time.Duration // when it was last heard
+	// heldDue is when the next held set is due. sentHolds means that the owner may still have holds
+	// of this node, so even an empty set must be sent.
+	heldDue   time.Duration
+	sentHolds bool
+	// held collects the parts of an incoming held set.
 	held []ledger.Held
-	// roster is its last whole list of backends, gathering the parts of the next.
-	roster, gathering []Backend
-	heard             bool // a list has come
-	settings          map[string]string
-	version           string
-	subtotals         bool // all subtotals must be told: a frame of them was lost
+	// roster is its last complete list of backends; partialRoster collects the next.
+	roster, partialRoster []Backend
+	hasRoster             bool // a list has come
+	settings              map[string]string
+	version               string
+	needsSubtotals        bool // the next flush must send all subtotals
 
-	// rosterTold is the link that the last roster went over; it belongs to tend.
-	rosterTold peerLink
+	// rosterLink is the link over which the last list was sent. It belongs to fleetSync.
+	rosterLink peerLink
 
-	// What follows is the scratch of the link's reader.
+	// Scratch of the link's reader.
 	run   wire.Run
 	order ledger.Order
-	keys  []*entry
+	keys  []*backendState
 	reply []byte
 }
 
 // Name returns the node's name.
-func (p *peer) Name() string { return p.name }
+func (p *Peer) Name() string { return p.name }
 
 // Holder returns the number under which this node books what the peer holds.
-func (p *peer) Holder() ledger.Holder { return p.holder }
+func (p *Peer) Holder() ledger.Holder { return p.holder }
 
 // Linked reports whether the link is up.
-func (p *peer) Linked() bool { return p.link.Load() != nil }
+func (p *Peer) Linked() bool { return p.link.Load() != nil }
 
 // Malformed counts a frame that can't be read in whole or in part. It logs the first of each peer.
-func (p *peer) Malformed(kind byte) {
+func (p *Peer) Malformed(kind byte) {
 	p.table.metrics.malformed.WithLabelValues("malformed").Inc()
-	if !p.complained.Swap(true) {
+	if !p.loggedMalformed.Swap(true) {
 		p.table.log.Warn("a peer's frame can't be read and is skipped; further ones are only counted", "peer", p.name, "kind", kind)
 	}
 }
@@ -97,49 +95,48 @@ func (p *peer) Malformed(kind byte) {
 // attached is a link in an atomic pointer.
 type attached struct{ peerLink }
 
-// connected is the link, if it is up.
-func (p *peer) connected() peerLink {
+// connected returns the link, if it is up.
+func (p *Peer) connected() peerLink {
 	if at := p.link.Load(); at != nil {
 		return at.peerLink
 	}
 	return nil
 }
 
-// detach ends a link if it is the one now.
-func (p *peer) detach(l peerLink) bool {
+// detach removes l if it is the current link, and reports whether it was.
+func (p *Peer) detach(l peerLink) bool {
 	at := p.link.Load()
 	return at != nil && at.peerLink == l && p.link.CompareAndSwap(at, nil)
 }
 
-// send queues a frame on the link, if there is one; false where it was not taken.
-func (p *peer) send(lane link.Lane, kind byte, parts ...[]byte) bool {
+// Send queues a frame without blocking. It returns false if the link is down or the lane is full.
+func (p *Peer) Send(lane link.Lane, kind byte, parts ...[]byte) bool {
 	l := p.connected()
 	return l != nil && l.Send(lane, kind, parts...)
 }
 
-// peers are the nodes met so far. A holder's number is used again when its node
-// is neither a member nor leased.
-type peers struct {
+// peerTable holds all peers. A holder number is reused once its node has neither membership nor lease.
+type peerTable struct {
 	log      *slog.Logger
 	metrics  *metrics
 	newState []func(*Peer) any // see PeerState
 
 	mu     sync.RWMutex
-	byName map[string]*peer
-	sorted []*peer
+	byName map[string]*Peer
+	sorted []*Peer
 	used   [ledger.MaxHolders]bool
 }
 
-// get returns the peer of that name, nil where it is unknown.
-func (s *peers) get(name string) *peer {
+// get returns the peer of that name, nil if it is unknown.
+func (s *peerTable) get(name string) *Peer {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.byName[name]
 }
 
-// meet returns the peer of that name, made if need be; nil where all numbers
+// getOrCreate returns the peer of that name, creating it if needed; nil if all numbers
 // for holders are taken.
-func (s *peers) meet(name string) *peer {
+func (s *peerTable) getOrCreate(name string) *Peer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.byName[name]; p != nil {
@@ -148,14 +145,14 @@ func (s *peers) meet(name string) *peer {
 	for h := ledger.Self + 1; h < ledger.MaxHolders; h++ {
 		if !s.used[h] {
 			s.used[h] = true
-			p := &peer{name: name, holder: h, table: s}
-			p.inbox, p.questions = newMailbox(inboxBytes, s.metrics.dropped), newMailbox(questionBytes, s.metrics.dropped)
+			p := &Peer{name: name, holder: h, table: s}
+			p.inbox, p.digests = newMailbox(inboxBytes, s.metrics.dropped), newMailbox(digestQueueBytes, s.metrics.dropped)
 			for _, create := range s.newState {
 				p.serviceState = append(p.serviceState, create(p))
 			}
-			p.credits.moved = make(chan struct{}, 1)
+			p.window.advanced = make(chan struct{}, 1)
 			if s.byName == nil {
-				s.byName = make(map[string]*peer)
+				s.byName = make(map[string]*Peer)
 			}
 			s.byName[name] = p
 			s.sort()
@@ -165,8 +162,8 @@ func (s *peers) meet(name string) *peer {
 	return nil
 }
 
-// forget drops a peer that is gone for good.
-func (s *peers) forget(p *peer) {
+// remove drops a peer that is gone for good.
+func (s *peerTable) remove(p *Peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.byName[p.name] == p {
@@ -177,50 +174,49 @@ func (s *peers) forget(p *peer) {
 }
 
 // all lists the peers by name. The list is shared and must not be changed.
-func (s *peers) all() []*peer {
+func (s *peerTable) all() []*Peer {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.sorted
 }
 
 // sort replaces the sorted list after a change. The caller holds mu.
-func (s *peers) sort() {
-	s.sorted = slices.SortedFunc(maps.Values(s.byName), func(a, b *peer) int { return strings.Compare(a.name, b.name) })
+func (s *peerTable) sort() {
+	s.sorted = slices.SortedFunc(maps.Values(s.byName), func(a, b *Peer) int { return strings.Compare(a.name, b.name) })
 }
 
-// leaseOver is whether the lease has just run out; it says so once.
-func (p *peer) leaseOver(now time.Duration) bool {
+// expireLease returns true once, when the lease has run out.
+func (p *Peer) expireLease(now time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.leased {
 		return false
 	}
 	if l := p.connected(); l != nil {
-		p.last = now - l.Silence()
+		p.lastSeen = now - l.Silence()
 	}
-	if now-p.last < lease {
+	if now-p.lastSeen < lease {
 		return false
 	}
 	p.leased = false
 	return true
 }
 
-// changes are what became of reservations at an owner and was not told yet.
-type changes struct {
+// changeBuffer buffers the unsent state changes of reservations at one owner.
+type changeBuffer struct {
 	mu  sync.Mutex
 	buf []byte
 }
 
 const (
-	// changesFull is how many bytes of changes are told at once.
+	// changesFull is the size at which they are sent without waiting for a flush.
 	changesFull = 4 << 10
-	// changesBound is how many may wait for a link: what is beyond is healed by
-	// the next held set.
+	// changesBound bounds the buffer. The next held set repairs what is dropped.
 	changesBound = 256 << 10
 )
 
-// add appends a change and says whether there is enough to be told now.
-func (s *changes) add(op wire.Op, h *wire.Hold) (full bool) {
+// add appends a change and reports whether the buffer should be sent now.
+func (s *changeBuffer) add(op wire.Op, h *wire.Hold) (full bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.buf) < changesBound {
@@ -229,12 +225,12 @@ func (s *changes) add(op wire.Op, h *wire.Hold) (full bool) {
 	return len(s.buf) >= changesFull
 }
 
-// tell sends what has gathered.
-func (s *changes) tell(p *peer) {
+// flush sends the buffered changes.
+func (s *changeBuffer) flush(p *Peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.buf) > 0 {
-		p.send(link.Urgent, wire.Changes, s.buf)
+		p.Send(link.Urgent, wire.Changes, s.buf)
 		s.buf = s.buf[:0]
 	}
 }

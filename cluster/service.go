@@ -114,7 +114,7 @@ func (h *Host) Peers() []*Peer { return h.c.peers.all() }
 
 // Backend returns the id and the local slot of the backend with that key, if it is open.
 func (h *Host) Backend(key uint64) (id string, slot state.Slot, ok bool) {
-	if e := h.c.backends.of(key); e != nil {
+	if e := h.c.backends.withKey(key); e != nil {
 		return e.id, e.slot, true
 	}
 	return "", 0, false
@@ -122,7 +122,7 @@ func (h *Host) Backend(key uint64) (id string, slot state.Slot, ok bool) {
 
 // BackendKey returns the key of the backend in a slot, if it is open.
 func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) {
-	if e := h.c.backends.at(slot); e != nil {
+	if e := h.c.backends.atSlot(slot); e != nil {
 		return e.key, true
 	}
 	return 0, false
@@ -131,11 +131,11 @@ func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) {
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
 
-// ScheduleFlush asks for a flush, which follows within Config.NewsEvery.
-func (h *Host) ScheduleFlush() { nudge(h.c.stir) }
+// ScheduleFlush asks for a flush, which follows within Config.FlushEvery.
+func (h *Host) ScheduleFlush() { signal(h.c.stir) }
 
 // FlushEarly ends the delay of a scheduled flush, because enough has accumulated.
-func (h *Host) FlushEarly() { nudge(h.c.outbox.full) }
+func (h *Host) FlushEarly() { signal(h.c.outbox.full) }
 
 // Wait waits for signal until ctx ends or limit has passed on the node's clock.
 func (h *Host) Wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {

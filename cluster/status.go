@@ -37,17 +37,17 @@ type Member struct {
 	State   string // alive, suspect, left, dead, or waiting for a place in a full cluster
 	Ready   bool
 	Boot    string
-	LagMS   float64 // from learning to its having applied, the last one
-	Dirty   bool    // it lacks something, until it has compared
+	LagMS   float64 // until it had applied the latest delta
+	Dirty   bool    // it missed a delta and has not repaired since
 	Link    string  // self, up or down
 	RTTMS   float64
 	Owned   int // backends
 	// HeldThere are its reservations on backends of this node.
 	HeldThere     int
 	Client, Admin string
-	// Version is what the node's program calls itself, "" while that is not known.
+	// Version is the program's version, or "" if not yet known.
 	Version string
-	// Differs names what of its configuration differs without harm.
+	// Differs lists the tolerated differences in its configuration.
 	Differs string
 }
 
@@ -62,7 +62,7 @@ func (c *Cluster) Status() Status {
 		Owners: v.OwnerName, Generation: c.generationOf,
 		Health: make(map[string]map[string]string), Divergence: make(map[string]int64),
 	}
-	s.Members = append(s.Members, c.self(owned[c.cfg.Node]))
+	s.Members = append(s.Members, c.selfStatus(owned[c.cfg.Node]))
 	for _, m := range c.members.Members() {
 		if m.Name != c.cfg.Node {
 			s.Members = append(s.Members, c.memberStatus(&m, owned[m.Name]))
@@ -71,36 +71,36 @@ func (c *Cluster) Status() Status {
 		}
 	}
 	for _, p := range c.peers.all() {
-		c.addPeer(&s, p)
+		c.addPeerStatus(&s, p)
 	}
 	s.Granted, s.Refused, s.Degraded = c.cfg.Ledger.Counters().Granted, c.count.refused.Load(), c.count.degraded.Load()
 	return s
 }
 
-// OwnerName is the name of the owner of a backend.
-func (v *view) OwnerName(id string) string { return v.ring.Owner(ring.Key(id)) }
+// OwnerName returns the name of the owner of a backend.
+func (v *View) OwnerName(id string) string { return v.ring.Owner(ring.Key(id)) }
 
 func (c *Cluster) generationOf(id string) uint64 {
-	if e := c.backends.of(ring.Key(id)); e != nil {
+	if e := c.backends.withKey(ring.Key(id)); e != nil {
 		return e.generation.Load()
 	}
 	return 0
 }
 
-func (c *Cluster) self(owned int) Member {
+func (c *Cluster) selfStatus(owned int) Member {
 	return Member{
 		Name: c.cfg.Node, Address: c.members.Address(), State: member.Alive.String(), Ready: c.Ready(), Boot: bootName(c.cfg.Boot),
 		Link: "self", Owned: owned, HeldThere: c.cfg.Ledger.HeldBy(ledger.Self), Client: c.cfg.Client, Admin: c.cfg.Admin, Version: c.cfg.Version,
 	}
 }
 
-// bootName is as logs have it.
+// bootName formats a boot number as the logs do.
 func bootName(boot uint64) string { return strconv.FormatUint(boot, 10) }
 
 func (c *Cluster) memberStatus(m *member.Member, owned int) Member {
 	s := Member{
 		Name: m.Name, Address: m.Address, State: stateOf(m), Boot: bootName(m.Meta.Boot),
-		Link: "down", Owned: owned, Client: m.Meta.Client, Admin: m.Meta.Admin, Differs: c.differs(m),
+		Link: "down", Owned: owned, Client: m.Meta.Client, Admin: m.Meta.Admin, Differs: c.configDifferences(m),
 	}
 	p := c.peers.get(m.Name)
 	if p == nil {
@@ -119,7 +119,7 @@ func (c *Cluster) memberStatus(m *member.Member, owned int) Member {
 	return s
 }
 
-// stateOf is what status calls the state of a member.
+// stateOf returns what status calls the state of a member.
 func stateOf(m *member.Member) string {
 	if m.Waiting {
 		return member.WaitingState
@@ -127,8 +127,8 @@ func stateOf(m *member.Member) string {
 	return m.State.String()
 }
 
-// differs names what of a member's configuration is not as here.
-func (c *Cluster) differs(m *member.Member) string {
+// configDifferences names what of a member's configuration is not as here.
+func (c *Cluster) configDifferences(m *member.Member) string {
 	var list []string
 	if m.Meta.BlockSize != c.cfg.BlockSize {
 		list = append(list, fmt.Sprintf("block-size %d, here %d: locations are not shared", m.Meta.BlockSize, c.cfg.BlockSize))
@@ -165,10 +165,10 @@ func (c *Cluster) otherSettings(name string) (list []string) {
 	return list
 }
 
-func (c *Cluster) addPeer(s *Status, p *peer) {
-	p.pull.mu.Lock()
-	s.Divergence[p.name] = int64(p.pull.found)
-	p.pull.mu.Unlock()
+func (c *Cluster) addPeerStatus(s *Status, p *Peer) {
+	p.repair.mu.Lock()
+	s.Divergence[p.name] = int64(p.repair.found)
+	p.repair.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, b := range p.roster {

@@ -12,95 +12,91 @@ import (
 	"kvca/state/ring"
 )
 
-// view is who owns what, as this node sees it. A view never changes: another
-// takes its place.
-type view struct {
+// View is an immutable snapshot of the live nodes and the owner of each backend.
+type View struct {
 	ring *ring.Ring
-	// names are the live nodes, sorted; self is this node's place among them.
+	// names are the live nodes, sorted; self is this node's index.
 	names []string
 	self  int
-	// peers stand at the places of their names, nil at self.
-	peers []*peer
-	// ownerOf is the place of a slot's owner.
+	// peers is parallel to names, with nil at self.
+	peers []*Peer
+	// ownerOf maps a slot to its owner's index.
 	ownerOf []uint8
-	// term numbers the sets of names that this node has seen, since is when this one
-	// came, and sum tells sets apart on all nodes.
+	// Term counts the member sets that this node has seen, Since is when it first saw this one, and
+	// Sum identifies the set on all nodes.
 	Term  uint64
 	Since time.Duration
 	Sum   uint64
 }
 
 // Size returns the number of live nodes, including this one.
-func (v *view) Size() int { return len(v.names) }
+func (v *View) Size() int { return len(v.names) }
 
 // Peers returns one element for each live node; this node's is nil. Do not modify it.
-func (v *view) Peers() []*Peer { return v.peers }
+func (v *View) Peers() []*Peer { return v.peers }
 
 // OwnerOf returns the peer that owns a key (see ring.Key), or own if this node does.
-func (v *view) OwnerOf(key uint64) (p *Peer, own bool) {
+func (v *View) OwnerOf(key uint64) (p *Peer, own bool) {
 	i := v.ring.Index(key)
 	return v.peers[i], i == v.self
 }
 
-// alone is whether there is nobody to ask.
-func (v *view) alone() bool { return len(v.names) == 1 }
+// alone reports whether this is the only node.
+func (v *View) alone() bool { return len(v.names) == 1 }
 
-// owner is the place of the owner of slot s.
-func (v *view) owner(s state.Slot) int {
+// owner returns the index of a slot's owner.
+func (v *View) owner(s state.Slot) int {
 	if int(s) < len(v.ownerOf) {
 		return int(v.ownerOf[s])
 	}
 	return v.self
 }
 
-// peer is who owns slot s, nil for this node.
-func (v *view) peer(s state.Slot) *peer { return v.peers[v.owner(s)] }
+// peer returns a slot's owner, or nil for this node.
+func (v *View) peer(s state.Slot) *Peer { return v.peers[v.owner(s)] }
 
-// settle is for how long a new owner goes by what others tell of their loads, and
-// a former one answers late questions: one lease.
-const settle = lease
+// handover is how long a new owner relies on peers' subtotals, and a former owner keeps answering.
+const handover = lease
 
-// revise makes a new view after members or backends have changed, gives this
-// node's backends their roles, and has the held sets told anew where owners
-// have changed.
-func (c *Cluster) revise() {
+// rebuildView builds a new view, updates this node's roles, and schedules held sets if the members have
+// changed.
+func (c *Cluster) rebuildView() {
 	c.viewMu.Lock()
 	defer c.viewMu.Unlock()
 	old := c.view.Load()
-	v := &view{ring: ring.New(c.liveNames())}
+	v := &View{ring: ring.New(c.liveNames())}
 	v.names = v.ring.Names()
 	v.self = slices.Index(v.names, c.cfg.Node)
-	v.peers = make([]*peer, len(v.names))
+	v.peers = make([]*Peer, len(v.names))
 	for i, name := range v.names {
 		if i != v.self {
 			v.peers[i] = c.peers.get(name)
 		}
 	}
 	now := c.cfg.Now()
-	v.date(old, now)
+	v.setTerm(old, now)
 	for _, e := range c.backends.all() {
 		for int(e.slot) >= len(v.ownerOf) {
 			v.ownerOf = append(v.ownerOf, uint8(v.self))
 		}
 		place := v.ring.Index(e.key)
 		v.ownerOf[e.slot] = uint8(place)
-		c.assume(e, place == v.self, now)
+		c.setRole(e, place == v.self, now)
 	}
 	c.view.Store(v)
 	if old == nil || !slices.Equal(old.names, v.names) {
-		c.reassert(v, now)
+		c.scheduleHeldSets(v, now)
 	}
 }
 
-// place gives a backend that has just come its owner. The others keep theirs: only a
-// change of members moves them.
-func (c *Cluster) place(e *entry) {
+// assignOwner assigns an owner to a new backend.
+func (c *Cluster) assignOwner(e *backendState) {
 	c.viewMu.Lock()
 	defer c.viewMu.Unlock()
 	v := *c.view.Load()
 	owner := v.ring.Index(e.key)
 	if int(e.slot) < len(v.ownerOf) {
-		v.ownerOf = slices.Clone(v.ownerOf) // readers of the former view go by the old element
+		v.ownerOf = slices.Clone(v.ownerOf) // readers may still use the old view
 		v.ownerOf[e.slot] = uint8(owner)
 	} else {
 		for len(v.ownerOf) < int(e.slot) {
@@ -108,12 +104,12 @@ func (c *Cluster) place(e *entry) {
 		}
 		v.ownerOf = append(v.ownerOf, uint8(owner)) // beyond what the former view reads
 	}
-	c.assume(e, owner == v.self, c.cfg.Now())
+	c.setRole(e, owner == v.self, c.cfg.Now())
 	c.view.Store(&v)
 }
 
-// date says since when the view has these names.
-func (v *view) date(old *view, now time.Duration) {
+// setTerm sets Term, Since and Sum.
+func (v *View) setTerm(old *View, now time.Duration) {
 	if old != nil && slices.Equal(old.names, v.names) {
 		v.Term, v.Since, v.Sum = old.Term, old.Since, old.Sum
 		return
@@ -124,14 +120,14 @@ func (v *view) date(old *view, now time.Duration) {
 	}
 }
 
-// assume gives this node its role for a backend. The caller holds viewMu.
-func (c *Cluster) assume(e *entry, own bool, now time.Duration) {
+// setRole updates this node's role for a backend. The caller holds mu.
+func (c *Cluster) setRole(e *backendState, own bool, now time.Duration) {
 	role := e.role
 	switch {
 	case own && role == ledger.Follower:
-		role, e.until = ledger.Learning, now+settle
+		role, e.until = ledger.Learning, now+handover
 	case !own && role != ledger.Follower:
-		role, e.until = ledger.Follower, now+settle
+		role, e.until = ledger.Follower, now+handover
 	}
 	if role != e.role {
 		e.role = role
@@ -139,8 +135,8 @@ func (c *Cluster) assume(e *entry, own bool, now time.Duration) {
 	}
 }
 
-// mature ends the learning of owners whose time has come.
-func (c *Cluster) mature(now time.Duration) {
+// finishHandovers turns Learning into Owner once the handover is over.
+func (c *Cluster) finishHandovers(now time.Duration) {
 	c.viewMu.Lock()
 	defer c.viewMu.Unlock()
 	for _, e := range c.backends.all() {
@@ -151,9 +147,8 @@ func (c *Cluster) mature(now time.Duration) {
 	}
 }
 
-// answersFor is whether this node decides about a backend: it owns it, or did so
-// a moment ago and the asker may not have heard.
-func (c *Cluster) answersFor(v *view, e *entry, now time.Duration) bool {
+// answersFor reports whether this node owns a backend, or did so within the handover time.
+func (c *Cluster) answersFor(v *View, e *backendState, now time.Duration) bool {
 	if v.owner(e.slot) == v.self {
 		return true
 	}
@@ -162,7 +157,7 @@ func (c *Cluster) answersFor(v *view, e *entry, now time.Duration) bool {
 	return e.role != ledger.Follower || now < e.until
 }
 
-// countOwned is how many backends this node owns.
+// countOwned returns how many backends this node owns.
 func (c *Cluster) countOwned() (n int) {
 	v := c.view.Load()
 	for _, e := range c.backends.all() {
@@ -173,8 +168,8 @@ func (c *Cluster) countOwned() (n int) {
 	return n
 }
 
-// Open tells the cluster that a slot is a backend's from now on. It comes after
-// the router has taken the slot, and before the backend is chosen.
+// Open registers a backend in a slot. Call it after the router has taken the slot and before the
+// backend can be chosen.
 func (c *Cluster) Open(s state.Slot, id string) {
 	e := c.backends.open(s, id)
 	if e == nil {
@@ -182,25 +177,24 @@ func (c *Cluster) Open(s state.Slot, id string) {
 		return
 	}
 	e.generation.Store(c.facts.generation(id))
-	c.place(e)
+	c.assignOwner(e)
 	c.fleetDue()
 	for _, s := range c.services {
 		notify(s.BackendOpened, e.key)
 	}
 	for _, p := range c.peers.all() {
-		p.pull.want() // what peers told of it was dropped
+		p.repair.request() // earlier deltas for this backend were dropped
 	}
 }
 
-// Close tells the cluster that the backend in slot s is gone. It comes before the
-// router gives the slot back.
+// Close removes the backend in a slot. Call it before the router frees the slot.
 func (c *Cluster) Close(s state.Slot) {
-	e := c.backends.at(s)
+	e := c.backends.atSlot(s)
 	if e != nil {
-		// What is told of the slot from here on is told of another backend.
+		// Clear its load at the peers now, since the slot may be reused.
 		none := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: e.key})
 		for _, p := range c.peers.all() {
-			p.send(link.Urgent, wire.Subtotals, none)
+			p.Send(link.Urgent, wire.Subtotals, none)
 		}
 	}
 	c.backends.close(s)

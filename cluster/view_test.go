@@ -23,12 +23,12 @@ func TestPlacedBackendHasTheOwnerThatRevisionGives(t *testing.T) {
 		for _, e := range n.c.backends.all() {
 			roles[e.id] = e.role
 		}
-		n.c.revise()
+		n.c.rebuildView()
 		revised := n.c.view.Load()
 		for i := range 64 {
 			id := backendID(i)
 			s := n.fleet.slot(id)
-			if role := n.c.backends.at(s).role; placed.owner(s) != revised.owner(s) || roles[id] != role {
+			if role := n.c.backends.atSlot(s).role; placed.owner(s) != revised.owner(s) || roles[id] != role {
 				t.Errorf("%s: owner %d, role %v; made anew %d, %v", id, placed.owner(s), roles[id], revised.owner(s), role)
 			}
 		}

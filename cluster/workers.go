@@ -8,25 +8,23 @@ import (
 	"kvca/state/blockmap"
 )
 
-// workers are the goroutines that belong to peers: one applies what a peer tells,
-// one answers its digests, one applies what it tells
-// of its sources. They live from the peer's first link until the peer is
-// forgotten.
+// workers are the goroutines that drain the peers' mailboxes. They run from a peer's first link
+// until it is removed.
 type workers struct {
 	sync.WaitGroup
 	mu   sync.Mutex
 	ctx  context.Context // of Run; nil before
-	stop map[*peer]context.CancelFunc
+	stop map[*Peer]context.CancelFunc
 }
 
 func (w *workers) begin(ctx context.Context) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.ctx, w.stop = ctx, make(map[*peer]context.CancelFunc)
+	w.ctx, w.stop = ctx, make(map[*Peer]context.CancelFunc)
 }
 
 // startWorkers gives a peer its workers, once.
-func (c *Cluster) startWorkers(p *peer) {
+func (c *Cluster) startWorkers(p *Peer) {
 	w := &c.workers
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -37,18 +35,18 @@ func (c *Cluster) startWorkers(p *peer) {
 	w.stop[p] = cancel
 	w.Go(func() {
 		var run wire.Run
-		p.inbox.run(ctx, func(m mail) { c.apply(p, m, &run) })
+		p.inbox.run(ctx, func(m queuedFrame) { c.applyQueued(p, m, &run) })
 	})
 	w.Go(func() {
 		var theirs, ours blockmap.Digest
-		p.questions.run(ctx, func(m mail) { c.answerDigest(ctx, p, m.body, &theirs, &ours) })
+		p.digests.run(ctx, func(m queuedFrame) { c.answerDigest(ctx, p, m.body, &theirs, &ours) })
 	})
 	for _, m := range p.mailboxes {
 		w.Go(func() { m.run(ctx, m.apply) })
 	}
 }
 
-func (w *workers) end(p *peer) {
+func (w *workers) end(p *Peer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if cancel := w.stop[p]; cancel != nil {
@@ -57,12 +55,11 @@ func (w *workers) end(p *peer) {
 	}
 }
 
-// forgetGone drops peers that are no members, have no link and whose lease is
-// over, so that their numbers can be used again, first of all by members that
-// were left out.
-func (c *Cluster) forgetGone() {
-	c.meeting.Lock()
-	defer c.meeting.Unlock()
+// removeGonePeers removes peers without membership, link or lease, and gives their holder numbers to
+// members that had none.
+func (c *Cluster) removeGonePeers() {
+	c.peersMu.Lock()
+	defer c.peersMu.Unlock()
 	freed := false
 	live := make(map[string]bool)
 	for _, m := range *c.live.Load() {
@@ -76,13 +73,13 @@ func (c *Cluster) forgetGone() {
 			continue
 		}
 		c.workers.end(p)
-		c.peers.forget(p)
+		c.peers.remove(p)
 		c.cfg.Ledger.Drop(p.holder)
 		c.services.expire(p)
 		c.metrics.divergence.DeleteLabelValues(p.name)
 		freed = true
 	}
 	if freed && len(c.leftOut) > 0 {
-		c.takeIn()
+		c.updatePeers()
 	}
 }

@@ -30,7 +30,7 @@ const (
 const clusterName = "simulation"
 
 // productCluster is the product on many nodes: each a router, a ledger, a block map and a
-// cluster.Stepped, with a network of the simulation between them.
+// cluster.SimNode, with a network of the simulation between them.
 type productCluster struct {
 	sim   *simulation
 	net   *network
@@ -84,7 +84,7 @@ func (m *productCluster) meet() {
 				others = append(others, o.step.Hello())
 			}
 		})
-		l.step.Meet(others)
+		l.step.SetMembers(others)
 		l.settle()
 	})
 }
@@ -195,7 +195,7 @@ func (m *productCluster) awaitReady(l *clusterNode, began time.Duration, ready f
 	if l.over {
 		return
 	}
-	if l.step.Warm() || m.sim.loop.now-began >= readyAfter {
+	if l.step.Synced() || m.sim.loop.now-began >= readyAfter {
 		ready()
 		return
 	}
@@ -223,7 +223,7 @@ type clusterNode struct {
 	name   string
 	node   *node
 	ledger *ledger.Ledger
-	step   *cluster.Stepped
+	step   *cluster.SimNode
 	waits  waits
 	news   *event // when news is told next
 	asked  []int  // nodes whose digests wait for an answer
@@ -245,9 +245,9 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	cfg := s.nodeConfig(number)
 	sessions := sessionsync.New(blocks)
 	cfg.router.Sessions = sessions
-	l.step, err = cluster.NewStepped(cluster.Config{
+	l.step, err = cluster.NewSimNode(cluster.Config{
 		Node: l.name, Cluster: clusterName, Boot: m.boots, BlockSize: cfg.router.BlockSize, HashKey: chain.DeriveKey(clusterName),
-		NewsEvery: s.cfg.News, Ledger: l.ledger, Map: blocks, Now: cfg.router.Now, Rand: cfg.router.Rand,
+		FlushEvery: s.cfg.News, Ledger: l.ledger, Map: blocks, Now: cfg.router.Now, Rand: cfg.router.Rand,
 		Services: []cluster.Service{sessions},
 	}, l)
 	if err != nil {
@@ -279,7 +279,7 @@ func (l *clusterNode) beat() {
 	}
 	l.many.each(func(o *clusterNode) {
 		if o != l {
-			l.step.Heard(o.name)
+			l.step.Heartbeat(o.name)
 		}
 	})
 	l.step.Beat()
@@ -293,7 +293,7 @@ func (l *clusterNode) settle() {
 		return
 	}
 	l.waits.look()
-	if at, ok := l.step.NewsDue(); ok && l.news.place == absent {
+	if at, ok := l.step.FlushDue(); ok && l.news.place == absent {
 		l.many.sim.loop.move(l.news, at)
 	} else if ok && at < l.news.at {
 		l.many.sim.loop.move(l.news, at)
@@ -304,12 +304,12 @@ func (l *clusterNode) tellNews() {
 	if l.over {
 		return
 	}
-	l.step.TellNews()
+	l.step.Flush()
 	l.settle()
 }
 
-// Carry implements cluster.Surroundings.
-func (l *clusterNode) Carry(to string, _ link.Lane, kind byte, body []byte) bool {
+// Send implements cluster.Environment.
+func (l *clusterNode) Send(to string, _ link.Lane, kind byte, body []byte) bool {
 	o := l.many.named(to)
 	if o == nil || l.over {
 		return false
@@ -351,13 +351,13 @@ func (l *clusterNode) answer() {
 		for len(l.asked) > 0 && !l.over {
 			to := l.asked[0]
 			l.asked = l.asked[1:]
-			l.step.Answer(context.Background(), nodeName(to))
+			l.step.AnswerDigest(context.Background(), nodeName(to))
 		}
 		l.busy = false
 	})
 }
 
-// Wait implements cluster.Surroundings.
+// Wait implements cluster.Environment.
 func (l *clusterNode) Wait(signal <-chan struct{}, limit time.Duration) bool {
 	if l.over {
 		return false
@@ -365,12 +365,12 @@ func (l *clusterNode) Wait(signal <-chan struct{}, limit time.Duration) bool {
 	return l.waits.wait(signal, limit)
 }
 
-// RTT implements cluster.Surroundings.
+// RTT implements cluster.Environment.
 func (l *clusterNode) RTT(string) time.Duration { return 2 * l.many.sim.cfg.Delay }
 
-// Cut implements cluster.Surroundings: the connection ends a moment later, as
+// CloseLink implements cluster.Environment: the connection ends a moment later, as
 // the node may be in the midst of something.
-func (l *clusterNode) Cut(peer string) {
+func (l *clusterNode) CloseLink(peer string) {
 	m := l.many
 	m.sim.loop.after(0, func() {
 		if o := m.named(peer); o != nil && !l.over {

@@ -61,7 +61,7 @@ func (d *liveEngine) lose(n *testNode) {
 	delete(d.feeds, n)
 }
 
-// The same as with Stepped nodes, with goroutines, links and clocks: engines change
+// The same as with SimNode nodes, with goroutines, links and clocks: engines change
 // while their blocks are copied.
 func TestSourcesAgreeAfterRandomFaults(t *testing.T) {
 	seeds := uint64(12)

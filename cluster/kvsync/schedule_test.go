@@ -71,7 +71,7 @@ func (s *simSchedule) feedsOf(e *fakeEngine) (list []*Feed) {
 func (s *simSchedule) closeBackend(n *simNode, b int) {
 	if slot, ok := n.slot(backendID(b)); ok {
 		s.note("%s loses %s", n.name, backendID(b))
-		n.Stepped.Close(slot)
+		n.SimNode.Close(slot)
 		for _, engine := range s.engines {
 			if engine.backend == backendID(b) {
 				delete(s.feeds[engine], n)

@@ -154,7 +154,7 @@ func (e *fakeEngine) found(c *replica) string {
 	return ""
 }
 
-// simCluster is a cluster of Stepped nodes, whose frames wait in lanes that overtake each
+// simCluster is a cluster of SimNode nodes, whose frames wait in lanes that overtake each
 // other as they like.
 type simCluster struct {
 	t     *testing.T
@@ -180,7 +180,7 @@ type frameOf struct {
 }
 
 type simNode struct {
-	*cluster.Stepped
+	*cluster.SimNode
 	*replica
 	noIndex bool
 	f       *simCluster
@@ -189,8 +189,8 @@ type simNode struct {
 	up      bool
 }
 
-// Carry implements Surroundings: at times there is no room.
-func (n *simNode) Carry(to string, lane link.Lane, kind byte, body []byte) bool {
+// Send implements Environment: at times there is no room.
+func (n *simNode) Send(to string, lane link.Lane, kind byte, body []byte) bool {
 	f := n.f
 	if f.lossy && f.rng.IntN(5) == 0 || f.refuse != nil && f.refuse(kind, body) {
 		return false
@@ -205,7 +205,7 @@ func (n *simNode) Carry(to string, lane link.Lane, kind byte, body []byte) bool 
 
 func (n *simNode) Wait(<-chan struct{}, time.Duration) bool { return false }
 func (n *simNode) RTT(string) time.Duration                 { return time.Millisecond }
-func (n *simNode) Cut(peer string)                          { n.f.cuts = append(n.f.cuts, [2]string{n.name, peer}) }
+func (n *simNode) CloseLink(peer string)                    { n.f.cuts = append(n.f.cuts, [2]string{n.name, peer}) }
 
 func newSimCluster(t *testing.T, seed uint64, nodes, backends int) *simCluster {
 	f := &simCluster{t: t, rng: rand.New(rand.NewPCG(seed, 8)), now: time.Second, lanes: make(map[laneID][]frameOf)}
@@ -230,7 +230,7 @@ func (n *simNode) start(backends int) {
 	cfg := nodeConfig(f.t, n.name, n.boot, n.replica)
 	cfg.Now, cfg.Rand = func() time.Duration { return f.now }, f.rng.Uint64
 	var err error
-	n.Stepped, err = cluster.NewStepped(cfg, n)
+	n.SimNode, err = cluster.NewSimNode(cfg, n)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -250,7 +250,7 @@ func (f *simCluster) link() {
 			}
 		}
 		if n.up {
-			n.Meet(others)
+			n.SetMembers(others)
 		}
 	}
 	for i, n := range f.nodes {
@@ -310,13 +310,13 @@ func (f *simCluster) pass(d time.Duration, frames int) {
 				continue
 			}
 			for _, o := range f.nodes {
-				n.Heard(o.name)
+				n.Heartbeat(o.name)
 			}
 			if f.now%cluster.BeatEvery == 0 {
 				n.Beat()
 			}
-			if at, ok := n.NewsDue(); ok && at <= f.now {
-				n.TellNews()
+			if at, ok := n.FlushDue(); ok && at <= f.now {
+				n.Flush()
 			}
 		}
 		for range frames {

@@ -16,7 +16,7 @@ type generous struct {
 	answers [][]byte
 }
 
-func (g *generous) Carry(_ string, _ link.Lane, kind byte, body []byte) bool {
+func (g *generous) Send(_ string, _ link.Lane, kind byte, body []byte) bool {
 	if kind == wire.QuotaAsk {
 		r := wire.NewReader(body)
 		key, a := string(r.QuotaKey()), r.QuotaAsk()
@@ -34,7 +34,7 @@ func (g *generous) Wait(<-chan struct{}, time.Duration) bool {
 	return true
 }
 func (g *generous) RTT(string) time.Duration { return 0 }
-func (g *generous) Cut(string)               {}
+func (g *generous) CloseLink(string)         {}
 
 func newGenerous(tb testing.TB) (n *simNode, key string) {
 	tb.Helper()
@@ -64,7 +64,7 @@ func BenchmarkAcquireInHand(b *testing.B) {
 // The same at the node that owns the key, and at a node that is alone.
 func BenchmarkAcquireAtTheOwner(b *testing.B) {
 	n, key := newGenerous(b)
-	n.Meet(nil)
+	n.SetMembers(nil)
 	l := quota.Limit{Requests: 1e9, Tokens: 1e12, Concurrent: 1000}
 	time.Sleep(10 * time.Millisecond)
 	b.ReportAllocs()

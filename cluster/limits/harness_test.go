@@ -197,14 +197,14 @@ type frameOf struct {
 
 // simNode is a simulated node named "node" that is linked with one named "peer".
 type simNode struct {
-	*cluster.Stepped
+	*cluster.SimNode
 	*Quotas
 	turns    *QueueTransport
 	registry *prometheus.Registry
 }
 
 // newSimNode uses the real clock if now is nil.
-func newSimNode(tb testing.TB, env cluster.Surroundings, now func() time.Duration) *simNode {
+func newSimNode(tb testing.TB, env cluster.Environment, now func() time.Duration) *simNode {
 	n := &simNode{Quotas: NewQuotas(), turns: NewQueueTransport(nil), registry: prometheus.NewRegistry()}
 	cfg := nodeConfig(tb, "node", 1, n.Quotas, n.turns)
 	cfg.Registerer = n.registry
@@ -212,12 +212,12 @@ func newSimNode(tb testing.TB, env cluster.Surroundings, now func() time.Duratio
 		cfg.Now = now
 	}
 	var err error
-	if n.Stepped, err = cluster.NewStepped(cfg, env); err != nil {
+	if n.SimNode, err = cluster.NewSimNode(cfg, env); err != nil {
 		tb.Fatal(err)
 	}
 	peer := n.Hello()
 	peer.Node, peer.Boot = "peer", 2
-	n.Meet([]link.Hello{peer})
+	n.SetMembers([]link.Hello{peer})
 	n.Connect(peer)
 	return n
 }

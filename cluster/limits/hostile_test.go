@@ -24,7 +24,7 @@ type scriptedNode struct {
 	heard []frameOf // what the peer was told
 }
 
-func (n *scriptedNode) Carry(_ string, _ link.Lane, kind byte, body []byte) bool {
+func (n *scriptedNode) Send(_ string, _ link.Lane, kind byte, body []byte) bool {
 	n.heard = append(n.heard, frameOf{kind, body})
 	return true
 }
@@ -34,7 +34,7 @@ func (n *scriptedNode) Wait(_ <-chan struct{}, limit time.Duration) bool {
 	return false
 }
 func (n *scriptedNode) RTT(string) time.Duration { return 0 }
-func (n *scriptedNode) Cut(peer string)          { n.Disconnect(peer) }
+func (n *scriptedNode) CloseLink(peer string)    { n.Disconnect(peer) }
 
 func newScriptedNode(t *testing.T) *scriptedNode {
 	t.Helper()
@@ -56,7 +56,7 @@ func (n *scriptedNode) key(own bool) string {
 // pass lets time pass, with all that is due done.
 func (n *scriptedNode) pass(span time.Duration) {
 	for end := n.now + span; n.now < end; n.now += cluster.BeatEvery {
-		n.Heard("peer")
+		n.Heartbeat("peer")
 		n.Beat()
 	}
 }
@@ -89,7 +89,7 @@ func TestAPeersKeysAreBoundedAndForgotten(t *testing.T) {
 	if admitted != 3 {
 		t.Errorf("of a key of this node's own %d are admitted, want 3", admitted)
 	}
-	n.Meet(nil)
+	n.SetMembers(nil)
 	n.Disconnect("peer")
 	n.pass(quotaIdle + 10*time.Second)
 	if got := n.count.Load(); got != 0 {
@@ -161,7 +161,7 @@ func TestAnythingMayBeSaidOfLimits(t *testing.T) {
 			}
 		}
 		if i%100 == 0 {
-			n.Heard("peer")
+			n.Heartbeat("peer")
 			n.Beat()
 		}
 	}

@@ -155,7 +155,7 @@ func TestFramesAboutTurnsThatAreNone(t *testing.T) {
 func TestAMessageBeforeTheFirstFlushIsSentWithIt(t *testing.T) {
 	n := newScriptedNode(t)
 	n.turns.Send("peer", &queuemsg.Message{Op: queuemsg.Finished, Pool: "p"})
-	n.TellNews()
+	n.Flush()
 	if last := n.heard[len(n.heard)-1]; last.kind != wire.QueueMessage {
 		t.Errorf("the last frame is of kind %d, want the message", last.kind)
 	}

@@ -12,18 +12,17 @@ import (
 	"kvca/state/ring"
 )
 
-// Loads books requests where the owners of the backends say. It is what the
-// router reserves with.
+// Loads books the router's requests with the owners of the backends.
 //
-// A node's own holds are all in its own ledger, whoever granted them: it is the
-// authority on what it has under way. Owners have copies, to decide by.
+// A node keeps all its own reservations in its ledger and is the authority on them. Owners have
+// copies to decide by.
 type Loads struct{ c *Cluster }
 
-// scratch is what one reservation works with.
+// scratch holds the reusable buffers of one reservation.
 type scratch struct {
 	best  []ledger.Best
 	order ledger.Order // the candidates of one owner
-	index []int32      // their places in the whole order
+	index []int32      // their indexes in the whole order
 	short []int32
 	// offers are the candidates of the short list.
 	offers []ledger.Candidate
@@ -31,12 +30,18 @@ type scratch struct {
 	call   *call
 }
 
-// maxAsks is how often owners are asked with a bound; then comes one without.
+// maxAsks is the number of calls with a bound. The next call has none and can't be refused for
+// cost.
 const maxAsks = 8
 
-// Reserve asks the owner that looks cheapest to choose and book in one step, and
-// the next one where it refuses. It never fails: where the owners can't be asked
-// within the budget it decides from what is known here and says so.
+// Reserve chooses a candidate and books the request. It never fails. It uses the first of these
+// strategies that applies:
+//
+//   - Clear winner: one candidate leads by so much that its owner is only notified.
+//   - Local: a backend that this node owns is nearly as good as the best.
+//   - Ask: the cheapest owner chooses and books, with the next owner's score as a bound. If it
+//     refuses, the next owner is asked.
+//   - Degraded: an owner is unavailable, so this node chooses from what it knows.
 func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 	c := l.c
 	v := c.view.Load()
@@ -45,62 +50,57 @@ func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 		g.Owner = c.cfg.Node
 		return g
 	}
-	defer nudge(c.stir) // loads have changed
+	defer signal(c.stir) // loads have changed
 	s := c.scratches.Get().(*scratch)
 	defer c.scratches.Put(s)
 	if len(o.Candidates) == 1 {
-		return c.take(v, o, 0, "") // nothing is to be decided
+		return c.bookAndNotify(v, o, 0, "") // nothing is to be decided
 	}
 	s.best = c.cfg.Ledger.Survey(o, v.ownerOf, s.best)
-	a := &attempt{c: c, v: v, o: o, s: s, end: c.cfg.Now() + trust*c.cfg.OwnerBudget}
-	if i, ok := a.clear(); ok {
-		return c.take(v, o, i, "")
+	a := &attempt{c: c, v: v, o: o, s: s, deadline: c.cfg.Now() + HealthyFactor*c.cfg.OwnerBudget}
+	if i, ok := a.clearWinner(); ok {
+		return c.bookAndNotify(v, o, i, "")
 	}
-	if g, ok := a.near(); ok {
+	if g, ok := a.preferLocal(); ok {
 		return g
 	}
 	return a.reserve(ctx)
 }
 
-// nearMargin is by how many active requests' worth a backend of this node's own may be
-// busier than the cheapest, at no greater cost otherwise, to be booked on without a
-// question. It is less than one, so requests are spread no less evenly: of backends
-// that are equally busy, the one at hand is as good, and no round trip away. Of short
-// conversations on 240 backends, eight nodes then cost 1.9 % of mean TTFT, news coming
-// every 50 ms, and 2.4 % without.
-const nearMargin = 0.9
+// localMargin is how much busier, in active requests, a backend of this node may be than the
+// cheapest and still be chosen without a call. It is below one, so requests stay evenly spread.
+// With short conversations on 240 backends and a flush every 50 ms, eight nodes add 1.9 % to mean
+// TTFT with this rule and 2.4 % without.
+const localMargin = 0.9
 
-// near books on one of this node's own backends where none is cheaper by much.
-func (a *attempt) near() (g ledger.Grant, ok bool) {
+// preferLocal books a backend of this node if no other is much cheaper.
+func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 	if a.v.self >= len(a.s.best) || a.s.best[a.v.self].Index < 0 {
 		return g, false
 	}
-	place, _ := a.cheapest()
+	place, _ := a.cheapestOwner()
 	own, best := &a.s.best[a.v.self], &a.s.best[place]
 	unit := a.o.ActiveBytes
 	if a.o.ByRequests {
 		unit = 1
 	}
-	if place == a.v.self || a.o.Candidates[own.Index].Cost > a.o.Candidates[best.Index].Cost || own.Score-best.Score > nearMargin*unit*a.o.LoadScale {
+	if place == a.v.self || a.o.Candidates[own.Index].Cost > a.o.Candidates[best.Index].Cost || own.Score-best.Score > localMargin*unit*a.o.LoadScale {
 		return g, false
 	}
-	a.gather(a.v.self)
-	return a.own(math.Inf(1))
+	a.collectForOwner(a.v.self)
+	return a.reserveLocal(math.Inf(1))
 }
 
-// clearMargin is by how many requests like this one the cheapest candidate must
-// lead for its owner to be told rather than asked: so many would have to come to
-// it from other nodes, unseen within the milliseconds that news takes, for another
-// choice to be better. Follow-ups whose backend is not busy are the usual case.
-// Larger, and more requests wait for an answer that changes nothing: of short
-// conversations on 240 backends 45 % asked at 8, 24 % at 3, and eight nodes cost
-// 2.6 and 1.5 % of mean TTFT. At 2 the load begins to be less even.
+// clearMargin is the lead, in requests of this size, above which the owner is notified instead of
+// asked. That many unseen requests would have to arrive within one flush to change the choice. The
+// usual case is a follow-up whose backend is not busy. With short conversations on 240 backends, 45
+// % of requests ask at a margin of 8 and 24 % at 3, and eight nodes add 2.6 and 1.5 % to mean TTFT.
+// At 2 the load becomes less even.
 const clearMargin = 3
 
-// clear is the candidate that leads so far that no fresher figure would change the
-// choice, if there is one.
-func (a *attempt) clear() (index int, ok bool) {
-	place, next := a.cheapest()
+// clearWinner returns the candidate that leads by clearMargin, if any.
+func (a *attempt) clearWinner() (index int, ok bool) {
+	place, next := a.cheapestOwner()
 	best := &a.s.best[place]
 	cand := &a.o.Candidates[best.Index]
 	unit := a.o.ActiveBytes + float64(cand.Novel)
@@ -110,17 +110,17 @@ func (a *attempt) clear() (index int, ok bool) {
 	return best.Index, min(next, best.Next)-best.Score >= clearMargin*unit*a.o.LoadScale*cand.Slowness
 }
 
-// attempt is one reservation in the making.
+// attempt is one reservation in progress.
 type attempt struct {
 	c        *Cluster
-	v        *view
+	v        *View
 	o        *ledger.Order
 	s        *scratch
-	end      time.Duration // when no owner is waited for any more
+	deadline time.Duration // the deadline for all owners together
 	backoffs int           // pauses so far
-	extended bool          // a far owner has been waited for
+	extended bool          // the deadline was extended for a distant owner
 	// uncertain did not answer in time and may have booked the request.
-	uncertain *peer
+	uncertain *Peer
 }
 
 func (a *attempt) reserve(ctx context.Context) ledger.Grant {
@@ -128,23 +128,23 @@ func (a *attempt) reserve(ctx context.Context) ledger.Grant {
 		if asks == backoffAfter && a.backOff(ctx) {
 			asks = 0
 		}
-		place, bound := a.cheapest()
+		place, bound := a.cheapestOwner()
 		if asks >= maxAsks {
 			bound = math.Inf(1)
 		}
-		a.gather(place)
+		a.collectForOwner(place)
 		if place == a.v.self {
-			if g, ok := a.own(bound); ok {
+			if g, ok := a.reserveLocal(bound); ok {
 				return g
 			}
 			continue
 		}
-		g, done, why := a.ask(ctx, place, bound)
+		g, done, why := a.askOwner(ctx, place, bound)
 		switch {
 		case done:
 			return g
 		case why != "":
-			return a.degraded(place, why)
+			return a.reserveDegraded(place, why)
 		}
 	}
 }
@@ -166,7 +166,7 @@ const (
 
 // backOff pauses and surveys the loads again. It reports whether it did.
 func (a *attempt) backOff(ctx context.Context) bool {
-	place, _ := a.cheapest()
+	place, _ := a.cheapestOwner()
 	pause := time.Duration(a.o.Candidates[a.s.best[place].Index].Novel) * time.Millisecond / backoffBytes
 	if pause < minBackoff || a.backoffs == maxBackoffs {
 		return false
@@ -174,14 +174,13 @@ func (a *attempt) backOff(ctx context.Context) bool {
 	a.backoffs++
 	a.c.waiter.wait(ctx, nil, min(pause, maxBackoff))
 	a.s.best = a.c.cfg.Ledger.Survey(a.o, a.v.ownerOf, a.s.best)
-	a.end, a.extended = a.c.cfg.Now()+trust*a.c.cfg.OwnerBudget, false
+	a.deadline, a.extended = a.c.cfg.Now()+HealthyFactor*a.c.cfg.OwnerBudget, false
 	return true
 }
 
-// cheapest is the place of the owner with the least score, and the least score
-// of the others. Equal owners are drawn by how many equal candidates they have, so
-// that each candidate is as likely as any other.
-func (a *attempt) cheapest() (place int, bound float64) {
+// cheapestOwner returns the index of the owner with the lowest score, and the second-lowest score. Ties
+// are weighted by the owners' numbers of equal candidates, so each candidate is equally likely.
+func (a *attempt) cheapestOwner() (place int, bound float64) {
 	place, bound = a.v.owner(a.o.Candidates[0].Slot), math.Inf(1)
 	score, equal, tie := math.Inf(1), uint64(0), a.o.Tie
 	for i := range a.s.best {
@@ -205,8 +204,8 @@ func (a *attempt) cheapest() (place int, bound float64) {
 	return place, bound
 }
 
-// gather makes the order of one owner's candidates.
-func (a *attempt) gather(place int) {
+// collectForOwner copies one owner's candidates into the scratch order.
+func (a *attempt) collectForOwner(place int) {
 	s := a.s
 	candidates := s.order.Candidates[:0]
 	s.order = *a.o
@@ -219,11 +218,11 @@ func (a *attempt) gather(place int) {
 	}
 }
 
-// own reserves on a backend of this node's own.
-func (a *attempt) own(bound float64) (ledger.Grant, bool) {
+// reserveLocal reserves on a backend of this node's own.
+func (a *attempt) reserveLocal(bound float64) (ledger.Grant, bool) {
 	g, ok := a.c.cfg.Ledger.ReserveFor(ledger.Self, &a.s.order, bound)
 	if !ok {
-		a.correct(a.v.self, g.Score)
+		a.updateScore(a.v.self, g.Score)
 		return g, false
 	}
 	a.c.metrics.reservations.own.Inc()
@@ -231,20 +230,20 @@ func (a *attempt) own(bound float64) (ledger.Grant, bool) {
 	return g, true
 }
 
-// correct takes an owner's own word for its least score.
-func (a *attempt) correct(place int, score float64) {
+// updateScore raises an owner's best score to the one that it reported.
+func (a *attempt) updateScore(place int, score float64) {
 	b := &a.s.best[place]
 	b.Score = max(score, b.Score)
 	b.Equal = 1
 }
 
-// take books candidate i, which this node has chosen, and tells its owner.
-func (c *Cluster) take(v *view, o *ledger.Order, i int, degraded string) ledger.Grant {
+// bookAndNotify books candidate i, which this node has chosen, and tells its owner.
+func (c *Cluster) bookAndNotify(v *View, o *ledger.Order, i int, degraded string) ledger.Grant {
 	cand := &o.Candidates[i]
 	h := ledger.Held{ID: o.ID, Slot: cand.Slot, Novel: max(cand.Novel, 0)}
 	g := ledger.Grant{Index: i, Score: c.cfg.Ledger.Score(o, i), Owner: v.names[v.owner(cand.Slot)]}
 	g.Booked = c.cfg.Ledger.Adopt(ledger.Self, h)
-	c.tellHeld(v, h)
+	c.notifyHeld(v, h)
 	if degraded != "" {
 		g.Degraded, g.Owner = true, c.cfg.Node
 		c.metrics.reservations.degraded.WithLabelValues(degraded).Inc()
@@ -255,10 +254,9 @@ func (c *Cluster) take(v *view, o *ledger.Order, i int, degraded string) ledger.
 	return g
 }
 
-// degraded chooses without an owner's help: of two good candidates, drawn at
-// random, the better one. The least of a stale view would be the same for every
-// node, and all would go there at once.
-func (a *attempt) degraded(place int, why string) ledger.Grant {
+// reserveDegraded picks the better of two random good candidates. Taking the best of a stale view would
+// send all nodes to the same backend.
+func (a *attempt) reserveDegraded(place int, why string) ledger.Grant {
 	best := &a.o.Candidates[a.s.best[place].Index]
 	limit := best.Cost + a.o.ActiveBytes
 	good := a.s.index[:0]
@@ -274,9 +272,9 @@ func (a *attempt) degraded(place int, why string) ledger.Grant {
 	if a.c.cfg.Ledger.Score(a.o, second) < a.c.cfg.Ledger.Score(a.o, first) {
 		first = second
 	}
-	g := a.c.take(a.v, a.o, first, why)
+	g := a.c.bookAndNotify(a.v, a.o, first, why)
 	if p := a.uncertain; p != nil && p != a.v.peer(a.o.Candidates[first].Slot) {
-		a.c.tellChange(p, wire.OpReleased, &wire.Hold{ID: a.o.ID})
+		a.c.queueChange(p, wire.OpReleased, &wire.Hold{ID: a.o.ID})
 	}
 	return g
 }
@@ -289,30 +287,29 @@ func (l *Loads) Peek(o *ledger.Order) ledger.Grant {
 	return g
 }
 
-// Prefilled gives the novel-block load of a reservation back, here and at its
-// owner.
+// Prefilled releases a reservation's prefill load, here and at its owner.
 func (l *Loads) Prefilled(id ledger.ID) bool {
 	s, held := l.c.cfg.Ledger.Where(id)
 	ok := l.c.cfg.Ledger.Prefilled(id)
 	if held && ok {
-		l.c.tellPrefilled(s, id)
-		nudge(l.c.stir)
+		l.c.notifyPrefilled(s, id)
+		signal(l.c.stir)
 	}
 	return ok
 }
 
-// Release gives all back that a reservation still holds, here and at its owner.
+// Release ends a reservation, here and at its owner.
 func (l *Loads) Release(id ledger.ID) bool {
 	s, held := l.c.cfg.Ledger.Where(id)
 	ok := l.c.cfg.Ledger.Release(id)
 	if held {
-		l.c.tellReleased(s, id)
-		nudge(l.c.stir)
+		l.c.notifyReleased(s, id)
+		signal(l.c.stir)
 	}
 	return ok
 }
 
-// Load is the whole cluster's on slot s, as far as it is known here.
+// Load returns the whole cluster's load on a slot, as known here.
 func (l *Loads) Load(s state.Slot) ledger.Load { return l.c.cfg.Ledger.Load(s) }
 
 // Reset makes a slot a new backend without load.

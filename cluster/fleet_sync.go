@@ -12,15 +12,14 @@ import (
 	"kvca/state"
 )
 
-// The least time between two rosters, so that a fleet that starts is told a few times
-// and not once a backend: rosterEvery, and rosterEach more for each backend, since each
-// roster names them all.
+// The minimum interval between two lists of backends is rosterEvery plus rosterEach for each
+// backend, so that a starting fleet is not sent once for every backend.
 const (
 	rosterEvery = 100 * time.Millisecond
 	rosterEach  = 200 * time.Microsecond
 )
 
-// Bounds of what a peer may say of backends.
+// Bounds on a peer's list of backends.
 const (
 	maxRoster     = 1 << 14
 	maxRosterName = 2048
@@ -32,7 +31,7 @@ const (
 type rosterFrame struct {
 	First bool `json:"first,omitempty"`
 	Last  bool `json:"last,omitempty"`
-	// Ready is whether the node knows what its peers know.
+	// Ready is the sender's readiness.
 	Ready    bool              `json:"ready,omitempty"`
 	Version  string            `json:"version,omitempty"`
 	Settings map[string]string `json:"settings,omitempty"`
@@ -42,25 +41,25 @@ type rosterFrame struct {
 // FleetChanged says that backends have come, gone or changed their health here.
 func (c *Cluster) FleetChanged() { c.fleetDue() }
 
-func (c *Cluster) fleetDue() { nudge(c.fleetChanged) }
+func (c *Cluster) fleetDue() { signal(c.fleetChanged) }
 
-// tend follows the fleet until ctx ends: it tells the peers about backends here,
-// and does here what peers tell. It is the one goroutine that changes the fleet.
-func (c *Cluster) tend(ctx context.Context) {
+// syncLoop sends the local backends to the peers and applies theirs, until ctx ends. It is the only
+// goroutine that changes the fleet.
+func (c *Cluster) syncLoop(ctx context.Context) {
 	pause := time.NewTimer(rosterEvery)
 	defer pause.Stop()
 	followed := make(map[string]bool) // drains that were done here
-	changes := make(map[string]change)
+	changes := make(map[string]changeID)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.fleetChanged:
 		}
-		c.tellRoster()
-		c.followChanges(changes)
-		c.followDrains(followed)
-		c.followRosters()
+		c.sendRoster()
+		c.applyChanges(changes)
+		c.applyDrains(followed)
+		c.applyRosters()
 		pause.Reset(rosterEvery + time.Duration(len(c.roster))*rosterEach)
 		select {
 		case <-ctx.Done():
@@ -70,26 +69,26 @@ func (c *Cluster) tend(ctx context.Context) {
 	}
 }
 
-// tellRoster tells the peers, if the list has changed since, and new links anyway.
-func (c *Cluster) tellRoster() {
+// sendRoster sends the list of backends if it has changed, and over every new link.
+func (c *Cluster) sendRoster() {
 	list := c.cfg.Fleet.Backends()
 	ready := c.Ready()
 	same := ready == c.rosterReady && slices.EqualFunc(list, c.roster, sameBackend)
 	c.roster, c.rosterReady = list, ready
 	for _, p := range c.peers.all() {
 		l := p.connected()
-		if l == nil || same && p.rosterTold == l {
+		if l == nil || same && p.rosterLink == l {
 			continue
 		}
-		p.rosterTold = l
+		p.rosterLink = l
 		rest := list
 		for first := true; first || len(rest) > 0; first = false {
 			n := min(len(rest), rosterPart)
 			b, err := json.Marshal(rosterFrame{
 				First: first, Last: n == len(rest), Ready: ready, Version: c.cfg.Version, Settings: c.cfg.Settings, Backends: rest[:n],
 			})
-			if err != nil || !p.send(link.Deltas, wire.Roster, b) {
-				p.rosterTold = nil
+			if err != nil || !p.Send(link.Deltas, wire.Roster, b) {
+				p.rosterLink = nil
 				break
 			}
 			rest = rest[n:]
@@ -103,42 +102,40 @@ func sameBackend(a, b Backend) bool {
 		a.Zone == b.Zone && a.Health == b.Health && a.Learned == b.Learned
 }
 
-// hearRoster takes a peer's list, or a further part of it, but for backends that none
-// could have.
-func (c *Cluster) hearRoster(p *peer, body []byte) {
+// handleRoster collects a part of a peer's list, skipping invalid backends.
+func (c *Cluster) handleRoster(p *Peer, body []byte) {
 	var f rosterFrame
 	if err := json.Unmarshal(body, &f); err != nil {
-		c.malformed(p, wire.Roster)
+		p.Malformed(wire.Roster)
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if f.First {
-		p.gathering = nil
+		p.partialRoster = nil
 	}
 	unfit := 0
 	for _, b := range f.Backends {
 		switch {
 		case state.CheckBackendID(b.ID) != nil || len(b.ID)+len(b.URL) > maxRosterName:
 			unfit++
-		case len(p.gathering) < maxRoster:
-			p.gathering = append(p.gathering, b)
+		case len(p.partialRoster) < maxRoster:
+			p.partialRoster = append(p.partialRoster, b)
 		}
 	}
 	if unfit > 0 {
-		c.malformed(p, wire.Roster)
+		p.Malformed(wire.Roster)
 	}
 	if f.Last {
-		p.roster, p.gathering, p.heard = p.gathering, nil, true
+		p.roster, p.partialRoster, p.hasRoster = p.partialRoster, nil, true
 		p.settings, p.version = f.Settings, f.Version[:min(len(f.Version), maxVersion)]
 		p.ready.Store(f.Ready)
 		c.fleetDue()
 	}
 }
 
-// followDrains does here what operators did elsewhere, once each. What this
-// node's own operator does comes back as the same and changes nothing.
-func (c *Cluster) followDrains(followed map[string]bool) {
+// applyDrains applies each drain by an operator once. Repeating this node's own is harmless.
+func (c *Cluster) applyDrains(followed map[string]bool) {
 	present := make(map[string]bool)
 	for _, b := range c.roster {
 		present[b.ID] = true
@@ -155,49 +152,48 @@ func (c *Cluster) followDrains(followed map[string]bool) {
 	}
 }
 
-// routesTo is whether a backend is there now: it may have gone since the roster was
+// routesTo reports whether a backend is there now: it may have gone since the roster was
 // made.
 func (c *Cluster) routesTo(id string) bool {
 	return slices.ContainsFunc(c.cfg.Fleet.Backends(), func(b Backend) bool { return b.ID == id })
 }
 
-// followRosters adds and removes learned backends, and looks at those whose health
-// a peer sees otherwise.
-func (c *Cluster) followRosters() {
+// applyRosters adds and removes learned backends, and probes those whose health a peer reports
+// differently.
+func (c *Cluster) applyRosters() {
 	given, health := c.readRosters()
 	own := make(map[string]bool)
-	for _, b := range c.cfg.Fleet.Backends() { // what operators changed has been followed since the roster was told
+	for _, b := range c.cfg.Fleet.Backends() { // the list may have changed since it was sent
 		own[b.ID] = true
-		if b.Learned && !c.isGiven(b.ID) {
-			c.remove(b.ID)
+		if b.Learned && !c.isConfiguredOnPeer(b.ID) {
+			c.removeLearned(b.ID)
 		}
-		if h := health[b.ID]; h != "" && h != b.Health && c.hinted[b.ID] != h {
+		if h := health[b.ID]; h != "" && h != b.Health && c.probed[b.ID] != h {
 			c.cfg.Fleet.Probe(b.ID)
 		}
 	}
-	c.hinted = health
+	c.probed = health
 	if !c.cfg.LearnBackends {
 		return
 	}
 	for id, b := range given {
 		if !own[id] && !c.facts.removed(id) {
-			c.add(b)
+			c.addLearned(b)
 		}
 	}
 	if len(given) > 0 {
 		c.followed.Store(true)
-		nudge(c.warmed)
+		signal(c.warmed)
 	}
 }
 
-// readRosters is which backends the peers were given, and how they see them. It
-// also brings up to date who was given what: what a peer that is gone was given
-// stays so, since its going says nothing about backends.
+// readRosters returns the backends configured on peers, and their health there. It also updates
+// configuredOn, where a departed peer's entry stays, since its backends may still exist.
 func (c *Cluster) readRosters() (given map[string]Backend, health map[string]string) {
 	given, health = make(map[string]Backend), make(map[string]string)
 	for _, p := range c.peers.all() {
 		p.mu.Lock()
-		roster, heard := p.roster, p.heard
+		roster, heard := p.roster, p.hasRoster
 		p.mu.Unlock()
 		if !heard {
 			continue
@@ -208,19 +204,19 @@ func (c *Cluster) readRosters() (given map[string]Backend, health map[string]str
 				given[b.ID], names[b.ID] = b, true
 			}
 		}
-		if c.givenBy[p.name] = names; len(c.givenBy) > maxGivers {
-			maps.DeleteFunc(c.givenBy, func(name string, _ map[string]bool) bool { return c.peers.get(name) == nil })
+		if c.configuredOn[p.name] = names; len(c.configuredOn) > maxRosters {
+			maps.DeleteFunc(c.configuredOn, func(name string, _ map[string]bool) bool { return c.peers.get(name) == nil })
 		}
 	}
 	return given, health
 }
 
-// maxGivers bounds the nodes whose lists are remembered.
-const maxGivers = 256
+// maxRosters bounds the nodes whose lists are remembered.
+const maxRosters = 256
 
-// isGiven is whether some peer was given the backend, as far as is known.
-func (c *Cluster) isGiven(id string) bool {
-	for _, names := range c.givenBy {
+// isConfiguredOnPeer reports whether any peer has the backend in its configuration.
+func (c *Cluster) isConfiguredOnPeer(id string) bool {
+	for _, names := range c.configuredOn {
 		if names[id] {
 			return true
 		}
@@ -228,7 +224,7 @@ func (c *Cluster) isGiven(id string) bool {
 	return false
 }
 
-func (c *Cluster) add(b Backend) {
+func (c *Cluster) addLearned(b Backend) {
 	if c.refusedBackends[b.ID] == b.URL {
 		return
 	}
@@ -239,7 +235,7 @@ func (c *Cluster) add(b Backend) {
 	}
 }
 
-func (c *Cluster) remove(id string) {
+func (c *Cluster) removeLearned(id string) {
 	if err := c.cfg.Fleet.Remove(id); err != nil {
 		c.log.Warn("cannot remove a learned backend", "backend", id, "error", err)
 	}

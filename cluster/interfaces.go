@@ -9,10 +9,9 @@ import (
 	"kvca/cluster/member"
 )
 
-// What a node stands on. There are two of each: the real one, and what the caller
-// of a Stepped node says.
+// Each interface here has a real implementation and one for SimNode.
 
-// membership is who is there, and the facts that they gossip.
+// membership is the part of member.Members that the core uses.
 type membership interface {
 	Run(ctx context.Context)
 	Leave(timeout time.Duration) error
@@ -24,8 +23,8 @@ type membership interface {
 	Learn(facts []member.Fact)
 }
 
-// linkage keeps links to the peers that it is told.
-type linkage interface {
+// linkManager is the part of link.Links that the core uses.
+type linkManager interface {
 	Run(ctx context.Context)
 	SetPeers(targets []link.Target)
 }
@@ -46,16 +45,16 @@ type peerLink interface {
 
 // waiter waits until a channel is signalled, at most for limit.
 type waiter interface {
-	wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) waited
+	wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult
 }
 
-// waited is how a wait ended.
-type waited int
+// WaitResult is how a wait ended.
+type WaitResult int
 
 const (
-	signalled waited = iota
-	tooLong
-	cancelled
+	Signalled WaitResult = iota
+	TimedOut
+	Cancelled
 )
 
 // clockWaiter waits by the clock. Timers are used again.
@@ -71,17 +70,17 @@ func newClockWaiter() *clockWaiter {
 	return w
 }
 
-func (w *clockWaiter) wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) waited {
+func (w *clockWaiter) wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {
 	t := w.timers.Get().(*time.Timer)
 	t.Reset(limit)
 	defer w.timers.Put(t)
 	defer t.Stop()
 	select {
 	case <-signal:
-		return signalled
+		return Signalled
 	case <-t.C:
-		return tooLong
+		return TimedOut
 	case <-ctx.Done():
-		return cancelled
+		return Cancelled
 	}
 }

@@ -9,25 +9,24 @@ import (
 	"kvca/state/blockmap"
 )
 
-// receiving is the stream of deltas from one peer.
-type receiving struct {
+// deltaReceiver is the stream of deltas from one peer.
+type deltaReceiver struct {
 	mu      sync.Mutex
 	last    uint64 // number of the last delta applied
 	fresh   bool   // the link is new: the next delta may have any number
-	told    uint64 // the last number acknowledged
+	acked   uint64 // the last number acknowledged
 	applied time.Duration
 }
 
 // begin starts over with a new link.
-func (s *receiving) begin() {
+func (s *deltaReceiver) begin() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.fresh, s.last, s.told = true, 0, 0
+	s.fresh, s.last, s.acked = true, 0, 0
 }
 
-// take is whether delta seq is to be applied, and whether some before it are
-// missing.
-func (s *receiving) take(seq uint64, now time.Duration) (apply, gap bool) {
+// accept reports whether delta seq is new, and whether earlier ones are missing.
+func (s *deltaReceiver) accept(seq uint64, now time.Duration) (apply, gap bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.fresh && seq <= s.last {
@@ -38,19 +37,19 @@ func (s *receiving) take(seq uint64, now time.Duration) (apply, gap bool) {
 	return true, gap
 }
 
-// ack is the acknowledgement that is due, if one is.
-func (s *receiving) ack(now time.Duration) (seq uint64, held time.Duration, due bool) {
+// ack returns the acknowledgement that is due, if one is.
+func (s *deltaReceiver) ack(now time.Duration) (seq uint64, held time.Duration, due bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.told == s.last {
+	if s.acked == s.last {
 		return 0, 0, false
 	}
-	s.told = s.last
+	s.acked = s.last
 	return s.last, now - s.applied, true
 }
 
-// apply applies one frame; run is scratch.
-func (c *Cluster) apply(p *peer, m mail, run *wire.Run) {
+// applyQueued applies one frame; run is scratch.
+func (c *Cluster) applyQueued(p *Peer, m queuedFrame, run *wire.Run) {
 	r := wire.NewReader(m.body)
 	switch m.kind {
 	case wire.Delta:
@@ -59,25 +58,25 @@ func (c *Cluster) apply(p *peer, m mail, run *wire.Run) {
 	case wire.Page:
 		c.applyPage(p, &r, run, len(m.body))
 	case wire.PageEnd:
-		c.endPull(p, &r)
+		c.handlePageEnd(p, &r)
 	case wire.Facts:
-		if c.facts.hear(&r) > 0 {
-			c.malformed(p, m.kind)
+		if c.facts.handleFacts(&r) > 0 {
+			p.Malformed(m.kind)
 		}
 	case wire.Roster:
-		c.hearRoster(p, m.body)
+		c.handleRoster(p, m.body)
 	}
 	if r.Bad() {
-		c.malformed(p, m.kind)
+		p.Malformed(m.kind)
 	}
 }
 
-func (c *Cluster) applyDelta(p *peer, r *wire.Reader, run *wire.Run) {
+func (c *Cluster) applyDelta(p *Peer, r *wire.Reader, run *wire.Run) {
 	now := c.cfg.Now()
-	apply, gap := p.in.take(r.Delta(), now)
+	apply, gap := p.in.accept(r.Delta(), now)
 	if gap {
 		c.metrics.gaps.Inc()
-		p.pull.want()
+		p.repair.request()
 	}
 	if !apply || !c.sharesWith(p) {
 		return
@@ -85,22 +84,22 @@ func (c *Cluster) applyDelta(p *peer, r *wire.Reader, run *wire.Run) {
 	for r.Rest() > 0 {
 		r.Run(run)
 		if r.Bad() {
-			c.malformed(p, wire.Delta)
+			p.Malformed(wire.Delta)
 			return
 		}
 		c.applyRun(run, true, now)
 	}
 }
 
-// applyRun brings a run into the block map and returns how many locations are
-// new. Runs of older generations are void; one of a newer one voids what is here.
+// applyRun merges a run into the block map and returns the number of new locations. A run of an
+// older generation is ignored; a newer one clears the backend's locations.
 func (c *Cluster) applyRun(run *wire.Run, extend bool, now time.Duration) (added int) {
-	e := c.backends.of(run.Key)
+	e := c.backends.withKey(run.Key)
 	if e == nil {
 		c.metrics.runs.unknown.Inc()
 		return 0
 	}
-	c.adopt(e, run.Generation)
+	c.adoptGeneration(e, run.Generation)
 	generation := c.cfg.Map.Generation(e.slot)
 	if run.Generation < e.generation.Load() {
 		c.metrics.runs.void.Inc()
@@ -120,10 +119,9 @@ func (c *Cluster) applyRun(run *wire.Run, extend bool, now time.Duration) (added
 	return c.cfg.Map.Merge(e.slot, generation, blockmap.Run{Parent: run.Parent, Hashes: run.Hashes, Idle: run.Idle}, extend, now)
 }
 
-// horizon is beyond what idleness a location of the backend is not worth telling:
-// its mirror is about to evict it. The owner decides; the last tenth is left
-// out, since recency is not known exactly everywhere.
-func (e *entry) horizon() time.Duration {
+// horizon returns the idle time beyond which a location is about to be evicted and is not worth
+// repairing. It is nine tenths of the owner's figure, since nodes differ slightly in recency.
+func (e *backendState) horizon() time.Duration {
 	age := e.age.Load()
 	if age == 0 {
 		return endless
@@ -134,8 +132,8 @@ func (e *entry) horizon() time.Duration {
 const endless = time.Duration(1<<63 - 1)
 
 // acknowledge tells a peer how far its deltas are applied.
-func (c *Cluster) acknowledge(p *peer) {
+func (c *Cluster) acknowledge(p *Peer) {
 	if seq, held, due := p.in.ack(c.cfg.Now()); due {
-		p.send(link.Deltas, wire.Ack, wire.AppendAck(nil, seq, held))
+		p.Send(link.Deltas, wire.Ack, wire.AppendAck(nil, seq, held))
 	}
 }

@@ -9,11 +9,11 @@ import (
 	"kvca/cluster/wire"
 )
 
-// Bounds of the batch that gathers what is learned.
+// Bounds of the pending delta.
 const (
-	// flushBytes is how large a batch may grow before it goes sooner.
+	// flushBytes is the size at which it is flushed early.
 	flushBytes = 32 << 10
-	// batchBytes bounds a batch: what is beyond is lost, and everyone is dirty.
+	// batchBytes is its maximum size. Further runs are lost, and all peers become dirty.
 	batchBytes = 512 << 10
 )
 
@@ -40,19 +40,19 @@ func (o *outbox) add(r *wire.Run, now time.Duration) {
 		return
 	}
 	if o.batch = wire.AppendRun(o.batch, r); len(o.batch) >= flushBytes {
-		nudge(o.full)
+		signal(o.full)
 	}
 }
 
-func nudge(ch chan struct{}) {
+func signal(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:
 	default:
 	}
 }
 
-// take returns the batch, and begins another.
-func (o *outbox) take() (batch []byte, since time.Duration, lost bool) {
+// takeBatch returns the batch, and begins another.
+func (o *outbox) takeBatch() (batch []byte, since time.Duration, lost bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	batch, since, lost = append([]byte(nil), o.batch...), o.since, o.lost
@@ -60,15 +60,13 @@ func (o *outbox) take() (batch []byte, since time.Duration, lost bool) {
 	return batch, since, lost
 }
 
-// sending is the stream of deltas to one peer.
-type sending struct {
+// deltaSender is the stream of deltas to one peer.
+type deltaSender struct {
 	mu  sync.Mutex
 	seq uint64
-	// sent holds when the runs were learned of the frames that are not yet
-	// acknowledged, to measure by; it is a sample once it is full.
+	// sent samples the unacknowledged deltas, to measure lag.
 	sent []sentDelta
-	// dirty is set where the peer lacks something that was not sent, until it has
-	// compared.
+	// dirty means that the peer missed a delta and has not repaired since.
 	dirty atomic.Bool
 	lag   atomic.Int64 // in nanoseconds
 }
@@ -81,13 +79,11 @@ type sentDelta struct {
 // maxSent bounds the frames that are measured at a time.
 const maxSent = 256
 
-// smallDelta is how much may go with what is urgent, in one write, where no other
-// delta waits that it would overtake.
+// smallDelta is the size up to which a delta uses the urgent lane, if it overtakes no other delta.
 const smallDelta = 4 << 10
 
-// sendDelta sends one batch. A frame that is not taken leaves a gap in the
-// numbers, by which the peer knows.
-func (c *Cluster) sendDelta(p *peer, l peerLink, batch []byte, since time.Duration) {
+// sendDelta sends one batch. If the link refuses it, the peer later sees a gap in the numbers.
+func (c *Cluster) sendDelta(p *Peer, l peerLink, batch []byte, since time.Duration) {
 	s := &p.out
 	lane := link.Deltas
 	if len(batch) <= smallDelta && l.Queued(link.Deltas) == 0 {
@@ -97,7 +93,7 @@ func (c *Cluster) sendDelta(p *peer, l peerLink, batch []byte, since time.Durati
 	defer s.mu.Unlock()
 	s.seq++
 	var header [8]byte
-	if !p.send(lane, wire.Delta, wire.AppendDelta(header[:0], s.seq), batch) {
+	if !p.Send(lane, wire.Delta, wire.AppendDelta(header[:0], s.seq), batch) {
 		if !s.dirty.Swap(true) {
 			c.metrics.overflows.Inc()
 		}
@@ -109,11 +105,11 @@ func (c *Cluster) sendDelta(p *peer, l peerLink, batch []byte, since time.Durati
 	}
 }
 
-// acked takes an Ack: the peer has applied all up to seq.
-func (c *Cluster) acked(p *peer, r *wire.Reader) {
+// handleAck takes an Ack: the peer has applied all up to seq.
+func (c *Cluster) handleAck(p *Peer, r *wire.Reader) {
 	seq, held := r.Ack()
 	if r.Bad() {
-		c.malformed(p, wire.Ack)
+		p.Malformed(wire.Ack)
 		return
 	}
 	s := &p.out
@@ -130,23 +126,22 @@ func (c *Cluster) acked(p *peer, r *wire.Reader) {
 	s.sent = append(s.sent[:0], s.sent[n:]...)
 }
 
-// remind makes a gap in the numbers visible to a peer that has missed something
-// and may hear nothing else for a while.
-func (c *Cluster) remind(p *peer) {
+// revealGap sends a dirty peer an empty delta, so that it notices the gap even when nothing else is
+// sent.
+func (c *Cluster) revealGap(p *Peer) {
 	if l := p.connected(); l != nil && p.out.dirty.Load() && c.shares(l) && l.Queued(link.Deltas) == 0 {
 		c.sendDelta(p, l, nil, c.cfg.Now())
 	}
 }
 
-// shares is whether locations mean the same at both ends of a link: blocks have the same
-// size and are made of the same bytes.
+// shares reports whether block hashes mean the same at both ends of a link.
 func (c *Cluster) shares(l peerLink) bool {
 	hello := l.Hello()
 	return hello.BlockSize == c.cfg.BlockSize && hello.CBR == c.cfg.CBR
 }
 
-// sharesWith is whether locations mean the same at a peer.
-func (c *Cluster) sharesWith(p *peer) bool {
+// sharesWith reports whether a peer is linked and has compatible block hashes.
+func (c *Cluster) sharesWith(p *Peer) bool {
 	l := p.connected()
 	return l != nil && c.shares(l)
 }

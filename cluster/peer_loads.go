@@ -11,9 +11,9 @@ import (
 // agesEvery is the time between two frames of ages.
 const agesEvery = time.Second
 
-// newSubtotals is a Subtotals frame with what has changed since the last one, nil
-// for nothing. It belongs to pump.
-func (c *Cluster) newSubtotals() []byte {
+// changedLoads returns a Subtotals frame with the changes since the last call, or nil. Only the
+// flush calls it.
+func (c *Cluster) changedLoads() []byte {
 	c.changedSubtotals = c.cfg.Ledger.Changes(c.changedSubtotals[:0])
 	if len(c.changedSubtotals) == 0 {
 		return nil
@@ -24,7 +24,7 @@ func (c *Cluster) newSubtotals() []byte {
 func (c *Cluster) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
 	figures := make([]wire.Figure, 0, len(list))
 	for _, s := range list {
-		if e := c.backends.at(s.Slot); e != nil {
+		if e := c.backends.atSlot(s.Slot); e != nil {
 			figures = append(figures, wire.Figure{Key: e.key, Load: s.Load})
 		}
 	}
@@ -35,17 +35,17 @@ func (c *Cluster) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte 
 	return b
 }
 
-// retell has all subtotals told to a peer with the next news, and what is held
-// there even if that is nothing.
-func (c *Cluster) retell(p *peer) {
+// resendLoads makes the next flush send a peer all subtotals, and the next held set go out even if
+// empty.
+func (c *Cluster) resendLoads(p *Peer) {
 	p.mu.Lock()
-	p.subtotals, p.told = true, true
+	p.needsSubtotals, p.sentHolds = true, true
 	p.mu.Unlock()
-	nudge(c.stir)
+	signal(c.stir)
 }
 
-// hearSubtotals takes what a peer holds.
-func (c *Cluster) hearSubtotals(p *peer, r *wire.Reader) {
+// handlePeerLoads applies a peer's loads.
+func (c *Cluster) handlePeerLoads(p *Peer, r *wire.Reader) {
 	complete, n := r.Subtotals()
 	if complete {
 		for _, e := range c.backends.all() {
@@ -54,18 +54,18 @@ func (c *Cluster) hearSubtotals(p *peer, r *wire.Reader) {
 	}
 	for range n {
 		f := r.Figure()
-		if e := c.backends.of(f.Key); e != nil && !r.Bad() {
+		if e := c.backends.withKey(f.Key); e != nil && !r.Bad() {
 			c.cfg.Ledger.Tell(p.holder, e.slot, f.Load)
 		}
 	}
 	if r.Bad() {
-		c.malformed(p, wire.Subtotals)
+		p.Malformed(wire.Subtotals)
 	}
 }
 
-// tellAges tells everyone how old the oldest locations are in the full mirrors of
-// the backends that this node owns: what is older is old everywhere.
-func (c *Cluster) tellAges(now time.Duration) {
+// sendAges broadcasts the age of the oldest location in each full mirror that this node owns, so
+// that all nodes use the same horizon.
+func (c *Cluster) sendAges(now time.Duration) {
 	v := c.view.Load()
 	var b []byte
 	for _, e := range c.backends.all() {
@@ -84,20 +84,20 @@ func (c *Cluster) tellAges(now time.Duration) {
 		return
 	}
 	for _, p := range c.peers.all() {
-		p.send(link.Deltas, wire.Ages, b)
+		p.Send(link.Deltas, wire.Ages, b)
 	}
 }
 
-func (c *Cluster) hearAges(p *peer, r *wire.Reader) {
+func (c *Cluster) handleAges(p *Peer, r *wire.Reader) {
 	v := c.view.Load()
-	known := c.sharesWith(p) // else they are ages of locations that are not here
+	known := c.sharesWith(p) // otherwise the ages refer to other hashes
 	for r.Rest() > 0 {
 		key, age := r.Age()
 		if r.Bad() {
-			c.malformed(p, wire.Ages)
+			p.Malformed(wire.Ages)
 			return
 		}
-		if e := c.backends.of(key); e != nil && v.peer(e.slot) == p && known {
+		if e := c.backends.withKey(key); e != nil && v.peer(e.slot) == p && known {
 			e.age.Store(age)
 		}
 	}

@@ -8,12 +8,11 @@ import (
 	"kvca/state/blockmap"
 )
 
-// refreshEvery is how long a block must have been idle for its refresh to be
-// news: hits on a hot prefix cost the peers nothing in between, and nodes agree
-// on recency to within it.
+// refreshEvery is how long a block must have been idle for its refresh to be sent. Hits on a hot
+// prefix therefore cost the peers little.
 const refreshEvery = time.Second
 
-// Locations is the block map, with what this node learns told to its peers.
+// Locations is the block map with replication: its changes go to all peers.
 type Locations struct {
 	*blockmap.Map
 	c *Cluster
@@ -23,20 +22,20 @@ type Locations struct {
 func (l *Locations) Learn(s state.Slot, generation uint64, chain []uint64, now time.Duration) blockmap.News {
 	news := l.Map.Learn(s, generation, chain, now)
 	if news.OK && news.Len > 0 && l.c.linked.Load() > 0 {
-		l.c.learned(s, chain[:news.Len], news)
+		l.c.queueLearned(s, chain[:news.Len], news)
 	}
 	return news
 }
 
-// Announce tells the peers what s is about to hold. They believe it from then on,
-// so that the next turn finds it wherever it comes, however soon after the answer;
-// Retract takes it back where there is none.
+// Announce sends the peers the blocks that s is about to hold. It is called before the engine
+// answers, because the next turn may reach another node right after the answer. Most locations
+// travel this way. Retract undoes it if the request fails.
 func (l *Locations) Announce(s state.Slot, generation uint64, chain []uint64, known int) bool {
-	e := l.c.backends.at(s)
+	e := l.c.backends.atSlot(s)
 	if e == nil || l.c.linked.Load() == 0 || l.Map.Generation(s) != generation {
 		return false
 	}
-	l.c.tellRuns(e, chain, min(known, len(chain)-1))
+	l.c.queueRuns(e, chain, min(known, len(chain)-1))
 	return true
 }
 
@@ -48,31 +47,30 @@ func (l *Locations) Confirm(s state.Slot, generation uint64, chain []uint64, now
 // Retract takes an announcement back: a hint, as is Forget.
 func (l *Locations) Retract(s state.Slot, generation uint64, chain []uint64, known int) {
 	if l.Map.Generation(s) == generation {
-		l.c.tellDropped(s, chain[min(known, len(chain)):])
+		l.c.queueDropped(s, chain[min(known, len(chain)):])
 	}
 }
 
 // Forget drops locations here, and tells the peers: a hint that repair may undo.
 func (l *Locations) Forget(s state.Slot, chain []uint64, from int) {
 	l.Map.Forget(s, chain, from)
-	l.c.tellDropped(s, chain[min(max(from, 0), len(chain)):])
+	l.c.queueDropped(s, chain[min(max(from, 0), len(chain)):])
 }
 
-func (c *Cluster) tellDropped(s state.Slot, gone []uint64) {
-	e := c.backends.at(s)
+func (c *Cluster) queueDropped(s state.Slot, gone []uint64) {
+	e := c.backends.atSlot(s)
 	if e == nil || len(gone) == 0 || c.linked.Load() == 0 {
 		return
 	}
 	r := wire.Run{Key: e.key, Generation: e.generation.Load(), Dropped: true, Hashes: gone[:min(len(gone), wire.MaxRun)]}
 	c.outbox.add(&r, c.cfg.Now())
-	nudge(c.stir)
+	signal(c.stir)
 }
 
-// learned tells what was new of a chain: the suffix with its parent, or of a
-// chain that was known the leaf alone, since to refresh a leaf refreshes what
-// leads to it.
-func (c *Cluster) learned(s state.Slot, chain []uint64, news blockmap.News) {
-	e := c.backends.at(s)
+// queueLearned sends the new suffix of a chain. Of a known chain it sends only the leaf, whose refresh
+// also refreshes its ancestors.
+func (c *Cluster) queueLearned(s state.Slot, chain []uint64, news blockmap.News) {
+	e := c.backends.atSlot(s)
 	if e == nil {
 		return
 	}
@@ -83,11 +81,11 @@ func (c *Cluster) learned(s state.Slot, chain []uint64, news blockmap.News) {
 		}
 		first = len(chain) - 1
 	}
-	c.tellRuns(e, chain, first)
+	c.queueRuns(e, chain, first)
 }
 
-// tellRuns tells chain from block first on.
-func (c *Cluster) tellRuns(e *entry, chain []uint64, first int) {
+// queueRuns queues a chain from block first on.
+func (c *Cluster) queueRuns(e *backendState, chain []uint64, first int) {
 	r := wire.Run{Key: e.key, Generation: e.generation.Load()}
 	for first < len(chain) {
 		if first > 0 {
@@ -98,14 +96,13 @@ func (c *Cluster) tellRuns(e *entry, chain []uint64, first int) {
 		c.outbox.add(&r, c.cfg.Now())
 		first = next
 	}
-	nudge(c.stir)
+	signal(c.stir)
 }
 
-// Restarted begins a new generation of the backend in slot s, everywhere: its
-// engine has lost its cache. Where a peer has seen the same restart first and
-// told it, nothing more is lost.
+// Restarted starts a new generation of a backend on all nodes, because its engine lost its cache.
+// It does nothing if a peer has already reported the same restart.
 func (c *Cluster) Restarted(s state.Slot) {
-	e := c.backends.at(s)
+	e := c.backends.atSlot(s)
 	if e == nil {
 		c.cfg.Map.Void(s)
 		return
@@ -116,15 +113,15 @@ func (c *Cluster) Restarted(s state.Slot) {
 	}
 	next := e.generation.Add(1)
 	c.cfg.Map.Void(s)
-	c.facts.tellGeneration(e.id, next)
+	c.facts.publishGeneration(e.id, next)
 }
 
 // sameRestart is how long after a peer this node may notice the same restart: the
 // metrics of an idle backend are read every 16 s, give or take a tenth.
 const sameRestart = 20 * time.Second
 
-// adopt follows a generation that a peer knows of.
-func (c *Cluster) adopt(e *entry, generation uint64) {
+// adoptGeneration switches to a peer's newer generation, clearing the backend's locations.
+func (c *Cluster) adoptGeneration(e *backendState, generation uint64) {
 	for {
 		own := e.generation.Load()
 		if generation <= own {

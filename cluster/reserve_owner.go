@@ -6,12 +6,12 @@ import (
 	"kvca/state/ledger"
 )
 
-// maxFigures is how many fresh figures an answer carries.
+// maxFigures bounds the current loads that an answer carries.
 const maxFigures = 16
 
-// decide answers a Reserve frame: the owner's part. It runs on the link's reader,
-// and takes as long as one pass over the candidates.
-func (c *Cluster) decide(p *peer, l peerLink, r *wire.Reader) {
+// handleReserve answers a Reserve frame as the owner. It runs on the link's reader and takes one pass over
+// the candidates.
+func (c *Cluster) handleReserve(p *Peer, l peerLink, r *wire.Reader) {
 	ask, n := r.Ask()
 	p.order = ledger.Order{
 		ID: ask.ID, Candidates: p.order.Candidates[:0], ActiveBytes: ask.ActiveBytes,
@@ -21,7 +21,7 @@ func (c *Cluster) decide(p *peer, l peerLink, r *wire.Reader) {
 	v, now := c.view.Load(), c.cfg.Now()
 	for range n {
 		o := r.Offer()
-		e := c.backends.of(o.Key)
+		e := c.backends.withKey(o.Key)
 		if e == nil || !c.answersFor(v, e, now) {
 			continue
 		}
@@ -31,15 +31,15 @@ func (c *Cluster) decide(p *peer, l peerLink, r *wire.Reader) {
 		p.keys = append(p.keys, e)
 	}
 	if r.Bad() {
-		c.malformed(p, wire.Reserve)
+		p.Malformed(wire.Reserve)
 		return
 	}
-	kind, answer := c.judge(p, &ask)
-	c.answer(p, l, kind, &answer)
+	kind, answer := c.reserveForPeer(p, &ask)
+	c.sendAnswer(p, l, kind, &answer)
 }
 
-// judge reserves among the candidates in the peer's scratch.
-func (c *Cluster) judge(p *peer, ask *wire.Ask) (kind byte, a wire.Answer) {
+// reserveForPeer reserves among the candidates in the peer's scratch.
+func (c *Cluster) reserveForPeer(p *Peer, ask *wire.Ask) (kind byte, a wire.Answer) {
 	a.ID = ask.ID
 	if len(p.order.Candidates) == 0 {
 		a.Refusal = wire.NotOwner
@@ -58,7 +58,7 @@ func (c *Cluster) judge(p *peer, ask *wire.Ask) (kind byte, a wire.Answer) {
 	return wire.Granted, a
 }
 
-func (c *Cluster) answer(p *peer, l peerLink, kind byte, a *wire.Answer) {
+func (c *Cluster) sendAnswer(p *Peer, l peerLink, kind byte, a *wire.Answer) {
 	n := min(len(p.keys), maxFigures)
 	b := wire.AppendAnswer(p.reply[:0], a, n)
 	for _, e := range p.keys[:n] {
@@ -72,12 +72,12 @@ func (c *Cluster) answer(p *peer, l peerLink, kind byte, a *wire.Answer) {
 
 var answerNames = map[byte]string{wire.Granted: "granted", wire.Refused: "refused"}
 
-// change takes a Changes frame: what became of a peer's reservations here.
-func (c *Cluster) change(p *peer, r *wire.Reader) {
+// handleChanges applies the state changes of a peer's reservations.
+func (c *Cluster) handleChanges(p *Peer, r *wire.Reader) {
 	for r.Rest() > 0 {
 		op, h := r.Change()
 		if r.Bad() {
-			c.malformed(p, wire.Changes)
+			p.Malformed(wire.Changes)
 			return
 		}
 		switch op {
@@ -86,20 +86,19 @@ func (c *Cluster) change(p *peer, r *wire.Reader) {
 		case wire.OpReleased:
 			c.cfg.Ledger.ReleaseFor(p.holder, h.ID)
 		case wire.OpHeld:
-			if e := c.backends.of(h.Key); e != nil {
+			if e := c.backends.withKey(h.Key); e != nil {
 				c.cfg.Ledger.Adopt(p.holder, held(e, &h))
 			}
 		}
 	}
 }
 
-func held(e *entry, h *wire.Hold) ledger.Held {
+func held(e *backendState, h *wire.Hold) ledger.Held {
 	return ledger.Held{ID: h.ID, Slot: e.slot, Novel: h.Novel, Prefilled: h.Prefilled}
 }
 
-// heldSet takes a part of all that a peer holds here; the last part puts the set
-// in the place of what was believed.
-func (c *Cluster) heldSet(p *peer, r *wire.Reader) {
+// handleHeldSet collects the parts of a peer's held set. The last part replaces the ledger's record.
+func (c *Cluster) handleHeldSet(p *Peer, r *wire.Reader) {
 	flags, n := r.HeldSet()
 	p.mu.Lock()
 	if flags&wire.FirstPart != 0 {
@@ -107,7 +106,7 @@ func (c *Cluster) heldSet(p *peer, r *wire.Reader) {
 	}
 	for range n {
 		h := r.Hold()
-		if e := c.backends.of(h.Key); e != nil && len(p.held) < ledger.MaxHeld {
+		if e := c.backends.withKey(h.Key); e != nil && len(p.held) < ledger.MaxHeld {
 			p.held = append(p.held, held(e, &h))
 		}
 	}
@@ -115,7 +114,7 @@ func (c *Cluster) heldSet(p *peer, r *wire.Reader) {
 	p.mu.Unlock()
 	pending := r.IDs(nil)
 	if r.Bad() {
-		c.malformed(p, wire.HeldSet)
+		p.Malformed(wire.HeldSet)
 		return
 	}
 	if flags&wire.LastPart != 0 {

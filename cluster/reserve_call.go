@@ -1,0 +1,226 @@
+package cluster
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
+	"kvca/state/ledger"
+)
+
+// The reasons for deciding without an owner. They are label values.
+const (
+	ReasonDown     = "down"     // there is no link to the owner
+	ReasonHung     = "hung"     // it missed several calls and is skipped for a moment
+	ReasonTimeout  = "timeout"  // it did not answer within the budget
+	ReasonBusy     = "busy"     // its link's lane is full
+	ReasonDisputed = "disputed" // it says that it is not the owner
+	ReasonGone     = "gone"     // the client left
+)
+
+// calls are the reservations in flight to one owner. An id stays until its grant is booked here, so
+// that a held set sent meanwhile does not release it at the owner.
+type calls struct {
+	mu      sync.Mutex
+	waiting map[ledger.ID]*call
+}
+
+// call is one reservation request in flight. It is reused.
+type call struct {
+	answered chan struct{} // signalled by the answer, or when the link ends
+
+	// calls.mu guards the fields below until the call has ended.
+	done    bool
+	granted bool
+	answer  wire.Answer
+	figures []wire.Figure
+}
+
+func newCall() *call { return &call{answered: make(chan struct{}, 1)} }
+
+// begin sends the request and registers it, atomically with respect to held sets.
+func (s *calls) begin(p *Peer, id ledger.ID, k *call, frame []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !p.Send(link.Urgent, wire.Reserve, frame) {
+		return false
+	}
+	if s.waiting == nil {
+		s.waiting = make(map[ledger.ID]*call)
+	}
+	k.done = false
+	s.waiting[id] = k
+	return true
+}
+
+// end unregisters the call, and reports whether its answer has arrived.
+func (s *calls) end(id ledger.ID, k *call) (answered bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.waiting, id)
+	select {
+	case <-k.answered:
+	default:
+	}
+	return k.done
+}
+
+// abandon wakes all callers, because the link is down.
+func (s *calls) abandon() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, k := range s.waiting {
+		if !k.done {
+			signal(k.answered)
+		}
+	}
+}
+
+// isAnswered reports whether the call has its answer.
+func (s *calls) isAnswered(k *call) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return k.done
+}
+
+// deliver passes an answer to its caller.
+func (s *calls) deliver(granted bool, r *wire.Reader) {
+	a, n := r.Answer()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	k := s.waiting[a.ID]
+	if k == nil || k.done {
+		return
+	}
+	k.granted, k.answer, k.figures = granted, a, k.figures[:0]
+	for range n {
+		k.figures = append(k.figures, r.Figure())
+	}
+	if k.done = !r.Bad(); k.done {
+		signal(k.answered)
+	}
+}
+
+// askOwner asks one owner to choose and book. There are three outcomes: booked (done), owner unavailable
+// (why is set), or refused (neither), which also updates the owner's score.
+func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g ledger.Grant, done bool, why string) {
+	c, p, k := a.c, a.v.peers[place], a.s.call
+	now := c.cfg.Now()
+	if p == nil {
+		return g, false, ReasonDown
+	}
+	far, tooFar := p.MinWait()
+	switch {
+	case p.connected() == nil:
+		return g, false, ReasonDown
+	case tooFar:
+		return g, false, ReasonTimeout
+	case p.health.Hung(now):
+		return g, false, ReasonHung
+	case now >= a.deadline:
+		return g, false, ReasonTimeout
+	}
+	if far > a.deadline-now && !a.extended {
+		a.deadline, a.extended = now+2*far, true // once: further owners share what is left
+	}
+	limit := min(max(p.health.Timeout(c.cfg.OwnerBudget), far), a.deadline-now)
+	a.encodeRequest(bound)
+	if !p.calls.begin(p, a.o.ID, k, a.s.frame) {
+		return g, false, ReasonBusy
+	}
+	switch c.waiter.wait(ctx, k.answered, limit) {
+	case TimedOut:
+		why = ReasonTimeout
+	case Cancelled:
+		why = ReasonGone
+	case Signalled:
+		if !p.calls.isAnswered(k) {
+			why = ReasonDown
+		}
+	}
+	if why != "" && !p.calls.end(a.o.ID, k) {
+		if a.uncertain = p; why == ReasonTimeout {
+			p.health.RecordMiss(now, c.cfg.Now())
+		}
+		return g, false, why
+	}
+	c.metrics.ownerCall.Observe((c.cfg.Now() - now).Seconds())
+	g, done, why = a.applyAnswer(place, k)
+	p.calls.end(a.o.ID, k) // now that it is booked here
+	return g, done, why
+}
+
+// applyAnswer applies an owner's answer, with the results of askOwner.
+func (a *attempt) applyAnswer(place int, k *call) (g ledger.Grant, done bool, why string) {
+	for i := range k.figures {
+		if e := a.c.backends.withKey(k.figures[i].Key); e != nil {
+			a.c.cfg.Ledger.Note(e.slot, k.figures[i].Load)
+		}
+	}
+	if !k.granted {
+		a.c.metrics.refusals.Inc()
+		a.c.count.refused.Add(1)
+		if k.answer.Refusal != wire.AboveBound {
+			return g, false, ReasonDisputed
+		}
+		a.updateScore(place, k.answer.Score)
+		return g, false, ""
+	}
+	i := a.candidateIndex(k.answer.Key)
+	if i < 0 {
+		return g, false, ReasonDisputed
+	}
+	cand := &a.o.Candidates[i]
+	booked := a.c.cfg.Ledger.Adopt(ledger.Self, ledger.Held{ID: a.o.ID, Slot: cand.Slot, Novel: max(cand.Novel, 0)})
+	a.c.metrics.reservations.granted.Inc()
+	return ledger.Grant{Index: i, Score: k.answer.Score, Booked: booked, Owner: a.v.names[place]}, true, ""
+}
+
+// candidateIndex returns the index of a backend among all candidates, or -1.
+func (a *attempt) candidateIndex(key uint64) int {
+	e := a.c.backends.withKey(key)
+	if e == nil {
+		return -1
+	}
+	return slices.IndexFunc(a.o.Candidates, func(c ledger.Candidate) bool { return c.Slot == e.slot })
+}
+
+// maxOffers bounds the candidates sent to an owner. More would cost more time than the wider choice
+// gains.
+const maxOffers = 64
+
+// encodeRequest encodes the Reserve frame for the collected candidates.
+func (a *attempt) encodeRequest(bound float64) {
+	offers := a.s.order.Candidates
+	if len(offers) > maxOffers {
+		offers = a.shortlist()
+	}
+	ask := wire.Ask{
+		ID: a.o.ID, Bound: bound, ActiveBytes: a.o.ActiveBytes, LoadScale: a.o.LoadScale,
+		ByRequests: a.o.ByRequests, Tie: a.o.Tie,
+	}
+	b := wire.AppendAsk(a.s.frame[:0], &ask, len(offers))
+	for i := range offers {
+		cand, key := &offers[i], uint64(0)
+		if e := a.c.backends.atSlot(cand.Slot); e != nil {
+			key = e.key
+		}
+		b = wire.AppendOffer(b, &wire.Offer{
+			Key: key, Cost: cand.Cost, Slowness: cand.Slowness, Bypass: cand.Bypass, Novel: cand.Novel,
+		})
+	}
+	a.s.frame = b
+}
+
+// shortlist returns the cheapest candidates, breaking ties with the order's Tie.
+func (a *attempt) shortlist() []ledger.Candidate {
+	s, list := a.s, a.s.order.Candidates
+	s.short = a.c.cfg.Ledger.Shortlist(&s.order, maxOffers, int(a.o.Tie%uint64(len(list))), s.short[:0])
+	s.offers = s.offers[:0]
+	for _, i := range s.short {
+		s.offers = append(s.offers, list[i])
+	}
+	return s.offers
+}
