@@ -162,7 +162,7 @@ func TestFollowUpsStayOverManyNodes(t *testing.T) {
 						k, m := w.talks(w.fronts(8), 400, c.atOnce, c.shared, c.turn)
 						kept, most = append(kept, k), append(most, m)
 						for _, n := range w.nodes {
-							if d := n.c.count.degraded.Load(); d > 0 {
+							if d := n.c.loads.count.degraded.Load(); d > 0 {
 								t.Errorf("%s decided %d times alone", n.name, d)
 							}
 						}

@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
 	"kvca/state"
 	"kvca/state/ledger"
 	"kvca/state/ring"
@@ -93,3 +95,63 @@ func (b *backendTable) all() []*backendState {
 	}
 	return list
 }
+
+// Open registers a backend in a slot. Call it after the router has taken the slot and before the
+// backend can be chosen.
+func (c *Cluster) Open(s state.Slot, id string) {
+	e := c.backends.open(s, id)
+	if e == nil {
+		c.cfg.Logger.Error("backend is not shared with the cluster: another one has its key; rename it", "backend", id)
+		return
+	}
+	e.generation.Store(c.facts.generation(id))
+	c.owners.assignOwner(e)
+	c.FleetChanged()
+	for _, s := range c.services {
+		notify(s.BackendOpened, e.key)
+	}
+	for _, p := range c.peers.all() {
+		p.repair.request() // earlier deltas for this backend were dropped
+	}
+}
+
+// Close removes the backend in a slot. Call it before the router frees the slot.
+func (c *Cluster) Close(s state.Slot) {
+	e := c.backends.atSlot(s)
+	if e != nil {
+		// Clear its load at the peers now, since the slot may be reused.
+		none := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: e.key})
+		for _, p := range c.peers.all() {
+			p.Send(link.Urgent, wire.Subtotals, none)
+		}
+	}
+	c.backends.close(s)
+	if e != nil {
+		for _, s := range c.services {
+			notify(s.BackendClosed, e.key)
+		}
+	}
+	c.cfg.Ledger.SetRole(s, ledger.Owner)
+	c.FleetChanged()
+}
+
+// Restarted starts a new generation of a backend on all nodes, because its engine lost its cache.
+// It does nothing if a peer has already reported the same restart.
+func (c *Cluster) Restarted(s state.Slot) {
+	e := c.backends.atSlot(s)
+	if e == nil {
+		c.cfg.Map.Void(s)
+		return
+	}
+	now := c.cfg.Now()
+	if at := e.adopted.Swap(0); at != 0 && now-time.Duration(at) < sameRestart {
+		return
+	}
+	next := e.generation.Add(1)
+	c.cfg.Map.Void(s)
+	c.facts.publishGeneration(e.id, next)
+}
+
+// sameRestart is how long after a peer this node may notice the same restart: the
+// metrics of an idle backend are read every 16 s, give or take a tenth.
+const sameRestart = 20 * time.Second

@@ -44,13 +44,6 @@ func (o *outbox) add(r *wire.Run, now time.Duration) {
 	}
 }
 
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
 // takeBatch returns the batch, and begins another.
 func (o *outbox) takeBatch() (batch []byte, since time.Duration, lost bool) {
 	o.mu.Lock()
@@ -83,7 +76,7 @@ const maxSent = 256
 const smallDelta = 4 << 10
 
 // sendDelta sends one batch. If the link refuses it, the peer later sees a gap in the numbers.
-func (c *Cluster) sendDelta(p *Peer, l peerLink, batch []byte, since time.Duration) {
+func (bs *blockSync) sendDelta(p *Peer, l peerLink, batch []byte, since time.Duration) {
 	s := &p.out
 	lane := link.Deltas
 	if len(batch) <= smallDelta && l.Queued(link.Deltas) == 0 {
@@ -95,18 +88,18 @@ func (c *Cluster) sendDelta(p *Peer, l peerLink, batch []byte, since time.Durati
 	var header [8]byte
 	if !p.Send(lane, wire.Delta, wire.AppendDelta(header[:0], s.seq), batch) {
 		if !s.dirty.Swap(true) {
-			c.metrics.overflows.Inc()
+			bs.metrics.overflows.Inc()
 		}
 		return
 	}
-	c.metrics.deltaBytes.Add(float64(len(batch)))
+	bs.metrics.deltaBytes.Add(float64(len(batch)))
 	if len(s.sent) < maxSent {
 		s.sent = append(s.sent, sentDelta{s.seq, since})
 	}
 }
 
 // handleAck takes an Ack: the peer has applied all up to seq.
-func (c *Cluster) handleAck(p *Peer, r *wire.Reader) {
+func (bs *blockSync) handleAck(p *Peer, r *wire.Reader) {
 	seq, held := r.Ack()
 	if r.Bad() {
 		p.Malformed(wire.Ack)
@@ -122,26 +115,26 @@ func (c *Cluster) handleAck(p *Peer, r *wire.Reader) {
 	if n == 0 {
 		return
 	}
-	s.lag.Store(int64(max(c.cfg.Now()-s.sent[n-1].since-held, 0)))
+	s.lag.Store(int64(max(bs.cfg.Now()-s.sent[n-1].since-held, 0)))
 	s.sent = append(s.sent[:0], s.sent[n:]...)
 }
 
 // revealGap sends a dirty peer an empty delta, so that it notices the gap even when nothing else is
 // sent.
-func (c *Cluster) revealGap(p *Peer) {
-	if l := p.connected(); l != nil && p.out.dirty.Load() && c.shares(l) && l.Queued(link.Deltas) == 0 {
-		c.sendDelta(p, l, nil, c.cfg.Now())
+func (bs *blockSync) revealGap(p *Peer) {
+	if l := p.connected(); l != nil && p.out.dirty.Load() && bs.shares(l) && l.Queued(link.Deltas) == 0 {
+		bs.sendDelta(p, l, nil, bs.cfg.Now())
 	}
 }
 
 // shares reports whether block hashes mean the same at both ends of a link.
-func (c *Cluster) shares(l peerLink) bool {
+func (c *shared) shares(l peerLink) bool {
 	hello := l.Hello()
 	return hello.BlockSize == c.cfg.BlockSize && hello.CBR == c.cfg.CBR
 }
 
 // sharesWith reports whether a peer is linked and has compatible block hashes.
-func (c *Cluster) sharesWith(p *Peer) bool {
+func (c *shared) sharesWith(p *Peer) bool {
 	l := p.connected()
 	return l != nil && c.shares(l)
 }

@@ -72,8 +72,8 @@ func TestSimultaneousRequestsSpreadEvenly(t *testing.T) {
 				}
 			}
 			for _, n := range w.nodes {
-				if n.c.count.degraded.Load() > 0 {
-					t.Errorf("%s decided %d alone", n.name, n.c.count.degraded.Load())
+				if n.c.loads.count.degraded.Load() > 0 {
+					t.Errorf("%s decided %d alone", n.name, n.c.loads.count.degraded.Load())
 				}
 				for len(n.held) > 0 {
 					n.release(0)
@@ -275,7 +275,7 @@ func TestANameIsOneNodes(t *testing.T) {
 			t.Errorf("a second n0 has parted the cluster: %s", why)
 		}
 		w.nodes[1].reserve(3, -1)
-		if n := w.nodes[1].c.count.degraded.Load(); n != 0 {
+		if n := w.nodes[1].c.loads.count.degraded.Load(); n != 0 {
 			t.Errorf("%d degraded decisions", n)
 		}
 	})

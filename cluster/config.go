@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -117,18 +118,10 @@ func (c *Config) validate() error {
 
 // validateCore sets defaults and checks the fields that a SimNode needs too.
 func (c *Config) validateCore() error {
-	if c.OwnerBudget == 0 {
-		c.OwnerBudget = defaultBudget
-	}
-	if c.FlushEvery == 0 {
-		c.FlushEvery = defaultFlush
-	}
-	if c.CBR == 0 {
-		c.CBR = cbr.Version
-	}
-	if c.MaxNodes == 0 {
-		c.MaxNodes = ledger.MaxHolders
-	}
+	c.OwnerBudget = cmp.Or(c.OwnerBudget, defaultBudget)
+	c.FlushEvery = cmp.Or(c.FlushEvery, defaultFlush)
+	c.CBR = cmp.Or(c.CBR, cbr.Version)
+	c.MaxNodes = cmp.Or(c.MaxNodes, ledger.MaxHolders)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -145,7 +138,7 @@ func (c *Config) validateCore() error {
 	want(c.Ledger != nil && c.Map != nil, "cluster: Ledger and Map must be given")
 	want(c.Now != nil && c.Rand != nil, "cluster: Now and Rand must be given")
 	want(c.OwnerBudget > 0 && c.OwnerBudget <= time.Second, "cluster: OwnerBudget is %v, want more than 0, at most 1s", c.OwnerBudget)
-	want(c.FlushEvery > 0 && c.FlushEvery <= time.Second, "cluster: NewsEvery is %v, want more than 0, at most 1s", c.FlushEvery)
+	want(c.FlushEvery > 0 && c.FlushEvery <= time.Second, "cluster: FlushEvery is %v, want more than 0, at most 1s", c.FlushEvery)
 	return errors.Join(faults...)
 }
 

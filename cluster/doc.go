@@ -56,7 +56,7 @@
 // pass slow frames to those workers, so a reservation never waits behind the block map.
 //
 // Reserve, Release and Learn run on the caller's goroutine, and read the [View] without a lock.
-// The lock order is Cluster.peersMu, ownership.mu, calls.mu, Peer.mu, and last the locks of the
+// The lock order is admission.mu, ownership.mu, calls.mu, Peer.mu, and last the locks of the
 // ledger, the block map and the links.
 //
 // # Bounds

@@ -16,7 +16,9 @@ import (
 // factStore holds the rare updates that every node needs: generations of backends, operators' changes,
 // and digests of settings. They are gossiped, and also sent over links, since gossip loses some.
 type factStore struct {
-	c *Cluster
+	*shared
+	blocks       *blockSync
+	fleetChanged chan struct{} // wakes fleetSync
 
 	mu          sync.Mutex
 	generations map[string]uint64 // generation by backend
@@ -35,26 +37,26 @@ func (f *factStore) publishGeneration(id string, generation uint64) {
 	f.mu.Lock()
 	f.generations[id] = max(f.generations[id], generation)
 	f.mu.Unlock()
-	f.publish(member.Fact{Kind: member.Generation, Subject: id, Version: generation, Value: generation, Origin: f.c.cfg.Node})
+	f.publish(member.Fact{Kind: member.Generation, Subject: id, Version: generation, Value: generation, Origin: f.cfg.Node})
 }
 
 // publish sends a fact by gossip, which reaches unlinked nodes, and over the links, which are
 // reliable.
 func (f *factStore) publish(fact member.Fact) {
-	f.c.members.Publish(fact)
+	f.members.Publish(fact)
 	one, err := member.AppendFact(nil, &fact)
 	if err != nil {
 		return // membership has counted it
 	}
 	b := wire.AppendBytes(nil, one)
-	for _, p := range f.c.peers.all() {
+	for _, p := range f.peers.all() {
 		p.Send(link.Deltas, wire.Facts, b)
 	}
 }
 
 func (f *factStore) publishDrain(id string, on bool) {
 	f.mu.Lock()
-	fact := member.Fact{Kind: member.Drain, Subject: id, Version: f.drained[id].Version + 1, Origin: f.c.cfg.Node}
+	fact := member.Fact{Kind: member.Drain, Subject: id, Version: f.drained[id].Version + 1, Origin: f.cfg.Node}
 	if on {
 		fact.Value = 1
 	}
@@ -70,9 +72,9 @@ func (f *factStore) apply(fact member.Fact) {
 		f.mu.Lock()
 		f.generations[fact.Subject] = max(f.generations[fact.Subject], fact.Value)
 		f.mu.Unlock()
-		for _, e := range f.c.backends.all() {
+		for _, e := range f.backends.all() {
 			if e.id == fact.Subject {
-				f.c.adoptGeneration(e, fact.Value)
+				f.blocks.adoptGeneration(e, fact.Value)
 			}
 		}
 	case member.Digest:
@@ -83,19 +85,19 @@ func (f *factStore) apply(fact member.Fact) {
 		f.mu.Lock()
 		f.drained[fact.Subject] = fact
 		f.mu.Unlock()
-		f.c.fleetDue()
+		signal(f.fleetChanged)
 	case member.Fleet:
 		f.mu.Lock()
 		f.fleet[fact.Subject] = fact
 		f.mu.Unlock()
-		f.c.fleetDue()
+		signal(f.fleetChanged)
 	}
 }
 
 // publishFleetChange publishes that an operator added or removed a backend. Adding also clears a drain.
 func (f *factStore) publishFleetChange(id, text string, added bool) {
 	f.mu.Lock()
-	fact := member.Fact{Kind: member.Fleet, Subject: id, Version: f.fleet[id].Version + 1, Origin: f.c.cfg.Node, Text: text}
+	fact := member.Fact{Kind: member.Fleet, Subject: id, Version: f.fleet[id].Version + 1, Origin: f.cfg.Node, Text: text}
 	if added {
 		fact.Value = 1
 	}
@@ -126,7 +128,7 @@ func (f *factStore) removed(id string) bool {
 // frames sends all that is known, as Facts frames.
 func (f *factStore) frames(send func([]byte)) {
 	var b []byte
-	for _, fact := range f.c.members.Facts() {
+	for _, fact := range f.members.Facts() {
 		one, err := member.AppendFact(nil, &fact)
 		if err != nil {
 			continue // it would not be understood either
@@ -159,7 +161,7 @@ func (f *factStore) handleFacts(r *wire.Reader) (unread int) {
 		}
 	}
 	if len(list) > 0 {
-		f.c.members.Learn(list)
+		f.members.Learn(list)
 	}
 	return unread
 }
@@ -181,7 +183,7 @@ func (c *Cluster) Drained(id string, on bool) { c.facts.publishDrain(id, on) }
 // publishSettings publishes a digest of this node's settings, so that even unlinked nodes notice a
 // difference.
 func (f *factStore) publishSettings() {
-	f.publish(member.Fact{Kind: member.Digest, Subject: f.c.cfg.Node, Version: f.c.cfg.Boot, Value: digestOf(f.c.cfg.Settings), Origin: f.c.cfg.Node})
+	f.publish(member.Fact{Kind: member.Digest, Subject: f.cfg.Node, Version: f.cfg.Boot, Value: digestOf(f.cfg.Settings), Origin: f.cfg.Node})
 }
 
 // digestOf returns the same for the same settings.
@@ -198,5 +200,5 @@ func (f *factStore) settingsDiffer(node string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	digest, ok := f.digests[node]
-	return ok && digest != digestOf(f.c.cfg.Settings)
+	return ok && digest != digestOf(f.cfg.Settings)
 }

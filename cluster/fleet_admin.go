@@ -35,12 +35,12 @@ type changeID struct {
 
 // applyChanges applies each addition and removal by operators once, so later local changes are
 // kept.
-func (c *Cluster) applyChanges(followed map[string]changeID) {
+func (fs *fleetSync) applyChanges(followed map[string]changeID) {
 	present := make(map[string]Backend)
-	for _, b := range c.roster {
+	for _, b := range fs.roster {
 		present[b.ID] = b
 	}
-	changes := c.facts.changes()
+	changes := fs.facts.changes()
 	maps.DeleteFunc(followed, func(id string, _ changeID) bool { _, known := changes[id]; return !known })
 	for id, fact := range changes {
 		this := changeID{fact.Version, fact.Origin}
@@ -51,12 +51,12 @@ func (c *Cluster) applyChanges(followed map[string]changeID) {
 		b, there := present[id]
 		switch {
 		case fact.Value == 0 && there:
-			c.applyRemoval(b)
+			fs.applyRemoval(b)
 		case fact.Value != 0 && !there:
-			c.applyAddition(id, fact.Text)
+			fs.applyAddition(id, fact.Text)
 		case fact.Value != 0 && backendDiffers(&b, fact.Text):
-			c.applyRemoval(b)
-			c.applyAddition(id, fact.Text)
+			fs.applyRemoval(b)
+			fs.applyAddition(id, fact.Text)
 		}
 	}
 }
@@ -69,14 +69,14 @@ func backendDiffers(b *Backend, text string) bool {
 		added.CacheTokens != b.CacheTokens || !slices.Equal(added.Models, b.Models))
 }
 
-func (c *Cluster) applyRemoval(b Backend) {
-	c.log.Warn("an operator removed a backend, or replaced it, through the admin API of a node", "backend", b.ID, "url", b.URL)
-	if err := c.cfg.Fleet.Drop(b.ID); err != nil {
-		c.log.Warn("cannot remove a backend that was removed at a peer", "backend", b.ID, "error", err)
+func (fs *fleetSync) applyRemoval(b Backend) {
+	fs.cfg.Logger.Warn("an operator removed a backend, or replaced it, through the admin API of a node", "backend", b.ID, "url", b.URL)
+	if err := fs.cfg.Fleet.Drop(b.ID); err != nil {
+		fs.cfg.Logger.Warn("cannot remove a backend that was removed at a peer", "backend", b.ID, "error", err)
 	}
 }
 
-func (c *Cluster) applyAddition(id, text string) {
+func (fs *fleetSync) applyAddition(id, text string) {
 	var b Backend
 	err := json.Unmarshal([]byte(text), &b)
 	if err == nil && b.ID != id {
@@ -84,9 +84,9 @@ func (c *Cluster) applyAddition(id, text string) {
 	}
 	if err == nil {
 		b.Health, b.Learned = "", false
-		err = c.cfg.Fleet.Add(b)
+		err = fs.cfg.Fleet.Add(b)
 	}
 	if err != nil {
-		c.log.Warn("cannot add a backend that was added at a peer", "backend", id, "error", err)
+		fs.cfg.Logger.Warn("cannot add a backend that was added at a peer", "backend", id, "error", err)
 	}
 }

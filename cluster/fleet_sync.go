@@ -38,14 +38,28 @@ type rosterFrame struct {
 	Backends []Backend         `json:"backends"`
 }
 
-// FleetChanged says that backends have come, gone or changed their health here.
-func (c *Cluster) FleetChanged() { c.fleetDue() }
+// fleetSync keeps the local backends in step with the peers'.
+type fleetSync struct {
+	*shared
+	facts        *factStore
+	readiness    *readiness
+	fleetChanged chan struct{} // wakes syncLoop
 
-func (c *Cluster) fleetDue() { signal(c.fleetChanged) }
+	// The fields below belong to syncLoop.
+	roster          []Backend // the local backends, as last sent
+	rosterReady     bool
+	probed          map[string]string // the peers' health reports that were acted on
+	refusedBackends map[string]string // URLs that could not be added, by id
+	// configuredOn lists the backends configured on each peer, including departed peers.
+	configuredOn map[string]map[string]bool
+}
+
+// FleetChanged says that backends have come, gone or changed their health here.
+func (c *Cluster) FleetChanged() { signal(c.fleet.fleetChanged) }
 
 // syncLoop sends the local backends to the peers and applies theirs, until ctx ends. It is the only
 // goroutine that changes the fleet.
-func (c *Cluster) syncLoop(ctx context.Context) {
+func (fs *fleetSync) syncLoop(ctx context.Context) {
 	pause := time.NewTimer(rosterEvery)
 	defer pause.Stop()
 	followed := make(map[string]bool) // drains that were done here
@@ -54,13 +68,13 @@ func (c *Cluster) syncLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.fleetChanged:
+		case <-fs.fleetChanged:
 		}
-		c.sendRoster()
-		c.applyChanges(changes)
-		c.applyDrains(followed)
-		c.applyRosters()
-		pause.Reset(rosterEvery + time.Duration(len(c.roster))*rosterEach)
+		fs.sendRoster()
+		fs.applyChanges(changes)
+		fs.applyDrains(followed)
+		fs.applyRosters()
+		pause.Reset(rosterEvery + time.Duration(len(fs.roster))*rosterEach)
 		select {
 		case <-ctx.Done():
 			return
@@ -70,12 +84,12 @@ func (c *Cluster) syncLoop(ctx context.Context) {
 }
 
 // sendRoster sends the list of backends if it has changed, and over every new link.
-func (c *Cluster) sendRoster() {
-	list := c.cfg.Fleet.Backends()
-	ready := c.Ready()
-	same := ready == c.rosterReady && slices.EqualFunc(list, c.roster, sameBackend)
-	c.roster, c.rosterReady = list, ready
-	for _, p := range c.peers.all() {
+func (fs *fleetSync) sendRoster() {
+	list := fs.cfg.Fleet.Backends()
+	ready := fs.readiness.ready.Load()
+	same := ready == fs.rosterReady && slices.EqualFunc(list, fs.roster, sameBackend)
+	fs.roster, fs.rosterReady = list, ready
+	for _, p := range fs.peers.all() {
 		l := p.connected()
 		if l == nil || same && p.rosterLink == l {
 			continue
@@ -85,7 +99,7 @@ func (c *Cluster) sendRoster() {
 		for first := true; first || len(rest) > 0; first = false {
 			n := min(len(rest), rosterPart)
 			b, err := json.Marshal(rosterFrame{
-				First: first, Last: n == len(rest), Ready: ready, Version: c.cfg.Version, Settings: c.cfg.Settings, Backends: rest[:n],
+				First: first, Last: n == len(rest), Ready: ready, Version: fs.cfg.Version, Settings: fs.cfg.Settings, Backends: rest[:n],
 			})
 			if err != nil || !p.Send(link.Deltas, wire.Roster, b) {
 				p.rosterLink = nil
@@ -103,7 +117,7 @@ func sameBackend(a, b Backend) bool {
 }
 
 // handleRoster collects a part of a peer's list, skipping invalid backends.
-func (c *Cluster) handleRoster(p *Peer, body []byte) {
+func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 	var f rosterFrame
 	if err := json.Unmarshal(body, &f); err != nil {
 		p.Malformed(wire.Roster)
@@ -130,68 +144,68 @@ func (c *Cluster) handleRoster(p *Peer, body []byte) {
 		p.roster, p.partialRoster, p.hasRoster = p.partialRoster, nil, true
 		p.settings, p.version = f.Settings, f.Version[:min(len(f.Version), maxVersion)]
 		p.ready.Store(f.Ready)
-		c.fleetDue()
+		signal(fs.fleetChanged)
 	}
 }
 
 // applyDrains applies each drain by an operator once. Repeating this node's own is harmless.
-func (c *Cluster) applyDrains(followed map[string]bool) {
+func (fs *fleetSync) applyDrains(followed map[string]bool) {
 	present := make(map[string]bool)
-	for _, b := range c.roster {
+	for _, b := range fs.roster {
 		present[b.ID] = true
 	}
 	maps.DeleteFunc(followed, func(id string, _ bool) bool { return !present[id] })
-	for id, on := range c.facts.drains() {
+	for id, on := range fs.facts.drains() {
 		if was, done := followed[id]; !present[id] || done && was == on {
 			continue
 		}
 		followed[id] = on
-		if err := c.cfg.Fleet.Drain(id, on); err != nil && c.routesTo(id) {
-			c.log.Warn("cannot apply a peer's drain", "backend", id, "drain", on, "error", err)
+		if err := fs.cfg.Fleet.Drain(id, on); err != nil && fs.routesTo(id) {
+			fs.cfg.Logger.Warn("cannot apply a peer's drain", "backend", id, "drain", on, "error", err)
 		}
 	}
 }
 
 // routesTo reports whether a backend is there now: it may have gone since the roster was
 // made.
-func (c *Cluster) routesTo(id string) bool {
-	return slices.ContainsFunc(c.cfg.Fleet.Backends(), func(b Backend) bool { return b.ID == id })
+func (fs *fleetSync) routesTo(id string) bool {
+	return slices.ContainsFunc(fs.cfg.Fleet.Backends(), func(b Backend) bool { return b.ID == id })
 }
 
 // applyRosters adds and removes learned backends, and probes those whose health a peer reports
 // differently.
-func (c *Cluster) applyRosters() {
-	given, health := c.readRosters()
+func (fs *fleetSync) applyRosters() {
+	given, health := fs.readRosters()
 	own := make(map[string]bool)
-	for _, b := range c.cfg.Fleet.Backends() { // the list may have changed since it was sent
+	for _, b := range fs.cfg.Fleet.Backends() { // the list may have changed since it was sent
 		own[b.ID] = true
-		if b.Learned && !c.isConfiguredOnPeer(b.ID) {
-			c.removeLearned(b.ID)
+		if b.Learned && !fs.isConfiguredOnPeer(b.ID) {
+			fs.removeLearned(b.ID)
 		}
-		if h := health[b.ID]; h != "" && h != b.Health && c.probed[b.ID] != h {
-			c.cfg.Fleet.Probe(b.ID)
+		if h := health[b.ID]; h != "" && h != b.Health && fs.probed[b.ID] != h {
+			fs.cfg.Fleet.Probe(b.ID)
 		}
 	}
-	c.probed = health
-	if !c.cfg.LearnBackends {
+	fs.probed = health
+	if !fs.cfg.LearnBackends {
 		return
 	}
 	for id, b := range given {
-		if !own[id] && !c.facts.removed(id) {
-			c.addLearned(b)
+		if !own[id] && !fs.facts.removed(id) {
+			fs.addLearned(b)
 		}
 	}
 	if len(given) > 0 {
-		c.followed.Store(true)
-		signal(c.warmed)
+		fs.readiness.hasBackends.Store(true)
+		signal(fs.readiness.progress)
 	}
 }
 
 // readRosters returns the backends configured on peers, and their health there. It also updates
 // configuredOn, where a departed peer's entry stays, since its backends may still exist.
-func (c *Cluster) readRosters() (given map[string]Backend, health map[string]string) {
+func (fs *fleetSync) readRosters() (given map[string]Backend, health map[string]string) {
 	given, health = make(map[string]Backend), make(map[string]string)
-	for _, p := range c.peers.all() {
+	for _, p := range fs.peers.all() {
 		p.mu.Lock()
 		roster, heard := p.roster, p.hasRoster
 		p.mu.Unlock()
@@ -204,8 +218,8 @@ func (c *Cluster) readRosters() (given map[string]Backend, health map[string]str
 				given[b.ID], names[b.ID] = b, true
 			}
 		}
-		if c.configuredOn[p.name] = names; len(c.configuredOn) > maxRosters {
-			maps.DeleteFunc(c.configuredOn, func(name string, _ map[string]bool) bool { return c.peers.get(name) == nil })
+		if fs.configuredOn[p.name] = names; len(fs.configuredOn) > maxRosters {
+			maps.DeleteFunc(fs.configuredOn, func(name string, _ map[string]bool) bool { return fs.peers.get(name) == nil })
 		}
 	}
 	return given, health
@@ -215,8 +229,8 @@ func (c *Cluster) readRosters() (given map[string]Backend, health map[string]str
 const maxRosters = 256
 
 // isConfiguredOnPeer reports whether any peer has the backend in its configuration.
-func (c *Cluster) isConfiguredOnPeer(id string) bool {
-	for _, names := range c.configuredOn {
+func (fs *fleetSync) isConfiguredOnPeer(id string) bool {
+	for _, names := range fs.configuredOn {
 		if names[id] {
 			return true
 		}
@@ -224,19 +238,19 @@ func (c *Cluster) isConfiguredOnPeer(id string) bool {
 	return false
 }
 
-func (c *Cluster) addLearned(b Backend) {
-	if c.refusedBackends[b.ID] == b.URL {
+func (fs *fleetSync) addLearned(b Backend) {
+	if fs.refusedBackends[b.ID] == b.URL {
 		return
 	}
 	b.Learned, b.Health = true, ""
-	if err := c.cfg.Fleet.Add(b); err != nil {
-		c.refusedBackends[b.ID] = b.URL
-		c.log.Warn("cannot add a peer's backend", "backend", b.ID, "url", b.URL, "error", err)
+	if err := fs.cfg.Fleet.Add(b); err != nil {
+		fs.refusedBackends[b.ID] = b.URL
+		fs.cfg.Logger.Warn("cannot add a peer's backend", "backend", b.ID, "url", b.URL, "error", err)
 	}
 }
 
-func (c *Cluster) removeLearned(id string) {
-	if err := c.cfg.Fleet.Remove(id); err != nil {
-		c.log.Warn("cannot remove a learned backend", "backend", id, "error", err)
+func (fs *fleetSync) removeLearned(id string) {
+	if err := fs.cfg.Fleet.Remove(id); err != nil {
+		fs.cfg.Logger.Warn("cannot remove a learned backend", "backend", id, "error", err)
 	}
 }

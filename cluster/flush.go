@@ -3,9 +3,6 @@ package cluster
 import (
 	"context"
 	"time"
-
-	"kvca/cluster/link"
-	"kvca/cluster/wire"
 )
 
 // Deltas, changes of reservations and subtotals are batched into one write for each peer, because
@@ -22,13 +19,13 @@ func (c *Cluster) flushLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.stir:
+		case <-c.flushDue:
 		}
 		pause.Reset(max(told+c.cfg.FlushEvery-c.cfg.Now(), flushDelay))
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.outbox.full:
+		case <-c.blocks.outbox.full:
 		case <-pause.C:
 		}
 		c.flush()
@@ -38,8 +35,8 @@ func (c *Cluster) flushLoop(ctx context.Context) {
 // flush sends all pending updates to each peer.
 func (c *Cluster) flush() {
 	senders := c.services.flush()
-	batch, since, lost := c.outbox.takeBatch()
-	subtotals := c.changedLoads()
+	batch, since, lost := c.blocks.outbox.takeBatch()
+	subtotals := c.loads.changedLoads()
 	for _, p := range c.peers.all() {
 		if lost {
 			p.out.dirty.Store(true)
@@ -47,33 +44,15 @@ func (c *Cluster) flush() {
 		if l := p.connected(); l != nil {
 			l.Hold()
 			p.changes.flush(p)
-			c.sendLoads(p, subtotals)
+			c.loads.sendLoads(p, subtotals)
 			if len(batch) > 0 && c.shares(l) {
-				c.sendDelta(p, l, batch, since)
+				c.blocks.sendDelta(p, l, batch, since)
 			}
-			c.acknowledge(p)
+			c.blocks.acknowledge(p)
 			for _, send := range senders {
 				notify(send, p)
 			}
 			l.Flush()
 		}
 	}
-}
-
-// sendLoads sends a peer this node's changed loads, or all of them if it is new or missed a
-// frame.
-func (c *Cluster) sendLoads(p *Peer, news []byte) {
-	p.mu.Lock()
-	all := p.needsSubtotals
-	p.mu.Unlock()
-	if all {
-		news = c.encodeSubtotals(c.cfg.Ledger.Subtotals(nil), true)
-	}
-	if news == nil {
-		return
-	}
-	taken := p.Send(link.Urgent, wire.Subtotals, news)
-	p.mu.Lock()
-	p.needsSubtotals = !taken
-	p.mu.Unlock()
 }

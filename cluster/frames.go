@@ -56,47 +56,21 @@ func (c *Cluster) linkUp(l peerLink) {
 	p.repair.begin()
 	p.inbox.Clear()
 	p.link.Store(&attached{l})
-	c.linked.Add(1)
-	c.rebuildView()
+	c.blocks.linked.Add(1)
+	c.owners.rebuildView()
 	c.facts.sendAll(p)
 	p.mu.Lock()
 	p.sentHolds = true
 	p.needsSubtotals = true // sent with the next flush, in order with the changes
 	p.mu.Unlock()
-	c.syncHeldSet(p, c.cfg.Now())
+	c.loads.syncHeldSet(p, c.cfg.Now())
 	p.resyncDue.Store(true)
 	c.services.resync(p, c.cfg.Now())
-	c.fleetDue()
+	c.FleetChanged()
 	for _, s := range c.services {
 		notify(s.LinkUp, p)
 	}
 	c.startWorkers(p)
-}
-
-// leasePeer returns the peer for a new link and starts its lease. It returns nil if no holder number is
-// free.
-func (c *Cluster) leasePeer(l peerLink) *Peer {
-	c.peersMu.Lock()
-	defer c.peersMu.Unlock()
-	p := c.peers.getOrCreate(l.Name())
-	if p != nil {
-		c.startLease(p, l)
-	}
-	return p
-}
-
-// startLease starts the peer's lease, and releases what an earlier boot of it held.
-func (c *Cluster) startLease(p *Peer, l peerLink) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.boot != l.Boot() {
-		if p.leased {
-			c.cfg.Ledger.Drop(p.holder)
-			c.services.expire(p)
-		}
-		p.boot = l.Boot()
-	}
-	p.leased, p.lastSeen = true, c.cfg.Now()
 }
 
 // linkDown ends a link. What the peer holds counts until its lease is over.
@@ -108,7 +82,7 @@ func (c *Cluster) linkDown(l peerLink) {
 	p.mu.Lock()
 	p.lastSeen = c.cfg.Now() - l.Silence()
 	p.mu.Unlock()
-	c.linked.Add(-1)
+	c.blocks.linked.Add(-1)
 	p.out.dirty.Store(true)
 	p.calls.abandon()
 	for _, s := range c.services {
@@ -125,27 +99,27 @@ func (c *Cluster) handleFrame(l peerLink, kind byte, body []byte) {
 	r := wire.NewReader(body)
 	switch kind {
 	case wire.Reserve:
-		c.handleReserve(p, l, &r)
+		c.loads.handleReserve(p, l, &r)
 	case wire.Granted, wire.Refused:
 		p.health.RecordAnswer()
 		p.calls.deliver(kind == wire.Granted, &r)
 	case wire.Changes:
-		c.handleChanges(p, &r)
+		c.loads.handleChanges(p, &r)
 	case wire.HeldSet:
-		c.handleHeldSet(p, &r)
+		c.loads.handleHeldSet(p, &r)
 	case wire.Subtotals:
-		c.handlePeerLoads(p, &r)
+		c.loads.handlePeerLoads(p, &r)
 	case wire.Ages:
-		c.handleAges(p, &r)
+		c.blocks.handleAges(p, &r)
 	case wire.Ack:
-		c.handleAck(p, &r)
+		c.blocks.handleAck(p, &r)
 	case wire.PageAck:
 		p.window.handleAck(&r)
 	case wire.Digest:
 		c.enqueue(p, p.digests, kind, body)
 	case wire.Delta:
 		if len(body) <= smallDelta && p.inbox.idle() {
-			c.applyDelta(p, &r, &p.run)
+			c.blocks.applyDelta(p, &r, &p.run)
 			return
 		}
 		c.enqueue(p, p.inbox, kind, body)
@@ -162,5 +136,28 @@ func (c *Cluster) handleFrame(l peerLink, kind byte, body []byte) {
 func (c *Cluster) enqueue(p *Peer, m *Mailbox, kind byte, body []byte) {
 	if !m.Put(kind, body) {
 		p.repair.request()
+	}
+}
+
+// applyQueued applies one frame; run is scratch.
+func (c *Cluster) applyQueued(p *Peer, m queuedFrame, run *wire.Run) {
+	r := wire.NewReader(m.body)
+	switch m.kind {
+	case wire.Delta:
+		c.blocks.applyDelta(p, &r, run)
+		return
+	case wire.Page:
+		c.blocks.applyPage(p, &r, run, len(m.body))
+	case wire.PageEnd:
+		c.blocks.handlePageEnd(p, &r)
+	case wire.Facts:
+		if c.facts.handleFacts(&r) > 0 {
+			p.Malformed(m.kind)
+		}
+	case wire.Roster:
+		c.fleet.handleRoster(p, m.body)
+	}
+	if r.Bad() {
+		p.Malformed(m.kind)
 	}
 }

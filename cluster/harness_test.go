@@ -296,7 +296,7 @@ func (w *world) eventually(what string, limit time.Duration, ok func() string) t
 func (w *world) together() string {
 	nodes := w.living()
 	for _, n := range nodes {
-		v := n.c.view.Load()
+		v := n.c.owners.view.Load()
 		if len(v.names) != len(nodes) {
 			return fmt.Sprintf("%s sees %v of %d nodes", n.name, v.names, len(nodes))
 		}
@@ -325,7 +325,7 @@ func (w *world) exact() string {
 				return fmt.Sprintf("%s does not know %s", o.name, n.name)
 			}
 			books := idsOf(o.l.Holds(p.holder, nil, func(state.Slot) bool { return true }))
-			v := n.c.view.Load()
+			v := n.c.owners.view.Load()
 			truth := idsOf(n.l.Holds(ledger.Self, nil, func(s state.Slot) bool { return v.names[v.owner(s)] == o.name }))
 			if len(books) != len(truth) {
 				return fmt.Sprintf("%s has %d holds of %s in its books, which holds %d there", o.name, len(books), n.name, len(truth))
@@ -372,7 +372,7 @@ func (w *world) sameMaps() string {
 	var first blockmap.Digest
 	for i, n := range w.living() {
 		var d blockmap.Digest
-		n.m.Digest(&d, n.c.cfg.Now(), n.c.digestScope)
+		n.m.Digest(&d, n.c.cfg.Now(), n.c.blocks.digestScope)
 		if i == 0 {
 			first = d
 			continue

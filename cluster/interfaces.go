@@ -84,3 +84,11 @@ func (w *clockWaiter) wait(ctx context.Context, signal <-chan struct{}, limit ti
 		return Cancelled
 	}
 }
+
+// signal wakes the receiver of a channel with a buffer of one, without blocking.
+func signal(ch chan struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}

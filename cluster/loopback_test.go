@@ -97,7 +97,7 @@ func BenchmarkReservation(b *testing.B) {
 				}
 				degraded := uint64(0)
 				for _, n := range nodes {
-					degraded += n.c.count.degraded.Load()
+					degraded += n.c.loads.count.degraded.Load()
 				}
 				b.ReportMetric(float64(degraded)/float64(b.N), "degraded/op")
 			})

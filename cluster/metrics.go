@@ -3,6 +3,8 @@ package cluster
 import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"kvca/internal/collect"
 )
 
 // metrics are the core's. Membership, links and services have their own.
@@ -70,49 +72,17 @@ func (c *Cluster) registerState(reg prometheus.Registerer) {
 	if reg == nil {
 		return
 	}
-	f := promauto.With(reg)
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "kvca_cluster_ready", Help: "1 once the initial sync with peers has finished or timed out."}, func() float64 {
-		if c.Ready() {
-			return 1
-		}
-		return 0
-	})
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "kvca_cluster_owned_backends", Help: "Backends that this node owns."}, func() float64 {
-		return float64(c.countOwned())
-	})
-	reg.MustRegister(&peerMetrics{
-		c:     c,
-		lag:   prometheus.NewDesc("kvca_cluster_lag_seconds", "Time from learning a location until the peer applied it, for the latest delta.", []string{"peer"}, nil),
-		dirty: prometheus.NewDesc("kvca_cluster_peer_dirty", "1 if the peer missed a delta, until its next repair.", []string{"peer"}, nil),
-		held:  prometheus.NewDesc("kvca_cluster_peer_reservations", "Reservations that the peer holds on backends that this node owns.", []string{"peer"}, nil),
-	})
-}
-
-// peerMetrics reads the state of the peers when metrics are gathered.
-type peerMetrics struct {
-	c                *Cluster
-	lag, dirty, held *prometheus.Desc
-}
-
-// Describe implements prometheus.Collector.
-func (m *peerMetrics) Describe(ch chan<- *prometheus.Desc) {
-	ch <- m.lag
-	ch <- m.dirty
-	ch <- m.held
-}
-
-// Collect implements prometheus.Collector.
-func (m *peerMetrics) Collect(ch chan<- prometheus.Metric) {
-	gauge := func(d *prometheus.Desc, v float64, peer string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, peer)
-	}
-	for _, p := range m.c.peers.all() {
-		dirty := 0.0
-		if p.out.dirty.Load() {
-			dirty = 1
-		}
-		gauge(m.lag, float64(p.out.lag.Load())/1e9, p.name)
-		gauge(m.dirty, dirty, p.name)
-		gauge(m.held, float64(m.c.cfg.Ledger.HeldBy(p.holder)), p.name)
-	}
+	node := collect.One(func() *Cluster { return c })
+	node.Gauge("kvca_cluster_ready", "1 once the initial sync with peers has finished or timed out.",
+		func(c *Cluster) float64 { return collect.Bool(c.Ready()) })
+	node.Gauge("kvca_cluster_owned_backends", "Backends that this node owns.",
+		func(c *Cluster) float64 { return float64(c.owners.countOwned()) })
+	peers := collect.Rows(c.peers.all, func(p *Peer) []string { return []string{p.name} }, "peer")
+	peers.Gauge("kvca_cluster_lag_seconds", "Time from learning a location until the peer applied it, for the latest delta.",
+		func(p *Peer) float64 { return float64(p.out.lag.Load()) / 1e9 })
+	peers.Gauge("kvca_cluster_peer_dirty", "1 if the peer missed a delta, until its next repair.",
+		func(p *Peer) float64 { return collect.Bool(p.out.dirty.Load()) })
+	peers.Gauge("kvca_cluster_peer_reservations", "Reservations that the peer holds on backends that this node owns.",
+		func(p *Peer) float64 { return float64(c.cfg.Ledger.HeldBy(p.holder)) })
+	reg.MustRegister(node, peers)
 }

@@ -1,10 +1,6 @@
 package cluster
 
 import (
-	"log/slog"
-	"maps"
-	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -115,76 +111,6 @@ func (p *Peer) Send(lane link.Lane, kind byte, parts ...[]byte) bool {
 	return l != nil && l.Send(lane, kind, parts...)
 }
 
-// peerTable holds all peers. A holder number is reused once its node has neither membership nor lease.
-type peerTable struct {
-	log      *slog.Logger
-	metrics  *metrics
-	newState []func(*Peer) any // see PeerState
-
-	mu     sync.RWMutex
-	byName map[string]*Peer
-	sorted []*Peer
-	used   [ledger.MaxHolders]bool
-}
-
-// get returns the peer of that name, nil if it is unknown.
-func (s *peerTable) get(name string) *Peer {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.byName[name]
-}
-
-// getOrCreate returns the peer of that name, creating it if needed; nil if all numbers
-// for holders are taken.
-func (s *peerTable) getOrCreate(name string) *Peer {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if p := s.byName[name]; p != nil {
-		return p
-	}
-	for h := ledger.Self + 1; h < ledger.MaxHolders; h++ {
-		if !s.used[h] {
-			s.used[h] = true
-			p := &Peer{name: name, holder: h, table: s}
-			p.inbox, p.digests = newMailbox(inboxBytes, s.metrics.dropped), newMailbox(digestQueueBytes, s.metrics.dropped)
-			for _, create := range s.newState {
-				p.serviceState = append(p.serviceState, create(p))
-			}
-			p.window.advanced = make(chan struct{}, 1)
-			if s.byName == nil {
-				s.byName = make(map[string]*Peer)
-			}
-			s.byName[name] = p
-			s.sort()
-			return p
-		}
-	}
-	return nil
-}
-
-// remove drops a peer that is gone for good.
-func (s *peerTable) remove(p *Peer) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.byName[p.name] == p {
-		delete(s.byName, p.name)
-		s.sort()
-		s.used[p.holder] = false
-	}
-}
-
-// all lists the peers by name. The list is shared and must not be changed.
-func (s *peerTable) all() []*Peer {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.sorted
-}
-
-// sort replaces the sorted list after a change. The caller holds mu.
-func (s *peerTable) sort() {
-	s.sorted = slices.SortedFunc(maps.Values(s.byName), func(a, b *Peer) int { return strings.Compare(a.name, b.name) })
-}
-
 // expireLease returns true once, when the lease has run out.
 func (p *Peer) expireLease(now time.Duration) bool {
 	p.mu.Lock()
@@ -200,37 +126,4 @@ func (p *Peer) expireLease(now time.Duration) bool {
 	}
 	p.leased = false
 	return true
-}
-
-// changeBuffer buffers the unsent state changes of reservations at one owner.
-type changeBuffer struct {
-	mu  sync.Mutex
-	buf []byte
-}
-
-const (
-	// changesFull is the size at which they are sent without waiting for a flush.
-	changesFull = 4 << 10
-	// changesBound bounds the buffer. The next held set repairs what is dropped.
-	changesBound = 256 << 10
-)
-
-// add appends a change and reports whether the buffer should be sent now.
-func (s *changeBuffer) add(op wire.Op, h *wire.Hold) (full bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.buf) < changesBound {
-		s.buf = wire.AppendChange(s.buf, op, h)
-	}
-	return len(s.buf) >= changesFull
-}
-
-// flush sends the buffered changes.
-func (s *changeBuffer) flush(p *Peer) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.buf) > 0 {
-		p.Send(link.Urgent, wire.Changes, s.buf)
-		s.buf = s.buf[:0]
-	}
 }

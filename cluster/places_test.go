@@ -20,7 +20,7 @@ func (w *world) placedAre(backends int, names ...string) string {
 	slices.Sort(names)
 	owners := make(map[string]string)
 	for _, n := range w.living() {
-		v, want := n.c.view.Load(), []string{n.name}
+		v, want := n.c.owners.view.Load(), []string{n.name}
 		placed := slices.Contains(names, n.name)
 		if placed {
 			want = names
@@ -110,7 +110,7 @@ func TestHealedPartitionsAgreeWhoHasAPlace(t *testing.T) {
 		w.net.Partition(even, odd)
 		time.Sleep(20 * time.Second)
 		for _, n := range w.nodes {
-			if got := len(n.c.view.Load().names); got != 3 {
+			if got := len(n.c.owners.view.Load().names); got != 3 {
 				t.Fatalf("%s is in a cluster of %d, want 3 on each side", n.name, got)
 			}
 		}
@@ -138,7 +138,7 @@ func TestAnOlderNodeStaysInAFullCluster(t *testing.T) {
 			case "n4", "n5":
 				want = 1
 			}
-			if got := n.c.view.Load().names; len(got) != want {
+			if got := n.c.owners.view.Load().names; len(got) != want {
 				t.Errorf("%s is in a cluster of %v, want %d", n.name, got, want)
 			}
 			if p := older.c.peers.get(n.name); want == 4 && p.connected() == nil {

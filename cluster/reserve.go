@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/cluster/wire"
@@ -16,7 +17,13 @@ import (
 //
 // A node keeps all its own reservations in its ledger and is the authority on them. Owners have
 // copies to decide by.
-type Loads struct{ c *Cluster }
+type Loads struct {
+	*shared
+	owners           *ownership
+	scratches        sync.Pool
+	count            struct{ refused, degraded atomic.Uint64 }
+	changedSubtotals []ledger.Subtotal // scratch of the flush
+}
 
 // scratch holds the reusable buffers of one reservation.
 type scratch struct {
@@ -43,23 +50,22 @@ const maxAsks = 8
 //     refuses, the next owner is asked.
 //   - Degraded: an owner is unavailable, so this node chooses from what it knows.
 func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
-	c := l.c
-	v := c.view.Load()
+	v := l.owners.view.Load()
 	if v.alone() {
-		g := c.cfg.Ledger.Reserve(o)
-		g.Owner = c.cfg.Node
+		g := l.cfg.Ledger.Reserve(o)
+		g.Owner = l.cfg.Node
 		return g
 	}
-	defer signal(c.stir) // loads have changed
-	s := c.scratches.Get().(*scratch)
-	defer c.scratches.Put(s)
+	defer signal(l.flushDue) // loads have changed
+	s := l.scratches.Get().(*scratch)
+	defer l.scratches.Put(s)
 	if len(o.Candidates) == 1 {
-		return c.bookAndNotify(v, o, 0, "") // nothing is to be decided
+		return l.bookAndNotify(v, o, 0, "") // nothing is to be decided
 	}
-	s.best = c.cfg.Ledger.Survey(o, v.ownerOf, s.best)
-	a := &attempt{c: c, v: v, o: o, s: s, deadline: c.cfg.Now() + HealthyFactor*c.cfg.OwnerBudget}
+	s.best = l.cfg.Ledger.Survey(o, v.ownerOf, s.best)
+	a := &attempt{loads: l, v: v, o: o, s: s, deadline: l.cfg.Now() + HealthyFactor*l.cfg.OwnerBudget}
 	if i, ok := a.clearWinner(); ok {
-		return c.bookAndNotify(v, o, i, "")
+		return l.bookAndNotify(v, o, i, "")
 	}
 	if g, ok := a.preferLocal(); ok {
 		return g
@@ -112,7 +118,7 @@ func (a *attempt) clearWinner() (index int, ok bool) {
 
 // attempt is one reservation in progress.
 type attempt struct {
-	c        *Cluster
+	loads    *Loads
 	v        *View
 	o        *ledger.Order
 	s        *scratch
@@ -172,9 +178,9 @@ func (a *attempt) backOff(ctx context.Context) bool {
 		return false
 	}
 	a.backoffs++
-	a.c.waiter.wait(ctx, nil, min(pause, maxBackoff))
-	a.s.best = a.c.cfg.Ledger.Survey(a.o, a.v.ownerOf, a.s.best)
-	a.deadline, a.extended = a.c.cfg.Now()+HealthyFactor*a.c.cfg.OwnerBudget, false
+	a.loads.waiter.wait(ctx, nil, min(pause, maxBackoff))
+	a.s.best = a.loads.cfg.Ledger.Survey(a.o, a.v.ownerOf, a.s.best)
+	a.deadline, a.extended = a.loads.cfg.Now()+HealthyFactor*a.loads.cfg.OwnerBudget, false
 	return true
 }
 
@@ -220,13 +226,13 @@ func (a *attempt) collectForOwner(place int) {
 
 // reserveLocal reserves on a backend of this node's own.
 func (a *attempt) reserveLocal(bound float64) (ledger.Grant, bool) {
-	g, ok := a.c.cfg.Ledger.ReserveFor(ledger.Self, &a.s.order, bound)
+	g, ok := a.loads.cfg.Ledger.ReserveFor(ledger.Self, &a.s.order, bound)
 	if !ok {
 		a.updateScore(a.v.self, g.Score)
 		return g, false
 	}
-	a.c.metrics.reservations.own.Inc()
-	g.Index, g.Owner = int(a.s.index[g.Index]), a.c.cfg.Node
+	a.loads.metrics.reservations.own.Inc()
+	g.Index, g.Owner = int(a.s.index[g.Index]), a.loads.cfg.Node
 	return g, true
 }
 
@@ -238,19 +244,19 @@ func (a *attempt) updateScore(place int, score float64) {
 }
 
 // bookAndNotify books candidate i, which this node has chosen, and tells its owner.
-func (c *Cluster) bookAndNotify(v *View, o *ledger.Order, i int, degraded string) ledger.Grant {
+func (l *Loads) bookAndNotify(v *View, o *ledger.Order, i int, degraded string) ledger.Grant {
 	cand := &o.Candidates[i]
 	h := ledger.Held{ID: o.ID, Slot: cand.Slot, Novel: max(cand.Novel, 0)}
-	g := ledger.Grant{Index: i, Score: c.cfg.Ledger.Score(o, i), Owner: v.names[v.owner(cand.Slot)]}
-	g.Booked = c.cfg.Ledger.Adopt(ledger.Self, h)
-	c.notifyHeld(v, h)
+	g := ledger.Grant{Index: i, Score: l.cfg.Ledger.Score(o, i), Owner: v.names[v.owner(cand.Slot)]}
+	g.Booked = l.cfg.Ledger.Adopt(ledger.Self, h)
+	l.notifyHeld(v, h)
 	if degraded != "" {
-		g.Degraded, g.Owner = true, c.cfg.Node
-		c.metrics.reservations.degraded.WithLabelValues(degraded).Inc()
-		c.count.degraded.Add(1)
+		g.Degraded, g.Owner = true, l.cfg.Node
+		l.metrics.reservations.degraded.WithLabelValues(degraded).Inc()
+		l.count.degraded.Add(1)
 		return g
 	}
-	c.metrics.reservations.clear.Inc()
+	l.metrics.reservations.clear.Inc()
 	return g
 }
 
@@ -267,53 +273,53 @@ func (a *attempt) reserveDegraded(place int, why string) ledger.Grant {
 	}
 	a.s.index = good
 	n := uint64(len(good))
-	first := int(good[a.c.cfg.Rand()%n])
-	second := int(good[a.c.cfg.Rand()%n])
-	if a.c.cfg.Ledger.Score(a.o, second) < a.c.cfg.Ledger.Score(a.o, first) {
+	first := int(good[a.loads.cfg.Rand()%n])
+	second := int(good[a.loads.cfg.Rand()%n])
+	if a.loads.cfg.Ledger.Score(a.o, second) < a.loads.cfg.Ledger.Score(a.o, first) {
 		first = second
 	}
-	g := a.c.bookAndNotify(a.v, a.o, first, why)
+	g := a.loads.bookAndNotify(a.v, a.o, first, why)
 	if p := a.uncertain; p != nil && p != a.v.peer(a.o.Candidates[first].Slot) {
-		a.c.queueChange(p, wire.OpReleased, &wire.Hold{ID: a.o.ID})
+		a.loads.queueChange(p, wire.OpReleased, &wire.Hold{ID: a.o.ID})
 	}
 	return g
 }
 
 // Peek chooses by what is known here and books nothing.
 func (l *Loads) Peek(o *ledger.Order) ledger.Grant {
-	g := l.c.cfg.Ledger.Peek(o)
-	v := l.c.view.Load()
+	g := l.cfg.Ledger.Peek(o)
+	v := l.owners.view.Load()
 	g.Owner = v.names[v.owner(o.Candidates[g.Index].Slot)]
 	return g
 }
 
 // Prefilled releases a reservation's prefill load, here and at its owner.
 func (l *Loads) Prefilled(id ledger.ID) bool {
-	s, held := l.c.cfg.Ledger.Where(id)
-	ok := l.c.cfg.Ledger.Prefilled(id)
+	s, held := l.cfg.Ledger.Where(id)
+	ok := l.cfg.Ledger.Prefilled(id)
 	if held && ok {
-		l.c.notifyPrefilled(s, id)
-		signal(l.c.stir)
+		l.notifyPrefilled(s, id)
+		signal(l.flushDue)
 	}
 	return ok
 }
 
 // Release ends a reservation, here and at its owner.
 func (l *Loads) Release(id ledger.ID) bool {
-	s, held := l.c.cfg.Ledger.Where(id)
-	ok := l.c.cfg.Ledger.Release(id)
+	s, held := l.cfg.Ledger.Where(id)
+	ok := l.cfg.Ledger.Release(id)
 	if held {
-		l.c.notifyReleased(s, id)
-		signal(l.c.stir)
+		l.notifyReleased(s, id)
+		signal(l.flushDue)
 	}
 	return ok
 }
 
 // Load returns the whole cluster's load on a slot, as known here.
-func (l *Loads) Load(s state.Slot) ledger.Load { return l.c.cfg.Ledger.Load(s) }
+func (l *Loads) Load(s state.Slot) ledger.Load { return l.cfg.Ledger.Load(s) }
 
 // Reset makes a slot a new backend without load.
-func (l *Loads) Reset(s state.Slot) { l.c.cfg.Ledger.Reset(s) }
+func (l *Loads) Reset(s state.Slot) { l.cfg.Ledger.Reset(s) }
 
 func newScratches() sync.Pool {
 	return sync.Pool{New: func() any { return &scratch{call: newCall()} }}

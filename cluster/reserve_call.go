@@ -106,8 +106,8 @@ func (s *calls) deliver(granted bool, r *wire.Reader) {
 // askOwner asks one owner to choose and book. There are three outcomes: booked (done), owner unavailable
 // (why is set), or refused (neither), which also updates the owner's score.
 func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g ledger.Grant, done bool, why string) {
-	c, p, k := a.c, a.v.peers[place], a.s.call
-	now := c.cfg.Now()
+	p, k := a.v.peers[place], a.s.call
+	now := a.loads.cfg.Now()
 	if p == nil {
 		return g, false, ReasonDown
 	}
@@ -125,12 +125,12 @@ func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g led
 	if far > a.deadline-now && !a.extended {
 		a.deadline, a.extended = now+2*far, true // once: further owners share what is left
 	}
-	limit := min(max(p.health.Timeout(c.cfg.OwnerBudget), far), a.deadline-now)
+	limit := min(max(p.health.Timeout(a.loads.cfg.OwnerBudget), far), a.deadline-now)
 	a.encodeRequest(bound)
 	if !p.calls.begin(p, a.o.ID, k, a.s.frame) {
 		return g, false, ReasonBusy
 	}
-	switch c.waiter.wait(ctx, k.answered, limit) {
+	switch a.loads.waiter.wait(ctx, k.answered, limit) {
 	case TimedOut:
 		why = ReasonTimeout
 	case Cancelled:
@@ -142,11 +142,11 @@ func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g led
 	}
 	if why != "" && !p.calls.end(a.o.ID, k) {
 		if a.uncertain = p; why == ReasonTimeout {
-			p.health.RecordMiss(now, c.cfg.Now())
+			p.health.RecordMiss(now, a.loads.cfg.Now())
 		}
 		return g, false, why
 	}
-	c.metrics.ownerCall.Observe((c.cfg.Now() - now).Seconds())
+	a.loads.metrics.ownerCall.Observe((a.loads.cfg.Now() - now).Seconds())
 	g, done, why = a.applyAnswer(place, k)
 	p.calls.end(a.o.ID, k) // now that it is booked here
 	return g, done, why
@@ -155,13 +155,13 @@ func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g led
 // applyAnswer applies an owner's answer, with the results of askOwner.
 func (a *attempt) applyAnswer(place int, k *call) (g ledger.Grant, done bool, why string) {
 	for i := range k.figures {
-		if e := a.c.backends.withKey(k.figures[i].Key); e != nil {
-			a.c.cfg.Ledger.Note(e.slot, k.figures[i].Load)
+		if e := a.loads.backends.withKey(k.figures[i].Key); e != nil {
+			a.loads.cfg.Ledger.Note(e.slot, k.figures[i].Load)
 		}
 	}
 	if !k.granted {
-		a.c.metrics.refusals.Inc()
-		a.c.count.refused.Add(1)
+		a.loads.metrics.refusals.Inc()
+		a.loads.count.refused.Add(1)
 		if k.answer.Refusal != wire.AboveBound {
 			return g, false, ReasonDisputed
 		}
@@ -173,14 +173,14 @@ func (a *attempt) applyAnswer(place int, k *call) (g ledger.Grant, done bool, wh
 		return g, false, ReasonDisputed
 	}
 	cand := &a.o.Candidates[i]
-	booked := a.c.cfg.Ledger.Adopt(ledger.Self, ledger.Held{ID: a.o.ID, Slot: cand.Slot, Novel: max(cand.Novel, 0)})
-	a.c.metrics.reservations.granted.Inc()
+	booked := a.loads.cfg.Ledger.Adopt(ledger.Self, ledger.Held{ID: a.o.ID, Slot: cand.Slot, Novel: max(cand.Novel, 0)})
+	a.loads.metrics.reservations.granted.Inc()
 	return ledger.Grant{Index: i, Score: k.answer.Score, Booked: booked, Owner: a.v.names[place]}, true, ""
 }
 
 // candidateIndex returns the index of a backend among all candidates, or -1.
 func (a *attempt) candidateIndex(key uint64) int {
-	e := a.c.backends.withKey(key)
+	e := a.loads.backends.withKey(key)
 	if e == nil {
 		return -1
 	}
@@ -204,7 +204,7 @@ func (a *attempt) encodeRequest(bound float64) {
 	b := wire.AppendAsk(a.s.frame[:0], &ask, len(offers))
 	for i := range offers {
 		cand, key := &offers[i], uint64(0)
-		if e := a.c.backends.atSlot(cand.Slot); e != nil {
+		if e := a.loads.backends.atSlot(cand.Slot); e != nil {
 			key = e.key
 		}
 		b = wire.AppendOffer(b, &wire.Offer{
@@ -217,7 +217,7 @@ func (a *attempt) encodeRequest(bound float64) {
 // shortlist returns the cheapest candidates, breaking ties with the order's Tie.
 func (a *attempt) shortlist() []ledger.Candidate {
 	s, list := a.s, a.s.order.Candidates
-	s.short = a.c.cfg.Ledger.Shortlist(&s.order, maxOffers, int(a.o.Tie%uint64(len(list))), s.short[:0])
+	s.short = a.loads.cfg.Ledger.Shortlist(&s.order, maxOffers, int(a.o.Tie%uint64(len(list))), s.short[:0])
 	s.offers = s.offers[:0]
 	for _, i := range s.short {
 		s.offers = append(s.offers, list[i])

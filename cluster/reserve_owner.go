@@ -11,18 +11,18 @@ const maxFigures = 16
 
 // handleReserve answers a Reserve frame as the owner. It runs on the link's reader and takes one pass over
 // the candidates.
-func (c *Cluster) handleReserve(p *Peer, l peerLink, r *wire.Reader) {
+func (l *Loads) handleReserve(p *Peer, conn peerLink, r *wire.Reader) {
 	ask, n := r.Ask()
 	p.order = ledger.Order{
 		ID: ask.ID, Candidates: p.order.Candidates[:0], ActiveBytes: ask.ActiveBytes,
 		LoadScale: ask.LoadScale, ByRequests: ask.ByRequests, Tie: ask.Tie,
 	}
 	p.keys = p.keys[:0]
-	v, now := c.view.Load(), c.cfg.Now()
+	v, now := l.owners.view.Load(), l.cfg.Now()
 	for range n {
 		o := r.Offer()
-		e := c.backends.withKey(o.Key)
-		if e == nil || !c.answersFor(v, e, now) {
+		e := l.backends.withKey(o.Key)
+		if e == nil || !l.owners.answersFor(v, e, now) {
 			continue
 		}
 		p.order.Candidates = append(p.order.Candidates, ledger.Candidate{
@@ -34,18 +34,18 @@ func (c *Cluster) handleReserve(p *Peer, l peerLink, r *wire.Reader) {
 		p.Malformed(wire.Reserve)
 		return
 	}
-	kind, answer := c.reserveForPeer(p, &ask)
-	c.sendAnswer(p, l, kind, &answer)
+	kind, answer := l.reserveForPeer(p, &ask)
+	l.sendAnswer(p, conn, kind, &answer)
 }
 
 // reserveForPeer reserves among the candidates in the peer's scratch.
-func (c *Cluster) reserveForPeer(p *Peer, ask *wire.Ask) (kind byte, a wire.Answer) {
+func (l *Loads) reserveForPeer(p *Peer, ask *wire.Ask) (kind byte, a wire.Answer) {
 	a.ID = ask.ID
 	if len(p.order.Candidates) == 0 {
 		a.Refusal = wire.NotOwner
 		return wire.Refused, a
 	}
-	g, ok := c.cfg.Ledger.ReserveFor(p.holder, &p.order, ask.Bound)
+	g, ok := l.cfg.Ledger.ReserveFor(p.holder, &p.order, ask.Bound)
 	a.Key, a.Score = p.keys[g.Index].key, g.Score
 	switch {
 	case !ok:
@@ -58,22 +58,22 @@ func (c *Cluster) reserveForPeer(p *Peer, ask *wire.Ask) (kind byte, a wire.Answ
 	return wire.Granted, a
 }
 
-func (c *Cluster) sendAnswer(p *Peer, l peerLink, kind byte, a *wire.Answer) {
+func (l *Loads) sendAnswer(p *Peer, conn peerLink, kind byte, a *wire.Answer) {
 	n := min(len(p.keys), maxFigures)
 	b := wire.AppendAnswer(p.reply[:0], a, n)
 	for _, e := range p.keys[:n] {
-		b = wire.AppendFigure(b, &wire.Figure{Key: e.key, Load: c.cfg.Ledger.Others(p.holder, e.slot)})
+		b = wire.AppendFigure(b, &wire.Figure{Key: e.key, Load: l.cfg.Ledger.Others(p.holder, e.slot)})
 	}
 	p.reply = b
-	if l.Send(link.Urgent, kind, b) {
-		c.metrics.answers.WithLabelValues(answerNames[kind]).Inc()
+	if conn.Send(link.Urgent, kind, b) {
+		l.metrics.answers.WithLabelValues(answerNames[kind]).Inc()
 	}
 }
 
 var answerNames = map[byte]string{wire.Granted: "granted", wire.Refused: "refused"}
 
 // handleChanges applies the state changes of a peer's reservations.
-func (c *Cluster) handleChanges(p *Peer, r *wire.Reader) {
+func (l *Loads) handleChanges(p *Peer, r *wire.Reader) {
 	for r.Rest() > 0 {
 		op, h := r.Change()
 		if r.Bad() {
@@ -82,12 +82,12 @@ func (c *Cluster) handleChanges(p *Peer, r *wire.Reader) {
 		}
 		switch op {
 		case wire.OpPrefilled:
-			c.cfg.Ledger.PrefilledFor(p.holder, h.ID)
+			l.cfg.Ledger.PrefilledFor(p.holder, h.ID)
 		case wire.OpReleased:
-			c.cfg.Ledger.ReleaseFor(p.holder, h.ID)
+			l.cfg.Ledger.ReleaseFor(p.holder, h.ID)
 		case wire.OpHeld:
-			if e := c.backends.withKey(h.Key); e != nil {
-				c.cfg.Ledger.Adopt(p.holder, held(e, &h))
+			if e := l.backends.withKey(h.Key); e != nil {
+				l.cfg.Ledger.Adopt(p.holder, held(e, &h))
 			}
 		}
 	}
@@ -98,7 +98,7 @@ func held(e *backendState, h *wire.Hold) ledger.Held {
 }
 
 // handleHeldSet collects the parts of a peer's held set. The last part replaces the ledger's record.
-func (c *Cluster) handleHeldSet(p *Peer, r *wire.Reader) {
+func (l *Loads) handleHeldSet(p *Peer, r *wire.Reader) {
 	flags, n := r.HeldSet()
 	p.mu.Lock()
 	if flags&wire.FirstPart != 0 {
@@ -106,7 +106,7 @@ func (c *Cluster) handleHeldSet(p *Peer, r *wire.Reader) {
 	}
 	for range n {
 		h := r.Hold()
-		if e := c.backends.withKey(h.Key); e != nil && len(p.held) < ledger.MaxHeld {
+		if e := l.backends.withKey(h.Key); e != nil && len(p.held) < ledger.MaxHeld {
 			p.held = append(p.held, held(e, &h))
 		}
 	}
@@ -118,6 +118,6 @@ func (c *Cluster) handleHeldSet(p *Peer, r *wire.Reader) {
 		return
 	}
 	if flags&wire.LastPart != 0 {
-		c.cfg.Ledger.Replace(p.holder, set, pending)
+		l.cfg.Ledger.Replace(p.holder, set, pending)
 	}
 }

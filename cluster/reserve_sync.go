@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"sync"
 	"time"
 
 	"kvca/cluster/link"
@@ -18,49 +19,34 @@ const (
 	heldPart = 500
 )
 
-func (c *Cluster) notifyHeld(v *View, h ledger.Held) {
-	if p, e := v.peer(h.Slot), c.backends.atSlot(h.Slot); p != nil && e != nil {
-		c.queueChange(p, wire.OpHeld, &wire.Hold{ID: h.ID, Key: e.key, Novel: h.Novel, Prefilled: h.Prefilled})
+func (l *Loads) notifyHeld(v *View, h ledger.Held) {
+	if p, e := v.peer(h.Slot), l.backends.atSlot(h.Slot); p != nil && e != nil {
+		l.queueChange(p, wire.OpHeld, &wire.Hold{ID: h.ID, Key: e.key, Novel: h.Novel, Prefilled: h.Prefilled})
 	}
 }
 
-func (c *Cluster) notifyPrefilled(s state.Slot, id ledger.ID) {
-	if p := c.view.Load().peer(s); p != nil {
-		c.queueChange(p, wire.OpPrefilled, &wire.Hold{ID: id})
+func (l *Loads) notifyPrefilled(s state.Slot, id ledger.ID) {
+	if p := l.owners.view.Load().peer(s); p != nil {
+		l.queueChange(p, wire.OpPrefilled, &wire.Hold{ID: id})
 	}
 }
 
-func (c *Cluster) notifyReleased(s state.Slot, id ledger.ID) {
-	if p := c.view.Load().peer(s); p != nil {
-		c.queueChange(p, wire.OpReleased, &wire.Hold{ID: id})
+func (l *Loads) notifyReleased(s state.Slot, id ledger.ID) {
+	if p := l.owners.view.Load().peer(s); p != nil {
+		l.queueChange(p, wire.OpReleased, &wire.Hold{ID: id})
 	}
 }
 
-func (c *Cluster) queueChange(p *Peer, op wire.Op, h *wire.Hold) {
+func (l *Loads) queueChange(p *Peer, op wire.Op, h *wire.Hold) {
 	if p.changes.add(op, h) {
 		p.changes.flush(p)
 	}
 }
 
-// scheduleHeldSets schedules full held sets, with jitter, because the owners have changed.
-func (c *Cluster) scheduleHeldSets(v *View, now time.Duration) {
-	for _, p := range v.peers {
-		if p != nil {
-			p.mu.Lock()
-			p.heldDue = now + time.Duration(c.cfg.Rand()%uint64(reassertJitter))
-			p.sentHolds = true // even an empty set must be sent
-			p.resyncDue.Store(true)
-			p.mu.Unlock()
-		}
-	}
-}
-
-const reassertJitter = 100 * time.Millisecond
-
 // syncHeldSet sends an owner all of this node's reservations there. It blocks new calls meanwhile,
 // or the owner could take one for released.
-func (c *Cluster) syncHeldSet(p *Peer, now time.Duration) {
-	v := c.view.Load()
+func (l *Loads) syncHeldSet(p *Peer, now time.Duration) {
+	v := l.owners.view.Load()
 	p.changes.flush(p)
 	p.calls.mu.Lock()
 	defer p.calls.mu.Unlock()
@@ -68,18 +54,18 @@ func (c *Cluster) syncHeldSet(p *Peer, now time.Duration) {
 	for id := range p.calls.waiting {
 		pending = append(pending, id)
 	}
-	holds := c.cfg.Ledger.Holds(ledger.Self, nil, func(s state.Slot) bool { return v.peer(s) == p })
+	holds := l.cfg.Ledger.Holds(ledger.Self, nil, func(s state.Slot) bool { return v.peer(s) == p })
 	p.mu.Lock()
 	p.heldDue = now + heldEvery
 	nothing := len(holds) == 0 && !p.sentHolds
 	p.sentHolds = len(holds) > 0
 	p.mu.Unlock()
 	if !nothing {
-		c.sendHeldSet(p, holds, pending)
+		l.sendHeldSet(p, holds, pending)
 	}
 }
 
-func (c *Cluster) sendHeldSet(p *Peer, holds []ledger.Held, pending []ledger.ID) {
+func (l *Loads) sendHeldSet(p *Peer, holds []ledger.Held, pending []ledger.ID) {
 	flags := byte(wire.FirstPart)
 	for {
 		n := min(len(holds), heldPart)
@@ -89,7 +75,7 @@ func (c *Cluster) sendHeldSet(p *Peer, holds []ledger.Held, pending []ledger.ID)
 		b := wire.AppendHeldSet(nil, flags, n)
 		for _, h := range holds[:n] {
 			key := uint64(0)
-			if e := c.backends.atSlot(h.Slot); e != nil {
+			if e := l.backends.atSlot(h.Slot); e != nil {
 				key = e.key
 			}
 			b = wire.AppendHold(b, &wire.Hold{ID: h.ID, Key: key, Novel: h.Novel, Prefilled: h.Prefilled})
@@ -101,5 +87,38 @@ func (c *Cluster) sendHeldSet(p *Peer, holds []ledger.Held, pending []ledger.ID)
 		}
 		p.Send(link.Urgent, wire.HeldSet, wire.AppendIDs(b, nil))
 		holds, flags = holds[n:], 0
+	}
+}
+
+// changeBuffer buffers the unsent state changes of reservations at one owner.
+type changeBuffer struct {
+	mu  sync.Mutex
+	buf []byte
+}
+
+const (
+	// changesFull is the size at which they are sent without waiting for a flush.
+	changesFull = 4 << 10
+	// changesBound bounds the buffer. The next held set repairs what is dropped.
+	changesBound = 256 << 10
+)
+
+// add appends a change and reports whether the buffer should be sent now.
+func (s *changeBuffer) add(op wire.Op, h *wire.Hold) (full bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.buf) < changesBound {
+		s.buf = wire.AppendChange(s.buf, op, h)
+	}
+	return len(s.buf) >= changesFull
+}
+
+// flush sends the buffered changes.
+func (s *changeBuffer) flush(p *Peer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.buf) > 0 {
+		p.Send(link.Urgent, wire.Changes, s.buf)
+		s.buf = s.buf[:0]
 	}
 }

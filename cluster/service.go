@@ -104,7 +104,7 @@ type Host struct {
 }
 
 // View returns the current members, which determine the owner of every key.
-func (h *Host) View() *View { return h.c.view.Load() }
+func (h *Host) View() *View { return h.c.owners.view.Load() }
 
 // Peer returns the peer of that name, or nil.
 func (h *Host) Peer(name string) *Peer { return h.c.peers.get(name) }
@@ -132,10 +132,10 @@ func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) {
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
 
 // ScheduleFlush asks for a flush, which follows within Config.FlushEvery.
-func (h *Host) ScheduleFlush() { signal(h.c.stir) }
+func (h *Host) ScheduleFlush() { signal(h.c.flushDue) }
 
 // FlushEarly ends the delay of a scheduled flush, because enough has accumulated.
-func (h *Host) FlushEarly() { signal(h.c.outbox.full) }
+func (h *Host) FlushEarly() { signal(h.c.blocks.outbox.full) }
 
 // Wait waits for signal until ctx ends or limit has passed on the node's clock.
 func (h *Host) Wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {

@@ -127,7 +127,7 @@ func (s *SimNode) AnswerDigest(ctx context.Context, to string) {
 		return
 	}
 	if m, ok := p.digests.pop(); ok {
-		s.answerDigest(ctx, p, m.body, &s.theirs, &s.ours)
+		s.blocks.answerDigest(ctx, p, m.body, &s.theirs, &s.ours)
 		p.digests.pop() // marks the digest as applied
 	}
 }
@@ -140,21 +140,21 @@ func (s *SimNode) Beat() {
 
 // SkipBeats says that the beats of so much time were left out, since nothing happened.
 // The next routine comparison is put off by as long.
-func (s *SimNode) SkipBeats(d time.Duration) { s.repairDue += d }
+func (s *SimNode) SkipBeats(d time.Duration) { s.blocks.repairDue += d }
 
 // FlushDue returns when to call Flush, or false if nothing is pending. Call it after anything that
 // may cause updates.
 func (s *SimNode) FlushDue() (at time.Duration, ok bool) {
 	now := s.cfg.Now()
 	select {
-	case <-s.stir:
+	case <-s.flushDue:
 		if s.due == 0 {
 			s.due = max(s.flushedAt+s.cfg.FlushEvery, now+flushDelay)
 		}
 	default:
 	}
 	select {
-	case <-s.outbox.full:
+	case <-s.blocks.outbox.full:
 		s.due = now
 	default:
 	}
@@ -168,10 +168,10 @@ func (s *SimNode) Flush() {
 }
 
 // Synced reports whether the initial sync is complete.
-func (s *SimNode) Synced() bool { return s.isSynced() }
+func (s *SimNode) Synced() bool { return s.readiness.isSynced() }
 
 // Degraded returns how many reservations were decided without the owner.
-func (s *SimNode) Degraded() int { return int(s.count.degraded.Load()) }
+func (s *SimNode) Degraded() int { return int(s.loads.count.degraded.Load()) }
 
 // simLink is a link whose frames the caller carries.
 type simLink struct {

@@ -53,7 +53,7 @@ type Member struct {
 
 // Status describes the cluster as this node sees it now.
 func (c *Cluster) Status() Status {
-	v := c.view.Load()
+	v := c.owners.view.Load()
 	owned := make(map[string]int)
 	for _, e := range c.backends.all() {
 		owned[v.names[v.owner(e.slot)]]++
@@ -73,7 +73,7 @@ func (c *Cluster) Status() Status {
 	for _, p := range c.peers.all() {
 		c.addPeerStatus(&s, p)
 	}
-	s.Granted, s.Refused, s.Degraded = c.cfg.Ledger.Counters().Granted, c.count.refused.Load(), c.count.degraded.Load()
+	s.Granted, s.Refused, s.Degraded = c.cfg.Ledger.Counters().Granted, c.loads.count.refused.Load(), c.loads.count.degraded.Load()
 	return s
 }
 

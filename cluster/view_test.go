@@ -19,12 +19,12 @@ func TestPlacedBackendHasTheOwnerThatRevisionGives(t *testing.T) {
 		for i := 16; i < 64; i++ {
 			_ = n.fleet.Add(Backend{ID: backendID(i), URL: "http://" + backendID(i)})
 		}
-		placed, roles := n.c.view.Load(), make(map[string]ledger.Role)
+		placed, roles := n.c.owners.view.Load(), make(map[string]ledger.Role)
 		for _, e := range n.c.backends.all() {
 			roles[e.id] = e.role
 		}
-		n.c.rebuildView()
-		revised := n.c.view.Load()
+		n.c.owners.rebuildView()
+		revised := n.c.owners.view.Load()
 		for i := range 64 {
 			id := backendID(i)
 			s := n.fleet.slot(id)

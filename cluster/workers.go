@@ -39,7 +39,7 @@ func (c *Cluster) startWorkers(p *Peer) {
 	})
 	w.Go(func() {
 		var theirs, ours blockmap.Digest
-		p.digests.run(ctx, func(m queuedFrame) { c.answerDigest(ctx, p, m.body, &theirs, &ours) })
+		p.digests.run(ctx, func(m queuedFrame) { c.blocks.answerDigest(ctx, p, m.body, &theirs, &ours) })
 	})
 	for _, m := range p.mailboxes {
 		w.Go(func() { m.run(ctx, m.apply) })
@@ -52,34 +52,5 @@ func (w *workers) end(p *Peer) {
 	if cancel := w.stop[p]; cancel != nil {
 		cancel()
 		delete(w.stop, p)
-	}
-}
-
-// removeGonePeers removes peers without membership, link or lease, and gives their holder numbers to
-// members that had none.
-func (c *Cluster) removeGonePeers() {
-	c.peersMu.Lock()
-	defer c.peersMu.Unlock()
-	freed := false
-	live := make(map[string]bool)
-	for _, m := range *c.live.Load() {
-		live[m.Name] = true
-	}
-	for _, p := range c.peers.all() {
-		p.mu.Lock()
-		leased := p.leased
-		p.mu.Unlock()
-		if live[p.name] || leased || p.connected() != nil {
-			continue
-		}
-		c.workers.end(p)
-		c.peers.remove(p)
-		c.cfg.Ledger.Drop(p.holder)
-		c.services.expire(p)
-		c.metrics.divergence.DeleteLabelValues(p.name)
-		freed = true
-	}
-	if freed && len(c.leftOut) > 0 {
-		c.updatePeers()
 	}
 }

@@ -86,9 +86,6 @@ func (f *Feed) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
 // Reset forgets all blocks, because the engine's cache is empty or unknown.
 func (f *Feed) Reset() { f.source.Reset() }
 
-// Source returns the underlying source.
-func (f *Feed) Source() *kvindex.Source { return f.source }
-
 // Stats returns the source's statistics.
 func (f *Feed) Stats() kvindex.SourceStats { return f.source.Stats() }
 

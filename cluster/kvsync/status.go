@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"kvca/internal/collect"
 	"kvca/state/kvindex"
 )
 
@@ -103,42 +104,31 @@ func newStreamMetrics(f promauto.Factory) (m streamMetrics) {
 	return m
 }
 
-// sourceMetrics counts the sources when metrics are gathered.
-type sourceMetrics struct {
-	x               *Service
-	sources, blocks *prometheus.Desc
+// sourceTotals sums the sources that arrive in one way.
+type sourceTotals struct {
+	via                string
+	live, down, blocks float64
 }
 
-func newSourceMetrics(x *Service) *sourceMetrics {
-	return &sourceMetrics{
-		x:       x,
-		sources: prometheus.NewDesc("kvca_index_sources", "Sources of the KV index, by how this node has them and whether lookups see them.", []string{"via", "state"}, nil),
-		blocks:  prometheus.NewDesc("kvca_index_source_blocks", "Blocks that all sources hold, by how this node has them.", []string{"via"}, nil),
+func (x *Service) totals() []sourceTotals {
+	rows := []sourceTotals{{via: ViaFeed}, {via: ViaAgent}, {via: ViaPeer}}
+	for _, s := range x.Sources() {
+		t := &rows[slices.IndexFunc(rows, func(t sourceTotals) bool { return t.via == s.Via })]
+		t.live += collect.Bool(s.Live)
+		t.down += collect.Bool(!s.Live)
+		t.blocks += float64(s.Blocks)
 	}
+	return rows
 }
 
-// Describe implements prometheus.Collector.
-func (m *sourceMetrics) Describe(ch chan<- *prometheus.Desc) {
-	ch <- m.sources
-	ch <- m.blocks
-}
-
-// Collect implements prometheus.Collector.
-func (m *sourceMetrics) Collect(ch chan<- prometheus.Metric) {
-	live, down, blocks := make(map[string]int), make(map[string]int), make(map[string]int)
-	for _, s := range m.x.Sources() {
-		if blocks[s.Via] += s.Blocks; s.Live {
-			live[s.Via]++
-		} else {
-			down[s.Via]++
-		}
-	}
-	gauge := func(d *prometheus.Desc, v int, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(v), labels...)
-	}
-	for _, via := range []string{ViaFeed, ViaAgent, ViaPeer} {
-		gauge(m.sources, live[via], via, "live")
-		gauge(m.sources, down[via], via, "down")
-		gauge(m.blocks, blocks[via], via)
-	}
+func newSourceMetrics(x *Service) prometheus.Collector {
+	m := collect.Rows(x.totals, func(t sourceTotals) []string { return []string{t.via} }, "via")
+	m.GaugeVec("kvca_index_sources", "Sources of the KV index, by how this node has them and whether lookups see them.", "state",
+		func(t sourceTotals, emit collect.Emit) {
+			emit("live", t.live)
+			emit("down", t.down)
+		})
+	m.Gauge("kvca_index_source_blocks", "Blocks that all sources hold, by how this node has them.",
+		func(t sourceTotals) float64 { return t.blocks })
+	return m
 }

@@ -1,0 +1,74 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// BeatEvery is the interval of periodic work, and the epoch of the ledger's notes.
+const BeatEvery = 50 * time.Millisecond
+
+// beatLoop runs periodic work until ctx ends.
+func (c *Cluster) beatLoop(ctx context.Context) {
+	tick := time.NewTicker(BeatEvery)
+	defer tick.Stop()
+	for n := uint64(1); ; n++ {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		c.beat(n, c.cfg.Now())
+	}
+}
+
+// beat runs the work that is due at beat n.
+func (c *Cluster) beat(n uint64, now time.Duration) {
+	c.cfg.Ledger.NextEpoch()
+	for _, p := range c.peers.all() {
+		c.maintainPeer(p, now)
+	}
+	c.owners.finishHandovers(now)
+	for _, s := range c.services {
+		if s.Tick != nil {
+			s.Tick(n, now)
+		}
+	}
+	if n%4 == 0 {
+		c.blocks.startRepairs(now)
+		c.removeGonePeers()
+	}
+	if n%uint64(agesEvery/BeatEvery) == 0 {
+		c.blocks.sendAges(now)
+	}
+}
+
+func (c *Cluster) maintainPeer(p *Peer, now time.Duration) {
+	if p.expireLease(now) {
+		c.cfg.Ledger.Drop(p.holder)
+		c.services.expire(p)
+		c.metrics.leases.Inc()
+		if c.owners.isLive(p.name) {
+			c.cfg.Logger.Warn("a node is silent: its reservations are released", "peer", p.name, "lease", lease)
+		}
+		if l := p.connected(); l != nil {
+			l.Close(fmt.Errorf("silent for %v", lease))
+		}
+	}
+	if p.connected() == nil {
+		return
+	}
+	c.blocks.acknowledge(p)
+	c.blocks.revealGap(p)
+	p.mu.Lock()
+	due := now >= p.heldDue
+	if p.needsSubtotals {
+		signal(c.flushDue)
+	}
+	p.mu.Unlock()
+	if due {
+		c.loads.syncHeldSet(p, now)
+		c.services.resync(p, now)
+	}
+}

@@ -1,0 +1,162 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
+	"kvca/state/blockmap"
+)
+
+// pageWindow tracks how many bytes of pages a peer has applied.
+type pageWindow struct {
+	mu       sync.Mutex
+	round    uint64
+	bytes    uint64
+	advanced chan struct{}
+}
+
+func (t *pageWindow) handleAck(r *wire.Reader) {
+	round, bytes := r.PageAck()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if round == t.round && bytes > t.bytes {
+		t.bytes = bytes
+		signal(t.advanced)
+	}
+}
+
+func (t *pageWindow) begin(round uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.round, t.bytes = round, 0
+}
+
+func (t *pageWindow) applied() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.bytes
+}
+
+// answerDigest sends the locations that differ from a peer's digest; theirs and ours are scratch.
+// An incompatible peer gets an empty answer, so that it stops asking.
+func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, theirs, ours *blockmap.Digest) {
+	r := wire.NewReader(body)
+	round, limit := r.Digest(theirs)
+	if r.Bad() {
+		p.Malformed(wire.Digest)
+		return
+	}
+	if !bs.sharesWith(p) {
+		p.Send(link.Bulk, wire.PageEnd, wire.AppendPageEnd(nil, round, 0, 0, false))
+		return
+	}
+	// Any later loss shows as a new gap.
+	p.out.dirty.Store(false)
+	bs.cfg.Map.Digest(ours, bs.cfg.Now(), bs.digestScope)
+	buckets, n := ours.Diff(theirs)
+	a := &pageSender{ctx: ctx, blocks: bs, p: p, round: round, limit: limit}
+	if n > 0 {
+		a.send(&buckets)
+	}
+	if ctx.Err() == nil && !a.failed {
+		p.Send(link.Bulk, wire.PageEnd, wire.AppendPageEnd(nil, round, n, a.locations, a.more))
+	}
+}
+
+// pageSender sends the pages of one comparison.
+type pageSender struct {
+	ctx    context.Context
+	blocks *blockSync
+	p      *Peer
+	round  uint64
+	limit  int
+
+	page      []byte
+	run       wire.Run
+	sent      uint64
+	locations int
+	more      bool // the limit has cut it
+	failed    bool // the peer stopped acknowledging
+}
+
+func (a *pageSender) send(buckets *blockmap.Buckets) {
+	a.p.window.begin(a.round)
+	list := a.blocks.backends.all()
+	for i := range list {
+		// Rotate the start, so that a limit does not always cut off the same backends.
+		a.sendBackend(list[(uint64(i)+a.round)%uint64(len(list))], buckets)
+		if a.stop() {
+			break
+		}
+	}
+	a.flush()
+}
+
+func (a *pageSender) stop() bool {
+	a.more = a.limit > 0 && a.locations >= a.limit
+	return a.more || a.failed || a.ctx.Err() != nil
+}
+
+// sendBackend sends what is asked for of one backend, newest first.
+func (a *pageSender) sendBackend(e *backendState, buckets *blockmap.Buckets) {
+	var cursor blockmap.Cursor
+	a.run = wire.Run{Key: e.key, Generation: e.generation.Load(), Hashes: a.run.Hashes[:0]}
+	a.append() // an empty run tells the generation, whatever is held
+	for done := false; !done && !a.stop(); {
+		done = a.blocks.cfg.Map.Page(&cursor, e.slot, buckets, e.horizon(), a.blocks.cfg.Now(), pageStep, a.emit)
+		a.endRun()
+		if len(a.page) >= pageBytes {
+			a.flush()
+		}
+	}
+}
+
+// emit adds one location, extending the run if it is the last block's child and equally old.
+func (a *pageSender) emit(parent, hash uint64, idle time.Duration) {
+	// Whole seconds, rounded up: remaining time must not grow on its way.
+	idle = (idle + time.Second - 1).Truncate(time.Second)
+	a.locations++
+	if n := len(a.run.Hashes); n > 0 {
+		if a.run.Hashes[n-1] == parent && a.run.Idle == idle && n < wire.MaxRun {
+			a.run.Hashes = append(a.run.Hashes, hash)
+			return
+		}
+		a.endRun()
+	}
+	a.run.Parent, a.run.Idle = parent, idle
+	a.run.Hashes = append(a.run.Hashes, hash)
+}
+
+func (a *pageSender) endRun() {
+	if len(a.run.Hashes) > 0 {
+		a.append()
+	}
+}
+
+func (a *pageSender) append() {
+	if len(a.page) == 0 {
+		a.page = wire.AppendPage(a.page, a.round)
+	}
+	a.page = wire.AppendRun(a.page, &a.run)
+	a.run.Hashes = a.run.Hashes[:0]
+}
+
+// flush sends the page, once the peer has applied enough of those before.
+func (a *pageSender) flush() {
+	if len(a.page) == 0 || a.failed {
+		return
+	}
+	end := a.blocks.cfg.Now() + repairTimeout
+	for a.sent-min(a.p.window.applied(), a.sent) > window || !a.p.Send(link.Bulk, wire.Page, a.page) {
+		w := a.blocks.waiter.wait(a.ctx, a.p.window.advanced, retryEvery)
+		if w == Cancelled || a.blocks.cfg.Now() >= end || a.p.connected() == nil {
+			a.failed = true
+			return
+		}
+	}
+	a.sent += uint64(len(a.page))
+	a.page = nil // the link may keep it
+}

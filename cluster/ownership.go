@@ -1,0 +1,149 @@
+package cluster
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/cluster/member"
+	"kvca/state/ledger"
+	"kvca/state/ring"
+)
+
+// handover is how long a new owner relies on peers' subtotals, and a former owner keeps answering.
+const handover = lease
+
+// ownership maintains the view, and this node's role for each backend.
+type ownership struct {
+	*shared
+	mu   sync.Mutex // serializes changes of the view, and guards the backends' roles
+	view atomic.Pointer[View]
+	live atomic.Pointer[[]member.Member] // without this node
+}
+
+func (o *ownership) isLive(name string) bool {
+	return slices.ContainsFunc(*o.live.Load(), func(m member.Member) bool { return m.Name == name })
+}
+
+// liveNames are the names of all live nodes, this one's included.
+func (o *ownership) liveNames() []string {
+	names := []string{o.cfg.Node}
+	for _, m := range *o.live.Load() {
+		names = append(names, m.Name)
+	}
+	return names
+}
+
+// rebuildView builds a new view, updates this node's roles, and schedules held sets if the members have
+// changed.
+func (o *ownership) rebuildView() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	old := o.view.Load()
+	v := &View{ring: ring.New(o.liveNames())}
+	v.names = v.ring.Names()
+	v.self = slices.Index(v.names, o.cfg.Node)
+	v.peers = make([]*Peer, len(v.names))
+	for i, name := range v.names {
+		if i != v.self {
+			v.peers[i] = o.peers.get(name)
+		}
+	}
+	now := o.cfg.Now()
+	v.setTerm(old, now)
+	for _, e := range o.backends.all() {
+		for int(e.slot) >= len(v.ownerOf) {
+			v.ownerOf = append(v.ownerOf, uint8(v.self))
+		}
+		place := v.ring.Index(e.key)
+		v.ownerOf[e.slot] = uint8(place)
+		o.setRole(e, place == v.self, now)
+	}
+	o.view.Store(v)
+	if old == nil || !slices.Equal(old.names, v.names) {
+		o.scheduleHeldSets(v, now)
+	}
+}
+
+// assignOwner assigns an owner to a new backend.
+func (o *ownership) assignOwner(e *backendState) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	v := *o.view.Load()
+	owner := v.ring.Index(e.key)
+	if int(e.slot) < len(v.ownerOf) {
+		v.ownerOf = slices.Clone(v.ownerOf) // readers may still use the old view
+		v.ownerOf[e.slot] = uint8(owner)
+	} else {
+		for len(v.ownerOf) < int(e.slot) {
+			v.ownerOf = append(v.ownerOf, uint8(v.self))
+		}
+		v.ownerOf = append(v.ownerOf, uint8(owner)) // beyond what the former view reads
+	}
+	o.setRole(e, owner == v.self, o.cfg.Now())
+	o.view.Store(&v)
+}
+
+// setRole updates this node's role for a backend. The caller holds mu.
+func (o *ownership) setRole(e *backendState, own bool, now time.Duration) {
+	role := e.role
+	switch {
+	case own && role == ledger.Follower:
+		role, e.until = ledger.Learning, now+handover
+	case !own && role != ledger.Follower:
+		role, e.until = ledger.Follower, now+handover
+	}
+	if role != e.role {
+		e.role = role
+		o.cfg.Ledger.SetRole(e.slot, role)
+	}
+}
+
+// finishHandovers turns Learning into Owner once the handover is over.
+func (o *ownership) finishHandovers(now time.Duration) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, e := range o.backends.all() {
+		if e.role == ledger.Learning && now >= e.until {
+			e.role = ledger.Owner
+			o.cfg.Ledger.SetRole(e.slot, ledger.Owner)
+		}
+	}
+}
+
+// answersFor reports whether this node owns a backend, or did so within the handover time.
+func (o *ownership) answersFor(v *View, e *backendState, now time.Duration) bool {
+	if v.owner(e.slot) == v.self {
+		return true
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return e.role != ledger.Follower || now < e.until
+}
+
+// countOwned returns how many backends this node owns.
+func (o *ownership) countOwned() (n int) {
+	v := o.view.Load()
+	for _, e := range o.backends.all() {
+		if v.owner(e.slot) == v.self {
+			n++
+		}
+	}
+	return n
+}
+
+// scheduleHeldSets schedules full held sets, with jitter, because the owners have changed.
+func (o *ownership) scheduleHeldSets(v *View, now time.Duration) {
+	for _, p := range v.peers {
+		if p != nil {
+			p.mu.Lock()
+			p.heldDue = now + time.Duration(o.cfg.Rand()%uint64(reassertJitter))
+			p.sentHolds = true // even an empty set must be sent
+			p.resyncDue.Store(true)
+			p.mu.Unlock()
+		}
+	}
+}
+
+const reassertJitter = 100 * time.Millisecond
