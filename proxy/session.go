@@ -58,6 +58,11 @@ func (r *routing) identifySession(scope keyHasher) router.Session {
 		if len(q.Chain) < blocks || r.conversation == 0 {
 			return router.Session{}
 		}
+		opening := len(outline.Opening)
+		for _, part := range outline.Head {
+			opening += len(part.Encoded)
+		}
+		blocks = min(max(blocks, opening/r.blockSize), len(q.Chain))
 		return router.Session{Key: session.Key(r.conversation ^ q.Chain[blocks-1]), Agent: outline.HasTools}
 	}
 	named := scope.with([]byte(name))

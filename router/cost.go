@@ -64,11 +64,11 @@ type CostConfig struct {
 	Resume float64
 	// Resident is what a new agent session pays for each byte of the sessions that live on
 	// a backend. At 0 sessions gather where the load happens to be low at their start; far
-	// above 0.2 they outweigh queues. Default 0.05.
+	// above 0.3 they outweigh queues. Default 0.1.
 	Resident float64
-	// Occupied is what a new session pays on a backend that has sessions, as a multiple of
+	// Occupied is what a new session pays on a backend that has sessions or requests, as a multiple of
 	// what copying its known prefix costs. Above 1 a shared system prompt no longer keeps a
-	// team on one backend while others idle. It has no effect once all have sessions.
+	// team on one backend while others idle. It has no effect while all have requests.
 	// Default 1.25.
 	Occupied float64
 	// SlotWait is how much the time in an engine's own queue counts, against the same time
@@ -82,7 +82,7 @@ type CostConfig struct {
 func DefaultCost() CostConfig {
 	return CostConfig{
 		NovelFactor: 4, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Queue: 200_000, Slow: 0.05, Crowd: 2048, CrossZone: 4096,
-		Resume: 0.25, Resident: 0.05, Occupied: 1.25, SlotWait: 0.5,
+		Resume: 0.25, Resident: 0.1, Occupied: 1.25, SlotWait: 0.5,
 	}
 }
 

@@ -27,13 +27,15 @@ const MinSessionBytes = 16 << 10
 type Sessions interface {
 	Record(turn session.Turn)
 	Last(key session.Key, now time.Duration) (session.Turn, bool)
-	Residents(scratch []session.Residents, now time.Duration) []session.Residents
+	Residents(scratch []session.Residents, except session.Key, now time.Duration) []session.Residents
 }
 
 // sessionHint is what the session table knows of one request.
 type sessionHint struct {
 	// known says that the session has a last turn on an eligible backend.
 	known bool
+	// starts says that the request is the first turn of a session without a known parent.
+	starts bool
 	// backend is the place among the eligible of that backend, or else of the parent's;
 	// -1 for neither.
 	backend int
@@ -51,19 +53,33 @@ func (q *Request) inSession() bool {
 func (q *selection) findSession() {
 	q.hint = sessionHint{backend: -1}
 	if !q.req.inSession() {
+		q.hint.starts = q.req.Session.Key != 0 && q.req.Phase == cbr.Bootstrap
 		return
 	}
 	last, i := q.lastTurn(q.req.Session.Key)
 	if i < 0 {
 		_, q.hint.backend = q.lastTurn(q.req.Session.Parent)
+		q.hint.starts = q.hint.backend < 0 && (q.opensConversation() || q.req.Session.Agent && q.longest == 0)
 		return
 	}
 	q.hint = sessionHint{known: true, backend: i}
+	// Agents ask for a title before their first turn, under the same name.
+	q.hint.starts = q.opensConversation() && q.req.Bytes >= MinSessionBytes && last.Bytes < MinSessionBytes
 	// Within the TTL the block map knows better, and the KV index always does.
 	expired := q.now-last.At >= q.router.locations.TTL() && !q.indexed(i)
 	if bytes := min(last.Bytes, q.req.Bytes); expired && q.req.Phase == cbr.FollowUp && bytes > q.longest {
 		q.hint.expired = bytes
 	}
+}
+
+// maxOpeningMessages is how many messages an agent's first request has at most. Some open
+// with a made-up greeting or examples, and so look like a follow-up.
+const maxOpeningMessages = 5
+
+// opensConversation reports whether an agent's request continues no earlier one.
+func (q *selection) opensConversation() bool {
+	n := len(q.req.Marks)
+	return q.req.Session.Agent && (q.req.Phase == cbr.Bootstrap || n > 0 && n <= maxOpeningMessages && q.mark.bytes == 0)
 }
 
 // lastTurn returns a session's last turn and its backend's place among the eligible: -1
@@ -81,7 +97,7 @@ func (q *selection) sessionOutcome(i int) string {
 	switch {
 	case !q.req.inSession():
 		return ""
-	case q.hint.backend < 0:
+	case q.hint.backend < 0, q.hint.starts:
 		return "new"
 	case q.hint.backend != i:
 		return "moved"
@@ -96,14 +112,16 @@ func (q *selection) sessionOutcome(i int) string {
 func (q *selection) openSession(t *Ticket) {
 	// A request without history in a known session is a side request, such as for a
 	// title. It says nothing of where the conversation is.
-	if !q.req.inSession() || q.hint.known && q.req.Phase != cbr.FollowUp {
+	if !q.req.inSession() || !q.hint.starts && q.hint.known && q.req.Phase != cbr.FollowUp {
 		return
 	}
-	t.session = q.req.Session.Key
-	if q.hint.known || !q.req.Session.Agent {
+	if q.req.Phase == cbr.FollowUp || q.req.Bytes >= MinSessionBytes { // a title's answer may come last
+		t.session = q.req.Session.Key
+	}
+	if q.hint.known && !q.hint.starts || !q.req.Session.Agent {
 		return
 	}
-	t.recordTurn(t.session, 0, q.now)
+	t.recordTurn(q.req.Session.Key, 0, q.now)
 	if parent := q.req.Session.Parent; parent != 0 {
 		if _, known := q.router.cfg.Sessions.Last(parent, q.now); !known {
 			t.recordTurn(parent, 0, q.now) // the parent uses another model: siblings meet here

@@ -34,6 +34,58 @@ func TestTeamWithOneSystemPromptGetsItsWholeFleet(t *testing.T) {
 	}
 }
 
+func TestAgentsSpreadHoweverTheyOpen(t *testing.T) {
+	system := text(0, 50_000)
+	for name, open := range map[string]func(g *rig, agent int) string{
+		"a title first": func(g *rig, agent int) string {
+			title := g.route(agentRequest(agent, cbr.Bootstrap, text(99, 2000), text(agent, 200)))
+			defer title.Close()
+			defer title.Begin()
+			return g.serve(agentRequest(agent, cbr.Bootstrap, system, text(agent, 200)))
+		},
+		"without tools or a name": func(g *rig, agent int) string {
+			first := request(cbr.Bootstrap, system, text(agent, 200))
+			second := request(cbr.FollowUp, system, text(agent, 200), text(7, 900))
+			first.Session.Key, second.Session.Key = session.Key(agent), session.Key(agent)
+			g.serve(first)
+			return g.serve(second)
+		},
+		"a made-up greeting": func(g *rig, agent int) string {
+			return g.serve(agentRequest(agent, cbr.FollowUp, system, text(agent, 900), "Got it.", text(agent, 200)))
+		},
+	} {
+		g, seen := newRig(t, 4, nil), map[string]bool{}
+		for agent := 1; agent <= 4; agent++ {
+			seen[open(g, agent)] = true
+		}
+		if len(seen) != 4 {
+			t.Errorf("%s: four agents are on %v", name, seen)
+		}
+	}
+}
+
+func TestSecondTeamSpreadsOverTheSameFleet(t *testing.T) {
+	g := newRig(t, 4, nil)
+	for team := 1; team <= 2; team++ {
+		seen := map[string]bool{}
+		for agent := 10 * team; agent < 10*team+4; agent++ {
+			seen[g.serve(agentRequest(agent, cbr.Bootstrap, text(team, 30_000), text(agent, 200)))] = true
+		}
+		if len(seen) != 4 {
+			t.Errorf("team %d is on %v", team, seen)
+		}
+	}
+}
+
+func TestBusyBackendWithoutSessionsDrawsNoAgent(t *testing.T) {
+	g, system := newRig(t, 2, nil), text(0, 30_000)
+	home := g.serve(agentRequest(1, cbr.Bootstrap, system, text(1, 200)))
+	g.members['b'-home[0]].SetBypass(3)
+	if got := g.serve(agentRequest(2, cbr.Bootstrap, system, text(2, 200))); got != home {
+		t.Errorf("the system prompt was copied to the busy %s", got)
+	}
+}
+
 func TestSingleQuestionsShareTheirDocumentsBackend(t *testing.T) {
 	g, seen := newRig(t, 4, nil), map[string]bool{}
 	for i := 1; i <= 8; i++ {
@@ -49,7 +101,7 @@ func TestSingleQuestionsShareTheirDocumentsBackend(t *testing.T) {
 func TestNewSessionGoesWhereLeastLives(t *testing.T) {
 	g, smallest := newRig(t, 8, nil), ""
 	for i := 1; i <= 8; i++ {
-		smallest = g.serve(agentRequest(i, cbr.Bootstrap, text(i, 90_000-10_000*i)))
+		smallest = g.serve(agentRequest(i, cbr.Bootstrap, text(i, 100_000-10_000*i)))
 	}
 	if got := g.serve(agentRequest(9, cbr.Bootstrap, text(9, 5000))); got != smallest {
 		t.Errorf("it went to %s, want %s", got, smallest)

@@ -154,7 +154,8 @@ func (o *waitList) promoteOld(l *poolQueue, now time.Time) {
 		t := &l.class[c]
 		o.heads = append(o.heads[:0], t.busy...) // the heap changes below
 		for _, f := range o.heads {
-			for e, next := f.first, f.first; e != nil; e = next {
+			for next := f.first; next != nil; {
+				e := next
 				next = e.next
 				if now.Sub(e.since) < o.aging {
 					l.nextPromotion = earlier(l.nextPromotion, e.since.Add(o.aging))

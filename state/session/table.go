@@ -102,12 +102,14 @@ func (t *Table) count(turn *Turn, sign float64) {
 	if missing := int(turn.Slot) + 1 - len(t.residents); missing > 0 {
 		t.residents = append(t.residents, make([]Residents, missing)...)
 	}
-	r := &t.residents[turn.Slot]
+	t.residents[turn.Slot].add(turn, sign*fade(t.base-turn.At))
+}
+
+func (r *Residents) add(turn *Turn, weight float64) {
 	if turn.Generation > r.Generation {
 		*r = Residents{Generation: turn.Generation}
 	}
 	if turn.Generation == r.Generation {
-		weight := sign * fade(t.base-turn.At)
 		r.Sessions = max(r.Sessions+weight, 0)
 		r.Bytes = max(r.Bytes+weight*float64(turn.Bytes), 0)
 	}
@@ -141,11 +143,15 @@ func (t *Table) Last(key Key, now time.Duration) (Turn, bool) {
 }
 
 // Residents returns the residents of all backends by slot, in the memory of scratch. Slots
-// beyond the result's end have none.
-func (t *Table) Residents(scratch []Residents, now time.Duration) []Residents {
+// beyond the result's end have none. The session except is left out.
+func (t *Table) Residents(scratch []Residents, except Key, now time.Duration) []Residents {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	scratch = append(scratch[:0], t.residents...)
+	if e := t.byKey[except]; e != nil {
+		turn := e.Value.(*Turn)
+		scratch[turn.Slot].add(turn, -fade(t.base-turn.At))
+	}
 	scale(scratch, fade(now-t.base))
 	return scratch
 }

@@ -35,7 +35,7 @@ func TestOrderAndRepetitionOfTurnsDoNotMatter(t *testing.T) {
 			want[turn.Slot].Sessions += weight
 			want[turn.Slot].Bytes += weight * float64(turn.Bytes)
 		}
-		for slot, got := range table.Residents(nil, now) {
+		for slot, got := range table.Residents(nil, 0, now) {
 			if math.Abs(got.Sessions-want[slot].Sessions) > 1e-6 || math.Abs(got.Bytes-want[slot].Bytes) > 1 {
 				t.Fatalf("slot %d has %+v, want %+v", slot, got, want[slot])
 			}
@@ -52,7 +52,7 @@ func TestFullTableDropsTheLeastRecentlyUsed(t *testing.T) {
 	table.Record(Turn{Key: MaxSessions + 1})
 	_, first := table.Last(1, 0)
 	_, second := table.Last(2, 0)
-	if n := table.Residents(nil, 0)[0].Sessions; !first || second || n != MaxSessions {
+	if n := table.Residents(nil, 0, 0)[0].Sessions; !first || second || n != MaxSessions {
 		t.Errorf("first kept: %v, second kept: %v, %v residents", first, second, n)
 	}
 	if got := table.Recent(2); got[0].Key != 1 || got[1].Key != MaxSessions+1 {
@@ -68,7 +68,7 @@ func TestNewGenerationStartsWithoutResidents(t *testing.T) {
 	table.Record(Turn{Key: 1, Bytes: 100})
 	table.Record(Turn{Key: 2, Bytes: 30, Generation: 1})
 	table.Record(Turn{Key: 1, Bytes: 100, Slot: 1})
-	if got := table.Residents(nil, 0)[0]; got != (Residents{Sessions: 1, Bytes: 30, Generation: 1}) {
+	if got := table.Residents(nil, 0, 0)[0]; got != (Residents{Sessions: 1, Bytes: 30, Generation: 1}) {
 		t.Errorf("residents %+v", got)
 	}
 }
