@@ -4,6 +4,7 @@ import (
 	"go/build"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -20,6 +21,35 @@ var mayImport = map[string][]string{
 	"cmd":      {"internal", "state", "router", "cluster", "proxy", "bench"},
 }
 
+// Within its room, each of these packages may import only the listed ones.
+// So the cluster's core knows no service, no service knows another, and no part of the proxy
+// knows the request path.
+var mayImportInRoom = map[string][]string{
+	"cluster":             {"cluster/link", "cluster/member", "cluster/wire"},
+	"cluster/link":        {},
+	"cluster/member":      {},
+	"cluster/wire":        {},
+	"cluster/secret":      {},
+	"cluster/agent":       {"cluster/link", "cluster/wire"},
+	"cluster/limits":      {"cluster", "cluster/link", "cluster/wire"},
+	"cluster/sessionsync": {"cluster", "cluster/link", "cluster/wire"},
+	"cluster/kvsync":      {"cluster", "cluster/link", "cluster/wire", "cluster/agent"},
+
+	"cmd/kvca/config": {},
+	"cmd/kvca/node":   {"cmd/kvca/config"},
+
+	// The request path reaches the engines' tokens and events only through kvlookup.
+	"proxy": {
+		"proxy/backend", "proxy/bodyfilter", "proxy/dashboard", "proxy/kvlookup", "proxy/listen", "proxy/observe", "proxy/tenant",
+	},
+	"proxy/kvlookup":          {"proxy/backend", "proxy/engine/tokens"},
+	"proxy/dashboard":         {"proxy/observe"},
+	"proxy/observe":           {},
+	"proxy/observe/accesslog": {"proxy/observe"},
+	"proxy/observe/trace":     {"proxy/observe", "proxy/document"},
+	"proxy/tenant":            {"proxy/document"},
+}
+
 // The core may use of the standard library what neither waits, nor reads a
 // clock, nor does I/O; the exceptions are types that it passes on.
 var coreMayNot = []string{"net", "os", "log", "context", "syscall"}
@@ -29,7 +59,7 @@ func TestImportsPointOneWay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	packages := 0
+	seen := make(map[string]bool)
 	for room := range mayImport {
 		err := filepath.WalkDir(filepath.Join(root, room), func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.IsDir() || d.Name() == "testdata" || strings.HasPrefix(d.Name(), ".") {
@@ -39,8 +69,8 @@ func TestImportsPointOneWay(t *testing.T) {
 			if err != nil {
 				return nil // no Go files here
 			}
-			packages++
 			name, _ := filepath.Rel(root, path)
+			seen[filepath.ToSlash(name)] = true
 			for _, imported := range pkg.Imports {
 				checkImport(t, room, filepath.ToSlash(name), imported)
 			}
@@ -50,8 +80,10 @@ func TestImportsPointOneWay(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if packages < 10 {
-		t.Fatalf("only %d packages were looked at", packages)
+	for pkg := range mayImportInRoom {
+		if !seen[pkg] {
+			t.Errorf("there is a rule for %s, but no such package", pkg)
+		}
 	}
 }
 
@@ -68,7 +100,13 @@ func checkImport(t *testing.T, room, pkg, imported string) {
 		return
 	}
 	target, _, _ := strings.Cut(rest, "/")
+	if rest == "bench/simtest" {
+		t.Errorf("%s imports %s, which is for tests only", pkg, imported)
+	}
 	if target == room {
+		if allowed, ok := mayImportInRoom[pkg]; ok && !slices.Contains(allowed, rest) {
+			t.Errorf("%s imports %s: within %s it may import only %v", pkg, imported, room, allowed)
+		}
 		return
 	}
 	for _, ok := range mayImport[room] {
