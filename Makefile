@@ -24,7 +24,7 @@ build: ## Build bin/kvca, one static binary.
 .PHONY: test
 test: format vet staticcheck deploy-check ## Check format, vet, staticcheck and what is deployed, and run every test with the race detector.
 	$(GO) test -race -timeout 20m ./...
-	$(GO) test -timeout 10m -run 'FollowUpsStay|TellerKnows|SourcesAgree' ./cluster ./cluster/kvsync
+	$(GO) test -timeout 10m -run 'FollowUpsStay|PublisherKnows|SourcesAgree' ./cluster ./cluster/kvsync
 
 .PHONY: docs
 docs: ## Regenerate the manual's tables of flags, metrics and error codes, and check its links.

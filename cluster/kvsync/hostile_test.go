@@ -125,7 +125,7 @@ func TestBurstBeyondTheBoundCostsOneCopy(t *testing.T) {
 	}
 }
 
-func TestTellerThatDisappearsIsReplacedByTheNext(t *testing.T) {
+func TestPublisherThatDisappearsIsReplacedByTheNext(t *testing.T) {
 	f := newSimCluster(t, 1, 3, 1)
 	e := &fakeEngine{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
 	s := run(f.rng, 10)

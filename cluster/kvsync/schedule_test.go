@@ -190,7 +190,7 @@ func (s *simSchedule) disagrees() string {
 
 // Whatever happens to nodes, links and lanes, when it is over every node knows of
 // each engine what it holds, if anybody reads it, and else nothing.
-func TestEveryNodeKnowsWhatTheTellerKnows(t *testing.T) {
+func TestEveryNodeKnowsWhatThePublisherKnows(t *testing.T) {
 	tales := uint64(60)
 	if simtest.Raced {
 		tales = 20

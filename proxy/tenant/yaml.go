@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -156,55 +157,33 @@ func (f *decoder) text(n document.Value, p position, want string) (string, bool)
 	return n.Text, true
 }
 
-// number returns a decoder for a number between two bounds.
+// inRange returns a decoder for a value between two bounds. format describes them in faults.
+func inRange[T cmp.Ordered](f *decoder, into *T, least, most T, format string, parse func(string) (T, error)) decodeFunc {
+	want := fmt.Sprintf(format, least, most)
+	return func(n document.Value, p position) {
+		text, ok := f.text(n, p, want)
+		if !ok {
+			return
+		}
+		v, err := parse(text)
+		if err != nil || !(v >= least && v <= most) { // also refuses NaN
+			f.fault(p, "%.40q: want %s", text, want)
+			return
+		}
+		*into = v
+	}
+}
+
 func (f *decoder) number(into *float64, least, most float64) decodeFunc {
-	want := fmt.Sprintf("a number from %v to %v", least, most)
-	return func(n document.Value, p position) {
-		text, ok := f.text(n, p, want)
-		if !ok {
-			return
-		}
-		v, err := strconv.ParseFloat(text, 64)
-		if err != nil || !(v >= least && v <= most) {
-			f.fault(p, "%.40q: want %s", text, want)
-			return
-		}
-		*into = v
-	}
+	return inRange(f, into, least, most, "a number from %v to %v", func(s string) (float64, error) { return strconv.ParseFloat(s, 64) })
 }
 
-// integer returns a decoder for an integer between two bounds.
 func (f *decoder) integer(into *int, least, most int) decodeFunc {
-	want := fmt.Sprintf("a whole number from %d to %d", least, most)
-	return func(n document.Value, p position) {
-		text, ok := f.text(n, p, want)
-		if !ok {
-			return
-		}
-		v, err := document.Int(text)
-		if err != nil || v < least || v > most {
-			f.fault(p, "%.40q: want %s", text, want)
-			return
-		}
-		*into = v
-	}
+	return inRange(f, into, least, most, "a whole number from %d to %d", document.Int)
 }
 
-// duration returns a decoder for a duration between two bounds.
 func (f *decoder) duration(into *time.Duration, least, most time.Duration) decodeFunc {
-	want := fmt.Sprintf("a duration from %v to %v, such as 2s", least, most)
-	return func(n document.Value, p position) {
-		text, ok := f.text(n, p, want)
-		if !ok {
-			return
-		}
-		v, err := document.Duration(text)
-		if err != nil || v < least || v > most {
-			f.fault(p, "%.40q: want %s", text, want)
-			return
-		}
-		*into = v
-	}
+	return inRange(f, into, least, most, "a duration from %v to %v, such as 2s", document.Duration)
 }
 
 // boolean returns a decoder for true or false.
