@@ -55,7 +55,7 @@ func (t *accuracy) record(model string, wrong bool, now time.Duration) (ban time
 		t.models[model] = r
 	}
 	if now < r.until {
-		return 0 // asked before
+		return 0 // the lookup was made before the ban
 	}
 	r.wrong, r.seen = r.wrong<<1, r.seen<<1|1
 	if wrong {
@@ -68,7 +68,7 @@ func (t *accuracy) record(model string, wrong bool, now time.Duration) (ban time
 		return r.ban
 	}
 	if seen == accuracyWindow && 16*bad <= seen {
-		r.ban = 0 // it has earned a first ban again
+		r.ban = 0 // the next ban starts at firstBan
 	}
 	return 0
 }

@@ -1,4 +1,5 @@
-// Package kvlookup is the proxy's one door to the KV index. A request passes it in four calls:
+// Package kvlookup is the proxy's only interface to the KV index. A request passes it in four
+// calls:
 //
 //	Client.Lookup   finds the prompt's tokens, and which backends hold them  lookup.go
 //	Query.WithRank  names the data-parallel rank for one attempt             rank.go

@@ -13,7 +13,7 @@ import (
 	"kvca/state/kvindex"
 )
 
-// Backend is one that is to be read.
+// Backend is a backend whose events are to be read.
 type Backend struct {
 	ID string
 	// Incarnation tells two backends of one ID apart: any comparable value.
@@ -22,7 +22,7 @@ type Backend struct {
 	Host string
 	// Events says where its events are, as feed.ParseSpec reads it.
 	Events string
-	// Do asks the engine itself.
+	// Do sends an HTTP request to the engine.
 	Do feed.Do
 }
 
@@ -40,11 +40,11 @@ type Source interface {
 type Config struct {
 	// Fleet lists the backends that are to be read, now.
 	Fleet func() []Backend
-	// Open opens what takes the events of one rank of a backend.
+	// Open creates the source for one rank of a backend.
 	Open func(backend string, rank int) (Source, error)
-	// Room reports whether what the sources fill has room again, well below its bound:
-	// a source that was not given all (Stats().Partial) is then started over by a
-	// replay. It is asked once a second at most. Default: never.
+	// Room reports whether the index is well below its memory limit. If so, a source that dropped
+	// blocks (Stats().Partial) is rebuilt by a replay. It is called at most once a second. Default:
+	// always false.
 	Room func() bool
 	// Dial connects to the engines' sockets. Default zmtp.Connect.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -60,7 +60,7 @@ type Reader struct {
 	subscriptions map[string]*subscription
 }
 
-// New makes a reader; Run gives it life.
+// New returns a reader, which does nothing until Run is called.
 func New(c Config) *Reader {
 	if c.Room == nil {
 		c.Room = func() bool { return false }
@@ -74,7 +74,7 @@ func New(c Config) *Reader {
 // reconcileInterval is the time between two looks at the fleet.
 const reconcileInterval = time.Second
 
-// Run reads until ctx ends, and returns when nothing of it is left.
+// Run reads events until ctx ends, and waits for its goroutines before it returns.
 func (r *Reader) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	defer work.Wait()
@@ -91,7 +91,7 @@ func (r *Reader) Run(ctx context.Context) {
 	}
 }
 
-// reconcile begins and ends readings as the fleet has changed.
+// reconcile starts and stops subscriptions to match the fleet.
 func (r *Reader) reconcile(ctx context.Context, work *sync.WaitGroup) {
 	fleet := r.cfg.Fleet()
 	wanted := make(map[string]*Backend, len(fleet))
@@ -118,8 +118,8 @@ func (r *Reader) reconcile(ctx context.Context, work *sync.WaitGroup) {
 	}
 }
 
-// stop ends the readings that are not wanted any more, and waits for them: their
-// sources are closed before others of the same name are opened.
+// stop ends the subscriptions that are not wanted any more, and waits for them: their sources are
+// closed before others of the same name are opened.
 func (r *Reader) stop(wanted map[string]*Backend) {
 	r.mu.Lock()
 	var over []*subscription
@@ -138,8 +138,8 @@ func (r *Reader) stop(wanted map[string]*Backend) {
 	}
 }
 
-// Expect tells that a request was answered on a backend which must have computed
-// new blocks: an engine that never reports any is found out by it.
+// Expect notes that a backend must have computed new blocks for a request. This detects an engine
+// that never publishes events.
 func (r *Reader) Expect(backend string) {
 	r.mu.Lock()
 	one := r.subscriptions[backend]
@@ -149,9 +149,9 @@ func (r *Reader) Expect(backend string) {
 	}
 }
 
-// Void tells that a backend's engine was seen to have restarted. Where there is a
-// replay socket its feed finds out by itself, and exactly; where there is none, it
-// could take the new engine's first batch for the old one's next.
+// Void notes that a backend's engine has restarted. A feed with a replay socket detects that
+// reliably by itself. A feed without one could mistake the new engine's first batch for the old
+// engine's next, so it is reset.
 func (r *Reader) Void(backend string) {
 	r.mu.Lock()
 	one := r.subscriptions[backend]
@@ -167,7 +167,7 @@ const (
 	lastPause  = 30 * time.Second
 )
 
-// pause waits, a fifth more or less; false when ctx has ended.
+// pause sleeps for d with 20% jitter. It returns false if ctx has ended.
 func pause(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(time.Duration((0.8 + 0.4*rand.Float64()) * float64(d)))
 	defer t.Stop()
@@ -194,5 +194,5 @@ func (b *Backend) specs(ctx context.Context) ([]feed.Spec, error) {
 	return specs, nil
 }
 
-// askTimeout bounds the question to an engine.
+// askTimeout bounds the discovery of an engine's event endpoints.
 const askTimeout = 5 * time.Second

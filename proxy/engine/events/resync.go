@@ -7,21 +7,20 @@ import (
 	"kvca/state/kvindex"
 )
 
-// Pauses between two attempts to have a source whole again.
+// The backoff between two full replays of a source.
 const (
 	minResyncWait = 30 * time.Second
 	maxResyncWait = 10 * time.Minute
 )
 
-// resyncBackoff paces the attempts for one source: what has room now may be full once the
-// source is whole, and each attempt costs a replay.
+// resyncBackoff spaces out one source's replays. Each is expensive and may fill the index again.
 type resyncBackoff struct {
 	next time.Time // not before
 	wait time.Duration
 }
 
-// due reports whether an attempt may be made now, and counts it. Each waits twice as
-// long after the one before; after quiet for the longest wait it begins small again.
+// due reports whether an attempt may be made now, and counts it. The wait doubles with each
+// attempt, and starts over after maxResyncWait without one.
 func (h *resyncBackoff) due(now time.Time) bool {
 	if now.Before(h.next) {
 		return false
@@ -42,8 +41,8 @@ func indexFullProblem(held *kvindex.SourceStats) string {
 	return fmt.Sprintf("the index is full: %d blocks were not taken; raise --max-kv-index-bytes", held.Dropped)
 }
 
-// resyncPartial starts the sources over that were at the bound of memory, if there is room
-// now. It reports whether it has started one: others wait for what that one needs.
+// resyncPartial requests a replay for one source that dropped blocks, if there is room. It reports
+// whether it did, so that the others wait and see how much room is left.
 func (g *subscription) resyncPartial(now time.Time, room func() bool) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -29,10 +29,10 @@ type rankFeed struct {
 	rank    int
 	replay  bool
 	source  Source
-	backoff *resyncBackoff // guarded by the reading's mu
+	backoff *resyncBackoff // guarded by the subscription's mu
 }
 
-// run reads until ctx ends: first where, then what.
+// run finds the backend's endpoints, then reads its events until ctx ends.
 func (g *subscription) run(ctx context.Context) {
 	log := g.reader.cfg.Logger.With("backend", g.backend.ID)
 	for wait := firstPause; ; wait = min(2*wait, lastPause) {
@@ -51,7 +51,7 @@ func (g *subscription) run(ctx context.Context) {
 	g.runFeeds(ctx)
 }
 
-// setProblem says what is wrong, and whether that is news.
+// setProblem records the problem and reports whether it has changed.
 func (g *subscription) setProblem(problem string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -151,8 +151,7 @@ func (g *subscription) void() {
 	}
 }
 
-// Status is one rank of a backend that is read, or a backend of which it is not
-// known yet where to read.
+// Status describes one rank of a backend, or a backend whose endpoints are not known yet.
 type Status struct {
 	Backend string
 	Rank    int

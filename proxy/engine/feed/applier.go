@@ -7,7 +7,7 @@ import (
 	"kvca/state/kvindex"
 )
 
-// applier tells the sink what batches say. It belongs to the worker.
+// applier decodes batches and applies them to the sink. It belongs to the worker.
 type applier struct {
 	sink    Sink
 	counts  *counts
@@ -51,8 +51,8 @@ func (k *applier) apply(payload []byte) (outcome, error) {
 	return result, nil
 }
 
-// applyEvent applies one event and reports whether it cleared the cache. What the sink
-// does not take it counts itself.
+// applyEvent applies one event and reports whether it cleared the cache. The sink counts the events
+// that it rejects.
 func (k *applier) applyEvent(e *kvevent.Event) (clears bool) {
 	switch e.Kind {
 	case kvevent.Stored:
@@ -72,8 +72,8 @@ func (k *applier) applyEvent(e *kvevent.Event) (clears bool) {
 // maxCopies bounds the copies of one block that are removed at once.
 const maxCopies = 1 << 12
 
-// remove counts down one copy a hash, unless the engine says how many are left: of
-// those with none left all go, whatever was counted here.
+// remove removes one copy per hash. If the engine reports how many copies remain, it instead
+// removes all copies of the blocks with none left, whatever the local count is.
 func (k *applier) remove(e *kvevent.Event) {
 	if len(e.Counts) != len(e.Hashes) {
 		if e.Tier != k.tier {

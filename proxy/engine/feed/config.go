@@ -28,9 +28,9 @@ type Config struct {
 	// where its own endpoint has neither * nor ::.
 	Bind bool
 
-	// Replay is the engine's replay socket, which it always binds. Default: none.
-	// Without one each lost batch, and each start of ours after the engine's,
-	// leaves blocks unknown until the engine stores them anew.
+	// Replay is the engine's replay socket, which it always binds. Default: none. Without it, a
+	// lost batch or a gateway that starts after the engine leaves blocks unknown until the engine
+	// stores them again.
 	Replay string
 
 	// Topic is the prefix of the topics to listen to. Default: all.
@@ -42,9 +42,9 @@ type Config struct {
 	// Sink takes what the engine holds.
 	Sink Sink
 
-	// DownAfter is how long the event socket may be down before what is known is
-	// forgotten. Default 5 s. Shorter and a connection that blinks costs the
-	// knowledge; longer and a dead engine's blocks draw requests.
+	// DownAfter is how long the event socket may be down before the source is reset. Default 5 s.
+	// If it is too short, a brief disconnect loses all blocks; if too long, a dead engine's blocks
+	// attract requests.
 	DownAfter time.Duration
 
 	// SilentAfter is how long requests may flow (Expect) without an event before

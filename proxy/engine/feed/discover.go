@@ -13,11 +13,11 @@ import (
 	"strings"
 )
 
-// Do sends a request without body to the engine: its answer's body and status. The
-// caller bounds the body.
+// Do sends a request without a body to the engine and returns the response's body and status. The
+// implementation bounds the body.
 type Do func(ctx context.Context, method, target string) (body []byte, status int, err error)
 
-// errNoSources is an engine that has no such page.
+// errNoSources means that the engine has no route that lists its event endpoints.
 var errNoSources = errors.New("the engine does not say where its events are: give the endpoint (tcp://host:5557,tcp://host:5657)")
 
 // Discover asks an engine where its events are, one Spec a rank: vLLM at
@@ -104,7 +104,7 @@ func (v *vllmSource) spec(host string, rank int) (Spec, error) {
 	return spec, nil
 }
 
-// notListeningError is the fault of an engine that will not listen.
+// notListeningError reports an engine that connects to its subscriber instead of listening.
 func notListeningError(endpoint string) error {
 	return fmt.Errorf("the engine connects to %.100s and does not listen, since the endpoint has neither * nor ::: expected "+
 		`"endpoint":"tcp://*:5557" in --kv-events-config, or let it connect to this gateway and give bind:tcp://0.0.0.0:PORT here`, endpoint)
@@ -183,8 +183,8 @@ func discoverSGLang(ctx context.Context, host string, do Do) ([]Spec, error) {
 	return specs, nil
 }
 
-// reachableEndpoint is where an address that an engine binds is reached from here: a wildcard
-// at the backend's host, and loopback too unless the backend is on this machine.
+// reachableEndpoint turns an engine's bind address into one to connect to. The backend's host
+// replaces a wildcard, and also loopback unless the backend is on this machine.
 func reachableEndpoint(bound, host string) (string, error) {
 	if strings.HasPrefix(bound, "ipc://") {
 		return bound, checkEndpoint(bound, false)

@@ -1,14 +1,13 @@
-// Package feed keeps one source of the KV index true to one engine: it
-// subscribes to the engine's KV cache events, heals what is lost through the
-// engine's replay socket, notices restarts, and forgets what it can't vouch for.
+// Package feed keeps one source of the KV index in sync with one engine. It subscribes to the
+// engine's KV cache events, recovers lost batches from the replay socket, detects restarts, and
+// forgets blocks that it can't be sure of.
 //
 // # Right or reset
 //
-// What a sink holds is what the engine announced and has not taken back, or less;
-// never more, but for as long as it takes to notice a loss. A lost batch may have
-// removed any block, so whatever can't be healed ends in Sink.Reset: what was
-// known is forgotten, and what follows is fresh knowledge. Status.Problem says
-// when that is less than the engine holds, and what would help.
+// A sink holds a subset of the blocks that the engine has announced and not removed, except during
+// the time it takes to notice a loss. A lost batch may have removed any block, so a gap that can't
+// be filled ends in Sink.Reset, and the feed starts over from the next batch. Status.Problem says
+// when the sink holds less than the engine, and what would help.
 //
 // # The machine
 //
@@ -26,19 +25,17 @@
 //   - live: batches are applied as they come. Without a replay socket a connection
 //     begins here, and anything but the next number after a reconnect is a restart.
 //
-// The state "degraded" of Status is live, with a replay overdue that could not be
-// had. Of a replay only numbers that follow each other count, not its end marker:
-// the engine's socket drops pieces for a slow reader, so after 500 batches and more
-// the end is asked for again. There is one at a time; three in a row that break
-// off are a failure, 3 s without a batch too, and six that bring nothing in order, the
-// last three after ever longer pauses; after one that was of no use
-// none is begun for 1 s, doubling to 30 s. Replaying that goes on for 10 s is a problem
-// that Status tells. What an answer lacks is gone if it was
-// published before the question. A batch that can't be read is not asked for again,
-// since its bytes would be the same.
+// Status says "degraded" when the feed is live but could not get a replay that it needs. A replay
+// is judged by consecutive sequence numbers, not by its end marker: the engine's socket drops
+// messages for a slow reader, so after 500 or more batches the tail is requested again. One replay
+// runs at a time, and breaks off after 3 s without a batch. The feed gives up after three in a row
+// have broken off, or after six that brought nothing in order (the last three with growing pauses).
+// A useless replay starts a cool-down of 1 s, doubling to 30 s. Status reports a problem after 10 s
+// of replaying. A batch that was published before the request and is missing from the answer is
+// lost. An unreadable batch is not requested again, since its bytes would be the same.
 //
-// A live stream may lag behind a replay: what it brings twice is skipped. Its own
-// numbers only grow on one connection; one that falls is a restart behind a broker.
+// The live stream may lag behind a replay; duplicates are skipped. Sequence numbers only grow on
+// one connection, so a lower one means that the engine restarted behind a broker.
 //
 // One kind of restart goes unnoticed: there is no replay socket, and the new process's first batch
 // has exactly the number that the old one would have used next. A caller that learns of a restart
@@ -46,11 +43,10 @@
 //
 // # The shell
 //
-// Run owns three kinds of goroutines and waits for all: zmtp's, which copy frames
-// into the inbox and never wait; one that fetches a replay, while there is one; and
-// the worker, Run itself, the only one that touches machine, decoder and sink. The
-// inbox is bounded by MaxQueue bytes of live batches, beyond which they are dropped
-// and the gap is healed by a replay, and as many of a replay, whose reader waits.
-// Of several connections (an endpoint that is bound) only the newest speaks, and
-// Status.Problem says that others wanted to.
+// Run owns three kinds of goroutines and waits for all: zmtp's, which copy frames into the inbox
+// and never wait; one that fetches a replay, while there is one; and the worker, Run itself, the
+// only one that touches machine, decoder and sink. The inbox is bounded by MaxQueue bytes of live
+// batches, beyond which they are dropped and the gap is healed by a replay, and by as many bytes of
+// a replay, whose reader then waits. If several engines connect to a bound endpoint, only the
+// newest connection is used, and Status.Problem reports messages from the others.
 package feed

@@ -2,7 +2,7 @@ package feed
 
 import "time"
 
-// The machine's effects, by the worker.
+// The worker implements the machine's effects.
 
 func (w *worker) apply(payload []byte) (outcome, error) { return w.keeper.apply(payload) }
 
@@ -26,8 +26,8 @@ type loggedStatus struct {
 	at      time.Time
 }
 
-// tellEvery is the least time between two lines about problems: their texts have
-// numbers in them.
+// tellEvery is the minimum time between two log lines about problems. Their texts contain numbers,
+// so they change often.
 const tellEvery = 10 * time.Second
 
 // publishStatus makes the current state visible to Status.

@@ -12,9 +12,9 @@ import (
 // maxRanks bounds the data-parallel ranks of one engine.
 const maxRanks = 1024
 
-// Endpoints are the sockets of an engine's data-parallel ranks: a rank adds its
-// number to the port, of the event and of the replay socket alike. Bases that are
-// nearer to each other than there are ranks overlap, so customary ones are 100 apart.
+// Endpoints returns the sockets of an engine's data-parallel ranks. Each rank adds its number to
+// the event port and the replay port. The two ranges overlap if their bases are too close, so they
+// are usually 100 apart.
 func Endpoints(endpoint string, ranks int) ([]string, error) {
 	if ranks < 1 || ranks > maxRanks {
 		return nil, fmt.Errorf("endpoints of %d ranks: expected 1 to %d", ranks, maxRanks)

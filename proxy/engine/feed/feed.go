@@ -57,10 +57,10 @@ func (f *Feed) Expect() {
 	}
 }
 
-// Void says that the engine's cache is known to be gone: it was told to clear it
-// or to sleep, of which an idle engine says nothing before its next request. For an
-// engine that has restarted it is needed only without a replay socket; with one the
-// feed notices, and a Void that comes later forgets what was learned since.
+// Void resets the source because the engine's cache is known to be gone. An idle engine that was
+// told to clear its cache or to sleep publishes nothing before its next request. After a restart,
+// call Void only if there is no replay socket: with one the feed notices by itself, and a late Void
+// would discard the new blocks.
 func (f *Feed) Void() { f.inbox.put(item{kind: voidMark}) }
 
 // Resync requests a full replay, for a sink that had to drop blocks. The known blocks stay until
@@ -115,7 +115,7 @@ func (w *worker) end() {
 	w.status.Store(&s)
 }
 
-// drainInbox does all there is to do.
+// drainInbox handles the queued items and due timers, then publishes the status.
 func (w *worker) drainInbox(ctx context.Context) {
 	items, dropped := w.inbox.takeAll()
 	for i := range items {

@@ -52,8 +52,7 @@ func (f *fetcher) close() {
 	}
 }
 
-// fetch returns nil once the end marker has come. Whether it takes too long is the
-// machine's to say, which ends ctx.
+// fetch returns nil once the end marker has arrived. The machine detects a stall and cancels ctx.
 func (f *fetcher) fetch(ctx context.Context, id, from uint64) error {
 	conn, err := zmtp.Dial(ctx, zmtp.Config{Endpoint: f.config.Replay, Dial: f.config.Dial, Logger: f.config.Logger}, "DEALER")
 	if err != nil {

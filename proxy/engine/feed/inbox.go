@@ -31,14 +31,13 @@ type item struct {
 	err   error
 }
 
-// maxSpareItems is how many items' room is kept after a rush.
+// maxSpareItems is the capacity, in items, that is kept after a burst.
 const maxSpareItems = 1024
 
 func (i *item) size() int { return len(i.batch.payload) + perBatch }
 
-// inbox takes what sockets say to the worker. Live batches beyond max bytes are
-// dropped, and a mark left; a replay's reader waits. One item always fits, however
-// long it is.
+// inbox queues the sockets' input for the worker. Beyond max bytes, live batches are dropped and
+// leave a lossMark, and a replay's reader blocks. One item always fits, however long it is.
 type inbox struct {
 	max  int
 	wake chan struct{} // holds one token if there is something to take
@@ -57,8 +56,8 @@ func newInbox(maxBytes int) *inbox {
 	return &inbox{max: maxBytes, wake: make(chan struct{}, 1), room: make(chan struct{})}
 }
 
-// put adds what is small and must not be lost. Connections and marks come no
-// faster than sockets are opened.
+// put adds a small item that must not be lost. It needs no bound: such items come no faster than
+// sockets are opened.
 func (b *inbox) put(i item) {
 	b.mu.Lock()
 	b.add(i)
@@ -86,7 +85,7 @@ func (b *inbox) putLive(batch batch) {
 	b.signal()
 }
 
-// putMalformed adds word of a message that was none, where it is not among others.
+// putMalformed reports a malformed message, unless the last item already does.
 func (b *inbox) putMalformed(err error) {
 	b.mu.Lock()
 	if n := len(b.items); n == 0 || b.items[n-1].kind != malformed {
@@ -126,8 +125,7 @@ func (b *inbox) signal() {
 	}
 }
 
-// takeAll is all there is, valid until the next call, and how many batches were
-// dropped until now.
+// takeAll returns the queued items, valid until the next call, and the total of dropped batches.
 func (b *inbox) takeAll() ([]item, uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -13,18 +13,18 @@ import (
 // come from several goroutines where the endpoint is bound.
 type listener struct {
 	inbox   *inbox
-	foreign atomic.Uint64 // messages of others than the newest connection, as long as it is that
+	foreign atomic.Uint64 // messages from other connections since the current one took over
 
-	mu   sync.Mutex   // held while the inbox gets what depends on the newest
-	open []*zmtp.Conn // the newest, last, alone speaks
+	mu   sync.Mutex   // guards open, and is held while adding to the inbox
+	open []*zmtp.Conn // oldest first; only the last one is used
 }
 
 func (l *listener) isCurrent(c *zmtp.Conn) bool {
 	return len(l.open) > 0 && l.open[len(l.open)-1] == c
 }
 
-// Connected makes c the one that speaks: an engine that restarts may be back
-// before its old connection is known to be dead.
+// Connected makes c the current connection: an engine that restarts may be back before its old
+// connection is known to be dead.
 func (l *listener) Connected(c *zmtp.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -33,7 +33,7 @@ func (l *listener) Connected(c *zmtp.Conn) {
 	l.inbox.put(item{kind: connectionUp})
 }
 
-// Message never waits: a reader that does would have the engine drop batches.
+// Message never blocks, since the engine drops batches for a slow reader.
 func (l *listener) Message(c *zmtp.Conn, frames [][]byte) {
 	seq, payload, err := parseBatch(frames)
 	var b batch

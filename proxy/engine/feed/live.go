@@ -99,8 +99,8 @@ func (m *machine) startAt(b batch) {
 	m.applyBatch(b)
 }
 
-// applyBatch applies b. A batch that can't be read is a gap that no replay fills: it
-// would bring the same bytes. What follows it is fresh knowledge.
+// applyBatch applies b. An unreadable batch resets the source, since a replay would bring the same
+// bytes.
 func (m *machine) applyBatch(b batch) {
 	m.markApplied(b)
 	m.counts.batches++

@@ -19,14 +19,14 @@ const (
 	downAfter     = 5 * time.Second        // Config.DownAfter, by default
 	silentAfter   = 30 * time.Second       // Config.SilentAfter, by default
 	stallAfter    = 3 * time.Second        // of a replay that says nothing, by default
-	longAfter     = 10 * time.Second       // of replaying without an end that is worth a word
+	longAfter     = 10 * time.Second       // a recovery that takes this long is reported
 	retryStep     = 500 * time.Millisecond // before the second try; twice that before the third
-	maxTries      = 3                      // of replays in a row that fail; of useless ones without a pause, and with one
-	trustBelow    = 500                    // batches: the engine's socket drops what a reader of 1,000 leaves
+	maxTries      = 3                      // failed replays in a row; also useless ones, first without pauses, then with
+	trustBelow    = 500                    // batches: the engine's socket drops messages once 1,000 are unread
 	maxAsks       = 128                    // of replays in one recovery, whatever they bring
 	minCoolDown   = time.Second            // no replay after one that was of no use
 	maxCoolDown   = 30 * time.Second
-	coolDownReset = time.Minute // a cool-down that is over for so long begins small again
+	coolDownReset = time.Minute // this long after a cool-down, the next starts at minCoolDown
 )
 
 // outcome is what became of a batch that was applied.
@@ -34,13 +34,13 @@ type outcome uint8
 
 const (
 	applied   outcome = iota
-	cleared           // and in it the engine forgot all that came before
-	regrouped         // and it showed that what was taken before was of the wrong blocks
-	damaged           // nothing of it was taken, for a reason
+	cleared           // applied, and the engine cleared its cache
+	regrouped         // applied, and the earlier blocks belonged to the wrong cache group
+	damaged           // not applied; the error says why
 )
 
-// effects are what a machine does to the world, at once and in order. None of them
-// calls the machine back.
+// effects are the machine's outputs. They run synchronously and in order, and never call back into
+// the machine.
 type effects interface {
 	apply(payload []byte) (outcome, error)
 	reset(Reason)
@@ -64,20 +64,20 @@ func newBatch(seq uint64, payload []byte) batch {
 	return batch{seq, payload, maphash.Bytes(seed, payload)}
 }
 
-// machine decides what is taken, what is asked for again, and when what is known
-// is worth nothing. It has no goroutine and no clock: times are arguments.
+// machine decides which batches to apply, when to request a replay, and when to reset the source.
+// It has no goroutine and no clock: times are arguments.
 type machine struct {
 	config *Config
 	fx     effects
 	counts counts
 
 	mode    mode
-	isLive  bool          // SetLive(true) was the last word
+	isLive  bool          // the last value passed to SetLive
 	downAt  time.Duration // where connecting
 	downErr error
 	dropped bool // the socket has been down for so long that nothing is known any more
 
-	// What was applied last: all below next, as far as it can be known.
+	// The position in the stream: every available batch below next has been applied.
 	begun  bool
 	next   uint64
 	sum    uint64 // of the batch before next
@@ -91,7 +91,7 @@ type machine struct {
 	pending  pending
 	replay   replay
 	recovery recovery
-	trust    int // batches in a replay from which on its end is doubted
+	trust    int // the end marker is not trusted after this many batches
 
 	cool       time.Duration
 	coolUntil  time.Duration
@@ -112,9 +112,8 @@ func (m *machine) mayReplay(now time.Duration) bool {
 	return m.canReplay() && now >= m.coolUntil
 }
 
-// connected begins the stream of a new connection. It may be another process that
-// speaks now: with a replay socket the last batch is compared, without one the
-// first batch must follow the last.
+// connected begins the stream of a new connection. The publisher may be another process: with a
+// replay socket the last batch is compared, without one the first batch must follow the last.
 func (m *machine) connected(now time.Duration) {
 	m.fx.cancelReplay()
 	m.hasLastLive, m.dropped, m.downErr = false, false, nil
@@ -142,8 +141,7 @@ func (m *machine) handleOtherEngine() {
 	m.begun, m.summed, m.incomplete = false, false, ""
 }
 
-// disconnected keeps what is known for a while: connections break for less than a
-// restart.
+// disconnected keeps the blocks for DownAfter, since a connection can break without a restart.
 func (m *machine) disconnected(now time.Duration, err error) {
 	if m.mode == connecting {
 		return
@@ -155,15 +153,15 @@ func (m *machine) disconnected(now time.Duration, err error) {
 	m.silence.clear()
 }
 
-// unreachable is a connection that did not come about.
+// unreachable records a failed connection attempt.
 func (m *machine) unreachable(err error) {
 	if m.mode == connecting {
 		m.downErr = err
 	}
 }
 
-// malformed is a message without a number. If it was a batch, its number is
-// missing from those that follow.
+// malformed records a message without a sequence number. If it was a batch, the next one will show
+// a gap.
 func (m *machine) malformed(err error) {
 	m.counts.damaged++
 	m.incomplete = fmt.Sprintf("%v: does %s belong to another program?", err, m.config.Endpoint)
@@ -224,7 +222,7 @@ func (m *machine) deadline() time.Duration {
 // restarted. The stream goes on.
 func (m *machine) void() { m.reset(ResetVoid) }
 
-// resync has all there is asked for, as soon as a replay may begin.
+// resync schedules a full replay for when the cool-down is over.
 func (m *machine) resync() { m.stale = m.canReplay() }
 
 func (m *machine) dropAll() {

@@ -17,8 +17,8 @@ type pending struct {
 	lossy bool
 }
 
-// add keeps b unless it is there already. At the bound it is refused: those that
-// are there come first. Batches below floor are let go before.
+// add keeps b unless it is a duplicate. At the bound it first drops the batches below floor, and
+// refuses b if that is not enough.
 func (p *pending) add(b batch, floor uint64) bool {
 	cost := len(b.payload) + perBatch
 	if p.bytes+cost > p.max {

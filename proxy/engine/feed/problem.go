@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// problem says what keeps the feed from knowing all, for an operator; empty if
-// nothing does.
+// problem tells an operator why the feed may be missing blocks, or returns "".
 func (m *machine) problem() string {
 	switch {
 	case m.mode == connecting && m.dropped:

@@ -13,7 +13,7 @@ const (
 	ResetDamaged               // a batch could not be read
 	ResetCleared               // the engine cleared its cache
 	ResetDown                  // the event socket stayed down
-	ResetResync                // all there is was asked for again
+	ResetResync                // a full replay has begun
 	ResetVoid                  // Feed.Void
 	ResetGroups                // the blocks that were taken turned out to be another group's
 

@@ -34,7 +34,7 @@ const (
 	fresh
 )
 
-// replay is the one that is asked for, or will be at retryAt.
+// replay is the running replay, or the one that is planned for retryAt.
 type replay struct {
 	active       bool
 	id           uint64
@@ -54,7 +54,7 @@ type replay struct {
 	failedInARow int // attempts before it was given up
 }
 
-// requestReplay asks for all from a number on. The recovery's counts go on.
+// requestReplay requests all batches from a sequence number on. It keeps the retry counters.
 func (m *machine) requestReplay(now time.Duration, from uint64, p purpose) {
 	m.counts.replays++
 	r := &m.replay
@@ -68,9 +68,9 @@ func (m *machine) requestReplay(now time.Duration, from uint64, p purpose) {
 	m.fx.startReplay(r.id, from)
 }
 
-// continueReplay asks for what a replay has not brought. One that brought nothing in order may
-// have met holes in the ring; a socket that speaks of other numbers altogether does so
-// each time, and is asked ever more slowly, then no more.
+// continueReplay requests the batches that a replay did not deliver. A replay without any batch in
+// order may have hit holes in the ring. If that repeats, the socket serves another stream, so the
+// machine backs off and finally gives up.
 func (m *machine) continueReplay(now time.Duration) {
 	r := &m.replay
 	if r.ordered {
@@ -106,8 +106,8 @@ func (m *machine) requestMissing(now time.Duration) {
 	}
 }
 
-// startOver forgets what is known and asks for all there is: another process
-// speaks, or one that can't be told from another.
+// startOver resets the source and requests a full replay, since the publisher may be another
+// process.
 func (m *machine) startOver(now time.Duration, why Reason) {
 	m.setLive(false)
 	m.reset(why)
@@ -162,8 +162,7 @@ func (m *machine) verifyLastBatch(now time.Duration, b batch) {
 	}
 }
 
-// beginFullReplay begins with the first batch of all there is. What is known until now
-// stays until it comes.
+// beginFullReplay handles the first batch of a full replay. The old blocks are kept until then.
 func (m *machine) beginFullReplay(b batch) {
 	if m.begun {
 		m.reset(ResetResync)
@@ -172,16 +171,15 @@ func (m *machine) beginFullReplay(b batch) {
 	m.incomplete = m.problemLateStart(b.seq)
 }
 
-// skipHole is called with the batch after some that the engine no longer has. That is
-// an answer, but one that made asking worth little.
+// skipHole handles the batch after a range that the engine no longer has. The replay did not help,
+// so a cool-down starts.
 func (m *machine) skipHole(now time.Duration, b batch) {
 	m.coolDown(now)
 	m.resetAtGap(b)
 }
 
-// handleReplayEnd is the marker after the last batch that the engine has. Some may have been
-// lost before it: only numbers that follow each other count, and after a long
-// replay an answer that brings nothing more.
+// handleReplayEnd handles the end marker. Batches before it may have been dropped, so only
+// consecutive numbers count, and a long replay is followed by another request.
 func (m *machine) handleReplayEnd(now time.Duration, id uint64) {
 	r := &m.replay
 	if !r.active || r.id != id {
@@ -195,7 +193,8 @@ func (m *machine) handleReplayEnd(now time.Duration, id uint64) {
 	case r.purpose == fresh && !r.answered:
 		m.stale = false // there is nothing that would help
 		if !m.begun {
-			// It had published nothing when it was asked. What waits may not begin there.
+			// The engine had published nothing at the time of the request. The buffered live
+			// batches may start later than 0.
 			m.begun, m.next, m.summed, m.incomplete = true, 0, false, ""
 		}
 	case r.batches >= m.trust:
@@ -223,7 +222,7 @@ func (m *machine) drainPending(now time.Duration) {
 			return
 		default:
 			m.skipHole(now, b)
-			m.replay.useful = true // of a later one that is missing nothing is known
+			m.replay.useful = true // a later gap may still be replayable
 		}
 	}
 	if m.pending.lossy {
@@ -235,7 +234,7 @@ func (m *machine) drainPending(now time.Duration) {
 	m.goLive()
 }
 
-// handleReplayError is a replay that broke off: refused, cut, or silent.
+// handleReplayError handles a replay that was refused, cut off, or stalled.
 func (m *machine) handleReplayError(now time.Duration, id uint64, err error) {
 	r := &m.replay
 	if !r.active || r.id != id {
@@ -251,8 +250,8 @@ func (m *machine) handleReplayError(now time.Duration, id uint64, err error) {
 	r.retryAt = now + time.Duration(r.tries)*retryStep
 }
 
-// giveUp goes on without a replay. What can't be shown to be complete is forgotten;
-// all there is will be asked for after the cool-down.
+// giveUp goes live without the replay. It resets the source unless that is provably complete, and
+// schedules a full replay for after the cool-down.
 func (m *machine) giveUp(now time.Duration) {
 	m.fx.cancelReplay()
 	m.replay.active = false

@@ -2,8 +2,8 @@ package feed
 
 import "time"
 
-// minExpected is how many requests must have gone by without an event before
-// that means anything: one may have hit the cache in whole.
+// minExpected is how many requests must pass without an event before silence is suspicious. A
+// single one may have been a full cache hit.
 const minExpected = 3
 
 // silenceDetector notices that requests flow and no events come.
@@ -32,7 +32,7 @@ func (s *silenceDetector) expect(now time.Duration, n int, limit time.Duration) 
 // noteEvent is called when an event came.
 func (s *silenceDetector) noteEvent(now time.Duration) { *s = silenceDetector{any: true, last: now} }
 
-// clear begins anew: none could come.
+// clear restarts the count, since no event could arrive while the socket was down.
 func (s *silenceDetector) clear() { *s = silenceDetector{any: s.any, last: s.last} }
 
 func (s *silenceDetector) tick(now, limit time.Duration) {

@@ -11,7 +11,7 @@ const (
 	MaxEvents = 1 << 20
 )
 
-// Batch is what one message says.
+// Batch is one decoded message.
 type Batch struct {
 	// Time is the engine's clock in seconds since 1970.
 	Time float64

@@ -11,8 +11,8 @@ type Decoder struct {
 	batch Batch
 	names names
 
-	// What the batch's events consist of, one after the other. A slice that grows
-	// leaves its old memory to the events before.
+	// Backing storage for the batch's events. When a slice grows, earlier events keep pointing into
+	// its old array.
 	hashes []uint64
 	tokens []uint32
 	extras []uint64
@@ -22,7 +22,7 @@ type Decoder struct {
 	number int // of the event that is being read, from 0
 }
 
-// leastEvent is how many bytes an event has at least, a removal of nothing.
+// leastEvent is the size in bytes of the smallest event, an empty removal.
 const leastEvent = 15
 
 // marks are where an event's part of the decoder's slices begins.

@@ -1,5 +1,5 @@
-// Package kvevent reads what engines publish about their KV caches: a batch of
-// events, as MessagePack, into the words of package kvindex.
+// Package kvevent decodes the MessagePack batches of KV cache events that engines publish into the
+// types of package kvindex.
 //
 // # Dialects
 //
@@ -12,10 +12,10 @@
 //	SGLang since 1.0     maps with the salt as a member; request_cache_salt, where it is
 //	                     there, is the salt without the media that are mixed into it
 //
-// A batch is [time, events, rank]. What is missing at the end of an array is nil,
-// what is too much is passed over, as are unknown keys of a map. A hash is a
-// number, signed or not, or the digest itself, of which the last 8 bytes count:
-// all name the same block. An event with an unknown tag is passed over and counted.
+// A batch is [time, events, rank]. Missing trailing elements count as nil; extra elements and
+// unknown map keys are skipped. A hash is a number, signed or not, or the digest itself, of which
+// the last 8 bytes count: all name the same block. An event with an unknown tag is passed over and
+// counted.
 //
 // # Identity
 //
@@ -35,13 +35,12 @@
 // its extra_key. What the index finds there for requests that have these is a guess.
 //
 // SGLang's tokens of images are 62 bits of the image's digest. They become ids above 1<<31, which
-// no text has. Blocks that say whose they are (ownership) are passed over.
+// no text has. Events with an ownership field are skipped.
 //
-// SGLang's EAGLE mode sends pairs of tokens, each with the one after it. The first
-// of each pair is the block's token. The engine also wants the token after a page
-// to match, which a prompt's next page would have told: where a prompt departs
-// exactly at the end of a page, one page more is found than the engine will reuse,
-// and several hashes can mean one block.
+// SGLang's EAGLE mode sends pairs of tokens, each with the one after it. The first of each pair is
+// the block's token. The engine also requires the token after a page to match. So if a prompt
+// diverges exactly at the end of a page, the index finds one page more than the engine will reuse.
+// Several hashes can mean one block.
 //
 // # Damage
 //
@@ -52,12 +51,12 @@
 //
 // # Memory
 //
-// A Decoder belongs to one goroutine. All that a batch consists of lies in memory of the decoder
-// and is valid until its next Decode; strings may be kept. Once it has grown to the size of the
-// batches that come, nothing is allocated but new strings. A count that the rest of the payload
-// can't hold is refused, so memory is at most about sixteen times the payload; after a batch of
-// unusual size it is given back. A payload has at most MaxBatch bytes, and a batch at most
-// MaxEvents events; those beyond count as damaged. Nesting costs no stack.
+// A Decoder belongs to one goroutine. A batch points into the decoder's memory and is valid until
+// its next Decode; strings may be kept. Once it has grown to the size of the batches that come,
+// nothing is allocated but new strings. A count that the rest of the payload can't hold is refused,
+// so memory is at most about sixteen times the payload; after a batch of unusual size it is given
+// back. A payload has at most MaxBatch bytes, and a batch at most MaxEvents events; those beyond
+// count as damaged. Nesting costs no stack.
 //
 // # Groups
 //

@@ -99,7 +99,7 @@ type event struct {
 	tier                   kvindex.Tier
 	lora, salt             string
 	requestSalt            string
-	hasRequestSalt         bool   // and it counts, not salt, which media are mixed into
+	hasRequestSalt         bool   // then it replaces salt, which has media mixed in
 	owned                  bool   // by a storage backend that this package does not know
 	extraKeys              []byte // unread, nil for none
 	group                  int

@@ -16,8 +16,7 @@ const (
 	unknownID = "\x00unknown"
 )
 
-// add adds the event that was read to the batch; false if what it says does not
-// fit together.
+// add appends the decoded event to the batch. It returns false if its fields are inconsistent.
 func (d *Decoder) add(from marks) bool {
 	e := &d.event
 	hashes := d.hashes[from.hashes:len(d.hashes):len(d.hashes)]
@@ -60,8 +59,8 @@ func (d *Decoder) add(from marks) bool {
 	return true
 }
 
-// readExtraKeys makes the digests of an event's blocks of its extra keys, none
-// where there are none. Keys beyond the blocks are passed over.
+// readExtraKeys computes one digest per block from the event's extra keys, if it has any. Surplus
+// keys are skipped.
 func (d *Decoder) readExtraKeys(blocks int) bool {
 	n, b, ok := arrayHead(d.event.extraKeys)
 	if d.event.extraKeys == nil || (ok && n == 0) {
@@ -116,8 +115,8 @@ func (d *Decoder) blockExtras(b []byte, first bool) (digest uint64, rest []byte,
 	return mixBare(digest, held), b, ok
 }
 
-// isAdapter reports whether the first of a block's extra keys is the adapter's name.
-// Where only the adapter's number is known it has to be, and names it.
+// isAdapter reports whether the first of a block's extra keys is the adapter's name. If the event
+// has only the adapter's number, that key is taken as its name.
 func (d *Decoder) isAdapter(s []byte, first bool) bool {
 	e := &d.event
 	if first && e.lora == "" && e.loraID != 0 {
@@ -126,8 +125,8 @@ func (d *Decoder) isAdapter(s []byte, first bool) bool {
 	return e.lora != "" && e.lora == string(s)
 }
 
-// adapter is what an adapter is called of which only the engine's own number is
-// known. No request names it, so its blocks are not taken for the base model's.
+// adapter makes up a name for an adapter that is known only by the engine's number. No request
+// names it, so its blocks are not taken for the base model's.
 func (d *Decoder) adapter(id int) string {
 	var name [32]byte
 	return d.names.intern(strconv.AppendInt(append(name[:0], "\x00lora_id "...), int64(id), 10))
@@ -141,9 +140,9 @@ func mixBare(digest uint64, id []byte) uint64 {
 	return mix(digest, id, 0)
 }
 
-// mixKey mixes an extra key that is no string into a digest: [id, offset] of a media
-// item, or the digest of prompt embeddings. What else there may be one day makes
-// blocks different that differ in it.
+// mixKey mixes an extra key that is no string into a digest: [id, offset] of a media item, or the
+// digest of prompt embeddings. A key of an unknown kind is mixed in as raw bytes, so it still tells
+// blocks apart.
 func mixKey(digest uint64, b []byte) (_ uint64, rest []byte, ok bool) {
 	if rest, ok = skip(b); !ok {
 		return digest, b, false

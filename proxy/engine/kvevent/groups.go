@@ -26,10 +26,10 @@ type Groups struct {
 	main                        int    // plus one; 0: none
 }
 
-// Filter learns from an event and says whether it is to be applied to the index.
-// Where reset is true, what was applied before was another group's: forget all of
-// it first. Spans that don't fill their blocks and blocks of odd sizes in the main
-// group are the index's to judge; it has to know them for their removal.
+// Filter learns from an event and reports whether to apply it to the index. If reset is true, the
+// earlier events belonged to another group and the caller must reset the source first. Partial
+// spans and odd block sizes in the main group are let through, since the index needs them to handle
+// their removal.
 func (g *Groups) Filter(e *Event) (apply, reset bool) {
 	if e.Kind == Cleared {
 		return true, false

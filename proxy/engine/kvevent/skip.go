@@ -2,8 +2,8 @@ package kvevent
 
 import "encoding/binary"
 
-// skip is what follows the first object of b, false if it has no end. Nesting is
-// counted rather than descended into, so its depth costs nothing.
+// skip returns the bytes after the first object of b, or false if that is truncated. It counts
+// nesting instead of recursing, so depth costs no stack.
 func skip(b []byte) (rest []byte, ok bool) {
 	for pending := uint64(1); pending > 0; pending-- {
 		size, children := extent(b)

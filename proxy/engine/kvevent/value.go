@@ -21,8 +21,8 @@ const (
 
 func isNil(b []byte) bool { return len(b) > 0 && b[0] == nilByte }
 
-// arrayHead reads the head of an array; nil is an empty one. A count that the rest
-// of the payload can't hold is refused, so a count may be allocated for.
+// arrayHead reads the head of an array; nil is an empty one. A count that the rest of the payload
+// can't hold is refused, so the caller can safely allocate n elements.
 func arrayHead(b []byte) (n int, rest []byte, ok bool) {
 	if isNil(b) {
 		return 0, b[1:], true

@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/engine/tokenizer"
 )
 
-// Model is what a folder of files says of a model.
+// Model is a model's tokenizer and chat templates.
 type Model struct {
 	tokens   *tokenizer.Tokenizer
 	chat     *template.Template // nil: noChat says why
@@ -82,8 +82,7 @@ func (m *Model) readTemplates(dir string, config *jinja.Dict) error {
 	return m.readNamed(named, special)
 }
 
-// readNamed reads templates of which there are several: that for tools, and the
-// default.
+// readNamed reads a list of named templates, and keeps "default" and "tool_use".
 func (m *Model) readNamed(named *jinja.List, special map[string]string) error {
 	for _, v := range named.Items {
 		d, ok := v.(*jinja.Dict)

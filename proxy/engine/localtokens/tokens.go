@@ -13,7 +13,7 @@ import (
 // the engine will refuse the request, too.
 var ErrUnsupported = template.ErrUnsupported
 
-// Tokens are those of a request's prompt, of the first one if there are several.
+// Tokens returns the tokens of a request's prompt, or of the first one if there are several.
 func (m *Model) Tokens(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
 	if endpoint != cbr.Chat && endpoint != cbr.Completions {
 		return nil, fmt.Errorf("%w: requests to %s", ErrUnsupported, endpoint)
@@ -82,8 +82,8 @@ func (m *Model) completionTokens(request *jinja.Dict) ([]uint32, error) {
 	return m.encode(request, s, true)
 }
 
-// encode tokenizes, with special tokens around as the request or else the endpoint
-// has it.
+// encode tokenizes s. The request's add_special_tokens overrides addSpecial, the endpoint's
+// default.
 func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool) ([]uint32, error) {
 	switch v, _ := request.Get("add_special_tokens"); v := v.(type) {
 	case nil:
@@ -102,7 +102,7 @@ func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool) ([]uint32
 	return ids, nil
 }
 
-// given are the token ids of a request that has them.
+// given converts a prompt that is a list of token ids.
 func (m *Model) given(list *jinja.List) ([]uint32, error) {
 	ids := make([]uint32, len(list.Items))
 	for i, v := range list.Items {

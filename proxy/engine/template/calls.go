@@ -51,8 +51,7 @@ func toolCall(v jinja.Value) (*jinja.Dict, error) {
 	return out, nil
 }
 
-// ordered is a dict with these members first, as the engine's models write them, and
-// then those they don't know.
+// ordered copies d with the named members first, as the engine's request classes serialize them.
 func ordered(d *jinja.Dict, first ...string) *jinja.Dict {
 	out := &jinja.Dict{}
 	for _, name := range first {
@@ -66,9 +65,9 @@ func ordered(d *jinja.Dict, first ...string) *jinja.Dict {
 	return out
 }
 
-// arguments are those of a call as an object, which they are sent as the text of.
-// What is no object becomes an empty one: engines can't have a conversation fail
-// for ever over an answer of the model.
+// arguments parses a tool call's arguments, which clients send as JSON text. Anything but an object
+// becomes an empty object, as in the engines: one bad answer from the model must not break a
+// conversation for good.
 func arguments(function *jinja.Dict) (*jinja.Dict, error) {
 	v, _ := function.Get("arguments")
 	if d, ok := v.(*jinja.Dict); ok {
@@ -88,8 +87,8 @@ func arguments(function *jinja.Dict) (*jinja.Dict, error) {
 	return &jinja.Dict{}, nil
 }
 
-// looser reports whether Python might read what isn't JSON: it knows numbers that aren't
-// finite, and halves of surrogate pairs; and a text nested too deep for us may be fine.
+// looser reports whether Python might accept text that ReadJSON refused: non-finite numbers, lone
+// surrogates, or deeper nesting.
 func looser(text string) bool {
 	return strings.Contains(text, "NaN") || strings.Contains(text, "Infinity") ||
 		strings.Contains(text, `\u`) || strings.Count(text, "[")+strings.Count(text, "{") > jinja.MaxDepth

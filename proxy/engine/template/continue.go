@@ -43,7 +43,7 @@ func (t *Template) continued(messages *jinja.List, vars map[string]jinja.Value) 
 	return strings.TrimSpace("x" + out[:at])[1:], nil // space before the tag was trimmed
 }
 
-// mark puts the tag behind the final message, and gives that as it was.
+// mark appends the tag to the final message and returns the original text.
 func (t *Template) mark(messages *jinja.List, name string) (string, error) {
 	if len(messages.Items) == 0 {
 		return "", errors.New("continue_final_message: no message")

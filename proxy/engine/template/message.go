@@ -108,8 +108,8 @@ func assistant(out, m *jinja.Dict) error {
 	return nil
 }
 
-// oneSystem makes system messages of developer messages and, unless only the first
-// message is one then, one system message of all of them.
+// oneSystem turns developer messages into system messages. If any system message is then not the
+// first message, it merges them all into one at the start.
 func oneSystem(messages *jinja.List) *jinja.List {
 	var texts []string
 	systems, rest := jinja.NewList(), jinja.NewList()

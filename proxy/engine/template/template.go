@@ -19,7 +19,7 @@ type Template struct {
 	special  map[string]string
 	// developer says whether the template knows of developer messages.
 	developer bool
-	// source is looked into for members of the final message to continue.
+	// source is searched for the member that continue_final_message names.
 	source string
 	now    func() time.Time
 }

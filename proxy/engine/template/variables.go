@@ -7,7 +7,7 @@ import (
 	"kvca/proxy/engine/template/jinja"
 )
 
-// taken are arguments of the engine's own call, which a client can't give.
+// taken are the arguments that the engine passes itself, so a client can't set them.
 var taken = []string{
 	"chat_template", "tokenize", "messages", "conversation", "tools", "padding", "truncation",
 	"max_length", "return_tensors", "return_dict", "return_assistant_tokens_mask", "tokenizer_kwargs",

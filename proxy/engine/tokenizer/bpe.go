@@ -16,7 +16,7 @@ type bpe struct {
 
 const (
 	none = ^uint32(0)
-	// recentWords and recentBytes bound the memory of words: 32,768 of up to 64 bytes.
+	// recentWords and recentBytes bound the word cache: 32,768 words of up to 64 bytes.
 	recentWords = 1 << 15
 	recentBytes = 64
 	// shortWord is up to how many symbols looking at each pair is faster than a heap.

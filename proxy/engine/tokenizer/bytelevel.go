@@ -24,8 +24,8 @@ var byteOf = func() map[rune]byte {
 	return m
 }()
 
-// bytesOf is what a name of the vocabulary spells; false where it is no spelling of
-// bytes, as that of a special token need not be.
+// bytesOf decodes a vocabulary entry into bytes. It returns false if the entry is not byte-level
+// encoded, which a special token need not be.
 func bytesOf(name string) (string, bool) {
 	var b strings.Builder
 	for _, r := range name {

@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-// class is what split patterns ask of a character, a bit for each question.
+// class is the set of character classes that split patterns test, one bit each.
 type class uint16
 
 const (
@@ -105,7 +105,7 @@ func (r *reader) at(i int) (class, int) {
 	return 0, i + n
 }
 
-// run is where the characters of any of these classes that begin at i end.
+// run returns the end of the run of characters from i that are in any of these classes.
 func (r *reader) run(i int, in class) int {
 	for i < len(r.s) {
 		c, next := r.at(i)

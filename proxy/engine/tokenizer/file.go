@@ -97,7 +97,7 @@ func Read(data []byte) (*Tokenizer, error) {
 	return t, nil
 }
 
-// maxToken bounds ids, so that a false file can't ask for tables of any size.
+// maxToken bounds ids, so that a corrupt file can't ask for tables of any size.
 const maxToken = 1 << 30
 
 // readModel builds the merges.

@@ -8,9 +8,9 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// maxMarks is up to how many combining marks in a row the library takes as they are:
-// behind 30, counted after decomposition, it puts in joiners of its own. No character
-// decomposes into more than four.
+// maxMarks is the longest run of combining marks that is safe to pass to the library. It inserts
+// joiners after 30 marks, counted after decomposition, and no character decomposes into more than
+// four.
 const maxMarks = 30 / 4
 
 // normalForm is the normal form of a text of any kind.

@@ -2,9 +2,9 @@ package tokenizer
 
 import "math/bits"
 
-// pairs holds the merges: of two tokens, the rank of their merge and the token that
-// it makes. It is an open hash table without deletions: a lookup, of which a long
-// text takes millions, is one multiplication and mostly one line of memory.
+// pairs holds the merges: of two tokens, the rank of their merge and the token that it makes. It is
+// an open hash table without deletions: a lookup, of which a long text takes millions, is one
+// multiplication and mostly one cache line.
 type pairs struct {
 	slots []pair
 	shift uint

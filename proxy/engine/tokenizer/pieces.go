@@ -8,7 +8,7 @@ import (
 const (
 	// maxRemembered bounds the pieces that are remembered, in bytes.
 	maxRemembered = 64 << 20
-	// minPiece is the least that is worth it; pieceBytes is what one costs besides.
+	// minPiece is the shortest piece worth caching; pieceBytes is the overhead of an entry.
 	minPiece   = 64
 	pieceBytes = 128
 )
@@ -18,8 +18,8 @@ const (
 // conversation begins and ends by added tokens, so a next turn repeats all pieces but its
 // last, and only that is tokenized anew.
 //
-// There are two generations. What is found in the old one goes over to the young one;
-// when that is half of the bound, it becomes the old one, and the old one is forgotten.
+// There are two generations. A hit in the old one is copied to the young one. When the young one
+// reaches half of the bound, it replaces the old one.
 type pieces struct {
 	mu         sync.Mutex
 	young, old map[string][]uint32
@@ -60,7 +60,7 @@ func (p *pieces) add(text string, ids []uint32) {
 
 func cost(text string, ids []uint32) int { return len(text) + 4*len(ids) + pieceBytes }
 
-// put is given a text of its own: one that is part of a prompt would keep all of that.
+// put needs its own copy of text: a substring would keep the whole prompt alive.
 func (p *pieces) put(text string, ids []uint32) {
 	if _, ok := p.young[text]; ok {
 		return

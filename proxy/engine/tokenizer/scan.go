@@ -1,7 +1,7 @@
 package tokenizer
 
-// What the split patterns are made of. Each is where its match that begins at byte i
-// ends, i if none does.
+// The building blocks of split patterns. Each returns the end of its match at byte i, or i if there
+// is none.
 
 // contractions are what may follow an apostrophe.
 var contractions = []string{"s", "t", "re", "ve", "m", "ll", "d"}
@@ -49,7 +49,7 @@ func (r *reader) digits(i, most int) int {
 	return i
 }
 
-// afterSpace is behind " ?".
+// afterSpace matches " ?".
 func (r *reader) afterSpace(i int) int {
 	if i < len(r.s) && r.s[i] == ' ' {
 		return i + 1

@@ -15,8 +15,8 @@ import (
 	"kvca/state/kvindex"
 )
 
-// What is read of an engine's answer at most, in bytes. The parser holds a whole
-// string at a time, wanted or not, so this bounds the memory of a call too.
+// Limits on the size of an engine's answer, in bytes. The parser holds a whole string at a time,
+// wanted or not, so this bounds the memory of a call too.
 const (
 	maxAnswer      = 64 << 20
 	bytesPerAnswer = 1 << 20 // whatever the prompt: names, sampling parameters
@@ -41,9 +41,8 @@ type tokenResult struct {
 	several bool
 }
 
-// answerReader reads an answer as it arrives. No tree is built: of all that a renderer tells, only
-// what is wanted is kept. What is skipped is held for a moment, a string in whole (a picture's
-// tensors): the caller bounds it.
+// answerReader parses an answer as it arrives and keeps only the members it needs. A skipped
+// string, such as an image's tensors, is still buffered whole, so the caller must bound the input.
 type answerReader struct {
 	walker
 	r     io.Reader // what d reads
@@ -55,8 +54,8 @@ func newAnswerReader(r io.Reader, limit int) *answerReader {
 	return &answerReader{walker: walker{jsontext.NewDecoder(r, lenient...)}, r: r, limit: limit}
 }
 
-// ids reads an array of token ids by itself, from where the decoder stands, and
-// lets the decoder go on behind it. An answer has one.
+// ids reads the array of token ids at the decoder's position, bypassing the decoder, and resumes
+// decoding after it. An answer has only one such array.
 func (a *answerReader) ids() ([]uint32, error) {
 	if a.taken {
 		return nil, errors.New("answer: token ids come twice")
@@ -65,7 +64,7 @@ func (a *answerReader) ids() ([]uint32, error) {
 	if a.null() {
 		return nil, nil
 	}
-	// The colon is not the decoder's before the value is, but it has been peeked at.
+	// The decoder has buffered the colon, but consumes it only together with the value.
 	unread, colon := bytes.CutPrefix(bytes.TrimLeft(a.d.UnreadBuffer(), " \n\t\r"), []byte(":"))
 	if !colon {
 		return nil, errIDs
@@ -78,8 +77,8 @@ func (a *answerReader) ids() ([]uint32, error) {
 	return ids, a.resume(r)
 }
 
-// resume has the decoder read from r as if it had just read a value in the place
-// where it is, by letting it read a text that leads there.
+// resume makes the decoder continue from r as if it had just read a value. It restores the nesting
+// by feeding the decoder a made-up prefix.
 func (a *answerReader) resume(r io.Reader) error {
 	var way strings.Builder
 	tokens := 1

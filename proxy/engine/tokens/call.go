@@ -11,7 +11,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// call is one question to one engine, in some dialect.
+// call is one tokenization request to one engine.
 type call struct {
 	engine   Engine
 	endpoint cbr.Endpoint
@@ -52,12 +52,11 @@ func (e *statusError) Error() string {
 	return fmt.Sprintf("%s: status %d: %s", e.target, e.status, e.text)
 }
 
-// errNoTokens is an answer that reads well and holds no tokens: an engine that
-// has such a path, but for other questions.
+// errNoTokens is a well-formed answer without tokens: the engine uses that path for something else.
 var errNoTokens = errors.New("the answer has no tokens")
 
-// Whether an error means that an engine has no such method. Of a method that has worked,
-// some answers mean that the request is to blame.
+// isUnsupported reports whether an error means that the engine lacks the method. If the method has
+// worked before, some errors are blamed on the request instead.
 func isUnsupported(err error, worked bool) bool {
 	var s *statusError
 	if !errors.As(err, &s) {
@@ -104,12 +103,12 @@ func (c *call) post(ctx context.Context, target string, body []byte, read func(*
 	case err != nil:
 		return fmt.Errorf("%s%s: %w", c.engine.ID(), target, err)
 	}
-	// What is left is a line's end; with it read, the connection serves again.
+	// Drain the trailing newline, so that the connection can be reused.
 	_, _ = io.CopyN(io.Discard, resp.Body, 1<<10)
 	return nil
 }
 
-// errorRecorder tells an answer that broke off from one that makes no sense.
+// errorRecorder keeps a read error, to tell a truncated answer from a malformed one.
 type errorRecorder struct {
 	r   io.Reader
 	err error

@@ -23,8 +23,7 @@ const (
 	// Auto takes the local method as soon as a self-test has found it equal to the
 	// engine's own: it costs no round trip.
 	Auto Preference = "auto"
-	// PreferEngine asks engines; the local method, if proven equal, only where none of
-	// them can tell.
+	// PreferEngine asks engines first, and falls back to the local method if that is proven equal.
 	PreferEngine Preference = "engine"
 	// PreferLocal takes the local method from the start, unproven. A self-test still drops it
 	// if it is wrong.
@@ -33,12 +32,12 @@ const (
 
 // Config configures a Service. The zero value is ready.
 type Config struct {
-	// Budget is the least time that a request waits for its tokens; 20 ms by
-	// default. Less, and long prompts are routed by what the turn before had; more,
-	// and a slow engine delays every request by as much.
+	// Budget is the least time that a request waits for its tokens; 20 ms by default. If it is too
+	// short, long prompts are routed by their previous turn's tokens; if too long, a slow engine
+	// delays every request by that much.
 	Budget time.Duration
-	// BudgetShare is what share of the expected prefill the wait may be where that
-	// is more than Budget; 0.03 by default.
+	// BudgetShare raises the wait above Budget, up to this fraction of the expected prefill time;
+	// 0.03 by default.
 	BudgetShare float64
 	// MaxBudget is the longest wait for any prompt; 250 ms by default.
 	MaxBudget time.Duration
@@ -55,8 +54,8 @@ type Config struct {
 	MaxBackground int
 	// CallTimeout is how long a call may take altogether; 10 s by default.
 	CallTimeout time.Duration
-	// MaxPerEngine bounds the calls in flight to one engine; 16 by default. There is
-	// no queue beyond: such a request does without.
+	// MaxPerEngine bounds the calls in flight to one engine; 16 by default. Further requests are
+	// not queued; they are routed without their tokens.
 	MaxPerEngine int
 	// MaxBodyBytes bounds the copies of request bodies that calls in flight hold
 	// together; 256 MiB by default.

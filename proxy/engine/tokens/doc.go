@@ -1,5 +1,4 @@
-// Package tokens finds the tokens of a request, within a budget: what the precise
-// index is asked by.
+// Package tokens finds a request's tokens within a time budget, for the lookup in the KV index.
 //
 // # Methods
 //
@@ -16,21 +15,19 @@
 //
 // Requests to /v1/messages and /v1/responses can only be rendered, each by its own endpoint.
 //
-// The local method costs no round trip, so it comes first as soon as a self-test has
-// found it equal to what the engine says (Config.Preference may say otherwise).
-// What is known of a method is known for a model, and is one of: untested; works;
-// absent (no such path, or an answer that means it: tried again by one request
-// every few minutes); dropped (it was wrong; until a self-test finds it right). A
-// method that was dropped takes what it had found out of the cache with it. A prompt
-// that came as token ids needs no method at all.
+// The local method costs no round trip, so it comes first as soon as a self-test has found it equal
+// to what the engine says (Config.Preference may say otherwise). Each method has one state per
+// model: untested; works; absent (no such path, or an answer that means it: tried again by one
+// request every few minutes); dropped (it was wrong; until a self-test finds it right). Dropping a
+// method invalidates its cached results. A prompt that came as token ids needs no method at all.
 //
 // # A request's path
 //
 // The cache is asked first. Then the request joins the flight for its key, or begins one; equal
 // requests share it. It waits for as long as its budget, which grows with the prefill that is at
 // stake. A flight without waiters goes on in the background, and what it finds serves the next
-// turn. A request that gets no tokens of its own gets those of the newest turn before that are in
-// the cache, a true beginning of its prompt, and else the reason why not.
+// turn. If its own tokens are not available, a request gets those of its latest cached earlier
+// turn, which are a prefix of its prompt. Failing that, it gets a Failure.
 //
 // The caller guarantees that they are a prefix (Request.Earlier). A template may end a prompt with
 // something that the next turn's does not repeat (an empty thought, say): some tokens in the last
@@ -49,12 +46,11 @@
 //
 // # Bounds
 //
-// Tokens remembered: CacheBytes. Calls: MaxPerEngine to an engine, none queued; 256
-// prompts that wait for a core to be tokenized locally; MaxBackground in the
-// background; MaxBodyBytes of bodies in all. A flight ends after CallTimeout, though
-// a local tokenizer that has begun can't be stopped. Answers: twice as many
-// tokens as the CBR has bytes and 4,096 more (a million more where there are media);
-// 16 bytes read for each of those and 1 MiB more, and where there are media 8 times the
-// body, 64 MiB in any case; errors to 256 bytes. Models that something is known of: 1,024, the least
+// Tokens remembered: CacheBytes. Calls: MaxPerEngine to an engine, none queued; 256 prompts that
+// wait for a core to be tokenized locally; MaxBackground in the background; MaxBodyBytes of bodies
+// in all. A flight ends after CallTimeout, though a local tokenizer that has begun can't be
+// stopped. Answers: twice as many tokens as the CBR has bytes and 4,096 more (a million more where
+// there are media); 16 bytes read for each of those and 1 MiB more, and where there are media 8
+// times the body, 64 MiB in any case; errors to 256 bytes. Tracked models: 1,024, the least
 // recently used forgotten first.
 package tokens

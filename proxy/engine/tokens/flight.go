@@ -8,8 +8,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// flight is a search for one prompt's tokens, which any number of requests wait
-// for. It goes on when none does any more, as long as there is room for it.
+// flight is one tokenization in progress, shared by all requests with the same prompt. Without
+// waiters it continues in the background, within Config.MaxBackground.
 type flight struct {
 	key       uint64
 	cacheKey  uint64
@@ -25,11 +25,11 @@ type flight struct {
 	cancel    context.CancelFunc
 	bodyBytes int64
 
-	// Of the service's lock:
+	// Guarded by the service's lock:
 	waiters    int
 	background bool
 
-	// What came of it, once done is closed: one of the two.
+	// Once done is closed, either entry or failure is set.
 	done    chan struct{}
 	entry   *entry
 	failure *Failure
@@ -95,7 +95,7 @@ func (s *Service) checkFlight(r *Request, m *model, plan []method) *Failure {
 	return nil
 }
 
-// newFlight is a flight with its first waiter, yet without what is copied.
+// newFlight returns a flight with one waiter. The caller adds the body and the engines.
 func (s *Service) newFlight(r *Request, m *model, plan []method) *flight {
 	f := &flight{
 		key: r.Key, cacheKey: r.cacheKey(), modelName: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m,

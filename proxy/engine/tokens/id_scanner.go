@@ -11,8 +11,8 @@ import (
 
 var errIDs = errors.New("not a list of token ids: want whole numbers from 0 to 4294967295")
 
-// idScanner reads a JSON array of token ids, piece by piece. That is nine tenths of
-// what an answer consists of, hence by hand: six times as fast as by tokens.
+// idScanner reads a JSON array of token ids, piece by piece. The ids are nine tenths of an answer,
+// and this is six times as fast as the JSON decoder.
 type idScanner struct {
 	ids   []uint32
 	limit int
@@ -67,7 +67,7 @@ func (s *idScanner) feed(b []byte) (rest []byte, done bool, err error) {
 	return nil, false, nil
 }
 
-// compact is the ids, with little spare capacity: they are kept.
+// compact returns the ids with little spare capacity, since they will be cached.
 func (s *idScanner) compact() []uint32 {
 	if cap(s.ids)-len(s.ids) > len(s.ids)/8 {
 		return append(make([]uint32, 0, len(s.ids)), s.ids...)
@@ -75,7 +75,7 @@ func (s *idScanner) compact() []uint32 {
 	return s.ids
 }
 
-// parseIDs reads an array that is there, at most so many ids.
+// parseIDs parses a complete array of at most limit ids.
 func parseIDs(raw []byte, limit int) ([]uint32, error) {
 	s := idScanner{limit: limit, ids: []uint32{}}
 	rest, done, err := s.feed(raw)

@@ -30,8 +30,8 @@ var mediaTypes = map[string]bool{
 // messageLists names the member that holds an endpoint's messages.
 var messageLists = map[cbr.Endpoint]string{cbr.Chat: "messages", cbr.Messages: "messages", cbr.Responses: "input"}
 
-// inspect looks through a request. What can't be read has no traits: the engine
-// will say what is wrong with it.
+// inspect returns a request's requirements. A malformed request has none: the engine will report
+// the error.
 func inspect(endpoint cbr.Endpoint, body []byte) requirements {
 	var t requirements
 	w := walker{decoder(body)}

@@ -10,7 +10,7 @@ import (
 // lenient reads JSON as engines do: a key may repeat, a string may hold anything.
 var lenient = []jsontext.Options{jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true)}
 
-// decoder reads b where it lies.
+// decoder returns a decoder that reads b without copying it.
 func decoder(b []byte) *jsontext.Decoder {
 	return jsontext.NewDecoder(bytes.NewBuffer(b), lenient...)
 }

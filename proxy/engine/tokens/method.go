@@ -156,13 +156,13 @@ func (m *model) markAbsent(w method, until time.Time, why string) {
 	}
 }
 
-// drop throws a method out, and with it all that it found.
+// drop disables a method and invalidates its cached results.
 func (s *methodState) drop(problem string) {
 	s.dropped, s.proven, s.problem = true, false, problem
 	s.epoch.Add(1)
 }
 
-// restore takes a method in again.
+// restore enables a method again.
 func (s *methodState) restore() {
 	s.dropped, s.problem, s.absent = false, "", time.Time{}
 	s.failed, s.failure = 0, ""

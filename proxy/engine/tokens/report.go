@@ -20,11 +20,11 @@ type Report struct {
 // MethodReport is what is known of one method.
 type MethodReport struct {
 	Method string
-	// State is ready, untested, absent, mismatch, unproven (local: not held against an
-	// engine yet) or none (local: the model has no files).
+	// State is ready, untested, absent, mismatch, unproven (local: not compared with an engine yet)
+	// or none (local: the model has no files).
 	State string
-	// Problem says, beside the state, why it is not ready, what was not tested, and how its last calls
-	// failed where several did since one that worked.
+	// Problem says why the method is not ready, which probes were skipped, or why its recent calls
+	// failed.
 	Problem string
 }
 
@@ -55,7 +55,7 @@ func (s *Service) report(name string, now time.Time) Report {
 	return r
 }
 
-// fewFailures are no problem: a request may be to blame.
+// fewFailures is how many failures in a row go unreported, since the requests may be at fault.
 const fewFailures = 2
 
 // failures says how the last calls failed, empty where they did not.

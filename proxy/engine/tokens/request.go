@@ -24,14 +24,13 @@ type Request struct {
 	// the call only.
 	Body              []byte
 	Model, LoRA, Salt string
-	// Key names the whole prompt exactly: two requests of one key have the same
-	// tokens. 0 means that it has no name and can't be remembered.
+	// Key is the hash of the whole prompt: requests with the same key have the same tokens. 0
+	// disables caching.
 	Key uint64
 	// LastMessage names the prompt up to the end of its last message, as the next turn's Earlier
 	// will. It differs from Key where unknown fields follow. 0 means Key.
 	LastMessage uint64
-	// Earlier are keys that name beginnings of this prompt, the newest first: the
-	// turns before.
+	// Earlier are the keys of this prompt's earlier turns, newest first.
 	Earlier []uint64
 	// Bytes is the length of the CBR.
 	Bytes int64
@@ -62,8 +61,8 @@ var Sources = [...]string{FromRender, FromTokenize, FromLocal, FromCache, FromEa
 type Answer struct {
 	// Prompt shares its slices with the cache: they are never written to.
 	Prompt kvindex.Prompt
-	// Exact says whether these are all the tokens. Otherwise they are those of an
-	// earlier turn, a true beginning of the prompt.
+	// Exact says whether these are all the tokens. Otherwise they are those of an earlier turn, a
+	// prefix of the prompt.
 	Exact bool
 	// Several says whether the request has more prompts, of which this is the first: what
 	// an engine reports is of all of them.

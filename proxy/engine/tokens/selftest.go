@@ -9,20 +9,19 @@ import (
 	"time"
 )
 
-// trial is what a method made of the probes.
+// trial holds one method's results for the probes.
 type trial struct {
-	ids     [][]uint32 // by probe, nil where the engine would not
+	ids     [][]uint32 // by probe, nil if the engine refused it
 	absent  error      // it has no such method
 	err     error      // it could not be tried
-	skipped string     // the probes that it would not
+	skipped string     // the probes that it refused
 }
 
 func (t *trial) ok() bool { return t.absent == nil && t.err == nil }
 
-// SelfTest asks for the tokens of a few probes by every method, and takes those that
-// agree: with the engine's renderer, or where there is none with the first of its
-// tokenizers. A method that was dropped is taken in again if it agrees. It returns
-// within Config.SelfTestTimeout, of which each method has its share.
+// SelfTest tokenizes a few probes with every method and keeps the methods that agree with the
+// reference: the engine's renderer, or else its first working tokenizer. A dropped method that
+// agrees is restored. The methods share Config.SelfTestTimeout equally.
 func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) Report {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -68,8 +67,8 @@ func (s *Service) runTrial(ctx context.Context, w method, name string, engines [
 	return t
 }
 
-// isRefusal reports whether an engine would not answer such a request. Some say so
-// with a 500 (llama.cpp's, of tools that it was not started for).
+// isRefusal reports whether the engine refused a probe. Some use status 500, as llama.cpp does for
+// tools if it was started without them.
 func isRefusal(err error) bool {
 	var s *statusError
 	return errors.As(err, &s) && s.status <= http.StatusInternalServerError || errors.Is(err, errNoTokens)
@@ -91,7 +90,7 @@ func (t *trial) compare(reference *trial) (problem string, compared int) {
 	return problem, compared
 }
 
-// applyTrials takes the trials' outcome over.
+// applyTrials updates each method's state from its trial.
 func (m *model) applyTrials(trials [chatMethods]*trial, reference method, retry time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -122,8 +121,8 @@ func (w method) probesAnswered(trials [chatMethods]*trial) (n int) {
 	return n
 }
 
-// applyTrial of one method: what is not the same is dropped; a local method has to take
-// every probe that the engine took.
+// applyTrial drops a method whose tokens differ. The local method counts as proven only if it
+// answered every probe that the engine did.
 func (s *methodState) applyTrial(w method, t *trial, problem string, short bool) {
 	switch {
 	case problem != "":

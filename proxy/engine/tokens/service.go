@@ -12,7 +12,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// maxModels bounds the models that something is known of.
+// maxModels bounds the models whose methods are tracked.
 const maxModels = 1024
 
 var errClosed = errors.New("the service is closed")
@@ -110,7 +110,7 @@ func (s *Service) tokens(ctx context.Context, r *Request) (Answer, *Failure) {
 	return r.answer(f.entry, f.entry.source), nil
 }
 
-// earlierTurn is the newest of the turns before whose tokens are remembered.
+// earlierTurn returns the latest earlier turn whose tokens are cached, or nil.
 func (s *Service) earlierTurn(r *Request) *entry {
 	for _, key := range r.Earlier {
 		if e := s.cache.get(key); e != nil {

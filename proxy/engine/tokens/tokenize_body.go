@@ -10,9 +10,9 @@ import (
 
 var errNoPrompt = errors.New("the request has no prompt to tokenize")
 
-// tokenizeFields are the members that a tokenizer gets, besides the prompt. What it does not know
-// it ignores: tool_choice, response_format and what is said of thinking are for SGLang's, whose
-// templates may go by them, the media arguments for vLLM's.
+// tokenizeFields are the members that are copied into a /tokenize request. Engines ignore those
+// they don't know: tool_choice, response_format and the reasoning members are for SGLang's
+// templates, the media arguments for vLLM.
 var tokenizeFields = map[string]bool{
 	"model": true, "messages": true, "tools": true, "tool_choice": true, "reasoning_effort": true,
 	"reasoning": true, "thinking": true, "task": true, "response_format": true,
@@ -54,7 +54,7 @@ func (s *splicer) get(name string) []byte {
 	return nil
 }
 
-// object writes the members that are not null, out of names that need no escape.
+// object serializes the members that are not null. Their names must need no escaping.
 func (s *splicer) object() []byte {
 	n := 2
 	for _, p := range s.pieces {
@@ -115,9 +115,9 @@ func tokenizeBody(endpoint cbr.Endpoint, body []byte) ([]byte, error) {
 	return s.object(), nil
 }
 
-// templateArguments merges into the client's template arguments what a chat
-// endpoint adds to them and /tokenize does not: the request's own members, which
-// outrank them, and what follows from an effort for thinking.
+// templateArguments adds the template arguments that a chat endpoint sets and /tokenize does not:
+// documents and reasoning_effort, which override the client's, and the enable_thinking that the
+// effort implies.
 func templateArguments(kwargs, effort, documents []byte) ([]byte, error) {
 	effortSet := !isNull(effort) && string(effort) != `"auto"`
 	if !effortSet && isNull(documents) {

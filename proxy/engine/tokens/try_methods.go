@@ -15,9 +15,8 @@ import (
 // maxEnginesAsked is how many engines are asked at most, one after another.
 const maxEnginesAsked = 3
 
-// chooseEngines are the engines to ask, the first one first: by rendezvous, so that the
-// same prompt asks the same engine and load spreads. Prompts without a name are
-// spread by chance.
+// chooseEngines orders the engines by rendezvous hashing, so that a prompt always goes to the same
+// engine and load spreads. Prompts without a key are spread at random.
 func chooseEngines(key uint64, engines []Engine) []Engine {
 	type turn struct {
 		score  uint64
@@ -41,12 +40,12 @@ func chooseEngines(key uint64, engines []Engine) []Engine {
 // tryMethods tries the flight's methods in turn until one returns tokens.
 func (s *Service) tryMethods(f *flight) (*entry, *Failure) {
 	t := inspect(f.endpoint, f.body)
-	if t.media { // a picture's tokens are more than the bytes of its name
+	if t.media { // an image has more tokens than its URL has bytes
 		f.limit += 1 << 20
 		f.media = len(f.body)
 	}
 	last := newFailure(NoTokenizer, "model %s: no engine has a tokenizer to ask", f.modelName)
-	stuck := false // engines can't tell; what is local still may
+	stuck := false // the engines have failed; only the local method is left
 	for _, w := range f.plan {
 		if stuck && w != methodLocal {
 			continue
@@ -146,7 +145,7 @@ func (s *Service) callMethod(ctx context.Context, w method, f *flight) (tokenRes
 // maxLocal bounds how many prompts wait for a core.
 const maxLocal = 256
 
-// askLocal takes a core; so many may wait for one, as long as the call may take.
+// askLocal tokenizes locally once a core is free. Up to maxLocal calls wait, each until ctx ends.
 func (s *Service) askLocal(ctx context.Context, f *flight) (tokenResult, error) {
 	local := s.cfg.Local(f.modelName)
 	if local == nil {

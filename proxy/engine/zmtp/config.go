@@ -31,9 +31,9 @@ type Config struct {
 	// 128 MiB.
 	MaxMessage int
 
-	// Heartbeat is the interval of our PINGs. Default 5 s; negative: none. A peer
-	// that has ever answered one is dropped after three intervals of silence, and
-	// is asked to do the same with us. Shorter takes a paused peer for a dead one.
+	// Heartbeat is the interval of our PINGs. Default 5 s; negative: none. A peer that has ever
+	// answered one is dropped after three intervals of silence, and is asked to do the same with
+	// us. If it is too short, a paused peer is taken for dead.
 	Heartbeat time.Duration
 
 	// WriteTimeout bounds one Send. Default 5 s. A peer that doesn't read for as
@@ -47,7 +47,7 @@ type Config struct {
 	// Dial connects. Default Connect, which looks a name up each time.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-	// Listen binds. Default: as Dial.
+	// Listen binds. Default: the package's Listen.
 	Listen func(ctx context.Context, network, address string) (net.Listener, error)
 
 	// Logger gets one line per event that an operator would act on. Default: none.

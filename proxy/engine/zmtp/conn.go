@@ -16,8 +16,8 @@ const (
 	joinBytes = 64 << 10
 )
 
-// Conn is one connection that has shaken hands. One goroutine may receive while
-// others send; Close is safe from any.
+// Conn is one connection after its handshake. One goroutine may receive while others send; Close is
+// safe from any.
 type Conn struct {
 	c          Config
 	net        net.Conn
@@ -28,7 +28,7 @@ type Conn struct {
 	in         reader
 
 	// Only the receiving goroutine touches these.
-	up       bool // hands were shaken: reads keep the heartbeat
+	up       bool // the handshake is done: reads keep the heartbeat
 	answered bool // the peer has ever sent a PONG
 	nextPing time.Time
 
@@ -234,8 +234,8 @@ func (c *Conn) Close() error {
 // closeWithError closes the socket once; a second caller waits for the first.
 func (c *Conn) closeWithError() { c.close.Do(func() { c.net.Close() }) }
 
-// closeCause names the context as the reason where it is one: the error of a socket
-// that it has closed says nothing.
+// closeCause prefers the context's error, since a socket closed by the context only reports that it
+// is closed.
 func (c *Conn) closeCause(err error) error {
 	if c.ctx.Err() != nil {
 		return c.ctx.Err()

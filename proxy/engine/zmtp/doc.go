@@ -23,9 +23,8 @@
 // and sends the PING that is due. Whatever ends the context closes the socket under
 // the read.
 //
-// A connection that breaks is made anew for ever, after a jittered pause of 50 ms, growing to 2 s.
-// What was published meanwhile is lost: a handler that needs it asks for a replay when Connected is
-// called.
+// A broken connection is always redialed, after a jittered pause of 50 ms, growing to 2 s. What was
+// published meanwhile is lost: a handler that needs it asks for a replay when Connected is called.
 //
 // # Bounds
 //

@@ -17,8 +17,8 @@ const (
 	mechanismBytes = 20
 )
 
-// greeting is what both sides send first: signature, version 3.1, mechanism, and
-// that we are no server of it.
+// greeting is what both sides send first: signature, version 3.1, mechanism, and as-server set to
+// false.
 var greeting = func() (g [greetingBytes]byte) {
 	g[0], g[9] = 0xFF, 0x7F
 	g[10], g[11] = 3, 1

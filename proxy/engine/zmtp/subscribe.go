@@ -16,13 +16,13 @@ import (
 // connections call at the same time. While a call lasts nothing is read and no
 // heartbeat is answered: none should wait.
 type Handler interface {
-	// Connected comes when hands were shaken and the subscription was sent, before
-	// any message. What was published before is lost.
+	// Connected is called after the handshake and the subscription, before any message. What was
+	// published before is lost.
 	Connected(c *Conn)
 	// Message gets one message; the frames are valid during the call only.
 	Message(c *Conn, frames [][]byte)
-	// Disconnected comes once for each Connected, after the last message. To close
-	// c in another call is the way to have it connected anew.
+	// Disconnected comes once for each Connected, after the last message. A handler can force a
+	// reconnect by closing c.
 	Disconnected(c *Conn, err error)
 }
 
@@ -60,8 +60,8 @@ type subscriber struct {
 	loggedAt  time.Time
 }
 
-// retryLoop repeats attempt until ctx ends, ever slower, but at first again after
-// one that has lasted.
+// retryLoop repeats attempt with a growing backoff until ctx ends. A long-lived attempt resets the
+// backoff.
 func (s *subscriber) retryLoop(ctx context.Context, attempt func(context.Context)) {
 	most := 2 * minBackoff
 	for ctx.Err() == nil {

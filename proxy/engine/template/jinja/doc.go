@@ -8,10 +8,10 @@
 //
 // # Parts
 //
-// A lexer cuts the source into tokens and settles what white space counts; a parser
-// makes of them a tree of expressions and statements that evaluate themselves in a
-// frame, the scope of names. While parsing, a survey notes what loops go over.
-// Values are Go's own, with List and Dict for what has an order.
+// A lexer splits the source into tokens and applies the white space rules. A parser builds a tree
+// of expressions and statements, which evaluate themselves in a frame (a scope of names). It also
+// records what loops iterate over (survey.go). Values are plain Go values, plus List and the
+// ordered Dict.
 //
 // # Bounds
 //

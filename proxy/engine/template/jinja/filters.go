@@ -9,7 +9,7 @@ import (
 // filter is what "v | name(arguments)" gives.
 type filter func(f *frame, v Value, a arguments) Value
 
-// filters is filled here since map and its like refer to it.
+// filters is filled in init, since filters such as map refer back to it.
 var filters map[string]filter
 
 func init() {

@@ -82,7 +82,7 @@ func (r *run) enter() {
 
 func (r *run) leave() { r.depth-- }
 
-// capture gives what do writes in place of writing it.
+// capture runs do and returns its output instead of writing it.
 func (r *run) capture(do func()) string {
 	var b strings.Builder
 	before := r.out

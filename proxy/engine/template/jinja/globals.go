@@ -41,7 +41,7 @@ func globalNamespace(_ *frame, a arguments) Value {
 	return ns
 }
 
-// maxRange is the sandbox's.
+// maxRange is the limit on range() in Jinja's sandbox.
 const maxRange = 100_000
 
 func globalRange(f *frame, a arguments) Value {

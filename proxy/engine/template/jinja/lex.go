@@ -113,7 +113,7 @@ func (l *lexer) next() {
 	}
 }
 
-// strip takes off the end of the text before a tag what doesn't count.
+// strip trims the white space before a tag, as its sign and lstrip_blocks demand.
 func (l *lexer) strip(s string, sign byte, block bool) string {
 	if sign == '-' {
 		return strings.TrimRightFunc(s, isSpace)
@@ -128,8 +128,8 @@ func (l *lexer) strip(s string, sign byte, block bool) string {
 	return s
 }
 
-// closed advances over the closer of a tag and the space that goes with it; it is
-// at, right before the closer or its sign.
+// closed skips a tag's closing delimiter and the white space that it trims. at is the offset of the
+// delimiter or of its sign.
 func (l *lexer) closed(at int, closer string) {
 	switch {
 	case l.src[at] == '-':
@@ -194,7 +194,7 @@ func (l *lexer) raw() bool {
 	}
 }
 
-// word is where the space after a word ends, if the word comes next but for space.
+// word matches w at an offset, ignoring the white space around it, and returns where that ends.
 func word(s string, at int, w string) (int, bool) {
 	rest := strings.TrimLeftFunc(s[at:], isSpace)
 	if !strings.HasPrefix(rest, w) {
@@ -203,7 +203,7 @@ func word(s string, at int, w string) (int, bool) {
 	return len(s) - len(strings.TrimLeftFunc(rest[len(w):], isSpace)), true
 }
 
-// tag reads the tokens of a tag up to its closer. Braces of the tag come first.
+// tag reads the tokens of a tag up to its closer. A closer inside open brackets does not count.
 func (l *lexer) tag(closer string, closing kind) {
 	depth := 0
 	for {

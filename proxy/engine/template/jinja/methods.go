@@ -120,7 +120,7 @@ func find(index func(s, part string) int, must bool) methodOf {
 	}
 }
 
-// every is isdigit and the like: true for all characters, of which there are some.
+// every implements isdigit and similar methods: the string is not empty and all characters match.
 func every(holds func(r rune) bool) methodOf {
 	return func(_ *frame, v Value, a arguments) Value {
 		a.atMost(0)

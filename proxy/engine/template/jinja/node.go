@@ -3,12 +3,12 @@ package jinja
 // expr is an expression.
 type expr interface{ eval(f *frame) Value }
 
-// exprFunc is an expression of which nothing else has to be known.
+// exprFunc is an expression whose structure is never inspected.
 type exprFunc func(f *frame) Value
 
 func (e exprFunc) eval(f *frame) Value { return e(f) }
 
-// The expressions that Survey looks at, and those that assignment does.
+// The expressions whose structure the survey or an assignment inspects.
 type (
 	nameExpr  struct{ name string }
 	constExpr struct{ value Value }

@@ -66,7 +66,7 @@ func (p *parser) operator(ops ...string) (string, bool) {
 	return "", false
 }
 
-// deeper guards what calls itself; the caller defers what it gives.
+// deeper bounds the parser's recursion. The caller defers the returned function.
 func (p *parser) deeper() func() {
 	if p.depth++; p.depth > maxParse {
 		p.fail("nested more than %d deep", maxParse)
@@ -74,7 +74,7 @@ func (p *parser) deeper() func() {
 	return func() { p.depth-- }
 }
 
-// expression reads one, with "if" and "else" unless plain.
+// expression parses an expression, including inline "if" and "else".
 func (p *parser) expression() expr {
 	defer p.deeper()()
 	e := p.or()

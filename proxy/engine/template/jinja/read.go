@@ -13,8 +13,8 @@ import (
 // MaxDepth is how deep values of a JSON text may be nested.
 const MaxDepth = 256
 
-// ReadJSON reads a JSON text as Python does: members keep their order, a doubled one
-// has its first place and last value, and integers stay integers.
+// ReadJSON reads a JSON text as Python does: members keep their order, a duplicate keeps its first
+// position and last value, and integers stay integers.
 func ReadJSON(data []byte) (Value, error) {
 	d := jsontext.NewDecoder(strings.NewReader(string(data)), jsontext.AllowDuplicateNames(true))
 	v, err := readValue(d, 0)

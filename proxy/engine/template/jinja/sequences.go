@@ -6,11 +6,10 @@ import (
 	"strings"
 )
 
-// path reads an attribute's name as filters take it: names and numbers with points
-// between.
+// path returns a getter for a dotted attribute path, such as "a.0.b".
 func path(name Value) func(v Value) Value { return pathOr(name, nil) }
 
-// pathOr is path with what stands for a member that isn't there, nil for nothing.
+// pathOr is path with a default for missing members; nil means no default.
 func pathOr(name, otherwise Value) func(v Value) Value {
 	var keys []Value
 	if n, ok := toInt(name); ok {
@@ -34,7 +33,7 @@ func pathOr(name, otherwise Value) func(v Value) Value {
 	}
 }
 
-// by is path of an argument, if there is one.
+// by returns the getter for a filter's "attribute" argument, or the identity if it has none.
 func by(a *arguments, n int) func(v Value) Value {
 	if name := a.or(n, "attribute", nil); name != nil {
 		return path(name)

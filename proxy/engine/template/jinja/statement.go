@@ -2,7 +2,7 @@ package jinja
 
 import "slices"
 
-// body reads statements up to a block of one of these names, which comes next then.
+// body parses statements up to a tag with one of these names, and leaves that name unread.
 func (p *parser) body(ends ...string) body {
 	defer p.deeper()()
 	var b body

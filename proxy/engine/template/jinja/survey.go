@@ -30,7 +30,7 @@ func (s *survey) loop(l *forLoop) {
 	s.loops = append(s.loops, surveyedLoop{l, slices.Clone(s.within)})
 }
 
-// macro notes that a macro begins, and by what it gives that it ends.
+// macro records the start of a macro. The returned function records its end.
 func (s *survey) macro(name string, params []string) func() {
 	s.within = append(s.within, len(s.macros))
 	s.macros = append(s.macros, surveyedMacro{name, params})
@@ -60,7 +60,7 @@ func (s *survey) iteratesContent() bool {
 	})
 }
 
-// messageNames are the names that loops over the messages give to one.
+// messageNames returns the variables of the loops over the messages.
 func (s *survey) messageNames() (names []string) {
 	lists := []string{"messages"}
 	for i := 0; i < len(lists); i++ {
@@ -78,7 +78,7 @@ func (s *survey) messageNames() (names []string) {
 	return names
 }
 
-// contentParameters are the parameters of each macro that some call gives content.
+// contentParameters returns, for each macro, the parameters that are passed a message's content.
 func (s *survey) contentParameters(holdsContent func(expr) bool) [][]string {
 	bound := make([][]string, len(s.macros))
 	for i, m := range s.macros {

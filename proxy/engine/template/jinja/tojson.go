@@ -149,7 +149,7 @@ func (w *jsonWriter) escapeControl(s string) {
 	w.WriteString(s[done:])
 }
 
-// escapeNonASCII writes all of s but what is left, which is ASCII.
+// escapeNonASCII writes s through its last non-ASCII character, escaped, and returns the rest.
 func escapeNonASCII(w *jsonWriter, s string) string {
 	for {
 		i := strings.IndexFunc(s, func(r rune) bool { return r >= utf8.RuneSelf })

@@ -196,8 +196,8 @@ func (a *arguments) must(n int, name string) Value {
 	return v
 }
 
-// atMost fails a call with arguments that nothing here knows of: guessing what they
-// mean would guess the prompt.
+// atMost fails a call that has surplus or unknown arguments. Ignoring them could render a wrong
+// prompt.
 func (a *arguments) atMost(n int, names ...string) {
 	if len(a.positional()) > n {
 		fail("%d arguments, want at most %d", len(a.positional()), n)
