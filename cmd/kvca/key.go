@@ -55,7 +55,7 @@ func hashKey(c *cli.Context, note string) error {
 		return fmt.Errorf("read the key from standard input: %w", err)
 	}
 	plain := strings.TrimRight(line, "\r\n")
-	if err := tenant.CheckKey(plain); err != nil {
+	if err := tenant.ValidateKeyFormat(plain); err != nil {
 		return fmt.Errorf("standard input: %w", err)
 	}
 	if len(plain) < minSafeKeyLength {

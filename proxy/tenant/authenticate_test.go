@@ -149,7 +149,7 @@ func TestKeysAreHashedAsOthersDo(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	plain, hash := NewKey()
-	if len(plain) != 48 || !strings.HasPrefix(plain, "kvca-") || Hash(plain) != hash || CheckKey(plain) != nil {
+	if len(plain) != 48 || !strings.HasPrefix(plain, "kvca-") || Hash(plain) != hash || ValidateKeyFormat(plain) != nil {
 		t.Errorf("got %s, %s", plain, hash)
 	}
 }

@@ -48,9 +48,9 @@ func Hash(plain string) string {
 	return hashPrefix + hex.EncodeToString(sum[:])
 }
 
-// CheckKey returns an error if clients can't send the key in a header. The error never shows the
+// ValidateKeyFormat returns an error if clients can't send the key in a header. The error never shows the
 // key.
-func CheckKey(plain string) error {
+func ValidateKeyFormat(plain string) error {
 	if len(plain) == 0 || len(plain) > MaxKeyBytes {
 		return fmt.Errorf("the key has %d bytes: want 1 to %d", len(plain), MaxKeyBytes)
 	}

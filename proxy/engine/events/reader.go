@@ -101,11 +101,11 @@ func (r *Reader) reconcile(ctx context.Context, work *sync.WaitGroup) {
 	r.stop(wanted)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	room, healed := sync.OnceValue(r.cfg.Room), false
+	room, resynced := sync.OnceValue(r.cfg.Room), false
 	for id, b := range wanted {
 		if one := r.subscriptions[id]; one != nil {
 			one.publishProblems()
-			healed = healed || one.resyncPartial(time.Now(), room)
+			resynced = resynced || one.resyncPartial(time.Now(), room)
 			continue
 		}
 		ctx, cancel := context.WithCancel(ctx)
@@ -163,12 +163,12 @@ func (r *Reader) Void(backend string) {
 
 // Pauses between two attempts to find out where an engine's events are.
 const (
-	firstPause = time.Second
-	lastPause  = 30 * time.Second
+	minRetryWait = time.Second
+	maxRetryWait = 30 * time.Second
 )
 
-// pause sleeps for d with 20% jitter. It returns false if ctx has ended.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleepWithJitter sleeps for d with 20% jitter. It returns false if ctx has ended.
+func sleepWithJitter(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(time.Duration((0.8 + 0.4*rand.Float64()) * float64(d)))
 	defer t.Stop()
 	select {
@@ -185,7 +185,7 @@ func (b *Backend) specs(ctx context.Context) ([]feed.Spec, error) {
 	if err != nil || !spec.Auto {
 		return []feed.Spec{spec}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
 	specs, err := feed.Discover(ctx, b.Host, b.Do)
 	if err != nil {
@@ -194,5 +194,5 @@ func (b *Backend) specs(ctx context.Context) ([]feed.Spec, error) {
 	return specs, nil
 }
 
-// askTimeout bounds the discovery of an engine's event endpoints.
-const askTimeout = 5 * time.Second
+// discoverTimeout bounds the discovery of an engine's event endpoints.
+const discoverTimeout = 5 * time.Second

@@ -35,7 +35,7 @@ type rankFeed struct {
 // run finds the backend's endpoints, then reads its events until ctx ends.
 func (g *subscription) run(ctx context.Context) {
 	log := g.reader.cfg.Logger.With("backend", g.backend.ID)
-	for wait := firstPause; ; wait = min(2*wait, lastPause) {
+	for wait := minRetryWait; ; wait = min(2*wait, maxRetryWait) {
 		err := g.open(ctx)
 		if err == nil {
 			break
@@ -43,7 +43,7 @@ func (g *subscription) run(ctx context.Context) {
 		if g.setProblem(err.Error()) {
 			log.Warn("kv cache events can't be read", "error", err)
 		}
-		if !pause(ctx, wait) {
+		if !sleepWithJitter(ctx, wait) {
 			return
 		}
 	}

@@ -4,11 +4,11 @@ import "time"
 
 // The worker implements the machine's effects.
 
-func (w *worker) apply(payload []byte) (outcome, error) { return w.keeper.apply(payload) }
+func (w *worker) apply(payload []byte) (outcome, error) { return w.applier.apply(payload) }
 
 func (w *worker) reset(why Reason) {
 	if why == ResetRestart || why == ResetDown || why == ResetWrapped {
-		w.keeper.groups.Forget() // it may serve another model now
+		w.applier.groups.Forget() // it may serve another model now
 	}
 	w.config.Sink.Reset()
 	w.config.Logger.Debug("event source reset", "endpoint", w.config.Endpoint, "rank", w.config.Rank, "reason", why.String())
@@ -26,9 +26,9 @@ type loggedStatus struct {
 	at      time.Time
 }
 
-// tellEvery is the minimum time between two log lines about problems. Their texts contain numbers,
+// problemLogInterval is the minimum time between two log lines about problems. Their texts contain numbers,
 // so they change often.
-const tellEvery = 10 * time.Second
+const problemLogInterval = 10 * time.Second
 
 // publishStatus makes the current state visible to Status.
 func (w *worker) publishStatus(dropped uint64) {
@@ -40,10 +40,10 @@ func (w *worker) publishStatus(dropped uint64) {
 	}
 	s.counts.dropped += dropped
 	w.status.Store(s)
-	if s.problem == before.problem || (s.problem != "") == w.telling.problem && time.Since(w.telling.at) < tellEvery {
+	if s.problem == before.problem || (s.problem != "") == w.logged.problem && time.Since(w.logged.at) < problemLogInterval {
 		return
 	}
-	w.telling = loggedStatus{s.problem != "", time.Now()}
+	w.logged = loggedStatus{s.problem != "", time.Now()}
 	log := w.config.Logger.With("endpoint", w.config.Endpoint, "rank", w.config.Rank)
 	if s.problem == "" {
 		log.Info("event source is whole again")

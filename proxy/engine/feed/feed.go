@@ -71,16 +71,16 @@ func (f *Feed) Resync() { f.inbox.put(item{kind: resyncMark}) }
 type worker struct {
 	*Feed
 	machine *machine
-	keeper  applier
+	applier applier
 	fetcher fetcher
 	last    time.Time
-	telling loggedStatus
+	logged  loggedStatus
 }
 
 func newWorker(ctx context.Context, f *Feed) *worker {
 	w := &worker{Feed: f}
 	w.machine = newMachine(&f.config, w, f.config.Now())
-	w.keeper = applier{sink: f.config.Sink, counts: &w.machine.counts}
+	w.applier = applier{sink: f.config.Sink, counts: &w.machine.counts}
 	w.fetcher = fetcher{ctx: ctx, config: &f.config, inbox: f.inbox}
 	return w
 }
@@ -151,11 +151,11 @@ func (w *worker) handle(i *item) {
 	case connectionDown:
 		m.disconnected(now, i.err)
 	case connectionFailed:
-		m.unreachable(i.err)
+		m.handleDialError(i.err)
 	case otherEngine:
 		m.handleOtherEngine()
 	case malformed:
-		m.malformed(i.err)
+		m.handleMalformed(i.err)
 	case lossMark:
 		m.handleDropped(now)
 	case voidMark:

@@ -34,7 +34,7 @@ type item struct {
 // maxSpareItems is the capacity, in items, that is kept after a burst.
 const maxSpareItems = 1024
 
-func (i *item) size() int { return len(i.batch.payload) + perBatch }
+func (i *item) size() int { return len(i.batch.payload) + batchOverheadBytes }
 
 // inbox queues the sockets' input for the worker. Beyond max bytes, live batches are dropped and
 // leave a lossMark, and a replay's reader blocks. One item always fits, however long it is.

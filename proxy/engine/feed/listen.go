@@ -57,9 +57,9 @@ func (l *listener) Message(c *zmtp.Conn, frames [][]byte) {
 func (l *listener) Disconnected(c *zmtp.Conn, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	spoke := l.isCurrent(c)
+	wasCurrent := l.isCurrent(c)
 	l.open = slices.DeleteFunc(l.open, func(o *zmtp.Conn) bool { return o == c })
-	if !spoke {
+	if !wasCurrent {
 		return
 	}
 	l.foreign.Store(0)

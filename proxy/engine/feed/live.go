@@ -47,7 +47,7 @@ func (m *machine) handleRewind(now time.Duration, b batch) {
 		// It may also be an old batch that came late: what it stored can be gone
 		// since, so it is not taken.
 		m.reset(ResetRestart)
-		m.begun, m.stale = true, m.canReplay()
+		m.begun, m.needsReplay = true, m.canReplay()
 		m.markApplied(b)
 		m.incomplete = m.problemRewind(b.seq)
 		return
@@ -61,7 +61,7 @@ func (m *machine) handleRewind(now time.Duration, b batch) {
 func (m *machine) handleGap(now time.Duration, b batch) {
 	m.counts.gaps++
 	if !m.mayReplay(now) {
-		m.stale = m.canReplay()
+		m.needsReplay = m.canReplay()
 		m.resetAtGap(b)
 		return
 	}
@@ -76,7 +76,7 @@ func (m *machine) handleDropped(now time.Duration) {
 	case m.mode == replaying:
 		m.pending.lossy = true
 	case m.mode == live && m.begun && !m.mayReplay(now):
-		m.stale = m.canReplay() // without one the next number tells
+		m.needsReplay = m.canReplay() // without one the next number tells
 	case m.mode == live && m.begun:
 		m.counts.gaps++
 		m.replay = replay{hiddenGap: true}
@@ -104,11 +104,11 @@ func (m *machine) startAt(b batch) {
 func (m *machine) applyBatch(b batch) {
 	m.markApplied(b)
 	m.counts.batches++
-	switch o, why := m.fx.apply(b.payload); o {
+	switch o, why := m.effects.apply(b.payload); o {
 	case cleared:
-		m.incomplete, m.stale = "", false
+		m.incomplete, m.needsReplay = "", false
 	case regrouped:
-		m.stale = m.canReplay()
+		m.needsReplay = m.canReplay()
 	case damaged:
 		m.counts.damaged++
 		m.reset(ResetDamaged)
@@ -117,7 +117,7 @@ func (m *machine) applyBatch(b batch) {
 }
 
 func (m *machine) markApplied(b batch) {
-	m.next, m.sum, m.summed = b.seq+1, b.sum, true
+	m.next, m.sum, m.hasSum = b.seq+1, b.sum, true
 }
 
 // bufferLive keeps a live batch until the replay is through.

@@ -16,17 +16,17 @@ const (
 )
 
 const (
-	downAfter     = 5 * time.Second        // Config.DownAfter, by default
-	silentAfter   = 30 * time.Second       // Config.SilentAfter, by default
-	stallAfter    = 3 * time.Second        // of a replay that says nothing, by default
-	longAfter     = 10 * time.Second       // a recovery that takes this long is reported
-	retryStep     = 500 * time.Millisecond // before the second try; twice that before the third
-	maxTries      = 3                      // failed replays in a row; also useless ones, first without pauses, then with
-	trustBelow    = 500                    // batches: the engine's socket drops messages once 1,000 are unread
-	maxAsks       = 128                    // of replays in one recovery, whatever they bring
-	minCoolDown   = time.Second            // no replay after one that was of no use
-	maxCoolDown   = 30 * time.Second
-	coolDownReset = time.Minute // this long after a cool-down, the next starts at minCoolDown
+	downAfter         = 5 * time.Second        // Config.DownAfter, by default
+	silentAfter       = 30 * time.Second       // Config.SilentAfter, by default
+	stallAfter        = 3 * time.Second        // of a replay that says nothing, by default
+	slowRecoveryAfter = 10 * time.Second       // a recovery that takes this long is reported
+	retryStep         = 500 * time.Millisecond // before the second try; twice that before the third
+	maxTries          = 3                      // failed replays in a row; also useless ones, first without pauses, then with
+	longReplayBatches = 500                    // batches: the engine's socket drops messages once 1,000 are unread
+	maxReplayRequests = 128                    // of replays in one recovery, whatever they bring
+	minCoolDown       = time.Second            // no replay after one that was of no use
+	maxCoolDown       = 30 * time.Second
+	coolDownReset     = time.Minute // this long after a cool-down, the next starts at minCoolDown
 )
 
 // outcome is what became of a batch that was applied.
@@ -67,9 +67,9 @@ func newBatch(seq uint64, payload []byte) batch {
 // machine decides which batches to apply, when to request a replay, and when to reset the source.
 // It has no goroutine and no clock: times are arguments.
 type machine struct {
-	config *Config
-	fx     effects
-	counts counts
+	config  *Config
+	effects effects
+	counts  counts
 
 	mode    mode
 	isLive  bool          // the last value passed to SetLive
@@ -81,27 +81,27 @@ type machine struct {
 	begun  bool
 	next   uint64
 	sum    uint64 // of the batch before next
-	summed bool
+	hasSum bool
 
 	// The live stream of this connection. It never goes back on its own.
 	lastLive    batch // without payload
 	hasLastLive bool
 	resumed     bool // without a replay socket: the first batch must be next
 
-	pending  pending
-	replay   replay
-	recovery recovery
-	trust    int // the end marker is not trusted after this many batches
+	pending    pending
+	replay     replay
+	recovery   recovery
+	longReplay int // the end marker is not trusted after this many batches
 
-	cool       time.Duration
-	coolUntil  time.Duration
-	stale      bool   // a replay would have helped and could not be had: tried again after coolUntil
-	incomplete string // why what is known is less than what the engine holds
-	silence    silenceDetector
+	coolDownFor time.Duration
+	coolUntil   time.Duration
+	needsReplay bool   // a replay would have helped and could not be had: tried again after coolUntil
+	incomplete  string // why what is known is less than what the engine holds
+	silence     silenceDetector
 }
 
 func newMachine(c *Config, fx effects, now time.Duration) *machine {
-	return &machine{config: c, fx: fx, downAt: now, trust: trustBelow, pending: pending{max: c.MaxPending}}
+	return &machine{config: c, effects: fx, downAt: now, longReplay: longReplayBatches, pending: pending{max: c.MaxPending}}
 }
 
 // canReplay reports whether there is a replay socket at all.
@@ -115,7 +115,7 @@ func (m *machine) mayReplay(now time.Duration) bool {
 // connected begins the stream of a new connection. The publisher may be another process: with a
 // replay socket the last batch is compared, without one the first batch must follow the last.
 func (m *machine) connected(now time.Duration) {
-	m.fx.cancelReplay()
+	m.effects.cancelReplay()
 	m.hasLastLive, m.dropped, m.downErr = false, false, nil
 	m.pending.clear()
 	m.silence.clear()
@@ -125,7 +125,7 @@ func (m *machine) connected(now time.Duration) {
 		return
 	}
 	m.replay = replay{}
-	if m.begun && m.summed {
+	if m.begun && m.hasSum {
 		m.requestReplay(now, m.next-1, verify)
 	} else {
 		m.begun = false
@@ -138,7 +138,7 @@ func (m *machine) handleOtherEngine() {
 	if m.begun {
 		m.reset(ResetRestart)
 	}
-	m.begun, m.summed, m.incomplete = false, false, ""
+	m.begun, m.hasSum, m.incomplete = false, false, ""
 }
 
 // disconnected keeps the blocks for DownAfter, since a connection can break without a restart.
@@ -146,23 +146,23 @@ func (m *machine) disconnected(now time.Duration, err error) {
 	if m.mode == connecting {
 		return
 	}
-	m.fx.cancelReplay()
+	m.effects.cancelReplay()
 	m.mode, m.downAt, m.downErr = connecting, now, err
 	m.replay.active = false
 	m.pending.clear()
 	m.silence.clear()
 }
 
-// unreachable records a failed connection attempt.
-func (m *machine) unreachable(err error) {
+// handleDialError records a failed connection attempt.
+func (m *machine) handleDialError(err error) {
 	if m.mode == connecting {
 		m.downErr = err
 	}
 }
 
-// malformed records a message without a sequence number. If it was a batch, the next one will show
+// handleMalformed records a message without a sequence number. If it was a batch, the next one will show
 // a gap.
-func (m *machine) malformed(err error) {
+func (m *machine) handleMalformed(err error) {
 	m.counts.damaged++
 	m.incomplete = fmt.Sprintf("%v: does %s belong to another program?", err, m.config.Endpoint)
 }
@@ -182,7 +182,7 @@ func (m *machine) tick(now time.Duration) {
 		if now >= m.replay.retryAt {
 			m.requestMissing(now)
 		}
-	case m.stale && now >= m.coolUntil:
+	case m.needsReplay && now >= m.coolUntil:
 		m.replay = replay{err: m.replay.err, failedInARow: m.replay.failedInARow}
 		m.requestReplay(now, 0, fresh)
 	}
@@ -209,11 +209,11 @@ func (m *machine) deadline() time.Duration {
 		at(m.replay.progress + m.config.stallAfter)
 	case m.mode == replaying:
 		at(m.replay.retryAt)
-	case m.stale:
+	case m.needsReplay:
 		at(m.coolUntil)
 	}
-	if m.mode == replaying && m.recovery.took < longAfter {
-		at(m.recovery.since + longAfter)
+	if m.mode == replaying && m.recovery.took < slowRecoveryAfter {
+		at(m.recovery.since + slowRecoveryAfter)
 	}
 	return d
 }
@@ -223,7 +223,7 @@ func (m *machine) deadline() time.Duration {
 func (m *machine) void() { m.reset(ResetVoid) }
 
 // resync schedules a full replay for when the cool-down is over.
-func (m *machine) resync() { m.stale = m.canReplay() }
+func (m *machine) resync() { m.needsReplay = m.canReplay() }
 
 func (m *machine) dropAll() {
 	m.dropped = true
@@ -231,18 +231,18 @@ func (m *machine) dropAll() {
 	if m.begun {
 		m.reset(ResetDown)
 	}
-	m.begun, m.summed, m.stale, m.incomplete = false, false, false, ""
+	m.begun, m.hasSum, m.needsReplay, m.incomplete = false, false, false, ""
 }
 
 func (m *machine) reset(why Reason) {
 	m.counts.resets[why]++
-	m.fx.reset(why)
+	m.effects.reset(why)
 }
 
 func (m *machine) setLive(live bool) {
 	if m.isLive != live {
 		m.isLive = live
-		m.fx.setLive(live)
+		m.effects.setLive(live)
 	}
 }
 
@@ -254,8 +254,8 @@ func (m *machine) goLive() {
 // coolDown is called after a replay that did not help: the next one waits.
 func (m *machine) coolDown(now time.Duration) {
 	if now-m.coolUntil > coolDownReset {
-		m.cool = 0
+		m.coolDownFor = 0
 	}
-	m.cool = min(max(2*m.cool, minCoolDown), maxCoolDown)
-	m.coolUntil = now + m.cool
+	m.coolDownFor = min(max(2*m.coolDownFor, minCoolDown), maxCoolDown)
+	m.coolUntil = now + m.coolDownFor
 }

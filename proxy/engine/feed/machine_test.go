@@ -359,8 +359,8 @@ func TestNumbersThatFallAgainAndAgainAreNotReplayedEachTime(t *testing.T) {
 func TestAReplayThatComesAfterAllBeginsAnew(t *testing.T) {
 	s := newScript(t, true)
 	s.play("up 4 fail +500ms fail +1s fail 5")
-	if !s.m.stale || s.m.mode != live {
-		t.Fatalf("mode %d, stale %t, want live and stale", s.m.mode, s.m.stale)
+	if !s.m.needsReplay || s.m.mode != live {
+		t.Fatalf("mode %d, stale %t, want live and stale", s.m.mode, s.m.needsReplay)
 	}
 	s.did = nil
 	s.play("+1s r2 6 r3 r4 r5 end 7")
@@ -388,8 +388,8 @@ func TestAReplayOfOneBatchATimeEnds(t *testing.T) {
 		s.word(fmt.Sprint("r", seq))
 		s.word(fmt.Sprint("r", seq+5))
 	}
-	if s.m.counts.replays > maxAsks+1 {
-		t.Errorf("%d replays, want at most %d", s.m.counts.replays, maxAsks+1)
+	if s.m.counts.replays > maxReplayRequests+1 {
+		t.Errorf("%d replays, want at most %d", s.m.counts.replays, maxReplayRequests+1)
 	}
 }
 
@@ -434,8 +434,8 @@ func TestALossThatNoBatchShowsIsAResetWhereAnswersAreUseless(t *testing.T) {
 	for range 2 * maxTries {
 		s.play("+2s r1 lost end")
 	}
-	if got := strings.Join(s.did, " "); got != "ask:2 ask:2 ask:2 ask:2 ask:2 ask:2 reset:gap" || !s.m.stale {
-		t.Errorf("did %s, stale %t, want a reset and another replay later", got, s.m.stale)
+	if got := strings.Join(s.did, " "); got != "ask:2 ask:2 ask:2 ask:2 ask:2 ask:2 reset:gap" || !s.m.needsReplay {
+		t.Errorf("did %s, stale %t, want a reset and another replay later", got, s.m.needsReplay)
 	}
 }
 
@@ -444,7 +444,7 @@ func TestAReplayThatGoesOnIsAProblemAfterTenSeconds(t *testing.T) {
 	s.play("up")
 	for seq := range 24 {
 		s.word(fmt.Sprint("r", seq))
-		if p := s.m.problem(); (p != "") != (s.now >= longAfter) {
+		if p := s.m.problem(); (p != "") != (s.now >= slowRecoveryAfter) {
 			t.Fatalf("after %s: problem %q", s.now, p)
 		}
 		s.play("+500ms")
@@ -461,7 +461,7 @@ func TestAReplayThatGoesOnIsAProblemAfterTenSeconds(t *testing.T) {
 func TestTheEndOfALongReplayIsConfirmed(t *testing.T) {
 	s := newScript(t, true)
 	s.play("up")
-	for seq := range trustBelow {
+	for seq := range longReplayBatches {
 		s.word(fmt.Sprint("r", seq))
 	}
 	s.did = nil
@@ -526,7 +526,7 @@ func TestRequestsWithoutEventsAreNoticed(t *testing.T) {
 func TestAMessageWithoutANumberIsAProblem(t *testing.T) {
 	s := newScript(t, false)
 	s.play("up 0")
-	s.m.malformed(errors.New("a message of 1 frames came"))
+	s.m.handleMalformed(errors.New("a message of 1 frames came"))
 	if s.m.counts.damaged != 1 || !strings.Contains(s.m.problem(), "1 frames came: does tcp://engine:5557 belong") {
 		t.Errorf("damaged %d, problem %q", s.m.counts.damaged, s.m.problem())
 	}

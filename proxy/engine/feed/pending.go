@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// perBatch is what a batch costs beside its payload.
-const perBatch = 128
+// batchOverheadBytes is what a batch costs beside its payload.
+const batchOverheadBytes = 128
 
 // pending are live batches that wait for a replay, by number, each once.
 type pending struct {
@@ -20,7 +20,7 @@ type pending struct {
 // add keeps b unless it is a duplicate. At the bound it first drops the batches below floor, and
 // refuses b if that is not enough.
 func (p *pending) add(b batch, floor uint64) bool {
-	cost := len(b.payload) + perBatch
+	cost := len(b.payload) + batchOverheadBytes
 	if p.bytes+cost > p.max {
 		p.dropBelow(floor)
 	}
@@ -64,7 +64,7 @@ func (p *pending) pop() batch {
 	b := p.batch[0]
 	p.batch[0] = batch{}
 	p.batch = p.batch[1:]
-	p.bytes -= len(b.payload) + perBatch
+	p.bytes -= len(b.payload) + batchOverheadBytes
 	return b
 }
 

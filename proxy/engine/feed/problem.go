@@ -14,10 +14,10 @@ func (m *machine) problem() string {
 		return fmt.Sprintf("requests flow and no event came at %s for %s: the engine publishes nothing there; "+
 			"is prefix caching on, enable_kv_cache_events true and publisher zmq in --kv-events-config, and topic the same as here (%q)?",
 			m.config.Endpoint, m.config.SilentAfter, m.config.Topic)
-	case m.stale && m.replay.err != nil:
+	case m.needsReplay && m.replay.err != nil:
 		return fmt.Sprintf("the replay socket %s failed %d times in a row (%v), so blocks stored before are unknown: "+
 			"is it the engine's replay_endpoint, and may this host connect to it?", m.config.Replay, m.replay.failedInARow, m.replay.err)
-	case m.mode == replaying && m.recovery.took >= longAfter:
+	case m.mode == replaying && m.recovery.took >= slowRecoveryAfter:
 		return m.problemLong()
 	}
 	return m.incomplete

@@ -49,7 +49,7 @@ type replay struct {
 	retryAt      time.Duration
 	tries        int // failed in a row
 	useless      int // in a row brought nothing in order
-	asks         int // in this recovery
+	requests     int // in this recovery
 	err          error
 	failedInARow int // attempts before it was given up
 }
@@ -60,12 +60,12 @@ func (m *machine) requestReplay(now time.Duration, from uint64, p purpose) {
 	r := &m.replay
 	*r = replay{
 		active: true, id: m.counts.replays, purpose: p, progress: now,
-		hiddenGap: r.hiddenGap, before: m.pending.end(), tries: r.tries, useless: r.useless, asks: r.asks + 1, err: r.err, failedInARow: r.failedInARow,
+		hiddenGap: r.hiddenGap, before: m.pending.end(), tries: r.tries, useless: r.useless, requests: r.requests + 1, err: r.err, failedInARow: r.failedInARow,
 	}
 	if m.mode != replaying {
 		m.mode, m.recovery = replaying, recovery{since: now}
 	}
-	m.fx.startReplay(r.id, from)
+	m.effects.startReplay(r.id, from)
 }
 
 // continueReplay requests the batches that a replay did not deliver. A replay without any batch in
@@ -83,7 +83,7 @@ func (m *machine) continueReplay(now time.Duration) {
 	case pauses < 0:
 		m.requestMissing(now)
 	case pauses < maxTries:
-		m.fx.cancelReplay()
+		m.effects.cancelReplay()
 		r.active = false
 		r.retryAt = now + retryStep<<pauses
 	default:
@@ -95,7 +95,7 @@ func (m *machine) continueReplay(now time.Duration) {
 func (m *machine) requestMissing(now time.Duration) {
 	r := &m.replay
 	switch {
-	case r.asks >= maxAsks:
+	case r.requests >= maxReplayRequests:
 		m.giveUp(now)
 	case r.purpose == verify && !r.answered:
 		m.requestReplay(now, m.next-1, verify)
@@ -111,7 +111,7 @@ func (m *machine) requestMissing(now time.Duration) {
 func (m *machine) startOver(now time.Duration, why Reason) {
 	m.setLive(false)
 	m.reset(why)
-	m.begun, m.summed, m.incomplete = false, false, ""
+	m.begun, m.hasSum, m.incomplete = false, false, ""
 	m.replay = replay{}
 	m.requestReplay(now, 0, fresh)
 }
@@ -167,7 +167,7 @@ func (m *machine) beginFullReplay(b batch) {
 	if m.begun {
 		m.reset(ResetResync)
 	}
-	m.begun, m.next, m.stale = true, b.seq, false
+	m.begun, m.next, m.needsReplay = true, b.seq, false
 	m.incomplete = m.problemLateStart(b.seq)
 }
 
@@ -191,13 +191,13 @@ func (m *machine) handleReplayEnd(now time.Duration, id uint64) {
 		m.startOver(now, ResetRestart) // it has published less than we applied
 		return
 	case r.purpose == fresh && !r.answered:
-		m.stale = false // there is nothing that would help
+		m.needsReplay = false // there is nothing that would help
 		if !m.begun {
 			// The engine had published nothing at the time of the request. The buffered live
 			// batches may start later than 0.
-			m.begun, m.next, m.summed, m.incomplete = true, 0, false, ""
+			m.begun, m.next, m.hasSum, m.incomplete = true, 0, false, ""
 		}
-	case r.batches >= m.trust:
+	case r.batches >= m.longReplay:
 		m.continueReplay(now)
 		return
 	}
@@ -240,7 +240,7 @@ func (m *machine) handleReplayError(now time.Duration, id uint64, err error) {
 	if !r.active || r.id != id {
 		return
 	}
-	m.fx.cancelReplay()
+	m.effects.cancelReplay()
 	r.active, r.err = false, err
 	r.tries++
 	if r.tries >= maxTries {
@@ -253,11 +253,11 @@ func (m *machine) handleReplayError(now time.Duration, id uint64, err error) {
 // giveUp goes live without the replay. It resets the source unless that is provably complete, and
 // schedules a full replay for after the cool-down.
 func (m *machine) giveUp(now time.Duration) {
-	m.fx.cancelReplay()
+	m.effects.cancelReplay()
 	m.replay.active = false
 	m.replay.failedInARow = max(m.replay.tries, m.replay.useless)
 	m.coolDown(now)
-	m.stale = true
+	m.needsReplay = true
 	unsure := m.replay.hiddenGap || m.pending.lossy || !m.hasLastLive
 	m.pending.lossy = false
 	switch {

@@ -89,7 +89,7 @@ func newWorld(t *rapid.T) *world {
 	}
 	c.setDefaults()
 	w.m = newMachine(c, w, 0)
-	w.m.trust = 1 // the channel loses pieces of any replay
+	w.m.longReplay = 1 // the channel loses pieces of any replay
 	w.ahead, w.since = true, math.MaxUint64
 	return w
 }
@@ -307,8 +307,8 @@ func (w *world) calm(silent bool) {
 
 func (w *world) check() {
 	t, held := w.t, w.engine.held
-	if w.m.mode != live || !w.isLive || w.m.stale {
-		t.Fatalf("after calm: mode %d, live %t, stale %t, want live and not stale", w.m.mode, w.isLive, w.m.stale)
+	if w.m.mode != live || !w.isLive || w.m.needsReplay {
+		t.Fatalf("after calm: mode %d, live %t, stale %t, want live and not stale", w.m.mode, w.isLive, w.m.needsReplay)
 	}
 	if w.m.next != w.engine.next {
 		t.Fatalf("batch %d comes next, want %d", w.m.next, w.engine.next)

@@ -30,7 +30,7 @@ func (m *machine) state() string {
 		return "connecting"
 	case m.mode == replaying:
 		return "replaying"
-	case m.stale:
+	case m.needsReplay:
 		return "degraded"
 	}
 	return "live"

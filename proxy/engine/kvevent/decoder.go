@@ -22,11 +22,11 @@ type Decoder struct {
 	number int // of the event that is being read, from 0
 }
 
-// leastEvent is the size in bytes of the smallest event, an empty removal.
-const leastEvent = 15
+// minEventBytes is the size in bytes of the smallest event, an empty removal.
+const minEventBytes = 15
 
-// marks are where an event's part of the decoder's slices begins.
-type marks struct{ hashes, tokens, extras, counts int }
+// offsets are where an event's part of the decoder's slices begins.
+type offsets struct{ hashes, tokens, extras, counts int }
 
 // Decode reads one payload. The batch is valid until the next call. An error means
 // that there is no batch, and so no event can be read.
@@ -62,7 +62,7 @@ func (d *Decoder) reset() {
 
 // events reads n events; false if the end of one could not be found.
 func (d *Decoder) events(b []byte, n int) (rest []byte, ok bool) {
-	d.batch.Events = slices.Grow(d.batch.Events, min(n, MaxEvents, len(b)/leastEvent))
+	d.batch.Events = slices.Grow(d.batch.Events, min(n, MaxEvents, len(b)/minEventBytes))
 	for d.number = 0; d.number < n; d.number++ {
 		if d.number == MaxEvents {
 			d.countDamaged(n-d.number, "is beyond the most that a batch may have")
@@ -79,7 +79,7 @@ func (d *Decoder) events(b []byte, n int) (rest []byte, ok bool) {
 // decodeEvent reads one event and adds it to the batch. A broken event may leave unused entries in
 // the slices.
 func (d *Decoder) decodeEvent(b []byte) (rest []byte, ok bool) {
-	before := marks{len(d.hashes), len(d.tokens), len(d.extras), len(d.counts)}
+	before := offsets{len(d.hashes), len(d.tokens), len(d.extras), len(d.counts)}
 	d.event = event{group: -1}
 	rest, ok = d.read(b)
 	if !ok {

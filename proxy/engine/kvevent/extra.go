@@ -17,7 +17,7 @@ const (
 )
 
 // add appends the decoded event to the batch. It returns false if its fields are inconsistent.
-func (d *Decoder) add(from marks) bool {
+func (d *Decoder) add(from offsets) bool {
 	e := &d.event
 	hashes := d.hashes[from.hashes:len(d.hashes):len(d.hashes)]
 	out := Event{Kind: e.kind, Tier: e.tier, Group: e.group, SpecKind: e.specKind, Remote: e.remote}
@@ -37,7 +37,7 @@ func (d *Decoder) add(from marks) bool {
 			return false
 		}
 		if e.lora == "" && e.loraID != 0 {
-			e.lora = d.adapter(e.loraID)
+			e.lora = d.adapterName(e.loraID)
 		}
 		out.Stored = kvindex.Stored{
 			Hashes: hashes, Parent: e.parent, HasParent: e.hasParent, BlockSize: e.blockSize, Tier: e.tier, LoRA: e.lora,
@@ -125,9 +125,9 @@ func (d *Decoder) isAdapter(s []byte, first bool) bool {
 	return e.lora != "" && e.lora == string(s)
 }
 
-// adapter makes up a name for an adapter that is known only by the engine's number. No request
+// adapterName makes up a name for an adapter that is known only by the engine's number. No request
 // names it, so its blocks are not taken for the base model's.
-func (d *Decoder) adapter(id int) string {
+func (d *Decoder) adapterName(id int) string {
 	var name [32]byte
 	return d.names.intern(strconv.AppendInt(append(name[:0], "\x00lora_id "...), int64(id), 10))
 }
@@ -149,7 +149,7 @@ func mixKey(digest uint64, b []byte) (_ uint64, rest []byte, ok bool) {
 	}
 	if msgp.NextType(b) == msgp.BinType {
 		embeds, rest, err := msgp.ReadBytesZC(b)
-		return kvindex.MixExtra(digest, embedsID, int64(endOf(embeds))), rest, err == nil
+		return kvindex.MixExtra(digest, embedsID, int64(last8Bytes(embeds))), rest, err == nil
 	}
 	if n, member, isList := arrayHead(b); isList && n >= 2 && msgp.NextType(member) == msgp.StrType {
 		if id, at, isText := text(member); isText {

@@ -4,13 +4,13 @@ import (
 	"kvca/state/kvindex"
 )
 
-// spare is how many elements a scratch slice may always keep.
-const spare = 64 << 10
+// maxSpareElements is how many elements a scratch slice may always keep.
+const maxSpareElements = 64 << 10
 
 // reuse empties a scratch slice. One that is far larger than what the last batch
 // used of it is given up: it has served a batch of unusual size.
 func reuse[T any](s []T) []T {
-	if cap(s) > spare && len(s) < cap(s)/16 {
+	if cap(s) > maxSpareElements && len(s) < cap(s)/16 {
 		return nil
 	}
 	return s[:0]

@@ -104,12 +104,12 @@ func hash(b []byte) (h uint64, rest []byte, ok bool) {
 	if err != nil || len(digest) == 0 {
 		return 0, b, false
 	}
-	return endOf(digest), rest, true
+	return last8Bytes(digest), rest, true
 }
 
-// endOf is the last 8 bytes of a digest as a big endian number, or all of a
+// last8Bytes is the last 8 bytes of a digest as a big endian number, or all of a
 // shorter one.
-func endOf(digest []byte) uint64 {
+func last8Bytes(digest []byte) uint64 {
 	var h uint64
 	for _, c := range digest[max(0, len(digest)-8):] {
 		h = h<<8 | uint64(c)

@@ -40,21 +40,21 @@ func Open(dir string) (*Model, error) {
 	if boolean(config, "add_bos_token") && len(tokens.Special()) == 0 {
 		m.noText = errors.New("tokenizer_config.json wants a token before the text that tokenizer.json doesn't add: versions of engines differ")
 	}
-	if m.noChat = ownRenderer(dir); m.noChat == nil {
+	if m.noChat = checkUsesTemplate(dir); m.noChat == nil {
 		m.noChat = m.readTemplates(dir, config)
 	}
 	return m, nil
 }
 
-// rendersItself are the kinds of models that vLLM has renderers in code for.
-var rendersItself = []string{"gpt_oss", "deepseek_v32", "deepseek_v4", "kimi_k3"}
+// modelsWithoutTemplate are the kinds of models that vLLM has renderers in code for.
+var modelsWithoutTemplate = []string{"gpt_oss", "deepseek_v32", "deepseek_v4", "kimi_k3"}
 
-func ownRenderer(dir string) error {
+func checkUsesTemplate(dir string) error {
 	config, err := readConfig(dir, "config.json")
 	if err != nil {
 		return err
 	}
-	if kind, _ := config.Get("model_type"); slices.Contains(rendersItself, text(kind)) {
+	if kind, _ := config.Get("model_type"); slices.Contains(modelsWithoutTemplate, text(kind)) {
 		return fmt.Errorf("engines don't use the chat template of a %s model", kind)
 	}
 	return nil

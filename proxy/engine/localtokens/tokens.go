@@ -47,12 +47,12 @@ func (m *Model) chatTokens(request *jinja.Dict) ([]uint32, error) {
 	return m.encode(request, prompt, false)
 }
 
-// ownPrompt are members of a completion request that change its prompt in ways that
+// unsupportedFields are members of a completion request that change its prompt in ways that
 // only the engine knows.
-var ownPrompt = []string{"prompt_embeds", "truncate_prompt_tokens", "truncation_side"}
+var unsupportedFields = []string{"prompt_embeds", "truncate_prompt_tokens", "truncation_side"}
 
 func (m *Model) completionTokens(request *jinja.Dict) ([]uint32, error) {
-	for _, name := range ownPrompt {
+	for _, name := range unsupportedFields {
 		if v, _ := request.Get(name); v != nil {
 			return nil, fmt.Errorf("%w: the request has %s", ErrUnsupported, name)
 		}
@@ -68,11 +68,11 @@ func (m *Model) completionTokens(request *jinja.Dict) ([]uint32, error) {
 	list, ok := prompt.(*jinja.List)
 	if ok && len(list.Items) > 0 {
 		if _, number := list.Items[0].(int64); number {
-			return m.given(list)
+			return m.parseIDs(list)
 		}
 		prompt = list.Items[0]
 		if ids, ok := prompt.(*jinja.List); ok {
-			return m.given(ids)
+			return m.parseIDs(ids)
 		}
 	}
 	s, ok := prompt.(string)
@@ -102,8 +102,8 @@ func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool) ([]uint32
 	return ids, nil
 }
 
-// given converts a prompt that is a list of token ids.
-func (m *Model) given(list *jinja.List) ([]uint32, error) {
+// parseIDs converts a prompt that is a list of token ids.
+func (m *Model) parseIDs(list *jinja.List) ([]uint32, error) {
 	ids := make([]uint32, len(list.Items))
 	for i, v := range list.Items {
 		id, ok := v.(int64)

@@ -78,7 +78,7 @@ func arguments(function *jinja.Dict) (*jinja.Dict, error) {
 		return &jinja.Dict{}, nil
 	}
 	parsed, err := jinja.ReadJSON([]byte(text))
-	if err != nil && looser(text) {
+	if err != nil && pythonMayAccept(text) {
 		return nil, fmt.Errorf("%w: arguments that only some parsers read", ErrUnsupported)
 	}
 	if d, ok := parsed.(*jinja.Dict); ok && err == nil {
@@ -87,9 +87,9 @@ func arguments(function *jinja.Dict) (*jinja.Dict, error) {
 	return &jinja.Dict{}, nil
 }
 
-// looser reports whether Python might accept text that ReadJSON refused: non-finite numbers, lone
+// pythonMayAccept reports whether Python might accept text that ReadJSON refused: non-finite numbers, lone
 // surrogates, or deeper nesting.
-func looser(text string) bool {
+func pythonMayAccept(text string) bool {
 	return strings.Contains(text, "NaN") || strings.Contains(text, "Infinity") ||
 		strings.Contains(text, `\u`) || strings.Count(text, "[")+strings.Count(text, "{") > jinja.MaxDepth
 }

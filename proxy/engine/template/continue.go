@@ -12,8 +12,8 @@ import (
 // is cut off. It is the engines' own, so that a message which has it renders alike.
 const continueTag = "CONTINUE_FINAL_MESSAGE_TAG "
 
-// continued renders, up to the end of the final message if that is to be continued.
-func (t *Template) continued(messages *jinja.List, vars map[string]jinja.Value) (string, error) {
+// renderMessages renders, up to the end of the final message if that is to be continued.
+func (t *Template) renderMessages(messages *jinja.List, vars map[string]jinja.Value) (string, error) {
 	vars["messages"] = messages
 	how := vars["continue_final_message"]
 	delete(vars, "continue_final_message") // engines don't pass it on
@@ -24,7 +24,7 @@ func (t *Template) continued(messages *jinja.List, vars map[string]jinja.Value) 
 	if !named {
 		name = "content"
 	}
-	final, err := t.mark(messages, name)
+	final, err := t.tagFinalMessage(messages, name)
 	if err != nil {
 		return "", err
 	}
@@ -43,8 +43,8 @@ func (t *Template) continued(messages *jinja.List, vars map[string]jinja.Value) 
 	return strings.TrimSpace("x" + out[:at])[1:], nil // space before the tag was trimmed
 }
 
-// mark appends the tag to the final message and returns the original text.
-func (t *Template) mark(messages *jinja.List, name string) (string, error) {
+// tagFinalMessage appends the tag to the final message and returns the original text.
+func (t *Template) tagFinalMessage(messages *jinja.List, name string) (string, error) {
 	if len(messages.Items) == 0 {
 		return "", errors.New("continue_final_message: no message")
 	}

@@ -29,7 +29,7 @@ func (t *Template) conversation(request *jinja.Dict) (*jinja.List, error) {
 		out.Items = append(out.Items, seen)
 	}
 	if developer && !t.developer {
-		return oneSystem(out), nil
+		return mergeSystemMessages(out), nil
 	}
 	return out, nil
 }
@@ -49,7 +49,7 @@ func (t *Template) message(m *jinja.Dict) (*jinja.Dict, error) {
 	out.Set("content", content)
 	switch role {
 	case "assistant":
-		if err := assistant(out, m); err != nil {
+		if err := copyAssistantFields(out, m); err != nil {
 			return nil, err
 		}
 	case "tool":
@@ -88,8 +88,8 @@ func developerTools(m *jinja.Dict) jinja.Value {
 	return out
 }
 
-// assistant sets what only messages of assistants have.
-func assistant(out, m *jinja.Dict) error {
+// copyAssistantFields sets what only messages of assistants have.
+func copyAssistantFields(out, m *jinja.Dict) error {
 	calls, err := toolCalls(m)
 	if err != nil {
 		return err
@@ -108,9 +108,9 @@ func assistant(out, m *jinja.Dict) error {
 	return nil
 }
 
-// oneSystem turns developer messages into system messages. If any system message is then not the
+// mergeSystemMessages turns developer messages into system messages. If any system message is then not the
 // first message, it merges them all into one at the start.
-func oneSystem(messages *jinja.List) *jinja.List {
+func mergeSystemMessages(messages *jinja.List) *jinja.List {
 	var texts []string
 	systems, rest := jinja.NewList(), jinja.NewList()
 	late := false

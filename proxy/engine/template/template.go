@@ -42,7 +42,7 @@ func Compile(source string, special map[string]string) (*Template, error) {
 
 // RenderRequest renders a parsed chat request, and does not change it.
 func (t *Template) RenderRequest(request *jinja.Dict) (string, error) {
-	if err := supported(request); err != nil {
+	if err := checkSupported(request); err != nil {
 		return "", err
 	}
 	vars, err := variables(request)
@@ -61,7 +61,7 @@ func (t *Template) RenderRequest(request *jinja.Dict) (string, error) {
 			vars[name] = token
 		}
 	}
-	return t.continued(messages, vars)
+	return t.renderMessages(messages, vars)
 }
 
 // unsupported are members that change the prompt in ways that only the engine knows.
@@ -69,7 +69,7 @@ var unsupported = []string{
 	"chat_template", "truncate_prompt_tokens", "truncation_side", "mm_processor_kwargs", "media_io_kwargs",
 }
 
-func supported(request *jinja.Dict) error {
+func checkSupported(request *jinja.Dict) error {
 	for _, name := range unsupported {
 		if v, _ := request.Get(name); v != nil {
 			return fmt.Errorf("%w: the request has %s", ErrUnsupported, name)

@@ -7,8 +7,8 @@ import (
 	"kvca/proxy/engine/template/jinja"
 )
 
-// taken are the arguments that the engine passes itself, so a client can't set them.
-var taken = []string{
+// reservedArguments are the arguments that the engine passes itself, so a client can't set them.
+var reservedArguments = []string{
 	"chat_template", "tokenize", "messages", "conversation", "tools", "padding", "truncation",
 	"max_length", "return_tensors", "return_dict", "return_assistant_tokens_mask", "tokenizer_kwargs",
 }
@@ -23,7 +23,7 @@ func variables(request *jinja.Dict) (map[string]jinja.Value, error) {
 	if ok {
 		for i := range kwargs.Len() {
 			name, v := kwargs.At(i)
-			if slices.Contains(taken, name) {
+			if slices.Contains(reservedArguments, name) {
 				return nil, fmt.Errorf("%w: chat_template_kwargs has %s", ErrUnsupported, name)
 			}
 			vars[name] = v

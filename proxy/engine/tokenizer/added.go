@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// added is an added token, as its file describes it.
-type added struct {
+// addedToken is an added token, as its file describes it.
+type addedToken struct {
 	ID         uint32 `json:"id"`
 	Content    string `json:"content"`
 	SingleWord bool   `json:"single_word"`
@@ -21,19 +21,19 @@ type added struct {
 type matcher struct {
 	first [256]bool
 	edges map[uint32]uint32
-	ends  map[uint32]added
+	ends  map[uint32]addedToken
 }
 
 // maxNodes keeps a node and a byte within the 32 bits of an edge's key.
 const maxNodes = 1 << 24
 
 // add makes the matcher know a token; false: there are too many.
-func (m *matcher) add(token added) bool {
+func (m *matcher) add(token addedToken) bool {
 	if token.Content == "" {
 		return true
 	}
 	if m.edges == nil {
-		m.edges, m.ends = map[uint32]uint32{}, map[uint32]added{}
+		m.edges, m.ends = map[uint32]uint32{}, map[uint32]addedToken{}
 	}
 	m.first[token.Content[0]] = true
 	var node uint32
@@ -54,7 +54,7 @@ func (m *matcher) add(token added) bool {
 }
 
 // longest is the longest token that text[at:] begins with.
-func (m *matcher) longest(text string, at int) (found added, ok bool) {
+func (m *matcher) longest(text string, at int) (found addedToken, ok bool) {
 	var node uint32
 	for i := at; i < len(text); i++ {
 		next, more := m.edges[node<<8|uint32(text[i])]

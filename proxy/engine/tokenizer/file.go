@@ -11,7 +11,7 @@ import (
 
 // file is a tokenizer.json, as far as encoding needs it.
 type file struct {
-	AddedTokens   []added        `json:"added_tokens"`
+	AddedTokens   []addedToken   `json:"added_tokens"`
 	Normalizer    jsontext.Value `json:"normalizer"`
 	PreTokenizer  jsontext.Value `json:"pre_tokenizer"`
 	PostProcessor jsontext.Value `json:"post_processor"`
@@ -77,7 +77,7 @@ func Read(data []byte) (*Tokenizer, error) {
 	if err := f.Model.supported(); err != nil {
 		return nil, err
 	}
-	t := &Tokenizer{pieces: newPieces(maxRemembered)}
+	t := &Tokenizer{pieces: newPieceCache(maxCacheBytes)}
 	if err := t.readModel(&f.Model); err != nil {
 		return nil, err
 	}
@@ -91,7 +91,7 @@ func Read(data []byte) (*Tokenizer, error) {
 	if err := t.readSteps(f.PreTokenizer); err != nil {
 		return nil, err
 	}
-	if err := t.readFrame(f.PostProcessor); err != nil {
+	if err := t.readPostProcessor(f.PostProcessor); err != nil {
 		return nil, err
 	}
 	return t, nil
@@ -132,7 +132,7 @@ func (t *Tokenizer) readModel(m *model) error {
 }
 
 // readAdded sorts the added tokens by when they are looked for.
-func (t *Tokenizer) readAdded(tokens []added) error {
+func (t *Tokenizer) readAdded(tokens []addedToken) error {
 	for _, a := range tokens {
 		if a.ID >= maxToken {
 			return fmt.Errorf("added token %q has the id %d: too large", a.Content, a.ID)

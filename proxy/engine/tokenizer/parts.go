@@ -162,8 +162,8 @@ func (p *part) split() (step, error) {
 	return nil, fmt.Errorf("split without a pattern: want Regex or String")
 }
 
-// readFrame reads what the post-processors put around a text.
-func (t *Tokenizer) readFrame(v jsontext.Value) error {
+// readPostProcessor reads what the post-processors put around a text.
+func (t *Tokenizer) readPostProcessor(v jsontext.Value) error {
 	parts, err := flatten("post_processor", v, 0)
 	if err != nil {
 		return err

@@ -18,7 +18,7 @@ type Tokenizer struct {
 	normalize  func(string) string
 	steps      []step
 	bpe        *bpe
-	pieces     *pieces
+	pieces     *pieceCache
 	before     []uint32 // what a template puts around a text that stands alone
 	after      []uint32
 	size       int

@@ -215,7 +215,7 @@ func FuzzRead(f *testing.F) {
 
 func benchmarkAppend(b *testing.B, model, text string) {
 	tok := loaded(b, model)
-	tok.pieces = newPieces(0)
+	tok.pieces = newPieceCache(0)
 	b.SetBytes(int64(len(text)))
 	b.ReportAllocs()
 	var ids []uint32

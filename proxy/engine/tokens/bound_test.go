@@ -91,7 +91,7 @@ func TestCallsThatKeepFailingAreToldUntilOneWorks(t *testing.T) {
 	want(t, s, chat(1, e), FromRender, hiIDs)
 	broken = true
 	for i := range 5 {
-		if r := render(); (r.Problem != "") != (i > fewFailures) {
+		if r := render(); (r.Problem != "") != (i > toleratedFailures) {
 			t.Errorf("after %d failures: %+v", i, r)
 		}
 		wantFailure(t, s, chat(uint64(2+i), e), EngineError)

@@ -129,7 +129,7 @@ func (s *Service) awaitFlight(ctx context.Context, f *flight, budget time.Durati
 
 // leaveFlight takes a waiter off a flight and reports whether the flight is done after all. One
 // without waiters goes on if it is worth it: its tokens serve the next turn.
-func (s *Service) leaveFlight(f *flight, worth bool) (done bool) {
+func (s *Service) leaveFlight(f *flight, keepRunning bool) (done bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	select {
@@ -140,7 +140,7 @@ func (s *Service) leaveFlight(f *flight, worth bool) (done bool) {
 	f.waiters--
 	switch {
 	case f.waiters > 0 || f.background:
-	case worth && f.key != 0 && s.background < s.cfg.MaxBackground:
+	case keepRunning && f.key != 0 && s.background < s.cfg.MaxBackground:
 		f.background = true
 		s.background++
 	default:

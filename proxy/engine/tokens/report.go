@@ -55,12 +55,12 @@ func (s *Service) report(name string, now time.Time) Report {
 	return r
 }
 
-// fewFailures is how many failures in a row go unreported, since the requests may be at fault.
-const fewFailures = 2
+// toleratedFailures is how many failures in a row go unreported, since the requests may be at fault.
+const toleratedFailures = 2
 
 // failures says how the last calls failed, empty where they did not.
 func (s *methodState) failures() string {
-	if s.failed <= fewFailures {
+	if s.failed <= toleratedFailures {
 		return ""
 	}
 	return fmt.Sprintf("the last %d calls failed: %s", s.failed, s.failure)

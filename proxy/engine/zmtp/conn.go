@@ -85,9 +85,9 @@ func connect(ctx context.Context, c Config, socketType, network, address string)
 
 // open shakes hands on nc, which it owns.
 func open(ctx context.Context, nc net.Conn, c Config, socketType string) (*Conn, error) {
-	boundUnsent(nc)
+	setUserTimeout(nc)
 	conn := newConn(ctx, nc, c, socketType)
-	conn.unhook = context.AfterFunc(ctx, conn.closeWithError)
+	conn.unhook = context.AfterFunc(ctx, conn.closeSocket)
 	if err := conn.handshake(); err != nil {
 		err = conn.closeCause(err)
 		conn.Close()
@@ -218,7 +218,7 @@ func (c *Conn) write(b []byte) error {
 		_, err = c.net.Write(b)
 	}
 	if err != nil {
-		c.closeWithError()
+		c.closeSocket()
 		return c.closeCause(fmt.Errorf("send: %w", err))
 	}
 	return nil
@@ -227,12 +227,12 @@ func (c *Conn) write(b []byte) error {
 // Close ends the connection. A Receive that waits returns.
 func (c *Conn) Close() error {
 	c.unhook()
-	c.closeWithError()
+	c.closeSocket()
 	return nil
 }
 
-// closeWithError closes the socket once; a second caller waits for the first.
-func (c *Conn) closeWithError() { c.close.Do(func() { c.net.Close() }) }
+// closeSocket closes the socket once; a second caller waits for the first.
+func (c *Conn) closeSocket() { c.close.Do(func() { c.net.Close() }) }
 
 // closeCause prefers the context's error, since a socket closed by the context only reports that it
 // is closed.

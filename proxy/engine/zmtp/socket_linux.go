@@ -7,9 +7,9 @@ import (
 
 const tcpUserTimeout = 0x12
 
-// boundUnsent sets unsentTimeout, which not every kernel lets an accepted connection
+// setUserTimeout sets unsentTimeout, which not every kernel lets an accepted connection
 // inherit. Where it can't be set, the write timeout and the peer's heartbeats remain.
-func boundUnsent(nc net.Conn) {
+func setUserTimeout(nc net.Conn) {
 	t, ok := nc.(*net.TCPConn)
 	if !ok {
 		return

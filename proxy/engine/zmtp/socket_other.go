@@ -4,4 +4,4 @@ package zmtp
 
 import "net"
 
-func boundUnsent(net.Conn) {}
+func setUserTimeout(net.Conn) {}

@@ -64,7 +64,7 @@ func onString(to func(string) string) filter {
 	return func(f *frame, v Value, a arguments) Value {
 		a.atMost(0)
 		s := str(v)
-		f.run.grown(len(s))
+		f.run.chargeBytes(len(s))
 		return to(s)
 	}
 }

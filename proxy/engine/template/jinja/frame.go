@@ -58,8 +58,8 @@ func (r *run) step(n int) {
 	}
 }
 
-// grown accounts for a new string or list of n bytes.
-func (r *run) grown(n int) {
+// chargeBytes accounts for a new string or list of n bytes.
+func (r *run) chargeBytes(n int) {
 	if n > MaxOutput {
 		fail("a string of more than %d MiB", MaxOutput>>20)
 	}

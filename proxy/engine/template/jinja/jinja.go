@@ -41,7 +41,7 @@ func (t *Template) Render(variables map[string]Value, now func() time.Time) (s s
 		f.set(n, v)
 	}
 	top := f.inner()
-	if t.body.exec(top) != onward {
+	if t.body.exec(top) != nextStatement {
 		return "", fmt.Errorf("break or continue outside of a loop")
 	}
 	return out.String(), nil

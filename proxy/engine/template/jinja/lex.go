@@ -36,9 +36,9 @@ type lexer struct {
 	pos    int
 	line   int
 	tokens []token
-	// fresh says whether what was read last ended a line: spaces before a block that
+	// atLineStart says whether what was read last ended a line: spaces before a block that
 	// comes next are its indentation.
-	fresh bool
+	atLineStart bool
 }
 
 // maxTokens bounds what a template may consist of.
@@ -46,7 +46,7 @@ const maxTokens = 1 << 20
 
 func lex(src string) []token {
 	src = strings.ReplaceAll(strings.ReplaceAll(src, "\r\n", "\n"), "\r", "\n")
-	l := &lexer{src: strings.TrimSuffix(src, "\n"), line: 1, fresh: true}
+	l := &lexer{src: strings.TrimSuffix(src, "\n"), line: 1, atLineStart: true}
 	for l.pos < len(l.src) {
 		l.next()
 	}
@@ -66,7 +66,7 @@ func (l *lexer) emit(k kind, s string) {
 // advance goes on to pos.
 func (l *lexer) advance(pos int) {
 	l.line += strings.Count(l.src[l.pos:pos], "\n")
-	l.fresh = pos > l.pos && l.src[pos-1] == '\n'
+	l.atLineStart = pos > l.pos && l.src[pos-1] == '\n'
 	l.pos = pos
 }
 
@@ -122,15 +122,15 @@ func (l *lexer) strip(s string, sign byte, block bool) string {
 		return s
 	}
 	start := strings.LastIndexByte(s, '\n') + 1
-	if (start > 0 || l.fresh) && strings.TrimLeftFunc(s[start:], isSpace) == "" {
+	if (start > 0 || l.atLineStart) && strings.TrimLeftFunc(s[start:], isSpace) == "" {
 		return s[:start]
 	}
 	return s
 }
 
-// closed skips a tag's closing delimiter and the white space that it trims. at is the offset of the
+// skipCloser skips a tag's closing delimiter and the white space that it trims. at is the offset of the
 // delimiter or of its sign.
-func (l *lexer) closed(at int, closer string) {
+func (l *lexer) skipCloser(at int, closer string) {
 	switch {
 	case l.src[at] == '-':
 		rest := l.src[at+1+len(closer):]
@@ -155,7 +155,7 @@ func (l *lexer) comment() {
 	if i > 0 && (l.src[at-1] == '-' || l.src[at-1] == '+') {
 		at--
 	}
-	l.closed(at, "#}")
+	l.skipCloser(at, "#}")
 }
 
 // raw reads {% raw %} up to {% endraw %}, if that is what comes.
@@ -166,7 +166,7 @@ func (l *lexer) raw() bool {
 	}
 	switch rest := l.src[at:]; {
 	case strings.HasPrefix(rest, "-%}"):
-		l.closed(at, "%}")
+		l.skipCloser(at, "%}")
 	case strings.HasPrefix(rest, "%}"):
 		l.advance(at + 2)
 	default:
@@ -189,7 +189,7 @@ func (l *lexer) raw() bool {
 			continue
 		}
 		l.emit(text, l.strip(l.src[l.pos:start], sign, true))
-		l.closed(at, "%}")
+		l.skipCloser(at, "%}")
 		return true
 	}
 }
@@ -216,7 +216,7 @@ func (l *lexer) tag(closer string, closing kind) {
 		signed := len(trimmed) > 2 && (trimmed[0] == '-' || trimmed[0] == '+' && closing == blockEnd) && trimmed[1:3] == closer
 		if depth == 0 && (signed || strings.HasPrefix(trimmed, closer)) {
 			l.emit(closing, "")
-			l.closed(l.pos, closer)
+			l.skipCloser(l.pos, closer)
 			return
 		}
 		t := l.token(trimmed)
@@ -248,7 +248,7 @@ func (l *lexer) token(s string) token {
 		if n < 0 {
 			n = len(s)
 		}
-	case len(s) > 1 && doubled(s[:2]):
+	case len(s) > 1 && isTwoCharOperator(s[:2]):
 		n = 2
 	case !strings.ContainsRune("+-*/%~|.,:()[]{}<>=", c):
 		l.fail("unexpected character %q", s[:size])
@@ -258,7 +258,7 @@ func (l *lexer) token(s string) token {
 	return l.tokens[len(l.tokens)-1]
 }
 
-func doubled(s string) bool {
+func isTwoCharOperator(s string) bool {
 	switch s {
 	case "**", "//", "==", "!=", "<=", ">=":
 		return true

@@ -52,13 +52,13 @@ func (p *parser) loop() stmt {
 
 func (l *forLoop) exec(f *frame) flow {
 	l.run(f, l.over.eval(f), 0)
-	return onward
+	return nextStatement
 }
 
 func (l *forLoop) run(f *frame, over Value, depth int) {
 	items := iterate(f, over)
 	if l.where != nil {
-		items = l.chosen(f, items)
+		items = l.filterItems(f, items)
 	}
 	if len(items) == 0 {
 		l.otherwise.exec(f.inner())
@@ -80,7 +80,7 @@ func (l *forLoop) run(f *frame, over Value, depth int) {
 	}
 }
 
-func (l *forLoop) chosen(f *frame, items []Value) (some []Value) {
+func (l *forLoop) filterItems(f *frame, items []Value) (some []Value) {
 	for _, v := range items {
 		f.run.step(1)
 		in := f.inner()

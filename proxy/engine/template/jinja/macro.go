@@ -66,7 +66,7 @@ func (p *parser) macro() stmt {
 			ps.bind(in, a)
 			return f.run.capture(func() { b.exec(in) })
 		}})
-		return onward
+		return nextStatement
 	})
 }
 
@@ -91,6 +91,6 @@ func (p *parser) callBlock() stmt {
 		a.list = append(slices.Clip(a.list), caller)
 		a.names = append(slices.Clip(a.names), "caller") // the last one: macros rely on it
 		f.run.write(str(call(f, e.of.eval(f), a)))
-		return onward
+		return nextStatement
 	})
 }

@@ -113,7 +113,7 @@ func (s stmtFunc) exec(f *frame) flow { return s(f) }
 type flow uint8
 
 const (
-	onward flow = iota
+	nextStatement flow = iota
 	breakLoop
 	continueLoop
 )
@@ -122,9 +122,9 @@ type body []stmt
 
 func (b body) exec(f *frame) flow {
 	for _, s := range b {
-		if how := s.exec(f); how != onward {
+		if how := s.exec(f); how != nextStatement {
 			return how
 		}
 	}
-	return onward
+	return nextStatement
 }

@@ -93,7 +93,7 @@ func add(f *frame, a, b Value) Value {
 	switch x := a.(type) {
 	case string:
 		if y, ok := b.(string); ok {
-			f.run.grown(len(x) + len(y))
+			f.run.chargeBytes(len(x) + len(y))
 			return x + y
 		}
 		if y, ok := b.(Markup); ok {
@@ -108,7 +108,7 @@ func add(f *frame, a, b Value) Value {
 		}
 	case *List:
 		if y, ok := b.(*List); ok && x.kind == y.kind && x.kind <= tuple {
-			f.run.grown(16 * (len(x.Items) + len(y.Items)))
+			f.run.chargeBytes(16 * (len(x.Items) + len(y.Items)))
 			items := append(make([]Value, 0, len(x.Items)+len(y.Items)), x.Items...)
 			return &List{append(items, y.Items...), x.kind}
 		}
@@ -120,7 +120,7 @@ func add(f *frame, a, b Value) Value {
 }
 
 func addMarkup(f *frame, a, b Markup) Value {
-	f.run.grown(len(a) + len(b))
+	f.run.chargeBytes(len(a) + len(b))
 	return a + b
 }
 
@@ -136,13 +136,13 @@ func multiply(f *frame, a, b Value) Value {
 		n = min(max(n, 0), MaxOutput+1)
 		switch x := a.(type) {
 		case string:
-			f.run.grown(len(x) * int(n))
+			f.run.chargeBytes(len(x) * int(n))
 			return strings.Repeat(x, int(n))
 		case *List:
 			if x.kind > tuple {
 				break
 			}
-			f.run.grown(16 * len(x.Items) * int(n))
+			f.run.chargeBytes(16 * len(x.Items) * int(n))
 			l := &List{kind: x.kind}
 			for range n {
 				l.Items = append(l.Items, x.Items...)
@@ -156,7 +156,7 @@ func multiply(f *frame, a, b Value) Value {
 func modulo(f *frame, a, b Value) Value {
 	if s, ok := a.(string); ok {
 		out := percentFormat(s, b)
-		f.run.grown(len(out))
+		f.run.chargeBytes(len(out))
 		return out
 	}
 	return arithmetic("%", a, b, func(x, y int64) (int64, bool) {

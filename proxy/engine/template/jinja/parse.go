@@ -13,8 +13,8 @@ type parser struct {
 	survey survey
 }
 
-// maxParse bounds expressions and blocks within one another.
-const maxParse = 200
+// maxParseDepth bounds expressions and blocks within one another.
+const maxParseDepth = 200
 
 func (p *parser) peek() token { return p.tokens[p.pos] }
 
@@ -66,17 +66,17 @@ func (p *parser) operator(ops ...string) (string, bool) {
 	return "", false
 }
 
-// deeper bounds the parser's recursion. The caller defers the returned function.
-func (p *parser) deeper() func() {
-	if p.depth++; p.depth > maxParse {
-		p.fail("nested more than %d deep", maxParse)
+// enterNested bounds the parser's recursion. The caller defers the returned function.
+func (p *parser) enterNested() func() {
+	if p.depth++; p.depth > maxParseDepth {
+		p.fail("nested more than %d deep", maxParseDepth)
 	}
 	return func() { p.depth-- }
 }
 
 // expression parses an expression, including inline "if" and "else".
 func (p *parser) expression() expr {
-	defer p.deeper()()
+	defer p.enterNested()()
 	e := p.or()
 	for p.skip(name, "if") {
 		yes, cond := e, p.or()
@@ -126,7 +126,7 @@ func (p *parser) not() expr {
 	if !p.skip(name, "not") {
 		return p.compare()
 	}
-	defer p.deeper()()
+	defer p.enterNested()()
 	e := p.not()
 	return exprFunc(func(f *frame) Value { return !truth(e.eval(f)) })
 }
@@ -210,13 +210,13 @@ func (p *parser) concat() expr {
 		for _, part := range parts {
 			b.WriteString(str(part.eval(f)))
 		}
-		f.run.grown(b.Len())
+		f.run.chargeBytes(b.Len())
 		return b.String()
 	})
 }
 
 func (p *parser) unary(filters bool) expr {
-	defer p.deeper()()
+	defer p.enterNested()()
 	var e expr
 	if op, ok := p.operator("-", "+"); ok {
 		of := p.unary(false)

@@ -9,7 +9,7 @@ func (p *parser) postfix(e expr) expr {
 		case "[":
 			e = p.subscript(e)
 		case "(":
-			e = p.called(e)
+			e = p.call(e)
 		default:
 			return e
 		}
@@ -50,7 +50,7 @@ func (p *parser) subscript(of expr) expr {
 	return &itemExpr{of, bounds[0]}
 }
 
-func (p *parser) called(of expr) expr {
+func (p *parser) call(of expr) expr {
 	e := &callExpr{of, p.arguments()}
 	p.survey.calls = append(p.survey.calls, e)
 	return e
@@ -88,7 +88,7 @@ func (p *parser) filters(e expr) expr {
 		case p.skip(name, "is"):
 			e = p.test(e)
 		case p.skip(operator, "("):
-			e = p.called(e)
+			e = p.call(e)
 		default:
 			return e
 		}

@@ -33,8 +33,8 @@ func pathOr(name, otherwise Value) func(v Value) Value {
 	}
 }
 
-// by returns the getter for a filter's "attribute" argument, or the identity if it has none.
-func by(a *arguments, n int) func(v Value) Value {
+// attributeGetter returns the getter for a filter's "attribute" argument, or the identity if it has none.
+func attributeGetter(a *arguments, n int) func(v Value) Value {
 	if name := a.or(n, "attribute", nil); name != nil {
 		return path(name)
 	}
@@ -43,7 +43,7 @@ func by(a *arguments, n int) func(v Value) Value {
 
 func filterJoin(f *frame, v Value, a arguments) Value {
 	a.atMost(2, "d", "attribute")
-	of := by(&a, 1)
+	of := attributeGetter(&a, 1)
 	var parts []string
 	for _, x := range iterate(f, v) {
 		parts = append(parts, str(of(x)))
@@ -114,7 +114,7 @@ func folded(v Value, caseSensitive bool) Value {
 
 func filterSort(f *frame, v Value, a arguments) Value {
 	a.atMost(3, "reverse", "case_sensitive", "attribute")
-	of, exact := by(&a, 2), truth(a.or(1, "case_sensitive", false))
+	of, exact := attributeGetter(&a, 2), truth(a.or(1, "case_sensitive", false))
 	items := clone(iterate(f, v))
 	f.run.step(8 * len(items))
 	sign := 1
@@ -129,7 +129,7 @@ func filterSort(f *frame, v Value, a arguments) Value {
 
 func filterUnique(f *frame, v Value, a arguments) Value {
 	a.atMost(2, "case_sensitive", "attribute")
-	of, exact := by(&a, 1), truth(a.or(0, "case_sensitive", false))
+	of, exact := attributeGetter(&a, 1), truth(a.or(0, "case_sensitive", false))
 	var items, keys []Value
 	for _, x := range iterate(f, v) {
 		k := folded(of(x), exact)
@@ -145,7 +145,7 @@ func filterUnique(f *frame, v Value, a arguments) Value {
 func extreme(sign int) filter {
 	return func(f *frame, v Value, a arguments) Value {
 		a.atMost(2, "case_sensitive", "attribute")
-		of, exact := by(&a, 1), truth(a.or(0, "case_sensitive", false))
+		of, exact := attributeGetter(&a, 1), truth(a.or(0, "case_sensitive", false))
 		items := iterate(f, v)
 		if len(items) == 0 {
 			return Undefined{"the extreme of none"}
@@ -162,7 +162,7 @@ func extreme(sign int) filter {
 
 func filterSum(f *frame, v Value, a arguments) Value {
 	a.atMost(2, "attribute", "start")
-	of := by(&a, 0)
+	of := attributeGetter(&a, 0)
 	total := a.or(1, "start", int64(0))
 	for _, x := range iterate(f, v) {
 		total = add(f, total, of(x))

@@ -4,7 +4,7 @@ import "slices"
 
 // body parses statements up to a tag with one of these names, and leaves that name unread.
 func (p *parser) body(ends ...string) body {
-	defer p.deeper()()
+	defer p.enterNested()()
 	var b body
 	for {
 		switch t := p.peek(); t.kind {
@@ -15,12 +15,12 @@ func (p *parser) body(ends ...string) body {
 			return b
 		case text:
 			p.pos++
-			b = append(b, stmtFunc(func(f *frame) flow { f.run.write(t.text); return onward }))
+			b = append(b, stmtFunc(func(f *frame) flow { f.run.write(t.text); return nextStatement }))
 		case printBegin:
 			p.pos++
 			e := p.tuple(false, func() bool { return p.peek().kind == printEnd })
 			p.wantKind(printEnd, "}}")
-			b = append(b, stmtFunc(func(f *frame) flow { f.run.write(str(e.eval(f))); return onward }))
+			b = append(b, stmtFunc(func(f *frame) flow { f.run.write(str(e.eval(f))); return nextStatement }))
 		default:
 			p.pos++
 			t := p.wantKind(name, "a statement")
@@ -157,7 +157,7 @@ func (p *parser) set() stmt {
 	e := p.tuple(false, func() bool { return p.peek().kind == blockEnd })
 	p.wantKind(blockEnd, "%}")
 	p.survey.assigns = append(p.survey.assigns, assignment{to, e})
-	return stmtFunc(func(f *frame) flow { to.assign(f, e.eval(f)); return onward })
+	return stmtFunc(func(f *frame) flow { to.assign(f, e.eval(f)); return nextStatement })
 }
 
 func (p *parser) setBlock(to target) stmt {
@@ -165,7 +165,7 @@ func (p *parser) setBlock(to target) stmt {
 	b := p.block("endset")
 	return stmtFunc(func(f *frame) flow {
 		to.assign(f, filtered(f, b, e))
-		return onward
+		return nextStatement
 	})
 }
 
@@ -185,6 +185,6 @@ func (p *parser) filterBlock() stmt {
 	b := p.block("endfilter")
 	return stmtFunc(func(f *frame) flow {
 		f.run.write(str(filtered(f, b, e)))
-		return onward
+		return nextStatement
 	})
 }

@@ -78,7 +78,7 @@ func split(fromRight bool) methodOf {
 		default:
 			parts = strings.SplitN(s, sep.(string), most+1)
 		}
-		f.run.grown(16*len(parts) + len(s))
+		f.run.chargeBytes(16*len(parts) + len(s))
 		return stringList(parts)
 	}
 }
@@ -148,7 +148,7 @@ func splitLines(f *frame, v Value, a arguments) Value {
 		lines = append(lines, s[:i])
 		s = s[n:]
 	}
-	f.run.grown(16 * len(lines))
+	f.run.chargeBytes(16 * len(lines))
 	return stringList(lines)
 }
 
@@ -164,9 +164,9 @@ func replaced(f *frame, s, from, to string, count Value) string {
 		n = int(max(min(needInt(count), MaxOutput), -1))
 	}
 	if grows := len(to) - len(from); grows > 0 {
-		f.run.grown(len(s) + strings.Count(s, from)*grows)
+		f.run.chargeBytes(len(s) + strings.Count(s, from)*grows)
 	}
-	f.run.grown(len(s))
+	f.run.chargeBytes(len(s))
 	return strings.Replace(s, from, to, n)
 }
 
@@ -184,13 +184,13 @@ func joined(f *frame, parts []string, sep string) string {
 	for _, p := range parts {
 		n += len(p)
 	}
-	f.run.grown(n)
+	f.run.chargeBytes(n)
 	return strings.Join(parts, sep)
 }
 
 func countMethod(f *frame, v Value, a arguments) Value {
 	a.atMost(1)
-	f.run.grown(len(v.(string)))
+	f.run.chargeBytes(len(v.(string)))
 	return int64(strings.Count(v.(string), needString(a.must(0, "sub"))))
 }
 
@@ -229,7 +229,7 @@ func formatMethod(f *frame, v Value, a arguments) Value {
 			fail("format: field %q is not supported", field)
 		}
 		b.WriteString(str(x))
-		f.run.grown(b.Len())
+		f.run.chargeBytes(b.Len())
 	}
 	return b.String()
 }

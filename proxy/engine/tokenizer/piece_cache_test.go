@@ -58,9 +58,9 @@ func TestPieceThatFailedIsNotRemembered(t *testing.T) {
 func TestPiecesAreRememberedWithinTheirBound(t *testing.T) {
 	const limit = 4 << 10
 	tok, forgetful := small(t), small(t)
-	forgetful.pieces = newPieces(0)
+	forgetful.pieces = newPieceCache(0)
 	rapid.Check(t, func(t *rapid.T) {
-		tok.pieces = newPieces(limit)
+		tok.pieces = newPieceCache(limit)
 		for range rapid.IntRange(1, 10).Draw(t, "prompts") {
 			var text strings.Builder
 			for range rapid.IntRange(0, 6).Draw(t, "messages") {

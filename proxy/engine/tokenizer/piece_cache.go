@@ -6,33 +6,33 @@ import (
 )
 
 const (
-	// maxRemembered bounds the pieces that are remembered, in bytes.
-	maxRemembered = 64 << 20
+	// maxCacheBytes bounds the pieces that are remembered, in bytes.
+	maxCacheBytes = 64 << 20
 	// minPiece is the shortest piece worth caching; pieceBytes is the overhead of an entry.
 	minPiece   = 64
 	pieceBytes = 128
 )
 
-// pieces remembers the tokens of the pieces between added tokens, each of which is
+// pieceCache remembers the tokens of the pieces between added tokens, each of which is
 // tokenized without regard to the others. A template marks where each message of a
 // conversation begins and ends by added tokens, so a next turn repeats all pieces but its
 // last, and only that is tokenized anew.
 //
 // There are two generations. A hit in the old one is copied to the young one. When the young one
 // reaches half of the bound, it replaces the old one.
-type pieces struct {
+type pieceCache struct {
 	mu         sync.Mutex
 	young, old map[string][]uint32
 	bytes      int // of the young generation
 	limit      int // of both
 }
 
-func newPieces(limit int) *pieces {
-	return &pieces{young: map[string][]uint32{}, limit: limit}
+func newPieceCache(limit int) *pieceCache {
+	return &pieceCache{young: map[string][]uint32{}, limit: limit}
 }
 
 // find returns the tokens of a piece, which are not to be changed.
-func (p *pieces) find(text string) (ids []uint32, ok bool) {
+func (p *pieceCache) find(text string) (ids []uint32, ok bool) {
 	if len(text) < minPiece {
 		return nil, false
 	}
@@ -48,7 +48,7 @@ func (p *pieces) find(text string) (ids []uint32, ok bool) {
 }
 
 // add remembers a copy of a piece's tokens.
-func (p *pieces) add(text string, ids []uint32) {
+func (p *pieceCache) add(text string, ids []uint32) {
 	if len(text) < minPiece || cost(text, ids) > p.limit/2 {
 		return
 	}
@@ -61,7 +61,7 @@ func (p *pieces) add(text string, ids []uint32) {
 func cost(text string, ids []uint32) int { return len(text) + 4*len(ids) + pieceBytes }
 
 // put needs its own copy of text: a substring would keep the whole prompt alive.
-func (p *pieces) put(text string, ids []uint32) {
+func (p *pieceCache) put(text string, ids []uint32) {
 	if _, ok := p.young[text]; ok {
 		return
 	}
