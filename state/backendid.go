@@ -8,20 +8,17 @@ import (
 // MaxBackendID bounds a backend's id, in bytes.
 const MaxBackendID = 128
 
-// backendIDMarks are what an id may have beside letters and digits. Those in the end are
-// for host:port, the id of a backend that was given none: an address of IPv6 stands in
-// brackets there, and may name its zone behind a %.
+// backendIDMarks are the characters allowed in an id besides letters and digits. The last ones
+// serve the default id, host:port, where an IPv6 address has brackets and may have a %zone.
 const backendIDMarks = "._-:@[]%"
 
 var errBackendID = fmt.Errorf("want 1 to %d letters of a-z and A-Z, digits, and . _ - : @ [ ] %%, and neither . nor .. alone, such as gpu-1", MaxBackendID)
 
-// CheckBackendID is what is wrong with a backend's id, nil for nothing. An id stands in
-// paths of the admin API, in flags and lists between = and commas, in labels of metrics,
-// in logs and on terminals, where it must be what it looks like; and * stands for all
-// backends in some flags. So it is made of what means nothing else in any of them.
+// CheckBackendID validates a backend's id. Ids appear in admin API paths, in flags and lists
+// (between = and commas, where * can mean all backends), in metric labels, in logs and on
+// terminals. So they may only use characters that have no special meaning in any of these.
 //
-// Whatever comes from outside is checked by this: configurations, what is discovered, and
-// what peers say.
+// Every id from outside is checked: from the configuration, from discovery and from peers.
 func CheckBackendID(id string) error {
 	if id == "" || id == "." || id == ".." || len(id) > MaxBackendID {
 		return errBackendID

@@ -1,8 +1,7 @@
 package state
 
-// NearBound is whether a count or size has passed 80 % of its bound with its last
-// change, from before to now. So who asks at each change warns once, and again only
-// after it fell below.
+// NearBound reports whether a value has just crossed 80 % of its bound, going from before to now. A
+// caller that checks every change thus warns once per crossing.
 func NearBound(before, now, bound int) bool {
 	threshold := bound * 4 / 5
 	return now > threshold && before <= threshold

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Limits of a Config. The upper one of MaxBytes keeps entry numbers in 32 bits;
-// the upper one of TTL keeps the comparison of 32-bit deadlines unambiguous
-// for 19 days after a location has expired, should nobody vacuum.
+// Limits of a Config. The upper one of MaxBytes keeps entry numbers in 32 bits; the upper one of
+// TTL keeps the comparison of 32-bit deadlines unambiguous for 19 days after a location has
+// expired, even if RemoveExpired is not called.
 const (
 	MinBytes = 1 << 20
 	MaxBytes = 128 << 30
@@ -18,16 +18,15 @@ const (
 
 // Config bounds a Map.
 type Config struct {
-	// MaxBytes bounds the memory of blocks, locations and tentative locations.
-	// Seven eighths are for locations (44 bytes each), one eighth is for
-	// tentative ones (64 bytes). Too small, and conversations are forgotten
-	// before their next turn; too large costs only memory. Beside it there is
-	// a fixed base: 24 bytes a backend and 30 bytes a generation that has
+	// MaxBytes bounds the memory of blocks, locations and tentative locations. Seven eighths are
+	// for locations (44 bytes each), one eighth is for tentative ones (64 bytes). If it is too
+	// small, conversations are forgotten before their next turn; a large value costs only memory.
+	// There is a fixed overhead on top: 24 bytes a backend and 30 bytes a generation that has
 	// locations, void ones included; under 3 MiB where every number is in use.
 	MaxBytes int64
-	// TTL is how long a location is used without being refreshed. Too
-	// short, and slow conversations lose their cache; too long, and blocks are
-	// used that the engine has evicted, where no mirror says better.
+	// TTL is how long a location is used without being refreshed. If it is too short, slow
+	// conversations lose their cache. If it is too long, requests are routed to evicted blocks,
+	// unless the backend has a mirror (see SetMirror).
 	TTL time.Duration
 }
 

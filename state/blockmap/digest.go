@@ -7,16 +7,16 @@ import (
 	"kvca/state"
 )
 
-// digestBuckets is how many parts of the map are compared apart. It, Bucket and
-// digestTerm are part of what nodes tell each other and can't change alone.
+// digestBuckets is how many parts of the map are compared separately. It, Bucket and digestTerm are
+// part of the peer protocol.
 const (
 	digestBuckets = 1 << digestBits
 	digestBits    = 12
 )
 
-// Digest sums up which backend holds which block, by the block's bucket. Two
-// nodes with equal digests hold the same; where some buckets differ, only their
-// blocks need to be told. Deadlines are not in it: no two nodes agree on them.
+// Digest sums up which backend holds which block, by the block's bucket. Two nodes with equal
+// digests hold the same; where some buckets differ, only their blocks need to be sent. Deadlines
+// are not in it: no two nodes agree on them.
 type Digest [digestBuckets]uint64
 
 // Bucket is the bucket of a block.
@@ -49,24 +49,22 @@ func digestTerm(hash, key uint64) uint64 {
 	return x ^ x>>33
 }
 
-// endTime is how long before its end a location is no longer told or counted:
-// nodes agree on its end by a second or so, and would else tell each other what
-// is about to go. It is less where the TTL is below 40 s.
+// endTime is how long before its expiry a location is left out of pages and digests. Nodes agree on
+// deadlines only to about a second, and would otherwise repair locations that are about to expire.
+// The margin is smaller if the TTL is below 40 s.
 const endTime = 5 * time.Second
 
-// minSharedDeadline returns the soonest deadline of what is told and counted: what has been
-// used within the horizon, and is not about to end.
+// minSharedDeadline returns the earliest deadline that pages and digests include: a location must
+// have been used within the horizon, and not be about to expire.
 func (m *Map) minSharedDeadline(horizon time.Duration, now uint32) (deadline uint32) {
 	idle := uint32(min(ticks(horizon), uint64(m.ttl)))
 	return now + max(m.ttl-idle, min(uint32(ticks(endTime)), m.ttl/8))
 }
 
-// Digest sums up what is held, a chunk of entries for each hold of the read
-// lock. of tells for a slot the key of its
-// backend, the same on every node; how lately a location must have been used to
-// count, so that what some node's bounds are about to evict is not missed by
-// the others; and whether it counts at all. What changes meanwhile may count
-// or not.
+// Digest computes the map's digest, taking the read lock for one chunk of entries at a time. For
+// each slot, of returns the backend's cluster-wide key, a horizon, and whether to include the slot.
+// Only locations used within the horizon count, so that those which one node is about to evict
+// don't show as a difference. Concurrent changes may or may not be included.
 func (m *Map) Digest(d *Digest, now time.Duration, of func(state.Slot) (key uint64, horizon time.Duration, ok bool)) {
 	*d = Digest{}
 	t := uint32(ticks(now))

@@ -31,25 +31,24 @@
 // cache misses are most of the time there (see prefetch.go). Entries and buckets live in chunks without pointers
 // that are taken as the map fills and are kept.
 //
-// An incarnation is one backend slot between two voids. Void marks it dead and
-// queues it, in constant time; walks skip what is dead, and the memory comes
-// back a piece at a time. A heap of incarnations by the deadline of their oldest
-// location finds what is next to expire. Its keys are only corrected at the top.
+// An incarnation holds a slot's locations between two calls of Void, which invalidates them all.
+// Void marks it dead and queues it, in constant time; walks skip what is dead, and the memory comes
+// back a piece at a time. A heap of incarnations by the deadline of their oldest location finds
+// what is next to expire. Its keys are only corrected at the top.
 //
-// Tentative locations (routed, unanswered requests) are a separate, smaller
-// table of counted pairs of block and slot with a lock of its own. They carry
-// their slot's generation, so a void needs not find them; requests from before
-// a void are still counted apart, so that each Unexpect finds its Expect.
+// Tentative locations (routed, unanswered requests) are a separate, smaller table of counted pairs
+// of block and slot with a lock of its own. They carry their slot's generation, so Void does not
+// have to find them; requests from before a void are still counted apart, so that each Unexpect
+// finds its Expect.
 //
 // # Prefixes
 //
-// What a backend holds is closed under prefixes: Learn links a chain from its
-// leaf to its root, so whatever evicts takes leaves before what leads to them.
-// Two things follow. The holders of a block are among those of the block
-// before, so where both have as many, they are the same backends: a walk visits
-// the holders only where the number changes, and a system prompt of 64 blocks
-// on 1,000 backends costs 1,000 visits instead of 64,000. And the holders of the
-// deepest block hold all before it.
+// If a backend holds a block, it holds all blocks before it: Learn refreshes a chain from its leaf
+// to its root, so eviction takes children before their parents. Two things follow. The holders of a
+// block are among those of the block before, so where both have as many, they are the same
+// backends: a walk visits the holders only where the number changes, and a system prompt of 64
+// blocks on 1,000 backends costs 1,000 visits instead of 64,000. And the holders of the deepest
+// block hold all before it.
 //
 //	system {a, b} -- question 1 {a} -- answer 1 {a}
 //	             \-- question 2 {b}
@@ -57,27 +56,22 @@
 // Here a walk to answer 1 reads the holders of that block and of system, and skips
 // question 1, which has as many as the block behind it.
 //
-// Forget breaks the rule where another branch of the forgotten prefix stays.
-// The parent is then marked, or the tie between it and its child is cut where
-// it went altogether; either way walks visit it always, so that nobody who holds
-// it is missed. The backend that forgot may be believed to hold the gap
-// as long as it holds what is below it; the next refresh makes that true, and
-// expiry ends it.
-// A chain of more than 64 blocks is learned in pieces from its end, so for
-// some microseconds it is known at its end and not at its root. Nothing finds it
-// there: a walk begins at the root.
+// Forget breaks this rule if another branch of the forgotten prefix stays. The parent is then
+// marked incompletePrefix or, if it was removed, its child loses the link to it. Either way walks
+// always visit it, so no holder is missed. The backend may still be believed to hold the gap while
+// it holds blocks after it, until a refresh makes that true or they expire. A chain of more than 64
+// blocks is learned in pieces from its end, so for some microseconds its end is known and its root
+// is not. No walk sees that, since walks begin at the root.
 //
-// Merge keeps the rule where it can: news refreshes the known blocks before it,
-// and a repaired block never outlives the one before it. Where a run comes
-// without what leads to it, the block before is marked in the same way; blocks
-// whose parent is unknown are adopted when a chain that has both comes by.
+// Merge keeps the rule where it can: a delta refreshes its known ancestors, and a repaired block
+// never outlives its parent. If a run arrives without its prefix, the parent is marked in the same
+// way. A block with an unknown parent is linked to it once a chain contains both.
 //
-// Fan-out is the number of children present in the map, kept in the parent. A
-// child knows its parent by entry and version, so a parent that went first is
-// not mistaken for the block that has its entry now. The number stays at 65,535
-// once there. Children that have expired count until Vacuum has been there.
+// Fan-out is the number of children present in the map, kept in the parent. A child knows its
+// parent by entry and version, so a parent that went first is not mistaken for the block that has
+// its entry now. The number saturates at 65,535. Expired children count until they are removed.
 //
-// # Who may touch what
+// # Concurrency
 //
 // Every method may be called from any goroutine. Walk, Digest, Page, Held and
 // Stats take read locks, Age and Generation none. Learn, Merge, Forget,
@@ -88,35 +82,30 @@
 //
 // # Time
 //
-// now is the monotonic time since the node's epoch, not negative. It is kept in
-// ticks of 2^20 ns. A location ends up to two ticks early and never late. Where two callers
-// read the clock in one order and come here in the other, the later deadline
-// counts for both.
+// now is the monotonic time since the node's epoch, not negative. It is kept in ticks of 2^20 ns. A
+// location ends up to two ticks early and never late. If two callers arrive in the opposite order
+// of their clock readings, the later deadline counts for both.
 //
-// A location that is merged from another node has less than a full TTL left:
-// its idle time is told, not its deadline, since clocks differ. Its place in the
-// backend's list is looked for from both ends and beside its parent, 64 steps
-// each way; a snapshot, which comes newest first, finds it in one. Where there
-// is none so near, the list is unsorted from then on: a location may have a place
-// that is more recent than its deadline says, or be near the oldest end before
-// some that end sooner. Vacuum and eviction then find those later than they
-// should. What the structures below rely on holds all the same: a block's
-// place is more recent than that of the blocks after it, or it is marked; and
-// a key of the heap is only ever too early or, in an unsorted list, as late as
-// the list itself. Nothing is used past its deadline.
+// A location merged from another node has less than a full TTL left. Peers send its idle time, not
+// its deadline, since clocks differ. Its position in the backend's list is searched for from both
+// ends and next to its parent, 64 steps each; a snapshot arrives newest first and needs one step.
+// If the search fails, the list is marked unsorted: a location may then be nearer to either end
+// than its deadline warrants, and expiry and eviction reach some locations late. Two invariants
+// still hold. A block's position is more recent than its descendants', or the block is marked. A
+// heap key is never later than the deadline at the oldest end of its list. No location is used past
+// its deadline.
 //
 // # What nodes compare
 //
-// Digest and Page leave out the same: what is void, what has not been used
-// within the horizon, and what ends within five seconds. A digest is worked out
-// when it is asked for, in one pass over the entries in the order of memory.
-// Two nodes that hold the same have equal digests, whatever the deadlines;
-// repair by it inserts and never extends, or remaining time would grow with
-// each way round.
+// Digest and Page skip the same locations: void ones, those not used within the horizon, and those
+// that expire within five seconds. A digest is computed on demand, in one pass over the entries in
+// memory order. Nodes with the same locations have equal digests, whatever the deadlines. Repair
+// only inserts and never extends a deadline, or lifetimes would grow each time a location is passed
+// on.
 //
 // # Bounds
 //
-//   - Locations (7/8 of MaxBytes): Learn, and Merge of news, first takes back
+//   - Locations (7/8 of MaxBytes): Learn, and Merge of a delta, first takes back
 //     what is void, then evicts the soonest to expire of all backends. It needs
 //     room for a whole piece, so up to 64 entries stay empty. Repair evicts
 //     nothing and ends at nine tenths.

@@ -18,8 +18,8 @@ type entry struct {
 	inc          uint16 // incarnation whose location this is
 	count        uint16 // locations of the block; 0 in a further location and in a free entry
 	fan          uint16 // blocks whose parent is this one; stays at maxFan once there
-	// version distinguishes the blocks that this entry has carried while others
-	// called it their parent; its top bit is incompletePrefix.
+	// version changes when a block with children is removed, so that they don't take the entry's
+	// next block for their parent. Its top bit is incompletePrefix.
 	version       uint8
 	parentVersion uint8
 }
@@ -59,9 +59,9 @@ func (m *Map) lookup(hash uint64) uint32 {
 	return 0
 }
 
-// follow is lookup for the block that comes after the one in entry last. Blocks
-// learned together nearly always got entries in a row, also out of the free
-// list, and looking there first saves what the index costs: cache misses.
+// follow is lookup for the block that comes after the one in entry last. Blocks learned together
+// nearly always got entries in a row, also out of the free list, so looking there first avoids the
+// index's cache misses.
 func (m *Map) follow(last uint32, hash uint64) uint32 {
 	if i := last + 1; i < m.entries.used {
 		if e := m.entries.at(i); e.hash == hash && e.count != 0 {

@@ -2,11 +2,10 @@ package blockmap
 
 import "kvca/state"
 
-// Expect counts chain as tentatively held by s, until Unexpect is called with
-// the same arguments. Where the bound of tentative locations does not let the
-// whole chain in, it records nothing and returns false: Unexpect must then not
-// be called. Tentative locations count in Walk.Expected and, as continuations, in
-// Walk.Fan, and nowhere else.
+// Expect counts chain as tentatively held by s, until Unexpect is called with the same arguments.
+// If the whole chain does not fit into the tentative table, it records nothing and returns false:
+// Unexpect must then not be called. Tentative locations count in Walk.Expected and, as
+// continuations, in Walk.Fan, and nowhere else.
 func (m *Map) Expect(s state.Slot, chain []uint64) bool {
 	m.slots.make(s)
 	t := &m.tentative
@@ -36,8 +35,8 @@ func (t *tentative) expectPiece(s state.Slot, chain []uint64, slots *slots) int 
 	return len(chain)
 }
 
-// Unexpect takes back one Expect that returned true. A Void in between has
-// voided the tentative locations, and they still have to be taken back.
+// Unexpect undoes one Expect that returned true. It must be called even if the slot was voided in
+// between.
 func (m *Map) Unexpect(s state.Slot, chain []uint64) {
 	for hi := len(chain); hi > 0; hi -= m.piece {
 		m.tentative.unexpectPiece(s, chain[max(0, hi-m.piece):hi], &m.slots)
@@ -85,7 +84,7 @@ func (t *tentative) walk(chain []uint64, w *Walk, slots *slots) {
 	}
 }
 
-// visit notes the slots that will hold block i and tells whether one of them
+// visit notes the slots that will hold block i and reports whether one of them
 // has been voided since.
 func (t *tentative) visit(hash uint64, i int, w *Walk, slots *slots) (again bool) {
 	b := t.blocks.at(w.path[i].entry)

@@ -1,10 +1,9 @@
 package blockmap
 
-// expiryHeap is a heap of the incarnations that have locations, by the deadline of
-// the oldest. Its keys are lazy: an incarnation's oldest location is refreshed
-// or removed without telling the heap, which can only move the true deadline
-// back, and the key is set right when it comes to the top. Position 0 is
-// unused, so that incarnation.at is 0 for those outside.
+// expiryHeap is a heap of the incarnations that have locations, by the deadline of the oldest. Its
+// keys are lazy: an incarnation's oldest location is refreshed or removed without telling the heap,
+// which can only make the true deadline later, and the key is set right when it comes to the top.
+// Position 0 is unused, so that incarnation.at is 0 for those outside.
 type expiryHeap struct {
 	heap []uint16
 }
@@ -31,8 +30,7 @@ func (h *expiryHeap) remove(incs *pool[incarnation], id uint16) {
 	h.down(incs, incs.at(uint32(moved)).at)
 }
 
-// lower is for a location that became the oldest with a sooner deadline than
-// the one before it had.
+// lower decreases an incarnation's key after a location was inserted at the oldest end.
 func (h *expiryHeap) lower(incs *pool[incarnation], id uint16, key uint32) {
 	in := incs.at(uint32(id))
 	if before(key, in.key) {

@@ -2,26 +2,25 @@ package blockmap
 
 import "kvca/state"
 
-// incarnation is a slot between two voids, as far as it has locations. Voiding
-// a slot marks its incarnation dead, whatever the number of its locations, and
-// queues it; the slot's next location begins another. A number is used again
-// when the last location of its dead incarnation has been reclaimed.
+// incarnation holds a slot's locations between two calls of Void. Voiding a slot marks its
+// incarnation dead, whatever the number of its locations, and queues it; the slot's next location
+// begins another. A number is used again when the last location of its dead incarnation has been
+// reclaimed.
 type incarnation struct {
 	oldest, newest uint32 // its locations, least recently used first
 	count          uint32
-	key            uint32 // see soonest
-	at             uint32 // position in soonest, 0 if it isn't there
+	key            uint32 // in expiryHeap
+	at             uint32 // position in expiryHeap, 0 if it isn't there
 	slot           state.Slot
 	next           uint16 // next dead or free incarnation
 	dead           bool
-	unsorted       bool // see place.go
+	unsorted       bool // see lru_insert.go
 }
 
 const maxIncarnations = 1 << 16 // the reserved 0 included
 
-// currentIncarnation returns the incarnation of a slot, begun if need be; 0 where there
-// are 65,535 already and the dead ones hold so much that reclaiming a piece of
-// it has freed none.
+// currentIncarnation returns a slot's incarnation, creating it if needed. It returns 0 if all
+// 65,535 are in use and reclaiming one piece has freed none.
 func (m *Map) currentIncarnation(s state.Slot, st *slotState) uint16 {
 	if st.inc != 0 {
 		return st.inc
@@ -69,7 +68,7 @@ func (m *Map) reclaim(n int) (reclaimed int) {
 	return reclaimed
 }
 
-// afterRemoval follows every removal of a location of an incarnation.
+// afterRemoval updates the heap, the age and the reclaim queue after a location was removed.
 func (m *Map) afterRemoval(id uint16) {
 	in := m.incs.at(uint32(id))
 	if in.count == 0 {

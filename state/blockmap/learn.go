@@ -6,9 +6,9 @@ import (
 	"kvca/state"
 )
 
-// Learn records that s, in generation gen, holds every block of chain, refreshes
-// what is known of it already, and tells what that has changed. It does nothing
-// if gen is not the current generation of s.
+// Learn records that s, in generation gen, holds every block of chain, refreshes the blocks that
+// were known, and returns what has changed. It does nothing if gen is not the current generation of
+// s.
 //
 // The chain is linked from its leaf to its root, so that the root is the most
 // recent: eviction takes leaves first, and what a backend holds stays closed
@@ -28,8 +28,8 @@ func (m *Map) Learn(s state.Slot, gen uint64, chain []uint64, now time.Duration)
 	return news
 }
 
-// bound is how many of n blocks of a chain are worth recording: what is beyond
-// would only be evicted by the rest.
+// bound returns how many of a chain's n blocks fit into the map and the slot's mirror. The others
+// would be evicted at once.
 func (m *Map) bound(st *slotState, n int) int {
 	n = min(n, m.capacity())
 	if mirror := st.mirror.Load(); mirror > 0 {
@@ -86,9 +86,8 @@ type learner struct {
 	path     [maxPiece]uint32 // the locations so far
 }
 
-// deadline of what is learned now. The list is ordered by deadline, so where a
-// caller has read the clock before another one that came first, it gets the
-// other's.
+// deadline returns the deadline for locations learned now. It is never before the newest
+// location's, which keeps the list sorted when callers race between clock and lock.
 func (m *Map) deadline(in *incarnation, now uint32) uint32 {
 	deadline := now + m.ttl
 	if in.newest != 0 {
@@ -141,8 +140,8 @@ func (m *Map) learnBlock(l *learner, hash uint64) (location uint32) {
 	return location
 }
 
-// adoptOrphan makes a block known before its parent, or whose parent was
-// removed before it, a child of it. Its holders need not be the parent's.
+// adoptOrphan links a block without a known parent to parent. It marks the parent, since the block
+// may have holders that the parent lacks.
 func (m *Map) adoptOrphan(b, parent uint32) {
 	if b == 0 || parent == 0 || m.parent(m.entries.at(b)) != 0 {
 		return

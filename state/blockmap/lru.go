@@ -16,8 +16,8 @@ func (m *Map) append(i uint32, e *entry) {
 	}
 }
 
-// unlink takes e out of its incarnation's list, which it may leave empty:
-// settle or append follows.
+// unlink takes e out of its incarnation's list, which it may leave empty: afterRemoval, insert or
+// append follows.
 func (m *Map) unlink(e *entry) {
 	in := m.incs.at(uint32(e.inc))
 	if e.older != 0 {

@@ -1,12 +1,10 @@
 package blockmap
 
-// What is merged has its place among the backend's locations by its deadline, and
-// that place is looked for nearby only, since the list may be as long as the map.
-// Where it isn't found, a place is taken that is newer than those of the blocks
-// after it, and the list is unsorted from then on until it is empty: it is in no
-// strict order of deadlines. Then the soonest to expire may be behind one that
-// is later, so vacuum and eviction find it later than they should, by as much
-// as the two differ. Nothing is used past its deadline for that.
+// A merged location is inserted into its backend's list by deadline. The search is bounded, since
+// the list may be as long as the map. If it fails, the location is put somewhere newer than its
+// descendants, and the list counts as unsorted until it is empty. A location may then be stuck
+// behind one with a later deadline, which delays its removal by the difference. It is still never
+// used past its deadline.
 
 // maxSteps bounds each search for a place, so that it takes microseconds.
 const maxSteps = 64
@@ -40,10 +38,9 @@ func (m *Map) move(i uint32, e *entry, at uint32) {
 	m.insert(i, e, at)
 }
 
-// newestPosition returns the entry beside which a location with that deadline is the
-// most recent of those that aren't later. In an unsorted list that is the newest
-// entry: what is moved there is surely newer than the blocks after it, and news
-// is hardly older than what is learned here.
+// newestPosition returns the newest entry whose deadline is not later than the given one. In an
+// unsorted list it returns the newest of all: that keeps a block newer than its descendants, and a
+// delta is only slightly older than what is learned locally.
 func (m *Map) newestPosition(in *incarnation, deadline uint32) (at uint32) {
 	if in.unsorted {
 		return in.newest
@@ -59,9 +56,8 @@ func (m *Map) newestPosition(in *incarnation, deadline uint32) (at uint32) {
 	return in.newest
 }
 
-// positionBehindParent returns the entry beside which a location with that deadline belongs
-// if it has to be older than the one of its parent, which is no sooner to
-// expire; parent may be 0.
+// positionBehindParent returns the entry after which to insert a location that must stay older than
+// its parent's. The parent does not expire before deadline, and may be 0.
 func (m *Map) positionBehindParent(in *incarnation, deadline, parent uint32) (at uint32) {
 	if in.oldest == 0 || !before(m.entries.at(in.oldest).deadline, deadline) {
 		return 0

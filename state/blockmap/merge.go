@@ -7,7 +7,7 @@ import (
 	"kvca/state"
 )
 
-// Run is a path of blocks that one backend holds, as nodes tell each other.
+// Run is a path of blocks that one backend holds, in the form that nodes exchange.
 type Run struct {
 	// Parent is the block before the first one; 0 for a root, or if unknown.
 	Parent uint64
@@ -17,21 +17,17 @@ type Run struct {
 	Idle time.Duration
 }
 
-// Merge records what another node has told of s, in the local generation gen,
-// and returns how many locations are new, those included that had expired. It
-// does nothing if gen is not the current generation of s, or if the run has
-// expired on its way.
+// Merge records a peer's run for s in the local generation gen, and returns how many locations were
+// new or had expired. It does nothing if gen is not the current generation of s, or if the run has
+// expired in transit.
 //
-// With extend the run is news: the blocks are refreshed, and with them what is
-// known of the blocks before them, as when a chain is learned. What is known to be
-// fresher stays so. Without extend it is repair: only what is missing is
-// inserted and nothing is refreshed, so that time which has grown on the way
-// can't go round between nodes for ever; and nothing is inserted for which
-// something else would have to go from a map that is 90 % full, or that a full
-// mirror would evict at once.
+// With extend the run is a delta: its blocks and their known ancestors are refreshed as by Learn,
+// but no deadline is shortened. Without extend it is a repair: missing blocks are inserted and none
+// is refreshed, so nodes can't keep a location alive by passing it around. A repair inserts nothing
+// into a map that is 90 % full, and nothing that a full mirror would evict at once.
 //
-// Either way the order and the grouping of runs don't matter for what is held;
-// with extend, nor for the deadlines of what was told.
+// The order and grouping of runs don't affect which locations result. With extend they don't affect
+// the runs' deadlines either.
 func (m *Map) Merge(s state.Slot, gen uint64, r Run, extend bool, now time.Duration) (added int) {
 	idle := uint64(0)
 	if r.Idle > 0 { // rounded up: it must not grow younger by being passed on
@@ -61,7 +57,7 @@ type merger struct {
 	deadline uint32
 	added    int
 
-	// Of one hold of the lock:
+	// Valid while the lock is held:
 	inc    uint16
 	in     *incarnation
 	parent uint32 // the block before, 0 if there is none or it is unknown
@@ -69,7 +65,7 @@ type merger struct {
 	gap    bool   // the block before is known, and not for this slot
 }
 
-// beginMerge follows the taking of the lock and tells whether to go on.
+// beginMerge sets g up after the lock was taken, and reports whether the merge can continue.
 func (m *Map) beginMerge(g *merger) bool {
 	if g.st.generation.Load() != g.gen {
 		return false
@@ -83,12 +79,12 @@ func (m *Map) beginMerge(g *merger) bool {
 	return true
 }
 
-// pass makes block b, of which the slot has location held, the block before.
+// pass makes b the parent of the next block. held is the slot's location of b, or 0.
 func (g *merger) pass(b, held uint32) {
 	g.parent, g.held, g.gap = b, held, b != 0 && held == 0
 }
 
-// enterBlock makes block b the block before.
+// enterBlock makes b the parent of the next block, and looks up the slot's location of it.
 func (m *Map) enterBlock(g *merger, b uint32) {
 	held := uint32(0)
 	if b != 0 {
@@ -97,8 +93,8 @@ func (m *Map) enterBlock(g *merger, b uint32) {
 	g.pass(b, held)
 }
 
-// markIncompletePrefix marks the block before where what comes after it has a location that it
-// lacks, so that walks don't infer its holders.
+// markIncompletePrefix marks the parent if the slot holds its child but not the parent itself, so
+// that walks don't infer its holders.
 func (m *Map) markIncompletePrefix(g *merger) {
 	if g.gap {
 		m.entries.at(g.parent).version |= incompletePrefix
@@ -145,8 +141,8 @@ func (m *Map) ancestors(path []uint64, r Run) []uint64 {
 	return path
 }
 
-// extend merges news. The known ancestors and the run are worked as one chain,
-// as Learn does: in pieces from its end, each linked from its leaf to its root.
+// extend merges a delta. The known ancestors and the run are worked as one chain, as Learn does: in
+// pieces from its end, each linked from its leaf to its root.
 func (m *Map) extend(g *merger, r Run) {
 	var scratch [128]uint64
 	chain := m.ancestors(scratch[:0], r)
@@ -162,8 +158,8 @@ func (m *Map) extend(g *merger, r Run) {
 	}
 }
 
-// extendPiece merges chain[lo:hi] in one hold of the lock. Of what is before
-// known, only the locations that there are get refreshed.
+// extendPiece merges chain[lo:hi] in one hold of the lock. In chain[:known] it only refreshes
+// existing locations.
 func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -224,9 +220,8 @@ func (m *Map) extendBlock(g *merger, hash uint64, add bool) (location uint32) {
 	return location
 }
 
-// relinkPath gives the locations of a path the deadline, unless they have a
-// later one, and their places: from the leaf on, each newer than the one before.
-// In a list in strict order what is later has its place already.
+// relinkPath raises the deadlines of a path's locations and moves them in the list, leaf first, so
+// that parents end up newer. In a sorted list, a location with a later deadline stays where it is.
 func (m *Map) relinkPath(g *merger, path []uint32, at uint32) {
 	for i := len(path) - 1; i >= 0; i-- {
 		if path[i] == 0 {

@@ -1,7 +1,7 @@
 package blockmap
 
-// repair merges repair, in pieces from the root on, so that each block finds the
-// place of its parent.
+// repair inserts a run's missing blocks in pieces, root first, so that each can be placed next to
+// its parent.
 func (m *Map) repair(g *merger, r Run) {
 	n := m.bound(g.st, len(r.Hashes))
 	for lo := 0; lo < n; lo += m.piece {
@@ -39,7 +39,7 @@ func (m *Map) repairPiece(g *merger, r Run, lo, hi int) bool {
 	return more
 }
 
-// repairBlock tells whether the slot has a location of the block now.
+// repairBlock inserts a block if it is missing and fits, and reports whether the slot now holds it.
 func (m *Map) repairBlock(g *merger, hash uint64) bool {
 	b := m.follow(g.parent, hash)
 	location := uint32(0)
@@ -60,7 +60,7 @@ func (m *Map) repairBlock(g *merger, hash uint64) bool {
 	return true
 }
 
-// fits tells whether there is room for a location. An expired one needs none.
+// fits reports whether there is room for a location. An expired one needs none.
 func (m *Map) fits(g *merger, location uint32) bool {
 	if location != 0 {
 		return true
@@ -72,9 +72,9 @@ func (m *Map) fits(g *merger, location uint32) bool {
 	return mirror == 0 || g.in.count < mirror || before(m.entries.at(g.in.oldest).deadline, g.deadline)
 }
 
-// repairLocation adds a location, or renews the expired one. It doesn't outlive its
-// parent, which on the node that tells it has been used as lately: it may only
-// have been told by a shorter way.
+// repairLocation adds a location, or renews an expired one. Its deadline is capped at its parent's:
+// on the sender the parent was used at least as recently, so a difference comes only from transit
+// times.
 func (m *Map) repairLocation(g *merger, hash uint64, b, location uint32) uint32 {
 	deadline, parent := g.deadline, g.held
 	if parent != 0 {

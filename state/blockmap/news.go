@@ -5,17 +5,17 @@ import "time"
 // News is what a Learn has changed: enough to tell other nodes the difference
 // instead of the chain.
 type News struct {
-	// Added is how many locations are new, those included that had expired, or
-	// that the mirror had evicted while a long chain was being learned.
+	// Added counts the new locations, including those that had expired or that the mirror evicted
+	// while a long chain was being learned.
 	Added int
 	// First is the index of the first block that was new to the backend or had
 	// expired; Len where all were known.
 	First int
-	// Len is how many blocks were recorded: the chain's beginning, where its
-	// bounds are shorter than the chain.
+	// Len is how many leading blocks were recorded. It is less than the chain's length if the map
+	// or the mirror is smaller.
 	Len int
-	// Idle is for how long the last recorded block had been unused; 0 if it is
-	// new. A refresh after a short time is hardly worth telling.
+	// Idle is for how long the last recorded block had been unused; 0 if it is new. A refresh after
+	// a short time is hardly worth sending.
 	Idle time.Duration
 	// OK is false where nothing was recorded, since the generation is not the
 	// backend's current one. Only Added counts then.

@@ -9,16 +9,15 @@ import (
 const (
 	// pagePiece is how many locations are looked at for each hold of the lock.
 	pagePiece = 128
-	// A cursor remembers marks at least this far apart, so that one chain that
-	// is refreshed meanwhile rarely takes them all.
+	// A cursor's marks are at least this far apart, so that refreshing one chain rarely invalidates
+	// them all.
 	markDistance = 256
 	marks        = 8
-	// maxRestarts ends a paging whose marks have all moved that often.
+	// maxRestarts is how often paging may lose all its marks before it gives up.
 	maxRestarts = 16
 )
 
-// Cursor is where a paging of one slot's locations stands. The zero Cursor is
-// before the newest one.
+// Cursor is a position in one slot's locations, for Page. The zero Cursor is before the newest one.
 type Cursor struct {
 	marks    [marks]pageMark // places passed, in this order
 	n        int
@@ -29,8 +28,7 @@ type Cursor struct {
 	inc      uint16
 }
 
-// pageMark is a location that has been passed. It still has its place while
-// nothing about it has changed.
+// pageMark is a visited location at which paging can resume, as long as it has not changed.
 type pageMark struct {
 	entry    uint32
 	deadline uint32
@@ -38,20 +36,19 @@ type pageMark struct {
 	seen     int
 }
 
-// pageLine is one location that is told.
+// pageLine is one location to emit.
 type pageLine struct {
 	parent, hash uint64
 	idle         time.Duration
 }
 
-// Page tells the next of the locations of s in the given buckets (nil: all) that
-// have been used within the horizon, newest first, so that a block comes
-// before those after it. It looks at no more than limit locations, and holds
-// the read lock for 128 of them at a time and never while it calls emit. done
-// means that there are no more.
+// Page emits the next locations of s in the given buckets (nil: all) that have been used within the
+// horizon, newest first, so that a block comes before those after it. It looks at no more than
+// limit locations, and holds the read lock for 128 of them at a time and never while it calls emit.
+// done means that there are no more.
 //
-// What is used or removed between two calls may be missed or told twice; the
-// rest is told, unless so much is that the paging gives up.
+// A location that is used or removed between two calls may be missed or emitted twice. All others
+// are emitted, unless so many change that paging gives up (maxRestarts).
 func (m *Map) Page(c *Cursor, s state.Slot, b *Buckets, horizon, now time.Duration, limit int,
 	emit func(parent, hash uint64, idle time.Duration),
 ) (done bool) {
@@ -75,7 +72,7 @@ func (m *Map) Page(c *Cursor, s state.Slot, b *Buckets, horizon, now time.Durati
 
 // pager is the state of a Page.
 type pager struct {
-	soonest uint32 // deadline that is told
+	soonest uint32 // the earliest deadline to emit
 	now     uint32
 	buckets *Buckets
 	n       int
@@ -114,7 +111,7 @@ func (m *Map) pagePiece(c *Cursor, st *slotState, p *pager, limit int) (done boo
 	return false
 }
 
-// page adds a line for a location that is to be told.
+// page adds a line for a location that is to be emitted.
 func (m *Map) page(p *pager, e *entry) {
 	idle := max(int32(p.now-(e.deadline-m.ttl)), 0)
 	if e.count == 0 {
@@ -139,8 +136,8 @@ func (c *Cursor) pass(deadline uint32) {
 	c.seen++
 }
 
-// remember marks the last location passed, instead of the mark before where
-// that is near the one before it.
+// remember marks the last visited location. It replaces the latest mark if that is within
+// markDistance of its predecessor.
 func (c *Cursor) remember(i, deadline uint32, hash uint64) {
 	switch {
 	case c.n >= 2 && c.marks[c.n-1].seen-c.marks[c.n-2].seen < markDistance:
@@ -153,8 +150,8 @@ func (c *Cursor) remember(i, deadline uint32, hash uint64) {
 	c.n++
 }
 
-// resume returns the location to go on with: after the last mark that has its
-// place still, else the newest one, where what was told already is passed.
+// resume returns the location after the latest valid mark. Without one it restarts at the newest
+// location, and paging skips what it has already emitted.
 func (m *Map) resume(c *Cursor, in *incarnation) (i uint32, ok bool) {
 	if c.seen == 0 {
 		return in.newest, true

@@ -9,10 +9,9 @@ const (
 	chunkMask = chunkLen - 1
 )
 
-// pool hands out numbers of elements that never move and are never given back
-// to the heap: whoever uses it keeps a free list of its own. Number 0 means
-// none. The elements hold no pointers, so the garbage collector does not look
-// into them.
+// pool hands out numbers of elements that never move and are never given back to the heap: the
+// caller keeps its own free list. Number 0 means none. The elements hold no pointers, so the
+// garbage collector does not look into them.
 type pool[T any] struct {
 	chunks []*[chunkLen]T
 	used   uint32 // numbers handed out, the reserved 0 included

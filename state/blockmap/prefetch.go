@@ -1,10 +1,10 @@
 package blockmap
 
-// Looking a hash up is a chain of cache misses: bucket, entry, perhaps the next
-// entry of the bucket. The lookups of several hashes do not depend on each other,
-// though, so a processor that is given the loads in a row has them all under
-// way at once. The functions here do those loads ahead of the work, a group at
-// a time. Their results mean nothing; they are returned so that the loads stay.
+// Looking a hash up is a chain of cache misses: bucket, entry, perhaps the next entry of the
+// bucket. The lookups of several hashes do not depend on each other, though, so a processor that is
+// given the loads in a row has them all under way at once. The functions here do those loads ahead
+// of the work, a group at a time. Their results mean nothing; they are returned so that the
+// compiler keeps the loads.
 
 const prefetchGroup = 16
 

@@ -29,7 +29,7 @@ type slots struct {
 	top   atomic.Uint32 // highest slot ever used, plus one
 }
 
-// get returns nil for a slot that nothing has been said about.
+// get may return nil for a slot that was never used.
 func (t *slots) get(s state.Slot) *slotState {
 	page := t.pages[s/pageLen].Load()
 	if page == nil {
@@ -86,7 +86,7 @@ func (m *Map) SetMirror(s state.Slot, blocks int) {
 	}
 }
 
-// shrink tells whether there is more to evict.
+// shrink evicts one piece of the locations beyond the mirror, and reports whether more remain.
 func (m *Map) shrink(st *slotState) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -100,7 +100,7 @@ func (m *Map) shrink(st *slotState) bool {
 }
 
 // trim evicts at most limit locations that a live incarnation has beyond its
-// mirror, and tells whether there are more.
+// mirror, and reports whether there are more.
 func (m *Map) trim(st *slotState, in *incarnation, limit int) bool {
 	mirror := st.mirror.Load()
 	if mirror == 0 {
@@ -113,7 +113,7 @@ func (m *Map) trim(st *slotState, in *incarnation, limit int) bool {
 	return in.count > mirror
 }
 
-// publishAge tells Age about a live incarnation after its oldest location or its
+// publishAge updates the value that Age reads, after a live incarnation's oldest location or its
 // number of locations has changed.
 func (m *Map) publishAge(in *incarnation) {
 	st := m.slots.get(in.slot)

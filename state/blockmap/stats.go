@@ -1,6 +1,6 @@
 package blockmap
 
-// Stats is the map's size and what its bounds have cost.
+// Stats has the map's size and its removal counters.
 type Stats struct {
 	Blocks, Locations int
 	Tentative         int   // pairs of a block and a slot
@@ -13,8 +13,8 @@ type Stats struct {
 	ExpectDropped     uint64 // chains that Expect did not record
 }
 
-// Stats tells the sizes now and the counts since New. Bytes counts what is in
-// use; memory once taken is kept for what comes.
+// Stats tells the sizes now and the counts since New. Bytes counts what is in use; freed memory is
+// kept for reuse.
 func (m *Map) Stats() Stats {
 	m.mu.RLock()
 	s := Stats{

@@ -114,7 +114,7 @@ func (t *tentative) expect(hash uint64, s state.Slot, generation uint32) bool {
 	return true
 }
 
-// renew sets apart what a void has made stale.
+// renew moves the live requests to stale if the slot was voided.
 func (p *tentativePair) renew(generation uint32) {
 	if p.generation != generation {
 		p.stale += p.live
@@ -164,8 +164,8 @@ func (t *tentative) addPair(block uint32, s state.Slot, generation uint32) uint3
 	return i
 }
 
-// unexpect takes back one request of s. Which one is not said: a stale one, if
-// there is any, since it began earlier.
+// unexpect removes one request of s from a block. Stale requests go first, since they began
+// earlier.
 func (t *tentative) unexpect(hash uint64, s state.Slot, generation uint32) {
 	block := t.lookup(hash)
 	if block == 0 {

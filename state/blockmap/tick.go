@@ -12,7 +12,7 @@ func ticks(d time.Duration) uint64 { return uint64(max(d, 0)) >> tickBits }
 // up to two ticks early.
 func ttlTicks(ttl time.Duration) uint32 { return uint32(ticks(ttl)) }
 
-// before tells whether deadline a comes before deadline b.
+// before reports whether deadline a comes before deadline b.
 func before(a, b uint32) bool { return int32(a-b) < 0 }
 
 func expired(deadline, now uint32) bool { return !before(now, deadline) }

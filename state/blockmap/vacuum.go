@@ -2,9 +2,8 @@ package blockmap
 
 import "time"
 
-// Vacuum removes at most limit locations that are void or have expired, a piece
-// for each hold of the lock, and tells whether there are more. Its work is
-// proportional to what it removes.
+// Vacuum removes at most limit expired or void locations, releasing the lock after each piece, and
+// reports whether more remain. Its work is proportional to what it removes.
 func (m *Map) Vacuum(now time.Duration, limit int) (expired int, more bool) {
 	for {
 		var n int

@@ -9,9 +9,8 @@ import (
 // walkPiece is how many blocks a walk looks up for each hold of the read lock.
 const walkPiece = 1024
 
-// Walk is what the map knows of one chain, and the scratch memory to find it
-// out: it belongs to one goroutine, is used again and again, and its slices are
-// valid until the next use. The zero Walk is ready.
+// Walk is the result of looking up one chain, and the lookup's scratch memory. One goroutine reuses
+// it; its slices are valid until the next use. The zero Walk is ready.
 type Walk struct {
 	// Divergence is the index of the first block of the chain that has no
 	// unexpired location; the chain's length if all have.
@@ -19,9 +18,9 @@ type Walk struct {
 	// Replicas are the unexpired locations of the block before the divergence
 	// point, in no order.
 	Replicas []state.Slot
-	// Fan[i] is the largest fan-out at or after block i among the known blocks
-	// of the chain, at least 1. Requests under way that part from the chain
-	// behind a block count as continuations of it too.
+	// Fan[i] is the largest fan-out at or after block i among the known blocks of the chain, at
+	// least 1. Requests in flight that diverge from the chain after a block count as its children
+	// too.
 	Fan []uint32
 	// Idle is how long the deepest known block has been unused, at the first of its locations.
 	Idle time.Duration
@@ -44,8 +43,7 @@ type step struct {
 	count            uint32
 	fan              uint16
 	incompletePrefix bool
-	// requests are those under way with the block, on the way through the
-	// tentative locations.
+	// requests counts the requests in flight that have the block. Only the tentative walk sets it.
 	requests uint32
 }
 
@@ -57,8 +55,8 @@ func (w *Walk) Matched(s state.Slot) int {
 	return 0
 }
 
-// Expected is how many leading blocks of the chain s holds or will hold when
-// it has answered what is on its way to it.
+// Expected is how many leading blocks of the chain s holds or will hold once it has answered its
+// requests in flight.
 func (w *Walk) Expected(s state.Slot) int {
 	if int(s) < len(w.slots) && w.slots[s].epoch == w.epoch {
 		return int(w.slots[s].expected)
@@ -119,9 +117,9 @@ func (w *Walk) fanOut(n int) {
 	}
 }
 
-// addTentativeFanOut raises Fan by what is under way: as many requests as leave this chain
-// behind a block, or end there, have followed it with something else. In a burst
-// that is known long before the first answer teaches it.
+// addTentativeFanOut raises Fan by the requests in flight: each one that diverges or ends after a
+// block counts as another child. This reveals a shared prefix in a burst long before the first
+// answer does.
 func (w *Walk) addTentativeFanOut() {
 	largest, deeper := uint32(1), uint32(0)
 	for i := len(w.path) - 1; i >= 0; i-- {
@@ -159,7 +157,7 @@ func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 	m.tentative.walk(chain, w, &m.slots)
 }
 
-// descend looks blocks up until one is unknown, which it tells.
+// descend appends the known blocks to the path, and returns false at the first unknown one.
 func (m *Map) descend(chain []uint64, now uint32, w *Walk) bool {
 	last, prefetched := uint32(0), 1
 	for i, hash := range chain {
@@ -185,7 +183,7 @@ func (m *Map) descend(chain []uint64, now uint32, w *Walk) bool {
 	return true
 }
 
-// hasLiveLocation tells whether block e has a location that is neither void nor
+// hasLiveLocation reports whether block e has a location that is neither void nor
 // expired; nearly always the first one is.
 func (m *Map) hasLiveLocation(e *entry, now uint32) bool {
 	for {
@@ -215,7 +213,7 @@ func (m *Map) ascend(chain []uint64, now uint32, w *Walk) {
 		again = m.visit(chain[i], i, now, w)
 		switch {
 		case len(w.holders) == 0:
-			// It went while the lock was not held, between two pieces.
+			// The block was removed while the lock was released between two pieces.
 			w.Divergence, again = i, true
 		case len(w.Replicas) == 0:
 			w.Replicas = append(w.Replicas, w.holders...)
@@ -223,7 +221,7 @@ func (m *Map) ascend(chain []uint64, now uint32, w *Walk) {
 	}
 }
 
-// visit notes the holders of block i and tells whether one of them has expired.
+// visit notes the holders of block i and reports whether one of them has expired.
 func (m *Map) visit(hash uint64, i int, now uint32, w *Walk) (again bool) {
 	e := m.entries.at(w.path[i].entry)
 	if e.hash != hash || e.count == 0 {

@@ -4,45 +4,43 @@
 // two requests share a prefix of blocks if, and as far as, engines can share the
 // cache of their prompts.
 //
-// # What is in, and where
+// # Included members and their order
 //
-// What engines are known to render (rules.go) stands before the messages, since a change of
-// it can change the prompt from its start. What is known to change no prompt is out: sampling and
-// output, transport and accounting. Whatever is unknown stands behind the last message, as one
-// digest: clients add members that change with each request, and there such a member costs
-// the last block, not the conversation. An operator may move any member, for a model, by Options.
-// Of what is out, kv_transfer_params is in after all when it carries
-// prompt_token_ids, which replace the prompt; and max_tokens and
-// max_completion_tokens are in when truncate_prompt_tokens is negative, because
-// the prompt is then cut to leave room for that many.
+// Members that engines are known to render (rules.go) come before the messages, since changing one
+// can change the prompt from its start. Members known not to affect the prompt are left out:
+// sampling, output, transport and accounting. Unknown members follow the last message as one
+// digest, so one that changes with each request costs the last block, not the conversation. Options
+// lets an operator move any member for a model. There are two exceptions to what is left out:
+// kv_transfer_params is included when it carries prompt_token_ids, which replace the prompt; and
+// max_tokens and max_completion_tokens are included when truncate_prompt_tokens is negative,
+// because the prompt is then cut to leave room for them.
 //
-// Below the top level some members are out that no engine renders. A content part's
-// cache_control and prompt_cache_breakpoint: clients move these marks to the newest message
-// on each turn. The status of a responses item, and its id unless it is found by that. The
-// line that begins with x-anthropic-billing-header at the start of a system text, and whole
-// system blocks of messages that begin so. What bounds thinking.
+// Some nested members are left out because no engine renders them: a content part's cache_control
+// and prompt_cache_breakpoint, which clients move to the newest message on each turn; the status of
+// a responses item, and its id unless that is how the item is referenced; a system text's first
+// line if it begins with x-anthropic-billing-header, or on /v1/messages the whole system block; and
+// the thinking budget.
 //
 // # Tools and system text
 //
-// Tools stand before the leading system text, or behind it where the model's template prints
-// them so: what differs in one of them then costs the cache here what it costs the engine's.
-// System text is the member system or instructions, or else the first message of a chat, if
-// its role is system or developer. All nodes have to use the same order for a model.
+// Tools and the leading system text are encoded in the order in which the model's template prints
+// them, so a change invalidates as much of the CBR as of the engine's cache. System text is the
+// member system or instructions, or else the first message of a chat, if its role is system or
+// developer. All nodes have to use the same order for a model.
 //
 // # Media
 //
-// A part with an image, audio, video or a file stands as a digest, with as many bytes behind
-// it as text of its tokens would have, by a fixed rate for each kind (media.go): a photo of 3 MB
-// in base64 is a thousand tokens to an engine.
+// A part with an image, audio, video or a file is encoded as a digest, padded to the length of a
+// text with as many tokens, at a fixed rate for each kind (media.go): a photo of 3 MB in base64 is
+// a thousand tokens to an engine.
 //
 // # What counts as the same
 //
-// Engines read the top level, a message (or item of a responses input) and a
-// content part into fixed models. There, the order of members does not matter, a
-// null is as good as none, and a number is its value: 1, 1.0 and 10e-1 are one.
-// A string as content is a list of one text part, and a string within such a list
-// is one too; the texts of responses may be called input_text or output_text, by
-// the role of their item. A string input is a list of one user item, an item
+// Engines read the top level, a message (or item of a responses input) and a content part into
+// fixed schemas. There, the order of members does not matter, a null is as good as none, and a
+// number is its value: 1, 1.0 and 10e-1 are one. A string as content is a list of one text part,
+// and a string within such a list is one too; the texts of responses may be called input_text or
+// output_text, by the role of their item. A string input is a list of one user item, an item
 // without a type is a message, and a list of one completion prompt is that prompt.
 //
 // Below these levels (tool schemas, tool calls, documents, template arguments,
@@ -81,15 +79,14 @@
 //	        | digest                    media
 //	        | value                     any other
 //
-// The members of the configuration are sorted by the bytes of their keys, tools and system
-// text aside, and those of messages and parts as well, behind a role, a type and the ID of the
-// call that is answered (tool_call_id, tool_use_id). Objects below keep the order
-// they came in. The member that holds the endpoint's prompt (messages, prompt or
-// input) has no name and no end, and only the digest of unknown members comes behind it:
-// what a longer conversation adds comes after all messages that the shorter one has. The F7
-// sets an empty prompt apart from none. A prompt of another kind than the endpoint
-// takes is encoded as part of the configuration. The value of "content" in a
-// message, of "system" in a request to messages, and of what a tool has put out there and in
+// The members of the configuration are sorted by the bytes of their keys, tools and system text
+// aside, and those of messages and parts as well, behind a role, a type and the ID of the call that
+// is answered (tool_call_id, tool_use_id). Objects below keep the order they came in. The member
+// that holds the endpoint's prompt (messages, prompt or input) has no name and no end, and only the
+// digest of unknown members comes behind it: what a longer conversation adds comes after all
+// messages that the shorter one has. The F7 sets an empty prompt apart from none. A prompt of
+// another kind than the endpoint takes is encoded as part of the configuration. The value of
+// "content" in a message, of "system" in a request to messages, and of a tool's output there and in
 // responses, is a content unless it is neither string nor array.
 //
 // A number where only its value matters is an optional minus, its significant
@@ -107,12 +104,11 @@
 //
 // # How it is read
 //
-// The body is read once, from front to back, checked against strict JSON and
-// encoded in the same step, without building a tree. An object's members go to
-// the output in the order they come; only where that is not the canonical order,
-// or a key repeats, are the bytes just written put in order. The members of the
-// top level stay where they are and are written to the destination in order. The
-// model is judged before anything else that JSON does not forbid.
+// The body is read once, from front to back, checked against strict JSON and encoded in the same
+// step, without building a tree. An object's members go to the output in the order they come; only
+// where that is not the canonical order, or a key repeats, are the bytes just written put in order.
+// The members of the top level stay where they are and are written to the destination in order.
+// After the JSON syntax, the model is the first thing to be validated.
 //
 // # Bounds
 //

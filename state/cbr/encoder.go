@@ -5,12 +5,12 @@ import (
 	"io"
 )
 
-// MaxBody is the longest body that is read, in bytes. Memory is bounded by the
-// body, so the bound on it is really the proxy's to set.
+// MaxBody is the longest body that is read, in bytes. Memory is bounded by the body, so the proxy's
+// body limit is the effective one.
 const MaxBody = 1 << 30
 
-// What an Encoder keeps from one request to the next: enough for nearly all of
-// them, so that one of 100 MB does not cost 100 MB from then on.
+// Limits on the scratch memory that an Encoder keeps. They suffice for nearly all requests, and
+// keep one request of 100 MB from pinning that much.
 const (
 	maxKeptBytes   = 4 << 20
 	maxKeptMembers = 64 << 10
@@ -25,16 +25,15 @@ type Encoder struct {
 	depth int // of the arrays and objects around pos
 	err   error
 
-	// out holds what has been encoded, in the order of the body, and members where
-	// in it the members of the objects around pos stand. The others are scratch for
-	// bringing members into order.
+	// out is the encoded output, in body order. members locates in it the members of the objects
+	// that are still open. The others are scratch for sorting members.
 	out     []byte
 	members []member
 	swap    []byte
 	moved   []member
 	runs    []run
 
-	// ordered is the order of the last model that was looked at by name.
+	// ordered caches the order that was last derived from a model's name.
 	ordered struct {
 		model string
 		order Order
@@ -52,17 +51,16 @@ type Encoder struct {
 	media      bool    // something stands as a digest in out
 }
 
-// Resolve turns the model's name as the client gave it into the one that backends
-// know, and gives the rules for that model, nil for the built-in ones. Of an engine's
-// own endpoint the name is "" where the body names none.
+// Resolve turns the model's name as the client gave it into the one that backends know, and gives
+// the rules for that model, nil for the built-in ones. On an engine's native endpoint the name is
+// "" if the body has none.
 type Resolve = func(model string) (string, *Rules, error)
 
 // New makes an Encoder.
 func New() *Encoder { return new(Encoder) }
 
-// Encode reads a request to an endpoint and writes its CBR to w, which is usually
-// a chain.Hasher. resolve is called once the model is known and before anything
-// else is judged; it may be nil.
+// Encode reads a request to an endpoint and writes its CBR to w, which is usually a chain.Hasher.
+// resolve is called once the model is known and before anything else is validated; it may be nil.
 //
 // The error is an *Error where the body is at fault, and otherwise that of resolve
 // or of w, as it is. Nothing has been written to w unless w has failed itself. The
@@ -162,7 +160,7 @@ func (e *Encoder) topLevel() (f fixed, ok bool) {
 	return f, true
 }
 
-// noObject notes that the body starts as no object does.
+// noObject records the error for a body that is not a JSON object.
 func (e *Encoder) noObject() bool {
 	var what string
 	switch c := e.peek(); {
@@ -203,8 +201,7 @@ func (e *Encoder) topLevelValue(name []byte) bool {
 	return e.fixedValue()
 }
 
-// sortTopLevel is settle without moving any bytes: they are written member by
-// member anyway.
+// sortTopLevel is sortMembers without moving any bytes: they are written member by member anyway.
 func (e *Encoder) sortTopLevel(f *fixed) {
 	if f.settled {
 		return
@@ -251,13 +248,14 @@ func (e *Encoder) missingModel(value []byte) error {
 	}
 }
 
-// counter writes until the first error and counts the bytes. Media get their length here.
+// counter counts the bytes that it writes, and stops at the first error. It also pads media
+// digests.
 type counter struct {
 	w        io.Writer
 	bytes    int64
 	err      error
-	media    bool // there may be some
-	expanded int  // how many were
+	media    bool // the output may contain media digests
+	expanded int  // digests padded so far
 }
 
 func (c *counter) write(p []byte) {

@@ -3,8 +3,8 @@ package cbr
 // Endpoint is a client endpoint whose requests have a canonical form.
 type Endpoint uint8
 
-// The endpoints. Requests to Other have no chain: only their model and stream
-// flag are read. Those behind Messages are engines' own.
+// The endpoints. Requests to Other have no chain: only their model and stream flag are read. Those
+// after Messages are engines' native endpoints.
 const (
 	Other Endpoint = iota
 	Chat

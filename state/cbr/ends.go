@@ -1,12 +1,11 @@
 package cbr
 
-// maxEnds is how many ends of messages are told to the writer: the last ones.
+// maxEnds is how many of the last message ends are reported to a Marker.
 const maxEnds = 8
 
-// Marker is what a writer of canonical bytes may also be: it is told where each
-// of the last messages ends, right after that message's last byte was written.
-// A follow-up repeats all messages of the request before it, so it meets that
-// request's end at one of these.
+// Marker is an optional interface of the writer passed to Encode. It is told where each of the last
+// messages ends, right after that message's last byte was written. A follow-up repeats all messages
+// of the request before it, so it meets that request's end at one of these.
 type Marker interface{ Mark() }
 
 // ends are where the last messages of the prompt end, counted from its start.
@@ -44,8 +43,8 @@ func (e *Encoder) markedMessage() bool {
 	return true
 }
 
-// writePrompt writes the prompt, and tells a Marker where its messages end. Tools that are
-// given go in at an offset of it.
+// writePrompt writes the prompt, and tells a Marker where its messages end. The tools, if any, are
+// inserted at offset at.
 func (e *Encoder) writePrompt(out *counter, prompt, tools []byte, at int) {
 	out.write(prompt[:at])
 	out.write(tools)

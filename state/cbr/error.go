@@ -13,8 +13,8 @@ const (
 	CodeMissingModel = "missing_model" // no model, or one that is no string or empty
 )
 
-// Error says why a request cannot be read. All of them are the client's fault
-// and meant for its eyes: a 400, or a 413 for CodeTooLarge.
+// Error says why a request cannot be read. All of them are the client's fault and are shown to it:
+// a 400, or a 413 for CodeTooLarge.
 type Error struct {
 	Code    string // one of the codes above
 	Message string // what was expected, what came, what to do
@@ -32,7 +32,7 @@ func (e *Encoder) fail(code string, at int, format string, args ...any) bool {
 	return false
 }
 
-// unexpected notes that something else than want stands where reading stopped.
+// unexpected records a syntax error at the current position.
 func (e *Encoder) unexpected(want string) bool {
 	return e.invalid(e.pos, want)
 }

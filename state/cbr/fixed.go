@@ -2,8 +2,8 @@ package cbr
 
 import "bytes"
 
-// shape is a kind of object that engines read into a fixed model, so that the
-// order of its members, a null and the spelling of its numbers mean nothing.
+// shape is a kind of object that engines read into a fixed schema, so that the order of its
+// members, a null and the spelling of its numbers mean nothing.
 type shape uint8
 
 const (
@@ -13,7 +13,7 @@ const (
 	part                  // of a content list
 )
 
-// fixed is the state of reading one such object.
+// fixed is the parser's state for an object with a fixed schema.
 type fixed struct {
 	shape   shape
 	base    int  // of its members among the encoder's
@@ -27,8 +27,8 @@ func (e *Encoder) open(s shape) (f fixed, more, ok bool) {
 	return f, more, ok
 }
 
-// add takes in the member just read, the last one of the encoder's list. One that
-// is absent goes at once, unless there may be one before that it overrides.
+// add accepts the member just read, the last in the encoder's list. A member that counts as absent
+// is dropped at once, unless it may override an earlier one.
 func (e *Encoder) add(f *fixed, at int) {
 	m := *e.endMember(at)
 	if e.absent(f.shape, m) {
@@ -43,8 +43,8 @@ func (e *Encoder) add(f *fixed, at int) {
 	}
 }
 
-// fewMembers is how many members are worth comparing a key with. In an object
-// that has more, it is left to sorting to find those that repeat.
+// fewMembers bounds the linear search for a duplicate key. In larger objects, sorting finds the
+// duplicates.
 const fewMembers = 16
 
 func (e *Encoder) mayOverride(f *fixed, at int) bool {
@@ -79,10 +79,9 @@ func (e *Encoder) absent(s shape, m member) bool {
 	return false
 }
 
-// steersCache reports whether a member of a content part steers a provider's
-// prompt cache. It reaches no template, but clients move it to the newest message
-// with every turn: taken in, it would change a prefix that the engine sees
-// unchanged.
+// steersCache reports whether a member of a content part steers a provider's prompt cache. It
+// reaches no template, but clients move it to the newest message with every turn: if included, it
+// would change a prefix that the engine sees unchanged.
 func steersCache(key []byte) bool {
 	return string(key) == "cache_control" || string(key) == "prompt_cache_breakpoint"
 }
@@ -95,9 +94,8 @@ func (s shape) compare(a, b []byte) int {
 	return bytes.Compare(a, b)
 }
 
-// rank is 0 to 3, the order of keys before that of their bytes. Below the top
-// level a role, a type and the ID of a call come first, where clients write them:
-// most objects are in order as they arrive.
+// rank is a key's primary sort order, 0 to 3. Below the top level, role, type and call ID come
+// first. Clients usually write them first, so most objects need no sorting.
 func (s shape) rank(key []byte) int {
 	if s == topLevel {
 		return 0
@@ -123,7 +121,7 @@ func (e *Encoder) sortMembers(f *fixed) {
 	e.rewrite(f.base, e.counted(f))
 }
 
-// counted are the object's members that count, in order, by their last place.
+// counted returns the last member of each key, sorted, without those that count as absent.
 func (e *Encoder) counted(f *fixed) []run {
 	runs := e.runsOf(f.base, f.shape)
 	counted := runs[:0]
@@ -135,7 +133,7 @@ func (e *Encoder) counted(f *fixed) []run {
 	return counted
 }
 
-// find is the encoded value of a settled object's member, nil if it has none.
+// find is the encoded value of a sorted object's member, nil if it has none.
 func (e *Encoder) find(f *fixed, name string) []byte {
 	for _, m := range e.members[f.base:] {
 		if string(e.keyOf(m)) == name {

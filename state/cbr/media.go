@@ -18,11 +18,10 @@ const (
 	digestUnknown mediaKind = 'u' // no media: members that no engine is known to render
 )
 
-// tokens is about how many tokens an engine makes of one piece of media. Engines differ
-// by a factor of four either way, by model and resolution; all nodes have to use the
-// same figure, or they name what follows differently. Images: a screenshot or a photo
-// that was scaled down. Audio: 40 s at 12.5 tokens a second. Video: 32 frames of 128.
-// Files: four pages of a document.
+// tokens is about how many tokens an engine makes of one piece of media. Engines differ by a factor
+// of four either way, by model and resolution; all nodes have to use the same figure, or their
+// block hashes differ from there on. Images: a screenshot or a photo that was scaled down. Audio:
+// 40 s at 12.5 tokens a second. Video: 32 frames of 128. Files: four pages of a document.
 func (k mediaKind) tokens() int {
 	switch k {
 	case image:
@@ -40,16 +39,15 @@ func (k mediaKind) tokens() int {
 const (
 	// bytesPerToken is how many bytes of text a token of media stands for.
 	bytesPerToken = 4
-	// maxExpanded is how many pieces of media of a request have as many bytes as their
-	// tokens. Those behind have their digest alone, so that a body of a megabyte that
-	// names 20,000 images costs no more than others of its size.
+	// maxExpanded is how many media digests of a request are padded. Further ones are not, so that
+	// a 1 MB body with 20,000 image URLs costs no more than others of its size.
 	maxExpanded = 256
 	// digestSize is the length of a digest as it is read: its tag, the kind, 16 digits and
 	// the end.
 	digestSize = 1 + 1 + 16 + 1
 )
 
-// fill is what media has behind its digest, a piece at a time.
+// fill is the padding after a media digest.
 var fill = bytes.Repeat([]byte{'.'}, 4096)
 
 // appendDigest appends an encoded digest without its end.
@@ -84,7 +82,7 @@ func kindOf(name []byte) mediaKind {
 	return 0
 }
 
-// mediaOf is the kind of media that a settled part is, 0 for none. vLLM takes parts without a
+// mediaOf is the kind of media that a sorted part is, 0 for none. vLLM takes parts without a
 // type too, and goes by the member that they have.
 func (e *Encoder) mediaOf(f *fixed) mediaKind {
 	if partType := textOf(e.find(f, "type")); partType != nil {

@@ -11,17 +11,15 @@ import (
 // its key is out[key:value], its encoded value out[value:end].
 type member struct{ key, value, end uint32 }
 
-// run is what stands for all members of one key: the first and the last of them,
-// by their place among the encoder's members. Where two runs differ in head, the
-// order of their heads is that of their keys.
+// run represents all members with one key, by the indexes of the first and the last. head is a sort
+// prefix: if two heads differ, they order the keys.
 type run struct {
 	head        uint64
 	first, last uint32
 }
 
-// keySet remembers which keys an object has had, by one bit of 64 each. It may
-// take a new key for one seen before, never the other way round, and so saves
-// nearly all objects the search for members that repeat.
+// keySet is a 64-bit Bloom filter of an object's keys. It has false positives but no false
+// negatives, and spares nearly all objects the search for duplicates.
 type keySet uint64
 
 // add adds the key of a bit and reports whether it may have been there.
@@ -126,7 +124,7 @@ func (e *Encoder) runsOf(base int, s shape) []run {
 	return merged
 }
 
-// head is the rank of a key and the start of it.
+// head packs a key's rank and first bytes into a sort prefix.
 func (e *Encoder) head(s shape, m member) uint64 {
 	key := e.keyOf(m)
 	start := binary.BigEndian.Uint64(e.out[m.key : m.key+8])

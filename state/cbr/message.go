@@ -53,7 +53,7 @@ func (e *Encoder) messageValue(at int) bool {
 	return e.fixedValue()
 }
 
-// noteRole notes what a settled message says about the request's phase.
+// noteRole notes what a sorted message says about the request's phase.
 func (e *Encoder) noteRole(f *fixed) {
 	e.systemText = false
 	switch string(textOf(e.find(f, "role"))) {
@@ -70,8 +70,8 @@ func (e *Encoder) noteRole(f *fixed) {
 	}
 }
 
-// continues reports whether a responses item of that type can only come after an
-// answer: a call, what a call has put out, or a reasoning.
+// continues reports whether a responses item of that type can only come after an answer: a call, a
+// call's output, or reasoning.
 func continues(itemType []byte) bool {
 	return string(itemType) == "reasoning" ||
 		bytes.HasSuffix(itemType, []byte("_call")) || bytes.HasSuffix(itemType, []byte("_output"))
@@ -125,8 +125,8 @@ func (e *Encoder) part() bool {
 	return ok
 }
 
-// partValue reads a member's value. What a tool has put out is a content of its own in
-// messages, with texts and images.
+// partValue reads a member's value. On /v1/messages a tool result has a nested content, with texts
+// and images.
 func (e *Encoder) partValue(at int) bool {
 	if e.endpoint != Messages || string(e.keyOf(e.members[at])) != "content" {
 		return e.fixedValue()
@@ -137,7 +137,7 @@ func (e *Encoder) partValue(at int) bool {
 	return ok
 }
 
-// pureText is the text of a settled part that has nothing else.
+// pureText is the text of a sorted part that has nothing else.
 func (e *Encoder) pureText(f *fixed) (text []byte, pure bool) {
 	if len(e.members)-f.base != 2 || !e.isTextType(textOf(e.find(f, "type"))) {
 		return nil, false

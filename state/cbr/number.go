@@ -140,12 +140,12 @@ func (d *decimal) trailingZeros() int {
 	return zeros
 }
 
-// maxExponentDigits is how many digits an exponent may have to be added to.
+// maxExponentDigits is the longest exponent that is safe for int64 arithmetic.
 const maxExponentDigits = 18
 
-// appendPower appends the power of ten: the number's own exponent and what moving
-// the decimal point adds to it. An exponent that fits no machine word, which no
-// engine can read as anything but infinity or zero, is kept beside the addition.
+// appendPower appends the power of ten: the number's own exponent and what moving the decimal point
+// adds to it. An exponent that fits no machine word, which no engine can read as anything but
+// infinity or zero, is written out, followed by the amount to add.
 func (d *decimal) appendPower(p []byte, power int) []byte {
 	exp := bytes.TrimLeft(d.exp, "0")
 	if len(exp) > maxExponentDigits {

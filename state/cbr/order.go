@@ -7,9 +7,8 @@ import (
 	"github.com/dchest/siphash"
 )
 
-// Order is in which order a model's template prints the tools and the leading system
-// text. All that is printed behind a difference has to be computed anew, so the CBR
-// has them in the same order.
+// Order says whether a model's template prints the tools or the leading system text first. An
+// engine recomputes everything after the first difference, so the CBR uses the same order.
 type Order uint8
 
 // The orders. DefaultOrder is SystemFirst for the models that are known for it by name,
@@ -76,7 +75,7 @@ func orderByName(model string) Order {
 	return ToolsFirst
 }
 
-// layout is what has a place of its own in the CBR, as encoded members and values.
+// layout holds the encoded members that have a fixed position in the CBR.
 type layout struct {
 	tools, system, prompt []byte
 	unknown               uint64 // digest of what no engine is known to render
@@ -112,8 +111,8 @@ func (e *Encoder) write(w io.Writer, req *Request, f *fixed, rules *Rules) (int6
 	return out.bytes, out.err
 }
 
-// behindSystem is where in the prompt the tools stand that come behind the system text: at
-// its start, or behind the first message if that is the system text.
+// behindSystem returns the offset in the prompt at which the tools go under SystemFirst: after the
+// first message if that is the system text, else at the start.
 func (e *Encoder) behindSystem(l *layout) int {
 	if l.system == nil && e.ends.lead > 0 {
 		return e.ends.lead
@@ -153,8 +152,8 @@ func (e *Encoder) writeConfiguration(out *counter, req *Request, f *fixed, rules
 	return l
 }
 
-// placeOf is where a member stands. Two of those that are left out come in when they do
-// change the prompt.
+// placeOf returns a member's position. Some members that are normally left out are included when
+// they do change the prompt.
 func (e *Encoder) placeOf(rules *Rules, name, value []byte) place {
 	changes := false
 	switch string(name) {

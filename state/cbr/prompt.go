@@ -2,9 +2,8 @@ package cbr
 
 import "bytes"
 
-// prompt reads the value of the member that holds the endpoint's prompt. What
-// cannot be one is encoded as part of the configuration: it is the engine's to
-// judge.
+// prompt reads the value of the member that holds the endpoint's prompt. A value of the wrong type
+// is encoded as configuration; rejecting it is left to the engine.
 func (e *Encoder) prompt() bool {
 	e.followUp = false
 	e.beginEnds()

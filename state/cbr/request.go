@@ -3,8 +3,8 @@ package cbr
 // Request is what the encoder found in a body, besides its CBR.
 type Request struct {
 	Endpoint Endpoint
-	// Model is the model's name after aliases have been resolved, ClientModel the
-	// name as the client gave it, "" where an engine's own endpoint does without.
+	// Model is the model's name after aliases have been resolved, ClientModel the name as the
+	// client gave it, "" if a request to a native endpoint has none.
 	Model, ClientModel string
 	// ModelSpan is where that name stands in the body, quotes included: the bytes
 	// to replace for a backend that knows the model by another name. Where a body
@@ -21,19 +21,19 @@ type Request struct {
 	// SkipsCache says that the engine will compute the prompt even where it holds
 	// it, since its log probabilities are wanted.
 	SkipsCache bool
-	// CacheSalt is the request's cache_salt, which parts its cache from others'.
+	// CacheSalt is the request's cache_salt, which separates its cache from others'.
 	CacheSalt string
-	// PrivateKey says that the engine parts its cache by more than tokens, adapter
-	// and salt: SGLang's extra_key and lora_path, which its events leave out.
+	// PrivateKey says that the engine partitions its cache by more than tokens, adapter and salt:
+	// SGLang's extra_key and lora_path, which its events leave out.
 	PrivateKey bool
-	// Media says that the prompt has images, audio, video or files: the CBR has bytes in
-	// place of their tokens by a fixed rate, so it tells nothing of how long tokens are.
+	// Media says that the prompt has images, audio, video or files: they are padded at a fixed
+	// rate, so the request can't be used to estimate bytes per token.
 	Media bool
 	// Bytes is the length of the CBR.
 	Bytes int64
 }
 
-// describe fills in what the settled top level says, the model aside.
+// describe fills in what the sorted top level says, the model aside.
 func (e *Encoder) describe(req *Request, f *fixed) {
 	var echo, logprobs bool
 	for _, m := range e.members[f.base:] {

@@ -48,8 +48,8 @@ var rendered = namesOf([]string{
 	"input_prefix", "input_suffix", "input_extra", "system_prompt",
 })
 
-// Engines' own endpoints have names of their own for sampling and accounting. They are out there
-// only: elsewhere their meaning is unknown.
+// Native endpoints have their own names for sampling and accounting. These are left out only there,
+// since their meaning elsewhere is unknown.
 var (
 	ollamaOut   = namesOf([]string{"options", "keep_alive", "format"})
 	generateOut = namesOf([]string{"parameters", "sampling_params"})
@@ -151,7 +151,8 @@ const (
 	behind               // behind them
 )
 
-// placeOf is where the member of that name stands, the exceptions of the moment aside.
+// placeOf returns a member's position by its name alone. Encoder.placeOf adds the exceptions that
+// depend on the request.
 func (r *Rules) placeOf(name []byte, ep Endpoint) place {
 	if r != nil {
 		switch {

@@ -13,8 +13,8 @@ func (e *Encoder) peek() byte {
 	return 0
 }
 
-// space moves past white space. Most bytes are none, so the loop is kept out of
-// the way of inlining.
+// space skips white space. There usually is none, so the loop is separate and this check is
+// inlined.
 func (e *Encoder) space() {
 	if e.pos < len(e.body) && e.body[e.pos] <= ' ' {
 		e.skipSpace()
@@ -56,8 +56,8 @@ func (e *Encoder) value() bool {
 	}
 }
 
-// fixedValue reads a value whose own number spelling is free. What is inside it
-// counts as written.
+// fixedValue reads a value, and normalizes it if it is a number. Numbers nested in it stay as
+// written.
 func (e *Encoder) fixedValue() bool {
 	if c := e.peek(); c == '-' || c-'0' <= 9 {
 		return e.canonicalNumber()

@@ -50,9 +50,8 @@ func (e *Encoder) text() bool {
 	}
 }
 
-// special reads the escape at the offset and writes what it stands for at n, both
-// of which it returns moved on. Anything else but a quote that ends plain text is
-// a fault.
+// special decodes the escapes at offset at, writes them at n, and returns both offsets advanced. A
+// control character or the end of the body is an error.
 func (e *Encoder) special(at, n int) (int, int, bool) {
 	src := e.body
 	switch {

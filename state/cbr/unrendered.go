@@ -49,7 +49,7 @@ func (e *Encoder) dropBillingHeader(start int, whole bool) {
 	}
 }
 
-// dropUnrendered removes from a settled message, the last thing encoded, what engines do
+// dropUnrendered removes from a sorted message, the last thing encoded, what engines do
 // not render of it. Its members' offsets are wrong afterwards.
 func (e *Encoder) dropUnrendered(f *fixed) {
 	if f.shape == item && !e.needsID(f) {
@@ -81,8 +81,7 @@ func (e *Encoder) needsID(f *fixed) bool {
 	return itemType != nil && string(itemType) != "reasoning" && e.find(f, "call_id") == nil
 }
 
-// thinking reads how a model is to think. What bounds it, and whether the client sees it,
-// is not rendered.
+// thinking reads the "thinking" member and drops budget_tokens and display, which are not rendered.
 func (e *Encoder) thinking() bool {
 	start := len(e.out)
 	if !e.fixedValue() {

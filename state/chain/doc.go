@@ -1,4 +1,4 @@
-// Package chain turns canonical bytes into the names of their blocks.
+// Package chain cuts canonical bytes into blocks and computes their chained hashes.
 //
 // The bytes are cut into blocks of a fixed size, and every block is named by a
 // hash over the name of the block before it and its own bytes:
@@ -13,24 +13,23 @@
 //
 // # Block size
 //
-// A block size is 8 to 65,536 bytes, a multiple of 8. Small blocks find where
-// two prompts part more exactly and cost more entries in the block map; a large
-// block forgets up to one block less a byte of what is shared.
+// A block size is 8 to 65,536 bytes, a multiple of 8. Small blocks locate the point where two
+// prompts diverge more precisely, but cost more entries in the block map. Up to one block minus a
+// byte of a shared prefix goes unnoticed.
 //
 // # Marks
 //
-// A mark names all bytes up to a point inside a block: it is the hash of the name
-// of the block before and of the piece of the block so far, under a key that
-// differs in its second half, so that it can be no block's name. Marks at the
-// ends of messages find the request before where a turn is shorter than a block.
+// A mark names all bytes up to a point inside a block: it is the hash of the name of the block
+// before and of the piece of the block so far, under a key that differs in its second half, so that
+// it can be no block's name. Marks at the ends of messages identify the previous request even if a
+// turn is shorter than a block.
 //
 // # Key
 //
-// The key is 16 bytes, read as two little-endian halves as SipHash reads them.
-// Every node of a cluster has to use the same one. It is a secret: who knows it
-// can compute the names of a prompt and ask whether somebody else has sent it.
-// ParseKey reads a key that an operator made; DeriveKey makes one from the
-// cluster's name, which keeps nobody out who knows that name.
+// The key is 16 bytes, read as two little-endian halves as SipHash reads them. Every node of a
+// cluster has to use the same one. It is a secret: anyone who knows it can compute a prompt's
+// hashes and check whether another client has sent it. ParseKey reads a key that an operator made;
+// DeriveKey makes one from the cluster's name, which is only as secret as that name.
 //
 // # Cost
 //

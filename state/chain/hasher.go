@@ -37,8 +37,8 @@ type Hasher struct {
 	marks  []Mark
 }
 
-// Reset starts a new chain. It takes back the slice that Hashes gave out. A block
-// size that CheckBlockSize refuses gives a chain without blocks.
+// Reset starts a new chain. It invalidates the slice that Hashes returned. A block size that
+// CheckBlockSize refuses gives a chain without blocks.
 func (h *Hasher) Reset(key Key, blockSize int) {
 	if CheckBlockSize(blockSize) != nil {
 		blockSize = 0

@@ -21,8 +21,8 @@ const keySize = 16
 // Key is a SipHash key as its two 64-bit halves.
 type Key struct{ K0, K1 uint64 }
 
-// ParseKey reads a key of 32 hex digits, either case. The error says how many
-// digits came, or which of them is none, and never repeats the key itself.
+// ParseKey reads a key of 32 hex digits, either case. The error says how many digits came, or where
+// an invalid one is, and never repeats the key itself.
 func ParseKey(hex32 string) (Key, error) {
 	if len(hex32) != 2*keySize {
 		return Key{}, fmt.Errorf("parse hash key: want %d hex digits, got %d characters", 2*keySize, len(hex32))

@@ -7,11 +7,10 @@ import "github.com/dchest/siphash"
 // messages; a mark costs one hash of less than a block.
 const maxMarks = 8
 
-// Mark names everything that was written up to a point inside a block, as a
-// block's hash names everything up to the block's end. A follow-up repeats the
-// request before it whole, so a mark at the end of each message finds that
-// request again even where a turn is shorter than a block: blocks alone would
-// take the first turns of short conversations for strangers.
+// Mark names everything that was written up to a point inside a block, as a block's hash names
+// everything up to the block's end. A follow-up repeats the request before it whole, so a mark at
+// the end of each message finds that request again even where a turn is shorter than a block:
+// blocks alone would treat the first turns of a short conversation as unrelated.
 type Mark struct {
 	// Bytes is how many canonical bytes the mark names, from the first.
 	Bytes int64

@@ -21,7 +21,7 @@ type Prompt struct {
 	LoRA, LoRAPath string
 	// Salt is the cache salt, empty for none.
 	Salt string
-	// Media are the items among the tokens, in order, none over another.
+	// Media are the items among the tokens, in order, without overlap.
 	Media []Media
 }
 

@@ -1,5 +1,5 @@
-// Package enginehash computes vLLM's own block hashes from tokens: what an engine
-// calls a block, where its events name blocks without saying what is in them.
+// Package enginehash computes vLLM's own block hashes from tokens, for engines whose events carry
+// hashes but no tokens.
 //
 // The digest of a block is a hash over the digest of the block before it, the
 // block's tokens and its extras; before the first block stands the hash of a seed:

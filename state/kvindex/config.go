@@ -10,7 +10,7 @@ import (
 	"kvca/state/chain"
 )
 
-// Limits of a Config, and of what sources tell.
+// Limits of a Config, and of the sources.
 const (
 	MinBytes = 1 << 20
 	MaxBytes = 128 << 30
@@ -24,13 +24,13 @@ const (
 
 // Config configures an Index.
 type Config struct {
-	// Key is the cluster's hash key. All nodes need the same one: what they tell
-	// each other is keys. It is a secret, as the block map's is.
+	// Key is the cluster's hash key. All nodes need the same one: they exchange block keys. It is a
+	// secret, as the block map's is.
 	Key chain.Key
 	// MaxBytes bounds the memory of entries, each a block at a source: 46 bytes for a block that
 	// one source has, 26 where a hundred have it. At the bound new blocks are not taken, and the
-	// source says that it is partial. Too small, and engines seem to hold less than they do; too
-	// large costs only memory. Beside it there is a fixed base of about a kilobyte a source.
+	// source says that it is partial. If it is too small, engines seem to hold less than they do; a
+	// large value costs only memory. Each source has a fixed overhead of about a kilobyte on top.
 	MaxBytes int64
 }
 
@@ -43,8 +43,8 @@ func (c Config) Validate() error {
 	return errors.Join(faults...)
 }
 
-// Shards are as many as memory allows, so that the chunk that each has not filled
-// costs little.
+// The number of shards grows with the memory limit, so that their partly filled chunks waste
+// little.
 const (
 	maxShardBits  = 7
 	bytesPerShard = 1 << 19

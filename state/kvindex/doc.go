@@ -17,10 +17,9 @@
 //
 // # Data
 //
-// There are two kinds of table, both of the same make (table): open addressing
-// with entries in the order of their hashes, which grows and shrinks by 64 places at
-// a time, so that no lock is held for a whole rehash. Memory comes in chunks of 256
-// entries that count against one bound.
+// There are two kinds of table, both of type table: open addressing with entries in the order of
+// their hashes, which grows and shrinks by 64 places at a time, so that no lock is held for a whole
+// rehash. Memory comes in chunks of 256 entries that count against one bound.
 //
 //   - Of each source: the engine's hash -> key and copies in each tier, 20 bytes.
 //     Only its feeder needs it. Peers' sources, told in keys, have none.
@@ -35,29 +34,29 @@
 //     about three times as long. A block that has the holders of the one before, as most
 //     of a prompt's have, is only compared with it.
 //
-// A source has a number in the entries. Reset and Close give it up, in constant time: lookups don't
-// see a dead number, and each write sweeps some of the entries, until a dead number is in none and
-// can be given out again. The sweep goes by hash, as paging does: entries move only in that order,
-// so neither misses one.
+// Entries refer to a source by its sourceID. Reset and Close retire the id in constant time, and
+// lookups ignore it from then on. Each write sweeps some entries, and once the id is in none it can
+// be reused. Sweeping and paging go in hash order, which moving entries preserves, so neither
+// misses an entry.
 //
 // # Copies and names
 //
-// An engine that has a block twice says so twice, and reports each end. Copies are
-// counted by the engine's hash and tier. More than one hash of a source may
-// come to the same key, where the engine's depends on something that its events do
-// not show: the key is held until the last of them is gone. What Forget took is
-// held again from the next Store on, which counts anew.
+// An engine with two copies of a block reports two stores and two removals. Copies are counted by
+// the engine's hash and tier. Several hashes of a source may map to one key, if they depend on
+// something that the events omit; the key is then held until the last of them is gone. A block
+// removed by Forget returns with the next Store, which restarts its count.
 //
-// # Who may touch what
+// # Concurrency
 //
 // Lookup, HasLiveSource, List and all Stats may be called by any goroutine at any time, Page and
-// Forget, too. The rest of a source's methods belong to its feeder.
+// Forget, too. The rest of a source's methods belong to its feeder, the goroutine that applies its
+// events.
 //
 // Locks are taken in this order: Source.feed, Source.mu, sweeper.mu, Index.mu or a shard's. A
 // lookup takes those of the shards of 16 blocks at a time, in order, for about a microsecond, and
-// so does a source's feeder, to have the processor read the memory of 16 blocks at once. Changes
-// take one shard's lock at a time, for one block, or for 64 places of the sweep. Lookups see the
-// live sources as they were in one moment (view).
+// so does a source's feeder, to prefetch them. Changes take one shard's lock at a time, for one
+// block, or for 64 places of the sweep. Lookups see the live sources as they were in one moment
+// (view).
 //
 // # Bounds
 //

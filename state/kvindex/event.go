@@ -1,8 +1,8 @@
 package kvindex
 
-// Stored says that a source holds blocks now: a run of them, each the child of the
-// one before. It is what an event means whatever engine sent it; its slices belong
-// to the caller and are read during the call only.
+// Stored says that a source holds blocks now: a run of them, each the child of the one before. It
+// is the engine-independent form of a store event; its slices belong to the caller and are read
+// during the call only.
 type Stored struct {
 	// Hashes are the engine's own names of the blocks, which mean nothing outside
 	// their source.

@@ -2,8 +2,8 @@ package kvindex
 
 import "kvca/state"
 
-// LookupKeys is Lookup for a prompt of so many tokens whose blocks' keys are known
-// already, each of blockSize tokens: for sources that are fed by Put with such keys.
+// LookupKeys is Lookup with precomputed block keys, for sources that Put has filled with such keys.
+// tokens is the prompt's length.
 func (x *Index) LookupKeys(keys []uint64, blockSize, tokens int, r *Result) {
 	v := x.view.Load()
 	r.begin(v)

@@ -10,9 +10,9 @@ import (
 	"kvca/state/enginehash"
 )
 
-// keyer computes the keys of a run of blocks: each is a hash of the one before,
-// the block's tokens, and what else its identity depends on. A block that depends on
-// nothing else is shorter by that, so no two blocks read the same.
+// keyer computes the keys of a run of blocks: each is a hash of the one before, the block's tokens,
+// and what else its identity depends on. Without extras the hashed input is shorter, so the
+// encoding is unambiguous.
 type keyer struct {
 	key  chain.Key
 	last uint64
@@ -106,7 +106,7 @@ func plainKey(key chain.Key, last uint64, tokens []uint32) uint64 {
 	return v0 ^ v1 ^ v2 ^ v3
 }
 
-// keyOfEngineHash returns the key of a block that an engine calls hash, by an algorithm's print.
+// keyOfEngineHash derives a block's key from the engine's hash and the algorithm's fingerprint.
 func keyOfEngineHash(key chain.Key, hash, print uint64) uint64 {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:], hash)
@@ -122,8 +122,8 @@ func nonZero(key uint64) uint64 {
 	return key
 }
 
-// fingerprintOf tells chains apart by what they do: chains of equal prints name the same
-// prompts alike. It is never 0, which stands for matching on tokens.
+// fingerprintOf identifies a hash algorithm and seed by hashing a sample prompt. It returns 0 only
+// for nil, which means matching on tokens.
 func fingerprintOf(c *enginehash.Chain) uint64 {
 	if c == nil {
 		return 0

@@ -10,7 +10,7 @@ import (
 type Filter struct {
 	Model string // empty: of any
 	Slot  state.Slot
-	// BySlot and ByTier say that Slot and Tier count.
+	// BySlot and ByTier enable filtering by Slot and Tier.
 	BySlot bool
 	Tier   Tier
 	ByTier bool
@@ -36,9 +36,9 @@ type Holder struct {
 // delay lookups.
 const listScan = 1 << 14
 
-// List appends at most limit blocks to dst, in the order of keys, from a cursor on: 0
-// begins, and 0 comes back at the end. Fewer than limit, or none, may come before the
-// end. A block that is there all the while is listed once. Like a lookup it sees live sources only.
+// List appends at most limit blocks to dst, in the order of keys, and returns the next cursor. The
+// cursor is 0 at the start and at the end. A page before the end may be short or empty. A block
+// that exists throughout is listed exactly once. Like a lookup it sees live sources only.
 func (x *Index) List(f Filter, cursor uint64, limit int, dst []Block) ([]Block, uint64) {
 	if limit < 1 {
 		return dst, cursor

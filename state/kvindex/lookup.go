@@ -2,8 +2,8 @@ package kvindex
 
 import "math/bits"
 
-// batch is how many blocks are looked up, or got ready for, at a time: enough to wait for
-// the memory of several together, and over in a microsecond.
+// batch is how many blocks are looked up or prefetched at a time: enough to overlap their cache
+// misses, and few enough to take about a microsecond.
 const batch = 16
 
 // Lookup finds out what each live source holds of a prompt. It may be called by any goroutine.
@@ -87,7 +87,7 @@ func (x *Index) walkBatch(r *Result, keys []uint64) bool {
 	return found == len(keys)
 }
 
-// findAll finds the heads of blocks from their spots on, as far as there is one for each.
+// findAll moves each spot to its block's head, and stops at the first missing block.
 func (x *Index) findAll(keys []uint64, spots *[batch]spot[uint64]) (found int) {
 	for i, key := range keys {
 		s, hash := x.shardOf(key)

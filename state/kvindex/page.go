@@ -3,8 +3,8 @@ package kvindex
 // pagePiece is how many entries are looked at for each hold of a lock.
 const pagePiece = 256
 
-// Page appends what the source holds to dst, at most limit keys from a cursor on: 0 begins, and 0
-// comes back at the end. A concurrent change may be missed, but the watcher reports it. To send
+// Page appends what the source holds to dst, at most limit keys at a time. The cursor is 0 at the
+// start and at the end. A concurrent change may be missed, but the watcher reports it. To send
 // pages and changes in their true order, hold one lock around Page and its sending, and around the
 // watcher's sending. A key may come twice.
 func (s *Source) Page(cursor uint64, limit int, dst []Held) ([]Held, uint64) {
@@ -59,8 +59,8 @@ func (s *Source) pageOne(key uint64, dst []Held) []Held {
 	return append(dst, Held{Key: key, Tiers: tiers, Sample: unpackSample(sample)})
 }
 
-// pageKeyed finds what a source holds among all blocks: one that is fed in keys has
-// no list of its own.
+// pageKeyed scans all blocks for those of one source, since a source filled by Put has no table of
+// its own.
 func (x *Index) pageKeyed(n sourceID, cursor uint64, limit int, dst []Held) ([]Held, uint64) {
 	return dst, x.scan(cursor, pagePiece, sweepStep, func(s *shard, hash uint64) bool {
 		if tiers, sample := s.tiers(hash, n); tiers != 0 {
@@ -71,9 +71,8 @@ func (x *Index) pageKeyed(n sourceID, cursor uint64, limit int, dst []Held) ([]H
 	})
 }
 
-// scan goes through at most a number of blocks in the order of keys, from a cursor
-// on, until f, which is called under the shard's lock, has enough. It returns where to
-// go on, 0 at the end. Each hold of a lock is for a number of blocks.
+// scan calls f under the shard's lock for up to blocks blocks, in key order from cursor, until f
+// returns false. It releases the lock every hold blocks. It returns the next cursor, 0 at the end.
 func (x *Index) scan(cursor uint64, blocks, hold int, f func(s *shard, hash uint64) bool) (next uint64) {
 	shift := 64 - x.shardBits
 	for at := cursor >> shift; at < uint64(len(x.shards)); at++ {
@@ -94,8 +93,8 @@ func (x *Index) scan(cursor uint64, blocks, hold int, f func(s *shard, hash uint
 	return 0
 }
 
-// scan calls f for at most a number of blocks from a hash on, until f has enough
-// (more is false then), and returns the last.
+// scan calls f for up to blocks blocks, starting at a hash, and returns the last hash visited. more
+// is false if f returned false.
 func (s *shard) scan(from uint64, blocks int, f func(s *shard, hash uint64) bool) (last uint64, seen int, more bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -6,9 +6,8 @@ import (
 	"unsafe"
 )
 
-// Chunks are so small that what a table has not filled of its last ones costs little.
-// They are allocated in pairs: a pair of either kind fills a size class of Go's without
-// waste.
+// Chunks are small, so that a table's partly filled ones waste little. They are allocated in pairs,
+// since a pair of either kind exactly fills one of Go's size classes.
 const (
 	chunkBits = 8
 	chunkLen  = 1 << chunkBits
@@ -19,9 +18,8 @@ const (
 // not look into it.
 type chunk[V any] [chunkLen]entry[V]
 
-// entry is a hash, 0 where the place is empty, and what is known of it. They lie side by side: a
-// lookup needs both, and memory is what takes the time. The hash is in two halves so that an entry
-// needs no padding whatever V is.
+// entry is a hash (0 if empty) and its value, side by side so that a lookup takes one cache miss.
+// The hash is split in halves so that no V needs padding.
 type entry[V any] struct {
 	low, high uint32
 	val       V
@@ -33,8 +31,8 @@ func (e *entry[V]) set(hash uint64, val V) {
 	e.low, e.high, e.val = uint32(hash), uint32(hash>>32), val
 }
 
-// at is what is at a place. To index the array would have the processor read the chunk's
-// first line each time, in case there is no chunk: a lookup would wait for that line, too.
+// at returns entry i. Plain indexing would add a nil check that loads the chunk's first cache line,
+// costing a lookup another miss.
 func (c *chunk[V]) at(i uint64) *entry[V] {
 	return (*entry[V])(unsafe.Add(unsafe.Pointer(c), uintptr(i&chunkMask)*unsafe.Sizeof(c[0])))
 }
@@ -74,8 +72,8 @@ func newPool[V any](b *budget) *pool[V] {
 
 func (p *pool[V]) size() int64 { return int64(unsafe.Sizeof(chunk[V]{})) }
 
-// prepare makes it likely that the next take allocates nothing: to be called
-// before a lock that lookups need.
+// prepare allocates spare chunks, so that take rarely has to. Call it before taking a lock that
+// lookups need.
 func (p *pool[V]) prepare() {
 	for p.spares.Load() < maxSpare/2 && p.budget.take(2*p.size()) {
 		pair := new([2]chunk[V])

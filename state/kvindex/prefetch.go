@@ -11,10 +11,10 @@ func (t *table[V]) spot(hash uint64) spot[V] {
 	return spot[V]{t.chunks[home>>chunkBits], home}
 }
 
-// touch has the processor read all that the searches from some spots most likely need. It
-// waits for many places at a time, if to ask for them takes few instructions and no
-// guesses: so the spots come first, then this, and then the searches. What it returns
-// means nothing, and is to be kept somewhere, so that the compiler leaves it alone.
+// touch loads the cache lines that searches from these spots will probably need. The processor
+// overlaps the misses only in a short loop without branches, so callers first compute all spots,
+// then call this, then search. They must store the meaningless result, or the compiler removes the
+// loads.
 func touch[V any](spots []spot[V]) (sum uint64) {
 	for i := range spots {
 		c, first := spots[i].chunk, spots[i].place&chunkMask
@@ -33,15 +33,15 @@ type prefetcher struct {
 	touched uint64
 }
 
-// step is the key of the block after another, computed ahead; 0: it is not.
+// step is a block's precomputed key (0 if none) and the parent key that it was computed from.
 type step struct{ last, key uint64 }
 
-// prefetch gets ready for the next blocks of an event, at most a batch: one by one they
-// would wait for memory five times each. A run's keys are computed on the way.
+// prefetch loads the memory for up to one batch of an event's blocks, which would otherwise take
+// five cache misses each. It also precomputes their keys.
 func (s *Source) prefetch(hashes []uint64, r *run, from int) {
 	a := &s.prefetcher
 	if a.next[0] = (step{}); len(hashes) == 1 {
-		return // nothing to wait for together
+		return // a single block has no misses to overlap
 	}
 	for i, hash := range hashes {
 		a.known[i] = s.known.spot(s.x.mix(hash))
@@ -69,7 +69,7 @@ func (s *Source) prefetch(hashes []uint64, r *run, from int) {
 	a.touched += s.x.prefetchBlocks(keys)
 }
 
-// prefetchKeys is prefetch for what another node tells.
+// prefetchKeys is prefetch for keys from a peer.
 func (s *Source) prefetchKeys(h []Held) {
 	a := &s.prefetcher
 	for i := range h {
@@ -78,7 +78,7 @@ func (s *Source) prefetchKeys(h []Held) {
 	a.touched += s.x.prefetchBlocks(a.keys[:len(h)])
 }
 
-// prefetchBlocks has the processor read where the blocks of at most a batch of keys are.
+// prefetchBlocks loads the table entries of up to one batch of keys.
 func (x *Index) prefetchBlocks(keys []uint64) uint64 {
 	var spots [batch]spot[uint64]
 	locked := x.shardsOf(keys)

@@ -1,8 +1,8 @@
 package kvindex
 
-// Put sets the tiers in which the source holds some keys, 0 for none: what another
-// node knows. A source is fed by Put or by Store and Remove, not by both. Blocks of
-// another size than the source's are skipped; Reset makes it learn a new one.
+// Put applies a peer's updates: it sets the tiers in which the source holds each key, 0 for none. A
+// source is fed by Put or by Store and Remove, not by both. Blocks of another size than the
+// source's are skipped; Reset makes it learn a new one.
 func (s *Source) Put(h []Held, blockSize int) {
 	s.x.blocks.prepare()
 	s.feed.Lock()

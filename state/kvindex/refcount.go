@@ -1,7 +1,7 @@
 package kvindex
 
 // refcounts counts the copies of a block in each tier: an engine may have several and reports each
-// one's end. Beyond what fits they are not counted, so the block is removed too early then.
+// one's removal. The counters saturate, after which the block is removed too early.
 //
 //	remote 6 | ssd 6 | cpu 6 | gpu 14
 type refcounts uint32

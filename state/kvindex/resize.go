@@ -1,11 +1,11 @@
 package kvindex
 
-// resizeBatch is how many places are spread out or drawn together at a time: enough
-// that the memory is read in a row, and over in a microsecond.
+// resizeBatch is how many places one resize step moves: enough for sequential memory access, and
+// few enough to take about a microsecond.
 const resizeBatch = 64
 
-// reserve makes room for one entry more; false where the table is full. Places
-// are others after it.
+// reserve makes room for one more entry, or returns false if the table is full. It may move
+// entries.
 func (t *table[V]) reserve() bool {
 	limit := growLoad
 	if t.loose {
@@ -17,8 +17,7 @@ func (t *table[V]) reserve() bool {
 	return (t.n+1)*64 <= min(t.room*fullLoad, t.dense()*denseLoad)
 }
 
-// dense is how many places the whole table would have if all of it were as little
-// spread out as the least is.
+// dense returns the table size that applies to its densest part.
 func (t *table[V]) dense() int {
 	if t.f == 0 {
 		return int(t.b)
@@ -49,8 +48,8 @@ func (t *table[V]) grow() bool {
 	if !t.rehome(low, t.f, low, t.f, low) {
 		return false
 	}
-	// What is left of low is kept at a, the rest has gone to b: in between there are chunks that
-	// are unused for a while.
+	// Entries below low still use the small size, the rest the large one. The chunks in between are
+	// unused for a while.
 	if low&chunkMask/resizeBatch == chunkLen/resizeBatch/2 {
 		t.disown(low>>chunkBits + 1)
 	}
@@ -78,9 +77,9 @@ func (t *table[V]) shrink() bool {
 	return true
 }
 
-// rehome makes f what is given, for which the entries whose home among a is from low
-// to below high have to move. They have their homes between the places from and to
-// now. false: there is no memory for it, and nothing is changed.
+// rehome sets the split to f. That moves the entries whose home at the small size is in [low,
+// high); their current homes are between from and to. Without memory it changes nothing and returns
+// false.
 func (t *table[V]) rehome(low, high, from, to, f uint64) bool {
 	first, end := t.collect(low, high, from, to)
 	places := t.b
@@ -138,9 +137,8 @@ func (t *table[V]) collect(low, high, from, to uint64) (first, end uint64) {
 	}
 }
 
-// makeRoom finds the places of what was collected, by homes among so many, and makes
-// sure that they can be written to, and the empty ones that will be filled where they
-// push on what is there from the place others on.
+// makeRoom assigns the collected entries their places in a table of the given size, and allocates
+// those. It also allocates room for the entries that they displace, which start at others.
 func (t *table[V]) makeRoom(places, others uint64) bool {
 	if len(t.moved) == 0 {
 		return true
@@ -187,7 +185,7 @@ func (t *table[V]) vacate(first, end uint64) {
 	}
 }
 
-// cover makes the list of chunks long enough for some places and one void.
+// cover extends the chunk list to that many places, plus the empty chunk at the end.
 func (t *table[V]) cover(places uint64) {
 	for uint64(len(t.chunks)) < places>>chunkBits+2 {
 		t.chunks = append(t.chunks, t.pool.void)

@@ -16,7 +16,7 @@ type Match struct {
 	Rank int
 	// BlockSize is how many tokens a block has there, 0 while nothing was stored.
 	BlockSize int
-	// TierTokens tells Tokens apart by the fastest tier that each block is in.
+	// TierTokens splits Tokens by the fastest tier that each block is in.
 	TierTokens [Tiers]int
 }
 
@@ -38,7 +38,7 @@ type Result struct {
 	prompt enginehash.Prompt
 }
 
-// row is a Match in less memory; one of another stamp is of another lookup.
+// row is a compact Match. It is valid only if its stamp is the Result's.
 type row struct {
 	stamp  uint32
 	rank   int32
@@ -133,7 +133,7 @@ func (r *row) better(o *row) bool {
 	return r.rank < o.rank
 }
 
-// enginePrompt is p as package enginehash takes it, with the media in what is given.
+// enginePrompt converts p for package enginehash, appending its media to the given slice.
 func enginePrompt(p *Prompt, media []enginehash.Media) *enginehash.Prompt {
 	for _, m := range p.Media {
 		media = append(media, enginehash.Media(m))

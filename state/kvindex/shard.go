@@ -29,7 +29,7 @@ const (
 	groupTiersAt = groupSize + groupBits
 )
 
-// sourceID is what a source is called in the entries.
+// sourceID identifies a source in the table entries.
 type sourceID uint16
 
 func (n sourceID) group() uint64 { return uint64(n) / groupSize }
@@ -46,7 +46,7 @@ func headSource(v uint64) sourceID { return sourceID(v >> sourceAt) }
 func headTiers(v uint64) uint8     { return uint8(v>>tiersAt) & (1<<Tiers - 1) }
 func sampleOf(v uint64) uint64     { return v & sampleBoth }
 
-// groupIn is a group of those that have a block in some tiers, without sources.
+// groupIn returns an empty group entry for these tiers.
 func groupIn(group uint64, tiers uint8) uint64 {
 	return uint64(tiers)<<groupTiersAt | group<<groupSize
 }
@@ -71,19 +71,18 @@ func unpackSample(s uint64) [2]uint32 {
 	return [2]uint32{uint32(s & sampleMask), uint32(s >> sampleBits & sampleMask)}
 }
 
-// shard is the blocks whose keys begin with the same bits. Its table has the keys
-// turned by those bits, so that the bits that differ come first and the order
-// is that of the keys. Its size is a multiple of a cache line's, so that no shard's lock is
-// on the line of another's.
+// shard is the blocks whose keys begin with the same bits. Its table has the keys rotated by those
+// bits, so that the bits that differ come first and the order is that of the keys. Its size is a
+// multiple of a cache line's, so that no shard's lock is on the line of another's.
 type shard struct {
 	mu     sync.Mutex // held for at most sweepStep places, and by lookups for a batch of blocks
 	table  table[uint64]
 	blocks int
 }
 
-// setHolder changes the tiers in which a source holds a block to before&keep | add,
-// under the lock. ok is false where there is no memory for that: nothing is changed then
-// where the source was only to hold it in more tiers, and else it holds it no longer.
+// setHolder changes the tiers in which a source holds a block to before&keep | add, under the lock.
+// ok is false if memory ran out. A change that only adds tiers is then skipped; any other removes
+// the source from the block.
 func (s *shard) setHolder(hash uint64, n sourceID, keep, add uint8, sample uint64) (before, after uint8, ok bool) {
 	s.table.loose = s.table.n >= looseEntries*s.blocks
 	room := keep|add == 0 || s.table.reserve()
@@ -120,9 +119,9 @@ func (s *shard) changeHead(place, hash uint64, tiers uint8, sample uint64) {
 	}
 }
 
-// move takes a source from the group at a place to the one of other tiers, or of none.
-// Where there is no memory for that it stays if it would have more tiers, and
-// else it is taken out: it returns what tiers it has.
+// move transfers a source from the group at place to the group of its new tiers, if any, and
+// returns its resulting tiers. Without memory, it stays if it was only gaining tiers and is removed
+// otherwise.
 func (s *shard) move(head, place, hash uint64, n sourceID, tiers uint8, room bool) (after uint8, ok bool) {
 	v := s.table.val(place)
 	before, alone := groupTiers(*v), *v&groupSources == n.bit()
@@ -153,9 +152,9 @@ func (s *shard) leave(place uint64, n sourceID) {
 	}
 }
 
-// looseEntries is how many entries a block has on average from which on the shard's
-// table is looser: a block then has more than as many holders, and even if each had
-// an entry of its own the memory for a holder would not be more than for a single one.
+// looseEntries is the average number of entries per block from which a shard's table uses the lower
+// load factors. Such blocks have so many holders that, even with an entry each, a holder costs no
+// more memory than a block's only holder does.
 const looseEntries = 4
 
 // nowhere is no place of a table.

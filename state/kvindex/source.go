@@ -25,15 +25,15 @@ type Origin struct {
 	BlockSize int
 }
 
-// What Store says of an event that it has not taken as it is.
+// Errors of Store, for an event that was not fully indexed.
 var (
 	// ErrOrphan: the parent is not known, so the blocks' keys can't be computed. Nothing is taken.
 	ErrOrphan = errors.New("stored blocks have a parent that was never stored or can't be indexed")
 	// ErrSpan: the tokens are not those of the blocks that are named. The blocks are
 	// known by name, so that their removal is no error, and not indexed.
 	ErrSpan = errors.New("stored blocks have more or fewer tokens than their number and size say")
-	// ErrBlockSize: the blocks are not of the source's size, or of none that can be.
-	// They are known by name, and not indexed.
+	// ErrBlockSize: the blocks are not of the source's size, or their size is invalid. They are
+	// known by name, and not indexed.
 	ErrBlockSize = errors.New("stored blocks are of another size than the source's")
 	// ErrFull: the index is at its bound of memory. What there was no room for is
 	// not taken.
@@ -90,7 +90,7 @@ type keyTier struct {
 	tier Tier
 }
 
-// keyTierBytes is what an entry of Source.more costs.
+// keyTierBytes is what an entry of Source.extraRefs costs.
 const keyTierBytes = 64
 
 // Open makes a source. Lookups see it from SetLive on.
@@ -131,11 +131,10 @@ func (s *Source) firstBlockSize() int64 {
 	return int64(s.origin.BlockSize)
 }
 
-// Watch has w called with the net changes of keys after each Store, Remove, Put,
-// Reset and Forget that has any, by the goroutine that called that and one
-// at a time. The changes are valid during the call; reset means that the source holds
-// nothing, whatever was told before. w may call Page and must not call what
-// changes the source. To be set before the first event.
+// Watch registers w, which gets the net changes of each Store, Remove, Put, Reset and Forget that
+// has any. It runs on the caller's goroutine, one call at a time, and the changes are valid only
+// during the call. reset means that the source is now empty. w may call Page but must not change
+// the source. Call Watch before the first event.
 func (s *Source) Watch(w func(blockSize int, changes []Held, reset bool)) {
 	s.feed.Lock()
 	defer s.feed.Unlock()
@@ -173,8 +172,7 @@ func (s *Source) setLive(live bool) {
 	}
 }
 
-// Reset makes the source hold nothing, at once whatever it held: the entries of
-// its number are void and swept later.
+// Reset empties the source in constant time. Its entries become invisible and are swept later.
 func (s *Source) Reset() {
 	s.feed.Lock()
 	defer s.feed.Unlock()
@@ -188,8 +186,8 @@ func (s *Source) Reset() {
 	}
 }
 
-// dropAll empties the source. What it had is left to the sweep, under a number that
-// is dead; only where 65,535 numbers are taken is it swept here and now.
+// dropAll empties the source by giving it a new id and leaving the old one to the sweep. Only if
+// all 65,535 ids are taken does it remove the entries right away.
 func (s *Source) dropAll() {
 	s.mu.Lock()
 	if old := s.id; s.counts.blocks.Load() > 0 {
@@ -205,7 +203,7 @@ func (s *Source) dropAll() {
 	s.x.publishView()
 }
 
-// empty forgets what is known but in the blocks. mu is held.
+// empty clears the source's own state, but not its entries in the shards. mu is held.
 func (s *Source) empty() {
 	s.known.discard()
 	s.x.budget.give(int64(len(s.extraRefs)) * keyTierBytes)

@@ -13,7 +13,7 @@ type sourceIDs struct {
 	dead    []sourceID                     // not seen by the sweep yet
 }
 
-// errNumbers is what Open says where every number is in use.
+// errNumbers is returned by Open when all source ids are in use.
 var errNumbers = errors.New("KV index: open source: 65535 sources are open already; close those of backends that are gone")
 
 // assign gives s the lowest free number, so that groups are dense. Index.mu is held.
@@ -49,8 +49,8 @@ func (n *sourceIDs) free(swept []sourceID) {
 	}
 }
 
-// renumber gives a source that is to be empty a number that is in no entry. Where
-// all are taken it waits for the sweep: ok is false where even that has freed none.
+// renumber assigns s an id that no entry uses. If all are taken it sweeps first; ok is false if
+// that frees none.
 func (x *Index) renumber(s *Source) (n sourceID, ok bool) {
 	x.mu.Lock()
 	n, ok = x.ids.assign(s)

@@ -2,9 +2,9 @@ package kvindex
 
 // Store takes blocks that the source holds now.
 //
-// nil means that all are taken; a store that names no tokens and no size (an
-// offloading connector's) adds its tier to the blocks that are known and skips the
-// others. See ErrOrphan, ErrSpan, ErrBlockSize and ErrFull for what else it says.
+// It returns nil if all blocks were accepted. An event without tokens and block size, as offloading
+// connectors send, adds its tier to the blocks that are known and skips the others. See ErrOrphan,
+// ErrSpan, ErrBlockSize and ErrFull for the errors.
 func (s *Source) Store(e *Stored) error {
 	s.x.blocks.prepare()
 	s.feed.Lock()
@@ -17,7 +17,7 @@ func (s *Source) Store(e *Stored) error {
 	return err
 }
 
-// run is an event as it is taken: what its blocks that are not known yet are.
+// run is a store event, together with how its new blocks get their keys.
 type run struct {
 	*Stored
 	tier Tier
@@ -57,7 +57,7 @@ func (s *Source) store(e *Stored) error {
 	return err
 }
 
-// sweepAndStore takes a block after looking for memory that is void.
+// sweepAndStore retries a block after freeing memory of retired sources.
 func (s *Source) sweepAndStore(r *run, i int) bool {
 	if s.x.sweeper.due.Load() == 0 {
 		return false
@@ -231,7 +231,7 @@ func (s *Source) addTiers(key uint64, tiers uint8, sample uint64) (before uint8,
 }
 
 // changeTiers changes the tiers in which the source holds a key to before&keep | add, and notes the
-// change for the watcher. ok is false as setHolder has it.
+// change for the watcher. See setHolder for ok.
 func (s *Source) changeTiers(key uint64, keep, add uint8, sample uint64) (before uint8, ok bool) {
 	shard, hash := s.x.shardOf(key)
 	shard.mu.Lock()
@@ -252,7 +252,7 @@ func (s *Source) changeTiers(key uint64, keep, add uint8, sample uint64) (before
 	return before, ok
 }
 
-// incref counts one name more that stands for a key in a tier.
+// incref counts a further engine hash that maps to the same key and tier.
 func (s *Source) incref(h keyTier) bool {
 	if s.extraRefs[h] == 0 {
 		if !s.x.budget.take(keyTierBytes) {

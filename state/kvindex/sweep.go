@@ -10,8 +10,8 @@ const (
 	sweepStep = 64
 	// Each write sweeps so many places for each block, and one sweepStep for each event.
 	sweepPerBlock = 8
-	// maxSettle is how often a shard is made smaller after each step: enough that it is as small as
-	// its entries allow when the sweep leaves it.
+	// maxSettle bounds the shrink steps after each sweep step. It is enough for a shard to reach
+	// its smallest size by the time the sweep leaves it.
 	maxSettle = 16
 	// sweepWhenFull is how many places a writer that finds no memory sweeps.
 	sweepWhenFull = 1 << 14

@@ -5,10 +5,9 @@ import (
 	"unsafe"
 )
 
-// Loads of a table in 1/64, and by how much it grows a cycle. What an entry more or less
-// moves rises with the square of what is free, so it is the fullest part that counts, the
-// one that has not been spread out yet: beyond growLoad there, each new entry has a batch
-// of it spread out until the cycle is over, and the table is 0.77 full.
+// Load factors, in 64ths. The cost of an insert or removal grows quadratically as free space
+// shrinks, so what counts is the densest part, which has not been spread out yet. Once that exceeds
+// growLoad, each insert spreads out one batch until the cycle is over and the table is 0.77 full.
 const (
 	growLoad   = 55 // 0.86
 	fullLoad   = 56 // 0.88: without memory to grow a table is full here
@@ -28,19 +27,20 @@ const (
 // its place is the home or the next places after it, and there is no empty place
 // between the two. Several entries may have the same hash; they lie side by side.
 //
-// It grows by a few places at a time. Between a and b places, entries whose home among a is below f
-// are kept at that, all others at their home among b. Growing lowers f and spreads out what had its
-// home there; shrinking raises it. Both homes rise with the hash and b >= a, so the order holds
-// throughout, and a scan by hash misses nothing, whatever moves meanwhile.
+// It resizes incrementally between two sizes, small and large. An entry uses its home at the small
+// size if that is below split, and otherwise its home at the large size. Growing lowers split and
+// spreads out the entries that it passes; shrinking raises it. Both homes rise with the hash and
+// large >= small, so the order holds throughout, and a scan by hash misses nothing, whatever moves
+// meanwhile.
 //
 // Hashes must be uniform and not 0.
 type table[V any] struct {
 	// What a search needs comes first, on the cache line of a shard's lock.
-	chunks  []*chunk[V] // the last one is the void: every search ends
+	chunks  []*chunk[V] // the last one is always empty, so every search ends
 	a, b, f uint64
 
 	pool  *pool[V]
-	owned int // chunks that are not the void
+	owned int // allocated chunks
 	room  int // places, as far as spread out
 	n     int // entries
 	loose bool
@@ -66,7 +66,8 @@ func scale(hash, n uint64) uint64 {
 	return home
 }
 
-// home is computed both ways: which one counts can't be foreseen.
+// home returns a hash's first possible place. It computes both candidates, since a branch would be
+// unpredictable.
 func (t *table[V]) home(hash uint64) uint64 {
 	home, wider := scale(hash, t.a), scale(hash, t.b)
 	if home >= t.f {
@@ -75,7 +76,7 @@ func (t *table[V]) home(hash uint64) uint64 {
 	return home
 }
 
-// at is what is at a place.
+// at returns the entry at a place.
 func (t *table[V]) at(place uint64) *entry[V] { return t.chunks[place>>chunkBits].at(place) }
 
 func (t *table[V]) hashAt(place uint64) uint64 { return t.at(place).hash() }
@@ -101,8 +102,8 @@ func (t *table[V]) findFrom(place, hash uint64) (uint64, bool) {
 	}
 }
 
-// findNear is findFrom for a hash that is most likely among the next few places: it
-// compares them all, since to guess how many there are costs more than that.
+// findNear is findFrom for a hash that is most likely among the next few places: it compares them
+// all, which is cheaper than a mispredicted branch.
 func (t *table[V]) findNear(place, hash uint64) (uint64, bool) {
 	if place&chunkMask > chunkLen-near {
 		return t.findFrom(place, hash)
@@ -147,7 +148,7 @@ func (t *table[V]) free(place uint64) uint64 {
 	return place
 }
 
-// own makes sure that a place can be written to; false at the bound of memory.
+// own allocates a place's chunk if needed. It returns false at the memory limit.
 func (t *table[V]) own(place uint64) bool {
 	i := place >> chunkBits
 	if t.chunks[i] != t.pool.void {

@@ -29,9 +29,9 @@ func (t Tier) String() string {
 	return fmt.Sprintf("tier %d", uint8(t))
 }
 
-// mediums are the names that engines give their tiers, in lower case: vLLM's up to
-// 0.32, SGLang's, and those of connectors. What has no name is the GPU: engines
-// that name no medium have one only.
+// mediums are the names that engines give their tiers, in lower case: vLLM's up to 0.32, SGLang's,
+// and those of connectors. An empty name means the GPU, since an engine that names no medium has no
+// other.
 var mediums = map[string]Tier{
 	"": GPU, "gpu": GPU, "hbm": GPU, "device": GPU,
 	"cpu": CPU, "cpu_pinned": CPU, "host": CPU,

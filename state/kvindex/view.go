@@ -18,7 +18,7 @@ type view struct {
 	ranks map[state.Slot][]int
 }
 
-// sourceRef is whose number it is.
+// sourceRef is the backend and rank that a sourceID stands for.
 type sourceRef struct {
 	slot state.Slot
 	rank int32
@@ -26,7 +26,8 @@ type sourceRef struct {
 	hasSiblings bool
 }
 
-// family is the live sources that know a prompt by the same keys.
+// family is a set of live sources with the same block size and hashing, and so the same keys for a
+// prompt.
 type family struct {
 	blockSize   int
 	named       *enginehash.Chain

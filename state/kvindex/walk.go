@@ -46,9 +46,9 @@ func (w *walk) begin(f *family, numbers int) {
 	}
 }
 
-// sameHolders reports whether the next block, whose head is at a place, has the holders of the
-// one before, as most blocks of a prompt do: the walk goes on with the same sources then.
-// It is called under the lock of the block's shard, as gather.
+// sameHolders reports whether the next block, whose head is at a place, has the holders of the one
+// before, as most blocks of a prompt do: the walk goes on with the same sources then. It is called
+// under the lock of the block's shard, like readHolders.
 func (w *walk) sameHolders(t *table[uint64], place, hash uint64) bool {
 	if len(w.last) == 0 || *t.val(place)&^sampleBoth != w.last[0] {
 		return false
@@ -164,7 +164,7 @@ func (w *walk) recordMatches(r *Result, group, sources uint64) {
 	}
 }
 
-// end notes what all do that are left.
+// end records the matches of the sources that are still in the walk.
 func (w *walk) end(r *Result) {
 	for _, g := range w.alive {
 		w.recordMatches(r, g.group, g.sources)

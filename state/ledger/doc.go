@@ -10,17 +10,17 @@
 // holder and released at most once, so no counter goes below zero and none
 // leaks.
 //
-// # Whose holds
+// # Holders
 //
-// A hold belongs to the node that routed the request: Self, or a peer for which
-// this node granted it as the owner of the backend. Self is the authority on its
-// own holds, wherever they were granted; what is booked for a peer is what this
-// node knows of that peer's. A holder's calls touch its own holds and no others.
+// A hold is one live reservation. It belongs to the node that routed the request: Self, or a peer
+// for which this node granted it as the owner of the backend. Self is the authority on its own
+// holds, wherever they were granted; what is booked for a peer is what this node knows of that
+// peer's. A holder's calls touch its own holds and no others.
 //
 // # Views
 //
-// All choosing reads views: per backend what Self holds, and what others hold.
-// Others' part follows from the role of this node:
+// Choices are based on views. A backend's view is what Self holds plus what other nodes hold. The
+// latter depends on this node's role:
 //
 //	Owner     what it granted to peers
 //	Learning  the greater of that and what the peers reported: holds that the
@@ -28,10 +28,10 @@
 //	Follower  what the owner said with its last answer (a note), for as long
 //	          as two epochs; else what the peers reported
 //
-// What a peer reported is the subtotal of its own holds per backend, broadcast each
-// epoch; Tell replaces the one before. A note is the owner's answer of how much
-// others hold beyond this node's own (Others), so that it stays right while own
-// holds come and go. A view is renewed with each change of what it consists of.
+// Each epoch, a peer broadcasts the subtotal of its own holds per backend; SetPeerLoad replaces the
+// previous one. A note is the owner's figure for the load of all other nodes (Others). It excludes
+// this node's holds, so it stays right while those come and go. A view is updated whenever one of
+// its parts changes.
 //
 // # Healing
 //
@@ -44,9 +44,8 @@
 // until the next Replace; ids whose grant is on its way are therefore named as
 // pending.
 //
-// Reset makes a slot another backend. Holds of the one before carry an older
-// incarnation: they count for nothing, are listed to nobody, and their release is
-// harmless.
+// Reset makes a slot another backend. Holds of the one before carry an older incarnation: they
+// count for nothing, are never listed, and their release is harmless.
 //
 // # Bounds
 //

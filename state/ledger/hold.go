@@ -43,8 +43,7 @@ func (l *Ledger) canBook(h Holder, id ID) bool {
 	return true
 }
 
-// setHold books n for h: in place of what it held under the id, or where it held
-// nothing, if there is room.
+// setHold books n for h. It replaces the hold with that id, or adds one if there is room.
 func (l *Ledger) setHold(h Holder, t *holder, id ID, n, was hold, held bool) bool {
 	switch {
 	case held:

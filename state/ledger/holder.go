@@ -5,8 +5,8 @@ import "kvca/state"
 // MaxHolders bounds the holders of one ledger: this node and its peers.
 const MaxHolders = 64
 
-// Holder numbers who holds reservations: this node or a peer. The caller gives
-// the numbers out and gives one to another peer only after Drop.
+// Holder is the number of a node that holds reservations. The caller assigns the numbers, and
+// reuses one only after Drop.
 type Holder uint8
 
 // Self is this node.

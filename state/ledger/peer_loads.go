@@ -2,8 +2,7 @@ package ledger
 
 import "kvca/state"
 
-// Tell records what peer h says it holds itself on slot s, in place of what it
-// said before.
+// Tell records the load that peer h reports for itself on slot s, replacing its previous report.
 func (l *Ledger) Tell(h Holder, s state.Slot, sub Load) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -48,8 +47,8 @@ func (l *Ledger) NextEpoch() {
 	l.noted = live
 }
 
-// Others is the load of slot s as seen here, less what h itself holds or reported:
-// what an owner answers to h, which knows its own best.
+// Others returns the load of slot s without h's share. An owner sends this to h, which knows its
+// own load best.
 func (l *Ledger) Others(h Holder, s state.Slot) Load {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -12,8 +12,8 @@ type releasedIDs struct {
 	young, old map[ID]struct{}
 }
 
-// of sets the ids of one holder apart from another's, so that a holder's release
-// keeps nobody else from booking.
+// of makes an id specific to its holder, so that one holder's release can't block another's
+// booking.
 func (id ID) of(h Holder) ID { return ID{id[0], id[1] ^ ring.Mix(uint64(h))} }
 
 func newReleasedIDs() releasedIDs { return releasedIDs{young: make(map[ID]struct{})} }

@@ -17,10 +17,9 @@ type Held struct {
 	Prefilled bool
 }
 
-// Adopt makes a hold of h what its holder says it is: books it where it was not
-// known, moves it where it was elsewhere. A hold that has been prefilled stays so
-// while it stays where it is, since what says otherwise is older. Adopt returns
-// false where nothing is booked: the id was released before, or there is no room.
+// Adopt books a hold as its holder reports it, or moves it if it is booked on another slot. A
+// prefilled hold that does not move stays prefilled, since a report to the contrary is older. Adopt
+// returns false if the id was already released or there is no room.
 func (l *Ledger) Adopt(h Holder, d Held) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -48,11 +47,10 @@ func (l *Ledger) adopt(h Holder, d *Held) bool {
 	return ok
 }
 
-// Replace makes the ledger hold for h exactly what h says it holds: a lost
-// release, a reservation booked twice and a ledger that started empty all heal by
-// it. It replaces, it never adds. Pending are ids whose grant may still be on its
-// way to the holder: they stay where they are held and are booked nowhere. An id
-// that was released before is not booked again.
+// Replace makes the ledger hold for h exactly what h says it holds: a lost release, a reservation
+// booked twice and a ledger that started empty all heal by it. It replaces, it never adds. Pending
+// are ids whose grant may still be on its way to the holder: they are kept if they are booked, and
+// not added otherwise. An id that was released before is not booked again.
 //
 // What h no longer holds goes in one pass; what it does hold is taken over in
 // pieces, between which other calls get their turn.

@@ -17,7 +17,7 @@ type Candidate struct {
 	Novel int64
 	// Bypass is how many requests its engine runs beyond those booked here.
 	Bypass int64
-	// Ref is the caller's own: nothing here looks at it.
+	// Ref is for the caller's use; the ledger ignores it.
 	Ref  int32
 	Slot state.Slot
 }
@@ -46,26 +46,25 @@ type Grant struct {
 	Score float64
 	// Booked is false where the id was released before, or the ledger was full.
 	Booked bool
-	// Owner is the node that decided. Who books fills it in, the ledger does not.
+	// Owner is the node that decided. The caller fills it in.
 	Owner string
 	// Degraded is true where the owner could not be asked in time.
 	Degraded bool
 }
 
-// Reserve chooses the candidate with the least score and books the request on
-// it for this node, indivisibly. An id that is already held gets the same answer
-// again and is not booked twice; where its backend is no longer among the
-// candidates, the hold moves to the one that is chosen now. There must be at least
-// one candidate.
+// Reserve chooses the candidate with the least score and books the request on it for this node,
+// atomically. An id that is already held gets the same answer again and is not booked twice; where
+// its backend is no longer among the candidates, the hold moves to the one that is chosen now.
+// There must be at least one candidate.
 func (l *Ledger) Reserve(o *Order) Grant {
 	g, _ := l.ReserveFor(Self, o, math.Inf(1))
 	return g
 }
 
-// ReserveFor is Reserve for holder h, if the least score is at most bound. Where it
-// is not it returns false and books nothing; likewise, with an Index of -1, where
-// there is no candidate or can be no such holder. True says that the request may
-// go to the candidate, whether or not it could be booked.
+// ReserveFor is Reserve for holder h, if the least score is at most bound. Otherwise it returns
+// false and books nothing. It does the same, with an Index of -1, if there is no candidate or h is
+// out of range. True says that the request may go to the candidate, whether or not it could be
+// booked.
 func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 	if len(o.Candidates) == 0 || h >= MaxHolders {
 		return Grant{Index: -1}, false

@@ -18,10 +18,10 @@ const (
 	Follower
 )
 
-// noteEpochs is at which NextEpoch after it a note expires.
+// noteEpochs is the number of NextEpoch calls after which a note expires.
 const noteEpochs = 2
 
-// neverSent is no subtotal, so that the next one counts as changed.
+// neverSent is an impossible subtotal, so that the next one counts as changed.
 var neverSent = Load{-1, -1}
 
 // row is what is known of one slot, apart from what each holder holds. The

@@ -1,9 +1,8 @@
 package ledger
 
-// Shortlist appends to dst the places in Order.Candidates of the n cheapest
-// candidates as seen here, in no order, in one pass that begins at place begin and
-// goes round: where more are equal than fit, those that come first stay, so a
-// random begin draws among them.
+// Shortlist appends to dst the indexes of the n cheapest candidates as seen here, unordered. It
+// makes one pass that starts at begin and wraps around. Earlier candidates win ties, so a random
+// begin breaks them at random.
 func (l *Ledger) Shortlist(o *Order, n, begin int, dst []int32) []int32 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -21,7 +20,7 @@ func (l *Ledger) Shortlist(o *Order, n, begin int, dst []int32) []int32 {
 // maxShortlist bounds a shortlist.
 const maxShortlist = 256
 
-// shortlist is a heap with the dearest on top.
+// shortlist is a heap with the most expensive candidate on top.
 type shortlist struct {
 	places []int32
 	base   int // places before it are not of the heap

@@ -24,9 +24,8 @@ func (l *Ledger) Changes(dst []Subtotal) []Subtotal {
 	return dst
 }
 
-// Subtotals appends all subtotals that are not zero, as the last call of Changes
-// left them: what has changed since comes with the next, and what is back by then
-// at what it was need not be reported.
+// Subtotals appends all non-zero subtotals as of the last call of Changes. Later changes come with
+// the next call of Changes, which omits a value that has changed back.
 func (l *Ledger) Subtotals(dst []Subtotal) []Subtotal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -38,8 +37,8 @@ func (l *Ledger) Subtotals(dst []Subtotal) []Subtotal {
 	return dst
 }
 
-// markChanged puts slot s, which has a row, among those that Changes looks at.
-// There are never more of them than slots, also where nobody asks.
+// markChanged puts slot s, which has a row, among those that Changes looks at. There are never more
+// of them than slots, even if Changes is never called.
 func (l *Ledger) markChanged(s state.Slot) {
 	if r := &l.rows[s]; !r.changed {
 		r.changed = true

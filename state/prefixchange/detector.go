@@ -25,7 +25,7 @@ const (
 	maxPeeks = 8
 )
 
-// Change says where a turn parts from the one before. The zero value is no change.
+// Change says where a turn diverges from the one before. The zero value is no change.
 type Change struct {
 	// Where is the place in words, as [cbr.Part.Locate] gives it.
 	Where string

@@ -1,7 +1,6 @@
-// Package ring decides which node owns which backend, by rendezvous hashing over
-// the names of the live nodes. It is a pure function of that set: nodes which see
-// the same members agree without a word, and there is no table, no seed and no
-// number of replicas to agree on.
+// Package ring decides which node owns which backend, by rendezvous hashing over the names of the
+// live nodes. It is a pure function of that set: nodes which see the same members agree without
+// communicating, and there is no table, no seed and no number of replicas to agree on.
 //
 //	Key(id)       = the first eight bytes of SHA-256(id), big-endian
 //	score(k, n)   = Mix(k XOR Key(n))

@@ -2,7 +2,7 @@
 // engine's KV cache events, recovers lost batches from the replay socket, detects restarts, and
 // forgets blocks that it can't be sure of.
 //
-// # Right or reset
+// # Correctness
 //
 // A sink holds a subset of the blocks that the engine has announced and not removed, except during
 // the time it takes to notice a loss. A lost batch may have removed any block, so a gap that can't

@@ -36,7 +36,7 @@
 // One engine is asked, by rendezvous of the key; others, up to three in all, only
 // if it can't be reached, breaks off or answers with 5xx.
 //
-// # Who owns what
+// # Ownership
 //
 // A Service owns its flights, one goroutine each; Close cancels and waits for them.
 // A flight has its own copy of the body (/tokenize's body is made from it, for as

@@ -15,7 +15,7 @@
 // sent it as 3.1's command. Unknown commands are skipped, an ERROR command ends the
 // connection with its reason.
 //
-// # Who owns what
+// # Ownership
 //
 // Subscribe runs on its caller's goroutine: it dials, shakes hands, reads and calls
 // the Handler. With Bind it has one goroutine more for each publisher, and waits
