@@ -44,13 +44,13 @@ func (l *Loads) handlePeerLoads(p *Peer, r *wire.Reader) {
 	complete, n := r.Subtotals()
 	if complete {
 		for _, e := range l.backends.all() {
-			l.cfg.Ledger.Tell(p.holder, e.slot, ledger.Load{})
+			l.cfg.Ledger.SetPeerLoad(p.holder, e.slot, ledger.Load{})
 		}
 	}
 	for range n {
 		f := r.Figure()
 		if e := l.backends.withKey(f.Key); e != nil && !r.Bad() {
-			l.cfg.Ledger.Tell(p.holder, e.slot, f.Load)
+			l.cfg.Ledger.SetPeerLoad(p.holder, e.slot, f.Load)
 		}
 	}
 	if r.Bad() {

@@ -62,7 +62,7 @@ func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 	if len(o.Candidates) == 1 {
 		return l.bookAndNotify(v, o, 0, "") // nothing is to be decided
 	}
-	s.best = l.cfg.Ledger.Survey(o, v.ownerOf, s.best)
+	s.best = l.cfg.Ledger.BestPerOwner(o, v.ownerOf, s.best)
 	a := &attempt{loads: l, v: v, o: o, s: s, deadline: l.cfg.Now() + HealthyFactor*l.cfg.OwnerBudget}
 	if i, ok := a.clearWinner(); ok {
 		return l.bookAndNotify(v, o, i, "")
@@ -136,7 +136,7 @@ func (a *attempt) backOff(ctx context.Context) bool {
 	}
 	a.backoffs++
 	a.loads.waiter.wait(ctx, nil, min(pause, maxBackoff))
-	a.s.best = a.loads.cfg.Ledger.Survey(a.o, a.v.ownerOf, a.s.best)
+	a.s.best = a.loads.cfg.Ledger.BestPerOwner(a.o, a.v.ownerOf, a.s.best)
 	a.deadline, a.extended = a.loads.cfg.Now()+HealthyFactor*a.loads.cfg.OwnerBudget, false
 	return true
 }
@@ -252,7 +252,7 @@ func (l *Loads) Peek(o *ledger.Order) ledger.Grant {
 
 // Prefilled releases a reservation's prefill load, here and at its owner.
 func (l *Loads) Prefilled(id ledger.ID) bool {
-	s, held := l.cfg.Ledger.Where(id)
+	s, held := l.cfg.Ledger.SlotOf(id)
 	ok := l.cfg.Ledger.Prefilled(id)
 	if held && ok {
 		l.notifyPrefilled(s, id)
@@ -263,7 +263,7 @@ func (l *Loads) Prefilled(id ledger.ID) bool {
 
 // Release ends a reservation, here and at its owner.
 func (l *Loads) Release(id ledger.ID) bool {
-	s, held := l.cfg.Ledger.Where(id)
+	s, held := l.cfg.Ledger.SlotOf(id)
 	ok := l.cfg.Ledger.Release(id)
 	if held {
 		l.notifyReleased(s, id)

@@ -37,7 +37,7 @@ type Locations interface {
 	Held(s state.Slot) int
 	TTL() time.Duration
 	Age(s state.Slot, now time.Duration) (age time.Duration, full bool)
-	Vacuum(now time.Duration, limit int) (expired int, more bool)
+	RemoveExpired(now time.Duration, limit int) (expired int, more bool)
 }
 
 // Announcer is implemented by Locations that a cluster shares. Peers learn a chain when its

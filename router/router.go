@@ -230,6 +230,6 @@ const (
 
 func (r *Router) vacuum(ctx context.Context) {
 	for more := true; more && ctx.Err() == nil; {
-		_, more = r.locations.Vacuum(r.now(), vacuumStep)
+		_, more = r.locations.RemoveExpired(r.now(), vacuumStep)
 	}
 }

@@ -8,9 +8,9 @@ import (
 // MaxBackendID bounds a backend's id, in bytes.
 const MaxBackendID = 128
 
-// backendIDMarks are the characters allowed in an id besides letters and digits. The last ones
+// backendIDPunctuation are the characters allowed in an id besides letters and digits. The last ones
 // serve the default id, host:port, where an IPv6 address has brackets and may have a %zone.
-const backendIDMarks = "._-:@[]%"
+const backendIDPunctuation = "._-:@[]%"
 
 var errBackendID = fmt.Errorf("want 1 to %d letters of a-z and A-Z, digits, and . _ - : @ [ ] %%, and neither . nor .. alone, such as gpu-1", MaxBackendID)
 
@@ -24,7 +24,7 @@ func CheckBackendID(id string) error {
 		return errBackendID
 	}
 	for i := range len(id) {
-		if c := id[i]; c-'0' > 9 && (c|0x20)-'a' > 25 && strings.IndexByte(backendIDMarks, c) < 0 {
+		if c := id[i]; c-'0' > 9 && (c|0x20)-'a' > 25 && strings.IndexByte(backendIDPunctuation, c) < 0 {
 			return errBackendID
 		}
 	}

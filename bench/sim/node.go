@@ -232,6 +232,6 @@ const (
 
 func (n *node) vacuum(now time.Duration) {
 	for more := true; more; {
-		_, more = n.locations.Vacuum(now, vacuumStep)
+		_, more = n.locations.RemoveExpired(now, vacuumStep)
 	}
 }

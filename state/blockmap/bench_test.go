@@ -172,7 +172,7 @@ func BenchmarkVacuum(b *testing.B) {
 	now := 2 * time.Hour
 	b.ReportAllocs()
 	for b.Loop() {
-		if n, _ := m.Vacuum(now, 64); n < 64 {
+		if n, _ := m.RemoveExpired(now, 64); n < 64 {
 			b.StopTimer()
 			m, _ = full(b, 64)
 			b.StartTimer()

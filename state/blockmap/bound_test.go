@@ -76,8 +76,8 @@ func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
 		t.Errorf("%d refused, stats are %+v", refused, s)
 	}
 	ensure(t, m)
-	m.Vacuum(now+time.Hour, 1<<30)
-	if s := m.Stats(); s.Locations != 0 || s.Blocks != 0 || s.Bytes != int64(s.Tentative)*(bytesPerPair+bytesPerAwaited) {
+	m.RemoveExpired(now+time.Hour, 1<<30)
+	if s := m.Stats(); s.Locations != 0 || s.Blocks != 0 || s.Bytes != int64(s.Tentative)*(bytesPerPair+bytesPerTentativeBlock) {
 		t.Errorf("left are %+v", s)
 	}
 }
@@ -108,7 +108,7 @@ func TestFloodOfMergedRunsStaysWithinTheBound(t *testing.T) {
 		t.Errorf("added %d of a run longer than the map", n)
 	}
 	ensure(t, m)
-	m.Vacuum(now+time.Hour, 1<<30)
+	m.RemoveExpired(now+time.Hour, 1<<30)
 	if s := m.Stats(); s.Locations != 0 || s.Blocks != 0 {
 		t.Errorf("left are %+v", s)
 	}
@@ -147,7 +147,7 @@ func TestPopularBlocksAreRemovedOneByOne(t *testing.T) {
 	if w := walk(m, chain, 50*tick); len(w.Replicas) != 2000 {
 		t.Fatalf("%d replicas, want 2000", len(w.Replicas))
 	}
-	if n, _ := m.Vacuum(120*tick, 1<<30); n != 21*40*8 {
+	if n, _ := m.RemoveExpired(120*tick, 1<<30); n != 21*40*8 {
 		t.Fatalf("vacuum removed %d, want %d", n, 21*40*8)
 	}
 	ensure(t, m)
@@ -165,7 +165,7 @@ func TestDeadlinesComeRound(t *testing.T) {
 		if at, ok := m.NextDeadline(); !ok || at-now < time.Minute-2*tick || at-now > time.Minute {
 			t.Fatalf("next deadline is %v after now", at-now)
 		}
-		if n, _ := m.Vacuum(now+59*time.Second, 100); n != 0 {
+		if n, _ := m.RemoveExpired(now+59*time.Second, 100); n != 0 {
 			t.Fatalf("removed %d before their time", n)
 		}
 		if got := walk(m, chain, now+59*time.Second).Matched(1); got != 10 {
@@ -197,7 +197,7 @@ func TestConcurrentUseLeavesNothingBehind(t *testing.T) {
 	}
 	wg.Wait()
 	ensure(t, m)
-	m.Vacuum(time.Duration(clock.Load())*tick+50*tick, 1<<30)
+	m.RemoveExpired(time.Duration(clock.Load())*tick+50*tick, 1<<30)
 	if s := m.Stats(); s.Bytes != 0 || s.Locations != 0 || s.Blocks != 0 || s.Tentative != 0 {
 		t.Errorf("left are %+v", s)
 	}
@@ -217,7 +217,7 @@ func write(m *Map, chains [][]uint64, g int, clock *atomic.Int64) {
 		case 2:
 			m.Forget(s, chain, i%40)
 		case 3:
-			m.Vacuum(now, 300)
+			m.RemoveExpired(now, 300)
 		case 4, 5:
 			from := (i * 17) % len(chain)
 			m.Merge(s, m.Generation(s), Run{Parent: chain[from/2], Hashes: chain[from:], Idle: 3 * tick}, i%20 > 9, now)

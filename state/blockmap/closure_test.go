@@ -65,7 +65,7 @@ func TestRepairBehindAnExpiredParentHidesNoHolder(t *testing.T) {
 	learn(m, 1, []uint64{1}, 0)
 	learn(m, 2, []uint64{1}, 90*tick)
 	merge(m, 1, Run{Parent: 1, Hashes: []uint64{2}}, false, 110*tick)
-	m.Vacuum(110*tick, 10)
+	m.RemoveExpired(110*tick, 10)
 	if w := walk(m, []uint64{1, 2}, 110*tick); w.Matched(2) != 1 {
 		t.Errorf("matched %d, want 1", w.Matched(2))
 	}

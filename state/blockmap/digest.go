@@ -49,16 +49,16 @@ func digestTerm(hash, key uint64) uint64 {
 	return x ^ x>>33
 }
 
-// endTime is how long before its expiry a location is left out of pages and digests. Nodes agree on
+// expiryMargin is how long before its expiry a location is left out of pages and digests. Nodes agree on
 // deadlines only to about a second, and would otherwise repair locations that are about to expire.
 // The margin is smaller if the TTL is below 40 s.
-const endTime = 5 * time.Second
+const expiryMargin = 5 * time.Second
 
 // minSharedDeadline returns the earliest deadline that pages and digests include: a location must
 // have been used within the horizon, and not be about to expire.
 func (m *Map) minSharedDeadline(horizon time.Duration, now uint32) (deadline uint32) {
 	idle := uint32(min(ticks(horizon), uint64(m.ttl)))
-	return now + max(m.ttl-idle, min(uint32(ticks(endTime)), m.ttl/8))
+	return now + max(m.ttl-idle, min(uint32(ticks(expiryMargin)), m.ttl/8))
 }
 
 // Digest computes the map's digest, taking the read lock for one chunk of entries at a time. For

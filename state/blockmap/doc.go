@@ -75,10 +75,10 @@
 //
 // Every method may be called from any goroutine. Walk, Digest, Page, Held and
 // Stats take read locks, Age and Generation none. Learn, Merge, Forget,
-// SetMirror, Expect, Unexpect and Vacuum write, at most 64 locations (Learn and
+// SetMirror, Expect, Unexpect and RemoveExpired write, at most 64 locations (Learn and
 // Merge: plus as many evictions and twice as many of the mirror) for each hold
 // of a lock, then let readers in. Walk and Cursor values belong to one goroutine. Nothing here starts a goroutine or reads
-// a clock: the owner calls Vacuum regularly, and at least every few days.
+// a clock: the owner calls RemoveExpired regularly, and at least every few days.
 //
 // # Time
 //

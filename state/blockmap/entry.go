@@ -59,10 +59,10 @@ func (m *Map) lookup(hash uint64) uint32 {
 	return 0
 }
 
-// follow is lookup for the block that comes after the one in entry last. Blocks learned together
+// lookupNext is lookup for the block that comes after the one in entry last. Blocks learned together
 // nearly always got entries in a row, also out of the free list, so looking there first avoids the
 // index's cache misses.
-func (m *Map) follow(last uint32, hash uint64) uint32 {
+func (m *Map) lookupNext(last uint32, hash uint64) uint32 {
 	if i := last + 1; i < m.entries.used {
 		if e := m.entries.at(i); e.hash == hash && e.count != 0 {
 			return i

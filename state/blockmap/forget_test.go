@@ -100,7 +100,7 @@ func TestChainThatRepeatsABlockBreaksNothing(t *testing.T) {
 	m.Forget(1, chain, 2)
 	m.Unexpect(1, chain)
 	ensure(t, m)
-	m.Vacuum(10*tick, 100)
+	m.RemoveExpired(10*tick, 100)
 	if s := m.Stats(); s.Bytes != 0 {
 		t.Errorf("left are %+v", s)
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// NextDeadline is when Vacuum has something to do: 0 while there are void
+// NextDeadline is when RemoveExpired has something to do: 0 while there are void
 // locations, else the soonest deadline; false if the map is empty.
 func (m *Map) NextDeadline() (time.Duration, bool) {
 	m.mu.Lock()

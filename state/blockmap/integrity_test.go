@@ -15,8 +15,8 @@ func TestSizesAreWhatTheBoundAssumes(t *testing.T) {
 	if n := unsafe.Sizeof(tentativePair{}) + 4; n != bytesPerPair {
 		t.Errorf("a tentative pair takes %d bytes, the bound assumes %d", n, bytesPerPair)
 	}
-	if n := unsafe.Sizeof(tentativeBlock{}) + 4; n != bytesPerAwaited {
-		t.Errorf("a tentative block takes %d bytes, the bound assumes %d", n, bytesPerAwaited)
+	if n := unsafe.Sizeof(tentativeBlock{}) + 4; n != bytesPerTentativeBlock {
+		t.Errorf("a tentative block takes %d bytes, the bound assumes %d", n, bytesPerTentativeBlock)
 	}
 }
 
@@ -195,8 +195,8 @@ func checkTentative(m *Map) error {
 			pairs += n
 		}
 	}
-	if pairs != t.inUse || blocks != t.inUseBl || int64(pairs) != t.count.Load() {
-		return fmt.Errorf("%d tentative pairs of %d blocks, counted are %d of %d", pairs, blocks, t.inUse, t.inUseBl)
+	if pairs != t.pairsInUse || blocks != t.blocksInUse || int64(pairs) != t.count.Load() {
+		return fmt.Errorf("%d tentative pairs of %d blocks, counted are %d of %d", pairs, blocks, t.pairsInUse, t.blocksInUse)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 // end: until the last piece is in, the chain is not known from its root.
 func (m *Map) Learn(s state.Slot, gen uint64, chain []uint64, now time.Duration) News {
 	st := m.slots.make(s)
-	chain = chain[:m.bound(st, len(chain))]
+	chain = chain[:m.recordableBlocks(st, len(chain))]
 	news := News{First: len(chain), Len: len(chain), OK: st.generation.Load() == gen}
 	for hi := len(chain); hi > 0; {
 		lo := (hi - 1) / m.piece * m.piece
@@ -28,9 +28,9 @@ func (m *Map) Learn(s state.Slot, gen uint64, chain []uint64, now time.Duration)
 	return news
 }
 
-// bound returns how many of a chain's n blocks fit into the map and the slot's mirror. The others
+// recordableBlocks returns how many of a chain's n blocks fit into the map and the slot's mirror. The others
 // would be evicted at once.
-func (m *Map) bound(st *slotState, n int) int {
+func (m *Map) recordableBlocks(st *slotState, n int) int {
 	n = min(n, m.capacity())
 	if mirror := st.mirror.Load(); mirror > 0 {
 		n = min(n, int(mirror))
@@ -69,7 +69,7 @@ func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, n
 		news.Added += l.added
 		news.First = lo + l.known
 	}
-	m.trim(st, in, 2*m.piece)
+	m.trimToMirror(st, in, 2*m.piece)
 	m.publishAge(in)
 	return true
 }
@@ -121,7 +121,7 @@ func (m *Map) learnBlocks(l *learner, chain []uint64) {
 
 // learnBlock returns the location of the block, added if need be.
 func (m *Map) learnBlock(l *learner, hash uint64) (location uint32) {
-	b := m.follow(l.parent, hash)
+	b := m.lookupNext(l.parent, hash)
 	if b == 0 {
 		l.added++
 		l.parent = m.addBlock(hash, l.parent, l.inc, l.deadline)

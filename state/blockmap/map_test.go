@@ -132,16 +132,16 @@ func TestLocationExpiresAfterItsTTL(t *testing.T) {
 	if w := walk(m, []uint64{1, 2}, 100*tick); w.Divergence != 1 || w.Matched(1) != 1 {
 		t.Errorf("at its deadline: diverges at %d", w.Divergence)
 	}
-	if n, more := m.Vacuum(100*tick, 10); n != 1 || more {
+	if n, more := m.RemoveExpired(100*tick, 10); n != 1 || more {
 		t.Errorf("vacuum removed %d, %v", n, more)
 	}
 	if at, ok := m.NextDeadline(); !ok || at != 150*tick {
 		t.Errorf("next deadline is %v, %v", at, ok)
 	}
-	if n, more := m.Vacuum(150*tick, 1); n != 1 || !more {
+	if n, more := m.RemoveExpired(150*tick, 1); n != 1 || !more {
 		t.Errorf("limited vacuum removed %d, %v", n, more)
 	}
-	if n, more := m.Vacuum(150*tick, 1); n != 1 || more {
+	if n, more := m.RemoveExpired(150*tick, 1); n != 1 || more {
 		t.Errorf("limited vacuum removed %d, %v", n, more)
 	}
 	if _, ok := m.NextDeadline(); ok {
@@ -175,7 +175,7 @@ func TestLearningWithAnEarlierTimeKeepsTheOrderOfDeadlines(t *testing.T) {
 	if at, ok := m.NextDeadline(); !ok || at != 110*tick {
 		t.Errorf("next deadline is %v, %v", at, ok)
 	}
-	if n, _ := m.Vacuum(110*tick, 10); n != 3 {
+	if n, _ := m.RemoveExpired(110*tick, 10); n != 3 {
 		t.Errorf("vacuum removed %d, want 3", n)
 	}
 }

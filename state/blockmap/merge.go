@@ -79,8 +79,8 @@ func (m *Map) beginMerge(g *merger) bool {
 	return true
 }
 
-// pass makes b the parent of the next block. held is the slot's location of b, or 0.
-func (g *merger) pass(b, held uint32) {
+// setParent makes b the parent of the next block. held is the slot's location of b, or 0.
+func (g *merger) setParent(b, held uint32) {
 	g.parent, g.held, g.gap = b, held, b != 0 && held == 0
 }
 
@@ -90,7 +90,7 @@ func (m *Map) enterBlock(g *merger, b uint32) {
 	if b != 0 {
 		held = m.find(b, g.inc)
 	}
-	g.pass(b, held)
+	g.setParent(b, held)
 }
 
 // markIncompletePrefix marks the parent if the slot holds its child but not the parent itself, so
@@ -148,7 +148,7 @@ func (m *Map) extend(g *merger, r Run) {
 	chain := m.ancestors(scratch[:0], r)
 	known := len(chain)
 	chain = append(chain, r.Hashes...)
-	chain = chain[:m.bound(g.st, len(chain))]
+	chain = chain[:m.recordableBlocks(g.st, len(chain))]
 	for hi := len(chain); hi > 0; {
 		lo := (hi - 1) / m.piece * m.piece
 		if !m.extendPiece(g, chain, min(known, len(chain)), lo, hi) {
@@ -167,7 +167,7 @@ func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 		return false
 	}
 	m.makeRoom(max(0, hi-max(lo, known)), uint32(g.now))
-	if g.pass(0, 0); lo > 0 {
+	if g.setParent(0, 0); lo > 0 {
 		m.enterBlock(g, m.lookup(chain[lo-1]))
 		g.gap = g.gap && lo <= known // else the next piece closes it
 	}
@@ -188,7 +188,7 @@ func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 		}
 	}
 	m.relinkPath(g, path[:hi-lo], at)
-	m.trim(g.st, g.in, 2*m.piece)
+	m.trimToMirror(g.st, g.in, 2*m.piece)
 	m.publishAge(g.in)
 	return true
 }
@@ -196,7 +196,7 @@ func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 // extendBlock returns the slot's location of a block, 0 if there is none and
 // none is to be added.
 func (m *Map) extendBlock(g *merger, hash uint64, add bool) (location uint32) {
-	b := m.follow(g.parent, hash)
+	b := m.lookupNext(g.parent, hash)
 	switch {
 	case b != 0:
 		m.adoptOrphan(b, g.parent)
@@ -216,7 +216,7 @@ func (m *Map) extendBlock(g *merger, hash uint64, add bool) (location uint32) {
 	if location != 0 {
 		m.markIncompletePrefix(g)
 	}
-	g.pass(b, location)
+	g.setParent(b, location)
 	return location
 }
 

@@ -3,7 +3,7 @@ package blockmap
 // repair inserts a run's missing blocks in pieces, root first, so that each can be placed next to
 // its parent.
 func (m *Map) repair(g *merger, r Run) {
-	n := m.bound(g.st, len(r.Hashes))
+	n := m.recordableBlocks(g.st, len(r.Hashes))
 	for lo := 0; lo < n; lo += m.piece {
 		if !m.repairPiece(g, r, lo, min(n, lo+m.piece)) {
 			return
@@ -34,14 +34,14 @@ func (m *Map) repairPiece(g *merger, r Run, lo, hi int) bool {
 			break
 		}
 	}
-	m.trim(g.st, g.in, 2*m.piece)
+	m.trimToMirror(g.st, g.in, 2*m.piece)
 	m.publishAge(g.in)
 	return more
 }
 
 // repairBlock inserts a block if it is missing and fits, and reports whether the slot now holds it.
 func (m *Map) repairBlock(g *merger, hash uint64) bool {
-	b := m.follow(g.parent, hash)
+	b := m.lookupNext(g.parent, hash)
 	location := uint32(0)
 	if b != 0 {
 		m.adoptOrphan(b, g.parent)
@@ -56,7 +56,7 @@ func (m *Map) repairBlock(g *merger, hash uint64) bool {
 			b = location
 		}
 	}
-	g.pass(b, location)
+	g.setParent(b, location)
 	return true
 }
 

@@ -40,7 +40,7 @@ func TestMergedRepairRefreshesNothing(t *testing.T) {
 	if w := walk(m, chain, 99*tick); w.Matched(1) != 300 {
 		t.Errorf("matched %d, want 300", w.Matched(1))
 	}
-	if n, _ := m.Vacuum(100*tick, 1000); n != 300 {
+	if n, _ := m.RemoveExpired(100*tick, 1000); n != 300 {
 		t.Errorf("%d have ended, want all 300: none outlives its parent", n)
 	}
 }
@@ -66,7 +66,7 @@ func TestMergeOfWhatHasExpiredOnItsWayDoesNothing(t *testing.T) {
 			t.Errorf("added %d of what has a tick left", n)
 		}
 		m.Void(1)
-		m.Vacuum(0, 10)
+		m.RemoveExpired(0, 10)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestBlocksBeforeTheirParentsAreAdoptedLater(t *testing.T) {
 		ensure(t, m)
 		m.Void(1)
 		m.Void(2)
-		m.Vacuum(0, 100)
+		m.RemoveExpired(0, 100)
 	}
 }
 

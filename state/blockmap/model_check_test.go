@@ -11,7 +11,7 @@ import (
 
 // VacuumAll leaves exactly what the model has, so that sizes can be compared.
 func (x *model) VacuumAll(t *rapid.T) {
-	if _, more := x.m.Vacuum(x.now, 1<<30); more {
+	if _, more := x.m.RemoveExpired(x.now, 1<<30); more {
 		t.Fatal("more after all")
 	}
 	blocks, total, soonest := map[uint64]bool{}, 0, time.Duration(0)
@@ -152,7 +152,7 @@ func (x *model) finish(t *rapid.T) {
 	for _, p := range x.pending {
 		x.m.Unexpect(p.s, p.chain)
 	}
-	x.m.Vacuum(x.now+modelTTL, 1<<30)
+	x.m.RemoveExpired(x.now+modelTTL, 1<<30)
 	if s := x.m.Stats(); s.Blocks != 0 || s.Locations != 0 || s.Tentative != 0 || s.Bytes != 0 {
 		t.Fatalf("left are %+v", s)
 	}

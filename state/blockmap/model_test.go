@@ -183,7 +183,7 @@ func (x *model) Advance(t *rapid.T) {
 
 func (x *model) Vacuum(t *rapid.T) {
 	limit := rapid.IntRange(0, 6).Draw(t, "limit")
-	if n, more := x.m.Vacuum(x.now, limit); n > limit || n < limit && more {
+	if n, more := x.m.RemoveExpired(x.now, limit); n > limit || n < limit && more {
 		t.Fatalf("removed %d of at most %d, more is %v", n, limit, more)
 	}
 }

@@ -57,7 +57,7 @@ func (t *slots) generation(s state.Slot) uint64 {
 }
 
 // Void begins a new generation of s: all its locations and tentative ones are
-// void at once, whatever their number. Vacuum and Learn take their memory back
+// void at once, whatever their number. RemoveExpired and Learn take their memory back
 // piece by piece. The mirror's bound stays; a new backend in the same slot
 // needs its own.
 func (m *Map) Void(s state.Slot) {
@@ -94,14 +94,14 @@ func (m *Map) shrink(st *slotState) bool {
 		return false
 	}
 	in := m.incs.at(uint32(st.inc))
-	more := m.trim(st, in, m.piece)
+	more := m.trimToMirror(st, in, m.piece)
 	m.publishAge(in)
 	return more
 }
 
-// trim evicts at most limit locations that a live incarnation has beyond its
+// trimToMirror evicts at most limit locations that a live incarnation has beyond its
 // mirror, and reports whether there are more.
-func (m *Map) trim(st *slotState, in *incarnation, limit int) bool {
+func (m *Map) trimToMirror(st *slotState, in *incarnation, limit int) bool {
 	mirror := st.mirror.Load()
 	if mirror == 0 {
 		return false
@@ -143,7 +143,7 @@ func (m *Map) Age(s state.Slot, now time.Duration) (age time.Duration, full bool
 	return time.Duration(max(idle, 0)) << tickBits, true
 }
 
-// Held is the number of locations of s, expired ones that Vacuum has not
+// Held is the number of locations of s, expired ones that RemoveExpired has not
 // removed included.
 func (m *Map) Held(s state.Slot) int {
 	st := m.slots.get(s)

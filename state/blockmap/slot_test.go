@@ -27,11 +27,11 @@ func TestVoidForgetsABackendAtOnce(t *testing.T) {
 	if at, ok := m.NextDeadline(); !ok || at != 0 {
 		t.Fatalf("void locations are due at %v, %v", at, ok)
 	}
-	if n, more := m.Vacuum(0, 700); n != 700 || !more {
+	if n, more := m.RemoveExpired(0, 700); n != 700 || !more {
 		t.Fatalf("vacuum removed %d, %v", n, more)
 	}
 	ensure(t, m)
-	if n, more := m.Vacuum(0, 700); n != 300 || more {
+	if n, more := m.RemoveExpired(0, 700); n != 300 || more {
 		t.Fatalf("vacuum removed %d, %v", n, more)
 	}
 	if s := m.Stats(); s.Locations != 30 || s.Blocks != 20 || s.Voided != 1000 {
@@ -49,7 +49,7 @@ func TestVoidsBeyondTheIncarnationsThereAre(t *testing.T) {
 		m.Void(1)
 	}
 	ensure(t, m)
-	m.Vacuum(0, 1<<30)
+	m.RemoveExpired(0, 1<<30)
 	if s := m.Stats(); s.Locations != 0 {
 		t.Fatalf("left are %+v", s)
 	}

@@ -27,7 +27,7 @@ func (m *Map) Stats() Stats {
 	t := &m.tentative
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	s.Tentative = int(t.inUse)
-	s.Bytes += int64(t.inUse)*bytesPerPair + int64(t.inUseBl)*bytesPerAwaited
+	s.Tentative = int(t.pairsInUse)
+	s.Bytes += int64(t.pairsInUse)*bytesPerPair + int64(t.blocksInUse)*bytesPerTentativeBlock
 	return s
 }

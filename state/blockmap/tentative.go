@@ -17,15 +17,15 @@ type tentative struct {
 	count   atomic.Int64 // pairs; a walk of a map without any takes no lock
 	dropped atomic.Uint64
 
-	mu      sync.RWMutex // guards all below
-	blocks  pool[tentativeBlock]
-	byHash  index
-	pairs   pool[tentativePair]
-	byPair  index
-	free    uint32 // free blocks, linked by chain
-	freeP   uint32 // free pairs, linked by chain
-	inUse   uint32
-	inUseBl uint32
+	mu          sync.RWMutex // guards all below
+	blocks      pool[tentativeBlock]
+	byHash      index
+	pairs       pool[tentativePair]
+	byPair      index
+	freeBlock   uint32 // free blocks, linked by chain
+	freePair    uint32 // free pairs, linked by chain
+	pairsInUse  uint32
+	blocksInUse uint32
 }
 
 // tentativeBlock is a block with pairs.
@@ -50,11 +50,11 @@ type tentativePair struct {
 	slot        state.Slot
 }
 
-const bytesPerPair, bytesPerAwaited = 32 + 4, 24 + 4
+const bytesPerPair, bytesPerTentativeBlock = 32 + 4, 24 + 4
 
 // tentativeLimit is how many pairs fit, each with a block of its own.
 func tentativeLimit(maxBytes int64) uint32 {
-	return uint32(maxBytes / (bytesPerPair + bytesPerAwaited) / chunkLen * chunkLen)
+	return uint32(maxBytes / (bytesPerPair + bytesPerTentativeBlock) / chunkLen * chunkLen)
 }
 
 func newTentative(limit uint32) tentative {
@@ -99,7 +99,7 @@ func (t *tentative) expect(hash uint64, s state.Slot, generation uint32) bool {
 		pair = t.find(block, s)
 	}
 	if pair == 0 {
-		if t.freeP == 0 && t.pairs.full() {
+		if t.freePair == 0 && t.pairs.full() {
 			return false
 		}
 		if block == 0 {
@@ -123,9 +123,9 @@ func (p *tentativePair) renew(generation uint32) {
 }
 
 func (t *tentative) addBlock(hash uint64) uint32 {
-	i := t.free
+	i := t.freeBlock
 	if i != 0 {
-		t.free = t.blocks.at(i).chain
+		t.freeBlock = t.blocks.at(i).chain
 	} else {
 		i = t.blocks.fresh()
 		t.byHash.grow(func(i uint32) (uint32, *uint32) {
@@ -136,14 +136,14 @@ func (t *tentative) addBlock(hash uint64) uint32 {
 	head := t.byHash.head(uint32(hash))
 	*t.blocks.at(i) = tentativeBlock{hash: hash, chain: *head}
 	*head = i
-	t.inUseBl++
+	t.blocksInUse++
 	return i
 }
 
 func (t *tentative) addPair(block uint32, s state.Slot, generation uint32) uint32 {
-	i := t.freeP
+	i := t.freePair
 	if i != 0 {
-		t.freeP = t.pairs.at(i).chain
+		t.freePair = t.pairs.at(i).chain
 	} else {
 		i = t.pairs.fresh()
 		t.byPair.grow(func(i uint32) (uint32, *uint32) {
@@ -159,7 +159,7 @@ func (t *tentative) addPair(block uint32, s state.Slot, generation uint32) uint3
 	}
 	b.pairs = i
 	b.count++
-	t.inUse++
+	t.pairsInUse++
 	t.count.Add(1)
 	return i
 }
@@ -207,9 +207,9 @@ func (t *tentative) removePair(i uint32, p *tentativePair) {
 		link = &t.pairs.at(*link).chain
 	}
 	*link = p.chain
-	*p = tentativePair{chain: t.freeP}
-	t.freeP = i
-	t.inUse--
+	*p = tentativePair{chain: t.freePair}
+	t.freePair = i
+	t.pairsInUse--
 	t.count.Add(-1)
 }
 
@@ -219,7 +219,7 @@ func (t *tentative) removeBlock(i uint32, b *tentativeBlock) {
 		link = &t.blocks.at(*link).chain
 	}
 	*link = b.chain
-	*b = tentativeBlock{chain: t.free}
-	t.free = i
-	t.inUseBl--
+	*b = tentativeBlock{chain: t.freeBlock}
+	t.freeBlock = i
+	t.blocksInUse--
 }

@@ -161,7 +161,7 @@ func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 func (m *Map) descend(chain []uint64, now uint32, w *Walk) bool {
 	last, prefetched := uint32(0), 1
 	for i, hash := range chain {
-		b := m.follow(last, hash)
+		b := m.lookupNext(last, hash)
 		if b == 0 {
 			return false
 		}

@@ -136,10 +136,10 @@ func (e *Encoder) release() {
 
 // topLevel reads the body and leaves the members of its object in order, each
 // once, in the encoder's list.
-func (e *Encoder) topLevel() (f fixed, ok bool) {
+func (e *Encoder) topLevel() (f schemaObject, ok bool) {
 	e.space()
 	if e.peek() != '{' {
-		return f, e.noObject()
+		return f, e.failNotObject()
 	}
 	f, more, ok := e.open(topLevel)
 	for more {
@@ -160,8 +160,8 @@ func (e *Encoder) topLevel() (f fixed, ok bool) {
 	return f, true
 }
 
-// noObject records the error for a body that is not a JSON object.
-func (e *Encoder) noObject() bool {
+// failNotObject records the error for a body that is not a JSON object.
+func (e *Encoder) failNotObject() bool {
 	var what string
 	switch c := e.peek(); {
 	case c == '[':
@@ -202,19 +202,19 @@ func (e *Encoder) topLevelValue(name []byte) bool {
 }
 
 // sortTopLevel is sortMembers without moving any bytes: they are written member by member anyway.
-func (e *Encoder) sortTopLevel(f *fixed) {
-	if f.settled {
+func (e *Encoder) sortTopLevel(f *schemaObject) {
+	if f.sorted {
 		return
 	}
 	e.moved = e.moved[:0]
-	for _, r := range e.counted(f) {
+	for _, r := range e.effectiveMembers(f) {
 		e.moved = append(e.moved, e.members[r.last])
 	}
 	e.members = append(e.members[:f.base], e.moved...)
 }
 
 // resolve finds the model and its rules.
-func (e *Encoder) resolve(req *Request, f *fixed, resolve Resolve) (*Rules, error) {
+func (e *Encoder) resolve(req *Request, f *schemaObject, resolve Resolve) (*Rules, error) {
 	name := textOf(e.find(f, "model"))
 	if len(name) == 0 && (resolve == nil || !endpoints[e.endpoint].native) {
 		return nil, e.missingModel(e.find(f, "model"))
@@ -248,9 +248,9 @@ func (e *Encoder) missingModel(value []byte) error {
 	}
 }
 
-// counter counts the bytes that it writes, and stops at the first error. It also pads media
+// paddingWriter counts the bytes that it writes, and stops at the first error. It also pads media
 // digests.
-type counter struct {
+type paddingWriter struct {
 	w        io.Writer
 	bytes    int64
 	err      error
@@ -258,7 +258,7 @@ type counter struct {
 	expanded int  // digests padded so far
 }
 
-func (c *counter) write(p []byte) {
+func (c *paddingWriter) write(p []byte) {
 	for c.media && c.expanded < maxExpanded {
 		at := bytes.IndexByte(p, tagDigest)
 		if at < 0 {
@@ -266,8 +266,8 @@ func (c *counter) write(p []byte) {
 		}
 		end := at + digestSize - 1
 		c.writePlain(p[:end])
-		for rest := mediaKind(p[at+1]).tokens() * bytesPerToken; rest > 0; rest -= len(fill) {
-			c.writePlain(fill[:min(rest, len(fill))])
+		for rest := mediaKind(p[at+1]).tokens() * bytesPerToken; rest > 0; rest -= len(padding) {
+			c.writePlain(padding[:min(rest, len(padding))])
 		}
 		c.expanded++
 		p = p[end:]
@@ -275,7 +275,7 @@ func (c *counter) write(p []byte) {
 	c.writePlain(p)
 }
 
-func (c *counter) writePlain(p []byte) {
+func (c *paddingWriter) writePlain(p []byte) {
 	if c.err != nil || len(p) == 0 {
 		return
 	}

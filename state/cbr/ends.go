@@ -45,7 +45,7 @@ func (e *Encoder) markedMessage() bool {
 
 // writePrompt writes the prompt, and tells a Marker where its messages end. The tools, if any, are
 // inserted at offset at.
-func (e *Encoder) writePrompt(out *counter, prompt, tools []byte, at int) {
+func (e *Encoder) writePrompt(out *paddingWriter, prompt, tools []byte, at int) {
 	out.write(prompt[:at])
 	out.write(tools)
 	marker, ok := out.w.(Marker)

@@ -63,7 +63,7 @@ func encodeGolden(t *testing.T, c *golden) (cbr string, hashes []string) {
 	if n := len(hashes); n > 32 { // media: the first blocks and the last ones
 		hashes = slices.Concat(hashes[:16], hashes[n-16:])
 	}
-	return fmt.Sprintf("%q", strings.ReplaceAll(text, string(fill), "<fill>")), hashes
+	return fmt.Sprintf("%q", strings.ReplaceAll(text, string(padding), "<fill>")), hashes
 }
 
 func readGolden(t *testing.T) []golden {

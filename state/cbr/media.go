@@ -47,8 +47,8 @@ const (
 	digestSize = 1 + 1 + 16 + 1
 )
 
-// fill is the padding after a media digest.
-var fill = bytes.Repeat([]byte{'.'}, 4096)
+// padding is the padding after a media digest.
+var padding = bytes.Repeat([]byte{'.'}, 4096)
 
 // appendDigest appends an encoded digest without its end.
 func appendDigest(out []byte, kind mediaKind, digest uint64) []byte {
@@ -84,10 +84,10 @@ func kindOf(name []byte) mediaKind {
 
 // mediaOf is the kind of media that a sorted part is, 0 for none. vLLM takes parts without a
 // type too, and goes by the member that they have.
-func (e *Encoder) mediaOf(f *fixed) mediaKind {
+func (e *Encoder) mediaOf(f *schemaObject) mediaKind {
 	if partType := textOf(e.find(f, "type")); partType != nil {
 		kind := kindOf(partType)
-		if kind == file && isWritten(e.find(f, "source")) {
+		if kind == file && isTextSource(e.find(f, "source")) {
 			return 0
 		}
 		return kind
@@ -100,8 +100,8 @@ func (e *Encoder) mediaOf(f *fixed) mediaKind {
 	return 0
 }
 
-// isWritten reports whether the source of a document is text, which engines render as such.
-func isWritten(source []byte) bool {
+// isTextSource reports whether the source of a document is text, which engines render as such.
+func isTextSource(source []byte) bool {
 	kind := field(source, "type")
 	return isText(kind, "text") || isText(kind, "content")
 }

@@ -54,7 +54,7 @@ func (e *Encoder) messageValue(at int) bool {
 }
 
 // noteRole notes what a sorted message says about the request's phase.
-func (e *Encoder) noteRole(f *fixed) {
+func (e *Encoder) noteRole(f *schemaObject) {
 	e.systemText = false
 	switch string(textOf(e.find(f, "role"))) {
 	case "assistant", "tool", "function":
@@ -66,13 +66,13 @@ func (e *Encoder) noteRole(f *fixed) {
 	case Messages:
 		e.followUp = e.followUp || e.toolResult
 	case Responses:
-		e.followUp = e.followUp || continues(textOf(e.find(f, "type")))
+		e.followUp = e.followUp || followsAnswer(textOf(e.find(f, "type")))
 	}
 }
 
-// continues reports whether a responses item of that type can only come after an answer: a call, a
+// followsAnswer reports whether a responses item of that type can only come after an answer: a call, a
 // call's output, or reasoning.
-func continues(itemType []byte) bool {
+func followsAnswer(itemType []byte) bool {
 	return string(itemType) == "reasoning" ||
 		bytes.HasSuffix(itemType, []byte("_call")) || bytes.HasSuffix(itemType, []byte("_output"))
 }
@@ -138,7 +138,7 @@ func (e *Encoder) partValue(at int) bool {
 }
 
 // pureText is the text of a sorted part that has nothing else.
-func (e *Encoder) pureText(f *fixed) (text []byte, pure bool) {
+func (e *Encoder) pureText(f *schemaObject) (text []byte, pure bool) {
 	if len(e.members)-f.base != 2 || !e.isTextType(textOf(e.find(f, "type"))) {
 		return nil, false
 	}

@@ -88,8 +88,8 @@ const digestK0, digestK1 = 0x6b766361_63627232, 0x64696765_73747321
 // write writes the CBR and returns its length: what the encoding starts with, the
 // configuration in order, tools and system text, the messages, and the digest of
 // unknown members.
-func (e *Encoder) write(w io.Writer, req *Request, f *fixed, rules *Rules) (int64, error) {
-	out := counter{w: w, media: e.media}
+func (e *Encoder) write(w io.Writer, req *Request, f *schemaObject, rules *Rules) (int64, error) {
+	out := paddingWriter{w: w, media: e.media}
 	e.swap = append(e.swap[:0], formatVersion, endpoints[e.endpoint].letter)
 	out.write(e.swap)
 	l := e.writeConfiguration(&out, req, f, rules)
@@ -97,7 +97,7 @@ func (e *Encoder) write(w io.Writer, req *Request, f *fixed, rules *Rules) (int6
 	e.keepOutline(f, &l, order)
 	if order == SystemFirst {
 		out.write(l.system)
-		e.writePrompt(&out, l.prompt, l.tools, e.behindSystem(&l))
+		e.writePrompt(&out, l.prompt, l.tools, e.toolsOffset(&l))
 	} else {
 		out.write(l.tools)
 		out.write(l.system)
@@ -111,9 +111,9 @@ func (e *Encoder) write(w io.Writer, req *Request, f *fixed, rules *Rules) (int6
 	return out.bytes, out.err
 }
 
-// behindSystem returns the offset in the prompt at which the tools go under SystemFirst: after the
+// toolsOffset returns the offset in the prompt at which the tools go under SystemFirst: after the
 // first message if that is the system text, else at the start.
-func (e *Encoder) behindSystem(l *layout) int {
+func (e *Encoder) toolsOffset(l *layout) int {
 	if l.system == nil && e.ends.lead > 0 {
 		return e.ends.lead
 	}
@@ -122,7 +122,7 @@ func (e *Encoder) behindSystem(l *layout) int {
 
 // writeConfiguration writes the members that stand before all else, and returns those
 // that have a place of their own.
-func (e *Encoder) writeConfiguration(out *counter, req *Request, f *fixed, rules *Rules) (l layout) {
+func (e *Encoder) writeConfiguration(out *paddingWriter, req *Request, f *schemaObject, rules *Rules) (l layout) {
 	for _, m := range e.members[f.base:] {
 		name, value, encoded := e.keyOf(m), e.valueOf(m), e.out[m.key:m.end]
 		if value[0] == tagPrompt {

@@ -31,7 +31,7 @@ func (e *Encoder) TakeOutline() Outline {
 }
 
 // keepOutline notes the outline of the request that is being written.
-func (e *Encoder) keepOutline(f *fixed, l *layout, order Order) {
+func (e *Encoder) keepOutline(f *schemaObject, l *layout, order Order) {
 	if l.prompt == nil || e.ends.opening == 0 {
 		return
 	}

@@ -34,7 +34,7 @@ type Request struct {
 }
 
 // describe fills in what the sorted top level says, the model aside.
-func (e *Encoder) describe(req *Request, f *fixed) {
+func (e *Encoder) describe(req *Request, f *schemaObject) {
 	var echo, logprobs bool
 	for _, m := range e.members[f.base:] {
 		value := e.valueOf(m)
@@ -66,7 +66,7 @@ func (e *Encoder) describe(req *Request, f *fixed) {
 	req.Phase = e.phase(req, f)
 }
 
-func (e *Encoder) phase(req *Request, f *fixed) Phase {
+func (e *Encoder) phase(req *Request, f *schemaObject) Phase {
 	switch {
 	case endpoints[e.endpoint].text,
 		req.PreviousResponseID != "",

@@ -51,7 +51,7 @@ func (e *Encoder) dropBillingHeader(start int, whole bool) {
 
 // dropUnrendered removes from a sorted message, the last thing encoded, what engines do
 // not render of it. Its members' offsets are wrong afterwards.
-func (e *Encoder) dropUnrendered(f *fixed) {
+func (e *Encoder) dropUnrendered(f *schemaObject) {
 	if f.shape == item && !e.needsID(f) {
 		for _, m := range e.members[f.base:] {
 			if string(e.keyOf(m)) == "id" {
@@ -73,7 +73,7 @@ func (e *Encoder) dropUnrendered(f *fixed) {
 
 // needsID reports whether an item is found by its own id: a reference, and a call or its
 // output that no call_id names. All others have it for bookkeeping.
-func (e *Encoder) needsID(f *fixed) bool {
+func (e *Encoder) needsID(f *schemaObject) bool {
 	itemType := textOf(e.find(f, "type"))
 	if string(itemType) == "item_reference" {
 		return true

@@ -9,7 +9,7 @@ func (x *Index) LookupKeys(keys []uint64, blockSize, tokens int, r *Result) {
 	r.begin(v)
 	for i := range v.families {
 		f := &v.families[i]
-		if f.blockSize != blockSize || f.named != nil {
+		if f.blockSize != blockSize || f.engineHash != nil {
 			continue
 		}
 		r.size = blockSize

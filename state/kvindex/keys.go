@@ -107,10 +107,10 @@ func plainKey(key chain.Key, last uint64, tokens []uint32) uint64 {
 }
 
 // keyOfEngineHash derives a block's key from the engine's hash and the algorithm's fingerprint.
-func keyOfEngineHash(key chain.Key, hash, print uint64) uint64 {
+func keyOfEngineHash(key chain.Key, hash, fingerprint uint64) uint64 {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:], hash)
-	binary.LittleEndian.PutUint64(b[8:], print)
+	binary.LittleEndian.PutUint64(b[8:], fingerprint)
 	return nonZero(siphash.Hash(key.K0, key.K1, b[:]))
 }
 
@@ -132,11 +132,11 @@ func fingerprintOf(c *enginehash.Chain) uint64 {
 		Tokens: []uint32{1, 2}, LoRA: "lora", LoRAPath: "path", Salt: "salt",
 		Media: []enginehash.Media{{ID: "media", Offset: 0, Length: 2}},
 	}, 1)
-	print := uint64(1)
+	fingerprint := uint64(1)
 	for _, h := range hashes {
-		print = print*0x9e3779b97f4a7c15 + h
+		fingerprint = fingerprint*0x9e3779b97f4a7c15 + h
 	}
-	return print | 1
+	return fingerprint | 1
 }
 
 // extras computes the digests of a prompt's blocks, one after the other.

@@ -27,8 +27,8 @@ func (x *Index) Lookup(p *Prompt, r *Result) {
 
 // follow walks along a prompt until no source holds it.
 func (x *Index) follow(p *Prompt, r *Result, f *family, blocks int) {
-	if f.named != nil {
-		x.followNamed(p, r, f, blocks)
+	if f.engineHash != nil {
+		x.followEngineHashes(p, r, f, blocks)
 		return
 	}
 	e := extras{media: p.Media, blockSize: f.blockSize}
@@ -48,9 +48,9 @@ func (x *Index) follow(p *Prompt, r *Result, f *family, blocks int) {
 	}
 }
 
-func (x *Index) followNamed(p *Prompt, r *Result, f *family, blocks int) {
+func (x *Index) followEngineHashes(p *Prompt, r *Result, f *family, blocks int) {
 	r.prompt = *enginePrompt(p, r.prompt.Media[:0])
-	r.keys = f.named.Append(r.keys[:0], &r.prompt, f.blockSize)
+	r.keys = f.engineHash.Append(r.keys[:0], &r.prompt, f.blockSize)
 	r.prompt.Tokens = nil
 	keys := r.keys[:min(blocks, len(r.keys))]
 	for i, h := range keys {

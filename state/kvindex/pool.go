@@ -58,8 +58,8 @@ const maxSpare = 8
 
 // pool hands out the chunks of one kind of table.
 type pool[V any] struct {
-	budget *budget
-	void   *chunk[V] // shared by all empty chunks; read-only
+	budget     *budget
+	emptyChunk *chunk[V] // shared by all empty chunks; read-only
 
 	mu     sync.Mutex
 	spare  []*chunk[V]
@@ -67,7 +67,7 @@ type pool[V any] struct {
 }
 
 func newPool[V any](b *budget) *pool[V] {
-	return &pool[V]{budget: b, void: new(chunk[V])}
+	return &pool[V]{budget: b, emptyChunk: new(chunk[V])}
 }
 
 func (p *pool[V]) size() int64 { return int64(unsafe.Sizeof(chunk[V]{})) }

@@ -80,11 +80,11 @@ func (s *Source) Forget(p *Prompt, fromTokens int) {
 }
 
 // keys are those of all full blocks of a prompt.
-func (x *Index) keys(p *Prompt, blockSize int, c *enginehash.Chain, print uint64) []uint64 {
+func (x *Index) keys(p *Prompt, blockSize int, c *enginehash.Chain, fingerprint uint64) []uint64 {
 	if c != nil {
 		hashes := c.Append(nil, enginePrompt(p, nil), blockSize)
 		for i, h := range hashes {
-			hashes[i] = keyOfEngineHash(x.key, h, print)
+			hashes[i] = keyOfEngineHash(x.key, h, fingerprint)
 		}
 		return hashes
 	}

@@ -11,18 +11,18 @@ func (t *table[V]) reserve() bool {
 	if t.loose {
 		limit = looseGrowLoad
 	}
-	if (t.n+1)*64 <= t.dense()*limit || t.grow() {
+	if (t.n+1)*64 <= t.densestSize()*limit || t.grow() {
 		return true
 	}
-	return (t.n+1)*64 <= min(t.room*fullLoad, t.dense()*denseLoad)
+	return (t.n+1)*64 <= min(t.room*fullLoad, t.densestSize()*denseLoad)
 }
 
-// dense returns the table size that applies to its densest part.
-func (t *table[V]) dense() int {
-	if t.f == 0 {
-		return int(t.b)
+// densestSize returns the table size that applies to its densest part.
+func (t *table[V]) densestSize() int {
+	if t.split == 0 {
+		return int(t.large)
 	}
-	return int(t.a)
+	return int(t.small)
 }
 
 // shrinkStep shrinks a table with far too many places by one step, and reports whether it can
@@ -37,41 +37,41 @@ func (t *table[V]) shrinkStep() bool {
 
 // grow spreads out a batch of places; false where there is no memory for it.
 func (t *table[V]) grow() bool {
-	if t.f == 0 {
-		t.a, t.f = t.b, t.b
+	if t.split == 0 {
+		t.small, t.split = t.large, t.large
 	}
-	if t.a == t.b {
-		t.b += max(t.b/cyclePart, minPlaces/2)
-		t.cover(t.b)
+	if t.small == t.large {
+		t.large += max(t.large/cyclePart, minPlaces/2)
+		t.cover(t.large)
 	}
-	low := t.f - min(t.f, resizeBatch)
-	if !t.rehome(low, t.f, low, t.f, low) {
+	low := t.split - min(t.split, resizeBatch)
+	if !t.rehome(low, t.split, low, t.split, low) {
 		return false
 	}
 	// Entries below low still use the small size, the rest the large one. The chunks in between are
 	// unused for a while.
 	if low&chunkMask/resizeBatch == chunkLen/resizeBatch/2 {
-		t.disown(low>>chunkBits + 1)
+		t.freeChunkIfEmpty(low>>chunkBits + 1)
 	}
 	return true
 }
 
 // shrink draws a batch of places together; false where that is not possible.
 func (t *table[V]) shrink() bool {
-	if t.f == t.a {
-		t.b = t.a
-		smaller := max(t.b-t.b/(cyclePart+1), minPlaces)
-		if smaller == t.b {
+	if t.split == t.small {
+		t.large = t.small
+		smaller := max(t.large-t.large/(cyclePart+1), minPlaces)
+		if smaller == t.large {
 			return false
 		}
-		t.a, t.f = smaller, 0
+		t.small, t.split = smaller, 0
 	}
-	high := min(t.a, t.f+resizeBatch)
-	if !t.rehome(t.f, high, t.f*t.b/t.a, high*t.b/t.a, high) {
+	high := min(t.small, t.split+resizeBatch)
+	if !t.rehome(t.split, high, t.split*t.large/t.small, high*t.large/t.small, high) {
 		return false
 	}
-	if t.f == t.a {
-		t.b = t.a
+	if t.split == t.small {
+		t.large = t.small
 		t.release()
 	}
 	return true
@@ -82,18 +82,18 @@ func (t *table[V]) shrink() bool {
 // false.
 func (t *table[V]) rehome(low, high, from, to, f uint64) bool {
 	first, end := t.collect(low, high, from, to)
-	places := t.b
+	places := t.large
 	if f == high {
-		places = t.a
+		places = t.small
 	}
-	if !t.makeRoom(places, high*t.b/t.a) {
+	if !t.makeRoom(places, high*t.large/t.small) {
 		return false
 	}
 	if len(t.moved) > 0 {
 		t.vacate(first, end)
 	}
-	t.f = f
-	t.room = int(f + t.b - f*t.b/t.a)
+	t.split = f
+	t.room = int(f + t.large - f*t.large/t.small)
 	for i := range t.moved {
 		m := &t.moved[i]
 		if e := t.at(m.place); e.hash() == 0 {
@@ -122,7 +122,7 @@ func (t *table[V]) collect(low, high, from, to uint64) (first, end uint64) {
 			}
 			continue
 		}
-		home := scale(hash, t.a)
+		home := scale(hash, t.small)
 		if home >= high {
 			return first, end
 		}
@@ -150,13 +150,13 @@ func (t *table[V]) makeRoom(places, others uint64) bool {
 	for i := range t.moved {
 		m := &t.moved[i]
 		m.place = max(next, scale(m.hash, places))
-		if !t.own(m.place) {
+		if !t.allocChunk(m.place) {
 			return false
 		}
 		next = m.place + 1
 	}
 	for more := int64(next - others); more > 0; more-- {
-		if others = t.free(others); !t.own(others) {
+		if others = t.nextEmpty(others); !t.allocChunk(others) {
 			return false
 		}
 		others++
@@ -188,14 +188,14 @@ func (t *table[V]) vacate(first, end uint64) {
 // cover extends the chunk list to that many places, plus the empty chunk at the end.
 func (t *table[V]) cover(places uint64) {
 	for uint64(len(t.chunks)) < places>>chunkBits+2 {
-		t.chunks = append(t.chunks, t.pool.void)
+		t.chunks = append(t.chunks, t.pool.emptyChunk)
 	}
 }
 
 // release gives back the chunks beyond the last place that have become empty.
 func (t *table[V]) release() {
-	for last := len(t.chunks) - 1; last > 1 && uint64(last-1)<<chunkBits >= t.b; last-- {
-		if !t.disown(uint64(last - 1)) {
+	for last := len(t.chunks) - 1; last > 1 && uint64(last-1)<<chunkBits >= t.large; last-- {
+		if !t.freeChunkIfEmpty(uint64(last - 1)) {
 			return
 		}
 		t.chunks[last] = nil
@@ -203,10 +203,10 @@ func (t *table[V]) release() {
 	}
 }
 
-// disown gives a chunk back if it is empty.
-func (t *table[V]) disown(i uint64) bool {
+// freeChunkIfEmpty gives a chunk back if it is empty.
+func (t *table[V]) freeChunkIfEmpty(i uint64) bool {
 	c := t.chunks[i]
-	if c == t.pool.void {
+	if c == t.pool.emptyChunk {
 		return true
 	}
 	for i := range c {
@@ -215,7 +215,7 @@ func (t *table[V]) disown(i uint64) bool {
 		}
 	}
 	t.pool.give(c)
-	t.chunks[i] = t.pool.void
+	t.chunks[i] = t.pool.emptyChunk
 	t.owned--
 	return true
 }

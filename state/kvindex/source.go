@@ -101,9 +101,9 @@ func (x *Index) Open(o Origin) (*Source, error) {
 	s := &Source{x: x, origin: o, fingerprint: fingerprintOf(o.Named), known: newTable(x.known)}
 	s.keyer.key = x.key
 	s.blockSize.Store(s.firstBlockSize())
-	n, ok := x.renumber(s)
+	n, ok := x.assignID(s)
 	if !ok {
-		return nil, errNumbers
+		return nil, errTooManySources
 	}
 	s.id = n
 	return s, nil
@@ -191,7 +191,7 @@ func (s *Source) Reset() {
 func (s *Source) dropAll() {
 	s.mu.Lock()
 	if old := s.id; s.counts.blocks.Load() > 0 {
-		if n, ok := s.x.renumber(s); ok {
+		if n, ok := s.x.assignID(s); ok {
 			s.id = n
 			s.x.retire(old)
 		} else {

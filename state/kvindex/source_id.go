@@ -13,8 +13,8 @@ type sourceIDs struct {
 	dead    []sourceID                     // not seen by the sweep yet
 }
 
-// errNumbers is returned by Open when all source ids are in use.
-var errNumbers = errors.New("KV index: open source: 65535 sources are open already; close those of backends that are gone")
+// errTooManySources is returned by Open when all source ids are in use.
+var errTooManySources = errors.New("KV index: open source: 65535 sources are open already; close those of backends that are gone")
 
 // assign gives s the lowest free number, so that groups are dense. Index.mu is held.
 func (n *sourceIDs) assign(s *Source) (sourceID, bool) {
@@ -49,9 +49,9 @@ func (n *sourceIDs) free(swept []sourceID) {
 	}
 }
 
-// renumber assigns s an id that no entry uses. If all are taken it sweeps first; ok is false if
+// assignID assigns s an id that no entry uses. If all are taken it sweeps first; ok is false if
 // that frees none.
-func (x *Index) renumber(s *Source) (n sourceID, ok bool) {
+func (x *Index) assignID(s *Source) (n sourceID, ok bool) {
 	x.mu.Lock()
 	n, ok = x.ids.assign(s)
 	x.mu.Unlock()

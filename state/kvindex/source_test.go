@@ -224,7 +224,7 @@ func TestNumbersAreUsedAgain(t *testing.T) {
 		}
 		sources[i] = s
 	}
-	if _, err := x.Open(Origin{}); !errors.Is(err, errNumbers) {
+	if _, err := x.Open(Origin{}); !errors.Is(err, errTooManySources) {
 		t.Fatal(err)
 	}
 	last := sources[MaxSources-1]

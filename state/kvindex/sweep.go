@@ -10,9 +10,9 @@ const (
 	sweepStep = 64
 	// Each write sweeps so many places for each block, and one sweepStep for each event.
 	sweepPerBlock = 8
-	// maxSettle bounds the shrink steps after each sweep step. It is enough for a shard to reach
+	// maxShrinkSteps bounds the shrink steps after each sweep step. It is enough for a shard to reach
 	// its smallest size by the time the sweep leaves it.
-	maxSettle = 16
+	maxShrinkSteps = 16
 	// sweepWhenFull is how many places a writer that finds no memory sweeps.
 	sweepWhenFull = 1 << 14
 )
@@ -71,7 +71,7 @@ func (x *Index) sweepOnce() bool {
 	}
 	s := &x.shards[w.shard]
 	next, more := s.sweep(w.hash, w.mask)
-	for range maxSettle {
+	for range maxShrinkSteps {
 		if !s.shrinkStep() {
 			break
 		}

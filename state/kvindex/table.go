@@ -36,8 +36,8 @@ const (
 // Hashes must be uniform and not 0.
 type table[V any] struct {
 	// What a search needs comes first, on the cache line of a shard's lock.
-	chunks  []*chunk[V] // the last one is always empty, so every search ends
-	a, b, f uint64
+	chunks              []*chunk[V] // the last one is always empty, so every search ends
+	small, large, split uint64
 
 	pool  *pool[V]
 	owned int // allocated chunks
@@ -55,8 +55,8 @@ type moved[V any] struct {
 
 func newTable[V any](p *pool[V]) table[V] {
 	return table[V]{
-		pool: p, chunks: []*chunk[V]{p.void, p.void},
-		a: minPlaces, b: minPlaces, f: minPlaces, room: minPlaces,
+		pool: p, chunks: []*chunk[V]{p.emptyChunk, p.emptyChunk},
+		small: minPlaces, large: minPlaces, split: minPlaces, room: minPlaces,
 	}
 }
 
@@ -69,8 +69,8 @@ func scale(hash, n uint64) uint64 {
 // home returns a hash's first possible place. It computes both candidates, since a branch would be
 // unpredictable.
 func (t *table[V]) home(hash uint64) uint64 {
-	home, wider := scale(hash, t.a), scale(hash, t.b)
-	if home >= t.f {
+	home, wider := scale(hash, t.small), scale(hash, t.large)
+	if home >= t.split {
 		home = wider
 	}
 	return home
@@ -130,7 +130,7 @@ func (t *table[V]) seek(hash uint64) (place uint64, ok bool) {
 		}
 		place++
 		if place&chunkMask == 0 {
-			for place>>chunkBits < uint64(len(t.chunks)) && t.chunks[place>>chunkBits] == t.pool.void {
+			for place>>chunkBits < uint64(len(t.chunks)) && t.chunks[place>>chunkBits] == t.pool.emptyChunk {
 				place += chunkLen
 			}
 		}
@@ -140,18 +140,18 @@ func (t *table[V]) seek(hash uint64) (place uint64, ok bool) {
 	}
 }
 
-// free is the first empty place from one on.
-func (t *table[V]) free(place uint64) uint64 {
+// nextEmpty is the first empty place from one on.
+func (t *table[V]) nextEmpty(place uint64) uint64 {
 	for t.hashAt(place) != 0 {
 		place++
 	}
 	return place
 }
 
-// own allocates a place's chunk if needed. It returns false at the memory limit.
-func (t *table[V]) own(place uint64) bool {
+// allocChunk allocates a place's chunk if needed. It returns false at the memory limit.
+func (t *table[V]) allocChunk(place uint64) bool {
 	i := place >> chunkBits
-	if t.chunks[i] != t.pool.void {
+	if t.chunks[i] != t.pool.emptyChunk {
 		return true
 	}
 	c := t.pool.take()
@@ -161,7 +161,7 @@ func (t *table[V]) own(place uint64) bool {
 	t.chunks[i] = c
 	t.owned++
 	if i == uint64(len(t.chunks))-1 {
-		t.chunks = append(t.chunks, t.pool.void)
+		t.chunks = append(t.chunks, t.pool.emptyChunk)
 	}
 	return true
 }
@@ -169,8 +169,8 @@ func (t *table[V]) own(place uint64) bool {
 // insert puts an entry at a place that find or a walk along equal hashes returned,
 // and moves those after it on. false: no memory, nothing is changed.
 func (t *table[V]) insert(place, hash uint64, val V) bool {
-	free := t.free(place)
-	if !t.own(free) {
+	free := t.nextEmpty(place)
+	if !t.allocChunk(free) {
 		return false
 	}
 	t.shift(place, free)

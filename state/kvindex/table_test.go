@@ -36,11 +36,11 @@ func checkTable(t failer, tab *table[uint64], want []moved[uint64]) {
 	}
 	owned := 0
 	for _, c := range tab.chunks {
-		if c != tab.pool.void {
+		if c != tab.pool.emptyChunk {
 			owned++
 		}
 	}
-	if owned != tab.owned || tab.chunks[len(tab.chunks)-1] != tab.pool.void {
+	if owned != tab.owned || tab.chunks[len(tab.chunks)-1] != tab.pool.emptyChunk {
 		t.Fatalf("owned = %d, want %d; the last chunk must be void", tab.owned, owned)
 	}
 }

@@ -30,7 +30,7 @@ type sourceRef struct {
 // prompt.
 type family struct {
 	blockSize   int
-	named       *enginehash.Chain
+	engineHash  *enginehash.Chain
 	fingerprint uint64
 	groups      []members
 }
@@ -100,7 +100,7 @@ func (v *view) join(s *Source, blockSize int, n sourceID) {
 		}
 	}
 	if i == len(v.families) {
-		v.families = append(v.families, family{blockSize: blockSize, named: s.origin.Named, fingerprint: s.fingerprint})
+		v.families = append(v.families, family{blockSize: blockSize, engineHash: s.origin.Named, fingerprint: s.fingerprint})
 	}
 	f := &v.families[i]
 	if last := len(f.groups) - 1; last < 0 || f.groups[last].group != n.group() {

@@ -15,10 +15,10 @@ type Best struct {
 	Next float64
 }
 
-// Survey finds, in one pass, the cheapest candidate of each owner as seen here. ownerOf numbers the
+// BestPerOwner finds, in one pass, the cheapest candidate of each owner as seen here. ownerOf numbers the
 // owner of each slot, 0 for those beyond its end. The result is indexed by these numbers and
 // reaches to the highest one among the candidates; it reuses the memory of best. Nothing is booked.
-func (l *Ledger) Survey(o *Order, ownerOf []uint8, best []Best) []Best {
+func (l *Ledger) BestPerOwner(o *Order, ownerOf []uint8, best []Best) []Best {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	best, tie := best[:0], o.Tie

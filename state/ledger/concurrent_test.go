@@ -23,7 +23,7 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 				o := order(i, 0, 1, 2, 3)
 				o.ID = ID{1 << 40, uint64(h)<<32 + i}
 				l.ReserveFor(h, o, math.Inf(1))
-				l.Tell(h, state.Slot(i%4), Load{Active: int64(i)})
+				l.SetPeerLoad(h, state.Slot(i%4), Load{Active: int64(i)})
 				l.Replace(h, held, nil)
 				l.Holds(h, nil, nil)
 			}
@@ -33,7 +33,7 @@ func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 		wg.Go(func() {
 			for i := range uint64(500) {
 				o := order(w<<32+i, 0, 1, 2, 3)
-				l.Survey(o, nil, nil)
+				l.BestPerOwner(o, nil, nil)
 				l.Reserve(o)
 				l.Note(o.Candidates[0].Slot, Load{})
 				l.Prefilled(o.ID)

@@ -90,9 +90,9 @@ func (l *Ledger) addLoad(h Holder, t *holder, s state.Slot, d Load) {
 	l.updateView(s)
 }
 
-// Where is the slot that this node's own reservation of that id is booked on;
+// SlotOf is the slot that this node's own reservation of that id is booked on;
 // false where there is none.
-func (l *Ledger) Where(id ID) (state.Slot, bool) {
+func (l *Ledger) SlotOf(id ID) (state.Slot, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n, ok := l.holders[Self].holds[id]

@@ -68,7 +68,7 @@ func anyCalls(t *rapid.T, l *Ledger) map[string]func() {
 			set := rapid.SliceOfN(rapid.Custom(func(*rapid.T) Held { return held() }), 0, 4)
 			l.Replace(holder(), set.Draw(t, "held"), []ID{id()})
 		},
-		"tell":  func() { l.Tell(holder(), slot(), load()) },
+		"tell":  func() { l.SetPeerLoad(holder(), slot(), load()) },
 		"note":  func() { l.Note(slot(), load()) },
 		"epoch": func() { l.NextEpoch() },
 		"drop":  func() { l.Drop(holder()) },
@@ -271,7 +271,7 @@ func (p *peer) tellChanges() {
 	subtotals := p.ledger.Changes(nil)
 	p.send(func() {
 		for _, sub := range subtotals {
-			p.owner.Tell(p.h, sub.Slot, sub.Load)
+			p.owner.SetPeerLoad(p.h, sub.Slot, sub.Load)
 		}
 	})
 }
@@ -281,7 +281,7 @@ func (p *peer) settle() {
 	p.pending = nil
 	p.owner.Replace(p.h, p.ledger.Holds(Self, nil, nil), nil)
 	for s := range modelSlots {
-		p.owner.Tell(p.h, s, p.ledger.Own(s))
+		p.owner.SetPeerLoad(p.h, s, p.ledger.Own(s))
 	}
 }
 

@@ -2,8 +2,8 @@ package ledger
 
 import "kvca/state"
 
-// Tell records the load that peer h reports for itself on slot s, replacing its previous report.
-func (l *Ledger) Tell(h Holder, s state.Slot, sub Load) {
+// SetPeerLoad records the load that peer h reports for itself on slot s, replacing its previous report.
+func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if h == Self || h >= MaxHolders {
@@ -60,10 +60,10 @@ func (l *Ledger) Others(h Holder, s state.Slot) Load {
 		return r.others()
 	}
 	if t := l.findHolder(h); t != nil {
-		told := at(t.reported, s)
+		reported := at(t.reported, s)
 		r.granted = r.granted.minus(at(t.booked, s))
-		r.reported = r.reported.minus(told)
-		r.note = r.note.minus(told).clamped(maxNote)
+		r.reported = r.reported.minus(reported)
+		r.note = r.note.minus(reported).clamped(maxNote)
 	}
 	return at(l.holders[Self].booked, s).plus(r.others())
 }

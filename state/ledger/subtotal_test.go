@@ -25,7 +25,7 @@ func TestChangesAreToldOnce(t *testing.T) {
 	l.Release(ID{2, 1})
 	expect("after what came and went")
 	grantTo(t, l, 1, 1, 2)
-	l.Tell(1, 2, Load{5, 5})
+	l.SetPeerLoad(1, 2, Load{5, 5})
 	expect("after what is others'")
 	l.Prefilled(ID{1, 1})
 	expect("after the response began", Subtotal{2, Load{0, 1}})
@@ -75,7 +75,7 @@ func TestWhoIsToldSubtotalsAndChangesKnowsTheTruth(t *testing.T) {
 		l, peer := New(), New()
 		tell := func(list []Subtotal) {
 			for _, s := range list {
-				peer.Tell(1, s.Slot, s.Load)
+				peer.SetPeerLoad(1, s.Slot, s.Load)
 			}
 		}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {

@@ -29,8 +29,8 @@ func TestRoleDecidesWhoseWordCountsForOthers(t *testing.T) {
 	grantTo(t, l, 1, 1, 3)
 	grantTo(t, l, 2, 2, 3)
 	l.PrefilledFor(2, ID{2, 2})
-	l.Tell(1, 3, Load{Novel: 500, Active: 4})
-	l.Tell(2, 3, Load{Novel: 100, Active: 1})
+	l.SetPeerLoad(1, 3, Load{Novel: 500, Active: 4})
+	l.SetPeerLoad(2, 3, Load{Novel: 100, Active: 1})
 	l.Note(3, Load{Novel: 7, Active: 9})
 	own := Load{Novel: 1000, Active: 1}
 	for _, c := range []struct {
@@ -58,7 +58,7 @@ func TestRoleDecidesWhoseWordCountsForOthers(t *testing.T) {
 func TestNoteLivesUntilTheSecondEpoch(t *testing.T) {
 	l := New()
 	l.SetRole(0, Follower)
-	l.Tell(1, 0, Load{Active: 1})
+	l.SetPeerLoad(1, 0, Load{Active: 1})
 	note, told := Load{Active: 5}, Load{Active: 1}
 	l.Note(0, note)
 	for i, want := range []Load{note, note, told, told} {
@@ -102,8 +102,8 @@ func TestOthersLeaveOutTheAskingNode(t *testing.T) {
 	grantTo(t, l, 1, 1, 0)
 	grantTo(t, l, 2, 2, 0)
 	grantTo(t, l, 2, 3, 0)
-	l.Tell(1, 0, Load{Novel: 50, Active: 4})
-	l.Tell(3, 0, Load{Novel: 70, Active: 1})
+	l.SetPeerLoad(1, 0, Load{Novel: 50, Active: 4})
+	l.SetPeerLoad(3, 0, Load{Novel: 70, Active: 1})
 	own := Load{Novel: 1000, Active: 1}
 	for _, c := range []struct {
 		name   string
@@ -138,13 +138,13 @@ func TestOthersLeaveOutTheAskingNode(t *testing.T) {
 func TestTellReplacesAndDropRemoves(t *testing.T) {
 	l := New()
 	l.SetRole(1, Follower)
-	l.Tell(1, 1, Load{Novel: 10, Active: 1})
-	l.Tell(1, 1, Load{Novel: 20, Active: 2})
-	l.Tell(2, 1, Load{Novel: 1, Active: 1})
+	l.SetPeerLoad(1, 1, Load{Novel: 10, Active: 1})
+	l.SetPeerLoad(1, 1, Load{Novel: 20, Active: 2})
+	l.SetPeerLoad(2, 1, Load{Novel: 1, Active: 1})
 	if got := l.Load(1); got != (Load{Novel: 21, Active: 3}) {
 		t.Errorf("told: %+v", got)
 	}
-	l.Tell(2, 1, Load{})
+	l.SetPeerLoad(2, 1, Load{})
 	grantTo(t, l, 1, 1, 0)
 	l.Drop(1)
 	l.Drop(1)
@@ -169,7 +169,7 @@ func TestResetForgetsWhatAnyoneHeldOrTold(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))
 	id := grantTo(t, l, 1, 1, 0)
-	l.Tell(2, 0, Load{Active: 3})
+	l.SetPeerLoad(2, 0, Load{Active: 3})
 	l.Note(0, Load{Active: 4})
 	l.Reset(0)
 	for _, role := range []Role{Owner, Learning, Follower} {
@@ -193,11 +193,11 @@ func TestClaimsOfPeersNeverOverflow(t *testing.T) {
 	l := New()
 	huge := Load{Novel: math.MaxInt64, Active: math.MaxInt64}
 	for h := Holder(1); h < MaxHolders; h++ {
-		l.Tell(h, 0, huge)
+		l.SetPeerLoad(h, 0, huge)
 		l.Adopt(h, Held{ID: ID{uint64(h), 0}, Slot: 0, Novel: math.MaxInt64})
 	}
-	l.Tell(Self, 0, huge)
-	l.Tell(MaxHolders, 0, huge)
+	l.SetPeerLoad(Self, 0, huge)
+	l.SetPeerLoad(MaxHolders, 0, huge)
 	l.Adopt(Self, Held{ID: ID{1, 1}, Slot: 0, Novel: math.MaxInt64})
 	for _, note := range []bool{false, true} {
 		if note {
@@ -210,7 +210,7 @@ func TestClaimsOfPeersNeverOverflow(t *testing.T) {
 			}
 		}
 	}
-	l.Tell(1, 1, Load{Novel: -5, Active: -5})
+	l.SetPeerLoad(1, 1, Load{Novel: -5, Active: -5})
 	l.Note(2, Load{Novel: -5, Active: -5})
 	l.SetRole(1, Follower)
 	l.SetRole(2, Follower)

@@ -2,12 +2,12 @@ package blockmap
 
 import "time"
 
-// Vacuum removes at most limit expired or void locations, releasing the lock after each piece, and
+// RemoveExpired removes at most limit expired or void locations, releasing the lock after each piece, and
 // reports whether more remain. Its work is proportional to what it removes.
-func (m *Map) Vacuum(now time.Duration, limit int) (expired int, more bool) {
+func (m *Map) RemoveExpired(now time.Duration, limit int) (expired int, more bool) {
 	for {
 		var n int
-		n, more = m.vacuumPiece(ticks(now), min(limit-expired, m.piece))
+		n, more = m.removeExpiredPiece(ticks(now), min(limit-expired, m.piece))
 		expired += n
 		if !more || expired >= limit {
 			return expired, more
@@ -15,7 +15,7 @@ func (m *Map) Vacuum(now time.Duration, limit int) (expired int, more bool) {
 	}
 }
 
-func (m *Map) vacuumPiece(now uint64, limit int) (removed int, more bool) {
+func (m *Map) removeExpiredPiece(now uint64, limit int) (removed int, more bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.clock = max(m.clock, now)

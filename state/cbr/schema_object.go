@@ -13,33 +13,33 @@ const (
 	part                  // of a content list
 )
 
-// fixed is the parser's state for an object with a fixed schema.
-type fixed struct {
-	shape   shape
-	base    int  // of its members among the encoder's
-	settled bool // so far the members are in order, each once, and all count
+// schemaObject is the parser's state for an object with a fixed schema.
+type schemaObject struct {
+	shape  shape
+	base   int  // of its members among the encoder's
+	sorted bool // so far the members are in order, each once, and all count
 }
 
 // open enters the object at hand.
-func (e *Encoder) open(s shape) (f fixed, more, ok bool) {
-	f = fixed{shape: s, base: len(e.members), settled: true}
+func (e *Encoder) open(s shape) (f schemaObject, more, ok bool) {
+	f = schemaObject{shape: s, base: len(e.members), sorted: true}
 	more, ok = e.enter('}')
 	return f, more, ok
 }
 
 // add accepts the member just read, the last in the encoder's list. A member that counts as absent
 // is dropped at once, unless it may override an earlier one.
-func (e *Encoder) add(f *fixed, at int) {
+func (e *Encoder) add(f *schemaObject, at int) {
 	m := *e.endMember(at)
 	if e.absent(f.shape, m) {
 		if !e.mayOverride(f, at) {
 			e.members, e.out = e.members[:at], e.out[:m.key]
 			return
 		}
-		f.settled = false
+		f.sorted = false
 	}
 	if at > f.base && f.shape.compare(e.keyOf(e.members[at-1]), e.keyOf(m)) >= 0 {
-		f.settled = false
+		f.sorted = false
 	}
 }
 
@@ -47,7 +47,7 @@ func (e *Encoder) add(f *fixed, at int) {
 // duplicates.
 const fewMembers = 16
 
-func (e *Encoder) mayOverride(f *fixed, at int) bool {
+func (e *Encoder) mayOverride(f *schemaObject, at int) bool {
 	if at-f.base > fewMembers {
 		return true
 	}
@@ -67,7 +67,7 @@ func (e *Encoder) absent(s shape, m member) bool {
 	}
 	switch s {
 	case part:
-		return steersCache(e.keyOf(m))
+		return isCacheControl(e.keyOf(m))
 	case item:
 		switch string(e.keyOf(m)) {
 		case "type":
@@ -79,10 +79,10 @@ func (e *Encoder) absent(s shape, m member) bool {
 	return false
 }
 
-// steersCache reports whether a member of a content part steers a provider's prompt cache. It
+// isCacheControl reports whether a member of a content part steers a provider's prompt cache. It
 // reaches no template, but clients move it to the newest message with every turn: if included, it
 // would change a prefix that the engine sees unchanged.
-func steersCache(key []byte) bool {
+func isCacheControl(key []byte) bool {
 	return string(key) == "cache_control" || string(key) == "prompt_cache_breakpoint"
 }
 
@@ -114,15 +114,15 @@ func (s shape) rank(key []byte) int {
 // sortMembers brings the object's members into order, each once, without the absent.
 // They stay in the encoder's list from f.base on, for the caller to look at and
 // to remove.
-func (e *Encoder) sortMembers(f *fixed) {
-	if f.settled {
+func (e *Encoder) sortMembers(f *schemaObject) {
+	if f.sorted {
 		return
 	}
-	e.rewrite(f.base, e.counted(f))
+	e.rewrite(f.base, e.effectiveMembers(f))
 }
 
-// counted returns the last member of each key, sorted, without those that count as absent.
-func (e *Encoder) counted(f *fixed) []run {
+// effectiveMembers returns the last member of each key, sorted, without those that count as absent.
+func (e *Encoder) effectiveMembers(f *schemaObject) []run {
 	runs := e.runsOf(f.base, f.shape)
 	counted := runs[:0]
 	for _, r := range runs {
@@ -134,7 +134,7 @@ func (e *Encoder) counted(f *fixed) []run {
 }
 
 // find is the encoded value of a sorted object's member, nil if it has none.
-func (e *Encoder) find(f *fixed, name string) []byte {
+func (e *Encoder) find(f *schemaObject, name string) []byte {
 	for _, m := range e.members[f.base:] {
 		if string(e.keyOf(m)) == name {
 			return e.valueOf(m)
