@@ -22,15 +22,10 @@ func (m *Map) prefetch(chain []uint64) (touched uint32) {
 // prefetchSplits touches the first elements of the buckets that are split next.
 func (m *Map) prefetchSplits(n int) (touched uint32) {
 	x := &m.index
-	for b := x.heads.used; n > 0; n-- {
-		from := b & (x.mask >> 1)
-		if b > x.mask {
-			from = b & x.mask
-		}
-		if from < x.heads.used {
+	for k := range uint32(n) {
+		if from := x.splits(k); from < x.heads.used {
 			touched += m.entries.at(*x.heads.at(from)).chain
 		}
-		b++
 	}
 	return touched
 }

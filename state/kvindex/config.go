@@ -1,7 +1,6 @@
 package kvindex
 
 import (
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -34,13 +33,12 @@ type Config struct {
 	MaxBytes int64
 }
 
-// Validate returns all faults of c, each naming the key and what would be right.
+// Validate returns an error if MaxBytes is out of range.
 func (c Config) Validate() error {
-	var faults []error
 	if c.MaxBytes < MinBytes || c.MaxBytes > MaxBytes {
-		faults = append(faults, fmt.Errorf("KV index: MaxBytes is %d, want %d to %d", c.MaxBytes, int64(MinBytes), int64(MaxBytes)))
+		return fmt.Errorf("KV index: MaxBytes is %d, want %d to %d", c.MaxBytes, int64(MinBytes), int64(MaxBytes))
 	}
-	return errors.Join(faults...)
+	return nil
 }
 
 // The number of shards grows with the memory limit, so that their partly filled chunks waste

@@ -62,13 +62,14 @@ func (s *Source) pageOne(key uint64, dst []Held) []Held {
 // pageKeyed scans all blocks for those of one source, since a source filled by Put has no table of
 // its own.
 func (x *Index) pageKeyed(n sourceID, cursor uint64, limit int, dst []Held) ([]Held, uint64) {
-	return dst, x.scan(cursor, pagePiece, sweepStep, func(s *shard, hash uint64) bool {
+	next := x.scan(cursor, pagePiece, sweepStep, func(s *shard, hash uint64) bool {
 		if tiers, sample := s.tiers(hash, n); tiers != 0 {
 			dst = append(dst, Held{Key: x.keyOf(hash), Tiers: tiers, Sample: unpackSample(sample)})
 			limit--
 		}
 		return limit > 0
 	})
+	return dst, next
 }
 
 // scan calls f under the shard's lock for up to blocks blocks, in key order from cursor, until f

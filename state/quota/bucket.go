@@ -25,6 +25,9 @@ func (b *bucket) take(n, rate, room float64) {
 	b.level = min(max(b.level-n, -maxDebt*rate), room)
 }
 
+// full reports whether the bucket is full, or has no rate and so limits nothing.
+func (b *bucket) full(rate, room float64) bool { return rate <= 0 || b.level >= room }
+
 // until returns how long it takes to fill up to level.
 func (b *bucket) until(level, rate float64) time.Duration {
 	if b.level >= level || rate <= 0 {

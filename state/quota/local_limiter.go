@@ -71,6 +71,5 @@ func (b *LocalLimiter) Idle(now time.Duration, l Limit) bool {
 	l = l.Clamp()
 	b.requests.fill(now, l.Requests, l.capacity(l.Requests))
 	b.tokens.fill(now, l.Tokens, l.capacity(l.Tokens))
-	full := func(b *bucket, rate float64) bool { return rate <= 0 || b.level >= l.capacity(rate) }
-	return full(&b.requests, l.Requests) && full(&b.tokens, l.Tokens)
+	return b.requests.full(l.Requests, l.capacity(l.Requests)) && b.tokens.full(l.Tokens, l.capacity(l.Tokens))
 }

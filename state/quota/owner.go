@@ -286,13 +286,12 @@ func (o *Owner) ExpireClaims(now time.Duration) {
 func (o *Owner) Idle(now time.Duration) bool {
 	o.fill(now)
 	l := &o.limit
-	full := func(b *bucket, rate float64) bool { return rate <= 0 || b.level >= l.capacity(rate) }
 	for i := range o.claims {
 		if o.claims[i].slots > 0 {
 			return false
 		}
 	}
-	return full(&o.requests, l.Requests) && full(&o.tokens, l.Tokens)
+	return o.requests.full(l.Requests, l.capacity(l.Requests)) && o.tokens.full(l.Tokens, l.capacity(l.Tokens))
 }
 
 // Used returns how much all nodes use, as far as the owner knows.

@@ -1,6 +1,7 @@
 package feed
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -75,20 +76,11 @@ type Config struct {
 const defaultMaxBytes = 16 << 20
 
 func (c *Config) setDefaults() {
-	def := func(d *time.Duration, v time.Duration) {
-		if *d == 0 {
-			*d = v
-		}
-	}
-	def(&c.DownAfter, downAfter)
-	def(&c.SilentAfter, silentAfter)
-	def(&c.stallAfter, stallAfter)
-	if c.MaxQueue == 0 {
-		c.MaxQueue = defaultMaxBytes
-	}
-	if c.MaxPending == 0 {
-		c.MaxPending = defaultMaxBytes
-	}
+	c.DownAfter = cmp.Or(c.DownAfter, downAfter)
+	c.SilentAfter = cmp.Or(c.SilentAfter, silentAfter)
+	c.stallAfter = cmp.Or(c.stallAfter, stallAfter)
+	c.MaxQueue = cmp.Or(c.MaxQueue, defaultMaxBytes)
+	c.MaxPending = cmp.Or(c.MaxPending, defaultMaxBytes)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -18,12 +18,7 @@ func askLlamaCPP(ctx context.Context, c *call) (tokenResult, error) {
 	s.set("content", text)
 	s.set("add_special", []byte("true"))
 	s.set("parse_special", []byte("true"))
-	var f tokenResult
-	err = c.post(ctx, "/tokenize", s.object(), func(a *answerReader) (err error) {
-		f, err = a.readTokenList()
-		return err
-	})
-	return needTokens(f, err)
+	return c.postTokenize(ctx, s.object())
 }
 
 // llamaText is the prompt's text as a JSON string.

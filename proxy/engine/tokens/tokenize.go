@@ -8,8 +8,13 @@ func askTokenize(ctx context.Context, c *call) (tokenResult, error) {
 	if err != nil {
 		return tokenResult{}, err
 	}
+	return c.postTokenize(ctx, body)
+}
+
+// postTokenize sends body to /tokenize and reads the answer's list of tokens.
+func (c *call) postTokenize(ctx context.Context, body []byte) (tokenResult, error) {
 	var f tokenResult
-	err = c.post(ctx, "/tokenize", body, func(a *answerReader) (err error) {
+	err := c.post(ctx, "/tokenize", body, func(a *answerReader) (err error) {
 		f, err = a.readTokenList()
 		return err
 	})

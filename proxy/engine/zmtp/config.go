@@ -1,6 +1,7 @@
 package zmtp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,18 +73,10 @@ func (c Config) withDefaults() Config {
 	if len(c.Subscribe) == 0 {
 		c.Subscribe = []string{""}
 	}
-	if c.MaxFrame == 0 {
-		c.MaxFrame = defaultMaxFrame
-	}
-	if c.MaxMessage == 0 {
-		c.MaxMessage = max(defaultMaxMessage, c.MaxFrame)
-	}
-	if c.Heartbeat == 0 {
-		c.Heartbeat = defaultHeartbeat
-	}
-	if c.WriteTimeout == 0 {
-		c.WriteTimeout = writeTimeout
-	}
+	c.MaxFrame = cmp.Or(c.MaxFrame, defaultMaxFrame)
+	c.MaxMessage = cmp.Or(c.MaxMessage, max(defaultMaxMessage, c.MaxFrame))
+	c.Heartbeat = cmp.Or(c.Heartbeat, defaultHeartbeat)
+	c.WriteTimeout = cmp.Or(c.WriteTimeout, writeTimeout)
 	if c.Failed == nil {
 		c.Failed = func(error) {}
 	}

@@ -60,7 +60,7 @@ func memberOf(v Value, name string) (Value, bool) {
 	if !ok {
 		return nil, false
 	}
-	return &callable{name, func(f *frame, a arguments) Value { return m(f, v, a) }}, true
+	return &callable{func(f *frame, a arguments) Value { return m(f, v, a) }}, true
 }
 
 // toIndex resolves an index, which counts from the end if negative.

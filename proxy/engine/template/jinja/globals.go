@@ -20,7 +20,7 @@ func init() {
 		"raise_exception": globalRaise,
 		"strftime_now":    globalNow,
 	} {
-		globals[name] = &callable{name, do}
+		globals[name] = &callable{do}
 	}
 }
 
@@ -73,7 +73,7 @@ func globalRange(f *frame, a arguments) Value {
 func globalJoiner(_ *frame, a arguments) Value {
 	a.atMost(1, "sep")
 	sep, used := a.or(0, "sep", ", "), false
-	return &callable{"joiner", func(*frame, arguments) Value {
+	return &callable{func(*frame, arguments) Value {
 		if !used {
 			used = true
 			return ""

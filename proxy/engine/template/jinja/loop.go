@@ -129,9 +129,9 @@ func (l *loop) member(of string) (Value, bool) {
 	case "nextitem":
 		return l.near(1), true
 	case "cycle":
-		return &callable{of, l.cycle}, true
+		return &callable{l.cycle}, true
 	case "changed":
-		return &callable{of, l.changed}, true
+		return &callable{l.changed}, true
 	}
 	return nil, false
 }

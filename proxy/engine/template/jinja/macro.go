@@ -57,7 +57,7 @@ func (p *parser) macro() stmt {
 	b := p.block("endmacro")
 	done()
 	return stmtFunc(func(f *frame) flow {
-		f.set(called, &callable{called, func(_ *frame, a arguments) Value {
+		f.set(called, &callable{func(_ *frame, a arguments) Value {
 			in := f.inner()
 			if caller, ok := a.named("caller"); ok && !slices.Contains(ps.names, "caller") {
 				in.set("caller", caller)
@@ -82,7 +82,7 @@ func (p *parser) callBlock() stmt {
 	}
 	b := p.block("endcall")
 	return stmtFunc(func(f *frame) flow {
-		caller := &callable{"caller", func(_ *frame, a arguments) Value {
+		caller := &callable{func(_ *frame, a arguments) Value {
 			in := f.inner()
 			ps.bind(in, a)
 			return f.run.capture(func() { b.exec(in) })

@@ -21,8 +21,8 @@ var tests map[string]test
 
 func init() {
 	tests = map[string]test{
-		"defined":   plainTest(func(v Value) bool { _, no := v.(Undefined); return !no }),
-		"undefined": plainTest(func(v Value) bool { _, ok := v.(Undefined); return ok }),
+		"defined":   plainTest(func(v Value) bool { return !isUndefined(v) }),
+		"undefined": plainTest(isUndefined),
 		"none":      plainTest(func(v Value) bool { return v == nil }),
 		"boolean":   plainTest(func(v Value) bool { _, ok := v.(bool); return ok }),
 		"true":      plainTest(func(v Value) bool { return v == Value(true) }),

@@ -151,7 +151,6 @@ type namespace struct{ Dict }
 
 // callable is a function, a method of a value, or a macro.
 type callable struct {
-	name string
 	call func(f *frame, a arguments) Value
 }
 
