@@ -9,13 +9,13 @@ type Affinity struct {
 	// FollowUps counts the turns after the first, Kept those of them that went
 	// to the backend of the turn before.
 	FollowUps, Kept int
-	// Lost counts those that were not kept: the second turn's first.
+	// Lost counts the follow-ups that changed backend, by turn. Lost[0] is the second turn.
 	Lost []int
 	// PerBackend is how many turns each backend served.
 	PerBackend []int
 }
 
-// AffinityOf reads it from what the backends saw.
+// AffinityOf computes the affinity from the backends' request log.
 func AffinityOf(served []Served, backends int) Affinity {
 	a := Affinity{PerBackend: make([]int, backends)}
 	type turn struct{ conversation, turn int }

@@ -10,9 +10,8 @@ import (
 	"time"
 )
 
-// Balanced is clients behind a load balancer that keeps to the nodes which say that
-// they are ready. No request is sent twice: what fails has failed, but for one whose
-// connection was closed while it was idle, which any client sends again.
+// Balanced simulates clients behind a load balancer that uses only ready nodes. Failed requests are
+// not retried, unless their idle connection had been closed, which any client retries.
 type Balanced struct {
 	// Ready are the nodes that may be sent requests now.
 	Ready func() []string
@@ -28,10 +27,10 @@ type Balanced struct {
 // errNoNode means that no node was ready when a request was due.
 var errNoNode = errors.New("no node is ready")
 
-// errCut means that a stream had no end of its own.
+// errCut means that a stream ended without [DONE].
 var errCut = errors.New("the stream ended before it was complete")
 
-// Run sends until ctx ends, and lets what is under way end.
+// Run sends until ctx ends, and waits for the requests in flight.
 func (l Balanced) Run(ctx context.Context) *Result {
 	pace := Closed{Connections: l.Connections, Rate: l.Rate}
 	results := make([]Result, l.Connections)
@@ -79,7 +78,7 @@ func (l Balanced) connection(ctx context.Context, wait func(context.Context), nu
 	}
 }
 
-// whole makes an error of a stream that lacks its end.
+// whole returns errCut for a stream without [DONE], and otherwise err.
 func whole(reply Reply, err error) error {
 	if err == nil && bytes.HasPrefix(reply.Body, []byte("data:")) && !bytes.Contains(reply.Body, []byte("data: [DONE]")) {
 		return errCut

@@ -44,7 +44,7 @@ func (b Burst) Run(ctx context.Context) *Result {
 	return sumResults(results, began)
 }
 
-// take sends a request, unless it has failed already, and counts what comes of it.
+// take sends a request, unless err is already set, and records the outcome.
 func (r *Result) take(c *conn, request []byte, err error) {
 	began := time.Now()
 	if err == nil {

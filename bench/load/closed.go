@@ -54,7 +54,7 @@ func (l Closed) Run(ctx context.Context) *Result {
 	return sumResults(results, began)
 }
 
-// pace makes what waits for the next moment to send of connection i.
+// pace returns a function that waits until connection i's next request is due.
 func (l Closed) pace(began time.Time, i int) func(context.Context) {
 	if l.Rate <= 0 {
 		return func(context.Context) {}

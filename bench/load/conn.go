@@ -36,8 +36,8 @@ func newConn(addr string, timeout time.Duration) *conn {
 	return &conn{addr: addr, timeout: timeout, br: bufio.NewReaderSize(nil, 16<<10)}
 }
 
-// do sends one request and reads its answer. A connection that the server closed
-// while it was idle is replaced once, which shows by the want of any answer.
+// do sends one request and reads its answer. If a reused connection gives no answer at all, the
+// server has closed it while idle, and the request is retried once.
 func (c *conn) do(request []byte) (Reply, error) {
 	reused := c.c != nil
 	reply, err := c.try(request)

@@ -17,13 +17,12 @@ type Script struct {
 	Seed      uint64
 }
 
-// conversation is one of them: what was said so far. It belongs to one goroutine
-// at a time.
+// conversation holds one conversation's messages so far. It belongs to one goroutine at a time.
 type conversation struct {
 	script   *Script
 	id, turn int
 	rand     *rand.Rand
-	// way draws the gateways of the turns. What is said does not depend on it.
+	// way picks each turn's gateway. It is separate so that the texts don't depend on it.
 	way      *rand.Rand
 	messages []string
 }
@@ -51,7 +50,7 @@ func (c *conversation) ask() []byte {
 	return body(c.script.Model, false, c.messages)
 }
 
-// hear takes the answer to the last question into the conversation.
+// hear appends the answer to the last question.
 func (c *conversation) hear(answer string) {
 	c.messages = append(c.messages, message("assistant", answer))
 }

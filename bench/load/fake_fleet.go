@@ -18,7 +18,7 @@ import (
 type FakeConfig struct {
 	// Host is the address that they listen on.
 	Host string
-	// Port is the first one's, the others have those behind it; 0 for any.
+	// Port is the first backend's port; the others follow it. 0 picks free ports.
 	Port int
 	// Backends is how many there are.
 	Backends int

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Garbage is what a backend answers in the place of what it should.
+// Garbage is a kind of faulty response.
 type Garbage int32
 
 const (
@@ -15,9 +15,9 @@ const (
 	Sound Garbage = iota
 	// Noise is no HTTP at all.
 	Noise
-	// Cut is a body that ends before it is as long as was said.
+	// Cut is a body that is shorter than its Content-Length.
 	Cut
-	// Failing is an engine that says of each request that it failed.
+	// Failing answers every request with status 500.
 	Failing
 	// Nonsense is a well-formed response whose body is nothing that an engine says.
 	Nonsense
@@ -48,7 +48,7 @@ func (b *fakeBackend) setGarbage(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, fmt.Sprintf("kind %q is unknown, want one of sound, noise, cut, failing, nonsense", kind), http.StatusBadRequest)
 }
 
-// mayLie serves garbage in the place of what a handler serves, while the switch says so.
+// mayLie wraps a handler, and serves garbage instead while that is switched on.
 func (b *fakeBackend) mayLie(honest http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		g := Garbage(b.garbage.Load())

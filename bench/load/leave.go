@@ -83,7 +83,7 @@ func (l Leave) client(id int) Leaver {
 	defer c.Close()
 	_ = c.SetDeadline(time.Now().Add(l.Timeout))
 	if r.IntN(2) == 0 {
-		_ = c.(*net.TCPConn).SetLinger(0) // half of them are cut off, half take leave
+		_ = c.(*net.TCPConn).SetLinger(0) // half of them send a reset, half close normally
 	}
 	streamed := v.Stage == Stream || r.IntN(2) == 0
 	v.Err = l.act(c, &v, r, l.request(id, streamed, r))

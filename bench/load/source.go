@@ -23,8 +23,8 @@ func Same(body []byte) Requests {
 	return func() source { return request }
 }
 
-// serial is where a distinct prompt's number stands: in front of its text, so
-// that no two prompts have a block in common.
+// serial is the placeholder for a prompt's number. It comes first, so that no two prompts share a
+// block.
 const serial = "prompt 000000000000 "
 
 type distinct struct {

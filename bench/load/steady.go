@@ -28,7 +28,7 @@ type Steady struct {
 	Seed        uint64
 }
 
-// Admitted is what became of them after the warm-up.
+// Admitted counts the outcomes of Steady's requests after the warm-up.
 type Admitted struct {
 	OK, Refused, Failed int64
 	// Tokens is what backends reported of those that were served.

@@ -14,8 +14,7 @@ import (
 	"time"
 )
 
-// headerBackend says who answered; the gateway sets it when its debug headers
-// are on.
+// headerBackend names the backend that answered; the gateway sets it when its debug headers are on.
 const headerBackend = "X-KVCA-Backend"
 
 // Bounds of what a client takes from a gateway.
@@ -67,7 +66,7 @@ type streamReader struct {
 	answer  StreamAnswer
 }
 
-// streamChunk is what counts of one event.
+// streamChunk has the fields of a stream event that are used.
 type streamChunk struct {
 	Choices []struct {
 		Delta struct {

@@ -63,9 +63,9 @@ const (
 // VLLM is the form of vLLM 0.24 and later: maps.
 func VLLM() Form { return Form{style: asMap} }
 
-// VLLMArray is the form of vLLM up to 0.23, whose stored events have so many
-// elements: 6 up to 0.10.1, 7 up to 0.13, 8 up to 0.16, 9 up to 0.19, 10 up to 0.21,
-// 12 then. Shorter ones leave out what an event has more.
+// VLLMArray is the form of vLLM up to 0.23, whose stored events have so many elements: 6 up to
+// 0.10.1, 7 up to 0.13, 8 up to 0.16, 9 up to 0.19, 10 up to 0.21, 12 then. Shorter forms omit the
+// remaining fields.
 func VLLMArray(elements int) Form { return Form{style: asArray, stored: max(6, min(elements, 12))} }
 
 // SGLang is the form of SGLang: arrays, signed hashes, the salt in a map.

@@ -22,7 +22,7 @@ func appendPair(dst []byte, key, value string) []byte {
 	return msgp.AppendString(msgp.AppendString(dst, key), value)
 }
 
-// appendLoRAID writes the adapter's number, which is the engine's own affair.
+// appendLoRAID writes the adapter's number, which means nothing outside the engine.
 func (e *Event) appendLoRAID(dst []byte) []byte {
 	if e.LoRA == "" {
 		return msgp.AppendNil(dst)

@@ -37,8 +37,7 @@ func (f faults) arm(kind Fault, n int) error {
 	return nil
 }
 
-// take returns the first of the kinds that is armed, which happens once less from
-// here on; or nothing.
+// take consumes and returns the first of the kinds that is armed, or returns "".
 func (f faults) take(kinds ...Fault) Fault {
 	for _, kind := range kinds {
 		if f[kind] > 0 {

@@ -12,8 +12,8 @@ const (
 	maxConns = 64
 	// libzmq's own pause before it connects again.
 	reconnectPause = 100 * time.Millisecond
-	// A subscriber that doesn't read loses batches long before it loses the
-	// connection, as with libzmq; who asks for a replay has zmtp's default.
+	// A subscriber that doesn't read loses batches long before it loses the connection, as with
+	// libzmq; replay clients get zmtp's default.
 	subscriberTimeout = time.Minute
 )
 

@@ -28,7 +28,7 @@ func (a *active) add(names []uint64, backend int) (list []int32, fresh int) {
 	return list, fresh
 }
 
-// remove takes a request out and returns how many units nobody uses there now.
+// remove takes a request out and returns how many units are no longer in use there.
 func (a *active) remove(list []int32) (freed int) {
 	for _, e := range list {
 		if a.entries[e].refs--; a.entries[e].refs == 0 {

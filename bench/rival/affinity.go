@@ -2,10 +2,9 @@ package rival
 
 import "math"
 
-// affinity is llm-d's newer baseline: of the pods that have most of the prompt,
-// if there are any, else of all, the one with the fewest uncached tokens in
-// flight, this prompt's counted. Pods that have it are passed over where the
-// best of them has so many more tokens in flight than the best other.
+// affinity is llm-d's newer baseline. It picks the pod with the fewest uncached tokens in flight,
+// including this prompt's. If some pods hold most of the prompt, only they compete, unless the best
+// of them has over penalty tokens more in flight than the best other pod.
 //
 // Source: llm-d/llm-d-router, pkg/epp/framework/plugins/scheduling/filter/prefixcacheaffinity,
 // .../scorer/tokenload, .../requestcontrol/dataproducer/inflightload; llm-d/llm-d,

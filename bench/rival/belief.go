@@ -13,7 +13,7 @@ type retention struct {
 	// tailFirst drops the end of a chain before its beginning, as a tree that
 	// loses leaves does. Without it a list of hashes loses the beginning first.
 	tailFirst bool
-	// every is how often the bound is kept: 0 at once.
+	// every is how often the bound is enforced; 0 means immediately.
 	every time.Duration
 	// forgets is whether a backend that is gone is forgotten.
 	forgets bool
@@ -109,7 +109,7 @@ func (b *belief) drop(e int32) {
 	b.pairs--
 }
 
-// age drops what is too old, and keeps the bounds that are kept now and then.
+// age drops expired entries, and enforces the periodic bounds when they are due.
 func (b *belief) age(now time.Duration) {
 	if b.ttl > 0 {
 		for i := range b.lists {

@@ -26,9 +26,9 @@ func (l load) negative() load {
 type books struct {
 	shared bool
 	delay  time.Duration
-	seen   []load   // what everybody has been told
-	own    [][]load // by gateway: what the others have not been told of
-	told   []change // on its way from told[due] on, ascending by time
+	seen   []load   // loads that all gateways know
+	own    [][]load // by gateway: its loads that the others don't know yet
+	told   []change // ascending by time; those from index due on are undelivered
 	due    int
 }
 
@@ -53,7 +53,7 @@ func (b *books) book(gateway, backend int, d load, now time.Duration) {
 	}
 }
 
-// deliver tells everybody what is due.
+// deliver makes the changes that are due visible to all gateways.
 func (b *books) deliver(now time.Duration) {
 	for ; b.due < len(b.told) && b.told[b.due].due <= now; b.due++ {
 		c := b.told[b.due]

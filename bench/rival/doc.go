@@ -8,8 +8,8 @@
 //	active   which units the requests at each backend use (active.go)
 //	books    the loads that it has booked itself, and been told of (books.go)
 //
-// and the engines' figures as of the last scrape. From these it makes a question
-// (question.go), which a rule answers with a backend.
+// and the engines' figures as of the last scrape. From these it makes a selection (selection.go),
+// from which a rule chooses a backend.
 //
 //	name               rule                                                                         constants
 //	smg                uneven load: fewest requests; else who has the beginning, if more than a     .3, 64, 1.5; tree of 67,108,864 characters
@@ -34,7 +34,6 @@
 // 10,000 characters are 2,500 tokens of a worker's cache. The oracle is no product: it bounds what a
 // router could reach by what it knows, for this form of cost.
 //
-// Smaller blocks than the simulator's unit are taken as units, at equal tokens
-// kept. A router whose list has no order in the source (a hash map) decides among
-// equals by lot.
+// Smaller blocks than the simulator's unit are taken as units, at equal tokens kept. A router whose
+// list has no order in the source (a hash map) breaks ties at random.
 package rival

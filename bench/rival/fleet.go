@@ -17,7 +17,7 @@ type Request struct {
 	OutputTokens int
 }
 
-// beginning is the request to a router that looks at no more than its first units.
+// beginning returns a copy of the request that has only its first units.
 func (r *Request) beginning(units int) *Request {
 	short := *r
 	short.Names = r.Names[:min(units, len(r.Names))]
@@ -136,7 +136,7 @@ func New(name string, cfg Config) (*Fleet, error) {
 	return f, nil
 }
 
-// found makes what the gateways know, one for all where it is shared.
+// found creates each gateway's state, sharing the parts that Config.Sharing names.
 func (f *Fleet) found(backends int) {
 	f.gateways = make([]gateway, f.cfg.Gateways)
 	for i := range f.gateways {
@@ -208,7 +208,7 @@ func (f *Fleet) Route(gateway int, r *Request, now time.Duration) *Ticket {
 	return t
 }
 
-// ask fills in the question as the gateway knows things now.
+// ask fills in the selection from the gateway's current state.
 func (f *Fleet) ask(g *gateway, number int, r *Request, now time.Duration) {
 	q := &f.question
 	q.request, q.cold = r, g.cold
@@ -237,7 +237,7 @@ func (f *Fleet) ask(g *gateway, number int, r *Request, now time.Duration) {
 	}
 }
 
-// note remembers who got a request that nobody had a unit of.
+// note records which backend got a request that matched no backend.
 func (f *Fleet) note(g *gateway, backend int) {
 	if f.design.counts == counted && !f.question.anyMatch() {
 		g.colds++

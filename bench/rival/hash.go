@@ -64,8 +64,7 @@ func (r *ring) choose(q *question) int {
 	})
 }
 
-// first returns the backend of the first point that will do, from a key's place
-// onwards; one must.
+// first returns the first acceptable backend on the ring from key on. There must be one.
 func (r *ring) first(key uint64, will func(backend int) bool) int {
 	start, _ := slices.BinarySearchFunc(r.points, key, func(p point, key uint64) int { return cmp.Compare(p.place, key) })
 	for i := range r.points {

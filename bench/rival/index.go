@@ -9,9 +9,8 @@ import (
 // none is the place of a node or an entry that isn't there.
 const none = -1
 
-// index says which backends have something to do with which unit. Everything
-// lies in slices without pointers, found by one hash lookup a unit: a walk costs
-// what the prompt's known part is long, whatever the number of backends.
+// index maps each unit to a set of backends. It uses pointer-free slices and one hash lookup per
+// unit, so a walk's cost depends on the length of the known prefix, not on the number of backends.
 type index struct {
 	backends int
 	words    int // of a set of backends
@@ -27,7 +26,7 @@ type index struct {
 	alive []uint64
 }
 
-// node is a unit that some backend has to do with.
+// node is a unit that at least one backend holds.
 type node struct {
 	name    uint64
 	first   int32 // its entries, linked by entry.next, where it has no table
@@ -212,8 +211,8 @@ func (x *index) leading(names []uint64, match []int) {
 	}
 }
 
-// counted writes how many units each backend has up to the first that nobody
-// has, whether or not it has those before.
+// counted writes how many units each backend has up to the first that no backend has, whether or
+// not it has those before.
 func (x *index) counted(names []uint64, match []int) {
 	clear(match)
 	x.look(names)
@@ -224,8 +223,8 @@ func (x *index) counted(names []uint64, match []int) {
 	}
 }
 
-// deepest writes the place behind the last unit that each backend has, up to the
-// first that nobody has.
+// deepest writes the place behind the last unit that each backend has, up to the first that no
+// backend has.
 func (x *index) deepest(names []uint64, match []int) {
 	clear(match)
 	x.look(names)
@@ -236,8 +235,8 @@ func (x *index) deepest(names []uint64, match []int) {
 	}
 }
 
-// trunk returns how many units at the beginning somebody has, and who made the
-// last of them, or has it now where that one has lost it; none for no unit.
+// trunk returns the length in units of the longest known prefix, and the backend that created its
+// last node, or another holder if that one has lost it. The backend is none if nothing matches.
 func (x *index) trunk(names []uint64) (depth, backend int) {
 	x.look(names)
 	depth = len(x.path)

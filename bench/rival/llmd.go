@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// scorers is llm-d's sum of weighted scores, each from 0 to 1; the highest wins,
-// equals are decided by lot.
+// scorers is llm-d's sum of weighted scores, each from 0 to 1; the highest wins, ties are broken at
+// random.
 //
 //	prefix   units matched / units of the prompt
 //	queue    (longest - queue) / (longest - shortest) of the scraped queues; 1 for all where equal

@@ -1,7 +1,7 @@
 package rival
 
-// question is all that a rule may know when it chooses. What a rule has no use
-// for is not filled in.
+// question is the input of one routing decision. Fields that the rule does not use are not filled
+// in.
 type question struct {
 	request *Request
 	unit    int   // tokens of a unit
@@ -10,16 +10,16 @@ type question struct {
 	// match is how many units at the beginning each backend is believed to have,
 	// in the way that the rule's router counts.
 	match []int
-	// depth units at the beginning somebody has, and holder made the last of
-	// them; none for no unit.
+	// depth is the longest known prefix in units, and holder the backend that created its last
+	// node, or none.
 	depth, holder int
 	// busy is how many units at the beginning requests at each backend use.
 	busy []int
 	// loads are in the gateway's books, figures the engines' own as of the last scrape.
 	loads   []load
 	figures []figure
-	// cold is when each backend last got a request that nobody had a unit of, as
-	// a growing number; 0 for never.
+	// cold is when each backend last got a request that matched no backend, as a growing number; 0
+	// for never.
 	cold []uint64
 	rand func() uint64
 }
@@ -63,7 +63,7 @@ func (q *question) spread() (least, most int) {
 	return least, most
 }
 
-// anyMatch is whether somebody has a unit of the prompt.
+// anyMatch reports whether any backend holds a unit of the prompt.
 func (q *question) anyMatch() bool {
 	for _, b := range q.live {
 		if q.match[b] > 0 {

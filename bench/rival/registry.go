@@ -32,7 +32,7 @@ type design struct {
 	reads int
 }
 
-// counting is what question.match is.
+// counting is what selection.match is.
 type counting int
 
 const (
@@ -76,9 +76,8 @@ func fixed(r rule) func(*Config) rule { return func(*Config) rule { return r } }
 // Names are the names of all rivals.
 func Names() []string { return namesOf(designs) }
 
-// Published are the names of routers as they were set up when the figures were
-// taken that their makers published. They are no rivals: later ones of the same
-// make are.
+// Published returns the names of the historical setups behind the routers' published figures. They
+// are not opponents in the study; their current versions are.
 func Published() []string { return namesOf(setups) }
 
 func namesOf(list []design) []string {

@@ -5,9 +5,8 @@ import (
 	"time"
 )
 
-// thresholds is SMG's cache_aware in its approximate modes: the shortest queue
-// where load is uneven, else whoever has the prompt's beginning if that is enough
-// of it, else the shortest queue.
+// thresholds is SMG's cache_aware in its approximate modes: the shortest queue where load is
+// uneven, else the holder of the prompt's prefix if that is long enough, else the shortest queue.
 //
 // Source: lightseekorg/smg, model_gateway/src/policies/cache_aware.rs and
 // crates/kv_index/src/string_tree.rs; defaults of the CLI in
@@ -16,9 +15,9 @@ import (
 // Of several backends that have the beginning, the tree names the one for which
 // the node was made.
 //
-// Kinder here than there: equal queues are decided by lot (there the first of the
-// list wins), and a worker that is gone is forgotten (there its prompts go to the
-// first of the list until they are evicted).
+// This version is more favourable than the original: ties are broken at random (there the first of
+// the list wins), and a worker that is gone is forgotten (there its prompts go to the first of the
+// list until they are evicted).
 type thresholds struct {
 	match    float64 // of the prompt, to be exceeded
 	absolute int     // uneven where most exceeds least by more than that ...

@@ -78,8 +78,8 @@ func runAffinity(ctx context.Context, args []string) (err error) {
 	return err
 }
 
-// affinityRow starts a gateway and backends of its own for each kind, so that
-// none finds what another has left.
+// affinityRow starts a gateway and backends of its own for each kind, so that no state carries
+// over.
 func affinityRow(ctx context.Context, s *settings, t *report.Table, name string, m mix, talk load.Talk, delay time.Duration) error {
 	cfg := load.DefaultFakeConfig()
 	cfg.Delay = delay
@@ -115,7 +115,7 @@ func affinityRow(ctx context.Context, s *settings, t *report.Table, name string,
 
 func slashed(n []int) string { return strings.Trim(strings.ReplaceAll(fmt.Sprint(n), " ", "/"), "[]") }
 
-// ends are the first and the last line of an error, which may hold a whole log.
+// ends returns the first and the last line of an error, which may hold a whole log.
 func ends(err error) string {
 	lines := strings.Split(strings.TrimSpace(err.Error()), "\n")
 	if len(lines) == 1 {

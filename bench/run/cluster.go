@@ -59,7 +59,7 @@ func (r *rig) withCluster(ctx context.Context, n int, do func(c *testbed.Cluster
 	return do(c)
 }
 
-// onCluster is a command that needs nothing but backends and a cluster.
+// onCluster starts backends and a cluster of n nodes, runs do, and stops them.
 func onCluster(ctx context.Context, s *settings, cfg load.FakeConfig, n int, do func(r *rig, c *testbed.Cluster) error) (err error) {
 	r, err := newClusterRig(ctx, s, cfg)
 	if err != nil {

@@ -49,8 +49,8 @@ type cpuRun struct {
 	strict     bool
 }
 
-// runCPU measures the CPU time of a request: the gateways take turns, so that
-// what the neighbours do to the machine does the same to all of them.
+// runCPU measures the CPU time of a request: the gateways take turns, so that other load on the
+// machine affects them equally.
 func runCPU(ctx context.Context, args []string) (err error) {
 	c := &cpuRun{settings: newSettings("cpu", "all")}
 	c.flags.IntVar(&c.rounds, "rounds", 3, "rounds, of which the median is taken")

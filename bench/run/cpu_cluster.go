@@ -49,9 +49,8 @@ type clusterCost struct {
 	seed   uint64
 }
 
-// The groups. What alone costs more than one is what it costs to do the same
-// work in several processes that are less busy each; the rest of what together
-// costs is the cluster's.
+// The groups. The difference between one and alone is the cost of splitting the work over several
+// processes. The difference between alone and together is the cluster's overhead.
 const (
 	one = iota
 	alone

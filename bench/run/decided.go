@@ -10,8 +10,7 @@ import (
 	"kvca/bench/testbed"
 )
 
-// What a node says of its reservations: how those were decided that an owner
-// decided, and why the others were not.
+// Metrics of reservations: how an owner decided them, and why others were made without the owner.
 const (
 	decidedTotal  = "kvca_cluster_reservations_total"
 	degradedTotal = "kvca_cluster_degraded_total"

@@ -11,7 +11,7 @@ import (
 	"kvca/bench/testbed"
 )
 
-// What is promised of a node that is lost.
+// The targets for recovering from a lost node.
 const (
 	// loadGone is how soon its load is gone.
 	loadGone = 2 * time.Second

@@ -14,8 +14,8 @@ import (
 	"kvca/bench/testbed"
 )
 
-// A bare call: so many bytes there and back over one TCP connection between two
-// processes. What an owner's call takes more than that is the product's.
+// bareCall is the size in bytes of a plain TCP round trip between two processes. Whatever an owner
+// call takes beyond that is the product's overhead.
 const bareCall = 64
 
 // runEcho answers bare calls until it is ended, after it has printed its address.

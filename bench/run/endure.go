@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// endureMap is the bound of the nodes' block maps. A map that is nearly full is not
-	// compared any more, since what it took in would push out what it has, so this is
-	// more than they need; what happens at the bound is for the command soak.
+	// endureMap is the size limit of the nodes' block maps. It is generous because a nearly full
+	// map is no longer repaired: new entries would evict old ones. The soak command covers a full
+	// map.
 	endureMap = 96 << 20
 	// shortTTL is for runs that are longer than shortRun, which would fill the map.
 	shortTTL = 2 * time.Minute
@@ -28,7 +28,7 @@ const (
 	starvedAt = 400
 )
 
-// endurance is what runEndure has at hand.
+// endurance is the state of runEndure.
 type endurance struct {
 	*rig
 	world   *soak.World
@@ -106,7 +106,7 @@ func (e *endurance) prepare(ctx context.Context, seed uint64, rate float64) (err
 		return err
 	}
 	last := len(places) - 1
-	// kvca opens no pipe of its own accord, but writes to what is its standard output.
+	// kvca does not open a pipe as its log, so its standard output is redirected to one.
 	places[0].Enter = append(places[0].Enter, "sh", "-c", `exec "$0" "$@" >`+w.Log.Path)
 	places[0].Flags = []string{"--access-log", "-"}
 	n := strconv.Itoa(starvedAt)
@@ -135,7 +135,7 @@ func (e *endurance) prepare(ctx context.Context, seed uint64, rate float64) (err
 	return nil
 }
 
-// places are in network namespaces, if they are to be had.
+// places puts the nodes in network namespaces if those are available, and else on loopback.
 func (e *endurance) places(ctx context.Context) (places []testbed.Place, host string, err error) {
 	names := make([]string, clusterNodes)
 	for i := range names {
@@ -155,7 +155,7 @@ func (e *endurance) places(ctx context.Context) (places []testbed.Place, host st
 	return spaces(lab, names), lab.Machine(), nil
 }
 
-// unlike makes every fourth backend slow, and one that streams for seconds.
+// unlike gives backend i its delays: every fourth is slow, and one streams for seconds.
 func unlike(i int) (delay, chunkDelay time.Duration) {
 	switch {
 	case i%4 == 3:

@@ -88,8 +88,8 @@ func readLog(lines *bufio.Scanner) (*load.Result, error) {
 
 var failed = regexp.MustCompile(`(\d+) failed, (\d+) errored, (\d+) timeout`)
 
-// lost takes in what h2load counts as failed, in the case that its log shows less. What
-// it calls errors and timeouts is part of that.
+// lost raises res.Failed to the count in h2load's summary, which includes errors and timeouts, in
+// case its log shows fewer.
 func lost(res *load.Result, text string) error {
 	m := failed.FindStringSubmatch(text)
 	if m == nil {

@@ -14,7 +14,7 @@ import (
 // idleCores is what an idle node of a cluster may take of a core.
 const idleCores = 0.02
 
-// runIdle measures nodes that nobody asks for anything.
+// runIdle measures the CPU and memory of nodes that get no requests.
 func runIdle(ctx context.Context, args []string) error {
 	s := newSettings("idle", "")
 	size := s.flags.Int("nodes", clusterNodes, "nodes")

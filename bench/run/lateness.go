@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// lateness watches how late the machine wakes a sleeper: where that is as much
-// as what is promised, a broken promise says nothing about the gateway.
+// lateness measures how late the machine wakes a sleeping goroutine. If that is as large as a
+// latency target, missing the target says nothing about the gateway.
 type lateness struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup

@@ -115,7 +115,7 @@ func (l *limitRig) flood(name string, list []*testbed.Node) load.Steady {
 	}
 }
 
-// run lets clients send for the time, and its end is told to none of them.
+// run sends requests for the warm-up plus the measured time.
 func (l *limitRig) run(ctx context.Context, s load.Steady) *load.Admitted {
 	ctx, cancel := context.WithTimeout(ctx, limitWarm+l.lasts)
 	defer cancel()
@@ -181,8 +181,8 @@ func (l *limitRig) concurrency(ctx context.Context) error {
 	)
 }
 
-// degraded is how many decisions were made without the owner, on which a machine that is
-// busy with other things has a part: an owner that is late counts as one that is away.
+// degraded returns how many decisions were made without the owner. A busy machine raises it, since
+// a late owner counts as unreachable.
 func (l *limitRig) degraded(ctx context.Context) (sum float64, err error) {
 	all, err := metricsOf(ctx, l.cluster.Others(nil))
 	for _, m := range all {

@@ -73,7 +73,7 @@ func flood(ctx context.Context, r *rig, t *report.Table, name string, loop load.
 	return after, res.Err
 }
 
-// idleFault is an error where load is left though nobody asks for anything.
+// idleFault returns an error if an idle gateway still reports load.
 func idleFault(ctx context.Context, g *testbed.Gateway) error {
 	status, err := g.AwaitIdle(ctx, 5*time.Second)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"kvca/bench/testbed"
 )
 
-// runPartition parts a cluster in network namespaces over a lossy wire. Where the
-// machine can't have them it says why and is no failure.
+// runPartition partitions a cluster in network namespaces over a lossy wire. If namespaces are
+// unavailable it says why and succeeds.
 func runPartition(ctx context.Context, args []string) (err error) {
 	s := newSettings("partition", "")
 	size := s.flags.Int("nodes", clusterNodes, "nodes; the first half of them is parted from the others")

@@ -26,7 +26,7 @@ type filling struct {
 	seed    uint64
 }
 
-// runReady lets a node join a cluster that knows much.
+// runReady measures how fast a new node is ready in a cluster with a large block map.
 func runReady(ctx context.Context, args []string) (err error) {
 	s := newSettings("ready", "")
 	f := filling{}

@@ -153,8 +153,8 @@ func (r *rig) judge(kept bool, format string, args ...any) error {
 	return nil
 }
 
-// judgeHere judges what a machine may be too slow for: where the least that was measured
-// on it is over what is promised, too, nothing can be said.
+// judgeHere is judge for a target that the machine may be too slow for. If even the baseline misses
+// it (possible is false), a miss is reported as inconclusive.
 func (r *rig) judgeHere(kept, possible bool, format string, args ...any) error {
 	if kept || possible {
 		return r.judge(kept, format, args...)

@@ -133,7 +133,7 @@ func (r *rig) half(ctx context.Context, g *testbed.Gateway, rate float64, lasts 
 	return errors.Join(faults...)
 }
 
-// steadily sends requests at even distances. h2load, asked for a rate, sends one on every
+// steadily sends requests at even intervals. h2load, asked for a rate, sends one on every
 // connection at the same moment: what is seen then is how long 64 requests take.
 func steadily(ctx context.Context, addr string, rate float64, lasts time.Duration) *load.Result {
 	return load.Closed{

@@ -14,8 +14,9 @@ import (
 	"kvca/bench/engine"
 )
 
-// runScripted serves simulated engines that do what users' texts order, until it is ended. It prints their base URLs, one a line,
-// and writes a line of JSON for each request of a scripted session, which says what engine had it and nothing of its text.
+// runScripted serves simulated engines that follow the commands in users' messages, until it is
+// ended. It prints their base URLs, one a line, and writes a line of JSON for each request of a
+// scripted session, which says what engine had it and nothing of its text.
 func runScripted(ctx context.Context, args []string) error {
 	f := flag.NewFlagSet("scripted", flag.ContinueOnError)
 	backends := f.Int("backends", 4, "how many engines, each on a port of its own")

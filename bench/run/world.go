@@ -33,8 +33,9 @@ import (
 // that an engine has more to do than it was given. Its blocks are of 128 tokens taken for 512 bytes; a gateway's are 512 bytes of
 // CBR, and what a token had of them is told beside the result.
 //
-// A machine that is too slow for the speed-up sends late and answers late, and what it measures then is itself. So lateness is
-// measured too, and an outcome with too much of it is none (Outcome.TooSlow).
+// A machine that is too slow for the speed-up sends and answers late, and the result then measures
+// the machine. So lateness is measured too, and too much of it voids the outcome
+// (worldOutcome.TooSlow).
 
 // worldDifference is how far the simulator's hit rate may be from the world's.
 const worldDifference = 0.02

@@ -27,7 +27,7 @@ type worldConfig struct {
 	// always fits is hit by any policy, and agreement says nothing.
 	Engines int
 	Profile engine.Profile
-	// Workload is of so many requests that chance leaves the hit rate alone.
+	// Workload should have enough requests that chance hardly affects the hit rate.
 	Workload trace.TenantOptions
 	// Seeds is how many simulations are averaged.
 	Seeds int
@@ -45,13 +45,13 @@ func defaultWorld(seed uint64) worldConfig {
 	}
 }
 
-// worldCase is one way to route it.
+// worldCase is a policy and a number of nodes to run the workload with.
 type worldCase struct {
 	Policy string
 	Nodes  int
 }
 
-// worldOutcome is what came of it on both sides.
+// worldOutcome compares a case's real and simulated results.
 type worldOutcome struct {
 	worldCase
 	Requests        int
@@ -64,7 +64,7 @@ type worldOutcome struct {
 	Late time.Duration
 }
 
-// worldSide is one of both. Times are the engines'.
+// worldSide is the result of the real or the simulated run, in engine time.
 type worldSide struct {
 	HitRate    float64
 	TTFT, Took time.Duration
@@ -130,7 +130,7 @@ func (c worldConfig) world(ctx context.Context, what worldCase) (*recording, err
 	return rec, e.agree(rec)
 }
 
-// simulate fills in the other side.
+// simulate runs the simulator for each seed and fills in o.Simulated.
 func (c worldConfig) simulate(ctx context.Context, t *trace.Trace, late []time.Duration, o *worldOutcome) error {
 	var sum, squares, ttft, took float64
 	n := float64(max(c.Seeds, 1))

@@ -38,7 +38,7 @@ func (e *worldEngines) close() {
 	e.serving.Wait()
 }
 
-// agree finds fault where the engines have counted other tokens than the answers told.
+// agree returns an error if the engines' token counts differ from those in the answers.
 func (e *worldEngines) agree(r *recording) error {
 	var prompt, cached int
 	for _, s := range e.servers {

@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// receiveTimeout bounds a wait. Nothing that works comes near it, on a busy machine with the race
-// detector neither.
+// receiveTimeout is far above any normal wait, even on a busy machine with the race detector.
 const receiveTimeout = time.Minute
 
 // Receive returns the next value of ch, or the zero value once it is closed. After a minute it

@@ -18,7 +18,7 @@ type conn struct {
 	// Guarded by the network's mutex.
 	readBy, writeBy time.Time
 	closed          bool
-	broken          error // what this end was told at once, whoever reaches whom
+	broken          error // an error that this end sees at once, even in a partition
 }
 
 func (c *conn) LocalAddr() net.Addr  { return c.local }
@@ -97,7 +97,7 @@ func (c *conn) stopped(p *pipe, deadline, now time.Time) error {
 	return nil
 }
 
-// wait lets go of the lock until p changes or until comes.
+// wait releases the lock until p changes or the deadline passes.
 func (c *conn) wait(p *pipe, until time.Time) {
 	if p.changed == nil {
 		p.changed = make(chan struct{})

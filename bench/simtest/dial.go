@@ -105,7 +105,8 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return h.dial(ctx, addr, func() bool { return false })
 }
 
-// dial is Dial for a process that may be over: gone says so, with the lock held.
+// dial is Dial for a process that may have exited. gone reports that, and is called with the lock
+// held.
 func (h *Host) dial(ctx context.Context, addr string, gone func() bool) (net.Conn, error) {
 	n := h.net
 	n.mu.Lock()
@@ -114,7 +115,7 @@ func (h *Host) dial(ctx context.Context, addr string, gone func() bool) (net.Con
 	if err != nil {
 		return nil, h.fault("dial", err)
 	}
-	// The way there and back, once the first packet gets through.
+	// The handshake takes one round trip, once the first packet gets through.
 	due := time.Time{}
 	for {
 		switch {

@@ -9,9 +9,9 @@
 //
 // # Who owns what
 //
-// The package starts no goroutine. One mutex guards a whole network; whoever waits
-// does so on a channel, with the mutex released, so that a bubble's time moves on.
-// Packets that are delayed are delivered by timers.
+// The package starts no goroutine. One mutex guards a whole network; goroutines wait on channels,
+// with the mutex released, so that a bubble's time moves on. Packets that are delayed are delivered
+// by timers.
 //
 // # Bounds
 //
@@ -21,15 +21,14 @@
 //
 // # What is simplified
 //
-// Faults follow from the seed as far as scheduling is the same. A stream loses
-// nothing: in a partition it stalls, and goes on where it healed. A reset is seen at
-// once where the hosts reach each other, else when they do again. Pausing a host
-// blocks its reads, writes and dials and keeps its packets, both ways, until Resume;
-// the process that was paused goes on thinking, since its goroutines can't be
-// stopped: it may find the others dead, where a stopped one would only be late.
+// Faults follow from the seed as far as scheduling is the same. A stream loses nothing: in a
+// partition it stalls, and goes on where it healed. A reset is seen at once where the hosts reach
+// each other, else when they do again. Pausing a host blocks its reads, writes and dials and keeps
+// its packets, both ways, until Resume; the process that was paused keeps running, since its
+// goroutines can't be stopped: it may find the others dead, where a stopped one would only be late.
 //
-// A bubble whose main function is over has no time: wait there, some seconds, for
-// what memberlist still has under way.
+// Time stops when a bubble's main function returns, so sleep a few seconds at its end to let
+// memberlist finish.
 //
 // # The real libzmq
 //

@@ -95,7 +95,7 @@ func (h *Host) Kill() {
 func (h *Host) kill() {
 	h.killed, h.paused = true, false
 	for c := range h.net.conns {
-		// What the process had closed before, its kernel still delivers.
+		// The kernel still delivers what was sent on connections closed before the kill.
 		if c.host == h || c.peer == h && !c.in.ended {
 			c.reset(syscall.ECONNRESET)
 		}

@@ -63,7 +63,7 @@ func (p *packetPort) WriteToAddress(b []byte, a memberlist.Address) (time.Time, 
 	return p.WriteTo(b, a.Addr)
 }
 
-// WriteTo sends one packet, with the network's faults. A packet to nobody is lost
+// WriteTo sends one packet, with the network's faults. A packet to an unknown address is lost
 // without an error.
 func (p *packetPort) WriteTo(b []byte, addr string) (time.Time, error) {
 	n := p.host.net

@@ -65,7 +65,7 @@ func (p *pipe) put(b []byte, now time.Time) int {
 	return n
 }
 
-// hold moves last to when something sent now arrives: never before what went ahead.
+// hold sets last to the arrival time of data sent now, which is never before that of earlier data.
 func (p *pipe) hold(now time.Time) {
 	at := now.Add(p.net.draw(p.net.streams))
 	if at.After(p.last) {

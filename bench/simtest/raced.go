@@ -2,7 +2,6 @@
 
 package simtest
 
-// Raced is whether the race detector looks on: ten times slower, so that tests which
-// measure quality, on one goroutine at a time, play less then. They are played in full
-// without it.
+// Raced reports whether the race detector is on. It is ten times slower, so single-goroutine tests
+// of routing quality use shorter workloads under it.
 const Raced = true

@@ -49,8 +49,8 @@ const requestTime = 40 * time.Second
 // Clients are the traffic. Their requests go to nodes that are ready.
 type Clients struct {
 	Model string
-	// Ready are the addresses of nodes, Why says what keeps others from it; Names
-	// tells whose an address is.
+	// Ready returns the addresses of the ready nodes, and Why the errors of the others. Names maps
+	// an address to its node's name.
 	Ready func() []string
 	Why   func() error
 	Names map[string]string
@@ -90,7 +90,7 @@ func (c *Clients) answered(body []byte) {
 	c.asked = append(c.asked, question{time.Now(), body})
 }
 
-// Asked are n of the chats that were answered within the last time, spread over it.
+// Asked returns an even sample of n of the chats answered within the given time.
 func (c *Clients) Asked(within time.Duration, n int) (bodies [][]byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

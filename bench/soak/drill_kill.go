@@ -74,8 +74,8 @@ func (r *Drill) kill(ctx context.Context, k *Killed, victim *testbed.Node, other
 	return load.Sleep(ctx, settle)
 }
 
-// onlyOf finds fault where a node counts more load than the list's own nodes can
-// have: their streams and their short requests.
+// onlyOf returns an error if a node counts more load than the list's own nodes can have: their
+// streams and their short requests.
 func onlyOf(ctx context.Context, list []*testbed.Node) error {
 	all, err := testbed.Statuses(ctx, list)
 	if err != nil {

@@ -28,7 +28,7 @@ func DrillFakes() load.FakeConfig {
 	return cfg
 }
 
-// Drill is what a drill is done with.
+// Drill holds the cluster and the settings that drills use.
 type Drill struct {
 	Cluster *testbed.Cluster
 	// Fleet tells what the backends serve.
@@ -48,8 +48,7 @@ func NewDrill(c *testbed.Cluster, fleet func(context.Context) (load.FakeStats, e
 	return &Drill{Cluster: c, Fleet: fleet, Model: model, Rate: 40, Limit: 30 * time.Second, Seed: 1 << 32}
 }
 
-// begin starts short requests at each node of the list, of which none is new to
-// the cluster twice.
+// begin starts short requests with distinct prompts at each node of the list.
 func (r *Drill) begin(ctx context.Context, list []*testbed.Node) *traffic {
 	ctx, cancel := context.WithCancel(ctx)
 	t := &traffic{stop: cancel, results: make(chan *load.Result, len(list))}

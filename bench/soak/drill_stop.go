@@ -46,8 +46,8 @@ func (r *Drill) Stop(ctx context.Context, pause time.Duration) (*Stopped, error)
 	return s, r.rest(ctx, h)
 }
 
-// stop loads the others before, while and after the victim is stopped. It goes
-// on in any case.
+// stop loads the others before, while and after the victim is stopped. The victim is always
+// resumed.
 func (r *Drill) stop(ctx context.Context, s *Stopped, victim *testbed.Node, others []*testbed.Node, pause time.Duration) error {
 	before := r.begin(ctx, others)
 	err := load.Sleep(ctx, pause)

@@ -15,7 +15,7 @@ import (
 // Fault is one thing that goes wrong.
 type Fault struct {
 	Name string
-	// Do does it, waits and undoes it. It tells the event who it was done to.
+	// Do injects the fault, waits and undoes it. It records the target in the event.
 	Do func(ctx context.Context, w *World, r *rand.Rand, e *Event) error
 	// Missing says why it can't be done in a world, "" where it can.
 	Missing func(w *World) string

@@ -34,7 +34,7 @@ type Failure struct {
 	Kind Kind
 	// Node is where it was sent. Backend is who answered, "" where no answer began.
 	Node, Backend string
-	// Garbage is what a backend says of its own answer.
+	// Garbage is the response's load.GarbageHeader.
 	Garbage      string
 	Began, Ended time.Time
 	// Begun is whether the client had a part of the answer's body.
@@ -78,7 +78,7 @@ func excuses(e *Event, f *Failure) bool {
 // maxFailures bounds those that are kept.
 const maxFailures = 10_000
 
-// History is what was done, and what failed. Anybody may add to it.
+// History records the faults and the failed requests. It is safe for concurrent use.
 type History struct {
 	mu       sync.Mutex
 	events   []Event
@@ -109,11 +109,11 @@ func (h *History) Events() []Event {
 	return append([]Event{}, h.events...)
 }
 
-// Verdict is what is to be said of the failures.
+// Verdict sorts the failures into excused and unexcused ones.
 type Verdict struct {
 	// Excused counts failures by the fault that excuses them.
 	Excused map[string]int
-	// Broken are those that nothing excuses. Untold counts those that were not kept.
+	// Broken are the failures that nothing excuses. Dropped counts those beyond maxFailures.
 	Broken []Failure
 	Untold int
 }

@@ -18,7 +18,7 @@ type Level struct {
 	Goroutines, Descriptors int
 }
 
-// LevelOf looks at a node. What it asks costs the node some of both for a moment.
+// LevelOf measures a node. The query itself briefly costs the node goroutines and descriptors.
 func LevelOf(ctx context.Context, n *testbed.Node) (l Level, err error) {
 	use, err := testbed.UsageOf(n.PID)
 	if err != nil {
@@ -46,10 +46,10 @@ func Levels(ctx context.Context, list []*testbed.Node) ([]Level, error) {
 	return all, nil
 }
 
-// few is what a node may use more than at its start: a probe under way, a scrape.
+// few is the tolerated growth in goroutines and descriptors, for a probe or scrape in flight.
 const few = 12
 
-// quietTime is how long connections may take to go that lie idle.
+// quietTime is how long idle connections may take to close.
 const quietTime = 30 * time.Second
 
 // Settle waits until each node uses no more goroutines and descriptors than it did,
@@ -74,7 +74,7 @@ func Settle(ctx context.Context, list []*testbed.Node, before []Level) (after []
 // crash is what the Go runtime and the gateway write where something is wrong inside.
 var crash = regexp.MustCompile(`(?m)^(panic: |fatal error: |goroutine \d+ \[|WARNING: DATA RACE|unexpected fault).*|.*(?:msg=panic|internal_error|"panic).*`)
 
-// Crashes are lines of logs in a folder that tell of a fault of the program's own.
+// Crashes returns the log lines in a folder that show a panic, a race or an internal error.
 func Crashes(dir string) ([]string, error) {
 	logs, err := filepath.Glob(filepath.Join(dir, "node-*.log"))
 	if err != nil {

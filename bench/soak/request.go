@@ -136,7 +136,7 @@ func (w *worker) exchange(f *Failure, req *http.Request) (r reply, stale bool) {
 	return reply{f: f, body: text, err: err}, false
 }
 
-// whole makes an error of what is not one JSON object.
+// whole returns the body, or an error if it is not one JSON object.
 func whole(r reply) ([]byte, error) {
 	if r.err == nil && (!json.Valid(r.body) || r.body[0] != '{') {
 		return nil, fmt.Errorf("the answer is no object: %.100q", r.body)
@@ -175,8 +175,8 @@ func (w *worker) converse(ctx context.Context, f *Failure, addr string) error {
 	return nil
 }
 
-// mark is by what a backend knows the conversation, and says what it holds of it: an
-// engine that seems to have lost everything would have its blocks forgotten.
+// mark lets a fake backend recognise the conversation and report cached tokens for it. Otherwise
+// the gateway would see a cache miss and forget the blocks.
 func (w *worker) mark() string { return load.Marker(w.conversation, w.turn) + " " }
 
 // upload sends a body piece by piece, with pauses shorter than the gateway allows.

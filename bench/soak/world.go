@@ -12,7 +12,7 @@ import (
 	"kvca/bench/testbed"
 )
 
-// HealTime is how soon after a fault nothing of it may be left.
+// HealTime is how long the cluster may take to recover from a fault.
 const HealTime = 30 * time.Second
 
 // World is a cluster and what can be done to it.
@@ -38,13 +38,13 @@ type World struct {
 
 	configured int
 	noises     int
-	// life is how long what is started again lives, longer than the fault.
+	// life is the context of restarted processes, which outlive the fault.
 	life context.Context
-	// pids are the nodes' processes, for whom Watch looks at.
+	// pids are the nodes' process ids, for Watch.
 	pids []atomic.Int64
 }
 
-// note remembers the processes, which are others after a restart.
+// note records the nodes' process ids, which change with a restart.
 func (w *World) note() {
 	for i, n := range w.Cluster.Nodes {
 		w.pids[i].Store(int64(n.PID))
@@ -73,9 +73,8 @@ func (w *World) Begin(ctx context.Context) {
 	w.note()
 }
 
-// Run does faults one after the other until ctx ends, with pauses between them. All
-// faults come once before one comes again. The error is that of a fault that could not
-// be done or of which something was left.
+// Run injects faults one at a time, with pauses, until ctx ends. Each fault runs once before any
+// repeats. It returns an error if a fault can't be injected or the cluster does not recover.
 func (w *World) Run(ctx context.Context, seed uint64, pause time.Duration, faults []Fault) error {
 	r := rand.New(rand.NewPCG(seed, 99))
 	for {
@@ -114,7 +113,7 @@ func (w *World) do(f Fault, r *rand.Rand) error {
 	return nil
 }
 
-// healed finds fault where something of a fault is left.
+// healed returns an error if the cluster has not fully recovered.
 func (w *World) healed(ctx context.Context) error {
 	if err := errors.Join(testbed.Whole(ctx, w.Cluster.Nodes), testbed.Owned(ctx, w.Cluster.Nodes)); err != nil {
 		return err
@@ -151,9 +150,9 @@ func (w *World) Rest(ctx context.Context) error {
 	return nil
 }
 
-// sameTime is how long all maps may take to be found the same. A node compares its own with one
-// peer's in ten seconds, whichever comes, and tells what it had to mend until the next time: so
-// within HealTime one pair in ten is not looked at again.
+// sameTime is how long all maps may take to be reported equal. Every ten seconds a node compares
+// its map with one peer's, and reports the difference until it next compares with that peer. So
+// after HealTime, one pair in ten would still show an old result.
 const sameTime = 2 * time.Minute
 
 // Same waits until all maps are the same, which they can be only while no location
@@ -188,9 +187,9 @@ func (w *World) Agree(ctx context.Context, bodies [][]byte) (held int, err error
 	return held, err
 }
 
-// agree finds fault where two nodes believe different things of who holds how much of a
-// prompt; is tells whether anybody does. Where they would send it is not compared: the
-// policy two-phase asks only for the load when a conversation begins, and all are idle.
+// agree returns an error if two nodes disagree on which backends hold how much of a prompt, and
+// reports whether any holds some. Where they would send it is not compared: the policy two-phase
+// asks only for the load when a conversation begins, and all are idle.
 func (w *World) agree(ctx context.Context, body []byte) (is bool, err error) {
 	var first string
 	for i, n := range w.Cluster.Nodes {

@@ -51,7 +51,7 @@ func (j job) fingerprint(files Files) string {
 	return hex.EncodeToString(sum[:12])
 }
 
-// What sim.Config and the product take.
+// The defaults of sim.Config and of the product.
 const (
 	defaultTTL  = 10 * time.Minute
 	defaultNews = 5 * time.Millisecond

@@ -9,8 +9,8 @@ import (
 	"kvca/bench/sim"
 )
 
-// shaken is where things go wrong: where most of a prompt is cached, there is much
-// to lose, and a window of 5 s has a hundred requests.
+// shaken is the workload that is disturbed. Most of each prompt is cached, so there is much to
+// lose, and a window of 5 s has a hundred requests.
 var shaken = place{"tenants-200", "70b"}
 
 const (
@@ -111,8 +111,8 @@ var (
 func windowHits(w sim.Window) float64 { return w.HitRate }
 func windowTTFT(w sim.Window) float64 { return w.TTFTMean }
 
-// enoughOf is how many requests of a seed a window must have: the last
-// conversations' ends are chance.
+// enoughOf is how many requests per seed a window needs. The last few conversations would only add
+// noise.
 const enoughOf = 20
 
 // meanWindows are means over all requests of all seeds, window by window, as long
@@ -151,14 +151,13 @@ func smooth(values []float64) []float64 {
 // dip is how far a figure is from what it would have been.
 type dip struct {
 	depth float64
-	// last is the time after the beginning at which it is back; not a number where
-	// it was never away.
+	// last is the time until recovery, in seconds from the disturbance; NaN if the figure never
+	// deviated.
 	last float64
 	ever bool // it was not back at the end
 }
 
-// within is how long after a loss has ended a difference must begin to count as
-// its doing.
+// within is how long after a disturbance has ended a deviation is still attributed to it.
 const within = 30 * time.Second
 
 // dipOf compares windows from a time on; sign is 1 where more is worse, and bound

@@ -227,7 +227,7 @@ type whiskers struct {
 	plotter.YErrors
 }
 
-// decades is how many times its least value a log axis must reach to be one.
+// decades is the ratio of largest to smallest value from which a y axis is drawn logarithmic.
 const decades = 8
 
 func (p *Panel) scale(pl *plot.Plot) {

@@ -36,8 +36,8 @@ func fleetCase(policy string, nodes int) Case {
 	return c.on(nodes)
 }
 
-// sharedMap is SMG's rule with what its gateways have sent where known to all, as
-// an index service or a feed of placements makes it.
+// sharedMap is SMG's rule with all gateways knowing each other's placements, as with an index
+// service or a feed of placements.
 func sharedMap() Case {
 	c := fleetCase("smg", fleetNodes)
 	c.Config.Sharing, c.Config.Delay = rival.Map, sharedDelay

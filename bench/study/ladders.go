@@ -113,8 +113,8 @@ func stageTokens(rate int) Metric {
 	return ofStage(rate, m, func(s *sim.Stage) float64 { return s.TokensPerS })
 }
 
-// near is by how much two published figures differ at most where their order says
-// nothing: both are overloaded, or have one result in two words.
+// near is the ratio up to which two published figures count as tied: both policies are overloaded,
+// or the results are effectively the same.
 const near = 2.0
 
 // pair is two policies at a rate of which one was published as the better by far.
@@ -212,7 +212,7 @@ func (c climb) show(page *Page, r *Results) (pairs []pair) {
 	return pairs
 }
 
-// sayAlike says of policies that come out alike what there was to win.
+// sayAlike explains why two policies come out alike.
 func (c climb) sayAlike(page *Page, r *Results, pairs []pair) {
 	said := map[string]bool{}
 	for _, p := range pairs {

@@ -9,7 +9,7 @@ import (
 	"kvca/bench/rival"
 )
 
-// team is a policy with what its nodes share.
+// team is a policy together with the state that its nodes share.
 type team struct {
 	name, policy string
 	sharing      rival.Sharing
@@ -17,14 +17,13 @@ type team struct {
 	news         time.Duration // between two writes of the product's nodes, 0 its default
 }
 
-// slowNews is the time between two writes of news that promises are made for. The
-// product's default is shorter.
+// slowNews is the flush interval that the promises assume. The product's default is shorter.
 const (
 	slowNews     = 50 * time.Millisecond
 	slowNewsSays = "news each 50 ms"
 )
 
-// slowly is a case with news that is told rarely.
+// slowly returns the case with the long flush interval.
 func slowly(c Case) Case {
 	c.Config.News = slowNews
 	return c
@@ -56,8 +55,8 @@ const crowdRequests = 3000
 
 var nodeCounts = []float64{1, 2, 4, 8}
 
-// counts are on how many nodes the team is looked at: slow news only where it is
-// judged, for in plots it lies on the line before.
+// counts returns the cluster sizes to simulate. The long flush interval runs only at the sizes that
+// are judged, since its plot would overlap the default's.
 func (t team) counts() []float64 {
 	if t.news != 0 {
 		return []float64{nodeCounts[0], nodeCounts[len(nodeCounts)-1]}
@@ -152,8 +151,8 @@ func evenEnough(cov, alone float64) Judgment {
 	return either(atMost(cov, alone*(1+moreCoV)), atMost(cov, alone+moreCoVBy))
 }
 
-// What delays and pauses between news are varied over. News lingers a millisecond
-// whatever the pause.
+// The network delays and flush intervals to try, in ms. An update waits a millisecond whatever the
+// interval.
 var (
 	delays = []float64{0.1, 1, 5, 20, 50}
 	pauses = delays[1:]

@@ -21,8 +21,8 @@ func policies() []string {
 	return list
 }
 
-// contenders are the policies that come into question as the best, and what they
-// are compared with: they have a run per seed, the others one.
+// contenders are the policies that might be best, and their baselines. They run with every seed,
+// the others with one.
 var contenders = []string{
 	"cost", "two-phase", "oracle", "smg", "llm-d", "llm-d-no-hit-lru", "llm-d-affinity", "llm-d-precise", "dynamo", "dynamo-events", "aibrix",
 	"bounded-hash-100", "smg-prefill-cost", "dynamo-two-tier", "dynamo-sessions",

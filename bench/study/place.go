@@ -51,15 +51,13 @@ func (p place) under(policy string, share float64) Case {
 	return Case{Source: p.at(share), Config: sim.Config{Policy: policy, Backends: backends, Profile: profile(p.profile)}}
 }
 
-// copes is one policy where the fleet copes: as many requests as the time for all
-// policies allows.
+// copes returns the case of a policy below saturation, with as many requests as there is time for.
 func (p place) copes(policy string) Case {
 	return p.under(policy, copes).limited(enough(p.workload))
 }
 
-// enough is how many requests of a workload show what a policy is worth. Those of
-// agents are more sessions than go on side by side. Tenants are all there: fewer
-// would not press as hard.
+// enough returns how many requests of a workload to play, 0 for all. Agents need more sessions than
+// run concurrently. Tenants need all requests, since fewer would put less pressure on the fleet.
 func enough(workload string) int {
 	switch workload {
 	case "agent":

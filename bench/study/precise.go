@@ -5,8 +5,8 @@ import (
 	"kvca/bench/sim"
 )
 
-// pressed are the places where caches are short: agents whose sessions grow for
-// hours, and prefixes that take 73 % of the fleet's caches at a rate that it serves.
+// pressed returns the cases under cache pressure: agents whose sessions grow for hours, and
+// prefixes that fill 73 % of the fleet's caches at a sustainable rate.
 func pressed() []Case {
 	return []Case{place{"agent", "8b"}.copes("cost"), place{"agent", "70b"}.copes("cost"), ladder73(10), ladder73(14)}
 }

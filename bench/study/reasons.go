@@ -21,8 +21,8 @@ func sayWhyNot(page *Page, r *Results, list []contest) {
 	sayBalance(page, r, list)
 }
 
-// sayReach tells the places where 15 % below an opponent is more than the oracle
-// gains on it from those where it is not.
+// sayReach lists the places that miss the target of 15 % below an opponent, split by whether the
+// oracle reaches it.
 func sayReach(page *Page, list []contest, who string, judge func(contest) (float64, Judgment), opponent func(contest) opponent) {
 	var beyond, within []string
 	for _, c := range list {

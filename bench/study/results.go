@@ -27,8 +27,8 @@ func (r *Results) sized(j job) job {
 	return j
 }
 
-// of is how many of an experiment's runs there are, of how many, and how long they
-// took; runs that others ask for too are among them.
+// of returns an experiment's finished and wanted runs and the time they took, including runs shared
+// with other experiments.
 func (r *Results) of(e *Experiment) (runs, wanted int, seconds float64) {
 	seen := map[string]bool{}
 	for _, j := range e.jobs(r.seeds) {

@@ -58,7 +58,7 @@ func (r *runner) run(ctx context.Context, jobs []job) ([]*Outcome, error) {
 	return w.outcomes, w.err
 }
 
-// work is what one call of run has come to.
+// work is the state of one call of run.
 type work struct {
 	*runner
 	jobs     []job

@@ -9,8 +9,7 @@ import (
 // shares of the present constants that are tried.
 var shares = []float64{0.2, 0.4, 0.55, 0.7, 0.85, 1, 1.15, 1.35, 1.6, 2, 2.6}
 
-// knee is how many times the mean TTFT at the lowest load a place is called
-// saturated at.
+// knee defines saturation: the mean TTFT is this many times that at the lowest load.
 const knee = 5
 
 // saturation finds the constants of places.
@@ -46,8 +45,8 @@ func saturation() Experiment {
 	return e
 }
 
-// crossing is where values, over rising xs, first reach a level: between two of
-// them by their logarithms; not a number where they don't.
+// crossing returns the x at which values first reach level, interpolated logarithmically, or NaN if
+// they never do.
 func crossing(xs, values []float64, level float64) float64 {
 	for i := 1; i < len(xs); i++ {
 		low, high := values[i-1], values[i]

@@ -24,8 +24,7 @@ type Options struct {
 	Only []string
 	// Seeds is how many runs differ in nothing else.
 	Seeds int
-	// Full plays whole traces where experiments take the first part, for which the
-	// time is there only once in a while.
+	// Full plays whole traces instead of their first part, which takes much longer.
 	Full bool
 	// Files are the recorded traces; Sliced says that they are parts only.
 	Files  Files
@@ -184,7 +183,7 @@ func simulateAll(ctx context.Context, o Options, results *Results, jobs []job, b
 	return err
 }
 
-// buildID is a digest of the program: where it is another, results may be others.
+// buildID is a digest of this program, since another build may give other results.
 func buildID() (string, error) {
 	path, err := os.Executable()
 	if err != nil {

@@ -46,9 +46,8 @@ var palette = []color.Color{
 	rgb(0x0072B2), rgb(0xE69F00), rgb(0x009E73), rgb(0xCC79A7), rgb(0x56B4E9), rgb(0xD55E00), rgb(0x7F7F7F), rgb(0x5B3A8C),
 }
 
-// styleOf is a line's own style, or one of its place among others. What a name
-// has behind a comma decides the dashes: a policy that is shared out in several
-// ways.
+// styleOf returns a line's fixed style, or one by its position. The part of the name after a comma,
+// which says what nodes share, picks the dashes.
 func styleOf(name string, place int) draw.LineStyle {
 	base, way, _ := strings.Cut(name, ", ")
 	if style, ok := styles[base]; ok {

@@ -23,8 +23,7 @@ const (
 	Unknown Judgment = "not measured"
 )
 
-// rounding forgives what binary fractions do to a figure that is exactly at its
-// bound.
+// rounding is the floating-point tolerance for a figure that is exactly at its bound.
 const rounding = 1e-9
 
 // atMost judges a figure by the bound that it may reach.

@@ -11,8 +11,8 @@ import (
 // it presses.
 type Source struct {
 	Workload string
-	// Rate is how much faster than recorded sessions arrive, of generated ones how
-	// many a second; in a closed loop it is how many sessions go on side by side.
+	// Rate is the speed-up of a recorded trace, the sessions per second of a generated one, or the
+	// concurrent sessions of a closed loop.
 	Rate float64
 	// Limit is of requests, whole sessions; 0 is all of the workload's.
 	Limit int

@@ -32,7 +32,7 @@ func (s *Status) Load() string {
 	return strings.Join(left, "; ")
 }
 
-// Status asks kvca how it is.
+// Status fetches /cluster/status.
 func (r *Gateway) Status(ctx context.Context) (*Status, error) {
 	text, err := r.get(ctx, "/cluster/status")
 	if err != nil {

@@ -118,8 +118,7 @@ func (h Histogram) Count() uint64 {
 	return h.Counts[len(h.Counts)-1]
 }
 
-// Quantile is where the q-th of all durations lies, as far as its bucket can tell:
-// between lower, of which the duration is longer, and upper.
+// Quantile returns the edges of the bucket that holds quantile q: lower < duration <= upper.
 func (h Histogram) Quantile(q float64) (lower, upper time.Duration) {
 	want := uint64(math.Ceil(q * float64(h.Count())))
 	for i, n := range h.Counts {

@@ -80,7 +80,7 @@ func (r *Gateway) DrainBackend(ctx context.Context, id string, on bool) error {
 	return err
 }
 
-// Explained is what is used of a decision.
+// Explained has the fields of an /explain answer that are used.
 type Explained struct {
 	Backend       string `json:"backend"`
 	ChainBlocks   int    `json:"chain_blocks"`

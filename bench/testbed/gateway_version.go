@@ -23,7 +23,7 @@ func GatewayVersion(ctx context.Context, name string, e *Env) string {
 	}
 }
 
-// firstLine is what a program says first; there is always a word.
+// firstLine returns the first line of a program's output, or "unknown".
 func firstLine(ctx context.Context, program string, args ...string) string {
 	text, err := exec.CommandContext(ctx, program, args...).CombinedOutput()
 	line, _, _ := strings.Cut(string(text), "\n")

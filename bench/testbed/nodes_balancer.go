@@ -11,9 +11,8 @@ import (
 const (
 	// askTime is how long a node may take to say that it is ready.
 	askTime = 500 * time.Millisecond
-	// silences is how often in a row it may fail to say anything until it is taken to
-	// be away. One that says that it is not ready, or whose host refuses the connection,
-	// is away at once.
+	// silences is how many probes in a row may time out before a node counts as down. A node that
+	// is not ready, or refuses the connection, is down at once.
 	silences = 2
 )
 
@@ -82,7 +81,7 @@ func (b *Balancer) Ready() []string {
 	return list
 }
 
-// Why says what keeps the others from it.
+// Why returns the errors of the nodes that are not ready.
 func (b *Balancer) Why() error {
 	var faults []error
 	for i := range b.nodes {

@@ -10,7 +10,7 @@ import (
 	"kvca/proxy"
 )
 
-// Statuses asks several nodes at the same time how they are.
+// Statuses fetches the status of several nodes concurrently.
 func Statuses(ctx context.Context, list []*Node) ([]*Status, error) {
 	all, faults := make([]*Status, len(list)), make([]error, len(list))
 	var asking sync.WaitGroup
@@ -36,8 +36,8 @@ func each(ctx context.Context, list []*Node, check func(n *Node, s *Status) erro
 	return errors.Join(faults...)
 }
 
-// Whole finds fault where a node does not see each of the list ready and, if it
-// is another, linked.
+// Whole returns an error unless every node sees all of the list as ready, and is linked with the
+// others.
 func Whole(ctx context.Context, list []*Node) error {
 	return each(ctx, list, func(n *Node, s *Status) error {
 		seen := map[string]proxy.Member{}
@@ -55,8 +55,8 @@ func Whole(ctx context.Context, list []*Node) error {
 	})
 }
 
-// Owned finds fault where a backend is owned by no node of the list, or not by
-// the same one in everybody's view.
+// Owned returns an error unless all nodes agree on each backend's owner, and that owner is in the
+// list.
 func Owned(ctx context.Context, list []*Node) error {
 	names, owners := map[string]bool{}, map[string]string{}
 	for _, n := range list {
@@ -74,8 +74,8 @@ func Owned(ctx context.Context, list []*Node) error {
 	})
 }
 
-// Exact finds fault where a node's view of a backend's load is not what runs on
-// the backend. It can hold only while requests neither begin nor end.
+// Exact returns an error if a node's view of a backend's load is not what runs on the backend. It
+// can hold only while requests neither begin nor end.
 func Exact(ctx context.Context, list []*Node, fleet func(context.Context) (load.FakeStats, error)) error {
 	return each(ctx, list, func(_ *Node, s *Status) error {
 		truth, err := fleet(ctx)
@@ -96,7 +96,7 @@ func Exact(ctx context.Context, list []*Node, fleet func(context.Context) (load.
 	})
 }
 
-// AtRest finds fault where a node knows of any load.
+// AtRest returns an error if a node knows of any load.
 func AtRest(ctx context.Context, list []*Node) error {
 	return each(ctx, list, func(_ *Node, s *Status) error {
 		if left := s.Load(); left != "" {
@@ -106,7 +106,7 @@ func AtRest(ctx context.Context, list []*Node) error {
 	})
 }
 
-// SameMaps finds fault where two nodes' block maps differ.
+// SameMaps returns an error if two nodes' block maps differ.
 func SameMaps(ctx context.Context, list []*Node) error {
 	first := -1
 	return each(ctx, list, func(n *Node, s *Status) error {

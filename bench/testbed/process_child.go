@@ -46,8 +46,8 @@ func StartChild(ctx context.Context, spec ChildSpec) (*Child, error) {
 	cmd := exec.CommandContext(ctx, spec.Args[0], spec.Args[1:]...)
 	cmd.Env = append(os.Environ(), spec.Env...)
 	cmd.Stdout, cmd.Stderr = log, log
-	// The second is for the case that this program is killed; the runtime keeps
-	// the threads that start children.
+	// Pdeathsig ends the child if this program is killed. The runtime keeps the threads that start
+	// children alive.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = stopTime

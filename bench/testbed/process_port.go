@@ -15,9 +15,8 @@ const (
 	pastPorts = 32_768
 )
 
-// FreePorts finds n ports of 127.0.0.1 on which nothing listens, neither TCP nor
-// UDP. Somebody else may take one before it is used; a program that must be told
-// its port can't do better.
+// FreePorts finds n ports of 127.0.0.1 on which nothing listens, neither TCP nor UDP. Another
+// process may take one before it is used; a program that must be told its port can't do better.
 func FreePorts(n int) ([]int, error) {
 	var ports []int
 	for tries := 0; len(ports) < n; tries++ {

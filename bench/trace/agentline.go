@@ -73,7 +73,7 @@ func (l *agentLine) checkRequest() error {
 	return l.checkRuns()
 }
 
-// checkRuns holds that there is an id for each complete block, no more.
+// checkRuns checks that there is exactly one id for each complete block.
 func (l *agentLine) checkRuns() error {
 	want, have := uint64(*l.Input/agentBlock), uint64(0)
 	for i, r := range l.Runs {

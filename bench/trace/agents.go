@@ -13,7 +13,7 @@ type chain struct {
 	ended   float64       // when the latest was answered, in s since the chain began
 }
 
-// think is what passes before l, its next request, is sent, but never more than most.
+// think returns the pause before l, the chain's next request, capped at most.
 func (c *chain) think(l *agentLine, most time.Duration) time.Duration {
 	s := max(0, *l.At-c.ended)
 	if l.Think != nil {
@@ -22,7 +22,8 @@ func (c *chain) think(l *agentLine, most time.Duration) time.Duration {
 	return min(c.carried+seconds(s), most)
 }
 
-// step notes l. place is where it stands in the session, -1 where it was left out and what follows waits so much longer.
+// step records l. place is its index in the session, or -1 if it was left out; its think time then
+// carries over to the next request.
 func (c *chain) step(l *agentLine, place int, think time.Duration) {
 	c.carried = think
 	if place >= 0 {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// BurstOptions is a steady background, and a prefix that many ask about at once and nobody before: a document that a link was sent to,
-// a batch job.
+// BurstOptions describes steady background traffic plus a new prefix that many requests use at
+// once, such as a shared document or a batch job.
 type BurstOptions struct {
 	Name string
 	// Background is what goes on meanwhile. Its Seed is the burst's too.

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// draw is a source of chance. Each session has its own, so that nothing one session draws moves another.
+// draw is a random source. Each session has its own, so that sessions don't affect each other.
 type draw struct{ *rand.Rand }
 
 // seeded is the stream-th source of a seed.

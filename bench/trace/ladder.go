@@ -41,7 +41,7 @@ var (
 	}
 )
 
-// What a generated content is, so that no two kinds share one.
+// Seeds for each kind of generated content, so that no two kinds collide.
 var (
 	systemKind   = ring.Key("trace: system prompt")
 	questionKind = ring.Key("trace: question")

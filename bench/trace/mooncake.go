@@ -107,7 +107,8 @@ func (m *mooncake) end() (*Trace, error) {
 	return &Trace{Sessions: m.sessions}, nil
 }
 
-// spread has the sessions of one Start begin at any time until the next Start, a quantum at most.
+// spread distributes sessions with the same Start randomly up to the next Start, over one quantum
+// at most.
 func spread(sessions []Session, r *rand.Rand) {
 	for len(sessions) > 0 {
 		start, width, n := sessions[0].Start, quantum, len(sessions)

@@ -8,7 +8,7 @@ import (
 
 // Options is how Open reads a file. The zero value reads all of it as it was recorded.
 type Options struct {
-	// Seed spreads what the file has at one and the same time.
+	// Seed spreads out the requests that have the same timestamp.
 	Seed uint64
 
 	// Speed makes times pass so much faster: clients' pauses and the gaps between sessions, not what a fleet takes. From 0.01 to 1e6;

@@ -47,7 +47,7 @@ func Stats(t *Trace) Summary {
 	return s
 }
 
-// note adds names to those seen and returns how many of them, from the first on, had been.
+// note adds names to seen and returns the length of the prefix that was already there.
 func note(seen map[uint64]struct{}, names []uint64) int {
 	n := slices.IndexFunc(names, func(name uint64) bool { _, ok := seen[name]; return !ok })
 	if n < 0 {

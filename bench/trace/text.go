@@ -2,7 +2,7 @@ package trace
 
 import "kvca/state/ring"
 
-// text is a prompt as it is written, piece by piece. What it is called depends on every piece up to there.
+// text builds a prompt piece by piece. Its name is a hash of all pieces so far.
 type text struct {
 	name   uint64 // of all that has been written; before that, of where it begins
 	tokens int
@@ -10,7 +10,7 @@ type text struct {
 	marks  []Mark
 }
 
-// write appends the first tokens of a content, which has as many as anyone asks for.
+// write appends the first tokens of a content, which stands for an endless text.
 func (t *text) write(content uint64, tokens int) {
 	for at := 0; at < tokens; {
 		n := min(tokens-at, UnitTokens-t.tokens%UnitTokens)
