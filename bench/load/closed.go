@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -98,9 +99,7 @@ func check(reply Reply, err error) error {
 
 func (r *Result) fail(err error) {
 	r.Failed++
-	if r.Err == nil {
-		r.Err = err
-	}
+	r.Err = cmp.Or(r.Err, err)
 }
 
 // Merge adds what another loop saw at the same time.
@@ -114,9 +113,7 @@ func (r *Result) add(o *Result) {
 	r.Failed += o.Failed
 	r.Again += o.Again
 	r.Latency.Merge(&o.Latency)
-	if r.Err == nil {
-		r.Err = o.Err
-	}
+	r.Err = cmp.Or(r.Err, o.Err)
 }
 
 func sumResults(results []Result, began time.Time) *Result {

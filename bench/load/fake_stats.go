@@ -16,6 +16,14 @@ type FakeStats struct {
 	Served []Served `json:"served"`
 }
 
+// Active returns the requests in flight on all backends.
+func (s FakeStats) Active() (n int64) {
+	for _, b := range s.Backends {
+		n += b.Active
+	}
+	return n
+}
+
 // BackendStats are the counts of one backend.
 type BackendStats struct {
 	Requests int64 `json:"requests"`

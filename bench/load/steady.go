@@ -2,6 +2,7 @@ package load
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"net/http"
@@ -105,9 +106,7 @@ func (a *Admitted) take(reply Reply, err error, began, start time.Time) {
 	}
 	if err = check(reply, err); err != nil {
 		a.Failed++
-		if a.Err == nil {
-			a.Err = err
-		}
+		a.Err = cmp.Or(a.Err, err)
 		return
 	}
 	a.OK++
@@ -123,12 +122,7 @@ func totalTokens(body []byte) (n int) {
 	if at < 0 {
 		return 0
 	}
-	for _, c := range body[at+len(key):] {
-		if c < '0' || c > '9' {
-			break
-		}
-		n = n*10 + int(c-'0')
-	}
+	n, _ = digits(body[at+len(key):])
 	return n
 }
 
@@ -139,7 +133,5 @@ func (a *Admitted) add(o *Admitted) {
 	a.Tokens += o.Tokens
 	a.Began = append(a.Began, o.Began...)
 	a.Latency.Merge(&o.Latency)
-	if a.Err == nil {
-		a.Err = o.Err
-	}
+	a.Err = cmp.Or(a.Err, o.Err)
 }

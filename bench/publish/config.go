@@ -1,6 +1,7 @@
 package publish
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,12 +49,8 @@ const (
 )
 
 func (c Config) withDefaults() Config {
-	if c.Buffer == 0 {
-		c.Buffer = defaultBuffer
-	}
-	if c.Queue == 0 {
-		c.Queue = defaultQueue
-	}
+	c.Buffer = cmp.Or(c.Buffer, defaultBuffer)
+	c.Queue = cmp.Or(c.Queue, defaultQueue)
 	if c.Listen == nil {
 		c.Listen = zmtp.Listen
 	}

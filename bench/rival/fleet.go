@@ -28,7 +28,6 @@ func (r *Request) beginning(units int) *Request {
 // rival's interval; Cached is asked at each decision by those that follow the
 // engines' events, and by the oracle.
 type Engine interface {
-	Running() int
 	// Queued is how many requests found no room in its last step, as engines export it.
 	Queued() int
 	KVUsage() float64

@@ -43,14 +43,15 @@ func runAffinity(ctx context.Context, args []string) (err error) {
 	if err := s.parse(args); err != nil {
 		return err
 	}
+	talk := load.Talk{Connections: *conns, Timeout: requestTime, Script: load.Script{
+		Model: model, Conversations: *conversations, Turns: *turns, Seed: s.seed,
+	}}
 	if *sizes != "" {
 		ns, err := counts(*sizes)
 		if err != nil {
 			return err
 		}
-		return clusterAffinity(ctx, s, ns, load.Talk{Connections: *conns, Timeout: requestTime, Script: load.Script{
-			Model: model, Conversations: *conversations, Turns: *turns, Seed: s.seed,
-		}}, *delay)
+		return clusterAffinity(ctx, s, ns, talk, *delay)
 	}
 	names, err := testbed.ChooseGateways(s.gateways)
 	if err != nil {
@@ -65,10 +66,7 @@ func runAffinity(ctx context.Context, args []string) (err error) {
 	t := &report.Table{Header: []string{"gateway", "conversations", "follow-ups kept", "lost at turn 2/3/...", "requests per backend", "max/mean", "p50, ms", "failed", "as promised"}}
 	for _, name := range names {
 		for _, m := range mixes {
-			talk := load.Talk{Connections: *conns, Timeout: requestTime, Script: load.Script{
-				Model: model, Conversations: *conversations, Turns: *turns, SystemBytes: m.systemBytes, Shared: m.shared,
-				UserBytes: m.userBytes, Seed: s.seed,
-			}}
+			talk.SystemBytes, talk.Shared, talk.UserBytes = m.systemBytes, m.shared, m.userBytes
 			if e := affinityRow(ctx, s, t, name, m, talk, *delay); e != nil && (name == "kvca" || ctx.Err() != nil) {
 				err = errors.Join(err, e)
 			}
@@ -106,11 +104,8 @@ func affinityRow(ctx context.Context, s *settings, t *report.Table, name string,
 		verdict, err = "no", errBroken
 	}
 	t.Add(name, m.name, fmt.Sprintf("%.3f", a.Share()), slashed(a.Lost), slashed(a.PerBackend),
-		fmt.Sprintf("%.2f", a.Spread()), fmt.Sprintf("%.1f", res.Latency.Quantile(0.5).Seconds()*1e3), res.Failed, verdict)
-	if res.Err != nil {
-		return errors.Join(err, res.Err)
-	}
-	return err
+		fmt.Sprintf("%.2f", a.Spread()), millis(res.Latency.Quantile(0.5)), res.Failed, verdict)
+	return errors.Join(err, res.Err)
 }
 
 func slashed(n []int) string { return strings.Trim(strings.ReplaceAll(fmt.Sprint(n), " ", "/"), "[]") }

@@ -63,7 +63,7 @@ func clusterAffinityRow(ctx context.Context, s *settings, t *report.Table, n int
 			verdict, err = "no", errBroken
 		}
 		t.Add(n, m.name, fmt.Sprintf("%.3f", a.Share()), slashed(a.Lost), slashed(a.PerBackend), fmt.Sprintf("%.2f", a.Spread()),
-			fmt.Sprintf("%.1f", res.Latency.Quantile(0.5).Seconds()*1e3), res.Failed, degraded, verdict)
+			millis(res.Latency.Quantile(0.5)), res.Failed, degraded, verdict)
 		return errors.Join(err, res.Err, atRest(ctx, c.Nodes))
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"kvca/bench/load"
@@ -71,14 +72,9 @@ func burst(ctx context.Context, r *rig, c *testbed.Cluster, t *report.Table, rou
 // perBackend is what each backend was asked between two readings.
 func perBackend(before, after load.FakeStats) (got []int, least, most int) {
 	for i, b := range after.Backends {
-		n := int(b.Requests - before.Backends[i].Requests)
-		got = append(got, n)
-		if i == 0 {
-			least = n
-		}
-		least, most = min(least, n), max(most, n)
+		got = append(got, int(b.Requests-before.Backends[i].Requests))
 	}
-	return got, least, most
+	return got, slices.Min(got), slices.Max(got)
 }
 
 func wrap(what string, err error) error {

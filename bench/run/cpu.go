@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,9 +162,7 @@ func (c *cpuRun) visit(ctx context.Context, g *contender, i int, requests load.R
 		return fmt.Errorf("read usage of %s: %w", g.Name, err)
 	}
 	g.failed += res.Failed
-	if g.err == nil {
-		g.err = res.Err
-	}
+	g.err = cmp.Or(g.err, res.Err)
 	if res.OK > 0 {
 		g.cost[i] = append(g.cost[i], float64((after.CPU-before.CPU).Microseconds())/float64(res.OK))
 		g.latency[i] = res.Latency.Quantile(0.99)
@@ -185,7 +184,7 @@ func (c *cpuRun) print(r *rig, list []*contender) error {
 		for i := range shapes {
 			row = append(row, cell(median(g.cost[i]), floor[i]))
 		}
-		row = append(row, fmt.Sprintf("%.1f", g.latency[0].Seconds()*1e3), fmt.Sprintf("%.2f", g.Started.Seconds()),
+		row = append(row, millis(g.latency[0]), fmt.Sprintf("%.2f", g.Started.Seconds()),
 			megabytes(g.idle.RSS), megabytes(g.end.RSS), g.failed)
 		t.Add(row...)
 	}

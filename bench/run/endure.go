@@ -279,12 +279,8 @@ func (e *endurance) judgeHealth(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var panics, refused, dropped float64
-	for _, m := range all {
-		panics += m.Sum("kvca_panics_total")
-		refused += m.Sum("kvca_config_reload_total", "result", "error")
-		dropped += m.Sum("kvca_access_log_dropped_total")
-	}
+	panics, dropped := sumOf(all, "kvca_panics_total"), sumOf(all, "kvca_access_log_dropped_total")
+	refused := sumOf(all, "kvca_config_reload_total", "result", "error")
 	e.Printf("  %.0f lines of the access log dropped\n", dropped)
 	return errors.Join(
 		e.judge(len(crashes) == 0 && panics == 0, "%d panics, %d lines of logs tell of faults %.500q", int(panics), len(crashes), crashes),

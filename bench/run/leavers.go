@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -17,7 +16,7 @@ import (
 const cancelTime = 50 * time.Millisecond
 
 // runLeavers lets clients go away and looks for what they leave behind.
-func runLeavers(ctx context.Context, args []string) (err error) {
+func runLeavers(ctx context.Context, args []string) error {
 	s := newSettings("leavers", "")
 	l := load.Leave{Model: model, Connections: connections, Prefill: 150 * time.Millisecond, Timeout: requestTime}
 	s.flags.IntVar(&l.Clients, "clients", 1000, "clients that leave")
@@ -29,29 +28,21 @@ func runLeavers(ctx context.Context, args []string) (err error) {
 	cfg := load.DefaultFakeConfig()
 	cfg.Delay, cfg.ChunkDelay = l.Prefill, 10*time.Millisecond
 	l.StreamFor, l.Seed = cfg.ChunkDelay*time.Duration(cfg.Chunks), s.seed
-	r, err := newRig(ctx, s, cfg)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, r.close()) }()
-	g, err := r.start(ctx, "kvca")
-	if err != nil {
-		return err
-	}
-	defer g.Close()
-	start, err := goroutinesAtRest(ctx, g)
-	if err != nil {
-		return err
-	}
-	l.Addr = g.Addr
-	late := watchLateness(ctx)
-	leavers := l.Run(ctx)
-	r.Printf("%d clients, %d at the same time; this machine woke a sleeper up to %v late\n\n", l.Clients, l.Connections,
-		late.end().Round(100*time.Microsecond))
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	return errors.Join(judgeLeavers(ctx, r, g, leavers), judgeGoroutines(ctx, r, g, start, *settle))
+	return onGateway(ctx, s, cfg, func(r *rig, g *testbed.Gateway) error {
+		start, err := goroutinesAtRest(ctx, g)
+		if err != nil {
+			return err
+		}
+		l.Addr = g.Addr
+		late := watchLateness(ctx)
+		leavers := l.Run(ctx)
+		r.Printf("%d clients, %d at the same time; this machine woke a sleeper up to %v late\n\n", l.Clients, l.Connections,
+			late.end().Round(100*time.Microsecond))
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		return errors.Join(judgeLeavers(ctx, r, g, leavers), judgeGoroutines(ctx, r, g, start, *settle))
+	})
 }
 
 // goroutinesAtRest is the most goroutines in a few samples after the idle
@@ -82,16 +73,13 @@ func judgeLeavers(ctx context.Context, r *rig, g *testbed.Gateway, leavers []loa
 	}
 	seen := matchLeavers(leavers, stats.Served)
 	seen.print(r)
-	var active int64
-	for _, b := range stats.Backends {
-		active += b.Active
-	}
+	active, delay := stats.Active(), latencyOf(seen.delays)
 	return errors.Join(
 		r.judge(status.Load() == "", "load left at the gateway: %s", orNone(status.Load())),
 		r.judge(active == 0, "%d requests still run at the backends", active),
 		r.judge(seen.missed == 0, "%d requests that a client had left long before their end were answered to it", seen.missed),
-		r.judge(len(seen.delays) > 0 && seen.quantile(1) < cancelTime, "backends saw the client gone after %v at the median, %v at most, promised under %v",
-			seen.quantile(0.5).Round(10*time.Microsecond), seen.quantile(1).Round(10*time.Microsecond), cancelTime),
+		r.judge(len(seen.delays) > 0 && delay.Max < cancelTime, "backends saw the client gone after %v at the median, %v at most, promised under %v",
+			delay.P50.Round(10*time.Microsecond), delay.Max.Round(10*time.Microsecond), cancelTime),
 		r.judge(seen.failed == 0, "%d clients were cut off or refused before they left%s", seen.failed, because(seen.err)),
 	)
 }
@@ -114,9 +102,12 @@ func judgeGoroutines(ctx context.Context, r *rig, g *testbed.Gateway, start int,
 	}
 }
 
+// stageCounts counts the clients that left at one stage.
+type stageCounts struct{ left, arrived, cancelled, answered int }
+
 // departures is what became of leavers, as their backends saw it.
 type departures struct {
-	byStage map[load.Stage]*struct{ left, arrived, cancelled, answered int }
+	byStage map[load.Stage]*stageCounts
 	// delays are the times from a client's leaving to its backend's knowing.
 	delays []time.Duration
 	missed int
@@ -127,7 +118,7 @@ type departures struct {
 // matchLeavers puts both ends of each request together. A request that ended
 // within cancelTime of the leaving may have been answered meanwhile.
 func matchLeavers(leavers []load.Leaver, served []load.Served) *departures {
-	d := &departures{byStage: map[load.Stage]*struct{ left, arrived, cancelled, answered int }{}}
+	d := &departures{byStage: map[load.Stage]*stageCounts{}}
 	at := make(map[int]load.Served, len(served))
 	for _, s := range served {
 		at[s.Conversation] = s
@@ -135,7 +126,7 @@ func matchLeavers(leavers []load.Leaver, served []load.Served) *departures {
 	for i, v := range leavers {
 		count := d.byStage[v.Stage]
 		if count == nil {
-			count = &struct{ left, arrived, cancelled, answered int }{}
+			count = &stageCounts{}
 			d.byStage[v.Stage] = count
 		}
 		count.left++
@@ -164,13 +155,6 @@ func matchLeavers(leavers []load.Leaver, served []load.Served) *departures {
 	return d
 }
 
-func (d *departures) quantile(q float64) time.Duration {
-	if len(d.delays) == 0 {
-		return 0
-	}
-	return d.delays[int(q*float64(len(d.delays)-1))]
-}
-
 func (d *departures) print(r *rig) {
 	t := &report.Table{Header: []string{"left in", "clients", "reached a backend", "cancelled there", "answered first"}}
 	for _, stage := range []load.Stage{load.Upload, load.Prefill, load.Stream} {
@@ -178,5 +162,5 @@ func (d *departures) print(r *rig) {
 			t.Add(stage, c.left, c.arrived, c.cancelled, c.answered)
 		}
 	}
-	r.Printf("%s\n", fmt.Sprint(t))
+	r.Printf("%s\n", t)
 }

@@ -160,10 +160,7 @@ func (l *limitRig) concurrency(ctx context.Context) error {
 			if err != nil || time.Since(began) < limitWarm {
 				continue
 			}
-			var n int64
-			for _, b := range s.Backends {
-				n += b.Active
-			}
+			n := s.Active()
 			most, sum, looks = max(most, n), sum+n, looks+1
 		}
 	})

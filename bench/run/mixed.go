@@ -15,7 +15,7 @@ import (
 // runMixed has nodes of an earlier version and of this one serve the same backends, as a
 // rolling update does. Loads are shared; locations only where prompts are named alike, so
 // that neither version fills the other's block map with what it can't use.
-func runMixed(ctx context.Context, args []string) error {
+func runMixed(ctx context.Context, args []string) (err error) {
 	s := newSettings("mixed", "")
 	earlier := s.flags.String("earlier", "bin/kvca-earlier", "path of the earlier version's program")
 	conversations := s.flags.Int("conversations", 200, "conversations of each round")

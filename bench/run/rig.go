@@ -77,6 +77,21 @@ func newRig(ctx context.Context, s *settings, cfg load.FakeConfig) (*rig, error)
 	return r, nil
 }
 
+// onGateway starts backends and one kvca, runs do, and stops them.
+func onGateway(ctx context.Context, s *settings, cfg load.FakeConfig, do func(*rig, *testbed.Gateway) error) (err error) {
+	r, err := newRig(ctx, s, cfg)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, r.close()) }()
+	g, err := r.start(ctx, "kvca")
+	if err != nil {
+		return err
+	}
+	defer g.Close()
+	return do(r, g)
+}
+
 // newQuietRig starts the backends alone, for a caller with a report of its own.
 func newQuietRig(ctx context.Context, s *settings, cfg load.FakeConfig) (*rig, error) {
 	self, err := os.Executable()
@@ -142,11 +157,7 @@ func (r *rig) close() error {
 
 // judge prints whether a promise was kept, and returns an error if not.
 func (r *rig) judge(kept bool, format string, args ...any) error {
-	verdict := "kept"
-	if !kept {
-		verdict = "BROKEN"
-	}
-	r.Printf("* %s: %s\n", verdict, fmt.Sprintf(format, args...))
+	r.Printf("* %s: %s\n", judged(kept), fmt.Sprintf(format, args...))
 	if !kept {
 		return errBroken
 	}

@@ -89,10 +89,8 @@ func routingRows(ctx context.Context, t *report.Table, cfg routingConfig, most t
 		m := medianTiming(timings)
 		verdict := ""
 		if most > 0 {
-			verdict = fmt.Sprintf("under %d: kept", most.Microseconds())
-			if m.Route.P99 >= most {
-				kept, verdict = false, fmt.Sprintf("under %d: BROKEN", most.Microseconds())
-			}
+			verdict = fmt.Sprintf("under %d: %s", most.Microseconds(), judged(m.Route.P99 < most))
+			kept = kept && m.Route.P99 < most
 		}
 		t.Add(cfg.Backends, cfg.Chain, cfg.Goroutines, shape, micros(m.Route.P50), micros(m.Route.P99), micros(m.Route.Max), micros(m.CPU.P99),
 			micros(m.Rest.P50), micros(m.Rest.P99), verdict)

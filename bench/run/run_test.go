@@ -67,7 +67,7 @@ func TestLeaversAreMatchedWithWhatBackendsSaw(t *testing.T) {
 		{Conversation: 3, Ended: left.Add(time.Second)},
 		{Conversation: 4, Ended: left},
 	})
-	if len(d.delays) != 1 || d.quantile(1) != 4*time.Millisecond {
+	if len(d.delays) != 1 || d.delays[0] != 4*time.Millisecond {
 		t.Errorf("delays %v", d.delays)
 	}
 	if d.missed != 1 || d.failed != 1 || d.byStage[load.Stream].answered != 2 || d.byStage[load.Upload].arrived != 0 {

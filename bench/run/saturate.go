@@ -22,7 +22,7 @@ const (
 )
 
 // runSaturate finds how much one node can take, and what it adds at half of that.
-func runSaturate(ctx context.Context, args []string) (err error) {
+func runSaturate(ctx context.Context, args []string) error {
 	s := newSettings("saturate", "")
 	lasts := s.flags.Duration("time", 10*time.Second, "how long each is measured")
 	size := s.flags.Int("bytes", 2<<10, "length of the prompt, which is the same each time")
@@ -33,26 +33,19 @@ func runSaturate(ctx context.Context, args []string) (err error) {
 	if err != nil {
 		return err
 	}
-	r, err := newClusterRig(ctx, s, load.DefaultFakeConfig())
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, r.close()) }()
-	g, err := r.start(ctx, "kvca")
-	if err != nil {
-		return err
-	}
-	defer g.Close()
-	name, h, err := r.newHammer(load.Chat(model, *size, false, s.seed))
-	if err != nil {
-		return err
-	}
-	r.Printf("one node, 4 backends that answer at once, %d connections, %d bytes, by %s; load average %.2f at the start\n\n", 2*connections, *size, name, busy)
-	full, broken := r.saturation(ctx, g, h, *lasts)
-	if full == nil {
-		return broken
-	}
-	return errors.Join(broken, r.half(ctx, g, float64(full.OK)/full.Elapsed.Seconds()/2, *lasts, busy < quietLoad))
+	return onGateway(ctx, s, load.DefaultFakeConfig(), func(r *rig, g *testbed.Gateway) error {
+		r.Printf("kvca %s\n\n", testbed.GatewayVersion(ctx, "kvca", &r.env))
+		name, h, err := r.newHammer(load.Chat(model, *size, false, s.seed))
+		if err != nil {
+			return err
+		}
+		r.Printf("one node, 4 backends that answer at once, %d connections, %d bytes, by %s; load average %.2f at the start\n\n", 2*connections, *size, name, busy)
+		full, broken := r.saturation(ctx, g, h, *lasts)
+		if full == nil {
+			return broken
+		}
+		return errors.Join(broken, r.half(ctx, g, float64(full.OK)/full.Elapsed.Seconds()/2, *lasts, busy < quietLoad))
+	})
 }
 
 // saturation sends as much as the node can take.

@@ -15,12 +15,12 @@ const soakBase = 64 << 20
 
 // samples is what was seen of kvca while it was under load.
 type samples struct {
-	rss, mapBytes, maxBytes int64
-	count                   int
+	rss, mapBytes int64
+	count         int
 }
 
 // runSoak sends millions of distinct prompts and watches memory all the while.
-func runSoak(ctx context.Context, args []string) (err error) {
+func runSoak(ctx context.Context, args []string) error {
 	s := newSettings("soak", "")
 	count := s.flags.Int64("count", 2_000_000, "distinct prompts")
 	size := s.flags.Int("bytes", 3<<10, "length of each")
@@ -28,23 +28,15 @@ func runSoak(ctx context.Context, args []string) (err error) {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	r, err := newRig(ctx, s, load.DefaultFakeConfig())
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, r.close()) }()
-	g, err := r.start(ctx, "kvca")
-	if err != nil {
-		return err
-	}
-	defer g.Close()
-	res, seen, err := underLoad(ctx, r, g, load.Closed{
-		Addr: g.Addr, Connections: connections, Requests: load.Distinct(model, *size, *count, s.seed), Duration: *limit, Timeout: requestTime,
+	return onGateway(ctx, s, load.DefaultFakeConfig(), func(r *rig, g *testbed.Gateway) error {
+		res, seen, err := underLoad(ctx, r, g, load.Closed{
+			Addr: g.Addr, Connections: connections, Requests: load.Distinct(model, *size, *count, s.seed), Duration: *limit, Timeout: requestTime,
+		})
+		if err != nil {
+			return err
+		}
+		return judgeSoak(ctx, r, g, *count, res, seen)
 	})
-	if err != nil {
-		return err
-	}
-	return judgeSoak(ctx, r, g, *count, res, seen)
 }
 
 // underLoad runs the loop and samples kvca every second until it ends.
@@ -81,7 +73,7 @@ func (s *samples) take(ctx context.Context, r *rig, g *testbed.Gateway) error {
 		return err
 	}
 	m := status.BlockMap
-	s.rss, s.mapBytes, s.maxBytes = max(s.rss, usage.RSS), max(s.mapBytes, m.Bytes), m.MaxBytes
+	s.rss, s.mapBytes = max(s.rss, usage.RSS), max(s.mapBytes, m.Bytes)
 	if s.count%30 == 0 {
 		r.Printf("%5d s: %d requests, RSS %s MB, block map %d blocks in %s of %s MB, %d evicted\n",
 			s.count, status.Reservations.Granted, megabytes(usage.RSS), m.Blocks, megabytes(m.Bytes), megabytes(m.MaxBytes), m.Evicted)

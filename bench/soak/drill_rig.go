@@ -1,6 +1,7 @@
 package soak
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,9 +94,7 @@ type Seen struct {
 func (s *Seen) add(r *load.Result) {
 	s.Requests += r.OK + r.Failed
 	s.Failed += r.Failed
-	if s.Err == nil {
-		s.Err = r.Err
-	}
+	s.Err = cmp.Or(s.Err, r.Err)
 	s.Median = max(s.Median, r.Latency.Quantile(0.5))
 	s.Slowest = max(s.Slowest, r.Latency.Max())
 }

@@ -72,13 +72,7 @@ func stopNode(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 func part(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	alone, lasts := w.anyNode(r, e), between(r, 2*time.Second, 6*time.Second)
 	e.Detail = "alone for " + lasts.Round(time.Millisecond).String()
-	var others []string
-	for _, n := range w.Cluster.Nodes {
-		if n != alone {
-			others = append(others, n.Place.Name)
-		}
-	}
-	w.Net.Partition([]string{alone.Place.Name}, others)
+	w.Net.Partition([]string{alone.Place.Name}, names(w.Cluster.Others(alone)))
 	defer w.Net.Heal()
 	return load.Sleep(ctx, lasts)
 }

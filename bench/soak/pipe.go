@@ -1,6 +1,7 @@
 package soak
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"sync"
@@ -43,11 +44,7 @@ func (p *Pipe) read() {
 		if err != nil {
 			return
 		}
-		for _, c := range buf[:n] {
-			if c == '\n' {
-				p.lines.Add(1)
-			}
-		}
+		p.lines.Add(int64(bytes.Count(buf[:n], []byte("\n"))))
 	}
 }
 

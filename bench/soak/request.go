@@ -92,7 +92,6 @@ func (w *worker) prompt(n int, stream bool) []byte {
 
 // reply is an answer that was read to its end, or as far as it went.
 type reply struct {
-	f    *Failure
 	body []byte
 	err  error
 }
@@ -103,7 +102,7 @@ func (w *worker) post(ctx context.Context, f *Failure, addr, path string, body [
 	for tries := 0; ; tries++ {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addr+path, bytes.NewReader(body))
 		if err != nil {
-			return reply{f: f, err: fmt.Errorf("make request: %w", err)}
+			return reply{err: fmt.Errorf("make request: %w", err)}
 		}
 		req.Header.Set("Content-Type", "application/json")
 		r, stale := w.exchange(f, req)
@@ -124,7 +123,7 @@ func (w *worker) exchange(f *Failure, req *http.Request) (r reply, stale bool) {
 	}))
 	resp, err := w.transport.RoundTrip(req)
 	if err != nil {
-		return reply{f: f, err: err}, reused.Load() && !answered.Load()
+		return reply{err: err}, reused.Load() && !answered.Load()
 	}
 	defer resp.Body.Close()
 	f.Status, f.Backend, f.Garbage = resp.StatusCode, resp.Header.Get("X-KVCA-Backend"), resp.Header.Get(load.GarbageHeader)
@@ -133,7 +132,7 @@ func (w *worker) exchange(f *Failure, req *http.Request) (r reply, stale bool) {
 	if err == nil && resp.StatusCode != http.StatusOK {
 		err = fmt.Errorf("status %d: %.200s", resp.StatusCode, text)
 	}
-	return reply{f: f, body: text, err: err}, false
+	return reply{body: text, err: err}, false
 }
 
 // whole returns the body, or an error if it is not one JSON object.

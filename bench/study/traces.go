@@ -40,7 +40,7 @@ func filesIn(dir string, name func(*workload) string) (Files, error) {
 		path := filepath.Join(dir, name(&w))
 		digest, err := digestOf(path)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("look for a trace: %w", err)
 		}
 		files[key] = file{path, digest}
 	}
@@ -50,12 +50,12 @@ func filesIn(dir string, name func(*workload) string) (Files, error) {
 func digestOf(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return "", fmt.Errorf("look for a trace: %w", err)
+		return "", err
 	}
 	defer f.Close()
 	sum := sha256.New()
 	if _, err := io.Copy(sum, f); err != nil {
-		return "", fmt.Errorf("read trace %s: %w", path, err)
+		return "", err
 	}
 	return hex.EncodeToString(sum.Sum(nil)[:8]), nil
 }

@@ -82,9 +82,8 @@ func (r *Gateway) DrainBackend(ctx context.Context, id string, on bool) error {
 
 // Explained has the fields of an /explain answer that are used.
 type Explained struct {
-	Backend       string `json:"backend"`
-	ChainBlocks   int    `json:"chain_blocks"`
-	MatchedBlocks int    `json:"matched_blocks"`
+	ChainBlocks   int `json:"chain_blocks"`
+	MatchedBlocks int `json:"matched_blocks"`
 	Candidates    []struct {
 		Backend       string `json:"backend"`
 		Eligible      bool   `json:"eligible"`

@@ -28,8 +28,6 @@ type ChildSpec struct {
 	// Name names it in errors and names its log.
 	Name string
 	Args []string
-	// Env is added to the environment.
-	Env []string
 	// Dir takes its log.
 	Dir string
 }
@@ -44,7 +42,6 @@ func StartChild(ctx context.Context, spec ChildSpec) (*Child, error) {
 	defer log.Close()
 	ctx, c.stop = context.WithCancel(ctx)
 	cmd := exec.CommandContext(ctx, spec.Args[0], spec.Args[1:]...)
-	cmd.Env = append(os.Environ(), spec.Env...)
 	cmd.Stdout, cmd.Stderr = log, log
 	// Pdeathsig ends the child if this program is killed. The runtime keeps the threads that start
 	// children alive.

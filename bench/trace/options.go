@@ -1,6 +1,7 @@
 package trace
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -59,17 +60,11 @@ func (o Options) Validate() error {
 }
 
 func (o Options) withDefaults() Options {
-	if o.Speed == 0 {
-		o.Speed = 1
-	}
+	o.Speed = cmp.Or(o.Speed, 1)
 	if o.MaxThink == 0 || o.MaxThink > maxTime {
 		o.MaxThink = maxTime
 	}
-	if o.Lanes == 0 {
-		o.Lanes = defaultLanes
-	}
-	if o.MaxTokens == 0 {
-		o.MaxTokens = defaultMaxTokens
-	}
+	o.Lanes = cmp.Or(o.Lanes, defaultLanes)
+	o.MaxTokens = cmp.Or(o.MaxTokens, defaultMaxTokens)
 	return o
 }
