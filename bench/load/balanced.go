@@ -48,7 +48,7 @@ func (l Balanced) connection(ctx context.Context, wait func(context.Context), nu
 	conns := make(map[string]*conn)
 	defer func() {
 		for _, c := range conns {
-			res.Again += c.again
+			res.Retried += c.retried
 			c.close()
 		}
 	}()
@@ -69,7 +69,7 @@ func (l Balanced) connection(ctx context.Context, wait func(context.Context), nu
 		}
 		began := time.Now()
 		reply, err := conns[addr].do(request)
-		if err = whole(reply, check(reply, err)); err != nil {
+		if err = checkStreamEnd(reply, check(reply, err)); err != nil {
 			res.fail(fmt.Errorf("%s at %s: %w", time.Now().Format("15:04:05.000"), addr, err))
 			continue
 		}
@@ -78,8 +78,8 @@ func (l Balanced) connection(ctx context.Context, wait func(context.Context), nu
 	}
 }
 
-// whole returns errCut for a stream without [DONE], and otherwise err.
-func whole(reply Reply, err error) error {
+// checkStreamEnd returns errCut for a stream without [DONE], and otherwise err.
+func checkStreamEnd(reply Reply, err error) error {
 	if err == nil && bytes.HasPrefix(reply.Body, []byte("data:")) && !bytes.Contains(reply.Body, []byte("data: [DONE]")) {
 		return errCut
 	}

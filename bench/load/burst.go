@@ -34,7 +34,7 @@ func (b Burst) Run(ctx context.Context) *Result {
 			if err == nil {
 				err = ctx.Err()
 			}
-			results[i].take(c, request, err)
+			results[i].send(c, request, err)
 		})
 	}
 	connected.Wait()
@@ -44,8 +44,8 @@ func (b Burst) Run(ctx context.Context) *Result {
 	return sumResults(results, began)
 }
 
-// take sends a request, unless err is already set, and records the outcome.
-func (r *Result) take(c *conn, request []byte, err error) {
+// send sends a request, unless err is already set, and records the outcome.
+func (r *Result) send(c *conn, request []byte, err error) {
 	began := time.Now()
 	if err == nil {
 		var reply Reply

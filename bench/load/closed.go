@@ -30,9 +30,9 @@ type Result struct {
 	Elapsed    time.Duration
 	// Latency is that of the requests that went well.
 	Latency Histogram
-	// Again counts the requests that were sent again, since their connection had been
+	// Retried counts the requests that were sent again, since their connection had been
 	// closed while it was idle.
-	Again int64
+	Retried int64
 	// Err is the first failure.
 	Err error
 }
@@ -72,7 +72,7 @@ func (l Closed) connection(ctx context.Context, wait func(context.Context), res 
 	src := l.Requests()
 	c := newConn(l.Addr, l.Timeout)
 	defer func() {
-		res.Again += c.again
+		res.Retried += c.retried
 		c.close()
 	}()
 	for ctx.Err() == nil {
@@ -82,7 +82,7 @@ func (l Closed) connection(ctx context.Context, wait func(context.Context), res 
 			return
 		}
 		failed := res.Failed
-		res.take(c, request, nil)
+		res.send(c, request, nil)
 		if res.Failed > failed {
 			time.Sleep(pauseAfterFailure)
 		}
@@ -111,7 +111,7 @@ func (r *Result) Merge(o *Result) {
 func (r *Result) add(o *Result) {
 	r.OK += o.OK
 	r.Failed += o.Failed
-	r.Again += o.Again
+	r.Retried += o.Retried
 	r.Latency.Merge(&o.Latency)
 	r.Err = cmp.Or(r.Err, o.Err)
 }

@@ -25,8 +25,8 @@ type conn struct {
 	c       net.Conn
 	br      *bufio.Reader
 	body    bytes.Buffer
-	// again counts requests that were sent a second time.
-	again int64
+	// retried counts requests that were sent a second time.
+	retried int64
 }
 
 // errUnanswered means that not a byte of an answer came.
@@ -42,7 +42,7 @@ func (c *conn) do(request []byte) (Reply, error) {
 	reused := c.c != nil
 	reply, err := c.try(request)
 	if reused && errors.Is(err, errUnanswered) && !isTimeout(err) {
-		c.again++
+		c.retried++
 		reply, err = c.try(request)
 	}
 	return reply, err

@@ -22,15 +22,15 @@ type conversation struct {
 	script   *Script
 	id, turn int
 	rand     *rand.Rand
-	// way picks each turn's gateway. It is separate so that the texts don't depend on it.
-	way      *rand.Rand
-	messages []string
+	// gatewayRand picks each turn's gateway. It is separate so that the texts don't depend on it.
+	gatewayRand *rand.Rand
+	messages    []string
 }
 
 func newConversation(s *Script, id int) *conversation {
 	c := &conversation{
 		script: s, id: id,
-		rand: rand.New(rand.NewPCG(s.Seed, uint64(id))), way: rand.New(rand.NewPCG(^s.Seed, uint64(id))),
+		rand: rand.New(rand.NewPCG(s.Seed, uint64(id))), gatewayRand: rand.New(rand.NewPCG(^s.Seed, uint64(id))),
 	}
 	if s.SystemBytes > 0 {
 		voice := c.rand
@@ -50,8 +50,8 @@ func (c *conversation) ask() []byte {
 	return body(c.script.Model, false, c.messages)
 }
 
-// hear appends the answer to the last question.
-func (c *conversation) hear(answer string) {
+// addAnswer appends the answer to the last question.
+func (c *conversation) addAnswer(answer string) {
 	c.messages = append(c.messages, message("assistant", answer))
 }
 

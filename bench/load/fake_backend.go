@@ -18,7 +18,7 @@ type fakeBackend struct {
 	index   int
 	answers *answers
 	cache   *cache
-	book    *book
+	log     *requestLog
 	garbage atomic.Int32 // a Garbage
 	counters
 }
@@ -47,7 +47,7 @@ func (b *fakeBackend) chat(w http.ResponseWriter, r *http.Request) {
 		b.cancelled.Add(1)
 	}
 	if marked {
-		b.book.add(Served{Conversation: m.conversation, Turn: m.turn, Backend: b.index, Cancelled: !done, Ended: time.Now()})
+		b.log.add(Served{Conversation: m.conversation, Turn: m.turn, Backend: b.index, Cancelled: !done, Ended: time.Now()})
 	}
 }
 

@@ -68,7 +68,7 @@ func (c FakeConfig) Validate() error {
 type FakeFleet struct {
 	urls     []string
 	backends []*fakeBackend
-	book     book
+	log      requestLog
 	servers  []*http.Server
 	running  sync.WaitGroup
 }
@@ -96,7 +96,7 @@ func (f *FakeFleet) add(cfg FakeConfig, index int) error {
 	if err != nil {
 		return fmt.Errorf("listen for fake backend %d: %w", index, err)
 	}
-	b := &fakeBackend{cfg: cfg, index: index, answers: newAnswers(strconv.Itoa(index), cfg.Model), cache: newCache(), book: &f.book}
+	b := &fakeBackend{cfg: cfg, index: index, answers: newAnswers(strconv.Itoa(index), cfg.Model), cache: newCache(), log: &f.log}
 	s := &http.Server{
 		Handler:           f.routes(b),
 		ReadHeaderTimeout: 10 * time.Second,
@@ -111,8 +111,8 @@ func (f *FakeFleet) add(cfg FakeConfig, index int) error {
 
 func (f *FakeFleet) routes(b *fakeBackend) http.Handler {
 	m := http.NewServeMux()
-	m.HandleFunc("POST /v1/chat/completions", b.mayLie(b.chat))
-	m.HandleFunc("POST /v1/embeddings", b.mayLie(b.embed))
+	m.HandleFunc("POST /v1/chat/completions", b.withGarbage(b.chat))
+	m.HandleFunc("POST /v1/embeddings", b.withGarbage(b.embed))
 	m.HandleFunc("POST /v1/chat/completions/render", b.render("token_ids"))
 	m.HandleFunc("POST /tokenize", b.render("tokens"))
 	m.HandleFunc("GET /v1/models", b.models)
@@ -132,7 +132,7 @@ func (f *FakeFleet) URLs() []string { return f.urls }
 
 // Stats is what the fleet was asked so far.
 func (f *FakeFleet) Stats() FakeStats {
-	s := FakeStats{Served: f.book.list()}
+	s := FakeStats{Served: f.log.list()}
 	for _, b := range f.backends {
 		s.Backends = append(s.Backends, b.stats())
 	}

@@ -48,8 +48,8 @@ func (b *fakeBackend) setGarbage(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, fmt.Sprintf("kind %q is unknown, want one of sound, noise, cut, failing, nonsense", kind), http.StatusBadRequest)
 }
 
-// mayLie wraps a handler, and serves garbage instead while that is switched on.
-func (b *fakeBackend) mayLie(honest http.HandlerFunc) http.HandlerFunc {
+// withGarbage wraps a handler, and serves garbage instead while that is switched on.
+func (b *fakeBackend) withGarbage(honest http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		g := Garbage(b.garbage.Load())
 		if g == Sound {

@@ -57,13 +57,13 @@ func (c *counters) stats() BackendStats {
 	}
 }
 
-// book is the list of marked requests of all backends of a fleet.
-type book struct {
+// requestLog is the list of marked requests of all backends of a fleet.
+type requestLog struct {
 	mu     sync.Mutex
 	served []Served
 }
 
-func (b *book) add(s Served) {
+func (b *requestLog) add(s Served) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.served) < maxServed {
@@ -71,7 +71,7 @@ func (b *book) add(s Served) {
 	}
 }
 
-func (b *book) list() []Served {
+func (b *requestLog) list() []Served {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return append([]Served{}, b.served...)

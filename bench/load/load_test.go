@@ -107,7 +107,7 @@ func TestConversationRepeatsWhatWasSaid(t *testing.T) {
 	s := &Script{Model: "m", Conversations: 2, Turns: 3, SystemBytes: 100, Shared: true, UserBytes: 50, Seed: 3}
 	a, b := newConversation(s, 0), newConversation(s, 1)
 	first := a.ask()
-	a.hear("answer \"one\"")
+	a.addAnswer("answer \"one\"")
 	second := a.ask()
 	shared := bytes.TrimSuffix(first, []byte("]}"))
 	if !bytes.HasPrefix(second, shared) || !json.Valid(second) || !bytes.Contains(second, []byte(`answer \"one\"`)) {
@@ -305,8 +305,8 @@ func TestOnlyWhatHadNoAnswerIsSentAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := check(one.do(Request([]byte("{}"))))
-		if (err != nil) != c.failed || one.again != c.again {
-			t.Errorf("second answer %q: error %v, sent again %d times, want failed %v and %d times", c.second, err, one.again, c.failed, c.again)
+		if (err != nil) != c.failed || one.retried != c.again {
+			t.Errorf("second answer %q: error %v, sent again %d times, want failed %v and %d times", c.second, err, one.retried, c.failed, c.again)
 		}
 		one.close()
 	}

@@ -94,12 +94,12 @@ func (s Steady) connection(ctx context.Context, wait func(context.Context), star
 		began := time.Now()
 		reply, err := conns[rng.IntN(len(conns))].do(src.next())
 		if began.After(start) {
-			a.take(reply, err, began, start)
+			a.record(reply, err, began, start)
 		}
 	}
 }
 
-func (a *Admitted) take(reply Reply, err error, began, start time.Time) {
+func (a *Admitted) record(reply Reply, err error, began, start time.Time) {
 	if err == nil && reply.Status == http.StatusTooManyRequests {
 		a.Refused++
 		return

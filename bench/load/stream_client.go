@@ -102,7 +102,7 @@ func (r *streamReader) read(body io.Reader) error {
 		if done = string(data) == "[DONE]"; done {
 			continue
 		}
-		if err := r.take(data); err != nil {
+		if err := r.readEvent(data); err != nil {
 			return err
 		}
 	}
@@ -119,8 +119,8 @@ func (r *streamReader) read(body io.Reader) error {
 	return nil
 }
 
-// take reads one event.
-func (r *streamReader) take(data []byte) error {
+// readEvent reads one event.
+func (r *streamReader) readEvent(data []byte) error {
 	r.answer.FirstEvent = cmp.Or(r.answer.FirstEvent, time.Since(r.began))
 	var c streamChunk
 	if err := json.Unmarshal(data, &c); err != nil {

@@ -50,7 +50,7 @@ func (t Talk) connection(ctx context.Context, waiting chan *conversation, open *
 		began := time.Now()
 		err := ctx.Err()
 		if err == nil {
-			err = c.converse(conns[c.way.IntN(len(conns))])
+			err = c.converse(conns[c.gatewayRand.IntN(len(conns))])
 		}
 		if err != nil {
 			res.fail(err)
@@ -83,6 +83,6 @@ func (c *conversation) converse(conn *conn) error {
 	if err := json.Unmarshal(reply.Body, &answer); err != nil || len(answer.Choices) == 0 {
 		return fmt.Errorf("read answer %.200s: %w", reply.Body, err)
 	}
-	c.hear(answer.Choices[0].Message.Content)
+	c.addAnswer(answer.Choices[0].Message.Content)
 	return nil
 }

@@ -16,7 +16,7 @@ type affinity struct {
 	full      int     // tokens above which all are alike
 }
 
-func (a affinity) choose(q *question) int {
+func (a affinity) choose(q *selection) int {
 	stay := a.stays(q)
 	return q.cheapest(func(b int) float64 {
 		if stay && !a.sticky(q, b) {
@@ -27,7 +27,7 @@ func (a affinity) choose(q *question) int {
 }
 
 // stays is whether only pods that have the prompt are looked at.
-func (a affinity) stays(q *question) bool {
+func (a affinity) stays(q *selection) bool {
 	const nobody = math.MaxInt
 	sticky, other := nobody, nobody
 	for _, b := range q.live {
@@ -40,6 +40,6 @@ func (a affinity) stays(q *question) bool {
 	return sticky != nobody && (other == nobody || sticky-other <= a.penalty)
 }
 
-func (a affinity) sticky(q *question, b int) bool {
+func (a affinity) sticky(q *selection, b int) bool {
 	return len(q.request.Names) > 0 && float64(q.match[b]) >= a.threshold*float64(len(q.request.Names))
 }

@@ -33,7 +33,7 @@ func aibrixTable(c *Config) retention {
 	}
 }
 
-func (d deviation) choose(q *question) int {
+func (d deviation) choose(q *selection) int {
 	if least, most := q.spread(); most-least > d.uneven {
 		return q.leastRequests()
 	}
@@ -51,10 +51,10 @@ func (d deviation) choose(q *question) int {
 }
 
 // percent is the match in whole per cents of the prompt's units.
-func (q *question) percent(b int) int { return q.match[b] * 100 / len(q.request.Names) }
+func (q *selection) percent(b int) int { return q.match[b] * 100 / len(q.request.Names) }
 
 // requestBound is the mean number of requests and so many standard deviations.
-func (q *question) requestBound(sigmas float64) float64 {
+func (q *selection) requestBound(sigmas float64) float64 {
 	n, sum, squares := float64(len(q.live)), 0.0, 0.0
 	for _, b := range q.live {
 		sum += float64(q.loads[b].requests)

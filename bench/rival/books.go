@@ -24,12 +24,12 @@ func (l load) negative() load {
 // books are the loads as the gateways know them: each its own at once, and those
 // of the others after the delay where they are shared, else never.
 type books struct {
-	shared bool
-	delay  time.Duration
-	seen   []load   // loads that all gateways know
-	own    [][]load // by gateway: its loads that the others don't know yet
-	told   []change // ascending by time; those from index due on are undelivered
-	due    int
+	shared  bool
+	delay   time.Duration
+	seen    []load   // loads that all gateways know
+	own     [][]load // by gateway: its loads that the others don't know yet
+	pending []change // ascending by time; those from index due on are undelivered
+	due     int
 }
 
 type change struct {
@@ -49,19 +49,19 @@ func newBooks(gateways, backends int, shared bool, delay time.Duration) *books {
 func (b *books) book(gateway, backend int, d load, now time.Duration) {
 	b.own[gateway][backend].add(d)
 	if b.shared {
-		b.told = append(b.told, change{now + b.delay, gateway, backend, d})
+		b.pending = append(b.pending, change{now + b.delay, gateway, backend, d})
 	}
 }
 
 // deliver makes the changes that are due visible to all gateways.
 func (b *books) deliver(now time.Duration) {
-	for ; b.due < len(b.told) && b.told[b.due].due <= now; b.due++ {
-		c := b.told[b.due]
+	for ; b.due < len(b.pending) && b.pending[b.due].due <= now; b.due++ {
+		c := b.pending[b.due]
 		b.own[c.gateway][c.backend].add(c.load.negative())
 		b.seen[c.backend].add(c.load)
 	}
-	if b.due > len(b.told)/2 {
-		b.told, b.due = b.told[:copy(b.told, b.told[b.due:])], 0
+	if b.due > len(b.pending)/2 {
+		b.pending, b.due = b.pending[:copy(b.pending, b.pending[b.due:])], 0
 	}
 }
 

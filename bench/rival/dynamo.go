@@ -26,7 +26,7 @@ func dynamoTree(*Config) retention {
 	return retention{ttl: dynamoTTL, tailFirst: true, forgets: true}
 }
 
-func (d blockCost) choose(q *question) int {
+func (d blockCost) choose(q *selection) int {
 	prompt := q.request.PromptTokens
 	blocks := (prompt + q.unit - 1) / q.unit
 	return q.cheapest(func(b int) float64 {
@@ -42,7 +42,7 @@ func (d blockCost) choose(q *question) int {
 // Source: ai-dynamo/dynamo, pull request 14498.
 type twoTier thresholds
 
-func (t twoTier) choose(q *question) int {
+func (t twoTier) choose(q *selection) int {
 	longest := 0
 	for _, b := range q.live {
 		longest = max(longest, q.match[b])
@@ -65,7 +65,7 @@ func (t twoTier) choose(q *question) int {
 // Source: ai-dynamo/dynamo, pull request 14521.
 type stickySessions map[uint64]int
 
-func (s stickySessions) choose(q *question) int {
+func (s stickySessions) choose(q *selection) int {
 	b, bound := s[q.request.Session]
 	if !bound || q.down[b] {
 		b = blockCost{1, 1}.choose(q)

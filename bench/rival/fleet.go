@@ -90,14 +90,14 @@ func (c *Config) check() error {
 // Fleet is the gateways of one router, in virtual time. Its methods and those of
 // its tickets belong to one goroutine, and time must not go back.
 type Fleet struct {
-	cfg      Config
-	design   design
-	rule     rule
-	gateways []gateway
-	books    *books
-	question question
-	scraped  time.Duration // when figures were read last
-	ticked   bool
+	cfg       Config
+	design    design
+	rule      rule
+	gateways  []gateway
+	books     *books
+	selection selection
+	scraped   time.Duration // when figures were read last
+	ticked    bool
 }
 
 // gateway is what one gateway knows by itself, or all of them where shared.
@@ -125,18 +125,18 @@ func New(name string, cfg Config) (*Fleet, error) {
 	f := &Fleet{
 		cfg: cfg, design: d, rule: d.rule(&cfg),
 		books: newBooks(cfg.Gateways, n, cfg.Sharing == MapAndLoads, cfg.Delay),
-		question: question{
+		selection: selection{
 			unit: cfg.UnitTokens, down: make([]bool, n), match: make([]int, n), busy: make([]int, n),
 			loads: make([]load, n), figures: make([]figure, n), rand: cfg.Rand,
 		},
 	}
-	f.found(n)
+	f.initGateways(n)
 	f.listLive()
 	return f, nil
 }
 
-// found creates each gateway's state, sharing the parts that Config.Sharing names.
-func (f *Fleet) found(backends int) {
+// initGateways creates each gateway's state, sharing the parts that Config.Sharing names.
+func (f *Fleet) initGateways(backends int) {
 	f.gateways = make([]gateway, f.cfg.Gateways)
 	for i := range f.gateways {
 		g := &f.gateways[i]
@@ -157,10 +157,10 @@ func (f *Fleet) found(backends int) {
 }
 
 func (f *Fleet) listLive() {
-	f.question.live = f.question.live[:0]
-	for b, down := range f.question.down {
+	f.selection.live = f.selection.live[:0]
+	for b, down := range f.selection.down {
 		if !down {
-			f.question.live = append(f.question.live, b)
+			f.selection.live = append(f.selection.live, b)
 		}
 	}
 }
@@ -172,24 +172,24 @@ func (f *Fleet) Tick(now time.Duration) {
 		return
 	}
 	f.ticked, f.scraped = true, now
-	for b := range f.question.figures {
+	for b := range f.selection.figures {
 		f.scrape(b)
 	}
 }
 
 func (f *Fleet) scrape(backend int) {
-	if f.question.down[backend] {
+	if f.selection.down[backend] {
 		return
 	}
 	e := f.cfg.Engines[backend]
-	f.question.figures[backend] = figure{e.Queued(), e.KVUsage()}
+	f.selection.figures[backend] = figure{e.Queued(), e.KVUsage()}
 }
 
 // Route chooses a backend for a request that has come to a gateway, and books it
 // there. The ticket's backend is -1 where all are down.
 func (f *Fleet) Route(gateway int, r *Request, now time.Duration) *Ticket {
 	t := &Ticket{Backend: none, fleet: f, gateway: gateway}
-	if len(f.question.live) == 0 {
+	if len(f.selection.live) == 0 {
 		t.over = true
 		return t
 	}
@@ -197,9 +197,9 @@ func (f *Fleet) Route(gateway int, r *Request, now time.Duration) *Ticket {
 		r = r.beginning(f.design.reads / charsPerToken / f.cfg.UnitTokens)
 	}
 	g := &f.gateways[gateway]
-	f.ask(g, gateway, r, now)
-	t.Backend = f.rule.choose(&f.question)
-	f.note(g, t.Backend)
+	f.fillSelection(g, gateway, r, now)
+	t.Backend = f.rule.choose(&f.selection)
+	f.noteColdRequest(g, t.Backend)
 	if g.belief != nil {
 		g.belief.learn(r.Names, t.Backend, now)
 	}
@@ -207,9 +207,9 @@ func (f *Fleet) Route(gateway int, r *Request, now time.Duration) *Ticket {
 	return t
 }
 
-// ask fills in the selection from the gateway's current state.
-func (f *Fleet) ask(g *gateway, number int, r *Request, now time.Duration) {
-	q := &f.question
+// fillSelection fills in the selection from the gateway's current state.
+func (f *Fleet) fillSelection(g *gateway, number int, r *Request, now time.Duration) {
+	q := &f.selection
 	q.request, q.cold = r, g.cold
 	f.books.deliver(now)
 	f.books.view(number, q.loads)
@@ -228,7 +228,7 @@ func (f *Fleet) ask(g *gateway, number int, r *Request, now time.Duration) {
 	case deepest:
 		g.belief.deepest(r.Names, q.match)
 	case trunk:
-		q.depth, q.holder = g.belief.trunk(r.Names)
+		q.depth, q.holder = g.belief.longestPrefix(r.Names)
 	case truth:
 		for _, b := range q.live {
 			q.match[b] = f.cfg.Engines[b].Cached(r.Names)
@@ -236,9 +236,9 @@ func (f *Fleet) ask(g *gateway, number int, r *Request, now time.Duration) {
 	}
 }
 
-// note records which backend got a request that matched no backend.
-func (f *Fleet) note(g *gateway, backend int) {
-	if f.design.counts == counted && !f.question.anyMatch() {
+// noteColdRequest records which backend got a request that matched no backend.
+func (f *Fleet) noteColdRequest(g *gateway, backend int) {
+	if f.design.counts == counted && !f.selection.anyMatch() {
 		g.colds++
 		g.cold[backend] = g.colds
 	}
@@ -247,7 +247,7 @@ func (f *Fleet) note(g *gateway, backend int) {
 // Remove takes a backend out: it is not chosen any more. Routers that clean up
 // forget what it held; its open tickets still have to be ended.
 func (f *Fleet) Remove(backend int) {
-	f.question.down[backend] = true
+	f.selection.down[backend] = true
 	f.listLive()
 	for i := range f.gateways {
 		g := &f.gateways[i]
@@ -260,7 +260,7 @@ func (f *Fleet) Remove(backend int) {
 
 // Restore puts a backend back, with an empty cache.
 func (f *Fleet) Restore(backend int) {
-	f.question.down[backend] = false
+	f.selection.down[backend] = false
 	f.listLive()
 	f.scrape(backend)
 }

@@ -19,8 +19,8 @@ func TestGatewaysKnowWhatTheyShare(t *testing.T) {
 	} {
 		r := newRig(t, "dynamo", 1, gateways(2, c.sharing, time.Second))
 		ask := func(gateway int) (match, requests int) {
-			r.ask(&r.gateways[gateway], gateway, prompt(1, 4), r.now)
-			return r.question.match[0], r.question.loads[0].requests
+			r.fillSelection(&r.gateways[gateway], gateway, prompt(1, 4), r.now)
+			return r.selection.match[0], r.selection.loads[0].requests
 		}
 		ticket := r.route(prompt(1, 4))
 		if match, requests := ask(0); match != 4 || requests != 1 {
@@ -99,8 +99,8 @@ func play(t *testing.T, name string, sharing Sharing, seed uint64) (backends []i
 	}
 	r.books.deliver(r.now + time.Hour)
 	for g := range r.gateways {
-		r.books.view(g, r.question.loads)
-		for b, l := range r.question.loads {
+		r.books.view(g, r.selection.loads)
+		for b, l := range r.selection.loads {
 			if l != (load{}) {
 				t.Fatalf("%s: gateway %d still books %+v for %d", name, g, l, b)
 			}

@@ -10,7 +10,7 @@ import (
 // whatever the load: the affinity that most load balancers offer.
 type sessionHash struct{}
 
-func (sessionHash) choose(q *question) int {
+func (sessionHash) choose(q *selection) int {
 	best, highest := none, uint64(0)
 	for _, b := range q.live {
 		if rank := mix(q.request.Session ^ mix(uint64(b)+1)); best == none || rank > highest {
@@ -20,7 +20,7 @@ func (sessionHash) choose(q *question) int {
 	return best
 }
 
-// ring is KubeAI's consistent hashing with bounded loads: from the place of the
+// hashRing is KubeAI's consistent hashing with bounded loads: from the place of the
 // prompt's first 100 characters onwards, the first endpoint whose requests,
 // this one counted, are at most the factor times the mean; the first of all where
 // there is none.
@@ -29,7 +29,7 @@ func (sessionHash) choose(q *question) int {
 // of api/k8s/v1/model_types.go. 100 characters are about 25 tokens, so equal
 // first units are equal keys. KubeAI takes the first user message's where there
 // is one, which a trace does not tell apart.
-type ring struct {
+type hashRing struct {
 	factor float64
 	points []point // ascending by place
 }
@@ -39,8 +39,8 @@ type point struct {
 	backend int
 }
 
-func newRing(backends, replicas int, factor float64) *ring {
-	r := &ring{factor: factor}
+func newHashRing(backends, replicas int, factor float64) *hashRing {
+	r := &hashRing{factor: factor}
 	for b := range backends {
 		for i := range replicas {
 			r.points = append(r.points, point{mix(mix(uint64(b)+1) + uint64(i)), b})
@@ -50,7 +50,7 @@ func newRing(backends, replicas int, factor float64) *ring {
 	return r
 }
 
-func (r *ring) choose(q *question) int {
+func (r *hashRing) choose(q *selection) int {
 	total := 0
 	for _, b := range q.live {
 		total += q.loads[b].requests
@@ -65,7 +65,7 @@ func (r *ring) choose(q *question) int {
 }
 
 // first returns the first acceptable backend on the ring from key on. There must be one.
-func (r *ring) first(key uint64, will func(backend int) bool) int {
+func (r *hashRing) first(key uint64, will func(backend int) bool) int {
 	start, _ := slices.BinarySearchFunc(r.points, key, func(p point, key uint64) int { return cmp.Compare(p.place, key) })
 	for i := range r.points {
 		if b := r.points[(start+i)%len(r.points)].backend; will(b) {

@@ -235,9 +235,9 @@ func (x *index) deepest(names []uint64, match []int) {
 	}
 }
 
-// trunk returns the length in units of the longest known prefix, and the backend that created its
+// longestPrefix returns the length in units of the longest known prefix, and the backend that created its
 // last node, or another holder if that one has lost it. The backend is none if nothing matches.
-func (x *index) trunk(names []uint64) (depth, backend int) {
+func (x *index) longestPrefix(names []uint64) (depth, backend int) {
 	x.look(names)
 	depth = len(x.path)
 	if depth == 0 {

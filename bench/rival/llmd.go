@@ -33,7 +33,7 @@ func llmdLists(c *Config) retention {
 	return retention{units: max(1, llmdBlocks*llmdBlockTokens/c.UnitTokens), forgets: true}
 }
 
-func (s scorers) choose(q *question) int {
+func (s scorers) choose(q *selection) int {
 	var cold []float64
 	if s.cold != 0 && !q.anyMatch() {
 		cold = q.coldScores()
@@ -44,7 +44,7 @@ func (s scorers) choose(q *question) int {
 
 // highest is the backend of the highest sum; prefix gives its prefix score, cold
 // is nil where that score is the same for all.
-func (q *question) highest(s scorers, cold []float64, prefix func(backend int) float64) int {
+func (q *selection) highest(s scorers, cold []float64, prefix func(backend int) float64) int {
 	shortest, longest := q.queues()
 	return q.cheapest(func(b int) float64 {
 		queue, unhit := 1.0, 0.5
@@ -58,7 +58,7 @@ func (q *question) highest(s scorers, cold []float64, prefix func(backend int) f
 	})
 }
 
-func (q *question) queues() (shortest, longest int) {
+func (q *selection) queues() (shortest, longest int) {
 	shortest = q.figures[q.live[0]].waiting
 	for _, b := range q.live {
 		shortest, longest = min(shortest, q.figures[b].waiting), max(longest, q.figures[b].waiting)
@@ -67,7 +67,7 @@ func (q *question) queues() (shortest, longest int) {
 }
 
 // coldScores ranks the backends by the time of their last cold request.
-func (q *question) coldScores() []float64 {
+func (q *selection) coldScores() []float64 {
 	scores := make([]float64, len(q.cold))
 	order := slices.Clone(q.live)
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(q.cold[a], q.cold[b]) })

@@ -16,7 +16,7 @@ package rival
 // way on agents' sessions (one seed).
 type oracle struct{ factor, perRequest float64 }
 
-func (o oracle) choose(q *question) int {
+func (o oracle) choose(q *selection) int {
 	return q.cheapest(func(b int) float64 {
 		l := &q.loads[b]
 		return float64(l.prefill) + o.perRequest*float64(l.requests) + o.factor*float64(q.novel(b))
@@ -24,7 +24,7 @@ func (o oracle) choose(q *question) int {
 }
 
 // novel is how many tokens of the prompt a backend has to compute for it.
-func (q *question) novel(b int) int {
+func (q *selection) novel(b int) int {
 	return max(0, q.request.PromptTokens-max(q.match[b], q.busy[b])*q.unit)
 }
 
@@ -32,6 +32,6 @@ func (q *question) novel(b int) int {
 // cached or not.
 type leastTokens struct{}
 
-func (leastTokens) choose(q *question) int {
+func (leastTokens) choose(q *selection) int {
 	return q.cheapest(func(b int) float64 { return float64(q.loads[b].prompt) })
 }

@@ -47,8 +47,8 @@ const (
 type tracking int
 
 const (
-	never     tracking = iota
-	untilCome          // the first token
+	never           tracking = iota
+	untilFirstToken          // the first token
 	untilOver
 )
 
@@ -66,9 +66,9 @@ var designs = []design{
 	{name: "dynamo-sessions", rule: func(*Config) rule { return stickySessions{} }, keeps: dynamoTree, counts: leading, tracks: untilOver},
 	{name: "aibrix", rule: fixed(deviation{8, 1}), keeps: aibrixTable, counts: deepest},
 	{name: "session-hash", rule: fixed(sessionHash{})},
-	{name: "bounded-hash-100", rule: func(c *Config) rule { return newRing(len(c.Engines), 256, 1.25) }},
+	{name: "bounded-hash-100", rule: func(c *Config) rule { return newHashRing(len(c.Engines), 256, 1.25) }},
 	{name: "least-tokens", rule: fixed(leastTokens{})},
-	{name: "oracle", rule: fixed(oracle{4, 128}), counts: truth, tracks: untilCome, exact: true},
+	{name: "oracle", rule: fixed(oracle{4, 128}), counts: truth, tracks: untilFirstToken, exact: true},
 }
 
 func fixed(r rule) func(*Config) rule { return func(*Config) rule { return r } }

@@ -91,8 +91,8 @@ func (r *rig) load(backend, requests int) {
 func (r *rig) counts(q *Request, times int) []int {
 	n := make([]int, len(r.engines))
 	for range times {
-		r.ask(&r.gateways[0], 0, q, r.now)
-		n[r.rule.choose(&r.question)]++
+		r.fillSelection(&r.gateways[0], 0, q, r.now)
+		n[r.rule.choose(&r.selection)]++
 	}
 	return n
 }

@@ -57,7 +57,7 @@ func TestSMGTreeIsTrimmedNowAndThen(t *testing.T) {
 	r.now = 31 * time.Second
 	r.gateways[0].belief.age(r.now)
 	b := r.gateways[0].belief
-	if depth, _ := b.trunk(prompt(1, 30).Names); depth != 19 {
+	if depth, _ := b.longestPrefix(prompt(1, 30).Names); depth != 19 {
 		t.Errorf("%d units remain at the beginning, want 19", depth)
 	}
 }
@@ -125,7 +125,7 @@ func TestAffinityHoldsUntilThePenalty(t *testing.T) {
 	r.books.book(0, 2, load{prefill: 1}, 0)
 	r.only(prompt(1, 10), 0) // the best other has more ahead now
 	r.only(prompt(2, 10), 2)
-	if r.route(prompt(2, 10)); r.question.match[2] != 0 {
+	if r.route(prompt(2, 10)); r.selection.match[2] != 0 {
 		t.Error("the prompt was known before")
 	}
 	if got := r.books.own[0][2].prefill; got != 10*unit+1 {
@@ -138,8 +138,8 @@ func TestLLMDCountsBehindAGap(t *testing.T) {
 	r.gateways[0].belief.units = 4
 	r.teach(prompt(1, 6), 0) // has lost its first two units
 	r.teach(prompt(1, 2), 1)
-	r.ask(&r.gateways[0], 0, prompt(1, 6), 0)
-	if got := r.question.match; got[0] != 4 || got[1] != 2 {
+	r.fillSelection(&r.gateways[0], 0, prompt(1, 6), 0)
+	if got := r.selection.match; got[0] != 4 || got[1] != 2 {
 		t.Errorf("matches %v, want [4 2]", got)
 	}
 }

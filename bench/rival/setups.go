@@ -31,7 +31,7 @@ func gaieLists(c *Config) retention {
 // where these are equal. So a little more is worth as much as all.
 type ranked struct{ scorers }
 
-func (r ranked) choose(q *question) int {
+func (r ranked) choose(q *selection) int {
 	least, most := 0, 0
 	for _, b := range q.live {
 		if m := q.match[b]; m > 0 {

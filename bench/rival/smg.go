@@ -37,7 +37,7 @@ func smgTree(chars int, every time.Duration) func(*Config) retention {
 	}
 }
 
-func (t thresholds) choose(q *question) int {
+func (t thresholds) choose(q *selection) int {
 	if t.loadDecides(q, q.depth) {
 		return q.leastRequests()
 	}
@@ -45,7 +45,7 @@ func (t thresholds) choose(q *question) int {
 }
 
 // loadDecides reports whether load is uneven, or so many matched units are too few.
-func (t thresholds) loadDecides(q *question, matched int) bool {
+func (t thresholds) loadDecides(q *selection, matched int) bool {
 	least, most := q.spread()
 	uneven := most-least > t.absolute && float64(most) > t.relative*float64(least)
 	return uneven || float64(matched*q.unit) <= t.match*float64(q.request.PromptTokens)
@@ -64,7 +64,7 @@ type prefillCost struct {
 
 func newPrefillCost(c *Config) rule { return prefillCost{1024, 0.15, cmp.Or(c.PrefillRate, 2000)} }
 
-func (p prefillCost) choose(q *question) int {
+func (p prefillCost) choose(q *selection) int {
 	return q.cheapest(func(b int) float64 {
 		l, usage := &q.loads[b], min(q.figures[b].usage, 0.99)
 		return float64(q.unmatched(b)+l.prefill+p.allowance*l.requests)/p.rate + p.pressure*usage/(1-usage)

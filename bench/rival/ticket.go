@@ -20,7 +20,7 @@ type Ticket struct {
 // book enters the request into the gateway's books and counts its units.
 func (t *Ticket) book(r *Request, now time.Duration) {
 	f := t.fleet
-	q := &f.question
+	q := &f.selection
 	t.load = load{requests: 1, prompt: r.PromptTokens, prefill: r.PromptTokens}
 	switch {
 	case f.design.exact:
@@ -44,7 +44,7 @@ func (t *Ticket) Begin(now time.Duration) {
 	}
 	t.begun = true
 	back := load{prefill: -t.load.prefill}
-	if t.fleet.design.tracks == untilCome {
+	if t.fleet.design.tracks == untilFirstToken {
 		back.blocks = t.untrack()
 	}
 	t.settle(back, now)

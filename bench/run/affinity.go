@@ -47,7 +47,7 @@ func runAffinity(ctx context.Context, args []string) (err error) {
 		Model: model, Conversations: *conversations, Turns: *turns, Seed: s.seed,
 	}}
 	if *sizes != "" {
-		ns, err := counts(*sizes)
+		ns, err := parseNodeCounts(*sizes)
 		if err != nil {
 			return err
 		}
@@ -88,7 +88,7 @@ func affinityRow(ctx context.Context, s *settings, t *report.Table, name string,
 	defer func() { _ = r.close() }()
 	g, err := r.start(ctx, name)
 	if err != nil {
-		t.Add(name, m.name, ends(err))
+		t.Add(name, m.name, errorSummary(err))
 		return err
 	}
 	defer g.Close()
@@ -110,8 +110,8 @@ func affinityRow(ctx context.Context, s *settings, t *report.Table, name string,
 
 func slashed(n []int) string { return strings.Trim(strings.ReplaceAll(fmt.Sprint(n), " ", "/"), "[]") }
 
-// ends returns the first and the last line of an error, which may hold a whole log.
-func ends(err error) string {
+// errorSummary returns the first and the last line of an error, which may hold a whole log.
+func errorSummary(err error) string {
 	lines := strings.Split(strings.TrimSpace(err.Error()), "\n")
 	if len(lines) == 1 {
 		return lines[0]

@@ -64,7 +64,7 @@ func clusterAffinityRow(ctx context.Context, s *settings, t *report.Table, n int
 		}
 		t.Add(n, m.name, fmt.Sprintf("%.3f", a.Share()), slashed(a.Lost), slashed(a.PerBackend), fmt.Sprintf("%.2f", a.Spread()),
 			millis(res.Latency.Quantile(0.5)), res.Failed, degraded, verdict)
-		return errors.Join(err, res.Err, atRest(ctx, c.Nodes))
+		return errors.Join(err, res.Err, awaitRest(ctx, c.Nodes))
 	})
 }
 

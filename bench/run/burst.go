@@ -47,7 +47,7 @@ func runBurst(ctx context.Context, args []string) error {
 
 // burst sends one burst and tells whether it was even.
 func burst(ctx context.Context, r *rig, c *testbed.Cluster, t *report.Table, round, requests int) (bool, error) {
-	if err := atRest(ctx, c.Nodes); err != nil {
+	if err := awaitRest(ctx, c.Nodes); err != nil {
 		return false, err
 	}
 	before, err := r.stats(ctx)

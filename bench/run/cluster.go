@@ -69,8 +69,8 @@ func onCluster(ctx context.Context, s *settings, cfg load.FakeConfig, n int, do 
 	return r.withCluster(ctx, n, func(c *testbed.Cluster) error { return do(r, c) })
 }
 
-// counts reads a list of numbers with commas between them.
-func counts(list string) ([]int, error) {
+// parseNodeCounts reads a list of numbers with commas between them.
+func parseNodeCounts(list string) ([]int, error) {
 	var ns []int
 	for field := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(field)
@@ -104,8 +104,8 @@ func metricsOf(ctx context.Context, list []*testbed.Node) ([]testbed.Metrics, er
 	return all, nil
 }
 
-// atRest waits until no node knows of any load.
-func atRest(ctx context.Context, list []*testbed.Node) error {
+// awaitRest waits until no node knows of any load.
+func awaitRest(ctx context.Context, list []*testbed.Node) error {
 	if _, err := testbed.Await(ctx, 10*time.Second, func(ctx context.Context) error { return testbed.AtRest(ctx, list) }); err != nil {
 		return fmt.Errorf("wait for rest: %w", err)
 	}

@@ -64,7 +64,7 @@ func runCPU(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	if *sizes != "" {
-		ns, err := counts(*sizes)
+		ns, err := parseNodeCounts(*sizes)
 		if err != nil {
 			return err
 		}
@@ -101,7 +101,7 @@ func (c *cpuRun) startAll(ctx context.Context, r *rig, names []string) ([]*conte
 			return list, ctx.Err()
 		}
 		if err != nil {
-			r.Printf("* left out: %s\n", ends(err))
+			r.Printf("* left out: %s\n", errorSummary(err))
 			continue
 		}
 		usage, err := testbed.UsageOf(g.PID)

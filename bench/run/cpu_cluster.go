@@ -151,11 +151,11 @@ func (c *clusterCost) load(ctx context.Context, list []*testbed.Node, s clusterS
 	case s.follow:
 		requests = load.FollowUps(model, s.bytes, 1<<40, c.seed)
 	}
-	return evenly(ctx, list, load.Closed{Connections: connections, Requests: requests, Rate: c.rate, Duration: d, Timeout: requestTime})
+	return loadEvenly(ctx, list, load.Closed{Connections: connections, Requests: requests, Rate: c.rate, Duration: d, Timeout: requestTime})
 }
 
-// evenly divides a loop's connections and its rate among nodes.
-func evenly(ctx context.Context, list []*testbed.Node, loop load.Closed) (*load.Result, error) {
+// loadEvenly divides a loop's connections and its rate among nodes.
+func loadEvenly(ctx context.Context, list []*testbed.Node, loop load.Closed) (*load.Result, error) {
 	results := make([]*load.Result, len(list))
 	loop.Connections = max(1, loop.Connections/len(list))
 	loop.Rate /= float64(len(list))

@@ -64,7 +64,7 @@ func runEndure(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	began := time.Now()
-	e.world.Told = func(ev soak.Event) {
+	e.world.OnEvent = func(ev soak.Event) {
 		r.Printf("%6.1f s: %s: %s %s, healed %.1f s after its end\n", ev.Began.Sub(began).Seconds(), ev.Fault, ev.Target, ev.Detail, ev.Healed.Sub(ev.Ended).Seconds())
 	}
 	return errors.Join(e.run(ctx, s.seed, *lasts, *pause, list), e.judgeAll(ctx))
@@ -99,7 +99,7 @@ func (e *endurance) prepare(ctx context.Context, seed uint64, rate float64) (err
 		return err
 	}
 	w := e.world
-	if w.Engines, err = e.startEngines(ctx, clusterBackends, host, unlike); err != nil {
+	if w.Engines, err = e.startEngines(ctx, clusterBackends, host, unevenDelays); err != nil {
 		return err
 	}
 	if w.Log, err = soak.NewPipe(filepath.Join(e.env.Dir, "access.pipe")); err != nil {
@@ -152,11 +152,11 @@ func (e *endurance) places(ctx context.Context) (places []testbed.Place, host st
 	}
 	e.Printf("nodes are in network namespaces of their own\n")
 	e.lab, e.world.Net = lab, lab
-	return spaces(lab, names), lab.Machine(), nil
+	return labPlaces(lab, names), lab.Machine(), nil
 }
 
-// unlike gives backend i its delays: every fourth is slow, and one streams for seconds.
-func unlike(i int) (delay, chunkDelay time.Duration) {
+// unevenDelays gives backend i its delays: every fourth is slow, and one streams for seconds.
+func unevenDelays(i int) (delay, chunkDelay time.Duration) {
 	switch {
 	case i%4 == 3:
 		return 300 * time.Millisecond, 40 * time.Millisecond
@@ -244,20 +244,20 @@ func (e *endurance) judgeAll(ctx context.Context) error {
 	}
 	e.Printf("\n")
 	faults := []error{
-		e.judge(len(v.Broken) == 0 && v.Untold == 0, "%d requests failed that are not excused, %d not looked at", len(v.Broken), v.Untold),
+		e.judge(len(v.Broken) == 0 && v.Dropped == 0, "%d requests failed that are not excused, %d not looked at", len(v.Broken), v.Dropped),
 		e.judge(len(e.world.History.Events()) > 0, "%d faults were done", len(e.world.History.Events())),
 	}
 	questions := e.clients.Asked(time.Minute, 200)
 	rest := e.world.Rest(ctx)
-	faults = append(faults, e.judge(rest == nil, "no load was left on any node or backend%s", because(rest)))
+	faults = append(faults, e.judge(rest == nil, "no load was left on any node or backend%s", firstFailure(rest)))
 	held, err := e.world.Agree(ctx, questions)
-	faults = append(faults, e.judge(err == nil, "all nodes believed the same of %d prompts of the last minute, that %d are held%s", len(questions), held, because(err)))
+	faults = append(faults, e.judge(err == nil, "all nodes believed the same of %d prompts of the last minute, that %d are held%s", len(questions), held, firstFailure(err)))
 	if e.lasts <= shortRun {
 		err := e.world.Same(ctx)
-		faults = append(faults, e.judge(err == nil, "all maps were the same%s", because(err)))
+		faults = append(faults, e.judge(err == nil, "all maps were the same%s", firstFailure(err)))
 	}
 	after, err := soak.Settle(ctx, e.world.Cluster.Nodes, e.start)
-	faults = append(faults, e.judge(err == nil, "goroutines and descriptors were what they had been%s", because(err)))
+	faults = append(faults, e.judge(err == nil, "goroutines and descriptors were what they had been%s", firstFailure(err)))
 	most := int64(endureMap + soakBase)
 	for i, n := range e.world.Cluster.Nodes {
 		if after != nil {

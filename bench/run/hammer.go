@@ -61,7 +61,7 @@ func h2load(ctx context.Context, log, body, addr string, rate float64, lasts tim
 		return nil, err
 	}
 	res.Elapsed = lasts
-	return res, lost(res, string(text))
+	return res, addSummaryFailures(res, string(text))
 }
 
 // readLog reads a log of h2load's.
@@ -88,9 +88,9 @@ func readLog(lines *bufio.Scanner) (*load.Result, error) {
 
 var failed = regexp.MustCompile(`(\d+) failed, (\d+) errored, (\d+) timeout`)
 
-// lost raises res.Failed to the count in h2load's summary, which includes errors and timeouts, in
+// addSummaryFailures raises res.Failed to the count in h2load's summary, which includes errors and timeouts, in
 // case its log shows fewer.
-func lost(res *load.Result, text string) error {
+func addSummaryFailures(res *load.Result, text string) error {
 	m := failed.FindStringSubmatch(text)
 	if m == nil {
 		return fmt.Errorf("h2load says nothing of errors: %.300q", text)

@@ -80,7 +80,7 @@ func judgeLeavers(ctx context.Context, r *rig, g *testbed.Gateway, leavers []loa
 		r.judge(seen.missed == 0, "%d requests that a client had left long before their end were answered to it", seen.missed),
 		r.judge(len(seen.delays) > 0 && delay.Max < cancelTime, "backends saw the client gone after %v at the median, %v at most, promised under %v",
 			delay.P50.Round(10*time.Microsecond), delay.Max.Round(10*time.Microsecond), cancelTime),
-		r.judge(seen.failed == 0, "%d clients were cut off or refused before they left%s", seen.failed, because(seen.err)),
+		r.judge(seen.failed == 0, "%d clients were cut off or refused before they left%s", seen.failed, firstFailure(seen.err)),
 	)
 }
 

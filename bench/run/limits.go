@@ -77,7 +77,7 @@ func runLimits(ctx context.Context, args []string) (err error) {
 	plain := r.env.KvcaFlags
 	broken := r.withCluster(ctx, limitNodes, func(c *testbed.Cluster) error {
 		l := &limitRig{rig: r, cluster: c, keys: keys, lasts: *lasts}
-		return errors.Join(l.rates(ctx), l.tokens(ctx), l.concurrency(ctx), l.fair(ctx, "beside a tenant with limits", "loud"), l.orphaned(ctx))
+		return errors.Join(l.rates(ctx), l.tokens(ctx), l.concurrency(ctx), l.fair(ctx, "beside a tenant with limits", "loud"), l.killOwner(ctx))
 	})
 	r.env.KvcaFlags = append(plain[:len(plain):len(plain)], "--max-active", fmt.Sprint(maxActive))
 	for _, n := range []int{1, limitNodes} {
@@ -122,14 +122,14 @@ func (l *limitRig) run(ctx context.Context, s load.Steady) *load.Admitted {
 	return s.Run(ctx)
 }
 
-// near judges a rate against its limit.
-func (l *limitRig) near(ctx context.Context, what string, rate, limit float64, a *load.Admitted) error {
+// judgeRate judges a rate against its limit.
+func (l *limitRig) judgeRate(ctx context.Context, what string, rate, limit float64, a *load.Admitted) error {
 	off := rate/limit - 1
 	degraded, err := l.degraded(ctx)
 	return errors.Join(err,
 		l.judge(off <= within && off >= -within, "%s: %.1f a second, limit %.0f (%+.1f %%); %d requests were refused; %.0f decisions without the owner so far",
 			what, rate, limit, off*100, a.Refused, degraded),
-		l.judge(a.Failed == 0, "%s: %d requests failed otherwise%s", what, a.Failed, because(a.Err)),
+		l.judge(a.Failed == 0, "%s: %d requests failed otherwise%s", what, a.Failed, firstFailure(a.Err)),
 	)
 }
 
@@ -137,14 +137,14 @@ func (l *limitRig) rates(ctx context.Context) error {
 	even := l.run(ctx, l.flood("requests", l.cluster.Nodes))
 	skewed := l.run(ctx, l.flood("one-node", l.cluster.Nodes[:1]))
 	return errors.Join(
-		l.near(ctx, "requests, through all nodes", float64(even.OK)/even.Elapsed.Seconds(), 100, even),
-		l.near(ctx, "requests, through one node", float64(skewed.OK)/skewed.Elapsed.Seconds(), 100, skewed),
+		l.judgeRate(ctx, "requests, through all nodes", float64(even.OK)/even.Elapsed.Seconds(), 100, even),
+		l.judgeRate(ctx, "requests, through one node", float64(skewed.OK)/skewed.Elapsed.Seconds(), 100, skewed),
 	)
 }
 
 func (l *limitRig) tokens(ctx context.Context) error {
 	a := l.run(ctx, l.flood("tokens", l.cluster.Nodes))
-	return l.near(ctx, "tokens, through all nodes", float64(a.Tokens)/a.Elapsed.Seconds(), 20_000, a)
+	return l.judgeRate(ctx, "tokens, through all nodes", float64(a.Tokens)/a.Elapsed.Seconds(), 20_000, a)
 }
 
 // concurrency looks at the backends, since clients see answers late.
@@ -174,7 +174,7 @@ func (l *limitRig) concurrency(ctx context.Context) error {
 	return errors.Join(
 		l.judge(most <= 4 || degraded > 0, "at once, through all nodes: %d at most, limit 4, which is exact but for decisions without the owner: %.0f so far; %.2f on average over %d looks, %.1f requests a second of %.0f that four slots could serve",
 			most, degraded, mean, looks, float64(a.OK)/a.Elapsed.Seconds(), 4/serveTime.Seconds()),
-		l.judge(a.Failed == 0, "at once: %d requests failed otherwise%s", a.Failed, because(a.Err)),
+		l.judge(a.Failed == 0, "at once: %d requests failed otherwise%s", a.Failed, firstFailure(a.Err)),
 	)
 }
 
@@ -211,15 +211,15 @@ func (l *limitRig) fair(ctx context.Context, where, other string) error {
 	return errors.Join(
 		l.judge(ratio <= fairRatio, "a quiet tenant %s: p99 %.2f times that of it alone, promised %.1f at most", where, ratio, fairRatio),
 		l.judge(alone.Failed+beside.Failed+alone.Refused+beside.Refused == 0, "a quiet tenant %s: %d of its requests were refused, %d failed%s",
-			where, alone.Refused+beside.Refused, alone.Failed+beside.Failed, because(errors.Join(alone.Err, beside.Err))),
+			where, alone.Refused+beside.Refused, alone.Failed+beside.Failed, firstFailure(errors.Join(alone.Err, beside.Err))),
 	)
 }
 
 // takeover is how long after an owner's death its keys have a new one, at most.
 const takeover = 4 * time.Second
 
-// orphaned kills the owner of a tenant's limit in the middle of a flood.
-func (l *limitRig) orphaned(ctx context.Context) error {
+// killOwner kills the owner of a tenant's limit in the middle of a flood.
+func (l *limitRig) killOwner(ctx context.Context) error {
 	flood := l.flood("orphan", l.cluster.Nodes)
 	first := flood // so that the key is known
 	first.Warm = 0
@@ -245,9 +245,9 @@ func (l *limitRig) orphaned(ctx context.Context) error {
 	before, between, after := rate(0, killed), rate(killed, killed+takeover), rate(killed+takeover, a.Elapsed)
 	l.Printf("  the owner is killed: %.1f a second before, %.1f in the %v after it, %.1f then; through %d nodes, limit 100\n", before, between, takeover, after, len(flood.Addrs))
 	return errors.Join(
-		l.near(ctx, "before the owner is killed", before, 100, a),
+		l.judgeRate(ctx, "before the owner is killed", before, 100, a),
 		l.judge(between <= 110 && between >= 50, "while the key has no owner: %.1f a second, limit 100", between),
-		l.near(ctx, "with a new owner", after, 100, a),
+		l.judgeRate(ctx, "with a new owner", after, 100, a),
 	)
 }
 

@@ -40,7 +40,7 @@ func runMemory(ctx context.Context, args []string) (err error) {
 			err = errBroken
 		}
 		if err != nil {
-			r.Printf("* %s: %s\n", name, ends(err))
+			r.Printf("* %s: %s\n", name, errorSummary(err))
 		}
 		if name == "kvca" {
 			verdicts = append(verdicts, err)

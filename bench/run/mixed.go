@@ -72,7 +72,7 @@ func (r *rig) mixedRounds(ctx context.Context, c *testbed.Cluster, conversations
 	}
 	r.Printf("%s\n", t)
 	return errors.Join(
-		r.judge(failed == 0, "%d requests failed%s", failed, because(faults)),
+		r.judge(failed == 0, "%d requests failed%s", failed, firstFailure(faults)),
 		r.judge(strange == 0, "%d locations were taken from nodes of the other version", strange),
 	)
 }
@@ -89,7 +89,7 @@ func (r *rig) mixedRound(ctx context.Context, c *testbed.Cluster, talk load.Talk
 		return nil, kept, nil, err
 	}
 	res = talk.Run(ctx)
-	if err := atRest(ctx, c.Nodes); err != nil {
+	if err := awaitRest(ctx, c.Nodes); err != nil {
 		return nil, kept, nil, err
 	}
 	stats, err := r.stats(ctx)

@@ -42,7 +42,7 @@ func runOwnerCalls(ctx context.Context, args []string) error {
 		if err != nil {
 			return err
 		}
-		res, err := evenly(ctx, c.Nodes, load.Closed{
+		res, err := loadEvenly(ctx, c.Nodes, load.Closed{
 			Connections: 3 * connections, Requests: load.Distinct(model, *bytes, 1<<40, s.seed), Rate: *rate, Duration: *span, Timeout: requestTime,
 		})
 		worst := late.end()

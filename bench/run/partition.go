@@ -43,7 +43,7 @@ func runPartition(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	c, err := testbed.StartCluster(ctx, r.clusterConfig(spaces(lab, names)))
+	c, err := testbed.StartCluster(ctx, r.clusterConfig(labPlaces(lab, names)))
 	if err != nil {
 		return err
 	}
@@ -58,8 +58,8 @@ func runPartition(ctx context.Context, args []string) (err error) {
 	return judgePartition(r, lab, p)
 }
 
-// spaces are the places of the nodes in a lab.
-func spaces(lab *testbed.Lab, names []string) []testbed.Place {
+// labPlaces are the places of the nodes in a lab.
+func labPlaces(lab *testbed.Lab, names []string) []testbed.Place {
 	places := make([]testbed.Place, len(names))
 	for i, name := range names {
 		host, peers := lab.Host(i), lab.Peers(i)
@@ -77,7 +77,7 @@ func judgePartition(r *rig, lab *testbed.Lab, p *soak.Parted) error {
 		n.Carried, n.Lost, n.Cut, n.Dropped, p.Before.Requests, p.Before.Failed, millis(p.Before.Median), millis(p.Before.Slowest))
 	var failed int64
 	for i, d := range p.During {
-		r.Printf("part %d: %d requests, %d failed, p50 %s ms, slowest %s ms%s\n", i+1, d.Requests, d.Failed, millis(d.Median), millis(d.Slowest), because(d.Err))
+		r.Printf("part %d: %d requests, %d failed, p50 %s ms, slowest %s ms%s\n", i+1, d.Requests, d.Failed, millis(d.Median), millis(d.Slowest), firstFailure(d.Err))
 		failed += d.Failed
 	}
 	r.Printf("\n")

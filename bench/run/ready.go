@@ -62,7 +62,7 @@ func runReady(ctx context.Context, args []string) (err error) {
 // all its nodes know the same.
 func (f *filling) fill(ctx context.Context, r *rig, c *testbed.Cluster) error {
 	began := time.Now()
-	res, err := evenly(ctx, c.Nodes, load.Closed{
+	res, err := loadEvenly(ctx, c.Nodes, load.Closed{
 		Connections: connections / 2, Requests: load.Distinct(model, f.bytes, f.prompts, f.seed), Duration: 2 * time.Minute, Timeout: requestTime,
 	})
 	if err != nil {

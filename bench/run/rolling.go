@@ -42,7 +42,7 @@ func runRolling(ctx context.Context, args []string) (err error) {
 		if rolled != nil && rolled.Result != nil {
 			r.Printf("%d nodes and %d backends restarted one by one, %.0f requests a second, half of them streams of 400 ms\n\n", clusterNodes, len(engines), *rate)
 			r.Printf("%d requests in %.0f s, %d failed, %d sent again on a new connection, p50 %v, p99 %v, slowest %v\n",
-				rolled.OK+rolled.Failed, rolled.Elapsed.Seconds(), rolled.Failed, rolled.Again,
+				rolled.OK+rolled.Failed, rolled.Elapsed.Seconds(), rolled.Failed, rolled.Retried,
 				rolled.Latency.Quantile(0.5).Round(time.Millisecond), rolled.Latency.Quantile(0.99).Round(time.Millisecond), rolled.Latency.Max().Round(time.Millisecond))
 			r.Printf("a node ended after %v at most and was ready %v after its start; a backend was free after %v and healthy for all %v after its start\n\n",
 				rolled.Drain.Round(time.Millisecond), rolled.Ready.Round(time.Millisecond), rolled.BackendDrain.Round(time.Millisecond), rolled.Back.Round(time.Millisecond))
@@ -51,7 +51,7 @@ func runRolling(ctx context.Context, args []string) (err error) {
 			return err
 		}
 		return errors.Join(
-			r.judge(rolled.Failed == 0, "%d of %d requests failed%s", rolled.Failed, rolled.OK+rolled.Failed, because(rolled.Err)),
+			r.judge(rolled.Failed == 0, "%d of %d requests failed%s", rolled.Failed, rolled.OK+rolled.Failed, firstFailure(rolled.Err)),
 			r.judge(true, "no load was left at the end"),
 		)
 	})

@@ -15,16 +15,16 @@ import (
 // maxRounds is how often each kind may be measured before the map might evict.
 const maxRounds = 5
 
-// routingLatency is the distribution of one measurement.
-type routingLatency struct{ P50, P99, Max time.Duration }
+// latencySummary is the distribution of one measurement.
+type latencySummary struct{ P50, P99, Max time.Duration }
 
 // routingTiming is what was measured of one kind of request.
 type routingTiming struct {
 	// Route is the decision alone, by the wall clock, and CPU is its CPU time: on
 	// a shared machine a wall clock's p99 may be the scheduler's.
-	Route, CPU routingLatency
+	Route, CPU latencySummary
 	// Rest is learning and closing together.
-	Rest routingLatency
+	Rest latencySummary
 }
 
 // Measure times cfg.Decisions decisions. As many requests as there are backends
@@ -99,11 +99,11 @@ func (r *routingRun) decide(ctx context.Context, n int) {
 	}
 }
 
-func latencyOf(d []time.Duration) routingLatency {
+func latencyOf(d []time.Duration) latencySummary {
 	if len(d) == 0 {
-		return routingLatency{}
+		return latencySummary{}
 	}
 	slices.Sort(d)
 	at := func(q float64) time.Duration { return d[int(q*float64(len(d)-1))] }
-	return routingLatency{P50: at(0.5), P99: at(0.99), Max: at(1)}
+	return latencySummary{P50: at(0.5), P99: at(0.99), Max: at(1)}
 }

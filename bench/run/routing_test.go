@@ -47,7 +47,7 @@ func TestLatencyOf(t *testing.T) {
 	for i := range d {
 		d[len(d)-1-i] = time.Duration(i)
 	}
-	if got := latencyOf(d); got != (routingLatency{P50: 50, P99: 99, Max: 100}) {
+	if got := latencyOf(d); got != (latencySummary{P50: 50, P99: 99, Max: 100}) {
 		t.Errorf("%+v", got)
 	}
 }

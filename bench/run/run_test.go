@@ -76,7 +76,7 @@ func TestLeaversAreMatchedWithWhatBackendsSaw(t *testing.T) {
 }
 
 func TestErrorIsCutToItsEnds(t *testing.T) {
-	if got := ends(errors.New("start x\nusage\nbad flag\n")); got != "start x: bad flag" {
+	if got := errorSummary(errors.New("start x\nusage\nbad flag\n")); got != "start x: bad flag" {
 		t.Errorf("ends %q", got)
 	}
 }
@@ -96,11 +96,11 @@ func TestLatenessEnds(t *testing.T) {
 }
 
 func TestCountsOfNodes(t *testing.T) {
-	if ns, err := counts("1,3,8"); err != nil || !slices.Equal(ns, []int{1, 3, 8}) {
+	if ns, err := parseNodeCounts("1,3,8"); err != nil || !slices.Equal(ns, []int{1, 3, 8}) {
 		t.Errorf("%v, %v", ns, err)
 	}
 	for _, bad := range []string{"", "0", "3,", "x", "99"} {
-		if _, err := counts(bad); err == nil {
+		if _, err := parseNodeCounts(bad); err == nil {
 			t.Errorf("counts(%q) found no fault", bad)
 		}
 	}
@@ -147,13 +147,13 @@ func TestH2loadsLogAndItsErrorsAreRead(t *testing.T) {
 	if err != nil || res.OK != 2 || res.Failed != 1 || res.Latency.Max() != 250*time.Microsecond {
 		t.Errorf("%+v, %v", res, err)
 	}
-	if err := lost(res, "requests: 9 total, 9 started, 9 done, 4 succeeded, 5 failed, 2 errored, 3 timeout"); err != nil || res.Failed != 5 {
+	if err := addSummaryFailures(res, "requests: 9 total, 9 started, 9 done, 4 succeeded, 5 failed, 2 errored, 3 timeout"); err != nil || res.Failed != 5 {
 		t.Errorf("%d failed, %v", res.Failed, err)
 	}
 	if _, err := readLog(bufio.NewScanner(strings.NewReader("nothing\n"))); err == nil {
 		t.Error("a line without a time is taken")
 	}
-	if err := lost(res, "h2load: out of memory"); err == nil {
+	if err := addSummaryFailures(res, "h2load: out of memory"); err == nil {
 		t.Error("no word of errors is taken for none")
 	}
 }

@@ -44,7 +44,7 @@ func runSaturate(ctx context.Context, args []string) error {
 		if full == nil {
 			return broken
 		}
-		return errors.Join(broken, r.half(ctx, g, float64(full.OK)/full.Elapsed.Seconds()/2, *lasts, busy < quietLoad))
+		return errors.Join(broken, r.measureHalfLoad(ctx, g, float64(full.OK)/full.Elapsed.Seconds()/2, *lasts, busy < quietLoad))
 	})
 }
 
@@ -65,7 +65,7 @@ func (r *rig) saturation(ctx context.Context, g *testbed.Gateway, h hammer, last
 	most := status.BlockMap.MaxBytes + soakBase
 	r.Printf("saturated: %.0f requests a second, p50 %s ms, p99 %s ms\n", float64(res.OK)/res.Elapsed.Seconds(), millis(res.Latency.Quantile(0.5)), millis(res.Latency.Quantile(0.99)))
 	return res, errors.Join(
-		r.judge(res.Failed == 0 && res.OK > 0, "%d of %d requests failed%s", res.Failed, res.OK+res.Failed, because(res.Err)),
+		r.judge(res.Failed == 0 && res.OK > 0, "%d of %d requests failed%s", res.Failed, res.OK+res.Failed, firstFailure(res.Err)),
 		r.judge(usage.HighWater < most, "resident memory was at most %s MB, promised under %s", megabytes(usage.HighWater), megabytes(most)),
 		r.judge(status.Load() == "", "load left at the end: %s", orNone(status.Load())),
 	)
@@ -74,9 +74,9 @@ func (r *rig) saturation(ctx context.Context, g *testbed.Gateway, h hammer, last
 // rounds is how often direct, floor and node are measured in turn.
 const rounds = 4
 
-// half compares the node with its backends, and with a bare Go proxy in front of them,
+// measureHalfLoad compares the node with its backends, and with a bare Go proxy in front of them,
 // at a rate that all can take.
-func (r *rig) half(ctx context.Context, g *testbed.Gateway, rate float64, lasts time.Duration, quiet bool) error {
+func (r *rig) measureHalfLoad(ctx context.Context, g *testbed.Gateway, rate float64, lasts time.Duration, quiet bool) error {
 	floor, err := r.start(ctx, "plain")
 	if err != nil {
 		return err

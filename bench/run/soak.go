@@ -98,14 +98,14 @@ func judgeSoak(ctx context.Context, r *rig, g *testbed.Gateway, count int64, res
 	}
 	m, most := status.BlockMap, status.BlockMap.MaxBytes+soakBase
 	return errors.Join(
-		r.judge(res.OK >= count, "%d of %d prompts were answered%s", res.OK, count, because(res.Err)),
+		r.judge(res.OK >= count, "%d of %d prompts were answered%s", res.OK, count, firstFailure(res.Err)),
 		r.judge(usage.HighWater < most, "resident memory was at most %s MB (%s MB at samples), promised under %s MB", megabytes(usage.HighWater), megabytes(seen.rss), megabytes(most)),
 		r.judge(max(seen.mapBytes, m.Bytes) <= m.MaxBytes, "the block map took at most %s of %s MB", megabytes(max(seen.mapBytes, m.Bytes)), megabytes(m.MaxBytes)),
 		r.judge(status.Load() == "", "load left at the end: %s", orNone(status.Load())),
 	)
 }
 
-func because(err error) string {
+func firstFailure(err error) string {
 	if err == nil {
 		return ""
 	}

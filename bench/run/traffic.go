@@ -50,14 +50,14 @@ func runTraffic(ctx context.Context, args []string) error {
 			}
 		}
 		r.Printf("%s", t)
-		return atRest(ctx, c.Nodes)
+		return awaitRest(ctx, c.Nodes)
 	})
 }
 
 func trafficRow(ctx context.Context, c *testbed.Cluster, t *report.Table, name string, loop load.Closed) error {
 	warm := loop
 	warm.Duration = loop.Duration / 10
-	if _, err := evenly(ctx, c.Nodes, warm); err != nil {
+	if _, err := loadEvenly(ctx, c.Nodes, warm); err != nil {
 		return err
 	}
 	before, err := metricsOf(ctx, c.Nodes)
@@ -68,7 +68,7 @@ func trafficRow(ctx context.Context, c *testbed.Cluster, t *report.Table, name s
 	if err != nil {
 		return err
 	}
-	res, err := evenly(ctx, c.Nodes, loop)
+	res, err := loadEvenly(ctx, c.Nodes, loop)
 	if err != nil {
 		return err
 	}

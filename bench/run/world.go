@@ -50,7 +50,7 @@ func runWorld(ctx context.Context, args []string) (err error) {
 	if err := s.parse(args); err != nil {
 		return err
 	}
-	ns, err := counts(*sizes)
+	ns, err := parseNodeCounts(*sizes)
 	if err != nil {
 		return err
 	}

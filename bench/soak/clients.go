@@ -138,7 +138,7 @@ func (c *Clients) worker(ctx context.Context, began time.Time, number int) {
 		case <-time.After(time.Until(due)):
 		}
 		due = due.Add(every)
-		w.one()
+		w.sendOne()
 	}
 }
 

@@ -63,7 +63,7 @@ func (r *Drill) kill(ctx context.Context, k *Killed, victim *testbed.Node, other
 	}
 	victim.Kill()
 	began := time.Now()
-	if _, err := r.await(ctx, "the killed node's load is gone", func(ctx context.Context) error { return onlyOf(ctx, others) }); err != nil {
+	if _, err := r.await(ctx, "the killed node's load is gone", func(ctx context.Context) error { return checkOnlyOwnLoad(ctx, others) }); err != nil {
 		return err
 	}
 	k.LoadGone = time.Since(began)
@@ -74,9 +74,9 @@ func (r *Drill) kill(ctx context.Context, k *Killed, victim *testbed.Node, other
 	return load.Sleep(ctx, settle)
 }
 
-// onlyOf returns an error if a node counts more load than the list's own nodes can have: their
+// checkOnlyOwnLoad returns an error if a node counts more load than the list's own nodes can have: their
 // streams and their short requests.
-func onlyOf(ctx context.Context, list []*testbed.Node) error {
+func checkOnlyOwnLoad(ctx context.Context, list []*testbed.Node) error {
 	all, err := testbed.Statuses(ctx, list)
 	if err != nil {
 		return err

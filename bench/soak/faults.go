@@ -26,7 +26,7 @@ func Faults() []Fault {
 	return []Fault{
 		{Name: NodeKilled, Do: killNode},
 		{Name: "a node is stopped and goes on", Do: stopNode},
-		{Name: "the network parts", Do: part, Missing: func(w *World) string {
+		{Name: "the network parts", Do: partitionNode, Missing: func(w *World) string {
 			if w.Net == nil {
 				return "no network namespaces on this machine; stopped nodes stand for it"
 			}
@@ -34,10 +34,10 @@ func Faults() []Fault {
 		}},
 		{Name: BackendKilled, Do: killBackend},
 		{Name: "a backend is stopped and goes on", Do: stopBackend},
-		{Name: BackendGarbage, Do: lie},
+		{Name: BackendGarbage, Do: serveGarbage},
 		{Name: "the access log can't be written", Do: blockLog},
-		{Name: "a node's clock jumps", Do: jump, Missing: func(*World) string { return clockMissing }},
-		{Name: NoDescriptors, Do: starve},
+		{Name: "a node's clock jumps", Do: jumpClock, Missing: func(*World) string { return clockMissing }},
+		{Name: NoDescriptors, Do: exhaustDescriptors},
 		{Name: "garbage on the ports between nodes", Do: makeNoise},
 		{Name: "the configuration is changed and read again", Do: reload},
 	}
@@ -69,7 +69,7 @@ func stopNode(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	return errors.Join(load.Sleep(ctx, lasts), n.Continue())
 }
 
-func part(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
+func partitionNode(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	alone, lasts := w.anyNode(r, e), between(r, 2*time.Second, 6*time.Second)
 	e.Detail = "alone for " + lasts.Round(time.Millisecond).String()
 	w.Net.Partition([]string{alone.Place.Name}, names(w.Cluster.Others(alone)))
@@ -97,7 +97,7 @@ func stopBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	return errors.Join(load.Sleep(ctx, lasts), b.Continue())
 }
 
-func lie(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
+func serveGarbage(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	b, kinds := w.Engines[r.IntN(len(w.Engines))], load.Garbages()
 	kind := kinds[r.IntN(len(kinds))]
 	e.Target, e.Detail = b.ID, kind.String()
@@ -118,7 +118,7 @@ func blockLog(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 // jumps are where a clock is set; each is undone after a second or two.
 var jumps = []time.Duration{time.Hour, -time.Hour, 400 * 24 * time.Hour, -20 * 365 * 24 * time.Hour, 30 * time.Second, -30 * time.Second}
 
-func jump(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
+func jumpClock(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	n, by := w.anyNode(r, e), jumps[r.IntN(len(jumps))]
 	e.Detail = "by " + by.String()
 	c, err := OpenClock(n.PID)
@@ -132,8 +132,8 @@ func jump(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	return errors.Join(load.Sleep(ctx, between(r, time.Second, 3*time.Second)), c.Move(0))
 }
 
-// starve takes the node's last descriptors by connections that say nothing.
-func starve(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
+// exhaustDescriptors takes the node's last descriptors by connections that say nothing.
+func exhaustDescriptors(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	e.Target = w.Starved.Place.Name
 	var clients flood
 	defer func() {

@@ -114,15 +114,15 @@ type Verdict struct {
 	// Excused counts failures by the fault that excuses them.
 	Excused map[string]int
 	// Broken are the failures that nothing excuses. Dropped counts those beyond maxFailures.
-	Broken []Failure
-	Untold int
+	Broken  []Failure
+	Dropped int
 }
 
 // Judge looks at all failures. The clients have ended.
 func (h *History) Judge() Verdict {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	v := Verdict{Excused: map[string]int{}, Untold: h.dropped}
+	v := Verdict{Excused: map[string]int{}, Dropped: h.dropped}
 	for i := range h.failures {
 		if why := Excuse(&h.failures[i], h.events); why != "" {
 			v.Excused[why]++

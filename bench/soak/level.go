@@ -46,8 +46,8 @@ func Levels(ctx context.Context, list []*testbed.Node) ([]Level, error) {
 	return all, nil
 }
 
-// few is the tolerated growth in goroutines and descriptors, for a probe or scrape in flight.
-const few = 12
+// leakTolerance is the tolerated growth in goroutines and descriptors, for a probe or scrape in flight.
+const leakTolerance = 12
 
 // quietTime is how long idle connections may take to close.
 const quietTime = 30 * time.Second
@@ -61,7 +61,7 @@ func Settle(ctx context.Context, list []*testbed.Node, before []Level) (after []
 		}
 		var faults []error
 		for i, l := range after {
-			if l.Goroutines > before[i].Goroutines+few || l.Descriptors > before[i].Descriptors+few {
+			if l.Goroutines > before[i].Goroutines+leakTolerance || l.Descriptors > before[i].Descriptors+leakTolerance {
 				faults = append(faults, fmt.Errorf("%s has %d goroutines and %d descriptors, had %d and %d",
 					list[i].Place.Name, l.Goroutines, l.Descriptors, before[i].Goroutines, before[i].Descriptors))
 			}

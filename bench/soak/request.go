@@ -36,8 +36,8 @@ type worker struct {
 
 var errNoNode = errors.New("no node is ready")
 
-// one makes one request.
-func (w *worker) one() {
+// sendOne makes one request.
+func (w *worker) sendOne() {
 	f := &Failure{Kind: w.draw(w.rand), Began: time.Now()}
 	w.sent[f.Kind].Add(1)
 	if ready := w.Ready(); len(ready) == 0 {
@@ -61,15 +61,15 @@ func (w *worker) send(f *Failure, addr string) error {
 	case Garbage:
 		return w.garble(addr)
 	case Stream:
-		return stream(w.post(ctx, f, addr, "/v1/chat/completions", w.prompt(promptBytes, true)))
+		return checkStream(w.post(ctx, f, addr, "/v1/chat/completions", w.prompt(promptBytes, true)))
 	case FollowUp:
 		return w.converse(ctx, f, addr)
 	case Embedding:
 		body := fmt.Appendf(nil, `{"model":%q,"input":%q}`, w.Model, load.Text(w.rand, promptBytes))
-		_, err := whole(w.post(ctx, f, addr, "/v1/embeddings", body))
+		_, err := checkObject(w.post(ctx, f, addr, "/v1/embeddings", body))
 		return err
 	case Large:
-		_, err := whole(w.post(ctx, f, addr, "/v1/chat/completions", w.prompt(largeBytes, false)))
+		_, err := checkObject(w.post(ctx, f, addr, "/v1/chat/completions", w.prompt(largeBytes, false)))
 		return err
 	case SlowUpload:
 		return w.upload(ctx, f, addr)
@@ -77,7 +77,7 @@ func (w *worker) send(f *Failure, addr string) error {
 		return w.leave(ctx, f, addr)
 	default:
 		body := w.prompt(promptBytes, false)
-		_, err := whole(w.post(ctx, f, addr, "/v1/chat/completions", body))
+		_, err := checkObject(w.post(ctx, f, addr, "/v1/chat/completions", body))
 		if err == nil {
 			w.answered(body)
 		}
@@ -135,16 +135,16 @@ func (w *worker) exchange(f *Failure, req *http.Request) (r reply, stale bool) {
 	return reply{body: text, err: err}, false
 }
 
-// whole returns the body, or an error if it is not one JSON object.
-func whole(r reply) ([]byte, error) {
+// checkObject returns the body, or an error if it is not one JSON object.
+func checkObject(r reply) ([]byte, error) {
 	if r.err == nil && (!json.Valid(r.body) || r.body[0] != '{') {
 		return nil, fmt.Errorf("the answer is no object: %.100q", r.body)
 	}
 	return r.body, r.err
 }
 
-// stream makes an error of a stream without its end.
-func stream(r reply) error {
+// checkStream makes an error of a stream without its end.
+func checkStream(r reply) error {
 	if r.err == nil && !bytes.Contains(r.body, []byte("data: [DONE]")) {
 		return fmt.Errorf("the stream ended before it was complete: ...%.100q", r.body[max(0, len(r.body)-100):])
 	}
@@ -158,7 +158,7 @@ func (w *worker) converse(ctx context.Context, f *Failure, addr string) error {
 		w.talk = bytes.Replace(w.prompt(promptBytes, false), []byte(`"content":"`), []byte(`"content":"`+w.mark()), 1)
 	}
 	w.turn++
-	answer, err := whole(w.post(ctx, f, addr, "/v1/chat/completions", w.talk))
+	answer, err := checkObject(w.post(ctx, f, addr, "/v1/chat/completions", w.talk))
 	if err != nil {
 		w.talk = nil
 		return err
@@ -202,7 +202,7 @@ func (w *worker) upload(ctx context.Context, f *Failure, addr string) error {
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("Connection", "close") // it can't be sent again
 	r, _ := w.exchange(f, req)
-	_, err = whole(r)
+	_, err = checkObject(r)
 	return err
 }
 
@@ -215,5 +215,5 @@ func (w *worker) leave(ctx context.Context, f *Failure, addr string) error {
 	if r.err != nil && (ctx.Err() != nil || strings.Contains(r.err.Error(), "context deadline")) {
 		return nil
 	}
-	return stream(r)
+	return checkStream(r)
 }

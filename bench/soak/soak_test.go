@@ -61,8 +61,8 @@ func TestFailuresAreBoundedAndCounted(t *testing.T) {
 	for range maxFailures + 3 {
 		h.failed(&Failure{Err: errors.New("x")})
 	}
-	if v := h.Judge(); len(v.Broken) != maxFailures || v.Untold != 3 {
-		t.Errorf("%d kept, %d not", len(v.Broken), v.Untold)
+	if v := h.Judge(); len(v.Broken) != maxFailures || v.Dropped != 3 {
+		t.Errorf("%d kept, %d not", len(v.Broken), v.Dropped)
 	}
 }
 

@@ -33,8 +33,8 @@ type World struct {
 	// Dir takes logs.
 	Dir     string
 	History History
-	// Told is called with each fault that is over.
-	Told func(Event)
+	// OnEvent is called with each fault that is over.
+	OnEvent func(Event)
 
 	configured int
 	noises     int
@@ -44,8 +44,8 @@ type World struct {
 	pids []atomic.Int64
 }
 
-// note records the nodes' process ids, which change with a restart.
-func (w *World) note() {
+// recordPIDs records the nodes' process ids, which change with a restart.
+func (w *World) recordPIDs() {
 	for i, n := range w.Cluster.Nodes {
 		w.pids[i].Store(int64(n.PID))
 	}
@@ -70,7 +70,7 @@ func (w *World) Watch(ctx context.Context) []int64 {
 func (w *World) Begin(ctx context.Context) {
 	w.life = ctx
 	w.pids = make([]atomic.Int64, len(w.Cluster.Nodes))
-	w.note()
+	w.recordPIDs()
 }
 
 // Run injects faults one at a time, with pauses, until ctx ends. Each fault runs once before any
@@ -95,7 +95,7 @@ func (w *World) do(f Fault, r *rand.Rand) error {
 	defer cancel()
 	e := &Event{Fault: f.Name, Began: time.Now()}
 	err := f.Do(ctx, w, r, e)
-	w.note()
+	w.recordPIDs()
 	if e.Ended.IsZero() {
 		e.Ended = time.Now()
 	}
@@ -104,8 +104,8 @@ func (w *World) do(f Fault, r *rand.Rand) error {
 	}
 	e.Healed = time.Now()
 	w.History.event(e)
-	if w.Told != nil {
-		w.Told(*e)
+	if w.OnEvent != nil {
+		w.OnEvent(*e)
 	}
 	if err != nil {
 		return fmt.Errorf("%s (%s %s): %w", e.Fault, e.Target, e.Detail, err)

@@ -9,7 +9,7 @@ func distribution() Experiment {
 	}
 	for _, p := range plotted {
 		for _, policy := range compared {
-			e.Lesser = append(e.Lesser, p.copes(policy))
+			e.SingleSeed = append(e.SingleSeed, p.copes(policy))
 		}
 	}
 	e.Show = func(page *Page, r *Results) {

@@ -9,61 +9,61 @@ import (
 	"kvca/bench/sim"
 )
 
-// shaken is the workload that is disturbed. Most of each prompt is cached, so there is much to
+// disturbed is the workload that is disturbed. Most of each prompt is cached, so there is much to
 // lose, and a window of 5 s has a hundred requests.
-var shaken = place{"tenants-200", "70b"}
+var disturbed = place{"tenants-200", "70b"}
 
 const (
-	shakenNodes  = 8
-	shakenLoad   = 0.15 // five conversations a second: five minutes of them
-	shakenWindow = 5 * time.Second
-	shakenAt     = 120 * time.Second
-	shakenFor    = 30 * time.Second
+	disturbedNodes  = 8
+	disturbedLoad   = 0.15 // five conversations a second: five minutes of them
+	disturbedWindow = 5 * time.Second
+	disturbedAt     = 120 * time.Second
+	disturbedFor    = 30 * time.Second
 	// cold is how many windows at the beginning are not plotted: every prompt is new.
 	cold = 6
 	// smoothed is how many windows a plotted or judged figure is the mean of.
 	smoothed = 3
 )
 
-// mishap is something that goes wrong.
-type mishap struct {
+// disturbance is something that goes wrong.
+type disturbance struct {
 	name string
 	with func(*sim.Config)
 	// at is when it begins; 0: it goes on all the time.
 	at time.Duration
 }
 
-var mishaps = []mishap{
+var disturbances = []disturbance{
 	{"a node is lost for 30 s", func(c *sim.Config) {
 		c.Disturb = []sim.Disturbance{
-			{At: shakenAt, Kind: sim.KillNode, Target: 1},
-			{At: shakenAt + shakenFor, Kind: sim.StartNode, Target: 1},
+			{At: disturbedAt, Kind: sim.KillNode, Target: 1},
+			{At: disturbedAt + disturbedFor, Kind: sim.StartNode, Target: 1},
 		}
-	}, shakenAt},
+	}, disturbedAt},
 	{"a backend is lost for 30 s", func(c *sim.Config) {
-		c.Disturb = []sim.Disturbance{{At: shakenAt, Kind: sim.RestartBackend, Target: 1, Down: shakenFor}}
-	}, shakenAt},
+		c.Disturb = []sim.Disturbance{{At: disturbedAt, Kind: sim.RestartBackend, Target: 1, Down: disturbedFor}}
+	}, disturbedAt},
 	{"the same, without slow start", func(c *sim.Config) {
-		c.Disturb = []sim.Disturbance{{At: shakenAt, Kind: sim.RestartBackend, Target: 1, Down: shakenFor}}
+		c.Disturb = []sim.Disturbance{{At: disturbedAt, Kind: sim.RestartBackend, Target: 1, Down: disturbedFor}}
 		c.SlowStart = -1
-	}, shakenAt},
+	}, disturbedAt},
 	{"three of eight backends are removed, and added again after 30 s", func(c *sim.Config) {
 		for target := range 3 {
 			c.Disturb = append(c.Disturb,
-				sim.Disturbance{At: shakenAt, Kind: sim.RemoveBackend, Target: target},
-				sim.Disturbance{At: shakenAt + shakenFor, Kind: sim.AddBackend, Target: target})
+				sim.Disturbance{At: disturbedAt, Kind: sim.RemoveBackend, Target: target},
+				sim.Disturbance{At: disturbedAt + disturbedFor, Kind: sim.AddBackend, Target: target})
 		}
-	}, shakenAt},
+	}, disturbedAt},
 	{"1 % of messages are lost", func(c *sim.Config) { c.Loss = 0.01 }, 0},
 }
 
 func calm() Case {
-	c := shaken.under("cost", shakenLoad).on(shakenNodes)
-	c.Config.Window = shakenWindow
+	c := disturbed.under("cost", disturbedLoad).on(disturbedNodes)
+	c.Config.Window = disturbedWindow
 	return c
 }
 
-func (m mishap) of() Case {
+func (m disturbance) of() Case {
 	c := calm()
 	m.with(&c.Config)
 	return c
@@ -74,20 +74,20 @@ func disturb() Experiment {
 		Name: "disturb", Cases: []Case{calm()},
 		Question: "What do the loss of a node, of a backend, or of messages cost, and for how long?",
 	}
-	for _, m := range mishaps {
+	for _, m := range disturbances {
 		e.Cases = append(e.Cases, m.of())
 	}
 	e.Show = func(page *Page, r *Results) {
 		page.Say("%v at %.0f %% of the saturating rate, eight nodes of the default policy. Windows of %v, each figure the mean of %d of them and of all seeds. What is lost is so at "+
-			"%v.", shaken, 100*shakenLoad, shakenWindow, smoothed, shakenAt)
-		hits := Figure{Title: "Hit rate over time", Columns: len(mishaps)}
-		ttft := Figure{Title: "Mean time to the first token over time", Columns: len(mishaps)}
+			"%v.", disturbed, 100*disturbedLoad, disturbedWindow, smoothed, disturbedAt)
+		hits := Figure{Title: "Hit rate over time", Columns: len(disturbances)}
+		ttft := Figure{Title: "Mean time to the first token over time", Columns: len(disturbances)}
 		t := &report.Table{Header: []string{
 			"", "hit rate, whole run", "undisturbed", "deepest dip", "until back within 0.02, s", "mean TTFT, whole run, s", "undisturbed", "highest rise, s", "until back within 10 %, s",
 			"failed", "retried",
 		}}
 		before := r.Of(calm())
-		for _, m := range mishaps {
+		for _, m := range disturbances {
 			after := r.Of(m.of())
 			hits.Panels = append(hits.Panels, overTime(m.name, hitRate.Name, before, after, windowHits))
 			ttft.Panels = append(ttft.Panels, overTime(m.name, ttftMean.Name, before, after, windowTTFT))
@@ -111,9 +111,9 @@ var (
 func windowHits(w sim.Window) float64 { return w.HitRate }
 func windowTTFT(w sim.Window) float64 { return w.TTFTMean }
 
-// enoughOf is how many requests per seed a window needs. The last few conversations would only add
+// minWindowRequests is how many requests per seed a window needs. The last few conversations would only add
 // noise.
-const enoughOf = 20
+const minWindowRequests = 20
 
 // meanWindows are means over all requests of all seeds, window by window, as long
 // as there are enough.
@@ -128,7 +128,7 @@ func meanWindows(s Sample, of func(sim.Window) float64) []float64 {
 				requests += w.Requests
 			}
 		}
-		if requests == 0 || requests < enoughOf*len(s) && i > 0 {
+		if requests == 0 || requests < minWindowRequests*len(s) && i > 0 {
 			return means
 		}
 		means = append(means, sum/float64(requests))
@@ -166,8 +166,8 @@ const within = 30 * time.Second
 func dipOf(before, after []float64, at time.Duration, sign float64, bound func(float64) float64) dip {
 	d := dip{last: math.NaN()}
 	n := min(len(before), len(after))
-	first := int(at / shakenWindow)
-	late := first + int((shakenFor+within)/shakenWindow)
+	first := int(at / disturbedWindow)
+	late := first + int((disturbedFor+within)/disturbedWindow)
 	if at == 0 {
 		late = n
 	}
@@ -177,7 +177,7 @@ func dipOf(before, after []float64, at time.Duration, sign float64, bound func(f
 		away := off > bound(before[i])
 		switch {
 		case away && (d.ever || i < late):
-			d.ever, steady, d.last = true, 0, float64(i+1-first)*shakenWindow.Seconds()
+			d.ever, steady, d.last = true, 0, float64(i+1-first)*disturbedWindow.Seconds()
 		case !away && d.ever:
 			steady++
 			d.ever = steady < smoothed
@@ -189,7 +189,7 @@ func dipOf(before, after []float64, at time.Duration, sign float64, bound func(f
 	return d
 }
 
-func (d dip) lasts(m mishap) string {
+func (d dip) lasts(m disturbance) string {
 	switch {
 	case m.at == 0:
 		return "" // it goes on all the time
@@ -208,7 +208,7 @@ func overTime(title, y string, before, after Sample, of func(sim.Window) float64
 			if i < cold {
 				continue
 			}
-			l.Points = append(l.Points, Point{X: float64(i+1) * shakenWindow.Seconds(), Y: v, Low: v, High: v})
+			l.Points = append(l.Points, Point{X: float64(i+1) * disturbedWindow.Seconds(), Y: v, Low: v, High: v})
 		}
 		return l
 	}

@@ -13,8 +13,8 @@ type Experiment struct {
 	// Extra is only run where it is named: it is a tool, not evidence.
 	Extra bool
 	Cases []Case
-	// Lesser are cases that one seed is enough for.
-	Lesser []Case
+	// SingleSeed are cases that one seed is enough for.
+	SingleSeed []Case
 	// Show writes what was found. Cases that were not run have empty samples.
 	Show func(*Page, *Results)
 }

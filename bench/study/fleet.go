@@ -49,7 +49,7 @@ func fleet() Experiment {
 	e := Experiment{
 		Name: "fleet", Seeds: 1,
 		Question: "Do eight nodes in front of 240 backends, at 820 requests a second, get what one exact node gets?",
-		Cases:    []Case{fleetCase("cost", 1), slowly(fleetCase("cost", fleetNodes))},
+		Cases:    []Case{fleetCase("cost", 1), withSlowFlush(fleetCase("cost", fleetNodes))},
 	}
 	for _, policy := range rivals {
 		e.Cases = append(e.Cases, fleetCase(policy, fleetNodes))
@@ -62,7 +62,7 @@ func fleet() Experiment {
 			t.Add(name, nodes, s.Cell(hitRate), s.Cell(loadCoV), s.Cell(servedCoV), s.Cell(ttftMean), s.Cell(kept), s.Cell(peerRate))
 		}
 		row("cost", fleetCase("cost", 1))
-		row("cost, "+slowNewsSays, slowly(fleetCase("cost", fleetNodes)))
+		row("cost, "+slowNewsSays, withSlowFlush(fleetCase("cost", fleetNodes)))
 		for _, policy := range rivals {
 			row(policy+", nothing shared", fleetCase(policy, fleetNodes))
 		}
@@ -70,9 +70,9 @@ func fleet() Experiment {
 		for _, p := range smgPublished {
 			t.Add("SMG's own figures: "+p.design, fleetNodes, decimals3(p.cached), "", decimals3(p.cov), "", "", "")
 		}
-		page.Say("%s; profile 8b, one seed.", workloads["fleet"].says)
+		page.Say("%s; profile 8b, one seed.", workloads["fleet"].description)
 		page.Table(t)
-		one, many := r.Of(fleetCase("cost", 1)), r.Of(slowly(fleetCase("cost", fleetNodes)))
+		one, many := r.Of(fleetCase("cost", 1)), r.Of(withSlowFlush(fleetCase("cost", fleetNodes)))
 		share := many.Mean(hitRate) / one.Mean(hitRate)
 		page.Judge(verdict(atLeast(share, keptCached), "at least 0.9 of the cached tokens that one exact node gets",
 			"eight nodes in front of 240 backends, "+slowNewsSays+", get %s of them", decimals3(share)))

@@ -188,7 +188,7 @@ func ladders() Experiment {
 }
 
 func (c climb) show(page *Page, r *Results) (pairs []pair) {
-	page.Head(workloads[c.workload].says)
+	page.Head(workloads[c.workload].description)
 	times := &report.Table{Header: append(append([]string{"requests/s"}, c.policies()...), "order")}
 	rates := &report.Table{Header: append([]string{"requests/s"}, c.policies()...)}
 	for i, stage := range c.rates() {

@@ -35,7 +35,7 @@ func load() Experiment {
 				if policy == "cost" {
 					e.Cases = append(e.Cases, at(p, policy, share))
 				} else {
-					e.Lesser = append(e.Lesser, at(p, policy, share))
+					e.SingleSeed = append(e.SingleSeed, at(p, policy, share))
 				}
 			}
 		}

@@ -23,8 +23,8 @@ const (
 	slowNewsSays = "news each 50 ms"
 )
 
-// slowly returns the case with the long flush interval.
-func slowly(c Case) Case {
+// withSlowFlush returns the case with the long flush interval.
+func withSlowFlush(c Case) Case {
 	c.Config.News = slowNews
 	return c
 }
@@ -88,7 +88,7 @@ func nodes() Experiment {
 			if t.policy == "cost" {
 				e.Cases = append(e.Cases, t.on(int(n)))
 			} else {
-				e.Lesser = append(e.Lesser, t.on(int(n)))
+				e.SingleSeed = append(e.SingleSeed, t.on(int(n)))
 			}
 		}
 	}
@@ -177,10 +177,10 @@ func paused(ms float64) Case {
 func delay() Experiment {
 	e := Experiment{Name: "delay", Question: "How far apart may eight nodes be, and how old their news?"}
 	for _, ms := range delays {
-		e.Lesser = append(e.Lesser, delayed(ms))
+		e.SingleSeed = append(e.SingleSeed, delayed(ms))
 	}
 	for _, ms := range pauses {
-		e.Lesser = append(e.Lesser, paused(ms))
+		e.SingleSeed = append(e.SingleSeed, paused(ms))
 	}
 	e.Show = func(page *Page, r *Results) {
 		page.Say("%v at %.0f %% of saturation, the default policy on eight nodes, one seed. The delay is each way, and up to a fifth more or less.", crowd, 100*copes)

@@ -85,7 +85,7 @@ func opponents() Experiment {
 			if slices.Contains(contenders, policy) {
 				e.Cases = append(e.Cases, p.copes(policy))
 			} else {
-				e.Lesser = append(e.Lesser, p.copes(policy))
+				e.SingleSeed = append(e.SingleSeed, p.copes(policy))
 			}
 		}
 	}
@@ -233,6 +233,6 @@ func showPlace(page *Page, r *Results, p place) {
 		t.Add(row...)
 	}
 	page.Head(p.String())
-	page.Say("%s; rate %s.", workloads[p.workload].says, digits3(p.at(copes).Rate))
+	page.Say("%s; rate %s.", workloads[p.workload].description, digits3(p.at(copes).Rate))
 	page.Table(t)
 }

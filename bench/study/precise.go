@@ -5,9 +5,9 @@ import (
 	"kvca/bench/sim"
 )
 
-// pressed returns the cases under cache pressure: agents whose sessions grow for hours, and
+// cachePressureCases returns the cases under cache pressure: agents whose sessions grow for hours, and
 // prefixes that fill 73 % of the fleet's caches at a sustainable rate.
-func pressed() []Case {
+func cachePressureCases() []Case {
 	return []Case{place{"agent", "8b"}.copes("cost"), place{"agent", "70b"}.copes("cost"), ladder73(10), ladder73(14)}
 }
 
@@ -38,11 +38,11 @@ func precise() Experiment {
 		Name:     "precise",
 		Question: "Where caches are short, what is it worth that engines tell what they hold?",
 	}
-	for _, c := range pressed() {
+	for _, c := range cachePressureCases() {
 		e.Cases = append(e.Cases, c, c.informedAs("cost"), c.as("oracle"), c.as("llm-d-precise"))
-		e.Lesser = append(e.Lesser, c.informedAs("weighted"), c.informedAs("two-phase"))
+		e.SingleSeed = append(e.SingleSeed, c.informedAs("weighted"), c.informedAs("two-phase"))
 		if c.Source.Workload != "agent" {
-			e.Lesser = append(e.Lesser, c.on(8), c.on(8).informedAs("cost"))
+			e.SingleSeed = append(e.SingleSeed, c.on(8), c.on(8).informedAs("cost"))
 		}
 	}
 	e.Show = func(page *Page, r *Results) {
@@ -54,7 +54,7 @@ func precise() Experiment {
 		}}
 		var judged []Judgment
 		worst := 0.0
-		for _, c := range pressed() {
+		for _, c := range cachePressureCases() {
 			belief, events, oracle := r.Of(c), r.Of(c.informedAs("cost")), r.Of(c.as("oracle"))
 			above, _, _ := events.change(oracle, ttftMean)
 			j := atMost(above, preciseOracle)

@@ -65,12 +65,12 @@ type work struct {
 	outcomes []*Outcome // place by place as jobs
 	cancel   context.CancelFunc
 
-	mu    sync.Mutex
-	err   error
-	began time.Time
-	told  time.Time
-	over  int
-	done  float64 // weight of what is over
+	mu        sync.Mutex
+	err       error
+	began     time.Time
+	printedAt time.Time
+	over      int
+	done      float64 // weight of what is over
 }
 
 func (w *work) do(ctx context.Context, i int) {
@@ -91,18 +91,18 @@ func (w *work) do(ctx context.Context, i int) {
 			w.cancel() // more work would be lost too
 		}
 	}
-	w.tell()
+	w.printProgress()
 }
 
-// between is how much time passes between two lines of progress.
-const between = 5 * time.Second
+// progressInterval is how much time passes between two lines of progress.
+const progressInterval = 5 * time.Second
 
-func (w *work) tell() {
+func (w *work) printProgress() {
 	now := w.now()
-	if w.over < len(w.jobs) && now.Sub(w.told) < between {
+	if w.over < len(w.jobs) && now.Sub(w.printedAt) < progressInterval {
 		return
 	}
-	w.told = now
+	w.printedAt = now
 	total := 0.0
 	for _, j := range w.jobs {
 		total += j.weight()

@@ -15,7 +15,7 @@ import (
 // agentsAsRecorded are the agent sessions with their whole pauses, nights included.
 func agentsAsRecorded() workload {
 	w := agents()
-	w.says = "the agent sessions in their recorded order and with their whole pauses"
+	w.description = "the agent sessions in their recorded order and with their whole pauses"
 	w.open = func(path string, _ uint64, limit int) (*trace.Trace, error) {
 		return trace.Open(path, trace.Options{Limit: limit})
 	}
@@ -26,7 +26,7 @@ func agentsAsRecorded() workload {
 func editedAgents(says string, edit func(r *trace.Request, n uint64)) workload {
 	w := agents()
 	open := w.open
-	w.says = says
+	w.description = says
 	w.open = func(path string, seed uint64, limit int) (*trace.Trace, error) {
 		t, err := open(path, seed, limit)
 		if err != nil {

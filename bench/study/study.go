@@ -117,7 +117,7 @@ func (e *Experiment) jobs(seeds []uint64) []job {
 			list = append(list, job{c, seed})
 		}
 	}
-	for _, c := range e.Lesser {
+	for _, c := range e.SingleSeed {
 		list = append(list, job{c, seeds[0]})
 	}
 	return list

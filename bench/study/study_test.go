@@ -350,7 +350,7 @@ func TestStoreGivesBackWhatThisBuildPut(t *testing.T) {
 
 func TestRunsOfSeveralExperimentsAreOne(t *testing.T) {
 	c := place{"conversation", "70b"}.under("cost", 1)
-	list := []Experiment{{Cases: []Case{c, c}}, {Cases: []Case{c}, Seeds: 1}, {Lesser: []Case{c}}}
+	list := []Experiment{{Cases: []Case{c, c}}, {Cases: []Case{c}, Seeds: 1}, {SingleSeed: []Case{c}}}
 	r := &Results{seeds: seedsUpTo(3), found: map[string]*Outcome{}}
 	if jobs := r.missing(list, &Store{}, "b", false); len(jobs) != 3 {
 		t.Errorf("%d runs, want one a seed", len(jobs))
@@ -408,7 +408,7 @@ func TestDipAndReturn(t *testing.T) {
 		{"never away", before, dip{0, math.NaN(), false}},
 		{"better", []float64{1, 1, 2, 2, 2, 2, 2, 2}, dip{0, math.NaN(), false}},
 	} {
-		d := dipOf(before, c.after, 2*shakenWindow, -1, bound)
+		d := dipOf(before, c.after, 2*disturbedWindow, -1, bound)
 		if d.depth != c.want.depth || d.ever != c.want.ever || d.last != c.want.last && !math.IsNaN(c.want.last) {
 			t.Errorf("%s: %+v, want %+v", c.name, d, c.want)
 		}
@@ -417,7 +417,7 @@ func TestDipAndReturn(t *testing.T) {
 
 func TestWindowsEndWhereRequestsDo(t *testing.T) {
 	o := outcome(1, 0)
-	for _, n := range []int{1, 100, enoughOf, enoughOf - 1, 100} {
+	for _, n := range []int{1, 100, minWindowRequests, minWindowRequests - 1, 100} {
 		o.Result.Windows = append(o.Result.Windows, sim.Window{Requests: n, HitRate: 0.5})
 	}
 	if got := meanWindows(Sample{o}, windowHits); !slices.Equal(got, []float64{0.5, 0.5, 0.5}) {

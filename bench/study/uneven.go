@@ -51,7 +51,7 @@ func unevenFleets() Experiment {
 	for _, p := range uneven {
 		for _, times := range slower {
 			for _, u := range unevenRules {
-				e.Lesser = append(e.Lesser, u.at(p, times))
+				e.SingleSeed = append(e.SingleSeed, u.at(p, times))
 			}
 		}
 	}

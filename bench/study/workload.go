@@ -20,7 +20,7 @@ type Source struct {
 
 // workload is a trace at no particular rate.
 type workload struct {
-	says string // in the report
+	description string // in the report
 	// requests is about how many it has, and seconds how long one node's run takes
 	// of one core.
 	requests int
@@ -39,8 +39,8 @@ const agentRequests = 7600
 
 var workloads = map[string]workload{
 	"conversation": {
-		says:     "Mooncake's conversation trace, each group of one time stamp spread over its 3 s",
-		requests: 12_000, seconds: 1, recorded: "mooncake_conversation.jsonl.gz", slice: "mooncake_500.jsonl.gz",
+		description: "Mooncake's conversation trace, each group of one time stamp spread over its 3 s",
+		requests:    12_000, seconds: 1, recorded: "mooncake_conversation.jsonl.gz", slice: "mooncake_500.jsonl.gz",
 		open: func(path string, seed uint64, limit int) (*trace.Trace, error) {
 			return trace.Open(path, trace.Options{Seed: seed, Limit: limit})
 		},
@@ -55,8 +55,8 @@ var workloads = map[string]workload{
 	"tenants-1000":   tenants(3),
 	"tenants-50":     tenants(4),
 	"fleet": {
-		says:     fmt.Sprintf("%d tenants' short conversations, %.4g sessions a second, about 820 requests a second for 180 s", fleetTenants.Tenants, fleetSessions),
-		requests: 148_000, seconds: 14,
+		description: fmt.Sprintf("%d tenants' short conversations, %.4g sessions a second, about 820 requests a second for 180 s", fleetTenants.Tenants, fleetSessions),
+		requests:    148_000, seconds: 14,
 		open: func(_ string, seed uint64, limit int) (*trace.Trace, error) {
 			o := fleetTenants
 			o.Seed = seed
@@ -70,8 +70,8 @@ var workloads = map[string]workload{
 
 func agents() workload {
 	return workload{
-		says:     fmt.Sprintf("recorded coding-agent sessions, the first %d requests, in a closed loop with their think times, at most 5 minutes; the seed decides the sessions' order", agentRequests),
-		requests: agentRequests, seconds: 2, recorded: "agent_sessions.jsonl.gz", slice: "agents_5.jsonl.gz",
+		description: fmt.Sprintf("recorded coding-agent sessions, the first %d requests, in a closed loop with their think times, at most 5 minutes; the seed decides the sessions' order", agentRequests),
+		requests:    agentRequests, seconds: 2, recorded: "agent_sessions.jsonl.gz", slice: "agents_5.jsonl.gz",
 		open: func(path string, seed uint64, limit int) (*trace.Trace, error) {
 			if limit == 0 {
 				limit = agentRequests
@@ -92,7 +92,7 @@ func staged(o trace.LadderOptions, stages []trace.Stage, says string) workload {
 		requests += int(s.Rate * s.Duration.Seconds())
 	}
 	return workload{
-		says: says, requests: requests, seconds: float64(requests) / 6000,
+		description: says, requests: requests, seconds: float64(requests) / 6000,
 		open: func(_ string, seed uint64, limit int) (*trace.Trace, error) {
 			o := o
 			o.Seed = seed
@@ -106,8 +106,8 @@ func tenants(place int) workload {
 	o.Duration = time.Duration(float64(o.Duration) * o.Rate) // as many sessions, at one a second
 	o.Rate = 1
 	return workload{
-		says:     fmt.Sprintf("%d tenants with a system prompt of %d tokens each, conversations of 5 turns on average", o.Tenants, o.SystemTokens),
-		requests: int(5 * o.Duration.Seconds()), seconds: 0.5,
+		description: fmt.Sprintf("%d tenants with a system prompt of %d tokens each, conversations of 5 turns on average", o.Tenants, o.SystemTokens),
+		requests:    int(5 * o.Duration.Seconds()), seconds: 0.5,
 		open: func(_ string, seed uint64, limit int) (*trace.Trace, error) {
 			o := o
 			o.Seed = seed
@@ -136,7 +136,7 @@ const ladderRequests = 1200
 func ladder(o trace.LadderOptions, says string) workload {
 	o.Rate, o.Duration = 1, ladderRequests*time.Second
 	return workload{
-		says: says, requests: ladderRequests, seconds: 0.1,
+		description: says, requests: ladderRequests, seconds: 0.1,
 		open: func(_ string, seed uint64, limit int) (*trace.Trace, error) {
 			o := o
 			o.Seed = seed

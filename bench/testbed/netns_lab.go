@@ -32,7 +32,7 @@ type Lab struct {
 
 // NewLab makes a namespace for each name.
 func NewLab(ctx context.Context, names []string, f NetFaults) (*Lab, error) {
-	if err := missing(); err != nil {
+	if err := checkRequirements(); err != nil {
 		return nil, err
 	}
 	if len(names) > maxNodes {
@@ -75,8 +75,8 @@ func lock(ctx context.Context) (*os.File, error) {
 	}
 }
 
-// missing says what this machine lacks.
-func missing() error {
+// checkRequirements says what this machine lacks.
+func checkRequirements() error {
 	if os.Geteuid() != 0 {
 		return fmt.Errorf("%w: only root may make them", ErrNoNamespaces)
 	}
@@ -93,7 +93,7 @@ func missing() error {
 // add makes the i-th namespace: its loopback, its way to the machine, and its end
 // of the wire.
 func (l *Lab) add(ctx context.Context, i int) error {
-	ns, host := space(i), fmt.Sprintf("kvca%d", i)
+	ns, host := namespaceName(i), fmt.Sprintf("kvca%d", i)
 	if err := ip(ctx, "netns add "+ns); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoNamespaces, err)
 	}
@@ -121,11 +121,11 @@ func (l *Lab) add(ctx context.Context, i int) error {
 	)
 }
 
-// space is the name of the i-th namespace.
-func space(i int) string { return fmt.Sprintf("kvca-%d-%d", os.Getpid(), i) }
+// namespaceName is the name of the i-th namespace.
+func namespaceName(i int) string { return fmt.Sprintf("kvca-%d-%d", os.Getpid(), i) }
 
 // Enter is what to put in front of a command line to run it in a namespace.
-func (l *Lab) Enter(i int) []string { return []string{"ip", "netns", "exec", space(i)} }
+func (l *Lab) Enter(i int) []string { return []string{"ip", "netns", "exec", namespaceName(i)} }
 
 // Host is the address at which the machine reaches a namespace.
 func (l *Lab) Host(i int) string { return net.IPv4(10, 211, byte(i), 2).String() }
@@ -147,8 +147,8 @@ func (l *Lab) Close() error {
 	defer cancel()
 	var faults []error
 	for i := range l.names {
-		if _, err := os.Stat("/run/netns/" + space(i)); err == nil {
-			faults = append(faults, ip(ctx, "netns del "+space(i)))
+		if _, err := os.Stat("/run/netns/" + namespaceName(i)); err == nil {
+			faults = append(faults, ip(ctx, "netns del "+namespaceName(i)))
 		}
 	}
 	return errors.Join(faults...)

@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// askTime is how long a node may take to say that it is ready.
-	askTime = 500 * time.Millisecond
-	// silences is how many probes in a row may time out before a node counts as down. A node that
+	// probeTimeout is how long a node may take to say that it is ready.
+	probeTimeout = 500 * time.Millisecond
+	// maxTimeouts is how many probes in a row may time out before a node counts as down. A node that
 	// is not ready, or refuses the connection, is down at once.
-	silences = 2
+	maxTimeouts = 2
 )
 
 // Balancer knows which nodes are ready, as a load balancer does. Each node has its
@@ -48,7 +48,7 @@ func (n *balanced) watch(ctx context.Context, asker *Gateway, every time.Duratio
 	defer tick.Stop()
 	silent := 0
 	for {
-		ask, done := context.WithTimeout(ctx, askTime)
+		ask, done := context.WithTimeout(ctx, probeTimeout)
 		err := asker.Ready(ask)
 		done()
 		switch {
@@ -58,7 +58,7 @@ func (n *balanced) watch(ctx context.Context, asker *Gateway, every time.Duratio
 		case !errors.Is(err, context.DeadlineExceeded):
 			n.why.Store(&err)
 		default:
-			if silent++; silent >= silences {
+			if silent++; silent >= maxTimeouts {
 				n.why.Store(&err)
 			}
 		}

@@ -39,7 +39,7 @@ func (n *Node) args() []string {
 	for i, b := range c.Backends {
 		args = append(args, "--backend", BackendID(i)+"="+b)
 	}
-	if n.isApart() {
+	if n.inNamespace() {
 		args = append(args, "--admin-token-file", n.tokenFile())
 	}
 	return append(append(args, c.Flags...), n.Flags...)
@@ -49,8 +49,8 @@ func (n *Node) args() []string {
 // over a network.
 const adminToken = "the admin token of a measured node"
 
-// isApart is whether the node runs in a namespace of its own, so as on another host.
-func (n *Node) isApart() bool { return len(n.Enter) > 0 }
+// inNamespace is whether the node runs in a namespace of its own, so as on another host.
+func (n *Node) inNamespace() bool { return len(n.Enter) > 0 }
 
 func (n *Node) tokenFile() string { return filepath.Join(n.cluster.Dir, "admin.token") }
 
@@ -61,7 +61,7 @@ func BackendID(i int) string { return fmt.Sprintf("fake-%d", i) }
 func (n *Node) start(ctx context.Context) error {
 	n.starts++
 	token := ""
-	if n.isApart() {
+	if n.inNamespace() {
 		token = adminToken
 		if err := os.WriteFile(n.tokenFile(), []byte(token), 0o600); err != nil {
 			return fmt.Errorf("write the admin token: %w", err)

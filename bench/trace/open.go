@@ -51,7 +51,7 @@ func Read(name string, r io.Reader, o Options) (*Trace, error) {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	t.Name = name
-	t.hasten(o.Speed)
+	t.speedUp(o.Speed)
 	return t, nil
 }
 

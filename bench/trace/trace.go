@@ -76,8 +76,8 @@ const maxTime = 1e7 * time.Second
 // seconds is a time read from a file, which a caller has checked to be in bounds.
 func seconds(s float64) time.Duration { return time.Duration(math.Round(s * 1e9)) }
 
-// hasten divides all times by speed.
-func (t *Trace) hasten(speed float64) {
+// speedUp divides all times by speed.
+func (t *Trace) speedUp(speed float64) {
 	faster := func(d time.Duration) time.Duration { return time.Duration(float64(d) / speed) }
 	for i := range t.Sessions {
 		s := &t.Sessions[i]

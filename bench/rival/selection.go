@@ -1,8 +1,8 @@
 package rival
 
-// question is the input of one routing decision. Fields that the rule does not use are not filled
+// selection is the input of one routing decision. Fields that the rule does not use are not filled
 // in.
-type question struct {
+type selection struct {
 	request *Request
 	unit    int   // tokens of a unit
 	live    []int // backends to choose from, ascending; at least one
@@ -31,10 +31,10 @@ type figure struct {
 }
 
 // rule chooses a backend among q.live.
-type rule interface{ choose(q *question) int }
+type rule interface{ choose(q *selection) int }
 
 // cheapest returns the live backend of the lowest cost, a random one of equals.
-func (q *question) cheapest(cost func(backend int) float64) int {
+func (q *selection) cheapest(cost func(backend int) float64) int {
 	best, equals, lowest := none, uint64(0), 0.0
 	for _, b := range q.live {
 		switch c := cost(b); {
@@ -50,12 +50,12 @@ func (q *question) cheapest(cost func(backend int) float64) int {
 }
 
 // leastRequests returns a live backend of the fewest requests.
-func (q *question) leastRequests() int {
+func (q *selection) leastRequests() int {
 	return q.cheapest(func(b int) float64 { return float64(q.loads[b].requests) })
 }
 
 // spread returns the fewest and the most requests at a live backend.
-func (q *question) spread() (least, most int) {
+func (q *selection) spread() (least, most int) {
 	least = q.loads[q.live[0]].requests
 	for _, b := range q.live {
 		least, most = min(least, q.loads[b].requests), max(most, q.loads[b].requests)
@@ -64,7 +64,7 @@ func (q *question) spread() (least, most int) {
 }
 
 // anyMatch reports whether any backend holds a unit of the prompt.
-func (q *question) anyMatch() bool {
+func (q *selection) anyMatch() bool {
 	for _, b := range q.live {
 		if q.match[b] > 0 {
 			return true
@@ -74,7 +74,7 @@ func (q *question) anyMatch() bool {
 }
 
 // unmatched is how many tokens of the prompt a backend is not believed to have.
-func (q *question) unmatched(b int) int {
+func (q *selection) unmatched(b int) int {
 	return max(0, q.request.PromptTokens-q.match[b]*q.unit)
 }
 
