@@ -35,7 +35,8 @@ func (s *Source) removeCopy(hash uint64, t Tier) bool {
 		return false
 	}
 	k.copies = k.copies.set(t, n-1)
-	if k.copies == 0 {
+	gone, changes := k.copies == 0, len(s.changes)
+	if gone {
 		s.known.remove(place)
 		s.known.shrinkStep()
 	}
@@ -43,6 +44,10 @@ func (s *Source) removeCopy(hash uint64, t Tier) bool {
 		if _, ok := s.changeTiers(key, ^(uint8(1) << t), 0, 0); !ok {
 			s.dropForMemory(key)
 		}
+	}
+	if gone && s.watch != nil && len(s.changes) == changes {
+		// Another hash may still hold the key, and a running Page may have passed that one.
+		s.changes = s.pageOne(key, s.changes)
 	}
 	return true
 }

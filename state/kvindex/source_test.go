@@ -497,3 +497,24 @@ func TestTidyGivesBackWhatResetSourcesHeld(t *testing.T) {
 		t.Errorf("%d blocks are counted, which nobody holds", left.Blocks)
 	}
 }
+
+// Pages go by the engine's hashes. A key that moves from a hash ahead of the cursor to one behind it
+// is on no page, so the watcher has to report it.
+func TestKeyThatChangesItsHashDuringPagingIsReported(t *testing.T) {
+	x := newIndex(t, 16<<20)
+	s := open(t, x, Origin{})
+	behind, ahead := stored(1), stored(2)
+	if x.mix(1) > x.mix(2) {
+		behind, ahead = ahead, behind
+	}
+	behind.Tokens = ahead.Tokens
+	s.Store(ahead)
+	var seen []Held
+	s.Watch(func(_ int, changes []Held, _ bool) { seen = append(seen, changes...) })
+	s.Store(behind)
+	s.Remove(ahead.Hashes, GPU)
+	seen, _ = s.Page(x.mix(ahead.Hashes[0]), 10, seen)
+	if want := pages(s); len(seen) != 1 || seen[0] != want[seen[0].Key] {
+		t.Errorf("pages and changes have %+v, want %+v", seen, want)
+	}
+}
