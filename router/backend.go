@@ -41,17 +41,18 @@ type Backend struct {
 	room     atomic.Int32  // requests that its cache holds at once, 0 for no limit
 	slow     atomic.Uint64 // 1/speed, as float64 bits
 	bypass   atomic.Int64
-	mirror   atomic.Int64  // bound on its locations in blocks, 0 none
-	pressure atomic.Uint64 // on its cache: when, in milliseconds, and in levels (see cost_discount.go)
-	usage    atomic.Uint64 // share of its cache in use, as float64 bits
+	mirror   atomic.Int64            // bound on its locations in blocks, 0 none
+	pressure atomic.Uint64           // on its cache: when, in milliseconds, and in levels (see cost_discount.go)
+	pairing  atomic.Pointer[pairing] // nil without a role
 
-	cacheTokens atomic.Int64 // size of its KV cache, 0 unknown
-	learned     atomic.Int64 // when an observation last counted for its mirror, 0 never
+	usage       atomic.Uint64 // share of its cache in use, as float64 bits
+	cacheTokens atomic.Int64  // size of its KV cache, 0 unknown
+	learned     atomic.Int64  // when an observation last counted for its mirror, 0 never
 	queue       *engineQueue
 
 	// ID names the backend for people; it is unique in the fleet.
 	ID string
-	_  [128 - 104]byte // whole cache lines, so that none is shared
+	_  [128 - 112]byte // whole cache lines, so that none is shared
 }
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.

@@ -132,17 +132,8 @@ func (p costPolicy) order(q *selection) {
 	own := q.req.Phase == cbr.FollowUp && q.longest > d.sharedBytes
 	sharers := q.copySharers()
 	for i := range q.states {
-		f, held, level := &q.states[i], q.held[i], 0
-		if f.mirrored {
-			level = q.pressure(i, p.c.Pressure)
-		}
-		cost := d.unsharedCost(held)
-		if held < d.sharedBytes {
-			cost += d.sharedCost(level, held) / sharers
-		}
-		if level > 0 {
-			cost *= 1 + p.c.Evict*float64(level)/pressureLevels
-		}
+		f, held := &q.states[i], q.held[i]
+		cost := p.novelCost(q, i, sharers)
 		if f.room > 0 {
 			cost += p.c.Crowd * float64(q.beyondRoom(f))
 		}
@@ -159,6 +150,24 @@ func (p costPolicy) order(q *selection) {
 		q.addCandidate(i, cost)
 	}
 	p.addSessionCosts(q, own)
+}
+
+// novelCost is what it costs the eligible backend i to compute what it lacks. The shared
+// prefix is split between sharers requests.
+func (p costPolicy) novelCost(q *selection, i int, sharers float64) float64 {
+	d := &q.discount
+	f, held, level := &q.states[i], q.held[i], 0
+	if f.mirrored {
+		level = q.pressure(i, p.c.Pressure)
+	}
+	cost := d.unsharedCost(held)
+	if held < d.sharedBytes {
+		cost += d.sharedCost(level, held) / sharers
+	}
+	if level > 0 {
+		cost *= 1 + p.c.Evict*float64(level)/pressureLevels
+	}
+	return cost
 }
 
 // beyondRoom is how many requests a backend would have beyond those that its cache

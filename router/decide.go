@@ -20,6 +20,9 @@ func (q *selection) writeOrder(p policy) bool {
 		}
 	}
 	p.order(q)
+	if len(q.groups) > 0 {
+		q.planSplits(p)
+	}
 	return true
 }
 
@@ -132,6 +135,9 @@ func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) 
 		c.Why = "tried before"
 	case offer == nil && b.Standing() != Available:
 		c.Why = b.Standing().String()
+	case offer == nil && !b.answersAlone():
+		role, _ := b.Role()
+		c.Why = "has the role " + role.String()
 	case offer == nil:
 		c.Why = "passed over by the policy"
 	}

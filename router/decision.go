@@ -48,6 +48,8 @@ type Decision struct {
 	// served the last turn, "parent" if it serves the subagent's parent or siblings, "moved"
 	// if another one did, "new" if none is known to. It is empty without a session.
 	Session string `json:"session,omitempty"`
+	// Prefill is the backend that computes the prompt of a split request.
+	Prefill string `json:"prefill,omitempty"`
 	// PrefixChange is where the request parts from its conversation's last turn, if that is in
 	// its tools or system text. The proxy fills it in for explanations.
 	PrefixChange string `json:"prefix_change,omitempty"`

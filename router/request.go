@@ -43,6 +43,10 @@ type Request struct {
 	Tried []*Backend
 	// Detail asks for the decision's candidates, which cost time to list.
 	Detail bool
+	// MaySplit says that the caller can send the request as a prefill leg and a decode leg.
+	MaySplit bool
+
+	prefillLeg bool // it stands for the prefill leg of another one
 }
 
 func (q *Request) tried(b *Backend) bool {

@@ -12,7 +12,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/state/chain"
-	"kvca/state/ledger"
 	"kvca/state/session"
 )
 
@@ -47,6 +46,8 @@ type Config struct {
 	Cost    CostConfig
 	Weights Weights
 	Guard   Guard
+	// Split prices requests that are split between two engines.
+	Split SplitConfig
 	// Tiers is what a block counts for that lies in a slower tier of its engine.
 	Tiers TierWeights
 	// Sessions remembers where sessions were served; nil for a table of the router's own.
@@ -70,6 +71,7 @@ func DefaultConfig() Config {
 		MirrorShare: 0.95,
 		Cost:        DefaultCost(),
 		Weights:     DefaultWeights(),
+		Split:       DefaultSplit(),
 		Tiers:       DefaultTierWeights(),
 		Now:         func() time.Duration { return time.Since(epoch) },
 		Rand:        rand.Uint64,
@@ -93,7 +95,7 @@ func (c *Config) Validate() error {
 	if c.ActiveBytes < 0 {
 		faults = append(faults, fmt.Errorf("active bytes %v must not be negative", c.ActiveBytes))
 	}
-	faults = append(faults, c.Cost.validate(), c.Weights.validate(), c.Guard.validate(), c.Tiers.validate())
+	faults = append(faults, c.Cost.validate(), c.Weights.validate(), c.Guard.validate(), c.Tiers.validate(), c.Split.validate())
 	if !(c.MirrorShare > 0) {
 		faults = append(faults, fmt.Errorf("mirror share %v: want more than 0", c.MirrorShare))
 	}
@@ -178,9 +180,21 @@ func (r *Router) Route(ctx context.Context, req *Request, members []*Backend) (*
 	if !q.writeOrder(m.currentPolicy()) {
 		return nil, ErrNoBackend
 	}
-	q.order.ID = ledger.ID{r.cfg.Rand(), r.cfg.Rand()}
-	grant := r.loads.Reserve(ctx, &q.order)
+	grant := q.reserve(ctx)
+	var prefill *Ticket
+	if s := q.splitOf(grant); s.group != nil {
+		if prefill = s.reserve(ctx, m); prefill == nil {
+			r.loads.Release(q.order.ID)
+			alone := *req
+			alone.MaySplit = false
+			return r.Route(ctx, &alone, members)
+		}
+	}
 	t := q.newTicket(m, grant)
+	if prefill != nil {
+		t.Prefill, t.Decision.Prefill = prefill, prefill.Backend.ID
+		t.timing.prefill, t.predicted = 0, unpredicted
+	}
 	r.metrics.countDecision(&t.Decision, r.now()-began)
 	return t, nil
 }
@@ -195,6 +209,7 @@ func (r *Router) Explain(req *Request, members []*Backend) (Decision, error) {
 	}
 	grant := r.loads.Peek(&q.order)
 	d := q.decision(grant, int(q.order.Candidates[grant.Index].Ref))
+	d.Prefill = q.splitOf(grant).expectedPrefill()
 	d.Candidates = q.candidates(members, d.Backend)
 	return d, nil
 }

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -42,6 +43,11 @@ type selection struct {
 	discount     discount
 	hint         sessionHint
 	residents    []session.Residents
+	// pairable are the available backends that are not meant for whole requests, groups the
+	// prefill engines among them, and splits the plans by candidate. All are empty without roles.
+	pairable []*Backend
+	groups   []*prefillGroup
+	splits   []split
 }
 
 type backendState struct {
@@ -156,8 +162,21 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 	return q
 }
 
+// reserve books the order on its cheapest candidate.
+func (q *selection) reserve(ctx context.Context) ledger.Grant {
+	q.order.ID = ledger.ID{q.router.cfg.Rand(), q.router.cfg.Rand()}
+	return q.router.loads.Reserve(ctx, &q.order)
+}
+
 // release gives the selection's scratch back.
 func (q *selection) release() {
+	for _, g := range q.groups {
+		if g.selection != nil {
+			g.selection.release()
+		}
+	}
+	clear(q.pairable)
+	q.pairable, q.groups, q.splits = q.pairable[:0], nil, nil
 	clear(q.eligible)
 	q.eligible, q.states, q.req = q.eligible[:0], q.states[:0], nil
 	q.router.selections.Put(q)
@@ -169,15 +188,20 @@ func (q *selection) release() {
 func (q *selection) findEligible(members []*Backend) {
 	q.lastResort = false
 	for _, b := range members {
-		if b.Standing() == Available && !q.req.tried(b) {
+		switch {
+		case b.Standing() != Available || q.req.tried(b):
+		case b.answersAlone() || q.req.prefillLeg || b == q.req.Pin:
 			q.addEligible(b)
+		default:
+			q.pairable = append(q.pairable, b)
 		}
 	}
+	q.addPairable()
 	if len(q.eligible) > 0 {
 		return
 	}
 	for _, b := range members {
-		if (b.Standing() != Draining || b == q.req.Pin) && !q.req.tried(b) {
+		if (b.Standing() != Draining || b == q.req.Pin) && !q.req.tried(b) && !q.needsPair(b) {
 			q.addEligible(b)
 		}
 	}

@@ -15,6 +15,9 @@ type Ticket struct {
 	Decision Decision
 	// Backend is where the request goes.
 	Backend *Backend
+	// Prefill is the reservation of the prefill leg, nil unless the request is split. Begin,
+	// Observe and Close it when that leg is answered; closing this ticket closes it too.
+	Prefill *Ticket
 
 	router       *Router
 	model        *model
@@ -129,6 +132,9 @@ func (t *Ticket) announce(known int, idle time.Duration) {
 // Close ends the request, however it ended, and gives back all that is still
 // booked for it. After the first call it does nothing.
 func (t *Ticket) Close() {
+	if t.Prefill != nil {
+		t.Prefill.Close()
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
@@ -147,7 +153,12 @@ func (t *Ticket) Close() {
 
 // Observe tells what the engine reported of the prompt: its length and how much
 // of it came from the cache, in tokens; cached is -1 where it did not say.
-func (t *Ticket) Observe(prompt, cached int64) { t.router.observe(t, prompt, cached) }
+func (t *Ticket) Observe(prompt, cached int64) {
+	if t.Prefill != nil {
+		cached = -1 // a decode engine counts what it received as cached
+	}
+	t.router.observe(t, prompt, cached)
+}
 
 func (t *Ticket) unexpect() {
 	if t.expected {
@@ -159,6 +170,9 @@ func (t *Ticket) unexpect() {
 // Spent is whether the chain is not needed any more: what it teaches has been
 // learned, or it teaches nothing.
 func (t *Ticket) Spent() bool {
+	if t.Prefill != nil && !t.Prefill.Spent() {
+		return false
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return !t.expected && (t.begun || t.closed || !t.cacheable)

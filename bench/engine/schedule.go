@@ -159,6 +159,12 @@ func (e *Engine) reserve(s *seq) bool {
 		s.held = append(s.held, e.pool.take())
 	}
 	s.computed, s.running = e.loadOffloaded(s, hits, limit)*e.p.BlockTokens, true
+	if !s.admitted { // after a preemption they are gone
+		s.computed = max(s.computed, min(s.Fetched, s.target-1))
+		for i := hits; i < s.computed/e.p.BlockTokens; i++ {
+			e.name(s, i)
+		}
+	}
 	e.countAdmission(s)
 	return true
 }

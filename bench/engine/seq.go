@@ -16,6 +16,8 @@ type Request struct {
 	OutputTokens int
 	// Anew has the whole prompt computed, whatever is cached of it; its blocks are cached as any.
 	Anew bool
+	// Fetched is how many leading prompt tokens have arrived from another engine, and need not be computed.
+	Fetched int
 	// Ref is the caller's: the engine hands it back with what the request changes in the cache (see Watch).
 	Ref any
 }

@@ -1,0 +1,162 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"kvca/state/ledger"
+)
+
+// SplitMode says when a request is split between a prefill and a decode engine.
+type SplitMode string
+
+// The modes. Engines whose Transfer is Required get split requests in all of them.
+const (
+	SplitByCost SplitMode = "cost"
+	SplitAlways SplitMode = "always" // wherever there is a pair
+	SplitNever  SplitMode = "never"
+)
+
+// SplitConfig prices a split request. Start from DefaultSplit.
+type SplitConfig struct {
+	Mode SplitMode
+	// TransferRate is the bytes of KV cache a second between two engines. Too high, and
+	// requests wait longer for a transfer than a prefill would take. Default 10 GB/s.
+	TransferRate float64
+	// TokenBytes is the size of one token's KV cache. Default 320 KiB, a dense 70B model's.
+	TokenBytes float64
+	// Overhead is what the second request and the handshake take. Default 40 ms.
+	Overhead time.Duration
+	// Stall is how much of a prefill's time counts for each answer that the same engine is
+	// writing, and that pauses for it. At 0 only first tokens matter; far above 0.2 prefill
+	// engines queue up while the others could help. Default 0.05.
+	Stall float64
+}
+
+// DefaultSplit splits where the cost says so.
+func DefaultSplit() SplitConfig {
+	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, Stall: 0.05}
+}
+
+func (c *SplitConfig) validate() error {
+	if c.Mode != SplitByCost && c.Mode != SplitAlways && c.Mode != SplitNever {
+		return fmt.Errorf("split: %q: want cost, always or never", c.Mode)
+	}
+	if !(c.TransferRate > 0 && c.TokenBytes > 0 && c.Overhead >= 0 && c.Stall >= 0) {
+		return fmt.Errorf("split: transfer rate %v and token bytes %v must be above zero, overhead %v and stall %v not negative",
+			c.TransferRate, c.TokenBytes, c.Overhead, c.Stall)
+	}
+	return nil
+}
+
+// prefillGroup is the available prefill engines of one Transfer.
+type prefillGroup struct {
+	transfer  Transfer
+	backends  []*Backend
+	selection *selection   // among them
+	best      ledger.Grant // as far as is known here
+}
+
+func (g *prefillGroup) add(b *Backend) { g.backends = append(g.backends, b) }
+
+// groupOf returns the prefill engines of a transfer; nil if there are none and create is false.
+func (q *selection) groupOf(transfer Transfer, create bool) *prefillGroup {
+	for _, g := range q.groups {
+		if g.transfer == transfer {
+			return g
+		}
+	}
+	if !create {
+		return nil
+	}
+	q.groups = append(q.groups, &prefillGroup{transfer: transfer})
+	return q.groups[len(q.groups)-1]
+}
+
+// split is the plan to have a candidate's prompt computed elsewhere.
+type split struct {
+	group *prefillGroup // nil: the candidate works alone
+	// maxScore is the prefill engine's score up to which the pair is the cheaper way.
+	maxScore float64
+}
+
+// planSplits compares, for each candidate, computing the prompt there with having the best
+// prefill engine compute it:
+//
+//	alone  novel work there + the answers there that it stalls
+//	pair   the prefill engine's load and novel work + overhead and transfer
+//
+// Under the cost policy a candidate then costs the lesser. Other policies choose as ever.
+func (q *selection) planSplits(p policy) {
+	r := q.router
+	cost, byCost := p.(costPolicy)
+	if !byCost {
+		cost = costPolicy{r.cfg.Cost}
+		q.discount.prepare(q, cost.c)
+	}
+	leg := *q.req
+	leg.Session, leg.Pin, leg.Detail, leg.prefillLeg = Session{}, nil, false, true
+	for _, g := range q.groups {
+		if g.selection = r.newSelection(&leg, g.backends); g.selection.writeOrder(cost) {
+			g.best = r.loads.Peek(&g.selection.order)
+		}
+	}
+	c, m := &r.cfg.Split, r.models.get(q.req.Model)
+	bytesPerSecond := m.prefill.perSecond(defaultPrefillRate)
+	secondsPerByte := c.TokenBytes / m.bytesPerToken() / c.TransferRate
+	q.splits = make([]split, len(q.order.Candidates))
+	for k := range q.order.Candidates {
+		candidate := &q.order.Candidates[k]
+		role, transfer := q.eligible[candidate.Ref].Role()
+		g, novel := q.groupOf(transfer, false), float64(candidate.Novel)
+		if c.Mode == SplitNever && !transfer.Required {
+			continue
+		}
+		work := cost.novelCost(q, int(candidate.Ref), 1)
+		total := work + c.Stall*novel*float64(r.loads.Load(candidate.Slot).Active+candidate.Bypass)
+		if g != nil && role != RolePrefill && len(g.selection.eligible) > 0 {
+			handover := (c.Overhead.Seconds() + novel*secondsPerByte) * bytesPerSecond
+			s := split{group: g, maxScore: total - handover}
+			if transfer.Required || c.Mode == SplitAlways {
+				s.maxScore = math.Inf(1)
+			}
+			if g.best.Score < s.maxScore {
+				q.splits[k], candidate.Novel, total = s, 0, g.best.Score+handover
+			}
+		}
+		if byCost {
+			candidate.Cost += total - work
+		}
+	}
+}
+
+// splitOf returns the plan for the candidate of a grant.
+func (q *selection) splitOf(g ledger.Grant) split {
+	if q.splits == nil {
+		return split{}
+	}
+	return q.splits[g.Index]
+}
+
+// reserve books the prefill leg. It returns nil, and holds nothing, if the engine has become
+// so busy that the pair is no longer the cheaper way.
+func (s split) reserve(ctx context.Context, m *model) *Ticket {
+	q := s.group.selection
+	grant := q.reserve(ctx)
+	if grant.Score > s.maxScore {
+		q.router.loads.Release(q.order.ID)
+		return nil
+	}
+	return q.newTicket(m, grant)
+}
+
+// expectedPrefill is the id of the prefill engine that reserve would take, "" for none.
+func (s split) expectedPrefill() string {
+	if s.group == nil {
+		return ""
+	}
+	q := s.group.selection
+	return q.eligible[q.order.Candidates[s.group.best.Index].Ref].ID
+}
