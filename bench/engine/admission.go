@@ -34,6 +34,9 @@ func (c *call) run(jobs []*job, step func() error) error {
 			return errStopped
 		}
 	}
+	if c.leg != nil {
+		return c.runLeg(jobs, step)
+	}
 	return c.rank.driver.follow(c.r.Context(), jobs, step)
 }
 

@@ -17,7 +17,9 @@ type call struct {
 	r         *http.Request
 	fault     string // what is to go wrong once the answer has begun
 	anthropic bool
-	rank      *rank // computes the answer; nil for endpoints that compute nothing
+	rank      *rank  // computes the answer; nil for endpoints that compute nothing
+	leg       leg    // nil for a plain request
+	legFault  string // what is to go wrong with the blocks of a prefill leg
 }
 
 // ServeHTTP answers as vLLM's server would.
@@ -67,6 +69,12 @@ func (s *Server) inference(f *faults, h func(*call) error) http.HandlerFunc {
 			c.refuse(&apiError{Status: http.StatusServiceUnavailable, Kind: "ServiceUnavailable", Message: "engine is not running"})
 			return
 		}
+		if f == &s.faults {
+			if err := c.receiveLeg(); err != nil {
+				c.end(err)
+				return
+			}
+		}
 		if c.failFirst(f) {
 			return
 		}
@@ -110,19 +118,28 @@ func (c *call) answer(v any) error {
 
 var errTooLarge = &apiError{Status: http.StatusRequestEntityTooLarge, Kind: "BadRequestError", Message: "request body too large"}
 
-// decode reads the body into v. It reads to the end, without which a server does not notice that the client leaves.
-func (c *call) decode(v any) error {
+// readBody reads the body to its end, without which a server does not notice that the client leaves.
+func (c *call) readBody() ([]byte, error) {
 	if c.r.ContentLength > c.s.cfg.MaxBodyBytes {
 		c.w.Header().Set("Connection", "close")
-		return errTooLarge
+		return nil, errTooLarge
 	}
 	body, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, c.s.cfg.MaxBodyBytes))
 	var big *http.MaxBytesError
 	switch {
 	case errors.As(err, &big):
-		return errTooLarge
+		return nil, errTooLarge
 	case err != nil:
-		return errClientGone
+		return nil, errClientGone
+	}
+	return body, nil
+}
+
+// decode reads the body into v.
+func (c *call) decode(v any) error {
+	body, err := c.readBody()
+	if err != nil {
+		return err
 	}
 	if err := json.Unmarshal(body, v); err != nil {
 		return decodeError(err)

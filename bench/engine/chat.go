@@ -205,20 +205,20 @@ func (a *chatReply) whole() any {
 		}
 	}
 	return struct {
-		ID          string       `json:"id"`
-		Object      string       `json:"object"`
-		Created     int64        `json:"created"`
-		Model       string       `json:"model"`
-		Choices     []chatChoice `json:"choices"`
-		Tier        *string      `json:"service_tier"`
-		Fingerprint string       `json:"system_fingerprint"`
-		Usage       usage        `json:"usage"`
-		Logprobs    *string      `json:"prompt_logprobs"`
-		TokenIDs    tokens       `json:"prompt_token_ids"`
-		KVTransfer  *string      `json:"kv_transfer_params"`
+		ID          string          `json:"id"`
+		Object      string          `json:"object"`
+		Created     int64           `json:"created"`
+		Model       string          `json:"model"`
+		Choices     []chatChoice    `json:"choices"`
+		Tier        *string         `json:"service_tier"`
+		Fingerprint string          `json:"system_fingerprint"`
+		Usage       usage           `json:"usage"`
+		Logprobs    *string         `json:"prompt_logprobs"`
+		TokenIDs    tokens          `json:"prompt_token_ids"`
+		KVTransfer  json.RawMessage `json:"kv_transfer_params"`
 	}{
 		ID: a.id, Object: "chat.completion", Created: a.created, Model: a.model, Choices: choices, Fingerprint: fingerprint,
-		Usage: usageOf(a.jobs, len(a.jobs)), TokenIDs: ids,
+		Usage: usageOf(a.jobs, len(a.jobs)), TokenIDs: ids, KVTransfer: a.jobs[0].transferParams,
 	}
 }
 
@@ -273,7 +273,7 @@ func (a *chatReply) delta(st *stream, prefix string, j *job) {
 		delta = `"content":` + encode(delta)
 	}
 	st.event("", prefix, `{"index":`, strconv.Itoa(j.index), `,"delta":{`, delta, `},"logprobs":null,`, finish, `,"token_ids":`,
-		j.freshIDs(a.q.ReturnTokenIDs), `}]`, a.running(j, j.produced), `}`)
+		j.freshIDs(a.q.ReturnTokenIDs), `}]`, a.running(j, j.produced), j.transferMember(), `}`)
 }
 
 // running is the usage so far, in streams that want it with every chunk.

@@ -164,10 +164,10 @@ func (a *completionReply) whole() any {
 		Tier        *string            `json:"service_tier"`
 		Fingerprint string             `json:"system_fingerprint"`
 		Usage       usage              `json:"usage"`
-		KVTransfer  *string            `json:"kv_transfer_params"`
+		KVTransfer  json.RawMessage    `json:"kv_transfer_params"`
 	}{
 		ID: a.id, Object: "text_completion", Created: a.created, Model: a.model, Choices: choices, Fingerprint: fingerprint,
-		Usage: usageOf(a.jobs, a.q.choices()),
+		Usage: usageOf(a.jobs, a.q.choices()), KVTransfer: a.jobs[0].transferParams,
 	}
 }
 
@@ -187,7 +187,7 @@ func (a *completionReply) stream(st *stream) error {
 		}
 		st.event("", prefix, `{"index":`, strconv.Itoa(j.index), `,"text":`, encode(text), `,"logprobs":null,"finish_reason":`, finish,
 			`,"stop_reason":null,"prompt_token_ids":`, j.promptIDs(a.q.ReturnTokenIDs), `,"token_ids":`,
-			j.freshIDs(a.q.ReturnTokenIDs), `}]`, running, `}`)
+			j.freshIDs(a.q.ReturnTokenIDs), `}]`, running, j.transferMember(), `}`)
 		j.greeted = true
 	})
 	if err != nil {

@@ -70,6 +70,15 @@
 // Paths under /sim/ are for tests: order failures (fail), disturb events or restart in place (events), make the health check fail
 // (health), drop the cache (clear), change the models (model), look inside (state).
 //
+// # Split requests
+//
+// Servers that share a Fabric take the legs of split requests: by vLLM's NIXL connector, pull or push (transfer_nixl.go), or by
+// SGLang's rooms (transfer_rooms.go). They are stricter than real engines. Where those would answer wrongly, hang or die, these
+// refuse the request and record a violation, which Fabric.Check returns to the test. A transfer takes the time of the whole
+// prompt, and leased blocks are not pinned in the prefill engine's cache.
+//
+// # Files
+//
 // Each file is one concept. Of the engine: profile, pool (blocks), seq (a request), schedule (what goes into a step), run
 // (steps, accounting), event, change, engine. Of the server: driver (time), tokens, render, answer and job (text), call, stream
 // and errors (HTTP), a file or two per API, preview (prompts that are not run), script (orders in the text), announce and eventsocket (events), faults,

@@ -163,6 +163,9 @@ func (d *driver) read(list []*ticket, jobs []*job) (done bool) {
 	for i, t := range list {
 		j := jobs[i]
 		j.produced, j.cached, j.started, j.done, j.bad = t.produced, t.cached, t.started, t.done, t.bad
+		if j.prefillCached != nil {
+			j.cached = *j.prefillCached
+		}
 		done = done && t.done
 	}
 	return done

@@ -18,9 +18,17 @@ const (
 	failErrorEvent = "error-event"           // the stream carries an error and ends
 	failHang       = "hang"                  // no answer, ever
 	failSlow       = "slow"                  // the answer comes late
+
+	// These change only a prefill leg, which is answered with 200.
+	failTransfer = "lose-transfer" // the blocks do not reach the decode engine
+	failNoParams = "no-params"     // vLLM keeps no blocks
+	failEndToken = "end-token"     // the first token is an end token: vLLM keeps no blocks unless ignore_eos is set
 )
 
-var failModes = []string{failNone, "429", "500", "502", "503", "504", failRefuse, failBreak, failErrorEvent, failHang, failSlow}
+var failModes = []string{
+	failNone, "429", "500", "502", "503", "504", failRefuse, failBreak, failErrorEvent, failHang, failSlow,
+	failTransfer, failNoParams, failEndToken,
+}
 
 // errBroken makes a handler cut the connection.
 var errBroken = errors.New("connection is to break")
@@ -89,6 +97,9 @@ func (c *call) failFirst(f *faults) bool {
 	case failBreak, failErrorEvent:
 		c.fault = mode
 		return false
+	case failTransfer, failNoParams, failEndToken:
+		c.legFault = mode
+		return false
 	case failSlow:
 		return c.pause(delay)
 	}
@@ -131,17 +142,7 @@ func (c *call) breakStream(st *stream) error {
 	case failBreak:
 		return errBroken
 	case failErrorEvent:
-		c.fault = failNone
-		e := &apiError{Status: http.StatusInternalServerError, Kind: "InternalServerError", Message: "failing as ordered"}
-		name := ""
-		if c.anthropic {
-			name = "error"
-		}
-		st.event(name, string(e.body(c.anthropic)))
-		if err := st.flush(); err != nil {
-			return err
-		}
-		return errEnded
+		return st.fail(&apiError{Status: http.StatusInternalServerError, Kind: "InternalServerError", Message: "failing as ordered"})
 	}
 	return nil
 }

@@ -1,6 +1,9 @@
 package engine
 
-import "strconv"
+import (
+	"encoding/json"
+	"strconv"
+)
 
 // job is one answer being generated: what was asked for, what will be said, and how far it has come.
 type job struct {
@@ -12,6 +15,11 @@ type job struct {
 	length int    // tokens of the answer
 	finish string // OpenAI's word for why it ends
 	req    Request
+	digest uint64 // of the prompt, the model and the cache salt
+
+	// Of a leg of a split request.
+	transferParams json.RawMessage // the answer's kv_transfer_params
+	prefillCached  *int            // the prefill engine's cached tokens, which the usage names in place of this engine's
 
 	// The rest is a copy of the ticket, made when the handler looks.
 	produced, cached   int
@@ -39,10 +47,11 @@ type wish struct {
 func (s *Server) newJob(index int, w wish) *job {
 	unit, from := s.engineUnit, root(w.model, w.salt)
 	chain := w.prompt.chain(from, unit)
-	seed := mix(w.prompt.digest(from, chain, unit) ^ s.cfg.Seed ^ uint64(index)<<32)
+	digest := w.prompt.digest(from, chain, unit)
+	seed := mix(digest ^ s.cfg.Seed ^ uint64(index)<<32)
 	j := &job{
 		index: index, prompt: w.prompt, lead: tokenBytes, finish: "stop", length: answerLength(seed),
-		hideCached: s.cfg.Lacks.CachedTokens,
+		hideCached: s.cfg.Lacks.CachedTokens, digest: digest,
 	}
 	if w.maxTokens > 0 {
 		j.length, j.finish = w.maxTokens, "length"
@@ -74,6 +83,21 @@ func (j *job) compose(seed uint64, w wish) {
 	}
 	j.answer.Calls = []toolCall{{ID: "call_" + strconv.FormatUint(seed, 16), Name: w.tool.Name, Arguments: w.arguments}}
 	j.length, j.finish = len(j.answer.appendBody(nil)), "tool_calls"
+}
+
+// endAfterFirstToken cuts the answer to what a prefill engine gives.
+func (j *job) endAfterFirstToken() {
+	j.text = j.text[:min(len(j.text), j.lead)]
+	j.answer = message{Role: "assistant", Content: j.text}
+	j.length, j.req.OutputTokens, j.finish = 1, 1, "length"
+}
+
+// transferMember is the member kv_transfer_params of a stream's chunk, with its comma. Only the chunk that ends an answer has one.
+func (j *job) transferMember() string {
+	if !j.done || j.transferParams == nil {
+		return ""
+	}
+	return `,"kv_transfer_params":` + string(j.transferParams)
 }
 
 // originOf is what events say of a request's blocks. A name that is not the server's first is an adapter's, for the cache tells

@@ -18,18 +18,22 @@ type anthropicUsage struct {
 }
 
 type anthropicAnswer struct {
-	ID           string         `json:"id"`
-	Type         string         `json:"type"`
-	Role         string         `json:"role"`
-	Content      []any          `json:"content"`
-	Model        string         `json:"model"`
-	StopReason   *string        `json:"stop_reason"`
-	StopSequence *string        `json:"stop_sequence"`
-	Usage        anthropicUsage `json:"usage"`
+	ID           string          `json:"id"`
+	Type         string          `json:"type"`
+	Role         string          `json:"role"`
+	Content      []any           `json:"content"`
+	Model        string          `json:"model"`
+	StopReason   *string         `json:"stop_reason"`
+	StopSequence *string         `json:"stop_sequence"`
+	Usage        anthropicUsage  `json:"usage"`
+	KVTransfer   json.RawMessage `json:"kv_transfer_params,omitempty"`
 }
 
 func (a *anthropicReply) message(content []any, stop *string) anthropicAnswer {
-	return anthropicAnswer{ID: a.id, Type: "message", Role: "assistant", Model: a.model, Content: content, StopReason: stop, Usage: a.usage()}
+	return anthropicAnswer{
+		ID: a.id, Type: "message", Role: "assistant", Model: a.model, Content: content, StopReason: stop, Usage: a.usage(),
+		KVTransfer: a.job.transferParams,
+	}
 }
 
 func (a *anthropicReply) usage() anthropicUsage {

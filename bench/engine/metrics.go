@@ -19,6 +19,28 @@ func (e *endings) finished(reason string) {
 	e.stop.Add(1)
 }
 
+// transferCounts counts what a decode engine has fetched.
+type transferCounts struct {
+	tokens, failed atomic.Uint64
+}
+
+// transferFamilies are the metrics of vLLM's NIXL connector. They are counted for the whole server and shown at the first rank.
+func (s *Server) transferFamilies(r *rank) []family {
+	if s.cfg.Transfer.Fabric == nil || s.speaksRooms() {
+		return nil
+	}
+	counts := &s.transfers
+	if r != s.rank {
+		counts = new(transferCounts)
+	}
+	return []family{
+		one("vllm:nixl_num_failed_transfers_total", "counter", "Transfers that failed.", float64(counts.failed.Load())),
+		{"vllm:prompt_tokens_by_source_total", "counter", "Prompt tokens, by where their KV cache came from.", []sample{
+			{`,source="external_kv_transfer"`, float64(counts.tokens.Load())},
+		}},
+	}
+}
+
 // family is one metric of the exposition.
 type family struct {
 	name, kind, help string
@@ -39,7 +61,7 @@ func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	byRank := make([][]family, len(s.ranks))
 	for i, r := range s.ranks {
-		byRank[i] = s.families(r)
+		byRank[i] = append(s.families(r), s.transferFamilies(r)...)
 	}
 	for k, f := range byRank[0] {
 		_, _ = fmt.Fprintf(w, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, f.kind)

@@ -66,11 +66,14 @@ type modelPermission struct {
 }
 
 func (s *Server) modelCards() []modelCard {
-	cards := []modelCard{}
+	cards, owner := []modelCard{}, "vllm"
+	if s.speaksRooms() {
+		owner = "sglang"
+	}
 	for _, name := range s.models.names() {
 		created := s.born.Unix()
 		cards = append(cards, modelCard{
-			ID: name, Object: "model", Created: created, OwnedBy: "vllm", Root: name, MaxModelLen: s.cfg.MaxModelLen,
+			ID: name, Object: "model", Created: created, OwnedBy: owner, Root: name, MaxModelLen: s.cfg.MaxModelLen,
 			Permission: []modelPermission{{
 				ID: "modelperm-" + name, Object: "model_permission", Created: created, AllowSampling: true, AllowLogprobs: true,
 				AllowView: true, Organization: "*",

@@ -31,6 +31,9 @@ func (s *Server) addPlainRoutes(mux *http.ServeMux) {
 		})
 		return map[string]bool{"success": idle}, nil
 	}))
+	if s.speaksRooms() {
+		mux.HandleFunc("GET /model_info", s.plain((*call).modelInfo))
+	}
 	mux.HandleFunc("GET /health", s.health)
 	mux.HandleFunc("GET /ping", s.health)
 	mux.HandleFunc("GET /metrics", s.metrics)

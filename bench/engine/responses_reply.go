@@ -1,6 +1,9 @@
 package engine
 
-import "strconv"
+import (
+	"encoding/json"
+	"strconv"
+)
 
 // responsesReply is an answer in the shape of responses.
 type responsesReply struct {
@@ -15,20 +18,21 @@ type responsesReply struct {
 }
 
 type responseObject struct {
-	ID                string         `json:"id"`
-	Object            string         `json:"object"`
-	CreatedAt         int64          `json:"created_at"`
-	Status            string         `json:"status"`
-	Error             *string        `json:"error"`
-	IncompleteDetails *incomplete    `json:"incomplete_details"`
-	Instructions      *string        `json:"instructions"`
-	Model             string         `json:"model"`
-	Output            []any          `json:"output"`
-	ParallelToolCalls bool           `json:"parallel_tool_calls"`
-	Previous          *string        `json:"previous_response_id"`
-	ToolChoice        string         `json:"tool_choice"`
-	Tools             []any          `json:"tools"`
-	Usage             *responseUsage `json:"usage"`
+	ID                string          `json:"id"`
+	Object            string          `json:"object"`
+	CreatedAt         int64           `json:"created_at"`
+	Status            string          `json:"status"`
+	Error             *string         `json:"error"`
+	IncompleteDetails *incomplete     `json:"incomplete_details"`
+	Instructions      *string         `json:"instructions"`
+	Model             string          `json:"model"`
+	Output            []any           `json:"output"`
+	ParallelToolCalls bool            `json:"parallel_tool_calls"`
+	Previous          *string         `json:"previous_response_id"`
+	ToolChoice        string          `json:"tool_choice"`
+	Tools             []any           `json:"tools"`
+	Usage             *responseUsage  `json:"usage"`
+	KVTransfer        json.RawMessage `json:"kv_transfer_params,omitempty"`
 }
 
 type incomplete struct {
@@ -80,6 +84,7 @@ func (a *responsesReply) object(status string) responseObject {
 		o.Status, o.IncompleteDetails = "incomplete", &incomplete{"max_output_tokens"}
 	}
 	o.Output = append(o.Output, a.output("completed"))
+	o.KVTransfer = a.job.transferParams
 	n, m := len(a.job.prompt), a.job.produced
 	o.Usage = &responseUsage{
 		InputTokens: n, InputTokensDetails: cachedDetails{a.job.cached}, OutputTokens: m, TotalTokens: n + m,

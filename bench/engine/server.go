@@ -43,6 +43,8 @@ type ServerConfig struct {
 	Turns func(Turn)
 	// Events announce what the cache holds. By default they do not.
 	Events Events
+	// Transfer lets it take legs of split requests. By default it takes none.
+	Transfer Transfer
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {
@@ -79,6 +81,7 @@ type Server struct {
 	ids        atomic.Uint64
 	born       time.Time
 	endings    endings
+	transfers  transferCounts
 
 	*rank    // the first of ranks
 	ranks    []*rank

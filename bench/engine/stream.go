@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"errors"
 	"net/http"
 )
 
@@ -65,7 +66,7 @@ func (st *stream) flush() error {
 func (st *stream) follow(jobs []*job, news func(*job)) error {
 	seen := make([]int, len(jobs))
 	ended := make([]bool, len(jobs))
-	return st.c.run(jobs, func() error {
+	err := st.c.run(jobs, func() error {
 		for i, j := range jobs {
 			if j.bad {
 				return errStopped
@@ -81,4 +82,24 @@ func (st *stream) follow(jobs []*job, news func(*job)) error {
 		}
 		return st.flush()
 	})
+	var api *apiError
+	if st.opened && errors.As(err, &api) {
+		st.c.s.endings.failed.Add(1)
+		return st.fail(api)
+	}
+	return err
+}
+
+// fail ends the stream with an error event, since its status has been sent.
+func (st *stream) fail(e *apiError) error {
+	st.c.fault = failNone
+	name := ""
+	if st.c.anthropic {
+		name = "error"
+	}
+	st.event(name, string(e.body(st.c.anthropic)))
+	if err := st.flush(); err != nil {
+		return err
+	}
+	return errEnded
 }
