@@ -159,6 +159,10 @@ type Fleet interface {
 	Drain(id string, on bool) error
 	// Probe is a hint: a peer sees another health than this node.
 	Probe(id string)
+	// SetRole changes a learned backend's role to the one that its peer has.
+	SetRole(id string, role BackendRole) error
+	// SetRoleWaits is called when other members keep roles from taking effect than before.
+	SetRoleWaits(w RoleWaits)
 }
 
 // Backend describes a backend to other nodes.
@@ -169,6 +173,7 @@ type Backend struct {
 	Weight      float64  `json:"weight,omitempty"`
 	CacheTokens int      `json:"cache_tokens,omitempty"`
 	Zone        string   `json:"zone,omitempty"`
+	BackendRole
 	// Events is the address of the engine's KV cache events. It is set only for backends added
 	// through the admin API.
 	Events string `json:"events,omitempty"`

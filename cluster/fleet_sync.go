@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"kvca/cluster/link"
+	"kvca/cluster/member"
 	"kvca/cluster/wire"
 	"kvca/state"
 )
@@ -43,11 +45,13 @@ type fleetSync struct {
 	*shared
 	facts        *factStore
 	readiness    *readiness
-	fleetChanged chan struct{} // wakes syncLoop
+	fleetChanged chan struct{}                   // wakes syncLoop
+	live         atomic.Pointer[[]member.Member] // the other live members
 
 	// The fields below belong to syncLoop.
 	roster          []Backend // the local backends, as last sent
 	rosterReady     bool
+	roleWaits       RoleWaits         // as last passed to the fleet
 	probed          map[string]string // the peers' health reports that were acted on
 	refusedBackends map[string]string // URLs that could not be added, by id
 	// configuredOn lists the backends configured on each peer, including departed peers.
@@ -74,6 +78,7 @@ func (fs *fleetSync) syncLoop(ctx context.Context) {
 		fs.applyChanges(changes)
 		fs.applyDrains(followed)
 		fs.applyRosters()
+		fs.applyRoles()
 		pause.Reset(rosterEvery + time.Duration(len(fs.roster))*rosterEach)
 		select {
 		case <-ctx.Done():
@@ -113,7 +118,7 @@ func (fs *fleetSync) sendRoster() {
 func sameBackend(a, b Backend) bool {
 	models := slices.Equal(a.Models, b.Models)
 	return models && a.ID == b.ID && a.URL == b.URL && a.Weight == b.Weight && a.CacheTokens == b.CacheTokens &&
-		a.Zone == b.Zone && a.Health == b.Health && a.Learned == b.Learned
+		a.Zone == b.Zone && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned
 }
 
 // handleRoster collects a part of a peer's list, skipping invalid backends.

@@ -116,6 +116,9 @@ func (f *testFleet) Drain(id string, on bool) error {
 	return nil
 }
 
+func (f *testFleet) SetRole(string, BackendRole) error { return nil }
+func (f *testFleet) SetRoleWaits(RoleWaits)            {}
+
 func (f *testFleet) Probe(id string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -46,6 +46,8 @@ func (c *Cluster) updatePeers() {
 	}
 	c.admission.leftOut = leftOut
 	c.owners.live.Store(&others)
+	c.fleet.live.Store(&others)
+	c.FleetChanged()
 	c.links.SetPeers(targets)
 	c.owners.rebuildView()
 	signal(c.readiness.progress)

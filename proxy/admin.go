@@ -123,13 +123,16 @@ const maxAdminBody = 1 << 20
 
 func (a *admin) addBackend(w http.ResponseWriter, r *http.Request) {
 	var c struct {
-		ID          string   `json:"id"`
-		URL         string   `json:"url"`
-		Weight      float64  `json:"weight"`
-		Models      []string `json:"models"`
-		CacheTokens int      `json:"cache_tokens"`
-		Events      string   `json:"events"`
-		Zone        string   `json:"zone"`
+		ID            string   `json:"id"`
+		URL           string   `json:"url"`
+		Weight        float64  `json:"weight"`
+		Models        []string `json:"models"`
+		CacheTokens   int      `json:"cache_tokens"`
+		Events        string   `json:"events"`
+		Zone          string   `json:"zone"`
+		Role          string   `json:"role"`
+		KVTransfer    string   `json:"kv_transfer"`
+		BootstrapPort int      `json:"bootstrap_port"`
 	}
 	d := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxAdminBody))
 	d.DisallowUnknownFields()
@@ -137,7 +140,10 @@ func (a *admin) addBackend(w http.ResponseWriter, r *http.Request) {
 		adminError(w, http.StatusBadRequest, "invalid_json", `Expected {"id","url","weight"}: `+err.Error()+".")
 		return
 	}
-	b, err := backend.Config{ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Events: c.Events, Zone: c.Zone}.Complete()
+	b, err := backend.Config{
+		ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Events: c.Events, Zone: c.Zone,
+		Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
+	}.Complete()
 	if err == nil {
 		err = a.add(b)
 	}

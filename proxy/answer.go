@@ -28,6 +28,8 @@ type answer struct {
 	begun    bool  // the router knows that the backend has begun
 	sent     int64 // bytes sent to the client
 	midEvent bool  // they end in the middle of an event
+
+	prefillUsage usage // what a vLLM prefill engine reported, if the request was split
 }
 
 // newAnswer prepares the reading of the response to a request with this body.

@@ -75,6 +75,10 @@ type Config struct {
 	StreamKeepalive time.Duration
 	// Attempts is how many backends a request may be tried on. Default 3.
 	Attempts int
+	// KVLease is how long vLLM's prefill engines keep a prompt's blocks, their kv_lease_duration. A
+	// split request must reach its decode engine within two thirds of it. Too short computes long
+	// prompts twice; longer than the engines' risks wrong answers. Default 30 s.
+	KVLease time.Duration
 	// ShareResponses says whether tenants may use responses that others have had stored, where
 	// they know their ids.
 	ShareResponses bool
@@ -128,7 +132,7 @@ func DefaultConfig() Config {
 		Fixed:        Fixed{Node: "kvca", Cluster: chain.DefaultClusterName, Version: "dev", Key: chain.DeriveKey(chain.DefaultClusterName), BodyBudget: 1 << 30},
 		MaxBodyBytes: 32 << 20,
 		UploadIdle:   10 * time.Second, UploadLimit: 5 * time.Minute, WriteIdle: time.Minute, StreamKeepalive: 15 * time.Second,
-		Attempts: 3, MaxSockets: 1024, SocketIdle: 10 * time.Minute,
+		Attempts: 3, KVLease: 30 * time.Second, MaxSockets: 1024, SocketIdle: 10 * time.Minute,
 	}
 }
 
@@ -153,6 +157,9 @@ func (c *Config) Validate() error {
 	}
 	if c.MaxActive < 0 {
 		fault("max_active: %d must not be negative", c.MaxActive)
+	}
+	if c.KVLease <= 0 {
+		fault("kv_lease: %v must be above zero", c.KVLease)
 	}
 	if c.Attempts < 1 {
 		fault("attempts: %d must be at least 1", c.Attempts)

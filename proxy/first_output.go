@@ -2,6 +2,8 @@ package proxy
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"io"
 	"net/http"
 
@@ -22,6 +24,7 @@ func (x *exchange) awaitOutput(o *outcome) {
 		return
 	}
 	a := newAnswer(o.resp, x.client.endpoint, x.body.data)
+	a.scanner.decodeLeg = o.decodeLeg
 	o.answer, x.result.Streamed = a, a.scanner.events
 	if a.success && a.scanner.style == responsesStyle { // a client may leave and ask for it again
 		a.scanner.onResponseID = func(id string) { x.p.responses.put(id, responseLocation{x.ticket.Backend.ID, x.caller.name()}) }
@@ -34,6 +37,8 @@ func (x *exchange) awaitOutput(o *outcome) {
 		o.refused = a.heldBack && a.scanner.queueFull // SGLang says so inside a stream of status 200
 	case x.client.r.Context().Err() != nil:
 		o.err = errClientGone
+	case o.decodeLeg && errors.Is(a.err, context.Canceled): // the prefill leg has failed
+		o.err = a.err
 	default:
 		o.failure, o.err = backend.BrokenConnection, io.ErrUnexpectedEOF
 		x.reportToBreaker(o.failure)

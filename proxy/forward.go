@@ -46,11 +46,12 @@ func (r *routing) excludeBackends(some []*router.Backend) {
 
 // outcome is the result of one attempt.
 type outcome struct {
-	resp    *http.Response // nil if no headers came
-	answer  *answer        // nil until resp is read up to its first output
-	err     error          // why there is nothing to send to the client
-	failure backend.Failure
-	refused bool // the engine lacks the model or the path, or its stream reports a full queue
+	resp      *http.Response // nil if no headers came
+	answer    *answer        // nil until resp is read up to its first output
+	err       error          // why there is nothing to send to the client
+	failure   backend.Failure
+	refused   bool // the engine lacks the model or the path, or its stream reports a full queue
+	decodeLeg bool // it belongs to a split request
 }
 
 // close releases the backend's response.
@@ -69,17 +70,20 @@ func (o *outcome) close() {
 func (x *exchange) attempt(ctx context.Context) (o outcome) {
 	b := x.p.pool.Of(x.ticket.Backend)
 	if b == nil {
-		return outcome{failure: backend.ConnectFailure, err: errors.New("the backend was removed")}
+		return removedBackend()
 	}
-	if x.result.Attempts++; x.result.Attempts == 1 {
-		x.result.Gateway = time.Since(x.result.Began) - x.result.Queued
-		x.p.metrics.gateway(time.Since(x.routing.parsedAt) - x.result.Queued)
+	x.countAttempt()
+	out := outgoing{x.attemptHeader(), x.body.data}
+	if b.Guarded() {
+		if out, o.err = x.caller.guardTransfers(&x.client, out); o.err != nil {
+			return o
+		}
 	}
-	header := x.query.WithRank(x.attemptHeader(), b, x.body.data)
+	header := x.query.WithRank(out.header, b, out.body)
 	if x.client.endpoint.socket {
 		o.resp, o.err = b.Upgrade(ctx, x.routing.target(), header)
 	} else {
-		o.resp, o.err = b.Do(ctx, x.client.r.Method, x.routing.target(), header, x.body.data)
+		o.resp, o.err = b.Do(ctx, x.client.r.Method, x.routing.target(), header, out.body)
 	}
 	if o.err != nil {
 		o.failure = backend.Classify(o.err, 0)
@@ -91,6 +95,19 @@ func (x *exchange) attempt(ctx context.Context) (o outcome) {
 		b.Report(o.failure, x.routing.fingerprint())
 	}
 	return o
+}
+
+// removedBackend is the outcome for a backend that has gone since the decision.
+func removedBackend() outcome {
+	return outcome{failure: backend.ConnectFailure, err: errors.New("the backend was removed")}
+}
+
+// countAttempt counts an attempt. The first one ends the gateway's own time.
+func (x *exchange) countAttempt() {
+	if x.result.Attempts++; x.result.Attempts == 1 {
+		x.result.Gateway = time.Since(x.result.Began) - x.result.Queued
+		x.p.metrics.gateway(time.Since(x.routing.parsedAt) - x.result.Queued)
+	}
 }
 
 // noteRefusal tells the pool of a loop, a missing model or a missing path. It reports whether the
@@ -119,13 +136,17 @@ func (o *outcome) status() int {
 
 // endSpan ends the attempt's part of a trace, if there is one.
 func (o *outcome) endSpan(span observe.Span) {
-	switch {
-	case span == nil:
-	case o.failure == backend.NoFailure:
-		span.Attempted(o.status(), "")
-	default:
-		span.Attempted(o.status(), o.failure.String())
+	if span != nil {
+		span.Attempted(o.status(), o.failureName())
 	}
+}
+
+// failureName is "" for no failure.
+func (o *outcome) failureName() string {
+	if o.failure == backend.NoFailure {
+		return ""
+	}
+	return o.failure.String()
 }
 
 // reportToBreaker tells the breaker of the ticket's backend how the request went.
@@ -137,6 +158,9 @@ func (x *exchange) reportToBreaker(f backend.Failure) {
 
 // upstreamError is the client's error for a failed attempt.
 func (x *exchange) upstreamError(err error) error {
+	if own, ok := err.(*apiError); ok {
+		return own
+	}
 	if errors.Is(err, router.ErrNoBackend) {
 		if x.result.Attempts > 0 {
 			return &apiError{status: http.StatusBadGateway, code: "backend_failed", message: "Every backend that was tried failed before it answered. Try again."}

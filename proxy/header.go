@@ -164,6 +164,9 @@ func (x *exchange) setRoutingHeaders(h http.Header) {
 	if tokens, ok := x.ticket.Predicted(); ok {
 		h["X-Kvca-Predicted-Tokens"] = []string{strconv.FormatInt(tokens, 10)}
 	}
+	if d.Prefill != "" {
+		h["X-Kvca-Prefill-Backend"] = []string{d.Prefill}
+	}
 	if d.Index != "" {
 		h["X-Kvca-Index"] = []string{d.Index}
 	}

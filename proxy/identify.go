@@ -37,6 +37,7 @@ type routing struct {
 // identify is the stage that finds the request's model, chain and candidates.
 func (x *exchange) identify() error {
 	err := runStages(x.routing.identify, x.pinStoredResponse)
+	x.routing.request.MaySplit = err == nil && x.routing.maySplit()
 	x.routing.parsedAt = time.Now()
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"kvca/proxy/kvlookup"
+	"kvca/proxy/kvtransfer"
 	"kvca/router"
 )
 
@@ -19,6 +20,9 @@ func (x *exchange) lookupKVIndex(dryRun bool) {
 	index, r, e := x.p.services.KVIndex, &x.routing, x.client.endpoint
 	if index == nil || r.parser == nil || r.request.SkipsCache {
 		return
+	}
+	if x.p.pool.MayHaveGuarded() && !x.caller.trusted && kvtransfer.HasFields(x.body.data) {
+		return // a lookup may send the body to an engine's tokenizer
 	}
 	x.query = index.Lookup(x.client.r.Context(), kvlookup.Prompt{
 		Path: e.path, Endpoint: e.cbr, Body: x.body.data, Parsed: &r.parsed, Hasher: &r.parser.hasher, Backends: r.backends, DryRun: dryRun,

@@ -23,6 +23,7 @@ type Proxy struct {
 	responses     *responseLocator
 	sockets       socketSet
 	metrics       *metrics
+	splits        *splitMetrics
 	prefixChanges *prefixChanges
 	inFlight      atomic.Int64
 }
@@ -36,6 +37,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: bodyBudget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
 	p.responses = newResponseLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
+	p.splits = newSplitMetrics(s.Registerer)
 	p.current.Store(newActiveConfig(cfg))
 	return p, nil
 }

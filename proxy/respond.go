@@ -143,10 +143,17 @@ func (x *exchange) learnUsage(a *answer) {
 		}
 		return
 	}
+	if a.prefillUsage.prompt > 0 { // to some decode engines all that they received is cached
+		u.cached = min(a.prefillUsage.cached, u.prompt)
+	}
 	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.prompt, u.cached, u.completion
+	x.p.metrics.usage(model, u)
+	if a.scanner.decodeLeg { // the cached tokens are not this engine's
+		x.ticket.Observe(u.prompt, -1)
+		return
+	}
 	if !e.native || u.cached >= 0 { // Ollama may count only what it computed
 		x.ticket.Observe(u.prompt, u.cached)
 	}
 	x.query.Observe(x.ticket, u.prompt, u.cached)
-	x.p.metrics.usage(model, u)
 }

@@ -24,6 +24,9 @@ type responseScanner struct {
 	native      bool // usage stands under an engine's own names
 	compressed  bool // encoded: can't be read
 	knownEvents bool // which events carry output, and which one is the last
+	// decodeLeg makes the event that opens a message no output: vLLM sends it even if the transfer
+	// has failed, and the error behind it.
+	decodeLeg bool
 	// onResponseID is called with the id of a stored response; may be nil.
 	onResponseID func(id string)
 
@@ -132,6 +135,10 @@ func (w *responseScanner) scanEventName(name string) {
 		w.failed, w.complete, w.ending = true, true, true
 	case "message_stop", "response.completed", "response.incomplete":
 		w.complete, w.ending = true, true
+	case "message_start":
+		if w.prelude = w.decodeLeg; w.prelude {
+			return
+		}
 	case "ping", "response.created", "response.in_progress", "response.queued":
 		w.prelude = true
 		return
@@ -149,6 +156,9 @@ var preludes = [][]byte{
 // isPrelude reports whether the data of an event is no output. Most engines name the event on a
 // line before.
 func (w *responseScanner) isPrelude(b []byte) bool {
+	if w.decodeLeg && w.chunks == 0 && w.style == openAIStyle {
+		return bytes.Contains(b, []byte(`"content":""`))
+	}
 	if w.prelude || w.style != responsesStyle {
 		return w.prelude
 	}

@@ -28,6 +28,8 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 	var last, refusal outcome // refusal is the latest error status, for the client if nothing better comes
 	defer last.close()
 	defer refusal.close()
+	var split *splitter // nil until the request is split
+	defer func() { split.close() }()
 	broken := 0
 	for attempt := 1; ; attempt++ {
 		ticket, err := x.p.router.Route(ctx, &x.routing.request, x.routing.backends)
@@ -37,8 +39,16 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 		if err != nil {
 			return x.respond(&outcome{err: err}, &refusal)
 		}
-		x.ticket = ticket
-		if last = x.attempt(ctx); ctx.Err() != nil {
+		if x.ticket = ticket; ticket.Prefill != nil && split == nil {
+			split = &splitter{x: x}
+		}
+		if split == nil {
+			last = x.attempt(ctx)
+		} else {
+			last = split.attempt(ctx)
+			broken, split.broken = broken+split.broken, 0
+		}
+		if ctx.Err() != nil {
 			return errClientGone
 		}
 		if !last.retryable() {
@@ -48,17 +58,18 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 			broken++
 		}
 
-		switch next := x.decideRetry(&last, attempt, broken); {
+		switch next := x.decideRetry(&last, attempt < x.cfg.Attempts && !split.exhausted(), broken); {
 		case next == noRetry, !x.p.spendRetry(&last, next, attempt):
 			return x.respond(&last, &refusal)
 		case next == retryModel:
+			split = nil                             // its transfer is of this model
 			if err := x.switchModel(); err != nil { // the client gets its own model's failure
 				return x.respond(&last, &refusal)
 			}
 		}
 		x.p.metrics.retries.Inc()
-		ticket.Close()
-		x.routing.request.Tried = append(x.routing.request.Tried, ticket.Backend)
+		x.ticket.Close()
+		x.routing.request.Tried = append(x.routing.request.Tried, x.ticket.Backend)
 		if last.resp != nil && last.answer == nil {
 			last, refusal = refusal, last
 		}
@@ -67,7 +78,7 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 }
 
 // decideRetry chooses the step after an attempt. It changes nothing.
-func (x *exchange) decideRetry(o *outcome, attempt, broken int) step {
+func (x *exchange) decideRetry(o *outcome, attemptsLeft bool, broken int) step {
 	r := &x.routing
 	untried := func(b *router.Backend) bool {
 		return b != x.ticket.Backend && b.Standing() != router.Draining && !slices.Contains(r.request.Tried, b)
@@ -75,7 +86,7 @@ func (x *exchange) decideRetry(o *outcome, attempt, broken int) step {
 	switch {
 	case !o.retryable(), broken >= maxBrokenConnections:
 		return noRetry
-	case attempt < x.cfg.Attempts && slices.ContainsFunc(r.backends, untried):
+	case attemptsLeft && slices.ContainsFunc(r.backends, untried):
 		return retryBackend
 	case r.request.Pin == nil && r.models.nextFallback(r.parsed.Model) != "":
 		return retryModel

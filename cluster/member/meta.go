@@ -24,6 +24,8 @@ type Meta struct {
 	KeyCheck uint64
 	// Mixed means that the node accepts other block sizes. New sets it.
 	Mixed bool
+	// Roles means that the node knows backends with the roles prefill and decode.
+	Roles bool
 	// Zone is where the node runs, for display.
 	Zone string
 	// Client and Admin are its HTTP addresses, for display.
@@ -63,6 +65,9 @@ func (m *Meta) encode() ([]byte, error) {
 	if m.Mixed {
 		flags = 1
 	}
+	if m.Roles {
+		flags |= 2
+	}
 	b = append(b, flags)
 	for _, s := range m.fields() {
 		if len(*s) > maxMetaString {
@@ -94,6 +99,7 @@ func decodeMeta(b []byte) (Meta, error) {
 		BlockSize: int(binary.LittleEndian.Uint32(b[11:])),
 		KeyCheck:  binary.LittleEndian.Uint64(b[15:]),
 		Mixed:     b[23]&1 != 0,
+		Roles:     b[23]&2 != 0,
 	}
 	rest := b[fixed:]
 	for _, s := range m.fields() {

@@ -29,6 +29,9 @@ func backendCommand() *cli.Command {
 				Flags: append(adminFlags(),
 					&cli.Float64Flag{Name: "weight", Usage: "its capacity relative to the others, `X`", DefaultText: "1"},
 					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` that it serves, in place of what it lists itself; may be repeated"},
+					&cli.StringFlag{Name: "role", Usage: "its `ROLE` in split requests: prefill, decode or both"},
+					&cli.StringFlag{Name: "kv-transfer", Usage: "`PROTOCOL` of its KV transfers, nixl or sglang, in place of the detected one"},
+					&cli.IntFlag{Name: "bootstrap-port", Usage: "bootstrap `PORT` of an SGLang prefill engine", DefaultText: "8998"},
 					&cli.StringFlag{Name: "zone", Usage: "`NAME` of its zone"},
 					&cli.StringFlag{Name: "events", Usage: "`ENDPOINT` of its KV cache events, or auto"}),
 				Action: addBackendByAdmin,
@@ -76,6 +79,7 @@ func addBackendByAdmin(c *cli.Context) error {
 		return fmt.Errorf("backend add: %s: %s", faults[0].Key, faults[0].Text)
 	}
 	b.Weight, b.Models, b.Zone, b.Events = c.Float64("weight"), c.StringSlice("model"), c.String("zone"), c.String("events")
+	b.Role, b.KVTransfer, b.BootstrapPort = c.String("role"), c.String("kv-transfer"), c.Int("bootstrap-port")
 	body, err := json.Marshal(b)
 	if err != nil {
 		return fmt.Errorf("backend add: %w", err)

@@ -82,6 +82,9 @@ func writeDecision(out io.Writer, d *router.Decision) error {
 		degraded = " (degraded: the owner could not be asked)"
 	}
 	fmt.Fprintf(w, "backend\t%s\n", d.Backend)
+	if d.Prefill != "" {
+		fmt.Fprintf(w, "prefill\t%s\n", d.Prefill)
+	}
 	fmt.Fprintf(w, "reason\t%s\n", d.Reason)
 	fmt.Fprintf(w, "phase\t%s\n", d.Phase)
 	fmt.Fprintf(w, "policy\t%s\n", d.Policy)

@@ -55,6 +55,7 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 		fmt.Fprintf(w, "\n%s", why)
 	}
 	fmt.Fprintln(w)
+	writeRoles(w, s)
 	writeIndex(w, s)
 	for _, m := range s.Members {
 		if m.Differs != "" {
@@ -62,6 +63,20 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 		}
 	}
 	return w.Flush()
+}
+
+// writeRoles prints the backends that take part in split requests, if any has a role.
+func writeRoles(w io.Writer, s *proxy.Status) {
+	hasRole := func(b proxy.BackendStatus) bool { return b.Role == "prefill" || b.Role == "decode" }
+	if !slices.ContainsFunc(s.Backends, hasRole) {
+		return
+	}
+	fmt.Fprintln(w, "\nBACKEND\tROLE\tTRANSFER\tENGINE VERSION\tIN EFFECT")
+	for _, b := range s.Backends {
+		if hasRole(b) || b.KVTransfer != "" {
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", b.ID, b.Role, cmp.Or(b.KVTransfer, "-"), cmp.Or(b.EngineVersion, "-"), yesNo(len(b.RoleWaitsFor) == 0))
+		}
+	}
 }
 
 // writeIndex prints the KV index and its sources, unless it is disabled.
@@ -119,11 +134,14 @@ func backendRow(b *proxy.BackendStatus) string {
 		b.Active, b.NovelBlocks, b.Running, b.Waiting, 100*b.KVUsage, strings.Join(b.Models, ","), url)
 }
 
-// backendProblems returns a line for each backend that gets no requests.
+// backendProblems returns a line for each backend that gets no requests, or whose role waits.
 func backendProblems(s *proxy.Status) (list []string) {
 	for i := range s.Backends {
 		if why := backendProblem(&s.Backends[i]); why != "" {
 			list = append(list, why)
+		}
+		if b := &s.Backends[i]; len(b.RoleWaitsFor) > 0 {
+			list = append(list, fmt.Sprintf("the role %s of %s waits for members that don't know it: %s", b.Role, b.ID, strings.Join(b.RoleWaitsFor, ", ")))
 		}
 	}
 	return list

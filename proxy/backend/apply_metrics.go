@@ -101,6 +101,11 @@ func (w *watcher) applyMetrics(load engineLoad) process {
 		w.markRestarted("metrics")
 	}
 	w.publishLoad(load)
+	w.updateRole(func(e *engineRole) {
+		if p == processNew || load.Connector > e.connector { // a process keeps its connector
+			e.connector = load.Connector
+		}
+	})
 	if w.asleep = load.Asleep; w.asleep && w.isHealthy() {
 		w.recordProbe(context.Background(), probeAsleep, errAsleep)
 	}

@@ -15,7 +15,7 @@ import (
 // Backend is one engine as the pool knows it: the connections to it, its
 // condition, and what it last said of itself.
 type Backend struct {
-	config          Config // Weight, Models, CacheTokens and Zone are guarded by mu, the rest is fixed
+	config          Config // what Pool.Change sets is guarded by mu, the rest is fixed
 	base            *url.URL
 	pool            *Pool
 	facts           *router.Backend
@@ -38,6 +38,7 @@ type Backend struct {
 	nextPeerProbe    atomic.Int64 // when a hint may count again, since the pool's start
 	degraded         atomic.Bool  // a success would change the condition: take the lock
 	servedSinceProbe atomic.Bool  // has served a request since the last probe
+	guarded          atomic.Bool  // see Guarded
 	count            counters
 
 	loopLogged atomic.Int64 // when ReportLoop last logged, Unix nanoseconds
@@ -61,6 +62,7 @@ type counters struct {
 type engineState struct {
 	load       engineLoad
 	generation uint64
+	role       engineRole
 	cards      []ModelCard
 	models     []string // served now
 	everServed map[string]bool

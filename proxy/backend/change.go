@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Change gives a backend another weight, cache size, zone and other models, as c
+// Change gives a backend another weight, cache size, zone, role and other models, as c
 // says. What else c says is fixed as long as the backend is there: remove it and
 // add it again.
 func (p *Pool) Change(c Config) error {
@@ -18,7 +18,7 @@ func (p *Pool) Change(c Config) error {
 	if err := p.applyChange(c); err != nil {
 		return fmt.Errorf("change backend %s: %w", c.ID, err)
 	}
-	p.log.Info("backend changed", "backend", c.ID, "weight", c.Weight, "models", c.Models, "cache_tokens", c.CacheTokens, "zone", c.Zone)
+	p.log.Info("backend changed", "backend", c.ID, "weight", c.Weight, "models", c.Models, "cache_tokens", c.CacheTokens, "zone", c.Zone, "role", c.Role)
 	p.config.OnChange()
 	return nil
 }
@@ -26,6 +26,7 @@ func (p *Pool) Change(c Config) error {
 // Tunable reports whether Change can make next of a backend that is as c says.
 func (c Config) Tunable(next Config) bool {
 	next.Weight, next.Zone, next.Models, next.CacheTokens = c.Weight, c.Zone, c.Models, c.CacheTokens
+	next.Role, next.KVTransfer, next.BootstrapPort = c.Role, c.KVTransfer, c.BootstrapPort
 	return reflect.DeepEqual(c, next)
 }
 
@@ -44,9 +45,16 @@ func (p *Pool) applyChange(c Config) error {
 	b.mu.Lock()
 	b.config.Weight, b.config.Zone = c.Weight, c.Zone
 	b.config.Models, b.config.CacheTokens = slices.Clone(c.Models), c.CacheTokens
+	roleChanged := b.config.Role != c.Role || b.config.KVTransfer != c.KVTransfer
+	b.config.Role, b.config.KVTransfer, b.config.BootstrapPort = c.Role, c.KVTransfer, c.BootstrapPort
 	load, cards := b.engine.load, b.engine.cards
 	b.mu.Unlock()
 	b.updateCondition(func(*condition, time.Time) {}) // the speed follows the weight
+	if roleChanged {
+		b.updateRole(func(*engineRole) {})
+		b.relist.Store(true) // its version is read with its models
+		b.probeNow()
+	}
 	b.facts.SetRemote(p.remote(c.Zone))
 	if c.CacheTokens > 0 {
 		load.CacheTokens = c.CacheTokens

@@ -73,6 +73,18 @@ type Config struct {
 	// all.
 	Zone string `json:"zone,omitempty"`
 
+	// Role is the half of split requests that the engine takes: prefill, decode or both. Default:
+	// what an SGLang engine says of itself, else both.
+	Role string `json:"role,omitempty"`
+
+	// KVTransfer is the protocol by which the engine sends or receives a KV cache: nixl or sglang.
+	// Default: sglang for SGLang, and nixl for another engine that has a Role or NIXL's metrics.
+	KVTransfer string `json:"kv_transfer,omitempty"`
+
+	// BootstrapPort is an SGLang prefill engine's --disaggregation-bootstrap-port. Default 8998.
+	// With a wrong one its decode engines never get a prompt.
+	BootstrapPort int `json:"bootstrap_port,omitempty"`
+
 	// Instance tells one engine from the next under the same ID, where something
 	// else than the engine knows: a pod's UID. Default: none.
 	Instance string `json:"-"`
@@ -133,7 +145,7 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	if c.Weight == 0 {
 		c.Weight = 1
 	}
-	faults := []error{urlErr, c.checkWeight(), c.checkModels(), checkZone(c.Zone)}
+	faults := []error{urlErr, c.checkWeight(), c.checkModels(), checkZone(c.Zone), c.checkRole()}
 	if c.ID != "" || urlErr == nil {
 		faults = append(faults, checkID(c.ID))
 	}

@@ -268,6 +268,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 		return
 	}
 	w.chooseHealthPath(cards)
+	w.readRole(ctx)
 	if len(cards) == 0 && len(w.Config().Models) == 0 && !w.warned {
 		w.warned = true
 		w.pool.log.Warn("backend lists no models: configure them", "backend", w.config.ID)

@@ -20,6 +20,7 @@ type engineLoad struct {
 	Start       float64 // of the process, seconds since 1970; 0 unknown
 	Work        float64 // tokens or requests ever processed: falls only at a restart
 	Asleep      bool    // its weights are not in use: requests wait until it is woken
+	Connector   connector
 	// RankRequests are the running and waiting requests of each rank; nil for a single rank.
 	RankRequests rankValues
 	// HitAlignment is the step of cache hits in tokens, 0 unknown. In hybrid models it exceeds
@@ -178,7 +179,25 @@ func (s *scraper) line(line []byte) {
 		if v, ok := sample(rest); ok && v > 0 && v < 1<<20 {
 			s.pages = int(v)
 		}
+	case "vllm:external_prefix_cache_queries_total": // every vLLM has it, and only a connector moves it
+		if v, ok := sample(rest); ok && v > 0 {
+			s.load.Connector = max(s.load.Connector, otherConnector)
+		}
+	default:
+		s.load.Connector = max(s.load.Connector, connectorOf(name))
 	}
+}
+
+// connectorOf returns the KV connector that a metric belongs to.
+func connectorOf(name []byte) connector {
+	has := func(prefix string) bool { return len(name) >= len(prefix) && string(name[:len(prefix)]) == prefix }
+	switch {
+	case has("vllm:nixl_"):
+		return nixlConnector
+	case has("vllm:kv_offload"), has("vllm:mooncake_"), has("vllm:hf3fs_"), has("lmcache:"):
+		return otherConnector
+	}
+	return noConnector
 }
 
 // hasKnownPrefix looks at a name's first letter: process_, vllm:, sglang:, tgi_, llamacpp:.

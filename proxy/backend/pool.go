@@ -51,6 +51,9 @@ type Pool struct {
 	discovering  atomic.Bool // pending is not zero
 	probeLimiter *probeLimiter
 	missing      missingPaths
+	roleWaits    atomic.Pointer[RoleWaits] // nil for none
+	hadRoles     atomic.Bool
+	hadGuarded   atomic.Bool
 	// loopName is this gateway's name in loopHeader.
 	loopName string
 
@@ -145,6 +148,7 @@ func (p *Pool) insertBackend(b *Backend) error {
 		return err
 	}
 	b.facts = facts
+	b.updateRole(func(*engineRole) {})
 	facts.SetSpeed(b.config.Weight)
 	facts.SetStanding(b.cond.standing())
 	facts.SetRemote(p.remote(b.config.Zone))

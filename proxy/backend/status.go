@@ -26,6 +26,11 @@ type Status struct {
 	Weight      float64  `json:"weight"`
 	Speed       float64  `json:"speed"` // below the weight during a slow start
 
+	Role          string   `json:"role"`                     // prefill, decode or both
+	RoleWaitsFor  []string `json:"role_waits_for,omitempty"` // members that don't know it: until they do it has no effect
+	KVTransfer    string   `json:"kv_transfer,omitempty"`    // nixl or sglang
+	EngineVersion string   `json:"engine_version,omitempty"` // with nixl, where only equal ones are paired
+
 	counts  *counters
 	hasLoad bool // the engine exposes its load
 }
@@ -56,6 +61,8 @@ func (b *Backend) Status() Status {
 		Speed:  b.cond.speed(b.config.Weight, b.pool.config.SlowStart, time.Now()),
 		counts: &b.count, hasLoad: load.Known,
 	}
+	role, protocol := resolveRole(&b.config, b.engine.role)
+	s.Role, s.RoleWaitsFor, s.KVTransfer, s.EngineVersion = role.String(), b.roleWaitsFor(), protocol, b.engine.role.version
 	if b.config.CacheTokens > 0 {
 		s.CacheTokens = b.config.CacheTokens
 	}

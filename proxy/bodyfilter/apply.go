@@ -121,8 +121,13 @@ func (e *edit) finish(set []Member) []byte {
 		if i > 0 || e.kept > 0 {
 			out = append(out, ',')
 		}
+		out = append(append(append(out, '"'), m.Name...), '"', ':')
+		if m.Raw {
+			out = append(out, m.Value...)
+			continue
+		}
 		quoted, _ := json.Marshal(m.Value) // a string: can't fail
-		out = append(append(append(append(out, '"'), m.Name...), '"', ':'), quoted...)
+		out = append(out, quoted...)
 	}
 	return append(out, e.body[e.end:]...)
 }

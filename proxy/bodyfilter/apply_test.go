@@ -44,7 +44,7 @@ func TestMembersAreEditedAndNothingElse(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			r := &Rules{Strip: strip}
 			if c.salt != "" {
-				r.Set = []Member{{"cache_salt", c.salt}}
+				r.Set = []Member{{Name: "cache_salt", Value: c.salt}}
 			}
 			body := []byte(c.body)
 			out, refused, err := r.Apply(body)
@@ -193,7 +193,7 @@ func check(t interface {
 ) {
 	fields := DefaultFields()
 	before := bytes.Clone(body)
-	r := &Rules{Strip: fields, Set: []Member{{"cache_salt", "tenant"}}}
+	r := &Rules{Strip: fields, Set: []Member{{Name: "cache_salt", Value: "tenant"}}}
 	out, refused, err := r.Apply(body)
 	if !bytes.Equal(body, before) || refused != "" {
 		t.Errorf("%q became %q, refused %q", before, body, refused)

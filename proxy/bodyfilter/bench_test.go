@@ -37,7 +37,7 @@ func BenchmarkApply(b *testing.B) {
 		}{
 			{"nothing to edit", body, Rules{Strip: DefaultFields()}},
 			{"strip", with, Rules{Strip: DefaultFields()}},
-			{"salt", body, Rules{Strip: DefaultFields(), Set: []Member{{"cache_salt", "0123456789abcdef"}}}},
+			{"salt", body, Rules{Strip: DefaultFields(), Set: []Member{{Name: "cache_salt", Value: "0123456789abcdef"}}}},
 		} {
 			b.Run(fmt.Sprintf("%s/%dkB", c.name, size>>10), func(b *testing.B) {
 				b.ReportAllocs()

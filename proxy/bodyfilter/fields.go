@@ -2,6 +2,7 @@ package bodyfilter
 
 import (
 	"net/http"
+	"slices"
 	"strings"
 )
 
@@ -49,13 +50,22 @@ var steering = []string{
 //   - priority, id, rank and transfers (SGLang, vLLM): X-Override-*, X-Vllm-*
 func StripHeaders(h http.Header) {
 	for name := range h {
-		if !strings.HasPrefix(name, "X-") {
-			continue
-		}
-		for _, rule := range steering {
-			if matchesText(rule, name) {
-				delete(h, name)
-			}
+		if steers(name) {
+			delete(h, name)
 		}
 	}
+}
+
+// HasRoutingHeaders reports whether h has a header that StripHeaders takes away, priorities aside.
+func HasRoutingHeaders(h http.Header) bool {
+	for name := range h {
+		if steers(name) && !strings.HasSuffix(name, "-Priority") {
+			return true
+		}
+	}
+	return false
+}
+
+func steers(name string) bool {
+	return strings.HasPrefix(name, "X-") && slices.ContainsFunc(steering, func(rule string) bool { return matchesText(rule, name) })
 }

@@ -6,8 +6,12 @@ import (
 	"unicode/utf8"
 )
 
-// Member is a member of a body's object with a text for a value.
-type Member struct{ Name, Value string }
+// Member is a member of a body's object.
+type Member struct {
+	Name, Value string
+	// Raw says that Value is JSON, and is written as it is. Otherwise it is a text.
+	Raw bool
+}
 
 // Rules are what is done with the members of a body. They must not change while
 // they are in use. The zero value, and nil, leave everything as it is.

@@ -35,7 +35,7 @@ func systemTexts(body []byte) (texts [][]byte) {
 	contents, _ := Find(body, "system", "instructions")
 	lists, _ := Find(body, "messages", "input")
 	for _, list := range lists {
-		eachElement(list, func(message []byte) bool {
+		EachElement(list, func(message []byte) bool {
 			role, _ := Find(message, "role")
 			if len(role) != 1 || string(role[0]) != `"system"` && string(role[0]) != `"developer"` {
 				return false
@@ -47,7 +47,7 @@ func systemTexts(body []byte) (texts [][]byte) {
 	}
 	for _, content := range contents {
 		texts = append(texts, content)
-		eachElement(content, func(part []byte) bool {
+		EachElement(content, func(part []byte) bool {
 			text, _ := Find(part, "text")
 			texts = append(texts, text...)
 			return true
@@ -57,9 +57,9 @@ func systemTexts(body []byte) (texts [][]byte) {
 	return slices.DeleteFunc(texts, func(value []byte) bool { return value[0] != '"' })
 }
 
-// eachElement calls visit for the elements of a JSON array until it returns false. Other
+// EachElement calls visit for the elements of a JSON array until it returns false. Other
 // values have none.
-func eachElement(value []byte, visit func([]byte) bool) {
+func EachElement(value []byte, visit func([]byte) bool) {
 	s := scanner{body: value}
 	for more := s.byte('[', "an array"); more; more = s.byte(',', "a comma") {
 		if start := s.pos; !s.value() || !visit(value[start:s.pos]) {

@@ -34,6 +34,9 @@ var entryFields = []struct {
 	{"zone", entryText(func(e *entry) *string { return &e.config.Zone })},
 	{"server_name", entryText(func(e *entry) *string { return &e.config.ServerName })},
 	{"events", entryText(func(e *entry) *string { return &e.config.Events })},
+	{"role", entryText(func(e *entry) *string { return &e.config.Role })},
+	{"kv_transfer", entryText(func(e *entry) *string { return &e.config.KVTransfer })},
+	{"bootstrap_port", (*entry).setBootstrapPort},
 	{drainingKey, entryBool(func(e *entry) *bool { return &e.config.Draining })},
 }
 
@@ -183,6 +186,16 @@ func (e *entry) setCacheTokens(v document.Value) error {
 		return fmt.Errorf("%.40q is no whole number: want one such as 400000", text)
 	}
 	return nil
+}
+
+func (e *entry) setBootstrapPort(v document.Value) error {
+	text, err := scalarText(v)
+	if err != nil {
+		return err
+	}
+	port, err := readPort(text)
+	e.config.BootstrapPort = int(port)
+	return err
 }
 
 func (e *entry) setModels(v document.Value) error {

@@ -34,6 +34,9 @@ type kubeSource struct {
 	version string // resourceVersion to resume the watch from, or ""
 	listed  time.Time
 	backoff time.Duration
+
+	podRoles   map[objectRef]string // of the pods in slices, as far as they were read
+	podsDenied bool                 // the API refused the last list of pods
 }
 
 func newKubernetes(spec, rest string, q *query, o Options) (Source, error) {
@@ -98,6 +101,7 @@ func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) err
 		return err
 	}
 	s.slices, s.version, s.listed = all, version, time.Now()
+	s.readPodRoles(ctx, true)
 	s.reportBackends(found)
 	return nil
 }
@@ -109,6 +113,7 @@ func (s *kubeSource) watch(ctx context.Context, found func([]backend.Config)) er
 			return err
 		}
 		s.backoff, gotEvent = 0, true
+		s.readPodRoles(ctx, false)
 		s.reportBackends(found)
 		return nil
 	})

@@ -125,9 +125,15 @@ func (a *kubeClient) connect(base string) error {
 	return nil
 }
 
-// get requests a service's EndpointSlices. It rereads the rotating token and sends it only over
-// TLS. It follows no redirects, which would leak the token.
+// get requests a service's EndpointSlices.
 func (a *kubeClient) get(ctx context.Context, namespace, service string, more url.Values) (io.ReadCloser, error) {
+	more.Set("labelSelector", "kubernetes.io/service-name="+service)
+	return a.request(ctx, namespace, "/apis/discovery.k8s.io/v1/namespaces/"+namespace+"/endpointslices?"+more.Encode(), "application/json")
+}
+
+// request gets a path of the API. It rereads the rotating token and sends it only over TLS. It
+// follows no redirects, which would leak the token.
+func (a *kubeClient) request(ctx context.Context, namespace, path, accept string) (io.ReadCloser, error) {
 	base, err := a.base()
 	if err == nil {
 		err = a.connect(base)
@@ -135,13 +141,11 @@ func (a *kubeClient) get(ctx context.Context, namespace, service string, more ur
 	if err != nil {
 		return nil, err
 	}
-	more.Set("labelSelector", "kubernetes.io/service-name="+service)
-	path := base + "/apis/discovery.k8s.io/v1/namespaces/" + namespace + "/endpointslices?" + more.Encode()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, path, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+path, nil)
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set("Accept", "application/json")
+	req.Header.Set("Accept", accept)
 	req.Header.Set("User-Agent", "kvca")
 	if strings.HasPrefix(base, "https:") {
 		token, err := readKey(a.TokenFile)
@@ -168,6 +172,9 @@ type apiStatus struct {
 	Message string `json:"message"`
 }
 
+// deniedError says that the service account lacks a right.
+type deniedError struct{ error }
+
 func statusError(resp *http.Response, namespace string) error {
 	var status apiStatus
 	text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // the message is optional
@@ -176,7 +183,7 @@ func statusError(resp *http.Response, namespace string) error {
 	case http.StatusGone:
 		return errGone
 	case http.StatusUnauthorized, http.StatusForbidden:
-		return fmt.Errorf("the API answers %d (%.300s): give the pod's service account list and watch on endpointslices of discovery.k8s.io in namespace %s", resp.StatusCode, status.Message, namespace)
+		return deniedError{fmt.Errorf("the API answers %d (%.300s): give the pod's service account list and watch on endpointslices of discovery.k8s.io in namespace %s", resp.StatusCode, status.Message, namespace)}
 	}
 	return fmt.Errorf("the API answers %d (%.300s): want 200", resp.StatusCode, status.Message)
 }

@@ -23,9 +23,10 @@ type endpointSlice struct {
 }
 
 type objectMeta struct {
-	Name            string `json:"name"`
-	Namespace       string `json:"namespace"`
-	ResourceVersion string `json:"resourceVersion"`
+	Name            string            `json:"name"`
+	Namespace       string            `json:"namespace"`
+	ResourceVersion string            `json:"resourceVersion"`
+	Labels          map[string]string `json:"labels"`
 }
 
 type slicePort struct {
@@ -38,6 +39,8 @@ type endpoint struct {
 	Conditions conditions `json:"conditions"`
 	TargetRef  *objectRef `json:"targetRef"`
 	Zone       string     `json:"zone"`
+
+	role string // by its pod's label
 }
 
 // conditions default to those of a working endpoint. The third condition, serving, is ignored
@@ -144,6 +147,7 @@ func (es *endpointSlice) addBackends(byID map[string]backend.Config, p portChoic
 	if err != nil {
 		return []error{err}
 	}
+	s.config.Role = cmp.Or(es.Metadata.labelledRole(), s.config.Role)
 	for i := range es.Endpoints {
 		c, err := es.Endpoints[i].backend(port, s).Complete()
 		if err != nil {
@@ -182,7 +186,7 @@ func (e *endpoint) backend(port uint16, s backendTemplate) backend.Config {
 		}
 		c.Instance = pod.UID
 	}
-	c.Zone = cmp.Or(e.Zone, c.Zone)
+	c.Zone, c.Role = cmp.Or(e.Zone, c.Zone), cmp.Or(e.role, c.Role)
 	c.Draining = !e.Conditions.usable()
 	if net.ParseIP(host) == nil && !isKubeName(host) {
 		c.URL = "" // makes validation fail

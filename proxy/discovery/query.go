@@ -109,6 +109,14 @@ func (q *query) readTemplate(name string) backendTemplate {
 	s.config = backend.Config{
 		Weight: q.readNumber("weight"), CAFile: q.readText("ca_file", ""), ServerName: q.readText("server_name", ""),
 		Events: q.readText("events", ""), Zone: q.readText("zone", ""),
+		Role: q.readText("role", ""), KVTransfer: q.readText("kv_transfer", ""),
+	}
+	if text := q.readText("bootstrap_port", ""); text != "" {
+		port, err := readPort(text)
+		if err != nil {
+			q.faults = append(q.faults, fmt.Errorf("bootstrap_port: %w", err))
+		}
+		s.config.BootstrapPort = int(port)
 	}
 	if models := q.readText("models", ""); models != "" {
 		s.config.Models = strings.Split(models, ",")

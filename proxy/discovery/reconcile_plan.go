@@ -273,13 +273,15 @@ func (b *planner) recordResult(s step, err error, now time.Time) {
 func sameEngine(a, b backend.Config) bool {
 	for _, c := range []*backend.Config{&a, &b} {
 		c.Weight, c.Models, c.CacheTokens, c.Zone, c.Draining = 0, nil, 0, "", false
+		c.Role, c.KVTransfer, c.BootstrapPort = "", "", 0
 	}
 	return reflect.DeepEqual(a, b)
 }
 
 // sameTuning compares the settings that can change in place.
 func sameTuning(a, b backend.Config) bool {
-	return a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Zone == b.Zone && slices.Equal(a.Models, b.Models)
+	return a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Zone == b.Zone && slices.Equal(a.Models, b.Models) &&
+		a.Role == b.Role && a.KVTransfer == b.KVTransfer && a.BootstrapPort == b.BootstrapPort
 }
 
 // holderName describes where the ID is already in use.

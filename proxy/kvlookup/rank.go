@@ -18,8 +18,7 @@ func (q *Query) WithRank(h http.Header, b *backend.Backend, body []byte) http.He
 	if q == nil || q.answer.Held == nil {
 		return h
 	}
-	q.releaseRank() // of the previous attempt
-	q.backend, q.ranks = b, q.held.AppendRanks(q.ranks[:0], b.Facts().Slot)
+	q.SetBackend(b)
 	if len(q.ranks) == 0 || namesRank(h, body) {
 		return h
 	}
@@ -29,6 +28,15 @@ func (q *Query) WithRank(h http.Header, b *backend.Backend, body []byte) http.He
 		h[rankHeader] = []string{strconv.Itoa(local)}
 	}
 	return h
+}
+
+// SetBackend notes that b computes the prompt, on a rank of its own choice.
+func (q *Query) SetBackend(b *backend.Backend) {
+	if q == nil || q.answer.Held == nil {
+		return
+	}
+	q.releaseRank() // of the previous attempt
+	q.backend, q.ranks = b, q.held.AppendRanks(q.ranks[:0], b.Facts().Slot)
 }
 
 func (q *Query) releaseRank() {

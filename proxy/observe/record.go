@@ -37,8 +37,12 @@ type Record struct {
 	Code   string
 	// BodyBytes is the size of the request's body.
 	BodyBytes int64
-	// Attempts is how many backends were tried.
+	// Attempts is how many backends, or pairs of them, were tried.
 	Attempts int
+	// Split is how the last attempt with a pair ended, one of a closed set; "" if there was none.
+	Split string
+	// Prefill is how long a successful prefill leg took, 0 without one.
+	Prefill time.Duration
 	// Token counts are the engine's, -1 if not reported.
 	PromptTokens, CachedTokens, OutputTokens int64
 	// Streamed is whether the answer was a stream of events.
@@ -68,6 +72,9 @@ type Span interface {
 	// Attempted ends that span with the backend's status (or 0) and a failure from a closed set (or
 	// "").
 	Attempted(status int, failure string)
+	// Prefill begins the child span of a prefill leg, which may overlap an attempt's. Any goroutine
+	// may call end, once, with the arguments of Attempted.
+	Prefill(backend string, h http.Header) (end func(status int, failure string))
 	// End closes the span.
 	End(r *Record)
 }

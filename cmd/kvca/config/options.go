@@ -34,6 +34,7 @@ func Groups() []Group {
 		{"Cluster", clusterOptions()},
 		{"Backends", append(backendOptions(), discoveryOptions()...)},
 		{"Routing", routingOptions()},
+		{"Prefill and decode apart", splitOptions()},
 		{"KV index", indexOptions()},
 		{"Requests", requestOptions()},
 		{"Shutdown and log", shutdownOptions()},

@@ -63,7 +63,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 		c := b.Config()
 		list = append(list, cluster.Backend{
 			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens,
-			Zone: c.Zone, Health: b.Health(), Learned: c.Learned,
+			Zone: c.Zone, BackendRole: roleOf(&c), Health: b.Health(), Learned: c.Learned,
 		})
 	}
 	return list
@@ -73,6 +73,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 func (f *poolAdapter) Add(b cluster.Backend) error {
 	return f.pool.Add(backend.Config{
 		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Zone: b.Zone, Events: b.Events, Learned: b.Learned,
+		Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort,
 	})
 }
 
@@ -92,3 +93,22 @@ func (f *poolAdapter) Drain(id string, on bool) error {
 
 // Probe rechecks a backend whose health a peer disputes.
 func (f *poolAdapter) Probe(id string) { f.pool.Probe(id) }
+
+// SetRole applies the role that a peer has for a learned backend.
+func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {
+	for _, routed := range f.pool.All() {
+		if b := f.pool.Of(routed); b != nil && routed.ID == id {
+			c := b.Config()
+			c.Role, c.KVTransfer, c.BootstrapPort = role.Role, role.KVTransfer, role.BootstrapPort
+			return f.pool.Change(c)
+		}
+	}
+	return backend.ErrUnknown
+}
+
+// SetRoleWaits suspends the roles that some members don't know.
+func (f *poolAdapter) SetRoleWaits(w cluster.RoleWaits) { f.pool.SetRoleWaits(backend.RoleWaits(w)) }
+
+func roleOf(c *backend.Config) cluster.BackendRole {
+	return cluster.BackendRole{Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort}
+}

@@ -27,7 +27,7 @@ const compare = (a, b) => (typeof a === 'string' ? a.localeCompare(b, 'en', { nu
 
 // matches is whether a backend has every word; owner:NAME is exact.
 function matches(b, words) {
-  const text = [b.id, b.url, b.owner, b.health, b.breaker, ...(b.models ?? [])].join('\n').toLowerCase();
+  const text = [b.id, b.url, b.owner, b.health, b.breaker, b.role, ...(b.models ?? [])].join('\n').toLowerCase();
   return words.every((w) => (w.startsWith('owner:') ? b.owner.toLowerCase() === w.slice(6) : text.includes(w)));
 }
 
@@ -154,7 +154,7 @@ export class Backends {
 
   fill(row, b) {
     const [, health, active, running, waiting, cache, breaker, generation, owner, models, action] = row.cells;
-    setText(row.cells[0].lastElementChild, b.url.replace(/^https?:\/\//, ''));
+    setText(row.cells[0].lastElementChild, (b.role && b.role !== 'both' ? `${b.role}, ` : '') + b.url.replace(/^https?:\/\//, ''));
     setText(health.firstChild, b.health);
     setAttr(health.firstChild, 'class', `state ${b.health}`);
     setAttr(health, 'title', b.last_error || null);
@@ -183,6 +183,7 @@ export class Backends {
     const peers = Object.entries(b.peers ?? {}).map(([node, health]) => `${node}: ${health}`);
     show(b.id, factList([
       ['Address', b.url], ['Health', b.health], ['Standing', b.standing], ['Last error', b.last_error || 'none'],
+      ['Role', (b.role ?? 'both') + (b.role_waits_for ? `, waits for ${b.role_waits_for.join(', ')}` : '')], ['KV transfer', b.kv_transfer ?? 'none'],
       ['Breaker', b.breaker], ['As peers see it', peers.join(', ') || 'no peer has said'],
       ['Active, all nodes', count(b.active)], ['Running, waiting', `${count(b.running)}, ${count(b.waiting)}`],
       ['Blocks to compute', count(b.novel_blocks)], ['Cache in use', share(b.kv_usage)],

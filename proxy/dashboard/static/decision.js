@@ -33,6 +33,7 @@ export function factsOf(d) {
     ['Policy', d.policy], ['Phase', d.phase],
     ['Owner', d.owner || 'this node'],
   ];
+  if (d.prefill) list.splice(1, 0, ['Prompt computed by', d.prefill]);
   if (d.session) list.push(['Session', d.session]);
   if (d.prefix_change) list.push(['Prefix', `parts from the last turn at ${d.prefix_change}`]);
   if (d.degraded) list.push(['Degraded', 'decided without the owner']);

@@ -68,7 +68,7 @@ export class Decisions {
     const time = timeOf(new Date(d.time));
     const open = h('button', { type: 'button', class: 'link whole', 'aria-label': `${time}, details`, on: { click: () => this.open(d) } }, time);
     const cells = [
-      h('span', { class: whole(decision.backend) }, decision.backend), h('span', { class: `reason ${decision.reason}` }, reasonTitle(decision.reason)),
+      h('span', { class: whole(decision.backend) }, decision.prefill ? `${decision.prefill} → ${decision.backend}` : decision.backend), h('span', { class: `reason ${decision.reason}` }, reasonTitle(decision.reason)),
       shareBar(decision.chain_blocks ? decision.matched_blocks / decision.chain_blocks : 0, `${count(decision.matched_blocks)}/${count(decision.chain_blocks)}`),
       d.ttft_ms ? millis(d.ttft_ms) : '', h('span', { class: d.status >= 500 ? 'bad' : null }, d.status),
     ];

@@ -41,6 +41,7 @@ func (s *Span) attributes(r *observe.Record) []attribute.KeyValue {
 	a.number("kvca.attempts", int64(r.Attempts))
 	a.seconds("kvca.queued", r.Queued)
 	a.seconds("kvca.gateway", r.Gateway)
+	a.text("kvca.split", r.Split)
 	a.genAI(r)
 	if r.Decision != nil {
 		a.decision(r.Decision)
@@ -83,6 +84,7 @@ func (a *attributes) decision(d *router.Decision) {
 	a.number("kvca.novel_blocks", int64(d.NovelBlocks))
 	a.text("kvca.block_unit", d.BlockUnit)
 	a.text("kvca.backend", d.Backend)
+	a.text("kvca.prefill_backend", d.Prefill)
 	a.text("kvca.owner", d.Owner)
 	*a = append(*a, attribute.Bool("kvca.degraded", d.Degraded))
 	a.text("kvca.index", d.Index)

@@ -59,21 +59,37 @@ func (s *Span) Attempt(backend string, h http.Header) {
 
 // Attempted implements observe.Span.
 func (s *Span) Attempted(status int, failure string) {
-	if s.attempt == nil {
-		return
+	if s.attempt != nil {
+		endChild(s.attempt, status, failure)
+		s.attempt = nil
 	}
+}
+
+// Prefill implements observe.Span.
+func (s *Span) Prefill(backend string, h http.Header) (end func(status int, failure string)) {
+	if !s.span.IsRecording() {
+		inject(s.ctx, h)
+		return func(int, string) {}
+	}
+	attributes := appendAddress([]attribute.KeyValue{attribute.String("kvca.backend", backend)}, s.t.address(backend))
+	ctx, span := s.t.tracer.Start(s.ctx, "prefill", otel.WithSpanKind(otel.SpanKindClient), otel.WithAttributes(attributes...))
+	inject(ctx, h)
+	return func(status int, failure string) { endChild(span, status, failure) }
+}
+
+// endChild ends the span of a request to a backend.
+func endChild(span otel.Span, status int, failure string) {
 	if status != 0 {
-		s.attempt.SetAttributes(attribute.Int("http.response.status_code", status))
+		span.SetAttributes(attribute.Int("http.response.status_code", status))
 	}
 	if failure == "" && status >= 400 {
 		failure = strconv.Itoa(status)
 	}
 	if failure != "" {
-		s.attempt.SetAttributes(attribute.String("error.type", failure))
-		s.attempt.SetStatus(codes.Error, "")
+		span.SetAttributes(attribute.String("error.type", failure))
+		span.SetStatus(codes.Error, "")
 	}
-	s.attempt.End()
-	s.attempt = nil
+	span.End()
 }
 
 // appendAddress adds where the backend is, where that is known.

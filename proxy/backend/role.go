@@ -1,0 +1,177 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"kvca/router"
+)
+
+// The values of Config.KVTransfer.
+const (
+	TransferNIXL   = "nixl"
+	TransferSGLang = "sglang"
+)
+
+const (
+	defaultBootstrapPort = 8998
+	maxVersionBytes      = 64
+)
+
+// engineRole is what an engine has said about its part in KV transfers.
+type engineRole struct {
+	sglang    bool   // as its model list says
+	mode      string // SGLang's disaggregation_mode, "" if unknown
+	version   string // vLLM's, "" if unknown
+	connector connector
+}
+
+// connector is the KV connector that an engine's metrics show.
+type connector uint8
+
+const (
+	noConnector connector = iota
+	otherConnector
+	nixlConnector
+)
+
+func (c Config) checkRole() error {
+	var faults []error
+	if _, ok := router.ParseRole(c.Role); !ok && c.Role != "" {
+		faults = append(faults, fmt.Errorf("role: %.40q is no role: want prefill, decode or both", c.Role))
+	}
+	if !slices.Contains([]string{"", TransferNIXL, TransferSGLang}, c.KVTransfer) {
+		faults = append(faults, fmt.Errorf("kv_transfer: %.40q is no known protocol: want nixl or sglang", c.KVTransfer))
+	}
+	if c.BootstrapPort < 0 || c.BootstrapPort > 65535 {
+		faults = append(faults, fmt.Errorf("bootstrap_port: %d is no port: want 1 to 65535", c.BootstrapPort))
+	}
+	return errors.Join(faults...)
+}
+
+// resolveRole combines the configuration with what the engine says. protocol is "" for an engine
+// that takes no part in transfers. An SGLang engine's own role wins: it can't work in another.
+func resolveRole(c *Config, e engineRole) (role router.Role, protocol string) {
+	if own, _ := router.ParseRole(e.mode); own != router.RoleBoth {
+		return own, TransferSGLang
+	}
+	role, configured := router.ParseRole(c.Role)
+	switch {
+	case c.KVTransfer == TransferSGLang, c.KVTransfer == "" && e.sglang:
+		if role != router.RoleBoth && e.mode == "" {
+			protocol = TransferSGLang
+		}
+	case configured, c.KVTransfer == TransferNIXL, e.connector == nixlConnector:
+		protocol = TransferNIXL
+	}
+	return role, protocol
+}
+
+// RoleWaits names the members of the cluster that keep roles from taking effect.
+type RoleWaits struct {
+	// All run a version without roles.
+	All []string
+	// ByBackend have another role configured for the backend with that ID.
+	ByBackend map[string][]string
+}
+
+// SetRoleWaits makes backends count as RoleBoth while their role waits for a member. w must not
+// change afterwards.
+func (p *Pool) SetRoleWaits(w RoleWaits) {
+	p.mu.Lock() // so that no backend is added with the old waits
+	defer p.mu.Unlock()
+	p.roleWaits.Store(&w)
+	for _, b := range p.backends {
+		b.updateRole(func(*engineRole) {})
+	}
+}
+
+// roleWaitsFor lists the members that the backend's role waits for. b.mu is held.
+func (b *Backend) roleWaitsFor() []string {
+	role, _ := resolveRole(&b.config, b.engine.role)
+	switch w := b.pool.roleWaits.Load(); {
+	case w == nil, role == router.RoleBoth:
+		return nil
+	case len(w.All) > 0, b.engine.role.mode == role.String(): // every member asks the engine itself
+		return w.All
+	default:
+		return w.ByBackend[b.config.ID]
+	}
+}
+
+// updateRole changes what is known of the engine, and publishes the role that decisions read.
+func (b *Backend) updateRole(change func(*engineRole)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	change(&b.engine.role)
+	role, protocol := resolveRole(&b.config, b.engine.role)
+	guarded := b.config.Role != "" || b.config.KVTransfer != "" || protocol != "" || b.engine.role.connector != noConnector
+	if b.guarded.Store(guarded); guarded {
+		b.pool.hadGuarded.Store(true)
+	}
+	if role != router.RoleBoth {
+		b.pool.hadRoles.Store(true)
+	}
+	transfer := router.Transfer{Group: protocol, Required: protocol == TransferSGLang}
+	if protocol == TransferNIXL { // different versions refuse each other's handshake
+		transfer.Group += " " + b.engine.role.version
+	}
+	if len(b.roleWaitsFor()) > 0 {
+		role, transfer = router.RoleBoth, router.Transfer{}
+	}
+	b.facts.SetRole(role, transfer)
+}
+
+// MayHaveRoles is false as long as no backend has had the role prefill or decode.
+func (p *Pool) MayHaveRoles() bool { return p.hadRoles.Load() }
+
+// MayHaveGuarded is false as long as no backend has been Guarded.
+func (p *Pool) MayHaveGuarded() bool { return p.hadGuarded.Load() }
+
+// Guarded reports whether the engine would act on transfer fields, so that those of untrusted
+// clients must not reach it. That holds while its role waits, too.
+func (b *Backend) Guarded() bool { return b.guarded.Load() }
+
+// Host is the host of the backend's URL.
+func (b *Backend) Host() string { return b.base.Hostname() }
+
+// BootstrapPort is where an SGLang prefill engine waits for decode engines.
+func (b *Backend) BootstrapPort() int { return cmp.Or(b.Config().BootstrapPort, defaultBootstrapPort) }
+
+// readRole asks SGLang for its role, and vLLM for its version if it may be paired. What was known
+// stays if the engine does not answer.
+func (w *watcher) readRole(ctx context.Context) {
+	w.mu.Lock()
+	known, config := w.engine.role, w.config
+	w.mu.Unlock()
+	next := engineRole{sglang: w.isSGLang, connector: known.connector}
+	switch _, protocol := resolveRole(&config, next); {
+	case w.isSGLang, config.KVTransfer == TransferSGLang:
+		next.mode = w.readText(ctx, "/model_info", "disaggregation_mode", known.mode)
+	case protocol == TransferNIXL && w.pool.MayHaveRoles():
+		next.version = w.readText(ctx, "/version", "version", known.version)
+	}
+	if known.mode != "" && next.mode != "" && known.mode != next.mode {
+		w.markRestarted("other role")
+	}
+	w.updateRole(func(e *engineRole) { *e = next })
+}
+
+// readText returns a text member of the JSON object at a path: "" if the engine has none, and last
+// if that is unclear.
+func (w *watcher) readText(ctx context.Context, path, name, last string) (text string) {
+	status, err := w.get(ctx, path, func(body []byte) error {
+		var members map[string]any
+		err := json.Unmarshal(body, &members)
+		text, _ = members[name].(string)
+		return err
+	})
+	if err != nil || status >= 500 {
+		return last
+	}
+	return text[:min(len(text), maxVersionBytes)]
+}

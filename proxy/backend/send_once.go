@@ -1,0 +1,27 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+)
+
+// ErrStaleConnection says that a request met a connection which the backend had just closed. The
+// backend is probably well, and probably never saw the request.
+var ErrStaleConnection = errors.New("the backend closed an idle connection")
+
+// PostOnce is Do for a request that must not arrive twice. Where Do would send it again, the error
+// wraps ErrStaleConnection.
+func (b *Backend) PostOnce(ctx context.Context, target string, header http.Header, body []byte) (*http.Response, error) {
+	header = maps.Clone(b.outgoingHeader(header))
+	delete(header, "Idempotency-Key") // with either, net/http itself sends a POST again
+	delete(header, "X-Idempotency-Key")
+	resp, stale, err := b.attempt(ctx, http.MethodPost, target, header, body)
+	if stale {
+		b.data.CloseIdleConnections()
+		err = fmt.Errorf("%w: %w", ErrStaleConnection, err)
+	}
+	return resp, err
+}

@@ -1,0 +1,96 @@
+package kvtransfer
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"kvca/proxy/bodyfilter"
+)
+
+const paramsField = "kv_transfer_params"
+
+// keepBlocks asks the prefill engine to keep the prompt's blocks. Old versions want all six members.
+const keepBlocks = `{"do_remote_decode":true,"do_remote_prefill":false,"remote_engine_id":null,"remote_block_ids":null,"remote_host":null,"remote_port":null}`
+
+func literal(name, value string) bodyfilter.Member {
+	return bodyfilter.Member{Name: name, Value: value, Raw: true}
+}
+
+// PrefillBody returns the body of the prefill leg: the same prompt, for one token and no stream.
+// That token must end the answer by its length, or some versions keep no blocks.
+func PrefillBody(path string, body []byte) ([]byte, error) {
+	rules := bodyfilter.Rules{
+		Strip: []string{"stream_options", "min_tokens", "stop", "stop_token_ids", "stop_sequences"},
+		Set:   []bodyfilter.Member{literal(paramsField, keepBlocks), literal("stream", "false")},
+	}
+	switch path {
+	case responsesPath:
+		rules.Set = append(rules.Set, literal("max_output_tokens", "1"), literal("store", "false"), literal("ignore_eos", "true"))
+	case messagesPath:
+		rules.Set = append(rules.Set, literal("max_tokens", "1"))
+	default:
+		rules.Set = append(rules.Set, literal("max_tokens", "1"), literal("ignore_eos", "true"))
+		if !allAre(body, []string{"max_completion_tokens"}) {
+			rules.Set = append(rules.Set, literal("max_completion_tokens", "1"))
+		}
+	}
+	out, _, err := rules.Apply(body)
+	return out, err
+}
+
+// Params are a prefill engine's transfer parameters.
+type Params struct {
+	// Host is where the decode engine will look for the prefill engine.
+	Host string
+	text string // as the engine wrote them
+}
+
+// ReadParams finds the parameters in the answer to a prefill leg. It fails unless they have all that
+// a decode engine needs: incomplete ones can stop it.
+func ReadParams(answer []byte) (Params, error) {
+	found, err := bodyfilter.Find(answer, paramsField)
+	if err != nil || len(found) != 1 || found[0][0] != '{' {
+		return Params{}, errors.New("the answer has no kv_transfer_params: start the engine with a NIXL connector")
+	}
+	var p struct {
+		Prefill bool              `json:"do_remote_prefill"`
+		Decode  bool              `json:"do_remote_decode"`
+		Request string            `json:"remote_request_id"`
+		Engine  string            `json:"remote_engine_id"`
+		Host    string            `json:"remote_host"`
+		Port    uint16            `json:"remote_port"`
+		Blocks  []json.RawMessage `json:"remote_block_ids"`
+		Mode    string            `json:"transfer_mode"`
+	}
+	if err := json.Unmarshal(found[0], &p); err != nil {
+		return Params{}, fmt.Errorf("read kv_transfer_params: %w", err)
+	}
+	if !p.Prefill || p.Decode || p.Request == "" || p.Engine == "" || p.Host == "" || p.Port == 0 || len(p.Blocks) == 0 && p.Mode != "push" {
+		return Params{}, errors.New("kv_transfer_params are incomplete: want do_remote_prefill, and the remote request, engine, host, port and blocks")
+	}
+	return Params{Host: p.Host, text: string(found[0])}, nil
+}
+
+// DecodeBody returns the client's body with the parameters, byte for byte.
+func (p Params) DecodeBody(body []byte) ([]byte, error) {
+	rules := bodyfilter.Rules{Set: []bodyfilter.Member{literal(paramsField, p.text)}}
+	out, _, err := rules.Apply(body)
+	return out, err
+}
+
+// NamesResponse reports whether a request of the Responses API has chosen its id.
+func NamesResponse(path string, body []byte) bool {
+	return path == responsesPath && !allAre(body, []string{"request_id"})
+}
+
+// WithResponseID gives a request of the Responses API an id, unless it has one. A push pairs the legs
+// by their id, and this API ignores X-Request-Id.
+func WithResponseID(path string, body []byte, unique string) ([]byte, error) {
+	if path != responsesPath || NamesResponse(path, body) {
+		return body, nil
+	}
+	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "request_id", Value: "resp_" + unique}}}
+	out, _, err := rules.Apply(body)
+	return out, err
+}
