@@ -33,11 +33,15 @@ type SplitConfig struct {
 	// writing, and that pauses for it. At 0 only first tokens matter; far above 0.2 prefill
 	// engines queue up while the others could help. Default 0.05.
 	Stall float64
+	// MaxPrefill is the longest expected time of a prefill leg, its queue included. The proxy
+	// discards a leg that outlasts most of the engine's lease, and the prompt is then computed
+	// twice. Default 15 s, half of vLLM's lease.
+	MaxPrefill time.Duration
 }
 
 // DefaultSplit splits where the cost says so.
 func DefaultSplit() SplitConfig {
-	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, Stall: 0.05}
+	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, Stall: 0.05, MaxPrefill: 15 * time.Second}
 }
 
 func (c *SplitConfig) validate() error {
@@ -51,12 +55,17 @@ func (c *SplitConfig) validate() error {
 	return nil
 }
 
+// transferFactor is what a second of transfer costs beyond a second of waiting: like novel
+// work, it delays those behind it. At 1, a link of 1 GB/s makes first tokens 15 % later.
+const transferFactor = 3
+
 // prefillGroup is the available prefill engines of one Transfer.
 type prefillGroup struct {
 	transfer  Transfer
 	backends  []*Backend
 	selection *selection   // among them
 	best      ledger.Grant // as far as is known here
+	bytes     float64      // that it has to compute until the leg is done, over its speed
 }
 
 func (g *prefillGroup) add(b *Backend) { g.backends = append(g.backends, b) }
@@ -101,6 +110,8 @@ func (q *selection) planSplits(p policy) {
 	for _, g := range q.groups {
 		if g.selection = r.newSelection(&leg, g.backends); g.selection.writeOrder(cost) {
 			g.best = r.loads.Peek(&g.selection.order)
+			best := &g.selection.order.Candidates[g.best.Index]
+			g.bytes = float64(r.loads.Load(best.Slot).Novel+best.Novel) * best.Slowness
 		}
 	}
 	c, m := &r.cfg.Split, r.models.get(q.req.Model)
@@ -117,10 +128,12 @@ func (q *selection) planSplits(p policy) {
 		work := cost.novelCost(q, int(candidate.Ref), 1)
 		total := work + c.Stall*novel*float64(r.loads.Load(candidate.Slot).Active+candidate.Bypass)
 		if g != nil && role != RolePrefill && len(g.selection.eligible) > 0 {
-			handover := (c.Overhead.Seconds() + novel*secondsPerByte) * bytesPerSecond
+			handover := (c.Overhead.Seconds() + transferFactor*novel*secondsPerByte) * bytesPerSecond
 			s := split{group: g, maxScore: total - handover}
 			if transfer.Required || c.Mode == SplitAlways {
 				s.maxScore = math.Inf(1)
+			} else if g.bytes > c.MaxPrefill.Seconds()*bytesPerSecond {
+				s.maxScore = 0
 			}
 			if g.best.Score < s.maxScore {
 				q.splits[k], candidate.Novel, total = s, 0, g.best.Score+handover

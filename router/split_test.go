@@ -35,6 +35,7 @@ func TestRequestIsSplitWhereThePairIsCheaper(t *testing.T) {
 		"short prompt":              {200, 30, 0, nil, ""},
 		"busy prefill engine":       {100_000, 30, 2000, nil, ""},
 		"slow network":              {100_000, 30, 0, func(c *Config) { c.Split.TransferRate = 1e8 }, ""},
+		"longer than the lease":     {900_000, 30, 0, nil, ""},
 		"never":                     {100_000, 30, 0, func(c *Config) { c.Split.Mode = SplitNever }, ""},
 		"always":                    {200, 0, 0, func(c *Config) { c.Split.Mode = SplitAlways }, "a"},
 	} {

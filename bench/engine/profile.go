@@ -39,6 +39,8 @@ type Profile struct {
 
 	// KVTokens is the size of the cache. Too small to hold the longest request and that request is rejected.
 	KVTokens int
+	// TokenBytes is the size of one token's keys and values, for transfers.
+	TokenBytes int
 	// BlockTokens is the unit of the cache and of Request.Blocks. A request's last block is charged in full.
 	BlockTokens int
 	// MaxBatchedTokens is the token budget of one step; a longer prompt is computed in chunks.
@@ -69,6 +71,7 @@ var Profile8B = Profile{
 	PerSeq:           20 * time.Microsecond,   // assumed, for every profile
 	PerKVToken:       56 * time.Nanosecond,    // 131,072 bytes a token at 0.7 of 3.35 TB/s
 	Overhead:         overhead,
+	TokenBytes:       128 << 10,
 	KVTokens:         400_000, // (72-16-3) GB at 131 kB a token; derived, no engine's log line
 	BlockTokens:      blockTokens,
 	MaxBatchedTokens: maxBatchedTokens,
@@ -85,6 +88,7 @@ var Profile32B = Profile{
 	PerSeq:           20 * time.Microsecond,
 	PerKVToken:       57 * time.Nanosecond, // 262,144 bytes a token over two cards
 	Overhead:         overhead,
+	TokenBytes:       256 << 10,
 	KVTokens:         307_328, // llm-d, 73-capacity: as published
 	BlockTokens:      blockTokens,
 	MaxBatchedTokens: maxBatchedTokens,
@@ -101,6 +105,7 @@ var Profile70B = Profile{
 	PerSeq:           20 * time.Microsecond,
 	PerKVToken:       36 * time.Nanosecond, // 13 ms + 461k * 36 ns = 29.6 ms: llm-d's 28 ms at a full cache
 	Overhead:         overhead,
+	TokenBytes:       320 << 10,
 	KVTokens:         461_376, // llm-d, 37-capacity: as published
 	BlockTokens:      blockTokens,
 	MaxBatchedTokens: maxBatchedTokens,

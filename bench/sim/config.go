@@ -51,6 +51,8 @@ type Config struct {
 	// Precise lets the engines publish what they hold, and the product's nodes go by
 	// that in place of what they believe.
 	Precise bool
+	// PrefillEngines of the backends have that role; Router.Split has the rate of transfers.
+	PrefillEngines int
 	// NoSessions hides from the product which session a request belongs to.
 	NoSessions bool
 	// MaxActive and QueueWait are the product's flags of these names, for one undisturbed node.
@@ -110,6 +112,9 @@ func (c Config) withDefaults() Config {
 		c.Slower = 1
 	}
 	c.Profile.BlockTokens = trace.UnitTokens
+	if c.Profile.TokenBytes > 0 {
+		c.Router.Split.TokenBytes = float64(c.Profile.TokenBytes)
+	}
 	c.Router.Policy = c.Policy
 	c.Router.Policies = nil
 	return c
@@ -163,6 +168,8 @@ func (c Config) Validate() error {
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)
 	want(c.MaxActive == 0 || c.MaxActive > 0 && c.isProduct() && c.Nodes <= 1 && len(c.Disturb) == 0,
 		"max active: %d: want 0, or more on one undisturbed node of the product", c.MaxActive)
+	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends && c.isProduct() && len(c.Disturb) == 0,
+		"prefill engines: %d: want 0, or fewer than the backends with a policy of the product and no disturbance", c.PrefillEngines)
 	want(c.Window >= 0, "window: %v: want 0s or more", c.Window)
 	want(fitsUnits(c.Router.BlockSize), "block size: %d: want a divisor or a multiple of the %d bytes of the trace's unit", c.Router.BlockSize, unitBytes)
 	for i := range c.Disturb {

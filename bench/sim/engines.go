@@ -3,6 +3,7 @@ package sim
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"kvca/bench/engine"
 )
@@ -25,8 +26,9 @@ type server struct {
 	up       bool // it takes connections
 	listed   bool // it is in the gateways' configuration
 	emit     func(engine.Event)
-	computed int64 // prompt tokens that were not cached
-	served   int   // requests whose prompt it has computed
+	computed int64         // prompt tokens that were not cached
+	linkFree time.Duration // when the transfers to it are over
+	served   int           // requests whose prompt it has computed
 }
 
 func newEngines(s *simulation) *engines {
@@ -52,9 +54,15 @@ func (e *engines) submit(backend int, j *job) {
 	v.live[j.id] = j
 	r := j.request
 	v.Advance(e.sim.loop.now, v.emit)
-	v.Submit(e.sim.loop.now, engine.Request{
+	request := engine.Request{
 		ID: j.id, Blocks: r.Names, OutputBlocks: r.Answer, PromptTokens: r.PromptTokens, OutputTokens: r.OutputTokens,
-	})
+	}
+	if j.prefilling {
+		request.OutputBlocks, request.OutputTokens = nil, 1
+	} else if j.split {
+		request.Fetched = r.PromptTokens
+	}
+	v.Submit(e.sim.loop.now, request)
 	v.arm()
 }
 
@@ -116,9 +124,18 @@ func (v *server) handleEvent(ev engine.Event) {
 	case engine.FirstToken:
 		v.computed += int64(j.request.PromptTokens - ev.CachedTokens)
 		v.served++
-		v.of.sim.firstToken(j, ev.CachedTokens)
+		if j.prefilling || !j.split {
+			j.cached = ev.CachedTokens
+		}
+		if !j.prefilling {
+			v.of.sim.firstToken(j)
+		}
 	case engine.Done:
 		delete(v.live, ev.ID)
+		if j.prefilling {
+			v.of.sim.handOver(j)
+			return
+		}
 		v.of.sim.done(j)
 	case engine.Rejected:
 		delete(v.live, ev.ID)

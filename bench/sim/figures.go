@@ -11,6 +11,7 @@ type figures struct {
 	sim     *simulation
 	ended   int // requests that are over
 	failed  int // of these, those without a whole answer
+	split   int // between a prefill and a decode engine
 	retried int // further attempts on another backend
 
 	all, followUps tokens
@@ -20,6 +21,7 @@ type figures struct {
 	stages         []stage
 	spread         float64   // sum of the samples' coefficients of variation
 	sessions       variation // of their lengths in seconds
+	answers        variation // of the seconds from arrival to the last token
 	samples        int
 }
 
@@ -63,6 +65,9 @@ func (f *figures) stageOf(j *job) *stage {
 // over counts a request that has come to its end.
 func (f *figures) over(j *job) {
 	f.ended++
+	if j.answered {
+		f.answers.add((f.sim.loop.now - j.arrived).Seconds())
+	}
 	s := f.stageOf(j)
 	if s == nil {
 		return

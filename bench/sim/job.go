@@ -22,11 +22,13 @@ type job struct {
 
 	// leg counts the turns that its course has taken. What was under way before a
 	// turn, an answer over a connection that has broken, is not heard any more.
-	leg      int
-	reserved bool // the gateway has decided, and was not told of the end
-	begun    bool // the gateway has seen the first token
-	answered bool // the gateway has seen the whole answer
-	failed   bool // there will be no answer, or no more of it
+	leg        int
+	reserved   bool // the gateway has decided, and was not told of the end
+	begun      bool // the gateway has seen the first token
+	answered   bool // the gateway has seen the whole answer
+	split      bool // another engine computes its prompt
+	prefilling bool // and has not answered yet
+	failed     bool // there will be no answer, or no more of it
 
 	sent    time.Duration // first
 	arrived time.Duration // first, at a gateway
@@ -80,7 +82,8 @@ func (s *simulation) decided(j *job, backend int, ticket any) {
 		return
 	}
 	j.reserved = true
-	s.later(j, hop, func() { s.engines.submit(backend, j) })
+	first := s.firstEngine(j)
+	s.later(j, hop, func() { s.engines.submit(first, j) })
 }
 
 // The events that a request meets at an engine come here as they happen there;
@@ -97,8 +100,7 @@ func (s *simulation) rejected(j *job) {
 	})
 }
 
-func (s *simulation) firstToken(j *job, cached int) {
-	j.cached = cached
+func (s *simulation) firstToken(j *job) {
 	s.figures.prefilled(j)
 	s.later(j, hop, func() {
 		j.begun = true

@@ -27,9 +27,10 @@ type node struct {
 // nodeConfig is what a node is made of.
 type nodeConfig struct {
 	// router has its clock and its randomness.
-	router     router.Config
-	backends   int
-	noSessions bool
+	router         router.Config
+	backends       int
+	noSessions     bool
+	prefillEngines int
 	// cacheTokens is what is known of the size of an engine's cache, 0 for nothing.
 	cacheTokens int
 	// weight is the weight of a backend.
@@ -87,6 +88,7 @@ func (n *node) add(number int) error {
 	}
 	b.SetStanding(router.Available)
 	b.SetSpeed(n.cfg.weight(number))
+	setRole(b, number, n.cfg.prefillEngines)
 	if n.cfg.cacheTokens > 0 {
 		n.router.SetCache(b, n.cfg.cacheTokens, 0)
 	}
@@ -187,6 +189,7 @@ func (n *node) void(number int) {
 // routerRequest is the question of j for the router.
 func (n *node) routerRequest(j *job) *router.Request {
 	r := routerRequest(j.request, n.router.BlockSize())
+	r.MaySplit = true
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)
 	}

@@ -46,7 +46,7 @@ func (p *product) start() (err error) {
 // nodeConfig is what the product's node of that number is made of, but for what a
 // cluster adds.
 func (s *simulation) nodeConfig(number int) nodeConfig {
-	cfg := nodeConfig{router: s.cfg.Router, backends: s.cfg.Backends, weight: s.cfg.weightOf, events: s.events, noSessions: s.cfg.NoSessions}
+	cfg := nodeConfig{router: s.cfg.Router, backends: s.cfg.Backends, weight: s.cfg.weightOf, events: s.events, noSessions: s.cfg.NoSessions, prefillEngines: s.cfg.PrefillEngines}
 	cfg.router.Now = func() time.Duration { return s.loop.now }
 	cfg.router.Rand = s.newRand(chanceNodes + number).Uint64
 	cfg.router.Registerer = nil

@@ -22,6 +22,10 @@ type Result struct {
 	Kept float64 `json:"kept,omitempty"`
 	// TTFT is from the arrival at a gateway to the first token at the client.
 	TTFT Distribution `json:"ttft_s"`
+	// Split is how many requests had a prefill leg.
+	Split int `json:"split"`
+	// AnswerS is the mean time from the arrival at a gateway to the last token at the client.
+	AnswerS float64 `json:"answer_s"`
 	// SessionS is the mean time from a session's start to its last answer.
 	SessionS float64 `json:"session_s"`
 	// LoadCoV is the coefficient of variation of active requests over the
@@ -81,7 +85,7 @@ func (s *simulation) result() *Result {
 		HitRate: f.all.hitRate(), FollowUpHitRate: f.followUps.hitRate(), Kept: ratio(float64(f.kept), float64(f.turns)),
 		TTFT: distributionOf(f.ttfts), TTFTs: f.ttfts,
 		LoadCoV: ratio(f.spread, float64(f.samples)), ServedCoV: f.servedCoV(), MaxMeanComputed: f.maxMean(),
-		VirtualS: s.loop.now.Seconds(), SessionS: f.sessions.mean(),
+		VirtualS: s.loop.now.Seconds(), SessionS: f.sessions.mean(), AnswerS: f.answers.mean(), Split: f.split,
 	}
 	for i, w := range f.windows {
 		r.Windows = append(r.Windows, Window{

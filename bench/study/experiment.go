@@ -25,6 +25,6 @@ const networkDelay = time.Millisecond
 // Experiments are all there are, in the report's order.
 func Experiments() []Experiment {
 	return []Experiment{
-		opponents(), precise(), load(), distribution(), sessions(), nodes(), delay(), fleet(), disturb(), unevenFleets(), ladders(), defaults(), saturation(),
+		opponents(), precise(), load(), distribution(), sessions(), split(), nodes(), delay(), fleet(), disturb(), unevenFleets(), ladders(), defaults(), saturation(),
 	}
 }

@@ -30,6 +30,9 @@ type simulateSettings struct {
 	sharing         string
 	precise         bool
 	sessions, limit int // 0 for the trace's own, and for all
+	prefillEngines  int
+	split           router.SplitMode
+	transferRate    float64 // GB/s
 	maxThink        time.Duration
 }
 
@@ -62,6 +65,9 @@ func simulateCommand() *cli.Command {
 			&cli.IntFlag{Name: "sessions", Usage: "`N` agent sessions side by side", DefaultText: "64"},
 			&cli.DurationFlag{Name: "max-think", Usage: "`DURATION` that an agent session thinks at most, for recorded ones contain nights; 0 for as recorded"},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
+			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends only compute prompts, for the others"},
+			&cli.StringFlag{Name: "split", Usage: "`WHEN` a request uses a prefill engine: cost, always or never", Value: string(router.SplitByCost)},
+			&cli.Float64Flag{Name: "transfer-rate", Usage: "`GB` of KV cache a second between two engines", Value: router.DefaultSplit().TransferRate / 1e9},
 			&cli.BoolFlag{Name: "json", Usage: "print one JSON object for each run", DisableDefaultText: true},
 		},
 		Action: func(c *cli.Context) error {
@@ -73,6 +79,7 @@ func simulateCommand() *cli.Command {
 				nodes: c.Int("nodes"), backends: c.Int("backends"), profile: c.String("profile"), speed: c.Float64("speed"),
 				seed: c.Uint64("seed"), delay: c.Duration("delay"), sharing: c.String("sharing"), precise: c.Bool("precise"),
 				sessions: c.Int("sessions"), maxThink: c.Duration("max-think"), limit: c.Int("limit"),
+				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 			}
 			if err := s.check(); err != nil {
 				return err
@@ -125,6 +132,9 @@ func (s *simulateSettings) check() error {
 	want(s.sessions == 0 || s.file != "", "sessions", "%d: a generated workload has a rate: want --trace with it, or none", s.sessions)
 	want(s.maxThink >= 0, "max-think", "%v: want 0s or more", s.maxThink)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
+	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)
+	want(s.split == router.SplitByCost || s.split == router.SplitAlways || s.split == router.SplitNever, "split", "%q: want cost, always or never", s.split)
+	want(s.transferRate >= 0.001, "transfer-rate", "%v: want 0.001 or more", s.transferRate)
 	return wrong.Err()
 }
 
@@ -143,9 +153,11 @@ func (s *simulateSettings) open() (*trace.Trace, error) {
 // config is one run.
 func (s *simulateSettings) config(policy string) (sim.Config, error) {
 	profile, err := engine.ProfileNamed(s.profile)
+	routing := router.DefaultConfig()
+	routing.Split.Mode, routing.Split.TransferRate = s.split, s.transferRate*1e9
 	return sim.Config{
 		Policy: policy, Nodes: s.nodes, Backends: s.backends, Profile: profile, Seed: s.seed, Delay: s.delay,
-		Sharing: sharings[s.sharing], Precise: s.precise,
+		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 	}, err
 }
 

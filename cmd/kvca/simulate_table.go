@@ -20,6 +20,11 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 			named(r), r.HitRate, figure(r.FollowUpHitRate), figure(r.Kept), r.TTFT.Mean, r.TTFT.P50, r.TTFT.P90, r.TTFT.P99,
 			figure(r.LoadCoV), r.MaxMeanComputed, r.PeerBytesPerS, r.Degraded, r.Failed, r.WallS)
 	}
+	if s.prefillEngines > 0 {
+		for _, r := range results {
+			fmt.Fprintf(w, "\n%s: %s split, %.2f s to the last token\n", named(r), count(r.Split, "request"), r.AnswerS)
+		}
+	}
 	return w.Flush()
 }
 
