@@ -67,6 +67,8 @@ type testFleet struct {
 	refuse  func(id string) error // nil: a drain succeeds
 	next    state.Slot
 	slots   map[string]state.Slot
+
+	roleWaits RoleWaits
 }
 
 func (f *testFleet) Backends() []Backend {
@@ -116,8 +118,23 @@ func (f *testFleet) Drain(id string, on bool) error {
 	return nil
 }
 
-func (f *testFleet) SetRole(string, BackendRole) error { return nil }
-func (f *testFleet) SetRoleWaits(RoleWaits)            {}
+func (f *testFleet) SetRole(id string, role BackendRole) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for i := range f.list {
+		if f.list[i].ID == id {
+			f.list[i].BackendRole = role
+		}
+	}
+	f.n.c.FleetChanged()
+	return nil
+}
+
+func (f *testFleet) SetRoleWaits(w RoleWaits) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.roleWaits = w
+}
 
 func (f *testFleet) Probe(id string) {
 	f.mu.Lock()

@@ -25,6 +25,9 @@
 // exchange.end releases the ticket, the permit and the body, and hands the request's record to
 // metrics and Services.Observers.
 //
+// If a ticket names a prefill engine too, a splitter makes the attempt (split.go, kvtransfer/).
+// SGLang's prefill leg has a goroutine, which retryLoop waits for.
+//
 // WebSockets pass the same stages (websocket.go). After the backend's 101 the handler's goroutine
 // copies one direction, and waits for a second goroutine that copies the other.
 //
@@ -46,6 +49,7 @@
 //   - Held back before a stream's first output: 1 MiB.
 //   - Kept of a passing answer: a line of 256 KiB, 2 KiB of its usage, or its last 16 KiB.
 //   - Each write to a client, or to a WebSocket's backend: WriteIdle.
+//   - Split requests: two tries a leg; a prefill answer of 8 MiB more than its request.
 //   - Attempts: Config.Attempts a request; retries are a fifth of the traffic at most.
 //   - WebSockets: MaxSockets, handshakes included; silent for SocketIdle at most.
 //   - Stored responses: a bounded cache; 32 searches at a time, each for 3 s and with 16 requests

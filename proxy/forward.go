@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/kvtransfer"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
@@ -52,6 +53,7 @@ type outcome struct {
 	failure   backend.Failure
 	refused   bool // the engine lacks the model or the path, or its stream reports a full queue
 	decodeLeg bool // it belongs to a split request
+	spent     bool // an engine may have used the client's own transfer parameters
 }
 
 // close releases the backend's response.
@@ -80,9 +82,13 @@ func (x *exchange) attempt(ctx context.Context) (o outcome) {
 		}
 	}
 	header := x.query.WithRank(out.header, b, out.body)
-	if x.client.endpoint.socket {
+	switch {
+	case x.client.endpoint.socket:
 		o.resp, o.err = b.Upgrade(ctx, x.routing.target(), header)
-	} else {
+	case x.caller.trusted && b.Guarded() && x.client.r.Method == http.MethodPost && kvtransfer.HasFields(out.body):
+		o.resp, o.err = b.PostOnce(ctx, x.routing.target(), header, out.body)
+		o.spent = backend.Classify(o.err, 0) != backend.ConnectFailure
+	default:
 		o.resp, o.err = b.Do(ctx, x.client.r.Method, x.routing.target(), header, out.body)
 	}
 	if o.err != nil {

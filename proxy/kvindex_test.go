@@ -26,7 +26,7 @@ type indexRig struct {
 	sources map[string]*kvindex.Source
 }
 
-func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config)) *indexRig {
+func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config), options ...rigOption) *indexRig {
 	x, err := kvindex.New(kvindex.Config{Key: chain.DeriveKey("test"), MaxBytes: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
@@ -37,13 +37,13 @@ func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config)) *indexR
 	}
 	t.Cleanup(prompts.Close)
 	g := &indexRig{index: x, sources: make(map[string]*kvindex.Source)}
-	g.rig = newRig(t, engines, func(c *rigConfig, _ *router.Config, _ *backend.PoolConfig) {
+	g.rig = newRig(t, engines, append(options, func(c *rigConfig, _ *router.Config, _ *backend.PoolConfig) {
 		k := kvlookup.Config{Index: x, Prompts: prompts, Logger: c.Logger, Registerer: c.Registerer}
 		if edit != nil {
 			edit(&k)
 		}
 		c.lookup = &k
-	})
+	})...)
 	for _, b := range g.pool.All() {
 		b.SetPrecise(true)
 		s, err := x.Open(kvindex.Origin{Slot: b.Slot, Model: "m"})

@@ -84,7 +84,7 @@ func (x *exchange) decideRetry(o *outcome, attemptsLeft bool, broken int) step {
 		return b != x.ticket.Backend && b.Standing() != router.Draining && !slices.Contains(r.request.Tried, b)
 	}
 	switch {
-	case !o.retryable(), broken >= maxBrokenConnections:
+	case !o.retryable(), o.spent, broken >= maxBrokenConnections:
 		return noRetry
 	case attemptsLeft && slices.ContainsFunc(r.backends, untried):
 		return retryBackend

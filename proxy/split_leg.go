@@ -65,13 +65,14 @@ func (l *leg) reportFailure(ctx context.Context, o *outcome) {
 	}
 }
 
-// postDecode sends the decode leg. A 500 may be the prefill engine's fault, and opens no breaker.
+// postDecode sends the decode leg. vLLM's 500 may be the prefill engine's fault, so the plain request
+// that follows it counts for the breaker instead.
 func (s *splitter) postDecode(ctx context.Context, l *leg) outcome {
 	o := l.post(ctx)
 	o.decodeLeg = true
 	o.refused = o.resp != nil && s.x.noteRefusal(l.backend, o.resp)
 	o.endSpan(s.x.span)
-	if o.status() != http.StatusInternalServerError {
+	if _, transfer := l.ticket.Backend.Role(); transfer.Required || o.status() != http.StatusInternalServerError {
 		l.reportFailure(ctx, &o)
 	}
 	s.countDecode(&o)

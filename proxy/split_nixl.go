@@ -95,7 +95,8 @@ func (s *splitter) recoverPrefill(o *outcome) (again bool) {
 	}
 	s.count(backend.TransferNIXL, splitPrefillFailed, o.cause())
 	// After a broken connection the request may break one more, and that is kept for the answer.
-	x.routing.request.MaySplit = s.avoid(x.ticket.Prefill.Backend) && !o.brokeUnderRequest() && s.mayRetry(o, 1)
+	tryAnother := (o.retryable() || o.failure == backend.BadStatus) && !o.brokeUnderRequest()
+	x.routing.request.MaySplit = s.avoid(x.ticket.Prefill.Backend) && tryAnother && s.mayRetry(o, 1)
 	return true
 }
 

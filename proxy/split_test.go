@@ -14,6 +14,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/proxy/backend"
+	"kvca/proxy/kvlookup"
 	"kvca/router"
 )
 
@@ -61,6 +62,7 @@ func TestEachFailureOfAVLLMPairHasItsAnswer(t *testing.T) {
 	}{
 		"prefill rejects the request": {[]fault{refuses(400)}, nil, "P", 400},
 		"prefill is full":             {[]fault{refuses(429)}, nil, "P P D", 200},
+		"prefill wants another key":   {[]fault{refuses(401)}, nil, "P plain", 200},
 		"two prefills fail":           {[]fault{refuses(500), refuses(503)}, nil, "P P plain", 200},
 		"prefill breaks":              {[]fault{breaksAfter(0.9)}, nil, "P plain", 200},
 		"prefill outlasts the lease":  {[]fault{hangs}, nil, "P plain", 200},
@@ -297,9 +299,42 @@ func TestTransferFieldsReachGuardedEnginesFromTrustedClientsOnly(t *testing.T) {
 		t.Errorf("of a trusted request the engines got %s", kinds(calls))
 	}
 
+	g.fail(nil, []fault{refuses(503)})
+	g.proxy.Trusted().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, chatPath, strings.NewReader(body)))
+	if calls := g.settle(); len(calls) != 1 {
+		t.Errorf("a trusted client's parameters were sent %d times", len(calls))
+	}
+
 	g.addEngine("unguarded", "other").answer(func(w http.ResponseWriter, r *http.Request) { got, _ := io.ReadAll(r.Body); w.Write(got) })
 	g.waitReady()
 	if got := g.expect(200, chatPath, strings.Replace(body, `"m"`, `"other"`, 1)); !strings.Contains(got, own) {
 		t.Errorf("an engine without a connector got %.300s", got)
+	}
+}
+
+func TestTheKVIndexChoosesAndJudgesThePrefillEngine(t *testing.T) {
+	g := newIndexRig(t, 3, nil, alwaysSplit)
+	for i, e := range g.engines {
+		if err := g.pool.Change(backend.Config{ID: e.id, URL: e.URL, Role: []string{"decode", "prefill", "prefill"}[i]}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	g.stores("e2", 4)
+	g.engines[0].answer(g.renders(t, 100, 99))
+	g.engines[2].answer(func(w http.ResponseWriter, r *http.Request) {
+		replaces(`"choices"`, `"kv_transfer_params":{"do_remote_prefill":true,"remote_request_id":"r","remote_engine_id":"e",`+
+			`"remote_host":"127.0.0.1","remote_port":1,"remote_block_ids":[1]},"choices"`)(w, r, g.renders(t, 100, 64))
+	})
+	g.expect(200, chatPath, aboutCaches)
+	g.atRest()
+	if d := g.explain(aboutCaches); d.Backend != "e0" || d.Prefill != "e2" {
+		t.Errorf("explained as %+v", d)
+	}
+	got := g.proxy.services.KVIndex.(*kvlookup.Client).Predictions(g.pool.All())
+	if len(got) != 1 || got["e2"] != (kvlookup.Predictions{Predicted: 64, Reported: 64, Answers: 1}) {
+		t.Errorf("predictions: %+v", got)
+	}
+	if cached, splits := g.metric(`kvca_usage_cached_tokens_total{model="m"}`), g.metric(`kvca_splits_total{protocol="nixl",result="ok"}`); cached != 64 || splits != 1 {
+		t.Errorf("%v cached tokens in %v splits, want the prefill engine's 64 in 1", cached, splits)
 	}
 }

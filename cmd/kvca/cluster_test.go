@@ -181,6 +181,23 @@ func TestNodeWithoutBackendsLearnsThoseOfItsPeers(t *testing.T) {
 	}
 }
 
+func TestARoleGivenAtOneNodeReachesTheOthers(t *testing.T) {
+	nodes := runCluster(t, 2, nil)
+	body := fmt.Sprintf(`{"id":"p","url":%q,"role":"prefill"}`, nodes[0].SimulatedBackends()[0].URL)
+	if _, err := (adminClient{base: nodes[0].AdminURL()}).call(t.Context(), http.MethodPost, "/backends", strings.NewReader(body)); err != nil {
+		t.Fatal(err)
+	}
+	nodes[1].eventually(t, "told of the role", func() bool {
+		b := nodes[1].backend(t, "p")
+		return b != nil && b.Role == "prefill" && b.KVTransfer == "nixl" && b.RoleWaitsFor == nil
+	})
+	late := runMember(t, "late", nodes, nil)
+	late.eventually(t, "showing the role", func() bool {
+		var out strings.Builder
+		return writeStatus(&out, late.status(t)) == nil && strings.Contains(strings.Join(strings.Fields(out.String()), " "), "IN EFFECT p prefill nixl")
+	})
+}
+
 func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 	nodes := runCluster(t, 3, map[string][]string{
 		"cluster-secret-file": {simtest.WriteFile(t, "secret", strings.Repeat("s", 32)+"\n")},

@@ -180,6 +180,7 @@ type engine struct {
 	refusal string // body of a 404 to everything else
 	metrics string // empty: none
 	loads   string // of SGLang's /v1/loads
+	info    string // of /version and /model_info
 	// noMetrics is the status of /metrics where there are none; 0: 404.
 	noMetrics int
 	status    int           // of everything else
@@ -194,7 +195,7 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.hits[r.URL.Path]++
 	health, models, metrics, status, hang := e.health, e.models, e.metrics, e.status, e.hang
 	listing, refusal, noMetrics := e.listing, e.refusal, cmp.Or(e.noMetrics, http.StatusNotFound)
-	slow, loads := e.slow, e.loads
+	slow, loads, info := e.slow, e.loads, e.info
 	e.mu.Unlock()
 	switch r.URL.Path {
 	case "/health":
@@ -218,6 +219,8 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			cards = append(cards, fmt.Sprintf(`{"id":%q,"object":"model","created":7,"owned_by":"vllm","root":"/m","parent":null,"max_model_len":2048}`, m))
 		}
 		_, _ = io.WriteString(w, `{"object":"list","data":[`+strings.Join(cards, ",")+`]}`)
+	case "/version", "/model_info":
+		_, _ = io.WriteString(w, info)
 	case "/v1/loads":
 		_, _ = io.WriteString(w, loads)
 	case "/metrics":

@@ -16,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,6 +30,9 @@ type fakeAPI struct {
 	folder string
 	door   *listener
 	server *httptest.Server
+
+	pods     string // the list of labelled pods; "" forbids it
+	podLists atomic.Int32
 
 	mu       sync.Mutex
 	token    string
@@ -173,6 +177,13 @@ func (a *fakeAPI) asked(part string) int {
 }
 
 func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path == "/api/v1/namespaces/models/pods" {
+		if a.podLists.Add(1); a.pods == "" {
+			fault(w, 403, "Forbidden", "pods is forbidden")
+		}
+		io.WriteString(w, a.pods)
+		return
+	}
 	a.mu.Lock()
 	a.requests = append(a.requests, r.URL.Path+"?"+r.URL.RawQuery)
 	status, token, oldest := a.status, a.token, a.oldest

@@ -48,6 +48,9 @@ discovery:
       port: 8000
     - service: vllm
       port: 8000
+  # Lets the gateway list the pods of these namespaces, to read their label llm-d.ai/role.
+  # The same label on a service needs no such right.
+  podRoles: false
 
 tls:
   # A secret with tls.crt and tls.key: HTTPS for clients. Empty: HTTP.

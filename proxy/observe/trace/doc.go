@@ -19,6 +19,7 @@
 //	kvca.phase, .policy, .reason     how it was decided
 //	kvca.chain_blocks, .matched_blocks, .novel_blocks, .block_unit
 //	kvca.backend, .owner, .degraded
+//	kvca.prefill_backend, .split     of a split request, whose prefill leg is a child "prefill"
 //	kvca.index, .fallback, .predicted_cached_tokens
 //	kvca.attempts, .queued, .gateway backends tried; seconds
 //

@@ -313,6 +313,23 @@ func TestAttemptsAreSpansOfTheirOwn(t *testing.T) {
 	}
 }
 
+func TestAPrefillLegIsASpanBesideTheAttempt(t *testing.T) {
+	c := newCollector(t)
+	tracer := begin(t, c, nil)
+	span, header := tracer.Start(request(), time.Now()), http.Header{}
+	end := span.Prefill("p", header)
+	span.Attempt("d", http.Header{})
+	end(503, "")
+	record := ended()
+	record.Decision.Prefill = "p"
+	span.End(record)
+	spans := received(t, tracer, c)
+	if len(spans) != 3 || spans[0].Name != "prefill" || values(spans[0].Attributes)["error.type"] != "503" ||
+		!strings.Contains(header.Get("traceparent"), hexOf(spans[0].SpanId)) || values(spans[2].Attributes)["kvca.prefill_backend"] != "p" {
+		t.Errorf("spans: %v", spans)
+	}
+}
+
 func TestErrorOfTheClientIsNoErrorOfTheSpan(t *testing.T) {
 	c := newCollector(t)
 	tracer := begin(t, c, nil)

@@ -1,0 +1,77 @@
+package backend
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/router"
+)
+
+func TestSGLangsOwnRoleIsFollowed(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		for restarts, c := range []struct {
+			mode string
+			role router.Role
+		}{{"prefill", router.RolePrefill}, {"decode", router.RoleDecode}, {"null", router.RoleBoth}} {
+			f.engines["a"].set(func(e *engine) {
+				e.listing, e.info = `{"data":[{"id":"m","owned_by":"sglang"}]}`, `{"disaggregation_mode":"`+c.mode+`"}`
+			})
+			time.Sleep(2 * modelsInterval)
+			role, transfer := f.backend("a").Facts().Role()
+			if role != c.role || transfer.Required != (role != router.RoleBoth) || f.slots.voided("a") != restarts {
+				t.Errorf("mode %s: role %v, %+v, %d restarts", c.mode, role, transfer, f.slots.voided("a"))
+			}
+		}
+	})
+}
+
+func TestOnlyVLLMsOfOneVersionArePaired(t *testing.T) {
+	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *fleet) {
+		for id, version := range map[string]string{"a": "1", "b": "1", "c": "2"} {
+			f.engines[id].set(func(e *engine) {
+				e.info, e.metrics = `{"version":"`+version+`"}`, "vllm:nixl_num_failed_transfers_total 0\n"
+			})
+		}
+		time.Sleep(2 * noMetricsRetry)
+		if f.engines["a"].asked("/version") > 0 || f.MayHaveRoles() {
+			t.Error("a fleet without roles is asked for versions")
+		}
+		if err := f.Change(Config{ID: "a", URL: "http://a:80", Role: "prefill"}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * modelsInterval)
+		_, prefill := f.backend("a").Facts().Role()
+		for id, paired := range map[string]bool{"b": true, "c": false, "d": false} {
+			if _, transfer := f.backend(id).Facts().Role(); (transfer == prefill) != paired {
+				t.Errorf("%s has %+v, the prefill engine %+v", id, transfer, prefill)
+			}
+		}
+	})
+}
+
+func TestAnEngineThatShowedAConnectorStaysGuarded(t *testing.T) {
+	for metrics, guarded := range map[string]bool{
+		"vllm:nixl_num_failed_transfers_total 0":     true,
+		"vllm:external_prefix_cache_queries_total 5": true,
+		"vllm:external_prefix_cache_queries_total 0": false,
+	} {
+		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+			for _, text := range []string{metrics, ""} {
+				f.engines["a"].set(func(e *engine) { e.metrics, e.noMetrics = text, 500 })
+				if time.Sleep(2 * noMetricsRetry); f.backend("a").Guarded() != guarded {
+					t.Errorf("%q, then %q: want guarded %t", metrics, text, guarded)
+				}
+			}
+		})
+	}
+}
+
+func TestFaultsOfARoleAreAllNamed(t *testing.T) {
+	err := Config{URL: "http://a", Role: "encode", KVTransfer: "nccl", BootstrapPort: 70000}.Validate()
+	for _, key := range []string{"role: ", "kv_transfer: ", "bootstrap_port: "} {
+		if err == nil || !strings.Contains(err.Error(), key) {
+			t.Errorf("%v lacks %q", err, key)
+		}
+	}
+}

@@ -1,0 +1,152 @@
+package kvtransfer
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"reflect"
+	"strings"
+	"testing"
+	"testing/iotest"
+)
+
+func TestWhichRequestsCanBeSplit(t *testing.T) {
+	for _, c := range []struct {
+		path, members string
+		nixl, sglang  bool
+	}{
+		{chatPath, `"n":1,"echo":false,"prompt_logprobs":null,"logprobs":true`, true, true},
+		{chatPath, `"n":1,"\u006e":2`, false, true},
+		{chatPath, `"prompt_logprobs":0`, false, true},
+		{chatPath, `"truncate_prompt_tokens":-1`, false, true},
+		{chatPath, `"use_beam_search":true`, false, true},
+		{completionsPath, `"prompt":[1,2]`, true, true},
+		{completionsPath, `"prompt":[ "a","b"]`, false, true},
+		{completionsPath, `"prompt":[[1],[2]]`, false, true},
+		{completionsPath, `"prompt":[` + strings.Repeat(`"",`, maxBatch) + `""]`, false, false},
+		{completionsPath, `"echo":true,"logprobs":1`, false, false},
+		{responsesPath, `"tools":[{"type":"function"}],"truncation":"disabled"`, true, true},
+		{responsesPath, `"truncation":"auto"`, false, true},
+		{responsesPath, `"tools":[{"type":"mcp"}]`, false, false},
+		{responsesPath, `"background":true`, false, false},
+		{responsesPath, `"previous_response_id":"resp_1"`, false, false},
+		{messagesPath, ``, true, false},
+		{generatePath, `"return_logprob":true`, false, true},
+		{generatePath, `"return_logprob":true,"logprob_start_len":0`, false, false},
+		{"/v1/embeddings", ``, false, false},
+	} {
+		body := []byte("{" + c.members + "}")
+		if nixl, sglang := NIXLCanSplit(c.path, body), SGLangCanSplit(c.path, body); nixl != c.nixl || sglang != c.sglang {
+			t.Errorf("%s %.80s: NIXL %t, SGLang %t", c.path, body, nixl, sglang)
+		}
+	}
+}
+
+func TestThePrefillLegAsksForOneToken(t *testing.T) {
+	got, err := PrefillBody(chatPath, []byte(`{"seed":1.50,"stream":true,"stream_options":{},"stop":["a"],"min_tokens":3,"max_completion_tokens":9}`))
+	want := `{"seed":1.50,"kv_transfer_params":` + keepBlocks + `,"stream":false,"max_tokens":1,"ignore_eos":true,"max_completion_tokens":1}`
+	if string(got) != want {
+		t.Errorf("got %s, %v", got, err)
+	}
+}
+
+const someParams = `{"do_remote_prefill":true, "remote_request_id":"r","remote_engine_id":"e","remote_host":"h","remote_port":5600,"remote_block_ids":[[4]],"new":0.12345678901234567890}`
+
+func TestOnlyCompleteParametersPassAndUnchanged(t *testing.T) {
+	answer := `{"id":1,"kv_transfer_params":` + someParams + `}`
+	p, err := ReadParams([]byte(answer))
+	if got, _ := p.DecodeBody([]byte(`{"kv_transfer_params":null,"id":1}`)); string(got) != answer {
+		t.Errorf("got %s, %v", got, err)
+	}
+	wrong := []string{"", answer[:len(answer)-1], `{"kv_transfer_params":null}`, `{"choices":` + answer + `}`}
+	for _, name := range []string{"do_remote_prefill", "remote_request_id", "remote_engine_id", "remote_host", "remote_port", "remote_block_ids"} {
+		wrong = append(wrong, strings.Replace(answer, name, "other", 1))
+	}
+	for _, text := range wrong {
+		if _, err := ReadParams([]byte(text)); err == nil {
+			t.Errorf("accepted %s", text)
+		}
+	}
+}
+
+func TestEachPromptOfABatchHasARoom(t *testing.T) {
+	body, _ := RoomBody([]byte(`{"text":["a","b"]}`), "h", 8998)
+	var got struct {
+		Rooms []int64 `json:"bootstrap_room"`
+	}
+	err := json.Unmarshal(body, &got)
+	if len(got.Rooms) != 2 || got.Rooms[0] == got.Rooms[1] || !strings.Contains(string(body), `"bootstrap_host":["h","h"],"bootstrap_port":[8998,8998]`) {
+		t.Errorf("got %s, %v", body, err)
+	}
+}
+
+func TestTransferFieldsAreStrippedWhereverEnginesReadThem(t *testing.T) {
+	for body, want := range map[string]string{
+		`{"a":1,"kv_transfer_p\u0061rams":{},"kv_transfer_params":null}`:                    `{"a":1}`,
+		`{"sampling_params":{"extra_args":{"kv_transfer_params":{}}},"vllm_xargs":{"a":1}}`: `{"vllm_xargs":{"a":1}}`,
+		`{"metadata":{"bootstrap_room":1}}`:                                                 `{"metadata":{"bootstrap_room":1}}`,
+		`{"a":NaN,"kv_transfer_params":{}}`:                                                 ``,
+	} {
+		if got, err := StripFields([]byte(body)); string(got) != want || (err != nil) != (want == "") {
+			t.Errorf("%s became %s, %v", body, got, err)
+		}
+	}
+}
+
+func redacted(r io.Reader) string {
+	resp := &http.Response{Body: io.NopCloser(r)}
+	Redact(resp)
+	text, _ := io.ReadAll(resp.Body)
+	return string(text)
+}
+
+func TestAnEventIsRedactedWithoutWaitingForTheNext(t *testing.T) {
+	event := ": \"\n\ndata: " + `{"a": 1, "kv_transfer_params" : ` + someParams + "}\n\n"
+	resp := &http.Response{Body: io.NopCloser(strings.NewReader(event))}
+	Redact(resp)
+	buf := make([]byte, 1024)
+	if n, _ := resp.Body.Read(buf); string(buf[:n]) != ": \"\n\ndata: {\"a\": 1}\n\n" {
+		t.Errorf("got %q", buf[:n])
+	}
+}
+
+// deleteParams does to a decoded value what Redact does to its text.
+func deleteParams(value any, depth int) {
+	if depth > paramsDepth {
+		return
+	}
+	switch v := value.(type) {
+	case []any:
+		for _, element := range v {
+			deleteParams(element, depth+1)
+		}
+	case map[string]any:
+		if _, isObject := v[paramsField].(map[string]any); isObject {
+			delete(v, paramsField)
+		}
+		for _, member := range v {
+			deleteParams(member, depth+1)
+		}
+	}
+}
+
+func FuzzRedact(f *testing.F) {
+	for _, shape := range []string{`{P}`, `{P,"z":1}`, `{"a":"\\",P,"z":{P}}`, `{"content":[{"input":{P}}]}`, `{"kv_transfer_params":null}`, `{"kv_transfer_params":{"a":"}"}}`} {
+		f.Add(strings.ReplaceAll(shape, "P", `"kv_transfer_params":`+someParams))
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		if got := redacted(strings.NewReader(text)); got != text && !strings.Contains(text, paramsField) {
+			t.Fatalf("%q became %q", text, got)
+		}
+		var want, got any
+		if json.Unmarshal([]byte(text), &want) != nil {
+			return
+		}
+		written, _ := json.Marshal(want) // as an engine would: no name twice, or escaped
+		deleteParams(want, 1)
+		out := redacted(iotest.OneByteReader(strings.NewReader(string(written))))
+		if err := json.Unmarshal([]byte(out), &got); err != nil || !reflect.DeepEqual(got, want) {
+			t.Fatalf("%s became %s", written, out)
+		}
+	})
+}
