@@ -338,3 +338,13 @@ func TestTheKVIndexChoosesAndJudgesThePrefillEngine(t *testing.T) {
 		t.Errorf("%v cached tokens in %v splits, want the prefill engine's 64 in 1", cached, splits)
 	}
 }
+
+func TestPrefillEnginesAddNoRoomToTheQueue(t *testing.T) {
+	g := newSplitRig(t, engine.NIXLPull, "p0 p1 d0")
+	for _, want := range []int{4, 8} {
+		if free := g.router.Room(g.pool.All(), 4); free != want {
+			t.Errorf("room for %d requests, want %d", free, want)
+		}
+		g.pool.Drain("d0")
+	}
+}

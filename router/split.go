@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"kvca/state/ledger"
@@ -106,6 +107,7 @@ func (q *selection) planSplits(p policy) {
 		q.discount.prepare(q, cost.c)
 	}
 	leg := *q.req
+	leg.Chain = slices.Clip(leg.Chain) // both tickets append their mark, perhaps at once
 	leg.Session, leg.Pin, leg.Detail, leg.prefillLeg = Session{}, nil, false, true
 	for _, g := range q.groups {
 		if g.selection = r.newSelection(&leg, g.backends); g.selection.writeOrder(cost) {

@@ -41,9 +41,13 @@ func splitOptions() []*Option {
 			set: durationBetween(func(s *Settings) *time.Duration { return &s.Router.Split.Overhead }, 0, time.Hour),
 		},
 		{
-			Name: "kv-lease", Reloadable: true, Placeholder: "DURATION", def: "30s",
+			Name: "kv-lease", Placeholder: "DURATION", def: "30s",
 			Usage: "kv_lease_duration of vLLM's prefill engines; more than theirs risks wrong answers",
-			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.KVLease }, 100*time.Millisecond, time.Hour),
+			set: func(s *Settings, v string) error {
+				err := durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.KVLease }, 100*time.Millisecond, time.Hour)(s, v)
+				s.Router.Split.MaxPrefill = s.Proxy.KVLease / 2
+				return err
+			},
 		},
 	}
 }
