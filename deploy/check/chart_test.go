@@ -424,3 +424,12 @@ func TestDiscoveryInConfigGetsItsTokenAndRole(t *testing.T) {
 		}
 	}
 }
+
+func TestPodsMayBeListedOnlyForTheirRoles(t *testing.T) {
+	for text, want := range map[string]bool{"{}": false, "{discovery: {podRoles: true}}": true} {
+		rules := All[*rbac.Role](charted(t, values(t, text)))[0].Rules
+		if got := slices.ContainsFunc(rules, func(r rbac.PolicyRule) bool { return slices.Contains(r.Resources, "pods") }); got != want {
+			t.Errorf("%s: rules %+v", text, rules)
+		}
+	}
+}
