@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Becomes a vLLM engine on the CPU: [EVENTS=PORT,PORT] [BLOCKS=N] vllm.sh VENV MODEL_DIR PORT [ARGUMENT...].
+# Becomes a vLLM engine on the CPU: [EVENTS=PORT,PORT] [BLOCKS=N] [WEIGHTS=FORMAT] vllm.sh VENV MODEL_DIR PORT [ARGUMENT...].
 #
 # EVENTS are the ports of its KV cache events and of their replay: with a * in the endpoint the engine listens, as gateways expect. BLOCKS
-# is the size of its cache in blocks of 32 tokens. Further arguments are handed to the engine.
+# is the size of its cache in blocks of 32 tokens. WEIGHTS=safetensors loads the weights in MODEL_DIR; by default there are none.
+# Further arguments are handed to the engine.
 set -euo pipefail
 venv=$1 model=$2 port=$3
 shift 3
@@ -24,7 +25,7 @@ fi
 # refused on the CPU. 1,024 blocks of this model take 16 MB and hold all that the checks say, so nothing is evicted unless it is meant
 # to be. --enable-scale-out is for the endpoints that render a prompt.
 exec "$venv/bin/python" -m vllm.entrypoints.openai.api_server \
-  --model "$model" --served-model-name tiny-qwen3 --load-format dummy \
+  --model "$model" --served-model-name tiny-qwen3 --load-format "${WEIGHTS:-dummy}" \
   --host 127.0.0.1 --port "$port" \
   --enable-prefix-caching --prefix-caching-hash-algo sha256_cbor --block-size 32 --num-gpu-blocks-override "${BLOCKS:-1024}" \
   --max-model-len 4096 --max-num-seqs 16 --enforce-eager --enable-prompt-tokens-details --enable-scale-out \

@@ -1,0 +1,294 @@
+"""Part F: requests split between real vLLM engines by NIXL, pull and push, behind two nodes.
+
+One engine first answers all conversations alone, with greedy sampling. Its cache is then emptied, and every answer that comes
+through the gateway must be the same text."""
+
+import argparse
+import collections
+import concurrent.futures
+import json
+import os
+import random
+import sys
+
+import httpx2 as httpx
+
+from checks import Checks, fetch, metric, until, want
+from node import Node, Process, ports
+
+MODEL = "tiny-qwen3"
+CHAT = "/v1/chat/completions"
+CONVERSATIONS, TURNS, ANSWER_TOKENS, CLIENTS = 50, 3, 12, 8
+WORDS = "river stone cloud iron maple seven north glass tiger bread violin winter harbor copper lantern meadow".split()
+
+client = httpx.Client(timeout=60, trust_env=False, limits=httpx.Limits(keepalive_expiry=1))
+
+# Answer.text is what came before the error, if there is one. Answer.prefill is None unless the request was split.
+Answer = collections.namedtuple("Answer", "text error decode prefill")
+Turn = collections.namedtuple("Turn", "body text")
+
+
+class Engine(Process):
+    """A vLLM engine with a NIXL connector."""
+
+    def __init__(self, args, name, role, connector):
+        super().__init__(args.work, name)
+        port, side_channel = ports(2)
+        self.role, self.url = role, f"http://127.0.0.1:{port}"
+        transfer = {"kv_connector": connector, "kv_role": "kv_producer" if role == "prefill" else "kv_consumer", "kv_buffer_device": "cpu"}
+        # With 16 bits, rounding depends on what else is in a batch, and that alone would change answers.
+        self.start(
+            [*args.vllm, str(port), "--dtype", "float32", "--kv-transfer-config", json.dumps(transfer)],
+            WEIGHTS="safetensors", UCX_TLS="tcp,self", UCX_NET_DEVICES="lo", GLOO_SOCKET_IFNAME="lo",
+            VLLM_NIXL_SIDE_CHANNEL_HOST="127.0.0.1", VLLM_NIXL_SIDE_CHANNEL_PORT=str(side_channel),
+        )
+
+    def answers(self):
+        want(self.child.poll() is None, self.name, "has ended: see", self.log)
+        try:
+            return fetch(self.url + "/health") is not None
+        except OSError:
+            return False
+
+    def empty_cache(self):
+        """The engine refuses this while it holds blocks for a request, which a lost lease makes it do for 30 s."""
+        until(lambda: client.post(self.url + "/reset_prefix_cache").json()["success"], 10, f"{self.name} holds blocks", pause=0.2)
+
+
+class Fleet:
+    """A prefill engine, decode engines, and two nodes that split every request."""
+
+    def __init__(self, args, mode, decoders):
+        connector = {"pull": "NixlConnector", "push": "NixlPushConnector"}[mode]
+        self.args, self.mode, self.nodes = args, mode, []
+        self.prefill = Engine(args, f"{mode}-p", "prefill", connector)
+        self.decoders = [Engine(args, f"{mode}-d{i}", "decode", connector) for i in range(decoders)]
+        self.engines = [self.prefill, *self.decoders]
+
+    def wait(self):
+        took, _ = until(lambda: all(e.answers() for e in self.engines), 400, "an engine does not answer", pause=0.5)
+        return f"{len(self.engines)} engines after {took:.0f} s"
+
+    def start_nodes(self):
+        config = os.path.join(self.args.work, self.mode + ".yaml")
+        with open(config, "w") as f:
+            json.dump({"backend": [{"id": e.name, "url": e.url, "role": e.role} for e in self.engines]}, f)
+        self.nodes = [Node(self.args.work, f"{self.mode}-n{i}", self.args.kvca) for i in range(2)]
+        self.nodes[0].run("--config", config, "--split", "always").ready()
+        self.nodes[1].run("--config", config, "--split", "always", "--join", f"127.0.0.1:{self.nodes[0].gossip}").ready()
+        hello = chat([{"role": "user", "content": "Hello"}])
+        took, _ = until(lambda: all(ask(n.base, hello).prefill for n in self.nodes), 20, "a node does not split", pause=0.5)
+        return f"after {took:.1f} s"
+
+    def empty_caches(self):
+        for engine in self.engines:
+            engine.empty_cache()
+
+    def decoder_tokens(self):
+        """The decode engines' prompt tokens so far, by where their KV cache came from."""
+        return collections.Counter({
+            source: int(sum(metric(e.url, "vllm:prompt_tokens_by_source_total", source=source) for e in self.decoders))
+            for source in ("external_kv_transfer", "local_cache_hit", "local_compute")
+        })
+
+    def play(self, script, results):
+        """Holds the conversations, each turn at the other node, and appends (turn, answer) to results as they come."""
+
+        def converse(i):
+            for k, turn in enumerate(script[i]):
+                results.append((turn, ask(self.nodes[(i + k) % 2].base, turn.body)))
+
+        side_by_side(converse, range(len(script)))
+        return results
+
+    def settled(self):
+        return "; ".join(node.admin.settled() for node in self.nodes)
+
+    def end(self):
+        side_by_side(Process.end, self.nodes + self.engines)
+
+
+def side_by_side(work, items):
+    pool = concurrent.futures.ThreadPoolExecutor(CLIENTS)
+    try:
+        return list(pool.map(work, items))
+    finally:
+        pool.shutdown(wait=False, cancel_futures=True)
+
+
+def prose(rng, words):
+    return " ".join(rng.choices(WORDS, k=words))
+
+
+def chat(messages, **more):
+    return {"model": MODEL, "messages": list(messages), "temperature": 0, "max_tokens": ANSWER_TOKENS, **more}
+
+
+def ask(base, body):
+    text, error, headers = "", "the answer has no end", {}
+    try:
+        with client.stream("POST", base + CHAT, json=body) as response:
+            headers = response.headers
+            for line in lines_of(response):
+                if line in (b"", b"data: [DONE]") or line.startswith(b":"):
+                    continue
+                part = json.loads(line.removeprefix(b"data: "))
+                want(not part.get("kv_transfer_params"), "transfer parameters reached the client:", part)
+                if "error" in part:
+                    error = f"{response.status_code}: {part['error']}"
+                    break
+                for choice in part["choices"]:
+                    text += choice.get("message", choice.get("delta")).get("content") or ""
+                    if choice["finish_reason"] in ("length", "stop"):
+                        error = None
+    except httpx.TransportError as fault:
+        error = repr(fault)
+    return Answer(text, error, headers.get("x-kvca-backend"), headers.get("x-kvca-prefill-backend"))
+
+
+def lines_of(response):
+    """Unlike iter_lines, this does not split at the Unicode line separators that random tokens contain."""
+    rest = b""
+    for data in response.iter_bytes():
+        *lines, rest = (rest + data).split(b"\n")
+        yield from lines
+    yield rest
+
+
+def write_script(engine, script):
+    """Fills script with conversations and one engine's answers. All prompts end in the same 40 words, so answers can differ only by
+    blocks that a decode engine fetches."""
+    ending = prose(random.Random("ending"), 40)
+
+    def converse(i):
+        rng, turns = random.Random(i), []
+        messages = [{"role": "system", "content": prose(random.Random(f"system {i % 5}"), 70)}]
+        for k in range(TURNS):
+            messages.append({"role": "user", "content": f"{prose(rng, rng.randrange(20, 80 if k else 400))} {ending}"})
+            body = chat(messages, stream=i % 2 == 0)
+            answer = ask(engine.url, body)
+            want(not answer.error, answer)
+            turns.append(Turn(body, answer.text))
+            messages.append({"role": "assistant", "content": answer.text})
+        return turns
+
+    script += side_by_side(converse, range(CONVERSATIONS))
+    texts = [turn.text for turns in script for turn in turns]
+    want(len(set(texts)) >= 0.95 * len(texts), "only", len(set(texts)), "different answers: equal answers would prove little")
+    return f"{len(script)} conversations of {TURNS} turns, half of them streamed; {len(set(texts))} different answers of {len(texts)}"
+
+
+def want_right(results):
+    """A whole answer must be the single engine's, and one that broke off a beginning of it."""
+    wrong = [(turn.text, a) for turn, a in results if not (turn.text.startswith(a.text) if a.error else turn.text == a.text)]
+    want(not wrong, len(wrong), "wrong answers, such as", wrong[:1])
+
+
+def undisturbed(fleet, script):
+    fleet.empty_caches()
+    before = fleet.decoder_tokens()
+    results = fleet.play(script, [])
+    want_right(results)
+    others = [a for _, a in results if a.error or a.prefill != fleet.prefill.name]
+    want(not others, len(others), "answers failed or were not split, such as", others[:1])
+    tokens = fleet.decoder_tokens() - before
+    want(tokens["local_compute"] == 0 and tokens["external_kv_transfer"] > 0, "the decode engines' prompt tokens:", tokens)
+    fleet.empty_caches()
+    return (
+        f"{len(results)} answers, all split and equal; decode engines fetched {tokens['external_kv_transfer']} prompt tokens, "
+        f"had {tokens['local_cache_hit']} and computed 0; no block is held afterwards"
+    )
+
+
+def other_endpoints(fleet):
+    text, seen = prose(random.Random("endpoints"), 300), []
+    for path, body, text_of in (
+        ("/v1/completions", {"prompt": text, "max_tokens": ANSWER_TOKENS, "min_tokens": 4}, lambda a: a["choices"][0]["text"]),
+        ("/v1/responses", {"input": text, "max_output_tokens": ANSWER_TOKENS}, lambda a: a["output"][0]["content"][0]["text"]),
+        ("/v1/messages", chat([{"role": "user", "content": text}]), lambda a: a["content"][0]["text"]),
+    ):
+        body = {"model": MODEL, "temperature": 0, **body}
+        alone = client.post(fleet.decoders[0].url + path, json=body).raise_for_status().json()
+        fleet.empty_caches()
+        before = fleet.decoder_tokens()
+        answer = client.post(fleet.nodes[0].base + path, json=body).raise_for_status().json()
+        tokens = fleet.decoder_tokens() - before
+        want(text_of(answer) == text_of(alone) and not answer.get("kv_transfer_params"), path, answer, "alone:", alone)
+        want(tokens["local_compute"] == 0, path, tokens)
+        seen.append(f"{path}: equal, {tokens['external_kv_transfer']} tokens fetched")
+    return "; ".join(seen)
+
+
+def client_parameters(fleet, turn):
+    """These parameters would end the engine that gets them. A request for two answers is not split, so both ways are tried."""
+    statuses = []
+    for more in ({}, {"n": 2, "temperature": 1}):
+        body = {**turn.body, **more, "stream": False, "kv_transfer_params": {"do_remote_prefill": True}}
+        statuses.append(client.post(fleet.nodes[0].base + CHAT, json=body).status_code)
+    want(max(statuses) < 500, "statuses", statuses)
+    want(all(ask(e.url, turn.body).text == turn.text for e in fleet.engines), "an engine no longer answers as before")
+    return f"statuses {statuses}; every engine answers as before"
+
+
+def killed(fleet, script):
+    """Kills a decode engine after a quarter of the turns and the prefill engine after half, each while it has requests."""
+    fleet.empty_caches()
+    results, turns, victim = [], CONVERSATIONS * TURNS, fleet.decoders[0]
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        playing = pool.submit(fleet.play, script, results)
+        for engine, after in ((victim, turns // 4), (fleet.prefill, turns // 2)):
+            until(lambda: len(results) >= after and fleet.nodes[0].admin.backend(engine.name)["active"], 60, f"{engine.name} has no work")
+            engine.kill()
+        playing.result()
+    want_right(results)
+    broken = [a for _, a in results if a.error]
+    want(len(broken) <= CLIENTS and all(a.decode == victim.name for a in broken), "errors that a retry would have avoided:", broken)
+    split = sum(1 for _, a in results if a.prefill and not a.error)
+    # A bad transfer would stay in the cache of the engine that is left.
+    again = fleet.play([conversation[-1:] for conversation in script], [])
+    want_right(again)
+    want(not any(a.error for _, a in again), "errors after the kills")
+    return (
+        f"0 wrong of {len(results)}: {split} split, {len(results) - split - len(broken)} by a decode engine alone, "
+        f"{len(broken)} broke off with the killed engine; then {len(again)} last turns again, all equal"
+    )
+
+
+def check_fleet(checks, fleet, script):
+    def passes(name, check, *args, seconds=180):
+        before = checks.failed
+        checks.run(f"{fleet.mode}: {name}", check, *args, seconds=seconds)
+        return checks.failed == before
+
+    if not passes("the engines start", fleet.wait, seconds=420):
+        return
+    if not script and not passes("one engine answers alone", write_script, fleet.decoders[0], script):
+        return
+    if not passes("both nodes split", fleet.start_nodes):
+        return
+    passes("split answers equal a single engine's", undisturbed, fleet, script)
+    passes("the other endpoints", other_endpoints, fleet)
+    passes("a client's transfer parameters reach no engine", client_parameters, fleet, script[0][0])
+    if len(fleet.decoders) > 1:
+        passes("a decode and the prefill engine are killed", killed, fleet, script)
+    passes("no load is left", fleet.settled)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    for name in ("kvca", "work", "report"):
+        parser.add_argument("--" + name, required=True)
+    parser.add_argument("--vllm", nargs=argparse.REMAINDER, required=True, help="the command that starts an engine, without its port")
+    args = parser.parse_args()
+    checks, script = Checks(args.report), []
+    for mode, decoders in (("pull", 2), ("push", 1)):
+        fleet = Fleet(args, mode, decoders)
+        try:
+            check_fleet(checks, fleet, script)
+        finally:
+            fleet.end()
+    return checks.failed
+
+
+if __name__ == "__main__":
+    sys.exit(main())
