@@ -10,6 +10,8 @@ shift 3
 
 export VLLM_CPU_KVCACHE_SPACE=1 VLLM_HOST_IP=127.0.0.1 VLLM_NO_USAGE_STATS=1 DO_NOT_TRACK=1
 export HF_HUB_OFFLINE=1 PYTHONHASHSEED=0 PYTHONUNBUFFERED=1
+# uv installs no bytecode. Unless Python may keep its own, each of an engine's processes compiles all that it imports.
+unset PYTHONDONTWRITEBYTECODE
 # For /reset_prefix_cache.
 export VLLM_SERVER_DEV_MODE=1
 
