@@ -30,6 +30,7 @@ type demoSettings struct {
 	profile  string
 	speed    float64
 	precise  bool
+	split    bool
 	duration time.Duration // 0 for no end
 	script   demo.Script
 	// program is os.Args[0], for the example commands.
@@ -54,7 +55,9 @@ func demoCommand() *cli.Command {
 			"a conversation goes to a random node; the other is a single node with round-robin. The table shows what the\n" +
 			"clients of each see. Needs no engine and no GPU. Ctrl-C ends it.\n\n" +
 			"With --precise the backends publish KV cache events, as vLLM and SGLang do, and the cluster goes by those. A line\n" +
-			"\"precise index\" then says how many blocks it knows, and how many cached tokens it predicted and engines reported.",
+			"\"precise index\" then says how many blocks it knows, and how many cached tokens it predicted and engines reported.\n\n" +
+			"With --split a quarter of the cluster's backends are prefill engines. They compute the prompts for which that costs\n" +
+			"less, and hand the KV cache to the backend that writes the answer. A line \"split\" counts these requests.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Usage: "`ADDRESS` for clients; another port if the default is taken", Value: "127.0.0.1:8080"},
 			&cli.StringFlag{Name: "admin", Usage: "`ADDRESS` of the admin API; another port if the default is taken", Value: "127.0.0.1:8081"},
@@ -64,6 +67,7 @@ func demoCommand() *cli.Command {
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "8b"},
 			&cli.Float64Flag{Name: "speed", Usage: "the backends are `X` times as fast as real ones", Value: demoSpeed},
 			&cli.BoolFlag{Name: "precise", Usage: "route by the backends' KV events", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "split", Usage: "run prefill and decode on different backends where that costs less", DisableDefaultText: true},
 			&cli.DurationFlag{Name: "duration", Usage: "`DURATION` to end after; 0 for none", DefaultText: "0s"},
 			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` of the conversations", Value: 1},
 		},
@@ -75,7 +79,8 @@ func demoCommand() *cli.Command {
 				listen: c.String("listen"), anyListen: !c.IsSet("listen"),
 				admin: c.String("admin"), anyAdmin: !c.IsSet("admin"),
 				nodes: c.Int("nodes"), backends: c.Int("backends"), sessions: c.Int("sessions"), profile: c.String("profile"),
-				program: os.Args[0], speed: c.Float64("speed"), precise: c.Bool("precise"), duration: c.Duration("duration"), script: demo.DefaultScript(demoModel, c.Uint64("seed")),
+				program: os.Args[0], speed: c.Float64("speed"), precise: c.Bool("precise"), split: c.Bool("split"),
+				duration: c.Duration("duration"), script: demo.DefaultScript(demoModel, c.Uint64("seed")),
 			}
 			if err := d.check(); err != nil {
 				return err
@@ -104,11 +109,20 @@ func (d *demoSettings) check() error {
 	_, err := engine.ProfileNamed(d.profile)
 	want(d.nodes >= 1 && d.nodes <= maxDemoNodes, "nodes", "%d: want 1 to %d", d.nodes, maxDemoNodes)
 	want(d.backends >= 1 && d.backends <= maxDemoBackends, "backends", "%d: want 1 to %d", d.backends, maxDemoBackends)
+	want(!d.split || d.backends != 1, "split", "a prefill and a decode engine are two backends: want --backends 2 or more")
 	want(d.sessions >= 1 && d.sessions <= maxDemoSessions, "sessions", "%d: want 1 to %d", d.sessions, maxDemoSessions)
 	want(err == nil, "profile", "%v", err)
 	want(d.speed > 0 && d.speed <= maxDemoSpeed, "speed", "%v: want more than 0, at most %d", d.speed, maxDemoSpeed)
 	want(d.duration >= 0, "duration", "%v: want 0 or more", d.duration)
 	return wrong.Err()
+}
+
+// prefillEngines is how many of the cluster's backends only compute prompts.
+func (d *demoSettings) prefillEngines() int {
+	if !d.split {
+		return 0
+	}
+	return max(d.backends/4, 1)
 }
 
 // runDemo runs the demo until a signal comes, its duration ends or its output fails.

@@ -50,15 +50,36 @@ func indexLine(nodes []*node.Node) string {
 		held.Entries, held.Sources, predicted, reported, fallbacks)
 }
 
-// sumCounter is the sum of a counter's series.
-func sumCounter(from prometheus.Gatherer, name string) (sum float64) {
+// splitLine counts the requests that two engines shared, or returns "" without prefill engines.
+func splitLine(nodes []*node.Node, prefillEngines int) string {
+	if prefillEngines == 0 {
+		return ""
+	}
+	tried, ok := 0.0, 0.0
+	for _, n := range nodes {
+		tried += sumCounter(n.Metrics(), "kvca_splits_total")
+		ok += sumCounter(n.Metrics(), "kvca_splits_total", "ok")
+	}
+	return fmt.Sprintf("split: %.0f prompts computed by %d prefill engines and handed over, %.0f failed\n", ok, prefillEngines, tried-ok)
+}
+
+// sumCounter is the sum of a counter's series that have all these label values.
+func sumCounter(from prometheus.Gatherer, name string, values ...string) (sum float64) {
 	families, _ := from.Gather() // show whatever was gathered
 	for _, f := range families {
 		if f.GetName() != name {
 			continue
 		}
 		for _, m := range f.GetMetric() {
-			sum += m.GetCounter().GetValue()
+			found := 0
+			for _, label := range m.GetLabel() {
+				if slices.Contains(values, label.GetValue()) {
+					found++
+				}
+			}
+			if found == len(values) {
+				sum += m.GetCounter().GetValue()
+			}
 		}
 	}
 	return sum

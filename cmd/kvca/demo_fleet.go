@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"syscall"
 
+	"kvca/bench/engine"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
 )
@@ -23,9 +24,12 @@ type demoGateway struct {
 	nodes []*node.Node
 }
 
+// backendIDs lists the backends that write answers.
 func (g *demoGateway) backendIDs() (ids []string) {
 	for _, e := range g.nodes[0].SimulatedBackends() {
-		ids = append(ids, e.ID)
+		if e.Role != string(engine.RolePrefill) {
+			ids = append(ids, e.ID)
+		}
 	}
 	return ids
 }
@@ -83,6 +87,7 @@ func (d *demoSettings) nodeFlags(i int, before []*node.Node) map[string][]string
 		given["listen"], given["admin"] = []string{d.listen}, []string{d.admin}
 		given["simulate"] = []string{strconv.Itoa(d.backends)}
 		given["simulate-events"] = []string{strconv.FormatBool(d.precise)}
+		given["simulate-prefill"] = []string{strconv.Itoa(d.prefillEngines())}
 		return given
 	}
 	given["join"] = []string{before[0].GossipAddress()}
@@ -123,6 +128,9 @@ func (g *demoGateway) add(d *demoSettings, log *slog.Logger, flags map[string][]
 	s, err := config.Load(config.Sources{Flags: given, Version: buildInfo().Version})
 	if err != nil {
 		return err
+	}
+	for i := range s.Backends { // the first node's, in its order; --backend can't name a role
+		s.Backends[i].Role = g.nodes[0].SimulatedBackends()[i].Role
 	}
 	n, err := node.New(s, log.With("node", s.Proxy.Node))
 	if err == nil {

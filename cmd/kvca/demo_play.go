@@ -67,6 +67,8 @@ type board struct {
 	screen *demo.Screen
 	rows   []boardRow
 	nodes  []*node.Node // of the gateway that is shown
+
+	prefillEngines int
 }
 
 type boardRow struct {
@@ -77,7 +79,7 @@ type boardRow struct {
 
 // newBoard creates a player and a table row for each gateway.
 func newBoard(d *demoSettings, f *demoFleet, screen *demo.Screen) (*board, []*demo.Player) {
-	b := &board{screen: screen, nodes: f.gateways[0].nodes}
+	b := &board{screen: screen, nodes: f.gateways[0].nodes, prefillEngines: d.prefillEngines()}
 	var players []*demo.Player
 	for _, g := range f.gateways {
 		t := demo.NewTally(g.backendIDs()...)
@@ -116,6 +118,6 @@ func (b *board) draw() []demo.Row {
 			fmt.Fprintf(b.screen, "first error of %s: %v\n", r.name, err)
 		}
 	}
-	b.screen.Draw(demo.Table(list) + clusterLines(b.nodes) + indexLine(b.nodes))
+	b.screen.Draw(demo.Table(list) + clusterLines(b.nodes) + indexLine(b.nodes) + splitLine(b.nodes, b.prefillEngines))
 	return list
 }

@@ -91,6 +91,42 @@ func TestDemoShowsWhatTheCacheIsWorth(t *testing.T) {
 	}
 }
 
+func TestDemoSplitsRequestsAtEveryNode(t *testing.T) {
+	d := smallDemo()
+	d.split, d.backends, d.sessions = true, 4, 24
+	var out bytes.Buffer
+	inFleet(t, d, func(ctx context.Context, f *demoFleet) {
+		ctx, end := context.WithTimeout(ctx, 3*waitLimit)
+		defer end()
+		nodes := f.gateways[0].nodes
+		noSplit := func(n *node.Node) bool { return sumCounter(n.Metrics(), "kvca_splits_total", "ok") == 0 }
+		go func() {
+			defer end()
+			for ctx.Err() == nil && slices.ContainsFunc(nodes, noSplit) {
+				time.Sleep(10 * time.Millisecond)
+			}
+		}()
+		row := playDemo(ctx, d, f, demo.NewScreen(&out, false))[0]
+		if row.Err != nil || row.Backends["sim-0"] > 0 || slices.ContainsFunc(nodes, noSplit) {
+			t.Errorf("error %v; want no answer from sim-0, and splits at every node:\n%s", row.Err, &out)
+		}
+	})
+	if !regexp.MustCompile(`split: [1-9]\d* prompts .* 0 failed\s+$`).Match(out.Bytes()) {
+		t.Errorf("no count of splits at the end of\n%s", &out)
+	}
+}
+
+func TestSimulatedPrefillNeedsADecodeEngine(t *testing.T) {
+	for want, args := range map[string][]string{
+		"--backends 2":       {"demo", "--split", "--backends", "1"},
+		"--simulate-prefill": {"config", "check", "--simulate", "2", "--simulate-prefill", "2"},
+	} {
+		if _, errs, code := kvca(t, "", args...); code != 1 || !strings.Contains(errs, want) {
+			t.Errorf("%q: code %d, errors %q", args, code, errs)
+		}
+	}
+}
+
 func TestDemoPrintsACurlLineThatWorks(t *testing.T) {
 	d := smallDemo()
 	inFleet(t, d, func(ctx context.Context, f *demoFleet) {

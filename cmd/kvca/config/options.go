@@ -278,6 +278,10 @@ func simulateOptions() []*Option {
 			Name: "simulate-events", Usage: "let the simulated backends publish KV cache events, which the node reads",
 			set: toggle(func(s *Settings) *bool { return &s.SimulateEvents }),
 		},
+		{
+			Name: "simulate-prefill", Placeholder: "N", def: "0", Usage: "how many of the simulated backends are prefill engines, for which the others decode",
+			set: number(readCount, func(s *Settings) *int { return &s.SimulatePrefill }, 0, 1023),
+		},
 	}
 }
 

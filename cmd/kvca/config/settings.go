@@ -45,6 +45,7 @@ type Settings struct {
 	SimulateProfile engine.Profile
 	SimulateSpeed   float64
 	SimulateEvents  bool
+	SimulatePrefill int
 
 	// Warnings are problems that do not stop a node.
 	Warnings []string
@@ -90,6 +91,9 @@ func (s *Settings) finish() []error {
 	faults = append(faults, s.Index.finish(s.Backends)...)
 	if s.SimulateEvents && s.Simulate == 0 {
 		faults = append(faults, errors.New("simulate_events: there is no simulated backend to publish any: want --simulate too"))
+	}
+	if s.SimulatePrefill > 0 && s.SimulatePrefill >= s.Simulate {
+		faults = append(faults, fmt.Errorf("simulate_prefill: %d leaves no simulated backend to decode: want --simulate above it", s.SimulatePrefill))
 	}
 	faults = append(faults, s.checkAddresses()...)
 	for i := range s.Simulate {

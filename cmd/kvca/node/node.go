@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"kvca/bench/engine"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
@@ -110,8 +111,9 @@ func (n *Node) openResolver() error {
 }
 
 func (n *Node) openSimulated() error {
+	fabric := engine.NewFabric(engine.FabricConfig{})
 	for i := range n.settings.Simulate {
-		e, err := newSimulatedBackend(i, n.settings)
+		e, err := newSimulatedBackend(i, n.settings, fabric)
 		if err != nil {
 			return err
 		}

@@ -16,11 +16,13 @@ import (
 // other.
 type simulatedBackend struct {
 	id       string
+	role     engine.Role
 	listener net.Listener
 	server   *engine.Server
 }
 
-func newSimulatedBackend(i int, s *config.Settings) (*simulatedBackend, error) {
+// newSimulatedBackend opens the i-th backend. It joins the fabric if there are prefill engines, which come first.
+func newSimulatedBackend(i int, s *config.Settings, fabric *engine.Fabric) (*simulatedBackend, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, fmt.Errorf("open simulated backend %d: %w", i, err)
@@ -29,8 +31,14 @@ func newSimulatedBackend(i int, s *config.Settings) (*simulatedBackend, error) {
 	if s.SimulateEvents {
 		c.Events = engine.Events{Endpoint: "tcp://127.0.0.1:0", Replay: "tcp://127.0.0.1:0", Bind: true}
 	}
+	switch {
+	case i < s.SimulatePrefill:
+		c.Transfer = engine.Transfer{Fabric: fabric, Role: engine.RolePrefill}
+	case s.SimulatePrefill > 0:
+		c.Transfer = engine.Transfer{Fabric: fabric, Role: engine.RoleDecode}
+	}
 	// All have the same seed, as engines of one model answer alike.
-	e := &simulatedBackend{id: config.SimulatedID(i), listener: l, server: engine.NewServer(c)}
+	e := &simulatedBackend{id: config.SimulatedID(i), role: c.Transfer.Role, listener: l, server: engine.NewServer(c)}
 	if err := e.server.OpenEvents(); err != nil {
 		l.Close()
 		return nil, fmt.Errorf("open simulated backend %d: %w", i, err)
@@ -40,7 +48,7 @@ func newSimulatedBackend(i int, s *config.Settings) (*simulatedBackend, error) {
 
 // config returns the engine's backend configuration.
 func (e *simulatedBackend) config() backend.Config {
-	c := backend.Config{ID: e.id, URL: "http://" + e.listener.Addr().String()}
+	c := backend.Config{ID: e.id, URL: "http://" + e.listener.Addr().String(), Role: string(e.role)}
 	if endpoint, replay := e.server.EventSockets(); endpoint != "" {
 		c.Events = endpoint + "," + replay
 	}
