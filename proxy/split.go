@@ -50,8 +50,9 @@ type splitter struct {
 	prefills, decodes int // legs so far
 	broken            int // connections that broke under legs which retryLoop has not seen
 
-	unsent  *transfer   // NIXL: what no decode engine has received yet
-	running *prefillRun // SGLang: the prefill leg beside the decode leg
+	unsent  *transfer        // NIXL: what no decode engine has received yet
+	suspect *backend.Backend // NIXL: the prefill engine whose transfer seems lost
+	running *prefillRun      // SGLang: the prefill leg beside the decode leg
 }
 
 // attempt is exchange.attempt for a request that is or was split. It may replace the ticket.
@@ -82,6 +83,7 @@ func (s *splitter) send(ctx context.Context) (o outcome, again bool) {
 	if x.ticket.Prefill == nil && !unsent.fits(x.ticket.Backend) {
 		o = x.attempt(ctx)
 		s.countDecode(&o)
+		s.confirmLoss(&o)
 		return o, false
 	}
 	_, transfer := x.ticket.Backend.Role()

@@ -15,12 +15,12 @@ import (
 
 // transfer is a prompt whose blocks a vLLM prefill engine holds for one decode leg.
 type transfer struct {
-	outgoing                 // the decode leg, with the parameters
-	id       string          // X-Request-Id of both legs
-	prefill  string          // ID of the prefill engine
-	group    router.Transfer // of the engines that can fetch it
-	deadline time.Time       // by which a decode engine must have the leg
-	usage    usage           // as the prefill engine reported it
+	outgoing                  // the decode leg, with the parameters
+	id       string           // X-Request-Id of both legs
+	prefill  *backend.Backend // holds the blocks
+	group    router.Transfer  // of the engines that can fetch it
+	deadline time.Time        // by which a decode engine must have the leg
+	usage    usage            // as the prefill engine reported it
 }
 
 // fits reports whether a backend can still fetch the transfer. It may be called on nil.
@@ -38,7 +38,7 @@ var errLeaseOver = errors.New("the legs took more than two thirds of --kv-lease:
 func (s *splitter) sendInTurn(ctx context.Context, out outgoing) (o outcome, again bool) {
 	x, path, unique := s.x, s.x.client.endpoint.path, rand.Text()
 	x.routing.request.MaySplit = false
-	t := &transfer{id: x.client.id + "-" + unique, prefill: x.ticket.Prefill.Backend.ID, deadline: time.Now().Add(x.cfg.KVLease * 2 / 3)}
+	t := &transfer{id: x.client.id + "-" + unique, deadline: time.Now().Add(x.cfg.KVLease * 2 / 3)}
 	_, t.group = x.ticket.Backend.Role()
 	body, err := kvtransfer.WithResponseID(path, out.body, unique)
 	if err == nil {
@@ -68,10 +68,11 @@ func (s *splitter) sendInTurn(ctx context.Context, out outgoing) (o outcome, aga
 	}
 	if err != nil {
 		s.count(backend.TransferNIXL, splitNoParams, err)
+		s.suspect = l.backend
 		return outcome{err: err}, true
 	}
 	s.checkSideChannel(params.Host, l.backend)
-	t.header, t.usage = out.header, r.usage
+	t.prefill, t.header, t.usage = l.backend, out.header, r.usage
 	return s.sendDecode(ctx, t)
 }
 
@@ -103,7 +104,7 @@ func (s *splitter) recoverPrefill(o *outcome) (again bool) {
 // sendDecode sends the decode leg. The transfer is spent afterwards, unless no connection was made.
 func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, again bool) {
 	x := s.x
-	x.ticket.Decision.Prefill = t.prefill
+	x.ticket.Decision.Prefill = t.prefill.ID()
 	ctx, stop := withDeliveryDeadline(ctx, t.deadline, x.routing.parsed.Stream)
 	o = s.postDecode(ctx, s.newRankedLeg(x.ticket, t.outgoing, t.id))
 	if stop(); context.Cause(ctx) == errLeaseOver {
@@ -120,6 +121,7 @@ func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, agai
 	switch {
 	case o.began():
 		o.answer.prefillUsage = t.usage
+		t.prefill.ReportTransfer(true)
 		s.count(backend.TransferNIXL, splitOK, nil)
 		return o, false
 	case o.blamesRequest(): // the error may quote the parameters, so the plain request asks for another
@@ -133,8 +135,22 @@ func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, agai
 	case errors.Is(o.err, backend.ErrStaleConnection):
 		s.avoid(x.ticket.Backend)
 		return o, true
+	case o.resp != nil && !o.retryable(): // the transfer may be all that failed
+		s.suspect = t.prefill
+		return o, true
 	}
-	return o, o.resp != nil && !o.retryable() // the transfer may be all that failed
+	return o, false
+}
+
+// confirmLoss blames the suspect if the plain request succeeds. Otherwise the fault may be the
+// request's, and one client could have a prefill engine paused for all.
+func (s *splitter) confirmLoss(plain *outcome) {
+	if s.suspect == nil || plain.status()/100 != 2 || plain.resp.Header.Get("Content-Encoding") != "" {
+		return
+	}
+	if s.x.awaitOutput(plain); plain.began() {
+		s.suspect.ReportTransfer(false)
+	}
 }
 
 // withDeliveryDeadline returns a context that ends with errLeaseOver unless the engine has the request

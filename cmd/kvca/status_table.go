@@ -140,6 +140,9 @@ func backendProblems(s *proxy.Status) (list []string) {
 		if why := backendProblem(&s.Backends[i]); why != "" {
 			list = append(list, why)
 		}
+		if b := &s.Backends[i]; b.TransfersPaused {
+			list = append(list, b.ID+" gets no prefill legs, because its transfers fail: check its NIXL connector and side channel")
+		}
 		if b := &s.Backends[i]; len(b.RoleWaitsFor) > 0 {
 			list = append(list, fmt.Sprintf("the role %s of %s waits for members that don't know it: %s", b.Role, b.ID, strings.Join(b.RoleWaitsFor, ", ")))
 		}

@@ -63,6 +63,7 @@ type engineState struct {
 	load       engineLoad
 	generation uint64
 	role       engineRole
+	transfers  transferBreaker
 	cards      []ModelCard
 	models     []string // served now
 	everServed map[string]bool

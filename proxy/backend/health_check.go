@@ -180,6 +180,7 @@ func (w *watcher) recordProbe(ctx context.Context, v probeResult, err error) {
 		}
 		c.applyProbe(v, excused, now)
 	})
+	w.resumeTransfers()
 	if v != probeOK && !w.isHealthy() {
 		w.forgetAddress()
 	}

@@ -120,6 +120,9 @@ func (b *Backend) updateRole(change func(*engineRole)) {
 	if protocol == TransferNIXL { // different versions refuse each other's handshake
 		transfer.Group += " " + b.engine.role.version
 	}
+	if role == router.RolePrefill && b.engine.transfers.paused() {
+		transfer.Group = ""
+	}
 	if len(b.roleWaitsFor()) > 0 {
 		role, transfer = router.RoleBoth, router.Transfer{}
 	}

@@ -30,6 +30,8 @@ type Status struct {
 	RoleWaitsFor  []string `json:"role_waits_for,omitempty"` // members that don't know it: until they do it has no effect
 	KVTransfer    string   `json:"kv_transfer,omitempty"`    // nixl or sglang
 	EngineVersion string   `json:"engine_version,omitempty"` // with nixl, where only equal ones are paired
+	// TransfersPaused says that it gets no prefill legs, because its last transfers failed.
+	TransfersPaused bool `json:"transfers_paused,omitempty"`
 
 	counts  *counters
 	hasLoad bool // the engine exposes its load
@@ -63,6 +65,7 @@ func (b *Backend) Status() Status {
 	}
 	role, protocol := resolveRole(&b.config, b.engine.role)
 	s.Role, s.RoleWaitsFor, s.KVTransfer, s.EngineVersion = role.String(), b.roleWaitsFor(), protocol, b.engine.role.version
+	s.TransfersPaused = b.engine.transfers.paused()
 	if b.config.CacheTokens > 0 {
 		s.CacheTokens = b.config.CacheTokens
 	}

@@ -14,6 +14,7 @@ function ofBackends(s) {
   with_('warn', backends.filter((b) => b.health === 'starting'), 'starting');
   with_('warn', backends.filter((b) => b.health === 'draining'), 'draining');
   with_('warn', backends.filter((b) => b.role_waits_for), 'with a role that not all nodes know');
+  with_('warn', backends.filter((b) => b.transfers_paused), 'with KV transfers that fail');
   const elsewhere = backends.filter((b) => b.health === 'healthy' && Object.values(b.peers ?? {}).includes('unhealthy'));
   with_('warn', elsewhere, 'that another node sees as unhealthy');
   return found;

@@ -1,0 +1,44 @@
+package proxy
+
+import (
+	"strings"
+	"testing"
+
+	"kvca/bench/engine"
+)
+
+// order has a simulated engine fail in this way from now on.
+func (g *splitRig) order(id, mode string) {
+	g.Helper()
+	s := g.servers[id]
+	resp, err := s.Client().Post(s.URL+"/sim/fail", "application/json", strings.NewReader(`{"count":-1,"mode":"`+mode+`"}`))
+	if err != nil || resp.StatusCode != 200 {
+		g.Fatal(resp, err)
+	}
+	resp.Body.Close()
+	g.settle()
+}
+
+func TestAPrefillEngineThatLosesItsTransfersIsLeftOut(t *testing.T) {
+	for _, mode := range []string{"lose-transfer", "no-params"} {
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+		g.order("p0", mode)
+		for i := range 12 {
+			g.expect(200, chatPath, splitChat(i, i%2 == 0))
+		}
+		if sent := kinds(g.settle()); strings.Count(sent, "P") != 5 || strings.Count(sent, "plain") != 12 {
+			t.Errorf("%s: engines got %s, want 5 prefill legs", mode, sent)
+		}
+	}
+}
+
+func TestRequestsThatFailAnywayPauseNoPrefillEngine(t *testing.T) {
+	g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+	for range 8 {
+		g.fail(nil, []fault{failsInStream, failsInStream})
+		g.expect(200, chatPath, splitChat(1, true))
+		if sent := kinds(g.settle()); sent != "P D plain" {
+			t.Fatalf("engines got %s", sent)
+		}
+	}
+}
