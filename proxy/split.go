@@ -50,9 +50,10 @@ type splitter struct {
 	prefills, decodes int // legs so far
 	broken            int // connections that broke under legs which retryLoop has not seen
 
-	unsent  *transfer        // NIXL: what no decode engine has received yet
-	suspect *backend.Backend // NIXL: the prefill engine whose transfer seems lost
-	running *prefillRun      // SGLang: the prefill leg beside the decode leg
+	unsent   *transfer        // NIXL: what no decode engine has received yet
+	suspect  *backend.Backend // NIXL: the prefill engine whose transfer seems lost
+	fallback *answer          // NIXL: to the plain request after that
+	running  *prefillRun      // SGLang: the prefill leg beside the decode leg
 }
 
 // attempt is exchange.attempt for a request that is or was split. It may replace the ticket.
@@ -83,7 +84,7 @@ func (s *splitter) send(ctx context.Context) (o outcome, again bool) {
 	if x.ticket.Prefill == nil && !unsent.fits(x.ticket.Backend) {
 		o = x.attempt(ctx)
 		s.countDecode(&o)
-		s.confirmLoss(&o)
+		s.noteFallback(&o)
 		return o, false
 	}
 	_, transfer := x.ticket.Backend.Role()
@@ -147,8 +148,11 @@ func (s *splitter) avoid(failed *router.Backend) bool {
 // transfer, so only a very short answer overtakes it.
 const prefillGrace = time.Second
 
-// close waits for a prefill leg that still runs. It may be called on nil.
+// close reports a lost transfer, and waits for a prefill leg that still runs. It may be called on nil.
 func (s *splitter) close() {
+	if s != nil && s.fallback != nil {
+		s.confirmLoss()
+	}
 	if s != nil && s.running != nil {
 		s.endPrefill(prefillGrace)
 	}

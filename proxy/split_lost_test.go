@@ -1,10 +1,13 @@
 package proxy
 
 import (
+	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"kvca/bench/engine"
+	"kvca/router"
 )
 
 // order has a simulated engine fail in this way from now on.
@@ -25,6 +28,7 @@ func TestAPrefillEngineThatLosesItsTransfersIsLeftOut(t *testing.T) {
 		g.order("p0", mode)
 		for i := range 12 {
 			g.expect(200, chatPath, splitChat(i, i%2 == 0))
+			g.atRest()
 		}
 		if sent := kinds(g.settle()); strings.Count(sent, "P") != 5 || strings.Count(sent, "plain") != 12 {
 			t.Errorf("%s: engines got %s, want 5 prefill legs", mode, sent)
@@ -39,6 +43,24 @@ func TestRequestsThatFailAnywayPauseNoPrefillEngine(t *testing.T) {
 		g.expect(200, chatPath, splitChat(1, true))
 		if sent := kinds(g.settle()); sent != "P D plain" {
 			t.Fatalf("engines got %s", sent)
+		}
+	}
+}
+
+func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
+	for _, stream := range []bool{false, true} {
+		g := newSplitRig(t, engine.NIXLPush, "p0 d0", func(_ *rigConfig, _ *router.Config, pc *poolConfig) {
+			pc.HealthInterval = time.Second
+		})
+		g.order("p0", "lose-transfer")
+		g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+			g.kill("p0")
+			defer time.AfterFunc(20*time.Second, func() { g.kill("d0") }).Stop() // ends a test that fails
+			e.ServeHTTP(w, r)
+		}})
+		text := g.expect(200, chatPath, splitChat(1, stream))
+		if calls := g.settle(); kinds(calls) != "P D plain" || !wroteIt(calls, text) {
+			t.Errorf("engines got %s, the client %s", kinds(calls), text)
 		}
 	}
 }

@@ -20,6 +20,8 @@ type transfer struct {
 	prefill  *backend.Backend // holds the blocks
 	group    router.Transfer  // of the engines that can fetch it
 	deadline time.Time        // by which a decode engine must have the leg
+	push     bool             // the prefill engine sends the blocks
+	restarts uint64           // of the prefill engine, when it answered
 	usage    usage            // as the prefill engine reported it
 }
 
@@ -73,6 +75,8 @@ func (s *splitter) sendInTurn(ctx context.Context, out outgoing) (o outcome, aga
 	}
 	s.checkSideChannel(params.Host, l.backend)
 	t.prefill, t.header, t.usage = l.backend, out.header, r.usage
+	t.push = params.Push
+	t.restarts, _ = l.backend.Liveness()
 	return s.sendDecode(ctx, t)
 }
 
@@ -105,6 +109,8 @@ func (s *splitter) recoverPrefill(o *outcome) (again bool) {
 func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, again bool) {
 	x := s.x
 	x.ticket.Decision.Prefill = t.prefill.ID()
+	ctx, stopWatch := s.watchPusher(ctx, t)
+	defer stopWatch()
 	ctx, stop := withDeliveryDeadline(ctx, t.deadline, x.routing.parsed.Stream)
 	o = s.postDecode(ctx, s.newRankedLeg(x.ticket, t.outgoing, t.id))
 	if stop(); context.Cause(ctx) == errLeaseOver {
@@ -118,7 +124,11 @@ func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, agai
 	if o.status()/100 == 2 && o.resp.Header.Get("Content-Encoding") == "" {
 		x.awaitOutput(&o)
 	}
-	switch {
+	switch stopWatch(); {
+	case context.Cause(ctx) == errPusherGone:
+		o.close()
+		s.count(backend.TransferNIXL, splitPrefillFailed, errPusherGone)
+		return outcome{err: errPusherGone}, true
 	case o.began():
 		o.answer.prefillUsage = t.usage
 		t.prefill.ReportTransfer(true)
@@ -140,17 +150,6 @@ func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, agai
 		return o, true
 	}
 	return o, false
-}
-
-// confirmLoss blames the suspect if the plain request succeeds. Otherwise the fault may be the
-// request's, and one client could have a prefill engine paused for all.
-func (s *splitter) confirmLoss(plain *outcome) {
-	if s.suspect == nil || plain.status()/100 != 2 || plain.resp.Header.Get("Content-Encoding") != "" {
-		return
-	}
-	if s.x.awaitOutput(plain); plain.began() {
-		s.suspect.ReportTransfer(false)
-	}
 }
 
 // withDeliveryDeadline returns a context that ends with errLeaseOver unless the engine has the request

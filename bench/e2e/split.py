@@ -9,7 +9,9 @@ import concurrent.futures
 import json
 import os
 import random
+import signal
 import sys
+import time
 
 import httpx2 as httpx
 
@@ -126,10 +128,12 @@ def chat(messages, **more):
 
 def ask(base, body):
     text, error, headers = "", "the answer has no end", {}
+    deadline = time.monotonic() + 60  # the gateway's keep-alive comments would put off a read timeout for ever
     try:
         with client.stream("POST", base + CHAT, json=body) as response:
             headers = response.headers
             for line in lines_of(response):
+                want(time.monotonic() < deadline, "no whole answer within 60 s")
                 if line in (b"", b"data: [DONE]") or line.startswith(b":"):
                     continue
                 part = json.loads(line.removeprefix(b"data: "))
@@ -254,6 +258,27 @@ def killed(fleet, script):
     )
 
 
+def killed_between_legs(fleet, turn):
+    """Kills the prefill engine while the decode engine waits for its blocks. Stopping each in turn makes that moment last."""
+    fleet.empty_caches()
+    node, decoder = fleet.nodes[0], fleet.decoders[0]
+    legs = node.admin.metric("kvca_prefill_leg_seconds_count")
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        os.killpg(decoder.group(), signal.SIGSTOP)
+        try:
+            asking = pool.submit(ask, node.base, turn.body)
+            until(lambda: node.admin.metric("kvca_prefill_leg_seconds_count") > legs, 10, "no prefill leg has ended")
+            os.killpg(fleet.prefill.group(), signal.SIGSTOP)
+        finally:
+            os.killpg(decoder.group(), signal.SIGCONT)
+        time.sleep(1.5)  # for the decode engine to ask for the blocks
+        fleet.prefill.kill()
+        took, _ = until(asking.done, 30, "the request hangs")
+    answer = asking.result()
+    want(answer.text == turn.text and not answer.error and not answer.prefill, answer)
+    return f"the decode engine alone gave the same answer, {took:.1f} s after the kill"
+
+
 def check_fleet(checks, fleet, script):
     def passes(name, check, *args, seconds=180):
         before = checks.failed
@@ -271,6 +296,8 @@ def check_fleet(checks, fleet, script):
     passes("a client's transfer parameters reach no engine", client_parameters, fleet, script[0][0])
     if len(fleet.decoders) > 1:
         passes("a decode and the prefill engine are killed", killed, fleet, script)
+    else:
+        passes("the prefill engine is killed between the legs", killed_between_legs, fleet, script[0][0])
     passes("no load is left", fleet.settled)
 
 

@@ -26,6 +26,9 @@ const leaseFormat = `{"do_remote_prefill":true,"do_remote_decode":false,"remote_
 	`"remote_num_tokens":%d,"remote_blocks_expiry_time":123456.78900000001,"remote_lease_extension":20.0,` +
 	`"remote_registration_generation":1,"transfer_mode":%q,"remote_prefill_cached_tokens":%d,"sim_unknown":9007199254740993}`
 
+// pushTimeout is how long a decode engine waits for a push that never comes. vLLM 0.32 waits even longer.
+const pushTimeout = 480 * time.Second
+
 // decodeParams are what a decode engine gives out with Transfer.Bidirectional.
 const decodeParams = `{"do_remote_prefill":false,"do_remote_decode":true,"remote_block_ids":[[7,8]],"remote_engine_id":"sim-engine",` +
 	`"remote_request_id":"decoded","remote_host":"decode.invalid","remote_port":5600}`
@@ -171,6 +174,11 @@ func (d nixlDecode) begin(c *call, j *job) error {
 	}
 	if !d.lease.lost && d.lease.source.driver.running() {
 		return c.fetch(j, d.lease.cached)
+	}
+	if d.lease.lost && d.fabric.cfg.Protocol == NIXLPush {
+		if _, err := c.await(nil, pushTimeout); err != nil {
+			return err
+		}
 	}
 	if err := c.failTransfer(); !c.s.cfg.Transfer.Recompute {
 		return err

@@ -139,6 +139,13 @@ func (p *Pool) MayHaveGuarded() bool { return p.hadGuarded.Load() }
 // clients must not reach it. That holds while its role waits, too.
 func (b *Backend) Guarded() bool { return b.guarded.Load() }
 
+// Liveness returns how many restarts of the engine were seen, and whether it is unhealthy, drained or not.
+func (b *Backend) Liveness() (restarts uint64, down bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.engine.generation, b.cond.health == unhealthy
+}
+
 // Host is the host of the backend's URL.
 func (b *Backend) Host() string { return b.base.Hostname() }
 

@@ -43,6 +43,8 @@ func PrefillBody(path string, body []byte) ([]byte, error) {
 type Params struct {
 	// Host is where the decode engine will look for the prefill engine.
 	Host string
+	// Push says that the prefill engine sends the blocks, and the decode engine waits for them.
+	Push bool
 	text string // as the engine wrote them
 }
 
@@ -69,7 +71,7 @@ func ReadParams(answer []byte) (Params, error) {
 	if !p.Prefill || p.Decode || p.Request == "" || p.Engine == "" || p.Host == "" || p.Port == 0 || len(p.Blocks) == 0 && p.Mode != "push" {
 		return Params{}, errors.New("kv_transfer_params are incomplete: want do_remote_prefill, and the remote request, engine, host, port and blocks")
 	}
-	return Params{Host: p.Host, text: string(found[0])}, nil
+	return Params{Host: p.Host, Push: p.Mode == "push", text: string(found[0])}, nil
 }
 
 // DecodeBody returns the client's body with the parameters, byte for byte.
