@@ -56,8 +56,8 @@ func demoCommand() *cli.Command {
 			"clients of each see. Needs no engine and no GPU. Ctrl-C ends it.\n\n" +
 			"With --precise the backends publish KV cache events, as vLLM and SGLang do, and the cluster goes by those. A line\n" +
 			"\"precise index\" then says how many blocks it knows, and how many cached tokens it predicted and engines reported.\n\n" +
-			"With --split a quarter of the cluster's backends are prefill engines. They compute the prompts for which that costs\n" +
-			"less, and hand the KV cache to the backend that writes the answer. A line \"split\" counts these requests.",
+			"With --split a quarter of the cluster's backends are prefill engines. They compute every prompt, as with `serve --split\n" +
+			"always`, and hand the KV cache to the backend that writes the answer. A line \"split\" counts these requests.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Usage: "`ADDRESS` for clients; another port if the default is taken", Value: "127.0.0.1:8080"},
 			&cli.StringFlag{Name: "admin", Usage: "`ADDRESS` of the admin API; another port if the default is taken", Value: "127.0.0.1:8081"},
@@ -67,7 +67,7 @@ func demoCommand() *cli.Command {
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "8b"},
 			&cli.Float64Flag{Name: "speed", Usage: "the backends are `X` times as fast as real ones", Value: demoSpeed},
 			&cli.BoolFlag{Name: "precise", Usage: "route by the backends' KV events", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "split", Usage: "run prefill and decode on different backends where that costs less", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "split", Usage: "run prefill and decode on different backends", DisableDefaultText: true},
 			&cli.DurationFlag{Name: "duration", Usage: "`DURATION` to end after; 0 for none", DefaultText: "0s"},
 			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` of the conversations", Value: 1},
 		},

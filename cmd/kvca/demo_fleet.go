@@ -83,6 +83,9 @@ func (f *demoFleet) open(d *demoSettings, log *slog.Logger) error {
 // nodeFlags returns the flags of the i-th node, given the nodes before it.
 func (d *demoSettings) nodeFlags(i int, before []*node.Node) map[string][]string {
 	given := map[string][]string{"node-name": {fmt.Sprintf("node-%d", i)}, "gossip": {demoAny}, "link": {demoAny}}
+	if d.split { // by cost, chats this short on engines this idle are hardly ever split
+		given["split"] = []string{"always"}
+	}
 	if i == 0 {
 		given["listen"], given["admin"] = []string{d.listen}, []string{d.admin}
 		given["simulate"] = []string{strconv.Itoa(d.backends)}

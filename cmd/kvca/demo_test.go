@@ -93,7 +93,7 @@ func TestDemoShowsWhatTheCacheIsWorth(t *testing.T) {
 
 func TestDemoSplitsRequestsAtEveryNode(t *testing.T) {
 	d := smallDemo()
-	d.split, d.backends, d.sessions = true, 4, 24
+	d.split = true
 	var out bytes.Buffer
 	inFleet(t, d, func(ctx context.Context, f *demoFleet) {
 		ctx, end := context.WithTimeout(ctx, 3*waitLimit)
