@@ -56,7 +56,7 @@ func demoCommand() *cli.Command {
 			"clients of each see. Needs no engine and no GPU. Ctrl-C ends it.\n\n" +
 			"With --precise the backends publish KV cache events, as vLLM and SGLang do, and the cluster goes by those. A line\n" +
 			"\"precise index\" then says how many blocks it knows, and how many cached tokens it predicted and engines reported.\n\n" +
-			"With --split a quarter of the cluster's backends are prefill engines. They compute every prompt, as with `serve --split\n" +
+			"With --split half of the cluster's backends are prefill engines. They compute every prompt, as with `serve --split\n" +
 			"always`, and hand the KV cache to the backend that writes the answer. A line \"split\" counts these requests.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Usage: "`ADDRESS` for clients; another port if the default is taken", Value: "127.0.0.1:8080"},
@@ -122,7 +122,7 @@ func (d *demoSettings) prefillEngines() int {
 	if !d.split {
 		return 0
 	}
-	return max(d.backends/4, 1)
+	return d.backends / 2
 }
 
 // runDemo runs the demo until a signal comes, its duration ends or its output fails.
