@@ -20,7 +20,7 @@ type Session struct {
 
 // MinSessionBytes is the least CBR of a conversation that gets a Session although its
 // client names none. Shorter prompts are cheap to compute anywhere.
-const MinSessionBytes = 16 << 10
+const MinSessionBytes = session.FullBytes
 
 // Sessions remembers the last turn of each session: a session.Table, or one that also
 // tells the peers.
@@ -121,7 +121,7 @@ func (q *selection) openSession(t *Ticket) {
 	if q.hint.known && !q.hint.starts || !q.req.Session.Agent {
 		return
 	}
-	t.recordTurn(q.req.Session.Key, 0, q.now)
+	t.recordTurn(q.req.Session.Key, min(q.req.Bytes, session.FullBytes), q.now)
 	if parent := q.req.Session.Parent; parent != 0 {
 		if _, known := q.router.cfg.Sessions.Last(parent, q.now); !known {
 			t.recordTurn(parent, 0, q.now) // the parent uses another model: siblings meet here

@@ -50,6 +50,12 @@ func TestAgentsSpreadHoweverTheyOpen(t *testing.T) {
 			g.serve(first)
 			return g.serve(second)
 		},
+		"all titles first, by another model": func(g *rig, agent int) string {
+			for title := 0; agent == 1 && title < 3; title++ {
+				g.serve(agentRequest(100+title, cbr.Bootstrap, text(99, 2000), text(title, 200)))
+			}
+			return g.serve(agentRequest(agent, cbr.Bootstrap, system, text(agent, 200)))
+		},
 		"a made-up greeting": func(g *rig, agent int) string {
 			return g.serve(agentRequest(agent, cbr.FollowUp, system, text(agent, 900), "Got it.", text(agent, 200)))
 		},

@@ -23,6 +23,9 @@ const (
 	MaxSessions = 1 << 16
 	// MaxIdle is how long a session is remembered without a turn.
 	MaxIdle = 24 * time.Hour
+	// FullBytes is the length of CBR from which a session counts as a whole one. A request for a
+	// title occupies no engine.
+	FullBytes = 16 << 10
 	// maxBytes bounds the size of one prompt, whatever a peer reports.
 	maxBytes = 1 << 30
 )
@@ -39,7 +42,7 @@ type Turn struct {
 	// Slot is the backend, and Generation its generation in the block map at that time.
 	Slot       state.Slot
 	Generation uint64
-	// Bytes is the prompt's length in bytes of CBR, 0 until a first answer has begun.
+	// Bytes is the prompt's length in bytes of CBR; at most FullBytes until an answer has begun.
 	Bytes int64
 	// At is the time since the node's epoch. It is negative for a turn that a peer
 	// served before this node started.
@@ -110,7 +113,7 @@ func (r *Residents) add(turn *Turn, weight float64) {
 		*r = Residents{Generation: turn.Generation}
 	}
 	if turn.Generation == r.Generation {
-		r.Sessions = max(r.Sessions+weight, 0)
+		r.Sessions = max(r.Sessions+weight*min(float64(turn.Bytes)/FullBytes, 1), 0)
 		r.Bytes = max(r.Bytes+weight*float64(turn.Bytes), 0)
 	}
 }

@@ -32,7 +32,7 @@ func TestOrderAndRepetitionOfTurnsDoNotMatter(t *testing.T) {
 				t.Fatalf("last turn %+v, want %+v", got, turn)
 			}
 			weight := math.Exp(-(now - turn.At).Minutes() / 10)
-			want[turn.Slot].Sessions += weight
+			want[turn.Slot].Sessions += weight * min(float64(turn.Bytes)/FullBytes, 1)
 			want[turn.Slot].Bytes += weight * float64(turn.Bytes)
 		}
 		for slot, got := range table.Residents(nil, 0, now) {
@@ -46,10 +46,10 @@ func TestOrderAndRepetitionOfTurnsDoNotMatter(t *testing.T) {
 func TestFullTableDropsTheLeastRecentlyUsed(t *testing.T) {
 	var table Table
 	for key := range Key(MaxSessions) {
-		table.Record(Turn{Key: key + 1})
+		table.Record(Turn{Key: key + 1, Bytes: FullBytes})
 	}
-	table.Record(Turn{Key: 1})
-	table.Record(Turn{Key: MaxSessions + 1})
+	table.Record(Turn{Key: 1, Bytes: FullBytes})
+	table.Record(Turn{Key: MaxSessions + 1, Bytes: FullBytes})
 	_, first := table.Last(1, 0)
 	_, second := table.Last(2, 0)
 	if n := table.Residents(nil, 0, 0)[0].Sessions; !first || second || n != MaxSessions {
@@ -66,9 +66,9 @@ func TestFullTableDropsTheLeastRecentlyUsed(t *testing.T) {
 func TestNewGenerationStartsWithoutResidents(t *testing.T) {
 	var table Table
 	table.Record(Turn{Key: 1, Bytes: 100})
-	table.Record(Turn{Key: 2, Bytes: 30, Generation: 1})
+	table.Record(Turn{Key: 2, Bytes: 30_000, Generation: 1})
 	table.Record(Turn{Key: 1, Bytes: 100, Slot: 1})
-	if got := table.Residents(nil, 0, 0)[0]; got != (Residents{Sessions: 1, Bytes: 30, Generation: 1}) {
+	if got := table.Residents(nil, 0, 0)[0]; got != (Residents{Sessions: 1, Bytes: 30_000, Generation: 1}) {
 		t.Errorf("residents %+v", got)
 	}
 }
