@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"kvca/bench/simtest"
 )
 
 // splitPair is a prefill and a decode engine; the test plays the gateway.
@@ -21,7 +23,7 @@ type splitPair struct {
 
 func withPair(t *testing.T, name string, protocol Protocol, test func(*testing.T, splitPair)) {
 	t.Run(name, func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
+		simtest.Test(t, func(t *testing.T) {
 			f := NewFabric(FabricConfig{Protocol: protocol})
 			test(t, splitPair{
 				t, f,
