@@ -40,7 +40,7 @@ var mayImportInRoom = map[string][]string{
 
 	// The request path reaches the engines' tokens and events only through kvlookup.
 	"proxy": {
-		"proxy/backend", "proxy/bodyfilter", "proxy/dashboard", "proxy/kvlookup", "proxy/listen", "proxy/observe", "proxy/tenant",
+		"proxy/backend", "proxy/bodyfilter", "proxy/dashboard", "proxy/kvlookup", "proxy/kvtransfer", "proxy/listen", "proxy/observe", "proxy/tenant",
 	},
 	"proxy/kvlookup":          {"proxy/backend", "proxy/engine/tokens"},
 	"proxy/dashboard":         {"proxy/observe"},
