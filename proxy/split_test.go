@@ -204,7 +204,7 @@ func TestSplitRequestsSurviveRandomFailures(t *testing.T) {
 func (g *splitRig) sendWithRandomFailures(r *rand.Rand, i int) {
 	prefill, prefillFailures := randomFaults(r)
 	decode, decodeFailures := randomFaults(r)
-	failures, patience, id := prefillFailures+decodeFailures, time.Minute, fmt.Sprintf("request%d", i)
+	failures, id := prefillFailures+decodeFailures, fmt.Sprintf("request%d", i)
 	if i == 20 { // a decode engine dies before the prefill engine has answered
 		prefill[0] = func(w http.ResponseWriter, r *http.Request, e http.Handler) { g.kill("d0"); e.ServeHTTP(w, r) }
 	}
@@ -214,13 +214,13 @@ func (g *splitRig) sendWithRandomFailures(r *rand.Rand, i int) {
 	if i >= 20 {
 		failures += 2
 	}
+	g.fail(prefill, decode)
+	ctx, cancel := context.WithTimeout(g.Context(), time.Minute)
+	defer cancel()
 	leaves := r.IntN(4) == 0
 	if leaves {
-		patience = time.Duration(r.IntN(12_000)) * time.Microsecond
+		go g.leaveAfter(ctx, cancel, time.Duration(r.IntN(12_000))*time.Microsecond)
 	}
-	g.fail(prefill, decode)
-	ctx, cancel := context.WithTimeout(g.Context(), patience)
-	defer cancel()
 	req, _ := http.NewRequestWithContext(ctx, http.MethodPost, g.client.URL+chatPath, strings.NewReader(splitChat(i, r.IntN(2) == 0)))
 	req.Header.Set("X-Request-Id", id)
 	var text []byte
@@ -346,5 +346,18 @@ func TestPrefillEnginesAddNoRoomToTheQueue(t *testing.T) {
 			t.Errorf("room for %d requests, want %d", free, want)
 		}
 		g.pool.Drain("d0")
+	}
+}
+
+// leaveAfter cancels a request some time after the gateway has begun to serve it. A client that left
+// earlier could have its request start while the test looks for leaks. It returns when ctx ends.
+func (g *splitRig) leaveAfter(ctx context.Context, cancel context.CancelFunc, d time.Duration) {
+	for g.proxy.InFlight() == 0 && ctx.Err() == nil {
+		time.Sleep(50 * time.Microsecond)
+	}
+	select {
+	case <-time.After(d):
+		cancel()
+	case <-ctx.Done():
 	}
 }
