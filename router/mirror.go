@@ -49,7 +49,7 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 // An unknown cache size is learned from answers. Fewer cached tokens than predicted shrink
 // the mirror. While it is full, a right prediction grows it a little, and more tokens than
 // predicted grow it as fast as a miss shrinks it. It settles where about one prediction in
-// seventeen is too high. Simulated agents wait up to 11 % longer than with a known size.
+// seventeen is too high. Simulated agents wait 7 to 16 % longer than with a known size.
 const (
 	minEvidenceTokens = 256 // tokens: below this, partial blocks explain the difference
 	minHitShare       = 0.9 // share of the predicted tokens that must have been there
