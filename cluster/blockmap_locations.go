@@ -35,12 +35,12 @@ type Locations struct {
 }
 
 // Learn records that s holds chain, here and at all peers.
-func (l *Locations) Learn(s state.Slot, generation uint64, chain []uint64, now time.Duration) blockmap.News {
-	news := l.Map.Learn(s, generation, chain, now)
-	if news.OK && news.Len > 0 && l.blocks.linked.Load() > 0 {
-		l.blocks.queueLearned(s, chain[:news.Len], news)
+func (l *Locations) Learn(s state.Slot, generation uint64, chain []uint64, now time.Duration) blockmap.LearnResult {
+	result := l.Map.Learn(s, generation, chain, now)
+	if result.OK && result.Len > 0 && l.blocks.linked.Load() > 0 {
+		l.blocks.queueLearned(s, chain[:result.Len], result)
 	}
-	return news
+	return result
 }
 
 // Announce sends the peers the blocks that s is about to hold. It is called before the engine
@@ -85,14 +85,14 @@ func (bs *blockSync) queueDropped(s state.Slot, gone []uint64) {
 
 // queueLearned sends the new suffix of a chain. Of a known chain it sends only the leaf, whose refresh
 // also refreshes its ancestors.
-func (bs *blockSync) queueLearned(s state.Slot, chain []uint64, news blockmap.News) {
+func (bs *blockSync) queueLearned(s state.Slot, chain []uint64, result blockmap.LearnResult) {
 	e := bs.backends.atSlot(s)
 	if e == nil {
 		return
 	}
-	first := news.First
+	first := result.First
 	if first >= len(chain) {
-		if news.Idle < refreshEvery {
+		if result.Idle < refreshEvery {
 			return
 		}
 		first = len(chain) - 1

@@ -60,17 +60,17 @@ func (l *Loads) handlePeerLoads(p *Peer, r *wire.Reader) {
 
 // sendLoads sends a peer this node's changed loads, or all of them if it is new or missed a
 // frame.
-func (l *Loads) sendLoads(p *Peer, news []byte) {
+func (l *Loads) sendLoads(p *Peer, update []byte) {
 	p.mu.Lock()
 	all := p.needsSubtotals
 	p.mu.Unlock()
 	if all {
-		news = l.encodeSubtotals(l.cfg.Ledger.Subtotals(nil), true)
+		update = l.encodeSubtotals(l.cfg.Ledger.Subtotals(nil), true)
 	}
-	if news == nil {
+	if update == nil {
 		return
 	}
-	taken := p.Send(link.Urgent, wire.Subtotals, news)
+	taken := p.Send(link.Urgent, wire.Subtotals, update)
 	p.mu.Lock()
 	p.needsSubtotals = !taken
 	p.mu.Unlock()

@@ -72,9 +72,9 @@ func TestRepairBehindAnExpiredParentHidesNoHolder(t *testing.T) {
 	ensureClosed(t, m, 110*tick)
 }
 
-// News that is later than what was learned here since has no place nearby; its
+// A delta that is later than what was learned here since has no place nearby; its
 // ancestors still go after it.
-func TestAncestorsOfLateNewsGoAfterIt(t *testing.T) {
+func TestAncestorsOfLateDeltaGoAfterIt(t *testing.T) {
 	m := testMap(t, 100*tick)
 	m.steps = 1
 	learn(m, 1, []uint64{9}, 0)

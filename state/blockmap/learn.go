@@ -14,18 +14,18 @@ import (
 // recent: eviction takes leaves first, and what a backend holds stays closed
 // under prefixes. That is also why a long chain is worked in pieces from its
 // end: until the last piece is in, the chain is not known from its root.
-func (m *Map) Learn(s state.Slot, gen uint64, chain []uint64, now time.Duration) News {
+func (m *Map) Learn(s state.Slot, gen uint64, chain []uint64, now time.Duration) LearnResult {
 	st := m.slots.make(s)
 	chain = chain[:m.recordableBlocks(st, len(chain))]
-	news := News{First: len(chain), Len: len(chain), OK: st.generation.Load() == gen}
+	result := LearnResult{First: len(chain), Len: len(chain), OK: st.generation.Load() == gen}
 	for hi := len(chain); hi > 0; {
 		lo := (hi - 1) / m.piece * m.piece
-		if !m.learnPiece(s, gen, chain, lo, hi, ticks(now), &news) {
-			return News{Added: news.Added}
+		if !m.learnPiece(s, gen, chain, lo, hi, ticks(now), &result) {
+			return LearnResult{Added: result.Added}
 		}
 		hi = lo
 	}
-	return news
+	return result
 }
 
 // recordableBlocks returns how many of a chain's n blocks fit into the map and the slot's mirror. The others
@@ -40,7 +40,7 @@ func (m *Map) recordableBlocks(st *slotState, n int) int {
 
 // learnPiece learns chain[lo:hi] in one hold of the lock; it returns false when
 // the rest is not to be learned.
-func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, now uint64, news *News) bool {
+func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, now uint64, result *LearnResult) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	st := m.slots.get(s)
@@ -63,11 +63,11 @@ func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, n
 	if hi < len(chain) {
 		m.adoptOrphan(m.lookup(chain[hi]), l.parent)
 	} else {
-		news.Idle = time.Duration(l.idle) << tickBits
+		result.Idle = time.Duration(l.idle) << tickBits
 	}
 	if l.added > 0 {
-		news.Added += l.added
-		news.First = lo + l.known
+		result.Added += l.added
+		result.First = lo + l.known
 	}
 	m.trimToMirror(st, in, 2*m.piece)
 	m.publishAge(in)

@@ -95,7 +95,7 @@ func BenchmarkDigest(b *testing.B) {
 	}
 }
 
-// News of prompts that are new, in a map that grows: what a node does for each
+// A delta of prompts that are new, in a map that grows: what a node does for each
 // request of the others.
 func BenchmarkMergeNew(b *testing.B) {
 	m, err := New(Config{MaxBytes: 96 << 20, TTL: 10 * time.Minute})

@@ -94,7 +94,7 @@ func (x *model) set(s state.Slot, hash uint64, deadline time.Duration) {
 	x.held[s] = append(x.held[s], held{hash, deadline})
 }
 
-// Extend merges news that is connected to what is held, so that the model knows
+// Extend merges a delta that is connected to what is held, so that the model knows
 // what becomes of all deadlines.
 func (x *model) Extend(t *rapid.T) {
 	g := x.run(t, x.connected(t))
@@ -111,7 +111,7 @@ func (x *model) Extend(t *rapid.T) {
 		}
 	}
 	if n := x.m.Merge(g.s, x.gen[g.s], g.r, true, x.now); n != want {
-		t.Fatalf("news added %d, want %d", n, want)
+		t.Fatalf("the delta added %d, want %d", n, want)
 	}
 }
 
@@ -281,7 +281,7 @@ func TestMergingTheSameInAnyOrderAndGroupingHoldsTheSame(t *testing.T) {
 	})
 }
 
-func TestNewsFromTheRootGivesTheSameDeadlinesInAnyOrder(t *testing.T) {
+func TestDeltasFromTheRootGiveTheSameDeadlinesInAnyOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := newModel(nil)
 		var all []telling

@@ -12,7 +12,7 @@ func merge(m *Map, s state.Slot, r Run, extend bool, now time.Duration) int {
 	return m.Merge(s, m.Generation(s), r, extend, now)
 }
 
-func TestMergedNewsRefreshesWhatIsBeforeIt(t *testing.T) {
+func TestMergedDeltaRefreshesWhatIsBeforeIt(t *testing.T) {
 	m := testMap(t, 100*tick)
 	chain := random(seeded(), 300)
 	learn(m, 1, chain, 0)
@@ -104,7 +104,7 @@ func TestRepairStopsAtNineTenthsOfTheMap(t *testing.T) {
 		t.Errorf("added %d, want 100", n)
 	}
 	if n := merge(m, 1, Run{Hashes: random(r, 300)}, true, 0); n != 300 || m.Stats().Evicted == 0 {
-		t.Errorf("news added %d, want all", n)
+		t.Errorf("the delta added %d, want all", n)
 	}
 	ensure(t, m)
 }

@@ -18,7 +18,7 @@ func TestVoidForgetsABackendAtOnce(t *testing.T) {
 	if w := walk(m, chain, 0); w.Divergence != 10 || w.Matched(1) != 0 || w.Matched(2) != 10 || m.Held(1) != 0 {
 		t.Fatalf("after void: diverges at %d, matched %d", w.Divergence, w.Matched(1))
 	}
-	if n := m.Learn(1, 0, chain, 0); n != (News{}) {
+	if n := m.Learn(1, 0, chain, 0); n != (LearnResult{}) {
 		t.Fatalf("learned %+v of an old generation", n)
 	}
 	if n := m.Learn(1, 1, chain[:20], 0).Added; n != 20 {

@@ -2,9 +2,9 @@ package blockmap
 
 import "time"
 
-// News is what a Learn has changed: enough to tell other nodes the difference
+// LearnResult is what a Learn has changed: enough to tell other nodes the difference
 // instead of the chain.
-type News struct {
+type LearnResult struct {
 	// Added counts the new locations, including those that had expired or that the mirror evicted
 	// while a long chain was being learned.
 	Added int
