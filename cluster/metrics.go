@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"kvca/internal/collect"
+	"kvca/state/collect"
 )
 
 // metrics are the core's. Membership, links and services have their own.

@@ -3,7 +3,7 @@ package proxy
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/internal/collect"
+	"kvca/state/collect"
 )
 
 // RegisterCluster registers what the cluster knows of each backend.

@@ -6,9 +6,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/internal/collect"
 	"kvca/router"
 	"kvca/state/blockmap"
+	"kvca/state/collect"
 	"kvca/state/ledger"
 )
 

@@ -12,13 +12,12 @@ import (
 // What each room of the house may import of the others, apart from itself.
 // Tests may look further: a test of the proxy may run a simulated engine.
 var mayImport = map[string][]string{
-	"state":    {},
-	"internal": {},
-	"router":   {"state"},
-	"cluster":  {"internal", "state"},
-	"proxy":    {"internal", "router", "state"},
-	"bench":    {"state", "router", "cluster", "proxy"},
-	"cmd":      {"internal", "state", "router", "cluster", "proxy", "bench"},
+	"state":   {},
+	"router":  {"state"},
+	"cluster": {"state"},
+	"proxy":   {"router", "state"},
+	"bench":   {"state", "router", "cluster", "proxy"},
+	"cmd":     {"state", "router", "cluster", "proxy", "bench"},
 }
 
 // Within its room, each of these packages may import only the listed ones.
@@ -46,8 +45,8 @@ var mayImportInRoom = map[string][]string{
 	"proxy/dashboard":         {"proxy/observe"},
 	"proxy/observe":           {},
 	"proxy/observe/accesslog": {"proxy/observe"},
-	"proxy/observe/trace":     {"proxy/observe", "proxy/document"},
-	"proxy/tenant":            {"proxy/document"},
+	"proxy/observe/trace":     {"proxy/observe", "proxy/document", "proxy/filewatch"},
+	"proxy/tenant":            {"proxy/document", "proxy/filewatch"},
 }
 
 // The core may use of the standard library what neither waits, nor reads a

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"kvca/internal/collect"
+	"kvca/state/collect"
 	"kvca/state/kvindex"
 )
 

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/cluster/secret"
+	"kvca/proxy/filewatch"
 )
 
 // Over real sockets, where a sender writes by itself.
@@ -26,7 +27,7 @@ func secretSource(tb testing.TB, content string) *secret.Source {
 	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 		tb.Fatal(err)
 	}
-	s, err := secret.Open(path, nil)
+	s, err := secret.Open(filewatch.New(secret.MaxFileBytes, path), nil)
 	if err != nil {
 		tb.Fatal(err)
 	}

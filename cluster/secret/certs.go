@@ -7,32 +7,32 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
+	"strings"
 	"sync/atomic"
-
-	"kvca/internal/filewatch"
 )
 
 // Certs are a node's certificate and the authority that must have issued its peers'. The authority
 // must be private to the cluster, because any of its certificates can pose as any node.
 type Certs struct {
-	watch   *filewatch.Watcher
+	watch   Files
 	log     *slog.Logger
 	current atomic.Pointer[certConfigs]
 }
 
 type certConfigs struct{ server, client *tls.Config }
 
-// Certificates reads PEM files: the node's certificate with its chain, its key,
+// Certificates reads three PEM files: the node's certificate with its chain, its key,
 // and the authority's certificates.
-func Certificates(certFile, keyFile, caFile string, log *slog.Logger) (*Certs, error) {
-	c := &Certs{watch: filewatch.New(maxFile, certFile, keyFile, caFile), log: orDiscard(log)}
+func Certificates(files Files, log *slog.Logger) (*Certs, error) {
+	c := &Certs{watch: files, log: orDiscard(log)}
 	contents, err := c.watch.Read()
 	if err != nil {
 		return nil, fmt.Errorf("open certificates: %w", err)
 	}
 	configs, err := newCertConfigs(contents)
 	if err != nil {
-		return nil, fmt.Errorf("read certificates %s, %s, %s: %w", certFile, keyFile, caFile, err)
+		return nil, fmt.Errorf("read certificates %s: %w", strings.Join(files.Paths(), ", "), err)
 	}
 	c.current.Store(configs)
 	return c, nil
@@ -70,7 +70,7 @@ func newCertConfigs(contents [][]byte) (*certConfigs, error) {
 		return nil, errors.New("no certificate of an authority in it")
 	}
 	// A node both dials and accepts: better refused here than by every peer.
-	chain, err := parseChain(cert.Certificate)
+	chain, err := x509.ParseCertificates(slices.Concat(cert.Certificate...))
 	if err != nil {
 		return nil, err
 	}
@@ -83,17 +83,6 @@ func newCertConfigs(contents [][]byte) (*certConfigs, error) {
 		server: baseConfig(&cert, acceptChains(roots, x509.ExtKeyUsageClientAuth)),
 		client: baseConfig(&cert, acceptChains(roots, x509.ExtKeyUsageServerAuth)),
 	}, nil
-}
-
-func parseChain(ders [][]byte) (chain []*x509.Certificate, err error) {
-	for _, der := range ders {
-		c, err := x509.ParseCertificate(der)
-		if err != nil {
-			return nil, err
-		}
-		chain = append(chain, c)
-	}
-	return chain, nil
 }
 
 // acceptChains verifies that the peer's certificate is of the authority and fit

@@ -23,7 +23,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/bench/simtest"
-	"kvca/internal/filewatch"
+	"kvca/proxy/filewatch"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -45,7 +45,7 @@ func open(t *testing.T, content string) *Source {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "secret")
 	write(t, path, content)
-	s, err := Open(path, nil)
+	s, err := Open(filewatch.New(MaxFileBytes, path), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -197,12 +197,12 @@ func TestChangedFileComesIntoForce(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "secret")
 		write(t, path, older)
 		var log bytes.Buffer
-		s, err := Open(path, slog.New(slog.NewTextHandler(&log, nil)))
+		s, err := Open(filewatch.New(MaxFileBytes, path), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
-		changes := 0
-		go s.Run(t.Context(), func() { changes++ })
+		changes := func() int { return strings.Count(log.String(), "cluster secret changed") }
+		go s.Run(t.Context())
 		before, _ := s.GossipKeys()
 		after := func(content string) []byte {
 			if content == "" {
@@ -215,18 +215,18 @@ func TestChangedFileComesIntoForce(t *testing.T) {
 			primary, _ := s.GossipKeys()
 			return primary
 		}
-		for _, bad := range []string{"short", "", strings.Repeat("#", maxFile+1)} {
-			if !bytes.Equal(after(bad), before) || changes != 0 {
+		for _, bad := range []string{"short", "", strings.Repeat("#", MaxFileBytes+1)} {
+			if !bytes.Equal(after(bad), before) || changes() != 0 {
 				t.Fatal("a bad file changed the keys")
 			}
 		}
 		if n := strings.Count(log.String(), "ERROR"); n != 2 { // no good; not readable, twice in a row
 			t.Errorf("%d complaints:\n%s", n, log.String())
 		}
-		if !bytes.Equal(after(older+"\n"+newer), before) || changes != 1 {
+		if !bytes.Equal(after(older+"\n"+newer), before) || changes() != 1 {
 			t.Error("another secret was added, the first must stay in use")
 		}
-		if bytes.Equal(after(newer), before) || changes != 2 {
+		if bytes.Equal(after(newer), before) || changes() != 2 {
 			t.Error("the new secret is not in use")
 		}
 		if strings.Contains(log.String(), older) || strings.Contains(log.String(), newer) {
@@ -239,8 +239,8 @@ func TestHalfWrittenFileIsNotTaken(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "secret")
 		write(t, path, older)
-		s, _ := Open(path, nil)
-		go s.Run(t.Context(), nil)
+		s, _ := Open(filewatch.New(MaxFileBytes, path), nil)
+		go s.Run(t.Context())
 		write(t, path, newer[:20])
 		time.Sleep(filewatch.Interval + time.Second)
 		write(t, path, newer)
@@ -265,7 +265,7 @@ func TestFileThatOthersCanReadIsWarnedOf(t *testing.T) {
 	for mode, warned := range map[os.FileMode]bool{0o640: false, 0o644: true} { // a service reads root's files by its group
 		os.Chmod(path, mode)
 		var log bytes.Buffer
-		if _, err := Open(path, slog.New(slog.NewTextHandler(&log, nil))); err != nil || strings.Contains(log.String(), "WARN") != warned {
+		if _, err := Open(filewatch.New(MaxFileBytes, path), slog.New(slog.NewTextHandler(&log, nil))); err != nil || strings.Contains(log.String(), "WARN") != warned {
 			t.Errorf("mode %v: %v, log: %s", mode, err, log.String())
 		}
 	}
@@ -318,7 +318,7 @@ func (a *authority) issue(usages ...x509.ExtKeyUsage) {
 }
 
 func (a *authority) open() (*Certs, error) {
-	return Certificates(a.path("node.pem"), a.path("node.key"), a.path("ca.pem"), nil)
+	return Certificates(filewatch.New(MaxFileBytes, a.path("node.pem"), a.path("node.key"), a.path("ca.pem")), nil)
 }
 
 var both = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}

@@ -15,7 +15,6 @@ const (
 	minSecret  = 16
 	maxSecret  = 1024
 	maxSecrets = 8
-	maxFile    = 64 << 10 // bytes
 )
 
 // parse returns the secrets of a file, without repetitions, in order.

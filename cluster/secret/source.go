@@ -9,13 +9,23 @@ import (
 	"os"
 	"sync/atomic"
 
-	"kvca/internal/filewatch"
 	"kvca/state"
 )
 
+// MaxFileBytes is the size limit to read a secret or PEM file with.
+const MaxFileBytes = 64 << 10
+
+// Files reads files that belong together and follows their changes. filewatch.Watcher implements it.
+type Files interface {
+	Paths() []string
+	Read() (contents [][]byte, err error)
+	Run(ctx context.Context, log *slog.Logger, apply func(contents [][]byte) error)
+	CheckPEM(contents [][]byte) error
+}
+
 // Source is the cluster secret, as its file says.
 type Source struct {
-	watch *filewatch.Watcher
+	watch Files
 	log   *slog.Logger
 	keys  atomic.Pointer[keys]
 }
@@ -29,8 +39,8 @@ type keys struct {
 
 // Open reads a secret file. Whoever can read it is a node of the cluster, so it
 // warns where others than its owner can.
-func Open(path string, log *slog.Logger) (*Source, error) {
-	s := &Source{watch: filewatch.New(maxFile, path), log: orDiscard(log)}
+func Open(file Files, log *slog.Logger) (*Source, error) {
+	s, path := &Source{watch: file, log: orDiscard(log)}, file.Paths()[0]
 	contents, err := s.watch.Read()
 	if err != nil {
 		return nil, fmt.Errorf("open cluster secret: %w", err)
@@ -47,9 +57,8 @@ func Open(path string, log *slog.Logger) (*Source, error) {
 	return s, nil
 }
 
-// Run looks at the file every two seconds until ctx ends. onChange is called
-// after new secrets have come into force; it may be nil.
-func (s *Source) Run(ctx context.Context, onChange func()) {
+// Run looks at the file every two seconds until ctx ends.
+func (s *Source) Run(ctx context.Context) {
 	s.watch.Run(ctx, s.log, func(contents [][]byte) error {
 		k, err := newKeys(contents[0])
 		if err != nil {
@@ -57,9 +66,6 @@ func (s *Source) Run(ctx context.Context, onChange func()) {
 		}
 		s.keys.Store(k)
 		s.log.Info("cluster secret changed", slog.Any("keys", k.ids))
-		if onChange != nil {
-			onChange()
-		}
 		return nil
 	})
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/cmd/kvca/config"
-	"kvca/internal/filewatch"
 	"kvca/proxy/document"
+	"kvca/proxy/filewatch"
 )
 
 // Bounds on one call of the admin API.

@@ -19,11 +19,11 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/secret"
 	"kvca/cmd/kvca/config"
-	"kvca/internal/filewatch"
 	"kvca/proxy/dns"
 	"kvca/proxy/document"
 	"kvca/proxy/engine/events"
 	"kvca/proxy/engine/zmtp"
+	"kvca/proxy/filewatch"
 	"kvca/state/kvindex"
 
 	"kvca/state"
@@ -137,13 +137,13 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 	watch := func(context.Context) {}
 	switch {
 	case s.SecretFile != "":
-		source, err := secret.Open(s.SecretFile, log)
+		source, err := secret.Open(filewatch.New(secret.MaxFileBytes, s.SecretFile), log)
 		if err != nil {
 			return nil, nil, fmt.Errorf("--cluster-secret-file: %w", err)
 		}
-		tls, watch = source, func(ctx context.Context) { source.Run(ctx, nil) }
+		tls, watch = source, source.Run
 	case s.CertFile != "":
-		certs, err := secret.Certificates(s.CertFile, s.KeyFile, s.CAFile, log)
+		certs, err := secret.Certificates(filewatch.New(secret.MaxFileBytes, s.CertFile, s.KeyFile, s.CAFile), log)
 		if err != nil {
 			return nil, nil, fmt.Errorf("--cluster-cert: %w", err)
 		}

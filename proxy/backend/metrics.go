@@ -3,8 +3,8 @@ package backend
 import (
 	"fmt"
 
-	"kvca/internal/collect"
 	"kvca/router"
+	"kvca/state/collect"
 )
 
 // register adds the backends' metrics. They are read from Status at each scrape, so a removed

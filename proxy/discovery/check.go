@@ -4,7 +4,7 @@ import (
 	"errors"
 	"strings"
 
-	"kvca/internal/filewatch"
+	"kvca/proxy/filewatch"
 )
 
 // CheckFile returns all errors in the file of a file:PATH spec. It does not check other sources,

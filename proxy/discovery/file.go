@@ -6,8 +6,8 @@ import (
 	"os"
 	"time"
 
-	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
+	"kvca/proxy/filewatch"
 	"kvca/state"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
-	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
+	"kvca/proxy/filewatch"
 )
 
 const goodList = `# the fleet

@@ -17,7 +17,7 @@ import (
 	"strings"
 	"time"
 
-	"kvca/internal/filewatch"
+	"kvca/proxy/filewatch"
 )
 
 const (

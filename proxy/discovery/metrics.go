@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"kvca/internal/collect"
+	"kvca/state/collect"
 
 	"github.com/prometheus/client_golang/prometheus"
 )

@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
-	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
+	"kvca/proxy/filewatch"
 
 	"kvca/proxy/document"
 	"kvca/state"

@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"kvca/internal/collect"
 	"kvca/proxy/engine/tokens"
+	"kvca/state/collect"
 	"kvca/state/kvindex"
 )
 

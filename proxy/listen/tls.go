@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/internal/filewatch"
+	"kvca/proxy/filewatch"
 	"kvca/state"
 )
 

@@ -19,7 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"kvca/bench/simtest"
-	"kvca/internal/filewatch"
+	"kvca/proxy/filewatch"
 )
 
 // open makes a TLS of a certificate that lasts for so long.

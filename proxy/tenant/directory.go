@@ -14,7 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvca/internal/filewatch"
+	"kvca/proxy/filewatch"
 	"kvca/state"
 )
 

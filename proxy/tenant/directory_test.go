@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
-	"kvca/internal/filewatch"
+	"kvca/proxy/filewatch"
 )
 
 // journal is a log that can be read while it is written.

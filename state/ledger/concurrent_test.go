@@ -8,7 +8,7 @@ import (
 	"kvca/state"
 )
 
-// Peers re-assert, ask, tell and survey while this node routes. Whatever the
+// Peers re-assert, ask, report and survey while this node routes. Whatever the
 // interleaving, this node's own come out even and each peer's last set counts.
 func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 	l := New()

@@ -198,7 +198,7 @@ func TestTotalsSurviveLossDuplicationAndReordering(t *testing.T) {
 
 // check compares every sum with what it should be the sum of.
 func check(t *rapid.T, l *Ledger) {
-	granted, told, live := make([]Load, len(l.rows)), make([]Load, len(l.rows)), 0
+	granted, reported, live := make([]Load, len(l.rows)), make([]Load, len(l.rows)), 0
 	for h, holder := range l.holders {
 		if holder == nil {
 			continue
@@ -214,7 +214,7 @@ func check(t *rapid.T, l *Ledger) {
 			if got := at(holder.booked, slot); got != booked[s] || got.Active < 0 || got.Novel < 0 {
 				t.Fatalf("slot %d: %+v is booked for %d, its holds add up to %+v", s, got, h, booked[s])
 			}
-			told[s] = told[s].plus(at(holder.reported, slot))
+			reported[s] = reported[s].plus(at(holder.reported, slot))
 			if Holder(h) != Self {
 				granted[s] = granted[s].plus(booked[s])
 			}
@@ -227,14 +227,14 @@ func check(t *rapid.T, l *Ledger) {
 		t.Fatalf("%d holds of peers are counted, there are %d", l.forPeers, live)
 	}
 	for s := range l.rows {
-		checkRow(t, l, state.Slot(s), granted[s], told[s])
+		checkRow(t, l, state.Slot(s), granted[s], reported[s])
 	}
 }
 
-func checkRow(t *rapid.T, l *Ledger, s state.Slot, granted, told Load) {
+func checkRow(t *rapid.T, l *Ledger, s state.Slot, granted, reported Load) {
 	r := l.rows[s]
-	if r.granted != granted || r.reported != told {
-		t.Fatalf("slot %d: granted %+v, want %+v; told %+v, want %+v", s, r.granted, granted, r.reported, told)
+	if r.granted != granted || r.reported != reported {
+		t.Fatalf("slot %d: granted %+v, want %+v; reported %+v, want %+v", s, r.granted, granted, r.reported, reported)
 	}
 	own := l.Own(s)
 	if view := l.Load(s); view != own.plus(r.others()) || view.Active < own.Active || view.Novel < own.Novel {

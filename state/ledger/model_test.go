@@ -68,16 +68,16 @@ func anyCalls(t *rapid.T, l *Ledger) map[string]func() {
 			set := rapid.SliceOfN(rapid.Custom(func(*rapid.T) Held { return held() }), 0, 4)
 			l.Replace(holder(), set.Draw(t, "held"), []ID{id()})
 		},
-		"tell":  func() { l.SetPeerLoad(holder(), slot(), load()) },
-		"note":  func() { l.Note(slot(), load()) },
-		"epoch": func() { l.NextEpoch() },
-		"drop":  func() { l.Drop(holder()) },
-		"role":  func() { l.SetRole(slot(), Role(rapid.Uint8Range(0, 2).Draw(t, "role"))) },
-		"reset": func() { l.Reset(slot()) },
-		"tell changes": func() {
+		"report": func() { l.SetPeerLoad(holder(), slot(), load()) },
+		"note":   func() { l.Note(slot(), load()) },
+		"epoch":  func() { l.NextEpoch() },
+		"drop":   func() { l.Drop(holder()) },
+		"role":   func() { l.SetRole(slot(), Role(rapid.Uint8Range(0, 2).Draw(t, "role"))) },
+		"reset":  func() { l.Reset(slot()) },
+		"report changes": func() {
 			for _, sub := range l.Changes(nil) {
 				if own := l.Own(sub.Slot); sub.Load != own {
-					t.Fatalf("slot %d: told %+v of %+v", sub.Slot, sub.Load, own)
+					t.Fatalf("slot %d: reported %+v of %+v", sub.Slot, sub.Load, own)
 				}
 			}
 		},
@@ -94,7 +94,7 @@ func callNames(calls map[string]func()) []string {
 }
 
 // One owner and several holders, each with its own ledger, talk through a channel
-// that loses, doubles and reorders. In the end each holder tells its full set
+// that loses, doubles and reorders. In the end each holder reports its full set
 // once, and the owner's books are the union of the holders'.
 func TestOwnerEndsWithTheUnionOfItsHoldersSets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -167,9 +167,9 @@ func (c *fleet) step() {
 	case kind < 16:
 		p.release(p.anyID())
 	case kind < 18:
-		p.tellAll()
+		p.reportAll()
 	case kind < 19:
-		p.tellChanges()
+		p.reportChanges()
 	default:
 		c.owner.Drop(p.h)
 	}
@@ -232,7 +232,7 @@ func (p *peer) answered(id ID, s state.Slot, others Load) {
 	}
 }
 
-// decideAlone gives up waiting and tells the owner what it chose itself.
+// decideAlone gives up waiting and reports the owner what it chose itself.
 func (p *peer) decideAlone(id ID) {
 	p.stopWaiting(id)
 	o := p.newOrder(id)
@@ -261,12 +261,12 @@ func (p *peer) release(id ID) {
 	p.send(func() { p.owner.ReleaseFor(p.h, id) })
 }
 
-func (p *peer) tellAll() {
+func (p *peer) reportAll() {
 	held, pending := p.ledger.Holds(Self, nil, nil), slices.Clone(p.pending)
 	p.send(func() { p.owner.Replace(p.h, held, pending) })
 }
 
-func (p *peer) tellChanges() {
+func (p *peer) reportChanges() {
 	p.ledger.NextEpoch()
 	subtotals := p.ledger.Changes(nil)
 	p.send(func() {
@@ -276,7 +276,7 @@ func (p *peer) tellChanges() {
 	})
 }
 
-// settle waits for nothing more and tells the owner all, without loss.
+// settle waits for nothing more and reports the owner all, without loss.
 func (p *peer) settle() {
 	p.pending = nil
 	p.owner.Replace(p.h, p.ledger.Holds(Self, nil, nil), nil)

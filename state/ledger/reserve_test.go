@@ -126,7 +126,7 @@ func TestPeersDoNotTakeThisNodesRoom(t *testing.T) {
 	}
 }
 
-func TestCountersTellWhoseReservationsWereBooked(t *testing.T) {
+func TestCountersShowWhoseReservationsWereBooked(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))
 	l.Reserve(order(1, 0))

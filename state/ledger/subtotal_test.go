@@ -9,7 +9,7 @@ import (
 	"kvca/state"
 )
 
-func TestChangesAreToldOnce(t *testing.T) {
+func TestChangesAreReportedOnce(t *testing.T) {
 	l := New()
 	expect := func(when string, want ...Subtotal) {
 		t.Helper()
@@ -33,7 +33,7 @@ func TestChangesAreToldOnce(t *testing.T) {
 	expect("after the end", Subtotal{2, Load{}})
 }
 
-func TestChangesTellOfAReset(t *testing.T) {
+func TestChangesReportAReset(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))
 	l.Changes(nil)
@@ -70,10 +70,10 @@ func TestSubtotalsAreAllThatThisNodeHolds(t *testing.T) {
 
 // A peer that is reported all subtotals at any time, and every change, knows the
 // truth after the last changes.
-func TestWhoIsToldSubtotalsAndChangesKnowsTheTruth(t *testing.T) {
+func TestSubtotalsAndChangesAddUpToTheLoad(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l, peer := New(), New()
-		tell := func(list []Subtotal) {
+		report := func(list []Subtotal) {
 			for _, s := range list {
 				peer.SetPeerLoad(1, s.Slot, s.Load)
 			}
@@ -88,13 +88,13 @@ func TestWhoIsToldSubtotalsAndChangesKnowsTheTruth(t *testing.T) {
 			case 2:
 				l.Release(id)
 			case 3:
-				tell(l.Changes(nil))
+				report(l.Changes(nil))
 			case 4: // a new link: what was reported before is void
 				peer.Drop(1)
-				tell(l.Subtotals(nil))
+				report(l.Subtotals(nil))
 			}
 		}
-		tell(l.Changes(nil))
+		report(l.Changes(nil))
 		for s := range state.Slot(3) {
 			peer.SetRole(s, Follower)
 			if got, want := peer.Load(s), l.Own(s); got != want {

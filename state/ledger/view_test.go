@@ -59,9 +59,9 @@ func TestNoteLivesUntilTheSecondEpoch(t *testing.T) {
 	l := New()
 	l.SetRole(0, Follower)
 	l.SetPeerLoad(1, 0, Load{Active: 1})
-	note, told := Load{Active: 5}, Load{Active: 1}
+	note, reported := Load{Active: 5}, Load{Active: 1}
 	l.Note(0, note)
-	for i, want := range []Load{note, note, told, told} {
+	for i, want := range []Load{note, note, reported, reported} {
 		if got := l.Load(0); got != want {
 			t.Errorf("after %d epochs: %+v, want %+v", i, got, want)
 		}
@@ -75,7 +75,7 @@ func TestNoteLivesUntilTheSecondEpoch(t *testing.T) {
 		t.Errorf("a note of the last epoch has gone: %+v", got)
 	}
 	l.NextEpoch()
-	if len(l.noted) != 0 || l.Load(0) != told {
+	if len(l.noted) != 0 || l.Load(0) != reported {
 		t.Errorf("%d notes stay listed, load %+v", len(l.noted), l.Load(0))
 	}
 }
@@ -115,9 +115,9 @@ func TestOthersLeaveOutTheAskingNode(t *testing.T) {
 		{"owner, to one that holds more", Owner, 2, Load{1000, 1}},
 		{"owner, to one that holds nothing", Owner, 5, Load{3000, 3}},
 		{"learning", Learning, 1, Load{2000, 2}},
-		{"learning, where more was told", Learning, 2, Load{1000, 5}},
+		{"learning, where more was reported", Learning, 2, Load{1000, 5}},
 		{"follower", Follower, 1, Load{70, 1}},
-		{"follower, to one that told nothing", Follower, 2, Load{120, 5}},
+		{"follower, to one that reported nothing", Follower, 2, Load{120, 5}},
 		{"no such holder", Owner, MaxHolders, Load{3000, 3}},
 	} {
 		l.SetRole(0, c.role)
@@ -128,21 +128,21 @@ func TestOthersLeaveOutTheAskingNode(t *testing.T) {
 	l.SetRole(0, Follower)
 	l.Note(0, Load{Novel: 100, Active: 1})
 	if got := l.Others(1, 0); got != own.plus(Load{Novel: 50}) {
-		t.Errorf("a note less what the asking node told, never below zero: %+v", got)
+		t.Errorf("a note less what the asking node reported, never below zero: %+v", got)
 	}
 	if got := l.Others(1, 99); got != (Load{}) {
 		t.Errorf("a slot that nobody spoke of: %+v", got)
 	}
 }
 
-func TestTellReplacesAndDropRemoves(t *testing.T) {
+func TestSetPeerLoadReplacesAndDropRemoves(t *testing.T) {
 	l := New()
 	l.SetRole(1, Follower)
 	l.SetPeerLoad(1, 1, Load{Novel: 10, Active: 1})
 	l.SetPeerLoad(1, 1, Load{Novel: 20, Active: 2})
 	l.SetPeerLoad(2, 1, Load{Novel: 1, Active: 1})
 	if got := l.Load(1); got != (Load{Novel: 21, Active: 3}) {
-		t.Errorf("told: %+v", got)
+		t.Errorf("reported: %+v", got)
 	}
 	l.SetPeerLoad(2, 1, Load{})
 	grantTo(t, l, 1, 1, 0)
@@ -165,7 +165,7 @@ func TestDropLeavesOthersAlone(t *testing.T) {
 	}
 }
 
-func TestResetForgetsWhatAnyoneHeldOrTold(t *testing.T) {
+func TestResetForgetsWhatAnyoneHeldOrReported(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))
 	id := grantTo(t, l, 1, 1, 0)

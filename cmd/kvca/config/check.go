@@ -10,10 +10,10 @@ import (
 	"syscall"
 	"time"
 
-	"kvca/internal/filewatch"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
 	"kvca/proxy/engine/localtokens"
+	"kvca/proxy/filewatch"
 	"kvca/proxy/listen"
 	"kvca/proxy/observe/accesslog"
 	"kvca/proxy/observe/trace"

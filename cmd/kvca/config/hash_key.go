@@ -5,8 +5,8 @@ import (
 	"encoding/hex"
 	"fmt"
 
-	"kvca/internal/filewatch"
 	"kvca/proxy/document"
+	"kvca/proxy/filewatch"
 	"kvca/state/chain"
 )
 

@@ -6,8 +6,8 @@ import (
 	"net"
 	"strings"
 
-	"kvca/internal/filewatch"
 	"kvca/proxy/document"
+	"kvca/proxy/filewatch"
 )
 
 // adminOptions control access to the admin API.

@@ -16,8 +16,8 @@ import (
 
 	"kvca/cluster/agent"
 	"kvca/cluster/secret"
-	"kvca/internal/filewatch"
 	"kvca/proxy/document"
+	"kvca/proxy/filewatch"
 )
 
 // Off is the address of a port that is not opened.
@@ -65,7 +65,7 @@ func clusterOptions() []*Option {
 				if err := CheckSecretFile(v); err != nil {
 					return err
 				}
-				_, err := secret.Open(v, slog.New(slog.DiscardHandler))
+				_, err := secret.Open(filewatch.New(secret.MaxFileBytes, v), slog.New(slog.DiscardHandler))
 				return err
 			},
 		},
@@ -194,7 +194,7 @@ func (c *Cluster) finish() (faults []error) {
 		return faults
 	}
 	if files == 3 {
-		if _, err := secret.Certificates(c.CertFile, c.KeyFile, c.CAFile, slog.New(slog.DiscardHandler)); err != nil {
+		if _, err := secret.Certificates(filewatch.New(secret.MaxFileBytes, c.CertFile, c.KeyFile, c.CAFile), slog.New(slog.DiscardHandler)); err != nil {
 			fault("cluster_cert: %w", err)
 		}
 	}

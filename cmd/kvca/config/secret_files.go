@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"os"
 
-	"kvca/internal/filewatch"
 	"kvca/proxy/document"
+	"kvca/proxy/filewatch"
 	"kvca/state"
 )
 

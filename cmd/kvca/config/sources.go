@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"kvca/internal/filewatch"
 	"kvca/proxy/document"
+	"kvca/proxy/filewatch"
 )
 
 // maxFileBytes bounds a configuration file.

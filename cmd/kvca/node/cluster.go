@@ -21,6 +21,7 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/filewatch"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -92,15 +93,15 @@ func (n *Node) openPeers() error {
 func (n *Node) openSecrets() (keys member.KeySource, tls link.TLS, err error) {
 	c := &n.settings.Cluster
 	if c.SecretFile != "" {
-		source, err := secret.Open(c.SecretFile, n.log)
+		source, err := secret.Open(filewatch.New(secret.MaxFileBytes, c.SecretFile), n.log)
 		if err != nil {
 			return nil, nil, fmt.Errorf("--cluster-secret-file: %w", err)
 		}
 		keys, tls = source, source
-		n.fileWatchers = append(n.fileWatchers, func(ctx context.Context) { source.Run(ctx, nil) })
+		n.fileWatchers = append(n.fileWatchers, source.Run)
 	}
 	if c.CertFile != "" {
-		certs, err := secret.Certificates(c.CertFile, c.KeyFile, c.CAFile, n.log)
+		certs, err := secret.Certificates(filewatch.New(secret.MaxFileBytes, c.CertFile, c.KeyFile, c.CAFile), n.log)
 		if err != nil {
 			return nil, nil, fmt.Errorf("--cluster-cert: %w", err)
 		}

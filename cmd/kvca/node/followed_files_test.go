@@ -19,6 +19,7 @@ import (
 	"kvca/bench/simtest"
 	"kvca/cluster/secret"
 	"kvca/cmd/kvca/config"
+	"kvca/proxy/filewatch"
 	"kvca/proxy/listen"
 	"kvca/proxy/tenant"
 )
@@ -111,9 +112,9 @@ func followedFiles(t *testing.T, log io.Writer) []followed {
 	add("agents", n.settings.Cluster.AgentsFile, n.fileWatchers[1], func() string { return strings.Join(agents().Names(), " ") })
 
 	file := simtest.WriteFile(t, "cluster.secret", "the secret of a cluster\n")
-	source, err := secret.Open(file, logger)
+	source, err := secret.Open(filewatch.New(secret.MaxFileBytes, file), logger)
 	check(err)
-	add("cluster secret", file, func(ctx context.Context) { source.Run(ctx, nil) }, func() string {
+	add("cluster secret", file, source.Run, func() string {
 		_, all := source.GossipKeys()
 		return string(bytes.Join(all, []byte(" ")))
 	})
@@ -126,7 +127,7 @@ func followedFiles(t *testing.T, log io.Writer) []followed {
 	// Half of it ends within the second authority.
 	overwrite(t, ca, contentOf(t, ca)+contentOf(t, otherCA)+contentOf(t, ca))
 	for name, file := range map[string]string{"cluster certificate": cert, "cluster key": key, "cluster authorities": ca} {
-		certs, err := secret.Certificates(cert, key, ca, logger)
+		certs, err := secret.Certificates(filewatch.New(secret.MaxFileBytes, cert, key, ca), logger)
 		check(err)
 		add(name, file, certs.Run, func() string {
 			config := certs.Server()

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/config"
-	"kvca/internal/filewatch"
 	"kvca/proxy/backend"
+	"kvca/proxy/filewatch"
 )
 
 // EnableReload makes the node load src again on SIGHUP and when its file changes. A reload

@@ -8,8 +8,8 @@ import (
 	"log/slog"
 	"strings"
 
-	"kvca/internal/filewatch"
 	"kvca/proxy/document"
+	"kvca/proxy/filewatch"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/net/http/httpguts"

@@ -37,6 +37,9 @@ type Watcher struct {
 // the order of paths.
 func New(maxBytes int64, paths ...string) *Watcher { return &Watcher{paths: paths, maxBytes: maxBytes} }
 
+// Paths returns the paths given to New.
+func (w *Watcher) Paths() []string { return w.paths }
+
 // Read returns the current contents. Changed does not report them again.
 func (w *Watcher) Read() ([][]byte, error) {
 	contents, err := w.poll()
