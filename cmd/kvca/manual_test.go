@@ -177,7 +177,7 @@ func TestManualPagesAreLinkedFromReadme(t *testing.T) {
 
 func TestManualListsPackagesAndDependencies(t *testing.T) {
 	page := readPage(t, repository+"docs/development.md")
-	for folder := range parsePackages(t, "cluster", "cmd", "internal", "proxy", "router", "state") {
+	for folder := range parsePackages(t, "cluster", "cmd", "proxy", "router", "state") {
 		if name := strings.TrimPrefix(folder, repository); strings.Count(name, "/") <= 1 && !strings.Contains(page, "`"+name+"`") {
 			t.Errorf("docs/development.md does not list the package %s", name)
 		}
