@@ -101,11 +101,7 @@ const (
 // check returns all that is wrong with the settings.
 func (d *demoSettings) check() error {
 	var wrong config.Faults
-	want := func(ok bool, flag, format string, args ...any) {
-		if !ok {
-			wrong.AddFlag(flag, fmt.Sprintf(format, args...))
-		}
-	}
+	want := wrong.Want
 	_, err := engine.ProfileNamed(d.profile)
 	want(d.nodes >= 1 && d.nodes <= maxDemoNodes, "nodes", "%d: want 1 to %d", d.nodes, maxDemoNodes)
 	want(d.backends >= 1 && d.backends <= maxDemoBackends, "backends", "%d: want 1 to %d", d.backends, maxDemoBackends)

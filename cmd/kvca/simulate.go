@@ -104,11 +104,7 @@ const (
 // check returns all that is wrong with the settings.
 func (s *simulateSettings) check() error {
 	var wrong config.Faults
-	want := func(ok bool, flag, format string, args ...any) {
-		if !ok {
-			wrong.AddFlag(flag, fmt.Sprintf(format, args...))
-		}
-	}
+	want := wrong.Want
 	want(s.file != "" || s.workload != "", "trace", "none is given: want a file, or --workload")
 	want(s.file == "" || s.workload == "", "workload", "%q: want it or --trace, not both", s.workload)
 	want(s.workload == "" || slices.Contains(workloadNames(), s.workload), "workload", "unknown %q: want one of %s", s.workload, strings.Join(workloadNames(), ", "))

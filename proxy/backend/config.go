@@ -145,7 +145,7 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	if c.Weight == 0 {
 		c.Weight = 1
 	}
-	faults := []error{urlErr, c.checkWeight(), c.checkModels(), checkZone(c.Zone), c.checkRole()}
+	faults := []error{urlErr, c.checkWeight(), c.checkModels(), CheckZone(c.Zone), c.checkRole()}
 	if c.ID != "" || urlErr == nil {
 		faults = append(faults, checkID(c.ID))
 	}
@@ -204,7 +204,8 @@ func (c Config) checkTLS(base *url.URL) error {
 	return nil
 }
 
-func checkZone(zone string) error {
+// CheckZone returns an error if a zone's name is too long or has control characters.
+func CheckZone(zone string) error {
 	control := func(r rune) bool { return r < ' ' || r == 0x7f || r == '\ufffd' }
 	if len(zone) > maxZoneBytes || strings.IndexFunc(zone, control) >= 0 {
 		return fmt.Errorf("zone: %.160q can't be used: want at most %d bytes without control characters", zone, maxZoneBytes)

@@ -150,5 +150,5 @@ func (c PoolConfig) Validate() error {
 	if c.BreakerFailures < 1 {
 		faults = append(faults, fmt.Errorf("breaker_failures: %d: want 1 or more, or 0 for the default", c.BreakerFailures))
 	}
-	return errors.Join(append(faults, checkZone(c.Zone))...)
+	return errors.Join(append(faults, CheckZone(c.Zone))...)
 }

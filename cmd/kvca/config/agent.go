@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,6 +14,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/cluster/agent"
+	"kvca/proxy/document"
 )
 
 // Agent holds the settings of `kvca agent`.
@@ -39,13 +41,10 @@ type Agent struct {
 // ReadAgent reads the settings. It returns all faults at once.
 func ReadAgent(c *cli.Context) (*Agent, error) {
 	s := &Agent{
-		Nodes: c.StringSlice("node"), Name: c.String("name"), TokenFile: c.String("token-file"),
+		Nodes: c.StringSlice("node"), Name: cmp.Or(c.String("name"), hostName()), TokenFile: c.String("token-file"),
 		Engines:    make(map[string]string),
 		SecretFile: c.String("cluster-secret-file"), CertFile: c.String("cluster-cert"), KeyFile: c.String("cluster-key"), CAFile: c.String("cluster-ca"),
 		Backend: c.String("backend"), Command: c.Args().Slice(),
-	}
-	if s.Name == "" {
-		s.Name = hostName()
 	}
 	var wrong Faults
 	note := func(flag string, err error) {
@@ -55,14 +54,18 @@ func ReadAgent(c *cli.Context) (*Agent, error) {
 	}
 	settings := newSettings()
 	for _, v := range c.StringSlice("events") {
-		note("events", addEvents(settings, v))
+		note("events", settings.addEvents(v))
 	}
 	s.Events = settings.Index.Events
 	for _, v := range c.StringSlice("engine") {
 		note("engine", s.addEngine(v))
 	}
-	for flag, set := range s.setters() {
-		note(flag, set(settings, c.String(flag)))
+	note("max-bytes", store(&s.MaxBytes, sizeBetween(1<<20, 1<<40))(c.String("max-bytes")))
+	note("ranks", store(&s.ranks, between(readCount, 1, 1024))(c.String("ranks")))
+	note("grace", store(&s.Grace, between(document.Duration, 0, day))(c.String("grace")))
+	for _, key := range []string{"log_level", "log_format"} { // as a node reads them
+		o := optionOf(settings.options(), key)
+		note(o.Name, o.set(c.String(o.Name)))
 	}
 	for flag, err := range s.check() {
 		note(flag, err)
@@ -70,21 +73,6 @@ func ReadAgent(c *cli.Context) (*Agent, error) {
 	slices.SortStableFunc(wrong, func(a, b fault) int { return strings.Compare(a.place, b.place) })
 	s.LogFormat, s.LogLevel = settings.LogFormat, settings.LogLevel
 	return s, wrong.Err()
-}
-
-// setters returns setters for the flags that need parsing. The log flags share those of a node.
-func (s *Agent) setters() map[string]setter {
-	set := map[string]setter{
-		"max-bytes": sizeBetween(func(*Settings) *int64 { return &s.MaxBytes }, 1<<20, 1<<40),
-		"ranks":     number(readCount, func(*Settings) *int { return &s.ranks }, 1, 1024),
-		"grace":     durationBetween(func(*Settings) *time.Duration { return &s.Grace }, 0, day),
-	}
-	for _, o := range shutdownOptions() {
-		if strings.HasPrefix(o.Name, "log-") {
-			set[o.Name] = o.set
-		}
-	}
-	return set
 }
 
 func (s *Agent) addEngine(v string) error {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
+	"strings"
 	"syscall"
 	"time"
 
@@ -55,7 +56,7 @@ func (s *Settings) checkStart() (faults []error) {
 	}
 	for model, dir := range s.Index.Tokenizers {
 		if _, err := localtokens.Open(dir); err != nil {
-			note("tokenizer", fmt.Errorf("%s: %w", namedModel(model, dir), err))
+			note("tokenizer", fmt.Errorf("%s: %w", strings.TrimPrefix(model+"="+dir, "="), err))
 		}
 	}
 	for _, b := range s.Backends {
@@ -74,13 +75,6 @@ func (s *Settings) checkStart() (faults []error) {
 	s.warnIfWorldReadable("admin API's TLS key", f.AdminTLS.Key)
 	s.checkListening(note)
 	return faults
-}
-
-func namedModel(model, dir string) string {
-	if model == "" {
-		return dir
-	}
-	return model + "=" + dir
 }
 
 // checkTLS loads a listener's certificates. It reports an unreadable file under that file's key.

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 )
 
@@ -63,6 +64,13 @@ func (fs *Faults) AddFlag(flag, text string) {
 	*fs = append(*fs, fault{origin{place: "--" + flag}, flag, text})
 }
 
+// Want records a fault of a flag unless ok.
+func (fs *Faults) Want(ok bool, flag, format string, args ...any) {
+	if !ok {
+		fs.AddFlag(flag, fmt.Sprintf(format, args...))
+	}
+}
+
 // Err returns fs, or nil if it is empty.
 func (fs Faults) Err() error {
 	if len(fs) == 0 {
@@ -71,11 +79,5 @@ func (fs Faults) Err() error {
 	return fs
 }
 
-// leadingWord returns the key that a component's error begins with, as in "body_budget: 12 is ...".
-func leadingWord(text string) string {
-	end := strings.IndexFunc(text, func(r rune) bool { return r != '_' && (r < 'a' || r > 'z') })
-	if end < 0 {
-		return text
-	}
-	return text[:end]
-}
+// leadingWord matches the key that a component's error begins with, as in "body_budget: 12 is ...".
+var leadingWord = regexp.MustCompile(`^[a-z_]*`)

@@ -11,7 +11,7 @@ import (
 )
 
 // setHashKey reads the hash key: 32 hex digits or exactly 16 bytes. Errors never show any of it.
-func setHashKey(s *Settings, name string) error {
+func (s *Settings) setHashKey(name string) error {
 	if err := CheckSecretFile(name); err != nil {
 		return err
 	}

@@ -18,13 +18,14 @@ func Load(src Sources) (*Settings, error) { return src.resolve(false) }
 func Check(src Sources) (*Settings, error) { return src.resolve(true) }
 
 func (src *Sources) resolve(check bool) (*Settings, error) {
-	r := resolver{table: Options(), settings: newSettings()}
-	inFile, facts, wrong := src.readFile(r.table)
+	r := resolver{settings: newSettings()}
+	table := r.settings.options()
+	inFile, facts, wrong := src.readFile(table)
 	r.faults, r.settings.file, r.settings.Proxy.Version = wrong, facts, cmp.Or(src.Version, "dev")
 	if state.NearBound(0, facts.bytes, maxFileBytes) {
 		r.settings.warn("%s has %d bytes of the %d that it may have: backends can stand in a file of their own, with --discover file:PATH", src.File, facts.bytes, maxFileBytes)
 	}
-	for _, o := range r.table {
+	for _, o := range table {
 		r.resolveOption(o, src, inFile)
 	}
 	r.settings.Cluster.portsGiven = r.settings.origins["gossip"] != byDefault || r.settings.origins["link"] != byDefault
@@ -40,51 +41,37 @@ func (src *Sources) resolve(check bool) (*Settings, error) {
 }
 
 type resolver struct {
-	table    []*Option
 	settings *Settings
 	faults   Faults
 }
 
 // resolveOption applies the winning source of o and validates the others.
 func (r *resolver) resolveOption(o *Option, src *Sources, inFile map[string]sourceValues) {
-	target := r.settings
-	offer := func(g sourceValues, ok bool) {
-		if !ok {
-			return
-		}
-		if target == r.settings {
-			r.settings.origins[o.key()] = g.origin
-			r.settings.given[o.key()] = g.items
-		}
-		r.apply(o, target, g)
-		target = newSettings() // later sources are validated and discarded
+	given := src.valuesOf(o, inFile)
+	if len(given) == 0 {
+		return
 	}
-	offer(src.fromFlag(o))
-	offer(src.fromEnv(o))
-	g, ok := inFile[o.key()]
-	offer(g, ok)
-	if target == r.settings {
-		offer(fromDefault(o))
+	r.settings.origins[o.key()], r.settings.given[o.key()] = given[0].origin, given[0].items
+	r.apply(o, given[0])
+	for _, overridden := range given[1:] {
+		r.apply(optionOf(Options(), o.key()), overridden) // into settings that are discarded
 	}
 }
 
 // apply reads the values of one source into the settings.
-func (r *resolver) apply(o *Option, to *Settings, g sourceValues) {
+func (r *resolver) apply(o *Option, g sourceValues) {
 	for _, it := range g.items {
-		at := g.origin
-		if it.Line > 0 {
-			at.line = it.Line
-		}
+		at := origin{g.place, cmp.Or(it.Line, g.line)}
 		switch {
 		case o.setValue != nil:
-			for _, f := range o.setValue(to, it) {
+			for _, f := range o.setValue(it) {
 				f.place = at.place
 				r.faults = append(r.faults, f)
 			}
 		case it.Kind != document.Scalar:
-			r.faults = append(r.faults, fault{at, o.key(), "holds " + it.Is() + ": want " + wanted(o)})
+			r.faults = append(r.faults, fault{at, o.key(), "holds " + it.Is() + ": want " + cmp.Or(o.Placeholder, "true or false")})
 		default:
-			if err := o.set(to, it.Text); err != nil {
+			if err := o.set(it.Text); err != nil {
 				r.faults = append(r.faults, fault{at, o.key(), err.Error()})
 			}
 		}
@@ -94,28 +81,12 @@ func (r *resolver) apply(o *Option, to *Settings, g sourceValues) {
 // addKeyedFaults adds errors that begin with a key, at that key's origin. It skips keys that have a fault
 // already.
 func (r *resolver) addKeyedFaults(wrong []error) {
-	noted := r.faultyKeys()
+	earlier := r.faults
 	for _, err := range wrong {
-		word := leadingWord(err.Error())
-		key := cmp.Or(keyNames[word], word)
-		at, known := r.settings.origins[key]
-		if !known {
-			at = byDefault
-		}
-		if !noted[key] {
-			r.faults = append(r.faults, fault{at, key, strings.TrimLeft(err.Error()[len(word):], ": ")})
+		key := leadingWord.FindString(err.Error())
+		if !slices.ContainsFunc(earlier, func(f fault) bool { return f.key == key }) {
+			at := cmp.Or(r.settings.origins[key], byDefault)
+			r.faults = append(r.faults, fault{at, key, strings.TrimLeft(err.Error()[len(key):], ": ")})
 		}
 	}
 }
-
-// faultyKeys returns the keys that have a fault.
-func (r *resolver) faultyKeys() map[string]bool {
-	keys := make(map[string]bool)
-	for _, f := range r.faults {
-		keys[f.key] = true
-	}
-	return keys
-}
-
-// keyNames maps the components' own names for settings to option keys.
-var keyNames = map[string]string{"max_conns": "max_connections"}

@@ -27,9 +27,9 @@ type Option struct {
 	// Reloadable means that a change in the file takes effect without a restart.
 	Reloadable bool
 	// set reads one value into the settings.
-	set func(*Settings, string) error
+	set setter
 	// setValue reads a value of any shape in place of set, for options that take mappings.
-	setValue func(*Settings, document.Value) []fault
+	setValue func(document.Value) []fault
 }
 
 // key is the option's name in a file.
@@ -49,84 +49,77 @@ func (o *Option) DefaultText() string {
 	return cmp.Or(o.DefaultNote, o.def)
 }
 
-// setter reads one value into the settings.
-type setter = func(*Settings, string) error
+// newOption begins an option's declaration. One of the methods below must say what it sets.
+func newOption(name, usage string) *Option { return &Option{Name: name, Usage: usage} }
 
-// text returns a setter for a string that check validates.
-func text(at func(*Settings) *string, check func(string) error) setter {
-	return func(s *Settings, v string) error {
-		if err := check(v); err != nil {
-			return err
-		}
-		*at(s) = v
-		return nil
-	}
+func (o *Option) withDefault(value string) *Option {
+	o.def = value
+	return o
 }
 
-// number returns a setter for a value from least to most.
-func number[T cmp.Ordered](read func(string) (T, error), at func(*Settings) *T, least, most T) setter {
-	return func(s *Settings, v string) error {
-		n, err := read(v)
-		if err != nil {
-			return err
-		}
-		if n < least || n > most {
-			return fmt.Errorf("%q is out of range: want %v to %v", v, least, most)
-		}
-		*at(s) = n
-		return nil
-	}
+func (o *Option) defaultNote(note string) *Option {
+	o.DefaultNote = note
+	return o
 }
 
-// sizeBetween returns a setter for a size in bytes.
-func sizeBetween(at func(*Settings) *int64, least, most int64) setter {
-	return func(s *Settings, v string) error {
-		n, err := document.Size(v)
-		if err != nil {
-			return err
-		}
-		if n < least || n > most {
-			return fmt.Errorf("%q is out of range: want %s to %s", v, FormatSize(least), FormatSize(most))
-		}
-		*at(s) = n
-		return nil
-	}
+func (o *Option) reloadable() *Option {
+	o.Reloadable = true
+	return o
 }
 
-// durationBetween returns a setter for a duration.
-func durationBetween(at func(*Settings) *time.Duration, least, most time.Duration) setter {
-	return number(document.Duration, at, least, most)
+// value makes the option take one value, which it passes to set.
+func (o *Option) value(placeholder string, set setter) *Option {
+	o.Placeholder, o.set = placeholder, set
+	return o
 }
 
-// toggle returns a setter for a boolean.
-func toggle(at func(*Settings) *bool) setter {
-	return func(s *Settings, v string) error {
-		on, err := document.Bool(v)
-		if err != nil {
-			return err
-		}
-		*at(s) = on
-		return nil
-	}
+// list makes the option take any number of values, each of which it passes to add.
+func (o *Option) list(placeholder string, add setter) *Option {
+	o.Repeats = true
+	return o.value(placeholder, add)
 }
 
-// pair returns a setter for LEFT=RIGHT. It splits at the last = if last is set, else at the first.
+// mappings is like list, but an element in a file may also be a mapping.
+func (o *Option) mappings(placeholder string, add func(document.Value) []fault) *Option {
+	o.setValue = add
+	return o.list(placeholder, nil)
+}
+
+// pairs is like list for LEFT=RIGHT. It splits at the last = if last is set, else at the first.
 // put reports duplicates.
-func pair(left, right string, last bool, put func(s *Settings, l, r string) (again bool, err error)) setter {
+func (o *Option) pairs(left, right string, last bool, put func(l, r string) (again bool, err error)) *Option {
 	cut := strings.Index
 	if last {
 		cut = strings.LastIndex
 	}
-	return func(s *Settings, v string) error {
+	return o.list(left+"="+right, func(v string) error {
 		i := max(cut(v, "="), 0)
 		l, r := strings.TrimSpace(v[:i]), strings.TrimSpace(strings.TrimPrefix(v[i:], "="))
 		if l == "" || r == "" {
 			return fmt.Errorf("%q: want %s=%s", v, left, right)
 		}
-		again, err := put(s, l, r)
+		again, err := put(l, r)
 		if err == nil && again {
 			err = fmt.Errorf("%q: %s is given twice: keep one", v, l)
 		}
 		return err
-	}
+	})
+}
+
+func (o *Option) text(placeholder string, to *string, check func(string) error) *Option {
+	return o.value(placeholder, store(to, checked(check)))
+}
+
+func (o *Option) toggle(to *bool) *Option { return o.value("", store(to, document.Bool)) }
+
+func (o *Option) count(to *int, least, most int) *Option {
+	return o.value("N", store(to, between(readCount, least, most)))
+}
+
+func (o *Option) size(to *int64, least, most int64) *Option {
+	return o.value("SIZE", store(to, sizeBetween(least, most)))
+}
+
+func (o *Option) duration(to *time.Duration, least, most time.Duration) *Option {
+	return o.value("DURATION", store(to, between(document.Duration, least, most)))
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -24,264 +25,161 @@ type Group struct {
 	Options []*Option
 }
 
-// Groups returns the table of all options.
-func Groups() []Group {
+// Groups returns the table of all options, for help and the manual.
+func Groups() []Group { return newSettings().groups() }
+
+// groups returns the table with options that write to s.
+func (s *Settings) groups() []Group {
 	return []Group{
-		{"Addresses and names", addressOptions()},
-		{"TLS", listenerTLSOptions()},
-		{"Admin API", adminOptions()},
-		{"Keys, limits and queue", accessOptions()},
-		{"Cluster", clusterOptions()},
-		{"Backends", append(backendOptions(), discoveryOptions()...)},
-		{"Routing", routingOptions()},
-		{"Prefill and decode apart", splitOptions()},
-		{"KV index", indexOptions()},
-		{"Requests", requestOptions()},
-		{"Shutdown and log", shutdownOptions()},
-		{"Access log and traces", telemetryOptions()},
-		{"Simulated backends", simulateOptions()},
+		{"Addresses and names", s.addressOptions()},
+		{"TLS", s.listenerTLSOptions()},
+		{"Admin API", s.adminOptions()},
+		{"Keys, limits and queue", s.accessOptions()},
+		{"Cluster", s.clusterOptions()},
+		{"Backends", append(s.backendOptions(), s.discoveryOptions()...)},
+		{"Routing", s.routingOptions()},
+		{"Prefill and decode apart", s.splitOptions()},
+		{"KV index", s.indexOptions()},
+		{"Requests", s.requestOptions()},
+		{"Shutdown and log", s.shutdownOptions()},
+		{"Access log and traces", s.telemetryOptions()},
+		{"Simulated backends", s.simulateOptions()},
 	}
 }
 
 // Options returns the options of all groups.
-func Options() (list []*Option) {
-	for _, group := range Groups() {
+func Options() []*Option { return newSettings().options() }
+
+func (s *Settings) options() (list []*Option) {
+	for _, group := range s.groups() {
 		list = append(list, group.Options...)
 	}
 	return list
 }
 
-func addressOptions() []*Option {
+func (s *Settings) addressOptions() []*Option {
 	return []*Option{
-		{
-			Name: "listen", Placeholder: "HOST:PORT", def: "127.0.0.1:8080", Usage: "address of the client API",
-			set: text(func(s *Settings) *string { return &s.Listen }, checkAddress),
-		},
-		{
-			Name: "admin", Placeholder: "HOST:PORT", def: "127.0.0.1:8081",
-			Usage: "address of the admin API, metrics and dashboard; keep clients away from it",
-			set:   setAdmin,
-		},
-		{
-			Name: "node-name", Placeholder: "NAME", DefaultNote: "the host's name", Usage: "this node's name in the cluster",
-			set: text(func(s *Settings) *string { return &s.Proxy.Node }, checkName),
-		},
-		{
-			Name: "cluster-name", Placeholder: "NAME", def: chain.DefaultClusterName, Usage: "the cluster's name",
-			set: text(func(s *Settings) *string { return &s.Proxy.Cluster }, checkName),
-		},
-		{
-			Name: "hash-key-file", Placeholder: "FILE", DefaultNote: "derived from the cluster's name",
-			Usage: "file with the secret key of the block hashes: 32 hex digits or 16 bytes",
-			set:   setHashKey,
-		},
-		{
-			Name: "trusted-proxy", Reloadable: true, Placeholder: "CIDR", Repeats: true,
-			Usage: "network whose X-Forwarded-* headers are trusted",
-			set: func(s *Settings, v string) error {
-				prefix, err := readPrefix(v)
-				s.Proxy.TrustedProxies = append(s.Proxy.TrustedProxies, prefix)
-				return err
-			},
-		},
+		newOption("listen", "address of the client API").
+			text("HOST:PORT", &s.Listen, checkAddress).withDefault("127.0.0.1:8080"),
+		newOption("admin", "address of the admin API, metrics and dashboard; keep clients away from it").
+			value("HOST:PORT", s.setAdmin).withDefault("127.0.0.1:8081"),
+		newOption("node-name", "this node's name in the cluster").
+			text("NAME", &s.Proxy.Node, checkName).defaultNote("the host's name"),
+		newOption("cluster-name", "the cluster's name").
+			text("NAME", &s.Proxy.Cluster, checkName).withDefault(chain.DefaultClusterName),
+		newOption("hash-key-file", "file with the secret key of the block hashes: 32 hex digits or 16 bytes").
+			value("FILE", s.setHashKey).defaultNote("derived from the cluster's name"),
+		newOption("trusted-proxy", "network whose X-Forwarded-* headers are trusted").
+			list("CIDR", appendTo(&s.Proxy.TrustedProxies, readPrefix)).reloadable(),
 	}
 }
 
-func routingOptions() []*Option {
+func (s *Settings) routingOptions() []*Option {
 	return []*Option{
-		{
-			Name: "policy", Reloadable: true, Placeholder: "POLICY", def: "cost",
-			Usage: "how a backend is chosen: " + strings.Join(router.PolicyNames(), ", "),
-			set:   text(func(s *Settings) *string { return &s.Router.Policy }, router.CheckPolicy),
-		},
-		{
-			Name: "model-policy", Reloadable: true, Placeholder: "MODEL=POLICY", Repeats: true, Usage: "policy of one model",
-			set: pair("MODEL", "POLICY", true, func(s *Settings, model, policy string) (bool, error) {
+		newOption("policy", "how a backend is chosen: "+strings.Join(router.PolicyNames(), ", ")).
+			text("POLICY", &s.Router.Policy, router.CheckPolicy).withDefault("cost").reloadable(),
+		newOption("model-policy", "policy of one model").
+			pairs("MODEL", "POLICY", true, func(model, policy string) (bool, error) {
 				_, again := s.Router.Policies[model]
 				s.Router.Policies[model] = policy
 				return again, router.CheckPolicy(policy)
-			}),
-		},
-		{
-			Name: "block-size", Placeholder: "BYTES", def: "512",
-			Usage: "block size in bytes of the canonical request (CBR); a multiple of 8, the same on all nodes",
-			set: func(s *Settings, v string) error {
+			}).reloadable(),
+		newOption("block-size", "block size in bytes of the canonical request (CBR); a multiple of 8, the same on all nodes").
+			value("BYTES", store(&s.Router.BlockSize, func(v string) (int, error) {
 				n, err := readCount(v)
-				if err == nil {
-					err = chain.CheckBlockSize(n)
-				}
-				if err == nil {
-					s.Router.BlockSize = n
-				}
-				return err
-			},
-		},
-		{
-			Name: "ttl", Placeholder: "DURATION", def: "10m", Usage: "how long an unused entry stays in the block map",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.BlockMap.TTL }, blockmap.MinTTL, blockmap.MaxTTL),
-		},
-		{
-			Name: "max-index-bytes", Placeholder: "SIZE", def: "96MiB", Usage: "memory limit of the block map",
-			set: sizeBetween(func(s *Settings) *int64 { return &s.BlockMap.MaxBytes }, blockmap.MinBytes, blockmap.MaxBytes),
-		},
-		{
-			Name: "cbr-out", Reloadable: true, Placeholder: "[MODEL=]FIELD", Repeats: true,
-			Usage: "extra top-level field to ignore when matching prompts; a trailing * matches any suffix",
-			set:   addField(fieldOut),
-		},
-		{
-			Name: "cbr-in", Reloadable: true, Placeholder: "[MODEL=]FIELD", Repeats: true,
-			Usage: "field to hash before the messages, because the engine renders it into the prompt",
-			set:   addField(fieldIn),
-		},
-		{
-			Name: "cbr-behind", Reloadable: true, Placeholder: "[MODEL=]FIELD", Repeats: true,
-			Usage: "field to hash after the last message, like unknown fields, so that a change costs one block",
-			set:   addField(fieldBehind),
-		},
-		{
-			Name: "cbr-order", Reloadable: true, Placeholder: "[MODEL=]ORDER", Repeats: true,
-			Usage: "what the model's chat template prints first, if the default for its name is wrong; the same on all nodes: " + strings.Join(cbr.OrderNames, " or "),
-			set:   setOrder,
-		},
+				return n, cmp.Or(err, chain.CheckBlockSize(n))
+			})).withDefault("512"),
+		newOption("ttl", "how long an unused entry stays in the block map").
+			duration(&s.BlockMap.TTL, blockmap.MinTTL, blockmap.MaxTTL).withDefault("10m"),
+		newOption("max-index-bytes", "memory limit of the block map").
+			size(&s.BlockMap.MaxBytes, blockmap.MinBytes, blockmap.MaxBytes).withDefault("96MiB"),
+		newOption("cbr-out", "extra top-level field to ignore when matching prompts; a trailing * matches any suffix").
+			list("[MODEL=]FIELD", s.addField(fieldOut)).reloadable(),
+		newOption("cbr-in", "field to hash before the messages, because the engine renders it into the prompt").
+			list("[MODEL=]FIELD", s.addField(fieldIn)).reloadable(),
+		newOption("cbr-behind", "field to hash after the last message, like unknown fields, so that a change costs one block").
+			list("[MODEL=]FIELD", s.addField(fieldBehind)).reloadable(),
+		newOption("cbr-order", "what the model's chat template prints first, if the default for its name is wrong; the same on all nodes: "+strings.Join(cbr.OrderNames, " or ")).
+			list("[MODEL=]ORDER", s.setOrder).reloadable(),
 	}
 }
 
-func requestOptions() []*Option {
+func (s *Settings) requestOptions() []*Option {
 	return []*Option{
-		{
-			Name: "alias", Reloadable: true, Placeholder: "NAME=MODEL", Repeats: true, Usage: "another name for a model; backends get the real name",
-			set: pair("NAME", "MODEL", false, func(s *Settings, name, model string) (bool, error) {
+		newOption("alias", "another name for a model; backends get the real name").
+			pairs("NAME", "MODEL", false, func(name, model string) (bool, error) {
 				_, again := s.Proxy.Aliases[name]
 				s.Proxy.Aliases[name] = model
 				return again, nil
-			}),
-		},
-		{
-			Name: "fallback", Reloadable: true, Placeholder: "MODEL=OTHER", Repeats: true,
-			Usage: "model that answers when no backend of MODEL can; several are tried in order",
-			set: pair("MODEL", "OTHER", true, func(s *Settings, model, other string) (bool, error) {
+			}).reloadable(),
+		newOption("fallback", "model that answers when no backend of MODEL can; several are tried in order").
+			pairs("MODEL", "OTHER", true, func(model, other string) (bool, error) {
 				again := slices.Contains(s.Proxy.Fallbacks[model], other)
 				s.Proxy.Fallbacks[model] = append(s.Proxy.Fallbacks[model], other)
 				return again, nil
-			}),
-		},
-		{
-			Name: "allow-origin", Reloadable: true, Placeholder: "ORIGIN", Repeats: true,
-			Usage: "origin of web pages that may call the client API, such as https://chat.example.com; * for any",
-			set: func(s *Settings, v string) error {
+			}).reloadable(),
+		newOption("allow-origin", "origin of web pages that may call the client API, such as https://chat.example.com; * for any").
+			list("ORIGIN", func(v string) error {
 				s.Proxy.AllowedOrigins = append(s.Proxy.AllowedOrigins, v)
 				return nil
-			},
-		},
-		{
-			Name: "path", Reloadable: true, Placeholder: "/PATH", Repeats: true, Usage: "extra engine path to pass through",
-			set: func(s *Settings, v string) error {
+			}).reloadable(),
+		newOption("path", "extra engine path to pass through").
+			list("/PATH", func(v string) error {
 				if !strings.HasPrefix(v, "/") || strings.ContainsAny(v, " ?#\t\r\n") {
 					return fmt.Errorf("%q is no path: want one such as /v1/audio/transcriptions", v)
 				}
 				s.Proxy.Paths = append(s.Proxy.Paths, v)
 				return nil
-			},
-		},
-		{
-			Name: "path-prefix", Reloadable: true, Placeholder: "/PREFIX", Repeats: true,
-			Usage: "prefix that clients may put before any path, such as /llm; a last segment * stands for any name",
-			set: func(s *Settings, v string) error {
-				if err := proxy.CheckPathPrefix(v); err != nil {
-					return err
-				}
-				s.Proxy.PathPrefixes = append(s.Proxy.PathPrefixes, v)
-				return nil
-			},
-		},
-		{
-			Name: "max-body-bytes", Reloadable: true, Placeholder: "SIZE", def: "32MiB", Usage: "size limit of a request body",
-			set: sizeBetween(func(s *Settings) *int64 { return &s.Proxy.MaxBodyBytes }, 1<<10, 256<<30),
-		},
-		{
-			Name: "body-budget", Placeholder: "SIZE", def: "1GiB", Usage: "memory limit for all request bodies in flight",
-			set: sizeBetween(func(s *Settings) *int64 { return &s.Proxy.BodyBudget }, 1<<10, 1<<50),
-		},
-		{
-			Name: "upload-idle", Reloadable: true, Placeholder: "DURATION", def: "10s", Usage: "how long a request's body may pause",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.UploadIdle }, time.Millisecond, time.Hour),
-		},
-		{
-			Name: "write-idle", Reloadable: true, Placeholder: "DURATION", def: "1m", Usage: "how long a client may stop reading its answer",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.WriteIdle }, time.Millisecond, day),
-		},
-		{
-			Name: "stream-keepalive", Reloadable: true, Placeholder: "DURATION", def: "15s", Usage: "interval of keep-alive comments in a silent stream; 0 for none",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.StreamKeepalive }, 0, day),
-		},
-		{
-			Name: "max-websockets", Placeholder: "N", def: "1024", Reloadable: true, Usage: "limit on this node's WebSockets, including those being opened",
-			set: number(readCount, func(s *Settings) *int { return &s.Proxy.MaxSockets }, 1, 1<<20),
-		},
-		{
-			Name: "websocket-idle", Placeholder: "DURATION", def: "10m", Reloadable: true, Usage: "how long a WebSocket may be silent in both directions",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.Proxy.SocketIdle }, time.Second, day),
-		},
-		{
-			Name: "debug-headers", Reloadable: true, Usage: "add X-KVCA-* headers with the routing decision to answers",
-			set: toggle(func(s *Settings) *bool { return &s.Proxy.DebugHeaders }),
-		},
+			}).reloadable(),
+		newOption("path-prefix", "prefix that clients may put before any path, such as /llm; a last segment * stands for any name").
+			list("/PREFIX", appendTo(&s.Proxy.PathPrefixes, checked(proxy.CheckPathPrefix))).reloadable(),
+		newOption("max-body-bytes", "size limit of a request body").
+			size(&s.Proxy.MaxBodyBytes, 1<<10, 256<<30).withDefault("32MiB").reloadable(),
+		newOption("body-budget", "memory limit for all request bodies in flight").
+			size(&s.Proxy.BodyBudget, 1<<10, 1<<50).withDefault("1GiB"),
+		newOption("upload-idle", "how long a request's body may pause").
+			duration(&s.Proxy.UploadIdle, time.Millisecond, time.Hour).withDefault("10s").reloadable(),
+		newOption("write-idle", "how long a client may stop reading its answer").
+			duration(&s.Proxy.WriteIdle, time.Millisecond, day).withDefault("1m").reloadable(),
+		newOption("stream-keepalive", "interval of keep-alive comments in a silent stream; 0 for none").
+			duration(&s.Proxy.StreamKeepalive, 0, day).withDefault("15s").reloadable(),
+		newOption("max-websockets", "limit on this node's WebSockets, including those being opened").
+			count(&s.Proxy.MaxSockets, 1, 1<<20).withDefault("1024").reloadable(),
+		newOption("websocket-idle", "how long a WebSocket may be silent in both directions").
+			duration(&s.Proxy.SocketIdle, time.Second, day).withDefault("10m").reloadable(),
+		newOption("debug-headers", "add X-KVCA-* headers with the routing decision to answers").
+			toggle(&s.Proxy.DebugHeaders).reloadable(),
 	}
 }
 
-func shutdownOptions() []*Option {
+func (s *Settings) shutdownOptions() []*Option {
 	return []*Option{
-		{
-			Name: "drain-delay", Reloadable: true, Placeholder: "DURATION", def: "0s",
-			Usage: "how long a stopping node keeps accepting connections, so that load balancers see /readyz fail first",
-			set:   durationBetween(func(s *Settings) *time.Duration { return &s.DrainDelay }, 0, day),
-		},
-		{
-			Name: "drain-timeout", Reloadable: true, Placeholder: "DURATION", def: "60s", Usage: "how long requests in flight may take to finish at shutdown",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.DrainTimeout }, 0, day),
-		},
-		{
-			Name: "log-level", Reloadable: true, Placeholder: "LEVEL", def: "info", Usage: "lowest level to log: debug, info, warn or error",
-			set: func(s *Settings, v string) error {
-				if err := oneOf(strings.ToLower(v), "debug", "info", "warn", "error"); err != nil {
-					return err
-				}
-				return s.LogLevel.UnmarshalText([]byte(v))
-			},
-		},
-		{
-			Name: "log-format", Placeholder: "FORMAT", def: "text", Usage: "text or json",
-			set: text(func(s *Settings) *string { return &s.LogFormat }, func(v string) error { return oneOf(v, "text", "json") }),
-		},
+		newOption("drain-delay", "how long a stopping node keeps accepting connections, so that load balancers see /readyz fail first").
+			duration(&s.DrainDelay, 0, day).withDefault("0s").reloadable(),
+		newOption("drain-timeout", "how long requests in flight may take to finish at shutdown").
+			duration(&s.DrainTimeout, 0, day).withDefault("60s").reloadable(),
+		newOption("log-level", "lowest level to log: debug, info, warn or error").
+			value("LEVEL", func(v string) error {
+				known := oneOf("debug", "info", "warn", "error")
+				return cmp.Or(known(strings.ToLower(v)), s.LogLevel.UnmarshalText([]byte(v)))
+			}).withDefault("info").reloadable(),
+		newOption("log-format", "text or json").
+			text("FORMAT", &s.LogFormat, oneOf("text", "json")).withDefault("text"),
 	}
 }
 
-func simulateOptions() []*Option {
+func (s *Settings) simulateOptions() []*Option {
 	return []*Option{
-		{
-			Name: "simulate", Placeholder: "N", def: "0", Usage: "simulated backends to run inside this process",
-			set: number(readCount, func(s *Settings) *int { return &s.Simulate }, 0, 1024),
-		},
-		{
-			Name: "simulate-profile", Placeholder: "PROFILE", def: "8b", Usage: "model size of the simulated backends: 8b, 32b or 70b",
-			set: func(s *Settings, v string) (err error) {
-				s.SimulateProfile, err = engine.ProfileNamed(v)
-				return err
-			},
-		},
-		{
-			Name: "simulate-speed", Placeholder: "X", def: "1", Usage: "speed of the simulated backends relative to real ones",
-			set: number(readFloat, func(s *Settings) *float64 { return &s.SimulateSpeed }, math.SmallestNonzeroFloat32, 1e6),
-		},
-		{
-			Name: "simulate-events", Usage: "let the simulated backends publish KV cache events, which the node reads",
-			set: toggle(func(s *Settings) *bool { return &s.SimulateEvents }),
-		},
-		{
-			Name: "simulate-prefill", Placeholder: "N", def: "0", Usage: "how many of the simulated backends are prefill engines, for which the others decode",
-			set: number(readCount, func(s *Settings) *int { return &s.SimulatePrefill }, 0, 1023),
-		},
+		newOption("simulate", "simulated backends to run inside this process").
+			count(&s.Simulate, 0, 1024).withDefault("0"),
+		newOption("simulate-profile", "model size of the simulated backends: 8b, 32b or 70b").
+			value("PROFILE", store(&s.SimulateProfile, engine.ProfileNamed)).withDefault("8b"),
+		newOption("simulate-speed", "speed of the simulated backends relative to real ones").
+			value("X", store(&s.SimulateSpeed, between(readFloat, math.SmallestNonzeroFloat32, 1e6))).withDefault("1"),
+		newOption("simulate-events", "let the simulated backends publish KV cache events, which the node reads").
+			toggle(&s.SimulateEvents),
+		newOption("simulate-prefill", "how many of the simulated backends are prefill engines, for which the others decode").
+			count(&s.SimulatePrefill, 0, 1023).withDefault("0"),
 	}
 }
 

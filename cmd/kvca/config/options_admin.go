@@ -1,7 +1,6 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -11,26 +10,14 @@ import (
 )
 
 // adminOptions control access to the admin API.
-func adminOptions() []*Option {
+func (s *Settings) adminOptions() []*Option {
 	return []*Option{
-		{
-			Name: "admin-token-file", Placeholder: "FILE", DefaultNote: "none",
-			Usage: "file with the bearer token that the admin API requires, except for /healthz and /readyz; without it other hosts may only read; reloaded on change",
-			set:   text(func(s *Settings) *string { return &s.Access.AdminTokenFile }, CheckSecretFile),
-		},
-		{
-			Name: "admin-read-token-file", Placeholder: "FILE", DefaultNote: "none",
-			Usage: "file with a second, read-only token for Prometheus and dashboards; reloaded on change",
-			set:   text(func(s *Settings) *string { return &s.Access.AdminReadTokenFile }, CheckSecretFile),
-		},
-		{
-			Name: "admin-name", Placeholder: "NAME", Repeats: true,
-			Usage: "extra host name that an admin API without a token answers to, besides addresses, localhost, the host name, --node-name and --advertise",
-			set: func(s *Settings, v string) error {
-				s.Access.AdminNames = append(s.Access.AdminNames, v)
-				return checkHost(v)
-			},
-		},
+		newOption("admin-token-file", "file with the bearer token that the admin API requires, except for /healthz and /readyz; without it other hosts may only read; reloaded on change").
+			text("FILE", &s.Access.AdminTokenFile, CheckSecretFile).defaultNote("none"),
+		newOption("admin-read-token-file", "file with a second, read-only token for Prometheus and dashboards; reloaded on change").
+			text("FILE", &s.Access.AdminReadTokenFile, CheckSecretFile).defaultNote("none"),
+		newOption("admin-name", "extra host name that an admin API without a token answers to, besides addresses, localhost, the host name, --node-name and --advertise").
+			list("NAME", appendTo(&s.Access.AdminNames, checked(checkHost))),
 	}
 }
 
@@ -77,23 +64,15 @@ func readAdminToken(file string) ([]byte, error) {
 	return token, nil
 }
 
-// checkTokens refuses a read token without the main token, since it would protect nothing.
-func (f *Access) checkTokens() error {
-	if f.AdminReadTokenFile != "" && f.AdminTokenFile == "" {
-		return errors.New("admin_read_token_file: without --admin-token-file the admin API asks for no token: want both")
-	}
-	return nil
-}
-
 // AdminPort is the admin API's port where an address has none.
 const AdminPort = "8081"
 
 // setAdmin takes HOST:PORT or HOST, as the commands that call the admin API do. A number
 // alone is a port without its colon, and is refused.
-func setAdmin(s *Settings, v string) error {
+func (s *Settings) setAdmin(v string) error {
 	host := strings.Trim(v, "[]")
 	if net.ParseIP(host) != nil || checkHost(v) == nil && strings.Trim(v, "0123456789") != "" {
 		v = net.JoinHostPort(host, AdminPort)
 	}
-	return text(func(s *Settings) *string { return &s.Admin }, checkAddress)(s, v)
+	return store(&s.Admin, checked(checkAddress))(v)
 }

@@ -13,7 +13,7 @@ import (
 const MaxKeyBytes = 64 << 10
 
 // addBackend adds a backend given as [ID=]URL or as a mapping. Faults carry their keys' lines.
-func addBackend(s *Settings, v document.Value) (wrong []fault) {
+func (s *Settings) addBackend(v document.Value) (wrong []fault) {
 	c, keyFile, faults := discovery.ReadBackend(v)
 	s.warnIfWorldReadable("key of a backend", keyFile)
 	for _, f := range faults {
@@ -51,52 +51,32 @@ func (s *Settings) warnDuplicateServers() {
 	}
 }
 
-func backendOptions() []*Option {
+func (s *Settings) backendOptions() []*Option {
 	return []*Option{
-		{
-			Name: "backend", Reloadable: true, Placeholder: "[ID=]URL", Repeats: true,
-			Usage:    "inference server to route to; in a file also a mapping of " + strings.Join(discovery.BackendKeys(), ", "),
-			setValue: addBackend,
-		},
-		{
-			Name: "max-connections", Placeholder: "N", def: "1024", Usage: "limit on connections to one backend",
-			set: number(readCount, func(s *Settings) *int { return &s.Pool.MaxConns }, 1, 1<<20),
-		},
-		{
-			Name: "health-interval", Placeholder: "DURATION", def: "2s", Usage: "time between two health checks of a backend",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.Pool.HealthInterval }, 10*time.Millisecond, time.Hour),
-		},
-		{
-			Name: "connect-timeout", Placeholder: "DURATION", def: "2s",
-			Usage: "timeout for each of name lookup, connect and TLS handshake with a backend",
-			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Pool.ConnectTimeout }, time.Millisecond, time.Hour),
-		},
-		{
-			Name: "header-timeout", Placeholder: "DURATION", def: "0s",
-			Usage: "timeout for a backend's response headers; 0 for none, since a queued prefill may take minutes",
-			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Pool.HeaderTimeout }, 0, day),
-		},
+		newOption("backend", "inference server to route to; in a file also a mapping of "+strings.Join(discovery.BackendKeys(), ", ")).
+			mappings("[ID=]URL", s.addBackend).reloadable(),
+		newOption("max-connections", "limit on connections to one backend").
+			count(&s.Pool.MaxConns, 1, 1<<20).withDefault("1024"),
+		newOption("health-interval", "time between two health checks of a backend").
+			duration(&s.Pool.HealthInterval, 10*time.Millisecond, time.Hour).withDefault("2s"),
+		newOption("connect-timeout", "timeout for each of name lookup, connect and TLS handshake with a backend").
+			duration(&s.Pool.ConnectTimeout, time.Millisecond, time.Hour).withDefault("2s"),
+		newOption("header-timeout", "timeout for a backend's response headers; 0 for none, since a queued prefill may take minutes").
+			duration(&s.Pool.HeaderTimeout, 0, day).withDefault("0s"),
 	}
 }
 
-func discoveryOptions() []*Option {
+func (s *Settings) discoveryOptions() []*Option {
 	return []*Option{
-		{
-			Name: "discover", Placeholder: "SPEC", Repeats: true,
-			Usage: "source of backends: file:PATH, dns://NAME:PORT, srv://NAME or k8s://[NAMESPACE/]SERVICE[:PORT]; common settings follow as ?KEY=VALUE",
-			set: func(s *Settings, v string) error {
+		newOption("discover", "source of backends: file:PATH, dns://NAME:PORT, srv://NAME or k8s://[NAMESPACE/]SERVICE[:PORT]; common settings follow as ?KEY=VALUE").
+			list("SPEC", func(v string) error {
 				s.Discover = append(s.Discover, v)
 				_, err := discovery.Parse(v, discovery.Options{})
 				return err
-			},
-		},
-		{
-			Name: "zone", Placeholder: "NAME", DefaultNote: "none", Usage: "where this node runs; backends of another zone cost --cross-zone-cost more",
-			set: text(func(s *Settings) *string { return &s.Pool.Zone }, notEmpty),
-		},
-		{
-			Name: "cross-zone-cost", Placeholder: "BYTES", def: "4096", Usage: "extra cost of a backend in another zone, in bytes of prompt",
-			set: number(readFloat, func(s *Settings) *float64 { return &s.Router.Cost.CrossZone }, 0, 1<<40),
-		},
+			}),
+		newOption("zone", "where this node runs; backends of another zone cost --cross-zone-cost more").
+			text("NAME", &s.Pool.Zone, notEmpty).defaultNote("none"),
+		newOption("cross-zone-cost", "extra cost of a backend in another zone, in bytes of prompt").
+			value("BYTES", store(&s.Router.Cost.CrossZone, between(readFloat, 0, 1<<40))).withDefault("4096"),
 	}
 }

@@ -17,8 +17,8 @@ func fieldIn(o *cbr.Options) *[]string     { return &o.In }
 func fieldBehind(o *cbr.Options) *[]string { return &o.Behind }
 
 // addField returns a setter for [MODEL=]FIELD. Only the model may contain =.
-func addField(place fieldPlace) setter {
-	return func(s *Settings, v string) error {
+func (s *Settings) addField(place fieldPlace) setter {
+	return func(v string) error {
 		model, field := "", v
 		if i := strings.LastIndex(v, "="); i >= 0 {
 			model, field = v[:i], v[i+1:]
@@ -33,7 +33,7 @@ func addField(place fieldPlace) setter {
 }
 
 // setOrder sets in which order a model's template prints tools and system text.
-func setOrder(s *Settings, v string) error {
+func (s *Settings) setOrder(v string) error {
 	model, name := "", v
 	if i := strings.LastIndex(v, "="); i >= 0 {
 		model, name = v[:i], v[i+1:]
@@ -60,9 +60,9 @@ func (s *Settings) compileRules() (faults []error) {
 	for model, own := range s.fields {
 		options := *own
 		if model != "" && all != nil {
-			options.Out = append(append([]string(nil), all.Out...), own.Out...)
-			options.In = append(append([]string(nil), all.In...), own.In...)
-			options.Behind = append(append([]string(nil), all.Behind...), own.Behind...)
+			options.Out = slices.Concat(all.Out, own.Out)
+			options.In = slices.Concat(all.In, own.In)
+			options.Behind = slices.Concat(all.Behind, own.Behind)
 			options.Order = cmp.Or(own.Order, all.Order)
 		}
 		rules, err := cbr.Compile(options)
@@ -97,14 +97,10 @@ func (s *Settings) fieldsOf(model string) *cbr.Options {
 func (s *Settings) fieldsText() string {
 	var lines []string
 	for model, options := range s.fields {
-		for _, field := range options.Out {
-			lines = append(lines, fmt.Sprintf("out %q %q", model, field))
-		}
-		for _, field := range options.In {
-			lines = append(lines, fmt.Sprintf("in %q %q", model, field))
-		}
-		for _, field := range options.Behind {
-			lines = append(lines, fmt.Sprintf("behind %q %q", model, field))
+		for place, fields := range map[string][]string{"out": options.Out, "in": options.In, "behind": options.Behind} {
+			for _, field := range fields {
+				lines = append(lines, fmt.Sprintf("%s %q %q", place, model, field))
+			}
 		}
 		if options.Order != cbr.DefaultOrder {
 			lines = append(lines, fmt.Sprintf("order %q %d", model, options.Order))

@@ -2,6 +2,7 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -23,12 +24,10 @@ import (
 // Off is the address of a port that is not opened.
 const Off = "off"
 
-func clusterOptions() []*Option {
+func (s *Settings) clusterOptions() []*Option {
 	return []*Option{
-		{
-			Name: "gossip", Placeholder: "HOST:PORT", def: "127.0.0.1:7946",
-			Usage: "address for cluster membership, TCP and UDP, or off; this port and --link stay closed unless --gossip, --link, --join or --cluster-secret-file is given",
-			set: func(s *Settings, v string) error {
+		newOption("gossip", "address for cluster membership, TCP and UDP, or off; this port and --link stay closed unless --gossip, --link, --join or --cluster-secret-file is given").
+			value("HOST:PORT", func(v string) error {
 				if on, err := document.Bool(v); v == "" || err == nil && !on { // YAML 1.1 turns off into false
 					s.Cluster.Gossip = ""
 					return nil
@@ -38,83 +37,45 @@ func clusterOptions() []*Option {
 					return fmt.Errorf("%w, or off for none", err)
 				}
 				return nil
-			},
-		},
-		{
-			Name: "link", Placeholder: "HOST:PORT", def: "127.0.0.1:7947", Usage: "address where peers connect to reserve load and share state, TCP",
-			set: text(func(s *Settings) *string { return &s.Cluster.Link }, checkAddress),
-		},
-		{
-			Name: "advertise", Placeholder: "HOST", DefaultNote: "the host of --gossip and --link",
-			Usage: "address that peers reach this node at; required if --gossip or --link binds every interface",
-			set:   text(func(s *Settings) *string { return &s.Cluster.Advertise }, checkHost),
-		},
-		{
-			Name: "join", Placeholder: "HOST:PORT", Repeats: true,
-			Usage: "gossip address of a peer, or a name that resolves to several; retried for ever",
-			set: func(s *Settings, v string) error {
-				s.Cluster.Join = append(s.Cluster.Join, v)
-				return checkPeer(v)
-			},
-		},
-		{
-			Name: "cluster-secret-file", Placeholder: "FILE", DefaultNote: "none",
-			Usage: "file with one secret per line: the first encrypts gossip and links, all are accepted; reloaded on change",
-			set: func(s *Settings, v string) error {
+			}).withDefault("127.0.0.1:7946"),
+		newOption("link", "address where peers connect to reserve load and share state, TCP").
+			text("HOST:PORT", &s.Cluster.Link, checkAddress).withDefault("127.0.0.1:7947"),
+		newOption("advertise", "address that peers reach this node at; required if --gossip or --link binds every interface").
+			text("HOST", &s.Cluster.Advertise, checkHost).defaultNote("the host of --gossip and --link"),
+		newOption("join", "gossip address of a peer, or a name that resolves to several; retried for ever").
+			list("HOST:PORT", appendTo(&s.Cluster.Join, checked(checkPeer))),
+		newOption("cluster-secret-file", "file with one secret per line: the first encrypts gossip and links, all are accepted; reloaded on change").
+			value("FILE", func(v string) error {
 				s.Cluster.SecretFile = v
 				if err := CheckSecretFile(v); err != nil {
 					return err
 				}
 				_, err := secret.Open(filewatch.New(secret.MaxFileBytes, v), slog.New(slog.DiscardHandler))
 				return err
-			},
-		},
-		{
-			Name: "cluster-cert", Placeholder: "FILE", DefaultNote: "derived from the secret",
-			Usage: "certificate of this node's links, in PEM; with --cluster-key and --cluster-ca",
-			set:   text(func(s *Settings) *string { return &s.Cluster.CertFile }, checkFile),
-		},
-		{
-			Name: "cluster-key", Placeholder: "FILE", DefaultNote: "derived from the secret", Usage: "private key of --cluster-cert",
-			set: text(func(s *Settings) *string { return &s.Cluster.KeyFile }, func(v string) error {
-				if err := checkFile(v); err != nil {
-					return err
-				}
-				return CheckSecretFile(v)
-			}),
-		},
-		{
-			Name: "cluster-ca", Placeholder: "FILE", DefaultNote: "none", Usage: "authorities that must have signed the peers' certificates",
-			set: text(func(s *Settings) *string { return &s.Cluster.CAFile }, checkFile),
-		},
-		{
-			Name: "agents-file", Placeholder: "FILE", DefaultNote: "none",
-			Usage: "file of permitted KV event agents, one NAME TOKEN BACKEND[,BACKEND...] per line; reloaded on change",
-			set:   setAgentsFile,
-		},
-		{
-			Name: "learn-backends", DefaultNote: "true without --backend, --discover and --simulate",
-			Usage: "also route to the backends of peers; their API keys and CA files are not shared",
-			set: func(s *Settings, v string) error {
+			}).defaultNote("none"),
+		newOption("cluster-cert", "certificate of this node's links, in PEM; with --cluster-key and --cluster-ca").
+			text("FILE", &s.Cluster.CertFile, checkFile).defaultNote("derived from the secret"),
+		newOption("cluster-key", "private key of --cluster-cert").
+			text("FILE", &s.Cluster.KeyFile, func(v string) error { return cmp.Or(checkFile(v), CheckSecretFile(v)) }).defaultNote("derived from the secret"),
+		newOption("cluster-ca", "authorities that must have signed the peers' certificates").
+			text("FILE", &s.Cluster.CAFile, checkFile).defaultNote("none"),
+		newOption("agents-file", "file of permitted KV event agents, one NAME TOKEN BACKEND[,BACKEND...] per line; reloaded on change").
+			value("FILE", s.setAgentsFile).defaultNote("none"),
+		newOption("learn-backends", "also route to the backends of peers; their API keys and CA files are not shared").
+			value("", func(v string) error {
 				on, err := document.Bool(v)
 				s.Cluster.learn = &on
 				return err
-			},
-		},
-		{
-			Name: "owner-budget", Placeholder: "DURATION", def: "3ms",
-			Usage: "timeout for a reservation at a peer that has been hanging; a healthy peer gets eight times as long; after it the node decides alone",
-			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Cluster.OwnerBudget }, 100*time.Microsecond, time.Second),
-		},
-		{
-			Name: "mixed-block-sizes", Usage: "accept peers with another --block-size, sharing loads but not block maps",
-			set: toggle(func(s *Settings) *bool { return &s.Cluster.MixedBlockSizes }),
-		},
+			}).defaultNote("true without --backend, --discover and --simulate"),
+		newOption("owner-budget", "timeout for a reservation at a peer that has been hanging; a healthy peer gets eight times as long; after it the node decides alone").
+			duration(&s.Cluster.OwnerBudget, 100*time.Microsecond, time.Second).withDefault("3ms"),
+		newOption("mixed-block-sizes", "accept peers with another --block-size, sharing loads but not block maps").
+			toggle(&s.Cluster.MixedBlockSizes),
 	}
 }
 
 // setAgentsFile validates the agents file. The node opens it again to follow it.
-func setAgentsFile(s *Settings, name string) error {
+func (s *Settings) setAgentsFile(name string) error {
 	s.Cluster.AgentsFile = name
 	if err := CheckSecretFile(name); err != nil {
 		return err
@@ -175,13 +136,8 @@ func (s *Settings) HasNoBackends() bool {
 // finish validates related settings. Each fault begins with its key.
 func (c *Cluster) finish() (faults []error) {
 	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
-	files := 0
-	for _, name := range []string{c.CertFile, c.KeyFile, c.CAFile} {
-		if name != "" {
-			files++
-		}
-	}
-	if files == 1 || files == 2 {
+	allFiles := c.CertFile != "" && c.KeyFile != "" && c.CAFile != ""
+	if !allFiles && cmp.Or(c.CertFile, c.KeyFile, c.CAFile) != "" {
 		fault("cluster_cert: %q, cluster_key: %q, cluster_ca: %q: want all three, or none", c.CertFile, c.KeyFile, c.CAFile)
 	}
 	if c.Gossip == "" {
@@ -193,7 +149,7 @@ func (c *Cluster) finish() (faults []error) {
 		}
 		return faults
 	}
-	if files == 3 {
+	if allFiles {
 		if _, err := secret.Certificates(filewatch.New(secret.MaxFileBytes, c.CertFile, c.KeyFile, c.CAFile), slog.New(slog.DiscardHandler)); err != nil {
 			fault("cluster_cert: %w", err)
 		}

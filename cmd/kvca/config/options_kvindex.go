@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -39,13 +40,7 @@ const EveryBackend = "*"
 
 // EventsOf returns a backend's event endpoints, or "". own, from the backend's settings, wins.
 func (x *KVIndex) EventsOf(id, own string) string {
-	switch {
-	case own != "":
-		return own
-	case x.Events[id] != "":
-		return x.Events[id]
-	}
-	return x.Events[EveryBackend]
+	return cmp.Or(own, x.Events[id], x.Events[EveryBackend])
 }
 
 // finish validates related settings. Each fault begins with its key.
@@ -61,78 +56,45 @@ func (x *KVIndex) finish(backends []backend.Config) (faults []error) {
 	return faults
 }
 
-func indexOptions() []*Option {
+func (s *Settings) indexOptions() []*Option {
 	return []*Option{
-		{
-			Name: "events", Placeholder: "ID=ENDPOINT[,REPLAY]", Repeats: true,
-			Usage: "a backend's KV event source (* for all): a tcp:// endpoint, bind:tcp://... to let the engine connect, or auto to ask it",
-			set:   addEvents,
-		},
-		{
-			Name: "block-hashes", Placeholder: "ID=ALGORITHM/TOKENS[/SEED]", Repeats: true,
-			Usage: "hash algorithm (sha256_cbor, sha256, xxhash_cbor or xxhash), block size and PYTHONHASHSEED of an engine whose events carry no tokens; * for all backends",
-			set:   addHashes,
-		},
-		{
-			Name: "max-kv-index-bytes", Placeholder: "SIZE", def: "256MiB", Usage: "memory limit of the KV index, about 48 bytes per block",
-			set: sizeBetween(func(s *Settings) *int64 { return &s.Index.MaxBytes }, kvindex.MinBytes, kvindex.MaxBytes),
-		},
-		{
-			Name: "tokenizer", Placeholder: "[MODEL=]DIR", Repeats: true,
-			Usage: "folder with a model's tokenizer.json and chat template, used once a self-test agrees with the engine",
-			set:   addTokenizer,
-		},
-		{
-			Name: "tokens", Placeholder: "WAY", def: string(tokens.Auto),
-			Usage: "where prompts are tokenized: auto (a --tokenizer that agrees with the engine, else the engine), engine, or local (a --tokenizer, without waiting for the self-test)",
-			set: func(s *Settings, v string) error {
-				s.Index.Prompts.Preference = tokens.Preference(v)
-				return oneOf(v, string(tokens.Auto), string(tokens.PreferEngine), string(tokens.PreferLocal))
-			},
-		},
-		{
-			Name: "token-budget", Placeholder: "DURATION", def: "20ms",
-			Usage: "how long a request waits for its tokens, or 3 % of its expected prefill if that is longer; then the block map decides",
-			set:   durationBetween(func(s *Settings) *time.Duration { return &s.Index.Prompts.Budget }, time.Millisecond, 250*time.Millisecond),
-		},
-		{
-			Name: "index-fallback", Placeholder: "[MODEL=]WAY", Repeats: true,
-			Usage: "what decides when the KV index has no answer: map (the default) or load",
-			set:   addIndexFallback,
-		},
-		{
-			Name: "weights", Placeholder: "NAME=X,...", def: "cache=0.5,tier=0.3,load=0.2", Usage: "weights for the weighted policy",
-			set: func(s *Settings, v string) error {
+		newOption("events", "a backend's KV event source (* for all): a tcp:// endpoint, bind:tcp://... to let the engine connect, or auto to ask it").
+			list("ID=ENDPOINT[,REPLAY]", s.addEvents),
+		newOption("block-hashes", "hash algorithm (sha256_cbor, sha256, xxhash_cbor or xxhash), block size and PYTHONHASHSEED of an engine whose events carry no tokens; * for all backends").
+			list("ID=ALGORITHM/TOKENS[/SEED]", s.addHashes),
+		newOption("max-kv-index-bytes", "memory limit of the KV index, about 48 bytes per block").
+			size(&s.Index.MaxBytes, kvindex.MinBytes, kvindex.MaxBytes).withDefault("256MiB"),
+		newOption("tokenizer", "folder with a model's tokenizer.json and chat template, used once a self-test agrees with the engine").
+			list("[MODEL=]DIR", s.addTokenizer),
+		newOption("tokens", "where prompts are tokenized: auto (a --tokenizer that agrees with the engine, else the engine), engine, or local (a --tokenizer, without waiting for the self-test)").
+			text("WAY", (*string)(&s.Index.Prompts.Preference), oneOf(string(tokens.Auto), string(tokens.PreferEngine), string(tokens.PreferLocal))).withDefault(string(tokens.Auto)),
+		newOption("token-budget", "how long a request waits for its tokens, or 3 % of its expected prefill if that is longer; then the block map decides").
+			duration(&s.Index.Prompts.Budget, time.Millisecond, 250*time.Millisecond).withDefault("20ms"),
+		newOption("index-fallback", "what decides when the KV index has no answer: map (the default) or load").
+			list("[MODEL=]WAY", s.addIndexFallback),
+		newOption("weights", "weights for the weighted policy").
+			value("NAME=X,...", func(v string) error {
 				w := &s.Router.Weights
 				return readWeights(v, map[string]*float64{"cache": &w.Cache, "tier": &w.Tier, "load": &w.Load})
-			},
-		},
-		{
-			Name: "min-blocks", Placeholder: "N", def: "1", Usage: "fewest cached blocks that the weighted policy takes into account",
-			set: number(readCount, func(s *Settings) *int { return &s.Router.Weights.MinBlocks }, 0, 1<<20),
-		},
-		{
-			Name: "guard", Placeholder: "REQUESTS,FACTOR", DefaultNote: "off",
-			Usage: "in the weighted and two-phase policies, route by load if the backends with the prompt exceed the least loaded one by both margins",
-			set:   setGuard,
-		},
-		{
-			Name: "tier-weights", Placeholder: "TIER=X,...", def: "gpu=1,cpu=0.7,ssd=0.4,remote=0.2",
-			Usage: "value of a cached block in each storage tier",
-			set: func(s *Settings, v string) error {
+			}).withDefault("cache=0.5,tier=0.3,load=0.2"),
+		newOption("min-blocks", "fewest cached blocks that the weighted policy takes into account").
+			count(&s.Router.Weights.MinBlocks, 0, 1<<20).withDefault("1"),
+		newOption("guard", "in the weighted and two-phase policies, route by load if the backends with the prompt exceed the least loaded one by both margins").
+			value("REQUESTS,FACTOR", s.setGuard).defaultNote("off"),
+		newOption("tier-weights", "value of a cached block in each storage tier").
+			value("TIER=X,...", func(v string) error {
 				parts := make(map[string]*float64)
 				for t := range kvindex.Tier(kvindex.Tiers) {
 					parts[t.String()] = &s.Router.Tiers[t]
 				}
 				return readWeights(v, parts)
-			},
-		},
+			}).withDefault("gpu=1,cpu=0.7,ssd=0.4,remote=0.2"),
 	}
 }
 
 // addEvents parses ID=ENDPOINT[,REPLAY]. Variables are split at commas, so a value without an ID is
 // the previous backend's replay endpoint.
-func addEvents(s *Settings, v string) error {
+func (s *Settings) addEvents(v string) error {
 	x := &s.Index
 	if x.newest != "" && !strings.Contains(v, "=") && strings.Contains(v, "://") && !strings.Contains(x.Events[x.newest], ",") {
 		whole := x.Events[x.newest] + "," + v
@@ -162,7 +124,7 @@ type blockHashes struct {
 }
 
 // addHashes reads ID=ALGORITHM/TOKENS[/SEED].
-func addHashes(s *Settings, v string) error {
+func (s *Settings) addHashes(v string) error {
 	id, text, _ := strings.Cut(v, "=")
 	algorithm, rest, _ := strings.Cut(text, "/")
 	size, seed, _ := strings.Cut(rest, "/")
@@ -198,7 +160,7 @@ func cutModel(v string) (model, value string) {
 	return "", v
 }
 
-func addTokenizer(s *Settings, v string) error {
+func (s *Settings) addTokenizer(v string) error {
 	model, dir := cutModel(v)
 	if dir == "" {
 		return fmt.Errorf("%q: want DIR or MODEL=DIR", v)
@@ -214,9 +176,9 @@ func addTokenizer(s *Settings, v string) error {
 	return f.Close()
 }
 
-func addIndexFallback(s *Settings, v string) error {
+func (s *Settings) addIndexFallback(v string) error {
 	model, way := cutModel(v)
-	if oneOf(way, "map", "load") != nil {
+	if way != "map" && way != "load" {
 		return fmt.Errorf("%q: want [MODEL=]WAY, where WAY is map or load", v)
 	}
 	s.Index.LoadOnly[model] = way == "load"
@@ -231,30 +193,23 @@ func readWeights(v string, parts map[string]*float64) error {
 		if !found || at == nil {
 			return fmt.Errorf("%q: want NAME=X with the names %s", part, strings.Join(slices.Sorted(maps.Keys(parts)), ", "))
 		}
-		x, err := readFloat(text)
-		if err != nil {
+		if err := store(at, readFloat)(text); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		*at = x
 	}
 	return nil
 }
 
-func setGuard(s *Settings, v string) error {
+func (s *Settings) setGuard(v string) error {
 	requests, factor, found := strings.Cut(v, ",")
 	if !found {
 		return fmt.Errorf("%q: want REQUESTS,FACTOR, such as 32,1.1", v)
 	}
-	g := &s.Router.Guard
-	for _, part := range []struct {
-		name, text string
-		at         *float64
-	}{{"REQUESTS", requests, &g.Absolute}, {"FACTOR", factor, &g.Relative}} {
-		x, err := readFloat(strings.TrimSpace(part.text))
-		if err != nil {
-			return fmt.Errorf("%q: %s: %w", v, part.name, err)
-		}
-		*part.at = x
+	if err := store(&s.Router.Guard.Absolute, readFloat)(strings.TrimSpace(requests)); err != nil {
+		return fmt.Errorf("%q: REQUESTS: %w", v, err)
+	}
+	if err := store(&s.Router.Guard.Relative, readFloat)(strings.TrimSpace(factor)); err != nil {
+		return fmt.Errorf("%q: FACTOR: %w", v, err)
 	}
 	return nil
 }

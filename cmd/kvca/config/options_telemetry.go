@@ -3,7 +3,6 @@ package config
 import (
 	"io"
 	"log/slog"
-	"time"
 
 	"kvca/proxy/observe/accesslog"
 )
@@ -15,49 +14,26 @@ type Telemetry struct {
 	TraceRatio                                    float64
 }
 
-func telemetryOptions() []*Option {
+func (s *Settings) telemetryOptions() []*Option {
 	return []*Option{
-		{
-			Name: "access-log", Placeholder: "FILE", DefaultNote: "none", Usage: "file that gets one line per request; - is standard output",
-			set: text(func(s *Settings) *string { return &s.Telemetry.AccessLog.Path }, notEmpty),
-		},
-		{
-			Name: "access-log-format", Placeholder: "FORMAT", def: accesslog.JSON, Usage: "json or text",
-			set: text(func(s *Settings) *string { return &s.Telemetry.AccessLog.Format }, func(v string) error { return oneOf(v, accesslog.JSON, accesslog.Text) }),
-		},
-		{
-			Name: "access-log-ratio", Placeholder: "X", def: "1", Usage: "share of successful requests to log; errors are always logged",
-			set: number(readFloat, func(s *Settings) *float64 { return &s.Telemetry.AccessLog.Ratio }, 0, 1),
-		},
-		{
-			Name: "access-log-slow", Placeholder: "DURATION", def: "0s", Usage: "always log requests that take longer than this; 0 for off",
-			set: durationBetween(func(s *Settings) *time.Duration { return &s.Telemetry.AccessLog.Slow }, 0, day),
-		},
-		{
-			Name: "access-log-client", Placeholder: "HOW", def: accesslog.ClientNetwork,
-			Usage: "how to log the client's address: full, network (its /24 or /48), hash or none",
-			set: text(func(s *Settings) *string { return &s.Telemetry.AccessLog.Client }, func(v string) error {
-				return oneOf(v, accesslog.ClientFull, accesslog.ClientNetwork, accesslog.ClientHash, accesslog.ClientNone)
-			}),
-		},
-		{
-			Name: "trace-endpoint", Placeholder: "URL", DefaultNote: "OTEL_EXPORTER_OTLP_ENDPOINT, else none",
-			Usage: "OpenTelemetry collector that spans are sent to, OTLP over HTTP, such as http://otel:4318",
-			set:   text(func(s *Settings) *string { return &s.Telemetry.TraceEndpoint }, notEmpty),
-		},
-		{
-			Name: "trace-ratio", Placeholder: "X", def: "-1", DefaultNote: "OTEL_TRACES_SAMPLER, else 1",
-			Usage: "share of requests to trace; a client's traceparent overrides it",
-			set:   number(readFloat, func(s *Settings) *float64 { return &s.Telemetry.TraceRatio }, -1, 1),
-		},
-		{
-			Name: "trace-headers-file", Placeholder: "FILE", DefaultNote: "none", Usage: "file with headers for the collector, one NAME: VALUE per line",
-			set: text(func(s *Settings) *string { return &s.Telemetry.TraceHeadersFile }, CheckSecretFile),
-		},
-		{
-			Name: "trace-service", Placeholder: "NAME", DefaultNote: "OTEL_SERVICE_NAME, else kvca", Usage: "the service's name in traces",
-			set: text(func(s *Settings) *string { return &s.Telemetry.TraceService }, notEmpty),
-		},
+		newOption("access-log", "file that gets one line per request; - is standard output").
+			text("FILE", &s.Telemetry.AccessLog.Path, notEmpty).defaultNote("none"),
+		newOption("access-log-format", "json or text").
+			text("FORMAT", &s.Telemetry.AccessLog.Format, oneOf(accesslog.JSON, accesslog.Text)).withDefault(accesslog.JSON),
+		newOption("access-log-ratio", "share of successful requests to log; errors are always logged").
+			value("X", store(&s.Telemetry.AccessLog.Ratio, between(readFloat, 0, 1))).withDefault("1"),
+		newOption("access-log-slow", "always log requests that take longer than this; 0 for off").
+			duration(&s.Telemetry.AccessLog.Slow, 0, day).withDefault("0s"),
+		newOption("access-log-client", "how to log the client's address: full, network (its /24 or /48), hash or none").
+			text("HOW", &s.Telemetry.AccessLog.Client, oneOf(accesslog.ClientFull, accesslog.ClientNetwork, accesslog.ClientHash, accesslog.ClientNone)).withDefault(accesslog.ClientNetwork),
+		newOption("trace-endpoint", "OpenTelemetry collector that spans are sent to, OTLP over HTTP, such as http://otel:4318").
+			text("URL", &s.Telemetry.TraceEndpoint, notEmpty).defaultNote("OTEL_EXPORTER_OTLP_ENDPOINT, else none"),
+		newOption("trace-ratio", "share of requests to trace; a client's traceparent overrides it").
+			value("X", store(&s.Telemetry.TraceRatio, between(readFloat, -1, 1))).withDefault("-1").defaultNote("OTEL_TRACES_SAMPLER, else 1"),
+		newOption("trace-headers-file", "file with headers for the collector, one NAME: VALUE per line").
+			text("FILE", &s.Telemetry.TraceHeadersFile, CheckSecretFile).defaultNote("none"),
+		newOption("trace-service", "the service's name in traces").
+			text("NAME", &s.Telemetry.TraceService, notEmpty).defaultNote("OTEL_SERVICE_NAME, else kvca"),
 	}
 }
 

@@ -61,7 +61,7 @@ type Settings struct {
 // newSettings returns the components' defaults, before any option is applied.
 func newSettings() *Settings {
 	s := &Settings{Router: router.DefaultConfig(), Proxy: proxy.DefaultConfig(), fields: make(map[string]*cbr.Options), given: make(map[string][]document.Value), origins: make(map[string]origin)}
-	s.Proxy.Node = "" // finish fills in the host name
+	s.Proxy.Node = hostName()
 	s.Router.Policies = make(map[string]string)
 	s.Proxy.Aliases, s.Proxy.Fallbacks = make(map[string]string), make(map[string][]string)
 	s.Index = KVIndex{
@@ -72,19 +72,15 @@ func newSettings() *Settings {
 
 // finish derives and validates what depends on several options. Each fault begins with its key.
 func (s *Settings) finish() []error {
-	if s.Proxy.Node == "" {
-		s.Proxy.Node = hostName()
-	}
 	s.Proxy.Key = chain.DeriveKey(s.Proxy.Cluster)
 	if s.HashKey != nil {
 		s.Proxy.Key = *s.HashKey
 	}
 	// A client that may pause for long may also take long.
 	s.Proxy.UploadLimit = max(s.Proxy.UploadLimit, s.Proxy.UploadIdle)
+	s.Router.Split.MaxPrefill = s.Proxy.KVLease / 2
 	faults := s.compileRules()
-	for _, err := range []error{s.Router.Validate(), s.Proxy.Validate(), s.Pool.Validate()} {
-		faults = append(faults, document.Faults(err)...)
-	}
+	faults = append(faults, document.Faults(errors.Join(s.Router.Validate(), s.Proxy.Validate(), backend.CheckZone(s.Pool.Zone)))...)
 	s.Cluster.closePorts()
 	faults = append(faults, s.Cluster.finish()...)
 	faults = append(faults, s.Access.finish(s)...)

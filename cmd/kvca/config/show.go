@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"regexp"
@@ -55,10 +56,7 @@ func maskCredentials(text string) string { return userInfo.ReplaceAllString(text
 // defaults.
 func (s *Settings) Show(w io.Writer, changed bool) error {
 	for _, o := range Options() {
-		from, known := s.origins[o.key()]
-		if !known {
-			from = byDefault
-		}
+		from := cmp.Or(s.origins[o.key()], byDefault)
 		if changed && from == byDefault {
 			continue
 		}

@@ -2,6 +2,7 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -40,37 +41,36 @@ type sourceValues struct {
 	items []document.Value
 }
 
-// fromFlag returns the command line's values for o.
-func (src *Sources) fromFlag(o *Option) (sourceValues, bool) {
-	values, ok := src.Flags[o.Name]
-	return sourceValues{origin{place: "--" + o.Name}, scalars(values)}, ok
-}
-
-// fromEnv returns the environment's values for o. Lists are split at commas, so a value with a
-// comma needs a flag or the file.
-func (src *Sources) fromEnv(o *Option) (sourceValues, bool) {
-	if src.Env == nil {
-		return sourceValues{}, false
+// valuesOf returns the values that flag, variable and file give o, in that order, or else its default.
+// A variable's list is split at commas, so a value with a comma needs a flag or the file.
+func (src *Sources) valuesOf(o *Option, inFile map[string]sourceValues) (given []sourceValues) {
+	if values, ok := src.Flags[o.Name]; ok {
+		given = append(given, sourceValues{origin{place: "--" + o.Name}, scalars(values)})
 	}
-	text, ok := src.Env(o.variable())
-	if !ok || text == "" {
-		return sourceValues{}, false
-	}
-	values := []string{text}
-	if o.Repeats {
-		values = nil
-		for v := range strings.SplitSeq(text, ",") {
-			if v = strings.TrimSpace(v); v != "" { // a comma at the end
-				values = append(values, v)
-			}
+	if src.Env != nil {
+		if text, _ := src.Env(o.variable()); text != "" {
+			given = append(given, sourceValues{origin{place: o.variable()}, scalars(o.splitVariable(text))})
 		}
 	}
-	return sourceValues{origin{place: o.variable()}, scalars(values)}, true
+	if values, ok := inFile[o.key()]; ok {
+		given = append(given, values)
+	}
+	if len(given) == 0 && o.def != "" {
+		given = append(given, sourceValues{byDefault, scalars([]string{o.def})})
+	}
+	return given
 }
 
-// fromDefault returns the option's default.
-func fromDefault(o *Option) (sourceValues, bool) {
-	return sourceValues{byDefault, scalars([]string{o.def})}, o.def != ""
+func (o *Option) splitVariable(text string) (values []string) {
+	if !o.Repeats {
+		return []string{text}
+	}
+	for v := range strings.SplitSeq(text, ",") {
+		if v = strings.TrimSpace(v); v != "" { // a comma at the end
+			values = append(values, v)
+		}
+	}
+	return values
 }
 
 func scalars(values []string) []document.Value {
@@ -143,7 +143,7 @@ func isBlank(text []byte) bool {
 func itemsOf(o *Option, v document.Value) (items []document.Value, wrong string) {
 	if !o.Repeats {
 		if v.Kind != document.Scalar {
-			return nil, fmt.Sprintf("is %s: want %s", v.Is(), wanted(o))
+			return nil, fmt.Sprintf("is %s: want %s", v.Is(), cmp.Or(o.Placeholder, "true or false"))
 		}
 		return []document.Value{v}, ""
 	}
@@ -173,13 +173,6 @@ func pairsOf(v document.Value) (list []document.Value, ok bool) {
 		}
 	}
 	return list, true
-}
-
-func wanted(o *Option) string {
-	if o.isSwitch() {
-		return "true or false"
-	}
-	return o.Placeholder
 }
 
 func optionOf(table []*Option, key string) *Option {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -13,7 +14,59 @@ import (
 	"kvca/proxy/document"
 )
 
-// The errors of these parsers quote the value and say what would be right.
+// parser converts a value. Its error quotes the value and says what would be right.
+type parser[T any] = func(string) (T, error)
+
+// setter reads one value into the settings.
+type setter = func(string) error
+
+// store returns a setter that keeps a valid value in to.
+func store[T any](to *T, parse parser[T]) setter {
+	return func(text string) error {
+		v, err := parse(text)
+		if err == nil {
+			*to = v
+		}
+		return err
+	}
+}
+
+// appendTo returns a setter that appends a value. It appends an invalid one too, so that an empty
+// list causes no second fault.
+func appendTo[T any](list *[]T, parse parser[T]) setter {
+	return func(text string) error {
+		v, err := parse(text)
+		*list = append(*list, v)
+		return err
+	}
+}
+
+// checked returns a parser for the texts that check accepts.
+func checked(check func(string) error) parser[string] {
+	return func(text string) (string, error) { return text, check(text) }
+}
+
+// between limits a parser to the values from least to most.
+func between[T cmp.Ordered](parse parser[T], least, most T) parser[T] {
+	return func(text string) (T, error) {
+		n, err := parse(text)
+		if err == nil && (n < least || n > most) {
+			err = fmt.Errorf("%q is out of range: want %v to %v", text, least, most)
+		}
+		return n, err
+	}
+}
+
+// sizeBetween is like between for a size in bytes.
+func sizeBetween(least, most int64) parser[int64] {
+	return func(text string) (int64, error) {
+		n, err := document.Size(text)
+		if err == nil && (n < least || n > most) {
+			err = fmt.Errorf("%q is out of range: want %s to %s", text, FormatSize(least), FormatSize(most))
+		}
+		return n, err
+	}
+}
 
 var sizeUnits = []struct {
 	suffix string
@@ -72,12 +125,14 @@ func checkName(text string) error {
 	return nil
 }
 
-// oneOf checks a choice.
-func oneOf(text string, names ...string) error {
-	if slices.Contains(names, text) {
-		return nil
+// oneOf returns a check for a choice among names.
+func oneOf(names ...string) func(string) error {
+	return func(text string) error {
+		if slices.Contains(names, text) {
+			return nil
+		}
+		return fmt.Errorf("%q: want one of %s", text, strings.Join(names, ", "))
 	}
-	return fmt.Errorf("%q: want one of %s", text, strings.Join(names, ", "))
 }
 
 // FormatSize formats n bytes in the largest unit that divides it.
