@@ -59,30 +59,27 @@ RESULTS := bench/results
 bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
 	$(GO) test -run '^$$' -bench . -benchmem ./state/... ./router | tee $(RESULTS)/go.txt
 	$(GO) run ./bench/run routing -out routing.txt
-	$(GO) run ./bench/run index -out index.txt
 	$(GO) run ./bench/run cpu -gateways plain,kvca -out cpu.txt
-	$(GO) run ./bench/run affinity -gateways kvca,kvca-two-phase,kvca-round-robin -out affinity.txt
-	$(GO) run ./bench/run memory -gateways kvca -out memory.txt
+	$(GO) run ./bench/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt
+	$(GO) run ./bench/run memory -out memory.txt
 	$(GO) run ./bench/run leavers -out leavers.txt
-	$(GO) run ./bench/run world -out world.txt
 
 .PHONY: bench-cluster
 bench-cluster: build ## Measure what a cluster costs, keeps and survives.
 	$(GO) run ./bench/run affinity -nodes 1,3,8 -out cluster-affinity.txt
-	$(GO) run ./bench/run burst -out cluster-burst.txt
 	$(GO) run ./bench/run cpu -nodes 3 -rounds 5 -slice 2500ms -out cluster-cpu.txt
 	$(GO) run ./bench/run traffic -out cluster-traffic.txt
 	$(GO) run ./bench/run idle -out cluster-idle.txt
 	$(GO) run ./bench/run ready -out cluster-ready.txt
-	$(GO) run ./bench/run owner-calls -out cluster-owner-calls.txt
 	$(GO) run ./bench/run drills -out cluster-drills.txt
 
 # Where the recorded traces lie; without them the slices in bench/trace/testdata are played.
 TRACES ?=
 
 .PHONY: sim
-sim: ## Play traces in virtual time against other routers' rules; TRACES=DIR has the recorded ones.
+sim: build ## Play traces in virtual time against other routers' rules; TRACES=DIR has the recorded ones.
 	$(GO) run ./bench/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
+	$(GO) run ./bench/run world -out world.txt
 
 .PHONY: bench-peers
 bench-peers: build ## Install the peers and measure them in the same run.
@@ -94,7 +91,7 @@ SEED ?= 1
 
 .PHONY: soak
 soak: build ## Two million distinct prompts, a cluster that is parted, and an hour of one fault after the other.
-	$(GO) run ./bench/run soak -out soak.txt
+	$(GO) run ./bench/run memory -count 2000000 -bytes 3072 -out soak.txt
 	$(GO) run ./bench/run partition -out cluster-partition.txt
 	$(GO) run ./bench/run endure -time 1h -pause 3s -seed $(SEED) -out endure.txt
 

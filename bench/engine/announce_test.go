@@ -260,12 +260,9 @@ func TestAFollowUpHitsAnnouncedBlocks(t *testing.T) {
 		first["max_tokens"] = 100
 		text := dig(t, object(t, ask(t, s, "/v1/chat/completions", first)), "choices", 0, "message", "content")
 		next := chatBody(user(words(40, 1)), m{"role": "assistant", "content": text}, user("and?"))
-		p, err := ChatPrompt(jsonOf(t, next))
-		if err != nil {
-			t.Fatal(err)
-		}
+		prompt := conversation{messages: []message{{Role: "user", Content: words(40, 1)}, {Role: "assistant", Content: text.(string)}}}
 		held := 0
-		for _, hash := range p.Blocks(16) {
+		for _, hash := range prompt.render(false).chain(root(s.cfg.Model, ""), 16) {
 			if known[hash] == 0 {
 				break
 			}

@@ -4,19 +4,22 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math/rand/v2"
+	"net/http"
 	"sync"
 	"time"
 )
 
-// Closed is a closed loop: every connection sends its next request as soon as it
-// has the answer to the one before.
+// Closed is a closed loop: every client sends its next request as soon as it has the answer to
+// the one before.
 type Closed struct {
-	// Addr is the gateway's host and port.
-	Addr        string
+	// Addrs are the gateways' hosts and ports. Each request goes to one of them at random.
+	Addrs []string
+	// Connections is the number of clients. Each keeps a connection to every gateway.
 	Connections int
 	Requests    Requests
-	// Rate is how many requests all connections together send in a second, evenly,
-	// as far as their answers come in time; 0 is as many as they can.
+	// Rate is how many requests all clients together send in a second, evenly, as far as their
+	// answers come in time; 0 is as many as they can.
 	Rate float64
 	// Duration ends the loop; requests that are under way are finished.
 	Duration time.Duration
@@ -27,12 +30,11 @@ type Closed struct {
 // Result is what a loop saw.
 type Result struct {
 	OK, Failed int64
-	Elapsed    time.Duration
+	// Limited counts those of the failed requests that got status 429.
+	Limited int64
+	Elapsed time.Duration
 	// Latency is that of the requests that went well.
 	Latency Histogram
-	// Retried counts the requests that were sent again, since their connection had been
-	// closed while it was idle.
-	Retried int64
 	// Err is the first failure.
 	Err error
 }
@@ -49,44 +51,63 @@ func (l Closed) Run(ctx context.Context) *Result {
 	began := time.Now()
 	var running sync.WaitGroup
 	for i := range results {
-		running.Go(func() { l.connection(ctx, l.pace(began, i), &results[i]) })
+		running.Go(func() { l.runClient(ctx, began, i, &results[i]) })
 	}
 	running.Wait()
-	return sumResults(results, began)
+	total := &Result{Elapsed: time.Since(began)}
+	for i := range results {
+		total.Merge(&results[i])
+	}
+	return total
 }
 
-// pace returns a function that waits until connection i's next request is due.
-func (l Closed) pace(began time.Time, i int) func(context.Context) {
-	if l.Rate <= 0 {
-		return func(context.Context) {}
-	}
-	sent := i
-	return func(ctx context.Context) {
-		due := began.Add(time.Duration(float64(sent) / l.Rate * float64(time.Second)))
-		sent += l.Connections
-		_ = Sleep(ctx, time.Until(due)) // the caller checks ctx
-	}
+// Start runs the loop in the background. stop ends it and waits; further calls return the same
+// result.
+func (l Closed) Start(ctx context.Context) (stop func() *Result) {
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan *Result, 1)
+	go func() { done <- l.Run(ctx) }()
+	return sync.OnceValue(func() *Result {
+		cancel()
+		return <-done
+	})
 }
 
-func (l Closed) connection(ctx context.Context, wait func(context.Context), res *Result) {
-	src := l.Requests()
-	c := newConn(l.Addr, l.Timeout)
-	defer func() {
-		res.Retried += c.retried
-		c.close()
-	}()
-	for ctx.Err() == nil {
-		wait(ctx)
-		request := src.next()
+func (l Closed) runClient(ctx context.Context, began time.Time, client int, res *Result) {
+	conns := make([]*conn, len(l.Addrs))
+	for i, addr := range l.Addrs {
+		conns[i] = newConn(addr, l.Timeout)
+		defer conns[i].close()
+	}
+	next := l.Requests()
+	for n := client; ; n += l.Connections {
+		if l.Rate > 0 {
+			due := began.Add(time.Duration(float64(n) / l.Rate * float64(time.Second)))
+			_ = Sleep(ctx, time.Until(due)) // ctx is checked below
+		}
+		request := next()
 		if request == nil || ctx.Err() != nil {
 			return
 		}
-		failed := res.Failed
-		res.send(c, request, nil)
-		if res.Failed > failed {
-			time.Sleep(pauseAfterFailure)
-		}
+		res.send(conns[rand.IntN(len(conns))], request)
 	}
+}
+
+// send sends a request and records the outcome.
+func (r *Result) send(c *conn, request []byte) {
+	began := time.Now()
+	reply, err := c.do(request)
+	if err = check(reply, err); err == nil {
+		r.OK++
+		r.Latency.Add(time.Since(began))
+		return
+	}
+	r.Failed++
+	r.Err = cmp.Or(r.Err, err)
+	if reply.Status == http.StatusTooManyRequests {
+		r.Limited++
+	}
+	time.Sleep(pauseAfterFailure)
 }
 
 // check makes an error of an answer that isn't 200.
@@ -97,29 +118,15 @@ func check(reply Reply, err error) error {
 	return err
 }
 
-func (r *Result) fail(err error) {
-	r.Failed++
-	r.Err = cmp.Or(r.Err, err)
-}
+// Rate is the successful requests per second.
+func (r *Result) Rate() float64 { return float64(r.OK) / r.Elapsed.Seconds() }
 
 // Merge adds what another loop saw at the same time.
 func (r *Result) Merge(o *Result) {
-	r.Elapsed = max(r.Elapsed, o.Elapsed)
-	r.add(o)
-}
-
-func (r *Result) add(o *Result) {
 	r.OK += o.OK
 	r.Failed += o.Failed
-	r.Retried += o.Retried
+	r.Limited += o.Limited
+	r.Elapsed = max(r.Elapsed, o.Elapsed)
 	r.Latency.Merge(&o.Latency)
 	r.Err = cmp.Or(r.Err, o.Err)
-}
-
-func sumResults(results []Result, began time.Time) *Result {
-	total := &Result{Elapsed: time.Since(began)}
-	for i := range results {
-		total.add(&results[i])
-	}
-	return total
 }

@@ -25,8 +25,6 @@ type conn struct {
 	c       net.Conn
 	br      *bufio.Reader
 	body    bytes.Buffer
-	// retried counts requests that were sent a second time.
-	retried int64
 }
 
 // errUnanswered means that not a byte of an answer came.
@@ -42,7 +40,6 @@ func (c *conn) do(request []byte) (Reply, error) {
 	reused := c.c != nil
 	reply, err := c.try(request)
 	if reused && errors.Is(err, errUnanswered) && !isTimeout(err) {
-		c.retried++
 		reply, err = c.try(request)
 	}
 	return reply, err
@@ -56,19 +53,24 @@ func (c *conn) try(request []byte) (Reply, error) {
 	return reply, err
 }
 
-func (c *conn) exchange(request []byte) (Reply, error) {
+// send writes a request and reads the head of its answer.
+func (c *conn) send(request []byte) (*http.Response, error) {
 	if err := c.open(); err != nil {
-		return Reply{}, err
+		return nil, err
 	}
 	if _, err := c.c.Write(request); err != nil {
-		return Reply{}, fmt.Errorf("send request: %w: %w", errUnanswered, err)
+		return nil, fmt.Errorf("send request: %w: %w", errUnanswered, err)
 	}
 	if _, err := c.br.Peek(1); err != nil {
-		return Reply{}, fmt.Errorf("read response: %w: %w", errUnanswered, err)
+		return nil, fmt.Errorf("read response: %w: %w", errUnanswered, err)
 	}
-	resp, err := http.ReadResponse(c.br, nil)
+	return http.ReadResponse(c.br, nil)
+}
+
+func (c *conn) exchange(request []byte) (Reply, error) {
+	resp, err := c.send(request)
 	if err != nil {
-		return Reply{}, fmt.Errorf("read response: %w", err)
+		return Reply{}, err
 	}
 	c.body.Reset()
 	if _, err := c.body.ReadFrom(resp.Body); err != nil {
@@ -112,4 +114,11 @@ func Request(body []byte) []byte {
 	b = strconv.AppendInt(b, int64(len(body)), 10)
 	b = append(b, "\r\n\r\n"...)
 	return append(b, body...)
+}
+
+// Once sends one body on a connection of its own; an answer other than 200 is an error.
+func Once(addr string, body []byte, timeout time.Duration) error {
+	c := newConn(addr, timeout)
+	defer c.close()
+	return check(c.do(Request(body)))
 }

@@ -2,13 +2,14 @@ package load
 
 import (
 	"math/rand/v2"
+	"slices"
 )
 
 // Script describes conversations.
 type Script struct {
 	Model                string
 	Conversations, Turns int
-	// SystemBytes is the length of the system prompt, 0 for none.
+	// SystemBytes is the length of the system prompt.
 	SystemBytes int
 	// Shared gives all conversations the same system prompt.
 	Shared bool
@@ -17,42 +18,39 @@ type Script struct {
 	Seed      uint64
 }
 
-// conversation holds one conversation's messages so far. It belongs to one goroutine at a time.
-type conversation struct {
-	script   *Script
-	id, turn int
-	rand     *rand.Rand
-	// gatewayRand picks each turn's gateway. It is separate so that the texts don't depend on it.
-	gatewayRand *rand.Rand
-	messages    []string
-}
-
-func newConversation(s *Script, id int) *conversation {
-	c := &conversation{
-		script: s, id: id,
-		rand: rand.New(rand.NewPCG(s.Seed, uint64(id))), gatewayRand: rand.New(rand.NewPCG(^s.Seed, uint64(id))),
-	}
-	if s.SystemBytes > 0 {
-		voice := c.rand
+// Bodies returns the first turn of each conversation, then the second of each, and so on. A turn
+// repeats those before it and the fake backends' answers. Send far fewer at a time than there are
+// conversations, or a turn overtakes the one before it.
+func (s Script) Bodies() [][]byte {
+	bodies := make([][]byte, s.Conversations*s.Turns)
+	for id := range s.Conversations {
+		own := rand.New(rand.NewPCG(s.Seed, uint64(id)))
+		system := own
 		if s.Shared {
-			voice = rand.New(rand.NewPCG(s.Seed, 1<<40))
+			system = rand.New(rand.NewPCG(s.Seed, 1<<40))
 		}
-		c.messages = append(c.messages, message("system", Text(voice, s.SystemBytes)))
+		messages := []string{message("system", Text(system, s.SystemBytes))}
+		for turn := range s.Turns {
+			messages = append(messages, message("user", Marker(id, turn)+" "+Text(own, s.UserBytes)))
+			bodies[turn*s.Conversations+id] = body(s.Model, false, messages)
+			messages = append(messages, message("assistant", AnswerText))
+		}
 	}
-	return c
+	return bodies
 }
 
-// ask is the body of the next turn: all that was said, and a new question.
-func (c *conversation) ask() []byte {
-	question := Marker(c.id, c.turn) + " " + Text(c.rand, c.script.UserBytes)
-	c.messages = append(c.messages, message("user", question))
-	c.turn++
-	return body(c.script.Model, false, c.messages)
+// Affinity reads the request log of so many backends. kept is the share of follow-ups that went to
+// the backend of the turn before, and spread the busiest backend's turns over the mean. Both are
+// NaN for an empty log.
+func Affinity(served []Served, backends int) (kept, spread float64) {
+	perBackend := make([]float64, backends)
+	last := map[int]int{} // the backend of each conversation
+	for _, s := range served {
+		if before, ok := last[s.Conversation]; ok && before == s.Backend {
+			kept++
+		}
+		last[s.Conversation] = s.Backend
+		perBackend[s.Backend]++
+	}
+	return kept / float64(len(served)-len(last)), slices.Max(perBackend) * float64(backends) / float64(len(served))
 }
-
-// addAnswer appends the answer to the last question.
-func (c *conversation) addAnswer(answer string) {
-	c.messages = append(c.messages, message("assistant", answer))
-}
-
-func (c *conversation) over() bool { return c.turn >= c.script.Turns }

@@ -47,3 +47,6 @@ func appendUsage(b []byte, promptTokens, cachedTokens int) []byte {
 	b = strconv.AppendInt(b, int64(cachedTokens), 10)
 	return append(b, `}}`...)
 }
+
+// TotalTokens is the usage that a fake backend reports for a body.
+func TotalTokens(body []byte) int { return len(body)/bytesPerToken + 160 }

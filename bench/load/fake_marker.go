@@ -53,3 +53,9 @@ func digits(b []byte) (n int, rest []byte) {
 	}
 	return n, b[i:]
 }
+
+// Marked puts the marker of a conversation's first turn in front of a chat's first message.
+func Marked(chat []byte, conversation int) []byte {
+	const content = `"content":"`
+	return bytes.Replace(chat, []byte(content), []byte(content+Marker(conversation, 0)+" "), 1)
+}

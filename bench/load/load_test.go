@@ -13,12 +13,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
-
-	"kvca/bench/simtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -82,12 +81,12 @@ func TestDistinctPromptsDifferAndEnd(t *testing.T) {
 	a, b := requests(), requests()
 	seen := map[string]bool{}
 	for {
-		one := a.next()
+		one := a()
 		if one == nil {
 			break
 		}
 		seen[string(one)] = true
-		if other := b.next(); other != nil {
+		if other := b(); other != nil {
 			seen[string(other)] = true
 		}
 	}
@@ -103,147 +102,40 @@ func TestDistinctPromptsDifferAndEnd(t *testing.T) {
 	}
 }
 
-func TestConversationRepeatsWhatWasSaid(t *testing.T) {
-	s := &Script{Model: "m", Conversations: 2, Turns: 3, SystemBytes: 100, Shared: true, UserBytes: 50, Seed: 3}
-	a, b := newConversation(s, 0), newConversation(s, 1)
-	first := a.ask()
-	a.addAnswer("answer \"one\"")
-	second := a.ask()
-	shared := bytes.TrimSuffix(first, []byte("]}"))
-	if !bytes.HasPrefix(second, shared) || !json.Valid(second) || !bytes.Contains(second, []byte(`answer \"one\"`)) {
-		t.Errorf("second turn %s does not continue %s", second, first)
-	}
-	if start := bytes.Index(first, []byte("[[conv=0 turn=0]]")); start < 100 || !bytes.HasPrefix(b.ask(), first[:start]) {
-		t.Error("the system prompt is not shared")
-	}
-	if a.over() || b.over() {
-		t.Error("a conversation of three turns is over early")
-	}
-}
-
 func TestAffinityCountsKeptFollowUps(t *testing.T) {
-	a := AffinityOf([]Served{
+	kept, spread := Affinity([]Served{
 		{Conversation: 0, Turn: 0, Backend: 1},
 		{Conversation: 1, Turn: 0, Backend: 0},
 		{Conversation: 0, Turn: 1, Backend: 1},
 		{Conversation: 0, Turn: 2, Backend: 0},
 	}, 2)
-	if a.FollowUps != 2 || a.Kept != 1 || a.Share() != 0.5 || a.Spread() != 1 || !slices.Equal(a.Lost, []int{0, 1}) {
-		t.Errorf("%+v, share %v, spread %v", a, a.Share(), a.Spread())
+	if kept != 0.5 || spread != 1 {
+		t.Errorf("kept %v, spread %v", kept, spread)
 	}
 }
 
 func TestClosedLoopCountsEveryRequest(t *testing.T) {
 	f, addr := fleet(t, func(c *FakeConfig) { c.Backends = 1 })
-	l := Closed{Addr: addr, Connections: 4, Requests: Distinct("fake", 2048, 500, 1), Duration: time.Minute, Timeout: time.Second}
+	l := Closed{Addrs: []string{addr}, Connections: 4, Requests: Distinct("fake", 2048, 500, 1), Duration: time.Minute, Timeout: time.Second}
 	res := l.Run(t.Context())
 	if res.OK != 500 || res.Failed != 0 || f.Stats().Backends[0].Requests != 500 {
 		t.Errorf("%d ok, %d failed (%v), backend saw %d", res.OK, res.Failed, res.Err, f.Stats().Backends[0].Requests)
 	}
 }
 
-func TestClosedLoopReportsFailures(t *testing.T) {
-	l := Closed{Addr: "127.0.0.1:1", Connections: 1, Requests: Same([]byte("{}")), Duration: 30 * time.Millisecond, Timeout: time.Second}
-	if res := l.Run(t.Context()); res.Failed == 0 || res.Err == nil {
-		t.Errorf("nothing listens there, and the result is %d failed, %v", res.Failed, res.Err)
-	}
-}
-
-func TestTalkPlaysEveryTurn(t *testing.T) {
-	f, addr := fleet(t, func(c *FakeConfig) { c.Backends = 1 })
-	talk := Talk{
-		Addrs: []string{addr, addr}, Connections: 3, Timeout: time.Second,
-		Script: Script{Model: "fake", Conversations: 7, Turns: 4, UserBytes: 60, Seed: 1},
-	}
-	res := talk.Run(t.Context())
-	a := AffinityOf(f.Stats().Served, 1)
-	if res.OK != 28 || res.Failed != 0 || a.FollowUps != 21 || a.Kept != 21 {
-		t.Errorf("%d ok, %d failed (%v), %+v", res.OK, res.Failed, res.Err, a)
-	}
-}
-
-func TestLeaversAreSeenToLeave(t *testing.T) {
-	f, addr := fleet(t, func(c *FakeConfig) {
-		c.Backends, c.Delay, c.ChunkDelay = 1, 50*time.Millisecond, 5*time.Millisecond
-	})
-	leavers := Leave{
-		Addr: addr, Model: "fake", Clients: 60, Connections: 20, BodyBytes: 4096,
-		Prefill: 50 * time.Millisecond, StreamFor: 100 * time.Millisecond, Timeout: time.Second, Seed: 1,
-	}.Run(t.Context())
-	var left, finished int
-	for i, v := range leavers {
-		if v.Err != nil {
-			t.Errorf("client %d in %v: %v", i, v.Stage, v.Err)
-		}
-		if v.Finished {
-			finished++
-		} else {
-			left++
-		}
-	}
-	if left < 40 || left+finished != 60 {
-		t.Errorf("%d left, %d had their answer", left, finished)
-	}
-	if s := f.Stats().Backends[0]; s.Cancelled+s.Broken == 0 {
-		t.Errorf("the backend saw nobody leave: %+v", s)
-	}
-}
-
 func TestPacedLoopKeepsItsRate(t *testing.T) {
 	f, addr := fleet(t, func(c *FakeConfig) { c.Backends = 1 })
-	l := Closed{Addr: addr, Connections: 4, Requests: Same(Chat("fake", 300, false, 1)), Rate: 100, Duration: 300 * time.Millisecond, Timeout: 5 * time.Second}
+	l := Closed{Addrs: []string{addr}, Connections: 4, Requests: Same(Chat("fake", 300, false, 1)), Rate: 100, Duration: 300 * time.Millisecond, Timeout: 5 * time.Second}
 	res := l.Run(t.Context())
 	if res.OK < 1 || res.OK > 31 || res.Failed != 0 || f.Stats().Backends[0].Requests != res.OK {
 		t.Errorf("%d ok, %d failed (%v), want 30 at most", res.OK, res.Failed, res.Err)
 	}
 }
 
-func TestBurstIsServedAtTheSameTime(t *testing.T) {
-	f, addr := fleet(t, func(c *FakeConfig) { c.Backends, c.Delay = 1, time.Second })
-	b := Burst{Addrs: []string{addr, addr}, Timeout: 10 * time.Second}
-	for i := range 12 {
-		b.Bodies = append(b.Bodies, Chat("fake", 300, false, uint64(i)))
-	}
-	most := make(chan int64, 1)
-	go func() {
-		var seen int64
-		for f.Stats().Backends[0].Requests < 12 || f.Stats().Backends[0].Active > 0 {
-			seen = max(seen, f.Stats().Backends[0].Active)
-			time.Sleep(time.Millisecond)
-		}
-		most <- seen
-	}()
-	res := b.Run(t.Context())
-	if res.OK != 12 || res.Failed != 0 {
-		t.Errorf("%d ok, %d failed (%v)", res.OK, res.Failed, res.Err)
-	}
-	if n := simtest.Receive(t, most); n != 12 {
-		t.Errorf("%d at the same time, want 12", n)
-	}
-}
-
-func TestHeldStreamsEndWhenTheirClientsLeave(t *testing.T) {
-	f, addr := fleet(t, func(c *FakeConfig) { c.Backends, c.ChunkDelay = 1, time.Minute })
-	h, err := Hold(t.Context(), addr, [][]byte{Chat("fake", 300, true, 1), Chat("fake", 300, true, 2)}, 5*time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if n := f.Stats().Backends[0].Active; n != 2 || h.Len() != 2 {
-		t.Errorf("%d active, want 2", n)
-	}
-	h.Close()
-	for f.Stats().Backends[0].Active > 0 {
-		time.Sleep(time.Millisecond) // the test's own limit ends it
-	}
-	if _, err := Hold(t.Context(), "127.0.0.1:1", [][]byte{{}}, time.Second); err == nil {
-		t.Error("nothing listens there, and a stream is held")
-	}
-}
-
 func TestDistinctBodyIsWhatWasSent(t *testing.T) {
 	src := Distinct("m", 1000, 5, 7)()
 	for k := range int64(5) {
-		sent := src.next()
+		sent := src()
 		if want := Request(DistinctBody("m", 1000, k+1, 7)); !bytes.Equal(sent, want) {
 			t.Fatalf("request %d is %s, want %s", k+1, sent, want)
 		}
@@ -292,12 +184,11 @@ func TestOnlyWhatHadNoAnswerIsSentAgain(t *testing.T) {
 	for _, c := range []struct {
 		second string
 		failed bool
-		again  int64
 	}{
-		{whole, false, 0},
-		{"", false, 1}, // as if it had been closed while it was idle
-		{"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok", true, 0},
-		{"HTTP/1.", true, 0},
+		{whole, false},
+		{"", false}, // as if it had been closed while it was idle
+		{"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok", true},
+		{"HTTP/1.", true},
 	} {
 		addr := answering(t, whole, c.second, whole)
 		one := newConn(addr, 5*time.Second)
@@ -305,36 +196,71 @@ func TestOnlyWhatHadNoAnswerIsSentAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := check(one.do(Request([]byte("{}"))))
-		if (err != nil) != c.failed || one.retried != c.again {
-			t.Errorf("second answer %q: error %v, sent again %d times, want failed %v and %d times", c.second, err, one.retried, c.failed, c.again)
+		if (err != nil) != c.failed {
+			t.Errorf("second answer %q: error %v, want failed %v", c.second, err, c.failed)
 		}
 		one.close()
 	}
 }
 
-func TestSteadyTellsRefusalsFromFailures(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+func TestScriptPlaysEveryTurnAndRepeatsWhatWasSaid(t *testing.T) {
+	bodies := Script{Model: "fake", Conversations: 7, Turns: 4, SystemBytes: 100, Shared: true, UserBytes: 60}.Bodies()
+	if !bytes.HasPrefix(bodies[7], bytes.TrimSuffix(bodies[0], []byte("]}"))) || !json.Valid(bodies[7]) {
+		t.Errorf("%s does not continue %s", bodies[7], bodies[0])
+	}
+	if system, _, _ := bytes.Cut(bodies[0], markerStart); !bytes.HasPrefix(bodies[1], system) {
+		t.Error("the system prompt is not shared")
+	}
+	f, addr := fleet(t, func(c *FakeConfig) { c.Backends = 1 })
+	res := Closed{Addrs: []string{addr, addr}, Connections: 3, Requests: List(bodies), Duration: time.Minute, Timeout: time.Minute}.Run(t.Context())
+	if kept, _ := Affinity(f.Stats().Served, 1); res.OK != 28 || kept != 1 {
+		t.Errorf("%d ok (%v), %v kept", res.OK, res.Err, kept)
+	}
+}
+
+func TestBackendSeesClientsStayAndLeave(t *testing.T) {
+	f, addr := fleet(t, func(c *FakeConfig) { c.Backends, c.ChunkDelay = 1, time.Minute })
+	body := Marked(Chat("fake", 300, true, 1), 7)
+	leave, err := Hold(addr, body, 5*time.Second)
+	if err != nil || f.Stats().Active() != 1 {
+		t.Fatalf("%d active, %v", f.Stats().Active(), err)
+	}
+	leave()
+	if _, err := Leave(addr, Request(body), 200*time.Millisecond); err != nil {
+		t.Error(err)
+	}
+	for began := time.Now(); len(f.Stats().Served) < 2 && time.Since(began) < 10*time.Second; {
+		time.Sleep(time.Millisecond)
+	}
+	if s := f.Stats().Served; len(s) != 2 || !s[0].Cancelled || !s[1].Cancelled || s[0].Conversation != 7 {
+		t.Errorf("the backend saw %+v", s)
+	}
+	if _, err := Leave(addr, []byte("no request\r\n\r\n"), time.Minute); err == nil {
+		t.Error("a client that was cut off counts as one that left")
+	}
+	if _, err := Hold(answering(t, "HTTP/1.1 503 No\r\nContent-Length: 2\r\n\r\nno"), body, time.Minute); err == nil {
+		t.Error("a refusal counts as a held stream")
+	}
+}
+
+func TestClosedLoopTellsLimitsFromOtherFailures(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	asked := 0
-	var mu sync.Mutex
+	statuses := []int{200, 429, 502, 429}
+	var asked atomic.Int64
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		mu.Lock()
-		defer mu.Unlock()
-		if asked++; asked == 100 { // of each kind there have been some
+		if got := r.Header.Get("Authorization"); got != "Bearer k" {
+			t.Errorf("Authorization is %q", got)
+		}
+		n := asked.Add(1)
+		if n == 4 {
 			cancel()
 		}
-		switch {
-		case r.Header.Get("Authorization") != "Bearer k" || asked%10 == 0:
-			w.WriteHeader(http.StatusBadGateway)
-		case asked%2 == 0:
-			w.WriteHeader(http.StatusTooManyRequests)
-		default:
-			_, _ = io.WriteString(w, `{"usage":{"prompt_tokens":1,"total_tokens":7}}`)
-		}
+		w.WriteHeader(statuses[n-1])
 	}))
 	defer s.Close()
-	a := Steady{Addrs: []string{s.Listener.Addr().String()}, Key: "k", Model: "m", Bytes: 300, Connections: 2, Timeout: 5 * time.Second}.Run(ctx)
-	if a.OK == 0 || a.Refused == 0 || a.Failed == 0 || a.Tokens != 7*a.OK || a.Between(0, time.Hour) != a.OK || a.OK < a.Refused {
-		t.Errorf("%d ok, %d refused, %d failed, %d tokens, %d began", a.OK, a.Refused, a.Failed, a.Tokens, len(a.Began))
+	l := Closed{Addrs: []string{s.Listener.Addr().String()}, Connections: 1, Requests: Same(nil).WithKey("k"), Duration: time.Minute, Timeout: time.Minute}
+	if res := l.Run(ctx); res.OK != 1 || res.Limited != 2 || res.Failed != 3 || res.Err == nil {
+		t.Errorf("%d ok, %d failed, %d of them limited: %v", res.OK, res.Failed, res.Limited, res.Err)
 	}
 }

@@ -3,7 +3,6 @@ package load
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,8 +29,6 @@ type StreamAnswer struct {
 	Prompt, Cached, Output int // tokens
 	// TTFT is the time from sending the request to the first text that came back.
 	TTFT time.Duration
-	// FirstEvent is the time to the first event, which may have no text.
-	FirstEvent time.Duration
 }
 
 // StreamChat sends one turn and reads its stream to the end.
@@ -121,7 +118,6 @@ func (r *streamReader) read(body io.Reader) error {
 
 // readEvent reads one event.
 func (r *streamReader) readEvent(data []byte) error {
-	r.answer.FirstEvent = cmp.Or(r.answer.FirstEvent, time.Since(r.began))
 	var c streamChunk
 	if err := json.Unmarshal(data, &c); err != nil {
 		return fmt.Errorf("decode an event: %w", err)

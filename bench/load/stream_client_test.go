@@ -22,7 +22,7 @@ data: {"choices":[{"delta":{"content":" c"}}]}
 	r := streamReader{began: time.Now()}
 	err := r.read(strings.NewReader(events + usage + end))
 	a := r.answer
-	if err != nil || a.Text != "a b c" || a.Prompt != 9 || a.Output != 2 || a.Cached != 4 || a.FirstEvent <= 0 {
+	if err != nil || a.Text != "a b c" || a.Prompt != 9 || a.Output != 2 || a.Cached != 4 {
 		t.Errorf("answer %+v, %v", a, err)
 	}
 	for _, cut := range []string{events, events + end, events + usage} {

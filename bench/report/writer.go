@@ -13,6 +13,8 @@ type Writer struct {
 	screen io.Writer
 	path   string
 	text   []byte
+	// Broken is set once a check has failed.
+	Broken bool
 }
 
 // New begins a report with its head. name is the file below dir that Close
@@ -34,6 +36,28 @@ func (w *Writer) Printf(format string, args ...any) {
 	text := fmt.Appendf(nil, format, args...)
 	w.text = append(w.text, text...)
 	_, _ = w.screen.Write(text)
+}
+
+// Verdict is the word for a promise in a report.
+func Verdict(kept bool) string {
+	if kept {
+		return "kept"
+	}
+	return "BROKEN"
+}
+
+// Check reports whether a promise was kept.
+func (w *Writer) Check(kept bool, format string, args ...any) {
+	w.Broken = w.Broken || !kept
+	w.Printf("* %s: %s\n", Verdict(kept), fmt.Sprintf(format, args...))
+}
+
+// CheckNil reports a promise that is kept if err is nil.
+func (w *Writer) CheckNil(err error, format string, args ...any) {
+	w.Check(err == nil, format, args...)
+	if err != nil {
+		w.Printf("  %.1000v\n", err)
+	}
 }
 
 // Close writes the file.

@@ -3,12 +3,12 @@ package main
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"strings"
 	"time"
 
 	"kvca/bench/load"
-	"kvca/bench/report"
 	"kvca/bench/testbed"
 )
 
@@ -31,90 +31,71 @@ var mixes = []mix{
 // keptAtLeast is the share of follow-ups that must stay on their backend.
 const keptAtLeast = 0.98
 
-// runAffinity plays conversations through one gateway and asks the backends who
-// served which turn.
-func runAffinity(ctx context.Context, args []string) (err error) {
-	s := newSettings("affinity", "kvca")
-	conversations := s.flags.Int("conversations", 200, "conversations of each kind")
-	turns := s.flags.Int("turns", 5, "turns of each")
-	delay := s.flags.Duration("delay", 30*time.Millisecond, "time until a backend answers")
-	conns := s.flags.Int("connections", connections, "turns that are asked at the same time")
-	sizes := s.flags.String("nodes", "", "instead of gateways, clusters of so many nodes, with commas between them")
-	if err := s.parse(args); err != nil {
-		return err
-	}
-	talk := load.Talk{Connections: *conns, Timeout: requestTime, Script: load.Script{
-		Model: model, Conversations: *conversations, Turns: *turns, Seed: s.seed,
-	}}
-	if *sizes != "" {
-		ns, err := parseNodeCounts(*sizes)
+// clusterSpread takes the place of mix.spread for a shared system prompt on several nodes.
+const clusterSpread = 1.25
+
+// affinity plays conversations, each turn at a random node, and asks the backends which of them
+// served it.
+func affinity(f *flag.FlagSet) scenario {
+	sizes := f.String("nodes", "1,3,8", "sizes of the clusters, with commas between them")
+	policies := f.String("policies", "cost", "policies, with commas between them; only cost is judged")
+	backends := f.Int("backends", clusterBackends, "backends")
+	return func(ctx context.Context, r *rig) error {
+		counts, err := parseNodeCounts(*sizes)
 		if err != nil {
 			return err
 		}
-		return clusterAffinity(ctx, s, ns, talk, *delay)
-	}
-	names, err := testbed.ChooseGateways(s.gateways)
-	if err != nil {
-		return err
-	}
-	out, err := s.report()
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, out.Close()) }()
-	out.Printf("%d conversations of %d turns, backends answer in %v, %d turns at the same time\n\n", *conversations, *turns, *delay, *conns)
-	t := &report.Table{Header: []string{"gateway", "conversations", "follow-ups kept", "lost at turn 2/3/...", "requests per backend", "max/mean", "p50, ms", "failed", "as promised"}}
-	for _, name := range names {
-		for _, m := range mixes {
-			talk.SystemBytes, talk.Shared, talk.UserBytes = m.systemBytes, m.shared, m.userBytes
-			if e := affinityRow(ctx, s, t, name, m, talk, *delay); e != nil && (name == "kvca" || ctx.Err() != nil) {
-				err = errors.Join(err, e)
+		cfg := clusterFakes(30 * time.Millisecond)
+		cfg.Backends = *backends
+		r.Printf("200 conversations of 5 turns, %d turns at a time, %d backends that answer in %v\n\n", connections, cfg.Backends, cfg.Delay)
+		for policy := range strings.SplitSeq(*policies, ",") {
+			for _, nodes := range counts {
+				if err := r.playMixes(ctx, cfg, nodes, policy); err != nil {
+					return err
+				}
 			}
 		}
+		return nil
 	}
-	out.Printf("%s", t)
-	return err
 }
 
-// affinityRow starts a gateway and backends of its own for each kind, so that no state carries
-// over.
-func affinityRow(ctx context.Context, s *settings, t *report.Table, name string, m mix, talk load.Talk, delay time.Duration) error {
-	cfg := load.DefaultFakeConfig()
-	cfg.Delay = delay
-	r, err := newQuietRig(ctx, s, cfg)
-	if err != nil {
-		return err
+func (r *rig) playMixes(ctx context.Context, cfg load.FakeConfig, nodes int, policy string) error {
+	for _, m := range mixes {
+		if err := r.setUp(ctx, cfg, nodes, "--policy", policy); err != nil {
+			return err
+		}
+		kept, spread, err := r.converse(ctx, r.nodes, m)
+		if err != nil {
+			return err
+		}
+		if m.shared && nodes > 1 {
+			m.spread = clusterSpread
+		}
+		found := fmt.Sprintf("%s, %d nodes, %s: %.3f of follow-ups stayed, max/mean requests %.2f", policy, nodes, m.name, kept, spread)
+		if policy == "cost" {
+			r.Check(kept >= keptAtLeast && spread <= m.spread, "%s; promised %.2f and %.2f", found, keptAtLeast, m.spread)
+		} else {
+			r.Printf("* %s\n", found)
+		}
 	}
-	defer func() { _ = r.close() }()
-	g, err := r.start(ctx, name)
-	if err != nil {
-		t.Add(name, m.name, errorSummary(err))
-		return err
-	}
-	defer g.Close()
-	talk.Addrs = []string{g.Addr}
-	res := talk.Run(ctx)
-	stats, err := r.stats(ctx)
-	if err != nil {
-		return err
-	}
-	a := load.AffinityOf(stats.Served, cfg.Backends)
-	verdict := "yes"
-	if a.Share() < keptAtLeast || a.Spread() > m.spread || res.Failed > 0 {
-		verdict, err = "no", errBroken
-	}
-	t.Add(name, m.name, fmt.Sprintf("%.3f", a.Share()), slashed(a.Lost), slashed(a.PerBackend),
-		fmt.Sprintf("%.2f", a.Spread()), millis(res.Latency.Quantile(0.5)), res.Failed, verdict)
-	return errors.Join(err, res.Err)
+	return nil
 }
 
-func slashed(n []int) string { return strings.Trim(strings.ReplaceAll(fmt.Sprint(n), " ", "/"), "[]") }
-
-// errorSummary returns the first and the last line of an error, which may hold a whole log.
-func errorSummary(err error) string {
-	lines := strings.Split(strings.TrimSpace(err.Error()), "\n")
-	if len(lines) == 1 {
-		return lines[0]
+// converse plays new conversations at some nodes and returns their load.Affinity. A failed request
+// is an error, and so is load that remains.
+func (r *rig) converse(ctx context.Context, nodes []*testbed.Node, m mix) (kept, spread float64, err error) {
+	r.seed++
+	bodies := load.Script{
+		Model: model, Conversations: 200, Turns: 5, SystemBytes: m.systemBytes, Shared: m.shared, UserBytes: m.userBytes, Seed: r.seed,
+	}.Bodies()
+	res := clients(nodes, load.List(bodies)).Run(ctx)
+	if err := errors.Join(res.Err, testbed.AwaitNodes(ctx, r.nodes, testbed.AtRest)); err != nil {
+		return 0, 0, fmt.Errorf("play conversations: %w", err)
 	}
-	return lines[0] + ": " + lines[len(lines)-1]
+	stats, err := r.fakes.Stats(ctx)
+	if err != nil {
+		return 0, 0, err
+	}
+	kept, spread = load.Affinity(stats.Served[max(len(stats.Served)-len(bodies), 0):], len(stats.Backends))
+	return kept, spread, nil
 }

@@ -149,7 +149,7 @@ func (c *cpuRun) measure(ctx context.Context, list []*contender) error {
 
 // visit loads one gateway for one slice, after a tenth of it to warm up.
 func (c *cpuRun) visit(ctx context.Context, g *contender, i int, requests load.Requests) error {
-	loop := load.Closed{Addr: g.Addr, Connections: connections, Requests: requests, Duration: c.slice / 10, Timeout: requestTime}
+	loop := load.Closed{Addrs: []string{g.Addr}, Connections: connections, Requests: requests, Duration: c.slice / 10, Timeout: requestTime}
 	loop.Run(ctx)
 	before, err := testbed.UsageOf(g.PID)
 	if err != nil {

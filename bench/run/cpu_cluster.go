@@ -162,7 +162,7 @@ func loadEvenly(ctx context.Context, list []*testbed.Node, loop load.Closed) (*l
 	var running sync.WaitGroup
 	for i, n := range list {
 		one := loop
-		one.Addr = n.Client
+		one.Addrs = []string{n.Client}
 		running.Go(func() { results[i] = one.Run(ctx) })
 	}
 	running.Wait()

@@ -1,96 +1,232 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
+	"slices"
+	"syscall"
 	"time"
 
-	"kvca/bench/report"
-	"kvca/bench/soak"
+	"kvca/bench/load"
 	"kvca/bench/testbed"
 )
 
-// The targets for recovering from a lost node.
+// A drill takes the first node out of a busy cluster and brings it back. Its load is of two kinds.
+// Short requests at a fixed rate show whether clients are failed or delayed. Streams that are held
+// open are a load that stands still, so that each node's view of it can be compared with what the
+// backends serve.
+type drill struct {
+	name              string
+	lasts             time.Duration // at least
+	breakNode, repair func(context.Context, *testbed.Node) error
+	// during are the goals once the node is gone.
+	during []goal
+	// serves is set if the node must go on serving its own clients.
+	serves bool
+	// maxDelay is how long requests may be delayed meanwhile, 0 for no promise.
+	maxDelay time.Duration
+}
+
+// goal is a state of the cluster that is promised within a time.
+type goal struct {
+	what   string
+	within time.Duration
+	check  testbed.Check
+}
+
+// The load of a drill, for each node.
 const (
-	// loadGone is how soon its load is gone.
-	loadGone = 2 * time.Second
-	// ownedAgain is how soon its backends have other owners.
-	ownedAgain = 6 * time.Second
-	// delayed is what a request elsewhere may be delayed by.
-	delayed = 60 * time.Millisecond
-	// healed is how soon a partition is forgotten after it.
-	healed = 20 * time.Second
+	drillStreams = 16
+	drillClients = 4
+	drillRate    = 40
 )
 
-// runDrills kills a node and stops one, under load.
-func runDrills(ctx context.Context, args []string) error {
-	s := newSettings("drills", "")
-	rounds := s.flags.Int("rounds", 3, "times that each is done")
-	stopped := s.flags.Duration("stopped", 5*time.Second, "how long a node is stopped")
-	if err := s.parse(args); err != nil {
+// healTime is how soon a cluster has recovered once its node is back.
+const healTime = 20 * time.Second
+
+var killDrill = drill{
+	name: "kill -9",
+	breakNode: func(_ context.Context, n *testbed.Node) error {
+		n.Kill()
+		return nil
+	},
+	repair: func(ctx context.Context, n *testbed.Node) error {
+		_, err := n.Restart(ctx, testbed.SettleTime)
+		return err
+	},
+	during: []goal{
+		{"its load was gone", 2 * time.Second, onlyOthersLoad},
+		{"its backends had other owners", 6 * time.Second, othersOwnAll},
+	},
+}
+
+var stopDrill = drill{
+	name: "SIGSTOP", lasts: 5 * time.Second, maxDelay: 60 * time.Millisecond,
+	breakNode: func(_ context.Context, n *testbed.Node) error { return n.Signal(syscall.SIGSTOP) },
+	repair:    func(_ context.Context, n *testbed.Node) error { return n.Signal(syscall.SIGCONT) },
+}
+
+func othersOwnAll(ctx context.Context, all []*testbed.Node) error { return testbed.Owned(ctx, all[1:]) }
+
+// onlyOthersLoad checks that no remaining node counts more requests than those nodes can have.
+func onlyOthersLoad(ctx context.Context, all []*testbed.Node) error {
+	statuses, err := testbed.Statuses(ctx, all[1:])
+	if err != nil {
 		return err
 	}
-	return onCluster(ctx, s, soak.DrillFakes(), clusterNodes, func(r *rig, c *testbed.Cluster) error {
-		rig := soak.NewDrill(c, r.stats, model)
-		r.Printf("%d nodes, %d backends that answer in %v, %.0f short requests a second at each node, 16 streams held at each\n\n",
-			clusterNodes, clusterBackends, soak.DrillFakes().Delay, rig.Rate)
-		err := killRounds(ctx, r, rig, *rounds)
-		return errors.Join(err, stopRounds(ctx, r, rig, *rounds, *stopped))
-	})
-}
-
-func killRounds(ctx context.Context, r *rig, rig *soak.Drill, rounds int) error {
-	t := &report.Table{Header: []string{
-		"kill -9", "requests at the others", "failed", "slowest, ms", "load gone, s", "owned again, s", "same name ready, s", "all see it, loads exact, s",
-	}}
-	var failed int64
-	var gone, owned time.Duration
-	for round := range rounds {
-		k, err := rig.Kill(ctx)
-		if err != nil {
-			return fmt.Errorf("kill, round %d: %w", round+1, err)
+	for _, s := range statuses {
+		active := 0
+		for _, b := range s.Backends {
+			active += int(b.Active)
 		}
-		t.Add(round+1, k.Others.Requests, k.Others.Failed, millis(k.Others.Slowest), secs(k.LoadGone), secs(k.Owned), secs(k.Ready), secs(k.Whole))
-		failed, gone, owned = failed+k.Others.Failed, max(gone, k.LoadGone), max(owned, k.Owned)
-	}
-	r.Printf("%s\n", t)
-	return errors.Join(
-		r.judge(failed == 0, "%d requests at the others failed", failed),
-		r.judge(gone <= loadGone, "the killed node's load was gone after %s s at most, promised %v", secs(gone), loadGone),
-		r.judge(owned <= ownedAgain, "its backends had other owners after %s s at most, promised %v", secs(owned), ownedAgain),
-		r.judge(true, "no load left at rest, all maps the same"),
-	)
-}
-
-func stopRounds(ctx context.Context, r *rig, rig *soak.Drill, rounds int, pause time.Duration) error {
-	t := &report.Table{Header: []string{
-		"SIGSTOP", "requests at the others", "failed", "slowest before, ms", "while stopped, ms", "after, ms", "machine late by, ms", "own requests, failed", "whole again, s", "loads exact, s",
-	}}
-	var failed int64
-	var worst, lateWorst time.Duration
-	for round := range rounds {
-		late := watchLateness(ctx)
-		s, err := rig.Stop(ctx, pause)
-		lateBy := late.end()
-		if err != nil {
-			return fmt.Errorf("stop, round %d: %w", round+1, err)
+		if most := len(statuses) * (drillStreams + drillClients); active > most {
+			return fmt.Errorf("%s counts %d requests, want %d at most", s.Node, active, most)
 		}
-		t.Add(round+1, s.Before.Requests+s.During.Requests+s.After.Requests, s.Before.Failed+s.During.Failed+s.After.Failed,
-			millis(s.Before.Slowest), millis(s.During.Slowest), millis(s.After.Slowest), millis(lateBy),
-			fmt.Sprintf("%d, %d", s.Own.Requests, s.Own.Failed), secs(s.Whole), secs(s.Exact))
-		failed += s.Before.Failed + s.During.Failed + s.After.Failed
-		worst, lateWorst = max(worst, s.During.Slowest-soak.DrillFakes().Delay), max(lateWorst, lateBy)
 	}
-	r.Printf("\n%s\n", t)
-	return errors.Join(
-		r.judge(failed == 0, "%d requests at the others failed", failed),
-		r.judge(worst <= delayed, "no request at the others was delayed by more than %s ms, promised %v (the machine itself was late by up to %s ms)",
-			millis(worst), delayed, millis(lateWorst)),
-		r.judge(true, "healed, no load left at rest, all maps the same"),
-	)
+	return nil
 }
 
-func millis(d time.Duration) string { return fmt.Sprintf("%.1f", d.Seconds()*1e3) }
+// drillFakes are backends whose streams begin at once and last for minutes.
+func drillFakes() load.FakeConfig {
+	cfg := clusterFakes(20 * time.Millisecond)
+	cfg.ChunkDelay = 15 * time.Second
+	return cfg
+}
 
-func secs(d time.Duration) string { return fmt.Sprintf("%.2f", d.Seconds()) }
+// drills kills a node and stops one.
+func drills(f *flag.FlagSet) scenario {
+	rounds := f.Int("rounds", 1, "times that each is done")
+	return func(ctx context.Context, r *rig) error {
+		err := r.setUp(ctx, drillFakes(), clusterNodes)
+		for i := 0; i < 2**rounds && err == nil; i++ {
+			err = r.runDrill(ctx, []drill{killDrill, stopDrill}[i%2])
+		}
+		return err
+	}
+}
+
+// partition cuts a node off over a lossy wire. Without network namespaces it says so and succeeds.
+func partition(f *flag.FlagSet) scenario {
+	lasts := f.Duration("time", 30*time.Second, "how long the node is cut off")
+	return func(ctx context.Context, r *rig) (err error) {
+		lab, err := testbed.NewLab(ctx, clusterNodes, testbed.NetFaults{Delay: 500 * time.Microsecond, Loss: 0.01})
+		if errors.Is(err, testbed.ErrNoNamespaces) {
+			r.Printf("left out: %v\n", err)
+			return nil
+		} else if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, lab.Close()) }()
+		defer r.tearDown()
+		cfg := drillFakes()
+		cfg.Host = lab.Machine()
+		if err := r.setUpAt(ctx, cfg, lab.Places()); err != nil {
+			return err
+		}
+		return r.runDrill(ctx, partitionDrill(lab, *lasts))
+	}
+}
+
+func partitionDrill(lab *testbed.Lab, lasts time.Duration) drill {
+	return drill{
+		name: fmt.Sprintf("a partition of %v, otherwise 500 us delay and 1 %% loss each way", lasts), lasts: lasts, serves: true,
+		breakNode: func(context.Context, *testbed.Node) error {
+			lab.Isolate(0)
+			return nil
+		},
+		repair: func(context.Context, *testbed.Node) error {
+			lab.Heal()
+			return nil
+		},
+		during: []goal{{"each side had its own owners", healTime, func(ctx context.Context, all []*testbed.Node) error {
+			return errors.Join(testbed.Owned(ctx, all[:1]), othersOwnAll(ctx, all))
+		}}},
+	}
+}
+
+// runDrill checks a drill's promises.
+func (r *rig) runDrill(ctx context.Context, d drill) error {
+	r.Printf("%s; %d nodes, each with %d requests a second and %d held streams:\n", d.name, len(r.nodes), drillRate, drillStreams)
+	exact := func(ctx context.Context, all []*testbed.Node) error { return testbed.Exact(ctx, all, r.fakes.Stats) }
+	victim, serving := r.nodes[0], r.nodes[1:]
+	if d.serves {
+		serving = r.nodes
+	}
+	streams, leave := context.WithCancel(ctx)
+	defer leave()
+	if err := errors.Join(r.holdStreams(streams, r.nodes), testbed.AwaitNodes(ctx, r.nodes, exact)); err != nil {
+		return err
+	}
+	stopOwn, stopOthers := r.startRequests(ctx, r.nodes[:1]), r.startRequests(ctx, r.nodes[1:])
+	defer stopOwn()
+	defer stopOthers()
+
+	if err := errors.Join(load.Sleep(ctx, 500*time.Millisecond), d.breakNode(ctx, victim)); err != nil {
+		return err
+	}
+	began := time.Now()
+	r.checkGoals(ctx, began, d.during...)
+	// These streams are a load that the other side has to learn of later.
+	err := errors.Join(load.Sleep(ctx, d.lasts-time.Since(began)), r.holdStreams(streams, serving))
+
+	began = time.Now()
+	if err := errors.Join(err, d.repair(ctx, victim)); err != nil {
+		return err
+	}
+	r.checkGoals(ctx, began, goal{"all nodes saw each other again", healTime, testbed.Whole}, goal{"they agreed on owners", healTime, testbed.Owned})
+	own, seen := stopOwn(), stopOthers()
+	r.checkGoals(ctx, began, goal{"every load was exact", healTime, exact})
+	if d.serves {
+		seen.Merge(own)
+		r.checkGoals(ctx, began, goal{"each side had the other's locations", healTime, testbed.SameMaps})
+	}
+	r.checkRequests(seen, d.maxDelay)
+	leave()
+	r.checkAtRest(ctx)
+	r.CheckNil(testbed.AwaitSameMaps(ctx, r.nodes), "all block maps are the same")
+	return nil
+}
+
+// checkGoals waits for one goal after the other.
+func (r *rig) checkGoals(ctx context.Context, began time.Time, goals ...goal) {
+	for _, g := range goals {
+		err := testbed.AwaitNodes(ctx, r.nodes, g.check)
+		took := time.Since(began)
+		if took > g.within {
+			err = cmp.Or(err, errors.New("too late"))
+		}
+		r.CheckNil(err, "%s after %s s, promised within %v", g.what, secs(took), g.within)
+	}
+}
+
+func (r *rig) checkRequests(seen *load.Result, maxDelay time.Duration) {
+	if seen.OK == 0 {
+		seen.Err = cmp.Or(seen.Err, errors.New("no request was sent"))
+	}
+	r.CheckNil(seen.Err, "%d of %d requests failed at the nodes that serve", seen.Failed, seen.OK+seen.Failed)
+	if delay := seen.Latency.Max() - r.fakes.Config.Delay; maxDelay > 0 {
+		r.Check(delay <= maxDelay, "they were delayed by %s ms at most, promised %v", millis(delay), maxDelay)
+	}
+}
+
+func (r *rig) startRequests(ctx context.Context, nodes []*testbed.Node) (stop func() *load.Result) {
+	loop := clients(nodes, r.newPrompts(2<<10))
+	loop.Connections, loop.Rate = drillClients*len(nodes), float64(drillRate*len(nodes))
+	return loop.Start(ctx)
+}
+
+// holdStreams opens streams at each node, which stay open until ctx ends.
+func (r *rig) holdStreams(ctx context.Context, nodes []*testbed.Node) error {
+	for _, n := range slices.Repeat(nodes, drillStreams) {
+		r.seed++
+		leave, err := load.Hold(n.Client, load.Chat(model, 2<<10, true, r.seed), requestTime)
+		if err != nil {
+			return err
+		}
+		context.AfterFunc(ctx, leave)
+	}
+	return nil
+}

@@ -1,35 +1,8 @@
-// Command run measures the gateway: beside the bare reverse proxy and peers, and
-// against what is promised of it.
+// Command run measures the gateway against what is promised of it, and beside other gateways.
+// Without arguments it lists its commands, and -help after one lists its flags.
 //
-//	go run ./bench/run cpu            CPU of a request, kvca and others in turns
-//	go run ./bench/run affinity       follow-ups kept, and how even the backends are used
-//	go run ./bench/run memory         resident memory after 20,000 distinct prompts
-//	go run ./bench/run soak           resident memory during millions of them
-//	go run ./bench/run leavers        what is left of clients that go away
-//	go run ./bench/run routing        latency of a decision, without HTTP
-//	go run ./bench/run index          lookups in the precise index while engines publish
-//	go run ./bench/run affinity -nodes 1,3,8  the same, every turn to a random node of a cluster
-//	go run ./bench/run cpu -nodes 3           CPU of a request, a cluster and one node in turns
-//	go run ./bench/run burst          how evenly simultaneous requests are spread
-//	go run ./bench/run traffic        what nodes send each other
-//	go run ./bench/run idle           CPU of idle nodes
-//	go run ./bench/run ready          time until a new node is ready, and what it knows then
-//	go run ./bench/run owner-calls    time of a call to an owner
-//	go run ./bench/run drills         a node is killed, one is stopped, under load
-//	go run ./bench/run partition      a cluster in network namespaces is parted
-//	go run ./bench/run rolling        nodes and backends are restarted one by one under load
-//	go run ./bench/run mixed          nodes of an earlier version and of this one in one cluster
-//	go run ./bench/run endure         one thing after the other goes wrong around a busy cluster
-//	go run ./bench/run limits         tenants' limits over eight nodes, and fairness beside a flood
-//	go run ./bench/run saturate       what one node can take, and what it adds at half of that
-//	go run ./bench/run study          policies, traces, loads and nodes in virtual time
-//	go run ./bench/run world          the simulator and real processes with the same workload
-//	go run ./bench/run peers-install  installs the peers that are Python packages
-//	go run ./bench/run scripted       simulated engines that call agents' tools, as a process
-//	go run ./bench/run fake|plain|noise  the backends, the floor and a sender of garbage, as processes
-//
-// All but scripted, fake, plain, noise, routing and index need bin/kvca. Everything is on 127.0.0.1 and
-// ends with the program. The exit status is 1 where a promise is broken.
+// Most commands need bin/kvca. Everything listens on 127.0.0.1 or in network namespaces that the
+// command makes, and ends with the program. The exit status is 1 if a promise is broken.
 package main
 
 import (
@@ -37,10 +10,8 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"maps"
 	"os"
 	"os/signal"
-	"slices"
 	"strings"
 	"syscall"
 )
@@ -49,34 +20,34 @@ import (
 // says what.
 var errBroken = errors.New("not as promised")
 
-var commands = map[string]func(ctx context.Context, args []string) error{
-	"echo":          runEcho,
-	"fake":          runFake,
-	"plain":         runPlain,
-	"cpu":           runCPU,
-	"affinity":      runAffinity,
-	"memory":        runMemory,
-	"soak":          runSoak,
-	"leavers":       runLeavers,
-	"routing":       runRouting,
-	"index":         runIndex,
-	"burst":         runBurst,
-	"traffic":       runTraffic,
-	"idle":          runIdle,
-	"ready":         runReady,
-	"owner-calls":   runOwnerCalls,
-	"drills":        runDrills,
-	"partition":     runPartition,
-	"rolling":       runRolling,
-	"mixed":         runMixed,
-	"endure":        runEndure,
-	"saturate":      runSaturate,
-	"scripted":      runScripted,
-	"limits":        runLimits,
-	"noise":         runNoise,
-	"study":         runStudy,
-	"world":         runWorld,
-	"peers-install": runPeersInstall,
+type command struct {
+	name, help string
+	run        func(ctx context.Context, args []string) error
+}
+
+var commands = []command{
+	{"cpu", "CPU of a request, beside other gateways or over cluster sizes", runCPU},
+	{"peers-install", "installs the other gateways that are Python packages", runPeersInstall},
+	onRig("routing", "latency of a decision, without HTTP", routing),
+	onRig("affinity", "follow-ups kept, and how evenly backends are used", affinity),
+	onRig("memory", "resident memory under distinct prompts", memory),
+	onRig("idle", "CPU of nodes without requests", idle),
+	onRig("leavers", "how soon backends learn that a client has gone", leavers),
+	onRig("saturate", "what one node can take, and the latency it adds at half of that", saturate),
+	onRig("traffic", "what nodes send each other", traffic),
+	onRig("ready", "time until a new node is ready, and what it knows then", ready),
+	onRig("drills", "recovery from a killed and from a stopped node", drills),
+	onRig("partition", "recovery from a partition of a lossy network", partition),
+	onRig("limits", "tenants' limits over eight nodes, and fairness beside a flood", limits),
+	onRig("mixed", "nodes of an earlier version and of this one in one cluster", mixed),
+	onRig("rolling", "nodes and backends are restarted one by one under load", rolling),
+	onRig("endure", "one fault after another around a busy cluster", endure),
+	onRig("world", "one workload in the simulator and through real processes", world),
+	{"study", "policies, workloads and cluster sizes in the simulator", runStudy},
+	{"scripted", "serves simulated engines that call agents' tools", runScripted},
+	{"fake", "serves fake backends", runFake},
+	{"plain", "serves a bare Go reverse proxy", runPlain},
+	{"noise", "sends garbage to a cluster's ports, for endure", runNoise},
 }
 
 func main() {
@@ -90,9 +61,12 @@ func main() {
 }
 
 func run(ctx context.Context, args []string) error {
-	if len(args) > 0 && commands[args[0]] != nil {
-		return commands[args[0]](ctx, args[1:])
+	var usage strings.Builder
+	for _, c := range commands {
+		if len(args) > 0 && c.name == args[0] {
+			return c.run(ctx, args[1:])
+		}
+		fmt.Fprintf(&usage, "\n  %-14s %s", c.name, c.help)
 	}
-	names := slices.Sorted(maps.Keys(commands))
-	return fmt.Errorf("want one of %s, and -help after it", strings.Join(names, ", "))
+	return fmt.Errorf("want one of these commands:%s", &usage)
 }

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,119 +19,86 @@ import (
 const (
 	model       = "fake"
 	connections = 32
+	// clusterNodes and clusterBackends are the size of a cluster unless a command has its own.
+	clusterNodes, clusterBackends = 3, 8
 	// requestTime bounds one request of a load.
 	requestTime = 30 * time.Second
+	// endless is a number of requests that no run reaches.
+	endless = 1 << 40
 )
 
-// settings are the flags that the subcommands have in common.
-type settings struct {
-	flags     *flag.FlagSet
-	command   string
-	kvca      string
-	kvcaFlags string
-	gateways  string
-	bench     string
-	out       string
-	seed      uint64
+// scenario is a measurement. It reports promises by r.Check, and returns an error only if it can't
+// go on.
+type scenario func(ctx context.Context, r *rig) error
+
+// onRig makes a command of a function that defines a scenario's flags and returns the scenario.
+func onRig(name, help string, define func(*flag.FlagSet) scenario) command {
+	return command{name, help, func(ctx context.Context, args []string) error {
+		s := newSettings(name, "")
+		measure := define(s.flags)
+		if err := s.parse(args); err != nil {
+			return err
+		}
+		r, err := newClusterRig(ctx, s, load.FakeConfig{})
+		if err != nil {
+			return err
+		}
+		return errors.Join(measure(ctx, r), ctx.Err(), r.close())
+	}}
 }
 
-func newSettings(name, gateways string) *settings {
-	s := &settings{flags: flag.NewFlagSet(name, flag.ContinueOnError)}
-	s.flags.StringVar(&s.kvca, "kvca", "bin/kvca", "path of kvca")
-	s.flags.StringVar(&s.kvcaFlags, "kvca-flags", "", "further flags of kvca serve, with spaces between them")
-	if gateways != "" {
-		s.flags.StringVar(&s.gateways, "gateways", gateways, "gateways to measure, with commas between them; all for all")
-	}
-	s.flags.StringVar(&s.bench, "dir", "bench", "folder that has the results and the environments of peers")
-	s.flags.StringVar(&s.out, "out", "", "file below results that the report is also written to")
-	s.flags.Uint64Var(&s.seed, "seed", 1, "seed of texts and moments")
-	return s
-}
-
-func (s *settings) parse(args []string) error {
-	s.command = strings.Join(append([]string{"go run ./bench/run", s.flags.Name()}, args...), " ")
-	return s.flags.Parse(args)
-}
-
-func (s *settings) report() (*report.Writer, error) {
-	return report.New(os.Stdout, filepath.Join(s.bench, "results"), s.out, s.command)
-}
-
-// rig is fake backends, and what gateways are started with. close ends all of it.
+// rig is a report, fake backends and the nodes in front of them. close ends all of it.
 type rig struct {
 	*report.Writer
 	env   testbed.Env
 	seed  uint64
-	fakes *testbed.Child
+	fakes testbed.Fakes
+	nodes []*testbed.Node // those of setUp
 }
 
-// newRig starts the backends that cfg describes and begins the report.
-func newRig(ctx context.Context, s *settings, cfg load.FakeConfig) (*rig, error) {
-	r, err := newQuietRig(ctx, s, cfg)
+// newRig begins the report and starts the backends, if cfg has any.
+func newRig(ctx context.Context, s *settings, cfg load.FakeConfig) (r *rig, err error) {
+	r = &rig{seed: s.seed, env: testbed.Env{
+		Kvca: absolute(s.kvca), Venvs: absolute(filepath.Join(s.bench, ".venv")), KvcaFlags: strings.Fields(s.kvcaFlags),
+	}}
+	if r.Writer, err = report.New(os.Stdout, filepath.Join(s.bench, "results"), s.out, s.command); err != nil {
+		return nil, err
+	}
+	if r.env.Self, err = os.Executable(); err != nil {
+		return nil, fmt.Errorf("find this program: %w", err)
+	}
+	if r.env.Dir, err = os.MkdirTemp("", "kvca-bench-"); err != nil {
+		return nil, fmt.Errorf("make a folder for logs: %w", err)
+	}
+	if err := r.startFakes(ctx, cfg); err != nil {
+		return nil, errors.Join(err, os.RemoveAll(r.env.Dir))
+	}
+	return r, nil
+}
+
+// newClusterRig is newRig with kvca's version in the report.
+func newClusterRig(ctx context.Context, s *settings, cfg load.FakeConfig) (*rig, error) {
+	r, err := newRig(ctx, s, cfg)
 	if err != nil {
 		return nil, err
 	}
-	if r.Writer, err = s.report(); err != nil {
-		return nil, errors.Join(err, r.close())
-	}
+	r.Printf("kvca %s\n\n", testbed.GatewayVersion(ctx, "kvca", &r.env))
 	return r, nil
 }
 
-// onGateway starts backends and one kvca, runs do, and stops them.
-func onGateway(ctx context.Context, s *settings, cfg load.FakeConfig, do func(*rig, *testbed.Gateway) error) (err error) {
-	r, err := newRig(ctx, s, cfg)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, r.close()) }()
-	g, err := r.start(ctx, "kvca")
-	if err != nil {
-		return err
-	}
-	defer g.Close()
-	return do(r, g)
+// clusterFakes are the backends of a cluster.
+func clusterFakes(delay time.Duration) load.FakeConfig {
+	cfg := load.DefaultFakeConfig()
+	cfg.Backends, cfg.Delay = clusterBackends, delay
+	return cfg
 }
 
-// newQuietRig starts the backends alone, for a caller with a report of its own.
-func newQuietRig(ctx context.Context, s *settings, cfg load.FakeConfig) (*rig, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, fmt.Errorf("find this program: %w", err)
+func (r *rig) startFakes(ctx context.Context, cfg load.FakeConfig) (err error) {
+	if r.fakes = (testbed.Fakes{Config: cfg}); cfg.Backends > 0 {
+		err = r.fakes.Start(ctx, &r.env)
+		r.env.Backends = r.fakes.URLs
 	}
-	dir, err := os.MkdirTemp("", "kvca-bench-")
-	if err != nil {
-		return nil, fmt.Errorf("make a folder for logs: %w", err)
-	}
-	r := &rig{seed: s.seed, env: testbed.Env{
-		Kvca: absolute(s.kvca), Self: self, Venvs: absolute(filepath.Join(s.bench, ".venv")), Dir: dir,
-		KvcaFlags: strings.Fields(s.kvcaFlags),
-	}}
-	if err := r.startFakes(ctx, cfg); err != nil {
-		return nil, errors.Join(err, r.close())
-	}
-	return r, nil
-}
-
-func (r *rig) startFakes(ctx context.Context, cfg load.FakeConfig) error {
-	var err error
-	r.fakes, err = testbed.StartChild(ctx, testbed.ChildSpec{Name: "fake", Dir: r.env.Dir, Args: []string{
-		r.env.Self, "fake", "-host", cfg.Host, "-backends", strconv.Itoa(cfg.Backends), "-model", cfg.Model, "-delay", cfg.Delay.String(), "-spread", cfg.Spread.String(),
-		"-chunks", strconv.Itoa(cfg.Chunks), "-chunk-delay", cfg.ChunkDelay.String(),
-	}})
-	if err != nil {
-		return err
-	}
-	err = r.fakes.Await(ctx, 10*time.Second, func() error {
-		r.env.Backends = strings.Fields(r.fakes.Log())
-		if len(r.env.Backends) < cfg.Backends {
-			return errors.New("not all backends are up")
-		}
-		return nil
-	})
-	if err != nil {
-		return fmt.Errorf("start fake backends: %w", err)
-	}
-	return nil
+	return err
 }
 
 // start starts a gateway; its error tells where one is not installed.
@@ -139,29 +106,96 @@ func (r *rig) start(ctx context.Context, name string) (*testbed.Gateway, error) 
 	return testbed.StartGateway(ctx, name, &r.env, load.Chat(model, 1<<10, false, 0))
 }
 
-func (r *rig) stats(ctx context.Context) (load.FakeStats, error) {
-	return load.FetchFakeStats(ctx, r.env.Backends[0])
+// cluster starts n nodes in front of the rig's backends. The caller closes them.
+func (r *rig) cluster(ctx context.Context, n int) (*testbed.Cluster, error) {
+	places, err := testbed.LocalPlaces(n)
+	if err != nil {
+		return nil, err
+	}
+	return r.clusterAt(ctx, places)
 }
 
-// close ends the backends and writes the report.
-func (r *rig) close() error {
-	if r.fakes != nil {
-		r.fakes.Close()
+func (r *rig) clusterAt(ctx context.Context, places []testbed.Place, flags ...string) (*testbed.Cluster, error) {
+	return testbed.StartCluster(ctx, testbed.ClusterConfig{
+		Kvca: r.env.Kvca, Dir: r.env.Dir, Places: places, Backends: r.env.Backends, Flags: slices.Concat(flags, r.env.KvcaFlags),
+	})
+}
+
+// setUp replaces the rig's backends and nodes by new ones, so that no state carries over.
+func (r *rig) setUp(ctx context.Context, cfg load.FakeConfig, nodes int, flags ...string) error {
+	places, err := testbed.LocalPlaces(nodes)
+	if err != nil {
+		return err
 	}
-	err := os.RemoveAll(r.env.Dir)
-	if r.Writer != nil {
-		err = errors.Join(err, r.Close())
+	return r.setUpAt(ctx, cfg, places, flags...)
+}
+
+func (r *rig) setUpAt(ctx context.Context, cfg load.FakeConfig, places []testbed.Place, flags ...string) error {
+	r.tearDown()
+	if err := r.startFakes(ctx, cfg); err != nil {
+		return err
+	}
+	c, err := r.clusterAt(ctx, places, flags...)
+	if err == nil {
+		r.nodes = c.Nodes
 	}
 	return err
 }
 
-// judge prints whether a promise was kept, and returns an error if not.
+// tearDown ends the rig's processes. It may be called twice.
+func (r *rig) tearDown() {
+	(&testbed.Cluster{Nodes: r.nodes}).Close()
+	if r.fakes.Child != nil {
+		r.fakes.Close()
+	}
+}
+
+// close ends the processes and writes the report. It returns errBroken if a check has failed.
+func (r *rig) close() error {
+	r.tearDown()
+	err := errors.Join(os.RemoveAll(r.env.Dir), r.Close())
+	if r.Broken {
+		return errors.Join(err, errBroken)
+	}
+	return err
+}
+
+// judge prints whether a promise was kept. Unlike Check it leaves it to the caller whether a broken
+// one fails the command, which suits times that depend on the machine.
 func (r *rig) judge(kept bool, format string, args ...any) error {
-	r.Printf("* %s: %s\n", judged(kept), fmt.Sprintf(format, args...))
+	r.Printf("* %s: %s\n", report.Verdict(kept), fmt.Sprintf(format, args...))
 	if !kept {
 		return errBroken
 	}
 	return nil
+}
+
+// newPrompts are prompts of so many bytes that no load of this rig has sent before.
+func (r *rig) newPrompts(bytes int) load.Requests {
+	r.seed++
+	return load.Distinct(model, bytes, endless, r.seed)
+}
+
+// checkAtRest checks that the nodes have released all load.
+func (r *rig) checkAtRest(ctx context.Context) {
+	r.CheckNil(testbed.AwaitNodes(ctx, r.nodes, testbed.AtRest), "no load is left")
+}
+
+// clients is a loop that sends the requests as fast as it can, for an hour at most.
+func clients(nodes []*testbed.Node, requests load.Requests) load.Closed {
+	return load.Closed{Addrs: testbed.Addrs(nodes), Connections: connections, Requests: requests, Duration: time.Hour, Timeout: requestTime}
+}
+
+// cpuOf returns the CPU time that the nodes have used together.
+func cpuOf(nodes []*testbed.Node) (sum time.Duration, err error) {
+	for _, n := range nodes {
+		usage, err := testbed.UsageOf(n.PID)
+		if err != nil {
+			return 0, err
+		}
+		sum += usage.CPU
+	}
+	return sum, nil
 }
 
 // judgeHere is judge for a target that the machine may be too slow for. If even the baseline misses
@@ -173,13 +207,3 @@ func (r *rig) judgeHere(kept, possible bool, format string, args ...any) error {
 	r.Printf("* can't be shown on this machine: %s\n", fmt.Sprintf(format, args...))
 	return nil
 }
-
-// absolute is the path from the root, since children may change their folder.
-func absolute(path string) string {
-	if abs, err := filepath.Abs(path); err == nil {
-		return abs
-	}
-	return path
-}
-
-func megabytes(bytes int64) string { return strconv.FormatFloat(float64(bytes)/1e6, 'f', 0, 64) }

@@ -3,107 +3,160 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
+	"flag"
 	"fmt"
-	"slices"
+	"math/rand/v2"
+	"strconv"
+	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/bench/load"
 	"kvca/bench/report"
+	"kvca/router"
+	"kvca/state/blockmap"
+	"kvca/state/cbr"
+	"kvca/state/ledger"
 )
 
-// The routing command measures a decision alone: walk, choose and reserve, on a real
-// router with a real block map and ledger, without HTTP, and without the
-// encoding and hashing that come before.
-//
-// What a decision costs depends on how many backends there are, on how long the
-// chain is and on who holds its blocks. So there are three kinds of requests:
-// cold ones of which nothing is known; follow-ups of which all but the last two
-// blocks are known, on one backend; and hot ones that begin with a prefix which
-// every backend holds and go on with blocks that are new.
+const (
+	// chainBlocks is the length of a prompt, and hotBlocks that of a prefix which every backend holds.
+	chainBlocks, hotBlocks = 64, 16
+	// decisions are timed of each kind of request.
+	decisions = 20_000
+)
 
-// routed is one size of fleet and chain; most is what the p99 of a decision may
-// take, 0 where nothing is promised.
-type routed struct {
-	backends, chain, decisions int
-	most                       time.Duration
+// routingSizes are fleets, and the p99 of a decision that is promised for each.
+var routingSizes = []struct {
+	backends int
+	most     time.Duration
+}{{1000, 200 * time.Microsecond}, {4000, 300 * time.Microsecond}}
+
+// routingKind is a kind of request. known returns the part of its chain that the map has.
+type routingKind struct {
+	name  string
+	phase cbr.Phase
+	known func(*routingFleet) []uint64
 }
 
-var routedSizes = []routed{
-	{1000, 64, 10_000, 200 * time.Microsecond},
-	{4000, 64, 10_000, 300 * time.Microsecond},
-	{1000, 800, 2000, 0},
-	{4000, 800, 2000, 0},
+var routingKinds = []routingKind{
+	{"new prompt", cbr.Bootstrap, func(*routingFleet) []uint64 { return nil }},
+	{"follow-up", cbr.FollowUp, func(f *routingFleet) []uint64 { return f.chains[rand.IntN(len(f.chains))][:chainBlocks-2] }},
+	{"prefix on every backend", cbr.FollowUp, func(f *routingFleet) []uint64 { return f.hot }},
 }
 
-// runRouting measures decisions without HTTP.
-func runRouting(ctx context.Context, args []string) (err error) {
-	s := newSettings("routing", "")
-	rounds := s.flags.Int("rounds", 3, "rounds, 1 to 5, of which the one with the median p99 is taken")
-	blocks := s.flags.Int("blocks", 1<<20, "blocks in the map at the start")
-	strict := s.flags.Bool("strict", false, "fail where a decision takes longer than is promised")
-	if err := s.parse(args); err != nil {
-		return err
+// routing measures a decision alone: walk, choose and reserve, on a real router, block map and
+// ledger, without HTTP, encoding and hashing. Its verdicts don't fail the command, since on a shared
+// machine a p99 may be the scheduler's.
+func routing(f *flag.FlagSet) scenario {
+	blocks := f.Int("blocks", 1<<20, "blocks in the map at the start")
+	return func(ctx context.Context, r *rig) error {
+		t := &report.Table{Header: []string{"backends", "goroutines", "request", "p50, us", "p99, us", "promised p99", ""}}
+		for _, size := range routingSizes {
+			for _, goroutines := range []int{1, 2} {
+				fleet, err := newRoutingFleet(size.backends, *blocks)
+				if err != nil {
+					return err
+				}
+				for _, kind := range routingKinds {
+					h, err := fleet.measure(ctx, kind, goroutines, decisions)
+					if err != nil {
+						return err
+					}
+					p99 := h.Quantile(0.99)
+					t.Add(size.backends, goroutines, kind.name, h.Quantile(0.5).Microseconds(), p99.Microseconds(), size.most, report.Verdict(p99 < size.most))
+				}
+			}
+		}
+		r.Printf("one decision for a prompt of %d blocks, %d blocks in the map at the start\n\n%s", chainBlocks, *blocks, t)
+		return nil
 	}
-	out, err := s.report()
+}
+
+// routingFleet is a router with its defaults and a filled map.
+type routingFleet struct {
+	router   *router.Router
+	backends []*router.Backend
+	// chains are each on one backend, and hot is on all.
+	chains [][]uint64
+	hot    []uint64
+}
+
+func newRoutingFleet(backends, blocks int) (*routingFleet, error) {
+	locations, err := blockmap.New(blockmap.Config{MaxBytes: 1 << 30, TTL: time.Hour}) // so that nothing is evicted
 	if err != nil {
-		return err
+		return nil, fmt.Errorf("make block map: %w", err)
 	}
-	defer func() { err = errors.Join(err, out.Close()) }()
-	out.Printf("Route alone (walk, choose, reserve), %d blocks in the map at the start; then learning and closing together; microseconds\n\n", *blocks)
-	t := &report.Table{Header: []string{"backends", "chain", "goroutines", "requests", "p50", "p99", "max", "p99, CPU time", "p50 after", "p99 after", "promised p99"}}
-	broken := false
-	for _, size := range routedSizes {
-		for _, goroutines := range []int{1, 2} {
-			cfg := routingConfig{
-				Backends: size.backends, Blocks: *blocks, Chain: size.chain, Decisions: size.decisions, Goroutines: goroutines, Seed: s.seed,
-			}
-			kept, err := routingRows(ctx, t, cfg, size.most, min(max(*rounds, 1), 5))
-			if err != nil {
-				return err
-			}
-			broken = broken || !kept
+	f, cfg := &routingFleet{hot: extendChain(nil)[:hotBlocks]}, router.DefaultConfig()
+	cfg.Registerer = prometheus.NewRegistry()
+	if f.router, err = router.New(cfg, router.LocalLoads(ledger.New(), "node"), locations); err != nil {
+		return nil, fmt.Errorf("make router: %w", err)
+	}
+	for i := range backends {
+		b, err := f.router.Add("backend-" + strconv.Itoa(i))
+		if err != nil {
+			return nil, err
 		}
+		b.SetStanding(router.Available)
+		f.backends = append(f.backends, b)
+		locations.Learn(b.Slot, locations.Generation(b.Slot), f.hot, cfg.Now())
 	}
-	out.Printf("%s", t)
-	if broken && *strict {
-		return errBroken
+	for i := range max(blocks/chainBlocks, 1) {
+		f.chains = append(f.chains, extendChain(nil))
+		slot := f.backends[rand.IntN(backends)].Slot
+		locations.Learn(slot, locations.Generation(slot), f.chains[i], cfg.Now())
 	}
-	return nil
+	return f, nil
 }
 
-func routingRows(ctx context.Context, t *report.Table, cfg routingConfig, most time.Duration, rounds int) (kept bool, err error) {
-	fleet, err := newRoutingFleet(cfg)
-	if err != nil {
-		return false, err
+// extendChain returns a chain that goes on from prefix with random blocks.
+func extendChain(prefix []uint64) []uint64 {
+	chain := make([]uint64, chainBlocks)
+	for i := copy(chain, prefix); i < len(chain); i++ {
+		chain[i] = rand.Uint64()
 	}
-	kept = true
-	for _, shape := range routingShapes {
-		var timings []routingTiming
-		for round := range rounds {
-			timing, err := fleet.Measure(ctx, shape, uint64(round))
-			if err != nil {
-				return false, err
-			}
-			timings = append(timings, timing)
-		}
-		m := medianTiming(timings)
-		verdict := ""
-		if most > 0 {
-			verdict = fmt.Sprintf("under %d: %s", most.Microseconds(), judged(m.Route.P99 < most))
-			kept = kept && m.Route.P99 < most
-		}
-		t.Add(cfg.Backends, cfg.Chain, cfg.Goroutines, shape, micros(m.Route.P50), micros(m.Route.P99), micros(m.Route.Max), micros(m.CPU.P99),
-			micros(m.Rest.P50), micros(m.Rest.P99), verdict)
-	}
-	if held := fleet.Held(); held != 0 {
-		return false, fmt.Errorf("%d reservations are left: %w", held, errBroken)
-	}
-	return kept, nil
+	return chain
 }
 
-func medianTiming(timings []routingTiming) routingTiming {
-	sorted := slices.SortedFunc(slices.Values(timings), func(a, b routingTiming) int { return cmp.Compare(a.Route.P99, b.Route.P99) })
-	return sorted[len(sorted)/2]
+func (f *routingFleet) request(kind routingKind) *router.Request {
+	return &router.Request{Model: model, Phase: kind.phase, Chain: extendChain(kind.known(f)), Bytes: int64(chainBlocks * f.router.BlockSize())}
 }
 
-func micros(d time.Duration) string { return fmt.Sprintf("%.1f", float64(d)/1e3) }
+// measure times count decisions. As many requests as there are backends are open at any time, so
+// that loads are not all zero.
+func (f *routingFleet) measure(ctx context.Context, kind routingKind, goroutines, count int) (*load.Histogram, error) {
+	results := make([]load.Result, goroutines)
+	var running sync.WaitGroup
+	for i := range results {
+		running.Go(func() { results[i] = f.decide(ctx, kind, count/goroutines, len(f.backends)/goroutines) })
+	}
+	running.Wait()
+	var total load.Result
+	for i := range results {
+		total.Merge(&results[i])
+	}
+	return &total.Latency, cmp.Or(total.Err, ctx.Err())
+}
+
+func (f *routingFleet) decide(ctx context.Context, kind routingKind, count, maxOpen int) (res load.Result) {
+	var open []*router.Ticket
+	for range count {
+		request := f.request(kind)
+		began := time.Now()
+		ticket, err := f.router.Route(ctx, request, f.backends)
+		res.Latency.Add(time.Since(began))
+		if res.Err = err; err != nil {
+			break
+		}
+		ticket.Begin()
+		if open = append(open, ticket); len(open) > maxOpen {
+			open[0].Close()
+			open = open[1:]
+		}
+	}
+	for _, ticket := range open {
+		ticket.Close()
+	}
+	return res
+}

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"net"
@@ -31,37 +30,44 @@ func runScripted(ctx context.Context, args []string) error {
 		return fmt.Errorf("-turns: %w", err)
 	}
 	defer out.Close()
-	var (
-		mu      sync.Mutex
-		names   = strings.Split(*models, ",")
-		lines   = json.NewEncoder(out)
-		urls    []string
-		running sync.WaitGroup
-		ended   = make(chan error, *backends)
-	)
-	ctx, stop := context.WithCancel(ctx)
-	defer running.Wait()
-	defer stop()
-	for range *backends {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return err
-		}
-		url := "http://" + l.Addr().String()
-		urls = append(urls, url)
-		s := engine.NewServer(engine.ServerConfig{Model: names[0], Models: names[1:], Speedup: *speed, Turns: func(t engine.Turn) {
+	var mu sync.Mutex
+	names := strings.Split(*models, ",")
+	urls, stop, err := serveEngines(ctx, *backends, func(url string) engine.ServerConfig {
+		return engine.ServerConfig{Model: names[0], Models: names[1:], Speedup: *speed, Turns: func(t engine.Turn) {
 			mu.Lock()
 			defer mu.Unlock()
-			lines.Encode(struct { // a full disk shows as missing turns
+			_ = json.NewEncoder(out).Encode(struct { // a full disk shows as missing turns
 				Engine string `json:"engine"`
 				engine.Turn
 			}{url, t})
-		}})
-		running.Go(func() { ended <- engine.Serve(ctx, l, s) })
+		}}
+	})
+	if err != nil {
+		return err
 	}
+	defer stop()
 	fmt.Println(strings.Join(urls, "\n"))
-	for range *backends {
-		err = errors.Join(err, <-ended)
+	<-ctx.Done()
+	return nil
+}
+
+// serveEngines serves n simulated engines on loopback, until stop is called or ctx ends.
+func serveEngines(ctx context.Context, n int, config func(url string) engine.ServerConfig) (urls []string, stop func(), err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var serving sync.WaitGroup
+	stop = func() {
+		cancel()
+		serving.Wait()
 	}
-	return err
+	for i := range n {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			stop()
+			return nil, nil, fmt.Errorf("open engine %d: %w", i, err)
+		}
+		urls = append(urls, "http://"+l.Addr().String())
+		s := engine.NewServer(config(urls[i]))
+		serving.Go(func() { _ = engine.Serve(ctx, l, s) }) // every request notices a failure
+	}
+	return urls, stop, nil
 }

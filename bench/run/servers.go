@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"net"
 	"net/http"
 	"strings"
 	"time"
 
 	"kvca/bench/load"
+	"kvca/bench/soak"
 	"kvca/bench/testbed"
 )
 
@@ -58,4 +60,16 @@ func runPlain(ctx context.Context, args []string) error {
 		return fmt.Errorf("serve on %s: %w", *listen, err)
 	}
 	return nil
+}
+
+// runNoise sends garbage to the addresses for two seconds.
+func runNoise(ctx context.Context, addrs []string) error {
+	for _, addr := range addrs {
+		if _, _, err := net.SplitHostPort(addr); err != nil {
+			return fmt.Errorf("noise: %w", err)
+		}
+	}
+	conns, packets := soak.Noise(ctx, addrs, 2*time.Second)
+	_, err := fmt.Printf("%d connections and %d packets", conns, packets)
+	return err
 }

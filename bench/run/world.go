@@ -2,118 +2,195 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"math"
-	"os"
-	"strings"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"sync"
 	"time"
 
-	"kvca/bench/report"
+	"kvca/bench/engine"
+	"kvca/bench/load"
+	"kvca/bench/sim"
 	"kvca/bench/testbed"
+	"kvca/bench/trace"
+	"kvca/router"
 )
 
-// The world command checks that the simulator agrees with the world: one workload, once through real kvca processes in front of
-// engines that answer over HTTP, once through bench/sim, and the hit rates of both.
+// worldCase is one workload that is played twice: by real kvca processes in front of engines that
+// answer over HTTP, and by the simulator.
 //
-// # One workload in two forms
-//
-// A generated trace says who asks when, how long texts are and how long people think (workload). From it come conversations with
-// real texts, whose turns repeat all that was said before and the answers that the engines gave (play). Their bodies and answers are
-// recorded, and the trace that the simulator plays is made of the recording: the engine's own template and tokenizer say how many
-// tokens each prompt had and name its blocks, so that both caches are asked for the very same blocks (recording). Times of arrival
-// and of thinking are in the trace; when answers came is left to the simulator. Each seed has its own small delays, as late as turns
-// were sent in the world (withJitter).
-//
-// # What is the same and what is not
-//
-// Engines are those of bench/engine on both sides, in real time with a speed-up on the one. The gateways' constants of time are in
-// seconds of the clock, so the simulator's are stretched by the speed-up (compare). Not stretched are those of the cluster, some
-// milliseconds until nodes know of each other's work. Nor does the simulator have the reading of metrics, by which a gateway learns
-// that an engine has more to do than it was given. Its blocks are of 128 tokens taken for 512 bytes; a gateway's are 512 bytes of
-// CBR, and what a token had of them is told beside the result.
-//
-// A machine that is too slow for the speed-up sends and answers late, and the result then measures
-// the machine. So lateness is measured too, and too much of it voids the outcome
-// (worldOutcome.TooSlow).
-
-// worldDifference is how far the simulator's hit rate may be from the world's.
-const worldDifference = 0.02
-
-// runWorld plays one workload in the world and in the simulator, and compares
-// their hit rates.
-func runWorld(ctx context.Context, args []string) (err error) {
-	s := newSettings("world", "")
-	policies := s.flags.String("policies", "cost,least-request,round-robin", "policies, with commas between them")
-	sizes := s.flags.String("nodes", "1,3", "numbers of nodes, with commas between them")
-	speedup := s.flags.Float64("speedup", defaultWorld(1).Speedup, "seconds of the engines in one of the clock; less for a slow machine")
-	if err := s.parse(args); err != nil {
-		return err
-	}
-	ns, err := parseNodeCounts(*sizes)
-	if err != nil {
-		return err
-	}
-	if !(*speedup >= 1 && *speedup <= 100) {
-		return fmt.Errorf("-speedup: %v: want 1 to 100", *speedup)
-	}
-	cfg := defaultWorld(s.seed)
-	cfg.Kvca, cfg.Flags, cfg.Speedup = absolute(s.kvca), strings.Fields(s.kvcaFlags), *speedup
-	if cfg.Dir, err = os.MkdirTemp("", "kvca-bench-"); err != nil {
-		return fmt.Errorf("make a folder for logs: %w", err)
-	}
-	defer func() { err = errors.Join(err, os.RemoveAll(cfg.Dir)) }()
-	out, err := s.report()
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, out.Close()) }()
-	var cases []worldCase
-	for policy := range strings.SplitSeq(*policies, ",") {
-		for _, n := range ns {
-			cases = append(cases, worldCase{Policy: policy, Nodes: n})
-		}
-	}
-	return compareWorlds(ctx, out, cfg, cases)
+// The engines are those of bench/engine on both sides. The real side runs faster than the clock, so
+// the simulated gateways' constants of time are stretched by as much, except the cluster's.
+type worldCase struct {
+	policy string
+	nodes  int
+	// speedup is how many seconds of engines and users pass in one of the clock. The higher it is,
+	// the more the result measures the machine.
+	speedup float64
+	// cacheTokens should be too few for the workload: any policy hits what always fits.
+	cacheTokens int
+	workload    trace.TenantOptions
 }
 
-func compareWorlds(ctx context.Context, out *report.Writer, cfg worldConfig, cases []worldCase) error {
-	w := &cfg.Workload
-	out.Printf("kvca %s\n\n%d tenants with system prompts of %d tokens, %v conversations a second for %v; %d engines %s with caches of %d tokens; "+
-		"%v times as fast as the clock, in which times are given; simulated with %d seeds\n\n",
-		testbed.GatewayVersion(ctx, "kvca", &testbed.Env{Kvca: cfg.Kvca}), w.Tenants, w.SystemTokens, w.Rate, w.Duration,
-		cfg.Engines, cfg.Profile.Name, cfg.Profile.KVTokens, cfg.Speedup, cfg.Seeds)
-	t := &report.Table{Header: []string{
-		"policy", "nodes", "requests", "hit rate, real", "simulated", "from seed to seed", "difference", "TTFT mean, ms, real", "simulated",
-		"took, s, real", "simulated", "sent late, ms, p90", "CBR bytes/token", "agree",
+const (
+	worldEngines = 4
+	// worldSeeds is how many simulations are averaged.
+	worldSeeds = 10
+	// worldDifference is how far the two hit rates may be apart.
+	worldDifference = 0.02
+	// maxLate is how late nine of ten turns may be sent, in the engines' time. Beyond it, queues are
+	// the machine's: at 60 ms times to the first token doubled while hit rates stayed.
+	maxLate = 100 * time.Millisecond
+)
+
+var errTooSlow = errors.New("the machine is too slow for the speed-up")
+
+// world checks that the simulator agrees with real processes. Its workload is some 2,000 requests,
+// of which the engines can keep a half.
+func world(f *flag.FlagSet) scenario {
+	c := worldCase{cacheTokens: 20_000, workload: trace.TenantOptions{
+		Tenants: 24, SystemTokens: 1000, Rate: 3, Duration: 4 * time.Minute, Turns: 3, Think: 10 * time.Second, QuestionTokens: 200, AnswerTokens: 40,
 	}}
-	var err error
-	for _, c := range cases {
-		o, e := cfg.Run(ctx, c)
-		if e != nil {
-			err = errors.Join(err, e)
-			continue
+	f.StringVar(&c.policy, "policy", "cost", "policy of the nodes")
+	f.IntVar(&c.nodes, "nodes", clusterNodes, "nodes")
+	f.Float64Var(&c.speedup, "speedup", 8, "seconds of the engines in one of the clock; less for a slow machine")
+	return func(ctx context.Context, r *rig) error {
+		if !(c.speedup >= 1 && c.speedup <= 100) || c.nodes < 1 {
+			return fmt.Errorf("-speedup %v, -nodes %d: want 1 to 100, and at least 1", c.speedup, c.nodes)
 		}
-		err = errors.Join(err, worldRow(t, o))
+		return c.compare(ctx, r, worldDifference)
 	}
-	out.Printf("%s", t)
+}
+
+func (c worldCase) compare(ctx context.Context, r *rig, tolerance float64) error {
+	c.workload.Seed = r.seed
+	t := trace.Tenants(c.workload)
+	for i := range t.Sessions {
+		s := &t.Sessions[i] // ends before it outgrows half of a cache
+		s.Requests = slices.DeleteFunc(s.Requests, func(q trace.Request) bool { return q.PromptTokens+q.OutputTokens > c.cacheTokens/2 })
+	}
+	profile := engine.Profile70B
+	profile.KVTokens, profile.BlockTokens = c.cacheTokens, trace.UnitTokens
+	urls, stop, err := serveEngines(ctx, worldEngines, func(string) engine.ServerConfig {
+		return engine.ServerConfig{Model: model, Profile: profile, Speedup: c.speedup}
+	})
+	if err != nil {
+		return err
+	}
+	defer stop()
+	r.env.Backends = urls
+	if err := r.setUp(ctx, load.FakeConfig{}, c.nodes, "--policy", c.policy); err != nil {
+		return err
+	}
+	p := &tracePlayer{addrs: testbed.Addrs(r.nodes), speedup: c.speedup}
+	if err := p.play(ctx, t); err != nil {
+		return err
+	}
+	if late := p.late.Quantile(0.9); late > maxLate {
+		return fmt.Errorf("%w: turns were sent %v late", errTooSlow, late)
+	}
+	simulated, err := c.simulate(ctx, profile, t, &p.late)
+	measured := float64(p.cached) / float64(p.prompt)
+	r.Check(math.Abs(measured-simulated) <= tolerance, "%s on %d nodes, %d requests: hit rate %.4f with processes and %.4f simulated, promised within %v",
+		c.policy, c.nodes, t.Requests(), measured, simulated, tolerance)
 	return err
 }
 
-func worldRow(t *report.Table, o *worldOutcome) error {
-	ms := func(d time.Duration) string { return fmt.Sprintf("%.0f", float64(d)/1e6) }
-	if o.TooSlow() {
-		t.Add(o.Policy, o.Nodes, o.Requests, "", "", "", "", "", "", "", "", ms(o.Late), "", "machine too slow: try a smaller -speedup")
-		return errBroken
+// simulate returns the mean hit rate of several seeds. Each delays the turns as the real ones were
+// delayed, since round-robin on one node would otherwise route alike for every seed.
+func (c worldCase) simulate(ctx context.Context, profile engine.Profile, t *trace.Trace, late *load.Histogram) (hitRate float64, err error) {
+	cfg := sim.Config{
+		Policy: c.policy, Nodes: c.nodes, Backends: worldEngines, Profile: profile, Router: router.DefaultConfig(),
+		Delay: scale(100*time.Microsecond, c.speedup), TTL: scale(10*time.Minute, c.speedup),
 	}
-	verdict, err := "yes", error(nil)
-	if math.Abs(o.Difference()) > worldDifference {
-		verdict, err = "NO", errBroken
+	cfg.Router.Cost.Pressure = scale(cfg.Router.Cost.Pressure, c.speedup)
+	for cfg.Seed = range worldSeeds {
+		delayed := &trace.Trace{}
+		for _, s := range t.Sessions {
+			s.Requests = slices.Clone(s.Requests)
+			for i := range s.Requests {
+				s.Requests[i].Think += late.Quantile(rand.Float64())
+			}
+			delayed.Sessions = append(delayed.Sessions, s)
+		}
+		res, err := sim.Run(ctx, cfg, delayed)
+		if err != nil {
+			return 0, err
+		}
+		hitRate += res.HitRate / worldSeeds
 	}
-	t.Add(o.Policy, o.Nodes, o.Requests, rate(o.Real.HitRate), rate(o.Simulated.HitRate), "±"+rate(o.Spread), fmt.Sprintf("%+.4f", o.Difference()),
-		ms(o.Real.TTFT), ms(o.Simulated.TTFT), fmt.Sprintf("%.0f", o.Real.Took.Seconds()), fmt.Sprintf("%.0f", o.Simulated.Took.Seconds()),
-		ms(o.Late), fmt.Sprintf("%.3f", o.BytesPerToken), verdict)
-	return err
+	return hitRate, nil
 }
 
-func rate(r float64) string { return fmt.Sprintf("%.4f", r) }
+func scale(d time.Duration, factor float64) time.Duration { return time.Duration(float64(d) * factor) }
+
+// tracePlayer plays a trace of tenants over HTTP, each turn at a random node.
+type tracePlayer struct {
+	addrs   []string
+	speedup float64
+
+	mu             sync.Mutex
+	prompt, cached int            // tokens
+	late           load.Histogram // of turns, in the engines' time
+}
+
+// play returns when all conversations are over, or with the first error.
+func (p *tracePlayer) play(ctx context.Context, t *trace.Trace) error {
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: len(t.Sessions)}, Timeout: requestTime}
+	defer client.CloseIdleConnections()
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	var running sync.WaitGroup
+	for _, s := range t.Sessions {
+		running.Go(func() {
+			if err := p.converse(ctx, client, s); err != nil {
+				stop(err)
+			}
+		})
+	}
+	running.Wait()
+	return context.Cause(ctx)
+}
+
+// The tokens that the engines' chat template adds to the system prompt, and to a question and its
+// answer. Texts are shorter by as much, so that prompts are about as long as the trace's.
+const systemFrame, turnFrame = 5, 11
+
+func (p *tracePlayer) converse(ctx context.Context, client *http.Client, s trace.Session) error {
+	var messages []map[string]string
+	add := func(role, text string) { messages = append(messages, map[string]string{"role": role, "content": text}) }
+	text := func(name uint64, tokens int) string { // the same for the same name
+		return load.Text(rand.New(rand.NewPCG(name, 0)), max(tokens, 1)*trace.BytesPerToken)
+	}
+	for i, q := range s.Requests {
+		if i == 0 {
+			q.Think += s.Start
+			add("system", text(q.Marks[0].Name, q.Marks[0].Tokens-systemFrame))
+		}
+		due := time.Now().Add(scale(q.Think, 1/p.speedup))
+		before, question := q.Marks[len(q.Marks)-2], q.Marks[len(q.Marks)-1]
+		add("user", text(question.Name, question.Tokens-before.Tokens-turnFrame))
+		body, err := json.Marshal(map[string]any{
+			"model": model, "messages": messages, "max_tokens": q.OutputTokens, "stream": true, "stream_options": map[string]bool{"include_usage": true},
+		})
+		if err := errors.Join(err, load.Sleep(ctx, time.Until(due))); err != nil {
+			return err
+		}
+		late := time.Since(due)
+		answer, err := load.StreamChat(ctx, client, "http://"+p.addrs[rand.IntN(len(p.addrs))], body)
+		if err != nil {
+			return err
+		}
+		add("assistant", answer.Text)
+		p.mu.Lock()
+		p.prompt, p.cached = p.prompt+answer.Prompt, p.cached+answer.Cached
+		p.late.Add(scale(late, p.speedup))
+		p.mu.Unlock()
+	}
+	return nil
+}

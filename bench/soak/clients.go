@@ -33,7 +33,10 @@ func (k Kind) String() string {
 // shares are how often each kind comes, in hundredths.
 var shares = [kinds]int{Chat: 26, Stream: 26, FollowUp: 18, Embedding: 10, Large: 4, SlowUpload: 3, Leaver: 9, Garbage: 4}
 
-func draw(r *rand.Rand) Kind {
+func (c *Clients) draw(r *rand.Rand) Kind {
+	if c.Only != nil {
+		return c.Only[r.IntN(len(c.Only))]
+	}
 	n := r.IntN(100)
 	for k, share := range shares {
 		if n -= share; n < 0 {
@@ -59,9 +62,10 @@ type Clients struct {
 	Workers int
 	Seed    uint64
 	History *History
+	// Only lists the kinds to send, in equal shares; nil for the whole mix.
+	Only []Kind
 
 	transport *http.Transport
-	draw      func(*rand.Rand) Kind // nil for any kind, by their shares
 	// sent and failed count by kind; again counts those that were sent again since
 	// their connection had been closed while it was idle.
 	sent, failed [kinds]atomic.Int64
@@ -104,14 +108,8 @@ func (c *Clients) Asked(within time.Duration, n int) (bodies [][]byte) {
 	return bodies
 }
 
-// Counts is what became of requests of one kind.
-type Counts struct{ Sent, Failed int64 }
-
 // Run sends requests until ctx ends, and lets what is under way end.
 func (c *Clients) Run(ctx context.Context) {
-	if c.draw == nil {
-		c.draw = draw
-	}
 	c.transport = &http.Transport{MaxIdleConnsPerHost: c.Workers, DisableCompression: true}
 	defer c.transport.CloseIdleConnections()
 	began := time.Now()
@@ -140,25 +138,4 @@ func (c *Clients) worker(ctx context.Context, began time.Time, number int) {
 		due = due.Add(every)
 		w.sendOne()
 	}
-}
-
-// Counts are those of all kinds, by name.
-func (c *Clients) Counts() map[string]Counts {
-	all := map[string]Counts{}
-	for k := range kinds {
-		all[k.String()] = Counts{c.sent[k].Load(), c.failed[k].Load()}
-	}
-	return all
-}
-
-// Again counts the requests that were sent again on a new connection.
-func (c *Clients) Again() int64 { return c.again.Load() }
-
-// Kinds are the names of all kinds in order.
-func Kinds() []string {
-	names := make([]string, kinds)
-	for k := range kinds {
-		names[k] = k.String()
-	}
-	return names
 }

@@ -8,20 +8,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 )
-
-// clockMissing says why clocks can't be moved here.
-var clockMissing = func() string {
-	if runtime.GOARCH != "amd64" {
-		return "the code that moves a clock is for amd64"
-	}
-	return ""
-}()
 
 // Clock moves one process's wall clock, and no other one's.
 //

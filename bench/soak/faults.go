@@ -4,7 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"math/rand/v2"
+	"os/exec"
+	"runtime"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -17,30 +22,61 @@ type Fault struct {
 	Name string
 	// Do injects the fault, waits and undoes it. It records the target in the event.
 	Do func(ctx context.Context, w *World, r *rand.Rand, e *Event) error
-	// Missing says why it can't be done in a world, "" where it can.
-	Missing func(w *World) string
 }
 
-// Faults are all there are.
-func Faults() []Fault {
-	return []Fault{
-		{Name: NodeKilled, Do: killNode},
-		{Name: "a node is stopped and goes on", Do: stopNode},
-		{Name: "the network parts", Do: partitionNode, Missing: func(w *World) string {
-			if w.Net == nil {
-				return "no network namespaces on this machine; stopped nodes stand for it"
-			}
-			return ""
-		}},
-		{Name: BackendKilled, Do: killBackend},
-		{Name: "a backend is stopped and goes on", Do: stopBackend},
-		{Name: BackendGarbage, Do: serveGarbage},
-		{Name: "the access log can't be written", Do: blockLog},
-		{Name: "a node's clock jumps", Do: jumpClock, Missing: func(*World) string { return clockMissing }},
-		{Name: NoDescriptors, Do: exhaustDescriptors},
-		{Name: "garbage on the ports between nodes", Do: makeNoise},
-		{Name: "the configuration is changed and read again", Do: reload},
+// faults returns those that this machine allows, and reports the others.
+func (w *World) faults() []Fault {
+	list := []Fault{
+		{NodeKilled, killNode},
+		{"a node is stopped and goes on", stopNode},
+		{BackendKilled, killBackend},
+		{"a backend is stopped and goes on", stopBackend},
+		{BackendGarbage, serveGarbage},
+		{"the access log can't be written", blockLog},
+		{NoDescriptors, exhaustDescriptors},
+		{"garbage on the ports between nodes", makeNoise},
+		{"the configuration is changed and read again", reload},
 	}
+	if w.lab != nil {
+		list = append(list, Fault{"the network parts", partitionNode})
+	} else {
+		w.out.Printf("left out: partitions, which need network namespaces\n")
+	}
+	if runtime.GOARCH == "amd64" {
+		list = append(list, Fault{"a node's clock jumps", jumpClock})
+	} else {
+		w.out.Printf("left out: clock jumps, whose code is for amd64\n")
+	}
+	return list
+}
+
+// RandomFaults yields the faults whose names contain only, for a time and with pauses of that mean
+// length. Each fault comes once before any repeats.
+func (w *World) RandomFaults(only string, lasts, pause time.Duration) iter.Seq[Fault] {
+	list := slices.DeleteFunc(w.faults(), func(f Fault) bool { return !strings.Contains(f.Name, only) })
+	r := rand.New(rand.NewPCG(w.Clients.Seed, 98))
+	return func(yield func(Fault) bool) {
+		ctx, cancel := context.WithTimeout(w.life, lasts)
+		defer cancel()
+		for len(list) > 0 {
+			for _, i := range r.Perm(len(list)) {
+				if load.Sleep(ctx, between(r, pause/2, pause*3/2)) != nil || !yield(list[i]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// between draws a time.
+func between(r *rand.Rand, least, most time.Duration) time.Duration {
+	return least + time.Duration(r.Int64N(int64(max(most-least, 1))))
+}
+
+func (w *World) anyBackend(r *rand.Rand, e *Event) *testbed.Fakes {
+	i := r.IntN(len(w.engines))
+	e.Target = testbed.BackendID(i)
+	return w.engines[i]
 }
 
 func (w *World) anyNode(r *rand.Rand, e *Event) *testbed.Node {
@@ -55,63 +91,59 @@ func killNode(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	if err := load.Sleep(ctx, between(r, 200*time.Millisecond, 3*time.Second)); err != nil {
 		return err
 	}
-	took, err := n.Restart(w.life, HealTime)
+	took, err := n.Restart(w.life, testbed.SettleTime)
 	e.Detail = fmt.Sprintf("ready %v after its start", took.Round(time.Millisecond))
 	return err
 }
 
 func stopNode(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
-	n, lasts := w.anyNode(r, e), between(r, time.Second, 5*time.Second)
+	return suspend(ctx, w.anyNode(r, e).Child, r, e)
+}
+
+func stopBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
+	return suspend(ctx, w.anyBackend(r, e).Child, r, e)
+}
+
+// suspend stops a process for some seconds. Its connections stay open.
+func suspend(ctx context.Context, c *testbed.Child, r *rand.Rand, e *Event) error {
+	lasts := between(r, time.Second, 5*time.Second)
 	e.Detail = "for " + lasts.Round(time.Millisecond).String()
-	if err := n.Stop(); err != nil {
-		return err
-	}
-	return errors.Join(load.Sleep(ctx, lasts), n.Continue())
+	return errors.Join(c.Signal(syscall.SIGSTOP), load.Sleep(ctx, lasts), c.Signal(syscall.SIGCONT))
 }
 
 func partitionNode(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	alone, lasts := w.anyNode(r, e), between(r, 2*time.Second, 6*time.Second)
 	e.Detail = "alone for " + lasts.Round(time.Millisecond).String()
-	w.Net.Partition([]string{alone.Place.Name}, names(w.Cluster.Others(alone)))
-	defer w.Net.Heal()
+	w.lab.Isolate(slices.Index(w.Cluster.Nodes, alone))
+	defer w.lab.Heal()
 	return load.Sleep(ctx, lasts)
 }
 
 func killBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
-	b := w.Engines[r.IntN(len(w.Engines))]
-	e.Target = b.ID
+	b := w.anyBackend(r, e)
 	b.Kill()
 	e.Ended = time.Now()
 	if err := load.Sleep(ctx, between(r, 100*time.Millisecond, 3*time.Second)); err != nil {
 		return err
 	}
-	return b.Run(w.life)
-}
-
-func stopBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
-	b, lasts := w.Engines[r.IntN(len(w.Engines))], between(r, time.Second, 5*time.Second)
-	e.Target, e.Detail = b.ID, "for "+lasts.Round(time.Millisecond).String()
-	if err := b.Stop(); err != nil {
-		return err
-	}
-	return errors.Join(load.Sleep(ctx, lasts), b.Continue())
+	return b.Start(w.life, w.env)
 }
 
 func serveGarbage(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
-	b, kinds := w.Engines[r.IntN(len(w.Engines))], load.Garbages()
+	b, kinds := w.anyBackend(r, e), load.Garbages()
 	kind := kinds[r.IntN(len(kinds))]
-	e.Target, e.Detail = b.ID, kind.String()
-	if err := load.SetGarbage(ctx, b.URL, kind); err != nil {
+	e.Detail = kind.String()
+	if err := load.SetGarbage(ctx, b.URLs[0], kind); err != nil {
 		return err
 	}
-	return errors.Join(load.Sleep(ctx, between(r, time.Second, 3*time.Second)), load.SetGarbage(ctx, b.URL, load.Sound))
+	return errors.Join(load.Sleep(ctx, between(r, time.Second, 3*time.Second)), load.SetGarbage(ctx, b.URLs[0], load.Sound))
 }
 
 func blockLog(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	lasts := between(r, 2*time.Second, 5*time.Second)
 	e.Target, e.Detail = w.Cluster.Nodes[0].Place.Name, "for "+lasts.Round(time.Millisecond).String()
-	w.Log.Block()
-	defer w.Log.Drain()
+	w.log.Block()
+	defer w.log.Drain()
 	return load.Sleep(ctx, lasts)
 }
 
@@ -134,48 +166,24 @@ func jumpClock(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 
 // exhaustDescriptors takes the node's last descriptors by connections that say nothing.
 func exhaustDescriptors(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
-	e.Target = w.Starved.Place.Name
+	starved := w.Cluster.Nodes[nodeCount-1]
+	e.Target = starved.Place.Name
 	var clients flood
 	defer func() {
 		clients.close()
 		e.Ended = time.Now().Add(aftermath) // the node's own pause between two tries to accept
 	}()
-	if err := clients.open(ctx, w.Starved.Client, 2*w.Descriptors); err != nil {
+	if err := clients.open(ctx, starved.Client, 2*maxDescriptors); err != nil {
 		return err
 	}
-	e.Detail = fmt.Sprintf("%d idle connections for %d descriptors", len(clients), w.Descriptors)
+	e.Detail = fmt.Sprintf("%d idle connections for %d descriptors", len(clients), maxDescriptors)
 	return load.Sleep(ctx, between(r, time.Second, 3*time.Second))
 }
 
-// makeNoise sends garbage from within the network of the nodes.
-func makeNoise(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
-	w.noises++
-	args := append([]string{}, w.anyNode(r, e).Enter...)
-	if len(args) > 0 {
-		args = args[:4] // into the namespace only, not what else is in front of kvca
-	}
-	args = append(args, w.Noise...)
-	for _, n := range w.Cluster.Nodes {
-		args = append(args, n.Gossip, n.Link)
-	}
-	child, err := testbed.StartChild(ctx, testbed.ChildSpec{Name: fmt.Sprintf("noise-%d", w.noises), Dir: w.Dir, Args: args})
-	if err != nil {
-		return err
-	}
-	defer child.Close()
-	select {
-	case <-child.Exited():
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	e.Detail = child.Log()
-	return nil
-}
-
 func reload(ctx context.Context, w *World, _ *rand.Rand, e *Event) error {
-	w.configured++
-	e.Detail = fmt.Sprintf("version %d", w.configured)
-	if err := w.Configure(w.configured); err != nil {
+	w.version++
+	e.Detail = fmt.Sprintf("version %d", w.version)
+	if err := w.writeConfig(); err != nil {
 		return err
 	}
 	for _, n := range w.Cluster.Nodes {
@@ -184,4 +192,18 @@ func reload(ctx context.Context, w *World, _ *rand.Rand, e *Event) error {
 		}
 	}
 	return load.Sleep(ctx, time.Second)
+}
+
+// makeNoise sends garbage from within the network of the nodes.
+func makeNoise(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
+	args := []string{w.env.Self, "noise"}
+	if w.lab != nil {
+		args = append(w.lab.Enter(r.IntN(nodeCount)), args...)
+	}
+	for _, n := range w.Cluster.Nodes {
+		args = append(args, n.Gossip, n.Link)
+	}
+	text, err := exec.CommandContext(ctx, args[0], args[1:]...).CombinedOutput()
+	e.Detail = string(text)
+	return err
 }

@@ -13,9 +13,8 @@ type Event struct {
 	Target string
 	// Detail is what else there is to say of it.
 	Detail string
-	// Began and Ended are when it could have had an effect, Healed is when nothing
-	// of it was left.
-	Began, Ended, Healed time.Time
+	// Began and Ended are when it could have had an effect.
+	Began, Ended time.Time
 }
 
 // The faults that excuse something.
@@ -102,13 +101,6 @@ func (h *History) failed(f *Failure) {
 	h.failures = append(h.failures, *f)
 }
 
-// Events are the faults that are over.
-func (h *History) Events() []Event {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return append([]Event{}, h.events...)
-}
-
 // Verdict sorts the failures into excused and unexcused ones.
 type Verdict struct {
 	// Excused counts failures by the fault that excuses them.
@@ -116,13 +108,15 @@ type Verdict struct {
 	// Broken are the failures that nothing excuses. Dropped counts those beyond maxFailures.
 	Broken  []Failure
 	Dropped int
+	// Faults counts the events.
+	Faults int
 }
 
 // Judge looks at all failures. The clients have ended.
 func (h *History) Judge() Verdict {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	v := Verdict{Excused: map[string]int{}, Dropped: h.dropped}
+	v := Verdict{Excused: map[string]int{}, Dropped: h.dropped, Faults: len(h.events)}
 	for i := range h.failures {
 		if why := Excuse(&h.failures[i], h.events); why != "" {
 			v.Excused[why]++

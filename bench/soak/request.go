@@ -155,7 +155,7 @@ func checkStream(r reply) error {
 func (w *worker) converse(ctx context.Context, f *Failure, addr string) error {
 	if w.talk == nil || w.turn == turns {
 		w.conversation, w.turn = int(w.serial.Add(1)%1e9), 0
-		w.talk = bytes.Replace(w.prompt(promptBytes, false), []byte(`"content":"`), []byte(`"content":"`+w.mark()), 1)
+		w.talk = load.Marked(w.prompt(promptBytes, false), w.conversation)
 	}
 	w.turn++
 	answer, err := checkObject(w.post(ctx, f, addr, "/v1/chat/completions", w.talk))

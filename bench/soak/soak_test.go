@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -67,15 +66,13 @@ func TestFailuresAreBoundedAndCounted(t *testing.T) {
 }
 
 // quick are the kinds that no server needs seconds for.
-func quick(r *rand.Rand) Kind {
-	return []Kind{Chat, Stream, FollowUp, Embedding, Large, Leaver}[r.IntN(6)]
-}
+var quick = []Kind{Chat, Stream, FollowUp, Embedding, Large, Leaver}
 
 // clientsOf are clients of one address.
 func clientsOf(addr string) *Clients {
 	return &Clients{
 		Model: "fake", Ready: func() []string { return []string{addr} }, Names: map[string]string{addr: "node-0"},
-		Rate: 300, Workers: 16, Seed: 1, History: &History{}, draw: quick,
+		Rate: 300, Workers: 16, Seed: 1, History: &History{}, Only: quick,
 	}
 }
 
@@ -92,7 +89,7 @@ func TestClientsFindNoFaultWithASoundServer(t *testing.T) {
 	for _, f := range c.History.Judge().Broken {
 		t.Errorf("%v", &f)
 	}
-	if n := c.Counts()["chat"]; n.Sent == 0 {
+	if c.sent[Chat].Load() == 0 {
 		t.Error("no chat was sent")
 	}
 }
@@ -115,8 +112,8 @@ func TestClientsSeeWhatIsWrong(t *testing.T) {
 		cancel()
 		s.Close()
 		for _, kind := range []Kind{Chat, Stream, Embedding} {
-			if n := c.Counts()[kind.String()]; n.Sent == 0 || n.Failed != n.Sent {
-				t.Errorf("%s: %v: %d of %d found", name, kind, n.Failed, n.Sent)
+			if sent, failed := c.sent[kind].Load(), c.failed[kind].Load(); sent == 0 || failed != sent {
+				t.Errorf("%s: %v: %d of %d found", name, kind, failed, sent)
 			}
 		}
 	}

@@ -1,238 +1,210 @@
 package soak
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"math/rand/v2"
-	"sync/atomic"
+	"os"
+	"path/filepath"
+	"strconv"
+	"sync"
 	"time"
 
 	"kvca/bench/load"
+	"kvca/bench/report"
 	"kvca/bench/testbed"
 )
 
-// HealTime is how long the cluster may take to recover from a fault.
-const HealTime = 30 * time.Second
+const (
+	nodeCount, backendCount = 3, 8
+	// mapBytes limits the nodes' block maps. It is generous because a nearly full map is no longer
+	// repaired: new entries would evict old ones. The command "memory" covers a full map.
+	mapBytes = 96 << 20
+	// maxDescriptors is how many descriptors the last node may have.
+	maxDescriptors = 400
+)
 
-// World is a cluster and what can be done to it.
+// World is a cluster, its backends and its clients, prepared for every fault.
 type World struct {
 	Cluster *testbed.Cluster
-	Engines []*Engine
-	// Net cuts the network between nodes; nil where that can't be done.
-	Net Net
-	// Log is the pipe that the first node writes its access log to.
-	Log *Pipe
-	// Starved is the node that may have few descriptors, as many as Descriptors.
-	Starved     *testbed.Node
-	Descriptors int
-	// Configure writes the configuration file of all nodes, another one for each n.
-	Configure func(n int) error
-	// Noise is a command that sends garbage to the addresses behind it.
-	Noise []string
-	// Dir takes logs.
-	Dir     string
-	History History
-	// OnEvent is called with each fault that is over.
-	OnEvent func(Event)
+	Clients Clients
 
-	configured int
-	noises     int
+	env     *testbed.Env
+	out     *report.Writer
+	engines []*testbed.Fakes // one backend each
+	lab     *testbed.Lab     // nil if the machine has no network namespaces
+	log     *Pipe            // the first node's access log
+	version int              // of the configuration file
 	// life is the context of restarted processes, which outlive the fault.
 	life context.Context
-	// pids are the nodes' process ids, for Watch.
-	pids []atomic.Int64
+	// handles are each node's before the first fault, and peakRSS the most of any of its processes.
+	handles [nodeCount]testbed.Handles
+	peakRSS [nodeCount]int64
 }
 
-// recordPIDs records the nodes' process ids, which change with a restart.
-func (w *World) recordPIDs() {
+// Start starts backends and nodes, in network namespaces if those are available. The caller has
+// set the clients' model, rate, workers and seed, and calls Close even after an error.
+func (w *World) Start(ctx context.Context, env *testbed.Env, out *report.Writer) (err error) {
+	w.life, w.env, w.out = ctx, env, out
+	fakes := load.DefaultFakeConfig()
+	var places []testbed.Place
+	w.lab, err = testbed.NewLab(ctx, nodeCount, testbed.NetFaults{Delay: 200 * time.Microsecond})
+	switch {
+	case err == nil:
+		out.Printf("nodes are in network namespaces of their own\n")
+		places, fakes.Host = w.lab.Places(), w.lab.Machine()
+	case errors.Is(err, testbed.ErrNoNamespaces):
+		out.Printf("nodes are on 127.0.0.1: %v\n", err)
+		places, err = testbed.LocalPlaces(nodeCount)
+	}
+	if err != nil {
+		return err
+	}
+	if err := w.startEngines(ctx, fakes); err != nil {
+		return err
+	}
+	out.Printf("%d nodes, %d backends, %.0f requests a second, seed %d\n\n", nodeCount, backendCount, w.Clients.Rate, w.Clients.Seed)
+	return w.startNodes(ctx, places)
+}
+
+func (w *World) startEngines(ctx context.Context, cfg load.FakeConfig) error {
+	ports, err := testbed.FreePorts(backendCount)
+	if err != nil {
+		return err
+	}
+	for i, port := range ports {
+		cfg.Backends, cfg.Port = 1, port
+		cfg.Delay, cfg.ChunkDelay = unevenDelays(i)
+		e := &testbed.Fakes{Config: cfg}
+		if err := e.Start(ctx, w.env); err != nil {
+			return err
+		}
+		w.engines = append(w.engines, e)
+	}
+	return nil
+}
+
+// unevenDelays gives backend i its delays: every fourth is slow, and one streams for seconds.
+func unevenDelays(i int) (delay, chunkDelay time.Duration) {
+	switch {
+	case i%4 == 3:
+		return 300 * time.Millisecond, 40 * time.Millisecond
+	case i == 1:
+		return 30 * time.Millisecond, 150 * time.Millisecond
+	}
+	return 30 * time.Millisecond, 15 * time.Millisecond
+}
+
+func (w *World) startNodes(ctx context.Context, places []testbed.Place) (err error) {
+	if w.log, err = NewPipe(filepath.Join(w.env.Dir, "access.pipe")); err != nil {
+		return err
+	}
+	if err := w.writeConfig(); err != nil {
+		return err
+	}
+	first, last := &places[0], &places[nodeCount-1]
+	// kvca does not open a pipe as its log, so its standard output is redirected to one.
+	first.Enter = append(first.Enter, "sh", "-c", `exec "$0" "$@" >`+w.log.Path)
+	first.Flags = []string{"--access-log", "-"}
+	last.Enter = append(last.Enter, "prlimit", fmt.Sprintf("--nofile=%d:%[1]d", maxDescriptors))
+	w.Clients.History, w.Clients.Names = &History{}, map[string]string{}
+	for _, p := range places {
+		w.Clients.Names[p.Client] = p.Name
+	}
+	w.Cluster, err = testbed.StartCluster(ctx, testbed.ClusterConfig{
+		Kvca: w.env.Kvca, Dir: w.env.Dir, Places: places,
+		Flags: append([]string{"--config", w.configFile(), "--max-index-bytes", strconv.Itoa(mapBytes)}, w.env.KvcaFlags...),
+	})
+	return err
+}
+
+func (w *World) configFile() string { return filepath.Join(w.env.Dir, "kvca.yaml") }
+
+// writeConfig writes the file of all nodes. Policy, weights and a timeout change with the version.
+func (w *World) writeConfig() error {
+	policy := []string{"cost", "two-phase"}[w.version%2]
+	text := fmt.Appendf(nil, "debug_headers: true\npolicy: %s\nwrite_idle: %ds\nbackend:\n", policy, 60+w.version)
+	for i, e := range w.engines {
+		text = fmt.Appendf(text, "  - {id: %s, url: %q, weight: %d}\n", testbed.BackendID(i), e.URLs[0], 1+(w.version+i)%2)
+	}
+	return os.WriteFile(w.configFile(), text, 0o600)
+}
+
+// Close ends everything, the namespaces last.
+func (w *World) Close() (err error) {
+	if w.Cluster != nil {
+		w.Cluster.Close()
+	}
+	for _, e := range w.engines {
+		e.Close()
+	}
+	if w.log != nil {
+		err = w.log.Close()
+	}
+	if w.lab != nil {
+		err = errors.Join(err, w.lab.Close())
+	}
+	return err
+}
+
+// Run injects the faults one at a time under load, and then reports its checks. It returns an
+// error if a fault can't be injected or the cluster does not recover.
+func (w *World) Run(ctx context.Context, faults iter.Seq[Fault]) (err error) {
+	// Clients come and go once, so that handles that a node keeps for good count as no leak.
+	w.underLoad(ctx, func() {})
+	_ = load.Sleep(ctx, 6*time.Second) // idle connections to backends are kept for 4 s
 	for i, n := range w.Cluster.Nodes {
-		w.pids[i].Store(int64(n.PID))
-	}
-}
-
-// Watch returns the most resident memory that a process of each node had until ctx
-// ended. It may run beside Run.
-func (w *World) Watch(ctx context.Context) []int64 {
-	peak := make([]int64, len(w.pids))
-	for load.Sleep(ctx, 500*time.Millisecond) == nil {
-		for i := range peak {
-			if use, err := testbed.UsageOf(int(w.pids[i].Load())); err == nil { // else it is between two lives
-				peak[i] = max(peak[i], use.RSS)
-			}
+		if w.handles[i], err = n.Handles(ctx); err != nil {
+			return err
 		}
 	}
-	return peak
-}
-
-// Begin is called once before anything else, when the cluster runs. What is started
-// again ends with ctx.
-func (w *World) Begin(ctx context.Context) {
-	w.life = ctx
-	w.pids = make([]atomic.Int64, len(w.Cluster.Nodes))
-	w.recordPIDs()
-}
-
-// Run injects faults one at a time, with pauses, until ctx ends. Each fault runs once before any
-// repeats. It returns an error if a fault can't be injected or the cluster does not recover.
-func (w *World) Run(ctx context.Context, seed uint64, pause time.Duration, faults []Fault) error {
-	r := rand.New(rand.NewPCG(seed, 99))
-	for {
-		for _, i := range r.Perm(len(faults)) {
-			if err := load.Sleep(ctx, pause/2+upTo(r, pause)); err != nil {
-				return nil // the time is over
-			}
-			if err := w.do(faults[i], r); err != nil {
-				return err
+	began, r := time.Now(), rand.New(rand.NewPCG(w.Clients.Seed, 99))
+	w.underLoad(ctx, func() {
+		for f := range faults {
+			if err = w.inject(f, r, began); err != nil {
+				break
 			}
 		}
-	}
+	})
+	return errors.Join(err, w.check(ctx))
 }
 
-// do does one fault to its end, also where the time is over meanwhile.
-func (w *World) do(f Fault, r *rand.Rand) error {
+// underLoad runs the clients from a second before do until two seconds after it.
+func (w *World) underLoad(ctx context.Context, do func()) {
+	balancer := testbed.StartBalancer(ctx, w.Cluster.Nodes, 100*time.Millisecond)
+	defer balancer.Close()
+	w.Clients.Ready, w.Clients.Why = balancer.Ready, balancer.Why
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	clients.Go(func() { w.Clients.Run(ctx) })
+	_ = load.Sleep(ctx, time.Second) // an interrupt fails the next query
+	do()
+	_ = load.Sleep(ctx, 2*time.Second)
+}
+
+// inject does one fault and waits until the cluster has healed.
+func (w *World) inject(f Fault, r *rand.Rand, runBegan time.Time) error {
 	ctx, cancel := context.WithTimeout(w.life, 2*time.Minute)
 	defer cancel()
+	if err := w.recordPeakRSS(); err != nil { // the fault may end a process
+		return err
+	}
 	e := &Event{Fault: f.Name, Began: time.Now()}
 	err := f.Do(ctx, w, r, e)
-	w.recordPIDs()
-	if e.Ended.IsZero() {
-		e.Ended = time.Now()
-	}
+	e.Ended = cmp.Or(e.Ended, time.Now())
+	w.Clients.History.event(e)
 	if err == nil {
-		_, err = testbed.Await(ctx, HealTime, w.healed)
-	}
-	e.Healed = time.Now()
-	w.History.event(e)
-	if w.OnEvent != nil {
-		w.OnEvent(*e)
+		err = testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.Whole, testbed.Owned, backendsHealthy)
 	}
 	if err != nil {
 		return fmt.Errorf("%s (%s %s): %w", e.Fault, e.Target, e.Detail, err)
 	}
+	w.out.Printf("%6.1f s: %s: %s %s, healed %.1f s after its end\n",
+		e.Began.Sub(runBegan).Seconds(), e.Fault, e.Target, e.Detail, time.Since(e.Ended).Seconds())
 	return nil
-}
-
-// healed returns an error if the cluster has not fully recovered.
-func (w *World) healed(ctx context.Context) error {
-	if err := errors.Join(testbed.Whole(ctx, w.Cluster.Nodes), testbed.Owned(ctx, w.Cluster.Nodes)); err != nil {
-		return err
-	}
-	all, err := testbed.Statuses(ctx, w.Cluster.Nodes)
-	if err != nil {
-		return err
-	}
-	var faults []error
-	for _, s := range all {
-		for _, b := range s.Backends {
-			if b.Health != "healthy" {
-				faults = append(faults, fmt.Errorf("%s finds %s %s", s.Node, b.ID, b.Health))
-			}
-		}
-	}
-	return errors.Join(faults...)
-}
-
-// Rest waits until there is no load anywhere. The clients have ended.
-func (w *World) Rest(ctx context.Context) error {
-	for _, goal := range []struct {
-		what string
-		is   func(context.Context) error
-	}{
-		{"the cluster is whole", w.healed},
-		{"no node knows of any load", func(ctx context.Context) error { return testbed.AtRest(ctx, w.Cluster.Nodes) }},
-		{"no backend has a request", w.idle},
-	} {
-		if _, err := testbed.Await(ctx, HealTime, goal.is); err != nil {
-			return fmt.Errorf("wait until %s: %w", goal.what, err)
-		}
-	}
-	return nil
-}
-
-// sameTime is how long all maps may take to be reported equal. Every ten seconds a node compares
-// its map with one peer's, and reports the difference until it next compares with that peer. So
-// after HealTime, one pair in ten would still show an old result.
-const sameTime = 2 * time.Minute
-
-// Same waits until all maps are the same, which they can be only while no location
-// expires: a comparison leaves out what is about to.
-func (w *World) Same(ctx context.Context) error {
-	_, err := testbed.Await(ctx, sameTime, func(ctx context.Context) error { return testbed.SameMaps(ctx, w.Cluster.Nodes) })
-	return err
-}
-
-// Agree waits until all nodes believe the same of each of the prompts, and that most of
-// them are held by a backend. It returns how many are.
-func (w *World) Agree(ctx context.Context, bodies [][]byte) (held int, err error) {
-	if len(bodies) == 0 {
-		return 0, errors.New("no prompt was answered of late")
-	}
-	_, err = testbed.Await(ctx, HealTime, func(ctx context.Context) error {
-		held = 0
-		for i, body := range bodies {
-			is, err := w.agree(ctx, body)
-			if err != nil {
-				return fmt.Errorf("prompt %d of %d: %w", i+1, len(bodies), err)
-			}
-			if is {
-				held++
-			}
-		}
-		return nil
-	})
-	if err == nil && held <= len(bodies)/2 {
-		err = errors.New("most are held by no backend")
-	}
-	return held, err
-}
-
-// agree returns an error if two nodes disagree on which backends hold how much of a prompt, and
-// reports whether any holds some. Where they would send it is not compared: the policy two-phase
-// asks only for the load when a conversation begins, and all are idle.
-func (w *World) agree(ctx context.Context, body []byte) (is bool, err error) {
-	var first string
-	for i, n := range w.Cluster.Nodes {
-		d, err := n.Explain(ctx, body)
-		if err != nil {
-			return false, err
-		}
-		held := fmt.Sprintf("of %d blocks", d.ChainBlocks)
-		for _, c := range d.Candidates {
-			is = is || c.MatchedBlocks > 0
-			if c.MatchedBlocks > 0 || !c.Eligible {
-				held += fmt.Sprintf(", %d at %s (eligible: %t)", c.MatchedBlocks, c.Backend, c.Eligible)
-			}
-		}
-		if i == 0 {
-			first = held
-		}
-		if held != first {
-			return false, fmt.Errorf("%s believes %s, but %s %s", w.Cluster.Nodes[0].Place.Name, first, n.Place.Name, held)
-		}
-	}
-	return is, nil
-}
-
-func (w *World) idle(ctx context.Context) error {
-	var faults []error
-	for _, e := range w.Engines {
-		s, err := load.FetchFakeStats(ctx, e.URL)
-		if err != nil {
-			return err
-		}
-		if n := s.Backends[0].Active; n != 0 {
-			faults = append(faults, fmt.Errorf("%s serves %d requests", e.ID, n))
-		}
-	}
-	return errors.Join(faults...)
-}
-
-func upTo(r *rand.Rand, d time.Duration) time.Duration {
-	return time.Duration(r.Int64N(int64(max(d, 1))))
-}
-
-// between draws a time.
-func between(r *rand.Rand, least, most time.Duration) time.Duration {
-	return least + upTo(r, most-least)
 }

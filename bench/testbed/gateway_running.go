@@ -30,16 +30,13 @@ type Gateway struct {
 // StartGateway starts a gateway and returns when it has served a request of the
 // model that the probe is for.
 func StartGateway(ctx context.Context, name string, e *Env, probe []byte) (*Gateway, error) {
-	ports, err := FreePorts(4)
+	ports, err := FreePorts(2)
 	if err != nil {
 		return nil, err
 	}
 	args, err := recipes[name](e, ports[0], ports[1])
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
-	}
-	if args[0] == e.Kvca {
-		args = append(args, clusterFlags(ctx, e.Kvca, ports[2], ports[3])...)
 	}
 	began := time.Now()
 	child, err := StartChild(ctx, ChildSpec{Name: name, Args: args, Dir: e.Dir})

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 func TestEveryNameHasARecipe(t *testing.T) {
@@ -59,17 +58,8 @@ func TestLoadNamesWhatIsLeft(t *testing.T) {
 	}
 }
 
-func TestGoroutineCount(t *testing.T) {
-	if n, err := goroutines([]byte("goroutine profile: total 23\n1 @ 0x1\n")); n != 23 || err != nil {
-		t.Errorf("%d, %v", n, err)
-	}
-	if _, err := goroutines([]byte("<html>")); err == nil {
-		t.Error("a page was read as a profile")
-	}
-}
-
 func TestMetricsAreSummedByLabel(t *testing.T) {
-	m, err := parseMetrics([]byte(`# TYPE link_bytes_total counter
+	const text = `# TYPE link_bytes_total counter
 link_bytes_total{direction="out",peer="b"} 5
 link_bytes_total{direction="out",peer="c"} 7
 link_bytes_total{direction="in",peer="b"} 100
@@ -79,24 +69,25 @@ call_seconds_bucket{le="0.002"} 99
 call_seconds_bucket{le="+Inf"} 100
 call_seconds_sum 1
 call_seconds_count 100
-`))
-	if err != nil {
-		t.Fatal(err)
+`
+	nodes := pretend(t, text, text)
+	for query, want := range map[string]float64{
+		"link_bytes_total": 224, "link_bytes_total direction out": 24, "link_bytes_total direction out peer b": 10,
+		"call_seconds_count": 200, "call_seconds_bucket le 0.001": 180, "unknown": 0,
+	} {
+		words := strings.Fields(query)
+		if got, err := SumMetric(t.Context(), nodes, words[0], words[1:]...); got != want || err != nil {
+			t.Errorf("%s: %v, %v, want %v", query, got, err, want)
+		}
 	}
-	if out, b, all := m.Sum("link_bytes_total", "direction", "out"), m.Sum("link_bytes_total", "direction", "out", "peer", "b"), m.Sum("link_bytes_total"); out != 12 || b != 5 || all != 112 {
-		t.Errorf("sums %v, %v, %v", out, b, all)
-	}
-	calls := m.Histogram("call_seconds")
-	if lower, upper := calls.Quantile(0.5); lower != 0 || upper != time.Millisecond {
-		t.Errorf("p50 between %v and %v", lower, upper)
-	}
-	if lower, upper := calls.Quantile(0.95); lower != time.Millisecond || upper != 2*time.Millisecond {
-		t.Errorf("p95 between %v and %v", lower, upper)
-	}
-	if twice := calls.Plus(calls); twice.Count() != 200 || twice.Minus(calls).Count() != 100 || calls.Count() != 100 {
-		t.Errorf("%d calls, twice %d", calls.Count(), twice.Count())
-	}
-	if n := m.Histogram("unheard").Count(); n != 0 {
-		t.Errorf("a histogram that is not there counts %d", n)
+}
+
+func TestHandlesAreCounted(t *testing.T) {
+	for text, want := range map[string]int{"goroutine profile: total 23": 23, "<html>": 0} {
+		n := pretend(t, text)[0]
+		n.Child = &Child{PID: os.Getpid()}
+		if h, err := n.Handles(t.Context()); h.Goroutines != want || h.Descriptors < 3 || (err != nil) != (want == 0) {
+			t.Errorf("%s: %+v, %v", text, h, err)
+		}
 	}
 }

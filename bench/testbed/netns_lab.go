@@ -25,25 +25,24 @@ const waitTime = time.Minute
 
 // Lab is namespaces and the wire between them. Close ends it.
 type Lab struct {
-	names []string
-	lock  *os.File
+	lock *os.File
 	*wire
 }
 
-// NewLab makes a namespace for each name.
-func NewLab(ctx context.Context, names []string, f NetFaults) (*Lab, error) {
+// NewLab makes a namespace for each of so many nodes.
+func NewLab(ctx context.Context, nodes int, f NetFaults) (*Lab, error) {
 	if err := checkRequirements(); err != nil {
 		return nil, err
 	}
-	if len(names) > maxNodes {
-		return nil, fmt.Errorf("%d namespaces, want %d at most", len(names), maxNodes)
+	if nodes > maxNodes {
+		return nil, fmt.Errorf("%d namespaces, want %d at most", nodes, maxNodes)
 	}
-	l := &Lab{names: names, wire: newWire(names, f)}
+	l := &Lab{wire: newWire(nodes, f)}
 	var err error
 	if l.lock, err = lock(ctx); err != nil {
 		return nil, err
 	}
-	for i := range names {
+	for i := range nodes {
 		if err := l.add(ctx, i); err != nil {
 			return nil, errors.Join(err, l.Close())
 		}
@@ -146,7 +145,7 @@ func (l *Lab) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	var faults []error
-	for i := range l.names {
+	for i := range l.queues {
 		if _, err := os.Stat("/run/netns/" + namespaceName(i)); err == nil {
 			faults = append(faults, ip(ctx, "netns del "+namespaceName(i)))
 		}
@@ -161,4 +160,16 @@ func ip(ctx context.Context, args string) error {
 		return fmt.Errorf("ip %s: %w: %s", args, err, strings.TrimSpace(string(text)))
 	}
 	return nil
+}
+
+// Places are where the lab's nodes run.
+func (l *Lab) Places() []Place {
+	places := make([]Place, len(l.ends))
+	for i := range places {
+		places[i] = Place{
+			Name: fmt.Sprintf("node-%d", i), Enter: l.Enter(i),
+			Client: l.Host(i) + ":8080", Admin: l.Host(i) + ":8081", Gossip: l.Peers(i) + ":7946", Link: l.Peers(i) + ":7947",
+		}
+	}
+	return places
 }

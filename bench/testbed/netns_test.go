@@ -9,34 +9,37 @@ import (
 )
 
 func TestPartitionCutsBetweenPartsOnly(t *testing.T) {
-	w := newWire([]string{"a", "b", "c", "d"}, NetFaults{})
-	w.Partition([]string{"a", "b"})
+	w := newWire(4, NetFaults{})
+	w.Isolate(2)
 	for _, c := range []struct {
 		from, to int
 		passes   bool
-	}{{0, 1, true}, {0, 2, false}, {2, 1, false}, {2, 3, true}} {
+	}{{0, 1, true}, {0, 2, false}, {2, 1, false}, {1, 3, true}} {
 		if w.passes(c.from, c.to) != c.passes {
 			t.Errorf("from %d to %d, want %v", c.from, c.to, c.passes)
 		}
 	}
 	w.Heal()
-	if !w.passes(0, 2) || w.Counts() != (PacketCounts{Cut: 2}) {
-		t.Errorf("a healed wire is cut, or has counted %+v", w.Counts())
+	if !w.passes(0, 2) {
+		t.Error("a healed wire is cut")
 	}
 }
 
 func TestLossIsOfTheShareAskedFor(t *testing.T) {
-	w := newWire([]string{"a", "b"}, NetFaults{Loss: 0.25})
+	w := newWire(2, NetFaults{Loss: 0.25})
+	n := 0
 	for range 20_000 {
-		w.passes(0, 1)
+		if !w.passes(0, 1) {
+			n++
+		}
 	}
-	if n := w.Counts().Lost; n < 4500 || n > 5500 {
+	if n < 4500 || n > 5500 {
 		t.Errorf("%d of 20000 lost", n)
 	}
 }
 
 func TestForeignPacketsAreNotCarried(t *testing.T) {
-	w := newWire([]string{"a"}, NetFaults{})
+	w := newWire(1, NetFaults{})
 	for _, data := range [][]byte{nil, make([]byte, 40), append([]byte{0x60}, make([]byte, 39)...), append([]byte{0x45}, make([]byte, 10)...)} {
 		if to, ok := w.destination(data); ok {
 			t.Errorf("%x is for %d", data, to)
@@ -44,11 +47,10 @@ func TestForeignPacketsAreNotCarried(t *testing.T) {
 	}
 }
 
-// TestNamespacesReachEachOtherOverTheWire needs what New needs.
 func TestNamespacesReachEachOtherOverTheWire(t *testing.T) {
-	l, err := NewLab(t.Context(), []string{"a", "b"}, NetFaults{Delay: time.Millisecond})
+	l, err := NewLab(t.Context(), 2, NetFaults{Delay: time.Millisecond})
 	if errors.Is(err, ErrNoNamespaces) {
-		t.Skip(err)
+		t.Skipf("needs root, iproute2 and /dev/net/tun: %v", err)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -62,16 +64,13 @@ func TestNamespacesReachEachOtherOverTheWire(t *testing.T) {
 	if err := exchange(); err != nil {
 		t.Fatal(err)
 	}
-	l.Partition([]string{"a"}, []string{"b"})
+	l.Isolate(1)
 	if exchange() == nil {
 		t.Error("parts reach each other")
 	}
 	l.Heal()
 	if err := exchange(); err != nil {
 		t.Error(err)
-	}
-	if c := l.Counts(); c.Carried == 0 || c.Cut == 0 {
-		t.Errorf("counts %+v", c)
 	}
 }
 

@@ -1,6 +1,7 @@
 package testbed
 
 import (
+	"bytes"
 	"math/rand/v2"
 	"os"
 	"sync"
@@ -22,22 +23,15 @@ type NetFaults struct {
 	Loss float64
 }
 
-// PacketCounts are the packets that the wire has carried, lost by chance, not carried
-// from one part to another, and dropped since a queue was full.
-type PacketCounts struct{ Carried, Lost, Cut, Dropped int64 }
-
 // wire carries packets between the ends of a lab.
 type wire struct {
-	names  []string
 	faults NetFaults
 	ends   []*os.File
 	queues []chan packet
-	// parts tells each end's part; nil while the wire is whole.
-	parts   atomic.Pointer[[]int]
-	running sync.WaitGroup
-	closed  chan struct{}
-
-	carried, lost, cut, dropped atomic.Int64
+	// isolated is the end that is cut off from the others; nil while the wire is whole.
+	isolated atomic.Pointer[int]
+	running  sync.WaitGroup
+	closed   chan struct{}
 }
 
 // packet is one that is under way.
@@ -46,9 +40,9 @@ type packet struct {
 	data []byte
 }
 
-func newWire(names []string, f NetFaults) *wire {
-	w := &wire{names: names, faults: f, closed: make(chan struct{})}
-	for range names {
+func newWire(nodes int, f NetFaults) *wire {
+	w := &wire{faults: f, closed: make(chan struct{})}
+	for range nodes {
 		w.queues = append(w.queues, make(chan packet, maxQueue))
 	}
 	return w
@@ -70,29 +64,11 @@ func (w *wire) close() {
 	w.running.Wait()
 }
 
-// Partition lets the named nodes reach only those of their own part. A node that
-// is in none is alone with all others that are in none.
-func (w *wire) Partition(parts ...[]string) {
-	of := make([]int, len(w.names))
-	for p, part := range parts {
-		for _, name := range part {
-			for i := range w.names {
-				if w.names[i] == name {
-					of[i] = p + 1
-				}
-			}
-		}
-	}
-	w.parts.Store(&of)
-}
+// Isolate cuts a node off from all others.
+func (w *wire) Isolate(node int) { w.isolated.Store(&node) }
 
 // Heal makes the wire whole.
-func (w *wire) Heal() { w.parts.Store(nil) }
-
-// Counts is what the wire has done so far.
-func (w *wire) Counts() PacketCounts {
-	return PacketCounts{Carried: w.carried.Load(), Lost: w.lost.Load(), Cut: w.cut.Load(), Dropped: w.dropped.Load()}
-}
+func (w *wire) Heal() { w.isolated.Store(nil) }
 
 // collect reads what a node sends until its end is closed.
 func (w *wire) collect(from int, end *os.File) {
@@ -119,22 +95,17 @@ func (w *wire) destination(data []byte) (to int, ok bool) {
 
 // passes decides on one packet.
 func (w *wire) passes(from, to int) bool {
-	if parts := w.parts.Load(); parts != nil && (*parts)[from] != (*parts)[to] {
-		w.cut.Add(1)
+	if n := w.isolated.Load(); n != nil && (from == *n || to == *n) {
 		return false
 	}
-	if rand.Float64() < w.faults.Loss {
-		w.lost.Add(1)
-		return false
-	}
-	return true
+	return rand.Float64() >= w.faults.Loss
 }
 
+// send queues a packet, or drops it if the queue is full.
 func (w *wire) send(to int, data []byte) {
 	select {
-	case w.queues[to] <- packet{due: time.Now().Add(w.faults.Delay), data: append([]byte(nil), data...)}:
+	case w.queues[to] <- packet{due: time.Now().Add(w.faults.Delay), data: bytes.Clone(data)}:
 	default:
-		w.dropped.Add(1)
 	}
 }
 
@@ -149,9 +120,7 @@ func (w *wire) deliver(queue chan packet, end *os.File) {
 			if early := time.Until(p.due); early > 0 {
 				time.Sleep(early)
 			}
-			if _, err := end.Write(p.data); err == nil {
-				w.carried.Add(1)
-			}
+			_, _ = end.Write(p.data) // a failed write is one more lost packet
 		}
 	}
 }

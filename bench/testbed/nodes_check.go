@@ -5,10 +5,42 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"kvca/bench/load"
 	"kvca/proxy"
 )
+
+// SettleTime is how long nodes may take to recover from a fault, or to come to rest.
+const SettleTime = 30 * time.Second
+
+// Check asks nodes once, and returns an error if its condition does not hold.
+type Check func(ctx context.Context, list []*Node) error
+
+// AwaitNodes waits until all checks hold, for SettleTime at most.
+func AwaitNodes(ctx context.Context, list []*Node, checks ...Check) error {
+	_, err := Await(ctx, SettleTime, func(ctx context.Context) (err error) {
+		for _, check := range checks {
+			err = errors.Join(err, check(ctx, list))
+		}
+		return err
+	})
+	return err
+}
+
+// EachBackend returns a check that every node's view of every backend is ok.
+func EachBackend(ok func(proxy.BackendStatus) bool) Check {
+	return func(ctx context.Context, list []*Node) error {
+		return each(ctx, list, func(_ *Node, s *Status) error {
+			for _, b := range s.Backends {
+				if !ok(b) {
+					return fmt.Errorf("%s is %s with %d requests", b.ID, b.Health, b.Active)
+				}
+			}
+			return nil
+		})
+	}
+}
 
 // Statuses fetches the status of several nodes concurrently.
 func Statuses(ctx context.Context, list []*Node) ([]*Status, error) {
@@ -124,4 +156,16 @@ func SameMaps(ctx context.Context, list []*Node) error {
 		}
 		return nil
 	})
+}
+
+// sameTime is how long all maps may take to be reported equal. Every ten seconds a node compares
+// its map with one peer's, and reports the difference until it next compares with that peer. So
+// after SettleTime, one pair in ten would still show an old result.
+const sameTime = 2 * time.Minute
+
+// AwaitSameMaps waits until all block maps are the same. They can be only while no location
+// expires: a comparison leaves out what is about to.
+func AwaitSameMaps(ctx context.Context, list []*Node) error {
+	_, err := Await(ctx, sameTime, func(ctx context.Context) error { return SameMaps(ctx, list) })
+	return err
 }

@@ -2,9 +2,9 @@ package testbed
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"time"
 )
@@ -61,29 +61,12 @@ func (c *Cluster) awaitStart(ctx context.Context) error {
 			return err
 		}
 	}
-	_, err := Await(ctx, StartTime, func(ctx context.Context) error {
-		return errors.Join(Whole(ctx, c.Nodes), Owned(ctx, c.Nodes))
-	})
-	return err
+	return AwaitNodes(ctx, c.Nodes, Whole, Owned)
 }
 
-// StartOne starts one more node and returns the time until it was ready.
-func (c *Cluster) StartOne(ctx context.Context, p Place) (*Node, time.Duration, error) {
-	n := &Node{Place: p, cluster: c}
-	c.Nodes = append(c.Nodes, n)
-	took, err := n.Restart(ctx, StartTime)
-	return n, took, err
-}
-
-// Others are the nodes that run, without one.
+// Others are all nodes but one.
 func (c *Cluster) Others(without *Node) []*Node {
-	var others []*Node
-	for _, n := range c.Nodes {
-		if n != without && !n.down {
-			others = append(others, n)
-		}
-	}
-	return others
+	return slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return n == without })
 }
 
 // Addrs are where clients reach nodes.
@@ -99,12 +82,6 @@ func Addrs(list []*Node) []string {
 func (c *Cluster) Close() {
 	var ending sync.WaitGroup
 	for _, n := range c.Nodes {
-		if n.Gateway == nil {
-			continue
-		}
-		if n.down {
-			_ = n.Continue() // one that has ended can't be signalled
-		}
 		ending.Go(n.Child.Close)
 	}
 	ending.Wait()

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 )
 
@@ -21,14 +20,15 @@ type Node struct {
 	cluster *Cluster
 	// starts counts the processes there were.
 	starts int
-	down   bool
 }
 
 // args is the command line of a node.
 func (n *Node) args() []string {
 	c := &n.cluster.ClusterConfig
-	args := append(slices.Clone(n.Enter), cmp.Or(n.Kvca, c.Kvca), "serve", "--node-name", n.Place.Name, "--listen", n.Client, "--admin", n.Place.Admin,
-		"--gossip", n.Gossip, "--link", n.Link, "--log-level", "warn")
+	args := append(slices.Clone(n.Enter), cmp.Or(n.Kvca, c.Kvca), "serve", "--node-name", n.Place.Name, "--listen", n.Client, "--admin", n.Place.Admin, "--log-level", "warn")
+	if len(c.Places) > 1 { // a single node keeps these ports closed, as it does by default
+		args = append(args, "--gossip", n.Gossip, "--link", n.Link)
+	}
 	joins := 0
 	for _, p := range c.Places {
 		if p.Name != n.Place.Name && joins < maxJoin {
@@ -74,44 +74,7 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.Gateway = &Gateway{Name: n.Place.Name, Addr: n.Client, Admin: n.Place.Admin, Token: token, Child: child}
-	n.down = false
 	return nil
-}
-
-// Kill ends the process with SIGKILL and waits for its end.
-func (n *Node) Kill() {
-	n.down = true
-	n.Child.Kill()
-}
-
-// Drain asks the process to end, as an operator does, and returns the time until it
-// has.
-func (n *Node) Drain(ctx context.Context, limit time.Duration) (time.Duration, error) {
-	began := time.Now()
-	n.down = true
-	if err := n.Signal(syscall.SIGTERM); err != nil {
-		return 0, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	select {
-	case <-n.Exited():
-		return time.Since(began), nil
-	case <-ctx.Done():
-		return 0, fmt.Errorf("drain %s: it has not ended within %v", n.Place.Name, limit)
-	}
-}
-
-// Stop stops the process where it is; its connections stay open.
-func (n *Node) Stop() error {
-	n.down = true
-	return n.Signal(syscall.SIGSTOP)
-}
-
-// Continue lets a stopped process go on.
-func (n *Node) Continue() error {
-	n.down = false
-	return n.Signal(syscall.SIGCONT)
 }
 
 // Restart starts a node that has ended again, with its name and its addresses,

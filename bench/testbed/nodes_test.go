@@ -115,7 +115,9 @@ func TestCommandLineNamesTheOthers(t *testing.T) {
 }
 
 func TestBalancerKeepsToTheNodesThatAreReady(t *testing.T) {
-	ready, refused := pretend(t, "ok")[0], &Node{Place: Place{Name: "b", Client: "b:1", Admin: "127.0.0.1:1"}}
+	gone := httptest.NewServer(nil)
+	ready, refused := pretend(t, "ok")[0], &Node{Place: Place{Name: "b", Client: "b:1", Admin: gone.Listener.Addr().String()}}
+	gone.Close()
 	ready.Place.Admin, ready.Client = ready.Gateway.Admin, "a:1"
 	b := StartBalancer(t.Context(), []*Node{ready, refused}, time.Millisecond)
 	defer b.Close()
@@ -129,5 +131,13 @@ func TestBalancerKeepsToTheNodesThatAreReady(t *testing.T) {
 	}
 	if why := b.Why(); why == nil || !strings.Contains(why.Error(), "refused") {
 		t.Errorf("away since %v", why)
+	}
+}
+
+func TestSingleNodeOpensNoClusterPorts(t *testing.T) {
+	place := Place{Name: "alone", Gossip: "a:1", Link: "a:2"}
+	n := &Node{Place: place, cluster: &Cluster{ClusterConfig: ClusterConfig{Places: []Place{place}}}}
+	if args := n.args(); slices.Contains(args, "--gossip") || slices.Contains(args, "--link") {
+		t.Errorf("command line %q", args)
 	}
 }

@@ -62,11 +62,9 @@ func StartChild(ctx context.Context, spec ChildSpec) (*Child, error) {
 	return c, nil
 }
 
-// Exited is closed when the child has ended.
-func (c *Child) Exited() <-chan struct{} { return c.exited }
-
-// Close ends the child and waits for it.
+// Close ends the child, stopped or not, and waits for it.
 func (c *Child) Close() {
+	_ = c.Signal(syscall.SIGCONT) // fails if it has ended already
 	c.stop()
 	<-c.exited
 }
@@ -113,5 +111,15 @@ func (c *Child) Await(ctx context.Context, limit time.Duration, ready func() err
 			return errors.Join(ctx.Err(), err, errors.New(c.Log()))
 		case <-time.After(5 * time.Millisecond):
 		}
+	}
+}
+
+// Wait waits until the child has ended by itself, or ctx ends.
+func (c *Child) Wait(ctx context.Context) error {
+	select {
+	case <-c.exited:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("wait for the end of process %d: %w", c.PID, ctx.Err())
 	}
 }

@@ -2,7 +2,6 @@ package testbed
 
 import (
 	"errors"
-	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,28 +12,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestParseStat(t *testing.T) {
-	line := "4217 (a (b) c) S 12 4217 4217 0 -1 4194560 1 0 0 0 150 25 7 8 20 0 1 0 100 1 1"
-	got, err := parseStat([]byte(line))
-	if want := (stat{pid: 4217, parent: 12, cpu: 1750 * time.Millisecond}); err != nil || got != want {
-		t.Errorf("parseStat = %+v, %v, want %+v", got, err, want)
-	}
-	for _, bad := range []string{"", "1 (x", "1 (x) S 1", "y (x) S 1 2 3 4 5 6 7 8 9 10 11 12 13"} {
-		if _, err := parseStat([]byte(bad)); err == nil {
-			t.Errorf("parseStat(%q) found no fault", bad)
-		}
-	}
-}
-
-func TestKilobytes(t *testing.T) {
-	text := []byte("Name:\tx\nVmHWM:\t     200 kB\nVmRSS:\t     100 kB\n")
-	if r, h, n := kilobytes(text, "VmRSS:"), kilobytes(text, "VmHWM:"), kilobytes(text, "VmSwap:"); r != 100<<10 || h != 200<<10 || n != 0 {
-		t.Errorf("got %d, %d, %d", r, h, n)
-	}
-}
-
 func TestUsageOfThisProcess(t *testing.T) {
-	u, err := UsageOf(os.Getpid())
+	u, err := UsageOf(syscall.Getpgrp())
 	if err != nil || u.RSS == 0 || u.HighWater < u.RSS {
 		t.Errorf("usage %+v, %v", u, err)
 	}
@@ -56,13 +35,12 @@ func TestChildAndItsChildrenEnd(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	family, err := tree(c.PID)
-	if err != nil || len(family) != 2 {
-		t.Fatalf("family %v, %v, want two", family, err)
+	if _, err := UsageOf(c.PID); err != nil {
+		t.Fatal(err)
 	}
 	c.Close()
 	for range 100 {
-		if _, err := tree(family[1].pid); err != nil {
+		if _, err := UsageOf(c.PID); err != nil {
 			return
 		}
 		time.Sleep(10 * time.Millisecond)

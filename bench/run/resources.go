@@ -1,0 +1,94 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"time"
+
+	"kvca/bench/load"
+	"kvca/bench/testbed"
+)
+
+// memory sends distinct prompts to one node.
+func memory(f *flag.FlagSet) scenario {
+	count := f.Int64("count", 20_000, "distinct prompts")
+	size := f.Int("bytes", 32<<10, "length of each")
+	return func(ctx context.Context, r *rig) error {
+		if err := r.setUp(ctx, load.DefaultFakeConfig(), 1); err != nil {
+			return err
+		}
+		res := clients(r.nodes, load.Distinct(model, *size, *count, r.seed)).Run(ctx)
+		r.Check(res.OK == *count, "%d of %d prompts of %d bytes were answered in %.0f s", res.OK, *count, *size, res.Elapsed.Seconds())
+		return errors.Join(res.Err, r.checkMemory(ctx))
+	}
+}
+
+// checkMemory checks the only node's peak memory after a load.
+func (r *rig) checkMemory(ctx context.Context) error {
+	r.checkAtRest(ctx)
+	status, err := r.nodes[0].Status(ctx)
+	if err != nil {
+		return err
+	}
+	usage, err := testbed.UsageOf(r.nodes[0].PID)
+	if err != nil {
+		return err
+	}
+	m, most := status.BlockMap, status.BlockMap.MaxBytes+testbed.BaseMemory
+	r.Check(m.Bytes <= m.MaxBytes, "the block map takes %s of %s MB, and has evicted %d locations", megabytes(m.Bytes), megabytes(m.MaxBytes), m.Evicted)
+	r.Check(usage.HighWater < most, "resident memory was at most %s MB, promised under %s", megabytes(usage.HighWater), megabytes(most))
+	return nil
+}
+
+// idleCases are fleets, and the share of a core that each of their nodes may take.
+var idleCases = []struct {
+	nodes, backends int
+	most            float64
+}{{1, 100, 0.01}, {clusterNodes, clusterBackends, 0.02}}
+
+// idle measures the CPU of nodes that get no requests.
+func idle(f *flag.FlagSet) scenario {
+	lasts := f.Duration("time", 20*time.Second, "how long each fleet is measured")
+	return func(ctx context.Context, r *rig) error {
+		for _, c := range idleCases {
+			cfg := load.DefaultFakeConfig()
+			cfg.Backends = c.backends
+			if err := errors.Join(r.setUp(ctx, cfg, c.nodes), load.Sleep(ctx, *lasts/4)); err != nil {
+				return err
+			}
+			before, errBefore := cpuOf(r.nodes)
+			err := load.Sleep(ctx, *lasts)
+			after, errAfter := cpuOf(r.nodes)
+			if err := errors.Join(errBefore, err, errAfter); err != nil {
+				return err
+			}
+			cores := (after - before).Seconds() / lasts.Seconds() / float64(c.nodes)
+			r.Check(cores < c.most, "an idle node of %d with %d backends takes %.4f of a core, promised under %v", c.nodes, c.backends, cores, c.most)
+		}
+		return nil
+	}
+}
+
+// traffic measures what nodes send each other, by their own counters.
+func traffic(f *flag.FlagSet) scenario {
+	lasts := f.Duration("time", 10*time.Second, "how long each kind of prompt is measured")
+	return func(ctx context.Context, r *rig) error {
+		const size = 32 << 10
+		for i, requests := range []load.Requests{r.newPrompts(size), load.Same(load.Chat(model, size, false, r.seed))} {
+			if err := r.setUp(ctx, clusterFakes(0), clusterNodes); err != nil {
+				return err
+			}
+			loop := clients(r.nodes, requests)
+			loop.Rate, loop.Duration = 1000, *lasts
+			res := loop.Run(ctx)
+			sent, err := testbed.SumMetric(ctx, r.nodes, "kvca_link_sent_bytes_total")
+			if err := errors.Join(res.Err, err); err != nil {
+				return err
+			}
+			r.Printf("%s prompts of 32 kB, %.0f a second over %d nodes: each node sends %.0f kB/s\n",
+				[]string{"new", "known"}[i], res.Rate(), clusterNodes, sent/1e3/clusterNodes/res.Elapsed.Seconds())
+		}
+		return nil
+	}
+}

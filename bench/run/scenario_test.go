@@ -1,0 +1,114 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"kvca/bench/load"
+	"kvca/bench/trace"
+)
+
+// TestMain also serves fake backends, which a rig starts by running its own program.
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == "fake" {
+		main()
+		return
+	}
+	goleak.VerifyTestMain(m)
+}
+
+// testRig builds kvca. A failed check fails the test.
+func testRig(t *testing.T) *rig {
+	t.Helper()
+	s := newSettings(t.Name(), "")
+	s.kvca = filepath.Join(t.TempDir(), "kvca")
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", s.kvca, "kvca/cmd/kvca").CombinedOutput(); err != nil {
+		t.Fatalf("build kvca: %v\n%s", err, out)
+	}
+	r, err := newRig(t.Context(), s, load.FakeConfig{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if t.Failed() || r.Broken {
+			for _, n := range r.nodes {
+				t.Logf("%s: %s", n.Place.Name, n.Log())
+			}
+		}
+		if err := r.close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return r
+}
+
+func TestFailedCheckFailsTheCommand(t *testing.T) {
+	c := onRig("test", "", func(*flag.FlagSet) scenario {
+		return func(_ context.Context, r *rig) error {
+			r.CheckNil(errors.New("on purpose"), "the first")
+			r.Check(true, "the second")
+			return nil
+		}
+	})
+	if err := c.run(t.Context(), nil); !errors.Is(err, errBroken) {
+		t.Errorf("error %v", err)
+	}
+}
+
+// The times are wider than promised, since other tests want the same cores.
+func TestLostNodesFailNoRequestAndReturn(t *testing.T) {
+	r := testRig(t)
+	if err := r.setUp(t.Context(), drillFakes(), clusterNodes); err != nil {
+		t.Fatal(err)
+	}
+	for _, d := range []drill{killDrill, stopDrill} {
+		d.lasts, d.maxDelay, d.during = min(d.lasts, 3*time.Second), 5*time.Second, slices.Clone(d.during)
+		for i := range d.during {
+			d.during[i].within *= 4
+		}
+		if err := r.runDrill(t.Context(), d); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// Chance moves the hit rate of this short workload by about 0.014 with round-robin. The tolerance is
+// four times that, while the policies are 0.29 apart.
+func TestSimulatorAgreesWithProcesses(t *testing.T) {
+	r := testRig(t)
+	for policy, nodes := range map[string]int{"cost": 3, "round-robin": 1} {
+		c := worldCase{policy: policy, nodes: nodes, speedup: 10, cacheTokens: 6000, workload: trace.TenantOptions{
+			Tenants: 12, SystemTokens: 500, Rate: 4, Duration: 30 * time.Second, Turns: 3, Think: 3 * time.Second, QuestionTokens: 150, AnswerTokens: 20,
+		}}
+		if err := c.compare(t.Context(), r, 0.06); errors.Is(err, errTooSlow) {
+			t.Skipf("the hit rate would measure the machine: %v", err)
+		} else if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestRoutingKindsMatchWhatTheyShouldAndAreTimed(t *testing.T) {
+	f, err := newRoutingFleet(10, 640)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []int{0, 62, 16} {
+		kind := routingKinds[i]
+		if d, err := f.router.Explain(f.request(kind), f.backends); err != nil || d.MatchedBlocks != want {
+			t.Errorf("%s: %+v, %v, want %d blocks matched", kind.name, d, err, want)
+		}
+		if h, err := f.measure(t.Context(), kind, 2, 200); err != nil || h.Count() != 200 {
+			t.Errorf("%s: %d timed, %v", kind.name, h.Count(), err)
+		}
+	}
+}
