@@ -77,8 +77,9 @@ type CostConfig struct {
 	SlotWait float64
 }
 
-// DefaultCost are the constants that the defaults use: what bench/study found to
-// be good on all of its workloads, not the best on any.
+// DefaultCost are the constants that the defaults use: good on all workloads of bench/study,
+// not the best on any. The optimum is flat: in a sweep of the core's constants, Move and Crowd,
+// no other value lowered the mean TTFT over those workloads by more than 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
 		NovelFactor: 4, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Queue: 200_000, Slow: 0.05, Crowd: 2048, CrossZone: 4096,
@@ -111,10 +112,10 @@ func (c *CostConfig) validate() error {
 //	fan(i)  the largest fan-out at or after block i
 //	p(b)    cache pressure: exp(-idle time of the next block to be evicted / Pressure), 0 with room
 //
-// These terms are added. The last column is the section of bench/study that measures each.
+// These terms are added. The last column is the section of bench/study that measures one.
 //
-//	Move       for leaving the backend of the last turn                  defaults
-//	Crowd      for each request beyond those that the cache holds        defaults
+//	Move       for leaving the backend of the last turn
+//	Crowd      for each request beyond those that the cache holds
 //	Slow       times the extra time of the request on a slow backend     uneven
 //	SlotWait   times the wait in the engine's queue (engine_queue.go)    sessions
 //	Resume     for leaving a session's backend (cost_session.go)         sessions

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// Writer prints a report, and keeps it for a file where one is wanted.
+// Writer prints a report, and keeps it for a file where one is wanted. The zero Writer only
+// keeps it.
 type Writer struct {
 	screen io.Writer
 	path   string
@@ -35,8 +36,13 @@ func New(screen io.Writer, dir, name, command string) (*Writer, error) {
 func (w *Writer) Printf(format string, args ...any) {
 	text := fmt.Appendf(nil, format, args...)
 	w.text = append(w.text, text...)
-	_, _ = w.screen.Write(text)
+	if w.screen != nil {
+		_, _ = w.screen.Write(text)
+	}
 }
+
+// String is the report so far.
+func (w *Writer) String() string { return string(w.text) }
 
 // Verdict is the word for a promise in a report.
 func Verdict(kept bool) string {

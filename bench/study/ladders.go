@@ -2,8 +2,6 @@ package study
 
 import (
 	"fmt"
-	"math"
-	"strings"
 
 	"kvca/bench/report"
 	"kvca/bench/sim"
@@ -15,6 +13,7 @@ import (
 type climb struct {
 	workload, profile string
 	backends          int
+	ladder            trace.LadderOptions
 	stages            []trace.Stage // the first is a warm-up
 	published         []published
 }
@@ -28,7 +27,7 @@ type published struct {
 }
 
 var climbs = []climb{
-	{"climb-37", "70b", 4, trace.Stages37, []published{
+	{"climb-37", "70b", 4, trace.Ladder37, trace.Stages37, []published{
 		{
 			"llm-d-37-precise",
 			[]float64{0.201, 0.277, 0.281, 0.281, 0.28, 0.282, 0.282, 0.288, 0.29},
@@ -50,7 +49,7 @@ var climbs = []climb{
 			[]float64{2567, 2974, 3120, 3008, 3090, 3050, 3044, 3106, 3206},
 		},
 	}},
-	{"climb-73", "32b", 8, trace.Stages73, []published{
+	{"climb-73", "32b", 8, trace.Ladder73, trace.Stages73, []published{
 		{
 			"llm-d-73-precise",
 			[]float64{0.498, 0.6, 0.4, 0.6, 0.5, 0.583, 0.509, 0.5, 0.488, 0.5, 0.589, 0.6, 0.507, 0.6, 0.6, 0.5},
@@ -74,254 +73,56 @@ var climbs = []climb{
 	}},
 }
 
-// under is the whole ladder under one policy. It has no rate of its own.
-func (c climb) under(policy string) Case {
-	return Case{
-		Source: Source{Workload: c.workload, Rate: 1},
-		Config: sim.Config{Policy: policy, Backends: c.backends, Profile: profile(c.profile)},
-	}
-}
-
-// rates are those that figures are of.
-func (c climb) rates() []trace.Stage { return c.stages[1:] }
-
-func (c climb) policies() []string {
-	var list []string
-	for _, p := range c.published {
-		list = append(list, p.policy)
-	}
-	return append(list, "cost")
-}
-
-// ofStage are a stage's figures, the warm-up's not counted.
-func ofStage(rate int, m Metric, of func(*sim.Stage) float64) Metric {
-	m.Of = func(r *sim.Result) float64 {
-		if rate+1 >= len(r.Stages) {
-			return math.NaN()
-		}
-		return of(&r.Stages[rate+1])
-	}
-	return m
-}
-
-func stageP90(rate int) Metric {
-	return ofStage(rate, ttftP90, func(s *sim.Stage) float64 { return s.TTFT.P90 })
-}
-
-func stageTokens(rate int) Metric {
-	m := Metric{Name: "tokens of answers a second", Form: decimals(0)}
-	return ofStage(rate, m, func(s *sim.Stage) float64 { return s.TokensPerS })
-}
-
 // near is the ratio up to which two published figures count as tied: both policies are overloaded,
 // or the results are effectively the same.
 const near = 2.0
 
-// pair is two policies at a rate of which one was published as the better by far.
-type pair struct {
-	rate          float64
-	better, worse string
-	outcome       outcomeOfPair
-}
+const laddersIntro = `Does the simulator rank policies as llm-d measured them? These are its two published cases, with
+its schedulers of September 2025 and the stages of its load generator. A cell has the p90 TTFT in
+seconds and the output tokens a second, each as simulated / as published.`
 
-type outcomeOfPair int
-
-const (
-	unmeasured outcomeOfPair = iota
-	inOrder                  // with every seed
-	alike                    // seeds differ more than the two policies
-	reversed                 // with every seed
-)
-
-// beside tells two samples apart by the least and the largest of each over the seeds.
-func (s Sample) beside(worse Sample, m Metric) outcomeOfPair {
-	low, high := s.Spread(m)
-	worseLow, worseHigh := worse.Spread(m)
-	switch {
-	case len(s) == 0 || len(worse) == 0 || !isFigure(low) || !isFigure(worseLow):
-		return unmeasured
-	case high < worseLow:
-		return inOrder
-	case low > worseHigh:
-		return reversed
-	}
-	return alike
-}
-
-// ordered judges at one rate whether policies come out in the published order.
-// Pairs that are near each other there may come in either.
-func (c climb) ordered(rate int, of func(policy string) Sample) []pair {
-	var list []pair
-	for _, better := range c.published {
-		for _, worse := range c.published {
-			if worse.p90[rate] > near*better.p90[rate] {
-				outcome := of(better.policy).beside(of(worse.policy), stageP90(rate))
-				list = append(list, pair{c.rates()[rate].Rate, better.policy, worse.policy, outcome})
-			}
-		}
-	}
-	return list
-}
-
-func ladders() Experiment {
-	e := Experiment{Name: "ladders", Question: "Does the simulator put policies in the order of llm-d's published figures?"}
+func ladders(r *runner, out *report.Writer) {
+	pairs := map[string]int{}
 	for _, c := range climbs {
-		for _, policy := range c.policies() {
-			e.Cases = append(e.Cases, c.under(policy))
+		s := place{c.workload, c.profile}.play(1, 0)
+		s.Backends = c.backends
+		t := &report.Table{Header: []string{"requests/s", "cost"}}
+		cost := r.run(s)
+		var results []sample
+		for _, p := range c.published {
+			t.Header, results = append(t.Header, p.policy), append(results, r.run(s.with(policy(p.policy))))
 		}
-	}
-	e.Show = func(page *Page, r *Results) {
-		page.Say("llm-d's two published cases as they were run: four backends 70b, eight 32b, its schedulers of September 2025 with the weights of each report, and its load "+
-			"generator, inference-perf. That is an open loop within a stage and a closed one over them: a stage sends its requests at their times whatever is under way, and the next "+
-			"begins when the last of them is over, so caches run from one stage into the next and queues do not. A warm-up comes first. What llm-d published is behind the slash, of "+
-			"every rate; the simulator's figures are of the same rate in the same ladder. Two published figures of which one is not %.0f times the other may come in either order.", near)
-		page.Say("Nothing held the clients back: stages of 1,500 requests were sent at the rate that they were meant to have while first tokens took a minute, and what was published as " +
-			"tokens a second is those of a stage over all of its time, the last answers' included. (The published time between tokens is half of what it was: the generator counts the " +
-			"empty line behind each event as one more. An idle engine's step in the profiles here is taken from it and may be too short; tokens a second, below, say how near they come.)")
-		var pairs []pair
-		for _, c := range climbs {
-			pairs = append(pairs, c.show(page, r)...)
+		if r.ctx.Err() != nil {
+			return // the results have no stages
 		}
-		page.Judge(orderVerdict(pairs))
-	}
-	return e
-}
-
-func (c climb) show(page *Page, r *Results) (pairs []pair) {
-	page.Head(workloads[c.workload].description)
-	times := &report.Table{Header: append(append([]string{"requests/s"}, c.policies()...), "order")}
-	rates := &report.Table{Header: append([]string{"requests/s"}, c.policies()...)}
-	for i, stage := range c.rates() {
-		here := c.ordered(i, func(policy string) Sample { return r.Of(c.under(policy)) })
-		row, tokens := []any{stage.Rate}, []any{stage.Rate}
-		for _, policy := range c.policies() {
-			s := r.Of(c.under(policy))
-			row = append(row, s.Cell(stageP90(i))+c.beside(policy, i, func(p published) []float64 { return p.p90 }))
-			tokens = append(tokens, decimals(0)(s.Mean(stageTokens(i)))+c.beside(policy, i, func(p published) []float64 { return p.tokensPer }))
+		for i, stage := range c.stages[1:] {
+			p90 := func(r *sim.Result) float64 { return r.Stages[i+1].TTFT.P90 }
+			tokens := func(r *sim.Result) float64 { return r.Stages[i+1].TokensPerS }
+			row := []any{stage.Rate, fmt.Sprintf("%.3g; %.0f", cost.mean(p90), cost.mean(tokens))}
+			for a, p := range c.published {
+				row = append(row, fmt.Sprintf("%.3g / %.3g; %.0f / %.0f", results[a].mean(p90), p.p90[i], results[a].mean(tokens), p.tokensPer[i]))
+				for b, worse := range c.published {
+					if worse.p90[i] > near*p.p90[i] {
+						pairs[order(results[a], results[b], p90)]++
+					}
+				}
+			}
+			t.Add(row...)
 		}
-		times.Add(append(row, judgePairs(here))...)
-		rates.Add(tokens...)
-		pairs = append(pairs, here...)
+		out.Printf("### %s: %d backends of %s\n\n%s\n", c.ladder.Name, c.backends, c.profile, t)
 	}
-	page.Say("%s:", ttftP90.Name)
-	page.Table(times)
-	page.Say("Tokens of answers a second:")
-	page.Table(rates)
-	page.Say("%s", c.sizes(r))
-	c.sayAlike(page, r, pairs)
-	return pairs
+	out.Check(pairs["tied"]+pairs["reversed"] == 0, "of the pairs of policies that were published over %v times apart at a rate, %d are in order, %d tied and %d reversed",
+		near, pairs["in order"], pairs["tied"], pairs["reversed"])
 }
 
-// sayAlike explains why two policies come out alike.
-func (c climb) sayAlike(page *Page, r *Results, pairs []pair) {
-	said := map[string]bool{}
-	for _, p := range pairs {
-		name := fmt.Sprintf("`%s` and `%s`", p.better, p.worse)
-		if p.outcome != alike || said[name] {
-			continue
-		}
-		said[name] = true
-		page.Say("%s come out alike: at no rate is the hit rate under the one below %s, under the other below %s. A prompt that the warm-up has placed is neither moved nor lost, so "+
-			"better knowledge has nothing to win. What llm-d's fleet lost there under the other is in nothing that its report names: the list of 31,250 blocks holds all that it is "+
-			"told, and the prefix weighs as much as queue and cache together.",
-			name, decimals3(c.leastHits(r, p.better)), decimals3(c.leastHits(r, p.worse)))
+// order ranks two samples. They are tied if their seeds overlap.
+func order(better, worse sample, m metric) string {
+	low, high := better.spread(m)
+	switch worseLow, worseHigh := worse.spread(m); {
+	case high < worseLow:
+		return "in order"
+	case low > worseHigh:
+		return "reversed"
 	}
-}
-
-func (c climb) leastHits(r *Results, policy string) float64 {
-	least := math.Inf(1)
-	for i := range c.rates() {
-		least = min(least, r.Of(c.under(policy)).Mean(ofStage(i, hitRate, func(s *sim.Stage) float64 { return s.HitRate })))
-	}
-	return least
-}
-
-// judgePairs is kept where all are, and where there is nothing to tell apart.
-func judgePairs(list []pair) Judgment {
-	judged := []Judgment{Kept}
-	for _, p := range list {
-		switch p.outcome {
-		case unmeasured:
-			judged = append(judged, Unknown)
-		case alike, reversed:
-			judged = append(judged, Broken)
-		}
-	}
-	return all(judged...)
-}
-
-func (c climb) beside(policy string, rate int, of func(published) []float64) string {
-	for _, p := range c.published {
-		if p.policy == policy {
-			return fmt.Sprintf(" / %v", of(p)[rate])
-		}
-	}
-	return ""
-}
-
-// sizes says how far from the published figures the simulator's are.
-func (c climb) sizes(r *Results) string {
-	var parts []string
-	for _, p := range c.published {
-		times, tokens := make([]float64, 0, len(p.p90)), make([]float64, 0, len(p.p90))
-		low, high := math.Inf(1), math.Inf(-1)
-		for i := range p.p90 {
-			s := r.Of(c.under(p.policy))
-			t, k := s.Mean(stageP90(i)), s.Mean(stageTokens(i))
-			times, tokens = append(times, t/p.p90[i]), append(tokens, k/p.tokensPer[i])
-			low, high = min(low, p.p90[i]-t), max(high, p.p90[i]-t)
-		}
-		part := fmt.Sprintf("`%s` %s and %s", p.policy, digits3(geometricMean(times)), digits3(geometricMean(tokens)))
-		if strings.HasSuffix(p.policy, "precise") {
-			part += fmt.Sprintf(" (published %s to %s s more)", digits3(low), digits3(high))
-		}
-		parts = append(parts, part)
-	}
-	return "Simulated over published, p90 and tokens a second, geometric means over the rates: " + strings.Join(parts, "; ") + ". " +
-		"What precise routing took longer in the world hardly depends on the rate: it is the way of a long prompt through tokenisers and HTTP twice, " +
-		"which here costs the same for prompts of any length, and is the same for all policies."
-}
-
-// orderVerdict says how many pairs come out in order, and which don't.
-func orderVerdict(list []pair) Verdict {
-	count := map[outcomeOfPair]int{}
-	others := map[outcomeOfPair]*grouped{alike: {}, reversed: {}}
-	for _, p := range list {
-		count[p.outcome]++
-		if g := others[p.outcome]; g != nil {
-			g.add(fmt.Sprintf("`%s` and `%s`", p.better, p.worse), p.rate)
-		}
-	}
-	found := fmt.Sprintf("of %d pairs of policies at a rate, %d come out in order with every seed", len(list), count[inOrder])
-	if n := count[alike]; n > 0 {
-		found += fmt.Sprintf(", %d alike (%v)", n, others[alike])
-	}
-	if n := count[reversed]; n > 0 {
-		found += fmt.Sprintf(", %d the other way about (%v)", n, others[reversed])
-	}
-	return verdict(judgePairs(list), "the order of llm-d's published figures", "%s", found)
-}
-
-// grouped are rates under the names of pairs, in the order of their coming.
-type grouped struct {
-	names []string
-	rates map[string][]string
-}
-
-func (g *grouped) add(name string, rate float64) {
-	if g.rates == nil {
-		g.rates = map[string][]string{}
-	}
-	if g.rates[name] == nil {
-		g.names = append(g.names, name)
-	}
-	g.rates[name] = append(g.rates[name], number(rate))
-}
-
-func (g *grouped) String() string {
-	var parts []string
-	for _, name := range g.names {
-		parts = append(parts, name+" at "+strings.Join(g.rates[name], ", "))
-	}
-	return strings.Join(parts, "; ")
+	return "tied"
 }
