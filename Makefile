@@ -67,7 +67,7 @@ bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go rever
 .PHONY: bench-cluster
 bench-cluster: build ## Measure what a cluster costs, keeps and survives.
 	$(GO) run ./bench/run affinity -nodes 1,3,8 -out cluster-affinity.txt
-	$(GO) run ./bench/run cpu -nodes 3 -rounds 5 -slice 2500ms -out cluster-cpu.txt
+	$(GO) run ./bench/run cpu -nodes 3,8,16 -out cluster-cpu.txt
 	$(GO) run ./bench/run traffic -out cluster-traffic.txt
 	$(GO) run ./bench/run idle -out cluster-idle.txt
 	$(GO) run ./bench/run ready -out cluster-ready.txt

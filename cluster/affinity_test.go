@@ -139,11 +139,14 @@ func randomText(rng *rand.Rand, n int) []byte {
 // The affinity table for clusters: with every turn to a random node, follow-ups
 // stay where the turn before was served, and load spreads.
 func TestFollowUpsStayOverManyNodes(t *testing.T) {
-	counts, seeds := []int{1, 3, 8}, uint64(3)
+	counts, seeds := []int{1, 3, 8, 16}, uint64(3)
 	if simtest.Raced {
 		counts, seeds = []int{3, 8}, 1
 	}
 	for _, nodes := range counts {
+		if nodes > 8 {
+			seeds = 1 // each takes seconds
+		}
 		for _, c := range []struct {
 			atOnce, shared, turn int
 			kept, most           float64

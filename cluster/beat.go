@@ -35,11 +35,21 @@ func (c *Cluster) beat(n uint64, now time.Duration) {
 			s.Tick(n, now)
 		}
 	}
-	if n%4 == 0 {
+	every := func(d time.Duration) bool { return n%uint64(d/BeatEvery) == 0 }
+	if every(offerEvery) {
+		c.offerRelay(every(heldEvery))
+	}
+	if c.relay.failed(c.owners.view.Load(), now) {
+		signal(c.flushDue)
+	}
+	if every(4 * BeatEvery) {
+		for _, p := range c.peers.all() {
+			c.blocks.acknowledge(p)
+		}
 		c.blocks.startRepairs(now)
 		c.removeGonePeers()
 	}
-	if n%uint64(agesEvery/BeatEvery) == 0 {
+	if every(agesEvery) {
 		c.blocks.sendAges(now)
 	}
 }
@@ -59,11 +69,10 @@ func (c *Cluster) maintainPeer(p *Peer, now time.Duration) {
 	if p.connected() == nil {
 		return
 	}
-	c.blocks.acknowledge(p)
 	c.blocks.revealGap(p)
 	p.mu.Lock()
 	due := now >= p.heldDue
-	if p.needsSubtotals {
+	if p.needsSubtotals.Load() {
 		signal(c.flushDue)
 	}
 	p.mu.Unlock()

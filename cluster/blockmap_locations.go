@@ -79,7 +79,7 @@ func (bs *blockSync) queueDropped(s state.Slot, gone []uint64) {
 		return
 	}
 	r := wire.Run{Key: e.key, Generation: e.generation.Load(), Dropped: true, Hashes: gone[:min(len(gone), wire.MaxRun)]}
-	bs.outbox.add(&r, bs.cfg.Now())
+	bs.outbox.addRun(&r, bs.cfg.Now())
 	signal(bs.flushDue)
 }
 
@@ -109,7 +109,7 @@ func (bs *blockSync) queueRuns(e *backendState, chain []uint64, first int) {
 		}
 		next := min(first+wire.MaxRun, len(chain))
 		r.Hashes = chain[first:next]
-		bs.outbox.add(&r, bs.cfg.Now())
+		bs.outbox.addRun(&r, bs.cfg.Now())
 		first = next
 	}
 	signal(bs.flushDue)

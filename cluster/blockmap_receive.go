@@ -99,6 +99,6 @@ func (bs *blockSync) applyRun(run *wire.Run, extend bool, now time.Duration) (ad
 // acknowledge tells a peer how far its deltas are applied.
 func (bs *blockSync) acknowledge(p *Peer) {
 	if seq, held, due := p.in.ack(bs.cfg.Now()); due {
-		p.Send(link.Deltas, wire.Ack, wire.AppendAck(nil, seq, held))
+		p.Send(link.Urgent, wire.Ack, wire.AppendAck(nil, seq, held))
 	}
 }

@@ -9,54 +9,11 @@ import (
 	"kvca/cluster/wire"
 )
 
-// Bounds of the pending delta.
-const (
-	// flushBytes is the size at which it is flushed early.
-	flushBytes = 32 << 10
-	// batchBytes is its maximum size. Further runs are lost, and all peers become dirty.
-	batchBytes = 512 << 10
-)
-
-// outbox gathers runs for all peers: each is encoded once, and one copy of a
-// batch is shared by all links.
-type outbox struct {
-	mu    sync.Mutex
-	batch []byte
-	since time.Duration // when the first run of the batch came
-	lost  bool
-	full  chan struct{} // flushBytes are reached
-}
-
-func newOutbox() outbox { return outbox{full: make(chan struct{}, 1)} }
-
-func (o *outbox) add(r *wire.Run, now time.Duration) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if len(o.batch) == 0 {
-		o.since = now
-	}
-	if len(o.batch)+8*len(r.Hashes)+64 > batchBytes {
-		o.lost = true
-		return
-	}
-	if o.batch = wire.AppendRun(o.batch, r); len(o.batch) >= flushBytes {
-		signal(o.full)
-	}
-}
-
-// takeBatch returns the batch, and begins another.
-func (o *outbox) takeBatch() (batch []byte, since time.Duration, lost bool) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	batch, since, lost = append([]byte(nil), o.batch...), o.since, o.lost
-	o.batch, o.lost = o.batch[:0], false
-	return batch, since, lost
-}
-
 // deltaSender is the stream of deltas to one peer.
 type deltaSender struct {
-	mu  sync.Mutex
-	seq uint64
+	mu     sync.Mutex
+	seq    uint64
+	header [16]byte // scratch
 	// sent samples the unacknowledged deltas, to measure lag.
 	sent []sentDelta
 	// dirty means that the peer missed a delta and has not repaired since.
@@ -72,30 +29,47 @@ type sentDelta struct {
 // maxSent bounds the frames that are measured at a time.
 const maxSent = 256
 
-// smallDelta is the size up to which a delta uses the urgent lane, if it overtakes no other delta.
+// smallDelta is the size up to which an update uses the urgent lane, if it overtakes no other.
+// A whole flush then takes one write.
 const smallDelta = 4 << 10
 
-// sendDelta sends one batch. If the link refuses it, the peer later sees a gap in the numbers.
-func (bs *blockSync) sendDelta(p *Peer, l peerLink, batch []byte, since time.Duration) {
+// sendUpdate sends one update, and reports whether the link took it. If it refuses a delta, the peer
+// later sees a gap in the numbers. With relayed the peer is asked to pass the update on.
+func (bs *blockSync) sendUpdate(p *Peer, l peerLink, u update, relayed bool) bool {
 	s := &p.out
-	lane := link.Deltas
-	if len(batch) <= smallDelta && l.Queued(link.Deltas) == 0 {
-		lane = link.Urgent
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	lane, kind, header := link.Deltas, u.kind, s.header[:0]
+	if len(u.body) <= smallDelta && l.Queued(link.Deltas) == 0 {
+		lane = link.Urgent
+	}
+	if relayed {
+		kind, header = wire.Relay, append(header, u.kind)
+	}
+	if u.kind != wire.Delta {
+		return l.Send(lane, kind, header, u.body)
+	}
 	s.seq++
-	var header [8]byte
-	if !p.Send(lane, wire.Delta, wire.AppendDelta(header[:0], s.seq), batch) {
+	if !l.Send(lane, kind, wire.AppendDelta(header, s.seq), u.body) {
 		if !s.dirty.Swap(true) {
 			bs.metrics.overflows.Inc()
 		}
-		return
+		return false
 	}
-	bs.metrics.deltaBytes.Add(float64(len(batch)))
+	bs.metrics.deltaBytes.Add(float64(len(u.body)))
 	if len(s.sent) < maxSent {
-		s.sent = append(s.sent, sentDelta{s.seq, since})
+		s.sent = append(s.sent, sentDelta{s.seq, u.since})
 	}
+	return true
+}
+
+// skipDelta leaves a gap in the numbers, so that the peer repairs what was lost before it was sent.
+func (bs *blockSync) skipDelta(p *Peer) {
+	p.out.dirty.Store(true)
+	bs.revealGap(p) // a peer that has had no delta yet would accept any number
+	p.out.mu.Lock()
+	defer p.out.mu.Unlock()
+	p.out.seq++
 }
 
 // handleAck takes an Ack: the peer has applied all up to seq.
@@ -123,7 +97,7 @@ func (bs *blockSync) handleAck(p *Peer, r *wire.Reader) {
 // sent.
 func (bs *blockSync) revealGap(p *Peer) {
 	if l := p.connected(); l != nil && p.out.dirty.Load() && bs.shares(l) && l.Queued(link.Deltas) == 0 {
-		bs.sendDelta(p, l, nil, bs.cfg.Now())
+		bs.sendUpdate(p, l, update{kind: wire.Delta, since: bs.cfg.Now()}, false)
 	}
 }
 

@@ -29,6 +29,7 @@ type Cluster struct {
 	admission admission
 	workers   workers
 	services  services
+	relay     relayRoute
 
 	owners    *ownership
 	loads     *Loads

@@ -15,7 +15,8 @@
 //	readiness     readiness.go               the initial sync
 //
 // Frames are dispatched in frames.go, and updates are sent in flush.go. A flush batches all
-// updates for 5 ms; only calls to an owner and their answers go out at once.
+// updates for 5 ms; only calls to an owner and their answers go out at once. From six nodes on,
+// the updates that are meant for all peers go through one of them: see relay.go.
 //
 // # Reservations and loads
 //

@@ -61,7 +61,7 @@ func (c *Cluster) linkUp(l peerLink) {
 	c.facts.sendAll(p)
 	p.mu.Lock()
 	p.sentHolds = true
-	p.needsSubtotals = true // sent with the next flush, in order with the changes
+	p.needsSubtotals.Store(true) // sent with the next flush, in order with the changes
 	p.mu.Unlock()
 	c.loads.syncHeldSet(p, c.cfg.Now())
 	p.resyncDue.Store(true)
@@ -108,7 +108,13 @@ func (c *Cluster) handleFrame(l peerLink, kind byte, body []byte) {
 	case wire.HeldSet:
 		c.loads.handleHeldSet(p, &r)
 	case wire.Subtotals:
-		c.loads.handlePeerLoads(p, &r)
+		c.loads.handlePeerLoads(p, p, &r)
+	case wire.RelayOffer:
+		c.handleRelayOffer(p, &r)
+	case wire.Relay:
+		c.handleRelay(p, l, body)
+	case wire.RelayedSubtotals:
+		c.handleRelayedLoads(p, &r)
 	case wire.Ages:
 		c.blocks.handleAges(p, &r)
 	case wire.Ack:

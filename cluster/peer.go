@@ -25,6 +25,8 @@ type Peer struct {
 	loggedMalformed atomic.Bool
 	// ready is the peer's own report of its readiness.
 	ready atomic.Bool
+	// needsSubtotals makes the next flush send all subtotals.
+	needsSubtotals atomic.Bool
 
 	calls  calls
 	health OwnerHealth
@@ -59,7 +61,7 @@ type Peer struct {
 	hasRoster             bool // a list has come
 	settings              map[string]string
 	version               string
-	needsSubtotals        bool // the next flush must send all subtotals
+	loadsVia              string // the node over whose link its last complete subtotals came
 
 	// rosterLink is the link over which the last list was sent. It belongs to fleetSync.
 	rosterLink peerLink

@@ -33,19 +33,24 @@ func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
 // resendLoads makes the next flush send a peer all subtotals, and the next held set go out even if
 // empty.
 func (l *Loads) resendLoads(p *Peer) {
+	p.needsSubtotals.Store(true)
 	p.mu.Lock()
-	p.needsSubtotals, p.sentHolds = true, true
+	p.sentHolds = true
 	p.mu.Unlock()
 	signal(l.flushDue)
 }
 
-// handlePeerLoads applies a peer's loads.
-func (l *Loads) handlePeerLoads(p *Peer, r *wire.Reader) {
+// handlePeerLoads applies a peer's loads, which came over the link of via. A peer that changes their
+// route begins with a complete set, so changes that still come from a former relay are outdated.
+func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	complete, n := r.Subtotals()
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if complete {
-		for _, e := range l.backends.all() {
-			l.cfg.Ledger.SetPeerLoad(p.holder, e.slot, ledger.Load{})
-		}
+		p.loadsVia = via.name
+		l.cfg.Ledger.ClearPeerLoads(p.holder)
+	} else if via != p && via.name != p.loadsVia {
+		return
 	}
 	for range n {
 		f := r.Figure()
@@ -59,19 +64,16 @@ func (l *Loads) handlePeerLoads(p *Peer, r *wire.Reader) {
 }
 
 // sendLoads sends a peer this node's changed loads, or all of them if it is new or missed a
-// frame.
-func (l *Loads) sendLoads(p *Peer, update []byte) {
-	p.mu.Lock()
-	all := p.needsSubtotals
-	p.mu.Unlock()
-	if all {
-		update = l.encodeSubtotals(l.cfg.Ledger.Subtotals(nil), true)
+// frame. With relayed the peer is asked to pass them on.
+func (l *Loads) sendLoads(p *Peer, changed []byte, relayed bool) {
+	if p.needsSubtotals.Swap(false) {
+		changed = l.encodeSubtotals(l.cfg.Ledger.Subtotals(nil), true)
 	}
-	if update == nil {
-		return
+	kind, header := wire.Subtotals, []byte(nil)
+	if relayed {
+		kind, header = wire.Relay, []byte{kind}
 	}
-	taken := p.Send(link.Urgent, wire.Subtotals, update)
-	p.mu.Lock()
-	p.needsSubtotals = !taken
-	p.mu.Unlock()
+	if changed != nil && !p.Send(link.Urgent, kind, header, changed) {
+		p.needsSubtotals.Store(true)
+	}
 }

@@ -23,7 +23,7 @@ func TestSchedules(t *testing.T) {
 	}
 	for seed := first; seed <= last; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			inBubble(t, seed, func(w *world) { newSchedule(w).play() })
+			inBubble(t, seed, func(w *world) { newSchedule(w).play(2) })
 		})
 	}
 }
@@ -52,10 +52,10 @@ func (s *schedule) span(most time.Duration) time.Duration {
 	return time.Duration(s.rng.Int64N(int64(most)))
 }
 
-func (s *schedule) play() {
+func (s *schedule) play(minNodes int) {
 	s.net.SetPackets(0.1*s.rng.Float64(), 0.05, 0.05, s.span(10*time.Millisecond), s.span(20*time.Millisecond))
 	s.net.SetStreams(s.span(2*time.Millisecond), s.span(3*time.Millisecond))
-	s.start(2+s.rng.IntN(3), s.backends, nil)
+	s.start(minNodes+s.rng.IntN(3), s.backends, nil)
 	if s.chance(70) {
 		s.eventually("together", 20*time.Second, s.together)
 	}

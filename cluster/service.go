@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/cluster/link"
+	"kvca/cluster/wire"
 	"kvca/state"
 )
 
@@ -131,7 +132,21 @@ func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) {
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
 
-// ScheduleFlush asks for a flush, which follows within Config.FlushEvery.
+// BroadcastSessions adds a Sessions frame to the next flush, or from Hooks.Flush to the current one.
+// It keeps body.
+func (h *Host) BroadcastSessions(body []byte) {
+	h.c.blocks.outbox.addUpdate(update{kind: wire.Sessions, body: body, since: h.Now()})
+}
+
+// BypassRelay makes the flushes of the next seconds go straight to each peer. Call it from
+// Hooks.Flush for frames that must not overtake the load updates.
+func (h *Host) BypassRelay() {
+	h.c.relay.mu.Lock()
+	defer h.c.relay.mu.Unlock()
+	h.c.relay.bypassUntil = h.Now() + heldEvery
+}
+
+// ScheduleFlush asks for a flush, which follows within Config.FlushEvery, or maxRelayPause.
 func (h *Host) ScheduleFlush() { signal(h.c.flushDue) }
 
 // FlushEarly ends the delay of a scheduled flush, because enough has accumulated.

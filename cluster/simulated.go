@@ -149,7 +149,7 @@ func (s *SimNode) FlushDue() (at time.Duration, ok bool) {
 	select {
 	case <-s.flushDue:
 		if s.due == 0 {
-			s.due = max(s.flushedAt+s.cfg.FlushEvery, now+flushDelay)
+			s.due = now + s.untilFlush(s.flushedAt)
 		}
 	default:
 	}

@@ -197,13 +197,3 @@ func cpuOf(nodes []*testbed.Node) (sum time.Duration, err error) {
 	}
 	return sum, nil
 }
-
-// judgeHere is judge for a target that the machine may be too slow for. If even the baseline misses
-// it (possible is false), a miss is reported as inconclusive.
-func (r *rig) judgeHere(kept, possible bool, format string, args ...any) error {
-	if kept || possible {
-		return r.judge(kept, format, args...)
-	}
-	r.Printf("* can't be shown on this machine: %s\n", fmt.Sprintf(format, args...))
-	return nil
-}

@@ -2,6 +2,5 @@
 
 package link
 
-const canAttempt = false
-
-func writeNow(uintptr, []byte) (int, error) { return 0, nil }
+// Here all reads and writes go through the connection.
+var sysRead, sysWrite func(fd int, b []byte) (int, error)

@@ -18,7 +18,7 @@ type Peer struct {
 	dialled  bool // by us
 
 	conn   net.Conn // to be closed
-	out    *nonblockingWriter
+	out    *nonblockingConn
 	stream net.Conn
 	in     frameReader
 

@@ -79,20 +79,10 @@ func (s *Service) flush() func(*cluster.Peer) {
 	pending := s.pending
 	s.pending = nil
 	s.mu.Unlock()
-	if len(pending) == 0 {
-		return nil
-	}
-	var frames [][]byte
 	for turns := range slices.Chunk(pending, turnsPerFrame) {
-		frames = append(frames, s.encode(turns))
+		s.host.BroadcastSessions(s.encode(turns))
 	}
-	return func(to *cluster.Peer) {
-		if s.host.SharesLocations(to) {
-			for _, frame := range frames {
-				to.Send(link.Deltas, wire.Sessions, frame)
-			}
-		}
-	}
+	return nil
 }
 
 // encode leaves out turns whose backend is gone or has lost its cache.

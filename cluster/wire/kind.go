@@ -54,4 +54,10 @@ const (
 	QueueMessage
 	// Sessions lists the last turns of sessions. It goes only to peers that share locations.
 	Sessions
+	// RelayOffer says that the sender passes updates on to all members.
+	RelayOffer
+	// Relay has the kind and body of a Delta, Subtotals or Sessions frame, to apply and to pass on.
+	Relay
+	// RelayedSubtotals has the Subtotals of a third node.
+	RelayedSubtotals
 )

@@ -17,6 +17,22 @@ func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	l.updateView(s)
 }
 
+// ClearPeerLoads forgets all loads that peer h has reported.
+func (l *Ledger) ClearPeerLoads(h Holder) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	t := l.findHolder(h)
+	if t == nil {
+		return
+	}
+	for s, load := range t.reported {
+		if load != (Load{}) {
+			l.rows[s].reported, t.reported[s] = l.rows[s].reported.minus(load), Load{}
+			l.updateView(state.Slot(s))
+		}
+	}
+}
+
 // Note records what the owner of the backend in slot s said of others' load on
 // it, beyond what this node holds. It is valid until the second NextEpoch.
 func (l *Ledger) Note(s state.Slot, others Load) {
