@@ -112,12 +112,13 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 
 func (a *admin) backendStatus(cluster *ClusterStatus) []BackendStatus {
 	blockSize := int64(a.Proxy.router.BlockSize())
-	novelOf := make(map[string]int64)
+	all := a.pool.Status()
+	novelOf := make(map[string]int64, len(all))
 	for _, b := range a.pool.All() {
 		novelOf[b.ID] = a.Ledger.Load(b.Slot).Novel
 	}
-	list := []BackendStatus{}
-	for _, s := range a.pool.Status() {
+	list := make([]BackendStatus, 0, len(all))
+	for _, s := range all {
 		b := BackendStatus{
 			Status: s, Owner: cluster.Owner(s.ID), Generation: s.Generation,
 			NovelBlocks: (novelOf[s.ID] + blockSize - 1) / blockSize, Peers: cluster.Health[s.ID],

@@ -135,10 +135,16 @@ func (q *selection) novel(held int64) int64 { return max(q.req.Bytes-held, 0) }
 
 // addCandidate makes the eligible backend i a candidate that costs cost beyond its load.
 func (q *selection) addCandidate(i int, cost float64) {
-	f := &q.states[i]
-	q.order.Candidates = append(q.order.Candidates, ledger.Candidate{
-		Slot: f.slot, Ref: int32(i), Cost: cost, Slowness: f.slowness, Bypass: f.bypass, Novel: q.novel(q.held[i]),
-	})
+	f, c := &q.states[i], extend(&q.order.Candidates)
+	c.Slot, c.Ref, c.Cost, c.Slowness, c.Bypass, c.Novel = f.slot, int32(i), cost, f.slowness, f.bypass, q.novel(q.held[i])
+}
+
+// extend appends a zero element and returns it. Filling it in place is faster than appending a
+// literal, which is built on the stack and then copied.
+func extend[T any](list *[]T) *T {
+	var zero T
+	*list = append(*list, zero)
+	return &(*list)[len(*list)-1]
 }
 
 // newSelection prepares a selection: it finds the eligible backends and walks the chain.
@@ -214,8 +220,7 @@ func (q *selection) addEligible(b *Backend) {
 	}
 	q.place[b.Slot] = int32(len(q.eligible))
 	q.eligible = append(q.eligible, b)
-	q.states = append(q.states, backendState{
-		slowness: b.slowness(), pressure: b.pressure.Load(), bypass: b.Bypass(), slot: b.Slot, room: int64(b.room.Load()),
-		mirrored: b.mirror.Load() != 0, precise: b.precise.Load(), remote: b.remote.Load(), slots: b.slots.Load(),
-	})
+	f := extend(&q.states)
+	f.slowness, f.pressure, f.bypass, f.slot, f.room = b.slowness(), b.pressure.Load(), b.Bypass(), b.Slot, int64(b.room.Load())
+	f.mirrored, f.precise, f.remote, f.slots = b.mirror.Load() != 0, b.precise.Load(), b.remote.Load(), b.slots.Load()
 }

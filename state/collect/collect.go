@@ -4,8 +4,10 @@ package collect
 import (
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 )
 
 // Table is a prometheus.Collector. A scrape reads its rows once, and each metric has a series for
@@ -18,10 +20,11 @@ type Table[T any] struct {
 }
 
 type column[T any] struct {
-	desc   *prometheus.Desc
-	kind   prometheus.ValueType
-	vector bool // it has a label of its own
-	read   func(T, Emit)
+	desc       *prometheus.Desc
+	kind       dto.MetricType
+	name, help string
+	label      []string // the name of its own label, if it has one
+	read       func(T, Emit)
 }
 
 // Emit takes one value of a metric that has a label of its own.
@@ -39,26 +42,26 @@ func One[T any](row func() T) *Table[T] {
 
 // Gauge adds a gauge.
 func (t *Table[T]) Gauge(name, help string, value func(T) float64) {
-	t.add(prometheus.GaugeValue, name, help, func(row T, emit Emit) { emit("", value(row)) })
+	t.add(dto.MetricType_GAUGE, name, help, func(row T, emit Emit) { emit("", value(row)) })
 }
 
 // Counter adds a counter.
 func (t *Table[T]) Counter(name, help string, value func(T) float64) {
-	t.add(prometheus.CounterValue, name, help, func(row T, emit Emit) { emit("", value(row)) })
+	t.add(dto.MetricType_COUNTER, name, help, func(row T, emit Emit) { emit("", value(row)) })
 }
 
 // GaugeVec adds a gauge with one more label.
 func (t *Table[T]) GaugeVec(name, help, label string, read func(T, Emit)) {
-	t.add(prometheus.GaugeValue, name, help, read, label)
+	t.add(dto.MetricType_GAUGE, name, help, read, label)
 }
 
 // CounterVec adds a counter with one more label.
 func (t *Table[T]) CounterVec(name, help, label string, read func(T, Emit)) {
-	t.add(prometheus.CounterValue, name, help, read, label)
+	t.add(dto.MetricType_COUNTER, name, help, read, label)
 }
 
-func (t *Table[T]) add(kind prometheus.ValueType, name, help string, read func(T, Emit), label ...string) {
-	t.columns = append(t.columns, column[T]{prometheus.NewDesc(name, help, slices.Concat(t.names, label), nil), kind, len(label) > 0, read})
+func (t *Table[T]) add(kind dto.MetricType, name, help string, read func(T, Emit), label ...string) {
+	t.columns = append(t.columns, column[T]{prometheus.NewDesc(name, help, slices.Concat(t.names, label), nil), kind, name, help, label, read})
 }
 
 // Describe implements prometheus.Collector.
@@ -70,20 +73,66 @@ func (t *Table[T]) Describe(out chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (t *Table[T]) Collect(out chan<- prometheus.Metric) {
-	for _, row := range t.rows() {
-		shared := slices.Clip(t.labels(row))
-		for _, c := range t.columns {
-			c.read(row, func(label string, value float64) {
-				labels := shared
-				if c.vector {
-					labels = append(labels, label)
-				}
-				if !math.IsNaN(value) {
-					out <- prometheus.MustNewConstMetric(c.desc, c.kind, value, labels...)
-				}
-			})
+	for i, f := range t.families() {
+		for _, m := range f.Metric {
+			out <- series{t.columns[i].desc, m}
 		}
 	}
+}
+
+// series is a prometheus.Metric.
+type series struct {
+	desc *prometheus.Desc
+	*dto.Metric
+}
+
+func (s series) Desc() *prometheus.Desc { return s.desc }
+
+func (s series) Write(m *dto.Metric) error {
+	m.Label, m.Gauge, m.Counter = s.Label, s.Gauge, s.Counter
+	return nil
+}
+
+// families reads the table, and returns one family for each column. Series share their labels.
+func (t *Table[T]) families() (list []*dto.MetricFamily) {
+	rows := t.rows()
+	labels := make([][]*dto.LabelPair, len(rows))
+	for i, row := range rows {
+		for k, value := range t.labels(row) {
+			labels[i] = withLabel(labels[i], &t.names[k], value)
+		}
+	}
+	for _, c := range t.columns {
+		f := &dto.MetricFamily{Name: &c.name, Help: &c.help, Type: &c.kind, Metric: make([]*dto.Metric, 0, len(rows))}
+		var i int
+		emit := func(label string, value float64) {
+			if math.IsNaN(value) {
+				return
+			}
+			m := &dto.Metric{Label: labels[i]}
+			if len(c.label) > 0 {
+				m.Label = withLabel(m.Label, &c.label[0], label)
+			}
+			if c.kind == dto.MetricType_GAUGE {
+				m.Gauge = &dto.Gauge{Value: &value}
+			} else {
+				m.Counter = &dto.Counter{Value: &value}
+			}
+			f.Metric = append(f.Metric, m)
+		}
+		for i = range rows {
+			c.read(rows[i], emit)
+		}
+		list = append(list, f)
+	}
+	return list
+}
+
+// withLabel returns a copy of labels with one more, sorted by name.
+func withLabel(labels []*dto.LabelPair, name *string, value string) []*dto.LabelPair {
+	labels = append(slices.Clip(labels), &dto.LabelPair{Name: name, Value: new(strings.ToValidUTF8(value, "?"))})
+	slices.SortFunc(labels, func(a, b *dto.LabelPair) int { return strings.Compare(*a.Name, *b.Name) })
+	return labels
 }
 
 // Bool is 1 for true and 0 for false.

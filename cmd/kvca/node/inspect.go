@@ -5,11 +5,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/state/collect"
 	"kvca/state/kvindex"
 )
 
@@ -39,7 +38,7 @@ func (n *Node) LinkAddress() string {
 func (n *Node) Name() string { return n.settings.Proxy.Node }
 
 // Metrics holds all of the node's metrics.
-func (n *Node) Metrics() *prometheus.Registry { return n.metrics }
+func (n *Node) Metrics() *collect.Registry { return n.metrics }
 
 // IndexStats describes the KV index.
 func (n *Node) IndexStats() kvindex.Stats { return n.index.Stats() }

@@ -28,6 +28,7 @@ import (
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/blockmap"
+	"kvca/state/collect"
 	"kvca/state/kvindex"
 	"kvca/state/ledger"
 )
@@ -44,7 +45,7 @@ type Node struct {
 	fileWatchers []func(context.Context) // each follows files until its context ends
 	onHangup     []func() error          // each rereads or reopens files on SIGHUP
 
-	metrics   *prometheus.Registry
+	metrics   *collect.Registry
 	resolver  *dns.Resolver // of backends and peers
 	locations *blockmap.Map
 	loads     *ledger.Ledger
@@ -93,7 +94,7 @@ func New(s *config.Settings, log *slog.Logger) (*Node, error) {
 }
 
 func (n *Node) openMetrics() error {
-	n.metrics = prometheus.NewRegistry()
+	n.metrics = collect.NewRegistry()
 	n.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	n.reloads = promauto.With(n.metrics).NewCounterVec(prometheus.CounterOpts{
 		Name: "kvca_config_reload_total", Help: "Reloads of the configuration by result: ok, error.",
