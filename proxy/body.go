@@ -14,25 +14,38 @@ import (
 )
 
 // A request's body is held whole: it is hashed before it is sent, and it may be sent again. Buffers
-// are pooled by powers of two, the smallest of 4 KiB.
-const smallestBuffer = 12
+// from minBuffer to maxPooledBuffer are pooled by powers of two. Larger ones have the size that is
+// needed, so that they waste no budget and don't stay in memory.
+const (
+	minBuffer       = 4 << 10
+	maxPooledBuffer = 2 << 20
+)
 
-var bodyBuffers [40 - smallestBuffer]sync.Pool
+var bodyBuffers [bits.UintSize]sync.Pool // by the bit length of the capacity
 
-// getBuffer returns a buffer whose capacity is at least n.
-func getBuffer(n int64) *[]byte {
-	class := max(bits.Len64(uint64(max(n, 1)-1)), smallestBuffer) - smallestBuffer
-	if b, ok := bodyBuffers[class].Get().(*[]byte); ok {
-		return b
+// bufferSize returns the capacity of the buffer for n bytes.
+func bufferSize(n int) int {
+	if n > maxPooledBuffer {
+		return n
 	}
-	b := make([]byte, 0, 1<<(class+smallestBuffer))
-	return &b
+	return 1 << bits.Len(uint(max(n, minBuffer)-1))
+}
+
+// getBuffer returns an empty buffer. size is a result of bufferSize.
+func getBuffer(size int) *[]byte {
+	if size <= maxPooledBuffer {
+		if b, ok := bodyBuffers[bits.Len(uint(size))].Get().(*[]byte); ok {
+			return b
+		}
+	}
+	return new(make([]byte, 0, size))
 }
 
 func putBuffer(b *[]byte) {
-	class := bits.Len64(uint64(cap(*b)-1)) - smallestBuffer
-	*b = (*b)[:0]
-	bodyBuffers[class].Put(b)
+	if cap(*b) <= maxPooledBuffer {
+		*b = (*b)[:0]
+		bodyBuffers[bits.Len(uint(cap(*b)))].Put(b)
+	}
 }
 
 // bodyBudget bounds the bytes that bodies take together.
@@ -74,14 +87,11 @@ func (u *requestBody) release() {
 
 // grow makes room for n bytes in all.
 func (u *requestBody) grow(n int64) error {
-	if u.buf != nil && n <= int64(cap(*u.buf)) {
-		return nil
-	}
-	next := getBuffer(n)
-	if err := u.book(cap(*next)); err != nil {
-		putBuffer(next)
+	size := bufferSize(int(n))
+	if err := u.book(size); err != nil {
 		return err
 	}
+	next := getBuffer(size)
 	if u.buf != nil {
 		*next = append(*next, *u.buf...)
 		putBuffer(u.buf)
@@ -116,6 +126,21 @@ func (u *requestBody) replace(b []byte) error {
 // says. A long body is then rarely moved, and clients that send nothing can't use up the budget.
 const maxReserveFactor = 16
 
+// nextBufferBytes returns how much room to make when the arrived bytes fill the buffer. size is the
+// Content-Length, or -1. The steps lead up to it, so that the last copy is small.
+func nextBufferBytes(arrived, size, limit int64) int64 {
+	if size < 0 {
+		if 2*arrived >= limit {
+			return limit + 1 // one more shows that the body is too long
+		}
+		return 2 * arrived
+	}
+	for size > max(maxReserveFactor*arrived, minBuffer) {
+		size = (size + maxReserveFactor - 1) / maxReserveFactor
+	}
+	return max(size, arrived+1)
+}
+
 var errClientGone = errors.New("the client left")
 
 // readBody reads the whole body within the limits of size and time. Its errors
@@ -130,8 +155,7 @@ func (c *activeConfig) readBody(w http.ResponseWriter, r *http.Request, u *reque
 	}
 	clock := uploadDeadline{rc: http.NewResponseController(w), idle: c.UploadIdle, end: time.Now().Add(c.UploadLimit)}
 	for arrived := int64(0); ; arrived = int64(len(*u.buf)) {
-		want := min(max(arrived+1, min(size, maxReserveFactor*arrived)), limit+1)
-		if err := u.grow(want); err != nil {
+		if err := u.grow(nextBufferBytes(arrived, size, limit)); err != nil {
 			return err
 		}
 		switch err := fillBuffer(u.buf, r.Body, &clock, size); {
