@@ -32,8 +32,8 @@ const (
 	pageStep = 512
 	// retryEvery is the interval at which a blocked page is retried.
 	retryEvery = 5 * time.Millisecond
-	// fullShare is the fill level of the block map above which repair stops, because it would evict
-	// local entries.
+	// fullShare is the fill level of the block map above which only requested repairs run. Full maps
+	// always differ in their oldest locations, which are spread over most buckets.
 	fullShare = 0.9
 )
 
@@ -74,13 +74,15 @@ func (u *repairState) complete() bool {
 }
 
 // start begins round number if a repair is due, and returns its limit on locations (0 for none).
-func (u *repairState) start(now time.Duration, number uint64, routine bool) (limit int, ok bool) {
+func (u *repairState) start(now time.Duration, number uint64, routine, full bool) (limit int, ok bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.round != 0 && now-u.lastProgress < repairTimeout {
 		return 0, false
 	}
 	switch {
+	case full && !u.wanted:
+		return 0, false
 	case u.wanted, u.due != 0 && now >= u.due:
 	case routine:
 		limit = routineLimit
@@ -105,13 +107,11 @@ func (bs *blockSync) startRepairs(now time.Duration) {
 		}
 	}
 	stats := bs.cfg.Map.Stats()
-	if float64(stats.Bytes) > fullShare*float64(stats.MaxBytes)*7/8 {
-		return
-	}
+	full := float64(stats.Bytes) > fullShare*float64(stats.MaxBytes)*7/8
 	digested := false
 	for i, p := range peers {
 		bs.rounds++
-		limit, ok := p.repair.start(now, bs.rounds, i == routine)
+		limit, ok := p.repair.start(now, bs.rounds, i == routine, full)
 		if !ok {
 			continue
 		}

@@ -71,3 +71,37 @@ func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
 }
 
 func (w *world) chance(percent int) bool { return w.rng.IntN(100) < percent }
+
+func TestFullMapsGetTheRecentBlocks(t *testing.T) {
+	const backends = 16
+	inBubble(t, 71, func(w *world) {
+		w.start(2, backends, nil)
+		first, second := w.nodes[0], w.nodes[1]
+		second.kill()
+		for i := 0; first.m.Stats().Evicted == 0; i++ {
+			first.learn(i%backends, path(uint64(1000+i), 500))
+			time.Sleep(20 * time.Millisecond)
+		}
+		learnsAfter := func(seed uint64, connect func()) {
+			for b := range backends {
+				first.learn(b, path(seed+uint64(b), 100))
+			}
+			time.Sleep(time.Second)
+			connect()
+			w.eventually("together", time.Minute, w.together)
+			time.Sleep(time.Second)
+			for b := range backends {
+				if got := second.matched(b, path(seed+uint64(b), 100)); got != 100 {
+					t.Errorf("%d of the 100 latest blocks of b%d arrived", got, b)
+				}
+			}
+			if got, all := second.m.Stats().Locations, first.m.Stats().Locations; got < all*99/100 {
+				t.Errorf("%d of %d locations arrived", got, all)
+			}
+		}
+		learnsAfter(100, func() { second.restart(backends) })
+		w.net.Partition([]string{first.name}, []string{second.name})
+		time.Sleep(2 * lease)
+		learnsAfter(200, w.net.Heal)
+	})
+}

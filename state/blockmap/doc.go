@@ -108,7 +108,7 @@
 //   - Locations (7/8 of MaxBytes): Learn, and Merge of a delta, first takes back
 //     what is void, then evicts the soonest to expire of all backends. It needs
 //     room for a whole piece, so up to 64 entries stay empty. Repair evicts
-//     nothing and ends at nine tenths.
+//     only what is older than the blocks that it brings.
 //   - Tentative locations (1/8 of MaxBytes, 64 bytes each): Expect records
 //     nothing of the chain and says so.
 //   - A mirror: the backend's least recently used locations go. Of a chain longer

@@ -52,7 +52,7 @@ func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, n
 		return false
 	}
 	m.clock = max(m.clock, now)
-	m.makeRoom(hi-lo, uint32(now))
+	m.makeRoom(hi-lo, uint32(now), nil)
 
 	in := m.incs.at(uint32(inc))
 	l := learner{inc: inc, now: uint32(now), deadline: m.deadline(in, uint32(now))}
@@ -151,13 +151,17 @@ func (m *Map) adoptOrphan(b, parent uint32) {
 }
 
 // makeRoom evicts until n locations can be added: the void ones first, then the
-// soonest to expire.
-func (m *Map) makeRoom(n int, now uint32) {
+// soonest to expire. If keepFrom is set, it stops at the first location with that deadline or a
+// later one.
+func (m *Map) makeRoom(n int, now uint32, keepFrom *uint32) {
 	for k := 0; m.capacity()-m.locations < n; k++ {
 		if m.reclaim(1) > 0 {
 			continue
 		}
 		in, i := m.nextToExpire()
+		if keepFrom != nil && !before(m.entries.at(i).deadline, *keepFrom) {
+			return
+		}
 		if k%prefetchGroup == 0 {
 			m.touched += m.prefetchOldest(in)
 		}

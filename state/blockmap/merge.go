@@ -23,8 +23,8 @@ type Run struct {
 //
 // With extend the run is a delta: its blocks and their known ancestors are refreshed as by Learn,
 // but no deadline is shortened. Without extend it is a repair: missing blocks are inserted and none
-// is refreshed, so nodes can't keep a location alive by passing it around. A repair inserts nothing
-// into a map that is 90 % full, and nothing that a full mirror would evict at once.
+// is refreshed, so nodes can't keep a location alive by passing it around. In a full map or mirror
+// a repair only replaces older locations, so it never brings back what was evicted.
 //
 // The order and grouping of runs don't affect which locations result. With extend they don't affect
 // the runs' deadlines either.
@@ -166,7 +166,7 @@ func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 	if !m.beginMerge(g) {
 		return false
 	}
-	m.makeRoom(max(0, hi-max(lo, known)), uint32(g.now))
+	m.makeRoom(max(0, hi-max(lo, known)), uint32(g.now), nil)
 	if g.setParent(0, 0); lo > 0 {
 		m.enterBlock(g, m.lookup(chain[lo-1]))
 		g.gap = g.gap && lo <= known // else the next piece closes it

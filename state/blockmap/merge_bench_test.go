@@ -17,7 +17,7 @@ func chained(b *testing.B) *Map {
 	return m
 }
 
-// roomy has room for 1 Mi blocks below nine tenths.
+// roomy has room for 1 Mi blocks.
 func roomy(b *testing.B) *Map {
 	m, err := New(Config{MaxBytes: 96 << 20, TTL: time.Hour})
 	if err != nil {

@@ -19,6 +19,7 @@ func (m *Map) repairPiece(g *merger, r Run, lo, hi int) bool {
 	if !m.beginMerge(g) {
 		return false
 	}
+	m.makeRoom(hi-lo, uint32(g.now), &g.deadline)
 	if lo == 0 {
 		m.enterBlock(g, m.blockBefore(r))
 	} else {
@@ -65,7 +66,7 @@ func (m *Map) fits(g *merger, location uint32) bool {
 	if location != 0 {
 		return true
 	}
-	if m.locations >= m.capacity()*9/10 {
+	if m.locations >= m.capacity() {
 		return false
 	}
 	mirror := g.st.mirror.Load()

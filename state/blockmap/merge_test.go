@@ -96,14 +96,17 @@ func TestBlocksBeforeTheirParentsAreAdoptedLater(t *testing.T) {
 	}
 }
 
-func TestRepairStopsAtNineTenthsOfTheMap(t *testing.T) {
+func TestRepairOfAFullMapKeepsTheMostRecent(t *testing.T) {
 	m := newMap(Config{MaxBytes: MinBytes, TTL: time.Minute}, 1001, chunkLen)
-	r := seeded()
-	learn(m, 1, random(r, 800), 0)
-	if n := merge(m, 1, Run{Hashes: random(r, 300)}, false, 0); n != 100 {
-		t.Errorf("added %d, want 100", n)
+	r, now := seeded(), 20*time.Second
+	learn(m, 1, random(r, 800), 10*time.Second)
+	if n := merge(m, 2, Run{Hashes: random(r, 300), Idle: 15 * time.Second}, false, now); n != 200 || m.Stats().Evicted != 0 {
+		t.Errorf("added %d older ones and evicted %d, want 200 and none", n, m.Stats().Evicted)
 	}
-	if n := merge(m, 1, Run{Hashes: random(r, 300)}, true, 0); n != 300 || m.Stats().Evicted == 0 {
+	if n := merge(m, 3, Run{Hashes: random(r, 300)}, false, now); n != 300 || m.Held(2) != 0 || m.Held(1) != 700 {
+		t.Errorf("added %d newer ones, and kept %d old and %d older ones; want 300, 700 and 0", n, m.Held(1), m.Held(2))
+	}
+	if n := merge(m, 1, Run{Hashes: random(r, 300)}, true, now); n != 300 {
 		t.Errorf("the delta added %d, want all", n)
 	}
 	ensure(t, m)
