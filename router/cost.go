@@ -79,7 +79,7 @@ type CostConfig struct {
 
 // DefaultCost are the constants that the defaults use: good on all workloads of bench/study,
 // not the best on any. The optimum is flat: in a sweep of the core's constants, Move and Crowd,
-// no other value lowered the mean TTFT over those workloads by more than 1 %.
+// no other value lowered the mean TTFT over five workloads by more than 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
 		NovelFactor: 4, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Queue: 200_000, Slow: 0.05, Crowd: 2048, CrossZone: 4096,

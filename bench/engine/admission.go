@@ -2,19 +2,10 @@ package engine
 
 import "net/http"
 
-// errQueueFull is vLLM's answer at --max-num-queued-reqs. The text does not mention a queue.
-var errQueueFull = &apiError{
-	Status: http.StatusServiceUnavailable, Kind: "Service Unavailable",
-	Message: "The engine is currently busy and cannot accept new requests. Please try again later or on a different instance.",
-}
-
-// scheduled wraps an endpoint whose requests go to a rank: it refuses them while the queue is full.
+// scheduled wraps an endpoint whose requests go to a rank.
 func scheduled(h func(*call) error) func(*call) error {
 	return func(c *call) (err error) {
 		c.rank, err = c.s.chooseRank(c.r.Header)
-		if limit := c.s.cfg.MaxQueued; limit > 0 && c.s.Live() >= limit {
-			err = errQueueFull
-		}
 		if err != nil {
 			c.discardBody()
 			return err

@@ -7,7 +7,6 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"kvca/bench/simtest"
@@ -24,20 +23,6 @@ func TestSleepingServerIsHealthyAndHoldsRequests(t *testing.T) {
 		w := ask(t, s, "/v1/chat/completions", chatBody(user("hi")))
 		if took := time.Since(w.begin); w.Code != 200 || took < time.Hour {
 			t.Errorf("status %d after %v, want 200 after it is woken", w.Code, took)
-		}
-	})
-}
-
-func TestFullQueueIsRefusedUntilThereIsRoom(t *testing.T) {
-	simtest.Test(t, func(t *testing.T) {
-		s := started(t, ServerConfig{MaxQueued: 1})
-		go ask(t, s, "/v1/chat/completions", chatBody(user("first")))
-		for _, want := range []int{503, 200} {
-			synctest.Wait()
-			if w := ask(t, s, "/v1/chat/completions", chatBody(user("second"))); w.Code != want {
-				t.Errorf("status %d, want %d", w.Code, want)
-			}
-			time.Sleep(time.Minute)
 		}
 	})
 }

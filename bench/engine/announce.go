@@ -1,9 +1,6 @@
 package engine
 
 import (
-	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
 	"kvca/bench/publish"
@@ -19,46 +16,11 @@ type Events struct {
 	Bind bool
 	// Replay is where batches can be asked for again; it is always bound. Empty: nowhere, so what a subscriber misses is lost.
 	Replay string
-	// Topic goes before each batch; empty by default, as in vLLM.
-	Topic string
-	// Buffer is how many batches can be replayed; 10,000 by default, as in vLLM.
-	Buffer int
-	// OldReplay leaves the topic out of replies, as vLLM did up to 0.25 and SGLang does.
-	OldReplay bool
-	// Form is how events are written: "vllm" by default, as since 0.24; "vllm-array-6", -7, -8, -9, -10 and -12 as before; "sglang".
-	// "-digests" after one of vLLM's writes whole digests instead of 64-bit numbers.
-	Form string
 	// Rank is the data-parallel rank of the server's first engine; further ones count on from it.
 	Rank int
-	// OneCopy gives a name only to the first copy of a content that was computed more than once. By default each copy is stored
-	// and removed, as in vLLM.
-	OneCopy bool
 }
 
 func (e Events) on() bool { return e.Endpoint != "" }
-
-// form finds out how events are to be written.
-func (e Events) form() (publish.Form, error) {
-	name, digests := strings.CutSuffix(e.Form, "-digests")
-	form := publish.VLLM()
-	switch array, ok := strings.CutPrefix(name, "vllm-array-"); {
-	case name == "" && !digests, name == "vllm":
-	case name == "sglang" && !digests:
-		form = publish.SGLang()
-	case ok:
-		n, err := strconv.Atoi(array)
-		if err != nil || n < 6 || n > 12 || n == 11 {
-			return form, fmt.Errorf("form of events %q: an array has 6, 7, 8, 9, 10 or 12 elements", e.Form)
-		}
-		form = publish.VLLMArray(n)
-	default:
-		return form, fmt.Errorf("form of events %q: want vllm, vllm-array-6 to -12, with -digests or without, or sglang", e.Form)
-	}
-	if digests {
-		form = form.Digests()
-	}
-	return form, nil
-}
 
 // origin is what the server knows of a request and the engine does not: what its blocks are made of.
 type origin struct {
@@ -68,7 +30,6 @@ type origin struct {
 
 // announcer turns changes of the cache into batches. It is called with the engine at rest.
 type announcer struct {
-	form    publish.Form
 	rank    int
 	unit    int
 	send    func(payload []byte) // nil until the sockets are open
@@ -89,7 +50,7 @@ func (a *announcer) tell(_ time.Duration, changes []Change) {
 	}
 	b := publish.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Rank: a.rank, HasRank: true, Events: a.events}
 	a.batches++
-	a.buf = publish.AppendBatch(a.buf[:0], a.form, &b)
+	a.buf = publish.AppendBatch(a.buf[:0], publish.VLLM(), &b)
 	a.send(a.buf) // keeps none of it
 	clear(a.events)
 }

@@ -76,30 +76,25 @@ func wishes(t *rapid.T) wish {
 
 // Whoever replays a server's batches knows its cache, and what each block is made of.
 func TestBatchesTellWhatIsCached(t *testing.T) {
-	for _, form := range []string{"vllm", "vllm-digests", "vllm-array-6", "vllm-array-7", "vllm-array-8", "vllm-array-9", "vllm-array-10", "vllm-array-12", "sglang"} {
-		t.Run(form, func(t *testing.T) {
-			rapid.Check(t, func(rt *rapid.T) {
-				known := holding{}
-				cfg := ServerConfig{Profile: tiny(rapid.IntRange(10, 30).Draw(rt, "blocks")), Models: []string{"tuned"}}
-				cfg.Events = Events{Form: form, OneCopy: rapid.Bool().Draw(rt, "one copy")}
-				s := announcing(cfg, func(b *kvevent.Batch) { known.hear(rt, b) })
-				e, now := s.driver.engine, time.Duration(0)
-				for id := range uint64(rapid.IntRange(1, 20).Draw(rt, "requests")) {
-					asked(s, id, now, wishes(rt))
-					now += time.Duration(rapid.IntRange(0, 150).Draw(rt, "gap")) * time.Millisecond
-					e.Advance(now, func(Event) {})
-					if rapid.IntRange(0, 9).Draw(rt, "clear") == 0 {
-						e.Clear()
-					}
-					heard := maps.Clone(known)
-					heard.apply(rt, e.journal.changes) // what the running step has not told yet
-					if want := contents(e.pool); !maps.Equal(heard, want) {
-						rt.Errorf("heard of %v, cached is %v", heard, want)
-					}
-				}
-			})
-		})
-	}
+	rapid.Check(t, func(rt *rapid.T) {
+		known := holding{}
+		cfg := ServerConfig{Profile: tiny(rapid.IntRange(10, 30).Draw(rt, "blocks")), Models: []string{"tuned"}}
+		s := announcing(cfg, func(b *kvevent.Batch) { known.hear(rt, b) })
+		e, now := s.driver.engine, time.Duration(0)
+		for id := range uint64(rapid.IntRange(1, 20).Draw(rt, "requests")) {
+			asked(s, id, now, wishes(rt))
+			now += time.Duration(rapid.IntRange(0, 150).Draw(rt, "gap")) * time.Millisecond
+			e.Advance(now, func(Event) {})
+			if rapid.IntRange(0, 9).Draw(rt, "clear") == 0 {
+				e.Clear()
+			}
+			heard := maps.Clone(known)
+			heard.apply(rt, e.journal.changes) // what the running step has not told yet
+			if want := contents(e.pool); !maps.Equal(heard, want) {
+				rt.Errorf("heard of %v, cached is %v", heard, want)
+			}
+		}
+	})
 }
 
 // A block's name follows from what is said of it, so nothing of what makes its identity is missing or wrong.
@@ -144,17 +139,6 @@ func checkIdentity(t *rapid.T, ev *kvevent.Event) {
 	}
 	if got := tokens(st.Tokens).chain(before, st.BlockSize); !slices.Equal(got, st.Hashes) || ev.SpecKind != specKind {
 		t.Errorf("blocks %x are made of others, %x", st.Hashes, got)
-	}
-}
-
-func TestOnlyKnownFormsOfEventsAreTaken(t *testing.T) {
-	for form, ok := range map[string]bool{
-		"": true, "vllm": true, "vllm-digests": true, "vllm-array-9": true, "vllm-array-9-digests": true, "sglang": true,
-		"vllm-array-11": false, "vllm-array-": false, "-digests": false, "sglang-digests": false, "trt": false,
-	} {
-		if _, err := (Events{Form: form}).form(); (err == nil) != ok {
-			t.Errorf("form %q: %v", form, err)
-		}
 	}
 }
 

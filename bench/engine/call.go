@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"kvca/state/ring"
 )
 
 // call is one request on its way through a handler.
@@ -26,7 +28,7 @@ type call struct {
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.mux.ServeHTTP(w, r) }
 
 func (s *Server) routes() *http.ServeMux {
-	mux, lacks := http.NewServeMux(), s.cfg.Lacks
+	mux := http.NewServeMux()
 	for path, h := range map[string]func(*call) error{
 		"/v1/chat/completions":      (*call).chat,
 		"/v1/completions":           (*call).completions,
@@ -42,16 +44,14 @@ func (s *Server) routes() *http.ServeMux {
 		mux.HandleFunc("POST "+path, s.inference(&s.faults, scheduled(h)))
 	}
 	for path, h := range map[string]func(*call) error{
-		"/v1/chat/completions/render": unless(lacks.Render, errScaleOut, (*call).previewChat),
-		"/v1/completions/render":      unless(lacks.Render, errScaleOut, (*call).previewCompletions),
-		"/tokenize":                   unless(lacks.Tokenize, errNoEndpoint, (*call).tokenize),
-		"/detokenize":                 unless(lacks.Tokenize, errNoEndpoint, (*call).detokenize),
+		"/v1/chat/completions/render": (*call).previewChat,
+		"/v1/completions/render":      (*call).previewCompletions,
+		"/v1/messages/render":         (*call).previewMessages,
+		"/v1/responses/render":        (*call).previewResponse,
+		"/tokenize":                   (*call).tokenize,
+		"/detokenize":                 (*call).detokenize,
 	} {
 		mux.HandleFunc("POST "+path, s.inference(&s.textFaults, h))
-	}
-	if !lacks.AgentRender {
-		mux.HandleFunc("POST /v1/messages/render", s.inference(&s.textFaults, unless(lacks.Render, errScaleOut, (*call).previewMessages)))
-		mux.HandleFunc("POST /v1/responses/render", s.inference(&s.textFaults, unless(lacks.Render, errScaleOut, (*call).previewResponse)))
 	}
 	s.addSleepRoutes(mux)
 	s.addPlainRoutes(mux)
@@ -183,7 +183,7 @@ func (c *call) checkLength(prompt, maxTokens int) error {
 
 // id invents an identifier that no other answer of this server has.
 func (c *call) id(prefix string) string {
-	n := mix(c.s.ids.Add(1) ^ c.s.cfg.Seed ^ uint64(c.s.born.UnixNano()))
+	n := ring.Mix(c.s.ids.Add(1) ^ c.s.cfg.Seed ^ uint64(c.s.born.UnixNano()))
 	return prefix + strconv.FormatUint(n, 16)
 }
 

@@ -8,7 +8,7 @@ import (
 type chatRequest struct {
 	sampling
 	Messages           []chatMessage   `json:"messages"`
-	Tools              []chatTool      `json:"tools"`
+	Tools              []tool          `json:"tools"`
 	ToolChoice         json.RawMessage `json:"tool_choice"`
 	Documents          json.RawMessage `json:"documents"`
 	ChatTemplate       json.RawMessage `json:"chat_template"`
@@ -33,28 +33,9 @@ type chatFunction struct {
 	Arguments string `json:"arguments"`
 }
 
-// chatTool keeps the tool as it was written, since that is what a template renders.
-type chatTool struct {
-	raw      json.RawMessage
-	Function struct {
-		Name       string          `json:"name"`
-		Parameters json.RawMessage `json:"parameters"`
-	} `json:"function"`
-}
-
-func (t *chatTool) UnmarshalJSON(raw []byte) error {
-	type plain chatTool
-	t.raw = append(json.RawMessage(nil), raw...)
-	return json.Unmarshal(raw, (*plain)(t))
-}
-
 // conversation translates the request for the template.
 func (q *chatRequest) conversation() (conversation, error) {
-	parts := make([]json.RawMessage, 0, len(q.Tools)+4)
-	for _, t := range q.Tools {
-		parts = append(parts, t.raw)
-	}
-	parts = append(parts, q.Documents, q.ChatTemplate, q.ChatTemplateKwargs, q.ReasoningEffort)
+	parts := append(rawTools(q.Tools), q.Documents, q.ChatTemplate, q.ChatTemplateKwargs, q.ReasoningEffort)
 	conv := conversation{preamble: preamble(parts...)}
 	for _, m := range q.Messages {
 		text, err := content(m.Content)
@@ -70,43 +51,6 @@ func (q *chatRequest) conversation() (conversation, error) {
 	return conv, nil
 }
 
-func (q *chatRequest) offered() []tool {
-	list := make([]tool, len(q.Tools))
-	for i, t := range q.Tools {
-		list[i] = tool{t.Function.Name, t.Function.Parameters}
-	}
-	return list
-}
-
-// demanded is the tool that must be called, if one must: any will do, or the one of that name.
-func (q *chatRequest) demanded() (*tool, error) {
-	list := q.offered()
-	var named struct {
-		Function struct {
-			Name string `json:"name"`
-		} `json:"function"`
-	}
-	switch {
-	case string(q.ToolChoice) == `"required"`:
-		return pickTool(list, "")
-	case len(q.ToolChoice) > 0 && q.ToolChoice[0] == '{':
-		if err := json.Unmarshal(q.ToolChoice, &named); err != nil {
-			return nil, decodeError(err)
-		}
-		return pickTool(list, named.Function.Name)
-	}
-	return nil, nil
-}
-
-func pickTool(list []tool, name string) (*tool, error) {
-	for i := range list {
-		if name == "" || list[i].Name == name {
-			return &list[i], nil
-		}
-	}
-	return nil, badRequest("tool_choice", "The tool specified in `tool_choice` does not match any of the specified `tools`")
-}
-
 func (c *call) chat() error {
 	var q chatRequest
 	if err := c.decode(&q); err != nil {
@@ -115,7 +59,6 @@ func (c *call) chat() error {
 	if q.Messages == nil {
 		return missing("messages")
 	}
-	q.ReturnTokenIDs = q.ReturnTokenIDs && !c.s.cfg.Lacks.TokenIDs
 	jobs, model, err := c.chatJobs(&q)
 	if err != nil {
 		return err
@@ -141,10 +84,10 @@ func (c *call) chatWish(q *chatRequest) (wish, error) {
 		return w, err
 	}
 	w.prompt = conv.render(true)
-	if w.tool, err = q.demanded(); err != nil {
+	if w.tool, err = requiredTool(q.Tools, q.ToolChoice); err != nil {
 		return w, err
 	}
-	c.follow(&w, conv.messages, q.offered())
+	c.follow(&w, conv.messages, q.Tools)
 	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }
 
@@ -273,7 +216,7 @@ func (a *chatReply) delta(st *stream, prefix string, j *job) {
 		delta = `"content":` + encode(delta)
 	}
 	st.event("", prefix, `{"index":`, strconv.Itoa(j.index), `,"delta":{`, delta, `},"logprobs":null,`, finish, `,"token_ids":`,
-		j.freshIDs(a.q.ReturnTokenIDs), `}]`, a.running(j, j.produced), j.transferMember(), `}`)
+		j.freshIDs(a.q.ReturnTokenIDs), `}]`, a.running(j, j.produced), `}`)
 }
 
 // running is the usage so far, in streams that want it with every chunk.

@@ -153,23 +153,21 @@ func TestStreamedAndWholeAnswersAreTheSame(t *testing.T) {
 	})
 }
 
-func TestHeadersAtOnceOrWithTheFirstToken(t *testing.T) {
-	for _, late := range []bool{false, true} {
-		simtest.Test(t, func(t *testing.T) {
-			s := started(t, ServerConfig{HeadersWithFirstToken: late})
-			body := chatBody(user(words(10_000, 1)))
-			body["stream"] = true
-			w := ask(t, s, "/v1/chat/completions", body)
-			p := Profile8B
-			ttft := p.Overhead + 10_010*p.PerPromptToken + p.PrefillStep
-			if w.data < ttft || w.data > 2*ttft {
-				t.Errorf("first data after %v, want a little more than %v", w.data, ttft)
-			}
-			if want := map[bool]time.Duration{false: 0, true: w.data}[late]; w.headers != want {
-				t.Errorf("late %v: headers after %v, want %v", late, w.headers, want)
-			}
-		})
-	}
+func TestHeadersComeBeforeTheFirstToken(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		s := started(t, ServerConfig{})
+		body := chatBody(user(words(10_000, 1)))
+		body["stream"] = true
+		w := ask(t, s, "/v1/chat/completions", body)
+		p := Profile8B
+		ttft := p.Overhead + 10_010*p.PerPromptToken + p.PrefillStep
+		if w.data < ttft || w.data > 2*ttft {
+			t.Errorf("first data after %v, want a little more than %v", w.data, ttft)
+		}
+		if w.headers != 0 {
+			t.Errorf("headers after %v", w.headers)
+		}
+	})
 }
 
 func TestSpeedupDividesTime(t *testing.T) {

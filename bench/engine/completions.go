@@ -75,7 +75,6 @@ func (c *call) completions() error {
 	if err := c.decode(&q); err != nil {
 		return err
 	}
-	q.ReturnTokenIDs = q.ReturnTokenIDs && !c.s.cfg.Lacks.TokenIDs
 	jobs, model, err := c.completionJobs(&q)
 	if err != nil {
 		return err
@@ -187,7 +186,7 @@ func (a *completionReply) stream(st *stream) error {
 		}
 		st.event("", prefix, `{"index":`, strconv.Itoa(j.index), `,"text":`, encode(text), `,"logprobs":null,"finish_reason":`, finish,
 			`,"stop_reason":null,"prompt_token_ids":`, j.promptIDs(a.q.ReturnTokenIDs), `,"token_ids":`,
-			j.freshIDs(a.q.ReturnTokenIDs), `}]`, running, j.transferMember(), `}`)
+			j.freshIDs(a.q.ReturnTokenIDs), `}]`, running, `}`)
 		j.greeted = true
 	})
 	if err != nil {

@@ -52,7 +52,7 @@
 // step, so the cache knows which blocks it will fill.
 //
 // With ServerConfig.Events it publishes the changes as a real engine does, through package publish:
-// one batch a step, in the form of any release of vLLM or of SGLang, with the ids of the simulated
+// one batch a step, in the form of vLLM's current release, with the ids of the simulated
 // tokenizer, the cache salt of a run that begins a prompt, and each model but the first as an
 // adapter. Block names are the engine's own 64-bit chain, which means nothing to others. Batches go
 // out while the engine is at rest; the publisher's queues are bounded and a subscriber that does
@@ -60,10 +60,9 @@
 // OpenEvents or Serve opens its sockets, Close ends them.
 //
 // What a request's tokens are is answered by the render endpoints, /tokenize and return_token_ids, and what of them was cached by
-// the usage. ServerConfig.Lacks takes each away.
+// the usage.
 //
-// A server may have several data-parallel ranks (rank.go) and a CPU tier (offload.go). It can sleep, and it refuses requests when
-// its queue is full (admission.go).
+// A server may have several data-parallel ranks (rank.go) and a CPU tier (offload.go). It can sleep (admission.go).
 //
 // With ServerConfig.Turns a user's text can order what the model does (script.go): so agents run through sessions of several turns.
 //

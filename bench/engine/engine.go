@@ -36,9 +36,6 @@ func New(p Profile) *Engine {
 	}
 }
 
-// Profile returns the profile in force, defaults filled in.
-func (e *Engine) Profile() Profile { return e.p }
-
 // ReportTokens switches Token events on: then Advance reports progress, and Next names the end of every step. Off, an engine that
 // only decodes has nothing to say until a request ends, which makes a long simulation cheap. Times are the same either way.
 func (e *Engine) ReportTokens(on bool) { e.tokens = on }

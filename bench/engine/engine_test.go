@@ -226,7 +226,7 @@ func checkPool(t interface{ Errorf(string, ...any) }, p *pool) {
 	for i := p.oldest; i != none; i = p.blocks[i].next {
 		lru++
 		b := p.blocks[i]
-		if at, ok := p.byHash.get(b.hash); b.refs != 0 || !b.cached || !ok || at != i {
+		if at, ok := p.byHash.Get(b.hash); b.refs != 0 || !b.cached || !ok || at != i {
 			t.Errorf("idle block %d: %+v", i, b)
 		}
 	}

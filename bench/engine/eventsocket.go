@@ -16,17 +16,14 @@ const (
 	ringSize  = 10_000
 )
 
-// newAnnouncer watches the engine's cache if events are on. OpenEvents reports an invalid form.
+// newAnnouncer watches the engine's cache if events are on.
 func newAnnouncer(cfg ServerConfig, rank int, e *Engine) *announcer {
 	if !cfg.Events.on() {
 		return nil
 	}
 	a := &announcer{rank: cfg.Events.Rank + rank, unit: cfg.Profile.BlockTokens}
-	a.form, _ = cfg.Events.form()
 	e.Watch(a.tell)
-	if !cfg.Events.OneCopy {
-		e.KeepCopies()
-	}
+	e.KeepCopies()
 	return a
 }
 
@@ -38,13 +35,9 @@ func (s *Server) OpenEvents() error {
 	if s.announcer == nil || s.publisher.Load() != nil {
 		return nil
 	}
-	if _, err := cfg.form(); err != nil {
-		return err
-	}
 	for i, r := range s.ranks {
 		p, err := publish.New(publish.Config{
 			Endpoint: rankEndpoint(cfg.Endpoint, i), Bind: cfg.Bind, Replay: rankEndpoint(cfg.Replay, i),
-			Topic: cfg.Topic, Buffer: cfg.Buffer, OldReplay: cfg.OldReplay,
 		})
 		if err != nil {
 			for _, opened := range s.ranks[:i] {
@@ -100,11 +93,7 @@ func (s *Server) eventSources() map[string]eventSource {
 			continue
 		}
 		src := eventSource{
-			Enabled: true, Publisher: "zmq", Endpoint: cfg.asConfigured(p.Endpoint()), Buffer: cfg.Buffer, HWM: highWater, MaxQueue: maxQueue,
-			Topic: cfg.Topic,
-		}
-		if src.Buffer <= 0 {
-			src.Buffer = ringSize
+			Enabled: true, Publisher: "zmq", Endpoint: cfg.asConfigured(p.Endpoint()), Buffer: ringSize, HWM: highWater, MaxQueue: maxQueue,
 		}
 		if replay := p.ReplayEndpoint(); replay != "" {
 			src.Replay = &replay
@@ -127,37 +116,8 @@ func (e Events) bound() bool {
 	return e.Bind || strings.Contains(e.Endpoint, "*") || strings.Contains(e.Endpoint, "::") || strings.HasPrefix(e.Endpoint, "ipc://")
 }
 
-// sglangEvents is what SGLang's GET /server_info says of events.
-type sglangEvents struct {
-	Publisher string `json:"publisher"`
-	Host      string `json:"endpoint_host"`
-	Port      int    `json:"endpoint_port_base"`
-	Topic     string `json:"topic"`
-	BlockSize int    `json:"block_size"`
-	Ranks     int    `json:"dp_size"`
-}
-
-func (s *Server) serverInfo() map[string]sglangEvents {
-	endpoint, _ := s.EventSockets()
-	if endpoint == "" {
-		return map[string]sglangEvents{}
-	}
-	address := strings.TrimPrefix(s.cfg.Events.asConfigured(endpoint), "tcp://")
-	colon := strings.LastIndexByte(address, ':')
-	port, _ := strconv.Atoi(address[colon+1:]) // 0 where it is no TCP address
-	return map[string]sglangEvents{
-		"kv_events": {"zmq", address[:max(colon, 0)], port, s.cfg.Events.Topic, s.cfg.Profile.BlockTokens, len(s.ranks)},
-	}
-}
-
-// addEventRoutes adds what reports the events, and what disturbs them. Each kind of engine tells by a page of its own.
+// addEventRoutes adds what reports the events, and what disturbs them.
 func (s *Server) addEventRoutes(mux *http.ServeMux) {
-	switch {
-	case s.cfg.Lacks.EventSources:
-	case s.cfg.Events.Form == "sglang":
-		mux.HandleFunc("GET /server_info", s.plain(func(*call) (any, error) { return s.serverInfo(), nil }))
-	default:
-		mux.HandleFunc("GET /kv_event_sources", s.plain(func(*call) (any, error) { return s.eventSources(), nil }))
-	}
+	mux.HandleFunc("GET /kv_event_sources", s.plain(func(*call) (any, error) { return s.eventSources(), nil }))
 	mux.HandleFunc("POST /sim/events", s.plain((*call).disturbEvents))
 }

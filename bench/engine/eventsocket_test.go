@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/json"
-	"fmt"
 	"maps"
 	"net"
 	"net/http"
@@ -75,7 +74,7 @@ func subscription(t *testing.T, s *Server) {
 	}
 }
 
-var onLoopback = Events{Endpoint: "tcp://127.0.0.1:0", Bind: true, Replay: "tcp://127.0.0.1:0", Topic: "kv"}
+var onLoopback = Events{Endpoint: "tcp://127.0.0.1:0", Bind: true, Replay: "tcp://127.0.0.1:0"}
 
 // announced runs a server with events and a subscriber to it.
 func announced(t *testing.T, cfg ServerConfig) (*Server, *listener, func(tokens int, seed uint64)) {
@@ -123,7 +122,7 @@ func TestASubscriberHearsWhatTheServerCaches(t *testing.T) {
 	var payloads []string
 	for i := range batches {
 		m := l.next(t)
-		if m.topic != "kv" || m.seq != i {
+		if m.topic != "" || m.seq != i {
 			t.Errorf("batch %d has number %d and topic %q", i, m.seq, m.topic)
 		}
 		known.hear(t, decoded(t, m.payload))
@@ -204,7 +203,7 @@ func TestEventSourcesAreListedAsRecorded(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg := onLoopback
-	cfg.Topic, cfg.Rank = "kv-events", 2
+	cfg.Rank = 2
 	s := NewServer(ServerConfig{Events: cfg})
 	defer s.Close()
 	if err := s.OpenEvents(); err != nil {
@@ -212,6 +211,7 @@ func TestEventSourcesAreListedAsRecorded(t *testing.T) {
 	}
 	got := parse(t, get(s, "/kv_event_sources").Body.Bytes())["2"].(map[string]any)
 	want := recorded.Response.JSON["0"]
+	want["topic"] = ""
 	endpoint, replay := s.EventSockets()
 	want["endpoint"], want["replay_endpoint"] = "tcp://*"+endpoint[strings.LastIndexByte(endpoint, ':'):], replay
 	if !maps.Equal(got, want) {
@@ -219,23 +219,6 @@ func TestEventSourcesAreListedAsRecorded(t *testing.T) {
 	}
 	if w := get(NewServer(ServerConfig{}), "/kv_event_sources"); w.Body.String() != "{}" {
 		t.Errorf("a server without events lists %s", w.Body)
-	}
-	cfg.Form = "sglang"
-	s = NewServer(ServerConfig{Events: cfg})
-	defer s.Close()
-	if err := s.OpenEvents(); err != nil {
-		t.Fatal(err)
-	}
-	endpoint, _ = s.EventSockets()
-	info := dig(t, parse(t, get(s, "/server_info").Body.Bytes()), "kv_events").(map[string]any)
-	if address := fmt.Sprintf("tcp://127.0.0.1:%v", info["endpoint_port_base"]); address != endpoint || info["endpoint_host"] != "*" {
-		t.Errorf("SGLang's page has %v, the socket is %s", info, endpoint)
-	}
-	if w := get(s, "/kv_event_sources"); w.Code != http.StatusNotFound {
-		t.Errorf("an SGLang has vLLM's page: status %d", w.Code)
-	}
-	if w := get(NewServer(ServerConfig{Lacks: Lacks{EventSources: true}}), "/kv_event_sources"); w.Code != http.StatusNotFound {
-		t.Errorf("a server without the list has status %d", w.Code)
 	}
 }
 
@@ -246,7 +229,7 @@ func TestAServerWithoutItsEventSocketsDoesNotServe(t *testing.T) {
 	}
 	defer taken.Close()
 	for _, events := range []Events{
-		{Endpoint: "tcp://" + taken.Addr().String(), Bind: true}, {Endpoint: "tcp://*:0", Form: "other"}, {Endpoint: "nowhere"},
+		{Endpoint: "tcp://" + taken.Addr().String(), Bind: true}, {Endpoint: "nowhere"},
 	} {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {

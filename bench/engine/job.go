@@ -3,6 +3,8 @@ package engine
 import (
 	"encoding/json"
 	"strconv"
+
+	"kvca/state/ring"
 )
 
 // job is one answer being generated: what was asked for, what will be said, and how far it has come.
@@ -27,7 +29,6 @@ type job struct {
 	sent               int  // bytes of text already streamed
 	told               int  // tokens whose ids have been
 	greeted            bool // something has been streamed
-	hideCached         bool // the usage does not say what was cached
 }
 
 // wish is what an endpoint decides about an answer.
@@ -48,10 +49,10 @@ func (s *Server) newJob(index int, w wish) *job {
 	unit, from := s.engineUnit, root(w.model, w.salt)
 	chain := w.prompt.chain(from, unit)
 	digest := w.prompt.digest(from, chain, unit)
-	seed := mix(digest ^ s.cfg.Seed ^ uint64(index)<<32)
+	seed := ring.Mix(digest ^ s.cfg.Seed ^ uint64(index)<<32)
 	j := &job{
 		index: index, prompt: w.prompt, lead: tokenBytes, finish: "stop", length: answerLength(seed),
-		hideCached: s.cfg.Lacks.CachedTokens, digest: digest,
+		digest: digest,
 	}
 	if w.maxTokens > 0 {
 		j.length, j.finish = w.maxTokens, "length"
@@ -79,7 +80,7 @@ func (j *job) compose(seed uint64, w wish) {
 		return
 	}
 	if w.arguments == "" {
-		w.arguments = arguments(w.tool.Schema, seed)
+		w.arguments = fillSchema(w.tool.Schema, func(i int, _ string, kind any) any { return valueOf(kind, seed+uint64(i)) })
 	}
 	j.answer.Calls = []toolCall{{ID: "call_" + strconv.FormatUint(seed, 16), Name: w.tool.Name, Arguments: w.arguments}}
 	j.length, j.finish = len(j.answer.appendBody(nil)), "tool_calls"
@@ -90,14 +91,6 @@ func (j *job) endAfterFirstToken() {
 	j.text = j.text[:min(len(j.text), j.lead)]
 	j.answer = message{Role: "assistant", Content: j.text}
 	j.length, j.req.OutputTokens, j.finish = 1, 1, "length"
-}
-
-// transferMember is the member kv_transfer_params of a stream's chunk, with its comma. Only the chunk that ends an answer has one.
-func (j *job) transferMember() string {
-	if !j.done || j.transferParams == nil {
-		return ""
-	}
-	return `,"kv_transfer_params":` + string(j.transferParams)
 }
 
 // originOf is what events say of a request's blocks. A name that is not the server's first is an adapter's, for the cache tells
@@ -137,10 +130,4 @@ func (j *job) fresh() string {
 	text := j.text[j.sent:end]
 	j.sent = end
 	return text
-}
-
-// tool is a function that the client offers, whatever API it came by.
-type tool struct {
-	Name   string
-	Schema []byte
 }

@@ -12,7 +12,7 @@ type messagesRequest struct {
 	MaxTokens   *int               `json:"max_tokens"`
 	Temperature *float64           `json:"temperature"`
 	Stream      bool               `json:"stream"`
-	Tools       []anthropicTool    `json:"tools"`
+	Tools       []tool             `json:"tools"`
 	ToolChoice  *anthropicChoice   `json:"tool_choice"`
 	CacheSalt   string             `json:"cache_salt"`
 }
@@ -20,18 +20,6 @@ type messagesRequest struct {
 type anthropicMessage struct {
 	Role    string          `json:"role"`
 	Content json.RawMessage `json:"content"`
-}
-
-type anthropicTool struct {
-	raw    json.RawMessage
-	Name   string          `json:"name"`
-	Schema json.RawMessage `json:"input_schema"`
-}
-
-func (t *anthropicTool) UnmarshalJSON(raw []byte) error {
-	type plain anthropicTool
-	t.raw = append(json.RawMessage(nil), raw...)
-	return json.Unmarshal(raw, (*plain)(t))
 }
 
 type anthropicChoice struct {
@@ -48,11 +36,7 @@ type anthropicBlock struct {
 }
 
 func (q *messagesRequest) conversation() (conversation, error) {
-	parts := make([]json.RawMessage, len(q.Tools))
-	for i, t := range q.Tools {
-		parts[i] = t.raw
-	}
-	conv := conversation{preamble: preamble(parts...)}
+	conv := conversation{preamble: preamble(rawTools(q.Tools)...)}
 	system, err := content(q.System)
 	if err != nil {
 		return conv, decodeError(err)
@@ -109,22 +93,13 @@ func (m anthropicMessage) turns() ([]message, error) {
 	return turns, nil
 }
 
-func (q *messagesRequest) offered() []tool {
-	list := make([]tool, len(q.Tools))
-	for i, t := range q.Tools {
-		list[i] = tool{t.Name, t.Schema}
-	}
-	return list
-}
-
 func (q *messagesRequest) demanded() (*tool, error) {
-	list := q.offered()
 	switch {
 	case q.ToolChoice == nil:
 	case q.ToolChoice.Type == "any":
-		return pickTool(list, "")
+		return pickTool(q.Tools, "")
 	case q.ToolChoice.Type == "tool":
-		return pickTool(list, q.ToolChoice.Name)
+		return pickTool(q.Tools, q.ToolChoice.Name)
 	}
 	return nil, nil
 }
@@ -168,7 +143,7 @@ func (c *call) messagesWish(q *messagesRequest) (wish, error) {
 	if w.tool, err = q.demanded(); err != nil {
 		return wish{}, err
 	}
-	c.follow(&w, conv.messages, q.offered())
+	c.follow(&w, conv.messages, q.Tools)
 	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }
 

@@ -82,19 +82,16 @@ type promptDetails struct {
 
 // usageOf adds up jobs. The prompt of several choices counts once.
 func usageOf(jobs []*job, choices int) usage {
-	u, cached, hide := usage{}, 0, false
+	u, cached := usage{}, 0
 	for i, j := range jobs {
 		u.CompletionTokens += j.produced
 		if i%choices == 0 {
 			u.PromptTokens += len(j.prompt)
 			cached += j.cached
 		}
-		hide = j.hideCached
 	}
 	u.TotalTokens = u.PromptTokens + u.CompletionTokens
-	if !hide {
-		u.PromptTokensDetails = &promptDetails{CachedTokens: cached}
-	}
+	u.PromptTokensDetails = &promptDetails{CachedTokens: cached}
 	return u
 }
 

@@ -19,7 +19,7 @@ type block struct {
 type pool struct {
 	size   int
 	blocks []block
-	byHash table
+	byHash HashTable
 	spare  int32 // idle blocks without content, newest first; linked by next
 	oldest int32 // idle cached blocks in the order in which they will be evicted
 	newest int32
@@ -41,7 +41,7 @@ func (p *pool) free() int { return p.size - p.held }
 // leading counts the blocks at the head of the chain that are in the cache.
 func (p *pool) leading(chain []uint64) int {
 	for i, h := range chain {
-		if _, ok := p.byHash.get(h); !ok {
+		if _, ok := p.byHash.Get(h); !ok {
 			return i
 		}
 	}
@@ -52,7 +52,7 @@ func (p *pool) leading(chain []uint64) int {
 // up free blocks too.
 func (p *pool) find(list []int32, chain []uint64, limit int) (found []int32, idle int) {
 	for _, h := range chain[:min(limit, len(chain))] {
-		i, ok := p.byHash.get(h)
+		i, ok := p.byHash.Get(h)
 		if !ok {
 			break
 		}
@@ -96,7 +96,7 @@ func (p *pool) pick() int32 {
 	i := p.oldest
 	p.unlink(i)
 	if p.plain {
-		p.byHash.remove(p.blocks[i].hash)
+		p.byHash.Remove(p.blocks[i].hash)
 	} else {
 		p.evict(i)
 	}
@@ -107,7 +107,7 @@ func (p *pool) pick() int32 {
 func (p *pool) evict(i int32) {
 	hash := p.blocks[i].hash
 	if len(p.copies) == 0 || !p.evictCopy(hash, i) {
-		p.byHash.remove(hash)
+		p.byHash.Remove(hash)
 	}
 	if p.journal != nil {
 		p.journal.removed(hash)
@@ -123,8 +123,8 @@ func (p *pool) evictCopy(hash uint64, i int32) bool {
 	if at := slices.Index(list, i); at >= 0 {
 		list = slices.Delete(list, at, at+1)
 	} else {
-		p.byHash.remove(hash)
-		p.byHash.put(hash, list[0])
+		p.byHash.Remove(hash)
+		p.byHash.Put(hash, list[0])
 		list = slices.Delete(list, 0, 1)
 	}
 	if p.copies[hash] = list; len(list) == 0 {
@@ -140,10 +140,10 @@ func (p *pool) register(i int32, hash uint64) bool {
 	if b.cached {
 		return false
 	}
-	_, taken := p.byHash.get(hash)
+	_, taken := p.byHash.Get(hash)
 	switch {
 	case !taken:
-		p.byHash.put(hash, i)
+		p.byHash.Put(hash, i)
 	case p.copies == nil:
 		return false
 	default:

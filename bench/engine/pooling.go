@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"math"
 	"slices"
+
+	"kvca/state/ring"
 )
 
 // width is the length of an embedding unless the client asks for another.
@@ -92,7 +94,7 @@ func vectors(jobs []*job, n int, packed bool) []map[string]any {
 func direction(seed uint64, n int) []float32 {
 	v, sum := make([]float32, n), 0.0
 	for i := range v {
-		x := float64(mix(seed+uint64(i))>>11)/(1<<52) - 1
+		x := float64(ring.Mix(seed+uint64(i))>>11)/(1<<52) - 1
 		v[i], sum = float32(x), sum+x*x
 	}
 	for i := range v {
@@ -112,7 +114,7 @@ type pair struct {
 
 // relevance is between 0 and 1 and the same for the same two texts.
 func relevance(a, b string) float64 {
-	return float64(mix(tokens(nil).appendText(a+"\x00"+b).digest(0, nil, 1))>>11) / (1 << 53)
+	return float64(ring.Mix(tokens(nil).appendText(a+"\x00"+b).digest(0, nil, 1))>>11) / (1 << 53)
 }
 
 // pooled runs query and text together for each text.

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"net/http"
 	"strconv"
 )
 
@@ -126,37 +125,6 @@ func (c *call) whole(v any) error {
 		return err
 	}
 	return c.answer(v)
-}
-
-// Lacks is what an engine does not have. By default there is nothing; real ones are older, or were started without.
-type Lacks struct {
-	// Render refuses the render endpoints, as vLLM's server does unless it is started with --enable-scale-out.
-	Render bool
-	// AgentRender has no /v1/messages/render and /v1/responses/render, as older versions of vLLM.
-	AgentRender bool
-	// Tokenize has no /tokenize and /detokenize.
-	Tokenize bool
-	// TokenIDs ignores return_token_ids.
-	TokenIDs bool
-	// CachedTokens leaves them out of the usage, as without --enable-prompt-tokens-details.
-	CachedTokens bool
-	// EventSources has no /kv_event_sources, nor SGLang's /server_info.
-	EventSources bool
-}
-
-var (
-	errScaleOut = &apiError{
-		Status: http.StatusForbidden, Kind: "Forbidden", Message: "This endpoint is disabled. Start the server with --enable-scale-out.",
-	}
-	errNoEndpoint = &apiError{Status: http.StatusNotFound, Kind: "NotFoundError", Message: "Not Found"}
-)
-
-// unless is an endpoint, or its refusal where the engine lacks it.
-func unless(lacks bool, refusal *apiError, h func(*call) error) func(*call) error {
-	if !lacks {
-		return h
-	}
-	return func(*call) error { return refusal }
 }
 
 // promptIDs are the prompt's ids in the first chunk of a stream that wants them.

@@ -122,24 +122,6 @@ func TestRenderFailsByItsOwnOrders(t *testing.T) {
 	}
 }
 
-func TestWhatAServerLacks(t *testing.T) {
-	s := started(t, ServerConfig{Speedup: 100, Lacks: Lacks{Render: true, Tokenize: true, TokenIDs: true, CachedTokens: true}})
-	for path, want := range map[string]int{
-		"/v1/chat/completions/render": http.StatusForbidden, "/v1/completions/render": http.StatusForbidden,
-		"/tokenize": http.StatusNotFound, "/detokenize": http.StatusNotFound,
-	} {
-		if w := ask(t, s, path, m{"prompt": "x"}); w.Code != want {
-			t.Errorf("%s has status %d, want %d", path, w.Code, want)
-		}
-	}
-	body := chatBody(user("hello"))
-	body["return_token_ids"] = true
-	got := object(t, ask(t, s, "/v1/chat/completions", body))
-	if _, there := dig(t, got, "usage").(map[string]any)["prompt_tokens_details"]; there || got["prompt_token_ids"] != nil {
-		t.Errorf("answer %v", got)
-	}
-}
-
 // streamed puts the ids together that a stream's chunks carry.
 func streamed(t *testing.T, w *timed) (prompt, answer tokens, firsts int) {
 	t.Helper()

@@ -13,21 +13,9 @@ type responsesRequest struct {
 	Stream          bool            `json:"stream"`
 	Store           *bool           `json:"store"`
 	Previous        *string         `json:"previous_response_id"`
-	Tools           []responsesTool `json:"tools"`
+	Tools           []tool          `json:"tools"`
 	ToolChoice      json.RawMessage `json:"tool_choice"`
 	CacheSalt       *string         `json:"cache_salt"`
-}
-
-type responsesTool struct {
-	raw    json.RawMessage
-	Name   string          `json:"name"`
-	Schema json.RawMessage `json:"parameters"`
-}
-
-func (t *responsesTool) UnmarshalJSON(raw []byte) error {
-	type plain responsesTool
-	t.raw = append(json.RawMessage(nil), raw...)
-	return json.Unmarshal(raw, (*plain)(t))
 }
 
 // inputItem is one element of a list given as input.
@@ -93,31 +81,6 @@ func (c *call) history(q *responsesRequest) ([]message, error) {
 	return append(before.turns[:len(before.turns):len(before.turns)], turns...), nil
 }
 
-func (q *responsesRequest) offered() []tool {
-	list := make([]tool, len(q.Tools))
-	for i, t := range q.Tools {
-		list[i] = tool{t.Name, t.Schema}
-	}
-	return list
-}
-
-func (q *responsesRequest) demanded() (*tool, error) {
-	list := q.offered()
-	var named struct {
-		Name string `json:"name"`
-	}
-	switch {
-	case string(q.ToolChoice) == `"required"`:
-		return pickTool(list, "")
-	case len(q.ToolChoice) > 0 && q.ToolChoice[0] == '{':
-		if err := json.Unmarshal(q.ToolChoice, &named); err != nil {
-			return nil, decodeError(err)
-		}
-		return pickTool(list, named.Name)
-	}
-	return nil, nil
-}
-
 func (c *call) createResponse() error {
 	var q responsesRequest
 	if err := c.decode(&q); err != nil {
@@ -147,18 +110,14 @@ func (c *call) responsesWish(q *responsesRequest, turns []message) (wish, error)
 	if err != nil {
 		return wish{}, err
 	}
-	parts := make([]json.RawMessage, len(q.Tools))
-	for i, t := range q.Tools {
-		parts[i] = t.raw
-	}
-	conv := conversation{preamble: preamble(parts...), messages: turns}
+	conv := conversation{preamble: preamble(rawTools(q.Tools)...), messages: turns}
 	if q.Instructions != "" {
 		conv.messages = append([]message{{Role: "system", Content: q.Instructions}}, turns...)
 	}
 	w.prompt = conv.render(true)
-	if w.tool, err = q.demanded(); err != nil {
+	if w.tool, err = requiredTool(q.Tools, q.ToolChoice); err != nil {
 		return wish{}, err
 	}
-	c.follow(&w, conv.messages, q.offered())
+	c.follow(&w, conv.messages, q.Tools)
 	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }

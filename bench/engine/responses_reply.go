@@ -128,10 +128,8 @@ func (a *responsesReply) stream(st *stream) error {
 	opening := encode(a.object("in_progress"))
 	a.event(st, "response.created", `,"response":`, opening)
 	a.event(st, "response.in_progress", `,"response":`, opening)
-	if !a.c.s.cfg.HeadersWithFirstToken {
-		if err := st.flush(); err != nil {
-			return err
-		}
+	if err := st.flush(); err != nil {
+		return err
 	}
 	begun := false
 	return st.follow([]*job{a.job}, func(j *job) {

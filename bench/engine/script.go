@@ -99,44 +99,25 @@ func toolFor(step string, offered []tool) *tool {
 
 // scriptArguments fills in what a tool's schema requires, by the names of its members.
 func scriptArguments(schema json.RawMessage, step string, turn Turn) string {
-	var s struct {
-		Properties map[string]struct {
-			Type any               `json:"type"`
-			Enum []json.RawMessage `json:"enum"`
-		} `json:"properties"`
-		Required []string `json:"required"`
-	}
-	if json.Unmarshal(schema, &s) != nil {
-		return "{}"
-	}
 	file, command := turn.Session+"/notes.txt", "cat notes.txt"
 	if step == "write" {
 		file = fmt.Sprintf("%s/step-%d-%d.txt", turn.Session, turn.Messages, turn.Step)
 		command = "echo written > " + file
 	}
-	values := make(map[string]any, len(s.Required))
-	for _, name := range s.Required {
-		p, lower := s.Properties[name], strings.ToLower(name)
-		switch {
-		case len(p.Enum) > 0:
-			values[name] = p.Enum[0]
-		case p.Type == "array":
-			values[name] = []string{"sh", "-c", command}
-		case p.Type == "boolean":
-			values[name] = false
-		case p.Type == "integer" || p.Type == "number":
-			values[name] = 10_000 // a time-out in milliseconds, most often
+	return fillSchema(schema, func(_ int, name string, kind any) any {
+		switch lower := strings.ToLower(name); {
+		case kind == "array":
+			return []string{"sh", "-c", command}
+		case kind == "boolean":
+			return false
+		case kind == "integer" || kind == "number":
+			return 10_000 // a time-out in milliseconds, most often
 		case strings.Contains(lower, "path") || strings.Contains(lower, "file"):
-			values[name] = file
+			return file
 		case lower == "cmd" || lower == "command":
-			values[name] = command
+			return command
 		default:
-			values[name] = "step " + strconv.Itoa(turn.Step)
+			return "step " + strconv.Itoa(turn.Step)
 		}
-	}
-	text, err := json.Marshal(values)
-	if err != nil {
-		return "{}"
-	}
-	return string(text)
+	})
 }

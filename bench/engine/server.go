@@ -20,24 +20,17 @@ type ServerConfig struct {
 	// Speedup is how many seconds of the engine pass in one of the clock; 1 by default. Above about 200 the steps of a batch are
 	// shorter than the shell's own work and latencies say more about the shell than about the engine.
 	Speedup float64
-	// HeadersWithFirstToken holds a stream's headers back until there is something to send. vLLM's server does not: its headers
-	// come at once, minutes before the first token if need be. Other servers do.
-	HeadersWithFirstToken bool
 	// MaxModelLen is the longest prompt and answer together; 131,072 tokens by default, and never more than the cache holds.
 	MaxModelLen int
 	// MaxBodyBytes bounds a request's body; 64 MiB by default. A longer Content-Length is refused before the body is read, and the
 	// connection is closed.
 	MaxBodyBytes int64
-	// MaxQueued is how many requests may run or wait; further ones get 503. 0: no limit.
-	MaxQueued int
 	// Ranks is how many data-parallel engines stand behind the address, each as Profile describes it; 1 by default.
 	Ranks int
 	// OffloadBlocks is the size of each rank's CPU tier, which events announce by placeholders. 0: none.
 	OffloadBlocks int
 	// Seed changes all answers.
 	Seed uint64
-	// Lacks is what this server does not offer.
-	Lacks Lacks
 	// Turns has users' texts order what the model does, as script.go says, and is told of each such request, from any goroutine.
 	// nil: no text orders anything.
 	Turns func(Turn)

@@ -7,30 +7,18 @@ import (
 
 // stream writes server-sent events. Each write is flushed, as a real server's are.
 type stream struct {
-	c      *call
-	rc     *http.ResponseController
-	buf    []byte
-	opened bool
-	sent   int
+	c   *call
+	rc  *http.ResponseController
+	buf []byte
 }
 
+// stream sends the headers at once, as vLLM's server does, however long the first token takes.
 func (c *call) stream() *stream {
 	st := &stream{c: c, rc: http.NewResponseController(c.w)}
-	if !c.s.cfg.HeadersWithFirstToken {
-		st.open()
-		_ = st.rc.Flush()
-	}
+	c.w.Header().Set("Content-Type", "text/event-stream; charset=utf-8")
+	c.w.WriteHeader(http.StatusOK)
+	_ = st.rc.Flush()
 	return st
-}
-
-func (st *stream) open() {
-	if st.opened {
-		return
-	}
-	st.opened = true
-	h := st.c.w.Header()
-	h.Set("Content-Type", "text/event-stream; charset=utf-8")
-	st.c.w.WriteHeader(http.StatusOK)
 }
 
 // event queues one event, with a name where the API gives them names. Nothing is sent before flush.
@@ -50,7 +38,6 @@ func (st *stream) flush() error {
 	if len(st.buf) == 0 {
 		return nil
 	}
-	st.open()
 	if _, err := st.c.w.Write(st.buf); err != nil {
 		return errClientGone
 	}
@@ -58,7 +45,6 @@ func (st *stream) flush() error {
 	if err := st.rc.Flush(); err != nil {
 		return errClientGone
 	}
-	st.sent++
 	return st.c.breakStream(st)
 }
 
@@ -83,7 +69,7 @@ func (st *stream) follow(jobs []*job, news func(*job)) error {
 		return st.flush()
 	})
 	var api *apiError
-	if st.opened && errors.As(err, &api) {
+	if errors.As(err, &api) {
 		st.c.s.endings.failed.Add(1)
 		return st.fail(api)
 	}

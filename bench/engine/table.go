@@ -2,9 +2,9 @@ package engine
 
 import "math/bits"
 
-// table finds a block of the pool by the hash of its content: open addressing with linear probing, at most half full. A long
+// HashTable finds the number of a block by its hash: open addressing with linear probing, at most half full. A long
 // simulation does little else than ask it, and the runtime's map takes more than twice as long for that.
-type table struct {
+type HashTable struct {
 	cells []cell
 	count int
 	shift int // a hash's home is in its product's upper bits
@@ -19,10 +19,10 @@ type cell struct {
 const leastCells = 64
 
 // home is where a hash would be if it were alone. Multiplying spreads hashes that tell blocks apart by their lower bits only.
-func (t *table) home(hash uint64) int { return int(hash * 0x9e3779b97f4a7c15 >> t.shift) }
+func (t *HashTable) home(hash uint64) int { return int(hash * 0x9e3779b97f4a7c15 >> t.shift) }
 
 // at is the place of a hash, or the free one where it would go. There is a free one always.
-func (t *table) at(hash uint64) int {
+func (t *HashTable) at(hash uint64) int {
 	i := t.home(hash)
 	for t.cells[i].block != 0 && t.cells[i].hash != hash {
 		i = (i + 1) & (len(t.cells) - 1)
@@ -30,7 +30,11 @@ func (t *table) at(hash uint64) int {
 	return i
 }
 
-func (t *table) get(hash uint64) (block int32, ok bool) {
+// Len is the number of hashes.
+func (t *HashTable) Len() int { return t.count }
+
+// Get returns the number of a hash, or -1 and false.
+func (t *HashTable) Get(hash uint64) (block int32, ok bool) {
 	if t.count == 0 {
 		return none, false
 	}
@@ -38,8 +42,8 @@ func (t *table) get(hash uint64) (block int32, ok bool) {
 	return block, block != none
 }
 
-// put adds a hash that is not there.
-func (t *table) put(hash uint64, block int32) {
+// Put adds a hash that is not there.
+func (t *HashTable) Put(hash uint64, block int32) {
 	if 2*(t.count+1) > len(t.cells) {
 		t.grow()
 	}
@@ -47,7 +51,7 @@ func (t *table) put(hash uint64, block int32) {
 	t.count++
 }
 
-func (t *table) grow() {
+func (t *HashTable) grow() {
 	old := t.cells
 	t.cells = make([]cell, max(2*len(old), leastCells))
 	t.shift = 64 - bits.TrailingZeros(uint(len(t.cells)))
@@ -58,8 +62,8 @@ func (t *table) grow() {
 	}
 }
 
-// remove takes a hash out that is there, and closes the gap: what was pushed on by it moves back.
-func (t *table) remove(hash uint64) {
+// Remove takes a hash out that is there, and closes the gap: what was pushed on by it moves back.
+func (t *HashTable) Remove(hash uint64) {
 	last := len(t.cells) - 1
 	gap := t.at(hash)
 	for i := (gap + 1) & last; t.cells[i].block != 0; i = (i + 1) & last {
@@ -72,7 +76,7 @@ func (t *table) remove(hash uint64) {
 	t.count--
 }
 
-func (t *table) clear() {
+func (t *HashTable) clear() {
 	clear(t.cells)
 	t.count = 0
 }

@@ -8,7 +8,7 @@ import (
 
 func TestTableIsAMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var table table
+		var table HashTable
 		want := map[uint64]int32{}
 		// Few hashes, so that they meet; of both kinds, spread and not.
 		hash := rapid.Custom(func(t *rapid.T) uint64 {
@@ -22,11 +22,11 @@ func TestTableIsAMap(t *testing.T) {
 				table.clear()
 				clear(want)
 			case there:
-				table.remove(h)
+				table.Remove(h)
 				delete(want, h)
 			default:
 				b := rapid.Int32Range(0, 1<<20).Draw(t, "block")
-				table.put(h, b)
+				table.Put(h, b)
 				want[h] = b
 			}
 			if table.count != len(want) {
@@ -34,13 +34,13 @@ func TestTableIsAMap(t *testing.T) {
 			}
 		}
 		for h, b := range want {
-			if got, ok := table.get(h); !ok || got != b {
+			if got, ok := table.Get(h); !ok || got != b {
 				t.Fatalf("%x is %d, %v, want %d", h, got, ok, b)
 			}
 		}
 		other := hash.Draw(t, "other")
 		_, there := want[other]
-		if _, ok := table.get(other); ok != there {
+		if _, ok := table.Get(other); ok != there {
 			t.Fatalf("%x is there: %v, want %v", other, ok, there)
 		}
 	})

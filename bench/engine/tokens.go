@@ -3,6 +3,8 @@ package engine
 import (
 	"encoding/binary"
 
+	"kvca/state/ring"
+
 	"github.com/dchest/siphash"
 )
 
@@ -59,17 +61,9 @@ func (t tokens) digest(root uint64, chain []uint64, unit int) uint64 {
 		root = chain[len(chain)-1]
 	}
 	for _, id := range t[len(chain)*unit:] {
-		root = mix(root ^ uint64(id))
+		root = ring.Mix(root ^ uint64(id))
 	}
-	return mix(root ^ uint64(len(t)))
-}
-
-// mix is splitmix64's step: it spreads every bit of x over the result.
-func mix(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
+	return ring.Mix(root ^ uint64(len(t)))
 }
 
 // root is where the chains of one model and one cache salt start.

@@ -26,10 +26,6 @@ type Transfer struct {
 	Role Role
 	// Bootstrap is the "host:port" that the legs of this SGLang prefill engine must name. "": any will do.
 	Bootstrap string
-	// Recompute has a vLLM decode engine compute a prompt whose transfer fails. By default the request fails with 500.
-	Recompute bool
-	// Bidirectional has a vLLM decode engine put kv_transfer_params of its own in its answers to decode legs.
-	Bidirectional bool
 }
 
 // leg is one half of a split request, in one of the protocols.

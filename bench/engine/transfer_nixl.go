@@ -29,10 +29,6 @@ const leaseFormat = `{"do_remote_prefill":true,"do_remote_decode":false,"remote_
 // pushTimeout is how long a decode engine waits for a push that never comes. vLLM 0.32 waits even longer.
 const pushTimeout = 480 * time.Second
 
-// decodeParams are what a decode engine gives out with Transfer.Bidirectional.
-const decodeParams = `{"do_remote_prefill":false,"do_remote_decode":true,"remote_block_ids":[[7,8]],"remote_engine_id":"sim-engine",` +
-	`"remote_request_id":"decoded","remote_host":"decode.invalid","remote_port":5600}`
-
 // receiveNIXLLeg returns the leg that body is, or nil for a plain request.
 func (f *Fabric) receiveNIXLLeg(c *call, body members) (leg, error) {
 	var params struct {
@@ -169,9 +165,6 @@ func (d nixlDecode) begin(c *call, j *job) error {
 	if j.digest != d.lease.digest {
 		return d.fabric.violation(http.StatusInternalServerError, "decode leg: the parameters are for another prompt, model or cache salt")
 	}
-	if c.s.cfg.Transfer.Bidirectional {
-		j.transferParams = json.RawMessage(decodeParams)
-	}
 	if !d.lease.lost && d.lease.source.driver.running() {
 		return c.fetch(j, d.lease.cached)
 	}
@@ -180,10 +173,7 @@ func (d nixlDecode) begin(c *call, j *job) error {
 			return err
 		}
 	}
-	if err := c.failTransfer(); !c.s.cfg.Transfer.Recompute {
-		return err
-	}
-	return nil
+	return c.failTransfer()
 }
 
 func (nixlDecode) end(*call, *job, error) {}

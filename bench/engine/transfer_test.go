@@ -190,7 +190,9 @@ func TestLeases(t *testing.T) {
 	withPair(t, "die with their engine", NIXLPull, func(t *testing.T, x splitPair) {
 		params := x.prefill("")
 		x.p.Close()
-		object(t, x.send(started(t, ServerConfig{Transfer: Transfer{Fabric: x.Fabric, Recompute: true}}), params))
+		if w := x.send(x.d, params); w.Code != 500 {
+			t.Errorf("status %d", w.Code)
+		}
 		x.wantStats(FabricStats{PrefillLegs: 1, DecodeLegs: 1, Failed: 1})
 	})
 	withPair(t, "need ignore_eos after an end token", NIXLPull, func(t *testing.T, x splitPair) {
@@ -199,14 +201,6 @@ func TestLeases(t *testing.T) {
 			object(t, x.send(x.d, x.prefill(more)))
 		}
 		x.wantStats(FabricStats{PrefillLegs: 2, DecodeLegs: 1, Transfers: 1, Plain: 1})
-	})
-	withPair(t, "come from a bidirectional decode engine", NIXLPull, func(t *testing.T, x splitPair) {
-		x.d = started(t, ServerConfig{Transfer: Transfer{Fabric: x.Fabric, Bidirectional: true}})
-		for _, more := range []string{"", `,"stream":true`} {
-			if body := x.split(more).Body.String(); strings.Count(body, decodeParams) != 1 {
-				t.Errorf("answer %s", body)
-			}
-		}
 	})
 }
 

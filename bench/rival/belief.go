@@ -151,7 +151,7 @@ func (b *belief) oldest() int32 {
 
 func (b *belief) kept(l *list) int {
 	if b.common {
-		return b.byName.used
+		return b.byName.Len()
 	}
 	return l.size
 }

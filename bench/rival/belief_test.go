@@ -116,7 +116,7 @@ func (p *plain) compare(t *rapid.T, b *belief, names []uint64) {
 	if depth, holder := b.longestPrefix(names); depth != known || known > 0 && !p.has(holder, names[known-1]) {
 		t.Fatalf("trunk %d at %d, want depth %d", depth, holder, known)
 	}
-	if b.pairs != pairs || len(b.entries)-len(b.freeEntries) != pairs || len(b.nodes)-len(b.freeNodes) != b.byName.used {
+	if b.pairs != pairs || len(b.entries)-len(b.freeEntries) != pairs || len(b.nodes)-len(b.freeNodes) != b.byName.Len() {
 		t.Fatalf("%d pairs in %d entries, want %d", b.pairs, len(b.entries)-len(b.freeEntries), pairs)
 	}
 }
@@ -130,8 +130,8 @@ func TestACommonBoundCountsUnits(t *testing.T) {
 	learn(prompt(1, 6), 0)
 	learn(prompt(1, 6), 2)
 	learn(prompt(2, 6), 1)
-	if b.byName.used != 10 {
-		t.Errorf("%d units, want 10", b.byName.used)
+	if b.byName.Len() != 10 {
+		t.Errorf("%d units, want 10", b.byName.Len())
 	}
 	got := make([]int, 3)
 	if b.deepest(prompt(2, 6).Names, got); got[1] != 6 {

@@ -28,7 +28,7 @@
 //	session-hash       rendezvous hash of the session                                               none
 //	bounded-hash-100   KubeAI: ring by the first 100 characters, bounded load                       1.25, 256 replicas
 //	least-tokens       fewest prompt tokens not yet answered                                        none
-//	oracle             load + 4 novel, by the engines' true caches and all gateways' exact loads    128 tokens a request; oracle-F has factor F
+//	oracle             load + 4 novel, by the engines' true caches and all gateways' exact loads    128 tokens a request
 //
 // The sources are named at each rule. SMG's library default is no good deployment:
 // 10,000 characters are 2,500 tokens of a worker's cache. The oracle is no product: it bounds what a

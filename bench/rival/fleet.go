@@ -51,9 +51,6 @@ const (
 type Config struct {
 	// Engines are the backends, by number.
 	Engines []Engine
-	// CacheTokens is the size of one engine's KV cache. No rival here sizes its
-	// belief by it.
-	CacheTokens int
 	// PrefillRate is the prompt tokens that an engine computes in a second, 0 if unknown.
 	PrefillRate float64
 	// Gateways is how many gateways route; 0 is 1.

@@ -105,8 +105,8 @@ func play(t *testing.T, name string, sharing Sharing, seed uint64) (backends []i
 				t.Fatalf("%s: gateway %d still books %+v for %d", name, g, l, b)
 			}
 		}
-		if a := r.gateways[g].active; a != nil && a.byName.used > 0 {
-			t.Fatalf("%s: %d units in use by nobody", name, a.byName.used)
+		if a := r.gateways[g].active; a != nil && a.byName.Len() > 0 {
+			t.Fatalf("%s: %d units in use by nobody", name, a.byName.Len())
 		}
 	}
 	return backends
@@ -141,7 +141,7 @@ func benchmark(b *testing.B, name string, backends, requests, turns, units int) 
 		r := rand.New(rand.NewPCG(1, 1))
 		cfg := Config{UnitTokens: unit, Rand: r.Uint64}
 		for range backends {
-			cfg.Engines = append(cfg.Engines, &engine{held: map[uint64]bool{}})
+			cfg.Engines = append(cfg.Engines, &fakeEngine{held: map[uint64]bool{}})
 		}
 		f, err := New(name, cfg)
 		if err != nil {

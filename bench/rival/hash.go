@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"math"
 	"slices"
+
+	"kvca/state/ring"
 )
 
 // sessionHash sends a session where the rendezvous hash of its name says,
@@ -13,7 +15,7 @@ type sessionHash struct{}
 func (sessionHash) choose(q *selection) int {
 	best, highest := none, uint64(0)
 	for _, b := range q.live {
-		if rank := mix(q.request.Session ^ mix(uint64(b)+1)); best == none || rank > highest {
+		if rank := ring.Mix(q.request.Session ^ ring.Mix(uint64(b)+1)); best == none || rank > highest {
 			best, highest = b, rank
 		}
 	}
@@ -43,7 +45,7 @@ func newHashRing(backends, replicas int, factor float64) *hashRing {
 	r := &hashRing{factor: factor}
 	for b := range backends {
 		for i := range replicas {
-			r.points = append(r.points, point{mix(mix(uint64(b)+1) + uint64(i)), b})
+			r.points = append(r.points, point{ring.Mix(ring.Mix(uint64(b)+1) + uint64(i)), b})
 		}
 	}
 	slices.SortFunc(r.points, func(a, b point) int { return cmp.Compare(a.place, b.place) })
@@ -79,7 +81,7 @@ func (r *hashRing) first(key uint64, will func(backend int) bool) int {
 // name: it is taken to be like no other.
 func promptKey(r *Request) uint64 {
 	if len(r.Names) == 0 {
-		return mix(r.ID)
+		return ring.Mix(r.ID)
 	}
-	return mix(r.Names[0])
+	return ring.Mix(r.Names[0])
 }

@@ -4,6 +4,8 @@ import (
 	"math/bits"
 	"slices"
 	"time"
+
+	"kvca/bench/engine"
 )
 
 // none is the place of a node or an entry that isn't there.
@@ -14,7 +16,7 @@ const none = -1
 type index struct {
 	backends int
 	words    int // of a set of backends
-	byName   table
+	byName   engine.HashTable
 	nodes    []node
 	sets     []uint64 // one set of backends a node
 	entries  []entry
@@ -50,15 +52,15 @@ const chainLimit = 8
 
 func newIndex(backends int) *index {
 	words := (backends + 63) / 64
-	return &index{backends: backends, words: words, byName: newTable(), alive: make([]uint64, words)}
+	return &index{backends: backends, words: words, alive: make([]uint64, words)}
 }
 
 // look sets path to the nodes of names, up to the first unknown one.
 func (x *index) look(names []uint64) {
 	x.path = x.path[:0]
 	for _, name := range names {
-		i := x.byName.find(name)
-		if i == none {
+		i, ok := x.byName.Get(name)
+		if !ok {
 			return
 		}
 		x.path = append(x.path, i)
@@ -69,11 +71,10 @@ func (x *index) look(names []uint64) {
 // of names, and nothing may have been removed since.
 func (x *index) extend(names []uint64, owner int) {
 	for _, name := range names[min(len(names), len(x.path)):] {
-		at := x.byName.at(name)
-		i := x.byName.slots[at].node - 1
-		if i == none {
+		i, ok := x.byName.Get(name)
+		if !ok {
 			i = x.newNode(name, owner)
-			x.byName.fill(at, name, i)
+			x.byName.Put(name, i)
 		}
 		x.path = append(x.path, i)
 	}
@@ -183,7 +184,7 @@ func (x *index) unlink(e int32) {
 	if n.table != none {
 		x.freeTables = append(x.freeTables, n.table)
 	}
-	x.byName.remove(n.name)
+	x.byName.Remove(n.name)
 	x.freeNodes = append(x.freeNodes, i)
 }
 

@@ -3,7 +3,6 @@ package rival
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -88,19 +87,8 @@ func namesOf(list []design) []string {
 	return names
 }
 
-// find returns the design of a name. An oracle may have its factor behind it, as
-// in oracle-3.5.
+// find returns the design of a name.
 func find(name string) (design, error) {
-	base, factor, hasFactor := strings.Cut(name, "oracle-")
-	if hasFactor && base == "" {
-		f, err := strconv.ParseFloat(factor, 64)
-		if err != nil {
-			return design{}, fmt.Errorf("rival %q: a number must follow oracle-", name)
-		}
-		d, err := find("oracle")
-		d.rule = fixed(oracle{f, 128})
-		return d, err
-	}
 	for _, d := range slices.Concat(designs, setups) {
 		if d.name == name {
 			return d, nil

@@ -4,20 +4,22 @@ import (
 	"math/rand/v2"
 	"testing"
 	"time"
+
+	"kvca/state/ring"
 )
 
-// engine is a test's engine, with the figures that it is given.
-type engine struct {
+// fakeEngine is a test's engine, with the figures that it is given.
+type fakeEngine struct {
 	waiting int
 	usage   float64
 	held    map[uint64]bool
 }
 
-func (e *engine) Running() int     { return 0 }
-func (e *engine) Queued() int      { return e.waiting }
-func (e *engine) KVUsage() float64 { return e.usage }
+func (e *fakeEngine) Running() int     { return 0 }
+func (e *fakeEngine) Queued() int      { return e.waiting }
+func (e *fakeEngine) KVUsage() float64 { return e.usage }
 
-func (e *engine) Cached(names []uint64) int {
+func (e *fakeEngine) Cached(names []uint64) int {
 	for i, name := range names {
 		if !e.held[name] {
 			return i
@@ -31,7 +33,7 @@ const unit = 128
 type rig struct {
 	*Fleet
 	t       *testing.T
-	engines []*engine
+	engines []*fakeEngine
 	now     time.Duration
 }
 
@@ -41,7 +43,7 @@ func newRig(t *testing.T, name string, n int, change ...func(*Config)) *rig {
 	r := &rig{t: t}
 	cfg := Config{UnitTokens: unit, Rand: rand.New(rand.NewPCG(1, 2)).Uint64}
 	for range n {
-		e := &engine{held: make(map[uint64]bool)}
+		e := &fakeEngine{held: make(map[uint64]bool)}
 		r.engines = append(r.engines, e)
 		cfg.Engines = append(cfg.Engines, e)
 	}
@@ -70,9 +72,9 @@ func fork(family, own uint64, shared, units int) *Request {
 	r := &Request{ID: own, Session: own, PromptTokens: units * unit}
 	for i := range units {
 		if i < shared {
-			r.Names = append(r.Names, mix(family<<20+uint64(i)))
+			r.Names = append(r.Names, ring.Mix(family<<20+uint64(i)))
 		} else {
-			r.Names = append(r.Names, mix(own<<20+1<<19+uint64(i)))
+			r.Names = append(r.Names, ring.Mix(own<<20+1<<19+uint64(i)))
 		}
 	}
 	return r

@@ -51,7 +51,7 @@ func TestSMGNamesTheWorkerThatMadeTheNode(t *testing.T) {
 func TestSMGTreeIsTrimmedNowAndThen(t *testing.T) {
 	r := newRig(t, "smg-library", 1) // 10,000 characters: 19 units
 	r.route(prompt(1, 30))
-	if n := r.gateways[0].belief.byName.used; n != 30 {
+	if n := r.gateways[0].belief.byName.Len(); n != 30 {
 		t.Fatalf("%d units before the interval, want 30", n)
 	}
 	r.now = 31 * time.Second
@@ -190,7 +190,7 @@ func TestPublishedPreciseStretchesWhatPodsHave(t *testing.T) {
 func TestPublishedEstimateSeesTheBeginningOnly(t *testing.T) {
 	r := newRig(t, "llm-d-73-estimated", 2)
 	first := r.route(fork(1, 2, 32, 60)).Backend // 32 units are 16 KiB
-	if n := r.gateways[0].belief.byName.used; n != 32 {
+	if n := r.gateways[0].belief.byName.Len(); n != 32 {
 		t.Errorf("%d units learned, want 32", n)
 	}
 	for range 20 {
@@ -327,13 +327,6 @@ func TestTheOracleWeighsLoadAgainstNovelty(t *testing.T) {
 	r.only(q, 0)
 	r.books.book(0, 0, load{prefill: 2}, 0)
 	r.only(q, 1)
-	if _, err := New("oracle-x", r.cfg); err == nil {
-		t.Error("oracle-x was taken")
-	}
-	f, err := New("oracle-3.5", r.cfg)
-	if err != nil || f.rule != (oracle{3.5, 128}) {
-		t.Errorf("oracle-3.5: %v, %v", f, err)
-	}
 }
 
 func TestRulesByEventsLeaveTheHolderAtTheirOwnPoint(t *testing.T) {

@@ -77,11 +77,3 @@ func (q *selection) anyMatch() bool {
 func (q *selection) unmatched(b int) int {
 	return max(0, q.request.PromptTokens-q.match[b]*q.unit)
 }
-
-// mix spreads the bits of a number (the finaliser of splitmix64).
-func mix(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
-}

@@ -7,7 +7,6 @@ import (
 	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"
-	"kvca/state/ring"
 	sessions "kvca/state/session"
 )
 
@@ -17,15 +16,15 @@ const unitBytes = trace.UnitTokens * trace.BytesPerToken
 // maxMarks is how many marks the product's hasher keeps of one request.
 const maxMarks = 8
 
-// routerRequest is what the product's router is asked for a request of the trace, in
-// blocks of blockSize bytes.
-func routerRequest(r *trace.Request, blockSize int) *router.Request {
+// routerRequest is what the product's router is asked for a request of the trace. The chain
+// is the trace's own, so it has no room to append to.
+func routerRequest(r *trace.Request) *router.Request {
 	phase := cbr.Bootstrap
 	if r.FollowUp {
 		phase = cbr.FollowUp
 	}
 	return &router.Request{
-		Model: model, Phase: phase, Chain: blocksOf(r.Names, blockSize), Marks: marksOf(r.Marks, blockSize),
+		Model: model, Phase: phase, Chain: slices.Clip(r.Names), Marks: marksOf(r.Marks, unitBytes),
 		Bytes: int64(r.PromptTokens) * trace.BytesPerToken,
 	}
 }
@@ -48,32 +47,6 @@ func sessionOf(j *job) router.Session {
 
 // model is the one model that is served.
 const model = "m"
-
-// blocksOf names the complete blocks of a prompt. Names of units are chained, so
-// the last unit's name stands for a block of several; the parts of a unit are
-// named after it and their number. The result has no room to append to, for it
-// may be the trace's own.
-func blocksOf(names []uint64, blockSize int) []uint64 {
-	switch {
-	case blockSize == unitBytes:
-		return slices.Clip(names)
-	case blockSize > unitBytes:
-		units := blockSize / unitBytes
-		list := make([]uint64, len(names)/units)
-		for i := range list {
-			list[i] = names[(i+1)*units-1]
-		}
-		return list
-	}
-	parts := unitBytes / blockSize
-	list := make([]uint64, 0, len(names)*parts)
-	for _, name := range names {
-		for part := range uint64(parts) {
-			list = append(list, ring.Mix(name^ring.Mix(part)))
-		}
-	}
-	return list
-}
 
 // marksOf are the last marks of a request, without those at a block's end, where
 // the product sets none.

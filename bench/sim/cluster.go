@@ -144,7 +144,7 @@ func (m *productCluster) back(backend int) {
 		if b := l.node.members[backend]; b != nil {
 			l.step.Restarted(b.Slot)
 			b.SetStanding(router.Available)
-			l.node.slowStart(&m.sim.loop, backend, m.sim.cfg.SlowStart)
+			l.node.slowStart(&m.sim.loop, backend)
 		}
 	})
 }
@@ -235,7 +235,7 @@ type clusterNode struct {
 
 func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	s := m.sim
-	blocks, err := blockmap.New(blockmap.Config{MaxBytes: s.cfg.MaxIndexBytes, TTL: s.cfg.TTL})
+	blocks, err := blockmap.New(blockmap.Config{MaxBytes: defaultMaxIndexBytes, TTL: s.cfg.TTL})
 	if err != nil {
 		return nil, fmt.Errorf("make block map: %w", err)
 	}

@@ -37,10 +37,6 @@ type Config struct {
 	// News is the least time between two writes of news from one of the product's
 	// nodes to another, the product's default where 0.
 	News time.Duration
-	// SlowStart is the time in which a restarted backend grows to its whole
-	// weight, as the product's pool does it; 0 for its default, 10 s, negative for
-	// none.
-	SlowStart time.Duration
 	// Sharing is what the nodes of a rival tell each other.
 	Sharing rival.Sharing
 	// Router holds the product's constants. Where its BlockSize is 0, they are
@@ -61,12 +57,8 @@ type Config struct {
 	QueueWait time.Duration
 	// Disturb is what goes wrong, or is changed, in the course of the run.
 	Disturb []Disturbance
-	// Window is the time that one element of Result.Windows stands for; 0 for none.
-	Window time.Duration
 	// TTL is how long a location is believed in without use, 10 minutes where 0.
 	TTL time.Duration
-	// MaxIndexBytes bounds the block map of one node, 96 MiB where 0.
-	MaxIndexBytes int64
 }
 
 // Mirror is what nodes know of the sizes of their backends' caches.
@@ -101,12 +93,6 @@ func (c Config) withDefaults() Config {
 	}
 	if c.TTL == 0 {
 		c.TTL = defaultTTL
-	}
-	if c.MaxIndexBytes == 0 {
-		c.MaxIndexBytes = defaultMaxIndexBytes
-	}
-	if c.SlowStart == 0 {
-		c.SlowStart = defaultSlowStart
 	}
 	if c.Slower == 0 {
 		c.Slower = 1
@@ -170,19 +156,13 @@ func (c Config) Validate() error {
 		"max active: %d: want 0, or more on one undisturbed node of the product", c.MaxActive)
 	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends && c.isProduct() && len(c.Disturb) == 0,
 		"prefill engines: %d: want 0, or fewer than the backends with a policy of the product and no disturbance", c.PrefillEngines)
-	want(c.Window >= 0, "window: %v: want 0s or more", c.Window)
-	want(fitsUnits(c.Router.BlockSize), "block size: %d: want a divisor or a multiple of the %d bytes of the trace's unit", c.Router.BlockSize, unitBytes)
+	want(c.Router.BlockSize == 0 || c.Router.BlockSize == unitBytes, "block size: %d: want the %d bytes of the trace's unit", c.Router.BlockSize, unitBytes)
 	for i := range c.Disturb {
 		if err := c.Disturb[i].check(max(c.Nodes, 1), max(c.Backends, 1)); err != nil {
 			faults = append(faults, fmt.Errorf("disturbance %d: %w", i, err))
 		}
 	}
 	return errors.Join(faults...)
-}
-
-// fitsUnits is whether blocks of that size begin and end with units of the trace, or the reverse.
-func fitsUnits(blockSize int) bool {
-	return blockSize == 0 || blockSize > 0 && (blockSize%unitBytes == 0 || unitBytes%blockSize == 0)
 }
 
 // checkStages wants a request in each stage, or no stages.

@@ -33,9 +33,8 @@
 //
 // # What a trace becomes
 //
-// Engines cache the trace's units, by their names. The product's router sees blocks
-// of its configured size instead: a unit is 512 bytes of its canonical bytes, so
-// a block is some units, or a part of one (chains). Messages' ends become marks
+// Engines cache the trace's units, by their names. For the product's router a unit is
+// one block, 512 canonical bytes (chains). Messages' ends become marks
 // where the trace knows them.
 //
 // # What fails, and how

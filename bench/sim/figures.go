@@ -17,7 +17,6 @@ type figures struct {
 	all, followUps tokens
 	kept, turns    int // follow-ups that went where the request before went, of those with one
 	ttfts          []float64
-	windows        []window
 	stages         []stage
 	spread         float64   // sum of the samples' coefficients of variation
 	sessions       variation // of their lengths in seconds
@@ -34,12 +33,6 @@ func (t *tokens) add(j *job) {
 }
 
 func (t *tokens) hitRate() float64 { return ratio(float64(t.cached), float64(t.prompt)) }
-
-type window struct {
-	tokens
-	ttft     float64
-	requests int
-}
 
 // stage is what is counted of one stage of a trace that has several.
 type stage struct {
@@ -106,17 +99,6 @@ func (f *figures) seen(j *job, ttft time.Duration) {
 		s.add(j)
 		s.ttfts = append(s.ttfts, (f.sim.loop.now - j.sent).Seconds())
 	}
-	if f.sim.cfg.Window == 0 {
-		return
-	}
-	i := int(j.arrived / f.sim.cfg.Window)
-	for len(f.windows) <= i {
-		f.windows = append(f.windows, window{})
-	}
-	w := &f.windows[i]
-	w.add(j)
-	w.ttft += ttft.Seconds()
-	w.requests++
 }
 
 // sample compares the loads of the engines that could take requests, where there

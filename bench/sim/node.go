@@ -161,15 +161,15 @@ func (n *node) scrape(servers []*server) {
 const scrapeInterval = time.Second
 
 // slowStart lets a backend that has come back grow to its whole weight.
-func (n *node) slowStart(l *loop, number int, whole time.Duration) {
+func (n *node) slowStart(l *loop, number int) {
 	b, began := n.members[number], l.now
-	if b == nil || whole <= 0 {
+	if b == nil {
 		return
 	}
 	var step func()
 	step = func() {
-		b.SetSpeed(n.cfg.weight(number) * backend.SlowStart(l.now-began, whole))
-		if l.now-began < whole {
+		b.SetSpeed(n.cfg.weight(number) * backend.SlowStart(l.now-began, defaultSlowStart))
+		if l.now-began < defaultSlowStart {
 			l.after(slowStartStep, step)
 		}
 	}
@@ -188,7 +188,7 @@ func (n *node) void(number int) {
 
 // routerRequest is the question of j for the router.
 func (n *node) routerRequest(j *job) *router.Request {
-	r := routerRequest(j.request, n.router.BlockSize())
+	r := routerRequest(j.request)
 	r.MaySplit = true
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)

@@ -32,7 +32,7 @@ func newProduct(s *simulation) (*product, error) {
 // start makes a node that knows nothing but the configuration and who answers.
 func (p *product) start() (err error) {
 	cfg := &p.sim.cfg
-	if p.blocks, err = blockmap.New(blockmap.Config{MaxBytes: cfg.MaxIndexBytes, TTL: cfg.TTL}); err != nil {
+	if p.blocks, err = blockmap.New(blockmap.Config{MaxBytes: defaultMaxIndexBytes, TTL: cfg.TTL}); err != nil {
 		return fmt.Errorf("make block map: %w", err)
 	}
 	p.ledger = ledger.New()
@@ -65,7 +65,7 @@ func (p *product) lost(backend int) { p.node.set(backend, router.Unhealthy) }
 func (p *product) back(backend int) {
 	p.node.void(backend)
 	p.node.set(backend, router.Available)
-	p.node.slowStart(&p.sim.loop, backend, p.sim.cfg.SlowStart)
+	p.node.slowStart(&p.sim.loop, backend)
 }
 
 func (p *product) removed(backend int) { p.node.remove(backend) }

@@ -44,7 +44,6 @@ type Result struct {
 	VirtualS float64 `json:"virtual_s"`
 	WallS    float64 `json:"wall_s"`
 
-	Windows []Window `json:"windows,omitempty"`
 	// Stages are the stages of a trace that has several.
 	Stages []Stage `json:"stages,omitempty"`
 	// TTFTs are all times to the first token in seconds, ascending.
@@ -57,14 +56,6 @@ type Distribution struct {
 	P50  float64 `json:"p50"`
 	P90  float64 `json:"p90"`
 	P99  float64 `json:"p99"`
-}
-
-// Window is what became of the requests that arrived in a part of the run.
-type Window struct {
-	FromS    float64 `json:"from_s"`
-	Requests int     `json:"requests"`
-	HitRate  float64 `json:"hit_rate"`
-	TTFTMean float64 `json:"ttft_mean_s"`
 }
 
 // Stage is what became of one stage's requests, as a load generator counts them.
@@ -86,12 +77,6 @@ func (s *simulation) result() *Result {
 		TTFT: distributionOf(f.ttfts), TTFTs: f.ttfts,
 		LoadCoV: ratio(f.spread, float64(f.samples)), ServedCoV: f.servedCoV(), MaxMeanComputed: f.maxMean(),
 		VirtualS: s.loop.now.Seconds(), SessionS: f.sessions.mean(), AnswerS: f.answers.mean(), Split: f.split,
-	}
-	for i, w := range f.windows {
-		r.Windows = append(r.Windows, Window{
-			FromS: float64(i) * s.cfg.Window.Seconds(), Requests: w.requests, HitRate: w.hitRate(),
-			TTFTMean: ratio(w.ttft, float64(w.requests)),
-		})
 	}
 	for i := range f.stages {
 		p := &f.stages[i]

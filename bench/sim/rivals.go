@@ -23,7 +23,7 @@ func newRivals(s *simulation) (*rivals, error) {
 		list[i] = v
 	}
 	fleet, err := rival.New(s.cfg.Policy, rival.Config{
-		Engines: list, CacheTokens: s.cfg.Profile.KVTokens, Gateways: s.cfg.Nodes, Sharing: s.cfg.Sharing,
+		Engines: list, Gateways: s.cfg.Nodes, Sharing: s.cfg.Sharing,
 		Delay: s.cfg.Delay, UnitTokens: trace.UnitTokens, Rand: s.newRand(chanceRivals).Uint64,
 		PrefillRate: ratio(1, s.cfg.Profile.PerPromptToken.Seconds()),
 	})

@@ -106,7 +106,7 @@ func TestThreeRequestsByHand(t *testing.T) {
 func TestSameSeedSameResult(t *testing.T) {
 	for _, policy := range Policies() {
 		run := func(seed uint64) string {
-			cfg := Config{Policy: policy, Backends: 4, Profile: engine.Profile8B, Seed: seed, Window: 10 * time.Second}
+			cfg := Config{Policy: policy, Backends: 4, Profile: engine.Profile8B, Seed: seed}
 			if !cfg.isProduct() {
 				cfg.Nodes = 3
 			}
@@ -228,20 +228,9 @@ func TestTooLongPromptFailsAndItsSessionGoesOn(t *testing.T) {
 	}
 }
 
-func TestWindowsSumUpToTheWhole(t *testing.T) {
-	_, r := play(t, Config{Policy: "cost", Backends: 2, Profile: engine.Profile8B, Window: 5 * time.Second}, talks(2, 30))
-	n := 0
-	for _, w := range r.Windows {
-		n += w.Requests
-	}
-	if n != r.Requests || len(r.Windows) < 3 {
-		t.Errorf("%d requests in %d windows, want %d", n, len(r.Windows), r.Requests)
-	}
-}
-
 func TestFaultsOfAConfigurationComeTogether(t *testing.T) {
 	cfg := Config{
-		Policy: "fastest", Nodes: -1, Backends: -1, Delay: -1, Loss: 1, Window: -1,
+		Policy: "fastest", Nodes: -1, Backends: -1, Delay: -1, Loss: 1,
 		Disturb: []Disturbance{{}, {Kind: KillNode, Target: 3}, {Kind: RestartBackend, Down: -1}},
 	}
 	cfg.Router.BlockSize = 200
@@ -249,7 +238,7 @@ func TestFaultsOfAConfigurationComeTogether(t *testing.T) {
 	if err == nil {
 		t.Fatal("no faults")
 	}
-	for _, part := range []string{`"fastest": want one of`, "nodes: -1", "backends: -1", "profile: 0", "delay", "loss", "window", "block size: 200", "disturbance 0", "disturbance 1", "disturbance 2"} {
+	for _, part := range []string{`"fastest": want one of`, "nodes: -1", "backends: -1", "profile: 0", "delay", "loss", "block size: 200", "disturbance 0", "disturbance 1", "disturbance 2"} {
 		if !strings.Contains(err.Error(), part) {
 			t.Errorf("%q is missing in %v", part, err)
 		}
