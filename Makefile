@@ -62,6 +62,7 @@ bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go rever
 	$(GO) run ./bench/run cpu -gateways plain,kvca -out cpu.txt
 	$(GO) run ./bench/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt
 	$(GO) run ./bench/run memory -out memory.txt
+	$(GO) run ./bench/run fleet -out fleet.txt
 	$(GO) run ./bench/run leavers -out leavers.txt
 
 .PHONY: bench-cluster

@@ -43,8 +43,8 @@ func DefaultFakeConfig() FakeConfig {
 // Validate returns all faults at once.
 func (c FakeConfig) Validate() error {
 	var faults []error
-	if c.Backends < 1 || c.Backends > 1024 {
-		faults = append(faults, fmt.Errorf("backends is %d, want 1 to 1024", c.Backends))
+	if c.Backends < 1 || c.Backends > 4096 {
+		faults = append(faults, fmt.Errorf("backends is %d, want 1 to 4096", c.Backends))
 	}
 	if c.Port < 0 || c.Port+c.Backends > 1<<16 {
 		faults = append(faults, fmt.Errorf("port is %d, want 0, or %d ports from there on", c.Port, c.Backends))

@@ -45,7 +45,7 @@ func runClusterCPU(ctx context.Context, c *cpuRun, sizes []int, rate float64) (e
 	for _, n := range sizes {
 		groups = append(groups, &nodeGroup{clusters: n, size: 1}, &nodeGroup{clusters: 1, size: n})
 	}
-	slice := c.slice * 3 / 8 // a turn takes five
+	slice := c.slice * 5 / 16 // a turn takes five
 	for turn := range c.rounds * len(groups) {
 		if err := groups[turn%len(groups)].measure(ctx, r, rate, slice); err != nil {
 			return err

@@ -32,6 +32,7 @@ var commands = []command{
 	onRig("affinity", "follow-ups kept, and how evenly backends are used", affinity),
 	onRig("memory", "resident memory under distinct prompts", memory),
 	onRig("idle", "CPU of nodes without requests", idle),
+	onRig("fleet", "CPU of a request, a scrape and a status with up to 4,000 backends", fleetCost),
 	onRig("leavers", "how soon backends learn that a client has gone", leavers),
 	onRig("saturate", "what one node can take, and the latency it adds at half of that", saturate),
 	onRig("traffic", "what nodes send each other", traffic),
