@@ -110,6 +110,9 @@ func (c *Cluster) Open(s state.Slot, id string) {
 	for _, s := range c.services {
 		notify(s.BackendOpened, e.key)
 	}
+	if c.blocks.isFull() {
+		return // each peer would send most of its map for the sake of one backend
+	}
 	for _, p := range c.peers.all() {
 		p.repair.request() // earlier deltas for this backend were dropped
 	}
@@ -124,9 +127,7 @@ func (c *Cluster) Close(s state.Slot) {
 		for _, p := range c.peers.all() {
 			p.Send(link.Urgent, wire.Subtotals, none)
 		}
-	}
-	c.backends.close(s)
-	if e != nil {
+		c.backends.close(s)
 		for _, s := range c.services {
 			notify(s.BackendClosed, e.key)
 		}

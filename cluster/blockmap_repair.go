@@ -106,9 +106,7 @@ func (bs *blockSync) startRepairs(now time.Duration) {
 			bs.loads.resendLoads(peers[routine])
 		}
 	}
-	stats := bs.cfg.Map.Stats()
-	full := float64(stats.Bytes) > fullShare*float64(stats.MaxBytes)*7/8
-	digested := false
+	full, digested := bs.isFull(), false
 	for i, p := range peers {
 		bs.rounds++
 		limit, ok := p.repair.start(now, bs.rounds, i == routine, full)
@@ -122,6 +120,12 @@ func (bs *blockSync) startRepairs(now time.Duration) {
 		p.Send(link.Bulk, wire.Digest, wire.AppendDigest(nil, bs.rounds, limit, bs.digest))
 		bs.metrics.comparisons.Inc()
 	}
+}
+
+// isFull reports whether locations take more than fullShare of their seven eighths of the map.
+func (bs *blockSync) isFull() bool {
+	stats := bs.cfg.Map.Stats()
+	return float64(stats.Bytes) > fullShare*float64(stats.MaxBytes)*7/8
 }
 
 // linkedPeers are the peers that locations are shared with now.

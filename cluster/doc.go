@@ -44,7 +44,8 @@
 // A peer that missed a delta is dirty. It sees the gap and repairs: it sends a digest of 4,096
 // buckets and receives the locations in those that differ, newest first, in acknowledged pages.
 // Repair only adds locations and never extends their lifetime. It also runs on each new link, and
-// with one random peer about every ten seconds. A new node is ready after its first repair.
+// with one random peer about every ten seconds unless the map is full. A new node is ready after
+// its first repair.
 //
 // Frames name a backend by the key of its id, since slots differ between nodes. A backend's
 // generation counts the losses of its cache. It travels with each run and as a fact, and the

@@ -103,5 +103,11 @@ func TestFullMapsGetTheRecentBlocks(t *testing.T) {
 		w.net.Partition([]string{first.name}, []string{second.name})
 		time.Sleep(2 * lease)
 		learnsAfter(200, w.net.Heal)
+		before := valueOf(first.c.metrics.comparisons)
+		first.fleet.Add(Backend{ID: "new", URL: "http://new"})
+		time.Sleep(2 * repairEvery)
+		if n := valueOf(first.c.metrics.comparisons) - before; n > 0 {
+			t.Errorf("%v comparisons of full maps, although no update was lost", n)
+		}
 	})
 }
