@@ -65,12 +65,13 @@ func New(cfg Config) (*Cluster, error) {
 
 // newCluster makes a node that is not connected.
 func newCluster(cfg Config) *Cluster {
-	s := &shared{cfg: cfg, metrics: newMetrics(cfg.Registerer), waiter: newClockWaiter(), flushDue: make(chan struct{}, 1)}
+	s := &shared{cfg: cfg, metrics: newMetrics(cfg.Registerer), waiter: clockWaiter{}, flushDue: make(chan struct{}, 1)}
 	s.peers.log, s.peers.metrics = cfg.Logger, s.metrics
 	fleetChanged := make(chan struct{}, 1)
 	c := &Cluster{shared: s, owners: &ownership{shared: s}}
 	c.readiness = &readiness{shared: s, started: cfg.Now(), progress: make(chan struct{}, 1), fleetChanged: fleetChanged}
-	c.loads = &Loads{shared: s, owners: c.owners, scratches: newScratches()}
+	c.loads = &Loads{shared: s, owners: c.owners}
+	c.loads.scratches.New = func() any { return &scratch{call: newCall()} }
 	c.blocks = &blockSync{
 		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, outbox: newOutbox(), digest: new(blockmap.Digest),
 	}
@@ -97,7 +98,7 @@ func (c *Cluster) connect() (err error) {
 	hello := c.hello()
 	links := link.Config{
 		Self: c.hello, Listener: cfg.Link, Dial: cfg.Dial, TLS: cfg.TLS, Handler: linkHandler{c},
-		Logger: cfg.Logger, Registerer: cfg.Registerer, Lease: lease,
+		Logger: cfg.Logger, Registerer: cfg.Registerer,
 	}
 	for _, s := range c.services {
 		if s.Agents != nil {

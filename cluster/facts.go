@@ -11,6 +11,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
+	"kvca/state/ring"
 )
 
 // factStore holds the rare updates that every node needs: generations of backends, operators' changes,
@@ -67,30 +68,22 @@ func (f *factStore) publishDrain(id string, on bool) {
 
 // apply applies a new fact, on the membership's goroutine.
 func (f *factStore) apply(fact member.Fact) {
+	f.mu.Lock()
 	switch fact.Kind {
 	case member.Generation:
-		f.mu.Lock()
 		f.generations[fact.Subject] = max(f.generations[fact.Subject], fact.Value)
-		f.mu.Unlock()
-		for _, e := range f.backends.all() {
-			if e.id == fact.Subject {
-				f.blocks.adoptGeneration(e, fact.Value)
-			}
-		}
 	case member.Digest:
-		f.mu.Lock()
 		f.digests[fact.Subject] = fact.Value
-		f.mu.Unlock()
 	case member.Drain:
-		f.mu.Lock()
 		f.drained[fact.Subject] = fact
-		f.mu.Unlock()
 		signal(f.fleetChanged)
 	case member.Fleet:
-		f.mu.Lock()
 		f.fleet[fact.Subject] = fact
-		f.mu.Unlock()
 		signal(f.fleetChanged)
+	}
+	f.mu.Unlock()
+	if e := f.backends.withKey(ring.Key(fact.Subject)); fact.Kind == member.Generation && e != nil {
+		f.blocks.adoptGeneration(e, fact.Value)
 	}
 }
 
@@ -125,8 +118,8 @@ func (f *factStore) removed(id string) bool {
 	return known && fact.Value == 0
 }
 
-// frames sends all that is known, as Facts frames.
-func (f *factStore) frames(send func([]byte)) {
+// sendAll sends a peer all known facts.
+func (f *factStore) sendAll(p *Peer) {
 	var b []byte
 	for _, fact := range f.members.Facts() {
 		one, err := member.AppendFact(nil, &fact)
@@ -134,17 +127,13 @@ func (f *factStore) frames(send func([]byte)) {
 			continue // it would not be understood either
 		}
 		if b = wire.AppendBytes(b, one); len(b) >= pageBytes {
-			send(b)
+			p.Send(link.Deltas, wire.Facts, b)
 			b = nil
 		}
 	}
 	if len(b) > 0 {
-		send(b)
+		p.Send(link.Deltas, wire.Facts, b)
 	}
-}
-
-func (f *factStore) sendAll(p *Peer) {
-	f.frames(func(b []byte) { p.Send(link.Deltas, wire.Facts, b) })
 }
 
 // handleFacts merges a peer's facts, and returns how many were malformed.

@@ -64,8 +64,6 @@ func (c *Cluster) FleetChanged() { signal(c.fleet.fleetChanged) }
 // syncLoop sends the local backends to the peers and applies theirs, until ctx ends. It is the only
 // goroutine that changes the fleet.
 func (fs *fleetSync) syncLoop(ctx context.Context) {
-	pause := time.NewTimer(rosterEvery)
-	defer pause.Stop()
 	followed := make(map[string]bool) // drains that were done here
 	changes := make(map[string]changeID)
 	for {
@@ -79,11 +77,8 @@ func (fs *fleetSync) syncLoop(ctx context.Context) {
 		fs.applyDrains(followed)
 		fs.applyRosters()
 		fs.applyRoles()
-		pause.Reset(rosterEvery + time.Duration(len(fs.roster))*rosterEach)
-		select {
-		case <-ctx.Done():
+		if fs.waiter.wait(ctx, nil, rosterEvery+time.Duration(len(fs.roster))*rosterEach) == Cancelled {
 			return
-		case <-pause.C:
 		}
 	}
 }

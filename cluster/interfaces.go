@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"kvca/cluster/link"
@@ -57,28 +56,14 @@ const (
 	Cancelled
 )
 
-// clockWaiter waits by the clock. Timers are used again.
-type clockWaiter struct{ timers sync.Pool }
+// clockWaiter waits by the clock.
+type clockWaiter struct{}
 
-func newClockWaiter() *clockWaiter {
-	w := &clockWaiter{}
-	w.timers.New = func() any {
-		t := time.NewTimer(time.Hour)
-		t.Stop()
-		return t
-	}
-	return w
-}
-
-func (w *clockWaiter) wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {
-	t := w.timers.Get().(*time.Timer)
-	t.Reset(limit)
-	defer w.timers.Put(t)
-	defer t.Stop()
+func (clockWaiter) wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {
 	select {
 	case <-signal:
 		return Signalled
-	case <-t.C:
+	case <-time.After(limit):
 		return TimedOut
 	case <-ctx.Done():
 		return Cancelled

@@ -12,7 +12,7 @@ import (
 
 // lease is how long a node's load counts after its last frame, and how long its
 // link may be silent.
-const lease = 1500 * time.Millisecond
+const lease = link.Lease
 
 // Peer is another node, identified by its name across links and restarts.
 type Peer struct {

@@ -277,7 +277,3 @@ func (l *Loads) Load(s state.Slot) ledger.Load { return l.cfg.Ledger.Load(s) }
 
 // Reset makes a slot a new backend without load.
 func (l *Loads) Reset(s state.Slot) { l.cfg.Ledger.Reset(s) }
-
-func newScratches() sync.Pool {
-	return sync.Pool{New: func() any { return &scratch{call: newCall()} }}
-}

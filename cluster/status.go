@@ -22,9 +22,8 @@ type Status struct {
 	Generation func(id string) uint64
 	// Health is how peers see backends: by backend and node.
 	Health map[string]map[string]string
-	// Granted are reservations of this node and of others that it decided as
-	// owner; Refused and Degraded are this node's.
-	Granted, Refused, Degraded uint64
+	// Refused and Degraded count this node's reservations.
+	Refused, Degraded uint64
 	// Divergence is how many locations each peer had at the last comparison
 	// that this node lacked.
 	Divergence map[string]int64
@@ -42,8 +41,8 @@ type Member struct {
 	Link    string  // self, up or down
 	RTTMS   float64
 	Owned   int // backends
-	// HeldThere are its reservations on backends of this node.
-	HeldThere     int
+	// Held are its reservations on backends of this node.
+	Held          int
 	Client, Admin string
 	// Version is the program's version, or "" if not yet known.
 	Version string
@@ -73,7 +72,7 @@ func (c *Cluster) Status() Status {
 	for _, p := range c.peers.all() {
 		c.addPeerStatus(&s, p)
 	}
-	s.Granted, s.Refused, s.Degraded = c.cfg.Ledger.Counters().Granted, c.loads.count.refused.Load(), c.loads.count.degraded.Load()
+	s.Refused, s.Degraded = c.loads.count.refused.Load(), c.loads.count.degraded.Load()
 	return s
 }
 
@@ -90,7 +89,7 @@ func (c *Cluster) generationOf(id string) uint64 {
 func (c *Cluster) selfStatus(owned int) Member {
 	return Member{
 		Name: c.cfg.Node, Address: c.members.Address(), State: member.Alive.String(), Ready: c.Ready(), Boot: bootName(c.cfg.Boot),
-		Link: "self", Owned: owned, HeldThere: c.cfg.Ledger.HeldBy(ledger.Self), Client: c.cfg.Client, Admin: c.cfg.Admin, Version: c.cfg.Version,
+		Link: "self", Owned: owned, Held: c.cfg.Ledger.HeldBy(ledger.Self), Client: c.cfg.Client, Admin: c.cfg.Admin, Version: c.cfg.Version,
 	}
 }
 
@@ -111,7 +110,7 @@ func (c *Cluster) memberStatus(m *member.Member, owned int) Member {
 	p.mu.Unlock()
 	s.Dirty = p.out.dirty.Load()
 	s.LagMS = float64(p.out.lag.Load()) / 1e6
-	s.HeldThere = c.cfg.Ledger.HeldBy(p.holder)
+	s.Held = c.cfg.Ledger.HeldBy(p.holder)
 	if l := p.connected(); l != nil {
 		s.Link, s.RTTMS = "up", float64(l.RTT().Microseconds())/1e3
 		s.Ready = p.ready.Load()

@@ -18,7 +18,7 @@ func (r *Router) resize(b *Backend, bytesPerToken float64) {
 		return
 	}
 	blocks := max(int64(r.cfg.MirrorShare*float64(tokens)*bytesPerToken/float64(r.cfg.BlockSize)), 1)
-	if was != 0 && abs(blocks-was)*50 < was {
+	if was != 0 && max(blocks-was, was-blocks)*50 < was {
 		return // within 2 %: not worth an eviction
 	}
 	r.setMirror(b, was, blocks)
@@ -93,11 +93,4 @@ func (r *Router) setMirror(b *Backend, was, blocks int64) {
 	if blocks != was && b.mirror.CompareAndSwap(was, blocks) {
 		r.locations.SetMirror(b.Slot, int(blocks))
 	}
-}
-
-func abs(x int64) int64 {
-	if x < 0 {
-		return -x
-	}
-	return x
 }

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -46,7 +47,12 @@ func (m *models) get(name string) *model {
 	if found != nil {
 		return found
 	}
-	return m.add(name)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.byName[name] == nil && len(m.byName) < maxModels {
+		m.byName[name] = m.create(name)
+	}
+	return cmp.Or(m.byName[name], m.shared)
 }
 
 // currentPolicy is the policy that decides now.
@@ -60,20 +66,6 @@ func (m *models) each(f func(name string, m *model)) {
 	for name, one := range m.byName {
 		f(name, one)
 	}
-}
-
-func (m *models) add(name string) *model {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if found := m.byName[name]; found != nil {
-		return found
-	}
-	if len(m.byName) >= maxModels {
-		return m.shared
-	}
-	found := m.create(name)
-	m.byName[name] = found
-	return found
 }
 
 // Tokens estimates how many tokens of a model so many bytes of CBR are.

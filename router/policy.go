@@ -2,6 +2,7 @@ package router
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -29,14 +30,7 @@ var policies = map[string]func(*Config) policy{
 }
 
 // PolicyNames are the names of all policies, sorted.
-func PolicyNames() []string {
-	names := make([]string, 0, len(policies))
-	for name := range policies {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
-}
+func PolicyNames() []string { return slices.Sorted(maps.Keys(policies)) }
 
 // CheckPolicy says what is wrong with a policy's name, nil for nothing.
 func CheckPolicy(name string) error {

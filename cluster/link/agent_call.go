@@ -35,7 +35,7 @@ func Call(ctx context.Context, c CallConfig) error {
 	if err != nil {
 		return err
 	}
-	timeout, cancel := context.WithTimeout(ctx, l.c.HandshakeTimeout)
+	timeout, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	conn, err := l.c.Dial(timeout, c.Addr)
 	cancel()
 	if err != nil {

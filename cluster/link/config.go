@@ -13,6 +13,21 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
+const (
+	// Lease is how long a peer may be silent before its link is closed and all that it held is
+	// released. A shorter one mistakes a busy machine for a dead one.
+	Lease = 1500 * time.Millisecond
+	// heartbeatEvery is the idle time after which a ping is sent. Above a third of Lease, one or
+	// two lost packets would close the link.
+	heartbeatEvery = 400 * time.Millisecond
+	// writeTimeout ends a link whose peer reads nothing.
+	writeTimeout = 5 * time.Second
+	// handshakeTimeout is from the connection to the last verdict.
+	handshakeTimeout = 3 * time.Second
+	// memberGrace is how long the link of a node that is no target is kept, since membership may lag.
+	memberGrace = 5 * time.Second
+)
+
 // Lane says how urgent a frame is. Lanes of one link overtake each other; within
 // a lane frames arrive in the order in which they were sent.
 type Lane uint8
@@ -92,31 +107,12 @@ type Config struct {
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 
-	// Heartbeat is the idle time after which a ping is sent; default 400 ms. Above a third of
-	// Lease, one or two lost packets close the link.
-	Heartbeat time.Duration
-	// Lease is how long a peer may be silent before the link is closed and all
-	// that it held is given back; default 1.5 s. Shorter ones mistake a pause of
-	// a busy machine for death, longer ones keep a dead node's load booked.
-	Lease time.Duration
-	// WriteTimeout ends a link whose peer reads nothing; default 5 s.
-	WriteTimeout time.Duration
-	// HandshakeTimeout is from the connection to the last verdict; default 3 s.
-	HandshakeTimeout time.Duration
-	// Linger is how long an accepted link of a node that is not (yet) a target
-	// is kept, since membership may lag behind it; default 5 s.
-	Linger time.Duration
 	// Bounds are the most bytes that may wait in each lane of a link; default
 	// 4 MiB, 4 MiB, 1 MiB.
 	Bounds [lanes]int
 }
 
 func (c *Config) setDefaults() {
-	c.Heartbeat = cmp.Or(c.Heartbeat, 400*time.Millisecond)
-	c.Lease = cmp.Or(c.Lease, 1500*time.Millisecond)
-	c.WriteTimeout = cmp.Or(c.WriteTimeout, 5*time.Second)
-	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, 3*time.Second)
-	c.Linger = cmp.Or(c.Linger, 5*time.Second)
 	for i, d := range [lanes]int{4 << 20, 4 << 20, 1 << 20} {
 		c.Bounds[i] = cmp.Or(c.Bounds[i], d)
 	}
@@ -142,10 +138,6 @@ func (c *Config) validate() error {
 	fault(c.Listener == nil, "link: Listener is missing")
 	fault(c.Handler == nil, "link: Handler is missing")
 	fault((c.Agents == nil) != (c.Token == nil), "link: Agents and Token must be given both, or neither")
-	fault(c.Heartbeat < 0 || c.Heartbeat*2 > c.Lease, "link: Heartbeat %v must be at most half of Lease %v", c.Heartbeat, c.Lease)
-	fault(c.WriteTimeout < 0, "link: WriteTimeout %v is negative", c.WriteTimeout)
-	fault(c.HandshakeTimeout < 0, "link: HandshakeTimeout %v is negative", c.HandshakeTimeout)
-	fault(c.Linger < 0, "link: Linger %v is negative", c.Linger)
 	for i, b := range c.Bounds {
 		fault(b < 0, "link: the bound of lane %v is negative: %d", Lane(i), b)
 	}

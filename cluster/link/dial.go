@@ -31,7 +31,7 @@ func (l *Links) dial(ctx context.Context, t Target) {
 		}
 		start := time.Now()
 		err := l.dialOnce(ctx, t)
-		if time.Since(start) > 2*(l.c.Lease+l.c.HandshakeTimeout) {
+		if time.Since(start) > 2*(Lease+handshakeTimeout) {
 			backoff = minBackoff // it was up
 		}
 		pause := jitter(backoff/2, backoff)
@@ -56,7 +56,7 @@ func (l *Links) existingLink(t Target) *Peer {
 
 // dialOnce makes one attempt and, where it succeeds, returns when the link is down.
 func (l *Links) dialOnce(ctx context.Context, t Target) error {
-	timeout, cancel := context.WithTimeout(ctx, l.c.HandshakeTimeout)
+	timeout, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	conn, err := l.c.Dial(timeout, t.Addr)
 	cancel()
 	if err != nil {
@@ -79,10 +79,8 @@ func jitter(least, most time.Duration) time.Duration {
 }
 
 func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
 	case <-ctx.Done():
-	case <-t.C:
+	case <-time.After(d):
 	}
 }

@@ -21,6 +21,6 @@
 //
 // These are bounded: the bytes queued in each lane (Send drops the frame and returns false), a
 // frame (1 MiB), pending handshakes, links of nodes unknown to membership (16, for a few seconds
-// each), and agents (256). Reads time out after Lease, writes after WriteTimeout, handshakes after
-// HandshakeTimeout.
+// each), and agents (256). Reads time out after Lease, writes after writeTimeout, handshakes after
+// handshakeTimeout.
 package link

@@ -29,10 +29,10 @@ func (l *Links) handshake(ctx context.Context, conn net.Conn, target string) (*P
 	return h.perform(ctx, func() (*Peer, error) { return h.exchangeHellos(target) })
 }
 
-// perform runs TLS and then introduce, within HandshakeTimeout.
+// perform runs TLS and then introduce, within handshakeTimeout.
 func (h *handshake) perform(ctx context.Context, introduce func() (*Peer, error)) (*Peer, error) {
-	conn, l := h.conn, h.l
-	if err := conn.SetDeadline(time.Now().Add(l.c.HandshakeTimeout)); err != nil {
+	conn := h.conn
+	if err := conn.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return nil, fmt.Errorf("handshake: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()

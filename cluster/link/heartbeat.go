@@ -16,7 +16,7 @@ const (
 func (p *Peer) heartbeatLoop() {
 	p.ping()
 	probed := p.elapsed()
-	wait := min(p.l.c.Heartbeat, p.l.c.Lease)
+	wait := heartbeatEvery
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	for {
@@ -40,23 +40,22 @@ func (p *Peer) heartbeatLoop() {
 
 // tick does what is due and returns in how long it is to be called again.
 func (p *Peer) tick(now int64, probed *int64) time.Duration {
-	c := &p.l.c
 	silent := time.Duration(now - p.lastFrame.Load())
-	if silent >= c.Lease {
+	if silent >= Lease {
 		p.end(endedf(byLease, "nothing heard for %v", silent.Round(time.Millisecond)))
-		return c.Lease
+		return Lease
 	}
-	if !p.confirmed.Load() && time.Duration(now) >= c.Linger {
+	if !p.confirmed.Load() && time.Duration(now) >= memberGrace {
 		p.end(endedf(byNotMember, "%q with boot %x is no member here", p.Name(), p.Boot()))
-		return c.Lease
+		return Lease
 	}
 	p.observeQueue()
 	quiet := time.Duration(now - p.lastSent.Load())
-	if quiet >= c.Heartbeat || time.Duration(now-*probed) >= probeEvery {
+	if quiet >= heartbeatEvery || time.Duration(now-*probed) >= probeEvery {
 		p.ping()
 		*probed, quiet = now, 0
 	}
-	return min(c.Lease-silent, c.Heartbeat-quiet)
+	return min(Lease-silent, heartbeatEvery-quiet)
 }
 
 func (p *Peer) observeQueue() {

@@ -139,7 +139,7 @@ func (l *Links) confirm(p *Peer) {
 		return
 	}
 	if !p.confirmed.Load() {
-		return // membership may lag; the link has Config.Linger
+		return // membership may lag; the link has memberGrace
 	}
 	if t == nil {
 		p.end(endedf(byNotMember, "%q is no member any more", p.Name()))

@@ -40,7 +40,7 @@ func TestFramesArriveInOrder(t *testing.T) {
 		if len(got) != 100 || got[0] != "7 n0" || got[99] != "7 n99" {
 			t.Errorf("got %d frames: %v", len(got), got)
 		}
-		if v := a.peer(t).Protocol(); v != 2 {
+		if v := a.peer(t).protocol; v != 2 {
 			t.Errorf("protocol %d, want the highest common", v)
 		}
 	})

@@ -62,9 +62,6 @@ func (p *Peer) Boot() uint64 { return p.hello.Boot }
 // Hello returns the node's hello.
 func (p *Peer) Hello() Hello { return p.hello }
 
-// Protocol is the version that both sides speak.
-func (p *Peer) Protocol() uint8 { return p.protocol }
-
 // RTT returns the last measured time of a ping and its pong, 0 before the first.
 func (p *Peer) RTT() time.Duration { return time.Duration(p.rtt.Load()) }
 

@@ -103,7 +103,7 @@ func (p *Peer) pong(body []byte) {
 		return
 	}
 	rtt := p.elapsed() - int64(binary.LittleEndian.Uint64(body))
-	if rtt < 0 || rtt > int64(2*p.l.c.Lease) {
+	if rtt < 0 || rtt > int64(2*Lease) {
 		return
 	}
 	p.rtt.Store(max(rtt, 1))

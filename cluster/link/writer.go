@@ -63,10 +63,10 @@ func (p *Peer) writeLoop() {
 	}
 }
 
-// drain writes the whole queue, each chunk within WriteTimeout. It then clears the deadline, which
+// drain writes the whole queue, each chunk within writeTimeout. It then clears the deadline, which
 // would otherwise fail a sender's own write.
 func (p *Peer) drain() error {
-	if err := p.setDeadline(p.l.c.WriteTimeout); err != nil {
+	if err := p.setDeadline(writeTimeout); err != nil {
 		return err
 	}
 	if err := p.out.flush(); err != nil {
@@ -82,7 +82,7 @@ func (p *Peer) drain() error {
 			}
 			continue
 		}
-		if err := p.setDeadline(p.l.c.WriteTimeout); err != nil {
+		if err := p.setDeadline(writeTimeout); err != nil {
 			return err
 		}
 		if err := p.writeChunk(c); err != nil {

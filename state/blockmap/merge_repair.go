@@ -29,7 +29,6 @@ func (m *Map) repairPiece(g *merger, r Run, lo, hi int) bool {
 	for i, hash := range r.Hashes[lo:hi] {
 		if i%prefetchGroup == 0 {
 			m.touched += m.prefetch(r.Hashes[lo+i : hi])
-			m.touched += m.prefetchGrowth()
 		}
 		if more = m.repairBlock(g, hash); !more {
 			break

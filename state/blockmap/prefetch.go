@@ -12,30 +12,17 @@ const prefetchGroup = 16
 // index moves while it grows by as many.
 func (m *Map) prefetch(chain []uint64) (touched uint32) {
 	var keys [prefetchGroup]uint32
-	n := copyKeys(&keys, chain)
-	if m.free == 0 {
-		touched = m.prefetchSplits(n)
-	}
-	return touched + m.prefetchKeys(&keys, n)
-}
-
-// prefetchSplits touches the first elements of the buckets that are split next.
-func (m *Map) prefetchSplits(n int) (touched uint32) {
-	x := &m.index
-	for k := range uint32(n) {
-		if from := x.splits(k); from < x.heads.used {
-			touched += m.entries.at(*x.heads.at(from)).chain
-		}
-	}
-	return touched
-}
-
-func copyKeys(keys *[prefetchGroup]uint32, chain []uint64) int {
 	n := min(len(chain), prefetchGroup)
+	if m.free == 0 {
+		for k := range n {
+			keys[k] = m.index.splits(uint32(k))
+		}
+		touched = m.prefetchKeys(&keys, n)
+	}
 	for i, hash := range chain[:n] {
 		keys[i] = uint32(hash)
 	}
-	return n
+	return touched + m.prefetchKeys(&keys, n)
 }
 
 // prefetchOldest touches what removing the oldest locations of an incarnation will.
@@ -50,25 +37,16 @@ func (m *Map) prefetchOldest(in *incarnation) (touched uint32) {
 	return m.prefetchKeys(&keys, n)
 }
 
+// prefetchKeys touches the buckets of n keys, and the first two entries of each.
 func (m *Map) prefetchKeys(keys *[prefetchGroup]uint32, n int) (touched uint32) {
 	for i, key := range keys[:n] {
 		keys[i] = *m.index.head(key)
+	}
+	for k, i := range keys[:n] {
+		keys[k] = m.entries.at(i).chain
 	}
 	for _, i := range keys[:n] {
 		touched += m.entries.at(i).chain
 	}
 	return touched
-}
-
-// prefetchGrowth touches what the index will move when entries never used before are
-// taken, as they are while the map fills.
-func (m *Map) prefetchGrowth() (touched uint32) {
-	if m.free != 0 {
-		return 0
-	}
-	var keys [prefetchGroup]uint32
-	for k := range keys {
-		keys[k] = m.index.splits(uint32(k))
-	}
-	return m.prefetchKeys(&keys, prefetchGroup)
 }

@@ -191,10 +191,7 @@ func (p *peers) Status() proxy.ClusterStatus {
 	s := p.Cluster.Status()
 	members := make([]proxy.Member, len(s.Members))
 	for i, m := range s.Members {
-		members[i] = proxy.Member{
-			Name: m.Name, Address: m.Address, State: m.State, Ready: m.Ready, Boot: m.Boot, LagMS: m.LagMS, Dirty: m.Dirty,
-			Link: m.Link, RTTMS: m.RTTMS, Owned: m.Owned, Held: m.HeldThere, Client: m.Client, Admin: m.Admin, Version: m.Version, Differs: m.Differs,
-		}
+		members[i] = proxy.Member(m)
 	}
 	return proxy.ClusterStatus{
 		Members: members, Owner: s.Owners, Generation: s.Generation, Health: s.Health,
