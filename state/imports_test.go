@@ -42,10 +42,10 @@ var mayImportInRoom = map[string][]string{
 		"proxy/backend", "proxy/bodyfilter", "proxy/dashboard", "proxy/kvlookup", "proxy/kvtransfer", "proxy/listen", "proxy/observe", "proxy/tenant",
 	},
 	"proxy/kvlookup":          {"proxy/backend", "proxy/engine/tokens"},
-	"proxy/dashboard":         {"proxy/observe"},
+	"proxy/dashboard":         {"proxy/observe", "proxy/timing"},
 	"proxy/observe":           {},
 	"proxy/observe/accesslog": {"proxy/observe"},
-	"proxy/observe/trace":     {"proxy/observe", "proxy/document", "proxy/filewatch"},
+	"proxy/observe/trace":     {"proxy/observe", "proxy/document", "proxy/filewatch", "proxy/timing"},
 	"proxy/tenant":            {"proxy/document", "proxy/filewatch"},
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 	"kvca/state/ring"
 )
 
@@ -61,12 +62,7 @@ func (a *Agent) Sink(backend string, rank int) (*Replica, error) {
 	return m, nil
 }
 
-func (a *Agent) wake() {
-	select {
-	case a.changed <- struct{}{}:
-	default:
-	}
-}
+func (a *Agent) wake() { state.Wake(a.changed) }
 
 // Pauses between two links.
 const (

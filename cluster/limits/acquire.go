@@ -8,6 +8,7 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 	"kvca/state/quota"
 )
 
@@ -31,10 +32,7 @@ type waiter struct {
 // wake wakes all requests that wait for the key.
 func (k *quotaKey) wake() {
 	for _, w := range k.waiting {
-		select {
-		case w.signal <- struct{}{}:
-		default:
-		}
+		state.Wake(w.signal)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"kvca/state"
+
 	"github.com/hashicorp/memberlist"
 )
 
@@ -17,9 +19,9 @@ func (m *Members) handleJoin(n *memberlist.Node, what string) {
 	m.mu.Lock()
 	m.known.markAlive(Member{Name: n.Name, Address: at, Meta: meta}, time.Now())
 	m.mu.Unlock()
-	m.signal(m.wake)
+	state.Wake(m.wake)
 	if name := n.Name; name != m.config.Name {
-		m.signal(m.joinSoon)
+		state.Wake(m.joinSoon)
 		m.logLater(func() {
 			m.logLosses(func(other string, _ pendingLoss) bool { return other == name })
 			m.log.Info(what, "node", name, "address", at, "boot", meta.Boot)
@@ -31,20 +33,20 @@ func (m *Members) handleJoin(n *memberlist.Node, what string) {
 func (m *Members) handleLeave(n *memberlist.Node) {
 	name, at := n.Name, address(n)
 	meta, _ := decodeMeta(n.Meta)
-	state, what := Dead, "member lost"
+	gone, what := Dead, "member lost"
 	m.mu.Lock()
 	if f, ok := m.table.Get(departure, name); name == m.config.Name || ok && f.Value == meta.Boot {
-		state, what = Left, "member left"
+		gone, what = Left, "member left"
 	}
-	m.known.markGone(name, state, time.Now())
+	m.known.markGone(name, gone, time.Now())
 	m.mu.Unlock()
-	m.signal(m.wake)
-	m.signal(m.joinSoon)
+	state.Wake(m.wake)
+	state.Wake(m.joinSoon)
 	if name == m.config.Name {
 		return
 	}
 	told := func() { m.log.Info(what, "node", name, "address", at, "boot", meta.Boot) }
-	if state == Left {
+	if gone == Left {
 		m.logLater(told)
 		return
 	}
@@ -106,13 +108,6 @@ func (m *Members) refuse(r *refusal, at string) {
 func (m *Members) logLater(f func()) {
 	select {
 	case m.notes <- f:
-	default:
-	}
-}
-
-func (m *Members) signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
 	default:
 	}
 }

@@ -3,6 +3,8 @@ package member
 import (
 	"time"
 
+	"kvca/state"
+
 	"github.com/hashicorp/memberlist"
 )
 
@@ -60,7 +62,7 @@ func (m *Members) Learn(facts []Fact) {
 			m.mu.Unlock()
 		}
 	}
-	m.signal(m.wake)
+	state.Wake(m.wake)
 }
 
 // merge takes f into the table and tells whether that changed it.

@@ -64,7 +64,7 @@ func (m *Members) activeMembers(live []Member) []Member {
 	changed := !maps.Equal(waiting, m.waiting)
 	m.waiting = waiting
 	if changed {
-		m.signal(m.joinSoon) // compare with a live member soon: all must know the same ones
+		state.Wake(m.joinSoon) // compare with a live member soon: all must know the same ones
 	}
 	if waiting[m.config.Name] {
 		return self

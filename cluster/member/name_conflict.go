@@ -3,6 +3,8 @@ package member
 import (
 	"time"
 
+	"kvca/state"
+
 	"github.com/hashicorp/memberlist"
 )
 
@@ -66,5 +68,5 @@ func (m *Members) recordOwnAddress(at string, s memberlist.NodeStateType) {
 		return
 	}
 	m.conflicts.displaced = time.Now()
-	m.signal(m.joinSoon)
+	state.Wake(m.joinSoon)
 }

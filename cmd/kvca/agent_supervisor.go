@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/config"
+	"kvca/proxy/timing"
 )
 
 // supervisor starts an engine and restarts it when it exits.
@@ -135,10 +136,8 @@ func (p *supervisor) run(ctx context.Context) error {
 			wait = firstRestart
 		}
 		p.log.Error("the engine has ended: it is started again", "after", time.Since(began).Round(time.Second), "error", err, "in", wait)
-		select {
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, wait/2+rand.N(wait/2)) {
 			return nil
-		case <-time.After(wait/2 + rand.N(wait/2)):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -15,6 +16,7 @@ import (
 	"kvca/proxy"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
+	"kvca/proxy/timing"
 )
 
 func backendCommand() *cli.Command {
@@ -137,45 +139,28 @@ const drainPollInterval = 500 * time.Millisecond
 
 // waitUntilIdle waits until no node has a request at a drained backend, or ctx ends.
 func waitUntilIdle(ctx context.Context, admin adminClient, id string) error {
-	tick := time.NewTicker(drainPollInterval)
-	defer tick.Stop()
-	left, idle := int64(-1), 0
-	for idle < 2 {
+	left, idle := int64(0), 0
+	for range timing.Ticks(ctx, drainPollInterval) {
 		s, _, err := fetchStatus(ctx, admin)
-		switch {
-		case ctx.Err() != nil:
-		case err != nil:
+		if ctx.Err() != nil {
+			break
+		} else if err != nil {
 			return err
-		default:
-			b := findBackend(s, id)
-			if b == nil {
-				return fmt.Errorf("%s was removed during the wait", id)
-			}
-			if left = b.Active; left == 0 && drainedEverywhere(b) {
-				idle++
-			} else {
-				idle = 0
-			}
 		}
-		select {
-		case <-ctx.Done():
-			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return fmt.Errorf("%s still has %d requests: it stays drained; run the command again to keep waiting, or see kvca status", id, max(left, 0))
-			}
-			return ctx.Err()
-		case <-tick.C:
+		i := slices.IndexFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.ID == id })
+		if i < 0 {
+			return fmt.Errorf("%s was removed during the wait", id)
+		}
+		if left = s.Backends[i].Active; left > 0 || !drainedEverywhere(&s.Backends[i]) {
+			idle = 0
+		} else if idle++; idle == 2 {
+			return nil
 		}
 	}
-	return nil
-}
-
-func findBackend(s *proxy.Status, id string) *proxy.BackendStatus {
-	for i := range s.Backends {
-		if s.Backends[i].ID == id {
-			return &s.Backends[i]
-		}
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("%s still has %d requests: it stays drained; run the command again to keep waiting, or see kvca status", id, left)
 	}
-	return nil
+	return ctx.Err()
 }
 
 // drainedEverywhere reports whether all peers see the backend as draining.

@@ -10,6 +10,7 @@ import (
 
 	"kvca/bench/demo"
 	"kvca/cmd/kvca/node"
+	"kvca/proxy/timing"
 )
 
 // How often the table is redrawn on a terminal, and printed elsewhere.
@@ -95,15 +96,8 @@ func (b *board) show(ctx context.Context) {
 	if b.screen.Live() {
 		interval = drawInterval
 	}
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			b.draw()
-		case <-ctx.Done():
-			return
-		}
+	for timing.Sleep(ctx, interval) {
+		b.draw()
 	}
 }
 

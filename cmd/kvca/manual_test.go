@@ -118,7 +118,7 @@ var (
 	markdownLink = regexp.MustCompile(`\]\(([^)\s#]*)#?([^)\s]*)\)`)
 	heading      = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	notInAnchor  = regexp.MustCompile(`[^a-z0-9_ -]`)
-	sourcePath   = regexp.MustCompile("(?:`| \\./)((?:bench|cluster|cmd|deploy|docs|internal|proxy|router|state)/[\\w./-]*\\w)[` ]")
+	sourcePath   = regexp.MustCompile("(?:`| \\./)((?:bench|cluster|cmd|deploy|docs|proxy|router|state)/[\\w./-]*\\w)[` ]")
 )
 
 // anchors returns the link targets that a page's headings make.

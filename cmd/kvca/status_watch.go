@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"kvca/proxy/timing"
+
 	"github.com/urfave/cli/v2"
 )
 
@@ -35,18 +37,12 @@ func watchStatus(c *cli.Context) error {
 
 // repeat shows again and again until ctx ends, or showing fails.
 func repeat(ctx context.Context, show func() error) error {
-	tick := time.NewTicker(watchInterval)
-	defer tick.Stop()
-	for {
+	for range timing.Ticks(ctx, watchInterval) {
 		if err := show(); err != nil && ctx.Err() == nil {
 			return err
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
 	}
+	return nil
 }
 
 func isTerminal(w io.Writer) bool {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/http"
 	"time"
+
+	"kvca/proxy/timing"
 )
 
 // markRestarted starts a new generation: what was learned of the cache is void.
@@ -83,7 +85,7 @@ func (w *watcher) planScrape(status int, load engineLoad) {
 	default:
 		w.scrapeEvery = min(2*w.scrapeEvery, max(idleScrapeHealth*w.pool.config.HealthInterval, w.pool.config.ScrapeInterval))
 	}
-	w.nextScrape = time.Now().Add(jitter(w.scrapeEvery))
+	w.nextScrape = time.Now().Add(timing.Jitter(w.scrapeEvery))
 }
 
 // dueScrape brings the next scrape forward when an idle backend has work again.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/router"
+	"kvca/state"
 )
 
 // Backend is one engine as the pool knows it: the connections to it, its
@@ -176,12 +177,7 @@ func (b *Backend) forgetAddress() {
 }
 
 // probeNow asks the watcher for a probe; one that is asked for already will do.
-func (b *Backend) probeNow() {
-	select {
-	case b.wake <- struct{}{}:
-	default:
-	}
-}
+func (b *Backend) probeNow() { state.Wake(b.wake) }
 
 // hintEvery is the least time between two probes that peers cause.
 const hintEvery = time.Second

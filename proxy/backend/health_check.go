@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"kvca/proxy/timing"
 )
 
 const (
@@ -113,7 +115,7 @@ func (w *watcher) tick(ctx context.Context) {
 
 // postpone puts off what is due by one interval.
 func (w *watcher) postpone(now time.Time) {
-	next := now.Add(jitter(w.pool.config.HealthInterval))
+	next := now.Add(timing.Jitter(w.pool.config.HealthInterval))
 	for _, due := range []*time.Time{&w.nextHealth, &w.nextScrape, &w.nextModels} {
 		if due.Before(next) {
 			*due = next
@@ -159,7 +161,7 @@ var errAsleep = errors.New("the engine is asleep: POST /wake_up at it wakes it")
 // planHealth counts from the start of the last check, so that one that runs into
 // its deadline does not delay the next.
 func (w *watcher) planHealth() {
-	interval := jitter(w.healthInterval())
+	interval := timing.Jitter(w.healthInterval())
 	w.nextHealth = w.probedAt.Add(interval)
 	if soonest := time.Now().Add(interval / 4); w.nextHealth.Before(soonest) {
 		w.nextHealth = soonest
@@ -248,14 +250,14 @@ func (w *watcher) inspectEngine(ctx context.Context) {
 // models are another engine, unless it is known already that this is a fresh one.
 func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	w.modelsAt = time.Now()
-	w.nextModels = w.modelsAt.Add(jitter(modelsInterval))
+	w.nextModels = w.modelsAt.Add(timing.Jitter(modelsInterval))
 	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
 	defer cancel()
 	cards, err := w.fetchCards(ctx)
 	if err != nil {
 		w.pool.log.Debug("backend models not read", "backend", w.config.ID, "error", err)
 		w.modelsRetry = min(max(2*w.modelsRetry, downInterval), modelsSlow)
-		w.nextModels = time.Now().Add(jitter(w.modelsRetry))
+		w.nextModels = time.Now().Add(timing.Jitter(w.modelsRetry))
 		if len(w.modelNames()) == 0 {
 			w.updateCondition(func(c *condition, _ time.Time) { c.modelListErr = err.Error() })
 		}
@@ -350,9 +352,4 @@ func (w *watcher) idle() bool {
 	calm := w.cond.health == healthy && w.cond.breaker.clean() && w.cond.slowStartAt.IsZero()
 	w.mu.Unlock()
 	return calm && w.scrapeEvery > w.pool.config.ScrapeInterval && w.pool.slots.Active(w.facts) == 0
-}
-
-// jitter keeps watchers out of step: 0.9 to 1.1 times d.
-func jitter(d time.Duration) time.Duration {
-	return time.Duration((0.9 + 0.2*spread()) * float64(d))
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/proxy/observe"
+	"kvca/proxy/timing"
 )
 
 // HistoryConfig supplies what request records lack.
@@ -80,15 +81,8 @@ func (l *History) WantsDetail() bool {
 
 // Run samples the requests in flight and queued every second until ctx ends.
 func (l *History) Run(ctx context.Context) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for {
+	for range timing.Ticks(ctx, time.Second) {
 		l.tick()
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
 	}
 }
 

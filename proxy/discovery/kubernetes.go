@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/timing"
 )
 
 const (
@@ -85,7 +86,7 @@ func (s *kubeSource) step(ctx context.Context, found func([]backend.Config)) err
 // backOff sleeps with exponential backoff and jitter.
 func (s *kubeSource) backOff(ctx context.Context) {
 	s.backoff = min(max(2*s.backoff, backoffFirst), backoffMax)
-	sleep(ctx, time.Duration((0.5+0.5*rand.Float64())*float64(s.backoff)))
+	timing.Sleep(ctx, time.Duration((0.5+0.5*rand.Float64())*float64(s.backoff)))
 }
 
 func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) error {

@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+
+	"kvca/proxy/timing"
 )
 
 // event is a decoded watch event.
@@ -23,7 +25,7 @@ func (a *kubeClient) watch(ctx context.Context, namespace, service, version stri
 	defer cancel()
 	body, err := a.get(ctx, namespace, service, url.Values{
 		"watch": {"1"}, "allowWatchBookmarks": {"true"}, "resourceVersion": {version},
-		"timeoutSeconds": {strconv.Itoa(int(jitter(watchDuration).Seconds()))},
+		"timeoutSeconds": {strconv.Itoa(int(timing.Jitter(watchDuration).Seconds()))},
 	})
 	if err != nil {
 		return fmt.Errorf("watch the slices of %s: %w", service, err)

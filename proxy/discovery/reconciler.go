@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
+	"kvca/state"
 )
 
 // Pool is the part of the backend pool that the Reconciler uses.
@@ -95,21 +96,18 @@ func (r *Reconciler) Run(ctx context.Context) {
 	for i, s := range r.sources {
 		work.Go(func() { s.Run(ctx, func(list []backend.Config) { r.handleAnswer(i, list) }) })
 	}
-	readyTimeout := time.NewTimer(readyAfter)
-	defer readyTimeout.Stop()
-	recheck := time.NewTicker(recheckInterval)
-	defer recheck.Stop()
+	readyTimeout, recheck := time.After(readyAfter), time.Tick(recheckInterval)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-r.changed:
 			r.reconcile()
-		case <-recheck.C:
+		case <-recheck:
 			if r.hasPendingWork() {
 				r.reconcile()
 			}
-		case <-readyTimeout.C:
+		case <-readyTimeout:
 			r.ready.Store(true)
 		}
 	}
@@ -129,10 +127,7 @@ func (r *Reconciler) handleAnswer(source int, list []backend.Config) {
 	case refilled:
 		r.log.Info("discovery source has backends again in time: none was drained for its being empty", "source", name, "backends", len(list))
 	}
-	select {
-	case r.changed <- struct{}{}:
-	default:
-	}
+	state.Wake(r.changed)
 }
 
 func (r *Reconciler) hasPendingWork() bool {

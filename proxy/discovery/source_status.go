@@ -3,13 +3,13 @@ package discovery
 import (
 	"context"
 	"log/slog"
-	"math/rand/v2"
 	"reflect"
 	"sync/atomic"
 	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/dns"
+	"kvca/proxy/timing"
 	"kvca/state"
 )
 
@@ -106,7 +106,7 @@ func (p *sourceStatus) poll(ctx context.Context, every time.Duration, ask func(c
 			p.recordSuccess()
 			t.reportIfChanged(p, list, found)
 		}
-		sleep(ctx, jitter(every))
+		timing.Sleep(ctx, timing.Jitter(every))
 	}
 }
 
@@ -131,19 +131,4 @@ func (t *changeFilter) reportIfChanged(p *sourceStatus, list []backend.Config, f
 	}
 	t.last, t.reported = list, true
 	found(list)
-}
-
-// sleep waits, or ends with ctx.
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
-}
-
-// jitter keeps nodes out of step: 0.9 to 1.1 times d.
-func jitter(d time.Duration) time.Duration {
-	return time.Duration((0.9 + 0.2*rand.Float64()) * float64(d))
 }

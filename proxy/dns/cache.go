@@ -4,10 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
+
+	"kvca/proxy/timing"
 )
 
 // cache holds the last good answer for each name in use.
@@ -148,7 +149,7 @@ func (c *cache[T]) storeResult(name string, r *record[T], answer []T, err error)
 		c.drop(name, r)
 		return
 	}
-	r.refresh = time.AfterFunc(jitter(refreshEvery), func() {
+	r.refresh = time.AfterFunc(timing.Jitter(refreshEvery), func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if !c.closed && c.names[name] == r {
@@ -202,9 +203,4 @@ func (c *cache[T]) close() {
 func NotFound(err error) bool {
 	var d *net.DNSError
 	return errors.As(err, &d) && d.IsNotFound && !d.IsTemporary && !d.IsTimeout
-}
-
-// jitter keeps names out of step: 0.9 to 1.1 times d.
-func jitter(d time.Duration) time.Duration {
-	return time.Duration((0.9 + 0.2*rand.Float64()) * float64(d))
 }

@@ -6,6 +6,8 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"kvca/proxy/timing"
 )
 
 // SettleTime is how long Settled waits for further writes.
@@ -37,10 +39,5 @@ func (s Stamp) Equal(other Stamp) bool {
 // Settled waits for SettleTime and reports whether the files still have the stamp s. It
 // returns false if ctx ends first.
 func (s Stamp) Settled(ctx context.Context, paths ...string) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(SettleTime):
-		return s.Equal(StampOf(paths...))
-	}
+	return timing.Sleep(ctx, SettleTime) && s.Equal(StampOf(paths...))
 }

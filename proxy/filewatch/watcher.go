@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"log/slog"
 	"time"
+
+	"kvca/proxy/timing"
 )
 
 // Interval is the time between two polls.
@@ -15,12 +17,8 @@ const Interval = 2 * time.Second
 
 // Poll calls check every Interval until ctx ends.
 func Poll(ctx context.Context, check func()) {
-	for tick := time.Tick(Interval); ; check() {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick:
-		}
+	for timing.Sleep(ctx, Interval) {
+		check()
 	}
 }
 

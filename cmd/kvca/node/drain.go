@@ -22,10 +22,8 @@ func (n *Node) drain(failed <-chan error) {
 	s := n.current.Load()
 	n.log.Info("draining", "delay", s.DrainDelay, "timeout", s.DrainTimeout, "in_flight", n.proxy.InFlight())
 	if s.DrainDelay > 0 {
-		delay := time.NewTimer(s.DrainDelay)
-		defer delay.Stop()
 		select {
-		case <-delay.C:
+		case <-time.After(s.DrainDelay):
 		case <-failed: // a listener failed, so there is no point in waiting
 		}
 	}
@@ -106,12 +104,10 @@ func (v *inFlight) wait(limit time.Duration) bool {
 	}
 	empty := v.empty
 	v.mu.Unlock()
-	timer := time.NewTimer(limit)
-	defer timer.Stop()
 	select {
 	case <-empty:
 		return true
-	case <-timer.C:
+	case <-time.After(limit):
 		return false
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/backend"
+	"kvca/proxy/timing"
 	"kvca/state/collect"
 	"kvca/state/kvindex"
 )
@@ -74,16 +75,12 @@ func (n *Node) WaitReady(ctx context.Context, members int) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, joinTimeout, fmt.Errorf("no cluster of %d nodes within %v", members, joinTimeout))
 	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !n.readyWith(members) {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return context.Cause(ctx)
+	for range timing.Ticks(ctx, 10*time.Millisecond) {
+		if n.readyWith(members) {
+			return nil
 		}
 	}
-	return nil
+	return context.Cause(ctx)
 }
 
 // readyWith reports whether the node is ready in a cluster of that many linked members.

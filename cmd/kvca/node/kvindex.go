@@ -17,6 +17,7 @@ import (
 	"kvca/proxy/engine/events"
 	"kvca/proxy/engine/zmtp"
 	"kvca/proxy/kvlookup"
+	"kvca/proxy/timing"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/kvindex"
@@ -135,19 +136,14 @@ func (n *Node) runKVIndex(ctx context.Context) {
 	defer work.Wait()
 	work.Go(func() { n.reader.Run(ctx) })
 	work.Go(func() { n.testTokenizers(ctx) })
-	tick, settled := time.NewTicker(coverageInterval), time.NewTimer(unknownBackendsDelay)
-	defer tick.Stop()
-	defer settled.Stop()
-	for {
+	work.Go(func() {
+		if timing.Sleep(ctx, unknownBackendsDelay) {
+			n.warnUnknownBackends()
+		}
+	})
+	for range timing.Ticks(ctx, coverageInterval) {
 		n.updateCoverage()
 		n.index.Tidy()
-		select {
-		case <-ctx.Done():
-			return
-		case <-settled.C:
-			n.warnUnknownBackends()
-		case <-tick.C:
-		}
 	}
 }
 

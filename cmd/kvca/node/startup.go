@@ -39,12 +39,10 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "not ready: the node is starting", http.StatusServiceUnavailable)
 		return
 	}
-	limit := time.NewTimer(startupWait)
-	defer limit.Stop()
 	select {
 	case <-h.opened:
 		h.next.ServeHTTP(w, r)
-	case <-limit.C:
+	case <-time.After(startupWait):
 		w.Header().Set("Content-Type", "application/json")
 		w.Header().Set("Retry-After", "5")
 		w.WriteHeader(http.StatusServiceUnavailable)

@@ -8,6 +8,7 @@ import (
 
 	"kvca/proxy/engine/localtokens"
 	"kvca/proxy/engine/tokens"
+	"kvca/proxy/timing"
 	"kvca/router"
 )
 
@@ -59,19 +60,12 @@ const (
 // periodically.
 func (n *Node) testTokenizers(ctx context.Context) {
 	due, logged := make(map[string]time.Time), make(map[string]string)
-	tick := time.NewTicker(selfTestPoll)
-	defer tick.Stop()
-	for {
+	for range timing.Ticks(ctx, selfTestPoll) {
 		for _, model := range n.pool.Models() {
 			if engines := n.enginesOf(model); len(engines) > 0 && time.Now().After(due[model]) {
 				due[model] = time.Now().Add(selfTestInterval)
 				n.testTokenizer(ctx, model, engines, logged)
 			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
 		}
 	}
 }

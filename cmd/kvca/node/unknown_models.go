@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/tenant"
+	"kvca/proxy/timing"
 )
 
 // How often the keys file's models are checked, and how many one warning lists.
@@ -19,15 +20,8 @@ const (
 // warnUnknownModels warns once about each model in the keys file that no backend serves, since a
 // limit on a misspelt model has no effect. It runs until ctx ends.
 func (n *Node) warnUnknownModels(ctx context.Context) {
-	tick := time.NewTicker(compareModelsEvery)
-	defer tick.Stop()
 	var warned []string
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for timing.Sleep(ctx, compareModelsEvery) {
 		if !n.proxy.Ready() {
 			continue
 		}

@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
 
 	"kvca/proxy/engine/feed"
+	"kvca/proxy/timing"
 	"kvca/state/kvindex"
 )
 
@@ -79,15 +79,8 @@ func (r *Reader) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	defer work.Wait()
 	defer r.stop(nil)
-	tick := time.NewTicker(reconcileInterval)
-	defer tick.Stop()
-	for {
+	for range timing.Ticks(ctx, reconcileInterval) {
 		r.reconcile(ctx, &work)
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
 	}
 }
 
@@ -166,18 +159,6 @@ const (
 	minRetryWait = time.Second
 	maxRetryWait = 30 * time.Second
 )
-
-// sleepWithJitter sleeps for d with 20% jitter. It returns false if ctx has ended.
-func sleepWithJitter(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(time.Duration((0.8 + 0.4*rand.Float64()) * float64(d)))
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
-}
 
 // specs finds out where the backend's events are.
 func (b *Backend) specs(ctx context.Context) ([]feed.Spec, error) {

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"sync"
 
 	"kvca/proxy/engine/feed"
+	"kvca/proxy/timing"
 	"kvca/state/kvindex"
 )
 
@@ -43,7 +45,7 @@ func (g *subscription) run(ctx context.Context) {
 		if g.setProblem(err.Error()) {
 			log.Warn("kv cache events can't be read", "error", err)
 		}
-		if !sleepWithJitter(ctx, wait) {
+		if !timing.Sleep(ctx, wait*4/5+rand.N(wait*2/5)) {
 			return
 		}
 	}

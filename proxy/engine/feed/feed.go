@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/proxy/engine/zmtp"
+	"kvca/state"
 )
 
 // Feed reads one engine's events into one sink.
@@ -53,7 +54,7 @@ func (f *Feed) Run(ctx context.Context) error {
 // blocks that the engine did not hold. Any goroutine may call it.
 func (f *Feed) Expect() {
 	if f.expected.Add(1) == minExpected {
-		f.inbox.signal()
+		state.Wake(f.inbox.wake)
 	}
 }
 

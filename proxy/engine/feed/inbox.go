@@ -3,6 +3,8 @@ package feed
 import (
 	"context"
 	"sync"
+
+	"kvca/state"
 )
 
 // kind is what an item of the inbox is.
@@ -62,7 +64,7 @@ func (b *inbox) put(i item) {
 	b.mu.Lock()
 	b.add(i)
 	b.mu.Unlock()
-	b.signal()
+	state.Wake(b.wake)
 }
 
 // putLive adds a live batch, or drops it. It never waits.
@@ -82,7 +84,7 @@ func (b *inbox) putLive(batch batch) {
 		b.add(i)
 	}
 	b.mu.Unlock()
-	b.signal()
+	state.Wake(b.wake)
 }
 
 // putMalformed reports a malformed message, unless the last item already does.
@@ -92,7 +94,7 @@ func (b *inbox) putMalformed(err error) {
 		b.add(item{kind: malformed, err: err})
 	}
 	b.mu.Unlock()
-	b.signal()
+	state.Wake(b.wake)
 }
 
 // putReplay adds a batch of a replay, once there is room.
@@ -103,7 +105,7 @@ func (b *inbox) putReplay(ctx context.Context, i item) error {
 			b.replay += i.size()
 			b.add(i)
 			b.mu.Unlock()
-			b.signal()
+			state.Wake(b.wake)
 			return nil
 		}
 		room := b.room
@@ -117,13 +119,6 @@ func (b *inbox) putReplay(ctx context.Context, i item) error {
 }
 
 func (b *inbox) add(i item) { b.items = append(b.items, i) }
-
-func (b *inbox) signal() {
-	select {
-	case b.wake <- struct{}{}:
-	default:
-	}
-}
 
 // takeAll returns the queued items, valid until the next call, and the total of dropped batches.
 func (b *inbox) takeAll() ([]item, uint64) {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net"
 	"sync"
+
+	"kvca/proxy/timing"
 )
 
 // listen binds and serves the publishers that connect, until ctx ends.
@@ -36,7 +38,7 @@ func (s *subscriber) accept(ctx context.Context, l net.Listener, publishers *syn
 		}
 		if err != nil { // as where no file descriptor is left: those connected stay
 			s.failed(ctx, fmt.Errorf("accept at %s: %w", s.Endpoint, err))
-			sleep(ctx, maxBackoff)
+			timing.Sleep(ctx, maxBackoff)
 			continue
 		}
 		select {

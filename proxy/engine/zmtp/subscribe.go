@@ -9,6 +9,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"kvca/proxy/timing"
 )
 
 // Handler gets what happens on a SUB socket. Calls for one connection come from
@@ -70,17 +72,8 @@ func (s *subscriber) retryLoop(ctx context.Context, attempt func(context.Context
 		if time.Since(start) > maxBackoff+handshakeTimeout {
 			most = 2 * minBackoff
 		}
-		sleep(ctx, minBackoff+rand.N(most-minBackoff+1))
+		timing.Sleep(ctx, minBackoff+rand.N(most-minBackoff+1))
 		most = min(2*most, maxBackoff)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
 	}
 }
 

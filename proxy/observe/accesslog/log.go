@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/observe"
+	"kvca/state"
 )
 
 // Log is an access log; it implements observe.Observer.
@@ -126,17 +127,10 @@ func (l *Log) enqueue(line []byte) {
 	after := len(l.pending)
 	l.mu.Unlock()
 	if before == 0 {
-		signal(l.wake)
+		state.Wake(l.wake)
 	}
 	if half := l.cfg.MaxBytes / 2; before < half && after >= half {
-		signal(l.halfFull)
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default: // already signalled
+		state.Wake(l.halfFull)
 	}
 }
 

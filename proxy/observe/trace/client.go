@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"time"
 
+	"kvca/proxy/timing"
+
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -58,13 +60,8 @@ func (c *client) UploadTraces(ctx context.Context, spans []*tracepb.ResourceSpan
 			return err
 		}
 		wait := cmp.Or(later.after, pause/2+rand.N(pause/2))
-		if end, _ := ctx.Deadline(); time.Until(end) < wait {
+		if end, _ := ctx.Deadline(); time.Until(end) < wait || !timing.Sleep(ctx, wait) {
 			return later.err
-		}
-		select {
-		case <-ctx.Done():
-			return later.err
-		case <-time.After(wait):
 		}
 	}
 }
