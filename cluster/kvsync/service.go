@@ -5,12 +5,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/promauto"
-
 	"kvca/cluster"
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state/collect"
 	"kvca/state/enginehash"
 	"kvca/state/kvindex"
 	"kvca/state/ratelog"
@@ -63,7 +62,7 @@ func New(cfg Config) *Service {
 
 // Register implements cluster.Service.
 func (x *Service) Register(host *cluster.Host) cluster.Hooks {
-	x.host, x.metrics = host, newStreamMetrics(promauto.With(host.Registerer))
+	x.host, x.metrics = host, newStreamMetrics(collect.With(host.Registerer))
 	kinds := []byte{wire.KVOffer, wire.KVWant, wire.KVPart, wire.KVAck}
 	if x.cfg.Index == nil {
 		return cluster.Hooks{Kinds: kinds, Handle: func(*cluster.Peer, byte, []byte) {}}

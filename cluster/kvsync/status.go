@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"kvca/state/collect"
 	"kvca/state/kvindex"
@@ -86,21 +85,17 @@ type streamMetrics struct {
 	dropped                *prometheus.CounterVec
 }
 
-func newStreamMetrics(f promauto.Factory) (m streamMetrics) {
-	copies := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_index_copies_total", Help: "Copies of KV index sources that peers needed, by cause: first (they asked), again (they missed a part), overflow (a part could not be sent).",
-	}, []string{"cause"})
+func newStreamMetrics(f collect.Factory) (m streamMetrics) {
+	copies := f.CounterVec("kvca_index_copies_total",
+		"Copies of KV index sources that peers needed, by cause: first (they asked), again (they missed a part), overflow (a part could not be sent).", "cause")
 	m.copies.first, m.copies.again, m.copies.overflow = copies.WithLabelValues("first"), copies.WithLabelValues("again"), copies.WithLabelValues("overflow")
-	bytes := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_index_told_bytes_total", Help: "Bytes of KV index blocks sent, summed over peers, by kind: copy, changes.",
-	}, []string{"kind"})
+	bytes := f.CounterVec("kvca_index_told_bytes_total",
+		"Bytes of KV index blocks sent, summed over peers, by kind: copy, changes.", "kind")
 	m.copyBytes, m.changeBytes = bytes.WithLabelValues("copy"), bytes.WithLabelValues("changes")
-	m.gaps = f.NewCounter(prometheus.CounterOpts{Name: "kvca_index_gaps_total", Help: "Gaps in the KV index streams of peers and agents: each needs another copy."})
-	m.agents = f.NewGauge(prometheus.GaugeOpts{Name: "kvca_agents", Help: "Agents that are linked with this node."})
-	m.dropped = f.NewCounterVec(prometheus.CounterOpts{Name: "kvca_agent_dropped_total", Help: "Frames of agents that were dropped, by reason."}, []string{"reason"})
-	for _, reason := range agentDrops {
-		m.dropped.WithLabelValues(reason)
-	}
+	m.gaps = f.Counter("kvca_index_gaps_total", "Gaps in the KV index streams of peers and agents: each needs another copy.")
+	m.agents = f.Gauge("kvca_agents", "Agents that are linked with this node.")
+	m.dropped = f.CounterBy("kvca_agent_dropped_total",
+		"Frames of agents that were dropped, by reason.", "reason", agentDrops...)
 	return m
 }
 

@@ -138,7 +138,7 @@ func (q *Quotas) decideDegraded(k *quotaKey, now time.Duration, tokens int64, wh
 	if v.OK {
 		k.share.TakeDegraded(now, tokens)
 	}
-	q.metrics.degraded.why(why).Inc()
+	q.metrics.degraded.WithLabelValues(why).Inc()
 	return v
 }
 

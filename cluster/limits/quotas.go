@@ -173,7 +173,7 @@ func (q *Quotas) Acquire(ctx context.Context, key string, l quota.Limit, tokens 
 	defer s.mu.Unlock()
 	k := q.getOrCreate(s, key, q.maxKeys, now)
 	if k == nil {
-		q.metrics.degraded.full.Inc()
+		q.metrics.degraded.WithLabelValues("full").Inc()
 		return quota.Verdict{OK: true, Degraded: true}
 	}
 	k.share.RecordDemand(now, l, tokens)

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"kvca/cluster"
+	"kvca/state/collect"
 	"kvca/state/quota"
 )
 
@@ -75,32 +75,17 @@ func (k *quotaKey) status(v *cluster.View, now time.Duration) KeyStatus {
 type quotaMetrics struct {
 	granted, refused, disputed prometheus.Counter
 
-	degraded quotaDegraded
+	degraded *prometheus.CounterVec // by reason
 }
-
-// quotaDegraded counts decisions without the owner.
-type quotaDegraded struct {
-	full  prometheus.Counter
-	byWhy map[string]prometheus.Counter
-}
-
-func (d *quotaDegraded) why(why string) prometheus.Counter { return d.byWhy[why] }
 
 func newQuotaMetrics(reg prometheus.Registerer) *quotaMetrics {
-	f := promauto.With(reg)
-	asks := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_cluster_limit_asks_total", Help: "Answers of other nodes to requests for quota: granted, refused, disputed (that node does not think that it owns the key).",
-	}, []string{"answer"})
-	degraded := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_cluster_limit_degraded_total", Help: "Requests decided by this node's share of a limit, by why the key's owner was unavailable; full: there was no room for the key, and no limit.",
-	}, []string{"reason"})
-	m := &quotaMetrics{}
-	m.granted, m.refused, m.disputed = asks.WithLabelValues("granted"), asks.WithLabelValues("refused"), asks.WithLabelValues("disputed")
-	m.degraded = quotaDegraded{full: degraded.WithLabelValues("full"), byWhy: make(map[string]prometheus.Counter)}
-	for _, why := range []string{cluster.ReasonDown, cluster.ReasonHung, cluster.ReasonTimeout, cluster.ReasonBusy, cluster.ReasonDisputed, cluster.ReasonGone} {
-		m.degraded.byWhy[why] = degraded.WithLabelValues(why)
-	}
-	return m
+	f := collect.With(reg)
+	asks := f.CounterVec("kvca_cluster_limit_asks_total",
+		"Answers of other nodes to requests for quota: granted, refused, disputed (that node does not think that it owns the key).", "answer")
+	degraded := f.CounterBy("kvca_cluster_limit_degraded_total",
+		"Requests decided by this node's share of a limit, by why the key's owner was unavailable; full: there was no room for the key, and no limit.", "reason",
+		"full", cluster.ReasonDown, cluster.ReasonHung, cluster.ReasonTimeout, cluster.ReasonBusy, cluster.ReasonDisputed, cluster.ReasonGone)
+	return &quotaMetrics{asks.WithLabelValues("granted"), asks.WithLabelValues("refused"), asks.WithLabelValues("disputed"), degraded}
 }
 
 // count counts an answer.

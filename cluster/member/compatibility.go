@@ -5,7 +5,7 @@ import (
 )
 
 // reason is why a peer is refused, as a label value.
-type reason string
+type reason = string
 
 const (
 	otherCluster   reason = "cluster"    // another cluster's name

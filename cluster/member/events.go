@@ -95,10 +95,10 @@ func (m *Members) checkNode(n *memberlist.Node) *refusal {
 
 // refuse counts a refusal and logs it once per peer, reason and values.
 func (m *Members) refuse(r *refusal, at string) {
-	m.metrics.refused.WithLabelValues(string(r.reason)).Inc()
+	m.metrics.refused.WithLabelValues(r.reason).Inc()
 	if m.logLimit.Allow(r.peer+"\x00"+r.text, time.Now()) {
 		m.logLater(func() {
-			m.log.Warn("node refused", "node", r.peer, "address", at, "reason", string(r.reason), "text", r.text)
+			m.log.Warn("node refused", "node", r.peer, "address", at, "reason", r.reason, "text", r.text)
 		})
 	}
 }

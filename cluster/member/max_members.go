@@ -74,12 +74,12 @@ func (m *Members) activeMembers(live []Member) []Member {
 
 // logWaiting counts and logs that a live member, or this node, has no place.
 func (m *Members) logWaiting(o *Member) {
-	m.metrics.refused.WithLabelValues(string(clusterFull)).Inc()
+	m.metrics.refused.WithLabelValues(clusterFull).Inc()
 	which := "that node"
 	if o.Name == m.config.Name {
 		which = "this node"
 	}
-	m.log.Warn("node refused", "node", o.Name, "address", o.Address, "reason", string(clusterFull), "most", m.config.MaxMembers,
+	m.log.Warn("node refused", "node", o.Name, "address", o.Address, "reason", clusterFull, "most", m.config.MaxMembers,
 		"text", fmt.Sprintf("the cluster has %d nodes, the most that it can have, and all of them started before %s, which serves its clients by itself until one of them ends: "+
 			"run fewer nodes, or give some another --cluster-name", m.config.MaxMembers, which))
 }

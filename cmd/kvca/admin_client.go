@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -89,17 +90,20 @@ func (a adminClient) request(ctx context.Context, method, path string, body io.R
 		if err := config.CheckSecretFile(a.tokenFile); err != nil {
 			return nil, fmt.Errorf("--token-file: %w", err)
 		}
-		token, err := filewatch.ReadSetting(a.tokenFile, config.MaxKeyBytes)
-		if err != nil {
-			return nil, fmt.Errorf("--token-file: %s %w", a.tokenFile, err)
-		}
-		bearer, err := document.Secret(token)
+		bearer, err := readToken(a.tokenFile)
 		if err != nil {
 			return nil, fmt.Errorf("--token-file: %s %w", a.tokenFile, err)
 		}
 		request.Header.Set("Authorization", "Bearer "+bearer)
 	}
 	return request, nil
+}
+
+// readToken reads a token's file. Its error continues a sentence that names the file.
+func readToken(file string) (string, error) {
+	text, err := filewatch.ReadSetting(file, config.MaxKeyBytes)
+	token, broken := document.Secret(text)
+	return token, cmp.Or(err, broken)
 }
 
 // url returns the base URL. A bare HOST gets the default admin port.

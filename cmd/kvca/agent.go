@@ -20,7 +20,6 @@ import (
 	"kvca/cluster/secret"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/dns"
-	"kvca/proxy/document"
 	"kvca/proxy/engine/events"
 	"kvca/proxy/engine/zmtp"
 	"kvca/proxy/filewatch"
@@ -109,11 +108,8 @@ func runAgent(ctx context.Context, s *config.Agent, log *slog.Logger, out, errs 
 	return started.run(ctx)
 }
 
-// Limits of one request to an engine.
-const (
-	engineTimeout   = 5 * time.Second
-	maxEngineAnswer = 1 << 20 // bytes
-)
+// engineTimeout bounds one request to an engine.
+const engineTimeout = 5 * time.Second
 
 // openAgent returns the agent and a function that follows its secret files.
 func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.Agent, func(context.Context), error) {
@@ -122,11 +118,7 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 			return nil, nil, fmt.Errorf("--%s: %w", flag, state.ErrMaybeSecret)
 		}
 	}
-	text, err := filewatch.ReadSetting(s.TokenFile, config.MaxKeyBytes)
-	if err != nil {
-		return nil, nil, fmt.Errorf("--token-file: %q %w", s.TokenFile, err)
-	}
-	token, err := document.Secret(text)
+	token, err := readToken(s.TokenFile)
 	if err != nil {
 		return nil, nil, fmt.Errorf("--token-file: %q %w", s.TokenFile, err)
 	}
@@ -181,13 +173,7 @@ func engineFetcher(client *http.Client, base string) func(ctx context.Context, m
 		if err != nil {
 			return nil, 0, err
 		}
-		resp, err := client.Do(req)
-		if err != nil {
-			return nil, 0, err
-		}
-		defer resp.Body.Close()
-		body, err := io.ReadAll(io.LimitReader(resp.Body, maxEngineAnswer))
-		return body, resp.StatusCode, err
+		return events.ReadAnswer(client.Do(req))
 	}
 }
 

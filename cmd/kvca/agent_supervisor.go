@@ -154,16 +154,15 @@ func (p *supervisor) runOnce(ctx context.Context) error {
 		return fmt.Errorf("start: %w", err)
 	}
 	p.log.Info("engine started", "pid", cmd.Process.Pid, "command", strings.Join(p.argv, " "))
+	defer killGroup(cmd) // leftover children would hold its port
 	select {
 	case err := <-ended:
-		killGroup(cmd) // leftover children would hold its port
 		return err
 	case <-ctx.Done():
 	}
 	terminateGroup(cmd)
 	select {
 	case err := <-ended:
-		killGroup(cmd)
 		return err
 	case <-time.After(p.grace):
 		p.log.Warn("the engine does not end: it is killed", "grace", p.grace)

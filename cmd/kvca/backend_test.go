@@ -8,13 +8,15 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"kvca/proxy"
 )
 
 func TestBackendsAreChangedByCommand(t *testing.T) {
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}})
 	at := []string{"--admin", r.AdminURL()}
 	health := func(id string) string {
-		if b := findBackend(r.status(t), id); b != nil {
+		if b := backendNamed(r.status(t), id); b != nil {
 			return b.Health
 		}
 		return "none"
@@ -75,4 +77,11 @@ func TestDrainWaitsForRequestsAndNoLongerThanItMay(t *testing.T) {
 	if code != 1 || !strings.Contains(errs, "requests: it stays drained") {
 		t.Errorf("code %d, errors %q", code, errs)
 	}
+}
+
+func backendNamed(s *proxy.Status, id string) *proxy.BackendStatus {
+	if i := slices.IndexFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.ID == id }); i >= 0 {
+		return &s.Backends[i]
+	}
+	return nil
 }

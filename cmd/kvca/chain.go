@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -28,9 +27,6 @@ func chainCommand() *cli.Command {
 			&cli.StringFlag{Name: "cbr-order", Usage: "what the model's template prints first, `ORDER`: " + strings.Join(cbr.OrderNames, " or "), DefaultText: "by the model's name"},
 		},
 		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
 			body, err := readInput(c.App.Reader)
 			if err != nil {
 				return err
@@ -67,7 +63,7 @@ type chainOptions struct {
 func chainOf(o *chainOptions, body []byte) (*chainReport, error) {
 	endpoint := cbr.EndpointOf(o.path)
 	if endpoint == cbr.Other {
-		return nil, fmt.Errorf("--endpoint: %q has no chain: want one of %s", o.path, strings.Join(chainEndpoints(), ", "))
+		return nil, fmt.Errorf("--endpoint: %q has no chain: want one of %v, %v, %v, %v", o.path, cbr.Chat, cbr.Completions, cbr.Messages, cbr.Responses)
 	}
 	if err := chain.CheckBlockSize(o.blockSize); err != nil {
 		return nil, fmt.Errorf("--block-size: %w", err)
@@ -109,12 +105,6 @@ func newChainReport(r *cbr.Request, blockSize int, hashes []uint64) *chainReport
 		report.Phase = cbr.Bootstrap.String()
 	}
 	return report
-}
-
-func chainEndpoints() []string {
-	paths := []string{cbr.Chat.String(), cbr.Completions.String(), cbr.Responses.String(), cbr.Messages.String()}
-	slices.Sort(paths)
-	return paths
 }
 
 // readInput reads a request, bounded.

@@ -81,9 +81,6 @@ func showCommand() *cli.Command {
 			&cli.BoolFlag{Name: "changed", Usage: "omit default values", DisableDefaultText: true},
 		}, flags...),
 		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
 			s, err := config.Load(config.Sources{Flags: given, Env: os.LookupEnv, File: configFile(c)})
 			if err != nil {
 				return err

@@ -72,9 +72,6 @@ func demoCommand() *cli.Command {
 			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` of the conversations", Value: 1},
 		},
 		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
 			d := &demoSettings{
 				listen: c.String("listen"), anyListen: !c.IsSet("listen"),
 				admin: c.String("admin"), anyAdmin: !c.IsSet("admin"),

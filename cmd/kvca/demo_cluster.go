@@ -8,7 +8,7 @@ import (
 
 	"kvca/cmd/kvca/node"
 
-	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 )
 
 // ownerCalls is the histogram of how long owners took to answer.
@@ -17,13 +17,12 @@ const ownerCalls = "kvca_cluster_owner_call_seconds"
 // clusterLines summarizes the members and the calls between them.
 func clusterLines(nodes []*node.Node) string {
 	alive, refused, degraded := len(nodes), uint64(0), uint64(0)
-	var calls latency
+	calls := sumHistograms(seriesOf(nodes, ownerCalls))
 	for _, n := range nodes {
 		s := n.ClusterStatus()
 		alive = min(alive, node.CountLinked(s.Members))
 		refused += s.Refused
 		degraded += s.Degraded
-		calls.add(n.Metrics(), ownerCalls)
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "cluster of kvca: %d of %d nodes, each turn to a random one\n  ", alive, len(nodes))
@@ -40,12 +39,9 @@ func indexLine(nodes []*node.Node) string {
 	if held.Sources == 0 {
 		return ""
 	}
-	predicted, reported, fallbacks := 0.0, 0.0, 0.0
-	for _, n := range nodes {
-		predicted += sumCounter(n.Metrics(), "kvca_index_predicted_tokens_total")
-		reported += sumCounter(n.Metrics(), "kvca_index_reported_tokens_total")
-		fallbacks += sumCounter(n.Metrics(), "kvca_index_fallback_total")
-	}
+	predicted := sumCounter(nodes, "kvca_index_predicted_tokens_total", "")
+	reported := sumCounter(nodes, "kvca_index_reported_tokens_total", "")
+	fallbacks := sumCounter(nodes, "kvca_index_fallback_total", "")
 	return fmt.Sprintf("precise index: %d blocks of %d sources; cached tokens predicted %.0f, reported %.0f; %.0f decisions without it\n",
 		held.Entries, held.Sources, predicted, reported, fallbacks)
 }
@@ -55,31 +51,28 @@ func splitLine(nodes []*node.Node, prefillEngines int) string {
 	if prefillEngines == 0 {
 		return ""
 	}
-	tried, ok := 0.0, 0.0
-	for _, n := range nodes {
-		tried += sumCounter(n.Metrics(), "kvca_splits_total")
-		ok += sumCounter(n.Metrics(), "kvca_splits_total", "ok")
-	}
+	tried, ok := sumCounter(nodes, "kvca_splits_total", ""), sumCounter(nodes, "kvca_splits_total", "ok")
 	return fmt.Sprintf("split: %.0f prompts computed by %d prefill engines and handed over, %.0f failed\n", ok, prefillEngines, tried-ok)
 }
 
-// sumCounter is the sum of a counter's series that have all these label values.
-func sumCounter(from prometheus.Gatherer, name string, values ...string) (sum float64) {
-	families, _ := from.Gather() // show whatever was gathered
-	for _, f := range families {
-		if f.GetName() != name {
-			continue
+// seriesOf returns a metric's series at all nodes.
+func seriesOf(nodes []*node.Node, name string) (all []*dto.Metric) {
+	for _, n := range nodes {
+		families, _ := n.Metrics().Gather() // show whatever was gathered
+		for _, f := range families {
+			if f.GetName() == name {
+				all = append(all, f.GetMetric()...)
+			}
 		}
-		for _, m := range f.GetMetric() {
-			found := 0
-			for _, label := range m.GetLabel() {
-				if slices.Contains(values, label.GetValue()) {
-					found++
-				}
-			}
-			if found == len(values) {
-				sum += m.GetCounter().GetValue()
-			}
+	}
+	return all
+}
+
+// sumCounter sums a counter over all nodes: the series with that label value, or all for "".
+func sumCounter(nodes []*node.Node, name, value string) (sum float64) {
+	for _, m := range seriesOf(nodes, name) {
+		if value == "" || slices.ContainsFunc(m.GetLabel(), func(l *dto.LabelPair) bool { return l.GetValue() == value }) {
+			sum += m.GetCounter().GetValue()
 		}
 	}
 	return sum
@@ -91,24 +84,16 @@ type latency struct {
 	count   uint64
 }
 
-// add adds all series of a histogram.
-func (l *latency) add(from prometheus.Gatherer, name string) {
-	families, _ := from.Gather() // show whatever was gathered
-	for _, f := range families {
-		if f.GetName() != name {
-			continue
-		}
-		for _, m := range f.GetMetric() {
-			h := m.GetHistogram()
-			l.count += h.GetSampleCount()
-			for _, b := range h.GetBucket() {
-				if l.buckets == nil {
-					l.buckets = make(map[float64]uint64)
-				}
-				l.buckets[b.GetUpperBound()] += b.GetCumulativeCount()
-			}
+// sumHistograms adds up series of a histogram.
+func sumHistograms(series []*dto.Metric) latency {
+	l := latency{buckets: make(map[float64]uint64)}
+	for _, m := range series {
+		l.count += m.GetHistogram().GetSampleCount()
+		for _, b := range m.GetHistogram().GetBucket() {
+			l.buckets[b.GetUpperBound()] += b.GetCumulativeCount()
 		}
 	}
+	return l
 }
 
 // quantile interpolates the q-quantile, capped at the last bucket's bound.

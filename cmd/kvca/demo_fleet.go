@@ -162,9 +162,9 @@ func (f *demoFleet) close() {
 func (f *demoFleet) run(ctx context.Context, play func(context.Context)) error {
 	playing, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	var lives []*runningNode
+	var ends []func() error
 	for _, n := range f.nodes() {
-		lives = append(lives, startNode(context.WithoutCancel(ctx), n, stop))
+		ends = append(ends, startNode(context.WithoutCancel(ctx), n, stop))
 	}
 	err := f.waitReady(playing)
 	if err == nil {
@@ -176,36 +176,28 @@ func (f *demoFleet) run(ctx context.Context, play func(context.Context)) error {
 	// Stop one at a time, so that each has a peer to announce its departure to. The first node hosts
 	// the backends and goes last. Warnings about missing peers are expected.
 	f.log.Set(slog.LevelError)
-	for _, l := range slices.Backward(lives) {
-		err = errors.Join(err, l.end())
+	for _, end := range slices.Backward(ends) {
+		err = errors.Join(err, end())
 	}
 	return err
 }
 
-// runningNode is a running node.
-type runningNode struct {
-	stop  context.CancelFunc
-	ended chan error
-}
-
-// startNode runs a node and calls failed if it stops with an error.
-func startNode(ctx context.Context, n *node.Node, failed context.CancelCauseFunc) *runningNode {
+// startNode runs a node and calls failed if it stops with an error. end stops it and waits.
+func startNode(ctx context.Context, n *node.Node, failed context.CancelCauseFunc) (end func() error) {
 	ctx, stop := context.WithCancel(ctx)
-	l := &runningNode{stop, make(chan error, 1)}
+	ended := make(chan error, 1)
 	go func() {
 		err := n.Run(ctx)
 		if err != nil {
 			err = fmt.Errorf("%s: %w", n.Name(), err)
 			failed(err)
 		}
-		l.ended <- err
+		ended <- err
 	}()
-	return l
-}
-
-func (l *runningNode) end() error {
-	l.stop()
-	return <-l.ended
+	return func() error {
+		stop()
+		return <-ended
+	}
 }
 
 // waitReady waits until every node knows its backends and its peers.

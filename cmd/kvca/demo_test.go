@@ -53,7 +53,7 @@ const enoughTurns = 150
 // routed is about how many requests the gateway's nodes have booked.
 func (g *demoGateway) routed() (n uint64) {
 	for _, member := range g.nodes {
-		n += uint64(sumCounter(member.Metrics(), "kvca_decisions_total"))
+		n += uint64(sumCounter([]*node.Node{member}, "kvca_decisions_total", ""))
 	}
 	return n
 }
@@ -99,7 +99,7 @@ func TestDemoSplitsRequestsAtEveryNode(t *testing.T) {
 		ctx, end := context.WithTimeout(ctx, 3*waitLimit)
 		defer end()
 		nodes := f.gateways[0].nodes
-		noSplit := func(n *node.Node) bool { return sumCounter(n.Metrics(), "kvca_splits_total", "ok") == 0 }
+		noSplit := func(n *node.Node) bool { return sumCounter([]*node.Node{n}, "kvca_splits_total", "ok") == 0 }
 		go func() {
 			defer end()
 			for ctx.Err() == nil && slices.ContainsFunc(nodes, noSplit) {

@@ -74,9 +74,13 @@ func withoutCommand(c *cli.Context) error {
 	return cli.ShowAppHelp(c)
 }
 
-// withUsageErrors makes a command report a bad flag in one line instead of printing its help.
+// withUsageErrors makes a command report a bad flag in one line instead of printing its help,
+// and refuse arguments unless its usage names some.
 func withUsageErrors(c *cli.Command) *cli.Command {
 	c.OnUsageError = usageError
+	if c.Action != nil && c.ArgsUsage == "" && c.Name != "key" { // key has an error that omits the argument
+		c.Action = withoutArguments(c.Action)
+	}
 	for _, sub := range c.Subcommands {
 		withUsageErrors(sub)
 	}
@@ -109,11 +113,13 @@ func report(w io.Writer, err error) int {
 	return 1
 }
 
-// noArguments refuses arguments where a subcommand takes none: a forgotten
-// dash would otherwise leave a setting at its default.
-func noArguments(c *cli.Context) error {
-	if c.Args().Present() {
-		return fmt.Errorf("%s: unexpected argument %q: settings begin with --", c.Command.HelpName, c.Args().First())
+// withoutArguments makes an action refuse arguments: a forgotten dash would otherwise leave a
+// setting at its default.
+func withoutArguments(action cli.ActionFunc) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		if c.Args().Present() {
+			return fmt.Errorf("%s: unexpected argument %q: settings begin with --", c.Command.HelpName, c.Args().First())
+		}
+		return action(c)
 	}
-	return nil
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"kvca/cmd/kvca/config"
@@ -16,9 +17,6 @@ func manCommand() *cli.Command {
 		Usage:       "print the manual page",
 		Description: "kvca man | man -l -",
 		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
 			_, err := io.WriteString(c.App.Writer, renderManPage(c.App))
 			return err
 		},
@@ -77,17 +75,12 @@ func (p *manPage) command(before string, c *cli.Command) {
 	name := before + c.Name
 	if len(c.Subcommands) == 0 {
 		p.item(strings.TrimSpace(name+" "+c.ArgsUsage), strings.TrimSpace(c.Usage+". "+strings.ReplaceAll(c.Description, "\n", " ")))
-		own := 0
-		for _, f := range c.Flags {
-			if config.IsOption(f) || f.Names()[0] == "help" {
-				continue
+		own := slices.DeleteFunc(slices.Clone(c.Flags), func(f cli.Flag) bool { return config.IsOption(f) || f.Names()[0] == "help" })
+		if len(own) > 0 {
+			p.WriteString(".RS\n")
+			for _, f := range own {
+				p.flag(f)
 			}
-			if own++; own == 1 {
-				p.WriteString(".RS\n")
-			}
-			p.flag(f)
-		}
-		if own > 0 {
 			p.WriteString(".RE\n")
 		}
 	}

@@ -25,9 +25,6 @@ func serveCommand() *cli.Command {
 		Flags:              append([]cli.Flag{configFlag()}, flags...),
 		CustomHelpTemplate: config.GroupedHelp(configFlag()),
 		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
 			return serve(c.Context, config.Sources{Version: buildInfo().Version, Flags: given, Env: os.LookupEnv, File: configFile(c)}, c.App.ErrWriter)
 		},
 	}

@@ -71,9 +71,6 @@ func simulateCommand() *cli.Command {
 			&cli.BoolFlag{Name: "json", Usage: "print one JSON object for each run", DisableDefaultText: true},
 		},
 		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
 			s := &simulateSettings{
 				file: c.String("trace"), workload: c.String("workload"), policies: c.StringSlice("policy"),
 				nodes: c.Int("nodes"), backends: c.Int("backends"), profile: c.String("profile"), speed: c.Float64("speed"),
@@ -110,8 +107,6 @@ func (s *simulateSettings) check() error {
 	want(s.workload == "" || slices.Contains(workloadNames(), s.workload), "workload", "unknown %q: want one of %s", s.workload, strings.Join(workloadNames(), ", "))
 	for _, name := range s.policies {
 		want(slices.Contains(sim.Policies(), name), "policy", "unknown %q: want one of %s", name, strings.Join(sim.Policies(), ", "))
-	}
-	for _, name := range s.policies {
 		want(!s.precise || slices.Contains(router.PolicyNames(), name), "precise", "%s takes no notice of events: want it with %s only", name, strings.Join(router.PolicyNames(), ", "))
 	}
 	_, err := engine.ProfileNamed(s.profile)
@@ -139,7 +134,7 @@ func (s *simulateSettings) open() (*trace.Trace, error) {
 	if s.file != "" {
 		return trace.Open(s.file, trace.Options{Seed: s.seed, Speed: s.speed, Limit: s.limit, Lanes: s.sessions, MaxThink: s.maxThink})
 	}
-	t := generate(s.workload, s.seed, s.speed)
+	t := workloads[s.workload](s.seed, s.speed)
 	if err := keepFirst(t, s.limit); err != nil {
 		return nil, fmt.Errorf("generate %s: %w", s.workload, err)
 	}
@@ -147,14 +142,14 @@ func (s *simulateSettings) open() (*trace.Trace, error) {
 }
 
 // config is one run.
-func (s *simulateSettings) config(policy string) (sim.Config, error) {
-	profile, err := engine.ProfileNamed(s.profile)
+func (s *simulateSettings) config(policy string) sim.Config {
+	profile, _ := engine.ProfileNamed(s.profile) // check has accepted it
 	routing := router.DefaultConfig()
 	routing.Split.Mode, routing.Split.TransferRate = s.split, s.transferRate*1e9
 	return sim.Config{
 		Policy: policy, Nodes: s.nodes, Backends: s.backends, Profile: profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
-	}, err
+	}
 }
 
 // simulate runs each policy in turn. It prints JSON after each run, or a table at the end.
@@ -167,11 +162,7 @@ func simulate(c *cli.Context, s *simulateSettings) error {
 	defer stop()
 	var results []*sim.Result
 	for _, policy := range s.policies {
-		cfg, err := s.config(policy)
-		if err != nil {
-			return fmt.Errorf("simulate: %w", err)
-		}
-		r, err := sim.Run(ctx, cfg, t)
+		r, err := sim.Run(ctx, s.config(policy), t)
 		switch {
 		case ctx.Err() != nil:
 			return fmt.Errorf("simulate %s: stopped by a signal", policy)

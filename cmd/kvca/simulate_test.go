@@ -55,7 +55,7 @@ func TestSimulateShowsATable(t *testing.T) {
 
 func TestEveryWorkloadIsGeneratedBySeedAndSpeed(t *testing.T) {
 	for _, name := range workloadNames() {
-		slow, fast, other := generate(name, 1, 1), generate(name, 1, 2), generate(name, 2, 1)
+		slow, fast, other := workloads[name](1, 1), workloads[name](1, 2), workloads[name](2, 1)
 		if n := slow.Requests(); n < 500 || float64(fast.Requests()) < 1.5*float64(n) || other.Requests() == n && other.Sessions[0].Start == slow.Sessions[0].Start {
 			t.Errorf("%s: %d requests, twice as fast %d, of another seed %d", name, n, fast.Requests(), other.Requests())
 		}

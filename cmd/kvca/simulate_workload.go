@@ -20,10 +20,6 @@ var workloads = map[string]func(seed uint64, speed float64) *trace.Trace{
 
 func workloadNames() []string { return slices.Sorted(maps.Keys(workloads)) }
 
-func generate(name string, seed uint64, speed float64) *trace.Trace {
-	return workloads[name](seed, speed)
-}
-
 // tenants is conversations of twenty tenants, each with a system prompt of its own.
 func tenants(seed uint64, speed float64) *trace.Trace {
 	return trace.Tenants(trace.TenantOptions{

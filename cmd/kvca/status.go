@@ -13,9 +13,6 @@ func statusCommand() *cli.Command {
 		Flags: append(adminFlags(),
 			&cli.BoolFlag{Name: "watch", Usage: "show it again every second", DisableDefaultText: true}),
 		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
 			if !c.Bool("watch") {
 				return showStatus(c)
 			}

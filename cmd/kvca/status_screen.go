@@ -87,17 +87,13 @@ func (p *statusScreen) members() []string {
 
 // backends returns the backends' rows: problems first, then by load.
 func (p *statusScreen) backends() []string {
-	list := make([]*proxy.BackendStatus, 0, len(p.status.Backends))
-	for i := range p.status.Backends {
-		list = append(list, &p.status.Backends[i])
-	}
-	slices.SortFunc(list, func(a, b *proxy.BackendStatus) int {
-		return cmp.Or(cmp.Compare(healthOrder(a), healthOrder(b)), cmp.Compare(b.Active, a.Active),
+	list := slices.SortedFunc(slices.Values(p.status.Backends), func(a, b proxy.BackendStatus) int {
+		return cmp.Or(cmp.Compare(healthOrder(&a), healthOrder(&b)), cmp.Compare(b.Active, a.Active),
 			cmp.Compare(b.NovelBlocks, a.NovelBlocks), cmp.Compare(a.ID, b.ID))
 	})
 	rows := make([]string, 0, len(list))
 	for _, b := range list {
-		rows = append(rows, backendRow(b))
+		rows = append(rows, backendRow(&b))
 	}
 	return rows
 }
@@ -136,10 +132,7 @@ func (p *statusScreen) notes() []string {
 func table(titles string, rows []string) []string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, titles)
-	for _, row := range rows {
-		fmt.Fprintln(w, row)
-	}
+	fmt.Fprintln(w, strings.Join(append([]string{titles}, rows...), "\n"))
 	w.Flush() // a Builder never fails
 	return strings.Split(strings.TrimSuffix(b.String(), "\n"), "\n")
 }

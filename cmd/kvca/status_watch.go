@@ -100,13 +100,6 @@ func onScreen(out io.Writer, f func() error) error {
 
 // draw overwrites the previous screen without clearing it, to avoid flicker.
 func draw(out io.Writer, lines []string) error {
-	text := home
-	for i, line := range lines {
-		if i > 0 {
-			text += "\r\n"
-		}
-		text += line + restOfLine
-	}
-	_, err := io.WriteString(out, text+restBelow)
+	_, err := io.WriteString(out, home+strings.Join(lines, restOfLine+"\r\n")+restOfLine+restBelow)
 	return err
 }

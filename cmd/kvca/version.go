@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -19,51 +20,25 @@ var version, commit, epoch string
 type build struct{ Version, Commit, Date, Go string }
 
 func buildInfo() build {
-	b := build{Version: version, Commit: commit, Go: runtime.Version()}
-	if seconds, err := strconv.ParseInt(epoch, 10, 64); err == nil && seconds > 0 {
-		b.Date = time.Unix(seconds, 0).UTC().Format(time.RFC3339)
-	}
-	info, ok := debug.ReadBuildInfo()
-	if ok {
+	known := make(map[string]string)
+	if info, ok := debug.ReadBuildInfo(); ok {
+		known["version"] = strings.TrimPrefix(info.Main.Version, "(devel)")
 		for _, s := range info.Settings {
-			switch {
-			case s.Key == "vcs.revision" && commit == "":
-				b.Commit = s.Value + b.dirty(info)
-			case s.Key == "vcs.time" && b.Date == "":
-				b.Date = s.Value
-			}
-		}
-		if v := info.Main.Version; b.Version == "" && v != "" && v != "(devel)" {
-			b.Version = v
+			known[s.Key] = s.Value
 		}
 	}
-	if b.Version == "" {
-		b.Version = "dev"
+	if known["vcs.revision"] != "" && known["vcs.modified"] == "true" {
+		known["vcs.revision"] += "-dirty"
 	}
-	b.Commit, b.Date = cmp.Or(b.Commit, "unknown"), cmp.Or(b.Date, "unknown")
-	return b
-}
-
-// dirty returns "-dirty" for a build with uncommitted changes.
-func (build) dirty(info *debug.BuildInfo) string {
-	for _, s := range info.Settings {
-		if s.Key == "vcs.modified" && s.Value == "true" {
-			return "-dirty"
-		}
+	date := cmp.Or(known["vcs.time"], "unknown")
+	if seconds, err := strconv.ParseInt(epoch, 10, 64); err == nil && seconds > 0 {
+		date = time.Unix(seconds, 0).UTC().Format(time.RFC3339)
 	}
-	return ""
+	return build{cmp.Or(version, known["version"], "dev"), cmp.Or(commit, known["vcs.revision"], "unknown"), date, runtime.Version()}
 }
 
 func versionCommand() *cli.Command {
-	return &cli.Command{
-		Name: "version", Usage: "print the version, commit and date",
-		Action: func(c *cli.Context) error {
-			if err := noArguments(c); err != nil {
-				return err
-			}
-			return printVersion(c)
-		},
-	}
+	return &cli.Command{Name: "version", Usage: "print the version, commit and date", Action: printVersion}
 }
 
 func printVersion(c *cli.Context) error {

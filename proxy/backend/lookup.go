@@ -50,8 +50,17 @@ func (p *Pool) Of(facts *router.Backend) *Backend {
 	return nil
 }
 
-// list is every backend, sorted by ID.
-func (p *Pool) list() []*Backend {
+// Get returns the backend with that ID, or nil. It takes no lock of the pool.
+func (p *Pool) Get(id string) *Backend {
+	all := p.All()
+	if at, found := (&backendSet{sorted: all}).find(id); found {
+		return p.Of(all[at])
+	}
+	return nil
+}
+
+// Backends lists every backend, sorted by ID. It takes no lock of the pool.
+func (p *Pool) Backends() []*Backend {
 	all := p.All()
 	backends := make([]*Backend, 0, len(all))
 	for _, facts := range all {

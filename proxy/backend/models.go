@@ -154,7 +154,7 @@ func (b *Backend) setModels(names []string) bool {
 // on wherever it lands.
 func (p *Pool) ModelCards() []ModelCard {
 	merged := make(map[string]ModelCard)
-	for _, b := range p.list() {
+	for _, b := range p.Backends() {
 		for _, c := range b.servedCards() {
 			merged[c.ID] = mergeCards(merged[c.ID], c)
 		}

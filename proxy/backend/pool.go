@@ -91,7 +91,7 @@ func (p *Pool) Close() {
 		return
 	}
 	p.closed = true
-	backends := p.list()
+	backends := p.Backends()
 	p.mu.Unlock()
 	for _, b := range backends {
 		b.cancel()

@@ -39,7 +39,7 @@ type Status struct {
 
 // Status lists the backends by ID.
 func (p *Pool) Status() []Status {
-	backends := p.list()
+	backends := p.Backends()
 	list := make([]Status, 0, len(backends))
 	for _, b := range backends {
 		list = append(list, b.Status())

@@ -28,10 +28,7 @@ type DialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(address)
-		if err != nil {
-			return dial(ctx, network, address)
-		}
-		if _, err := netip.ParseAddr(host); err == nil {
+		if _, notIP := netip.ParseAddr(host); err != nil || notIP == nil {
 			return dial(ctx, network, address)
 		}
 		ips, err := r.addresses.get(ctx, strings.ToLower(host))

@@ -4,8 +4,9 @@ import (
 	"log/slog"
 	"sync"
 
+	"kvca/state/collect"
+
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
 // health logs and counts lookups.
@@ -19,20 +20,13 @@ type health struct {
 }
 
 func newHealth(log *slog.Logger, reg prometheus.Registerer) *health {
-	f := promauto.With(reg)
-	h := &health{
+	f := collect.With(reg)
+	return &health{
 		log: log,
-		lookups: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "kvca_dns_lookups_total", Help: "Lookups of the names of backends and peers by result: ok, not_found, failed.",
-		}, []string{"result"}),
-		gauge: f.NewGauge(prometheus.GaugeOpts{
-			Name: "kvca_dns_stale_names", Help: "Names whose last lookup failed, and whose last good addresses stay in use.",
-		}),
+		lookups: f.CounterBy("kvca_dns_lookups_total",
+			"Lookups of the names of backends and peers by result: ok, not_found, failed.", "result", "ok", "not_found", "failed"),
+		gauge: f.Gauge("kvca_dns_stale_names", "Names whose last lookup failed, and whose last good addresses stay in use."),
 	}
-	for _, result := range []string{"ok", "not_found", "failed"} {
-		h.lookups.WithLabelValues(result)
-	}
-	return h
 }
 
 // countLookup counts a lookup.

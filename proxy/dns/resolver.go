@@ -11,6 +11,7 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -79,9 +80,7 @@ func New(c Config) *Resolver {
 	if c.Servers == nil {
 		c.Servers = Strict()
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())
 	b := background{
 		ctx: ctx, cancel: cancel, work: new(sync.WaitGroup),

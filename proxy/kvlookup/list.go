@@ -46,13 +46,7 @@ func (c *Client) List(filter kvindex.Filter, cursor uint64, limit int) Page {
 // sampleOf are a block's first tokens, as far as the index has them: ids beyond 21
 // bits, which no real vocabulary has, are left out.
 func sampleOf(b *kvindex.Block) []uint32 {
-	sample := []uint32{}
-	for _, token := range b.Sample {
-		if token < 1<<21-1 {
-			sample = append(sample, token)
-		}
-	}
-	return sample
+	return slices.DeleteFunc(append([]uint32{}, b.Sample[:]...), func(token uint32) bool { return token >= 1<<21-1 })
 }
 
 // rowsOf has one row for each tier that holds the block.

@@ -6,7 +6,6 @@ import (
 	"strconv"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"kvca/proxy/engine/tokens"
 	"kvca/state/collect"
@@ -24,31 +23,19 @@ type metrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
-	f := promauto.With(reg)
-	vec := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	f := collect.With(reg)
+	return &metrics{
+		tokens:     f.Histogram("kvca_index_tokens_seconds", "Time that a request waited for its tokens.", prometheus.ExponentialBuckets(5e-5, 2, 14)),
+		lookup:     f.Histogram("kvca_index_lookup_seconds", "Time to look a prompt up in the KV index, hashing included.", prometheus.ExponentialBuckets(2e-6, 2, 14)),
+		sources:    f.CounterBy("kvca_index_tokens_total", "Requests whose tokens were found, by how.", "source", tokens.Sources[:]...),
+		predicted:  f.CounterVec("kvca_index_predicted_tokens_total", "Cached tokens that the KV index predicted, of answers that report them.", "backend"),
+		reported:   f.CounterVec("kvca_index_reported_tokens_total", "Cached tokens that engines reported of the same answers.", "backend"),
+		wrong:      f.CounterVec("kvca_index_wrong_total", "Predictions that were off by a block or more: the engine reported less, and was corrected, or more.", "backend", "reported"),
+		lengths:    f.Counter("kvca_index_length_mismatch_total", "Prompts that the engine counted other tokens of than were looked up."),
+		distrusted: f.Counter("kvca_index_distrusted_total", "Times that a model was left to the block map since predictions did not come true."),
+		fallbacks: f.CounterBy("kvca_index_fallback_total", "Requests for models with a KV index that were decided by the block map or by load, by reason.",
+			"reason", append([]string{noSource, privateKey, distrusted}, tokens.Reasons[:]...)...),
 	}
-	seconds := func(name, help string, first float64) prometheus.Histogram {
-		return f.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(first, 2, 14)})
-	}
-	m := &metrics{
-		tokens:     seconds("kvca_index_tokens_seconds", "Time that a request waited for its tokens.", 5e-5),
-		lookup:     seconds("kvca_index_lookup_seconds", "Time to look a prompt up in the KV index, hashing included.", 2e-6),
-		sources:    vec("kvca_index_tokens_total", "Requests whose tokens were found, by how.", "source"),
-		predicted:  vec("kvca_index_predicted_tokens_total", "Cached tokens that the KV index predicted, of answers that report them.", "backend"),
-		reported:   vec("kvca_index_reported_tokens_total", "Cached tokens that engines reported of the same answers.", "backend"),
-		wrong:      vec("kvca_index_wrong_total", "Predictions that were off by a block or more: the engine reported less, and was corrected, or more.", "backend", "reported"),
-		lengths:    f.NewCounter(prometheus.CounterOpts{Name: "kvca_index_length_mismatch_total", Help: "Prompts that the engine counted other tokens of than were looked up."}),
-		distrusted: f.NewCounter(prometheus.CounterOpts{Name: "kvca_index_distrusted_total", Help: "Times that a model was left to the block map since predictions did not come true."}),
-	}
-	m.fallbacks = vec("kvca_index_fallback_total", "Requests for models with a KV index that were decided by the block map or by load, by reason.", "reason")
-	for _, reason := range append([]string{noSource, privateKey, distrusted}, tokens.Reasons[:]...) {
-		m.fallbacks.WithLabelValues(reason)
-	}
-	for _, source := range tokens.Sources {
-		m.sources.WithLabelValues(source)
-	}
-	return m
 }
 
 // registerState adds the metrics of the index's size, and of the sources that this node reads

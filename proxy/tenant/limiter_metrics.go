@@ -4,8 +4,8 @@ import (
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"kvca/state/collect"
 	"kvca/state/quota"
 )
 
@@ -43,20 +43,16 @@ var results = [2][4]string{
 var refusals = []quota.Why{quota.Requests, quota.Tokens, quota.Concurrency}
 
 func newLimiterMetrics(reg prometheus.Registerer) *limiterMetrics {
-	f := promauto.With(reg)
-	vec := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
-	}
+	f := collect.With(reg)
 	m := &limiterMetrics{
-		admitted: vec("kvca_tenant_admitted_total", "Requests of the tenant that were within its limits; those of tenants without limits are not counted.", "tenant"),
-		refused:  vec("kvca_tenant_refused_total", "Requests of the tenant that were refused, by what was short: requests, tokens or concurrency.", "tenant", "why"),
-		tokens:   vec("kvca_tenant_tokens_total", "Tokens of the tenant's requests that have ended: those used, or estimated where the engine reported none.", "tenant"),
-		inFlight: f.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "kvca_tenant_in_flight", Help: "Requests of the tenant that are under way through this node.",
-		}, []string{"tenant"}),
+		admitted: f.CounterVec("kvca_tenant_admitted_total", "Requests of the tenant that were within its limits; those of tenants without limits are not counted.", "tenant"),
+		refused:  f.CounterVec("kvca_tenant_refused_total", "Requests of the tenant that were refused, by what was short: requests, tokens or concurrency.", "tenant", "why"),
+		tokens:   f.CounterVec("kvca_tenant_tokens_total", "Tokens of the tenant's requests that have ended: those used, or estimated where the engine reported none.", "tenant"),
+		inFlight: f.GaugeVec("kvca_tenant_in_flight",
+			"Requests of the tenant that are under way through this node.", "tenant"),
 		tenants: make(map[string]*tenantMetrics),
 	}
-	decisions := vec("kvca_limit_decisions_total", "Requests of tenants with limits by result: granted, or refused_ and what was short; with degraded_ before it if the key's owner was unavailable and this node used its share.", "result")
+	decisions := f.CounterVec("kvca_limit_decisions_total", "Requests of tenants with limits by result: granted, or refused_ and what was short; with degraded_ before it if the key's owner was unavailable and this node used its share.", "result")
 	for degraded, row := range results {
 		for why, result := range row {
 			m.decisions[degraded][why] = decisions.WithLabelValues(result)

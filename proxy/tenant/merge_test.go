@@ -100,8 +100,8 @@ func TestFaultyEntriesAreRefusedAloneAtReload(t *testing.T) {
 			if strings.Contains(text, "level=ERROR") != faulty || !strings.Contains(strings.ReplaceAll(text, `\"`, `"`), c.fault) {
 				t.Errorf("want the fault %q in:\n%s", c.fault, text)
 			}
-			for result, want := range map[int]bool{reloadOK: !faulty, reloadError: faulty, reloadFailed: faulty} {
-				if got := testutil.ToFloat64(d.metrics.reload[result]); (got == 1) != want {
+			for result, want := range map[string]bool{"ok": !faulty, "error": faulty, "failed": faulty} {
+				if got := testutil.ToFloat64(d.metrics.reloads.WithLabelValues(result)); (got == 1) != want {
 					t.Errorf("%s is counted %v times", reloadNames[result], got)
 				}
 			}

@@ -213,7 +213,7 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 		e.Deadline = last
 	}
 	if !e.Deadline.After(now) {
-		q.metrics.shed[shedDeadline].Inc()
+		q.metrics.shed.WithLabelValues(shedDeadline).Inc()
 		return ErrWaited
 	}
 	q.mu.Lock()
@@ -228,7 +228,7 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 	q.updateState()
 	q.mu.Unlock()
 	if !ok {
-		q.metrics.shed[shedFull].Inc()
+		q.metrics.shed.WithLabelValues(shedFull).Inc()
 		return ErrQueueFull
 	}
 	q.failWaiters(out, shedFull, ErrQueueFull)
@@ -260,13 +260,13 @@ func (q *Queue) countCancelled(cause error) {
 	if errors.Is(cause, context.DeadlineExceeded) {
 		reason = shedDeadline
 	}
-	q.metrics.shed[reason].Inc()
+	q.metrics.shed.WithLabelValues(reason).Inc()
 }
 
 // failWaiters fails waiters that were removed from the list.
-func (q *Queue) failWaiters(out []*entry, reason shedReason, err error) {
+func (q *Queue) failWaiters(out []*entry, reason string, err error) {
 	for _, e := range out {
-		q.metrics.shed[reason].Inc()
+		q.metrics.shed.WithLabelValues(reason).Inc()
 		e.done <- err
 	}
 }
@@ -309,7 +309,7 @@ func (q *Queue) admitWaiters(pool string) {
 // admitEntry wakes the waiter of a scheduled entry, here or on another node. q.mu is held.
 func (q *Queue) admitEntry(e *entry) {
 	if e.waiter != nil {
-		q.metrics.turns[turnOwn].Inc()
+		q.metrics.turns.WithLabelValues("own").Inc()
 		q.admitLocal(e.waiter)
 		return
 	}

@@ -264,7 +264,7 @@ func (s *remoteQueue) isContended(pool string, now time.Time) bool {
 // admitRemote admits a waiter on another node. q.mu is held.
 func (q *Queue) admitRemote(e *entry) {
 	delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
-	q.metrics.turns[turnOther].Inc()
+	q.metrics.turns.WithLabelValues("other").Inc()
 	q.remote.peers.Send(e.node, &queuemsg.Message{Op: queuemsg.Admit, Pool: e.pool, ID: e.id}) // if this fails, PeerDown follows
 }
 

@@ -1,4 +1,5 @@
-// Package collect makes Prometheus collectors that read their values at each scrape.
+// Package collect declares Prometheus metrics: a [Factory] those that the code updates, and a
+// [Table] those that are read at each scrape.
 package collect
 
 import (

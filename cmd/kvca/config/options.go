@@ -132,7 +132,13 @@ func (s *Settings) requestOptions() []*Option {
 				return nil
 			}).reloadable(),
 		newOption("path-prefix", "prefix that clients may put before any path, such as /llm; a last segment * stands for any name").
-			list("/PREFIX", appendTo(&s.Proxy.PathPrefixes, checked(proxy.CheckPathPrefix))).reloadable(),
+			list("/PREFIX", func(v string) error {
+				if err := proxy.CheckPathPrefix(v); err != nil {
+					return err // and not kept, or the proxy's own validation would repeat the fault
+				}
+				s.Proxy.PathPrefixes = append(s.Proxy.PathPrefixes, v)
+				return nil
+			}).reloadable(),
 		newOption("max-body-bytes", "size limit of a request body").
 			size(&s.Proxy.MaxBodyBytes, 1<<10, 256<<30).withDefault("32MiB").reloadable(),
 		newOption("body-budget", "memory limit for all request bodies in flight").

@@ -74,3 +74,10 @@ func TestDefaultsAreThoseOfTheParts(t *testing.T) {
 
 // defaultSettings are those of a node that nothing was configured for.
 func defaultSettings() (*Settings, error) { return Load(Sources{}) }
+
+func TestABadPathPrefixIsOneFault(t *testing.T) {
+	_, err := Load(Sources{Flags: map[string][]string{"path-prefix": {"llm"}}})
+	if faults, _ := err.(Faults); len(faults) != 1 {
+		t.Errorf("want one fault, got: %v", err)
+	}
+}

@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/json"
-	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
@@ -40,7 +39,7 @@ func (n *Node) protectAdmin(h http.Handler) (http.Handler, error) {
 // followToken follows a token file. It returns a constant-time check against the current token.
 func (n *Node) followToken(flag, file string) (is func(string) bool, err error) {
 	var now atomic.Pointer[[sha256.Size]byte]
-	follow, err := n.followFile(file, func(content []byte) error {
+	err = n.followFile(flag, file, func(content []byte) error {
 		token, err := config.ParseAdminToken(content)
 		if err != nil {
 			return err
@@ -49,14 +48,10 @@ func (n *Node) followToken(flag, file string) (is func(string) bool, err error) 
 		now.Store(&sum)
 		return nil
 	})
-	if err != nil {
-		return nil, fmt.Errorf("--%s: %w", flag, err)
-	}
-	n.fileWatchers = append(n.fileWatchers, follow)
 	return func(text string) bool {
 		sum := sha256.Sum256([]byte(text))
 		return subtle.ConstantTimeCompare(sum[:], now.Load()[:]) == 1
-	}, nil
+	}, err
 }
 
 // guardByToken requires a bearer token: all permits everything, reading only reads.

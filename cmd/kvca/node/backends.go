@@ -53,13 +53,9 @@ type poolAdapter struct{ pool *backend.Pool }
 
 // Backends lists all backends with their local health.
 func (f *poolAdapter) Backends() []cluster.Backend {
-	all := f.pool.All()
+	all := f.pool.Backends()
 	list := make([]cluster.Backend, 0, len(all))
-	for _, routed := range all {
-		b := f.pool.Of(routed)
-		if b == nil { // removed meanwhile
-			continue
-		}
+	for _, b := range all {
 		c := b.Config()
 		list = append(list, cluster.Backend{
 			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens,
@@ -96,12 +92,10 @@ func (f *poolAdapter) Probe(id string) { f.pool.Probe(id) }
 
 // SetRole applies the role that a peer has for a learned backend.
 func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {
-	for _, routed := range f.pool.All() {
-		if b := f.pool.Of(routed); b != nil && routed.ID == id {
-			c := b.Config()
-			c.Role, c.KVTransfer, c.BootstrapPort = role.Role, role.KVTransfer, role.BootstrapPort
-			return f.pool.Change(c)
-		}
+	if b := f.pool.Get(id); b != nil {
+		c := b.Config()
+		c.Role, c.KVTransfer, c.BootstrapPort = role.Role, role.KVTransfer, role.BootstrapPort
+		return f.pool.Change(c)
 	}
 	return backend.ErrUnknown
 }

@@ -118,7 +118,7 @@ func (n *Node) openAgents() (func() agent.Credentials, error) {
 		return nil, nil
 	}
 	var now atomic.Pointer[agent.Credentials]
-	watch, err := n.followFile(file, func(content []byte) error {
+	err := n.followFile("agents-file", file, func(content []byte) error {
 		if was := now.Load(); was != nil && len(was.Names()) > 0 && len(bytes.TrimSpace(content)) == 0 {
 			return errors.New("the agents' file is empty: want a line for each agent, or a comment such as # none to let none in")
 		}
@@ -129,11 +129,7 @@ func (n *Node) openAgents() (func() agent.Credentials, error) {
 		}
 		return err
 	})
-	if err != nil {
-		return nil, fmt.Errorf("--agents-file: %w", err)
-	}
-	n.fileWatchers = append(n.fileWatchers, watch)
-	return func() agent.Credentials { return *now.Load() }, nil
+	return func() agent.Credentials { return *now.Load() }, err
 }
 
 // run takes part in the cluster until ctx ends.
@@ -149,12 +145,9 @@ func (p *peers) run(ctx context.Context) error {
 
 // close releases the sockets of a cluster that never ran.
 func (p *peers) close() {
-	if p.ran.Swap(true) {
-		return
-	}
 	over, cancel := context.WithCancel(context.Background())
 	cancel()
-	_ = p.Run(over) // returns at once
+	_ = p.run(over) // returns at once
 }
 
 // leave announces the node's departure. Call it after the last request has ended.
@@ -199,26 +192,13 @@ func (p *peers) Status() proxy.ClusterStatus {
 	}
 }
 
-// quotas returns the tenants' rate limiter: cluster-wide if there are peers.
-func (n *Node) quotas() tenant.Quotas {
+// sharedState returns the loads, the block map and the tenants' limits: the cluster's if there are
+// peers, and otherwise this node's own.
+func (n *Node) sharedState() (router.Loads, router.Locations, tenant.Quotas) {
 	if n.peers == nil {
-		return tenant.NewLocal(n.settings.Router.Now)
+		return router.LocalLoads(n.loads, n.settings.Proxy.Node), n.locations, tenant.NewLocal(n.settings.Router.Now)
 	}
-	return n.peers.quotas
-}
-
-func (n *Node) routerLoads() router.Loads {
-	if n.peers == nil {
-		return router.LocalLoads(n.loads, n.settings.Proxy.Node)
-	}
-	return n.peers.Loads()
-}
-
-func (n *Node) routerLocations() router.Locations {
-	if n.peers == nil {
-		return n.locations
-	}
-	return n.peers.Locations()
+	return n.peers.Loads(), n.peers.Locations(), n.peers.quotas
 }
 
 // openPool creates the backend pool and connects it to the router and the cluster.

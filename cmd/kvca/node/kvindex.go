@@ -1,11 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"io"
+	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -15,11 +15,9 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/events"
-	"kvca/proxy/engine/zmtp"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/timing"
 	"kvca/router"
-	"kvca/state"
 	"kvca/state/kvindex"
 )
 
@@ -32,23 +30,13 @@ func (n *Node) openKVLookup() error {
 		return err
 	}
 	n.tokens = prompts
-	n.knowledge, err = kvlookup.New(kvlookup.Config{
+	n.kvLookup, err = kvlookup.New(kvlookup.Config{
 		Pool: n.pool, Sources: n.indexSources,
 		Index: n.index, Prompts: prompts, LoadOnly: s.Index.LoadOnly, Logger: n.log, Registerer: n.metrics, Now: s.Router.Now,
 		Expect: func(b *router.Backend) { n.reader.Expect(b.ID) },
 	})
-	if err != nil {
-		return err
-	}
-	n.services.KVIndex = n.knowledge
-	return nil
-}
-
-// openEventReader creates the reader of the engines' KV events.
-func (n *Node) openEventReader() {
-	n.reader = events.New(events.Config{
-		Fleet: n.eventBackends, Open: n.openSource, Room: n.indexHasRoom, Dial: n.resolver.Dialer(zmtp.Connect), Logger: n.log,
-	})
+	n.services.KVIndex = n.kvLookup
+	return err
 }
 
 // indexHasRoom reports whether the index is below 90 % of its memory limit.
@@ -58,54 +46,32 @@ func (n *Node) indexHasRoom() bool {
 }
 
 // eventBackends lists the backends whose events this node reads.
-func (n *Node) eventBackends() []events.Backend {
-	var list []events.Backend
-	for _, routed := range n.pool.All() {
-		b := n.pool.Of(routed)
-		if b == nil {
+func (n *Node) eventBackends() (list []events.Backend) {
+	for _, b := range n.pool.Backends() {
+		spec := n.settings.Index.EventsOf(b.ID(), b.Config().Events)
+		if spec == "" || b.Facts().Standing() == router.Starting {
 			continue
 		}
-		c := b.Config()
-		spec := n.settings.Index.EventsOf(c.ID, c.Events)
-		if spec == "" || routed.Standing() == router.Starting {
-			continue
+		do := func(ctx context.Context, method, target string) ([]byte, int, error) {
+			return events.ReadAnswer(b.Do(ctx, method, target, http.Header{}, nil))
 		}
-		host := ""
-		if u, err := url.Parse(c.URL); err == nil {
-			host = u.Hostname()
-		}
-		list = append(list, events.Backend{ID: c.ID, Incarnation: routed, Host: host, Events: spec, Do: engineFetcher(b)})
+		list = append(list, events.Backend{ID: b.ID(), Incarnation: b, Host: b.Host(), Events: spec, Do: do})
 	}
 	return list
 }
 
-// maxEngineAnswer bounds an engine's answer to the event reader, in bytes.
-const maxEngineAnswer = 1 << 20
-
-// engineFetcher returns a function that fetches a path from a backend.
-func engineFetcher(b *backend.Backend) func(ctx context.Context, method, target string) ([]byte, int, error) {
-	return func(ctx context.Context, method, target string) ([]byte, int, error) {
-		resp, err := b.Do(ctx, method, target, http.Header{}, nil)
-		if err != nil {
-			return nil, 0, err
-		}
-		defer resp.Body.Close()
-		body, err := io.ReadAll(io.LimitReader(resp.Body, maxEngineAnswer))
-		return body, resp.StatusCode, err
-	}
-}
-
 // openSource opens an index source for one rank of a backend, shared with any peers.
 func (n *Node) openSource(id string, rank int) (events.Source, error) {
-	slot, model, ok := n.slotOf(id)
-	if !ok {
+	b := n.pool.Get(id)
+	if b == nil {
 		return nil, fmt.Errorf("open source of %s: %w", id, backend.ErrUnknown)
 	}
+	model := cmp.Or(b.Status().Models...) // the first, for display
 	if n.peers != nil {
 		return n.peers.kvsync.Feed(id, rank, model)
 	}
 	chain, tokens := n.settings.Index.HashesOf(id)
-	s, err := n.index.Open(kvindex.Origin{Slot: slot, Rank: rank, Model: model, Named: chain, BlockSize: tokens})
+	s, err := n.index.Open(kvindex.Origin{Slot: b.Facts().Slot, Rank: rank, Model: model, Named: chain, BlockSize: tokens})
 	return localSource{s}, err
 }
 
@@ -113,22 +79,6 @@ func (n *Node) openSource(id string, rank int) (events.Source, error) {
 type localSource struct{ *kvindex.Source }
 
 func (localSource) SetProblem(string) {}
-
-// slotOf finds a backend's slot, and the first model that it serves.
-func (n *Node) slotOf(id string) (slot state.Slot, model string, ok bool) {
-	for _, routed := range n.pool.All() {
-		if routed.ID != id {
-			continue
-		}
-		if b := n.pool.Of(routed); b != nil {
-			if models := b.Status().Models; len(models) > 0 {
-				model = models[0]
-			}
-			return routed.Slot, model, true
-		}
-	}
-	return 0, "", false
-}
 
 // runKVIndex reads events, tests tokenizers and maintains the index until ctx ends.
 func (n *Node) runKVIndex(ctx context.Context) {
@@ -152,13 +102,9 @@ const unknownBackendsDelay = 10 * time.Second
 
 // warnUnknownBackends warns about IDs in --events that match no backend, which are probably typos.
 func (n *Node) warnUnknownBackends() {
-	known := make(map[string]bool)
-	for _, routed := range n.pool.All() {
-		known[routed.ID] = true
-	}
 	var unknown []string
 	for id := range n.settings.Index.Events {
-		if id != config.EveryBackend && !known[id] {
+		if id != config.EveryBackend && n.pool.Get(id) == nil {
 			unknown = append(unknown, id)
 		}
 	}
@@ -174,11 +120,8 @@ const coverageInterval = 500 * time.Millisecond
 // updateCoverage marks the backends that the index covers: those configured for events here, connected or
 // not, and those with a live source elsewhere.
 func (n *Node) updateCoverage() {
-	for _, routed := range n.pool.All() {
-		if b := n.pool.Of(routed); b != nil {
-			c := b.Config()
-			routed.SetPrecise(n.settings.Index.EventsOf(c.ID, c.Events) != "" || n.index.HasLiveSource(routed.Slot))
-		}
+	for _, b := range n.pool.Backends() {
+		b.Facts().SetPrecise(n.settings.Index.EventsOf(b.ID(), b.Config().Events) != "" || n.index.HasLiveSource(b.Facts().Slot))
 	}
 }
 
@@ -194,11 +137,8 @@ func (n *Node) indexSources() []kvlookup.Source {
 			s.Problem = fmt.Sprintf("its events have blocks of %d tokens, its metrics say %d: right for hybrid models, else the endpoint is another engine's", inEvents, inMetrics)
 		}
 		resets := make(map[string]uint64)
-		for reason, count := range s.Feed.Resets {
-			if count > 0 {
-				resets[reason] = count
-			}
-		}
+		maps.Copy(resets, s.Feed.Resets)
+		maps.DeleteFunc(resets, func(_ string, count uint64) bool { return count == 0 })
 		list = append(list, kvlookup.Source{
 			Backend: s.Backend, Rank: s.Rank, By: "events", State: s.Feed.State, Problem: s.Problem,
 			Blocks: s.Held.Blocks, BlockSize: s.Held.BlockSize,

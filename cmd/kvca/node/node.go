@@ -14,7 +14,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"kvca/bench/engine"
 	"kvca/cmd/kvca/config"
@@ -24,6 +23,7 @@ import (
 	"kvca/proxy/dns"
 	"kvca/proxy/engine/events"
 	"kvca/proxy/engine/tokens"
+	"kvca/proxy/engine/zmtp"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -57,7 +57,7 @@ type Node struct {
 	health    http.Handler   // answers /healthz and /readyz without access control
 	index     *kvindex.Index
 	tokens    *tokens.Service
-	knowledge *kvlookup.Client
+	kvLookup  *kvlookup.Client
 	reader    *events.Reader
 	engines   []*simulatedBackend
 
@@ -84,7 +84,9 @@ func New(s *config.Settings, log *slog.Logger) (*Node, error) {
 		failed: make(chan error, maxListeners+1), started: make(chan struct{}),
 	}
 	n.current.Store(n.settings)
-	for _, step := range []func() error{n.openMetrics, n.openResolver, n.openListeners, n.openTenants, n.openSimulated, n.openState, n.openPeers, n.assemble} {
+	n.openMetrics()
+	n.resolver = dns.New(dns.Config{Logger: log, Registerer: n.metrics})
+	for _, step := range []func() error{n.openListeners, n.openTenants, n.openSimulated, n.openState, n.openPeers, n.assemble} {
 		if err := step(); err != nil {
 			n.Close()
 			return nil, err
@@ -93,22 +95,10 @@ func New(s *config.Settings, log *slog.Logger) (*Node, error) {
 	return n, nil
 }
 
-func (n *Node) openMetrics() error {
+func (n *Node) openMetrics() {
 	n.metrics = collect.NewRegistry()
 	n.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	n.reloads = promauto.With(n.metrics).NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_config_reload_total", Help: "Reloads of the configuration by result: ok, error.",
-	}, []string{"result"})
-	for _, result := range []string{"ok", "error"} {
-		n.reloads.WithLabelValues(result) // increase() needs the initial zero
-	}
-	return nil
-}
-
-// openResolver creates the DNS cache for backends and peers.
-func (n *Node) openResolver() error {
-	n.resolver = dns.New(dns.Config{Logger: n.log, Registerer: n.metrics})
-	return nil
+	n.reloads = collect.With(n.metrics).CounterBy("kvca_config_reload_total", "Reloads of the configuration by result: ok, error.", "result", "ok", "error")
 }
 
 func (n *Node) openSimulated() error {
@@ -140,17 +130,18 @@ func (n *Node) assemble() (err error) {
 	s.Router.Registerer, s.Pool.Registerer, n.services.Registerer = n.metrics, n.metrics, n.metrics
 	s.Pool.Logger, n.services.Logger = n.log, n.log
 	s.Pool.Resolver = n.resolver
-	if n.router, err = router.New(s.Router, n.routerLoads(), n.routerLocations()); err != nil {
+	loads, locations, quotas := n.sharedState()
+	if n.router, err = router.New(s.Router, loads, locations); err != nil {
 		return err
 	}
-	n.openEventReader()
+	n.reader = events.New(events.Config{Fleet: n.eventBackends, Open: n.openSource, Room: n.indexHasRoom, Dial: n.resolver.Dialer(zmtp.Connect), Logger: n.log})
 	if n.pool, err = n.openPool(); err != nil {
 		return err
 	}
 	if err = n.openKVLookup(); err != nil {
 		return err
 	}
-	n.services.Limiter = tenant.NewLimiter(n.quotas(), n.metrics)
+	n.services.Limiter = tenant.NewLimiter(quotas, n.metrics)
 	if err = n.openObservers(); err != nil {
 		return err
 	}
@@ -161,13 +152,11 @@ func (n *Node) assemble() (err error) {
 	if err = n.openDiscovery(); err != nil {
 		return err
 	}
-	if n.peers != nil {
-		n.services.Queue.Share(n.peers.queue, n.proxy.Room)
-	}
 	if err = n.proxy.RegisterState(n.metrics, n.locations, n.loads); err != nil {
 		return err
 	}
 	if n.peers != nil {
+		n.services.Queue.Share(n.peers.queue, n.proxy.Room)
 		if err = n.proxy.RegisterCluster(n.metrics, n.peers); err != nil {
 			return err
 		}
@@ -215,7 +204,7 @@ func (n *Node) openClients() {
 func (n *Node) adminConfig() proxy.AdminConfig {
 	c := proxy.AdminConfig{
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
-		KVIndex: n.knowledge, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: bootName(n.boot),
+		KVIndex: n.kvLookup, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 	}
 	if n.peers != nil {
@@ -233,9 +222,6 @@ func (n *Node) discovering() bool {
 		return true
 	}
 }
-
-// bootName formats a boot number for status.
-func bootName(boot uint64) string { return strconv.FormatUint(boot, 10) }
 
 // advertisedAddress returns a listener's address, with --advertise in place of a wildcard host.
 func (n *Node) advertisedAddress(flag string) string {

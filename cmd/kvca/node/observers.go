@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
 	"kvca/proxy/observe"
 	"kvca/proxy/observe/accesslog"
@@ -57,13 +56,8 @@ func (n *Node) openObservers() error {
 
 // addressOf is where a backend is, as HOST:PORT.
 func (n *Node) addressOf(id string) string {
-	for _, b := range n.pool.All() {
-		if b.ID != id {
-			continue
-		}
-		if found := n.pool.Of(b); found != nil {
-			return hostPort(found.Config().URL)
-		}
+	if b := n.pool.Get(id); b != nil {
+		return b.HostPort()
 	}
 	return ""
 }
@@ -78,13 +72,4 @@ func (w *observers) close() {
 	if w.tracer != nil {
 		_ = w.tracer.Close(ctx)
 	}
-}
-
-// hostPort is host:port of a valid URL.
-func hostPort(address string) string {
-	c, err := backend.Config{URL: address}.Complete()
-	if err != nil {
-		return ""
-	}
-	return c.ID
 }

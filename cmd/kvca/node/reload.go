@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -24,9 +23,6 @@ func (n *Node) EnableReload(src config.Sources, level *slog.LevelVar) {
 	n.reloadFrom, n.level = &src, level
 }
 
-// errUnchanged means that there was nothing to reload.
-var errUnchanged = errors.New("nothing has changed")
-
 // reload loads the settings and applies all changes, or none if one is invalid or needs a restart.
 func (n *Node) reload() (config.Changes, error) {
 	next, err := config.Load(*n.reloadFrom)
@@ -34,11 +30,8 @@ func (n *Node) reload() (config.Changes, error) {
 		return nil, err
 	}
 	list, err := n.current.Load().Changes(next)
-	switch {
-	case err != nil:
+	if err != nil || len(list) == 0 {
 		return nil, err
-	case len(list) == 0:
-		return nil, errUnchanged
 	}
 	return list, n.apply(next)
 }
@@ -73,12 +66,9 @@ func byID(list []backend.Config) map[string]backend.Config {
 
 // checkBackends refuses new backends whose IDs are already in the pool.
 func (n *Node) checkBackends(were, next []backend.Config) error {
-	was, there := byID(were), make(map[string]bool)
-	for _, b := range n.pool.All() {
-		there[b.ID] = true
-	}
+	was := byID(were)
 	for _, c := range next {
-		if _, own := was[c.ID]; !own && there[c.ID] {
+		if _, own := was[c.ID]; !own && n.pool.Get(c.ID) != nil {
 			return fmt.Errorf("backend: %s is there already, by the admin API or from a peer: remove it there first, or leave it out", c.ID)
 		}
 	}
@@ -146,7 +136,7 @@ func (n *Node) reloadLoop(ctx context.Context) {
 func (n *Node) reloadLogged(why string) {
 	list, err := n.reload()
 	switch {
-	case errors.Is(err, errUnchanged):
+	case err == nil && len(list) == 0:
 		n.log.Info("reload: nothing has changed", "why", why)
 	case err != nil:
 		n.log.Error("reload: refused, everything stays as it is", "why", why, "error", err)
@@ -158,18 +148,19 @@ func (n *Node) reloadLogged(why string) {
 	n.reloads.WithLabelValues("ok").Inc()
 }
 
-// followFile passes a secret file's content to apply, and again on each change while the
-// returned function runs. Only an error with the first content is returned; later ones are logged.
-func (n *Node) followFile(path string, apply func(content []byte) error) (run func(context.Context), err error) {
+// followFile passes a secret file's content to apply, and again on each change while the node runs.
+// Only an error with the first content is returned; later ones are logged.
+func (n *Node) followFile(flag, path string, apply func(content []byte) error) error {
 	w := filewatch.New(config.MaxKeyBytes, path)
 	contents, err := w.Read()
 	if err != nil {
-		return nil, err
+		return fmt.Errorf("--%s: %w", flag, err)
 	}
 	if err := apply(contents[0]); err != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
+		return fmt.Errorf("--%s: read %s: %w", flag, path, err)
 	}
-	return func(ctx context.Context) {
+	n.fileWatchers = append(n.fileWatchers, func(ctx context.Context) {
 		w.Run(ctx, n.log, func(contents [][]byte) error { return apply(contents[0]) })
-	}, nil
+	})
+	return nil
 }

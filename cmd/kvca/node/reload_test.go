@@ -103,7 +103,7 @@ func TestReloadPutsAllChangesInForce(t *testing.T) {
 	if answer, text := c.chat(t, `{"model":"other","messages":[{"role":"user","content":"hi"}]}`); answer.StatusCode != http.StatusOK {
 		t.Errorf("the new alias: %s %s", answer.Status, text)
 	}
-	if _, err := c.reload(); err != errUnchanged {
+	if changes, err := c.reload(); err != nil || len(changes) > 0 {
 		t.Errorf("a second reload: %v", err)
 	}
 }

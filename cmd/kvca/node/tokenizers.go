@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -25,12 +26,7 @@ func (n *Node) openTokenizers() (*tokens.Service, error) {
 		models[model] = m
 		n.checkOrder(model, m)
 	}
-	c.Local = func(model string) tokens.Local {
-		if own := models[model]; own != nil {
-			return own
-		}
-		return models[""]
-	}
+	c.Local = func(model string) tokens.Local { return cmp.Or(models[model], models[""]) }
 	return tokens.New(c)
 }
 
@@ -40,10 +36,7 @@ func (n *Node) checkOrder(model string, m *localtokens.Model) {
 	if err != nil || model == "" {
 		return
 	}
-	rules := n.settings.Proxy.Rules[model]
-	if rules == nil {
-		rules = n.settings.Proxy.Rules[""]
-	}
+	rules := cmp.Or(n.settings.Proxy.Rules[model], n.settings.Proxy.Rules[""])
 	if order := rules.OrderOf(model); order != printed {
 		n.log.Warn("the model's chat template prints tools and system text in another order than requests are compared in: set it on all nodes",
 			"model", model, "flag", fmt.Sprintf("--cbr-order %s=%s", model, printed), "in_force", order.String())

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -37,10 +38,7 @@ func (n *Node) warnUnknownModels(ctx context.Context) {
 // unknownModels lists the tenants' unknown model names as TENANT: MODEL, skipping prefixes.
 func unknownModels(tenants []*tenant.Tenant, known func(model string) bool) (list []string) {
 	for _, t := range tenants {
-		names := slices.Clone(t.Models)
-		for name := range t.PerModel {
-			names = append(names, name)
-		}
+		names := slices.AppendSeq(slices.Clone(t.Models), maps.Keys(t.PerModel))
 		slices.Sort(names)
 		for _, name := range slices.Compact(names) {
 			if !strings.HasSuffix(name, "*") && !known(name) {

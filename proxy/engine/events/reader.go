@@ -3,8 +3,10 @@ package events
 import (
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
+	"net/http"
 	"sync"
 	"time"
 
@@ -177,3 +179,16 @@ func (b *Backend) specs(ctx context.Context) ([]feed.Spec, error) {
 
 // discoverTimeout bounds the discovery of an engine's event endpoints.
 const discoverTimeout = 5 * time.Second
+
+// maxAnswerBytes bounds an engine's answer about its event endpoints.
+const maxAnswerBytes = 1 << 20
+
+// ReadAnswer turns the result of an HTTP request into that of Backend.Do, and closes the body.
+func ReadAnswer(resp *http.Response, err error) ([]byte, int, error) {
+	if err != nil {
+		return nil, 0, err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswerBytes))
+	return body, resp.StatusCode, err
+}

@@ -2,7 +2,8 @@ package accesslog
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"kvca/state/collect"
 )
 
 type metrics struct {
@@ -11,12 +12,11 @@ type metrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
-	f := promauto.With(reg)
-	dropped := f.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvca_access_log_dropped_total", Help: "Lost access log lines, by reason: full (the disk is too slow), write (a write failed), closed (after shutdown).",
-	}, []string{"reason"})
+	f := collect.With(reg)
+	dropped := f.CounterVec("kvca_access_log_dropped_total",
+		"Lost access log lines, by reason: full (the disk is too slow), write (a write failed), closed (after shutdown).", "reason")
 	return &metrics{
-		lines:  f.NewCounter(prometheus.CounterOpts{Name: "kvca_access_log_lines_total", Help: "Lines of the access log that were written."}),
+		lines:  f.Counter("kvca_access_log_lines_total", "Lines of the access log that were written."),
 		full:   dropped.WithLabelValues("full"),
 		failed: dropped.WithLabelValues("write"),
 		closed: dropped.WithLabelValues("closed"),
