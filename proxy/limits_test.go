@@ -66,7 +66,7 @@ func (p *purse) spent(key string) (tokens int64, under int) {
 func TestAStreamThatIsLeftEarlyIsPaidFor(t *testing.T) {
 	p := newPurse()
 	g := newRig(t, 1, with(func(c *rigConfig) {
-		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{TokensPerSecond: 1}}}
+		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{Tokens: 1}}}
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
 	const chunks = 50

@@ -1,5 +1,10 @@
 package document
 
+import (
+	"fmt"
+	"strings"
+)
+
 // Faults flattens an error made by errors.Join.
 func Faults(err error) []error {
 	if err == nil {
@@ -14,4 +19,13 @@ func Faults(err error) []error {
 		list = append(list, Faults(e)...)
 	}
 	return list
+}
+
+// JoinNames joins up to 20 names for a message, and counts the others.
+func JoinNames(names []string) string {
+	const most = 20
+	if more := len(names) - most; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), more)
+	}
+	return strings.Join(names, ", ")
 }

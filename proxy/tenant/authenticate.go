@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"time"
 )
 
 // Why a request has no tenant. All of them are answered with 401.
@@ -108,6 +107,3 @@ func keyOf(h http.Header) (plain string, err error) {
 	}
 	return plain, nil
 }
-
-// clock is time.Now, except in tests.
-type clock func() time.Time

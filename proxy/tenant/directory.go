@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/proxy/document"
 	"kvca/proxy/filewatch"
 	"kvca/state"
 )
@@ -22,7 +24,7 @@ import (
 type Directory struct {
 	path     string
 	log      *slog.Logger
-	now      clock
+	now      func() time.Time
 	metrics  *authMetrics
 	snapshot atomic.Pointer[snapshot]
 
@@ -36,9 +38,7 @@ type Directory struct {
 // that can't be used at all, or that has no good entry, is an error: it joins everything
 // that is wrong with the file, one error for each fault, with the line where it has one.
 func Open(path string, log *slog.Logger) (*Directory, error) {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	d := &Directory{path: path, log: log, now: time.Now, files: []string{path}, metrics: newAuthMetrics()}
 	s, err := d.read(nil)
 	if s == nil {
@@ -52,9 +52,6 @@ func Open(path string, log *slog.Logger) (*Directory, error) {
 
 // Register registers the directory's metrics.
 func (d *Directory) Register(reg prometheus.Registerer) error {
-	if reg == nil {
-		return nil
-	}
 	return errors.Join(reg.Register(d.metrics.results), reg.Register(d.metrics.reloads))
 }
 
@@ -151,7 +148,7 @@ func (d *Directory) warn(before, s *snapshot) {
 		d.log.Warn("cache salts are set for chat, completions, responses and messages: at other endpoints, such as /generate, and at /v1/messages of engines older than vLLM 0.35 and SGLang 1.0, tenants share caches, and can tell by usage and time what others have sent", slog.String("file", d.path))
 	}
 	if names := refusedSalts(s); len(names) > 0 && !slices.Equal(names, refusedSalts(before)) {
-		d.log.Warn("vLLM refuses these tenants' cache salts, and so their requests: want at most 128 characters without @, / and \\, such as `openssl rand -hex 16` prints", slog.String("tenants", joinNames(names)))
+		d.log.Warn("vLLM refuses these tenants' cache salts, and so their requests: want at most 128 characters without @, / and \\, such as `openssl rand -hex 16` prints", slog.String("tenants", document.JoinNames(names)))
 	}
 	if why := permissionProblem(d.path, s.salted); why != "" {
 		d.log.Warn("keys file is open to others", slog.String("file", d.path), slog.String("reason", why))
@@ -174,7 +171,7 @@ func (d *Directory) warn(before, s *snapshot) {
 		}
 	}
 	if len(idle) > 0 {
-		d.log.Warn("tenants have no key that is valid", slog.String("tenants", joinNames(idle)))
+		d.log.Warn("tenants have no key that is valid", slog.String("tenants", document.JoinNames(idle)))
 	}
 }
 
@@ -193,11 +190,13 @@ func refusedSalts(s *snapshot) (names []string) {
 	return names
 }
 
-// joinNames joins names for a log line, and shortens a long list.
-func joinNames(names []string) string {
-	const most = 20
-	if len(names) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+// Check validates the keys file at path without using it. refused joins the faults of single
+// entries, which Open would skip. err joins the faults of a file that Open would reject.
+func Check(path string) (refused, err error) {
+	d := &Directory{path: path, log: slog.New(slog.DiscardHandler), now: time.Now, files: []string{path}}
+	s, faults := d.read(nil)
+	if s == nil {
+		return nil, faults
 	}
-	return strings.Join(names, ", ")
+	return faults, nil
 }

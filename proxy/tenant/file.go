@@ -1,6 +1,8 @@
 package tenant
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,29 +20,29 @@ const (
 	maxSaltBytes = 256
 )
 
-// readSaltFile reads a salt from a file and trims white space. A relative path starts at the keys
-// file's directory.
-func (f *decoder) readSaltFile(name string, p position) (salt, path string) {
-	path = name
-	if !filepath.IsAbs(path) {
-		path = filepath.Join(filepath.Dir(f.path), path)
-	}
-	if _, err := os.Stat(path); err != nil && state.MaybeSecret(os.Stat, name) {
-		f.fault(p, "%v", state.ErrMaybeSecret)
-		return "", path
-	}
-	text, err := filewatch.ReadSetting(path, maxSaltBytes+2)
-	if err != nil {
-		f.fault(p, "%.200q %v", path, err)
-		return "", path
-	}
-	if salt, err = document.Secret(text); err == nil {
-		err = checkSalt(salt)
-	}
-	if err != nil {
-		f.fault(p, "%.200q %v", path, err)
-	}
-	return salt, path
+// saltFile returns a decoder that reads a tenant's salt from a file and trims white space. A relative
+// path starts at the keys file's directory.
+func (r *parsedFile) saltFile(t *Tenant) decodeFunc {
+	return r.scalar("a file's path", func(name string) error {
+		if name == "" {
+			return errors.New("is empty: want a file's path")
+		}
+		path := name
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(filepath.Dir(r.path), path)
+		}
+		r.files = append(r.files, path)
+		if _, err := os.Stat(path); err != nil && state.MaybeSecret(os.Stat, name) {
+			return state.ErrMaybeSecret
+		}
+		text, unread := filewatch.ReadSetting(path, maxSaltBytes+2)
+		salt, undecoded := document.Secret(text)
+		if err := cmp.Or(unread, undecoded, checkSalt(salt)); err != nil {
+			return fmt.Errorf("%.200q %w", path, err)
+		}
+		t.CacheSalt = salt
+		return nil
+	})
 }
 
 // checkSalt returns an error if a salt can't be sent in a request. The error never shows the salt.

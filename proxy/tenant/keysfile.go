@@ -41,7 +41,11 @@ func readText(path string, text []byte) *parsedFile {
 		decoder: decoder{path: path}, files: []string{path}, bytes: len(text),
 		nameLines: make(map[string]int), digestLine: make(map[digest]int),
 	}
-	if top := r.document(text); top.Kind == document.Unreadable {
+	top, faults := document.Read(text)
+	for _, wrong := range faults {
+		r.fault(position{line: wrong.Line}, "%s", wrong.Text)
+	}
+	if top.Kind == document.Unreadable {
 		r.refused = true
 	} else {
 		r.topLevel(top)

@@ -56,11 +56,7 @@ func NewLimiter(q Quotas, reg prometheus.Registerer) *Limiter {
 // none. model is the canonical name; others, which may be nil, returns the aliases that the keys
 // file may use. The permit of a refused or unlimited request does nothing.
 func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others func(model string) []string, tokens int64) (Permit, *Refusal) {
-	whole, part := t.Limits.limit(), quota.Limit{}
-	if len(t.PerModel) > 0 {
-		limits := t.limitsOf(model, others)
-		part = limits.limit()
-	}
+	whole, part := t.Limits, t.limitsOf(model, others)
 	if whole.None() && part.None() {
 		return Permit{}, nil
 	}
@@ -83,7 +79,7 @@ func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others fun
 // limitsOf returns the limits under the model's canonical name, or else under its first alias that
 // has any.
 func (t *Tenant) limitsOf(model string, others func(model string) []string) Limits {
-	if limits, ok := t.PerModel[model]; ok || others == nil {
+	if limits, ok := t.PerModel[model]; ok || others == nil || len(t.PerModel) == 0 {
 		return limits
 	}
 	for _, name := range others(model) {
@@ -112,11 +108,6 @@ func (l *Limiter) key(tenant, model string) string {
 	key = tenant + "\n" + model
 	l.keys[m] = key
 	return key
-}
-
-// limit converts to the type of package quota.
-func (l *Limits) limit() quota.Limit {
-	return quota.Limit{Requests: l.RequestsPerSecond, Tokens: l.TokensPerSecond, Concurrent: l.Concurrent, Burst: l.Burst}
 }
 
 // wholeSeconds rounds up: that is what a Retry-After header can say.

@@ -44,7 +44,7 @@ func (q *tally) Cancel(key string, tokens int64) {
 
 func limited() *Tenant {
 	return &Tenant{
-		Name: "acme", Limits: Limits{RequestsPerSecond: 10},
+		Name: "acme", Limits: Limits{Requests: 10},
 		PerModel: map[string]Limits{"big": {Concurrent: 1}, "free": {}},
 	}
 }
@@ -211,7 +211,7 @@ func BenchmarkAdmitWithoutLimits(b *testing.B) {
 func BenchmarkAdmitAtALoneNode(b *testing.B) {
 	began := time.Now()
 	l := NewLimiter(NewLocal(func() time.Duration { return time.Since(began) }), nil)
-	t := &Tenant{Name: "acme", Limits: Limits{RequestsPerSecond: 1e9, TokensPerSecond: 1e12, Concurrent: 10}}
+	t := &Tenant{Name: "acme", Limits: Limits{Requests: 1e9, Tokens: 1e12, Concurrent: 10}}
 	b.ReportAllocs()
 	for b.Loop() {
 		p, refusal := l.Admit(context.Background(), t, "model", nil, 10)

@@ -102,7 +102,7 @@ func TestFaultyEntriesAreRefusedAloneAtReload(t *testing.T) {
 			}
 			for result, want := range map[string]bool{"ok": !faulty, "error": faulty, "failed": faulty} {
 				if got := testutil.ToFloat64(d.metrics.reloads.WithLabelValues(result)); (got == 1) != want {
-					t.Errorf("%s is counted %v times", reloadNames[result], got)
+					t.Errorf("%s is counted %v times", result, got)
 				}
 			}
 		})

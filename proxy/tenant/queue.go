@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -38,16 +39,9 @@ type QueueConfig struct {
 }
 
 func (c QueueConfig) withDefaults() QueueConfig {
-	if c.MaxWaiting <= 0 {
-		c.MaxWaiting = 1024
-	}
-	c.MaxWaiting = min(c.MaxWaiting, maxWaitingLimit)
-	if c.MaxBytes <= 0 {
-		c.MaxBytes = 256 << 20
-	}
-	if c.MaxWait <= 0 {
-		c.MaxWait = 30 * time.Second
-	}
+	c.MaxWaiting = min(cmp.Or(c.MaxWaiting, 1024), maxWaitingLimit)
+	c.MaxBytes = cmp.Or(c.MaxBytes, 256<<20)
+	c.MaxWait = cmp.Or(c.MaxWait, 30*time.Second)
 	return c
 }
 
@@ -129,10 +123,6 @@ func (q *Queue) Booked(pool string) {
 	if q.active.Load() == 0 || q.bookedElsewhere(pool) {
 		return
 	}
-	q.bookedHere(pool)
-}
-
-func (q *Queue) bookedHere(pool string) {
 	q.mu.Lock()
 	q.scheduled.markBooked(pool)
 	q.mu.Unlock()
@@ -141,16 +131,6 @@ func (q *Queue) bookedHere(pool string) {
 
 // WaitingAll returns the number of local waiters in all pools.
 func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
-
-// Waiting returns the number of local waiters for a pool.
-func (q *Queue) Waiting(pool string) int {
-	if q.waiting.Load() == 0 {
-		return 0
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.local.countWaiters(pool)
-}
 
 // hasWaiters reports whether any node has a waiter for the pool.
 func (q *Queue) hasWaiters(pool string) bool {
@@ -185,13 +165,12 @@ func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (tim
 	return waited, err
 }
 
-// newEntry returns an entry for w, with its fields clamped.
 func (q *Queue) newEntry(pool string, w Waiter, room Room) *entry {
-	w.Bytes = max(w.Bytes, 0)
 	return &entry{Waiter: w.clamped(), pool: pool, room: room, done: make(chan error, 1)}
 }
 
 func (w Waiter) clamped() Waiter {
+	w.Bytes = max(w.Bytes, 0)
 	w.Class = min(max(w.Class, 0), lowestClass)
 	if !(w.Weight > 0) {
 		w.Weight = 1
@@ -268,94 +247,5 @@ func (q *Queue) failWaiters(out []*entry, reason string, err error) {
 	for _, e := range out {
 		q.metrics.shed.WithLabelValues(reason).Inc()
 		e.done <- err
-	}
-}
-
-// wakeWaiters admits the next waiters, unless the pool is in fallback, where only poll does.
-func (q *Queue) wakeWaiters(pool string) {
-	if !q.inFallback(pool) {
-		q.admitWaiters(pool)
-	}
-}
-
-// admitWaiters drops expired waiters and admits the next ones while the pool has room. Requests that are
-// admitted but not yet booked count against the room.
-func (q *Queue) admitWaiters(pool string) {
-	for {
-		q.mu.Lock()
-		now := time.Now()
-		late := q.local.expire(now)
-		for _, e := range late {
-			q.withdrawWaiter(e)
-		}
-		q.expireScheduled(now)
-		e := q.scheduled.nextWaiter(pool, now)
-		entering := q.scheduled.countUnbooked(pool, now)
-		q.updateState()
-		q.mu.Unlock()
-		q.failWaiters(late, shedDeadline, ErrWaited)
-		if e == nil || e.room() <= entering {
-			return
-		}
-		q.mu.Lock()
-		if q.scheduled.popWaiter(e, now) { // else another goroutine was faster, or the client left
-			q.admitEntry(e)
-		}
-		q.updateState()
-		q.mu.Unlock()
-	}
-}
-
-// admitEntry wakes the waiter of a scheduled entry, here or on another node. q.mu is held.
-func (q *Queue) admitEntry(e *entry) {
-	if e.waiter != nil {
-		q.metrics.turns.WithLabelValues("own").Inc()
-		q.admitLocal(e.waiter)
-		return
-	}
-	q.admitRemote(e)
-}
-
-// updateState updates the counters and gauges, and keeps the timer running while there are waiters. q.mu
-// is held.
-func (q *Queue) updateState() {
-	n := q.local.waiting + q.scheduled.waiting
-	q.waiting.Store(int64(q.local.waiting))
-	q.active.Store(int64(n + len(q.remote.contended)))
-	for c, gauge := range q.metrics.waiting {
-		gauge.Set(float64(q.local.byClass[c]))
-	}
-	n += len(q.remote.announced)
-	switch {
-	case n > 0 && !q.running:
-		q.running = true
-		if q.timer == nil {
-			q.timer = time.AfterFunc(q.remote.pollEvery(), q.poll)
-		} else {
-			q.timer.Reset(q.remote.pollEvery())
-		}
-	case n == 0 && q.running && q.timer.Stop():
-		q.running = false // otherwise poll is about to run and stops by itself
-	}
-}
-
-// poll checks every pool for expired waiters, room freed by other nodes, and a new scheduler.
-func (q *Queue) poll() {
-	q.mu.Lock()
-	now := time.Now()
-	q.checkSchedulers(now)
-	pools := make([]string, 0, len(q.scheduled.pools)+1)
-	for pool := range q.scheduled.pools {
-		pools = append(pools, pool)
-	}
-	q.mu.Unlock()
-	for _, pool := range append(pools, "") { // at least one call, to expire local waiters
-		q.admitWaiters(pool)
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.announce(time.Now())
-	if q.running = q.local.waiting+q.scheduled.waiting+len(q.remote.announced) > 0; q.running {
-		q.timer.Reset(q.remote.pollEvery())
 	}
 }

@@ -2,7 +2,6 @@ package tenant
 
 import (
 	"cmp"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -149,15 +148,6 @@ func (q *Queue) forgetScheduler(pool string) {
 	}
 }
 
-// admitLocal admits a local waiter.
-func (q *Queue) admitLocal(e *entry) {
-	q.local.drop(e)
-	e.scheduled = nil
-	delete(q.remote.localByID, e.id)
-	q.forgetScheduler(e.pool)
-	e.done <- nil
-}
-
 // switchScheduler moves a pool's local waiters to another scheduler, in order of arrival. q.mu is held.
 func (q *Queue) switchScheduler(pool string, p *scheduler, node string, now time.Time) {
 	old := p.node
@@ -166,15 +156,7 @@ func (q *Queue) switchScheduler(pool string, p *scheduler, node string, now time
 	if l == nil {
 		return
 	}
-	var all []*entry
-	for c := range l.class {
-		for _, f := range l.class[c].busy {
-			for e := f.first; e != nil; e = e.next {
-				all = append(all, e)
-			}
-		}
-	}
-	slices.SortFunc(all, func(a, b *entry) int { return cmp.Compare(a.seq, b.seq) })
+	all := slices.SortedFunc(l.entries, func(a, b *entry) int { return cmp.Compare(a.seq, b.seq) })
 	for _, e := range all {
 		switch {
 		case e.scheduled != nil:
@@ -261,24 +243,6 @@ func (s *remoteQueue) isContended(pool string, now time.Time) bool {
 	return ok
 }
 
-// admitRemote admits a waiter on another node. q.mu is held.
-func (q *Queue) admitRemote(e *entry) {
-	delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
-	q.metrics.turns.WithLabelValues("other").Inc()
-	q.remote.peers.Send(e.node, &queuemsg.Message{Op: queuemsg.Admit, Pool: e.pool, ID: e.id}) // if this fails, PeerDown follows
-}
-
-// expireScheduled drops scheduled entries that were never withdrawn.
-func (q *Queue) expireScheduled(now time.Time) {
-	for _, e := range q.scheduled.expire(now) {
-		if e.waiter == nil {
-			delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
-		} else {
-			e.waiter.scheduled = nil
-		}
-	}
-}
-
 // announce broadcasts which of the pools scheduled here have waiters. q.mu is held.
 func (q *Queue) announce(now time.Time) {
 	s := &q.remote
@@ -297,120 +261,4 @@ func (q *Queue) announce(now time.Time) {
 			s.peers.Broadcast(&queuemsg.Message{Op: queuemsg.QueueEmpty, Pool: pool})
 		}
 	}
-}
-
-// HandleMessage handles a message from another node.
-func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
-	q.mu.Lock()
-	if q.remote.peers == nil {
-		q.mu.Unlock()
-		return
-	}
-	now := time.Now()
-	look := false
-	switch m.Op {
-	case queuemsg.Wait:
-		look = q.handleWait(node, m, now)
-	case queuemsg.Leave:
-		look = q.handleLeave(node, m)
-	case queuemsg.Started:
-		q.scheduled.markBooked(m.Pool)
-		look = true
-	case queuemsg.Finished:
-		look = true
-	case queuemsg.Admit:
-		q.handleAdmit(node, m)
-	case queuemsg.Decline:
-		if p := q.remote.schedulers[m.Pool]; p != nil && p.node == node {
-			p.fallbackUntil = now.Add(fallbackFor)
-			q.switchScheduler(m.Pool, p, "", now)
-			look = true
-		}
-	case queuemsg.QueueNonEmpty:
-		q.handleNonEmpty(node, m.Pool, now)
-	case queuemsg.QueueEmpty:
-		delete(q.remote.contended, m.Pool)
-	}
-	q.updateState()
-	q.mu.Unlock()
-	if look {
-		q.wakeWaiters(m.Pool)
-	}
-	if m.Op == queuemsg.Wait {
-		q.mu.Lock()
-		q.announce(time.Now())
-		q.updateState()
-		q.mu.Unlock()
-	}
-}
-
-// handleWait schedules a remote waiter, or declines.
-func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool {
-	at := remoteID{node, m.ID}
-	_, known := q.remote.room(m.Pool, m.Backends)
-	if !known || len(q.remote.remoteWaiters) >= maxRemoteWaiters || q.remote.remoteWaiters[at] != nil {
-		q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
-		return false
-	}
-	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Deadline: now.Add(m.Left + remoteGrace)}
-	pool, room := m.Pool, q.remote.room
-	e := &entry{Waiter: w.clamped(), pool: pool, since: now.Add(-m.Waited), headStart: min(m.HeadStart, q.scheduled.aging), node: node, id: m.ID, room: func() int {
-		if free, known := room(pool, 0); known {
-			return free
-		}
-		return math.MaxInt // there is nothing to wait for any more
-	}}
-	q.remote.remoteWaiters[at] = e
-	q.scheduled.add(e)
-	return true
-}
-
-// handleLeave removes a remote waiter. If it was already admitted, its slot is freed.
-func (q *Queue) handleLeave(node string, m *queuemsg.Message) bool {
-	at := remoteID{node, m.ID}
-	e := q.remote.remoteWaiters[at]
-	if e == nil {
-		q.scheduled.markBooked(m.Pool)
-		return true
-	}
-	delete(q.remote.remoteWaiters, at)
-	q.scheduled.drop(e)
-	return false
-}
-
-// handleAdmit admits a local waiter on its scheduler's word, unless it has left.
-func (q *Queue) handleAdmit(node string, m *queuemsg.Message) {
-	e, p := q.remote.localByID[m.ID], q.remote.schedulers[m.Pool]
-	if e != nil && p != nil && p.node == node && e.pool == m.Pool {
-		q.admitLocal(e)
-	}
-}
-
-// handleNonEmpty records that a pool has waiters.
-func (q *Queue) handleNonEmpty(node, pool string, now time.Time) {
-	if p := q.remote.schedulers[pool]; p != nil && p.node == node {
-		p.lastSeen = now
-	}
-	if _, ok := q.remote.contended[pool]; ok || len(q.remote.contended) < maxContended {
-		q.remote.contended[pool] = now
-	}
-}
-
-// PeerDown drops an unreachable node's waiters, and takes over the local waiters that it scheduled.
-func (q *Queue) PeerDown(node string) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for at, e := range q.remote.remoteWaiters {
-		if at.node == node {
-			delete(q.remote.remoteWaiters, at)
-			q.scheduled.drop(e)
-		}
-	}
-	now := time.Now()
-	for pool, p := range q.remote.schedulers {
-		if p.node == node {
-			q.switchScheduler(pool, p, "", now)
-		}
-	}
-	q.updateState()
 }

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"kvca/proxy/document"
 )
 
 // difference lists what a reload changed. It holds names only, because values may be secrets.
@@ -13,8 +15,6 @@ type difference struct {
 	added, removed []string
 	changed        []string // tenant: fields
 }
-
-func (d *difference) none() bool { return len(d.added)+len(d.removed)+len(d.changed) == 0 }
 
 // diffSnapshots compares two snapshots, in file order.
 func diffSnapshots(before, after *snapshot) difference {
@@ -86,10 +86,10 @@ func (s *snapshot) keysByTenant() map[*Tenant]map[digest]string {
 
 func (d *Directory) logDifference(before, after *snapshot) {
 	diff := diffSnapshots(before, after)
-	if diff.none() {
+	if len(diff.added)+len(diff.removed)+len(diff.changed) == 0 {
 		d.log.Info("keys file read again, nothing changed", slog.String("file", d.path))
 		return
 	}
 	d.log.Info("keys file changed", slog.String("file", d.path), slog.Int("tenants", len(after.tenants)), slog.Int("keys", len(after.keys)),
-		slog.String("added", joinNames(diff.added)), slog.String("removed", joinNames(diff.removed)), slog.String("changed", joinNames(diff.changed)))
+		slog.String("added", document.JoinNames(diff.added)), slog.String("removed", document.JoinNames(diff.removed)), slog.String("changed", document.JoinNames(diff.changed)))
 }

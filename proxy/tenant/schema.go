@@ -1,6 +1,8 @@
 package tenant
 
 import (
+	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -12,7 +14,6 @@ const (
 	maxKeys         = 10_000
 	maxModels       = 1024
 	maxModelBytes   = 512
-	maxNameBytes    = 64
 	lowestClass     = 9
 	defaultClass    = 5
 	minWeight       = 0.01
@@ -37,12 +38,12 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 	var salt, saltFile position
 	inKeys := 0 // faults of keys
 	takers := map[string]decodeFunc{
-		"name":            func(n document.Value, p position) { named = p; r.name(t, n, p) },
+		"name":            noting(&named, r.scalar(wantName, t.setName)),
 		"models":          func(n document.Value, p position) { r.models(t, n, p) },
-		"cache_salt":      func(n document.Value, p position) { salt = p; r.salt(t, n, p) },
-		"cache_salt_file": func(n document.Value, p position) { saltFile = p; r.saltFile(t, n, p) },
+		"cache_salt":      noting(&salt, r.salt(t)),
+		"cache_salt_file": noting(&saltFile, r.saltFile(t)),
 		"class":           r.integer(&t.Class, 0, lowestClass),
-		"priority":        func(n document.Value, p position) { r.priority(t, n, p) },
+		"priority":        r.scalar("0 or 100", t.setPriority),
 		"weight":          r.number(&t.Weight, minWeight, maxWeight),
 		"trusted":         r.boolean(&t.Trusted),
 		"limits":          func(n document.Value, p position) { t.Limits = r.limits(n, p) },
@@ -89,37 +90,29 @@ func (r *parsedFile) checkUniqueName(t *Tenant, p position) {
 	r.nameLines[t.Name] = max(p.line, 1)
 }
 
-func (r *parsedFile) name(t *Tenant, n document.Value, p position) {
-	const want = "1 to 64 ASCII letters, digits and any of . _ - + @ : /"
-	text, ok := r.text(n, p, want)
-	if !ok {
-		return
-	}
-	bad := func(c rune) bool {
-		letter := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
-		return !letter && !strings.ContainsRune("._-+@:/", c)
-	}
-	if text == "" || len(text) > maxNameBytes || strings.IndexFunc(text, bad) >= 0 {
-		r.fault(p, "%.80q is no name: want %s", text, want)
-		return
+const wantName = "1 to 64 ASCII letters, digits and any of . _ - + @ : /"
+
+var validName = regexp.MustCompile(`^[A-Za-z0-9._+@:/-]{1,64}$`)
+
+func (t *Tenant) setName(text string) error {
+	if !validName.MatchString(text) {
+		return fmt.Errorf("%.80q is no name: want %s", text, wantName)
 	}
 	t.Name = text
+	return nil
 }
 
 // models reads names and prefixes. An empty list would allow all models, which is not
 // what it looks like.
 func (r *parsedFile) models(t *Tenant, n document.Value, p position) {
 	const want = `a model's name, or its beginning and a *`
-	r.list(n, p, "models", func(n document.Value, p position) {
-		text, ok := r.text(n, p, want)
-		if !ok {
-			return
-		}
-		if stem := strings.TrimSuffix(text, "*"); text == "" || len(text) > maxModelBytes || strings.Contains(stem, "*") {
-			r.fault(p, "%.80q: want %s at the end", text, want)
-		}
+	r.list(n, p, "models", r.scalar(want, func(text string) error {
 		t.Models = append(t.Models, text)
-	})
+		if stem := strings.TrimSuffix(text, "*"); text == "" || len(text) > maxModelBytes || strings.Contains(stem, "*") {
+			return fmt.Errorf("%.80q: want %s at the end", text, want)
+		}
+		return nil
+	}))
 	switch {
 	case len(t.Models) == 0:
 		r.fault(p, `is an empty list: want models, or "*" for all of them`)
@@ -128,37 +121,18 @@ func (r *parsedFile) models(t *Tenant, n document.Value, p position) {
 	}
 }
 
-func (r *parsedFile) salt(t *Tenant, n document.Value, p position) {
-	text, ok := r.text(n, p, "a text, or cache_salt_file")
-	if !ok {
-		return
-	}
-	if err := checkSalt(text); err != nil {
-		r.fault(p, "%v", err)
-	}
-	t.CacheSalt, r.salted = text, true
+func (r *parsedFile) salt(t *Tenant) decodeFunc {
+	return r.scalar("a text, or cache_salt_file", func(text string) error {
+		t.CacheSalt, r.salted = text, true
+		return checkSalt(text)
+	})
 }
 
-func (r *parsedFile) saltFile(t *Tenant, n document.Value, p position) {
-	name, ok := r.text(n, p, "a file's path")
-	if !ok {
-		return
-	}
-	if name == "" {
-		r.fault(p, "is empty: want a file's path")
-		return
-	}
-	var path string
-	t.CacheSalt, path = r.readSaltFile(name, p)
-	r.files = append(r.files, path)
-}
-
-func (r *parsedFile) priority(t *Tenant, n document.Value, p position) {
-	text, ok := r.text(n, p, "0 or 100")
-	switch {
-	case text == "100":
+func (t *Tenant) setPriority(text string) error {
+	if text == "100" {
 		t.Priority = 100
-	case ok && text != "0":
-		r.fault(p, "%.40q: want 0 or 100", text)
+	} else if text != "0" {
+		return fmt.Errorf("%.40q: want 0 or 100", text)
 	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -63,12 +64,14 @@ func (r *parsedFile) key(n document.Value, p position) *key {
 	}
 	switch n.Kind {
 	case document.Mapping:
-		r.secretMapping(n, p, map[string]decodeFunc{
+		r.secret = true // an unknown key may be a misplaced secret
+		r.mapping(n, p, map[string]decodeFunc{
 			"hash":    take(""),
 			"sha256":  take(hashPrefix),
-			"expires": func(n document.Value, p position) { r.expires(k, n, p) },
-			"note":    func(n document.Value, p position) { r.note(k, n, p) },
+			"expires": r.scalar(wantExpiry, k.setExpiry),
+			"note":    r.scalar(wantNote, k.setNote),
 		})
+		r.secret = false
 		if hashes == 0 {
 			r.fault(p, "has no hash: want hash: sha256:... beside the rest")
 		}
@@ -78,55 +81,36 @@ func (r *parsedFile) key(n document.Value, p position) *key {
 	return k
 }
 
-// secretMapping is mapping, but never quotes an unknown key, which may be a misplaced secret.
-func (r *parsedFile) secretMapping(n document.Value, p position, takers map[string]decodeFunc) {
-	r.secret = true
-	r.mapping(n, p, takers)
-	r.secret = false
-}
-
 func (r *parsedFile) hash(k *key, prefix string, n document.Value, p position) {
-	text, ok := r.text(n, p, "a hash such as sha256:..., or a mapping with hash, expires and note")
-	if !ok {
-		return
-	}
-	d, err := parseHash(prefix + text)
-	if err != nil {
-		r.fault(p, "%v", err)
-		return
-	}
-	k.digest = d
-	if line := r.digestLine[d]; line > 0 {
-		r.fault(p, "is the key on line %d already: a key stands for one tenant", line)
-		return
-	}
-	r.digestLine[d] = max(p.line, 1)
+	r.scalar("a hash such as sha256:..., or a mapping with hash, expires and note", func(text string) (err error) {
+		if k.digest, err = parseHash(prefix + text); err != nil {
+			return err
+		}
+		if line := r.digestLine[k.digest]; line > 0 {
+			return fmt.Errorf("is the key on line %d already: a key stands for one tenant", line)
+		}
+		r.digestLine[k.digest] = max(p.line, 1)
+		return nil
+	})(n, p)
 }
 
-// expires reads a time, or a date, which means the end of that day in UTC.
-func (r *parsedFile) expires(k *key, n document.Value, p position) {
-	const want = "a day such as 2027-01-31, to whose end the key counts, or a time such as 2027-01-31T18:00:00Z"
-	text, ok := r.text(n, p, want)
-	if !ok {
-		return
-	}
+const wantExpiry = "a day such as 2027-01-31, to whose end the key counts, or a time such as 2027-01-31T18:00:00Z"
+
+// setExpiry reads a time, or a date, which means the end of that day in UTC.
+func (k *key) setExpiry(text string) error {
 	if day, err := time.Parse(time.DateOnly, text); err == nil {
 		k.expires = day.AddDate(0, 0, 1)
-		return
+	} else if k.expires, err = time.Parse(time.RFC3339, text); err != nil || k.expires.IsZero() {
+		return errors.New("is not an ISO 8601 date: want " + wantExpiry)
 	}
-	at, err := time.Parse(time.RFC3339, text)
-	if err != nil || at.IsZero() {
-		r.fault(p, "is not an ISO 8601 date: want %s", want)
-		return
-	}
-	k.expires = at
+	return nil
 }
 
-func (r *parsedFile) note(k *key, n document.Value, p position) {
-	want := fmt.Sprintf("a text of at most %d bytes", MaxNoteBytes)
-	text, ok := r.text(n, p, want)
-	if ok && len(text) > MaxNoteBytes {
-		r.fault(p, "has %d bytes: want %s", len(text), want)
+var wantNote = fmt.Sprintf("a text of at most %d bytes", MaxNoteBytes)
+
+func (k *key) setNote(text string) error {
+	if k.note = text; len(text) > MaxNoteBytes {
+		return fmt.Errorf("has %d bytes: want %s", len(text), wantNote)
 	}
-	k.note = text
+	return nil
 }

@@ -16,15 +16,12 @@ func (r *parsedFile) limits(n document.Value, p position) Limits {
 	before := r.faultCount()
 	var burst position
 	r.mapping(n, p, map[string]decodeFunc{
-		"requests_per_second": r.rate(&l.RequestsPerSecond),
-		"tokens_per_second":   r.rate(&l.TokensPerSecond),
+		"requests_per_second": r.rate(&l.Requests),
+		"tokens_per_second":   r.rate(&l.Tokens),
 		"concurrent":          r.integer(&l.Concurrent, 1, maxConcurrent),
-		"burst": func(n document.Value, p position) {
-			burst = p
-			r.duration(&l.Burst, minBurst, maxBurst)(n, p)
-		},
+		"burst":               noting(&burst, r.duration(&l.Burst, minBurst, maxBurst)),
 	})
-	rated := l.RequestsPerSecond > 0 || l.TokensPerSecond > 0
+	rated := l.Requests > 0 || l.Tokens > 0
 	if burst.path != "" && !rated && r.faultCount() == before {
 		r.fault(burst, "has nothing to save up: want it beside requests_per_second or tokens_per_second")
 	}

@@ -77,11 +77,11 @@ tenants:
 	}
 	acme := &Tenant{
 		Name: "acme", Models: []string{"llama-3", "qwen*"}, CacheSalt: "from a file", Class: 0, Priority: 100, Weight: 2.5, Trusted: true,
-		Limits:   Limits{RequestsPerSecond: 10, TokensPerSecond: 20000, Concurrent: 32, Burst: 2 * time.Second},
-		PerModel: map[string]Limits{"llama-3": {Concurrent: 4}, "qwen3": {TokensPerSecond: 100, Burst: time.Second}},
+		Limits:   Limits{Requests: 10, Tokens: 20000, Concurrent: 32, Burst: 2 * time.Second},
+		PerModel: map[string]Limits{"llama-3": {Concurrent: 4}, "qwen3": {Tokens: 100, Burst: time.Second}},
 	}
 	plain := &Tenant{Name: "plain", CacheSalt: "in the file", Class: 5, Weight: 1}
-	anonymous := &Tenant{Name: "anonymous", Models: []string{"small"}, Class: 9, Weight: 1, Limits: Limits{RequestsPerSecond: 0.5, Burst: 10 * time.Second}}
+	anonymous := &Tenant{Name: "anonymous", Models: []string{"small"}, Class: 9, Weight: 1, Limits: Limits{Requests: 0.5, Burst: 10 * time.Second}}
 	if want := []*Tenant{acme, plain, anonymous}; !reflect.DeepEqual(s.tenants, want) {
 		t.Errorf("got %+v, %+v, %+v", *s.tenants[0], *s.tenants[1], *s.tenants[2])
 	}
@@ -302,7 +302,7 @@ func FuzzParse(f *testing.F) {
 		}
 		names := make(map[string]bool)
 		for _, u := range s.tenants {
-			if u.Name == "" || names[u.Name] || u.Class < 0 || u.Class > 9 || !(u.Weight > 0) || u.Limits.Concurrent < 0 || !(u.Limits.RequestsPerSecond >= 0) {
+			if u.Name == "" || names[u.Name] || u.Class < 0 || u.Class > 9 || !(u.Weight > 0) || u.Limits.Concurrent < 0 || !(u.Limits.Requests >= 0) {
 				t.Fatalf("got %+v", *u)
 			}
 			names[u.Name] = true

@@ -2,7 +2,8 @@ package tenant
 
 import (
 	"strings"
-	"time"
+
+	"kvca/state/quota"
 )
 
 // Tenant is one customer of the gateway, with its permissions and limits. It is immutable; a reload
@@ -42,16 +43,7 @@ type Tenant struct {
 }
 
 // Limits bound what a tenant may use. A field that is zero bounds nothing.
-type Limits struct {
-	// RequestsPerSecond is how many requests may begin.
-	RequestsPerSecond float64
-	// TokensPerSecond is how many tokens may be read and written.
-	TokensPerSecond float64
-	// Concurrent is how many requests may be in flight at the same time.
-	Concurrent int
-	// Burst is how long a quiet tenant saves up what it does not use. Default 1s.
-	Burst time.Duration
-}
+type Limits = quota.Limit
 
 // Allows reports whether the tenant may use the model.
 func (t *Tenant) Allows(model string) bool {

@@ -73,6 +73,19 @@ type poolQueue struct {
 	lastAdmitted time.Time
 }
 
+// entries yields the pool's waiters, in no particular order.
+func (l *poolQueue) entries(yield func(*entry) bool) {
+	for c := range l.class {
+		for _, f := range l.class[c].busy {
+			for e := f.first; e != nil; e = e.next {
+				if !yield(e) {
+					return
+				}
+			}
+		}
+	}
+}
+
 func newWaitList(maxWaiting int, maxBytes int64, aging time.Duration) *waitList {
 	return &waitList{
 		maxWaiting: maxWaiting, maxBytes: maxBytes, aging: aging,
@@ -197,15 +210,11 @@ func (o *waitList) expire(now time.Time) (late []*entry) {
 	}
 	o.nextDeadline = now.Add(math.MaxInt64)
 	for _, l := range o.pools {
-		for c := range l.class {
-			for _, f := range l.class[c].busy {
-				for e := f.first; e != nil; e = e.next {
-					if !e.Deadline.After(now) {
-						late = append(late, e)
-					} else {
-						o.nextDeadline = earlier(o.nextDeadline, e.Deadline)
-					}
-				}
+		for e := range l.entries {
+			if !e.Deadline.After(now) {
+				late = append(late, e)
+			} else {
+				o.nextDeadline = earlier(o.nextDeadline, e.Deadline)
 			}
 		}
 	}

@@ -68,16 +68,6 @@ func (f *decoder) err() error {
 	return errors.Join(f.faults...)
 }
 
-// document reads the text and returns its top value, of kind document.Unreadable where nothing
-// of it can be used.
-func (f *decoder) document(text []byte) document.Value {
-	top, faults := document.Read(text)
-	for _, wrong := range faults {
-		f.fault(position{line: wrong.Line}, "%s", wrong.Text)
-	}
-	return top
-}
-
 // mapping passes each value of a mapping to the function for its key.
 func (f *decoder) mapping(n document.Value, p position, takers map[string]decodeFunc) {
 	known := func(name string) bool { return takers[name] != nil }
@@ -148,30 +138,37 @@ func (f *decoder) wrongKind(n document.Value, p position, want string) {
 	f.fault(p, "is %s: want %s", n.Is(), want)
 }
 
-// text reads a single value as it was written.
-func (f *decoder) text(n document.Value, p position, want string) (string, bool) {
-	if n.Kind != document.Scalar {
-		f.wrongKind(n, p, want)
-		return "", false
+// scalar returns a decoder that passes a single value's text to take, and records its error. want
+// describes the value, for one of another shape.
+func (f *decoder) scalar(want string, take func(text string) error) decodeFunc {
+	return func(n document.Value, p position) {
+		if n.Kind != document.Scalar {
+			f.wrongKind(n, p, want)
+		} else if err := take(n.Text); err != nil {
+			f.fault(p, "%v", err)
+		}
 	}
-	return n.Text, true
+}
+
+// noting returns take, but also stores where the value stands.
+func noting(at *position, take decodeFunc) decodeFunc {
+	return func(n document.Value, p position) {
+		*at = p
+		take(n, p)
+	}
 }
 
 // inRange returns a decoder for a value between two bounds. format describes them in faults.
 func inRange[T cmp.Ordered](f *decoder, into *T, least, most T, format string, parse func(string) (T, error)) decodeFunc {
 	want := fmt.Sprintf(format, least, most)
-	return func(n document.Value, p position) {
-		text, ok := f.text(n, p, want)
-		if !ok {
-			return
-		}
+	return f.scalar(want, func(text string) error {
 		v, err := parse(text)
 		if err != nil || !(v >= least && v <= most) { // also refuses NaN
-			f.fault(p, "%.40q: want %s", text, want)
-			return
+			return fmt.Errorf("%.40q: want %s", text, want)
 		}
 		*into = v
-	}
+		return nil
+	})
 }
 
 func (f *decoder) number(into *float64, least, most float64) decodeFunc {
@@ -188,15 +185,8 @@ func (f *decoder) duration(into *time.Duration, least, most time.Duration) decod
 
 // boolean returns a decoder for true or false.
 func (f *decoder) boolean(into *bool) decodeFunc {
-	return func(n document.Value, p position) {
-		text, ok := f.text(n, p, "true or false")
-		if !ok {
-			return
-		}
-		on, err := document.Bool(text)
-		if err != nil {
-			f.fault(p, "%v", err)
-		}
-		*into = on
-	}
+	return f.scalar("true or false", func(text string) (err error) {
+		*into, err = document.Bool(text)
+		return err
+	})
 }

@@ -1,0 +1,124 @@
+package tenant
+
+import (
+	"math"
+	"time"
+
+	"kvca/state/queuemsg"
+)
+
+// HandleMessage handles a message from another node.
+func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
+	q.mu.Lock()
+	if q.remote.peers == nil {
+		q.mu.Unlock()
+		return
+	}
+	now := time.Now()
+	look := false
+	switch m.Op {
+	case queuemsg.Wait:
+		look = q.handleWait(node, m, now)
+	case queuemsg.Leave:
+		look = q.handleLeave(node, m)
+	case queuemsg.Started:
+		q.scheduled.markBooked(m.Pool)
+		look = true
+	case queuemsg.Finished:
+		look = true
+	case queuemsg.Admit:
+		q.handleAdmit(node, m)
+	case queuemsg.Decline:
+		if p := q.remote.schedulers[m.Pool]; p != nil && p.node == node {
+			p.fallbackUntil = now.Add(fallbackFor)
+			q.switchScheduler(m.Pool, p, "", now)
+			look = true
+		}
+	case queuemsg.QueueNonEmpty:
+		q.handleNonEmpty(node, m.Pool, now)
+	case queuemsg.QueueEmpty:
+		delete(q.remote.contended, m.Pool)
+	}
+	q.updateState()
+	q.mu.Unlock()
+	if look {
+		q.wakeWaiters(m.Pool)
+	}
+	if m.Op == queuemsg.Wait {
+		q.mu.Lock()
+		q.announce(time.Now())
+		q.updateState()
+		q.mu.Unlock()
+	}
+}
+
+// handleWait schedules a remote waiter, or declines.
+func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool {
+	at := remoteID{node, m.ID}
+	_, known := q.remote.room(m.Pool, m.Backends)
+	if !known || len(q.remote.remoteWaiters) >= maxRemoteWaiters || q.remote.remoteWaiters[at] != nil {
+		q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
+		return false
+	}
+	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Deadline: now.Add(m.Left + remoteGrace)}
+	pool, room := m.Pool, q.remote.room
+	e := &entry{Waiter: w.clamped(), pool: pool, since: now.Add(-m.Waited), headStart: min(m.HeadStart, q.scheduled.aging), node: node, id: m.ID, room: func() int {
+		if free, known := room(pool, 0); known {
+			return free
+		}
+		return math.MaxInt // there is nothing to wait for any more
+	}}
+	q.remote.remoteWaiters[at] = e
+	q.scheduled.add(e)
+	return true
+}
+
+// handleLeave removes a remote waiter. If it was already admitted, its slot is freed.
+func (q *Queue) handleLeave(node string, m *queuemsg.Message) bool {
+	at := remoteID{node, m.ID}
+	e := q.remote.remoteWaiters[at]
+	if e == nil {
+		q.scheduled.markBooked(m.Pool)
+		return true
+	}
+	delete(q.remote.remoteWaiters, at)
+	q.scheduled.drop(e)
+	return false
+}
+
+// handleAdmit admits a local waiter on its scheduler's word, unless it has left.
+func (q *Queue) handleAdmit(node string, m *queuemsg.Message) {
+	e, p := q.remote.localByID[m.ID], q.remote.schedulers[m.Pool]
+	if e != nil && p != nil && p.node == node && e.pool == m.Pool {
+		q.admitLocal(e)
+	}
+}
+
+// handleNonEmpty records that a pool has waiters.
+func (q *Queue) handleNonEmpty(node, pool string, now time.Time) {
+	if p := q.remote.schedulers[pool]; p != nil && p.node == node {
+		p.lastSeen = now
+	}
+	if _, ok := q.remote.contended[pool]; ok || len(q.remote.contended) < maxContended {
+		q.remote.contended[pool] = now
+	}
+}
+
+// PeerDown drops an unreachable node's waiters, and takes over the local waiters that it scheduled.
+func (q *Queue) PeerDown(node string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for at, e := range q.remote.remoteWaiters {
+		if at.node == node {
+			delete(q.remote.remoteWaiters, at)
+			q.scheduled.drop(e)
+		}
+	}
+	now := time.Now()
+	for pool, p := range q.remote.schedulers {
+		if p.node == node {
+			q.switchScheduler(pool, p, "", now)
+		}
+	}
+	q.updateState()
+}
