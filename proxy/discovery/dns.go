@@ -14,42 +14,43 @@ import (
 	"kvca/proxy/dns"
 )
 
-// dnsSource finds a backend at each address of a name.
+// dnsSource polls name servers.
 type dnsSource struct {
 	sourceStatus
 	backendTemplate
 	resolver dns.NameServers
-	host     string
-	port     uint16
-	family   string
 	interval time.Duration
+	lookup   func(context.Context) ([]backend.Config, error)
 }
 
+// Run repeats the lookup until ctx ends.
+func (s *dnsSource) Run(ctx context.Context, found func([]backend.Config)) {
+	s.poll(ctx, s.interval, s.lookup, found)
+}
+
+// newDNS finds a backend at each address of a name.
 func newDNS(spec, rest string, q *query, o Options) (Source, error) {
 	host, text, err := net.SplitHostPort(rest)
 	if err != nil || host == "" {
 		return nil, errors.New("want dns://NAME:PORT")
 	}
-	s := &dnsSource{sourceStatus: newSourceStatus(spec, o), resolver: o.Resolver, host: host}
-	s.backendTemplate, s.interval = q.readTemplate(host), q.readInterval()
-	s.family = q.oneOf("family", "one", "one", "4", "6", "any")
-	s.port, err = readPort(text)
+	s := &dnsSource{sourceStatus: newSourceStatus(spec, o), resolver: o.Resolver, backendTemplate: q.readTemplate(host), interval: q.readInterval()}
+	family := q.oneOf("family", "one", "one", "4", "6", "any")
+	port, err := readPort(text)
+	s.lookup = func(ctx context.Context) ([]backend.Config, error) {
+		return s.lookupAddresses(ctx, host, uint16(port), family)
+	}
 	return s, errors.Join(err, q.err())
 }
 
-// Run asks for the addresses until ctx ends.
-func (s *dnsSource) Run(ctx context.Context, found func([]backend.Config)) {
-	s.poll(ctx, s.interval, s.lookup, found)
-}
-
-func (s *dnsSource) lookup(ctx context.Context) ([]backend.Config, error) {
-	ips, err := s.resolver.LookupNetIP(ctx, "ip", s.host)
+func (s *dnsSource) lookupAddresses(ctx context.Context, host string, port uint16, family string) ([]backend.Config, error) {
+	ips, err := s.resolver.LookupNetIP(ctx, "ip", host)
 	if dns.NotFound(err) {
-		s.warnUnusable(fmt.Errorf("%s has no address", s.host))
+		s.warnUnusable(fmt.Errorf("%s has no address", host))
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("look up %s: %w", s.host, err)
+		return nil, fmt.Errorf("look up %s: %w", host, err)
 	}
 	s.warnUnusable(nil)
 	for i := range ips {
@@ -57,8 +58,8 @@ func (s *dnsSource) lookup(ctx context.Context) ([]backend.Config, error) {
 	}
 	slices.SortFunc(ips, netip.Addr.Compare)
 	var list []backend.Config
-	for _, ip := range ofFamily(s.family, slices.Compact(ips)) {
-		list = append(list, s.at(ip.String(), s.port))
+	for _, ip := range ofFamily(family, slices.Compact(ips)) {
+		list = append(list, s.at(ip.String(), port))
 	}
 	return list, nil
 }
@@ -77,38 +78,25 @@ func ofFamily(family string, ips []netip.Addr) []netip.Addr {
 	return six
 }
 
-// srvSource finds a backend at each target of a name's SRV records. It ignores their priorities and
+// newSRV finds a backend at each target of a name's SRV records. It ignores their priorities and
 // weights, because the router balances load itself.
-type srvSource struct {
-	sourceStatus
-	backendTemplate
-	resolver dns.NameServers
-	name     string
-	interval time.Duration
-}
-
 func newSRV(spec, rest string, q *query, o Options) (Source, error) {
 	if rest == "" || strings.ContainsAny(rest, ":/") {
 		return nil, errors.New("want srv://NAME, such as srv://_http._tcp.vllm.default.svc.cluster.local")
 	}
-	s := &srvSource{sourceStatus: newSourceStatus(spec, o), resolver: o.Resolver, name: rest}
-	s.backendTemplate, s.interval = q.readTemplate(""), q.readInterval()
+	s := &dnsSource{sourceStatus: newSourceStatus(spec, o), resolver: o.Resolver, backendTemplate: q.readTemplate(""), interval: q.readInterval()}
+	s.lookup = func(ctx context.Context) ([]backend.Config, error) { return s.lookupSRV(ctx, rest) }
 	return s, q.err()
 }
 
-// Run asks for the records until ctx ends.
-func (s *srvSource) Run(ctx context.Context, found func([]backend.Config)) {
-	s.poll(ctx, s.interval, s.lookup, found)
-}
-
-func (s *srvSource) lookup(ctx context.Context) ([]backend.Config, error) {
-	_, records, err := s.resolver.LookupSRV(ctx, "", "", s.name)
+func (s *dnsSource) lookupSRV(ctx context.Context, name string) ([]backend.Config, error) {
+	_, records, err := s.resolver.LookupSRV(ctx, "", "", name)
 	if dns.NotFound(err) {
-		s.warnUnusable(fmt.Errorf("%s has no SRV record", s.name))
+		s.warnUnusable(fmt.Errorf("%s has no SRV record", name))
 		return nil, nil
 	}
 	if err != nil && len(records) == 0 {
-		return nil, fmt.Errorf("look up SRV records of %s: %w", s.name, err)
+		return nil, fmt.Errorf("look up SRV records of %s: %w", name, err)
 	}
 	s.warnUnusable(nil)
 	var list []backend.Config

@@ -119,7 +119,7 @@ func TestRealAnswersAreUnderstood(t *testing.T) {
 	if got := show(list); err != nil || got != "10.0.0.7:8000 10.0.0.8:8000" {
 		t.Errorf("%q, %v", got, err)
 	}
-	s := mustParse(t, "srv://fleet.test.", Options{Resolver: r}).(*srvSource)
+	s := mustParse(t, "srv://fleet.test.", Options{Resolver: r}).(*dnsSource)
 	list, err = s.lookup(t.Context())
 	if got := show(list); err != nil || got != "pod-a.test:8000 pod-b.test:9000" {
 		t.Errorf("%q, %v", got, err)

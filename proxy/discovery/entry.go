@@ -17,27 +17,33 @@ type entry struct {
 	keyFile string // its API key file, or ""
 }
 
-// entryFields are the keys of a backend that is written as a mapping.
-var entryFields = []struct {
+// entryField is a key of a backend that is written as a mapping.
+type entryField struct {
 	key string
-	set func(*entry, document.Value) error
-}{
-	{"id", entryText(func(e *entry) *string { return &e.config.ID })},
-	{"url", entryText(func(e *entry) *string { return &e.config.URL })},
-	{"weight", (*entry).setWeight},
-	{"models", (*entry).setModels},
-	{"cache_tokens", (*entry).setCacheTokens},
-	{"api_key_file", (*entry).setKey},
-	{"api_key_header", entryText(func(e *entry) *string { return &e.config.APIKeyHeader })},
-	{"ca_file", entryText(func(e *entry) *string { return &e.config.CAFile })},
-	{"insecure_skip_verify", entryBool(func(e *entry) *bool { return &e.config.InsecureSkipVerify })},
-	{"zone", entryText(func(e *entry) *string { return &e.config.Zone })},
-	{"server_name", entryText(func(e *entry) *string { return &e.config.ServerName })},
-	{"events", entryText(func(e *entry) *string { return &e.config.Events })},
-	{"role", entryText(func(e *entry) *string { return &e.config.Role })},
-	{"kv_transfer", entryText(func(e *entry) *string { return &e.config.KVTransfer })},
-	{"bootstrap_port", (*entry).setBootstrapPort},
-	{drainingKey, entryBool(func(e *entry) *bool { return &e.config.Draining })},
+	set func(document.Value) error
+}
+
+// fields returns all keys, with setters that write to e.
+func (e *entry) fields() []entryField {
+	c := &e.config
+	return []entryField{
+		{"id", scalar(&c.ID, asText)},
+		{"url", scalar(&c.URL, asText)},
+		{"weight", scalar(&c.Weight, readWeight)},
+		{"models", e.setModels},
+		{"cache_tokens", scalar(&c.CacheTokens, readCacheTokens)},
+		{"api_key_file", scalar(&c.APIKey, e.readKeyFile)},
+		{"api_key_header", scalar(&c.APIKeyHeader, asText)},
+		{"ca_file", scalar(&c.CAFile, asText)},
+		{"insecure_skip_verify", scalar(&c.InsecureSkipVerify, document.Bool)},
+		{"zone", scalar(&c.Zone, asText)},
+		{"server_name", scalar(&c.ServerName, asText)},
+		{"events", scalar(&c.Events, asText)},
+		{"role", scalar(&c.Role, asText)},
+		{"kv_transfer", scalar(&c.KVTransfer, asText)},
+		{"bootstrap_port", scalar(&c.BootstrapPort, readPort)},
+		{drainingKey, scalar(&c.Draining, document.Bool)},
+	}
 }
 
 // drainingKey is allowed in discovery files, but not in the settings.
@@ -46,7 +52,7 @@ const drainingKey = "draining"
 // BackendKeys are the keys of a backend that is written as a mapping in the settings.
 func BackendKeys() []string {
 	var keys []string
-	for _, f := range entryFields {
+	for _, f := range new(entry).fields() {
 		if f.key != drainingKey {
 			keys = append(keys, f.key)
 		}
@@ -85,6 +91,7 @@ func readBackend(v document.Value, keys []string) (backend.Config, string, []Ent
 		return backend.Config{}, "", []EntryFault{{v.Line, "", "is " + v.Is() + ": want [ID=]URL, or a mapping of " + strings.Join(keys, ", ")}}
 	}
 	var e entry
+	fields := e.fields()
 	var faults []EntryFault
 	faulty := make(map[string]bool)
 	note := func(line int, key, text string) {
@@ -95,7 +102,7 @@ func readBackend(v document.Value, keys []string) (backend.Config, string, []Ent
 	lines := map[string]int{"url": v.Line, "id": v.Line} // the line to report for a missing key
 	for _, f := range v.Fields {
 		lines[f.Key] = f.Line
-		if err := e.set(f, keys); err != nil {
+		if err := setField(fields, f, keys); err != nil {
 			note(f.Line, f.Key, err.Error())
 			faulty[f.Key] = true
 		}
@@ -124,78 +131,50 @@ func splitShort(v document.Value) document.Value {
 	return m
 }
 
-func (e *entry) set(f document.Field, keys []string) error {
-	if f.First > 0 {
+// setField applies one key of a mapping, if it is among keys.
+func setField(fields []entryField, f document.Field, keys []string) error {
+	switch {
+	case f.First > 0:
 		return fmt.Errorf("is there on line %d already: keep one", f.First)
+	case !slices.Contains(keys, f.Key):
+		return fmt.Errorf("no such key: want one of %s", strings.Join(keys, ", "))
+	case f.Value.Kind == document.Nothing: // exporters write null for unset values
+		return nil
 	}
-	for _, known := range entryFields {
-		if known.key == f.Key && slices.Contains(keys, f.Key) {
-			if f.Value.Kind == document.Nothing { // exporters write null for unset values
-				return nil
-			}
-			return known.set(e, f.Value)
+	return fields[slices.IndexFunc(fields, func(known entryField) bool { return known.key == f.Key })].set(f.Value)
+}
+
+// scalar returns a setter for a single value.
+func scalar[T any](to *T, parse func(string) (T, error)) func(document.Value) error {
+	return func(v document.Value) (err error) {
+		if v.Kind != document.Scalar {
+			return fmt.Errorf("is %s: want a single value", v.Is())
 		}
-	}
-	return fmt.Errorf("no such key: want one of %s", strings.Join(keys, ", "))
-}
-
-// scalarText returns the text of a scalar, or an error.
-func scalarText(v document.Value) (string, error) {
-	if v.Kind != document.Scalar {
-		return "", fmt.Errorf("is %s: want a single value", v.Is())
-	}
-	return v.Text, nil
-}
-
-func entryText(at func(*entry) *string) func(*entry, document.Value) error {
-	return func(e *entry, v document.Value) (err error) {
-		*at(e), err = scalarText(v)
+		*to, err = parse(v.Text)
 		return err
 	}
 }
 
-func entryBool(at func(*entry) *bool) func(*entry, document.Value) error {
-	return func(e *entry, v document.Value) error {
-		text, err := scalarText(v)
-		if err == nil {
-			*at(e), err = document.Bool(text)
-		}
-		return err
+func asText(text string) (string, error) { return text, nil }
+
+func readWeight(text string) (float64, error) {
+	if weight, err := strconv.ParseFloat(text, 64); err == nil && !math.IsNaN(weight) && !math.IsInf(weight, 0) {
+		return weight, nil
 	}
+	return 1, fmt.Errorf("%.40q is no number: want one such as 1.5", text)
 }
 
-func (e *entry) setWeight(v document.Value) error {
-	text, err := scalarText(v)
-	if err != nil {
-		return err
+func readCacheTokens(text string) (int, error) {
+	if n, err := document.Int(text); err == nil {
+		return n, nil
 	}
-	if e.config.Weight, err = strconv.ParseFloat(text, 64); err != nil || math.IsNaN(e.config.Weight) || math.IsInf(e.config.Weight, 0) {
-		e.config.Weight = 1
-		return fmt.Errorf("%.40q is no number: want one such as 1.5", text)
-	}
-	return nil
+	return 0, fmt.Errorf("%.40q is no whole number: want one such as 400000", text)
 }
 
-func (e *entry) setCacheTokens(v document.Value) error {
-	text, err := scalarText(v)
-	if err != nil {
-		return err
-	}
-	if e.config.CacheTokens, err = document.Int(text); err != nil {
-		e.config.CacheTokens = 0
-		return fmt.Errorf("%.40q is no whole number: want one such as 400000", text)
-	}
-	return nil
-}
-
-func (e *entry) setBootstrapPort(v document.Value) error {
-	text, err := scalarText(v)
-	if err != nil {
-		return err
-	}
-	port, err := readPort(text)
-	e.config.BootstrapPort = int(port)
-	return err
+// readKeyFile reads the API key from its file. Configurations never hold the key itself.
+func (e *entry) readKeyFile(name string) (string, error) {
+	e.keyFile = name
+	return readKey(name)
 }
 
 func (e *entry) setModels(v document.Value) error {
@@ -204,22 +183,10 @@ func (e *entry) setModels(v document.Value) error {
 		return fmt.Errorf("is %s: want a list of names", v.Is())
 	}
 	for _, name := range list {
-		text, err := scalarText(name)
-		if err != nil {
-			return err
+		if name.Kind != document.Scalar {
+			return fmt.Errorf("is %s: want a single value", name.Is())
 		}
-		e.config.Models = append(e.config.Models, text)
+		e.config.Models = append(e.config.Models, name.Text)
 	}
 	return nil
-}
-
-// setKey reads the API key from its file. Configurations never hold the key itself.
-func (e *entry) setKey(v document.Value) error {
-	name, err := scalarText(v)
-	if err != nil {
-		return err
-	}
-	e.keyFile = name
-	e.config.APIKey, err = readKey(name)
-	return err
 }

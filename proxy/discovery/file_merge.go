@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/document"
 )
 
 // mergeList returns the backends of a file in which some elements may be invalid, and their errors.
@@ -53,7 +54,7 @@ func mergeList(elements []element, last []backend.Config) ([]backend.Config, err
 		}
 	}
 	if len(missing) > 0 {
-		faults = append([]error{fmt.Errorf("a faulty element may mean any backend that is missing in the file, so these stay until it is mended: %s", joinNames(missing))}, faults...)
+		faults = append([]error{fmt.Errorf("a faulty element may mean any backend that is missing in the file, so these stay until it is mended: %s", document.JoinNames(missing))}, faults...)
 	}
 	return list, joinFaults(faults)
 }
@@ -86,13 +87,4 @@ func joinFaults(faults []error) error {
 		faults = append(faults[:most:most], fmt.Errorf("and %d faults more", more))
 	}
 	return errors.Join(faults...)
-}
-
-// joinNames joins up to 20 names for a log line.
-func joinNames(names []string) string {
-	const most = 20
-	if more := len(names) - most; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), more)
-	}
-	return strings.Join(names, ", ")
 }

@@ -10,7 +10,6 @@ import (
 
 // element is one backend of a list as its file has it.
 type element struct {
-	line   int
 	config backend.Config // if invalid, only the ID and URL that could be read
 	key    string         // its API key file, or ""
 	err    error          // nil if valid
@@ -39,7 +38,7 @@ func readList(place string, text []byte) ([]element, error) {
 		if len(wrong) == 0 && lines[c.ID] > 0 {
 			wrong = []EntryFault{{v.Line, "id", fmt.Sprintf("%q is there on line %d already: want an id of its own", c.ID, lines[c.ID])}}
 		}
-		e := element{line: v.Line, config: c, key: keyFile}
+		e := element{config: c, key: keyFile}
 		if len(wrong) == 0 {
 			lines[c.ID] = v.Line
 		} else {

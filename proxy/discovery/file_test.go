@@ -271,7 +271,7 @@ func FuzzList(f *testing.F) {
 		list, _ := parseList("list", text)
 		ids := make(map[string]bool)
 		for _, c := range list {
-			if ids[c.ID] || c.Validate() != nil {
+			if _, err := c.Complete(); ids[c.ID] || err != nil {
 				t.Fatalf("%+v", c)
 			}
 			ids[c.ID] = true

@@ -25,7 +25,6 @@ const (
 // kubeSource follows the endpoints of one service. Only Run's goroutine uses its fields.
 type kubeSource struct {
 	sourceStatus
-	changeFilter
 	backendTemplate
 	api                kubeClient
 	namespace, service string
@@ -71,7 +70,8 @@ func (s *kubeSource) Run(ctx context.Context, found func([]backend.Config)) {
 		} else {
 			s.recordFailure(err)
 		}
-		s.backOff(ctx)
+		s.backoff = min(max(2*s.backoff, backoffFirst), backoffMax)
+		timing.Sleep(ctx, s.backoff/2+rand.N(s.backoff/2))
 	}
 }
 
@@ -81,12 +81,6 @@ func (s *kubeSource) step(ctx context.Context, found func([]backend.Config)) err
 		return s.watch(ctx, found)
 	}
 	return s.list(ctx, found)
-}
-
-// backOff sleeps with exponential backoff and jitter.
-func (s *kubeSource) backOff(ctx context.Context) {
-	s.backoff = min(max(2*s.backoff, backoffFirst), backoffMax)
-	timing.Sleep(ctx, time.Duration((0.5+0.5*rand.Float64())*float64(s.backoff)))
 }
 
 func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) error {
@@ -152,5 +146,5 @@ func (s *kubeSource) reportBackends(found func([]backend.Config)) {
 	list, odd := backendsOf(s.slices, s.port, s.backendTemplate)
 	s.recordSuccess()
 	s.warnUnusable(odd)
-	s.reportIfChanged(&s.sourceStatus, list, found)
+	s.reportIfChanged(list, found)
 }

@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 
@@ -125,10 +126,10 @@ func (a *kubeClient) connect(base string) error {
 	return nil
 }
 
-// get requests a service's EndpointSlices.
-func (a *kubeClient) get(ctx context.Context, namespace, service string, more url.Values) (io.ReadCloser, error) {
-	more.Set("labelSelector", "kubernetes.io/service-name="+service)
-	return a.request(ctx, namespace, "/apis/discovery.k8s.io/v1/namespaces/"+namespace+"/endpointslices?"+more.Encode(), "application/json")
+// slicesPath returns the path and query of a service's EndpointSlices.
+func slicesPath(namespace, service string, query url.Values) string {
+	query.Set("labelSelector", "kubernetes.io/service-name="+service)
+	return "/apis/discovery.k8s.io/v1/namespaces/" + namespace + "/endpointslices?" + query.Encode()
 }
 
 // request gets a path of the API. It rereads the rotating token and sends it only over TLS. It
@@ -190,51 +191,58 @@ func statusError(resp *http.Response, namespace string) error {
 
 // list returns all of a service's slices and their resourceVersion.
 func (a *kubeClient) list(ctx context.Context, namespace, service string) (map[string]*endpointSlice, string, error) {
-	all, next := make(map[string]*endpointSlice), ""
-	for range maxPages {
-		var page struct {
-			Metadata struct {
-				ResourceVersion string `json:"resourceVersion"`
-				Continue        string `json:"continue"`
-			} `json:"metadata"`
-			Items []endpointSlice `json:"items"`
+	all := make(map[string]*endpointSlice)
+	path := slicesPath(namespace, service, url.Values{"limit": {strconv.Itoa(pageItems)}})
+	version, err := a.listPages(ctx, namespace, path, "application/json", func(s *endpointSlice) error {
+		if all[s.Metadata.Name] = s; len(all) > maxSlices {
+			return fmt.Errorf("it has more than %d slices", maxSlices)
 		}
-		if err := a.page(ctx, namespace, service, next, &page); err != nil {
-			return nil, "", fmt.Errorf("list the slices of %s: %w", service, err)
-		}
-		for i := range page.Items {
-			if all[page.Items[i].Metadata.Name] = &page.Items[i]; len(all) > maxSlices {
-				return nil, "", fmt.Errorf("service %s has more than %d slices", service, maxSlices)
-			}
-		}
-		if next = page.Metadata.Continue; next == "" {
-			if page.Metadata.ResourceVersion == "" {
-				return nil, "", fmt.Errorf("list the slices of %s: the answer has no resourceVersion", service)
-			}
-			return all, page.Metadata.ResourceVersion, nil
-		}
+		return nil
+	})
+	if err == nil && version == "" {
+		err = errors.New("the answer has no resourceVersion")
 	}
-	return nil, "", fmt.Errorf("list the slices of %s: more than %d pages", service, maxPages)
+	if err != nil {
+		return nil, "", fmt.Errorf("list the slices of %s: %w", service, err)
+	}
+	return all, version, nil
 }
 
-func (a *kubeClient) page(ctx context.Context, namespace, service, next string, into any) error {
+// listPage is one page of a list. Of other objects than slices, it has only the metadata.
+type listPage struct {
+	Metadata objectMeta      `json:"metadata"`
+	Items    []endpointSlice `json:"items"`
+}
+
+// listPages passes each item of a list to take, and returns the list's resourceVersion. path must
+// have a query.
+func (a *kubeClient) listPages(ctx context.Context, namespace, path, accept string, take func(*endpointSlice) error) (string, error) {
+	next := path
+	for range maxPages {
+		var page listPage
+		err := a.readPage(ctx, namespace, next, accept, &page)
+		for i := 0; i < len(page.Items) && err == nil; i++ {
+			err = take(&page.Items[i])
+		}
+		if err != nil || page.Metadata.Continue == "" {
+			return page.Metadata.ResourceVersion, err
+		}
+		next = path + "&continue=" + url.QueryEscape(page.Metadata.Continue)
+	}
+	return "", fmt.Errorf("more than %d pages", maxPages)
+}
+
+func (a *kubeClient) readPage(ctx context.Context, namespace, path, accept string, into *listPage) error {
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 	defer cancel()
-	query := url.Values{"limit": {fmt.Sprint(pageItems)}}
-	if next != "" {
-		query.Set("continue", next)
-	}
-	body, err := a.get(ctx, namespace, service, query)
+	body, err := a.request(ctx, namespace, path, accept)
 	if err != nil {
 		return err
 	}
 	defer body.Close()
 	text, err := io.ReadAll(io.LimitReader(body, maxPageBytes+1))
-	switch {
-	case err != nil:
-		return err
-	case len(text) > maxPageBytes:
+	if len(text) > maxPageBytes {
 		return fmt.Errorf("a page of more than %d bytes", maxPageBytes)
 	}
-	return json.Unmarshal(text, into)
+	return cmp.Or(err, json.Unmarshal(text, into))
 }

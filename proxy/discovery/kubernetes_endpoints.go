@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,14 +25,14 @@ type endpointSlice struct {
 
 type objectMeta struct {
 	Name            string            `json:"name"`
-	Namespace       string            `json:"namespace"`
 	ResourceVersion string            `json:"resourceVersion"`
+	Continue        string            `json:"continue"` // of a list that has more pages
 	Labels          map[string]string `json:"labels"`
 }
 
 type slicePort struct {
-	Name *string `json:"name"`
-	Port *int32  `json:"port"`
+	Name string `json:"name"`
+	Port int32  `json:"port"`
 }
 
 type endpoint struct {
@@ -92,8 +93,11 @@ func (p portChoice) numberIn(s *endpointSlice) (uint16, error) {
 		return p.number, nil
 	}
 	known := make([]string, 0, len(s.Ports))
-	for i := range s.Ports {
-		name, number := s.Ports[i].read()
+	for _, port := range s.Ports {
+		name, number := port.Name, uint16(port.Port)
+		if int32(number) != port.Port {
+			number = 0 // out of range
+		}
 		if number != 0 && p.matches(name, number, len(s.Ports)) {
 			return number, nil
 		}
@@ -110,17 +114,6 @@ func (p portChoice) matches(name string, number uint16, of int) bool {
 		return name == p.name
 	}
 	return of == 1 || name == defaultPortName
-}
-
-// read gives the port's name, "" for none, and its number, 0 for none.
-func (p *slicePort) read() (name string, number uint16) {
-	if p.Name != nil {
-		name = *p.Name
-	}
-	if p.Port != nil && *p.Port > 0 && *p.Port <= 65535 {
-		number = uint16(*p.Port)
-	}
-	return name, number
 }
 
 // backendsOf converts slices to backends, sorted by ID. If an endpoint is in several slices, a
@@ -195,11 +188,4 @@ func (e *endpoint) backend(port uint16, s backendTemplate) backend.Config {
 }
 
 // isKubeName reports whether text is a valid Kubernetes name.
-func isKubeName(text string) bool {
-	ok := func(r rune) bool { return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' }
-	inner := func(r rune) bool { return ok(r) || r == '-' || r == '.' }
-	if text == "" || len(text) > 253 || !ok(rune(text[0])) || !ok(rune(text[len(text)-1])) {
-		return false
-	}
-	return strings.IndexFunc(text, func(r rune) bool { return !inner(r) }) < 0
-}
+var isKubeName = regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?$`).MatchString

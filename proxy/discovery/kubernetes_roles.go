@@ -2,9 +2,6 @@ package discovery
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
-	"io"
 	"maps"
 	"net/url"
 	"strconv"
@@ -77,26 +74,9 @@ func (a *kubeClient) listPodRoles(ctx context.Context, namespace string) (map[st
 	defer cancel()
 	roles := make(map[string]string)
 	query := url.Values{"labelSelector": {roleLabel}, "limit": {strconv.Itoa(5 * pageItems)}}
-	for range maxPages {
-		body, err := a.request(ctx, namespace, "/api/v1/namespaces/"+namespace+"/pods?"+query.Encode(), metadataOnly)
-		if err != nil {
-			return nil, err
-		}
-		var page struct {
-			Metadata struct{ Continue string }
-			Items    []struct{ Metadata objectMeta }
-		}
-		err = json.NewDecoder(io.LimitReader(body, maxPageBytes)).Decode(&page)
-		if body.Close(); err != nil {
-			return nil, fmt.Errorf("read a page of pods: %w", err)
-		}
-		for _, pod := range page.Items {
-			roles[pod.Metadata.Name] = pod.Metadata.labelledRole()
-		}
-		if page.Metadata.Continue == "" {
-			return roles, nil
-		}
-		query.Set("continue", page.Metadata.Continue)
-	}
-	return nil, fmt.Errorf("more than %d pages of pods", maxPages)
+	_, err := a.listPages(ctx, namespace, "/api/v1/namespaces/"+namespace+"/pods?"+query.Encode(), metadataOnly, func(pod *endpointSlice) error {
+		roles[pod.Metadata.Name] = pod.Metadata.labelledRole()
+		return nil
+	})
+	return roles, err
 }

@@ -270,7 +270,7 @@ func FuzzEvents(f *testing.F) {
 		list, _ := backendsOf(s.slices, s.port, backendTemplate{scheme: "http", config: backend.Config{}})
 		ids := make(map[string]bool)
 		for _, c := range list {
-			if ids[c.ID] || c.Validate() != nil {
+			if _, err := c.Complete(); ids[c.ID] || err != nil {
 				t.Fatalf("found %+v", c)
 			}
 			ids[c.ID] = true

@@ -23,15 +23,15 @@ type event struct {
 func (a *kubeClient) watch(ctx context.Context, namespace, service, version string, take func(*event) error) error {
 	ctx, cancel := context.WithTimeout(ctx, watchDuration+watchSlack)
 	defer cancel()
-	body, err := a.get(ctx, namespace, service, url.Values{
+	body, err := a.request(ctx, namespace, slicesPath(namespace, service, url.Values{
 		"watch": {"1"}, "allowWatchBookmarks": {"true"}, "resourceVersion": {version},
 		"timeoutSeconds": {strconv.Itoa(int(timing.Jitter(watchDuration).Seconds()))},
-	})
-	if err != nil {
-		return fmt.Errorf("watch the slices of %s: %w", service, err)
+	}), "application/json")
+	if err == nil {
+		defer body.Close()
+		err = readEvents(body, take)
 	}
-	defer body.Close()
-	if err := readEvents(body, take); err != nil {
+	if err != nil {
 		return fmt.Errorf("watch the slices of %s: %w", service, err)
 	}
 	return nil

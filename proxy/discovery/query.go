@@ -29,14 +29,6 @@ type query struct {
 	log    *slog.Logger
 }
 
-func readQuery(raw string) (*query, error) {
-	values, err := url.ParseQuery(raw)
-	if err != nil {
-		return nil, fmt.Errorf("what follows the ? can't be read (%w): want KEY=VALUE&KEY=VALUE", err)
-	}
-	return &query{values: values}, nil
-}
-
 // readText returns a key's value, or def, and marks the key as known.
 func (q *query) readText(key, def string) string {
 	q.known = append(q.known, key)
@@ -116,7 +108,7 @@ func (q *query) readTemplate(name string) backendTemplate {
 		if err != nil {
 			q.faults = append(q.faults, fmt.Errorf("bootstrap_port: %w", err))
 		}
-		s.config.BootstrapPort = int(port)
+		s.config.BootstrapPort = port
 	}
 	if models := q.readText("models", ""); models != "" {
 		s.config.Models = strings.Split(models, ",")
@@ -179,10 +171,10 @@ func warnIfWorldReadable(log *slog.Logger, keyFile string) {
 	}
 }
 
-func readPort(text string) (uint16, error) {
+func readPort(text string) (int, error) {
 	port, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || port == 0 {
 		return 0, fmt.Errorf("port %q: want a number from 1 to 65535", text)
 	}
-	return uint16(port), nil
+	return int(port), nil
 }

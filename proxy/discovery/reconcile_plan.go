@@ -3,7 +3,6 @@ package discovery
 import (
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"time"
 
@@ -18,19 +17,15 @@ const (
 )
 
 // action is what a step does.
-type action uint8
+type action string
 
 const (
-	actionAdd action = iota
-	actionChange
-	actionDrain
-	actionUndrain
-	actionRemove
+	actionAdd     action = "add"
+	actionChange  action = "change"
+	actionDrain   action = "drain"
+	actionUndrain action = "undrain"
+	actionRemove  action = "remove"
 )
-
-var actionNames = [...]string{"add", "change", "drain", "undrain", "remove"}
-
-func (v action) String() string { return actionNames[v] }
 
 // step is one change to the pool.
 type step struct {
@@ -204,7 +199,8 @@ func (b *planner) planUpdate(want step, status backend.Status, present bool) []s
 		return nil
 	}
 	o.droppedAt = time.Time{}
-	if !sameEngine(o.config, want.config) {
+	o.config.Draining = want.config.Draining
+	if !o.config.Tunable(want.config) { // another engine, or another way to reach it
 		steps := []step{as(actionRemove)}
 		if !want.config.Draining {
 			steps = append(steps, as(actionAdd))
@@ -215,7 +211,6 @@ func (b *planner) planUpdate(want step, status backend.Status, present bool) []s
 	if !sameTuning(o.config, want.config) {
 		steps = append(steps, as(actionChange))
 	}
-	o.config.Draining = want.config.Draining
 	return append(steps, o.planDrain(want.config.Draining, status, as)...)
 }
 
@@ -267,15 +262,6 @@ func (b *planner) recordResult(s step, err error, now time.Time) {
 	default:
 		b.managed[id].drained = s.action == actionDrain
 	}
-}
-
-// sameEngine reports whether two configurations reach the same engine in the same way.
-func sameEngine(a, b backend.Config) bool {
-	for _, c := range []*backend.Config{&a, &b} {
-		c.Weight, c.Models, c.CacheTokens, c.Zone, c.Draining = 0, nil, 0, "", false
-		c.Role, c.KVTransfer, c.BootstrapPort = "", "", 0
-	}
-	return reflect.DeepEqual(a, b)
 }
 
 // sameTuning compares the settings that can change in place.

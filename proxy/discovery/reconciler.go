@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -49,7 +50,7 @@ type Reconciler struct {
 	changed chan struct{}
 	ready   atomic.Bool
 
-	mu      sync.Mutex // guards book
+	mu      sync.Mutex // guards planner
 	planner *planner
 
 	warned map[conflict]bool // used only by Run
@@ -57,12 +58,10 @@ type Reconciler struct {
 
 // NewReconciler returns a Reconciler for pool. Earlier sources win conflicts. log and reg may be nil.
 func NewReconciler(pool Pool, sources []Source, log *slog.Logger, reg prometheus.Registerer) *Reconciler {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	r := &Reconciler{
 		DrainTimeout: defaultDrainTimeout,
-		pool:         pool, log: log, changed: make(chan struct{}, 1), planner: newPlanner(0, 0), warned: make(map[conflict]bool),
+		pool:         pool, log: log, changed: make(chan struct{}, 1), warned: make(map[conflict]bool),
 	}
 	named := make(map[string]bool)
 	for _, s := range sources {
@@ -154,7 +153,7 @@ func (r *Reconciler) reconcile() {
 		r.planner.recordResult(s, err, time.Now())
 		r.mu.Unlock()
 		if err != nil && !errors.Is(err, backend.ErrUnknown) && !errors.Is(err, backend.ErrClosed) {
-			r.log.Warn("discovery: the pool refuses", "step", s.action.String(), "backend", s.config.ID, "error", err)
+			r.log.Warn("discovery: the pool refuses", "step", string(s.action), "backend", s.config.ID, "error", err)
 		}
 	}
 	if answered {

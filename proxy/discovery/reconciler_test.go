@@ -196,9 +196,8 @@ func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
 func TestSourceNearItsBoundIsWarnedOfOnce(t *testing.T) {
 	l := new(logs)
 	p := newSourceStatus("file:x", Options{Logger: l.logger()})
-	var told changeFilter
 	for _, n := range []int{3000, 3300, 4000, 3200, 3300} {
-		told.reportIfChanged(&p, make([]backend.Config, n), func([]backend.Config) {})
+		p.reportIfChanged(make([]backend.Config, n), func([]backend.Config) {})
 	}
 	if n := l.count("nearly as many backends"); n != 2 {
 		t.Errorf("%d warnings, want 2:\n%s", n, l)

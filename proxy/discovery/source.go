@@ -1,9 +1,11 @@
 package discovery
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
+	"net/url"
 	"strings"
 
 	"kvca/proxy/backend"
@@ -50,9 +52,7 @@ const wantSpec = "want file:PATH, dns://NAME:PORT, srv://NAME or k8s://[NAMESPAC
 // dns://NAME:PORT, srv://NAME and k8s://[NAMESPACE/]SERVICE[:PORT]. All but the first take common
 // backend settings as ?KEY=VALUE&....
 func Parse(spec string, o Options) (Source, error) {
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Resolver == nil {
 		o.Resolver = dns.Strict()
 	}
@@ -70,11 +70,11 @@ func Parse(spec string, o Options) (Source, error) {
 		}
 	}
 	rest, raw, _ := strings.Cut(rest, "?")
-	q, err := readQuery(raw)
+	values, err := url.ParseQuery(raw)
 	if err != nil {
-		return nil, fmt.Errorf("discover: %q: %w", spec, err)
+		return nil, fmt.Errorf("discover: %q: what follows the ? can't be read (%w): want KEY=VALUE&KEY=VALUE", spec, err)
 	}
-	q.log = o.Logger
+	q := &query{values: values, log: o.Logger}
 	s, err := kind(spec, rest, q, o)
 	if q.secret {
 		spec, _, _ = strings.Cut(spec, "?")

@@ -27,6 +27,10 @@ type sourceStatus struct {
 
 	lastError   string // the last error; cleared by an answer
 	lastWarning string // the last warning about an answer's content
+
+	last     []backend.Config // the list that was passed on
+	reported bool             // there is one
+	over     bool             // it exceeded maxFound
 }
 
 func newSourceStatus(spec string, o Options) sourceStatus {
@@ -92,7 +96,6 @@ func (p *sourceStatus) warnInvalidEntries(err error) {
 
 // poll calls ask at jittered intervals until ctx ends, and passes changed lists to found.
 func (p *sourceStatus) poll(ctx context.Context, every time.Duration, ask func(context.Context) ([]backend.Config, error), found func([]backend.Config)) {
-	var t changeFilter
 	for ctx.Err() == nil {
 		limit, cancel := context.WithTimeout(ctx, lookupTimeout)
 		list, err := ask(limit)
@@ -104,31 +107,25 @@ func (p *sourceStatus) poll(ctx context.Context, every time.Duration, ask func(c
 			p.recordFailure(err)
 		default:
 			p.recordSuccess()
-			t.reportIfChanged(p, list, found)
+			p.reportIfChanged(list, found)
 		}
 		timing.Sleep(ctx, timing.Jitter(every))
 	}
 }
 
-// changeFilter passes on a list only if it differs from the previous one.
-type changeFilter struct {
-	last     []backend.Config
-	reported bool
-	over     bool // the last list exceeded maxFound
-}
-
-func (t *changeFilter) reportIfChanged(p *sourceStatus, list []backend.Config, found func([]backend.Config)) {
+// reportIfChanged passes on a list only if it differs from the previous one.
+func (p *sourceStatus) reportIfChanged(list []backend.Config, found func([]backend.Config)) {
 	over := len(list) > maxFound
-	if over && !t.over {
+	if over && !p.over {
 		p.log.Warn("discovery found too many backends", "found", len(list), "taken", maxFound)
 	}
-	t.over, list = over, list[:min(len(list), maxFound)]
-	if state.NearBound(len(t.last), len(list), maxFound) && !over {
+	p.over, list = over, list[:min(len(list), maxFound)]
+	if state.NearBound(len(p.last), len(list), maxFound) && !over {
 		p.log.Warn("discovery finds nearly as many backends as one source may have", "found", len(list), "most", maxFound)
 	}
-	if t.reported && len(t.last) == len(list) && (len(list) == 0 || reflect.DeepEqual(t.last, list)) {
+	if p.reported && len(p.last) == len(list) && (len(list) == 0 || reflect.DeepEqual(p.last, list)) {
 		return
 	}
-	t.last, t.reported = list, true
+	p.last, p.reported = list, true
 	found(list)
 }
