@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -111,12 +112,7 @@ func (w *watcher) applyMetrics(load engineLoad) process {
 	if w.asleep = load.Asleep; w.asleep && w.isHealthy() {
 		w.recordProbe(context.Background(), probeAsleep, errAsleep)
 	}
-	tokens := load.CacheTokens
-	w.mu.Lock()
-	if w.config.CacheTokens > 0 {
-		tokens = w.config.CacheTokens
-	}
-	w.mu.Unlock()
+	tokens := cmp.Or(w.Config().CacheTokens, load.CacheTokens)
 	if tokens != w.cacheTokens || load.BlockTokens != w.blockTokens {
 		w.cacheTokens, w.blockTokens = tokens, load.BlockTokens
 		w.pool.slots.SetCache(w.facts, tokens, load.BlockTokens)

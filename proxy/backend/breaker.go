@@ -32,7 +32,6 @@ type breaker struct {
 	backendAtFault bool   // another chain has failed since, or a failure that no prompt causes
 	backoff        time.Duration
 	until          time.Time // open at least till then
-	reason         Failure   // of the last opening
 }
 
 // recordFailure counts a failure and reports whether the breaker should open. Whether it
@@ -56,9 +55,9 @@ func (b *breaker) shouldOpen(threshold int) bool {
 
 // open ejects the backend for twice as long as the last time; spread, from 0 to
 // 1, keeps the breakers of a fleet from closing in step.
-func (b *breaker) open(f Failure, now time.Time, spread float64) {
+func (b *breaker) open(now time.Time, spread float64) {
 	b.backoff = min(max(2*b.backoff, minBreakerBackoff), maxBreakerBackoff)
-	b.state, b.reason = breakerOpen, f
+	b.state = breakerOpen
 	b.until = now.Add(time.Duration((0.9 + 0.1*spread) * float64(b.backoff)))
 }
 

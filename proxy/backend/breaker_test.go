@@ -51,7 +51,7 @@ func TestBreakerBackoffDoublesToItsMost(t *testing.T) {
 	now := time.Unix(0, 0)
 	for i, want := range []time.Duration{1, 2, 4, 4} {
 		b.recordFailure(BrokenConnection, 1, 1)
-		b.open(BadStatus, now, 1)
+		b.open(now, 1)
 		if got := b.until.Sub(now); got != want*time.Second {
 			t.Fatalf("opening %d: %v, want %v", i, got, want*time.Second)
 		}
@@ -62,7 +62,7 @@ func TestBreakerBackoffDoublesToItsMost(t *testing.T) {
 		b.halfOpen()
 	}
 	b.reset()
-	b.open(BadStatus, now, 0)
+	b.open(now, 0)
 	if got := b.until.Sub(now); got != 900*time.Millisecond {
 		t.Fatalf("after a success: %v", got)
 	}
@@ -73,7 +73,7 @@ func TestHalfOpenBreakerOpensAtTheNextFailure(t *testing.T) {
 	b.recordFailure(BadStatus, 1, 3)
 	b.recordFailure(BadStatus, 1, 3)
 	b.recordFailure(BadStatus, 2, 3)
-	b.open(BadStatus, time.Unix(0, 0), 0)
+	b.open(time.Unix(0, 0), 0)
 	if b.recordFailure(BadStatus, 3, 3) {
 		t.Fatal("an open breaker is ripe")
 	}

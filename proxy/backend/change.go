@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -56,10 +57,7 @@ func (p *Pool) applyChange(c Config) error {
 		b.probeNow()
 	}
 	b.facts.SetRemote(p.remote(c.Zone))
-	if c.CacheTokens > 0 {
-		load.CacheTokens = c.CacheTokens
-	}
-	p.slots.SetCache(b.facts, load.CacheTokens, load.BlockTokens)
+	p.slots.SetCache(b.facts, cmp.Or(c.CacheTokens, load.CacheTokens), load.BlockTokens)
 	names := c.Models
 	if len(names) == 0 {
 		names = cardNames(cards)

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -106,12 +107,6 @@ const (
 	maxZoneBytes   = 128
 )
 
-// Validate reports every fault of the configuration at once.
-func (c Config) Validate() error {
-	_, _, err := c.resolve()
-	return err
-}
-
 // Complete fills the defaults, the ID among them, and reports every fault at once.
 func (c Config) Complete() (Config, error) {
 	c, _, err := c.resolve()
@@ -142,12 +137,10 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	if urlErr == nil && strings.HasSuffix(strings.TrimRight(c.URL, "/"), "/v1") {
 		c.URL = base.String()
 	}
-	if c.Weight == 0 {
-		c.Weight = 1
-	}
+	c.Weight = cmp.Or(c.Weight, 1)
 	faults := []error{urlErr, c.checkWeight(), c.checkModels(), CheckZone(c.Zone), c.checkRole()}
-	if c.ID != "" || urlErr == nil {
-		faults = append(faults, checkID(c.ID))
+	if err := state.CheckBackendID(c.ID); err != nil && (c.ID != "" || urlErr == nil) {
+		faults = append(faults, fmt.Errorf("id: %.160q can't be used: %w", c.ID, err))
 	}
 	if c.CacheTokens < 0 || c.CacheTokens >= maxCacheTokens {
 		faults = append(faults, fmt.Errorf("cache_tokens: %d can't be: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens))
@@ -209,13 +202,6 @@ func CheckZone(zone string) error {
 	control := func(r rune) bool { return r < ' ' || r == 0x7f || r == '\ufffd' }
 	if len(zone) > maxZoneBytes || strings.IndexFunc(zone, control) >= 0 {
 		return fmt.Errorf("zone: %.160q can't be used: want at most %d bytes without control characters", zone, maxZoneBytes)
-	}
-	return nil
-}
-
-func checkID(id string) error {
-	if err := state.CheckBackendID(id); err != nil {
-		return fmt.Errorf("id: %.160q can't be used: %w", id, err)
 	}
 	return nil
 }

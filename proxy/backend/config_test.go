@@ -3,7 +3,6 @@ package backend
 import (
 	"strings"
 	"testing"
-	"time"
 )
 
 func TestValidateNamesEveryFault(t *testing.T) {
@@ -86,17 +85,8 @@ func TestIDsThatAreNoneAreRefusedWithWhatIsAllowed(t *testing.T) {
 	}
 }
 
-func TestPoolConfigNamesEveryFault(t *testing.T) {
-	err := PoolConfig{HealthInterval: time.Microsecond, ScrapeInterval: -1, HeaderTimeout: -1, MaxConns: -1, BreakerFailures: -1}.Validate()
-	if err == nil {
-		t.Fatal("valid")
-	}
-	for _, want := range []string{"health_interval: 1µs", "scrape_interval", "header_timeout", "max_conns: -1", "breaker_failures: -1"} {
-		if !strings.Contains(err.Error(), want) {
-			t.Errorf("no %q in %v", want, err)
-		}
-	}
-	if err := (PoolConfig{}).Validate(); err != nil {
-		t.Fatal(err)
-	}
+// Validate returns only the faults that Complete finds.
+func (c Config) Validate() error {
+	_, err := c.Complete()
+	return err
 }

@@ -75,19 +75,6 @@ func (b *Backend) watch(ctx context.Context) {
 	}
 }
 
-// handleWake schedules the probe, and perhaps the reading of the model list, that was asked for.
-func (w *watcher) handleWake() {
-	if asked := w.probedAt.Add(leastProbeGap); asked.Before(w.nextHealth) {
-		w.nextHealth = asked
-	}
-	if !w.relist.Swap(false) {
-		return
-	}
-	if asked := w.modelsAt.Add(leastModelsGap); asked.Before(w.nextModels) {
-		w.nextModels = asked
-	}
-}
-
 // firstProbe is the discovery that readiness waits for.
 func (w *watcher) firstProbe(ctx context.Context) {
 	defer w.pool.finishDiscovery(w.Backend)
@@ -111,16 +98,6 @@ func (w *watcher) tick(ctx context.Context) {
 		w.readModels(ctx, false)
 	}
 	w.updateCondition(func(*condition, time.Time) {}) // the speed grows
-}
-
-// postpone puts off what is due by one interval.
-func (w *watcher) postpone(now time.Time) {
-	next := now.Add(timing.Jitter(w.pool.config.HealthInterval))
-	for _, due := range []*time.Time{&w.nextHealth, &w.nextScrape, &w.nextModels} {
-		if due.Before(next) {
-			*due = next
-		}
-	}
 }
 
 func (w *watcher) isHealthy() bool {
@@ -157,16 +134,6 @@ func (w *watcher) probe(ctx context.Context) {
 // errAsleep is why an engine that answers health checks gets no requests: they would wait
 // in it.
 var errAsleep = errors.New("the engine is asleep: POST /wake_up at it wakes it")
-
-// planHealth counts from the start of the last check, so that one that runs into
-// its deadline does not delay the next.
-func (w *watcher) planHealth() {
-	interval := timing.Jitter(w.healthInterval())
-	w.nextHealth = w.probedAt.Add(interval)
-	if soonest := time.Now().Add(interval / 4); w.nextHealth.Before(soonest) {
-		w.nextHealth = soonest
-	}
-}
 
 func (w *watcher) recordProbe(ctx context.Context, v probeResult, err error) {
 	if v != probeOK && (ctx.Err() == context.Canceled || isOutOfResources(err)) {
@@ -293,63 +260,4 @@ func (b *Backend) modelNames() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.engine.models
-}
-
-// healthInterval is the time to the next check.
-func (w *watcher) healthInterval() time.Duration {
-	usual := w.pool.config.HealthInterval
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	switch {
-	case w.cond.health == healthy:
-		return usual
-	case time.Since(w.cond.since) < downSlowAfter:
-		return min(usual, downInterval)
-	}
-	return downSlow
-}
-
-// untilNext is the time to the next thing to do.
-func (w *watcher) untilNext() time.Duration {
-	next := w.nextHealth
-	earlier := func(t time.Time) {
-		if t.Before(next) {
-			next = t
-		}
-	}
-	if w.isHealthy() {
-		earlier(w.dueScrape())
-		earlier(w.nextModels)
-	}
-	w.mu.Lock()
-	slow, open, until := !w.cond.slowStartAt.IsZero(), w.cond.breaker.state == breakerOpen, w.cond.breaker.until
-	w.mu.Unlock()
-	if slow {
-		earlier(time.Now().Add(max(w.pool.config.SlowStart/slowStartSteps, time.Millisecond)))
-	}
-	if open && until.After(time.Now()) && until.Before(w.nextHealth) {
-		w.nextHealth = until
-		earlier(until)
-	}
-	return max(w.onBeat(next), 0)
-}
-
-// onBeat is the time to next, rounded up to a beat that the pool's watchers share:
-// waking the process costs more than a probe, so idle backends are probed together.
-func (w *watcher) onBeat(next time.Time) time.Duration {
-	beat := busyBeat
-	if w.idle() {
-		beat = idleBeat
-	}
-	beat = min(beat, w.pool.config.HealthInterval/beatsPerCheck)
-	since := next.Sub(w.pool.started)
-	return time.Until(w.pool.started.Add((since + beat - 1) / beat * beat))
-}
-
-// idle reports whether nothing happens here that a later look would miss.
-func (w *watcher) idle() bool {
-	w.mu.Lock()
-	calm := w.cond.health == healthy && w.cond.breaker.clean() && w.cond.slowStartAt.IsZero()
-	w.mu.Unlock()
-	return calm && w.scrapeEvery > w.pool.config.ScrapeInterval && w.pool.slots.Active(w.facts) == 0
 }

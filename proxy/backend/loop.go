@@ -1,9 +1,9 @@
 package backend
 
 import (
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"strings"
@@ -20,9 +20,7 @@ var errLoop = errors.New("the health check came back to this gateway (508): the 
 // newLoopName makes the name of this gateway in loopHeader. It is random, since engines
 // and gateways of others see it.
 func newLoopName() string {
-	var b [8]byte
-	rand.Read(b[:]) // never fails
-	return "kvca-" + hex.EncodeToString(b[:])
+	return fmt.Sprintf("kvca-%016x", rand.Uint64())
 }
 
 // HasPassed reports whether a request with this header has passed this gateway before.

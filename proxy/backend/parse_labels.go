@@ -3,6 +3,7 @@ package backend
 import (
 	"bytes"
 	"slices"
+	"strings"
 )
 
 // eachLabel calls visit for each label of a sample and returns what follows
@@ -48,7 +49,7 @@ func quoted(text []byte) (value, rest []byte, ok bool) {
 			i++
 		case '"':
 			if escaped {
-				return unescape(text[:i]), text[i+1:], true
+				return []byte(unescaper.Replace(string(text[:i]))), text[i+1:], true
 			}
 			return text[:i], text[i+1:], true
 		}
@@ -56,26 +57,8 @@ func quoted(text []byte) (value, rest []byte, ok bool) {
 	return nil, nil, false
 }
 
-// unescape undoes the three escapes of the text format.
-func unescape(text []byte) []byte {
-	out := make([]byte, 0, len(text))
-	for i := 0; i < len(text); i++ {
-		if text[i] != '\\' || i+1 == len(text) {
-			out = append(out, text[i])
-			continue
-		}
-		i++
-		switch text[i] {
-		case 'n':
-			out = append(out, '\n')
-		case '\\', '"':
-			out = append(out, text[i])
-		default:
-			out = append(out, '\\', text[i])
-		}
-	}
-	return out
-}
+// unescaper undoes the three escapes of the text format.
+var unescaper = strings.NewReplacer(`\n`, "\n", `\\`, `\`, `\"`, `"`)
 
 // distinct sorts names and drops repeated ones.
 func distinct(names []string) []string {

@@ -98,13 +98,7 @@ type scraper struct {
 // byte search. What it can't read it skips, as engines differ.
 func parseMetrics(text []byte) engineLoad {
 	var s scraper
-	for len(text) > 0 {
-		line := text
-		if i := bytes.IndexByte(text, '\n'); i >= 0 {
-			line, text = text[:i], text[i+1:]
-		} else {
-			text = nil
-		}
+	for line := range bytes.SplitSeq(text, []byte("\n")) {
 		if len(line) > 0 && line[0] != '#' {
 			s.line(line)
 		}

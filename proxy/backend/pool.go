@@ -66,9 +66,6 @@ type Pool struct {
 
 // NewPool makes a pool without backends.
 func NewPool(c PoolConfig, slots Slots) (*Pool, error) {
-	if err := c.Validate(); err != nil {
-		return nil, fmt.Errorf("backend pool: %w", err)
-	}
 	c = c.withDefaults()
 	p := &Pool{
 		config: c, slots: slots, log: c.Logger, started: time.Now(), loopName: newLoopName(),
@@ -270,7 +267,7 @@ func (p *Pool) eject(b *Backend, f Failure) {
 	opened := false
 	b.updateCondition(func(c *condition, now time.Time) {
 		if opened = c.breaker.shouldOpen(p.config.BreakerFailures); opened {
-			c.breaker.open(f, now, spread())
+			c.breaker.open(now, spread())
 		}
 	})
 	p.mu.Unlock()

@@ -3,8 +3,6 @@ package backend
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"time"
@@ -13,7 +11,7 @@ import (
 )
 
 // PoolConfig says how backends are watched and connected to. A zero value of a
-// field means its default, unless the field says otherwise.
+// field means its default, unless the field says otherwise. NewPool does not validate it: the flags do.
 type PoolConfig struct {
 	// HealthInterval is the time between two health checks of a backend that is
 	// up. Default 2 s. Shorter costs processor time on both sides; longer sends
@@ -121,34 +119,6 @@ func (c PoolConfig) withDefaults() PoolConfig {
 	if c.OnChange == nil {
 		c.OnChange = func() {}
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return c
-}
-
-// Validate reports every fault of the configuration at once.
-func (c PoolConfig) Validate() error {
-	c = c.withDefaults()
-	var faults []error
-	atLeast := func(key string, d, least time.Duration) {
-		if d < least {
-			faults = append(faults, fmt.Errorf("%s: %v is too short: want %v or more, or 0 for the default", key, d, least))
-		}
-	}
-	atLeast("health_interval", c.HealthInterval, 10*time.Millisecond)
-	atLeast("health_timeout", c.HealthTimeout, 10*time.Millisecond)
-	atLeast("scrape_interval", c.ScrapeInterval, 10*time.Millisecond)
-	atLeast("connect_timeout", c.ConnectTimeout, time.Millisecond)
-	atLeast("header_timeout", c.HeaderTimeout, 0)
-	atLeast("upgrade_timeout", c.UpgradeTimeout, time.Millisecond)
-	atLeast("idle_timeout", c.IdleTimeout, time.Millisecond)
-	atLeast("discovery_timeout", c.DiscoveryTimeout, 10*time.Millisecond)
-	if c.MaxConns < 1 {
-		faults = append(faults, fmt.Errorf("max_conns: %d: want 1 or more, or 0 for the default", c.MaxConns))
-	}
-	if c.BreakerFailures < 1 {
-		faults = append(faults, fmt.Errorf("breaker_failures: %d: want 1 or more, or 0 for the default", c.BreakerFailures))
-	}
-	return errors.Join(append(faults, CheckZone(c.Zone))...)
 }

@@ -78,7 +78,7 @@ type liveResponse struct {
 func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 	since, err := queryNumber(r.URL.Query(), "since", 0)
 	if err != nil {
-		badParameter(w, "invalid_since", "since", err)
+		badParameter(w, "since", err)
 		return
 	}
 	now := l.sample()
@@ -125,7 +125,7 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	after, err := queryNumber(q, "after", 0)
 	if err != nil {
-		badParameter(w, "invalid_after", "after", err)
+		badParameter(w, "after", err)
 		return
 	}
 	limit, err := queryNumber(q, "limit", decisionsPage)
@@ -133,12 +133,12 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 		err = fmt.Errorf("expected 1 to %d, got %d", maxDecisionsPage, limit)
 	}
 	if err != nil {
-		badParameter(w, "invalid_limit", "limit", err)
+		badParameter(w, "limit", err)
 		return
 	}
 	seq, err := queryNumber(q, "seq", 0)
 	if err != nil {
-		badParameter(w, "invalid_seq", "seq", err)
+		badParameter(w, "seq", err)
 		return
 	}
 	l.asked.Store(l.cfg.Now().Unix())
@@ -170,10 +170,10 @@ func queryNumber(q url.Values, name string, absent uint64) (uint64, error) {
 }
 
 // badParameter answers 400 for an invalid query parameter, in the admin API's format.
-func badParameter(w http.ResponseWriter, code, param string, err error) {
+func badParameter(w http.ResponseWriter, param string, err error) {
 	writeStatus(w, http.StatusBadRequest, map[string]any{"error": map[string]string{
 		"message": "The parameter " + param + " can't be: " + err.Error() + ".",
-		"type":    "invalid_request_error", "param": param, "code": code,
+		"type":    "invalid_request_error", "param": param, "code": "invalid_" + param,
 	}})
 }
 

@@ -405,16 +405,7 @@ func (f *failing) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestFaultsOfTheSettingsAreAllTold(t *testing.T) {
-	_, err := Open(Config{Format: "xml", Ratio: 2, Slow: -1, Client: "name"})
-	if err == nil {
-		t.Fatal("they were taken")
-	}
-	for _, want := range []string{"no file", `"xml"`, "ratio 2", "slow", `"name"`, "max bytes"} {
-		if !strings.Contains(err.Error(), want) {
-			t.Errorf("%q is not told: %v", want, err)
-		}
-	}
+func TestAMissingFolderIsAnError(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.Path = filepath.Join(t.TempDir(), "no", "such", "folder")
 	if _, err := Open(cfg); err == nil {

@@ -27,12 +27,9 @@ func newAddressMask(how string, secret []byte) *addressMask {
 	return &addressMask{how: how, k0: binary.LittleEndian.Uint64(key[:8]), k1: binary.LittleEndian.Uint64(key[8:16])}
 }
 
-// append appends the masked address, or nothing if it is unknown.
+// append appends a valid address, masked.
 func (c *addressMask) append(b []byte, a netip.Addr) []byte {
 	a = a.Unmap().WithZone("")
-	if !a.IsValid() {
-		return b
-	}
 	switch c.how {
 	case ClientFull:
 		return a.AppendTo(b)
@@ -41,11 +38,7 @@ func (c *addressMask) append(b []byte, a netip.Addr) []byte {
 		if a.Is6() {
 			bits = 48
 		}
-		p, err := a.Prefix(bits)
-		if err != nil {
-			return b
-		}
-		return p.AppendTo(b)
+		return netip.PrefixFrom(a, bits).Masked().AppendTo(b)
 	case ClientHash:
 		bytes := a.As16()
 		h := siphash.Hash(c.k0, c.k1, bytes[:])

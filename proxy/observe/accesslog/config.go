@@ -1,8 +1,6 @@
 package accesslog
 
 import (
-	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"time"
@@ -24,7 +22,8 @@ const (
 // Stdout is the path that stands for standard output.
 const Stdout = "-"
 
-// Config says what is logged and where. Start from DefaultConfig.
+// Config says what is logged and where. Start from DefaultConfig. Open does not validate it: the
+// flags do.
 type Config struct {
 	// Path is the file that is appended to; "-" is standard output.
 	Path string
@@ -55,31 +54,4 @@ type Config struct {
 // DefaultConfig returns the defaults. Path must still be set.
 func DefaultConfig() Config {
 	return Config{Format: JSON, Ratio: 1, Client: ClientNetwork, MaxBytes: 1 << 20, Logger: slog.Default()}
-}
-
-// Validate returns all faults at once.
-func (c *Config) Validate() error {
-	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
-	if c.Path == "" {
-		fault("access log: no file is named; %q is standard output", Stdout)
-	}
-	if c.Format != JSON && c.Format != Text {
-		fault("access log: format %q is not %s or %s", c.Format, JSON, Text)
-	}
-	if !(c.Ratio >= 0 && c.Ratio <= 1) {
-		fault("access log: ratio %v is not between 0 and 1", c.Ratio)
-	}
-	if c.Slow < 0 {
-		fault("access log: slow %v is below zero", c.Slow)
-	}
-	switch c.Client {
-	case ClientFull, ClientNetwork, ClientHash, ClientNone:
-	default:
-		fault("access log: client %q is not %s, %s, %s or %s", c.Client, ClientFull, ClientNetwork, ClientHash, ClientNone)
-	}
-	if c.MaxBytes < 2*maxLine {
-		fault("access log: max bytes %d is less than %d, two lines", c.MaxBytes, 2*maxLine)
-	}
-	return errors.Join(faults...)
 }

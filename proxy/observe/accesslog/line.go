@@ -20,8 +20,7 @@ const (
 // format appends the request's line.
 func (l *Log) format(b []byte, r *observe.Record, kept string) []byte {
 	e := encoder{b: b, json: l.cfg.Format == JSON}
-	e.open()
-	e.time("time", r.Began)
+	e.open(r.Began)
 	e.text("kept", kept)
 	e.text("request_id", r.ID)
 	e.text("trace_id", r.Trace)
@@ -76,15 +75,17 @@ func (e *encoder) decision(r *observe.Record) {
 // encoder appends members of a flat object, as JSON or as key=value. slog's text handler
 // would change the format: it writes short times as 5e-05.
 type encoder struct {
-	b       []byte
-	json    bool
-	started bool // the next member needs a separator
+	b    []byte
+	json bool
 }
 
-func (e *encoder) open() {
+// open begins the line with its time.
+func (e *encoder) open(t time.Time) {
+	layout := "time=2006-01-02T15:04:05.000Z"
 	if e.json {
-		e.b = append(e.b, '{')
+		layout = `{"time":"2006-01-02T15:04:05.000Z"`
 	}
+	e.b = t.UTC().AppendFormat(e.b, layout)
 }
 
 func (e *encoder) close() []byte {
@@ -94,24 +95,13 @@ func (e *encoder) close() []byte {
 	return append(e.b, '\n')
 }
 
-// key begins a member and returns its offset, so that the caller can undo it.
-func (e *encoder) key(name string) (at int) {
-	at = len(e.b)
-	switch {
-	case e.started && e.json:
-		e.b = append(e.b, ',')
-	case e.started:
-		e.b = append(e.b, ' ')
-	}
+// key begins a further member.
+func (e *encoder) key(name string) {
 	if e.json {
-		e.b = append(e.b, '"')
-		e.b = append(e.b, name...)
-		e.b = append(e.b, '"', ':')
-		return at
+		e.b = append(append(append(e.b, ',', '"'), name...), '"', ':')
+	} else {
+		e.b = append(append(append(e.b, ' '), name...), '=')
 	}
-	e.b = append(e.b, name...)
-	e.b = append(e.b, '=')
-	return at
 }
 
 // text appends a string unless it is empty. Escaping keeps clients from forging lines.
@@ -120,7 +110,6 @@ func (e *encoder) text(name, v string) {
 		return
 	}
 	e.key(name)
-	e.started = true
 	v = truncate(v)
 	switch {
 	case e.json:
@@ -158,25 +147,18 @@ func plain(v string) bool {
 }
 
 func (e *encoder) client(name string, c *addressMask, r *observe.Record) {
-	at := e.key(name)
-	if e.json {
-		e.b = append(e.b, '"')
-	}
-	before := len(e.b)
-	e.b = c.append(e.b, r.Client)
-	if len(e.b) == before {
-		e.b = e.b[:at]
+	if c.how == ClientNone || !r.Client.IsValid() {
 		return
 	}
-	e.started = true
-	if e.json {
-		e.b = append(e.b, '"')
+	if e.key(name); e.json {
+		e.b = append(c.append(append(e.b, '"'), r.Client), '"')
+	} else {
+		e.b = c.append(e.b, r.Client)
 	}
 }
 
 func (e *encoder) number(name string, v int64) {
 	e.key(name)
-	e.started = true
 	e.b = strconv.AppendInt(e.b, v, 10)
 }
 
@@ -200,26 +182,12 @@ func (e *encoder) seconds(name string, d time.Duration) {
 		return
 	}
 	e.key(name)
-	e.started = true
 	e.b = strconv.AppendFloat(e.b, float64(d.Microseconds())/1e6, 'f', -1, 64)
 }
 
 func (e *encoder) flag(name string, v bool) {
 	if v {
 		e.key(name)
-		e.started = true
 		e.b = append(e.b, "true"...)
-	}
-}
-
-func (e *encoder) time(name string, t time.Time) {
-	e.key(name)
-	e.started = true
-	if e.json {
-		e.b = append(e.b, '"')
-	}
-	e.b = t.UTC().AppendFormat(e.b, "2006-01-02T15:04:05.000Z")
-	if e.json {
-		e.b = append(e.b, '"')
 	}
 }

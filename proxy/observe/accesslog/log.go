@@ -33,9 +33,6 @@ type Log struct {
 
 // Open begins to log.
 func Open(cfg Config) (*Log, error) {
-	if err := cfg.Validate(); err != nil {
-		return nil, err
-	}
 	s, err := openSink(cfg.Path, cfg.standard)
 	if err != nil {
 		return nil, fmt.Errorf("open access log: %w", err)

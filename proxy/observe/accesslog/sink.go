@@ -1,6 +1,7 @@
 package accesslog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -26,10 +27,7 @@ type sink struct {
 
 func openSink(path string, standard io.Writer) (*sink, error) {
 	if path == Stdout {
-		if standard == nil {
-			standard = os.Stdout
-		}
-		return &sink{out: standard}, nil
+		return &sink{out: cmp.Or[io.Writer](standard, os.Stdout)}, nil
 	}
 	s := &sink{path: path}
 	return s, s.open(time.Now())

@@ -31,13 +31,11 @@ func (l *Log) waitForBatch() bool {
 		return false
 	case <-l.wake:
 	}
-	timer := time.NewTimer(flushAfter)
-	defer timer.Stop()
 	select {
 	case <-l.stop:
 		return false
 	case <-l.halfFull:
-	case <-timer.C:
+	case <-time.After(flushAfter):
 	}
 	return true
 }

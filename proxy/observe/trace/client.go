@@ -75,10 +75,8 @@ func (c *client) encode(spans []*tracepb.ResourceSpans) ([]byte, error) {
 	var b bytes.Buffer
 	w := gzip.NewWriter(&b)
 	w.Write(body) // a Buffer never fails
-	if err := w.Close(); err != nil {
-		return nil, err
-	}
-	return b.Bytes(), nil
+	err = w.Close()
+	return b.Bytes(), err
 }
 
 // retryableError is a temporary failure. after is the collector's Retry-After, or 0.
@@ -128,39 +126,25 @@ func (c *client) post(ctx context.Context, body []byte) error {
 
 // partialFailure decodes partial_success (field 1) of an export response.
 func partialFailure(answer []byte) error {
-	partial, _ := field(answer, 1, protowire.BytesType)
-	if partial == nil {
-		return nil
+	partial, _ := protowire.ConsumeBytes(field(answer, 1, protowire.BytesType))
+	n, _ := protowire.ConsumeVarint(field(partial, 1, protowire.VarintType))
+	if n == 0 {
+		return nil // all were taken, perhaps with a warning
 	}
-	count, _ := field(partial, 1, protowire.VarintType)
-	n, size := protowire.ConsumeVarint(count)
-	if size < 0 || n == 0 {
-		return nil // a warning
-	}
-	message, _ := field(partial, 2, protowire.BytesType)
-	return &rejectedError{int64(min(n, 1<<31)), string(message[:min(len(message), maxValue)])}
+	message, _ := protowire.ConsumeString(field(partial, 2, protowire.BytesType))
+	return &rejectedError{int64(min(n, 1<<31)), message[:min(len(message), maxValue)]}
 }
 
-// field is the value of the first field of that number and type, false for none.
-func field(b []byte, number protowire.Number, kind protowire.Type) ([]byte, bool) {
-	for len(b) > 0 {
-		got, t, n := protowire.ConsumeTag(b)
-		if n < 0 {
-			return nil, false
-		}
-		b = b[n:]
-		size := protowire.ConsumeFieldValue(got, t, b)
+// field returns the encoded value of the first field of that number and type, or nil.
+func field(b []byte, number protowire.Number, kind protowire.Type) []byte {
+	for {
+		got, t, size := protowire.ConsumeField(b)
 		if size < 0 {
-			return nil, false
+			return nil
 		}
 		if got == number && t == kind {
-			if t == protowire.BytesType {
-				v, _ := protowire.ConsumeBytes(b)
-				return v, true
-			}
-			return b[:size], true
+			return b[protowire.SizeTag(number):size]
 		}
 		b = b[size:]
 	}
-	return nil, false
 }

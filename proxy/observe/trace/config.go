@@ -1,9 +1,6 @@
 package trace
 
 import (
-	"bufio"
-	"bytes"
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -15,7 +12,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// Config says where spans go. Start from DefaultConfig.
+// Config says where spans go.
 type Config struct {
 	// Endpoint is the collector's URL, such as http://otel:4318; /v1/traces is added
 	// where it has no path. Empty: as OTEL_EXPORTER_OTLP_TRACES_ENDPOINT or
@@ -28,7 +25,7 @@ type Config struct {
 	// Ratio is the share of requests that begin a trace of their own, 0 to 1; those
 	// of clients that sent a traceparent are traced as that says. Below zero:
 	// as OTEL_TRACES_SAMPLER says, else all. A traced request costs some tens of
-	// microseconds and two kilobytes to the collector. Default -1.
+	// microseconds and two kilobytes to the collector.
 	Ratio float64
 	// Service is the service's name; empty: OTEL_SERVICE_NAME, else "kvca".
 	Service string
@@ -42,28 +39,11 @@ type Config struct {
 	Registerer prometheus.Registerer
 }
 
-// DefaultConfig has no traces unless the variables of OpenTelemetry ask for them.
-func DefaultConfig() Config { return Config{Ratio: -1, Logger: slog.Default()} }
-
 // The only supported protocol, and its path for traces.
 const (
 	overHTTP   = "http/protobuf"
 	tracesPath = "v1/traces"
 )
-
-// validate returns all faults of the settings at once.
-func (c *Config) validate() error {
-	var faults []error
-	if c.Endpoint != "" {
-		if _, err := parseEndpoint(c.Endpoint); err != nil {
-			faults = append(faults, fmt.Errorf("traces: %w", err))
-		}
-	}
-	if !(c.Ratio <= 1) {
-		faults = append(faults, fmt.Errorf("traces: ratio %v is not between 0 and 1, nor below zero for what OTEL_TRACES_SAMPLER says", c.Ratio))
-	}
-	return errors.Join(faults...)
-}
 
 // maxHeaders bounds the headers file.
 const maxHeaders = 64 << 10
@@ -85,21 +65,19 @@ func (c *Config) headers() (map[string]string, error) {
 
 func parseHeaders(text []byte) (map[string]string, error) {
 	headers := make(map[string]string)
-	lines := bufio.NewScanner(bytes.NewReader(text))
-	lines.Buffer(nil, maxHeaders+1)
-	for n := 1; lines.Scan(); n++ {
-		line := strings.TrimSpace(lines.Text())
+	for i, line := range strings.Split(string(text), "\n") {
+		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {
 			continue
 		}
 		name, value, ok := strings.Cut(line, ":")
 		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
 		if !ok || !validHeader(name, value) {
-			return nil, fmt.Errorf("headers file, line %d: expected NAME: VALUE", n)
+			return nil, fmt.Errorf("headers file, line %d: expected NAME: VALUE", i+1)
 		}
 		headers[name] = value
 	}
-	return headers, lines.Err()
+	return headers, nil
 }
 
 func validHeader(name, value string) bool {

@@ -160,6 +160,10 @@ func (e *environment) readTLS() {
 
 // newClient returns the collector's client, or nil if there is none. Settings override variables.
 func newClient(cfg *Config) (*client, error) {
+	target, err := parseEndpoint(cfg.Endpoint)
+	if cfg.Endpoint != "" && err != nil {
+		return nil, err
+	}
 	if switchedOff() {
 		return nil, nil
 	}
@@ -167,17 +171,10 @@ func newClient(cfg *Config) (*client, error) {
 	for _, fault := range e.faults {
 		cfg.Logger.Warn("traces: a variable is ignored", "error", fault)
 	}
-	target := e.endpoint
-	if cfg.Endpoint != "" {
-		var err error
-		if target, err = parseEndpoint(cfg.Endpoint); err != nil {
-			return nil, err
-		}
-		if target.Path == "" || target.Path == "/" {
-			target = target.JoinPath(tracesPath)
-		}
+	if target != nil && (target.Path == "" || target.Path == "/") {
+		target = target.JoinPath(tracesPath)
 	}
-	if target == nil {
+	if target = cmp.Or(target, e.endpoint); target == nil {
 		return nil, nil
 	}
 	c := &client{url: target.String(), header: e.header, gzip: e.gzip, timeout: e.timeout}

@@ -45,9 +45,6 @@ func (q *queue) OnEnd(s sdk.ReadOnlySpan) {
 
 // Shutdown implements sdk.SpanProcessor.
 func (q *queue) Shutdown(ctx context.Context) error {
-	q.close()
+	q.closed.Store(true)
 	return q.SpanProcessor.Shutdown(ctx)
 }
-
-// close lets nothing more in.
-func (q *queue) close() { q.closed.Store(true) }

@@ -46,15 +46,10 @@ func (s *Span) Attempt(backend string, h http.Header) {
 		return
 	}
 	s.Attempted(0, "")
-	attributes := []attribute.KeyValue{attribute.String("kvca.backend", backend)}
-	if s.tried > 0 {
-		attributes = append(attributes, attribute.Int("http.request.resend_count", s.tried))
+	if s.attempt = s.startChild("attempt", backend, h); s.tried > 0 {
+		s.attempt.SetAttributes(attribute.Int("http.request.resend_count", s.tried))
 	}
-	attributes = appendAddress(attributes, s.t.address(backend))
 	s.tried++
-	ctx, span := s.t.tracer.Start(s.ctx, "attempt", otel.WithSpanKind(otel.SpanKindClient), otel.WithAttributes(attributes...))
-	s.attempt = span
-	inject(ctx, h)
 }
 
 // Attempted implements observe.Span.
@@ -71,10 +66,16 @@ func (s *Span) Prefill(backend string, h http.Header) (end func(status int, fail
 		inject(s.ctx, h)
 		return func(int, string) {}
 	}
-	attributes := appendAddress([]attribute.KeyValue{attribute.String("kvca.backend", backend)}, s.t.address(backend))
-	ctx, span := s.t.tracer.Start(s.ctx, "prefill", otel.WithSpanKind(otel.SpanKindClient), otel.WithAttributes(attributes...))
-	inject(ctx, h)
+	span := s.startChild("prefill", backend, h)
 	return func(status int, failure string) { endChild(span, status, failure) }
+}
+
+// startChild begins the span of a request to a backend, and puts its context into h.
+func (s *Span) startChild(name, backend string, h http.Header) otel.Span {
+	attributes := appendAddress([]attribute.KeyValue{attribute.String("kvca.backend", backend)}, s.t.address(backend))
+	ctx, span := s.t.tracer.Start(s.ctx, name, otel.WithSpanKind(otel.SpanKindClient), otel.WithAttributes(attributes...))
+	inject(ctx, h)
+	return span
 }
 
 // endChild ends the span of a request to a backend.

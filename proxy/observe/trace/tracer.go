@@ -32,9 +32,6 @@ const scope = "kvca/proxy"
 // New returns a Tracer, or nil if no collector is set. It does not contact the collector. Invalid
 // settings are errors, but invalid OpenTelemetry variables are only warnings.
 func New(cfg Config) (*Tracer, error) {
-	if err := cfg.validate(); err != nil {
-		return nil, err
-	}
 	client, err := newClient(&cfg)
 	if err != nil {
 		return nil, fmt.Errorf("traces: %w", err)
@@ -105,7 +102,7 @@ var propagator propagation.TraceContext
 
 // Close exports the remaining spans until ctx ends, and waits for the exporter.
 func (t *Tracer) Close(ctx context.Context) error {
-	t.queue.close()
+	t.queue.closed.Store(true)
 	// Cancel exports when ctx ends, but wait for the SDK's goroutine regardless.
 	stop := context.AfterFunc(ctx, t.exporter.cancel)
 	defer stop()
