@@ -113,8 +113,6 @@ func (f *FakeFleet) routes(b *fakeBackend) http.Handler {
 	m := http.NewServeMux()
 	m.HandleFunc("POST /v1/chat/completions", b.withGarbage(b.chat))
 	m.HandleFunc("POST /v1/embeddings", b.withGarbage(b.embed))
-	m.HandleFunc("POST /v1/chat/completions/render", b.render("token_ids"))
-	m.HandleFunc("POST /tokenize", b.render("tokens"))
 	m.HandleFunc("GET /v1/models", b.models)
 	m.HandleFunc("GET /metrics", b.metrics)
 	m.HandleFunc("GET /health", b.healthy)

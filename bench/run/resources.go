@@ -57,13 +57,11 @@ func idle(f *flag.FlagSet) scenario {
 			if err := errors.Join(r.setUp(ctx, cfg, c.nodes), load.Sleep(ctx, *lasts/4)); err != nil {
 				return err
 			}
-			before, errBefore := cpuOf(r.nodes)
-			err := load.Sleep(ctx, *lasts)
-			after, errAfter := cpuOf(r.nodes)
-			if err := errors.Join(errBefore, err, errAfter); err != nil {
+			cpu, took, err := cpuDuring(r.nodes, func() error { return load.Sleep(ctx, *lasts) })
+			if err != nil {
 				return err
 			}
-			cores := (after - before).Seconds() / lasts.Seconds() / float64(c.nodes)
+			cores := cpu / took / float64(c.nodes)
 			r.Check(cores < c.most, "an idle node of %d with %d backends takes %.4f of a core, promised under %v", c.nodes, c.backends, cores, c.most)
 		}
 		return nil

@@ -29,10 +29,9 @@ func (s setup) String() string {
 type place struct{ workload, profile string }
 
 // saturates is the rate of a place at which the default policy's mean TTFT is five
-// times that of a nearly idle fleet, on eight backends.
-// A workload of tenants is some 1,800 conversations however fast
-// they begin; their clients' think times bound how hard it can press, so its
-// crossing is less steep.
+// times that of a nearly idle fleet, on eight backends. Compare several loads to find
+// it anew. A workload of tenants is some 1,800 conversations however fast they begin; their
+// clients' think times bound how hard it can press, so its crossing is less steep.
 var saturates = map[place]float64{
 	{"conversation", "8b"}:  2.7,
 	{"conversation", "32b"}: 1.5,

@@ -14,13 +14,13 @@
 //
 // # Clusters
 //
-// [StartCluster] starts kvca processes that are one cluster, in front of the same backends, and can
-// kill, stop, resume and restart them.
+// [StartCluster] starts kvca processes that are one cluster, in front of the same backends
+// ([Fakes]). Each node can be killed, signalled and restarted.
 //
 // A Cluster belongs to one goroutine; functions that only query nodes may be called from any. Every
 // process is a child that Close ends, and every wait has a limit. The checks (Whole, Owned, Exact,
-// SameMaps, AtRest) ask nodes once and return an error if the condition does not hold; Await
-// repeats one until it holds.
+// SameMaps, AtRest) ask nodes once and return an error if the condition does not hold; AwaitNodes
+// repeats them until they hold.
 //
 // # Network faults
 //

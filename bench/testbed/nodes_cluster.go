@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"slices"
 	"sync"
 	"time"
 )
@@ -62,11 +61,6 @@ func (c *Cluster) awaitStart(ctx context.Context) error {
 		}
 	}
 	return AwaitNodes(ctx, c.Nodes, Whole, Owned)
-}
-
-// Others are all nodes but one.
-func (c *Cluster) Others(without *Node) []*Node {
-	return slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return n == without })
 }
 
 // Addrs are where clients reach nodes.
