@@ -55,9 +55,10 @@ $(TOOLS)/gofumpt:
 
 RESULTS := bench/results
 
+# The KV index's benchmarks are slow to set up; docs/figures.md has their commands.
 .PHONY: bench
 bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
-	$(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem ./state/... ./router | tee $(RESULTS)/go.txt
+	$(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router | grep -v /kvindex) | tee $(RESULTS)/go.txt
 	$(GO) run ./bench/run routing -out routing.txt
 	$(GO) run ./bench/run cpu -gateways plain,kvca -out cpu.txt
 	$(GO) run ./bench/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -23,8 +24,8 @@ import (
 const (
 	// chainBlocks is the length of a prompt, and hotBlocks that of a prefix which every backend holds.
 	chainBlocks, hotBlocks = 64, 16
-	// decisions are timed of each kind of request.
-	decisions = 20_000
+	// decisions are timed in each round.
+	decisions = 6000
 )
 
 // routingSizes are fleets, and the p99 of a decision that is promised for each.
@@ -60,7 +61,7 @@ func routing(f *flag.FlagSet) scenario {
 					return err
 				}
 				for _, kind := range routingKinds {
-					h, err := fleet.measure(ctx, kind, goroutines, decisions)
+					h, err := fleet.medianRound(ctx, kind, goroutines)
 					if err != nil {
 						return err
 					}
@@ -121,6 +122,18 @@ func extendChain(prefix []uint64) []uint64 {
 
 func (f *routingFleet) request(kind routingKind) *router.Request {
 	return &router.Request{Model: model, Phase: kind.phase, Chain: extendChain(kind.known(f)), Bytes: int64(chainBlocks * f.router.BlockSize())}
+}
+
+// medianRound returns the one of three rounds that has the middle p99.
+func (f *routingFleet) medianRound(ctx context.Context, kind routingKind, goroutines int) (_ *load.Histogram, err error) {
+	var rounds [3]*load.Histogram
+	for i := range rounds {
+		if rounds[i], err = f.measure(ctx, kind, goroutines, decisions); err != nil {
+			return nil, err
+		}
+	}
+	slices.SortFunc(rounds[:], func(a, b *load.Histogram) int { return cmp.Compare(a.Quantile(0.99), b.Quantile(0.99)) })
+	return rounds[1], nil
 }
 
 // measure times count decisions. As many requests as there are backends are open at any time, so

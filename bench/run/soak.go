@@ -40,13 +40,14 @@ func rolling(f *flag.FlagSet) scenario {
 		r.env.KvcaFlags = append(r.env.KvcaFlags, "--drain-delay", delay.String())
 		return r.inWorld(ctx, *rate, func(w *soak.World) error {
 			w.Clients.Only = []soak.Kind{soak.Chat, soak.Stream}
+			w.Recent = 6 * time.Second // restarted backends have lost the earlier prompts
 			return w.Run(ctx, soak.RollingRestart())
 		})
 	}
 }
 
 func (r *rig) inWorld(ctx context.Context, rate float64, do func(*soak.World) error) error {
-	w := &soak.World{Clients: soak.Clients{Model: model, Rate: rate, Workers: 64, Seed: r.seed}}
+	w := &soak.World{Recent: time.Minute, Clients: soak.Clients{Model: model, Rate: rate, Workers: 64, Seed: r.seed}}
 	err := w.Start(ctx, &r.env, r.Writer)
 	if err == nil {
 		err = do(w)

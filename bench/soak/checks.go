@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"time"
 
 	"kvca/bench/report"
 	"kvca/bench/testbed"
@@ -19,11 +18,11 @@ import (
 // check reports what failed and what is left, once the clients have ended.
 func (w *World) check(ctx context.Context) error {
 	w.checkRequests()
-	prompts := w.Clients.Asked(time.Minute, 200)
+	prompts := w.Clients.Asked(w.Recent, 200)
 	err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.Whole, testbed.Owned, backendsHealthy, testbed.AtRest, w.backendsIdle)
 	w.out.CheckNil(err, "no load was left on any node or backend")
 	held, err := w.awaitAgreement(ctx, prompts)
-	w.out.CheckNil(err, "all nodes agree on where %d prompts of the last minute are cached, and find %d", len(prompts), held)
+	w.out.CheckNil(err, "all nodes agree on where %d recent prompts are cached, and find %d", len(prompts), held)
 	if err := w.recordPeakRSS(); err != nil {
 		return err
 	}
@@ -49,7 +48,9 @@ func (w *World) checkRequests() {
 	c := &w.Clients
 	t := &report.Table{Header: []string{"kind", "requests", "failed"}}
 	for k := range kinds {
-		t.Add(k, c.sent[k].Load(), c.failed[k].Load())
+		if sent := c.sent[k].Load(); sent > 0 {
+			t.Add(k, sent, c.failed[k].Load())
+		}
 	}
 	w.out.Printf("\n%s\n%d sent again on a new connection, %d lines in the access log of node-0\n", t, c.again.Load(), w.log.Lines())
 	v := c.History.Judge()

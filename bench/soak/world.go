@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -31,6 +32,8 @@ const (
 type World struct {
 	Cluster *testbed.Cluster
 	Clients Clients
+	// Recent is the time before the end whose prompts all nodes must find cached, for the most part.
+	Recent time.Duration
 
 	env     *testbed.Env
 	out     *report.Writer
@@ -204,7 +207,7 @@ func (w *World) inject(f Fault, r *rand.Rand, runBegan time.Time) error {
 	if err != nil {
 		return fmt.Errorf("%s (%s %s): %w", e.Fault, e.Target, e.Detail, err)
 	}
-	w.out.Printf("%6.1f s: %s: %s %s, healed %.1f s after its end\n",
-		e.Began.Sub(runBegan).Seconds(), e.Fault, e.Target, e.Detail, time.Since(e.Ended).Seconds())
+	w.out.Printf("%6.1f s: %s: %s, healed %.1f s after its end\n",
+		e.Began.Sub(runBegan).Seconds(), e.Fault, strings.TrimSpace(e.Target+" "+e.Detail), max(time.Since(e.Ended), 0).Seconds())
 	return nil
 }

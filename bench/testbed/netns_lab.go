@@ -147,6 +147,9 @@ func (l *Lab) Close() error {
 	var faults []error
 	for i := range l.queues {
 		if _, err := os.Stat("/run/netns/" + namespaceName(i)); err == nil {
+			// Closing connections keep a namespace alive for minutes, and its veth pair would be in the
+			// way of the next lab. Deleting the pair fails only if it was never made.
+			_ = ip(ctx, "-n "+namespaceName(i)+" link del eth0")
 			faults = append(faults, ip(ctx, "netns del "+namespaceName(i)))
 		}
 	}

@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"errors"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -84,4 +85,25 @@ func (l *Lab) exchange(t *testing.T) error {
 		return nil
 	}
 	return errors.Join(errors.New(string(text)), err)
+}
+
+// A namespace outlives its name while anything refers to it, such as a connection that is closing.
+func TestClosedLabLeavesNoInterface(t *testing.T) {
+	l, err := NewLab(t.Context(), 1, NetFaults{})
+	if errors.Is(err, ErrNoNamespaces) {
+		t.Skipf("needs root, iproute2 and /dev/net/tun: %v", err)
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	reference, err := os.Open("/run/netns/" + namespaceName(0))
+	if err := errors.Join(err, l.Close()); err != nil {
+		t.Fatal(err)
+	}
+	defer reference.Close()
+	if l, err = NewLab(t.Context(), 1, NetFaults{}); err != nil {
+		t.Fatal(err)
+	}
+	if err := l.Close(); err != nil {
+		t.Error(err)
+	}
 }

@@ -98,7 +98,7 @@ func Await(ctx context.Context, limit time.Duration, check func(ctx context.Cont
 		}
 		select {
 		case <-ctx.Done():
-			return limit, fmt.Errorf("not within %v: %w", limit, last)
+			return limit, fmt.Errorf("not within %v: %w", time.Since(began).Round(time.Millisecond), last)
 		case <-time.After(poll):
 		}
 	}
