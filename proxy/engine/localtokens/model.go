@@ -3,7 +3,6 @@ package localtokens
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"kvca/proxy/engine/template"
 	"kvca/proxy/engine/template/jinja"
 	"kvca/proxy/engine/tokenizer"
+	"kvca/proxy/filewatch"
 )
 
 // Model is a model's tokenizer and chat templates.
@@ -37,7 +37,7 @@ func Open(dir string) (*Model, error) {
 		return nil, err
 	}
 	m := &Model{tokens: tokens}
-	if boolean(config, "add_bos_token") && len(tokens.Special()) == 0 {
+	if config.Value("add_bos_token") == jinja.Value(true) && len(tokens.Special()) == 0 {
 		m.noText = errors.New("tokenizer_config.json wants a token before the text that tokenizer.json doesn't add: versions of engines differ")
 	}
 	if m.noChat = checkUsesTemplate(dir); m.noChat == nil {
@@ -54,7 +54,7 @@ func checkUsesTemplate(dir string) error {
 	if err != nil {
 		return err
 	}
-	if kind, _ := config.Get("model_type"); slices.Contains(modelsWithoutTemplate, text(kind)) {
+	if kind := config.Text("model_type"); slices.Contains(modelsWithoutTemplate, kind) {
 		return fmt.Errorf("engines don't use the chat template of a %s model", kind)
 	}
 	return nil
@@ -62,7 +62,7 @@ func checkUsesTemplate(dir string) error {
 
 func (m *Model) readTemplates(dir string, config *jinja.Dict) error {
 	special := specialTokens(config)
-	source, err := readFile(filepath.Join(dir, "chat_template.jinja"))
+	source, err := filewatch.Read(filepath.Join(dir, "chat_template.jinja"), maxConfig)
 	if err == nil {
 		m.chat, err = template.Compile(string(source), special)
 		return err
@@ -70,16 +70,14 @@ func (m *Model) readTemplates(dir string, config *jinja.Dict) error {
 	if !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	v, _ := config.Get("chat_template")
-	named, ok := v.(*jinja.List)
-	if !ok {
-		if text(v) == "" {
-			return errors.New("no chat template")
-		}
-		m.chat, err = template.Compile(text(v), special)
-		return err
+	if named, ok := config.Value("chat_template").(*jinja.List); ok {
+		return m.readNamed(named, special)
 	}
-	return m.readNamed(named, special)
+	if config.Text("chat_template") == "" {
+		return errors.New("no chat template")
+	}
+	m.chat, err = template.Compile(config.Text("chat_template"), special)
+	return err
 }
 
 // readNamed reads a list of named templates, and keeps "default" and "tool_use".
@@ -89,13 +87,11 @@ func (m *Model) readNamed(named *jinja.List, special map[string]string) error {
 		if !ok {
 			return errors.New("chat_template: want objects in the list")
 		}
-		name, _ := d.Get("name")
-		source, _ := d.Get("template")
-		into := map[string]**template.Template{"default": &m.chat, "tool_use": &m.withTool}[text(name)]
+		into := map[string]**template.Template{"default": &m.chat, "tool_use": &m.withTool}[d.Text("name")]
 		if into == nil {
 			continue
 		}
-		t, err := template.Compile(text(source), special)
+		t, err := template.Compile(d.Text("template"), special)
 		if err != nil {
 			return err
 		}
@@ -113,11 +109,11 @@ func specialTokens(config *jinja.Dict) map[string]string {
 	for _, name := range []string{
 		"bos_token", "eos_token", "unk_token", "sep_token", "pad_token", "cls_token", "mask_token",
 	} {
-		v, _ := config.Get(name)
-		if d, ok := v.(*jinja.Dict); ok {
-			v, _ = d.Get("content")
+		s := config.Text(name)
+		if d, ok := config.Value(name).(*jinja.Dict); ok {
+			s = d.Text("content")
 		}
-		if s := text(v); s != "" {
+		if s != "" {
 			tokens[name] = s
 		}
 	}
@@ -126,7 +122,7 @@ func specialTokens(config *jinja.Dict) map[string]string {
 
 // readConfig reads an object; a file that isn't there is an empty one.
 func readConfig(dir, name string) (*jinja.Dict, error) {
-	data, err := readFile(filepath.Join(dir, name))
+	data, err := filewatch.Read(filepath.Join(dir, name), maxConfig)
 	if errors.Is(err, os.ErrNotExist) {
 		return &jinja.Dict{}, nil
 	}
@@ -143,20 +139,3 @@ func readConfig(dir, name string) (*jinja.Dict, error) {
 	}
 	return d, nil
 }
-
-func readFile(path string) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxConfig+1))
-	if err == nil && len(data) > maxConfig {
-		err = fmt.Errorf("read %s: larger than %d MiB", path, maxConfig>>20)
-	}
-	return data, err
-}
-
-func text(v jinja.Value) string { s, _ := v.(string); return s }
-
-func boolean(d *jinja.Dict, name string) bool { v, _ := d.Get(name); return v == jinja.Value(true) }

@@ -1,6 +1,7 @@
 package localtokens
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -23,11 +24,7 @@ func (m *Model) Order() (cbr.Order, error) {
 	if err != nil {
 		return cbr.DefaultOrder, fmt.Errorf("read probe: %w", err)
 	}
-	chat := m.chat
-	if m.withTool != nil {
-		chat = m.withTool
-	}
-	prompt, err := chat.RenderRequest(v.(*jinja.Dict))
+	prompt, err := cmp.Or(m.withTool, m.chat).RenderRequest(v.(*jinja.Dict))
 	if err != nil {
 		return cbr.DefaultOrder, fmt.Errorf("render probe: %w", err)
 	}

@@ -37,7 +37,7 @@ func (m *Model) chatTokens(request *jinja.Dict) ([]uint32, error) {
 		return nil, fmt.Errorf("%w: %w", ErrUnsupported, m.noChat)
 	}
 	chat := m.chat
-	if tools, _ := request.Get("tools"); tools != nil && m.withTool != nil {
+	if tools := request.Value("tools"); tools != nil && m.withTool != nil {
 		chat = m.withTool
 	}
 	prompt, err := chat.RenderRequest(request)
@@ -52,19 +52,10 @@ func (m *Model) chatTokens(request *jinja.Dict) ([]uint32, error) {
 var unsupportedFields = []string{"prompt_embeds", "truncate_prompt_tokens", "truncation_side"}
 
 func (m *Model) completionTokens(request *jinja.Dict) ([]uint32, error) {
-	for _, name := range unsupportedFields {
-		if v, _ := request.Get(name); v != nil {
-			return nil, fmt.Errorf("%w: the request has %s", ErrUnsupported, name)
-		}
+	if err := template.CheckSupported(request, unsupportedFields); err != nil {
+		return nil, err
 	}
-	if v, _ := request.Get("kv_transfer_params"); v != nil {
-		if transfer, ok := v.(*jinja.Dict); ok {
-			if ids, _ := transfer.Get("prompt_token_ids"); ids != nil {
-				return nil, fmt.Errorf("%w: the request brings its tokens", ErrUnsupported)
-			}
-		}
-	}
-	prompt, _ := request.Get("prompt")
+	prompt := request.Value("prompt")
 	list, ok := prompt.(*jinja.List)
 	if ok && len(list.Items) > 0 {
 		if _, number := list.Items[0].(int64); number {
@@ -85,7 +76,7 @@ func (m *Model) completionTokens(request *jinja.Dict) ([]uint32, error) {
 // encode tokenizes s. The request's add_special_tokens overrides addSpecial, the endpoint's
 // default.
 func (m *Model) encode(request *jinja.Dict, s string, addSpecial bool) ([]uint32, error) {
-	switch v, _ := request.Get("add_special_tokens"); v := v.(type) {
+	switch v := request.Value("add_special_tokens"); v := v.(type) {
 	case nil:
 	case bool:
 		addSpecial = v

@@ -7,36 +7,8 @@ import (
 	"kvca/proxy/engine/template/jinja"
 )
 
-// toolCalls are those of an assistant's message; nil: none.
-func toolCalls(m *jinja.Dict) (*jinja.List, error) {
-	v, _ := m.Get("tool_calls")
-	if v == nil {
-		return nil, nil
-	}
-	list, ok := v.(*jinja.List)
-	if !ok {
-		return nil, fmt.Errorf("tool_calls: want an array")
-	}
-	if len(list.Items) == 0 {
-		return nil, nil
-	}
-	out := jinja.NewList()
-	for i, v := range list.Items {
-		call, err := toolCall(v)
-		if err != nil {
-			return nil, fmt.Errorf("tool call %d: %w", i, err)
-		}
-		out.Items = append(out.Items, call)
-	}
-	return out, nil
-}
-
-func toolCall(v jinja.Value) (*jinja.Dict, error) {
-	call, ok := v.(*jinja.Dict)
-	if !ok {
-		return nil, fmt.Errorf("want an object")
-	}
-	function, ok := member[*jinja.Dict](call, "function")
+func toolCall(call *jinja.Dict) (*jinja.Dict, error) {
+	function, ok := call.Value("function").(*jinja.Dict)
 	if kind, given := call.Get("type"); !ok || given && kind != jinja.Value("function") {
 		return nil, fmt.Errorf("want one of type function")
 	}
@@ -69,14 +41,10 @@ func ordered(d *jinja.Dict, first ...string) *jinja.Dict {
 // becomes an empty object, as in the engines: one bad answer from the model must not break a
 // conversation for good.
 func arguments(function *jinja.Dict) (*jinja.Dict, error) {
-	v, _ := function.Get("arguments")
-	if d, ok := v.(*jinja.Dict); ok {
+	if d, ok := function.Value("arguments").(*jinja.Dict); ok {
 		return d, nil
 	}
-	text, ok := v.(string)
-	if !ok {
-		return &jinja.Dict{}, nil
-	}
+	text := function.Text("arguments")
 	parsed, err := jinja.ReadJSON([]byte(text))
 	if err != nil && pythonMayAccept(text) {
 		return nil, fmt.Errorf("%w: arguments that only some parsers read", ErrUnsupported)

@@ -48,7 +48,7 @@ func (t *Template) content(m *jinja.Dict, role string) (jinja.Value, error) {
 
 // partsOf are the parts of a message's content, of which plain text is one.
 func partsOf(m *jinja.Dict) ([]jinja.Value, error) {
-	switch content, _ := m.Get("content"); content := content.(type) {
+	switch content := m.Value("content"); content := content.(type) {
 	case nil:
 		return nil, nil
 	case string:
@@ -65,11 +65,10 @@ func toolContent(list *jinja.List) jinja.Value {
 	var texts []string
 	for _, v := range list.Items {
 		part := v.(*jinja.Dict)
-		if kind, _ := part.Get("type"); kind != jinja.Value("text") {
+		if kind := part.Value("type"); kind != jinja.Value("text") {
 			return list
 		}
-		text, _ := member[string](part, "text")
-		texts = append(texts, text)
+		texts = append(texts, part.Text("text"))
 	}
 	return strings.Join(texts, "\n")
 }
@@ -99,20 +98,20 @@ func readPart(v jinja.Value) (*part, error) {
 	if !ok {
 		return nil, fmt.Errorf("want a string or an object")
 	}
-	kind, ok := member[string](d, "type")
-	if uuid, _ := d.Get("uuid"); !ok || uuid != nil {
+	kind, ok := d.Value("type").(string)
+	if uuid := d.Value("uuid"); !ok || uuid != nil {
 		return nil, fmt.Errorf("%w: a part without a type, or with a uuid", ErrUnsupported)
 	}
 	if kind == "tool_reference" {
-		name, _ := member[string](d, "name")
+		name := d.Text("name")
 		return &part{text: name, reference: name}, nil
 	}
 	name, ok := textMember[kind]
 	if !ok {
 		return nil, fmt.Errorf("%w: a part of type %q, want text", ErrUnsupported, kind)
 	}
-	text, ok := member[string](d, name)
-	if v, _ := d.Get(name); v != nil && !ok {
+	text, ok := d.Value(name).(string)
+	if v := d.Value(name); v != nil && !ok {
 		return nil, fmt.Errorf("%s: want a string", name)
 	}
 	if !ok && (kind == "text" || kind == "refusal") {

@@ -52,14 +52,14 @@ func (t *Template) tagFinalMessage(messages *jinja.List, name string) (string, e
 		return "", fmt.Errorf("continue_final_message: the template doesn't use %s", name)
 	}
 	last := messages.Items[len(messages.Items)-1].(*jinja.Dict)
-	switch v, _ := last.Get(name); v := v.(type) {
+	switch v := last.Value(name); v := v.(type) {
 	case string:
 		last.Set(name, v+continueTag)
 		return v, nil
 	case *jinja.List:
 		for i := len(v.Items) - 1; i >= 0; i-- {
 			if part, ok := v.Items[i].(*jinja.Dict); ok {
-				if text, ok := member[string](part, "text"); ok {
+				if text, ok := part.Value("text").(string); ok {
 					part.Set("text", text+continueTag)
 					return text, nil
 				}

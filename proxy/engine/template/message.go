@@ -1,6 +1,7 @@
 package template
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,33 +11,21 @@ import (
 
 // conversation is the messages as the template sees them.
 func (t *Template) conversation(request *jinja.Dict) (*jinja.List, error) {
-	list, ok := member[*jinja.List](request, "messages")
+	list, ok := request.Value("messages").(*jinja.List)
 	if !ok {
 		return nil, fmt.Errorf("messages: want an array")
 	}
-	out, developer := jinja.NewList(), false
-	for i, v := range list.Items {
-		m, ok := v.(*jinja.Dict)
-		if !ok {
-			return nil, fmt.Errorf("message %d: want an object", i)
-		}
-		seen, err := t.message(m)
-		if err != nil {
-			return nil, fmt.Errorf("message %d: %w", i, err)
-		}
-		role, _ := member[string](seen, "role")
-		developer = developer || role == "developer"
-		out.Items = append(out.Items, seen)
+	out, err := mapObjects(list, "message", t.message)
+	isDeveloper := func(m jinja.Value) bool { return m.(*jinja.Dict).Text("role") == "developer" }
+	if err == nil && !t.developer && slices.ContainsFunc(out.Items, isDeveloper) {
+		out = mergeSystemMessages(out)
 	}
-	if developer && !t.developer {
-		return mergeSystemMessages(out), nil
-	}
-	return out, nil
+	return out, err
 }
 
 // message is one message as the template sees it.
 func (t *Template) message(m *jinja.Dict) (*jinja.Dict, error) {
-	role, ok := member[string](m, "role")
+	role, ok := m.Value("role").(string)
 	if !ok {
 		return nil, fmt.Errorf("role: want a string")
 	}
@@ -58,7 +47,7 @@ func (t *Template) message(m *jinja.Dict) (*jinja.Dict, error) {
 		}
 	}
 	for _, name := range []string{"name", "task"} {
-		if s, ok := member[string](m, name); ok {
+		if s, ok := m.Value(name).(string); ok {
 			out.Set(name, s)
 		}
 	}
@@ -70,7 +59,7 @@ func (t *Template) message(m *jinja.Dict) (*jinja.Dict, error) {
 
 // developerTools are the tools of a developer's message.
 func developerTools(m *jinja.Dict) jinja.Value {
-	list, ok := member[*jinja.List](m, "tools")
+	list, ok := m.Value("tools").(*jinja.List)
 	if !ok {
 		return nil
 	}
@@ -78,7 +67,7 @@ func developerTools(m *jinja.Dict) jinja.Value {
 	for _, v := range list.Items {
 		if tool, ok := v.(*jinja.Dict); ok {
 			written := ordered(tool, "function", "type")
-			if function, ok := member[*jinja.Dict](tool, "function"); ok {
+			if function, ok := tool.Value("function").(*jinja.Dict); ok {
 				written.Set("function", ordered(function, "name", "description", "parameters", "strict"))
 			}
 			v = written
@@ -90,18 +79,16 @@ func developerTools(m *jinja.Dict) jinja.Value {
 
 // copyAssistantFields sets what only messages of assistants have.
 func copyAssistantFields(out, m *jinja.Dict) error {
-	calls, err := toolCalls(m)
-	if err != nil {
-		return err
-	}
-	if calls != nil {
+	if list, ok := m.Value("tool_calls").(*jinja.List); ok && len(list.Items) > 0 {
+		calls, err := mapObjects(list, "tool call", toolCall)
+		if err != nil {
+			return err
+		}
 		out.Set("tool_calls", calls)
+	} else if !ok && m.Value("tool_calls") != nil {
+		return fmt.Errorf("tool_calls: want an array")
 	}
-	reasoning, _ := m.Get("reasoning")
-	if reasoning == nil {
-		reasoning, _ = m.Get("reasoning_content")
-	}
-	if reasoning != nil {
+	if reasoning := cmp.Or(m.Value("reasoning"), m.Value("reasoning_content")); reasoning != nil {
 		out.Set("reasoning", reasoning)
 		out.Set("reasoning_content", reasoning)
 	}
@@ -112,11 +99,11 @@ func copyAssistantFields(out, m *jinja.Dict) error {
 // first message, it merges them all into one at the start.
 func mergeSystemMessages(messages *jinja.List) *jinja.List {
 	var texts []string
-	systems, rest := jinja.NewList(), jinja.NewList()
+	rest := jinja.NewList()
 	late := false
 	for i, v := range messages.Items {
 		m := v.(*jinja.Dict)
-		role, _ := member[string](m, "role")
+		role := m.Text("role")
 		if role != "system" && role != "developer" {
 			rest.Items = append(rest.Items, m)
 			continue
@@ -124,7 +111,6 @@ func mergeSystemMessages(messages *jinja.List) *jinja.List {
 		m.Set("role", "system")
 		m.Delete("tools")
 		late = late || i > 0 || len(texts) > 0
-		systems.Items = append(systems.Items, m)
 		if text := plainText(m); text != "" {
 			texts = append(texts, text)
 		}
@@ -140,16 +126,14 @@ func mergeSystemMessages(messages *jinja.List) *jinja.List {
 
 // plainText is the content of a message as one text.
 func plainText(m *jinja.Dict) string {
-	content, _ := m.Get("content")
-	list, ok := content.(*jinja.List)
+	list, ok := m.Value("content").(*jinja.List)
 	if !ok {
-		s, _ := content.(string)
-		return s
+		return m.Text("content")
 	}
 	var texts []string
 	for _, v := range list.Items {
 		if part, ok := v.(*jinja.Dict); ok {
-			if text, ok := member[string](part, "text"); ok {
+			if text, ok := part.Value("text").(string); ok {
 				texts = append(texts, text)
 			}
 		}

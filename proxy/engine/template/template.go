@@ -42,7 +42,7 @@ func Compile(source string, special map[string]string) (*Template, error) {
 
 // RenderRequest renders a parsed chat request, and does not change it.
 func (t *Template) RenderRequest(request *jinja.Dict) (string, error) {
-	if err := checkSupported(request); err != nil {
+	if err := CheckSupported(request, unsupported); err != nil {
 		return "", err
 	}
 	vars, err := variables(request)
@@ -64,28 +64,37 @@ func (t *Template) RenderRequest(request *jinja.Dict) (string, error) {
 	return t.renderMessages(messages, vars)
 }
 
+// mapObjects converts each item of a list, which must be an object. what names an item in errors.
+func mapObjects(list *jinja.List, what string, convert func(*jinja.Dict) (*jinja.Dict, error)) (*jinja.List, error) {
+	out := jinja.NewList()
+	for i, v := range list.Items {
+		d, ok := v.(*jinja.Dict)
+		if !ok {
+			return nil, fmt.Errorf("%s %d: want an object", what, i)
+		}
+		converted, err := convert(d)
+		if err != nil {
+			return nil, fmt.Errorf("%s %d: %w", what, i, err)
+		}
+		out.Items = append(out.Items, converted)
+	}
+	return out, nil
+}
+
 // unsupported are members that change the prompt in ways that only the engine knows.
 var unsupported = []string{
 	"chat_template", "truncate_prompt_tokens", "truncation_side", "mm_processor_kwargs", "media_io_kwargs",
 }
 
-func checkSupported(request *jinja.Dict) error {
+// CheckSupported returns ErrUnsupported if a request has one of those members, or brings its tokens.
+func CheckSupported(request *jinja.Dict, unsupported []string) error {
 	for _, name := range unsupported {
-		if v, _ := request.Get(name); v != nil {
+		if v := request.Value(name); v != nil {
 			return fmt.Errorf("%w: the request has %s", ErrUnsupported, name)
 		}
 	}
-	if transfer, ok := member[*jinja.Dict](request, "kv_transfer_params"); ok {
-		if ids, _ := transfer.Get("prompt_token_ids"); ids != nil {
-			return fmt.Errorf("%w: the request brings its tokens", ErrUnsupported)
-		}
+	if transfer, ok := request.Value("kv_transfer_params").(*jinja.Dict); ok && transfer.Value("prompt_token_ids") != nil {
+		return fmt.Errorf("%w: the request brings its tokens", ErrUnsupported)
 	}
 	return nil
-}
-
-// member is a member of that type.
-func member[T any](d *jinja.Dict, name string) (T, bool) {
-	v, _ := d.Get(name)
-	of, ok := v.(T)
-	return of, ok
 }

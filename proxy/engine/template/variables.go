@@ -1,6 +1,7 @@
 package template
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -16,8 +17,8 @@ var reservedArguments = []string{
 // variables are those that the template sees besides the messages and tools.
 func variables(request *jinja.Dict) (map[string]jinja.Value, error) {
 	vars := map[string]jinja.Value{"documents": nil}
-	kwargs, ok := member[*jinja.Dict](request, "chat_template_kwargs")
-	if v, _ := request.Get("chat_template_kwargs"); v != nil && !ok {
+	kwargs, ok := request.Value("chat_template_kwargs").(*jinja.Dict)
+	if v := request.Value("chat_template_kwargs"); v != nil && !ok {
 		return nil, fmt.Errorf("chat_template_kwargs: want an object")
 	}
 	if ok {
@@ -54,7 +55,7 @@ func variables(request *jinja.Dict) (map[string]jinja.Value, error) {
 // tools are those of the request as vLLM's models write them: their own members, in
 // their own order.
 func tools(request *jinja.Dict) (jinja.Value, error) {
-	v, _ := request.Get("tools")
+	v := request.Value("tools")
 	if v == nil {
 		return nil, nil
 	}
@@ -62,46 +63,29 @@ func tools(request *jinja.Dict) (jinja.Value, error) {
 	if !ok || len(list.Items) == 0 {
 		return nil, fmt.Errorf("tools: want an array that isn't empty")
 	}
-	out := jinja.NewList()
-	for i, v := range list.Items {
-		tool, ok := v.(*jinja.Dict)
-		if !ok {
-			return nil, fmt.Errorf("tool %d: want an object", i)
-		}
-		written, err := writeTool(tool)
-		if err != nil {
-			return nil, fmt.Errorf("tool %d: %w", i, err)
-		}
-		out.Items = append(out.Items, written)
-	}
-	return out, nil
+	return mapObjects(list, "tool", writeTool)
 }
 
 func writeTool(tool *jinja.Dict) (*jinja.Dict, error) {
 	if kind, ok := tool.Get("type"); ok && kind != jinja.Value("function") {
 		return nil, fmt.Errorf("type %v: want function", kind)
 	}
-	function, ok := member[*jinja.Dict](tool, "function")
+	function, ok := tool.Value("function").(*jinja.Dict)
 	if !ok {
 		return nil, fmt.Errorf("function: want an object")
 	}
-	if _, ok := member[string](function, "name"); !ok {
+	if _, ok := function.Value("name").(string); !ok {
 		return nil, fmt.Errorf("function without a name")
 	}
 	written := &jinja.Dict{}
 	for _, name := range []string{"name", "description", "parameters"} {
-		v, _ := function.Get(name)
-		written.Set(name, v)
+		written.Set(name, function.Value(name))
 	}
-	deferred, _ := tool.Get("defer_loading")
-	if strict, _ := function.Get("strict"); strict != nil {
+	deferred := tool.Value("defer_loading")
+	if strict := function.Value("strict"); strict != nil {
 		written.Set("strict", strict)
 	}
-	inner, _ := function.Get("defer_loading")
-	if inner == nil {
-		inner = deferred
-	}
-	if inner != nil {
+	if inner := cmp.Or(function.Value("defer_loading"), deferred); inner != nil {
 		written.Set("defer_loading", inner)
 	}
 	out := &jinja.Dict{}

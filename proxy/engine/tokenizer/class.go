@@ -4,6 +4,8 @@ import (
 	"sync"
 	"unicode"
 	"unicode/utf8"
+
+	"golang.org/x/text/unicode/rangetable"
 )
 
 // class is the set of character classes that split patterns test, one bit each.
@@ -28,46 +30,24 @@ const (
 // and less since blocks without any class are left out.
 var classes = sync.OnceValue(func() *[0x1100]*[256]class {
 	t := new([0x1100]*[256]class)
-	set := func(table *unicode.RangeTable, c class) {
-		for _, r := range table.R16 {
-			for x := rune(r.Lo); x <= rune(r.Hi); x += rune(r.Stride) {
-				setClass(t, x, c)
-			}
-		}
-		for _, r := range table.R32 {
-			for x := rune(r.Lo); x <= rune(r.Hi); x += rune(r.Stride) {
-				setClass(t, x, c)
-			}
-		}
-	}
-	for _, e := range []struct {
-		table *unicode.RangeTable
-		c     class
-	}{
-		{unicode.Lu, upper},
-		{unicode.Lt, upper},
-		{unicode.Ll, lower},
-		{unicode.Lm, other},
-		{unicode.Lo, other},
-		{unicode.M, mark},
-		{unicode.N, number},
-		{unicode.White_Space, space},
-		{unicode.P, punct},
-		{unicode.S, punct},
+	for c, tables := range map[class][]*unicode.RangeTable{
+		upper:   {unicode.Lu, unicode.Lt},
+		lower:   {unicode.Ll},
+		other:   {unicode.Lm, unicode.Lo},
+		mark:    {unicode.M},
+		number:  {unicode.N},
+		space:   {unicode.White_Space},
+		punct:   {unicode.P, unicode.S},
+		newline: {rangetable.New('\r', '\n')},
+		han:     {{R16: []unicode.Range16{{Lo: 0x3040, Hi: 0x30ff, Stride: 1}, {Lo: 0x4e00, Hi: 0x9fa5, Stride: 1}}}},
 	} {
-		set(e.table, e.c)
+		for _, table := range tables {
+			rangetable.Visit(table, func(r rune) { setClass(t, r, c) })
+		}
 	}
 	for _, n := range newCharacters {
 		for x := n.first; x <= n.last; x++ {
 			setClass(t, x, n.class)
-		}
-	}
-	for _, r := range []rune{'\r', '\n'} {
-		setClass(t, r, newline)
-	}
-	for _, span := range [][2]rune{{0x4e00, 0x9fa5}, {0x3040, 0x30ff}} {
-		for x := span[0]; x <= span[1]; x++ {
-			setClass(t, x, han)
 		}
 	}
 	return t

@@ -2,7 +2,6 @@ package tokenizer
 
 import (
 	"slices"
-	"strings"
 	"unicode/utf8"
 
 	"golang.org/x/text/unicode/norm"
@@ -88,10 +87,7 @@ func composed(runes []rune) []rune {
 
 // compose is the one character that two compose to.
 func compose(a, b rune) (rune, bool) {
-	var pair strings.Builder
-	pair.WriteRune(a)
-	pair.WriteRune(b)
-	whole := norm.NFC.String(pair.String())
+	whole := norm.NFC.String(string([]rune{a, b}))
 	r, size := utf8.DecodeRuneInString(whole)
 	return r, size == len(whole)
 }

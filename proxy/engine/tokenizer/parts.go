@@ -2,6 +2,7 @@ package tokenizer
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -59,14 +60,12 @@ func flatten(what string, v jsontext.Value, depth int) ([]part, error) {
 		return nil, fmt.Errorf("%s: sequences nested more than %d deep", what, maxNesting)
 	}
 	var all []part
-	for _, list := range [][]jsontext.Value{p.Normalizers, p.PreTokenizers, p.Processors} {
-		for _, inner := range list {
-			parts, err := flatten(what, inner, depth+1)
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, parts...)
+	for _, inner := range slices.Concat(p.Normalizers, p.PreTokenizers, p.Processors) {
+		parts, err := flatten(what, inner, depth+1)
+		if err != nil {
+			return nil, err
 		}
+		all = append(all, parts...)
 	}
 	return all, nil
 }

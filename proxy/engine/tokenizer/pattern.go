@@ -33,10 +33,7 @@ func eachMatch(re *regexp2.Regexp, piece string, dropGaps bool, part func(string
 	runes := []rune(piece)
 	gap, at := 0, 0 // rune and byte where the text not given out begins
 	give := func(end int, drop bool) {
-		n := 0
-		for _, r := range runes[gap:end] {
-			n += len(string(r))
-		}
+		n := len(string(runes[gap:end]))
 		if n > 0 && !drop {
 			part(piece[at : at+n])
 		}

@@ -1,5 +1,7 @@
 package tokenizer
 
+import "strings"
+
 // The building blocks of split patterns. Each returns the end of its match at byte i, or i if there
 // is none.
 
@@ -16,25 +18,11 @@ func (r *reader) contraction(i int, ignoreCase bool) int {
 		return i + 1 + len("ſ")
 	}
 	for _, word := range contractions {
-		if len(rest) >= len(word) && equal(rest[:len(word)], word, ignoreCase) {
+		if len(rest) >= len(word) && (rest[:len(word)] == word || ignoreCase && strings.EqualFold(rest[:len(word)], word)) {
 			return i + 1 + len(word)
 		}
 	}
 	return i
-}
-
-// equal compares with a word in lower case.
-func equal(s, word string, ignoreCase bool) bool {
-	for i := range len(word) {
-		b := s[i]
-		if ignoreCase && 'A' <= b && b <= 'Z' {
-			b += 'a' - 'A'
-		}
-		if b != word[i] {
-			return false
-		}
-	}
-	return true
 }
 
 // digits is \p{N}{1,most}.

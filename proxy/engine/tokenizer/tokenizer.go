@@ -2,10 +2,10 @@ package tokenizer
 
 import (
 	"fmt"
-	"io"
-	"os"
 	"strings"
 	"unicode/utf8"
+
+	"kvca/proxy/filewatch"
 )
 
 // MaxFile is how large a tokenizer.json may be, in bytes.
@@ -26,14 +26,9 @@ type Tokenizer struct {
 
 // Load reads a tokenizer.json.
 func Load(path string) (*Tokenizer, error) {
-	f, err := os.Open(path)
+	data, err := filewatch.Read(path, MaxFile)
 	if err != nil {
 		return nil, err
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, MaxFile+1))
-	if err != nil {
-		return nil, fmt.Errorf("read tokenizer: %w", err)
 	}
 	t, err := Read(data)
 	if err != nil {

@@ -144,10 +144,7 @@ func slice(v, start, stop, step Value) Value {
 		if v.kind > tuple {
 			break
 		}
-		r := spanOf(len(v.Items), start, stop, step)
-		items := make([]Value, 0, r.count())
-		r.each(func(i int) { items = append(items, v.Items[i]) })
-		return &List{items, v.kind}
+		return &List{pick(v.Items, spanOf(len(v.Items), start, stop, step)), v.kind}
 	case string:
 		return sliceString(v, start, stop, step)
 	}
@@ -155,20 +152,20 @@ func slice(v, start, stop, step Value) Value {
 }
 
 func sliceString(s string, start, stop, step Value) string {
-	if isASCII(s) {
-		r := spanOf(len(s), start, stop, step)
-		if r.step == 1 {
-			return s[r.start : r.start+r.count()]
-		}
-		b := make([]byte, 0, r.count())
-		r.each(func(i int) { b = append(b, s[i]) })
-		return string(b)
+	r := spanOf(utf8.RuneCountInString(s), start, stop, step)
+	if r.step == 1 && isASCII(s) {
+		return s[r.start : r.start+r.count()]
 	}
-	runes := []rune(s)
-	r := spanOf(len(runes), start, stop, step)
-	some := make([]rune, 0, r.count())
-	r.each(func(i int) { some = append(some, runes[i]) })
-	return string(some)
+	return string(pick([]rune(s), r))
+}
+
+// pick returns the items that a span selects.
+func pick[T any](items []T, r span) []T {
+	some := make([]T, r.count())
+	for k := range some {
+		some[k] = items[r.start+k*r.step]
+	}
+	return some
 }
 
 // span is a resolved slice.
@@ -210,12 +207,6 @@ func (r span) count() int {
 		return max(0, (r.stop-r.start+r.step-1)/r.step)
 	}
 	return max(0, (r.start-r.stop-r.step-1)/-r.step)
-}
-
-func (r span) each(do func(i int)) {
-	for k := range r.count() {
-		do(r.start + k*r.step)
-	}
 }
 
 // iterate is what a loop goes over.

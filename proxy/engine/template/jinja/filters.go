@@ -2,6 +2,7 @@ package jinja
 
 import (
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -37,7 +38,7 @@ func init() {
 		"round":      filterRound,
 		"join":       filterJoin,
 		"items":      filterItems,
-		"list":       func(f *frame, v Value, _ arguments) Value { return NewList(clone(iterate(f, v))...) },
+		"list":       func(f *frame, v Value, _ arguments) Value { return NewList(slices.Clone(iterate(f, v))...) },
 		"first":      filterFirst,
 		"last":       filterLast,
 		"reverse":    filterReverse,
@@ -57,8 +58,6 @@ func init() {
 		"wordcount":  func(_ *frame, v Value, _ arguments) Value { return int64(len(strings.FieldsFunc(str(v), isSpace))) },
 	}
 }
-
-func clone(items []Value) []Value { return append([]Value(nil), items...) }
 
 func onString(to func(string) string) filter {
 	return func(f *frame, v Value, a arguments) Value {

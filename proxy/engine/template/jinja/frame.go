@@ -3,6 +3,7 @@ package jinja
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -103,21 +104,18 @@ type frame struct {
 func (f *frame) inner() *frame { return &frame{run: f.run, parent: f} }
 
 func (f *frame) set(name string, v Value) {
-	for i, n := range f.names {
-		if n == name {
-			f.values[i] = v
-			return
-		}
+	if i := slices.Index(f.names, name); i >= 0 {
+		f.values[i] = v
+		return
+
 	}
 	f.names, f.values = append(f.names, name), append(f.values, v)
 }
 
 func (f *frame) get(name string) Value {
 	for s := f; s != nil; s = s.parent {
-		for i, n := range s.names {
-			if n == name {
-				return s.values[i]
-			}
+		if i := slices.Index(s.names, name); i >= 0 {
+			return s.values[i]
 		}
 	}
 	if v, ok := globals[name]; ok {

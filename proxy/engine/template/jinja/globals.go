@@ -1,6 +1,7 @@
 package jinja
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -119,11 +120,7 @@ func strftime(t time.Time, format string) string {
 		case !ok:
 			fail("strftime: %%%c is not supported", verb)
 		case bare:
-			s := strings.TrimLeft(t.Format(layout), "0")
-			if s == "" {
-				s = "0"
-			}
-			b.WriteString(s)
+			b.WriteString(cmp.Or(strings.TrimLeft(t.Format(layout), "0"), "0"))
 		default:
 			b.WriteString(t.Format(layout))
 		}

@@ -1,6 +1,7 @@
 package jinja
 
 import (
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -219,16 +220,12 @@ func (l *lexer) tag(closer string, closing kind) {
 			l.skipCloser(l.pos, closer)
 			return
 		}
-		t := l.token(trimmed)
-		switch t.text {
-		case "(", "[", "{":
-			if t.kind == operator {
-				depth++
-			}
-		case ")", "]", "}":
-			if t.kind == operator {
-				depth--
-			}
+		switch t := l.token(trimmed); {
+		case t.kind != operator:
+		case strings.Contains("([{", t.text):
+			depth++
+		case strings.Contains(")]}", t.text):
+			depth--
 		}
 	}
 }
@@ -248,7 +245,7 @@ func (l *lexer) token(s string) token {
 		if n < 0 {
 			n = len(s)
 		}
-	case len(s) > 1 && isTwoCharOperator(s[:2]):
+	case len(s) > 1 && slices.Contains([]string{"**", "//", "==", "!=", "<=", ">="}, s[:2]):
 		n = 2
 	case !strings.ContainsRune("+-*/%~|.,:()[]{}<>=", c):
 		l.fail("unexpected character %q", s[:size])
@@ -256,14 +253,6 @@ func (l *lexer) token(s string) token {
 	l.emit(k, s[:n])
 	l.advance(l.pos + n)
 	return l.tokens[len(l.tokens)-1]
-}
-
-func isTwoCharOperator(s string) bool {
-	switch s {
-	case "**", "//", "==", "!=", "<=", ">=":
-		return true
-	}
-	return false
 }
 
 // numberAt is the kind and length of the number that s begins with.

@@ -20,7 +20,6 @@ func (l *lexer) quoted(s string) token {
 	l.emit(literal, l.unescape(s[1:n]))
 	t := l.tokens[len(l.tokens)-1]
 	l.advance(l.pos + n + 1)
-	t.text = "" // not to be taken for a bracket
 	return t
 }
 

@@ -42,11 +42,10 @@ func (p *parser) loop() stmt {
 	p.wantKind(blockEnd, "%}")
 	l.body = p.body("else", "endfor")
 	if p.next().text == "else" {
+		l.otherwise = p.block("endfor")
+	} else {
 		p.wantKind(blockEnd, "%}")
-		l.otherwise = p.body("endfor")
-		p.pos++
 	}
-	p.wantKind(blockEnd, "%}")
 	return l
 }
 

@@ -10,18 +10,14 @@ type parameters struct {
 
 func (p *parser) parameters() (ps parameters) {
 	p.want(operator, "(")
-	for !p.is(operator, ")") {
+	p.commaList(")", func() {
 		ps.names = append(ps.names, p.wantKind(name, "a parameter").text)
 		if p.skip(operator, "=") {
 			ps.defaults = append(ps.defaults, p.expression())
 		} else if len(ps.defaults) > 0 {
 			p.fail("parameter without a default after one with a default")
 		}
-		if !p.skip(operator, ",") {
-			break
-		}
-	}
-	p.want(operator, ")")
+	})
 	return ps
 }
 

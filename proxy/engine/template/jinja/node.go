@@ -24,7 +24,6 @@ type (
 	}
 	filterExpr struct {
 		of   expr // nil: the body of a filter block
-		name string
 		do   filter
 		args argumentExprs
 	}

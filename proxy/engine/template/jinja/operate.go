@@ -1,8 +1,8 @@
 package jinja
 
 import (
-	"cmp"
 	"math"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -109,8 +109,7 @@ func add(f *frame, a, b Value) Value {
 	case *List:
 		if y, ok := b.(*List); ok && x.kind == y.kind && x.kind <= tuple {
 			f.run.chargeBytes(16 * (len(x.Items) + len(y.Items)))
-			items := append(make([]Value, 0, len(x.Items)+len(y.Items)), x.Items...)
-			return &List{append(items, y.Items...), x.kind}
+			return &List{slices.Concat(x.Items, y.Items), x.kind}
 		}
 	}
 	return arithmetic("+", a, b, func(x, y int64) (int64, bool) {
@@ -143,11 +142,7 @@ func multiply(f *frame, a, b Value) Value {
 				break
 			}
 			f.run.chargeBytes(16 * len(x.Items) * int(n))
-			l := &List{kind: x.kind}
-			for range n {
-				l.Items = append(l.Items, x.Items...)
-			}
-			return l
+			return &List{slices.Repeat(x.Items, int(n)), x.kind}
 		}
 	}
 	return arithmetic("*", a, b, multiplyInt, func(x, y float64) float64 { return x * y })
@@ -159,22 +154,17 @@ func modulo(f *frame, a, b Value) Value {
 		f.run.chargeBytes(len(out))
 		return out
 	}
-	return arithmetic("%", a, b, func(x, y int64) (int64, bool) {
-		if y == -1 {
-			return 0, true
-		}
-		m := x % y
-		if m != 0 && (m < 0) != (y < 0) {
-			m += y
-		}
-		return m, true
-	}, func(x, y float64) float64 {
-		m := math.Mod(x, y)
-		if m != 0 && (m < 0) != (y < 0) {
-			m += y
-		}
-		return m
-	})
+	return arithmetic("%", a, b,
+		func(x, y int64) (int64, bool) { return withSignOf(x%y, y), true },
+		func(x, y float64) float64 { return withSignOf(math.Mod(x, y), y) })
+}
+
+// withSignOf turns Go's remainder into Python's, which has the sign of the divisor.
+func withSignOf[T int64 | float64](remainder, divisor T) T {
+	if remainder != 0 && (remainder < 0) != (divisor < 0) {
+		return remainder + divisor
+	}
+	return remainder
 }
 
 // percentFormat is s % v, for %s and %d.
@@ -251,133 +241,4 @@ func signed(op string, v Value) Value {
 		return operators["-"](nil, zero, v)
 	}
 	return arithmetic("+", zero, v, func(_, y int64) (int64, bool) { return y, true }, func(_, y float64) float64 { return y })
-}
-
-// comparisons are what ==, < and the like ask.
-var comparisons = map[string]func(a, b Value) bool{
-	"==":     equal,
-	"!=":     func(a, b Value) bool { return !equal(a, b) },
-	"<":      func(a, b Value) bool { return compare(a, b) < 0 },
-	"<=":     func(a, b Value) bool { return compare(a, b) <= 0 },
-	">":      func(a, b Value) bool { return compare(a, b) > 0 },
-	">=":     func(a, b Value) bool { return compare(a, b) >= 0 },
-	"in":     func(a, b Value) bool { return contains(b, a) },
-	"not in": func(a, b Value) bool { return !contains(b, a) },
-}
-
-// equal is a == b.
-func equal(a, b Value) bool {
-	switch x := a.(type) {
-	case nil:
-		return b == nil
-	case string:
-		y, ok := b.(string)
-		return ok && x == y
-	case Markup, *namespace, *loop, *callable:
-		return a == b
-	case Undefined:
-		_, ok := b.(Undefined)
-		return ok
-	case BigInt:
-		return b == a
-	case *List:
-		y, ok := b.(*List)
-		if !ok || x.kind != y.kind || len(x.Items) != len(y.Items) {
-			return false
-		}
-		for i := range x.Items {
-			if !equal(x.Items[i], y.Items[i]) {
-				return false
-			}
-		}
-		return true
-	case *Dict:
-		y, ok := b.(*Dict)
-		return ok && equalDicts(x, y)
-	}
-	x, okX := toFloat(a)
-	y, okY := toFloat(b)
-	if okX && okY {
-		if n, ok := toInt(a); ok {
-			if m, ok := toInt(b); ok {
-				return n == m
-			}
-		}
-		return x == y
-	}
-	return !okX && !okY && a == b
-}
-
-func equalDicts(x, y *Dict) bool {
-	if x.Len() != y.Len() {
-		return false
-	}
-	for i := range x.keys {
-		if v, ok := y.get(x.key(i)); !ok || !equal(x.values[i], v) {
-			return false
-		}
-	}
-	return true
-}
-
-// compare orders numbers, strings and lists; all else has no order.
-func compare(a, b Value) int {
-	if x, ok := a.(string); ok {
-		if y, ok := b.(string); ok {
-			return strings.Compare(x, y)
-		}
-	}
-	if x, ok := a.(*List); ok {
-		if y, ok := b.(*List); ok && x.kind == y.kind && x.kind <= tuple {
-			for i := range min(len(x.Items), len(y.Items)) {
-				if !equal(x.Items[i], y.Items[i]) {
-					return compare(x.Items[i], y.Items[i])
-				}
-			}
-			return cmp.Compare(len(x.Items), len(y.Items))
-		}
-	}
-	if n, ok := toInt(a); ok {
-		if m, ok := toInt(b); ok {
-			return cmp.Compare(n, m)
-		}
-	}
-	x, y := operands("comparison", a, b)
-	if math.IsNaN(x) || math.IsNaN(y) {
-		fail("comparison with nan is not supported")
-	}
-	return cmp.Compare(x, y)
-}
-
-// contains is v in of.
-func contains(of, v Value) bool {
-	switch of := of.(type) {
-	case Undefined:
-		return false
-	case string:
-		s, ok := v.(string)
-		if !ok {
-			fail("'in <string>' requires string as left operand, not %s", typeName(v))
-		}
-		return strings.Contains(of, s)
-	case *Dict:
-		switch v.(type) {
-		case *List, *Dict:
-			fail("unhashable type: %s", typeName(v))
-		}
-		_, ok := of.get(v)
-		return ok
-	case *List:
-		if of.kind == generator {
-			fail("'in' with a generator is not supported")
-		}
-		for _, item := range of.Items {
-			if equal(item, v) {
-				return true
-			}
-		}
-		return false
-	}
-	fail("a %s is not iterable", typeName(of))
-	return false
 }

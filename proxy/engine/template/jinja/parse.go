@@ -1,7 +1,7 @@
 package jinja
 
 import (
-	"strconv"
+	"slices"
 	"strings"
 )
 
@@ -55,15 +55,18 @@ func (p *parser) wantKind(k kind, what string) token {
 }
 
 func (p *parser) operator(ops ...string) (string, bool) {
-	if t := p.peek(); t.kind == operator {
-		for _, op := range ops {
-			if t.text == op {
-				p.pos++
-				return op, true
-			}
-		}
+	if t := p.peek(); t.kind == operator && slices.Contains(ops, t.text) {
+		return p.next().text, true
 	}
 	return "", false
+}
+
+// commaList calls item for each element of a list, and reads the closing bracket.
+func (p *parser) commaList(closer string, item func()) {
+	for more := true; more && !p.is(operator, closer); more = p.skip(operator, ",") {
+		item()
+	}
+	p.want(operator, closer)
 }
 
 // enterNested bounds the parser's recursion. The caller defers the returned function.
@@ -94,26 +97,16 @@ func (p *parser) expression() expr {
 	return e
 }
 
-func (p *parser) or() expr {
-	left := p.and()
-	for p.skip(name, "or") {
-		a, b := left, p.and()
-		left = exprFunc(func(f *frame) Value {
-			if v := a.eval(f); truth(v) {
-				return v
-			}
-			return b.eval(f)
-		})
-	}
-	return left
-}
+func (p *parser) or() expr  { return p.shortCircuit(p.and, "or", true) }
+func (p *parser) and() expr { return p.shortCircuit(p.not, "and", false) }
 
-func (p *parser) and() expr {
-	left := p.not()
-	for p.skip(name, "and") {
-		a, b := left, p.not()
+// shortCircuit reads operands that word joins. The first one whose truth is decisive is the result.
+func (p *parser) shortCircuit(operand func() expr, word string, decisive bool) expr {
+	left := operand()
+	for p.skip(name, word) {
+		a, b := left, operand()
 		left = exprFunc(func(f *frame) Value {
-			if v := a.eval(f); !truth(v) {
+			if v := a.eval(f); truth(v) == decisive {
 				return v
 			}
 			return b.eval(f)
@@ -196,10 +189,7 @@ func (p *parser) power() expr   { return p.binary(func() expr { return p.unary(t
 
 func (p *parser) concat() expr {
 	parts := []expr{p.product()}
-	for {
-		if _, ok := p.operator("~"); !ok {
-			break
-		}
+	for p.skip(operator, "~") {
 		parts = append(parts, p.product())
 	}
 	if len(parts) == 1 {
@@ -229,104 +219,4 @@ func (p *parser) unary(filters bool) expr {
 		e = p.filters(e)
 	}
 	return e
-}
-
-var constants = map[string]Value{"true": true, "True": true, "false": false, "False": false, "none": nil, "None": nil}
-
-func (p *parser) primary() expr {
-	t := p.next()
-	switch {
-	case t.kind == name:
-		if v, ok := constants[t.text]; ok {
-			return &constExpr{v}
-		}
-		return &nameExpr{t.text}
-	case t.kind == literal:
-		s := t.text
-		for p.peek().kind == literal {
-			s += p.next().text
-		}
-		return &constExpr{s}
-	case t.kind == integer || t.kind == float:
-		return p.number(t)
-	case t.kind == operator && t.text == "(":
-		e := p.tuple(true, func() bool { return p.is(operator, ")") })
-		p.want(operator, ")")
-		return e
-	case t.kind == operator && t.text == "[":
-		return p.list()
-	case t.kind == operator && t.text == "{":
-		return p.dict()
-	}
-	failAt(t.line, "unexpected %q", t.text)
-	return nil
-}
-
-func (p *parser) number(t token) expr {
-	digits := strings.ReplaceAll(t.text, "_", "")
-	if t.kind == float {
-		v, err := strconv.ParseFloat(digits, 64)
-		if err != nil {
-			p.fail("number %s: %v", t.text, err)
-		}
-		return &constExpr{v}
-	}
-	v, err := strconv.ParseInt(digits, 10, 64)
-	if err != nil {
-		p.fail("number %s: %v", t.text, err)
-	}
-	return &constExpr{v}
-}
-
-// tuple reads one expression or, separated by commas, a tuple of them. An empty one
-// needs parentheses.
-func (p *parser) tuple(parentheses bool, ended func() bool) expr {
-	var items []expr
-	tuple := false
-	for !ended() {
-		items = append(items, p.expression())
-		if !p.skip(operator, ",") {
-			break
-		}
-		tuple = true
-	}
-	switch {
-	case len(items) == 1 && !tuple:
-		return items[0]
-	case len(items) == 0 && !parentheses:
-		p.fail("got %q, want an expression", p.peek().text)
-	}
-	return &tupleExpr{items}
-}
-
-func (p *parser) list() expr {
-	var items []expr
-	for !p.is(operator, "]") {
-		items = append(items, p.expression())
-		if !p.skip(operator, ",") {
-			break
-		}
-	}
-	p.want(operator, "]")
-	return exprFunc(func(f *frame) Value { return NewList(evalAll(f, items)...) })
-}
-
-func (p *parser) dict() expr {
-	var keys, values []expr
-	for !p.is(operator, "}") {
-		keys = append(keys, p.expression())
-		p.want(operator, ":")
-		values = append(values, p.expression())
-		if !p.skip(operator, ",") {
-			break
-		}
-	}
-	p.want(operator, "}")
-	return exprFunc(func(f *frame) Value {
-		d := &Dict{}
-		for i, k := range keys {
-			d.set(k.eval(f), values[i].eval(f))
-		}
-		return d
-	})
 }

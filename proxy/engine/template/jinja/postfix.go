@@ -58,7 +58,7 @@ func (p *parser) call(of expr) expr {
 
 // arguments reads those of a call, behind its parenthesis.
 func (p *parser) arguments() (a argumentExprs) {
-	for !p.is(operator, ")") {
+	p.commaList(")", func() {
 		if p.is(operator, "*") || p.is(operator, "**") {
 			p.fail("arguments with * are not supported")
 		}
@@ -71,11 +71,7 @@ func (p *parser) arguments() (a argumentExprs) {
 			p.fail("argument without a name after one with a name")
 		}
 		a.list = append(a.list, p.expression())
-		if !p.skip(operator, ",") {
-			break
-		}
-	}
-	p.want(operator, ")")
+	})
 	return a
 }
 
@@ -101,7 +97,7 @@ func (p *parser) filter(of expr) expr {
 	if !ok { // it fails where it is used, since templates may ask before
 		do = func(*frame, Value, arguments) Value { failAt(t.line, "filter %q is not supported", t.text); return nil }
 	}
-	e := &filterExpr{of: of, name: t.text, do: do}
+	e := &filterExpr{of: of, do: do}
 	if p.skip(operator, "(") {
 		e.args = p.arguments()
 	}

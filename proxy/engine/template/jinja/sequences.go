@@ -99,7 +99,7 @@ func filterReverse(f *frame, v Value, _ arguments) Value {
 	if s, ok := v.(string); ok {
 		return sliceString(s, nil, nil, int64(-1))
 	}
-	items := clone(iterate(f, v))
+	items := slices.Clone(iterate(f, v))
 	slices.Reverse(items)
 	return &List{items, generator}
 }
@@ -115,14 +115,19 @@ func folded(v Value, caseSensitive bool) Value {
 func filterSort(f *frame, v Value, a arguments) Value {
 	a.atMost(3, "reverse", "case_sensitive", "attribute")
 	of, exact := attributeGetter(&a, 2), truth(a.or(1, "case_sensitive", false))
-	items := clone(iterate(f, v))
+	items := slices.Clone(iterate(f, v))
 	f.run.step(8 * len(items))
+	return sortedBy(items, of, exact, truth(a.or(0, "reverse", false)))
+}
+
+// sortedBy sorts items in place by their keys. Equal ones keep their order.
+func sortedBy(items []Value, key func(Value) Value, caseSensitive, reverse bool) *List {
 	sign := 1
-	if truth(a.or(0, "reverse", false)) {
+	if reverse {
 		sign = -1
 	}
 	slices.SortStableFunc(items, func(x, y Value) int {
-		return sign * compare(folded(of(x), exact), folded(of(y), exact))
+		return sign * compare(folded(key(x), caseSensitive), folded(key(y), caseSensitive))
 	})
 	return NewList(items...)
 }
@@ -180,15 +185,7 @@ func filterDictSort(f *frame, v Value, a arguments) Value {
 	if a.or(1, "by", "key") == Value("value") {
 		at = 1
 	}
-	sign := 1
-	if truth(a.or(2, "reverse", false)) {
-		sign = -1
-	}
-	sorted := pairs(f, d)
-	slices.SortStableFunc(sorted, func(x, y Value) int {
-		return sign * compare(folded(x.(*List).Items[at], exact), folded(y.(*List).Items[at], exact))
-	})
-	return NewList(sorted...)
+	return sortedBy(pairs(f, d), path(int64(at)), exact, truth(a.or(2, "reverse", false)))
 }
 
 func filterBatch(f *frame, v Value, a arguments) Value {
@@ -198,10 +195,8 @@ func filterBatch(f *frame, v Value, a arguments) Value {
 		fail("batch of %d items", n)
 	}
 	l := &List{kind: generator}
-	for items := iterate(f, v); len(items) > 0; {
-		k := min(len(items), int(n))
-		l.Items = append(l.Items, NewList(clone(items[:k])...))
-		items = items[k:]
+	for batch := range slices.Chunk(iterate(f, v), int(n)) {
+		l.Items = append(l.Items, NewList(slices.Clone(batch)...))
 	}
 	return l
 }

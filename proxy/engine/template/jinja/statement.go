@@ -78,21 +78,16 @@ func (p *parser) conditional() stmt {
 	}
 	var branches []branch
 	var otherwise body
-	for {
+	tag := "elif"
+	for ; tag == "elif"; tag = p.next().text {
 		cond := p.expression()
 		p.wantKind(blockEnd, "%}")
 		branches = append(branches, branch{cond, p.body("elif", "else", "endif")})
-		t := p.next()
-		if t.text == "elif" {
-			continue
-		}
-		if t.text == "else" {
-			p.wantKind(blockEnd, "%}")
-			otherwise = p.body("endif")
-			p.pos++
-		}
+	}
+	if tag == "else" {
+		otherwise = p.block("endif")
+	} else {
 		p.wantKind(blockEnd, "%}")
-		break
 	}
 	return stmtFunc(func(f *frame) flow {
 		for _, b := range branches {

@@ -30,7 +30,7 @@ func init() {
 		"string":    plainTest(func(v Value) bool { return typeName(v) == "str" }),
 		"mapping":   plainTest(func(v Value) bool { _, ok := v.(*Dict); return ok }),
 		"float":     plainTest(func(v Value) bool { _, ok := v.(float64); return ok }),
-		"integer":   plainTest(isInteger),
+		"integer":   plainTest(func(v Value) bool { return typeName(v) == "int" }),
 		"number":    plainTest(func(v Value) bool { _, ok := toFloat(v); _, big := v.(BigInt); return ok || big }),
 		"iterable":  plainTest(isIterable),
 		"sequence":  plainTest(isSequence),
@@ -61,14 +61,6 @@ func comparing(holds func(a, b Value) bool) test {
 		a.atMost(1, "other")
 		return holds(v, a.must(0, "other"))
 	}
-}
-
-func isInteger(v Value) bool {
-	switch v.(type) {
-	case int64, BigInt:
-		return true
-	}
-	return false
 }
 
 func isSequence(v Value) bool {

@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"golang.org/x/text/cases"
 	"golang.org/x/text/language"
@@ -133,14 +134,9 @@ func splitLines(f *frame, v Value, a arguments) Value {
 			lines = append(lines, s)
 			break
 		}
-		n := i + 1
-		switch {
-		case strings.HasPrefix(s[i:], "\r\n"):
-			n = i + 2
-		case s[i] == 0xc2:
-			n = i + 2
-		case s[i] == 0xe2:
-			n = i + 3
+		_, n := utf8.DecodeRuneInString(s[i:])
+		if n += i; strings.HasPrefix(s[i:], "\r\n") {
+			n++
 		}
 		if keep {
 			i = n

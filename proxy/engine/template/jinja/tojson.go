@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"unicode"
 	"unicode/utf16"
 	"unicode/utf8"
 )
@@ -50,11 +49,9 @@ func (w *jsonWriter) value(v Value, depth int) {
 	switch v := v.(type) {
 	case nil:
 		w.WriteString("null")
-	case bool:
-		fmt.Fprint(w, v)
 	case float64:
 		w.float(v)
-	case int64, BigInt:
+	case bool, int64, BigInt:
 		fmt.Fprint(w, v)
 	case string:
 		w.quoted(v)
@@ -159,10 +156,8 @@ func escapeNonASCII(w *jsonWriter, s string) string {
 		before, rest := s[:i], s[i:]
 		w.escapeControl(before)
 		r, n := utf8.DecodeRuneInString(rest)
-		if a, b := utf16.EncodeRune(r); a != unicode.ReplacementChar {
-			fmt.Fprintf(w, `\u%04x\u%04x`, a, b)
-		} else {
-			fmt.Fprintf(w, `\u%04x`, r)
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(w, `\u%04x`, unit)
 		}
 		s = rest[n:]
 	}

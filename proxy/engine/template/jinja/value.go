@@ -43,7 +43,7 @@ func newTuple(items ...Value) *List { return &List{Items: items, kind: tuple} }
 type Dict struct {
 	keys   []string // as keyOf makes them
 	values []Value
-	index  map[string]int // nil while there are few keys
+	index  map[string]int // nil while there are few keys, and after Delete
 }
 
 // fewKeys is up to how many keys comparing them beats hashing.
@@ -96,6 +96,18 @@ func (d *Dict) find(key string) int {
 // Get is the value of a key.
 func (d *Dict) Get(key string) (Value, bool) { return d.get(key) }
 
+// Value is the value of a key, nil if it is missing.
+func (d *Dict) Value(key string) Value {
+	v, _ := d.get(key)
+	return v
+}
+
+// Text is the value of a key if that is a string, and otherwise "".
+func (d *Dict) Text(key string) string {
+	s, _ := d.Value(key).(string)
+	return s
+}
+
 func (d *Dict) get(k Value) (Value, bool) {
 	key, ok := keyOf(k)
 	if !ok {
@@ -138,12 +150,7 @@ func (d *Dict) Delete(key string) {
 		return
 	}
 	d.keys, d.values = slices.Delete(d.keys, i, i+1), slices.Delete(d.values, i, i+1)
-	if d.index = nil; len(d.keys) > fewKeys {
-		d.index = make(map[string]int, len(d.keys))
-		for i, k := range d.keys {
-			d.index[k] = i
-		}
-	}
+	d.index = nil // the next new key rebuilds it
 }
 
 // namespace is what namespace() makes, the one thing whose members a template sets.
