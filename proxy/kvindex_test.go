@@ -31,10 +31,8 @@ func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config), options
 	if err != nil {
 		t.Fatal(err)
 	}
-	prompts, err := tokens.New(tokens.Config{Budget: 250 * time.Millisecond}) // a test's machine may be slow
-	if err != nil {
-		t.Fatal(err)
-	}
+	prompts := tokens.New(tokens.Config{Budget: 250 * time.Millisecond}) // a test's machine may be slow
+
 	t.Cleanup(prompts.Close)
 	g := &indexRig{index: x, sources: make(map[string]*kvindex.Source)}
 	g.rig = newRig(t, engines, append(options, func(c *rigConfig, _ *router.Config, _ *backend.PoolConfig) {

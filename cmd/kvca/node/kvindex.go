@@ -136,9 +136,8 @@ func (n *Node) indexSources() []kvlookup.Source {
 		if inEvents, inMetrics := s.Held.BlockSize, scraped[s.Backend]; s.Problem == "" && inEvents > 0 && inMetrics > 0 && inEvents != inMetrics {
 			s.Problem = fmt.Sprintf("its events have blocks of %d tokens, its metrics say %d: right for hybrid models, else the endpoint is another engine's", inEvents, inMetrics)
 		}
-		resets := make(map[string]uint64)
+		resets := make(map[string]uint64) // {} in JSON, never null
 		maps.Copy(resets, s.Feed.Resets)
-		maps.DeleteFunc(resets, func(_ string, count uint64) bool { return count == 0 })
 		list = append(list, kvlookup.Source{
 			Backend: s.Backend, Rank: s.Rank, By: "events", State: s.Feed.State, Problem: s.Problem,
 			Blocks: s.Held.Blocks, BlockSize: s.Held.BlockSize,

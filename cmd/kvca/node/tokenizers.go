@@ -27,7 +27,7 @@ func (n *Node) openTokenizers() (*tokens.Service, error) {
 		n.checkOrder(model, m)
 	}
 	c.Local = func(model string) tokens.Local { return cmp.Or(models[model], models[""]) }
-	return tokens.New(c)
+	return tokens.New(c), nil
 }
 
 // checkOrder warns if the CBR orders tools and system text differently from the model's template.

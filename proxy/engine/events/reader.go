@@ -1,6 +1,7 @@
 package events
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -67,9 +68,7 @@ func New(c Config) *Reader {
 	if c.Room == nil {
 		c.Room = func() bool { return false }
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return &Reader{cfg: c, subscriptions: make(map[string]*subscription)}
 }
 
@@ -121,13 +120,11 @@ func (r *Reader) stop(wanted map[string]*Backend) {
 	for id, one := range r.subscriptions {
 		if b := wanted[id]; b == nil || b.Incarnation != one.backend.Incarnation || b.Events != one.backend.Events {
 			delete(r.subscriptions, id)
+			one.cancel()
 			over = append(over, one)
 		}
 	}
 	r.mu.Unlock()
-	for _, one := range over {
-		one.cancel()
-	}
 	for _, one := range over {
 		<-one.done
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -70,33 +71,21 @@ func (g *subscription) open(ctx context.Context) error {
 	}
 	var feeds []rankFeed
 	for _, spec := range specs {
-		f, err := g.openOne(spec)
+		source, err := g.reader.cfg.Open(g.backend.ID, spec.Rank)
 		if err != nil {
 			closeAll(feeds)
 			return err
 		}
-		feeds = append(feeds, f)
+		f := feed.New(feed.Config{
+			Endpoint: spec.Endpoint, Bind: spec.Bind, Replay: spec.Replay, Topic: spec.Topic, Rank: spec.Rank, Sink: source,
+			Dial: g.reader.cfg.Dial, Logger: g.reader.cfg.Logger.With("backend", g.backend.ID),
+		})
+		feeds = append(feeds, rankFeed{f, spec.Rank, spec.Replay != "", source, new(resyncBackoff)})
 	}
 	g.mu.Lock()
 	g.feeds = feeds
 	g.mu.Unlock()
 	return nil
-}
-
-func (g *subscription) openOne(spec feed.Spec) (rankFeed, error) {
-	source, err := g.reader.cfg.Open(g.backend.ID, spec.Rank)
-	if err != nil {
-		return rankFeed{}, err
-	}
-	f, err := feed.New(feed.Config{
-		Endpoint: spec.Endpoint, Bind: spec.Bind, Replay: spec.Replay, Topic: spec.Topic, Rank: spec.Rank, Sink: source,
-		Dial: g.reader.cfg.Dial, Logger: g.reader.cfg.Logger.With("backend", g.backend.ID),
-	})
-	if err != nil {
-		source.Close()
-		return rankFeed{}, err
-	}
-	return rankFeed{f, spec.Rank, spec.Replay != "", source, new(resyncBackoff)}, nil
 }
 
 // runFeeds runs the feeds until ctx ends; then it closes their sources.
@@ -167,10 +156,7 @@ type Status struct {
 // Status lists what is read, by backend and rank.
 func (r *Reader) Status() []Status {
 	r.mu.Lock()
-	all := make([]*subscription, 0, len(r.subscriptions))
-	for _, one := range r.subscriptions {
-		all = append(all, one)
-	}
+	all := slices.Collect(maps.Values(r.subscriptions))
 	r.mu.Unlock()
 	var list []Status
 	for _, one := range all {

@@ -10,7 +10,7 @@ import (
 // applier decodes batches and applies them to the sink. It belongs to the worker.
 type applier struct {
 	sink    Sink
-	counts  *counts
+	counts  *Counts
 	decoder kvevent.Decoder
 	groups  kvevent.Groups
 	// removed are hashes not yet passed to the sink, of one tier: an engine names each block that
@@ -32,11 +32,11 @@ func (k *applier) apply(payload []byte) (outcome, error) {
 	result := applied
 	for i := range b.Events {
 		e := &b.Events[i]
-		k.counts.events++
+		k.counts.Events++
 		apply, reset := k.groups.Filter(e)
 		if reset {
 			k.flush()
-			k.counts.resets[ResetGroups]++
+			k.counts.countReset(ResetGroups)
 			k.sink.Reset()
 			result = regrouped
 		}
@@ -62,7 +62,7 @@ func (k *applier) applyEvent(e *kvevent.Event) (clears bool) {
 		k.remove(e)
 	case kvevent.Cleared:
 		k.flush()
-		k.counts.resets[ResetCleared]++
+		k.counts.countReset(ResetCleared)
 		k.sink.Reset()
 		return true
 	}

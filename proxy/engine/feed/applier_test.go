@@ -9,7 +9,7 @@ import (
 func keep(t *testing.T, batches ...[]publish.Event) (*holder, *applier) {
 	t.Helper()
 	sink := newHolder()
-	k := &applier{sink: sink, counts: &counts{}}
+	k := &applier{sink: sink, counts: &Counts{}}
 	for i, events := range batches {
 		if o, err := k.apply(payload(events...)); o == damaged {
 			t.Fatalf("batch %d: %v", i, err)
@@ -96,7 +96,7 @@ func TestOutcomesTellTheMachine(t *testing.T) {
 			t.Errorf("payload %q: outcome %d, want %d", c.payload, got, c.want)
 		}
 	}
-	if n := k.counts.events; n != 4 {
+	if n := k.counts.Events; n != 4 {
 		t.Errorf("%d events, want 4", n)
 	}
 }

@@ -27,10 +27,7 @@ func BenchmarkBatch(b *testing.B) {
 	e.Tokens = make([]uint32, 64*16)
 	body := payload(append(list, e)...)
 
-	f, err := New(Config{Endpoint: "tcp://engine:5557", Sink: discard{}})
-	if err != nil {
-		b.Fatal(err)
-	}
+	f := New(Config{Endpoint: "tcp://engine:5557", Sink: discard{}})
 	w := newWorker(b.Context(), f)
 	f.listener.Connected(nil)
 	frame := [][]byte{nil, make([]byte, 8), body}
@@ -42,8 +39,8 @@ func BenchmarkBatch(b *testing.B) {
 		w.drainInbox(b.Context())
 	}
 	b.ReportMetric(float64(65*b.N)/b.Elapsed().Seconds(), "events/s")
-	if w.machine.counts.batches != uint64(b.N) {
-		b.Fatalf("%d of %d batches were taken", w.machine.counts.batches, b.N)
+	if w.machine.counts.Batches != uint64(b.N) {
+		b.Fatalf("%d of %d batches were taken", w.machine.counts.Batches, b.N)
 	}
 }
 

@@ -3,8 +3,6 @@ package feed
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"time"
@@ -67,9 +65,6 @@ type Config struct {
 	// Logger gets one line for each reset and each new problem. Default: none.
 	Logger *slog.Logger
 
-	// Now is the time since any fixed moment. Default: since New.
-	Now func() time.Duration
-
 	stallAfter time.Duration // of a replay without progress; tests shorten it
 }
 
@@ -81,37 +76,5 @@ func (c *Config) setDefaults() {
 	c.stallAfter = cmp.Or(c.stallAfter, stallAfter)
 	c.MaxQueue = cmp.Or(c.MaxQueue, defaultMaxBytes)
 	c.MaxPending = cmp.Or(c.MaxPending, defaultMaxBytes)
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if c.Now == nil {
-		begin := time.Now()
-		c.Now = func() time.Duration { return time.Since(begin) }
-	}
-}
-
-func (c *Config) validate() error {
-	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
-	if err := checkEndpoint(c.Endpoint, c.Bind); err != nil {
-		fault("events: %w", err)
-	}
-	if c.Replay != "" {
-		if err := checkEndpoint(c.Replay, false); err != nil {
-			fault("replay: %w", err)
-		}
-	}
-	if c.Sink == nil {
-		fault("sink: none given")
-	}
-	if c.DownAfter < 0 {
-		fault("down after: %s, expected a positive duration", c.DownAfter)
-	}
-	if c.SilentAfter < 0 {
-		fault("silent after: %s, expected a positive duration", c.SilentAfter)
-	}
-	if c.MaxQueue < 0 || c.MaxPending < 0 {
-		fault("max queue and max pending: %d and %d bytes, expected positive numbers", c.MaxQueue, c.MaxPending)
-	}
-	return errors.Join(faults...)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 }

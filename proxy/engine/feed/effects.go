@@ -11,7 +11,7 @@ func (w *worker) reset(why Reason) {
 		w.applier.groups.Forget() // it may serve another model now
 	}
 	w.config.Sink.Reset()
-	w.config.Logger.Debug("event source reset", "endpoint", w.config.Endpoint, "rank", w.config.Rank, "reason", why.String())
+	w.config.Logger.Debug("event source reset", "endpoint", w.config.Endpoint, "rank", w.config.Rank, "reason", string(why))
 }
 
 func (w *worker) setLive(live bool) { w.config.Sink.SetLive(live) }
@@ -34,20 +34,17 @@ const problemLogInterval = 10 * time.Second
 func (w *worker) publishStatus(dropped uint64) {
 	m := w.machine
 	before := w.status.Load()
-	s := &snapshot{
-		state: m.state(), problem: m.problem(), silent: m.silence.silent,
-		next: m.nextNeeded(), counts: m.counts, last: w.last,
-	}
-	s.counts.dropped += dropped
+	s := &Status{State: m.state(), Problem: m.problem(), Silent: m.silence.silent, Seq: max(m.nextNeeded(), 1) - 1, Last: w.last, Counts: m.counts}
+	s.Dropped += dropped
 	w.status.Store(s)
-	if s.problem == before.problem || (s.problem != "") == w.logged.problem && time.Since(w.logged.at) < problemLogInterval {
+	if s.Problem == before.Problem || (s.Problem != "") == w.logged.problem && time.Since(w.logged.at) < problemLogInterval {
 		return
 	}
-	w.logged = loggedStatus{s.problem != "", time.Now()}
+	w.logged = loggedStatus{s.Problem != "", time.Now()}
 	log := w.config.Logger.With("endpoint", w.config.Endpoint, "rank", w.config.Rank)
-	if s.problem == "" {
+	if s.Problem == "" {
 		log.Info("event source is whole again")
 		return
 	}
-	log.Warn("event source has a problem", "problem", s.problem)
+	log.Warn("event source has a problem", "problem", s.Problem)
 }

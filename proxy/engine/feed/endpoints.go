@@ -49,10 +49,7 @@ func splitTCP(endpoint string) (host string, port int, err error) {
 	if network != "tcp" {
 		return "", 0, fmt.Errorf("%q: expected tcp://host:port", endpoint)
 	}
-	host, number, err := net.SplitHostPort(address)
-	if err != nil {
-		return "", 0, fmt.Errorf("%q: %w", endpoint, err)
-	}
+	host, number, _ := net.SplitHostPort(address) // Address has joined them
 	if host == "0.0.0.0" || host == "::" {
 		host = ""
 	}
@@ -61,8 +58,5 @@ func splitTCP(endpoint string) (host string, port int, err error) {
 }
 
 func joinTCP(host string, port int) string {
-	if host == "*" {
-		return fmt.Sprintf("tcp://*:%d", port)
-	}
 	return "tcp://" + net.JoinHostPort(host, strconv.Itoa(port))
 }

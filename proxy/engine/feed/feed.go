@@ -16,19 +16,16 @@ type Feed struct {
 	inbox    *inbox
 	listener *listener
 	expected atomic.Int64 // Expect calls that the worker has not seen
-	status   atomic.Pointer[snapshot]
+	status   atomic.Pointer[Status]
 }
 
-// New makes a feed. It reports all faults of its configuration at once.
-func New(c Config) (*Feed, error) {
-	if err := c.validate(); err != nil {
-		return nil, err
-	}
+// New makes a feed. Its endpoints must come from ParseSpec or Discover, which validate them.
+func New(c Config) *Feed {
 	c.setDefaults()
 	f := &Feed{config: c, inbox: newInbox(c.MaxQueue)}
 	f.listener = &listener{inbox: f.inbox}
-	f.status.Store(&snapshot{state: "connecting"})
-	return f, nil
+	f.status.Store(&Status{State: "connecting"})
+	return f
 }
 
 // Run feeds the sink until ctx ends, and returns ctx's error. When it returns, the
@@ -76,11 +73,12 @@ type worker struct {
 	fetcher fetcher
 	last    time.Time
 	logged  loggedStatus
+	began   time.Time // the machine's time counts from here
 }
 
 func newWorker(ctx context.Context, f *Feed) *worker {
-	w := &worker{Feed: f}
-	w.machine = newMachine(&f.config, w, f.config.Now())
+	w := &worker{Feed: f, began: time.Now()}
+	w.machine = newMachine(&f.config, w, 0)
 	w.applier = applier{sink: f.config.Sink, counts: &w.machine.counts}
 	w.fetcher = fetcher{ctx: ctx, config: &f.config, inbox: f.inbox}
 	return w
@@ -99,7 +97,7 @@ func (w *worker) run(ctx context.Context) {
 		}
 		w.drainInbox(ctx)
 		if at := w.machine.deadline(); at > 0 {
-			timer.Reset(max(at-w.config.Now(), 0))
+			timer.Reset(max(at-time.Since(w.began), 0))
 		} else {
 			timer.Stop()
 		}
@@ -112,7 +110,7 @@ func (w *worker) end() {
 	w.config.Sink.SetLive(false)
 	w.config.Sink.Reset()
 	s := *w.status.Load()
-	s.state, s.problem = "connecting", ""
+	s.State, s.Problem = "connecting", ""
 	w.status.Store(&s)
 }
 
@@ -126,7 +124,7 @@ func (w *worker) drainInbox(ctx context.Context) {
 		w.handle(&items[i])
 		items[i] = item{}
 	}
-	now := w.config.Now()
+	now := time.Since(w.began)
 	if n := w.expected.Swap(0); n > 0 && w.machine.mode != connecting {
 		w.machine.silence.expect(now, int(min(n, minExpected)), w.config.SilentAfter)
 	}
@@ -135,7 +133,7 @@ func (w *worker) drainInbox(ctx context.Context) {
 }
 
 func (w *worker) handle(i *item) {
-	m, now := w.machine, w.config.Now()
+	m, now := w.machine, time.Since(w.began)
 	switch i.kind {
 	case liveBatch:
 		w.last = time.Now()

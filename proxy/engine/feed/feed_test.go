@@ -371,15 +371,3 @@ func TestAnIndexIsFed(t *testing.T) {
 		t.Error("a feed that has ended is still heard")
 	}
 }
-
-func TestAllFaultsOfAConfigurationAreNamedAtOnce(t *testing.T) {
-	_, err := New(Config{Endpoint: "5557", Replay: "tcp://*:5657", DownAfter: -1, SilentAfter: -1, MaxQueue: -1})
-	if err == nil {
-		t.Fatal("no error")
-	}
-	for _, want := range []string{"events", "replay", "sink", "down after", "silent after", "max queue"} {
-		if !strings.Contains(err.Error(), want) {
-			t.Errorf("error %q, want %q in it", err, want)
-		}
-	}
-}

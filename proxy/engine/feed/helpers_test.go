@@ -128,10 +128,7 @@ func run(t *testing.T, p *publish.Publisher, change func(*Config)) *rig {
 	if change != nil {
 		change(&c)
 	}
-	var err error
-	if r.feed, err = New(c); err != nil {
-		t.Fatal(err)
-	}
+	r.feed = New(c)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- r.feed.Run(ctx) }()

@@ -62,7 +62,7 @@ func newInbox(maxBytes int) *inbox {
 // sockets are opened.
 func (b *inbox) put(i item) {
 	b.mu.Lock()
-	b.add(i)
+	b.items = append(b.items, i)
 	b.mu.Unlock()
 	state.Wake(b.wake)
 }
@@ -76,12 +76,12 @@ func (b *inbox) putLive(batch batch) {
 		b.dropped++
 		if !b.lossy {
 			b.lossy = true
-			b.add(item{kind: lossMark})
+			b.items = append(b.items, item{kind: lossMark})
 		}
 	default:
 		b.lossy = false
 		b.live += i.size()
-		b.add(i)
+		b.items = append(b.items, i)
 	}
 	b.mu.Unlock()
 	state.Wake(b.wake)
@@ -91,7 +91,7 @@ func (b *inbox) putLive(batch batch) {
 func (b *inbox) putMalformed(err error) {
 	b.mu.Lock()
 	if n := len(b.items); n == 0 || b.items[n-1].kind != malformed {
-		b.add(item{kind: malformed, err: err})
+		b.items = append(b.items, item{kind: malformed, err: err})
 	}
 	b.mu.Unlock()
 	state.Wake(b.wake)
@@ -103,7 +103,7 @@ func (b *inbox) putReplay(ctx context.Context, i item) error {
 		b.mu.Lock()
 		if b.replay == 0 || b.replay+i.size() <= b.max {
 			b.replay += i.size()
-			b.add(i)
+			b.items = append(b.items, i)
 			b.mu.Unlock()
 			state.Wake(b.wake)
 			return nil
@@ -117,8 +117,6 @@ func (b *inbox) putReplay(ctx context.Context, i item) error {
 		}
 	}
 }
-
-func (b *inbox) add(i item) { b.items = append(b.items, i) }
 
 // takeAll returns the queued items, valid until the next call, and the total of dropped batches.
 func (b *inbox) takeAll() ([]item, uint64) {

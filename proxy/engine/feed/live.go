@@ -28,7 +28,7 @@ func (m *machine) handleLive(now time.Duration, b batch) {
 		m.reset(ResetRestart)
 		m.startAt(b)
 	case b.seq < m.next:
-		m.counts.overlap++ // the replay was ahead of the live stream
+		m.counts.Overlap++ // the replay was ahead of the live stream
 	default:
 		m.handleGap(now, b)
 	}
@@ -39,7 +39,7 @@ func (m *machine) handleLive(now time.Duration, b batch) {
 // engine that restarted. During a replay that is left to the replay.
 func (m *machine) handleRewind(now time.Duration, b batch) {
 	if m.mode == replaying || (b.seq == m.lastLive.seq && b.sum == m.lastLive.sum) {
-		m.counts.overlap++
+		m.counts.Overlap++
 		return
 	}
 	m.lastLive = batch{seq: b.seq, sum: b.sum}
@@ -59,7 +59,7 @@ func (m *machine) handleRewind(now time.Duration, b batch) {
 
 // handleGap is called with the batch after one that is missing.
 func (m *machine) handleGap(now time.Duration, b batch) {
-	m.counts.gaps++
+	m.counts.Gaps++
 	if !m.mayReplay(now) {
 		m.needsReplay = m.canReplay()
 		m.resetAtGap(b)
@@ -78,7 +78,7 @@ func (m *machine) handleDropped(now time.Duration) {
 	case m.mode == live && m.begun && !m.mayReplay(now):
 		m.needsReplay = m.canReplay() // without one the next number tells
 	case m.mode == live && m.begun:
-		m.counts.gaps++
+		m.counts.Gaps++
 		m.replay = replay{hiddenGap: true}
 		m.requestReplay(now, m.next, fill)
 	}
@@ -103,14 +103,14 @@ func (m *machine) startAt(b batch) {
 // bytes.
 func (m *machine) applyBatch(b batch) {
 	m.markApplied(b)
-	m.counts.batches++
+	m.counts.Batches++
 	switch o, why := m.effects.apply(b.payload); o {
 	case cleared:
 		m.incomplete, m.needsReplay = "", false
 	case regrouped:
 		m.needsReplay = m.canReplay()
 	case damaged:
-		m.counts.damaged++
+		m.counts.Damaged++
 		m.reset(ResetDamaged)
 		m.incomplete = m.problemDamaged(b.seq, why)
 	}
@@ -123,7 +123,7 @@ func (m *machine) markApplied(b batch) {
 // bufferLive keeps a live batch until the replay is through.
 func (m *machine) bufferLive(b batch) {
 	if !m.pending.add(b, m.nextNeeded()) {
-		m.counts.dropped++
+		m.counts.Dropped++
 	}
 }
 

@@ -69,7 +69,7 @@ func newBatch(seq uint64, payload []byte) batch {
 type machine struct {
 	config  *Config
 	effects effects
-	counts  counts
+	counts  Counts
 
 	mode    mode
 	isLive  bool          // the last value passed to SetLive
@@ -163,7 +163,7 @@ func (m *machine) handleDialError(err error) {
 // handleMalformed records a message without a sequence number. If it was a batch, the next one will show
 // a gap.
 func (m *machine) handleMalformed(err error) {
-	m.counts.damaged++
+	m.counts.Damaged++
 	m.incomplete = fmt.Sprintf("%v: does %s belong to another program?", err, m.config.Endpoint)
 }
 
@@ -235,7 +235,7 @@ func (m *machine) dropAll() {
 }
 
 func (m *machine) reset(why Reason) {
-	m.counts.resets[why]++
+	m.counts.countReset(why)
 	m.effects.reset(why)
 }
 

@@ -44,7 +44,7 @@ func (s *script) apply(payload []byte) (outcome, error) {
 	}
 	return applied, nil
 }
-func (s *script) reset(r Reason) { s.did = append(s.did, "reset:"+r.String()) }
+func (s *script) reset(r Reason) { s.did = append(s.did, "reset:"+string(r)) }
 func (s *script) setLive(b bool) {
 	s.did = append(s.did, map[bool]string{true: "live", false: "dead"}[b])
 }
@@ -348,7 +348,7 @@ func TestNumbersThatFallAgainAndAgainAreNotReplayedEachTime(t *testing.T) {
 	for range 20 {
 		s.play("9 8x end")
 	}
-	if n := s.m.counts.replays; n > 3 {
+	if n := s.m.counts.Replays; n > 3 {
 		t.Errorf("%d replays at one moment, want at most 3", n)
 	}
 	if !strings.Contains(s.m.problem(), "do two engines publish") {
@@ -388,8 +388,8 @@ func TestAReplayOfOneBatchATimeEnds(t *testing.T) {
 		s.word(fmt.Sprint("r", seq))
 		s.word(fmt.Sprint("r", seq+5))
 	}
-	if s.m.counts.replays > maxReplayRequests+1 {
-		t.Errorf("%d replays, want at most %d", s.m.counts.replays, maxReplayRequests+1)
+	if s.m.counts.Replays > maxReplayRequests+1 {
+		t.Errorf("%d replays, want at most %d", s.m.counts.Replays, maxReplayRequests+1)
 	}
 }
 
@@ -403,7 +403,7 @@ func TestUselessAnswersBecomeRare(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t, true)
 			s.play("up r0 end")
-			asked := s.m.counts.replays
+			asked := s.m.counts.Replays
 			for seq, end := uint64(100), s.now+10*time.Second; s.now < end; seq++ {
 				s.word(fmt.Sprint(100 * seq)) // another gap each time
 				for range 200 {
@@ -416,7 +416,7 @@ func TestUselessAnswersBecomeRare(t *testing.T) {
 				}
 				s.play("+100ms")
 			}
-			if n := s.m.counts.replays - asked; n > 20 {
+			if n := s.m.counts.Replays - asked; n > 20 {
 				t.Errorf("%d replays in ten seconds, want at most 20", n)
 			}
 			if p := s.m.problem(); !strings.Contains(p, "did not go on at batch") {
@@ -527,8 +527,8 @@ func TestAMessageWithoutANumberIsAProblem(t *testing.T) {
 	s := newScript(t, false)
 	s.play("up 0")
 	s.m.handleMalformed(errors.New("a message of 1 frames came"))
-	if s.m.counts.damaged != 1 || !strings.Contains(s.m.problem(), "1 frames came: does tcp://engine:5557 belong") {
-		t.Errorf("damaged %d, problem %q", s.m.counts.damaged, s.m.problem())
+	if s.m.counts.Damaged != 1 || !strings.Contains(s.m.problem(), "1 frames came: does tcp://engine:5557 belong") {
+		t.Errorf("damaged %d, problem %q", s.m.counts.Damaged, s.m.problem())
 	}
 }
 

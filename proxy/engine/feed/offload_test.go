@@ -44,7 +44,7 @@ func TestOffloadedBlocksOutliveTheirGPUCopies(t *testing.T) {
 			t.Fatal("no source with the GPU's blocks", err)
 		}
 		source.SetLive(true)
-		k := &applier{sink: source, counts: &counts{}}
+		k := &applier{sink: source, counts: &Counts{}}
 		for step, tokens := range want {
 			if _, err := k.apply(frames[2*pair+step]); err != nil {
 				t.Fatal(err)

@@ -23,11 +23,15 @@ func (m *machine) problem() string {
 	return m.incomplete
 }
 
-func (m *machine) problemDown() string {
-	cause := ""
-	if m.downErr != nil {
-		cause = fmt.Sprintf(" (%v)", m.downErr)
+func inParentheses(err error) string {
+	if err == nil {
+		return ""
 	}
+	return fmt.Sprintf(" (%v)", err)
+}
+
+func (m *machine) problemDown() string {
+	cause := inParentheses(m.downErr)
 	if m.config.Bind {
 		return fmt.Sprintf("no engine has connected to %s%s: an engine connects where its endpoint has neither * nor ::, "+
 			"so is its endpoint this address, and may it reach this host?", m.config.Endpoint, cause)
@@ -38,10 +42,7 @@ func (m *machine) problemDown() string {
 }
 
 func (m *machine) problemLong() string {
-	cause := ""
-	if m.replay.err != nil {
-		cause = fmt.Sprintf(" (%v)", m.replay.err)
-	}
+	cause := inParentheses(m.replay.err)
 	return fmt.Sprintf("the replay from %s has gone on for %s and brought %d batches without an end%s: "+
 		"is it the engine's replay_endpoint, and does the engine publish faster than this host reads?",
 		m.config.Replay, m.recovery.took.Truncate(time.Second), m.recovery.batches, cause)

@@ -56,10 +56,10 @@ type replay struct {
 
 // requestReplay requests all batches from a sequence number on. It keeps the retry counters.
 func (m *machine) requestReplay(now time.Duration, from uint64, p purpose) {
-	m.counts.replays++
+	m.counts.Replays++
 	r := &m.replay
 	*r = replay{
-		active: true, id: m.counts.replays, purpose: p, progress: now,
+		active: true, id: m.counts.Replays, purpose: p, progress: now,
 		hiddenGap: r.hiddenGap, before: m.pending.end(), tries: r.tries, useless: r.useless, requests: r.requests + 1, err: r.err, failedInARow: r.failedInARow,
 	}
 	if m.mode != replaying {

@@ -50,16 +50,11 @@ func (s *Spec) check(value string, hasReplay bool) error {
 	if scheme, _, found := strings.Cut(s.Endpoint, "://"); !found || scheme != "tcp" && scheme != "ipc" {
 		return fmt.Errorf("%q can't be used: %s", value, forms)
 	}
-	var faults []error
-	if err := checkEndpoint(s.Endpoint, s.Bind); err != nil {
-		faults = append(faults, err)
+	fault := checkEndpoint(s.Endpoint, s.Bind)
+	if err := s.checkReplay(); hasReplay && err != nil {
+		return errors.Join(fault, fmt.Errorf("replay socket: %w", err))
 	}
-	if hasReplay {
-		if err := s.checkReplay(); err != nil {
-			faults = append(faults, fmt.Errorf("replay socket: %w", err))
-		}
-	}
-	return errors.Join(faults...)
+	return fault
 }
 
 func (s *Spec) checkReplay() error {

@@ -1,6 +1,11 @@
 package kvevent
 
-import "kvca/state/kvindex"
+import (
+	"cmp"
+	"slices"
+
+	"kvca/state/kvindex"
+)
 
 // field is a field of an event, in whatever form.
 type field uint8
@@ -89,7 +94,6 @@ type event struct {
 	hasTag     bool
 	unknownTag bool
 	broken     field // the first field that could not be read, or fieldNone
-	isBroken   bool
 
 	hashes, tokens, counts bool // seen: a field that comes twice is broken
 	parent                 uint64
@@ -120,7 +124,7 @@ func (e *event) outcome() outcome {
 	switch {
 	case e.unknownTag, e.owned:
 		return unknown
-	case e.isBroken || !e.hasTag:
+	case e.broken != fieldNone || !e.hasTag:
 		return broken
 	case e.kind != Cleared && !e.hashes:
 		e.broken = fieldHashes
@@ -129,33 +133,17 @@ func (e *event) outcome() outcome {
 	return whole
 }
 
-func (e *event) fail(f field) {
-	if !e.isBroken {
-		e.isBroken, e.broken = true, f
-	}
-}
+func (e *event) fail(f field) { e.broken = cmp.Or(e.broken, f) }
 
 func (e *event) problem() string {
-	switch {
-	case !e.hasTag:
+	if !e.hasTag {
 		return "has no tag: want an array or a map with the event's kind"
-	case e.broken == fieldNone:
-		return "(" + e.kind.String() + ") is malformed"
 	}
 	return "(" + e.kind.String() + ") has a missing or malformed " + fieldNames[e.broken]
 }
 
 // setTag takes the event's tag from a string.
 func (e *event) setTag(tag []byte) {
-	switch string(tag) {
-	case "BlockStored":
-		e.kind = Stored
-	case "BlockRemoved":
-		e.kind = Removed
-	case "AllBlocksCleared":
-		e.kind = Cleared
-	default:
-		e.unknownTag = true
-	}
-	e.hasTag = true
+	kind := slices.Index(kindNames[:], string(tag))
+	e.kind, e.hasTag, e.unknownTag = Kind(max(kind, 0)), true, kind < 0
 }

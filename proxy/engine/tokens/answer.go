@@ -229,12 +229,8 @@ func pairMedia(hashes map[string][]string, places map[string][]kvindex.Media) ([
 }
 
 // readTokenList reads the answer of a tokenizer: ids under the name tokens.
-func (a *answerReader) readTokenList() (tokenResult, error) {
-	var f tokenResult
-	err := a.members(func(name string) (err error) {
-		if name != "tokens" {
-			return a.d.SkipValue()
-		}
+func (a *answerReader) readTokenList() (f tokenResult, err error) {
+	err = a.member("tokens", func() (err error) {
 		f.tokens, err = a.ids()
 		return err
 	})

@@ -49,11 +49,9 @@ type cache struct {
 
 func newCache(maxBytes int64) *cache {
 	c := &cache{maxBytes: maxBytes}
-	list, err := simplelru.NewLRU(math.MaxInt, func(_ uint64, e *entry) { c.bytes -= e.bytes() })
-	if err != nil {
-		panic(err) // only for a size below one
-	}
-	c.list = list
+	// NewLRU fails only for a size below one.
+	c.list, _ = simplelru.NewLRU(math.MaxInt, func(_ uint64, e *entry) { c.bytes -= e.bytes() })
+
 	return c
 }
 

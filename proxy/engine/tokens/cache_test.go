@@ -55,10 +55,7 @@ func TestLeastRecentlyUsedIsForgotten(t *testing.T) {
 
 // BenchmarkTokensFromCache is what a known prompt costs.
 func BenchmarkTokensFromCache(b *testing.B) {
-	s, err := New(Config{})
-	if err != nil {
-		b.Fatal(err)
-	}
+	s := New(Config{})
 	defer s.Close()
 	r := chat(1)
 	s.cache.put(1, &entry{tokens: make([]uint32, 8000)})

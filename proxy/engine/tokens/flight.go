@@ -62,7 +62,7 @@ func (s *Service) registerFlight(r *Request) (f *flight, begun bool, failure *Fa
 		return f, false, nil
 	}
 	m := s.model(r.Model)
-	plan := m.plan(r.Endpoint, time.Now(), s.cfg.RetryAfter, local, s.cfg.Preference)
+	plan := m.plan(r.Endpoint, time.Now(), local, s.cfg.Preference)
 	if failure := s.checkFlight(r, m, plan); failure != nil {
 		return nil, false, failure
 	}
@@ -101,7 +101,7 @@ func (s *Service) newFlight(r *Request, m *model, plan []method) *flight {
 		key: r.Key, cacheKey: r.cacheKey(), modelName: r.Model, endpoint: r.Endpoint, limit: idLimit(r), plan: plan, model: m,
 		bodyBytes: int64(len(r.Body)), waiters: 1, done: make(chan struct{}),
 	}
-	f.ctx, f.cancel = context.WithTimeout(s.ctx, s.cfg.CallTimeout)
+	f.ctx, f.cancel = context.WithTimeout(s.ctx, callTimeout)
 	return f
 }
 

@@ -177,17 +177,14 @@ func withLocal(f localDouble) func(string) Local { return func(string) Local { r
 // time.
 func newService(t *testing.T, c Config) *Service {
 	t.Helper()
-	c.Budget, c.MaxBudget = time.Minute, time.Minute
+	c.Budget = time.Minute
 	return newTimed(t, c)
 }
 
 // newTimed returns one with the default budget, for tests in virtual time.
 func newTimed(t *testing.T, c Config) *Service {
 	t.Helper()
-	s, err := New(c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := New(c)
 	t.Cleanup(s.Close)
 	return s
 }

@@ -32,6 +32,16 @@ func (w walker) members(f func(name string) error) error {
 	return err
 }
 
+// member calls read at the value of an object's member of that name, and skips the others.
+func (w walker) member(want string, read func() error) error {
+	return w.members(func(name string) error {
+		if name != want {
+			return w.d.SkipValue()
+		}
+		return read()
+	})
+}
+
 // elements calls f at each element of an array; f reads or skips it.
 func (w walker) elements(f func(i int) error) error {
 	if kind := w.d.PeekKind(); kind != '[' {

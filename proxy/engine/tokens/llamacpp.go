@@ -14,11 +14,8 @@ func askLlamaCPP(ctx context.Context, c *call) (tokenResult, error) {
 	if err != nil {
 		return tokenResult{}, err
 	}
-	var s splicer
-	s.set("content", text)
-	s.set("add_special", []byte("true"))
-	s.set("parse_special", []byte("true"))
-	return c.postTokenize(ctx, s.object())
+	yes := []byte("true")
+	return c.postTokenize(ctx, encodeObject([]member{{"content", text}, {"add_special", yes}, {"parse_special", yes}}))
 }
 
 // llamaText is the prompt's text as a JSON string.
@@ -28,10 +25,7 @@ func (c *call) llamaText(ctx context.Context) (text []byte, err error) {
 		return text, err
 	}
 	err = c.post(ctx, "/apply-template", c.body, func(a *answerReader) error {
-		return a.members(func(name string) error {
-			if name != "prompt" {
-				return a.d.SkipValue()
-			}
+		return a.member("prompt", func() error {
 			raw, err := a.d.ReadValue()
 			text = bytes.Clone(raw)
 			return err

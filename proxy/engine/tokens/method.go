@@ -71,7 +71,7 @@ type model struct {
 
 // plan lists the methods to try for a request, the best first. An absent method is listed again
 // after the retry time, for one request only.
-func (m *model) plan(endpoint cbr.Endpoint, now time.Time, retry time.Duration, local bool, p Preference) []method {
+func (m *model) plan(endpoint cbr.Endpoint, now time.Time, local bool, p Preference) []method {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var list []method
@@ -82,7 +82,7 @@ func (m *model) plan(endpoint cbr.Endpoint, now time.Time, retry time.Duration, 
 	}
 	for _, w := range list {
 		if s := &m.methods[w]; !s.absent.IsZero() {
-			s.absent = now.Add(retry)
+			s.absent = now.Add(retryAbsentAfter)
 		}
 	}
 	return list
@@ -132,9 +132,7 @@ func (m *model) markWorking(w method) {
 	s := &m.methods[w]
 	s.works, s.absent = true, time.Time{}
 	s.failed, s.failure = 0, ""
-	if !s.dropped {
-		s.problem = ""
-	}
+	s.setProblem("")
 }
 
 // recordFailure counts a failed call of a method that the engine has.
@@ -151,9 +149,7 @@ func (m *model) markAbsent(w method, until time.Time, why string) {
 	defer m.mu.Unlock()
 	s := &m.methods[w]
 	s.works, s.absent = false, until
-	if !s.dropped {
-		s.problem = why
-	}
+	s.setProblem(why)
 }
 
 // drop disables a method and invalidates its cached results.

@@ -2,6 +2,7 @@ package tokens
 
 import (
 	"encoding/json"
+	"fmt"
 
 	"kvca/state/cbr"
 )
@@ -38,8 +39,5 @@ var probes = []probe{
 // is made.
 func (p *probe) body(model string) []byte {
 	name, _ := json.Marshal(model) // a string: can't fail
-	body := append([]byte(`{"model":`), name...)
-	body = append(body, ',')
-	body = append(body, p.rest...)
-	return append(body, '}')
+	return fmt.Appendf(nil, `{"model":%s,%s}`, name, p.rest)
 }

@@ -28,12 +28,9 @@ type MethodReport struct {
 	Problem string
 }
 
-// Report says how a model's tokens are found now.
-func (s *Service) Report(model string) Report { return s.report(model, time.Now()) }
-
-// report says which method the next request of a model takes, and what each is.
-func (s *Service) report(name string, now time.Time) Report {
-	m := s.model(name)
+// Report says which method the next request of a model takes, and the state of each.
+func (s *Service) Report(name string) Report {
+	m, now := s.model(name), time.Now()
 	local := s.cfg.Local(name) != nil
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -21,7 +21,7 @@ func (t *trial) ok() bool { return t.absent == nil && t.err == nil }
 
 // SelfTest tokenizes a few probes with every method and keeps the methods that agree with the
 // reference: the engine's renderer, or else its first working tokenizer. A dropped method that
-// agrees is restored. The methods share Config.SelfTestTimeout equally.
+// agrees is restored. The methods share selfTestTimeout equally.
 func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) Report {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -38,13 +38,13 @@ func (s *Service) SelfTest(ctx context.Context, name string, engines []Engine) R
 			reference = w
 		}
 	}
-	m.applyTrials(trials, reference, time.Now().Add(s.cfg.RetryAfter))
-	return s.report(name, time.Now())
+	m.applyTrials(trials, reference, time.Now().Add(retryAbsentAfter))
+	return s.Report(name)
 }
 
 // runTrial asks one method for all probes.
 func (s *Service) runTrial(ctx context.Context, w method, name string, engines []Engine) *trial {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.SelfTestTimeout/time.Duration(chatMethods))
+	ctx, cancel := context.WithTimeout(ctx, selfTestTimeout/time.Duration(chatMethods))
 	defer cancel()
 	t := &trial{ids: make([][]uint32, len(probes))}
 	for i := range probes {
@@ -106,19 +106,10 @@ func (m *model) applyTrials(trials [chatMethods]*trial, reference method, retry 
 			s.setProblem("no engine to compare it with" + t.skipped)
 		default:
 			problem, compared := t.compare(trials[reference])
-			s.applyTrial(method(w), t, problem, compared == 0 || method(w) == methodLocal && compared < reference.probesAnswered(trials))
+			_, answered := trials[reference].compare(trials[reference])
+			s.applyTrial(method(w), t, problem, compared == 0 || method(w) == methodLocal && compared < answered)
 		}
 	}
-}
-
-// probesAnswered is how many probes the reference took.
-func (w method) probesAnswered(trials [chatMethods]*trial) (n int) {
-	for _, ids := range trials[w].ids {
-		if ids != nil {
-			n++
-		}
-	}
-	return n
 }
 
 // applyTrial drops a method whose tokens differ. The local method counts as proven only if it
@@ -139,7 +130,7 @@ func (s *methodState) applyTrial(w method, t *trial, problem string, short bool)
 	}
 }
 
-// setProblem says why a method was not tested, unless it has a graver problem.
+// setProblem says why a method is not in use, unless it has a graver problem.
 func (s *methodState) setProblem(problem string) {
 	if !s.dropped {
 		s.problem = problem

@@ -1,9 +1,9 @@
 package tokens
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"runtime"
 	"sync"
 
@@ -37,21 +37,15 @@ type Service struct {
 }
 
 // New returns a service. Close it after use.
-func New(c Config) (*Service, error) {
-	if err := c.validate(); err != nil {
-		return nil, fmt.Errorf("token service: %w", err)
-	}
-	models, err := lru.New[string, *model](maxModels)
-	if err != nil {
-		return nil, err
-	}
-	c = c.withDefaults(runtime.GOMAXPROCS(0))
+func New(c Config) *Service {
+	models, _ := lru.New[string, *model](maxModels) // fails only for a size below one
+	c = c.withDefaults()
 	s := &Service{
-		cfg: c, cache: newCache(c.CacheBytes), models: models, cores: make(chan struct{}, c.LocalParallel),
+		cfg: c, cache: newCache(c.CacheBytes), models: models, cores: make(chan struct{}, runtime.GOMAXPROCS(0)),
 		flights: map[uint64]*flight{}, busy: map[string]int{},
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	return s, nil
+	return s
 }
 
 // Close ends all calls and waits for them. Requests that come later find nothing
@@ -123,9 +117,6 @@ func (s *Service) earlierTurn(r *Request) *entry {
 func (r *Request) answer(e *entry, source string) Answer {
 	a := Answer{Exact: true, Several: e.several, Source: source}
 	a.Prompt.Tokens, a.Prompt.Media = e.tokens, e.media
-	a.Prompt.LoRA, a.Prompt.Salt = r.LoRA, r.Salt
-	if r.Salt == "" {
-		a.Prompt.Salt = e.salt
-	}
+	a.Prompt.LoRA, a.Prompt.Salt = r.LoRA, cmp.Or(r.Salt, e.salt)
 	return a
 }

@@ -12,10 +12,11 @@ import (
 func askTGI(ctx context.Context, c *call) (tokenResult, error) {
 	var f tokenResult
 	if c.endpoint == cbr.Completions {
-		body, err := tgiPrompt(c.body)
+		_, prompt, special, err := promptOf(c.body)
 		if err != nil {
 			return tokenResult{}, err
 		}
+		body := encodeObject([]member{{"inputs", prompt}, {"add_special_tokens", special}})
 		err = c.post(ctx, "/tokenize", body, func(a *answerReader) (err error) {
 			f.tokens, err = a.idObjects()
 			return err
@@ -23,26 +24,12 @@ func askTGI(ctx context.Context, c *call) (tokenResult, error) {
 		return needTokens(f, err)
 	}
 	err := c.post(ctx, "/chat_tokenize", c.body, func(a *answerReader) error {
-		return a.members(func(name string) (err error) {
-			if name != "tokenize_response" {
-				return a.d.SkipValue()
-			}
+		return a.member("tokenize_response", func() (err error) {
 			f.tokens, err = a.idObjects()
 			return err
 		})
 	})
 	return needTokens(f, err)
-}
-
-func tgiPrompt(body []byte) ([]byte, error) {
-	_, prompt, special, err := promptOf(body)
-	if err != nil {
-		return nil, err
-	}
-	var s splicer
-	s.set("inputs", prompt)
-	s.set("add_special_tokens", special)
-	return s.object(), nil
 }
 
 // idObjects reads [{"id":1,...},...].
@@ -53,10 +40,7 @@ func (a *answerReader) idObjects() ([]uint32, error) {
 			return fmt.Errorf("more than %d token ids for this prompt", a.limit)
 		}
 		id := -1
-		err := a.members(func(name string) (err error) {
-			if name != "id" {
-				return a.d.SkipValue()
-			}
+		err := a.member("id", func() (err error) {
 			id, err = a.readInt()
 			return err
 		})

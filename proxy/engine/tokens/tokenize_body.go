@@ -1,8 +1,8 @@
 package tokens
 
 import (
-	"bytes"
 	"errors"
+	"slices"
 	"strconv"
 
 	"kvca/state/cbr"
@@ -23,14 +23,21 @@ var tokenizeFields = map[string]bool{
 // splicer puts a body together from pieces of another. Values are copied as the
 // client spelled them, since templates print tools and arguments in that order.
 type splicer struct {
-	out    bytes.Buffer
 	places map[string]int // into pieces
-	pieces []piece
+	pieces []member
 }
 
-type piece struct {
+// member is a member of a JSON object, with its value as it is spelled.
+type member struct {
 	name  string
 	value []byte
+}
+
+func (s *splicer) get(name string) []byte {
+	if at, ok := s.places[name]; ok {
+		return s.pieces[at].value
+	}
+	return nil
 }
 
 // set keeps a member at the place of its first value and with its last one, as
@@ -44,44 +51,25 @@ func (s *splicer) set(name string, value []byte) {
 		s.places = make(map[string]int, 8)
 	}
 	s.places[name] = len(s.pieces)
-	s.pieces = append(s.pieces, piece{name, value})
+	s.pieces = append(s.pieces, member{name, value})
 }
 
-func (s *splicer) get(name string) []byte {
-	if at, ok := s.places[name]; ok {
-		return s.pieces[at].value
-	}
-	return nil
-}
-
-// object serializes the members that are not null. Their names must need no escaping.
-func (s *splicer) object() []byte {
-	n := 2
-	for _, p := range s.pieces {
-		n += len(p.name) + len(p.value) + 4
-	}
-	s.out.Grow(n)
-	s.out.WriteByte('{')
-	for _, p := range s.pieces {
-		if isNull(p.value) {
-			continue
+// encodeObject serializes the members that are not null. Their names must need no escaping.
+func encodeObject(members []member) []byte {
+	parts, comma := [][]byte{{'{'}}, ""
+	for _, m := range members {
+		if !isNull(m.value) {
+			parts, comma = append(parts, []byte(comma+`"`+m.name+`":`), m.value), ","
 		}
-		if s.out.Len() > 1 {
-			s.out.WriteByte(',')
-		}
-		s.out.WriteByte('"')
-		s.out.WriteString(p.name)
-		s.out.WriteString(`":`)
-		s.out.Write(p.value)
 	}
-	s.out.WriteByte('}')
-	return s.out.Bytes()
+	return slices.Concat(append(parts, []byte{'}'})...)
 }
 
 // tokenizeBody is the body that /tokenize of vLLM and of SGLang takes.
 func tokenizeBody(endpoint cbr.Endpoint, body []byte) ([]byte, error) {
 	if endpoint == cbr.Completions {
-		return tokenizePrompt(body)
+		model, prompt, special, err := promptOf(body)
+		return encodeObject([]member{{"model", model}, {"prompt", prompt}, {"add_special_tokens", special}}), err
 	}
 	var s splicer
 	var kwargs, effort, documents []byte
@@ -112,7 +100,7 @@ func tokenizeBody(endpoint cbr.Endpoint, body []byte) ([]byte, error) {
 	if isNull(s.get("add_special_tokens")) { // SGLang's default is true here
 		s.set("add_special_tokens", []byte("false"))
 	}
-	return s.object(), nil
+	return encodeObject(s.pieces), nil
 }
 
 // templateArguments adds the template arguments that a chat endpoint sets and /tokenize does not:
@@ -143,20 +131,7 @@ func templateArguments(kwargs, effort, documents []byte) ([]byte, error) {
 			s.set("enable_thinking", strconv.AppendBool(nil, string(effort) != `"none"`))
 		}
 	}
-	return s.object(), nil
-}
-
-// tokenizePrompt is the body for a completion: the first of its prompts.
-func tokenizePrompt(body []byte) ([]byte, error) {
-	model, prompt, special, err := promptOf(body)
-	if err != nil {
-		return nil, err
-	}
-	var s splicer
-	s.set("model", model)
-	s.set("prompt", prompt)
-	s.set("add_special_tokens", special)
-	return s.object(), nil
+	return encodeObject(s.pieces), nil
 }
 
 // promptOf is what a completion's tokens depend on, as it is spelled.

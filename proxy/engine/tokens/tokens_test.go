@@ -180,7 +180,7 @@ func TestLateTokensServeTheNextTurn(t *testing.T) {
 }
 
 func TestBudgetGrowsWithThePrefill(t *testing.T) {
-	c := Config{}.withDefaults(1)
+	c := Config{}.withDefaults()
 	for bytes, want := range map[int64]time.Duration{
 		0: 20 * time.Millisecond, 8_000: 20 * time.Millisecond, 64_000: 60 * time.Millisecond,
 		400_000: 250 * time.Millisecond, 1 << 62: 250 * time.Millisecond,
@@ -365,15 +365,6 @@ func TestClosedServiceKnowsWhatItKnew(t *testing.T) {
 		want(t, s, chat(1, e), FromCache, hiIDs)
 		wantFailure(t, s, chat(3, e), EngineError)
 	})
-}
-
-func TestConfigNamesAllFaults(t *testing.T) {
-	_, err := New(Config{Budget: -1, BudgetShare: 2, CacheBytes: -1, Preference: "both"})
-	for _, name := range []string{"Budget is", "BudgetShare is 2", "CacheBytes is -1", `Preference is "both"`} {
-		if err == nil || !strings.Contains(err.Error(), name) {
-			t.Errorf("error %v does not say %q", err, name)
-		}
-	}
 }
 
 func TestEverythingAtOnce(t *testing.T) {

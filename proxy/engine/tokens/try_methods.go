@@ -110,7 +110,7 @@ func (s *Service) classifyError(f *flight, w method, err error) (next bool, fail
 		f.model.recordFailure(w, err.Error())
 		return true, &Failure{EngineError, fmt.Errorf("tokenize locally: %w", err)}
 	case isUnsupported(err, f.model.works(w)):
-		f.model.markAbsent(w, time.Now().Add(s.cfg.RetryAfter), err.Error())
+		f.model.markAbsent(w, time.Now().Add(retryAbsentAfter), err.Error())
 		if w >= chatMethods {
 			return false, &Failure{UnsupportedEndpoint, err}
 		}

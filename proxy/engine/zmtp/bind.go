@@ -61,9 +61,5 @@ func (s *subscriber) serveAccepted(ctx context.Context, nc net.Conn) {
 		s.failed(ctx, fmt.Errorf("handshake with a publisher at %s: %w", s.Endpoint, err))
 		return
 	}
-	if err := s.subscribe(c); err != nil {
-		s.failed(ctx, err)
-		return
-	}
 	s.serve(c)
 }

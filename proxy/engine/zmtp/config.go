@@ -3,8 +3,6 @@ package zmtp
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"time"
@@ -59,13 +57,11 @@ const (
 	defaultMaxFrame   = 64 << 20
 	defaultMaxMessage = 128 << 20
 	defaultHeartbeat  = 5 * time.Second
-	minHeartbeat      = 10 * time.Millisecond
 
 	connectTimeout   = 5 * time.Second
 	handshakeTimeout = 5 * time.Second
 	writeTimeout     = 5 * time.Second
 
-	maxTopics     = 64
 	maxPublishers = 16
 )
 
@@ -86,43 +82,6 @@ func (c Config) withDefaults() Config {
 	if c.Listen == nil {
 		c.Listen = Listen
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return c
-}
-
-// Validate reports every fault of the configuration at once.
-func (c Config) Validate() error {
-	c = c.withDefaults()
-	_, _, err := Address(c.Endpoint, c.Bind)
-	return errors.Join(err, c.validateRest())
-}
-
-// validateRest checks all but the endpoint, which an accepted connection has no
-// use for.
-func (c Config) validateRest() error {
-	var faults []error
-	add := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
-	if c.MaxFrame < 1 {
-		add("max frame: %d bytes: want 1 or more, or 0 for the default", c.MaxFrame)
-	}
-	if c.MaxMessage < c.MaxFrame {
-		add("max message: %d bytes is less than one frame: want %d or more, or 0 for the default", c.MaxMessage, c.MaxFrame)
-	}
-	if c.Heartbeat >= 0 && c.Heartbeat < minHeartbeat {
-		add("heartbeat: %v is too short: want %v or more, negative for none, or 0 for the default", c.Heartbeat, minHeartbeat)
-	}
-	if c.WriteTimeout < 0 {
-		add("write timeout: %v: want more than 0, or 0 for the default", c.WriteTimeout)
-	}
-	if len(c.Subscribe) > maxTopics {
-		add("subscribe: %d topics: want at most %d", len(c.Subscribe), maxTopics)
-	}
-	for _, topic := range c.Subscribe {
-		if len(topic) >= maxCommand {
-			add("subscribe: a topic of %d bytes: want less than %d", len(topic), maxCommand)
-		}
-	}
-	return errors.Join(faults...)
 }

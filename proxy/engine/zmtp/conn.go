@@ -45,7 +45,7 @@ func Dial(ctx context.Context, c Config, socketType string) (*Conn, error) {
 	if c.Bind {
 		err = errors.Join(err, errors.New("bind: true: want false, since Dial connects"))
 	}
-	if err := errors.Join(err, checkType(socketType), c.validateRest()); err != nil {
+	if err := errors.Join(err, checkType(socketType)); err != nil {
 		return nil, err
 	}
 	return connect(ctx, c, socketType, network, address)
@@ -55,7 +55,7 @@ func Dial(ctx context.Context, c Config, socketType string) (*Conn, error) {
 // or ROUTER. It owns conn from here on. Of c the endpoint is not used.
 func Accept(ctx context.Context, conn net.Conn, c Config, socketType string) (*Conn, error) {
 	c = c.withDefaults()
-	if err := errors.Join(checkType(socketType), c.validateRest()); err != nil {
+	if err := checkType(socketType); err != nil {
 		conn.Close()
 		return nil, err
 	}
@@ -115,10 +115,7 @@ func (c *Conn) Peer() string { return c.net.RemoteAddr().String() }
 func (c *Conn) Receive() ([][]byte, error) {
 	for {
 		frames, command, err := c.in.next()
-		if err == nil && frames != nil {
-			return frames, nil
-		}
-		if err == nil {
+		if err == nil && frames == nil {
 			frames, err = c.handleCommand(command)
 		}
 		if err != nil {

@@ -38,11 +38,16 @@ const (
 // Subscribe runs a SUB socket until ctx ends, and returns ctx's error, or at once
 // the faults of the configuration. All else is tried again for ever.
 func Subscribe(ctx context.Context, c Config, h Handler) error {
-	if err := c.Validate(); err != nil {
+	network, address, err := Address(c.Endpoint, c.Bind)
+	for _, topic := range c.Subscribe {
+		if len(topic) >= maxCommand {
+			err = errors.Join(err, fmt.Errorf("subscribe: a topic of %d bytes: want less than %d", len(topic), maxCommand))
+		}
+	}
+	if err != nil {
 		return err
 	}
-	s := &subscriber{Config: c.withDefaults(), handler: h}
-	s.network, s.address, _ = Address(c.Endpoint, c.Bind)
+	s := &subscriber{Config: c.withDefaults(), handler: h, network: network, address: address}
 	attempt := s.connect
 	if c.Bind {
 		attempt = s.listen
@@ -80,9 +85,6 @@ func (s *subscriber) retryLoop(ctx context.Context, attempt func(context.Context
 // connect makes one connection and serves it to its end.
 func (s *subscriber) connect(ctx context.Context) {
 	c, err := connect(ctx, s.Config, "SUB", s.network, s.address)
-	if err == nil {
-		err = s.subscribe(c)
-	}
 	if err != nil {
 		s.failed(ctx, err)
 		return
@@ -90,27 +92,19 @@ func (s *subscriber) connect(ctx context.Context) {
 	s.serve(c)
 }
 
-// subscribe sends the topics.
-func (s *subscriber) subscribe(c *Conn) error {
+// serve subscribes to the topics, and hands over messages until the connection ends.
+func (s *subscriber) serve(c *Conn) {
 	for _, topic := range s.Subscribe {
 		if err := c.Send(append([]byte{1}, topic...)); err != nil {
 			c.Close()
-			return fmt.Errorf("subscribe at %s: %w", s.Endpoint, err)
+			s.failed(c.ctx, fmt.Errorf("subscribe at %s: %w", s.Endpoint, err))
+			return
 		}
 	}
-	return nil
-}
-
-// serve hands over messages until the connection ends.
-func (s *subscriber) serve(c *Conn) {
 	s.connected(c)
 	s.handler.Connected(c)
-	var err error
-	for {
-		var frames [][]byte
-		if frames, err = c.Receive(); err != nil {
-			break
-		}
+	frames, err := c.Receive()
+	for ; err == nil; frames, err = c.Receive() {
 		s.handler.Message(c, frames)
 	}
 	c.Close()

@@ -220,17 +220,14 @@ func TestBoundSocketOutlivesStrangers(t *testing.T) {
 
 func TestAllFaultsOfAConfigurationAreToldAtOnce(t *testing.T) {
 	c := Config{
-		Endpoint:   "http://engine",
-		Subscribe:  make([]string, maxTopics+1),
-		MaxFrame:   10,
-		MaxMessage: 9,
-		Heartbeat:  time.Millisecond,
+		Endpoint:  "http://engine",
+		Subscribe: []string{strings.Repeat("x", maxCommand)},
 	}
 	err := Subscribe(t.Context(), c, newRecorder())
 	if err == nil {
 		t.Fatal("it ran: want its faults")
 	}
-	for _, key := range []string{"endpoint:", "subscribe:", "max message:", "heartbeat:"} {
+	for _, key := range []string{"endpoint:", "subscribe:"} {
 		if !strings.Contains(err.Error(), key) {
 			t.Errorf("faults %q don't name %q", err, key)
 		}
