@@ -29,8 +29,7 @@ type Agent struct {
 	byID     map[wire.SourceID]*Replica
 	changed  chan struct{}
 	epochs   atomic.Uint64
-	node     atomic.Pointer[string]
-	problem  atomic.Pointer[string]
+	status   atomic.Pointer[Status]
 }
 
 // New returns an agent whose replicas can be fed at once. Run streams them.
@@ -39,6 +38,7 @@ func New(cfg Config) (*Agent, error) {
 		return nil, err
 	}
 	a := &Agent{cfg: cfg, log: cfg.Logger, byID: make(map[wire.SourceID]*Replica), changed: make(chan struct{}, 1)}
+	a.status.Store(new(Status))
 	memory := &memory{maxBytes: cfg.MaxBytes}
 	for _, b := range cfg.Backends {
 		for rank := range b.Ranks {
@@ -113,53 +113,21 @@ func (a *Agent) logFailure(err error) {
 	if err == nil {
 		err = errors.New("the link ended")
 	}
-	a.node.Store(nil)
-	text := err.Error()
-	if was := a.problem.Swap(&text); was == nil || *was != text {
+	if was := a.status.Swap(&Status{Problem: err.Error()}); was.Problem != err.Error() {
 		a.log.Warn("agent streams to no node", "error", err)
 	}
 }
 
 func (a *Agent) linked(node, addr string) {
-	a.node.Store(&node)
-	a.problem.Store(nil)
+	a.status.Store(&Status{Node: node})
 	a.log.Info("agent streams", "node", node, "address", addr)
 }
 
-// Status describes an agent, for display.
+// Status describes an agent's link.
 type Status struct {
 	// Node is the node that it streams to. Without a link it is empty, and Problem says why.
 	Node, Problem string
-	Bytes         int64 // of all blocks
-	Replicas      []ReplicaStatus
-}
-
-// ReplicaStatus is the state of one Replica.
-type ReplicaStatus struct {
-	Backend string
-	Rank    int
-	// Live is set by the feed. Streaming means that the node has subscribed.
-	Live, Streaming bool
-	Problem         string
-	ReplicaStats
 }
 
 // Status describes the agent as it is now.
-func (a *Agent) Status() Status {
-	s := Status{}
-	if node := a.node.Load(); node != nil {
-		s.Node = *node
-	}
-	if problem := a.problem.Load(); problem != nil {
-		s.Problem = *problem
-	}
-	for _, m := range a.replicas {
-		m.mu.Lock()
-		s.Replicas = append(s.Replicas, ReplicaStatus{
-			Backend: m.backend, Rank: m.id.Rank, Live: m.live, Streaming: m.streaming, Problem: m.problem, ReplicaStats: m.stats,
-		})
-		s.Bytes = m.memory.used.Load()
-		m.mu.Unlock()
-	}
-	return s
-}
+func (a *Agent) Status() Status { return *a.status.Load() }

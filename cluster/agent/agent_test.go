@@ -139,7 +139,7 @@ func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
 		m := sinkOf(t, a)
 		m.Store(chainOf(100))
 		after(time.Second)
-		if h.holds() != 0 || len(h.offers) != 1 || a.Status().Replicas[0].Streaming {
+		if h.holds() != 0 || len(h.offers) != 1 || isStreaming(a) {
 			t.Fatalf("%d blocks are told unasked, %d offers", h.holds(), len(h.offers))
 		}
 		want := func(on bool) {
@@ -165,7 +165,7 @@ func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
 		want(true)
 		h.peer.Send(link.Deltas, wire.KVWant, wire.AppendWant(nil, wire.SourceID{Key: ring.Key("other")}, true)) // not its own
 		after(time.Second)
-		if s := a.Status(); s.Node != "n0" || s.Problem != "" || !s.Replicas[0].Streaming || h.links != 1 {
+		if s := a.Status(); s.Node != "n0" || s.Problem != "" || !isStreaming(a) || h.links != 1 {
 			t.Errorf("%+v over %d links", s, h.links)
 		}
 	})
@@ -204,4 +204,11 @@ func TestLostLinkIsMadeAgainAndToldAll(t *testing.T) {
 			t.Errorf("%d blocks over %d links", h.holds(), h.links)
 		}
 	})
+}
+
+func isStreaming(a *Agent) bool {
+	m := a.replicas[0]
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.streaming
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,12 +48,8 @@ type Backend struct {
 const defaultMaxBytes = 512 << 20
 
 func (c *Config) validate() error {
-	if c.MaxBytes == 0 {
-		c.MaxBytes = defaultMaxBytes
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.MaxBytes = cmp.Or(c.MaxBytes, defaultMaxBytes)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	var faults []error
 	want := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -72,9 +69,7 @@ func (c *Config) validate() error {
 	seen := make(map[string]bool)
 	for i := range c.Backends {
 		b := &c.Backends[i]
-		if b.Ranks == 0 {
-			b.Ranks = 1
-		}
+		b.Ranks = cmp.Or(b.Ranks, 1)
 		want(b.ID != "" && len(b.ID) <= wire.MaxWord, "a backend id of %d bytes, want 1 to %d", len(b.ID), wire.MaxWord)
 		want(!seen[b.ID], "backend %q stands there twice", b.ID)
 		want(b.Ranks > 0 && b.Ranks <= maxRanks, "backend %q: Ranks is %d, want 1 to %d", b.ID, b.Ranks, maxRanks)

@@ -25,8 +25,8 @@
 //
 // # Bounds
 //
-// All replicas together hold at most Config.MaxBytes; further blocks are dropped and counted in
-// Status. Only the hash is kept of a block with more than 16,384 tokens, or with an adapter name or
+// All replicas together hold at most Config.MaxBytes; further blocks are dropped.
+// Only the hash is kept of a block with more than 16,384 tokens, or with an adapter name or
 // salt of more than 512 bytes.
 //
 // # Credentials

@@ -25,7 +25,6 @@ type Replica struct {
 	words   map[string]string // adapters and salts, one copy of each
 	live    bool
 	problem string
-	stats   ReplicaStats
 
 	// The state of the stream to the node.
 	streaming bool
@@ -34,15 +33,6 @@ type Replica struct {
 	queue     queue
 	run       wire.Event // the event being built
 	path      []*block   // scratch
-}
-
-// ReplicaStats counts a Replica's blocks and the events that it could not apply.
-type ReplicaStats struct {
-	Blocks int
-	// Orphans are events whose parent was unknown, Unknown removals of what was not
-	// there, Full events that found no memory.
-	Orphans, Unknown, Full uint64
-	Resets                 uint64
 }
 
 // memory is the memory budget that all replicas share.
@@ -79,7 +69,6 @@ func (m *Replica) Store(e *kvindex.Stored) error {
 			up = nil // a ghost
 		}
 		if known && (up == nil || up.tokens == nil) {
-			m.stats.Orphans += uint64(len(e.Hashes))
 			return kvindex.ErrOrphan
 		}
 	}
@@ -88,12 +77,10 @@ func (m *Replica) Store(e *kvindex.Stored) error {
 		if b == nil {
 			b = &block{hash: h, size: int32(min(max(e.BlockSize, 0), wire.MaxBlockSize))}
 			if !m.add(b) {
-				m.stats.Full += uint64(len(e.Hashes) - i)
 				return kvindex.ErrFull
 			}
 		}
 		if known && b.tokens == nil && !m.setTokens(b, up, e, i) {
-			m.stats.Full += uint64(len(e.Hashes) - i)
 			m.forgetIfIdle(b)
 			return kvindex.ErrFull
 		}
@@ -162,14 +149,7 @@ func (m *Replica) intern(s string) string {
 func (m *Replica) count(b *block, t kvindex.Tier, by int) {
 	before := b.held()
 	b.counts[t] += uint32(by)
-	now := b.held()
-	switch {
-	case before == 0 && now != 0:
-		m.stats.Blocks++
-	case before != 0 && now == 0:
-		m.stats.Blocks--
-	}
-	if m.streaming && before != now {
+	if m.streaming && before != b.held() {
 		m.queue.push(b)
 		m.wake()
 	}
@@ -203,7 +183,6 @@ func (m *Replica) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
 		}
 		m.count(b, min(t, kvindex.Remote), -1)
 	}
-	m.stats.Unknown += uint64(unknown)
 	return unknown
 }
 
@@ -216,8 +195,6 @@ func (m *Replica) Reset() {
 	}
 	clear(m.words)
 	m.blocks, m.order, m.queue = make(map[uint64]*block), order{}, queue{}
-	m.stats.Blocks = 0
-	m.stats.Resets++
 	if m.streaming {
 		m.part.Reset = true
 		m.wake()
@@ -242,11 +219,4 @@ func (m *Replica) SetProblem(problem string) {
 		m.problem, m.offered = problem, false
 		m.wake()
 	}
-}
-
-// Stats are the counts now.
-func (m *Replica) Stats() ReplicaStats {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.stats
 }

@@ -207,8 +207,8 @@ func checkMirror(t failer, m *Replica) {
 		}
 		seen[b] = true
 	}
-	if held != m.stats.Blocks || listed != len(m.blocks) || bytes != m.memory.used.Load() {
-		t.Fatalf("%d held, counted %d; %d listed of %d; %d bytes, counted %d", held, m.stats.Blocks, listed, len(m.blocks), bytes, m.memory.used.Load())
+	if listed != len(m.blocks) || bytes != m.memory.used.Load() {
+		t.Fatalf("%d held; %d listed of %d; %d bytes, counted %d", held, listed, len(m.blocks), bytes, m.memory.used.Load())
 	}
 }
 
@@ -263,8 +263,8 @@ func TestChangeThatIsUndoneIsNotTold(t *testing.T) {
 func TestFullMemoryIsSaidAndGivenBack(t *testing.T) {
 	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 40 * (blockBytes + 64)}, func() {})
 	s := chainOf(100)
-	if err := m.Store(s); !errors.Is(err, kvindex.ErrFull) || m.Stats().Blocks != 40 || m.Stats().Full != 60 {
-		t.Fatalf("%v, %+v", err, m.Stats())
+	if err := m.Store(s); !errors.Is(err, kvindex.ErrFull) || len(m.blocks) != 40 {
+		t.Fatalf("%v, %d blocks", err, len(m.blocks))
 	}
 	checkMirror(t, m)
 	m.Reset()

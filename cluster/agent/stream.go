@@ -125,16 +125,12 @@ func (s *stream) handleAck(id wire.SourceID, epoch, seq uint64, r *wire.Reader) 
 
 // sendLoop sends changes until ctx ends.
 func (s *stream) sendLoop(ctx context.Context) {
-	pause := time.NewTimer(time.Hour)
-	pause.Stop()
-	defer pause.Stop()
 	wait := func(d time.Duration, signal <-chan struct{}) bool {
-		pause.Reset(d)
 		select {
 		case <-ctx.Done():
 			return false
 		case <-signal:
-		case <-pause.C:
+		case <-time.After(d):
 		}
 		return true
 	}

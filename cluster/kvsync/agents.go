@@ -23,8 +23,8 @@ type agentLink struct {
 }
 
 type refusedOffer struct {
-	backend string
-	said    wire.SourceOffer
+	backend  string
+	received wire.SourceOffer
 }
 
 // maxAgentOffers bounds what one agent may offer.
@@ -95,55 +95,55 @@ func (x *Service) countDropped(al *agentLink, reason string, err error) {
 func (x *Service) credentials() agent.Credentials { return x.cfg.Agents() }
 
 func (x *Service) handleAgentOffer(al *agentLink, r *wire.Reader) {
-	backend, said := r.AgentOffer()
+	backend, received := r.AgentOffer()
 	if r.Bad() {
 		return
 	}
 	switch {
-	case !x.credentials().Allows(al.name, backend) || said.ID.Key != ring.Key(backend):
-		x.deferAgentOffer(al, backend, said)
+	case !x.credentials().Allows(al.name, backend) || received.ID.Key != ring.Key(backend):
+		x.deferAgentOffer(al, backend, received)
 		x.countDropped(al, dropNotRegistered, fmt.Errorf("it describes backend %q, which its credential does not list: add it there, or take it from the agent", backend))
 		return
-	case x.tooMany(al, said.ID):
+	case x.tooMany(al, received.ID):
 		x.countDropped(al, dropTooMany, fmt.Errorf("it offers more than %d sources", maxAgentOffers))
 		return
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	o := al.offers[said.ID]
-	if said.Gone {
+	o := al.offers[received.ID]
+	if received.Gone {
 		if o != nil {
-			delete(al.offers, said.ID)
+			delete(al.offers, received.ID)
 			x.withdraw(o)
 		}
 		return
 	}
-	x.addAgentOffer(al, backend, &said)
+	x.addAgentOffer(al, backend, &received)
 }
 
 // addAgentOffer adds an offer that the agent's credential allows. The caller holds mu.
-func (x *Service) addAgentOffer(al *agentLink, backend string, said *wire.SourceOffer) {
-	delete(al.refused, said.ID)
-	o := al.offers[said.ID]
+func (x *Service) addAgentOffer(al *agentLink, backend string, received *wire.SourceOffer) {
+	delete(al.refused, received.ID)
+	o := al.offers[received.ID]
 	if o == nil {
 		x.agentOffers++
-		o = &offer{state: x.sourceFor(said.ID), agent: al, serial: x.agentOffers, model: x.modelOf(backend)}
-		al.offers[said.ID] = o
+		o = &offer{state: x.sourceFor(received.ID), agent: al, serial: x.agentOffers, model: x.modelOf(backend)}
+		al.offers[received.ID] = o
 		o.state.offers = append(o.state.offers, o)
 	}
-	x.updateOffer(o, said)
+	x.updateOffer(o, received)
 }
 
 // deferAgentOffer keeps a refused offer in case the credential changes, because the agent sends it only
 // once.
-func (x *Service) deferAgentOffer(al *agentLink, backend string, said wire.SourceOffer) {
+func (x *Service) deferAgentOffer(al *agentLink, backend string, received wire.SourceOffer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	switch {
-	case said.Gone || said.ID.Key != ring.Key(backend):
-		delete(al.refused, said.ID)
+	case received.Gone || received.ID.Key != ring.Key(backend):
+		delete(al.refused, received.ID)
 	case len(al.offers)+len(al.refused) < maxAgentOffers:
-		al.refused[said.ID] = refusedOffer{backend, said}
+		al.refused[received.ID] = refusedOffer{backend, received}
 	}
 }
 
@@ -229,7 +229,7 @@ func (x *Service) checkAgents() {
 		}
 		for _, was := range al.refused {
 			if known.Allows(al.name, was.backend) {
-				x.addAgentOffer(al, was.backend, &was.said)
+				x.addAgentOffer(al, was.backend, &was.received)
 			}
 		}
 	}

@@ -17,7 +17,7 @@ type Feed struct {
 	backend string
 	model   string
 	agent   string // empty: the feed is this node's own
-	source  *kvindex.Source
+	*kvindex.Source
 
 	// subscribers counts the peers with an active stream.
 	subscribers atomic.Int32
@@ -27,14 +27,8 @@ type Feed struct {
 	liveSince time.Duration // when live changed last
 	problem   string
 	ended     bool
-	// The changes since the last flush. lost means that they overflowed; reset means that the
-	// source was emptied before them.
-	batch     []byte
-	cuts      []int // offsets at which the batch can be split
-	blockSize int
-	reset     bool
-	lost      bool
-	listed    bool
+	changes        // since the last flush
+	listed    bool // in Service.changed
 }
 
 // openFeed opens a source and offers it to all peers. The caller holds Service.mu.
@@ -47,7 +41,7 @@ func (x *Service) openFeed(pl *sourceState, backend, model, agent string) (*Feed
 	if err != nil {
 		return nil, err
 	}
-	f := &Feed{x: x, state: pl, backend: backend, model: model, agent: agent, source: source, liveSince: x.host.Now()}
+	f := &Feed{x: x, state: pl, backend: backend, model: model, agent: agent, Source: source, liveSince: x.host.Now()}
 	source.Watch(f.onChange)
 	x.feeds[pl.id] = f
 	for _, p := range x.host.Peers() {
@@ -64,7 +58,7 @@ func (x *Service) closeFeed(f *Feed) {
 	f.mu.Lock()
 	f.ended, f.batch = true, nil
 	f.mu.Unlock()
-	f.source.Close()
+	f.Source.Close()
 	if x.feeds[f.state.id] != f {
 		return
 	}
@@ -74,20 +68,6 @@ func (x *Service) closeFeed(f *Feed) {
 	}
 	x.host.ScheduleFlush()
 }
-
-// Store adds blocks. See kvindex.Source.
-func (f *Feed) Store(e *kvindex.Stored) error { return f.source.Store(e) }
-
-// Remove removes blocks from a tier, and returns how many were unknown.
-func (f *Feed) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
-	return f.source.Remove(hashes, t)
-}
-
-// Reset forgets all blocks, because the engine's cache is empty or unknown.
-func (f *Feed) Reset() { f.source.Reset() }
-
-// Stats returns the source's statistics.
-func (f *Feed) Stats() kvindex.SourceStats { return f.source.Stats() }
 
 // SetLive sets whether the feed reflects the engine's current cache.
 func (f *Feed) SetLive(on bool) {
@@ -101,16 +81,16 @@ func (f *Feed) SetLive(on bool) {
 // setLive is SetLive with Service.mu held. It reports whether the state changed.
 func (f *Feed) setLive(on bool) bool {
 	f.mu.Lock()
-	news := !f.ended && f.live != on
-	if news {
+	changed := !f.ended && f.live != on
+	if changed {
 		f.live, f.liveSince = on, f.x.host.Now()
 	}
 	f.mu.Unlock()
-	if news {
-		f.source.SetLive(on)
+	if changed {
+		f.Source.SetLive(on)
 		f.offerAgain()
 	}
-	return news
+	return changed
 }
 
 // SetProblem records why the feed does not work, or "" if it does.
@@ -122,10 +102,10 @@ func (f *Feed) SetProblem(problem string) {
 
 func (f *Feed) setProblem(problem string) {
 	f.mu.Lock()
-	news := f.problem != problem
+	changed := f.problem != problem
 	f.problem = problem
 	f.mu.Unlock()
-	if news {
+	if changed {
 		f.offerAgain()
 	}
 }
@@ -194,7 +174,9 @@ func (f *Feed) onChange(blockSize int, changes []kvindex.Held, reset bool) {
 	f.listed = f.listed || list
 	f.mu.Unlock()
 	if list {
-		f.x.changed.add(f)
+		f.x.changed.mu.Lock()
+		f.x.changed.list = append(f.x.changed.list, f)
+		f.x.changed.mu.Unlock()
 		f.x.host.ScheduleFlush()
 	}
 	if full {
@@ -218,21 +200,26 @@ func (f *Feed) append(changes []kvindex.Held) {
 // maxBlockBytes is the most that one block takes on the wire.
 const maxBlockBytes = 8 + 1 + 5 + 5
 
-// feedChanges is one feed's batch of changes.
-type feedChanges struct {
-	f         *Feed
+// changes is a batch of changes to a source.
+type changes struct {
 	batch     []byte
-	cuts      []int
+	cuts      []int // offsets at which the batch can be split
 	blockSize int
-	reset     bool
-	lost      bool
+	reset     bool // the source was emptied before them
+	lost      bool // they overflowed
+}
+
+// feedChanges is one feed's batch.
+type feedChanges struct {
+	f *Feed
+	changes
 }
 
 func (f *Feed) takeChanges() feedChanges {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	n := feedChanges{f: f, batch: f.batch, cuts: f.cuts, blockSize: f.blockSize, reset: f.reset, lost: f.lost}
-	f.batch, f.cuts, f.reset, f.lost, f.listed = nil, nil, false, false, false
+	n := feedChanges{f, f.changes}
+	f.changes, f.listed = changes{blockSize: f.blockSize}, false
 	return n
 }
 
@@ -240,12 +227,6 @@ func (f *Feed) takeChanges() feedChanges {
 type changedFeeds struct {
 	mu   sync.Mutex
 	list []*Feed
-}
-
-func (n *changedFeeds) add(f *Feed) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.list = append(n.list, f)
 }
 
 // takeChanges returns and clears the changes of all feeds.

@@ -91,35 +91,35 @@ func (x *Service) handlePart(p *peer, body []byte) {
 }
 
 func (x *Service) handleOffer(p *peer, r *wire.Reader) {
-	said := r.SourceOffer()
+	received := r.SourceOffer()
 	if r.Bad() {
 		return
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	o := p.receivers.offers[said.ID]
+	o := p.receivers.offers[received.ID]
 	switch {
-	case said.Gone:
+	case received.Gone:
 		if o != nil {
-			delete(p.receivers.offers, said.ID)
+			delete(p.receivers.offers, received.ID)
 			x.withdraw(o)
 		}
 		return
 	case !p.Linked() || o == nil && len(p.receivers.offers) >= maxPeerOffers:
 		return
 	case o == nil:
-		o = &offer{state: x.sourceFor(said.ID), peer: p}
-		p.receivers.offers[said.ID] = o
+		o = &offer{state: x.sourceFor(received.ID), peer: p}
+		p.receivers.offers[received.ID] = o
 		o.state.offers = append(o.state.offers, o)
 	}
-	x.updateOffer(o, &said)
+	x.updateOffer(o, &received)
 }
 
 // updateOffer updates an offer. The caller holds mu.
-func (x *Service) updateOffer(o *offer, said *wire.SourceOffer) {
-	o.live, o.problem = said.Live, said.Problem
-	if said.Model != "" {
-		o.model = said.Model
+func (x *Service) updateOffer(o *offer, received *wire.SourceOffer) {
+	o.live, o.problem = received.Live, received.Problem
+	if received.Model != "" {
+		o.model = received.Model
 	}
 	x.choosePublisher(o.state)
 }

@@ -1,6 +1,8 @@
 package kvsync
 
 import (
+	"maps"
+	"slices"
 	"sync"
 
 	"kvca/cluster/wire"
@@ -98,11 +100,8 @@ func (s *peerSenders) hasWork() bool {
 func (s *peerSenders) pending() (due []*sender, gone []wire.SourceID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for t := range s.due {
-		due = append(due, t)
-	}
 	gone, s.gone = s.gone, nil
-	return due, gone
+	return slices.Collect(maps.Keys(s.due)), gone
 }
 
 func (s *peerSenders) markDone(t *sender) {

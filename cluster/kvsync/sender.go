@@ -264,8 +264,8 @@ func (t *sender) start(epoch uint64, now time.Duration) {
 // sendPage sends the next page and returns its size, or 0 if the link refused it.
 func (t *sender) sendPage(p *peer) int {
 	var scratch [pageBlocks]kvindex.Held
-	size := t.f.source.Stats().BlockSize
-	held, next := t.f.source.Page(t.cursor, pageBlocks, scratch[:0])
+	size := t.f.Source.Stats().BlockSize
+	held, next := t.f.Source.Page(t.cursor, pageBlocks, scratch[:0])
 	body := make([]byte, 0, 16*len(held))
 	for i := range held {
 		body = wire.AppendHeld(body, &held[i])

@@ -88,7 +88,7 @@ func (c *replica) knows(id wire.SourceID) map[uint64]kvindex.Held {
 	case pl.chosen != nil:
 		source, live = pl.chosen.source, pl.chosen.live && pl.chosen.copied
 	case pl.own != nil:
-		source, live = pl.own.source, pl.own.live
+		source, live = pl.own.Source, pl.own.live
 	}
 	if !live {
 		return nil
@@ -302,7 +302,7 @@ func (f *simCluster) deliver() bool {
 	return false
 }
 
-// pass lets time pass: beats, news, and some frames.
+// pass lets time pass: beats, changed, and some frames.
 func (f *simCluster) pass(d time.Duration, frames int) {
 	for end := f.now + d; f.now < end; f.now += 5 * time.Millisecond {
 		for _, n := range f.nodes {

@@ -207,7 +207,7 @@ func (x *Service) subscribe(pl *sourceState, o *offer) {
 			x.warn("open", "cannot open a source of the KV index", err)
 			return
 		}
-		o.begin(f.source, f)
+		o.begin(f.Source, f)
 	} else {
 		source, err := x.cfg.Index.Open(origin)
 		if err != nil {

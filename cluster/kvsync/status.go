@@ -57,7 +57,7 @@ func (f *Feed) status() SourceStatus {
 	defer f.mu.Unlock()
 	return SourceStatus{
 		Backend: f.backend, Rank: f.state.id.Rank, Model: f.model, Via: ViaFeed,
-		Live: f.live, Whole: true, Problem: f.problem, SourceStats: f.source.Stats(),
+		Live: f.live, Whole: true, Problem: f.problem, SourceStats: f.Source.Stats(),
 	}
 }
 

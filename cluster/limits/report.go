@@ -45,14 +45,14 @@ func (q *Quotas) tick(n uint64, now time.Duration) {
 		return
 	}
 	v := q.host.View()
-	mail := reportBatch{sum: v.Sum, bodies: make(map[*peer][]byte)}
+	batch := reportBatch{sum: v.Sum, bodies: make(map[*peer][]byte)}
 	for i := range q.shards {
 		s := &q.shards[i]
 		s.mu.Lock()
 		keep := s.busy[:0]
 		for _, k := range s.busy {
 			q.updateOwner(k, v, now)
-			q.returnUnused(k, &mail, now)
+			q.returnUnused(k, &batch, now)
 			if k.busy = k.share.HasBalance(); k.busy {
 				keep = append(keep, k)
 			}
@@ -61,11 +61,11 @@ func (q *Quotas) tick(n uint64, now time.Duration) {
 		s.busy = keep
 		s.mu.Unlock()
 	}
-	mail.send()
+	batch.send()
 	q.sweep(&q.shards[n%quotaShards], v, now)
 }
 
-func (q *Quotas) returnUnused(k *quotaKey, mail *reportBatch, now time.Duration) {
+func (q *Quotas) returnUnused(k *quotaKey, batch *reportBatch, now time.Duration) {
 	if !k.own && (k.owner == nil || !k.owner.Linked()) {
 		return
 	}
@@ -75,7 +75,7 @@ func (q *Quotas) returnUnused(k *quotaKey, mail *reportBatch, now time.Duration)
 	case k.own:
 		k.ownerState.ApplyReport(now, quota.Self, &r)
 	default:
-		mail.add(k, &r)
+		batch.add(k, &r)
 	}
 }
 
@@ -120,14 +120,14 @@ func (q *Quotas) sendFullReport(to *cluster.Peer, changed bool, now time.Duratio
 		return
 	}
 	v := q.host.View()
-	mail := reportBatch{sum: v.Sum, bodies: make(map[*peer][]byte)}
+	batch := reportBatch{sum: v.Sum, bodies: make(map[*peer][]byte)}
 	q.eachKey(func(_ *quotaShard, k *quotaKey) {
 		q.updateOwner(k, v, now)
 		if k.owner == p && k.share.HoldsSlots() {
 			r := k.share.Report(quota.Amount{})
-			mail.add(k, &r)
+			batch.add(k, &r)
 		}
 	})
-	mail.send()
+	batch.send()
 	p.Send(link.Urgent, wire.QuotaHeld, wire.AppendQuotaHeld(nil, v.Sum, true))
 }

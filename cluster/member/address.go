@@ -85,11 +85,9 @@ func (c *Config) addresses() (addresses, error) {
 	switch {
 	case c.Advertise != "":
 		a.advertise, err = parseAdvertise(c.Advertise, a.bind.Port())
-	case c.Transport == nil && a.bind.Addr().IsUnspecified():
-		var ip netip.Addr
-		ip, err = privateIP()
-		a.advertise = netip.AddrPortFrom(ip, a.bind.Port())
-	case c.Transport == nil:
+	case a.bind.Addr().IsUnspecified():
+		err = errors.New("gossip listens on all addresses: say which one to advertise")
+	default:
 		a.advertise = a.bind
 	}
 	return a, err
@@ -109,30 +107,6 @@ func parseAdvertise(s string, bound uint16) (netip.AddrPort, error) {
 		return ap, fmt.Errorf("advertised gossip address %q is unspecified: give the address others reach", s)
 	}
 	return netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port()), nil
-}
-
-// privateIP is this host's first private address, IPv4 before IPv6.
-func privateIP() (netip.Addr, error) {
-	all, err := net.InterfaceAddrs()
-	if err != nil {
-		return netip.Addr{}, fmt.Errorf("list this host's addresses: %w", err)
-	}
-	var six netip.Addr
-	for _, a := range all {
-		prefix, err := netip.ParsePrefix(a.String())
-		if err != nil || !prefix.Addr().IsPrivate() {
-			continue
-		}
-		if ip := prefix.Addr().Unmap(); ip.Is4() {
-			return ip, nil
-		} else if !six.IsValid() {
-			six = ip
-		}
-	}
-	if six.IsValid() {
-		return six, nil
-	}
-	return six, errors.New("gossip listens on all addresses and this host has no private one: say which to advertise")
 }
 
 // reachableFrom rejects advertising a loopback address while joining another host.

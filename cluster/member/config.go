@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,8 +35,8 @@ type Config struct {
 	// Bind is where gossip listens, TCP and UDP, "ip:port"; port 0 takes a free one.
 	// Not used with Transport. Default "127.0.0.1:7946".
 	Bind string
-	// Advertise is where others reach it, "ip:port" or "ip". Default: Bind's address; for
-	// an unspecified one (0.0.0.0) this host's first private address.
+	// Advertise is where others reach it, "ip:port" or "ip". Default: Bind's address, which
+	// must not be unspecified (0.0.0.0) then.
 	Advertise string
 	// Join are "host:port" of other nodes; a name may resolve to many. "srv://name" are
 	// the targets and ports of the name's SRV records. It may contain
@@ -72,17 +73,11 @@ type Config struct {
 const defaultPort = 7946
 
 func (c *Config) defaults() {
-	if c.Bind == "" {
-		c.Bind = fmt.Sprintf("127.0.0.1:%d", defaultPort)
-	}
-	if c.MaxMembers == 0 {
-		c.MaxMembers = maxKnown
-	}
+	c.Bind = cmp.Or(c.Bind, fmt.Sprintf("127.0.0.1:%d", defaultPort))
+	c.MaxMembers = cmp.Or(c.MaxMembers, maxKnown)
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	if c.Resolver == nil {
 		c.Resolver = net.DefaultResolver
-	}
-	if c.Logger == nil {
-		c.Logger = slog.Default()
 	}
 	if c.OnChange == nil {
 		c.OnChange = func([]Member) {}

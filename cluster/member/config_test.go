@@ -51,17 +51,3 @@ func TestAdvertisedAddress(t *testing.T) {
 		}
 	}
 }
-
-func TestUnspecifiedBindAdvertisesAPrivateAddress(t *testing.T) {
-	config := Config{Name: "n", Cluster: "c", Bind: "0.0.0.0:1", Meta: goodMeta()}
-	if _, err := privateIP(); err != nil {
-		t.Skip(err) // nothing to advertise on this machine
-	}
-	a, err := config.validate()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !a.advertise.Addr().IsPrivate() || a.advertise.Port() != 1 {
-		t.Fatalf("advertises %v", a.advertise)
-	}
-}

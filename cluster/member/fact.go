@@ -1,12 +1,11 @@
 package member
 
 import (
-	"bytes"
-	"encoding/binary"
+	"cmp"
 	"errors"
 	"fmt"
 
-	"github.com/vmihailenco/msgpack/v5"
+	"github.com/tinylib/msgp/msgp"
 
 	"kvca/state"
 )
@@ -52,16 +51,7 @@ var errFact = errors.New("malformed fact")
 
 // supersedes reports whether f wins over o.
 func (f *Fact) supersedes(o *Fact) bool {
-	switch {
-	case f.Version != o.Version:
-		return f.Version > o.Version
-	case f.Origin != o.Origin:
-		return f.Origin > o.Origin
-	}
-	if f.Value != o.Value {
-		return f.Value > o.Value
-	}
-	return f.Text > o.Text
+	return cmp.Or(cmp.Compare(f.Version, o.Version), cmp.Compare(f.Origin, o.Origin), cmp.Compare(f.Value, o.Value), cmp.Compare(f.Text, o.Text)) > 0
 }
 
 func (f *Fact) validate() error {
@@ -86,108 +76,50 @@ func AppendFact(dst []byte, f *Fact) ([]byte, error) {
 	if err := f.validate(); err != nil {
 		return dst, err
 	}
-	buf := bytes.NewBuffer(dst)
-	e := msgpack.NewEncoder(buf)
-	fields := factFields
+	dst = msgp.AppendArrayHeader(dst, uint32(factFields+min(len(f.Text), 1)))
+	dst = msgp.AppendUint8(dst, uint8(f.Kind))
+	dst = msgp.AppendString(dst, f.Subject)
+	dst = msgp.AppendUint64(dst, f.Version)
+	dst = msgp.AppendUint64(dst, f.Value)
+	dst = msgp.AppendString(dst, f.Origin)
 	if f.Text != "" {
-		fields++
+		dst = msgp.AppendString(dst, f.Text)
 	}
-	err := errors.Join(
-		e.EncodeArrayLen(fields),
-		e.EncodeUint(uint64(f.Kind)),
-		e.EncodeString(f.Subject),
-		e.EncodeUint(f.Version),
-		e.EncodeUint(f.Value),
-		e.EncodeString(f.Origin),
-	)
-	if f.Text != "" {
-		err = errors.Join(err, e.EncodeString(f.Text))
-	}
-	return buf.Bytes(), err
+	return dst, nil
 }
 
-// ParseFact decodes a fact from an untrusted sender. It rejects oversized or nested input before
-// allocating.
-func ParseFact(b []byte) (Fact, error) {
-	if err := checkFact(b); err != nil {
-		return Fact{}, err
+// ParseFact decodes a fact from an untrusted sender. It rejects oversized or nested input, and
+// skips the numbers and strings that a newer node adds.
+func ParseFact(b []byte) (f Fact, err error) {
+	fields, rest, err := msgp.ReadArrayHeaderBytes(b)
+	if err != nil || len(b) > maxFact || fields < factFields || fields > maxFields {
+		return Fact{}, fmt.Errorf("%w: %d fields in %d bytes", errFact, fields, len(b))
 	}
-	d := msgpack.NewDecoder(bytes.NewReader(b))
-	var f Fact
-	fields, err := d.DecodeArrayLen()
-	kind, err1 := d.DecodeUint64()
+	var kind uint64
+	into := [maxFields]any{&kind, &f.Subject, &f.Version, &f.Value, &f.Origin, &f.Text}
+	for i, to := range into[:fields] {
+		if rest, err = readField(rest, to); err != nil {
+			return Fact{}, fmt.Errorf("%w: field %d: %w", errFact, i, err)
+		}
+	}
+	if len(rest) > 0 {
+		return Fact{}, fmt.Errorf("%w: %d bytes too many", errFact, len(rest))
+	}
 	f.Kind = FactKind(min(kind, 256)) // 256 becomes 0, which is none
-	var err2, err3, err4, err5 error
-	f.Subject, err2 = d.DecodeString()
-	f.Version, err3 = d.DecodeUint64()
-	f.Value, err4 = d.DecodeUint64()
-	f.Origin, err5 = d.DecodeString()
-	var err6 error
-	if fields > factFields {
-		f.Text, err6 = d.DecodeString()
-	}
-	if err := errors.Join(err, err1, err2, err3, err4, err5, err6); err != nil {
-		return Fact{}, fmt.Errorf("%w: %w", errFact, err)
-	}
 	return f, f.validate()
 }
 
-// factShape is what each known field must be, the text that may follow too.
-var factShape = [factFields + 1]byte{'n', 's', 'n', 'n', 's', 's'}
-
-// checkFact walks the headers of b without decoding it.
-func checkFact(b []byte) error {
-	if len(b) == 0 || len(b) > maxFact {
-		return fmt.Errorf("%w: %d bytes", errFact, len(b))
-	}
-	fields, b := arrayHeader(b)
-	if fields < factFields || fields > maxFields {
-		return fmt.Errorf("%w: %d fields", errFact, fields)
-	}
-	for i := range fields {
-		kind, size := peekScalar(b)
-		if kind == 0 || size > len(b) {
-			return fmt.Errorf("%w: field %d", errFact, i)
+// readField reads a number or a string into to, or skips one if to is nil.
+func readField(b []byte, to any) (rest []byte, err error) {
+	switch to := to.(type) {
+	case *uint64:
+		*to, rest, err = msgp.ReadUint64Bytes(b)
+	case *string:
+		*to, rest, err = msgp.ReadStringBytes(b)
+	default:
+		if _, rest, err = msgp.ReadStringZC(b); err != nil {
+			_, rest, err = msgp.ReadUint64Bytes(b)
 		}
-		if i < len(factShape) && kind != factShape[i] {
-			return fmt.Errorf("%w: field %d is of another type", errFact, i)
-		}
-		b = b[size:]
 	}
-	if len(b) > 0 {
-		return fmt.Errorf("%w: %d bytes too many", errFact, len(b))
-	}
-	return nil
-}
-
-// arrayHeader gives the length of the array that begins b, -1 for anything else.
-func arrayHeader(b []byte) (n int, rest []byte) {
-	switch {
-	case b[0]&0xf0 == 0x90:
-		return int(b[0] & 0x0f), b[1:]
-	case b[0] == 0xdc && len(b) >= 3:
-		return int(binary.BigEndian.Uint16(b[1:])), b[3:]
-	}
-	return -1, nil
-}
-
-// peekScalar returns the type and declared size of the first msgpack value in b: 'n' for a non-negative
-// number, 's' for a string, 0 for anything else.
-func peekScalar(b []byte) (kind byte, size int) {
-	if len(b) == 0 {
-		return 0, 0
-	}
-	switch c := b[0]; {
-	case c < 0x80:
-		return 'n', 1
-	case c >= 0xcc && c <= 0xcf: // uint8 to uint64
-		return 'n', 1 + 1<<(c-0xcc)
-	case c&0xe0 == 0xa0:
-		return 's', 1 + int(c&0x1f)
-	case c == 0xd9 && len(b) >= 2:
-		return 's', 2 + int(b[1])
-	case c == 0xda && len(b) >= 3:
-		return 's', 3 + int(binary.BigEndian.Uint16(b[1:]))
-	}
-	return 0, 0
+	return rest, err
 }

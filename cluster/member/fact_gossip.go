@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"time"
 
 	"kvca/state"
@@ -29,13 +30,7 @@ func (b broadcast) Invalidates(memberlist.Broadcast) bool { return false } // na
 // Publish stores f, without calling OnFact, and gossips it, unless a known fact supersedes it. An
 // empty Origin means this node.
 func (m *Members) Publish(f Fact) {
-	if f.Origin == "" {
-		f.Origin = m.config.Name
-	}
-	if f.validate() != nil {
-		m.metrics.dropped.WithLabelValues(dropMalformed).Inc()
-		return
-	}
+	f.Origin = cmp.Or(f.Origin, m.config.Name)
 	if m.merge(f) {
 		m.gossipFact(f)
 	}
@@ -52,10 +47,6 @@ func (m *Members) Facts() []Fact {
 // pair of nodes syncs them.
 func (m *Members) Learn(facts []Fact) {
 	for _, f := range facts {
-		if f.validate() != nil {
-			m.metrics.dropped.WithLabelValues(dropMalformed).Inc()
-			continue
-		}
 		if m.merge(f) {
 			m.mu.Lock()
 			m.learned[factKey{f.Kind, f.Subject}] = struct{}{}
@@ -65,8 +56,12 @@ func (m *Members) Learn(facts []Fact) {
 	state.Wake(m.wake)
 }
 
-// merge takes f into the table and tells whether that changed it.
+// merge takes a valid f into the table and reports whether that changed it.
 func (m *Members) merge(f Fact) bool {
+	if f.validate() != nil {
+		m.metrics.dropped.WithLabelValues(dropMalformed).Inc()
+		return false
+	}
 	m.mu.Lock()
 	verdict := m.table.Merge(f)
 	departed := verdict == Changed && f.Kind == departure && m.known.markLeft(f.Subject, f.Value)

@@ -2,6 +2,7 @@ package member
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 )
 
@@ -60,17 +61,9 @@ func (t *Table) Get(kind FactKind, subject string) (Fact, bool) {
 	return f, ok
 }
 
-// Len returns how many facts there are.
-func (t *Table) Len() int { return len(t.facts) }
-
 // All are the facts by kind and subject.
 func (t *Table) All() []Fact {
-	all := make([]Fact, 0, len(t.facts))
-	for _, f := range t.facts {
-		all = append(all, f)
-	}
-	slices.SortFunc(all, func(a, b Fact) int {
+	return slices.SortedFunc(maps.Values(t.facts), func(a, b Fact) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Subject, b.Subject))
 	})
-	return all
 }

@@ -279,3 +279,6 @@ func TestFloodOfFactsIsBoundedAndCounted(t *testing.T) {
 		}
 	})
 }
+
+// Len returns how many facts there are.
+func (t *Table) Len() int { return len(t.facts) }

@@ -37,15 +37,12 @@ func (j *joiner) run(ctx context.Context) {
 	close(j.m.joined)
 	last := time.Now()
 	for {
-		t := time.NewTimer(time.Until(last.Add(jitter(j.pause()))))
 		select {
 		case <-ctx.Done():
-			t.Stop()
 			return
 		case <-j.m.joinSoon: // something changed: the pause is shorter now
-			t.Stop()
 			j.unsettled = settleRounds
-		case <-t.C:
+		case <-time.After(time.Until(last.Add(jitter(j.pause())))):
 			j.round(ctx)
 			last = time.Now()
 		}

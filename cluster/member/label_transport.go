@@ -1,17 +1,13 @@
 package member
 
 import (
-	"bytes"
-	"errors"
-	"fmt"
 	"io"
 	"net"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/vmihailenco/msgpack/v5"
+	"github.com/tinylib/msgp/msgp"
 )
 
 // labelTransport wraps memberlist's transport with a check of the cluster label. A node of another cluster is
@@ -21,7 +17,7 @@ import (
 // Two goroutines forward packets and streams, and one more reads the label of each stream. All end
 // with Shutdown.
 type labelTransport struct {
-	inner     memberlist.Transport
+	memberlist.Transport
 	label     string
 	encrypted bool // only our nodes can send readable messages
 	events    transportEvents
@@ -55,7 +51,7 @@ const (
 
 func newLabelTransport(inner memberlist.Transport, label string, sealed bool, w transportEvents) *labelTransport {
 	g := &labelTransport{
-		inner: inner, label: label, encrypted: sealed, events: w,
+		Transport: inner, label: label, encrypted: sealed, events: w,
 		packets:  make(chan *memberlist.Packet),
 		incoming: make(chan net.Conn),
 		done:     make(chan struct{}),
@@ -70,7 +66,7 @@ func newLabelTransport(inner memberlist.Transport, label string, sealed bool, w 
 func (g *labelTransport) forwardPackets() {
 	for {
 		select {
-		case p := <-g.inner.PacketCh():
+		case p := <-g.Transport.PacketCh():
 			if !g.labelMatches(p) {
 				continue
 			}
@@ -106,7 +102,7 @@ func (g *labelTransport) labelMatches(p *memberlist.Packet) bool {
 func (g *labelTransport) forwardStreams() {
 	for {
 		select {
-		case c := <-g.inner.StreamCh():
+		case c := <-g.Transport.StreamCh():
 			if !g.trackStream(c) {
 				g.events.onTooManyStreams()
 				_ = c.Close()
@@ -129,16 +125,9 @@ func (g *labelTransport) trackStream(c net.Conn) bool {
 	return true
 }
 
-func (g *labelTransport) untrackStream(c net.Conn) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	delete(g.open, c)
-	delete(g.dialled, c)
-}
-
 // checkStream reads a stream's label and hands it on, or answers that it is not ours.
 func (g *labelTransport) checkStream(c net.Conn) {
-	stream := &inbound{&limitedConn{c, maxStreamBytes}, g, c}
+	stream := &limitedConn{c, maxStreamBytes, g}
 	_ = c.SetDeadline(time.Now().Add(labelTimeout))
 	labelled, label, err := memberlist.RemoveLabelHeaderFromStream(stream)
 	switch {
@@ -171,108 +160,16 @@ func (g *labelTransport) deliverStream(c *peekConn) {
 // reset the stream before the refusal arrives.
 func (g *labelTransport) refuseStream(stream net.Conn, label string) {
 	r := refusal{reason: otherCluster, text: otherClusterText(label, g.label)}
-	body, err := msgpack.Marshal(map[string]string{"Error": r.Error()})
-	if err == nil {
-		_, _ = stream.Write(append([]byte{errMsg}, body...))
-		_, _ = io.Copy(io.Discard, stream)
-	}
+	_, _ = stream.Write(msgp.AppendMapStrStr([]byte{errMsg}, map[string]string{"Error": r.Error()}))
+	_, _ = io.Copy(io.Discard, stream)
 	_ = stream.Close()
-}
-
-// limitedConn is a stream with a limit on the bytes read.
-type limitedConn struct {
-	net.Conn
-	left int
-}
-
-func (l *limitedConn) Read(b []byte) (int, error) {
-	if l.left <= 0 {
-		return 0, fmt.Errorf("read gossip stream: more than %d bytes", maxStreamBytes)
-	}
-	n, err := l.Conn.Read(b[:min(len(b), l.left)])
-	l.left -= n
-	return n, err
-}
-
-// inbound is a stream from outside; closing it makes room for another.
-type inbound struct {
-	*limitedConn
-	transport *labelTransport
-	conn      net.Conn
-}
-
-func (i *inbound) Close() error {
-	i.transport.untrackStream(i.conn)
-	return i.conn.Close()
-}
-
-// outbound is a dialled stream. It checks the answer for another cluster's refusal, which
-// memberlist can't read when encryption is on.
-type outbound struct {
-	*peekConn
-	transport *labelTransport
-	conn      net.Conn
-	checked   bool
-}
-
-func (o *outbound) Read(b []byte) (int, error) {
-	if !o.checked {
-		o.checked = true
-		if err := o.checkAnswer(); err != nil {
-			return 0, err
-		}
-	}
-	return o.peekConn.Read(b)
-}
-
-func (o *outbound) checkAnswer() error {
-	ok := o.withinLimits() // waits for the first bytes
-	if !ok && !o.transport.encrypted {
-		o.transport.events.onMalformed("stream")
-		return errOversized
-	}
-	if head, _ := o.r.Peek(o.r.Buffered()); len(head) > 0 {
-		if text, ok := refusalIn(head); ok {
-			o.transport.events.onRefusedBy(o.RemoteAddr().String(), text)
-			return errors.New(text)
-		}
-	}
-	return nil
-}
-
-func (o *outbound) Close() error {
-	o.transport.untrackStream(o.conn)
-	return o.conn.Close()
-}
-
-// refusalIn extracts a refusal from the first bytes of an answer.
-func refusalIn(b []byte) (string, bool) {
-	if b[0] != errMsg {
-		return "", false
-	}
-	at := bytes.Index(b, []byte(refusedPrefix))
-	if at < 0 {
-		return "", false
-	}
-	return strings.ToValidUTF8(string(b[at:]), "?"), true
 }
 
 func (g *labelTransport) PacketCh() <-chan *memberlist.Packet { return g.packets }
 func (g *labelTransport) StreamCh() <-chan net.Conn           { return g.incoming }
 
-func (g *labelTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
-	return g.inner.FinalAdvertiseAddr(ip, port)
-}
-
-func (g *labelTransport) WriteTo(b []byte, addr string) (time.Time, error) {
-	return g.inner.WriteTo(b, addr)
-}
-
 func (g *labelTransport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
-	if aware, ok := g.inner.(memberlist.NodeAwareTransport); ok {
-		return aware.WriteToAddress(b, a)
-	}
-	return g.inner.WriteTo(b, a.Addr)
+	return g.WriteTo(b, a.Addr)
 }
 
 func (g *labelTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
@@ -282,7 +179,7 @@ func (g *labelTransport) DialTimeout(addr string, timeout time.Duration) (net.Co
 // DialAddressTimeout also gives the stream a first deadline: memberlist writes the
 // label before it sets its own.
 func (g *labelTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	c, err := g.dial(a, timeout)
+	c, err := g.Transport.DialTimeout(a.Addr, timeout)
 	if err != nil {
 		return nil, err
 	}
@@ -290,21 +187,14 @@ func (g *labelTransport) DialAddressTimeout(a memberlist.Address, timeout time.D
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.dialled[c] = struct{}{}
-	return &outbound{peekConn: newPeekConn(&limitedConn{c, maxStreamBytes}), transport: g, conn: c}, nil
-}
-
-func (g *labelTransport) dial(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if aware, ok := g.inner.(memberlist.NodeAwareTransport); ok {
-		return aware.DialAddressTimeout(a, timeout)
-	}
-	return g.inner.DialTimeout(a.Addr, timeout)
+	return &outbound{peekConn: newPeekConn(&limitedConn{c, maxStreamBytes, g}), transport: g}, nil
 }
 
 // Shutdown closes the transport, then the streams that memberlist is still busy with,
 // so that its goroutines end.
 func (g *labelTransport) Shutdown() (err error) {
 	g.closing.Do(func() {
-		err = g.inner.Shutdown()
+		err = g.Transport.Shutdown()
 		close(g.done)
 		g.closeStreams()
 		g.wait.Wait()

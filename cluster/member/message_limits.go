@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"net"
+
+	"github.com/tinylib/msgp/msgp"
 )
 
 // Without encryption, any host can send gossip. memberlist trusts a message's declared size, up to
@@ -85,56 +87,18 @@ func (b *peekConn) withinLimits() bool {
 
 // stateWithinLimits checks the header of a state exchange, a small msgpack map.
 func stateWithinLimits(b []byte) bool {
-	if len(b) == 0 || b[0]&0xf0 != 0x80 {
-		return false
-	}
-	fields := int(b[0] & 0x0f)
-	b = b[1:]
-	for range fields {
-		kind, size := peekScalar(b)
-		if kind != 's' || size > len(b) {
+	fields, b, err := msgp.ReadMapHeaderBytes(b)
+	for ; fields > 0 && err == nil; fields-- {
+		var name string
+		var n uint64
+		if name, b, _ = msgp.ReadStringBytes(b); name == "Join" {
+			_, b, err = msgp.ReadBoolBytes(b)
+			continue
+		}
+		n, b, err = msgp.ReadUint64Bytes(b)
+		if !(name == "Nodes" && n <= maxStates || name == "UserStateLen" && n == 0) {
 			return false
 		}
-		name := string(b[1:size]) // all known names are short strings
-		if b = b[size:]; len(b) == 0 {
-			return false
-		}
-		n, size := parseUint(b)
-		switch {
-		case name == "Join" && (b[0] == 0xc2 || b[0] == 0xc3):
-			size = 1
-		case name == "Nodes" && n <= maxStates:
-		case name == "UserStateLen" && n == 0:
-		default:
-			return false
-		}
-		if size == 0 || size > len(b) {
-			return false
-		}
-		b = b[size:]
 	}
-	return true
-}
-
-// parseUint reads a non-negative msgpack integer. size is 0 if b does not start with a complete one.
-func parseUint(b []byte) (n uint64, size int) {
-	c := b[0]
-	if c < 0x80 {
-		return uint64(c), 1
-	}
-	if c < 0xcc || c > 0xd3 { // unsigned, then signed, of 1, 2, 4 and 8 bytes each
-		return 0, 0
-	}
-	size = 1 + 1<<((c-0xcc)%4)
-	if size > len(b) {
-		return 0, 0
-	}
-	signed := c >= 0xd0
-	if signed && b[1] >= 0x80 {
-		return 0, 0
-	}
-	for _, v := range b[1:size] {
-		n = n<<8 | uint64(v)
-	}
-	return n, size
+	return err == nil
 }

@@ -84,10 +84,7 @@ func (m *Meta) encode() ([]byte, error) {
 // decodeMeta reads what encode wrote, and skips what a newer node wrote behind it.
 func decodeMeta(b []byte) (Meta, error) {
 	const fixed = 1 + 8 + 2 + 4 + 8 + 1
-	if len(b) < 1 {
-		return Meta{}, errMetaShort
-	}
-	if b[0] != metaLayout {
+	if len(b) > 0 && b[0] != metaLayout {
 		return Meta{}, fmt.Errorf("metadata of layout %d there, %d here", b[0], metaLayout)
 	}
 	if len(b) < fixed {

@@ -1,6 +1,7 @@
 package secret
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -25,7 +26,7 @@ type certConfigs struct{ server, client *tls.Config }
 // Certificates reads three PEM files: the node's certificate with its chain, its key,
 // and the authority's certificates.
 func Certificates(files Files, log *slog.Logger) (*Certs, error) {
-	c := &Certs{watch: files, log: orDiscard(log)}
+	c := &Certs{watch: files, log: cmp.Or(log, slog.New(slog.DiscardHandler))}
 	contents, err := c.watch.Read()
 	if err != nil {
 		return nil, fmt.Errorf("open certificates: %w", err)

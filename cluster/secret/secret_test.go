@@ -176,7 +176,7 @@ func TestFileIsReadAsDocumented(t *testing.T) {
 func TestDerivedKeysAreStable(t *testing.T) {
 	s := open(t, "0123456789abcdef")
 	primary, all := s.GossipKeys()
-	identity, err := identityKey([]byte("0123456789abcdef"))
+	_, identity, err := deriveKeys([]byte("0123456789abcdef"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,6 +2,7 @@ package secret
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ed25519"
 	"crypto/hkdf"
 	"crypto/sha256"
@@ -52,22 +53,13 @@ const (
 	identityLabel = "kvca link identity"
 )
 
-func gossipKey(secret []byte) ([]byte, error) { return derive(secret, gossipLabel, 32) }
-
-func identityKey(secret []byte) (ed25519.PrivateKey, error) {
-	seed, err := derive(secret, identityLabel, ed25519.SeedSize)
-	if err != nil {
-		return nil, err
+func deriveKeys(secret []byte) (gossip []byte, identity ed25519.PrivateKey, err error) {
+	gossip, gossipErr := hkdf.Key(sha256.New, secret, nil, gossipLabel, 32)
+	seed, seedErr := hkdf.Key(sha256.New, secret, nil, identityLabel, ed25519.SeedSize)
+	if err := cmp.Or(gossipErr, seedErr); err != nil {
+		return nil, nil, fmt.Errorf("derive keys: %w", err)
 	}
-	return ed25519.NewKeyFromSeed(seed), nil
-}
-
-func derive(secret []byte, label string, size int) ([]byte, error) {
-	key, err := hkdf.Key(sha256.New, secret, nil, label, size)
-	if err != nil {
-		return nil, fmt.Errorf("derive %s: %w", label, err)
-	}
-	return key, nil
+	return gossip, ed25519.NewKeyFromSeed(seed), nil
 }
 
 // keyID names a derived key in logs.

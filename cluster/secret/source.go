@@ -1,6 +1,7 @@
 package secret
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/tls"
@@ -40,7 +41,7 @@ type keys struct {
 // Open reads a secret file. Whoever can read it is a node of the cluster, so it
 // warns where others than its owner can.
 func Open(file Files, log *slog.Logger) (*Source, error) {
-	s, path := &Source{watch: file, log: orDiscard(log)}, file.Paths()[0]
+	s, path := &Source{watch: file, log: cmp.Or(log, slog.New(slog.DiscardHandler))}, file.Paths()[0]
 	contents, err := s.watch.Read()
 	if err != nil {
 		return nil, fmt.Errorf("open cluster secret: %w", err)
@@ -93,11 +94,7 @@ func newKeys(content []byte) (*keys, error) {
 	var own tls.Certificate
 	var accepted []ed25519.PublicKey
 	for i, s := range secrets {
-		gossip, err := gossipKey(s)
-		if err != nil {
-			return nil, err
-		}
-		identity, err := identityKey(s)
+		gossip, identity, err := deriveKeys(s)
 		if err != nil {
 			return nil, err
 		}
@@ -113,11 +110,4 @@ func newKeys(content []byte) (*keys, error) {
 	}
 	k.config = baseConfig(&own, acceptKeys(accepted))
 	return k, nil
-}
-
-func orDiscard(log *slog.Logger) *slog.Logger {
-	if log == nil {
-		return slog.New(slog.DiscardHandler)
-	}
-	return log
 }
