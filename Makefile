@@ -68,12 +68,12 @@ bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go rever
 
 .PHONY: bench-cluster
 bench-cluster: build ## Measure what a cluster costs, keeps and survives.
-	$(GO) run ./bench/run affinity -nodes 1,3,8 -out cluster-affinity.txt
 	$(GO) run ./bench/run cpu -nodes 3,8,16 -out cluster-cpu.txt
 	$(GO) run ./bench/run traffic -out cluster-traffic.txt
-	$(GO) run ./bench/run idle -out cluster-idle.txt
 	$(GO) run ./bench/run ready -out cluster-ready.txt
 	$(GO) run ./bench/run drills -out cluster-drills.txt
+	$(GO) run ./bench/run affinity -nodes 1,3,8 -out cluster-affinity.txt
+	$(GO) run ./bench/run idle -out cluster-idle.txt
 
 # Where the recorded traces lie; without them the slices in bench/trace/testdata are played.
 TRACES ?=
