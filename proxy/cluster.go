@@ -1,6 +1,9 @@
 package proxy
 
-import "kvca/proxy/backend"
+import (
+	"kvca/proxy/backend"
+	"kvca/state/quota"
+)
 
 // Cluster is what the admin API needs of the cluster that the node is in. Its
 // methods may be called from any goroutine.
@@ -16,7 +19,7 @@ type Cluster interface {
 	Added(c backend.Config) error
 	Removed(id string)
 	// Limits lists the limits that are in use, at most so many.
-	Limits(most int) []LimitUse
+	Limits(most int) []quota.Status
 	// Status is the cluster as this node sees it.
 	Status() ClusterStatus
 }
@@ -80,7 +83,7 @@ type singleNode struct {
 func (a *singleNode) Ready() bool                { return true }
 func (a *singleNode) Drained(string, bool)       {}
 func (a *singleNode) Added(backend.Config) error { return nil }
-func (a *singleNode) Limits(int) []LimitUse      { return nil }
+func (a *singleNode) Limits(int) []quota.Status  { return nil }
 func (a *singleNode) Removed(string)             {}
 
 func (a *singleNode) Status() ClusterStatus {

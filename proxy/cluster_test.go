@@ -10,6 +10,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/router"
+	"kvca/state/quota"
 )
 
 // pair stands for a cluster of two nodes.
@@ -27,8 +28,8 @@ func (p *pair) Added(c backend.Config) error {
 	return p.refuse
 }
 
-func (p *pair) Limits(int) []LimitUse {
-	return []LimitUse{{Tenant: "acme", Owner: "there", Limit: Rates{RequestsPerSecond: 10}, Here: Rates{RequestsPerSecond: 2}}}
+func (p *pair) Limits(int) []quota.Status {
+	return []quota.Status{{Tenant: "acme", Owner: "there", Limit: quota.Rates{Requests: 10}, Here: quota.Rates{Requests: 2}}}
 }
 
 func (p *pair) Removed(id string) { p.changed = append(p.changed, "removed "+id) }

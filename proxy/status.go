@@ -5,6 +5,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/kvlookup"
+	"kvca/state/quota"
 )
 
 // Status is the answer of /cluster/status; its names are part of the
@@ -21,33 +22,9 @@ type Status struct {
 	Index         kvlookup.Status  `json:"index"`
 	Reservations  reservations     `json:"reservations"`
 	Divergence    map[string]int64 `json:"divergence"`
-	Limits        []LimitUse       `json:"limits,omitempty"`
+	Limits        []quota.Status   `json:"limits,omitempty"`
 	Queue         queueStatus      `json:"queue"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
-}
-
-// LimitUse is how much of a tenant's limits is used. Its names are part of the
-// interface that scripts rely on.
-type LimitUse struct {
-	Tenant string `json:"tenant"`
-	// Model is set where the limits are those of one model.
-	Model string `json:"model,omitempty"`
-	// Owner is the node that hands the limit out.
-	Owner string `json:"owner"`
-	// Limit is 0 where there is none; Here is what this node uses, Cluster what all
-	// do, where this node is the owner.
-	Limit   Rates  `json:"limit"`
-	Here    Rates  `json:"here"`
-	Cluster *Rates `json:"cluster,omitempty"`
-	// Degraded says whether this node did without the owner within the last second.
-	Degraded bool `json:"degraded,omitempty"`
-}
-
-// Rates are a limit, or what is used of one.
-type Rates struct {
-	RequestsPerSecond float64 `json:"requests_per_second"`
-	TokensPerSecond   float64 `json:"tokens_per_second"`
-	Concurrent        int     `json:"concurrent"`
 }
 
 type queueStatus struct {

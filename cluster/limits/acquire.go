@@ -136,7 +136,7 @@ func (q *Quotas) decideDegraded(k *quotaKey, now time.Duration, tokens int64, wh
 	k.degradedAt = now
 	v := k.fallback.TakeShare(now, k.share.Limit().Share(n), k.share.InUse(), tokens)
 	if v.OK {
-		k.share.TakeDegraded(now, tokens)
+		k.share.Begin(now, tokens)
 	}
 	q.metrics.degraded.WithLabelValues(why).Inc()
 	return v

@@ -404,7 +404,7 @@ func TestABurstIsOneQuestion(t *testing.T) {
 			t.Errorf("%v questions", n)
 		}
 		list := c.Status(10)
-		if len(list) != 1 || list[0].Owner == others[0].name || list[0].Here.Concurrent != 60 || list[0].Limit.RequestsPerSecond != 100 || list[0].Cluster != nil {
+		if len(list) != 1 || list[0].Owner == others[0].name || list[0].Here.Concurrent != 60 || list[0].Limit.Requests != 100 || list[0].Cluster != nil {
 			t.Errorf("status %+v", list)
 		}
 		time.Sleep(100 * time.Millisecond)

@@ -13,61 +13,32 @@ import (
 	"kvca/state/quota"
 )
 
-// KeyStatus is one key of limits as this node knows it.
-type KeyStatus struct {
-	Key   string `json:"key"`
-	Owner string `json:"owner"`
-	Limit Rates  `json:"limit"`
-	// Here is this node's use. Cluster is that of all nodes, and is set only at the owner.
-	Here    Rates  `json:"here"`
-	Cluster *Rates `json:"cluster,omitempty"`
-	// Degraded says that this node did without the owner within the last second.
-	Degraded bool `json:"degraded,omitempty"`
-}
-
-// Rates is a limit (0 means unlimited) or its current use.
-type Rates struct {
-	RequestsPerSecond float64 `json:"requests_per_second"`
-	TokensPerSecond   float64 `json:"tokens_per_second"`
-	Concurrent        int     `json:"concurrent"`
-}
-
-func ratesOf(u quota.Use) Rates {
-	return Rates{RequestsPerSecond: u.Requests, TokensPerSecond: u.Tokens, Concurrent: u.Concurrent}
-}
-
 // Status lists the busiest keys that this node knows, up to most.
-func (q *Quotas) Status(most int) []KeyStatus {
+func (q *Quotas) Status(most int) []quota.Status {
 	now, v := q.host.Now(), q.host.View()
-	var list []KeyStatus
+	var list []quota.Status
 	q.eachKey(func(_ *quotaShard, k *quotaKey) {
 		q.updateOwner(k, v, now)
 		list = append(list, k.status(v, now))
 	})
-	slices.SortFunc(list, func(a, b KeyStatus) int {
-		return cmp.Or(cmp.Compare(b.used(), a.used()), strings.Compare(a.Key, b.Key))
+	used := func(s quota.Status) float64 { return cmp.Or(s.Cluster, &s.Here).Requests }
+	slices.SortFunc(list, func(a, b quota.Status) int {
+		return cmp.Or(cmp.Compare(used(b), used(a)), strings.Compare(a.Tenant, b.Tenant), strings.Compare(a.Model, b.Model))
 	})
 	return list[:min(max(most, 0), len(list))]
 }
 
-func (s *KeyStatus) used() float64 {
-	if s.Cluster != nil {
-		return s.Cluster.RequestsPerSecond
-	}
-	return s.Here.RequestsPerSecond
-}
-
-func (k *quotaKey) status(v *cluster.View, now time.Duration) KeyStatus {
+func (k *quotaKey) status(v *cluster.View, now time.Duration) quota.Status {
 	l := k.share.Limit()
-	s := KeyStatus{Key: k.name, Owner: v.OwnerName(k.name), Here: ratesOf(k.share.Used(now)), Degraded: k.isDegraded(now)}
+	s := quota.Status{Owner: v.OwnerName(k.name), Here: k.share.Used(now), Degraded: k.isDegraded(now)}
+	s.Tenant, s.Model, _ = strings.Cut(k.name, "\n")
 	if k.ownerState != nil {
 		if own := k.ownerState.Limit(); !own.None() {
 			l = own
 		}
-		all := ratesOf(k.ownerState.Used(now))
-		s.Cluster = &all
+		s.Cluster = new(k.ownerState.Used(now))
 	}
-	s.Limit = Rates{RequestsPerSecond: l.Requests, TokensPerSecond: l.Tokens, Concurrent: l.Concurrent}
+	s.Limit = quota.Rates{Requests: l.Requests, Tokens: l.Tokens, Concurrent: l.Concurrent}
 	return s
 }
 

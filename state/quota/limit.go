@@ -131,3 +131,23 @@ func seconds(d float64) time.Duration {
 	}
 	return time.Duration(math.Ceil(max(d, 0) * float64(time.Second)))
 }
+
+// Status is one key's limit and use, as a node knows them. Scripts rely on its names.
+type Status struct {
+	Tenant string `json:"tenant"`
+	Model  string `json:"model,omitempty"` // "" for the tenant as a whole
+	Owner  string `json:"owner"`
+	Limit  Rates  `json:"limit"`
+	// Here is this node's use. Cluster is that of all nodes, and is set only at the owner.
+	Here    Rates  `json:"here"`
+	Cluster *Rates `json:"cluster,omitempty"`
+	// Degraded says that this node did without the owner within the last second.
+	Degraded bool `json:"degraded,omitempty"`
+}
+
+// Rates is a limit (0 means unlimited) or its recent use.
+type Rates struct {
+	Requests   float64 `json:"requests_per_second"`
+	Tokens     float64 `json:"tokens_per_second"`
+	Concurrent int     `json:"concurrent"`
+}

@@ -44,43 +44,6 @@ type NodeShare struct {
 	scarceUntil           time.Duration // until then free slots are given back at once
 }
 
-// Ask requests quota from the owner of a key.
-type Ask struct {
-	// Seq numbers the requester's asks for the key.
-	Seq uint64
-	// Limit is as configured at the asker.
-	Limit Limit
-	// Held is how many slots the asker has.
-	Held int
-	// Need is what the waiting request lacks, or zero for a prefetch. Want also covers the requests
-	// expected next.
-	Need, Want Amount
-}
-
-// Grant answers an Ask.
-type Grant struct {
-	Seq uint64
-	// Limit is the limit that the owner applies.
-	Limit Limit
-	// Given is all of what was needed, or nothing.
-	Given Amount
-	// Retry is how long to wait before asking again. Why names what is exhausted.
-	Retry time.Duration
-	Why   Why
-	// Scarce says that slots which are not used are to be given back at once.
-	Scarce bool
-}
-
-// Report states the slots that a holder has, replacing the owner's record, and returns unused
-// quota.
-type Report struct {
-	Seq     uint64
-	Applied bool // Held includes the grant for Seq
-	Held    int
-	// Back is what is given back; Tokens may be negative: a debt.
-	Back Amount
-}
-
 // RecordDemand records the arrival of a request, and the locally configured limit.
 func (h *NodeShare) RecordDemand(now time.Duration, l Limit, tokens int64) {
 	if l != h.configured {
@@ -103,14 +66,12 @@ func (h *NodeShare) Take(now time.Duration, tokens int64) bool {
 	if h.limit.Tokens > 0 {
 		h.tokens -= tokens
 	}
-	h.begin(now, tokens)
+	h.Begin(now, tokens)
 	return true
 }
 
-// TakeDegraded begins a request that was admitted without the owner.
-func (h *NodeShare) TakeDegraded(now time.Duration, tokens int64) { h.begin(now, tokens) }
-
-func (h *NodeShare) begin(now time.Duration, tokens int64) {
+// Begin counts a request as admitted. Take calls it; so does a caller that decided without the owner.
+func (h *NodeShare) Begin(now time.Duration, tokens int64) {
 	h.inUse++
 	h.slots = max(h.slots, h.inUse)
 	h.spent.add(now, 1)
@@ -315,14 +276,8 @@ func (h *NodeShare) Limit() Limit { return h.limit }
 func (h *NodeShare) InUse() int { return h.inUse }
 
 // Used returns how much is used by this node.
-func (h *NodeShare) Used(now time.Duration) Use {
+func (h *NodeShare) Used(now time.Duration) Rates {
 	h.spent.roll(now)
 	h.spentTokens.roll(now)
-	return Use{Requests: h.spent.rate, Tokens: h.spentTokens.rate, Concurrent: h.inUse}
-}
-
-// Use is how much of a key is used.
-type Use struct {
-	Requests, Tokens float64 // recent rates, per second
-	Concurrent       int
+	return Rates{Requests: h.spent.rate, Tokens: h.spentTokens.rate, Concurrent: h.inUse}
 }

@@ -295,10 +295,10 @@ func (o *Owner) Idle(now time.Duration) bool {
 }
 
 // Used returns how much all nodes use, as far as the owner knows.
-func (o *Owner) Used(now time.Duration) Use {
+func (o *Owner) Used(now time.Duration) Rates {
 	o.given.roll(now)
 	o.givenTokens.roll(now)
-	u := Use{Requests: max(o.given.rate, 0), Tokens: max(o.givenTokens.rate, 0)}
+	u := Rates{Requests: max(o.given.rate, 0), Tokens: max(o.givenTokens.rate, 0)}
 	for i := range o.claims {
 		u.Concurrent += o.claims[i].slots
 	}

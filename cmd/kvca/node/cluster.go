@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"strings"
 	"sync/atomic"
 
 	"kvca/cluster"
@@ -24,6 +23,7 @@ import (
 	"kvca/proxy/filewatch"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/state/quota"
 )
 
 // peers is the node's cluster membership. Its sockets are open from the start, so it must be run or
@@ -165,19 +165,7 @@ func (p *peers) Added(c backend.Config) error {
 }
 
 // Limits lists the limits that are in use.
-func (p *peers) Limits(most int) []proxy.LimitUse {
-	var list []proxy.LimitUse
-	for _, l := range p.quotas.Status(most) {
-		use := proxy.LimitUse{Owner: l.Owner, Limit: proxy.Rates(l.Limit), Here: proxy.Rates(l.Here), Degraded: l.Degraded}
-		use.Tenant, use.Model, _ = strings.Cut(l.Key, "\n")
-		if l.Cluster != nil {
-			all := proxy.Rates(*l.Cluster)
-			use.Cluster = &all
-		}
-		list = append(list, use)
-	}
-	return list
-}
+func (p *peers) Limits(most int) []quota.Status { return p.quotas.Status(most) }
 
 // Status is the cluster as the admin API shows it.
 func (p *peers) Status() proxy.ClusterStatus {
