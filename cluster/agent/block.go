@@ -21,11 +21,8 @@ type block struct {
 	// but its tokens are now known.
 	sentTiers uint8
 	resend    bool
-	// queued is whether it stands in the queue.
-	queued bool
 
-	before, after *block // in the order of parents first
-	prev, next    *block // in the queue
+	links [2]links // by listID
 }
 
 // blockBytes is a block's memory without its tokens, including its map entry and allocator
@@ -48,61 +45,53 @@ func (b *block) held() (tiers uint8) {
 // need it.
 func (b *block) idle() bool { return b.sentTiers == 0 && b.children == 0 && b.held() == 0 }
 
-// order lists blocks, each after its parent.
-type order struct{ first, last *block }
+// listID names one of the lists that a block can be in.
+type listID uint8
 
-func (o *order) add(b *block) {
-	if b.before = o.last; o.last == nil {
-		o.first = b
-	} else {
-		o.last.after = b
-	}
-	o.last = b
+const (
+	inOrder listID = iota // all blocks, each after its parent
+	inQueue               // the blocks with unsent changes
+)
+
+// links are a block's neighbours in one list.
+type links struct{ prev, next *block }
+
+// blockList is a list that is linked through its blocks.
+type blockList struct {
+	id          listID
+	first, last *block
 }
 
-func (o *order) remove(b *block) {
-	if b.before == nil {
-		o.first = b.after
-	} else {
-		b.before.after = b.after
-	}
-	if b.after == nil {
-		o.last = b.before
-	} else {
-		b.after.before = b.before
-	}
-	b.before, b.after = nil, nil
-}
+func (l *blockList) has(b *block) bool { return l.first == b || b.links[l.id].prev != nil }
 
-// queue lists the blocks with unsent changes.
-type queue struct{ first, last *block }
-
-func (q *queue) push(b *block) {
-	if b.queued {
+// push appends b, unless it is in the list.
+func (l *blockList) push(b *block) {
+	if l.has(b) {
 		return
 	}
-	b.queued, b.prev = true, q.last
-	if q.last == nil {
-		q.first = b
+	if b.links[l.id].prev = l.last; l.last == nil {
+		l.first = b
 	} else {
-		q.last.next = b
+		l.last.links[l.id].next = b
 	}
-	q.last = b
+	l.last = b
 }
 
-func (q *queue) remove(b *block) {
-	if !b.queued {
+// remove takes b out, if it is in the list.
+func (l *blockList) remove(b *block) {
+	if !l.has(b) {
 		return
 	}
-	if b.prev == nil {
-		q.first = b.next
+	at := b.links[l.id]
+	if at.prev == nil {
+		l.first = at.next
 	} else {
-		b.prev.next = b.next
+		at.prev.links[l.id].next = at.next
 	}
-	if b.next == nil {
-		q.last = b.prev
+	if at.next == nil {
+		l.last = at.prev
 	} else {
-		b.next.prev = b.prev
+		at.next.links[l.id].prev = at.prev
 	}
-	b.queued, b.prev, b.next = false, nil, nil
+	b.links[l.id] = links{}
 }

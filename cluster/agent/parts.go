@@ -23,7 +23,7 @@ func (m *Replica) startStream(epoch uint64) {
 	m.endStream()
 	m.streaming = true
 	m.part = wire.Part{ID: m.id, Epoch: epoch, Begin: true, Ack: true}
-	for b := m.order.first; b != nil; b = b.after {
+	for b := m.order.first; b != nil; b = b.links[inOrder].next {
 		if b.held() != 0 {
 			m.queue.push(b)
 		}
@@ -51,7 +51,7 @@ func (m *Replica) endStream() {
 		m.queue.remove(b)
 	}
 	for b := m.order.first; b != nil; {
-		after := b.after
+		after := b.links[inOrder].next
 		b.sentTiers, b.resend = 0, false
 		m.forgetIfIdle(b) // and parents, which come before it
 		b = after

@@ -21,7 +21,7 @@ type Replica struct {
 
 	mu      sync.Mutex
 	blocks  map[uint64]*block
-	order   order
+	order   blockList
 	words   map[string]string // adapters and salts, one copy of each
 	live    bool
 	problem string
@@ -30,7 +30,7 @@ type Replica struct {
 	streaming bool
 	offered   bool // the node has the current offer
 	part      wire.Part
-	queue     queue
+	queue     blockList
 	run       wire.Event // the event being built
 	path      []*block   // scratch
 }
@@ -51,7 +51,7 @@ func (m *memory) reserve(n int64) bool {
 
 func newReplica(backend string, id wire.SourceID, m *memory, wake func()) *Replica {
 	return &Replica{
-		backend: backend, id: id, memory: m, wake: wake,
+		backend: backend, id: id, memory: m, wake: wake, order: blockList{id: inOrder}, queue: blockList{id: inQueue},
 		blocks: make(map[uint64]*block), words: make(map[string]string),
 	}
 }
@@ -96,7 +96,7 @@ func (m *Replica) add(b *block) bool {
 		return false
 	}
 	m.blocks[b.hash] = b
-	m.order.add(b)
+	m.order.push(b)
 	return true
 }
 
@@ -113,7 +113,7 @@ func (m *Replica) setTokens(b, up *block, e *kvindex.Stored, i int) bool {
 	} else {
 		up.children++
 		m.order.remove(b)
-		m.order.add(b)
+		m.order.push(b)
 	}
 	if b.extras = e.Extras != nil && i < len(e.Extras); b.extras {
 		b.extra = e.Extras[i]
@@ -194,7 +194,7 @@ func (m *Replica) Reset() {
 		m.memory.used.Add(-b.bytes())
 	}
 	clear(m.words)
-	m.blocks, m.order, m.queue = make(map[uint64]*block), order{}, queue{}
+	m.blocks, m.order, m.queue = make(map[uint64]*block), blockList{id: inOrder}, blockList{id: inQueue}
 	if m.streaming {
 		m.part.Reset = true
 		m.wake()

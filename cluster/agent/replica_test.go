@@ -201,7 +201,7 @@ func checkMirror(t failer, m *Replica) {
 		}
 	}
 	seen := make(map[*block]bool)
-	for b := m.order.first; b != nil; b = b.after {
+	for b := m.order.first; b != nil; b = b.links[inOrder].next {
 		if listed++; b.parent != nil && !seen[b.parent] {
 			t.Fatalf("block %d comes before its parent", b.hash)
 		}

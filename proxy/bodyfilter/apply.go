@@ -10,18 +10,14 @@ func (r *Rules) Apply(body []byte) (out []byte, refused string, err error) {
 		return body, "", nil
 	}
 	e := edit{scanner: scanner{body: body}}
-	e.space()
-	if e.pos == len(body) || body[e.pos] != '{' {
-		if another(body) {
-			e.fail(CodeInvalidJSON, "UTF-8 without a byte order mark")
-			return nil, "", e.fault
-		}
+	if found, err := e.findObject(); err != nil {
+		return nil, "", err
+	} else if !found {
 		return body, "", nil
 	}
-	if refused, ok := e.members(r); refused != "" || !ok {
-		if !ok {
-			return nil, "", e.fault
-		}
+	if refused, ok := e.members(r); !ok {
+		return nil, "", e.fault
+	} else if refused != "" {
 		return body, refused, nil
 	}
 	return e.finish(r.Set), "", nil
@@ -38,6 +34,18 @@ type edit struct {
 	end  int // where the last member ends in body
 
 	valueAt int // where the value of the member that was read last begins
+}
+
+// findObject moves to the body's opening brace. Without one it returns false, and an error if
+// another parser may find an object there.
+func (e *edit) findObject() (bool, error) {
+	if e.space(); e.pos < len(e.body) && e.body[e.pos] == '{' {
+		return true, nil
+	}
+	if isOtherEncoding(e.body) {
+		return false, &Error{CodeInvalidJSON, e.pos, "UTF-8 without a byte order mark"}
+	}
+	return false, nil
 }
 
 // members reads the object and drops what the rules say.

@@ -1,6 +1,7 @@
 package bodyfilter
 
 import (
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -49,11 +50,7 @@ var steering = []string{
 //     X-Epp-*
 //   - priority, id, rank and transfers (SGLang, vLLM): X-Override-*, X-Vllm-*
 func StripHeaders(h http.Header) {
-	for name := range h {
-		if steers(name) {
-			delete(h, name)
-		}
-	}
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return steers(name) })
 }
 
 // HasRoutingHeaders reports whether h has a header that StripHeaders takes away, priorities aside.

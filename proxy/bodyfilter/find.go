@@ -7,13 +7,8 @@ package bodyfilter
 func Find(body []byte, names ...string) (values [][]byte, err error) {
 	r := Rules{Strip: names}
 	e := edit{scanner: scanner{body: body}}
-	e.space()
-	if e.pos == len(body) || body[e.pos] != '{' {
-		if another(body) {
-			e.fail(CodeInvalidJSON, "UTF-8 without a byte order mark")
-			return nil, e.fault
-		}
-		return nil, nil
+	if found, err := e.findObject(); !found {
+		return nil, err
 	}
 	e.byte('{', "an object")
 	for more := e.class() != closer; more; {

@@ -163,10 +163,10 @@ func (s *scanner) nested() bool {
 	}
 }
 
-// another reports whether a body that does not begin with a brace may be an object for a
+// isOtherEncoding reports whether a body that does not begin with a brace may be an object for a
 // parser that looks for other encodings: UTF-8 with a byte order mark, UTF-16 or
 // UTF-32.
-func another(body []byte) bool {
+func isOtherEncoding(body []byte) bool {
 	for _, c := range body {
 		switch c {
 		case '{':

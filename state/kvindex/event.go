@@ -1,5 +1,7 @@
 package kvindex
 
+import "kvca/state/enginehash"
+
 // Stored says that a source holds blocks now: a run of them, each the child of the one before. It
 // is the engine-independent form of a store event; its slices belong to the caller and are read
 // during the call only.
@@ -53,10 +55,7 @@ type Prompt struct {
 
 // Media is an item (an image, a piece of audio) whose placeholder takes Length
 // tokens from Offset on.
-type Media struct {
-	ID             string
-	Offset, Length int
-}
+type Media = enginehash.Media
 
 // Held is one block at one source as it travels between nodes: the key is the same
 // on all nodes of a cluster.

@@ -115,12 +115,7 @@ func keyOfEngineHash(key chain.Key, hash, fingerprint uint64) uint64 {
 }
 
 // nonZero keeps 0 free: it stands for no key.
-func nonZero(key uint64) uint64 {
-	if key == 0 {
-		return 1
-	}
-	return key
-}
+func nonZero(key uint64) uint64 { return max(key, 1) }
 
 // fingerprintOf identifies a hash algorithm and seed by hashing a sample prompt. It returns 0 only
 // for nil, which means matching on tokens.

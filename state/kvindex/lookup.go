@@ -49,19 +49,18 @@ func (x *Index) follow(p *Prompt, r *Result, f *family, blocks int) {
 }
 
 func (x *Index) followEngineHashes(p *Prompt, r *Result, f *family, blocks int) {
-	r.prompt = *enginePrompt(p, r.prompt.Media[:0])
-	r.keys = f.engineHash.Append(r.keys[:0], &r.prompt, f.blockSize)
-	r.prompt.Tokens = nil
+	r.keys = f.engineHash.Append(r.keys[:0], enginePrompt(p), f.blockSize)
 	keys := r.keys[:min(blocks, len(r.keys))]
 	for i, h := range keys {
 		keys[i] = keyOfEngineHash(x.key, h, f.fingerprint)
 	}
-	for len(keys) > 0 {
-		n := min(len(keys), batch)
-		if !x.walkBatch(r, keys[:n]) {
-			return
-		}
-		keys = keys[n:]
+	x.walkKeys(r, keys)
+}
+
+// walkKeys walks along blocks until no source holds them.
+func (x *Index) walkKeys(r *Result, keys []uint64) {
+	for len(keys) > 0 && x.walkBatch(r, keys[:min(len(keys), batch)]) {
+		keys = keys[min(len(keys), batch):]
 	}
 }
 
@@ -124,5 +123,22 @@ func (x *Index) unlock(shards *shardSet) {
 		for ; word != 0; word &= word - 1 {
 			x.shards[i*64+bits.TrailingZeros64(word)].mu.Unlock()
 		}
+	}
+}
+
+// LookupKeys is Lookup with precomputed block keys, for sources that Put has filled with such keys.
+// tokens is the prompt's length.
+func (x *Index) LookupKeys(keys []uint64, blockSize, tokens int, r *Result) {
+	v := x.view.Load()
+	r.begin(v)
+	for i := range v.families {
+		f := &v.families[i]
+		if f.blockSize != blockSize || f.engineHash != nil {
+			continue
+		}
+		r.size = blockSize
+		r.walk.begin(f, len(v.sources))
+		x.walkKeys(r, keys[:max(min((tokens-1)/blockSize, len(keys)), 0)])
+		r.walk.end(r)
 	}
 }

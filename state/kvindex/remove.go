@@ -1,6 +1,9 @@
 package kvindex
 
-import "kvca/state/enginehash"
+import (
+	"kvca/state"
+	"kvca/state/enginehash"
+)
 
 // Remove takes one copy of each block from a tier, and returns how many of them
 // the source did not have there. A block is held as long as a copy is left.
@@ -87,7 +90,7 @@ func (s *Source) Forget(p *Prompt, fromTokens int) {
 // keys are those of all full blocks of a prompt.
 func (x *Index) keys(p *Prompt, blockSize int, c *enginehash.Chain, fingerprint uint64) []uint64 {
 	if c != nil {
-		hashes := c.Append(nil, enginePrompt(p, nil), blockSize)
+		hashes := c.Append(nil, enginePrompt(p), blockSize)
 		for i, h := range hashes {
 			hashes[i] = keyOfEngineHash(x.key, h, fingerprint)
 		}
@@ -102,4 +105,19 @@ func (x *Index) keys(p *Prompt, blockSize int, c *enginehash.Chain, fingerprint 
 		keys[i] = k.next(p.Tokens[i*blockSize:(i+1)*blockSize], e.next())
 	}
 	return keys
+}
+
+// Forget is Source.Forget for the live source of a backend's rank.
+func (x *Index) Forget(s state.Slot, rank int, p *Prompt, fromTokens int) {
+	x.mu.Lock()
+	var found *Source
+	for _, o := range x.ids.holders {
+		if o != nil && o.live && o.origin.Slot == s && o.origin.Rank == rank {
+			found = o
+		}
+	}
+	x.mu.Unlock()
+	if found != nil {
+		found.Forget(p, fromTokens)
+	}
 }

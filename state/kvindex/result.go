@@ -34,8 +34,6 @@ type Result struct {
 	keys []uint64
 	work keyer
 	size int // tokens a block of the family that is looked at
-
-	prompt enginehash.Prompt
 }
 
 // row is a compact Match. It is valid only if its stamp is the Result's.
@@ -133,10 +131,7 @@ func (r *row) better(o *row) bool {
 	return r.rank < o.rank
 }
 
-// enginePrompt converts p for package enginehash, appending its media to the given slice.
-func enginePrompt(p *Prompt, media []enginehash.Media) *enginehash.Prompt {
-	for _, m := range p.Media {
-		media = append(media, enginehash.Media(m))
-	}
-	return &enginehash.Prompt{Tokens: p.Tokens, LoRA: p.LoRA, Salt: p.Salt, Media: media}
+// enginePrompt converts p for package enginehash.
+func enginePrompt(p *Prompt) *enginehash.Prompt {
+	return &enginehash.Prompt{Tokens: p.Tokens, LoRA: p.LoRA, Salt: p.Salt, Media: p.Media}
 }

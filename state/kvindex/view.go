@@ -93,13 +93,9 @@ func (v *view) listRanks(sources []*Source) {
 }
 
 func (v *view) join(s *Source, blockSize int, n sourceID) {
-	i := 0
-	for ; i < len(v.families); i++ {
-		if f := &v.families[i]; f.blockSize == blockSize && f.fingerprint == s.fingerprint {
-			break
-		}
-	}
-	if i == len(v.families) {
+	i := slices.IndexFunc(v.families, func(f family) bool { return f.blockSize == blockSize && f.fingerprint == s.fingerprint })
+	if i < 0 {
+		i = len(v.families)
 		v.families = append(v.families, family{blockSize: blockSize, engineHash: s.origin.Named, fingerprint: s.fingerprint})
 	}
 	f := &v.families[i]

@@ -26,9 +26,14 @@ func (s *Settings) addField(place fieldPlace) setter {
 		if field == "" || strings.HasPrefix(v, "=") {
 			return fmt.Errorf("%q: want FIELD or MODEL=FIELD", v)
 		}
+		var alone cbr.Options
+		*place(&alone) = []string{field}
+		if _, err := cbr.Compile(alone); err != nil {
+			return err
+		}
 		list := place(s.fieldsOf(model))
 		*list = append(*list, field)
-		return checkField(place, field)
+		return nil
 	}
 }
 
@@ -46,13 +51,6 @@ func (s *Settings) setOrder(v string) error {
 	return nil
 }
 
-func checkField(place fieldPlace, name string) error {
-	var options cbr.Options
-	*place(&options) = []string{name}
-	_, err := cbr.Compile(options)
-	return err
-}
-
 // compileRules compiles each model's CBR rules, which include those given for all models.
 func (s *Settings) compileRules() (faults []error) {
 	s.Proxy.Rules = make(map[string]*cbr.Rules, len(s.fields))
@@ -66,23 +64,12 @@ func (s *Settings) compileRules() (faults []error) {
 			options.Order = cmp.Or(own.Order, all.Order)
 		}
 		rules, err := cbr.Compile(options)
-		if err != nil && checkEach(options) {
+		if err != nil { // each field is valid alone
 			faults = append(faults, fmt.Errorf("cbr_in: model %q: %w", model, err))
 		}
 		s.Proxy.Rules[model] = rules
 	}
 	return faults
-}
-
-// checkEach reports whether each field is valid alone. If so, an error is in their combination and
-// has not been reported yet.
-func checkEach(options cbr.Options) bool {
-	for _, place := range []fieldPlace{fieldOut, fieldIn, fieldBehind} {
-		if slices.ContainsFunc(*place(&options), func(name string) bool { return checkField(place, name) != nil }) {
-			return false
-		}
-	}
-	return true
 }
 
 // fieldsOf returns a model's CBR options, creating them if needed.

@@ -2,11 +2,15 @@ package config
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/hex"
+	"fmt"
 	"os"
 
 	"kvca/proxy/document"
 	"kvca/proxy/filewatch"
 	"kvca/state"
+	"kvca/state/chain"
 )
 
 // CheckSecretFile validates the path of a secret file. Its error omits the value, which may be the
@@ -46,4 +50,26 @@ func (s *Settings) warnSecretEncoding() {
 	if plain, _ := document.Plain(text); !bytes.Equal(plain, text) {
 		s.warn("cluster_secret_file: %s has a byte order mark, UTF-16 or CR line ends, which count as part of the secret: nodes with a plain copy are rejected; save it as plain UTF-8", s.Cluster.SecretFile)
 	}
+}
+
+// setHashKey reads the hash key: 32 hex digits or exactly 16 bytes. Errors never show any of it.
+func (s *Settings) setHashKey(name string) error {
+	if err := CheckSecretFile(name); err != nil {
+		return err
+	}
+	text, err := filewatch.ReadSetting(name, MaxKeyBytes)
+	if err != nil {
+		return fmt.Errorf("%q %w", name, err)
+	}
+	digits, err := document.Secret(text)
+	key, broken := chain.ParseKey(digits)
+	if err = cmp.Or(err, broken); err != nil && len(text) == 16 {
+		key, err = chain.ParseKey(hex.EncodeToString(text))
+	}
+	if err != nil {
+		return fmt.Errorf("%q holds no key: want 32 hex digits or 16 bytes, found %d bytes", name, len(text))
+	}
+	s.HashKey = &key
+	s.warnIfWorldReadable("hash key", name)
+	return nil
 }

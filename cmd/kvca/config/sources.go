@@ -183,17 +183,3 @@ func optionOf(table []*Option, key string) *Option {
 	}
 	return nil
 }
-
-// unknownKey returns the message for an unknown key, with a suggestion.
-func unknownKey(table []*Option, key string) string {
-	names := make([]string, len(table))
-	for i, o := range table {
-		names[i] = o.key()
-	}
-	// The key may be spelled like a flag or a variable.
-	plain := strings.TrimPrefix(strings.ToLower(strings.Trim(strings.ReplaceAll(key, "-", "_"), "_")), "kvca_")
-	if near := suggest(plain, names); near != "" {
-		return "no such key: want " + near + "?"
-	}
-	return "no such key: kvca serve --help lists all, with - for _"
-}

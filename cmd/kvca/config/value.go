@@ -68,11 +68,6 @@ func sizeBetween(least, most int64) parser[int64] {
 	}
 }
 
-var sizeUnits = []struct {
-	suffix string
-	bytes  int64
-}{{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}}
-
 func readCount(text string) (int, error) {
 	n, err := document.Int(text)
 	if err != nil {
@@ -137,12 +132,13 @@ func oneOf(names ...string) func(string) error {
 
 // FormatSize formats n bytes in the largest unit that divides it.
 func FormatSize(n int64) string {
-	for i := len(sizeUnits) - 1; i >= 0; i-- {
-		if u := sizeUnits[i]; n >= u.bytes && n%u.bytes == 0 {
-			return fmt.Sprintf("%d%s", n/u.bytes, u.suffix)
+	unit := " bytes"
+	for _, larger := range []string{"KiB", "MiB", "GiB"} {
+		if n > 0 && n%1024 == 0 {
+			n, unit = n/1024, larger
 		}
 	}
-	return fmt.Sprintf("%d bytes", n)
+	return fmt.Sprintf("%d%s", n, unit)
 }
 
 func notEmpty(v string) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -66,48 +67,24 @@ func shutdown(s *http.Server, limit time.Duration) error {
 
 // inFlight counts running handlers. net/http waits only for connections, but handlers outlive a
 // closed connection and still use the node's parts.
-type inFlight struct {
-	mu      sync.Mutex
-	running int
-	empty   chan struct{} // closed when the count reaches 0; nil without waiters
-}
+type inFlight struct{ running atomic.Int64 }
 
 // track makes a handler that counts its requests.
 func (v *inFlight) track(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		v.mu.Lock()
-		v.running++
-		v.mu.Unlock()
-		defer v.done()
+		v.running.Add(1)
+		defer v.running.Add(-1)
 		h.ServeHTTP(w, r)
 	})
 }
 
-func (v *inFlight) done() {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.running--; v.running == 0 && v.empty != nil {
-		close(v.empty)
-		v.empty = nil
-	}
-}
-
-// wait reports whether all handlers returned within limit.
+// wait reports whether all handlers returned within limit. It polls, as Server.Shutdown does, so
+// that requests take no lock.
 func (v *inFlight) wait(limit time.Duration) bool {
-	v.mu.Lock()
-	if v.running == 0 {
-		v.mu.Unlock()
-		return true
+	for end := time.Now().Add(limit); v.running.Load() > 0; time.Sleep(5 * time.Millisecond) {
+		if !time.Now().Before(end) {
+			return false
+		}
 	}
-	if v.empty == nil {
-		v.empty = make(chan struct{})
-	}
-	empty := v.empty
-	v.mu.Unlock()
-	select {
-	case <-empty:
-		return true
-	case <-time.After(limit):
-		return false
-	}
+	return true
 }

@@ -13,7 +13,6 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/listen"
-	"kvca/proxy/tenant"
 )
 
 // listenerSet holds the node's HTTP listeners.
@@ -60,21 +59,6 @@ func (n *Node) openListeners() error {
 		f.all = append(f.all, one)
 		f.mu.Unlock()
 		one.start(n.failed, n.log)
-	}
-	return nil
-}
-
-// openTenants reads the keys file, if there is one.
-func (n *Node) openTenants() (err error) {
-	if s := n.settings; s.Access.KeysFile != "" {
-		if n.tenants, err = tenant.Open(s.Access.KeysFile, n.log); err != nil {
-			return fmt.Errorf("--keys-file: %w", err)
-		}
-		if err = n.tenants.Register(n.metrics); err != nil {
-			return fmt.Errorf("--keys-file: %w", err)
-		}
-		n.fileWatchers, n.onHangup = append(n.fileWatchers, n.tenants.Run), append(n.onHangup, n.tenants.Reload)
-		n.services.Tenants = n.tenants
 	}
 	return nil
 }
@@ -127,17 +111,12 @@ func (l *listener) start(failed chan<- error, log *slog.Logger) {
 	l.server.IdleTimeout = l.IdleTimeout()
 	go func() {
 		defer close(l.served)
-		failed <- l.serve()
+		if err := l.server.Serve(l.Listener); errors.Is(err, http.ErrServerClosed) {
+			failed <- nil
+		} else {
+			failed <- fmt.Errorf("serve --%s: %w", l.flag, err)
+		}
 	}()
-}
-
-// serve serves until the server is shut down.
-func (l *listener) serve() error {
-	err := l.server.Serve(l.Listener)
-	if !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serve --%s: %w", l.flag, err)
-	}
-	return nil
 }
 
 // url is where the listener is reached.

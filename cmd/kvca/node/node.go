@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -192,15 +191,6 @@ func (n *Node) openAdmin() error {
 	return nil
 }
 
-// openClients begins to serve clients.
-func (n *Node) openClients() {
-	close(n.started)
-	n.listeners.byFlag("listen").startup.open(withHealth(n.proxy, n.health))
-	if l := n.listeners.byFlag("trusted-listen"); l != nil {
-		l.startup.open(withHealth(n.proxy.Trusted(), n.health))
-	}
-}
-
 func (n *Node) adminConfig() proxy.AdminConfig {
 	c := proxy.AdminConfig{
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
@@ -233,85 +223,17 @@ func (n *Node) advertisedAddress(flag string) string {
 	return address
 }
 
-// Run serves until ctx ends, then drains and closes the node. It returns nil even if the drain
-// timed out.
-func (n *Node) Run(ctx context.Context) error {
-	background, stop := context.WithCancel(context.WithoutCancel(ctx))
-	var work sync.WaitGroup
-	defer work.Wait()
-	defer stop()
-	defer n.Close()
-	for _, e := range n.engines {
-		work.Go(func() { e.serve(background, n.log) })
-	}
-	if err := n.addBackends(); err != nil {
-		return err
-	}
-	work.Go(func() { n.router.Run(background) })
-	work.Go(func() { n.runKVIndex(background) })
-	work.Go(func() { n.observers.history.Run(background) })
-	work.Go(func() { n.reloadLoop(background) })
-	if n.discovery != nil {
-		work.Go(func() { n.discovery.Run(background) })
-	}
-	if n.tenants != nil {
-		work.Go(func() { n.warnUnknownModels(background) })
-	}
-	for _, follow := range n.fileWatchers {
-		work.Go(func() { follow(background) })
-	}
-	if n.peers != nil {
-		work.Go(func() { n.failed <- n.peers.run(background) })
-	}
-	n.openClients()
-	n.log.Info("serving", "clients", n.ClientURL(), "admin", n.AdminURL(), "node", n.settings.Proxy.Node,
-		"cluster", n.settings.Proxy.Cluster, "gossip", n.GossipAddress(), "backends", len(n.pool.All()), "version", n.settings.Proxy.Version)
-	select {
-	case err := <-n.failed:
-		return err
-	case <-ctx.Done():
-		n.drain(n.failed)
-		return nil
-	}
-}
-
-// addBackends makes the backends known before the first client is served.
-func (n *Node) addBackends() error {
-	list := slices.Concat(n.settings.Backends, n.SimulatedBackends())
-	if err := n.pool.AddAll(list); err != nil {
-		return err
-	}
-	if len(list) == 0 && n.discovery == nil && !(n.peers != nil && n.settings.LearnsBackends()) {
-		n.log.Warn("no backends: add some with --backend, --discover or --simulate, or by POST " + n.AdminURL() + "/backends")
+// openTenants reads the keys file, if there is one.
+func (n *Node) openTenants() (err error) {
+	if s := n.settings; s.Access.KeysFile != "" {
+		if n.tenants, err = tenant.Open(s.Access.KeysFile, n.log); err != nil {
+			return fmt.Errorf("--keys-file: %w", err)
+		}
+		if err = n.tenants.Register(n.metrics); err != nil {
+			return fmt.Errorf("--keys-file: %w", err)
+		}
+		n.fileWatchers, n.onHangup = append(n.fileWatchers, n.tenants.Run), append(n.onHangup, n.tenants.Reload)
+		n.services.Tenants = n.tenants
 	}
 	return nil
-}
-
-// Close stops the node without draining. Run calls it itself.
-func (n *Node) Close() {
-	n.close.Do(func() {
-		for _, l := range n.listeners.all {
-			l.close()
-		}
-		if n.proxy != nil {
-			n.proxy.CutSockets()
-		}
-		for _, l := range n.listeners.all {
-			l.handlers.wait(handlerGrace)
-		}
-		if n.tokens != nil {
-			n.tokens.Close()
-		}
-		if n.pool != nil {
-			n.pool.Close()
-		}
-		if n.peers != nil {
-			n.peers.close()
-		}
-		for _, e := range n.engines {
-			e.close()
-		}
-		n.observers.close()
-		n.resolver.Close()
-	})
 }

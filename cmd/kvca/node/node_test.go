@@ -247,7 +247,7 @@ func TestVisitorsAreWaitedFor(t *testing.T) {
 	close(leave)
 	v.wait(waitLimit)
 	work.Wait()
-	if v.running != 0 {
+	if v.running.Load() != 0 {
 		t.Errorf("%d inside", v.running)
 	}
 }

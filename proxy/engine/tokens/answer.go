@@ -165,12 +165,13 @@ func (a *answerReader) features() ([]kvindex.Media, error) {
 	hashes, places := map[string][]string{}, map[string][]kvindex.Media{}
 	err := a.members(func(name string) error {
 		switch {
-		case name == "mm_hashes" && !a.null():
-			return byModality(a, hashes, a.text)
-		case name == "mm_placeholders" && !a.null():
-			return byModality(a, places, a.readPlaceholder)
-		case name == "mm_hashes" || name == "mm_placeholders":
+		case a.null():
 			return nil
+		case name == "mm_hashes":
+			return byModality(a, hashes, a.text)
+		case name == "mm_placeholders":
+			return byModality(a, places, a.readPlaceholder)
+
 		}
 		return a.d.SkipValue()
 	})

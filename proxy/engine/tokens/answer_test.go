@@ -173,8 +173,8 @@ func FuzzAnswer(f *testing.F) {
 		if (err1 == nil) != (err2 == nil) || err1 == nil && !reflect.DeepEqual(whole, pieces) {
 			t.Fatalf("got %v, %v in one piece, %v, %v in many", whole, err1, pieces, err2)
 		}
-		if ids, err := reader(text).idObjects(); err == nil && len(ids) > len(text)/8 {
-			t.Fatalf("%d ids of %d bytes", len(ids), len(text))
+		if ids, err := reader(text).idObjects(); err == nil && len(ids.tokens) > len(text)/8 {
+			t.Fatalf("%d ids of %d bytes", len(ids.tokens), len(text))
 		}
 		got, err := reader(text).readRendered()
 		if err != nil {

@@ -20,20 +20,6 @@ type call struct {
 	media    int    // length of a body that has media, else 0
 }
 
-// dialect asks an engine for the tokens of a call's request.
-type dialect func(ctx context.Context, c *call) (tokenResult, error)
-
-// dialects are the methods that ask engines.
-var dialects = [allMethods]dialect{
-	methodRender:   askRender,
-	methodTokenize: askTokenize,
-	methodLlamaCPP: askLlamaCPP,
-	methodTGI:      askTGI,
-
-	methodRenderMessages:  askRender,
-	methodRenderResponses: askRender,
-}
-
 // unreachableError is an engine that could not be asked, or broke off: another one
 // may do.
 type unreachableError struct{ err error }
@@ -80,6 +66,15 @@ func tryNextEngine(err error) bool {
 
 // asJSON is shared and must not be changed.
 var asJSON = http.Header{"Content-Type": {"application/json"}, "Accept": {"application/json"}}
+
+// fetchTokens is post for an answer that must have tokens.
+func (c *call) fetchTokens(ctx context.Context, target string, body []byte, read func(*answerReader) (tokenResult, error)) (f tokenResult, err error) {
+	err = c.post(ctx, target, body, func(a *answerReader) (err error) {
+		f, err = read(a)
+		return err
+	})
+	return needTokens(f, err)
+}
 
 // post asks and reads the answer.
 func (c *call) post(ctx context.Context, target string, body []byte, read func(*answerReader) error) error {

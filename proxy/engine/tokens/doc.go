@@ -2,7 +2,7 @@
 //
 // # Methods
 //
-// There are five methods, tried in this order; each is a small file.
+// There are five methods, tried in this order (dialects.go).
 //
 //	render    vLLM's renderer takes the request itself, byte for byte: exact by
 //	          construction, media included
