@@ -141,3 +141,12 @@ func FuzzRender(f *testing.F) {
 		}
 	})
 }
+
+// Python takes text % 2 for formatting, and the text may be a client's.
+func TestParityOfAFormatStringDoesNotPanic(t *testing.T) {
+	for _, test := range []string{"odd", "even"} {
+		if out, err := render("{{ text is "+test+" }}", map[string]Value{"text": "%d"}); err == nil {
+			t.Errorf("%s: got %q, want an error", test, out)
+		}
+	}
+}
