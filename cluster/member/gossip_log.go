@@ -112,15 +112,15 @@ func splitLevel(line string) (slog.Level, string) {
 func parseEvent(text string) (event, string) {
 	lower := strings.ToLower(text)
 	for _, e := range eventTexts {
-		at := strings.Index(lower, e.mark)
-		if at < 0 {
+		if !strings.Contains(lower, e.mark) {
 			continue
 		}
 		if e.event != suspected {
 			return e.event, remoteAddress(text)
 		}
 		// "Suspect <name> has failed, no acks received"
-		if name, _, ok := strings.Cut(text[at+len(e.mark):], " has failed"); ok && at == 0 {
+		rest, begins := strings.CutPrefix(text, "Suspect ")
+		if name, _, ok := strings.Cut(rest, " has failed"); ok && begins {
 			return suspected, name
 		}
 	}

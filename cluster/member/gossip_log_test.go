@@ -1,6 +1,9 @@
 package member
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 // The lines are memberlist's own, of v0.7.0; suspicion and keys are also seen from
 // the outside by other tests.
@@ -11,6 +14,8 @@ func TestEventsAreFoundInGossipsLog(t *testing.T) {
 		name string
 	}{
 		{"[INFO] memberlist: Suspect gw 1 has failed, no acks received\n", suspected, "gw 1"},
+		// A node's name may grow when it is lowercased.
+		{"[INFO] memberlist: Marking " + strings.Repeat("Ⱥ", 60) + " as failed, suspect timeout reached (1 peer confirmations)\n", 0, ""},
 		{"[WARN] memberlist: Refuting a suspect message (from: b)\n", 0, ""},
 		{"[INFO] memberlist: Marking b as failed, suspect timeout reached (1 peer confirmations)\n", 0, ""},
 		{"[ERR] memberlist: Decrypt packet failed: no installed keys could decrypt the message from=1.2.3.4:5\n", undecrypted, "1.2.3.4:5"},
