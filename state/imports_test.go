@@ -99,7 +99,7 @@ func checkImport(t *testing.T, room, pkg, imported string) {
 		return
 	}
 	target, _, _ := strings.Cut(rest, "/")
-	if rest == "bench/simtest" {
+	if strings.HasPrefix(rest, "bench/simtest") && !strings.HasPrefix(pkg, "bench/simtest/") {
 		t.Errorf("%s imports %s, which is for tests only", pkg, imported)
 	}
 	if target == room {

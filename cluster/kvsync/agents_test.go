@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
+	"kvca/bench/simtest/simcluster"
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
@@ -31,15 +32,15 @@ func newAgentWorld(w *world, nodes int, credentials string) *agentWorld {
 	y := &agentWorld{world: w}
 	y.admit(credentials)
 	w.agents = func() agent.Credentials { return *y.credentials.Load() }
-	w.start(nodes, 3)
-	w.eventually("together", 20*time.Second, w.together)
+	w.Start(nodes, 3)
+	w.Eventually("together", 20*time.Second, w.Together)
 	return y
 }
 
 func (y *agentWorld) admit(lines string) {
 	c, err := agent.ReadCredentials(strings.NewReader(lines))
 	if err != nil {
-		y.t.Fatal(err)
+		y.T.Fatal(err)
 	}
 	y.credentials.Store(&c)
 }
@@ -56,21 +57,21 @@ type runAgent struct {
 // agent runs an agent of that credential that describes backend, and calls the nodes
 // given.
 func (y *agentWorld) agent(name, host, backend string, to ...*testNode) *runAgent {
-	h := y.net.Host(host)
+	h := y.Net.Host(host)
 	cfg := agent.Config{
 		Name: name, Token: []byte(testToken), Backends: []agent.Backend{{ID: backend}},
 		Dial: h.Dial, Logger: slog.New(slog.DiscardHandler),
 	}
 	for _, n := range to {
-		cfg.Nodes = append(cfg.Nodes, fmt.Sprintf("%s:%d", n.host.IP(), linkPort))
+		cfg.Nodes = append(cfg.Nodes, fmt.Sprintf("%s:%d", n.Host.IP(), simcluster.LinkPort))
 	}
 	a, err := agent.New(cfg)
 	if err != nil {
-		y.t.Fatal(err)
+		y.T.Fatal(err)
 	}
 	r := &runAgent{Agent: a, fakeEngine: fakeEngine{backend: backend, runs: make(map[uint64]*kvindex.Stored)}, host: host}
 	if r.sink, err = a.Sink(backend, 0); err != nil {
-		y.t.Fatal(err)
+		y.T.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -102,7 +103,7 @@ func (r *runAgent) store(rng *rand.Rand, runs, blocks int) {
 // known is empty when all nodes know what the engine holds.
 func (y *agentWorld) known(e *fakeEngine, read bool) func() string {
 	return func() string {
-		for _, n := range y.living() {
+		for _, n := range y.Living() {
 			if why := e.agrees(n.c, read); why != "" {
 				return why
 			}
@@ -121,12 +122,12 @@ func (y *agentWorld) via(n *testNode, backend string) (s SourceStatus) {
 }
 
 func TestAgentsBlocksAreKnownEverywhereAndForgottenWithItsStream(t *testing.T) {
-	inBubble(t, 1, func(w *world) {
+	inVirtualTime(t, 1, func(w *world) {
 		y := newAgentWorld(w, 3, "rack "+testToken+" b0,b1")
-		a := y.agent("rack", "engine0", "b1", w.nodes...)
+		a := y.agent("rack", "engine0", "b1", w.Nodes...)
 		defer a.stop()
 		a.store(w.rng, 200, 20)
-		w.eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
 		a.sink.Reset()
 		clear(a.runs)
 		a.store(w.rng, 5, 3)
@@ -134,15 +135,15 @@ func TestAgentsBlocksAreKnownEverywhereAndForgottenWithItsStream(t *testing.T) {
 			a.sink.Remove(s.Hashes[1:], s.Tier)
 			s.Hashes, s.Tokens = s.Hashes[:1], s.Tokens[:4]
 		}
-		w.eventually("net changes", time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("net changes", time.Second, y.known(&a.fakeEngine, true))
 		ways := map[string]int{}
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			s := y.via(n, "b1")
 			if ways[s.Via]++; !s.Live || !s.Whole || s.Blocks != 5 || s.BlockSize != 4 {
-				t.Errorf("%s has %+v", n.name, s)
+				t.Errorf("%s has %+v", n.Name, s)
 			}
-			if members := n.core.Status().Members; len(members) != 3 {
-				t.Errorf("%s counts %d members: an agent is none", n.name, len(members))
+			if members := n.Core.Status().Members; len(members) != 3 {
+				t.Errorf("%s counts %d members: an agent is none", n.Name, len(members))
 			}
 		}
 		if ways[ViaAgent] != 1 || ways[ViaPeer] != 2 {
@@ -150,65 +151,65 @@ func TestAgentsBlocksAreKnownEverywhereAndForgottenWithItsStream(t *testing.T) {
 		}
 		a.sink.SetProblem("the engine's socket is down")
 		a.sink.SetLive(false)
-		w.eventually("not live", time.Second, y.known(&a.fakeEngine, false))
-		for _, n := range w.nodes {
+		w.Eventually("not live", time.Second, y.known(&a.fakeEngine, false))
+		for _, n := range w.Nodes {
 			if got := y.via(n, "b1").Problem; got != "the engine's socket is down" {
-				t.Errorf("%s: the problem is %q", n.name, got)
+				t.Errorf("%s: the problem is %q", n.Name, got)
 			}
 		}
 		a.sink.SetLive(true)
-		w.eventually("live", time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("live", time.Second, y.known(&a.fakeEngine, true))
 		a.stop()
-		w.eventually("forgotten", time.Second, y.known(&a.fakeEngine, false))
-		for _, n := range w.nodes {
+		w.Eventually("forgotten", time.Second, y.known(&a.fakeEngine, false))
+		for _, n := range w.Nodes {
 			if s := y.via(n, "b1"); s.Backend != "" {
-				t.Errorf("%s still has %+v", n.name, s)
+				t.Errorf("%s still has %+v", n.Name, s)
 			}
 		}
 	})
 }
 
 func TestSilentAgentIsForgotten(t *testing.T) {
-	inBubble(t, 2, func(w *world) {
+	inVirtualTime(t, 2, func(w *world) {
 		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
-		a := y.agent("rack", "engine0", "b0", w.nodes...)
+		a := y.agent("rack", "engine0", "b0", w.Nodes...)
 		defer a.stop()
 		a.store(w.rng, 10, 10)
-		w.eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
-		y.net.Host(a.host).Pause()
-		w.eventually("forgotten", lease+time.Second, y.known(&a.fakeEngine, false))
-		y.net.Host(a.host).Resume()
-		w.eventually("back", 10*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
+		y.Net.Host(a.host).Pause()
+		w.Eventually("forgotten", simcluster.Lease+time.Second, y.known(&a.fakeEngine, false))
+		y.Net.Host(a.host).Resume()
+		w.Eventually("back", 10*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
 func TestCopyThatIsCutBeginsAnew(t *testing.T) {
-	inBubble(t, 3, func(w *world) {
-		w.net.SetStreams(5*time.Millisecond, time.Millisecond)
+	inVirtualTime(t, 3, func(w *world) {
+		w.Net.SetStreams(5*time.Millisecond, time.Millisecond)
 		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
-		a := y.agent("rack", "engine0", "b0", w.nodes...)
+		a := y.agent("rack", "engine0", "b0", w.Nodes...)
 		defer a.stop()
 		a.store(w.rng, 400, 100)
 		for range 8 {
 			time.Sleep(time.Duration(w.rng.Int64N(int64(150 * time.Millisecond))))
 			a.change(w.rng, 50, nil)
-			w.net.CutStreams(a.host, w.nodes[0].name)
-			w.net.CutStreams(a.host, w.nodes[1].name)
-			w.net.CutStreams(w.nodes[0].name, w.nodes[1].name)
+			w.Net.CutStreams(a.host, w.Nodes[0].Name)
+			w.Net.CutStreams(a.host, w.Nodes[1].Name)
+			w.Net.CutStreams(w.Nodes[0].Name, w.Nodes[1].Name)
 		}
 		// What change did is not known to the agent: begin anew, as a feed would.
 		a.sink.Reset()
 		for _, s := range a.runs {
 			a.sink.Store(s)
 		}
-		w.eventually("full copy", 20*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("full copy", 20*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
 func TestAgentWithoutTheTokenIsNotHeard(t *testing.T) {
-	inBubble(t, 4, func(w *world) {
+	inVirtualTime(t, 4, func(w *world) {
 		y := newAgentWorld(w, 1, "rack another-token-of-it b0")
-		a := y.agent("rack", "engine0", "b0", w.nodes...)
+		a := y.agent("rack", "engine0", "b0", w.Nodes...)
 		defer a.stop()
 		a.store(w.rng, 3, 3)
 		time.Sleep(10 * time.Second)
@@ -219,94 +220,94 @@ func TestAgentWithoutTheTokenIsNotHeard(t *testing.T) {
 			t.Errorf("the agent says %q", a.Status().Problem)
 		}
 		y.admit("rack " + testToken + " b0")
-		w.eventually("let in", 10*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("let in", 10*time.Second, y.known(&a.fakeEngine, true))
 		y.admit("other " + testToken + " b0")
-		w.eventually("sent away", time.Second, y.known(&a.fakeEngine, false))
+		w.Eventually("sent away", time.Second, y.known(&a.fakeEngine, false))
 	})
 }
 
 func TestAgentDescribesOnlyWhatItsCredentialLists(t *testing.T) {
-	inBubble(t, 5, func(w *world) {
+	inVirtualTime(t, 5, func(w *world) {
 		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
-		a := y.agent("rack", "engine0", "b1", w.nodes[0])
+		a := y.agent("rack", "engine0", "b1", w.Nodes[0])
 		defer a.stop()
 		a.store(w.rng, 3, 3)
 		time.Sleep(5 * time.Second)
 		if why := y.known(&a.fakeEngine, false)(); why != "" {
 			t.Error(why)
 		}
-		n := w.nodes[0].c
+		n := w.Nodes[0].c
 		if got := testutil.ToFloat64(n.metrics.dropped.WithLabelValues(dropNotRegistered)); got == 0 {
 			t.Error("nothing is counted")
 		}
 		y.admit("rack " + testToken + " b0,b1")
-		w.eventually("listed", 5*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("listed", 5*time.Second, y.known(&a.fakeEngine, true))
 		y.admit("rack " + testToken + " b0")
-		w.eventually("not listed any more", time.Second, y.known(&a.fakeEngine, false))
+		w.Eventually("not listed any more", time.Second, y.known(&a.fakeEngine, false))
 		y.admit("rack " + testToken + " b0,b1")
-		w.eventually("listed again", 5*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("listed again", 5*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
 func TestAgentGoesToAnotherNode(t *testing.T) {
-	inBubble(t, 6, func(w *world) {
+	inVirtualTime(t, 6, func(w *world) {
 		y := newAgentWorld(w, 3, "rack "+testToken+" b0")
-		a := y.agent("rack", "engine0", "b0", w.nodes...)
+		a := y.agent("rack", "engine0", "b0", w.Nodes...)
 		defer a.stop()
 		a.store(w.rng, 50, 10)
-		w.eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
-		for _, n := range w.nodes {
-			if n.name == a.Status().Node {
-				n.kill()
+		w.Eventually("full copy", 5*time.Second, y.known(&a.fakeEngine, true))
+		for _, n := range w.Nodes {
+			if n.Name == a.Status().Node {
+				n.Kill()
 			}
 		}
 		a.store(w.rng, 1, 10)
-		w.eventually("known to those who live", 10*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("known to those who live", 10*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
 func TestNewerAgentTakesThePlaceOfAnOlder(t *testing.T) {
-	inBubble(t, 7, func(w *world) {
+	inVirtualTime(t, 7, func(w *world) {
 		y := newAgentWorld(w, 2, "rack "+testToken+" b0\nother "+testToken+" b0")
-		older := y.agent("rack", "engine0", "b0", w.nodes[0])
+		older := y.agent("rack", "engine0", "b0", w.Nodes[0])
 		defer older.stop()
 		older.store(w.rng, 5, 5)
-		w.eventually("the older", 5*time.Second, y.known(&older.fakeEngine, true))
-		newer := y.agent("other", "engine1", "b0", w.nodes[0])
+		w.Eventually("the older", 5*time.Second, y.known(&older.fakeEngine, true))
+		newer := y.agent("other", "engine1", "b0", w.Nodes[0])
 		newer.store(w.rng, 4, 4)
-		w.eventually("the newer", 5*time.Second, y.known(&newer.fakeEngine, true))
-		if s := y.via(w.nodes[0], "b0"); s.Publisher != "other" || s.Via != ViaAgent {
+		w.Eventually("the newer", 5*time.Second, y.known(&newer.fakeEngine, true))
+		if s := y.via(w.Nodes[0], "b0"); s.Publisher != "other" || s.Via != ViaAgent {
 			t.Errorf("it comes from %s %q", s.Via, s.Publisher)
 		}
 		newer.stop()
-		w.eventually("the older again", 5*time.Second, y.known(&older.fakeEngine, true))
+		w.Eventually("the older again", 5*time.Second, y.known(&older.fakeEngine, true))
 	})
 }
 
 func TestOwnFeedComesBeforeAgents(t *testing.T) {
-	inBubble(t, 8, func(w *world) {
+	inVirtualTime(t, 8, func(w *world) {
 		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
-		a := y.agent("rack", "engine0", "b0", w.nodes[0])
+		a := y.agent("rack", "engine0", "b0", w.Nodes[0])
 		defer a.stop()
 		a.store(w.rng, 5, 5)
-		w.eventually("the agent", 5*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("the agent", 5*time.Second, y.known(&a.fakeEngine, true))
 		own := &fakeEngine{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
-		f, err := w.nodes[0].c.Feed("b0", 0, "m")
+		f, err := w.Nodes[0].c.Feed("b0", 0, "m")
 		if err != nil {
 			t.Fatal(err)
 		}
 		s := run(w.rng, 7)
 		own.runs[s.Hashes[0]] = s
 		own.fill(f)
-		if _, err := w.nodes[0].c.Feed("b0", 0, "m"); err == nil {
+		if _, err := w.Nodes[0].c.Feed("b0", 0, "m"); err == nil {
 			t.Error("a second feed of one source is opened")
 		}
-		if _, err := w.nodes[0].c.Feed("nobody", 0, "m"); err == nil {
+		if _, err := w.Nodes[0].c.Feed("nobody", 0, "m"); err == nil {
 			t.Error("a feed of an unknown backend is opened")
 		}
-		w.eventually("the feed", 5*time.Second, y.known(own, true))
+		w.Eventually("the feed", 5*time.Second, y.known(own, true))
 		f.Close()
-		w.eventually("the agent again", 5*time.Second, y.known(&a.fakeEngine, true))
+		w.Eventually("the agent again", 5*time.Second, y.known(&a.fakeEngine, true))
 	})
 }
 
@@ -324,9 +325,9 @@ func offerOf(backend string, id wire.SourceID) []byte {
 }
 
 func TestGarbageOfAnAgentHarmsNobody(t *testing.T) {
-	inBubble(t, 9, func(w *world) {
+	inVirtualTime(t, 9, func(w *world) {
 		y := newAgentWorld(w, 1, "rack "+testToken+" b0\nother "+testToken+" b1")
-		good := y.agent("other", "engine1", "b1", w.nodes[0])
+		good := y.agent("other", "engine1", "b1", w.Nodes[0])
 		defer good.stop()
 		good.store(w.rng, 5, 5)
 		id := wire.SourceID{Key: ring.Key("b0")}
@@ -349,15 +350,15 @@ func TestGarbageOfAnAgentHarmsNobody(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		err := link.Call(ctx, link.CallConfig{
-			Addr: fmt.Sprintf("%s:%d", w.nodes[0].host.IP(), linkPort), Name: "rack", Token: []byte(testToken),
-			MinProtocol: 1, MaxProtocol: 1, Dial: w.net.Host("engine0").Dial, Receiver: r,
+			Addr: fmt.Sprintf("%s:%d", w.Nodes[0].Host.IP(), simcluster.LinkPort), Name: "rack", Token: []byte(testToken),
+			MinProtocol: 1, MaxProtocol: 1, Dial: w.Net.Host("engine0").Dial, Receiver: r,
 		})
 		<-r.down
 		t.Log(err)
-		w.eventually("the other agent", 5*time.Second, y.known(&good.fakeEngine, true))
+		w.Eventually("the other agent", 5*time.Second, y.known(&good.fakeEngine, true))
 		none := &fakeEngine{backend: "b0"}
-		w.eventually("the rogue is forgotten", time.Second, y.known(none, false))
-		if got := testutil.ToFloat64(w.nodes[0].c.metrics.dropped.WithLabelValues(dropMalformed)); got == 0 {
+		w.Eventually("the rogue is forgotten", time.Second, y.known(none, false))
+		if got := testutil.ToFloat64(w.Nodes[0].c.metrics.dropped.WithLabelValues(dropMalformed)); got == 0 {
 			t.Error("no malformed frame is counted")
 		}
 	})

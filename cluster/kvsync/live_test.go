@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/simcluster"
 	"kvca/state/kvindex"
 )
 
@@ -73,25 +74,25 @@ func TestSourcesAgreeAfterRandomFaults(t *testing.T) {
 			continue
 		}
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			inBubble(t, seed, func(w *world) { sourcesUnderFaults(newSchedule(w)) })
+			inVirtualTime(t, seed, func(w *world) { sourcesUnderFaults(newSchedule(w)) })
 		})
 	}
 }
 
 func sourcesUnderFaults(s *schedule) {
 	s.backends = 3
-	s.net.SetStreams(s.span(2*time.Millisecond), s.span(3*time.Millisecond))
-	s.start(2+s.rng.IntN(2), s.backends)
-	s.eventually("together", 20*time.Second, s.together)
+	s.Net.SetStreams(s.span(2*time.Millisecond), s.span(3*time.Millisecond))
+	s.Start(2+s.rng.IntN(2), s.backends)
+	s.Eventually("together", 20*time.Second, s.Together)
 	var engines []*liveEngine
 	var lives sync.WaitGroup
 	for b := range s.backends {
 		d := &liveEngine{
-			fakeEngine: fakeEngine{backend: backendID(b), runs: make(map[uint64]*kvindex.Stored)},
+			fakeEngine: fakeEngine{backend: simcluster.BackendID(b), runs: make(map[uint64]*kvindex.Stored)},
 			rng:        rand.New(rand.NewPCG(s.rng.Uint64(), 9)), feeds: make(map[*testNode]*Feed),
 		}
 		engines = append(engines, d)
-		d.read(s.t, s.nodes[s.rng.IntN(len(s.nodes))])
+		d.read(s.T, s.Nodes[s.rng.IntN(len(s.Nodes))])
 		lives.Go(func() { d.live(400) })
 	}
 	for range 40 {
@@ -100,10 +101,10 @@ func sourcesUnderFaults(s *schedule) {
 	}
 	lives.Wait()
 	s.repair()
-	s.eventually("together again", 40*time.Second, s.together)
-	s.eventually("sources agree", 60*time.Second, func() string {
+	s.Eventually("together again", 40*time.Second, s.Together)
+	s.Eventually("sources agree", 60*time.Second, func() string {
 		for _, d := range engines {
-			for _, n := range s.nodes {
+			for _, n := range s.Nodes {
 				if why := d.agrees(n.c, len(d.feeds) > 0); why != "" {
 					return fmt.Sprintf("%s; what happened: %q", why, s.happened)
 				}
@@ -114,17 +115,17 @@ func sourcesUnderFaults(s *schedule) {
 }
 
 func (s *schedule) sourceFault(engines []*liveEngine) {
-	living := s.living()
+	living := s.Living()
 	n := living[s.rng.IntN(len(living))]
 	switch dice := s.rng.IntN(20); {
 	case dice < 6:
 		d := engines[s.rng.IntN(len(engines))]
-		s.note("%s turns to %s", n.name, d.backend)
-		d.read(s.t, n)
+		s.note("%s turns to %s", n.Name, d.backend)
+		d.read(s.T, n)
 	case dice < 10:
 		other := living[s.rng.IntN(len(living))]
-		s.note("cut %s %s", n.name, other.name)
-		s.net.CutStreams(n.name, other.name)
+		s.note("cut %s %s", n.Name, other.Name)
+		s.Net.CutStreams(n.Name, other.Name)
 	case dice < 12 && len(living) > 1 && !s.paused[n]:
 		for _, d := range engines {
 			d.lose(n)
@@ -163,23 +164,23 @@ func (s *schedule) note(format string, args ...any) {
 }
 
 func (s *schedule) die(n *testNode) {
-	if len(s.living()) < 2 {
+	if len(s.Living()) < 2 {
 		return
 	}
-	s.note("%s dies", n.name)
+	s.note("%s dies", n.Name)
 	if s.paused[n] {
-		n.host.Resume()
+		n.Host.Resume()
 		delete(s.paused, n)
 	}
-	n.kill()
+	n.Kill()
 }
 
 func (s *schedule) revive() {
-	for _, n := range s.nodes {
-		if !n.alive {
-			s.note("%s returns", n.name)
-			n.host.Restart()
-			n.run(s.backends)
+	for _, n := range s.Nodes {
+		if !n.Alive {
+			s.note("%s returns", n.Name)
+			n.Host.Restart()
+			w.Run(n, s.backends)
 			return
 		}
 	}
@@ -187,46 +188,46 @@ func (s *schedule) revive() {
 
 func (s *schedule) pause(n *testNode) {
 	if s.paused[n] {
-		s.note("%s goes on", n.name)
-		n.host.Resume()
+		s.note("%s goes on", n.Name)
+		n.Host.Resume()
 		delete(s.paused, n)
 		return
 	}
-	s.note("%s stops", n.name)
-	n.host.Pause()
+	s.note("%s stops", n.Name)
+	n.Host.Pause()
 	s.paused[n] = true
 }
 
 func (s *schedule) part() {
 	if s.parted {
 		s.note("whole")
-		s.net.Heal()
+		s.Net.Heal()
 		s.parted = false
 		return
 	}
 	var one, other []string
-	for _, n := range s.nodes {
+	for _, n := range s.Nodes {
 		if s.rng.IntN(100) < 50 {
-			one = append(one, n.name)
+			one = append(one, n.Name)
 		} else {
-			other = append(other, n.name)
+			other = append(other, n.Name)
 		}
 	}
 	s.note("parted %v %v", one, other)
-	s.net.Partition(one, other)
+	s.Net.Partition(one, other)
 	s.parted = true
 }
 
 func (s *schedule) repair() {
-	s.net.Heal()
-	s.net.SetPackets(0.01, 0, 0, time.Millisecond, time.Millisecond)
+	s.Net.Heal()
+	s.Net.SetPackets(0.01, 0, 0, time.Millisecond, time.Millisecond)
 	for n := range s.paused {
-		n.host.Resume()
+		n.Host.Resume()
 	}
-	for _, n := range s.nodes {
-		if !n.alive {
-			n.host.Restart()
-			n.run(s.backends)
+	for _, n := range s.Nodes {
+		if !n.Alive {
+			n.Host.Restart()
+			w.Run(n, s.backends)
 		}
 	}
 }

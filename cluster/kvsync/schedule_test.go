@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/simcluster"
 	"kvca/state"
 	"kvca/state/kvindex"
 )
@@ -30,7 +31,7 @@ func newSimSchedule(t *testing.T, seed uint64) *simSchedule {
 	s.simCluster = newSimCluster(t, seed, 2+int(seed%3), s.backends)
 	for b := range s.backends {
 		for rank := range 1 + b%2 {
-			e := &fakeEngine{backend: backendID(b), rank: rank, runs: make(map[uint64]*kvindex.Stored)}
+			e := &fakeEngine{backend: simcluster.BackendID(b), rank: rank, runs: make(map[uint64]*kvindex.Stored)}
 			s.engines = append(s.engines, e)
 			s.feeds[e] = make(map[*simNode]*Feed)
 		}
@@ -69,11 +70,11 @@ func (s *simSchedule) feedsOf(e *fakeEngine) (list []*Feed) {
 
 // closeBackend takes a backend away from a node, or gives it back in another slot.
 func (s *simSchedule) closeBackend(n *simNode, b int) {
-	if slot, ok := n.slot(backendID(b)); ok {
-		s.note("%s loses %s", n.name, backendID(b))
+	if slot, ok := n.slot(simcluster.BackendID(b)); ok {
+		s.note("%s loses %s", n.name, simcluster.BackendID(b))
 		n.SimNode.Close(slot)
 		for _, engine := range s.engines {
-			if engine.backend == backendID(b) {
+			if engine.backend == simcluster.BackendID(b) {
 				delete(s.feeds[engine], n)
 			}
 		}
@@ -81,14 +82,14 @@ func (s *simSchedule) closeBackend(n *simNode, b int) {
 	}
 	used := make(map[state.Slot]bool)
 	for other := range s.backends {
-		if slot, ok := n.slot(backendID(other)); ok {
+		if slot, ok := n.slot(simcluster.BackendID(other)); ok {
 			used[slot] = true
 		}
 	}
 	for slot := range slotOf(2 * s.backends) {
 		if !used[slot] {
-			s.note("%s has %s again", n.name, backendID(b))
-			n.Open(slot, backendID(b))
+			s.note("%s has %s again", n.name, simcluster.BackendID(b))
+			n.Open(slot, simcluster.BackendID(b))
 			return
 		}
 	}
@@ -154,7 +155,7 @@ func (s *simSchedule) calm() {
 			n.start(s.backends)
 		}
 		for b := range s.backends {
-			if _, ok := n.slot(backendID(b)); !ok {
+			if _, ok := n.slot(simcluster.BackendID(b)); !ok {
 				s.closeBackend(n, b)
 			}
 		}

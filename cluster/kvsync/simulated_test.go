@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
@@ -227,7 +228,7 @@ func (n *simNode) start(backends int) {
 		shared.Index = testIndex()
 	}
 	n.replica = &replica{New(shared), n.name}
-	cfg := nodeConfig(f.t, n.name, n.boot, n.replica)
+	cfg := simcluster.Config(f.t, n.name, n.boot, n.replica)
 	cfg.Now, cfg.Rand = func() time.Duration { return f.now }, f.rng.Uint64
 	var err error
 	n.SimNode, err = cluster.NewSimNode(cfg, n)
@@ -236,7 +237,7 @@ func (n *simNode) start(backends int) {
 	}
 	n.up = true
 	for slot, b := range f.rng.Perm(backends) {
-		n.Open(slotOf(slot), backendID(b))
+		n.Open(slotOf(slot), simcluster.BackendID(b))
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
@@ -113,7 +114,7 @@ func TestAPeersClaimsOnLimitsGoWithIt(t *testing.T) {
 		t.Errorf("all slots are claimed: %+v", v)
 	}
 	n.Disconnect("peer")
-	for range 2 * lease / cluster.BeatEvery {
+	for range 2 * simcluster.Lease / cluster.BeatEvery {
 		n.now += cluster.BeatEvery
 		n.Beat()
 	}
@@ -194,7 +195,7 @@ func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
 	}
 	order := &ledger.Order{ID: ledger.ID{1}, ActiveBytes: 512, LoadScale: 1}
 	for i := range state.Slot(32) {
-		if id := backendID(int(i)); n.host.View().OwnerName(id) == "peer" {
+		if id := simcluster.BackendID(int(i)); n.host.View().OwnerName(id) == "peer" {
 			n.Open(i, id)
 			order.Candidates = append(order.Candidates, ledger.Candidate{Slot: i, Slowness: 1})
 		}

@@ -47,37 +47,37 @@ func (e *recordingQueue) take() string {
 // withQueues starts nodes with such queues.
 func (w *world) withQueues(count, backends int) map[string]*recordingQueue {
 	ears := make(map[string]*recordingQueue)
-	w.start(count, backends)
-	for _, n := range w.nodes {
-		ears[n.name] = n.queue
+	w.Start(count, backends)
+	for _, n := range w.Nodes {
+		ears[n.Name] = n.queue
 	}
-	w.eventually("together", 20*time.Second, w.together)
+	w.Eventually("together", 20*time.Second, w.Together)
 	return ears
 }
 
 func TestNodesAgreeOnWhoCallsForAPool(t *testing.T) {
-	inBubble(t, 51, func(w *world) {
+	inVirtualTime(t, 51, func(w *world) {
 		w.withQueues(4, 1)
 		calls := make(map[string]int)
 		for i := range 200 {
 			pool, who := fmt.Sprint("pool ", i), ""
-			for _, n := range w.nodes {
+			for _, n := range w.Nodes {
 				caller := n.turns.Scheduler(pool)
 				if caller == "" {
-					caller = n.name
+					caller = n.Name
 				}
 				if who == "" {
 					who = caller
 				}
 				if caller != who {
-					t.Errorf("%s: %s takes %s for its caller, another %s", pool, n.name, caller, who)
+					t.Errorf("%s: %s takes %s for its caller, another %s", pool, n.Name, caller, who)
 				}
 			}
 			calls[who]++
 		}
-		for _, n := range w.nodes {
-			if calls[n.name] < 20 {
-				t.Errorf("%s calls for %d of 200 pools", n.name, calls[n.name])
+		for _, n := range w.Nodes {
+			if calls[n.Name] < 20 {
+				t.Errorf("%s calls for %d of 200 pools", n.Name, calls[n.Name])
 			}
 		}
 	})
@@ -86,17 +86,17 @@ func TestNodesAgreeOnWhoCallsForAPool(t *testing.T) {
 // What is said of a request that has begun or ended comes behind the loads that show
 // it, and soon; the rest at once.
 func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
-	inBubble(t, 52, func(w *world) {
-		w.net.SetStreams(200*time.Microsecond, 100*time.Microsecond)
+	inVirtualTime(t, 52, func(w *world) {
+		w.Net.SetStreams(200*time.Microsecond, 100*time.Microsecond)
 		ears := w.withQueues(2, 1)
-		a, b := w.nodes[0], w.nodes[1]
+		a, b := w.Nodes[0], w.Nodes[1]
 		ear := ears["n1"]
-		ear.load = func() ledger.Load { return b.core.Loads().Load(0) }
+		ear.load = func() ledger.Load { return b.Core.Loads().Load(0) }
 		for i := range 50 {
 			time.Sleep(time.Duration(i) * 300 * time.Microsecond)
 			ear.take()
 			id := ledger.ID{uint64(i + 1)}
-			a.core.Loads().Reserve(t.Context(), &ledger.Order{ID: id, Candidates: []ledger.Candidate{{Slowness: 1}}})
+			a.Core.Loads().Reserve(t.Context(), &ledger.Order{ID: id, Candidates: []ledger.Candidate{{Slowness: 1}}})
 			if !a.turns.Send("n1", &queuemsg.Message{Op: queuemsg.Started, Pool: "p"}) {
 				t.Fatal("it was not told")
 			}
@@ -104,7 +104,7 @@ func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
 			if got, want := ear.take(), fmt.Sprintf("n0 says %d of p, 1 active", queuemsg.Started); got != want {
 				t.Errorf("heard %q, want %q", got, want)
 			}
-			a.core.Loads().Release(id)
+			a.Core.Loads().Release(id)
 			a.turns.Send("n1", &queuemsg.Message{Op: queuemsg.Finished, Pool: "p"})
 			time.Sleep(10 * time.Millisecond)
 			if got, want := ear.take(), fmt.Sprintf("n0 says %d of p, 0 active", queuemsg.Finished); got != want {
@@ -119,8 +119,8 @@ func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
 		if a.turns.Send("nobody", &queuemsg.Message{Op: queuemsg.Admit}) || a.turns.Send("n1", &queuemsg.Message{Op: queuemsg.Admit, Pool: strings.Repeat("x", queuemsg.MaxName+1)}) {
 			t.Error("what can't be told was taken")
 		}
-		b.kill()
-		w.eventually("n1 is gone", 5*time.Second, func() string {
+		b.Kill()
+		w.Eventually("n1 is gone", 5*time.Second, func() string {
 			if got := ears["n0"].take(); !strings.Contains(got, "n1 is gone") {
 				return got
 			}

@@ -52,14 +52,14 @@ func onNode(node int, total float64) func(int, time.Duration) float64 {
 
 // begin starts clients at the living nodes, who stop after span or with their node.
 func (l *quotaLoad) begin(w *world, done *sync.WaitGroup) {
-	l.admitted = make([]int, len(w.nodes))
+	l.admitted = make([]int, len(w.Nodes))
 	began := time.Now()
-	for i, n := range w.nodes {
-		if !n.alive {
+	for i, n := range w.Nodes {
+		if !n.Alive {
 			continue
 		}
 		rng := rand.New(rand.NewPCG(ring.Key(l.key), uint64(i)))
-		c, gone := n.c, n.done
+		c, gone := n.c, n.Done
 		done.Go(func() {
 			next := -rng.ExpFloat64()
 			for passed := time.Duration(0); passed < l.span; passed = time.Since(began) {
@@ -145,9 +145,9 @@ func (l *quotaLoad) fullest(window time.Duration) (most int) {
 func near(got, want float64) bool { return got >= 0.95*want && got <= 1.05*want }
 
 func (w *world) eight() {
-	w.net.SetStreams(200*time.Microsecond, 200*time.Microsecond)
-	w.start(8, 1)
-	w.eventually("together", 20*time.Second, w.together)
+	w.Net.SetStreams(200*time.Microsecond, 200*time.Microsecond)
+	w.Start(8, 1)
+	w.Eventually("together", 20*time.Second, w.Together)
 	time.Sleep(2 * time.Second) // so that empty buckets have filled
 }
 
@@ -176,7 +176,7 @@ func TestLimitsHoldOverEightNodes(t *testing.T) {
 	slots := &quotaLoad{key: "slots", limit: quota.Limit{Concurrent: 4}, rate: evenRate(160), service: 500 * time.Millisecond, span: 8 * time.Second, tick: 10 * time.Millisecond}
 	tokens := &quotaLoad{key: "tokens", limit: quota.Limit{Tokens: 50_000}, estimate: 1000, used: 600, rate: evenRate(160), service: 200 * time.Millisecond, span: 8 * time.Second, tick: 20 * time.Millisecond}
 	rates := map[*quotaLoad]float64{small: 2, large: 10_000, one: 1000, moving: 300, tokens: 50_000.0 / 600}
-	inBubble(t, 40, func(w *world) {
+	inVirtualTime(t, 40, func(w *world) {
 		w.eight()
 		w.play(nil, small, large, one, moving, slots, tokens)
 		time.Sleep(time.Second)
@@ -199,9 +199,9 @@ func TestLimitsHoldOverEightNodes(t *testing.T) {
 
 // ownerOf is the node that owns a key, and the others.
 func (w *world) ownerOf(key string) (owner *testNode, others []*testNode) {
-	v := w.living()[0].c.host.View()
-	for _, n := range w.living() {
-		if n.name == v.OwnerName(key) {
+	v := w.Living()[0].c.host.View()
+	for _, n := range w.Living() {
+		if n.Name == v.OwnerName(key) {
 			owner = n
 		} else {
 			others = append(others, n)
@@ -216,15 +216,15 @@ func TestAKeysOwnerIsKilled(t *testing.T) {
 	slow := &quotaLoad{key: "slow", limit: quota.Limit{Requests: 2}, rate: evenRate(40), span: 12 * time.Second, tick: 50 * time.Millisecond}
 	slots := &quotaLoad{key: "slots", limit: quota.Limit{Concurrent: 16}, rate: evenRate(100), service: 500 * time.Millisecond, span: 12 * time.Second, tick: 20 * time.Millisecond}
 	var killed, taken time.Duration
-	inBubble(t, 41, func(w *world) {
+	inVirtualTime(t, 41, func(w *world) {
 		w.eight()
 		began := time.Now()
 		w.play(func() {
 			time.Sleep(4 * time.Second)
 			killed = time.Since(began)
 			owner, _ := w.ownerOf("rate")
-			owner.kill()
-			w.eventually("somebody else owns", 10*time.Second, w.together)
+			owner.Kill()
+			w.Eventually("somebody else owns", 10*time.Second, w.Together)
 			taken = time.Since(began)
 		}, rate, slow, slots)
 	})
@@ -255,10 +255,10 @@ func TestAKeysOwnerIsKilled(t *testing.T) {
 
 // What a dead node held comes back with its lease.
 func TestAHolderOfSlotsIsKilled(t *testing.T) {
-	inBubble(t, 42, func(w *world) {
-		w.net.SetStreams(200*time.Microsecond, 0)
-		w.start(3, 1)
-		w.eventually("together", 20*time.Second, w.together)
+	inVirtualTime(t, 42, func(w *world) {
+		w.Net.SetStreams(200*time.Microsecond, 0)
+		w.Start(3, 1)
+		w.Eventually("together", 20*time.Second, w.Together)
 		time.Sleep(2 * time.Second)
 		_, others := w.ownerOf("key")
 		dead, alive := others[0], others[1]
@@ -279,8 +279,8 @@ func TestAHolderOfSlotsIsKilled(t *testing.T) {
 		if v := acquire(alive); v.OK {
 			t.Fatalf("a fifth slot, later: %+v", v)
 		}
-		dead.kill()
-		took := w.eventually("its slots are back", 3*time.Second, func() string {
+		dead.Kill()
+		took := w.Eventually("its slots are back", 3*time.Second, func() string {
 			if v := acquire(alive); !v.OK || v.Degraded {
 				return fmt.Sprintf("%+v", v)
 			}
@@ -308,19 +308,19 @@ func TestLimitsOverAPartition(t *testing.T) {
 	l := &quotaLoad{key: "key", limit: quota.Limit{Requests: 100}, rate: evenRate(400), span: 26 * time.Second, tick: 40 * time.Millisecond}
 	slots := &quotaLoad{key: "slots", limit: quota.Limit{Concurrent: 8}, rate: evenRate(60), service: 300 * time.Millisecond, span: 26 * time.Second, tick: 40 * time.Millisecond}
 	var parted, healed, whole time.Duration
-	inBubble(t, 43, func(w *world) {
-		w.net.SetStreams(200*time.Microsecond, 0)
-		w.start(4, 1)
-		w.eventually("together", 20*time.Second, w.together)
+	inVirtualTime(t, 43, func(w *world) {
+		w.Net.SetStreams(200*time.Microsecond, 0)
+		w.Start(4, 1)
+		w.Eventually("together", 20*time.Second, w.Together)
 		began := time.Now()
 		w.play(func() {
 			time.Sleep(4 * time.Second)
 			parted = time.Since(began)
-			w.net.Partition([]string{"n0", "n1"}, []string{"n2", "n3"})
+			w.Net.Partition([]string{"n0", "n1"}, []string{"n2", "n3"})
 			time.Sleep(10 * time.Second)
-			w.net.Heal()
+			w.Net.Heal()
 			healed = time.Since(began)
-			w.eventually("together again", 20*time.Second, w.together)
+			w.Eventually("together again", 20*time.Second, w.Together)
 			whole = time.Since(began)
 		}, l, slots)
 	})
@@ -342,13 +342,13 @@ func TestLimitsOverAPartition(t *testing.T) {
 
 // An owner that says nothing delays requests by the budget at most, and few of them.
 func TestAHangingOwnerIsDoneWithout(t *testing.T) {
-	inBubble(t, 44, func(w *world) {
-		w.net.SetStreams(200*time.Microsecond, 0)
-		w.start(3, 1)
-		w.eventually("together", 20*time.Second, w.together)
+	inVirtualTime(t, 44, func(w *world) {
+		w.Net.SetStreams(200*time.Microsecond, 0)
+		w.Start(3, 1)
+		w.Eventually("together", 20*time.Second, w.Together)
 		time.Sleep(time.Second)
 		owner, others := w.ownerOf("key")
-		owner.host.Pause()
+		owner.Host.Pause()
 		l, longest, alone := quota.Limit{Requests: 300}, time.Duration(0), 0
 		began := time.Now()
 		total := time.Duration(0)
@@ -368,8 +368,8 @@ func TestAHangingOwnerIsDoneWithout(t *testing.T) {
 		if total > 200*time.Millisecond || alone < 500 {
 			t.Errorf("waited for %v in a second, %d decided without the owner", total, alone)
 		}
-		owner.host.Resume()
-		w.eventually("the owner is asked again", 5*time.Second, func() string {
+		owner.Host.Resume()
+		w.Eventually("the owner is asked again", 5*time.Second, func() string {
 			if v := others[0].c.Acquire(context.Background(), "key", l, 1); v.Degraded {
 				return "degraded"
 			}
@@ -380,10 +380,10 @@ func TestAHangingOwnerIsDoneWithout(t *testing.T) {
 
 // Many requests at once are one question.
 func TestABurstIsOneQuestion(t *testing.T) {
-	inBubble(t, 45, func(w *world) {
-		w.net.SetStreams(200*time.Microsecond, 0)
-		w.start(2, 1)
-		w.eventually("together", 20*time.Second, w.together)
+	inVirtualTime(t, 45, func(w *world) {
+		w.Net.SetStreams(200*time.Microsecond, 0)
+		w.Start(2, 1)
+		w.Eventually("together", 20*time.Second, w.Together)
 		time.Sleep(2 * time.Second)
 		_, others := w.ownerOf("key")
 		c := others[0].c
@@ -404,7 +404,7 @@ func TestABurstIsOneQuestion(t *testing.T) {
 			t.Errorf("%v questions", n)
 		}
 		list := c.Status(10)
-		if len(list) != 1 || list[0].Owner == others[0].name || list[0].Here.Concurrent != 60 || list[0].Limit.Requests != 100 || list[0].Cluster != nil {
+		if len(list) != 1 || list[0].Owner == others[0].Name || list[0].Here.Concurrent != 60 || list[0].Limit.Requests != 100 || list[0].Cluster != nil {
 			t.Errorf("status %+v", list)
 		}
 		time.Sleep(100 * time.Millisecond)
@@ -416,9 +416,9 @@ func TestABurstIsOneQuestion(t *testing.T) {
 			c.Release("key")
 		}
 		time.Sleep(2 * quotaIdle)
-		for _, n := range w.nodes {
+		for _, n := range w.Nodes {
 			if list := n.c.Status(10); len(list) != 0 {
-				t.Errorf("%s still knows %+v", n.name, list)
+				t.Errorf("%s still knows %+v", n.Name, list)
 			}
 		}
 	})

@@ -77,7 +77,7 @@ func TestAnAgentTellsTheClusterAndIsForgotten(t *testing.T) {
 	for _, r := range nodes {
 		r.eventually(t, "told by the agent", func() bool { return r.live(t) == 2 })
 	}
-	nodes[0].chat(t, body)
+	nodes[0].Chat(t, body)
 	for _, r := range nodes {
 		r.predicts(t, body)
 	}
@@ -201,7 +201,7 @@ func TestNodeForAgentsTakesNoPeers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	guarded := begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
+	guarded := startUntilReady(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 	stranger := runMember(t, "stranger", nil, map[string][]string{"join": {guarded.GossipAddress()}, "simulate": nil})
 	stranger.eventually(t, "kept out", func() bool {
 		text, err := adminClient{base: stranger.AdminURL()}.call(t.Context(), http.MethodGet, "/metrics", nil)

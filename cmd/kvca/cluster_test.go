@@ -118,7 +118,7 @@ func TestNodesFindEachOtherAndAgreeOnOwners(t *testing.T) {
 
 func TestFollowUpAtAnotherNodeReachesTheBackendOfItsConversation(t *testing.T) {
 	nodes := runCluster(t, 3, nil)
-	first, text := nodes[0].chat(t, conversation(4000, false))
+	first, text := nodes[0].Chat(t, conversation(4000, false))
 	if first.StatusCode != http.StatusOK {
 		t.Fatalf("%s: %s", first.Status, text)
 	}
@@ -129,7 +129,7 @@ func TestFollowUpAtAnotherNodeReachesTheBackendOfItsConversation(t *testing.T) {
 		if owner := `"owner": "` + r.backend(t, at).Owner + `"`; code != 0 || !strings.Contains(out, owner) {
 			t.Errorf("explain: no %s in %q, errors %q", owner, out, errs)
 		}
-		next, _ := r.chat(t, conversation(4000, true))
+		next, _ := r.Chat(t, conversation(4000, true))
 		if b, reason := next.Header.Get("X-KVCA-Backend"), next.Header.Get("X-KVCA-Reason"); b != at || reason != "hit" {
 			t.Errorf("%s sends the follow-up to %q for %q, the first turn was at %q", r.Name(), b, reason, at)
 		}
@@ -145,7 +145,7 @@ func TestFollowUpAtAnotherNodeReachesTheBackendOfItsConversation(t *testing.T) {
 func TestOperatorOfOneNodeDrainsForAll(t *testing.T) {
 	nodes := runCluster(t, 2, nil)
 	for _, step := range []struct{ path, health string }{{"drain", "draining"}, {"undrain", "healthy"}} {
-		answer, err := nodes[0].http.Post(nodes[0].AdminURL()+"/backends/sim-1/"+step.path, "", nil)
+		answer, err := nodes[0].Client.Post(nodes[0].AdminURL()+"/backends/sim-1/"+step.path, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -163,14 +163,14 @@ func TestNodeWithoutBackendsLearnsThoseOfItsPeers(t *testing.T) {
 		b := learner.backend(t, "sim-0")
 		return b != nil && b.Learned && b.Health == "healthy"
 	})
-	if answer, text := learner.chat(t, conversation(10, false)); answer.StatusCode != http.StatusOK {
+	if answer, text := learner.Chat(t, conversation(10, false)); answer.StatusCode != http.StatusOK {
 		t.Errorf("%s: %s", answer.Status, text)
 	}
 	request, err := http.NewRequest(http.MethodDelete, giver.AdminURL()+"/backends/sim-0", http.NoBody)
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := giver.http.Do(request)
+	answer, err := giver.Client.Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -202,8 +202,8 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 	nodes := runCluster(t, 3, map[string][]string{
 		"cluster-secret-file": {simtest.WriteFile(t, "secret", strings.Repeat("s", 32)+"\n")},
 	})
-	nodes[2].stop()
-	if err := nodes[2].ends(t); err != nil {
+	nodes[2].Stop()
+	if err := nodes[2].WaitForEnd(t); err != nil {
 		t.Error(err)
 	}
 	for _, r := range nodes[:2] {
@@ -214,7 +214,7 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 			return gone && kept
 		})
 	}
-	if answer, text := nodes[1].chat(t, conversation(10, false)); answer.StatusCode != http.StatusOK {
+	if answer, text := nodes[1].Chat(t, conversation(10, false)); answer.StatusCode != http.StatusOK {
 		t.Errorf("%s: %s", answer.Status, text)
 	}
 }
@@ -223,7 +223,7 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 // has its line in the manual.
 func TestMetricsOfPeersAreCleanAndListed(t *testing.T) {
 	nodes := runCluster(t, 2, nil)
-	nodes[0].chat(t, conversation(4000, false))
+	nodes[0].Chat(t, conversation(4000, false))
 	manual, err := os.ReadFile("../../docs/metrics.md")
 	if err != nil {
 		t.Fatal(err)
@@ -271,16 +271,16 @@ func TestLinksTakeCertificatesOfTheirOwn(t *testing.T) {
 
 func TestFollowUpReachesTheBackendOfItsConversation(t *testing.T) {
 	r := run(t, simulated)
-	first, text := r.chat(t, conversation(4000, false))
+	first, text := r.Chat(t, conversation(4000, false))
 	if first.StatusCode != http.StatusOK {
 		t.Fatalf("%s: %s", first.Status, text)
 	}
-	second, _ := r.chat(t, conversation(4000, true))
+	second, _ := r.Chat(t, conversation(4000, true))
 	if a, b := first.Header.Get("X-KVCA-Backend"), second.Header.Get("X-KVCA-Backend"); a == "" || a != b || second.Header.Get("X-KVCA-Reason") != "hit" {
 		t.Errorf("first at %q, second at %q for %q", a, b, second.Header.Get("X-KVCA-Reason"))
 	}
-	r.stop()
-	if err := r.ends(t); err != nil {
+	r.Stop()
+	if err := r.WaitForEnd(t); err != nil {
 		t.Error(err)
 	}
 	if held := int(gauge(t, r.Node, "kvca_reservations_held")); held != 0 {

@@ -44,7 +44,7 @@ func (r *running) live(t *testing.T) (n int) {
 func (r *running) predicts(t *testing.T, body string) (tokens int) {
 	t.Helper()
 	r.eventually(t, "predicting cached tokens", func() bool {
-		resp, _ := r.chat(t, body)
+		resp, _ := r.Chat(t, body)
 		tokens, _ = strconv.Atoi(resp.Header.Get("X-KVCA-Predicted-Tokens"))
 		return tokens > 0
 	})
@@ -56,12 +56,12 @@ func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			nodes := informedCluster(t, 2, all)
 			body := conversation(4000, false)
-			nodes[0].chat(t, body)
+			nodes[0].Chat(t, body)
 			for _, r := range nodes {
 				var resp *http.Response
 				r.eventually(t, "predicting what the engine says", func() bool {
 					var text string
-					resp, text = r.chat(t, body)
+					resp, text = r.Chat(t, body)
 					predicted := resp.Header.Get("X-KVCA-Predicted-Tokens")
 					return predicted > "0" && strings.Contains(text, `"cached_tokens":`+predicted+",")
 				})
@@ -82,7 +82,7 @@ func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 func TestAClearedCacheIsForgotten(t *testing.T) {
 	nodes := informedCluster(t, 1, true)
 	r, body := nodes[0], conversation(4000, false)
-	r.chat(t, body)
+	r.Chat(t, body)
 	r.predicts(t, body)
 	for _, e := range r.SimulatedBackends() {
 		post(t, e.URL+"/sim/clear")
@@ -91,7 +91,7 @@ func TestAClearedCacheIsForgotten(t *testing.T) {
 	n := 0
 	r.eventually(t, "told that the caches are empty", func() bool {
 		n++
-		r.chat(t, strings.Replace(body, `"content":"a`, `"content":"`+strconv.Itoa(n)+` is how this one begins, `, 1))
+		r.Chat(t, strings.Replace(body, `"content":"a`, `"content":"`+strconv.Itoa(n)+` is how this one begins, `, 1))
 		return r.explained(t, body) == 0
 	})
 }

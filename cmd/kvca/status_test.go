@@ -89,7 +89,7 @@ func TestNodeThatIsNotThere(t *testing.T) {
 
 func TestToolsReadTheNode(t *testing.T) {
 	r := run(t, simulated)
-	r.chat(t, conversation(4000, false))
+	r.Chat(t, conversation(4000, false))
 	out, errs, code := kvca(t, conversation(4000, true), "explain", "--admin", r.AdminURL())
 	for _, want := range []string{"reason   hit", "policy   cost", "CANDIDATE", "sim-0", "sim-1", "chosen"} {
 		if code != 0 || !strings.Contains(out, want) {

@@ -30,7 +30,7 @@ func asked(h http.Handler, request, from, host, token string) (int, string) {
 
 func TestAdminAPIWithoutATokenIsChangedFromItsHostOnly(t *testing.T) {
 	flags := map[string][]string{"node-name": {"gw-1"}, "advertise": {"gw-1.lan"}, "admin-name": {"kvca-admin"}}
-	s := onItsOwn(t, flags)
+	s := standaloneSettings(t, flags)
 	network, loopback := guardByAddress(letsIn, s, "0.0.0.0:8081"), guardByAddress(letsIn, s, "127.0.0.1:8081")
 	for _, c := range []struct {
 		at                  http.Handler
@@ -74,7 +74,7 @@ func TestAdminAPIWithoutATokenIsChangedFromItsHostOnly(t *testing.T) {
 
 // A browser holds the name against the certificate, so a page can't take it over.
 func TestAdminAPIAnswersToTheNameOfItsCertificate(t *testing.T) {
-	h := guardByAddress(letsIn, onItsOwn(t, nil), "0.0.0.0:8081")
+	h := guardByAddress(letsIn, standaloneSettings(t, nil), "0.0.0.0:8081")
 	for server, want := range map[string]int{"kvca.example.com": 200, "": 403, "other.example.com": 403} {
 		r, w := httptest.NewRequest(http.MethodGet, "/cluster/status", nil), httptest.NewRecorder()
 		r.Host, r.TLS = "kvca.example.com:8081", &tls.ConnectionState{ServerName: server}
@@ -86,7 +86,7 @@ func TestAdminAPIAnswersToTheNameOfItsCertificate(t *testing.T) {
 
 func TestTokenForReadingChangesNothing(t *testing.T) {
 	const reading = "a token for Prometheus only"
-	n := &Node{log: slog.New(slog.DiscardHandler), settings: onItsOwn(t, map[string][]string{
+	n := &Node{log: slog.New(slog.DiscardHandler), settings: standaloneSettings(t, map[string][]string{
 		"admin-token-file": {simtest.WriteFile(t, "admin.token", adminSecret+"\n")}, "admin-read-token-file": {simtest.WriteFile(t, "read.token", reading+"\n")},
 	})}
 	h, err := n.protectAdmin(letsIn)

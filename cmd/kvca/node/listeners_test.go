@@ -191,7 +191,7 @@ func TestSecretsAndPromptsAreNotLogged(t *testing.T) {
 	accessLog := filepath.Join(t.TempDir(), "access.log")
 	s := newSecured(t)
 	log := new(lockedBuffer)
-	settings := onItsOwn(t, map[string][]string{
+	settings := standaloneSettings(t, map[string][]string{
 		"simulate": {"1"}, "simulate-speed": {"100"}, "tls-cert": {s.cert}, "tls-key": {s.key}, "admin-token-file": {s.token},
 		"keys-file": {s.keys}, "access-log": {accessLog}, "access-log-client": {"full"},
 	})
@@ -199,7 +199,7 @@ func TestSecretsAndPromptsAreNotLogged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := begun(t, n, s.http)
+	r := startUntilReady(t, n, s.http)
 	const prompt = "a prompt that nobody else may read"
 	body := strings.Replace(aChat, "hi", prompt, 1)
 	url := r.ClientURL() + "/v1/chat/completions?secret=in-a-query"
@@ -216,8 +216,8 @@ func TestSecretsAndPromptsAreNotLogged(t *testing.T) {
 		}
 		seen.WriteString(text)
 	}
-	r.stop()
-	if err := r.ends(t); err != nil {
+	r.Stop()
+	if err := r.WaitForEnd(t); err != nil {
 		t.Error(err)
 	}
 	lines, err := os.ReadFile(accessLog)
@@ -246,7 +246,7 @@ func TestAnAdminAPIOnLoopbackAnswersUnderNamesOfThisHostOnly(t *testing.T) {
 			t.Fatal(err)
 		}
 		request.Host = host
-		answer, err := r.http.Do(request)
+		answer, err := r.Client.Do(request)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -2,7 +2,6 @@ package node
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"io"
 	"log/slog"
@@ -26,14 +25,12 @@ const waitLimit = 20 * time.Second
 // running is a node that runs in a test, and ends with it.
 type running struct {
 	*Node
-	stop  context.CancelFunc
-	ended chan error
-	http  *http.Client
+	*simtest.RunningGateway
 }
 
-// onItsOwn are settings of a node that has ports of its own and no peers, unless
+// standaloneSettings are settings of a node that has ports of its own and no peers, unless
 // flags say otherwise.
-func onItsOwn(t *testing.T, flags map[string][]string) *config.Settings {
+func standaloneSettings(t *testing.T, flags map[string][]string) *config.Settings {
 	t.Helper()
 	given := map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}}
 	for name, values := range flags {
@@ -55,69 +52,18 @@ func run(t *testing.T, flags map[string][]string) *running {
 // runWith starts a node that client can ask.
 func runWith(t *testing.T, flags map[string][]string, client *http.Client) *running {
 	t.Helper()
-	s := onItsOwn(t, flags)
+	s := standaloneSettings(t, flags)
 	n, err := New(s, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return begun(t, n, client)
+	return startUntilReady(t, n, client)
 }
 
-// begun runs a node until the test ends, and returns when it is ready.
-func begun(t *testing.T, n *Node, client *http.Client) *running {
+// startUntilReady runs a node until the test ends, and returns when it is ready.
+func startUntilReady(t *testing.T, n *Node, client *http.Client) *running {
 	t.Helper()
-	ctx, stop := context.WithCancel(context.Background())
-	r := &running{Node: n, stop: stop, ended: make(chan error, 1), http: client}
-	go func() { r.ended <- n.Run(ctx); close(r.ended) }()
-	t.Cleanup(func() {
-		stop()
-		simtest.Receive(t, r.ended)
-		r.http.CloseIdleConnections()
-	})
-	r.until(t, "/readyz", http.StatusOK)
-	return r
-}
-
-// until waits for a status of the admin API.
-func (r *running) until(t *testing.T, path string, status int) {
-	t.Helper()
-	for end := time.Now().Add(waitLimit); time.Now().Before(end); {
-		answer, err := r.http.Get(r.AdminURL() + path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		answer.Body.Close()
-		if answer.StatusCode == status {
-			return
-		}
-	}
-	t.Fatalf("%s is not %d", path, status)
-}
-
-// ends waits for the node's end and returns what it ended with.
-func (r *running) ends(t *testing.T) error {
-	t.Helper()
-	select {
-	case err := <-r.ended:
-		return err
-	case <-time.After(waitLimit):
-		t.Fatal("the node does not end")
-		return nil
-	}
-}
-
-func (r *running) chat(t *testing.T, body string) (*http.Response, string) {
-	t.Helper()
-	answer, err := r.http.Post(r.ClientURL()+"/v1/chat/completions", "application/json", strings.NewReader(body))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return answer, string(text)
+	return &running{n, simtest.StartGateway(t, n, client)}
 }
 
 var simulated = map[string][]string{"simulate": {"2"}, "simulate-speed": {"100"}, "debug-headers": {"true"}}
@@ -127,13 +73,13 @@ func TestDrainLetsAStreamEnd(t *testing.T) {
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"2"}})
 	answer, stream := openStream(t, r, 600)
 	defer answer.Body.Close()
-	r.stop()
-	r.until(t, "/readyz", http.StatusServiceUnavailable)
+	r.Stop()
+	r.WaitForStatus(t, "/readyz", http.StatusServiceUnavailable)
 	rest, err := io.ReadAll(stream)
 	if err != nil || !bytes.Contains(rest, []byte("[DONE]")) {
 		t.Errorf("the stream ended with %v and %q", err, rest)
 	}
-	if err := r.ends(t); err != nil {
+	if err := r.WaitForEnd(t); err != nil {
 		t.Error(err)
 	}
 }
@@ -142,8 +88,8 @@ func TestDrainTimeoutCutsAStream(t *testing.T) {
 	r := run(t, map[string][]string{"simulate": {"1"}, "drain-timeout": {"50ms"}})
 	answer, stream := openStream(t, r, 100_000)
 	defer answer.Body.Close()
-	r.stop()
-	if err := r.ends(t); err != nil {
+	r.Stop()
+	if err := r.WaitForEnd(t); err != nil {
 		t.Error(err)
 	}
 	if rest, err := io.ReadAll(stream); err == nil && bytes.Contains(rest, []byte("[DONE]")) {
@@ -161,7 +107,7 @@ func openStream(t *testing.T, r *running, tokens int) (*http.Response, io.Reader
 		"model": "sim", "stream": true, "max_tokens": tokens, "ignore_eos": true,
 		"messages": []any{map[string]string{"role": "user", "content": "count"}},
 	})
-	answer, err := r.http.Post(r.ClientURL()+"/v1/chat/completions", "application/json", bytes.NewReader(body))
+	answer, err := r.Client.Post(r.ClientURL()+"/v1/chat/completions", "application/json", bytes.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -174,12 +120,12 @@ func openStream(t *testing.T, r *running, tokens int) (*http.Response, io.Reader
 
 func TestDrainDelayKeepsServing(t *testing.T) {
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}, "drain-delay": {"1s"}})
-	r.stop()
-	r.until(t, "/readyz", http.StatusServiceUnavailable)
-	if answer, text := r.chat(t, aChat); answer.StatusCode != http.StatusOK {
+	r.Stop()
+	r.WaitForStatus(t, "/readyz", http.StatusServiceUnavailable)
+	if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK {
 		t.Errorf("%s: %s", answer.Status, text)
 	}
-	if err := r.ends(t); err != nil {
+	if err := r.WaitForEnd(t); err != nil {
 		t.Error(err)
 	}
 }
@@ -187,17 +133,17 @@ func TestDrainDelayKeepsServing(t *testing.T) {
 func TestNodeWithoutBackendsTakesThemAtRunTime(t *testing.T) {
 	other := run(t, simulated)
 	r := run(t, nil)
-	if answer, _ := r.chat(t, aChat); answer.StatusCode != http.StatusServiceUnavailable {
+	if answer, _ := r.Chat(t, aChat); answer.StatusCode != http.StatusServiceUnavailable {
 		t.Errorf("without backends: %s", answer.Status)
 	}
 	body := `{"id":"next","url":"` + other.ClientURL() + `"}`
-	answer, err := r.http.Post(r.AdminURL()+"/backends", "application/json", strings.NewReader(body))
+	answer, err := r.Client.Post(r.AdminURL()+"/backends", "application/json", strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
 	answer.Body.Close()
-	r.until(t, "/readyz", http.StatusOK)
-	if answer, text := r.chat(t, aChat); answer.StatusCode != http.StatusOK {
+	r.WaitForStatus(t, "/readyz", http.StatusOK)
+	if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK {
 		t.Errorf("%s: %s", answer.Status, text)
 	}
 }
@@ -211,7 +157,7 @@ func TestTakenAddressIsNamed(t *testing.T) {
 	for _, flag := range []string{"listen", "admin", "link", "gossip"} {
 		flags := map[string][]string{"gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"}}
 		flags[flag] = []string{l.Addr().String()}
-		if n, err := New(onItsOwn(t, flags), slog.New(slog.DiscardHandler)); err == nil {
+		if n, err := New(standaloneSettings(t, flags), slog.New(slog.DiscardHandler)); err == nil {
 			n.Close()
 			t.Errorf("--%s: no error", flag)
 		} else if !strings.Contains(err.Error(), "--"+flag) || !strings.Contains(err.Error(), l.Addr().String()) {
@@ -222,7 +168,7 @@ func TestTakenAddressIsNamed(t *testing.T) {
 
 func TestNodeThatWasNotRunLeavesNothing(t *testing.T) {
 	for _, gossip := range []string{"off", "127.0.0.1:0"} {
-		s := onItsOwn(t, map[string][]string{"gossip": {gossip}, "link": {"127.0.0.1:0"}, "simulate": {"1"}})
+		s := standaloneSettings(t, map[string][]string{"gossip": {gossip}, "link": {"127.0.0.1:0"}, "simulate": {"1"}})
 		n, err := New(s, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
@@ -272,7 +218,7 @@ func TestVariablesOfOtherProgramsDoNotKeepANodeFromServing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit}).until(t, "/readyz", http.StatusOK)
+	startUntilReady(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit}).WaitForStatus(t, "/readyz", http.StatusOK)
 	if !strings.Contains(log.String(), "OTEL_EXPORTER_OTLP_PROTOCOL") {
 		t.Errorf("the log does not say that there are no traces:\n%s", &log)
 	}
@@ -288,7 +234,7 @@ func TestReloadsAreCountedFromTheStart(t *testing.T) {
 
 func TestEventsOfBackendsThatAreNotThereAreWarnedOf(t *testing.T) {
 	var logs bytes.Buffer
-	s := onItsOwn(t, map[string][]string{"simulate": {"1"}, "events": {"sim-0=auto", "gpu-9=auto", "*=auto"}})
+	s := standaloneSettings(t, map[string][]string{"simulate": {"1"}, "events": {"sim-0=auto", "gpu-9=auto", "*=auto"}})
 	n, err := New(s, slog.New(slog.NewTextHandler(&logs, nil)))
 	if err != nil {
 		t.Fatal(err)

@@ -52,7 +52,7 @@ func runFile(t *testing.T, text string) *configured {
 		t.Fatal(err)
 	}
 	n.EnableReload(src, level)
-	c.running = begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
+	c.running = startUntilReady(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 	return c
 }
 
@@ -100,7 +100,7 @@ func TestReloadPutsAllChangesInForce(t *testing.T) {
 	if c.router.PolicyOf("sim") != "p2c" || c.level.Level() != slog.LevelWarn {
 		t.Errorf("policy %s, level %s", c.router.PolicyOf("sim"), c.level.Level())
 	}
-	if answer, text := c.chat(t, `{"model":"other","messages":[{"role":"user","content":"hi"}]}`); answer.StatusCode != http.StatusOK {
+	if answer, text := c.Chat(t, `{"model":"other","messages":[{"role":"user","content":"hi"}]}`); answer.StatusCode != http.StatusOK {
 		t.Errorf("the new alias: %s %s", answer.Status, text)
 	}
 	if changes, err := c.reload(); err != nil || len(changes) > 0 {
@@ -144,7 +144,7 @@ func TestEmptiedConfigurationChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.EnableReload(src, new(slog.LevelVar))
-	c := &configured{running: begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit}), file: file}
+	c := &configured{running: startUntilReady(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit}), file: file}
 	for _, bad := range []struct{ text, want string }{
 		{"", "holds nothing any more"},
 		{"\xef\xbb\xbf\r\n", "holds nothing any more"},
@@ -203,14 +203,14 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 		"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"},
 		"simulate": {"1"}, "simulate-speed": {"100"}, "tls-cert": {one.cert}, "tls-key": {one.key}, "keys-file": {keys},
 	}
-	s := onItsOwn(t, flags)
+	s := standaloneSettings(t, flags)
 	log := new(lockedBuffer)
 	n, err := New(s, config.NewLogger(log, "text", slog.LevelInfo))
 	if err != nil {
 		t.Fatal(err)
 	}
 	n.EnableReload(config.Sources{Flags: flags}, new(slog.LevelVar))
-	c := &configured{running: begun(t, n, one.http), log: log}
+	c := &configured{running: startUntilReady(t, n, one.http), log: log}
 	goodCert, otherCert := contentOf(t, one.cert), contentOf(t, other.cert)
 
 	for _, f := range []struct{ name, file, good, bad, fault string }{

@@ -61,7 +61,7 @@ func TestHealthChecksAreAnsweredByAnyName(t *testing.T) {
 // The node is assembled and not run yet, as while it reads large files and adds
 // thousands of backends.
 func TestHealthChecksAreAnsweredWhileTheNodeStarts(t *testing.T) {
-	n, err := New(onItsOwn(t, simulated), slog.New(slog.DiscardHandler))
+	n, err := New(standaloneSettings(t, simulated), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestHealthChecksAreAnsweredWhileTheNodeStarts(t *testing.T) {
 		t.Errorf("a client was answered before the node runs: %d", status)
 	case <-time.After(50 * time.Millisecond):
 	}
-	begun(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
+	startUntilReady(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 	select {
 	case status := <-early:
 		if status != http.StatusOK {

@@ -1,0 +1,121 @@
+// Package simcluster runs a cluster of real nodes in virtual time, on an in-memory network,
+// to test a [cluster.Service]. Only tests import it.
+package simcluster
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/cluster"
+)
+
+// TestNode is a test's own node type. It embeds [Node] and holds the services under test.
+type TestNode interface {
+	// NewServices is called at every start of the node.
+	NewServices() []cluster.Service
+	node() *Node
+}
+
+// World is the nodes and their network.
+type World[N TestNode] struct {
+	T       *testing.T
+	Net     *simtest.Network
+	Nodes   []N
+	newNode func() N
+	boot    uint64
+}
+
+// Test calls f with an empty world in virtual time, and stops its nodes afterwards.
+func Test[N TestNode](t *testing.T, seed uint64, newNode func() N, f func(*World[N])) {
+	t.Helper()
+	t.Logf("seed %d", seed)
+	simtest.Test(t, func(t *testing.T) {
+		w := &World[N]{T: t, Net: simtest.NewNetwork(seed), newNode: newNode}
+		defer func() {
+			for _, n := range w.Living() {
+				n.node().Stop()
+				<-n.node().Done
+			}
+			w.Net.Close()
+			time.Sleep(10 * time.Second) // until memberlist's last probe has timed out
+		}()
+		f(w)
+	})
+}
+
+// Start runs the nodes n0, n1, ... in front of the backends b0, b1, ...
+func (w *World[N]) Start(count, backends int) {
+	for i := range count {
+		n, name := w.newNode(), fmt.Sprintf("n%d", i)
+		*n.node() = Node{Name: name, Host: w.Net.Host(name)}
+		w.Nodes = append(w.Nodes, n)
+		w.Run(n, backends)
+	}
+}
+
+// Run starts or restarts a node, which joins all the others.
+func (w *World[N]) Run(node N, backends int) {
+	w.boot++
+	n := node.node()
+	cfg := Config(w.T, n.Name, w.boot, node.NewServices()...)
+	var err error
+	if cfg.Link, err = n.Host.Listen(LinkPort); err != nil {
+		w.T.Fatal(err)
+	}
+	cfg.Gossip, cfg.Transport, cfg.Dial = n.gossipAddress(), n.Host.Packet(gossipPort), n.Host.Dial
+	for _, other := range w.Nodes {
+		if other.node() != n {
+			cfg.Join = append(cfg.Join, other.node().gossipAddress())
+		}
+	}
+	n.Serve(w.T, cfg, backends)
+}
+
+// Living returns the nodes that are running.
+func (w *World[N]) Living() (list []N) {
+	for _, n := range w.Nodes {
+		if n.node().Alive {
+			list = append(list, n)
+		}
+	}
+	return list
+}
+
+// Together returns "" when all living nodes are ready and linked with each other.
+func (w *World[N]) Together() string {
+	nodes := w.Living()
+	for _, node := range nodes {
+		n := node.node()
+		v, linked := n.observer.host.View(), 0
+		for _, p := range v.Peers() {
+			if p != nil && p.Linked() {
+				linked++
+			}
+		}
+		if v.Size() != len(nodes) || linked != len(nodes)-1 || !n.Core.Ready() {
+			return fmt.Sprintf("%s sees %d of %d nodes, has %d links, ready: %v", n.Name, v.Size(), len(nodes), linked, n.Core.Ready())
+		}
+	}
+	return ""
+}
+
+// Eventually waits until check returns "", and returns how long that took. After limit it
+// fails the test with what check returned last.
+func (w *World[N]) Eventually(what string, limit time.Duration, check func() string) time.Duration {
+	w.T.Helper()
+	began := time.Now()
+	for {
+		synctest.Wait()
+		why := check()
+		if why == "" {
+			return time.Since(began)
+		}
+		if time.Since(began) >= limit {
+			w.T.Fatalf("%s: not within %v: %s", what, limit, why)
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+}
