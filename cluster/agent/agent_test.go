@@ -21,9 +21,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// host is a node as agents see it: it says what the test has it say, and keeps what
+// fakeNode is a node as agents see it: it says what the test has it say, and keeps what
 // it hears.
-type host struct {
+type fakeNode struct {
 	t     *testing.T
 	acks  bool
 	wants bool
@@ -37,18 +37,18 @@ type host struct {
 	most   int
 }
 
-func (h *host) Check(*link.Hello) error { return errors.New("no peers here") }
+func (h *fakeNode) Check(*link.Hello) error { return errors.New("no peers here") }
 
-func (h *host) Up(p *link.Peer) {
+func (h *fakeNode) Up(p *link.Peer) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.peer, h.bytes, h.node = p, 0, &node{source: newSource(h.t)}
 	h.links++
 }
 
-func (h *host) Down(*link.Peer, error) {}
+func (h *fakeNode) Down(*link.Peer, error) {}
 
-func (h *host) Frame(p *link.Peer, kind byte, body []byte) {
+func (h *fakeNode) Frame(p *link.Peer, kind byte, body []byte) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r := wire.NewReader(body)
@@ -70,7 +70,7 @@ func (h *host) Frame(p *link.Peer, kind byte, body []byte) {
 	}
 }
 
-func (h *host) holds() int {
+func (h *fakeNode) holds() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.node == nil {
@@ -79,8 +79,8 @@ func (h *host) holds() int {
 	return len(holdings(h.node.source))
 }
 
-// meet runs a node and an agent of two backends in virtual time.
-func meet(t *testing.T, h *host, f func(a *Agent)) {
+// withAgentAndNode runs a node and an agent of two backends in virtual time.
+func withAgentAndNode(t *testing.T, h *fakeNode, f func(a *Agent)) {
 	simtest.Test(t, func(t *testing.T) {
 		h.t = t
 		net := simtest.NewNetwork(1)
@@ -134,8 +134,8 @@ func after(d time.Duration) {
 }
 
 func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
-	h := &host{acks: true}
-	meet(t, h, func(a *Agent) {
+	h := &fakeNode{acks: true}
+	withAgentAndNode(t, h, func(a *Agent) {
 		m := sinkOf(t, a)
 		m.Store(chainOf(100))
 		after(time.Second)
@@ -172,8 +172,8 @@ func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
 }
 
 func TestLittleIsUnderWay(t *testing.T) {
-	h := &host{wants: true}
-	meet(t, h, func(a *Agent) {
+	h := &fakeNode{wants: true}
+	withAgentAndNode(t, h, func(a *Agent) {
 		sinkOf(t, a).Store(chainOf(50_000))
 		after(5 * time.Second)
 		if h.most < window/2 || h.most > window+128<<10 {
@@ -190,8 +190,8 @@ func TestLittleIsUnderWay(t *testing.T) {
 }
 
 func TestLostLinkIsMadeAgainAndToldAll(t *testing.T) {
-	h := &host{wants: true, acks: true}
-	meet(t, h, func(a *Agent) {
+	h := &fakeNode{wants: true, acks: true}
+	withAgentAndNode(t, h, func(a *Agent) {
 		m := sinkOf(t, a)
 		m.Store(chainOf(1000))
 		after(time.Second)

@@ -180,7 +180,7 @@ func (s *schedule) revive() {
 		if !n.Alive {
 			s.note("%s returns", n.Name)
 			n.Host.Restart()
-			w.Run(n, s.backends)
+			n.w.Run(n, s.backends)
 			return
 		}
 	}
@@ -227,7 +227,7 @@ func (s *schedule) repair() {
 	for _, n := range s.Nodes {
 		if !n.Alive {
 			n.Host.Restart()
-			w.Run(n, s.backends)
+			n.w.Run(n, s.backends)
 		}
 	}
 }

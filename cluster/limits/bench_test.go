@@ -10,13 +10,13 @@ import (
 	"kvca/state/quota"
 )
 
-// generous is a peer that owns every key and gives what is wanted, at once.
-type generous struct {
+// grantingPeer is a peer that owns every key and gives what is wanted, at once.
+type grantingPeer struct {
 	n       *simNode
 	answers [][]byte
 }
 
-func (g *generous) Send(_ string, _ link.Lane, kind byte, body []byte) bool {
+func (g *grantingPeer) Send(_ string, _ link.Lane, kind byte, body []byte) bool {
 	if kind == wire.QuotaAsk {
 		r := wire.NewReader(body)
 		key, a := string(r.QuotaKey()), r.QuotaAsk()
@@ -26,19 +26,19 @@ func (g *generous) Send(_ string, _ link.Lane, kind byte, body []byte) bool {
 	return true
 }
 
-func (g *generous) Wait(<-chan struct{}, time.Duration) bool {
+func (g *grantingPeer) Wait(<-chan struct{}, time.Duration) bool {
 	for _, body := range g.answers {
 		g.n.Deliver("peer", wire.QuotaGrant, body)
 	}
 	g.answers = g.answers[:0]
 	return true
 }
-func (g *generous) RTT(string) time.Duration { return 0 }
-func (g *generous) CloseLink(string)         {}
+func (g *grantingPeer) RTT(string) time.Duration { return 0 }
+func (g *grantingPeer) CloseLink(string)         {}
 
 func newGenerous(tb testing.TB) (n *simNode, key string) {
 	tb.Helper()
-	g := &generous{}
+	g := &grantingPeer{}
 	g.n = newSimNode(tb, g, nil)
 	for _, key = range []string{"a", "b", "c", "d", "e", "f", "g"} {
 		if g.n.host.View().OwnerName(key) == "peer" {

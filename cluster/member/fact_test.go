@@ -195,7 +195,7 @@ func sorted(facts []Fact) []Fact {
 }
 
 func TestFactsReachEveryoneOnce(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(8)
 		time.Sleep(10 * time.Second)
 		var want []Fact
@@ -221,7 +221,7 @@ func TestFactsReachEveryoneOnce(t *testing.T) {
 }
 
 func TestNewerFactWinsEverywhere(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(3)
 		nodes[0].Publish(Fact{Kind: Drain, Subject: "s", Version: 2, Value: 20})
 		nodes[1].Publish(Fact{Kind: Drain, Subject: "s", Version: 1, Value: 10})
@@ -235,7 +235,7 @@ func TestNewerFactWinsEverywhere(t *testing.T) {
 }
 
 func TestLearnedFactsAreDeliveredAndNotGossiped(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(2)
 		news := []Fact{{Kind: Drain, Subject: "s", Version: 2}, {Kind: Drain, Subject: "t", Version: 1}, {Kind: Drain}}
 		nodes[0].Learn(news)
@@ -252,7 +252,7 @@ func TestLearnedFactsAreDeliveredAndNotGossiped(t *testing.T) {
 }
 
 func TestFloodOfFactsIsBoundedAndCounted(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		n := r.start("a", "a", nil)
 		time.Sleep(time.Second)
 		for i := range maxQueue + 100 {

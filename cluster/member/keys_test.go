@@ -32,7 +32,7 @@ func (f *fakeKeys) set(keys ...[]byte) {
 func key(n byte) []byte { return bytes.Repeat([]byte{n}, 32) }
 
 func TestKeysRotateWhileRunning(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		var sources []*fakeKeys
 		nodes := r.form(3, func(c *Config) {
 			s := &fakeKeys{keys: [][]byte{key(1)}}
@@ -70,7 +70,7 @@ func TestKeysRotateWhileRunning(t *testing.T) {
 }
 
 func TestNodeWithoutKeysStaysOut(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(2, func(c *Config) { c.Keys = &fakeKeys{keys: [][]byte{key(1)}} })
 		plain := r.start("p", "p", []string{"a"})
 		time.Sleep(time.Minute)

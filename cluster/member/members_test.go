@@ -9,20 +9,20 @@ import (
 func TestNodesFormOneCluster(t *testing.T) {
 	for _, n := range []int{2, 3, 5, 8} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			inBubble(t, func(r *rig) { r.form(n) })
+			inVirtualTime(t, func(r *rig) { r.form(n) })
 		})
 	}
 }
 
 func TestLossyNetworkStillForms(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		r.net.SetPackets(0.2, 0.1, 0.1, 2*time.Millisecond, 5*time.Millisecond)
 		r.form(5)
 	})
 }
 
 func TestLoneNodeIsLiveAtOnce(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		n := r.start("a", "a", nil)
 		r.within(time.Second, "a is alone", func() bool { return agree([]*node{n}) })
 		<-n.Joined()
@@ -32,7 +32,7 @@ func TestLoneNodeIsLiveAtOnce(t *testing.T) {
 func TestCrashIsKnownSoon(t *testing.T) {
 	for _, size := range []int{2, 3, 5, 8} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			inBubble(t, func(r *rig) {
+			inVirtualTime(t, func(r *rig) {
 				nodes := r.form(size)
 				time.Sleep(3 * time.Second)
 				nodes[size-1].crash()
@@ -50,7 +50,7 @@ func TestCrashIsKnownSoon(t *testing.T) {
 }
 
 func TestDoubtShowsBeforeDeath(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(3)
 		nodes[2].host.Pause()
 		r.within(4*time.Second, "c is suspect", func() bool { return nodes[0].of("c").State == Suspect })
@@ -62,7 +62,7 @@ func TestDoubtShowsBeforeDeath(t *testing.T) {
 func TestPartitionHealsByItself(t *testing.T) {
 	for _, lasts := range []time.Duration{5 * time.Second, time.Minute} {
 		t.Run(lasts.String(), func(t *testing.T) {
-			inBubble(t, func(r *rig) {
+			inVirtualTime(t, func(r *rig) {
 				nodes := r.form(5)
 				r.net.Partition([]string{"a", "b"}, []string{"c", "d", "e"})
 				time.Sleep(lasts)
@@ -74,7 +74,7 @@ func TestPartitionHealsByItself(t *testing.T) {
 }
 
 func TestAllPeersMayRestart(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(3)
 		for _, n := range nodes[1:] {
 			n.crash()
@@ -89,7 +89,7 @@ func TestAllPeersMayRestart(t *testing.T) {
 }
 
 func TestNodeThatLeavesIsSeenAsLeft(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(4)
 		if err := nodes[3].Leave(2 * time.Second); err != nil {
 			t.Fatal(err)
@@ -135,7 +135,7 @@ func TestSameNameReturns(t *testing.T) {
 		{"long after a crash, elsewhere", "x", false, 20 * time.Second, 2 * time.Second},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			inBubble(t, func(r *rig) {
+			inVirtualTime(t, func(r *rig) {
 				nodes := r.form(4)
 				old := nodes[2]
 				if c.leaves {
@@ -166,7 +166,7 @@ func TestSameNameReturns(t *testing.T) {
 }
 
 func TestTwoLiveNodesOfOneNameAreReported(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(3)
 		second := r.start("x", "b", []string{"a"})
 		time.Sleep(2 * time.Minute)
@@ -186,7 +186,7 @@ func TestTwoLiveNodesOfOneNameAreReported(t *testing.T) {
 }
 
 func TestJoinRetriesUntilThePeerStarts(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		r.net.Host("b")
 		a := r.start("a", "a", []string{"b"})
 		start := time.Now()
@@ -207,7 +207,7 @@ func TestJoinRetriesUntilThePeerStarts(t *testing.T) {
 }
 
 func TestFirstRoundEndsThoughNobodyAnswers(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		for _, h := range []string{"b", "c", "d", "e"} {
 			r.net.Host(h)
 		}
@@ -221,7 +221,7 @@ func TestFirstRoundEndsThoughNobodyAnswers(t *testing.T) {
 }
 
 func TestNameThatResolvesToManyJoinsAll(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		var nodes []*node
 		r.net.Name("svc")
 		for _, h := range []string{"a", "b", "c", "d", "e"} {
@@ -238,7 +238,7 @@ func TestNameThatResolvesToManyJoinsAll(t *testing.T) {
 }
 
 func TestStoppedClusterIsQuiet(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(3)
 		for _, n := range nodes {
 			n.stop()

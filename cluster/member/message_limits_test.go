@@ -73,7 +73,7 @@ const most = 16 << 20
 func TestStreamsThatClaimMuchAreClosed(t *testing.T) {
 	for name, claim := range claims(t) {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(r *rig) {
+			inVirtualTime(t, func(r *rig) {
 				n := r.start("a", "a", nil)
 				before := allocated()
 				for range 8 {
@@ -102,7 +102,7 @@ func TestStreamsThatClaimMuchAreClosed(t *testing.T) {
 func TestAnswersThatClaimMuchAreNotRead(t *testing.T) {
 	for name, claim := range claims(t) {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(r *rig) {
+			inVirtualTime(t, func(r *rig) {
 				l, err := r.net.Host("stranger").Listen(port)
 				if err != nil {
 					t.Fatal(err)
@@ -141,7 +141,7 @@ func TestCompressedPacketsAreNotUnpacked(t *testing.T) {
 		"with a checksum": append([]byte{hasCrcMsg, 1, 2, 3, 4}, small...),
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(r *rig) {
+			inVirtualTime(t, func(r *rig) {
 				n := r.start("a", "a", nil)
 				from := r.net.Host("stranger").Packet(9).(memberlist.NodeAwareTransport)
 				defer from.Shutdown()

@@ -26,7 +26,7 @@ func TestDisagreeingNodeIsRefusedOnBothSides(t *testing.T) {
 		{otherBlockSize, func(c *Config) { c.Meta.BlockSize = 1024 }, []string{"512", "1024"}},
 	} {
 		t.Run(string(c.reason), func(t *testing.T) {
-			inBubble(t, func(r *rig) {
+			inVirtualTime(t, func(r *rig) {
 				nodes := r.form(3)
 				other := r.start("x", "x", []string{"a", "b"}, c.change)
 				<-other.Joined()
@@ -49,7 +49,7 @@ func TestDisagreeingNodeIsRefusedOnBothSides(t *testing.T) {
 
 func TestJoinErrorNamesBothValues(t *testing.T) {
 	for _, encrypted := range []bool{false, true} {
-		inBubble(t, func(r *rig) {
+		inVirtualTime(t, func(r *rig) {
 			secret := func(c *Config) {
 				if encrypted {
 					c.Keys = &fakeKeys{keys: [][]byte{key(1)}}
@@ -76,7 +76,7 @@ func TestJoinErrorNamesBothValues(t *testing.T) {
 func TestMixedBlockSizesAreBorneWhereBothAllow(t *testing.T) {
 	mixed := func(c *Config) { c.Mixed = true }
 	larger := func(c *Config) { c.Meta.BlockSize = 1024 }
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(2, mixed)
 		nodes = append(nodes, r.start("c", "c", []string{"a"}, mixed, larger))
 		r.within(5*time.Second, "mixed sizes meet", func() bool { return agree(nodes) })
@@ -112,7 +112,7 @@ func TestAdmissionIsSymmetric(t *testing.T) {
 }
 
 func TestMostMembersAreBounded(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		n := r.start("a", "a", nil)
 		meta := goodMeta()
 		meta.Cluster = n.config.Cluster
@@ -162,7 +162,7 @@ func junk(label string) [][]byte {
 }
 
 func TestJunkAtTheGossipPortIsHarmless(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(3)
 		stranger := r.net.Host("stranger")
 		from := stranger.Packet(9).(memberlist.NodeAwareTransport)
@@ -193,7 +193,7 @@ func TestJunkAtTheGossipPortIsHarmless(t *testing.T) {
 }
 
 func TestStreamsThatSayNothingAreBoundedAndClosed(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(2)
 		var open []net.Conn
 		for range 2 * maxStreams {

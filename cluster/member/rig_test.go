@@ -43,8 +43,8 @@ type node struct {
 	facts []Fact
 }
 
-// inBubble runs f in virtual time; every node is stopped after it.
-func inBubble(t *testing.T, f func(r *rig)) {
+// inVirtualTime runs f in virtual time; every node is stopped after it.
+func inVirtualTime(t *testing.T, f func(r *rig)) {
 	t.Helper()
 	simtest.Test(t, func(t *testing.T) {
 		r := &rig{t: t, net: simtest.NewNetwork(1)}

@@ -34,7 +34,7 @@ func (s *services) set(records ...*net.SRV) {
 }
 
 func TestNodesAreFoundBySRVRecords(t *testing.T) {
-	inBubble(t, func(r *rig) {
+	inVirtualTime(t, func(r *rig) {
 		s := &services{Resolver: r.net}
 		found := func(c *Config) { c.Join, c.Resolver = []string{"srv://_gossip._tcp.kvca"}, s }
 		nodes := []*node{r.start("a", "a", nil, found), r.start("b", "b", nil, found)}

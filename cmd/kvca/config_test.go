@@ -12,8 +12,8 @@ import (
 	"kvca/cmd/kvca/config"
 )
 
-// unusable are files that a node can't start with, one for each setting that names some.
-func unusable(t *testing.T) (config string, keys []string) {
+// invalidFiles are files that a node can't start with, one for each setting that names some.
+func invalidFiles(t *testing.T) (config string, keys []string) {
 	t.Helper()
 	bad := simtest.WriteFile(t, "bad", "no\n")
 	lines := []struct{ key, value string }{
@@ -39,7 +39,7 @@ func unusable(t *testing.T) (config string, keys []string) {
 }
 
 func TestCheckFindsEveryFileThatServeRefuses(t *testing.T) {
-	file, places := unusable(t)
+	file, places := invalidFiles(t)
 	for _, args := range [][]string{{"config", "check", file}, {"serve", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--config", file}} {
 		_, errs, code := kvca(t, "", args...)
 		if code != 1 {

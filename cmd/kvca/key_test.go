@@ -9,8 +9,8 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// opens is the tenant that a file with the entry gives the key's owner.
-func opens(t *testing.T, entry, key string) *tenant.Tenant {
+// tenantOfKey is the tenant that a file with the entry gives the key's owner.
+func tenantOfKey(t *testing.T, entry, key string) *tenant.Tenant {
 	t.Helper()
 	d, err := tenant.Open(simtest.WriteFile(t, "keys.yaml", "tenants:\n- name: acme\n  keys:\n  "+entry+"\n"), nil)
 	if err != nil {
@@ -30,7 +30,7 @@ func TestNewKeyAndItsEntryFitTogether(t *testing.T) {
 		if code != 0 || errs != "" || !ok || strings.Contains(entry, key) {
 			t.Fatalf("%v: code %d, output %q, errors %q", args, code, out, errs)
 		}
-		if found := opens(t, entry, key); found.Name != "acme" {
+		if found := tenantOfKey(t, entry, key); found.Name != "acme" {
 			t.Errorf("%v: the key is %q's", args, found.Name)
 		}
 	}
@@ -51,7 +51,7 @@ func TestGivenKeyIsHashedAndNotShown(t *testing.T) {
 		if code != 0 || errs != "" || strings.Contains(out, key) || strings.Count(out, "\n") != 1 {
 			t.Fatalf("%q: code %d, output %q, errors %q", in, code, out, errs)
 		}
-		opens(t, out, key)
+		tenantOfKey(t, out, key)
 	}
 }
 

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// informed starts that many nodes on backends that publish events; the first reads
+// clusterWithKVEvents starts that many nodes on backends that publish events; the first reads
 // them, the others too only where they are told to.
-func informedCluster(t *testing.T, count int, all bool) []*running {
+func clusterWithKVEvents(t *testing.T, count int, all bool) []*running {
 	t.Helper()
 	first := runMember(t, "gw-0", nil, map[string][]string{"simulate-events": {"true"}})
 	nodes := []*running{first}
@@ -54,7 +54,7 @@ func (r *running) predicts(t *testing.T, body string) (tokens int) {
 func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 	for name, all := range map[string]bool{"each node reads": true, "one node reads for all": false} {
 		t.Run(name, func(t *testing.T) {
-			nodes := informedCluster(t, 2, all)
+			nodes := clusterWithKVEvents(t, 2, all)
 			body := conversation(4000, false)
 			nodes[0].Chat(t, body)
 			for _, r := range nodes {
@@ -80,7 +80,7 @@ func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 }
 
 func TestAClearedCacheIsForgotten(t *testing.T) {
-	nodes := informedCluster(t, 1, true)
+	nodes := clusterWithKVEvents(t, 1, true)
 	r, body := nodes[0], conversation(4000, false)
 	r.Chat(t, body)
 	r.predicts(t, body)

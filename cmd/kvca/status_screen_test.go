@@ -79,7 +79,7 @@ func TestDrawingAgainDoesNotClearTheScreen(t *testing.T) {
 }
 
 func TestTrafficIsShownWhereTheNodeTellsIt(t *testing.T) {
-	admin := answering(t, 200, `{"now":1,"window_s":600,"last_minute":{"over_s":10,"requests":445,"errors":0,"refused":5,"prompt_tokens":1000,"cached_tokens":794,"output_tokens":100,"ttft_p50_ms":61,"ttft_p90_ms":138,"in_flight":3,"queued":1},"seconds":[]}`)
+	admin := fakeAdminAPI(t, 200, `{"now":1,"window_s":600,"last_minute":{"over_s":10,"requests":445,"errors":0,"refused":5,"prompt_tokens":1000,"cached_tokens":794,"output_tokens":100,"ttft_p50_ms":61,"ttft_p90_ms":138,"in_flight":3,"queued":1},"seconds":[]}`)
 	got := fetchTraffic(t.Context(), adminClient{base: admin})
 	if got == nil {
 		t.Fatal("there is none")
@@ -89,7 +89,7 @@ func TestTrafficIsShownWhereTheNodeTellsIt(t *testing.T) {
 	if text := strings.Join(trafficLines(got), "\n"); text != want {
 		t.Errorf("%s\nwant %s", text, want)
 	}
-	if fetchTraffic(t.Context(), adminClient{base: answering(t, 404, "404 page not found")}) != nil {
+	if fetchTraffic(t.Context(), adminClient{base: fakeAdminAPI(t, 404, "404 page not found")}) != nil {
 		t.Error("a node without /live has traffic")
 	}
 	if got := strings.Join(trafficLines(&dashboard.Minute{}), "\n"); strings.Contains(got, "NaN") || strings.Contains(got, "first byte") {

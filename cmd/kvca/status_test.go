@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// answering is a node's admin API that has one answer.
-func answering(t *testing.T, status int, text string) string {
+// fakeAdminAPI is a node's admin API that has one answer.
+func fakeAdminAPI(t *testing.T, status int, text string) string {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(status)
@@ -34,7 +34,7 @@ func (c *cancelling) Write(p []byte) (int, error) {
 }
 
 func TestStatusTable(t *testing.T) {
-	admin := answering(t, http.StatusOK, `{"node":"gw-1","cluster":"kvca","version":"1.2.3","ready":true,
+	admin := fakeAdminAPI(t, http.StatusOK, `{"node":"gw-1","cluster":"kvca","version":"1.2.3","ready":true,
 		"members":[{"name":"gw-1","address":"10.0.0.1:7946","state":"alive","ready":true,"boot":"x","lag_ms":0,"dirty":false,
 				"version":"1.2.3","link":"self","rtt_ms":0,"owned":1,"held":0,"client":"10.0.0.1:8080","admin":"10.0.0.1:8081","differs":""},
 			{"name":"gw-2","address":"10.0.0.2:7946","state":"suspect","ready":false,"boot":"y","lag_ms":12.4,"dirty":true,
@@ -61,7 +61,7 @@ func TestStatusTable(t *testing.T) {
 }
 
 func TestWatchEndsWithItsContext(t *testing.T) {
-	admin := answering(t, http.StatusOK, `{"node":"gw-1"}`)
+	admin := fakeAdminAPI(t, http.StatusOK, `{"node":"gw-1"}`)
 	ctx, cancel := context.WithCancel(bounded(t))
 	out := &cancelling{cancel: cancel}
 	err := newApp(strings.NewReader(""), out, io.Discard).RunContext(ctx, []string{"kvca", "status", "--watch", "--admin", admin})
@@ -71,7 +71,7 @@ func TestWatchEndsWithItsContext(t *testing.T) {
 }
 
 func TestNodeThatAnswersWithAnError(t *testing.T) {
-	admin := answering(t, http.StatusServiceUnavailable, `{"error":{"message":"No backend is left.","type":"server_error","param":null,"code":"no_backend"}}`)
+	admin := fakeAdminAPI(t, http.StatusServiceUnavailable, `{"error":{"message":"No backend is left.","type":"server_error","param":null,"code":"no_backend"}}`)
 	for _, command := range []string{"status", "explain"} {
 		_, errs, code := kvca(t, "{}", command, "--admin", admin)
 		if code != 1 || errs != "kvca: "+command+": the node answered 503 Service Unavailable: No backend is left.\n" {

@@ -92,13 +92,13 @@ func (s *fakeSlots) cache(id string) [2]int {
 // network is TCP without sockets: addresses that nobody listens on refuse.
 type network struct {
 	mu    sync.Mutex
-	doors map[string]*door
+	doors map[string]*fakeListener
 	dials map[string]int
 	black map[string]bool // addresses that never answer
 }
 
 func newNetwork() *network {
-	return &network{doors: map[string]*door{}, dials: map[string]int{}, black: map[string]bool{}}
+	return &network{doors: map[string]*fakeListener{}, dials: map[string]int{}, black: map[string]bool{}}
 }
 
 func (n *network) dial(ctx context.Context, _, address string) (net.Conn, error) {
@@ -124,8 +124,8 @@ func (n *network) dial(ctx context.Context, _, address string) (net.Conn, error)
 	}
 }
 
-func (n *network) listen(address string) *door {
-	d := &door{network: n, address: address, conns: make(chan net.Conn), closed: make(chan struct{})}
+func (n *network) listen(address string) *fakeListener {
+	d := &fakeListener{network: n, address: address, conns: make(chan net.Conn), closed: make(chan struct{})}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.doors[address] = d
@@ -138,8 +138,8 @@ func (n *network) dialled(address string) int {
 	return n.dials[address]
 }
 
-// door is one address's listener.
-type door struct {
+// fakeListener is one address's listener.
+type fakeListener struct {
 	network *network
 	address string
 	conns   chan net.Conn
@@ -147,7 +147,7 @@ type door struct {
 	once    sync.Once
 }
 
-func (d *door) Accept() (net.Conn, error) {
+func (d *fakeListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-d.conns:
 		return c, nil
@@ -156,7 +156,7 @@ func (d *door) Accept() (net.Conn, error) {
 	}
 }
 
-func (d *door) Close() error {
+func (d *fakeListener) Close() error {
 	d.once.Do(func() {
 		d.network.mu.Lock()
 		delete(d.network.doors, d.address)
@@ -166,7 +166,7 @@ func (d *door) Close() error {
 	return nil
 }
 
-func (d *door) Addr() net.Addr { return &net.TCPAddr{} }
+func (d *fakeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // engine is an inference server whose answers a test sets.
 type engine struct {

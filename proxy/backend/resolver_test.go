@@ -9,23 +9,23 @@ import (
 	"time"
 )
 
-// forgetful is a resolver that knows all names and counts those that it is to forget.
-type forgetful struct {
+// countingResolver is a resolver that knows all names and counts those that it is to forget.
+type countingResolver struct {
 	mu        sync.Mutex
 	forgotten map[string]int
 }
 
-func (r *forgetful) Dialer(dial func(context.Context, string, string) (net.Conn, error)) func(context.Context, string, string) (net.Conn, error) {
+func (r *countingResolver) Dialer(dial func(context.Context, string, string) (net.Conn, error)) func(context.Context, string, string) (net.Conn, error) {
 	return dial
 }
 
-func (r *forgetful) Forget(host string) {
+func (r *countingResolver) Forget(host string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.forgotten[host]++
 }
 
-func (r *forgetful) count(host string) int {
+func (r *countingResolver) count(host string) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.forgotten[host]
@@ -33,7 +33,7 @@ func (r *forgetful) count(host string) int {
 
 // An address that failed may belong to another engine when it answers again.
 func TestAddressOfABackendIsForgottenOnlyWhenItFails(t *testing.T) {
-	r := &forgetful{forgotten: map[string]int{}}
+	r := &countingResolver{forgotten: map[string]int{}}
 	inFleet(t, 2, PoolConfig{Resolver: r}, func(t *testing.T, f *fleet) {
 		time.Sleep(time.Hour)
 		if n := r.count("a"); n != 0 {

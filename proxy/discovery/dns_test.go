@@ -53,27 +53,27 @@ func TestAddressesOfANameAreFollowed(t *testing.T) {
 		to := follow(t, mustParse(t, "dns://fleet:8000", Options{Resolver: n, Logger: l.logger()}))
 		to.want(t, "10.0.0.1:8000 10.0.0.2:8000")
 		n.set(nil, "10.0.0.1", "10.0.0.2")
-		later(time.Minute)
+		advanceTime(time.Minute)
 		if got := to.told(); got != 1 {
 			t.Errorf("told %d times of the same set", got)
 		}
 		n.set(nil, "10.0.0.3")
-		later(2 * defaultInterval)
+		advanceTime(2 * defaultInterval)
 		to.want(t, "10.0.0.3:8000")
 		n.set(&net.DNSError{Err: "server misbehaving", IsTemporary: true})
-		later(time.Minute)
+		advanceTime(time.Minute)
 		to.want(t, "10.0.0.3:8000")
 		if got := l.count("discovery failed"); got != 1 {
 			t.Errorf("%d warnings of one failure:\n%s", got, l)
 		}
 		n.set(&net.DNSError{Err: "no such host", IsNotFound: true})
-		later(2 * defaultInterval)
+		advanceTime(2 * defaultInterval)
 		to.want(t, "")
 		if got := to.told(); got != 3 {
 			t.Errorf("told %d sets, want 3", got)
 		}
 		n.set(nil, "fd00::2")
-		later(2 * defaultInterval)
+		advanceTime(2 * defaultInterval)
 		to.want(t, "[fd00::2]:8000")
 	})
 }
@@ -101,7 +101,7 @@ func TestTargetsOfSRVRecordsAreFollowed(t *testing.T) {
 		}}
 		to := follow(t, mustParse(t, "srv://_http._tcp.vllm.default.svc.cluster.local?scheme=https&interval=1m", Options{Resolver: n}))
 		to.want(t, "vllm-0.vllm.default.svc.cluster.local:8001=https://vllm-0.vllm.default.svc.cluster.local:8001 vllm-1.vllm.default.svc.cluster.local:8000=https://vllm-1.vllm.default.svc.cluster.local:8000")
-		later(10*time.Minute + time.Second)
+		advanceTime(10*time.Minute + time.Second)
 		if n.asked < 10 || n.asked > 13 {
 			t.Errorf("asked %d times in ten minutes, want once a minute", n.asked)
 		}

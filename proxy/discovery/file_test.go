@@ -141,7 +141,7 @@ func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
 		for _, bad := range []string{"", "\n", "# - http://a:1\n", "null\n", "- [", "backends: []", strings.Repeat("#", maxFileBytes+1), "- ftp://x\n"} {
 			write(bad)
 			failures, _ := s.(*fileSource).health()
-			later(time.Minute)
+			advanceTime(time.Minute)
 			to.want(t, "a:1 b:1")
 			if now, _ := s.(*fileSource).health(); now < failures+20 {
 				t.Errorf("%.20q: %d failures are counted in a minute", bad, now-failures)
@@ -151,15 +151,15 @@ func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
 			t.Errorf("%d warnings of a file without a value, want one:\n%s", n, l)
 		}
 		write("[]")
-		later(2 * filewatch.Interval)
+		advanceTime(2 * filewatch.Interval)
 		to.want(t, "")
 		write("- {url: \"http://b:1\", wieght: 2}\n") // b has not gone yet
-		later(2 * filewatch.Interval)
+		advanceTime(2 * filewatch.Interval)
 		to.want(t, "b:1")
 		write("[]")
-		later(emptyGrace + 2*filewatch.Interval)
+		advanceTime(emptyGrace + 2*filewatch.Interval)
 		write("- {url: \"http://b:1\", wieght: 2}\n")
-		later(2 * filewatch.Interval)
+		advanceTime(2 * filewatch.Interval)
 		to.want(t, "")
 	})
 }
@@ -173,7 +173,7 @@ func TestLongBackendsFileIsWarnedOf(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		l := new(logs)
 		follow(t, mustParse(t, "file:"+path, Options{Logger: l.logger()})).want(t, "a:1")
-		later(time.Minute)
+		advanceTime(time.Minute)
 		if n := l.count("nearly as long as it may be"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, l)
 		}
@@ -222,21 +222,21 @@ func TestAFileIsFollowed(t *testing.T) {
 			t.Errorf("told %d sets of no file:\n%s", n, l)
 		}
 		write("- http://a:1\n")
-		later(2 * filewatch.Interval)
+		advanceTime(2 * filewatch.Interval)
 		to.want(t, "a:1")
 		write("- http://b:1\n- nonsense\n")
-		later(10 * filewatch.Interval)
+		advanceTime(10 * filewatch.Interval)
 		to.want(t, "b:1 a:1")
 		if n := l.count("refuses faulty entries"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, l)
 		}
 		write("- http://b:1\n")
-		later(2 * filewatch.Interval)
+		advanceTime(2 * filewatch.Interval)
 		to.want(t, "b:1")
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
-		later(2 * filewatch.Interval)
+		advanceTime(2 * filewatch.Interval)
 		to.want(t, "b:1")
 		if n := to.told(); n != 3 {
 			t.Errorf("told %d sets, want 3", n)

@@ -52,7 +52,7 @@ func TestAWatchThatEndsGoesOnFromTheLastBookmark(t *testing.T) {
 		to := follow(t, mustParse(t, "k8s://vllm", a.options(new(logs))))
 		to.want(t, "vllm-0.models:8000=http://10.1.0.5:8000")
 		a.bookmark()
-		later(2 * briefWatch)
+		advanceTime(2 * briefWatch)
 		a.endWatches()
 		if n := a.asked("resourceVersion=111&"); n != 1 {
 			t.Errorf("%d watches from the bookmark on: %v", n, a.requests)
@@ -83,9 +83,9 @@ func TestAVersionThatIsGoneIsListedAnew(t *testing.T) {
 				a.mu.Unlock()
 				a.forget()
 				gone(a)
-				later(2 * briefWatch)
+				advanceTime(2 * briefWatch)
 				a.endWatches()
-				later(10 * time.Second)
+				advanceTime(10 * time.Second)
 				to.want(t, "")
 				if n := a.asked("limit="); n != 2 {
 					t.Errorf("listed %d times", n)
@@ -106,8 +106,8 @@ func TestWhatAWatchHasMissedIsFoundByTheNextList(t *testing.T) {
 		a.mu.Lock()
 		a.items = map[string]string{}
 		a.mu.Unlock()
-		later(relistEvery + watchDuration + watchSlack) // its watch is cut by its deadline at the latest
-		later(time.Minute)
+		advanceTime(relistEvery + watchDuration + watchSlack) // its watch is cut by its deadline at the latest
+		advanceTime(time.Minute)
 		to.want(t, "")
 	})
 }
@@ -121,13 +121,13 @@ func TestTheTokenIsReadAnewWhenItRotates(t *testing.T) {
 		a.mu.Lock()
 		a.token = "second"
 		a.mu.Unlock()
-		later(2 * briefWatch)
+		advanceTime(2 * briefWatch)
 		a.endWatches()
 		if n := l.count("give the pod's service account list and watch"); n != 1 {
 			t.Errorf("told %d times of a token that is refused:\n%s", n, l)
 		}
 		a.write(t, "token", "second")
-		later(2 * backoffMax)
+		advanceTime(2 * backoffMax)
 		a.set("vllm-a", slice("vllm-a", pod("vllm-9", "10.1.0.9", "ttf")))
 		to.want(t, "vllm-9.models:8000=http://10.1.0.9:8000")
 		if strings.Contains(l.String(), "first") || strings.Contains(l.String(), "second") {
@@ -143,11 +143,11 @@ func TestAFailingAPIIsAskedEverMoreSeldomAndTheLastSetStays(t *testing.T) {
 		s := mustParse(t, "k8s://vllm", a.options(l))
 		to := follow(t, s)
 		to.want(t, "vllm-0.models:8000=http://10.1.0.5:8000")
-		later(2 * briefWatch)
+		advanceTime(2 * briefWatch)
 		a.answerWith(503)
 		a.endWatches()
 		before := a.asked("")
-		later(10 * time.Minute)
+		advanceTime(10 * time.Minute)
 		if n := a.asked("") - before; n < 20 || n > 50 {
 			t.Errorf("asked %d times in ten minutes", n)
 		}
@@ -156,7 +156,7 @@ func TestAFailingAPIIsAskedEverMoreSeldomAndTheLastSetStays(t *testing.T) {
 			t.Errorf("%d failures, last success %v ago", failures, time.Since(success))
 		}
 		a.answerWith(0)
-		later(2 * backoffMax)
+		advanceTime(2 * backoffMax)
 		a.set("vllm-a", slice("vllm-a", pod("vllm-1", "10.1.0.6", "ttf")))
 		to.want(t, "vllm-1.models:8000=http://10.1.0.6:8000")
 		if l.count("discovery answers again") == 0 {
@@ -178,7 +178,7 @@ func TestWhatComesFromTheAPIIsBounded(t *testing.T) {
 				l := new(logs)
 				a.garbage = text
 				to := follow(t, mustParse(t, "k8s://vllm", a.options(l)))
-				later(time.Minute)
+				advanceTime(time.Minute)
 				if n := l.count("discovery failed"); n != 1 {
 					t.Errorf("%d failures:\n%.2000s", n, l)
 				}

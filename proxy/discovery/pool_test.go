@@ -34,7 +34,7 @@ func TestTheRealPoolFollows(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer pool.Close()
-		s := &said{name: "source", sets: make(chan []backend.Config)}
+		s := &scriptedSource{name: "source", sets: make(chan []backend.Config)}
 		k := NewReconciler(pool, []Source{s}, nil, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
@@ -64,10 +64,10 @@ func TestTheRealPoolFollows(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.say("near")
-		later(20 * time.Second)
+		advanceTime(20 * time.Second)
 		want("far draining there, near unhealthy ")
 		ticket.Close()
-		later(2 * time.Second)
+		advanceTime(2 * time.Second)
 		want("near unhealthy ")
 		s.say("near", "next")
 		want("near unhealthy , next unhealthy ")

@@ -12,68 +12,68 @@ import (
 )
 
 func TestWhatIsFoundIsAddedOnce(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.want(t, "add a, add b")
 		k.sources[0].say("a", "b", "c")
 		k.want(t, "add c")
-		later(time.Hour)
+		advanceTime(time.Hour)
 		k.want(t, "")
 	})
 }
 
 func TestWhatVanishesIsDrainedAndRemovedWhenItsRequestsHaveEnded(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.setActive("b", 2)
 		k.pool.happened()
 		k.sources[0].say("a")
 		k.want(t, "drain b")
-		later(20 * time.Second)
+		advanceTime(20 * time.Second)
 		k.want(t, "")
 		k.pool.setActive("b", 0)
-		later(2 * time.Second)
+		advanceTime(2 * time.Second)
 		k.want(t, "remove b")
 	})
 }
 
 func TestRequestsThatDoNotEndAreWaitedForUntilTheDrainTimeout(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.setActive("b", 1)
 		k.pool.happened()
 		k.sources[0].say("a")
-		later(defaultDrainTimeout - 2*time.Second)
+		advanceTime(defaultDrainTimeout - 2*time.Second)
 		k.want(t, "drain b")
-		later(4 * time.Second)
+		advanceTime(4 * time.Second)
 		k.want(t, "remove b")
 	})
 }
 
 func TestWhatReturnsInTimeIsUndrained(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.setActive("b", 1)
 		k.pool.happened()
 		k.sources[0].say("a")
-		later(5 * time.Second)
+		advanceTime(5 * time.Second)
 		k.sources[0].say("a", "b")
 		k.want(t, "drain b, undrain b")
-		later(time.Hour)
+		advanceTime(time.Hour)
 		k.want(t, "")
 	})
 }
 
 func TestWhatDrainsIsKeptWhileItIsNamed(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "new!")
 		k.want(t, "add a")
 		k.sources[0].say("a!", "new")
 		k.want(t, "drain a, add new")
-		later(time.Hour)
+		advanceTime(time.Hour)
 		k.want(t, "")
 		k.pool.Undrain("a") // by mistake: it is not ready
-		later(2 * time.Second)
+		advanceTime(2 * time.Second)
 		k.want(t, "undrain a, drain a")
 		k.sources[0].say("a", "new")
 		k.want(t, "undrain a")
@@ -81,26 +81,26 @@ func TestWhatDrainsIsKeptWhileItIsNamed(t *testing.T) {
 }
 
 func TestTheOperatorsDrainIsNotEnded(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.Drain("b")
 		k.pool.setActive("b", 1)
 		k.pool.happened()
 		k.sources[0].say("a")
-		later(5 * time.Second)
+		advanceTime(5 * time.Second)
 		k.sources[0].say("a", "b")
-		later(time.Minute)
+		advanceTime(time.Minute)
 		k.want(t, "")
 	})
 }
 
 func TestWhatTheOperatorRemovesStaysAwayUntilItVanishesAndReturns(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.Remove("b")
 		k.pool.happened()
 		k.sources[0].say("a", "b", "c")
-		later(time.Minute)
+		advanceTime(time.Minute)
 		k.want(t, "add c")
 		k.sources[0].say("a", "c")
 		k.sources[0].say("a", "b", "c")
@@ -109,7 +109,7 @@ func TestWhatTheOperatorRemovesStaysAwayUntilItVanishesAndReturns(t *testing.T) 
 }
 
 func TestBackendsOfOthersAreNotTouched(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		if err := k.pool.Add(config("mine")); err != nil {
 			t.Fatal(err)
 		}
@@ -118,7 +118,7 @@ func TestBackendsOfOthersAreNotTouched(t *testing.T) {
 		k.want(t, "add a")
 		k.sources[0].say("mine!", "a")
 		k.sources[0].say("a")
-		later(time.Hour)
+		advanceTime(time.Hour)
 		k.want(t, "")
 		if n := k.logs.count("id is taken"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, k.logs)
@@ -127,7 +127,7 @@ func TestBackendsOfOthersAreNotTouched(t *testing.T) {
 }
 
 func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
-	inReconciler(t, 2, func(t *testing.T, k *kept) {
+	inReconciler(t, 2, func(t *testing.T, k *runningReconciler) {
 		k.sources[1].say("a", "b")
 		k.want(t, "add a, add b")
 		k.sources[0].say("b!", "c")
@@ -147,26 +147,26 @@ func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
 }
 
 func TestAnEmptyAnswerCountsOnceItHasStood(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.happened()
 		k.sources[0].say()
-		later(20 * time.Second)
+		advanceTime(20 * time.Second)
 		k.sources[0].say("a", "b") // a hiccup
-		later(time.Minute)
+		advanceTime(time.Minute)
 		k.want(t, "")
 		k.sources[0].say()
-		later(20 * time.Second)
+		advanceTime(20 * time.Second)
 		k.sources[0].say()
-		later(9 * time.Second)
+		advanceTime(9 * time.Second)
 		k.want(t, "")
-		later(4 * time.Second)
+		advanceTime(4 * time.Second)
 		k.want(t, "drain a, drain b, remove a, remove b")
 	})
 }
 
 func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
-	inReconciler(t, 2, func(t *testing.T, k *kept) {
+	inReconciler(t, 2, func(t *testing.T, k *runningReconciler) {
 		const gone, back = "level=WARN msg=\"discovery source has no backends any more", "level=INFO msg=\"discovery source has backends again in time"
 		k.sources[0].say()
 		k.sources[0].say("a", "b", "c")
@@ -185,7 +185,7 @@ func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
 			t.Errorf("want one line for what is back:\n%s", k.logs)
 		}
 		k.sources[0].say()
-		later(emptyGrace + 2*time.Second)
+		advanceTime(emptyGrace + 2*time.Second)
 		k.sources[0].say("a")
 		if k.logs.count(gone) != 2 || k.logs.count(back) != 1 {
 			t.Errorf("want a second warning and no word of being in time:\n%s", k.logs)
@@ -205,7 +205,7 @@ func TestSourceNearItsBoundIsWarnedOfOnce(t *testing.T) {
 }
 
 func TestChangesAreMadeInPlaceAndOtherEnginesStartAnew(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		c := config("a")
 		say := func() { k.sources[0].sets <- []backend.Config{c} }
 		say()
@@ -223,20 +223,20 @@ func TestChangesAreMadeInPlaceAndOtherEnginesStartAnew(t *testing.T) {
 			t.Errorf("the pool has %+v", got)
 		}
 		say()
-		later(time.Minute)
+		advanceTime(time.Minute)
 		k.want(t, "")
 	})
 }
 
 func TestWhatThePoolRefusesIsTriedAgain(t *testing.T) {
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.pool.refuse["a"] = true
 		k.sources[0].say("a", "b")
 		k.want(t, "add b")
 		k.pool.mu.Lock()
 		k.pool.refuse["a"] = false
 		k.pool.mu.Unlock()
-		later(retryAfter + 2*time.Second)
+		advanceTime(retryAfter + 2*time.Second)
 		k.want(t, "add a")
 		if n := k.logs.count("the pool refuses"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, k.logs)
@@ -245,7 +245,7 @@ func TestWhatThePoolRefusesIsTriedAgain(t *testing.T) {
 }
 
 func TestReadyIsWhenEachSourceHasAnsweredOrLateEnough(t *testing.T) {
-	inReconciler(t, 2, func(t *testing.T, k *kept) {
+	inReconciler(t, 2, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a")
 		if k.Ready() {
 			t.Error("ready before the second source has answered")
@@ -255,12 +255,12 @@ func TestReadyIsWhenEachSourceHasAnsweredOrLateEnough(t *testing.T) {
 			t.Error("not ready though each source has answered")
 		}
 	})
-	inReconciler(t, 1, func(t *testing.T, k *kept) {
-		later(readyAfter - time.Millisecond)
+	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
+		advanceTime(readyAfter - time.Millisecond)
 		if k.Ready() {
 			t.Error("ready too soon")
 		}
-		later(2 * time.Millisecond)
+		advanceTime(2 * time.Millisecond)
 		if !k.Ready() {
 			t.Error("not ready though it was waited for")
 		}

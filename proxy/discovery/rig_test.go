@@ -224,15 +224,15 @@ func (p *fakePool) ids() []string {
 	return ids
 }
 
-// said is a source that says what a test says.
-type said struct {
+// scriptedSource is a source that says what a test says.
+type scriptedSource struct {
 	name string
 	sets chan []backend.Config
 }
 
-func (s *said) String() string { return s.name }
+func (s *scriptedSource) String() string { return s.name }
 
-func (s *said) Run(ctx context.Context, found func([]backend.Config)) {
+func (s *scriptedSource) Run(ctx context.Context, found func([]backend.Config)) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -244,7 +244,7 @@ func (s *said) Run(ctx context.Context, found func([]backend.Config)) {
 }
 
 // say tells a set of backends by their IDs; an ID that ends in ! drains.
-func (s *said) say(ids ...string) {
+func (s *scriptedSource) say(ids ...string) {
 	list := []backend.Config{}
 	for _, id := range ids {
 		list = append(list, config(id))
@@ -262,21 +262,21 @@ func config(id string) backend.Config {
 	return c
 }
 
-// kept runs a reconciler over sources in a bubble.
-type kept struct {
+// runningReconciler runs a reconciler over sources in a bubble.
+type runningReconciler struct {
 	*Reconciler
 	pool    *fakePool
-	sources []*said
+	sources []*scriptedSource
 	logs    *logs
 }
 
-func inReconciler(t *testing.T, sources int, test func(t *testing.T, k *kept)) {
+func inReconciler(t *testing.T, sources int, test func(t *testing.T, k *runningReconciler)) {
 	t.Helper()
 	simtest.Test(t, func(t *testing.T) {
-		k := &kept{pool: newPool(), logs: new(logs)}
+		k := &runningReconciler{pool: newPool(), logs: new(logs)}
 		var list []Source
 		for i := range sources {
-			s := &said{name: fmt.Sprint("source-", i), sets: make(chan []backend.Config)}
+			s := &scriptedSource{name: fmt.Sprint("source-", i), sets: make(chan []backend.Config)}
 			k.sources = append(k.sources, s)
 			list = append(list, s)
 		}
@@ -289,12 +289,12 @@ func inReconciler(t *testing.T, sources int, test func(t *testing.T, k *kept)) {
 	})
 }
 
-func (k *kept) want(t *testing.T, want string) {
+func (k *runningReconciler) want(t *testing.T, want string) {
 	t.Helper()
 	if got := k.pool.happened(); got != want {
 		t.Fatalf("happened: %q, want %q", got, want)
 	}
 }
 
-// later lets time pass.
-func later(d time.Duration) { time.Sleep(d); synctest.Wait() }
+// advanceTime lets time pass.
+func advanceTime(d time.Duration) { time.Sleep(d); synctest.Wait() }

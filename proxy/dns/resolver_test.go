@@ -80,8 +80,8 @@ var (
 	serverFailure = &net.DNSError{Err: "server misbehaving", IsTemporary: true}
 )
 
-// inBubble runs f in virtual time, with a resolver that asks s.
-func inBubble(t *testing.T, s *servers, f func(r *Resolver, log *bytes.Buffer)) {
+// inVirtualTime runs f in virtual time, with a resolver that asks s.
+func inVirtualTime(t *testing.T, s *servers, f func(r *Resolver, log *bytes.Buffer)) {
 	t.Helper()
 	simtest.Test(t, func(*testing.T) {
 		log := new(bytes.Buffer)
@@ -104,7 +104,7 @@ func finds(r *Resolver, host string, limit time.Duration) netip.Addr {
 
 func TestLastGoodAddressStaysWhileNameServersFail(t *testing.T) {
 	s := &servers{hosts: map[string][]netip.Addr{"engine": {one}}}
-	inBubble(t, s, func(r *Resolver, log *bytes.Buffer) {
+	inVirtualTime(t, s, func(r *Resolver, log *bytes.Buffer) {
 		if got := finds(r, "engine", time.Second); got != one {
 			t.Fatalf("found %v", got)
 		}
@@ -136,7 +136,7 @@ func TestLastGoodAddressStaysWhileNameServersFail(t *testing.T) {
 
 func TestMissingNameKeepsItsAddressForHalfAMinute(t *testing.T) {
 	s := &servers{hosts: map[string][]netip.Addr{"engine": {one}}}
-	inBubble(t, s, func(r *Resolver, _ *bytes.Buffer) {
+	inVirtualTime(t, s, func(r *Resolver, _ *bytes.Buffer) {
 		finds(r, "engine", time.Second)
 		s.set(func() { s.hosts = nil })
 		time.Sleep(goneAfter - time.Second)
@@ -155,7 +155,7 @@ func TestMissingNameKeepsItsAddressForHalfAMinute(t *testing.T) {
 
 func TestForgottenAddressNeedsToBeConfirmed(t *testing.T) {
 	s := &servers{hosts: map[string][]netip.Addr{"engine": {one}}}
-	inBubble(t, s, func(r *Resolver, _ *bytes.Buffer) {
+	inVirtualTime(t, s, func(r *Resolver, _ *bytes.Buffer) {
 		finds(r, "engine", time.Second)
 		time.Sleep(freshFor)
 		s.set(func() { s.failure = serverFailure })
@@ -173,7 +173,7 @@ func TestForgottenAddressNeedsToBeConfirmed(t *testing.T) {
 // A silent first server takes 5 s, and who needs the name waits for 2 s at most.
 func TestAnswerOfTheSecondNameServerCounts(t *testing.T) {
 	s := &servers{hosts: map[string][]netip.Addr{"engine": {one}}, delay: 5200 * time.Millisecond}
-	inBubble(t, s, func(r *Resolver, _ *bytes.Buffer) {
+	inVirtualTime(t, s, func(r *Resolver, _ *bytes.Buffer) {
 		began := time.Now()
 		for finds(r, "engine", 2*time.Second) != one {
 			if time.Since(began) > time.Minute {
@@ -194,7 +194,7 @@ func TestAnswerOfTheSecondNameServerCounts(t *testing.T) {
 
 func TestLookupsAtOnceAreBounded(t *testing.T) {
 	s := &servers{silent: true}
-	inBubble(t, s, func(r *Resolver, _ *bytes.Buffer) {
+	inVirtualTime(t, s, func(r *Resolver, _ *bytes.Buffer) {
 		var work sync.WaitGroup
 		for i := range 10 * maxLookups {
 			work.Go(func() { finds(r, strings.Repeat("a", i+1), time.Second) })
@@ -210,7 +210,7 @@ func TestLookupsAtOnceAreBounded(t *testing.T) {
 
 func TestServiceRecordsStayWhileNameServersFail(t *testing.T) {
 	s := new(servers)
-	inBubble(t, s, func(r *Resolver, _ *bytes.Buffer) {
+	inVirtualTime(t, s, func(r *Resolver, _ *bytes.Buffer) {
 		for range 2 {
 			_, records, err := r.LookupSRV(context.Background(), "", "", "_gossip._tcp.kvca")
 			if err != nil || len(records) != 1 || records[0].Target != "a." {
@@ -255,7 +255,7 @@ func TestConnects(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := &servers{hosts: map[string][]netip.Addr{"engine": c.first}}
-			inBubble(t, s, func(r *Resolver, _ *bytes.Buffer) {
+			inVirtualTime(t, s, func(r *Resolver, _ *bytes.Buffer) {
 				finds(r, "engine", time.Second)
 				if c.moved != nil {
 					s.set(func() { s.hosts = map[string][]netip.Addr{"engine": c.moved} })

@@ -32,7 +32,7 @@ func BenchmarkFind(b *testing.B) {
 	}
 }
 
-func roomy() int { return 1 }
+func alwaysOneFreeSlot() int { return 1 }
 
 func BenchmarkEnterWithRoom(b *testing.B) {
 	q := NewQueue(QueueConfig{}, nil)
@@ -40,7 +40,7 @@ func BenchmarkEnterWithRoom(b *testing.B) {
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
-			if waited, err := q.Enter(context.Background(), "p", w, roomy); waited != 0 || err != nil {
+			if waited, err := q.Enter(context.Background(), "p", w, alwaysOneFreeSlot); waited != 0 || err != nil {
 				b.Fatal(err)
 			}
 			q.Freed("p")
@@ -63,7 +63,7 @@ func BenchmarkEnterBesideAFullPool(b *testing.B) {
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
-			if _, err := q.Enter(context.Background(), "p", Waiter{}, roomy); err != nil {
+			if _, err := q.Enter(context.Background(), "p", Waiter{}, alwaysOneFreeSlot); err != nil {
 				b.Fatal(err)
 			}
 		}

@@ -17,31 +17,31 @@ import (
 	"kvca/proxy/filewatch"
 )
 
-// journal is a log that can be read while it is written.
-type journal struct {
+// logBuffer is a log that can be read while it is written.
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (j *journal) Write(p []byte) (int, error) {
+func (j *logBuffer) Write(p []byte) (int, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.text.Write(p)
 }
 
 // take returns what was logged since the last call.
-func (j *journal) take() string {
+func (j *logBuffer) take() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	defer j.text.Reset()
 	return j.text.String()
 }
 
-func openLogged(t *testing.T, text string) (*Directory, *journal) {
+func openLogged(t *testing.T, text string) (*Directory, *logBuffer) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "keys.yaml")
 	rewrite(t, path, text)
-	var j journal
+	var j logBuffer
 	d, err := Open(path, slog.New(slog.NewTextHandler(&j, nil)))
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +88,7 @@ func TestDeletedFileChangesNothing(t *testing.T) {
 }
 
 // watched runs a directory in virtual time.
-func watched(t *testing.T, text string, play func(d *Directory, log *journal)) {
+func watched(t *testing.T, text string, play func(d *Directory, log *logBuffer)) {
 	d, log := openLogged(t, text)
 	log.take()
 	simtest.Test(t, func(t *testing.T) {
@@ -106,7 +106,7 @@ func watched(t *testing.T, text string, play func(d *Directory, log *journal)) {
 }
 
 func TestChangedFileIsTakenOnceItStandsStill(t *testing.T) {
-	watched(t, twoTenants(""), func(d *Directory, log *journal) {
+	watched(t, twoTenants(""), func(d *Directory, log *logBuffer) {
 		time.Sleep(5 * filewatch.Interval)
 		if got := log.take(); got != "" {
 			t.Errorf("nothing changed, logged %s", got)
@@ -126,7 +126,7 @@ func TestChangedFileIsTakenOnceItStandsStill(t *testing.T) {
 }
 
 func TestFileWithFaultsIsLoggedOnce(t *testing.T) {
-	watched(t, twoTenants(""), func(d *Directory, log *journal) {
+	watched(t, twoTenants(""), func(d *Directory, log *logBuffer) {
 		rewrite(t, d.path, "tenants: [}")
 		time.Sleep(10 * filewatch.Interval)
 		if got := log.take(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "stays in force") || !d.has(acmeKey) {

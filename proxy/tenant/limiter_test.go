@@ -13,19 +13,19 @@ import (
 	"kvca/state/quota"
 )
 
-// tally is Quotas that only count.
-type tally struct {
+// countingQuotas is Quotas that only count.
+type countingQuotas struct {
 	requests, under map[string]int
 	tokens          map[string]int64
 	refuse          string
 	degraded        bool
 }
 
-func newTally() *tally {
-	return &tally{requests: map[string]int{}, under: map[string]int{}, tokens: map[string]int64{}}
+func newCountingQuotas() *countingQuotas {
+	return &countingQuotas{requests: map[string]int{}, under: map[string]int{}, tokens: map[string]int64{}}
 }
 
-func (q *tally) Acquire(_ context.Context, key string, _ quota.Limit, tokens int64) quota.Verdict {
+func (q *countingQuotas) Acquire(_ context.Context, key string, _ quota.Limit, tokens int64) quota.Verdict {
 	if key == q.refuse {
 		return quota.Verdict{Why: quota.Tokens, RetryAfter: 1100 * time.Millisecond}
 	}
@@ -34,9 +34,9 @@ func (q *tally) Acquire(_ context.Context, key string, _ quota.Limit, tokens int
 	q.tokens[key] += tokens
 	return quota.Verdict{OK: true, Degraded: q.degraded}
 }
-func (q *tally) Settle(key string, tokens int64) { q.tokens[key] += tokens }
-func (q *tally) Release(key string)              { q.under[key]-- }
-func (q *tally) Cancel(key string, tokens int64) {
+func (q *countingQuotas) Settle(key string, tokens int64) { q.tokens[key] += tokens }
+func (q *countingQuotas) Release(key string)              { q.under[key]-- }
+func (q *countingQuotas) Cancel(key string, tokens int64) {
 	q.requests[key]--
 	q.under[key]--
 	q.tokens[key] -= tokens
@@ -50,7 +50,7 @@ func limited() *Tenant {
 }
 
 func TestATenantAndItsModelAreBothBooked(t *testing.T) {
-	q := newTally()
+	q := newCountingQuotas()
 	l := NewLimiter(q, nil)
 	p, refusal := l.Admit(context.Background(), limited(), "big", nil, 100)
 	if refusal != nil || len(q.requests) != 2 || q.tokens["acme"] != 100 {
@@ -75,7 +75,7 @@ func TestATenantAndItsModelAreBothBooked(t *testing.T) {
 }
 
 func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
-	q := newTally()
+	q := newCountingQuotas()
 	q.refuse = "acme\nbig"
 	reg := prometheus.NewPedanticRegistry()
 	l := NewLimiter(q, reg)
@@ -97,7 +97,7 @@ func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
 }
 
 func TestWhoHasNoLimitsCostsNothing(t *testing.T) {
-	q := newTally()
+	q := newCountingQuotas()
 	l := NewLimiter(q, nil)
 	free := &Tenant{Name: "free", PerModel: map[string]Limits{"other": {Concurrent: 1}}}
 	if n := testing.AllocsPerRun(100, func() {
@@ -113,7 +113,7 @@ func TestWhoHasNoLimitsCostsNothing(t *testing.T) {
 }
 
 func TestDegradedDecisionsAreCounted(t *testing.T) {
-	q := newTally()
+	q := newCountingQuotas()
 	q.degraded = true
 	l := NewLimiter(q, nil)
 	p, _ := l.Admit(context.Background(), limited(), "x", nil, 7)
@@ -200,7 +200,7 @@ func TestALoneNodesKeysAreBounded(t *testing.T) {
 }
 
 func BenchmarkAdmitWithoutLimits(b *testing.B) {
-	l, t := NewLimiter(newTally(), nil), &Tenant{Name: "free"}
+	l, t := NewLimiter(newCountingQuotas(), nil), &Tenant{Name: "free"}
 	b.ReportAllocs()
 	for b.Loop() {
 		p, _ := l.Admit(context.Background(), t, "model", nil, 10)

@@ -17,10 +17,10 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// street is nodes that share the pool "p", which is called from the first of them that
+// queueCluster is nodes that share the pool "p", which is called from the first of them that
 // each can reach. Messages come in order, after delay, unless their way is cut.
-type street struct {
-	floor
+type queueCluster struct {
+	fakePool
 	nodes []*Queue
 	delay time.Duration
 
@@ -35,7 +35,7 @@ type street struct {
 
 // end is one node's end of the street.
 type end struct {
-	s    *street
+	s    *queueCluster
 	self int
 }
 
@@ -73,8 +73,8 @@ func (e end) Broadcast(m *queuemsg.Message) {
 	}
 }
 
-func newStreet(n, slots int, delay time.Duration) *street {
-	s := &street{
+func newQueueCluster(n, slots int, delay time.Duration) *queueCluster {
+	s := &queueCluster{
 		delay: delay, cut: make(map[[2]int]bool), mute: make(map[int]bool),
 		ways: make(map[[2]int]chan *queuemsg.Message), done: make(chan struct{}),
 	}
@@ -96,7 +96,7 @@ func newStreet(n, slots int, delay time.Duration) *street {
 	return s
 }
 
-func (s *street) carry(way <-chan *queuemsg.Message, from, to int) {
+func (s *queueCluster) carry(way <-chan *queuemsg.Message, from, to int) {
 	for {
 		select {
 		case <-s.done:
@@ -114,7 +114,7 @@ func (s *street) carry(way <-chan *queuemsg.Message, from, to int) {
 }
 
 // part cuts the ways between two nodes, or joins them again.
-func (s *street) part(a, b int, cut bool) {
+func (s *queueCluster) part(a, b int, cut bool) {
 	s.mu.Lock()
 	s.cut[[2]int{a, b}], s.cut[[2]int{b, a}] = cut, cut
 	s.mu.Unlock()
@@ -125,7 +125,7 @@ func (s *street) part(a, b int, cut bool) {
 }
 
 // audit finds what is left of those who don't wait any more.
-func (s *street) audit() error {
+func (s *queueCluster) audit() error {
 	for i, q := range s.nodes {
 		if err := q.local.audit(); err != nil {
 			return fmt.Errorf("node %d: %w", i, err)
@@ -142,7 +142,7 @@ func (s *street) audit() error {
 	return nil
 }
 
-func (s *street) close(t *testing.T) {
+func (s *queueCluster) close(t *testing.T) {
 	time.Sleep(time.Minute) // what is late comes, what is forgotten goes
 	synctest.Wait()
 	if err := s.audit(); err != nil {
@@ -154,7 +154,7 @@ func (s *street) close(t *testing.T) {
 
 // visit goes through the queue of a node, stays for a while and leaves. It returns how
 // long it waited.
-func (s *street) visit(ctx context.Context, node int, w Waiter, stay time.Duration) (time.Duration, error) {
+func (s *queueCluster) visit(ctx context.Context, node int, w Waiter, stay time.Duration) (time.Duration, error) {
 	q := s.nodes[node]
 	waited, err := q.Enter(ctx, "p", w, s.room)
 	if err != nil {
@@ -174,7 +174,7 @@ func (s *street) visit(ctx context.Context, node int, w Waiter, stay time.Durati
 }
 
 // flood keeps so many visitors of one tenant at a node until ctx ends.
-func (s *street) flood(ctx context.Context, node, visitors int, who string, stay time.Duration, all *sync.WaitGroup) *atomic.Int64 {
+func (s *queueCluster) flood(ctx context.Context, node, visitors int, who string, stay time.Duration, all *sync.WaitGroup) *atomic.Int64 {
 	var served atomic.Int64
 	for range visitors {
 		all.Go(func() {
@@ -191,7 +191,7 @@ func (s *street) flood(ctx context.Context, node, visitors int, who string, stay
 func TestAQuietTenantDoesNotWaitForOthersOnAnyNode(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		const nodes, slots, stay = 8, 4, time.Second
-		s := newStreet(nodes, slots, time.Millisecond)
+		s := newQueueCluster(nodes, slots, time.Millisecond)
 		ctx, cancel := context.WithCancel(t.Context())
 		var all sync.WaitGroup
 		for node := range nodes {
@@ -215,7 +215,7 @@ func TestAQuietTenantDoesNotWaitForOthersOnAnyNode(t *testing.T) {
 
 func TestNodesTakeTurns(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		s := newStreet(3, 4, time.Millisecond)
+		s := newQueueCluster(3, 4, time.Millisecond)
 		ctx, cancel := context.WithCancel(t.Context())
 		var all sync.WaitGroup
 		one := s.flood(ctx, 1, 8, "a", 100*time.Millisecond, &all)
@@ -237,13 +237,13 @@ func TestNodesTakeTurns(t *testing.T) {
 }
 
 func TestCallersThatGoAndAreSilentAreDoneWithout(t *testing.T) {
-	for name, lose := range map[string]func(s *street){
-		"cut off": func(s *street) { s.part(0, 1, true); s.part(0, 2, true) },
-		"silent":  func(s *street) { s.mu.Lock(); s.mute[0] = true; s.mu.Unlock() },
+	for name, lose := range map[string]func(s *queueCluster){
+		"cut off": func(s *queueCluster) { s.part(0, 1, true); s.part(0, 2, true) },
+		"silent":  func(s *queueCluster) { s.mu.Lock(); s.mute[0] = true; s.mu.Unlock() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			simtest.Test(t, func(t *testing.T) {
-				s := newStreet(3, 2, time.Millisecond)
+				s := newQueueCluster(3, 2, time.Millisecond)
 				ctx, cancel := context.WithCancel(t.Context())
 				var all sync.WaitGroup
 				served := []*atomic.Int64{s.flood(ctx, 1, 4, "a", 100*time.Millisecond, &all), s.flood(ctx, 2, 4, "b", 100*time.Millisecond, &all)}
@@ -272,8 +272,8 @@ func TestPoolsThatTheCallerDoesNotKnow(t *testing.T) {
 	}{"unknown": {"mine", 1}, "other backends": {"p", 2}} {
 		t.Run(name, func(t *testing.T) {
 			simtest.Test(t, func(t *testing.T) {
-				s := newStreet(2, 0, time.Millisecond)
-				var f floor
+				s := newQueueCluster(2, 0, time.Millisecond)
+				var f fakePool
 				done := make(chan error, 1)
 				go func() {
 					_, err := s.nodes[1].Enter(t.Context(), c.pool, Waiter{Backends: c.backends}, f.room)
@@ -317,7 +317,7 @@ func TestSharedQueuesUnderAnySchedule(t *testing.T) {
 func anySchedule(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 1))
 	nodes, slots := 2+r.IntN(4), 1+r.IntN(6)
-	s := newStreet(nodes, slots, time.Duration(r.IntN(10_000))*time.Microsecond)
+	s := newQueueCluster(nodes, slots, time.Duration(r.IntN(10_000))*time.Microsecond)
 	var all sync.WaitGroup
 	var ended atomic.Int64
 	const visitors = 200

@@ -19,13 +19,13 @@ import (
 	"kvca/bench/simtest"
 )
 
-// floor is a pool with so many slots.
-type floor struct{ free atomic.Int64 }
+// fakePool is a pool with so many slots.
+type fakePool struct{ free atomic.Int64 }
 
-func (f *floor) room() int { return int(f.free.Load()) }
+func (f *fakePool) room() int { return int(f.free.Load()) }
 
-// guest is one call of Enter that is under way.
-type guest struct {
+// pendingEnter is one call of Enter that is under way.
+type pendingEnter struct {
 	waited time.Duration
 	err    error
 	done   chan struct{}
@@ -34,9 +34,9 @@ type guest struct {
 
 // enter calls Enter on a goroutine of its own and lets it come to rest. Who is let in
 // takes a slot and, where it waited, says that it is booked.
-func enter(t *testing.T, q *Queue, f *floor, w Waiter) *guest {
+func enter(t *testing.T, q *Queue, f *fakePool, w Waiter) *pendingEnter {
 	ctx, cancel := context.WithCancel(t.Context())
-	g := &guest{done: make(chan struct{}), cancel: cancel}
+	g := &pendingEnter{done: make(chan struct{}), cancel: cancel}
 	go func() {
 		defer close(g.done)
 		if g.waited, g.err = q.Enter(ctx, "p", w, f.room); g.err == nil {
@@ -50,7 +50,7 @@ func enter(t *testing.T, q *Queue, f *floor, w Waiter) *guest {
 	return g
 }
 
-func (g *guest) waits() bool {
+func (g *pendingEnter) waits() bool {
 	select {
 	case <-g.done:
 		return false
@@ -60,7 +60,7 @@ func (g *guest) waits() bool {
 }
 
 // leave gives a slot back, as a request does that has ended.
-func (f *floor) leave(q *Queue) {
+func (f *fakePool) leave(q *Queue) {
 	f.free.Add(1)
 	q.Freed("p")
 	synctest.Wait()
@@ -69,7 +69,7 @@ func (f *floor) leave(q *Queue) {
 func TestEntersAtOnceWhereThereIsRoom(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
-		var f floor
+		var f fakePool
 		f.free.Store(1)
 		if g := enter(t, q, &f, Waiter{}); g.waits() || g.err != nil || g.waited != 0 {
 			t.Errorf("got %+v", g)
@@ -80,7 +80,7 @@ func TestEntersAtOnceWhereThereIsRoom(t *testing.T) {
 func TestEachThatEndsLetsOneIn(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
-		var f floor
+		var f fakePool
 		late := enter(t, q, &f, Waiter{Tenant: "a", Class: 5})
 		time.Sleep(5 * time.Millisecond)
 		first := enter(t, q, &f, Waiter{Tenant: "b", Class: 1})
@@ -88,7 +88,7 @@ func TestEachThatEndsLetsOneIn(t *testing.T) {
 		if n := q.Waiting("p"); n != 3 {
 			t.Fatalf("%d wait", n)
 		}
-		for i, g := range []*guest{first, second, late} {
+		for i, g := range []*pendingEnter{first, second, late} {
 			if !g.waits() {
 				t.Fatalf("%d came in early", i)
 			}
@@ -108,8 +108,8 @@ func TestEachThatEndsLetsOneIn(t *testing.T) {
 func TestRoomThatNobodyTellsOfIsFoundAndNotUsedTwice(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
-		var f floor
-		var all []*guest
+		var f fakePool
+		var all []*pendingEnter
 		for range 10 {
 			all = append(all, enter(t, q, &f, Waiter{}))
 		}
@@ -130,7 +130,7 @@ func TestASlotIsTakenWhileNobodyIsBooked(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
 		ctx, cancel := context.WithCancel(t.Context())
-		var f floor
+		var f fakePool
 		for range 10 {
 			go q.Enter(ctx, "p", Waiter{}, f.room)
 		}
@@ -164,7 +164,7 @@ func TestRoomInTheNickOfTime(t *testing.T) {
 func TestNobodyPassesThoseWhoWait(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
-		var f floor
+		var f fakePool
 		first := enter(t, q, &f, Waiter{Tenant: "a"})
 		f.free.Store(1)
 		second := enter(t, q, &f, Waiter{Tenant: "b"})
@@ -178,7 +178,7 @@ func TestNobodyPassesThoseWhoWait(t *testing.T) {
 func TestOtherPoolsDoNotWait(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
-		g := enter(t, q, new(floor), Waiter{})
+		g := enter(t, q, new(fakePool), Waiter{})
 		if waited, err := q.Enter(t.Context(), "other", Waiter{}, func() int { return 1 }); waited != 0 || err != nil {
 			t.Errorf("waited %v, %v", waited, err)
 		}
@@ -189,7 +189,7 @@ func TestOtherPoolsDoNotWait(t *testing.T) {
 func TestWaitEnds(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{MaxWait: 10 * time.Second}, nil)
-		var f floor
+		var f fakePool
 		now := time.Now()
 		for _, c := range []struct {
 			deadline time.Time
@@ -214,7 +214,7 @@ func TestWaitEnds(t *testing.T) {
 func TestClientThatLeavesGivesItsPlaceUp(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
-		var f floor
+		var f fakePool
 		gone, stays := enter(t, q, &f, Waiter{}), enter(t, q, &f, Waiter{})
 		gone.cancel()
 		synctest.Wait()
@@ -237,7 +237,7 @@ func TestClientThatLeavesGivesItsPlaceUp(t *testing.T) {
 func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
-		var f floor
+		var f fakePool
 		gone := q.newEntry("p", Waiter{}, f.room)
 		if err := q.enqueue(gone, time.Now()); err != nil {
 			t.Fatal(err)
@@ -260,8 +260,8 @@ func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 func TestFullQueueTurnsTheFloodAway(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{MaxWaiting: 4}, nil)
-		var f floor
-		var flood []*guest
+		var f fakePool
+		var flood []*pendingEnter
 		for range 6 {
 			flood = append(flood, enter(t, q, &f, Waiter{Tenant: "flood", Class: 5}))
 		}
@@ -297,7 +297,7 @@ func (q *Queue) ticks() bool {
 func TestTimerRunsOnlyWhileSomeoneWaits(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{}, nil)
-		var f floor
+		var f fakePool
 		for range 3 {
 			g := enter(t, q, &f, Waiter{})
 			time.Sleep(50 * time.Millisecond)
@@ -336,7 +336,7 @@ func TestWaitingIsCounted(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		reg := prometheus.NewPedanticRegistry()
 		q := NewQueue(QueueConfig{MaxWaiting: 2, MaxWait: time.Second}, reg)
-		var f floor
+		var f fakePool
 		enter(t, q, &f, Waiter{Class: 2})
 		enter(t, q, &f, Waiter{Class: 2})
 		enter(t, q, &f, Waiter{Class: 7}) // full
@@ -370,7 +370,7 @@ func TestWaitingIsCounted(t *testing.T) {
 func TestCrowdIsServed(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := NewQueue(QueueConfig{MaxWaiting: 64}, nil)
-		var f floor
+		var f fakePool
 		f.free.Store(4)
 		var all sync.WaitGroup
 		var served, full, left atomic.Int64

@@ -69,26 +69,26 @@ func (o *waitList) audit() error {
 	return nil
 }
 
-// scene drives an order with arbitrary calls beside a list of who waits.
-type scene struct {
+// waitListModel drives an order with arbitrary calls beside a list of who waits.
+type waitListModel struct {
 	o       *waitList
 	now     time.Time
 	waiting []*entry
 }
 
-func (s *scene) forget(gone ...*entry) {
+func (s *waitListModel) forget(gone ...*entry) {
 	s.waiting = slices.DeleteFunc(s.waiting, func(e *entry) bool { return slices.Contains(gone, e) })
 }
 
 // class is what an entry counts as.
-func (s *scene) class(e *entry) int {
+func (s *waitListModel) class(e *entry) int {
 	if s.now.Sub(e.since) >= s.o.aging {
 		return 0
 	}
 	return e.Class
 }
 
-func (s *scene) arrive(t *rapid.T) {
+func (s *waitListModel) arrive(t *rapid.T) {
 	e := newEntry(
 		rapid.SampledFrom([]string{"a", "b", "c", "d"}).Draw(t, "tenant"), rapid.SampledFrom([]string{"p", "q"}).Draw(t, "pool"),
 		rapid.IntRange(0, 9).Draw(t, "class"), rapid.SampledFrom([]float64{0.01, 0.5, 1, 3, 1000}).Draw(t, "weight"))
@@ -115,7 +115,7 @@ func (s *scene) arrive(t *rapid.T) {
 }
 
 // takeNext checks the rules of who is next.
-func (s *scene) takeNext(t *rapid.T) {
+func (s *waitListModel) takeNext(t *rapid.T) {
 	pool := rapid.SampledFrom([]string{"p", "q"}).Draw(t, "pool")
 	e := s.o.nextWaiter(pool, s.now)
 	for _, w := range s.waiting {
@@ -143,7 +143,7 @@ func (s *scene) takeNext(t *rapid.T) {
 	s.forget(e)
 }
 
-func (s *scene) leave(t *rapid.T) {
+func (s *waitListModel) leave(t *rapid.T) {
 	if len(s.waiting) == 0 {
 		return
 	}
@@ -154,7 +154,7 @@ func (s *scene) leave(t *rapid.T) {
 	s.forget(e)
 }
 
-func (s *scene) pass(t *rapid.T) {
+func (s *waitListModel) pass(t *rapid.T) {
 	s.now = s.now.Add(time.Duration(rapid.IntRange(0, 20).Draw(t, "seconds")) * time.Second)
 	late := s.o.expire(s.now)
 	for _, e := range s.waiting {
@@ -169,7 +169,7 @@ func (s *scene) pass(t *rapid.T) {
 // order, and tenants' requests in theirs.
 func TestOrderKeepsItsRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := &scene{o: newWaitList(rapid.IntRange(1, 12).Draw(t, "max"), 100, 15*time.Second), now: start}
+		s := &waitListModel{o: newWaitList(rapid.IntRange(1, 12).Draw(t, "max"), 100, 15*time.Second), now: start}
 		t.Repeat(map[string]func(*rapid.T){
 			"arrive": s.arrive, "arrive too": s.arrive, "next": s.takeNext, "leave": s.leave, "pass": s.pass,
 			"": func(t *rapid.T) {

@@ -16,8 +16,8 @@ import (
 // letsIn answers requests that a guard has let through.
 var letsIn = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "let in") })
 
-// asked sends a request through a guard and returns what it says.
-func asked(h http.Handler, request, from, host, token string) (int, string) {
+// serveAdminRequest sends a request through a guard and returns what it says.
+func serveAdminRequest(h http.Handler, request, from, host, token string) (int, string) {
 	method, path, _ := strings.Cut(request, " ")
 	r, w := httptest.NewRequest(method, path, nil), httptest.NewRecorder()
 	r.RemoteAddr, r.Host = from+":50000", host
@@ -65,7 +65,7 @@ func TestAdminAPIWithoutATokenIsChangedFromItsHostOnly(t *testing.T) {
 		{network, "GET /metrics", "10.0.0.9", "kvca.monitoring.example", 200, ""},
 		{network, "POST /metrics", "10.0.0.9", "kvca.monitoring.example", 403, "--admin-token-file"},
 	} {
-		status, text := asked(c.at, c.request, c.from, c.host, "")
+		status, text := serveAdminRequest(c.at, c.request, c.from, c.host, "")
 		if status != c.want || !strings.Contains(text, c.names) {
 			t.Errorf("%s from %s as %q: %d %s, want %d that names %q", c.request, c.from, c.host, status, text, c.want, c.names)
 		}
@@ -107,7 +107,7 @@ func TestTokenForReadingChangesNothing(t *testing.T) {
 		{"GET /metrics", "", 401},
 		{"GET /metrics", reading + "x", 401},
 	} {
-		if status, text := asked(h, c.request, "10.0.0.9", "any.example", c.token); status != c.want {
+		if status, text := serveAdminRequest(h, c.request, "10.0.0.9", "any.example", c.token); status != c.want {
 			t.Errorf("%s with %q: %d %s, want %d", c.request, c.token, status, text, c.want)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"kvca/bench/publish"
 )
 
-func keep(t *testing.T, batches ...[]publish.Event) (*holder, *applier) {
+func applyBatches(t *testing.T, batches ...[]publish.Event) (*holder, *applier) {
 	t.Helper()
 	sink := newHolder()
 	k := &applier{sink: sink, counts: &Counts{}}
@@ -60,7 +60,7 @@ func TestWhatEventsSayIsKept(t *testing.T) {
 			with(stored(1, 2), group(0, "")), with(stored(3), group(1, "full_attention")),
 		)}, "3@gpu"},
 	} {
-		sink, _ := keep(t, c.batches...)
+		sink, _ := applyBatches(t, c.batches...)
 		if got, _ := sink.holds(); got != c.want {
 			t.Errorf("%s: holds %q, want %q", c.name, got, c.want)
 		}
@@ -70,7 +70,7 @@ func TestWhatEventsSayIsKept(t *testing.T) {
 func TestABatchIsTakenInWholeOrNotAtAll(t *testing.T) {
 	whole := payload(stored(1), stored(2))
 	for n := range len(whole) - 1 { // but for the rank at its end
-		sink, k := keep(t)
+		sink, k := applyBatches(t)
 		o, err := k.apply(whole[:n])
 		if holds, _ := sink.holds(); o != damaged || err == nil || holds != "" {
 			t.Fatalf("%d of %d bytes: outcome %d, error %v, holds %q; want damaged and nothing", n, len(whole), o, err, holds)
@@ -79,7 +79,7 @@ func TestABatchIsTakenInWholeOrNotAtAll(t *testing.T) {
 }
 
 func TestOutcomesTellTheMachine(t *testing.T) {
-	_, k := keep(t)
+	_, k := applyBatches(t)
 	for _, c := range []struct {
 		payload []byte
 		want    outcome

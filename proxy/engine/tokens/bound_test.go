@@ -69,7 +69,7 @@ func TestAnswersMayBeAsLongAsTheirPromptsNeed(t *testing.T) {
 
 func TestTensorsOfAPictureAreReadOver(t *testing.T) {
 	picture := strings.Repeat("A", 4<<20)
-	e := &double{id: "a", handler: always(http.StatusOK, `{"features":{"kwargs_data":{"image":["`+strings.Repeat(picture, 10)+`"]},
+	e := &fakeEngine{id: "a", handler: always(http.StatusOK, `{"features":{"kwargs_data":{"image":["`+strings.Repeat(picture, 10)+`"]},
 		"mm_placeholders":{"image":[{"offset":1,"length":2}]},"mm_hashes":{"image":["b"]}},"token_ids":[1,2,3]}`)}
 	r := chat(1, e)
 	r.Body = []byte(`{"messages":[{"content":[{"type":"image_url","image_url":{"url":"` + picture + `"}}]}]}`)
@@ -79,7 +79,7 @@ func TestTensorsOfAPictureAreReadOver(t *testing.T) {
 func TestCallsThatKeepFailingAreToldUntilOneWorks(t *testing.T) {
 	broken := false
 	inner := vllm()
-	e := &double{id: "a", handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	e := &fakeEngine{id: "a", handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if broken {
 			http.Error(w, "out of memory", http.StatusInternalServerError)
 			return
@@ -108,7 +108,7 @@ func TestCallsThatKeepFailingAreToldUntilOneWorks(t *testing.T) {
 
 func TestCallsThatRunOutOfTimeAreFailures(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(time.Hour, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(time.Hour, vllm())}
 		s := newTimed(t, Config{})
 		for i := range 3 {
 			wantFailure(t, s, chat(uint64(1+i), e), Deadline)
@@ -123,7 +123,7 @@ func TestCallsThatRunOutOfTimeAreFailures(t *testing.T) {
 
 func TestLocalThatKeepsFailingIsTold(t *testing.T) {
 	s := newService(t, Config{Preference: PreferLocal, Local: withLocal(func(cbr.Endpoint, []byte) ([]uint32, error) { return nil, errors.New("no merges") })})
-	e := &double{id: "a", handler: vllm()}
+	e := &fakeEngine{id: "a", handler: vllm()}
 	for i := range 3 {
 		want(t, s, chat(uint64(1+i), e), FromRender, hiIDs)
 	}

@@ -68,7 +68,7 @@ func TestDialects(t *testing.T) {
 		"tgi":      {tgi(), FromTokenize, quoted, []string{"/chat_tokenize"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := &double{id: "a", handler: c.engine}
+			e := &fakeEngine{id: "a", handler: c.engine}
 			s := newService(t, Config{})
 			want(t, s, chat(1, e), c.source, hiIDs)
 			before := len(e.questions())
@@ -91,7 +91,7 @@ func wholePrompt(name string, one []uint32) []uint32 {
 }
 
 func TestRefusalByAProvenTokenizerIsTheRequestsFault(t *testing.T) {
-	e := &double{id: "a", handler: tokenizerOnly()}
+	e := &fakeEngine{id: "a", handler: tokenizerOnly()}
 	s := newService(t, Config{})
 	want(t, s, chat(1, e), FromTokenize, hiIDs)
 	e.handler = always(http.StatusUnprocessableEntity, "no")

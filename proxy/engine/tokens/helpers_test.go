@@ -22,23 +22,23 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// double is an engine in memory. It remembers what it was asked.
-type double struct {
+// fakeEngine is an engine in memory. It remembers what it was asked.
+type fakeEngine struct {
 	id      string
 	handler http.Handler
 
 	mu    sync.Mutex
 	dead  bool
-	asked []question
+	asked []recordedRequest
 }
 
-type question struct{ target, body string }
+type recordedRequest struct{ target, body string }
 
-func (e *double) ID() string { return e.id }
+func (e *fakeEngine) ID() string { return e.id }
 
-func (e *double) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
+func (e *fakeEngine) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
 	e.mu.Lock()
-	e.asked = append(e.asked, question{target, string(body)})
+	e.asked = append(e.asked, recordedRequest{target, string(body)})
 	dead := e.dead
 	e.mu.Unlock()
 	if dead {
@@ -54,14 +54,14 @@ func (e *double) Do(ctx context.Context, method, target string, header http.Head
 	return w.Result(), nil
 }
 
-func (e *double) kill(dead bool) {
+func (e *fakeEngine) kill(dead bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.dead = dead
 }
 
 // questions are the paths asked so far.
-func (e *double) questions() (targets []string) {
+func (e *fakeEngine) questions() (targets []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, q := range e.asked {
@@ -70,7 +70,7 @@ func (e *double) questions() (targets []string) {
 	return targets
 }
 
-func (e *double) last() question {
+func (e *fakeEngine) last() recordedRequest {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.asked[len(e.asked)-1]
@@ -227,7 +227,7 @@ func wantFailure(t *testing.T, s *Service, r *Request, reason string) *Failure {
 }
 
 // cutter is an engine whose connection breaks in the middle of an answer.
-type cutter struct{ double }
+type cutter struct{ fakeEngine }
 
 func (c *cutter) Do(context.Context, string, string, http.Header, []byte) (*http.Response, error) {
 	text := io.MultiReader(strings.NewReader(`{"token_ids":[1,`), iotest.ErrReader(errors.New("reset by peer")))

@@ -8,7 +8,7 @@ import (
 )
 
 func TestAnEngineWithoutAgentRenderersStillRendersChats(t *testing.T) {
-	s, e := newService(t, Config{}), &double{id: "old", handler: vllm()}
+	s, e := newService(t, Config{}), &fakeEngine{id: "old", handler: vllm()}
 	r := chat(1, e)
 	r.Endpoint = cbr.Messages
 	wantFailure(t, s, r, UnsupportedEndpoint)
@@ -26,7 +26,7 @@ func TestMediaAreRenderedWithoutTensors(t *testing.T) {
 		cbr.Messages:  `{"messages":[{"content":[{"type":"tool_result","content":[{"type":"image"}]}]}]}`,
 		cbr.Responses: `{"input":[{"type":"function_call_output","output":[{"type":"input_image"}]}]}`,
 	} {
-		e := &double{id: "e", handler: always(200, answer)}
+		e := &fakeEngine{id: "e", handler: always(200, answer)}
 		r := chat(1, e)
 		r.Endpoint, r.Body = endpoint, []byte(body+"\n")
 		want(t, newService(t, Config{}), r, FromRender, []uint32{1, 2})
@@ -38,7 +38,7 @@ func TestMediaAreRenderedWithoutTensors(t *testing.T) {
 
 // Agents send fields of their own, which stand behind the last message.
 func TestATurnWithUnknownFieldsIsFoundByTheNext(t *testing.T) {
-	s, e := newService(t, Config{}), &double{id: "e", handler: vllm()}
+	s, e := newService(t, Config{}), &fakeEngine{id: "e", handler: vllm()}
 	r := chat(1, e)
 	r.LastMessage = 7
 	want(t, s, r, FromRender, hiIDs)

@@ -16,7 +16,7 @@ import (
 func state(r Report, w method) string { return r.Methods[w].State }
 
 func TestLocalIsUsedOnceProven(t *testing.T) {
-	e := &double{id: "a", handler: vllm()}
+	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{Local: withLocal(trueLocal)})
 	want(t, s, chat(1, e), FromRender, hiIDs)
 	r := s.SelfTest(t.Context(), "m", []Engine{e})
@@ -47,7 +47,7 @@ func TestLocalThatDiffersIsNotUsed(t *testing.T) {
 			return trueLocal(endpoint, body)
 		},
 	} {
-		e := &double{id: "a", handler: vllm()}
+		e := &fakeEngine{id: "a", handler: vllm()}
 		s := newService(t, Config{Local: withLocal(wrong)})
 		r := s.SelfTest(t.Context(), "m", []Engine{e})
 		if got := r.Methods[methodLocal]; r.Method != "render" || got.State != "mismatch" && got.State != "unproven" || got.Problem == "" {
@@ -58,7 +58,7 @@ func TestLocalThatDiffersIsNotUsed(t *testing.T) {
 }
 
 func TestPreferenceSaysWhenLocalIsUsed(t *testing.T) {
-	e := &double{id: "a", handler: vllm()}
+	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{Local: withLocal(trueLocal), Preference: PreferLocal})
 	want(t, s, chat(1, e), FromLocal, hiIDs)
 
@@ -72,7 +72,7 @@ func TestPreferenceSaysWhenLocalIsUsed(t *testing.T) {
 }
 
 func TestLocalThatFailsLeavesItToTheEngine(t *testing.T) {
-	e := &double{id: "a", handler: vllm()}
+	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{Preference: PreferLocal, Local: withLocal(func(cbr.Endpoint, []byte) ([]uint32, error) { return nil, errors.New("no") })})
 	want(t, s, chat(1, e), FromRender, hiIDs)
 	wantFailure(t, s, chat(2), NoTokenizer)
@@ -83,7 +83,7 @@ func TestTokenizerThatDiffersFromTheRendererIsNotUsed(t *testing.T) {
 	handler["/tokenize"] = func(w http.ResponseWriter, _ *http.Request, body map[string]json.RawMessage) {
 		reply(w, map[string]any{"tokens": append(ids(body["messages"], body["prompt"]), 1)})
 	}
-	e := &double{id: "a", handler: handler}
+	e := &fakeEngine{id: "a", handler: handler}
 	s := newService(t, Config{})
 	r := s.SelfTest(t.Context(), "m", []Engine{e})
 	if r.Method != "render" || state(r, methodTokenize) != "mismatch" || !strings.HasPrefix(r.Methods[methodTokenize].Problem, "probe plain") {
@@ -105,7 +105,7 @@ func TestSelfTestFindsTheDialect(t *testing.T) {
 		"tgi":      {tgi(), "tgi", []method{methodRender, methodTokenize, methodLlamaCPP}},
 		"none":     {routes{}, "", []method{methodRender, methodTokenize, methodLlamaCPP, methodTGI}},
 	} {
-		e := &double{id: "a", handler: c.handler}
+		e := &fakeEngine{id: "a", handler: c.handler}
 		s := newService(t, Config{})
 		r := s.SelfTest(t.Context(), "m", []Engine{e})
 		if r.Method != c.way || (r.Method == "") != (r.Problem != "") {
@@ -130,7 +130,7 @@ func TestSelfTestFindsTheDialect(t *testing.T) {
 
 func TestProbeThatTheEngineRefusesIsLeftOut(t *testing.T) {
 	inner := vllm()
-	e := &double{id: "a", handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	e := &fakeEngine{id: "a", handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength > 500 {
 			http.Error(w, "tools need a parser", http.StatusBadRequest)
 			return
@@ -145,7 +145,7 @@ func TestProbeThatTheEngineRefusesIsLeftOut(t *testing.T) {
 }
 
 func TestSelfTestOfDeadEngineChangesNothing(t *testing.T) {
-	e := &double{id: "a", handler: vllm()}
+	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{Local: withLocal(trueLocal)})
 	s.SelfTest(t.Context(), "m", []Engine{e})
 	e.kill(true)
@@ -166,7 +166,7 @@ func TestSelfTestIsBounded(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := newTimed(t, Config{Local: withLocal(trueLocal)})
 		begin := time.Now()
-		r := s.SelfTest(t.Context(), "m", []Engine{&double{id: "a", handler: slow(time.Hour, vllm())}})
+		r := s.SelfTest(t.Context(), "m", []Engine{&fakeEngine{id: "a", handler: slow(time.Hour, vllm())}})
 		if took := time.Since(begin); took > 15*time.Second || r.Method != "" {
 			t.Errorf("took %v: %+v", took, r)
 		}
@@ -174,7 +174,7 @@ func TestSelfTestIsBounded(t *testing.T) {
 }
 
 func TestSelfTestDropsAWrongTokenizerWithItsTokensAndRestoresIt(t *testing.T) {
-	e, wrong := &double{id: "a", handler: vllm()}, true
+	e, wrong := &fakeEngine{id: "a", handler: vllm()}, true
 	s := newService(t, Config{Preference: PreferLocal, Local: withLocal(func(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
 		if wrong {
 			return []uint32{7}, nil

@@ -12,7 +12,7 @@ func TestSimulatedEngineTellsTheTokensItComputes(t *testing.T) {
 	sim := engine.NewServer(engine.ServerConfig{Model: "m", Speedup: 100})
 	sim.Start(t.Context())
 	t.Cleanup(sim.Close)
-	e := &double{id: "sim", handler: sim}
+	e := &fakeEngine{id: "sim", handler: sim}
 	s := newService(t, Config{})
 	r := chat(1, e)
 	r.Body = []byte(`{"tools":[{"type":"function","function":{"name":"f","parameters":{"z":1,"a":2}}}],"model":"m","messages":[{"role":"system","content":"s"},{"role":"user","content":"Grüße"}],"seed":1}`)

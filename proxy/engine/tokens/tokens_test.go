@@ -15,12 +15,12 @@ import (
 )
 
 func TestRendererIsAskedFirstWithTheSameBytes(t *testing.T) {
-	e := &double{id: "a", handler: vllm()}
+	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{})
 	r := chat(1, e)
 	r.LoRA, r.Salt = "adapter", "salt"
 	a := want(t, s, r, FromRender, hiIDs)
-	if got := e.last(); got != (question{chatRender, hi}) {
+	if got := e.last(); got != (recordedRequest{chatRender, hi}) {
 		t.Errorf("asked %+v, want the renderer with the body as it is", got)
 	}
 	if a.Prompt.LoRA != "adapter" || a.Prompt.Salt != "salt" {
@@ -29,7 +29,7 @@ func TestRendererIsAskedFirstWithTheSameBytes(t *testing.T) {
 }
 
 func TestKnownPromptAsksNobody(t *testing.T) {
-	e := &double{id: "a", handler: vllm()}
+	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{})
 	want(t, s, chat(1, e), FromRender, hiIDs)
 	want(t, s, chat(1, e), FromCache, hiIDs)
@@ -39,7 +39,7 @@ func TestKnownPromptAsksNobody(t *testing.T) {
 }
 
 func TestPromptWithoutKeyIsNotRemembered(t *testing.T) {
-	e := &double{id: "a", handler: vllm()}
+	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{})
 	want(t, s, chat(0, e), FromRender, hiIDs)
 	want(t, s, chat(0, e), FromRender, hiIDs)
@@ -51,7 +51,7 @@ func TestPromptWithoutKeyIsNotRemembered(t *testing.T) {
 func TestAbsentWayIsTriedAgainLater(t *testing.T) {
 	for _, status := range []int{http.StatusNotFound, http.StatusForbidden, http.StatusMethodNotAllowed} {
 		simtest.Test(t, func(t *testing.T) {
-			e := &double{id: "a"}
+			e := &fakeEngine{id: "a"}
 			e.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == chatRender {
 					w.WriteHeader(status)
@@ -113,7 +113,7 @@ func TestReasons(t *testing.T) {
 			s := newService(t, Config{})
 			r := &Request{Endpoint: c.endpoint, Body: []byte(c.body), Model: "m", Key: 1}
 			if c.handler != nil {
-				r.Engines = []Engine{&double{id: "a", handler: c.handler}}
+				r.Engines = []Engine{&fakeEngine{id: "a", handler: c.handler}}
 			}
 			wantFailure(t, s, r, c.reason)
 			if st := s.sizes(); st.CacheEntries != 0 {
@@ -124,7 +124,7 @@ func TestReasons(t *testing.T) {
 }
 
 func TestMediaComeWithTheirPlaces(t *testing.T) {
-	e := &double{id: "a", handler: always(http.StatusOK, `{"features":{"kwargs_data":{"x":["`+strings.Repeat("A", 9000)+`"]},
+	e := &fakeEngine{id: "a", handler: always(http.StatusOK, `{"features":{"kwargs_data":{"x":["`+strings.Repeat("A", 9000)+`"]},
 		"mm_placeholders":{"image":[{"length":3,"offset":9},{"offset":1,"length":2,"is_embed":null}],"audio":[{"offset":5,"length":1}],"video":null},
 		"mm_hashes":{"audio":["c"],"image":["b","a"]}},"token_ids":[1,2,3],"cache_salt":"s"}`)}
 	s := newService(t, Config{})
@@ -140,7 +140,7 @@ func TestMediaComeWithTheirPlaces(t *testing.T) {
 }
 
 func TestImageInAToolIsNoMedia(t *testing.T) {
-	e := &double{id: "a", handler: tokenizerOnly()}
+	e := &fakeEngine{id: "a", handler: tokenizerOnly()}
 	s := newService(t, Config{})
 	r := chat(1, e)
 	r.Body = []byte(`{"messages":[{"role":"user","content":"\"image_url\""},{"content":[{"type":"text","text":"image"}],"image_url":1}],"tools":[{"image_url":{"type":"image"}}]}`)
@@ -151,7 +151,7 @@ func TestImageInAToolIsNoMedia(t *testing.T) {
 
 func TestLateTokensServeTheNextTurn(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(time.Second, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(time.Second, vllm())}
 		s := newTimed(t, Config{})
 		begin := time.Now()
 		wantFailure(t, s, chat(1, e), Deadline)
@@ -193,7 +193,7 @@ func TestBudgetGrowsWithThePrefill(t *testing.T) {
 
 func TestBackgroundIsBounded(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(time.Second, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(time.Second, vllm())}
 		s := newTimed(t, Config{MaxBackground: 2})
 		for key := range uint64(4) {
 			wantFailure(t, s, chat(key+1, e), Deadline)
@@ -207,7 +207,7 @@ func TestBackgroundIsBounded(t *testing.T) {
 
 func TestFlightEndsAfterItsTimeout(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(time.Hour, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(time.Hour, vllm())}
 		s := newTimed(t, Config{})
 		wantFailure(t, s, chat(1, e), Deadline)
 		time.Sleep(10 * time.Second)
@@ -220,7 +220,7 @@ func TestFlightEndsAfterItsTimeout(t *testing.T) {
 
 func TestClientThatLeavesEndsItsFlight(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(time.Second, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(time.Second, vllm())}
 		s := newTimed(t, Config{})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
@@ -236,7 +236,7 @@ func TestClientThatLeavesEndsItsFlight(t *testing.T) {
 
 func TestEqualRequestsShareACall(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(10*time.Millisecond, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(10*time.Millisecond, vllm())}
 		s := newTimed(t, Config{})
 		var all sync.WaitGroup
 		for range 50 {
@@ -255,7 +255,7 @@ func TestEqualRequestsShareACall(t *testing.T) {
 
 func TestWaiterThatStaysKeepsTheFlight(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(100*time.Millisecond, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(100*time.Millisecond, vllm())}
 		s := newTimed(t, Config{MaxBackground: 1})
 		wantFailure(t, s, chat(7, e), Deadline) // takes the only place in the background
 		short, long := chat(1, e), chat(1, e)
@@ -269,7 +269,7 @@ func TestWaiterThatStaysKeepsTheFlight(t *testing.T) {
 
 func TestBusyEngineIsNotQueuedFor(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(time.Second, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(time.Second, vllm())}
 		s := newTimed(t, Config{MaxPerEngine: 2})
 		wantFailure(t, s, chat(1, e), Deadline)
 		wantFailure(t, s, chat(2, e), Deadline)
@@ -285,7 +285,7 @@ func TestBusyEngineIsNotQueuedFor(t *testing.T) {
 
 func TestBodiesInFlightAreBounded(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: slow(time.Second, vllm())}
+		e := &fakeEngine{id: "a", handler: slow(time.Second, vllm())}
 		s := newTimed(t, Config{MaxBodyBytes: int64(len(hi))})
 		wantFailure(t, s, chat(1, e), Deadline)
 		wantFailure(t, s, chat(2, e), Overloaded)
@@ -293,17 +293,17 @@ func TestBodiesInFlightAreBounded(t *testing.T) {
 }
 
 func TestNextEngineOnlyForOneThatDoesNotAnswer(t *testing.T) {
-	dead := &double{id: "a", handler: vllm(), dead: true}
+	dead := &fakeEngine{id: "a", handler: vllm(), dead: true}
 	s := newService(t, Config{})
-	broken := &double{id: "b", handler: always(http.StatusBadGateway, "")}
-	well := &double{id: "c", handler: vllm()}
+	broken := &fakeEngine{id: "b", handler: always(http.StatusBadGateway, "")}
+	well := &fakeEngine{id: "c", handler: vllm()}
 	for key := range uint64(20) {
 		want(t, s, chat(key+1, dead, broken, well), FromRender, hiIDs)
 	}
 	if len(dead.questions()) == 0 || len(broken.questions()) == 0 {
 		t.Errorf("asked %d and %d times: the choice does not spread", len(dead.questions()), len(broken.questions()))
 	}
-	picky := &double{id: "d", handler: always(http.StatusBadRequest, "no")}
+	picky := &fakeEngine{id: "d", handler: always(http.StatusBadRequest, "no")}
 	before := len(well.questions())
 	wantFailure(t, s, chat(0, picky, picky), EngineError)
 	if len(picky.questions()) != 1 || len(well.questions()) != before {
@@ -313,7 +313,7 @@ func TestNextEngineOnlyForOneThatDoesNotAnswer(t *testing.T) {
 }
 
 func TestSamePromptAsksTheSameEngine(t *testing.T) {
-	a, b := &double{id: "a", handler: vllm()}, &double{id: "b", handler: vllm()}
+	a, b := &fakeEngine{id: "a", handler: vllm()}, &fakeEngine{id: "b", handler: vllm()}
 	for key := range uint64(50) {
 		x, y := chooseEngines(key+1, []Engine{a, b}), chooseEngines(key+1, []Engine{b, a})
 		if x[0] != y[0] {
@@ -324,12 +324,12 @@ func TestSamePromptAsksTheSameEngine(t *testing.T) {
 
 func TestEngineThatBreaksOffIsNotTheLastOne(t *testing.T) {
 	s := newService(t, Config{})
-	cut := &cutter{double{id: "a"}}
+	cut := &cutter{fakeEngine{id: "a"}}
 	f := wantFailure(t, s, chat(1, cut), EngineError)
 	if !strings.Contains(f.Error(), "reset by peer") {
 		t.Errorf("failure is %v", f)
 	}
-	well := &double{id: "b", handler: vllm()}
+	well := &fakeEngine{id: "b", handler: vllm()}
 	for key := range uint64(10) {
 		want(t, s, chat(key+2, cut, well), FromRender, hiIDs)
 	}
@@ -337,7 +337,7 @@ func TestEngineThatBreaksOffIsNotTheLastOne(t *testing.T) {
 
 func TestCallerMayUseItsBodyAgain(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a"}
+		e := &fakeEngine{id: "a"}
 		e.handler = slow(50*time.Millisecond, vllm())
 		s := newTimed(t, Config{})
 		r := chat(1, e)
@@ -352,7 +352,7 @@ func TestCallerMayUseItsBodyAgain(t *testing.T) {
 
 func TestClosedServiceKnowsWhatItKnew(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
-		e := &double{id: "a", handler: vllm()}
+		e := &fakeEngine{id: "a", handler: vllm()}
 		s := newTimed(t, Config{})
 		want(t, s, chat(1, e), FromRender, hiIDs)
 		e.handler = slow(time.Second, vllm())
@@ -370,8 +370,8 @@ func TestClosedServiceKnowsWhatItKnew(t *testing.T) {
 func TestEverythingAtOnce(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		engines := []Engine{
-			&double{id: "a", handler: slow(5*time.Millisecond, vllm())}, &double{id: "b", handler: slow(30*time.Millisecond, tokenizerOnly())},
-			&double{id: "c", handler: vllm(), dead: true}, &cutter{double{id: "d"}},
+			&fakeEngine{id: "a", handler: slow(5*time.Millisecond, vllm())}, &fakeEngine{id: "b", handler: slow(30*time.Millisecond, tokenizerOnly())},
+			&fakeEngine{id: "c", handler: vllm(), dead: true}, &cutter{fakeEngine{id: "d"}},
 		}
 		s := newTimed(t, Config{MaxPerEngine: 4, MaxBackground: 4, CacheBytes: 8 << 10, Local: withLocal(trueLocal)})
 		var all sync.WaitGroup
