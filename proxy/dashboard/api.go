@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 )
 
 // Second is one second's traffic.
@@ -78,7 +79,7 @@ type liveResponse struct {
 func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 	since, err := queryNumber(r.URL.Query(), "since", 0)
 	if err != nil {
-		badParameter(w, "since", err)
+		badParameter(w, "invalid_since", err)
 		return
 	}
 	now := l.sample()
@@ -125,7 +126,7 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	after, err := queryNumber(q, "after", 0)
 	if err != nil {
-		badParameter(w, "after", err)
+		badParameter(w, "invalid_after", err)
 		return
 	}
 	limit, err := queryNumber(q, "limit", decisionsPage)
@@ -133,12 +134,12 @@ func (l *History) ServeDecisions(w http.ResponseWriter, r *http.Request) {
 		err = fmt.Errorf("expected 1 to %d, got %d", maxDecisionsPage, limit)
 	}
 	if err != nil {
-		badParameter(w, "limit", err)
+		badParameter(w, "invalid_limit", err)
 		return
 	}
 	seq, err := queryNumber(q, "seq", 0)
 	if err != nil {
-		badParameter(w, "seq", err)
+		badParameter(w, "invalid_seq", err)
 		return
 	}
 	l.asked.Store(l.cfg.Now().Unix())
@@ -170,10 +171,11 @@ func queryNumber(q url.Values, name string, absent uint64) (uint64, error) {
 }
 
 // badParameter answers 400 for an invalid query parameter, in the admin API's format.
-func badParameter(w http.ResponseWriter, param string, err error) {
+func badParameter(w http.ResponseWriter, code string, err error) {
+	param := strings.TrimPrefix(code, "invalid_")
 	writeStatus(w, http.StatusBadRequest, map[string]any{"error": map[string]string{
 		"message": "The parameter " + param + " can't be: " + err.Error() + ".",
-		"type":    "invalid_request_error", "param": param, "code": "invalid_" + param,
+		"type":    "invalid_request_error", "param": param, "code": code,
 	}})
 }
 

@@ -39,9 +39,9 @@ type QueueConfig struct {
 }
 
 func (c QueueConfig) withDefaults() QueueConfig {
-	c.MaxWaiting = min(cmp.Or(c.MaxWaiting, 1024), maxWaitingLimit)
-	c.MaxBytes = cmp.Or(c.MaxBytes, 256<<20)
-	c.MaxWait = cmp.Or(c.MaxWait, 30*time.Second)
+	c.MaxWaiting = min(cmp.Or(max(c.MaxWaiting, 0), 1024), maxWaitingLimit)
+	c.MaxBytes = cmp.Or(max(c.MaxBytes, 0), 256<<20)
+	c.MaxWait = cmp.Or(max(c.MaxWait, 0), 30*time.Second)
 	return c
 }
 
