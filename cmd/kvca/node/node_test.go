@@ -194,7 +194,7 @@ func TestVisitorsAreWaitedFor(t *testing.T) {
 	v.wait(waitLimit)
 	work.Wait()
 	if v.running.Load() != 0 {
-		t.Errorf("%d inside", v.running)
+		t.Errorf("%d inside", v.running.Load())
 	}
 }
 
