@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -560,6 +561,7 @@ func FuzzParseHeaders(f *testing.F) {
 }
 
 func BenchmarkSpan(b *testing.B) {
+	target := &url.URL{Path: "/v1/chat/completions"}
 	for _, c := range []struct {
 		name  string
 		ratio float64
@@ -569,7 +571,7 @@ func BenchmarkSpan(b *testing.B) {
 			b.ReportAllocs()
 			r := ended()
 			for b.Loop() {
-				in := &http.Request{Header: make(http.Header, 1)}
+				in := &http.Request{URL: target, Header: make(http.Header, 1)}
 				span := tracer.Start(in, time.Now()).(*Span)
 				span.Attempt("gpu-1", in.Header)
 				span.Attempted(200, "")
