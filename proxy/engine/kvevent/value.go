@@ -192,27 +192,3 @@ func appendCounts(dst []int, b []byte) (_ []int, rest []byte, ok bool) {
 	}
 	return dst, b, ok
 }
-
-// skip returns the bytes after the first object of b, or false if that is truncated. It counts
-// nesting instead of recursing, so depth costs no stack.
-func skip(b []byte) (rest []byte, ok bool) {
-	for pending := 1; pending > 0; pending-- {
-		var n int
-		switch msgp.NextType(b) {
-		case msgp.ArrayType:
-			n, b, ok = arrayHead(b)
-		case msgp.MapType:
-			n, b, ok = mapHead(b)
-			n *= 2
-		default:
-			var err error
-			b, err = msgp.Skip(b)
-			ok = err == nil
-		}
-		if !ok {
-			return nil, false
-		}
-		pending += n
-	}
-	return b, true
-}

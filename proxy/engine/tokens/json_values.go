@@ -26,6 +26,9 @@ func kindOf(value []byte) byte {
 
 // unquote returns a JSON string's text, empty where it is none.
 func unquote(value []byte) string {
+	if kindOf(value) != '"' {
+		return ""
+	}
 	text, err := jsontext.AppendUnquote(nil, value)
 	if err != nil {
 		return ""
