@@ -36,7 +36,8 @@ type Node struct {
 	observer observer
 }
 
-func (n *Node) node() *Node { return n }
+// Base gives a World access to the Node inside a TestNode.
+func (n *Node) Base() *Node { return n }
 
 func (n *Node) gossipAddress() string { return fmt.Sprintf("%s:%d", n.Host.IP(), gossipPort) }
 

@@ -16,7 +16,7 @@ import (
 type TestNode interface {
 	// NewServices is called at every start of the node.
 	NewServices() []cluster.Service
-	node() *Node
+	Base() *Node
 }
 
 // World is the nodes and their network.
@@ -36,8 +36,8 @@ func Test[N TestNode](t *testing.T, seed uint64, newNode func() N, f func(*World
 		w := &World[N]{T: t, Net: simtest.NewNetwork(seed), newNode: newNode}
 		defer func() {
 			for _, n := range w.Living() {
-				n.node().Stop()
-				<-n.node().Done
+				n.Base().Stop()
+				<-n.Base().Done
 			}
 			w.Net.Close()
 			time.Sleep(10 * time.Second) // until memberlist's last probe has timed out
@@ -50,7 +50,7 @@ func Test[N TestNode](t *testing.T, seed uint64, newNode func() N, f func(*World
 func (w *World[N]) Start(count, backends int) {
 	for i := range count {
 		n, name := w.newNode(), fmt.Sprintf("n%d", i)
-		*n.node() = Node{Name: name, Host: w.Net.Host(name)}
+		*n.Base() = Node{Name: name, Host: w.Net.Host(name)}
 		w.Nodes = append(w.Nodes, n)
 		w.Run(n, backends)
 	}
@@ -59,7 +59,7 @@ func (w *World[N]) Start(count, backends int) {
 // Run starts or restarts a node, which joins all the others.
 func (w *World[N]) Run(node N, backends int) {
 	w.boot++
-	n := node.node()
+	n := node.Base()
 	cfg := Config(w.T, n.Name, w.boot, node.NewServices()...)
 	var err error
 	if cfg.Link, err = n.Host.Listen(LinkPort); err != nil {
@@ -67,8 +67,8 @@ func (w *World[N]) Run(node N, backends int) {
 	}
 	cfg.Gossip, cfg.Transport, cfg.Dial = n.gossipAddress(), n.Host.Packet(gossipPort), n.Host.Dial
 	for _, other := range w.Nodes {
-		if other.node() != n {
-			cfg.Join = append(cfg.Join, other.node().gossipAddress())
+		if other.Base() != n {
+			cfg.Join = append(cfg.Join, other.Base().gossipAddress())
 		}
 	}
 	n.Serve(w.T, cfg, backends)
@@ -77,7 +77,7 @@ func (w *World[N]) Run(node N, backends int) {
 // Living returns the nodes that are running.
 func (w *World[N]) Living() (list []N) {
 	for _, n := range w.Nodes {
-		if n.node().Alive {
+		if n.Base().Alive {
 			list = append(list, n)
 		}
 	}
@@ -88,7 +88,7 @@ func (w *World[N]) Living() (list []N) {
 func (w *World[N]) Together() string {
 	nodes := w.Living()
 	for _, node := range nodes {
-		n := node.node()
+		n := node.Base()
 		v, linked := n.observer.host.View(), 0
 		for _, p := range v.Peers() {
 			if p != nil && p.Linked() {

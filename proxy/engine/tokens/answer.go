@@ -171,7 +171,6 @@ func (a *answerReader) features() ([]kvindex.Media, error) {
 			return byModality(a, hashes, a.text)
 		case name == "mm_placeholders":
 			return byModality(a, places, a.readPlaceholder)
-
 		}
 		return a.d.SkipValue()
 	})

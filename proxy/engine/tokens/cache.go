@@ -51,7 +51,6 @@ func newCache(maxBytes int64) *cache {
 	c := &cache{maxBytes: maxBytes}
 	// NewLRU fails only for a size below one.
 	c.list, _ = simplelru.NewLRU(math.MaxInt, func(_ uint64, e *entry) { c.bytes -= e.bytes() })
-
 	return c
 }
 

@@ -107,7 +107,6 @@ func (f *frame) set(name string, v Value) {
 	if i := slices.Index(f.names, name); i >= 0 {
 		f.values[i] = v
 		return
-
 	}
 	f.names, f.values = append(f.names, name), append(f.values, v)
 }
