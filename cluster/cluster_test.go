@@ -51,14 +51,20 @@ func TestWhatOneNodeLearnsAllKnow(t *testing.T) {
 }
 
 func TestSimultaneousRequestsSpreadEvenly(t *testing.T) {
+	t.Run("3 nodes", func(t *testing.T) { checkBursts(t, 3) })
+	t.Run("8 nodes", func(t *testing.T) { checkBursts(t, 8) })
+}
+
+func checkBursts(t *testing.T, nodes int) {
 	inBubble(t, 3, func(w *world) {
-		w.start(3, 8, nil)
-		w.eventually("together", 5*time.Second, w.together)
+		w.start(nodes, 8, nil)
+		w.eventually("together", 10*time.Second, w.together)
+		time.Sleep(offerTTL)
 		for round := range 5 {
 			counts := make([]int, 8)
 			chosen := make(chan int, 40)
 			for i := range 40 {
-				n := w.nodes[i%3]
+				n := w.nodes[i%nodes]
 				o := n.order(8, -1)
 				n.held = append(n.held, o.ID)
 				go func() { chosen <- n.loads.Reserve(context.Background(), o).Index }()
