@@ -2,7 +2,6 @@ package kvevent
 
 import (
 	"cmp"
-	"slices"
 
 	"kvca/state/kvindex"
 )
@@ -144,6 +143,15 @@ func (e *event) problem() string {
 
 // setTag takes the event's tag from a string.
 func (e *event) setTag(tag []byte) {
-	kind := slices.Index(kindNames[:], string(tag))
-	e.kind, e.hasTag, e.unknownTag = Kind(max(kind, 0)), true, kind < 0
+	switch string(tag) {
+	case "BlockStored":
+		e.kind = Stored
+	case "BlockRemoved":
+		e.kind = Removed
+	case "AllBlocksCleared":
+		e.kind = Cleared
+	default:
+		e.unknownTag = true
+	}
+	e.hasTag = true
 }
