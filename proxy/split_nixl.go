@@ -164,7 +164,7 @@ func withDeliveryDeadline(parent context.Context, deadline time.Time, stream boo
 		}
 	}
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		// net/http takes another connection if it could write nothing to the first.
+		// The transport takes another connection if it could write nothing to the first.
 		GetConn: func(string) { timer.Reset(time.Until(deadline)) },
 		WroteRequest: func(info httptrace.WroteRequestInfo) {
 			if !stream && info.Err == nil {

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"crypto/tls"
 	"math/rand/v2"
 	"net/http"
 	"net/url"
@@ -16,16 +17,15 @@ import (
 // Backend is one engine as the pool knows it: the connections to it, its
 // condition, and what it last said of itself.
 type Backend struct {
-	config          Config // what Pool.Change sets is guarded by mu, the rest is fixed
-	base            *url.URL
-	pool            *Pool
-	facts           *router.Backend
-	data            *http.Transport
-	probes          *http.Transport
-	requestTemplate *http.Request // what every request starts as a copy of
-	keyHeader       string        // carries authorization
-	authorization   []string      // nil without a key
-	probeHeader     http.Header
+	config        Config // what Pool.Change sets is guarded by mu, the rest is fixed
+	base          *url.URL
+	pool          *Pool
+	facts         *router.Backend
+	data          transport // for requests
+	probes        transport // one connection for the watcher, which must not wait behind requests
+	keyHeader     string    // carries authorization
+	authorization []string  // nil without a key
+	probeHeader   http.Header
 
 	cancel      context.CancelFunc // ends the watcher
 	done        chan struct{}      // closed when it has ended
@@ -71,13 +71,18 @@ type engineState struct {
 }
 
 func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
-	data, err := newTransport(c, base.Scheme, p.config)
-	if err != nil {
-		return nil, err
+	var secure *tls.Config
+	if base.Scheme == "https" {
+		var err error
+		if secure, err = tlsConfig(c); err != nil {
+			return nil, err
+		}
 	}
+	forProbes := p.config
+	forProbes.MaxConns, forProbes.HeaderTimeout = 1, 0
 	b := &Backend{
-		config: c, base: base, pool: p, data: data,
-		probes: newProbeTransport(data, p.config),
+		config: c, base: base, pool: p, data: newTransport(base, secure, p.config),
+		probes: newTransport(base, secure, forProbes),
 		done:   make(chan struct{}),
 		wake:   make(chan struct{}, 1),
 	}
@@ -86,7 +91,6 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 		wire.Scheme = "http"
 		b.base = &wire
 	}
-	b.requestTemplate = &http.Request{Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Host: base.Host}
 	if c.APIKey != "" {
 		b.keyHeader, b.authorization = "Authorization", []string{"Bearer " + c.APIKey}
 		if c.APIKeyHeader != "" {

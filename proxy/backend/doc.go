@@ -10,7 +10,7 @@
 //
 // Each backend has one goroutine, its watcher, which checks health, scrapes
 // metrics and reads the model list in turn. It starts in Add and ends before
-// Remove or Close returns. There is no other goroutine but net/http's. Watchers
+// Remove or Close returns. Requests have none, except for a slow upload and in net/http. Watchers
 // wake on a common beat, of 0.5 s while idle, since waking the process costs more than a
 // probe: a hundred idle backends take under a hundredth of a core.
 //
@@ -59,8 +59,8 @@
 // Lock order: Pool.mu, then Backend.mu, then the directory's; Slots.Add is called with
 // Pool.mu held and must not call back, except for those three.
 //
-// Do sends a long body as it lies in the caller's slice: headers in one write, the
-// body in another, without a copy (bulkConn); a short one goes out with the headers. A request that meets
+// Do speaks plain HTTP/1.1 on its caller's goroutine (http1Pool), and sends a long body without a
+// copy. TLS, HTTP/2 and WebSockets go through http.Transport. A request that meets
 // an idle connection which the engine has just closed is sent once more; one that
 // breaks later than a connect may take is not, since the engine may have worked on
 // it.
@@ -68,7 +68,7 @@
 // # Bounds
 //
 // Watchers: 256 healthy backends are asked at the same time, and as many others (probeLimiter).
-// Connections: MaxConns and one a backend, 16 KiB of buffers each; requests beyond wait as long as
+// Connections: MaxConns and one a backend, up to 16 KiB of buffers each; requests beyond wait as long as
 // their context. Answers to probes: 4 MiB. Response headers: 1 MiB. Models: 1024 names of 512 bytes
 // a backend, served ones that are gone included. Every probe has HealthTimeout, every connect
 // ConnectTimeout. The first byte of an answer has no deadline unless HeaderTimeout is set: a

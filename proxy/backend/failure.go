@@ -81,6 +81,13 @@ func classifyStatus(status int) Failure {
 	return NoFailure
 }
 
+// isTimeout reports whether the time for a response's headers ran out. A host that TCP has given
+// up on is a broken connection instead.
+func isTimeout(err error) bool {
+	timeout, ok := err.(interface{ Timeout() bool })
+	return ok && timeout.Timeout() && !errors.Is(err, syscall.ETIMEDOUT)
+}
+
 // isRefused reports whether a connect was refused or had no route.
 func isRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)

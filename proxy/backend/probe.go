@@ -24,11 +24,9 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 // get asks the engine for a path on the watcher's own connection and hands the
 // answer to read, whose argument is valid only during the call.
 func (b *Backend) get(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
-	req := b.requestTemplate.WithContext(ctx)
-	u := *b.base
-	u.Path, u.RawPath = b.base.Path+path, ""
-	req.Method, req.URL, req.Header = http.MethodGet, &u, b.probeHeader
-	resp, err := b.probes.RoundTrip(req)
+	e := &roundTrip{method: http.MethodGet, url: *b.base, header: b.probeHeader}
+	e.url.Path, e.url.RawPath = b.base.Path+path, ""
+	resp, err := b.probes.roundTrip(ctx, e)
 	if err != nil {
 		return 0, err
 	}

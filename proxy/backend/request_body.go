@@ -3,10 +3,7 @@ package backend
 import (
 	"errors"
 	"io"
-	"net"
 	"sync"
-	"syscall"
-	"time"
 )
 
 var errBodyReleased = errors.New("request body is no longer there")
@@ -54,47 +51,14 @@ func (p *bodyReader) sent() bool {
 	return len(p.rest) == 0
 }
 
-// writeTo writes at most limit bytes of what is left with a single Write. An engine may
-// answer before it has all, and close: a body that it refuses by its length. The rest then
-// counts as written, or net/http would drop the answer for the error.
-func (p *bodyReader) writeTo(w io.Writer, limit int64) (int64, error) {
+// writeAll writes what is left, without a copy.
+func (p *bodyReader) writeAll(w io.Writer) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.gone {
-		return 0, errBodyReleased
+		return errBodyReleased
 	}
-	all := min(limit, int64(len(p.rest)))
-	n, err := w.Write(p.rest[:all])
-	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
-		n, err = int(all), nil // the read gets the answer, or the same error
-	}
+	n, err := w.Write(p.rest)
 	p.rest = p.rest[n:]
-	return int64(n), err
-}
-
-// bulkConn writes a payload as it lies. net/http hands a body that exceeds its
-// write buffer to the connection's ReadFrom, which would copy it through 32 KiB:
-// thirteen writes and as many copies for a prompt of 100k tokens.
-type bulkConn struct {
-	net.Conn
-	opening time.Duration // that it took
-}
-
-func (c bulkConn) ReadFrom(r io.Reader) (int64, error) {
-	if limited, ok := r.(*io.LimitedReader); ok {
-		if p, ok := limited.R.(*bodyReader); ok {
-			n, err := p.writeTo(c.Conn, limited.N)
-			limited.N -= n
-			return n, err
-		}
-	}
-	return io.Copy(c.Conn, r)
-}
-
-// CloseWrite ends this side's half of a connection that has become a WebSocket.
-func (c bulkConn) CloseWrite() error {
-	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
-		return half.CloseWrite()
-	}
-	return errors.ErrUnsupported
+	return err
 }

@@ -1,14 +1,11 @@
 package backend
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
 	"fmt"
 	"io"
 	"maps"
 	"net/http"
-	"net/http/httptrace"
 	"net/url"
 	"strings"
 	"sync"
@@ -16,14 +13,15 @@ import (
 	"time"
 )
 
-// roundTrip is one attempt at a request: what net/http needs to be given and what
-// it says on the way, in a single allocation. It becomes the response's body.
+// roundTrip is one attempt at a request, and how far it has come. It becomes the response's body.
 type roundTrip struct {
-	trace        httptrace.ClientTrace
-	url          url.URL
-	body         bodyReader
-	responseBody io.ReadCloser // the response's body
-	data         []byte
+	method string
+	url    url.URL
+	header http.Header
+	data   []byte     // the request's body, which is the caller's
+	body   bodyReader // what another goroutine has yet to send of data
+
+	responseBody io.ReadCloser
 	gotAt        time.Time // when the attempt had a connection; zero if it got none
 	reused       bool      // that had served before
 	// connectTime is how long the connection took to open.
@@ -32,36 +30,6 @@ type roundTrip struct {
 
 	mu      sync.Mutex
 	replays []*bodyReader
-}
-
-func newRoundTrip(ctx context.Context) (*roundTrip, context.Context) {
-	e := new(roundTrip)
-	e.trace.GotConn = e.gotConn
-	e.trace.GotFirstResponseByte = e.firstByte
-	return e, httptrace.WithClientTrace(ctx, &e.trace)
-}
-
-func (e *roundTrip) gotConn(info httptrace.GotConnInfo) {
-	e.gotAt, e.reused = time.Now(), info.Reused
-	c := info.Conn
-	if secure, ok := c.(*tls.Conn); ok {
-		c = secure.NetConn()
-	}
-	if own, ok := c.(bulkConn); ok {
-		e.connectTime = own.opening
-	}
-}
-
-func (e *roundTrip) firstByte() { e.answered.Store(true) }
-
-// replay is the request's GetBody: net/http asks for it when it has written
-// nothing of the first.
-func (e *roundTrip) replay() (io.ReadCloser, error) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	p := &bodyReader{rest: e.data}
-	e.replays = append(e.replays, p)
-	return p, nil
 }
 
 // release lets go of the caller's body.
@@ -126,39 +94,12 @@ func (b *Backend) Do(ctx context.Context, method, target string, header http.Hea
 	return resp, err
 }
 
+// attempt sends the request once, and reports whether it is worth another try on a fresh connection.
 func (b *Backend) attempt(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, bool, error) {
-	e, traced := newRoundTrip(ctx)
+	e := &roundTrip{method: method, header: header, data: body}
 	b.joinURL(&e.url, target)
-	req := b.requestTemplate.WithContext(traced)
-	req.Method, req.URL, req.Header = method, &e.url, header
-	e.attachBody(req, body)
-	return b.send(ctx, e, req)
-}
-
-// smallBody fits into the write buffer along with ordinary headers.
-const smallBody = 6 << 10
-
-// attachBody gives the request its body. net/http writes headers and body at once only
-// for the readers it knows; for a small body that is worth a copy.
-func (e *roundTrip) attachBody(req *http.Request, body []byte) {
-	req.ContentLength = int64(len(body))
-	switch {
-	case len(body) == 0:
-	case len(body) <= smallBody:
-		small := bytes.Clone(body)
-		req.Body = io.NopCloser(bytes.NewReader(small))
-		req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(small)), nil }
-	default:
-		e.data, e.body.rest = body, body
-		req.Body, req.GetBody = &e.body, e.replay
-	}
-}
-
-// send makes one attempt and reports whether it is worth another on a fresh
-// connection.
-func (b *Backend) send(ctx context.Context, e *roundTrip, req *http.Request) (*http.Response, bool, error) {
-	resp, err := b.data.RoundTrip(req)
-	if err == nil && switched(req, resp) {
+	resp, err := b.data.roundTrip(ctx, e)
+	if err == nil && resp.StatusCode == http.StatusSwitchingProtocols && e.isUpgrade() {
 		return resp, false, nil
 	}
 	if err == nil && resp.StatusCode >= 200 {
@@ -182,13 +123,12 @@ func (b *Backend) send(ctx context.Context, e *roundTrip, req *http.Request) (*h
 }
 
 func (e *roundTrip) failure(err error) Failure {
-	timeout, _ := err.(interface{ Timeout() bool })
 	switch {
 	case e.gotAt.IsZero() && isOutOfResources(err):
 		return LocalFailure
 	case e.gotAt.IsZero():
 		return ConnectFailure
-	case timeout != nil && timeout.Timeout():
+	case isTimeout(err):
 		return HeaderTimeout
 	}
 	return BrokenConnection

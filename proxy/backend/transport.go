@@ -1,20 +1,21 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
+	"strings"
 	"time"
 )
 
 const (
-	// writeBufferBytes holds the headers and a small body, so that these are one
-	// write; a larger body goes past it (see bulkConn). It is what an idle
-	// connection costs, with the same for reading.
+	// writeBufferBytes holds the headers and a small body, so that these are one write.
 	writeBufferBytes = 8 << 10
 	readBufferBytes  = 8 << 10
 	// maxHeaderBytes bounds a response's headers.
@@ -25,10 +26,33 @@ const (
 // request that waits for its first byte, for which there is no deadline.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
-// newTransport makes the connections that requests use: at most MaxConns.
-func newTransport(c Config, scheme string, pool PoolConfig) (*http.Transport, error) {
-	t := &http.Transport{
-		DialContext:            dial(pool),
+// transport is a set of connections to one backend.
+type transport struct {
+	http1   *http1Pool      // nil unless the backend speaks plain HTTP/1.1
+	netHTTP *http.Transport // for TLS, HTTP/2 and WebSockets
+}
+
+func (t transport) roundTrip(ctx context.Context, e *roundTrip) (*http.Response, error) {
+	if t.http1 != nil && !e.isUpgrade() {
+		return t.http1.roundTrip(ctx, e)
+	}
+	return t.netHTTP.RoundTrip(e.httpRequest(ctx))
+}
+
+// CloseIdleConnections also closes those that become idle before the next request.
+func (t transport) CloseIdleConnections() {
+	if t.http1 != nil {
+		t.http1.closeIdle()
+	}
+	t.netHTTP.CloseIdleConnections()
+}
+
+// newTransport makes a transport of at most MaxConns connections. secure is nil without TLS.
+func newTransport(base *url.URL, secure *tls.Config, pool PoolConfig) (t transport) {
+	connect := dial(pool)
+	t.netHTTP = &http.Transport{
+		DialContext:            connect,
+		TLSClientConfig:        secure.Clone(),
 		DisableCompression:     true,
 		MaxConnsPerHost:        pool.MaxConns,
 		MaxIdleConnsPerHost:    pool.MaxConns,
@@ -38,25 +62,17 @@ func newTransport(c Config, scheme string, pool PoolConfig) (*http.Transport, er
 		MaxResponseHeaderBytes: maxHeaderBytes,
 		WriteBufferSize:        writeBufferBytes,
 		ReadBufferSize:         readBufferBytes,
-		Protocols:              protocols(scheme),
+		Protocols:              protocols(base.Scheme),
 		HTTP2:                  &http.HTTP2Config{SendPingTimeout: keepAlive.Idle, PingTimeout: keepAlive.Idle},
 	}
-	if scheme != "https" {
-		return t, nil
+	// net/http knows how to spell an IPv6 zone and an international name.
+	plainHost := !strings.ContainsFunc(base.Host, func(r rune) bool { return r == '%' || r > '~' })
+	if base.Scheme == "http" && plainHost && canCheckInput {
+		t.http1 = &http1Pool{
+			dial: connect, address: net.JoinHostPort(base.Hostname(), cmp.Or(base.Port(), "80")),
+			idleTimeout: pool.IdleTimeout, headerTimeout: pool.HeaderTimeout, inUse: make(chan struct{}, pool.MaxConns),
+		}
 	}
-	config, err := tlsConfig(c)
-	t.TLSClientConfig = config
-	return t, err
-}
-
-// newProbeTransport makes the watcher's one connection, so that a probe never
-// waits behind requests.
-func newProbeTransport(data *http.Transport, pool PoolConfig) *http.Transport {
-	t := data.Clone()
-	t.MaxConnsPerHost, t.MaxIdleConnsPerHost = 1, 1
-	t.ResponseHeaderTimeout = 0
-	t.WriteBufferSize = 1 << 10
-	t.IdleConnTimeout = pool.IdleTimeout
 	return t
 }
 
@@ -74,6 +90,12 @@ func protocols(scheme string) *http.Protocols {
 	return p
 }
 
+// timedConn is a connection that dial has made.
+type timedConn struct {
+	net.Conn
+	connectTime time.Duration
+}
+
 // dial bounds the connect by ConnectTimeout also where a Dial of the caller's
 // own does not.
 func dial(pool PoolConfig) func(context.Context, string, string) (net.Conn, error) {
@@ -89,7 +111,7 @@ func dial(pool PoolConfig) func(context.Context, string, string) (net.Conn, erro
 		if err != nil {
 			return nil, err
 		}
-		return bulkConn{conn, time.Since(began)}, nil
+		return timedConn{conn, time.Since(began)}, nil
 	}
 }
 

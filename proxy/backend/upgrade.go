@@ -15,7 +15,7 @@ import (
 // backend that speaks HTTP/2 alone has none; one that does not answer within
 // UpgradeTimeout has failed.
 func (b *Backend) Upgrade(ctx context.Context, target string, header http.Header) (*http.Response, error) {
-	if p := b.data.Protocols; p != nil && !p.HTTP1() {
+	if !b.data.netHTTP.Protocols.HTTP1() {
 		return nil, &Error{Backend: b.config.ID, Failure: LocalFailure, Err: fmt.Errorf("open WebSocket: %s speaks HTTP/2 only", b.config.URL)}
 	}
 	if header = maps.Clone(header); header == nil {
@@ -37,7 +37,4 @@ func (b *Backend) Upgrade(ctx context.Context, target string, header http.Header
 
 var errNoUpgrade = errors.New("no answer to the handshake")
 
-// switched reports whether the answer is the 101 that was asked for.
-func switched(req *http.Request, resp *http.Response) bool {
-	return resp.StatusCode == http.StatusSwitchingProtocols && req.Header["Upgrade"] != nil
-}
+func (e *roundTrip) isUpgrade() bool { return e.header["Upgrade"] != nil }

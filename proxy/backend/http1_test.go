@@ -1,0 +1,164 @@
+package backend
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// fetch makes one round trip and reads the whole response.
+func fetch(ctx context.Context, via transport, method string, body []byte) (string, error) {
+	e := &roundTrip{method: method, url: url.URL{Scheme: "http", Host: "x"}, header: http.Header{}, data: body}
+	resp, err := via.roundTrip(ctx, e)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	return string(text) + resp.Trailer.Get("T"), err
+}
+
+func plainTransport(t *testing.T, address string, c PoolConfig) transport {
+	via := newTransport(&url.URL{Scheme: "http", Host: address}, nil, c.withDefaults())
+	t.Cleanup(via.CloseIdleConnections)
+	return via
+}
+
+func TestAConnectionIsReusedOnlyAfterACleanResponse(t *testing.T) {
+	const ok, sized, chunked = "HTTP/1.1 200 OK\r\n", "Content-Length: 2\r\n\r\nhi", "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n"
+	for name, c := range map[string]struct {
+		method, response, want, wantErr string
+		closes, reused                  bool
+	}{
+		"length":           {response: ok + sized, want: "hi", reused: true},
+		"trailer":          {response: ok + chunked + "0\r\nT: !\r\n\r\n", want: "hi!", reused: true},
+		"interim":          {response: "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Hints\r\n\r\n" + ok + sized, want: "hi", reused: true},
+		"no content":       {response: "HTTP/1.1 204 None\r\n\r\n", reused: true},
+		"HEAD":             {method: "HEAD", response: ok + "Content-Length: 2\r\n\r\n", reused: true},
+		"announced close":  {response: ok + "Connection: close\r\n" + sized, want: "hi"},
+		"HTTP/1.0":         {response: "HTTP/1.0 200 OK\r\n" + sized, want: "hi"},
+		"ended by closing": {response: ok + "\r\nhi", closes: true, want: "hi"},
+		"two responses":    {response: ok + sized + ok + sized, want: "hi"},
+		"unasked switch":   {response: "HTTP/1.1 101 Switch\r\n\r\n"},
+		"cut":              {response: ok + chunked, closes: true, want: "hi", wantErr: "unexpected EOF"},
+		"two lengths":      {response: ok + "Content-Length: 1\r\n" + sized, wantErr: "Content-Length"},
+		"no HTTP":          {response: "SSH-2.0\r\n", wantErr: "malformed"},
+		"endless interim":  {response: strings.Repeat("HTTP/1.1 100 Continue\r\n\r\n", 50_000), wantErr: "headers exceed"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+				defer script(f.network, "x:80", func(conn net.Conn, r *bufio.Reader) {
+					request(r)
+					if io.WriteString(conn, c.response); !c.closes {
+						serve(1)(conn, r)
+					}
+				}, serve(1))()
+				via := plainTransport(t, "x", PoolConfig{Dial: f.network.dial, MaxConns: 1})
+				got, err := fetch(t.Context(), via, cmp.Or(c.method, "POST"), nil)
+				if got != c.want || !strings.Contains(fmt.Sprint(err), cmp.Or(c.wantErr, "<nil>")) {
+					t.Errorf("got %q, %v", got, err)
+				}
+				got, err = fetch(t.Context(), via, "POST", nil)
+				if dials := f.network.dialled("x:80"); err != nil || got == "hi" || (dials == 1) != c.reused {
+					t.Errorf("the next request got %q, %v, after %d dials", got, err, dials)
+				}
+			})
+		})
+	}
+}
+
+func TestWhatArrivesOnAnIdleConnectionIsNoAnswer(t *testing.T) {
+	for name, disturb := range map[string]func(net.Conn){
+		"its end": func(c net.Conn) { c.Close() },
+		"a 408":   func(c net.Conn) { io.WriteString(c, "HTTP/1.1 408 Timeout\r\nContent-Length: 0\r\n\r\n") },
+	} {
+		conns := make(chan net.Conn, 2)
+		s := httptest.NewUnstartedServer(http.HandlerFunc(echo))
+		s.Config.ConnContext = func(ctx context.Context, c net.Conn) context.Context { conns <- c; return ctx }
+		s.Start()
+		defer s.Close()
+		via := plainTransport(t, s.Listener.Addr().String(), PoolConfig{})
+		fetch(t.Context(), via, "POST", []byte("first"))
+		disturb(<-conns)
+		time.Sleep(20 * time.Millisecond) // the way through the kernel
+		if got, err := fetch(t.Context(), via, "POST", []byte("second")); got != "second" || err != nil {
+			t.Errorf("after %s: %q, %v", name, got, err)
+		}
+	}
+}
+
+func TestASlowUploadArrivesWholeAndTheHeaderTimeoutStartsBehindIt(t *testing.T) {
+	body := bytes.Repeat([]byte("0123456"), 10_000)
+	for _, early := range []int64{0, 10, 5000} { // bytes read before the pause
+		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+			defer script(f.network, "x:80", func(conn net.Conn, r *bufio.Reader) {
+				first, _ := io.ReadAll(io.LimitReader(conn, early))
+				time.Sleep(time.Minute)
+				if _, got, err := request(bufio.NewReader(io.MultiReader(bytes.NewReader(first), r))); !bytes.Equal(got, body) {
+					t.Errorf("the engine got %d bytes, %v", len(got), err)
+				}
+				io.Copy(io.Discard, r)
+			})()
+			began := time.Now()
+			_, err := fetch(t.Context(), plainTransport(t, "x", PoolConfig{Dial: f.network.dial, HeaderTimeout: time.Second}), "POST", body)
+			if took := time.Since(began); !isTimeout(err) || took != 61*time.Second {
+				t.Errorf("%v after %v", err, took)
+			}
+		})
+	}
+}
+
+func TestCancelledRequestsLeaveOthersTheirOwnAnswers(t *testing.T) {
+	s := httptest.NewServer(http.HandlerFunc(echo))
+	defer s.Close()
+	via := plainTransport(t, s.Listener.Addr().String(), PoolConfig{MaxConns: 4})
+	var clients sync.WaitGroup
+	for seed := range uint64(8) {
+		clients.Go(func() {
+			r := rand.New(rand.NewPCG(seed, 0))
+			for range 200 {
+				body, limit := strings.Repeat(fmt.Sprint(r.Uint64()), 1<<r.IntN(13)), time.Minute
+				if r.IntN(2) == 0 {
+					limit = time.Duration(r.IntN(3000)) * time.Microsecond
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), limit)
+				got, err := fetch(ctx, via, "POST", []byte(body))
+				if cancel(); err == nil && got != body || err != nil && limit == time.Minute {
+					t.Errorf("seed %d: %d of %d bytes, %v", seed, len(got), len(body), err)
+					return
+				}
+			}
+		})
+	}
+	clients.Wait()
+	if n := len(via.http1.inUse); n != 0 {
+		t.Errorf("%d connections are still in use", n)
+	}
+}
+
+func TestAClientCannotChangeTheFramingOfItsRequest(t *testing.T) {
+	e := &roundTrip{method: "POST", url: url.URL{Host: "x", Path: "/a", RawQuery: "b c\r\n"}, data: []byte("body"), header: http.Header{
+		"Host": {"y"}, "Content-Length": {"1"}, "Transfer-Encoding": {"chunked"}, "User-Agent": {""}, "A": {"1", "2"},
+	}}
+	const want = "POST /a?b%20c%0D%0A HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\nA: 1\r\nA: 2\r\n\r\n"
+	if head, err := e.appendHead(nil); string(head) != want || err != nil {
+		t.Errorf("%q, %v", head, err)
+	}
+	for _, e.header = range []http.Header{{"A": {"1\r\nB: 2"}}, {"A: 1\r\nB": {"2"}}} {
+		if _, err := e.appendHead(nil); err == nil {
+			t.Errorf("%q is sent", e.header)
+		}
+	}
+}
