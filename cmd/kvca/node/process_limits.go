@@ -6,19 +6,12 @@ import (
 	"math"
 	"os"
 	"runtime"
-	"runtime/debug"
 	"strconv"
 
 	"kvca/cmd/kvca/config"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
-
-// gcPercent is the default for GOGC. The block map is most of the heap and holds no pointers, so
-// collections are cheap, while 100 would let garbage grow as large as the map. CPU per request was
-// the same at 50, 100 and 200 with an empty map, the worst case for a low value. With a full map of
-// 96 MiB, 50 came within 6 MB of the 64 MB allowed beyond it.
-const gcPercent = 33
 
 // fewDescriptors is the number of file descriptors below which an operator is
 // warned: a request takes two, a client's and a backend's.
@@ -28,7 +21,7 @@ const fewDescriptors = 4096
 // runtime has already set GOMAXPROCS and raised the descriptor limit.
 func SetProcessLimits(log *slog.Logger, s *config.Settings) {
 	if _, set := os.LookupEnv("GOGC"); !set {
-		debug.SetGCPercent(gcPercent)
+		tuneGC(0)
 	}
 	limit, err := memlimit.Set()
 	if err != nil {
