@@ -18,17 +18,18 @@ DATA controls<>+16(SB)/8, $0x1f1f1f1f1f1f1f1f
 DATA controls<>+24(SB)/8, $0x1f1f1f1f1f1f1f1f
 GLOBL controls<>(SB), RODATA|NOPTR, $32
 
-// func copyPlainAVX2(dst, src *byte, n int) (copied int, high uint64)
-TEXT ·copyPlainAVX2(SB), NOSPLIT, $0-40
-	MOVQ    dst+0(FP), DI
+// func copyPlainAVX2(dst, src *byte, n int) (read, written int, high uint64)
+TEXT ·copyPlainAVX2(SB), NOSPLIT, $0-48
+	MOVQ    dst+0(FP), DI              // less one for each escape, so that AX serves both sides
 	MOVQ    src+8(FP), SI
 	MOVQ    n+16(FP), CX
-	XORQ    AX, AX                     // bytes copied
+	LEAQ    ·unescaped(SB), R8
+	XORQ    AX, AX                     // bytes read
 	VMOVDQU quotes<>(SB), Y1
 	VMOVDQU backslashes<>(SB), Y2
 	VMOVDQU controls<>(SB), Y3
 	VPXOR   Y7, Y7, Y7                 // all bytes seen, ored
-	SUBQ    $32, CX                    // the last place where a step may begin
+	SUBQ    $33, CX                    // the last place for a step and one byte behind it
 	JLT     done
 
 step:
@@ -50,13 +51,27 @@ step:
 	JMP       done
 
 special:
-	BSFL DX, DX
-	ADDQ DX, AX
+	TZCNTL  DX, DX                     // runs as BSF without BMI, which is the same here
+	ADDQ    DX, AX
+	CMPB    (SI)(AX*1), $0x5c
+	JNE     done
+	MOVBLZX 1(SI)(AX*1), DX
+	MOVBLZX (R8)(DX*1), DX
+	TESTL   DX, DX
+	JZ      done
+	MOVB    DX, (DI)(AX*1)
+	DECQ    DI
+	ADDQ    $2, AX
+	CMPQ    AX, CX
+	JLE     step
 
 done:
 	VPMOVMSKB Y7, DX
 	VZEROUPPER
-	MOVQ      AX, copied+24(FP)
+	MOVQ      AX, read+24(FP)
+	SUBQ      dst+0(FP), DI
+	ADDQ      AX, DI
+	MOVQ      DI, written+32(FP)
 	MOVLQZX   DX, DX
-	MOVQ      DX, high+32(FP)
+	MOVQ      DX, high+40(FP)
 	RET

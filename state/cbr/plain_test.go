@@ -2,7 +2,9 @@ package cbr
 
 import (
 	"bytes"
+	"encoding/json"
 	"math/rand/v2"
+	"strings"
 	"testing"
 )
 
@@ -26,6 +28,9 @@ func TestBothCopiesStopAtTheSameByte(t *testing.T) {
 			if length > 0 {
 				at = r.IntN(length)
 				src[at] = byte(special)
+				if special == '\\' && at+1 < length {
+					src[at+1] = 'u' // an escape that neither decodes
+				}
 			}
 			stops := length
 			if length > 0 && (special < ' ' || special == '"' || special == '\\') {
@@ -45,6 +50,29 @@ func TestBothCopiesStopAtTheSameByte(t *testing.T) {
 					t.Fatalf("%s: wrote %d bytes beyond the text", name, 32+i)
 				}
 			}
+		}
+	}
+}
+
+func TestEscapesAreDecodedWhereverTheyStand(t *testing.T) {
+	pieces := []string{`\n`, `\t`, `\r`, `\b`, `\f`, `\/`, `\"`, `\\`, `\u00e9`, `\ud83d\ude00`, "é", "n"}
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 20_000 {
+		text := `"`
+		for range r.IntN(12) {
+			text += strings.Repeat("x", r.IntN(2)*r.IntN(70)) + pieces[r.IntN(len(pieces))]
+		}
+		whole := []byte(text + `"`)
+		var want string
+		if err := json.Unmarshal(whole, &want); err != nil {
+			t.Fatal(err)
+		}
+		if e := (Encoder{body: whole}); !e.text() || string(e.out) != want || e.pos != len(whole) {
+			t.Fatalf("%s: got %q up to byte %d, %v", whole, e.out, e.pos, e.err)
+		}
+		// The rest of the string lies behind the body's end, and must not be read.
+		if e := (Encoder{body: whole[:1+r.IntN(len(text))]}); e.text() {
+			t.Fatalf("%s is accepted without its end", e.body)
 		}
 	}
 }

@@ -29,6 +29,9 @@ func CheckBlockSize(blockSize int) error {
 // Hasher computes the chain of what is written to it. It is made to be kept and
 // used again, by one goroutine at a time; Reset must come before the first Write.
 type Hasher struct {
+	// Cache may be nil. It changes no hash.
+	Cache *Cache
+
 	key    Key
 	link   []byte // the name of the last complete block, then the block being filled
 	filled int    // bytes of link in use, the name included
@@ -60,6 +63,30 @@ func (h *Hasher) Write(p []byte) (int, error) {
 	if len(h.link) <= nameSize {
 		return n, nil
 	}
+	size := segmentBlocks * (len(h.link) - nameSize)
+	if lead := (size - int((h.bytes-int64(n))%int64(size))) % size; h.Cache != nil && n >= lead+size {
+		h.writeBlocks(p[:lead])
+		for p = p[lead:]; len(p) >= size; p = p[size:] {
+			h.writeSegment(p[:size])
+		}
+	}
+	h.writeBlocks(p)
+	return n, nil
+}
+
+// writeSegment takes segmentBlocks whole blocks, at a block's end.
+func (h *Hasher) writeSegment(p []byte) {
+	tag := h.Cache.tag(h.key, binary.LittleEndian.Uint64(h.link), p)
+	var found bool
+	if h.hashes, found = h.Cache.appendHashes(h.hashes, tag); found {
+		binary.LittleEndian.PutUint64(h.link, h.hashes[len(h.hashes)-1])
+		return
+	}
+	h.writeBlocks(p)
+	h.Cache.store(tag, [segmentBlocks]uint64(h.hashes[len(h.hashes)-segmentBlocks:]))
+}
+
+func (h *Hasher) writeBlocks(p []byte) {
 	for len(p) > 0 {
 		copied := copy(h.link[h.filled:], p)
 		p = p[copied:]
@@ -67,7 +94,6 @@ func (h *Hasher) Write(p []byte) (int, error) {
 			h.closeBlock()
 		}
 	}
-	return n, nil
 }
 
 // closeBlock names the block that has just become full and puts that name before
