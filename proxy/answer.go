@@ -52,11 +52,11 @@ func newAnswer(resp *http.Response, e *endpoint, body []byte) *answer {
 // engines never end it, which would hold the client and the reservation.
 const errorGrace = time.Second
 
-// read reads and scans the next chunk. cancel ends the request to the backend.
-func (a *answer) read(cancel func()) {
+// read reads and scans the next chunk.
+func (a *answer) read() {
 	afterError := a.scanner.failed && a.scanner.knownEvents && !a.midEvent
 	if afterError {
-		defer time.AfterFunc(errorGrace, cancel).Stop()
+		defer time.AfterFunc(errorGrace, func() { a.resp.Body.Close() }).Stop()
 	}
 	n, err := a.resp.Body.Read(*a.buf)
 	if a.chunk, a.err = (*a.buf)[:n], err; n > 0 {

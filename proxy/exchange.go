@@ -24,11 +24,10 @@ type exchange struct {
 	body    requestBody
 	routing routing // the model, the prompt's chain and the candidates
 
-	queuePool     string             // the pool in whose queue it waited
-	hasSocketSlot bool               // it counts toward Config.MaxSockets
-	query         *kvlookup.Query    // nil unless the KV index was asked
-	ticket        *router.Ticket     // of the last attempt
-	cancel        context.CancelFunc // ends the requests to backends
+	queuePool     string          // the pool in whose queue it waited
+	hasSocketSlot bool            // it counts toward Config.MaxSockets
+	query         *kvlookup.Query // nil unless the KV index was asked
+	ticket        *router.Ticket  // of the last attempt
 
 	span   observe.Span   // nil without traces
 	result observe.Record // times and counts so far
@@ -81,6 +80,7 @@ func (x *exchange) serve() error {
 		return err
 	}
 	x.p.prefixChanges.observe(&x.routing)
+	x.routing.releaseParser()
 	return x.forward()
 }
 
@@ -117,7 +117,7 @@ func (x *exchange) end() {
 
 // releaseBuffers returns the request's memory to its pools.
 func (x *exchange) releaseBuffers() {
-	x.routing.releaseParser()
+	x.routing.releaseChain()
 	x.body.release()
 	x.closeQuery()
 }

@@ -32,7 +32,7 @@ func (x *exchange) awaitOutput(o *outcome) {
 	if a.success && !a.scanner.events {
 		x.ticket.Begin()
 	}
-	switch a.readFirst(x.cancel); {
+	switch a.readFirst(); {
 	case !a.lostEarly():
 		o.refused = a.heldBack && a.scanner.queueFull // SGLang says so inside a stream of status 200
 	case x.client.r.Context().Err() != nil:
@@ -46,9 +46,9 @@ func (x *exchange) awaitOutput(o *outcome) {
 }
 
 // readFirst reads the first chunk. If the answer is held back, that is all up to the first output.
-func (a *answer) readFirst(cancel func()) {
+func (a *answer) readFirst() {
 	var held []byte
-	for a.read(cancel); a.heldBack && !a.scanner.sawOutput && len(held)+len(a.chunk) <= maxHeldBytes && a.err == nil; a.read(cancel) {
+	for a.read(); a.heldBack && !a.scanner.sawOutput && len(held)+len(a.chunk) <= maxHeldBytes && a.err == nil; a.read() {
 		held = append(held, a.chunk...)
 	}
 	if held != nil {

@@ -21,9 +21,7 @@ func (x *exchange) forward() error {
 	x.p.pool.MarkPassed(c.r.Header)
 	x.p.retries.countRequest(x.result.Began)
 	r.request.Detail = s.Logger.Enabled(c.r.Context(), slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
-	ctx, cancel := context.WithCancel(c.r.Context())
-	defer cancel()
-	x.cancel = cancel
+	ctx := c.r.Context()
 	if err := x.acquireSocketSlot(); err != nil {
 		return err
 	}

@@ -24,7 +24,8 @@ type routing struct {
 	models    modelResolver
 	blockSize int
 
-	parser           *bodyParser // owns request.Chain; nil unless a JSON body was parsed
+	parser           *bodyParser   // nil once the request is forwarded
+	hasher           *chain.Hasher // owns request.Chain; nil unless a JSON body was parsed
 	parsed           cbr.Request
 	parsedAt         time.Time
 	request          router.Request
@@ -76,7 +77,7 @@ func (r *routing) identifyBody() error {
 	if err := r.models.caller.checkModelFields(e, r.body.data); err != nil {
 		return err
 	}
-	r.parser = bodyParsers.Get().(*bodyParser)
+	r.parser, r.hasher = bodyParsers.Get().(*bodyParser), hashers.Get().(*chain.Hasher)
 	r.parser.models = &r.models
 	parsed, err := r.parse()
 	if parsed.PreviousResponseID != "" && r.models.fallbackFor != "" {
@@ -93,7 +94,7 @@ func (r *routing) identifyBody() error {
 	if q := &r.request; e.cbr == cbr.Other {
 		q.SkipsCache = parsed.SkipsCache
 	} else if e.computes { // counting tokens puts nothing into a cache
-		q.Chain, q.Marks = r.parser.hasher.Hashes(), r.parser.hasher.Marks()
+		q.Chain, q.Marks = r.hasher.Hashes(), r.hasher.Marks()
 		q.Bytes, q.Media, q.SkipsCache = parsed.Bytes, parsed.Media, parsed.SkipsCache
 		r.identifyConversation()
 	}
@@ -104,10 +105,9 @@ func (r *routing) identifyBody() error {
 	return nil
 }
 
-// bodyParser is the pooled scratch memory for turning a body into its chain.
+// bodyParser is the pooled scratch memory for turning a body into canonical bytes.
 type bodyParser struct {
 	encoder cbr.Encoder
-	hasher  chain.Hasher
 	outline cbr.Outline // of the parsed body
 	// The encoder calls resolve as soon as it has the model's name, since the model decides how
 	// the rest is encoded. resolve forwards to models: a new method value would be an allocation.
@@ -121,21 +121,35 @@ var bodyParsers = sync.Pool{New: func() any {
 	return n
 }}
 
+var (
+	hashCache = sync.OnceValue(chain.NewCache)
+	hashers   = sync.Pool{New: func() any { return &chain.Hasher{Cache: hashCache()} }}
+)
+
 // parse encodes the body and hashes its blocks.
 func (r *routing) parse() (cbr.Request, error) {
-	r.parser.hasher.Reset(r.client.cfg.Key, r.blockSize)
-	parsed, err := r.parser.encoder.Encode(r.client.endpoint.cbr, r.body.data, r.parser.resolve, &r.parser.hasher)
+	r.hasher.Reset(r.client.cfg.Key, r.blockSize)
+	parsed, err := r.parser.encoder.Encode(r.client.endpoint.cbr, r.body.data, r.parser.resolve, r.hasher)
 	r.parser.outline = r.parser.encoder.TakeOutline()
 	return parsed, err
 }
 
-// releaseParser returns the parser to its pool. The chain is invalid afterwards.
+// releaseParser returns the parser, whose scratch is as large as the body, to its pool. Requests
+// that wait for a backend hold none, so few parsers exist and they stay in the processor's cache.
 func (r *routing) releaseParser() {
 	if r.parser != nil {
-		r.savedFingerprint, r.request.Chain, r.parser.models = r.fingerprint(), nil, nil
-		r.parser.outline = cbr.Outline{}
+		r.parser.models, r.parser.outline = nil, cbr.Outline{}
 		bodyParsers.Put(r.parser)
 		r.parser = nil
+	}
+}
+
+// releaseChain returns the parser and the hasher to their pools. The chain is invalid afterwards.
+func (r *routing) releaseChain() {
+	if r.releaseParser(); r.hasher != nil {
+		r.savedFingerprint, r.request.Chain = r.fingerprint(), nil
+		hashers.Put(r.hasher)
+		r.hasher = nil
 	}
 }
 

@@ -18,14 +18,14 @@ type KVIndex interface {
 // lookupKVIndex asks the KV index about the request, if there is one. It never fails the request.
 func (x *exchange) lookupKVIndex(dryRun bool) {
 	index, r, e := x.p.services.KVIndex, &x.routing, x.client.endpoint
-	if index == nil || r.parser == nil || r.request.SkipsCache {
+	if index == nil || r.hasher == nil || r.request.SkipsCache {
 		return
 	}
 	if x.p.pool.MayHaveGuarded() && !x.caller.trusted && kvtransfer.HasFields(x.body.data) {
 		return // a lookup may send the body to an engine's tokenizer
 	}
 	x.query = index.Lookup(x.client.r.Context(), kvlookup.Prompt{
-		Path: e.path, Endpoint: e.cbr, Body: x.body.data, Parsed: &r.parsed, Hasher: &r.parser.hasher, Backends: r.backends, DryRun: dryRun,
+		Path: e.path, Endpoint: e.cbr, Body: x.body.data, Parsed: &r.parsed, Hasher: r.hasher, Backends: r.backends, DryRun: dryRun,
 	}, &r.request)
 }
 

@@ -52,7 +52,7 @@ func (x *exchange) switchModel() error {
 	r.models.failed = append(r.models.failed, r.parsed.Model)
 	x.ticket.Close() // it refers to the old chain
 	x.closeQuery()
-	r.releaseParser()
+	r.releaseChain()
 	if x.body.unspliced != nil {
 		x.body.data, x.body.unspliced = x.body.unspliced, nil
 	}

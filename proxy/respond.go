@@ -42,7 +42,7 @@ func (x *exchange) respond(o, refusal *outcome) error {
 func (x *exchange) releaseBody(resp *http.Response) {
 	if b, ok := resp.Body.(interface{ TryRelease() bool }); ok && b.TryRelease() {
 		if x.body.release(); x.ticket.Spent() {
-			x.routing.releaseParser()
+			x.routing.releaseChain()
 		}
 	}
 }
@@ -73,7 +73,7 @@ func (x *exchange) copyBody(a *answer) error {
 	out := c.newWriter(a.scanner.events || a.resp.ContentLength < 0)
 	err := c.sendChunk(a, out)
 	for err == nil && a.err == nil {
-		a.read(x.cancel)
+		a.read()
 		x.noteBegin(a)
 		err = c.sendChunk(a, out)
 	}
@@ -97,7 +97,10 @@ func (c *client) sendChunk(a *answer, out *clientWriter) error {
 	}
 	a.midEvent = !a.endsEvent(a.chunk)
 	a.sent += int64(len(a.chunk))
-	if c.keepalive != nil && a.continuesStream() {
+	if a.err == io.EOF && len(a.resp.Trailer) == 0 { // it leaves in one write with the response's end
+		c.keepalive.stop()
+		out.flush = false
+	} else if c.keepalive != nil && a.continuesStream() {
 		return c.keepalive.write(a.chunk, !a.midEvent)
 	}
 	return out.write(a.chunk)

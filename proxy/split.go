@@ -19,7 +19,7 @@ const maxLegs = 2
 
 // maySplit reports whether the model has prefill engines, and their protocols can split the request.
 func (r *routing) maySplit() bool {
-	if !r.models.pool.MayHaveRoles() || r.parser == nil || r.request.Pin != nil {
+	if !r.models.pool.MayHaveRoles() || r.hasher == nil || r.request.Pin != nil {
 		return false
 	}
 	var nixl, sglang bool

@@ -65,7 +65,8 @@ func parseNativeUsage(b []byte) usage {
 }
 
 func hasPromptTokens(b []byte) bool {
-	return bytes.Contains(b, promptKeys[0]) || bytes.Contains(b, promptKeys[1])
+	// Every event of a stream is searched. Quotes are frequent there, so a rarer byte comes first.
+	return bytes.Contains(b, []byte(`_tokens"`)) && (bytes.Contains(b, promptKeys[0]) || bytes.Contains(b, promptKeys[1]))
 }
 
 // parseUsage reads the last usage object of b.
