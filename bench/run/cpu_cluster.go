@@ -29,6 +29,7 @@ const maxClusterGrowth = 1.6
 type nodeGroup struct {
 	clusters, size int
 	cost           [len(clusterShapes)][]float64 // CPU microseconds of a request, by round
+	idle           []float64                     // cores, by round
 }
 
 // runClusterCPU measures the CPU of a request in clusters of several sizes at the same total rate.
@@ -45,7 +46,7 @@ func runClusterCPU(ctx context.Context, c *cpuRun, sizes []int, rate float64) (e
 	for _, n := range sizes {
 		groups = append(groups, &nodeGroup{clusters: n, size: 1}, &nodeGroup{clusters: 1, size: n})
 	}
-	slice := c.slice * 5 / 16 // a turn takes five
+	slice := c.slice * 5 / 16 // a turn takes more than five
 	for turn := range c.rounds * len(groups) {
 		if err := groups[turn%len(groups)].measure(ctx, r, rate, slice); err != nil {
 			return err
@@ -59,6 +60,9 @@ func runClusterCPU(ctx context.Context, c *cpuRun, sizes []int, rate float64) (e
 		for k, n := range sizes {
 			t.Add(s.name, n, cell(cost(2*k), cost(0)), cell(cost(2*k+1), cost(1)))
 		}
+	}
+	for k, n := range sizes {
+		t.Add("idle, ms a second", n, int(1e3*median(groups[2*k].idle)), int(1e3*median(groups[2*k+1].idle)))
 	}
 	r.Printf("%s\n", t)
 	for i, s := range clusterShapes {
@@ -94,18 +98,24 @@ func (g *nodeGroup) measure(ctx context.Context, r *rig, rate float64, slice tim
 	if err := send(r.newPrompts(2 << 10)); err != nil {
 		return err
 	}
-	idle, idled, err := cpuDuring(nodes, func() error { return load.Sleep(ctx, slice) })
-	if err != nil {
+	if err := load.Sleep(ctx, slice/2); err != nil {
 		return err
 	}
+	var cpu, took [len(clusterShapes)]float64 // seconds a request
 	for i, s := range clusterShapes {
-		cpu, took, err := cpuDuring(nodes, func() error { return send(s.requests(model, s.bytes, endless, r.seed+uint64(s.bytes))) })
+		used, passed, err := cpuDuring(nodes, func() error { return send(s.requests(model, s.bytes, endless, r.seed+uint64(s.bytes))) })
 		if err != nil {
 			return err
 		}
-		g.cost[i] = append(g.cost[i], 1e6*(cpu-idle*took/idled)/float64(max(res.OK, 1)))
+		cpu[i], took[i] = used/float64(res.OK), passed/float64(res.OK)
 	}
-	return nil
+	// Idling comes last, or the gossip of the start would be taken off the requests.
+	idle, idled, err := cpuDuring(nodes, func() error { return load.Sleep(ctx, slice) })
+	g.idle = append(g.idle, idle/idled)
+	for i := range cpu {
+		g.cost[i] = append(g.cost[i], 1e6*(cpu[i]-took[i]*idle/idled))
+	}
+	return err
 }
 
 // cpuDuring returns the CPU that the nodes use while do runs, and the time that passes, in seconds.
