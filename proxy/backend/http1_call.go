@@ -22,12 +22,11 @@ type http1Conn struct {
 	timedConn
 	limit     io.LimitedReader // bounds a response's headers
 	reader    *bufio.Reader
-	hasInput  func() bool // see inputCheck
-	idleSince time.Time   // zero until it has served
+	idleSince time.Time // zero until it has served
 }
 
 func newHTTP1Conn(conn timedConn) *http1Conn {
-	c := &http1Conn{timedConn: conn, limit: io.LimitedReader{R: conn.Conn}, hasInput: inputCheck(conn.Conn)}
+	c := &http1Conn{timedConn: conn, limit: io.LimitedReader{R: conn.Conn}}
 	c.reader = bufio.NewReaderSize(&c.limit, readBufferBytes)
 	return c
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"kvca/proxy/socket"
 )
 
 // http1Pool holds the plain HTTP/1.1 connections to one backend. A request is written and read on
@@ -69,7 +71,7 @@ func (p *http1Pool) get(ctx context.Context) (*http1Conn, error) {
 		return nil, ctx.Err()
 	}
 	for c := p.popIdle(); c != nil; c = p.popIdle() {
-		if !c.hasInput() {
+		if !socket.HasInput(c.Conn) {
 			return c, nil
 		}
 		c.Close() // the backend has closed it, or has sent what would pass for the next answer

@@ -16,6 +16,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"kvca/proxy/socket"
 )
 
 // fetch makes one round trip and reads the whole response.
@@ -31,6 +33,9 @@ func fetch(ctx context.Context, via transport, method string, body []byte) (stri
 }
 
 func plainTransport(t *testing.T, address string, c PoolConfig) transport {
+	if !socket.Supported {
+		t.Skip("net/http carries all requests on this system")
+	}
 	via := newTransport(&url.URL{Scheme: "http", Host: address}, nil, c.withDefaults())
 	t.Cleanup(via.CloseIdleConnections)
 	return via

@@ -12,6 +12,8 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"kvca/proxy/socket"
 )
 
 const (
@@ -67,7 +69,7 @@ func newTransport(base *url.URL, secure *tls.Config, pool PoolConfig) (t transpo
 	}
 	// net/http knows how to spell an IPv6 zone and an international name.
 	plainHost := !strings.ContainsFunc(base.Host, func(r rune) bool { return r == '%' || r > '~' })
-	if base.Scheme == "http" && plainHost && canCheckInput {
+	if base.Scheme == "http" && plainHost && socket.Supported {
 		t.http1 = &http1Pool{
 			dial: connect, address: net.JoinHostPort(base.Hostname(), cmp.Or(base.Port(), "80")),
 			idleTimeout: pool.IdleTimeout, headerTimeout: pool.HeaderTimeout, inUse: make(chan struct{}, pool.MaxConns),
@@ -111,7 +113,7 @@ func dial(pool PoolConfig) func(context.Context, string, string) (net.Conn, erro
 		if err != nil {
 			return nil, err
 		}
-		return timedConn{conn, time.Since(began)}, nil
+		return timedConn{socket.Wrap(conn), time.Since(began)}, nil
 	}
 }
 

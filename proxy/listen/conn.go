@@ -9,6 +9,8 @@ import (
 	"os"
 	"sync/atomic"
 	"time"
+
+	"kvca/proxy/socket"
 )
 
 // Bounds on how long a client may take.
@@ -55,7 +57,7 @@ type Conn struct {
 }
 
 func newConn(transport net.Conn, l *Listener) *Conn {
-	c := &Conn{listener: l, transport: transport, Conn: &firstByteConn{Conn: transport, idle: l.IdleTimeout()}}
+	c := &Conn{listener: l, transport: transport, Conn: &firstByteConn{Conn: socket.Wrap(transport), idle: l.IdleTimeout()}}
 	if l.cfg.TLS != nil {
 		c.secure = tls.Server(c.Conn, l.cfg.TLS)
 		c.Conn = &firstByteConn{Conn: c.secure, idle: l.IdleTimeout()}
@@ -166,8 +168,8 @@ type firstByteConn struct {
 // SetReadDeadline extends a deadline before the first byte, unless it is in the past and so aborts
 // a read.
 func (c *firstByteConn) SetReadDeadline(t time.Time) error {
-	if now := time.Now(); !c.begun.Load() && t.After(now) {
-		t = now.Add(c.idle)
+	if !c.begun.Load() && time.Until(t) > 0 {
+		t = time.Now().Add(c.idle)
 	}
 	return c.Conn.SetReadDeadline(t)
 }
