@@ -97,7 +97,7 @@ func (c *Cluster) connect() (err error) {
 	cfg := &c.cfg
 	hello := c.hello()
 	links := link.Config{
-		Self: c.hello, Listener: cfg.Link, Dial: cfg.Dial, TLS: cfg.TLS, Handler: linkHandler{c},
+		Self: c.hello, Listener: cfg.Link, Dial: cfg.Dial, WrapConn: cfg.WrapConn, TLS: cfg.TLS, Handler: linkHandler{c},
 		Logger: cfg.Logger, Registerer: cfg.Registerer,
 	}
 	for _, s := range c.services {

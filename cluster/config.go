@@ -45,6 +45,8 @@ type Config struct {
 	Gossip string
 	// Link accepts the other nodes' connections; Run closes it.
 	Link net.Listener
+	// WrapConn makes the links' sockets cheaper to use, and may be nil. See link.Config.
+	WrapConn func(net.Conn) net.Conn
 	// Advertise is the host by which others reach this node; empty for that of
 	// the listeners.
 	Advertise string

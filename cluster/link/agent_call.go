@@ -41,7 +41,7 @@ func Call(ctx context.Context, c CallConfig) error {
 	if err != nil {
 		return fmt.Errorf("dial node at %s: %w", c.Addr, err)
 	}
-	h := &handshake{l: l, conn: conn, out: newNonblockingConn(conn), dialled: true, self: l.c.Self()}
+	h := &handshake{l: l, conn: conn, out: l.c.newNonblockingConn(conn), dialled: true, self: l.c.Self()}
 	p, err := h.perform(ctx, func() (*Peer, error) { return h.callNode(c.Token) })
 	if err != nil {
 		conn.Close()

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/bench/simtest"
+	"kvca/proxy/socket"
 )
 
 // caller is what a handler does for calls: a request with a number, and whoever
@@ -61,7 +62,7 @@ func loopback(tb testing.TB, tlsOf func(name string) TLS, a, b Handler) (la, lb 
 			tb.Fatal(err)
 		}
 		self := hello(name, 1)
-		c := Config{Self: func() Hello { return self }, Listener: ln, Handler: b, TLS: tlsOf(name), Registerer: prometheus.NewRegistry()}
+		c := Config{Self: func() Hello { return self }, Listener: ln, WrapConn: socket.Wrap, Handler: b, TLS: tlsOf(name), Registerer: prometheus.NewRegistry()}
 		if name == "a" {
 			c.Handler = a
 		}

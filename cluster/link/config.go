@@ -93,6 +93,9 @@ type Config struct {
 	Self func() Hello
 	// Listener accepts the peers' connections. Run closes it.
 	Listener net.Listener
+	// WrapConn, if set, is applied to each connection. If its result has the method TryWrite, a
+	// sender writes by itself instead of waking the link's writer.
+	WrapConn func(net.Conn) net.Conn
 	// Dial connects to a Target's Addr; default: TCP.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// TLS protects both directions. With nil, any host that reaches the port can pose as a node.

@@ -25,7 +25,7 @@ type handshake struct {
 // handshake runs TLS and the exchange of hellos. target is the dialled name, or "" for an accepted
 // connection. On failure the caller closes conn.
 func (l *Links) handshake(ctx context.Context, conn net.Conn, target string) (*Peer, error) {
-	h := &handshake{l: l, conn: conn, out: newNonblockingConn(conn), dialled: target != "", self: l.c.Self()}
+	h := &handshake{l: l, conn: conn, out: l.c.newNonblockingConn(conn), dialled: target != "", self: l.c.Self()}
 	return h.perform(ctx, func() (*Peer, error) { return h.exchangeHellos(target) })
 }
 

@@ -15,7 +15,7 @@ import (
 const Supported = true
 
 // maxDirectBytes bounds a direct call, since the garbage collector can't interrupt one.
-const maxDirectBytes = 32 << 10
+const maxDirectBytes = 64 << 10
 
 type conn struct {
 	*net.TCPConn
@@ -101,13 +101,28 @@ func (c *conn) Read(b []byte) (int, error) {
 func (c *conn) Write(b []byte) (int, error) {
 	c.out.mu.Lock()
 	defer c.out.mu.Unlock()
+	sent := c.send(b)
+	if sent == len(b) {
+		return sent, nil
+	}
+	n, err := c.TCPConn.Write(b[sent:])
+	return sent + n, err
+}
+
+// TryWrite returns how many bytes of b the socket took without waiting. It is 0 for a long b, and
+// after a failure, which the next Write reports.
+func (c *conn) TryWrite(b []byte) int {
+	c.out.mu.Lock()
+	defer c.out.mu.Unlock()
+	return c.send(b)
+}
+
+// send is TryWrite with the lock held.
+func (c *conn) send(b []byte) int {
 	if c.out.n = 0; len(b) > 0 && len(b) <= maxDirectBytes {
 		c.out.buf = b
-		c.raw.Write(c.out.run) // what fails here fails again below
-		if c.out.buf = nil; c.out.n == len(b) {
-			return len(b), nil
-		}
+		c.raw.Write(c.out.run)
+		c.out.buf = nil
 	}
-	n, err := c.TCPConn.Write(b[c.out.n:])
-	return c.out.n + n, err
+	return c.out.n
 }

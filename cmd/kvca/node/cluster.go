@@ -21,6 +21,7 @@ import (
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
+	"kvca/proxy/socket"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/quota"
@@ -72,7 +73,7 @@ func (n *Node) openPeers() error {
 	s.Router.Sessions = sessions
 	p.Cluster, err = cluster.New(cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
-		Gossip: gossip, Link: l, Advertise: advertise, Join: c.Join, Resolver: n.resolver,
+		Gossip: gossip, Link: l, WrapConn: socket.Wrap, Advertise: advertise, Join: c.Join, Resolver: n.resolver,
 		MixedBlockSizes: c.MixedBlockSizes, LearnBackends: s.LearnsBackends(), OwnerBudget: c.OwnerBudget,
 		Settings: s.ComparedWithPeers(),
 		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),

@@ -1,7 +1,0 @@
-//go:build unix && !linux
-
-package link
-
-import "syscall"
-
-var sysRead, sysWrite = syscall.Read, syscall.Write
