@@ -60,7 +60,7 @@ RESULTS := bench/results
 bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
 	$(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router | grep -v /kvindex) | tee $(RESULTS)/go.txt
 	$(GO) run ./bench/run routing -out routing.txt
-	$(GO) run ./bench/run cpu -gateways plain,kvca -out cpu.txt
+	$(GO) run ./bench/run cpu -slice 2s -gateways plain,kvca -out cpu.txt
 	$(GO) run ./bench/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt
 	$(GO) run ./bench/run memory -out memory.txt
 	$(GO) run ./bench/run fleet -out fleet.txt
@@ -86,7 +86,7 @@ sim: build ## Play traces in virtual time against other routers' rules; TRACES=D
 .PHONY: bench-peers
 bench-peers: build ## Install the peers and measure them in the same run.
 	$(GO) run ./bench/run peers-install
-	$(GO) run ./bench/run cpu -gateways all -out cpu-peers.txt
+	$(GO) run ./bench/run cpu -slice 2s -gateways all -out cpu-peers.txt
 
 # The order of faults and whom they meet; the report names it.
 SEED ?= 1

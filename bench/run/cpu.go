@@ -20,13 +20,15 @@ type shape struct {
 	stream bool
 	// most is the CPU that kvca may take, as a multiple of the floor's.
 	most float64
+	// mostOfPeer is the same for each cache-aware peer.
+	mostOfPeer float64
 }
 
 var shapes = []shape{
-	{"2 kB", 2 << 10, false, 1.3},
-	{"32 kB", 32 << 10, false, 1.3},
-	{"400 kB", 400_000, false, 1.9},
-	{"2 kB, streamed", 2 << 10, true, 1.3},
+	{"2 kB", 2 << 10, false, 0.7, 0.9},
+	{"32 kB", 32 << 10, false, 1.0, 1},
+	{"400 kB", 400_000, false, 1.7, 1},
+	{"2 kB, streamed", 2 << 10, true, 0.8, 1},
 }
 
 // contender is a gateway under measurement.
@@ -54,10 +56,10 @@ type cpuRun struct {
 // machine affects them equally.
 func runCPU(ctx context.Context, args []string) (err error) {
 	c := &cpuRun{settings: newSettings("cpu", "all")}
-	c.flags.IntVar(&c.rounds, "rounds", 3, "rounds, of which the median is taken")
+	c.flags.IntVar(&c.rounds, "rounds", 5, "rounds, of which the median is taken")
 	c.flags.DurationVar(&c.slice, "slice", 4*time.Second, "time of one gateway with one kind of request in one round")
 	c.flags.DurationVar(&c.chunkDelay, "chunk-delay", 0, "time between two chunks of a stream; 0 sends them back to back")
-	c.flags.BoolVar(&c.strict, "strict", false, "fail where kvca takes more than is promised")
+	c.flags.BoolVar(&c.strict, "strict", false, "fail where kvca misses a goal")
 	sizes := c.flags.String("nodes", "", "instead of gateways, clusters of these sizes, such as 3,8,16")
 	rate := c.flags.Float64("rate", 1000, "requests a second that each cluster gets")
 	if err := c.parse(args); err != nil {
@@ -197,7 +199,7 @@ func (c *cpuRun) print(r *rig, list []*contender) error {
 	return c.judge(r, list, floor)
 }
 
-// judge compares kvca with the floor.
+// judge compares kvca with the floor and with the cache-aware peers.
 func (c *cpuRun) judge(r *rig, list []*contender, floor []float64) error {
 	i := slices.IndexFunc(list, func(g *contender) bool { return g.Name == "kvca" })
 	if i < 0 || floor[0] == 0 {
@@ -206,7 +208,13 @@ func (c *cpuRun) judge(r *rig, list []*contender, floor []float64) error {
 	var err error
 	for n, s := range shapes {
 		ratio := median(list[i].cost[n]) / floor[n]
-		err = errors.Join(err, r.judge(ratio > 0 && ratio <= s.most, "%s takes %.2f times the floor, promised at most %.1f", s.name, ratio, s.most))
+		err = errors.Join(err, r.judge(ratio > 0 && ratio <= s.most, "%s takes %.2f times the floor, the goal is at most %.1f", s.name, ratio, s.most))
+		for _, peer := range list {
+			if slices.Contains(testbed.Peers(), peer.Name) {
+				ratio := median(list[i].cost[n]) / median(peer.cost[n])
+				err = errors.Join(err, r.judge(ratio > 0 && ratio < s.mostOfPeer, "%s takes %.2f times %s, the goal is below %.1f", s.name, ratio, peer.Name, s.mostOfPeer))
+			}
+		}
 	}
 	if !c.strict {
 		return nil
