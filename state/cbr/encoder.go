@@ -141,15 +141,7 @@ func (e *Encoder) topLevel() (f schemaObject, ok bool) {
 	if e.peek() != '{' {
 		return f, e.failNotObject()
 	}
-	f, more, ok := e.open(topLevel)
-	for more {
-		at := len(e.members)
-		if !e.beginMember() || !e.topLevelValue(e.keyOf(e.members[at])) {
-			return f, false
-		}
-		e.add(&f, at)
-		more, ok = e.next('}')
-	}
+	f, ok = e.readMembers(topLevel, (*Encoder).topLevelValue)
 	if !ok {
 		return f, false
 	}

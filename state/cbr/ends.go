@@ -49,11 +49,7 @@ func (e *Encoder) writePrompt(out *paddingWriter, prompt, tools []byte, at int) 
 	out.write(prompt[:at])
 	out.write(tools)
 	marker, ok := out.w.(Marker)
-	if !ok {
-		out.write(prompt[at:])
-		return
-	}
-	for i := max(e.ends.count-maxEnds, 0); i < e.ends.count; i++ {
+	for i := max(e.ends.count-maxEnds, 0); ok && i < e.ends.count; i++ {
 		end := e.ends.last[i%maxEnds]
 		out.write(prompt[at:end])
 		at = end

@@ -10,14 +10,9 @@ func (e *Encoder) message() bool {
 	}
 	e.out = append(e.out, tagObject)
 	e.toolResult = false
-	f, more, ok := e.open(e.messageShape())
-	for more {
-		at := len(e.members)
-		if !e.beginMember() || !e.messageValue(at) {
-			return false
-		}
-		e.add(&f, at)
-		more, ok = e.next('}')
+	f, ok := e.readMembers(e.messageShape(), (*Encoder).messageValue)
+	if !ok {
+		return false
 	}
 	e.sortMembers(&f)
 	e.noteRole(&f)
@@ -26,7 +21,7 @@ func (e *Encoder) message() bool {
 	}
 	e.members = e.members[:f.base]
 	e.out = append(e.out, tagEnd)
-	return ok
+	return true
 }
 
 func (e *Encoder) messageShape() shape {
@@ -36,12 +31,10 @@ func (e *Encoder) messageShape() shape {
 	return message
 }
 
-func (e *Encoder) messageValue(at int) bool {
-	key := e.keyOf(e.members[at])
-	if string(key) == "content" {
-		return e.content()
-	}
+func (e *Encoder) messageValue(key []byte) bool {
 	switch {
+	case string(key) == "content":
+		return e.content()
 	case e.endpoint == Responses && string(key) == "output": // of a tool
 		if e.peek() == '{' {
 			return e.part()
@@ -102,14 +95,9 @@ func (e *Encoder) part() bool {
 	}
 	start := len(e.out)
 	e.out = append(e.out, tagObject)
-	f, more, ok := e.open(part)
-	for more {
-		at := len(e.members)
-		if !e.beginMember() || !e.partValue(at) {
-			return false
-		}
-		e.add(&f, at)
-		more, ok = e.next('}')
+	f, ok := e.readMembers(part, (*Encoder).partValue)
+	if !ok {
+		return false
 	}
 	e.sortMembers(&f)
 	e.toolResult = e.toolResult || isText(e.find(&f, "type"), "tool_result")
@@ -118,17 +106,17 @@ func (e *Encoder) part() bool {
 	} else if kind := e.mediaOf(&f); kind != 0 {
 		e.members = e.members[:f.base]
 		e.digestFrom(start, kind)
-		return ok
+		return true
 	}
 	e.members = e.members[:f.base]
 	e.out = append(e.out, tagEnd)
-	return ok
+	return true
 }
 
 // partValue reads a member's value. On /v1/messages a tool result has a nested content, with texts
 // and images.
-func (e *Encoder) partValue(at int) bool {
-	if e.endpoint != Messages || string(e.keyOf(e.members[at])) != "content" {
+func (e *Encoder) partValue(key []byte) bool {
+	if e.endpoint != Messages || string(key) != "content" {
 		return e.fixedValue()
 	}
 	toolResult := e.toolResult

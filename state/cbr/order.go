@@ -2,6 +2,7 @@ package cbr
 
 import (
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/dchest/siphash"
@@ -23,18 +24,13 @@ const (
 // the system text before the tools.
 var systemFirstModels = []string{"gpt-oss", "deepseek-v3.2", "qwen2.5-", "qwen3-"}
 
-// OrderNames are the orders that ParseOrder reads.
+// OrderNames are the orders that ParseOrder reads, from ToolsFirst on.
 var OrderNames = []string{"tools-first", "system-first"}
 
 // ParseOrder reads the name of an order; false for anything else.
 func ParseOrder(name string) (Order, bool) {
-	switch name {
-	case OrderNames[0]:
-		return ToolsFirst, true
-	case OrderNames[1]:
-		return SystemFirst, true
-	}
-	return DefaultOrder, false
+	order := Order(slices.Index(OrderNames, name) + 1)
+	return order, order != DefaultOrder
 }
 
 // String is the name of the order.

@@ -76,25 +76,17 @@ func (e *Encoder) listedPrompt() bool {
 // text, and the images in base64.
 func (e *Encoder) promptWithMedia() bool {
 	e.out = append(e.out, tagObject)
-	f, more, ok := e.open(part)
-	for more {
-		at := len(e.members)
-		if !e.beginMember() {
-			return false
+	f, ok := e.readMembers(part, func(e *Encoder, key []byte) bool {
+		if string(key) == "multimodal_data" {
+			return e.mediaList(image)
 		}
-		if string(e.keyOf(e.members[at])) == "multimodal_data" {
-			ok = e.mediaList(image)
-		} else {
-			ok = e.fixedValue()
-		}
-		if !ok {
-			return false
-		}
-		e.add(&f, at)
-		more, ok = e.next('}')
+		return e.fixedValue()
+	})
+	if !ok {
+		return false
 	}
 	e.sortMembers(&f)
 	e.members = e.members[:f.base]
 	e.out = append(e.out, tagEnd)
-	return ok
+	return true
 }

@@ -41,7 +41,7 @@ func (e *Encoder) value() bool {
 	case '{':
 		return e.object()
 	case '[':
-		return e.array()
+		return e.list((*Encoder).value)
 	case 't':
 		return e.literal("true", tagTrue)
 	case 'f':
@@ -83,11 +83,6 @@ func (e *Encoder) literal(word string, tag byte) bool {
 	e.pos = end
 	e.out = append(e.out, tag)
 	return true
-}
-
-// array reads an array whose elements count as written.
-func (e *Encoder) array() bool {
-	return e.list((*Encoder).value)
 }
 
 // list reads an array and appends it framed, each element by the given method.

@@ -20,11 +20,20 @@ type schemaObject struct {
 	sorted bool // so far the members are in order, each once, and all count
 }
 
-// open enters the object at hand.
-func (e *Encoder) open(s shape) (f schemaObject, more, ok bool) {
+// readMembers reads the members of the object at hand, each value by the given method, which gets
+// its key. They are not sorted yet. ok is false after a fault.
+func (e *Encoder) readMembers(s shape, value func(e *Encoder, key []byte) bool) (f schemaObject, ok bool) {
 	f = schemaObject{shape: s, base: len(e.members), sorted: true}
-	more, ok = e.enter('}')
-	return f, more, ok
+	more, ok := e.enter('}')
+	for more {
+		at := len(e.members)
+		if !e.beginMember() || !value(e, e.keyOf(e.members[at])) {
+			return f, false
+		}
+		e.add(&f, at)
+		more, ok = e.next('}')
+	}
+	return f, ok
 }
 
 // add accepts the member just read, the last in the encoder's list. A member that counts as absent

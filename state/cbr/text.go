@@ -94,18 +94,6 @@ func grow(p []byte, need int) []byte {
 	return append(make([]byte, 0, max(2*cap(p), len(p)+need)), p...)
 }
 
-// copyLast copies the text within the last few bytes of the body, up to the next
-// special byte. It returns both offsets moved on, and high with the bytes seen
-// ored into it, to tell ASCII from text that needs a check.
-func copyLast(src []byte, at int, dst []byte, n int, high uint64) (int, int, uint64) {
-	for at < len(src) && src[at] >= ' ' && src[at] != '"' && src[at] != '\\' {
-		high |= uint64(src[at])
-		dst[n] = src[at]
-		at, n = at+1, n+1
-	}
-	return at, n, high
-}
-
 // copyWords copies plain text word by word up to the next special byte or the end
 // of src. It returns both offsets moved on, and high with the bytes seen ored into
 // it, to tell ASCII from text that needs a check. dst must have room for the rest
@@ -121,7 +109,12 @@ func copyWords(src []byte, at int, dst []byte, n int, high uint64) (int, int, ui
 		}
 		at, n = at+8, n+8
 	}
-	return copyLast(src, at, dst, n, high)
+	for at < len(src) && src[at] >= ' ' && src[at] != '"' && src[at] != '\\' { // the last few bytes
+		high |= uint64(src[at])
+		dst[n] = src[at]
+		at, n = at+1, n+1
+	}
+	return at, n, high
 }
 
 // checkUTF8 checks the inside of a string, escapes and all.

@@ -47,7 +47,7 @@ type Ledger struct {
 
 // New returns an empty ledger, in which this node owns every backend.
 func New() *Ledger {
-	l := &Ledger{released: newReleasedIDs()}
+	l := &Ledger{released: releasedIDs{young: map[ID]struct{}{}, old: map[ID]struct{}{}}}
 	l.holders[Self] = newHolder()
 	return l
 }
@@ -74,10 +74,7 @@ func (l *Ledger) Held() int { return l.HeldBy(Self) }
 func (l *Ledger) HeldBy(h Holder) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if t := l.findHolder(h); t != nil {
-		return len(t.holds)
-	}
-	return 0
+	return len(l.holdsOf(h))
 }
 
 // Counters are the counts since the ledger was made.

@@ -10,12 +10,9 @@ type Ring struct {
 
 // New returns the ring of the named nodes. Order and duplicates do not matter.
 func New(names []string) *Ring {
-	sorted := slices.Clone(names)
-	slices.Sort(sorted)
-	r := &Ring{names: slices.Compact(sorted)}
-	r.hashes = make([]uint64, len(r.names))
-	for i, name := range r.names {
-		r.hashes[i] = Key(name)
+	r := &Ring{names: slices.Compact(slices.Sorted(slices.Values(names)))}
+	for _, name := range r.names {
+		r.hashes = append(r.hashes, Key(name))
 	}
 	return r
 }
