@@ -146,7 +146,7 @@ func TestAnythingMayBeSaidOfLimits(t *testing.T) {
 			if kind == wire.QuotaGrant {
 				key = theirs
 			}
-			body = append(wire.AppendQuotaKey(nil, key), body...)
+			body = append(wire.AppendBytes(nil, key), body...)
 			if kind == wire.QuotaHeld {
 				body = append(wire.AppendQuotaHeld(nil, rng.Uint64(), rng.IntN(2) == 0), body...)
 			}

@@ -58,7 +58,7 @@ func (r *Reader) Event(dst *Event) {
 	dst.Removed = flags&eventRemoved != 0
 	*s = kvindex.Stored{Hashes: s.Hashes, Tokens: s.Tokens[:0], Tier: kvindex.Tier(r.U8())}
 	if s.Tier >= kvindex.Tiers {
-		r.bad, r.b = true, nil
+		r.fail()
 	}
 	s.Hashes = r.hashes(s.Hashes)
 	if dst.Removed {
@@ -68,7 +68,7 @@ func (r *Reader) Event(dst *Event) {
 		s.Parent = r.U64()
 	}
 	s.BlockSize = r.bounded(MaxBlockSize)
-	s.LoRA, s.Salt = r.word(), r.word()
+	s.LoRA, s.Salt = r.text(MaxWord), r.text(MaxWord)
 	for range r.Count(1) {
 		s.Tokens = append(s.Tokens, r.token())
 	}
@@ -76,7 +76,7 @@ func (r *Reader) Event(dst *Event) {
 		s.Extras = r.hashes(make([]uint64, 0, len(s.Hashes)))
 	}
 	if s.Extras != nil && len(s.Extras) != len(s.Hashes) {
-		r.bad, r.b = true, nil
+		r.fail()
 	}
 }
 

@@ -45,7 +45,7 @@ func (r *Reader) Change() (op Op, h Hold) {
 	case OpPrefilled, OpReleased:
 		h.ID = r.ID()
 	default:
-		r.bad, r.b = true, nil
+		r.fail()
 	}
 	return op, h
 }

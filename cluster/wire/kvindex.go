@@ -37,24 +37,24 @@ func (r *Reader) SourceID() SourceID {
 func (r *Reader) bounded(most uint64) int {
 	v := r.Uvarint()
 	if v > most {
-		r.bad, r.b = true, nil
+		r.fail()
 		return 0
 	}
 	return int(v)
 }
 
-// word reads a string of at most MaxWord bytes.
-func (r *Reader) word() string {
+// text reads a string and marks the frame as malformed if it exceeds most bytes.
+func (r *Reader) text(most int) string {
 	b := r.Bytes()
-	if len(b) > MaxWord {
-		r.bad, r.b = true, nil
+	if len(b) > most {
+		r.fail()
 		return ""
 	}
 	return string(b)
 }
 
 // appendWord appends a string, truncated to MaxWord bytes.
-func appendWord(b []byte, s string) []byte { return AppendBytes(b, []byte(s[:min(len(s), MaxWord)])) }
+func appendWord(b []byte, s string) []byte { return AppendBytes(b, s[:min(len(s), MaxWord)]) }
 
 // SourceOffer describes a source that the sender publishes.
 type SourceOffer struct {
@@ -84,7 +84,7 @@ func (r *Reader) SourceOffer() SourceOffer {
 	o := SourceOffer{ID: r.SourceID()}
 	flags := r.U8()
 	o.Live, o.Gone = flags&offerLive != 0, flags&offerGone != 0
-	o.Model, o.Problem = r.word(), r.word()
+	o.Model, o.Problem = r.text(MaxWord), r.text(MaxWord)
 	return o
 }
 
@@ -94,7 +94,9 @@ func AppendAgentOffer(b []byte, backend string, o *SourceOffer) []byte {
 }
 
 // AgentOffer reads an AgentOffer frame.
-func (r *Reader) AgentOffer() (backend string, o SourceOffer) { return r.word(), r.SourceOffer() }
+func (r *Reader) AgentOffer() (backend string, o SourceOffer) {
+	return r.text(MaxWord), r.SourceOffer()
+}
 
 func flag(on bool, bit byte) byte {
 	if on {

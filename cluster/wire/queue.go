@@ -8,16 +8,16 @@ import (
 
 // AppendQueueMessage appends a Turn frame.
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
-	b = appendName(append(b, byte(m.Op)), m.Pool)
-	b = appendName(binary.AppendUvarint(b, m.ID), m.Tenant)
+	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
+	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)
 	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
 	return appendDuration(b, m.HeadStart)
 }
 
 // QueueMessage reads a Turn frame.
 func (r *Reader) QueueMessage() (m queuemsg.Message) {
-	m.Op, m.Pool = queuemsg.Op(r.U8()), r.name()
-	m.ID, m.Tenant = r.Uvarint(), r.name()
+	m.Op, m.Pool = queuemsg.Op(r.U8()), r.text(queuemsg.MaxName)
+	m.ID, m.Tenant = r.Uvarint(), r.text(queuemsg.MaxName)
 	m.Class, m.Weight, m.Waited, m.Left, m.Backends = r.U8(), r.F64(), r.duration(), r.duration(), r.U64()
 	if r.Rest() > 0 {
 		m.HeadStart = r.duration()
@@ -26,18 +26,4 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 		r.bad = true
 	}
 	return m
-}
-
-func appendName(b []byte, name string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(name))), name...)
-}
-
-// name reads the name of a pool or a tenant.
-func (r *Reader) name() string {
-	b := r.Bytes()
-	if len(b) > queuemsg.MaxName {
-		r.bad, r.b = true, nil
-		return ""
-	}
-	return string(b)
 }

@@ -30,7 +30,7 @@ type QuotaAnswer struct {
 func (r *Reader) Varint() int64 {
 	v, n := binary.Varint(r.b)
 	if n <= 0 {
-		r.bad, r.b = true, nil
+		r.fail()
 		return 0
 	}
 	r.b = r.b[n:]
@@ -69,20 +69,15 @@ func (r *Reader) quota() quota.Amount {
 func (r *Reader) QuotaKey() []byte {
 	key := r.Bytes()
 	if len(key) == 0 || len(key) > MaxQuotaKey {
-		r.bad, r.b = true, nil
+		r.fail()
 		return nil
 	}
 	return key
 }
 
-// AppendQuotaKey appends the name of a key.
-func AppendQuotaKey(b []byte, key string) []byte {
-	return appendName(b, key)
-}
-
 // AppendQuotaAsk appends a QuotaAsk frame.
 func AppendQuotaAsk(b []byte, key string, a *quota.Ask) []byte {
-	b = binary.AppendUvarint(AppendQuotaKey(b, key), a.Seq)
+	b = binary.AppendUvarint(AppendBytes(b, key), a.Seq)
 	b = appendAmount(appendLimit(b, &a.Limit), int64(a.Held))
 	return appendQuota(appendQuota(b, &a.Need), &a.Want)
 }
@@ -95,7 +90,7 @@ func (r *Reader) QuotaAsk() quota.Ask {
 // AppendQuotaGrant appends a QuotaGrant frame.
 func AppendQuotaGrant(b []byte, key string, a *QuotaAnswer) []byte {
 	flags := flag(a.Scarce, quotaScarce) | flag(a.Recall, quotaRecall) | flag(a.Disputed, quotaDisputed)
-	b = append(binary.AppendUvarint(AppendQuotaKey(b, key), a.Seq), flags, byte(a.Why))
+	b = append(binary.AppendUvarint(AppendBytes(b, key), a.Seq), flags, byte(a.Why))
 	return appendLimit(appendDuration(appendQuota(b, &a.Given), a.Retry), &a.Limit)
 }
 
@@ -120,7 +115,7 @@ func (r *Reader) QuotaHeld() (sum uint64, last bool) { return r.U64(), r.U8()&La
 
 // AppendQuotaReport appends the report on a key.
 func AppendQuotaReport(b []byte, key string, t *quota.Report) []byte {
-	b = append(binary.AppendUvarint(AppendQuotaKey(b, key), t.Seq), flag(t.Applied, 1))
+	b = append(binary.AppendUvarint(AppendBytes(b, key), t.Seq), flag(t.Applied, 1))
 	return appendQuota(appendAmount(b, int64(t.Held)), &t.Back)
 }
 

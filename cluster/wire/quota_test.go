@@ -91,7 +91,7 @@ func TestFramesAboutLimitsThatAreCutOffAreMalformed(t *testing.T) {
 			}
 		}
 	}
-	r := NewReader(AppendQuotaKey(nil, string(make([]byte, MaxQuotaKey+1))))
+	r := NewReader(AppendBytes(nil, string(make([]byte, MaxQuotaKey+1))))
 	if r.QuotaKey() != nil || !r.Bad() {
 		t.Error("a key that is too long is taken")
 	}

@@ -22,9 +22,12 @@ func (r *Reader) Bad() bool { return r.bad }
 // Rest returns the number of unread bytes.
 func (r *Reader) Rest() int { return len(r.b) }
 
+// fail marks the body as malformed.
+func (r *Reader) fail() { r.bad, r.b = true, nil }
+
 func (r *Reader) take(n int) []byte {
 	if n < 0 || n > len(r.b) {
-		r.bad, r.b = true, nil
+		r.fail()
 		return nil
 	}
 	part := r.b[:n]
@@ -61,7 +64,7 @@ func (r *Reader) F64() float64 {
 func (r *Reader) Uvarint() uint64 {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
-		r.bad, r.b = true, nil
+		r.fail()
 		return 0
 	}
 	r.b = r.b[n:]
@@ -76,7 +79,7 @@ func (r *Reader) Amount() int64 { return int64(min(r.Uvarint(), math.MaxInt64)) 
 func (r *Reader) Count(size int) int {
 	n := r.Uvarint()
 	if n > uint64(len(r.b)/size) {
-		r.bad, r.b = true, nil
+		r.fail()
 		return 0
 	}
 	return int(n)
@@ -98,6 +101,6 @@ func appendAmount(b []byte, v int64) []byte {
 func appendID(b []byte, id ledger.ID) []byte { return appendU64(appendU64(b, id[0]), id[1]) }
 
 // AppendBytes appends a counted string of bytes.
-func AppendBytes(b, s []byte) []byte {
+func AppendBytes[S string | []byte](b []byte, s S) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }

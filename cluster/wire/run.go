@@ -40,7 +40,7 @@ func (r *Reader) Run(dst *Run) {
 	dst.Hashes = dst.Hashes[:0]
 	n := r.Count(8)
 	if n > MaxRun {
-		r.bad, r.b = true, nil
+		r.fail()
 		return
 	}
 	for range n {
