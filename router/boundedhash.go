@@ -15,13 +15,9 @@ const (
 
 // boundedHash sends equal beginnings to the same backend, by rendezvous hashing,
 // until that one is too busy; then to the next in the prompt's own order.
-type boundedHash struct{}
-
-func (boundedHash) usesPrompt() bool { return false }
-
-func (boundedHash) order(q *selection) {
+func boundedHash(q *selection) {
 	if len(q.req.Chain) == 0 {
-		leastRequest{}.order(q)
+		leastRequest(q)
 		return
 	}
 	key := q.req.Chain[min(hashedBlocks, len(q.req.Chain))-1]

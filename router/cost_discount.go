@@ -2,6 +2,7 @@ package router
 
 import (
 	"math"
+	"slices"
 	"time"
 )
 
@@ -75,10 +76,7 @@ func (d *discount) sharedCost(level int, held int64) float64 {
 
 func (d *discount) fill(level int) {
 	d.known[level] = true
-	tail := d.tails[level][:0]
-	for range d.shared {
-		tail = append(tail, 0)
-	}
+	tail := slices.Grow(d.tails[level][:0], d.shared)[:d.shared]
 	sum, room := 0.0, 1-float64(level)/pressureLevels
 	half := max(d.c.FanHalf*float64(d.sharedBytes)/1024, 1)
 	for i := d.shared - 1; i >= 0; i-- {

@@ -100,8 +100,6 @@ func (q *selection) reason(i int) Reason {
 		return ReasonPolicy
 	case q.chainBlocks() == 0 && len(q.req.Marks) == 0 && len(q.indexMatches) == 0:
 		return ReasonNoChain
-	}
-	switch {
 	case q.longest == 0:
 		return ReasonMiss
 	case q.held[i] < q.longest:

@@ -3,6 +3,7 @@ package router
 import (
 	"errors"
 	"fmt"
+	"math"
 )
 
 // Guard lets load decide where the candidates that hold the prefix are too busy.
@@ -15,19 +16,18 @@ type Guard struct {
 	Relative float64
 }
 
-// trips is whether the order's candidates are all too busy.
+// trips is whether the order's candidates are all too busy. There must be at least one.
 func (g Guard) trips(q *selection) bool {
 	if g.Absolute <= 0 {
 		return false
 	}
-	candidates := -1.0
+	candidates, least := math.Inf(1), math.Inf(1)
 	for _, c := range q.order.Candidates {
-		load := q.loadOf(c.Slot, c.Bypass, c.Slowness)
-		if candidates < 0 || load < candidates {
-			candidates = load
-		}
+		candidates = min(candidates, q.loadOf(c.Slot, c.Bypass, c.Slowness))
 	}
-	least, _ := q.loadRange()
+	for _, b := range q.eligible {
+		least = min(least, q.loadOf(b.Slot, b.Bypass(), b.slowness()))
+	}
 	return candidates-least > g.Absolute*q.router.cfg.ActiveBytes && candidates > g.Relative*least
 }
 

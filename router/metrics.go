@@ -3,8 +3,9 @@ package router
 import (
 	"time"
 
+	"kvca/state/collect"
+
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
 // metrics are what the router counts about its decisions.
@@ -20,24 +21,17 @@ type metrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
-	f := promauto.With(reg)
-	counter := func(name, help string) prometheus.Counter {
-		return f.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
-	}
+	f := collect.With(reg)
 	return &metrics{
-		decisions: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "kvca_decisions_total", Help: "Routing decisions, by policy and by the branch that decided.",
-		}, []string{"policy", "reason"}),
-		degraded: counter("kvca_decisions_degraded_total", "Decisions made without the owner of the backends."),
-		matched:  counter("kvca_matched_blocks_total", "Blocks that the chosen backend was believed to hold."),
-		novel:    counter("kvca_novel_blocks_total", "Blocks that the chosen backend was believed to lack."),
-		chain:    counter("kvca_chain_blocks_total", "Blocks of all routed requests."),
-		seconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "kvca_decision_seconds", Help: "Time to walk the chain, choose a backend and reserve it.",
-			Buckets: prometheus.ExponentialBuckets(2e-6, 2, 14),
-		}),
-		predicted: counter("kvca_predicted_cached_tokens_total", "Prompt tokens predicted to be cached, of answers that report cached tokens."),
-		reported:  counter("kvca_reported_cached_tokens_total", "Prompt tokens that engines reported as served from their cache."),
+		decisions: f.CounterVec("kvca_decisions_total", "Routing decisions, by policy and by the branch that decided.", "policy", "reason"),
+		degraded:  f.Counter("kvca_decisions_degraded_total", "Decisions made without the owner of the backends."),
+		matched:   f.Counter("kvca_matched_blocks_total", "Blocks that the chosen backend was believed to hold."),
+		novel:     f.Counter("kvca_novel_blocks_total", "Blocks that the chosen backend was believed to lack."),
+		chain:     f.Counter("kvca_chain_blocks_total", "Blocks of all routed requests."),
+		seconds: f.Histogram("kvca_decision_seconds", "Time to walk the chain, choose a backend and reserve it.",
+			prometheus.ExponentialBuckets(2e-6, 2, 14)),
+		predicted: f.Counter("kvca_predicted_cached_tokens_total", "Prompt tokens predicted to be cached, of answers that report cached tokens."),
+		reported:  f.Counter("kvca_reported_cached_tokens_total", "Prompt tokens that engines reported as served from their cache."),
 	}
 }
 

@@ -30,14 +30,14 @@ func newModel(p policy) *model {
 }
 
 type models struct {
-	mu     sync.RWMutex
-	byName map[string]*model
-	shared *model
-	create func(name string) *model
+	mu        sync.RWMutex
+	byName    map[string]*model
+	shared    *model
+	newPolicy func(name string) policy
 }
 
-func newModels(create func(string) *model) *models {
-	return &models{byName: make(map[string]*model), shared: create(""), create: create}
+func newModels(newPolicy func(string) policy) *models {
+	return &models{byName: make(map[string]*model), shared: newModel(newPolicy("")), newPolicy: newPolicy}
 }
 
 func (m *models) get(name string) *model {
@@ -50,7 +50,7 @@ func (m *models) get(name string) *model {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.byName[name] == nil && len(m.byName) < maxModels {
-		m.byName[name] = m.create(name)
+		m.byName[name] = newModel(m.newPolicy(name))
 	}
 	return cmp.Or(m.byName[name], m.shared)
 }
@@ -58,13 +58,13 @@ func (m *models) get(name string) *model {
 // currentPolicy is the policy that decides now.
 func (m *model) currentPolicy() policy { return *m.policy.Load() }
 
-// each calls f for every model that has a state, the shared one as "".
-func (m *models) each(f func(name string, m *model)) {
+// renewPolicies gives every model a new policy; the shared state gets that of the name "".
+func (m *models) renewPolicies() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	f("", m.shared)
+	m.shared.policy.Store(new(m.newPolicy("")))
 	for name, one := range m.byName {
-		f(name, one)
+		one.policy.Store(new(m.newPolicy(name)))
 	}
 }
 

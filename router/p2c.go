@@ -2,11 +2,7 @@ package router
 
 // twoChoices takes two backends at random and of these the one with fewer active
 // requests (Mitzenmacher, The Power of Two Choices, 2001).
-type twoChoices struct{}
-
-func (twoChoices) usesPrompt() bool { return false }
-
-func (twoChoices) order(q *selection) {
+func twoChoices(q *selection) {
 	q.order.ByRequests = true
 	n := uint64(len(q.eligible))
 	first := q.router.cfg.Rand() % n

@@ -17,16 +17,22 @@ type policy interface {
 	usesPrompt() bool
 }
 
+// cacheBlind is a policy that keeps no state and takes no account of what backends hold.
+type cacheBlind func(q *selection)
+
+func (p cacheBlind) order(q *selection) { p(q) }
+func (cacheBlind) usesPrompt() bool     { return false }
+
 // Policies by the name that operators select them by.
 var policies = map[string]func(*Config) policy{
 	"cost":          func(c *Config) policy { return costPolicy{c.Cost} },
 	"two-phase":     func(c *Config) policy { return twoPhase{c.Guard} },
 	"weighted":      func(c *Config) policy { return weighted{c.Weights, c.Guard} },
 	"round-robin":   func(*Config) policy { return new(roundRobin) },
-	"random":        func(*Config) policy { return random{} },
-	"least-request": func(*Config) policy { return leastRequest{} },
-	"p2c":           func(*Config) policy { return twoChoices{} },
-	"bounded-hash":  func(*Config) policy { return boundedHash{} },
+	"random":        func(*Config) policy { return cacheBlind(random) },
+	"least-request": func(*Config) policy { return cacheBlind(leastRequest) },
+	"p2c":           func(*Config) policy { return cacheBlind(twoChoices) },
+	"bounded-hash":  func(*Config) policy { return cacheBlind(boundedHash) },
 }
 
 // PolicyNames are the names of all policies, sorted.

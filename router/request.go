@@ -1,6 +1,8 @@
 package router
 
 import (
+	"slices"
+
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
@@ -49,11 +51,4 @@ type Request struct {
 	prefillLeg bool // it stands for the prefill leg of another one
 }
 
-func (q *Request) tried(b *Backend) bool {
-	for _, t := range q.Tried {
-		if t == b {
-			return true
-		}
-	}
-	return false
-}
+func (q *Request) tried(b *Backend) bool { return slices.Contains(q.Tried, b) }

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -127,9 +128,7 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	r.announcer, _ = locations.(Announcer)
 	r.selections.New = func() any { return new(selection) }
 	r.policyNames.Store(&policyNames{cfg.Policy, cfg.Policies})
-	r.models = newModels(func(name string) *model {
-		return newModel(policies[r.PolicyOf(name)](&r.cfg))
-	})
+	r.models = newModels(func(name string) policy { return policies[r.PolicyOf(name)](&r.cfg) })
 	return r, nil
 }
 
@@ -142,10 +141,7 @@ type policyNames struct {
 // PolicyOf is the name of the policy that decides for a model.
 func (r *Router) PolicyOf(model string) string {
 	c := r.policyNames.Load()
-	if name := c.perModel[model]; name != "" {
-		return name
-	}
-	return c.policy
+	return cmp.Or(c.perModel[model], c.policy)
 }
 
 // SetPolicies puts other policies in force for the decisions that come, or changes
@@ -157,10 +153,7 @@ func (r *Router) SetPolicies(policy string, perModel map[string]string) error {
 		return fmt.Errorf("set policies: %w", err)
 	}
 	r.policyNames.Store(&policyNames{policy, perModel})
-	r.models.each(func(name string, m *model) {
-		p := policies[r.PolicyOf(name)](&r.cfg)
-		m.policy.Store(&p)
-	})
+	r.models.renewPolicies()
 	return nil
 }
 

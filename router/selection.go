@@ -133,6 +133,13 @@ func (q *selection) computeCachedOf(i int) {
 // there already.
 func (q *selection) novel(held int64) int64 { return max(q.req.Bytes-held, 0) }
 
+// loadOf is the load of slot s in bytes of CBR over its speed, as known here.
+func (q *selection) loadOf(s state.Slot, bypass int64, slowness float64) float64 {
+	load := q.router.loads.Load(s)
+	load.Active += bypass
+	return load.Bytes(q.router.cfg.ActiveBytes) * slowness
+}
+
 // addCandidate makes the eligible backend i a candidate that costs cost beyond its load.
 func (q *selection) addCandidate(i int, cost float64) {
 	f, c := &q.states[i], extend(&q.order.Candidates)

@@ -45,3 +45,8 @@ func (f Factory) GaugeVec(name, help string, labels ...string) *prometheus.Gauge
 func (f Factory) Histogram(name, help string, buckets []float64) prometheus.Histogram {
 	return f.auto.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets})
 }
+
+// HistogramVec makes a histogram whose series appear with their first use.
+func (f Factory) HistogramVec(name, help string, buckets []float64, labels ...string) *prometheus.HistogramVec {
+	return f.auto.NewHistogramVec(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets}, labels)
+}
