@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -44,9 +45,6 @@ func (b *backendTable) open(s state.Slot, id string) *backendState {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	e := &backendState{id: id, key: ring.Key(id), slot: s}
-	if b.byKey == nil {
-		b.byKey = make(map[uint64]*backendState)
-	}
 	if b.byKey[e.key] != nil {
 		return nil
 	}
@@ -76,6 +74,14 @@ func (b *backendTable) atSlot(s state.Slot) *backendState {
 	return nil
 }
 
+// keyAt returns the key of the backend in slot s, or 0 and false.
+func (b *backendTable) keyAt(s state.Slot) (key uint64, ok bool) {
+	if e := b.atSlot(s); e != nil {
+		return e.key, true
+	}
+	return 0, false
+}
+
 // withKey returns the backend of that key, nil for one that this node does not know.
 func (b *backendTable) withKey(key uint64) *backendState {
 	b.mu.RLock()
@@ -87,13 +93,7 @@ func (b *backendTable) withKey(key uint64) *backendState {
 func (b *backendTable) all() []*backendState {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	list := make([]*backendState, 0, len(b.byKey))
-	for _, e := range b.bySlot {
-		if e != nil {
-			list = append(list, e)
-		}
-	}
-	return list
+	return slices.DeleteFunc(slices.Clone(b.bySlot), func(e *backendState) bool { return e == nil })
 }
 
 // Open registers a backend in a slot. Call it after the router has taken the slot and before the
@@ -124,9 +124,7 @@ func (c *Cluster) Close(s state.Slot) {
 	if e != nil {
 		// Clear its load at the peers now, since the slot may be reused.
 		none := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: e.key})
-		for _, p := range c.peers.all() {
-			p.Send(link.Urgent, wire.Subtotals, none)
-		}
+		c.peers.broadcast(link.Urgent, wire.Subtotals, none)
 		c.backends.close(s)
 		for _, s := range c.services {
 			notify(s.BackendClosed, e.key)

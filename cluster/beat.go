@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"kvca/state"
 )
 
 // BeatEvery is the interval of periodic work, and the epoch of the ledger's notes.
@@ -40,7 +42,7 @@ func (c *Cluster) beat(n uint64, now time.Duration) {
 		c.offerRelay(every(heldEvery))
 	}
 	if c.relay.failed(c.owners.view.Load(), now) {
-		signal(c.flushDue)
+		state.Wake(c.flushDue)
 	}
 	if every(4 * BeatEvery) {
 		for _, p := range c.peers.all() {
@@ -73,7 +75,7 @@ func (c *Cluster) maintainPeer(p *Peer, now time.Duration) {
 	p.mu.Lock()
 	due := now >= p.heldDue
 	if p.needsSubtotals.Load() {
-		signal(c.flushDue)
+		state.Wake(c.flushDue)
 	}
 	p.mu.Unlock()
 	if due {

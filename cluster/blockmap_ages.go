@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"math"
 	"time"
 
 	"kvca/cluster/link"
@@ -27,11 +28,8 @@ func (bs *blockSync) sendAges(now time.Duration) {
 			b = wire.AppendAge(b, e.key, age)
 		}
 	}
-	if len(b) == 0 {
-		return
-	}
-	for _, p := range bs.peers.all() {
-		p.Send(link.Deltas, wire.Ages, b)
+	if len(b) > 0 {
+		bs.peers.broadcast(link.Deltas, wire.Ages, b)
 	}
 }
 
@@ -55,9 +53,7 @@ func (bs *blockSync) handleAges(p *Peer, r *wire.Reader) {
 func (e *backendState) horizon() time.Duration {
 	age := e.age.Load()
 	if age == 0 {
-		return endless
+		return math.MaxInt64
 	}
 	return time.Duration(age-1) * time.Millisecond * 9 / 10
 }
-
-const endless = time.Duration(1<<63 - 1)

@@ -80,7 +80,7 @@ func (bs *blockSync) queueDropped(s state.Slot, gone []uint64) {
 	}
 	r := wire.Run{Key: e.key, Generation: e.generation.Load(), Dropped: true, Hashes: gone[:min(len(gone), wire.MaxRun)]}
 	bs.outbox.addRun(&r, bs.cfg.Now())
-	signal(bs.flushDue)
+	state.Wake(bs.flushDue)
 }
 
 // queueLearned sends the new suffix of a chain. Of a known chain it sends only the leaf, whose refresh
@@ -112,7 +112,7 @@ func (bs *blockSync) queueRuns(e *backendState, chain []uint64, first int) {
 		bs.outbox.addRun(&r, bs.cfg.Now())
 		first = next
 	}
-	signal(bs.flushDue)
+	state.Wake(bs.flushDue)
 }
 
 // adoptGeneration switches to a peer's newer generation, clearing the backend's locations.

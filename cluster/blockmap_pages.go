@@ -7,6 +7,7 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 	"kvca/state/blockmap"
 )
 
@@ -24,7 +25,7 @@ func (t *pageWindow) handleAck(r *wire.Reader) {
 	defer t.mu.Unlock()
 	if round == t.round && bytes > t.bytes {
 		t.bytes = bytes
-		signal(t.advanced)
+		state.Wake(t.advanced)
 	}
 }
 

@@ -183,5 +183,5 @@ func (bs *blockSync) handlePageEnd(p *Peer, r *wire.Reader) {
 	}
 	bs.metrics.divergence.WithLabelValues(p.name).Set(float64(u.found))
 	bs.cfg.Logger.Debug("compared", "peer", p.name, "buckets", buckets, "locations", locations, "missing", u.added)
-	signal(bs.readiness.progress)
+	state.Wake(bs.readiness.progress)
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/cluster/link"
@@ -41,13 +42,15 @@ type Cluster struct {
 
 // shared is what all parts of the core use.
 type shared struct {
-	cfg      Config
-	metrics  *metrics
-	members  membership
-	waiter   waiter
-	peers    peerTable
-	backends backendTable
-	flushDue chan struct{} // wakes flushLoop
+	cfg          Config
+	metrics      *metrics
+	members      membership
+	waiter       waiter
+	peers        peerTable
+	backends     backendTable
+	flushDue     chan struct{}                   // wakes flushLoop
+	fleetChanged chan struct{}                   // wakes fleetSync
+	live         atomic.Pointer[[]member.Member] // the other live members
 }
 
 // New opens this node's gossip sockets. Until Run is called, it acts as a cluster of one.
@@ -66,24 +69,25 @@ func New(cfg Config) (*Cluster, error) {
 // newCluster makes a node that is not connected.
 func newCluster(cfg Config) *Cluster {
 	s := &shared{cfg: cfg, metrics: newMetrics(cfg.Registerer), waiter: clockWaiter{}, flushDue: make(chan struct{}, 1)}
-	s.peers.log, s.peers.metrics = cfg.Logger, s.metrics
-	fleetChanged := make(chan struct{}, 1)
+	s.peers = peerTable{log: cfg.Logger, metrics: s.metrics, byName: make(map[string]*Peer)}
+	s.backends.byKey = make(map[uint64]*backendState)
+	s.fleetChanged = make(chan struct{}, 1)
 	c := &Cluster{shared: s, owners: &ownership{shared: s}}
-	c.readiness = &readiness{shared: s, started: cfg.Now(), progress: make(chan struct{}, 1), fleetChanged: fleetChanged}
+	c.readiness = &readiness{shared: s, started: cfg.Now(), progress: make(chan struct{}, 1)}
 	c.loads = &Loads{shared: s, owners: c.owners}
 	c.loads.scratches.New = func() any { return &scratch{call: newCall()} }
 	c.blocks = &blockSync{
-		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, outbox: newOutbox(), digest: new(blockmap.Digest),
+		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, outbox: outbox{full: make(chan struct{}, 1)}, digest: new(blockmap.Digest),
 	}
 	c.facts = &factStore{
-		shared: s, blocks: c.blocks, fleetChanged: fleetChanged, generations: make(map[string]uint64),
+		shared: s, blocks: c.blocks, generations: make(map[string]uint64),
 		drained: make(map[string]member.Fact), fleet: make(map[string]member.Fact), digests: make(map[string]uint64),
 	}
 	c.fleet = &fleetSync{
-		shared: s, facts: c.facts, readiness: c.readiness, fleetChanged: fleetChanged,
+		shared: s, facts: c.facts, readiness: c.readiness,
 		refusedBackends: make(map[string]string), configuredOn: make(map[string]map[string]bool),
 	}
-	c.owners.live.Store(new([]member.Member))
+	c.live.Store(new([]member.Member))
 	c.owners.rebuildView()
 	host := &Host{Now: cfg.Now, Logger: cfg.Logger, Registerer: cfg.Registerer, OwnerBudget: cfg.OwnerBudget, c: c}
 	for _, s := range cfg.Services {
@@ -124,10 +128,7 @@ func (c *Cluster) connect() (err error) {
 // linkAddress returns where others reach this node's links.
 func (c *Cluster) linkAddress() string {
 	address := c.cfg.Link.Addr().String()
-	if c.cfg.Advertise == "" {
-		return address
-	}
-	if _, port, err := net.SplitHostPort(address); err == nil {
+	if _, port, err := net.SplitHostPort(address); err == nil && c.cfg.Advertise != "" {
 		return net.JoinHostPort(c.cfg.Advertise, port)
 	}
 	return address

@@ -18,9 +18,9 @@ func TestNodesFindEachOther(t *testing.T) {
 				took := w.eventually("together", 5*time.Second, w.together)
 				t.Logf("%d nodes together after %v", count, took)
 				for i := range 8 {
-					owner := w.nodes[0].c.Status().Owners(backendID(i))
+					owner := w.nodes[0].c.Status().Owner(backendID(i))
 					for _, n := range w.nodes {
-						if got := n.c.Status().Owners(backendID(i)); got != owner {
+						if got := n.c.Status().Owner(backendID(i)); got != owner {
 							t.Errorf("%s says %s owns %s, n0 says %s", n.name, got, backendID(i), owner)
 						}
 					}

@@ -124,9 +124,7 @@ func (c *Config) validateCore() error {
 	c.FlushEvery = cmp.Or(c.FlushEvery, defaultFlush)
 	c.CBR = cmp.Or(c.CBR, cbr.Version)
 	c.MaxNodes = cmp.Or(c.MaxNodes, ledger.MaxHolders)
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	var faults []error
 	want := func(ok bool, format string, args ...any) {
 		if !ok {

@@ -11,6 +11,7 @@ import (
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
+	"kvca/state"
 	"kvca/state/ring"
 )
 
@@ -18,8 +19,7 @@ import (
 // and digests of settings. They are gossiped, and also sent over links, since gossip loses some.
 type factStore struct {
 	*shared
-	blocks       *blockSync
-	fleetChanged chan struct{} // wakes fleetSync
+	blocks *blockSync
 
 	mu          sync.Mutex
 	generations map[string]uint64 // generation by backend
@@ -50,9 +50,7 @@ func (f *factStore) publish(fact member.Fact) {
 		return // membership has counted it
 	}
 	b := wire.AppendBytes(nil, one)
-	for _, p := range f.peers.all() {
-		p.Send(link.Deltas, wire.Facts, b)
-	}
+	f.peers.broadcast(link.Deltas, wire.Facts, b)
 }
 
 func (f *factStore) publishDrain(id string, on bool) {
@@ -76,10 +74,10 @@ func (f *factStore) apply(fact member.Fact) {
 		f.digests[fact.Subject] = fact.Value
 	case member.Drain:
 		f.drained[fact.Subject] = fact
-		signal(f.fleetChanged)
+		state.Wake(f.fleetChanged)
 	case member.Fleet:
 		f.fleet[fact.Subject] = fact
-		signal(f.fleetChanged)
+		state.Wake(f.fleetChanged)
 	}
 	f.mu.Unlock()
 	if e := f.backends.withKey(ring.Key(fact.Subject)); fact.Kind == member.Generation && e != nil {
@@ -156,14 +154,10 @@ func (f *factStore) handleFacts(r *wire.Reader) (unread int) {
 }
 
 // drains are the backends that operators have drained or undrained somewhere.
-func (f *factStore) drains() map[string]bool {
+func (f *factStore) drains() map[string]member.Fact {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	list := make(map[string]bool, len(f.drained))
-	for id, fact := range f.drained {
-		list[id] = fact.Value != 0
-	}
-	return list
+	return maps.Clone(f.drained)
 }
 
 // Drained publishes that an operator drained or undrained a backend.

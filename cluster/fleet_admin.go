@@ -27,27 +27,20 @@ func (c *Cluster) Added(b Backend) error {
 // Removed publishes that an operator removed a backend, so that every node removes it.
 func (c *Cluster) Removed(id string) { c.facts.publishFleetChange(id, "", false) }
 
-// changeID identifies an operator's change that was applied.
-type changeID struct {
-	version uint64
-	origin  string
-}
-
 // applyChanges applies each addition and removal by operators once, so later local changes are
 // kept.
-func (fs *fleetSync) applyChanges(followed map[string]changeID) {
+func (fs *fleetSync) applyChanges(followed map[string]member.Fact) {
 	present := make(map[string]Backend)
 	for _, b := range fs.roster {
 		present[b.ID] = b
 	}
 	changes := fs.facts.changes()
-	maps.DeleteFunc(followed, func(id string, _ changeID) bool { _, known := changes[id]; return !known })
+	maps.DeleteFunc(followed, func(id string, _ member.Fact) bool { _, known := changes[id]; return !known })
 	for id, fact := range changes {
-		this := changeID{fact.Version, fact.Origin}
-		if followed[id] == this {
+		if last := followed[id]; last.Version == fact.Version && last.Origin == fact.Origin {
 			continue
 		}
-		followed[id] = this
+		followed[id] = fact
 		b, there := present[id]
 		switch {
 		case fact.Value == 0 && there:

@@ -62,11 +62,7 @@ func (fs *fleetSync) compareRoles(own []Backend) (unaware []string, others map[s
 		here[b.ID] = b.BackendRole
 	}
 	others, confirmed = make(map[string][]peerRole), make(map[string]bool)
-	live := fs.live.Load()
-	if live == nil {
-		return nil, others, confirmed
-	}
-	for _, m := range *live {
+	for _, m := range *fs.live.Load() {
 		if !m.Meta.Roles {
 			unaware = append(unaware, m.Name)
 			continue

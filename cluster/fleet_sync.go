@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"kvca/cluster/link"
@@ -43,10 +42,8 @@ type rosterFrame struct {
 // fleetSync keeps the local backends in step with the peers'.
 type fleetSync struct {
 	*shared
-	facts        *factStore
-	readiness    *readiness
-	fleetChanged chan struct{}                   // wakes syncLoop
-	live         atomic.Pointer[[]member.Member] // the other live members
+	facts     *factStore
+	readiness *readiness
 
 	// The fields below belong to syncLoop.
 	roster          []Backend // the local backends, as last sent
@@ -59,13 +56,13 @@ type fleetSync struct {
 }
 
 // FleetChanged says that backends have come, gone or changed their health here.
-func (c *Cluster) FleetChanged() { signal(c.fleet.fleetChanged) }
+func (c *Cluster) FleetChanged() { state.Wake(c.fleetChanged) }
 
 // syncLoop sends the local backends to the peers and applies theirs, until ctx ends. It is the only
 // goroutine that changes the fleet.
 func (fs *fleetSync) syncLoop(ctx context.Context) {
 	followed := make(map[string]bool) // drains that were done here
-	changes := make(map[string]changeID)
+	changes := make(map[string]member.Fact)
 	for {
 		select {
 		case <-ctx.Done():
@@ -128,23 +125,18 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 	if f.First {
 		p.partialRoster = nil
 	}
-	unfit := 0
-	for _, b := range f.Backends {
-		switch {
-		case state.CheckBackendID(b.ID) != nil || len(b.ID)+len(b.URL) > maxRosterName:
-			unfit++
-		case len(p.partialRoster) < maxRoster:
-			p.partialRoster = append(p.partialRoster, b)
-		}
-	}
-	if unfit > 0 {
+	fit := slices.DeleteFunc(f.Backends, func(b Backend) bool {
+		return state.CheckBackendID(b.ID) != nil || len(b.ID)+len(b.URL) > maxRosterName
+	})
+	if len(fit) < len(f.Backends) {
 		p.Malformed(wire.Roster)
 	}
+	p.partialRoster = append(p.partialRoster, fit[:min(len(fit), maxRoster-len(p.partialRoster))]...)
 	if f.Last {
 		p.roster, p.partialRoster, p.hasRoster = p.partialRoster, nil, true
 		p.settings, p.version = f.Settings, f.Version[:min(len(f.Version), maxVersion)]
 		p.ready.Store(f.Ready)
-		signal(fs.fleetChanged)
+		state.Wake(fs.fleetChanged)
 	}
 }
 
@@ -155,7 +147,8 @@ func (fs *fleetSync) applyDrains(followed map[string]bool) {
 		present[b.ID] = true
 	}
 	maps.DeleteFunc(followed, func(id string, _ bool) bool { return !present[id] })
-	for id, on := range fs.facts.drains() {
+	for id, fact := range fs.facts.drains() {
+		on := fact.Value != 0
 		if was, done := followed[id]; !present[id] || done && was == on {
 			continue
 		}
@@ -197,7 +190,7 @@ func (fs *fleetSync) applyRosters() {
 	}
 	if len(given) > 0 {
 		fs.readiness.hasBackends.Store(true)
-		signal(fs.readiness.progress)
+		state.Wake(fs.readiness.progress)
 	}
 }
 

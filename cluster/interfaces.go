@@ -69,11 +69,3 @@ func (clockWaiter) wait(ctx context.Context, signal <-chan struct{}, limit time.
 		return Cancelled
 	}
 }
-
-// signal wakes the receiver of a channel with a buffer of one, without blocking.
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}

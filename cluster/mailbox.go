@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 
+	"kvca/state"
+
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -76,7 +78,7 @@ func (m *Mailbox) Put(kind byte, body []byte) bool {
 	}
 	m.frames = append(m.frames, queuedFrame{kind, append([]byte(nil), body...)})
 	m.bytes += len(body)
-	signal(m.wake)
+	state.Wake(m.wake)
 	return true
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/member"
+	"kvca/state"
 	"kvca/state/ledger"
 )
 
@@ -45,12 +46,11 @@ func (c *Cluster) updatePeers() {
 		targets = append(targets, link.Target{Name: m.Name, Boot: m.Meta.Boot, Addr: m.Meta.Link})
 	}
 	c.admission.leftOut = leftOut
-	c.owners.live.Store(&others)
-	c.fleet.live.Store(&others)
+	c.live.Store(&others)
 	c.FleetChanged()
 	c.links.SetPeers(targets)
 	c.owners.rebuildView()
-	signal(c.readiness.progress)
+	state.Wake(c.readiness.progress)
 }
 
 // leasePeer returns the peer for a new link and starts its lease. It returns nil if no holder number is

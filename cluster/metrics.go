@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"kvca/state/collect"
 )
@@ -30,39 +29,27 @@ type metrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
-	f := promauto.With(reg)
-	counter := func(name, help string) prometheus.Counter {
-		return f.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
-	}
-	vec := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
-	}
+	f := collect.With(reg)
 	m := &metrics{
-		ownerCall: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "kvca_cluster_owner_call_seconds", Help: "Duration of answered reservation calls to other nodes.",
-			Buckets: []float64{10e-6, 20e-6, 30e-6, 50e-6, 75e-6, 100e-6, 150e-6, 200e-6, 300e-6, 500e-6, 750e-6, 1e-3, 1.5e-3, 2e-3, 3e-3, 5e-3, 10e-3, 25e-3},
-		}),
-		refusals:    counter("kvca_cluster_refusals_total", "Reservations that an owner refused this node: its least cost was above the bound, or it owned none of the backends."),
-		answers:     vec("kvca_cluster_answers_total", "Reservations of other nodes that this node decided as owner.", "answer"),
-		leases:      counter("kvca_cluster_leases_expired_total", "Silent nodes whose reservations were released."),
-		deltaBytes:  counter("kvca_cluster_delta_bytes_total", "Bytes of block map deltas sent, summed over peers."),
-		overflows:   counter("kvca_cluster_delta_overflows_total", "Times that a delta could not be sent, which leaves the peer dirty until its next repair."),
-		gaps:        counter("kvca_cluster_delta_gaps_total", "Gaps found in the deltas of peers."),
-		dropped:     counter("kvca_cluster_frames_dropped_total", "Frames of peers that were dropped since too much waited to be applied."),
-		malformed:   vec("kvca_cluster_malformed_total", "Frames of peers that could not be read, wholly or in part, or are of unknown kind.", "reason"),
-		comparisons: counter("kvca_cluster_comparisons_total", "Comparisons of block maps begun with peers."),
-		repaired:    counter("kvca_cluster_repaired_locations_total", "Locations taken over from peers by comparison, a new node's snapshot included."),
-		divergence: f.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "kvca_cluster_divergence_locations", Help: "Locations that the peer had and this node lacked, at the last comparison.",
-		}, []string{"peer"}),
+		ownerCall: f.Histogram("kvca_cluster_owner_call_seconds", "Duration of answered reservation calls to other nodes.",
+			[]float64{10e-6, 20e-6, 30e-6, 50e-6, 75e-6, 100e-6, 150e-6, 200e-6, 300e-6, 500e-6, 750e-6, 1e-3, 1.5e-3, 2e-3, 3e-3, 5e-3, 10e-3, 25e-3}),
+		refusals:    f.Counter("kvca_cluster_refusals_total", "Reservations that an owner refused this node: its least cost was above the bound, or it owned none of the backends."),
+		answers:     f.CounterVec("kvca_cluster_answers_total", "Reservations of other nodes that this node decided as owner.", "answer"),
+		leases:      f.Counter("kvca_cluster_leases_expired_total", "Silent nodes whose reservations were released."),
+		deltaBytes:  f.Counter("kvca_cluster_delta_bytes_total", "Bytes of block map deltas sent, summed over peers."),
+		overflows:   f.Counter("kvca_cluster_delta_overflows_total", "Times that a delta could not be sent, which leaves the peer dirty until its next repair."),
+		gaps:        f.Counter("kvca_cluster_delta_gaps_total", "Gaps found in the deltas of peers."),
+		dropped:     f.Counter("kvca_cluster_frames_dropped_total", "Frames of peers that were dropped since too much waited to be applied."),
+		malformed:   f.CounterVec("kvca_cluster_malformed_total", "Frames of peers that could not be read, wholly or in part, or are of unknown kind.", "reason"),
+		comparisons: f.Counter("kvca_cluster_comparisons_total", "Comparisons of block maps begun with peers."),
+		repaired:    f.Counter("kvca_cluster_repaired_locations_total", "Locations taken over from peers by comparison, a new node's snapshot included."),
+		divergence:  f.GaugeVec("kvca_cluster_divergence_locations", "Locations that the peer had and this node lacked, at the last comparison.", "peer"),
 	}
-	kinds := vec("kvca_cluster_reservations_total", "Reservations by how they were decided: own (this node owns the backend), granted (another owner did), clear (one candidate led so far that its owner was told, not asked). Those without an owner are counted as degraded.", "kind")
+	kinds := f.CounterVec("kvca_cluster_reservations_total", "Reservations by how they were decided: own (this node owns the backend), granted (another owner did), clear (one candidate led so far that its owner was told, not asked). Those without an owner are counted as degraded.", "kind")
 	m.reservations.own, m.reservations.granted, m.reservations.clear = kinds.WithLabelValues("own"), kinds.WithLabelValues("granted"), kinds.WithLabelValues("clear")
-	m.reservations.degraded = vec("kvca_cluster_degraded_total", "Reservations decided without the owner, by why it was unavailable.", "reason")
-	for _, why := range []string{ReasonDown, ReasonHung, ReasonTimeout, ReasonBusy, ReasonDisputed, ReasonGone} {
-		m.reservations.degraded.WithLabelValues(why)
-	}
-	runs := vec("kvca_cluster_runs_total", "Runs of locations received from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")
+	m.reservations.degraded = f.CounterBy("kvca_cluster_degraded_total", "Reservations decided without the owner, by why it was unavailable.", "reason",
+		ReasonDown, ReasonHung, ReasonTimeout, ReasonBusy, ReasonDisputed, ReasonGone)
+	runs := f.CounterVec("kvca_cluster_runs_total", "Runs of locations received from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")
 	m.runs.applied, m.runs.void, m.runs.unknown = runs.WithLabelValues("applied"), runs.WithLabelValues("void"), runs.WithLabelValues("unknown")
 	return m
 }

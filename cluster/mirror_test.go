@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -13,7 +14,7 @@ func (n *testNode) heldSet(b int) map[uint64]bool {
 	var cursor blockmap.Cursor
 	s := n.fleet.slot(backendID(b))
 	for done := false; !done; {
-		done = n.m.Page(&cursor, s, nil, endless, n.c.cfg.Now(), 512, func(_, hash uint64, _ time.Duration) { set[hash] = true })
+		done = n.m.Page(&cursor, s, nil, math.MaxInt64, n.c.cfg.Now(), 512, func(_, hash uint64, _ time.Duration) { set[hash] = true })
 	}
 	return set
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/cluster/wire"
+	"kvca/state"
 )
 
 const (
@@ -58,8 +59,6 @@ type outbox struct {
 	full    chan struct{} // flushBytes are reached
 }
 
-func newOutbox() outbox { return outbox{full: make(chan struct{}, 1)} }
-
 func (o *outbox) addRun(r *wire.Run, now time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -69,7 +68,7 @@ func (o *outbox) addRun(r *wire.Run, now time.Duration) {
 	if len(o.runs)+8*len(r.Hashes)+64 > batchBytes {
 		o.lost = true
 	} else if o.runs = wire.AppendRun(o.runs, r); len(o.runs) >= flushBytes {
-		signal(o.full)
+		state.Wake(o.full)
 	}
 }
 
@@ -79,7 +78,7 @@ func (o *outbox) addUpdate(u update) {
 	if !o.updates.add(u) {
 		o.lost = true
 	} else if o.updates.bytes >= flushBytes {
-		signal(o.full)
+		state.Wake(o.full)
 	}
 }
 

@@ -19,7 +19,6 @@ type ownership struct {
 	*shared
 	mu   sync.Mutex // serializes changes of the view, and guards the backends' roles
 	view atomic.Pointer[View]
-	live atomic.Pointer[[]member.Member] // without this node
 }
 
 func (o *ownership) isLive(name string) bool {
@@ -53,12 +52,7 @@ func (o *ownership) rebuildView() {
 	now := o.cfg.Now()
 	v.setTerm(old, now)
 	for _, e := range o.backends.all() {
-		for int(e.slot) >= len(v.ownerOf) {
-			v.ownerOf = append(v.ownerOf, uint8(v.self))
-		}
-		place := v.ring.Index(e.key)
-		v.ownerOf[e.slot] = uint8(place)
-		o.setRole(e, place == v.self, now)
+		o.setOwner(v, e, now)
 	}
 	o.view.Store(v)
 	if old == nil || !slices.Equal(old.names, v.names) {
@@ -71,33 +65,35 @@ func (o *ownership) assignOwner(e *backendState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	v := *o.view.Load()
-	owner := v.ring.Index(e.key)
 	if int(e.slot) < len(v.ownerOf) {
-		v.ownerOf = slices.Clone(v.ownerOf) // readers may still use the old view
-		v.ownerOf[e.slot] = uint8(owner)
-	} else {
-		for len(v.ownerOf) < int(e.slot) {
-			v.ownerOf = append(v.ownerOf, uint8(v.self))
-		}
-		v.ownerOf = append(v.ownerOf, uint8(owner)) // beyond what the former view reads
+		v.ownerOf = slices.Clone(v.ownerOf) // readers may still use the old view, but not beyond its end
 	}
-	o.setRole(e, owner == v.self, o.cfg.Now())
+	o.setOwner(&v, e, o.cfg.Now())
 	o.view.Store(&v)
+}
+
+// setOwner enters a backend's owner in a view that is not published yet. The caller holds mu.
+func (o *ownership) setOwner(v *View, e *backendState, now time.Duration) {
+	for int(e.slot) >= len(v.ownerOf) {
+		v.ownerOf = append(v.ownerOf, uint8(v.self))
+	}
+	place := v.ring.Index(e.key)
+	v.ownerOf[e.slot] = uint8(place)
+	o.setRole(e, place == v.self, now)
 }
 
 // setRole updates this node's role for a backend. The caller holds mu.
 func (o *ownership) setRole(e *backendState, own bool, now time.Duration) {
-	role := e.role
 	switch {
-	case own && role == ledger.Follower:
-		role, e.until = ledger.Learning, now+handover
-	case !own && role != ledger.Follower:
-		role, e.until = ledger.Follower, now+handover
+	case own && e.role == ledger.Follower:
+		e.role = ledger.Learning
+	case !own && e.role != ledger.Follower:
+		e.role = ledger.Follower
+	default:
+		return
 	}
-	if role != e.role {
-		e.role = role
-		o.cfg.Ledger.SetRole(e.slot, role)
-	}
+	e.until = now + handover
+	o.cfg.Ledger.SetRole(e.slot, e.role)
 }
 
 // finishHandovers turns Learning into Owner once the handover is over.

@@ -3,6 +3,7 @@ package cluster
 import (
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 	"kvca/state/ledger"
 )
 
@@ -37,7 +38,7 @@ func (l *Loads) resendLoads(p *Peer) {
 	p.mu.Lock()
 	p.sentHolds = true
 	p.mu.Unlock()
-	signal(l.flushDue)
+	state.Wake(l.flushDue)
 }
 
 // handlePeerLoads applies a peer's loads, which came over the link of via. A peer that changes their

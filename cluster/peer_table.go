@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"kvca/cluster/link"
 	"kvca/state/ledger"
 )
 
@@ -46,9 +47,6 @@ func (s *peerTable) getOrCreate(name string) *Peer {
 				p.serviceState = append(p.serviceState, create(p))
 			}
 			p.window.advanced = make(chan struct{}, 1)
-			if s.byName == nil {
-				s.byName = make(map[string]*Peer)
-			}
 			s.byName[name] = p
 			s.sort()
 			return p
@@ -73,6 +71,13 @@ func (s *peerTable) all() []*Peer {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.sorted
+}
+
+// broadcast sends a frame to all linked peers whose lane has room.
+func (s *peerTable) broadcast(lane link.Lane, kind byte, body []byte) {
+	for _, p := range s.all() {
+		p.Send(lane, kind, body)
+	}
 }
 
 // sort replaces the sorted list after a change. The caller holds mu.

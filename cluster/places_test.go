@@ -43,7 +43,7 @@ func (w *world) placedAre(backends int, names ...string) string {
 		}
 		for i := range backends {
 			id := backendID(i)
-			owner := n.c.Status().Owners(id)
+			owner := n.c.Status().Owner(id)
 			if placed && owners[id] == "" {
 				owners[id] = owner
 			}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/cluster/member"
+	"kvca/state"
 )
 
 // readyAfter bounds how long a new node waits for its initial sync.
@@ -14,11 +15,10 @@ const readyAfter = 5 * time.Second
 // readiness decides when a new node has enough of its peers' state to serve.
 type readiness struct {
 	*shared
-	started      time.Duration
-	ready        atomic.Bool
-	hasBackends  atomic.Bool   // a peer's backends have been learned
-	progress     chan struct{} // wakes awaitSync
-	fleetChanged chan struct{} // wakes fleetSync, which sends the readiness to the peers
+	started     time.Duration
+	ready       atomic.Bool
+	hasBackends atomic.Bool   // a peer's backends have been learned
+	progress    chan struct{} // wakes awaitSync
 }
 
 // awaitSync marks the node ready once it has synced with one peer, has no peers, or readyAfter has
@@ -83,7 +83,7 @@ func (r *readiness) activePeers() (list []member.Member) {
 
 func (r *readiness) becomeReady(why string) {
 	r.ready.Store(true)
-	signal(r.fleetChanged)
+	state.Wake(r.fleetChanged)
 	if len(r.activePeers()) == 0 {
 		r.cfg.Logger.Info("serving without peers: none is known, or the cluster is full", "after", (r.cfg.Now() - r.started).Round(time.Millisecond))
 		return

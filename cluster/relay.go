@@ -7,6 +7,7 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 )
 
 // If each node sends its updates to all others, the writes and wake-ups grow with the square of the
@@ -148,7 +149,7 @@ func (c *Cluster) handleRelay(from *Peer, l peerLink, body []byte) {
 	if !r.Bad() && c.shares(l) {
 		u.body = append(u.body, body[len(body)-r.Rest():]...)
 		c.blocks.outbox.addUpdate(u)
-		signal(c.flushDue)
+		state.Wake(c.flushDue)
 	}
 }
 

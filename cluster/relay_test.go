@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/cluster/wire"
+	"kvca/state"
 )
 
 const relayBackends = 8
@@ -121,7 +122,7 @@ func TestWhatTheOutboxDropsIsRepairedAtOnce(t *testing.T) {
 		for _, n := range others[:2] { // the second has never sent a delta
 			n.m.Learn(0, n.m.Generation(0), path(1000+n.c.cfg.Boot, 10), n.c.cfg.Now())
 			n.c.blocks.outbox.addUpdate(update{kind: wire.Delta, body: make([]byte, queueBytes)})
-			signal(n.c.flushDue)
+			state.Wake(n.c.flushDue)
 			w.eventually("same maps", 500*time.Millisecond, w.sameMaps)
 		}
 	})

@@ -56,7 +56,7 @@ func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
 		g.Owner = l.cfg.Node
 		return g
 	}
-	defer signal(l.flushDue) // loads have changed
+	defer state.Wake(l.flushDue) // loads have changed
 	s := l.scratches.Get().(*scratch)
 	defer l.scratches.Put(s)
 	if len(o.Candidates) == 1 {
@@ -255,8 +255,7 @@ func (l *Loads) Prefilled(id ledger.ID) bool {
 	s, held := l.cfg.Ledger.SlotOf(id)
 	ok := l.cfg.Ledger.Prefilled(id)
 	if held && ok {
-		l.notifyPrefilled(s, id)
-		signal(l.flushDue)
+		l.notifyOwner(s, wire.OpPrefilled, id)
 	}
 	return ok
 }
@@ -266,8 +265,7 @@ func (l *Loads) Release(id ledger.ID) bool {
 	s, held := l.cfg.Ledger.SlotOf(id)
 	ok := l.cfg.Ledger.Release(id)
 	if held {
-		l.notifyReleased(s, id)
-		signal(l.flushDue)
+		l.notifyOwner(s, wire.OpReleased, id)
 	}
 	return ok
 }

@@ -7,6 +7,7 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 	"kvca/state/ledger"
 )
 
@@ -73,7 +74,7 @@ func (s *calls) abandon() {
 	defer s.mu.Unlock()
 	for _, k := range s.waiting {
 		if !k.done {
-			signal(k.answered)
+			state.Wake(k.answered)
 		}
 	}
 }
@@ -99,7 +100,7 @@ func (s *calls) deliver(granted bool, r *wire.Reader) {
 		k.figures = append(k.figures, r.Figure())
 	}
 	if k.done = !r.Bad(); k.done {
-		signal(k.answered)
+		state.Wake(k.answered)
 	}
 }
 
@@ -108,13 +109,11 @@ func (s *calls) deliver(granted bool, r *wire.Reader) {
 func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g ledger.Grant, done bool, why string) {
 	p, k := a.v.peers[place], a.s.call
 	now := a.loads.cfg.Now()
-	if p == nil {
+	if p == nil || !p.Linked() {
 		return g, false, ReasonDown
 	}
 	far, tooFar := p.MinWait()
 	switch {
-	case p.connected() == nil:
-		return g, false, ReasonDown
 	case tooFar:
 		return g, false, ReasonTimeout
 	case p.health.Hung(now):
@@ -203,10 +202,8 @@ func (a *attempt) encodeRequest(bound float64) {
 	}
 	b := wire.AppendAsk(a.s.frame[:0], &ask, len(offers))
 	for i := range offers {
-		cand, key := &offers[i], uint64(0)
-		if e := a.loads.backends.atSlot(cand.Slot); e != nil {
-			key = e.key
-		}
+		cand := &offers[i]
+		key, _ := a.loads.backends.keyAt(cand.Slot)
 		b = wire.AppendOffer(b, &wire.Offer{
 			Key: key, Cost: cand.Cost, Slowness: cand.Slowness, Bypass: cand.Bypass, Novel: cand.Novel,
 		})

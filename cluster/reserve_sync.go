@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -25,16 +27,12 @@ func (l *Loads) notifyHeld(v *View, h ledger.Held) {
 	}
 }
 
-func (l *Loads) notifyPrefilled(s state.Slot, id ledger.ID) {
+// notifyOwner queues a change for the slot's owner, and schedules a flush of the changed load.
+func (l *Loads) notifyOwner(s state.Slot, op wire.Op, id ledger.ID) {
 	if p := l.owners.view.Load().peer(s); p != nil {
-		l.queueChange(p, wire.OpPrefilled, &wire.Hold{ID: id})
+		l.queueChange(p, op, &wire.Hold{ID: id})
 	}
-}
-
-func (l *Loads) notifyReleased(s state.Slot, id ledger.ID) {
-	if p := l.owners.view.Load().peer(s); p != nil {
-		l.queueChange(p, wire.OpReleased, &wire.Hold{ID: id})
-	}
+	state.Wake(l.flushDue)
 }
 
 func (l *Loads) queueChange(p *Peer, op wire.Op, h *wire.Hold) {
@@ -50,10 +48,7 @@ func (l *Loads) syncHeldSet(p *Peer, now time.Duration) {
 	p.changes.flush(p)
 	p.calls.mu.Lock()
 	defer p.calls.mu.Unlock()
-	pending := make([]ledger.ID, 0, len(p.calls.waiting))
-	for id := range p.calls.waiting {
-		pending = append(pending, id)
-	}
+	pending := slices.Collect(maps.Keys(p.calls.waiting))
 	holds := l.cfg.Ledger.Holds(ledger.Self, nil, func(s state.Slot) bool { return v.peer(s) == p })
 	p.mu.Lock()
 	p.heldDue = now + heldEvery
@@ -74,10 +69,7 @@ func (l *Loads) sendHeldSet(p *Peer, holds []ledger.Held, pending []ledger.ID) {
 		}
 		b := wire.AppendHeldSet(nil, flags, n)
 		for _, h := range holds[:n] {
-			key := uint64(0)
-			if e := l.backends.atSlot(h.Slot); e != nil {
-				key = e.key
-			}
+			key, _ := l.backends.keyAt(h.Slot)
 			b = wire.AppendHold(b, &wire.Hold{ID: h.ID, Key: key, Novel: h.Novel, Prefilled: h.Prefilled})
 		}
 		if n == len(holds) {

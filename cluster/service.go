@@ -122,12 +122,7 @@ func (h *Host) Backend(key uint64) (id string, slot state.Slot, ok bool) {
 }
 
 // BackendKey returns the key of the backend in a slot, if it is open.
-func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) {
-	if e := h.c.backends.atSlot(slot); e != nil {
-		return e.key, true
-	}
-	return 0, false
-}
+func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) { return h.c.backends.keyAt(slot) }
 
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
@@ -147,10 +142,10 @@ func (h *Host) BypassRelay() {
 }
 
 // ScheduleFlush asks for a flush, which follows within Config.FlushEvery, or maxRelayPause.
-func (h *Host) ScheduleFlush() { signal(h.c.flushDue) }
+func (h *Host) ScheduleFlush() { state.Wake(h.c.flushDue) }
 
 // FlushEarly ends the delay of a scheduled flush, because enough has accumulated.
-func (h *Host) FlushEarly() { signal(h.c.blocks.outbox.full) }
+func (h *Host) FlushEarly() { state.Wake(h.c.blocks.outbox.full) }
 
 // Wait waits for signal until ctx ends or limit has passed on the node's clock.
 func (h *Host) Wait(ctx context.Context, signal <-chan struct{}, limit time.Duration) WaitResult {

@@ -8,57 +8,20 @@ import (
 	"strings"
 
 	"kvca/cluster/member"
+	"kvca/state"
 	"kvca/state/ledger"
 	"kvca/state/ring"
 )
 
-// Status is this node's view of the cluster.
-type Status struct {
-	// Members are all nodes that are known, this one first.
-	Members []Member
-	// Owners tells the owner of a backend.
-	Owners func(id string) string
-	// Generation tells a backend's generation.
-	Generation func(id string) uint64
-	// Health is how peers see backends: by backend and node.
-	Health map[string]map[string]string
-	// Refused and Degraded count this node's reservations.
-	Refused, Degraded uint64
-	// Divergence is how many locations each peer had at the last comparison
-	// that this node lacked.
-	Divergence map[string]int64
-}
-
-// Member is one node as this one sees it.
-type Member struct {
-	Name    string
-	Address string // of its gossip
-	State   string // alive, suspect, left, dead, or waiting for a place in a full cluster
-	Ready   bool
-	Boot    string
-	LagMS   float64 // until it had applied the latest delta
-	Dirty   bool    // it missed a delta and has not repaired since
-	Link    string  // self, up or down
-	RTTMS   float64
-	Owned   int // backends
-	// Held are its reservations on backends of this node.
-	Held          int
-	Client, Admin string
-	// Version is the program's version, or "" if not yet known.
-	Version string
-	// Differs lists the tolerated differences in its configuration.
-	Differs string
-}
-
 // Status describes the cluster as this node sees it now.
-func (c *Cluster) Status() Status {
+func (c *Cluster) Status() state.ClusterStatus {
 	v := c.owners.view.Load()
 	owned := make(map[string]int)
 	for _, e := range c.backends.all() {
 		owned[v.names[v.owner(e.slot)]]++
 	}
-	s := Status{
-		Owners: v.OwnerName, Generation: c.generationOf,
+	s := state.ClusterStatus{
+		Owner: v.OwnerName, Generation: c.generationOf,
 		Health: make(map[string]map[string]string), Divergence: make(map[string]int64),
 	}
 	s.Members = append(s.Members, c.selfStatus(owned[c.cfg.Node]))
@@ -86,8 +49,8 @@ func (c *Cluster) generationOf(id string) uint64 {
 	return 0
 }
 
-func (c *Cluster) selfStatus(owned int) Member {
-	return Member{
+func (c *Cluster) selfStatus(owned int) state.Member {
+	return state.Member{
 		Name: c.cfg.Node, Address: c.members.Address(), State: member.Alive.String(), Ready: c.Ready(), Boot: bootName(c.cfg.Boot),
 		Link: "self", Owned: owned, Held: c.cfg.Ledger.HeldBy(ledger.Self), Client: c.cfg.Client, Admin: c.cfg.Admin, Version: c.cfg.Version,
 	}
@@ -96,8 +59,8 @@ func (c *Cluster) selfStatus(owned int) Member {
 // bootName formats a boot number as the logs do.
 func bootName(boot uint64) string { return strconv.FormatUint(boot, 10) }
 
-func (c *Cluster) memberStatus(m *member.Member, owned int) Member {
-	s := Member{
+func (c *Cluster) memberStatus(m *member.Member, owned int) state.Member {
+	s := state.Member{
 		Name: m.Name, Address: m.Address, State: stateOf(m), Boot: bootName(m.Meta.Boot),
 		Link: "down", Owned: owned, Client: m.Meta.Client, Admin: m.Meta.Admin, Differs: c.configDifferences(m),
 	}
@@ -164,7 +127,7 @@ func (c *Cluster) otherSettings(name string) (list []string) {
 	return list
 }
 
-func (c *Cluster) addPeerStatus(s *Status, p *Peer) {
+func (c *Cluster) addPeerStatus(s *state.ClusterStatus, p *Peer) {
 	p.repair.mu.Lock()
 	s.Divergence[p.name] = int64(p.repair.found)
 	p.repair.mu.Unlock()

@@ -7,14 +7,13 @@ import (
 	"io"
 	"net/http"
 	"net/http/pprof"
-	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
 	"kvca/proxy/kvlookup"
-	"kvca/router"
+	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/ledger"
 )
@@ -52,7 +51,7 @@ type admin struct {
 func NewAdmin(c AdminConfig) http.Handler {
 	a := &admin{AdminConfig: c, pool: c.Proxy.pool}
 	if a.Cluster == nil {
-		a.Cluster = &singleNode{Member{Name: c.Proxy.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}, a.pool}
+		a.Cluster = &singleNode{state.Member{Name: c.Proxy.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}, a.pool}
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", a.healthz)
@@ -62,8 +61,8 @@ func NewAdmin(c AdminConfig) http.Handler {
 	mux.HandleFunc("GET /backends", a.backends)
 	mux.HandleFunc("POST /backends", a.addBackend)
 	mux.HandleFunc("DELETE /backends/{id}", a.change(a.remove))
-	mux.HandleFunc("POST /backends/{id}/drain", a.change(a.drain))
-	mux.HandleFunc("POST /backends/{id}/undrain", a.change(a.undrain))
+	mux.HandleFunc("POST /backends/{id}/drain", a.setDrained(true, a.pool.Drain))
+	mux.HandleFunc("POST /backends/{id}/undrain", a.setDrained(false, a.pool.Undrain))
 	mux.HandleFunc("POST /explain", a.explain)
 	mux.HandleFunc("GET /internal/kv-index", a.kvIndex)
 	if c.Live != nil {
@@ -187,7 +186,7 @@ func (a *admin) add(c backend.Config) error {
 // remove removes a backend at the peers first and then here. Otherwise they would announce it again
 // at once.
 func (a *admin) remove(id string) error {
-	if !slices.ContainsFunc(a.pool.All(), func(b *router.Backend) bool { return b.ID == id }) {
+	if backendByID(a.pool.All(), id) == nil {
 		return fmt.Errorf("remove backend %s: %w", id, backend.ErrUnknown)
 	}
 	a.Cluster.Removed(id)
@@ -197,19 +196,13 @@ func (a *admin) remove(id string) error {
 	return nil
 }
 
-// drain takes a backend out of service, here and at the peers.
-func (a *admin) drain(id string) error {
-	err := a.pool.Drain(id)
-	if err == nil {
-		a.Cluster.Drained(id, true)
-	}
-	return err
-}
-
-func (a *admin) undrain(id string) error {
-	err := a.pool.Undrain(id)
-	if err == nil {
-		a.Cluster.Drained(id, false)
-	}
-	return err
+// setDrained begins or ends a drain: here with apply, and then at the peers.
+func (a *admin) setDrained(on bool, apply func(id string) error) http.HandlerFunc {
+	return a.change(func(id string) error {
+		err := apply(id)
+		if err == nil {
+			a.Cluster.Drained(id, on)
+		}
+		return err
+	})
 }

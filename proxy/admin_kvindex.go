@@ -1,11 +1,10 @@
 package proxy
 
 import (
+	"cmp"
 	"net/http"
-	"slices"
 	"strconv"
 
-	"kvca/router"
 	"kvca/state/kvindex"
 )
 
@@ -29,11 +28,11 @@ func (a *admin) kvQuery(r *http.Request) (f kvindex.Filter, cursor uint64, limit
 	q := r.URL.Query()
 	f.Model = q.Get("model")
 	if worker := q.Get("worker"); worker != "" {
-		i := slices.IndexFunc(a.pool.All(), func(b *router.Backend) bool { return b.ID == worker })
-		if i < 0 {
+		b := backendByID(a.pool.All(), worker)
+		if b == nil {
 			return f, 0, 0, &apiError{status: http.StatusNotFound, code: "backend_not_found", param: "worker", message: "There is no backend " + quoteShort(worker) + "."}
 		}
-		f.Slot, f.BySlot = a.pool.All()[i].Slot, true
+		f.Slot, f.BySlot = b.Slot, true
 	}
 	if tier := q.Get("tier"); tier != "" {
 		t, known := kvindex.TierOf(tier)
@@ -42,20 +41,12 @@ func (a *admin) kvQuery(r *http.Request) (f kvindex.Filter, cursor uint64, limit
 		}
 		f.Tier, f.ByTier = t, true
 	}
-	limit = kvPage
-	if text := q.Get("limit"); text != "" {
-		n, err := strconv.Atoi(text)
-		if err != nil || n < 1 || n > maxKVPage {
-			return f, 0, 0, badRequest("invalid_limit", "The limit "+quoteShort(text)+" can't be: use 1 to "+strconv.Itoa(maxKVPage)+".", "limit")
-		}
-		limit = n
+	limit, err := strconv.Atoi(cmp.Or(q.Get("limit"), strconv.Itoa(kvPage)))
+	if err != nil || limit < 1 || limit > maxKVPage {
+		return f, 0, 0, badRequest("invalid_limit", "The limit "+quoteShort(q.Get("limit"))+" can't be: use 1 to "+strconv.Itoa(maxKVPage)+".", "limit")
 	}
-	if text := q.Get("cursor"); text != "" {
-		n, err := strconv.ParseUint(text, 10, 64)
-		if err != nil {
-			return f, 0, 0, badRequest("invalid_cursor", "The cursor "+quoteShort(text)+" can't be: use the \"next\" of the page before.", "cursor")
-		}
-		cursor = n
+	if cursor, err = strconv.ParseUint(cmp.Or(q.Get("cursor"), "0"), 10, 64); err != nil {
+		return f, 0, 0, badRequest("invalid_cursor", "The cursor "+quoteShort(q.Get("cursor"))+" can't be: use the \"next\" of the page before.", "cursor")
 	}
 	return f, cursor, limit, nil
 }

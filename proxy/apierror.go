@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -28,18 +29,20 @@ func badRequest(code, message, param string) *apiError {
 	return &apiError{status: http.StatusBadRequest, code: code, message: message, param: param}
 }
 
+func forbidden(code, message, param string) *apiError {
+	return &apiError{status: http.StatusForbidden, code: code, message: message, param: param}
+}
+
 func unavailable(code, message string) *apiError {
 	return &apiError{status: http.StatusServiceUnavailable, code: code, message: message, retryAfter: 1}
 }
 
 // The error that a body which can't be read deserves.
 func asAPIError(err error) *apiError {
-	var api *apiError
-	if errors.As(err, &api) {
+	if api, ok := errors.AsType[*apiError](err); ok {
 		return api
 	}
-	var fault *cbr.Error
-	if errors.As(err, &fault) {
+	if fault, ok := errors.AsType[*cbr.Error](err); ok {
 		return badRequest(fault.Code, fault.Message, fault.Param)
 	}
 	return badRequest("invalid_request", err.Error(), "")
@@ -51,12 +54,9 @@ func unknownModel(model string, known []string) *apiError {
 	if len(known) > most {
 		list += fmt.Sprintf(" and %d more", len(known)-most)
 	}
-	if list == "" {
-		list = "none yet"
-	}
 	return &apiError{
 		status: http.StatusNotFound, code: "model_not_found", param: "model",
-		message: fmt.Sprintf("The model %s does not exist. Models served here: %s.", quoteShort(model), list),
+		message: fmt.Sprintf("The model %s does not exist. Models served here: %s.", quoteShort(model), cmp.Or(list, "none yet")),
 	}
 }
 

@@ -106,10 +106,8 @@ func (cl *caller) hasModelList() bool { return cl.tenant != nil && len(cl.tenant
 
 // modelNotAllowed refuses a model that exists and is not the tenant's to use.
 func modelNotAllowed(model string) *apiError {
-	return &apiError{
-		status: http.StatusForbidden, code: "model_not_allowed", param: "model",
-		message: "The model " + quoteShort(model) + " may not be used with the key that was sent, or without one. GET /v1/models lists those that may.",
-	}
+	return forbidden("model_not_allowed",
+		"The model "+quoteShort(model)+" may not be used with the key that was sent, or without one. GET /v1/models lists those that may.", "model")
 }
 
 // trustedKey marks the contexts of requests to a listener for trusted clients.

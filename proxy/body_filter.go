@@ -1,8 +1,6 @@
 package proxy
 
 import (
-	"net/http"
-
 	"kvca/proxy/bodyfilter"
 	"kvca/state/cbr"
 )
@@ -29,10 +27,7 @@ func (x *exchange) filterBody() error {
 	case err != nil:
 		return ambiguousBodyError(err)
 	case refused != "":
-		return &apiError{
-			status: http.StatusForbidden, code: "field_not_allowed", param: refused,
-			message: "The field " + quoteShort(refused) + " steers the engine and is not allowed here. Leave it out.",
-		}
+		return forbidden("field_not_allowed", "The field "+quoteShort(refused)+" steers the engine and is not allowed here. Leave it out.", refused)
 	}
 	if len(x.cfg.DropSystemLines) > 0 && x.client.endpoint.cbr != cbr.Other {
 		body = bodyfilter.DropSystemLines(body, x.cfg.DropSystemLines)

@@ -10,42 +10,37 @@ import (
 
 // clientAddress returns the client's address: the last hop that is not a trusted proxy.
 func (c *activeConfig) clientAddress(r *http.Request) netip.Addr {
-	host, _, err := net.SplitHostPort(r.RemoteAddr)
-	if err != nil {
-		host = r.RemoteAddr
-	}
-	addr := parseAddr(host)
-	if len(c.TrustedProxies) == 0 || !c.trustsProxy(addr) {
+	addr := parseAddr(remoteHost(r))
+	if !c.trustsProxy(addr) {
 		return addr
 	}
 	hops := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
-	for i := len(hops) - 1; i >= 0; i-- {
+	for i := len(hops) - 1; i >= 0 && c.trustsProxy(addr); i-- {
 		hop := parseAddr(strings.TrimSpace(hops[i]))
 		if !hop.IsValid() {
 			return addr
 		}
-		if addr = hop; !c.trustsProxy(addr) {
-			return addr
-		}
+		addr = hop
 	}
 	return addr
 }
 
 // parseAddr returns the zero address for invalid text.
 func parseAddr(text string) netip.Addr {
-	addr, err := netip.ParseAddr(text)
-	if err != nil {
-		return netip.Addr{}
-	}
+	addr, _ := netip.ParseAddr(text)
 	return addr.Unmap().WithZone("")
+}
+
+func remoteHost(r *http.Request) string {
+	if host, _, err := net.SplitHostPort(r.RemoteAddr); err == nil {
+		return host
+	}
+	return r.RemoteAddr
 }
 
 // setForwardedHeaders sets X-Forwarded-*. The request's own values count only if a trusted proxy sent them.
 func (c *client) setForwardedHeaders(h http.Header) {
-	host, _, err := net.SplitHostPort(c.r.RemoteAddr)
-	if err != nil {
-		host = c.r.RemoteAddr
-	}
+	host := remoteHost(c.r)
 	prior := h["X-Forwarded-For"]
 	if len(c.cfg.TrustedProxies) == 0 || !c.cfg.trustsProxy(parseAddr(host)) {
 		delete(h, "Forwarded")

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"kvca/proxy/backend"
+	"kvca/state"
 	"kvca/state/quota"
 )
 
@@ -21,62 +22,12 @@ type Cluster interface {
 	// Limits lists the limits that are in use, at most so many.
 	Limits(most int) []quota.Status
 	// Status is the cluster as this node sees it.
-	Status() ClusterStatus
-}
-
-// ClusterStatus is the cluster as one node sees it.
-type ClusterStatus struct {
-	// Members are all known nodes, this one first.
-	Members []Member
-	// Owner names the node that alone may reserve on a backend.
-	Owner func(id string) string
-	// Generation counts how often a backend's cache was found empty, by any node.
-	Generation func(id string) uint64
-	// Health is what the peers see: by backend, then by node.
-	Health map[string]map[string]string
-	// Refused counts reservations that an owner answered with fresh figures
-	// instead, Degraded those that were decided without an owner.
-	Refused, Degraded uint64
-	// Divergence is, by peer, in how many entries the block maps differed when
-	// they were last compared.
-	Divergence map[string]int64
-}
-
-// Member is one node of the cluster. Its names are part of the interface that
-// scripts rely on.
-type Member struct {
-	Name    string `json:"name"`
-	Address string `json:"address"`
-	// State is alive, suspect, left, dead, or waiting for a place in a full cluster.
-	State string `json:"state"`
-	Ready bool   `json:"ready"`
-	// Boot changes with each start of the node's process.
-	Boot string `json:"boot"`
-	// LagMS is how long the last location that was learned here took until the node
-	// had it too.
-	LagMS float64 `json:"lag_ms"`
-	// Dirty says whether the node has missed block map updates and is being repaired.
-	Dirty bool `json:"dirty"`
-	// Link is up or down, or self for this node.
-	Link  string  `json:"link"`
-	RTTMS float64 `json:"rtt_ms"`
-	// Owned is how many backends the node owns, Held how many reservations it has
-	// on those that this node owns; of this node, how many it has at all.
-	Owned int `json:"owned"`
-	Held  int `json:"held"`
-	// Client and Admin are where the node serves clients and its admin API.
-	Client string `json:"client"`
-	Admin  string `json:"admin"`
-	// Version is what the node's program calls itself, "" while that is not known and of
-	// nodes that don't tell.
-	Version string `json:"version"`
-	// Differs names the settings in which the node differs from this one.
-	Differs string `json:"differs"`
+	Status() state.ClusterStatus
 }
 
 // singleNode is the cluster of a node that has no peers and opens no ports for any.
 type singleNode struct {
-	self Member
+	self state.Member
 	pool *backend.Pool
 }
 
@@ -86,8 +37,8 @@ func (a *singleNode) Added(backend.Config) error { return nil }
 func (a *singleNode) Limits(int) []quota.Status  { return nil }
 func (a *singleNode) Removed(string)             {}
 
-func (a *singleNode) Status() ClusterStatus {
+func (a *singleNode) Status() state.ClusterStatus {
 	self := a.self
 	self.Owned = len(a.pool.All())
-	return ClusterStatus{Members: []Member{self}, Owner: func(string) string { return a.self.Name }}
+	return state.ClusterStatus{Members: []state.Member{self}, Owner: func(string) string { return a.self.Name }}
 }

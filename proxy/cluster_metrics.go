@@ -3,6 +3,7 @@ package proxy
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/state"
 	"kvca/state/collect"
 )
 
@@ -10,7 +11,7 @@ import (
 func (p *Proxy) RegisterCluster(reg prometheus.Registerer, c Cluster) error {
 	type row struct {
 		id, health string
-		cluster    *ClusterStatus
+		cluster    *state.ClusterStatus
 	}
 	t := collect.Rows(func() (rows []row) {
 		status := c.Status()

@@ -10,6 +10,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/router"
+	"kvca/state"
 	"kvca/state/quota"
 )
 
@@ -44,9 +45,9 @@ func (p *pair) Drained(id string, on bool) {
 	}
 }
 
-func (p *pair) Status() ClusterStatus {
-	return ClusterStatus{
-		Members: []Member{
+func (p *pair) Status() state.ClusterStatus {
+	return state.ClusterStatus{
+		Members: []state.Member{
 			{Name: "here", State: "alive", Ready: true, Link: "self", Owned: 1},
 			{Name: "there", State: "suspect", Link: "down", RTTMS: 0.5, Owned: 1, Held: 3, Dirty: true},
 		},
@@ -71,7 +72,7 @@ func TestStatusShowsTheCluster(t *testing.T) {
 	inPair(g)
 	_, text := g.adminDo("GET", "/cluster/status", "")
 	var s struct {
-		Members  []Member
+		Members  []state.Member
 		Backends []struct {
 			Owner      string
 			Generation uint64

@@ -81,15 +81,11 @@ func (x *exchange) noteBegin(a *answer) {
 // inBackground reports whether a body asks for a response that is made in the background. Quotes
 // inside strings are escaped, so the name is a member's.
 func inBackground(body []byte) bool {
-	name := []byte(`"background"`)
-	for {
-		at := bytes.Index(body, name)
-		if at < 0 {
-			return false
-		}
-		body = body[at+len(name):]
+	for found := true; found; {
+		_, body, found = bytes.Cut(body, []byte(`"background"`))
 		if bytes.HasPrefix(bytes.TrimLeft(body, ": \t\r\n"), []byte("true")) {
 			return true
 		}
 	}
+	return false
 }

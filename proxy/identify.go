@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"mime"
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -173,10 +172,8 @@ func (r *routing) identifyNonJSON() error {
 		return r.identifyForm(r.client.formBoundary())
 	}
 	if r.models.caller.hasModelList() && len(r.body.data) > 0 {
-		return &apiError{
-			status: http.StatusForbidden, code: "model_not_allowed", param: "model",
-			message: "The model of this body can't be read, and the key that was sent may not use all of them. Send JSON, or a form.",
-		}
+		return forbidden("model_not_allowed",
+			"The model of this body can't be read, and the key that was sent may not use all of them. Send JSON, or a form.", "model")
 	}
 	return r.identifyWithoutModel()
 }

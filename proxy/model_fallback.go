@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"kvca/proxy/tenant"
-	"kvca/router"
 )
 
 // chooseFallback returns the model that answers in place of one without an available backend, or
@@ -38,11 +37,8 @@ func (m *modelResolver) nextFallback(current string) string {
 
 // hasAvailableBackend reports whether the model has an available backend and has not failed this request.
 func (m *modelResolver) hasAvailableBackend(model string) bool {
-	if slices.Contains(m.failed, model) {
-		return false
-	}
 	members, _ := m.pool.Model(model)
-	return slices.ContainsFunc(members, func(b *router.Backend) bool { return b.Standing() == router.Available })
+	return !slices.Contains(m.failed, model) && slices.ContainsFunc(members, isAvailable)
 }
 
 // switchModel gives up the current model. It parses the body again for the next fallback, and books

@@ -3,7 +3,6 @@ package proxy
 import (
 	"encoding/json"
 	"errors"
-	"net/http"
 
 	"kvca/proxy/bodyfilter"
 )
@@ -54,8 +53,7 @@ func (cl *caller) checkModelFields(e *endpoint, body []byte) error {
 
 // ambiguousBodyError is the answer to a body that engines may read in more than one way.
 func ambiguousBodyError(err error) error {
-	var fault *bodyfilter.Error
-	if errors.As(err, &fault) {
+	if fault, ok := errors.AsType[*bodyfilter.Error](err); ok {
 		return badRequest(fault.Code, sentence(fault), "")
 	}
 	return err
@@ -69,10 +67,8 @@ func (cl *caller) checkAdapter(value []byte) error {
 	if json.Unmarshal(value, &one) == nil {
 		names[0] = one
 	} else if json.Unmarshal(value, &names) != nil {
-		return &apiError{
-			status: http.StatusForbidden, code: "model_not_allowed", param: "model",
-			message: "The request chooses adapters in a way that can't be checked against the models of the key that was sent. Name the adapter as the model.",
-		}
+		return forbidden("model_not_allowed",
+			"The request chooses adapters in a way that can't be checked against the models of the key that was sent. Name the adapter as the model.", "model")
 	}
 	for _, name := range names {
 		if name != nil && !cl.mayUse(*name) {

@@ -42,7 +42,7 @@ func (m *modelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 	if !m.caller.mayUse(model) {
 		return "", nil, modelNotAllowed(name)
 	}
-	return model, m.cfg.cbrRules(model), nil
+	return model, cmp.Or(m.cfg.Rules[model], m.cfg.Rules[""]), nil
 }
 
 // unknownModelError is the error for a model that no backend has listed.
@@ -83,12 +83,7 @@ func (m *modelResolver) visibleNames() []string {
 }
 
 // resolveAlias is the name that backends know a model by.
-func (c *activeConfig) resolveAlias(name string) string {
-	if model, ok := c.Aliases[name]; ok {
-		return model
-	}
-	return name
-}
+func (c *activeConfig) resolveAlias(name string) string { return cmp.Or(c.Aliases[name], name) }
 
 // otherNames are further names of a model, sorted: its aliases, and that without Ollama's
 // default tag.
@@ -104,12 +99,4 @@ func (c *activeConfig) otherNames(model string) []string {
 	}
 	slices.Sort(names)
 	return names
-}
-
-// cbrRules are a model's own, else those for all models, nil for the built-in ones.
-func (c *activeConfig) cbrRules(model string) *cbr.Rules {
-	if own := c.Rules[model]; own != nil {
-		return own
-	}
-	return c.Rules[""]
 }

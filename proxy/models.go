@@ -42,12 +42,10 @@ func (m *modelResolver) visibleCards() []backend.ModelCard {
 	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.caller.mayUse(c.ID) })
 	own := len(cards)
 	for alias, model := range m.cfg.Aliases {
-		for _, card := range cards[:own] {
-			if card.ID == model {
-				card.ID, card.Root = alias, model
-				cards = append(cards, card)
-				break
-			}
+		if i := slices.IndexFunc(cards[:own], func(c backend.ModelCard) bool { return c.ID == model }); i >= 0 {
+			card := cards[i]
+			card.ID, card.Root = alias, model
+			cards = append(cards, card)
 		}
 	}
 	return cards

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"fmt"
+	"slices"
 
 	"kvca/router"
 )
@@ -13,31 +14,28 @@ func noBackend(list []*router.Backend) *apiError {
 	for _, b := range list {
 		count[b.Standing()]++
 	}
-	message, retry := "", false
+	var message string
 	switch {
 	case len(list) == 0:
 		message = "No inference server is configured here: an operator has to add one."
 	case count[router.Available] > 0:
-		message, retry = "No backend can take the request now.", true
+		message = "No backend can take the request now. Try again shortly."
 	case count[router.Starting]+count[router.Broken] > 0:
-		message, retry = fmt.Sprintf("No backend is up yet: 0 of %d.", len(list)), true
+		message = fmt.Sprintf("No backend is up yet: 0 of %d. Try again shortly.", len(list))
 	case count[router.Draining] == len(list):
 		message = fmt.Sprintf("All backends are being drained (%d): an operator has taken them out of service.", len(list))
 	default:
 		message = fmt.Sprintf("No backend is up: 0 of %d are healthy. Those who run this gateway see why by `kvca status`.", len(list))
-	}
-	if retry {
-		message += " Try again shortly."
 	}
 	return unavailable("no_backend", message)
 }
 
 // noModels is the error where no model is known to be served.
 func noModels(list []*router.Backend) *apiError {
-	for _, b := range list {
-		if b.Standing() == router.Available {
-			return unavailable("no_backend", "The backends that are up list no models: an operator has to configure them.")
-		}
+	if slices.ContainsFunc(list, isAvailable) {
+		return unavailable("no_backend", "The backends that are up list no models: an operator has to configure them.")
 	}
 	return noBackend(list)
 }
+
+func isAvailable(b *router.Backend) bool { return b.Standing() == router.Available }

@@ -39,9 +39,7 @@ func (c *client) listTags(m *modelResolver) error {
 		})
 	}
 	slices.SortFunc(models, func(a, b ollamaModel) int { return strings.Compare(a.Name, b.Name) })
-	c.answerJSON(struct {
-		Models []ollamaModel `json:"models"`
-	}{models})
+	c.answerJSON(map[string]any{"models": models})
 	return nil
 }
 
@@ -58,10 +56,8 @@ const defaultTag = ":latest"
 
 // withDefaultTag is the name with its default tag, where backends know it only by that.
 func (m *modelResolver) withDefaultTag(name string) string {
-	if strings.Contains(name, ":") {
-		return name
-	}
-	if _, known := m.pool.Model(m.cfg.resolveAlias(name)); known {
+	_, known := m.pool.Model(m.cfg.resolveAlias(name))
+	if known || strings.Contains(name, ":") {
 		return name
 	}
 	if _, known := m.pool.Model(name + defaultTag); known {

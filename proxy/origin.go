@@ -30,7 +30,8 @@ func (c *client) checkOrigin(hasKey bool) error {
 	case c.allowsOrigin(origin), isSameOrigin(c.r.Header):
 	case local && !hasKey,
 		c.endpoint.socket && (local || len(c.cfg.AllowedOrigins) > 0) && !isOriginOf(c.r.Host, origin):
-		return &apiError{status: http.StatusForbidden, code: "foreign_origin", message: "Pages of the origin " + quoteShort(origin) + " may not use this gateway. Its operator can permit them with --allow-origin."}
+		return forbidden("foreign_origin",
+			"Pages of the origin "+quoteShort(origin)+" may not use this gateway. Its operator can permit them with --allow-origin.", "")
 	case !hasKey:
 		return nil
 	}

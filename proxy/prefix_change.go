@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"kvca/router"
+	"kvca/state/collect"
 	"kvca/state/prefixchange"
 )
 
@@ -43,10 +43,8 @@ type prefixChanges struct {
 func newPrefixChanges(r *router.Router, reg prometheus.Registerer) *prefixChanges {
 	return &prefixChanges{
 		detector: prefixchange.New(), router: r,
-		lostTokens: promauto.With(reg).NewCounterVec(prometheus.CounterOpts{
-			Name: "kvca_prefix_change_lost_tokens_total",
-			Help: "Estimated prompt tokens that engines must compute again because a conversation's tools or system text changed between turns.",
-		}, []string{"model"}),
+		lostTokens: collect.With(reg).CounterVec("kvca_prefix_change_lost_tokens_total",
+			"Estimated prompt tokens that engines must compute again because a conversation's tools or system text changed between turns.", "model"),
 	}
 }
 

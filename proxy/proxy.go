@@ -50,8 +50,7 @@ type activeConfig struct {
 }
 
 func newActiveConfig(cfg Config) *activeConfig {
-	c := &activeConfig{cfg, make(map[string]*endpoint, len(endpoints)+len(cfg.Paths))}
-	maps.Copy(c.endpoints, endpoints)
+	c := &activeConfig{cfg, maps.Clone(endpoints)}
 	for _, path := range cfg.Paths {
 		if c.endpoints[path] == nil {
 			c.endpoints[path] = passThrough(path)
@@ -82,8 +81,6 @@ func (p *Proxy) Ready() bool { return p.pool.Ready() }
 // Knows reports whether a name is that of a model that a backend has, or an alias of one.
 func (p *Proxy) Knows(name string) bool {
 	_, known := p.pool.Model(p.config().resolveAlias(name))
-	if !known {
-		_, known = p.pool.Model(name + defaultTag)
-	}
-	return known
+	_, tagged := p.pool.Model(name + defaultTag)
+	return known || tagged
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -147,14 +148,6 @@ func askForResponse(ctx context.Context, b *backend.Backend, path, id string, he
 // validResponseID reports whether an id may be one that an engine made: others are not worth
 // asking for.
 func validResponseID(id string) bool {
-	if id == "" || len(id) > maxResponseID || id[0] == '.' {
-		return false
-	}
-	for i := range len(id) {
-		c := id[i]
-		if c-'0' > 9 && (c|0x20)-'a' > 25 && c != '_' && c != '-' && c != '.' {
-			return false
-		}
-	}
-	return true
+	foreign := func(r rune) bool { return notPlain(r) || r == '~' }
+	return id != "" && len(id) <= maxResponseID && id[0] != '.' && !strings.ContainsFunc(id, foreign)
 }

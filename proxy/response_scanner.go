@@ -46,7 +46,6 @@ type responseScanner struct {
 	scan        usageScanner
 	usageText   []byte // what usage is read from
 	reported    usage  // what was read already
-	fed         bool
 }
 
 // feed takes the next bytes of the answer. They are not kept.
@@ -99,19 +98,14 @@ func (w *responseScanner) bufferLine(b []byte) {
 }
 
 func (w *responseScanner) endLine(b []byte) {
-	switch {
-	case w.overlong:
+	if w.overlong || len(w.partialLine) > 0 {
 		w.bufferLine(b)
-		w.overlong = false
-	case len(w.partialLine) > 0:
-		if w.bufferLine(b); !w.overlong {
-			w.scanLine(w.partialLine)
-		}
-		w.overlong = false
-	default:
+		b = w.partialLine
+	}
+	if !w.overlong {
 		w.scanLine(b)
 	}
-	w.partialLine = w.partialLine[:0]
+	w.partialLine, w.overlong = w.partialLine[:0], false
 }
 
 // scanLine reads one line of a stream of events.
@@ -235,18 +229,9 @@ func (w *responseScanner) feedTail(b []byte) {
 		w.scan.feed(b)
 		return
 	}
-	if !w.fed {
-		w.fed = true
-		w.usageText = make([]byte, 0, min(max(len(b), 512), maxTail))
-	}
-	if len(b) >= maxTail {
-		w.usageText = append(w.usageText[:0], b[len(b)-maxTail:]...)
-		return
-	}
-	if over := len(w.usageText) + len(b) - maxTail; over > 0 {
-		w.usageText = append(w.usageText[:0], w.usageText[over:]...)
-	}
-	w.usageText = append(w.usageText, b...)
+	b = b[max(len(b)-maxTail, 0):]
+	over := max(len(w.usageText)+len(b)-maxTail, 0)
+	w.usageText = append(slices.Delete(w.usageText, 0, over), b...)
 }
 
 // findResponseID finds the id of a stored response in the beginning of an answer.

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"kvca/proxy/timing"
 )
 
 // pusherInterval is how often a request that waits for a push looks at its prefill engine's health.
@@ -25,14 +27,7 @@ func (s *splitter) watchPusher(parent context.Context, t *transfer) (ctx context
 	pool := s.x.p.pool
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
-		ticker := time.NewTicker(pusherInterval)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-watching.Done():
-				return
-			case <-ticker.C:
-			}
+		for timing.Sleep(watching, pusherInterval) {
 			if restarts, down := t.prefill.Liveness(); down || restarts != t.restarts || pool.Of(t.prefill.Facts()) != t.prefill {
 				cancel(errPusherGone)
 				return

@@ -2,13 +2,13 @@ package proxy
 
 import (
 	"net/netip"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"kvca/proxy/backend"
+	"kvca/state/collect"
+	"kvca/state/ratelog"
 )
 
 // splitResult is how an attempt with two engines ended: a label of metrics.
@@ -28,20 +28,16 @@ const (
 type splitMetrics struct {
 	results     *prometheus.CounterVec
 	prefillTime prometheus.Histogram
-
-	failureWarning, loopbackWarning oncePerMinute
+	warnings    ratelog.Limiter
 }
 
 func newSplitMetrics(reg prometheus.Registerer) *splitMetrics {
-	f := promauto.With(reg)
+	f := collect.With(reg)
 	return &splitMetrics{
-		results: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "kvca_splits_total",
-			Help: "Attempts with a prefill and a decode engine, by protocol and result: ok, rejected, prefill_failed, no_params, late, decode_failed, cancelled.",
-		}, []string{"protocol", "result"}),
-		prefillTime: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "kvca_prefill_leg_seconds", Help: "Time from sending a successful prefill leg to the end of its answer.", Buckets: secondsBuckets,
-		}),
+		warnings: ratelog.Limiter{Every: time.Minute},
+		results: f.CounterVec("kvca_splits_total",
+			"Attempts with a prefill and a decode engine, by protocol and result: ok, rejected, prefill_failed, no_params, late, decode_failed, cancelled.", "protocol", "result"),
+		prefillTime: f.Histogram("kvca_prefill_leg_seconds", "Time from sending a successful prefill leg to the end of its answer.", secondsBuckets),
 	}
 }
 
@@ -53,7 +49,7 @@ func (s *splitter) count(protocol string, result splitResult, cause error) {
 	}
 	x.result.Split = string(result)
 	x.p.splits.results.WithLabelValues(protocol, string(result)).Inc()
-	if cause != nil && x.p.splits.failureWarning.allow() {
+	if cause != nil && x.p.splits.warnings.Allow("failure", time.Now()) {
 		x.p.services.Logger.Warn("a split request failed at its pair of engines", "result", result, "error", cause,
 			"prefill", x.ticket.Decision.Prefill, "decode", x.ticket.Backend.ID, "request_id", x.client.id)
 	}
@@ -65,15 +61,7 @@ func (s *splitter) checkSideChannel(host string, prefill *backend.Backend) {
 		return
 	}
 	p := s.x.p
-	if decode := p.pool.Of(s.x.ticket.Backend); decode != nil && decode.Host() != prefill.Host() && p.splits.loopbackWarning.allow() {
+	if decode := p.pool.Of(s.x.ticket.Backend); decode != nil && decode.Host() != prefill.Host() && p.splits.warnings.Allow("loopback", time.Now()) {
 		p.services.Logger.Warn("a prefill engine offers its KV cache on loopback only: set its VLLM_NIXL_SIDE_CHANNEL_HOST", "backend", prefill.ID())
 	}
-}
-
-// oncePerMinute limits a log message. The zero value is ready.
-type oncePerMinute struct{ last atomic.Int64 } // Unix seconds
-
-func (o *oncePerMinute) allow() bool {
-	now, last := time.Now().Unix(), o.last.Load()
-	return now-last >= 60 && o.last.CompareAndSwap(last, now)
 }

@@ -5,6 +5,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/kvlookup"
+	"kvca/state"
 	"kvca/state/quota"
 )
 
@@ -16,7 +17,7 @@ type Status struct {
 	Version       string           `json:"version"`
 	Ready         bool             `json:"ready"`
 	InFlight      int64            `json:"in_flight"`
-	Members       []Member         `json:"members"`
+	Members       []state.Member   `json:"members"`
 	Backends      []BackendStatus  `json:"backends"`
 	BlockMap      blockMapStatus   `json:"block_map"`
 	Index         kvlookup.Status  `json:"index"`
@@ -87,7 +88,7 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 	})
 }
 
-func (a *admin) backendStatus(cluster *ClusterStatus) []BackendStatus {
+func (a *admin) backendStatus(cluster *state.ClusterStatus) []BackendStatus {
 	blockSize := int64(a.Proxy.router.BlockSize())
 	all := a.pool.Status()
 	novelOf := make(map[string]int64, len(all))

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -32,15 +33,9 @@ type responseLocator struct {
 }
 
 func newResponseLocator(pool *backend.Pool, results *prometheus.CounterVec) *responseLocator {
-	return &responseLocator{pool, results, newLRU[responseLocation](maxResponseLocations), newLRU[time.Time](maxAbsent), make(chan struct{}, maxSearches)}
-}
-
-func newLRU[V any](size int) *lru.Cache[string, V] {
-	cache, err := lru.New[string, V](size)
-	if err != nil {
-		panic(err) // only for a size below one
-	}
-	return cache
+	cache, _ := lru.New[string, responseLocation](maxResponseLocations) // fails only for a size below one
+	absent, _ := lru.New[string, time.Time](maxAbsent)
+	return &responseLocator{pool, results, cache, absent, make(chan struct{}, maxSearches)}
 }
 
 func (p *responseLocator) put(response string, of responseLocation) {
@@ -62,14 +57,14 @@ func (p *responseLocator) isAbsent(response string, now time.Time) bool {
 
 // cachedBackend returns the backend that is remembered for a response, or nil if it is not among these.
 func (p *responseLocator) cachedBackend(response string, among []*router.Backend) *router.Backend {
-	of, known := p.cache.Get(response)
-	if !known {
-		return nil
-	}
-	for _, b := range among {
-		if b.ID == of.backend {
-			return b
-		}
+	of, _ := p.cache.Get(response) // no backend has an empty ID
+	return backendByID(among, of.backend)
+}
+
+// backendByID returns the backend with that ID, or nil.
+func backendByID(among []*router.Backend, id string) *router.Backend {
+	if i := slices.IndexFunc(among, func(b *router.Backend) bool { return b.ID == id }); i >= 0 {
+		return among[i]
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -59,13 +60,8 @@ func parseEngineError(status int, body []byte) *apiError {
 	if said.Message == "" && shape.Detail != nil {
 		said.Message = fmt.Sprint(shape.Detail)
 	}
-	if said.Message == "" {
-		said.Message = strings.TrimSpace(string(body))
-	}
-	if said.Message == "" {
-		said.Message = http.StatusText(status)
-	}
-	fault := &apiError{status: status, code: "backend_refused", message: said.Message, param: said.Param}
+	message := cmp.Or(said.Message, strings.TrimSpace(string(body)), http.StatusText(status))
+	fault := &apiError{status: status, code: "backend_refused", message: message, param: said.Param}
 	if code, ok := said.Code.(string); ok && code != "" {
 		fault.code = code
 	}

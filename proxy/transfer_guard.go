@@ -32,10 +32,8 @@ func (cl *caller) guardTransfers(c *client, out outgoing) (outgoing, error) {
 		}
 	}
 	var err error
-	if out.body, err = kvtransfer.StripFields(out.body); err != nil {
-		return out, ambiguousBodyError(err)
-	}
-	return out, nil
+	out.body, err = kvtransfer.StripFields(out.body)
+	return out, ambiguousBodyError(err)
 }
 
 // checkFormForTransfers refuses a form that may have transfer fields. vLLM reads the form field
@@ -48,8 +46,6 @@ func checkFormForTransfers(body []byte, boundary string) error {
 	if allowed {
 		return nil
 	}
-	return &apiError{
-		status: http.StatusForbidden, code: "field_not_allowed", param: "vllm_xargs",
-		message: "The form has transfer parameters in vllm_xargs, or a part that engines may read in another way. Leave it out.",
-	}
+	return forbidden("field_not_allowed",
+		"The form has transfer parameters in vllm_xargs, or a part that engines may read in another way. Leave it out.", "vllm_xargs")
 }

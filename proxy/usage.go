@@ -97,11 +97,8 @@ func firstNumber(b []byte, keys [][]byte, absent int64) int64 {
 // numberAfter is the whole number that follows a quoted name, absent where there is
 // none. Twelve digits are more tokens than any prompt has.
 func numberAfter(b, key []byte, absent int64) int64 {
-	at := bytes.Index(b, key)
-	if at < 0 {
-		return absent
-	}
-	b = bytes.TrimLeft(b[at+len(key):], ": \t\r\n")
+	_, b, _ = bytes.Cut(b, key)
+	b = bytes.TrimLeft(b, ": \t\r\n")
 	n, digits := int64(0), 0
 	for digits < len(b) && digits < 12 && b[digits] >= '0' && b[digits] <= '9' {
 		n = n*10 + int64(b[digits]-'0')

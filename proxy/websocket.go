@@ -75,14 +75,12 @@ const protocolHeader = "Sec-Websocket-Protocol"
 // a WebSocket when none of what they offered is chosen. It is "" where none was offered, and
 // one with a key only where there is no other.
 func chooseProtocol(offered []string) (chosen string) {
-	for _, line := range offered {
-		for word := range strings.SplitSeq(line, ",") {
-			switch word = strings.TrimSpace(word); {
-			case word == "realtime":
-				return word
-			case word != "" && (chosen == "" || strings.HasPrefix(chosen, keyProtocol)):
-				chosen = word
-			}
+	for word := range strings.SplitSeq(strings.Join(offered, ","), ",") {
+		switch word = strings.TrimSpace(word); {
+		case word == "realtime":
+			return word
+		case word != "" && (chosen == "" || strings.HasPrefix(chosen, keyProtocol)):
+			chosen = word
 		}
 	}
 	return chosen
@@ -92,14 +90,12 @@ func chooseProtocol(offered []string) (chosen string) {
 func moveKeyToHeader(h http.Header) {
 	var left []string
 	var keys []string
-	for _, line := range h[protocolHeader] {
-		for word := range strings.SplitSeq(line, ",") {
-			word = strings.TrimSpace(word)
-			if found, ok := strings.CutPrefix(word, keyProtocol); ok {
-				keys = append(keys, found)
-			} else if word != "" {
-				left = append(left, word)
-			}
+	for word := range strings.SplitSeq(strings.Join(h[protocolHeader], ","), ",") {
+		word = strings.TrimSpace(word)
+		if found, ok := strings.CutPrefix(word, keyProtocol); ok {
+			keys = append(keys, found)
+		} else if word != "" {
+			left = append(left, word)
 		}
 	}
 	if len(keys) == 0 {

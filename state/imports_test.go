@@ -40,6 +40,7 @@ var mayImportInRoom = map[string][]string{
 	// The request path reaches the engines' tokens and events only through kvlookup.
 	"proxy": {
 		"proxy/backend", "proxy/bodyfilter", "proxy/dashboard", "proxy/kvlookup", "proxy/kvtransfer", "proxy/listen", "proxy/observe", "proxy/tenant",
+		"proxy/timing",
 	},
 	"proxy/kvlookup":          {"proxy/backend", "proxy/engine/tokens"},
 	"proxy/dashboard":         {"proxy/observe", "proxy/timing"},

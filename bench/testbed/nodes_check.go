@@ -9,6 +9,7 @@ import (
 
 	"kvca/bench/load"
 	"kvca/proxy"
+	"kvca/state"
 )
 
 // SettleTime is how long nodes may take to recover from a fault, or to come to rest.
@@ -72,7 +73,7 @@ func each(ctx context.Context, list []*Node, check func(n *Node, s *Status) erro
 // others.
 func Whole(ctx context.Context, list []*Node) error {
 	return each(ctx, list, func(n *Node, s *Status) error {
-		seen := map[string]proxy.Member{}
+		seen := map[string]state.Member{}
 		for _, m := range s.Members {
 			seen[m.Name] = m
 		}

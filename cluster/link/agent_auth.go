@@ -133,8 +133,7 @@ func (l *Links) checkAgentLimit() *refusal {
 func (l *Links) serveAgent(p *Peer) {
 	p.m = l.m.unregistered
 	if !l.registerAgent(p) {
-		p.sendBye(endedf(byShutdown, "no room for another agent"))
-		p.conn.Close()
+		p.hangUp(endedf(byShutdown, "no room for another agent"))
 		return
 	}
 	defer close(p.down)

@@ -125,9 +125,7 @@ func (c *Config) setDefaults() {
 			return d.DialContext(ctx, "tcp", addr)
 		}
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 }
 
 func (c *Config) validate() error {

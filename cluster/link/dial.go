@@ -2,7 +2,6 @@ package link
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -36,7 +35,7 @@ func (l *Links) dial(ctx context.Context, t Target) {
 		}
 		pause := jitter(backoff/2, backoff)
 		backoff = min(2*backoff, maxBackoff)
-		if r := (*refusal)(nil); errors.As(err, &r) && !r.code.temporary() {
+		if Refused(err) {
 			pause = jitter(minRefusedBackoff, maxRefusedBackoff)
 		}
 		sleep(ctx, pause)

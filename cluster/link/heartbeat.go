@@ -23,8 +23,7 @@ func (p *Peer) heartbeatLoop() {
 		due := p.elapsed() + int64(wait)
 		select {
 		case <-p.ended:
-			p.sendBye(p.closeErr)
-			p.conn.Close()
+			p.hangUp(p.closeErr)
 			return
 		case <-timer.C:
 		}

@@ -103,14 +103,12 @@ func decodeHello(b []byte) (*Hello, error) {
 		BlockSize: int(binary.LittleEndian.Uint32(b[18:])),
 	}
 	b = b[22:]
-	var ok bool
-	if h.Cluster, b, ok = cutString(b); !ok {
-		return nil, errNotHello
-	}
-	if h.Node, b, ok = cutString(b); !ok {
-		return nil, errNotHello
-	}
+	var hasCluster, hasNode bool
+	h.Cluster, b, hasCluster = cutString(b)
+	h.Node, b, hasNode = cutString(b)
 	switch {
+	case !hasCluster || !hasNode:
+		return nil, errNotHello
 	case len(b) >= 1+len(h.nonce):
 		h.Role = Role(b[0])
 		copy(h.nonce[:], b[1:])

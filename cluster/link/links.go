@@ -232,8 +232,7 @@ func (l *Links) serve(p *Peer) error {
 	old, err := l.registerLink(p)
 	if err != nil {
 		p.m = l.m.unregistered
-		p.sendBye(ended(byReplaced, err))
-		p.conn.Close()
+		p.hangUp(ended(byReplaced, err))
 		return err
 	}
 	if old != nil {
@@ -243,16 +242,9 @@ func (l *Links) serve(p *Peer) error {
 	defer close(p.down)
 	defer l.remove(p)
 	if p.hasEnded() { // it was replaced in turn while waiting
-		p.sendBye(p.closeErr)
-		p.conn.Close()
+		p.hangUp(p.closeErr)
 		return p.closeErr
 	}
-	return p.run()
-}
-
-// run serves an admitted link, with logs and metrics.
-func (p *Peer) run() error {
-	l := p.l
 	l.m.connected(p)
 	l.logUp(p)
 	p.runLoops()

@@ -2,7 +2,8 @@ package link
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"kvca/state/collect"
 )
 
 // metrics counts the traffic of links. A peer's series are dropped when it is neither linked nor a
@@ -40,32 +41,22 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 }
 
 func makeMetrics(reg prometheus.Registerer) *metrics {
-	f := promauto.With(reg)
-	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return f.NewCounterVec(prometheus.CounterOpts{Name: "kvca_link_" + name, Help: help}, labels)
-	}
-	gauge := func(name, help string, labels ...string) *prometheus.GaugeVec {
-		return f.NewGaugeVec(prometheus.GaugeOpts{Name: "kvca_link_" + name, Help: help}, labels)
-	}
+	f := collect.With(reg)
 	return &metrics{
-		sentFrames:     counter("sent_frames_total", "Frames written to a peer by lane.", "peer", "lane"),
-		sentBytes:      counter("sent_bytes_total", "Bytes of frames written to a peer by lane, before TLS.", "peer", "lane"),
-		receivedFrames: counter("received_frames_total", "Frames read from a peer.", "peer"),
-		receivedBytes:  counter("received_bytes_total", "Bytes of frames read from a peer, after TLS.", "peer"),
-		dropped:        counter("dropped_frames_total", "Frames that were not queued, since the lane's bound was reached or the link was down.", "peer", "lane"),
-		queue:          gauge("queue_bytes", "Bytes that wait to be written, as seen at the last heartbeat.", "peer", "lane"),
-		up:             gauge("up", "Whether the link with a peer is up.", "peer"),
-		rtt: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "kvca_link_rtt_seconds", Help: "Time from a ping to its pong, queues included.",
-			Buckets: prometheus.ExponentialBuckets(20e-6, 2.5, 12),
-		}, []string{"peer"}),
-		connects: counter("connects_total", "Links that came up, by who dialled.", "direction"),
-		closes:   counter("closes_total", "Links that went down, by reason.", "reason"),
-		refused:  counter("refused_total", "Handshakes that one side refused, by reason and side.", "reason", "by"),
-		failures: counter("handshake_failures_total", "Connections that ended before the handshake was over, by reason.", "reason"),
-		dialFailures: f.NewCounter(prometheus.CounterOpts{
-			Name: "kvca_link_dial_failures_total", Help: "Failed attempts to connect to peers.",
-		}),
+		sentFrames:     f.CounterVec("kvca_link_sent_frames_total", "Frames written to a peer by lane.", "peer", "lane"),
+		sentBytes:      f.CounterVec("kvca_link_sent_bytes_total", "Bytes of frames written to a peer by lane, before TLS.", "peer", "lane"),
+		receivedFrames: f.CounterVec("kvca_link_received_frames_total", "Frames read from a peer.", "peer"),
+		receivedBytes:  f.CounterVec("kvca_link_received_bytes_total", "Bytes of frames read from a peer, after TLS.", "peer"),
+		dropped:        f.CounterVec("kvca_link_dropped_frames_total", "Frames that were not queued, since the lane's bound was reached or the link was down.", "peer", "lane"),
+		queue:          f.GaugeVec("kvca_link_queue_bytes", "Bytes that wait to be written, as seen at the last heartbeat.", "peer", "lane"),
+		up:             f.GaugeVec("kvca_link_up", "Whether the link with a peer is up.", "peer"),
+		rtt: f.HistogramVec("kvca_link_rtt_seconds", "Time from a ping to its pong, queues included.",
+			prometheus.ExponentialBuckets(20e-6, 2.5, 12), "peer"),
+		connects:     f.CounterVec("kvca_link_connects_total", "Links that came up, by who dialled.", "direction"),
+		closes:       f.CounterVec("kvca_link_closes_total", "Links that went down, by reason.", "reason"),
+		refused:      f.CounterVec("kvca_link_refused_total", "Handshakes that one side refused, by reason and side.", "reason", "by"),
+		failures:     f.CounterVec("kvca_link_handshake_failures_total", "Connections that ended before the handshake was over, by reason.", "reason"),
+		dialFailures: f.Counter("kvca_link_dial_failures_total", "Failed attempts to connect to peers."),
 	}
 }
 
@@ -100,11 +91,9 @@ func (m *metrics) forget(name string) {
 		return
 	}
 	delete(m.peers, name)
-	l := prometheus.Labels{"peer": name}
-	for _, v := range []interface {
-		DeletePartialMatch(prometheus.Labels) int
-	}{m.sentFrames, m.sentBytes, m.receivedFrames, m.receivedBytes, m.dropped, m.queue, m.up, m.rtt} {
-		v.DeletePartialMatch(l)
+	type vector interface{ DeletePartialMatch(prometheus.Labels) int }
+	for _, v := range []vector{m.sentFrames, m.sentBytes, m.receivedFrames, m.receivedBytes, m.dropped, m.queue, m.up, m.rtt} {
+		v.DeletePartialMatch(prometheus.Labels{"peer": name})
 	}
 }
 

@@ -1,6 +1,7 @@
 package link
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"sync"
@@ -78,10 +79,7 @@ func (p *Peer) Queued(lane Lane) int {
 // Close ends the link; the reason goes to the other side. It does not wait: Down
 // tells when the link has ended.
 func (p *Peer) Close(reason error) {
-	if reason == nil {
-		reason = errors.New("closed")
-	}
-	p.end(ended(byCaller, reason))
+	p.end(ended(byCaller, cmp.Or(reason, errors.New("closed"))))
 }
 
 // end ends the link. Only the first reason is kept.
@@ -106,10 +104,7 @@ func (p *Peer) elapsed() int64 { return int64(time.Since(p.created)) }
 // If no write is in progress, the caller writes what the socket accepts at once, which saves waking
 // the writer.
 func (p *Peer) Send(lane Lane, kind byte, parts ...[]byte) bool {
-	if kind >= kindLink {
-		return false
-	}
-	return p.send(lane, kind, parts)
+	return kind < kindLink && p.send(lane, kind, parts)
 }
 
 func (p *Peer) send(lane Lane, kind byte, parts [][]byte) bool {

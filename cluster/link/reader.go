@@ -75,10 +75,7 @@ func (p *Peer) dispatch(kind byte, body []byte) *closeError {
 	}
 	switch kind {
 	case kindPing:
-		if len(body) > pingSize {
-			body = body[:pingSize]
-		}
-		p.send(Urgent, kindPong, [][]byte{body})
+		p.send(Urgent, kindPong, [][]byte{body[:min(len(body), pingSize)]})
 	case kindPong:
 		p.pong(body)
 	case kindBye:

@@ -106,8 +106,9 @@ func (p *Peer) setDeadline(d time.Duration) error {
 // byeTimeout is short, because closing the connection tells the other side anyway.
 const byeTimeout = 100 * time.Millisecond
 
-// sendBye sends the reason for closing, unless a write is in progress.
-func (p *Peer) sendBye(e *closeError) {
+// hangUp closes the connection. It sends the reason first, unless a write is in progress.
+func (p *Peer) hangUp(e *closeError) {
+	defer p.conn.Close()
 	p.mu.Lock()
 	busy := p.writing
 	p.writing = true

@@ -11,6 +11,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/proxy"
+	"kvca/state"
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 )
@@ -86,7 +87,7 @@ func TestNodesFindEachOtherAndAgreeOnOwners(t *testing.T) {
 	owned := 0
 	for _, r := range nodes {
 		r.eventually(t, "told every version", func() bool {
-			return !slices.ContainsFunc(r.status(t).Members, func(m proxy.Member) bool { return m.Version == "" })
+			return !slices.ContainsFunc(r.status(t).Members, func(m state.Member) bool { return m.Version == "" })
 		})
 		s := r.status(t)
 		if !s.Ready || len(s.Members) != 3 || len(s.Backends) != 2 || s.Members[0].Name != r.Name() || s.Members[0].Link != "self" {
@@ -209,7 +210,7 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 	for _, r := range nodes[:2] {
 		r.eventually(t, "told of the goodbye", func() bool {
 			s := r.status(t)
-			gone := slices.ContainsFunc(s.Members, func(m proxy.Member) bool { return m.Name == "gw-2" && m.State == "left" })
+			gone := slices.ContainsFunc(s.Members, func(m state.Member) bool { return m.Name == "gw-2" && m.State == "left" })
 			kept := !slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.Owner == "gw-2" })
 			return gone && kept
 		})

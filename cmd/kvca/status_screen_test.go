@@ -12,6 +12,7 @@ import (
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
+	"kvca/state"
 )
 
 // busy is a picture of a cluster with so many members and backends.
@@ -19,7 +20,7 @@ func busy(members, backends int) *statusScreen {
 	s := &proxy.Status{Node: "gw-1", Cluster: "kvca", Version: "1.2.3", Ready: true, Divergence: map[string]int64{}}
 	s.BlockMap.MaxBytes = 96 << 20
 	for i := range members {
-		s.Members = append(s.Members, proxy.Member{Name: fmt.Sprintf("gw-%d", i+1), State: "alive", Ready: true, Link: "up", Address: fmt.Sprintf("10.0.0.%d:7946", i+1)})
+		s.Members = append(s.Members, state.Member{Name: fmt.Sprintf("gw-%d", i+1), State: "alive", Ready: true, Link: "up", Address: fmt.Sprintf("10.0.0.%d:7946", i+1)})
 	}
 	for i := range backends {
 		s.Backends = append(s.Backends, proxy.BackendStatus{Status: backend.Status{ID: fmt.Sprintf("gpu-%d", i+1), Health: "healthy", Active: int64(i), Models: []string{"m"}}, Owner: "gw-1"})

@@ -12,6 +12,7 @@ import (
 	"text/tabwriter"
 
 	"kvca/proxy"
+	"kvca/state"
 )
 
 func fetchStatus(ctx context.Context, admin adminClient) (*proxy.Status, []byte, error) {
@@ -105,7 +106,7 @@ func writeIndex(w io.Writer, s *proxy.Status) {
 }
 
 // memberRow formats a member. Latencies are shown only if its link is up.
-func memberRow(m *proxy.Member, divergence map[string]int64) string {
+func memberRow(m *state.Member, divergence map[string]int64) string {
 	cells := []string{m.Name, m.State, yesNo(m.Ready), cmp.Or(m.Version, "-"), m.Link, "-", "-", "-"}
 	if m.Link == "up" {
 		cells[5], cells[6] = fmt.Sprintf("%.2f ms", m.RTTMS), fmt.Sprintf("%.0f ms", m.LagMS)

@@ -3,6 +3,7 @@ package listen
 import (
 	"bytes"
 	"math"
+	"strings"
 )
 
 // framing tracks request boundaries in an HTTP/1 byte stream to detect request smuggling. Handlers
@@ -67,11 +68,7 @@ func (f *framing) scan(b []byte) {
 
 // scanLine consumes bytes up to the end of the current line and returns the rest.
 func (f *framing) scanLine(b []byte) []byte {
-	end := bytes.IndexByte(b, '\n')
-	piece := b
-	if end >= 0 {
-		piece = b[:end]
-	}
+	piece, rest, complete := bytes.Cut(b, []byte("\n"))
 	if len(piece) > 0 {
 		starts := f.lineSize == 0
 		if starts {
@@ -87,11 +84,10 @@ func (f *framing) scanLine(b []byte) []byte {
 			f.chunk.scan(piece)
 		}
 	}
-	if end < 0 {
-		return nil
+	if complete {
+		f.endLine()
 	}
-	f.endLine()
-	return b[end+1:]
+	return rest
 }
 
 func (f *framing) endLine() {
@@ -244,7 +240,7 @@ type chunkSize struct {
 
 func (s *chunkSize) scan(piece []byte) {
 	for _, c := range piece {
-		digit := hexDigit(c)
+		digit := strings.IndexByte("0123456789abcdef", lower(c))
 		if s.ended = s.ended || digit < 0; s.ended {
 			return
 		}
@@ -252,15 +248,4 @@ func (s *chunkSize) scan(piece []byte) {
 			s.size = s.size<<4 | uint64(digit)
 		}
 	}
-}
-
-// hexDigit is the value of a digit, -1 for none.
-func hexDigit(c byte) int {
-	switch c = lower(c); {
-	case c >= '0' && c <= '9':
-		return int(c - '0')
-	case c >= 'a' && c <= 'f':
-		return int(c-'a') + 10
-	}
-	return -1
 }

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"kvca/state"
 	"kvca/state/ratelog"
 )
 
@@ -55,9 +56,7 @@ type Listener struct {
 
 // NewListener wraps l. Closing the result closes l.
 func NewListener(l net.Listener, cfg Config) *Listener {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Listener{
 		Listener: l, cfg: cfg, metrics: cfg.Metrics.of(cfg.Name), slots: connSlots{max: cfg.MaxConnections},
 		closed: make(chan struct{}), changed: make(chan struct{}, 1), logLimit: ratelog.Limiter{Every: time.Minute},
@@ -125,9 +124,7 @@ func (l *Listener) warnEvicted(now time.Time) {
 func (l *Listener) waitForChange(limit time.Duration) error {
 	var late <-chan time.Time
 	if limit > 0 {
-		timer := time.NewTimer(limit)
-		defer timer.Stop()
-		late = timer.C
+		late = time.After(limit)
 	}
 	select {
 	case <-l.changed:
@@ -184,12 +181,7 @@ func (l *Listener) Close() error {
 }
 
 // notify wakes a waiting Accept.
-func (l *Listener) notify() {
-	select {
-	case l.changed <- struct{}{}:
-	default:
-	}
-}
+func (l *Listener) notify() { state.Wake(l.changed) }
 
 // IdleTimeout is how long the listener waits for a connection's first request. Give its HTTP server
 // the same for later ones.

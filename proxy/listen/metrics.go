@@ -2,7 +2,8 @@ package listen
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"kvca/state/collect"
 )
 
 // Metrics is shared by all listeners of a process. A nil *Metrics counts nothing.
@@ -15,36 +16,17 @@ type Metrics struct {
 
 // NewMetrics registers the metrics; reg may be nil.
 func NewMetrics(reg prometheus.Registerer) *Metrics {
-	f := promauto.With(reg)
-	m := &Metrics{
-		expiry: f.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "kvca_tls_certificate_expiry_seconds", Help: "Unix time of the earliest expiry in the listener's certificate chain.",
-		}, []string{"listener"}),
-		reloads: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "kvca_tls_reload_total", Help: "Times that changed certificate files were read, by result: ok or failed.",
-		}, []string{"result"}),
-		connections: f.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "kvca_client_connections", Help: "Open connections of the listener.",
-		}, []string{"listener"}),
-		closed: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "kvca_client_connections_closed_total", Help: "Idle connections that were closed to make room, by what had run out: connections or descriptors.",
-		}, []string{"listener", "reason"}),
-	}
-	m.reloads.WithLabelValues("ok")
-	m.reloads.WithLabelValues("failed")
-	return m
-}
-
-func (m *Metrics) expires(listener string, unixSeconds int64) {
-	if m != nil {
-		m.expiry.WithLabelValues(listener).Set(float64(unixSeconds))
+	f := collect.With(reg)
+	return &Metrics{
+		expiry:      f.GaugeVec("kvca_tls_certificate_expiry_seconds", "Unix time of the earliest expiry in the listener's certificate chain.", "listener"),
+		reloads:     f.CounterBy("kvca_tls_reload_total", "Times that changed certificate files were read, by result: ok or failed.", "result", "ok", "failed"),
+		connections: f.GaugeVec("kvca_client_connections", "Open connections of the listener.", "listener"),
+		closed: f.CounterVec("kvca_client_connections_closed_total",
+			"Idle connections that were closed to make room, by what had run out: connections or descriptors.", "listener", "reason"),
 	}
 }
 
 func (m *Metrics) reloaded(err error) {
-	if m == nil {
-		return
-	}
 	result := "ok"
 	if err != nil {
 		result = "failed"

@@ -1,6 +1,7 @@
 package listen
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -8,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,9 +23,7 @@ const proxyHeaderTimeout = 5 * time.Second
 // ProxyProtocol wraps l to read client addresses from PROXY headers, version 1 or 2. The header is
 // optional from the trusted networks, and closes the connection from any other. Use it below TLS.
 func ProxyProtocol(l net.Listener, trusted []netip.Prefix, log *slog.Logger) net.Listener {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	return &proxyListener{Listener: l, trusted: trusted, log: log, logged: ratelog.Limiter{Every: time.Minute}}
 }
 
@@ -64,12 +64,7 @@ func (l *proxyListener) trusts(peer net.Addr) bool {
 		return false
 	}
 	addr := tcp.AddrPort().Addr().Unmap()
-	for _, network := range l.trusted {
-		if network.Contains(addr) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(l.trusted, func(network netip.Prefix) bool { return network.Contains(addr) })
 }
 
 // warnRefused logs a refused connection, at most once a minute.
@@ -119,9 +114,7 @@ func readProxyHeader(r io.Reader) (proxyHeader, []byte, error) {
 		if !errors.Is(err, errIncomplete) {
 			return h, b[h.size:], err
 		}
-		if len(b) == cap(b) {
-			b = append(b, 0)[:len(b)] // the header's own length bounds it
-		}
+		b = slices.Grow(b, 1) // the header's own length bounds it
 		n, err := r.Read(b[len(b):cap(b)])
 		b = b[:len(b)+n]
 		switch {

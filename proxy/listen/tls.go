@@ -72,12 +72,9 @@ func NewTLS(cfg TLSConfig, log *slog.Logger) (*TLS, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if cfg.MinVersion == 0 {
-		cfg.MinVersion = tls.VersionTLS12
-	}
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	cfg.MinVersion = cmp.Or(cfg.MinVersion, tls.VersionTLS12)
+	cfg.Metrics = cmp.Or(cfg.Metrics, NewMetrics(nil))
+	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	t := &TLS{cfg: cfg, log: log.With(slog.String("listener", cfg.Listener))}
 	paths := []string{cfg.CertFile, cfg.KeyFile}
 	if cfg.ClientCAFile != "" {
@@ -176,7 +173,7 @@ func (t *TLS) apply(contents [][]byte) error {
 
 func (t *TLS) use(s *snapshot) {
 	t.current.Store(s)
-	t.cfg.Metrics.expires(t.cfg.Listener, s.expires.Unix())
+	t.cfg.Metrics.expiry.WithLabelValues(t.cfg.Listener).Set(float64(s.expires.Unix()))
 	t.log.Info("certificate in force", slog.String("file", t.cfg.CertFile), slog.Any("names", s.names),
 		slog.String("sha256", s.fingerprint), slog.Time("expires", s.expires))
 }

@@ -18,7 +18,6 @@ import (
 	"kvca/cluster/secret"
 	"kvca/cluster/sessionsync"
 	"kvca/cmd/kvca/config"
-	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
 	"kvca/proxy/socket"
@@ -167,19 +166,6 @@ func (p *peers) Added(c backend.Config) error {
 
 // Limits lists the limits that are in use.
 func (p *peers) Limits(most int) []quota.Status { return p.quotas.Status(most) }
-
-// Status is the cluster as the admin API shows it.
-func (p *peers) Status() proxy.ClusterStatus {
-	s := p.Cluster.Status()
-	members := make([]proxy.Member, len(s.Members))
-	for i, m := range s.Members {
-		members[i] = proxy.Member(m)
-	}
-	return proxy.ClusterStatus{
-		Members: members, Owner: s.Owners, Generation: s.Generation, Health: s.Health,
-		Refused: s.Refused, Degraded: s.Degraded, Divergence: s.Divergence,
-	}
-}
 
 // sharedState returns the loads, the block map and the tenants' limits: the cluster's if there are
 // peers, and otherwise this node's own.

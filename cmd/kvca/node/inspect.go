@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"kvca/cmd/kvca/config"
-	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/timing"
+	"kvca/state"
 	"kvca/state/collect"
 	"kvca/state/kvindex"
 )
@@ -45,9 +45,9 @@ func (n *Node) Metrics() *collect.Registry { return n.metrics }
 func (n *Node) IndexStats() kvindex.Stats { return n.index.Stats() }
 
 // ClusterStatus is the node's view of its cluster. It is empty if gossip is off.
-func (n *Node) ClusterStatus() proxy.ClusterStatus {
+func (n *Node) ClusterStatus() state.ClusterStatus {
 	if n.peers == nil {
-		return proxy.ClusterStatus{}
+		return state.ClusterStatus{}
 	}
 	return n.peers.Status()
 }
@@ -92,7 +92,7 @@ func (n *Node) readyWith(members int) bool {
 }
 
 // CountLinked counts the live, linked members of a node's view, including the node itself.
-func CountLinked(members []proxy.Member) (n int) {
+func CountLinked(members []state.Member) (n int) {
 	for _, m := range members {
 		if m.State == "alive" && (m.Link == "up" || m.Link == "self") {
 			n++
