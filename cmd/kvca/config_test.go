@@ -218,3 +218,10 @@ func TestCheckReadsVariablesOnlyOnRequest(t *testing.T) {
 		t.Errorf("an invalid variable: code %d, errors %q", code, errs)
 	}
 }
+
+func TestIncompleteTLSSettingsAreAllReported(t *testing.T) {
+	_, errs, code := kvca(t, "", "config", "check", simtest.WriteFile(t, "kvca.yaml", "tls_key: k\ntls_client_ca: ca\n"))
+	if code != 1 || !strings.Contains(errs, "want both or neither") || !strings.Contains(errs, "there is no TLS to ask for certificates") {
+		t.Errorf("code %d: %s", code, errs)
+	}
+}

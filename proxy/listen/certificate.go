@@ -24,7 +24,7 @@ type snapshot struct {
 // newSnapshot makes a configuration of the certificate with its chain, the key,
 // and, if there are three contents, the authorities of clients. It normalizes the
 // encoding of contents in place.
-func newSnapshot(minVersion uint16, contents [][]byte) (*snapshot, error) {
+func newSnapshot(contents [][]byte) (*snapshot, error) {
 	for i, content := range contents {
 		var err error
 		if contents[i], err = document.Plain(content); err != nil {
@@ -37,7 +37,7 @@ func newSnapshot(minVersion uint16, contents [][]byte) (*snapshot, error) {
 	}
 	config := &tls.Config{
 		Certificates: []tls.Certificate{pair},
-		MinVersion:   minVersion,
+		MinVersion:   tls.VersionTLS12,
 		NextProtos:   []string{"h2", "http/1.1"},
 	}
 	if len(contents) > 2 {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -32,26 +31,8 @@ type TLSConfig struct {
 	CertFile, KeyFile string
 	// ClientCAFile, if set, requires client certificates signed by one of its authorities.
 	ClientCAFile string
-	// MinVersion is the lowest version spoken: tls.VersionTLS12, the default, or
-	// tls.VersionTLS13, which keeps out clients older than about 2018.
-	MinVersion uint16
 	// Metrics may be nil.
 	Metrics *Metrics
-}
-
-// Validate returns all faults at once.
-func (c *TLSConfig) Validate() error {
-	var faults []error
-	if (c.CertFile == "") != (c.KeyFile == "") {
-		faults = append(faults, fmt.Errorf("certificate %q and key %q: give both, or neither", c.CertFile, c.KeyFile))
-	}
-	if c.CertFile == "" && c.ClientCAFile != "" {
-		faults = append(faults, fmt.Errorf("authority of clients %q: needs a certificate and a key, since clients show theirs over TLS only", c.ClientCAFile))
-	}
-	if c.MinVersion != 0 && c.MinVersion != tls.VersionTLS12 && c.MinVersion != tls.VersionTLS13 {
-		faults = append(faults, fmt.Errorf("least TLS version %s: want 1.2 or 1.3", tls.VersionName(c.MinVersion)))
-	}
-	return errors.Join(faults...)
 }
 
 // TLS holds a listener's certificates and reloads them when their files change.
@@ -69,10 +50,6 @@ type TLS struct {
 // NewTLS reads the files. It only logs an expired certificate, so that a restart does not turn
 // client warnings into an outage.
 func NewTLS(cfg TLSConfig, log *slog.Logger) (*TLS, error) {
-	if err := cfg.Validate(); err != nil {
-		return nil, err
-	}
-	cfg.MinVersion = cmp.Or(cfg.MinVersion, tls.VersionTLS12)
 	cfg.Metrics = cmp.Or(cfg.Metrics, NewMetrics(nil))
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	t := &TLS{cfg: cfg, log: log.With(slog.String("listener", cfg.Listener))}
@@ -85,7 +62,7 @@ func NewTLS(cfg TLSConfig, log *slog.Logger) (*TLS, error) {
 	if err != nil {
 		return nil, openFault(err)
 	}
-	s, err := newSnapshot(cfg.MinVersion, contents)
+	s, err := newSnapshot(contents)
 	if err != nil {
 		return nil, t.wrapError(err)
 	}
@@ -98,7 +75,7 @@ func NewTLS(cfg TLSConfig, log *slog.Logger) (*TLS, error) {
 // Config returns a configuration that uses the current certificates for each new connection.
 func (t *TLS) Config() *tls.Config {
 	return &tls.Config{
-		MinVersion: t.cfg.MinVersion,
+		MinVersion: tls.VersionTLS12,
 		NextProtos: []string{"h2", "http/1.1"},
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 			return t.current.Load().config, nil
@@ -158,7 +135,7 @@ func (t *TLS) poll() {
 
 // apply validates the contents and starts using them, all or none. The caller holds mu.
 func (t *TLS) apply(contents [][]byte) error {
-	s, err := newSnapshot(t.cfg.MinVersion, contents)
+	s, err := newSnapshot(contents)
 	if err = cmp.Or(t.files.CheckPEM(contents), err); err != nil {
 		return t.wrapError(err)
 	}

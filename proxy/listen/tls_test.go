@@ -73,7 +73,6 @@ const year = 365 * 24 * time.Hour
 
 func TestVersionsAndProtocolsAreNegotiated(t *testing.T) {
 	c, _, _ := open(t, newPair(t), year, nil)
-	strict, _, _ := open(t, newPair(t), year, func(c *TLSConfig) { c.MinVersion = tls.VersionTLS13 })
 	for _, test := range []struct {
 		name   string
 		server *TLS
@@ -85,7 +84,6 @@ func TestVersionsAndProtocolsAreNegotiated(t *testing.T) {
 		{"1.2", c, &tls.Config{MaxVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"}}, tls.VersionTLS12, "http/1.1"},
 		{"HTTP/2", c, &tls.Config{NextProtos: []string{"http/1.1", "h2"}}, tls.VersionTLS13, "h2"},
 		{"1.1", c, &tls.Config{MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11}, 0, ""},
-		{"1.2 where 1.3 is asked for", strict, &tls.Config{MaxVersion: tls.VersionTLS12}, 0, ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			state, err := handshake(t, test.server, test.client)
@@ -122,14 +120,6 @@ func TestClientsNeedACertificateOfTheAuthority(t *testing.T) {
 	}
 	if _, err := handshake(t, c, with(ours)); err == nil {
 		t.Error("the authority was changed, and a client of the old one got in")
-	}
-}
-
-func TestFaultsAreToldAllAtOnce(t *testing.T) {
-	cfg := TLSConfig{KeyFile: "k", ClientCAFile: "ca", MinVersion: tls.VersionTLS11}
-	err := cfg.Validate()
-	if err == nil || strings.Count(err.Error(), "\n") != 2 {
-		t.Errorf("got %v", err)
 	}
 }
 
