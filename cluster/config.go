@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"time"
@@ -14,6 +13,7 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/member"
+	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -108,13 +108,9 @@ const (
 )
 
 func (c *Config) validate() error {
-	faults := []error{c.validateCore()}
-	if c.Link == nil {
-		faults = append(faults, errors.New("cluster: Link is nil, want an open listener"))
-	}
-	if c.Fleet == nil {
-		faults = append(faults, errors.New("cluster: Fleet is nil, want the pool of backends"))
-	}
+	faults := state.Faults{c.validateCore()}
+	faults.Want(c.Link != nil, "cluster: Link is nil, want an open listener")
+	faults.Want(c.Fleet != nil, "cluster: Fleet is nil, want the pool of backends")
 	return errors.Join(faults...)
 }
 
@@ -125,20 +121,15 @@ func (c *Config) validateCore() error {
 	c.CBR = cmp.Or(c.CBR, cbr.Version)
 	c.MaxNodes = cmp.Or(c.MaxNodes, ledger.MaxHolders)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	var faults []error
-	want := func(ok bool, format string, args ...any) {
-		if !ok {
-			faults = append(faults, fmt.Errorf(format, args...))
-		}
-	}
-	want(c.MaxNodes >= 1 && c.MaxNodes <= ledger.MaxHolders, "cluster: MaxNodes is %d, want 1 to %d", c.MaxNodes, ledger.MaxHolders)
-	want(c.Node != "", "cluster: Node is empty, want a name that no other node has")
-	want(c.Cluster != "", "cluster: Cluster is empty, want the cluster's name")
-	want(c.Boot != 0, "cluster: Boot is 0, want a number that tells runs of the process apart")
-	want(c.Ledger != nil && c.Map != nil, "cluster: Ledger and Map must be given")
-	want(c.Now != nil && c.Rand != nil, "cluster: Now and Rand must be given")
-	want(c.OwnerBudget > 0 && c.OwnerBudget <= time.Second, "cluster: OwnerBudget is %v, want more than 0, at most 1s", c.OwnerBudget)
-	want(c.FlushEvery > 0 && c.FlushEvery <= time.Second, "cluster: FlushEvery is %v, want more than 0, at most 1s", c.FlushEvery)
+	var faults state.Faults
+	faults.Want(c.MaxNodes >= 1 && c.MaxNodes <= ledger.MaxHolders, "cluster: MaxNodes is %d, want 1 to %d", c.MaxNodes, ledger.MaxHolders)
+	faults.Want(c.Node != "", "cluster: Node is empty, want a name that no other node has")
+	faults.Want(c.Cluster != "", "cluster: Cluster is empty, want the cluster's name")
+	faults.Want(c.Boot != 0, "cluster: Boot is 0, want a number that tells runs of the process apart")
+	faults.Want(c.Ledger != nil && c.Map != nil, "cluster: Ledger and Map must be given")
+	faults.Want(c.Now != nil && c.Rand != nil, "cluster: Now and Rand must be given")
+	faults.Want(c.OwnerBudget > 0 && c.OwnerBudget <= time.Second, "cluster: OwnerBudget is %v, want more than 0, at most 1s", c.OwnerBudget)
+	faults.Want(c.FlushEvery > 0 && c.FlushEvery <= time.Second, "cluster: FlushEvery is %v, want more than 0, at most 1s", c.FlushEvery)
 	return errors.Join(faults...)
 }
 

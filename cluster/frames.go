@@ -2,10 +2,10 @@ package cluster
 
 import (
 	"errors"
-	"fmt"
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 )
 
 // linkHandler receives the events of links. Each link's reader calls it in order; slow work goes to the
@@ -18,23 +18,18 @@ func (h linkHandler) Check(peer *link.Hello) error {
 		return errors.New("this node takes agents only: start it with --cluster-secret-file, --gossip, --link or --join to have peers")
 	}
 	own := h.c.hello()
-	var faults []error
-	want := func(ok bool, format string, args ...any) {
-		if !ok {
-			faults = append(faults, fmt.Errorf(format, args...))
-		}
-	}
-	want(peer.Node != own.Node, "both nodes are named %q: give each a name of its own", own.Node)
-	want(peer.Cluster == own.Cluster, "cluster name %q here, %q at %s", own.Cluster, peer.Cluster, peer.Node)
+	var faults state.Faults
+	faults.Want(peer.Node != own.Node, "both nodes are named %q: give each a name of its own", own.Node)
+	faults.Want(peer.Cluster == own.Cluster, "cluster name %q here, %q at %s", own.Cluster, peer.Cluster, peer.Node)
 	for _, name := range []string{own.Node, peer.Node} {
-		want(!h.c.isWaiting(name), "the cluster has its %d nodes, the most, and %s waits for a place", h.c.cfg.MaxNodes, name)
+		faults.Want(!h.c.isWaiting(name), "the cluster has its %d nodes, the most, and %s waits for a place", h.c.cfg.MaxNodes, name)
 	}
-	want(peer.KeyCheck == own.KeyCheck, "hash keys differ: check value %016x here, %016x at %s", own.KeyCheck, peer.KeyCheck, peer.Node)
+	faults.Want(peer.KeyCheck == own.KeyCheck, "hash keys differ: check value %016x here, %016x at %s", own.KeyCheck, peer.KeyCheck, peer.Node)
 	if p := h.c.peers.get(peer.Node); p != nil {
 		l := p.connected()
-		want(l == nil || l.Boot() == peer.Boot, "another node named %q is linked with %s: give each a name of its own", peer.Node, own.Node)
+		faults.Want(l == nil || l.Boot() == peer.Boot, "another node named %q is linked with %s: give each a name of its own", peer.Node, own.Node)
 	}
-	want(peer.BlockSize == own.BlockSize || h.c.cfg.MixedBlockSizes, "block size %d here, %d at %s", own.BlockSize, peer.BlockSize, peer.Node)
+	faults.Want(peer.BlockSize == own.BlockSize || h.c.cfg.MixedBlockSizes, "block size %d here, %d at %s", own.BlockSize, peer.BlockSize, peer.Node)
 	return errors.Join(faults...)
 }
 

@@ -4,9 +4,9 @@ import (
 	"context"
 	"sync"
 
-	"kvca/state"
-
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/state"
 )
 
 // Bounds on a peer's queued updates and digests, in bytes. The next repair recovers dropped frames.

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/state"
 	"kvca/state/cbr"
 	"kvca/state/chain"
 )
@@ -138,51 +138,31 @@ func DefaultConfig() Config {
 
 // Validate returns all faults at once.
 func (c *Config) Validate() error {
-	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
-	if c.MaxBodyBytes < 1<<10 || c.MaxBodyBytes > 1<<38 {
-		fault("max_body_bytes: %d is not between 1 KiB and 256 GiB", c.MaxBodyBytes)
-	}
-	if c.BodyBudget < c.MaxBodyBytes {
-		fault("body_budget: %d is less than max_body_bytes, %d: no body of that size could pass", c.BodyBudget, c.MaxBodyBytes)
-	}
-	if c.UploadIdle <= 0 || c.UploadLimit < c.UploadIdle {
-		fault("upload_idle %v must be above zero and upload_limit %v not below it", c.UploadIdle, c.UploadLimit)
-	}
-	if c.WriteIdle <= 0 {
-		fault("write_idle: %v must be above zero", c.WriteIdle)
-	}
-	if c.StreamKeepalive < 0 {
-		fault("stream_keepalive: %v must not be negative", c.StreamKeepalive)
-	}
-	if c.MaxActive < 0 {
-		fault("max_active: %d must not be negative", c.MaxActive)
-	}
-	if c.KVLease <= 0 {
-		fault("kv_lease: %v must be above zero", c.KVLease)
-	}
-	if c.Attempts < 1 {
-		fault("attempts: %d must be at least 1", c.Attempts)
-	}
+	var faults state.Faults
+	faults.Want(c.MaxBodyBytes >= 1<<10 && c.MaxBodyBytes <= 1<<38, "max_body_bytes: %d is not between 1 KiB and 256 GiB", c.MaxBodyBytes)
+	faults.Want(c.BodyBudget >= c.MaxBodyBytes,
+		"body_budget: %d is less than max_body_bytes, %d: no body of that size could pass", c.BodyBudget, c.MaxBodyBytes)
+	faults.Want(c.UploadIdle > 0 && c.UploadLimit >= c.UploadIdle,
+		"upload_idle %v must be above zero and upload_limit %v not below it", c.UploadIdle, c.UploadLimit)
+	faults.Want(c.WriteIdle > 0, "write_idle: %v must be above zero", c.WriteIdle)
+	faults.Want(c.StreamKeepalive >= 0, "stream_keepalive: %v must not be negative", c.StreamKeepalive)
+	faults.Want(c.MaxActive >= 0, "max_active: %d must not be negative", c.MaxActive)
+	faults.Want(c.KVLease > 0, "kv_lease: %v must be above zero", c.KVLease)
+	faults.Want(c.Attempts >= 1, "attempts: %d must be at least 1", c.Attempts)
 	for alias, model := range c.Aliases {
-		if alias == "" || model == "" {
-			fault("alias %q=%q: both names must be there", alias, model)
-		}
+		faults.Want(alias != "" && model != "", "alias %q=%q: both names must be there", alias, model)
 		if _, again := c.Aliases[model]; again {
-			fault("alias %q=%q: %q is an alias itself; name the model", alias, model, model)
+			faults.Add("alias %q=%q: %q is an alias itself; name the model", alias, model, model)
 		}
 	}
-	if c.MaxSockets < 0 || c.SocketIdle <= 0 {
-		fault("max_websockets %d must not be negative and websocket_idle %v must be above zero", c.MaxSockets, c.SocketIdle)
-	}
+	faults.Want(c.MaxSockets >= 0 && c.SocketIdle > 0,
+		"max_websockets %d must not be negative and websocket_idle %v must be above zero", c.MaxSockets, c.SocketIdle)
 	faults = append(faults, c.fallbackFaults(), c.originFaults())
 	for _, prefix := range c.PathPrefixes {
 		faults = append(faults, CheckPathPrefix(prefix))
 	}
 	for _, path := range c.Paths {
-		if path == "" || path[0] != '/' {
-			fault("path %q: must begin with /", path)
-		}
+		faults.Want(path != "" && path[0] == '/', "path %q: must begin with /", path)
 	}
 	return errors.Join(faults...)
 }

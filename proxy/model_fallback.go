@@ -3,11 +3,11 @@ package proxy
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
 	"kvca/proxy/tenant"
+	"kvca/state"
 )
 
 // chooseFallback returns the model that answers in place of one without an available backend, or
@@ -64,19 +64,16 @@ func (x *exchange) switchModel() error {
 
 // fallbackFaults are the faults of Config.Fallbacks.
 func (c *Config) fallbackFaults() error {
-	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+	var faults state.Faults
 	for model, others := range c.Fallbacks {
 		if real, alias := c.Aliases[model]; alias || model == "" {
-			fault("fallback of %q: want a model's own name, not an alias (of %q)", model, real)
+			faults.Add("fallback of %q: want a model's own name, not an alias (of %q)", model, real)
 		}
-		if len(others) == 0 {
-			fault("fallback of %q: names no model", model)
-		}
+		faults.Want(len(others) != 0, "fallback of %q: names no model", model)
 		for i, other := range others {
 			_, alias := c.Aliases[other]
 			if strings.TrimSpace(other) == "" || other == model || alias || slices.Contains(others[:i], other) {
-				fault("fallback of %q: %q is empty, an alias, the model itself, or named twice: want other models' own names", model, other)
+				faults.Add("fallback of %q: %q is empty, an alias, the model itself, or named twice: want other models' own names", model, other)
 			}
 		}
 	}

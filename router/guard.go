@@ -2,8 +2,9 @@ package router
 
 import (
 	"errors"
-	"fmt"
 	"math"
+
+	"kvca/state"
 )
 
 // Guard lets load decide where the candidates that hold the prefix are too busy.
@@ -32,12 +33,8 @@ func (g Guard) trips(q *selection) bool {
 }
 
 func (g Guard) validate() error {
-	var faults []error
-	if !(g.Absolute >= 0) {
-		faults = append(faults, fmt.Errorf("guard: REQUESTS is %v: want a number from 0 on, 0 for no guard", g.Absolute))
-	}
-	if !(g.Relative >= 0) {
-		faults = append(faults, fmt.Errorf("guard: FACTOR is %v: want a number from 0 on, such as 1.1", g.Relative))
-	}
+	var faults state.Faults
+	faults.Want(g.Absolute >= 0, "guard: REQUESTS is %v: want a number from 0 on, 0 for no guard", g.Absolute)
+	faults.Want(g.Relative >= 0, "guard: FACTOR is %v: want a number from 0 on, such as 1.1", g.Relative)
 	return errors.Join(faults...)
 }

@@ -2,8 +2,8 @@ package router
 
 import (
 	"errors"
-	"fmt"
 
+	"kvca/state"
 	"kvca/state/kvindex"
 )
 
@@ -49,11 +49,9 @@ func (q *selection) readIndexAnswer() {
 }
 
 func (w TierWeights) validate() error {
-	var faults []error
+	var faults state.Faults
 	for t, v := range w {
-		if !(v >= 0 && v <= 1) {
-			faults = append(faults, fmt.Errorf("tier_weights: %v is %v: want 0 to 1", kvindex.Tier(t), v))
-		}
+		faults.Want(v >= 0 && v <= 1, "tier_weights: %v is %v: want 0 to 1", kvindex.Tier(t), v)
 	}
 	return errors.Join(faults...)
 }

@@ -3,9 +3,9 @@ package router
 import (
 	"time"
 
-	"kvca/state/collect"
-
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/state/collect"
 )
 
 // metrics are what the router counts about its decisions.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/state"
 	"kvca/state/chain"
 	"kvca/state/session"
 )
@@ -81,25 +82,17 @@ func DefaultConfig() Config {
 
 // Validate returns all faults at once.
 func (c *Config) Validate() error {
-	var faults []error
-	if err := chain.CheckBlockSize(c.BlockSize); err != nil {
-		faults = append(faults, fmt.Errorf("block_size: %w", err))
-	}
-	if err := CheckPolicy(c.Policy); err != nil {
-		faults = append(faults, fmt.Errorf("policy: %w", err))
-	}
+	var faults state.Faults
+	faults.Wrap("block_size", chain.CheckBlockSize(c.BlockSize))
+	faults.Wrap("policy", CheckPolicy(c.Policy))
 	for model, name := range c.Policies {
-		if err := CheckPolicy(name); err != nil {
-			faults = append(faults, fmt.Errorf("policy of model %s: %w", model, err))
-		}
+		faults.Wrap("policy of model "+model, CheckPolicy(name))
 	}
 	if c.ActiveBytes < 0 {
-		faults = append(faults, fmt.Errorf("active bytes %v must not be negative", c.ActiveBytes))
+		faults.Add("active bytes %v must not be negative", c.ActiveBytes)
 	}
 	faults = append(faults, c.Cost.validate(), c.Weights.validate(), c.Guard.validate(), c.Tiers.validate(), c.Split.validate())
-	if !(c.MirrorShare > 0) {
-		faults = append(faults, fmt.Errorf("mirror share %v: want more than 0", c.MirrorShare))
-	}
+	faults.Want(c.MirrorShare > 0, "mirror share %v: want more than 0", c.MirrorShare)
 	return errors.Join(faults...)
 }
 

@@ -2,8 +2,9 @@ package router
 
 import (
 	"errors"
-	"fmt"
 	"math"
+
+	"kvca/state"
 )
 
 // Weights are the weights of the weighted score. Each of its parts is a number
@@ -28,18 +29,12 @@ type Weights struct {
 func DefaultWeights() Weights { return Weights{Cache: 0.5, Tier: 0.3, Load: 0.2, MinBlocks: 1} }
 
 func (w Weights) validate() error {
-	var faults []error
-	for _, part := range []struct {
-		name  string
-		value float64
-	}{{"cache", w.Cache}, {"tier", w.Tier}, {"load", w.Load}} {
-		if !(part.value >= 0) || math.IsInf(part.value, 0) {
-			faults = append(faults, fmt.Errorf("weights: %s is %v: want a number from 0 on", part.name, part.value))
-		}
+	var faults state.Faults
+	names := []string{"cache", "tier", "load"}
+	for i, value := range []float64{w.Cache, w.Tier, w.Load} {
+		faults.Want(value >= 0 && !math.IsInf(value, 0), "weights: %s is %v: want a number from 0 on", names[i], value)
 	}
-	if w.MinBlocks < 0 {
-		faults = append(faults, fmt.Errorf("min_blocks: %d: want 0 or more", w.MinBlocks))
-	}
+	faults.Want(w.MinBlocks >= 0, "min_blocks: %d: want 0 or more", w.MinBlocks)
 	return errors.Join(faults...)
 }
 

@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"slices"
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 )
 
 // Config sets the nodes that an agent streams to, and the backends that it describes.
@@ -50,29 +50,24 @@ const defaultMaxBytes = 512 << 20
 func (c *Config) validate() error {
 	c.MaxBytes = cmp.Or(c.MaxBytes, defaultMaxBytes)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	var faults []error
-	want := func(ok bool, format string, args ...any) {
-		if !ok {
-			faults = append(faults, fmt.Errorf("agent: "+format, args...))
-		}
-	}
-	want(len(c.Nodes) > 0, "Nodes is empty, want the link address of a node at least")
+	var faults state.Faults
+	faults.Want(len(c.Nodes) > 0, "agent: Nodes is empty, want the link address of a node at least")
 	for _, n := range c.Nodes {
 		_, _, err := net.SplitHostPort(n)
-		want(err == nil, "node %q: want HOST:PORT", n)
+		faults.Want(err == nil, "agent: node %q: want HOST:PORT", n)
 	}
-	want(c.Name != "" && len(c.Name) <= maxAgentName, "Name has %d bytes, want 1 to %d", len(c.Name), maxAgentName)
-	want(len(c.Token) >= minToken && len(c.Token) <= maxToken, "Token has %d bytes, want %d to %d, as in the nodes' file", len(c.Token), minToken, maxToken)
-	want(c.MaxBytes > 0, "MaxBytes is %d, want more than 0", c.MaxBytes)
-	want(len(c.Backends) > 0, "Backends is empty, want one at least")
+	faults.Want(c.Name != "" && len(c.Name) <= maxAgentName, "agent: Name has %d bytes, want 1 to %d", len(c.Name), maxAgentName)
+	faults.Want(len(c.Token) >= minToken && len(c.Token) <= maxToken, "agent: Token has %d bytes, want %d to %d, as in the nodes' file", len(c.Token), minToken, maxToken)
+	faults.Want(c.MaxBytes > 0, "agent: MaxBytes is %d, want more than 0", c.MaxBytes)
+	faults.Want(len(c.Backends) > 0, "agent: Backends is empty, want one at least")
 	c.Backends = slices.Clone(c.Backends)
 	seen := make(map[string]bool)
 	for i := range c.Backends {
 		b := &c.Backends[i]
 		b.Ranks = cmp.Or(b.Ranks, 1)
-		want(b.ID != "" && len(b.ID) <= wire.MaxWord, "a backend id of %d bytes, want 1 to %d", len(b.ID), wire.MaxWord)
-		want(!seen[b.ID], "backend %q stands there twice", b.ID)
-		want(b.Ranks > 0 && b.Ranks <= maxRanks, "backend %q: Ranks is %d, want 1 to %d", b.ID, b.Ranks, maxRanks)
+		faults.Want(b.ID != "" && len(b.ID) <= wire.MaxWord, "agent: a backend id of %d bytes, want 1 to %d", len(b.ID), wire.MaxWord)
+		faults.Want(!seen[b.ID], "agent: backend %q stands there twice", b.ID)
+		faults.Want(b.Ranks > 0 && b.Ranks <= maxRanks, "agent: backend %q: Ranks is %d, want 1 to %d", b.ID, b.Ranks, maxRanks)
 		seen[b.ID] = true
 	}
 	return errors.Join(faults...)

@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"kvca/cluster/wire"
+	"kvca/state"
 )
 
 // Credentials are the agents that a node lets in. The zero value has none.
@@ -36,7 +37,7 @@ const (
 // # comments. It returns all faults with their lines, and never quotes a token.
 func ReadCredentials(r io.Reader) (Credentials, error) {
 	c := Credentials{byName: make(map[string]credential)}
-	var faults []error
+	var faults state.Faults
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLine)
 	for number := 1; lines.Scan(); number++ {
@@ -45,12 +46,10 @@ func ReadCredentials(r io.Reader) (Credentials, error) {
 			continue
 		}
 		if err := c.add(fields); err != nil {
-			faults = append(faults, fmt.Errorf("line %d: %w", number, err))
+			faults.Add("line %d: %w", number, err)
 		}
 	}
-	if err := lines.Err(); err != nil {
-		faults = append(faults, fmt.Errorf("read credentials of agents: %w", err))
-	}
+	faults.Wrap("read credentials of agents", lines.Err())
 	if err := errors.Join(faults...); err != nil {
 		return Credentials{}, err
 	}
@@ -62,21 +61,16 @@ func (c *Credentials) add(fields []string) error {
 		return fmt.Errorf("%d words, want 3: NAME TOKEN BACKEND[,BACKEND...]", len(fields))
 	}
 	name, token := fields[0], fields[1]
-	var faults []error
-	want := func(ok bool, format string, args ...any) {
-		if !ok {
-			faults = append(faults, fmt.Errorf(format, args...))
-		}
-	}
-	want(len(name) <= maxAgentName && utf8.ValidString(name), "a name of %d bytes, want at most %d, of UTF-8", len(name), maxAgentName)
-	want(len(token) >= minToken && len(token) <= maxToken, "a token of %d bytes, want %d to %d", len(token), minToken, maxToken)
+	var faults state.Faults
+	faults.Want(len(name) <= maxAgentName && utf8.ValidString(name), "a name of %d bytes, want at most %d, of UTF-8", len(name), maxAgentName)
+	faults.Want(len(token) >= minToken && len(token) <= maxToken, "a token of %d bytes, want %d to %d", len(token), minToken, maxToken)
 	_, twice := c.byName[name]
-	want(!twice, "agent %q stands there twice, want one line for each name", name)
-	want(len(c.byName) < maxAgents, "more than %d agents", maxAgents)
+	faults.Want(!twice, "agent %q stands there twice, want one line for each name", name)
+	faults.Want(len(c.byName) < maxAgents, "more than %d agents", maxAgents)
 	backends := make(map[string]bool)
 	for id := range strings.SplitSeq(fields[2], ",") {
-		want(id != "", "an empty backend id in the list, want ids with commas between them")
-		want(len(id) <= wire.MaxWord, "a backend id of %d bytes, want at most %d", len(id), wire.MaxWord)
+		faults.Want(id != "", "an empty backend id in the list, want ids with commas between them")
+		faults.Want(len(id) <= wire.MaxWord, "a backend id of %d bytes, want at most %d", len(id), wire.MaxWord)
 		backends[id] = true
 	}
 	if err := errors.Join(faults...); err != nil {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/state"
 )
 
 const (
@@ -129,24 +131,17 @@ func (c *Config) setDefaults() {
 }
 
 func (c *Config) validate() error {
-	var faults []error
-	fault := func(bad bool, format string, args ...any) {
-		if bad {
-			faults = append(faults, fmt.Errorf(format, args...))
-		}
-	}
-	fault(c.Self == nil, "link: Self is missing")
-	fault(c.Listener == nil, "link: Listener is missing")
-	fault(c.Handler == nil, "link: Handler is missing")
-	fault((c.Agents == nil) != (c.Token == nil), "link: Agents and Token must be given both, or neither")
+	var faults state.Faults
+	faults.Want(c.Self != nil, "link: Self is missing")
+	faults.Want(c.Listener != nil, "link: Listener is missing")
+	faults.Want(c.Handler != nil, "link: Handler is missing")
+	faults.Want((c.Agents == nil) == (c.Token == nil), "link: Agents and Token must be given both, or neither")
 	for i, b := range c.Bounds {
-		fault(b < 0, "link: the bound of lane %v is negative: %d", Lane(i), b)
+		faults.Want(b >= 0, "link: the bound of lane %v is negative: %d", Lane(i), b)
 	}
 	if c.Self != nil {
 		h := c.Self()
-		if err := h.validate(); err != nil {
-			faults = append(faults, fmt.Errorf("link: Self: %w", err))
-		}
+		faults.Wrap("link: Self", h.validate())
 	}
 	return errors.Join(faults...)
 }

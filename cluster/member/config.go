@@ -11,6 +11,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/state"
 )
 
 // Resolver turns a name into addresses; *net.Resolver is one.
@@ -96,20 +98,16 @@ type addresses struct {
 
 // validate returns all faults at once.
 func (c *Config) validate() (addresses, error) {
-	var faults []error
+	var faults state.Faults
 	for _, s := range []struct{ what, value string }{{"node name", c.Name}, {"cluster name", c.Cluster}} {
-		if s.value == "" || len(s.value) > maxName {
-			faults = append(faults, fmt.Errorf("%s %.20q has %d bytes: give it 1 to %d", s.what, s.value, len(s.value), maxName))
-		}
+		faults.Want(s.value != "" && len(s.value) <= maxName, "%s %.20q has %d bytes: give it 1 to %d", s.what, s.value, len(s.value), maxName)
 	}
 	if err := c.Meta.validate(); err != nil {
-		faults = append(faults, fmt.Errorf("own metadata: %w", err))
+		faults.Add("own metadata: %w", err)
 	} else if _, err := c.Meta.encode(); err != nil {
 		faults = append(faults, err)
 	}
-	if c.MaxMembers < 0 || c.MaxMembers > maxKnown {
-		faults = append(faults, fmt.Errorf("the most members are %d: want 1 to %d", c.MaxMembers, maxKnown))
-	}
+	faults.Want(c.MaxMembers >= 0 && c.MaxMembers <= maxKnown, "the most members are %d: want 1 to %d", c.MaxMembers, maxKnown)
 	joins, err := c.joins()
 	faults = append(faults, err)
 	a, err := c.addresses()

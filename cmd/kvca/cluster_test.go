@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+
 	"kvca/bench/simtest"
 	"kvca/proxy"
 	"kvca/state"
-
-	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 )
 
 // runCluster starts that many nodes that join the first and share its two

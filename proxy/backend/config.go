@@ -138,22 +138,19 @@ func (c Config) resolve() (Config, *url.URL, error) {
 		c.URL = base.String()
 	}
 	c.Weight = cmp.Or(c.Weight, 1)
-	faults := []error{urlErr, c.checkWeight(), c.checkModels(), CheckZone(c.Zone), c.checkRole()}
+	faults := state.Faults{urlErr, c.checkWeight(), c.checkModels(), CheckZone(c.Zone), c.checkRole()}
 	if err := state.CheckBackendID(c.ID); err != nil && (c.ID != "" || urlErr == nil) {
-		faults = append(faults, fmt.Errorf("id: %.160q can't be used: %w", c.ID, err))
+		faults.Add("id: %.160q can't be used: %w", c.ID, err)
 	}
-	if c.CacheTokens < 0 || c.CacheTokens >= maxCacheTokens {
-		faults = append(faults, fmt.Errorf("cache_tokens: %d can't be: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens))
-	}
-	if strings.ContainsAny(c.APIKey, "\r\n\x00") {
-		faults = append(faults, errors.New("api_key: holds a line break: want one line"))
-	}
+	faults.Want(c.CacheTokens >= 0 && c.CacheTokens < maxCacheTokens,
+		"cache_tokens: %d can't be: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)
+	faults.Want(!strings.ContainsAny(c.APIKey, "\r\n\x00"), "api_key: holds a line break: want one line")
 	if c.APIKeyHeader != "" && (c.APIKey == "" || !httpguts.ValidHeaderFieldName(c.APIKeyHeader)) {
-		faults = append(faults, errors.New("api_key_header: want a header's name, such as X-Api-Key, and its value in api_key_file"))
+		faults.Add("api_key_header: want a header's name, such as X-Api-Key, and its value in api_key_file")
 	}
 	if c.Events != "" {
 		if _, err := feed.ParseSpec(c.Events); err != nil {
-			faults = append(faults, fmt.Errorf("events: %w", err))
+			faults.Add("events: %w", err)
 		}
 	}
 	if urlErr == nil {

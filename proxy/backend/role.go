@@ -5,10 +5,10 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 
 	"kvca/router"
+	"kvca/state"
 )
 
 // The values of Config.KVTransfer.
@@ -40,16 +40,13 @@ const (
 )
 
 func (c Config) checkRole() error {
-	var faults []error
+	var faults state.Faults
 	if _, ok := router.ParseRole(c.Role); !ok && c.Role != "" {
-		faults = append(faults, fmt.Errorf("role: %.40q is no role: want prefill, decode or both", c.Role))
+		faults.Add("role: %.40q is no role: want prefill, decode or both", c.Role)
 	}
-	if !slices.Contains([]string{"", TransferNIXL, TransferSGLang}, c.KVTransfer) {
-		faults = append(faults, fmt.Errorf("kv_transfer: %.40q is no known protocol: want nixl or sglang", c.KVTransfer))
-	}
-	if c.BootstrapPort < 0 || c.BootstrapPort > 65535 {
-		faults = append(faults, fmt.Errorf("bootstrap_port: %d is no port: want 1 to 65535", c.BootstrapPort))
-	}
+	faults.Want(slices.Contains([]string{"", TransferNIXL, TransferSGLang}, c.KVTransfer),
+		"kv_transfer: %.40q is no known protocol: want nixl or sglang", c.KVTransfer)
+	faults.Want(c.BootstrapPort >= 0 && c.BootstrapPort <= 65535, "bootstrap_port: %d is no port: want 1 to 65535", c.BootstrapPort)
 	return errors.Join(faults...)
 }
 

@@ -2,8 +2,9 @@ package blockmap
 
 import (
 	"errors"
-	"fmt"
 	"time"
+
+	"kvca/state"
 )
 
 // Limits of a Config. The upper one of MaxBytes keeps entry numbers in 32 bits; the upper one of
@@ -32,12 +33,9 @@ type Config struct {
 
 // Validate returns all faults of c, each naming the key and what would be right.
 func (c Config) Validate() error {
-	var faults []error
-	if c.MaxBytes < MinBytes || c.MaxBytes > MaxBytes {
-		faults = append(faults, fmt.Errorf("block map: MaxBytes is %d, want %d to %d", c.MaxBytes, int64(MinBytes), int64(MaxBytes)))
-	}
-	if c.TTL < MinTTL || c.TTL > MaxTTL {
-		faults = append(faults, fmt.Errorf("block map: TTL is %v, want %v to %v", c.TTL, MinTTL, MaxTTL))
-	}
+	var faults state.Faults
+	faults.Want(c.MaxBytes >= MinBytes && c.MaxBytes <= MaxBytes,
+		"block map: MaxBytes is %d, want %d to %d", c.MaxBytes, int64(MinBytes), int64(MaxBytes))
+	faults.Want(c.TTL >= MinTTL && c.TTL <= MaxTTL, "block map: TTL is %v, want %v to %v", c.TTL, MinTTL, MaxTTL)
 	return errors.Join(faults...)
 }

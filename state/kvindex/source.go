@@ -2,7 +2,6 @@ package kvindex
 
 import (
 	"errors"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -110,15 +109,11 @@ func (x *Index) Open(o Origin) (*Source, error) {
 }
 
 func (o *Origin) check() error {
-	var faults []error
-	if o.Slot >= state.MaxSlots {
-		faults = append(faults, fmt.Errorf("open source: slot %d, want less than %d", o.Slot, state.MaxSlots))
-	}
-	if o.Rank < 0 || o.Rank > 1<<30 {
-		faults = append(faults, fmt.Errorf("open source: rank %d, want 0 to %d", o.Rank, 1<<30))
-	}
+	var faults state.Faults
+	faults.Want(o.Slot < state.MaxSlots, "open source: slot %d, want less than %d", o.Slot, state.MaxSlots)
+	faults.Want(o.Rank >= 0 && o.Rank <= 1<<30, "open source: rank %d, want 0 to %d", o.Rank, 1<<30)
 	if o.Named != nil && (o.BlockSize < 1 || o.BlockSize > MaxBlockSize) {
-		faults = append(faults, fmt.Errorf("open source: block size %d, want 1 to %d where the engine's own hashes are matched", o.BlockSize, MaxBlockSize))
+		faults.Add("open source: block size %d, want 1 to %d where the engine's own hashes are matched", o.BlockSize, MaxBlockSize)
 	}
 	return errors.Join(faults...)
 }

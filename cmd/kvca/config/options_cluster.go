@@ -19,6 +19,7 @@ import (
 	"kvca/cluster/secret"
 	"kvca/proxy/document"
 	"kvca/proxy/filewatch"
+	"kvca/state"
 )
 
 // Off is the address of a port that is not opened.
@@ -134,39 +135,34 @@ func (s *Settings) HasNoBackends() bool {
 }
 
 // finish validates related settings. Each fault begins with its key.
-func (c *Cluster) finish() (faults []error) {
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+func (c *Cluster) finish() (faults state.Faults) {
 	allFiles := c.CertFile != "" && c.KeyFile != "" && c.CAFile != ""
 	if !allFiles && cmp.Or(c.CertFile, c.KeyFile, c.CAFile) != "" {
-		fault("cluster_cert: %q, cluster_key: %q, cluster_ca: %q: want all three, or none", c.CertFile, c.KeyFile, c.CAFile)
+		faults.Add("cluster_cert: %q, cluster_key: %q, cluster_ca: %q: want all three, or none", c.CertFile, c.KeyFile, c.CAFile)
 	}
 	if c.Gossip == "" {
-		if len(c.Join) > 0 {
-			fault("join: %s: there is no gossip port to reach it from: want --gossip", strings.Join(c.Join, ", "))
-		}
-		if c.AgentsFile != "" {
-			fault("agents_file: %q: agents connect to --link, which --gossip off does not open: want --gossip", c.AgentsFile)
-		}
+		faults.Want(len(c.Join) == 0, "join: %s: there is no gossip port to reach it from: want --gossip", strings.Join(c.Join, ", "))
+		faults.Want(c.AgentsFile == "", "agents_file: %q: agents connect to --link, which --gossip off does not open: want --gossip", c.AgentsFile)
 		return faults
 	}
 	if allFiles {
 		if _, err := secret.Certificates(filewatch.New(secret.MaxFileBytes, c.CertFile, c.KeyFile, c.CAFile), slog.New(slog.DiscardHandler)); err != nil {
-			fault("cluster_cert: %w", err)
+			faults.Add("cluster_cert: %w", err)
 		}
 	}
 	return append(faults, c.checkReachable()...)
 }
 
 // checkReachable refuses addresses that peers could not reach this node by.
-func (c *Cluster) checkReachable() (faults []error) {
+func (c *Cluster) checkReachable() (faults state.Faults) {
 	if c.Advertise != "" {
 		return nil
 	}
 	for _, own := range []struct{ key, address string }{{"gossip", c.Gossip}, {"link", c.Link}} {
 		if IsUnspecified(own.address) {
-			faults = append(faults, fmt.Errorf("%s: %q is every interface, which is no address to reach it by: want --advertise with the host's", own.key, own.address))
+			faults.Add("%s: %q is every interface, which is no address to reach it by: want --advertise with the host's", own.key, own.address)
 		} else if far := firstRemote(c.Join); far != "" && IsLoopback(own.address) {
-			faults = append(faults, fmt.Errorf("%s: %q is reached from this host only, but %s is to be joined: want an address of the network", own.key, own.address, far))
+			faults.Add("%s: %q is reached from this host only, but %s is to be joined: want an address of the network", own.key, own.address, far)
 		}
 	}
 	return faults
