@@ -98,11 +98,13 @@ func drillFakes() load.FakeConfig {
 
 // drills kills a node and stops one.
 func drills(f *flag.FlagSet) scenario {
-	rounds := f.Int("rounds", 1, "times that each is done")
+	rounds := f.Int("rounds", 1, "times that each is done, each time to the next node")
+	nodes := f.Int("nodes", clusterNodes, "nodes")
 	return func(ctx context.Context, r *rig) error {
-		err := r.setUp(ctx, drillFakes(), clusterNodes)
+		err := r.setUp(ctx, drillFakes(), *nodes)
 		for i := 0; i < 2**rounds && err == nil; i++ {
 			err = r.runDrill(ctx, []drill{killDrill, stopDrill}[i%2])
+			r.nodes = slices.Concat(r.nodes[i%2:], r.nodes[:i%2])
 		}
 		return err
 	}

@@ -36,6 +36,9 @@ func (r *rig) checkMemory(ctx context.Context) error {
 		return err
 	}
 	m, most := status.BlockMap, status.BlockMap.MaxBytes+testbed.BaseMemory
+	if m.Evicted == 0 {
+		most = min(most, 150e6) // the promise for a map that is not full
+	}
 	r.Check(m.Bytes <= m.MaxBytes, "the block map takes %s of %s MB, and has evicted %d locations", megabytes(m.Bytes), megabytes(m.MaxBytes), m.Evicted)
 	r.Check(usage.HighWater < most, "resident memory was at most %s MB, promised under %s", megabytes(usage.HighWater), megabytes(most))
 	return nil
