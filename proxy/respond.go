@@ -99,7 +99,7 @@ func (c *client) sendChunk(a *answer, out *clientWriter) error {
 	a.sent += int64(len(a.chunk))
 	if a.err == io.EOF && len(a.resp.Trailer) == 0 { // it leaves in one write with the response's end
 		c.keepalive.stop()
-		out.flush = false
+		out.flush, out.disarm = false, false
 	} else if c.keepalive != nil && a.continuesStream() {
 		return c.keepalive.write(a.chunk, !a.midEvent)
 	}

@@ -57,12 +57,12 @@ func (c *http1Call) do(e *roundTrip, head []byte) (*http.Response, error) {
 	writeErr := c.write(e, head)
 	if writeErr != nil && (!c.sentSome || !errors.Is(writeErr, syscall.EPIPE) && !errors.Is(writeErr, syscall.ECONNRESET)) {
 		c.end(false)
-		return nil, cmp.Or(c.ctx.Err(), writeErr)
+		return nil, cmp.Or(context.Cause(c.ctx), writeErr)
 	}
 	resp, err := c.readHeaders(e)
 	if err != nil {
 		c.end(false)
-		return nil, cmp.Or(c.ctx.Err(), err)
+		return nil, cmp.Or(context.Cause(c.ctx), err)
 	}
 	c.reusable = writeErr == nil && !resp.Close && resp.StatusCode >= http.StatusOK
 	if c.body, resp.Body = resp.Body, c; c.body == http.NoBody {
@@ -167,7 +167,7 @@ func (c *http1Call) Read(b []byte) (int, error) {
 		c.end(true)
 	} else if err != nil {
 		c.end(false)
-		c.readErr = cmp.Or(c.ctx.Err(), err)
+		c.readErr = cmp.Or(context.Cause(c.ctx), err)
 	}
 	return n, c.readErr
 }

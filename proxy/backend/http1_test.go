@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -12,8 +13,10 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"os"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -165,5 +168,29 @@ func TestAClientCannotChangeTheFramingOfItsRequest(t *testing.T) {
 		if _, err := e.appendHead(nil); err == nil {
 			t.Errorf("%q is sent", e.header)
 		}
+	}
+}
+
+// A split request tells by the cause why its decode leg ended.
+func TestAnInterruptedBodyReportsTheContextsCause(t *testing.T) {
+	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+		defer script(f.network, "x:80", func(conn net.Conn, r *bufio.Reader) {
+			request(r)
+			io.WriteString(conn, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhi")
+			io.Copy(io.Discard, r)
+		})()
+		cause := errors.New("the lease is over")
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, cause)
+		defer cancel()
+		if got, err := fetch(ctx, plainTransport(t, "x", PoolConfig{Dial: f.network.dial}), "POST", nil); got != "hi" || err != cause {
+			t.Errorf("%q, %v", got, err)
+		}
+	})
+}
+
+func TestAVanishedHostIsABrokenConnection(t *testing.T) {
+	e := &roundTrip{gotAt: time.Now()}
+	if got := e.failure(&net.OpError{Op: "read", Err: os.NewSyscallError("read", syscall.ETIMEDOUT)}); got != BrokenConnection {
+		t.Errorf("got %v", got)
 	}
 }
