@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -39,7 +40,9 @@ func New(cfg Config) (*Agent, error) {
 	}
 	a := &Agent{cfg: cfg, log: cfg.Logger, byID: make(map[wire.SourceID]*Replica), changed: make(chan struct{}, 1)}
 	a.status.Store(new(Status))
-	memory := &memory{maxBytes: cfg.MaxBytes}
+	memory := &memory{maxBytes: cfg.MaxBytes, onFull: sync.OnceFunc(func() {
+		a.log.Warn("memory limit reached, so nodes miss some blocks: raise --max-bytes", "max_bytes", cfg.MaxBytes)
+	})}
 	for _, b := range cfg.Backends {
 		for rank := range b.Ranks {
 			id := wire.SourceID{Key: ring.Key(b.ID), Rank: rank}

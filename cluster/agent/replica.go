@@ -39,11 +39,13 @@ type Replica struct {
 type memory struct {
 	used     atomic.Int64
 	maxBytes int64
+	onFull   func() // called for each block that does not fit
 }
 
 func (m *memory) reserve(n int64) bool {
 	if m.used.Add(n) > m.maxBytes {
 		m.used.Add(-n)
+		m.onFull()
 		return false
 	}
 	return true

@@ -261,10 +261,11 @@ func TestChangeThatIsUndoneIsNotTold(t *testing.T) {
 }
 
 func TestFullMemoryIsSaidAndGivenBack(t *testing.T) {
-	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 40 * (blockBytes + 64)}, func() {})
+	warned := false
+	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 40 * (blockBytes + 64), onFull: func() { warned = true }}, func() {})
 	s := chainOf(100)
-	if err := m.Store(s); !errors.Is(err, kvindex.ErrFull) || len(m.blocks) != 40 {
-		t.Fatalf("%v, %d blocks", err, len(m.blocks))
+	if err := m.Store(s); !errors.Is(err, kvindex.ErrFull) || len(m.blocks) != 40 || !warned {
+		t.Fatalf("%v, %d blocks, warned: %v", err, len(m.blocks), warned)
 	}
 	checkMirror(t, m)
 	m.Reset()
