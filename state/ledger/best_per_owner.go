@@ -24,7 +24,7 @@ func (l *Ledger) BestPerOwner(o *Order, ownerOf []uint8, best []Best) []Best {
 	best, tie := best[:0], o.Tie
 	for i := range o.Candidates {
 		c := &o.Candidates[i]
-		owner := at(ownerOf, c.Slot)
+		owner := ownerNumber(ownerOf, c)
 		for int(owner) >= len(best) {
 			best = append(best, Best{Index: -1})
 		}
@@ -46,6 +46,13 @@ func (l *Ledger) BestPerOwner(o *Order, ownerOf []uint8, best []Best) []Best {
 		}
 	}
 	return best
+}
+
+func ownerNumber(ownerOf []uint8, c *Candidate) uint8 {
+	if int(c.Slot) < len(ownerOf) {
+		return ownerOf[c.Slot]
+	}
+	return 0
 }
 
 // Score is what candidate i of the order costs as seen here.

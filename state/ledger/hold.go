@@ -44,40 +44,39 @@ func (l *Ledger) canBook(h Holder, id ID) bool {
 }
 
 // setHold books n for h. It replaces the hold with that id, or adds one if there is room.
-func (l *Ledger) setHold(h Holder, id ID, n, was hold, held bool) bool {
+func (l *Ledger) setHold(h Holder, t *holder, id ID, n, was hold, held bool) bool {
 	switch {
 	case held:
-		l.subtractHold(h, was)
+		l.subtractHold(h, t, was)
 	case !l.canBook(h, id):
 		return false
 	case h != Self:
 		l.forPeers++
 	}
-	l.holders[h].holds[id] = n
-	l.addLoad(h, n.slot, n.load())
+	t.holds[id] = n
+	l.addLoad(h, t, n.slot, n.load())
 	return true
 }
 
 // removeHold gives a hold back and forgets it.
-func (l *Ledger) removeHold(h Holder, id ID, n hold) {
-	l.subtractHold(h, n)
-	delete(l.holders[h].holds, id)
+func (l *Ledger) removeHold(h Holder, t *holder, id ID, n hold) {
+	l.subtractHold(h, t, n)
+	delete(t.holds, id)
 	if h != Self {
 		l.forPeers--
 	}
 }
 
 // subtractHold takes a hold out of the sums, where it still counts.
-func (l *Ledger) subtractHold(h Holder, n hold) {
+func (l *Ledger) subtractHold(h Holder, t *holder, n hold) {
 	if l.isCurrent(n) {
-		l.addLoad(h, n.slot, Load{}.minus(n.load()))
+		l.addLoad(h, t, n.slot, Load{}.minus(n.load()))
 	}
 }
 
 // addLoad adds d to all sums that h's holds on slot s, which has a row, are in.
 // This node's own are in its view whatever the role.
-func (l *Ledger) addLoad(h Holder, s state.Slot, d Load) {
-	t := l.holders[h]
+func (l *Ledger) addLoad(h Holder, t *holder, s state.Slot, d Load) {
 	if int(s) >= len(t.booked) {
 		t.booked = grown(t.booked, s)
 	}
@@ -109,15 +108,19 @@ func (l *Ledger) Prefilled(id ID) bool { return l.PrefilledFor(Self, id) }
 func (l *Ledger) PrefilledFor(h Holder, id ID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	n, ok := l.holdsOf(h)[id]
+	t := l.findHolder(h)
+	if t == nil {
+		return false
+	}
+	n, ok := t.holds[id]
 	if !ok || n.prefilled {
 		return false
 	}
 	if l.isCurrent(n) {
-		l.addLoad(h, n.slot, Load{Novel: -n.novel})
+		l.addLoad(h, t, n.slot, Load{Novel: -n.novel})
 	}
 	n.prefilled = true
-	l.holders[h].holds[id] = n
+	t.holds[id] = n
 	return true
 }
 
@@ -131,10 +134,14 @@ func (l *Ledger) ReleaseFor(h Holder, id ID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.released.add(id.of(h))
-	n, ok := l.holdsOf(h)[id]
+	t := l.findHolder(h)
+	if t == nil {
+		return false
+	}
+	n, ok := t.holds[id]
 	if !ok {
 		return false
 	}
-	l.removeHold(h, id, n)
+	l.removeHold(h, t, id, n)
 	return true
 }

@@ -39,14 +39,6 @@ func (l *Ledger) findHolder(h Holder) *holder {
 	return l.holders[h]
 }
 
-// holdsOf is h's holds, nil for an unknown holder.
-func (l *Ledger) holdsOf(h Holder) map[ID]hold {
-	if t := l.findHolder(h); t != nil {
-		return t.holds
-	}
-	return nil
-}
-
 // ensureHolder is h's holder, made at first use; nil where there can be no such holder.
 func (l *Ledger) ensureHolder(h Holder) *holder {
 	t := l.findHolder(h)

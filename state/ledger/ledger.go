@@ -47,7 +47,7 @@ type Ledger struct {
 
 // New returns an empty ledger, in which this node owns every backend.
 func New() *Ledger {
-	l := &Ledger{released: releasedIDs{young: map[ID]struct{}{}, old: map[ID]struct{}{}}}
+	l := &Ledger{released: newReleasedIDs()}
 	l.holders[Self] = newHolder()
 	return l
 }
@@ -74,7 +74,10 @@ func (l *Ledger) Held() int { return l.HeldBy(Self) }
 func (l *Ledger) HeldBy(h Holder) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.holdsOf(h))
+	if t := l.findHolder(h); t != nil {
+		return len(t.holds)
+	}
+	return 0
 }
 
 // Counters are the counts since the ledger was made.

@@ -261,7 +261,7 @@ func TestReplaceTakesThePlaceOfWhatWasHeld(t *testing.T) {
 }
 
 func TestRecentReleasesAreBounded(t *testing.T) {
-	r := New().released
+	r := newReleasedIDs()
 	for i := range uint64(5 * releasedPerGeneration) {
 		r.add(ID{i, 0})
 	}

@@ -40,11 +40,11 @@ func (l Load) clamped(most int64) Load {
 }
 
 // at is a table's entry for s, the zero value beyond its end.
-func at[T any](table []T, s state.Slot) (zero T) {
+func at(table []Load, s state.Slot) Load {
 	if int(s) < len(table) {
 		return table[s]
 	}
-	return zero
+	return Load{}
 }
 
 // grown is the table with an entry for s.

@@ -16,16 +16,24 @@ type releasedIDs struct {
 // booking.
 func (id ID) of(h Holder) ID { return ID{id[0], id[1] ^ ring.Mix(uint64(h))} }
 
+func newReleasedIDs() releasedIDs { return releasedIDs{young: make(map[ID]struct{})} }
+
 func (r *releasedIDs) add(id ID) {
 	if len(r.young) >= releasedPerGeneration {
-		clear(r.old)
-		r.young, r.old = r.old, r.young
+		spare := r.old
+		clear(spare)
+		if spare == nil {
+			spare = make(map[ID]struct{}, releasedPerGeneration)
+		}
+		r.young, r.old = spare, r.young
 	}
 	r.young[id] = struct{}{}
 }
 
 func (r *releasedIDs) has(id ID) bool {
-	_, young := r.young[id]
-	_, old := r.old[id]
-	return young || old
+	if _, ok := r.young[id]; ok {
+		return true
+	}
+	_, ok := r.old[id]
+	return ok
 }

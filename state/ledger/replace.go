@@ -40,7 +40,7 @@ func (l *Ledger) adopt(h Holder, d *Held) bool {
 			return true
 		}
 	}
-	ok := l.setHold(h, d.ID, n, was, held)
+	ok := l.setHold(h, t, d.ID, n, was, held)
 	if ok && !held {
 		l.counters.Adopted++
 	}
@@ -71,9 +71,13 @@ func (l *Ledger) Replace(h Holder, held []Held, pending []ID) {
 func (l *Ledger) removeOthers(h Holder, keep map[ID]struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for id, n := range l.holdsOf(h) {
+	t := l.findHolder(h)
+	if t == nil {
+		return
+	}
+	for id, n := range t.holds {
 		if _, ok := keep[id]; !ok {
-			l.removeHold(h, id, n)
+			l.removeHold(h, t, id, n)
 		}
 	}
 }
@@ -93,7 +97,11 @@ func (l *Ledger) Holds(h Holder, dst []Held, keep func(state.Slot) bool) []Held 
 	dst = slices.Grow(dst, l.HeldBy(h))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for id, n := range l.holdsOf(h) {
+	t := l.findHolder(h)
+	if t == nil {
+		return dst
+	}
+	for id, n := range t.holds {
 		if l.isCurrent(n) && (keep == nil || keep(n.slot)) {
 			dst = append(dst, Held{ID: id, Slot: n.slot, Novel: n.novel, Prefilled: n.prefilled})
 		}

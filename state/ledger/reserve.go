@@ -2,7 +2,6 @@ package ledger
 
 import (
 	"math"
-	"slices"
 
 	"kvca/state"
 	"kvca/state/ring"
@@ -75,7 +74,7 @@ func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 	t := l.ensureHolder(h)
 	was, held := t.holds[o.ID]
 	if held && l.isCurrent(was) {
-		if i := slices.IndexFunc(o.Candidates, func(c Candidate) bool { return c.Slot == was.slot }); i >= 0 {
+		if i := indexOf(o.Candidates, was.slot); i >= 0 {
 			return Grant{Index: i, Booked: true}, true
 		}
 	}
@@ -84,7 +83,7 @@ func (l *Ledger) ReserveFor(h Holder, o *Order, bound float64) (Grant, bool) {
 		return g, false
 	}
 	c := &o.Candidates[g.Index]
-	g.Booked = l.setHold(h, o.ID, l.newHold(c.Slot, c.Novel), was, held)
+	g.Booked = l.setHold(h, t, o.ID, l.newHold(c.Slot, c.Novel), was, held)
 	if g.Booked {
 		l.counters.granted(h)
 	}
@@ -130,4 +129,13 @@ func score(views []Load, o *Order, c *Candidate) float64 {
 		weight = load.Bytes(o.ActiveBytes)
 	}
 	return o.LoadScale*weight*c.Slowness + c.Cost
+}
+
+func indexOf(candidates []Candidate, s state.Slot) int {
+	for i := range candidates {
+		if candidates[i].Slot == s {
+			return i
+		}
+	}
+	return -1
 }
