@@ -37,10 +37,6 @@ type scratch struct {
 	call   *call
 }
 
-// maxAsks is the number of calls with a bound. The next call has none and can't be refused for
-// cost.
-const maxAsks = 8
-
 // Reserve chooses a candidate and books the request. It never fails. It uses the first of these
 // strategies that applies:
 //
@@ -92,7 +88,7 @@ func (a *attempt) reserve(ctx context.Context) ledger.Grant {
 			asks = 0
 		}
 		place, bound := a.cheapestOwner()
-		if asks >= maxAsks {
+		if a.isLastAsk(asks) {
 			bound = math.Inf(1)
 		}
 		a.collectForOwner(place)
@@ -110,6 +106,19 @@ func (a *attempt) reserve(ctx context.Context) ledger.Grant {
 			return a.reserveDegraded(place, why)
 		}
 	}
+}
+
+// A request may be refused for cost minAsks times, and up to asksPerPeer times for each peer while
+// half of its time is left. In a burst it meets every owner several times before the loads are even.
+const (
+	minAsks     = 8
+	asksPerPeer = 5
+)
+
+// isLastAsk reports whether the call after so many refusals has no bound.
+func (a *attempt) isLastAsk(refusals int) bool {
+	cfg := &a.loads.cfg
+	return refusals >= minAsks && (refusals >= asksPerPeer*(a.v.Size()-1) || a.deadline-cfg.Now() < HealthyFactor*cfg.OwnerBudget/2)
 }
 
 // In a burst all nodes ask the same cheapest owner, which grants one request and refuses
