@@ -17,6 +17,9 @@ const Supported = true
 // maxDirectBytes bounds a direct call, since the garbage collector can't interrupt one.
 const maxDirectBytes = 64 << 10
 
+// raceDetector says that the program was built with -race.
+var raceDetector bool
+
 type conn struct {
 	*net.TCPConn
 	raw     syscall.RawConn
@@ -35,6 +38,10 @@ type call struct {
 
 func (c *call) init(number, flags uintptr) {
 	c.run = func(fd uintptr) bool {
+		if raceDetector { // only package syscall can tell it that a write comes before its read
+			syscall.Write(-1, nil)
+			defer syscall.Read(int(fd), nil)
+		}
 		n, _, errno := syscall.RawSyscall6(number, fd, uintptr(unsafe.Pointer(&c.buf[0])), uintptr(len(c.buf)), flags, 0, 0)
 		c.n, c.errno = max(int(n), 0), errno
 		return errno != syscall.EAGAIN || !c.wait
