@@ -196,7 +196,7 @@ func TestChangedFileComesIntoForce(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "secret")
 		write(t, path, older)
-		var log bytes.Buffer
+		var log simtest.Log
 		s, err := Open(filewatch.New(MaxFileBytes, path), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
