@@ -128,14 +128,10 @@ func closeAll(list []*contender) {
 }
 
 func (c *cpuRun) measure(ctx context.Context, list []*contender) error {
-	for round := range c.rounds {
-		for i, s := range shapes {
-			requests := load.Same(load.Chat(model, s.bytes, s.stream, c.seed))
-			for turn := range list {
-				g := list[(turn+round)%len(list)] // nobody is always first
-				if err := c.visit(ctx, g, i, requests); err != nil {
-					return err
-				}
+	for range c.rounds {
+		for i := range shapes {
+			if err := c.measureRound(ctx, list, i); err != nil {
+				return err
 			}
 		}
 	}
@@ -149,27 +145,37 @@ func (c *cpuRun) measure(ctx context.Context, list []*contender) error {
 	return nil
 }
 
-// visit loads one gateway for one slice, after a tenth of it to warm up.
-func (c *cpuRun) visit(ctx context.Context, g *contender, i int, requests load.Requests) error {
-	loop := load.Closed{Addrs: []string{g.Addr}, Connections: connections, Requests: requests, Duration: c.slice / 10, Timeout: requestTime}
-	loop.Run(ctx)
-	before, err := testbed.UsageOf(g.PID)
-	if err != nil {
-		return fmt.Errorf("read usage of %s: %w", g.Name, err)
+// turnTime is about how long one gateway is loaded at a time. The speed of a shared machine changes
+// by a third within seconds, so a slice is taken in several turns.
+const turnTime = 400 * time.Millisecond
+
+// measureRound gives each gateway one slice of shape i.
+func (c *cpuRun) measureRound(ctx context.Context, list []*contender, i int) error {
+	requests := load.Same(load.Chat(model, shapes[i].bytes, shapes[i].stream, c.seed))
+	turns := max(c.slice/turnTime, 1)
+	cpu, results := make([]time.Duration, len(list)), make([]load.Result, len(list))
+	for turn := range int(turns) * len(list) {
+		k := turn % len(list)
+		loop := load.Closed{Addrs: []string{list[k].Addr}, Connections: connections, Requests: requests, Duration: c.slice / turns / 8, Timeout: requestTime}
+		loop.Run(ctx) // warms up
+		loop.Duration = c.slice / turns
+		before, errBefore := testbed.UsageOf(list[k].PID)
+		results[k].Merge(loop.Run(ctx))
+		after, errAfter := testbed.UsageOf(list[k].PID)
+		if err := cmp.Or(ctx.Err(), errBefore, errAfter); err != nil {
+			return fmt.Errorf("measure %s: %w", list[k].Name, err)
+		}
+		cpu[k] += after.CPU - before.CPU
 	}
-	loop.Duration = c.slice
-	res := loop.Run(ctx)
-	after, err := testbed.UsageOf(g.PID)
-	if err != nil {
-		return fmt.Errorf("read usage of %s: %w", g.Name, err)
+	for k, g := range list {
+		res := &results[k]
+		g.failed, g.err = g.failed+res.Failed, cmp.Or(g.err, res.Err)
+		if res.OK > 0 {
+			g.cost[i] = append(g.cost[i], float64(cpu[k].Microseconds())/float64(res.OK))
+			g.latency[i] = res.Latency.Quantile(0.99)
+		}
 	}
-	g.failed += res.Failed
-	g.err = cmp.Or(g.err, res.Err)
-	if res.OK > 0 {
-		g.cost[i] = append(g.cost[i], float64((after.CPU-before.CPU).Microseconds())/float64(res.OK))
-		g.latency[i] = res.Latency.Quantile(0.99)
-	}
-	return ctx.Err()
+	return nil
 }
 
 func (c *cpuRun) print(r *rig, list []*contender) error {
