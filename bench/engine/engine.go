@@ -26,6 +26,8 @@ type Engine struct {
 	stats   Stats
 
 	offloaded *offloadTier // nil: no CPU tier
+	loadRate  float64      // from that tier, in bytes a second; 0 takes no time
+	slots     *slotCache   // nil: requests share their blocks
 }
 
 // New returns an idle engine with an empty cache.
@@ -44,7 +46,7 @@ func (e *Engine) ReportTokens(on bool) { e.tokens = on }
 func (e *Engine) Submit(now time.Duration, r Request) {
 	r.PromptTokens, r.OutputTokens = max(r.PromptTokens, 1), max(r.OutputTokens, 1)
 	s := &seq{Request: r, target: r.PromptTokens}
-	s.ready = max(now, e.clock) + e.p.Overhead
+	s.ready = max(now, e.clock) + e.p.Overhead + e.loadTime(&r)
 	if e.p.blocksFor(r.PromptTokens+r.OutputTokens) > e.pool.size {
 		e.refused = append(e.refused, s)
 		return
@@ -159,7 +161,12 @@ func (e *Engine) CachedBlocks() int { return e.pool.byHash.count }
 
 // Cached is how many leading blocks of a prompt are in the cache now. A prompt that ends with the last of them still computes
 // that one again.
-func (e *Engine) Cached(blocks []uint64) int { return e.pool.leading(blocks) }
+func (e *Engine) Cached(blocks []uint64) int {
+	if e.slots != nil {
+		return e.slots.leading(blocks)
+	}
+	return e.pool.leading(blocks)
+}
 
 // Stats returns the counters.
 func (e *Engine) Stats() Stats { return e.stats }

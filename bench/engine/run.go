@@ -202,7 +202,7 @@ func (e *Engine) fill() {
 func (e *Engine) name(s *seq, i int) {
 	h, ok := s.hash(i, s.PromptTokens/e.p.BlockTokens)
 	switch {
-	case !ok:
+	case !ok, e.slots != nil:
 		return
 	case e.journal == nil:
 		e.pool.register(s.held[i], h)

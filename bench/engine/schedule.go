@@ -116,6 +116,10 @@ func (e *Engine) preemptLast() {
 
 // leave takes back what a running request holds.
 func (e *Engine) leave(s *seq) {
+	if e.slots != nil {
+		e.slots.release(s, e.p.BlockTokens)
+	}
+	e.touchOffloaded(s.Blocks)
 	e.pool.release(s.held)
 	s.held, s.running = s.held[:0], false
 	e.stuck = false
@@ -157,6 +161,9 @@ func (e *Engine) reserve(s *seq) bool {
 	}
 	for s.held = found; len(s.held) < blocks; {
 		s.held = append(s.held, e.pool.take())
+	}
+	if e.slots != nil {
+		hits = min(e.slots.take(s.chain(e.p.BlockTokens)), limit)
 	}
 	s.computed, s.running = e.loadOffloaded(s, hits, limit)*e.p.BlockTokens, true
 	if !s.admitted { // after a preemption they are gone
