@@ -37,27 +37,28 @@ type Backend struct {
 	Slot     state.Slot
 	precise  atomic.Bool   // the KV index covers it
 	remote   atomic.Bool   // it runs in another zone than this node
+	slotted  atomic.Bool   // its kind of cache is CacheSlots
 	slots    atomic.Int32  // requests that it runs at once, 0 unknown
 	room     atomic.Int32  // requests that its cache holds at once, 0 for no limit
+	mirror   atomic.Int32  // bound on its locations in blocks, 0 none
 	slow     atomic.Uint64 // 1/speed, as float64 bits
 	bypass   atomic.Int64
-	mirror   atomic.Int64            // bound on its locations in blocks, 0 none
 	pressure atomic.Uint64           // on its cache: when, in milliseconds, and in levels (see cost_discount.go)
 	pairing  atomic.Pointer[pairing] // nil without a role
 
-	usage       atomic.Uint64 // share of its cache in use, as float64 bits
-	cacheTokens atomic.Int64  // size of its KV cache, 0 unknown
-	learned     atomic.Int64  // when an observation last counted for its mirror, 0 never
-	queue       *engineQueue
+	usage    atomic.Uint64 // share of its cache in use, as float64 bits
+	capacity *capacityState
+	queue    *engineQueue
 
 	// ID names the backend for people; it is unique in the fleet.
 	ID string
-	_  [128 - 112]byte // whole cache lines, so that none is shared
+	_  [128 - 104]byte // whole cache lines, so that none is shared
 }
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.
 func NewBackend(id string, slot state.Slot) *Backend {
-	b := &Backend{ID: id, Slot: slot, queue: new(engineQueue)}
+	b := &Backend{ID: id, Slot: slot, queue: new(engineQueue), capacity: new(capacityState)}
+	b.Describe(Capacity{})
 	b.SetStanding(Starting)
 	b.SetSpeed(1)
 	return b

@@ -122,11 +122,18 @@ func (c *CostConfig) validate() error {
 //	Resident   for the sessions that live on the backend                 sessions
 //	Occupied   for a backend that has sessions at all                    sessions
 //	CrossZone  for a backend in another zone
+//
+// Caches of slots use the same constants: see slot_cache.go and cost_slots.go.
 type costPolicy struct{ c CostConfig }
 
 func (costPolicy) usesPrompt() bool { return true }
 
 func (p costPolicy) order(q *selection) {
+	m := q.router.models.get(q.req.Model)
+	slotted := q.readSlots()
+	if slotted {
+		q.correctForSlots(m)
+	}
 	d := &q.discount
 	d.prepare(q, p.c)
 	// A backend that holds more than the shared prefix served the turn before.
@@ -139,7 +146,7 @@ func (p costPolicy) order(q *selection) {
 			cost += p.c.Crowd * float64(q.beyondRoom(f))
 		}
 		if f.slots > 0 {
-			cost += p.c.SlotWait * q.slotWait(i)
+			cost += p.c.SlotWait * q.slotWait(i, m)
 		}
 		cost += p.c.Slow * (f.slowness - 1) * float64(q.novel(held))
 		if own && held < q.longest {
@@ -151,6 +158,9 @@ func (p costPolicy) order(q *selection) {
 		q.addCandidate(i, cost)
 	}
 	p.addSessionCosts(q, own)
+	if slotted {
+		p.addSlotCosts(q, m)
+	}
 }
 
 // novelCost is what it costs the eligible backend i to compute what it lacks. The shared

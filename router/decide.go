@@ -61,6 +61,7 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 	t.announce(matched, q.walk.Idle)
 	t.timing = q.startTiming(chosen)
 	q.openSession(t)
+	q.expect(t, chosen)
 	return t
 }
 
@@ -140,7 +141,9 @@ func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) 
 		c.Why = "passed over by the policy"
 	}
 	if offer != nil {
-		c.Cost = q.order.LoadScale*c.Load + offer.Cost
+		requests := float64(q.router.loads.Load(b.Slot).Active + offer.Bypass)
+		extra := (q.order.ActiveBytes - q.router.cfg.ActiveBytes) * requests * offer.Slowness // see chargeUnseenRequests
+		c.Cost = q.order.LoadScale*(c.Load+extra) + offer.Cost
 	}
 	if q.lastResort && !chosen {
 		c.Eligible, c.Why = false, b.Standing().String()

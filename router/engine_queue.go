@@ -1,8 +1,8 @@
 package router
 
 import (
+	"cmp"
 	"sync"
-	"time"
 
 	"kvca/state/ledger"
 )
@@ -18,14 +18,6 @@ const (
 	// fewerSlotsReadings is the same for a lower number: the engine was set up anew. Long
 	// prompts also make a queue, but the running requests then vary.
 	fewerSlotsReadings = 60
-	// minPrefillSample is the least novel work, in bytes of CBR, whose time says more of
-	// the engine's speed than of overheads.
-	minPrefillSample = 8 << 10
-	// defaultPrefillRate, in bytes of CBR a second, holds until a model's is measured:
-	// 10,000 tokens, a large model on four GPUs.
-	defaultPrefillRate = 40_000
-	// rateMemory is over about how many samples a rate is averaged.
-	rateMemory = 16
 )
 
 // engineQueue is what is learned of one engine's queue.
@@ -33,6 +25,7 @@ type engineQueue struct {
 	mu       sync.Mutex
 	peak     int64 // most requests seen running
 	running  int64 // at the last reading
+	slots    int   // learned, 0 unknown
 	readings int   // in a row with a queue behind that many
 
 	departures rate // requests a second, while all slots are taken
@@ -44,35 +37,54 @@ func (b *Backend) SetQueue(running, waiting int64) {
 	e := b.queue
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	defer b.publishSlots()
 	if running != e.running || waiting <= 0 {
 		e.running, e.readings = running, 0
 	}
 	if running > e.peak {
 		e.peak = running
-		b.slots.Store(0)
+		e.slots = 0
 	}
 	if waiting <= 0 || running <= 0 {
 		return
 	}
 	if e.readings++; e.readings >= fewerSlotsReadings || e.readings >= slotReadings && running == e.peak {
 		e.peak = running
-		b.slots.Store(int32(min(running, maxRunning)))
+		e.slots = int(running)
 	}
 }
+
+// knownSlots returns the slots as described, or else as learned, or else as assumed. The caller
+// holds the queue's lock, as for publishSlots.
+func (b *Backend) knownSlots() Sourced[int] {
+	described := b.described().Slots
+	learned := Count(b.queue.slots, FromTraffic)
+	if described.From == FromDefault {
+		return cmp.Or(learned, described)
+	}
+	return cmp.Or(described, learned)
+}
+
+func (b *Backend) publishSlots() { b.slots.Store(int32(min(b.knownSlots().Value, maxRunning))) }
 
 // slotWait is how long the request would wait for a slot of the eligible backend i, as
 // the bytes of CBR that the model computes in that time. The backend's novel-block load
 // is part of that wait and counts already, so it is taken off.
-func (q *selection) slotWait(i int) float64 {
+func (q *selection) slotWait(i int, m *model) float64 {
 	f := &q.states[i]
 	load := q.router.loads.Load(f.slot)
 	ahead := f.ahead(load)
 	if ahead == 0 {
 		return 0
 	}
-	seconds := float64(ahead) / q.eligible[i].queue.departures.perSecond(float64(f.slots))
-	bytes := seconds * q.router.models.get(q.req.Model).prefill.perSecond(defaultPrefillRate)
-	return max(bytes-float64(load.Novel)*f.slowness, 0)
+	return max(q.waitBytes(i, ahead, m)-float64(load.Novel)*f.slowness, 0)
+}
+
+// waitBytes is the time in which the eligible backend i ends so many requests, in the same unit.
+// Its slots must be known.
+func (q *selection) waitBytes(i int, requests int64, m *model) float64 {
+	seconds := float64(requests) / q.eligible[i].queue.departures.perSecond(float64(q.states[i].slots))
+	return seconds * m.prefill.speed().Value
 }
 
 // ahead is how many requests must end before the backend has a slot for one more; 0 if its
@@ -86,7 +98,7 @@ func (f *backendState) ahead(load ledger.Load) int64 {
 
 // copySharers is between how many requests the cost of copying the shared prefix is
 // split, at least 1. While all its holders have a queue, a copy serves as many as wait
-// for each slot.
+// for each slot, in the engine and in the gateway.
 // A prefix with two continuations is no more than an edited conversation.
 func (q *selection) copySharers() float64 {
 	d := &q.discount
@@ -96,59 +108,12 @@ func (q *selection) copySharers() float64 {
 	sharers := int64(d.fan[d.shared-1]) - 1
 	for i := 0; i < len(q.states) && sharers > 1; i++ {
 		if f := &q.states[i]; q.held[i] >= d.sharedBytes {
-			sharers = min(sharers, max(f.ahead(q.router.loads.Load(f.slot))/int64(max(f.slots, 1)), 1))
+			waiting := f.ahead(q.router.loads.Load(f.slot))
+			if waiting > 0 {
+				waiting += int64(q.req.Waiting)
+			}
+			sharers = min(sharers, max(waiting/int64(max(f.slots, 1)), 1))
 		}
 	}
 	return float64(sharers)
-}
-
-// timing is what a ticket needs to measure its engine.
-type timing struct {
-	routed time.Duration
-	// prefill is the backend's novel-block load with this request's, in bytes of CBR; 0
-	// if the time to the first output is no sample of the prefill rate.
-	prefill int64
-	// departures is how many requests a full engine ends in the time that this one takes;
-	// 0 if its slots are unknown.
-	departures int64
-}
-
-// startTiming begins to measure a request that was booked on the eligible backend i.
-func (q *selection) startTiming(i int) timing {
-	f, t := &q.states[i], timing{routed: q.now}
-	sample := q.novel(q.held[i]) >= minPrefillSample && q.hint.expired == 0
-	if !sample && f.slots == 0 {
-		return t
-	}
-	load := q.router.loads.Load(f.slot)
-	if f.slots > 0 {
-		t.departures = max(load.Active+f.bypass, int64(f.slots))
-	}
-	if queued := t.departures > int64(f.slots); sample && !queued {
-		t.prefill = int64(float64(load.Novel) * f.slowness)
-	}
-	return t
-}
-
-// rate is a moving average of an amount a second. The zero value has no samples.
-type rate struct {
-	mu              sync.Mutex
-	amount, seconds float64
-}
-
-func (r *rate) add(amount int64, took time.Duration) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.amount += float64(amount) - r.amount/rateMemory
-	r.seconds += took.Seconds() - r.seconds/rateMemory
-}
-
-// perSecond returns the rate, or guess while there are no samples.
-func (r *rate) perSecond(guess float64) float64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.seconds <= 0 {
-		return guess
-	}
-	return r.amount / r.seconds
 }

@@ -1,96 +1,95 @@
 package router
 
-import "time"
+import (
+	"cmp"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
 
-// SetCache tells how many tokens b's KV cache holds; 0 means unknown, and then
-// the size of its mirror is learned from what the engine reports of prompts, if
-// it does, and otherwise bounded only by the time its locations stay unused.
-func (r *Router) SetCache(b *Backend, tokens, _ int) {
-	if b.cacheTokens.Swap(int64(tokens)) != int64(tokens) {
-		r.resize(b, initialBytesPerToken)
-	}
-}
-
-// resize sets b's mirror to what its cache holds, at a ratio of CBR to tokens.
-func (r *Router) resize(b *Backend, bytesPerToken float64) {
-	tokens, was := b.cacheTokens.Load(), b.mirror.Load()
-	if tokens == 0 {
-		return
-	}
-	blocks := max(int64(r.cfg.MirrorShare*float64(tokens)*bytesPerToken/float64(r.cfg.BlockSize)), 1)
-	if was != 0 && max(blocks-was, was-blocks)*50 < was {
-		return // within 2 %: not worth an eviction
-	}
-	r.setMirror(b, was, blocks)
-}
-
-// observe learns the model's ratio and corrects the mirror of the backend. Prompts with
-// media teach neither.
-func (r *Router) observe(t *Ticket, prompt, cached int64) {
-	if prompt <= 0 {
-		return
-	}
-	if !t.media {
-		t.model.learnRatio(t.bytes, prompt)
-	}
-	r.resize(t.Backend, t.model.bytesPerToken())
-	// By the prompt's own ratio: texts differ more than models do.
-	believed := min(int64(float64(t.matched*r.cfg.BlockSize)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
-	if known, ok := t.Predicted(); ok {
-		r.metrics.countTokens(cached, known)
-	} else {
-		r.metrics.countTokens(cached, believed)
-	}
-	if !t.media {
-		r.learnMirror(t.Backend, believed, cached, int64(len(t.chain)))
-	}
-}
-
-// An unknown cache size is learned from answers. Fewer cached tokens than predicted shrink
-// the mirror. While it is full, a right prediction grows it a little, and more tokens than
-// predicted grow it as fast as a miss shrinks it. It settles where about one prediction in
-// seventeen is too high. Simulated agents wait 7 to 16 % longer than with a known size.
-const (
-	minEvidenceTokens = 256 // tokens: below this, partial blocks explain the difference
-	minHitShare       = 0.9 // share of the predicted tokens that must have been there
-	shrinkBy          = 32  // a part of the mirror, as growBy
-	growBy            = 512
-	minMirror         = 16 // blocks
-	// learnEvery is the time between two observations that count: an engine that has
-	// dropped its cache has less of every prompt for a while, whatever it holds.
-	learnEvery = 500 * time.Millisecond
+	"kvca/state"
 )
 
-// learnMirror corrects the mirror of a backend of unknown size.
-// A prompt is so many blocks long; predicted and cached are in tokens.
-func (r *Router) learnMirror(b *Backend, predicted, cached, blocks int64) {
-	if b.cacheTokens.Load() != 0 || cached < 0 || max(predicted, cached) < minEvidenceTokens {
-		return
+// cacheSize is what is known of the size of one backend's cache.
+type cacheSize struct {
+	told    atomic.Int64 // tokens, by SetCache; 0 unknown
+	learned atomic.Int64 // tokens, from the answers at all nodes; 0 while none has corrected told
+
+	mu            sync.Mutex // orders the changes of the mirror, and guards what follows
+	bytesPerToken float64    // of the last answer's model, 0 before the first
+	nextEvidence  time.Duration
+}
+
+// SetCache tells how many tokens b's KV cache holds; 0 means unknown. The engine's answers correct
+// an unknown size, and one that Backend.Describe has attributed to the engine. Without a size, only
+// the time that locations stay unused bounds the mirror.
+func (r *Router) SetCache(b *Backend, tokens, _ int) {
+	size := &b.capacity.size
+	was := size.told.Swap(int64(tokens))
+	if was != 0 && was != int64(tokens) { // the engine was set up anew
+		size.learned.Store(0)
 	}
-	now, last := r.now(), b.learned.Load()
-	if last != 0 && now-time.Duration(last) < learnEvery || !b.learned.CompareAndSwap(last, int64(max(now, 1))) {
-		return
-	}
-	was := b.mirror.Load()
-	_, full := r.locations.Age(b.Slot, now)
-	switch {
-	case float64(cached) < minHitShare*float64(predicted):
-		size := was
-		if size == 0 {
-			size = int64(r.locations.Held(b.Slot))
-		}
-		// At least this prompt is there: it has just been computed.
-		r.setMirror(b, was, max(size-size/shrinkBy-1, blocks, minMirror))
-	case full && cached-predicted >= minEvidenceTokens:
-		r.setMirror(b, was, was+was/shrinkBy+1)
-	case full:
-		r.setMirror(b, was, was+was/growBy+1)
+	r.resize(b, 0)
+}
+
+// SetLearnedCache takes over the size in tokens that a peer has learned of the cache in a slot. See
+// Config.OnCacheLearned.
+func (r *Router) SetLearnedCache(s state.Slot, tokens int64) {
+	if b := r.slots.backend(s); b != nil {
+		b.capacity.size.learned.Store(min(tokens, maxLearnedTokens))
+		r.resize(b, 0)
 	}
 }
 
-// setMirror changes the mirror, unless another request has done so meanwhile.
-func (r *Router) setMirror(b *Backend, was, blocks int64) {
-	if blocks != was && b.mirror.CompareAndSwap(was, blocks) {
-		r.locations.SetMirror(b.Slot, int(blocks))
+// learnsSize reports whether answers may correct the size. A miss in a slot says nothing of it.
+func (b *Backend) learnsSize() bool {
+	return !b.slotted.Load() && (b.capacity.size.told.Load() == 0 || b.described().Tokens.From == FromEngine)
+}
+
+// cacheTokens returns the best knowledge of the cache's size.
+func (b *Backend) cacheTokens() Sourced[int] {
+	c := b.described()
+	told := Count(int(b.capacity.size.told.Load()), cmp.Or(c.Tokens.From, FromConfig))
+	learned := int(b.capacity.size.learned.Load())
+	switch {
+	case !b.learnsSize():
+		return told
+	case float64(learned) > minTierFactor*float64(c.GPUTokens):
+		return Count(learned, FromTraffic)
+	case learned > 0:
+		return Count(c.GPUTokens, FromEngine)
+	case c.Kind.Value == CacheTiers && told.Value == c.GPUTokens:
+		return Count(assumedTierFactor*told.Value, FromDefault)
 	}
+	return told
+}
+
+// hasTiers reports whether the cache is believed to be larger than the GPU's.
+func (b *Backend) hasTiers() bool {
+	gpu := b.described().GPUTokens
+	return gpu > 0 && b.cacheTokens().Value > gpu
+}
+
+// resize sets b's mirror to what its cache holds, at a ratio of CBR to tokens; 0 is the last ratio.
+func (r *Router) resize(b *Backend, bytesPerToken float64) {
+	size := &b.capacity.size
+	size.mu.Lock()
+	defer size.mu.Unlock()
+	size.bytesPerToken = cmp.Or(bytesPerToken, size.bytesPerToken, initialBytesPerToken)
+	blocks := int64(0)
+	// How many prompts an engine saves beside its slots is unknown.
+	if tokens := b.cacheTokens(); tokens.Value > 0 && (!b.described().SavesSlots || tokens.From == FromConfig) {
+		blocks = int64(min(max(float64(tokens.Value)*r.blocksPerToken(size.bytesPerToken), 1), math.MaxInt32))
+	}
+	was := int64(b.mirror.Load())
+	if blocks == was || max(blocks-was, was-blocks)*50 < was {
+		return // within 2 %: not worth an eviction
+	}
+	b.mirror.Store(int32(blocks))
+	r.locations.SetMirror(b.Slot, int(blocks))
+}
+
+// blocksPerToken is how much of the mirror stands for one token of the cache.
+func (r *Router) blocksPerToken(bytesPerToken float64) float64 {
+	return r.cfg.MirrorShare * bytesPerToken / float64(r.cfg.BlockSize)
 }

@@ -18,9 +18,11 @@ const maxModels = 4096
 
 // model is what the router keeps per model.
 type model struct {
-	policy  atomic.Pointer[policy]
-	ratio   atomic.Uint64 // float64 bits: bytes of CBR per token
-	prefill rate          // bytes of CBR that a backend of ordinary speed computes
+	policy   atomic.Pointer[policy]
+	ratio    atomic.Uint64 // float64 bits: bytes of CBR per token
+	prefill  prefillSpeed
+	loading  loading
+	survival [overwriteCauses]survival
 }
 
 func newModel(p policy) *model {

@@ -14,6 +14,15 @@ type registry struct {
 	mu    sync.Mutex
 	taken []bool
 	full  int // all slots below this one are taken
+
+	backends sync.Map // of *Backend, by state.Slot
+}
+
+// backend returns the backend in a slot, or nil.
+func (g *registry) backend(s state.Slot) *Backend {
+	found, _ := g.backends.Load(s)
+	b, _ := found.(*Backend)
+	return b
 }
 
 func (g *registry) acquireSlot() (state.Slot, error) {
@@ -49,7 +58,9 @@ func (r *Router) Add(id string) (*Backend, error) {
 	r.loads.Reset(s)
 	r.locations.Void(s)
 	r.locations.SetMirror(s, 0)
-	return NewBackend(id, s), nil
+	b := NewBackend(id, s)
+	r.slots.backends.Store(s, b)
+	return b, nil
 }
 
 // Remove forgets a backend: its locations are void and its slot is free. Tickets
@@ -58,6 +69,7 @@ func (r *Router) Remove(b *Backend) {
 	b.SetStanding(Draining)
 	r.locations.Void(b.Slot)
 	r.loads.Reset(b.Slot)
+	r.slots.backends.Delete(b.Slot)
 	r.slots.releaseSlot(b.Slot)
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"kvca/state/cbr"
 	"kvca/state/chain"
+	"kvca/state/session"
 )
 
 // Request is what a decision needs to know of a request. Chain must stay as it
@@ -38,6 +39,11 @@ type Request struct {
 	LoadOnly bool
 	// Session is the session that the request belongs to.
 	Session Session
+	// Conversation names the request's conversation whatever its length, 0 for none. On caches of
+	// slots it stands in for a missing Session.
+	Conversation session.Key
+	// Waiting is how many requests for the model wait in the gateway behind this one.
+	Waiting int
 	// Pin is the backend that alone can answer (it keeps the response that this
 	// one continues), nil for none.
 	Pin *Backend

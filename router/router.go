@@ -54,6 +54,9 @@ type Config struct {
 	Tiers TierWeights
 	// Sessions remembers where sessions were served; nil for a table of the router's own.
 	Sessions Sessions
+	// OnCacheLearned is called when an answer has corrected the size of a backend's cache, in
+	// tokens, so that peers can be told; nil for no call. It must not wait.
+	OnCacheLearned func(s state.Slot, tokens int64)
 	// Now is the monotonic time since the node's epoch.
 	Now func() time.Duration
 	// Rand gives random numbers: ids and ties. Tests seed it.
@@ -103,6 +106,7 @@ type Router struct {
 	locations   Locations
 	announcer   Announcer // the same as locations, nil without a cluster
 	slots       registry
+	maxActive   atomic.Int64
 	policyNames atomic.Pointer[policyNames]
 	models      *models
 	metrics     *metrics

@@ -42,6 +42,7 @@ type selection struct {
 	order        ledger.Order
 	discount     discount
 	hint         sessionHint
+	slotView     slotView
 	residents    []session.Residents
 	// pairable are the available backends that are not meant for whole requests, groups the
 	// prefill engines among them, and splits the plans by candidate. All are empty without roles.
@@ -54,12 +55,14 @@ type backendState struct {
 	slowness float64
 	pressure uint64 // as Backend has it
 	bypass   int64
+	active   int64 // requests before this one; only readSlots sets it
 	room     int64 // requests that its cache holds at once, 0 for no limit
 	slots    int32 // requests that it runs at once, 0 unknown
 	slot     state.Slot
 	mirrored bool // its mirror has a bound, and may be full
 	precise  bool // the index covers it
 	remote   bool // in another zone
+	slotted  bool // its kind of cache is CacheSlots
 }
 
 // chainBlocks is the number of blocks that may be matched.
@@ -230,4 +233,5 @@ func (q *selection) addEligible(b *Backend) {
 	f := extend(&q.states)
 	f.slowness, f.pressure, f.bypass, f.slot, f.room = b.slowness(), b.pressure.Load(), b.Bypass(), b.Slot, int64(b.room.Load())
 	f.mirrored, f.precise, f.remote, f.slots = b.mirror.Load() != 0, b.precise.Load(), b.remote.Load(), b.slots.Load()
+	f.slotted = b.slotted.Load()
 }

@@ -42,6 +42,8 @@ type sessionHint struct {
 	// expired is how many leading bytes that backend may still hold although the block
 	// map has forgotten them.
 	expired int64
+	// pastTTL says that the last turn is older than any location.
+	pastTTL bool
 }
 
 // inSession reports whether the request counts as a turn of a session.
@@ -52,6 +54,7 @@ func (q *Request) inSession() bool {
 // findSession looks up where the request's session, or its parent, was served last.
 func (q *selection) findSession() {
 	q.hint = sessionHint{backend: -1}
+	q.slotView = slotView{}
 	if !q.req.inSession() {
 		q.hint.starts = q.req.Session.Key != 0 && q.req.Phase == cbr.Bootstrap
 		return
@@ -65,8 +68,11 @@ func (q *selection) findSession() {
 	q.hint = sessionHint{known: true, backend: i}
 	// Agents ask for a title before their first turn, under the same name.
 	q.hint.starts = q.opensConversation() && q.req.Bytes >= MinSessionBytes && last.Bytes < MinSessionBytes
-	// Within the TTL the block map knows better, and the KV index always does.
-	expired := q.now-last.At >= q.router.locations.TTL() && !q.indexed(i)
+	// The KV index knows better. So does the block map within the TTL, unless the size of the
+	// cache is an estimate.
+	q.hint.pastTTL = q.now-last.At >= q.router.locations.TTL()
+	evicted := q.held[i] < min(last.Bytes, q.req.Bytes)/2 && q.eligible[i].hasTiers() && q.eligible[i].learnsSize()
+	expired := (q.hint.pastTTL || evicted) && !q.indexed(i)
 	if bytes := min(last.Bytes, q.req.Bytes); expired && q.req.Phase == cbr.FollowUp && bytes > q.longest {
 		q.hint.expired = bytes
 	}

@@ -117,7 +117,7 @@ func (q *selection) planSplits(p policy) {
 		}
 	}
 	c, m := &r.cfg.Split, r.models.get(q.req.Model)
-	bytesPerSecond := m.prefill.perSecond(defaultPrefillRate)
+	bytesPerSecond := m.prefill.long.perSecond(defaultPrefillRate)
 	secondsPerByte := c.TokenBytes / m.bytesPerToken() / c.TransferRate
 	q.splits = make([]split, len(q.order.Candidates))
 	for k := range q.order.Candidates {

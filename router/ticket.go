@@ -33,6 +33,7 @@ type Ticket struct {
 	cacheable    bool        // a success is worth learning
 	session      session.Key // of which a success is the last turn, 0 for none
 	timing       timing
+	expectation  expectation
 
 	mu       sync.Mutex
 	begun    bool
@@ -67,9 +68,7 @@ func (t *Ticket) Begin() {
 	if t.session != 0 {
 		t.recordTurn(t.session, t.bytes, now)
 	}
-	if t.timing.prefill > 0 {
-		t.model.prefill.add(t.timing.prefill, now-t.timing.routed)
-	}
+	t.measureBegin(now)
 	t.unexpect()
 	t.router.loads.Prefilled(t.id)
 }
@@ -145,9 +144,7 @@ func (t *Ticket) Close() {
 	if t.announced && !t.begun {
 		t.router.announcer.Retract(t.Backend.Slot, t.generation, t.chainWithMark(), t.known)
 	}
-	if t.begun && t.timing.departures > 0 {
-		t.Backend.queue.departures.add(t.timing.departures, t.router.now()-t.timing.routed)
-	}
+	t.measureEnd()
 	t.router.loads.Release(t.id)
 }
 

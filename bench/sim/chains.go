@@ -42,7 +42,7 @@ func sessionOf(j *job) router.Session {
 	case r.Marks == nil: // the trace knows neither messages nor conversations
 		return router.Session{Key: sessions.Key(r.Names[opening-1])}
 	}
-	return router.Session{Key: sessions.Key(j.session.number + 1)}
+	return router.Session{Key: conversationOf(j)}
 }
 
 // model is the one model that is served.
@@ -59,3 +59,6 @@ func marksOf(marks []trace.Mark, blockSize int) []chain.Mark {
 	}
 	return list[max(len(list)-maxMarks, 0):]
 }
+
+// conversationOf is the name that the proxy would derive from the first message.
+func conversationOf(j *job) sessions.Key { return sessions.Key(j.session.number + 1) }

@@ -59,6 +59,13 @@ type Config struct {
 	Disturb []Disturbance
 	// TTL is how long a location is believed in without use, 10 minutes where 0.
 	TTL time.Duration
+	// CPUTier is the size of each engine's CPU tier as a multiple of its GPU cache, up to
+	// MaxCPUTier; 0 for none. With Slots it holds overwritten prompts.
+	CPUTier float64
+	// Slots gives each engine so many slots in place of a shared cache, up to MaxSlots.
+	Slots int
+	// NoCachedTokens keeps the cached tokens out of answers, as vLLM does by default.
+	NoCachedTokens bool
 }
 
 // Mirror is what nodes know of the sizes of their backends' caches.
@@ -69,6 +76,8 @@ const (
 	Known Mirror = iota
 	// Unknown: only the TTL bounds what is believed.
 	Unknown
+	// GPUOnly: as Known, but nothing tells of a CPU tier.
+	GPUOnly
 )
 
 // What `kvca serve` takes by default.
@@ -149,6 +158,9 @@ func (c Config) Validate() error {
 	want(c.Backends >= 0 && c.Backends <= MaxBackends, "backends: %d: want 1 to %d", c.Backends, MaxBackends)
 	want(c.Profile.KVTokens >= trace.UnitTokens, "profile: %d KV tokens: want at least the %d of a block", c.Profile.KVTokens, trace.UnitTokens)
 	want(!c.Precise || c.isProduct(), "precise: policy %q takes no notice of events: want one of the product's", c.Policy)
+	want(c.CPUTier >= 0 && c.CPUTier <= MaxCPUTier, "cpu tier: %v: want 0 to %d", c.CPUTier, MaxCPUTier)
+	want(c.Slots >= 0 && c.Slots <= MaxSlots, "slots: %d: want 0 to %d", c.Slots, MaxSlots)
+	want(!c.Precise || c.Slots == 0 && c.CPUTier == 0, "precise: only the GPU's shared cache has events here: want no slots and no CPU tier")
 	want(c.Slower >= 0 && c.Slower <= maxSlower, "slower: %v: want 0 to %d", c.Slower, maxSlower)
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)

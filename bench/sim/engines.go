@@ -34,7 +34,7 @@ type server struct {
 func newEngines(s *simulation) *engines {
 	e := &engines{sim: s, servers: make([]*server, s.cfg.Backends)}
 	for i := range e.servers {
-		v := &server{of: e, number: i, live: make(map[uint64]*job), up: true, listed: true, Engine: engine.New(s.cfg.profileOf(i))}
+		v := &server{of: e, number: i, live: make(map[uint64]*job), up: true, listed: true, Engine: s.cfg.newEngine(i)}
 		v.wake = event{place: absent, do: v.advance}
 		v.emit = v.handleEvent
 		e.servers[i] = v
@@ -89,7 +89,7 @@ func (e *engines) stop(backend int) []*job {
 		broken = append(broken, v.live[id])
 	}
 	clear(v.live)
-	v.up, v.Engine = false, engine.New(e.sim.cfg.profileOf(backend))
+	v.up, v.Engine = false, e.sim.cfg.newEngine(backend)
 	if e.sim.events != nil {
 		e.sim.events.restarted(backend)
 	}

@@ -30,9 +30,11 @@ type job struct {
 	prefilling bool // and has not answered yet
 	failed     bool // there will be no answer, or no more of it
 
-	sent    time.Duration // first
-	arrived time.Duration // first, at a gateway
-	cached  int           // prompt tokens that the engine had
+	sent     time.Duration // first
+	arrived  time.Duration // first, at a gateway
+	cached   int           // prompt tokens that the engine had
+	reported int           // the same as its answer says, -1 if that does not
+	behind   int           // requests that still waited in the gateway when it left the queue
 }
 
 // hop is the time between client and gateway, and between gateway and engine, one
@@ -112,6 +114,10 @@ func (s *simulation) firstToken(j *job) {
 func (s *simulation) done(j *job) {
 	s.later(j, hop, func() {
 		j.answered = true
+		j.reported = j.cached
+		if s.cfg.NoCachedTokens {
+			j.reported = -1
+		}
 		s.end(j)
 		s.later(j, hop, func() { s.over(j) })
 	})

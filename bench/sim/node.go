@@ -31,8 +31,8 @@ type nodeConfig struct {
 	backends       int
 	noSessions     bool
 	prefillEngines int
-	// cacheTokens is what is known of the size of an engine's cache, 0 for nothing.
-	cacheTokens int
+	// capacity is what the engines tell of their caches.
+	capacity router.Capacity
 	// weight is the weight of a backend.
 	weight func(number int) float64
 	// events are what the engines publish, nil where nobody listens.
@@ -89,9 +89,8 @@ func (n *node) add(number int) error {
 	b.SetStanding(router.Available)
 	b.SetSpeed(n.cfg.weight(number))
 	setRole(b, number, n.cfg.prefillEngines)
-	if n.cfg.cacheTokens > 0 {
-		n.router.SetCache(b, n.cfg.cacheTokens, 0)
-	}
+	b.Describe(n.cfg.capacity)
+	n.router.SetCache(b, n.cfg.capacity.Tokens.Value, 0)
 	n.members[number], n.numbers[b] = b, number
 	n.list()
 	if n.index == nil {
@@ -190,8 +189,10 @@ func (n *node) void(number int) {
 func (n *node) routerRequest(j *job) *router.Request {
 	r := routerRequest(j.request)
 	r.MaySplit = true
+	r.Waiting = j.behind
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)
+		r.Conversation = conversationOf(j)
 	}
 	if n.index != nil {
 		r.Index = n.lookup(j.request)
@@ -221,7 +222,7 @@ func begin(j *job) { j.ticket.(*router.Ticket).Begin() }
 func end(j *job) {
 	t := j.ticket.(*router.Ticket)
 	if j.answered {
-		t.Observe(int64(j.request.PromptTokens), int64(j.cached))
+		t.Observe(int64(j.request.PromptTokens), int64(j.reported))
 	}
 	t.Close()
 }

@@ -39,6 +39,7 @@ func (p *product) start() (err error) {
 	if p.node, err = newNode(p.sim.nodeConfig(0), router.LocalLoads(p.ledger, "node-0"), p.blocks); err != nil {
 		return err
 	}
+	p.node.router.SetMaxActive(cfg.MaxActive)
 	p.node.look(p.sim.engines.servers)
 	return nil
 }
@@ -50,9 +51,7 @@ func (s *simulation) nodeConfig(number int) nodeConfig {
 	cfg.router.Now = func() time.Duration { return s.loop.now }
 	cfg.router.Rand = s.newRand(chanceNodes + number).Uint64
 	cfg.router.Registerer = nil
-	if s.cfg.Mirror == Known {
-		cfg.cacheTokens = s.cfg.Profile.KVTokens
-	}
+	cfg.capacity = s.cfg.capacity()
 	return cfg
 }
 

@@ -43,5 +43,6 @@ func (s *simulation) admitNext() {
 	}
 	next := q.waiters[0].job
 	q.waiters = q.waiters[1:]
+	next.behind = len(q.waiters)
 	s.route(next)
 }

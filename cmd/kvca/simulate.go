@@ -34,6 +34,9 @@ type simulateSettings struct {
 	split           router.SplitMode
 	transferRate    float64 // GB/s
 	maxThink        time.Duration
+	cpuTier         float64 // times the GPU cache
+	slots           int
+	noCachedTokens  bool
 }
 
 func simulateCommand() *cli.Command {
@@ -57,6 +60,9 @@ func simulateCommand() *cli.Command {
 			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes that route as one", Value: 1},
 			&cli.IntFlag{Name: "backends", Usage: "`N` simulated backends", Value: 8},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "70b"},
+			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
+			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
+			&cli.BoolFlag{Name: "no-cached-tokens", Usage: "answers don't say how many tokens were cached", DisableDefaultText: true},
 			&cli.Float64Flag{Name: "speed", Usage: "requests come `X` times as fast; a generated workload has as many more of them", Value: 1},
 			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` of all that is left to chance", Value: 1},
 			&cli.DurationFlag{Name: "delay", Usage: "`DURATION` between two nodes, one way", Value: time.Millisecond},
@@ -77,6 +83,7 @@ func simulateCommand() *cli.Command {
 				seed: c.Uint64("seed"), delay: c.Duration("delay"), sharing: c.String("sharing"), precise: c.Bool("precise"),
 				sessions: c.Int("sessions"), maxThink: c.Duration("max-think"), limit: c.Int("limit"),
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
+				cpuTier: c.Float64("cpu-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 			}
 			if err := s.check(); err != nil {
 				return err
@@ -126,6 +133,9 @@ func (s *simulateSettings) check() error {
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)
 	want(s.split == router.SplitByCost || s.split == router.SplitAlways || s.split == router.SplitNever, "split", "%q: want cost, always or never", s.split)
 	want(s.transferRate >= 0.001, "transfer-rate", "%v: want 0.001 or more", s.transferRate)
+	want(s.cpuTier >= 0 && s.cpuTier <= sim.MaxCPUTier, "cpu-tier", "%v: want 0 to %d", s.cpuTier, sim.MaxCPUTier)
+	want(s.slots >= 0 && s.slots <= sim.MaxSlots, "slots", "%d: want 0 to %d", s.slots, sim.MaxSlots)
+	want(!s.precise || s.slots == 0 && s.cpuTier == 0, "precise", "only the GPU's shared cache has simulated events: want it without --slots and --cpu-tier")
 	return wrong.Err()
 }
 
@@ -149,6 +159,7 @@ func (s *simulateSettings) config(policy string) sim.Config {
 	return sim.Config{
 		Policy: policy, Nodes: s.nodes, Backends: s.backends, Profile: profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
+		CPUTier: s.cpuTier, Slots: s.slots, NoCachedTokens: s.noCachedTokens,
 	}
 }
 

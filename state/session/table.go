@@ -66,6 +66,8 @@ type Table struct {
 	// thousands of them takes one exponential.
 	residents []Residents
 	base      time.Duration
+	// recent has the latest turns of each backend, in the order in which they were recorded.
+	recent map[state.Slot][]*Turn
 }
 
 // Record stores a turn, unless a later one of its session is known. Recording the same
@@ -93,10 +95,12 @@ func (t *Table) Record(turn Turn) {
 	*e.Value.(*Turn), t.byKey[turn.Key] = turn, e
 	t.turns.MoveToFront(e)
 	t.count(&turn, 1)
+	t.addRecent(e.Value.(*Turn))
 }
 
 func (t *Table) remove(turn *Turn) {
 	t.count(turn, -1)
+	t.removeRecent(turn)
 	delete(t.byKey, turn.Key)
 }
 

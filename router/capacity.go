@@ -1,0 +1,126 @@
+package router
+
+import (
+	"cmp"
+	"math"
+	"sync/atomic"
+)
+
+// CacheKind says how an engine keeps prompts.
+type CacheKind string
+
+// The kinds of cache.
+const (
+	// CacheBlocks stores a prefix once, and keeps all its continuations until they are evicted.
+	CacheBlocks CacheKind = "blocks"
+	// CacheTiers is CacheBlocks with CPU memory or storage behind the GPU.
+	CacheTiers CacheKind = "tiers"
+	// CacheSlots holds one whole prompt in each slot, and the next prompt overwrites it.
+	CacheSlots CacheKind = "slots"
+)
+
+// Origin says where a value of a Capacity is from.
+type Origin string
+
+// The origins of a value.
+const (
+	FromConfig    Origin = "configured" // a key of the backend
+	FromEngine    Origin = "engine"     // its metrics or properties
+	FromTraffic   Origin = "learned"    // its answers and its queue
+	FromMaxActive Origin = "max-active" // Router.SetMaxActive
+	FromDefault   Origin = "assumed"    // what is usual for such an engine
+)
+
+// Sourced is a value with its origin. The zero value means unknown.
+type Sourced[T any] struct {
+	Value T      `json:"value"`
+	From  Origin `json:"from"`
+}
+
+// Count returns n with its origin, or unknown if n is not positive.
+func Count(n int, from Origin) Sourced[int] {
+	if n <= 0 {
+		return Sourced[int]{}
+	}
+	return Sourced[int]{n, from}
+}
+
+// Capacity describes what a backend can hold and do. The zero value is a cache of blocks of which
+// nothing else is known.
+type Capacity struct {
+	Kind Sourced[CacheKind] `json:"kind"`
+	// Tokens is the size of the cache. Answers correct it, unless it is configured.
+	Tokens Sourced[int] `json:"tokens,omitzero"`
+	// GPUTokens is the size of the first tier: the least that Tokens can be. 0 is unknown.
+	GPUTokens int `json:"gpu_tokens,omitempty"`
+	// Slots is how many requests the engine runs at once.
+	Slots Sourced[int] `json:"slots,omitzero"`
+	// SharedContext is how many tokens all running requests may have together before they fail.
+	SharedContext Sourced[int] `json:"shared_context,omitzero"`
+	// SavesSlots says that the engine may save a slot's prompt before it overwrites it.
+	SavesSlots bool `json:"saves_slots,omitempty"`
+	// Prefill is the speed in prompt tokens a second. Only Router.Capacity sets it.
+	Prefill Sourced[int] `json:"prefill_tokens_per_s,omitzero"`
+	// Loaded lists the models in memory. If it is unknown, all count as loaded.
+	Loaded Sourced[[]string] `json:"loaded_models,omitzero"`
+	// NoAutoload says that a request for any other model fails.
+	NoAutoload bool `json:"no_autoload,omitempty"`
+}
+
+// assumedTierFactor is the size of a cache with tiers of unknown size, as a multiple of the GPU's.
+const assumedTierFactor = 4
+
+// capacityState is what a backend was described as, and what traffic has added to that.
+type capacityState struct {
+	described atomic.Pointer[Capacity] // never nil; the value is never changed
+	size      cacheSize
+	occupancy occupancy
+}
+
+// Describe records what configuration and engine say of the backend, and keeps c.Loaded. Call
+// Router.SetCache with c.Tokens afterwards, which sizes the mirror.
+func (b *Backend) Describe(c Capacity) {
+	b.capacity.described.Store(&c)
+	b.slotted.Store(c.Kind.Value == CacheSlots)
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	b.publishSlots()
+}
+
+func (b *Backend) described() *Capacity { return b.capacity.described.Load() }
+
+// SetMaxActive tells how many requests the gateway admits for each backend of speed 1; 0 is no
+// limit. It stands for the slots of engines that tell none.
+func (r *Router) SetMaxActive(requests int) { r.maxActive.Store(int64(requests)) }
+
+// admitted is b's share of the requests that the gateway admits, 0 without a limit.
+func (r *Router) admitted(b *Backend) int {
+	return int(min(math.Ceil(float64(r.maxActive.Load())*b.Speed()), maxRunning))
+}
+
+// slotsOf returns the best knowledge of b's slots.
+func (r *Router) slotsOf(b *Backend) Sourced[int] {
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	slots := b.knownSlots()
+	admitted := r.admitted(b)
+	if (slots.From == "" || slots.From == FromDefault) && b.queue.peak <= int64(admitted) {
+		return cmp.Or(Count(admitted, FromMaxActive), slots)
+	}
+	return slots
+}
+
+// Capacity returns the description of b that decisions go by, with the speed for one of its models.
+func (r *Router) Capacity(b *Backend, model string) Capacity {
+	c := *b.described()
+	c.Tokens = b.cacheTokens()
+	c.Slots = r.slotsOf(b)
+	c.Kind = cmp.Or(c.Kind, Sourced[CacheKind]{CacheBlocks, FromDefault})
+	if c.Kind.Value == CacheBlocks && b.hasTiers() {
+		c.Kind = Sourced[CacheKind]{CacheTiers, FromTraffic}
+	}
+	m := r.models.get(model)
+	speed := m.prefill.speed()
+	c.Prefill = Count(int(speed.Value*b.Speed()/m.bytesPerToken()), speed.From)
+	return c
+}

@@ -1,0 +1,84 @@
+package router
+
+import (
+	"cmp"
+	"time"
+)
+
+const (
+	minEvidenceTokens = 256 // below this, partial blocks explain a difference
+	minHitShare       = 0.9 // share of the believed tokens that must have been there
+	maxLearnedTokens  = 1 << 34
+	// minTierFactor is by how much a learned size must exceed the GPU's to count. Engine and
+	// mirror evict in slightly different orders, which looks like a small tier.
+	minTierFactor = 1.25
+	// Steps, as parts of the size.
+	shrinkBy   = 32
+	probeBy    = 512
+	tierStepBy = 8
+	// learnEvery is the time between two answers that shrink or probe: an engine that has dropped
+	// its cache has less of every prompt for a while, whatever it holds.
+	learnEvery = 500 * time.Millisecond
+)
+
+// evidence compares one answer with the mirror. All figures are tokens.
+type evidence struct {
+	prompt, believed, cached int64
+	// unexpected were cached although the mirror had evicted them.
+	unexpected int64
+}
+
+func (e evidence) missed() bool {
+	return e.believed >= minEvidenceTokens && float64(e.cached) < minHitShare*float64(e.believed)
+}
+
+// learnSize corrects the size of a backend's cache by one answer, and tells the peers.
+func (r *Router) learnSize(b *Backend, e evidence) {
+	if !b.learnsSize() || max(e.believed, e.cached) < minEvidenceTokens {
+		return
+	}
+	size := &b.capacity.size
+	size.mu.Lock()
+	was := cmp.Or(size.learned.Load(), int64(b.cacheTokens().Value))
+	next := min(max(r.correctedSize(b, was, e), int64(b.described().GPUTokens)), maxLearnedTokens)
+	if next != was {
+		size.learned.Store(next)
+	}
+	size.mu.Unlock()
+	if next == was {
+		return
+	}
+	r.resize(b, 0)
+	if r.cfg.OnCacheLearned != nil {
+		r.cfg.OnCacheLearned(b.Slot, next)
+	}
+}
+
+// correctedSize returns the size in tokens after one answer; 0 is unknown. The caller holds the
+// size's lock.
+func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
+	size := &b.capacity.size
+	now := r.now()
+	_, full := r.locations.Age(b.Slot, now)
+	hasFloor := b.described().GPUTokens > 0
+	if hasFloor && full && e.unexpected >= max(minEvidenceTokens, e.prompt/4) {
+		return tokens + max(tokens/tierStepBy, min(2*e.unexpected, tokens))
+	}
+	if now < size.nextEvidence || hasFloor && !e.missed() {
+		return tokens
+	}
+	size.nextEvidence = now + learnEvery
+	switch {
+	case hasFloor:
+		return tokens - min(2*(e.believed-e.cached), tokens/tierStepBy)
+	case e.missed():
+		held := float64(r.locations.Held(b.Slot)) / r.blocksPerToken(size.bytesPerToken)
+		tokens = cmp.Or(tokens, int64(held))
+		return max(tokens-tokens/shrinkBy, int64(float64(e.prompt)/r.cfg.MirrorShare)) // this prompt is there
+	case full && e.cached-e.believed >= minEvidenceTokens:
+		return tokens + tokens/shrinkBy
+	case full: // settles where about one prediction in seventeen is too high
+		return tokens + tokens/probeBy + 1
+	}
+	return tokens
+}

@@ -1,0 +1,77 @@
+package router
+
+import (
+	"time"
+
+	"kvca/state/cbr"
+)
+
+// expectation is what a decision believed of the chosen backend. The answer is compared with it.
+type expectation struct {
+	held int64 // bytes of CBR that need no prefill
+	// forgotten is the length of the conversation's previous prompt in bytes of CBR, if only the
+	// mirror's size can have removed it from the map; else 0.
+	forgotten int64
+	loads     bool // the backend has to load the model first
+	slot      slotUse
+}
+
+// expect notes in a ticket what is believed of the eligible backend i.
+func (q *selection) expect(t *Ticket, i int) {
+	e := &t.expectation
+	e.held = q.held[i]
+	if q.req.Phase == cbr.FollowUp && !q.hint.pastTTL {
+		e.forgotten = q.req.Bytes
+		// The last two messages are new, but the engine has cached the answer among them.
+		if marks := q.req.Marks; len(marks) >= 3 {
+			e.forgotten = marks[len(marks)-3].Bytes
+		}
+	}
+	if q.states[i].slotted {
+		q.occupySlot(t, i)
+		q.noteLoading(t, i)
+	}
+}
+
+// observe learns the model's ratio and corrects what is believed of the backend's cache. Prompts
+// with media teach neither.
+func (r *Router) observe(t *Ticket, prompt, cached int64) {
+	if prompt <= 0 {
+		return
+	}
+	if !t.media {
+		t.model.learnRatio(t.bytes, prompt)
+	}
+	r.resize(t.Backend, t.model.bytesPerToken())
+	// By the prompt's own ratio: texts differ more than models do.
+	tokens := func(bytes int64) int64 {
+		return min(int64(float64(bytes)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
+	}
+	believed := tokens(int64(t.matched * r.cfg.BlockSize))
+	if t.Backend.slotted.Load() {
+		believed = tokens(t.expectation.held)
+	}
+	if known, ok := t.Predicted(); ok {
+		r.metrics.countTokens(cached, known)
+	} else {
+		r.metrics.countTokens(cached, believed)
+	}
+	if t.media || cached < 0 || !t.cacheable {
+		return
+	}
+	t.expectation.slot.overwrite.learn(t.model, int64(float64(cached)/float64(prompt)*float64(t.bytes)))
+	unexpected := min(cached, tokens(t.expectation.forgotten)) - tokens(t.expectation.held)
+	r.learnSize(t.Backend, evidence{prompt: prompt, believed: believed, cached: cached, unexpected: unexpected})
+}
+
+// ObservePrefill tells the time that the engine reports for the prompt, and how many tokens it
+// computed in that time; computed is -1 where it did not say.
+func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
+	bytes := float64(computed) * t.model.bytesPerToken()
+	if computed < 0 {
+		bytes = float64(t.bytes - t.expectation.held)
+	}
+	if took > 0 && bytes >= minShortSample {
+		t.model.prefill.reported.add(int64(bytes*t.Backend.slowness()), took)
+	}
+}

@@ -1,0 +1,174 @@
+package router
+
+import (
+	"cmp"
+	"sync"
+	"time"
+
+	"kvca/state/cbr"
+	"kvca/state/session"
+)
+
+// The block map believes that all continuations of a prefix stay cached. For backends of the kind
+// CacheSlots, this file corrects that belief by the conversations that used them since. The
+// session table has those, from all nodes.
+
+// turnCounter is implemented by Sessions that are built on session.Table.
+type turnCounter interface {
+	CountSince(since session.Turn) int
+}
+
+// overwriteCause says why another prompt may have taken a conversation's slot.
+type overwriteCause uint8
+
+const (
+	notOverwritten overwriteCause = iota
+	// bySimilarPrompt: engines reuse the slot that shares most text, even beside an empty one.
+	bySimilarPrompt
+	byLackOfSlots
+	overwriteCauses
+)
+
+// overwrite describes the part of a conversation that may be lost, in bytes of CBR.
+type overwrite struct {
+	cause    overwriteCause
+	from, to int64
+}
+
+// survival is how often answers found a conversation cached in spite of one overwriteCause. That
+// depends on flags which engines do not tell.
+type survival struct {
+	mu         sync.Mutex
+	found, all float64 // moving counts
+}
+
+// share returns the chance from 0 to 1. The guess counts as one answer.
+func (s *survival) share(guess float64) float64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return (s.found + guess) / (s.all + 1)
+}
+
+// learn counts an answer that had so many bytes of CBR cached.
+func (o overwrite) learn(m *model, cached int64) {
+	if o.cause == notOverwritten || o.to-o.from < 2*minShortSample {
+		return
+	}
+	s := &m.survival[o.cause]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all += 1 - s.all/rateMemory
+	s.found -= s.found / rateMemory
+	if cached > (o.from+o.to)/2 {
+		s.found++
+	}
+}
+
+// slotView is what one decision knows of the request's conversation on caches of slots.
+type slotView struct {
+	// known says that the last turn went to the eligible backend home, so long ago as pause.
+	known     bool
+	home      int
+	pause     time.Duration
+	overwrite overwrite // at home
+	lost      bool      // more likely than not
+}
+
+// conversation names the prompts that continue each other in one slot; 0 for none.
+func (q *Request) conversation() session.Key { return cmp.Or(q.Session.Key, q.Conversation) }
+
+// root names the prompts that share a prefix; 0 for none.
+func (q *Request) root() uint64 {
+	if len(q.Chain) == 0 {
+		return 0
+	}
+	return q.Chain[0]
+}
+
+// othersSince counts the other conversations that used the eligible backend i from a time on.
+func (q *selection) othersSince(i int, at time.Duration) int {
+	turns, ok := q.router.cfg.Sessions.(turnCounter)
+	if !ok {
+		return 0
+	}
+	s := q.states[i].slot
+	return turns.CountSince(session.Turn{Key: q.req.conversation(), Slot: s, Generation: q.router.locations.Generation(s), At: at})
+}
+
+// commonBytes is the length of the prefix that most of the prompts with this beginning share.
+func (q *selection) commonBytes() int64 {
+	fan := q.walk.Fan
+	blocks := 0
+	for blocks < len(fan) && fan[blocks] > max(fan[0]/2, 1) {
+		blocks++
+	}
+	return int64(blocks * q.router.cfg.BlockSize)
+}
+
+// correctForSlots lowers held and longest to what idle slots are expected to hold.
+func (q *selection) correctForSlots(m *model) {
+	common := q.commonBytes()
+	q.findHome(m, common)
+	view := &q.slotView
+	q.longest = 0
+	for i := range q.states {
+		switch {
+		case !q.states[i].slotted:
+		case !q.eligible[i].hasLoaded(q.req.Model):
+			q.held[i] = 0
+		case view.known && i == view.home:
+		case (view.known || q.req.Phase != cbr.FollowUp || q.held[i] <= common) && q.prefixIsBusy(i):
+			q.held[i] = 0
+		case view.known:
+			q.held[i] = min(q.held[i], common)
+		}
+		q.longest = max(q.longest, q.held[i])
+	}
+}
+
+// findHome fills slotView, and takes off held what the home backend is expected to have lost.
+func (q *selection) findHome(m *model, common int64) {
+	last, i := q.lastTurn(q.req.conversation())
+	// Conversations that open alike share a name, so the block map has to agree.
+	if i < 0 || !q.states[i].slotted || q.req.Phase != cbr.FollowUp || q.held[i] < q.longest {
+		return
+	}
+	view := &q.slotView
+	*view = slotView{known: true, home: i, pause: q.now - last.At}
+	others := q.othersSince(i, last.At)
+	o := overwrite{from: min(common, q.held[i]), to: q.held[i]}
+	guess := 0.0
+	switch {
+	case others > 0 && 2*common >= last.Bytes:
+		o.cause = bySimilarPrompt
+	case max(others, int(q.states[i].active)) >= int(max(q.states[i].slots, 1)):
+		o.cause = byLackOfSlots
+		if q.eligible[i].described().SavesSlots {
+			guess = 1
+		}
+	default:
+		return
+	}
+	survives := m.survival[o.cause].share(guess)
+	view.overwrite = o
+	view.lost = survives < 0.5
+	q.held[i] = o.from + int64(survives*float64(o.to-o.from))
+}
+
+// readSlots completes the states by what is known of slots, and reports whether any of the
+// eligible has a cache of slots.
+func (q *selection) readSlots() (slotted bool) {
+	limited := q.router.maxActive.Load() > 0
+	for i := range q.states {
+		f := &q.states[i]
+		slotted = slotted || f.slotted
+		if limited {
+			f.slots = int32(q.router.slotsOf(q.eligible[i]).Value)
+		}
+	}
+	for i := 0; slotted && i < len(q.states); i++ {
+		f := &q.states[i]
+		f.active = q.router.loads.Load(f.slot).Active + f.bypass
+	}
+	return slotted
+}
