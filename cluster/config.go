@@ -172,4 +172,8 @@ type Backend struct {
 	Health string `json:"health,omitempty"`
 	// Learned means that the sender got the backend from a peer.
 	Learned bool `json:"learned,omitempty"`
+	// Source is the key of the sender's discovery source that lists the backend, or 0.
+	Source uint64 `json:"source,omitempty"`
+	// Instance tells engines under one ID apart, such as by a pod's UID. It may be empty.
+	Instance string `json:"instance,omitempty"`
 }

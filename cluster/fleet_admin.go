@@ -27,8 +27,28 @@ func (c *Cluster) Added(b Backend) error {
 // Removed publishes that an operator removed a backend, so that every node removes it.
 func (c *Cluster) Removed(id string) { c.facts.publishFleetChange(id, "", false) }
 
+// EndRemoval publishes that a backend which an operator removed has come back, so that later nodes
+// keep it. It also ends the backend's drain. It does nothing for a backend that is not removed.
+func (c *Cluster) EndRemoval(id string) {
+	if c.facts.removed(id) {
+		c.cfg.Logger.Info("a backend that an operator removed has come back", "backend", id)
+		c.facts.publishFleetChange(id, "", true)
+	}
+}
+
+// RemovalEnded reports whether the last change to a backend was EndRemoval, on any node.
+func (c *Cluster) RemovalEnded(id string) bool {
+	c.facts.mu.Lock()
+	defer c.facts.mu.Unlock()
+	return endsRemoval(c.facts.fleet[id])
+}
+
+// endsRemoval reports whether a fact is an addition without a description. No version adds a
+// backend for such a fact.
+func endsRemoval(fact member.Fact) bool { return fact.Value != 0 && fact.Text == "" }
+
 // applyChanges applies each addition and removal by operators once, so later local changes are
-// kept.
+// kept. A removal also applies to a backend that a starting node discovers afterwards.
 func (fs *fleetSync) applyChanges(followed map[string]member.Fact) {
 	present := make(map[string]Backend)
 	for _, b := range fs.roster {
@@ -37,12 +57,14 @@ func (fs *fleetSync) applyChanges(followed map[string]member.Fact) {
 	changes := fs.facts.changes()
 	maps.DeleteFunc(followed, func(id string, _ member.Fact) bool { _, known := changes[id]; return !known })
 	for id, fact := range changes {
-		if last := followed[id]; last.Version == fact.Version && last.Origin == fact.Origin {
+		b, there := present[id]
+		rediscovered := fact.Value == 0 && b.Source != 0
+		if last := followed[id]; last.Version == fact.Version && last.Origin == fact.Origin && !rediscovered {
 			continue
 		}
 		followed[id] = fact
-		b, there := present[id]
 		switch {
+		case endsRemoval(fact): // each node's own source or settings add the backend
 		case fact.Value == 0 && there:
 			fs.applyRemoval(b)
 		case fact.Value != 0 && !there:

@@ -37,6 +37,8 @@ type rosterFrame struct {
 	Version  string            `json:"version,omitempty"`
 	Settings map[string]string `json:"settings,omitempty"`
 	Backends []Backend         `json:"backends"`
+	// Sources are the sender's discovery sources, in the last part only.
+	Sources []state.SourceSummary `json:"sources,omitempty"`
 }
 
 // fleetSync keeps the local backends in step with the peers'.
@@ -44,10 +46,12 @@ type fleetSync struct {
 	*shared
 	facts     *factStore
 	readiness *readiness
+	sources   localSources
 
 	// The fields below belong to syncLoop.
 	roster          []Backend // the local backends, as last sent
 	rosterReady     bool
+	rosterSources   []state.SourceSummary
 	roleWaits       RoleWaits         // as last passed to the fleet
 	probed          map[string]string // the peers' health reports that were acted on
 	refusedBackends map[string]string // URLs that could not be added, by id
@@ -82,9 +86,10 @@ func (fs *fleetSync) syncLoop(ctx context.Context) {
 
 // sendRoster sends the list of backends if it has changed, and over every new link.
 func (fs *fleetSync) sendRoster() {
-	list := fs.cfg.Fleet.Backends()
-	ready := fs.readiness.ready.Load()
-	same := ready == fs.rosterReady && slices.EqualFunc(list, fs.roster, sameBackend)
+	list, sources := fs.sources.tagBackends(fs.cfg.Fleet.Backends())
+	ready := fs.readiness.ready.Load() && !fs.readiness.lacksBackends.Load()
+	same := ready == fs.rosterReady && slices.EqualFunc(list, fs.roster, sameBackend) && slices.EqualFunc(sources, fs.rosterSources, sameSource)
+	fs.rosterSources = sources
 	fs.roster, fs.rosterReady = list, ready
 	for _, p := range fs.peers.all() {
 		l := p.connected()
@@ -95,9 +100,13 @@ func (fs *fleetSync) sendRoster() {
 		rest := list
 		for first := true; first || len(rest) > 0; first = false {
 			n := min(len(rest), rosterPart)
-			b, err := json.Marshal(rosterFrame{
+			frame := rosterFrame{
 				First: first, Last: n == len(rest), Ready: ready, Version: fs.cfg.Version, Settings: fs.cfg.Settings, Backends: rest[:n],
-			})
+			}
+			if frame.Last {
+				frame.Sources = sources
+			}
+			b, err := json.Marshal(frame)
 			if err != nil || !p.Send(link.Deltas, wire.Roster, b) {
 				p.rosterLink = nil
 				break
@@ -110,7 +119,8 @@ func (fs *fleetSync) sendRoster() {
 func sameBackend(a, b Backend) bool {
 	models := slices.Equal(a.Models, b.Models)
 	return models && a.ID == b.ID && a.URL == b.URL && a.Weight == b.Weight && a.CacheTokens == b.CacheTokens &&
-		a.Zone == b.Zone && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned
+		a.Zone == b.Zone && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned &&
+		a.Source == b.Source && a.Instance == b.Instance
 }
 
 // handleRoster collects a part of a peer's list, skipping invalid backends.
@@ -126,7 +136,7 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 		p.partialRoster = nil
 	}
 	fit := slices.DeleteFunc(f.Backends, func(b Backend) bool {
-		return state.CheckBackendID(b.ID) != nil || len(b.ID)+len(b.URL) > maxRosterName
+		return state.CheckBackendID(b.ID) != nil || len(b.ID)+len(b.URL)+len(b.Instance) > maxRosterName
 	})
 	if len(fit) < len(f.Backends) {
 		p.Malformed(wire.Roster)
@@ -135,6 +145,7 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 	if f.Last {
 		p.roster, p.partialRoster, p.hasRoster = p.partialRoster, nil, true
 		p.settings, p.version = f.Settings, f.Version[:min(len(f.Version), maxVersion)]
+		p.sources = boundSources(f.Sources)
 		p.ready.Store(f.Ready)
 		state.Wake(fs.fleetChanged)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state"
 	"kvca/state/ledger"
 )
 
@@ -59,6 +60,7 @@ type Peer struct {
 	// roster is its last complete list of backends; partialRoster collects the next.
 	roster, partialRoster []Backend
 	hasRoster             bool // a list has come
+	sources               []state.SourceSummary
 	settings              map[string]string
 	version               string
 	loadsVia              string // the node over whose link its last complete subtotals came

@@ -15,10 +15,11 @@ const readyAfter = 5 * time.Second
 // readiness decides when a new node has enough of its peers' state to serve.
 type readiness struct {
 	*shared
-	started     time.Duration
-	ready       atomic.Bool
-	hasBackends atomic.Bool   // a peer's backends have been learned
-	progress    chan struct{} // wakes awaitSync
+	started       time.Duration
+	ready         atomic.Bool
+	hasBackends   atomic.Bool   // a peer's backends have been learned
+	lacksBackends atomic.Bool   // see Cluster.SetLacksBackends
+	progress      chan struct{} // wakes awaitSync
 }
 
 // awaitSync marks the node ready once it has synced with one peer, has no peers, or readyAfter has

@@ -39,6 +39,10 @@ type AdminConfig struct {
 	Client, Admin string
 	// Boot identifies this run of the process.
 	Boot string
+	// Discovery describes the node's discovery sources; nil for none.
+	Discovery func() []state.SourceStatus
+	// LacksBackends says why the node can't serve what its peers serve, or returns ""; nil for never.
+	LacksBackends func() string
 }
 
 // admin serves the admin API. It must not be reachable for clients.
@@ -97,7 +101,7 @@ func (a *admin) healthz(w http.ResponseWriter, _ *http.Request) { io.WriteString
 
 // ready is for a load balancer: this node may be sent requests.
 func (a *admin) ready() bool {
-	return a.Proxy.Ready() && (a.Awaits == nil || !a.Awaits()) && (a.Draining == nil || !a.Draining()) && a.Cluster.Ready()
+	return a.Proxy.Ready() && (a.Awaits == nil || !a.Awaits()) && (a.Draining == nil || !a.Draining()) && a.Cluster.Ready() && a.lacksBackends() == ""
 }
 
 func (a *admin) readyz(w http.ResponseWriter, _ *http.Request) {

@@ -81,7 +81,7 @@ func (x *exchange) serve() error {
 	}
 	x.p.prefixChanges.observe(&x.routing)
 	x.routing.releaseParser()
-	return x.forward()
+	return x.forwardAsDemand()
 }
 
 // runStages stops at the first error.

@@ -51,7 +51,7 @@ func (m *modelResolver) unknownModelError(name string) error {
 		return unavailable("starting", "The gateway is still asking its backends which models they serve. Try again shortly.")
 	}
 	known := m.visibleNames()
-	if len(known) == 0 { // a restart while the engines are down must not turn 503 into 404
+	if len(known) == 0 || len(m.pool.Models()) == 0 { // a restart while the engines are down must not turn 503 into 404
 		return noModels(m.pool.All())
 	}
 	return unknownModel(name, known)
@@ -60,6 +60,9 @@ func (m *modelResolver) unknownModelError(name string) error {
 // onlyModel returns the model for a request that names none, if only one is served.
 func (m *modelResolver) onlyModel() (string, error) {
 	models := m.pool.Models()
+	if len(models) == 0 {
+		models = m.pool.ScaledToZero()
+	}
 	if len(models) == 1 && m.caller.mayUse(models[0]) {
 		return models[0], nil
 	}
@@ -72,7 +75,7 @@ func (m *modelResolver) onlyModel() (string, error) {
 
 // visibleNames are the names that the client may use, aliases included, sorted.
 func (m *modelResolver) visibleNames() []string {
-	names := m.pool.Models()
+	names := append(m.pool.Models(), m.pool.ScaledToZero()...)
 	for alias, model := range m.cfg.Aliases {
 		if _, known := m.pool.Model(model); known {
 			names = append(names, alias)

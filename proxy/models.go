@@ -39,6 +39,7 @@ func (c *client) listModels(m *modelResolver) error {
 // for a name and the model for a root.
 func (m *modelResolver) visibleCards() []backend.ModelCard {
 	cards := m.pool.ModelCards()
+	cards = append(cards, m.pool.ScaledToZeroCards()...)
 	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.caller.mayUse(c.ID) })
 	own := len(cards)
 	for alias, model := range m.cfg.Aliases {

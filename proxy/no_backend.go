@@ -17,13 +17,13 @@ func noBackend(list []*router.Backend) *apiError {
 	var message string
 	switch {
 	case len(list) == 0:
-		message = "No inference server is configured here: an operator has to add one."
+		message = "No inference server is running for this request, or none has been found. Try again later. Those who run this gateway see why by `kvca status`."
 	case count[router.Available] > 0:
 		message = "No backend can take the request now. Try again shortly."
 	case count[router.Starting]+count[router.Broken] > 0:
 		message = fmt.Sprintf("No backend is up yet: 0 of %d. Try again shortly.", len(list))
 	case count[router.Draining] == len(list):
-		message = fmt.Sprintf("All backends are being drained (%d): an operator has taken them out of service.", len(list))
+		message = fmt.Sprintf("All backends are being drained (%d): they are stopping, or an operator has taken them out of service.", len(list))
 	default:
 		message = fmt.Sprintf("No backend is up: 0 of %d are healthy. Those who run this gateway see why by `kvca status`.", len(list))
 	}

@@ -26,6 +26,10 @@ type Status struct {
 	Limits        []quota.Status   `json:"limits,omitempty"`
 	Queue         queueStatus      `json:"queue"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
+	// Discovery has the node's discovery sources.
+	Discovery []state.SourceStatus `json:"discovery,omitempty"`
+	// NotReady says which of its peers' backends the node lacks, if that keeps it from being ready.
+	NotReady string `json:"not_ready,omitempty"`
 }
 
 type queueStatus struct {
@@ -72,6 +76,10 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 	if cluster.Divergence == nil {
 		cluster.Divergence = map[string]int64{}
 	}
+	var sources []state.SourceStatus
+	if a.Discovery != nil {
+		sources = a.Discovery()
+	}
 	writeJSON(w, http.StatusOK, Status{
 		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: ready, InFlight: a.Proxy.InFlight(),
 		Members:  cluster.Members,
@@ -85,7 +93,16 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 		Limits:        a.Cluster.Limits(maxListedLimits),
 		Queue:         queueStatus{Waiting: a.Proxy.queueLength()},
 		PrefixChanges: a.Proxy.prefixChanges.list(),
+		Discovery:     sources,
+		NotReady:      a.lacksBackends(),
 	})
+}
+
+func (a *admin) lacksBackends() string {
+	if a.LacksBackends == nil {
+		return ""
+	}
+	return a.LacksBackends()
 }
 
 func (a *admin) backendStatus(cluster *state.ClusterStatus) []BackendStatus {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"kvca/cmd/kvca/config"
+	"kvca/proxy/discovery"
 
 	"github.com/urfave/cli/v2"
 )
@@ -56,6 +57,13 @@ func checkConfig(c *cli.Context, given map[string][]string) error {
 	}
 	for _, w := range s.Warnings {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", w)
+	}
+	for _, spec := range s.Discover {
+		// This is no warning, so that --strict can check a pod's settings elsewhere.
+		if err := discovery.CheckKubernetes(spec); err != nil {
+			fmt.Fprintf(c.App.ErrWriter, "note: k8s:// finds no backends from here: %v\n", err)
+			break
+		}
 	}
 	switch {
 	case err != nil:

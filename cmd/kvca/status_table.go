@@ -56,6 +56,7 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 		fmt.Fprintf(w, "\n%s", why)
 	}
 	fmt.Fprintln(w)
+	writeDiscovery(w, s)
 	writeRoles(w, s)
 	writeIndex(w, s)
 	for _, m := range s.Members {

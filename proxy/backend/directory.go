@@ -21,6 +21,8 @@ type directory struct {
 	all    backendSet
 	owners sync.Map // *router.Backend to its *Backend
 	models sync.Map // model name to its *backendSet
+
+	sourceModels atomic.Pointer[map[string]bool] // see Pool.SetSourceModels
 }
 
 // backendSet is the backends of one model, or all. A model that no backend serves now
@@ -28,10 +30,11 @@ type directory struct {
 type backendSet struct {
 	sorted      []*router.Backend // by ID
 	fingerprint uint64            // tells sets apart: see Pool.Print
-	known       int               // backends that serve the model or have served it
+	known       int               // backends that serve the model or have served it, and 1 for its sources
 	adapters    int               // backends that say the model is an adapter
 
 	copied atomic.Pointer[backendList] // what readers get; nil after a change
+	demand Demand
 }
 
 // backendList is a backendSet as readers see it. It is never changed.

@@ -46,11 +46,11 @@ func newDNS(spec, rest string, q *query, o Options) (Source, error) {
 func (s *dnsSource) lookupAddresses(ctx context.Context, host string, port uint16, family string) ([]backend.Config, error) {
 	ips, err := s.resolver.LookupNetIP(ctx, "ip", host)
 	if dns.NotFound(err) {
-		s.warnUnusable(fmt.Errorf("%s has no address", host))
+		s.warnUnusable(missingError{fmt.Errorf("%s has no address", host)})
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("look up %s: %w", host, err)
+		return nil, unreachableError{fmt.Errorf("look up %s: %w", host, err)}
 	}
 	s.warnUnusable(nil)
 	for i := range ips {
@@ -92,11 +92,11 @@ func newSRV(spec, rest string, q *query, o Options) (Source, error) {
 func (s *dnsSource) lookupSRV(ctx context.Context, name string) ([]backend.Config, error) {
 	_, records, err := s.resolver.LookupSRV(ctx, "", "", name)
 	if dns.NotFound(err) {
-		s.warnUnusable(fmt.Errorf("%s has no SRV record", name))
+		s.warnUnusable(missingError{fmt.Errorf("%s has no SRV record", name)})
 		return nil, nil
 	}
 	if err != nil && len(records) == 0 {
-		return nil, fmt.Errorf("look up SRV records of %s: %w", name, err)
+		return nil, unreachableError{fmt.Errorf("look up SRV records of %s: %w", name, err)}
 	}
 	s.warnUnusable(nil)
 	var list []backend.Config

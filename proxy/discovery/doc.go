@@ -18,6 +18,9 @@
 // An empty answer counts only after 30 s, because a DNS glitch must not empty a fleet and health
 // checks find dead backends sooner. mergeList handles invalid elements of a file.
 //
+// A source keeps its models known while it has no backend (models.go). One that has been unreachable
+// since the start uses a peer's list (peers.go).
+//
 // # Kubernetes without client-go
 //
 // The package needs one list and one watch, so it implements the documented protocol itself: pages,

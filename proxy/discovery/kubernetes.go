@@ -67,6 +67,10 @@ func (s *kubeSource) Run(ctx context.Context, found func([]backend.Config)) {
 		}
 		if errors.Is(err, errGone) {
 			s.version = "" // expected now and then: list again
+			if s.lastError != "" {
+				s.backoff = 0 // the API is back after an outage
+				s.recordSuccess()
+			}
 		} else {
 			s.recordFailure(err)
 		}
@@ -145,6 +149,20 @@ func (s *kubeSource) applyEvent(e *event) error {
 func (s *kubeSource) reportBackends(found func([]backend.Config)) {
 	list, odd := backendsOf(s.slices, s.port, s.backendTemplate)
 	s.recordSuccess()
-	s.warnUnusable(odd)
+	if len(s.slices) == 0 { // a service without pods still has one
+		s.warnMissing(fmt.Errorf("namespace %s has no EndpointSlice of a service %s: check both names", s.namespace, s.service))
+	} else {
+		s.warnUnusable(odd)
+	}
 	s.reportIfChanged(list, found)
+}
+
+// CheckKubernetes returns an error for a k8s:// spec outside a pod, where it can't work. It contacts
+// nothing, and accepts all other specs.
+func CheckKubernetes(spec string) error {
+	if !strings.HasPrefix(spec, "k8s:") {
+		return nil
+	}
+	_, err := new(kubeClient).base()
+	return err
 }

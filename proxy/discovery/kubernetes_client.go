@@ -89,7 +89,7 @@ func (a *kubeClient) base() (string, error) {
 	}
 	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" || port == "" {
-		return "", errors.New("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set: run in a pod with a service account")
+		return "", errors.New("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set: run in a pod with a service account; a kubeconfig is not read")
 	}
 	return "https://" + net.JoinHostPort(host, port), nil
 }
@@ -156,8 +156,11 @@ func (a *kubeClient) request(ctx context.Context, namespace, path, accept string
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
 	resp, err := a.transport.RoundTrip(req)
-	if err != nil {
+	if errors.As(err, new(*tls.CertificateVerificationError)) {
 		return nil, err
+	}
+	if err != nil {
+		return nil, unreachableError{err}
 	}
 	if resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close()
@@ -186,7 +189,11 @@ func statusError(resp *http.Response, namespace string) error {
 	case http.StatusUnauthorized, http.StatusForbidden:
 		return deniedError{fmt.Errorf("the API answers %d (%.300s): give the pod's service account list and watch on endpointslices of discovery.k8s.io in namespace %s", resp.StatusCode, status.Message, namespace)}
 	}
-	return fmt.Errorf("the API answers %d (%.300s): want 200", resp.StatusCode, status.Message)
+	err := fmt.Errorf("the API answers %d (%.300s): want 200", resp.StatusCode, status.Message)
+	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode >= http.StatusInternalServerError {
+		return unreachableError{err}
+	}
+	return err
 }
 
 // list returns all of a service's slices and their resourceVersion.
@@ -244,5 +251,8 @@ func (a *kubeClient) readPage(ctx context.Context, namespace, path, accept strin
 	if len(text) > maxPageBytes {
 		return fmt.Errorf("a page of more than %d bytes", maxPageBytes)
 	}
-	return cmp.Or(err, json.Unmarshal(text, into))
+	if err != nil {
+		return unreachableError{err}
+	}
+	return json.Unmarshal(text, into)
 }

@@ -70,6 +70,9 @@ type portChoice struct {
 	number uint16
 }
 
+// maxPortName is the longest name of a service's port, in characters.
+const maxPortName = 63
+
 func readPortChoice(text string) (portChoice, error) {
 	if text == "" {
 		return portChoice{}, nil
@@ -77,7 +80,7 @@ func readPortChoice(text string) (portChoice, error) {
 	if n, err := strconv.ParseUint(text, 10, 16); err == nil && n > 0 {
 		return portChoice{number: uint16(n)}, nil
 	}
-	if !isKubeName(text) || len(text) > 15 {
+	if !isKubeName(text) || len(text) > maxPortName {
 		return portChoice{}, fmt.Errorf("port %q: want a port's name or its number", text)
 	}
 	return portChoice{name: text}, nil

@@ -12,6 +12,7 @@ import (
 // measuredSource is a source with metrics, as all from Parse are.
 type measuredSource interface {
 	health() (failures uint64, success time.Time)
+	currentProblem() *problem
 }
 
 // sourceMetrics are one source's values at a scrape. NaN leaves a series out.

@@ -38,6 +38,7 @@ type step struct {
 type answer struct {
 	list     []backend.Config
 	answered bool
+	lender   string // the peer that list is borrowed from, until the source answers
 	// emptySince is when the source became empty, or zero. Meanwhile list keeps its backends.
 	emptySince time.Time
 }
@@ -45,6 +46,7 @@ type answer struct {
 // managedBackend is a backend that discovery has added.
 type managedBackend struct {
 	config    backend.Config
+	source    int
 	drained   bool      // by discovery, not by the operator
 	droppedAt time.Time // when the last source dropped it, or zero
 	removed   bool      // the operator has removed it
@@ -62,18 +64,26 @@ type conflict struct {
 type planner struct {
 	answers      []answer
 	managed      map[string]*managedBackend
+	arrived      map[string]bool // IDs listed anew, or as another engine, since the last plan
 	retry        map[string]time.Time
 	drainTimeout time.Duration // how long a dropped backend may finish its requests
 }
 
 func newPlanner(sources int, drain time.Duration) *planner {
-	return &planner{answers: make([]answer, sources), managed: make(map[string]*managedBackend), retry: make(map[string]time.Time), drainTimeout: drain}
+	return &planner{
+		answers: make([]answer, sources), managed: make(map[string]*managedBackend), arrived: make(map[string]bool),
+		retry: make(map[string]time.Time), drainTimeout: drain,
+	}
 }
 
 // setAnswer stores a source's list and reports whether the source just became empty or recovered.
 func (b *planner) setAnswer(source int, list []backend.Config, now time.Time) emptiness {
 	a := &b.answers[source]
+	if a.answered {
+		b.recordArrivals(a, list)
+	}
 	a.answered = true
+	a.lender = ""
 	was := !a.emptySince.IsZero()
 	switch {
 	case len(list) > 0 || len(a.list) == 0:
@@ -86,6 +96,22 @@ func (b *planner) setAnswer(source int, list []backend.Config, now time.Time) em
 		return emptied
 	}
 	return unchanged
+}
+
+// recordArrivals notes the backends of list that the source's previous answer did not have.
+func (b *planner) recordArrivals(previous *answer, list []backend.Config) {
+	type engine struct{ id, url, instance string }
+	before := make(map[engine]bool)
+	if previous.emptySince.IsZero() {
+		for _, c := range previous.list {
+			before[engine{c.ID, c.URL, c.Instance}] = true
+		}
+	}
+	for _, c := range list {
+		if !before[engine{c.ID, c.URL, c.Instance}] {
+			b.arrived[c.ID] = true
+		}
+	}
 }
 
 // emptiness is the result of setAnswer.
@@ -119,26 +145,11 @@ func (b *planner) allAnswered() bool {
 	return !slices.ContainsFunc(b.answers, func(a answer) bool { return !a.answered })
 }
 
-// hasPendingWork reports whether a step may become due without a new answer.
-func (b *planner) hasPendingWork() bool {
-	if len(b.retry) > 0 || slices.ContainsFunc(b.answers, func(a answer) bool { return !a.emptySince.IsZero() }) {
-		return true
-	}
-	for _, o := range b.managed {
-		if o.drained || !o.droppedAt.IsZero() || o.config.Draining {
-			return true
-		}
-	}
-	return false
-}
-
 // plan returns the steps that make the pool match the sources, and the conflicting IDs. The caller
 // passes each step's outcome to recordResult.
 func (b *planner) plan(now time.Time, pool map[string]backend.Status) ([]step, []conflict) {
 	for i := range b.answers {
-		if a := &b.answers[i]; !a.emptySince.IsZero() && now.Sub(a.emptySince) >= emptyGrace {
-			a.list, a.emptySince = nil, time.Time{}
-		}
+		b.answers[i].expireGrace(now, pool)
 	}
 	wanted, conflicts := b.wanted()
 	var steps []step
@@ -167,6 +178,18 @@ func (b *planner) plan(now time.Time, pool map[string]backend.Status) ([]step, [
 		}
 	}
 	return steps, conflicts
+}
+
+// expireGrace drops an empty source's backends after emptyGrace, or as soon as failed health checks
+// confirm that all of them are gone.
+func (a *answer) expireGrace(now time.Time, pool map[string]backend.Status) {
+	if a.emptySince.IsZero() {
+		return
+	}
+	mayRun := func(c backend.Config) bool { return pool[c.ID].Health != "unhealthy" }
+	if now.Sub(a.emptySince) >= emptyGrace || !slices.ContainsFunc(a.list, mayRun) {
+		a.list, a.emptySince = nil, time.Time{}
+	}
 }
 
 // wanted merges the sources' lists. The first source to list an ID wins.
@@ -199,6 +222,7 @@ func (b *planner) planUpdate(want step, status backend.Status, present bool) []s
 		return nil
 	}
 	o.droppedAt = time.Time{}
+	o.source = want.source
 	o.config.Draining = want.config.Draining
 	if !o.config.Tunable(want.config) { // another engine, or another way to reach it
 		steps := []step{as(actionRemove)}
@@ -255,7 +279,7 @@ func (b *planner) recordResult(s step, err error, now time.Time) {
 	case err != nil && (s.action == actionAdd || s.action == actionChange):
 		b.retry[id] = now.Add(retryAfter)
 	case s.action == actionAdd:
-		b.managed[id] = &managedBackend{config: s.config}
+		b.managed[id] = &managedBackend{config: s.config, source: s.source}
 	case err != nil || b.managed[id] == nil: // the next plan sees why
 	case s.action == actionChange:
 		b.managed[id].config = s.config

@@ -31,7 +31,7 @@ var _ Pool = (*backend.Pool)(nil)
 const (
 	// readyAfter is how long readiness waits for sources that do not answer.
 	readyAfter = 3 * time.Second
-	// recheckInterval is how often draining backends and due retries are checked.
+	// recheckInterval is how often drains, retries, models and the peers' lists are checked.
 	recheckInterval = time.Second
 
 	defaultDrainTimeout = time.Minute
@@ -43,6 +43,12 @@ type Reconciler struct {
 	// does not cancel them; it only forgets their load and the cache. Set it before Run. Default 1
 	// min.
 	DrainTimeout time.Duration
+	// Peers lend their lists for unreachable sources, and share models and the ends of removals. Set
+	// it before Run. Default: none.
+	Peers Peers
+	// OnModels gets the sources' models about once a second, as backend.Pool.SetSourceModels takes
+	// them. Set it before Run. Default: they are dropped.
+	OnModels func(models map[string]bool)
 
 	pool    Pool
 	sources []Source
@@ -50,18 +56,22 @@ type Reconciler struct {
 	changed chan struct{}
 	ready   atomic.Bool
 
-	mu      sync.Mutex // guards planner
+	mu      sync.Mutex // guards planner and models
 	planner *planner
+	models  []sourceModels // by source
 
-	warned map[conflict]bool // used only by Run
+	reconciling  sync.Mutex // held throughout Reconcile, before mu; guards what follows
+	warned       map[conflict]bool
+	loggedCounts map[string]int // by spec
+	warnedEmpty  bool
 }
 
 // NewReconciler returns a Reconciler for pool. Earlier sources win conflicts. log and reg may be nil.
 func NewReconciler(pool Pool, sources []Source, log *slog.Logger, reg prometheus.Registerer) *Reconciler {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	r := &Reconciler{
-		DrainTimeout: defaultDrainTimeout,
-		pool:         pool, log: log, changed: make(chan struct{}, 1), warned: make(map[conflict]bool),
+		DrainTimeout: defaultDrainTimeout, Peers: noPeers{}, OnModels: func(map[string]bool) {},
+		pool: pool, log: log, changed: make(chan struct{}, 1), warned: make(map[conflict]bool), loggedCounts: make(map[string]int),
 	}
 	named := make(map[string]bool)
 	for _, s := range sources {
@@ -71,6 +81,7 @@ func NewReconciler(pool Pool, sources []Source, log *slog.Logger, reg prometheus
 		}
 		named[s.String()] = true
 		r.sources = append(r.sources, s)
+		r.models = append(r.models, newSourceModels(s))
 	}
 	r.planner = newPlanner(len(r.sources), defaultDrainTimeout)
 	if reg != nil {
@@ -101,11 +112,9 @@ func (r *Reconciler) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-r.changed:
-			r.reconcile()
+			r.Reconcile()
 		case <-recheck:
-			if r.hasPendingWork() {
-				r.reconcile()
-			}
+			r.Reconcile()
 		case <-readyTimeout:
 			r.ready.Store(true)
 		}
@@ -129,23 +138,23 @@ func (r *Reconciler) handleAnswer(source int, list []backend.Config) {
 	state.Wake(r.changed)
 }
 
-func (r *Reconciler) hasPendingWork() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.planner.hasPendingWork()
-}
-
-// reconcile makes the pool agree with the sources. The pool is called without the
-// lock, since removing a backend waits for its watcher.
-func (r *Reconciler) reconcile() {
+// Reconcile makes the pool agree with the sources and the peers at once; Run does so every second.
+// The pool is called without r.mu, since removing a backend waits for its watcher.
+func (r *Reconciler) Reconcile() {
+	r.reconciling.Lock()
+	defer r.reconciling.Unlock()
 	pool := make(map[string]backend.Status)
 	for _, s := range r.pool.Status() {
 		pool[s.ID] = s
 	}
 	r.mu.Lock()
+	models := r.updateModels(pool)
+	r.borrowBackends()
+	r.endRemovals(pool)
 	steps, conflicts := r.planner.plan(time.Now(), pool)
 	answered := r.planner.allAnswered()
 	r.mu.Unlock()
+	r.OnModels(models) // before a model's last backend is removed
 	r.warnConflicts(conflicts)
 	for _, s := range steps {
 		err := r.applyStep(s)
@@ -156,9 +165,13 @@ func (r *Reconciler) reconcile() {
 			r.log.Warn("discovery: the pool refuses", "step", string(s.action), "backend", s.config.ID, "error", err)
 		}
 	}
+	r.mu.Lock()
+	r.publishSources()
+	r.mu.Unlock()
 	if answered {
 		r.ready.Store(true)
 	}
+	r.logCounts()
 }
 
 func (r *Reconciler) applyStep(s step) error {

@@ -1,9 +1,12 @@
 package discovery
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"reflect"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -17,7 +20,7 @@ import (
 const lookupTimeout = dns.Timeout
 
 // sourceStatus logs and counts the outcomes of a source's lookups. Other goroutines may read only the
-// counters.
+// atomic fields.
 type sourceStatus struct {
 	spec string
 	log  *slog.Logger
@@ -25,12 +28,49 @@ type sourceStatus struct {
 	failures atomic.Uint64
 	success  atomic.Int64 // time of the last answer in Unix nanoseconds, or 0
 
+	// The problems of the last lookup and of the last answer's content, nil for none.
+	lookupProblem, contentProblem atomic.Pointer[problem]
+
 	lastError   string // the last error; cleared by an answer
 	lastWarning string // the last warning about an answer's content
 
 	last     []backend.Config // the list that was passed on
 	reported bool             // there is one
 	over     bool             // it exceeded maxFound
+}
+
+// unreachableError says that the API server or the name servers are down.
+type unreachableError struct{ error }
+
+func (e unreachableError) Unwrap() error { return e.error }
+
+// missingError says that a service or a DNS name does not exist.
+type missingError struct{ error }
+
+// problem is an error as status shows it.
+type problem struct {
+	state state.SourceState
+	text  string
+}
+
+// problemOf classifies err. It returns nil for nil.
+func problemOf(err error) *problem {
+	if err == nil {
+		return nil
+	}
+	p := &problem{state: state.SourceFailed, text: strings.ReplaceAll(err.Error(), "\n", "; ")}
+	switch {
+	case errors.As(err, new(unreachableError)):
+		p.state = state.SourceUnreachable
+	case errors.As(err, new(missingError)):
+		p.state = state.SourceMissing
+	}
+	return p
+}
+
+// currentProblem returns what is wrong with the source, or nil.
+func (p *sourceStatus) currentProblem() *problem {
+	return cmp.Or(p.lookupProblem.Load(), p.contentProblem.Load())
 }
 
 func newSourceStatus(spec string, o Options) sourceStatus {
@@ -51,6 +91,7 @@ func (p *sourceStatus) health() (failures uint64, success time.Time) {
 // recordSuccess records a successful lookup.
 func (p *sourceStatus) recordSuccess() {
 	p.success.Store(time.Now().UnixNano())
+	p.lookupProblem.Store(nil)
 	if p.lastError != "" {
 		p.lastError = ""
 		p.log.Info("discovery answers again")
@@ -60,6 +101,7 @@ func (p *sourceStatus) recordSuccess() {
 // recordFailure records a failed lookup. Repeats of an error are logged at debug level.
 func (p *sourceStatus) recordFailure(err error) {
 	p.failures.Add(1)
+	p.lookupProblem.Store(problemOf(err))
 	level := slog.LevelWarn
 	if p.lastError == err.Error() {
 		level = slog.LevelDebug
@@ -70,6 +112,7 @@ func (p *sourceStatus) recordFailure(err error) {
 
 // warnUnusable logs and counts an unusable part of an answer, once until err changes. nil clears it.
 func (p *sourceStatus) warnUnusable(err error) {
+	p.contentProblem.Store(problemOf(err))
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -81,8 +124,19 @@ func (p *sourceStatus) warnUnusable(err error) {
 	p.lastWarning = text
 }
 
+// warnMissing logs once that the source does not exist. It counts no error, since a service may be
+// listed before it is created.
+func (p *sourceStatus) warnMissing(err error) {
+	p.contentProblem.Store(problemOf(missingError{err}))
+	if err.Error() != p.lastWarning {
+		p.log.Warn("discovery source does not exist", "error", err)
+	}
+	p.lastWarning = err.Error()
+}
+
 // warnInvalidEntries counts every answer with invalid entries, and logs once until err changes. nil clears it.
 func (p *sourceStatus) warnInvalidEntries(err error) {
+	p.contentProblem.Store(problemOf(err))
 	text := ""
 	if err != nil {
 		text = err.Error()

@@ -59,7 +59,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 		c := b.Config()
 		list = append(list, cluster.Backend{
 			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens,
-			Zone: c.Zone, BackendRole: roleOf(&c), Health: b.Health(), Learned: c.Learned,
+			Zone: c.Zone, BackendRole: roleOf(&c), Health: b.Health(), Learned: c.Learned, Instance: c.Instance,
 		})
 	}
 	return list

@@ -62,6 +62,9 @@ type Node struct {
 
 	discovery *discovery.Reconciler // nil without --discover
 
+	created    time.Time
+	provedAble atomic.Bool // see lacksBackends
+
 	// current holds the settings as of the last reload.
 	current    atomic.Pointer[config.Settings]
 	reloadFrom *config.Sources // nil without EnableReload
@@ -70,7 +73,7 @@ type Node struct {
 
 	boot     uint64        // identifies this run of the process
 	failed   chan error    // results of the listeners and the cluster
-	started  chan struct{} // closed when the configured backends are known
+	started  chan struct{} // closed when the configured and the first discovered backends are known
 	draining atomic.Bool
 	close    sync.Once
 }
@@ -79,7 +82,7 @@ type Node struct {
 func New(s *config.Settings, log *slog.Logger) (*Node, error) {
 	own := *s
 	n := &Node{
-		settings: &own, log: log, boot: uint64(time.Now().UnixNano()),
+		settings: &own, log: log, boot: uint64(time.Now().UnixNano()), created: time.Now(),
 		failed: make(chan error, maxListeners+1), started: make(chan struct{}),
 	}
 	n.current.Store(n.settings)
@@ -176,6 +179,10 @@ func (n *Node) openDiscovery() error {
 	if len(sources) > 0 {
 		n.discovery = discovery.NewReconciler(n.pool, sources, n.log, n.metrics)
 		n.discovery.DrainTimeout = n.settings.DrainTimeout
+		n.discovery.OnModels = n.pool.SetSourceModels
+		if n.peers != nil {
+			n.discovery.Peers = n.peers
+		}
 	}
 	return nil
 }
@@ -196,6 +203,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
 		KVIndex: n.kvLookup, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
+		Discovery: n.discovery.Status, LacksBackends: n.lacksBackends,
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers
@@ -207,7 +215,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 func (n *Node) discovering() bool {
 	select {
 	case <-n.started:
-		return n.discovery != nil && !n.discovery.Ready()
+		return false
 	default:
 		return true
 	}

@@ -87,6 +87,9 @@ func (n *Node) applyBackends(were, next []backend.Config) {
 	for _, c := range next {
 		switch old, known := was[c.ID]; {
 		case !known || !old.Tunable(c):
+			if n.peers != nil {
+				n.peers.EndRemoval(c.ID)
+			}
 			n.logBackendError(n.pool.Add(c))
 		case !reflect.DeepEqual(old, c):
 			n.logBackendError(n.pool.Change(c))

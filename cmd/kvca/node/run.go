@@ -35,6 +35,10 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	if n.peers != nil {
 		work.Go(func() { n.failed <- n.peers.run(background) })
+		work.Go(func() { n.reportReadiness(background) })
+	}
+	if n.discovery != nil {
+		n.awaitDiscovery(ctx)
 	}
 	n.openClients()
 	n.log.Info("serving", "clients", n.ClientURL(), "admin", n.AdminURL(), "node", n.settings.Proxy.Node,

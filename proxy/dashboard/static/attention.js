@@ -1,5 +1,6 @@
 // What an operator should look at, in sentences; nothing is said about what is well.
 
+import { discoveryProblems } from './discovery.js';
 import { $, h, keyed, setAttr, setText } from './dom.js';
 import { count, names, plural } from './format.js';
 
@@ -64,8 +65,8 @@ function ofTraffic(minute) {
 // attention lists at most a dozen: what is worst comes first.
 export function attention(s, minute) {
   const found = [];
-  if (!s.ready) found.push({ level: 'bad', text: `${s.node} is not ready: it gets no requests from a load balancer`, at: '#cluster' });
-  found.push(...ofMembers(s), ...ofBackends(s), ...ofTraffic(minute), ...ofIndex(s), ...ofPrefixChanges(s));
+  if (!s.ready) found.push({ level: 'bad', text: `${s.node} is not ready: ${s.not_ready ?? 'it gets no requests from a load balancer'}`, at: '#cluster' });
+  found.push(...discoveryProblems(s), ...ofMembers(s), ...ofBackends(s), ...ofTraffic(minute), ...ofIndex(s), ...ofPrefixChanges(s));
   const rank = { bad: 0, warn: 1 };
   return found.sort((a, b) => rank[a.level] - rank[b.level]).slice(0, 12);
 }

@@ -1,0 +1,103 @@
+package cluster
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"kvca/state"
+)
+
+// Bounds on the discovery sources in a roster. Further sources and models are left out.
+const (
+	maxRosterSources    = 1024
+	maxRosterModelBytes = 64 << 10
+)
+
+// localSources holds what this node's discovery has published.
+type localSources struct {
+	mu        sync.Mutex
+	summaries []state.SourceSummary
+	keys      map[string]uint64 // each discovered backend's source, by ID
+}
+
+// PublishSources tells the peers this node's discovery sources, and each backend's source key by ID.
+// The caller must not change the arguments afterwards.
+func (c *Cluster) PublishSources(sources []state.SourceSummary, keys map[string]uint64) {
+	sources = boundSources(sources)
+	s := &c.fleet.sources
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if slices.EqualFunc(sources, s.summaries, sameSource) && maps.Equal(keys, s.keys) {
+		return
+	}
+	s.summaries = sources
+	s.keys = keys
+	c.FleetChanged()
+}
+
+// tagBackends returns a copy of list with each backend's Source set, and the sources.
+func (s *localSources) tagBackends(list []Backend) ([]Backend, []state.SourceSummary) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	list = slices.Clone(list)
+	for i := range list {
+		list[i].Source = s.keys[list[i].ID]
+	}
+	return list, s.summaries
+}
+
+func sameSource(a, b state.SourceSummary) bool {
+	return a.Key == b.Key && a.Answered == b.Answered && slices.Equal(a.Models, b.Models)
+}
+
+// boundSources returns as much of sources as a roster carries. Each gets an equal share of the bytes.
+func boundSources(sources []state.SourceSummary) []state.SourceSummary {
+	sources = slices.Clone(sources[:min(len(sources), maxRosterSources)])
+	for i, s := range sources {
+		room := maxRosterModelBytes / len(sources)
+		for n, name := range s.Models {
+			room -= len(name) + len(`"",`)
+			if room < 0 {
+				sources[i].Models = s.Models[:n]
+				break
+			}
+		}
+	}
+	return sources
+}
+
+// PeerFleet is what one peer routes to. Its lists are shared and must not be changed.
+type PeerFleet struct {
+	Node     string
+	Backends []Backend
+	// Sources is empty for a peer without discovery, and for versions up to 0.2.0.
+	Sources []state.SourceSummary
+}
+
+// PeerFleets returns the fleets of the live peers, sorted by node. complete is false while some peer
+// has not sent its fleet.
+func (c *Cluster) PeerFleets() (fleets []PeerFleet, complete bool) {
+	live := c.readiness.activePeers()
+	for _, m := range live {
+		p := c.peers.get(m.Name)
+		if p == nil {
+			continue
+		}
+		p.mu.Lock()
+		if p.hasRoster {
+			fleets = append(fleets, PeerFleet{Node: m.Name, Backends: p.roster, Sources: p.sources})
+		}
+		p.mu.Unlock()
+	}
+	slices.SortFunc(fleets, func(a, b PeerFleet) int { return strings.Compare(a.Node, b.Node) })
+	return fleets, len(fleets) == len(live)
+}
+
+// SetLacksBackends tells the peers whether this node is not ready for lack of backends.
+func (c *Cluster) SetLacksBackends(lacks bool) {
+	if c.readiness.lacksBackends.Swap(lacks) != lacks {
+		c.FleetChanged()
+	}
+}

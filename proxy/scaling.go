@@ -1,0 +1,31 @@
+package proxy
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/state/collect"
+)
+
+// forwardAsDemand forwards the request, and counts it meanwhile for autoscalers. A request that a
+// fallback model answers also counts for its own model, which would otherwise stay at zero.
+func (x *exchange) forwardAsDemand() error {
+	demand := x.p.pool.BeginDemand(x.routing.parsed.Model)
+	defer demand.End()
+	if asked := x.routing.models.fallbackFor; asked != "" {
+		unmet := x.p.pool.BeginDemand(asked)
+		defer unmet.End()
+	}
+	return x.forward()
+}
+
+func (p *Proxy) demandCollector() prometheus.Collector {
+	table := collect.One(p.pool.Demands)
+	table.GaugeVec("kvca_model_demand_requests",
+		"This node's requests for the model that wait or are being answered; at least 1 for a minute after any request, even a refused one. Scale engines by its sum over the nodes.", "model",
+		func(demands map[string]int64, emit collect.Emit) {
+			for model, requests := range demands {
+				emit(model, float64(requests))
+			}
+		})
+	return table
+}
