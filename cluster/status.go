@@ -124,6 +124,11 @@ func (c *Cluster) otherSettings(name string) (list []string) {
 			list = append(list, fmt.Sprintf("%s %s, here %s", flag, there, here))
 		}
 	}
+	for _, flag := range slices.Sorted(maps.Keys(c.cfg.Settings)) {
+		if _, told := p.settings[flag]; !told && len(p.settings) > 0 {
+			list = append(list, fmt.Sprintf("%s of an earlier version, here %s", flag, c.cfg.Settings[flag]))
+		}
+	}
 	return list
 }
 

@@ -2,6 +2,7 @@ package cbr
 
 import (
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -20,9 +21,17 @@ const (
 	SystemFirst
 )
 
-// systemFirstModels are parts of names, in any case, of models whose templates print
-// the system text before the tools.
-var systemFirstModels = []string{"gpt-oss", "deepseek-v3.2", "qwen2.5-", "qwen3-"}
+// DefaultOrders is the edition of the list of models that are known by name. Nodes compare it: with
+// different editions they hash some models' prompts differently.
+const DefaultOrders = 2
+
+// systemFirstModels matches the names of models whose published templates print the system text
+// before the tools, as model hubs and Ollama spell them. GLM and Qwen from 3.5 on print the tools first.
+var systemFirstModels = regexp.MustCompile(`(?i)` + strings.Join([]string{
+	`deepseek-v(3\.2|4)`, `gemma-?4([^b\d]|$)`, `diffusion-?gemma`, `gpt-oss`, `laguna`, `lfm-?2`,
+	`llama-?3[._][123]`, `mistral-(large-4|medium-3\.5)`, `muse-(glimmer|spark)`, `nemotron-?3`,
+	`olmo-?3`, `qwen(2\.5|3)([-:]|$)`,
+}, "|"))
 
 // OrderNames are the orders that ParseOrder reads, from ToolsFirst on.
 var OrderNames = []string{"tools-first", "system-first"}
@@ -61,12 +70,8 @@ func (e *Encoder) orderOf(model string, rules *Rules) Order {
 }
 
 func orderByName(model string) Order {
-	for _, part := range systemFirstModels {
-		for at := range max(len(model)-len(part)+1, 0) {
-			if strings.EqualFold(model[at:at+len(part)], part) {
-				return SystemFirst
-			}
-		}
+	if systemFirstModels.MatchString(model) {
+		return SystemFirst
 	}
 	return ToolsFirst
 }
@@ -89,7 +94,10 @@ func (e *Encoder) write(w io.Writer, req *Request, f *schemaObject, rules *Rules
 	e.swap = append(e.swap[:0], formatVersion, endpoints[e.endpoint].letter)
 	out.write(e.swap)
 	l := e.writeConfiguration(&out, req, f, rules)
-	order := e.orderOf(req.Model, rules)
+	order := ToolsFirst
+	if l.tools != nil { // else both orders give the same bytes
+		order = e.orderOf(req.Model, rules)
+	}
 	e.keepOutline(f, &l, order)
 	if order == SystemFirst {
 		out.write(l.system)

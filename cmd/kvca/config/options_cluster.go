@@ -20,6 +20,7 @@ import (
 	"kvca/proxy/document"
 	"kvca/proxy/filewatch"
 	"kvca/state"
+	"kvca/state/cbr"
 )
 
 // Off is the address of a port that is not opened.
@@ -227,10 +228,11 @@ func (s *Settings) ComparedWithPeers() map[string]string {
 	slices.Sort(models)
 	fields := sha256.Sum256([]byte(s.fieldsText()))
 	return map[string]string{
-		"policy":          s.Router.Policy,
-		"model-policy":    strings.Join(models, ","),
-		"ttl":             s.BlockMap.TTL.String(),
-		"max-index-bytes": strconv.FormatInt(s.BlockMap.MaxBytes, 10),
-		"cbr-in/cbr-out":  hex.EncodeToString(fields[:4]),
+		"policy":             s.Router.Policy,
+		"model-policy":       strings.Join(models, ","),
+		"ttl":                s.BlockMap.TTL.String(),
+		"max-index-bytes":    strconv.FormatInt(s.BlockMap.MaxBytes, 10),
+		"cbr-in/cbr-out":     hex.EncodeToString(fields[:4]),
+		"cbr-order defaults": strconv.Itoa(cbr.DefaultOrders),
 	}
 }
