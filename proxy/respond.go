@@ -158,5 +158,6 @@ func (x *exchange) learnUsage(a *answer) {
 	if !e.native || u.cached >= 0 { // Ollama may count only what it computed
 		x.ticket.Observe(u.prompt, u.cached)
 	}
+	x.ticket.ObservePrefill(a.scanner.nativeUsage.prefill())
 	x.query.Observe(x.ticket, u.prompt, u.cached)
 }

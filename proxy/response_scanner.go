@@ -8,12 +8,8 @@ import (
 	"kvca/proxy/backend"
 )
 
-// Bounds on the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage.
-// Of a longer unstreamed answer of an engine's own API it reads only the end.
-const (
-	maxLine = 256 << 10
-	maxTail = 16 << 10
-)
+// maxLine bounds the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage.
+const maxLine = 256 << 10
 
 // responseScanner inspects an answer as it passes, without delaying or changing it. It finds error
 // events, the first output, the end, the token counts, and the id of a stored response.
@@ -44,6 +40,7 @@ type responseScanner struct {
 	prelude     bool   // the event that is being read carries no output
 	ending      bool   // the event that is being read is the last one
 	scan        usageScanner
+	nativeUsage nativeUsage
 	usageText   []byte // what usage is read from
 	reported    usage  // what was read already
 }
@@ -62,7 +59,7 @@ func (w *responseScanner) feed(b []byte) {
 		}
 	}
 	if !w.events {
-		w.feedTail(b)
+		w.feedUsage(b)
 		return
 	}
 	for len(b) > 0 {
@@ -89,8 +86,8 @@ func (w *responseScanner) end() {
 
 func (w *responseScanner) bufferLine(b []byte) {
 	if w.overlong = w.overlong || len(w.partialLine)+len(b) > maxLine; w.overlong {
-		w.scan.feed(w.partialLine)
-		w.scan.feed(b)
+		w.feedUsage(w.partialLine)
+		w.feedUsage(b)
 		w.partialLine, w.sawOutput = nil, w.sawOutput || !w.prelude
 		return
 	}
@@ -189,19 +186,8 @@ func (w *responseScanner) scanData(b []byte) {
 	if w.native {
 		w.complete = true // how their streams end differs, so that only an error tells
 		w.sawLast = slices.ContainsFunc(nativeEndMarkers, func(p []byte) bool { return bytes.Contains(b, p) })
-		if hasNativeUsage(b) {
-			w.usageText = append(w.usageText[:0], b...)
-		}
-		return
 	}
-	if !hasPromptTokens(b) {
-		return
-	}
-	if w.style == openAIStyle {
-		w.usageText = append(w.usageText[:0], b...) // the last one says most
-		return
-	}
-	w.mergeUsage(parseUsage(b))
+	w.scanUsage(b)
 }
 
 // meansFullQueue reports whether the data of an error event means a full queue. It looks at the
@@ -220,18 +206,6 @@ func (w *responseScanner) mergeUsage(u usage) {
 		return
 	}
 	w.reported.merge(u)
-}
-
-// feedTail keeps the end of an unstreamed answer, where the usage stands in engines' own
-// APIs. In the others it has a name, by which it is found wherever it stands.
-func (w *responseScanner) feedTail(b []byte) {
-	if !w.native {
-		w.scan.feed(b)
-		return
-	}
-	b = b[max(len(b)-maxTail, 0):]
-	over := max(len(w.usageText)+len(b)-maxTail, 0)
-	w.usageText = append(slices.Delete(w.usageText, 0, over), b...)
 }
 
 // findResponseID finds the id of a stored response in the beginning of an answer.

@@ -9,12 +9,44 @@ type usage struct {
 	completion int64
 }
 
+// merge takes a later report of the same stream. Its counts hold, since the first event may have
+// an estimate; what it leaves out stays.
 func (u *usage) merge(v usage) {
-	u.prompt = max(u.prompt, v.prompt)
 	u.completion = max(u.completion, v.completion)
-	if v.prompt > 0 {
-		u.cached = max(u.cached, v.cached)
+	switch {
+	case v.prompt == 0:
+	case v.cached < 0 && u.cached > 0: // it may count only what was not cached
+		u.prompt = max(u.prompt, v.prompt)
+	default:
+		u.prompt = v.prompt
+		u.cached = min(max(u.cached, v.cached), v.prompt)
 	}
+}
+
+// scanUsage reads the counts in the data of one event.
+func (w *responseScanner) scanUsage(b []byte) {
+	if w.native {
+		w.nativeUsage.read(b)
+		return
+	}
+	w.nativeUsage.readTimings(b)
+	switch {
+	case !hasTokenCounts(b):
+	case w.style == openAIStyle:
+		w.usageText = append(w.usageText[:0], b...) // the last one says most
+	default:
+		w.mergeUsage(parseUsage(b))
+	}
+}
+
+// feedUsage reads the counts in the next piece of an unstreamed answer or of an overlong event.
+func (w *responseScanner) feedUsage(b []byte) {
+	if w.native {
+		w.nativeUsage.feed(b)
+		return
+	}
+	w.scan.feed(b)
+	w.nativeUsage.readTimings(b)
 }
 
 // usage is what the answer said, once it has gone by.
@@ -22,9 +54,9 @@ func (w *responseScanner) usage() (usage, bool) {
 	u := w.reported
 	if len(w.usageText) > 0 {
 		u = parseUsage(w.usageText)
-		if w.native {
-			u = parseNativeUsage(w.usageText)
-		}
+	}
+	if u.prompt == 0 {
+		u = w.nativeUsage.usage()
 	}
 	return u, u.prompt > 0
 }
@@ -45,28 +77,10 @@ var (
 	anthropicWrite = []byte(`"cache_creation_input_tokens"`)
 )
 
-// Engines' own endpoints report beside the answer, under names of their own: SGLang,
-// Ollama, llama.cpp.
-var (
-	nativePromptKeys = [][]byte{[]byte(`"prompt_tokens"`), []byte(`"prompt_eval_count"`), []byte(`"tokens_evaluated"`)}
-	nativeCachedKeys = [][]byte{[]byte(`"cached_tokens"`), []byte(`"cache_n"`)}
-	nativeOutputKeys = [][]byte{[]byte(`"completion_tokens"`), []byte(`"eval_count"`), []byte(`"tokens_predicted"`)}
-)
-
-func hasNativeUsage(b []byte) bool {
-	return firstNumber(b, nativePromptKeys, 0) > 0
-}
-
-// parseNativeUsage reads what an engine reports at an endpoint of its own.
-func parseNativeUsage(b []byte) usage {
-	u := usage{prompt: firstNumber(b, nativePromptKeys, 0), cached: firstNumber(b, nativeCachedKeys, -1), completion: firstNumber(b, nativeOutputKeys, 0)}
-	u.cached = min(u.cached, u.prompt)
-	return u
-}
-
-func hasPromptTokens(b []byte) bool {
-	// Every event of a stream is searched. Quotes are frequent there, so a rarer byte comes first.
-	return bytes.Contains(b, []byte(`_tokens"`)) && (bytes.Contains(b, promptKeys[0]) || bytes.Contains(b, promptKeys[1]))
+// hasTokenCounts is asked of every event of a stream. Quotes are frequent there, so a rarer byte
+// comes first.
+func hasTokenCounts(b []byte) bool {
+	return bytes.Contains(b, []byte(`_tokens"`)) && (bytes.Contains(b, promptKeys[0]) || bytes.Contains(b, promptKeys[1]) || bytes.Contains(b, outputKeys[1]))
 }
 
 // parseUsage reads the last usage object of b.

@@ -1,0 +1,115 @@
+package proxy
+
+import (
+	"bytes"
+	"strconv"
+	"time"
+)
+
+// nativeField is a number that engines report outside a usage object.
+type nativeField int
+
+const (
+	promptField nativeField = iota
+	cachedField
+	outputField
+	computedField
+	prefillMillisField
+	prefillNanosField
+	nativeFields
+)
+
+// nativeKeys are their names in SGLang, Ollama and llama.cpp.
+var nativeKeys = [nativeFields][]string{
+	promptField:        {`"prompt_tokens"`, `"prompt_eval_count"`, `"tokens_evaluated"`},
+	cachedField:        {`"cached_tokens"`, `"cache_n"`},
+	outputField:        {`"completion_tokens"`, `"eval_count"`, `"tokens_predicted"`, `"predicted_n"`},
+	computedField:      {`"prompt_n"`},
+	prefillMillisField: {`"prompt_ms"`},
+	prefillNanosField:  {`"prompt_eval_duration"`},
+}
+
+const (
+	// maxNativeMember is the most bytes of such a name with its number.
+	maxNativeMember = 64
+	// maxNativeValue is more tokens than any prompt has, and more nanoseconds than a prefill takes.
+	maxNativeValue = 1e12
+)
+
+// nativeUsage collects these numbers, wherever they stand in an answer. The last of each counts.
+type nativeUsage struct {
+	values [nativeFields]float64
+	seen   [nativeFields]bool
+	edge   []byte // the end of what was fed, in which a member may have begun
+}
+
+// feed takes the next piece of a JSON text. It is not kept.
+func (n *nativeUsage) feed(b []byte) {
+	n.edge = append(n.edge, b[:min(len(b), maxNativeMember)]...)
+	n.read(n.edge)
+	if len(b) > maxNativeMember {
+		n.read(b)
+	} else {
+		b = n.edge
+	}
+	n.edge = append(n.edge[:0], b[max(len(b)-maxNativeMember, 0):]...)
+}
+
+// read takes the members that end within b.
+func (n *nativeUsage) read(b []byte) {
+	for field, keys := range nativeKeys {
+		for _, key := range keys {
+			if value, ok := lastNumber(b, key); ok {
+				n.values[field] = value
+				n.seen[field] = true
+				break
+			}
+		}
+	}
+}
+
+// readTimings takes llama.cpp's timings, which it adds to the answers of OpenAI's API.
+func (n *nativeUsage) readTimings(b []byte) {
+	if _, timings, found := bytes.Cut(b, []byte(`gs":{"cache_n"`)); found { // from a rare byte on
+		n.read(b[len(b)-len(timings)-len(`"cache_n"`):])
+	}
+}
+
+// lastNumber returns the last number behind a quoted name. One that b cuts off does not count.
+func lastNumber(b []byte, key string) (value float64, ok bool) {
+	for {
+		_, rest, found := bytes.Cut(b, []byte(key))
+		if !found {
+			return value, ok
+		}
+		rest = bytes.TrimLeft(rest, ": \t\r\n")
+		b = bytes.TrimLeft(rest, "0123456789.")
+		number, err := strconv.ParseFloat(string(rest[:len(rest)-len(b)]), 64)
+		if err == nil && len(b) > 0 && number < maxNativeValue {
+			value, ok = number, true
+		}
+	}
+}
+
+// count returns a field's value, -1 if the answer had none.
+func (n *nativeUsage) count(field nativeField) int64 {
+	if !n.seen[field] {
+		return -1
+	}
+	return int64(n.values[field])
+}
+
+// usage returns the counts; the prompt is 0 where there was none.
+func (n *nativeUsage) usage() usage {
+	prompt := n.count(promptField)
+	if prompt < 0 && n.seen[computedField] {
+		prompt = n.count(computedField) + max(n.count(cachedField), 0)
+	}
+	prompt = max(prompt, 0)
+	return usage{prompt: prompt, cached: min(n.count(cachedField), prompt), completion: max(n.count(outputField), 0)}
+}
+
+// prefill returns the prompt tokens that the engine computed, or -1, and its time for that, or 0.
+func (n *nativeUsage) prefill() (computed int64, took time.Duration) {
+	return n.count(computedField), time.Duration(n.values[prefillMillisField]*float64(time.Millisecond) + n.values[prefillNanosField])
+}
