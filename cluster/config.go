@@ -163,6 +163,7 @@ type Backend struct {
 	Models      []string `json:"models,omitempty"`
 	Weight      float64  `json:"weight,omitempty"`
 	CacheTokens int      `json:"cache_tokens,omitempty"`
+	Slots       int      `json:"slots,omitempty"`
 	Zone        string   `json:"zone,omitempty"`
 	BackendRole
 	// Events is the address of the engine's KV cache events. It is set only for backends added

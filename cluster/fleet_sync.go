@@ -118,7 +118,7 @@ func (fs *fleetSync) sendRoster() {
 
 func sameBackend(a, b Backend) bool {
 	models := slices.Equal(a.Models, b.Models)
-	return models && a.ID == b.ID && a.URL == b.URL && a.Weight == b.Weight && a.CacheTokens == b.CacheTokens &&
+	return models && a.ID == b.ID && a.URL == b.URL && a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Slots == b.Slots &&
 		a.Zone == b.Zone && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned &&
 		a.Source == b.Source && a.Instance == b.Instance
 }

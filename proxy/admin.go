@@ -131,6 +131,7 @@ func (a *admin) addBackend(w http.ResponseWriter, r *http.Request) {
 		Weight        float64  `json:"weight"`
 		Models        []string `json:"models"`
 		CacheTokens   int      `json:"cache_tokens"`
+		Slots         int      `json:"slots"`
 		Events        string   `json:"events"`
 		Zone          string   `json:"zone"`
 		Role          string   `json:"role"`
@@ -144,7 +145,7 @@ func (a *admin) addBackend(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	b, err := backend.Config{
-		ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Events: c.Events, Zone: c.Zone,
+		ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Slots: c.Slots, Events: c.Events, Zone: c.Zone,
 		Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
 	}.Complete()
 	if err == nil {

@@ -39,6 +39,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
 	p.splits = newSplitMetrics(s.Registerer)
 	p.current.Store(newActiveConfig(cfg))
+	p.router.SetMaxActive(cfg.MaxActive)
 	return p, nil
 }
 
@@ -69,6 +70,7 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 	}
 	cfg.Fixed = p.config().Fixed
 	p.current.Store(newActiveConfig(cfg))
+	p.router.SetMaxActive(cfg.MaxActive)
 	return nil
 }
 

@@ -65,6 +65,7 @@ func (x *exchange) waitInQueue(ctx context.Context) error {
 	x.result.Queued, err = x.p.services.Queue.Enter(ctx, x.queuePool, w, func() int { return r.Room(members, most) })
 	switch {
 	case err == nil:
+		x.routing.request.Waiting = x.p.services.Queue.Waiting(x.queuePool)
 		return nil
 	case errors.Is(err, tenant.ErrQueueFull):
 		return overloaded("queue_full", "All backends of this model are busy, and too many requests wait for them already. Try again later.")

@@ -75,6 +75,8 @@ type capacityState struct {
 	described atomic.Pointer[Capacity] // never nil; the value is never changed
 	size      cacheSize
 	occupancy occupancy
+	// countsCached says that an answer has reported cached tokens.
+	countsCached atomic.Bool
 }
 
 // Describe records what configuration and engine say of the backend, and keeps c.Loaded. Call

@@ -56,7 +56,11 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	} else {
 		r.metrics.countTokens(cached, believed)
 	}
-	if t.media || cached < 0 || !t.cacheable {
+	if cached > 0 {
+		t.Backend.capacity.countsCached.Store(true)
+	}
+	// Some engines report a constant zero, which is no evidence.
+	if t.media || cached < 0 || !t.cacheable || !t.Backend.capacity.countsCached.Load() {
 		return
 	}
 	t.expectation.slot.overwrite.learn(t.model, int64(float64(cached)/float64(prompt)*float64(t.bytes)))

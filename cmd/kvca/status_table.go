@@ -57,6 +57,7 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	}
 	fmt.Fprintln(w)
 	writeDiscovery(w, s)
+	writeCapacities(w, s)
 	writeRoles(w, s)
 	writeIndex(w, s)
 	for _, m := range s.Members {

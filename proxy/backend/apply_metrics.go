@@ -1,7 +1,6 @@
 package backend
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -30,6 +29,10 @@ const (
 
 // scrape reads the engine's metrics into the facts that decisions read.
 func (w *watcher) scrape(ctx context.Context) process {
+	if w.letsSleep() {
+		w.planScrape(http.StatusOK, engineLoad{})
+		return processUnknown
+	}
 	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
 	defer cancel()
 	var load engineLoad
@@ -45,6 +48,7 @@ func (w *watcher) scrape(ctx context.Context) process {
 	if err == nil && noMetrics(status) {
 		w.asleep = false // another engine has the address
 		w.publishLoad(engineLoad{})
+		w.publishCache(engineLoad{})
 		return processUnknown
 	}
 	w.scrapeFailed(ctx, status, err)
@@ -112,11 +116,7 @@ func (w *watcher) applyMetrics(load engineLoad) process {
 	if w.asleep = load.Asleep; w.asleep && w.isHealthy() {
 		w.recordProbe(context.Background(), probeAsleep, errAsleep)
 	}
-	tokens := cmp.Or(w.Config().CacheTokens, load.CacheTokens)
-	if tokens != w.cacheTokens || load.BlockTokens != w.blockTokens {
-		w.cacheTokens, w.blockTokens = tokens, load.BlockTokens
-		w.pool.slots.SetCache(w.facts, tokens, load.BlockTokens)
-	}
+	w.publishCache(load)
 	return p
 }
 

@@ -44,6 +44,8 @@ type Backend struct {
 
 	loopLogged atomic.Int64 // when ReportLoop last logged, Unix nanoseconds
 
+	publishing sync.Mutex // orders publishCapacity; taken after Pool.mu, before mu
+
 	mu     sync.Mutex // guards what follows; taken after Pool.mu
 	cond   condition
 	engine engineState
@@ -62,6 +64,8 @@ type counters struct {
 // engineState is what the engine said of itself.
 type engineState struct {
 	load       engineLoad
+	cache      reportedCache
+	properties router.Capacity
 	generation uint64
 	role       engineRole
 	transfers  transferBreaker

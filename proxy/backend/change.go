@@ -1,14 +1,13 @@
 package backend
 
 import (
-	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
 	"time"
 )
 
-// Change gives a backend another weight, cache size, zone, role and other models, as c
+// Change gives a backend another weight, cache size, slots, zone, role and other models, as c
 // says. What else c says is fixed as long as the backend is there: remove it and
 // add it again.
 func (p *Pool) Change(c Config) error {
@@ -28,6 +27,7 @@ func (p *Pool) Change(c Config) error {
 func (c Config) Tunable(next Config) bool {
 	next.Weight, next.Zone, next.Models, next.CacheTokens = c.Weight, c.Zone, c.Models, c.CacheTokens
 	next.Role, next.KVTransfer, next.BootstrapPort = c.Role, c.KVTransfer, c.BootstrapPort
+	next.Slots = c.Slots
 	return reflect.DeepEqual(c, next)
 }
 
@@ -48,7 +48,8 @@ func (p *Pool) applyChange(c Config) error {
 	b.config.Models, b.config.CacheTokens = slices.Clone(c.Models), c.CacheTokens
 	roleChanged := b.config.Role != c.Role || b.config.KVTransfer != c.KVTransfer
 	b.config.Role, b.config.KVTransfer, b.config.BootstrapPort = c.Role, c.KVTransfer, c.BootstrapPort
-	load, cards := b.engine.load, b.engine.cards
+	b.config.Slots = c.Slots
+	cards := b.engine.cards
 	b.mu.Unlock()
 	b.updateCondition(func(*condition, time.Time) {}) // the speed follows the weight
 	if roleChanged {
@@ -57,7 +58,7 @@ func (p *Pool) applyChange(c Config) error {
 		b.probeNow()
 	}
 	b.facts.SetRemote(p.remote(c.Zone))
-	p.slots.SetCache(b.facts, cmp.Or(c.CacheTokens, load.CacheTokens), load.BlockTokens)
+	b.publishCapacity()
 	names := c.Models
 	if len(names) == 0 {
 		names = cardNames(cards)

@@ -43,6 +43,11 @@ type Config struct {
 	// there are computed elsewhere.
 	CacheTokens int `json:"cache_tokens,omitempty"`
 
+	// Slots is how many requests the engine runs at once. Default 0: as it tells or shows, else 1
+	// for Ollama. Too many and requests wait there beside idle engines; too few and they leave
+	// their cache without need.
+	Slots int `json:"slots,omitempty"`
+
 	// APIKey is sent to the engine as a bearer token in place of whatever the
 	// client sent. Default: none, the client's own header passes.
 	APIKey string `json:"-"`
@@ -144,6 +149,7 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	}
 	faults.Want(c.CacheTokens >= 0 && c.CacheTokens < maxCacheTokens,
 		"cache_tokens: %d can't be: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)
+	faults.Want(c.Slots >= 0 && c.Slots <= maxSlots, "slots: %d is out of range: want 1 to %d, or 0 to ask the engine", c.Slots, maxSlots)
 	faults.Want(!strings.ContainsAny(c.APIKey, "\r\n\x00"), "api_key: holds a line break: want one line")
 	if c.APIKeyHeader != "" && (c.APIKey == "" || !httpguts.ValidHeaderFieldName(c.APIKeyHeader)) {
 		faults.Add("api_key_header: want a header's name, such as X-Api-Key, and its value in api_key_file")

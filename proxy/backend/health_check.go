@@ -36,6 +36,7 @@ type watcher struct {
 	healthPath string
 	generates  bool // a health check has the engine generate something
 	isSGLang   bool // as its model list says
+	maySleep   bool // it can unload its model when idle
 	warned     bool // that it lists no models
 	returning  bool // is being inspected after an outage
 
@@ -46,12 +47,12 @@ type watcher struct {
 	modelsAt   time.Time // of the last reading
 	listedAt   time.Time // of the last reading that had models
 
+	nextOllamaCheck time.Time // for an engine that had no /api/ps
+
 	modelsRetry  time.Duration // doubles while the model list can't be read
 	scrapeEvery  time.Duration
 	scrapeMisses int
-	asleep       bool // as its metrics said last
-	cacheTokens  int  // last passed to Slots.SetCache
-	blockTokens  int
+	asleep       bool    // as its metrics said last
 	start        float64 // of the engine's process; 0 unknown
 	work         float64
 }
@@ -239,6 +240,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	}
 	w.chooseHealthPath(cards)
 	w.readRole(ctx)
+	w.readProperties(ctx, cards)
 	if len(cards) == 0 && len(w.Config().Models) == 0 && !w.warned {
 		w.warned = true
 		w.pool.log.Warn("backend lists no models: configure them", "backend", w.config.ID)

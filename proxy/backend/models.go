@@ -53,6 +53,7 @@ func notAList(body []byte, err error) error {
 func readCard(raw json.RawMessage) ModelCard {
 	var c ModelCard
 	if json.Unmarshal(raw, &c) == nil {
+		c.hideCommandLine()
 		// SGLang lists an adapter by its own name, and takes requests for BASE:NAME. For the
 		// name alone the base model answers, without a word.
 		if c.OwnedBy == sglangOwner && c.Parent != "" && c.Parent != c.ID && !strings.HasPrefix(c.ID, c.Parent+":") {

@@ -16,6 +16,8 @@ type engineLoad struct {
 	KVUsage     float64 // 0 to 1
 	CacheTokens int     // 0 unknown
 	BlockTokens int     // 0 unknown
+	HostTokens  int     // of the tier in CPU memory, 0 unknown
+	Offloads    bool    // there is a tier behind the GPU
 	LoRA        []string
 	Start       float64 // of the process, seconds since 1970; 0 unknown
 	Work        float64 // tokens or requests ever processed: falls only at a restart
@@ -90,7 +92,8 @@ type scraper struct {
 	pages    int
 
 	running, waiting, tokens rankValues // of SGLang
-	slept, awake             bool       // vLLM says whether it sleeps, and one scheduler doesn't
+	hostTokens               rankValues
+	slept, awake             bool // vLLM says whether it sleeps, and one scheduler doesn't
 }
 
 // parseMetrics reads the Prometheus text format for the few samples that are
@@ -129,6 +132,9 @@ func (s *scraper) finish() engineLoad {
 	}
 	if tokens := s.tokens.sum(); tokens < maxCacheTokens {
 		s.load.CacheTokens += int(tokens)
+	}
+	if tokens := s.hostTokens.sum(); tokens < maxCacheTokens {
+		s.load.HostTokens += int(tokens)
 	}
 	return s.load
 }
@@ -169,6 +175,10 @@ func (s *scraper) line(line []byte) {
 		s.waiting.add(rest)
 	case "sglang:max_total_num_tokens":
 		s.tokens.add(rest)
+	case "sglang:hicache_host_total_tokens":
+		s.hostTokens.add(rest)
+	case "vllm:prompt_tokens_cached_by_source_total":
+		s.cachedBySource(rest)
 	case "sglang:page_size":
 		if v, ok := sample(rest); ok && v > 0 && v < 1<<20 {
 			s.pages = int(v)
@@ -179,6 +189,7 @@ func (s *scraper) line(line []byte) {
 		}
 	default:
 		s.load.Connector = max(s.load.Connector, connectorOf(name))
+		s.load.Offloads = s.load.Offloads || bytes.HasPrefix(name, []byte("vllm:kv_offload")) || bytes.HasPrefix(name, []byte("lmcache:"))
 	}
 }
 
@@ -226,6 +237,9 @@ func (s *scraper) cacheConfig(rest []byte) {
 			tokens = number(value)
 		case "num_gpu_blocks":
 			blocks = number(value)
+		case "kv_offloading_size": // in GiB, and the size of a token is not told
+			size, _ := sampleValue(value)
+			s.load.Offloads = s.load.Offloads || size > 0
 		case "cache_hit_alignment_tokens":
 			s.load.HitAlignment = number(value)
 		case "block_size":

@@ -149,9 +149,7 @@ func (p *Pool) insertBackend(b *Backend) error {
 	facts.SetSpeed(b.config.Weight)
 	facts.SetStanding(b.cond.standing())
 	facts.SetRemote(p.remote(b.config.Zone))
-	if b.config.CacheTokens > 0 {
-		p.slots.SetCache(facts, b.config.CacheTokens, 0)
-	}
+	b.publishCapacity()
 	p.backends[b.config.ID] = b
 	if b.blocksReady = p.adding.Load() || time.Since(p.started) < p.config.DiscoveryTimeout; b.blocksReady {
 		p.pending++

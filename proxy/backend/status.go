@@ -1,6 +1,10 @@
 package backend
 
-import "time"
+import (
+	"time"
+
+	"kvca/router"
+)
 
 // Status is what there is to say about a backend, for /backends,
 // /cluster/status and the metrics.
@@ -32,6 +36,9 @@ type Status struct {
 	EngineVersion string   `json:"engine_version,omitempty"` // with nixl, where only equal ones are paired
 	// TransfersPaused says that it gets no prefill legs, because its last transfers failed.
 	TransfersPaused bool `json:"transfers_paused,omitempty"`
+
+	// Capacity is what decisions go by, with the speed for the first of Models.
+	Capacity router.Capacity `json:"capacity,omitzero"`
 
 	counts  *counters
 	hasLoad bool // the engine exposes its load
@@ -66,6 +73,7 @@ func (b *Backend) Status() Status {
 	role, protocol := resolveRole(&b.config, b.engine.role)
 	s.Role, s.RoleWaitsFor, s.KVTransfer, s.EngineVersion = role.String(), b.roleWaitsFor(), protocol, b.engine.role.version
 	s.TransfersPaused = b.engine.transfers.paused()
+	s.Capacity = b.learnedCapacity()
 	if b.config.CacheTokens > 0 {
 		s.CacheTokens = b.config.CacheTokens
 	}

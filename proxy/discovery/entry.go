@@ -32,6 +32,7 @@ func (e *entry) fields() []entryField {
 		{"weight", scalar(&c.Weight, readWeight)},
 		{"models", e.setModels},
 		{"cache_tokens", scalar(&c.CacheTokens, readCacheTokens)},
+		{"slots", scalar(&c.Slots, document.Int)},
 		{"api_key_file", scalar(&c.APIKey, e.readKeyFile)},
 		{"api_key_header", scalar(&c.APIKeyHeader, asText)},
 		{"ca_file", scalar(&c.CAFile, asText)},

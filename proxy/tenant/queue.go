@@ -249,3 +249,13 @@ func (q *Queue) failWaiters(out []*entry, reason string, err error) {
 		e.done <- err
 	}
 }
+
+// Waiting returns the number of local waiters for a pool.
+func (q *Queue) Waiting(pool string) int {
+	if q.waiting.Load() == 0 {
+		return 0
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.local.countWaiters(pool)
+}

@@ -406,13 +406,3 @@ func TestCrowdIsServed(t *testing.T) {
 		}
 	})
 }
-
-// Waiting returns the number of local waiters for a pool.
-func (q *Queue) Waiting(pool string) int {
-	if q.waiting.Load() == 0 {
-		return 0
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.local.countWaiters(pool)
-}

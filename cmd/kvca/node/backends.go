@@ -58,7 +58,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 	for _, b := range all {
 		c := b.Config()
 		list = append(list, cluster.Backend{
-			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens,
+			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
 			Zone: c.Zone, BackendRole: roleOf(&c), Health: b.Health(), Learned: c.Learned, Instance: c.Instance,
 		})
 	}
@@ -68,7 +68,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 // Add adds a backend that a peer reported.
 func (f *poolAdapter) Add(b cluster.Backend) error {
 	return f.pool.Add(backend.Config{
-		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Zone: b.Zone, Events: b.Events, Learned: b.Learned,
+		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Slots: b.Slots, Zone: b.Zone, Events: b.Events, Learned: b.Learned,
 		Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort,
 	})
 }

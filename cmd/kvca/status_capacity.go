@@ -1,0 +1,34 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"kvca/proxy"
+	"kvca/router"
+)
+
+// writeCapacities prints what the router knows of each backend, and from where. Nodes up to 0.2.0
+// tell none of it.
+func writeCapacities(w io.Writer, s *proxy.Status) {
+	if !slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.Capacity.Kind.From != "" }) {
+		return
+	}
+	fmt.Fprintln(w, "\nCAPACITY OF\tCACHE\tTOKENS\tSLOTS\tSHARED CONTEXT\tPREFILL TOKENS/S\tLOADED")
+	for i := range s.Backends {
+		c := &s.Backends[i].Capacity
+		loaded := router.Sourced[string]{Value: cmp.Or(strings.Join(c.Loaded.Value, ","), "none"), From: c.Loaded.From}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", s.Backends[i].ID, withOrigin(c.Kind), withOrigin(c.Tokens),
+			withOrigin(c.Slots), withOrigin(c.SharedContext), withOrigin(c.Prefill), withOrigin(loaded))
+	}
+}
+
+func withOrigin[T any](s router.Sourced[T]) string {
+	if s.From == "" {
+		return "-"
+	}
+	return fmt.Sprintf("%v (%s)", s.Value, s.From)
+}

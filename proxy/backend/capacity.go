@@ -1,0 +1,95 @@
+package backend
+
+import (
+	"cmp"
+
+	"kvca/router"
+)
+
+// maxSlots is more requests than any engine runs at once.
+const maxSlots = 1 << 20
+
+// reportedCache is what metrics say of a cache. Unlike the load, it outlasts failed scrapes.
+type reportedCache struct {
+	gpuTokens, hostTokens, blockTokens int // 0 unknown
+	offloads                           bool
+}
+
+// publishCache passes on what a scrape says of the cache, if that is new.
+func (w *watcher) publishCache(load engineLoad) {
+	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.Offloads}
+	w.mu.Lock()
+	changed := cache != w.engine.cache
+	w.engine.cache = cache
+	w.mu.Unlock()
+	if changed {
+		w.publishCapacity()
+	}
+}
+
+// capacityOf merges what configuration, an engine's properties and its metrics say, in that order
+// of precedence.
+func capacityOf(config *Config, engine *engineState) router.Capacity {
+	c := engine.properties
+	cache := engine.cache
+	if cache.gpuTokens > 0 {
+		c.Kind = fromEngine(router.CacheBlocks)
+		c.GPUTokens = cache.gpuTokens
+		c.Tokens = fromEngine(max(cache.gpuTokens, cache.hostTokens)) // the host has copies of the GPU's blocks
+	}
+	if cache.offloads || cache.hostTokens > 0 {
+		c.Kind = fromEngine(router.CacheTiers)
+	}
+	if config.Slots > 0 {
+		if c.Slots.From == router.FromDefault {
+			c.Tokens.Value *= config.Slots // the engine has told the size of one
+		}
+		c.Slots = router.Count(config.Slots, router.FromConfig)
+	}
+	configured := router.Count(config.CacheTokens, router.FromConfig)
+	c.Tokens = cmp.Or(configured, c.Tokens)
+	if c.SavesSlots { // llama.cpp, which does not tell whether its slots share their context
+		c.SharedContext = cmp.Or(configured, c.SharedContext)
+	}
+	return c
+}
+
+func fromEngine[T any](value T) router.Sourced[T] {
+	return router.Sourced[T]{Value: value, From: router.FromEngine}
+}
+
+// publishCapacity passes the backend's description to the router.
+func (b *Backend) publishCapacity() {
+	b.publishing.Lock()
+	defer b.publishing.Unlock()
+	b.mu.Lock()
+	c := capacityOf(&b.config, &b.engine)
+	blockTokens := b.engine.cache.blockTokens
+	b.mu.Unlock()
+	b.facts.Describe(c)
+	b.pool.slots.SetCache(b.facts, c.Tokens.Value, blockTokens)
+}
+
+// cachedBySource notices hits in a tier, whichever connector has served them.
+func (s *scraper) cachedBySource(rest []byte) {
+	tier := false
+	after := eachLabel(rest, func(name, value []byte) {
+		tier = tier || string(name) == "source" && (string(value) == "host" || string(value) == "disk")
+	})
+	if hits, ok := sampleValue(after); ok && tier && hits > 0 {
+		s.load.Offloads = true
+	}
+}
+
+// capacityReader is implemented by Slots that add what they learn from traffic, as the router does.
+type capacityReader interface {
+	Capacity(b *router.Backend, model string) router.Capacity
+}
+
+// learnedCapacity returns the description for status. The caller holds b.mu.
+func (b *Backend) learnedCapacity() router.Capacity {
+	if reader, ok := b.pool.slots.(capacityReader); ok && len(b.engine.models) > 0 {
+		return reader.Capacity(b.facts, b.engine.models[0])
+	}
+	return capacityOf(&b.config, &b.engine)
+}
