@@ -42,9 +42,13 @@ func (c *call) init(number, flags uintptr) {
 			syscall.Write(-1, nil)
 			defer syscall.Read(int(fd), nil)
 		}
-		n, _, errno := syscall.RawSyscall6(number, fd, uintptr(unsafe.Pointer(&c.buf[0])), uintptr(len(c.buf)), flags, 0, 0)
-		c.n, c.errno = max(int(n), 0), errno
-		return errno != syscall.EAGAIN || !c.wait
+		for {
+			n, _, errno := syscall.RawSyscall6(number, fd, uintptr(unsafe.Pointer(&c.buf[0])), uintptr(len(c.buf)), flags, 0, 0)
+			if errno != syscall.EINTR {
+				c.n, c.errno = max(int(n), 0), errno
+				return errno != syscall.EAGAIN || !c.wait
+			}
+		}
 	}
 }
 

@@ -2,7 +2,10 @@
 
 package socket
 
-import "net"
+import (
+	"net"
+	"time"
+)
 
 // Supported says whether Wrap and HasInput do anything on this system.
 const Supported = false
@@ -12,3 +15,6 @@ func Wrap(c net.Conn) net.Conn { return c }
 
 // HasInput returns false.
 func HasInput(net.Conn) bool { return false }
+
+// Unacknowledged returns 0.
+func Unacknowledged(net.Conn) time.Duration { return 0 }
