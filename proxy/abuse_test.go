@@ -154,9 +154,7 @@ func TestEncodedBodiesAreRefusedClearly(t *testing.T) {
 func TestAnEmptyStreamTeachesNothing(t *testing.T) {
 	g := newRig(t, 1)
 	g.engines[0].answer(sse(nil, nil))
-	if text := g.expect(200, "/v1/chat/completions", streamed(chat(long(1, 3000)))); text != "" {
-		t.Errorf("answer %q", text)
-	}
+	g.expect(502, "/v1/chat/completions", streamed(chat(long(1, 3000))))
 	if n := g.blocks.Stats().Locations; n != 0 {
 		t.Errorf("%d locations were learned", n)
 	}

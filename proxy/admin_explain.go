@@ -45,6 +45,7 @@ func (a *admin) decide(w http.ResponseWriter, r *http.Request) (*explanation, er
 		return nil, err
 	}
 	x.lookupKVIndex(true)
+	x.routing.excludeAvoided()
 	decision, err := a.Proxy.router.Explain(&x.routing.request, x.routing.backends)
 	if err != nil {
 		return nil, x.upstreamError(err)

@@ -17,6 +17,7 @@ var chunkBuffers = sync.Pool{New: func() any { b := make([]byte, chunkBytes); re
 // answer is a backend's response on its way to the client.
 type answer struct {
 	resp    *http.Response
+	rawBody io.Reader // see outcome
 	scanner responseScanner
 	buf     *[]byte // from chunkBuffers
 	// chunk has been read and not yet sent; err came behind it.
@@ -40,12 +41,18 @@ func newAnswer(resp *http.Response, e *endpoint, body []byte) *answer {
 	w.style, w.native, w.knownEvents = e.style, e.native, e.knownEvents()
 	w.jsonLines = strings.HasPrefix(kind, "application/x-ndjson")
 	w.events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
-	w.complete = !w.native && !w.knownEvents && !e.hasResponseID
+	w.complete = !w.native && !w.knownEvents && !(e.hasResponseID && endsByClosing(resp)) // a resumed stream may be empty
 	w.compressed = coding != "" && coding != "identity"
 	// A background response goes on without its connection: its client needs the id at once, and
 	// no other backend may make it again.
 	a.heldBack = a.success && w.events && !w.compressed && w.knownEvents && !(e.style == responsesStyle && inBackground(body))
 	return a
+}
+
+// releaseBuffer returns the buffer to its pool. The last chunk is invalid afterwards.
+func (a *answer) releaseBuffer() {
+	onBufferRelease(*a.buf)
+	chunkBuffers.Put(a.buf)
 }
 
 // errorGrace is how long a stream may stay silent behind the engine's own error event. Some
@@ -54,7 +61,7 @@ const errorGrace = time.Second
 
 // read reads and scans the next chunk.
 func (a *answer) read() {
-	afterError := a.scanner.failed && a.scanner.knownEvents && !a.midEvent
+	afterError := a.scanner.failed && (a.scanner.knownEvents || a.scanner.native) && a.scanner.sawOutput && !a.midEvent
 	if afterError {
 		defer time.AfterFunc(errorGrace, func() { a.resp.Body.Close() }).Stop()
 	}
@@ -62,7 +69,10 @@ func (a *answer) read() {
 	if a.chunk, a.err = (*a.buf)[:n], err; n > 0 {
 		a.scanner.feed(a.chunk)
 	} else if afterError && err != nil {
-		a.scanner.complete, a.err = true, io.EOF // the client has its error, and needs no second one
+		a.err = io.EOF // the client has its error, and needs no second one
+	}
+	if a.err == io.EOF {
+		a.scanner.endStream()
 	}
 }
 
@@ -75,7 +85,7 @@ func (a *answer) delivered() bool {
 
 // broken reports whether a response that has ended was cut off.
 func (a *answer) broken() bool {
-	return a.err != io.EOF || a.scanner.events && !a.scanner.compressed && a.success && !a.scanner.complete && endsByClosing(a.resp)
+	return a.err != io.EOF || a.scanner.events && !a.scanner.compressed && a.success && !a.scanner.mayEnd()
 }
 
 // endsByClosing reports whether only the end of the connection ends the body, so that

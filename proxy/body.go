@@ -41,7 +41,11 @@ func getBuffer(size int) *[]byte {
 	return new(make([]byte, 0, size))
 }
 
+// onBufferRelease gets each buffer that is given up. Tests overwrite it, so that a late read fails.
+var onBufferRelease = func([]byte) {}
+
 func putBuffer(b *[]byte) {
+	onBufferRelease(*b)
 	if cap(*b) <= maxPooledBuffer {
 		*b = (*b)[:0]
 		bodyBuffers[bits.Len(uint(cap(*b)))].Put(b)

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"slices"
@@ -65,12 +66,29 @@ func (c *client) checkRequest(pool *backend.Pool) error {
 	return nil
 }
 
+// ErrShuttingDown ends requests at the end of a drain. Cancel the server's base context with it as
+// the cause: clients then get 503, or their API's error event.
+var ErrShuttingDown = errors.New("the gateway is shutting down")
+
+func shuttingDown() *apiError {
+	return unavailable("shutting_down", "The gateway is shutting down, and the request outlasted its --drain-timeout. Try again.")
+}
+
+// isCutOff reports whether the gateway has ended the request, whose client is still there.
+func (c *client) isCutOff() bool { return context.Cause(c.r.Context()) == ErrShuttingDown }
+
+// hasLeft reports whether the client has closed its connection or stream.
+func (c *client) hasLeft() bool { return c.r.Context().Err() != nil && !c.isCutOff() }
+
 // fail answers an error that the gateway itself makes.
 func (c *client) fail(err error) {
+	if c.isCutOff() {
+		err = shuttingDown()
+	}
 	fault := asAPIError(err)
 	inStream := c.keepalive.stop()
 	// A read deadline that passes ends the context too, but the client is there.
-	gone := c.r.Context().Err() != nil && fault.status != http.StatusRequestTimeout
+	gone := c.hasLeft() && fault.status != http.StatusRequestTimeout
 	switch {
 	case errors.Is(err, errClientGone), gone:
 		c.status = statusClientGone

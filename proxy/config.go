@@ -73,6 +73,12 @@ type Config struct {
 	// More than the shortest idle timeout of the load balancers in between lets them cut
 	// clients that wait for a long prefill. 0 sends none. Default 15 s.
 	StreamKeepalive time.Duration
+	// StreamIdle is the longest pause of an answer after its first output. Too short cuts engines that
+	// hold back a long tool call, or preempt a request. 0 is no limit. Default 10 min.
+	StreamIdle time.Duration
+	// FirstOutputTimeout is how long a stream may take from its headers to its first output before the
+	// request moves on. Any limit cuts off the longest prompts first. Default 0: none.
+	FirstOutputTimeout time.Duration
 	// Attempts is how many backends a request may be tried on. Default 3.
 	Attempts int
 	// KVLease is how long vLLM's prefill engines keep a prompt's blocks, their kv_lease_duration. A
@@ -132,7 +138,7 @@ func DefaultConfig() Config {
 		Fixed:        Fixed{Node: "kvca", Cluster: chain.DefaultClusterName, Version: "dev", Key: chain.DeriveKey(chain.DefaultClusterName), BodyBudget: 1 << 30},
 		MaxBodyBytes: 32 << 20,
 		UploadIdle:   10 * time.Second, UploadLimit: 5 * time.Minute, WriteIdle: time.Minute, StreamKeepalive: 15 * time.Second,
-		Attempts: 3, KVLease: 30 * time.Second, MaxSockets: 1024, SocketIdle: 10 * time.Minute,
+		StreamIdle: 10 * time.Minute, Attempts: 3, KVLease: 30 * time.Second, MaxSockets: 1024, SocketIdle: 10 * time.Minute,
 	}
 }
 
@@ -146,6 +152,8 @@ func (c *Config) Validate() error {
 		"upload_idle %v must be above zero and upload_limit %v not below it", c.UploadIdle, c.UploadLimit)
 	faults.Want(c.WriteIdle > 0, "write_idle: %v must be above zero", c.WriteIdle)
 	faults.Want(c.StreamKeepalive >= 0, "stream_keepalive: %v must not be negative", c.StreamKeepalive)
+	faults.Want(c.StreamIdle >= 0, "stream_idle: %v must not be negative", c.StreamIdle)
+	faults.Want(c.FirstOutputTimeout >= 0, "first_output_timeout: %v must not be negative", c.FirstOutputTimeout)
 	faults.Want(c.MaxActive >= 0, "max_active: %d must not be negative", c.MaxActive)
 	faults.Want(c.KVLease > 0, "kv_lease: %v must be above zero", c.KVLease)
 	faults.Want(c.Attempts >= 1, "attempts: %d must be at least 1", c.Attempts)

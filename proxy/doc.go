@@ -14,7 +14,8 @@
 //	checkLimits    the tenant's rate limits                   limits.go
 //	waitInQueue    until the model's backends have room       queue.go
 //	lookupKVIndex  what the engines hold of the prompt        kvindex.go, kvlookup/
-//	retryLoop      route, send, wait for the first output     retry.go, forward.go, first_output.go
+//	route          among the backends of this moment          candidates.go, refusal.go
+//	tryBackend     send, wait for the first output, retry     retry.go, forward.go, first_output.go
 //	respond        copy the answer, learn from its usage      respond.go, response_scanner.go
 //
 // The state of a request is split by subject: client (HTTP), caller (tenant), requestBody, routing
@@ -48,6 +49,7 @@
 //   - Bodies: MaxBodyBytes each, BodyBudget together; pauses of UploadIdle, UploadLimit in all.
 //   - Held back before a stream's first output: 1 MiB.
 //   - Kept of a passing answer: a line of 256 KiB, 2 KiB of its usage, or its last 16 KiB.
+//   - Each read from a backend after the first output: StreamIdle. Before it: see backend.ErrLost.
 //   - Each write to a client, or to a WebSocket's backend: WriteIdle.
 //   - Split requests: two tries a leg; a prefill answer of 8 MiB more than its request.
 //   - Attempts: Config.Attempts a request; retries are a fifth of the traffic at most.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"time"
 
 	"kvca/proxy/backend"
 )
@@ -25,6 +26,7 @@ func (x *exchange) awaitOutput(o *outcome) {
 	}
 	a := newAnswer(o.resp, x.client.endpoint, x.body.data)
 	a.scanner.decodeLeg = o.decodeLeg
+	a.rawBody = o.rawBody
 	o.answer, x.result.Streamed = a, a.scanner.events
 	if a.success && a.scanner.style == responsesStyle { // a client may leave and ask for it again
 		a.scanner.onResponseID = func(id string) { x.p.responses.put(id, responseLocation{x.ticket.Backend.ID, x.caller.name()}) }
@@ -32,17 +34,39 @@ func (x *exchange) awaitOutput(o *outcome) {
 	if a.success && !a.scanner.events {
 		x.ticket.Begin()
 	}
-	switch a.readFirst(); {
+	inTime := a.readFirstWithin(x.cfg.FirstOutputTimeout)
+	switch {
+	case !inTime:
+		o.failure, o.err = backend.StreamFailure, errNoFirstOutput
+		x.reportToBreaker(o.failure)
 	case !a.lostEarly():
-		o.refused = a.heldBack && a.scanner.queueFull // SGLang says so inside a stream of status 200
+		if a.success && (a.heldBack || a.scanner.native) { // SGLang refuses inside a stream of status 200
+			o.errorCause = a.scanner.errorCause
+		}
 	case x.client.r.Context().Err() != nil:
 		o.err = errClientGone
 	case o.decodeLeg && errors.Is(a.err, context.Canceled): // the prefill leg has failed
 		o.err = a.err
+	case o.cutMeansLostTransfer && a.err != backend.ErrLost:
+		o.failure, o.err = backend.BrokenConnection, errTransferCut
 	default:
-		o.failure, o.err = backend.BrokenConnection, io.ErrUnexpectedEOF
+		o.failure, o.err = backend.BrokenConnection, a.err
 		x.reportToBreaker(o.failure)
 	}
+}
+
+var errNoFirstOutput = errors.New("the backend sent no output in time")
+
+// readFirstWithin is readFirst with a limit for a stream that can still move on; 0 is none. After
+// false the response is closed.
+func (a *answer) readFirstWithin(limit time.Duration) bool {
+	if limit == 0 || !a.heldBack && !a.scanner.native {
+		a.readFirst()
+		return true
+	}
+	timeout := time.AfterFunc(limit, func() { a.resp.Body.Close() })
+	a.readFirst()
+	return timeout.Stop()
 }
 
 // readFirst reads the first chunk. If the answer is held back, that is all up to the first output.
@@ -62,20 +86,23 @@ func (a *answer) lostEarly() bool {
 	case a.err == nil, a.heldBack && a.scanner.sawOutput, !a.heldBack && len(a.chunk) > 0:
 		return false
 	case a.err == io.EOF:
-		return a.heldBack && !a.scanner.complete && endsByClosing(a.resp)
+		return a.broken()
 	}
 	return true
 }
 
-// noteBegin tells the router and the breaker once the backend has begun a successful
-// response.
+// noteBegin tells the router and the pool once the backend has begun a successful response. From
+// then on its pauses are limited.
 func (x *exchange) noteBegin(a *answer) {
 	if a.begun || !a.success || a.scanner.failed || a.scanner.events && !a.scanner.sawOutput {
 		return
 	}
 	a.begun = true
 	x.ticket.Begin()
-	x.reportToBreaker(backend.NoFailure)
+	backend.LimitPauses(a.rawBody, x.cfg.StreamIdle)
+	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
+		b.ReportBegin()
+	}
 }
 
 // inBackground reports whether a body asks for a response that is made in the background. Quotes

@@ -3,9 +3,9 @@ package proxy
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net/http"
-	"slices"
 	"time"
 
 	"kvca/proxy/backend"
@@ -31,27 +31,40 @@ func (x *exchange) forward() error {
 	if err := x.waitInQueue(ctx); err != nil {
 		return err
 	}
-	r.excludeBackends(x.p.pool.BackendsWithoutPath(c.endpoint.path))
+	if x.result.Queued > 0 {
+		r.readFleet()
+		r.request.MaySplit = r.maySplit()
+	}
 	x.lookupKVIndex(false)
 	return x.retryLoop(ctx)
 }
 
-// excludeBackends excludes some backends from the decision, unless no other is left.
-func (r *routing) excludeBackends(some []*router.Backend) {
-	if len(some) > 0 && slices.ContainsFunc(r.backends, func(b *router.Backend) bool { return !slices.Contains(some, b) }) {
-		r.request.Tried = append(r.request.Tried, some...)
-	}
-}
-
 // outcome is the result of one attempt.
 type outcome struct {
-	resp      *http.Response // nil if no headers came
-	answer    *answer        // nil until resp is read up to its first output
-	err       error          // why there is nothing to send to the client
-	failure   backend.Failure
-	refused   bool // the engine lacks the model or the path, or its stream reports a full queue
-	decodeLeg bool // it belongs to a split request
-	spent     bool // an engine may have used the client's own transfer parameters
+	source     *backend.Backend // nil if no backend was asked
+	rawBody    io.Reader        // resp.Body before any wrapping
+	resp       *http.Response   // nil if no headers came
+	answer     *answer          // nil until resp is read up to its first output
+	err        error            // why there is nothing to send to the client
+	failure    backend.Failure
+	errorCause backend.Cause // of an error status, or of an error event before any output
+	refused    bool          // the engine lacks the model or the path, or refuses the gateway's key
+	decodeLeg  bool          // it belongs to a split request
+	spent      bool          // an engine may have used the client's own transfer parameters
+	// cutMeansLostTransfer says that the engine reports a lost transfer by cutting its stream.
+	cutMeansLostTransfer bool
+}
+
+// classify names the failure in what b has just returned.
+func (o *outcome) classify(b *backend.Backend) {
+	o.source = b
+	if o.err != nil {
+		o.failure = backend.Classify(o.err, 0)
+		return
+	}
+	o.rawBody = o.resp.Body
+	o.failure = backend.ClassifyAnswer(o.resp)
+	o.errorCause = backend.CauseOf(o.resp)
 }
 
 // close releases the backend's response.
@@ -60,7 +73,7 @@ func (o *outcome) close() {
 		o.resp.Body.Close()
 	}
 	if o.answer != nil {
-		chunkBuffers.Put(o.answer.buf)
+		o.answer.releaseBuffer()
 	}
 	*o = outcome{}
 }
@@ -89,14 +102,11 @@ func (x *exchange) attempt(ctx context.Context) (o outcome) {
 	default:
 		o.resp, o.err = b.Do(ctx, x.client.r.Method, x.routing.target(), header, out.body)
 	}
-	if o.err != nil {
-		o.failure = backend.Classify(o.err, 0)
-	} else {
-		o.failure, o.refused = backend.ClassifyAnswer(o.resp), x.noteRefusal(b, o.resp)
-	}
+	o.classify(b)
+	o.refused = o.resp != nil && x.noteRefusal(b, o.resp)
 	o.endSpan(x.span)
 	if o.failure != backend.NoFailure && (o.err == nil || ctx.Err() == nil) {
-		b.Report(o.failure, x.routing.fingerprint())
+		b.ReportEnd(o.failure, x.routing.origin())
 	}
 	return o
 }
@@ -112,22 +122,6 @@ func (x *exchange) countAttempt() {
 		x.result.Gateway = time.Since(x.result.Began) - x.result.Queued
 		x.p.metrics.gateway(time.Since(x.routing.parsedAt) - x.result.Queued)
 	}
-}
-
-// noteRefusal tells the pool of a loop, a missing model or a missing path. It reports whether the
-// response is one of the last two.
-func (x *exchange) noteRefusal(b *backend.Backend, resp *http.Response) bool {
-	switch model, e := x.routing.parsed.Model, x.client.endpoint; {
-	case model != "" && backend.LacksModel(resp, model):
-		b.ReportMissingModel(model)
-		return true
-	case !e.hasResponseID && backend.LacksPath(resp):
-		x.p.pool.ReportMissingPath(x.ticket.Backend, e.path)
-		return true
-	case resp.StatusCode == http.StatusLoopDetected:
-		b.ReportLoop()
-	}
-	return false
 }
 
 // status is that of the response, 0 for none.
@@ -156,7 +150,7 @@ func (o *outcome) failureName() string {
 // reportToBreaker tells the breaker of the ticket's backend how the request went.
 func (x *exchange) reportToBreaker(f backend.Failure) {
 	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
-		b.Report(f, x.routing.fingerprint())
+		b.ReportEnd(f, x.routing.origin())
 	}
 }
 
@@ -172,6 +166,9 @@ func (x *exchange) upstreamError(err error) error {
 		list, _ := x.p.pool.Model(x.routing.parsed.Model)
 		return noBackend(list)
 	}
+	if why := stallReason(err); why != "" {
+		return &apiError{status: http.StatusGatewayTimeout, code: "backend_timeout", message: why}
+	}
 	switch backend.Classify(err, 0) {
 	case backend.HeaderTimeout:
 		return &apiError{status: http.StatusGatewayTimeout, code: "backend_timeout", message: "The backend did not answer in time."}
@@ -182,4 +179,17 @@ func (x *exchange) upstreamError(err error) error {
 	default:
 		return &apiError{status: http.StatusBadGateway, code: "backend_failed", message: "The backend closed the connection before it answered. Try again."}
 	}
+}
+
+// stallReason tells a client why the gateway stopped waiting for a backend; "" if it did not.
+func stallReason(err error) string {
+	switch {
+	case errors.Is(err, backend.ErrLost):
+		return "The backend stopped answering: it is frozen, its host is gone, or it needs a longer --lost-after. Try again."
+	case errors.Is(err, backend.ErrPaused):
+		return "The backend's stream paused for longer than --stream-idle. Try again."
+	case errors.Is(err, errNoFirstOutput):
+		return "The backend sent no output within --first-output-timeout. Try again."
+	}
+	return ""
 }

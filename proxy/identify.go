@@ -2,8 +2,8 @@ package proxy
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
+	"hash/maphash"
 	"mime"
 	"slices"
 	"strings"
@@ -23,21 +23,22 @@ type routing struct {
 	models    modelResolver
 	blockSize int
 
-	parser           *bodyParser   // nil once the request is forwarded
-	hasher           *chain.Hasher // owns request.Chain; nil unless a JSON body was parsed
-	parsed           cbr.Request
-	parsedAt         time.Time
-	request          router.Request
-	backends         []*router.Backend
-	conversation     uint64 // hash of tenant, model and first message; 0 without messages
-	savedFingerprint uint64 // the fingerprint, kept when the chain is released
-	rewrittenTarget  string // the path and query for backends, "" for the client's
+	parser          *bodyParser   // nil once the request is forwarded
+	hasher          *chain.Hasher // owns request.Chain; nil unless a JSON body was parsed
+	parsed          cbr.Request
+	parsedAt        time.Time
+	request         router.Request
+	backends        []*router.Backend
+	conversation    uint64 // hash of tenant, model and first message; 0 without messages
+	fingerprint     uint64 // see hashPrompt
+	rewrittenTarget string // the path and query for backends, "" for the client's
 }
 
 // identify is the stage that finds the request's model, chain and candidates.
 func (x *exchange) identify() error {
 	err := runStages(x.routing.identify, x.pinStoredResponse)
 	x.routing.request.MaySplit = err == nil && x.routing.maySplit()
+	x.routing.fingerprint = x.routing.hashPrompt()
 	x.routing.parsedAt = time.Now()
 	return err
 }
@@ -146,18 +147,22 @@ func (r *routing) releaseParser() {
 // releaseChain returns the parser and the hasher to their pools. The chain is invalid afterwards.
 func (r *routing) releaseChain() {
 	if r.releaseParser(); r.hasher != nil {
-		r.savedFingerprint, r.request.Chain = r.fingerprint(), nil
+		r.request.Chain, r.request.Marks = nil, nil
 		hashers.Put(r.hasher)
 		r.hasher = nil
 	}
 }
 
-// fingerprint tells prompts apart, so that one prompt that fails everywhere opens no breaker.
-func (r *routing) fingerprint() uint64 {
+// hashPrompt tells prompts apart, so that one prompt that fails everywhere opens no breaker. Short
+// questions differ only behind the last block: there it goes by the last mark, or by the body's end.
+func (r *routing) hashPrompt() (hash uint64) {
 	if n := len(r.request.Chain); n > 0 {
-		return r.request.Chain[n-1]
+		hash = r.request.Chain[n-1]
 	}
-	return cmp.Or(r.savedFingerprint, uint64(r.request.Bytes))
+	if n := len(r.request.Marks); n > 0 {
+		return hash ^ r.request.Marks[n-1].Hash
+	}
+	return hash ^ maphash.Bytes(hashSeed, r.body.data[max(len(r.body.data)-2*r.blockSize, 0):])
 }
 
 // spliceModel replaces the model's name in the body, and changes no other byte.

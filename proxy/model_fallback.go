@@ -56,7 +56,7 @@ func (x *exchange) switchModel() error {
 	if err := x.identify(); err != nil {
 		return err
 	}
-	r.request.Detail, r.savedFingerprint = detail, 0
+	r.request.Detail = detail
 	x.caller.permit.Close()
 	x.caller.permit, x.caller.admitted = tenant.Permit{}, false
 	return x.checkLimits()

@@ -51,7 +51,9 @@ func (x *exchange) waitInQueue(ctx context.Context) error {
 	if x.cfg.MaxActive == 0 || x.p.services.Queue == nil || !x.client.endpoint.computes && !x.client.endpoint.socket {
 		return nil // a request that computes nothing, such as a cancellation, does not wait
 	}
-	r, members, most := x.p.router, x.routing.backends, x.cfg.MaxActive
+	p, most := x.p, x.cfg.MaxActive
+	model, pin := x.routing.request.Model, x.routing.request.Pin
+	room := func() int { return p.router.Room(currentBackends(p.pool, model, pin), most) }
 	w := tenant.Waiter{Class: defaultClass, Bytes: x.body.booked}
 	if t := x.caller.tenant; t != nil {
 		w.Tenant, w.Class, w.Weight = t.Name, t.Class, t.Weight
@@ -60,9 +62,9 @@ func (x *exchange) waitInQueue(ctx context.Context) error {
 	if x.routing.request.Pin != nil { // it waits for one backend, and must not block other waiters
 		x.queuePool += pinSeparator + x.routing.request.Pin.ID
 	}
-	w.Cached = func() float64 { return r.CachedShare(&x.routing.request, members) }
+	w.Cached = func() float64 { return p.router.CachedShare(&x.routing.request, x.routing.backends) }
 	var err error
-	x.result.Queued, err = x.p.services.Queue.Enter(ctx, x.queuePool, w, func() int { return r.Room(members, most) })
+	x.result.Queued, err = x.p.services.Queue.Enter(ctx, x.queuePool, w, room)
 	switch {
 	case err == nil:
 		x.routing.request.Waiting = x.p.services.Queue.Waiting(x.queuePool)

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"io"
 	"net/http"
 	"slices"
@@ -10,11 +11,15 @@ import (
 	"kvca/state/cbr"
 )
 
-// respond gives the client the outcome of the last attempt. If that has no response, an earlier
-// backend's refusal says more than an error of the gateway.
-func (x *exchange) respond(o, refusal *outcome) error {
-	if o.resp == nil && refusal.resp != nil {
-		o = refusal
+// respond gives the client the outcome of the last attempt. If that has no response, or only shows
+// that its backend is unfit, an earlier backend's refusal says more.
+func (x *exchange) respond(o *outcome, refusal *http.Response) error {
+	if refusal != nil && (o.resp == nil || o.refused) {
+		o.close()
+		o.resp = refusal
+	}
+	if o.resp != nil && backend.IsIncompleteError(o.resp) {
+		return incompleteRefusal(o.resp)
 	}
 	switch x.awaitOutput(o); {
 	case o.err == errClientGone:
@@ -63,6 +68,7 @@ func (x *exchange) sendHeader(a *answer) {
 	x.setRoutingHeaders(c.w.Header())
 	if a.scanner.events {
 		c.w.Header()[nginxBufferingHeader] = []string{"no"}
+		delete(c.w.Header(), "Content-Length") // comments or an error event may be added
 	}
 	c.w.WriteHeader(c.status)
 }
@@ -78,12 +84,12 @@ func (x *exchange) copyBody(a *answer) error {
 		err = c.sendChunk(a, out)
 	}
 	c.keepalive.stop()
-	gone := c.r.Context().Err() != nil
-	if err != nil || gone && !a.delivered() {
+	gone := c.hasLeft()
+	if (err != nil || gone && !a.delivered()) && !a.scanner.failed { // clients leave at an error event, which still counts
 		x.chargeUsage(a)
 		return errClientGone
 	}
-	if gone {
+	if gone || err != nil {
 		a.err = io.EOF
 	}
 	x.finishResponse(a, out)
@@ -109,30 +115,43 @@ func (c *client) sendChunk(a *answer, out *clientWriter) error {
 // finishResponse ends the response as the backend did. A broken stream gets its API's error event, and
 // then its connection is cut.
 func (x *exchange) finishResponse(a *answer, out *clientWriter) {
-	switch a.scanner.end(); {
+	a.scanner.end()
+	switch {
 	case a.broken():
 		x.chargeUsage(a)
-		x.reportToBreaker(backend.StreamFailure)
 		x.p.metrics.brokenStreams.Inc()
+		fault := shuttingDown()
+		if !x.client.isCutOff() {
+			x.reportToBreaker(backend.StreamFailure)
+			fault = &apiError{status: http.StatusBadGateway, code: "stream_broken", message: cmp.Or(stallReason(a.err), "The backend's stream ended before it was complete.")}
+		}
 		if a.scanner.events && !a.scanner.compressed {
-			fault := &apiError{status: http.StatusBadGateway, code: "stream_broken", message: "The backend's stream ended before it was complete."}
 			out.write(a.streamErrorEvent(fault, &x.client)) // best effort: the connection is cut next
 		}
 		out.rc.Flush()
 		x.client.aborted = true
 		return
 	case a.scanner.failed:
-		if !a.scanner.queueFull {
+		if a.scanner.errorCause == backend.UnknownCause {
 			x.reportToBreaker(backend.StreamFailure)
 		}
 		x.p.metrics.engineErrors.Inc()
 	case a.success:
+		x.reportSuccess()
 		x.learnUsage(a)
 	}
 	for name, values := range a.resp.Trailer {
 		if name != "Content-Length" && !slices.Contains(hopByHop, name) {
 			x.client.w.Header()[http.TrailerPrefix+name] = values
 		}
+	}
+}
+
+// reportSuccess closes the backend's breaker. An engine that can't compute may still count tokens,
+// so such an answer leaves the count of failures alone.
+func (x *exchange) reportSuccess() {
+	if x.client.endpoint.computes {
+		x.reportToBreaker(backend.NoFailure)
 	}
 }
 

@@ -2,6 +2,8 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/json"
 	"net/http"
 	"slices"
 
@@ -20,24 +22,26 @@ type responseScanner struct {
 	native      bool // usage stands under an engine's own names
 	compressed  bool // encoded: can't be read
 	knownEvents bool // which events carry output, and which one is the last
-	// decodeLeg makes the event that opens a message no output: vLLM sends it even if the transfer
+	// decodeLeg makes the chunk that opens a chat no output: vLLM sends it even if the transfer
 	// has failed, and the error behind it.
 	decodeLeg bool
 	// onResponseID is called with the id of a stored response; may be nil.
 	onResponseID func(id string)
 
-	sawOutput    bool   // the first output of a stream went by
-	failed       bool   // an error event went by
-	queueFull    bool   // it says that the engine has too much work
-	sawLast      bool   // the last event of a stream went by
-	complete     bool   // as far as is known, the stream may end here
-	responseID   string // of the Responses API
-	nextSequence int64  // the sequence number of its next event
-	chunks       int64  // pieces of a stream so far, of about a token each
+	streamEnd
+	sawOutput    bool          // the first output of a stream went by
+	failed       bool          // an error event went by
+	errorCause   backend.Cause // what it says
+	sawLast      bool          // the last event of a stream went by
+	cutInEvent   bool          // the stream has ended inside an event
+	responseID   string        // of the Responses API
+	nextSequence int64         // the sequence number of its next event
+	chunks       int64         // pieces of a stream so far, of about a token each
 
 	partialLine []byte // an event line whose end has not come yet
 	overlong    bool   // the line exceeds maxLine: scan it to its end
 	prelude     bool   // the event that is being read carries no output
+	named       bool   // the event that is being read has a name
 	ending      bool   // the event that is being read is the last one
 	scan        usageScanner
 	nativeUsage nativeUsage
@@ -73,15 +77,27 @@ func (w *responseScanner) feed(b []byte) {
 	}
 }
 
-// end takes the last line, which may lack its line feed.
-func (w *responseScanner) end() {
-	if len(w.partialLine) > 0 && !w.overlong {
+// endStream takes the last line, which may lack its line feed. A second call does nothing.
+func (w *responseScanner) endStream() {
+	known := w.knownEvents || w.native || w.style == responsesStyle
+	switch {
+	case w.overlong || !isWholeLine(w.partialLine):
+		w.cutInEvent = known && !w.sawLast
+	case len(w.partialLine) > 0:
 		w.scanLine(w.partialLine)
 	}
+	w.partialLine = nil
+}
+
+// mayEnd reports whether a client that has the stream so far has its end, or the engine's error.
+func (w *responseScanner) mayEnd() bool { return (w.complete || w.sawLast) && !w.cutInEvent }
+
+// end takes the end of the answer.
+func (w *responseScanner) end() {
+	w.endStream()
 	if u := w.scan.end(); u.prompt > 0 {
 		w.mergeUsage(u)
 	}
-	w.partialLine = nil
 }
 
 func (w *responseScanner) bufferLine(b []byte) {
@@ -99,7 +115,9 @@ func (w *responseScanner) endLine(b []byte) {
 		w.bufferLine(b)
 		b = w.partialLine
 	}
-	if !w.overlong {
+	if w.overlong { // unread, so it may be the last unless its name or its API says otherwise
+		w.complete = w.complete || w.ending || !w.named && (w.native || w.style != openAIStyle)
+	} else {
 		w.scanLine(b)
 	}
 	w.partialLine, w.overlong = w.partialLine[:0], false
@@ -114,27 +132,24 @@ func (w *responseScanner) scanLine(b []byte) {
 	} else if name, ok := bytes.CutPrefix(b, []byte("event:")); ok {
 		w.scanEventName(string(bytes.TrimSpace(name)))
 	} else if bytes.HasPrefix(b, []byte("error:")) { // llama.cpp's
-		w.failed, w.sawOutput = true, true
+		w.scanError(b)
 	} else if len(b) < 2 { // the empty line behind an event
-		w.prelude, w.sawLast = false, w.sawLast || w.ending
+		w.prelude, w.named = false, false
+		w.sawLast = w.sawLast || w.ending
 	}
 }
 
 func (w *responseScanner) scanEventName(name string) {
+	w.named = true
 	switch name {
-	case "error", "response.failed":
-		w.failed, w.complete, w.ending = true, true, true
-	case "message_stop", "response.completed", "response.incomplete":
-		w.complete, w.ending = true, true
-	case "message_start":
-		if w.prelude = w.decodeLeg; w.prelude {
-			return
-		}
-	case "ping", "response.created", "response.in_progress", "response.queued":
+	case "error", "response.failed": // its data says whether the request can move on
+		w.failed, w.ending = true, true
+	case "ping", "message_start", "response.created", "response.in_progress", "response.queued":
 		w.prelude = true
-		return
+	default:
+		w.ending = w.ending || slices.Contains(lastEvents, name)
+		w.sawOutput = true
 	}
-	w.sawOutput = true
 }
 
 // preludes are how events that carry no output name themselves in their data. Engines send
@@ -175,28 +190,50 @@ func (w *responseScanner) scanData(b []byte) {
 	w.chunks++
 	if w.style == responsesStyle {
 		w.nextSequence = max(w.nextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
-		w.queueFull = w.failed && w.meansFullQueue(b)
 	}
-	for _, prefix := range errorPrefixes {
-		if bytes.HasPrefix(b, prefix) {
-			w.failed, w.queueFull = true, w.meansFullQueue(b)
+	if w.failed && w.named || slices.ContainsFunc(errorPrefixes, func(p []byte) bool { return bytes.HasPrefix(b, p) }) {
+		w.scanError(b)
+		if w.style != responsesStyle { // response.failed may have usage
 			return
 		}
 	}
+	w.scanForEnd(b)
 	if w.native {
-		w.complete = true // how their streams end differs, so that only an error tells
 		w.sawLast = slices.ContainsFunc(nativeEndMarkers, func(p []byte) bool { return bytes.Contains(b, p) })
 	}
 	w.scanUsage(b)
 }
 
-// meansFullQueue reports whether the data of an error event means a full queue. It looks at the
-// error object only, since response.failed repeats the request's instructions.
-func (w *responseScanner) meansFullQueue(b []byte) bool {
-	b = b[max(bytes.Index(b, []byte(`"error":`)), 0):]
-	b, _, _ = bytes.Cut(b, []byte("}"))
-	code := numberAfter(b, []byte(`"code"`), http.StatusServiceUnavailable) // not all APIs have a number
-	return (code == http.StatusServiceUnavailable || code == http.StatusTooManyRequests) && backend.MeansFullQueue(b)
+// scanForEnd notes whether the stream may end behind an event with this data.
+func (w *responseScanner) scanForEnd(b []byte) {
+	switch {
+	case w.ending, w.failed:
+		w.complete = true
+	case w.native:
+		w.scanNative(b)
+	case w.style != openAIStyle && w.named:
+		w.complete = false
+	case w.style != openAIStyle:
+		w.scanUnnamed(b)
+	case w.knownEvents:
+		w.scanChoice(b)
+	}
+}
+
+// scanError reads the data of an error event, or of one behind it. It looks at the error object only,
+// since response.failed repeats the request's instructions.
+func (w *responseScanner) scanError(b []byte) {
+	w.failed, w.sawOutput, w.complete = true, true, true
+	if value := valueOf(b, `"error"`); len(value) > 0 && value[0] == '{' {
+		var object json.RawMessage
+		_ = json.NewDecoder(bytes.NewReader(value)).Decode(&object) // a malformed one tells no cause
+		b = object
+	}
+	status := int(numberAfter(b, []byte(`"code"`), 0))
+	if status/100 == 4 && status != http.StatusTooManyRequests {
+		status = http.StatusBadRequest // the engine has accepted the path, the key and the model
+	}
+	w.errorCause = cmp.Or(w.errorCause, backend.ParseCause(status, b))
 }
 
 // mergeUsage takes what one of several reports says.

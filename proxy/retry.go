@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"slices"
@@ -23,69 +24,110 @@ const (
 // what kills the engines, so no further engine gets it.
 const maxBrokenConnections = 2
 
+// retryState is what a request keeps from one attempt to the next. None of it refers to a
+// connection or to the request's body.
+type retryState struct {
+	attempts int            // that count toward Config.Attempts
+	broken   int            // connections that broke under the request
+	refusal  *http.Response // a copy of the latest error response, for the client if nothing better comes
+	split    *splitter      // nil until the request is split
+}
+
 // retryLoop tries one backend after another, and answers the client.
 func (x *exchange) retryLoop(ctx context.Context) error {
-	var last, refusal outcome // refusal is the latest error status, for the client if nothing better comes
-	defer last.close()
-	defer refusal.close()
-	var split *splitter // nil until the request is split
-	defer func() { split.close() }()
-	broken := 0
-	for attempt := 1; ; attempt++ {
-		ticket, err := x.p.router.Route(ctx, &x.routing.request, x.routing.backends)
-		if attempt == 1 && x.result.Queued > 0 {
-			x.p.services.Queue.Booked(x.queuePool) // it counts in the ledger now, or never will
-		}
-		if err != nil {
-			return x.respond(&outcome{err: err}, &refusal)
-		}
-		if x.ticket = ticket; ticket.Prefill != nil && split == nil {
-			split = &splitter{x: x}
-		}
-		if split == nil {
-			last = x.attempt(ctx)
-		} else {
-			last = split.attempt(ctx)
-			broken, split.broken = broken+split.broken, 0
-		}
-		if ctx.Err() != nil {
-			return errClientGone
-		}
-		if !last.retryable() {
-			x.awaitOutput(&last) // which may make it retryable
-		}
-		if last.failure == backend.BrokenConnection && !x.client.endpoint.socket { // a handshake is no work
-			broken++
-		}
-
-		switch next := x.decideRetry(&last, attempt < x.cfg.Attempts && !split.exhausted(), broken); {
-		case next == noRetry, !x.p.spendRetry(&last, next, attempt):
-			return x.respond(&last, &refusal)
-		case next == retryModel:
-			split = nil                             // its transfer is of this model
-			if err := x.switchModel(); err != nil { // the client gets its own model's failure
-				return x.respond(&last, &refusal)
-			}
+	var s retryState
+	defer func() { s.split.close() }()
+	noRoute := x.route(ctx)
+	if x.result.Queued > 0 {
+		x.p.services.Queue.Booked(x.queuePool) // it counts in the ledger now, or never will
+	}
+	for noRoute == nil {
+		again, err := x.tryBackend(ctx, &s)
+		if !again {
+			return err
 		}
 		x.p.metrics.retries.Inc()
 		x.ticket.Close()
-		x.routing.request.Tried = append(x.routing.request.Tried, x.ticket.Backend)
-		if last.resp != nil && last.answer == nil {
-			last, refusal = refusal, last
-		}
-		last.close()
+		noRoute = x.route(ctx)
 	}
+	last := outcome{err: noRoute}
+	defer last.close()
+	return x.respond(&last, s.refusal)
 }
 
-// decideRetry chooses the step after an attempt. It changes nothing.
-func (x *exchange) decideRetry(o *outcome, attemptsLeft bool, broken int) step {
+// tryBackend makes one attempt, and answers the client unless the request is to be routed again. The
+// attempt's connection and its use of the body end with this call.
+func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, err error) {
+	o := x.send(ctx, s)
+	defer o.close()
+	if ctx.Err() != nil {
+		return false, errClientGone
+	}
+	if o.status()/100 == 2 {
+		x.awaitOutput(&o) // which may make it retryable
+	}
+	if o.failure == backend.BrokenConnection && !x.client.endpoint.socket { // a handshake is no work
+		s.broken++
+	}
+	if o.errorCause == backend.QueueFull {
+		o.source.ReportFullQueue(x.routing.credentialScope())
+	}
+	if !x.prepareRetry(&o, s) {
+		return false, x.respond(&o, s.refusal)
+	}
+	if o.resp != nil {
+		s.refusal = cmp.Or(backend.CopyError(o.resp), s.refusal)
+	}
+	return true, nil
+}
+
+// send sends the request as its ticket says: whole, or as two legs.
+func (x *exchange) send(ctx context.Context, s *retryState) outcome {
+	if s.split == nil && x.ticket.Prefill == nil {
+		return x.attempt(ctx)
+	}
+	if s.split == nil {
+		s.split = &splitter{x: x}
+	}
+	o := s.split.attempt(ctx)
+	s.broken += s.split.broken
+	s.split.broken = 0
+	return o
+}
+
+// prepareRetry reports whether the request goes on to another backend, and prepares that decision.
+func (x *exchange) prepareRetry(o *outcome, s *retryState) bool {
+	if o.spent || s.broken >= maxBrokenConnections || !o.retryable() && o.errorCause != backend.TooLong {
+		return false
+	}
+	r := &x.routing
+	r.readFleet()
+	if o.errorCause == backend.TooLong { // needs no budget: it cost no prefill, and each move is to a longer context
+		return r.requireLongerContext(o.source.Facts())
+	}
+	s.attempts++
+	next := x.decideRetry(s.attempts < x.cfg.Attempts && !s.split.exhausted())
+	if next == noRetry || !x.p.spendRetry(o, next, s.attempts) {
+		return false
+	}
+	if next == retryModel {
+		s.split.close()
+		s.split = nil // its transfer is of this model
+		if err := x.switchModel(); err != nil {
+			return false // the client gets its own model's failure
+		}
+	}
+	r.request.Tried = append(r.request.Tried, x.ticket.Backend)
+	return true
+}
+
+// decideRetry chooses the step after a retryable failure. It changes nothing.
+func (x *exchange) decideRetry(attemptsLeft bool) step {
 	r := &x.routing
 	untried := func(b *router.Backend) bool {
 		return b != x.ticket.Backend && b.Standing() != router.Draining && !slices.Contains(r.request.Tried, b)
 	}
 	switch {
-	case !o.retryable(), o.spent, broken >= maxBrokenConnections:
-		return noRetry
 	case attemptsLeft && slices.ContainsFunc(r.backends, untried):
 		return retryBackend
 	case r.request.Pin == nil && r.models.nextFallback(r.parsed.Model) != "":
@@ -101,7 +143,7 @@ func (o *outcome) retryable() bool {
 	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
 		return true
 	}
-	return o.refused || o.engineLost()
+	return o.refused || o.errorCause == backend.QueueFull || o.err == errNoFirstOutput || o.engineLost()
 }
 
 // engineLost reports whether there was no engine to answer: the connection failed, or it led back

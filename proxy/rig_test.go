@@ -29,7 +29,10 @@ import (
 	"kvca/state/ledger"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	onBufferRelease = func(b []byte) { clear(b) } // no JSON has a zero byte
+	goleak.VerifyTestMain(m)
+}
 
 // rig is a whole gateway on loopback in front of test engines. When its test
 // ends it must be at rest: no load, no reservation, no tentative location, and

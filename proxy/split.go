@@ -3,8 +3,6 @@ package proxy
 import (
 	"context"
 	"errors"
-	"net/http"
-	"slices"
 	"time"
 
 	"kvca/proxy/backend"
@@ -69,11 +67,9 @@ func (s *splitter) attempt(ctx context.Context) outcome {
 		o.close()
 		x.p.metrics.retries.Inc()
 		x.ticket.Close()
-		ticket, err := x.p.router.Route(ctx, &x.routing.request, x.routing.backends)
-		if err != nil {
+		if err := x.route(ctx); err != nil {
 			return outcome{err: err}
 		}
-		x.ticket = ticket
 	}
 }
 
@@ -129,19 +125,8 @@ func (s *splitter) mayRetry(failed *outcome, legs int) bool {
 
 // avoid keeps a backend out of the next decision if another can take its place, and reports that.
 func (s *splitter) avoid(failed *router.Backend) bool {
-	r := &s.x.routing
-	failedRole, failedTransfer := failed.Role()
-	replaceable := slices.ContainsFunc(r.backends, func(b *router.Backend) bool {
-		if b == failed || b.Standing() != router.Available || slices.Contains(r.request.Tried, b) {
-			return false
-		}
-		role, transfer := b.Role()
-		return role == failedRole && transfer == failedTransfer || role != router.RolePrefill && !transfer.Required
-	})
-	if replaceable {
-		r.request.Tried = append(r.request.Tried, failed)
-	}
-	return replaceable
+	s.x.routing.readFleet()
+	return s.x.routing.exclude(failed)
 }
 
 // prefillGrace is how long a prefill leg may go on after the client's answer. SGLang's ends with the
@@ -163,10 +148,9 @@ func (o *outcome) brokeUnderRequest() bool {
 	return o.failure == backend.BrokenConnection && !errors.Is(o.err, backend.ErrStaleConnection)
 }
 
-// blamesRequest reports whether the status says that no engine would take this body.
+// blamesRequest reports whether the engine finds fault with the request itself.
 func (o *outcome) blamesRequest() bool {
-	status := o.status()
-	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge || status == http.StatusUnprocessableEntity
+	return o.errorCause == backend.BadRequest || o.errorCause == backend.TooLong
 }
 
 // began reports whether the engine has begun a successful answer.

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ type leg struct {
 	backend  *backend.Backend // nil if it was removed
 	endpoint *endpoint
 	target   string
-	prompt   uint64                           // the fingerprint, for the breaker
+	origin   backend.Origin
 	endSpan  func(status int, failure string) // of a prefill leg, nil without traces
 }
 
@@ -31,7 +32,7 @@ func (s *splitter) newLeg(ticket *router.Ticket, out outgoing, id string) *leg {
 	x := s.x
 	l := &leg{
 		outgoing: outgoing{maps.Clone(out.header), out.body}, ticket: ticket, backend: x.p.pool.Of(ticket.Backend),
-		endpoint: x.client.endpoint, target: x.routing.target(), prompt: x.routing.fingerprint(),
+		endpoint: x.client.endpoint, target: x.routing.target(), origin: x.routing.origin(),
 	}
 	l.header["X-Request-Id"] = []string{id}
 	switch {
@@ -49,11 +50,8 @@ func (l *leg) post(ctx context.Context) (o outcome) {
 	if l.backend == nil {
 		return removedBackend()
 	}
-	if o.resp, o.err = l.backend.PostOnce(ctx, l.target, l.header, l.body); o.err != nil {
-		o.failure = backend.Classify(o.err, 0)
-	} else {
-		o.failure = backend.ClassifyAnswer(o.resp)
-	}
+	o.resp, o.err = l.backend.PostOnce(ctx, l.target, l.header, l.body)
+	o.classify(l.backend)
 	l.body = nil
 	return o
 }
@@ -61,7 +59,7 @@ func (l *leg) post(ctx context.Context) (o outcome) {
 // reportFailure tells the backend's breaker of a failure, unless the gateway ended the leg.
 func (l *leg) reportFailure(ctx context.Context, o *outcome) {
 	if l.backend != nil && o.failure != backend.NoFailure && ctx.Err() == nil && !errors.Is(o.err, backend.ErrStaleConnection) {
-		l.backend.Report(o.failure, l.prompt)
+		l.backend.ReportEnd(o.failure, l.origin)
 	}
 }
 
@@ -109,12 +107,15 @@ func (l *leg) prefill(ctx context.Context) (r prefillResult) {
 	}
 	l.ticket.Begin()
 	l.ticket.Observe(r.usage.prompt, r.usage.cached)
-	l.backend.Report(backend.NoFailure, l.prompt)
+	l.backend.ReportEnd(backend.NoFailure, l.origin)
 	return r
 }
 
 // read reads the response, up to limit bytes, and judges it.
 func (r *prefillResult) read(e *endpoint, limit int64) {
+	if backend.IsIncompleteError(r.resp) {
+		return // its status says enough
+	}
 	text, err := io.ReadAll(io.LimitReader(r.resp.Body, limit))
 	r.resp.Body.Close()
 	if err != nil {
@@ -123,10 +124,11 @@ func (r *prefillResult) read(e *endpoint, limit int64) {
 	}
 	r.text, r.resp.Body = text, io.NopCloser(bytes.NewReader(text))
 	a := newAnswer(r.resp, e, nil)
-	defer chunkBuffers.Put(a.buf)
+	defer a.releaseBuffer()
 	a.scanner.feed(text)
 	a.scanner.end()
 	r.usage, _ = a.scanner.usage()
+	r.errorCause = cmp.Or(r.errorCause, a.scanner.errorCause)
 	r.ok = a.success && !a.scanner.failed
 }
 

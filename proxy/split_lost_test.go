@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -62,5 +63,46 @@ func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
 		if calls := g.settle(); kinds(calls) != "P D plain" || !wroteIt(calls, text) {
 			t.Errorf("engines got %s, the client %s", kinds(calls), text)
 		}
+	}
+}
+
+func TestLostTransferIsBlamedOnThePrefillEngineInEachAPI(t *testing.T) {
+	for _, name := range []string{"chat", "messages", "responses"} {
+		api, g := streamAPIs[name], newSplitRig(t, engine.NIXLPull, "p0 d0 d1")
+		g.order("p0", "lose-transfer")
+		for i := range 8 {
+			g.expect(200, api.path, withMembers(api.body(long(i, 3000)), `"max_tokens":4,"max_output_tokens":4`))
+			g.atRest()
+		}
+		if sent := kinds(g.settle()); strings.Count(sent, "P D plain") != 5 || strings.Contains(g.log.String(), "breaker opened") {
+			t.Errorf("%s: engines got %s, want 5 splits and no open breaker", name, sent)
+		}
+	}
+}
+
+func TestSGLangPairPassesOnTheClientsOwnFault(t *testing.T) {
+	for _, name := range []string{"chat", "messages", "responses"} {
+		api := streamAPIs[name]
+		event := api.opening + fmt.Sprintf(api.failure, 400, "invalid_request_error", "bad grammar")
+		refuses := func(w http.ResponseWriter, r *http.Request, _ http.Handler) { api.sends(event, nil)(w, r) }
+		for _, legs := range [][]fault{{refuses, hangs}, {hangs, refuses}} {
+			g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
+			g.fail(legs[:1], legs[1:])
+			if text, calls := g.expect(200, api.path, api.body("hi")), g.settle(); text != event || len(calls) > 2 {
+				t.Errorf("%s: engines got %s, the client %q", name, kinds(calls), text)
+			}
+		}
+	}
+}
+
+func TestSeveralChoicesGoToTheSGLangEngineWithoutARole(t *testing.T) {
+	g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
+	g.addEngine("whole", "m")
+	g.waitReady()
+	for i := range 10 {
+		g.expect(200, chatPath, withMembers(splitChat(i, false), `"n":2`))
+	}
+	if calls := g.settle(); len(calls) > 0 {
+		t.Errorf("the pair got %s", kinds(calls))
 	}
 }

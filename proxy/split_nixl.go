@@ -33,6 +33,9 @@ func (t *transfer) fits(b *router.Backend) bool {
 
 var errLeaseOver = errors.New("the legs took more than two thirds of --kv-lease: raise it together with the engines' kv_lease_duration")
 
+// errTransferCut is a lost transfer at /v1/responses, where vLLM has no error event for it.
+var errTransferCut = errors.New("the decode engine cut its stream before any output")
+
 // sendInTurn sends vLLM's prefill leg, and then its decode leg.
 //
 // The lease begins when the prefill engine finishes, and nothing says how long its answer took to get
@@ -118,7 +121,8 @@ func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, agai
 		s.avoid(x.ticket.Backend)
 		return o, true
 	}
-	if o.resp != nil {
+	o.cutMeansLostTransfer = x.client.endpoint.cbr == cbr.Responses && x.routing.parsed.Stream
+	if o.resp != nil && !backend.IsIncompleteError(o.resp) {
 		kvtransfer.Redact(o.resp)
 	}
 	if o.status()/100 == 2 && o.resp.Header.Get("Content-Encoding") == "" {
@@ -145,7 +149,7 @@ func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, agai
 	case errors.Is(o.err, backend.ErrStaleConnection):
 		s.avoid(x.ticket.Backend)
 		return o, true
-	case o.resp != nil && !o.retryable(): // the transfer may be all that failed
+	case o.err == errTransferCut, o.resp != nil && !o.retryable(): // the transfer may be all that failed
 		s.suspect = t.prefill
 		return o, true
 	}

@@ -63,7 +63,7 @@ func (s *splitter) sendBoth(ctx context.Context, out outgoing) (o outcome, again
 	id := x.client.id + "-" + rand.Text()
 	run, ctx := startPrefill(ctx, s.newLeg(x.ticket.Prefill, out, id))
 	s.running = run
-	if o = s.postDecode(ctx, s.newLeg(x.ticket, out, id)); !o.retryable() {
+	if o = s.postDecode(ctx, s.newLeg(x.ticket, out, id)); o.status()/100 == 2 {
 		x.awaitOutput(&o)
 	}
 	result := splitDecodeFailed
@@ -76,7 +76,7 @@ func (s *splitter) sendBoth(ctx context.Context, out outgoing) (o outcome, again
 		return o, false
 	}
 	s.endPrefill(0)
-	if result == splitPrefillFailed && o.status()/100 == 2 { // its stream is no answer for the client
+	if result == splitPrefillFailed && o.status()/100 == 2 && o.errorCause == backend.UnknownCause { // its stream is no answer for the client
 		o = outcome{err: o.cause()}
 	}
 	return o, s.recoverPair(&o, result)

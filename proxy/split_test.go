@@ -29,9 +29,6 @@ func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g := newSplitRig(t, protocol, "p0 d0")
 			for path, members := range bodies {
-				if protocol == engine.SGLangRooms && path == "/v1/messages" {
-					continue // it takes no room
-				}
 				for _, stream := range []bool{false, true} {
 					before := g.fabric.Stats().Transfers
 					resp := g.post(path, fmt.Sprintf(`{"model":"m","stream":%t,`+members+`}`, stream, long(before, 3000)))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
 	"strings"
 )
 
@@ -66,4 +67,13 @@ func parseEngineError(status int, body []byte) *apiError {
 		fault.code = code
 	}
 	return fault
+}
+
+// incompleteRefusal stands for an engine's error whose body is incomplete. It keeps the status.
+func incompleteRefusal(resp *http.Response) *apiError {
+	seconds, _ := strconv.Atoi(resp.Header.Get("Retry-After")) // a date is left out
+	return &apiError{
+		status: resp.StatusCode, code: "backend_refused", retryAfter: seconds,
+		message: fmt.Sprintf("The backend answered with status %d, but its explanation stalled, broke off or was too long.", resp.StatusCode),
+	}
 }

@@ -111,7 +111,7 @@ func TestABrokenStreamEndsInItsAPIsWay(t *testing.T) {
 	for _, c := range []struct{ path, body, first, want, never string }{
 		{"/v1/chat/completions", streamed(chat("hi")), chunk, `data: {"error":{`, "[DONE]"},
 		{"/v1/completions", `{"model":"m","prompt":"hi","stream":true}`, chunk, `data: {"error":{`, "[DONE]"},
-		{"/v1/messages", `{"model":"m","max_tokens":9,"stream":true,"messages":[{"role":"user","content":"hi"}]}`, "event: message_start\ndata: {\"type\":\"message_start\",\"message\":{\"usage\":{\"input_tokens\":3}}}\n\n", "event: error\ndata: {\"type\":\"error\",\"error\":{\"type\":\"api_error\"", "message_stop"},
+		{"/v1/messages", `{"model":"m","max_tokens":9,"stream":true,"messages":[{"role":"user","content":"hi"}]}`, "event: message_start\ndata: {\"type\":\"message_start\",\"message\":{\"usage\":{\"input_tokens\":3}}}\n\n" + streamAPIs["messages"].token, "event: error\ndata: {\"type\":\"error\",\"error\":{\"type\":\"api_error\"", "message_stop"},
 		{"/v1/responses", `{"model":"m","input":"hi","stream":true}`, "event: response.output_text.delta\ndata: {\"type\":\"response.output_text.delta\"}\n\n", "event: response.failed\ndata: {", "response.completed"},
 	} {
 		t.Run(c.path, func(t *testing.T) {

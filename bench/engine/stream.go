@@ -7,9 +7,10 @@ import (
 
 // stream writes server-sent events. Each write is flushed, as a real server's are.
 type stream struct {
-	c   *call
-	rc  *http.ResponseController
-	buf []byte
+	c     *call
+	rc    *http.ResponseController
+	buf   []byte
+	begun bool // an event has been queued
 }
 
 // stream sends the headers at once, as vLLM's server does, however long the first token takes.
@@ -23,6 +24,7 @@ func (c *call) stream() *stream {
 
 // event queues one event, with a name where the API gives them names. Nothing is sent before flush.
 func (st *stream) event(name string, data ...string) {
+	st.begun = true
 	if name != "" {
 		st.buf = append(append(append(st.buf, "event: "...), name...), '\n')
 	}
@@ -79,11 +81,23 @@ func (st *stream) follow(jobs []*job, news func(*job)) error {
 // fail ends the stream with an error event, since its status has been sent.
 func (st *stream) fail(e *apiError) error {
 	st.c.fault = failNone
-	name := ""
-	if st.c.anthropic {
-		name = "error"
+	switch sglang := st.c.s.speaksRooms(); {
+	case e == errTransfer && !sglang && st.c.r.URL.Path == "/v1/responses":
+		return errBroken // vLLM has no event for it here, and its server cuts the stream
+	case st.c.anthropic && sglang: // it wraps the error in a whole message
+		if !st.begun {
+			st.event("message_start", `{"type":"message_start","message":{"type":"message","role":"assistant","content":[]}}`)
+		}
+		if err := st.flush(); err != nil {
+			return err
+		}
+		st.event("error", string(e.body(true)))
+		st.event("message_stop", `{"type":"message_stop"}`)
+	case st.c.anthropic:
+		st.event("error", string(e.body(true)))
+	default:
+		st.event("", string(e.body(false)))
 	}
-	st.event(name, string(e.body(st.c.anthropic)))
 	if err := st.flush(); err != nil {
 		return err
 	}

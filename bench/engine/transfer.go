@@ -86,7 +86,7 @@ func (c *call) runLeg(jobs []*job, step func() error) error {
 	if !c.generates() {
 		return f.violation(http.StatusBadRequest, "a request to %s was split", c.r.URL.Path)
 	}
-	if len(jobs) > 1 && f.cfg.Protocol != SGLangRooms {
+	if len(jobs) > 1 {
 		return f.violation(http.StatusBadRequest, "a request for %d answers was split", len(jobs))
 	}
 	if err := c.leg.begin(c, jobs[0]); err != nil {

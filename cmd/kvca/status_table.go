@@ -12,6 +12,7 @@ import (
 	"text/tabwriter"
 
 	"kvca/proxy"
+	"kvca/proxy/backend"
 	"kvca/state"
 )
 
@@ -158,6 +159,8 @@ func backendProblem(b *proxy.BackendStatus) string {
 	switch {
 	case b.Standing == "broken":
 		return fmt.Sprintf("%s gets no requests for a moment: too many in a row have failed there", b.ID)
+	case b.Reason == backend.ReasonKeyRefused:
+		return fmt.Sprintf("%s wants another key: %s", b.ID, b.LastError)
 	case b.Health == "healthy", b.Health == "draining", b.LastError == "":
 		return ""
 	}

@@ -27,6 +27,9 @@ type Backend struct {
 	authorization []string  // nil without a key
 	probeHeader   http.Header
 
+	stalls            stallWatch
+	newProbeTransport func() transport
+
 	cancel      context.CancelFunc // ends the watcher
 	done        chan struct{}      // closed when it has ended
 	wake        chan struct{}      // asks it for a probe now
@@ -39,6 +42,8 @@ type Backend struct {
 	nextPeerProbe    atomic.Int64 // when a hint may count again, since the pool's start
 	degraded         atomic.Bool  // a success would change the condition: take the lock
 	servedSinceProbe atomic.Bool  // has served a request since the last probe
+	hasServed        atomic.Bool  // see HasServed
+	fullInARow       atomic.Int64 // refusals for a full queue since an answer began
 	guarded          atomic.Bool  // see Guarded
 	count            counters
 
@@ -86,10 +91,12 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 	forProbes.MaxConns, forProbes.HeaderTimeout = 1, 0
 	b := &Backend{
 		config: c, base: base, pool: p, data: newTransport(base, secure, p.config),
-		probes: newTransport(base, secure, forProbes),
-		done:   make(chan struct{}),
-		wake:   make(chan struct{}, 1),
+		done: make(chan struct{}),
+		wake: make(chan struct{}, 1),
 	}
+	b.newProbeTransport = func() transport { return newTransport(base, secure, forProbes) }
+	b.probes = b.newProbeTransport()
+	b.stalls = stallWatch{backend: b, requests: make(map[*roundTrip]struct{})}
 	if base.Scheme == "h2c" {
 		wire := *base
 		wire.Scheme = "http"
@@ -126,43 +133,6 @@ func (b *Backend) Health() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.cond.publicHealth()
-}
-
-// Report tells the backend's breaker how a request went. chain names the prompt: a fingerprint of
-// its chain, the same for the same prompt on every backend, of the body where there is no chain. A
-// success is reported when the response begins. A request that its client abandoned is not
-// reported.
-func (b *Backend) Report(f Failure, chain uint64) {
-	switch f {
-	case LocalFailure:
-	case NoFailure:
-		b.recordSuccess()
-	default:
-		b.recordFailure(f, chain)
-	}
-}
-
-func (b *Backend) recordSuccess() {
-	if !b.servedSinceProbe.Load() {
-		b.servedSinceProbe.Store(true)
-	}
-	if !b.degraded.Load() {
-		return
-	}
-	b.updateCondition(func(c *condition, now time.Time) { c.succeeded(now) })
-	if b.facts.Standing() == router.Unhealthy {
-		b.probeNow()
-	}
-}
-
-func (b *Backend) recordFailure(f Failure, chain uint64) {
-	var ripe bool
-	b.updateCondition(func(c *condition, _ time.Time) {
-		ripe = c.breaker.recordFailure(f, chain, b.pool.config.BreakerFailures)
-	})
-	if ripe {
-		b.pool.eject(b, f)
-	}
 }
 
 // markUnreachable makes the backend unhealthy at once, after a refused connect.
@@ -211,7 +181,7 @@ func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 	if speed == b.config.Weight {
 		b.cond.slowStartAt = time.Time{}
 	}
-	b.degraded.Store(b.cond.health == unhealthy || !b.cond.breaker.clean())
+	b.degraded.Store(b.cond.keyErr != "" || !b.cond.breaker.clean())
 	b.mu.Unlock()
 	b.logTransition(before, after, why)
 	if beforeBreaker == breakerOpen && breaker == breakerClosed && after == router.Available {

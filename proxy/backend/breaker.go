@@ -30,8 +30,19 @@ type breaker struct {
 	failures       int
 	chain          uint64 // of the first of the failures
 	backendAtFault bool   // another chain has failed since, or a failure that no prompt causes
+	client         string // of all the failures; "" if there are several, or no client can have caused one
 	backoff        time.Duration
 	until          time.Time // open at least till then
+}
+
+// recordClient notes whose request has failed, before recordFailure. It reports whether that client
+// alone may have caused all failures.
+func (b *breaker) recordClient(f Failure, client string) bool {
+	if !f.dependsOnPrompt() || b.failures > 0 && client != b.client {
+		client = ""
+	}
+	b.client = client
+	return client != ""
 }
 
 // recordFailure counts a failure and reports whether the breaker should open. Whether it

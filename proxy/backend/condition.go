@@ -56,6 +56,10 @@ type condition struct {
 	// modelListErr is why it is not known which models it serves, "" where that is known. No
 	// request can go there then, whatever it answers to health checks.
 	modelListErr string
+	// keyErr says that the engine refuses the gateway's key. The standing stays, since other paths or
+	// clients' own keys may work.
+	keyErr      string
+	keyLoggedAt time.Time
 }
 
 // standing is what decisions go by.
@@ -89,13 +93,19 @@ func (c *condition) errorText() string {
 	if c.health == unhealthy {
 		return c.lastErr
 	}
-	return cmp.Or(c.modelListErr, c.lastErr)
+	return cmp.Or(c.modelListErr, c.keyErr, c.lastErr)
 }
 
-// reason is why in one word of a closed set, for programs; "" for a healthy backend.
+// ReasonKeyRefused is the one Status.Reason that a healthy backend can have.
+const ReasonKeyRefused = "key_refused"
+
+// reason is why in one word of a closed set, for programs; "" if nothing is wrong.
 func (c *condition) reason() string {
 	if c.health == healthy && c.modelListErr != "" {
 		return "no_model_list"
+	}
+	if c.health == healthy && c.keyErr != "" {
+		return ReasonKeyRefused
 	}
 	if c.health == healthy {
 		return ""
@@ -159,6 +169,7 @@ func (c *condition) succeeded(now time.Time) {
 		c.slowStartAt = now
 	}
 	c.breaker.reset()
+	c.keyErr = ""
 }
 
 // speed is the share of its weight at which the backend may be loaded now.

@@ -26,7 +26,8 @@
 //     before any retry is decided. Other failures (Report) open a breaker after
 //     BreakerFailures in a row. Those that a prompt may cause count only once
 //     prompts of two chains have failed, and no breaker opens if more than half of
-//     the backends of one of its models would be ejected. A success closes it.
+//     the backends of one of its models would be ejected. A whole answer closes it.
+//     Failures of one client, and refusals, keep only some requests away (Scope).
 //   - the operator's drain, which outranks both.
 //
 // In a cluster each node has its own view. What changes in it is told by
@@ -55,7 +56,7 @@
 //
 // Model, All and Of read lists that never change, behind atomic pointers. The first
 // reader after a change of membership or models copies the list that has changed
-// (directory). Report of a success is two atomic loads as long as nothing is wrong.
+// (directory). A success takes no lock of the pool or the backend while nothing is wrong.
 // Lock order: Pool.mu, then Backend.mu, then the directory's; Slots.Add is called with
 // Pool.mu held and must not call back, except for those three.
 //
@@ -71,6 +72,6 @@
 // Connections: MaxConns and one a backend, up to 16 KiB of buffers each; requests beyond wait as long as
 // their context. Answers to probes: 4 MiB. Response headers: 1 MiB. Models: 1024 names of 512 bytes
 // a backend, served ones that are gone included. Every probe has HealthTimeout, every connect
-// ConnectTimeout. The first byte of an answer has no deadline unless HeaderTimeout is set: a
-// vanished host is found by TCP keep-alive in half a minute.
+// ConnectTimeout. The first byte of an answer has no deadline unless HeaderTimeout is set, but
+// stallWatch ends the requests of a frozen engine or a vanished host. Errors' bodies: 64 KiB, 2 s.
 package backend

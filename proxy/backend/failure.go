@@ -64,10 +64,10 @@ func Classify(err error, status int) Failure {
 	return BrokenConnection
 }
 
-// ClassifyAnswer names the failure that an answer of Do is, by its status and, of a 503, by what
-// it says: an engine whose queue is full is well.
+// ClassifyAnswer names the failure that an answer of Do is, by its status and its text: an engine
+// that has a full queue, or finds fault with the request, is well.
 func ClassifyAnswer(resp *http.Response) Failure {
-	if text, ok := peekRefusal(resp, http.StatusServiceUnavailable); ok && MeansFullQueue(text) {
+	if CauseOf(resp) != UnknownCause {
 		return NoFailure
 	}
 	return classifyStatus(resp.StatusCode)

@@ -50,7 +50,7 @@ func (p *http1Pool) roundTrip(ctx context.Context, e *roundTrip) (*http.Response
 		if err != nil {
 			return nil, err
 		}
-		e.gotAt, e.reused, e.connectTime = time.Now(), !c.idleSince.IsZero(), c.connectTime
+		e.setConnection(c.timedConn, !c.idleSince.IsZero())
 		call := &http1Call{pool: p, conn: c, ctx: ctx, trace: trace}
 		resp, err := call.do(e, *head)
 		if err == nil || !e.reused || e.answered.Load() || isTimeout(err) || call.sentSome && e.method != http.MethodGet {

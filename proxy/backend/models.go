@@ -210,10 +210,14 @@ const sglangOwner = "sglang"
 // ownerUnknown is the owned_by of models that no engine has described.
 const ownerUnknown = "kvca"
 
-// mergeExtra merges engines' own members: of each the first that there is.
+// mergeExtra merges engines' own members: of each the first that there is, but those of the
+// shorter context come first.
 func mergeExtra(a, b ModelCard) map[string]json.RawMessage {
 	if len(a.Extra) == 0 {
 		return b.Extra
+	}
+	if length := b.contextLength(); length > 0 && length < a.contextLength() {
+		a, b = b, a
 	}
 	all := make(map[string]json.RawMessage)
 	maps.Copy(all, b.Extra)

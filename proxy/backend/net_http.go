@@ -6,9 +6,10 @@ import (
 	"crypto/tls"
 	"errors"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptrace"
-	"time"
+	"strings"
 )
 
 // smallBody fits into the write buffer along with ordinary headers.
@@ -16,13 +17,11 @@ const smallBody = 6 << 10
 
 // httpRequest makes the attempt's request for http.Transport, which reports its progress to e.
 func (e *roundTrip) httpRequest(ctx context.Context) *http.Request {
-	req := http.Request{Method: e.method, URL: &e.url, Header: e.header, ContentLength: int64(len(e.data))}
+	req := http.Request{Method: e.method, URL: &e.url, Header: hideIdempotencyKeys(e.header), ContentLength: int64(len(e.data))}
 	switch {
 	case len(e.data) == 0:
 	case len(e.data) <= smallBody: // net/http writes headers and body at once only for readers it knows
-		small := bytes.Clone(e.data)
-		req.Body = io.NopCloser(bytes.NewReader(small))
-		req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(small)), nil }
+		req.Body, req.GetBody = io.NopCloser(bytes.NewReader(bytes.Clone(e.data))), e.replay
 	default:
 		e.body.rest = e.data
 		req.Body, req.GetBody = &e.body, e.replay
@@ -31,20 +30,48 @@ func (e *roundTrip) httpRequest(ctx context.Context) *http.Request {
 	return req.WithContext(httptrace.WithClientTrace(ctx, trace))
 }
 
+// hideIdempotencyKeys returns the header with these keys in lower case, where net/http does not look.
+// It would send such a POST again whenever a connection breaks, but engines ignore the key.
+func hideIdempotencyKeys(h http.Header) http.Header {
+	for _, name := range [...]string{"Idempotency-Key", "X-Idempotency-Key"} {
+		if values, ok := h[name]; ok {
+			h = maps.Clone(h)
+			delete(h, name)
+			h[strings.ToLower(name)] = values
+		}
+	}
+	return h
+}
+
+// streamReset has the fields of net/http's unexported HTTP/2 stream error, which converts itself to
+// any such type in errors.As.
+type streamReset struct {
+	StreamID, Code uint32
+	Cause          error
+}
+
+func (streamReset) Error() string { return "HTTP/2 stream reset" }
+
+// isStreamReset reports whether an HTTP/2 stream has ended on a connection that is still open.
+func isStreamReset(err error) bool { return errors.As(err, new(streamReset)) }
+
 func (e *roundTrip) gotConn(info httptrace.GotConnInfo) {
-	e.gotAt, e.reused = time.Now(), info.Reused
 	c := info.Conn
 	if secure, ok := c.(*tls.Conn); ok {
 		c = secure.NetConn()
 	}
-	if own, ok := c.(timedConn); ok {
-		e.connectTime = own.connectTime
-	}
+	own, _ := c.(timedConn)
+	e.setConnection(own, info.Reused)
 }
 
-// replay is the request's GetBody: net/http asks for it when it has written
-// nothing of the first.
+var errMayHaveBegun = errors.New("the backend may have begun work on the request")
+
+// replay is the request's GetBody. net/http asks for it when it has written nothing, but also after
+// some HTTP/2 errors that may come at any time.
 func (e *roundTrip) replay() (io.ReadCloser, error) {
+	if !e.gotAt.IsZero() && !e.justSent() {
+		return nil, errMayHaveBegun
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	p := &bodyReader{rest: e.data}

@@ -50,7 +50,8 @@ type Pool struct {
 	adding       atomic.Bool // AddAll is at work
 	discovering  atomic.Bool // pending is not zero
 	probeLimiter *probeLimiter
-	missing      missingPaths
+	avoided      avoidList
+	clients      recentClients
 	roleWaits    atomic.Pointer[RoleWaits] // nil for none
 	hadRoles     atomic.Bool
 	hadGuarded   atomic.Bool
@@ -72,6 +73,7 @@ func NewPool(c PoolConfig, slots Slots) (*Pool, error) {
 		backends:     make(map[string]*Backend),
 		settled:      make(chan struct{}),
 		probeLimiter: newProbeLimiter(),
+		avoided:      avoidList{until: make(map[Scope]map[*router.Backend]time.Time)},
 	}
 	if err := p.register(); err != nil {
 		return nil, fmt.Errorf("backend pool: %w", err)

@@ -39,6 +39,11 @@ type PoolConfig struct {
 	// first.
 	HeaderTimeout time.Duration
 
+	// LostAfter is how long a backend with requests may answer nothing at all before they are ended.
+	// Default 45 s. Shorter cuts off servers that do one thing at a time; longer keeps clients waiting
+	// on a frozen engine.
+	LostAfter time.Duration
+
 	// UpgradeTimeout bounds the wait for the answer to a WebSocket's handshake.
 	// Default 10 s: no prefill comes before it. Longer lets a backend that never
 	// answers hold places among the WebSockets.
@@ -107,6 +112,7 @@ func (c PoolConfig) withDefaults() PoolConfig {
 	c.HealthTimeout = cmp.Or(c.HealthTimeout, 2*time.Second)
 	c.ScrapeInterval = cmp.Or(c.ScrapeInterval, time.Second)
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 2*time.Second)
+	c.LostAfter = cmp.Or(c.LostAfter, 45*time.Second)
 	c.UpgradeTimeout = cmp.Or(c.UpgradeTimeout, 10*time.Second)
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 4*time.Second)
 	c.SlowStart = cmp.Or(c.SlowStart, 10*time.Second)

@@ -132,7 +132,7 @@ func TestModelCardsKeepEnginesOwnMembers(t *testing.T) {
 	a := readCard([]byte(said))
 	b := readCard([]byte(`{"id":"m","context_length":32768,"meta":{"n_ctx":1},"permission":[{"id":"modelperm-1"}]}`))
 	text, err := json.Marshal(mergeCards(a, b))
-	if want := `{"id":"m","object":"model","created":5,"owned_by":"llamacpp","capabilities":["vision"],"context_length":32768,"meta":{"n_ctx":32768}}`; err != nil || string(text) != want {
+	if want := `{"id":"m","object":"model","created":5,"owned_by":"llamacpp","capabilities":["vision"],"context_length":32768,"meta":{"n_ctx":1}}`; err != nil || string(text) != want {
 		t.Errorf("got %s, want %s (%v)", text, want, err)
 	}
 	if text, err := json.Marshal(a); err != nil || string(text) != said {

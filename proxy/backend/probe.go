@@ -31,6 +31,10 @@ func (b *Backend) get(ctx context.Context, path string, read func(body []byte) e
 		return 0, err
 	}
 	defer func() { _ = resp.Body.Close() }()
+	b.stalls.markAlive()
+	if resp.StatusCode == http.StatusUnauthorized && !b.HasServed() {
+		b.ReportRefusedKey(path, resp.StatusCode)
+	}
 	buf := buffers.Get().(*bytes.Buffer)
 	defer recycle(buf)
 	if _, err := buf.ReadFrom(io.LimitReader(resp.Body, maxProbeBytes+1)); err != nil {

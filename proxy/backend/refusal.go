@@ -3,7 +3,6 @@ package backend
 import (
 	"bytes"
 	"encoding/json"
-	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -12,25 +11,10 @@ import (
 // maxRefusalBytes is how much of an error's body is read to find its cause.
 const maxRefusalBytes = 4 << 10
 
-// peekRefusal returns the beginning of the body of an answer of Do, if it has this status and is not
-// compressed. The body can still be read whole afterwards.
-func peekRefusal(resp *http.Response, status int) (text []byte, ok bool) {
-	e, ours := resp.Body.(*roundTrip)
-	if !ours || resp.StatusCode != status || resp.Header.Get("Content-Encoding") != "" {
-		return nil, false
-	}
-	text, _ = io.ReadAll(io.LimitReader(e.responseBody, maxRefusalBytes)) // the next reader gets the error too
-	e.responseBody = struct {
-		io.Reader
-		io.Closer
-	}{io.MultiReader(bytes.NewReader(text), e.responseBody), e.responseBody}
-	return text, true
-}
-
 // LacksPath reports whether an answer of Do is a web server's 404 for an unknown path.
 func LacksPath(resp *http.Response) bool {
-	body, ok := peekRefusal(resp, http.StatusNotFound)
-	if !ok {
+	body, ok := errorText(resp)
+	if !ok || resp.StatusCode != http.StatusNotFound {
 		return false
 	}
 	text := string(bytes.Join(bytes.Fields(body), nil))
@@ -40,8 +24,8 @@ func LacksPath(resp *http.Response) bool {
 
 // LacksModel reports whether an answer of Do says that the engine has no such model.
 func LacksModel(resp *http.Response, model string) bool {
-	text, ok := peekRefusal(resp, http.StatusNotFound)
-	return ok && saysNoModel(text, model)
+	text, ok := errorText(resp)
+	return ok && resp.StatusCode == http.StatusNotFound && saysNoModel(text, model)
 }
 
 // refusal is an error as engines write it: of OpenAI's shape, or, up to vLLM 0.10,
@@ -62,7 +46,7 @@ func saysNoModel(body []byte, model string) bool {
 	}
 	r := &outer
 	if len(outer.Error) > 0 {
-		if json.Unmarshal(outer.Error, &inner) != nil {
+		if json.Unmarshal(outer.Error, &inner) != nil && json.Unmarshal(outer.Error, &inner.Message) != nil { // Ollama's is a string
 			return false
 		}
 		r = &inner
@@ -80,10 +64,7 @@ func saysNoModel(body []byte, model string) bool {
 }
 
 // MeansFullQueue reports whether the text of an engine's 503 or 429 says that it has too much work.
-func MeansFullQueue(text []byte) bool {
-	text = bytes.ToLower(text)
-	return slices.ContainsFunc(fullWords, func(word string) bool { return bytes.Contains(text, []byte(word)) })
-}
+func MeansFullQueue(text []byte) bool { return mentions(text, fullWords) }
 
 // fullWords occur in what engines say of a full queue.
 var fullWords = []string{

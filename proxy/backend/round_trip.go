@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"net/url"
 	"strings"
@@ -28,8 +29,36 @@ type roundTrip struct {
 	connectTime time.Duration
 	answered    atomic.Bool // the first byte of a response has arrived
 
+	// For the stall watch; probes have none.
+	watch    *stallWatch
+	ctx      context.Context
+	cancel   context.CancelCauseFunc
+	waited   atomic.Int64 // nanoseconds that the current read has waited, or notWaiting
+	maxPause atomic.Int64 // nanoseconds, 0 for no limit
+
 	mu      sync.Mutex
+	conn    net.Conn // nil until it has one
 	replays []*bodyReader
+}
+
+func (e *roundTrip) setConnection(c timedConn, reused bool) {
+	e.gotAt, e.reused, e.connectTime = time.Now(), reused, c.connectTime
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.conn = c.Conn
+}
+
+func (e *roundTrip) connection() net.Conn {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.conn
+}
+
+// end releases all that the attempt holds but a response's body.
+func (e *roundTrip) end() {
+	e.watch.remove(e)
+	e.cancel(nil)
+	e.release()
 }
 
 // release lets go of the caller's body.
@@ -55,12 +84,23 @@ func (e *roundTrip) TryRelease() bool {
 }
 
 // Read reads the response's body.
-func (e *roundTrip) Read(b []byte) (int, error) { return e.responseBody.Read(b) }
+func (e *roundTrip) Read(b []byte) (int, error) {
+	e.waited.Store(0)
+	n, err := e.responseBody.Read(b)
+	e.waited.Store(notWaiting)
+	if n > 0 {
+		e.watch.markAlive()
+	}
+	if err != nil && err != io.EOF {
+		err = e.stallError(err)
+	}
+	return n, err
+}
 
 // Close closes the response's body, and with it ends the use of the request's.
 func (e *roundTrip) Close() error {
 	err := e.responseBody.Close()
-	e.release()
+	e.end()
 	return err
 }
 
@@ -73,13 +113,17 @@ const noticeTime = 50 * time.Millisecond
 // round trip may take, before any byte of a response. What ends later may have been at
 // work on the request, which must not be done twice.
 func (e *roundTrip) stale() bool {
-	return e.reused && !e.answered.Load() && time.Since(e.gotAt) < noticeTime+2*e.connectTime
+	return e.reused && !e.answered.Load() && e.justSent()
 }
+
+// justSent reports whether the request went out no more than a round trip ago.
+func (e *roundTrip) justSent() bool { return time.Since(e.gotAt) < noticeTime+2*e.connectTime }
 
 // Do sends a request and returns the response, whose body the caller closes.
 // target is the path and query as the client sent them; they are joined to the
 // backend's base URL. The body is read no more once Do has failed or the
-// response's body is closed. The header is not changed.
+// response's body is closed. The header is not changed. The body of an error is
+// read at once (errorBody), and a wait on a lost backend ends with ErrLost.
 //
 // A request that meets a connection which the backend has just closed is sent
 // once more, on another one. Every other failure is returned as an *Error, for
@@ -98,19 +142,25 @@ func (b *Backend) Do(ctx context.Context, method, target string, header http.Hea
 func (b *Backend) attempt(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, bool, error) {
 	e := &roundTrip{method: method, header: header, data: body}
 	b.joinURL(&e.url, target)
-	resp, err := b.data.roundTrip(ctx, e)
+	resp, err := b.data.roundTrip(b.stalls.add(ctx, e), e)
 	if err == nil && resp.StatusCode == http.StatusSwitchingProtocols && e.isUpgrade() {
+		b.stalls.remove(e) // a WebSocket has an idle limit of its own
 		return resp, false, nil
 	}
 	if err == nil && resp.StatusCode >= 200 {
+		b.stalls.markAlive()
 		e.responseBody, resp.Body = resp.Body, e
+		if resp.StatusCode >= http.StatusBadRequest {
+			resp.Body = readErrorBody(e)
+		}
 		return resp, false, nil
 	}
 	if err == nil { // a 101 that was not asked for, and what is below 100 is no status
 		resp.Body.Close()
 		err = fmt.Errorf("status %d: want an answer of 200 to 599", resp.StatusCode)
 	}
-	e.release()
+	err = e.stallError(err)
+	e.end()
 	if ctx.Err() != nil {
 		return nil, false, ctx.Err()
 	}
@@ -118,7 +168,7 @@ func (b *Backend) attempt(ctx context.Context, method, target string, header htt
 	if failure == ConnectFailure && isRefused(err) {
 		b.markUnreachable(err)
 	}
-	again := failure == BrokenConnection && e.stale()
+	again := failure == BrokenConnection && e.stale() && !isStreamReset(err)
 	return nil, again, &Error{Backend: b.config.ID, Failure: failure, Err: err}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 )
 
@@ -15,10 +14,7 @@ var ErrStaleConnection = errors.New("the backend closed an idle connection")
 // PostOnce is Do for a request that must not arrive twice. Where Do would send it again, the error
 // wraps ErrStaleConnection.
 func (b *Backend) PostOnce(ctx context.Context, target string, header http.Header, body []byte) (*http.Response, error) {
-	header = maps.Clone(b.outgoingHeader(header))
-	delete(header, "Idempotency-Key") // with either, net/http itself sends a POST again
-	delete(header, "X-Idempotency-Key")
-	resp, stale, err := b.attempt(ctx, http.MethodPost, target, header, body)
+	resp, stale, err := b.attempt(ctx, http.MethodPost, target, b.outgoingHeader(header), body)
 	if stale {
 		b.data.CloseIdleConnections()
 		err = fmt.Errorf("%w: %w", ErrStaleConnection, err)

@@ -8,7 +8,7 @@ import (
 	"kvca/proxy/bodyfilter"
 )
 
-// maxRoom leaves space below 2^63, since the engine counts up from a room for n > 1.
+// maxRoom keeps rooms well inside the engine's signed 64-bit integers.
 const maxRoom = 1<<63 - 1<<32
 
 // RoomBody returns the body for both SGLang engines, with a new room for each prompt. host and port

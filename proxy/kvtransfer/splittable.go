@@ -13,8 +13,8 @@ const (
 	chatPath        = "/v1/chat/completions"
 	completionsPath = "/v1/completions"
 	responsesPath   = "/v1/responses"
-	messagesPath    = "/v1/messages" // vLLM only
-	generatePath    = "/generate"    // SGLang only
+	messagesPath    = "/v1/messages"
+	generatePath    = "/generate" // SGLang only
 )
 
 // NIXLCanSplit reports whether both vLLM engines would see the same single prompt, and use the
@@ -27,7 +27,7 @@ func NIXLCanSplit(path string, body []byte) bool {
 			return false
 		}
 	case responsesPath:
-		if !isSingleTurn(body) {
+		if !isSelfContained(body) || hasBuiltInTools(body) {
 			return false
 		}
 	default:
@@ -39,10 +39,14 @@ func NIXLCanSplit(path string, body []byte) bool {
 }
 
 // SGLangCanSplit reports whether the path takes a room, and the decode engine's answer would be
-// complete. It lacks the log probabilities of the prompt.
+// complete. It lacks the log probabilities of the prompt. Engines with a role refuse several choices,
+// and themselves refuse the built-in tools that they would have to run.
 func SGLangCanSplit(path string, body []byte) bool {
+	if !wantsOneChoice(body) {
+		return false
+	}
 	switch path {
-	case chatPath:
+	case chatPath, messagesPath:
 		return true
 	case completionsPath:
 		return batchSize(body, "prompt") <= maxBatch && (allAre(body, []string{"echo"}, "false") || allAre(body, []string{"logprobs"}))
@@ -50,27 +54,48 @@ func SGLangCanSplit(path string, body []byte) bool {
 		return batchSize(body, "text", "input_ids") <= maxBatch &&
 			(allAre(body, []string{"return_logprob"}, "false") || allAre(body, []string{"logprob_start_len"}, "-1"))
 	case responsesPath:
-		return isSingleTurn(body)
+		return isSelfContained(body)
 	}
 	return false
 }
 
-// isSingleTurn reports whether a request of the Responses API holds its whole prompt, and is
-// computed once. After a tool that the engine runs itself, it would reuse the transfer's fields.
-func isSingleTurn(body []byte) bool {
-	lists, _ := bodyfilter.Find(body, "tools") // allAre meets the same error
+// wantsOneChoice reports whether n is 1, also in the sampling_params of /generate, which may be a list.
+func wantsOneChoice(body []byte) bool {
+	isOne := func(object []byte) bool { return allAre(object, []string{"n"}, "1") }
+	one := isOne(body)
+	params, _ := bodyfilter.Find(body, "sampling_params") // isOne has met the same error
+	for _, p := range params {
+		one = one && isOne(p)
+		bodyfilter.EachElement(p, func(element []byte) bool {
+			one = one && isOne(element)
+			return one
+		})
+	}
+	return one
+}
+
+// isSelfContained reports whether a request of the Responses API holds its whole prompt, and ends with
+// its connection.
+func isSelfContained(body []byte) bool {
+	return allAre(body, []string{"background", "previous_response_id", "conversation"}, "false")
+}
+
+// hasBuiltInTools reports whether a request of the Responses API may have a tool that the engine runs
+// itself. After that tool vLLM would use the transfer's fields again.
+func hasBuiltInTools(body []byte) bool {
+	lists, _ := bodyfilter.Find(body, "tools") // isSelfContained meets the same error
 	for _, list := range lists {
 		var tools []json.RawMessage
 		if json.Unmarshal(list, &tools) != nil {
-			return false
+			return true
 		}
 		for _, tool := range tools {
 			if !allAre(tool, []string{"type"}, `"function"`, `"custom"`, `"namespace"`) {
-				return false
+				return true
 			}
 		}
 	}
-	return allAre(body, []string{"background", "previous_response_id", "conversation"}, "false")
+	return false
 }
 
 // allAre reports whether every member with one of the names is null or spelled as one of the

@@ -149,6 +149,10 @@ func (s *Settings) requestOptions() []*Option {
 			duration(&s.Proxy.WriteIdle, time.Millisecond, day).withDefault("1m").reloadable(),
 		newOption("stream-keepalive", "interval of keep-alive comments in a silent stream; 0 for none").
 			duration(&s.Proxy.StreamKeepalive, 0, day).withDefault("15s").reloadable(),
+		newOption("stream-idle", "longest pause in a backend's answer after its first output; 0 for no limit").
+			duration(&s.Proxy.StreamIdle, 0, day).withDefault("10m").reloadable(),
+		newOption("first-output-timeout", "time from a stream's headers to its first output before the request moves on; 0 for none").
+			duration(&s.Proxy.FirstOutputTimeout, 0, day).withDefault("0s").reloadable(),
 		newOption("max-websockets", "limit on this node's WebSockets, including those being opened").
 			count(&s.Proxy.MaxSockets, 1, 1<<20).withDefault("1024").reloadable(),
 		newOption("websocket-idle", "how long a WebSocket may be silent in both directions").

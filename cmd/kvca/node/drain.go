@@ -6,11 +6,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"kvca/proxy"
 )
 
-// Fixed shutdown timeouts: for handlers whose connections were closed, for admin requests, and for
-// leaving the cluster.
+// Fixed shutdown timeouts: for the errors of requests that are cut off, for handlers whose connections
+// were closed, for admin requests, and for leaving the cluster.
 const (
+	cutGrace     = time.Second
 	handlerGrace = 5 * time.Second
 	adminGrace   = time.Second
 	leaveGrace   = 2 * time.Second
@@ -51,8 +54,10 @@ func (n *Node) drainClients(limit time.Duration) {
 				return
 			}
 			n.log.Warn("requests cut", "listener", l.flag, "in_flight", n.proxy.InFlight(), "timeout", limit)
-			l.server.Close()
 			n.proxy.CutSockets()
+			l.cutRequests(proxy.ErrShuttingDown)
+			_ = shutdown(l.server, cutGrace) // Close cuts what is left
+			l.server.Close()
 			l.handlers.wait(handlerGrace)
 		})
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -29,11 +30,12 @@ const maxListeners = 3
 type listener struct {
 	flag string
 	*listen.Listener
-	tls      *listen.TLS // nil without
-	server   *http.Server
-	startup  *startupHandler // in front of what the node serves
-	handlers inFlight
-	served   chan struct{} // closed when serving has ended
+	tls         *listen.TLS // nil without
+	server      *http.Server
+	startup     *startupHandler // in front of what the node serves
+	handlers    inFlight
+	cutRequests context.CancelCauseFunc // ends the contexts of all its requests
+	served      chan struct{}           // closed when serving has ended
 }
 
 // openListeners opens and starts serving the client, admin and trusted listeners.
@@ -109,6 +111,9 @@ func (l *listener) start(failed chan<- error, log *slog.Logger) {
 	l.startup, l.served = newStartupHandler(), make(chan struct{})
 	l.server = proxy.NewHTTPServer(l.handlers.track(l.startup), log)
 	l.server.IdleTimeout = l.IdleTimeout()
+	requests, cut := context.WithCancelCause(context.Background())
+	l.cutRequests = cut
+	l.server.BaseContext = func(net.Listener) context.Context { return requests }
 	go func() {
 		defer close(l.served)
 		if err := l.server.Serve(l.Listener); errors.Is(err, http.ErrServerClosed) {

@@ -92,8 +92,8 @@ func TestDrainTimeoutCutsAStream(t *testing.T) {
 	if err := r.WaitForEnd(t); err != nil {
 		t.Error(err)
 	}
-	if rest, err := io.ReadAll(stream); err == nil && bytes.Contains(rest, []byte("[DONE]")) {
-		t.Error("the stream ended as if it were whole")
+	if rest, err := io.ReadAll(stream); err == nil || !bytes.Contains(rest, []byte("shutting_down")) {
+		t.Errorf("the stream ended with %v, want an error event and a cut", err)
 	}
 	if held := r.loads.Held(); held != 0 {
 		t.Errorf("%d reservations are left", held)

@@ -1,0 +1,145 @@
+package backend
+
+import (
+	"fmt"
+	"sync"
+	"time"
+
+	"kvca/router"
+)
+
+// Origin tells requests apart, so that neither one prompt nor one client opens a breaker.
+type Origin struct {
+	// Prompt is a fingerprint that is the same for the same prompt on every backend.
+	Prompt uint64
+	// Client is the tenant, or else the client's address; "" if unknown.
+	Client string
+}
+
+// Report is ReportEnd for a request of an unknown client. chain is Origin.Prompt.
+func (b *Backend) Report(f Failure, chain uint64) { b.ReportEnd(f, Origin{Prompt: chain}) }
+
+// ReportBegin tells that the backend has begun a successful response. That excuses a late health
+// check, but closes no breaker: the response may still fail.
+func (b *Backend) ReportBegin() {
+	if !b.servedSinceProbe.Load() {
+		b.servedSinceProbe.Store(true)
+	}
+	if b.fullInARow.Load() != 0 {
+		b.fullInARow.Store(0)
+	}
+	if b.facts.Standing() == router.Unhealthy {
+		b.probeNow()
+	}
+}
+
+// ReportEnd tells the backend's breaker how a request ended. A request that its client abandoned is
+// not reported.
+func (b *Backend) ReportEnd(f Failure, from Origin) {
+	switch f {
+	case LocalFailure:
+	case NoFailure:
+		b.recordSuccess(from)
+	default:
+		b.recordFailure(f, from)
+	}
+}
+
+func (b *Backend) recordSuccess(from Origin) {
+	b.ReportBegin()
+	b.pool.clients.record(from.Client, time.Now())
+	if !b.hasServed.Load() {
+		b.hasServed.Store(true)
+	}
+	if b.degraded.Load() {
+		b.updateCondition(func(c *condition, now time.Time) { c.succeeded(now) })
+	}
+}
+
+// recordFailure opens the breaker after enough failures. If all were of one client among several,
+// only that client avoids the backend. A broken engine fails the next other client too.
+func (b *Backend) recordFailure(f Failure, from Origin) {
+	var ripe, oneClient bool
+	b.updateCondition(func(c *condition, _ time.Time) {
+		oneClient = c.breaker.recordClient(f, from.Client)
+		ripe = c.breaker.recordFailure(f, from.Prompt, b.pool.config.BreakerFailures)
+	})
+	switch {
+	case !ripe:
+	case oneClient && b.pool.clients.hasOther(from.Client, time.Now()):
+		b.pool.Avoid(b.facts, Scope{Client: from.Client}, maxBreakerBackoff)
+	default:
+		b.pool.eject(b, f)
+	}
+}
+
+// fullQueuePause is how long an engine is avoided whose queue stays full.
+const fullQueuePause = 500 * time.Millisecond
+
+// ReportFullQueue counts a refusal for a full queue. After PoolConfig.BreakerFailures in a row the
+// requests of the scope avoid the backend briefly, or their retries would use up the budget.
+func (b *Backend) ReportFullQueue(s Scope) {
+	if b.fullInARow.Add(1) >= int64(b.pool.config.BreakerFailures) {
+		b.pool.Avoid(b.facts, s, fullQueuePause)
+	}
+}
+
+// HasServed reports whether a request has ever succeeded at the backend.
+func (b *Backend) HasServed() bool { return b.hasServed.Load() }
+
+// HasKey reports whether requests carry the backend's own key in place of their client's.
+func (b *Backend) HasKey() bool { return b.authorization != nil }
+
+// ReportRefusedKey shows in status, until the next success, that the engine refuses the gateway's key
+// or wants one. It logs that once a minute at most.
+func (b *Backend) ReportRefusedKey(path string, status int) {
+	text := fmt.Sprintf("%s answers %d without a key: set api_key_file, unless clients send the engine's key", path, status)
+	if b.HasKey() {
+		text = fmt.Sprintf("%s answers %d to the configured key: correct api_key_file", path, status)
+	}
+	var isNews bool
+	b.updateCondition(func(c *condition, now time.Time) {
+		isNews = c.keyErr == "" && now.Sub(c.keyLoggedAt) > time.Minute
+		if isNews {
+			c.keyLoggedAt = now
+		}
+		c.keyErr = text
+	})
+	if isNews {
+		b.pool.log.Warn("backend key is missing or wrong", "backend", b.config.ID, "error", text)
+	}
+}
+
+// recentClientTime is how long a client counts as present after its last success.
+const recentClientTime = 10 * time.Minute
+
+// recentClients holds the last two different clients that were served, the latest first.
+type recentClients struct {
+	mu   sync.Mutex
+	last [2]servedClient
+}
+
+type servedClient struct {
+	name string
+	at   time.Time
+}
+
+func (r *recentClients) record(client string, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.last[0].name != client {
+		r.last[1] = r.last[0]
+	}
+	r.last[0] = servedClient{client, now}
+}
+
+// hasOther reports whether another client is present.
+func (r *recentClients) hasOther(client string, now time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	other := r.last[0]
+	if other.name == client {
+		other = r.last[1]
+	}
+	return now.Sub(other.at) < recentClientTime
+}

@@ -1,0 +1,199 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"kvca/proxy/socket"
+)
+
+// Errors of Do, and of reading its response, for a wait that the gateway has ended.
+var (
+	// ErrLost says that the engine is frozen, or that its host is gone.
+	ErrLost = errors.New("the backend has stopped answering")
+	// ErrPaused says that a response paused for longer than its limit: see LimitPauses.
+	ErrPaused = errors.New("the backend's answer paused for too long")
+)
+
+const (
+	maxStallTick = time.Second
+	// stallTicks is the least number of ticks in PoolConfig.LostAfter.
+	stallTicks = 20
+	// pingAfterTicks is how many ticks a backend may be silent before it is pinged.
+	pingAfterTicks = 5
+	// maxUnacknowledged is how long a host may acknowledge none of the bytes sent to it. TCP sends no
+	// keep-alive probes in that state, and gives up only after a quarter of an hour.
+	maxUnacknowledged = 20 * time.Second
+)
+
+// stallWatch ends the waits of one backend's requests that would not end by themselves. A silent
+// request proves nothing, since a prefill may take minutes. So the backend counts as lost only if it
+// answers nothing at all: no request, no health check and no ping.
+//
+// It ticks only while there are requests, and also after the backend has left the pool. It counts
+// ticks, not time, so that a pause of the gateway's own process is not held against engines.
+type stallWatch struct {
+	backend *Backend
+	alive   atomic.Bool // there was a sign of life since the last tick
+
+	mu       sync.Mutex
+	requests map[*roundTrip]struct{} // bounded by the requests in flight
+	ticking  bool
+	silence  time.Duration
+	ping     *ping // the latest, nil for none
+}
+
+// ping is a goroutine that asks for a sign of life. The last request to end waits for it.
+type ping struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// markAlive records a sign of life.
+func (w *stallWatch) markAlive() {
+	if !w.alive.Load() {
+		w.alive.Store(true)
+	}
+}
+
+func (w *stallWatch) interval() time.Duration {
+	return min(maxStallTick, w.backend.pool.config.LostAfter/stallTicks)
+}
+
+// add watches a request until remove, and returns the context to send it with.
+func (w *stallWatch) add(ctx context.Context, e *roundTrip) context.Context {
+	e.watch = w
+	e.ctx, e.cancel = context.WithCancelCause(ctx)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.requests[e] = struct{}{}
+	if !w.ticking {
+		w.ticking = true
+		time.AfterFunc(w.interval(), w.tick)
+	}
+	return e.ctx
+}
+
+// remove stops watching a request. A second call does no harm.
+func (w *stallWatch) remove(e *roundTrip) {
+	var unneeded *ping
+	w.mu.Lock()
+	delete(w.requests, e)
+	if len(w.requests) == 0 {
+		unneeded, w.ping = w.ping, nil
+	}
+	w.mu.Unlock()
+	if unneeded != nil {
+		unneeded.cancel()
+		<-unneeded.done
+	}
+}
+
+func (w *stallWatch) tick() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.requests) == 0 {
+		w.ticking = false
+		return
+	}
+	b, step := w.backend, w.interval()
+	time.AfterFunc(step, w.tick)
+	wasLost := w.silence >= b.pool.config.LostAfter
+	w.silence += step
+	if w.alive.Swap(false) {
+		w.silence = 0
+	}
+	lost := w.silence >= b.pool.config.LostAfter
+	if lost && !wasLost {
+		b.pool.log.Warn("backend answers nothing, so its requests are ended; raise --lost-after if it is only busy",
+			"backend", b.config.ID, "silence", w.silence, "requests", len(w.requests))
+	}
+	for e := range w.requests {
+		e.checkStall(step, lost)
+	}
+	if w.silence >= pingAfterTicks*step {
+		w.startPing()
+	}
+}
+
+// startPing starts a ping unless one is running. w.mu is held.
+func (w *stallWatch) startPing() {
+	if w.ping != nil {
+		select {
+		case <-w.ping.done:
+		default:
+			return
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), w.backend.pool.config.LostAfter/2)
+	done := make(chan struct{})
+	w.ping = &ping{cancel, done}
+	go func() {
+		defer close(done)
+		defer cancel()
+		if !w.backend.ignoresPing(ctx) {
+			w.markAlive()
+		}
+	}()
+}
+
+// ignoresPing asks for the model list, which engines answer without their scheduler, on a new
+// connection. Any status is an answer. So is a refused connect: an engine that shuts down closes its
+// port first, and then finishes its requests.
+func (b *Backend) ignoresPing(ctx context.Context) bool {
+	t := b.newProbeTransport()
+	defer t.CloseIdleConnections()
+	e := &roundTrip{method: http.MethodGet, header: b.probeHeader}
+	b.joinURL(&e.url, modelsPath)
+	resp, err := t.roundTrip(ctx, e)
+	if err == nil {
+		resp.Body.Close()
+		return false
+	}
+	if _, lookupFailed := errors.AsType[*net.DNSError](err); lookupFailed {
+		return false
+	}
+	failure, isNetwork := errors.AsType[net.Error](err)
+	return ctx.Err() != nil || isNetwork && failure.Timeout() || errors.Is(err, syscall.EHOSTUNREACH)
+}
+
+// notWaiting is roundTrip.waited between two reads: a slow client is no pause of the engine.
+const notWaiting = -1
+
+// checkStall adds a tick to the request's wait, and ends a wait that is in vain.
+func (e *roundTrip) checkStall(step time.Duration, backendLost bool) {
+	waited := e.waited.Load()
+	if waited == notWaiting || !e.waited.CompareAndSwap(waited, waited+int64(step)) || waited == 0 {
+		return
+	}
+	limit := e.maxPause.Load()
+	switch {
+	case backendLost, waited >= int64(maxUnacknowledged) && socket.Unacknowledged(e.connection()) >= maxUnacknowledged:
+		e.cancel(ErrLost)
+	case limit > 0 && waited >= limit:
+		e.cancel(ErrPaused)
+	}
+}
+
+// stallError returns ErrLost or ErrPaused if the watch has ended the request, and else err.
+func (e *roundTrip) stallError(err error) error {
+	if cause := context.Cause(e.ctx); cause == ErrLost || cause == ErrPaused {
+		return cause
+	}
+	return err
+}
+
+// LimitPauses makes a read fail with ErrPaused once it has waited for limit, or up to 2 s longer. 0
+// is no limit. body is that of a response of Do, before any wrapping; others are left alone.
+func LimitPauses(body io.Reader, limit time.Duration) {
+	if e, ok := body.(*roundTrip); ok {
+		e.maxPause.Store(int64(limit))
+	}
+}

@@ -1,0 +1,80 @@
+package proxy
+
+import (
+	"testing"
+	"time"
+)
+
+// answerTime is no multiple of the queue's polling interval.
+const answerTime = 1001 * time.Millisecond
+
+func TestWaitersReachTheEnginesOfARollingUpdate(t *testing.T) {
+	for _, end := range []string{"drained", "removed"} {
+		inVirtualFleet(t, end, func(f *virtualFleet) {
+			f.add("old", delayed(5*time.Second, chatAnswer))
+			var pending []<-chan reply
+			for i := range 10 {
+				pending = append(pending, f.begin(chatPath, chat(long(i, 600))))
+			}
+			fresh := f.add("new", delayed(answerTime, chatAnswer))
+			if end == "drained" {
+				f.must(f.pool.Drain("old"))
+			} else {
+				f.must(f.pool.Remove("old"))
+			}
+			time.Sleep(answerTime / 2)
+			if n := fresh.served.Load(); n != 2 {
+				f.Errorf("the new engine has %d requests, want 2", n)
+			}
+			for _, done := range pending {
+				f.want(<-done, 200, "fine")
+			}
+		}, withQueue(2))
+	}
+}
+
+func TestWaiterTakesAFreedSlotAtOnce(t *testing.T) {
+	inVirtualFleet(t, "three in turn", func(f *virtualFleet) {
+		const short = 7 * time.Millisecond
+		f.add("a", delayed(short, chatAnswer))
+		f.begin(chatPath, chat("first"))
+		f.begin(chatPath, chat("second"))
+		if r := f.ask(chatPath, chat("third")); r.took != 3*short {
+			f.Errorf("%v, want %v", r, 3*short)
+		}
+	}, withQueue(1))
+}
+
+// Six requests of the tenant "usual" wait when three more arrive.
+func TestQueueOrder(t *testing.T) {
+	tenants := with(func(c *rigConfig) {
+		c.Tenants = people{
+			"usual": {Name: "usual", Class: 5}, "equal": {Name: "equal", Class: 5},
+			"heavy": {Name: "heavy", Class: 5, Weight: 10}, "urgent": {Name: "urgent", Class: 0},
+		}
+	})
+	known := chat(long(100, 4000))
+	for name, c := range map[string]struct {
+		key, body        string
+		earliest, latest time.Duration // the turn of the last one
+	}{
+		"by arrival": {"usual", chat("new"), 10, 10},
+		"by tenant":  {"equal", chat("new"), 6, 7},
+		"by weight":  {"heavy", chat("new"), 4, 5},
+		"by class":   {"urgent", chat("new"), 4, 4},
+		"by cache":   {"usual", known, 4, 4},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			f.add("a", delayed(answerTime, answers(200, "application/json", "{}")))
+			f.ask(chatPath, known, "Authorization", "usual")
+			for i := range 7 {
+				f.begin(chatPath, chat(long(i, 600)), "Authorization", "usual")
+			}
+			f.begin(chatPath, c.body, "Authorization", c.key)
+			f.begin(chatPath, c.body, "Authorization", c.key)
+			if turn := f.ask(chatPath, c.body, "Authorization", c.key).took / answerTime; turn < c.earliest || turn > c.latest {
+				f.Errorf("served in turn %d, want %d to %d", turn, c.earliest, c.latest)
+			}
+		}, withQueue(1), tenants)
+	}
+}
