@@ -98,8 +98,8 @@ soak: build ## Two million distinct prompts, a cluster that is parted, and an ho
 	$(GO) run ./bench/run endure -time 1h -pause 3s -seed $(SEED) -out endure.txt
 
 .PHONY: soak-short
-soak-short: build ## A minute of one fault after the other around a busy cluster; SEED=N for another order.
-	$(GO) run ./bench/run endure -time 60s -seed $(SEED)
+soak-short: build ## Ninety seconds of fault injection in a busy cluster; SEED=N for another order.
+	$(GO) run ./bench/run endure -time 90s -seed $(SEED)
 
 .PHONY: operate
 operate: build ## What operators do and are promised: rolling restarts, limits over eight nodes, a saturated node.

@@ -32,6 +32,9 @@ type BackendStats struct {
 	// Broken those that left before their request was.
 	Cancelled int64 `json:"cancelled"`
 	Broken    int64 `json:"broken"`
+	// Checked counts bodies with ChecksumHeader, Corrupt those that differed from it.
+	Checked int64 `json:"checked"`
+	Corrupt int64 `json:"corrupt"`
 }
 
 // Served is one marked request that arrived whole.
@@ -45,7 +48,7 @@ type Served struct {
 }
 
 type counters struct {
-	requests, active, cancelled, broken atomic.Int64
+	requests, active, cancelled, broken, checked, corrupt atomic.Int64
 }
 
 func (c *counters) stats() BackendStats {
@@ -54,6 +57,8 @@ func (c *counters) stats() BackendStats {
 		Active:    c.active.Load(),
 		Cancelled: c.cancelled.Load(),
 		Broken:    c.broken.Load(),
+		Checked:   c.checked.Load(),
+		Corrupt:   c.corrupt.Load(),
 	}
 }
 

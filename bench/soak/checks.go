@@ -19,13 +19,14 @@ import (
 func (w *World) check(ctx context.Context) error {
 	w.checkRequests()
 	prompts := w.Clients.Asked(w.Recent, 200)
-	err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.Whole, testbed.Owned, backendsHealthy, testbed.AtRest, w.backendsIdle)
+	err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.Whole, testbed.Owned, backendsHealthy, testbed.AtRest, enginesIdle(w.engines...))
 	w.out.CheckNil(err, "no load was left on any node or backend")
 	held, err := w.awaitAgreement(ctx, prompts)
 	w.out.CheckNil(err, "all nodes agree on where %d recent prompts are cached, and find %d", len(prompts), held)
-	if err := w.recordPeakRSS(); err != nil {
+	if err := errors.Join(w.recordPeakRSS(), w.recordBodies(ctx, w.engines...)); err != nil {
 		return err
 	}
+	w.checkBodies()
 	for i, n := range w.Cluster.Nodes {
 		after, err := n.AwaitHandles(ctx, w.handles[i])
 		w.out.CheckNil(err, "%s had %+v before and %+v after", n.Place.Name, w.handles[i], after)
@@ -77,13 +78,39 @@ func (w *World) recordPeakRSS() error {
 
 var backendsHealthy = testbed.EachBackend(func(b proxy.BackendStatus) bool { return b.Health == "healthy" })
 
-func (w *World) backendsIdle(ctx context.Context, _ []*testbed.Node) error {
-	for i, e := range w.engines {
-		if s, err := e.Stats(ctx); err != nil || s.Active() > 0 {
-			return cmp.Or(err, fmt.Errorf("%s serves %d requests", testbed.BackendID(i), s.Active()))
+// enginesIdle checks that the engines serve no request.
+func enginesIdle(engines ...*testbed.Fakes) testbed.Check {
+	return func(ctx context.Context, _ []*testbed.Node) error {
+		for _, e := range engines {
+			if s, err := e.Stats(ctx); err != nil || s.Active() > 0 {
+				return cmp.Or(err, fmt.Errorf("%s serves %d requests", e.URLs[0], s.Active()))
+			}
 		}
+		return nil
+	}
+}
+
+// recordBodies keeps the engines' counts of checked bodies, which end with their processes.
+func (w *World) recordBodies(ctx context.Context, engines ...*testbed.Fakes) error {
+	for _, e := range engines {
+		s, err := e.Stats(ctx)
+		if err != nil {
+			return err
+		}
+		w.bodies[e.Child] = s.Backends
 	}
 	return nil
+}
+
+func (w *World) checkBodies() {
+	var checked, corrupt int64
+	for _, backends := range w.bodies {
+		for _, b := range backends {
+			checked += b.Checked
+			corrupt += b.Corrupt
+		}
+	}
+	w.out.Check(checked > 0 && corrupt == 0, "%d of %d bodies at the engines differed from what their clients sent", corrupt, checked)
 }
 
 // awaitAgreement waits until all nodes believe the same of each of the prompts, and that most of

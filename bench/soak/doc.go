@@ -13,8 +13,8 @@
 // that overlaps a fault may have begun before it.
 //
 // Few failures are excused: requests at a node that was killed or out of descriptors, answers that
-// had already begun when their backend was killed, and a backend's own garbage forwarded unchanged.
-// Any other failure breaks a promise.
+// had already begun when their backend was killed or lost, and a backend's own errors forwarded
+// unchanged. Any other failure breaks a promise, as does a body that reaches a backend changed.
 //
 // A World belongs to one goroutine, Clients have one each. Failures are kept up to
 // maxFailures, then only counted.

@@ -32,15 +32,19 @@ func (w *World) faults() []Fault {
 		{BackendKilled, killBackend},
 		{"a backend is stopped and goes on", stopBackend},
 		{BackendGarbage, serveGarbage},
+		{BackendFrozen, freezeBackend},
+		{BackendFailsLate, answerWith(load.LateError)},
+		{"a backend refuses before it reads", answerWith(load.EarlyRefusal)},
+		{"the fleet is replaced under a full queue", replaceFleet},
 		{"the access log can't be written", blockLog},
 		{NoDescriptors, exhaustDescriptors},
 		{"garbage on the ports between nodes", makeNoise},
 		{"the configuration is changed and read again", reload},
 	}
 	if w.lab != nil {
-		list = append(list, Fault{"the network parts", partitionNode})
+		list = append(list, Fault{"the network parts", partitionNode}, Fault{HostVanished, dropHost})
 	} else {
-		w.out.Printf("left out: partitions, which need network namespaces\n")
+		w.out.Printf("left out: partitions and vanished hosts, which need network namespaces\n")
 	}
 	if runtime.GOARCH == "amd64" {
 		list = append(list, Fault{"a node's clock jumps", jumpClock})
@@ -130,13 +134,8 @@ func killBackend(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 }
 
 func serveGarbage(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
-	b, kinds := w.anyBackend(r, e), load.Garbages()
-	kind := kinds[r.IntN(len(kinds))]
-	e.Detail = kind.String()
-	if err := load.SetGarbage(ctx, b.URLs[0], kind); err != nil {
-		return err
-	}
-	return errors.Join(load.Sleep(ctx, between(r, time.Second, 3*time.Second)), load.SetGarbage(ctx, b.URLs[0], load.Sound))
+	kinds := load.Garbages()
+	return answerWith(kinds[r.IntN(len(kinds))])(ctx, w, r, e)
 }
 
 func blockLog(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
@@ -183,6 +182,11 @@ func exhaustDescriptors(ctx context.Context, w *World, r *rand.Rand, e *Event) e
 func reload(ctx context.Context, w *World, _ *rand.Rand, e *Event) error {
 	w.version++
 	e.Detail = fmt.Sprintf("version %d", w.version)
+	return errors.Join(w.reloadNodes(), load.Sleep(ctx, time.Second))
+}
+
+// reloadNodes writes the configuration, and tells all nodes to read it.
+func (w *World) reloadNodes() error {
 	if err := w.writeConfig(); err != nil {
 		return err
 	}
@@ -191,7 +195,7 @@ func reload(ctx context.Context, w *World, _ *rand.Rand, e *Event) error {
 			return err
 		}
 	}
-	return load.Sleep(ctx, time.Second)
+	return nil
 }
 
 // makeNoise sends garbage from within the network of the nodes.

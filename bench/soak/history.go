@@ -19,10 +19,13 @@ type Event struct {
 
 // The faults that excuse something.
 const (
-	NodeKilled     = "a node is killed"
-	NoDescriptors  = "a node has no descriptors left"
-	BackendKilled  = "a backend is killed"
-	BackendGarbage = "a backend answers garbage"
+	NodeKilled       = "a node is killed"
+	NoDescriptors    = "a node has no descriptors left"
+	BackendKilled    = "a backend is killed"
+	BackendGarbage   = "a backend answers garbage"
+	BackendFrozen    = "a backend is frozen"
+	HostVanished     = "a backend's host vanishes"
+	BackendFailsLate = "a backend fails after the first token"
 )
 
 // aftermath is how long after a backend's end its streams may still be found cut.
@@ -66,9 +69,9 @@ func excuses(e *Event, f *Failure) bool {
 	switch e.Fault {
 	case NodeKilled, NoDescriptors:
 		return e.Target == f.Node && f.overlaps(e, 0)
-	case BackendKilled:
+	case BackendKilled, BackendFrozen, HostVanished:
 		return e.Target == f.Backend && f.Begun && f.overlaps(e, aftermath)
-	case BackendGarbage:
+	case BackendGarbage, BackendFailsLate:
 		return e.Target == f.Backend && f.Garbage != "" && f.overlaps(e, 0)
 	}
 	return false

@@ -105,6 +105,7 @@ func (w *worker) post(ctx context.Context, f *Failure, addr, path string, body [
 			return reply{err: fmt.Errorf("make request: %w", err)}
 		}
 		req.Header.Set("Content-Type", "application/json")
+		req.Header.Set(load.ChecksumHeader, load.Checksums(body))
 		r, stale := w.exchange(f, req)
 		if !stale || tries > 0 || ctx.Err() != nil {
 			return r
@@ -200,6 +201,7 @@ func (w *worker) upload(ctx context.Context, f *Failure, addr string) error {
 	}
 	req.ContentLength = int64(len(body))
 	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set(load.ChecksumHeader, load.Checksums(body))
 	req.Header.Set("Connection", "close") // it can't be sent again
 	r, _ := w.exchange(f, req)
 	_, err = checkObject(r)

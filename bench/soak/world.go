@@ -41,6 +41,11 @@ type World struct {
 	lab     *testbed.Lab     // nil if the machine has no network namespaces
 	log     *Pipe            // the first node's access log
 	version int              // of the configuration file
+	// maxActive and spareURLs, further backends, are in that file while the fleet is replaced.
+	maxActive int
+	spareURLs []string
+	// bodies has the last counts of each engine process that there has been.
+	bodies map[*testbed.Child][]load.BackendStats
 	// life is the context of restarted processes, which outlive the fault.
 	life context.Context
 	// handles are each node's before the first fault, and peakRSS the most of any of its processes.
@@ -52,6 +57,7 @@ type World struct {
 // set the clients' model, rate, workers and seed, and calls Close even after an error.
 func (w *World) Start(ctx context.Context, env *testbed.Env, out *report.Writer) (err error) {
 	w.life, w.env, w.out = ctx, env, out
+	w.bodies = make(map[*testbed.Child][]load.BackendStats)
 	fakes := load.DefaultFakeConfig()
 	var places []testbed.Place
 	w.lab, err = testbed.NewLab(ctx, nodeCount, testbed.NetFaults{Delay: 200 * time.Microsecond})
@@ -129,7 +135,11 @@ func (w *World) configFile() string { return filepath.Join(w.env.Dir, "kvca.yaml
 // writeConfig writes the file of all nodes. Policy, weights and a timeout change with the version.
 func (w *World) writeConfig() error {
 	policy := []string{"cost", "two-phase"}[w.version%2]
-	text := fmt.Appendf(nil, "debug_headers: true\npolicy: %s\nwrite_idle: %ds\nbackend:\n", policy, 60+w.version)
+	text := fmt.Appendf(nil, "debug_headers: true\npolicy: %s\nwrite_idle: %ds\nlost_after: %v\nmax_active: %d\nbackend:\n",
+		policy, 60+w.version, lostAfter, w.maxActive)
+	for i, url := range w.spareURLs {
+		text = fmt.Appendf(text, "  - {id: spare-%d, url: %q}\n", i, url)
+	}
 	for i, e := range w.engines {
 		text = fmt.Appendf(text, "  - {id: %s, url: %q, weight: %d}\n", testbed.BackendID(i), e.URLs[0], 1+(w.version+i)%2)
 	}
@@ -194,7 +204,7 @@ func (w *World) underLoad(ctx context.Context, do func()) {
 func (w *World) inject(f Fault, r *rand.Rand, runBegan time.Time) error {
 	ctx, cancel := context.WithTimeout(w.life, 2*time.Minute)
 	defer cancel()
-	if err := w.recordPeakRSS(); err != nil { // the fault may end a process
+	if err := errors.Join(w.recordPeakRSS(), w.recordBodies(ctx, w.engines...)); err != nil { // the fault may end a process
 		return err
 	}
 	e := &Event{Fault: f.Name, Began: time.Now()}
