@@ -54,17 +54,11 @@ func (r *release) pack(p platform) error {
 		add(name, filepath.Join(stage, from), 0o644)
 	}
 	d.files = append(d.files, packedFile{name: "etc/kvca/kvca.yaml", from: filepath.Join(r.root, "deploy/kvca.yaml"), mode: 0o644, config: true})
-	list, err := r.documents()
+	manual, err := r.stageManual(stage)
 	if err != nil {
 		return err
 	}
-	for _, name := range list {
-		to := "usr/share/doc/kvca/" + name
-		if example, is := strings.CutPrefix(name, "deploy/"); is {
-			to = "usr/share/doc/kvca/examples/" + example
-		}
-		add(to, filepath.Join(r.root, name), 0o644)
-	}
+	d.files = append(d.files, manual...)
 	return d.write(filepath.Join(r.out, fmt.Sprintf("kvca_%s_%s.deb", version, p.arch)))
 }
 
@@ -89,7 +83,10 @@ func (r *release) stage(dir string) error {
 	if err := compress(filepath.Join(r.work, manualFile), filepath.Join(dir, manualFile+".gz")); err != nil {
 		return err
 	}
-	if err := compress(filepath.Join(r.root, "README.md"), filepath.Join(dir, "README.md.gz")); err != nil {
+	if err := r.relink("README.md", dir); err != nil {
+		return err
+	}
+	if err := compress(filepath.Join(dir, "README.md"), filepath.Join(dir, "README.md.gz")); err != nil {
 		return err
 	}
 	if err := compress(filepath.Join(r.work, noticeFile), filepath.Join(dir, "NOTICE.gz")); err != nil {
