@@ -79,7 +79,7 @@ nodeSelector: {e: f}
 tolerations: [{key: g, operator: Exists}]
 affinity: {nodeAffinity: {}}
 priorityClassName: high
-goMemLimit: ""
+goMemLimit: 1152MiB
 config: {max_index_bytes: 128MiB, policy: two-phase}
 serviceAccount: {annotations: {h: i}}
 `,
@@ -134,17 +134,17 @@ func TestEnginesCanStartBehindTheServiceThatIsExpected(t *testing.T) {
 
 func settingsOf(t *testing.T, s *Set) string {
 	t.Helper()
-	all := All[*core.ConfigMap](s)
+	all := slices.Collect(maps.Values(s.settingsFiles()))
 	if len(all) != 1 {
-		t.Fatalf("%d ConfigMaps: want one", len(all))
+		t.Fatalf("%d files of settings: want one", len(all))
 	}
-	return all[0].Data["kvca.yaml"]
+	return all[0]
 }
 
 // Engines have whatever labels their charts give them, and the policy drops what it does
 // not know: backends are then unhealthy by time-outs that say nothing of it.
 func TestPolicyLetsNodesReachEnginesWithAnyLabels(t *testing.T) {
-	ports := "discovery: {services: [{service: a, port: 9000}, {service: b, port: http}, {service: c, port: 8000}]}"
+	ports := "discovery: {services: [{service: a, port: 9000}, {service: c, port: 8000}]}"
 	for name, c := range map[string]struct {
 		set  *Set
 		want []int32
@@ -352,27 +352,26 @@ func TestChartAndManifestsAreTheSame(t *testing.T) {
 // plainly writes each object without what only the one way of making it adds.
 func plainly(t *testing.T, s *Set) map[string]string {
 	t.Helper()
-	hashed := regexp.MustCompile(`\bkvca-[a-z0-9]{10}\b`) // a generated ConfigMap's name
-	written := make(map[string]string)
+	written := map[string]string{"settings": settled(t, settingsOf(t, s))}
 	for _, o := range s.Objects {
 		labels := o.GetLabels()
 		for _, own := range []string{"helm.sh/chart", "app.kubernetes.io/managed-by", "app.kubernetes.io/version"} {
 			delete(labels, own)
 		}
-		if m, ok := o.(*core.ConfigMap); ok {
-			m.Labels, m.Data["kvca.yaml"] = nil, settled(t, m.Data["kvca.yaml"])
+		if _, ok := o.(*core.ConfigMap); ok {
+			continue
 		}
 		if w, ok := o.(*apps.StatefulSet); ok {
+			delete(w.Spec.Template.Annotations, settingsAnnotation)
+			volume(s, "config").VolumeSource = core.VolumeSource{}
 			inOneOrder(&w.Spec.Template.Spec)
 		}
 		text, err := json.MarshalIndent(o, "", " ")
 		if err != nil {
 			t.Fatal(err)
 		}
-		text = hashed.ReplaceAllLiteral(text, []byte("kvca"))
-		text = regexp.MustCompile(`(?s),\s*"annotations": \{\s*"kvca/config": "[0-9a-f]{64}"\s*\}`).ReplaceAll(text, nil)
 		kind := o.GetObjectKind().GroupVersionKind().Kind
-		written[kind+" "+hashed.ReplaceAllLiteralString(o.GetName(), "kvca")] = string(text)
+		written[kind+" "+o.GetName()] = string(text)
 	}
 	return written
 }

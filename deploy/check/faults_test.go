@@ -75,7 +75,7 @@ func TestFaultsAreFound(t *testing.T) {
 			delete(the[*monitoring.ServiceMonitor](s).Spec.Selector.MatchLabels, "app.kubernetes.io/component")
 		}},
 		{"terminationGracePeriodSeconds", func(s *Set) { *pod(s).TerminationGracePeriodSeconds = 60 }},
-		{"GOMEMLIMIT", func(s *Set) { pod(s).Containers[0].Resources.Limits[core.ResourceMemory] = resource.MustParse("2Gi") }},
+		{"GOMEMLIMIT", func(s *Set) { pod(s).Containers[0].Env[0] = core.EnvVar{Name: "GOMEMLIMIT", Value: "2GiB"} }},
 		{"bounds need", func(s *Set) { pod(s).Containers[0].Resources.Limits[core.ResourceMemory] = resource.MustParse("1Gi") }},
 		{"named and not mounted", func(s *Set) { mount(s, "secrets").MountPath = "/run/secrets" }},
 		{"listen does nothing", func(s *Set) { the[*core.ConfigMap](s).Data["kvca.yaml"] += "listen: ':1'\n" }},

@@ -14,6 +14,23 @@ import (
 // mounted is where a pod's files of settings and secrets are.
 const mounted = "/etc/kvca/"
 
+// settingsAnnotation holds kvca.yaml in the chart's pods. The manifests have a ConfigMap.
+const settingsAnnotation = "kvca/settings"
+
+// settingsFiles returns the text of each kvca.yaml, by the kind and name of its object.
+func (s *Set) settingsFiles() map[string]string {
+	files := make(map[string]string)
+	for _, m := range All[*core.ConfigMap](s) {
+		files["ConfigMap "+m.Name] = m.Data["kvca.yaml"]
+	}
+	for _, w := range All[*apps.StatefulSet](s) {
+		if text, ok := w.Spec.Template.Annotations[settingsAnnotation]; ok {
+			files["StatefulSet "+w.Name] = text
+		}
+	}
+	return files
+}
+
 // Files checks that each file which the pods' settings name is mounted there.
 func (s *Set) Files(outside Outside) (faults []string, err error) {
 	for _, w := range All[*apps.StatefulSet](s) {
@@ -61,6 +78,12 @@ func (s *Set) keys(v *core.Volume, outside Outside) (keys []string) {
 	switch {
 	case v.ConfigMap != nil:
 		return ofMap(v.ConfigMap.Name)
+	case v.DownwardAPI != nil:
+		for _, item := range v.DownwardAPI.Items {
+			if item.FieldRef != nil && item.FieldRef.FieldPath == "metadata.annotations['"+settingsAnnotation+"']" {
+				keys = append(keys, item.Path)
+			}
+		}
 	case v.Secret != nil:
 		return outside.Secrets[v.Secret.SecretName]
 	case v.Projected != nil:
@@ -92,10 +115,10 @@ func (s *Set) named(container *core.Container) ([]string, error) {
 	for _, e := range container.Env {
 		note(e.Value)
 	}
-	for _, m := range All[*core.ConfigMap](s) {
+	for owner, file := range s.settingsFiles() {
 		var settings map[string]any
-		if err := yaml.UnmarshalStrict([]byte(m.Data["kvca.yaml"]), &settings); err != nil {
-			return nil, fmt.Errorf("ConfigMap %s: kvca.yaml: %w", m.Name, err)
+		if err := yaml.UnmarshalStrict([]byte(file), &settings); err != nil {
+			return nil, fmt.Errorf("%s: kvca.yaml: %w", owner, err)
 		}
 		for _, v := range settings {
 			note(v)

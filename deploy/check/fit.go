@@ -6,7 +6,6 @@ import (
 	"time"
 
 	apps "k8s.io/api/apps/v1"
-	core "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	"sigs.k8s.io/yaml"
 )
@@ -33,9 +32,9 @@ type sizing struct {
 // Fit checks the pods' memory and time to end against their settings.
 func (s *Set) Fit() (faults []string, err error) {
 	for _, w := range All[*apps.StatefulSet](s) {
-		for _, m := range All[*core.ConfigMap](s) {
+		for _, file := range s.settingsFiles() {
 			var settings sizing
-			if err := yaml.Unmarshal([]byte(m.Data["kvca.yaml"]), &settings); err != nil {
+			if err := yaml.Unmarshal([]byte(file), &settings); err != nil {
 				return nil, err
 			}
 			more, err := fit(w, settings)

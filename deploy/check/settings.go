@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	apps "k8s.io/api/apps/v1"
-	core "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
 )
 
@@ -100,10 +99,10 @@ func (s *Set) Used() ([]string, error) {
 			}
 		}
 	}
-	for _, m := range All[*core.ConfigMap](s) {
-		keys, err := Keys([]byte(m.Data["kvca.yaml"]))
+	for owner, file := range s.settingsFiles() {
+		keys, err := Keys([]byte(file))
 		if err != nil {
-			return nil, fmt.Errorf("ConfigMap %s: kvca.yaml: %w", m.Name, err)
+			return nil, fmt.Errorf("%s: kvca.yaml: %w", owner, err)
 		}
 		for _, key := range keys {
 			used = append(used, OfKey(key))
@@ -143,14 +142,14 @@ func (s *Set) Overruled(recipe string) (faults []string, err error) {
 			variables = append(variables, e.Name)
 		}
 	}
-	for _, m := range All[*core.ConfigMap](s) {
-		keys, err := Keys([]byte(m.Data["kvca.yaml"]))
+	for owner, file := range s.settingsFiles() {
+		keys, err := Keys([]byte(file))
 		if err != nil {
-			return nil, fmt.Errorf("ConfigMap %s: kvca.yaml: %w", m.Name, err)
+			return nil, fmt.Errorf("%s: kvca.yaml: %w", owner, err)
 		}
 		for _, key := range keys {
 			if slices.ContainsFunc(variables, func(v string) bool { return OfVariable(v) == OfKey(key) }) {
-				faults = append(faults, fmt.Sprintf("ConfigMap %s: %s does nothing, a variable wins over it", m.Name, key))
+				faults = append(faults, fmt.Sprintf("%s: %s does nothing, a variable wins over it", owner, key))
 			}
 		}
 	}

@@ -33,4 +33,4 @@ body_budget: 512MiB
 # Endpoints take a moment to leave load balancers. terminationGracePeriodSeconds
 # has to be longer than both together.
 drain_delay: 5s
-drain_timeout: 60s
+drain_timeout: 10m

@@ -28,9 +28,9 @@ spec:
       automountServiceAccountToken: true # discovery asks the API server
       # Variables that are made of services' names (KVCA_PORT) look like settings.
       enableServiceLinks: false
-      # drain_delay, drain_timeout, and 10 s for what comes after. SIGTERM drains,
+      # drain_delay, drain_timeout, and 25 s for what comes after. SIGTERM drains,
       # so there is no preStop.
-      terminationGracePeriodSeconds: 90
+      terminationGracePeriodSeconds: 630
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -81,9 +81,6 @@ spec:
               value: ":7946"
             - name: KVCA_LINK
               value: ":7947"
-            # Nine tenths of the memory limit, as kvca would choose by itself.
-            - name: GOMEMLIMIT
-              value: 1152MiB
           ports:
             - name: client
               containerPort: 8080

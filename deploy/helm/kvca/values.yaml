@@ -39,7 +39,8 @@ backends: []
 # Engines by the services that they are behind, found through EndpointSlices. As they are here
 # they count only where there are no backends above.
 discovery:
-  # Each a mapping of service, port and, where it is not the release's, namespace.
+  # Each a mapping of service, port and, where it is not the release's, namespace. With models,
+  # a list of names, the gateway knows those even while the service has no pod.
   # Name no service vllm: Kubernetes then sets VLLM_PORT=tcp://... in the engines' pods,
   # and vLLM refuses to start, unless they have enableServiceLinks: false. It is listed
   # for those who have one all the same; a service that is not there costs nothing.
@@ -72,7 +73,8 @@ config:
   body_budget: 512MiB
   # Endpoints take a moment to leave load balancers.
   drain_delay: 5s
-  drain_timeout: 60s
+  # The longest answer that a rollout does not cut. A pod ends as soon as its answers have.
+  drain_timeout: 10m
 
 # Further flags of kvca serve, such as [--policy, two-phase]. A flag wins over config.
 extraArgs: []
@@ -84,8 +86,8 @@ extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Longer than drain_delay and drain_timeout together, by 10 s or more.
-terminationGracePeriodSeconds: 90
+# Pods get drain_delay, drain_timeout and 25 s to end, or this many seconds if that is more.
+terminationGracePeriodSeconds: 0
 
 # A core carries thousands of short requests a second. There is no limit on it: a
 # gateway that is held back for the rest of a period delays every stream.
@@ -96,8 +98,8 @@ resources:
   limits:
     memory: 1280Mi
 
-# Nine tenths of the memory limit. Empty: kvca takes that from its control group.
-goMemLimit: 1152MiB
+# GOMEMLIMIT, such as 1152MiB. Empty for nine tenths of the memory limit.
+goMemLimit: ""
 
 # The ports of the pods, 1024 or above: they have no right to others. Settings of
 # addresses in config do nothing, since these win.
@@ -207,8 +209,8 @@ networkPolicy:
   # namespace add a namespaceSelector, for hosts an ipBlock. Empty for anywhere.
   enginesTo:
     - podSelector: {}
-  # Their API, their events, and the replay of those. Ports that discovery.services names
-  # by a number are open, too.
+  # Their API, their events, and the replay of those. The ports that backends,
+  # discovery.services and config name are open, too.
   enginePorts: [8000, 5557, 5657]
   # Where names are looked up; the address is that of the cache that some clusters
   # run on each node.
@@ -220,7 +222,9 @@ networkPolicy:
         cidr: 169.254.20.10/32
   # Where the API server is, for discovery; empty for anywhere, on its ports.
   apiServerTo: []
-  # Further rules, for a collector of traces.
+  # Where the collector of config.trace_endpoint is; empty for anywhere, on its port.
+  tracesTo: []
+  # Further rules.
   extraEgress: []
 
 # Needs the Prometheus operator.

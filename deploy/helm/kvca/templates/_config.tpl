@@ -14,7 +14,7 @@
 {{- range regexFindAll `"k8s://[^"?]+` (toJson .Values.config.discover) -1 }}
 {{- $path := splitList "/" (trimPrefix `"k8s://` .) }}
 {{- $address := splitList ":" (last $path) }}
-{{- $services = append $services (dict "namespace" (join "" (initial $path)) "service" (first $address) "port" (atoi (last $address))) }}
+{{- $services = append $services (dict "namespace" (join "" (initial $path)) "service" (first $address)) }}
 {{- end }}
 {{- toJson $services }}
 {{- end }}
@@ -42,4 +42,33 @@
 {{- $_ := set $made "discover" . }}
 {{- end }}
 {{- mergeOverwrite $made (deepCopy .Values.config) | toYaml }}
+{{- end }}
+
+{{/* The settings in force, as JSON: the file, extraEnv over it, and extraArgs over both. A flag's value is a list. */}}
+{{- define "kvca.settings" -}}
+{{- $settings := include "kvca.config" . | fromYaml }}
+{{- range .Values.extraEnv }}
+{{- if and .value (hasPrefix "KVCA_" .name) }}
+{{- $_ := set $settings (trimPrefix "KVCA_" .name | lower) .value }}
+{{- end }}
+{{- end }}
+{{- $flags := dict }}
+{{- range regexFindAll `--[a-z-]+[= ][^- ]\S*` (join " " .Values.extraArgs) -1 }}
+{{- $flag := regexSplit `[= ]` . 2 }}
+{{- $key := first $flag | trimPrefix "--" | replace "-" "_" }}
+{{- $_ := set $flags $key (append (get $flags $key | default list) (last $flag)) }}
+{{- end }}
+{{- mergeOverwrite $settings $flags | toJson }}
+{{- end }}
+
+{{/* Seconds for a pod to end: drain_delay, drain_timeout, and 25 for cutting requests and leaving the cluster. */}}
+{{- define "kvca.gracePeriod" -}}
+{{- $settings := include "kvca.settings" . | fromJson }}
+{{- $units := dict "ms" 0.001 "s" 1 "m" 60 "h" 3600 "d" 86400 }}
+{{- $seconds := 25 }}
+{{- range regexFindAll `[0-9.]+ *[a-z]*` (toJson (list $settings.drain_delay ($settings.drain_timeout | default "60s")) | lower) -1 }}
+{{- $unit := regexFind `ms|[a-z]` . | default "s" }}
+{{- $seconds = addf $seconds (mulf (regexFind `[0-9.]+` .) (get $units $unit | default 0)) }}
+{{- end }}
+{{- max (ceil $seconds) (.Values.terminationGracePeriodSeconds | default 0) }}
 {{- end }}

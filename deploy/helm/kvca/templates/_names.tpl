@@ -33,7 +33,17 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
-{{/* Where one service's engines are found: k8s://[NAMESPACE/]SERVICE[:PORT]. */}}
+{{/* Where one service's engines are found: k8s://[NAMESPACE/]SERVICE[:PORT][?models=...]. */}}
 {{- define "kvca.discover" -}}
-k8s://{{ with .namespace }}{{ . }}/{{ end }}{{ .service }}{{ with .port }}:{{ . }}{{ end }}
+k8s://{{ with .namespace }}{{ . }}/{{ end }}{{ .service }}{{ with .port }}:{{ . }}{{ end }}{{ with .models }}?models={{ join "," . | urlquery | replace "%2C" "," | replace "%2F" "/" }}{{ end }}
+{{- end }}
+
+{{/* The image's tag. Helm reads one of digits as a number, and prints a long one with an exponent. */}}
+{{- define "kvca.tag" -}}
+{{- $tag := .Values.image.tag }}
+{{- if or (kindIs "float64" $tag) (kindIs "int64" $tag) }}
+{{- int64 $tag }}
+{{- else }}
+{{- default .Chart.AppVersion $tag }}
+{{- end }}
 {{- end }}

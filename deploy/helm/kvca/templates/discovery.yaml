@@ -1,15 +1,21 @@
+{{- include "kvca.fillDefaults" . }}
 {{- /* What discovery reads, once in each namespace that has engines. */}}
 {{- $spaces := list }}
 {{- range (include "kvca.watched" . | fromJsonArray) }}
 {{- $spaces = append $spaces (default $.Release.Namespace .namespace) }}
 {{- end }}
 {{- range uniq $spaces }}
+{{- $name := printf "%s-discovery" (include "kvca.fullname" $) }}
+{{- /* Releases of one name in several namespaces may watch the same engines. */}}
+{{- if ne . $.Release.Namespace }}
+{{- $name = printf "%s.%s" $name $.Release.Namespace }}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ include "kvca.fullname" $ }}-discovery
-  namespace: {{ . }}
+  name: {{ $name }}
+  namespace: {{ quote . }}
   labels:
     {{- include "kvca.labels" $ | nindent 4 }}
 rules:
@@ -25,14 +31,14 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ include "kvca.fullname" $ }}-discovery
-  namespace: {{ . }}
+  name: {{ $name }}
+  namespace: {{ quote . }}
   labels:
     {{- include "kvca.labels" $ | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ include "kvca.fullname" $ }}-discovery
+  name: {{ $name }}
 subjects:
   - kind: ServiceAccount
     name: {{ include "kvca.account" $ }}

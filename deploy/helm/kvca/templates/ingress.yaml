@@ -1,3 +1,4 @@
+{{- include "kvca.fillDefaults" . }}
 {{- $name := include "kvca.fullname" . }}
 {{- if .Values.ingress.enabled }}
 {{- if not .Values.ingress.hosts }}

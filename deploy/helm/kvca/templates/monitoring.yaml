@@ -1,3 +1,4 @@
+{{- include "kvca.fillDefaults" . }}
 {{- if .Values.monitoring.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

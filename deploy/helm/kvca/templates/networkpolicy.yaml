@@ -1,14 +1,18 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $p := .Values.networkPolicy }}
-{{- $ports := list }}
-{{- range $p.enginePorts }}
-{{- $ports = append $ports (int .) }}
+{{- $settings := include "kvca.settings" . | fromJson }}
+{{- /* The policy changes for all pods at once, so the ports of the installed revision stay open. */}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvca.fullname" .) }}
+{{- $previous := dig "spec" "template" "metadata" "annotations" "kvca/settings" "{}" $installed | fromYaml }}
+{{- $ports := toStrings $p.enginePorts }}
+{{- range list $settings $previous }}
+{{- $ports = concat $ports (include "kvca.enginePorts" (list . $.Release.Namespace) | fromJson).ports }}
 {{- end }}
-{{- range (include "kvca.watched" . | fromJsonArray) }}
-{{- if and .port (not (kindIs "string" .port)) }}
-{{- $ports = append $ports (int .port) }}
+{{- $env := dict }}
+{{- range .Values.extraEnv }}
+{{- $_ := set $env .name .value }}
 {{- end }}
-{{- end }}
+{{- $collector := coalesce $settings.trace_endpoint $env.OTEL_EXPORTER_OTLP_TRACES_ENDPOINT $env.OTEL_EXPORTER_OTLP_ENDPOINT }}
 # Who may reach the nodes, and whom they may reach. Probes come from the node that
 # the pod runs on, which no policy keeps out.
 apiVersion: networking.k8s.io/v1
@@ -49,6 +53,17 @@ spec:
       ports:
         - port: link
     {{- end }}
+    {{- with regexFindAll `bind:tcp://[^",\s]*:[0-9]+` (toJson (pick $settings "backend" "events")) -1 }}
+    # Engines that connect to send their KV events.
+    - ports:
+        {{- range uniq . }}
+        - port: {{ splitList ":" . | last }}
+        {{- end }}
+      {{- with $p.enginesTo }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
   egress:
     - to:
         - podSelector:
@@ -78,6 +93,14 @@ spec:
         - port: 443
         - port: 6443
       {{- with $p.apiServerTo }}
+      to:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
+    {{- range include "kvca.urlPorts" (list $collector) | fromJsonArray }}
+    - ports:
+        - port: {{ . }}
+      {{- with $p.tracesTo }}
       to:
         {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -1,3 +1,4 @@
+{{- include "kvca.fillDefaults" . }}
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount

@@ -1,3 +1,4 @@
+{{- include "kvca.fillDefaults" . }}
 # A StatefulSet for its stable names: which node owns which backend follows from
 # them, so a pod that returns under its name owns what it owned.
 apiVersion: apps/v1
@@ -26,8 +27,10 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       annotations:
-        # Changed settings restart the nodes one by one.
-        kvca/config: {{ include "kvca.config" . | sha256sum }}
+        # The settings are part of the pod, so each revision keeps its own. Helm would
+        # change or delete a ConfigMap while pods of the last revision need it.
+        kvca/settings: |
+          {{- include "kvca.config" . | nindent 10 }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -50,7 +53,7 @@ spec:
           hostnames:
             - {{ include "kvca.fullname" . }}-admin
       {{- end }}
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ include "kvca.gracePeriod" . }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
       {{- end }}
@@ -81,7 +84,7 @@ spec:
       {{- end }}
       containers:
         - name: kvca
-          image: {{ printf "%s:%s" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
+          image: {{ printf "%s:%s" .Values.image.repository (include "kvca.tag" .) }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
           # kubectl describe then shows why the settings were refused.
           terminationMessagePolicy: FallbackToLogsOnError
           {{- with .Values.image.pullPolicy }}
@@ -223,8 +226,11 @@ spec:
             {{- end }}
       volumes:
         - name: config
-          configMap:
-            name: {{ include "kvca.fullname" . }}
+          downwardAPI:
+            items:
+              - path: kvca.yaml
+                fieldRef:
+                  fieldPath: metadata.annotations['kvca/settings']
         - name: secrets
           projected:
             defaultMode: 0440
