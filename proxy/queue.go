@@ -64,11 +64,13 @@ func (x *exchange) waitInQueue(ctx context.Context) error {
 	}
 	w.Cached = func() float64 { return p.router.CachedShare(&x.routing.request, x.routing.backends) }
 	var err error
-	x.result.Queued, err = x.p.services.Queue.Enter(ctx, x.queuePool, w, room)
+	x.result.Queued, err = x.enterQueue(ctx, w, room)
 	switch {
 	case err == nil:
 		x.routing.request.Waiting = x.p.services.Queue.Waiting(x.queuePool)
 		return nil
+	case ctx.Err() == nil && pin == nil && p.awaitsEngine(model):
+		return noBackend(currentBackends(p.pool, model, nil))
 	case errors.Is(err, tenant.ErrQueueFull):
 		return overloaded("queue_full", "All backends of this model are busy, and too many requests wait for them already. Try again later.")
 	case errors.Is(err, tenant.ErrWaited):

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
@@ -30,6 +31,7 @@ type fakeNode struct {
 	missing  string // a file of the page that does not load
 	ill      bool   // some backends and a node are
 	asked    int
+	extra    object // replaces members of the status
 	drained  map[string]bool
 	random   *rand.Rand
 	began    time.Time
@@ -232,6 +234,7 @@ func (f *fakeNode) status() object {
 		s["queue"] = object{"waiting": 2}
 		s["index"] = f.index()
 	}
+	maps.Copy(s, f.extra)
 	return s
 }
 

@@ -129,6 +129,9 @@ func (q *Queue) Booked(pool string) {
 	q.wakeWaiters(pool)
 }
 
+// MaxWait is how long a request may wait.
+func (q *Queue) MaxWait() time.Duration { return q.config.MaxWait }
+
 // WaitingAll returns the number of local waiters in all pools.
 func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
 
