@@ -124,6 +124,10 @@ surroundings: build ## Three nodes behind HAProxy and nginx, and with name serve
 	python3 bench/surroundings/check.py balancers
 	python3 bench/surroundings/check.py names
 
+.PHONY: kube
+kube: build ## The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.
+	GO="$(GO)" bash deploy/check/internal/lab/run.sh -test.run '$(RUN)'
+
 .PHONY: fuzz
 fuzz: ## Fuzz the decoders for a minute each.
 	for p in $$($(GO) list ./state/... ./cluster/...); do \
@@ -161,7 +165,7 @@ deploy-check: tools ## Hold manifests, chart, compose file and unit against Kube
 	@out=$$($(TOOLS)/gofumpt -l deploy) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
 	cd deploy/release && $(GO) vet . && $(GO) test .
-	cd deploy/check && $(GO) vet . && $(GO) test -count=1 . # it reads files that the cache does not look at
+	cd deploy/check && $(GO) vet ./... && $(GO) test -count=1 . # it reads files that the cache does not look at
 
 .PHONY: deploy-update
 deploy-update: ## Copy the alerting rules into the manifests and the chart, and the settings' names into its schema.

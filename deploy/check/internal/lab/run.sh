@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# make kube: installs the control plane, builds the images' programs, and runs the lab's tests in new
+# namespaces. Arguments go to the test program. Files and logs stay in bin/kube until the next run.
+set -euo pipefail
+umask 022 # the pods' user reads what is built here
+cd "$(dirname "$0")/../../../.."
+go=${GO:-go}
+tools=$PWD/.tools/kube
+lab=$PWD/bin/kube
+
+if [[ $EUID != 0 || $(uname) != Linux ]]; then
+  echo "make kube needs root on Linux, for network namespaces" >&2
+  exit 1
+fi
+if [[ ! -x $tools/bin/helm ]]; then
+  if ! command -v micromamba >/dev/null; then
+    echo "make kube needs micromamba, to install Kubernetes and Helm from conda-forge" >&2
+    exit 1
+  fi
+  micromamba create --yes --quiet --prefix "$tools" --channel conda-forge \
+    etcd kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4
+fi
+
+rm -rf "$lab"
+mkdir -p "$lab"/{images,0.1.0,0.2.0}
+git archive db6a8f5 .deploy/helm | tar -x -C "$lab/0.1.0"
+git archive 94f437c | tar -x -C "$lab/0.2.0"
+cp -R deploy docs "$lab"
+cp bin/kvca "$lab/images"
+export CGO_ENABLED=0
+"$go" -C "$lab/0.2.0" build -trimpath -ldflags "-s -w -X main.version=released" -o "$lab/images/released" ./cmd/kvca
+"$go" -C deploy/check test -c -o "$lab/images/lab" ./internal/lab
+
+KUBE_LAB=$lab PATH=$lab/images:$tools/bin:$PATH exec unshare --net --pid --mount-proc --kill-child \
+  "$lab/images/lab" -test.v -test.parallel 3 -test.timeout 40m "$@"
