@@ -48,8 +48,8 @@ type CostConfig struct {
 	Slow float64
 	// Crowd is what each request costs beyond those that a backend's cache holds at
 	// once, in bytes of CBR: it waits for another one's answer to end. Small values
-	// let answers queue at one engine while others have room; far above 4 KiB
-	// prefixes are given up for it that a full fleet can't spare. Default 2 KiB.
+	// let answers queue at one engine while others have room; from 2 KiB on
+	// prefixes are given up for it that a full fleet can't spare. Default 768.
 	Crowd float64
 	// CrossZone is what a backend of another zone than the node's costs, in bytes of
 	// CBR: the way there takes longer and is often paid for. It is one term among the
@@ -82,7 +82,7 @@ type CostConfig struct {
 // no other value lowered the mean TTFT over five workloads by more than 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
-		NovelFactor: 4, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Queue: 200_000, Slow: 0.05, Crowd: 2048, CrossZone: 4096,
+		NovelFactor: 4, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Queue: 200_000, Slow: 0.05, Crowd: 768, CrossZone: 4096,
 		Resume: 0.25, Resident: 0.1, Occupied: 1.25, SlotWait: 0.5,
 	}
 }
@@ -175,11 +175,17 @@ func (p costPolicy) novelCost(q *selection, i int, sharers float64) float64 {
 	if held < d.sharedBytes {
 		cost += d.sharedCost(level, held) / sharers
 	}
-	if level > 0 {
-		cost *= 1 + p.c.Evict*float64(level)/pressureLevels
+	pressure := float64(level) / pressureLevels
+	if q.longest == 0 && f.mirrored && !q.req.Session.Agent { // agents pay Resident
+		pressure += pinnedPressure * math.Float64frombits(q.eligible[i].usage.Load())
 	}
-	return cost
+	return cost * (1 + p.c.Evict*pressure)
 }
+
+// pinnedPressure is the pressure of a cache that running requests hold entirely, for a prefix that
+// no backend has. Later requests follow that prefix, so one engine would otherwise collect more
+// prefixes than it can run at once, long before its mirror is full.
+const pinnedPressure = 3
 
 // beyondRoom is how many requests a backend would have beyond those that its cache
 // holds.

@@ -54,7 +54,7 @@ func (b *Backend) cacheTokens() Sourced[int] {
 	switch {
 	case !b.learnsSize():
 		return told
-	case float64(learned) > minTierFactor*float64(c.GPUTokens):
+	case float64(learned) > minTierFactor*float64(c.GPUTokens), learned > c.GPUTokens && c.Kind.Value == CacheTiers:
 		return Count(learned, FromTraffic)
 	case learned > 0:
 		return Count(c.GPUTokens, FromEngine)

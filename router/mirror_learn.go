@@ -9,13 +9,14 @@ const (
 	minEvidenceTokens = 256 // below this, partial blocks explain a difference
 	minHitShare       = 0.9 // share of the believed tokens that must have been there
 	maxLearnedTokens  = 1 << 34
-	// minTierFactor is by how much a learned size must exceed the GPU's to count. Engine and
-	// mirror evict in slightly different orders, which looks like a small tier.
-	minTierFactor = 1.25
+	// minTierFactor is by how much a learned size must exceed the GPU's to reveal a tier. Engine
+	// and mirror evict in slightly different orders, which looks like a small tier.
+	minTierFactor = 1.5
 	// Steps, as parts of the size.
-	shrinkBy   = 32
-	probeBy    = 512
-	tierStepBy = 8
+	shrinkBy     = 32
+	probeBy      = 512
+	growBy       = 3
+	tierShrinkBy = 8
 	// learnEvery is the time between two answers that shrink or probe: an engine that has dropped
 	// its cache has less of every prompt for a while, whatever it holds.
 	learnEvery = 500 * time.Millisecond
@@ -62,15 +63,17 @@ func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
 	_, full := r.locations.Age(b.Slot, now)
 	hasFloor := b.described().GPUTokens > 0
 	if hasFloor && full && e.unexpected >= max(minEvidenceTokens, e.prompt/4) {
-		return tokens + max(tokens/tierStepBy, min(2*e.unexpected, tokens))
+		return tokens + max(tokens/growBy, min(2*e.unexpected, tokens))
 	}
 	if now < size.nextEvidence || hasFloor && !e.missed() {
 		return tokens
 	}
 	size.nextEvidence = now + learnEvery
 	switch {
+	case hasFloor && !b.hasTiers():
+		return int64(b.described().GPUTokens)
 	case hasFloor:
-		return tokens - min(2*(e.believed-e.cached), tokens/tierStepBy)
+		return tokens - min(2*(e.believed-e.cached), tokens/tierShrinkBy)
 	case e.missed():
 		held := float64(r.locations.Held(b.Slot)) / r.blocksPerToken(size.bytesPerToken)
 		tokens = cmp.Or(tokens, int64(held))

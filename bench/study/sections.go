@@ -21,6 +21,8 @@ var sections = []section{
 	{"disturb", "What do faults cost eight nodes over a run of five minutes?", compare(disturb)},
 	{"uneven", "What if every second backend is slower? Only cost is given the backends' weights.", compare(uneven)},
 	{"cache-size", "What does it cost to learn the size of the engines' caches from their answers?", compare(cacheSize)},
+	{"tiers", tiersIntro, compare(tiers)},
+	{"slots", slotsIntro, compare(slots)},
 	{"ladders", laddersIntro, ladders},
 }
 

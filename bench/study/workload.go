@@ -17,6 +17,12 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return trace.Open(o.Conversations, trace.Options{Seed: k.seed, Limit: k.limit})
 	case "agent-recorded": // in their recorded order, with their whole pauses
 		return trace.Open(o.Agents, trace.Options{Limit: k.limit})
+	case "agent-in-order":
+		return trace.Open(o.Agents, trace.Options{Seed: k.seed, Limit: k.limit, MaxThink: agentThink})
+	case "chats-1":
+		return chats(k.seed, 1), nil
+	case "chats-20":
+		return chats(k.seed, 20), nil
 	case "agent":
 		return o.openAgents(k, func(*trace.Request, uint64) {})
 	case "agent-team":
@@ -49,6 +55,11 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		}
 	}
 	return nil, fmt.Errorf("no workload is called %q", k.workload)
+}
+
+// chats are some 300 conversations that begin with one of so many system prompts.
+func chats(seed uint64, systemPrompts int) *trace.Trace {
+	return trace.Tenants(trace.TenantOptions{Seed: seed, Tenants: systemPrompts, SystemTokens: 2000, Rate: 1, Duration: 5 * time.Minute})
 }
 
 // fleetSessions a second make 820 requests, as in SMG's largest published run.

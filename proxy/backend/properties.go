@@ -3,6 +3,7 @@ package backend
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -12,8 +13,10 @@ import (
 )
 
 const (
-	// llamaOwner is the owned_by of llama.cpp's model cards. Ollama's have the model's namespace.
+	// llamaOwner is the owned_by of llama.cpp's model cards.
 	llamaOwner = "llamacpp"
+	// ollamaOwner is that of the models in Ollama's default namespace.
+	ollamaOwner = "library"
 	// llamaDefaultSlots is what llama.cpp has without --parallel. Only then do its slots share one
 	// context by default.
 	llamaDefaultSlots = 4
@@ -29,7 +32,7 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 	case len(cards) == 0, w.isSGLang:
 	case cards[0].OwnedBy == llamaOwner:
 		c, err = w.readLlama(ctx, cards)
-	case w.scrapeEvery == noMetricsRetry && !time.Now().Before(w.nextOllamaCheck):
+	case w.mayBeOllama(cards):
 		c, err = w.readOllama(ctx)
 	}
 	if err != nil {
@@ -120,6 +123,11 @@ func loadedByStatus(cards []ModelCard) router.Sourced[[]string] {
 	return fromEngine(names)
 }
 
+// mayBeOllama reports whether to ask for /api/ps. Ollama has no /health, unless a proxy adds one.
+func (w *watcher) mayBeOllama(cards []ModelCard) bool {
+	return (w.healthPath == modelsPath || cards[0].OwnedBy == ollamaOwner) && !time.Now().Before(w.nextOllamaCheck)
+}
+
 // readOllama describes Ollama, which is known by its /api/ps. Of other engines it returns the zero
 // value. Ollama does not tell its OLLAMA_NUM_PARALLEL, whose default is 1.
 func (w *watcher) readOllama(ctx context.Context) (router.Capacity, error) {
@@ -129,7 +137,9 @@ func (w *watcher) readOllama(ctx context.Context) (router.Capacity, error) {
 			Context int32 `json:"context_length"`
 		}
 	}
-	if err := w.getOptional(ctx, "/api/ps", &running); err != nil {
+	err := w.getOptional(ctx, "/api/ps", &running)
+	_, notJSON := errors.AsType[*json.SyntaxError](err)
+	if err != nil && !notJSON {
 		return router.Capacity{}, err
 	}
 	if running.Models == nil {

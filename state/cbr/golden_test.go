@@ -28,7 +28,8 @@ type golden struct {
 }
 
 // A change of these figures is a change of the byte format: nodes of both kinds
-// would not share a single location, so Version has to change with them.
+// would not share a single location, so Version has to change with them. Where only a
+// model's default order changes, DefaultOrders does.
 func TestByteFormatIsStable(t *testing.T) {
 	cases := readGolden(t)
 	for i := range cases {

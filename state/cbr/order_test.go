@@ -79,3 +79,17 @@ func TestOrderIsKnownByItsName(t *testing.T) {
 		}
 	}
 }
+
+func TestDefaultOrderIsThatOfThePublishedTemplate(t *testing.T) {
+	for want, models := range map[Order]string{
+		SystemFirst: `meta-llama/Llama-3.1-8B-Instruct llama3.2:3b google/gemma-4-31B-it gemma4:latest qwen3:8b qwen2.5:7b
+			Mistral-Medium-3.5-128B NVIDIA-Nemotron-3-Nano-30B LFM2.5-1.2B Olmo-3-7B-Instruct DeepSeek-V4.1-Flash`,
+		ToolsFirst: `zai-org/GLM-4.7 Qwen/Qwen3.5-27B qwen3.6:latest medgemma-4b-it unknown`,
+	} {
+		for model := range strings.FieldsSeq(models) {
+			if got := orderByName(model); got != want {
+				t.Errorf("%s: %v, want %v", model, got, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,148 @@
+package router
+
+import (
+	"context"
+	"testing"
+
+	"kvca/state/cbr"
+	"kvca/state/ledger"
+)
+
+func slotCache(slots int) Capacity {
+	return Capacity{Kind: Sourced[CacheKind]{CacheSlots, FromEngine}, Slots: Count(slots, FromEngine)}
+}
+
+func TestConversationsThatOverwriteEachOtherGetAServerEach(t *testing.T) {
+	for _, slots := range []int{1, 4} {
+		g := newRig(t, 3, nil)
+		g.describeAll(slotCache(slots))
+		system := text(0, 20_000)
+		chats := []*chat{newChat(1, system), newChat(2, system), newChat(3, system)}
+		users := map[*Backend]*chat{}
+		for turn := range 8 {
+			for _, c := range chats {
+				b := g.answer(c.next(), -1)
+				if turn > 2 && users[b] != c {
+					t.Fatalf("%d slots, turn %d: user %d overwrites another on %s", slots, turn, c.user, b.ID)
+				}
+				users[b] = c
+			}
+		}
+	}
+}
+
+func TestQuestionsAboutOneDocumentStayInItsSlot(t *testing.T) {
+	g := newRig(t, 3, nil)
+	g.describeAll(slotCache(1))
+	document := text(0, 100_000)
+	holder := g.answer(newChat(1, document).next(), -1)
+	for user := 2; user < 10; user++ {
+		if b := g.answer(newChat(user, document).next(), -1); b != holder {
+			t.Fatalf("question %d went to %s", user, b.ID)
+		}
+	}
+}
+
+func TestAnswersTellWhetherOverwrittenPromptsSurvive(t *testing.T) {
+	for _, saved := range []bool{false, true} {
+		g := newRig(t, 2, nil)
+		g.describeAll(slotCache(1))
+		g.members[1].SetStanding(Unhealthy)
+		chats := []*chat{newChat(1, "system"), newChat(2, "system")}
+		for turn := range 10 {
+			req := chats[turn%2].next()
+			cached := int64(1)
+			if saved {
+				cached = (req.Bytes - 2000) / 4
+			}
+			g.answer(req, cached)
+		}
+		g.members[1].SetStanding(Available)
+		if stays := g.answer(chats[0].next(), -1) == g.members[0]; stays != saved {
+			t.Errorf("saved is %v, stays is %v", saved, stays)
+		}
+	}
+}
+
+// racingLoads runs before once, between a decision and its reservation.
+type racingLoads struct {
+	Loads
+	before func()
+}
+
+func (l *racingLoads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
+	if before := l.before; before != nil {
+		l.before = nil
+		before()
+	}
+	return l.Loads.Reserve(ctx, o)
+}
+
+func TestPrefixInABusySlotIsNoHit(t *testing.T) {
+	for _, racing := range []bool{false, true} {
+		g := newRig(t, 2, nil)
+		g.describeAll(slotCache(4))
+		ask := func(n int) *Request { return request(cbr.Bootstrap, text(0, 20_000), text(n, 100)) }
+		g.serve(ask(1))
+		var first *Ticket
+		if racing {
+			g.loads = &racingLoads{g.loads, func() { first = g.route(ask(2)) }}
+		} else {
+			first = g.route(ask(2))
+		}
+		second := g.route(ask(3))
+		if first.Backend == second.Backend {
+			t.Errorf("racing is %v: both went to %s", racing, first.Backend.ID)
+		}
+		first.Close()
+		second.Close()
+	}
+}
+
+func TestSharedContextIsNotOverfilled(t *testing.T) {
+	for tokens, wantMove := range map[int]bool{4096: true, 8192: false} {
+		g := newRig(t, 2, nil)
+		capacity := slotCache(4)
+		capacity.SharedContext = Count(tokens, FromDefault)
+		g.describeAll(capacity)
+		c := newChat(1, text(0, 4000))
+		other := request(cbr.Bootstrap, text(9, 10_000))
+		other.Pin = g.answer(c.next(), -1)
+		running := g.route(other)
+		running.Begin()
+		if moved := g.answer(c.next(), -1) != other.Pin; moved != wantMove {
+			t.Errorf("in a context of %d, moved is %v", tokens, moved)
+		}
+		running.Close()
+	}
+}
+
+func TestModelIsLoadedOnlyWhenThatPaysOff(t *testing.T) {
+	for name, c := range map[string]struct {
+		loaded     []string
+		noAutoload bool
+		queue      int64
+		wantLoad   bool
+	}{
+		"no queue":                 {},
+		"a lasting queue":          {queue: 2, wantLoad: true},
+		"it would unload another":  {loaded: []string{"other"}, queue: 2},
+		"a queue longer than that": {loaded: []string{"other"}, queue: 100, wantLoad: true},
+		"it would fail":            {noAutoload: true, queue: 100},
+	} {
+		g := newRig(t, 2, nil)
+		capacity := slotCache(1)
+		g.members[0].Describe(capacity)
+		g.members[0].SetBypass(c.queue)
+		capacity.Loaded = Sourced[[]string]{c.loaded, FromEngine}
+		capacity.NoAutoload = c.noAutoload
+		g.members[1].Describe(capacity)
+		loads := false
+		for user := range 10 {
+			loads = loads || g.serve(newChat(user, "system").next()) == "b"
+		}
+		if loads != c.wantLoad || g.members[1].hasLoaded("m") != loads {
+			t.Errorf("%s: loads is %v", name, loads)
+		}
+	}
+}
