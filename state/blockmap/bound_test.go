@@ -77,7 +77,7 @@ func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
 	}
 	ensure(t, m)
 	m.RemoveExpired(now+time.Hour, 1<<30)
-	if s := m.Stats(); s.Locations != 0 || s.Blocks != 0 || s.Bytes != int64(s.Tentative)*(bytesPerPair+bytesPerTentativeBlock) {
+	if s := m.Stats(); s.Locations != 0 || s.Blocks != 0 || s.Bytes != m.tentative.bytes {
 		t.Errorf("left are %+v", s)
 	}
 }
@@ -115,7 +115,7 @@ func TestFloodOfMergedRunsStaysWithinTheBound(t *testing.T) {
 }
 
 func TestFullMapEvictsTheSoonestToExpireOfAllBackends(t *testing.T) {
-	m := newMap(Config{MaxBytes: MinBytes, TTL: time.Minute}, 301, chunkLen)
+	m := newMap(Config{MaxBytes: MinBytes, TTL: time.Minute}, 301, MinBytes/8)
 	r := seeded()
 	chains := make([][]uint64, 3)
 	for i := range chains {

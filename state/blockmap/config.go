@@ -20,7 +20,7 @@ const (
 // Config bounds a Map.
 type Config struct {
 	// MaxBytes bounds the memory of blocks, locations and tentative locations. Seven eighths are
-	// for locations (44 bytes each), one eighth is for tentative ones (64 bytes). If it is too
+	// for locations (44 bytes each), one eighth is for tentative ones (16 bytes). If it is too
 	// small, conversations are forgotten before their next turn; a large value costs only memory.
 	// There is a fixed overhead on top: 24 bytes a backend and 30 bytes a generation that has
 	// locations, void ones included; under 3 MiB where every number is in use.

@@ -36,9 +36,10 @@
 // back a piece at a time. A heap of incarnations by the deadline of their oldest location finds
 // what is next to expire. Its keys are only corrected at the top.
 //
-// Tentative locations (routed, unanswered requests) are a separate, smaller table of counted pairs
-// of block and slot with a lock of its own. They carry their slot's generation, so Void does not
-// have to find them; requests from before a void are still counted apart, so that each Unexpect
+// Tentative locations (routed, unanswered requests) are a separate, smaller radix tree with a lock
+// of its own. It has whole chains for this node's requests, and suffixes for those of peers. Digest
+// and Page never see it. Tentative locations carry their slot's generation, so Void does not have
+// to find them; requests from before a void are still counted apart, so that each Unexpect
 // finds its Expect.
 //
 // # Prefixes
@@ -65,7 +66,8 @@
 //
 // Merge keeps the rule where it can: a delta refreshes its known ancestors, and a repaired block
 // never outlives its parent. If a run arrives without its prefix, the parent is marked in the same
-// way. A block with an unknown parent is linked to it once a chain contains both.
+// way. A block with an unknown parent is linked to it once a chain contains both. MergeLazily
+// treats most turns of a long conversation as repairs, which leaves their ancestors untouched.
 //
 // Fan-out is the number of children present in the map, kept in the parent. A child knows its
 // parent by entry and version, so a parent that went first is not mistaken for the block that has
@@ -75,7 +77,7 @@
 //
 // Every method may be called from any goroutine. Walk, Digest, Page, Held and
 // Stats take read locks, Age and Generation none. Learn, Merge, Forget,
-// SetMirror, Expect, Unexpect and RemoveExpired write, at most 64 locations (Learn and
+// SetMirror and RemoveExpired write, at most 64 locations (Learn and
 // Merge: plus as many evictions and twice as many of the mirror) for each hold
 // of a lock, then let readers in. Walk and Cursor values belong to one goroutine. Nothing here starts a goroutine or reads
 // a clock: the owner calls RemoveExpired regularly, and at least every few days.
@@ -109,7 +111,7 @@
 //     what is void, then evicts the soonest to expire of all backends. It needs
 //     room for a whole piece, so up to 64 entries stay empty. Repair evicts
 //     only what is older than the blocks that it brings.
-//   - Tentative locations (1/8 of MaxBytes, 64 bytes each): Expect records
+//   - Tentative locations (1/8 of MaxBytes, 16 bytes each and 224 a chain): Expect records
 //     nothing of the chain and says so.
 //   - A mirror: the backend's least recently used locations go. Of a chain longer
 //     than the mirror or the map, the beginning is kept.

@@ -12,11 +12,8 @@ func TestSizesAreWhatTheBoundAssumes(t *testing.T) {
 	if n := unsafe.Sizeof(entry{}) + 4; n != bytesPerLocation {
 		t.Errorf("a location takes %d bytes, the bound assumes %d", n, bytesPerLocation)
 	}
-	if n := unsafe.Sizeof(tentativePair{}) + 4; n != bytesPerPair {
-		t.Errorf("a tentative pair takes %d bytes, the bound assumes %d", n, bytesPerPair)
-	}
-	if n := unsafe.Sizeof(tentativeBlock{}) + 4; n != bytesPerTentativeBlock {
-		t.Errorf("a tentative block takes %d bytes, the bound assumes %d", n, bytesPerTentativeBlock)
+	if n := 4 * unsafe.Sizeof(tentativeHolder{}); n != bytesPerHolder {
+		t.Errorf("a tentative holder takes up to %d bytes, the bound assumes %d", n, bytesPerHolder)
 	}
 }
 
@@ -176,27 +173,24 @@ func checkFree(m *Map) error {
 
 func checkTentative(m *Map) error {
 	t := &m.tentative
-	pairs, blocks := uint32(0), uint32(0)
-	for b := range t.byHash.heads.used {
-		for i := *t.byHash.heads.at(b); i != 0; i = t.blocks.at(i).chain {
-			blocks++
-			x, n, previous := t.blocks.at(i), uint32(0), uint32(0)
-			for j := x.pairs; j != 0; j = t.pairs.at(j).next {
-				p := t.pairs.at(j)
-				if p.block != i || p.previous != previous || t.find(i, p.slot) != j || p.live+p.stale == 0 {
-					return fmt.Errorf("tentative pair %d of block %d is wrong", j, i)
-				}
-				previous = j
-				n++
-			}
-			if n == 0 || n != x.count {
-				return fmt.Errorf("tentative block %d has %d pairs, counted are %d", i, n, x.count)
-			}
-			pairs += n
+	var pairs, bytes int64
+	var starts [startBuckets]uint32
+	for at, seg := range t.segments {
+		requests := uint32(0)
+		for _, h := range seg.holders {
+			requests += h.live + h.stale
 		}
+		if requests == 0 || requests != seg.requests || requests > at.parent.requests || at.first != seg.hashes[0] {
+			return fmt.Errorf("tentative segment %+v under %+v is wrong", seg, at.parent)
+		}
+		if at.parent == &t.suffixes {
+			starts[at.first%startBuckets]++
+		}
+		pairs += int64(len(seg.hashes) * len(seg.holders))
+		bytes += segmentBytes(len(seg.hashes), len(seg.holders))
 	}
-	if pairs != t.pairsInUse || blocks != t.blocksInUse || int64(pairs) != t.count.Load() {
-		return fmt.Errorf("%d tentative pairs of %d blocks, counted are %d of %d", pairs, blocks, t.pairsInUse, t.blocksInUse)
+	if pairs != t.pairs.Load() || bytes != t.bytes || bytes > t.maxBytes || starts != t.starts {
+		return fmt.Errorf("%d tentative pairs in %d bytes, counted are %d in %d", pairs, bytes, t.pairs.Load(), t.bytes)
 	}
 	return nil
 }

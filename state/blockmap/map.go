@@ -46,12 +46,12 @@ func New(c Config) (*Map, error) {
 	}
 	share := c.MaxBytes / 8
 	chunks := (c.MaxBytes - share) / (bytesPerLocation * chunkLen)
-	return newMap(c, uint32(chunks*chunkLen), tentativeLimit(share)), nil
+	return newMap(c, uint32(chunks*chunkLen), share), nil
 }
 
-// newMap makes a map of at most entries locations and pairs tentative ones,
-// where the reserved 0 counts.
-func newMap(c Config, entries, pairs uint32) *Map {
+// newMap makes a map of at most entries locations, where the reserved 0 counts, and tentativeBytes
+// of tentative ones.
+func newMap(c Config, entries uint32, tentativeBytes int64) *Map {
 	return &Map{
 		piece:     min(maxPiece, int(entries)-1),
 		steps:     maxSteps,
@@ -61,7 +61,7 @@ func newMap(c Config, entries, pairs uint32) *Map {
 		index:     newIndex(entries),
 		incs:      newPool[incarnation](maxIncarnations),
 		expiry:    newExpiryHeap(),
-		tentative: newTentative(pairs),
+		tentative: tentative{segments: make(map[edge]*segment), maxBytes: tentativeBytes},
 	}
 }
 

@@ -97,7 +97,7 @@ func TestBlocksBeforeTheirParentsAreAdoptedLater(t *testing.T) {
 }
 
 func TestRepairOfAFullMapKeepsTheMostRecent(t *testing.T) {
-	m := newMap(Config{MaxBytes: MinBytes, TTL: time.Minute}, 1001, chunkLen)
+	m := newMap(Config{MaxBytes: MinBytes, TTL: time.Minute}, 1001, MinBytes/8)
 	r, now := seeded(), 20*time.Second
 	learn(m, 1, random(r, 800), 10*time.Second)
 	if n := merge(m, 2, Run{Hashes: random(r, 300), Idle: 15 * time.Second}, false, now); n != 200 || m.Stats().Evicted != 0 {

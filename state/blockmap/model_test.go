@@ -201,7 +201,7 @@ func (x *model) actions(except ...string) map[string]func(*rapid.T) {
 }
 
 func small(entries, pairs uint32) *Map {
-	return newMap(Config{MaxBytes: MinBytes, TTL: modelTTL}, entries, pairs)
+	return newMap(Config{MaxBytes: MinBytes, TTL: modelTTL}, entries, int64(pairs)*segmentBytes(1, 1))
 }
 
 func TestMapAgreesWithModel(t *testing.T) {

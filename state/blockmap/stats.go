@@ -27,7 +27,7 @@ func (m *Map) Stats() Stats {
 	t := &m.tentative
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	s.Tentative = int(t.pairsInUse)
-	s.Bytes += int64(t.pairsInUse)*bytesPerPair + int64(t.blocksInUse)*bytesPerTentativeBlock
+	s.Tentative = int(t.pairs.Load())
+	s.Bytes += t.bytes
 	return s
 }

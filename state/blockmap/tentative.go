@@ -1,225 +1,229 @@
 package blockmap
 
 import (
-	"math/bits"
+	"cmp"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"kvca/state"
 )
 
-// tentative keeps the blocks of requests that are routed but not yet answered:
-// for each block the slots that will hold it, counted. What a slot is expected
-// to hold is a set of whole chains, so it is closed under prefixes like the
-// learned locations, at every moment: Expect works from the root, Unexpect from
-// the leaf.
+// tentative keeps the blocks of requests that are routed but not yet answered, in a radix tree.
+// Adding or removing a chain takes one step for each branch on its way, not one for each block.
 type tentative struct {
-	count   atomic.Int64 // pairs; a walk of a map without any takes no lock
+	pairs   atomic.Int64 // of a block and a slot; a walk of an empty table takes no lock
 	dropped atomic.Uint64
 
-	mu          sync.RWMutex // guards all below
-	blocks      pool[tentativeBlock]
-	byHash      index
-	pairs       pool[tentativePair]
-	byPair      index
-	freeBlock   uint32 // free blocks, linked by chain
-	freePair    uint32 // free pairs, linked by chain
-	pairsInUse  uint32
-	blocksInUse uint32
+	mu       sync.RWMutex // guards all below
+	segments map[edge]*segment
+	// chains is the root for whole chains, and suffixes for paths that start at any block. Of these
+	// two, only the address and the number of requests are used.
+	chains, suffixes segment
+	// starts counts the children of suffixes by their first hash, which saves a walk most lookups.
+	starts          [startBuckets]uint32
+	spare           []*segment // for reuse, at most maxSpare
+	bytes, maxBytes int64
 }
 
-// tentativeBlock is a block with pairs.
-type tentativeBlock struct {
-	hash  uint64
-	chain uint32 // next of its bucket
-	pairs uint32 // first pair
-	count uint32
-	// requests is how many requests with this block are under way.
+// segment is a run of blocks that the same requests have.
+type segment struct {
+	hashes   []uint64
+	holders  []tentativeHolder // sorted by slot
 	requests uint32
 }
 
-// tentativePair is a slot that is going to hold a block.
-type tentativePair struct {
-	block          uint32
-	chain          uint32 // next of its bucket
-	next, previous uint32 // pairs of the same block
-	generation     uint32 // low bits of the slot's, as of live
+// edge names a segment by its parent and its first block.
+type edge struct {
+	parent *segment
+	first  uint64
+}
+
+// tentativeHolder is a slot that is going to hold a segment.
+type tentativeHolder struct {
+	generation uint32 // low bits of the slot's, as of live
 	// live counts the requests of the slot's generation, stale those that were
 	// under way when the slot was voided: they still have to be taken back.
 	live, stale uint32
 	slot        state.Slot
 }
 
-const bytesPerPair, bytesPerTentativeBlock = 32 + 4, 24 + 4
+const (
+	startBuckets = 1 << 13
+	// At most maxSpare segments of up to maxSpareBlocks wait for reuse: 256 KiB.
+	maxSpare       = 16
+	maxSpareBlocks = 2048
+	// The memory of a segment with its map entry, of a block and of a holder. The slices may have
+	// two and four times the capacity that they need.
+	bytesPerSegment        = 160
+	bytesPerTentativeBlock = 2 * 8
+	bytesPerHolder         = 4 * 16
+)
 
-// tentativeLimit is how many pairs fit, each with a block of its own.
-func tentativeLimit(maxBytes int64) uint32 {
-	return uint32(maxBytes / (bytesPerPair + bytesPerTentativeBlock) / chunkLen * chunkLen)
-}
-
-func newTentative(limit uint32) tentative {
-	return tentative{
-		blocks: newPool[tentativeBlock](limit), byHash: newIndex(limit),
-		pairs: newPool[tentativePair](limit), byPair: newIndex(limit),
+// add counts a request of s on path, and returns for how many leading blocks there was room.
+func (t *tentative) add(root *segment, path []uint64, s state.Slot, generation uint32) (done int) {
+	root.requests++
+	for parent := root; done < len(path); {
+		seg := t.ensureSegment(parent, path[done:])
+		if seg == nil {
+			break
+		}
+		t.addHolder(seg, s, generation)
+		done += len(seg.hashes)
+		parent = seg
 	}
+	return done
 }
 
-func (t *tentative) lookup(hash uint64) uint32 {
-	for i := *t.byHash.head(uint32(hash)); i != 0; {
-		b := t.blocks.at(i)
-		if b.hash == hash {
+// ensureSegment returns the child of parent that is a prefix of path, creating or splitting one if
+// needed. It returns nil if that and one more holder would exceed the bound.
+func (t *tentative) ensureSegment(parent *segment, path []uint64) *segment {
+	at := edge{parent, path[0]}
+	room := t.maxBytes - t.bytes - bytesPerHolder
+	seg := t.segments[at]
+	if seg == nil {
+		if segmentBytes(len(path), 0) > room {
+			return nil
+		}
+		return t.addSegment(at, path)
+	}
+	common := commonPrefix(seg.hashes, path)
+	if common == len(seg.hashes) && room >= 0 {
+		return seg
+	}
+	if segmentBytes(0, len(seg.holders)) > room {
+		return nil
+	}
+	return t.splitSegment(at, seg, common)
+}
+
+func segmentBytes(blocks, holders int) int64 {
+	return bytesPerSegment + int64(blocks)*bytesPerTentativeBlock + int64(holders)*bytesPerHolder
+}
+
+func commonPrefix(a, b []uint64) int {
+	n := min(len(a), len(b))
+	for i := range n {
+		if a[i] != b[i] {
 			return i
 		}
-		i = b.chain
 	}
-	return 0
+	return n
 }
 
-func pairKey(block uint32, s state.Slot) uint32 {
-	hi, lo := bits.Mul64(uint64(block)<<16|uint64(s), 0x9E3779B97F4A7C15)
-	return uint32(hi) ^ uint32(lo>>32)
+func (t *tentative) addSegment(at edge, hashes []uint64) *segment {
+	seg := t.allocSegment(hashes)
+	t.segments[at] = seg
+	t.bytes += segmentBytes(len(hashes), 0)
+	if at.parent == &t.suffixes {
+		t.starts[at.first%startBuckets]++
+	}
+	return seg
 }
 
-func (t *tentative) find(block uint32, s state.Slot) uint32 {
-	for i := *t.byPair.head(pairKey(block, s)); i != 0; {
-		p := t.pairs.at(i)
-		if p.block == block && p.slot == s {
-			return i
+// allocSegment returns a segment without holders that has a copy of hashes.
+func (t *tentative) allocSegment(hashes []uint64) *segment {
+	for i, seg := range slices.Backward(t.spare) {
+		if cap(seg.hashes) >= len(hashes) && cap(seg.hashes) <= 2*len(hashes) {
+			t.spare = slices.Delete(t.spare, i, i+1)
+			seg.hashes = append(seg.hashes[:0], hashes...)
+			return seg
 		}
-		i = p.chain
 	}
-	return 0
+	return &segment{hashes: slices.Clone(hashes)}
 }
 
-// expect counts one request of s for a block; false at the bound.
-func (t *tentative) expect(hash uint64, s state.Slot, generation uint32) bool {
-	block := t.lookup(hash)
-	pair := uint32(0)
-	if block != 0 {
-		pair = t.find(block, s)
+// splitSegment moves the first n blocks of tail into a new parent, which it returns.
+func (t *tentative) splitSegment(at edge, tail *segment, n int) *segment {
+	head := t.allocSegment(tail.hashes[:n])
+	head.holders = append(head.holders, tail.holders...)
+	head.requests = tail.requests
+	tail.hashes = slices.Clone(tail.hashes[n:])
+	t.segments[at] = head
+	t.segments[edge{head, tail.hashes[0]}] = tail
+	t.bytes += segmentBytes(0, len(head.holders))
+	return head
+}
+
+func (seg *segment) findHolder(s state.Slot) (index int, found bool) {
+	return slices.BinarySearchFunc(seg.holders, s, func(h tentativeHolder, s state.Slot) int { return cmp.Compare(h.slot, s) })
+}
+
+func (t *tentative) addHolder(seg *segment, s state.Slot, generation uint32) {
+	i, found := seg.findHolder(s)
+	if !found {
+		seg.holders = slices.Insert(seg.holders, i, tentativeHolder{slot: s})
+		t.bytes += bytesPerHolder
+		t.pairs.Add(int64(len(seg.hashes)))
 	}
-	if pair == 0 {
-		if t.freePair == 0 && t.pairs.full() {
-			return false
-		}
-		if block == 0 {
-			block = t.addBlock(hash)
-		}
-		pair = t.addPair(block, s, generation)
-	}
-	p := t.pairs.at(pair)
-	p.renew(generation)
-	p.live++
-	t.blocks.at(block).requests++
-	return true
+	seg.holders[i].renew(generation)
+	seg.holders[i].live++
+	seg.requests++
 }
 
 // renew moves the live requests to stale if the slot was voided.
-func (p *tentativePair) renew(generation uint32) {
-	if p.generation != generation {
-		p.stale += p.live
-		p.live, p.generation = 0, generation
+func (h *tentativeHolder) renew(generation uint32) {
+	if h.generation != generation {
+		h.stale += h.live
+		h.live = 0
+		h.generation = generation
 	}
 }
 
-func (t *tentative) addBlock(hash uint64) uint32 {
-	i := t.freeBlock
-	if i != 0 {
-		t.freeBlock = t.blocks.at(i).chain
-	} else {
-		i = t.blocks.fresh()
-		t.byHash.grow(func(i uint32) (uint32, *uint32) {
-			b := t.blocks.at(i)
-			return uint32(b.hash), &b.chain
-		})
+// remove undoes add for the blocks that it counted.
+func (t *tentative) remove(root *segment, path []uint64, s state.Slot, generation uint32) {
+	root.requests--
+	for parent := root; len(path) > 0; {
+		at := edge{parent, path[0]}
+		seg := t.segments[at]
+		if seg == nil || len(seg.hashes) > len(path) {
+			return
+		}
+		t.removeHolder(seg, s, generation)
+		if seg.requests == 0 {
+			t.removeSegment(at, seg)
+		}
+		path = path[len(seg.hashes):]
+		parent = seg
 	}
-	head := t.byHash.head(uint32(hash))
-	*t.blocks.at(i) = tentativeBlock{hash: hash, chain: *head}
-	*head = i
-	t.blocksInUse++
-	return i
 }
 
-func (t *tentative) addPair(block uint32, s state.Slot, generation uint32) uint32 {
-	i := t.freePair
-	if i != 0 {
-		t.freePair = t.pairs.at(i).chain
-	} else {
-		i = t.pairs.fresh()
-		t.byPair.grow(func(i uint32) (uint32, *uint32) {
-			p := t.pairs.at(i)
-			return pairKey(p.block, p.slot), &p.chain
-		})
-	}
-	head, b := t.byPair.head(pairKey(block, s)), t.blocks.at(block)
-	*t.pairs.at(i) = tentativePair{block: block, slot: s, generation: generation, chain: *head, next: b.pairs}
-	*head = i
-	if b.pairs != 0 {
-		t.pairs.at(b.pairs).previous = i
-	}
-	b.pairs = i
-	b.count++
-	t.pairsInUse++
-	t.count.Add(1)
-	return i
-}
-
-// unexpect removes one request of s from a block. Stale requests go first, since they began
-// earlier.
-func (t *tentative) unexpect(hash uint64, s state.Slot, generation uint32) {
-	block := t.lookup(hash)
-	if block == 0 {
+// removeHolder removes one request of s. Stale requests go first, since they began earlier.
+func (t *tentative) removeHolder(seg *segment, s state.Slot, generation uint32) {
+	i, found := seg.findHolder(s)
+	if !found {
 		return
 	}
-	pair := t.find(block, s)
-	if pair == 0 {
+	seg.requests--
+	h := &seg.holders[i]
+	h.renew(generation)
+	if h.stale > 0 {
+		h.stale--
+	} else {
+		h.live--
+	}
+	if h.live+h.stale > 0 {
 		return
 	}
-	t.blocks.at(block).requests--
-	p := t.pairs.at(pair)
-	p.renew(generation)
-	if p.stale > 0 {
-		p.stale--
-	} else {
-		p.live--
+	seg.holders = slices.Delete(seg.holders, i, i+1)
+	if cap(seg.holders) > 4*max(len(seg.holders), 1) {
+		seg.holders = slices.Clone(seg.holders)
 	}
-	if p.live+p.stale == 0 {
-		t.removePair(pair, p)
-	}
+	t.bytes -= bytesPerHolder
+	t.pairs.Add(-int64(len(seg.hashes)))
 }
 
-func (t *tentative) removePair(i uint32, p *tentativePair) {
-	b := t.blocks.at(p.block)
-	if p.next != 0 {
-		t.pairs.at(p.next).previous = p.previous
+func (t *tentative) removeSegment(at edge, seg *segment) {
+	delete(t.segments, at)
+	t.bytes -= segmentBytes(len(seg.hashes), 0)
+	if at.parent == &t.suffixes {
+		t.starts[at.first%startBuckets]--
 	}
-	if p.previous != 0 {
-		t.pairs.at(p.previous).next = p.next
-	} else {
-		b.pairs = p.next
+	if cap(seg.hashes) > maxSpareBlocks {
+		return
 	}
-	b.count--
-	if b.count == 0 {
-		t.removeBlock(p.block, b)
+	if len(t.spare) == maxSpare {
+		t.spare = slices.Delete(t.spare, 0, 1)
 	}
-	link := t.byPair.head(pairKey(p.block, p.slot))
-	for *link != i {
-		link = &t.pairs.at(*link).chain
-	}
-	*link = p.chain
-	*p = tentativePair{chain: t.freePair}
-	t.freePair = i
-	t.pairsInUse--
-	t.count.Add(-1)
-}
-
-func (t *tentative) removeBlock(i uint32, b *tentativeBlock) {
-	link := t.byHash.head(uint32(b.hash))
-	for *link != i {
-		link = &t.blocks.at(*link).chain
-	}
-	*link = b.chain
-	*b = tentativeBlock{chain: t.freeBlock}
-	t.freeBlock = i
-	t.blocksInUse--
+	t.spare = append(t.spare, seg)
 }

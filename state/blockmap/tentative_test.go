@@ -113,3 +113,24 @@ func TestRequestsUnderWayCountAsContinuations(t *testing.T) {
 		t.Errorf("fan-out is %v after they have ended", w.Fan)
 	}
 }
+
+func TestSuffixCountsForChainsThatReachIt(t *testing.T) {
+	m := testMap(t, time.Minute)
+	m.ExpectSuffix(1, []uint64{3, 4, 5})
+	m.ExpectSuffix(2, []uint64{4, 6})
+	m.Expect(3, []uint64{1, 2, 3, 4})
+	w := walk(m, []uint64{1, 2, 3, 4, 7}, 0)
+	if w.Expected(1) != 4 || w.Expected(2) != 4 || w.Divergence != 0 || !slices.Equal(w.Fan, []uint32{3, 3, 3, 3, 1}) {
+		t.Errorf("want 4 expected blocks on each of three slots, got %+v", w)
+	}
+	if got := walk(m, []uint64{1, 2, 8}, 0).Holders(); !slices.Equal(got, []state.Slot{3}) {
+		t.Errorf("a chain that leaves before the suffixes has the holders %v, want 3", got)
+	}
+	ensure(t, m)
+	m.UnexpectSuffix(1, []uint64{3, 4, 5})
+	m.UnexpectSuffix(2, []uint64{4, 6})
+	if got := m.Stats().Tentative; got != 4 {
+		t.Errorf("%d tentative locations are left, want 4", got)
+	}
+	ensure(t, m)
+}

@@ -30,6 +30,8 @@ type Walk struct {
 	epoch   uint32 // a depth of another epoch is of another walk
 	path    []step
 	touched uint32 // see prefetch.go
+
+	tentative tentativeMatches
 }
 
 // depth is how many leading blocks one slot holds.
@@ -43,8 +45,6 @@ type step struct {
 	count            uint32
 	fan              uint16
 	incompletePrefix bool
-	// requests counts the requests in flight that have the block. Only the tentative walk sets it.
-	requests uint32
 }
 
 // Matched is how many leading blocks of the chain s holds.
@@ -92,16 +92,6 @@ func (w *Walk) addHolder(s state.Slot, n int) {
 	}
 }
 
-// addTentativeHolder notes that s is going to hold the first n blocks.
-func (w *Walk) addTentativeHolder(s state.Slot, n int) {
-	d := &w.slots[s]
-	if d.epoch != w.epoch {
-		*d = depth{epoch: w.epoch}
-		w.holders = append(w.holders, s)
-	}
-	d.expected = max(d.expected, uint32(n))
-}
-
 // fanOut fills Fan for a chain of n blocks.
 func (w *Walk) fanOut(n int) {
 	if cap(w.Fan) < n {
@@ -117,25 +107,12 @@ func (w *Walk) fanOut(n int) {
 	}
 }
 
-// addTentativeFanOut raises Fan by the requests in flight: each one that diverges or ends after a
-// block counts as another child. This reveals a shared prefix in a burst long before the first
-// answer does.
-func (w *Walk) addTentativeFanOut() {
-	largest, deeper := uint32(1), uint32(0)
-	for i := len(w.path) - 1; i >= 0; i-- {
-		requests := w.path[i].requests
-		if requests > deeper {
-			largest = max(largest, requests-deeper)
-		}
-		w.Fan[i] = max(w.Fan[i], largest)
-		deeper = requests
-	}
-}
-
 // Walk finds out what is known of chain at time now. It takes read locks only.
 func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 	t := uint32(ticks(now))
 	w.reset()
+	// Tentative locations come first: a chain that is learned meanwhile is then in one of the two.
+	m.tentative.match(chain, &w.tentative, &m.slots)
 	m.mu.RLock()
 	for rest := chain; len(rest) > 0; {
 		n := min(len(rest), walkPiece)
@@ -154,7 +131,8 @@ func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 	}
 	m.mu.RUnlock()
 	w.fanOut(len(chain))
-	m.tentative.walk(chain, w, &m.slots)
+	w.addTentativeHolders()
+	w.addTentativeFanOut()
 }
 
 // descend appends the known blocks to the path, and returns false at the first unknown one.
