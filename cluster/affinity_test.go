@@ -37,7 +37,7 @@ func (w *world) fronts(backends int) (list []*front) {
 			if err != nil {
 				w.t.Fatal(err)
 			}
-			n.c.Open(b.Slot, backendID(i))
+			n.fleet.Add(Backend{ID: b.ID, URL: "http://" + b.ID, Health: "healthy"})
 			b.SetStanding(router.Available)
 			f.members = append(f.members, b)
 		}
@@ -205,13 +205,13 @@ func TestWhatComesToNothingIsRetracted(t *testing.T) {
 			}
 			return d.MatchedBlocks
 		}
-		if got := matched(fronts[1]); got != 15 {
-			t.Errorf("a peer matches %d of 15 blocks of a request under way", got)
+		if got := fronts[1].walk(req.Chain).Expected(ticket.Backend.Slot); got != 15 || matched(fronts[1]) != 0 {
+			t.Errorf("a peer expects %d of 15 blocks of a request under way, and has learned %d", got, matched(fronts[1]))
 		}
 		ticket.Close()
 		time.Sleep(50 * time.Millisecond)
 		for _, f := range fronts {
-			if got := matched(f); got != 0 {
+			if got := matched(f) + f.m.Stats().Tentative; got != 0 {
 				t.Errorf("%s matches %d blocks of a request that failed", f.name, got)
 			}
 		}

@@ -38,12 +38,6 @@ func (c *Cluster) beat(n uint64, now time.Duration) {
 		}
 	}
 	every := func(d time.Duration) bool { return n%uint64(d/BeatEvery) == 0 }
-	if every(offerEvery) {
-		c.offerRelay(every(heldEvery))
-	}
-	if c.relay.failed(c.owners.view.Load(), now) {
-		state.Wake(c.flushDue)
-	}
 	if every(4 * BeatEvery) {
 		for _, p := range c.peers.all() {
 			c.blocks.acknowledge(p)
@@ -53,6 +47,9 @@ func (c *Cluster) beat(n uint64, now time.Duration) {
 	}
 	if every(agesEvery) {
 		c.blocks.sendAges(now)
+		for _, p := range c.peers.all() {
+			p.announced.removeExpired(c.cfg.Map, now)
+		}
 	}
 }
 

@@ -54,6 +54,7 @@ func (bs *blockSync) applyDelta(p *Peer, r *wire.Reader, run *wire.Run) {
 	if gap {
 		bs.metrics.gaps.Inc()
 		p.repair.request()
+		p.announced.unexpectAll(bs.cfg.Map)
 	}
 	if !apply || !bs.sharesWith(p) {
 		return
@@ -64,22 +65,31 @@ func (bs *blockSync) applyDelta(p *Peer, r *wire.Reader, run *wire.Run) {
 			p.Malformed(wire.Delta)
 			return
 		}
-		bs.applyRun(run, true, now)
+		bs.applyStep(p, run, now, bs.cfg.Map.TTL())
 	}
 }
 
-// applyRun merges a run into the block map and returns the number of new locations. A run of an
-// older generation is ignored; a newer one clears the backend's locations.
-func (bs *blockSync) applyRun(run *wire.Run, extend bool, now time.Duration) (added int) {
-	e := bs.backends.withKey(run.Key)
+// backendOfRun returns a run's backend and its generation in the block map. It returns nil for an
+// unknown backend or an older generation. A newer generation clears the backend's locations.
+func (bs *blockSync) backendOfRun(run *wire.Run) (e *backendState, generation uint64) {
+	e = bs.backends.withKey(run.Key)
 	if e == nil {
 		bs.metrics.runs.unknown.Inc()
-		return 0
+		return nil, 0
 	}
 	bs.adoptGeneration(e, run.Generation)
-	generation := bs.cfg.Map.Generation(e.slot)
+	generation = bs.cfg.Map.Generation(e.slot)
 	if run.Generation < e.generation.Load() {
 		bs.metrics.runs.void.Inc()
+		return nil, 0
+	}
+	return e, generation
+}
+
+// applyRun merges a run into the block map and returns the number of new locations.
+func (bs *blockSync) applyRun(run *wire.Run, extend bool, now time.Duration) (added int) {
+	e, generation := bs.backendOfRun(run)
+	if e == nil {
 		return 0
 	}
 	if run.Dropped {
@@ -90,10 +100,14 @@ func (bs *blockSync) applyRun(run *wire.Run, extend bool, now time.Duration) (ad
 		return 0
 	}
 	bs.metrics.runs.applied.Inc()
-	if !extend && run.Idle > e.horizon() {
+	path := blockmap.Run{Parent: run.Parent, Hashes: run.Hashes, Idle: run.Idle}
+	if extend {
+		return bs.cfg.Map.MergeLazily(e.slot, generation, path, now)
+	}
+	if run.Idle > e.horizon() {
 		return 0
 	}
-	return bs.cfg.Map.Merge(e.slot, generation, blockmap.Run{Parent: run.Parent, Hashes: run.Hashes, Idle: run.Idle}, extend, now)
+	return bs.cfg.Map.Merge(e.slot, generation, path, false, now)
 }
 
 // acknowledge tells a peer how far its deltas are applied.

@@ -13,12 +13,17 @@ import (
 type deltaSender struct {
 	mu     sync.Mutex
 	seq    uint64
-	header [16]byte // scratch
+	header [8]byte // scratch
 	// sent samples the unacknowledged deltas, to measure lag.
 	sent []sentDelta
 	// dirty means that the peer missed a delta and has not repaired since.
 	dirty atomic.Bool
 	lag   atomic.Int64 // in nanoseconds
+
+	// These belong to the flush: the link that it last used, and the highest announcement that may
+	// not have gone over that link.
+	link   peerLink
+	missed uint64
 }
 
 type sentDelta struct {
@@ -33,32 +38,53 @@ const maxSent = 256
 // A whole flush then takes one write.
 const smallDelta = 4 << 10
 
-// sendUpdate sends one update, and reports whether the link took it. If it refuses a delta, the peer
-// later sees a gap in the numbers. With relayed the peer is asked to pass the update on.
-func (bs *blockSync) sendUpdate(p *Peer, l peerLink, u update, relayed bool) bool {
+func updateLane(l peerLink, body []byte) link.Lane {
+	if len(body) <= smallDelta && l.Queued(link.Deltas) == 0 {
+		return link.Urgent
+	}
+	return link.Deltas
+}
+
+// sendBatch sends the updates of a flush, if the peer shares locations.
+func (bs *blockSync) sendBatch(p *Peer, l peerLink, b *batch) {
+	if !bs.shares(l) {
+		return
+	}
+	for _, frame := range b.sessions {
+		l.Send(updateLane(l, frame), wire.Sessions, frame)
+	}
+	if p.out.link != l || b.lost {
+		p.out.link = l
+		p.out.missed = b.lastAnnouncement
+	}
+	form := byNumber
+	if !p.supports(link.Announcements) {
+		form = withoutSteps
+	} else if b.confirmsUpTo(p.out.missed) {
+		form = withHashes
+	}
+	runs := b.encode(form)
+	if len(runs) > 0 && !bs.sendDelta(p, l, runs, b.since) {
+		p.out.missed = b.lastAnnouncement
+	}
+}
+
+// sendDelta sends runs that have waited since a time, and reports whether the link took them. If
+// not, the peer later sees a gap in the numbers.
+func (bs *blockSync) sendDelta(p *Peer, l peerLink, runs []byte, since time.Duration) bool {
 	s := &p.out
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	lane, kind, header := link.Deltas, u.kind, s.header[:0]
-	if len(u.body) <= smallDelta && l.Queued(link.Deltas) == 0 {
-		lane = link.Urgent
-	}
-	if relayed {
-		kind, header = wire.Relay, append(header, u.kind)
-	}
-	if u.kind != wire.Delta {
-		return l.Send(lane, kind, header, u.body)
-	}
 	s.seq++
-	if !l.Send(lane, kind, wire.AppendDelta(header, s.seq), u.body) {
+	if !l.Send(updateLane(l, runs), wire.Delta, wire.AppendDelta(s.header[:0], s.seq), runs) {
 		if !s.dirty.Swap(true) {
 			bs.metrics.overflows.Inc()
 		}
 		return false
 	}
-	bs.metrics.deltaBytes.Add(float64(len(u.body)))
+	bs.metrics.deltaBytes.Add(float64(len(runs)))
 	if len(s.sent) < maxSent {
-		s.sent = append(s.sent, sentDelta{s.seq, u.since})
+		s.sent = append(s.sent, sentDelta{s.seq, since})
 	}
 	return true
 }
@@ -97,7 +123,7 @@ func (bs *blockSync) handleAck(p *Peer, r *wire.Reader) {
 // sent.
 func (bs *blockSync) revealGap(p *Peer) {
 	if l := p.connected(); l != nil && p.out.dirty.Load() && bs.shares(l) && l.Queued(link.Deltas) == 0 {
-		bs.sendUpdate(p, l, update{kind: wire.Delta, since: bs.cfg.Now()}, false)
+		bs.sendDelta(p, l, nil, bs.cfg.Now())
 	}
 }
 

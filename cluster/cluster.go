@@ -30,7 +30,6 @@ type Cluster struct {
 	admission admission
 	workers   workers
 	services  services
-	relay     relayRoute
 
 	owners    *ownership
 	loads     *Loads
@@ -77,7 +76,9 @@ func newCluster(cfg Config) *Cluster {
 	c.loads = &Loads{shared: s, owners: c.owners}
 	c.loads.scratches.New = func() any { return &scratch{call: newCall()} }
 	c.blocks = &blockSync{
-		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, outbox: outbox{full: make(chan struct{}, 1)}, digest: new(blockmap.Digest),
+		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, digest: new(blockmap.Digest),
+		outbox:    outbox{full: make(chan struct{}, 1), unsent: make(map[uint64]int)},
+		announced: ownAnnouncements{open: make(map[chainOnSlot][]ownAnnouncement)},
 	}
 	c.facts = &factStore{
 		shared: s, blocks: c.blocks, generations: make(map[string]uint64),
@@ -138,6 +139,7 @@ func (c *Cluster) hello() link.Hello {
 	return link.Hello{
 		Cluster: c.cfg.Cluster, Node: c.cfg.Node, Boot: c.cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey), CBR: c.cfg.CBR,
+		Features: link.Announcements,
 	}
 }
 

@@ -59,7 +59,6 @@ func checkBursts(t *testing.T, nodes int) {
 	inBubble(t, 3, func(w *world) {
 		w.start(nodes, 8, nil)
 		w.eventually("together", 10*time.Second, w.together)
-		time.Sleep(offerTTL)
 		for round := range 5 {
 			counts := make([]int, 8)
 			chosen := make(chan int, 40)

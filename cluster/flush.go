@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -41,40 +40,26 @@ func (c *Cluster) flushLoop(ctx context.Context) {
 
 // untilFlush returns how long the next flush waits, given the time of the last one.
 func (c *Cluster) untilFlush(last time.Duration) time.Duration {
-	pause := c.cfg.FlushEvery
-	if v := c.owners.view.Load(); v.isRelay() {
-		pause = max(pause, min(time.Duration(v.Size())*relayPausePerNode, maxRelayPause))
-	}
-	return max(last+pause-c.cfg.Now(), flushDelay)
+	return max(last+c.cfg.FlushEvery-c.cfg.Now(), flushDelay)
 }
 
-// flush sends all pending updates, to each peer or through the relay.
+// flush sends all pending updates to each peer.
 func (c *Cluster) flush() {
 	senders := c.services.flush()
-	relay, rerouted, resend := c.relay.choose(c.owners.view.Load(), c.cfg.Now())
-	updates, lost := c.blocks.outbox.take()
-	updates = append(resend, updates...)
+	updates := c.blocks.outbox.take()
 	subtotals := c.loads.changedLoads()
-	peers := c.peers.all()
-	for _, p := range peers {
-		if lost {
+	for _, p := range c.peers.all() {
+		if updates.lost {
 			c.blocks.skipDelta(p)
 		}
-		if p.needsSubtotals.Swap(false) || rerouted {
-			cmp.Or(relay, p).needsSubtotals.Store(true)
-		}
-	}
-	for _, p := range peers {
 		l := p.connected()
 		if l == nil {
 			continue
 		}
 		l.Hold()
 		p.changes.flush(p)
-		if relay == nil || p == relay {
-			c.loads.sendLoads(p, subtotals, p == relay)
-		}
-		c.sendUpdates(p, l, updates, relay)
+		c.loads.sendLoads(p, subtotals)
+		c.blocks.sendBatch(p, l, &updates)
 		for _, send := range senders {
 			notify(send, p)
 		}
@@ -82,21 +67,5 @@ func (c *Cluster) flush() {
 			c.blocks.acknowledge(p)
 		}
 		l.Flush()
-	}
-}
-
-// sendUpdates sends a peer the updates that it gets from this node. relay may be nil.
-func (c *Cluster) sendUpdates(p *Peer, l peerLink, updates []update, relay *Peer) {
-	if len(updates) == 0 || !c.shares(l) {
-		return
-	}
-	for _, u := range updates {
-		switch {
-		case u.from == p:
-		case relay == nil || u.from != nil: // no update is relayed twice
-			c.blocks.sendUpdate(p, l, u, false)
-		case p == relay:
-			c.relay.recordSent(u, c.blocks.sendUpdate(p, l, u, true))
-		}
 	}
 }

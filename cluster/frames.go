@@ -50,8 +50,8 @@ func (c *Cluster) linkUp(l peerLink) {
 	p.in.begin()
 	p.repair.begin()
 	p.inbox.Clear()
+	p.announced.removeAll(c.cfg.Map)
 	p.link.Store(&attached{l})
-	c.blocks.linked.Add(1)
 	c.owners.rebuildView()
 	c.facts.sendAll(p)
 	p.mu.Lock()
@@ -77,7 +77,7 @@ func (c *Cluster) linkDown(l peerLink) {
 	p.mu.Lock()
 	p.lastSeen = c.cfg.Now() - l.Silence()
 	p.mu.Unlock()
-	c.blocks.linked.Add(-1)
+	p.announced.removeAll(c.cfg.Map)
 	p.out.dirty.Store(true)
 	p.calls.abandon()
 	for _, s := range c.services {
@@ -104,12 +104,9 @@ func (c *Cluster) handleFrame(l peerLink, kind byte, body []byte) {
 		c.loads.handleHeldSet(p, &r)
 	case wire.Subtotals:
 		c.loads.handlePeerLoads(p, p, &r)
-	case wire.RelayOffer:
-		c.handleRelayOffer(p, &r)
-	case wire.Relay:
-		c.handleRelay(p, l, body)
+	case wire.RelayOffer: // from a node of 0.2.0; this node sends its updates itself
 	case wire.RelayedSubtotals:
-		c.handleRelayedLoads(p, &r)
+		c.loads.handleRelayedLoads(p, &r)
 	case wire.Ages:
 		c.blocks.handleAges(p, &r)
 	case wire.Ack:
@@ -137,6 +134,7 @@ func (c *Cluster) handleFrame(l peerLink, kind byte, body []byte) {
 func (c *Cluster) enqueue(p *Peer, m *Mailbox, kind byte, body []byte) {
 	if !m.Put(kind, body) {
 		p.repair.request()
+		p.announced.unexpectAll(c.cfg.Map)
 	}
 }
 

@@ -279,9 +279,13 @@ func (n *testNode) learn(b int, hashes []uint64) {
 
 // matched is how many leading blocks of a chain the node believes a backend holds.
 func (n *testNode) matched(b int, hashes []uint64) int {
+	return n.walk(hashes).Matched(n.fleet.slot(backendID(b)))
+}
+
+func (n *testNode) walk(hashes []uint64) *blockmap.Walk {
 	var w blockmap.Walk
 	n.locs.Walk(hashes, n.c.cfg.Now(), &w)
-	return w.Matched(n.fleet.slot(backendID(b)))
+	return &w
 }
 
 func (w *world) living() (list []*testNode) {

@@ -94,6 +94,7 @@ func (c *Cluster) removeGonePeers() {
 		}
 		c.workers.end(p)
 		c.peers.remove(p)
+		p.announced.removeAll(c.cfg.Map)
 		c.cfg.Ledger.Drop(p.holder)
 		c.services.expire(p)
 		c.metrics.divergence.DeleteLabelValues(p.name)

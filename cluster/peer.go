@@ -36,6 +36,7 @@ type Peer struct {
 	changes   changeBuffer
 	out       deltaSender
 	in        deltaReceiver
+	announced peerAnnouncements
 	repair    repairState
 	window    pageWindow
 
@@ -101,6 +102,12 @@ func (p *Peer) connected() peerLink {
 		return at.peerLink
 	}
 	return nil
+}
+
+// supports reports whether the peer is linked and has a feature.
+func (p *Peer) supports(feature link.Features) bool {
+	l := p.connected()
+	return l != nil && l.Hello().Features&feature != 0
 }
 
 // detach removes l if it is the current link, and reports whether it was.

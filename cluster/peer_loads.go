@@ -64,17 +64,26 @@ func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	}
 }
 
+// handleRelayedLoads applies the loads that one node of 0.2.0 passes on for another. They count only
+// while their origin is linked, so that they end with its lease.
+func (l *Loads) handleRelayedLoads(relay *Peer, r *wire.Reader) {
+	name, boot := r.Origin()
+	if r.Bad() {
+		relay.Malformed(wire.RelayedSubtotals)
+	} else if p := l.peers.get(name); p != nil {
+		if conn := p.connected(); conn != nil && conn.Boot() == boot {
+			l.handlePeerLoads(p, relay, r)
+		}
+	}
+}
+
 // sendLoads sends a peer this node's changed loads, or all of them if it is new or missed a
-// frame. With relayed the peer is asked to pass them on.
-func (l *Loads) sendLoads(p *Peer, changed []byte, relayed bool) {
+// frame.
+func (l *Loads) sendLoads(p *Peer, changed []byte) {
 	if p.needsSubtotals.Swap(false) {
 		changed = l.encodeSubtotals(l.cfg.Ledger.Subtotals(nil), true)
 	}
-	kind, header := wire.Subtotals, []byte(nil)
-	if relayed {
-		kind, header = wire.Relay, []byte{kind}
-	}
-	if changed != nil && !p.Send(link.Urgent, kind, header, changed) {
+	if changed != nil && !p.Send(link.Urgent, wire.Subtotals, changed) {
 		p.needsSubtotals.Store(true)
 	}
 }

@@ -213,3 +213,11 @@ func (s *schedule) check() {
 		}
 	}
 }
+
+func TestSchedulesOfLargerClusters(t *testing.T) {
+	for seed := range uint64(8) {
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
+			inBubble(t, seed, func(w *world) { newSchedule(w).play(6) })
+		})
+	}
+}

@@ -9,7 +9,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/cluster/link"
-	"kvca/cluster/wire"
 	"kvca/state"
 )
 
@@ -129,19 +128,14 @@ func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
 
 // BroadcastSessions adds a Sessions frame to the next flush, or from Hooks.Flush to the current one.
 // It keeps body.
-func (h *Host) BroadcastSessions(body []byte) {
-	h.c.blocks.outbox.addUpdate(update{kind: wire.Sessions, body: body, since: h.Now()})
-}
+func (h *Host) BroadcastSessions(body []byte) { h.c.blocks.outbox.addSessions(body) }
 
-// BypassRelay makes the flushes of the next seconds go straight to each peer. Call it from
-// Hooks.Flush for frames that must not overtake the load updates.
-func (h *Host) BypassRelay() {
-	h.c.relay.mu.Lock()
-	defer h.c.relay.mu.Unlock()
-	h.c.relay.bypassUntil = h.Now() + heldEvery
-}
+// BypassRelay does nothing.
+//
+// Deprecated: every flush goes straight to each peer.
+func (h *Host) BypassRelay() {}
 
-// ScheduleFlush asks for a flush, which follows within Config.FlushEvery, or maxRelayPause.
+// ScheduleFlush asks for a flush, which follows within Config.FlushEvery.
 func (h *Host) ScheduleFlush() { state.Wake(h.c.flushDue) }
 
 // FlushEarly ends the delay of a scheduled flush, because enough has accumulated.

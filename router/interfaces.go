@@ -40,9 +40,9 @@ type Locations interface {
 	RemoveExpired(now time.Duration, limit int) (expired int, more bool)
 }
 
-// Announcer is implemented by Locations that a cluster shares. Peers learn a chain when its
-// request is routed, not when it is answered, because the next turn may reach another node
-// right after the answer.
+// Announcer is implemented by Locations that a cluster shares. Peers expect a chain from the time
+// that its request is routed, because a copy or the next turn may reach another node before the news
+// of the answer does. They learn it with Confirm.
 type Announcer interface {
 	// Announce tells that s is about to hold chain, whose first known blocks it
 	// holds already. False: nothing was told, and Learn will tell it.

@@ -15,7 +15,9 @@ type mark struct {
 	single     [1]uint64
 }
 
-func (m *mark) heldBy(s state.Slot) bool { return m.walk.Matched(s) > 0 }
+// heldBy counts a peer's announcement too: a follow-up proves that the turn before was answered,
+// and may overtake the confirmation.
+func (m *mark) heldBy(s state.Slot) bool { return m.walk.Expected(s) > 0 }
 
 // findMark looks a follow-up's marks up, the longest first; those inside blocks
 // that are known already add nothing. A request without an answer in it continues
@@ -31,7 +33,7 @@ func (q *selection) findMark() {
 	for i := len(q.req.Marks) - 1; i >= 0 && q.req.Marks[i].Bytes > known; i-- {
 		q.mark.single[0] = q.req.Marks[i].Hash
 		q.router.locations.Walk(q.mark.single[:], q.now, &q.mark.walk)
-		if q.mark.walk.Divergence > 0 {
+		if len(q.mark.walk.Holders()) > 0 {
 			q.mark.bytes = q.req.Marks[i].Bytes
 			q.mark.blockBytes = q.mark.bytes / blockSize * blockSize
 			return

@@ -80,9 +80,6 @@ func (t *Ticket) Begin() {
 func (t *Ticket) learn(now time.Duration) {
 	l, slot := t.router.locations, t.Backend.Slot
 	if t.announced {
-		if now-t.timing.routed >= resendAfterWait {
-			t.router.announcer.Announce(slot, t.generation, t.chainWithMark(), 0)
-		}
 		t.router.announcer.Confirm(slot, t.generation, t.chainWithMark(), now)
 	} else {
 		l.Learn(slot, t.generation, t.chainWithMark(), now)
@@ -103,13 +100,9 @@ func (t *Ticket) chainWithMark() []uint64 {
 // Peers get a chain as its new blocks, which is of no use to one that has just evicted or
 // expired the blocks before them: it would miss the conversation at every later turn. Nodes
 // drop old blocks at slightly different times, so chains that may be old are sent whole.
-const (
-	// resendAfterIdle is the idle time from which a known prefix is sent again.
-	resendAfterIdle = 30 * time.Second
-	// resendAfterWait is the time to the first output from which the chain is sent a second
-	// time: the peers' copy would be that much older than this node's.
-	resendAfterWait = 5 * time.Second
-)
+//
+// resendAfterIdle is the idle time from which a known prefix is sent again.
+const resendAfterIdle = 30 * time.Second
 
 // announce tells the peers what the backend is about to hold, if anything is new. It holds
 // the first known blocks already, unused for the time idle.

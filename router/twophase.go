@@ -1,6 +1,9 @@
 package router
 
-import "kvca/state/cbr"
+import (
+	"kvca/state"
+	"kvca/state/cbr"
+)
 
 // twoPhase is the reference rule: a bootstrap request goes to the least-loaded
 // backend, a follow-up to the least-loaded of those that hold the block before
@@ -39,8 +42,17 @@ func (p twoPhase) addReplicas(q *selection) {
 	for i, b := range q.eligible {
 		switch {
 		case known && q.held[i] > 0 && q.held[i] == q.longest,
-			!known && !q.req.LoadOnly && q.walk.Divergence > 0 && q.walk.Matched(b.Slot) >= q.walk.Divergence:
+			!known && !q.req.LoadOnly && q.isReplica(b.Slot):
 			q.addCandidate(i, 0)
 		}
 	}
+}
+
+// isReplica reports whether s holds the block before the divergence point, counting the turn before
+// as learned while a peer's confirmation is still on its way.
+func (q *selection) isReplica(s state.Slot) bool {
+	if q.mark.blockBytes > 0 && q.mark.bytes > 0 && q.mark.walk.Divergence == 0 {
+		return q.mark.heldBy(s)
+	}
+	return q.walk.Divergence > 0 && q.walk.Matched(s) >= q.walk.Divergence
 }

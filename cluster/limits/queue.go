@@ -92,7 +92,6 @@ func (t *QueueTransport) flush() func(*cluster.Peer) {
 	if len(behind) == 0 {
 		return nil
 	}
-	t.host.BypassRelay()
 	t.deferred = make(map[*cluster.Peer][][]byte, len(behind))
 	return func(p *cluster.Peer) {
 		for _, frame := range behind[p] {

@@ -22,11 +22,26 @@ type Hello struct {
 	// CBR is the version of the canonical bytes that block hashes are computed from. The first
 	// released nodes send none, which reads as 0.
 	CBR uint8
+	// Features are the additions to the protocol that the sender knows.
+	Features Features
 	// Role is what the sender is.
 	Role Role
 	// nonce is set in the handshake of an agent, for the proofs.
 	nonce nonce
 }
+
+// Features is a set of additions to protocol 1. Releases up to 0.2.0 have none.
+type Features uint8
+
+const (
+	// Announcements means that the node tells tentative runs from learned ones.
+	Announcements Features = 1 << iota
+	// Claims means that the node can be the home of a prompt.
+	Claims
+	// PartialFleets means that the node passes over owners that lack a backend, and answers a digest
+	// for some backends only.
+	PartialFleets
+)
 
 // Role is what a side of a link is.
 type Role uint8
@@ -43,8 +58,8 @@ const (
 // bytes each). Integers are little endian. The fields below are for later versions and
 // is skipped, so this layout never changes, whatever the protocol's version. An
 // agent's hello, and the answer to it, have a role (u8) and a nonce there; a node's has
-// the version of its CBR (u8), and may have more, of at most 32 bytes in all: the first
-// released nodes take longer ones for a role and a nonce.
+// the version of its CBR and its features (u8 each), and may have more, of at most 32 bytes in all:
+// the first released nodes take longer ones for a role and a nonce.
 const (
 	helloMagic = "kvca"
 	helloFixed = len(helloMagic) + 2 + 8 + 8 + 4
@@ -82,6 +97,9 @@ func (h *Hello) append(b []byte) []byte {
 	b = append(b, uint8(len(h.Node)))
 	b = append(b, h.Node...)
 	if h.nonce == (nonce{}) {
+		if h.Features != 0 {
+			return append(b, h.CBR, byte(h.Features))
+		}
 		if h.CBR != 0 {
 			b = append(b, h.CBR)
 		}
@@ -112,6 +130,9 @@ func decodeHello(b []byte) (*Hello, error) {
 	case len(b) >= 1+len(h.nonce):
 		h.Role = Role(b[0])
 		copy(h.nonce[:], b[1:])
+	case len(b) > 1:
+		h.CBR = b[0]
+		h.Features = Features(b[1])
 	case len(b) > 0:
 		h.CBR = b[0]
 	}

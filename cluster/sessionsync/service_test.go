@@ -219,16 +219,3 @@ func TestSnapshotWaitsForAFullLaneAndSendsOneFrameATick(t *testing.T) {
 		}
 	}
 }
-
-func TestARelayRecordsATurnAndPassesItOn(t *testing.T) {
-	n := newTestNode(t)
-	origin := n.core.Hello()
-	origin.Node = "origin"
-	n.core.Connect(origin)
-	n.core.Deliver("origin", wire.Relay, append([]byte{wire.Sessions}, frameOf(onWire(1, 0))...))
-	n.core.Flush()
-	n.wantTable(n.turn(1))
-	n.wantSent("same", onWire(1, 0))
-	n.wantSent("origin")
-	n.wantSent("other")
-}

@@ -54,7 +54,8 @@ const (
 	QueueMessage
 	// Sessions lists the last turns of sessions. It goes only to peers that share locations.
 	Sessions
-	// RelayOffer says that the sender passes updates on to all members.
+	// RelayOffer says that the sender passes updates on to all members. Only nodes of 0.2.0 send
+	// this and the next two kinds.
 	RelayOffer
 	// Relay has the kind and body of a Delta, Subtotals or Sessions frame, to apply and to pass on.
 	Relay
