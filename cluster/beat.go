@@ -8,7 +8,7 @@ import (
 	"kvca/state"
 )
 
-// BeatEvery is the interval of periodic work, and the epoch of the ledger's notes.
+// BeatEvery is the interval of periodic work, and the longest epoch of the ledger's notes.
 const BeatEvery = 50 * time.Millisecond
 
 // beatLoop runs periodic work until ctx ends.
@@ -31,6 +31,8 @@ func (c *Cluster) beat(n uint64, now time.Duration) {
 	for _, p := range c.peers.all() {
 		c.maintainPeer(p, now)
 	}
+	c.loads.claims.removeExpired(now)
+	c.loads.contenders.nextBeat()
 	c.owners.finishHandovers(now)
 	for _, s := range c.services {
 		if s.Tick != nil {

@@ -13,8 +13,10 @@ import (
 
 	"kvca/cluster/link"
 	"kvca/cluster/member"
+	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/chain"
+	"kvca/state/ring"
 )
 
 // The versions of the protocol between nodes that this one speaks.
@@ -74,6 +76,9 @@ func newCluster(cfg Config) *Cluster {
 	c := &Cluster{shared: s, owners: &ownership{shared: s}}
 	c.readiness = &readiness{shared: s, started: cfg.Now(), progress: make(chan struct{}, 1)}
 	c.loads = &Loads{shared: s, owners: c.owners}
+	c.loads.claims.counts = make(map[claimKey]claimCount)
+	c.loads.turn.Store(ring.Key(cfg.Node))
+	c.loads.unasked.sums = make(map[state.Slot]unaskedSum)
 	c.loads.scratches.New = func() any { return &scratch{call: newCall()} }
 	c.blocks = &blockSync{
 		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, digest: new(blockmap.Digest),
@@ -139,7 +144,7 @@ func (c *Cluster) hello() link.Hello {
 	return link.Hello{
 		Cluster: c.cfg.Cluster, Node: c.cfg.Node, Boot: c.cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey), CBR: c.cfg.CBR,
-		Features: link.Announcements,
+		Features: link.Announcements | link.Claims,
 	}
 }
 

@@ -45,6 +45,7 @@ func (c *Cluster) untilFlush(last time.Duration) time.Duration {
 
 // flush sends all pending updates to each peer.
 func (c *Cluster) flush() {
+	c.cfg.Ledger.NextEpoch() // the peers flush as often, so their subtotals overtake the notes
 	senders := c.services.flush()
 	updates := c.blocks.outbox.take()
 	subtotals := c.loads.changedLoads()

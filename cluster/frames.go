@@ -98,6 +98,10 @@ func (c *Cluster) handleFrame(l peerLink, kind byte, body []byte) {
 	case wire.Granted, wire.Refused:
 		p.health.RecordAnswer()
 		p.calls.deliver(kind == wire.Granted, &r)
+	case wire.Claim:
+		c.loads.handleClaim(p, &r)
+	case wire.Claimed:
+		c.loads.handleClaimed(p, &r)
 	case wire.Changes:
 		c.loads.handleChanges(p, &r)
 	case wire.HeldSet:

@@ -13,6 +13,7 @@ type metrics struct {
 		own, granted, clear prometheus.Counter
 		degraded            *prometheus.CounterVec
 	}
+	claims     *prometheus.CounterVec
 	refusals   prometheus.Counter
 	answers    *prometheus.CounterVec
 	leases     prometheus.Counter
@@ -49,6 +50,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m.reservations.own, m.reservations.granted, m.reservations.clear = kinds.WithLabelValues("own"), kinds.WithLabelValues("granted"), kinds.WithLabelValues("clear")
 	m.reservations.degraded = f.CounterBy("kvca_cluster_degraded_total", "Reservations decided without the owner, by why it was unavailable.", "reason",
 		ReasonDown, ReasonHung, ReasonTimeout, ReasonBusy, ReasonDisputed, ReasonGone)
+	m.claims = f.CounterBy("kvca_cluster_claims_total", "Claims of large unknown prompts at their home nodes: first, copy (it learned the first one's backend), expired (it waited for that in vain), unanswered.", "result",
+		"first", "copy", "expired", "unanswered")
 	runs := f.CounterVec("kvca_cluster_runs_total", "Runs of locations received from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")
 	m.runs.applied, m.runs.void, m.runs.unknown = runs.WithLabelValues("applied"), runs.WithLabelValues("void"), runs.WithLabelValues("unknown")
 	return m

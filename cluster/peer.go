@@ -30,6 +30,7 @@ type Peer struct {
 	needsSubtotals atomic.Bool
 
 	calls  calls
+	claims claimCalls
 	health OwnerHealth
 	// resyncDue is set by a new link and by a change of members; see Hooks.Resync.
 	resyncDue atomic.Bool

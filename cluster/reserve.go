@@ -20,6 +20,10 @@ import (
 type Loads struct {
 	*shared
 	owners           *ownership
+	claims           claimTable
+	unasked          unaskedBookings
+	contenders       contenders
+	turn             atomic.Uint64 // see goldenStep
 	scratches        sync.Pool
 	count            struct{ refused, degraded atomic.Uint64 }
 	changedSubtotals []ledger.Subtotal // scratch of the flush
@@ -35,6 +39,9 @@ type scratch struct {
 	offers []ledger.Candidate
 	frame  []byte
 	call   *call
+
+	scores               []float64
+	alternatives, sorted []alternative
 }
 
 // Reserve chooses a candidate and books the request. It never fails. It uses the first of these
@@ -42,30 +49,41 @@ type scratch struct {
 //
 //   - Clear winner: one candidate leads by so much that its owner is only notified.
 //   - Local: a backend that this node owns is nearly as good as the best.
-//   - Ask: the cheapest owner chooses and books, with the next owner's score as a bound. If it
-//     refuses, the next owner is asked.
+//   - Ask: an owner chooses and books if its score is within a bound. If it refuses, another one is
+//     asked. See reserve_spread.go and reserve_retry.go.
 //   - Degraded: an owner is unavailable, so this node chooses from what it knows.
 func (l *Loads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
+	g, _ := l.ReserveUpTo(ctx, o, math.MaxInt64, func() {})
+	return g
+}
+
+// ReserveUpTo is Reserve, unless the cheapest of several candidates has more than maxNovel bytes of
+// novel work and the node has peers. It then books nothing, and returns that candidate and false.
+// After a pause it calls reprice, which may rewrite the order's candidates.
+func (l *Loads) ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64, reprice func()) (ledger.Grant, bool) {
 	v := l.owners.view.Load()
 	if v.alone() {
 		g := l.cfg.Ledger.Reserve(o)
 		g.Owner = l.cfg.Node
-		return g
+		return g, true
 	}
 	defer state.Wake(l.flushDue) // loads have changed
+	if len(o.Candidates) == 1 {
+		return l.bookAndNotify(v, o, 0, ""), true // nothing is to be decided
+	}
 	s := l.scratches.Get().(*scratch)
 	defer l.scratches.Put(s)
-	if len(o.Candidates) == 1 {
-		return l.bookAndNotify(v, o, 0, "") // nothing is to be decided
-	}
-	s.best = l.cfg.Ledger.BestPerOwner(o, v.ownerOf, s.best)
-	a := &attempt{loads: l, v: v, o: o, s: s, deadline: l.cfg.Now() + HealthyFactor*l.cfg.OwnerBudget}
+	a := &attempt{loads: l, v: v, o: o, s: s, maxNovel: maxNovel, reprice: reprice, deadline: l.cfg.Now() + HealthyFactor*l.cfg.OwnerBudget}
+	a.survey()
 	if i, ok := a.clearWinner(); ok {
-		return l.bookAndNotify(v, o, i, "")
+		return l.bookAndNotify(v, o, i, ""), true
 	}
 	if g, ok := a.preferLocal(); ok {
-		return g
+		return g, true
 	}
+	a.bytes = max(o.Candidates[a.cheapest().Index].Novel, 0) + int64(o.ActiveBytes) + 1
+	l.contenders.enter(a.bytes)
+	defer l.contenders.leave(a.bytes)
 	return a.reserve(ctx)
 }
 
@@ -75,79 +93,69 @@ type attempt struct {
 	v        *View
 	o        *ledger.Order
 	s        *scratch
-	deadline time.Duration // the deadline for all owners together
-	backoffs int           // pauses so far
+	maxNovel int64
+	reprice  func()
+	bytes    int64         // its share of contenders.bytes
+	deadline time.Duration // for all calls up to the next pause
 	extended bool          // the deadline was extended for a distant owner
+	lastCall time.Duration // how long the latest answer took
+	// reported is the score with which each owner has refused since the last pause.
+	reported [ledger.MaxHolders]float64
 	// uncertain did not answer in time and may have booked the request.
 	uncertain *Peer
 }
 
-func (a *attempt) reserve(ctx context.Context) ledger.Grant {
-	for asks := 0; ; asks++ {
-		if asks == backoffAfter && a.backOff(ctx) {
-			asks = 0
+// reserve asks owners until one grants the request or is unavailable.
+func (a *attempt) reserve(ctx context.Context) (ledger.Grant, bool) {
+	limit := a.validUpTo()
+	for refusals := 0; ; refusals++ {
+		if refusals > 0 && (refusals%refusalsPerPause == 0 || a.cheapest().Score > limit) {
+			a.backOff(ctx)
+			limit = a.validUpTo()
 		}
-		place, bound := a.cheapestOwner()
-		if a.isLastAsk(asks) {
+		best := a.cheapest()
+		if a.o.Candidates[best.Index].Novel > a.maxNovel {
+			return ledger.Grant{Index: best.Index}, false
+		}
+		place, bound := a.spread(refusals, limit)
+		if a.isLastAsk(refusals) {
 			bound = math.Inf(1)
 		}
 		a.collectForOwner(place)
-		if place == a.v.self {
-			if g, ok := a.reserveLocal(bound); ok {
-				return g
-			}
-			continue
-		}
 		g, done, why := a.askOwner(ctx, place, bound)
 		switch {
 		case done:
-			return g
+			return g, true
 		case why != "":
-			return a.reserveDegraded(place, why)
+			return a.reserveDegraded(why), true
+		}
+		a.survey()
+	}
+}
+
+// cheapest returns the candidate with the lowest score.
+func (a *attempt) cheapest() ledger.Best {
+	place, _ := a.cheapestOwner()
+	return a.s.best[place]
+}
+
+// survey finds each owner's cheapest candidate by the latest loads.
+func (a *attempt) survey() {
+	a.s.best = a.loads.cfg.Ledger.BestPerOwner(a.o, a.v.ownerOf, a.s.best)
+	for i := range a.s.best {
+		if b := &a.s.best[i]; a.reported[i] > max(b.Score, 0) {
+			b.Score = a.reported[i]
+			b.Equal = 1
 		}
 	}
 }
 
-// A request may be refused for cost minAsks times, and up to asksPerPeer times for each peer while
-// half of its time is left. In a burst it meets every owner several times before the loads are even.
-const (
-	minAsks     = 8
-	asksPerPeer = 5
-)
-
-// isLastAsk reports whether the call after so many refusals has no bound.
-func (a *attempt) isLastAsk(refusals int) bool {
-	cfg := &a.loads.cfg
-	return refusals >= minAsks && (refusals >= asksPerPeer*(a.v.Size()-1) || a.deadline-cfg.Now() < HealthyFactor*cfg.OwnerBudget/2)
-}
-
-// In a burst all nodes ask the same cheapest owner, which grants one request and refuses
-// the others. They would all move on together, and at the last, unconditional try all be
-// booked on one backend. So a large request that keeps being refused pauses for a time
-// in proportion to its work. That lines the burst up, the smallest first.
-const (
-	// backoffAfter is the number of refusals before a pause, maxBackoffs that of pauses.
-	backoffAfter = 3
-	maxBackoffs  = 2
-	// backoffBytes of novel work pause for a millisecond: 0.5 to 2 % of their prefill.
-	backoffBytes = 8 << 10
-	// Requests whose pause would be below minBackoff go on at once.
-	minBackoff = 2 * time.Millisecond
-	maxBackoff = 128 * time.Millisecond
-)
-
-// backOff pauses and surveys the loads again. It reports whether it did.
-func (a *attempt) backOff(ctx context.Context) bool {
-	place, _ := a.cheapestOwner()
-	pause := time.Duration(a.o.Candidates[a.s.best[place].Index].Novel) * time.Millisecond / backoffBytes
-	if pause < minBackoff || a.backoffs == maxBackoffs {
-		return false
+// step returns what this request adds to a candidate's score.
+func (a *attempt) step(c *ledger.Candidate) float64 {
+	if a.o.ByRequests {
+		return a.o.LoadScale * c.Slowness
 	}
-	a.backoffs++
-	a.loads.waiter.wait(ctx, nil, min(pause, maxBackoff))
-	a.s.best = a.loads.cfg.Ledger.BestPerOwner(a.o, a.v.ownerOf, a.s.best)
-	a.deadline, a.extended = a.loads.cfg.Now()+HealthyFactor*a.loads.cfg.OwnerBudget, false
-	return true
+	return a.o.LoadScale * c.Slowness * (a.o.ActiveBytes + float64(c.Novel))
 }
 
 // cheapestOwner returns the index of the owner with the lowest score, and the second-lowest score. Ties
@@ -183,7 +191,7 @@ func (a *attempt) collectForOwner(place int) {
 	s.order = *a.o
 	s.order.Candidates, s.index = candidates, s.index[:0]
 	for i := range a.o.Candidates {
-		if a.v.owner(a.o.Candidates[i].Slot) == place {
+		if a.v.owner(a.o.Candidates[i].Slot) == place && a.o.Candidates[i].Novel <= a.maxNovel {
 			s.order.Candidates = append(s.order.Candidates, a.o.Candidates[i])
 			s.index = append(s.index, int32(i))
 		}
@@ -194,19 +202,12 @@ func (a *attempt) collectForOwner(place int) {
 func (a *attempt) reserveLocal(bound float64) (ledger.Grant, bool) {
 	g, ok := a.loads.cfg.Ledger.ReserveFor(ledger.Self, &a.s.order, bound)
 	if !ok {
-		a.updateScore(a.v.self, g.Score)
+		a.reported[a.v.self] = g.Score
 		return g, false
 	}
 	a.loads.metrics.reservations.own.Inc()
 	g.Index, g.Owner = int(a.s.index[g.Index]), a.loads.cfg.Node
 	return g, true
-}
-
-// updateScore raises an owner's best score to the one that it reported.
-func (a *attempt) updateScore(place int, score float64) {
-	b := &a.s.best[place]
-	b.Score = max(score, b.Score)
-	b.Equal = 1
 }
 
 // bookAndNotify books candidate i, which this node has chosen, and tells its owner.
@@ -228,8 +229,8 @@ func (l *Loads) bookAndNotify(v *View, o *ledger.Order, i int, degraded string) 
 
 // reserveDegraded picks the better of two random good candidates. Taking the best of a stale view would
 // send all nodes to the same backend.
-func (a *attempt) reserveDegraded(place int, why string) ledger.Grant {
-	best := &a.o.Candidates[a.s.best[place].Index]
+func (a *attempt) reserveDegraded(why string) ledger.Grant {
+	best := &a.o.Candidates[a.cheapest().Index]
 	limit := best.Cost + a.o.ActiveBytes
 	good := a.s.index[:0]
 	for i := range a.o.Candidates {

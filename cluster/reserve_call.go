@@ -107,6 +107,10 @@ func (s *calls) deliver(granted bool, r *wire.Reader) {
 // askOwner asks one owner to choose and book. There are three outcomes: booked (done), owner unavailable
 // (why is set), or refused (neither), which also updates the owner's score.
 func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g ledger.Grant, done bool, why string) {
+	if place == a.v.self {
+		g, done = a.reserveLocal(bound)
+		return g, done, ""
+	}
 	p, k := a.v.peers[place], a.s.call
 	now := a.loads.cfg.Now()
 	if p == nil || !p.Linked() {
@@ -145,7 +149,8 @@ func (a *attempt) askOwner(ctx context.Context, place int, bound float64) (g led
 		}
 		return g, false, why
 	}
-	a.loads.metrics.ownerCall.Observe((a.loads.cfg.Now() - now).Seconds())
+	a.lastCall = a.loads.cfg.Now() - now
+	a.loads.metrics.ownerCall.Observe(a.lastCall.Seconds())
 	g, done, why = a.applyAnswer(place, k)
 	p.calls.end(a.o.ID, k) // now that it is booked here
 	return g, done, why
@@ -164,7 +169,7 @@ func (a *attempt) applyAnswer(place int, k *call) (g ledger.Grant, done bool, wh
 		if k.answer.Refusal != wire.AboveBound {
 			return g, false, ReasonDisputed
 		}
-		a.updateScore(place, k.answer.Score)
+		a.reported[place] = k.answer.Score
 		return g, false, ""
 	}
 	i := a.candidateIndex(k.answer.Key)

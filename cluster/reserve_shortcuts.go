@@ -2,7 +2,10 @@ package cluster
 
 import (
 	"math"
+	"sync"
+	"time"
 
+	"kvca/state"
 	"kvca/state/ledger"
 )
 
@@ -13,16 +16,61 @@ import (
 // At 2 the load becomes less even.
 const clearMargin = 3
 
-// clearWinner returns the candidate that leads by clearMargin, if any.
+// clearWinner returns the candidate whose lead would last if every node did the same.
 func (a *attempt) clearWinner() (index int, ok bool) {
 	place, next := a.cheapestOwner()
 	best := &a.s.best[place]
 	cand := &a.o.Candidates[best.Index]
-	unit := a.o.ActiveBytes + float64(cand.Novel)
-	if a.o.ByRequests {
-		unit = 1
+	step, nodes := a.step(cand), float64(a.v.Size())
+	spare := min(next, best.Next) - best.Score - clearMargin*step
+	if spare < 0 || a.o.Contested || cand.Novel > a.maxNovel {
+		return 0, false
 	}
-	return best.Index, min(next, best.Next)-best.Score >= clearMargin*unit*a.o.LoadScale*cand.Slowness
+	if !a.leadsByCost(best.Index) {
+		spare -= nodes * step // an idle backend attracts the requests of all nodes
+	}
+	cfg := &a.loads.cfg
+	return best.Index, a.loads.unasked.add(cand.Slot, step, leadShare*spare/nodes, cfg.Now(), 2*cfg.FlushEvery)
+}
+
+// leadsByCost reports whether candidate i would win without any load.
+func (a *attempt) leadsByCost(i int) bool {
+	lead := &a.o.Candidates[i]
+	limit := lead.Cost + a.step(lead)
+	for k := range a.o.Candidates {
+		if k != i && a.o.Candidates[k].Cost < limit {
+			return false
+		}
+	}
+	return true
+}
+
+// unaskedBookings sums up, by slot, the scores that this node has lately added without asking.
+type unaskedBookings struct {
+	mu   sync.Mutex
+	sums map[state.Slot]unaskedSum
+}
+
+type unaskedSum struct {
+	score   float64
+	expires time.Duration
+}
+
+// add counts a booking and returns true, unless the slot's sum is above limit. A sum lasts for window
+// from its first booking.
+func (u *unaskedBookings) add(s state.Slot, step, limit float64, now, window time.Duration) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	sum := u.sums[s]
+	if now >= sum.expires {
+		sum = unaskedSum{expires: now + window}
+	}
+	if sum.score > limit {
+		return false
+	}
+	sum.score += step
+	u.sums[s] = sum
+	return true
 }
 
 // localMargin is how much busier, in active requests, a backend of this node may be than the
@@ -33,7 +81,7 @@ const localMargin = 0.9
 
 // preferLocal books a backend of this node if no other is much cheaper.
 func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
-	if a.v.self >= len(a.s.best) || a.s.best[a.v.self].Index < 0 {
+	if a.v.self >= len(a.s.best) || a.s.best[a.v.self].Index < 0 || a.o.Candidates[a.s.best[a.v.self].Index].Novel > a.maxNovel {
 		return g, false
 	}
 	place, _ := a.cheapestOwner()

@@ -24,6 +24,20 @@ type Loads interface {
 	Reset(s state.Slot)
 }
 
+// Coordinator is implemented by Loads that a cluster shares. It lets copies of a prompt find each
+// other when they arrive at different nodes.
+type Coordinator interface {
+	// HasPeers reports whether other nodes route requests too.
+	HasPeers() bool
+	// Claim returns nil if no request has claimed keys[0] lately. Otherwise it waits a bounded time
+	// until placed returns true, and returns how many of the earlier claims had each key.
+	Claim(ctx context.Context, keys []uint64, placed func() bool) (earlier []uint32)
+	// ReserveUpTo is Reserve, unless the cheapest candidate has more than maxNovel bytes of novel
+	// work. It then books nothing, and returns that candidate and false. After a pause it calls
+	// reprice, which may rewrite the order's candidates.
+	ReserveUpTo(ctx context.Context, o *ledger.Order, maxNovel int64, reprice func()) (ledger.Grant, bool)
+}
+
 // Locations is where it is known which backend holds which block.
 type Locations interface {
 	Walk(chain []uint64, now time.Duration, w *blockmap.Walk)

@@ -14,6 +14,7 @@ import (
 
 	"kvca/state"
 	"kvca/state/chain"
+	"kvca/state/ledger"
 	"kvca/state/session"
 )
 
@@ -104,7 +105,9 @@ type Router struct {
 	cfg         Config
 	loads       Loads
 	locations   Locations
-	announcer   Announcer // the same as locations, nil without a cluster
+	announcer   Announcer   // the same as locations, nil without a cluster
+	coordinator Coordinator // the same as loads, nil without a cluster
+	placements  placements
 	slots       registry
 	maxActive   atomic.Int64
 	policyNames atomic.Pointer[policyNames]
@@ -123,6 +126,7 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	}
 	r := &Router{cfg: cfg, loads: loads, locations: locations, metrics: newMetrics(cfg.Registerer)}
 	r.announcer, _ = locations.(Announcer)
+	r.coordinator, _ = loads.(Coordinator)
 	r.selections.New = func() any { return new(selection) }
 	r.policyNames.Store(&policyNames{cfg.Policy, cfg.Policies})
 	r.models = newModels(func(name string) policy { return policies[r.PolicyOf(name)](&r.cfg) })
@@ -163,29 +167,66 @@ func (r *Router) now() time.Duration { return r.cfg.Now() }
 // the request on it. The ticket must be closed, whatever becomes of the request.
 // The only error is ErrNoBackend.
 func (r *Router) Route(ctx context.Context, req *Request, members []*Backend) (*Ticket, error) {
-	began := r.now()
+	copies := copyState{began: r.now()}
+	for {
+		copies.decisions++
+		t, err := r.decide(ctx, req, members, &copies)
+		switch err {
+		case nil:
+			r.metrics.countDecision(&t.Decision, r.now()-copies.began)
+			return t, nil
+		case errCopyPlaced:
+		case errSplitRefused:
+			alone := *req
+			alone.MaySplit = false
+			req = &alone
+			copies.decisions = maxDecisions // it would wait for its own claim
+		default:
+			return nil, err
+		}
+	}
+}
+
+// The reasons to decide again. Nothing is booked then.
+var (
+	errCopyPlaced   = errors.New("another request has just placed the same prefix")
+	errSplitRefused = errors.New("the prefill engines have become too busy")
+)
+
+// decide is one attempt of Route.
+func (r *Router) decide(ctx context.Context, req *Request, members []*Backend, copies *copyState) (*Ticket, error) {
+	seen := r.placements.count.Load()
 	q := r.newSelection(req, members)
 	defer q.release()
+	copies.raiseFan(&q.walk)
 	m := r.models.get(req.Model)
 	if !q.writeOrder(m.currentPolicy()) {
 		return nil, ErrNoBackend
 	}
-	grant := q.reserve(ctx)
-	var prefill *Ticket
-	if s := q.splitOf(grant); s.group != nil {
-		if prefill = s.reserve(ctx, m); prefill == nil {
-			r.loads.Release(q.order.ID)
-			alone := *req
-			alone.MaySplit = false
-			return r.Route(ctx, &alone, members)
-		}
+	if !q.mayClaim(m.currentPolicy(), copies) {
+		return q.issueTickets(ctx, m, q.reserve(ctx))
+	}
+	grant, booked := q.reserveAmongCopies(ctx, copies)
+	if !booked {
+		return nil, errCopyPlaced
+	}
+	return q.issueOnce(ctx, m, grant, seen)
+}
+
+// issueTickets turns a grant into the request's ticket, with a prefill leg if it is to be split.
+func (q *selection) issueTickets(ctx context.Context, m *model, grant ledger.Grant) (*Ticket, error) {
+	s := q.splitOf(grant)
+	if s.group == nil {
+		return q.newTicket(m, grant), nil
+	}
+	prefill := s.reserve(ctx, m)
+	if prefill == nil {
+		q.router.loads.Release(q.order.ID)
+		return nil, errSplitRefused
 	}
 	t := q.newTicket(m, grant)
-	if prefill != nil {
-		t.Prefill, t.Decision.Prefill = prefill, prefill.Backend.ID
-		t.timing.prefill, t.predicted = 0, unpredicted
-	}
-	r.metrics.countDecision(&t.Decision, r.now()-began)
+	t.Prefill, t.Decision.Prefill = prefill, prefill.Backend.ID
+	t.timing.prefill, t.predicted = 0, unpredicted
 	return t, nil
 }
 

@@ -165,10 +165,7 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 		q.phase = cbr.Bootstrap
 	}
 	q.findEligible(members)
-	r.locations.Walk(req.Chain, q.now, &q.walk)
-	q.findMark()
-	q.computeCached()
-	q.findSession()
+	q.lookUpPrompt()
 	q.order = ledger.Order{
 		Candidates:  slices.Grow(q.order.Candidates[:0], len(q.eligible)),
 		ActiveBytes: r.cfg.ActiveBytes,
@@ -178,11 +175,21 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 	return q
 }
 
+// lookUpPrompt finds out what the eligible backends hold of the request.
+func (q *selection) lookUpPrompt() {
+	q.router.locations.Walk(q.req.Chain, q.now, &q.walk)
+	q.findMark()
+	q.computeCached()
+	q.findSession()
+}
+
 // reserve books the order on its cheapest candidate.
 func (q *selection) reserve(ctx context.Context) ledger.Grant {
-	q.order.ID = ledger.ID{q.router.cfg.Rand(), q.router.cfg.Rand()}
+	q.order.ID = q.router.newID()
 	return q.router.loads.Reserve(ctx, &q.order)
 }
+
+func (r *Router) newID() ledger.ID { return ledger.ID{r.cfg.Rand(), r.cfg.Rand()} }
 
 // release gives the selection's scratch back.
 func (q *selection) release() {

@@ -362,7 +362,11 @@ func (l *clusterNode) Wait(signal <-chan struct{}, limit time.Duration) bool {
 	if l.over {
 		return false
 	}
-	return l.waits.wait(signal, limit)
+	signalled := l.waits.wait(signal, limit)
+	if !signalled {
+		l.many.sim.loop.after(0, l.settle) // for what the task does next
+	}
+	return signalled
 }
 
 // RTT implements cluster.Environment.

@@ -61,4 +61,8 @@ const (
 	Relay
 	// RelayedSubtotals has the Subtotals of a third node.
 	RelayedSubtotals
+	// Claim asks a prompt's home node whether another request is placing that prompt.
+	Claim
+	// Claimed answers Claim.
+	Claimed
 )

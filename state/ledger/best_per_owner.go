@@ -61,3 +61,13 @@ func (l *Ledger) Score(o *Order, i int) float64 {
 	defer l.mu.Unlock()
 	return score(l.views, o, &o.Candidates[i])
 }
+
+// Scores appends the Score of each candidate to dst.
+func (l *Ledger) Scores(o *Order, dst []float64) []float64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i := range o.Candidates {
+		dst = append(dst, score(l.views, o, &o.Candidates[i]))
+	}
+	return dst
+}

@@ -3,6 +3,7 @@ package ledger
 import "kvca/state"
 
 // SetPeerLoad records the load that peer h reports for itself on slot s, replacing its previous report.
+// It raises an earlier note to the sum of the reports, which in a burst soon exceed it.
 func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -14,6 +15,7 @@ func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	t.reported = grown(t.reported, s)
 	r.reported = r.reported.minus(t.reported[s]).plus(sub)
 	t.reported[s] = sub
+	r.note = r.note.greater(r.reported)
 	l.updateView(s)
 }
 

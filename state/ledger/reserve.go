@@ -36,6 +36,9 @@ type Order struct {
 	// Tie chooses among equals: any number, at random. Without it the order of
 	// candidates would decide, and every node would pick the same one.
 	Tie uint64
+	// Contested says that other nodes are probably choosing the same candidate, so its owner is to be
+	// asked however far it leads. The ledger ignores it.
+	Contested bool
 }
 
 // Grant says what a reservation got.

@@ -28,10 +28,13 @@ func (r *Ring) Owner(key uint64) string {
 }
 
 // Index returns the owner's place in Names, -1 where there is no node.
-func (r *Ring) Index(key uint64) int {
+func (r *Ring) Index(key uint64) int { return r.IndexAmong(key, func(int) bool { return true }) }
+
+// IndexAmong is Index over the nodes whose place is eligible.
+func (r *Ring) IndexAmong(key uint64, eligible func(place int) bool) int {
 	owner, most := -1, uint64(0)
 	for i, hash := range r.hashes {
-		if score := Mix(key ^ hash); owner < 0 || score > most {
+		if score := Mix(key ^ hash); (owner < 0 || score > most) && eligible(i) {
 			owner, most = i, score
 		}
 	}

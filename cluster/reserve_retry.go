@@ -1,0 +1,55 @@
+package cluster
+
+import (
+	"context"
+	"math"
+	"time"
+)
+
+const (
+	// maxRefusals bounds the calls of one reservation: the call after so many has no bound.
+	maxRefusals = 12
+	// A request pauses after every refusalsPerPause refusals, so that the peers' loads arrive. It waits
+	// a random time up to maxJitter, which parts requests that were refused together.
+	refusalsPerPause = 3
+	maxJitter        = 2 * defaultFlush
+	// It also waits a millisecond for each backoffBytes of novel work (0.5 to 2 % of their prefill), up
+	// to maxBackoff. That lets small requests go first.
+	backoffBytes = 8 << 10
+	maxBackoff   = 16 * time.Millisecond
+	// leadShare is the part of a backend's lead that may be used up before peers have heard of it.
+	leadShare = 0.125
+)
+
+// isLastAsk reports whether the call after so many refusals has no bound.
+func (a *attempt) isLastAsk(refusals int) bool {
+	return refusals >= maxRefusals || a.deadline-a.loads.cfg.Now() < 2*a.lastCall
+}
+
+// backOff pauses, and then reads costs and loads again.
+func (a *attempt) backOff(ctx context.Context) {
+	cfg := &a.loads.cfg
+	bySize := time.Duration(a.o.Candidates[a.cheapest().Index].Novel) * time.Millisecond / backoffBytes
+	jitter := time.Duration(cfg.Rand() % uint64(maxJitter))
+	a.loads.waiter.wait(ctx, nil, min(bySize, maxBackoff)+jitter)
+	a.reprice()
+	clear(a.reported[:])
+	a.survey()
+	a.deadline = cfg.Now() + HealthyFactor*cfg.OwnerBudget
+	a.extended = false
+}
+
+// validUpTo returns the score up to which the order's costs can be trusted. Requests that this node
+// has not heard of may share the prefix, which makes a replica cheaper than the order says.
+func (a *attempt) validUpTo() float64 {
+	best := a.cheapest()
+	lead := &a.o.Candidates[best.Index]
+	a.s.scores = a.loads.cfg.Ledger.Scores(a.o, a.s.scores[:0])
+	replica := math.Inf(1)
+	for i, score := range a.s.scores {
+		if a.o.Candidates[i].Novel > a.maxNovel {
+			replica = min(replica, score)
+		}
+	}
+	return best.Score + max(leadShare*(replica-best.Score), clearMargin*a.step(lead))
+}
