@@ -67,7 +67,7 @@ func (e *testEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/health":
 	case "/v1/models":
 		fmt.Fprintf(w, `{"object":"list","data":[{"id":%q,"object":"model","created":1,"owned_by":"test"}]}`, e.model)
-	case "/metrics":
+	case "/metrics", "/api/ps":
 		http.NotFound(w, r)
 	default:
 		e.served.Add(1)
