@@ -12,6 +12,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvlookup"
 	"kvca/state"
 	"kvca/state/blockmap"
@@ -89,7 +90,7 @@ func NewAdmin(c AdminConfig) http.Handler {
 func refuseCrossSite(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if site := r.Header.Get("Sec-Fetch-Site"); site == "cross-site" || site == "same-site" {
-			adminError(w, http.StatusForbidden, "cross_site", "Profiles can't be asked for from pages of other sites: open the address by hand, or use go tool pprof.")
+			apierror.WriteAdmin(w, http.StatusForbidden, "cross_site", "Profiles can't be asked for from pages of other sites: open the address by hand, or use go tool pprof.")
 			return
 		}
 		h(w, r)
@@ -110,11 +111,6 @@ func (a *admin) readyz(w http.ResponseWriter, _ *http.Request) {
 		return
 	}
 	io.WriteString(w, "ready\n")
-}
-
-// adminError answers errors of the admin API, in the shape of the client's.
-func adminError(w http.ResponseWriter, status int, code, message string) {
-	(&apiError{status: status, code: code, message: message}).write(w, openAIStyle, "")
 }
 
 func (a *admin) backends(w http.ResponseWriter, _ *http.Request) {
@@ -141,7 +137,7 @@ func (a *admin) addBackend(w http.ResponseWriter, r *http.Request) {
 	d := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxAdminBody))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&c); err != nil {
-		adminError(w, http.StatusBadRequest, "invalid_json", `Expected {"id","url","weight"}: `+err.Error()+".")
+		apierror.WriteAdmin(w, http.StatusBadRequest, "invalid_json", `Expected {"id","url","weight"}: `+err.Error()+".")
 		return
 	}
 	b, err := backend.Config{
@@ -153,9 +149,9 @@ func (a *admin) addBackend(w http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case errors.Is(err, backend.ErrExists):
-		adminError(w, http.StatusConflict, "backend_exists", err.Error())
+		apierror.WriteAdmin(w, http.StatusConflict, "backend_exists", err.Error())
 	case err != nil:
-		adminError(w, http.StatusBadRequest, "invalid_backend", err.Error())
+		apierror.WriteAdmin(w, http.StatusBadRequest, "invalid_backend", err.Error())
 	default:
 		writeJSON(w, http.StatusCreated, map[string]string{"id": b.ID, "url": b.URL, "state": "added"})
 	}
@@ -167,9 +163,9 @@ func (a *admin) change(f func(id string) error) http.HandlerFunc {
 		err := f(r.PathValue("id"))
 		switch {
 		case errors.Is(err, backend.ErrUnknown):
-			adminError(w, http.StatusNotFound, "backend_not_found", err.Error())
+			apierror.WriteAdmin(w, http.StatusNotFound, "backend_not_found", err.Error())
 		case err != nil:
-			adminError(w, http.StatusInternalServerError, "internal_error", err.Error())
+			apierror.WriteAdmin(w, http.StatusInternalServerError, "internal_error", err.Error())
 		default:
 			w.WriteHeader(http.StatusNoContent)
 		}

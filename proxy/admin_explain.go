@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -18,7 +19,7 @@ func (a *admin) explain(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case errors.Is(err, errClientGone):
 	case err != nil:
-		asAPIError(err).write(w, openAIStyle, requestID(r.Header))
+		apierror.From(err).Write(w, apierror.OpenAI, requestID(r.Header))
 	default:
 		writeJSON(w, http.StatusOK, decision)
 	}
@@ -36,7 +37,7 @@ func (a *admin) decide(w http.ResponseWriter, r *http.Request) (*explanation, er
 	x := a.Proxy.newExchange(w, r)
 	defer x.releaseBuffers()
 	if x.client.endpoint = x.cfg.endpoints[path]; x.client.endpoint == nil {
-		return nil, badRequest("unknown_endpoint", "There is no endpoint "+quoteShort(path)+": use a path of the client API, such as /v1/completions.", "endpoint")
+		return nil, apierror.BadRequest("unknown_endpoint", "There is no endpoint "+apierror.Quote(path)+": use a path of the client API, such as /v1/completions.", "endpoint")
 	}
 	if name := r.URL.Query().Get("tenant"); name != "" { // sessions are kept apart by this name
 		x.caller.tenant = &tenant.Tenant{Name: name}

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"kvca/proxy/internal/apierror"
 )
 
 // chunkBytes is how much of an answer is read at a time.
@@ -45,7 +47,7 @@ func newAnswer(resp *http.Response, e *endpoint, body []byte) *answer {
 	w.compressed = coding != "" && coding != "identity"
 	// A background response goes on without its connection: its client needs the id at once, and
 	// no other backend may make it again.
-	a.heldBack = a.success && w.events && !w.compressed && w.knownEvents && !(e.style == responsesStyle && inBackground(body))
+	a.heldBack = a.success && w.events && !w.compressed && w.knownEvents && !(e.style == apierror.Responses && inBackground(body))
 	return a
 }
 
@@ -96,18 +98,18 @@ func endsByClosing(resp *http.Response) bool {
 
 // streamErrorEvent returns the error event that ends a broken stream. It stands on lines of its own, even
 // if the backend was lost in the middle of an event.
-func (a *answer) streamErrorEvent(fault *apiError, c *client) []byte {
+func (a *answer) streamErrorEvent(fault *apierror.Error, c *client) []byte {
 	var words []byte
 	if a.scanner.jsonLines {
 		if a.midEvent {
 			words = append(words, '\n')
 		}
-		return append(append(words, fault.body(c.style(), c.id)...), '\n')
+		return append(append(words, fault.Body(c.style(), c.id)...), '\n')
 	}
 	if a.midEvent {
 		words = append(words, "\n\n"...)
 	}
-	return append(words, fault.event(c.style(), c.id, &a.scanner)...)
+	return append(words, fault.Event(c.style(), c.id, a.scanner.Position)...)
 }
 
 // endsEvent reports whether the last event in b is whole. It may say no where a line's end came

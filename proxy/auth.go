@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/tenant"
 )
 
@@ -53,15 +54,15 @@ func (cl *caller) authenticate(c *client, tenants Tenants) error {
 		moveKeyToHeader(c.r.Header)
 	}
 	if keyInQuery(c.r) {
-		return &apiError{
-			status: http.StatusUnauthorized, code: "invalid_api_key",
-			message: "The address has a key, and addresses stand in logs. Send it as Authorization: Bearer KEY.",
+		return &apierror.Error{
+			Status: http.StatusUnauthorized, Code: "invalid_api_key",
+			Message: "The address has a key, and addresses stand in logs. Send it as Authorization: Bearer KEY.",
 		}
 	}
 	t, err := tenants.Find(c.r.Header)
 	if err != nil {
 		c.w.Header()["Www-Authenticate"] = []string{`Bearer realm="kvca"`}
-		return &apiError{status: http.StatusUnauthorized, code: "invalid_api_key", message: sentence(err)}
+		return &apierror.Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: apierror.Sentence(err)}
 	}
 	cl.tenant, cl.trusted = t, t.Trusted
 	for _, name := range keyHeaders {
@@ -105,9 +106,9 @@ func (cl *caller) mayUse(model string) bool { return cl.tenant == nil || cl.tena
 func (cl *caller) hasModelList() bool { return cl.tenant != nil && len(cl.tenant.Models) > 0 }
 
 // modelNotAllowed refuses a model that exists and is not the tenant's to use.
-func modelNotAllowed(model string) *apiError {
-	return forbidden("model_not_allowed",
-		"The model "+quoteShort(model)+" may not be used with the key that was sent, or without one. GET /v1/models lists those that may.", "model")
+func modelNotAllowed(model string) *apierror.Error {
+	return apierror.Forbidden("model_not_allowed",
+		"The model "+apierror.Quote(model)+" may not be used with the key that was sent, or without one. GET /v1/models lists those that may.", "model")
 }
 
 // trustedKey marks the contexts of requests to a listener for trusted clients.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -201,7 +202,7 @@ func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 			`{"model":"m","prompt":"x","messages":[]}`, `{"model":"small","Model":"m"}`, `{"model":"m","model":"small"}`, `{"mod\u0065l":"m","model":"small"}`,
 			"\ufeff" + `{"model":"m"}`, `{"name":"m","model":"small"}`, `{"name":"m"}`, "model=m",
 		} {
-			if strings.Contains(body, "name") && e.style != ollamaStyle {
+			if strings.Contains(body, "name") && e.style != apierror.Ollama {
 				continue // a name like any other
 			}
 			kinds := []string{"application/json", "text/plain", "application/x-www-form-urlencoded", ""}

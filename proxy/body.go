@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"kvca/proxy/internal/apierror"
 )
 
 // A request's body is held whole: it is hashed before it is sent, and it may be sent again. Buffers
@@ -107,7 +109,7 @@ func (u *requestBody) grow(n int64) error {
 // book sets the body's share of the budget to n bytes, or returns 503.
 func (u *requestBody) book(n int) error {
 	if !u.budget.reserve(int64(n) - u.booked) {
-		return unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, its limit. Try again shortly.", u.budget.used.Load()))
+		return apierror.Unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, its limit. Try again shortly.", u.budget.used.Load()))
 	}
 	u.booked = int64(n)
 	return nil
@@ -148,7 +150,7 @@ func nextBufferBytes(arrived, size, limit int64) int64 {
 var errClientGone = errors.New("the client left")
 
 // readBody reads the whole body within the limits of size and time. Its errors
-// are *apiError, or errClientGone.
+// are *apierror.Error, or errClientGone.
 func (c *activeConfig) readBody(w http.ResponseWriter, r *http.Request, u *requestBody) error {
 	size, limit := r.ContentLength, c.MaxBodyBytes
 	if size > limit {
@@ -223,18 +225,18 @@ func (c *uploadDeadline) stop() { c.rc.SetReadDeadline(time.Time{}) }
 func uploadError(r *http.Request, err error) error {
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return &apiError{status: http.StatusRequestTimeout, code: "upload_timeout", message: "The request body did not arrive in time. Send it without pauses."}
+		return &apierror.Error{Status: http.StatusRequestTimeout, Code: "upload_timeout", Message: "The request body did not arrive in time. Send it without pauses."}
 	case r.Context().Err() != nil, errors.Is(err, io.ErrUnexpectedEOF):
 		return errClientGone
 	default:
-		return badRequest("unreadable_body", "The request body could not be read: "+err.Error()+".", "")
+		return apierror.BadRequest("unreadable_body", "The request body could not be read: "+err.Error()+".", "")
 	}
 }
 
 func tooLarge(limit int64) error {
-	return &apiError{
-		status: http.StatusRequestEntityTooLarge, code: "body_too_large",
-		message: fmt.Sprintf("The request body exceeds %d bytes, the limit of this gateway.", limit),
+	return &apierror.Error{
+		Status: http.StatusRequestEntityTooLarge, Code: "body_too_large",
+		Message: fmt.Sprintf("The request body exceeds %d bytes, the limit of this gateway.", limit),
 	}
 }
 
@@ -243,7 +245,7 @@ func (x *exchange) readBody() error {
 	c := &x.client
 	if coding := c.r.Header.Get("Content-Encoding"); coding != "" && coding != "identity" {
 		c.w.Header()["Accept-Encoding"] = []string{"identity"}
-		return &apiError{status: http.StatusUnsupportedMediaType, code: "unsupported_encoding", message: "The request body is encoded as " + quoteShort(coding) + ": send it as it is, the gateway has to read it."}
+		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it as it is, the gateway has to read it."}
 	}
 	if err := x.cfg.readBody(c.w, c.r, &x.body); err != nil {
 		return err

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/apierror"
 	"kvca/state/cbr"
 )
 
@@ -25,9 +26,9 @@ func (x *exchange) filterBody() error {
 	body, refused, err := rules.Apply(x.body.data)
 	switch {
 	case err != nil:
-		return ambiguousBodyError(err)
+		return apierror.FromFilter(err)
 	case refused != "":
-		return forbidden("field_not_allowed", "The field "+quoteShort(refused)+" steers the engine and is not allowed here. Leave it out.", refused)
+		return apierror.Forbidden("field_not_allowed", "The field "+apierror.Quote(refused)+" steers the engine and is not allowed here. Leave it out.", refused)
 	}
 	if len(x.cfg.DropSystemLines) > 0 && x.client.endpoint.cbr != cbr.Other {
 		body = bodyfilter.DropSystemLines(body, x.cfg.DropSystemLines)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/listen"
 	"kvca/state/cbr"
 )
@@ -49,19 +50,19 @@ func (c *client) open() {
 func (c *client) checkRequest(pool *backend.Pool) error {
 	switch e, h := c.endpoint, c.w.Header(); {
 	case pool.HasPassed(c.r.Header): // comes first: health checks loop too, on paths that are not served
-		return &apiError{status: http.StatusLoopDetected, code: "loop_detected", message: "The request has passed this gateway before: one of its backends leads back to it."}
+		return &apierror.Error{Status: http.StatusLoopDetected, Code: "loop_detected", Message: "The request has passed this gateway before: one of its backends leads back to it."}
 	case e == nil:
-		return &apiError{status: http.StatusNotFound, code: "unknown_path", message: "There is nothing at " + quoteShort(c.r.URL.Path) + ". " + c.cfg.pathHint(c.r.URL.Path)}
+		return &apierror.Error{Status: http.StatusNotFound, Code: "unknown_path", Message: "There is nothing at " + apierror.Quote(c.r.URL.Path) + ". " + c.cfg.pathHint(c.r.URL.Path)}
 	case e.cbr == cbr.Responses && wantsSocket(c.r):
 		// On this status Codex switches to HTTP at once. On others it tries again.
 		h["Upgrade"], h["Connection"] = []string{"HTTP/1.1"}, []string{"Upgrade"}
-		return &apiError{status: http.StatusUpgradeRequired, code: "no_websocket", message: "The path " + e.path + " has no WebSocket: send requests as POST."}
+		return &apierror.Error{Status: http.StatusUpgradeRequired, Code: "no_websocket", Message: "The path " + e.path + " has no WebSocket: send requests as POST."}
 	case !slices.Contains(e.methods, c.r.Method):
 		h["Allow"] = e.methods
-		return &apiError{status: http.StatusMethodNotAllowed, code: "method_not_allowed", message: "The path " + e.path + " does not take " + quoteShort(c.r.Method) + "."}
+		return &apierror.Error{Status: http.StatusMethodNotAllowed, Code: "method_not_allowed", Message: "The path " + e.path + " does not take " + apierror.Quote(c.r.Method) + "."}
 	case listen.AmbiguousLength(c.r):
 		// A proxy in front may see another end, so the next client's request could land in this body.
-		return badRequest("ambiguous_length", "The request has a Transfer-Encoding beside a Content-Length, or in HTTP/1.0, so its end is in doubt: send one of them, by HTTP/1.1.", "")
+		return apierror.BadRequest("ambiguous_length", "The request has a Transfer-Encoding beside a Content-Length, or in HTTP/1.0, so its end is in doubt: send one of them, by HTTP/1.1.", "")
 	}
 	return nil
 }
@@ -70,8 +71,8 @@ func (c *client) checkRequest(pool *backend.Pool) error {
 // the cause: clients then get 503, or their API's error event.
 var ErrShuttingDown = errors.New("the gateway is shutting down")
 
-func shuttingDown() *apiError {
-	return unavailable("shutting_down", "The gateway is shutting down, and the request outlasted its --drain-timeout. Try again.")
+func shuttingDown() *apierror.Error {
+	return apierror.Unavailable("shutting_down", "The gateway is shutting down, and the request outlasted its --drain-timeout. Try again.")
 }
 
 // isCutOff reports whether the gateway has ended the request, whose client is still there.
@@ -85,10 +86,10 @@ func (c *client) fail(err error) {
 	if c.isCutOff() {
 		err = shuttingDown()
 	}
-	fault := asAPIError(err)
+	fault := apierror.From(err)
 	inStream := c.keepalive.stop()
 	// A read deadline that passes ends the context too, but the client is there.
-	gone := c.hasLeft() && fault.status != http.StatusRequestTimeout
+	gone := c.hasLeft() && fault.Status != http.StatusRequestTimeout
 	switch {
 	case errors.Is(err, errClientGone), gone:
 		c.status = statusClientGone
@@ -98,7 +99,7 @@ func (c *client) fail(err error) {
 		c.aborted = true
 		return
 	}
-	c.status, c.code, c.started = fault.status, fault.code, true
+	c.status, c.code, c.started = fault.Status, fault.Code, true
 	if inStream {
 		c.writeErrorEvent(fault)
 		return
@@ -106,7 +107,7 @@ func (c *client) fail(err error) {
 	if !c.bodyRead && c.r.ContentLength != 0 {
 		c.abandonUpload()
 	}
-	fault.write(c.w, c.style(), c.id)
+	fault.Write(c.w, c.style(), c.id)
 }
 
 // drainTime is how long net/http may read on in a body that was refused, so that
@@ -121,9 +122,9 @@ func (c *client) abandonUpload() {
 	http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(drainTime))
 }
 
-func (c *client) style() apiStyle {
+func (c *client) style() apierror.Style {
 	if c.endpoint == nil {
-		return openAIStyle
+		return apierror.OpenAI
 	}
 	return c.endpoint.style
 }

@@ -4,18 +4,8 @@ import (
 	"net/http"
 	"strings"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/state/cbr"
-)
-
-// apiStyle is how an API shapes its errors and ends its streams.
-type apiStyle uint8
-
-const (
-	openAIStyle    apiStyle = iota // error objects; streams end in [DONE]
-	anthropicStyle                 // typed error objects; streams of named events
-	responsesStyle                 // OpenAI's error objects; streams of named events
-	ollamaStyle                    // errors and the lines of streams are plain objects
-	tgiStyle                       // errors are plain objects; streams of events
 )
 
 // endpoint is one path of the client API. Its path is a label of metrics, so a
@@ -24,7 +14,7 @@ type endpoint struct {
 	path    string
 	methods []string
 	cbr     cbr.Endpoint
-	style   apiStyle
+	style   apierror.Style
 	// computes says whether the prompt is prefill work; tokenizing is none.
 	computes bool
 	// needsModel says whether a body without a model is refused; else the only
@@ -58,11 +48,11 @@ func init() {
 	for _, e := range []*endpoint{
 		{path: "/v1/chat/completions", cbr: cbr.Chat, computes: true, needsModel: true},
 		{path: "/v1/completions", cbr: cbr.Completions, computes: true, needsModel: true},
-		{path: "/v1/responses", cbr: cbr.Responses, style: responsesStyle, computes: true, needsModel: true},
-		{path: "/v1/responses/compact", cbr: cbr.Responses, style: responsesStyle, computes: true, needsModel: true},
-		{path: "/v1/responses/input_tokens", cbr: cbr.Responses, style: responsesStyle, needsModel: true},
-		{path: "/v1/messages", cbr: cbr.Messages, style: anthropicStyle, computes: true, needsModel: true},
-		{path: "/v1/messages/count_tokens", style: anthropicStyle, needsModel: true},
+		{path: "/v1/responses", cbr: cbr.Responses, style: apierror.Responses, computes: true, needsModel: true},
+		{path: "/v1/responses/compact", cbr: cbr.Responses, style: apierror.Responses, computes: true, needsModel: true},
+		{path: "/v1/responses/input_tokens", cbr: cbr.Responses, style: apierror.Responses, needsModel: true},
+		{path: "/v1/messages", cbr: cbr.Messages, style: apierror.Anthropic, computes: true, needsModel: true},
+		{path: "/v1/messages/count_tokens", style: apierror.Anthropic, needsModel: true},
 		{path: "/v1/embeddings", computes: true, needsModel: true},
 		{path: "/v1/rerank", computes: true, needsModel: true},
 		{path: "/v1/score", computes: true, needsModel: true},
@@ -89,13 +79,13 @@ func init() {
 		{path: "/classify", computes: true},
 		{path: "/pooling", computes: true},
 
-		{path: "/api/chat", cbr: cbr.OllamaChat, style: ollamaStyle, native: true, computes: true},
-		{path: "/api/generate", cbr: cbr.OllamaGenerate, style: ollamaStyle, native: true, computes: true},
-		{path: "/api/embed", style: ollamaStyle, native: true, computes: true},
-		{path: "/api/embeddings", style: ollamaStyle, native: true, computes: true},
-		{path: "/api/show", style: ollamaStyle, native: true},
-		{path: "/generate", cbr: cbr.Generate, style: tgiStyle, native: true, computes: true},
-		{path: "/generate_stream", cbr: cbr.Generate, style: tgiStyle, native: true, computes: true},
+		{path: "/api/chat", cbr: cbr.OllamaChat, style: apierror.Ollama, native: true, computes: true},
+		{path: "/api/generate", cbr: cbr.OllamaGenerate, style: apierror.Ollama, native: true, computes: true},
+		{path: "/api/embed", style: apierror.Ollama, native: true, computes: true},
+		{path: "/api/embeddings", style: apierror.Ollama, native: true, computes: true},
+		{path: "/api/show", style: apierror.Ollama, native: true},
+		{path: "/generate", cbr: cbr.Generate, style: apierror.TGI, native: true, computes: true},
+		{path: "/generate_stream", cbr: cbr.Generate, style: apierror.TGI, native: true, computes: true},
 		{path: "/completion", cbr: cbr.Complete, native: true, computes: true},
 		{path: "/infill", cbr: cbr.Complete, native: true, computes: true},
 	} {
@@ -111,14 +101,14 @@ var (
 	// root is what Ollama's client and others ask to learn whether a server is there.
 	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*client).serveRoot}
 	// engineVersion is what clients of Ollama ask first.
-	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: ollamaStyle, native: true, anyBackend: true}
+	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: apierror.Ollama, native: true, anyBackend: true}
 	realtime      = &endpoint{path: "/v1/realtime", methods: []string{http.MethodGet}, socket: true}
 )
 
 // storedResponse serves /v1/responses/{id} and what lies below it: only the
 // backend that made the response knows it.
 var storedResponse = &endpoint{
-	path: "/v1/responses/{id}", style: responsesStyle, hasResponseID: true,
+	path: "/v1/responses/{id}", style: apierror.Responses, hasResponseID: true,
 	methods: []string{http.MethodGet, http.MethodPost, http.MethodDelete},
 }
 

@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/observe"
 	"kvca/router"
@@ -130,7 +131,7 @@ func (x *exchange) handlePanic(fault any) {
 		x.client.aborted = true
 		return
 	}
-	x.client.fail(&apiError{status: http.StatusInternalServerError, code: "internal_error", message: "The gateway failed on this request; it has been logged. Request id: " + x.client.id + "."})
+	x.client.fail(&apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The gateway failed on this request; it has been logged. Request id: " + x.client.id + "."})
 }
 
 // publishRecord reports the finished request to metrics, the trace, observers and the debug log.

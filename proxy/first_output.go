@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 )
 
 // maxHeldBytes bounds what is held back of a stream before its first output, in bytes. An engine
@@ -28,7 +29,7 @@ func (x *exchange) awaitOutput(o *outcome) {
 	a.scanner.decodeLeg = o.decodeLeg
 	a.rawBody = o.rawBody
 	o.answer, x.result.Streamed = a, a.scanner.events
-	if a.success && a.scanner.style == responsesStyle { // a client may leave and ask for it again
+	if a.success && a.scanner.style == apierror.Responses { // a client may leave and ask for it again
 		a.scanner.onResponseID = func(id string) { x.p.responses.put(id, responseLocation{x.ticket.Backend.ID, x.caller.name()}) }
 	}
 	if a.success && !a.scanner.events {

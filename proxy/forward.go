@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvtransfer"
 	"kvca/proxy/observe"
 	"kvca/router"
@@ -156,28 +157,28 @@ func (x *exchange) reportToBreaker(f backend.Failure) {
 
 // upstreamError is the client's error for a failed attempt.
 func (x *exchange) upstreamError(err error) error {
-	if own, ok := err.(*apiError); ok {
+	if own, ok := err.(*apierror.Error); ok {
 		return own
 	}
 	if errors.Is(err, router.ErrNoBackend) {
 		if x.result.Attempts > 0 {
-			return &apiError{status: http.StatusBadGateway, code: "backend_failed", message: "Every backend that was tried failed before it answered. Try again."}
+			return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "Every backend that was tried failed before it answered. Try again."}
 		}
 		list, _ := x.p.pool.Model(x.routing.parsed.Model)
 		return noBackend(list)
 	}
 	if why := stallReason(err); why != "" {
-		return &apiError{status: http.StatusGatewayTimeout, code: "backend_timeout", message: why}
+		return &apierror.Error{Status: http.StatusGatewayTimeout, Code: "backend_timeout", Message: why}
 	}
 	switch backend.Classify(err, 0) {
 	case backend.HeaderTimeout:
-		return &apiError{status: http.StatusGatewayTimeout, code: "backend_timeout", message: "The backend did not answer in time."}
+		return &apierror.Error{Status: http.StatusGatewayTimeout, Code: "backend_timeout", Message: "The backend did not answer in time."}
 	case backend.LocalFailure:
-		return unavailable("gateway_busy", "The gateway is out of connections. Try again shortly.")
+		return apierror.Unavailable("gateway_busy", "The gateway is out of connections. Try again shortly.")
 	case backend.ConnectFailure:
-		return &apiError{status: http.StatusBadGateway, code: "backend_unreachable", message: "The backend could not be reached. Try again."}
+		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_unreachable", Message: "The backend could not be reached. Try again."}
 	default:
-		return &apiError{status: http.StatusBadGateway, code: "backend_failed", message: "The backend closed the connection before it answered. Try again."}
+		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend closed the connection before it answered. Try again."}
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -45,7 +46,7 @@ func (x *exchange) identify() error {
 
 func (r *routing) identify() error {
 	e := r.client.endpoint
-	r.models.ollama = e.style == ollamaStyle
+	r.models.ollama = e.style == apierror.Ollama
 	switch {
 	case e.hasResponseID, e.anyBackend:
 		r.backends, r.request = r.models.pool.All(), router.Request{}
@@ -72,7 +73,7 @@ func (r *routing) setModel(parsed cbr.Request, work int) {
 func (r *routing) identifyBody() error {
 	e := r.client.endpoint
 	if len(r.body.data) == 0 {
-		return badRequest("invalid_json", "The request has no body: a JSON object was expected.", "")
+		return apierror.BadRequest("invalid_json", "The request has no body: a JSON object was expected.", "")
 	}
 	if err := r.models.caller.checkModelFields(e, r.body.data); err != nil {
 		return err
@@ -177,7 +178,7 @@ func (r *routing) identifyNonJSON() error {
 		return r.identifyForm(r.client.formBoundary())
 	}
 	if r.models.caller.hasModelList() && len(r.body.data) > 0 {
-		return forbidden("model_not_allowed",
+		return apierror.Forbidden("model_not_allowed",
 			"The model of this body can't be read, and the key that was sent may not use all of them. Send JSON, or a form.", "model")
 	}
 	return r.identifyWithoutModel()

@@ -3,6 +3,8 @@ package proxy
 import (
 	"net/http"
 	"time"
+
+	"kvca/proxy/internal/apierror"
 )
 
 // checkLimits books the request against its tenant's limits, once. Only the engine counts tokens, so it
@@ -14,9 +16,9 @@ func (x *exchange) checkLimits() error {
 	}
 	permit, refusal := limiter.Admit(x.client.r.Context(), cl.tenant, x.routing.parsed.Model, x.cfg.otherNames, x.routing.estimateTokens())
 	if refusal != nil {
-		return &apiError{
-			status: http.StatusTooManyRequests, code: "rate_limit_exceeded", retryAfter: int(refusal.RetryAfter / time.Second),
-			message: "The limit of " + limitNames[refusal.Why] + " is reached for this key. Try again later.",
+		return &apierror.Error{
+			Status: http.StatusTooManyRequests, Code: "rate_limit_exceeded", RetryAfter: int(refusal.RetryAfter / time.Second),
+			Message: "The limit of " + limitNames[refusal.Why] + " is reached for this key. Try again later.",
 		}
 	}
 	cl.permit, cl.admitted = permit, true

@@ -2,9 +2,9 @@ package proxy
 
 import (
 	"encoding/json"
-	"errors"
 
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/apierror"
 )
 
 // adapterFields are the members by which engines take an adapter beside the model: SGLang,
@@ -18,28 +18,28 @@ func (cl *caller) checkModelFields(e *endpoint, body []byte) error {
 		return nil
 	}
 	names := []string{"model"}
-	if e.style == ollamaStyle {
+	if e.style == apierror.Ollama {
 		names = append(names, "name") // as old versions call it
 	}
 	models, err := bodyfilter.Find(body, names...)
 	if err != nil {
-		return ambiguousBodyError(err)
+		return apierror.FromFilter(err)
 	}
 	if len(models) > 1 {
-		return badRequest("ambiguous_model", "The request names its model more than once, in whatever spelling: send one \"model\".", "model")
+		return apierror.BadRequest("ambiguous_model", "The request names its model more than once, in whatever spelling: send one \"model\".", "model")
 	}
 	adapters, err := bodyfilter.Find(body, adapterFields...)
 	if err != nil {
-		return ambiguousBodyError(err)
+		return apierror.FromFilter(err)
 	}
 	parameters, err := bodyfilter.Find(body, "parameters")
 	if err != nil {
-		return ambiguousBodyError(err)
+		return apierror.FromFilter(err)
 	}
 	for _, p := range parameters {
 		more, err := bodyfilter.Find(p, adapterFields...)
 		if err != nil {
-			return ambiguousBodyError(err)
+			return apierror.FromFilter(err)
 		}
 		adapters = append(adapters, more...)
 	}
@@ -51,14 +51,6 @@ func (cl *caller) checkModelFields(e *endpoint, body []byte) error {
 	return nil
 }
 
-// ambiguousBodyError is the answer to a body that engines may read in more than one way.
-func ambiguousBodyError(err error) error {
-	if fault, ok := errors.AsType[*bodyfilter.Error](err); ok {
-		return badRequest(fault.Code, sentence(fault), "")
-	}
-	return err
-}
-
 // checkAdapter takes the value of a member that chooses adapters: null, or names that the
 // tenant may use as models.
 func (cl *caller) checkAdapter(value []byte) error {
@@ -67,7 +59,7 @@ func (cl *caller) checkAdapter(value []byte) error {
 	if json.Unmarshal(value, &one) == nil {
 		names[0] = one
 	} else if json.Unmarshal(value, &names) != nil {
-		return forbidden("model_not_allowed",
+		return apierror.Forbidden("model_not_allowed",
 			"The request chooses adapters in a way that can't be checked against the models of the key that was sent. Name the adapter as the model.", "model")
 	}
 	for _, name := range names {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/state/cbr"
 )
 
@@ -48,13 +49,13 @@ func (m *modelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 // unknownModelError is the error for a model that no backend has listed.
 func (m *modelResolver) unknownModelError(name string) error {
 	if !m.pool.Ready() {
-		return unavailable("starting", "The gateway is still asking its backends which models they serve. Try again shortly.")
+		return apierror.Unavailable("starting", "The gateway is still asking its backends which models they serve. Try again shortly.")
 	}
 	known := m.visibleNames()
 	if len(known) == 0 || len(m.pool.Models()) == 0 { // a restart while the engines are down must not turn 503 into 404
 		return noModels(m.pool.All())
 	}
-	return unknownModel(name, known)
+	return apierror.UnknownModel(name, known)
 }
 
 // onlyModel returns the model for a request that names none, if only one is served.
@@ -70,7 +71,7 @@ func (m *modelResolver) onlyModel() (string, error) {
 	if len(models) == 0 {
 		return "", noModels(m.pool.All())
 	}
-	return "", badRequest("missing_model", fmt.Sprintf("The request names no model, and there are several here: set \"model\" to one of %s.", strings.Join(models[:min(len(models), 20)], ", ")), "model")
+	return "", apierror.BadRequest("missing_model", fmt.Sprintf("The request names no model, and there are several here: set \"model\" to one of %s.", strings.Join(models[:min(len(models), 20)], ", ")), "model")
 }
 
 // visibleNames are the names that the client may use, aliases included, sorted.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 )
 
 const modelsPrefix = "/v1/models/"
@@ -32,7 +33,7 @@ func (c *client) listModels(m *modelResolver) error {
 			return nil
 		}
 	}
-	return unknownModel(name, m.visibleNames())
+	return apierror.UnknownModel(name, m.visibleNames())
 }
 
 // visibleCards are the models' cards; an alias has the card of its model with the alias

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/state/cbr"
 )
 
@@ -152,11 +153,11 @@ func (r *routing) identifyForm(boundary string) error {
 	spans, clear := formFields(r.body.data, boundary, "model")
 	switch {
 	case !clear && r.models.caller.hasModelList():
-		return badRequest("invalid_form", "The form has a part that engines may read in another way: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
+		return apierror.BadRequest("invalid_form", "The form has a part that engines may read in another way: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
 	case len(spans) == 0:
 		return r.identifyWithoutModel()
 	case len(spans) > 1:
-		return badRequest("invalid_form", "The form has more than one field \"model\": send one.", "model")
+		return apierror.BadRequest("invalid_form", "The form has more than one field \"model\": send one.", "model")
 	}
 	name := string(r.body.data[spans[0][0]:spans[0][1]])
 	model, _, err := r.models.resolveModel(name)

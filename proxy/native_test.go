@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/router"
 )
 
@@ -127,7 +128,7 @@ func TestEnginesUsageIsReadUnderItsOwnNames(t *testing.T) {
 		"TGI has none": {`{"generated_text":"x","details":{"generated_tokens":3}}`, usage{0, -1, 0}},
 		"no lies":      {`{"prompt_eval_count":10,"cached_tokens":20}`, usage{10, 10, 0}},
 	} {
-		w := &responseScanner{style: ollamaStyle, events: false}
+		w := &responseScanner{style: apierror.Ollama, events: false}
 		w.native = true
 		w.feed([]byte(c.answer))
 		w.end()

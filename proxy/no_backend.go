@@ -4,12 +4,13 @@ import (
 	"fmt"
 	"slices"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/router"
 )
 
 // noBackend is the error where none of these backends can take a request. It says how many
 // there are and what keeps them, and asks for another try only where that may soon help.
-func noBackend(list []*router.Backend) *apiError {
+func noBackend(list []*router.Backend) *apierror.Error {
 	count := make(map[router.Standing]int)
 	for _, b := range list {
 		count[b.Standing()]++
@@ -27,13 +28,13 @@ func noBackend(list []*router.Backend) *apiError {
 	default:
 		message = fmt.Sprintf("No backend is up: 0 of %d are healthy. Those who run this gateway see why by `kvca status`.", len(list))
 	}
-	return unavailable("no_backend", message)
+	return apierror.Unavailable("no_backend", message)
 }
 
 // noModels is the error where no model is known to be served.
-func noModels(list []*router.Backend) *apiError {
+func noModels(list []*router.Backend) *apierror.Error {
 	if slices.ContainsFunc(list, isAvailable) {
-		return unavailable("no_backend", "The backends that are up list no models: an operator has to configure them.")
+		return apierror.Unavailable("no_backend", "The backends that are up list no models: an operator has to configure them.")
 	}
 	return noBackend(list)
 }

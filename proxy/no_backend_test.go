@@ -27,7 +27,7 @@ func TestAnotherTryIsAskedForOnlyWhereItMayHelp(t *testing.T) {
 			list = append(list, b)
 		}
 		got := noBackend(list)
-		if !strings.Contains(got.message, c.want) || strings.Contains(got.message, "Try again") != c.retry || got.status != 503 || got.code != "no_backend" {
+		if !strings.Contains(got.Message, c.want) || strings.Contains(got.Message, "Try again") != c.retry || got.Status != 503 || got.Code != "no_backend" {
 			t.Errorf("%v: %+v", c.standings, got)
 		}
 	}

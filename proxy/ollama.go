@@ -6,10 +6,12 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"kvca/proxy/internal/apierror"
 )
 
 // tagList answers /api/tags by itself.
-var tagList = &endpoint{path: "/api/tags", methods: []string{http.MethodGet, http.MethodHead}, style: ollamaStyle, local: (*client).listTags}
+var tagList = &endpoint{path: "/api/tags", methods: []string{http.MethodGet, http.MethodHead}, style: apierror.Ollama, local: (*client).listTags}
 
 // ollamaModel is a model as Ollama lists it. The gateway knows no sizes and digests, but clients
 // need the members.

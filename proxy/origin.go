@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"kvca/proxy/internal/apierror"
 )
 
 // checkOrigin refuses requests of web pages that are not permitted. A gateway on loopback
@@ -30,8 +32,8 @@ func (c *client) checkOrigin(hasKey bool) error {
 	case c.allowsOrigin(origin), isSameOrigin(c.r.Header):
 	case local && !hasKey,
 		c.endpoint.socket && (local || len(c.cfg.AllowedOrigins) > 0) && !isOriginOf(c.r.Host, origin):
-		return forbidden("foreign_origin",
-			"Pages of the origin "+quoteShort(origin)+" may not use this gateway. Its operator can permit them with --allow-origin.", "")
+		return apierror.Forbidden("foreign_origin",
+			"Pages of the origin "+apierror.Quote(origin)+" may not use this gateway. Its operator can permit them with --allow-origin.", "")
 	case !hasKey:
 		return nil
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -33,8 +34,8 @@ func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 // defaultClass is that of clients without a tenant.
 const defaultClass = 5
 
-func overloaded(code, message string) *apiError {
-	return &apiError{status: http.StatusTooManyRequests, code: code, message: message, retryAfter: 2}
+func overloaded(code, message string) *apierror.Error {
+	return &apierror.Error{Status: http.StatusTooManyRequests, Code: code, Message: message, RetryAfter: 2}
 }
 
 // queueLength is the number of waiters.

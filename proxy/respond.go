@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/state/cbr"
 )
 
@@ -123,7 +124,7 @@ func (x *exchange) finishResponse(a *answer, out *clientWriter) {
 		fault := shuttingDown()
 		if !x.client.isCutOff() {
 			x.reportToBreaker(backend.StreamFailure)
-			fault = &apiError{status: http.StatusBadGateway, code: "stream_broken", message: cmp.Or(stallReason(a.err), "The backend's stream ended before it was complete.")}
+			fault = &apierror.Error{Status: http.StatusBadGateway, Code: "stream_broken", Message: cmp.Or(stallReason(a.err), "The backend's stream ended before it was complete.")}
 		}
 		if a.scanner.events && !a.scanner.compressed {
 			out.write(a.streamErrorEvent(fault, &x.client)) // best effort: the connection is cut next

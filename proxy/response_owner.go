@@ -8,9 +8,10 @@ import (
 	"strconv"
 	"strings"
 
-	"kvca/state/chain"
-
 	"github.com/dchest/siphash"
+
+	"kvca/proxy/internal/apierror"
+	"kvca/state/chain"
 )
 
 // A response that an engine keeps belongs to the tenant that made it. Engines that keep any
@@ -51,9 +52,9 @@ func (cl *caller) ownsResponse(id string, key chain.Key, known *responseLocator)
 }
 
 // responseNotFound is the error both for an unknown response and for another tenant's.
-func responseNotFound(id, param string) *apiError {
-	return &apiError{
-		status: http.StatusNotFound, code: "response_not_found", param: param,
-		message: "No backend keeps the response " + quoteShort(id) + " for this client: it was made elsewhere or with another key, deleted, or forgotten. Send the whole conversation instead. (Gateways with --share-responses let all keys use it.)",
+func responseNotFound(id, param string) *apierror.Error {
+	return &apierror.Error{
+		Status: http.StatusNotFound, Code: "response_not_found", Param: param,
+		Message: "No backend keeps the response " + apierror.Quote(id) + " for this client: it was made elsewhere or with another key, deleted, or forgotten. Send the whole conversation instead. (Gateways with --share-responses let all keys use it.)",
 	}
 }

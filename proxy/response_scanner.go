@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 )
 
 // maxLine bounds the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage.
@@ -16,7 +17,7 @@ const maxLine = 256 << 10
 // responseScanner inspects an answer as it passes, without delaying or changing it. It finds error
 // events, the first output, the end, the token counts, and the id of a stored response.
 type responseScanner struct {
-	style       apiStyle
+	style       apierror.Style
 	events      bool // a stream of events, else one JSON value
 	jsonLines   bool // each line is an event, a JSON value
 	native      bool // usage stands under an engine's own names
@@ -29,14 +30,13 @@ type responseScanner struct {
 	onResponseID func(id string)
 
 	streamEnd
-	sawOutput    bool          // the first output of a stream went by
-	failed       bool          // an error event went by
-	errorCause   backend.Cause // what it says
-	sawLast      bool          // the last event of a stream went by
-	cutInEvent   bool          // the stream has ended inside an event
-	responseID   string        // of the Responses API
-	nextSequence int64         // the sequence number of its next event
-	chunks       int64         // pieces of a stream so far, of about a token each
+	apierror.Position
+	sawOutput  bool          // the first output of a stream went by
+	failed     bool          // an error event went by
+	errorCause backend.Cause // what it says
+	sawLast    bool          // the last event of a stream went by
+	cutInEvent bool          // the stream has ended inside an event
+	chunks     int64         // pieces of a stream so far, of about a token each
 
 	partialLine []byte // an event line whose end has not come yet
 	overlong    bool   // the line exceeds maxLine: scan it to its end
@@ -57,9 +57,9 @@ func (w *responseScanner) feed(b []byte) {
 	if w.compressed {
 		return
 	}
-	if w.style == responsesStyle && w.responseID == "" {
-		if w.responseID = findResponseID(b); w.responseID != "" && w.onResponseID != nil {
-			w.onResponseID(w.responseID)
+	if w.style == apierror.Responses && w.ResponseID == "" {
+		if w.ResponseID = findResponseID(b); w.ResponseID != "" && w.onResponseID != nil {
+			w.onResponseID(w.ResponseID)
 		}
 	}
 	if !w.events {
@@ -79,7 +79,7 @@ func (w *responseScanner) feed(b []byte) {
 
 // endStream takes the last line, which may lack its line feed. A second call does nothing.
 func (w *responseScanner) endStream() {
-	known := w.knownEvents || w.native || w.style == responsesStyle
+	known := w.knownEvents || w.native || w.style == apierror.Responses
 	switch {
 	case w.overlong || !isWholeLine(w.partialLine):
 		w.cutInEvent = known && !w.sawLast
@@ -116,7 +116,7 @@ func (w *responseScanner) endLine(b []byte) {
 		b = w.partialLine
 	}
 	if w.overlong { // unread, so it may be the last unless its name or its API says otherwise
-		w.complete = w.complete || w.ending || !w.named && (w.native || w.style != openAIStyle)
+		w.complete = w.complete || w.ending || !w.named && (w.native || w.style != apierror.OpenAI)
 	} else {
 		w.scanLine(b)
 	}
@@ -162,10 +162,10 @@ var preludes = [][]byte{
 // isPrelude reports whether the data of an event is no output. Most engines name the event on a
 // line before.
 func (w *responseScanner) isPrelude(b []byte) bool {
-	if w.decodeLeg && w.chunks == 0 && w.style == openAIStyle {
+	if w.decodeLeg && w.chunks == 0 && w.style == apierror.OpenAI {
 		return bytes.Contains(b, []byte(`"content":""`))
 	}
-	if w.prelude || w.style != responsesStyle {
+	if w.prelude || w.style != apierror.Responses {
 		return w.prelude
 	}
 	return slices.ContainsFunc(preludes, func(p []byte) bool { return bytes.Contains(b, p) })
@@ -188,12 +188,12 @@ func (w *responseScanner) scanData(b []byte) {
 	}
 	w.sawOutput = w.sawOutput || !w.isPrelude(b)
 	w.chunks++
-	if w.style == responsesStyle {
-		w.nextSequence = max(w.nextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
+	if w.style == apierror.Responses {
+		w.NextSequence = max(w.NextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
 	}
 	if w.failed && w.named || slices.ContainsFunc(errorPrefixes, func(p []byte) bool { return bytes.HasPrefix(b, p) }) {
 		w.scanError(b)
-		if w.style != responsesStyle { // response.failed may have usage
+		if w.style != apierror.Responses { // response.failed may have usage
 			return
 		}
 	}
@@ -211,9 +211,9 @@ func (w *responseScanner) scanForEnd(b []byte) {
 		w.complete = true
 	case w.native:
 		w.scanNative(b)
-	case w.style != openAIStyle && w.named:
+	case w.style != apierror.OpenAI && w.named:
 		w.complete = false
-	case w.style != openAIStyle:
+	case w.style != apierror.OpenAI:
 		w.scanUnnamed(b)
 	case w.knownEvents:
 		w.scanChoice(b)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvtransfer"
 )
 
@@ -57,7 +58,7 @@ func (s *splitter) sendBoth(ctx context.Context, out outgoing) (o outcome, again
 	}
 	var err error
 	if out.body, err = kvtransfer.RoomBody(out.body, b.Host(), b.BootstrapPort()); err != nil {
-		return outcome{err: ambiguousBodyError(err)}, false
+		return outcome{err: apierror.FromFilter(err)}, false
 	}
 	x.query.SetBackend(b)
 	id := x.client.id + "-" + rand.Text()

@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/router"
 )
 
@@ -102,8 +103,8 @@ func (x *exchange) pinStoredResponse() error {
 }
 
 // responseUnavailable is the error where only a backend that is down can have the response.
-func responseUnavailable(id string) *apiError {
-	e := unavailable("response_unavailable", "The backend that keeps the response "+quoteShort(id)+" can't be asked now. Try again, or send the whole conversation instead.")
-	e.param = "response_id"
+func responseUnavailable(id string) *apierror.Error {
+	e := apierror.Unavailable("response_unavailable", "The backend that keeps the response "+apierror.Quote(id)+" can't be asked now. Try again, or send the whole conversation instead.")
+	e.Param = "response_id"
 	return e
 }

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvtransfer"
 )
 
@@ -16,7 +17,7 @@ type outgoing struct {
 
 // guardTransfers returns the request without an untrusted client's transfer fields and routing
 // headers, whatever Config.Steering says. One such field can stop an engine that has a KV connector,
-// or make it answer from another client's cache. The error is an *apiError.
+// or make it answer from another client's cache. The error is an *apierror.Error.
 func (cl *caller) guardTransfers(c *client, out outgoing) (outgoing, error) {
 	if cl.trusted {
 		return out, nil
@@ -33,7 +34,7 @@ func (cl *caller) guardTransfers(c *client, out outgoing) (outgoing, error) {
 	}
 	var err error
 	out.body, err = kvtransfer.StripFields(out.body)
-	return out, ambiguousBodyError(err)
+	return out, apierror.FromFilter(err)
 }
 
 // checkFormForTransfers refuses a form that may have transfer fields. vLLM reads the form field
@@ -46,6 +47,6 @@ func checkFormForTransfers(body []byte, boundary string) error {
 	if allowed {
 		return nil
 	}
-	return forbidden("field_not_allowed",
+	return apierror.Forbidden("field_not_allowed",
 		"The form has transfer parameters in vllm_xargs, or a part that engines may read in another way. Leave it out.", "vllm_xargs")
 }

@@ -1,6 +1,10 @@
 package proxy
 
-import "bytes"
+import (
+	"bytes"
+
+	"kvca/proxy/internal/apierror"
+)
 
 // usage is what an engine reports of a prompt, in tokens.
 type usage struct {
@@ -32,7 +36,7 @@ func (w *responseScanner) scanUsage(b []byte) {
 	w.nativeUsage.readTimings(b)
 	switch {
 	case !hasTokenCounts(b):
-	case w.style == openAIStyle:
+	case w.style == apierror.OpenAI:
 		w.usageText = append(w.usageText[:0], b...) // the last one says most
 	default:
 		w.mergeUsage(parseUsage(b))

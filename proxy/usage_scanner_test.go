@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"kvca/proxy/internal/apierror"
 )
 
 const someUsage = `"usage": {"prompt_tokens":700,"completion_tokens":3,"prompt_tokens_details":{"cached_tokens":512}}`
@@ -35,7 +37,7 @@ func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
 }
 
 func TestUsageInALongEventIsCounted(t *testing.T) {
-	w := &responseScanner{style: responsesStyle, events: true}
+	w := &responseScanner{style: apierror.Responses, events: true}
 	w.knownEvents = true
 	text := opening("resp_1") + "event: response.completed\ndata: {\"response\":{\"instructions\":\"" + strings.Repeat("rule ", maxLine/4) + "\"," + someUsage + "}}\n\n"
 	for rest := text; rest != ""; {

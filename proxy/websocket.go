@@ -11,6 +11,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/state/cbr"
 )
 
@@ -20,16 +21,16 @@ func (r *routing) identifySocket() error {
 		if r.client.r.ProtoMajor == 1 { // in later versions the header is a fault
 			r.client.w.Header()["Upgrade"], r.client.w.Header()["Connection"] = []string{"websocket"}, []string{"Upgrade"}
 		}
-		return &apiError{status: http.StatusUpgradeRequired, code: "upgrade_required", message: "The path " + r.client.endpoint.path + " is for WebSockets: connect by HTTP/1.1 with Upgrade: websocket."}
+		return &apierror.Error{Status: http.StatusUpgradeRequired, Code: "upgrade_required", Message: "The path " + r.client.endpoint.path + " is for WebSockets: connect by HTTP/1.1 with Upgrade: websocket."}
 	}
 	r.rewrittenTarget = ""
 	query, err := url.ParseQuery(r.client.r.URL.RawQuery)
 	if err != nil {
-		return badRequest("invalid_query", "The query can't be read without doubt: "+err.Error()+".", "")
+		return apierror.BadRequest("invalid_query", "The query can't be read without doubt: "+err.Error()+".", "")
 	}
 	names := query["model"]
 	if len(names) > 1 {
-		return badRequest("ambiguous_model", "The address names its model more than once: send one \"model\".", "model")
+		return apierror.BadRequest("ambiguous_model", "The address names its model more than once: send one \"model\".", "model")
 	}
 	name := strings.Join(names, "")
 	if name == "" {
@@ -117,7 +118,7 @@ func (x *exchange) acquireSocketSlot() error {
 		return nil
 	}
 	if x.hasSocketSlot = x.p.sockets.acquireSlot(x.cfg.MaxSockets); !x.hasSocketSlot {
-		return unavailable("gateway_busy", "The gateway has as many WebSockets open as it may. Try again shortly.")
+		return apierror.Unavailable("gateway_busy", "The gateway has as many WebSockets open as it may. Try again shortly.")
 	}
 	return nil
 }
@@ -151,7 +152,7 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	}
 	conn, buffered, err := http.NewResponseController(x.client.w).Hijack()
 	if err != nil {
-		return &apiError{status: http.StatusInternalServerError, code: "internal_error", message: "The connection can't be made a WebSocket."}
+		return &apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The connection can't be made a WebSocket."}
 	}
 	x.client.status, x.client.started = http.StatusSwitchingProtocols, true
 	head["Connection"], head["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}

@@ -104,6 +104,12 @@ func checkImport(t *testing.T, room, pkg, imported string) {
 		t.Errorf("%s imports %s, which is for tests only", pkg, imported)
 	}
 	if target == room {
+		if strings.HasPrefix(pkg, "proxy/internal/") && rest == "proxy" {
+			t.Errorf("%s imports the request path", pkg)
+		}
+		if pkg == "proxy" && strings.HasPrefix(rest, "proxy/internal/") {
+			return
+		}
 		if allowed, ok := mayImportInRoom[pkg]; ok && !slices.Contains(allowed, rest) {
 			t.Errorf("%s imports %s: within %s it may import only %v", pkg, imported, room, allowed)
 		}

@@ -5,6 +5,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"maps"
 	"net/http"
@@ -24,8 +25,9 @@ func TestManualListsErrorCodes(t *testing.T) {
 		meanings[row[1]] = row[2]
 	}
 	rows := make(map[string]bool)
-	for _, files := range parsePackages(t, "cmd", "proxy", "state/cbr") {
-		findErrorCodes(files, func(status int, code string) {
+	packages := parsePackages(t, "cmd", "proxy", "state/cbr")
+	for _, files := range packages {
+		findErrorCodes(slices.Concat(files, packages[repository+"proxy/internal/apierror"]), func(status int, code string) {
 			if meanings[code] == "" {
 				t.Errorf("%s does not explain %s: run make docs and fill in its row", page, code)
 			}
@@ -76,12 +78,12 @@ func findErrorCodes(files []*ast.File, report func(status int, code string)) {
 			switch n := node.(type) {
 			case *ast.CompositeLit:
 				for _, element := range n.Elts {
-					if field, ok := element.(*ast.KeyValueExpr); ok && fmt.Sprint(field.Key) == "code" {
+					if field, ok := element.(*ast.KeyValueExpr); ok && strings.EqualFold(fmt.Sprint(field.Key), "code") {
 						found(statusIn(n), field.Value)
 					}
 				}
 			case *ast.CallExpr:
-				if f := functions[fmt.Sprint(n.Fun)]; f != nil {
+				if f := functions[strings.TrimPrefix(types.ExprString(n.Fun), "apierror.")]; f != nil {
 					found(statusIn(n, f), n.Args[codeParameter(f)])
 				}
 			case *ast.ValueSpec:
