@@ -13,6 +13,8 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/control"
+	"kvca/proxy/internal/workers"
 	"kvca/proxy/kvlookup"
 	"kvca/state"
 	"kvca/state/blockmap"
@@ -70,6 +72,10 @@ func NewAdmin(c AdminConfig) http.Handler {
 	mux.HandleFunc("POST /backends/{id}/undrain", a.setDrained(false, a.pool.Undrain))
 	mux.HandleFunc("POST /explain", a.explain)
 	mux.HandleFunc("GET /internal/kv-index", a.kvIndex)
+	(&workers.API{Pool: a.pool, Ready: a.ready, Add: a.add, Remove: a.remove}).Register(mux)
+	for path := range control.Commands {
+		mux.HandleFunc("POST "+path, a.command)
+	}
 	if c.Live != nil {
 		mux.HandleFunc("GET /live", c.Live.ServeLive)
 		mux.HandleFunc("GET /decisions", c.Live.ServeDecisions)
@@ -82,7 +88,15 @@ func NewAdmin(c AdminConfig) http.Handler {
 		mux.HandleFunc("/debug/pprof/"+path, refuseCrossSite(h))
 	}
 	// A web page that an operator looks at must not change anything here.
-	return http.NewCrossOriginProtection().Handler(mux)
+	handler := http.NewCrossOriginProtection().Handler(mux)
+	c.Proxy.admin.Store(&handler)
+	return handler
+}
+
+// command sends a control request to the engines, without the admin token.
+func (a *admin) command(w http.ResponseWriter, r *http.Request) {
+	r.Header = http.Header{"Content-Type": r.Header["Content-Type"], "Content-Encoding": r.Header["Content-Encoding"]}
+	a.Proxy.Trusted().ServeHTTP(w, r)
 }
 
 // refuseCrossSite refuses requests that another site's page causes, such as by an image whose
@@ -114,7 +128,7 @@ func (a *admin) readyz(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (a *admin) backends(w http.ResponseWriter, _ *http.Request) {
-	writeJSON(w, http.StatusOK, map[string]any{"backends": a.pool.Status()})
+	apierror.WriteJSON(w, http.StatusOK, map[string]any{"backends": a.pool.Status()})
 }
 
 // maxAdminBody bounds what is read of a request to the admin API, /explain apart.
@@ -153,7 +167,7 @@ func (a *admin) addBackend(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		apierror.WriteAdmin(w, http.StatusBadRequest, "invalid_backend", err.Error())
 	default:
-		writeJSON(w, http.StatusCreated, map[string]string{"id": b.ID, "url": b.URL, "state": "added"})
+		apierror.WriteJSON(w, http.StatusCreated, map[string]string{"id": b.ID, "url": b.URL, "state": "added"})
 	}
 }
 
@@ -175,8 +189,12 @@ func (a *admin) change(f func(id string) error) http.HandlerFunc {
 // add adds a backend here and at the peers. If it can't be sent to them, it is not added here
 // either.
 func (a *admin) add(c backend.Config) error {
+	twin := a.pool.WithURL(c.URL)
 	if err := a.pool.Add(c); err != nil {
 		return err
+	}
+	if twin != nil {
+		a.Proxy.services.Logger.Warn("two backends are one server, which gets twice its share: keep one", "backend", c.ID, "other", twin.ID())
 	}
 	if err := a.Cluster.Added(c); err != nil {
 		return errors.Join(err, a.pool.Drop(c.ID))

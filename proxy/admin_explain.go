@@ -21,7 +21,7 @@ func (a *admin) explain(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		apierror.From(err).Write(w, apierror.OpenAI, requestID(r.Header))
 	default:
-		writeJSON(w, http.StatusOK, decision)
+		apierror.WriteJSON(w, http.StatusOK, decision)
 	}
 }
 

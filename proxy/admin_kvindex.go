@@ -20,7 +20,7 @@ func (a *admin) kvIndex(w http.ResponseWriter, r *http.Request) {
 	if filter, cursor, limit, fault := a.kvQuery(r); fault != nil {
 		fault.Write(w, apierror.OpenAI, "")
 	} else {
-		writeJSON(w, http.StatusOK, a.KVIndex.List(filter, cursor, limit))
+		apierror.WriteJSON(w, http.StatusOK, a.KVIndex.List(filter, cursor, limit))
 	}
 }
 

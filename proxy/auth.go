@@ -94,13 +94,10 @@ func keyInQuery(r *http.Request) bool {
 }
 
 // keyStillValid reports whether the key of an open WebSocket is still valid for its model.
-func (cl *caller) keyStillValid(tenants Tenants, model string) bool {
-	t, err := tenants.FindAgain(cl.keys)
-	return err == nil && t.Name == cl.tenant.Name && t.Allows(model)
+func (x *exchange) keyStillValid() bool {
+	t, err := x.p.services.Tenants.FindAgain(x.caller.keys)
+	return err == nil && t.Name == x.caller.name() && x.routing.models.allows(t, x.routing.parsed.Model)
 }
-
-// mayUse reports whether the request's tenant may use a model.
-func (cl *caller) mayUse(model string) bool { return cl.tenant == nil || cl.tenant.Allows(model) }
 
 // hasModelList reports whether there are models that its tenant may not use.
 func (cl *caller) hasModelList() bool { return cl.tenant != nil && len(cl.tenant.Models) > 0 }

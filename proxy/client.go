@@ -131,7 +131,7 @@ func (c *client) style() apierror.Style {
 
 func (c *client) answerJSON(v any) {
 	c.status, c.started = http.StatusOK, true
-	writeJSON(c.w, c.status, v)
+	apierror.WriteJSON(c.w, c.status, v)
 }
 
 // clientWriter writes to the client. A client that takes nothing for a while is cut off by a

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/control"
 	"kvca/state/cbr"
 )
 
@@ -22,7 +23,7 @@ type endpoint struct {
 	needsModel bool
 	// hasResponseID says whether the path ends in the id of a response.
 	hasResponseID bool
-	// takesSalt says whether engines take a cache_salt there although the path has no CBR.
+	// takesSalt says whether engines take a cache_salt there although it is none of the vendors' APIs.
 	takesSalt bool
 	// native says whether the path is an engine's own, and usage stands under the
 	// engine's own names.
@@ -35,8 +36,12 @@ type endpoint struct {
 	form bool
 	// custom says whether the operator named the path: nothing is known of its bodies.
 	custom bool
-	// local answers without a backend, nil for what goes to one.
-	local func(*client, *modelResolver) error
+	// operator says whether only the admin API and the trusted listener serve the path.
+	operator bool
+	// command is nil unless the path changes the state of engines.
+	command *control.Command
+	// local serves a request that is not routed to one backend; nil for those that are.
+	local func(*exchange) error
 }
 
 var post = []string{http.MethodPost}
@@ -79,6 +84,7 @@ func init() {
 		{path: "/classify", computes: true},
 		{path: "/pooling", computes: true},
 
+		{path: "/inference/v1/generate", cbr: cbr.TokenIDs, computes: true, takesSalt: true},
 		{path: "/api/chat", cbr: cbr.OllamaChat, style: apierror.Ollama, native: true, computes: true},
 		{path: "/api/generate", cbr: cbr.OllamaGenerate, style: apierror.Ollama, native: true, computes: true},
 		{path: "/api/embed", style: apierror.Ollama, native: true, computes: true},
@@ -92,14 +98,14 @@ func init() {
 		e.methods = post
 		endpoints[e.path] = e
 	}
-	for _, e := range []*endpoint{root, modelList, tagList, engineVersion, realtime} {
+	for _, e := range []*endpoint{root, modelList, tagList, loadedList, engineVersion, realtime} {
 		endpoints[e.path] = e
 	}
 }
 
 var (
 	// root is what Ollama's client and others ask to learn whether a server is there.
-	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*client).serveRoot}
+	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*exchange).serveRoot}
 	// engineVersion is what clients of Ollama ask first.
 	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: apierror.Ollama, native: true, anyBackend: true}
 	realtime      = &endpoint{path: "/v1/realtime", methods: []string{http.MethodGet}, socket: true}
@@ -114,7 +120,12 @@ var storedResponse = &endpoint{
 
 // passThrough makes the endpoint of a path that the operator configured.
 func passThrough(path string) *endpoint {
-	return &endpoint{path: path, computes: true, custom: true, methods: []string{http.MethodGet, http.MethodPost}}
+	e := &endpoint{path: path, computes: true, custom: true, methods: []string{http.MethodGet, http.MethodPost}}
+	if command, ok := control.Commands[path]; ok {
+		e.computes = false
+		e.command, e.local = &command, (*exchange).serveCommand
+	}
+	return e
 }
 
 const responsesPrefix = "/v1/responses/"
@@ -126,6 +137,9 @@ func (c *activeConfig) endpointOf(path string) *endpoint {
 	}
 	if rest, ok := strings.CutPrefix(path, responsesPrefix); ok && plainPath(rest) {
 		return storedResponse
+	}
+	if strings.HasPrefix(path, workersPrefix) {
+		return oneWorker
 	}
 	if strings.HasPrefix(path, modelsPrefix) && len(path) > len(modelsPrefix) {
 		return modelList

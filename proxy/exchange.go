@@ -68,6 +68,9 @@ func (x *exchange) serve() error {
 	if err := c.checkRequest(x.p.pool); err != nil {
 		return err
 	}
+	if err := c.checkOperator(); err != nil {
+		return err
+	}
 	if err := x.caller.authenticate(c, x.p.services.Tenants); err != nil {
 		return err
 	}
@@ -75,10 +78,13 @@ func (x *exchange) serve() error {
 		return err
 	}
 	if c.endpoint.local != nil {
-		return c.endpoint.local(c, &x.routing.models)
+		return c.endpoint.local(x)
 	}
 	if err := runStages(x.readBody, x.filterBody, x.identify, x.checkLimits); err != nil {
 		return err
+	}
+	if x.unloadsModel() {
+		return x.unloadModel()
 	}
 	x.p.prefixChanges.observe(&x.routing)
 	x.routing.releaseParser()

@@ -37,7 +37,7 @@ type routing struct {
 
 // identify is the stage that finds the request's model, chain and candidates.
 func (x *exchange) identify() error {
-	err := runStages(x.routing.identify, x.pinStoredResponse)
+	err := runStages(x.routing.acceptOldModelName, x.routing.identify, x.pinStoredResponse)
 	x.routing.request.MaySplit = err == nil && x.routing.maySplit()
 	x.routing.fingerprint = x.routing.hashPrompt()
 	x.routing.parsedAt = time.Now()
@@ -46,7 +46,6 @@ func (x *exchange) identify() error {
 
 func (r *routing) identify() error {
 	e := r.client.endpoint
-	r.models.ollama = e.style == apierror.Ollama
 	switch {
 	case e.hasResponseID, e.anyBackend:
 		r.backends, r.request = r.models.pool.All(), router.Request{}
@@ -75,7 +74,7 @@ func (r *routing) identifyBody() error {
 	if len(r.body.data) == 0 {
 		return apierror.BadRequest("invalid_json", "The request has no body: a JSON object was expected.", "")
 	}
-	if err := r.models.caller.checkModelFields(e, r.body.data); err != nil {
+	if err := r.models.checkModelFields(e, r.body.data); err != nil {
 		return err
 	}
 	r.parser, r.hasher = bodyParsers.Get().(*bodyParser), hashers.Get().(*chain.Hasher)
@@ -92,6 +91,9 @@ func (r *routing) identifyBody() error {
 		return err
 	}
 	r.setModel(parsed, len(r.body.data))
+	if parsed.PrivateKey {
+		r.identifyAdapter()
+	}
 	if q := &r.request; e.cbr == cbr.Other {
 		q.SkipsCache = parsed.SkipsCache
 	} else if e.computes { // counting tokens puts nothing into a cache

@@ -14,7 +14,12 @@ func (x *exchange) checkLimits() error {
 	if cl.tenant == nil || limiter == nil || cl.admitted {
 		return nil
 	}
-	permit, refusal := limiter.Admit(x.client.r.Context(), cl.tenant, x.routing.parsed.Model, x.cfg.otherNames, x.routing.estimateTokens())
+	r := &x.routing
+	model := r.parsed.Model
+	if adapter := r.request.Model; adapter != model && len(r.models.limitedNames(adapter)) > 0 {
+		model = adapter
+	}
+	permit, refusal := limiter.Admit(x.client.r.Context(), cl.tenant, model, r.models.limitedNames, r.estimateTokens())
 	if refusal != nil {
 		return &apierror.Error{
 			Status: http.StatusTooManyRequests, Code: "rate_limit_exceeded", RetryAfter: int(refusal.RetryAfter / time.Second),

@@ -14,7 +14,7 @@ import (
 // "" if the model itself is to be tried.
 func (m *modelResolver) chooseFallback(model string) string {
 	m.fallbackFor = ""
-	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.caller.mayUse(model) || m.hasAvailableBackend(model) {
+	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.mayUse(model) || m.hasAvailableBackend(model) {
 		return ""
 	}
 	other := m.nextFallback(model)
@@ -28,7 +28,7 @@ func (m *modelResolver) chooseFallback(model string) string {
 // or "".
 func (m *modelResolver) nextFallback(current string) string {
 	for _, other := range m.cfg.Fallbacks[cmp.Or(m.fallbackFor, current)] {
-		if other != current && m.caller.mayUse(other) && m.hasAvailableBackend(other) {
+		if other != current && m.mayUse(other) && m.hasAvailableBackend(other) {
 			return other
 		}
 	}

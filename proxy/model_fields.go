@@ -1,8 +1,6 @@
 package proxy
 
 import (
-	"encoding/json"
-
 	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/apierror"
 )
@@ -13,8 +11,8 @@ var adapterFields = []string{"lora_path", "lora", "adapter_id"}
 
 // checkModelFields guards a tenant's model list. It refuses a body in which another parser may find
 // another model, and adapters that are not on the list.
-func (cl *caller) checkModelFields(e *endpoint, body []byte) error {
-	if !cl.hasModelList() {
+func (m *modelResolver) checkModelFields(e *endpoint, body []byte) error {
+	if !m.caller.hasModelList() {
 		return nil
 	}
 	names := []string{"model"}
@@ -44,7 +42,7 @@ func (cl *caller) checkModelFields(e *endpoint, body []byte) error {
 		adapters = append(adapters, more...)
 	}
 	for _, a := range adapters {
-		if err := cl.checkAdapter(a); err != nil {
+		if err := m.checkAdapter(a); err != nil {
 			return err
 		}
 	}
@@ -53,19 +51,32 @@ func (cl *caller) checkModelFields(e *endpoint, body []byte) error {
 
 // checkAdapter takes the value of a member that chooses adapters: null, or names that the
 // tenant may use as models.
-func (cl *caller) checkAdapter(value []byte) error {
-	var one *string
-	names := make([]*string, 1)
-	if json.Unmarshal(value, &one) == nil {
-		names[0] = one
-	} else if json.Unmarshal(value, &names) != nil {
+func (m *modelResolver) checkAdapter(value []byte) error {
+	names, ok := adapterNames(value)
+	if !ok {
 		return apierror.Forbidden("model_not_allowed",
 			"The request chooses adapters in a way that can't be checked against the models of the key that was sent. Name the adapter as the model.", "model")
 	}
+	bases := m.pool.BaseModels()
 	for _, name := range names {
-		if name != nil && !cl.mayUse(*name) {
-			return modelNotAllowed(*name)
+		if !m.mayUse(name) && !m.mayUseAdapter(bases, name) {
+			return modelNotAllowed(name)
 		}
 	}
 	return nil
+}
+
+// mayUseAdapter reports whether the tenant may use the adapter as BASE:NAME, with each base that has it.
+func (m *modelResolver) mayUseAdapter(bases []string, name string) (allowed bool) {
+	for _, base := range bases {
+		model := adapterModel(base, name)
+		if m.pool.Adapter(model) == "" {
+			continue
+		}
+		if !m.mayUse(model) {
+			return false
+		}
+		allowed = true
+	}
+	return allowed
 }

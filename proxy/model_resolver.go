@@ -8,6 +8,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/tenant"
 	"kvca/state/cbr"
 )
 
@@ -17,7 +18,6 @@ type modelResolver struct {
 	pool   *backend.Pool
 	cfg    *activeConfig
 	caller *caller
-	ollama bool // a name may lack its default tag
 
 	fallbackFor string   // the model that was asked for, if another serves the request
 	failed      []string // models whose backends have all failed this request
@@ -32,18 +32,42 @@ func (m *modelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 			return "", nil, err
 		}
 	}
-	if m.ollama {
-		name = m.withDefaultTag(name)
-	}
-	name = cmp.Or(m.chooseFallback(m.cfg.resolveAlias(name)), name)
-	model = m.cfg.resolveAlias(name)
+	model = m.findModel(name)
+	model = cmp.Or(m.chooseFallback(model), model)
 	if _, known := m.pool.Model(model); !known {
 		return "", nil, m.unknownModelError(name)
 	}
-	if !m.caller.mayUse(model) {
+	if !m.mayUse(model) {
 		return "", nil, modelNotAllowed(name)
 	}
 	return model, cmp.Or(m.cfg.Rules[model], m.cfg.Rules[""]), nil
+}
+
+// findModel is listedName, after the model lists have been read again if no backend serves the name.
+func (m *modelResolver) findModel(name string) string {
+	if model := m.listedName(name); m.isServed(model) || !m.mayUse(model) {
+		return model
+	}
+	m.pool.SearchModel(name, func() bool { return m.isServed(m.listedName(name)) })
+	return m.listedName(name)
+}
+
+func (m *modelResolver) isServed(model string) bool {
+	backends, _ := m.pool.Model(model)
+	return len(backends) > 0
+}
+
+// listedName is the name under which backends list the model of a client's name or alias.
+func (m *modelResolver) listedName(name string) string {
+	return m.pool.ListedName(m.cfg.resolveAlias(name))
+}
+
+// mayUse reports whether the tenant's list has the model, in any spelling that its engines take.
+func (m *modelResolver) mayUse(model string) bool { return m.allows(m.caller.tenant, model) }
+
+// allows is mayUse for a tenant, which may be nil.
+func (m *modelResolver) allows(t *tenant.Tenant, model string) bool {
+	return t == nil || t.Allows(model) || slices.ContainsFunc(t.Models, func(name string) bool { return m.pool.ListedName(name) == model })
 }
 
 // unknownModelError is the error for a model that no backend has listed.
@@ -58,16 +82,16 @@ func (m *modelResolver) unknownModelError(name string) error {
 	return apierror.UnknownModel(name, known)
 }
 
-// onlyModel returns the model for a request that names none, if only one is served.
+// onlyModel returns the model for a request that names none, if only one is served. Adapters don't count.
 func (m *modelResolver) onlyModel() (string, error) {
-	models := m.pool.Models()
+	models := m.pool.BaseModels()
 	if len(models) == 0 {
 		models = m.pool.ScaledToZero()
 	}
-	if len(models) == 1 && m.caller.mayUse(models[0]) {
+	if len(models) == 1 && m.mayUse(models[0]) {
 		return models[0], nil
 	}
-	models = slices.DeleteFunc(models, func(name string) bool { return !m.caller.mayUse(name) })
+	models = slices.DeleteFunc(models, func(name string) bool { return !m.mayUse(name) })
 	if len(models) == 0 {
 		return "", noModels(m.pool.All())
 	}
@@ -77,28 +101,23 @@ func (m *modelResolver) onlyModel() (string, error) {
 // visibleNames are the names that the client may use, aliases included, sorted.
 func (m *modelResolver) visibleNames() []string {
 	names := append(m.pool.Models(), m.pool.ScaledToZero()...)
-	for alias, model := range m.cfg.Aliases {
-		if _, known := m.pool.Model(model); known {
+	for alias := range m.cfg.Aliases {
+		if _, known := m.pool.Model(m.listedName(alias)); known {
 			names = append(names, alias)
 		}
 	}
 	slices.Sort(names)
-	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !m.caller.mayUse(m.cfg.resolveAlias(name)) })
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !m.mayUse(m.listedName(name)) })
 }
 
 // resolveAlias is the name that backends know a model by.
 func (c *activeConfig) resolveAlias(name string) string { return cmp.Or(c.Aliases[name], name) }
 
-// otherNames are further names of a model, sorted: its aliases, and that without Ollama's
-// default tag.
-func (c *activeConfig) otherNames(model string) []string {
-	var names []string
-	if short, tagged := strings.CutSuffix(model, defaultTag); tagged {
-		names = append(names, short)
-	}
-	for alias, of := range c.Aliases {
-		if of == model {
-			names = append(names, alias)
+// limitedNames are the names of a model under which the tenant has limits, sorted.
+func (m *modelResolver) limitedNames(model string) (names []string) {
+	for name := range m.caller.tenant.PerModel {
+		if m.listedName(name) == model {
+			names = append(names, name)
 		}
 	}
 	slices.Sort(names)

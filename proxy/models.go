@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"encoding/json"
 	"net/http"
 	"slices"
 	"strings"
@@ -13,11 +12,12 @@ import (
 const modelsPrefix = "/v1/models/"
 
 // modelList is what the gateway answers by itself.
-var modelList = &endpoint{path: "/v1/models", methods: []string{http.MethodGet, http.MethodHead}, local: (*client).listModels}
+var modelList = &endpoint{path: "/v1/models", methods: []string{http.MethodGet, http.MethodHead}, local: (*exchange).listModels}
 
 // listModels answers /v1/models and /v1/models/{model}: what the backends list,
 // merged, and the aliases under their own names; of those what the client may use.
-func (c *client) listModels(m *modelResolver) error {
+func (x *exchange) listModels() error {
+	c, m := &x.client, &x.routing.models
 	cards := m.visibleCards()
 	name, one := strings.CutPrefix(c.r.URL.Path, modelsPrefix)
 	if !one {
@@ -27,8 +27,12 @@ func (c *client) listModels(m *modelResolver) error {
 		}{"list", cards})
 		return nil
 	}
+	listed := name
+	if x.cfg.Aliases[name] == "" {
+		listed = m.listedName(name)
+	}
 	for _, card := range cards {
-		if card.ID == name {
+		if card.ID == listed {
 			c.answerJSON(card)
 			return nil
 		}
@@ -41,9 +45,10 @@ func (c *client) listModels(m *modelResolver) error {
 func (m *modelResolver) visibleCards() []backend.ModelCard {
 	cards := m.pool.ModelCards()
 	cards = append(cards, m.pool.ScaledToZeroCards()...)
-	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.caller.mayUse(c.ID) })
+	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.mayUse(c.ID) })
 	own := len(cards)
-	for alias, model := range m.cfg.Aliases {
+	for alias := range m.cfg.Aliases {
+		model := m.listedName(alias)
 		if i := slices.IndexFunc(cards[:own], func(c backend.ModelCard) bool { return c.ID == model }); i >= 0 {
 			card := cards[i]
 			card.ID, card.Root = alias, model
@@ -51,16 +56,4 @@ func (m *modelResolver) visibleCards() []backend.ModelCard {
 		}
 	}
 	return cards
-}
-
-// writeJSON answers with v, which must be a type that encodes.
-func writeJSON(w http.ResponseWriter, status int, v any) {
-	b, err := json.MarshalIndent(v, "", " ")
-	if err != nil {
-		http.Error(w, err.Error(), http.StatusInternalServerError)
-		return
-	}
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(status)
-	w.Write(append(b, '\n')) // a client that is gone loses nothing
 }

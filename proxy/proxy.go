@@ -5,27 +5,31 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/http"
 	"sync/atomic"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/ollama"
 	"kvca/router"
 )
 
 // Proxy serves the client API. It is an http.Handler; its methods may be called
 // from any goroutine.
 type Proxy struct {
-	current       atomic.Pointer[activeConfig]
-	pool          *backend.Pool
-	router        *router.Router
-	services      Services
-	budget        bodyBudget
-	retries       retryBudget
-	responses     *responseLocator
-	sockets       socketSet
-	metrics       *metrics
-	splits        *splitMetrics
-	prefixChanges *prefixChanges
-	inFlight      atomic.Int64
+	current           atomic.Pointer[activeConfig]
+	pool              *backend.Pool
+	router            *router.Router
+	services          Services
+	budget            bodyBudget
+	retries           retryBudget
+	responses         *responseLocator
+	sockets           socketSet
+	metrics           *metrics
+	splits            *splitMetrics
+	prefixChanges     *prefixChanges
+	inFlight          atomic.Int64
+	admin             atomic.Pointer[http.Handler] // nil until NewAdmin
+	installed, loaded ollama.List
 }
 
 // New makes a proxy, or returns all faults of cfg.
@@ -38,6 +42,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.responses = newResponseLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
 	p.splits = newSplitMetrics(s.Registerer)
+	p.installed.Path, p.loaded.Path = tagList.path, loadedList.path
 	p.current.Store(newActiveConfig(cfg))
 	p.router.SetMaxActive(cfg.MaxActive)
 	return p, nil
@@ -53,7 +58,7 @@ type activeConfig struct {
 func newActiveConfig(cfg Config) *activeConfig {
 	c := &activeConfig{cfg, maps.Clone(endpoints)}
 	for _, path := range cfg.Paths {
-		if c.endpoints[path] == nil {
+		if e := c.endpoints[path]; e == nil || e.operator {
 			c.endpoints[path] = passThrough(path)
 		}
 	}
@@ -82,7 +87,6 @@ func (p *Proxy) Ready() bool { return p.pool.Ready() }
 
 // Knows reports whether a name is that of a model that a backend has, or an alias of one.
 func (p *Proxy) Knows(name string) bool {
-	_, known := p.pool.Model(p.config().resolveAlias(name))
-	_, tagged := p.pool.Model(name + defaultTag)
-	return known || tagged
+	_, known := p.pool.Model(p.pool.ListedName(p.config().resolveAlias(name)))
+	return known
 }

@@ -16,7 +16,7 @@ import (
 // The headers by which agents name their session and a subagent's parent. The first one
 // that is set counts.
 var (
-	sessionHeaders = []string{"X-Claude-Code-Session-Id", "Thread-Id", "Session-Id", "X-Opencode-Session-Id", "X-Session-Id", "X-Session-Affinity"}
+	sessionHeaders = []string{"X-Claude-Code-Session-Id", "Thread-Id", "Session-Id", "X-Opencode-Session-Id", "X-Session-Id", "X-Session-Affinity", "X-Smg-Routing-Key"}
 	parentHeaders  = []string{"X-Codex-Parent-Thread-Id", "X-Opencode-Parent-Session-Id", "X-Parent-Session-Id"}
 )
 

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvlookup"
 	"kvca/state"
 	"kvca/state/quota"
@@ -80,7 +81,7 @@ func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
 	if a.Discovery != nil {
 		sources = a.Discovery()
 	}
-	writeJSON(w, http.StatusOK, Status{
+	apierror.WriteJSON(w, http.StatusOK, Status{
 		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: ready, InFlight: a.Proxy.InFlight(),
 		Members:  cluster.Members,
 		Backends: a.backendStatus(&cluster),

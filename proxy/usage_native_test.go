@@ -5,13 +5,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/proxy/internal/apierror"
 )
 
 func TestUsageIsReadAsSlotEnginesReportIt(t *testing.T) {
 	const timings = `"timings":{"cache_n":900,"prompt_n":100,"prompt_ms":12.5,"predicted_n":500}}`
 	const prefill = 12500 * time.Microsecond
 	completion := `{"tokens_predicted":500,"tokens_evaluated":1000,"prompt":"` + strings.Repeat("x", maxLine) + `",` + timings
-	messages := responseScanner{style: anthropicStyle, events: true}
+	messages := responseScanner{style: apierror.Anthropic, events: true}
 	stream := func(first, last string) string {
 		return `data: {"message":{"usage":` + first + "}}\n\n" + `data: {"usage":` + last + "}\n\n"
 	}
@@ -26,7 +28,7 @@ func TestUsageIsReadAsSlotEnginesReportIt(t *testing.T) {
 		"an estimate first":   {messages, stream(`{"input_tokens":1320}`, `{"input_tokens":1000,"output_tokens":500}`), -1, 0},
 		"a repeated prompt":   {responseScanner{native: true}, completion, 900, prefill},
 		"the same, streamed":  {responseScanner{native: true, events: true}, "data: " + completion + "\n\n", 900, prefill},
-		"timings alone":       {responseScanner{style: openAIStyle, events: true}, `data: {"choices":[],` + timings + "\n\n", 900, prefill},
+		"timings alone":       {responseScanner{style: apierror.OpenAI, events: true}, `data: {"choices":[],` + timings + "\n\n", 900, prefill},
 		"Ollama's duration":   {responseScanner{native: true}, `{"prompt_eval_count":1000,"prompt_eval_duration":12500000,"eval_count":500}`, -1, prefill},
 	} {
 		for _, size := range []int{21, 67, 1 << 20} {

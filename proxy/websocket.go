@@ -160,7 +160,7 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	_, _ = io.ReadFull(buffered.Reader, early) // they are there
 	var keyValid func() bool
 	if x.caller.tenant != nil {
-		keyValid = func() bool { return x.caller.keyStillValid(x.p.services.Tenants, x.routing.parsed.Model) }
+		keyValid = x.keyStillValid
 	}
 	s := newSocketTunnel(conn, &backendWriter{ReadWriteCloser: end, idle: x.cfg.WriteIdle}, x.cfg.SocketIdle, keyValid)
 	defer s.close()

@@ -33,8 +33,16 @@ var subcommands = []func() *cli.Command{
 }
 
 func main() {
-	err := newApp(os.Stdin, os.Stdout, os.Stderr).RunContext(context.Background(), os.Args)
+	err := newApp(os.Stdin, os.Stdout, os.Stderr).RunContext(context.Background(), joinRouterArguments(os.Args))
 	os.Exit(report(os.Stderr, err))
+}
+
+// joinRouterArguments prepares a command line for the subcommands that take a node's flags.
+func joinRouterArguments(args []string) []string {
+	if len(args) > 1 && (args[1] == "serve" || args[1] == "config") {
+		return config.JoinRouterArguments(args)
+	}
+	return args
 }
 
 // newApp makes the program, reading from and writing to the given streams.

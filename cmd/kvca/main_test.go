@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { simtest.RunAndCheckLeaks(m) }
 func kvca(t *testing.T, in string, args ...string) (out, errs string, code int) {
 	t.Helper()
 	var o, e bytes.Buffer
-	err := newApp(strings.NewReader(in), &o, &e).RunContext(bounded(t), append([]string{"kvca"}, args...))
+	err := newApp(strings.NewReader(in), &o, &e).RunContext(bounded(t), joinRouterArguments(append([]string{"kvca"}, args...)))
 	code = report(&e, err)
 	return o.String(), e.String(), code
 }

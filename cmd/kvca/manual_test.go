@@ -67,6 +67,10 @@ func TestManualListsFlags(t *testing.T) {
 			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", strings.TrimSpace("--"+o.Name+" "+o.Placeholder), def, reload, tableCell(o.Usage))
 		}
 	}
+	fmt.Fprintf(&b, "\n## %s\n\nThese are flags only. See [Migrate](migrate.md).\n\n| flag | what it does |\n|---|---|\n", config.RouterFlagsTitle)
+	for _, o := range config.RouterOptions() {
+		fmt.Fprintf(&b, "| `--%s %s` | %s |\n", o.Name, o.Placeholder, o.Usage)
+	}
 	checkGenerated(t, "docs/flags.md", b.String())
 }
 

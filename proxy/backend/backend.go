@@ -30,10 +30,12 @@ type Backend struct {
 	stalls            stallWatch
 	newProbeTransport func() transport
 
-	cancel      context.CancelFunc // ends the watcher
-	done        chan struct{}      // closed when it has ended
-	wake        chan struct{}      // asks it for a probe now
-	blocksReady bool               // readiness waits for its first discovery
+	cancel       context.CancelFunc   // ends the watcher
+	done         chan struct{}        // closed when it has ended
+	wake         chan struct{}        // asks it for a probe now
+	checked      chan struct{}        // closed after its first probe
+	listRequests chan chan<- struct{} // each asks it to read the model list and then to send, which must not block
+	blocksReady  bool                 // readiness waits for its first discovery
 
 	published map[string]modelRole // its models in the pool's directory; guarded by Pool.mu
 
@@ -91,8 +93,10 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 	forProbes.MaxConns, forProbes.HeaderTimeout = 1, 0
 	b := &Backend{
 		config: c, base: base, pool: p, data: newTransport(base, secure, p.config),
-		done: make(chan struct{}),
-		wake: make(chan struct{}, 1),
+		done:         make(chan struct{}),
+		wake:         make(chan struct{}, 1),
+		checked:      make(chan struct{}),
+		listRequests: make(chan chan<- struct{}, maxListRequests),
 	}
 	b.newProbeTransport = func() transport { return newTransport(base, secure, forProbes) }
 	b.probes = b.newProbeTransport()

@@ -61,6 +61,7 @@ func (b *Backend) watch(ctx context.Context) {
 	defer close(b.done)
 	w := &watcher{Backend: b, healthPath: healthPath, scrapeEvery: b.pool.config.ScrapeInterval}
 	w.withProbeSlot(ctx, w.firstProbe)
+	close(b.checked)
 	timer := time.NewTimer(w.untilNext())
 	defer timer.Stop()
 	for {
@@ -69,6 +70,9 @@ func (b *Backend) watch(ctx context.Context) {
 			return
 		case <-b.wake:
 			w.handleWake()
+		case done := <-b.listRequests:
+			w.withProbeSlot(ctx, func(ctx context.Context) { w.readModels(ctx, false) })
+			done <- struct{}{}
 		case <-timer.C:
 			w.withProbeSlot(ctx, w.tick)
 		}

@@ -59,6 +59,17 @@ func (p *Pool) Get(id string) *Backend {
 	return nil
 }
 
+// WithURL returns the first backend at that URL, in whatever spelling, or nil.
+func (p *Pool) WithURL(url string) *Backend {
+	address := Config{URL: url}.Address()
+	for _, b := range p.Backends() {
+		if b.Config().Address() == address {
+			return b
+		}
+	}
+	return nil
+}
+
 // Backends lists every backend, sorted by ID. It takes no lock of the pool.
 func (p *Pool) Backends() []*Backend {
 	all := p.All()
@@ -98,6 +109,7 @@ func (p *Pool) publishModels(b *Backend) {
 		roles := b.modelRoles()
 		p.directory.setModels(b, b.published, roles)
 		b.published = roles
+		p.spellings.Store(nil)
 	}
 }
 

@@ -80,7 +80,9 @@ func cardNames(cards []ModelCard) []string {
 // whether they or what they stand on did. A configured list is the list, whatever the engine says.
 func (b *Backend) setCards(cards []ModelCard) (names, bases bool) {
 	b.mu.Lock()
-	bases = !slices.EqualFunc(b.engine.cards, cards, func(a, b ModelCard) bool { return a.ID == b.ID && a.Parent == b.Parent })
+	bases = !slices.EqualFunc(b.engine.cards, cards, func(a, b ModelCard) bool {
+		return a.ID == b.ID && a.Parent == b.Parent && bytes.Equal(a.Extra["aliases"], b.Extra["aliases"])
+	})
 	b.engine.cards = cards
 	configured := len(b.config.Models) > 0
 	b.mu.Unlock()

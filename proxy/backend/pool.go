@@ -52,6 +52,8 @@ type Pool struct {
 	probeLimiter *probeLimiter
 	avoided      avoidList
 	clients      recentClients
+	search       modelSearch
+	spellings    atomic.Pointer[spellings] // nil after a change of models; written under mu
 	roleWaits    atomic.Pointer[RoleWaits] // nil for none
 	hadRoles     atomic.Bool
 	hadGuarded   atomic.Bool
@@ -213,6 +215,7 @@ func (p *Pool) detachBackend(id string, may func(*Backend) error) (*Backend, err
 	delete(p.backends, id)
 	p.directory.setModels(b, b.published, nil)
 	p.directory.remove(b)
+	p.spellings.Store(nil)
 	return b, nil
 }
 

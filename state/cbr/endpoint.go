@@ -15,6 +15,7 @@ const (
 	OllamaGenerate
 	Generate // TGI's and SGLang's
 	Complete // llama.cpp's
+	TokenIDs // vLLM's
 )
 
 // endpoints holds what tells the endpoints apart.
@@ -37,6 +38,7 @@ var endpoints = [...]struct {
 	OllamaGenerate: {path: "/api/generate", letter: 'g', prompt: "prompt", system: "system", text: true, native: true, out: ollamaOut},
 	Generate:       {path: "/generate", letter: 'n', prompt: "inputs", text: true, native: true, out: generateOut},
 	Complete:       {path: "/completion", letter: 'l', prompt: "prompt", text: true, native: true, out: completeOut},
+	TokenIDs:       {path: "/inference/v1/generate", letter: 't', prompt: "token_ids", text: true, native: true, out: tokenIDsOut},
 }
 
 // EndpointOf finds the endpoint of a URL path, which has to match exactly; it is

@@ -53,6 +53,7 @@ var rendered = namesOf([]string{
 var (
 	ollamaOut   = namesOf([]string{"options", "keep_alive", "format"})
 	generateOut = namesOf([]string{"parameters", "sampling_params"})
+	tokenIDsOut = namesOf([]string{"sampling_params", "token_offsets", "output_mode", "reasoning_ended", "reasoning_parser_kwargs"})
 	completeOut = namesOf([]string{
 		"n_predict", "n_probs", "n_keep", "n_discard", "n_indent", "n_cmpl", "id_slot", "cache_prompt", "samplers", "json_schema",
 		"adaptive_*", "dynatemp_*", "xtc_*", "dry_*", "mirostat*", "repeat_last_n", "repeat_penalty", "top_n_sigma", "min_keep",

@@ -3,6 +3,8 @@ package config
 import (
 	"flag"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -26,6 +28,9 @@ func newFlags(hidden bool) (list []cli.Flag, given map[string][]string) {
 	given = make(map[string][]string)
 	for _, o := range Options() {
 		list = append(list, &optionFlag{o: o, given: given, hidden: hidden})
+	}
+	for _, o := range append(RouterOptions(), &Option{Name: foreignFlag, Placeholder: "NAME", Repeats: true}) {
+		list = append(list, &optionFlag{o: o, given: given, hidden: true}) // GroupedHelp lists the aliases
 	}
 	return list, given
 }
@@ -105,5 +110,10 @@ func GroupedHelp(besides ...cli.Flag) string {
 			b.WriteString("   " + o.Flag().String() + "\n")
 		}
 	}
+	b.WriteString("\n" + strings.ToUpper(RouterFlagsTitle) + ":\n")
+	for _, o := range RouterOptions() {
+		fmt.Fprintf(&b, "   --%s %s\t%s\n", o.Name, o.Placeholder, o.Usage)
+	}
+	b.WriteString("   --policy POLICY\talso takes " + strings.Join(slices.Sorted(maps.Keys(routerPolicies)), ", ") + "\n")
 	return b.String()
 }

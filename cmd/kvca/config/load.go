@@ -25,6 +25,7 @@ func (src *Sources) resolve(check bool) (*Settings, error) {
 	if state.NearBound(0, facts.bytes, maxFileBytes) {
 		r.settings.warn("%s has %d bytes of the %d that it may have: backends can stand in a file of their own, with --discover file:PATH", src.File, facts.bytes, maxFileBytes)
 	}
+	r.reportForeignFlags(src)
 	for _, o := range table {
 		r.resolveOption(o, src, inFile)
 	}
@@ -50,6 +51,9 @@ func (r *resolver) resolveOption(o *Option, src *Sources, inFile map[string]sour
 	given := src.valuesOf(o, inFile)
 	if len(given) == 0 {
 		return
+	}
+	if !o.Repeats && len(given[0].items) > 1 && len(src.Flags[o.Name]) == 1 {
+		r.faults = append(r.faults, fault{given[0].origin, o.key(), "is set by a flag and by its alias: keep one"})
 	}
 	r.settings.origins[o.key()], r.settings.given[o.key()] = given[0].origin, given[0].items
 	r.apply(o, given[0])

@@ -77,12 +77,13 @@ func (s *Settings) addressOptions() []*Option {
 func (s *Settings) routingOptions() []*Option {
 	return []*Option{
 		newOption("policy", "how a backend is chosen: "+strings.Join(router.PolicyNames(), ", ")).
-			text("POLICY", &s.Router.Policy, router.CheckPolicy).withDefault("cost").reloadable(),
+			value("POLICY", store(&s.Router.Policy, readPolicy)).withDefault("cost").reloadable(),
 		newOption("model-policy", "policy of one model").
 			pairs("MODEL", "POLICY", true, func(model, policy string) (bool, error) {
 				_, again := s.Router.Policies[model]
+				policy, err := readPolicy(policy)
 				s.Router.Policies[model] = policy
-				return again, router.CheckPolicy(policy)
+				return again, err
 			}).reloadable(),
 		newOption("block-size", "block size in bytes of the canonical request (CBR); a multiple of 8, the same on all nodes").
 			value("BYTES", store(&s.Router.BlockSize, func(v string) (int, error) {
@@ -123,7 +124,7 @@ func (s *Settings) requestOptions() []*Option {
 				s.Proxy.AllowedOrigins = append(s.Proxy.AllowedOrigins, v)
 				return nil
 			}).reloadable(),
-		newOption("path", "extra engine path to pass through").
+		newOption("path", "extra engine path to open to clients; a control path such as /flush_cache goes to all engines").
 			list("/PATH", func(v string) error {
 				if !strings.HasPrefix(v, "/") || strings.ContainsAny(v, " ?#\t\r\n") {
 					return fmt.Errorf("%q is no path: want one such as /v1/audio/transcriptions", v)
@@ -170,6 +171,7 @@ func (s *Settings) shutdownOptions() []*Option {
 			duration(&s.DrainTimeout, 0, day).withDefault("60s").reloadable(),
 		newOption("log-level", "lowest level to log: debug, info, warn or error").
 			value("LEVEL", func(v string) error {
+				v = cmp.Or(routerLogLevels[v], v)
 				known := oneOf("debug", "info", "warn", "error")
 				return cmp.Or(known(strings.ToLower(v)), s.LogLevel.UnmarshalText([]byte(v)))
 			}).withDefault("info").reloadable(),

@@ -50,7 +50,7 @@ func (s *Settings) accessOptions() []*Option {
 	return []*Option{
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change").
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("none: everyone is served"),
-		newOption("trusted-listen", "address for clients that need no key and may steer engines; keep all others away from it").
+		newOption("trusted-listen", "address for clients that need no key, and may steer engines and change the fleet; keep all others away from it").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
 			toggle(&s.Proxy.ShareResponses).reloadable(),

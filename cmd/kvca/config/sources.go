@@ -44,8 +44,8 @@ type sourceValues struct {
 // valuesOf returns the values that flag, variable and file give o, in that order, or else its default.
 // A variable's list is split at commas, so a value with a comma needs a flag or the file.
 func (src *Sources) valuesOf(o *Option, inFile map[string]sourceValues) (given []sourceValues) {
-	if values, ok := src.Flags[o.Name]; ok {
-		given = append(given, sourceValues{origin{place: "--" + o.Name}, scalars(values)})
+	if values := src.flagValues(o); values.place != "" {
+		given = append(given, values)
 	}
 	if src.Env != nil {
 		if text, _ := src.Env(o.variable()); text != "" {
@@ -56,7 +56,7 @@ func (src *Sources) valuesOf(o *Option, inFile map[string]sourceValues) (given [
 		given = append(given, values)
 	}
 	if len(given) == 0 && o.def != "" {
-		given = append(given, sourceValues{byDefault, scalars([]string{o.def})})
+		given = append(given, sourceValues{byDefault, src.defaultOf(o)})
 	}
 	return given
 }

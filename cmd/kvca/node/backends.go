@@ -35,6 +35,9 @@ func (s clusterRegistry) Void(b *router.Backend) {
 	s.read.Void(b.ID)
 }
 
+// Flushed forgets a backend's locations on all nodes. The KV index learns of a flush by its event.
+func (s clusterRegistry) Flushed(b *router.Backend) { s.cluster.Flushed(b.Slot) }
+
 // localRegistry registers the pool's backends on a node without peers.
 type localRegistry struct {
 	*router.Router
@@ -46,6 +49,9 @@ func (s localRegistry) Void(b *router.Backend) {
 	s.Router.Void(b)
 	s.read.Void(b.ID)
 }
+
+// Flushed forgets a backend's locations.
+func (s localRegistry) Flushed(b *router.Backend) { s.Router.Void(b) }
 
 // poolAdapter lets the cluster read and change the pool. Backends takes no lock that the pool holds while
 // calling the cluster.

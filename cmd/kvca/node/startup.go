@@ -3,11 +3,18 @@ package node
 import (
 	"io"
 	"net/http"
+	"slices"
 	"time"
 )
 
 // startupWait bounds how long a request waits for a node that is starting.
 const startupWait = 30 * time.Second
+
+// The health checks, which every listener answers to everyone.
+var (
+	livenessPaths  = []string{"/healthz", "/liveness"}
+	readinessPaths = []string{"/readyz", "/health", "/readiness", "/health_generate"}
+)
 
 // startupHandler serves a listener while the node starts. It answers health checks itself (alive,
 // not ready) and holds other requests for up to startupWait.
@@ -31,11 +38,11 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	default:
 	}
-	switch r.URL.Path {
-	case "/healthz":
+	switch {
+	case slices.Contains(livenessPaths, r.URL.Path):
 		io.WriteString(w, "ok\n") // a checker that has gone needs no answer
 		return
-	case "/readyz":
+	case slices.Contains(readinessPaths, r.URL.Path):
 		http.Error(w, "not ready: the node is starting", http.StatusServiceUnavailable)
 		return
 	}
@@ -55,7 +62,7 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // or none.
 func withHealth(next, health http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/readyz" || r.URL.Path == "/healthz" {
+		if slices.Contains(livenessPaths, r.URL.Path) || slices.Contains(readinessPaths, r.URL.Path) {
 			health.ServeHTTP(w, r)
 			return
 		}

@@ -148,3 +148,15 @@ func (e *Error) Write(w http.ResponseWriter, s Style, requestID string) {
 func WriteAdmin(w http.ResponseWriter, status int, code, message string) {
 	(&Error{Status: status, Code: code, Message: message}).Write(w, OpenAI, "")
 }
+
+// WriteJSON answers with v, which must be a type that encodes.
+func WriteJSON(w http.ResponseWriter, status int, v any) {
+	b, err := json.MarshalIndent(v, "", " ")
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	w.Write(append(b, '\n')) // a client that is gone loses nothing
+}

@@ -1,0 +1,104 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"kvca/proxy/backend"
+)
+
+const (
+	// timeout bounds a command. Loading the weights of a large model takes minutes.
+	timeout = 30 * time.Minute
+	// maxAnswerBytes is how much of each engine's answer is kept.
+	maxAnswerBytes = 16 << 10
+)
+
+// Request is a command as each engine gets it. Broadcast changes no part of it.
+type Request struct {
+	Command
+	Method, Target string
+	Header         http.Header
+	Body           []byte
+}
+
+// Result is what one engine made of a command.
+type Result struct {
+	Backend string `json:"backend,omitempty"`
+	Worker  string `json:"worker,omitempty"` // its URL
+	Success bool   `json:"success"`
+	Status  int    `json:"status,omitempty"` // 0 if it did not answer
+	// Response is the engine's JSON, or its text as a JSON string.
+	Response json.RawMessage `json:"response,omitempty"`
+	Error    string          `json:"error,omitempty"` // names no address
+}
+
+// Broadcast sends the request to all backends and returns their results in that order. They get it at
+// the same time, since engines may wait for each other in a weight update.
+func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []Result {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	results := make([]Result, len(backends))
+	var sending sync.WaitGroup
+	for i, b := range backends {
+		sending.Go(func() { results[i] = r.sendTo(ctx, b) })
+	}
+	sending.Wait()
+	if r.ChangesModels {
+		backend.ReadModels(backends)
+	}
+	return results
+}
+
+func (r *Request) sendTo(ctx context.Context, b *backend.Backend) Result {
+	result := Result{Backend: b.ID(), Worker: b.Config().URL}
+	resp, err := b.Do(ctx, r.Method, r.Target, r.Header, r.Body)
+	if err == nil && r.Otherwise != "" && backend.LacksPath(resp) {
+		resp.Body.Close()
+		resp, err = b.Do(ctx, http.MethodPost, r.Otherwise, r.Header, nil)
+	}
+	if backend.Classify(err, 0) == backend.ConnectFailure {
+		result.Error = "the engine could not be reached"
+		return result
+	}
+	if err == nil {
+		err = result.read(resp)
+	}
+	if err != nil {
+		result.Error = "the engine gave no whole answer, and may have run the command"
+	}
+	if r.VoidsCache && (result.Success || err != nil) {
+		b.ReportFlush()
+	}
+	return result
+}
+
+// read reads and closes the response. Engines report some failures under status 200.
+func (r *Result) read(resp *http.Response) error {
+	defer resp.Body.Close()
+	r.Status = resp.StatusCode
+	text, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswerBytes))
+	if err != nil {
+		return err
+	}
+	r.Response = text
+	if !json.Valid(text) {
+		r.Response, _ = json.Marshal(string(text)) // a string: can't fail
+	}
+	said := struct{ Success bool }{true}
+	_ = json.Unmarshal(text, &said) // other answers are judged by their status
+	switch {
+	case r.Status/100 != 2:
+		r.Error = fmt.Sprintf("the engine answered status %d", r.Status)
+	case !said.Success:
+		r.Error = "the engine reported a failure"
+	default:
+		r.Success = true
+	}
+	return nil
+}

@@ -1,0 +1,62 @@
+// Package control sends a request that changes an engine's state to all engines of a model, and
+// reports each engine's result.
+package control
+
+// Command is what a control path does to an engine.
+type Command struct {
+	// VoidsCache says that the engine's cached prompts are gone, or useless, afterwards.
+	VoidsCache bool
+	// ChangesModels says that the engine's model list changes.
+	ChangesModels bool
+	// NeedsModel says that it would harm the engines of another model.
+	NeedsModel bool
+	// Otherwise is the path of the same command at an engine that lacks this one; "" for none.
+	Otherwise string
+}
+
+var (
+	newWeights = Command{VoidsCache: true, NeedsModel: true}
+	adapters   = Command{ChangesModels: true, NeedsModel: true}
+	ofOneModel = Command{NeedsModel: true}
+)
+
+// Commands are the control paths of SGLang and vLLM. Those that set up a transfer group are left out:
+// each engine needs a rank of its own there.
+var Commands = map[string]Command{
+	"/flush_cache":         {VoidsCache: true, Otherwise: "/reset_prefix_cache"},
+	"/reset_prefix_cache":  {VoidsCache: true, Otherwise: "/flush_cache"},
+	"/reset_mm_cache":      {},
+	"/reset_encoder_cache": {},
+
+	"/update_weights_from_disk":        newWeights,
+	"/update_weights_from_tensor":      newWeights,
+	"/update_weights_from_distributed": newWeights,
+	"/update_weights_from_ipc":         newWeights,
+	"/update_weights":                  newWeights,
+	"/end_weight_update":               newWeights,
+	"/finish_weight_update":            newWeights,
+	"/begin_weight_update":             ofOneModel,
+	"/start_weight_update":             ofOneModel,
+	"/update_weight_version":           ofOneModel,
+
+	"/load_lora_adapter":              adapters,
+	"/load_lora_adapter_from_tensors": adapters,
+	"/unload_lora_adapter":            adapters,
+	"/v1/load_lora_adapter":           adapters,
+	"/v1/unload_lora_adapter":         adapters,
+
+	"/abort_request":       {},
+	"/abort_requests":      {},
+	"/pause_generation":    {},
+	"/continue_generation": {},
+	"/pause":               {VoidsCache: true}, // vLLM's default
+	"/resume":              {},
+
+	"/release_memory_occupation": {VoidsCache: true},
+	"/resume_memory_occupation":  {},
+	"/sleep":                     {VoidsCache: true},
+	"/wake_up":                   {},
+
+	"/start_profile": {},
+	"/stop_profile":  {},
+}

@@ -1,0 +1,53 @@
+package control
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+)
+
+// Report returns the status and the JSON members of the answer to a command with at least one result.
+// The status is 200 if all engines succeeded, theirs if all gave the same 4xx, and else 502. After a
+// success the first engine's own members stay, so a script for one engine can read the answer.
+func Report(c Command, results []Result) (status int, members map[string]any) {
+	failed := slices.DeleteFunc(slices.Clone(results), func(r Result) bool { return r.Success })
+	succeeded := len(results) - len(failed)
+	message := fmt.Sprintf("The command succeeded at %d of %d engines.", succeeded, len(results))
+	members = map[string]any{"success": len(failed) == 0, "status": "success", "message": message}
+	if len(failed) == 0 {
+		var own map[string]json.RawMessage
+		_ = json.Unmarshal(results[0].Response, &own) // a text has no members
+		for name, value := range own {
+			members[name] = value
+		}
+	}
+	members["results"] = results
+	members["total_workers"] = len(results)
+	if c.VoidsCache { // sglang-router's names
+		members["workers_flushed"] = succeeded
+		members["total_http_workers"] = len(results)
+	}
+	if len(failed) == 0 {
+		return http.StatusOK, members
+	}
+	members["error"] = message + " First failure: " + failed[0].Error + "."
+	members["failed"] = failed
+	members["status"] = "partial_success"
+	if succeeded == 0 {
+		members["status"] = "failure"
+	}
+	status = failed[0].Status
+	if status/100 != 4 || slices.ContainsFunc(results, func(r Result) bool { return r.Status != status }) {
+		status = http.StatusBadGateway
+	}
+	return status, members
+}
+
+// Anonymize removes the engines' URLs and IDs, which are addresses by default.
+func Anonymize(results []Result) {
+	for i := range results {
+		results[i].Backend = ""
+		results[i].Worker = ""
+	}
+}
