@@ -11,7 +11,7 @@ func TestUpgradeReusesTheValuesOfTheFirstChart(t *testing.T) {
 	t.Parallel()
 	n := newNamespace(t, "first-chart")
 	n.run("kubectl label namespace first-chart pod-security.kubernetes.io/enforce=restricted")
-	n.install("0.1.0/.deploy/helm/kvca --set replicas=1")
+	n.install("chart-0.1.0 --set replicas=1")
 	n.run(upgrade)
 	n.run("kubectl get configmap/kvca")
 	n.run(upgrade)

@@ -19,6 +19,8 @@ const (
 	requestTimeout = 5 * time.Minute
 	maxLoadTime    = 20 * time.Minute
 	maxAnswerBytes = 1 << 20
+	// tokenTime is how long the engines take for one token.
+	tokenTime = 250 * time.Millisecond
 )
 
 // newConnections opens a connection for each request, so net/http repeats none.
@@ -110,7 +112,7 @@ func (l *Load) request(n int, endpoints []string) {
 
 func (l *Load) chat(address string, n int) error {
 	prompt := strings.Repeat(fmt.Sprintf("Topic %d. ", n%17), 200)
-	body := fmt.Sprintf(`{"model":%q,"stream":%t,"max_tokens":%d,"messages":[{"role":"user","content":%q}]}`, model, n%2 == 0, l.traffic.AnswerTime/tokenTime, prompt)
+	body := fmt.Sprintf(`{"model":"llama","stream":%t,"max_tokens":%d,"messages":[{"role":"user","content":%q}]}`, n%2 == 0, l.traffic.AnswerTime/tokenTime, prompt)
 	request, err := http.NewRequest(http.MethodPost, "http://"+address+":8080/v1/chat/completions", strings.NewReader(body))
 	if err != nil {
 		return err
@@ -126,7 +128,7 @@ func (l *Load) chat(address string, n int) error {
 	}
 	defer answer.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(answer.Body, maxAnswerBytes))
-	if answer.StatusCode != http.StatusOK || !bytes.Contains(text, []byte(finished)) {
+	if answer.StatusCode != http.StatusOK || !bytes.Contains(text, []byte(`"finish_reason":"length"`)) {
 		return fmt.Errorf("status %d, and an answer that ends with %q", answer.StatusCode, text[max(len(text)-300, 0):])
 	}
 	return err

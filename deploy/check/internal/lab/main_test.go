@@ -17,29 +17,24 @@ var cluster *Lab
 
 func TestMain(m *testing.M) {
 	dir := os.Getenv("KUBE_LAB")
-	var err error
-	switch {
-	case len(os.Args) == 2 && os.Args[1] == "engine":
-		err = ServeEngine()
-	case dir == "":
+	if dir == "" {
 		fmt.Println("skipped: these tests need the control plane and the namespaces of make kube")
-	default:
-		// 0.1.0 is the default tag, and TAG the manual's.
-		current := dir + "/images/kvca"
-		cluster, err = Start(dir, map[string]string{"0.1.0": current, "TAG": current, "20261": current, "released": dir + "/images/released", "engine": dir + "/images/lab"})
-		if err == nil {
-			defer cluster.Close()
-			m.Run()
-		}
+		return
 	}
+	// 0.1.0 is the default tag, TAG the manual's, and 20261 a build number.
+	current := dir + "/images/kvca"
+	var err error
+	cluster, err = Start(dir, map[string]string{"0.1.0": current, "TAG": current, "20261": current, "released": dir + "/images/released", "engine": dir + "/images/engine"})
 	if err != nil {
 		log.Fatal(err)
 	}
+	defer cluster.Close()
+	m.Run()
 }
 
 const (
 	chart         = "deploy/helm/kvca"
-	releasedChart = "0.2.0/deploy/helm/kvca"
+	releasedChart = "chart-0.2.0"
 	upgrade       = "helm upgrade kvca " + chart + " --reuse-values --wait "
 	startEngines  = "kubectl apply -f deploy/check/internal/lab/testdata/engines.yaml; kubectl rollout status deployment/llama --timeout 3m"
 	rollGateways  = "kubectl rollout restart statefulset/kvca; kubectl rollout status statefulset/kvca --timeout 10m"

@@ -22,14 +22,17 @@ if [[ ! -x $tools/bin/helm ]]; then
 fi
 
 rm -rf "$lab"
-mkdir -p "$lab"/{images,0.1.0,0.2.0}
-git archive db6a8f5 .deploy/helm | tar -x -C "$lab/0.1.0"
-git archive 94f437c | tar -x -C "$lab/0.2.0"
-cp -R deploy docs "$lab"
+mkdir -p "$lab"/{images,source,chart-0.1.0}
+trap 'rm -rf "$lab/source"' EXIT
+git archive db6a8f5:.deploy/helm/kvca | tar -x -C "$lab/chart-0.1.0"
+git archive 94f437c | tar -x -C "$lab/source"
+mv "$lab/source/deploy/helm/kvca" "$lab/chart-0.2.0"
+ln -s "$PWD"/{deploy,docs} "$lab"
 cp bin/kvca "$lab/images"
-export CGO_ENABLED=0
-"$go" -C "$lab/0.2.0" build -trimpath -ldflags "-s -w -X main.version=released" -o "$lab/images/released" ./cmd/kvca
-"$go" -C deploy/check test -c -o "$lab/images/lab" ./internal/lab
+CGO_ENABLED=0 "$go" -C "$lab/source" build -trimpath -ldflags "-s -w -X main.version=released" -o "$lab/images/released" ./cmd/kvca
+CGO_ENABLED=0 "$go" -C deploy/check build -trimpath -o "$lab/images/engine" ./internal/lab/engine
+"$go" -C deploy/check test -c -o "$lab/lab.test" ./internal/lab
+rm -rf "$lab/source" # exec skips the trap
 
 KUBE_LAB=$lab PATH=$lab/images:$tools/bin:$PATH exec unshare --net --pid --mount-proc --kill-child \
-  "$lab/images/lab" -test.v -test.parallel 3 -test.timeout 40m "$@"
+  "$lab/lab.test" -test.v -test.parallel 3 -test.timeout 40m "$@"

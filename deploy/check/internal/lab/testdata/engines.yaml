@@ -25,7 +25,6 @@ spec:
       containers:
         - name: engine
           image: lab:engine
-          args: [engine]
           ports:
             - {name: api, containerPort: 8000}
           readinessProbe:

@@ -1,11 +1,12 @@
-//go:build linux
-
-package lab
+// Engine is the fake inference server of the lab's pods, on port 8000. On SIGTERM it closes the port
+// and finishes its answers; the pod's grace period bounds that.
+package main
 
 import (
 	"context"
 	"encoding/json"
 	"io"
+	"log"
 	"net/http"
 	"os/signal"
 	"syscall"
@@ -13,7 +14,6 @@ import (
 )
 
 const (
-	// model is what the engines serve and the load asks for.
 	model = "llama"
 	// tokenTime is how long an engine takes for one token.
 	tokenTime = 250 * time.Millisecond
@@ -23,9 +23,13 @@ const (
 	finished = `"finish_reason":"length"`
 )
 
-// ServeEngine is the program of an engine's pod, on port 8000. On SIGTERM it closes the port and
-// finishes its answers; the pod's grace period bounds that.
-func ServeEngine() error {
+func main() {
+	if err := serve(); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func serve() error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	mux := http.NewServeMux()
@@ -34,7 +38,7 @@ func ServeEngine() error {
 		io.WriteString(w, `{"object":"list","data":[{"id":"`+model+`","object":"model"}]}`)
 	})
 	mux.HandleFunc("POST /v1/chat/completions", generate)
-	sleep(ctx, loadingTime)
+	time.Sleep(loadingTime)
 	server := &http.Server{Addr: ":8000", Handler: mux, ReadHeaderTimeout: time.Minute}
 	failed := make(chan error, 1)
 	go func() { failed <- server.ListenAndServe() }()
@@ -56,13 +60,14 @@ func generate(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if !request.Stream {
-		sleep(r.Context(), time.Duration(request.MaxTokens)*tokenTime)
+		time.Sleep(time.Duration(request.MaxTokens) * tokenTime)
 		w.Header().Set("Content-Type", "application/json")
 		io.WriteString(w, `{"choices":[{"index":0,"message":{"role":"assistant","content":"a"},`+finished+`}]}`)
 		return
 	}
 	w.Header().Set("Content-Type", "text/event-stream")
-	for i := 0; i < request.MaxTokens && sleep(r.Context(), tokenTime); i++ {
+	for i := 0; i < request.MaxTokens && r.Context().Err() == nil; i++ {
+		time.Sleep(tokenTime)
 		io.WriteString(w, `data: {"choices":[{"index":0,"delta":{"content":"a"}}]}`+"\n\n")
 		w.(http.Flusher).Flush()
 	}
