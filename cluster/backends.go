@@ -25,6 +25,8 @@ type backendState struct {
 	// age is how long the oldest location in its full mirror has been idle, as
 	// the owner says, in milliseconds plus one; 0 if it is not full.
 	age atomic.Uint64
+	// fetched is whether a peer has sent all its locations of the backend.
+	fetched atomic.Bool
 
 	// ownership.mu guards the fields below.
 	role ledger.Role
@@ -110,11 +112,8 @@ func (c *Cluster) Open(s state.Slot, id string) {
 	for _, s := range c.services {
 		notify(s.BackendOpened, e.key)
 	}
-	if c.blocks.isFull() {
-		return // each peer would send most of its map for the sake of one backend
-	}
 	for _, p := range c.peers.all() {
-		p.repair.request() // earlier deltas for this backend were dropped
+		p.repair.requestNewBackends() // earlier deltas for this backend were dropped
 	}
 }
 

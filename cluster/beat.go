@@ -68,8 +68,10 @@ func (c *Cluster) maintainPeer(p *Peer, now time.Duration) {
 		}
 	}
 	if p.connected() == nil {
+		c.maintainFallback(p, now)
 		return
 	}
+	p.fallback.warnDue = 0
 	c.blocks.revealGap(p)
 	p.mu.Lock()
 	due := now >= p.heldDue

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"kvca/cluster/wire"
@@ -20,7 +21,9 @@ type blockSync struct {
 	loads     *Loads
 	readiness *readiness
 	outbox    outbox
-	announced ownAnnouncements
+	// joinsUntil is joinPeriod after the first snapshot from a ready peer, 0 before that.
+	joinsUntil atomic.Int64
+	announced  ownAnnouncements
 
 	// The fields below belong to the beat.
 	digest    *blockmap.Digest

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -46,6 +47,7 @@ func (t *pageWindow) applied() uint64 {
 func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, theirs, ours *blockmap.Digest) {
 	r := wire.NewReader(body)
 	round, limit := r.Digest(theirs)
+	keys, scoped := r.DigestScope()
 	if r.Bad() {
 		p.Malformed(wire.Digest)
 		return
@@ -56,11 +58,17 @@ func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, the
 	}
 	// Any later loss shows as a new gap.
 	p.out.dirty.Store(false)
-	bs.cfg.Map.Digest(ours, bs.cfg.Now(), bs.digestScope)
+	list := bs.backends.all()
+	if scoped {
+		slices.Sort(keys)
+		asked := peerFleet{keys: keys}
+		list = slices.DeleteFunc(list, func(e *backendState) bool { return !asked.has(e.key) })
+	}
+	bs.digestBackends(ours, list)
 	buckets, n := ours.Diff(theirs)
 	a := &pageSender{ctx: ctx, blocks: bs, p: p, round: round, limit: limit}
 	if n > 0 {
-		a.send(&buckets)
+		a.send(list, &buckets)
 	}
 	if ctx.Err() == nil && !a.failed {
 		p.Send(link.Bulk, wire.PageEnd, wire.AppendPageEnd(nil, round, n, a.locations, a.more))
@@ -83,9 +91,8 @@ type pageSender struct {
 	failed    bool // the peer stopped acknowledging
 }
 
-func (a *pageSender) send(buckets *blockmap.Buckets) {
+func (a *pageSender) send(list []*backendState, buckets *blockmap.Buckets) {
 	a.p.window.begin(a.round)
-	list := a.blocks.backends.all()
 	for i := range list {
 		// Rotate the start, so that a limit does not always cut off the same backends.
 		a.sendBackend(list[(uint64(i)+a.round)%uint64(len(list))], buckets)

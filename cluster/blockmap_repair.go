@@ -22,8 +22,10 @@ const (
 	maxFollowUps  = 3
 	// repairTimeout ends a repair that makes no progress.
 	repairTimeout = 5 * time.Second
-	// routineLimit bounds the locations of a routine repair.
-	routineLimit = 1 << 14
+	// routineLimit bounds the locations of a routine repair, a follow-up, and a repair with a node
+	// that joins. If one in escalateShare of them was missing, an unlimited repair follows.
+	escalateShare = 4
+	routineLimit  = 1 << 14
 	// pageBytes is the size of a page, which bounds how long a reservation waits behind it.
 	pageBytes = 12 << 10
 	// window bounds the unacknowledged bytes of pages.
@@ -40,8 +42,12 @@ const (
 // repairState is the state of this node's repairs from one peer.
 type repairState struct {
 	mu           sync.Mutex
-	wanted       bool // a full repair is requested
-	followUps    int  // remaining follow-ups
+	wanted       bool       // a full repair is requested
+	forNewLink   bool       // and only because the link is new
+	peerJoins    bool       // the peer was starting on this link
+	newBackends  bool       // a backend was opened here
+	plan         repairPlan // of the latest round
+	followUps    int        // remaining follow-ups
 	due          time.Duration
 	round        uint64 // 0 while none is in flight
 	lastProgress time.Duration
@@ -57,6 +63,7 @@ func (u *repairState) request() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.wanted, u.followUps = true, maxFollowUps
+	u.forNewLink = false
 }
 
 // begin starts over with a new link.
@@ -64,62 +71,45 @@ func (u *repairState) begin() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.round, u.wanted, u.followUps = 0, true, maxFollowUps
+	u.forNewLink = true
+	u.peerJoins = false
 }
 
 // complete reports whether a repair has finished and no other is pending.
 func (u *repairState) complete() bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.done > 0 && u.round == 0 && !u.wanted
+	return u.done > 0 && u.round == 0 && !u.wanted && !u.newBackends
 }
 
-// start begins round number if a repair is due, and returns its limit on locations (0 for none).
-func (u *repairState) start(now time.Duration, number uint64, routine, full bool) (limit int, ok bool) {
+// requestNewBackends asks for the locations of backends that this node has never fetched.
+func (u *repairState) requestNewBackends() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.round != 0 && now-u.lastProgress < repairTimeout {
-		return 0, false
-	}
-	switch {
-	case full && !u.wanted:
-		return 0, false
-	case u.wanted, u.due != 0 && now >= u.due:
-	case routine:
-		limit = routineLimit
-	default:
-		return 0, false
-	}
-	u.wanted, u.due, u.added, u.bytes = false, 0, 0, 0
-	u.round, u.lastProgress = number, now
-	return limit, true
+	u.newBackends = true
 }
 
-// startRepairs begins the comparisons that are due.
-func (bs *blockSync) startRepairs(now time.Duration) {
-	routine := -1
-	peers := bs.linkedPeers()
-	if now >= bs.repairDue {
-		bs.repairDue = now + repairEvery/2 + time.Duration(bs.cfg.Rand()%uint64(repairEvery))
-		if len(peers) > 0 {
-			routine = int(bs.cfg.Rand() % uint64(len(peers)))
-			// This also repairs lost updates of loads.
-			bs.loads.resendLoads(peers[routine])
-		}
-	}
-	full, digested := bs.isFull(), false
-	for i, p := range peers {
-		bs.rounds++
-		limit, ok := p.repair.start(now, bs.rounds, i == routine, full)
-		if !ok {
-			continue
-		}
-		if !digested {
-			bs.cfg.Map.Digest(bs.digest, now, bs.digestScope)
-			digested = true
-		}
-		p.Send(link.Bulk, wire.Digest, wire.AppendDigest(nil, bs.rounds, limit, bs.digest))
-		bs.metrics.comparisons.Inc()
-	}
+// markPeerJoining records that the peer is starting, so it knows nothing that others do not.
+func (u *repairState) markPeerJoining() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.peerJoins = true
+}
+
+// isTransferring reports whether an unlimited repair is making progress.
+func (u *repairState) isTransferring(now time.Duration) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.round != 0 && u.plan.limit == 0 && now-u.lastProgress < stalledAfter
+}
+
+// start begins a round. The caller holds mu.
+func (u *repairState) start(round uint64, plan repairPlan, now time.Duration) {
+	u.wanted, u.forNewLink = false, false
+	u.added, u.bytes = 0, 0
+	u.round = round
+	u.plan = plan
+	u.lastProgress = now
 }
 
 // isFull reports whether locations take more than fullShare of their seven eighths of the map.
@@ -177,6 +167,11 @@ func (bs *blockSync) handlePageEnd(p *Peer, r *wire.Reader) {
 	u.round = 0
 	u.found = u.added
 	u.done++
+	if u.plan.limit == 0 {
+		bs.markFetched(p, u.plan)
+	} else if more && u.added*escalateShare >= locations {
+		u.wanted = true
+	}
 	if !more && u.added > 0 && u.followUps > 0 {
 		u.followUps--
 		u.due = bs.cfg.Now() + followUpAfter

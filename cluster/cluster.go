@@ -124,9 +124,10 @@ func (c *Cluster) connect() (err error) {
 		Meta: member.Meta{
 			Link: c.linkAddress(), Boot: cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 			Cluster: cfg.Cluster, BlockSize: cfg.BlockSize, KeyCheck: hello.KeyCheck, Client: cfg.Client, Admin: cfg.Admin, Roles: true,
+			Updates: cfg.allowsFallback(),
 		},
 		Mixed: cfg.MixedBlockSizes, MaxMembers: cfg.MaxNodes, Keys: cfg.Keys, Transport: cfg.Transport, Logger: cfg.Logger, Registerer: cfg.Registerer,
-		OnChange: c.membersChanged, OnFact: c.facts.apply,
+		OnChange: c.membersChanged, OnFact: c.facts.apply, OnUpdate: c.applyFallback,
 	})
 	return err
 }
@@ -144,7 +145,7 @@ func (c *Cluster) hello() link.Hello {
 	return link.Hello{
 		Cluster: c.cfg.Cluster, Node: c.cfg.Node, Boot: c.cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey), CBR: c.cfg.CBR,
-		Features: link.Announcements | link.Claims,
+		Features: link.Announcements | link.Claims | link.PartialFleets,
 	}
 }
 

@@ -58,6 +58,9 @@ type Config struct {
 	// Keys encrypt the gossip, nil for none; TLS protects the links, nil for none.
 	Keys member.KeySource
 	TLS  link.TLS
+	// SharedSecret says that Keys and TLS come from the same secret. With TLS and without this, gossip
+	// proves less than a link, so it carries no loads or locations while a link is down.
+	SharedSecret bool
 
 	// MaxNodes bounds the active nodes, and must be the same on all. The default and maximum is
 	// ledger.MaxHolders.

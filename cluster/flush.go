@@ -55,6 +55,7 @@ func (c *Cluster) flush() {
 		}
 		l := p.connected()
 		if l == nil {
+			c.sendFallback(p, &updates)
 			continue
 		}
 		l.Hold()

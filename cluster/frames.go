@@ -50,8 +50,8 @@ func (c *Cluster) linkUp(l peerLink) {
 	p.in.begin()
 	p.repair.begin()
 	p.inbox.Clear()
-	p.announced.removeAll(c.cfg.Map)
 	p.link.Store(&attached{l})
+	c.endFallback(p)
 	c.owners.rebuildView()
 	c.facts.sendAll(p)
 	p.mu.Lock()
@@ -159,6 +159,7 @@ func (c *Cluster) applyQueued(p *Peer, m queuedFrame, run *wire.Run) {
 		}
 	case wire.Roster:
 		c.fleet.handleRoster(p, m.body)
+		c.followRoster(p)
 	}
 	if r.Bad() {
 		p.Malformed(m.kind)

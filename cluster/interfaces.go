@@ -18,6 +18,7 @@ type membership interface {
 	Joined() <-chan struct{}
 	Address() string
 	Publish(f member.Fact)
+	SendUpdate(to *member.Member, u *member.Update) error
 	Facts() []member.Fact
 	Learn(facts []member.Fact)
 }

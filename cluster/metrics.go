@@ -14,6 +14,7 @@ type metrics struct {
 		degraded            *prometheus.CounterVec
 	}
 	claims     *prometheus.CounterVec
+	fallback   *prometheus.CounterVec
 	refusals   prometheus.Counter
 	answers    *prometheus.CounterVec
 	leases     prometheus.Counter
@@ -52,6 +53,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		ReasonDown, ReasonHung, ReasonTimeout, ReasonBusy, ReasonDisputed, ReasonGone)
 	m.claims = f.CounterBy("kvca_cluster_claims_total", "Claims of large unknown prompts at their home nodes: first, copy (it learned the first one's backend), expired (it waited for that in vain), unanswered.", "result",
 		"first", "copy", "expired", "unanswered")
+	m.fallback = f.CounterBy("kvca_cluster_fallback_packets_total", "Gossip packets with loads and locations for peers whose link is down: sent, received, limited (dropped at the rate limit), failed.", "result",
+		"sent", "received", "limited", "failed")
 	runs := f.CounterVec("kvca_cluster_runs_total", "Runs of locations received from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")
 	m.runs.applied, m.runs.void, m.runs.unknown = runs.WithLabelValues("applied"), runs.WithLabelValues("void"), runs.WithLabelValues("unknown")
 	return m

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvca/cluster/member"
 	"kvca/state/ledger"
 	"kvca/state/ring"
 )
@@ -21,9 +20,7 @@ type ownership struct {
 	view atomic.Pointer[View]
 }
 
-func (o *ownership) isLive(name string) bool {
-	return slices.ContainsFunc(*o.live.Load(), func(m member.Member) bool { return m.Name == name })
-}
+func (o *ownership) isLive(name string) bool { return o.liveMember(name) != nil }
 
 // liveNames are the names of all live nodes, this one's included.
 func (o *ownership) liveNames() []string {
@@ -34,7 +31,7 @@ func (o *ownership) liveNames() []string {
 	return names
 }
 
-// rebuildView builds a new view, updates this node's roles, and schedules held sets if the members have
+// rebuildView builds a new view, updates this node's roles, and schedules held sets if the owners have
 // changed.
 func (o *ownership) rebuildView() {
 	o.mu.Lock()
@@ -44,9 +41,13 @@ func (o *ownership) rebuildView() {
 	v.names = v.ring.Names()
 	v.self = slices.Index(v.names, o.cfg.Node)
 	v.peers = make([]*Peer, len(v.names))
+	v.fleets = make([]*peerFleet, len(v.names))
 	for i, name := range v.names {
 		if i != v.self {
 			v.peers[i] = o.peers.get(name)
+		}
+		if p := v.peers[i]; p != nil {
+			v.fleets[i] = p.fleet.Load()
 		}
 	}
 	now := o.cfg.Now()
@@ -55,7 +56,7 @@ func (o *ownership) rebuildView() {
 		o.setOwner(v, e, now)
 	}
 	o.view.Store(v)
-	if old == nil || !slices.Equal(old.names, v.names) {
+	if old == nil || !slices.Equal(old.names, v.names) || !slices.Equal(old.ownerOf, v.ownerOf) {
 		o.scheduleHeldSets(v, now)
 	}
 }
@@ -77,7 +78,7 @@ func (o *ownership) setOwner(v *View, e *backendState, now time.Duration) {
 	for int(e.slot) >= len(v.ownerOf) {
 		v.ownerOf = append(v.ownerOf, uint8(v.self))
 	}
-	place := v.ring.Index(e.key)
+	place := v.backendOwner(e.key)
 	v.ownerOf[e.slot] = uint8(place)
 	o.setRole(e, place == v.self, now)
 }
@@ -94,6 +95,18 @@ func (o *ownership) setRole(e *backendState, own bool, now time.Duration) {
 	}
 	e.until = now + handover
 	o.cfg.Ledger.SetRole(e.slot, e.role)
+}
+
+// countReportedLoads makes an owner rely on subtotals for one more handover, because a peer without a
+// link uses the backend and can't reserve here.
+func (o *ownership) countReportedLoads(e *backendState, now time.Duration) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if e.role != ledger.Follower {
+		e.role = ledger.Learning
+		e.until = now + handover
+		o.cfg.Ledger.SetRole(e.slot, e.role)
+	}
 }
 
 // finishHandovers turns Learning into Owner once the handover is over.

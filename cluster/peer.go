@@ -26,6 +26,8 @@ type Peer struct {
 	loggedMalformed atomic.Bool
 	// ready is the peer's own report of its readiness.
 	ready atomic.Bool
+	// fleet is the set of backends in its roster.
+	fleet atomic.Pointer[peerFleet]
 	// needsSubtotals makes the next flush send all subtotals.
 	needsSubtotals atomic.Bool
 
@@ -40,6 +42,7 @@ type Peer struct {
 	announced peerAnnouncements
 	repair    repairState
 	window    pageWindow
+	fallback  fallbackState
 
 	// inbox queues updates and digests queues repair requests, each for its own worker.
 	inbox, digests *Mailbox

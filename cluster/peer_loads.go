@@ -17,13 +17,18 @@ func (l *Loads) changedLoads() []byte {
 	return l.encodeSubtotals(l.changedSubtotals, false)
 }
 
-func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
+func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 	figures := make([]wire.Figure, 0, len(list))
 	for _, s := range list {
 		if e := l.backends.atSlot(s.Slot); e != nil {
 			figures = append(figures, wire.Figure{Key: e.key, Load: s.Load})
 		}
 	}
+	return figures
+}
+
+func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
+	figures := l.figuresOf(list)
 	b := wire.AppendSubtotals(nil, complete, len(figures))
 	for i := range figures {
 		b = wire.AppendFigure(b, &figures[i])

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 
+	"golang.org/x/time/rate"
+
 	"kvca/cluster/link"
 	"kvca/state/ledger"
 )
@@ -47,6 +49,8 @@ func (s *peerTable) getOrCreate(name string) *Peer {
 				p.serviceState = append(p.serviceState, create(p))
 			}
 			p.window.advanced = make(chan struct{}, 1)
+			p.fallback.limiter = rate.NewLimiter(fallbackPackets, fallbackBurst)
+			p.fallback.loads = make(map[uint64]gossipedLoad)
 			s.byName[name] = p
 			s.sort()
 			return p

@@ -215,7 +215,7 @@ func (w simWaiter) wait(_ context.Context, signal <-chan struct{}, limit time.Du
 // simMembership returns the members that the caller set. Facts travel over the links only.
 type simMembership struct{ s *SimNode }
 
-var errSimulated = errors.New("a simulated node has no membership to leave")
+var errSimulated = errors.New("a simulated node has no membership")
 
 func (m simMembership) Run(context.Context)       {}
 func (m simMembership) Leave(time.Duration) error { return errSimulated }
@@ -225,6 +225,8 @@ func (m simMembership) Address() string           { return m.s.cfg.Node }
 
 func (m simMembership) Publish(f member.Fact) { m.s.table.Merge(f) }
 func (m simMembership) Facts() []member.Fact  { return m.s.table.All() }
+
+func (m simMembership) SendUpdate(*member.Member, *member.Update) error { return errSimulated }
 
 func (m simMembership) Learn(facts []member.Fact) {
 	for _, f := range facts {

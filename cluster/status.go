@@ -21,13 +21,15 @@ func (c *Cluster) Status() state.ClusterStatus {
 		owned[v.names[v.owner(e.slot)]]++
 	}
 	s := state.ClusterStatus{
-		Owner: v.OwnerName, Generation: c.generationOf,
-		Health: make(map[string]map[string]string), Divergence: make(map[string]int64),
+		Owner:      func(id string) string { return v.names[v.backendOwner(ring.Key(id))] },
+		Generation: c.generationOf,
+		Health:     make(map[string]map[string]string), Divergence: make(map[string]int64),
 	}
 	s.Members = append(s.Members, c.selfStatus(owned[c.cfg.Node]))
+	urls := c.backendURLs()
 	for _, m := range c.members.Members() {
 		if m.Name != c.cfg.Node {
-			s.Members = append(s.Members, c.memberStatus(&m, owned[m.Name]))
+			s.Members = append(s.Members, c.memberStatus(&m, owned[m.Name], urls))
 		} else {
 			s.Members[0].State = stateOf(&m)
 		}
@@ -39,7 +41,8 @@ func (c *Cluster) Status() state.ClusterStatus {
 	return s
 }
 
-// OwnerName returns the name of the owner of a backend.
+// OwnerName returns the name of the owner of a key by its id, among all nodes. That is a backend's
+// owner too, unless the node lacks the backend.
 func (v *View) OwnerName(id string) string { return v.ring.Owner(ring.Key(id)) }
 
 func (c *Cluster) generationOf(id string) uint64 {
@@ -59,10 +62,10 @@ func (c *Cluster) selfStatus(owned int) state.Member {
 // bootName formats a boot number as the logs do.
 func bootName(boot uint64) string { return strconv.FormatUint(boot, 10) }
 
-func (c *Cluster) memberStatus(m *member.Member, owned int) state.Member {
+func (c *Cluster) memberStatus(m *member.Member, owned int, urls map[string]string) state.Member {
 	s := state.Member{
 		Name: m.Name, Address: m.Address, State: stateOf(m), Boot: bootName(m.Meta.Boot),
-		Link: "down", Owned: owned, Client: m.Meta.Client, Admin: m.Meta.Admin, Differs: c.configDifferences(m),
+		Link: "down", Owned: owned, Client: m.Meta.Client, Admin: m.Meta.Admin, Differs: c.configDifferences(m, urls),
 	}
 	p := c.peers.get(m.Name)
 	if p == nil {
@@ -77,6 +80,8 @@ func (c *Cluster) memberStatus(m *member.Member, owned int) state.Member {
 	if l := p.connected(); l != nil {
 		s.Link, s.RTTMS = "up", float64(l.RTT().Microseconds())/1e3
 		s.Ready = p.ready.Load()
+	} else if c.owners.isLive(m.Name) {
+		s.Fallback = c.fallbackOf(m)
 	}
 	return s
 }
@@ -90,12 +95,13 @@ func stateOf(m *member.Member) string {
 }
 
 // configDifferences names what of a member's configuration is not as here.
-func (c *Cluster) configDifferences(m *member.Member) string {
+func (c *Cluster) configDifferences(m *member.Member, urls map[string]string) string {
 	var list []string
 	if m.Meta.BlockSize != c.cfg.BlockSize {
 		list = append(list, fmt.Sprintf("block-size %d, here %d: locations are not shared", m.Meta.BlockSize, c.cfg.BlockSize))
 	}
 	if p := c.peers.get(m.Name); p != nil {
+		list = append(list, p.otherURLs(urls)...)
 		if l := p.connected(); l != nil && l.Hello().CBR != c.cfg.CBR {
 			list = append(list, fmt.Sprintf("prompts are named by version %d, here %d: locations are not shared", max(l.Hello().CBR, 1), c.cfg.CBR))
 		}

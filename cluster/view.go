@@ -17,6 +17,8 @@ type View struct {
 	self  int
 	// peers is parallel to names, with nil at self.
 	peers []*Peer
+	// fleets are their backends, with nil at self.
+	fleets []*peerFleet
 	// ownerOf maps a slot to its owner's index.
 	ownerOf []uint8
 	// Term counts the member sets that this node has seen, Since is when it first saw this one, and

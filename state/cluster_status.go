@@ -48,4 +48,12 @@ type Member struct {
 	Version string `json:"version"`
 	// Differs names the settings in which the node differs from this one.
 	Differs string `json:"differs"`
+	// Fallback is how loads and locations reach a live node whose link is down, and empty otherwise.
+	Fallback string `json:"fallback,omitempty"`
 }
+
+// The values of Member.Fallback.
+const (
+	FallbackGossip = "gossip"
+	FallbackNone   = "none"
+)

@@ -108,6 +108,7 @@ func (l *Links) SetPeers(targets []Target) {
 func (l *Links) addTarget(to Target) {
 	t := &target{Target: to}
 	l.targets[to.Name] = t
+	l.m.peer(to.Name) // so that a link which never comes up has a series
 	l.startDialler(t)
 }
 

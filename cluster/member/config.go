@@ -70,6 +70,8 @@ type Config struct {
 	OnChange func(live []Member)
 	// OnFact receives each new fact, except those passed to Publish.
 	OnFact func(Fact)
+	// OnUpdate receives the updates of other members if Meta has Updates. It runs as OnFact does.
+	OnUpdate func(Update)
 }
 
 const defaultPort = 7946

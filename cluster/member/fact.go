@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/tinylib/msgp/msgp"
-
 	"kvca/state"
 )
 
@@ -76,50 +74,32 @@ func AppendFact(dst []byte, f *Fact) ([]byte, error) {
 	if err := f.validate(); err != nil {
 		return dst, err
 	}
-	dst = msgp.AppendArrayHeader(dst, uint32(factFields+min(len(f.Text), 1)))
-	dst = msgp.AppendUint8(dst, uint8(f.Kind))
-	dst = msgp.AppendString(dst, f.Subject)
-	dst = msgp.AppendUint64(dst, f.Version)
-	dst = msgp.AppendUint64(dst, f.Value)
-	dst = msgp.AppendString(dst, f.Origin)
+	fields := []any{uint8(f.Kind), f.Subject, f.Version, f.Value, f.Origin}
 	if f.Text != "" {
-		dst = msgp.AppendString(dst, f.Text)
+		fields = append(fields, f.Text)
 	}
-	return dst, nil
+	return appendMsgpack(dst, fields), nil
 }
 
 // ParseFact decodes a fact from an untrusted sender. It rejects oversized or nested input, and
 // skips the numbers and strings that a newer node adds.
 func ParseFact(b []byte) (f Fact, err error) {
-	fields, rest, err := msgp.ReadArrayHeaderBytes(b)
-	if err != nil || len(b) > maxFact || fields < factFields || fields > maxFields {
-		return Fact{}, fmt.Errorf("%w: %d fields in %d bytes", errFact, fields, len(b))
+	if len(b) > maxFact {
+		return Fact{}, fmt.Errorf("%w: %d bytes, at most %d fit", errFact, len(b), maxFact)
 	}
-	var kind uint64
-	into := [maxFields]any{&kind, &f.Subject, &f.Version, &f.Value, &f.Origin, &f.Text}
-	for i, to := range into[:fields] {
-		if rest, err = readField(rest, to); err != nil {
-			return Fact{}, fmt.Errorf("%w: field %d: %w", errFact, i, err)
-		}
+	d := newDecoder(b)
+	more := d.beginRecord(factFields)
+	f.Kind = FactKind(min(d.readUint(), 256)) // 256 becomes 0, which is none
+	f.Subject = d.readString()
+	f.Version = d.readUint()
+	f.Value = d.readUint()
+	f.Origin = d.readString()
+	if more > 0 {
+		f.Text = d.readString()
+		d.skipScalars(more - 1)
 	}
-	if len(rest) > 0 {
-		return Fact{}, fmt.Errorf("%w: %d bytes too many", errFact, len(rest))
+	if err := d.finish(); err != nil {
+		return Fact{}, fmt.Errorf("%w: %w", errFact, err)
 	}
-	f.Kind = FactKind(min(kind, 256)) // 256 becomes 0, which is none
 	return f, f.validate()
-}
-
-// readField reads a number or a string into to, or skips one if to is nil.
-func readField(b []byte, to any) (rest []byte, err error) {
-	switch to := to.(type) {
-	case *uint64:
-		*to, rest, err = msgp.ReadUint64Bytes(b)
-	case *string:
-		*to, rest, err = msgp.ReadStringBytes(b)
-	default:
-		if _, rest, err = msgp.ReadStringZC(b); err != nil {
-			_, rest, err = msgp.ReadUint64Bytes(b)
-		}
-	}
-	return rest, err
 }

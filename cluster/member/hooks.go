@@ -25,7 +25,7 @@ var (
 // NodeMeta returns what others learn of this node.
 func (h hooks) NodeMeta(int) []byte { return h.m.meta }
 
-// NotifyMsg takes a fact off the packet goroutine, which reuses the buffer.
+// NotifyMsg takes a fact or an update off the packet goroutine, which reuses the buffer.
 func (h hooks) NotifyMsg(b []byte) {
 	if len(b) > maxFact {
 		h.m.metrics.dropped.WithLabelValues(dropMalformed).Inc()

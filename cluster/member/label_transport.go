@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/tinylib/msgp/msgp"
 )
 
 // labelTransport wraps memberlist's transport with a check of the cluster label. A node of another cluster is
@@ -160,7 +159,7 @@ func (g *labelTransport) deliverStream(c *peekConn) {
 // reset the stream before the refusal arrives.
 func (g *labelTransport) refuseStream(stream net.Conn, label string) {
 	r := refusal{reason: otherCluster, text: otherClusterText(label, g.label)}
-	_, _ = stream.Write(msgp.AppendMapStrStr([]byte{errMsg}, map[string]string{"Error": r.Error()}))
+	_, _ = stream.Write(appendMsgpack([]byte{errMsg}, map[string]string{"Error": r.Error()}))
 	_, _ = io.Copy(io.Discard, stream)
 	_ = stream.Close()
 }

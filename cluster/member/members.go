@@ -112,7 +112,7 @@ func (m *Members) deliverLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 		case b := <-m.inbox:
-			m.receiveFact(b)
+			m.receiveMessage(b)
 		case note := <-m.notes:
 			note()
 		case <-m.wake:

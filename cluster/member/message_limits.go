@@ -5,8 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"net"
-
-	"github.com/tinylib/msgp/msgp"
 )
 
 // Without encryption, any host can send gossip. memberlist trusts a message's declared size, up to
@@ -87,18 +85,17 @@ func (b *peekConn) withinLimits() bool {
 
 // stateWithinLimits checks the header of a state exchange, a small msgpack map.
 func stateWithinLimits(b []byte) bool {
-	fields, b, err := msgp.ReadMapHeaderBytes(b)
-	for ; fields > 0 && err == nil; fields-- {
-		var name string
-		var n uint64
-		if name, b, _ = msgp.ReadStringBytes(b); name == "Join" {
-			_, b, err = msgp.ReadBoolBytes(b)
+	d := newDecoder(b)
+	for range d.readMapLen() {
+		name := d.readString()
+		if name == "Join" {
+			d.readBool()
 			continue
 		}
-		n, b, err = msgp.ReadUint64Bytes(b)
+		n := d.readUint()
 		if !(name == "Nodes" && n <= maxStates || name == "UserStateLen" && n == 0) {
 			return false
 		}
 	}
-	return err == nil
+	return d.err == nil
 }

@@ -30,10 +30,12 @@ type Meta struct {
 	Zone string
 	// Client and Admin are its HTTP addresses, for display.
 	Client, Admin string
+	// Updates means that the node takes loads and locations by gossip; see Update.
+	Updates bool
 }
 
 // metaLayout is the first byte of the metadata. Appending fields does not change it, since older
-// nodes skip them.
+// nodes skip them. It is not MessagePack, because released nodes refuse a member with any other layout.
 const metaLayout = 1
 
 const (
@@ -68,6 +70,9 @@ func (m *Meta) encode() ([]byte, error) {
 	if m.Roles {
 		flags |= 2
 	}
+	if m.Updates {
+		flags |= 4
+	}
 	b = append(b, flags)
 	for _, s := range m.fields() {
 		if len(*s) > maxMetaString {
@@ -97,6 +102,7 @@ func decodeMeta(b []byte) (Meta, error) {
 		KeyCheck:  binary.LittleEndian.Uint64(b[15:]),
 		Mixed:     b[23]&1 != 0,
 		Roles:     b[23]&2 != 0,
+		Updates:   b[23]&4 != 0,
 	}
 	rest := b[fixed:]
 	for _, s := range m.fields() {

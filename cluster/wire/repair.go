@@ -41,6 +41,18 @@ func (r *Reader) Digest(d *blockmap.Digest) (round uint64, limit int) {
 	return round, limit
 }
 
+// AppendDigestScope appends to a Digest frame the keys of the backends that it is about. Releases up
+// to 0.2.0 skip them.
+func AppendDigestScope(b []byte, keys []uint64) []byte { return appendHashes(b, keys) }
+
+// DigestScope reads the keys after a digest. Without any list, scoped is false: all backends are meant.
+func (r *Reader) DigestScope() (keys []uint64, scoped bool) {
+	if r.Rest() == 0 {
+		return nil, false
+	}
+	return r.hashes(nil), true
+}
+
 // AppendPage appends a Page frame's header; runs follow up to its end.
 func AppendPage(b []byte, round uint64) []byte { return appendU64(b, round) }
 

@@ -62,6 +62,9 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	writeRoles(w, s)
 	writeIndex(w, s)
 	for _, m := range s.Members {
+		if m.Fallback != "" {
+			fmt.Fprintf(w, "\n%s is alive but has no link (fallback: %s): check --link and the firewall\n", m.Name, m.Fallback)
+		}
 		if m.Differs != "" {
 			fmt.Fprintf(w, "\n%s has other settings: %s\n", m.Name, m.Differs)
 		}

@@ -76,7 +76,8 @@ func (n *Node) openPeers() error {
 		MixedBlockSizes: c.MixedBlockSizes, LearnBackends: s.LearnsBackends(), OwnerBudget: c.OwnerBudget,
 		Settings: s.ComparedWithPeers(),
 		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
-		Keys: keys, TLS: tls, Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
+		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
+		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
 		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, sessions},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
