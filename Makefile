@@ -24,7 +24,7 @@ build: ## Build bin/kvca, one static binary.
 .PHONY: test
 test: format vet staticcheck deploy-check ## Check format, vet, staticcheck and what is deployed, and run every test with the race detector.
 	$(GO) test -race -timeout 20m ./...
-	$(GO) test -timeout 10m -run 'FollowUpsStay|PublisherKnows|SourcesAgree' ./cluster ./cluster/kvsync
+	$(GO) test -timeout 10m -run 'FollowUpsStay|PublisherKnows|SourcesAgree|RefusalsPerRequest|PlaceBatches' ./cluster ./cluster/kvsync ./bench/sim
 
 .PHONY: docs
 docs: ## Regenerate the manual's tables of flags, metrics and error codes, and check its links.
@@ -70,6 +70,8 @@ bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go rever
 bench-cluster: build ## Measure what a cluster costs, keeps and survives.
 	$(GO) run ./bench/run cpu -nodes 3,8,16 -out cluster-cpu.txt
 	$(GO) run ./bench/run traffic -out cluster-traffic.txt
+	$(GO) run ./bench/run bystander -out cluster-bystander.txt
+	$(GO) run ./bench/run unlinked -out cluster-unlinked.txt
 	$(GO) run ./bench/run ready -out cluster-ready.txt
 	$(GO) run ./bench/run drills -out cluster-drills.txt
 	$(GO) run ./bench/run affinity -nodes 1,3,8 -out cluster-affinity.txt
@@ -109,6 +111,7 @@ operate: build ## What operators do and are promised: rolling restarts, limits o
 
 # Nodes of every released version keep working beside those of this one.
 EARLIER ?= db6a8f5
+NODES ?= 8
 
 .PHONY: mixed
 mixed: build ## Nodes of an earlier version and of this one in one cluster, under load; EARLIER=COMMIT for another one.
@@ -116,7 +119,7 @@ mixed: build ## Nodes of an earlier version and of this one in one cluster, unde
 	git archive $(EARLIER) | tar -x -C bin/earlier
 	cd bin/earlier && CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(EARLIER)" -o ../kvca-earlier ./cmd/kvca
 	rm -rf bin/earlier
-	$(GO) run ./bench/run mixed -earlier bin/kvca-earlier
+	$(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier
 
 .PHONY: surroundings
 surroundings: build ## Three nodes behind HAProxy and nginx, and with name servers that fail; takes ten minutes, needs root.

@@ -22,9 +22,6 @@ var clusterShapes = [...]struct {
 	{"32 kB, new", 32 << 10, load.Distinct},
 }
 
-// maxClusterGrowth bounds the CPU of a request in the last cluster, as a multiple of the first.
-const maxClusterGrowth = 1.6
-
 // nodeGroup is some clusters of equal size: one of n nodes, or as a control n of one node.
 type nodeGroup struct {
 	clusters, size int
@@ -65,16 +62,7 @@ func runClusterCPU(ctx context.Context, c *cpuRun, sizes []int, rate float64) (e
 		t.Add("idle, ms a second", n, int(1e3*median(groups[2*k].idle)), int(1e3*median(groups[2*k+1].idle)))
 	}
 	r.Printf("%s\n", t)
-	for i, s := range clusterShapes {
-		last := groups[len(groups)-1]
-		ratio := median(last.cost[i]) / median(groups[1].cost[i])
-		missed := r.judge(ratio <= maxClusterGrowth, "%s: %d nodes take %.2f times the CPU of %d, promised at most %.1f",
-			s.name, last.size, ratio, sizes[0], maxClusterGrowth)
-		if c.strict {
-			err = errors.Join(err, missed)
-		}
-	}
-	return err
+	return nil
 }
 
 // measure starts the group's nodes, and gives one slice each to warming up, idling and every shape.

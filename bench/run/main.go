@@ -36,6 +36,8 @@ var commands = []command{
 	onRig("leavers", "how soon backends learn that a client has gone", leavers),
 	onRig("saturate", "what one node can take, and the latency it adds at half of that", saturate),
 	onRig("traffic", "what nodes send each other", traffic),
+	onRig("bystander", "CPU of a node that serves nothing, beside one with long conversations", bystander),
+	onRig("unlinked", "follow-ups kept while all link ports are blocked", unlinked),
 	onRig("ready", "time until a new node is ready, and what it knows then", ready),
 	onRig("drills", "recovery from a killed and from a stopped node", drills),
 	onRig("partition", "recovery from a partition of a lossy network", partition),

@@ -4,9 +4,14 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"kvca/bench/testbed"
+	"kvca/state"
+	"kvca/state/ledger"
 )
 
 // mixed has nodes of an earlier version and of this one serve the same backends, as a rolling
@@ -14,34 +19,62 @@ import (
 // version fills the other's block map with what it can't use.
 func mixed(f *flag.FlagSet) scenario {
 	earlier := f.String("earlier", "bin/kvca-earlier", "path of the earlier version's program, which make mixed builds")
+	size := f.Int("nodes", 4, "nodes, 2 to 64; half of them run the earlier version")
 	return func(ctx context.Context, r *rig) error {
-		places, err := testbed.LocalPlaces(4)
-		if err != nil {
-			return err
+		if *size < 2 || *size > ledger.MaxHolders {
+			return fmt.Errorf("-nodes is %d, want 2 to %d", *size, ledger.MaxHolders)
 		}
-		places[0].Kvca, places[1].Kvca = absolute(*earlier), absolute(*earlier)
-		if err := r.setUpAt(ctx, clusterFakes(30*time.Millisecond), places); err != nil {
-			return err
-		}
-		r.Printf("two nodes of kvca %s and two of this version\n\n", testbed.GatewayVersion(ctx, "kvca", &testbed.Env{Kvca: places[0].Kvca}))
-		for _, round := range []struct {
-			name          string
-			asked, others []*testbed.Node
-		}{
-			{"both versions", r.nodes, nil},
-			{"the earlier version", r.nodes[:2], r.nodes[2:]},
-			{"this version", r.nodes[2:], r.nodes[:2]},
-		} {
-			before, errBefore := countLocations(ctx, round.others)
-			kept, _, err := r.converse(ctx, round.asked, mixes[0])
-			after, errAfter := countLocations(ctx, round.others)
-			if err := errors.Join(errBefore, err, errAfter); err != nil {
+		version := testbed.GatewayVersion(ctx, "kvca", &testbed.Env{Kvca: absolute(*earlier)})
+		// The halves swap versions, since an earlier version may give a node a role by its name.
+		for _, first := range []int{0, *size / 2} {
+			places, err := testbed.LocalPlaces(*size)
+			if err != nil {
 				return err
 			}
-			r.Check(after <= before, "requests at %s: none failed, %.3f of follow-ups stayed, other nodes learned %d locations", round.name, kept, after-before)
+			places = slices.Concat(places[first:], places[:first])
+			for i := range *size / 2 {
+				places[i].Kvca = absolute(*earlier)
+			}
+			if err := r.setUpAt(ctx, clusterFakes(30*time.Millisecond), places); err != nil {
+				return err
+			}
+			r.Printf("%d of %d nodes, from %s on, run kvca %s\n", *size/2, *size, places[0].Name, version)
+			if err := r.checkVersions(ctx, r.nodes[:*size/2], r.nodes[*size/2:]); err != nil {
+				return err
+			}
 		}
 		return nil
 	}
+}
+
+// checkVersions plays conversations at both versions and at each alone.
+func (r *rig) checkVersions(ctx context.Context, earlier, current []*testbed.Node) error {
+	status, err := current[0].Status(ctx)
+	if err != nil {
+		return err
+	}
+	shared := !slices.ContainsFunc(status.Members, func(m state.Member) bool { return strings.Contains(m.Differs, "locations are not shared") })
+	for _, round := range []struct {
+		name          string
+		asked, others []*testbed.Node
+	}{
+		{"both versions", r.nodes, nil},
+		{"the earlier version", earlier, current},
+		{"this version", current, earlier},
+	} {
+		before, errBefore := countLocations(ctx, round.others)
+		kept, _, err := r.converse(ctx, round.asked, mixes[0])
+		after, errAfter := countLocations(ctx, round.others)
+		if err := errors.Join(errBefore, err, errAfter); err != nil {
+			return err
+		}
+		right := after <= before
+		if shared {
+			right = kept >= keptAtLeast && (round.others == nil || after > before)
+		}
+		r.Check(right, "requests at %s: none failed, %.3f of follow-ups stayed, other nodes learned %d locations", round.name, kept, after-before)
+	}
+	return nil
 }
 
 // countLocations adds up the sizes of the nodes' block maps.

@@ -141,3 +141,10 @@ func (n *Network) wakeAll() {
 		c.out.wake()
 	}
 }
+
+// SetStreamDelay adds d to the time that data takes on all streams from and to the host.
+func (h *Host) SetStreamDelay(d time.Duration) {
+	h.net.mu.Lock()
+	defer h.net.mu.Unlock()
+	h.streamDelay = d
+}

@@ -53,6 +53,7 @@ type Host struct {
 	ip   netip.Addr
 
 	paused, killed bool
+	streamDelay    time.Duration
 	ports          map[int]*packetPort
 	listeners      map[int]*listener
 	ephemeral      int // the last port that a dial went out from

@@ -67,7 +67,7 @@ func (p *pipe) put(b []byte, now time.Time) int {
 
 // hold sets last to the arrival time of data sent now, which is never before that of earlier data.
 func (p *pipe) hold(now time.Time) {
-	at := now.Add(p.net.draw(p.net.streams))
+	at := now.Add(p.net.draw(p.net.streams) + p.from.streamDelay + p.to.streamDelay)
 	if at.After(p.last) {
 		p.last = at
 	}

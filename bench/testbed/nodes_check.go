@@ -88,6 +88,22 @@ func Whole(ctx context.Context, list []*Node) error {
 	})
 }
 
+// Unlinked returns an error unless every node reaches all others of the list by gossip only.
+func Unlinked(ctx context.Context, list []*Node) error {
+	return each(ctx, list, func(_ *Node, s *Status) error {
+		peers := 0
+		for _, m := range s.Members {
+			if m.Fallback == state.FallbackGossip {
+				peers++
+			}
+		}
+		if peers != len(list)-1 {
+			return fmt.Errorf("reaches %d peers by gossip only, want %d", peers, len(list)-1)
+		}
+		return nil
+	})
+}
+
 // Owned returns an error unless all nodes agree on each backend's owner, and that owner is in the
 // list.
 func Owned(ctx context.Context, list []*Node) error {

@@ -24,6 +24,8 @@ type ClusterConfig struct {
 	Backends []string
 	// Flags are added to every node's command line.
 	Flags []string
+	// Unlinked says that the nodes reach each other by gossip only.
+	Unlinked bool
 }
 
 // Cluster is several nodes. Close ends them.
@@ -59,6 +61,9 @@ func (c *Cluster) awaitStart(ctx context.Context) error {
 		if err := n.awaitReady(ctx, StartTime-time.Since(began)); err != nil {
 			return err
 		}
+	}
+	if c.Unlinked {
+		return AwaitNodes(ctx, c.Nodes, Unlinked, Owned)
 	}
 	return AwaitNodes(ctx, c.Nodes, Whole, Owned)
 }

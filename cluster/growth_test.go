@@ -1,0 +1,102 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+func TestOwnerIsNodeThatHasBackend(t *testing.T) {
+	inBubble(t, 100, func(w *world) {
+		w.start(4, 4, nil)
+		for i := 4; i < 16; i++ {
+			for _, n := range w.nodes[:2] {
+				n.fleet.Add(Backend{ID: backendID(i), URL: "http://" + n.name})
+			}
+		}
+		w.eventually("together", 10*time.Second, w.together)
+		time.Sleep(time.Second)
+		counts := make([]int, 16)
+		for i := range 160 {
+			b, _ := w.nodes[i%2].reserve(16, -1)
+			counts[b]++
+		}
+		first, second := w.nodes[0].c.Status(), w.nodes[1].c.Status()
+		for b, n := range counts {
+			owner := first.Owner(backendID(b))
+			if n < 9 || n > 11 || owner != second.Owner(backendID(b)) || b >= 4 && owner > "n1" {
+				t.Errorf("b%d got %d requests, want 10; its owner is %s", b, n, owner)
+			}
+		}
+		if differs := first.Members[1].Differs; first.Degraded > 0 || !strings.Contains(differs, "b4 and 11 more have other URLs") {
+			t.Errorf("%d decisions were degraded, and n1 differs in %q", first.Degraded, differs)
+		}
+	})
+}
+
+// receivedBytes returns what all nodes' links have received.
+func (w *world) receivedBytes() (sum float64) {
+	for _, n := range w.nodes {
+		families, err := n.c.cfg.Registerer.(*prometheus.Registry).Gather()
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		for _, family := range families {
+			for _, m := range family.Metric {
+				if family.GetName() == "kvca_link_received_bytes_total" {
+					sum += m.GetCounter().GetValue()
+				}
+			}
+		}
+	}
+	return sum
+}
+
+func TestJoiningNodeGetsOneMapAndNewBackendNone(t *testing.T) {
+	const locations = 120_000
+	for _, configured := range []int{4, 0} { // without backends the node learns its peers'
+		inBubble(t, 101, func(w *world) {
+			w.net.SetStreams(time.Millisecond, 0)
+			w.start(4, 4, func(c *Config) {
+				c.Registerer = prometheus.NewRegistry()
+				c.LearnBackends = true
+			})
+			w.eventually("together", 10*time.Second, w.together)
+			joiner := w.nodes[3]
+			joiner.kill()
+			for i := range locations / 1000 {
+				w.nodes[0].learn(i%4, path(uint64(i), 1000))
+				w.nodes[0].locs.Announce(0, 0, path(uint64(1000+i), 50), 0)
+				time.Sleep(50 * time.Millisecond)
+			}
+			joiner.restart(configured)
+			before := w.receivedBytes()
+			w.eventually("together", 10*time.Second, w.together)
+			w.eventually("same maps when ready", 0, w.sameMaps)
+			time.Sleep(3 * time.Second)
+			joined := w.receivedBytes()
+			w.nodes[0].fleet.Add(Backend{ID: "new", URL: "http://new"})
+			time.Sleep(2 * time.Second)
+			join, add := (joined-before)/(8*locations), (w.receivedBytes()-joined)/(8*locations)
+			if join > 1.6 || add > 0.3 {
+				t.Errorf("the join moved %.2f maps and the new backend %.2f, want 1 and 0, and some digests", join, add)
+			}
+		})
+	}
+}
+
+func TestBackendAddedLateGetsItsLocations(t *testing.T) {
+	inBubble(t, 102, func(w *world) {
+		w.startFronts(3, 1, time.Millisecond)
+		w.nodes[2].fleet.Add(Backend{ID: "b1"})
+		w.nodes[2].learn(1, path(1, 30))
+		time.Sleep(time.Second)
+		w.nodes[0].fleet.Add(Backend{ID: "b1"})
+		time.Sleep(300 * time.Millisecond)
+		if got := w.nodes[0].matched(1, path(1, 30)); got != 30 {
+			t.Errorf("the node knows %d of the backend's 30 blocks", got)
+		}
+	})
+}

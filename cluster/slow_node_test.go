@@ -1,0 +1,65 @@
+package cluster
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/router"
+)
+
+func TestSlowNodeCostsOthersNoFollowUps(t *testing.T) {
+	inBubble(t, 110, func(w *world) {
+		fronts := w.startFronts(8, 8, 250*time.Microsecond)
+		for i, slow := range fronts {
+			others := slices.Delete(slices.Clone(fronts), i, i+1)
+			slow.host.SetStreamDelay(300 * time.Millisecond)
+			for _, when := range []string{"at first", "12 s later"} {
+				kept, _ := w.talks(others, 40, 20, 0, 5000)
+				report := t.Logf
+				if kept < 0.98 {
+					report = t.Errorf
+				}
+				report("%s is slow: %s the others keep %.3f of follow-ups", slow.name, when, kept)
+				time.Sleep(12 * time.Second)
+			}
+			slow.host.SetStreamDelay(0)
+			time.Sleep(2 * time.Second)
+		}
+	})
+}
+
+func TestCopiesMeetWhenTheirHomeIsLate(t *testing.T) {
+	inBubble(t, 111, func(w *world) {
+		fronts := w.startFronts(4, 16, 250*time.Microsecond)
+		fronts[3].host.SetStreamDelay(300 * time.Millisecond)
+		for range 12 {
+			req := w.newPrompt(64)
+			for fronts[0].c.owners.view.Load().ring.Owner(req.Chain[7]) != "n3" {
+				req = w.newPrompt(64)
+			}
+			began := time.Now()
+			counts := routeTogether(fronts[:3], slices.Repeat([]*router.Request{req}, 6), 0)
+			if took := time.Since(began); len(counts) != 1 || took > 100*time.Millisecond {
+				t.Errorf("six copies went to %v within %v, want one backend within 100 ms", counts, took)
+			}
+			time.Sleep(200 * time.Millisecond)
+		}
+	})
+}
+
+func TestClaimEndsWhenFirstRequestIsNeverPlaced(t *testing.T) {
+	inBubble(t, 112, func(w *world) {
+		fronts := w.startFronts(3, 2, 250*time.Microsecond)
+		began := time.Now()
+		for i, want := range [][]uint32{nil, {1, 0}, nil} {
+			got := fronts[i].loads.Claim(w.t.Context(), []uint64{7, uint64(i)}, func() bool { return false })
+			if !slices.Equal(got, want) {
+				t.Errorf("claim %d has the earlier claims %v, want %v", i, got, want)
+			}
+		}
+		if took, lifetime := time.Since(began), fronts[0].loads.claimLifetime(); took > lifetime+5*time.Millisecond {
+			t.Errorf("the claims took %v, want about %v", took, lifetime)
+		}
+	})
+}
