@@ -123,6 +123,9 @@ func (h *Host) Backend(key uint64) (id string, slot state.Slot, ok bool) {
 // BackendKey returns the key of the backend in a slot, if it is open.
 func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) { return h.c.backends.keyAt(slot) }
 
+// Supports reports whether a peer is linked and knows an addition to the protocol.
+func (h *Host) Supports(p *Peer, feature link.Features) bool { return p.supports(feature) }
+
 // SharesLocations reports whether a peer is linked and names prompts as this node does.
 func (h *Host) SharesLocations(p *Peer) bool { return h.c.sharesWith(p) }
 

@@ -34,6 +34,8 @@ var mayImportInRoom = map[string][]string{
 	"cluster/sessionsync": {"cluster", "cluster/link", "cluster/wire"},
 	"cluster/kvsync":      {"cluster", "cluster/link", "cluster/wire", "cluster/agent"},
 
+	"cluster/trafficquery": {"cluster", "cluster/link", "cluster/wire"},
+
 	"cmd/kvca/config": {},
 	"cmd/kvca/node":   {"cmd/kvca/config"},
 

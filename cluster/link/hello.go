@@ -41,6 +41,8 @@ const (
 	// PartialFleets means that the node passes over owners that lack a backend, and answers a digest
 	// for some backends only.
 	PartialFleets
+	// TrafficReports means that the node answers queries for its recent traffic.
+	TrafficReports
 )
 
 // Role is what a side of a link is.

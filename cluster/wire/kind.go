@@ -65,4 +65,8 @@ const (
 	Claim
 	// Claimed answers Claim.
 	Claimed
+	// TrafficQuery asks for the receiver's recent traffic, for the dashboard.
+	TrafficQuery
+	// TrafficReport answers TrafficQuery.
+	TrafficReport
 )

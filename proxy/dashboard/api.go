@@ -3,8 +3,10 @@ package dashboard
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -73,44 +75,68 @@ type liveResponse struct {
 	Window int      `json:"window_s"`
 	Minute Minute   `json:"last_minute"`
 	List   []Second `json:"seconds"`
+	// Models divide the last minute. They are sorted by name, with the empty one last.
+	Models []modelMinute `json:"models"`
+	// Nodes counts the nodes whose traffic this is. MissingNodes were asked in vain.
+	Nodes        int      `json:"nodes"`
+	MissingNodes []string `json:"missing_nodes,omitempty"`
 }
 
-// ServeLive serves each recorded second from ?since= to now, and the last minute's totals.
+// modelMinute is one model's part of the last minute. Its peaks are not counted, and are 0.
+type modelMinute struct {
+	Model string `json:"model"`
+	Traffic
+}
+
+// ServeLive serves each recorded second from ?since= to now, and the last minute's totals. With
+// ?scope=cluster they are the sums over all nodes.
 func (l *History) ServeLive(w http.ResponseWriter, r *http.Request) {
 	since, err := queryNumber(r.URL.Query(), "since", 0)
 	if err != nil {
 		badParameter(w, "invalid_since", err)
 		return
 	}
+	scope := r.URL.Query().Get("scope")
+	if scope != "" && scope != "node" && scope != "cluster" {
+		badParameter(w, "invalid_scope", fmt.Errorf("expected node or cluster, got %.40q", scope))
+		return
+	}
 	now := l.sample()
-	a := liveResponse{Now: now, Window: window, Minute: l.minute(now), List: []Second{}}
-	var b bucket
-	from := now - window + 1
-	if since > uint64(max(from, 0)) {
-		from = int64(min(since, uint64(now)+1))
-	}
-	for at := from; at <= now; at++ {
-		if l.second(at, &b) {
-			a.List = append(a.List, Second{at, b.traffic()})
+	seconds := uint16(min(max(now-int64(since)+1, 0), window))
+	sum := l.ownReport(now, seconds)
+	a := liveResponse{Now: now, Window: window, Nodes: 1}
+	if scope == "cluster" && l.cfg.AskPeers != nil {
+		for node, text := range l.cfg.AskPeers(r.Context(), seconds) {
+			if sum.addPeer(text) {
+				a.Nodes++
+			} else {
+				a.MissingNodes = append(a.MissingNodes, node)
+			}
 		}
+		slices.Sort(a.MissingNodes)
 	}
+	a.setTraffic(sum, seconds)
 	writeJSON(w, a)
 }
 
-// minute sums up the 60 seconds before now.
-func (l *History) minute(now int64) Minute {
-	var sum, b bucket
-	covered := 0
-	for at := now - 60; at < now; at++ {
-		if !l.second(at, &b) {
-			continue
+// setTraffic fills in a report's minute, its models, and so many of its last seconds.
+func (a *liveResponse) setTraffic(r *report, seconds uint16) {
+	a.Minute = Minute{r.Over, r.Minute.traffic()}
+	a.List = []Second{}
+	for age := int64(seconds) - 1; age >= 0; age-- {
+		if b, recorded := r.Seconds[age]; recorded {
+			a.List = append(a.List, Second{a.Now - age, b.traffic()})
 		}
-		if covered == 0 {
-			covered = int(now - at)
-		}
-		sum.merge(&b)
 	}
-	return Minute{covered, sum.traffic()}
+	names := slices.Sorted(maps.Keys(r.Models))
+	if len(names) > 0 && names[0] == "" {
+		names = append(names[1:], "")
+	}
+	a.Models = []modelMinute{}
+	for _, name := range names {
+		b := r.Models[name]
+		a.Models = append(a.Models, modelMinute{name, b.traffic()})
+	}
 }
 
 // Pages of /decisions.

@@ -16,9 +16,12 @@ type HistoryConfig struct {
 	InFlight, Queued func() int64
 	// Now is the clock; nil for the system's.
 	Now func() time.Time
+	// AskPeers returns each peer's History.Report by name, nil for one that gave none. It is nil for a
+	// node without peers.
+	AskPeers func(ctx context.Context, seconds uint16) map[string][]byte
 }
 
-// History keeps a node's last ten minutes of traffic and its last 200 decisions, in under 2 MiB. It is
+// History keeps a node's last ten minutes of traffic and its last 200 decisions, in under 6 MiB. It is
 // safe for concurrent use. Readers copy one bucket or decision at a time, so they never hold up a
 // request for long.
 type History struct {
@@ -27,6 +30,7 @@ type History struct {
 	traffic struct {
 		sync.Mutex
 		bucketRing
+		models modelTraffic
 	}
 	recent struct {
 		sync.Mutex
@@ -48,7 +52,9 @@ func NewHistory(c HistoryConfig) *History {
 	if c.Now == nil {
 		c.Now = time.Now
 	}
-	return &History{cfg: c}
+	l := &History{cfg: c}
+	l.traffic.models = make(modelTraffic)
+	return l
 }
 
 var _ observe.Observer = (*History)(nil)
@@ -57,7 +63,9 @@ var _ observe.Observer = (*History)(nil)
 func (l *History) Ended(r *observe.Record) {
 	at := l.cfg.Now().Unix()
 	l.traffic.Lock()
-	l.traffic.now(at).add(r)
+	b := l.traffic.now(at)
+	b.add(r)
+	l.traffic.models.add(b.at, r)
 	l.traffic.Unlock()
 	if r.Decision == nil {
 		return
@@ -102,6 +110,7 @@ func (l *History) sample() int64 {
 	defer l.traffic.Unlock()
 	b := l.traffic.now(at)
 	b.inFlight, b.queued = max(b.inFlight, inFlight), max(b.queued, queued)
+	l.traffic.models.dropIdle(b.at)
 	return b.at
 }
 

@@ -17,6 +17,7 @@ import (
 	"kvca/cluster/member"
 	"kvca/cluster/secret"
 	"kvca/cluster/sessionsync"
+	"kvca/cluster/trafficquery"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
@@ -30,12 +31,13 @@ import (
 // closed.
 type peers struct {
 	*cluster.Cluster
-	quotas *limits.Quotas
-	queue  *limits.QueueTransport
-	kvsync *kvsync.Service
-	fleet  *poolAdapter
-	link   string // where its links are accepted
-	ran    atomic.Bool
+	quotas  *limits.Quotas
+	queue   *limits.QueueTransport
+	kvsync  *kvsync.Service
+	traffic *trafficquery.Service
+	fleet   *poolAdapter
+	link    string // where its links are accepted
+	ran     atomic.Bool
 }
 
 // openPeers opens the cluster's ports, unless gossip is off.
@@ -68,6 +70,7 @@ func (n *Node) openPeers() error {
 	s := n.settings
 	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(n.services.Queue)
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
+	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) })
 	sessions := sessionsync.New(n.locations)
 	s.Router.Sessions = sessions
 	p.Cluster, err = cluster.New(cluster.Config{
@@ -78,7 +81,7 @@ func (n *Node) openPeers() error {
 		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
-		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, sessions},
+		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, p.traffic, sessions},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
 	if err != nil {

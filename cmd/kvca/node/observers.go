@@ -25,10 +25,14 @@ const flushTimeout = 3 * time.Second
 // openObservers creates the history, access log and tracer. It must run before the proxy is created.
 func (n *Node) openObservers() error {
 	s, w := n.settings, &n.observers
-	w.history = dashboard.NewHistory(dashboard.HistoryConfig{
+	history := dashboard.HistoryConfig{
 		InFlight: func() int64 { return n.proxy.InFlight() },
 		Queued:   func() int64 { return n.services.Queue.WaitingAll() },
-	})
+	}
+	if n.peers != nil {
+		history.AskPeers = n.peers.traffic.Ask
+	}
+	w.history = dashboard.NewHistory(history)
 	n.services.Observers, n.services.WantsDetail = []observe.Observer{w.history}, w.history.WantsDetail
 	if c := s.Telemetry.AccessLog; c.Path != "" {
 		key := binary.LittleEndian.AppendUint64(nil, s.Proxy.Key.K0)

@@ -10,6 +10,7 @@ import { Explain } from './explain.js';
 import { timeOf } from './format.js';
 import { Limits } from './limits.js';
 import { ClusterMap } from './map.js';
+import { Models } from './models.js';
 import { Poller } from './poll.js';
 import { Series } from './series.js';
 import { nextTheme, onTheme, theme } from './theme.js';
@@ -17,6 +18,7 @@ import { Tiles } from './tiles.js';
 
 const series = new Series();
 const tiles = new Tiles(series);
+const models = new Models();
 const decisions = new Decisions();
 const discovery = new Discovery();
 const explain = new Explain();
@@ -31,9 +33,12 @@ let minute = null;
 const large = 300;
 const statusIsDue = (turn) => !status || status.backends.length < large || turn % 3 === 0;
 
+// Seconds that are asked for again, in case a peer's answer was late.
+const overlap = 3;
+
 async function round(signal, turn) {
   const [live, recent, said] = await Promise.all([
-    askIfThere(`/live?since=${series.newest}`, { signal }),
+    askIfThere(`/live?scope=cluster&since=${Math.max(series.newest - overlap, 0)}`, { signal }),
     askIfThere(decisions.path(), { signal }),
     statusIsDue(turn) ? ask('/cluster/status', { signal }) : null,
   ]);
@@ -61,6 +66,7 @@ function showLive(live) {
   minute = live.last_minute;
   series.take(live);
   tiles.update(minute);
+  models.update(live);
   decisions.showReasons(minute);
 }
 

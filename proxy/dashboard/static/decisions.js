@@ -55,7 +55,7 @@ export class Decisions {
 
   render(asked = false) {
     const wanted = $('reason-filter').value;
-    setText($('decisions-note'), this.reading() ? 'Held while you read.' : `The last ${count(this.list.length)} of ${count(this.newest)}.`);
+    setText($('decisions-note'), this.reading() ? 'Held while you read.' : `The last ${count(this.list.length)} of ${count(this.newest)} on this node.`);
     if (this.reading() && !asked) return;
     const rows = this.list.filter((d) => !wanted || d.decision.reason === wanted).slice(0, shown);
     keyed(this.body, rows, (d) => d.seq, (d) => this.row(d), () => {});

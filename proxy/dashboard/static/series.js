@@ -66,6 +66,12 @@ export class Series {
     }
   }
 
+  // span is the first and the last second to draw: those with data, and at least ten.
+  span() {
+    const first = this.x[this.inFlight.findIndex((v) => v !== null)] ?? this.newest;
+    return [Math.min(first, this.newest - 10), this.newest];
+  }
+
   // sum adds a column up over the last whole seconds that are known, over says how
   // many those are.
   sum(column, seconds) {

@@ -1,4 +1,4 @@
-// Figures at a glance, each with its last ten minutes.
+// Figures at a glance, each with a chart of up to ten minutes.
 
 import uPlot from './vendor/uPlot.esm.js';
 import { colour } from './colour.js';
@@ -25,7 +25,7 @@ const kinds = [
   },
   {
     title: 'In flight', lines: [['inFlight', 'accent']], show: count, floor: 4,
-    now: (s) => [count(s.series.inFlight.at(-1)), 'served by this node now'],
+    now: (s) => [count(s.series.inFlight.at(-1)), 'being served now'],
   },
   {
     title: 'Waiting', lines: [['queued', 'accent']], show: count, floor: 4,
@@ -44,7 +44,8 @@ function hitNote(minute) {
 
 const errorNote = (minute) => (minute ? `${count(minute.errors)} failed, ${count(minute.refused)} refused` : none);
 
-const times = (_, splits) => splits.map((s) => minuteOf(new Date(s * 1000)));
+// Labels less than a minute apart need their seconds.
+const times = (_chart, splits, _axis, _space, step) => splits.map((s) => (step < 60 ? timeOf : minuteOf)(new Date(s * 1000)));
 
 class Tile {
   constructor(kind) {
@@ -66,11 +67,11 @@ class Tile {
     const { kind } = this;
     this.chart = new uPlot({
       width, height, pxAlign: 1, legend: { show: false },
-      padding: [8, 18, 0, 0], // to the right half a label's width
+      padding: [8, 26, 0, 0], // to the right half a label's width
       cursor: { y: false, drag: { x: false, y: false }, sync: { key: 'kvca' }, points: { size: 6, width: 0 } },
-      scales: { y: { range: (_, low, high) => [0, kind.top ?? Math.max((high ?? 0) * 1.1, kind.floor)] } },
+      scales: { x: { range: () => series.span() }, y: { range: (_, low, high) => [0, kind.top ?? Math.max((high ?? 0) * 1.1, kind.floor)] } },
       axes: [
-        { ...axis, size: 20, space: 56, values: times, grid: { show: false } },
+        { ...axis, size: 20, space: 64, values: times, grid: { show: false } },
         { ...axis, size: 52, space: 30, values: (_, splits) => splits.map(kind.show) },
       ],
       series: [{}, ...kind.lines.toReversed().map(([column, name]) => ({
@@ -107,7 +108,7 @@ class Tile {
   update(state) {
     this.state = state;
     this.chart?.setData(this.data(state.series));
-    if (this.pointed === null) setAttr(this.chartBox, 'aria-label', `${this.kind.title}, ten minutes; now ${this.kind.now(state).join(', ')}`);
+    if (this.pointed === null) setAttr(this.chartBox, 'aria-label', `${this.kind.title} over time; now ${this.kind.now(state).join(', ')}`);
     this.say();
   }
 }

@@ -1,0 +1,43 @@
+package trafficquery
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest/simcluster"
+	"kvca/cluster"
+)
+
+type testNode struct {
+	simcluster.Node
+	service *Service
+}
+
+const slowQuery = 9 // n2 answers it too late
+
+func (n *testNode) NewServices() []cluster.Service {
+	n.service = New(func(seconds uint16) []byte {
+		if n.Name == "n2" && seconds == slowQuery {
+			time.Sleep(answerTimeout * 3 / 2)
+		}
+		return fmt.Appendf(nil, "%s/%d", n.Name, seconds)
+	})
+	return []cluster.Service{n.service}
+}
+
+func TestAskNamesASlowPeerAndDropsItsLateReport(t *testing.T) {
+	simcluster.Test(t, 1, func() *testNode { return new(testNode) }, func(w *simcluster.World[*testNode]) {
+		w.Start(3, 1)
+		w.Eventually("together", 10*time.Second, w.Together)
+		s := w.Nodes[0].service
+		if got := fmt.Sprintf("%s", s.Ask(w.T.Context(), slowQuery)); got != "map[n1:n1/9 n2:]" {
+			t.Errorf("beside a slow peer: %s", got)
+		}
+		for range 2 * maxQueries {
+			if got := fmt.Sprintf("%s", s.Ask(w.T.Context(), 600)); got != "map[n1:n1/600 n2:n2/600]" {
+				t.Errorf("afterwards: %s", got)
+			}
+		}
+	})
+}

@@ -1,0 +1,22 @@
+package node
+
+import (
+	"encoding/json"
+	"testing"
+)
+
+func TestLiveWithClusterScopeCountsAPeersRequests(t *testing.T) {
+	t.Parallel()
+	anyPort := []string{"127.0.0.1:0"}
+	busy := run(t, map[string][]string{"simulate": {"1"}, "node-name": {"a"}, "gossip": anyPort, "link": anyPort})
+	idle := run(t, map[string][]string{"node-name": {"b"}, "gossip": anyPort, "link": anyPort, "join": {busy.GossipAddress()}})
+	busy.Chat(t, aChat)
+	awaitCondition(t, "the peer's request", func() bool {
+		var live struct {
+			Nodes  int
+			Models []struct{ Model string }
+		}
+		json.Unmarshal(getAdmin(idle.Node, "/live?scope=cluster").Body.Bytes(), &live)
+		return live.Nodes == 2 && len(live.Models) == 1 && live.Models[0].Model == "sim"
+	})
+}
