@@ -49,7 +49,7 @@ func (s *localSources) tagBackends(list []Backend) ([]Backend, []state.SourceSum
 }
 
 func sameSource(a, b state.SourceSummary) bool {
-	return a.Key == b.Key && a.Answered == b.Answered && slices.Equal(a.Models, b.Models)
+	return a.Key == b.Key && a.State == b.State && a.Answered == b.Answered && slices.Equal(a.Models, b.Models)
 }
 
 // boundSources returns as much of sources as a roster carries. Each gets an equal share of the bytes.

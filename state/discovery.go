@@ -18,7 +18,8 @@ const (
 type SourceSummary struct {
 	// Key is a hash of the source's spec without its settings. It is equal on all nodes that look in
 	// the same place.
-	Key uint64 `json:"key"`
+	Key   uint64      `json:"key"`
+	State SourceState `json:"state,omitempty"`
 	// Answered is true if the node's list came from the source itself, and not from a peer.
 	Answered bool `json:"answered,omitempty"`
 	// Models are the names that the source's backends serve or have served, sorted.

@@ -116,7 +116,9 @@ func (r *Reconciler) endRemovals(pool map[string]backend.Status) {
 func (r *Reconciler) publishSources() {
 	sources := make([]state.SourceSummary, len(r.sources))
 	for i, s := range r.sources {
-		sources[i] = state.SourceSummary{Key: SourceKey(s.String()), Answered: r.planner.answers[i].answered, Models: r.models[i].names}
+		sources[i] = state.SourceSummary{
+			Key: SourceKey(s.String()), State: r.statusOf(i).State, Answered: r.planner.answers[i].answered, Models: r.models[i].names,
+		}
 	}
 	keys := make(map[string]uint64, len(r.planner.managed))
 	for id, b := range r.planner.managed {

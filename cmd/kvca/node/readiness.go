@@ -135,12 +135,14 @@ func (f localFleet) shortfall(peer cluster.PeerFleet) string {
 	return f.lostModel(peer, healthy)
 }
 
-// lostModel names a peer's model that this node lacks because one of several sources is wrong, or
+// lostModel names a peer's model that this node lacks because one of its sources is wrong, or
 // returns "". A source that was taken out on purpose leaves no broken one behind, so it passes.
 // healthy has the keys of the peer's sources with a healthy backend.
 func (f localFleet) lostModel(peer cluster.PeerFleet, healthy map[uint64]bool) string {
 	lost := slices.IndexFunc(peer.Sources, func(s state.SourceSummary) bool {
-		return healthy[s.Key] && len(s.Models) > 0 && !slices.ContainsFunc(s.Models, f.serves)
+		shared := slices.ContainsFunc(f.sources, func(own state.SourceStatus) bool { return discovery.SourceKey(own.Source) == s.Key })
+		worksOnlyThere := healthy[s.Key] || s.State == state.SourceOK && !shared // it may be scaled to zero
+		return worksOnlyThere && len(s.Models) > 0 && !slices.ContainsFunc(s.Models, f.serves)
 	})
 	if lost < 0 {
 		return ""
@@ -149,7 +151,7 @@ func (f localFleet) lostModel(peer cluster.PeerFleet, healthy map[uint64]bool) s
 		key := discovery.SourceKey(own.Source)
 		emptyAtPeer := !healthy[key] && slices.ContainsFunc(peer.Sources, func(s state.SourceSummary) bool { return s.Key == key })
 		if own.Backends == 0 && own.State != state.SourceOK && !emptyAtPeer {
-			return fmt.Sprintf("%s gives no backend (%s), and it lacks the model %q that %s serves", own.Source, own.State, peer.Sources[lost].Models[0], peer.Node)
+			return fmt.Sprintf("%s gives no backend (%s), and it lacks the model %q that %s has", own.Source, own.State, peer.Sources[lost].Models[0], peer.Node)
 		}
 	}
 	return ""

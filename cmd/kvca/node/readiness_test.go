@@ -33,6 +33,7 @@ func TestShortfallBesideAPeer(t *testing.T) {
 	serving := func(models string, sources ...state.SourceStatus) localFleet {
 		return localFleet{[]backend.Status{{Health: healthHealthy, Models: strings.Fields(models)}}, sources}
 	}
+	atZero := cluster.PeerFleet{Sources: []state.SourceSummary{{Key: key("k8s://b"), State: state.SourceOK, Models: []string{"B"}}}}
 	down := localFleet{backends: []backend.Status{{Health: "unhealthy"}}}
 	for name, c := range map[string]struct {
 		own   localFleet
@@ -42,6 +43,8 @@ func TestShortfallBesideAPeer(t *testing.T) {
 		"first install":            {localFleet{}, cluster.PeerFleet{}, true},
 		"scaling to zero":          {localFleet{}, peerWith(healthDraining), true},
 		"wrong service":            {localFleet{}, peerWith(healthHealthy), false},
+		"mistyped at zero":         {serving("A", source("k8s://bb", state.SourceMissing)), atZero, false},
+		"added beside one at zero": {serving("A", source("k8s://b", state.SourceOK), source("k8s://c", state.SourceMissing)), atZero, true},
 		"wrong address":            {down, peerWith(healthHealthy), false},
 		"engines down for all":     {down, peerWith("unhealthy"), true},
 		"one of two mistyped":      {serving("A", source("k8s://bb", state.SourceMissing)), peerWith(healthHealthy), false},

@@ -90,6 +90,7 @@ export class Backends {
   }
 
   update(status) {
+    this.discovers = Boolean(status.discovery?.length);
     this.list = status.backends;
     this.most = Math.max(...this.list.map((b) => b.active), 1);
     if (this.body.contains(document.activeElement)) this.refresh();
@@ -129,10 +130,11 @@ export class Backends {
     setHidden(this.table, shown === 0);
     setHidden(this.empty, shown > 0);
     if (shown > 0) return;
-    const kind = this.list.length ? 'none' : 'new';
+    const kind = this.list.length ? 'none' : this.discovers ? 'unlisted' : 'new';
+    const sentence = { none: 'No backend matches.', unlisted: 'No source below lists a ready backend.' }[kind];
     if (this.empty.dataset.kind === kind) return;
     this.empty.dataset.kind = kind;
-    this.empty.replaceChildren(...(kind === 'none' ? [h('p', null, 'No backend matches.')] : [
+    this.empty.replaceChildren(...(sentence ? [h('p', null, sentence)] : [
       h('p', null, 'This node has no backend yet, so requests get 503. Start it with one:'),
       h('pre', null, 'kvca serve --backend gpu-1=http://10.0.0.11:8000'),
       h('p', null, 'or add one now:'),
