@@ -70,6 +70,11 @@ func (b *Backend) hasTiers() bool {
 	return gpu > 0 && b.cacheTokens().Value > gpu
 }
 
+// mayHaveTiers is hasTiers, or that an answer has given a first sign of a tier.
+func (b *Backend) mayHaveTiers() bool {
+	return b.hasTiers() || b.capacity.size.learned.Load() > int64(b.described().GPUTokens)
+}
+
 // resize sets b's mirror to what its cache holds, at a ratio of CBR to tokens; 0 is the last ratio.
 func (r *Router) resize(b *Backend, bytesPerToken float64) {
 	size := &b.capacity.size

@@ -13,10 +13,9 @@ const (
 	// and mirror evict in slightly different orders, which looks like a small tier.
 	minTierFactor = 1.5
 	// Steps, as parts of the size.
-	shrinkBy     = 32
-	probeBy      = 512
-	growBy       = 3
-	tierShrinkBy = 8
+	shrinkBy   = 32
+	probeBy    = 512
+	tierStepBy = 8
 	// learnEvery is the time between two answers that shrink or probe: an engine that has dropped
 	// its cache has less of every prompt for a while, whatever it holds.
 	learnEvery = 500 * time.Millisecond
@@ -63,7 +62,7 @@ func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
 	_, full := r.locations.Age(b.Slot, now)
 	hasFloor := b.described().GPUTokens > 0
 	if hasFloor && full && e.unexpected >= max(minEvidenceTokens, e.prompt/4) {
-		return tokens + max(tokens/growBy, min(2*e.unexpected, tokens))
+		return tokens + max(tokens/tierStepBy, min(2*e.unexpected, tokens))
 	}
 	if now < size.nextEvidence || hasFloor && !e.missed() {
 		return tokens
@@ -73,7 +72,7 @@ func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
 	case hasFloor && !b.hasTiers():
 		return int64(b.described().GPUTokens)
 	case hasFloor:
-		return tokens - min(2*(e.believed-e.cached), tokens/tierShrinkBy)
+		return tokens - min(2*(e.believed-e.cached), tokens/tierStepBy)
 	case e.missed():
 		held := float64(r.locations.Held(b.Slot)) / r.blocksPerToken(size.bytesPerToken)
 		tokens = cmp.Or(tokens, int64(held))

@@ -21,7 +21,7 @@ func (q *selection) expect(t *Ticket, i int) {
 	e := &t.expectation
 	e.held = q.held[i]
 	// A conversation that is only partly evicted is too near the mirror's edge to reveal a tier.
-	if q.req.Phase == cbr.FollowUp && !q.hint.pastTTL && (e.held <= q.commonBytes() || t.Backend.hasTiers()) {
+	if q.req.Phase == cbr.FollowUp && !q.hint.pastTTL && (e.held <= q.commonBytes() || t.Backend.mayHaveTiers()) {
 		e.forgotten = q.req.Bytes
 		// The last two messages are new, but the engine has cached the answer among them.
 		if marks := q.req.Marks; len(marks) >= 3 {
