@@ -1,0 +1,103 @@
+"""Starts and ends the processes of one run. All listen on loopback."""
+
+import itertools
+import json
+import os
+import signal
+import subprocess
+import time
+import urllib.request
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+HOST = "127.0.0.1"
+MODEL = "tiny:latest"
+START_SECONDS = 120
+# A run has its own network namespace, so every port is free.
+PORTS = itertools.count(20000)
+
+
+def fetch(port: int, path: str, body: object = None) -> str:
+    """GET a path, or POST a JSON body. Raise OSError unless the answer is a success."""
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/json"}
+    request = urllib.request.Request(f"http://{HOST}:{port}{path}", data, headers)
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(request, timeout=START_SECONDS) as answer:
+        return str(answer.read().decode())
+
+
+def greet(port: int) -> str:
+    """Send the shortest chat, which loads the model and is no part of the counts."""
+    messages = [{"role": "user", "content": "Hello"}]
+    body = {"model": MODEL, "max_tokens": 1, "messages": messages}
+    return fetch(port, "/v1/chat/completions", body)
+
+
+@dataclass
+class Process:
+    """A process group and the file with its output."""
+
+    child: subprocess.Popen[bytes]
+    log: Path
+
+    def failure(self, what: str) -> RuntimeError:
+        """Return an error with the end of the output."""
+        output = self.log.read_text(errors="replace")[-2000:]
+        return RuntimeError(f"{self.child.args!r} {what}:\n{output}")
+
+    def wait_until(self, ready: Callable[[], object]) -> None:
+        """Poll ready until it is true. Raise RuntimeError after START_SECONDS."""
+        deadline = time.monotonic() + START_SECONDS
+        while self.child.poll() is None and time.monotonic() < deadline:
+            with suppress(OSError):
+                if ready():
+                    return
+            time.sleep(0.2)
+        raise self.failure("did not become ready")
+
+    def finish(self, seconds: float) -> None:
+        """Wait for a successful exit. Raise RuntimeError or TimeoutExpired."""
+        if self.child.wait(seconds) != 0:
+            raise self.failure("failed")
+
+    def kill(self) -> None:
+        """End the process and its children."""
+        with suppress(ProcessLookupError):
+            os.killpg(self.child.pid, signal.SIGKILL)
+        self.child.wait()
+
+
+@dataclass
+class Testbed:
+    """The programs and the scratch folder of a run. Its processes end with cleanup."""
+
+    tools: Path
+    kvca: Path
+    scratch: Path
+    cleanup: ExitStack
+
+    def start(self, *command: object, **variables: str) -> Process:
+        """Start a command with a minimal environment."""
+        environment = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(self.scratch),
+            "OMP_NUM_THREADS": "1",
+            "OPENBLAS_NUM_THREADS": "1",
+        }
+        log = self.scratch / f"{time.monotonic_ns()}.log"
+        with log.open("wb") as output:
+            child = subprocess.Popen(
+                [str(word) for word in command],
+                env=environment | variables,
+                cwd=self.scratch,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+        process = Process(child, log)
+        self.cleanup.callback(process.kill)
+        return process

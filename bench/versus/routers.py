@@ -1,0 +1,103 @@
+"""The routers under comparison, with their default policies for caches, behind nginx."""
+
+import json
+import time
+from functools import partial
+
+from processes import HOST, PORTS, Testbed, fetch, greet
+
+SETTLE_SECONDS = 3  # for the replicas of a router to find each other
+
+
+def linked(admin: int, nodes: int) -> bool:
+    """Report whether a KVCA node is ready and has a link to all others."""
+    status = json.loads(fetch(admin, "/cluster/status"))
+    links = sum(member["link"] == "up" for member in status["members"])
+    return bool(status["ready"]) and links == nodes - 1
+
+
+def start_kvca(bed: Testbed, urls: list[str], ports: list[int]) -> None:
+    """Start a cluster with a node on each port."""
+    gossip = {port: f"{HOST}:{next(PORTS)}" for port in ports}
+    backends = [f"--backend={url}" for url in urls]
+    nodes = {}
+    for port in ports:
+        admin = next(PORTS)
+        options = f"""--node-name node-{port} --listen {HOST}:{port} --admin {HOST}:{admin}
+            --gossip {gossip[port]} --link {HOST}:{next(PORTS)} --access-log -"""
+        if port != ports[0]:
+            options += f" --join {gossip[ports[0]]}"
+        nodes[admin] = bed.start(bed.kvca, "serve", *options.split(), *backends)
+    for admin, node in nodes.items():
+        node.wait_until(partial(linked, admin, len(ports)))
+
+
+def serves_all(port: int, engines: int) -> bool:
+    """Report whether a rival answers and takes all engines for healthy."""
+    workers = json.loads(fetch(port, "/workers"))["workers"]
+    healthy = {worker["url"] for worker in workers if worker["is_healthy"]}
+    return len(healthy) == engines and bool(greet(port))
+
+
+def start_rival(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> None:
+    """Start smg, smg-mesh or sglang-router on each port."""
+    program = name.removesuffix("-mesh")
+    mesh = {port: next(PORTS) for port in ports}
+    for port in ports:
+        options = f"""launch --policy cache_aware --host {HOST} --port {port}
+            --prometheus-host {HOST} --prometheus-port {next(PORTS)}""".split()
+        if program == "smg":
+            options += ["--disable-tokenizer-autoload"]
+        else:
+            options += ["--tokenizer-path", str(bed.tools / "model")]
+        if name == "smg-mesh":
+            options += ["--enable-mesh", f"--mesh-server-name=node-{port}"]
+            options += [f"--mesh-host={HOST}", f"--mesh-port={mesh[port]}"]
+            if port != ports[0]:
+                options += [f"--mesh-peer-urls={HOST}:{mesh[ports[0]]}"]
+        path = bed.tools / program / "bin" / program
+        replica = bed.start(path, *options, "--worker-urls", *urls, HF_HUB_OFFLINE="1")
+        replica.wait_until(partial(serves_all, port, len(urls)))
+
+
+def start_balancer(bed: Testbed, upstreams: list[int]) -> int:
+    """Start nginx with round-robin over the ports, and return its own."""
+    port = next(PORTS)
+    servers = " ".join(f"server {HOST}:{upstream};" for upstream in upstreams)
+    config = bed.scratch / f"nginx-{port}.conf"
+    config.write_text(f"""
+        daemon off; master_process off; user root root; pid nginx.pid;
+        events {{}}
+        http {{
+            access_log off; client_body_buffer_size 1m;
+            client_body_temp_path .; proxy_temp_path .;
+            fastcgi_temp_path .; scgi_temp_path .; uwsgi_temp_path .;
+            proxy_buffering off; proxy_http_version 1.1; proxy_next_upstream off;
+            proxy_set_header Host {HOST};
+            upstream replicas {{ {servers} }}
+            server {{
+                listen {HOST}:{port};
+                location / {{ proxy_pass http://replicas; }}
+                location /health {{ return 200 ready; }}
+            }}
+        }}""")
+    program = bed.tools / "nginx/sbin/nginx"
+    nginx = bed.start(program, "-p", bed.scratch, "-c", config, "-e", "stderr")
+    nginx.wait_until(lambda: fetch(port, "/health"))
+    return port
+
+
+def start_router(bed: Testbed, router: str, engines: list[int]) -> int:
+    """Start NAME or NAME:REPLICAS before the engines. Return the port for clients."""
+    if router == "round-robin":
+        return start_balancer(bed, engines)
+    name, _, replicas = router.partition(":")
+    ports = [next(PORTS) for _ in range(int(replicas or 1))]
+    urls = [f"http://{HOST}:{port}" for port in engines]
+    if name == "kvca":
+        start_kvca(bed, urls, ports)
+    else:
+        start_rival(bed, name, urls, ports)
+    if len(ports) > 1:
+        time.sleep(SETTLE_SECONDS)
+    return start_balancer(bed, ports)

@@ -1,0 +1,95 @@
+"""The conversations that aiperf sends, and the fleets that they run on."""
+
+import json
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from processes import HOST, MODEL, Testbed
+
+LOAD_SECONDS = 600
+# Requests a second, far above any workload's. Without a rate aiperf spins on a whole core.
+MAX_RATE = 200
+SINGLE = ("kvca", "smg", "sglang-router")
+ALL = (*SINGLE, "kvca:3", "smg:3", "smg-mesh:3", "round-robin")
+
+
+@dataclass(frozen=True)
+class Workload:
+    """Multi-turn chats. The lengths are tokens."""
+
+    system: int  # shared by all conversations
+    concurrent: int
+    conversations: int
+    document: int = 0  # of each conversation alone
+    question: int = 120
+    turns: int = 6
+    pause_ms: int = 500
+    ollama: bool = False
+    llama_flags: str = ""
+    pinned: bool = False  # two engines on a core each, instead of four on any core
+    routers: tuple[str, ...] = (*SINGLE, "kvca:3")
+
+
+def pinned(workload: Workload) -> Workload:
+    """Return the same load for each engine on two engines, whose times can be compared."""
+    return replace(
+        workload,
+        concurrent=workload.concurrent // 2,
+        conversations=workload.conversations // 2,
+        pinned=True,
+        routers=SINGLE,
+    )
+
+
+DOCUMENTS = Workload(
+    200, concurrent=24, conversations=40, document=800, question=60, routers=ALL
+)
+ASSISTANT = Workload(1500, concurrent=16, conversations=32)
+FEW_USERS = Workload(2000, concurrent=4, conversations=4, turns=10, pause_ms=1000)
+WORKLOADS = {
+    "documents": DOCUMENTS,
+    "assistant": ASSISTANT,
+    "few-users": FEW_USERS,
+    # sglang-router does not become ready before Ollama.
+    "few-users-ollama": replace(FEW_USERS, ollama=True, routers=("kvca", "smg")),
+    "assistant-no-similarity": replace(
+        ASSISTANT, llama_flags="--slot-prompt-similarity 0", routers=("kvca", "smg")
+    ),
+    "documents-no-cache-ram": replace(
+        DOCUMENTS, llama_flags="--cache-ram 0", routers=("kvca",)
+    ),
+    "documents-pinned": pinned(DOCUMENTS),
+    "assistant-pinned": pinned(ASSISTANT),
+}
+
+
+def play(bed: Testbed, port: int, load: Workload, seed: int) -> list[dict[str, Any]]:
+    """Run aiperf, and return its record of each request. A seed fixes all prompts."""
+    options = f"""
+        --url http://{HOST}:{port} --model {MODEL} --endpoint-type chat --streaming
+        --random-seed {seed} --prompt-corpus sonnet --extra-inputs temperature:0
+        --shared-system-prompt-length {load.system}
+        --isl {load.question} --isl-stddev {load.question // 4} --osl 8
+        --concurrency {load.concurrent} --concurrency-ramp-duration 2
+        --request-rate {MAX_RATE} --arrival-pattern constant
+        --conversation-num {load.conversations} --num-dataset-entries {load.conversations}
+        --conversation-turn-mean {load.turns} --conversation-turn-stddev 1
+        --conversation-turn-delay-mean {load.pause_ms}
+        --conversation-turn-delay-stddev {load.pause_ms // 2}
+        --use-legacy-max-tokens --use-server-token-count --artifact-dir aiperf
+        --workers-max 1 --record-processors 1 --ui none
+        --no-gpu-telemetry --no-server-metrics"""
+    if load.document:
+        options += f" --user-context-prompt-length {load.document}"
+    bed.start(
+        bed.tools / "tools/bin/python",
+        Path(__file__).with_name("start_aiperf.py"),
+        "profile",
+        f"--tokenizer={bed.tools}/model",
+        *options.split(),
+        # KVCA would read aiperf's session header, which ordinary clients don't send.
+        AIPERF_HTTP_X_SESSION_AFFINITY_FROM_CORRELATION_ID="false",
+    ).finish(LOAD_SECONDS)
+    lines = (bed.scratch / "aiperf/profile_export.jsonl").read_text().splitlines()
+    return [json.loads(line) for line in lines]
