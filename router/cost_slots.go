@@ -67,7 +67,7 @@ func (q *selection) addOverwriteCosts() {
 // decision has seen keep their weight.
 func (q *selection) chargeUnseenRequests() {
 	extra := q.discount.perByte * float64(q.req.Bytes)
-	q.order.ActiveBytes += extra
+	q.order.ActiveBytes = q.router.cfg.ActiveBytes + extra
 	most := 0.0
 	for i := range q.order.Candidates {
 		c := &q.order.Candidates[i]

@@ -18,6 +18,10 @@
 // (standing, speed, traffic that bypasses us) are written into Backend by the
 // pool that watches the engines; the router only reads them.
 //
+// A backend's Capacity says what kind of cache it has; the router knows no engine by name.
+// Answers correct the description: the size in mirror_learn.go, the speed in speed.go, and what
+// survives in a slot in slot_cache.go.
+//
 // There is one file per policy. A policy does not choose: it writes an order
 // (candidates with their costs, and how load counts), and the choice is made
 // where the load is known exactly.

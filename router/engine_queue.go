@@ -9,7 +9,7 @@ import (
 
 // An engine runs a limited number of requests at once: its slots. Further ones wait in
 // its own queue, however little they have to compute. This file learns the slots from the
-// engine's metrics, and from answers what that wait takes.
+// engine's metrics where they are not described, and prices that wait.
 
 const (
 	// slotReadings is how many readings in a row must show a queue behind the most

@@ -12,13 +12,19 @@ const defaultLoadSeconds = 5.0
 type loading struct {
 	loads rate
 	// forgone is the waiting and the repeated prefill since the last load, in bytes of CBR, which
-	// another replica would have saved.
+	// an empty backend could have saved.
 	forgone atomic.Int64
 }
 
 func (b *Backend) hasLoaded(model string) bool {
 	loaded := b.described().Loaded
 	return loaded.From == "" || slices.Contains(loaded.Value, model)
+}
+
+// isEmpty reports whether the backend is known to have no model loaded.
+func (b *Backend) isEmpty() bool {
+	loaded := b.described().Loaded
+	return loaded.From != "" && len(loaded.Value) == 0
 }
 
 // loadingCost is the time that the eligible backend i needs to load the model, as the bytes of CBR
@@ -29,12 +35,11 @@ func (q *selection) loadingCost(i int, m *model) float64 {
 	if b.hasLoaded(q.req.Model) {
 		return 0
 	}
-	c := b.described()
-	if c.NoAutoload {
+	if b.described().NoAutoload {
 		return 2 * failureCost // an overfilled context is only an estimate
 	}
 	bytes := m.prefill.speed().Value / m.loading.loads.perSecond(1/defaultLoadSeconds)
-	if len(c.Loaded.Value) == 0 {
+	if b.isEmpty() {
 		return max(bytes-float64(m.loading.forgone.Load()), 1)
 	}
 	return q.discount.perByte * bytes // like novel work, it evicts what others would have used
@@ -46,7 +51,9 @@ func (q *selection) noteLoading(t *Ticket, i int) {
 	b := t.Backend
 	was := b.described()
 	if b.hasLoaded(q.req.Model) {
-		t.model.loading.forgone.Add(q.forgoneOn(i, t.model))
+		if slices.ContainsFunc(q.eligible, (*Backend).isEmpty) {
+			t.model.loading.forgone.Add(q.forgoneOn(i, t.model))
+		}
 		return
 	}
 	t.expectation.loads = true
