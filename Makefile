@@ -141,6 +141,13 @@ fuzz: ## Fuzz the decoders for a minute each.
 e2e: ## The Python clients, and two real vLLM engines where they can be installed.
 	OUT=$(RESULTS)/e2e.txt bash bench/e2e/run.sh
 
+VERSUS_TOOLS ?= $(TOOLS)/versus
+
+.PHONY: versus
+versus: build ## Real llama.cpp and Ollama behind KVCA, smg and sglang-router; takes 45 minutes, ARGS=--help for less.
+	bash bench/versus/install.sh "$(VERSUS_TOOLS)"
+	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
+
 # What is given to others.
 CYCLONEDX := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
 RELEASE ?= bin/release

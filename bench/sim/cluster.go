@@ -8,7 +8,9 @@ import (
 	"kvca/cluster"
 	"kvca/cluster/link"
 	"kvca/cluster/sessionsync"
+	"kvca/cluster/sizesync"
 	"kvca/router"
+	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/chain"
 	"kvca/state/ledger"
@@ -245,10 +247,12 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	cfg := s.nodeConfig(number)
 	sessions := sessionsync.New(blocks)
 	cfg.router.Sessions = sessions
+	sizes := sizesync.New(func(slot state.Slot, tokens int64) { l.node.router.SetLearnedCache(slot, tokens) })
+	cfg.router.OnCacheLearned = sizes.Publish
 	l.step, err = cluster.NewSimNode(cluster.Config{
 		Node: l.name, Cluster: clusterName, Boot: m.boots, BlockSize: cfg.router.BlockSize, HashKey: chain.DeriveKey(clusterName),
 		FlushEvery: s.cfg.News, Ledger: l.ledger, Map: blocks, Now: cfg.router.Now, Rand: cfg.router.Rand,
-		Services: []cluster.Service{sessions},
+		Services: []cluster.Service{sessions, sizes},
 	}, l)
 	if err != nil {
 		return nil, err

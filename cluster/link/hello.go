@@ -43,6 +43,8 @@ const (
 	PartialFleets
 	// TrafficReports means that the node answers queries for its recent traffic.
 	TrafficReports
+	// CacheSizes means that the node takes the sizes of caches that its peers have learned.
+	CacheSizes
 )
 
 // Role is what a side of a link is.

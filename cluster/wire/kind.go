@@ -69,4 +69,6 @@ const (
 	TrafficQuery
 	// TrafficReport answers TrafficQuery.
 	TrafficReport
+	// CacheSizes lists the sizes of caches that answers have shown.
+	CacheSizes
 )

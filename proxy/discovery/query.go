@@ -110,6 +110,11 @@ func (q *query) readTemplate(name string) backendTemplate {
 		}
 		s.config.BootstrapPort = port
 	}
+	slots, err := document.Int(q.readText("slots", "0"))
+	if err != nil {
+		q.faults = append(q.faults, fmt.Errorf("slots: %w", err))
+	}
+	s.config.Slots = slots
 	if models := q.readText("models", ""); models != "" {
 		s.config.Models = strings.Split(models, ",")
 	}

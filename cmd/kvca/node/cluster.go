@@ -17,6 +17,7 @@ import (
 	"kvca/cluster/member"
 	"kvca/cluster/secret"
 	"kvca/cluster/sessionsync"
+	"kvca/cluster/sizesync"
 	"kvca/cluster/trafficquery"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/backend"
@@ -24,6 +25,7 @@ import (
 	"kvca/proxy/socket"
 	"kvca/proxy/tenant"
 	"kvca/router"
+	"kvca/state"
 	"kvca/state/quota"
 )
 
@@ -73,6 +75,8 @@ func (n *Node) openPeers() error {
 	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) })
 	sessions := sessionsync.New(n.locations)
 	s.Router.Sessions = sessions
+	sizes := sizesync.New(func(slot state.Slot, tokens int64) { n.router.SetLearnedCache(slot, tokens) })
+	s.Router.OnCacheLearned = sizes.Publish
 	p.Cluster, err = cluster.New(cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
 		Gossip: gossip, Link: l, WrapConn: socket.Wrap, Advertise: advertise, Join: c.Join, Resolver: n.resolver,
@@ -81,7 +85,7 @@ func (n *Node) openPeers() error {
 		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
-		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, p.traffic, sessions},
+		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, p.traffic, sessions, sizes},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
 	if err != nil {

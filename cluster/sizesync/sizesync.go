@@ -1,0 +1,123 @@
+// Package sizesync shares the cache sizes that nodes learn from answers, so that each answer
+// corrects the mirrors of all nodes.
+//
+// A node sends its corrections with the next tick, and the later one wins. Every two seconds one
+// peer in turn gets all sizes, which serves new nodes and makes up for lost frames.
+package sizesync
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"kvca/cluster"
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
+	"kvca/state"
+)
+
+const (
+	// sizesPerFrame keeps a frame below 16 KiB.
+	sizesPerFrame = 500
+	repairTicks   = uint64(2 * time.Second / cluster.BeatEvery)
+)
+
+type size struct {
+	tokens int64
+	at     time.Duration // of the correction, since the node's epoch
+}
+
+// Service holds the last learned size of each open backend. It is safe for concurrent use.
+type Service struct {
+	apply func(slot state.Slot, tokens int64)
+	host  *cluster.Host
+
+	mu      sync.Mutex
+	sizes   map[uint64]size // by the backend's key
+	pending map[uint64]size // those of them that peers have not been sent
+}
+
+// New returns a service that passes the peers' sizes to apply, which must not call the service.
+// Register it with the cluster before its first use.
+func New(apply func(slot state.Slot, tokens int64)) *Service {
+	return &Service{apply: apply, sizes: map[uint64]size{}, pending: map[uint64]size{}}
+}
+
+// Register implements [cluster.Service].
+func (s *Service) Register(host *cluster.Host) cluster.Hooks {
+	s.host = host
+	return cluster.Hooks{Kinds: []byte{wire.CacheSizes}, Handle: s.handle, Tick: s.tick, BackendClosed: s.forget}
+}
+
+// Publish tells the peers the size in tokens that this node has learned of a backend's cache.
+func (s *Service) Publish(slot state.Slot, tokens int64) {
+	key, open := s.host.BackendKey(slot)
+	if !open {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sizes[key] = size{tokens, s.host.Now()}
+	s.pending[key] = s.sizes[key]
+}
+
+func (s *Service) forget(key uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.sizes, key)
+	delete(s.pending, key)
+}
+
+func (s *Service) tick(n uint64, now time.Duration) {
+	peers := s.host.Peers()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.send(peers, s.pending, now)
+	clear(s.pending)
+	if n%repairTicks == 0 && len(peers) > 0 {
+		next := n / repairTicks % uint64(len(peers))
+		s.send(peers[next:next+1], s.sizes, now)
+	}
+}
+
+func (s *Service) send(peers []*cluster.Peer, sizes map[uint64]size, now time.Duration) {
+	if len(sizes) == 0 {
+		return
+	}
+	for keys := range slices.Chunk(slices.Sorted(maps.Keys(sizes)), sizesPerFrame) {
+		var frame []byte
+		for _, key := range keys {
+			frame = wire.AppendCacheSize(frame, wire.CacheSize{Backend: key, Tokens: sizes[key].tokens, Age: max(now-sizes[key].at, 0)})
+		}
+		for _, peer := range peers {
+			if s.host.Supports(peer, link.CacheSizes) {
+				peer.Send(link.Bulk, wire.CacheSizes, frame)
+			}
+		}
+	}
+}
+
+func (s *Service) handle(from *cluster.Peer, kind byte, body []byte) {
+	for r := wire.NewReader(body); r.Rest() > 0; {
+		told := r.CacheSize()
+		if r.Bad() {
+			from.Malformed(kind)
+			return
+		}
+		if _, slot, open := s.host.Backend(told.Backend); open {
+			s.merge(slot, told)
+		}
+	}
+}
+
+func (s *Service) merge(slot state.Slot, told wire.CacheSize) {
+	at := s.host.Now() - told.Age
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if own, known := s.sizes[told.Backend]; known && (own.at > at || own.tokens == told.Tokens) {
+		return
+	}
+	s.sizes[told.Backend] = size{told.Tokens, at}
+	s.apply(slot, told.Tokens)
+}
