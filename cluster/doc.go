@@ -9,20 +9,23 @@
 //	peerTable     peer.go, peer_table.go     the other nodes, their links and leases
 //	ownership     ownership.go, view.go      which node owns which backend
 //	Loads         reserve*.go, peer_loads.go reservations, and the loads of peers
+//	              claims.go                  home nodes, where copies of a prompt meet
 //	blockSync     blockmap_*.go              replication and repair of the block map
+//	              announce_*.go              tentative locations
 //	fleetSync     fleet_*.go                 backends learned from peers and operators
 //	factStore     facts.go                   generations, drains and digests of settings
 //	readiness     readiness.go               the initial sync
 //
 // Frames are dispatched in frames.go, and updates are sent in flush.go. A flush batches all
-// updates for 5 ms; only calls to an owner and their answers go out at once. From six nodes on,
-// the updates that are meant for all peers go through one of them: see relay.go.
+// updates for 5 ms; only calls to an owner or a home and their answers go out at once. A peer whose
+// link is down gets loads and locations by gossip: see fallback.go.
 //
 // # Reservations and loads
 //
-// Rendezvous hashing over the live nodes gives each backend an owner. The routing node asks the
-// owner of the cheapest candidate to choose and book in one step; [Loads.Reserve] lists the
-// shortcuts and the fallback. Every answer, even a refusal, carries current loads.
+// Rendezvous hashing over the live nodes that have a backend gives it an owner. The routing node asks
+// an owner to choose and book in one step; [Loads.Reserve] lists the shortcuts and what happens
+// without an answer. Every answer, even a refusal, carries current loads. Before the router places a
+// large unknown prompt, it calls [Loads.Claim].
 //
 // The routing node is the authority on its reservations, and owners have copies. It sends changes
 // with each flush, and the full set on each new link, when owners change, and every two seconds.
@@ -38,14 +41,15 @@
 // # The block map
 //
 // When a request is routed, before the engine answers, [Locations.Announce] sends each peer a run:
-// a parent and the new suffix, or just the leaf of a refreshed chain. A failed request is
-// retracted. The runs of one flush form a numbered delta.
+// a parent and the new suffix. Peers keep it apart from the block map, as tentative locations, until
+// it is confirmed or retracted by its number. Of a known chain only the leaf is sent, after the
+// answer. The runs of one flush form a numbered delta.
 //
 // A peer that missed a delta is dirty. It sees the gap and repairs: it sends a digest of 4,096
 // buckets and receives the locations in those that differ, newest first, in acknowledged pages.
 // Repair only adds locations and never extends their lifetime. It also runs on each new link, and
 // with one random peer about every ten seconds unless the map is full. A new node is ready after
-// its first repair.
+// its first repair. blockmap_schedule.go sees to it that a map is fetched only once.
 //
 // Frames name a backend by the key of its id, since slots differ between nodes. A backend's
 // generation counts the losses of its cache. It travels with each run and as a fact, and the
@@ -68,7 +72,8 @@
 //     A full lane of a link makes that peer dirty.
 //   - 4 MiB of a peer's frames wait to be applied. More are dropped, counted and repaired later.
 //   - 512 KiB of pages are in flight. A routine repair fetches at most 16,384 locations.
-//   - A call to an owner has its 64 cheapest candidates.
+//   - A call to an owner has its 64 cheapest candidates. The thirteenth call for an order has no bound.
+//   - 2 MiB of open announcements, and 4 MiB of each peer's.
 //   - A peer's list has 16,384 backends.
 //
 // # What is not promised

@@ -40,8 +40,8 @@ type scratch struct {
 	frame  []byte
 	call   *call
 
-	scores               []float64
-	alternatives, sorted []alternative
+	scores       []float64
+	alternatives []alternative
 }
 
 // Reserve chooses a candidate and books the request. It never fails. It uses the first of these

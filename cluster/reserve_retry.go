@@ -42,6 +42,9 @@ func (a *attempt) backOff(ctx context.Context) {
 // validUpTo returns the score up to which the order's costs can be trusted. Requests that this node
 // has not heard of may share the prefix, which makes a replica cheaper than the order says.
 func (a *attempt) validUpTo() float64 {
+	if a.maxNovel == math.MaxInt64 {
+		return math.Inf(1)
+	}
 	best := a.cheapest()
 	lead := &a.o.Candidates[best.Index]
 	a.s.scores = a.loads.cfg.Ledger.Scores(a.o, a.s.scores[:0])

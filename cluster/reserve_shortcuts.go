@@ -11,9 +11,8 @@ import (
 
 // clearMargin is the lead, in requests of this size, above which the owner is notified instead of
 // asked. That many unseen requests would have to arrive within one flush to change the choice. The
-// usual case is a follow-up whose backend is not busy. With short conversations on 240 backends, 45
-// % of requests ask at a margin of 8 and 24 % at 3, and eight nodes add 2.6 and 1.5 % to mean TTFT.
-// At 2 the load becomes less even.
+// usual case is a follow-up whose backend is not busy. A wider margin makes more requests ask; at 2
+// the load becomes less even.
 const clearMargin = 3
 
 // clearWinner returns the candidate whose lead would last if every node did the same.

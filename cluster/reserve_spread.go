@@ -1,9 +1,7 @@
 package cluster
 
 import (
-	"cmp"
 	"math"
-	"slices"
 	"sync"
 
 	"kvca/state/ledger"
@@ -99,10 +97,9 @@ func (a *attempt) spread(refusals int, limit float64) (place int, bound float64)
 	if len(list) < 2 || rivals == 0 && refusals == 0 {
 		return cheapest, min(next, ceiling)
 	}
-	a.s.sorted = append(a.s.sorted[:0], list...)
 	step := a.step(lead)
 	tolerance := max(stepTolerance*step, loadTolerance*(best.Score-lead.Cost))
-	bound = min(max(fillLevel(a.s.sorted, rivals+1)-step, best.Score+tolerance), ceiling)
+	bound = min(max(fillLevel(list, rivals+1)-step, best.Score+tolerance), ceiling)
 	if bound < next {
 		return cheapest, min(next, ceiling)
 	}
@@ -127,7 +124,7 @@ func (l *Loads) drawOwner(list []alternative, bound float64) (owner int) {
 }
 
 // collectAlternatives lists the alternatives to candidate best, itself included, and returns the
-// least score of all other candidates.
+// least score of the other candidates that its owner is not offered.
 func (a *attempt) collectAlternatives(best int) (ceiling float64) {
 	s, lead := a.s, &a.o.Candidates[best]
 	s.scores = a.loads.cfg.Ledger.Scores(a.o, s.scores[:0])
@@ -147,18 +144,25 @@ func (a *attempt) collectAlternatives(best int) (ceiling float64) {
 }
 
 // fillLevel returns the score that so many requests reach if each takes the cheapest alternative. It
-// sorts list, which must not be empty.
-func fillLevel(list []alternative, requests float64) (level float64) {
-	slices.SortFunc(list, func(a, b alternative) int { return cmp.Compare(a.score, b.score) })
-	level = math.Inf(1)
-	perScore := 0.0
+// starts from the level of one alternative alone, and shares the requests among those below the level
+// until that stops falling.
+func fillLevel(list []alternative, requests float64) float64 {
+	level := math.Inf(1)
 	for _, c := range list {
-		if c.score >= level {
-			break
-		}
-		perScore += 1 / c.step
-		requests += c.score / c.step
-		level = requests / perScore
+		level = min(level, c.score+requests*c.step)
 	}
-	return level
+	for {
+		total, perScore := requests, 0.0
+		for _, c := range list {
+			if c.score <= level {
+				total += c.score / c.step
+				perScore += 1 / c.step
+			}
+		}
+		next := total / perScore
+		if !(next < level) {
+			return level
+		}
+		level = next
+	}
 }

@@ -163,6 +163,11 @@ func read(kind byte, body []byte) {
 	case Digest:
 		var d blockmap.Digest
 		r.Digest(&d)
+		r.DigestScope()
+	case Claim:
+		r.Claim()
+	case Claimed:
+		r.ClaimResult()
 	case PageAck:
 		r.PageAck()
 	case PageEnd:
