@@ -26,7 +26,7 @@ var mayImport = map[string][]string{
 var mayImportInRoom = map[string][]string{
 	"cluster":             {"cluster/link", "cluster/member", "cluster/wire"},
 	"cluster/link":        {},
-	"cluster/member":      {},
+	"cluster/member":      {"cluster/wire"},
 	"cluster/wire":        {},
 	"cluster/secret":      {},
 	"cluster/agent":       {"cluster/link", "cluster/wire"},
