@@ -205,7 +205,7 @@ func (a *admin) add(c backend.Config) error {
 // remove removes a backend at the peers first and then here. Otherwise they would announce it again
 // at once.
 func (a *admin) remove(id string) error {
-	if backendByID(a.pool.All(), id) == nil {
+	if a.pool.Get(id) == nil {
 		return fmt.Errorf("remove backend %s: %w", id, backend.ErrUnknown)
 	}
 	a.Cluster.Removed(id)

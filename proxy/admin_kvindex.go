@@ -29,11 +29,11 @@ func (a *admin) kvQuery(r *http.Request) (f kvindex.Filter, cursor uint64, limit
 	q := r.URL.Query()
 	f.Model = q.Get("model")
 	if worker := q.Get("worker"); worker != "" {
-		b := backendByID(a.pool.All(), worker)
+		b := a.pool.Get(worker)
 		if b == nil {
 			return f, 0, 0, &apierror.Error{Status: http.StatusNotFound, Code: "backend_not_found", Param: "worker", Message: "There is no backend " + apierror.Quote(worker) + "."}
 		}
-		f.Slot, f.BySlot = b.Slot, true
+		f.Slot, f.BySlot = b.Facts().Slot, true
 	}
 	if tier := q.Get("tier"); tier != "" {
 		t, known := kvindex.TierOf(tier)

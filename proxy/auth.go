@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/websocket"
 	"kvca/proxy/tenant"
 )
 
@@ -45,13 +46,13 @@ func (cl *caller) name() string {
 // authenticate finds the request's tenant. It removes the key, so that backends do not see it.
 func (cl *caller) authenticate(c *client, tenants Tenants) error {
 	if c.endpoint.socket {
-		cl.subprotocols = c.r.Header[protocolHeader]
+		cl.subprotocols = c.r.Header[websocket.ProtocolHeader]
 	}
 	if cl.trusted = isTrusted(c.r); cl.trusted || tenants == nil {
 		return nil
 	}
 	if c.endpoint.socket {
-		moveKeyToHeader(c.r.Header)
+		websocket.MoveKeyToHeader(c.r.Header)
 	}
 	if keyInQuery(c.r) {
 		return &apierror.Error{

@@ -15,6 +15,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/websocket"
 	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -352,16 +353,16 @@ func TestKeysOfAWebSocketAreAllLookedAt(t *testing.T) {
 		authorization, offers, left string
 		keys                        []string // that Find sees
 	}{
-		{"", keyProtocol + "A, realtime", "realtime", []string{"A"}},
-		{"Bearer B", keyProtocol + "A", "", []string{"B", "A"}},
-		{"", keyProtocol + "A, " + keyProtocol + "B", "", []string{"A", "B"}},
+		{"", websocket.KeyProtocol + "A, realtime", "realtime", []string{"A"}},
+		{"Bearer B", websocket.KeyProtocol + "A", "", []string{"B", "A"}},
+		{"", websocket.KeyProtocol + "A, " + websocket.KeyProtocol + "B", "", []string{"A", "B"}},
 		{"Bearer B", "realtime", "realtime", []string{"B"}},
 	} {
 		h := http.Header{"Sec-Websocket-Protocol": {c.offers}}
 		if c.authorization != "" {
 			h.Set("Authorization", c.authorization)
 		}
-		moveKeyToHeader(h)
+		websocket.MoveKeyToHeader(h)
 		var keys []string
 		for _, name := range []string{"Authorization", "Api-Key"} {
 			for _, value := range h[name] {

@@ -3,6 +3,7 @@ package proxy
 import (
 	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/stored"
 	"kvca/state/cbr"
 )
 
@@ -49,7 +50,7 @@ func (cl *caller) filterRules(c *client) *bodyfilter.Rules {
 		r.Set = append(r.Set, bodyfilter.Member{Name: "cache_salt", Value: cl.tenant.CacheSalt})
 	}
 	if cl.tenant != nil && c.endpoint.cbr == cbr.Responses {
-		r.Set = append(r.Set, bodyfilter.Member{Name: "request_id", Value: cl.newResponseID(c.cfg.Key)})
+		r.Set = append(r.Set, bodyfilter.Member{Name: "request_id", Value: stored.NewID(c.cfg.Key, cl.name())})
 	}
 	if len(r.Strip) == 0 && len(r.Refuse) == 0 && len(r.Set) == 0 {
 		return nil

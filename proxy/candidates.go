@@ -24,6 +24,13 @@ func (x *exchange) route(ctx context.Context) error {
 	return err
 }
 
+// reroute gives up the ticket for another one.
+func (x *exchange) reroute(ctx context.Context) error {
+	x.p.metrics.retries.Inc()
+	x.ticket.Close()
+	return x.route(ctx)
+}
+
 // currentBackends lists the backends that may serve a model at this moment: only pin if that is set,
 // and all if model is empty.
 func currentBackends(pool *backend.Pool, model string, pin *router.Backend) []*router.Backend {

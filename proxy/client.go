@@ -10,6 +10,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/websocket"
 	"kvca/proxy/listen"
 	"kvca/state/cbr"
 )
@@ -53,7 +54,7 @@ func (c *client) checkRequest(pool *backend.Pool) error {
 		return &apierror.Error{Status: http.StatusLoopDetected, Code: "loop_detected", Message: "The request has passed this gateway before: one of its backends leads back to it."}
 	case e == nil:
 		return &apierror.Error{Status: http.StatusNotFound, Code: "unknown_path", Message: "There is nothing at " + apierror.Quote(c.r.URL.Path) + ". " + c.cfg.pathHint(c.r.URL.Path)}
-	case e.cbr == cbr.Responses && wantsSocket(c.r):
+	case e.cbr == cbr.Responses && websocket.IsRequested(c.r):
 		// On this status Codex switches to HTTP at once. On others it tries again.
 		h["Upgrade"], h["Connection"] = []string{"HTTP/1.1"}, []string{"Upgrade"}
 		return &apierror.Error{Status: http.StatusUpgradeRequired, Code: "no_websocket", Message: "The path " + e.path + " has no WebSocket: send requests as POST."}

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"strings"
 
+	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/control"
 	"kvca/state/cbr"
@@ -166,3 +167,8 @@ func notPlain(r rune) bool {
 // knownEvents reports whether the path's streams are events of an API that the gateway knows:
 // which of them carry output, and which is the last.
 func (e *endpoint) knownEvents() bool { return e.cbr != cbr.Other && !e.native }
+
+// api is what the reader of answers needs to know of the path.
+func (e *endpoint) api() answer.API {
+	return answer.API{Style: e.style, Native: e.native, KnownEvents: e.knownEvents(), Resumes: e.hasResponseID}
+}

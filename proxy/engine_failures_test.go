@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/proxy/internal/answer"
 )
 
 // answers is an engine with one answer.
@@ -54,7 +56,7 @@ func TestAStreamLeftOpenBehindAnErrorEventIsEnded(t *testing.T) {
 			answers(200, "text/event-stream", event)(w, r)
 			select {
 			case <-r.Context().Done():
-			case <-time.After(10 * errorGrace):
+			case <-time.After(10 * answer.ErrorGrace):
 				t.Error("the gateway holds the request")
 			}
 		})

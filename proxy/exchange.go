@@ -30,6 +30,8 @@ type exchange struct {
 	query         *kvlookup.Query // nil unless the KV index was asked
 	ticket        *router.Ticket  // of the last attempt
 
+	begun bool // the router knows that the backend has begun its answer
+
 	span   observe.Span   // nil without traces
 	result observe.Record // times and counts so far
 }

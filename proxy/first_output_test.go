@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/proxy/internal/answer"
 )
 
 const (
@@ -133,28 +134,17 @@ func TestTheOpeningOfABackgroundResponseIsPassedOnAtOnce(t *testing.T) {
 func TestWhatIsHeldBackIsBounded(t *testing.T) {
 	g := newRig(t, 1)
 	seen := make(chan struct{})
-	g.engines[0].answer(sse([]string{strings.Replace(opening("resp_1"), `"}`, `","instructions":"`+strings.Repeat("x", maxHeldBytes)+`"}`, 1)}, func(w http.ResponseWriter, r *http.Request) {
+	g.engines[0].answer(sse([]string{strings.Replace(opening("resp_1"), `"}`, `","instructions":"`+strings.Repeat("x", answer.MaxHeldBytes)+`"}`, 1)}, func(w http.ResponseWriter, r *http.Request) {
 		simtest.Receive(t, seen)
 		io.WriteString(w, delta+completed)
 	}))
 	resp := g.post("/v1/responses", respond)
 	defer resp.Body.Close()
-	if _, err := io.ReadFull(resp.Body, make([]byte, maxHeldBytes)); err != nil {
+	if _, err := io.ReadFull(resp.Body, make([]byte, answer.MaxHeldBytes)); err != nil {
 		t.Fatal(err)
 	}
 	close(seen)
 	if rest, err := io.ReadAll(resp.Body); err != nil || !strings.HasSuffix(string(rest), completed) {
 		t.Error(err)
-	}
-}
-
-func TestBackgroundIsReadFromTheBody(t *testing.T) {
-	for body, want := range map[string]bool{
-		`{"background":true}`: true, `{"a":{"background":false},"background" : true}`: true,
-		`{"background":false}`: false, `{"input":"\"background\":true"}`: false, `{}`: false, `{"background"`: false,
-	} {
-		if inBackground([]byte(body)) != want {
-			t.Errorf("%s: %v", body, !want)
-		}
 	}
 }

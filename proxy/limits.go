@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"time"
 
+	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
 )
 
@@ -48,12 +49,12 @@ func (r *routing) estimateTokens() int64 {
 
 // chargeUsage charges the tenant for an answer, whole or cut off: what the engine reported, or else the
 // estimate and a token for each event. It returns the engine's report.
-func (x *exchange) chargeUsage(a *answer) (u usage, reported bool) {
-	a.scanner.end()
-	if u, reported = a.scanner.usage(); reported {
-		x.caller.permit.Settle(u.prompt + max(u.completion, 0))
+func (x *exchange) chargeUsage(a *answer.Reader) (u answer.Usage, reported bool) {
+	a.End()
+	if u, reported = a.Usage(); reported {
+		x.caller.permit.Settle(u.Prompt + max(u.Completion, 0))
 	} else {
-		x.caller.permit.Settle(x.routing.estimateTokens() + a.scanner.chunks)
+		x.caller.permit.Settle(x.routing.estimateTokens() + a.Chunks)
 	}
 	return u, reported
 }

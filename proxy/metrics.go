@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"kvca/proxy/internal/answer"
 	"kvca/proxy/observe"
 	"kvca/state/collect"
 )
@@ -33,16 +34,13 @@ type metrics struct {
 	sockets        prometheus.Gauge
 }
 
-// From a millisecond to ten minutes: a queued prefill may take minutes.
-var secondsBuckets = []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 120, 300, 600}
-
 func newMetrics(reg prometheus.Registerer) *metrics {
 	f := collect.With(reg)
 	return &metrics{
 		requests: f.CounterVec("kvca_requests_total",
 			"Requests of clients by endpoint, model and status code; 499 means that the client left first.", "endpoint", "model", "code"),
-		firstByte: f.HistogramVec("kvca_time_to_first_byte_seconds", "Time from a request's headers to the first byte of the backend's answer.", secondsBuckets, "endpoint"),
-		duration:  f.HistogramVec("kvca_request_duration_seconds", "Time from a request's headers to the end of its answer.", secondsBuckets, "endpoint"),
+		firstByte: f.HistogramVec("kvca_time_to_first_byte_seconds", "Time from a request's headers to the first byte of the backend's answer.", observe.SecondsBuckets(), "endpoint"),
+		duration:  f.HistogramVec("kvca_request_duration_seconds", "Time from a request's headers to the end of its answer.", observe.SecondsBuckets(), "endpoint"),
 		gatewayTime: f.Histogram("kvca_gateway_seconds", "Time that a request spends in the gateway itself, from its named body to the backend's connection.",
 			prometheus.ExponentialBuckets(5e-6, 2, 14)),
 		prompt:        f.CounterVec("kvca_usage_prompt_tokens_total", "Prompt tokens, as engines reported them.", "model"),
@@ -71,11 +69,11 @@ func (m *metrics) request(r *observe.Record) {
 
 func (m *metrics) gateway(d time.Duration) { m.gatewayTime.Observe(d.Seconds()) }
 
-func (m *metrics) usage(model string, u usage) {
-	m.prompt.WithLabelValues(model).Add(float64(u.prompt))
-	m.completion.WithLabelValues(model).Add(float64(u.completion))
-	if u.cached > 0 {
-		m.cached.WithLabelValues(model).Add(float64(u.cached))
+func (m *metrics) usage(model string, u answer.Usage) {
+	m.prompt.WithLabelValues(model).Add(float64(u.Prompt))
+	m.completion.WithLabelValues(model).Add(float64(u.Completion))
+	if u.Cached > 0 {
+		m.cached.WithLabelValues(model).Add(float64(u.Cached))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"kvca/proxy/internal/form"
 	"kvca/router"
 )
 
@@ -107,21 +108,21 @@ func TestFieldsOfForms(t *testing.T) {
 	for body, want := range map[string][]string{
 		"":                       {},
 		b + field("m") + "--b--": {"m"},
-		"before\r\n" + b + field("m") + "--b--\r\nafter":                 {"m"},
-		"--b \t\r\n" + field("m") + "--b":                                {}, // cut off
-		b + field("") + "--b--":                                          {""},
-		b + field("a") + b + field("b") + "--b--":                        {"a", "b"},
-		b + field("a\r\n--bb") + "--b--":                                 {"a\r\n--bb"},
-		b + "\r\nno header\r\n" + b + field("m") + "--b--":               {"m"},
-		b + "\r\n" + b + field("m") + "--b--":                            {"m"},
-		b + "content-disposition:form-data;name=model\r\n\r\nm\r\n--b--": {"m"},
-		b + "Content-Disposition: form-data; name=x\r\n\r\nm\r\n--b--":   {},
-		b + "Content-Disposition: ;;;\r\n\r\nm\r\n--b--":                 {},
-		b + strings.Repeat("x", maxPartHeader) + "\r\n\r\nm\r\n--b--":    {},
-		"--b--" + field("m"):                                             {},
+		"before\r\n" + b + field("m") + "--b--\r\nafter":                   {"m"},
+		"--b \t\r\n" + field("m") + "--b":                                  {}, // cut off
+		b + field("") + "--b--":                                            {""},
+		b + field("a") + b + field("b") + "--b--":                          {"a", "b"},
+		b + field("a\r\n--bb") + "--b--":                                   {"a\r\n--bb"},
+		b + "\r\nno header\r\n" + b + field("m") + "--b--":                 {"m"},
+		b + "\r\n" + b + field("m") + "--b--":                              {"m"},
+		b + "content-disposition:form-data;name=model\r\n\r\nm\r\n--b--":   {"m"},
+		b + "Content-Disposition: form-data; name=x\r\n\r\nm\r\n--b--":     {},
+		b + "Content-Disposition: ;;;\r\n\r\nm\r\n--b--":                   {},
+		b + strings.Repeat("x", form.MaxPartHeader) + "\r\n\r\nm\r\n--b--": {},
+		"--b--" + field("m"):                                               {},
 	} {
 		got := []string{}
-		spans, _ := formFields([]byte(body), "b", "model")
+		spans, _ := form.Fields([]byte(body), "b", "model")
 		for _, span := range spans {
 			got = append(got, body[span[0]:span[1]])
 		}
@@ -171,7 +172,7 @@ func FuzzFormFields(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte, boundary string) {
 		last := 0
 		var got []string
-		spans, _ := formFields(body, boundary, "model")
+		spans, _ := form.Fields(body, boundary, "model")
 		for _, span := range spans {
 			if span[0] < last || span[1] < span[0] || span[1] > len(body) {
 				t.Fatalf("spans %v of %d bytes", span, len(body))
@@ -192,7 +193,7 @@ func readForm(body []byte, boundary string) (fields []string, whole bool) {
 	if bytes.Contains(body, []byte("\n ")) || bytes.Contains(body, []byte("\n\t")) {
 		return nil, false
 	}
-	if boundary == "" || bytes.Count(body, []byte("\n")) != bytes.Count(body, []byte("\r\n")) || strings.TrimSpace(boundary) != boundary || len(body) > maxPartHeader {
+	if boundary == "" || bytes.Count(body, []byte("\n")) != bytes.Count(body, []byte("\r\n")) || strings.TrimSpace(boundary) != boundary || len(body) > form.MaxPartHeader {
 		return nil, false
 	}
 	r := multipart.NewReader(bytes.NewReader(body), boundary)

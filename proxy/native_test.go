@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"kvca/proxy/internal/apierror"
 	"kvca/router"
 )
 
@@ -114,27 +113,6 @@ func TestABrokenStreamOfLinesEndsInALine(t *testing.T) {
 	var fault struct{ Error, Code string }
 	if json.Unmarshal([]byte(last), &fault) != nil || err == nil || !ok || fault.Code != "stream_broken" || fault.Error == "" {
 		t.Errorf("%q, %v", text, err)
-	}
-}
-
-func TestEnginesUsageIsReadUnderItsOwnNames(t *testing.T) {
-	for name, c := range map[string]struct {
-		answer string
-		want   usage
-	}{
-		"Ollama":       {ollamaLast, usage{700, -1, 2}},
-		"llama.cpp":    {`{"content":"x","stop":true,"tokens_evaluated":90,"tokens_predicted":7,"timings":{"cache_n":60,"prompt_n":30}}`, usage{90, 60, 7}},
-		"SGLang":       {`{"text":"x","meta_info":{"prompt_tokens":90,"completion_tokens":7,"cached_tokens":64}}`, usage{90, 64, 7}},
-		"TGI has none": {`{"generated_text":"x","details":{"generated_tokens":3}}`, usage{0, -1, 0}},
-		"no lies":      {`{"prompt_eval_count":10,"cached_tokens":20}`, usage{10, 10, 0}},
-	} {
-		w := &responseScanner{style: apierror.Ollama, events: false}
-		w.native = true
-		w.feed([]byte(c.answer))
-		w.end()
-		if got, ok := w.usage(); got != c.want && (ok || c.want.prompt > 0) {
-			t.Errorf("%s: %+v", name, got)
-		}
 	}
 }
 

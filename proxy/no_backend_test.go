@@ -13,7 +13,7 @@ func TestAnotherTryIsAskedForOnlyWhereItMayHelp(t *testing.T) {
 		want      string
 		retry     bool
 	}{
-		{nil, "No inference server is configured", false},
+		{nil, "No inference server is running", true},
 		{[]router.Standing{router.Unhealthy, router.Unhealthy}, "0 of 2 are healthy", false},
 		{[]router.Standing{router.Unhealthy, router.Broken}, "0 of 2", true},
 		{[]router.Standing{router.Starting}, "0 of 1", true},

@@ -10,6 +10,9 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/ollama"
+	"kvca/proxy/internal/split"
+	"kvca/proxy/internal/stored"
+	"kvca/proxy/internal/websocket"
 	"kvca/router"
 )
 
@@ -22,10 +25,10 @@ type Proxy struct {
 	services          Services
 	budget            bodyBudget
 	retries           retryBudget
-	responses         *responseLocator
-	sockets           socketSet
+	responses         *stored.Locator
+	sockets           websocket.Set
 	metrics           *metrics
-	splits            *splitMetrics
+	splits            *split.Service
 	prefixChanges     *prefixChanges
 	inFlight          atomic.Int64
 	admin             atomic.Pointer[http.Handler] // nil until NewAdmin
@@ -39,9 +42,9 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	}
 	s.Logger = cmp.Or(s.Logger, slog.Default())
 	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: bodyBudget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
-	p.responses = newResponseLocator(s.Pool, p.metrics.searches)
+	p.responses = stored.NewLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
-	p.splits = newSplitMetrics(s.Registerer)
+	p.splits = split.NewService(s.Pool, s.Logger, s.Registerer)
 	p.installed.Path, p.loaded.Path = tagList.path, loadedList.path
 	p.current.Store(newActiveConfig(cfg))
 	p.router.SetMaxActive(cfg.MaxActive)

@@ -8,39 +8,48 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/attempt"
 	"kvca/state/cbr"
 )
 
 // respond gives the client the outcome of the last attempt. If that has no response, or only shows
 // that its backend is unfit, an earlier backend's refusal says more.
-func (x *exchange) respond(o *outcome, refusal *http.Response) error {
-	if refusal != nil && (o.resp == nil || o.refused) {
-		o.close()
-		o.resp = refusal
+func (x *exchange) respond(o *attempt.Outcome, refusal *http.Response) error {
+	if refusal != nil && (o.Response == nil || o.Refused) {
+		o.Close()
+		o.Response = refusal
 	}
-	if o.resp != nil && backend.IsIncompleteError(o.resp) {
-		return incompleteRefusal(o.resp)
+	if o.Response != nil && backend.IsIncompleteError(o.Response) {
+		return incompleteRefusal(o.Response)
 	}
 	switch x.awaitOutput(o); {
-	case o.err == errClientGone:
-		return o.err
-	case o.err != nil:
-		return x.upstreamError(o.err)
-	case o.status() == http.StatusSwitchingProtocols:
-		return x.tunnel(o.resp)
+	case o.Err == errClientGone:
+		return o.Err
+	case o.Err != nil:
+		return x.upstreamError(o.Err)
+	case o.Status() == http.StatusSwitchingProtocols:
+		return x.tunnel(o.Response)
 	}
-	a := o.answer
+	a := o.Answer
 	x.result.FirstByte = time.Since(x.result.Began)
-	x.noteBegin(a)
-	x.releaseBody(a.resp)
+	x.noteOutput(o)
+	x.releaseBody(a.Response)
 	x.releaseSocketSlot() // a refusal may be long, and is no WebSocket
-	if !a.continuesStream() && x.client.keepalive.stop() {
+	if !a.TakesComments() && x.client.keepalive.stop() {
 		x.client.refuseInStream(a)
 		return nil
 	}
 	x.sendHeader(a)
-	return x.copyBody(a)
+	return x.copyBody(o)
+}
+
+// noteOutput limits the answer's pauses once it has begun.
+func (x *exchange) noteOutput(o *attempt.Outcome) {
+	if x.noteBegin(&o.Answer.Scanner) {
+		backend.LimitPauses(o.RawBody, x.cfg.StreamIdle)
+	}
 }
 
 // releaseBody releases the request's body and chain once the answer has begun, since a stream may last
@@ -57,17 +66,17 @@ func (x *exchange) releaseBody(resp *http.Response) {
 const nginxBufferingHeader = "X-Accel-Buffering"
 
 // sendHeader sends the status and the headers, unless keep-alive comments have sent theirs.
-func (x *exchange) sendHeader(a *answer) {
+func (x *exchange) sendHeader(a *answer.Reader) {
 	c := &x.client
-	c.status, c.started = a.resp.StatusCode, true
+	c.status, c.started = a.Response.StatusCode, true
 	x.p.metrics.countFallback(x.routing.models.fallbackFor)
 	if c.keepalive.pause() {
 		return
 	}
-	c.stripBackendCORS(a.resp.Header)
-	c.copyHeader(a.resp.Header)
+	c.stripBackendCORS(a.Response.Header)
+	c.copyHeader(a.Response.Header)
 	x.setRoutingHeaders(c.w.Header())
-	if a.scanner.events {
+	if a.Events {
 		c.w.Header()[nginxBufferingHeader] = []string{"no"}
 		delete(c.w.Header(), "Content-Length") // comments or an error event may be added
 	}
@@ -75,73 +84,69 @@ func (x *exchange) sendHeader(a *answer) {
 }
 
 // copyBody sends the body chunk by chunk.
-func (x *exchange) copyBody(a *answer) error {
-	c := &x.client
-	out := c.newWriter(a.scanner.events || a.resp.ContentLength < 0)
+func (x *exchange) copyBody(o *attempt.Outcome) error {
+	c, a := &x.client, o.Answer
+	out := c.newWriter(a.Events || a.Response.ContentLength < 0)
 	err := c.sendChunk(a, out)
-	for err == nil && a.err == nil {
-		a.read()
-		x.noteBegin(a)
+	for err == nil && a.Err == nil {
+		a.Next()
+		x.noteOutput(o)
 		err = c.sendChunk(a, out)
 	}
 	c.keepalive.stop()
 	gone := c.hasLeft()
-	if (err != nil || gone && !a.delivered()) && !a.scanner.failed { // clients leave at an error event, which still counts
+	if (err != nil || gone && !a.Delivered()) && !a.Failed { // clients leave at an error event, which still counts
 		x.chargeUsage(a)
 		return errClientGone
 	}
 	if gone || err != nil {
-		a.err = io.EOF
+		a.Err = io.EOF
 	}
 	x.finishResponse(a, out)
 	return nil
 }
 
 // sendChunk sends what was read last. Keep-alive comments may come between a stream's events.
-func (c *client) sendChunk(a *answer, out *clientWriter) error {
-	if len(a.chunk) == 0 {
+func (c *client) sendChunk(a *answer.Reader, out *clientWriter) error {
+	if len(a.Chunk) == 0 {
 		return nil
 	}
-	a.midEvent = !a.endsEvent(a.chunk)
-	a.sent += int64(len(a.chunk))
-	if a.err == io.EOF && len(a.resp.Trailer) == 0 { // it leaves in one write with the response's end
+	if a.Err == io.EOF && len(a.Response.Trailer) == 0 { // it leaves in one write with the response's end
 		c.keepalive.stop()
 		out.flush, out.disarm = false, false
-	} else if c.keepalive != nil && a.continuesStream() {
-		return c.keepalive.write(a.chunk, !a.midEvent)
+	} else if c.keepalive != nil && a.TakesComments() {
+		return c.keepalive.write(a.Chunk, !a.MidEvent())
 	}
-	return out.write(a.chunk)
+	return out.write(a.Chunk)
 }
 
 // finishResponse ends the response as the backend did. A broken stream gets its API's error event, and
 // then its connection is cut.
-func (x *exchange) finishResponse(a *answer, out *clientWriter) {
-	a.scanner.end()
+func (x *exchange) finishResponse(a *answer.Reader, out *clientWriter) {
+	a.End()
 	switch {
-	case a.broken():
+	case a.Broken():
 		x.chargeUsage(a)
 		x.p.metrics.brokenStreams.Inc()
 		fault := shuttingDown()
 		if !x.client.isCutOff() {
 			x.reportToBreaker(backend.StreamFailure)
-			fault = &apierror.Error{Status: http.StatusBadGateway, Code: "stream_broken", Message: cmp.Or(stallReason(a.err), "The backend's stream ended before it was complete.")}
+			fault = &apierror.Error{Status: http.StatusBadGateway, Code: "stream_broken", Message: cmp.Or(stallReason(a.Err), "The backend's stream ended before it was complete.")}
 		}
-		if a.scanner.events && !a.scanner.compressed {
-			out.write(a.streamErrorEvent(fault, &x.client)) // best effort: the connection is cut next
-		}
+		out.write(a.ErrorEvent(fault, x.client.id)) // best effort: the connection is cut next
 		out.rc.Flush()
 		x.client.aborted = true
 		return
-	case a.scanner.failed:
-		if a.scanner.errorCause == backend.UnknownCause {
+	case a.Failed:
+		if a.Cause == backend.UnknownCause {
 			x.reportToBreaker(backend.StreamFailure)
 		}
 		x.p.metrics.engineErrors.Inc()
-	case a.success:
+	case a.Success:
 		x.reportSuccess()
 		x.learnUsage(a)
 	}
-	for name, values := range a.resp.Trailer {
+	for name, values := range a.Response.Trailer {
 		if name != "Content-Length" && !slices.Contains(hopByHop, name) {
 			x.client.w.Header()[http.TrailerPrefix+name] = values
 		}
@@ -157,7 +162,7 @@ func (x *exchange) reportSuccess() {
 }
 
 // learnUsage passes the engine's token counts to the limits, the router, the KV index and metrics.
-func (x *exchange) learnUsage(a *answer) {
+func (x *exchange) learnUsage(a *answer.Reader) {
 	e, model := x.client.endpoint, x.routing.parsed.Model
 	u, reported := x.chargeUsage(a)
 	if !reported {
@@ -166,18 +171,18 @@ func (x *exchange) learnUsage(a *answer) {
 		}
 		return
 	}
-	if a.prefillUsage.prompt > 0 { // to some decode engines all that they received is cached
-		u.cached = min(a.prefillUsage.cached, u.prompt)
+	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
+		u.Cached = min(a.PrefillUsage.Cached, u.Prompt)
 	}
-	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.prompt, u.cached, u.completion
+	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.Prompt, u.Cached, u.Completion
 	x.p.metrics.usage(model, u)
-	if a.scanner.decodeLeg { // the cached tokens are not this engine's
-		x.ticket.Observe(u.prompt, -1)
+	if a.DecodeLeg { // the cached tokens are not this engine's
+		x.ticket.Observe(u.Prompt, -1)
 		return
 	}
-	if !e.native || u.cached >= 0 { // Ollama may count only what it computed
-		x.ticket.Observe(u.prompt, u.cached)
+	if !e.native || u.Cached >= 0 { // Ollama may count only what it computed
+		x.ticket.Observe(u.Prompt, u.Cached)
 	}
-	x.ticket.ObservePrefill(a.scanner.nativeUsage.prefill())
-	x.query.Observe(x.ticket, u.prompt, u.cached)
+	x.ticket.ObservePrefill(a.Prefill())
+	x.query.Observe(x.ticket, u.Prompt, u.Cached)
 }

@@ -7,8 +7,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-
-	"kvca/proxy/tenant"
 )
 
 // storing makes each engine keep responses under the ids that requests ask for, as vLLM and
@@ -94,15 +92,5 @@ func TestStoredResponsesBelongToTheirTenant(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-func BenchmarkCheckOwner(b *testing.B) {
-	who, key, known := caller{tenant: &tenant.Tenant{Name: "acme"}}, DefaultConfig().Key, newResponseLocator(nil, nil)
-	id := who.newResponseID(key)
-	for b.Loop() {
-		if !who.ownsResponse(id, key, known) {
-			b.Fatal("the tenant does not own its response")
-		}
 	}
 }

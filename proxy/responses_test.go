@@ -10,9 +10,9 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"kvca/bench/simtest"
+	"kvca/proxy/internal/stored"
 	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state/quota"
@@ -244,33 +244,17 @@ func TestSearchesAreBounded(t *testing.T) {
 		})
 	}
 	done := make(chan struct{})
-	const clients = maxSearches + 20
+	const clients = stored.MaxSearches + 20
 	for i := range clients {
 		go func() {
 			read(t, mustGet(t, fmt.Sprintf("%s/v1/responses/resp_%d", g.client.URL, i)))
 			done <- struct{}{}
 		}()
 	}
-	g.await("all are here", func() bool { return g.proxy.InFlight() == clients && asked.Load() == 2*maxSearches })
+	g.await("all are here", func() bool { return g.proxy.InFlight() == clients && asked.Load() == 2*stored.MaxSearches })
 	close(goOn)
 	for range clients {
 		simtest.Receive(t, done)
-	}
-}
-
-func TestOddResponseIDsAreNotAskedFor(t *testing.T) {
-	for id, want := range map[string]bool{
-		"resp_1": true, "resp-A.b": true, "": false, "..": false, "a/b": false, "a b": false, "a?b": false, "ä": false,
-		strings.Repeat("x", maxResponseID): true, strings.Repeat("x", maxResponseID+1): false,
-	} {
-		if validResponseID(id) != want {
-			t.Errorf("%q: %v", id, !want)
-		}
-	}
-	p := newResponseLocator(nil, nil)
-	now := time.Now()
-	if p.absent.Add("a", now); !p.isAbsent("a", now) || p.isAbsent("a", now.Add(absentTime)) || p.isAbsent("b", now) {
-		t.Error("absence is not remembered for its time")
 	}
 }
 

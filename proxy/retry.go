@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/split"
 	"kvca/router"
 )
 
@@ -27,16 +29,16 @@ const maxBrokenConnections = 2
 // retryState is what a request keeps from one attempt to the next. None of it refers to a
 // connection or to the request's body.
 type retryState struct {
-	attempts int            // that count toward Config.Attempts
-	broken   int            // connections that broke under the request
-	refusal  *http.Response // a copy of the latest error response, for the client if nothing better comes
-	split    *splitter      // nil until the request is split
+	attempts int             // that count toward Config.Attempts
+	broken   int             // connections that broke under the request
+	refusal  *http.Response  // a copy of the latest error response, for the client if nothing better comes
+	split    *split.Splitter // nil until the request is split
 }
 
 // retryLoop tries one backend after another, and answers the client.
 func (x *exchange) retryLoop(ctx context.Context) error {
 	var s retryState
-	defer func() { s.split.close() }()
+	defer func() { s.split.Close() }()
 	noRoute := x.route(ctx)
 	if x.result.Queued > 0 {
 		x.p.services.Queue.Booked(x.queuePool) // it counts in the ledger now, or never will
@@ -46,12 +48,10 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 		if !again {
 			return err
 		}
-		x.p.metrics.retries.Inc()
-		x.ticket.Close()
-		noRoute = x.route(ctx)
+		noRoute = x.reroute(ctx)
 	}
-	last := outcome{err: noRoute}
-	defer last.close()
+	last := attempt.Outcome{Err: noRoute}
+	defer last.Close()
 	return x.respond(&last, s.refusal)
 }
 
@@ -59,59 +59,58 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 // attempt's connection and its use of the body end with this call.
 func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, err error) {
 	o := x.send(ctx, s)
-	defer o.close()
+	defer o.Close()
 	if ctx.Err() != nil {
 		return false, errClientGone
 	}
-	if o.status()/100 == 2 {
+	if o.Status()/100 == 2 {
 		x.awaitOutput(&o) // which may make it retryable
 	}
-	if o.failure == backend.BrokenConnection && !x.client.endpoint.socket { // a handshake is no work
+	if o.Failure == backend.BrokenConnection && !x.client.endpoint.socket { // a handshake is no work
 		s.broken++
 	}
-	if o.errorCause == backend.QueueFull {
-		o.source.ReportFullQueue(x.routing.credentialScope())
+	if o.Cause == backend.QueueFull {
+		o.Source.ReportFullQueue(x.routing.credentialScope())
 	}
 	if !x.prepareRetry(&o, s) {
 		return false, x.respond(&o, s.refusal)
 	}
-	if o.resp != nil {
-		s.refusal = cmp.Or(backend.CopyError(o.resp), s.refusal)
+	if o.Response != nil {
+		s.refusal = cmp.Or(backend.CopyError(o.Response), s.refusal)
 	}
 	return true, nil
 }
 
 // send sends the request as its ticket says: whole, or as two legs.
-func (x *exchange) send(ctx context.Context, s *retryState) outcome {
+func (x *exchange) send(ctx context.Context, s *retryState) attempt.Outcome {
 	if s.split == nil && x.ticket.Prefill == nil {
 		return x.attempt(ctx)
 	}
 	if s.split == nil {
-		s.split = &splitter{x: x}
+		s.split = x.newSplitter()
 	}
-	o := s.split.attempt(ctx)
-	s.broken += s.split.broken
-	s.split.broken = 0
+	o := s.split.Send(ctx)
+	s.broken += s.split.TakeBroken()
 	return o
 }
 
 // prepareRetry reports whether the request goes on to another backend, and prepares that decision.
-func (x *exchange) prepareRetry(o *outcome, s *retryState) bool {
-	if o.spent || s.broken >= maxBrokenConnections || !o.retryable() && o.errorCause != backend.TooLong {
+func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
+	if o.Spent || s.broken >= maxBrokenConnections || !o.Retryable() && o.Cause != backend.TooLong {
 		return false
 	}
 	r := &x.routing
 	r.readFleet()
-	if o.errorCause == backend.TooLong { // needs no budget: it cost no prefill, and each move is to a longer context
-		return r.requireLongerContext(o.source.Facts())
+	if o.Cause == backend.TooLong { // needs no budget: it cost no prefill, and each move is to a longer context
+		return r.requireLongerContext(o.Source.Facts())
 	}
 	s.attempts++
-	next := x.decideRetry(s.attempts < x.cfg.Attempts && !s.split.exhausted())
+	next := x.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted())
 	if next == noRetry || !x.p.spendRetry(o, next, s.attempts) {
 		return false
 	}
 	if next == retryModel {
-		s.split.close()
+		s.split.Close()
 		s.split = nil // its transfer is of this model
 		if err := x.switchModel(); err != nil {
 			return false // the client gets its own model's failure
@@ -136,27 +135,11 @@ func (x *exchange) decideRetry(attemptsLeft bool) step {
 	return noRetry
 }
 
-// retryable reports whether another backend may do better. A 500 is not retried: the engine
-// accepted the work, and another would fail on it too.
-func (o *outcome) retryable() bool {
-	switch o.status() {
-	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		return true
-	}
-	return o.refused || o.errorCause == backend.QueueFull || o.err == errNoFirstOutput || o.engineLost()
-}
-
-// engineLost reports whether there was no engine to answer: the connection failed, or it led back
-// to a gateway.
-func (o *outcome) engineLost() bool {
-	return o.failure == backend.ConnectFailure || o.failure == backend.BrokenConnection || o.status() == http.StatusLoopDetected
-}
-
 // spendRetry takes a retry from the budget, and reports whether there was one. The first move away
 // from a lost engine is never denied, nor is a fallback model after one: an engine may die with any
 // number of requests in flight, and none of their clients should notice.
-func (p *Proxy) spendRetry(o *outcome, next step, attempt int) bool {
-	allowed := p.retries.allow(time.Now(), o.engineLost() && (attempt == 1 || next == retryModel))
+func (p *Proxy) spendRetry(o *attempt.Outcome, next step, attempts int) bool {
+	allowed := p.retries.allow(time.Now(), o.EngineLost() && (attempts == 1 || next == retryModel))
 	if !allowed {
 		p.metrics.retriesDenied.Inc()
 	}

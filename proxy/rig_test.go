@@ -22,6 +22,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/answer"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/listen"
 	"kvca/router"
@@ -31,6 +32,7 @@ import (
 
 func TestMain(m *testing.M) {
 	onBufferRelease = func(b []byte) { clear(b) } // no JSON has a zero byte
+	answer.OnRelease = onBufferRelease
 	goleak.VerifyTestMain(m)
 }
 

@@ -17,6 +17,7 @@ import (
 	"kvca/bench/engine"
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/events"
+	"kvca/proxy/internal/answer"
 	"kvca/proxy/kvlookup"
 	"kvca/router"
 	"kvca/state/kvindex"
@@ -98,7 +99,7 @@ func (g *simulated) cached(path, body string, header ...string) (predicted, repo
 		g.Fatalf("status %d, header %v: %s", resp.StatusCode, resp.Header, text)
 	}
 	g.awaitEvents()
-	return predicted, parseUsage([]byte(text)).cached
+	return predicted, answer.ParseUsage([]byte(text)).Cached
 }
 
 func (g *simulated) wantHit(path, body string) {

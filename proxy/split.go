@@ -2,18 +2,13 @@ package proxy
 
 import (
 	"context"
-	"errors"
-	"time"
 
-	"kvca/proxy/backend"
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/split"
 	"kvca/proxy/kvtransfer"
 	"kvca/router"
 )
-
-// maxLegs is how often engines may get each leg of a split request. A plain request in place of
-// the decode leg counts as one.
-const maxLegs = 2
 
 // maySplit reports whether the model has prefill engines, and their protocols can split the request.
 func (r *routing) maySplit() bool {
@@ -40,120 +35,43 @@ func (r *routing) maySplit() bool {
 	return (!nixl || kvtransfer.NIXLCanSplit(path, body)) && (!sglang || kvtransfer.SGLangCanSplit(path, body))
 }
 
-// splitter sends a request whose ticket names two engines, and recovers from the failures that only
-// a pair has. All others are retryLoop's. It is for one model, and belongs to the request's goroutine.
-type splitter struct {
-	x *exchange
-
-	prefills, decodes int // legs so far
-	broken            int // connections that broke under legs which retryLoop has not seen
-
-	unsent   *transfer        // NIXL: what no decode engine has received yet
-	suspect  *backend.Backend // NIXL: the prefill engine whose transfer seems lost
-	fallback *answer          // NIXL: to the plain request after that
-	running  *prefillRun      // SGLang: the prefill leg beside the decode leg
+// newSplitter describes the request, for its current model, to package split.
+func (x *exchange) newSplitter() *split.Splitter {
+	r, e := &x.routing, x.client.endpoint
+	return x.p.splits.New(splitHost{x}, split.Request{
+		ID: x.client.id, Path: e.path, Target: r.target(), API: e.api(), Stream: r.parsed.Stream, Origin: r.origin(),
+		Lease: x.cfg.KVLease, Attempts: x.cfg.Attempts,
+		Routing: &r.request, Record: &x.result, Query: x.query, Span: x.span,
+	})
 }
 
-// attempt is exchange.attempt for a request that is or was split. It may replace the ticket.
-func (s *splitter) attempt(ctx context.Context) outcome {
-	for x := s.x; ; {
-		o, again := s.send(ctx)
-		if !again || ctx.Err() != nil {
-			return o
-		}
-		if o.brokeUnderRequest() {
-			s.broken++
-		}
-		o.close()
-		x.p.metrics.retries.Inc()
-		x.ticket.Close()
-		if err := x.route(ctx); err != nil {
-			return outcome{err: err}
-		}
-	}
+// splitHost implements split.Host.
+type splitHost struct{ x *exchange }
+
+func (h splitHost) Ticket() *router.Ticket                        { return h.x.ticket }
+func (h splitHost) Cancelled() bool                               { return h.x.client.r.Context().Err() != nil }
+func (h splitHost) CountAttempt()                                 { h.x.countAttempt() }
+func (h splitHost) Reroute(ctx context.Context) error             { return h.x.reroute(ctx) }
+func (h splitHost) SendWhole(ctx context.Context) attempt.Outcome { return h.x.attempt(ctx) }
+func (h splitHost) AwaitOutput(o *attempt.Outcome)                { h.x.awaitOutput(o) }
+
+func (h splitHost) NoteRefusal(o *attempt.Outcome) bool { return h.x.noteRefusal(o.Source, o.Response) }
+
+func (h splitHost) SpendRetry(failed *attempt.Outcome, tries int) bool {
+	return h.x.p.spendRetry(failed, retryBackend, tries)
 }
 
-// send sends what the ticket asks for. again says that the request is to be routed anew.
-func (s *splitter) send(ctx context.Context) (o outcome, again bool) {
-	x, unsent := s.x, s.unsent
-	s.unsent = nil
-	if x.ticket.Prefill == nil && !unsent.fits(x.ticket.Backend) {
-		o = x.attempt(ctx)
-		s.countDecode(&o)
-		s.noteFallback(&o)
-		return o, false
-	}
-	_, transfer := x.ticket.Backend.Role()
-	copies := requestBody{budget: &x.p.budget} // books the legs' bodies
-	defer copies.release()
-	out, err := x.caller.guardTransfers(&x.client, outgoing{x.client.r.Header, x.body.data})
+func (h splitHost) Exclude(b *router.Backend) bool {
+	h.x.routing.readFleet()
+	return h.x.routing.exclude(b)
+}
+
+func (h splitHost) GuardedRequest() (out attempt.Request, release func(), err error) {
+	x := h.x
+	copies := &requestBody{budget: &x.p.budget}
+	out, err = x.caller.guardTransfers(&x.client, attempt.Request{Header: x.client.r.Header, Body: x.body.data})
 	if err == nil {
-		err = copies.book(len(out.body))
+		err = copies.book(len(out.Body))
 	}
-	if err != nil || transfer.Group == "" { // the latter if its role has just changed
-		x.routing.request.MaySplit = false
-		return outcome{err: err}, !transfer.Required
-	}
-	x.countAttempt()
-	switch {
-	case transfer.Required && x.ticket.Prefill != nil:
-		return s.sendBoth(ctx, out)
-	case unsent != nil:
-		return s.sendDecode(ctx, unsent)
-	}
-	return s.sendInTurn(ctx, out)
-}
-
-// countDecode counts a request for the answer, unless it reached no engine.
-func (s *splitter) countDecode(o *outcome) {
-	if o.failure != backend.ConnectFailure {
-		s.decodes++
-	}
-}
-
-// exhausted reports whether the request has had its retry. It may be called on nil.
-func (s *splitter) exhausted() bool { return s != nil && s.decodes >= maxLegs }
-
-// mayRetry takes a retry of so many legs from the budget, if the request has one left.
-func (s *splitter) mayRetry(failed *outcome, legs int) bool {
-	allowed := s.prefills < min(maxLegs, s.x.cfg.Attempts)
-	for ; allowed && legs > 0; legs-- {
-		allowed = s.x.p.spendRetry(failed, retryBackend, s.prefills)
-	}
-	return allowed
-}
-
-// avoid keeps a backend out of the next decision if another can take its place, and reports that.
-func (s *splitter) avoid(failed *router.Backend) bool {
-	s.x.routing.readFleet()
-	return s.x.routing.exclude(failed)
-}
-
-// prefillGrace is how long a prefill leg may go on after the client's answer. SGLang's ends with the
-// transfer, so only a very short answer overtakes it.
-const prefillGrace = time.Second
-
-// close reports a lost transfer, and waits for a prefill leg that still runs. It may be called on nil.
-func (s *splitter) close() {
-	if s != nil && s.fallback != nil {
-		s.confirmLoss()
-	}
-	if s != nil && s.running != nil {
-		s.endPrefill(prefillGrace)
-	}
-}
-
-// brokeUnderRequest reports whether the request may have killed the engine.
-func (o *outcome) brokeUnderRequest() bool {
-	return o.failure == backend.BrokenConnection && !errors.Is(o.err, backend.ErrStaleConnection)
-}
-
-// blamesRequest reports whether the engine finds fault with the request itself.
-func (o *outcome) blamesRequest() bool {
-	return o.errorCause == backend.BadRequest || o.errorCause == backend.TooLong
-}
-
-// began reports whether the engine has begun a successful answer.
-func (o *outcome) began() bool {
-	return o.err == nil && o.answer != nil && o.answer.success && !o.answer.scanner.failed
+	return out, copies.release, err
 }

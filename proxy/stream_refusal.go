@@ -6,22 +6,18 @@ import (
 	"net/http"
 	"strconv"
 
+	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
 )
 
 // maxRefusal bounds what is read of a refusal that becomes an event, in bytes.
 const maxRefusal = 64 << 10
 
-// continuesStream reports whether the answer can follow comments that the client has had.
-func (a *answer) continuesStream() bool {
-	return a.success && a.scanner.events && !a.scanner.jsonLines && !a.scanner.compressed
-}
-
 // refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
 // as the API's error event, with the engine's own text.
-func (c *client) refuseInStream(a *answer) {
-	resp, first := a.resp, a.chunk
-	if a.err == nil {
+func (c *client) refuseInStream(a *answer.Reader) {
+	resp, first := a.Response, a.Chunk
+	if a.Err == nil {
 		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
 		first = append(first[:len(first):len(first)], rest...)
 	}

@@ -2,45 +2,40 @@ package proxy
 
 import (
 	"maps"
-	"net/http"
 
 	"kvca/proxy/bodyfilter"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/form"
 	"kvca/proxy/kvtransfer"
 )
-
-// outgoing is a request as one backend gets it.
-type outgoing struct {
-	header http.Header
-	body   []byte
-}
 
 // guardTransfers returns the request without an untrusted client's transfer fields and routing
 // headers, whatever Config.Steering says. One such field can stop an engine that has a KV connector,
 // or make it answer from another client's cache. The error is an *apierror.Error.
-func (cl *caller) guardTransfers(c *client, out outgoing) (outgoing, error) {
+func (cl *caller) guardTransfers(c *client, out attempt.Request) (attempt.Request, error) {
 	if cl.trusted {
 		return out, nil
 	}
 	if !c.cfg.Steering.Headers { // else prepareHeader has done it
-		out.header = maps.Clone(out.header)
-		bodyfilter.StripHeaders(out.header)
-		cl.setPriority(out.header, c.cfg.EnginePriority)
+		out.Header = maps.Clone(out.Header)
+		bodyfilter.StripHeaders(out.Header)
+		cl.setPriority(out.Header, c.cfg.EnginePriority)
 	}
 	if c.isForm() {
-		if err := checkFormForTransfers(out.body, c.formBoundary()); err != nil {
+		if err := checkFormForTransfers(out.Body, c.formBoundary()); err != nil {
 			return out, err
 		}
 	}
 	var err error
-	out.body, err = kvtransfer.StripFields(out.body)
+	out.Body, err = kvtransfer.StripFields(out.Body)
 	return out, apierror.FromFilter(err)
 }
 
 // checkFormForTransfers refuses a form that may have transfer fields. vLLM reads the form field
 // vllm_xargs as JSON.
 func checkFormForTransfers(body []byte, boundary string) error {
-	spans, allowed := formFields(body, boundary, "vllm_xargs")
+	spans, allowed := form.Fields(body, boundary, "vllm_xargs")
 	for _, span := range spans {
 		allowed = allowed && !kvtransfer.HasFields(body[span[0]:span[1]])
 	}

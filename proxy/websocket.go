@@ -8,16 +8,15 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/net/http/httpguts"
-
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/websocket"
 	"kvca/state/cbr"
 )
 
 // identifySocket finds a WebSocket's model in its query. The gateway does not read its messages.
 func (r *routing) identifySocket() error {
-	if r.parsedAt.IsZero() && !wantsSocket(r.client.r) { // what asks for it is gone once it was sent
+	if r.parsedAt.IsZero() && !websocket.IsRequested(r.client.r) { // what asks for it is gone once it was sent
 		if r.client.r.ProtoMajor == 1 { // in later versions the header is a fault
 			r.client.w.Header()["Upgrade"], r.client.w.Header()["Connection"] = []string{"websocket"}, []string{"Upgrade"}
 		}
@@ -42,73 +41,9 @@ func (r *routing) identifySocket() error {
 	}
 	r.setModel(cbr.Request{Model: model, ClientModel: name}, 0)
 	if name != model {
-		r.rewrittenTarget = r.client.r.URL.EscapedPath() + "?" + withModel(r.client.r.URL.RawQuery, model)
+		r.rewrittenTarget = r.client.r.URL.EscapedPath() + "?" + websocket.WithModel(r.client.r.URL.RawQuery, model)
 	}
 	return nil
-}
-
-// wantsSocket reports whether the request asks for a WebSocket in the way of HTTP/1.1.
-func wantsSocket(r *http.Request) bool {
-	return r.ProtoMajor == 1 && strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && httpguts.HeaderValuesContainsToken(r.Header["Connection"], "upgrade")
-}
-
-// withModel is a query whose model is another one; the rest of it stays as it is
-// spelled.
-func withModel(query, model string) string {
-	pairs := strings.Split(query, "&")
-	for i, pair := range pairs {
-		key, _, _ := strings.Cut(pair, "=")
-		if plain, err := url.QueryUnescape(key); err == nil && plain == "model" {
-			pairs[i] = "model=" + url.QueryEscape(model)
-		}
-	}
-	return strings.Join(pairs, "&")
-}
-
-// keyProtocol is how browsers, which can't set headers of a WebSocket, send a key: as
-// the end of one of the subprotocols that they offer.
-const keyProtocol = "openai-insecure-api-key."
-
-// protocolHeader is the header in which a client offers subprotocols, and an engine chooses one.
-const protocolHeader = "Sec-Websocket-Protocol"
-
-// chooseProtocol is the subprotocol to answer with where the engine chose none: browsers close
-// a WebSocket when none of what they offered is chosen. It is "" where none was offered, and
-// one with a key only where there is no other.
-func chooseProtocol(offered []string) (chosen string) {
-	for word := range strings.SplitSeq(strings.Join(offered, ","), ",") {
-		switch word = strings.TrimSpace(word); {
-		case word == "realtime":
-			return word
-		case word != "" && (chosen == "" || strings.HasPrefix(chosen, keyProtocol)):
-			chosen = word
-		}
-	}
-	return chosen
-}
-
-// moveKeyToHeader takes a key out of the offered subprotocols, to where keys are looked for.
-func moveKeyToHeader(h http.Header) {
-	var left []string
-	var keys []string
-	for word := range strings.SplitSeq(strings.Join(h[protocolHeader], ","), ",") {
-		word = strings.TrimSpace(word)
-		if found, ok := strings.CutPrefix(word, keyProtocol); ok {
-			keys = append(keys, found)
-		} else if word != "" {
-			left = append(left, word)
-		}
-	}
-	if len(keys) == 0 {
-		return
-	}
-	if delete(h, protocolHeader); len(left) > 0 {
-		h[protocolHeader] = []string{strings.Join(left, ", ")}
-	}
-	if h["Authorization"] == nil {
-		h["Authorization"] = []string{"Bearer " + keys[0]}
-	}
-	h["Api-Key"] = append(h["Api-Key"], keys...) // keys that differ are for Find to refuse
 }
 
 // acquireSocketSlot counts a WebSocket toward Config.MaxSockets. It runs before the queue and the backend,
@@ -117,7 +52,7 @@ func (x *exchange) acquireSocketSlot() error {
 	if !x.client.endpoint.socket {
 		return nil
 	}
-	if x.hasSocketSlot = x.p.sockets.acquireSlot(x.cfg.MaxSockets); !x.hasSocketSlot {
+	if x.hasSocketSlot = x.p.sockets.AcquireSlot(x.cfg.MaxSockets); !x.hasSocketSlot {
 		return apierror.Unavailable("gateway_busy", "The gateway has as many WebSockets open as it may. Try again shortly.")
 	}
 	return nil
@@ -127,7 +62,7 @@ func (x *exchange) acquireSocketSlot() error {
 func (x *exchange) releaseSocketSlot() {
 	if x.hasSocketSlot {
 		x.hasSocketSlot = false
-		x.p.sockets.releaseSlot()
+		x.p.sockets.ReleaseSlot()
 	}
 }
 
@@ -147,8 +82,8 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	x.client.copyHeader(resp.Header)
 	head := x.client.w.Header()
 	x.setRoutingHeaders(head)
-	if protocol := chooseProtocol(x.caller.subprotocols); protocol != "" && head[protocolHeader] == nil {
-		head[protocolHeader] = []string{protocol}
+	if protocol := websocket.ChooseProtocol(x.caller.subprotocols); protocol != "" && head[websocket.ProtocolHeader] == nil {
+		head[websocket.ProtocolHeader] = []string{protocol}
 	}
 	conn, buffered, err := http.NewResponseController(x.client.w).Hijack()
 	if err != nil {
@@ -162,12 +97,12 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	if x.caller.tenant != nil {
 		keyValid = x.keyStillValid
 	}
-	s := newSocketTunnel(conn, &backendWriter{ReadWriteCloser: end, idle: x.cfg.WriteIdle}, x.cfg.SocketIdle, keyValid)
-	defer s.close()
-	x.p.sockets.add(s)
-	defer x.p.sockets.remove(s)
-	if s.sendHandshake(head, early, x.cfg.WriteIdle) {
-		s.run(x.cfg.WriteIdle)
-	}
+	x.p.sockets.Carry(websocket.Ends{
+		Client: conn, Backend: end, Header: head, Early: early, Idle: x.cfg.SocketIdle, WriteIdle: x.cfg.WriteIdle, KeyValid: keyValid,
+	})
 	return nil
 }
+
+// CutSockets closes every WebSocket and refuses new ones. http.Server.Shutdown ignores WebSockets,
+// so call this when the drain time is over, and then wait for their handlers.
+func (p *Proxy) CutSockets() { p.sockets.Cut() }

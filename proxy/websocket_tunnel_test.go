@@ -15,6 +15,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/websocket"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -51,10 +52,7 @@ func (g *rig) knock(target, header, early string) *net.TCPConn {
 
 // places are those that are taken among the WebSockets.
 func (g *rig) places() int {
-	s := &g.proxy.sockets
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.taken
+	return g.proxy.sockets.Slots()
 }
 
 // accepted is one WebSocket as an engine sees it.
@@ -482,12 +480,12 @@ func TestWhatIsNoWebSocketIsToldSo(t *testing.T) {
 
 func TestAKeyAmongSubprotocolsIsLifted(t *testing.T) {
 	h := http.Header{"Sec-Websocket-Protocol": {"realtime, openai-insecure-api-key.kvca-1", "openai-beta.realtime-v1"}}
-	moveKeyToHeader(h)
+	websocket.MoveKeyToHeader(h)
 	if h.Get("Authorization") != "Bearer kvca-1" || h.Get("Sec-Websocket-Protocol") != "realtime, openai-beta.realtime-v1" {
 		t.Errorf("%v", h)
 	}
 	h = http.Header{"Sec-Websocket-Protocol": {"realtime"}}
-	if moveKeyToHeader(h); len(h) != 1 || h.Get("Sec-Websocket-Protocol") != "realtime" {
+	if websocket.MoveKeyToHeader(h); len(h) != 1 || h.Get("Sec-Websocket-Protocol") != "realtime" {
 		t.Errorf("%v", h)
 	}
 }

@@ -78,3 +78,9 @@ type Span interface {
 	// End closes the span.
 	End(r *Record)
 }
+
+// SecondsBuckets are the buckets for a request's times, from a millisecond to ten minutes: a queued
+// prefill may take minutes.
+func SecondsBuckets() []float64 {
+	return []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 120, 300, 600}
+}

@@ -1,4 +1,4 @@
-package proxy
+package stored
 
 import (
 	"crypto/rand"
@@ -22,24 +22,24 @@ import (
 
 const responseIDPrefix = "resp_"
 
-// newResponseID makes an id of 64 random bits and the tenant's mark, in hex as engines write ids.
-func (cl *caller) newResponseID(key chain.Key) string {
+// NewID makes an id of 64 random bits and the tenant's mark, in hex as engines write ids.
+func NewID(key chain.Key, tenant string) string {
 	var random [8]byte
 	rand.Read(random[:]) // never fails: the runtime ends the program first
 	n := binary.LittleEndian.Uint64(random[:])
-	return fmt.Sprintf("%s%016x%016x", responseIDPrefix, n, cl.responseMark(key, n))
+	return fmt.Sprintf("%s%016x%016x", responseIDPrefix, n, responseMark(key, tenant, n))
 }
 
 // responseMark ties an id's random half to the tenant. Replacing the mark gives access to nothing,
 // since the engine knows a response only by its whole id.
-func (cl *caller) responseMark(key chain.Key, random uint64) uint64 {
+func responseMark(key chain.Key, tenant string, random uint64) uint64 {
 	text := binary.LittleEndian.AppendUint64(make([]byte, 0, 64), random)
-	return siphash.Hash(key.K0, key.K1, append(text, cl.tenant.Name...))
+	return siphash.Hash(key.K0, key.K1, append(text, tenant...))
 }
 
-// ownsResponse reports whether the caller's tenant made a response. Without a tenant it owns all.
-func (cl *caller) ownsResponse(id string, key chain.Key, known *responseLocator) bool {
-	if cl.tenant == nil || known.madeBy(id, cl.tenant.Name) {
+// Owns reports whether the tenant made a response.
+func (p *Locator) Owns(key chain.Key, tenant, id string) bool {
+	if p.madeBy(id, tenant) {
 		return true
 	}
 	digits, ok := strings.CutPrefix(id, responseIDPrefix)
@@ -48,11 +48,11 @@ func (cl *caller) ownsResponse(id string, key chain.Key, known *responseLocator)
 	}
 	random, err := strconv.ParseUint(digits[:16], 16, 64)
 	mark, err2 := strconv.ParseUint(digits[16:], 16, 64)
-	return err == nil && err2 == nil && mark == cl.responseMark(key, random)
+	return err == nil && err2 == nil && mark == responseMark(key, tenant, random)
 }
 
-// responseNotFound is the error both for an unknown response and for another tenant's.
-func responseNotFound(id, param string) *apierror.Error {
+// NotFound is the error both for an unknown response and for another tenant's.
+func NotFound(id, param string) *apierror.Error {
 	return &apierror.Error{
 		Status: http.StatusNotFound, Code: "response_not_found", Param: param,
 		Message: "No backend keeps the response " + apierror.Quote(id) + " for this client: it was made elsewhere or with another key, deleted, or forgotten. Send the whole conversation instead. (Gateways with --share-responses let all keys use it.)",

@@ -1,4 +1,6 @@
-package proxy
+// Package answer reads an engine's answer as it passes: its first output, its errors, its end and its
+// token counts. A Scanner is fed the pieces; a Reader pulls them from a response.
+package answer
 
 import (
 	"bytes"
@@ -14,30 +16,34 @@ import (
 // maxLine bounds the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage.
 const maxLine = 256 << 10
 
-// responseScanner inspects an answer as it passes, without delaying or changing it. It finds error
+// Scanner inspects an answer as it passes, without delaying or changing it. It finds error
 // events, the first output, the end, the token counts, and the id of a stored response.
-type responseScanner struct {
+type Scanner struct {
+	Success      bool  // the status is 2xx
+	PrefillUsage Usage // what a vLLM prefill engine reported, if the request was split
+
 	style       apierror.Style
-	events      bool // a stream of events, else one JSON value
+	Events      bool // a stream of events, else one JSON value
 	jsonLines   bool // each line is an event, a JSON value
-	native      bool // usage stands under an engine's own names
+	Native      bool // usage stands under an engine's own names
 	compressed  bool // encoded: can't be read
 	knownEvents bool // which events carry output, and which one is the last
-	// decodeLeg makes the chunk that opens a chat no output: vLLM sends it even if the transfer
+	// DecodeLeg makes the chunk that opens a chat no output: vLLM sends it even if the transfer
 	// has failed, and the error behind it.
-	decodeLeg bool
-	// onResponseID is called with the id of a stored response; may be nil.
-	onResponseID func(id string)
+	DecodeLeg bool
+	// OnResponseID is called with the id of a stored response; may be nil.
+	OnResponseID func(id string)
 
 	streamEnd
 	apierror.Position
 	sawOutput  bool          // the first output of a stream went by
-	failed     bool          // an error event went by
-	errorCause backend.Cause // what it says
+	Failed     bool          // an error event went by
+	Cause      backend.Cause // what it says
 	sawLast    bool          // the last event of a stream went by
 	cutInEvent bool          // the stream has ended inside an event
-	chunks     int64         // pieces of a stream so far, of about a token each
+	Chunks     int64         // pieces of a stream so far, of about a token each
 
+	midEvent    bool   // the bytes so far end inside an event
 	partialLine []byte // an event line whose end has not come yet
 	overlong    bool   // the line exceeds maxLine: scan it to its end
 	prelude     bool   // the event that is being read carries no output
@@ -46,11 +52,11 @@ type responseScanner struct {
 	scan        usageScanner
 	nativeUsage nativeUsage
 	usageText   []byte // what usage is read from
-	reported    usage  // what was read already
+	reported    Usage  // what was read already
 }
 
-// feed takes the next bytes of the answer. They are not kept.
-func (w *responseScanner) feed(b []byte) {
+// Feed takes the next bytes of the answer. They are not kept.
+func (w *Scanner) Feed(b []byte) {
 	if w.compressed || !w.knownEvents {
 		w.sawOutput = true
 	}
@@ -58,11 +64,11 @@ func (w *responseScanner) feed(b []byte) {
 		return
 	}
 	if w.style == apierror.Responses && w.ResponseID == "" {
-		if w.ResponseID = findResponseID(b); w.ResponseID != "" && w.onResponseID != nil {
-			w.onResponseID(w.ResponseID)
+		if w.ResponseID = findResponseID(b); w.ResponseID != "" && w.OnResponseID != nil {
+			w.OnResponseID(w.ResponseID)
 		}
 	}
-	if !w.events {
+	if !w.Events {
 		w.feedUsage(b)
 		return
 	}
@@ -70,6 +76,7 @@ func (w *responseScanner) feed(b []byte) {
 		end := bytes.IndexByte(b, '\n')
 		if end < 0 {
 			w.bufferLine(b)
+			w.midEvent = true
 			return
 		}
 		w.endLine(b[:end])
@@ -78,8 +85,8 @@ func (w *responseScanner) feed(b []byte) {
 }
 
 // endStream takes the last line, which may lack its line feed. A second call does nothing.
-func (w *responseScanner) endStream() {
-	known := w.knownEvents || w.native || w.style == apierror.Responses
+func (w *Scanner) endStream() {
+	known := w.knownEvents || w.Native || w.style == apierror.Responses
 	switch {
 	case w.overlong || !isWholeLine(w.partialLine):
 		w.cutInEvent = known && !w.sawLast
@@ -89,18 +96,15 @@ func (w *responseScanner) endStream() {
 	w.partialLine = nil
 }
 
-// mayEnd reports whether a client that has the stream so far has its end, or the engine's error.
-func (w *responseScanner) mayEnd() bool { return (w.complete || w.sawLast) && !w.cutInEvent }
-
-// end takes the end of the answer.
-func (w *responseScanner) end() {
+// End takes the end of the answer.
+func (w *Scanner) End() {
 	w.endStream()
-	if u := w.scan.end(); u.prompt > 0 {
+	if u := w.scan.end(); u.Prompt > 0 {
 		w.mergeUsage(u)
 	}
 }
 
-func (w *responseScanner) bufferLine(b []byte) {
+func (w *Scanner) bufferLine(b []byte) {
 	if w.overlong = w.overlong || len(w.partialLine)+len(b) > maxLine; w.overlong {
 		w.feedUsage(w.partialLine)
 		w.feedUsage(b)
@@ -110,21 +114,22 @@ func (w *responseScanner) bufferLine(b []byte) {
 	w.partialLine = append(w.partialLine, b...)
 }
 
-func (w *responseScanner) endLine(b []byte) {
+func (w *Scanner) endLine(b []byte) {
 	if w.overlong || len(w.partialLine) > 0 {
 		w.bufferLine(b)
 		b = w.partialLine
 	}
 	if w.overlong { // unread, so it may be the last unless its name or its API says otherwise
-		w.complete = w.complete || w.ending || !w.named && (w.native || w.style != apierror.OpenAI)
+		w.complete = w.complete || w.ending || !w.named && (w.Native || w.style != apierror.OpenAI)
 	} else {
 		w.scanLine(b)
 	}
+	w.midEvent = !w.jsonLines && (w.overlong || len(bytes.TrimSpace(b)) > 0)
 	w.partialLine, w.overlong = w.partialLine[:0], false
 }
 
 // scanLine reads one line of a stream of events.
-func (w *responseScanner) scanLine(b []byte) {
+func (w *Scanner) scanLine(b []byte) {
 	if w.jsonLines {
 		w.scanData(bytes.TrimSpace(b))
 	} else if data, ok := bytes.CutPrefix(b, []byte("data:")); ok {
@@ -139,11 +144,11 @@ func (w *responseScanner) scanLine(b []byte) {
 	}
 }
 
-func (w *responseScanner) scanEventName(name string) {
+func (w *Scanner) scanEventName(name string) {
 	w.named = true
 	switch name {
 	case "error", "response.failed": // its data says whether the request can move on
-		w.failed, w.ending = true, true
+		w.Failed, w.ending = true, true
 	case "ping", "message_start", "response.created", "response.in_progress", "response.queued":
 		w.prelude = true
 	default:
@@ -161,8 +166,8 @@ var preludes = [][]byte{
 
 // isPrelude reports whether the data of an event is no output. Most engines name the event on a
 // line before.
-func (w *responseScanner) isPrelude(b []byte) bool {
-	if w.decodeLeg && w.chunks == 0 && w.style == apierror.OpenAI {
+func (w *Scanner) isPrelude(b []byte) bool {
+	if w.DecodeLeg && w.Chunks == 0 && w.style == apierror.OpenAI {
 		return bytes.Contains(b, []byte(`"content":""`))
 	}
 	if w.prelude || w.style != apierror.Responses {
@@ -175,41 +180,41 @@ func (w *responseScanner) isPrelude(b []byte) bool {
 var nativeEndMarkers = [][]byte{[]byte(`"done":true`), []byte(`"stop":true`), []byte(`"generated_text":"`)}
 
 // Engines begin an error event's data in one of these ways; the answer's own
-// chunks begin with their id, or with their type.
+// Chunks begin with their id, or with their type.
 var errorPrefixes = [][]byte{
 	[]byte(`{"error"`), []byte(`{"object":"error"`), []byte(`{"object": "error"`),
 	[]byte(`{"type":"error"`), []byte(`{"type": "error"`),
 }
 
-func (w *responseScanner) scanData(b []byte) {
+func (w *Scanner) scanData(b []byte) {
 	if string(b) == "[DONE]" {
 		w.complete, w.sawLast, w.sawOutput = true, true, true
 		return
 	}
 	w.sawOutput = w.sawOutput || !w.isPrelude(b)
-	w.chunks++
+	w.Chunks++
 	if w.style == apierror.Responses {
 		w.NextSequence = max(w.NextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
 	}
-	if w.failed && w.named || slices.ContainsFunc(errorPrefixes, func(p []byte) bool { return bytes.HasPrefix(b, p) }) {
+	if w.Failed && w.named || slices.ContainsFunc(errorPrefixes, func(p []byte) bool { return bytes.HasPrefix(b, p) }) {
 		w.scanError(b)
 		if w.style != apierror.Responses { // response.failed may have usage
 			return
 		}
 	}
 	w.scanForEnd(b)
-	if w.native {
+	if w.Native {
 		w.sawLast = slices.ContainsFunc(nativeEndMarkers, func(p []byte) bool { return bytes.Contains(b, p) })
 	}
 	w.scanUsage(b)
 }
 
 // scanForEnd notes whether the stream may end behind an event with this data.
-func (w *responseScanner) scanForEnd(b []byte) {
+func (w *Scanner) scanForEnd(b []byte) {
 	switch {
-	case w.ending, w.failed:
+	case w.ending, w.Failed:
 		w.complete = true
-	case w.native:
+	case w.Native:
 		w.scanNative(b)
 	case w.style != apierror.OpenAI && w.named:
 		w.complete = false
@@ -222,8 +227,8 @@ func (w *responseScanner) scanForEnd(b []byte) {
 
 // scanError reads the data of an error event, or of one behind it. It looks at the error object only,
 // since response.failed repeats the request's instructions.
-func (w *responseScanner) scanError(b []byte) {
-	w.failed, w.sawOutput, w.complete = true, true, true
+func (w *Scanner) scanError(b []byte) {
+	w.Failed, w.sawOutput, w.complete = true, true, true
 	if value := valueOf(b, `"error"`); len(value) > 0 && value[0] == '{' {
 		var object json.RawMessage
 		_ = json.NewDecoder(bytes.NewReader(value)).Decode(&object) // a malformed one tells no cause
@@ -233,12 +238,12 @@ func (w *responseScanner) scanError(b []byte) {
 	if status/100 == 4 && status != http.StatusTooManyRequests {
 		status = http.StatusBadRequest // the engine has accepted the path, the key and the model
 	}
-	w.errorCause = cmp.Or(w.errorCause, backend.ParseCause(status, b))
+	w.Cause = cmp.Or(w.Cause, backend.ParseCause(status, b))
 }
 
 // mergeUsage takes what one of several reports says.
-func (w *responseScanner) mergeUsage(u usage) {
-	if w.reported == (usage{}) {
+func (w *Scanner) mergeUsage(u Usage) {
+	if w.reported == (Usage{}) {
 		w.reported = u
 		return
 	}

@@ -1,4 +1,5 @@
-package proxy
+// Package form finds fields in a multipart form without copying it.
+package form
 
 import (
 	"bytes"
@@ -7,23 +8,16 @@ import (
 	"strings"
 
 	"golang.org/x/net/http/httpguts"
-
-	"kvca/proxy/internal/apierror"
-	"kvca/state/cbr"
 )
 
-const (
-	maxPartHeader = 8 << 10 // of one part of a form; what exceeds it ends the reading
-	// formShare is how many bytes of a form count as one byte of a prompt: a minute of
-	// speech is a megabyte or two, and some 3,000 tokens.
-	formShare = 128
-)
+// MaxPartHeader bounds the header of one part, in bytes; what exceeds it ends the reading.
+const MaxPartHeader = 8 << 10
 
-// formFields finds the values of the fields of a name in a multipart/form-data body:
+// Fields finds the values of the fields of a name in a multipart/form-data body:
 // where they begin and end. The body is read once and nothing of it is copied; what
 // is no well-formed form is read as far as it is. clear is whether every parser reads
 // the same fields.
-func formFields(body []byte, boundary, name string) (values [][2]int, clear bool) {
+func Fields(body []byte, boundary, name string) (values [][2]int, clear bool) {
 	delimiter := []byte("\r\n--" + boundary)
 	at, last := afterDelimiter(body, delimiter, -len("\r\n"))
 	clear = at >= 0
@@ -112,7 +106,7 @@ func partHeader(body []byte, at int) (head []byte, value int) {
 	if bytes.HasPrefix(body[at:], []byte("\r\n")) {
 		return nil, at + len("\r\n")
 	}
-	i := bytes.Index(body[at:min(len(body), at+maxPartHeader)], []byte("\r\n\r\n"))
+	i := bytes.Index(body[at:min(len(body), at+MaxPartHeader)], []byte("\r\n\r\n"))
 	if i < 0 {
 		return nil, -1
 	}
@@ -131,42 +125,4 @@ func fieldName(head []byte) string {
 		}
 	}
 	return ""
-}
-
-// formBoundary returns the boundary of a multipart form, or "" for another body.
-func (c *client) formBoundary() string {
-	kind, params, err := mime.ParseMediaType(c.r.Header.Get("Content-Type"))
-	if err != nil || kind != "multipart/form-data" {
-		return ""
-	}
-	return params["boundary"]
-}
-
-// isForm reports whether the body is a multipart form at an endpoint that takes forms. Elsewhere an
-// engine may parse it as JSON, so the gateway does too.
-func (c *client) isForm() bool {
-	return (c.endpoint.form || c.endpoint.custom) && c.formBoundary() != ""
-}
-
-// identifyForm takes the request's model from the form field "model".
-func (r *routing) identifyForm(boundary string) error {
-	spans, clear := formFields(r.body.data, boundary, "model")
-	switch {
-	case !clear && r.models.caller.hasModelList():
-		return apierror.BadRequest("invalid_form", "The form has a part that engines may read in another way: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
-	case len(spans) == 0:
-		return r.identifyWithoutModel()
-	case len(spans) > 1:
-		return apierror.BadRequest("invalid_form", "The form has more than one field \"model\": send one.", "model")
-	}
-	name := string(r.body.data[spans[0][0]:spans[0][1]])
-	model, _, err := r.models.resolveModel(name)
-	if err != nil {
-		return err
-	}
-	r.setModel(cbr.Request{Model: model, ClientModel: name, ModelSpan: spans[0]}, len(r.body.data)/formShare)
-	if name != model {
-		r.spliceModel([]byte(model))
-	}
-	return nil
 }

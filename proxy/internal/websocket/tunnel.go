@@ -1,4 +1,4 @@
-package proxy
+package websocket
 
 import (
 	"errors"
@@ -13,6 +13,9 @@ import (
 
 // keyRecheckInterval is how often a WebSocket's key is looked up again.
 const keyRecheckInterval = 2 * time.Second
+
+// bufferBytes is the buffer of one direction.
+const bufferBytes = 32 << 10
 
 // closeGrace is how long a WebSocket may live on once one side has ended its half.
 const closeGrace = 10 * time.Second
@@ -29,16 +32,16 @@ type socketTunnel struct {
 	timer      *time.Timer
 }
 
-// socketSet are those that are open.
-type socketSet struct {
+// Set holds the open WebSockets. The zero value is ready.
+type Set struct {
 	mu     sync.Mutex
 	taken  int // slots of open WebSockets and of handshakes
 	open   map[*socketTunnel]struct{}
 	closed bool // no more are opened
 }
 
-// acquireSlot takes a slot, or returns false at the limit.
-func (s *socketSet) acquireSlot(most int) bool {
+// AcquireSlot takes a slot, or returns false at the limit.
+func (s *Set) AcquireSlot(most int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed || s.taken >= most {
@@ -48,14 +51,22 @@ func (s *socketSet) acquireSlot(most int) bool {
 	return true
 }
 
-func (s *socketSet) releaseSlot() {
+// Slots returns how many slots are taken.
+func (s *Set) Slots() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.taken
+}
+
+// ReleaseSlot undoes AcquireSlot.
+func (s *Set) ReleaseSlot() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.taken--
 }
 
 // add has a socket cut with the others.
-func (s *socketSet) add(one *socketTunnel) {
+func (s *Set) add(one *socketTunnel) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.open == nil {
@@ -66,20 +77,42 @@ func (s *socketSet) add(one *socketTunnel) {
 	}
 }
 
-func (s *socketSet) remove(one *socketTunnel) {
+func (s *Set) remove(one *socketTunnel) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.open, one)
 }
 
-// CutSockets closes every WebSocket and refuses new ones. http.Server.Shutdown ignores WebSockets,
-// so call this when the drain time is over, and then wait for their handlers.
-func (p *Proxy) CutSockets() {
-	p.sockets.mu.Lock()
-	defer p.sockets.mu.Unlock()
-	p.sockets.closed = true
-	for s := range p.sockets.open {
-		s.cut()
+// Cut closes every WebSocket and refuses new ones.
+func (s *Set) Cut() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closed = true
+	for one := range s.open {
+		one.cut()
+	}
+}
+
+// Ends are the two connections of a WebSocket that a backend has accepted, and its limits.
+type Ends struct {
+	Client  net.Conn
+	Backend io.ReadWriteCloser
+	Header  http.Header // of the client's 101
+	Early   []byte      // what the client has sent already
+	// Idle bounds silence in both directions, WriteIdle each write.
+	Idle, WriteIdle time.Duration
+	// KeyValid reports whether the tenant may keep it open; nil without tenants.
+	KeyValid func() bool
+}
+
+// Carry completes the handshake and copies both ways. It returns when both connections are closed.
+func (s *Set) Carry(e Ends) {
+	t := newSocketTunnel(e.Client, &backendWriter{ReadWriteCloser: e.Backend, idle: e.WriteIdle}, e.Idle, e.KeyValid)
+	defer t.close()
+	s.add(t)
+	defer s.remove(t)
+	if t.sendHandshake(e.Header, e.Early, e.WriteIdle) {
+		t.run(e.WriteIdle)
 	}
 }
 
@@ -154,13 +187,12 @@ func (s *socketTunnel) run(writeIdle time.Duration) {
 // copyOneWay carries one direction. The end of a side is passed on as such; then the other
 // one has a little time to end too.
 func (s *socketTunnel) copyOneWay(to io.Writer, from io.Reader) {
-	buf := chunkBuffers.Get().(*[]byte)
-	defer chunkBuffers.Put(buf)
+	buf := make([]byte, bufferBytes)
 	for {
-		n, err := from.Read(*buf)
+		n, err := from.Read(buf)
 		if n > 0 {
 			s.lastActive.Store(time.Now().UnixNano())
-			if _, failed := to.Write((*buf)[:n]); failed != nil {
+			if _, failed := to.Write(buf[:n]); failed != nil {
 				s.cut()
 				return
 			}

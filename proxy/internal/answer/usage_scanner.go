@@ -1,4 +1,4 @@
-package proxy
+package answer
 
 import "bytes"
 
@@ -11,7 +11,7 @@ const maxUsageObject = 2 << 10
 type usageScanner struct {
 	kept  []byte // the last bytes, which may begin the name; or all from the name on
 	found bool   // kept begins with the name
-	seen  usage
+	seen  Usage
 }
 
 // feed takes the next piece. It is not kept.
@@ -55,14 +55,14 @@ func (s *usageScanner) keepEnd(b []byte) {
 // parseKept reads what was kept. A name without numbers behind it changes nothing, such as
 // that of a null.
 func (s *usageScanner) parseKept() {
-	if u := parseUsage(s.kept); s.found && u.prompt > 0 {
+	if u := ParseUsage(s.kept); s.found && u.Prompt > 0 {
 		s.seen = u
 	}
 	s.kept, s.found = s.kept[:0], false
 }
 
 // end returns what was reported, once the text has gone by; its prompt is 0 where nothing was.
-func (s *usageScanner) end() usage {
+func (s *usageScanner) end() Usage {
 	s.parseKept()
 	return s.seen
 }

@@ -1,4 +1,4 @@
-package proxy
+package split
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"kvca/proxy/internal/attempt"
 	"kvca/proxy/timing"
 )
 
@@ -18,13 +19,13 @@ var errPusherGone = fmt.Errorf("the prefill engine is gone, and may not have pus
 // watchPusher returns the decode leg's context. For a push it ends with errPusherGone if the prefill
 // engine fails, restarts or is removed: the decode engine does not notice that, and waits without end.
 // Call stop, once or more, when the first output has come.
-func (s *splitter) watchPusher(parent context.Context, t *transfer) (ctx context.Context, stop func()) {
+func (s *Splitter) watchPusher(parent context.Context, t *transfer) (ctx context.Context, stop func()) {
 	if !t.push {
 		return parent, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(parent)
 	watching, endWatch := context.WithCancel(parent)
-	pool := s.x.p.pool
+	pool := s.service.pool
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
 		for timing.Sleep(watching, pusherInterval) {
@@ -38,17 +39,19 @@ func (s *splitter) watchPusher(parent context.Context, t *transfer) (ctx context
 }
 
 // noteFallback keeps the answer to the plain request that follows a lost transfer, for confirmLoss.
-func (s *splitter) noteFallback(plain *outcome) {
-	if s.suspect != nil && plain.status()/100 == 2 {
-		s.x.awaitOutput(plain)
-		s.fallback = plain.answer
+func (s *Splitter) noteFallback(plain *attempt.Outcome) {
+	if s.suspect != nil && plain.Status()/100 == 2 {
+		s.host.AwaitOutput(plain)
+		if plain.Err == nil {
+			s.fallback = plain.Answer
+		}
 	}
 }
 
 // confirmLoss blames the suspect if the plain request has succeeded. Otherwise the fault may be the
 // request's, and one client could have a prefill engine paused for all.
-func (s *splitter) confirmLoss() {
-	if a := s.fallback; a.begun && !a.scanner.failed {
+func (s *Splitter) confirmLoss() {
+	if s.fallback.Began() {
 		s.suspect.ReportTransfer(false)
 	}
 	s.fallback = nil

@@ -1,4 +1,4 @@
-package proxy
+package split
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/attempt"
 	"kvca/proxy/kvtransfer"
 	"kvca/router"
 	"kvca/state/cbr"
@@ -15,14 +17,14 @@ import (
 
 // transfer is a prompt whose blocks a vLLM prefill engine holds for one decode leg.
 type transfer struct {
-	outgoing                  // the decode leg, with the parameters
-	id       string           // X-Request-Id of both legs
-	prefill  *backend.Backend // holds the blocks
-	group    router.Transfer  // of the engines that can fetch it
-	deadline time.Time        // by which a decode engine must have the leg
-	push     bool             // the prefill engine sends the blocks
-	restarts uint64           // of the prefill engine, when it answered
-	usage    usage            // as the prefill engine reported it
+	attempt.Request                  // the decode leg, with the parameters
+	id              string           // X-Request-Id of both legs
+	prefill         *backend.Backend // holds the blocks
+	group           router.Transfer  // of the engines that can fetch it
+	deadline        time.Time        // by which a decode engine must have the leg
+	push            bool             // the prefill engine sends the blocks
+	restarts        uint64           // of the prefill engine, when it answered
+	usage           answer.Usage     // as the prefill engine reported it
 }
 
 // fits reports whether a backend can still fetch the transfer. It may be called on nil.
@@ -33,27 +35,24 @@ func (t *transfer) fits(b *router.Backend) bool {
 
 var errLeaseOver = errors.New("the legs took more than two thirds of --kv-lease: raise it together with the engines' kv_lease_duration")
 
-// errTransferCut is a lost transfer at /v1/responses, where vLLM has no error event for it.
-var errTransferCut = errors.New("the decode engine cut its stream before any output")
-
 // sendInTurn sends vLLM's prefill leg, and then its decode leg.
 //
 // The lease begins when the prefill engine finishes, and nothing says how long its answer took to get
 // here. So the deadline counts from now. The lease's last third is for the decode engine to take over.
-func (s *splitter) sendInTurn(ctx context.Context, out outgoing) (o outcome, again bool) {
-	x, path, unique := s.x, s.x.client.endpoint.path, rand.Text()
-	x.routing.request.MaySplit = false
-	t := &transfer{id: x.client.id + "-" + unique, deadline: time.Now().Add(x.cfg.KVLease * 2 / 3)}
-	_, t.group = x.ticket.Backend.Role()
-	body, err := kvtransfer.WithResponseID(path, out.body, unique)
+func (s *Splitter) sendInTurn(ctx context.Context, out attempt.Request) (o attempt.Outcome, again bool) {
+	path, unique := s.request.Path, rand.Text()
+	s.request.Routing.MaySplit = false
+	t := &transfer{id: s.request.ID + "-" + unique, deadline: time.Now().Add(s.request.Lease * 2 / 3)}
+	_, t.group = s.host.Ticket().Backend.Role()
+	body, err := kvtransfer.WithResponseID(path, out.Body, unique)
 	if err == nil {
-		out.body, err = kvtransfer.PrefillBody(path, body)
+		out.Body, err = kvtransfer.PrefillBody(path, body)
 	}
 	if err != nil {
-		return outcome{err: err}, true
+		return attempt.Outcome{Err: err}, true
 	}
 
-	l := s.newRankedLeg(x.ticket.Prefill, out, t.id)
+	l := s.newRankedLeg(s.host.Ticket().Prefill, out, t.id)
 	limited, cancel := context.WithDeadline(ctx, t.deadline)
 	defer cancel()
 	s.prefills++
@@ -62,94 +61,92 @@ func (s *splitter) sendInTurn(ctx context.Context, out outgoing) (o outcome, aga
 	switch {
 	case !time.Now().Before(t.deadline), ctx.Err() != nil:
 		s.count(backend.TransferNIXL, splitLate, errLeaseOver)
-		return outcome{err: errLeaseOver}, true
+		return attempt.Outcome{Err: errLeaseOver}, true
 	case !r.ok:
-		return r.outcome, s.recoverPrefill(&r.outcome)
+		return r.Outcome, s.recoverPrefill(&r.Outcome)
 	}
 
 	params, err := kvtransfer.ReadParams(r.text)
 	if err == nil {
-		t.body, err = params.DecodeBody(body)
+		t.Body, err = params.DecodeBody(body)
 	}
 	if err != nil {
 		s.count(backend.TransferNIXL, splitNoParams, err)
 		s.suspect = l.backend
-		return outcome{err: err}, true
+		return attempt.Outcome{Err: err}, true
 	}
 	s.checkSideChannel(params.Host, l.backend)
-	t.prefill, t.header, t.usage = l.backend, out.header, r.usage
+	t.prefill, t.Header, t.usage = l.backend, out.Header, r.usage
 	t.push = params.Push
 	t.restarts, _ = l.backend.Liveness()
 	return s.sendDecode(ctx, t)
 }
 
 // newRankedLeg is newLeg for the data-parallel rank that holds the prompt.
-func (s *splitter) newRankedLeg(ticket *router.Ticket, out outgoing, id string) *leg {
+func (s *Splitter) newRankedLeg(ticket *router.Ticket, out attempt.Request, id string) *leg {
 	l := s.newLeg(ticket, out, id)
 	if l.backend != nil {
-		l.header = s.x.query.WithRank(l.header, l.backend, l.body)
+		l.Header = s.request.Query.WithRank(l.Header, l.backend, l.Body)
 	}
 	return l
 }
 
 // recoverPrefill prepares the decision after a failed prefill leg: another prefill engine, or the
 // decode engine alone. It returns false if the client is to get the failure.
-func (s *splitter) recoverPrefill(o *outcome) (again bool) {
-	x := s.x
-	if o.blamesRequest() {
+func (s *Splitter) recoverPrefill(o *attempt.Outcome) (again bool) {
+	if o.BlamesRequest() {
 		s.count(backend.TransferNIXL, splitRejected, nil)
 		// The other APIs may refuse the leg's limit of one token: a thinking budget must be below it.
-		return x.client.endpoint.cbr != cbr.Chat && x.client.endpoint.cbr != cbr.Completions
+		return cbr.EndpointOf(s.request.Path) != cbr.Chat && cbr.EndpointOf(s.request.Path) != cbr.Completions
 	}
-	s.count(backend.TransferNIXL, splitPrefillFailed, o.cause())
+	s.count(backend.TransferNIXL, splitPrefillFailed, o.Why())
 	// After a broken connection the request may break one more, and that is kept for the answer.
-	tryAnother := (o.retryable() || o.failure == backend.BadStatus) && !o.brokeUnderRequest()
-	x.routing.request.MaySplit = s.avoid(x.ticket.Prefill.Backend) && tryAnother && s.mayRetry(o, 1)
+	tryAnother := (o.Retryable() || o.Failure == backend.BadStatus) && !o.BrokeUnderRequest()
+	s.request.Routing.MaySplit = s.host.Exclude(s.host.Ticket().Prefill.Backend) && tryAnother && s.mayRetry(o, 1)
 	return true
 }
 
 // sendDecode sends the decode leg. The transfer is spent afterwards, unless no connection was made.
-func (s *splitter) sendDecode(ctx context.Context, t *transfer) (o outcome, again bool) {
-	x := s.x
-	x.ticket.Decision.Prefill = t.prefill.ID()
+func (s *Splitter) sendDecode(ctx context.Context, t *transfer) (o attempt.Outcome, again bool) {
+	s.host.Ticket().Decision.Prefill = t.prefill.ID()
 	ctx, stopWatch := s.watchPusher(ctx, t)
 	defer stopWatch()
-	ctx, stop := withDeliveryDeadline(ctx, t.deadline, x.routing.parsed.Stream)
-	o = s.postDecode(ctx, s.newRankedLeg(x.ticket, t.outgoing, t.id))
+	ctx, stop := withDeliveryDeadline(ctx, t.deadline, s.request.Stream)
+	o = s.postDecode(ctx, s.newRankedLeg(s.host.Ticket(), t.Request, t.id))
 	if stop(); context.Cause(ctx) == errLeaseOver {
 		s.count(backend.TransferNIXL, splitLate, errLeaseOver)
-		s.avoid(x.ticket.Backend)
+		s.host.Exclude(s.host.Ticket().Backend)
 		return o, true
 	}
-	o.cutMeansLostTransfer = x.client.endpoint.cbr == cbr.Responses && x.routing.parsed.Stream
-	if o.resp != nil && !backend.IsIncompleteError(o.resp) {
-		kvtransfer.Redact(o.resp)
+	o.CutMeansLostTransfer = cbr.EndpointOf(s.request.Path) == cbr.Responses && s.request.Stream
+	if o.Response != nil && !backend.IsIncompleteError(o.Response) {
+		kvtransfer.Redact(o.Response)
 	}
-	if o.status()/100 == 2 && o.resp.Header.Get("Content-Encoding") == "" {
-		x.awaitOutput(&o)
+	if o.Status()/100 == 2 && o.Response.Header.Get("Content-Encoding") == "" {
+		s.host.AwaitOutput(&o)
 	}
 	switch stopWatch(); {
 	case context.Cause(ctx) == errPusherGone:
-		o.close()
+		o.Close()
 		s.count(backend.TransferNIXL, splitPrefillFailed, errPusherGone)
-		return outcome{err: errPusherGone}, true
-	case o.began():
-		o.answer.prefillUsage = t.usage
+		return attempt.Outcome{Err: errPusherGone}, true
+	case o.Began():
+		o.Answer.PrefillUsage = t.usage
 		t.prefill.ReportTransfer(true)
 		s.count(backend.TransferNIXL, splitOK, nil)
 		return o, false
-	case o.blamesRequest(): // the error may quote the parameters, so the plain request asks for another
+	case o.BlamesRequest(): // the error may quote the parameters, so the plain request asks for another
 		s.count(backend.TransferNIXL, splitRejected, nil)
 		return o, true
 	}
-	s.count(backend.TransferNIXL, splitDecodeFailed, o.cause())
+	s.count(backend.TransferNIXL, splitDecodeFailed, o.Why())
 	switch {
-	case o.failure == backend.ConnectFailure:
+	case o.Failure == backend.ConnectFailure:
 		s.unsent = t
-	case errors.Is(o.err, backend.ErrStaleConnection):
-		s.avoid(x.ticket.Backend)
+	case errors.Is(o.Err, backend.ErrStaleConnection):
+		s.host.Exclude(s.host.Ticket().Backend)
 		return o, true
-	case o.err == errTransferCut, o.resp != nil && !o.retryable(): // the transfer may be all that failed
+	case o.Err == attempt.ErrTransferCut, o.Response != nil && !o.Retryable(): // the transfer may be all that failed
 		s.suspect = t.prefill
 		return o, true
 	}

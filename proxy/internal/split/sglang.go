@@ -1,4 +1,4 @@
-package proxy
+package split
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/attempt"
 	"kvca/proxy/kvtransfer"
 )
 
@@ -38,7 +39,7 @@ func startPrefill(parent context.Context, l *leg) (*prefillRun, context.Context)
 }
 
 // endPrefill waits for the running prefill leg, which it cancels after grace.
-func (s *splitter) endPrefill(grace time.Duration) {
+func (s *Splitter) endPrefill(grace time.Duration) {
 	run := s.running
 	s.running = nil
 	defer run.cancel()
@@ -48,61 +49,60 @@ func (s *splitter) endPrefill(grace time.Duration) {
 }
 
 // sendBoth sends SGLang's two legs at once. They name no rank: the engines take it from the room.
-func (s *splitter) sendBoth(ctx context.Context, out outgoing) (o outcome, again bool) {
-	x := s.x
+func (s *Splitter) sendBoth(ctx context.Context, out attempt.Request) (o attempt.Outcome, again bool) {
 	s.prefills++
-	b := x.p.pool.Of(x.ticket.Prefill.Backend)
+	b := s.service.pool.Of(s.host.Ticket().Prefill.Backend)
 	if b == nil {
-		o = removedBackend()
+		o = attempt.RemovedBackend()
 		return o, s.recoverPair(&o, splitPrefillFailed)
 	}
 	var err error
-	if out.body, err = kvtransfer.RoomBody(out.body, b.Host(), b.BootstrapPort()); err != nil {
-		return outcome{err: apierror.FromFilter(err)}, false
+	if out.Body, err = kvtransfer.RoomBody(out.Body, b.Host(), b.BootstrapPort()); err != nil {
+		return attempt.Outcome{Err: apierror.FromFilter(err)}, false
 	}
-	x.query.SetBackend(b)
-	id := x.client.id + "-" + rand.Text()
-	run, ctx := startPrefill(ctx, s.newLeg(x.ticket.Prefill, out, id))
+	s.request.Query.SetBackend(b)
+	id := s.request.ID + "-" + rand.Text()
+	run, ctx := startPrefill(ctx, s.newLeg(s.host.Ticket().Prefill, out, id))
 	s.running = run
-	if o = s.postDecode(ctx, s.newLeg(x.ticket, out, id)); o.status()/100 == 2 {
-		x.awaitOutput(&o)
+	if o = s.postDecode(ctx, s.newLeg(s.host.Ticket(), out, id)); o.Status()/100 == 2 {
+		s.host.AwaitOutput(&o)
 	}
 	result := splitDecodeFailed
 	if run.decided.Swap(true) {
-		o.close()
-		o, result = run.result.outcome, splitPrefillFailed
-	} else if o.began() {
-		x.ticket.Prefill.Begin() // the decode engine has the prompt from there
+		o.Close()
+		o, result = run.result.Outcome, splitPrefillFailed
+	} else if o.Began() {
+		s.host.Ticket().Prefill.Begin() // the decode engine has the prompt from there
 		s.count(backend.TransferSGLang, splitOK, nil)
 		return o, false
 	}
 	s.endPrefill(0)
-	if result == splitPrefillFailed && o.status()/100 == 2 && o.errorCause == backend.UnknownCause { // its stream is no answer for the client
-		o = outcome{err: o.cause()}
+	if result == splitPrefillFailed && o.Status()/100 == 2 && o.Cause == backend.UnknownCause { // its stream is no answer for the client
+		o = attempt.Outcome{Err: o.Why()}
 	}
 	return o, s.recoverPair(&o, result)
 }
 
 // recoverPair prepares the decision after a leg has failed: both are sent again, with a new room. It
 // returns false if the client is to get the failure.
-func (s *splitter) recoverPair(o *outcome, result splitResult) (again bool) {
-	ticket := s.x.ticket
-	if o.blamesRequest() {
+func (s *Splitter) recoverPair(o *attempt.Outcome, result splitResult) (again bool) {
+	ticket := s.host.Ticket()
+	if o.BlamesRequest() {
 		s.count(backend.TransferSGLang, splitRejected, nil)
 		return false
 	}
-	s.count(backend.TransferSGLang, result, o.cause())
-	if s.x.client.r.Context().Err() != nil || o.failure == backend.HeaderTimeout || !s.mayRetry(o, 2) {
+	s.count(backend.TransferSGLang, result, o.Why())
+	if s.host.Cancelled() || o.Failure == backend.HeaderTimeout || !s.mayRetry(o, 2) {
 		s.decodes = maxLegs
 		return false
 	}
 	// A decode engine reports a lost prefill engine as an error of its own.
-	lostTransfer := o.status() == http.StatusInternalServerError || o.status()/100 == 2 && !o.retryable()
+	lostTransfer := o.Status() == http.StatusInternalServerError || o.Status()/100 == 2 && !o.Retryable()
 	if result == splitPrefillFailed || lostTransfer {
-		s.avoid(ticket.Prefill.Backend)
+		s.host.Exclude(ticket.Prefill.Backend)
 	}
 	if result == splitDecodeFailed {
-		s.avoid(ticket.Backend)
+		s.host.Exclude(ticket.Backend)
 	}
 	return true
 }

@@ -1,12 +1,14 @@
-package proxy
+package split
 
 import (
+	"log/slog"
 	"net/netip"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/observe"
 	"kvca/state/collect"
 	"kvca/state/ratelog"
 )
@@ -24,44 +26,46 @@ const (
 	splitCancelled     splitResult = "cancelled"      // the client left
 )
 
-// splitMetrics counts split requests, and limits the warnings about them.
-type splitMetrics struct {
+// Service is what split requests share: the pool, their metrics, and a limit on their warnings.
+type Service struct {
+	pool        *backend.Pool
+	log         *slog.Logger
 	results     *prometheus.CounterVec
 	prefillTime prometheus.Histogram
 	warnings    ratelog.Limiter
 }
 
-func newSplitMetrics(reg prometheus.Registerer) *splitMetrics {
+// NewService registers the metrics with reg, which may be nil.
+func NewService(pool *backend.Pool, log *slog.Logger, reg prometheus.Registerer) *Service {
 	f := collect.With(reg)
-	return &splitMetrics{
+	return &Service{
+		pool: pool, log: log,
 		warnings: ratelog.Limiter{Every: time.Minute},
 		results: f.CounterVec("kvca_splits_total",
 			"Attempts with a prefill and a decode engine, by protocol and result: ok, rejected, prefill_failed, no_params, late, decode_failed, cancelled.", "protocol", "result"),
-		prefillTime: f.Histogram("kvca_prefill_leg_seconds", "Time from sending a successful prefill leg to the end of its answer.", secondsBuckets),
+		prefillTime: f.Histogram("kvca_prefill_leg_seconds", "Time from sending a successful prefill leg to the end of its answer.", observe.SecondsBuckets()),
 	}
 }
 
 // count records the result of an attempt. Clients notice few failures, so their cause is logged.
-func (s *splitter) count(protocol string, result splitResult, cause error) {
-	x := s.x
-	if cause != nil && x.client.r.Context().Err() != nil {
+func (s *Splitter) count(protocol string, result splitResult, cause error) {
+	if cause != nil && s.host.Cancelled() {
 		result, cause = splitCancelled, nil
 	}
-	x.result.Split = string(result)
-	x.p.splits.results.WithLabelValues(protocol, string(result)).Inc()
-	if cause != nil && x.p.splits.warnings.Allow("failure", time.Now()) {
-		x.p.services.Logger.Warn("a split request failed at its pair of engines", "result", result, "error", cause,
-			"prefill", x.ticket.Decision.Prefill, "decode", x.ticket.Backend.ID, "request_id", x.client.id)
+	s.request.Record.Split = string(result)
+	s.service.results.WithLabelValues(protocol, string(result)).Inc()
+	if cause != nil && s.service.warnings.Allow("failure", time.Now()) {
+		s.service.log.Warn("a split request failed at its pair of engines", "result", result, "error", cause,
+			"prefill", s.host.Ticket().Decision.Prefill, "decode", s.host.Ticket().Backend.ID, "request_id", s.request.ID)
 	}
 }
 
 // checkSideChannel warns if a prefill engine names a host that the decode engine takes for its own.
-func (s *splitter) checkSideChannel(host string, prefill *backend.Backend) {
+func (s *Splitter) checkSideChannel(host string, prefill *backend.Backend) {
 	if address, _ := netip.ParseAddr(host); host != "localhost" && !address.IsLoopback() {
 		return
 	}
-	p := s.x.p
-	if decode := p.pool.Of(s.x.ticket.Backend); decode != nil && decode.Host() != prefill.Host() && p.splits.warnings.Allow("loopback", time.Now()) {
-		p.services.Logger.Warn("a prefill engine offers its KV cache on loopback only: set its VLLM_NIXL_SIDE_CHANNEL_HOST", "backend", prefill.ID())
+	if decode := s.service.pool.Of(s.host.Ticket().Backend); decode != nil && decode.Host() != prefill.Host() && s.service.warnings.Allow("loopback", time.Now()) {
+		s.service.log.Warn("a prefill engine offers its KV cache on loopback only: set its VLLM_NIXL_SIDE_CHANNEL_HOST", "backend", prefill.ID())
 	}
 }

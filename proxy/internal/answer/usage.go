@@ -1,4 +1,4 @@
-package proxy
+package answer
 
 import (
 	"bytes"
@@ -6,30 +6,30 @@ import (
 	"kvca/proxy/internal/apierror"
 )
 
-// usage is what an engine reports of a prompt, in tokens.
-type usage struct {
-	prompt     int64
-	cached     int64 // -1 where the engine does not say
-	completion int64
+// Usage is what an engine reports of a prompt, in tokens.
+type Usage struct {
+	Prompt     int64
+	Cached     int64 // -1 where the engine does not say
+	Completion int64
 }
 
 // merge takes a later report of the same stream. Its counts hold, since the first event may have
 // an estimate; what it leaves out stays.
-func (u *usage) merge(v usage) {
-	u.completion = max(u.completion, v.completion)
+func (u *Usage) merge(v Usage) {
+	u.Completion = max(u.Completion, v.Completion)
 	switch {
-	case v.prompt == 0:
-	case v.cached < 0 && u.cached > 0: // it may count only what was not cached
-		u.prompt = max(u.prompt, v.prompt)
+	case v.Prompt == 0:
+	case v.Cached < 0 && u.Cached > 0: // it may count only what was not cached
+		u.Prompt = max(u.Prompt, v.Prompt)
 	default:
-		u.prompt = v.prompt
-		u.cached = min(max(u.cached, v.cached), v.prompt)
+		u.Prompt = v.Prompt
+		u.Cached = min(max(u.Cached, v.Cached), v.Prompt)
 	}
 }
 
 // scanUsage reads the counts in the data of one event.
-func (w *responseScanner) scanUsage(b []byte) {
-	if w.native {
+func (w *Scanner) scanUsage(b []byte) {
+	if w.Native {
 		w.nativeUsage.read(b)
 		return
 	}
@@ -39,13 +39,13 @@ func (w *responseScanner) scanUsage(b []byte) {
 	case w.style == apierror.OpenAI:
 		w.usageText = append(w.usageText[:0], b...) // the last one says most
 	default:
-		w.mergeUsage(parseUsage(b))
+		w.mergeUsage(ParseUsage(b))
 	}
 }
 
 // feedUsage reads the counts in the next piece of an unstreamed answer or of an overlong event.
-func (w *responseScanner) feedUsage(b []byte) {
-	if w.native {
+func (w *Scanner) feedUsage(b []byte) {
+	if w.Native {
 		w.nativeUsage.feed(b)
 		return
 	}
@@ -53,20 +53,20 @@ func (w *responseScanner) feedUsage(b []byte) {
 	w.nativeUsage.readTimings(b)
 }
 
-// usage is what the answer said, once it has gone by.
-func (w *responseScanner) usage() (usage, bool) {
+// Usage is what the answer said, once it has gone by.
+func (w *Scanner) Usage() (Usage, bool) {
 	u := w.reported
 	if len(w.usageText) > 0 {
-		u = parseUsage(w.usageText)
+		u = ParseUsage(w.usageText)
 	}
-	if u.prompt == 0 {
+	if u.Prompt == 0 {
 		u = w.nativeUsage.usage()
 	}
-	return u, u.prompt > 0
+	return u, u.Prompt > 0
 }
 
 // Quoted names can't occur inside a JSON string, where quotes are escaped, so the
-// usage object is found by its name and its members by theirs, without reading
+// Usage object is found by its name and its members by theirs, without reading
 // the answer around it.
 var (
 	usageKey = []byte(`"usage"`)
@@ -87,18 +87,18 @@ func hasTokenCounts(b []byte) bool {
 	return bytes.Contains(b, []byte(`_tokens"`)) && (bytes.Contains(b, promptKeys[0]) || bytes.Contains(b, promptKeys[1]) || bytes.Contains(b, outputKeys[1]))
 }
 
-// parseUsage reads the last usage object of b.
-func parseUsage(b []byte) usage {
+// ParseUsage reads the last usage object of b.
+func ParseUsage(b []byte) Usage {
 	at := bytes.LastIndex(b, usageKey)
 	if at < 0 {
-		return usage{cached: -1}
+		return Usage{Cached: -1}
 	}
 	b = b[at:]
-	u := usage{prompt: firstNumber(b, promptKeys, 0), cached: firstNumber(b, cachedKeys, -1), completion: firstNumber(b, outputKeys, 0)}
+	u := Usage{Prompt: firstNumber(b, promptKeys, 0), Cached: firstNumber(b, cachedKeys, -1), Completion: firstNumber(b, outputKeys, 0)}
 	if read := numberAfter(b, anthropicRead, -1); read >= 0 {
-		u.prompt += read + numberAfter(b, anthropicWrite, 0)
+		u.Prompt += read + numberAfter(b, anthropicWrite, 0)
 	}
-	u.cached = min(u.cached, u.prompt)
+	u.Cached = min(u.Cached, u.Prompt)
 	return u
 }
 

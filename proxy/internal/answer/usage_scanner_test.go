@@ -1,4 +1,4 @@
-package proxy
+package answer
 
 import (
 	"strings"
@@ -28,7 +28,7 @@ func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
 					s.feed(rest[:n])
 					rest = rest[n:]
 				}
-				if got, want := s.end(), (usage{700, 512, 3}); got != want {
+				if got, want := s.end(), (Usage{700, 512, 3}); got != want {
 					t.Errorf("found %+v, want %+v", got, want)
 				}
 			})
@@ -37,18 +37,18 @@ func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
 }
 
 func TestUsageInALongEventIsCounted(t *testing.T) {
-	w := &responseScanner{style: apierror.Responses, events: true}
+	w := &Scanner{style: apierror.Responses, Events: true}
 	w.knownEvents = true
-	text := opening("resp_1") + "event: response.completed\ndata: {\"response\":{\"instructions\":\"" + strings.Repeat("rule ", maxLine/4) + "\"," + someUsage + "}}\n\n"
+	text := "event: response.completed\ndata: {\"response\":{\"instructions\":\"" + strings.Repeat("rule ", maxLine/4) + "\"," + someUsage + "}}\n\n"
 	for rest := text; rest != ""; {
 		n := min(len(rest), chunkBytes)
-		w.feed([]byte(rest[:n]))
+		w.Feed([]byte(rest[:n]))
 		if rest = rest[n:]; rest != "" && w.sawLast {
 			t.Fatal("the last event is over before its end")
 		}
 	}
-	w.end()
-	if u, ok := w.usage(); !ok || u != (usage{700, 512, 3}) || !w.sawLast {
+	w.End()
+	if u, ok := w.Usage(); !ok || u != (Usage{700, 512, 3}) || !w.sawLast {
 		t.Errorf("found %+v, %v; last event over: %v", u, ok, w.sawLast)
 	}
 }

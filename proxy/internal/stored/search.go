@@ -1,4 +1,4 @@
-package proxy
+package stored
 
 import (
 	"bytes"
@@ -6,7 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"strings"
+	"regexp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,7 +20,7 @@ import (
 const (
 	searchTime     = 3 * time.Second // in all: a busy engine may take a while
 	searchParallel = 16              // backends that are asked at a time
-	maxSearches    = 32              // that go on at a time; more wait, within searchTime
+	MaxSearches    = 32              // that go on at a time; more wait, within searchTime
 	absentTime     = 5 * time.Second // an id that was not found is not searched again for so long
 	searchBytes    = 64 << 10        // of an answer, in which its id must stand
 )
@@ -36,9 +36,17 @@ const (
 
 func (v searchResult) String() string { return [...]string{"absent", "found", "unclear"}[v] }
 
-// findBackend returns the backend that stores a response, or nil if none does. It returns an error
+// Query asks where a response is.
+type Query struct {
+	ID, Tenant string
+	Among      []*router.Backend
+	Header     http.Header // for the backends that are asked
+}
+
+// Find returns the backend that stores a response, or nil if none does. It returns an error
 // if a backend that may have it does not answer.
-func (p *responseLocator) findBackend(c *client, tenant, id string, among []*router.Backend) (*router.Backend, error) {
+func (p *Locator) Find(ctx context.Context, q Query) (*router.Backend, error) {
+	id, among := q.ID, q.Among
 	if b := p.cachedBackend(id, among); b != nil {
 		return b, nil
 	}
@@ -50,22 +58,22 @@ func (p *responseLocator) findBackend(c *client, tenant, id string, among []*rou
 	case !validResponseID(id), p.isAbsent(id, time.Now()):
 		return nil, nil
 	}
-	b, v := p.search(c, id, among)
+	b, v := p.search(ctx, id, among, q.Header)
 	p.results.WithLabelValues(v.String()).Inc()
 	switch v {
 	case responseFound:
-		p.put(id, responseLocation{b.ID, tenant})
+		p.Put(id, b.ID, q.Tenant)
 		return b, nil
 	case responseAbsent:
 		p.absent.Add(id, time.Now())
 		return nil, nil
 	}
-	return nil, responseUnavailable(id)
+	return nil, Unavailable(id)
 }
 
 // search asks the backends, several at a time, until one has the response.
-func (p *responseLocator) search(c *client, id string, among []*router.Backend) (*router.Backend, searchResult) {
-	ctx, cancel := context.WithTimeout(c.r.Context(), searchTime)
+func (p *Locator) search(ctx context.Context, id string, among []*router.Backend, header http.Header) (*router.Backend, searchResult) {
+	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
 	select {
 	case p.searches <- struct{}{}:
@@ -84,7 +92,6 @@ func (p *responseLocator) search(c *client, id string, among []*router.Backend) 
 		doubt   atomic.Bool
 		found   atomic.Pointer[router.Backend]
 		askers  sync.WaitGroup
-		header  = c.searchHeader()
 		ask     = "/v1/responses/" + url.PathEscape(id)
 		workers = min(searchParallel, len(among))
 	)
@@ -111,17 +118,6 @@ func (p *responseLocator) search(c *client, id string, among []*router.Backend) 
 	return nil, responseAbsent
 }
 
-// searchHeader is what backends are asked with: engines may want the client's key.
-func (c *client) searchHeader() http.Header {
-	h := http.Header{"User-Agent": {"kvca"}, "X-Request-Id": {c.id}}
-	for _, name := range keyHeaders {
-		if values := c.r.Header[name]; values != nil {
-			h[name] = values
-		}
-	}
-	return h
-}
-
 // askForResponse asks one backend, nil for one that has been removed.
 func askForResponse(ctx context.Context, b *backend.Backend, path, id string, header http.Header) searchResult {
 	if b == nil {
@@ -145,9 +141,10 @@ func askForResponse(ctx context.Context, b *backend.Backend, path, id string, he
 	return responseAbsent
 }
 
+var idPattern = regexp.MustCompile(`^[\w-][\w.-]*$`)
+
 // validResponseID reports whether an id may be one that an engine made: others are not worth
 // asking for.
 func validResponseID(id string) bool {
-	foreign := func(r rune) bool { return notPlain(r) || r == '~' }
-	return id != "" && len(id) <= maxResponseID && id[0] != '.' && !strings.ContainsFunc(id, foreign)
+	return len(id) <= maxResponseID && idPattern.MatchString(id)
 }

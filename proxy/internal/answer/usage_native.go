@@ -1,4 +1,4 @@
-package proxy
+package answer
 
 import (
 	"bytes"
@@ -100,13 +100,13 @@ func (n *nativeUsage) count(field nativeField) int64 {
 }
 
 // usage returns the counts; the prompt is 0 where there was none.
-func (n *nativeUsage) usage() usage {
+func (n *nativeUsage) usage() Usage {
 	prompt := n.count(promptField)
 	if prompt < 0 && n.seen[computedField] {
 		prompt = n.count(computedField) + max(n.count(cachedField), 0)
 	}
 	prompt = max(prompt, 0)
-	return usage{prompt: prompt, cached: min(n.count(cachedField), prompt), completion: max(n.count(outputField), 0)}
+	return Usage{Prompt: prompt, Cached: min(n.count(cachedField), prompt), Completion: max(n.count(outputField), 0)}
 }
 
 // prefill returns the prompt tokens that the engine computed, or -1, and its time for that, or 0.

@@ -1,0 +1,70 @@
+package answer
+
+import (
+	"net/http"
+	"strings"
+	"time"
+
+	"kvca/proxy/internal/apierror"
+)
+
+// API is what is known of a path's answers before one comes.
+type API struct {
+	Style apierror.Style
+	// Native says that the path is an engine's own, and has its own names for token counts.
+	Native bool
+	// KnownEvents says that it is known which events carry output, and which is the last.
+	KnownEvents bool
+	// Resumes says that the path continues a stored response's stream, of which nothing may be left.
+	Resumes bool
+}
+
+// NewScanner returns the scanner for a response. It does not read its body.
+func NewScanner(resp *http.Response, api API) Scanner {
+	kind, coding := resp.Header.Get("Content-Type"), resp.Header.Get("Content-Encoding")
+	w := Scanner{Success: resp.StatusCode/100 == 2, style: api.Style, Native: api.Native, knownEvents: api.KnownEvents}
+	w.jsonLines = strings.HasPrefix(kind, "application/x-ndjson")
+	w.Events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
+	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))
+	w.compressed = coding != "" && coding != "identity"
+	return w
+}
+
+// Began reports whether a successful answer has begun and not failed: with its headers if it is not
+// streamed, and with its first output if it is.
+func (w *Scanner) Began() bool { return w.Success && !w.Failed && (!w.Events || w.sawOutput) }
+
+// Concluded reports whether a stream's last event, or an error event, went by. Many clients hang up
+// then, before the backend has ended the response.
+func (w *Scanner) Concluded() bool { return w.sawLast || w.Failed }
+
+// StoppedShort reports whether a stream that has ended lacks both its end and an error event.
+func (w *Scanner) StoppedShort() bool {
+	return w.Success && w.Events && !w.compressed && (w.cutInEvent || !w.complete && !w.sawLast)
+}
+
+// TakesComments reports whether the answer is a stream of server-sent events that comments can be
+// added to.
+func (w *Scanner) TakesComments() bool { return w.Success && w.Events && !w.jsonLines && !w.compressed }
+
+// MidEvent reports whether the bytes so far end inside an event.
+func (w *Scanner) MidEvent() bool { return w.midEvent }
+
+// Prefill returns how many tokens the engine says it computed, and in what time.
+func (w *Scanner) Prefill() (tokens int64, took time.Duration) { return w.nativeUsage.prefill() }
+
+// ErrorEvent returns the event that ends a broken stream, on lines of its own even if the backend was
+// lost inside an event. It returns nil for an answer that can't take one.
+func (w *Scanner) ErrorEvent(fault *apierror.Error, requestID string) []byte {
+	if !w.Events || w.compressed {
+		return nil
+	}
+	separator, event := "\n\n", fault.Event(w.style, requestID, w.Position)
+	if w.jsonLines {
+		separator, event = "\n", append(fault.Body(w.style, requestID), '\n')
+	}
+	if w.midEvent {
+		return append([]byte(separator), event...)
+	}
+	return event
+}

@@ -1,0 +1,134 @@
+// Package attempt holds what one try at a backend sends, and how it ends.
+package attempt
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/answer"
+	"kvca/proxy/observe"
+)
+
+// Request is a request as one backend gets it.
+type Request struct {
+	Header http.Header
+	Body   []byte
+}
+
+// Outcome is the result of one attempt.
+type Outcome struct {
+	Source    *backend.Backend // nil if no backend was asked
+	RawBody   io.Reader        // Response.Body before any wrapping
+	Response  *http.Response   // nil if no headers came
+	Answer    *answer.Reader   // nil until Response is read up to its first output
+	Err       error            // why there is nothing to send to the client
+	Failure   backend.Failure
+	Cause     backend.Cause // of an error status, or of an error event before any output
+	Refused   bool          // the engine lacks the model or the path, or refuses the gateway's key
+	DecodeLeg bool          // it belongs to a split request
+	Spent     bool          // an engine may have used the client's own transfer parameters
+	// CutMeansLostTransfer says that the engine reports a lost transfer by cutting its stream.
+	CutMeansLostTransfer bool
+}
+
+// Classify names the failure in what b has just returned.
+func (o *Outcome) Classify(b *backend.Backend) {
+	o.Source = b
+	if o.Err != nil {
+		o.Failure = backend.Classify(o.Err, 0)
+		return
+	}
+	o.RawBody = o.Response.Body
+	o.Failure = backend.ClassifyAnswer(o.Response)
+	o.Cause = backend.CauseOf(o.Response)
+}
+
+// Close releases the backend's response.
+func (o *Outcome) Close() {
+	if o.Response != nil {
+		o.Response.Body.Close()
+	}
+	if o.Answer != nil {
+		o.Answer.Release()
+	}
+	*o = Outcome{}
+}
+
+// RemovedBackend is the outcome for a backend that has gone since the decision.
+func RemovedBackend() Outcome {
+	return Outcome{Failure: backend.ConnectFailure, Err: errors.New("the backend was removed")}
+}
+
+// Status is that of the response, 0 for none.
+func (o *Outcome) Status() int {
+	if o.Response == nil {
+		return 0
+	}
+	return o.Response.StatusCode
+}
+
+// EndSpan ends the attempt's part of a trace, if there is one.
+func (o *Outcome) EndSpan(span observe.Span) {
+	if span != nil {
+		span.Attempted(o.Status(), o.FailureName())
+	}
+}
+
+// FailureName is "" for no failure.
+func (o *Outcome) FailureName() string {
+	if o.Failure == backend.NoFailure {
+		return ""
+	}
+	return o.Failure.String()
+}
+
+// Retryable reports whether another backend may do better. A 500 is not retried: the engine
+// accepted the work, and another would fail on it too.
+func (o *Outcome) Retryable() bool {
+	switch o.Status() {
+	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+		return true
+	}
+	return o.Refused || o.Cause == backend.QueueFull || o.Err == ErrNoFirstOutput || o.EngineLost()
+}
+
+// EngineLost reports whether there was no engine to answer: the connection failed, or it led back
+// to a gateway.
+func (o *Outcome) EngineLost() bool {
+	return o.Failure == backend.ConnectFailure || o.Failure == backend.BrokenConnection || o.Status() == http.StatusLoopDetected
+}
+
+// BrokeUnderRequest reports whether the request may have killed the engine.
+func (o *Outcome) BrokeUnderRequest() bool {
+	return o.Failure == backend.BrokenConnection && !errors.Is(o.Err, backend.ErrStaleConnection)
+}
+
+// BlamesRequest reports whether the engine finds fault with the request itself.
+func (o *Outcome) BlamesRequest() bool {
+	return o.Cause == backend.BadRequest || o.Cause == backend.TooLong
+}
+
+// Began reports whether the engine has begun a successful answer.
+func (o *Outcome) Began() bool {
+	return o.Err == nil && o.Answer != nil && o.Answer.Success && !o.Answer.Failed
+}
+
+// Why says why a leg failed, without the engine's text, which may quote the prompt.
+func (o *Outcome) Why() error {
+	switch {
+	case o.Err != nil:
+		return o.Err
+	case o.Status()/100 == 2:
+		return errors.New("the stream reports an error")
+	}
+	return fmt.Errorf("status %d", o.Status())
+}
+
+// ErrNoFirstOutput says that a stream had no output within its limit.
+var ErrNoFirstOutput = errors.New("the backend sent no output in time")
+
+// ErrTransferCut is a lost transfer at /v1/responses, where vLLM has no error event for it.
+var ErrTransferCut = errors.New("the decode engine cut its stream before any output")
