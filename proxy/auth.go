@@ -62,7 +62,7 @@ func (cl *caller) authenticate(c *client, tenants Tenants) error {
 	}
 	t, err := tenants.Find(c.r.Header)
 	if err != nil {
-		c.w.Header()["Www-Authenticate"] = []string{`Bearer realm="kvca"`}
+		c.header["Www-Authenticate"] = []string{`Bearer realm="kvca"`}
 		return &apierror.Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: apierror.Sentence(err)}
 	}
 	cl.tenant, cl.trusted = t, t.Trusted
@@ -95,7 +95,7 @@ func keyInQuery(r *http.Request) bool {
 }
 
 // keyStillValid reports whether the key of an open WebSocket is still valid for its model.
-func (x *exchange) keyStillValid() bool {
+func (x *admission) keyStillValid() bool {
 	t, err := x.p.services.Tenants.FindAgain(x.caller.keys)
 	return err == nil && t.Name == x.caller.name() && x.routing.models.allows(t, x.routing.parsed.Model)
 }

@@ -151,7 +151,7 @@ var errClientGone = errors.New("the client left")
 
 // readBody reads the whole body within the limits of size and time. Its errors
 // are *apierror.Error, or errClientGone.
-func (c *activeConfig) readBody(w http.ResponseWriter, r *http.Request, u *requestBody) error {
+func (c *activeConfig) readBody(upload Upload, r *http.Request, u *requestBody) error {
 	size, limit := r.ContentLength, c.MaxBodyBytes
 	if size > limit {
 		return tooLarge(limit)
@@ -159,7 +159,7 @@ func (c *activeConfig) readBody(w http.ResponseWriter, r *http.Request, u *reque
 	if size == 0 {
 		return nil
 	}
-	clock := uploadDeadline{rc: http.NewResponseController(w), idle: c.UploadIdle, end: time.Now().Add(c.UploadLimit)}
+	clock := uploadDeadline{upload: upload, idle: c.UploadIdle, end: time.Now().Add(c.UploadLimit)}
 	for arrived := int64(0); ; arrived = int64(len(*u.buf)) {
 		if err := u.grow(nextBufferBytes(arrived, size, limit)); err != nil {
 			return err
@@ -199,10 +199,10 @@ func fillBuffer(buf *[]byte, body io.Reader, clock *uploadDeadline, size int64) 
 
 // uploadDeadline keeps a read deadline ahead of a body that makes progress.
 type uploadDeadline struct {
-	rc    *http.ResponseController
-	idle  time.Duration
-	end   time.Time
-	armed time.Time
+	upload Upload
+	idle   time.Duration
+	end    time.Time
+	armed  time.Time
 }
 
 // arm moves the deadline, at most ten times per idle limit.
@@ -216,11 +216,11 @@ func (c *uploadDeadline) arm() {
 	if deadline.After(c.end) {
 		deadline = c.end
 	}
-	c.rc.SetReadDeadline(deadline) // a writer without deadlines is bounded by its server's
+	c.upload.SetReadDeadline(deadline) // a writer without deadlines is bounded by its server's
 }
 
 // stop lifts the deadline after the body. The server's further reads only detect a disconnect.
-func (c *uploadDeadline) stop() { c.rc.SetReadDeadline(time.Time{}) }
+func (c *uploadDeadline) stop() { c.upload.SetReadDeadline(time.Time{}) }
 
 func uploadError(r *http.Request, err error) error {
 	switch {
@@ -241,13 +241,13 @@ func tooLarge(limit int64) error {
 }
 
 // readBody is the stage that reads the whole body.
-func (x *exchange) readBody() error {
+func (x *admission) readBody() error {
 	c := &x.client
 	if coding := c.r.Header.Get("Content-Encoding"); coding != "" && coding != "identity" {
-		c.w.Header()["Accept-Encoding"] = []string{"identity"}
+		c.header["Accept-Encoding"] = []string{"identity"}
 		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it as it is, the gateway has to read it."}
 	}
-	if err := x.cfg.readBody(c.w, c.r, &x.body); err != nil {
+	if err := x.cfg.readBody(c.upload, c.r, &x.body); err != nil {
 		return err
 	}
 	c.bodyRead, x.result.BodyBytes = true, int64(len(x.body.data))

@@ -26,7 +26,7 @@ func TestALargeBodyTakesLittleMoreThanItsSize(t *testing.T) {
 		body := requestBody{budget: &bodyBudget{limit: c.budget}}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		err := cfg.readBody(httptest.NewRecorder(), r, &body)
+		err := cfg.readBody(http.NewResponseController(httptest.NewRecorder()), r, &body)
 		runtime.ReadMemStats(&after)
 		if (err == nil) != c.fits || c.fits && !bytes.Equal(body.data, sent) {
 			t.Errorf("%s: read %d bytes: %v", name, len(body.data), err)

@@ -19,7 +19,7 @@ type Steering struct {
 
 // filterBody removes an untrusted client's steering fields and the configured system lines, and sets
 // the tenant's cache salt. It runs before identify, so the hashes are those of what backends get.
-func (x *exchange) filterBody() error {
+func (x *admission) filterBody() error {
 	rules := x.caller.filterRules(&x.client)
 	if rules == nil && len(x.cfg.DropSystemLines) == 0 || len(x.body.data) == 0 || x.client.isForm() {
 		return nil // no engine parses a form as JSON

@@ -11,9 +11,9 @@ import (
 )
 
 // serveCommand sends a control request to all engines of its model, or of the fleet.
-func (x *exchange) serveCommand() error {
+func (x *admission) serveCommand() (*Reply, error) {
 	if err := runStages(x.readBody, x.filterBody, x.routing.identifyCommand, x.checkLimits); err != nil {
-		return err
+		return nil, err
 	}
 	return x.broadcast(*x.client.endpoint.command, x.routing.backends)
 }
@@ -42,7 +42,7 @@ func (r *routing) identifyCommand() error {
 }
 
 // broadcast answers with each engine's result. Only operators learn which engine is which.
-func (x *exchange) broadcast(command control.Command, targets []*router.Backend) error {
+func (x *admission) broadcast(command control.Command, targets []*router.Backend) (*Reply, error) {
 	c := &x.client
 	var backends []*backend.Backend
 	for _, facts := range targets {
@@ -51,7 +51,7 @@ func (x *exchange) broadcast(command control.Command, targets []*router.Backend)
 		}
 	}
 	if len(backends) == 0 {
-		return noBackend(x.routing.backends)
+		return nil, noBackend(x.routing.backends)
 	}
 	x.caller.prepareHeader(c)
 	delete(c.r.Header, "Accept-Encoding")
@@ -63,9 +63,6 @@ func (x *exchange) broadcast(command control.Command, targets []*router.Backend)
 		control.Anonymize(results)
 	}
 	status, report := control.Report(command, results)
-	c.status, c.started = status, true
-	c.w.Header().Set("Content-Type", "application/json")
-	c.w.WriteHeader(status)
 	line, _ := json.Marshal(report) // one line, for Ollama's clients; the engines' parts are valid JSON
-	return c.newWriter(false).write(append(line, '\n'))
+	return c.reply(status, "application/json", append(line, '\n')), nil
 }

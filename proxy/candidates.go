@@ -11,21 +11,32 @@ import (
 
 // route reserves a backend for the next attempt, and makes that the request's ticket. The only error
 // is router.ErrNoBackend.
-func (x *exchange) route(ctx context.Context) error {
+func (x *admission) route(ctx context.Context) error {
 	r := &x.routing
 	r.readFleet()
 	tried := r.request.Tried
 	r.excludeAvoided()
 	ticket, err := x.p.router.Route(ctx, &r.request, r.backends)
 	r.request.Tried = tried // an avoided backend may be the last one left for a retry
+	if x.ticket == nil && x.result.Queued > 0 {
+		x.p.services.Queue.Booked(x.queuePool) // it counts in the ledger now, or never will
+	}
 	if err == nil {
 		x.ticket = ticket
 	}
 	return err
 }
 
+// explainRoute returns the decision that route would make, and books nothing.
+func (x *admission) explainRoute() (router.Decision, error) {
+	r := &x.routing
+	r.readFleet()
+	r.excludeAvoided()
+	return x.p.router.Explain(&r.request, r.backends)
+}
+
 // reroute gives up the ticket for another one.
-func (x *exchange) reroute(ctx context.Context) error {
+func (x *admission) reroute(ctx context.Context) error {
 	x.p.metrics.retries.Inc()
 	x.ticket.Close()
 	return x.route(ctx)
@@ -51,6 +62,9 @@ func currentBackends(pool *backend.Pool, model string, pin *router.Backend) []*r
 func (r *routing) readFleet() {
 	pool := r.models.pool
 	r.backends = currentBackends(pool, r.request.Model, r.request.Pin)
+	if r.outside != nil {
+		r.backends = slices.DeleteFunc(slices.Clone(r.backends), r.outside)
+	}
 	lacking := pool.BackendsWithoutPath(r.client.endpoint.path)
 	if len(lacking) > 0 && slices.ContainsFunc(r.backends, func(b *router.Backend) bool { return !slices.Contains(lacking, b) }) {
 		r.request.Tried = append(r.request.Tried, lacking...)

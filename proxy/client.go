@@ -2,7 +2,9 @@ package proxy
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -15,21 +17,25 @@ import (
 	"kvca/state/cbr"
 )
 
-// client is the client's side of an exchange: its HTTP request, and how far the response has come.
+// client is the client's side of an admission: its request, and the status and header of its response.
 // It knows nothing of models, tenants or backends.
 type client struct {
 	cfg      *activeConfig
-	w        http.ResponseWriter
 	r        *http.Request
+	upload   Upload // of r.Body
 	id       string
 	endpoint *endpoint // nil for an unknown path
 
-	keepalive *keepalive // nil unless a stream was asked for
-	status    int
-	code      string // of the gateway's own error
-	bodyRead  bool
-	started   bool // the status has been sent
-	aborted   bool // the connection must be cut, not ended
+	header   http.Header
+	status   int
+	code     string // of the gateway's own error
+	bodyRead bool
+}
+
+// Upload bounds the reads of a request's body.
+type Upload interface {
+	// SetReadDeadline makes reads fail with os.ErrDeadlineExceeded from that time on; zero is never.
+	SetReadDeadline(time.Time) error
 }
 
 // statusClientGone stands in metrics and logs for requests whose client left
@@ -37,10 +43,11 @@ type client struct {
 const statusClientGone = 499
 
 // open finds the endpoint, and sets the request's id under each name that clients look for.
-func (c *client) open() {
+func (c *client) open(cfg *activeConfig) {
+	c.cfg = cfg
 	c.cfg.stripPrefix(c.r.URL)
 	c.id, c.endpoint = requestID(c.r.Header), c.cfg.endpointOf(c.r.URL.Path)
-	h := c.w.Header()
+	h := c.header
 	h["X-Request-Id"] = []string{c.id}
 	if strings.HasPrefix(c.r.URL.Path, "/v1/messages") { // Anthropic's
 		h["Request-Id"] = h["X-Request-Id"]
@@ -49,7 +56,7 @@ func (c *client) open() {
 
 // checkRequest refuses a request by its path, method or framing.
 func (c *client) checkRequest(pool *backend.Pool) error {
-	switch e, h := c.endpoint, c.w.Header(); {
+	switch e, h := c.endpoint, c.header; {
 	case pool.HasPassed(c.r.Header): // comes first: health checks loop too, on paths that are not served
 		return &apierror.Error{Status: http.StatusLoopDetected, Code: "loop_detected", Message: "The request has passed this gateway before: one of its backends leads back to it."}
 	case e == nil:
@@ -82,47 +89,6 @@ func (c *client) isCutOff() bool { return context.Cause(c.r.Context()) == ErrShu
 // hasLeft reports whether the client has closed its connection or stream.
 func (c *client) hasLeft() bool { return c.r.Context().Err() != nil && !c.isCutOff() }
 
-// fail answers an error that the gateway itself makes.
-func (c *client) fail(err error) {
-	if c.isCutOff() {
-		err = shuttingDown()
-	}
-	fault := apierror.From(err)
-	inStream := c.keepalive.stop()
-	// A read deadline that passes ends the context too, but the client is there.
-	gone := c.hasLeft() && fault.Status != http.StatusRequestTimeout
-	switch {
-	case errors.Is(err, errClientGone), gone:
-		c.status = statusClientGone
-		c.aborted = true
-		return
-	case c.started:
-		c.aborted = true
-		return
-	}
-	c.status, c.code, c.started = fault.Status, fault.Code, true
-	if inStream {
-		c.writeErrorEvent(fault)
-		return
-	}
-	if !c.bodyRead && c.r.ContentLength != 0 {
-		c.abandonUpload()
-	}
-	fault.Write(c.w, c.style(), c.id)
-}
-
-// drainTime is how long net/http may read on in a body that was refused, so that
-// a client which is still sending gets to see the answer.
-const drainTime = 500 * time.Millisecond
-
-// abandonUpload answers without waiting for the rest of the body.
-func (c *client) abandonUpload() {
-	if c.r.ProtoMajor == 1 {
-		c.w.Header().Set("Connection", "close")
-	}
-	http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(drainTime))
-}
-
 func (c *client) style() apierror.Style {
 	if c.endpoint == nil {
 		return apierror.OpenAI
@@ -130,44 +96,33 @@ func (c *client) style() apierror.Style {
 	return c.endpoint.style
 }
 
-func (c *client) answerJSON(v any) {
-	c.status, c.started = http.StatusOK, true
-	apierror.WriteJSON(c.w, c.status, v)
+// faultFor returns the client's error for err. It returns nil, and notes that, if the client has left.
+func (c *client) faultFor(err error) *apierror.Error {
+	if c.isCutOff() {
+		return shuttingDown()
+	}
+	fault := apierror.From(err)
+	// A read deadline that passes ends the context too, but the client is there.
+	if errors.Is(err, errClientGone) || c.hasLeft() && fault.Status != http.StatusRequestTimeout {
+		c.status = statusClientGone
+		return nil
+	}
+	return fault
 }
 
-// clientWriter writes to the client. A client that takes nothing for a while is cut off by a
-// deadline that each write may move.
-type clientWriter struct {
-	w     http.ResponseWriter
-	rc    *http.ResponseController
-	idle  time.Duration
-	armed time.Time
-	flush bool
-	// disarm says whether the deadline ends the answer even while nothing is being written:
-	// that of an HTTP/2 stream does.
-	disarm bool
+// reply makes the gateway's own answer. contentType may be empty.
+func (c *client) reply(status int, contentType string, body []byte) *Reply {
+	c.status = status
+	if contentType != "" {
+		c.header["Content-Type"] = []string{contentType}
+	}
+	return &Reply{Status: status, Header: c.header, Body: body}
 }
 
-func (c *client) newWriter(flush bool) *clientWriter {
-	return &clientWriter{w: c.w, rc: http.NewResponseController(c.w), idle: c.cfg.WriteIdle, flush: flush, disarm: flush && c.r.ProtoMajor > 1}
-}
-
-func (c *clientWriter) write(b []byte) error {
-	if c.disarm {
-		defer func() {
-			c.armed = time.Time{}
-			c.rc.SetWriteDeadline(c.armed)
-		}()
+func (c *client) replyJSON(v any) (*Reply, error) {
+	text, err := json.MarshalIndent(v, "", " ")
+	if err != nil {
+		return nil, fmt.Errorf("encode the answer: %w", err)
 	}
-	if now := time.Now(); now.Sub(c.armed) > c.idle/10 {
-		c.armed = now
-		c.rc.SetWriteDeadline(now.Add(c.idle))
-	}
-	if _, err := c.w.Write(b); err != nil {
-		return err
-	}
-	if c.flush {
-		return c.rc.Flush()
-	}
-	return nil
+	return c.reply(http.StatusOK, "application/json", append(text, '\n')), nil
 }

@@ -16,14 +16,14 @@ const (
 	corsPrefix      = "Access-Control-"
 )
 
-// handleCORS lets pages of allowed origins read the answer, and answers
-// OPTIONS itself: then it returns true.
-func (c *client) handleCORS() (answered bool) {
+// handleCORS lets pages of allowed origins read the answer, and answers OPTIONS. It returns nil for
+// other requests.
+func (c *client) handleCORS() *Reply {
 	allowed := c.setAllowOrigin()
 	if c.r.Method != http.MethodOptions || c.endpoint == nil {
-		return false
+		return nil
 	}
-	h, methods := c.w.Header(), strings.Join(append(slices.Clone(c.endpoint.methods), http.MethodOptions), ", ")
+	h, methods := c.header, strings.Join(append(slices.Clone(c.endpoint.methods), http.MethodOptions), ", ")
 	h["Allow"] = []string{methods}
 	if allowed && c.r.Header.Get("Access-Control-Request-Method") != "" {
 		h["Access-Control-Allow-Methods"] = []string{methods}
@@ -32,14 +32,12 @@ func (c *client) handleCORS() (answered bool) {
 			h["Access-Control-Allow-Headers"] = []string{asked}
 		}
 	}
-	c.status, c.started = http.StatusNoContent, true
-	c.w.WriteHeader(c.status)
-	return true
+	return c.reply(http.StatusNoContent, "", nil)
 }
 
 // setAllowOrigin says in the answer's header which origin may read it.
 func (c *client) setAllowOrigin() bool {
-	h, origin := c.w.Header(), c.r.Header.Get("Origin")
+	h, origin := c.header, c.r.Header.Get("Origin")
 	if slices.Contains(c.cfg.AllowedOrigins, "*") {
 		h["Access-Control-Allow-Origin"] = []string{"*"}
 		h["Access-Control-Expose-Headers"] = []string{exposedHeaders}
@@ -64,7 +62,7 @@ func (c *client) stripBackendCORS(from http.Header) {
 			delete(from, name)
 		}
 	}
-	if ours, theirs := c.w.Header()["Vary"], from["Vary"]; ours != nil && theirs != nil {
+	if ours, theirs := c.header["Vary"], from["Vary"]; ours != nil && theirs != nil {
 		from["Vary"] = append(slices.Clone(theirs), ours...)
 	}
 }

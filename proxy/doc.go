@@ -1,36 +1,34 @@
 // Package proxy serves the client API and the admin API. It takes a request from its headers to
 // the last byte of its answer. Package router chooses the backend, package backend connects to it.
 //
-// # Stages of a request
+// # One path
 //
-// An exchange (exchange.go) runs the stages in this order. Each may end the request with an error.
+// An admission (admission.go) runs the stages in this order. Each may end the request with an error.
 //
-//	checkRequest   path, method, loops                        client.go, endpoint.go
-//	authenticate   the tenant of the API key                  auth.go, tenant/
-//	checkOrigin    requests of web pages                      origin.go, cors.go
-//	readBody       the whole body, within its bounds          body.go
-//	filterBody     removes steering fields, sets the salt     body_filter.go, bodyfilter/
-//	identify       model, chain and candidate backends        identify.go, model_resolver.go
-//	checkLimits    the tenant's rate limits                   limits.go
-//	waitInQueue    until the model's backends have room       queue.go
-//	lookupKVIndex  what the engines hold of the prompt        kvindex.go, kvlookup/
-//	route          among the backends of this moment          candidates.go, refusal.go
-//	tryBackend     send, wait for the first output, retry     retry.go, forward.go, first_output.go
-//	respond        copy the answer, learn from its usage      respond.go, response_scanner.go
+//	admit      checkAccess    path, method, key, origin              client.go, auth.go, origin.go
+//	           readBody       the whole body, within its bounds      body.go
+//	           filterBody     steering fields, the cache salt        body_filter.go
+//	           identify       model, chain and session               identify.go, model_resolver.go
+//	           checkLimits    the tenant's rate limits               limits.go
+//	awaitTurn  waitInQueue    until the model's backends have room   queue.go
+//	           lookupKVIndex  what the engines hold of the prompt    kvindex.go
+//	route                     among the backends of this moment      candidates.go
+//	note...                   what the answer teaches                learn.go, refusal.go
+//	close                     releases all, publishes the record     record.go
 //
-// The state of a request is split by subject: client (HTTP), caller (tenant), requestBody, routing
-// (the router's input), and an outcome with its answer for each attempt.
+// Its state is split by subject: client, caller (the tenant), requestBody and routing.
 //
-// The client gets nothing of an answer before its first output, so the request can be retried until
-// then. A waiting stream gets comments (keepalive.go). In every case, a panic included,
-// exchange.end releases the ticket, the permit and the body, and hands the request's record to
-// metrics and Services.Observers.
+// # Three doors
 //
-// If a ticket names a prefill engine too, a splitter makes the attempt (split.go, kvtransfer/).
-// SGLang's prefill leg has a goroutine, which retryLoop waits for.
+// The HTTP handler (exchange.go) also carries the bytes: it tries backends (retry.go, forward.go) and
+// copies the answer (respond.go). The client gets nothing before the first output, so the request can
+// be retried until then; a waiting stream gets comments (keepalive.go). Splits and WebSockets pass by
+// this door only.
 //
-// WebSockets pass the same stages (websocket.go). After the backend's 101 the handler's goroutine
-// copies one direction, and waits for a second goroutine that copies the other.
+// /explain (explain.go) stops at the decision, and books nothing.
+//
+// A Pick (pick.go) is a request that another gateway carries. Package picker speaks Envoy's protocol
+// for it.
 //
 // # Configuration
 //
@@ -55,6 +53,6 @@
 //   - Attempts: Config.Attempts a request; retries are a fifth of the traffic at most.
 //   - WebSockets: MaxSockets, handshakes included; silent for SocketIdle at most.
 //   - Stored responses: a bounded cache; 32 searches at a time, each for 3 s and with 16 requests
-//     in flight (response_lookup.go).
+//     in flight (internal/stored).
 //   - Waiters: the bounds of Services.Queue.
 package proxy

@@ -42,7 +42,7 @@ type endpoint struct {
 	// command is nil unless the path changes the state of engines.
 	command *control.Command
 	// local serves a request that is not routed to one backend; nil for those that are.
-	local func(*exchange) error
+	local func(*admission) (*Reply, error)
 }
 
 var post = []string{http.MethodPost}
@@ -106,7 +106,7 @@ func init() {
 
 var (
 	// root is what Ollama's client and others ask to learn whether a server is there.
-	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*exchange).serveRoot}
+	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*admission).serveRoot}
 	// engineVersion is what clients of Ollama ask first.
 	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: apierror.Ollama, native: true, anyBackend: true}
 	realtime      = &endpoint{path: "/v1/realtime", methods: []string{http.MethodGet}, socket: true}
@@ -124,7 +124,7 @@ func passThrough(path string) *endpoint {
 	e := &endpoint{path: path, computes: true, custom: true, methods: []string{http.MethodGet, http.MethodPost}}
 	if command, ok := control.Commands[path]; ok {
 		e.computes = false
-		e.command, e.local = &command, (*exchange).serveCommand
+		e.command, e.local = &command, (*admission).serveCommand
 	}
 	return e
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/proxy/internal/admin"
 )
 
 func exposition(t *testing.T, reg *prometheus.Registry, accept string) string {
@@ -15,7 +17,7 @@ func exposition(t *testing.T, reg *prometheus.Registry, accept string) string {
 	r := httptest.NewRequest(http.MethodGet, "/metrics", nil)
 	r.Header.Set("Accept", accept)
 	w := httptest.NewRecorder()
-	metricsHandler(reg).ServeHTTP(w, r)
+	admin.MetricsHandler(reg).ServeHTTP(w, r)
 	text, err := io.ReadAll(w.Result().Body)
 	if err != nil || w.Code != http.StatusOK {
 		t.Fatal(w.Code, err)

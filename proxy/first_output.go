@@ -7,28 +7,19 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
-	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
 )
 
 // awaitOutput reads a response up to its first output, once. The client gets nothing before that,
 // so a failure on the way can still be retried: it is noted in o.
-//
-// A response begins for the router with its headers if it is not streamed, and with its first
-// output (noteBegin) if it is.
 func (x *exchange) awaitOutput(o *attempt.Outcome) {
 	if o.Response == nil || o.Answer != nil || o.Status() == http.StatusSwitchingProtocols {
 		return
 	}
 	a := answer.NewReader(o.Response, x.client.endpoint.api(), x.body.data)
 	a.DecodeLeg = o.DecodeLeg
-	o.Answer, x.result.Streamed = a, a.Events
-	if a.Success && x.client.endpoint.style == apierror.Responses { // a client may leave and ask for it again
-		a.OnResponseID = func(id string) { x.p.responses.Put(id, x.ticket.Backend.ID, x.caller.name()) }
-	}
-	if a.Success && !a.Events {
-		x.ticket.Begin()
-	}
+	o.Answer = a
+	x.noteHeaders(&a.Scanner)
 	inTime := a.ReadFirst(x.cfg.FirstOutputTimeout)
 	switch {
 	case !inTime:
@@ -48,18 +39,4 @@ func (x *exchange) awaitOutput(o *attempt.Outcome) {
 		o.Failure, o.Err = backend.BrokenConnection, a.Err
 		x.reportToBreaker(o.Failure)
 	}
-}
-
-// noteBegin tells the router and the pool once the backend has begun a successful response. It
-// reports whether that has just happened.
-func (x *exchange) noteBegin(a *answer.Scanner) bool {
-	if x.begun || !a.Began() {
-		return false
-	}
-	x.begun = true
-	x.ticket.Begin()
-	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
-		b.ReportBegin()
-	}
-	return true
 }

@@ -119,7 +119,7 @@ func (cl *caller) setPriority(h http.Header, enabled bool) {
 // X-Request-Id for its own id of the request, and two alike at once could end its engine.
 // It begins with the request's id, so that the engine's logs can be searched for that.
 // Trusted clients steer engines, and may need an id that two engines know: theirs stays.
-func (x *exchange) attemptHeader() http.Header {
+func (x *admission) attemptHeader() http.Header {
 	if x.result.Attempts > 1 { // the attempt before may still read its own
 		x.client.r.Header = maps.Clone(x.client.r.Header)
 	}
@@ -138,7 +138,7 @@ func (x *exchange) attemptHeader() http.Header {
 // connection, and keeps ours.
 func (c *client) copyHeader(from http.Header) {
 	stripHopByHop(from)
-	to := c.w.Header()
+	to := c.header
 	for name, values := range from {
 		if name == "X-Request-Id" || name == "Request-Id" && to[name] != nil {
 			continue // the client has the gateway's
@@ -147,8 +147,20 @@ func (c *client) copyHeader(from http.Header) {
 	}
 }
 
+// setAnswerHeader completes the client's header with a backend's, which it changes.
+func (x *admission) setAnswerHeader(from http.Header, stream bool) {
+	c := &x.client
+	c.stripBackendCORS(from)
+	c.copyHeader(from)
+	x.setRoutingHeaders(c.header)
+	if stream {
+		c.header[nginxBufferingHeader] = []string{"no"}
+		delete(c.header, "Content-Length") // comments or an error event may be added
+	}
+}
+
 // setRoutingHeaders names the model of a fallback, and adds the debug headers.
-func (x *exchange) setRoutingHeaders(h http.Header) {
+func (x *admission) setRoutingHeaders(h http.Header) {
 	if x.routing.models.fallbackFor != "" && h["X-Kvca-Model"] == nil {
 		h["X-Kvca-Model"] = []string{x.routing.parsed.Model}
 	}

@@ -23,6 +23,7 @@ type routing struct {
 	body      *requestBody
 	models    modelResolver
 	blockSize int
+	outside   func(*router.Backend) bool // tells the backends that the door can't use; may be nil
 
 	parser          *bodyParser   // nil once the request is forwarded
 	hasher          *chain.Hasher // owns request.Chain; nil unless a JSON body was parsed
@@ -36,7 +37,7 @@ type routing struct {
 }
 
 // identify is the stage that finds the request's model, chain and candidates.
-func (x *exchange) identify() error {
+func (x *admission) identify() error {
 	err := runStages(x.routing.acceptOldModelName, x.routing.identify, x.pinStoredResponse)
 	x.routing.request.MaySplit = err == nil && x.routing.maySplit()
 	x.routing.fingerprint = x.routing.hashPrompt()

@@ -16,7 +16,7 @@ type KVIndex interface {
 }
 
 // lookupKVIndex asks the KV index about the request, if there is one. It never fails the request.
-func (x *exchange) lookupKVIndex(dryRun bool) {
+func (x *admission) lookupKVIndex() {
 	index, r, e := x.p.services.KVIndex, &x.routing, x.client.endpoint
 	if index == nil || r.hasher == nil || r.request.SkipsCache {
 		return
@@ -25,11 +25,11 @@ func (x *exchange) lookupKVIndex(dryRun bool) {
 		return // a lookup may send the body to an engine's tokenizer
 	}
 	x.query = index.Lookup(x.client.r.Context(), kvlookup.Prompt{
-		Path: e.path, Endpoint: e.cbr, Body: x.body.data, Parsed: &r.parsed, Hasher: r.hasher, Backends: r.backends, DryRun: dryRun,
+		Path: e.path, Endpoint: e.cbr, Body: x.body.data, Parsed: &r.parsed, Hasher: r.hasher, Backends: r.backends, DryRun: x.dryRun,
 	}, &r.request)
 }
 
-func (x *exchange) closeQuery() {
+func (x *admission) closeQuery() {
 	x.query.Close()
 	x.query, x.routing.request.Index = nil, nil
 }

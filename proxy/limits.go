@@ -10,9 +10,9 @@ import (
 
 // checkLimits books the request against its tenant's limits, once. Only the engine counts tokens, so it
 // books an estimate, which settle corrects.
-func (x *exchange) checkLimits() error {
+func (x *admission) checkLimits() error {
 	cl, limiter := &x.caller, x.p.services.Limiter
-	if cl.tenant == nil || limiter == nil || cl.admitted {
+	if cl.tenant == nil || limiter == nil || cl.admitted || x.dryRun {
 		return nil
 	}
 	r := &x.routing
@@ -49,7 +49,7 @@ func (r *routing) estimateTokens() int64 {
 
 // chargeUsage charges the tenant for an answer, whole or cut off: what the engine reported, or else the
 // estimate and a token for each event. It returns the engine's report.
-func (x *exchange) chargeUsage(a *answer.Reader) (u answer.Usage, reported bool) {
+func (x *admission) chargeUsage(a *answer.Scanner) (u answer.Usage, reported bool) {
 	a.End()
 	if u, reported = a.Usage(); reported {
 		x.caller.permit.Settle(u.Prompt + max(u.Completion, 0))

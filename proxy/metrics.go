@@ -1,12 +1,10 @@
 package proxy
 
 import (
-	"net/http"
 	"strconv"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/observe"
@@ -94,10 +92,4 @@ func observeWithExemplar(h prometheus.Observer, v float64, trace string) {
 		}
 	}
 	h.Observe(v)
-}
-
-// metricsHandler serves the metrics. Exemplars are only in the OpenMetrics format,
-// which a scraper has to ask for, as Prometheus does.
-func metricsHandler(g prometheus.Gatherer) http.Handler {
-	return promhttp.HandlerFor(g, promhttp.HandlerOpts{Timeout: 10 * time.Second, EnableOpenMetrics: true})
 }

@@ -43,7 +43,7 @@ func (m *modelResolver) hasAvailableBackend(model string) bool {
 
 // switchModel gives up the current model. It parses the body again for the next fallback, and books
 // the request against that model's limits.
-func (x *exchange) switchModel() error {
+func (x *admission) switchModel() error {
 	r := &x.routing
 	r.models.failed = append(r.models.failed, r.parsed.Model)
 	x.ticket.Close() // it refers to the old chain

@@ -12,20 +12,19 @@ import (
 const modelsPrefix = "/v1/models/"
 
 // modelList is what the gateway answers by itself.
-var modelList = &endpoint{path: "/v1/models", methods: []string{http.MethodGet, http.MethodHead}, local: (*exchange).listModels}
+var modelList = &endpoint{path: "/v1/models", methods: []string{http.MethodGet, http.MethodHead}, local: (*admission).listModels}
 
 // listModels answers /v1/models and /v1/models/{model}: what the backends list,
 // merged, and the aliases under their own names; of those what the client may use.
-func (x *exchange) listModels() error {
+func (x *admission) listModels() (*Reply, error) {
 	c, m := &x.client, &x.routing.models
 	cards := m.visibleCards()
 	name, one := strings.CutPrefix(c.r.URL.Path, modelsPrefix)
 	if !one {
-		c.answerJSON(struct {
+		return c.replyJSON(struct {
 			Object string              `json:"object"`
 			Data   []backend.ModelCard `json:"data"`
 		}{"list", cards})
-		return nil
 	}
 	listed := name
 	if x.cfg.Aliases[name] == "" {
@@ -33,11 +32,10 @@ func (x *exchange) listModels() error {
 	}
 	for _, card := range cards {
 		if card.ID == listed {
-			c.answerJSON(card)
-			return nil
+			return c.replyJSON(card)
 		}
 	}
-	return apierror.UnknownModel(name, m.visibleNames())
+	return nil, apierror.UnknownModel(name, m.visibleNames())
 }
 
 // visibleCards are the models' cards; an alias has the card of its model with the alias

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -15,32 +14,30 @@ import (
 
 // The gateway answers Ollama's lists for the whole fleet.
 var (
-	tagList    = &endpoint{path: "/api/tags", methods: []string{http.MethodGet, http.MethodHead}, style: apierror.Ollama, local: (*exchange).listTags}
-	loadedList = &endpoint{path: "/api/ps", methods: []string{http.MethodGet}, style: apierror.Ollama, local: (*exchange).listLoaded}
+	tagList    = &endpoint{path: "/api/tags", methods: []string{http.MethodGet, http.MethodHead}, style: apierror.Ollama, local: (*admission).listTags}
+	loadedList = &endpoint{path: "/api/ps", methods: []string{http.MethodGet}, style: apierror.Ollama, local: (*admission).listLoaded}
 )
 
 // listTags lists the models that the client may use.
-func (x *exchange) listTags() error {
+func (x *admission) listTags() (*Reply, error) {
 	m, installed := &x.routing.models, x.p.installed.Read(x.p.pool)
 	models := []ollama.Model{}
 	for _, card := range m.visibleCards() {
 		models = append(models, installed[m.listedName(card.ID)].For(card))
 	}
 	slices.SortFunc(models, func(a, b ollama.Model) int { return strings.Compare(a.Name, b.Name) })
-	x.client.answerJSON(map[string]any{"models": models})
-	return nil
+	return x.client.replyJSON(map[string]any{"models": models})
 }
 
 // listLoaded lists those of them that an Ollama server has in memory.
-func (x *exchange) listLoaded() error {
+func (x *admission) listLoaded() (*Reply, error) {
 	loaded, models := x.p.loaded.Read(x.p.pool), []ollama.Model{}
 	for _, card := range x.routing.models.visibleCards() {
 		if model, ok := loaded[card.ID]; ok {
 			models = append(models, model.For(card))
 		}
 	}
-	x.client.answerJSON(map[string]any{"models": models})
-	return nil
+	return x.client.replyJSON(map[string]any{"models": models})
 }
 
 // acceptOldModelName lets /api/show name its model in "name".
@@ -54,26 +51,22 @@ func (r *routing) acceptOldModelName() error {
 }
 
 // unloadsModel reports whether the request is that of `ollama stop`.
-func (x *exchange) unloadsModel() bool {
+func (x *admission) unloadsModel() bool {
 	api := x.client.endpoint.cbr
 	return (api == cbr.OllamaGenerate || api == cbr.OllamaChat) && ollama.IsUnload(x.body.data)
 }
 
 // unloadModel unloads the model from every server that is up. Ollama lets any client do that.
-func (x *exchange) unloadModel() error {
+func (x *admission) unloadModel() (*Reply, error) {
 	r := &x.routing
 	if asked := r.models.fallbackFor; asked != "" {
-		return noBackend(currentBackends(x.p.pool, asked, nil))
+		return nil, noBackend(currentBackends(x.p.pool, asked, nil))
 	}
 	up := slices.DeleteFunc(slices.Clone(r.backends), func(b *router.Backend) bool { return b.Standing() == router.Unhealthy })
 	return x.broadcast(control.Command{ChangesModels: true}, up)
 }
 
 // serveRoot answers at the root, in words like Ollama's, which some clients look for.
-func (x *exchange) serveRoot() error {
-	c := &x.client
-	c.status, c.started = http.StatusOK, true
-	c.w.Header()["Content-Type"] = []string{"text/plain; charset=utf-8"}
-	_, _ = io.WriteString(c.w, "KVCA is running, for clients of OpenAI, Anthropic and Ollama\n") // a client that is gone loses nothing
-	return nil
+func (x *admission) serveRoot() (*Reply, error) {
+	return x.client.reply(http.StatusOK, "text/plain; charset=utf-8", []byte("KVCA is running, for clients of OpenAI, Anthropic and Ollama\n")), nil
 }

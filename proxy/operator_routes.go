@@ -14,15 +14,15 @@ const workersPrefix = "/workers/"
 
 var (
 	workerMethods = []string{http.MethodGet, http.MethodPost, http.MethodDelete}
-	oneWorker     = &endpoint{path: workersPrefix + "{id}", methods: workerMethods, operator: true, local: (*exchange).serveWorkerRoute}
+	oneWorker     = &endpoint{path: workersPrefix + "{id}", methods: workerMethods, operator: true, local: (*admission).serveWorkerRoute}
 )
 
 func init() {
 	for _, path := range workers.Paths {
-		endpoints[path] = &endpoint{path: path, methods: workerMethods, operator: true, local: (*exchange).serveWorkerRoute}
+		endpoints[path] = &endpoint{path: path, methods: workerMethods, operator: true, local: (*admission).serveWorkerRoute}
 	}
 	for path, command := range control.Commands {
-		endpoints[path] = &endpoint{path: path, methods: post, operator: true, command: &command, local: (*exchange).serveCommand}
+		endpoints[path] = &endpoint{path: path, methods: post, operator: true, command: &command, local: (*admission).serveCommand}
 	}
 }
 
@@ -40,28 +40,28 @@ func (c *client) checkOperator() error {
 }
 
 // serveWorkerRoute passes the request to the admin API, which changes the fleet on all nodes.
-func (x *exchange) serveWorkerRoute() error {
+func (x *admission) serveWorkerRoute() (*Reply, error) {
 	admin, c := x.p.admin.Load(), &x.client
 	if admin == nil {
-		return apierror.Unavailable("starting", "The gateway's admin API is not open yet. Try again shortly.")
+		return nil, apierror.Unavailable("starting", "The gateway's admin API is not open yet. Try again shortly.")
 	}
 	if err := x.readBody(); err != nil {
-		return err
+		return nil, err
 	}
 	r := c.r.WithContext(c.r.Context())
 	r.Body = io.NopCloser(bytes.NewReader(x.body.data))
-	c.status, c.started = http.StatusOK, true
-	(*admin).ServeHTTP(statusRecorder{c.w, &c.status}, r)
-	return nil
+	recorder := replyRecorder{Reply{Status: http.StatusOK, Header: c.header}}
+	(*admin).ServeHTTP(&recorder, r)
+	return c.reply(recorder.reply.Status, "", recorder.reply.Body), nil
 }
 
-// statusRecorder notes the status that another handler answers with.
-type statusRecorder struct {
-	http.ResponseWriter
-	status *int
-}
+// replyRecorder turns another handler's answer into a Reply.
+type replyRecorder struct{ reply Reply }
 
-func (w statusRecorder) WriteHeader(status int) {
-	*w.status = status
-	w.ResponseWriter.WriteHeader(status)
+func (w *replyRecorder) Header() http.Header    { return w.reply.Header }
+func (w *replyRecorder) WriteHeader(status int) { w.reply.Status = status }
+
+func (w *replyRecorder) Write(b []byte) (int, error) {
+	w.reply.Body = append(w.reply.Body, b...)
+	return len(b), nil
 }

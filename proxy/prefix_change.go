@@ -18,18 +18,6 @@ const (
 	prefixChangeShown = 10 * time.Minute
 )
 
-// PrefixChange sums up the recent turns of one tenant and model whose tools or system text differed
-// from those of the turn before. Its JSON form is part of /cluster/status.
-type PrefixChange struct {
-	Model  string `json:"model"`
-	Tenant string `json:"tenant,omitempty"`
-	// Where is the place of the latest change, such as "byte 79 of the system text".
-	Where      string `json:"where"`
-	Requests   int64  `json:"requests"`
-	LostTokens int64  `json:"lost_tokens"`
-	last       time.Time
-}
-
 // prefixChanges reports conversations that lose their cache by changing their own prefix.
 type prefixChanges struct {
 	detector   *prefixchange.Detector
@@ -59,7 +47,7 @@ func (p *prefixChanges) observe(r *routing) {
 	}
 	c := PrefixChange{
 		Model: r.parsed.Model, Tenant: r.models.caller.name(), Where: change.Where, Requests: 1,
-		LostTokens: p.router.Tokens(r.parsed.Model, int64(change.LostBytes)), last: time.Now(),
+		LostTokens: p.router.Tokens(r.parsed.Model, int64(change.LostBytes)), Last: time.Now(),
 	}
 	p.lostTokens.WithLabelValues(c.Model).Add(float64(c.LostTokens))
 	p.mu.Lock()
@@ -75,7 +63,7 @@ func (p *prefixChanges) observe(r *routing) {
 
 // dropOld removes what is no longer shown. The caller holds mu.
 func (p *prefixChanges) dropOld() {
-	p.recent = slices.DeleteFunc(p.recent, func(c PrefixChange) bool { return time.Since(c.last) > prefixChangeShown })
+	p.recent = slices.DeleteFunc(p.recent, func(c PrefixChange) bool { return time.Since(c.Last) > prefixChangeShown })
 }
 
 func (p *prefixChanges) list() []PrefixChange {

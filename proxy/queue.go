@@ -48,7 +48,7 @@ func (p *Proxy) queueLength() int64 {
 
 // waitInQueue waits until the pool has room for the request. Engines' queues know neither tenants nor
 // deadlines, so the request waits here, and is routed afterwards.
-func (x *exchange) waitInQueue(ctx context.Context) error {
+func (x *admission) waitInQueue(ctx context.Context) error {
 	if x.cfg.MaxActive == 0 || x.p.services.Queue == nil || !x.client.endpoint.computes && !x.client.endpoint.socket {
 		return nil // a request that computes nothing, such as a cancellation, does not wait
 	}
@@ -81,7 +81,7 @@ func (x *exchange) waitInQueue(ctx context.Context) error {
 }
 
 // notifyQueue tells the queue that the request has ended.
-func (x *exchange) notifyQueue() {
+func (x *admission) notifyQueue() {
 	if x.cfg.MaxActive > 0 && x.p.services.Queue != nil && x.ticket != nil {
 		x.p.services.Queue.Freed(x.queuePool)
 	}

@@ -20,7 +20,7 @@ const (
 
 // noteRefusal tells the pool of a loop, a missing model or path, or a refused key. It reports whether
 // that is a reason to try another backend.
-func (x *exchange) noteRefusal(b *backend.Backend, resp *http.Response) bool {
+func (x *admission) noteRefusal(b *backend.Backend, resp *http.Response) bool {
 	switch model, e := x.routing.parsed.Model, x.client.endpoint; {
 	case model != "" && backend.LacksModel(resp, model):
 		b.ReportMissingModel(model)
@@ -39,7 +39,7 @@ func (x *exchange) noteRefusal(b *backend.Backend, resp *http.Response) bool {
 
 // noteRefusedKey keeps requests with the same credentials from the backend for a while. It reports
 // whether this request should move on: not if the key was the client's own.
-func (x *exchange) noteRefusedKey(b *backend.Backend, status int) bool {
+func (x *admission) noteRefusedKey(b *backend.Backend, status int) bool {
 	r, pool := &x.routing, x.p.pool
 	scope := r.credentialScope()
 	pool.Avoid(b.Facts(), scope, refusedKeyTime)

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"cmp"
 	"io"
 	"net/http"
 	"slices"
@@ -9,9 +8,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
-	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
-	"kvca/state/cbr"
 )
 
 // respond gives the client the outcome of the last attempt. If that has no response, or only shows
@@ -37,8 +34,8 @@ func (x *exchange) respond(o *attempt.Outcome, refusal *http.Response) error {
 	x.noteOutput(o)
 	x.releaseBody(a.Response)
 	x.releaseSocketSlot() // a refusal may be long, and is no WebSocket
-	if !a.TakesComments() && x.client.keepalive.stop() {
-		x.client.refuseInStream(a)
+	if !a.TakesComments() && x.out.keepalive.stop() {
+		x.out.refuseInStream(a)
 		return nil
 	}
 	x.sendHeader(a)
@@ -52,13 +49,10 @@ func (x *exchange) noteOutput(o *attempt.Outcome) {
 	}
 }
 
-// releaseBody releases the request's body and chain once the answer has begun, since a stream may last
-// for minutes.
+// releaseBody releases the request if the response's backend has been sent all of it.
 func (x *exchange) releaseBody(resp *http.Response) {
 	if b, ok := resp.Body.(interface{ TryRelease() bool }); ok && b.TryRelease() {
-		if x.body.release(); x.ticket.Spent() {
-			x.routing.releaseChain()
-		}
+		x.releaseRequest()
 	}
 }
 
@@ -67,25 +61,19 @@ const nginxBufferingHeader = "X-Accel-Buffering"
 
 // sendHeader sends the status and the headers, unless keep-alive comments have sent theirs.
 func (x *exchange) sendHeader(a *answer.Reader) {
-	c := &x.client
+	c := &x.out
 	c.status, c.started = a.Response.StatusCode, true
 	x.p.metrics.countFallback(x.routing.models.fallbackFor)
 	if c.keepalive.pause() {
 		return
 	}
-	c.stripBackendCORS(a.Response.Header)
-	c.copyHeader(a.Response.Header)
-	x.setRoutingHeaders(c.w.Header())
-	if a.Events {
-		c.w.Header()[nginxBufferingHeader] = []string{"no"}
-		delete(c.w.Header(), "Content-Length") // comments or an error event may be added
-	}
+	x.setAnswerHeader(a.Response.Header, a.Events)
 	c.w.WriteHeader(c.status)
 }
 
 // copyBody sends the body chunk by chunk.
 func (x *exchange) copyBody(o *attempt.Outcome) error {
-	c, a := &x.client, o.Answer
+	c, a := &x.out, o.Answer
 	out := c.newWriter(a.Events || a.Response.ContentLength < 0)
 	err := c.sendChunk(a, out)
 	for err == nil && a.Err == nil {
@@ -96,7 +84,7 @@ func (x *exchange) copyBody(o *attempt.Outcome) error {
 	c.keepalive.stop()
 	gone := c.hasLeft()
 	if (err != nil || gone && !a.Delivered()) && !a.Failed { // clients leave at an error event, which still counts
-		x.chargeUsage(a)
+		x.chargeUsage(&a.Scanner)
 		return errClientGone
 	}
 	if gone || err != nil {
@@ -107,7 +95,7 @@ func (x *exchange) copyBody(o *attempt.Outcome) error {
 }
 
 // sendChunk sends what was read last. Keep-alive comments may come between a stream's events.
-func (c *client) sendChunk(a *answer.Reader, out *clientWriter) error {
+func (c *responder) sendChunk(a *answer.Reader, out *clientWriter) error {
 	if len(a.Chunk) == 0 {
 		return nil
 	}
@@ -123,66 +111,15 @@ func (c *client) sendChunk(a *answer.Reader, out *clientWriter) error {
 // finishResponse ends the response as the backend did. A broken stream gets its API's error event, and
 // then its connection is cut.
 func (x *exchange) finishResponse(a *answer.Reader, out *clientWriter) {
-	a.End()
-	switch {
-	case a.Broken():
-		x.chargeUsage(a)
-		x.p.metrics.brokenStreams.Inc()
-		fault := shuttingDown()
-		if !x.client.isCutOff() {
-			x.reportToBreaker(backend.StreamFailure)
-			fault = &apierror.Error{Status: http.StatusBadGateway, Code: "stream_broken", Message: cmp.Or(stallReason(a.Err), "The backend's stream ended before it was complete.")}
-		}
+	if fault := x.noteEnd(&a.Scanner, a.Err); fault != nil {
 		out.write(a.ErrorEvent(fault, x.client.id)) // best effort: the connection is cut next
 		out.rc.Flush()
-		x.client.aborted = true
+		x.out.aborted = true
 		return
-	case a.Failed:
-		if a.Cause == backend.UnknownCause {
-			x.reportToBreaker(backend.StreamFailure)
-		}
-		x.p.metrics.engineErrors.Inc()
-	case a.Success:
-		x.reportSuccess()
-		x.learnUsage(a)
 	}
 	for name, values := range a.Response.Trailer {
 		if name != "Content-Length" && !slices.Contains(hopByHop, name) {
-			x.client.w.Header()[http.TrailerPrefix+name] = values
+			x.client.header[http.TrailerPrefix+name] = values
 		}
 	}
-}
-
-// reportSuccess closes the backend's breaker. An engine that can't compute may still count tokens,
-// so such an answer leaves the count of failures alone.
-func (x *exchange) reportSuccess() {
-	if x.client.endpoint.computes {
-		x.reportToBreaker(backend.NoFailure)
-	}
-}
-
-// learnUsage passes the engine's token counts to the limits, the router, the KV index and metrics.
-func (x *exchange) learnUsage(a *answer.Reader) {
-	e, model := x.client.endpoint, x.routing.parsed.Model
-	u, reported := x.chargeUsage(a)
-	if !reported {
-		if e.computes && e.cbr != cbr.Other {
-			x.p.metrics.noUsage.WithLabelValues(model).Inc()
-		}
-		return
-	}
-	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
-		u.Cached = min(a.PrefillUsage.Cached, u.Prompt)
-	}
-	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.Prompt, u.Cached, u.Completion
-	x.p.metrics.usage(model, u)
-	if a.DecodeLeg { // the cached tokens are not this engine's
-		x.ticket.Observe(u.Prompt, -1)
-		return
-	}
-	if !e.native || u.Cached >= 0 { // Ollama may count only what it computed
-		x.ticket.Observe(u.Prompt, u.Cached)
-	}
-	x.ticket.ObservePrefill(a.Prefill())
-	x.query.Observe(x.ticket, u.Prompt, u.Cached)
 }

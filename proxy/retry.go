@@ -40,9 +40,6 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 	var s retryState
 	defer func() { s.split.Close() }()
 	noRoute := x.route(ctx)
-	if x.result.Queued > 0 {
-		x.p.services.Queue.Booked(x.queuePool) // it counts in the ledger now, or never will
-	}
 	for noRoute == nil {
 		again, err := x.tryBackend(ctx, &s)
 		if !again {

@@ -28,7 +28,7 @@ func (p *Proxy) awaitsEngine(model string) bool {
 
 // enterQueue is tenant.Queue.Enter, except that a model which awaits an engine has no room. A request
 // that is admitted while the last engine goes waits again, within the same deadline.
-func (x *exchange) enterQueue(ctx context.Context, w tenant.Waiter, room tenant.Room) (time.Duration, error) {
+func (x *admission) enterQueue(ctx context.Context, w tenant.Waiter, room tenant.Room) (time.Duration, error) {
 	p := x.p
 	queue := p.services.Queue
 	model := x.routing.request.Model
@@ -58,16 +58,13 @@ func (x *exchange) enterQueue(ctx context.Context, w tenant.Waiter, room tenant.
 	}
 }
 
-// forwardAsDemand forwards the request, and counts it meanwhile for autoscalers. A request that a
+// beginDemand counts the request for autoscalers, until it is closed. A request that a
 // fallback model answers also counts for its own model, which would otherwise stay at zero.
-func (x *exchange) forwardAsDemand() error {
-	demand := x.p.pool.BeginDemand(x.routing.parsed.Model)
-	defer demand.End()
+func (x *admission) beginDemand() {
+	x.demands[0] = x.p.pool.BeginDemand(x.routing.parsed.Model)
 	if asked := x.routing.models.fallbackFor; asked != "" {
-		unmet := x.p.pool.BeginDemand(asked)
-		defer unmet.End()
+		x.demands[1] = x.p.pool.BeginDemand(asked)
 	}
-	return x.forward()
 }
 
 func (p *Proxy) demandCollector() prometheus.Collector {

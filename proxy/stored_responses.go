@@ -9,7 +9,7 @@ import (
 )
 
 // pinStoredResponse restricts a request that names a stored response to the backend that has it.
-func (x *exchange) pinStoredResponse() error {
+func (x *admission) pinStoredResponse() error {
 	r, inPath := &x.routing, x.client.endpoint.hasResponseID
 	id, param := r.parsed.PreviousResponseID, "previous_response_id"
 	if inPath {

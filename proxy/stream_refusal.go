@@ -15,7 +15,7 @@ const maxRefusal = 64 << 10
 
 // refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
 // as the API's error event, with the engine's own text.
-func (c *client) refuseInStream(a *answer.Reader) {
+func (c *responder) refuseInStream(a *answer.Reader) {
 	resp, first := a.Response, a.Chunk
 	if a.Err == nil {
 		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
@@ -32,7 +32,7 @@ func (c *client) refuseInStream(a *answer.Reader) {
 
 // writeErrorEvent sends an error as the only event of a stream. A client that is gone loses
 // nothing.
-func (c *client) writeErrorEvent(fault *apierror.Error) {
+func (c *responder) writeErrorEvent(fault *apierror.Error) {
 	c.newWriter(true).write(fault.Event(c.style(), c.id, apierror.Position{}))
 }
 

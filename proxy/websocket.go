@@ -18,7 +18,7 @@ import (
 func (r *routing) identifySocket() error {
 	if r.parsedAt.IsZero() && !websocket.IsRequested(r.client.r) { // what asks for it is gone once it was sent
 		if r.client.r.ProtoMajor == 1 { // in later versions the header is a fault
-			r.client.w.Header()["Upgrade"], r.client.w.Header()["Connection"] = []string{"websocket"}, []string{"Upgrade"}
+			r.client.header["Upgrade"], r.client.header["Connection"] = []string{"websocket"}, []string{"Upgrade"}
 		}
 		return &apierror.Error{Status: http.StatusUpgradeRequired, Code: "upgrade_required", Message: "The path " + r.client.endpoint.path + " is for WebSockets: connect by HTTP/1.1 with Upgrade: websocket."}
 	}
@@ -80,16 +80,16 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	x.result.FirstByte = time.Since(x.result.Began)
 	x.p.metrics.countFallback(x.routing.models.fallbackFor)
 	x.client.copyHeader(resp.Header)
-	head := x.client.w.Header()
+	head := x.client.header
 	x.setRoutingHeaders(head)
 	if protocol := websocket.ChooseProtocol(x.caller.subprotocols); protocol != "" && head[websocket.ProtocolHeader] == nil {
 		head[websocket.ProtocolHeader] = []string{protocol}
 	}
-	conn, buffered, err := http.NewResponseController(x.client.w).Hijack()
+	conn, buffered, err := x.out.rc.Hijack()
 	if err != nil {
 		return &apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The connection can't be made a WebSocket."}
 	}
-	x.client.status, x.client.started = http.StatusSwitchingProtocols, true
+	x.client.status, x.out.started = http.StatusSwitchingProtocols, true
 	head["Connection"], head["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}
 	early := make([]byte, buffered.Reader.Buffered())
 	_, _ = io.ReadFull(buffered.Reader, early) // they are there

@@ -25,7 +25,7 @@ func explainCommand() *cli.Command {
 			"and nothing is booked.",
 		Flags: append(adminFlags(),
 			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},
-			&cli.StringFlag{Name: "tenant", Usage: "`NAME` of the tenant whose sessions and earlier turns count"}),
+			&cli.StringFlag{Name: "tenant", Usage: "`NAME` of the tenant whose settings, sessions and earlier turns count"}),
 		Action: explain,
 	}
 }
@@ -43,11 +43,17 @@ func explain(c *cli.Context) error {
 	if c.Bool("json") {
 		return writeRaw(c.App.Writer, answer)
 	}
-	var d router.Decision
+	var d struct {
+		router.Decision
+		Note string
+	}
 	if err := readAnswer(answer, &d); err != nil {
 		return fmt.Errorf("explain: %w", err)
 	}
-	return writeDecision(c.App.Writer, &d)
+	if d.Note != "" {
+		fmt.Fprintf(c.App.Writer, "%s\n\n", d.Note)
+	}
+	return writeDecision(c.App.Writer, &d.Decision)
 }
 
 // argumentOrInput reads the file that the argument names, or standard input.

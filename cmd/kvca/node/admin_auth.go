@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"kvca/cmd/kvca/config"
+	"kvca/proxy"
 )
 
 // protectAdmin wraps the admin API in the configured access control. Health checks bypass it.
@@ -67,7 +68,7 @@ func guardByToken(h http.Handler, all, reading func(token string) bool) http.Han
 		case !isReadOnly(r):
 			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This token may only read: changes and profiles need the token of --admin-token-file.")
 		default:
-			h.ServeHTTP(w, r)
+			h.ServeHTTP(w, proxy.WithReadOnlyAccess(r))
 		}
 	})
 }
@@ -84,10 +85,12 @@ func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler 
 		switch {
 		case r.URL.Path != "/metrics" && !names.permit(r):
 			refuseAdmin(w, http.StatusForbidden, "foreign_host", "This admin API has no token and was asked for under another name than this host's: use an address or localhost, or set --admin-name NAME or --admin-token-file.")
-		case !isReadOnly(r) && !config.IsLoopback(r.RemoteAddr):
+		case config.IsLoopback(r.RemoteAddr):
+			h.ServeHTTP(w, r)
+		case !isReadOnly(r):
 			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This admin API has no token, so from other hosts it may only be read: set --admin-token-file, or send this from the node's own host to 127.0.0.1 or localhost.")
 		default:
-			h.ServeHTTP(w, r)
+			h.ServeHTTP(w, proxy.WithReadOnlyAccess(r))
 		}
 	})
 }

@@ -1,4 +1,4 @@
-package proxy
+package admin
 
 import (
 	"kvca/proxy/backend"
@@ -25,7 +25,9 @@ type Cluster interface {
 	Status() state.ClusterStatus
 }
 
-// singleNode is the cluster of a node that has no peers and opens no ports for any.
+// SingleNode returns the cluster of a node that has no peers and opens no ports for any.
+func SingleNode(self state.Member, pool *backend.Pool) Cluster { return &singleNode{self, pool} }
+
 type singleNode struct {
 	self state.Member
 	pool *backend.Pool

@@ -1,4 +1,4 @@
-package proxy
+package admin
 
 import (
 	"cmp"
@@ -16,7 +16,7 @@ const (
 )
 
 // kvIndex serves one page of the KV index's blocks.
-func (a *admin) kvIndex(w http.ResponseWriter, r *http.Request) {
+func (a *API) kvIndex(w http.ResponseWriter, r *http.Request) {
 	if filter, cursor, limit, fault := a.kvQuery(r); fault != nil {
 		fault.Write(w, apierror.OpenAI, "")
 	} else {
@@ -25,11 +25,11 @@ func (a *admin) kvIndex(w http.ResponseWriter, r *http.Request) {
 }
 
 // kvQuery reads the filters model, worker and tier, and cursor and limit.
-func (a *admin) kvQuery(r *http.Request) (f kvindex.Filter, cursor uint64, limit int, fault *apierror.Error) {
+func (a *API) kvQuery(r *http.Request) (f kvindex.Filter, cursor uint64, limit int, fault *apierror.Error) {
 	q := r.URL.Query()
 	f.Model = q.Get("model")
 	if worker := q.Get("worker"); worker != "" {
-		b := a.pool.Get(worker)
+		b := a.Pool.Get(worker)
 		if b == nil {
 			return f, 0, 0, &apierror.Error{Status: http.StatusNotFound, Code: "backend_not_found", Param: "worker", Message: "There is no backend " + apierror.Quote(worker) + "."}
 		}

@@ -1,7 +1,8 @@
-package proxy
+package admin
 
 import (
 	"net/http"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
@@ -40,6 +41,7 @@ type queueStatus struct {
 // maxListedLimits bounds the tenants that status lists.
 const maxListedLimits = 1000
 
+// BackendStatus is a backend as this node and its cluster see it.
 type BackendStatus struct {
 	backend.Status
 	Owner string `json:"owner"`
@@ -67,50 +69,31 @@ type reservations struct {
 	Degraded uint64 `json:"degraded"` // of this node's, decided without an owner
 }
 
-func (a *admin) status(w http.ResponseWriter, _ *http.Request) {
-	cfg, ready, cluster := a.Proxy.config(), a.ready(), a.Cluster.Status()
+func (a *API) status(w http.ResponseWriter, _ *http.Request) {
+	s, cluster := a.NodeStatus(), a.Cluster.Status()
 	counters := a.Ledger.Counters()
 	if len(cluster.Members) > 0 {
-		cluster.Members[0].Ready = ready // a node that drains is not, whatever the cluster holds
-		cluster.Members[0].Version = cfg.Version
+		cluster.Members[0].Ready = s.Ready // a node that drains is not, whatever the cluster holds
+		cluster.Members[0].Version = s.Version
 	}
 	if cluster.Divergence == nil {
 		cluster.Divergence = map[string]int64{}
 	}
-	var sources []state.SourceStatus
-	if a.Discovery != nil {
-		sources = a.Discovery()
-	}
-	apierror.WriteJSON(w, http.StatusOK, Status{
-		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: ready, InFlight: a.Proxy.InFlight(),
-		Members:  cluster.Members,
-		Backends: a.backendStatus(&cluster),
-		BlockMap: a.blockMapStatus(),
-		Index:    a.KVIndex.Status(),
-		Reservations: reservations{
-			Held: a.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded,
-		},
-		Divergence:    cluster.Divergence,
-		Limits:        a.Cluster.Limits(maxListedLimits),
-		Queue:         queueStatus{Waiting: a.Proxy.queueLength()},
-		PrefixChanges: a.Proxy.prefixChanges.list(),
-		Discovery:     sources,
-		NotReady:      a.lacksBackends(),
-	})
+	s.Members = cluster.Members
+	s.Backends = a.backendStatus(&cluster)
+	s.BlockMap = a.blockMapStatus()
+	s.Index = a.KVIndex.Status()
+	s.Reservations = reservations{Held: a.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded}
+	s.Divergence = cluster.Divergence
+	s.Limits = a.Cluster.Limits(maxListedLimits)
+	apierror.WriteJSON(w, http.StatusOK, s)
 }
 
-func (a *admin) lacksBackends() string {
-	if a.LacksBackends == nil {
-		return ""
-	}
-	return a.LacksBackends()
-}
-
-func (a *admin) backendStatus(cluster *state.ClusterStatus) []BackendStatus {
-	blockSize := int64(a.Proxy.router.BlockSize())
-	all := a.pool.Status()
+func (a *API) backendStatus(cluster *state.ClusterStatus) []BackendStatus {
+	blockSize := int64(a.BlockSize)
+	all := a.Pool.Status()
 	novelOf := make(map[string]int64, len(all))
-	for _, b := range a.pool.All() {
+	for _, b := range a.Pool.All() {
 		novelOf[b.ID] = a.Ledger.Load(b.Slot).Novel
 	}
 	list := make([]BackendStatus, 0, len(all))
@@ -130,10 +113,22 @@ func (a *admin) backendStatus(cluster *state.ClusterStatus) []BackendStatus {
 	return list
 }
 
-func (a *admin) blockMapStatus() blockMapStatus {
+func (a *API) blockMapStatus() blockMapStatus {
 	s := a.Map.Stats()
 	return blockMapStatus{
 		Blocks: s.Blocks, Locations: s.Locations, Tentative: s.Tentative,
 		Bytes: s.Bytes, MaxBytes: s.MaxBytes, Expired: s.Expired, Evicted: s.Evicted + s.MirrorEvicted,
 	}
+}
+
+// PrefixChange sums up the recent turns of one tenant and model whose tools or system text differed
+// from those of the turn before. Its JSON form is part of /cluster/status.
+type PrefixChange struct {
+	Model  string `json:"model"`
+	Tenant string `json:"tenant,omitempty"`
+	// Where is the place of the latest change, such as "byte 79 of the system text".
+	Where      string    `json:"where"`
+	Requests   int64     `json:"requests"`
+	LostTokens int64     `json:"lost_tokens"`
+	Last       time.Time `json:"-"` // of the latest request
 }

@@ -1,0 +1,189 @@
+package proxy
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"runtime/debug"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/attempt"
+	"kvca/proxy/kvlookup"
+	"kvca/proxy/observe"
+	"kvca/router"
+)
+
+// admission is the path of a request, whichever door it came by: admit, awaitTurn, route, the
+// observations of learn.go, and close. It sends nothing to the client. It belongs to the goroutine that
+// serves the request, and owns all that the stages reserve.
+type admission struct {
+	p   *Proxy
+	cfg *activeConfig
+	// dryRun says that the request is only explained: its door names the tenant, and nothing is booked,
+	// learned or recorded.
+	dryRun bool
+
+	client  client // the request, and the headers of its response
+	caller  caller // the tenant and its rights
+	body    requestBody
+	routing routing // the model, the prompt's chain and the candidates
+
+	demands   [2]*backend.Demand // see beginDemand
+	queuePool string             // the pool in whose queue it waited
+	query     *kvlookup.Query    // nil unless the KV index was asked
+	ticket    *router.Ticket     // of the last attempt
+	begun     bool               // the router knows that the backend has begun its answer
+
+	span   observe.Span   // nil without traces
+	result observe.Record // times and counts so far
+}
+
+// Reply is a whole answer that the gateway gives itself.
+type Reply struct {
+	Status int
+	Header http.Header
+	Body   []byte
+}
+
+// open connects the stages of a request. close must follow, whatever happens.
+func (x *admission) open(p *Proxy, c client) {
+	x.p, x.cfg = p, p.config()
+	x.client = c
+	x.client.open(x.cfg)
+	x.body.budget = &p.budget
+	x.routing = routing{
+		client: &x.client, body: &x.body, blockSize: p.router.BlockSize(),
+		models: modelResolver{pool: p.pool, cfg: x.cfg, caller: &x.caller},
+	}
+	x.result = observe.Record{Began: time.Now(), PromptTokens: -1, CachedTokens: -1, OutputTokens: -1}
+	if x.dryRun {
+		return
+	}
+	p.inFlight.Add(1)
+	if p.services.Tracer != nil {
+		x.span = p.services.Tracer.Start(c.r, x.result.Began)
+	}
+}
+
+// admit checks the request, reads it, and books it against its tenant's limits. Without a reply and an
+// error, the request is to be routed.
+func (x *admission) admit() (*Reply, error) {
+	c := &x.client
+	if preflight := c.handleCORS(); preflight != nil {
+		return preflight, nil
+	}
+	if err := x.checkAccess(); err != nil {
+		return nil, err
+	}
+	if c.endpoint.local != nil {
+		return c.endpoint.local(x)
+	}
+	if err := runStages(x.readPrompt, x.checkLimits); err != nil {
+		return nil, err
+	}
+	if x.unloadsModel() {
+		return x.unloadModel()
+	}
+	x.p.prefixChanges.observe(&x.routing)
+	x.routing.releaseParser()
+	x.caller.prepareHeader(c)
+	x.p.pool.MarkPassed(c.r.Header)
+	x.beginDemand()
+	return nil, nil
+}
+
+// checkAccess makes the checks that need no body.
+func (x *admission) checkAccess() error {
+	c := &x.client
+	if err := c.checkRequest(x.p.pool); err != nil {
+		return err
+	}
+	if err := c.checkOperator(); err != nil {
+		return err
+	}
+	if err := x.caller.authenticate(c, x.p.services.Tenants); err != nil {
+		return err
+	}
+	return c.checkOrigin(x.caller.hasKey)
+}
+
+// readPrompt finds the model, the chain and the candidates of the body as backends will get it.
+func (x *admission) readPrompt() error { return runStages(x.readBody, x.filterBody, x.identify) }
+
+// awaitTurn waits in the queue, and then asks the KV index. Unless it fails, route must follow.
+func (x *admission) awaitTurn(ctx context.Context) error {
+	r, s := &x.routing, &x.p.services
+	if !x.dryRun {
+		r.request.Detail = s.Logger.Enabled(ctx, slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
+		if err := x.waitInQueue(ctx); err != nil {
+			return err
+		}
+	}
+	if x.result.Queued > 0 {
+		r.readFleet()
+		r.request.MaySplit = r.maySplit()
+	}
+	x.lookupKVIndex()
+	return nil
+}
+
+// beginAttempt returns the request as the ticket's backend b is to get it. The error is an
+// *apierror.Error.
+func (x *admission) beginAttempt(b *backend.Backend) (out attempt.Request, err error) {
+	x.countAttempt()
+	out = attempt.Request{Header: x.attemptHeader(), Body: x.body.data}
+	if b.Guarded() {
+		if out, err = x.caller.guardTransfers(&x.client, out); err != nil {
+			return out, err
+		}
+	}
+	out.Header = x.query.WithRank(out.Header, b, out.Body)
+	return out, nil
+}
+
+// releaseRequest releases the body, and the chain if it has been learned, since a stream may last for
+// minutes. No attempt may follow.
+func (x *admission) releaseRequest() {
+	x.body.release()
+	if x.ticket.Spent() {
+		x.routing.releaseChain()
+	}
+}
+
+// close releases all that the request holds, and publishes its record.
+func (x *admission) close() {
+	if x.ticket != nil {
+		x.ticket.Close()
+	}
+	x.notifyQueue()
+	x.caller.permit.Close()
+	for _, d := range x.demands {
+		d.End()
+	}
+	x.routing.releaseChain()
+	x.body.release()
+	x.closeQuery()
+	if !x.dryRun {
+		x.p.inFlight.Add(-1)
+		x.publishRecord()
+	}
+}
+
+// notePanic logs a fault in the gateway's own code, and returns the client's error for it.
+func (x *admission) notePanic(fault any) error {
+	x.p.metrics.panics.Inc()
+	x.p.services.Logger.Error("request panicked", "fault", fault, "request_id", x.client.id, "stack", string(debug.Stack()))
+	return &apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The gateway failed on this request; it has been logged. Request id: " + x.client.id + "."}
+}
+
+// runStages stops at the first error.
+func runStages(stages ...func() error) error {
+	for _, stage := range stages {
+		if err := stage(); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,97 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"net/http"
+	"net/url"
+	"slices"
+
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/kvlookup"
+	"kvca/proxy/tenant"
+	"kvca/router"
+	"kvca/state/cbr"
+)
+
+// readOnlyKey marks the contexts of admin requests whose caller may only read.
+type readOnlyKey struct{}
+
+// WithReadOnlyAccess marks a request to the admin API as that of a caller who may only read. /explain
+// then hides what is cached of a salted tenant's prompts, or the caller could probe for them.
+func WithReadOnlyAccess(r *http.Request) *http.Request {
+	return r.WithContext(context.WithValue(r.Context(), readOnlyKey{}, true))
+}
+
+// explanation is a decision, with the KV index's accuracy for each backend that it covers.
+type explanation struct {
+	router.Decision
+	CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`
+	// Note says why a real request may get another decision.
+	Note string `json:"note,omitempty"`
+}
+
+// explain is the door of a dry run: it answers what would be decided for a request's body.
+func (c *AdminConfig) explain(w http.ResponseWriter, r *http.Request) {
+	x := &admission{dryRun: true}
+	x.open(c.Proxy, client{r: r, header: w.Header(), upload: http.NewResponseController(w)})
+	defer x.close()
+	e, err := x.explain(r.URL.Query())
+	if err != nil {
+		apierror.From(err).Write(w, apierror.OpenAI, x.client.id)
+		return
+	}
+	if c.KVIndex != nil {
+		e.CachedTokens = c.KVIndex.Predictions(x.routing.backends)
+	}
+	apierror.WriteJSON(w, http.StatusOK, e)
+}
+
+// explain runs the stages up to the decision, for the endpoint and the tenant that the query names.
+func (x *admission) explain(query url.Values) (e explanation, err error) {
+	path := cmp.Or(query.Get("endpoint"), cbr.Chat.String())
+	x.client.endpoint = x.cfg.endpoints[path]
+	if x.client.endpoint == nil {
+		return e, apierror.BadRequest("unknown_endpoint", "There is no endpoint "+apierror.Quote(path)+": use a path of the client API, such as /v1/completions.", "endpoint")
+	}
+	if name := query.Get("tenant"); name != "" {
+		x.caller.tenant, e.Note = x.explainedTenant(name)
+		x.caller.hasKey, x.caller.trusted = true, x.caller.tenant.Trusted
+	}
+	if err := x.readPrompt(); err != nil {
+		return e, err
+	}
+	if err := x.awaitTurn(x.client.r.Context()); err != nil {
+		return e, err
+	}
+	if e.Decision, err = x.explainRoute(); err != nil {
+		return e, x.upstreamError(err)
+	}
+	e.PrefixChange = x.p.prefixChanges.explain(&x.routing)
+	return e, nil
+}
+
+// tenantLister is implemented by Tenants that can be searched by name.
+type tenantLister interface {
+	Tenants() []*tenant.Tenant
+}
+
+// explainedTenant returns the tenant of that name, or a stand-in and a note that says why.
+func (x *admission) explainedTenant(name string) (t *tenant.Tenant, note string) {
+	var all []*tenant.Tenant
+	if lister, ok := x.p.services.Tenants.(tenantLister); ok {
+		all = lister.Tenants()
+	}
+	i := slices.IndexFunc(all, func(t *tenant.Tenant) bool { return t.Name == name })
+	switch {
+	case i < 0:
+		return &tenant.Tenant{Name: name}, "The keys file has no tenant of this name, so no tenant's settings apply."
+	case all[i].CacheSalt == "" || x.client.r.Context().Value(readOnlyKey{}) == nil:
+		return all[i], ""
+	}
+	stranger := *all[i]
+	stranger.Name = rand.Text() // which has no sessions or earlier turns
+	stranger.CacheSalt = rand.Text()
+	return &stranger, "Matches and sessions are left out: the tenant has a cache salt, and this caller may only read. Use the token of --admin-token-file, or without one the node's own host."
+}

@@ -1,0 +1,114 @@
+package proxy
+
+import (
+	"cmp"
+	"io"
+	"net/http"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/answer"
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/attempt"
+	"kvca/state/cbr"
+)
+
+// noteOutcome tells the pool and the trace what an attempt's status, or the lack of one, shows.
+func (x *admission) noteOutcome(o *attempt.Outcome) {
+	o.Refused = o.Response != nil && x.noteRefusal(o.Source, o.Response)
+	o.EndSpan(x.span)
+	if o.Failure != backend.NoFailure && (o.Err == nil || x.client.r.Context().Err() == nil) {
+		o.Source.ReportEnd(o.Failure, x.routing.origin())
+	}
+}
+
+// noteHeaders takes an answer whose body is about to be scanned. One that is not streamed begins for
+// the router here.
+func (x *admission) noteHeaders(a *answer.Scanner) {
+	x.result.Streamed = a.Events
+	if a.Success && x.client.endpoint.style == apierror.Responses { // a client may leave and ask for it again
+		a.OnResponseID = func(id string) { x.p.responses.Put(id, x.ticket.Backend.ID, x.caller.name()) }
+	}
+	if a.Success && !a.Events {
+		x.ticket.Begin()
+	}
+}
+
+// noteBegin tells the router and the pool once the backend has begun a successful response. It
+// reports whether that has just happened.
+func (x *admission) noteBegin(a *answer.Scanner) bool {
+	if x.begun || !a.Began() {
+		return false
+	}
+	x.begun = true
+	x.ticket.Begin()
+	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
+		b.ReportBegin()
+	}
+	return true
+}
+
+// noteEnd learns from an answer that has ended; err is io.EOF unless it broke. It returns the client's
+// error for an answer that is not whole, and else nil.
+func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
+	a.End()
+	switch {
+	case err != io.EOF || a.StoppedShort():
+		x.chargeUsage(a)
+		x.p.metrics.brokenStreams.Inc()
+		if x.client.isCutOff() {
+			return shuttingDown()
+		}
+		x.reportToBreaker(backend.StreamFailure)
+		return &apierror.Error{Status: http.StatusBadGateway, Code: "stream_broken", Message: cmp.Or(stallReason(err), "The backend's stream ended before it was complete.")}
+	case a.Failed:
+		if a.Cause == backend.UnknownCause {
+			x.reportToBreaker(backend.StreamFailure)
+		}
+		x.p.metrics.engineErrors.Inc()
+	case a.Success:
+		x.reportSuccess()
+		x.learnUsage(a)
+	}
+	return nil
+}
+
+// reportToBreaker tells the breaker of the ticket's backend how the request went.
+func (x *admission) reportToBreaker(f backend.Failure) {
+	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
+		b.ReportEnd(f, x.routing.origin())
+	}
+}
+
+// reportSuccess closes the backend's breaker. An engine that can't compute may still count tokens,
+// so such an answer leaves the count of failures alone.
+func (x *admission) reportSuccess() {
+	if x.client.endpoint.computes {
+		x.reportToBreaker(backend.NoFailure)
+	}
+}
+
+// learnUsage passes the engine's token counts to the limits, the router, the KV index and metrics.
+func (x *admission) learnUsage(a *answer.Scanner) {
+	e, model := x.client.endpoint, x.routing.parsed.Model
+	u, reported := x.chargeUsage(a)
+	if !reported {
+		if e.computes && e.cbr != cbr.Other {
+			x.p.metrics.noUsage.WithLabelValues(model).Inc()
+		}
+		return
+	}
+	if a.PrefillUsage.Prompt > 0 { // to some decode engines all that they received is cached
+		u.Cached = min(a.PrefillUsage.Cached, u.Prompt)
+	}
+	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.Prompt, u.Cached, u.Completion
+	x.p.metrics.usage(model, u)
+	if a.DecodeLeg { // the cached tokens are not this engine's
+		x.ticket.Observe(u.Prompt, -1)
+		return
+	}
+	if !e.native || u.Cached >= 0 { // Ollama may count only what it computed
+		x.ticket.Observe(u.Prompt, u.Cached)
+	}
+	x.ticket.ObservePrefill(a.Prefill())
+	x.query.Observe(x.ticket, u.Prompt, u.Cached)
+}

@@ -1,0 +1,65 @@
+package proxy
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"kvca/proxy/observe"
+)
+
+// countAttempt counts an attempt. The first one ends the gateway's own time.
+func (x *admission) countAttempt() {
+	if x.result.Attempts++; x.result.Attempts == 1 {
+		x.result.Gateway = time.Since(x.result.Began) - x.result.Queued
+		x.p.metrics.gateway(time.Since(x.routing.parsedAt) - x.result.Queued)
+	}
+}
+
+// publishRecord reports the finished request to metrics, the trace, observers and the debug log.
+func (x *admission) publishRecord() {
+	r := x.finalRecord()
+	x.p.metrics.request(r)
+	if x.span != nil {
+		x.span.End(r)
+	}
+	for _, o := range x.p.services.Observers {
+		o.Ended(r)
+	}
+	log := x.p.services.Logger
+	if !log.Enabled(context.Background(), slog.LevelDebug) {
+		return
+	}
+	attrs := []slog.Attr{
+		slog.String("request_id", r.ID), slog.String("endpoint", r.Endpoint), slog.String("model", r.Model),
+		slog.Int("status", r.Status), slog.Duration("duration", r.Duration), slog.Duration("first_byte", r.FirstByte),
+	}
+	if r.Decision != nil {
+		attrs = append(attrs, slog.Any("decision", r.Decision))
+	}
+	log.LogAttrs(context.Background(), slog.LevelDebug, "request", attrs...)
+}
+
+// finalRecord completes the record. It returns a copy, since observers may keep it.
+func (x *admission) finalRecord() *observe.Record {
+	r, c, parsed := x.result, &x.client, &x.routing.parsed
+	r.ID, r.Method, r.Status, r.Code = c.id, c.r.Method, c.status, c.code
+	r.Endpoint, r.Model, r.Duration = "other", parsed.Model, time.Since(r.Began)
+	if len(x.p.services.Observers) > 0 {
+		r.Client = x.cfg.clientAddress(c.r)
+	}
+	if c.endpoint != nil {
+		r.Endpoint = c.endpoint.path
+	}
+	if parsed.ClientModel != parsed.Model {
+		r.Alias = parsed.ClientModel
+	}
+	r.Tenant = x.caller.name()
+	if x.span != nil {
+		r.Trace = x.span.TraceID()
+	}
+	if x.ticket != nil {
+		r.Decision = &x.ticket.Decision
+	}
+	return &r
+}

@@ -1,0 +1,92 @@
+package proxy
+
+import (
+	"net/http"
+	"time"
+)
+
+// responder writes the response of an HTTP request, and knows how far it has come.
+type responder struct {
+	*client
+	w  http.ResponseWriter
+	rc http.ResponseController
+
+	keepalive *keepalive // nil unless a stream was asked for
+	started   bool       // the status has been sent
+	aborted   bool       // the connection must be cut, not ended
+}
+
+// send writes a reply, whose header is the response's own.
+func (c *responder) send(reply *Reply) error {
+	c.started = true
+	c.w.WriteHeader(reply.Status)
+	return c.newWriter(false).write(reply.Body)
+}
+
+// fail answers an error that the gateway itself makes.
+func (c *responder) fail(err error) {
+	inStream := c.keepalive.stop()
+	fault := c.faultFor(err)
+	if fault == nil || c.started {
+		c.aborted = true
+		return
+	}
+	c.status, c.code, c.started = fault.Status, fault.Code, true
+	if inStream {
+		c.writeErrorEvent(fault)
+		return
+	}
+	if !c.bodyRead && c.r.ContentLength != 0 {
+		c.abandonUpload()
+	}
+	fault.Write(c.w, c.style(), c.id)
+}
+
+// drainTime is how long net/http may read on in a body that was refused, so that
+// a client which is still sending gets to see the answer.
+const drainTime = 500 * time.Millisecond
+
+// abandonUpload answers without waiting for the rest of the body.
+func (c *responder) abandonUpload() {
+	if c.r.ProtoMajor == 1 {
+		c.header.Set("Connection", "close")
+	}
+	c.rc.SetReadDeadline(time.Now().Add(drainTime))
+}
+
+// clientWriter writes to the client. A client that takes nothing for a while is cut off by a
+// deadline that each write may move.
+type clientWriter struct {
+	w     http.ResponseWriter
+	rc    *http.ResponseController
+	idle  time.Duration
+	armed time.Time
+	flush bool
+	// disarm says whether the deadline ends the answer even while nothing is being written:
+	// that of an HTTP/2 stream does.
+	disarm bool
+}
+
+func (c *responder) newWriter(flush bool) *clientWriter {
+	return &clientWriter{w: c.w, rc: &c.rc, idle: c.cfg.WriteIdle, flush: flush, disarm: flush && c.r.ProtoMajor > 1}
+}
+
+func (c *clientWriter) write(b []byte) error {
+	if c.disarm {
+		defer func() {
+			c.armed = time.Time{}
+			c.rc.SetWriteDeadline(c.armed)
+		}()
+	}
+	if now := time.Now(); now.Sub(c.armed) > c.idle/10 {
+		c.armed = now
+		c.rc.SetWriteDeadline(now.Add(c.idle))
+	}
+	if _, err := c.w.Write(b); err != nil {
+		return err
+	}
+	if c.flush {
+		return c.rc.Flush()
+	}
+	return nil
+}
