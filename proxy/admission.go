@@ -40,8 +40,8 @@ type admission struct {
 	result observe.Record // times and counts so far
 }
 
-// Reply is a whole answer that the gateway gives itself.
-type Reply struct {
+// localReply is a whole answer that the gateway gives itself.
+type localReply struct {
 	Status int
 	Header http.Header
 	Body   []byte
@@ -69,7 +69,7 @@ func (x *admission) open(p *Proxy, c client) {
 
 // admit checks the request, reads it, and books it against its tenant's limits. Without a reply and an
 // error, the request is to be routed.
-func (x *admission) admit() (*Reply, error) {
+func (x *admission) admit() (*localReply, error) {
 	c := &x.client
 	if preflight := c.handleCORS(); preflight != nil {
 		return preflight, nil

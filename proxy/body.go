@@ -151,7 +151,7 @@ var errClientGone = errors.New("the client left")
 
 // readBody reads the whole body within the limits of size and time. Its errors
 // are *apierror.Error, or errClientGone.
-func (c *activeConfig) readBody(upload Upload, r *http.Request, u *requestBody) error {
+func (c *activeConfig) readBody(upload readDeadline, r *http.Request, u *requestBody) error {
 	size, limit := r.ContentLength, c.MaxBodyBytes
 	if size > limit {
 		return tooLarge(limit)
@@ -199,7 +199,7 @@ func fillBuffer(buf *[]byte, body io.Reader, clock *uploadDeadline, size int64) 
 
 // uploadDeadline keeps a read deadline ahead of a body that makes progress.
 type uploadDeadline struct {
-	upload Upload
+	upload readDeadline
 	idle   time.Duration
 	end    time.Time
 	armed  time.Time

@@ -11,7 +11,7 @@ import (
 )
 
 // serveCommand sends a control request to all engines of its model, or of the fleet.
-func (x *admission) serveCommand() (*Reply, error) {
+func (x *admission) serveCommand() (*localReply, error) {
 	if err := runStages(x.readBody, x.filterBody, x.routing.identifyCommand, x.checkLimits); err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (r *routing) identifyCommand() error {
 }
 
 // broadcast answers with each engine's result. Only operators learn which engine is which.
-func (x *admission) broadcast(command control.Command, targets []*router.Backend) (*Reply, error) {
+func (x *admission) broadcast(command control.Command, targets []*router.Backend) (*localReply, error) {
 	c := &x.client
 	var backends []*backend.Backend
 	for _, facts := range targets {

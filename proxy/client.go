@@ -22,7 +22,7 @@ import (
 type client struct {
 	cfg      *activeConfig
 	r        *http.Request
-	upload   Upload // of r.Body
+	upload   readDeadline // of r.Body
 	id       string
 	endpoint *endpoint // nil for an unknown path
 
@@ -32,8 +32,8 @@ type client struct {
 	bodyRead bool
 }
 
-// Upload bounds the reads of a request's body.
-type Upload interface {
+// readDeadline bounds the reads of a request's body.
+type readDeadline interface {
 	// SetReadDeadline makes reads fail with os.ErrDeadlineExceeded from that time on; zero is never.
 	SetReadDeadline(time.Time) error
 }
@@ -111,15 +111,15 @@ func (c *client) faultFor(err error) *apierror.Error {
 }
 
 // reply makes the gateway's own answer. contentType may be empty.
-func (c *client) reply(status int, contentType string, body []byte) *Reply {
+func (c *client) reply(status int, contentType string, body []byte) *localReply {
 	c.status = status
 	if contentType != "" {
 		c.header["Content-Type"] = []string{contentType}
 	}
-	return &Reply{Status: status, Header: c.header, Body: body}
+	return &localReply{Status: status, Header: c.header, Body: body}
 }
 
-func (c *client) replyJSON(v any) (*Reply, error) {
+func (c *client) replyJSON(v any) (*localReply, error) {
 	text, err := json.MarshalIndent(v, "", " ")
 	if err != nil {
 		return nil, fmt.Errorf("encode the answer: %w", err)

@@ -79,6 +79,8 @@ type Config struct {
 	// FirstOutputTimeout is how long a stream may take from its headers to its first output before the
 	// request moves on. Any limit cuts off the longest prompts first. Default 0: none.
 	FirstOutputTimeout time.Duration
+	// PickerFallbacks is how many further addresses Pick names for the data plane's retries. Default 0.
+	PickerFallbacks int
 	// Attempts is how many backends a request may be tried on. Default 3.
 	Attempts int
 	// KVLease is how long vLLM's prefill engines keep a prompt's blocks, their kv_lease_duration. A
@@ -154,6 +156,7 @@ func (c *Config) Validate() error {
 	faults.Want(c.StreamKeepalive >= 0, "stream_keepalive: %v must not be negative", c.StreamKeepalive)
 	faults.Want(c.StreamIdle >= 0, "stream_idle: %v must not be negative", c.StreamIdle)
 	faults.Want(c.FirstOutputTimeout >= 0, "first_output_timeout: %v must not be negative", c.FirstOutputTimeout)
+	faults.Want(c.PickerFallbacks >= 0, "picker_fallbacks: %d must not be negative", c.PickerFallbacks)
 	faults.Want(c.MaxActive >= 0, "max_active: %d must not be negative", c.MaxActive)
 	faults.Want(c.KVLease > 0, "kv_lease: %v must be above zero", c.KVLease)
 	faults.Want(c.Attempts >= 1, "attempts: %d must be at least 1", c.Attempts)

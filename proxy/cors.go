@@ -18,7 +18,7 @@ const (
 
 // handleCORS lets pages of allowed origins read the answer, and answers OPTIONS. It returns nil for
 // other requests.
-func (c *client) handleCORS() *Reply {
+func (c *client) handleCORS() *localReply {
 	allowed := c.setAllowOrigin()
 	if c.r.Method != http.MethodOptions || c.endpoint == nil {
 		return nil

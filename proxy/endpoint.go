@@ -42,7 +42,7 @@ type endpoint struct {
 	// command is nil unless the path changes the state of engines.
 	command *control.Command
 	// local serves a request that is not routed to one backend; nil for those that are.
-	local func(*admission) (*Reply, error)
+	local func(*admission) (*localReply, error)
 }
 
 var post = []string{http.MethodPost}

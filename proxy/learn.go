@@ -33,18 +33,32 @@ func (x *admission) noteHeaders(a *answer.Scanner) {
 	}
 }
 
-// noteBegin tells the router and the pool once the backend has begun a successful response. It
-// reports whether that has just happened.
-func (x *admission) noteBegin(a *answer.Scanner) bool {
-	if x.begun || !a.Began() {
-		return false
+// noteOutput tells the router and the pool once the backend has begun a successful response, and limits
+// its pauses from then on.
+func (x *admission) noteOutput(o *attempt.Outcome) {
+	if x.begun || !o.Answer.Began() {
+		return
 	}
 	x.begun = true
 	x.ticket.Begin()
 	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
 		b.ReportBegin()
 	}
-	return true
+	backend.LimitPauses(o.RawBody, x.cfg.StreamIdle)
+}
+
+// noteClientLeft reports whether the client has left before the answer's end, and then charges what it
+// got. If it has left later, the answer counts as ended. writeErr is that of the last write to it.
+func (x *admission) noteClientLeft(a *answer.Reader, writeErr error) bool {
+	gone := x.client.hasLeft()
+	if (writeErr != nil || gone && !a.Delivered()) && !a.Failed { // clients leave at an error event, which still counts
+		x.chargeUsage(&a.Scanner)
+		return true
+	}
+	if gone || writeErr != nil {
+		a.Err = io.EOF
+	}
+	return false
 }
 
 // noteEnd learns from an answer that has ended; err is io.EOF unless it broke. It returns the client's

@@ -16,7 +16,7 @@ var modelList = &endpoint{path: "/v1/models", methods: []string{http.MethodGet, 
 
 // listModels answers /v1/models and /v1/models/{model}: what the backends list,
 // merged, and the aliases under their own names; of those what the client may use.
-func (x *admission) listModels() (*Reply, error) {
+func (x *admission) listModels() (*localReply, error) {
 	c, m := &x.client, &x.routing.models
 	cards := m.visibleCards()
 	name, one := strings.CutPrefix(c.r.URL.Path, modelsPrefix)

@@ -19,7 +19,7 @@ var (
 )
 
 // listTags lists the models that the client may use.
-func (x *admission) listTags() (*Reply, error) {
+func (x *admission) listTags() (*localReply, error) {
 	m, installed := &x.routing.models, x.p.installed.Read(x.p.pool)
 	models := []ollama.Model{}
 	for _, card := range m.visibleCards() {
@@ -30,7 +30,7 @@ func (x *admission) listTags() (*Reply, error) {
 }
 
 // listLoaded lists those of them that an Ollama server has in memory.
-func (x *admission) listLoaded() (*Reply, error) {
+func (x *admission) listLoaded() (*localReply, error) {
 	loaded, models := x.p.loaded.Read(x.p.pool), []ollama.Model{}
 	for _, card := range x.routing.models.visibleCards() {
 		if model, ok := loaded[card.ID]; ok {
@@ -57,7 +57,7 @@ func (x *admission) unloadsModel() bool {
 }
 
 // unloadModel unloads the model from every server that is up. Ollama lets any client do that.
-func (x *admission) unloadModel() (*Reply, error) {
+func (x *admission) unloadModel() (*localReply, error) {
 	r := &x.routing
 	if asked := r.models.fallbackFor; asked != "" {
 		return nil, noBackend(currentBackends(x.p.pool, asked, nil))
@@ -67,6 +67,6 @@ func (x *admission) unloadModel() (*Reply, error) {
 }
 
 // serveRoot answers at the root, in words like Ollama's, which some clients look for.
-func (x *admission) serveRoot() (*Reply, error) {
+func (x *admission) serveRoot() (*localReply, error) {
 	return x.client.reply(http.StatusOK, "text/plain; charset=utf-8", []byte("KVCA is running, for clients of OpenAI, Anthropic and Ollama\n")), nil
 }

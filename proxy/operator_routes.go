@@ -40,7 +40,7 @@ func (c *client) checkOperator() error {
 }
 
 // serveWorkerRoute passes the request to the admin API, which changes the fleet on all nodes.
-func (x *admission) serveWorkerRoute() (*Reply, error) {
+func (x *admission) serveWorkerRoute() (*localReply, error) {
 	admin, c := x.p.admin.Load(), &x.client
 	if admin == nil {
 		return nil, apierror.Unavailable("starting", "The gateway's admin API is not open yet. Try again shortly.")
@@ -50,13 +50,13 @@ func (x *admission) serveWorkerRoute() (*Reply, error) {
 	}
 	r := c.r.WithContext(c.r.Context())
 	r.Body = io.NopCloser(bytes.NewReader(x.body.data))
-	recorder := replyRecorder{Reply{Status: http.StatusOK, Header: c.header}}
+	recorder := replyRecorder{localReply{Status: http.StatusOK, Header: c.header}}
 	(*admin).ServeHTTP(&recorder, r)
 	return c.reply(recorder.reply.Status, "", recorder.reply.Body), nil
 }
 
-// replyRecorder turns another handler's answer into a Reply.
-type replyRecorder struct{ reply Reply }
+// replyRecorder turns another handler's answer into a localReply.
+type replyRecorder struct{ reply localReply }
 
 func (w *replyRecorder) Header() http.Header    { return w.reply.Header }
 func (w *replyRecorder) WriteHeader(status int) { w.reply.Status = status }

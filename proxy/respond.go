@@ -42,13 +42,6 @@ func (x *exchange) respond(o *attempt.Outcome, refusal *http.Response) error {
 	return x.copyBody(o)
 }
 
-// noteOutput limits the answer's pauses once it has begun.
-func (x *exchange) noteOutput(o *attempt.Outcome) {
-	if x.noteBegin(&o.Answer.Scanner) {
-		backend.LimitPauses(o.RawBody, x.cfg.StreamIdle)
-	}
-}
-
 // releaseBody releases the request if the response's backend has been sent all of it.
 func (x *exchange) releaseBody(resp *http.Response) {
 	if b, ok := resp.Body.(interface{ TryRelease() bool }); ok && b.TryRelease() {
@@ -82,13 +75,8 @@ func (x *exchange) copyBody(o *attempt.Outcome) error {
 		err = c.sendChunk(a, out)
 	}
 	c.keepalive.stop()
-	gone := c.hasLeft()
-	if (err != nil || gone && !a.Delivered()) && !a.Failed { // clients leave at an error event, which still counts
-		x.chargeUsage(&a.Scanner)
+	if x.noteClientLeft(a, err) {
 		return errClientGone
-	}
-	if gone || err != nil {
-		a.Err = io.EOF
 	}
 	x.finishResponse(a, out)
 	return nil

@@ -17,7 +17,7 @@ type responder struct {
 }
 
 // send writes a reply, whose header is the response's own.
-func (c *responder) send(reply *Reply) error {
+func (c *responder) send(reply *localReply) error {
 	c.started = true
 	c.w.WriteHeader(reply.Status)
 	return c.newWriter(false).write(reply.Body)

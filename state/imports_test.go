@@ -44,12 +44,14 @@ var mayImportInRoom = map[string][]string{
 		"proxy/backend", "proxy/bodyfilter", "proxy/dashboard", "proxy/kvlookup", "proxy/kvtransfer", "proxy/listen", "proxy/observe", "proxy/tenant",
 		"proxy/timing",
 	},
-	"proxy/kvlookup":          {"proxy/backend", "proxy/engine/tokens"},
-	"proxy/dashboard":         {"proxy/observe", "proxy/timing"},
-	"proxy/observe":           {},
-	"proxy/observe/accesslog": {"proxy/observe"},
-	"proxy/observe/trace":     {"proxy/observe", "proxy/document", "proxy/filewatch", "proxy/timing"},
-	"proxy/tenant":            {"proxy/document", "proxy/filewatch"},
+	"proxy/picker":             {"proxy/internal/dataplane"},
+	"proxy/internal/dataplane": {},
+	"proxy/kvlookup":           {"proxy/backend", "proxy/engine/tokens"},
+	"proxy/dashboard":          {"proxy/observe", "proxy/timing"},
+	"proxy/observe":            {},
+	"proxy/observe/accesslog":  {"proxy/observe"},
+	"proxy/observe/trace":      {"proxy/observe", "proxy/document", "proxy/filewatch", "proxy/timing"},
+	"proxy/tenant":             {"proxy/document", "proxy/filewatch"},
 }
 
 // The core may use of the standard library what neither waits, nor reads a

@@ -27,6 +27,7 @@ type Backend struct {
 	authorization []string  // nil without a key
 	probeHeader   http.Header
 
+	address           atomic.Pointer[string] // see PlainAddress
 	stalls            stallWatch
 	newProbeTransport func() transport
 
@@ -98,6 +99,7 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 		checked:      make(chan struct{}),
 		listRequests: make(chan chan<- struct{}, maxListRequests),
 	}
+	forProbes.Dial = b.recordAddress(forProbes.Dial)
 	b.newProbeTransport = func() transport { return newTransport(base, secure, forProbes) }
 	b.probes = b.newProbeTransport()
 	b.stalls = stallWatch{backend: b, requests: make(map[*roundTrip]struct{})}

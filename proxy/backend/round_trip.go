@@ -148,11 +148,7 @@ func (b *Backend) attempt(ctx context.Context, method, target string, header htt
 		return resp, false, nil
 	}
 	if err == nil && resp.StatusCode >= 200 {
-		b.stalls.markAlive()
-		e.responseBody, resp.Body = resp.Body, e
-		if resp.StatusCode >= http.StatusBadRequest {
-			resp.Body = readErrorBody(e)
-		}
+		e.adopt(resp)
 		return resp, false, nil
 	}
 	if err == nil { // a 101 that was not asked for, and what is below 100 is no status
@@ -170,6 +166,15 @@ func (b *Backend) attempt(ctx context.Context, method, target string, header htt
 	}
 	again := failure == BrokenConnection && e.stale() && !isStreamReset(err)
 	return nil, again, &Error{Backend: b.config.ID, Failure: failure, Err: err}
+}
+
+// adopt puts the reads of a response's body under the stall watch.
+func (e *roundTrip) adopt(resp *http.Response) {
+	e.watch.markAlive()
+	e.responseBody, resp.Body = resp.Body, e
+	if resp.StatusCode >= http.StatusBadRequest {
+		resp.Body = readErrorBody(e)
+	}
 }
 
 func (e *roundTrip) failure(err error) Failure {

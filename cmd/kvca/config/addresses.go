@@ -18,6 +18,9 @@ func (s *Settings) addresses() []boundAddress {
 	if s.Access.TrustedListen != "" {
 		list = append(list, boundAddress{"trusted_listen", s.Access.TrustedListen})
 	}
+	if s.Access.Picker != "" {
+		list = append(list, boundAddress{"picker", s.Access.Picker})
+	}
 	if s.Cluster.Gossip != "" {
 		list = append(list, boundAddress{"gossip", s.Cluster.Gossip}, boundAddress{"link", s.Cluster.Link})
 	}

@@ -33,6 +33,7 @@ func (s *Settings) checkStart() (faults []error) {
 	f := &s.Access
 	s.checkTLS("listen", "tls", f.ListenTLS, note)
 	s.checkTLS("admin", "admin_tls", f.AdminTLS, note)
+	s.checkTLS("picker", "picker_tls", f.PickerTLS, note)
 	for key, file := range map[string]string{"admin_token_file": f.AdminTokenFile, "admin_read_token_file": f.AdminReadTokenFile} {
 		if file != "" {
 			_, err := readAdminToken(file)
@@ -73,6 +74,7 @@ func (s *Settings) checkStart() (faults []error) {
 	s.warnIfWorldReadable("cluster secret", s.Cluster.SecretFile)
 	s.warnIfWorldReadable("TLS key", f.ListenTLS.Key)
 	s.warnIfWorldReadable("admin API's TLS key", f.AdminTLS.Key)
+	s.warnIfWorldReadable("picker's TLS key", f.PickerTLS.Key)
 	s.checkListening(note)
 	return faults
 }

@@ -35,6 +35,7 @@ func (s *Settings) groups() []Group {
 		{"TLS", s.listenerTLSOptions()},
 		{"Admin API", s.adminOptions()},
 		{"Keys, limits and queue", s.accessOptions()},
+		{"Endpoint picker", s.pickerOptions()},
 		{"Cluster", s.clusterOptions()},
 		{"Backends", append(s.backendOptions(), s.discoveryOptions()...)},
 		{"Routing", s.routingOptions()},

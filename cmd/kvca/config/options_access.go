@@ -21,6 +21,8 @@ type Access struct {
 	AdminNames            []string // extra Host names of the admin API
 	KeysFile              string
 	TrustedListen         string // address of the listener for trusted clients
+	Picker                string // address of the endpoint picker
+	PickerTLS             TLSFiles
 	ProxyProtocol         []netip.Prefix
 	ProxyProtocolRequired bool
 	// ClientIdle is how long a client's connection stays open without a request.
@@ -109,7 +111,7 @@ func tlsOptions(prefix, of string, t *TLSFiles) []*Option {
 
 // finish validates related settings and derives the proxy's steering rules.
 func (f *Access) finish(s *Settings) (faults []error) {
-	for prefix, t := range map[string]TLSFiles{"tls": f.ListenTLS, "admin_tls": f.AdminTLS} {
+	for prefix, t := range map[string]TLSFiles{"tls": f.ListenTLS, "admin_tls": f.AdminTLS, "picker_tls": f.PickerTLS} {
 		if (t.Cert == "") != (t.Key == "") {
 			faults = append(faults, fmt.Errorf("%s_cert: a certificate and its key go together: want both or neither", prefix))
 		}
@@ -132,6 +134,7 @@ func (f *Access) finish(s *Settings) (faults []error) {
 		faults = append(faults, errors.New("admin_read_token_file: without --admin-token-file the admin API asks for no token: want both"))
 	}
 	s.warnOpenListeners()
+	s.warnOpenPicker()
 	f.Queue.MaxBytes = min(f.Queue.MaxBytes, max(s.Proxy.BodyBudget/2, 1))
 	return faults
 }

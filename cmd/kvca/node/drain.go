@@ -44,6 +44,9 @@ func (n *Node) drain(failed <-chan error) {
 func (n *Node) drainClients(limit time.Duration) {
 	end := time.Now().Add(limit)
 	var ending sync.WaitGroup
+	if n.picker != nil {
+		ending.Go(func() { n.drainPicker(limit) })
+	}
 	for _, l := range n.listeners.all {
 		if l.flag == "admin" {
 			continue

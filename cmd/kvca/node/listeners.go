@@ -18,13 +18,14 @@ import (
 
 // listenerSet holds the node's HTTP listeners.
 type listenerSet struct {
-	all []*listener
+	all     []*listener
+	metrics *listen.Metrics
 	// mu guards the list during startup, when the first listeners already serve.
 	mu sync.Mutex
 }
 
 // maxListeners is how many addresses a node serves at most.
-const maxListeners = 3
+const maxListeners = 4
 
 // listener is one address that is served.
 type listener struct {
@@ -41,7 +42,7 @@ type listener struct {
 // openListeners opens and starts serving the client, admin and trusted listeners.
 func (n *Node) openListeners() error {
 	f, s := &n.listeners, n.settings
-	metrics := listen.NewMetrics(n.metrics)
+	f.metrics = listen.NewMetrics(n.metrics)
 	for _, l := range []struct {
 		flag, address string
 		tls           config.TLSFiles
@@ -53,7 +54,7 @@ func (n *Node) openListeners() error {
 		if l.address == "" {
 			continue
 		}
-		one, err := n.openListener(l.flag, l.address, l.tls, metrics)
+		one, err := n.openListener(l.flag, l.address, l.tls)
 		if err != nil {
 			return err
 		}
@@ -65,17 +66,13 @@ func (n *Node) openListeners() error {
 	return nil
 }
 
-func (n *Node) openListener(flag, address string, files config.TLSFiles, metrics *listen.Metrics) (*listener, error) {
+func (n *Node) openListener(flag, address string, files config.TLSFiles) (*listener, error) {
 	f, s := &n.listeners, n.settings
-	l := &listener{flag: flag}
-	if files.Cert != "" {
-		t, err := listen.NewTLS(listen.TLSConfig{Listener: flag, CertFile: files.Cert, KeyFile: files.Key, ClientCAFile: files.ClientCA, Metrics: metrics}, n.log)
-		if err != nil {
-			return nil, fmt.Errorf("TLS of --%s: %w", flag, err)
-		}
-		l.tls = t
-		n.fileWatchers, n.onHangup = append(n.fileWatchers, t.Run), append(n.onHangup, t.Reload)
+	certificates, err := n.followTLS(flag, files)
+	if err != nil {
+		return nil, err
 	}
+	l := &listener{flag: flag, tls: certificates}
 	raw, err := net.Listen("tcp", address)
 	if err != nil {
 		return nil, listenError(flag, err)
@@ -86,7 +83,7 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles, metrics
 		cfg.TLS = l.tls.Config()
 	}
 	if flag != "admin" {
-		cfg.Metrics, cfg.MaxConnections = metrics, s.Access.ClientConnections(openFiles)
+		cfg.Metrics, cfg.MaxConnections = f.metrics, s.Access.ClientConnections(openFiles)
 		if s.Access.ProxyProtocolRequired {
 			raw = listen.RequireProxyProtocol(raw, s.Access.ProxyProtocol, n.log)
 		} else if len(s.Access.ProxyProtocol) > 0 {
@@ -95,6 +92,19 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles, metrics
 	}
 	l.Listener = listen.NewListener(raw, cfg)
 	return l, nil
+}
+
+// followTLS loads a listener's certificates, and has them reloaded on change. It returns nil without any.
+func (n *Node) followTLS(flag string, files config.TLSFiles) (*listen.TLS, error) {
+	if files.Cert == "" {
+		return nil, nil
+	}
+	t, err := listen.NewTLS(listen.TLSConfig{Listener: flag, CertFile: files.Cert, KeyFile: files.Key, ClientCAFile: files.ClientCA, Metrics: n.listeners.metrics}, n.log)
+	if err != nil {
+		return nil, fmt.Errorf("TLS of --%s: %w", flag, err)
+	}
+	n.fileWatchers, n.onHangup = append(n.fileWatchers, t.Run), append(n.onHangup, t.Reload)
+	return t, nil
 }
 
 // closeIdle frees file descriptors by closing idle connections of all listeners.

@@ -38,6 +38,7 @@ type Node struct {
 	log      *slog.Logger
 
 	listeners listenerSet
+	picker    *pickerListener // nil without --picker
 	observers observers
 	tenants   *tenant.Directory // nil without a keys file
 
@@ -162,6 +163,9 @@ func (n *Node) assemble() (err error) {
 		if err = n.proxy.RegisterCluster(n.metrics, n.peers); err != nil {
 			return err
 		}
+	}
+	if err := n.openPicker(); err != nil {
+		return err
 	}
 	return n.openAdmin()
 }

@@ -41,6 +41,9 @@ func (n *Node) Run(ctx context.Context) error {
 		n.awaitDiscovery(ctx)
 	}
 	n.openClients()
+	if n.picker != nil {
+		work.Go(n.servePicker)
+	}
 	n.log.Info("serving", "clients", n.ClientURL(), "admin", n.AdminURL(), "node", n.settings.Proxy.Node,
 		"cluster", n.settings.Proxy.Cluster, "gossip", n.GossipAddress(), "backends", len(n.pool.All()), "version", n.settings.Proxy.Version)
 	select {
@@ -78,6 +81,9 @@ func (n *Node) Close() {
 	n.close.Do(func() {
 		for _, l := range n.listeners.all {
 			l.close()
+		}
+		if n.picker != nil {
+			n.picker.close()
 		}
 		if n.proxy != nil {
 			n.proxy.CutSockets()

@@ -34,10 +34,6 @@ func NewScanner(resp *http.Response, api API) Scanner {
 // streamed, and with its first output if it is.
 func (w *Scanner) Began() bool { return w.Success && !w.Failed && (!w.Events || w.sawOutput) }
 
-// Concluded reports whether a stream's last event, or an error event, went by. Many clients hang up
-// then, before the backend has ended the response.
-func (w *Scanner) Concluded() bool { return w.sawLast || w.Failed }
-
 // StoppedShort reports whether a stream that has ended lacks both its end and an error event.
 func (w *Scanner) StoppedShort() bool {
 	return w.Success && w.Events && !w.compressed && (w.cutInEvent || !w.complete && !w.sawLast)

@@ -1,0 +1,140 @@
+package proxy
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	filter "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_proc/v3"
+	extproc "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
+
+	"kvca/proxy/backend"
+)
+
+func TestPickerChoosesAddresses(t *testing.T) {
+	behindDataPlane(t, "within the subset", func(f *virtualFleet, plane *dataPlane) {
+		f.add("a", chatAnswer)
+		f.add("b", chatAnswer)
+		address := f.pool.Get("b").PlainAddress()
+		for _, plane.subset = range []any{address, []any{"192.0.2.1:80", address}, "192.0.2.1, " + strings.TrimSuffix(address, ":80")} {
+			for i := range 8 {
+				if r := f.ask(chatPath, chat(long(i, 100))); r.backend != "b" {
+					f.Errorf("subset %v: %v", plane.subset, r)
+				}
+			}
+		}
+		for _, plane.subset = range []any{"", []any{}, address + "1", 7} {
+			f.want(f.ask(chatPath, chat("hi")), 503, "no_endpoint")
+		}
+	})
+	behindDataPlane(t, "never the client's", func(f *virtualFleet, _ *dataPlane) {
+		f.add("a", repeatsRequest)
+		f.start("private", status(418))
+		f.want(f.ask(chatPath, chat("hi"), destinationHeader, "private:80", "X-Forwarded-For", "192.0.2.9"), 200, "X-Forwarded-For:[192.0.2.9]")
+		f.want(f.request("GET", "http://gateway/v1/realtime?model=m", ""), 501, "--listen")
+	})
+	behindDataPlane(t, "none that needs TLS", func(f *virtualFleet, _ *dataPlane) {
+		f.scheme = "https"
+		f.add("a", chatAnswer)
+		f.want(f.ask(chatPath, chat("hi")), 503, "https")
+	})
+	behindDataPlane(t, "the fallback that serves has the load and the prompt", func(f *virtualFleet, _ *dataPlane) {
+		api := streamAPIs["chat"]
+		a := f.add("a", chatAnswer)
+		f.ask(chatPath, chat(long(1, 4000)))
+		a.answer(status(503))
+		f.start("keyed", status(418))
+		f.register(backend.Config{ID: "keyed", APIKey: "other"})
+		f.add("b", api.sends(api.token, delayed(time.Minute, func(w http.ResponseWriter, r *http.Request) {
+			io.WriteString(w, api.ending)
+			if named := r.Header.Get(destinationHeader); strings.Count(named, ",") > 1 {
+				f.Errorf("%s includes a backend with another key", named)
+			}
+		})))
+		turns := []string{long(1, 4000), "yes", long(2, 4000)}
+		moved := f.begin(chatPath, chat(turns...))
+		time.Sleep(time.Second)
+		if onA, onB := f.ledger.Load(f.facts("a").Slot), f.ledger.Load(f.facts("b").Slot); onA.Active != 0 || onB.Active != 1 {
+			f.Errorf("a has the load %+v, and b %+v", onA, onB)
+		}
+		f.want(<-moved, 200, api.ending)
+		a.answer(chatAnswer)
+		if r := f.ask(chatPath, chat(append(turns, "yes", "go on")...)); r.backend != "b" {
+			f.Errorf("the follow-up: %v", r)
+		}
+	}, with(func(c *rigConfig) { c.PickerFallbacks = 2 }))
+}
+
+func TestPickerStreamsEndWithoutLoad(t *testing.T) {
+	type script = []*extproc.ProcessingRequest
+	post := http.Header{":method": {"POST"}, ":path": {chatPath}}
+	head, body, ok := requestHeaders(post, false), requestPiece(chat(long(1, 2000)), true), responseHeaders("200", nil, false)
+	buffered := requestHeaders(post, false)
+	buffered.ProtocolConfig = &extproc.ProtocolConfiguration{RequestBodyMode: filter.ProcessingMode_BUFFERED}
+	post.Set("Content-Length", "13")
+	sized, short := requestHeaders(post, false), requestPiece(`{"model":"m"}`, false)
+	large := responsePiece(strings.Repeat("x", 2<<20), false)
+	for name, c := range map[string]struct {
+		sent script
+		code codes.Code
+		last string // in the error, or else in the last message
+	}{
+		"silence":                 {nil, codes.DeadlineExceeded, "no request_headers"},
+		"an empty message":        {script{{}}, codes.InvalidArgument, "an empty message"},
+		"a body first":            {script{body}, codes.InvalidArgument, "want request_headers"},
+		"no path":                 {script{requestHeaders(nil, true)}, codes.InvalidArgument, ":path"},
+		"another mode":            {script{buffered}, codes.InvalidArgument, "FULL_DUPLEX_STREAMED"},
+		"headers twice":           {script{head, head}, codes.InvalidArgument, "want request_body"},
+		"a body behind its end":   {script{head, body, body}, codes.InvalidArgument, "want response_headers"},
+		"more than its length":    {script{sized, short, body}, codes.InvalidArgument, "content-length"},
+		"no status":               {script{head, body, responseHeaders("fine", nil, true)}, codes.InvalidArgument, ":status"},
+		"two responses":           {script{head, body, ok, ok}, codes.InvalidArgument, "want response_body"},
+		"closed in the upload":    {script{head, nil}, codes.Canceled, "closed"},
+		"closed in the answer":    {script{head, body, ok, nil}, codes.Canceled, "closed"},
+		"nothing is taken":        {script{head, body, ok, large}, codes.DeadlineExceeded, "--write-idle"},
+		"an upload that stalls":   {script{head, short}, codes.OK, "upload_timeout"},
+		"the data plane's answer": {script{head, responseHeaders("408", nil, true)}, codes.OK, ""},
+		"trailers": {script{
+			sized, short,
+			{Request: &extproc.ProcessingRequest_RequestTrailers{RequestTrailers: new(extproc.HttpTrailers)}},
+			ok, responsePiece("{}", false),
+			{Request: &extproc.ProcessingRequest_ResponseTrailers{ResponseTrailers: new(extproc.HttpTrailers)}},
+		}, codes.OK, "response_trailers"},
+	} {
+		behindDataPlane(t, name, func(f *virtualFleet, plane *dataPlane) {
+			f.add("a", chatAnswer)
+			ctx, cancel := context.WithCancel(context.Background())
+			defer time.AfterFunc(10*time.Minute, cancel).Stop()
+			stream, err := plane.picker.Process(ctx)
+			f.must(err)
+			for _, m := range c.sent {
+				if m == nil {
+					stream.CloseSend()
+				} else {
+					stream.Send(m)
+				}
+				synctest.Wait()
+			}
+			time.Sleep(2 * time.Minute)
+			f.atRest()
+			var last string
+			m, err := stream.Recv()
+			for ; err == nil; m, err = stream.Recv() {
+				last = m.String()
+			}
+			code := codes.OK
+			if err != io.EOF {
+				code, last = grpcstatus.Code(err), err.Error()
+			}
+			if code != c.code || !strings.Contains(last, c.last) {
+				f.Errorf("ended with %v, %.300q: want %v, %q", code, last, c.code, c.last)
+			}
+		})
+	}
+}

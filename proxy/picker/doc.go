@@ -1,0 +1,15 @@
+// Package picker serves Envoy's external processing protocol as an endpoint picker of the Gateway API
+// Inference Extension. It only translates: each gRPC stream becomes an http.Request and a
+// dataplane.Stream, and the request path of package proxy makes all decisions.
+//
+// # Data and ownership
+//
+// A stream has three goroutines. One receives messages and checks their order, one runs the request
+// path, and gRPC's handler waits. Only the handler's return can end a blocked receive or send, so the
+// other two outlive it briefly; Server.Close waits for them.
+//
+// # Bounds
+//
+// A stream holds at most two received messages of up to 40 MiB. Its first message has 10 s, and a send
+// has Config.WriteIdle. A connection has at most 10,000 streams.
+package picker

@@ -1,0 +1,105 @@
+package picker
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	extproc "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
+	"google.golang.org/grpc"
+	health "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/keepalive"
+
+	"kvca/proxy/internal/dataplane"
+)
+
+const (
+	// maxMessageBytes holds a body of the default limit in one piece.
+	maxMessageBytes = 40 << 20
+	maxStreams      = 10_000
+	// windowBytes is HTTP/2's flow control window of a stream. A fixed one saves gRPC's probing pings.
+	windowBytes = 1 << 20
+	// openTimeout bounds a connection's handshake, and the wait for a stream's first message.
+	openTimeout = 10 * time.Second
+	// pingInterval is the silence before a ping, and the wait for its answer. A data plane that has
+	// vanished holds its load for twice this time.
+	pingInterval = 15 * time.Second
+)
+
+// Config configures a Server. Only TLS may be left out.
+type Config struct {
+	// Pick serves one request, and must not panic: Proxy.Pick of package proxy.
+	Pick func(*http.Request, dataplane.Stream)
+	// Ready answers the health service.
+	Ready func() bool
+	// TLS is required of every connection. If it is nil, a connection may be plain, or use TLS with a
+	// self-signed certificate.
+	TLS *tls.Config
+	// WriteIdle returns how long the data plane may take nothing from a stream.
+	WriteIdle func() time.Duration
+}
+
+// Server is an endpoint picker's gRPC server.
+type Server struct {
+	cfg      Config
+	grpc     *grpc.Server
+	requests context.Context
+	cut      context.CancelCauseFunc
+	work     sync.WaitGroup
+}
+
+// New makes a server. It fails only if it can't make its certificate.
+func New(cfg Config) (*Server, error) {
+	transport, err := newCredentials(cfg.TLS)
+	if err != nil {
+		return nil, err
+	}
+	s := &Server{cfg: cfg}
+	s.requests, s.cut = context.WithCancelCause(context.Background())
+	s.grpc = grpc.NewServer(
+		grpc.Creds(transport), grpc.ConnectionTimeout(openTimeout), grpc.WaitForHandlers(true),
+		grpc.MaxRecvMsgSize(maxMessageBytes), grpc.MaxConcurrentStreams(maxStreams),
+		grpc.StaticStreamWindowSize(windowBytes), grpc.StaticConnWindowSize(16*windowBytes),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingInterval, Timeout: pingInterval}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
+	)
+	extproc.RegisterExternalProcessorServer(s.grpc, processor{server: s})
+	health.RegisterHealthServer(s.grpc, healthService{ready: cfg.Ready})
+	return s, nil
+}
+
+// Serve accepts connections, and closes l at the end. It returns nil after Shutdown or Close.
+func (s *Server) Serve(l net.Listener) error {
+	if err := s.grpc.Serve(l); !errors.Is(err, grpc.ErrServerStopped) {
+		return err
+	}
+	return nil
+}
+
+// Shutdown takes no new streams, and reports whether the open ones have ended within limit.
+func (s *Server) Shutdown(limit time.Duration) bool {
+	ended := make(chan struct{})
+	s.work.Go(func() {
+		s.grpc.GracefulStop()
+		close(ended)
+	})
+	select {
+	case <-ended:
+		return true
+	case <-time.After(limit):
+		return false
+	}
+}
+
+// CutRequests ends the contexts of all requests with that cause. They can still answer their clients.
+func (s *Server) CutRequests(cause error) { s.cut(cause) }
+
+// Close ends all streams, and waits until their requests have released what they hold.
+func (s *Server) Close() {
+	s.grpc.Stop()
+	s.work.Wait()
+}

@@ -1,0 +1,94 @@
+package picker
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	extproc "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Why a stream ends. After a clean end the data plane goes on alone, so a request that has no
+// destination yet must end with an error.
+var (
+	errFinished     = errors.New("the picker has nothing more to say")
+	errCutOff       = status.Error(codes.Aborted, "the response was cut off")
+	errClosedEarly  = status.Error(codes.Canceled, "the data plane closed the stream before the response's end")
+	errNoRequest    = status.Errorf(codes.DeadlineExceeded, "no request_headers came within %v", openTimeout)
+	errWriteStalled = status.Error(codes.DeadlineExceeded, "the data plane has taken nothing for the time of --write-idle")
+)
+
+func malformed(format string, args ...any) error {
+	return status.Errorf(codes.InvalidArgument, format, args...)
+}
+
+// stream is one request's dataplane.Stream.
+type stream struct {
+	grpc      extproc.ExternalProcessor_ProcessServer
+	ctx       context.Context // ends with the stream
+	end       context.CancelCauseFunc
+	messages  chan *extproc.ProcessingRequest // in a valid order
+	forwarded atomic.Bool                     // the request has its destination
+
+	// The rest belongs to the request path's goroutine.
+	writeIdle         time.Duration
+	writeTimer        *time.Timer
+	target            string   // the client's :path
+	subset            []string // nil without a hint
+	request, response message
+	finished          bool // the client has a whole answer
+}
+
+// message is a request or a response as the data plane has it.
+type message struct {
+	header  http.Header
+	hasBody bool // the headers were not its end
+	body    bodyReader
+}
+
+// processor is the external processing service.
+type processor struct {
+	extproc.UnimplementedExternalProcessorServer
+	server *Server
+}
+
+// Process serves one request. It fails with InvalidArgument if the stream is malformed.
+func (p processor) Process(call extproc.ExternalProcessor_ProcessServer) error {
+	s := &stream{grpc: call, messages: make(chan *extproc.ProcessingRequest), writeIdle: p.server.cfg.WriteIdle()}
+	s.ctx, s.end = context.WithCancelCause(call.Context())
+	p.server.work.Go(s.receive)
+	p.server.work.Go(func() { s.end(s.serve(p.server)) })
+	<-s.ctx.Done()
+	if cause := context.Cause(s.ctx); cause != errFinished {
+		return cause
+	}
+	return nil
+}
+
+// serve runs the request path, and returns why the stream ends.
+func (s *stream) serve(server *Server) error {
+	var first *extproc.ProcessingRequest
+	select {
+	case first = <-s.messages:
+	case <-time.After(openTimeout):
+		return errNoRequest
+	case <-s.ctx.Done():
+		return context.Cause(s.ctx)
+	}
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(server.requests, func() { cancel(context.Cause(server.requests)) })()
+	r, err := s.readRequest(ctx, first)
+	if err != nil {
+		return err
+	}
+	server.cfg.Pick(r, s)
+	if !s.finished {
+		return errCutOff
+	}
+	return errFinished
+}
