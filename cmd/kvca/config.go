@@ -61,7 +61,7 @@ func checkConfig(c *cli.Context, given map[string][]string) error {
 	for _, spec := range s.Discover {
 		// This is no warning, so that --strict can check a pod's settings elsewhere.
 		if err := discovery.CheckKubernetes(spec); err != nil {
-			fmt.Fprintf(c.App.ErrWriter, "note: k8s:// finds no backends from here: %v\n", err)
+			fmt.Fprintf(c.App.ErrWriter, "note: %s:// finds no backends from here: %v\n", strings.Split(spec, ":")[0], err)
 			break
 		}
 	}

@@ -42,6 +42,7 @@ func TestChartHoldsTogether(t *testing.T) {
 		"defaults":            "",
 		"everything":          everything,
 		"no list of services": "discovery: {services: null}",
+		"picker":              "{picker: {enabled: true, from: [{podSelector: {}}]}, discovery: {pools: [llama, gpus/qwen]}}",
 		"no discovery": `
 discovery: {services: []}
 backends: [gpu-1=http://10.0.0.11:8000, {id: gpu-2, url: "http://10.0.0.12:8000", weight: 2}]
@@ -101,6 +102,7 @@ func TestChartSettingsTakeThePlaceOfItsOwn(t *testing.T) {
 func TestBackendsTakeThePlaceOfTheServicesThatAreExpected(t *testing.T) {
 	for set, want := range map[string]string{
 		"backends: ['http://10.0.0.11:8000']": "<nil>",
+		"discovery: {pools: [gpus/llama]}":    "[pool://gpus/llama]",
 		"{backends: ['http://10.0.0.11:8000'], discovery: {services: [{service: mine, port: 8000}]}}": "[k8s://mine:8000]",
 	} {
 		if got := values(t, settingsOf(t, charted(t, values(t, set))))["discover"]; fmt.Sprint(got) != want {

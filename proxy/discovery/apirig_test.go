@@ -33,6 +33,7 @@ type fakeAPI struct {
 
 	pods     string // the list of labelled pods; "" forbids it
 	podLists atomic.Int32
+	pool     atomic.Pointer[string] // the spec of the InferencePool llama, "" once it is deleted; items are its pods then
 
 	mu       sync.Mutex
 	token    string
@@ -177,7 +178,10 @@ func (a *fakeAPI) asked(part string) int {
 }
 
 func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.URL.Path == "/api/v1/namespaces/models/pods" {
+	path, selector, pool := "/apis/discovery.k8s.io/v1/namespaces/models/endpointslices", "kubernetes.io/service-name=vllm", a.pool.Load()
+	if pool != nil {
+		path, selector = "/api/v1/namespaces/models/pods", "app=vllm,tier=gpu"
+	} else if r.URL.Path == "/api/v1/namespaces/models/pods" {
 		if a.podLists.Add(1); a.pods == "" {
 			fault(w, 403, "Forbidden", "pods is forbidden")
 		}
@@ -195,7 +199,9 @@ func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fault(w, 401, "Unauthorized", "Unauthorized")
 	case status != 0:
 		fault(w, status, "Forbidden", `endpointslices.discovery.k8s.io is forbidden: User "system:serviceaccount:models:kvca" cannot list resource`)
-	case r.URL.Path != "/apis/discovery.k8s.io/v1/namespaces/models/endpointslices" || q.Get("labelSelector") != "kubernetes.io/service-name=vllm":
+	case r.URL.Path == "/apis/inference.networking.k8s.io/v1/namespaces/models/inferencepools/llama" && *pool != "":
+		fmt.Fprintf(w, `{"kind":"InferencePool","spec":{%s}}`, *pool)
+	case r.URL.Path != path || q.Get("labelSelector") != selector:
 		fault(w, 404, "NotFound", "the server could not find the requested resource")
 	case q.Get("watch") == "":
 		a.list(w, q.Get("continue"))

@@ -22,16 +22,18 @@ const (
 	maxSlices  = 1000
 )
 
-// kubeSource follows the endpoints of one service. Only Run's goroutine uses its fields.
+// kubeSource follows the endpoints of one service, or the pods of one InferencePool.
+// Only Run's goroutine uses its fields.
 type kubeSource struct {
 	sourceStatus
 	backendTemplate
-	api                kubeClient
-	namespace, service string
-	port               portChoice
+	api             kubeClient
+	namespace, name string
+	pool            *poolSpec // nil for a service
+	port            portChoice
 
-	slices  map[string]*endpointSlice
-	version string // resourceVersion to resume the watch from, or ""
+	slices  map[string]*endpointSlice // or pods
+	version string                    // resourceVersion to resume the watch from, or ""
 	listed  time.Time
 	backoff time.Duration
 
@@ -39,17 +41,22 @@ type kubeSource struct {
 	podsDenied bool                 // the API refused the last list of pods
 }
 
-func newKubernetes(spec, rest string, q *query, o Options) (Source, error) {
-	s := &kubeSource{sourceStatus: newSourceStatus(spec, o), api: kubeClient{Kubernetes: o.Kubernetes.withDefaults()}}
+// newKubeSource reads [NAMESPACE/]NAME, and leaves NAME unchecked.
+func newKubeSource(spec, rest string, q *query, o Options) *kubeSource {
+	s := &kubeSource{sourceStatus: newSourceStatus(spec, o), api: kubeClient{Kubernetes: o.Kubernetes.withDefaults()}, name: rest}
 	s.backendTemplate = q.readTemplate("")
-	service := rest
 	if namespace, name, found := strings.Cut(rest, "/"); found {
-		if s.namespace, service = namespace, name; !isKubeName(namespace) {
+		if s.namespace, s.name = namespace, name; !isKubeName(namespace) {
 			q.faults = append(q.faults, fmt.Errorf("namespace %q: want a name as Kubernetes has them", namespace))
 		}
 	}
-	name, port, colon := strings.Cut(service, ":")
-	if s.service = name; !isKubeName(name) || colon && port == "" {
+	return s
+}
+
+func newKubernetes(spec, rest string, q *query, o Options) (Source, error) {
+	s := newKubeSource(spec, rest, q, o)
+	name, port, colon := strings.Cut(s.name, ":")
+	if s.name = name; !isKubeName(name) || colon && port == "" {
 		q.faults = append(q.faults, errors.New("want k8s://[NAMESPACE/]SERVICE[:PORT]"))
 	}
 	var err error
@@ -81,13 +88,6 @@ func (s *kubeSource) Run(ctx context.Context, found func([]backend.Config)) {
 
 // step lists, or watches from where the last step has ended.
 func (s *kubeSource) step(ctx context.Context, found func([]backend.Config)) error {
-	if s.version != "" && time.Since(s.listed) < relistEvery {
-		return s.watch(ctx, found)
-	}
-	return s.list(ctx, found)
-}
-
-func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) error {
 	if s.namespace == "" {
 		namespace, err := s.api.namespace()
 		if err != nil {
@@ -95,7 +95,31 @@ func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) err
 		}
 		s.namespace = namespace
 	}
-	all, version, err := s.api.list(ctx, s.namespace, s.service)
+	if s.pool != nil {
+		if exists, err := s.readPool(ctx, found); !exists {
+			return err
+		}
+	}
+	if s.version != "" && time.Since(s.listed) < relistEvery {
+		return s.watch(ctx, found)
+	}
+	return s.list(ctx, found)
+}
+
+// collection names what the source lists and watches.
+func (s *kubeSource) collection() collection {
+	if s.pool != nil {
+		return s.pool.pods(s.namespace, s.name)
+	}
+	return collection{
+		what: "the slices of " + s.name, path: "/apis/discovery.k8s.io/v1/namespaces/" + s.namespace + "/endpointslices",
+		selector: "kubernetes.io/service-name=" + s.name, watchFor: watchDuration,
+		rights: "list and watch on endpointslices of discovery.k8s.io in namespace " + s.namespace,
+	}
+}
+
+func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) error {
+	all, version, err := s.api.list(ctx, s.collection())
 	if err != nil {
 		return err
 	}
@@ -107,7 +131,7 @@ func (s *kubeSource) list(ctx context.Context, found func([]backend.Config)) err
 
 func (s *kubeSource) watch(ctx context.Context, found func([]backend.Config)) error {
 	began, gotEvent := time.Now(), false
-	err := s.api.watch(ctx, s.namespace, s.service, s.version, func(e *event) error {
+	err := s.api.watch(ctx, s.collection(), s.version, func(e *event) error {
 		if err := s.applyEvent(e); err != nil {
 			return err
 		}
@@ -132,7 +156,7 @@ func (s *kubeSource) applyEvent(e *event) error {
 	case "BOOKMARK":
 	case "ADDED", "MODIFIED":
 		if s.slices[e.slice.Metadata.Name] == nil && len(s.slices) >= maxSlices {
-			return fmt.Errorf("service %s has more than %d slices", s.service, maxSlices)
+			return fmt.Errorf("there are more than %d", maxSlices)
 		}
 		s.slices[e.slice.Metadata.Name] = &e.slice
 	case "DELETED":
@@ -147,20 +171,27 @@ func (s *kubeSource) applyEvent(e *event) error {
 }
 
 func (s *kubeSource) reportBackends(found func([]backend.Config)) {
-	list, odd := backendsOf(s.slices, s.port, s.backendTemplate)
+	list, odd := s.backends()
 	s.recordSuccess()
-	if len(s.slices) == 0 { // a service without pods still has one
-		s.warnMissing(fmt.Errorf("namespace %s has no EndpointSlice of a service %s: check both names", s.namespace, s.service))
+	if len(s.slices) == 0 && s.pool == nil { // a service without pods still has one
+		s.warnMissing(fmt.Errorf("namespace %s has no EndpointSlice of a service %s: check both names", s.namespace, s.name))
 	} else {
 		s.warnUnusable(odd)
 	}
 	s.reportIfChanged(list, found)
 }
 
-// CheckKubernetes returns an error for a k8s:// spec outside a pod, where it can't work. It contacts
+func (s *kubeSource) backends() ([]backend.Config, error) {
+	if s.pool != nil {
+		return s.pool.backends(s.slices, s.namespace, s.backendTemplate)
+	}
+	return backendsOf(s.slices, s.port, s.backendTemplate)
+}
+
+// CheckKubernetes returns an error for a k8s:// or pool:// spec outside a pod, where it can't work. It contacts
 // nothing, and accepts all other specs.
 func CheckKubernetes(spec string) error {
-	if !strings.HasPrefix(spec, "k8s:") {
+	if !strings.HasPrefix(spec, "k8s:") && !strings.HasPrefix(spec, "pool:") {
 		return nil
 	}
 	_, err := new(kubeClient).base()

@@ -126,15 +126,21 @@ func (a *kubeClient) connect(base string) error {
 	return nil
 }
 
-// slicesPath returns the path and query of a service's EndpointSlices.
-func slicesPath(namespace, service string, query url.Values) string {
-	query.Set("labelSelector", "kubernetes.io/service-name="+service)
-	return "/apis/discovery.k8s.io/v1/namespaces/" + namespace + "/endpointslices?" + query.Encode()
+// collection is the objects of one kind that have certain labels.
+type collection struct {
+	path, selector string
+	watchFor       time.Duration // the API ends a watch after that
+	what, rights   string        // for errors: their name, and what a service account needs to read them
+}
+
+func (c collection) target(query url.Values) string {
+	query.Set("labelSelector", c.selector)
+	return c.path + "?" + query.Encode()
 }
 
 // request gets a path of the API. It rereads the rotating token and sends it only over TLS. It
 // follows no redirects, which would leak the token.
-func (a *kubeClient) request(ctx context.Context, namespace, path, accept string) (io.ReadCloser, error) {
+func (a *kubeClient) request(ctx context.Context, rights, path, accept string) (io.ReadCloser, error) {
 	base, err := a.base()
 	if err == nil {
 		err = a.connect(base)
@@ -164,7 +170,7 @@ func (a *kubeClient) request(ctx context.Context, namespace, path, accept string
 	}
 	if resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close()
-		return nil, statusError(resp, namespace)
+		return nil, statusError(resp, rights)
 	}
 	return resp.Body, nil
 }
@@ -179,7 +185,10 @@ type apiStatus struct {
 // deniedError says that the service account lacks a right.
 type deniedError struct{ error }
 
-func statusError(resp *http.Response, namespace string) error {
+// notFoundError says that there is no such object, or no such kind.
+type notFoundError struct{ error }
+
+func statusError(resp *http.Response, rights string) error {
 	var status apiStatus
 	text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // the message is optional
 	_ = json.Unmarshal(text, &status)
@@ -187,22 +196,25 @@ func statusError(resp *http.Response, namespace string) error {
 	case http.StatusGone:
 		return errGone
 	case http.StatusUnauthorized, http.StatusForbidden:
-		return deniedError{fmt.Errorf("the API answers %d (%.300s): give the pod's service account list and watch on endpointslices of discovery.k8s.io in namespace %s", resp.StatusCode, status.Message, namespace)}
+		return deniedError{fmt.Errorf("the API answers %d (%.300s): give the pod's service account %s", resp.StatusCode, status.Message, rights)}
 	}
 	err := fmt.Errorf("the API answers %d (%.300s): want 200", resp.StatusCode, status.Message)
+	if resp.StatusCode == http.StatusNotFound {
+		return notFoundError{err}
+	}
 	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode >= http.StatusInternalServerError {
 		return unreachableError{err}
 	}
 	return err
 }
 
-// list returns all of a service's slices and their resourceVersion.
-func (a *kubeClient) list(ctx context.Context, namespace, service string) (map[string]*endpointSlice, string, error) {
+// list returns all of a collection's objects and their resourceVersion.
+func (a *kubeClient) list(ctx context.Context, c collection) (map[string]*endpointSlice, string, error) {
 	all := make(map[string]*endpointSlice)
-	path := slicesPath(namespace, service, url.Values{"limit": {strconv.Itoa(pageItems)}})
-	version, err := a.listPages(ctx, namespace, path, "application/json", func(s *endpointSlice) error {
+	path := c.target(url.Values{"limit": {strconv.Itoa(pageItems)}})
+	version, err := a.listPages(ctx, c.rights, path, "application/json", func(s *endpointSlice) error {
 		if all[s.Metadata.Name] = s; len(all) > maxSlices {
-			return fmt.Errorf("it has more than %d slices", maxSlices)
+			return fmt.Errorf("there are more than %d", maxSlices)
 		}
 		return nil
 	})
@@ -210,12 +222,12 @@ func (a *kubeClient) list(ctx context.Context, namespace, service string) (map[s
 		err = errors.New("the answer has no resourceVersion")
 	}
 	if err != nil {
-		return nil, "", fmt.Errorf("list the slices of %s: %w", service, err)
+		return nil, "", fmt.Errorf("list %s: %w", c.what, err)
 	}
 	return all, version, nil
 }
 
-// listPage is one page of a list. Of other objects than slices, it has only the metadata.
+// listPage is one page of a list.
 type listPage struct {
 	Metadata objectMeta      `json:"metadata"`
 	Items    []endpointSlice `json:"items"`
@@ -223,11 +235,11 @@ type listPage struct {
 
 // listPages passes each item of a list to take, and returns the list's resourceVersion. path must
 // have a query.
-func (a *kubeClient) listPages(ctx context.Context, namespace, path, accept string, take func(*endpointSlice) error) (string, error) {
+func (a *kubeClient) listPages(ctx context.Context, rights, path, accept string, take func(*endpointSlice) error) (string, error) {
 	next := path
 	for range maxPages {
 		var page listPage
-		err := a.readPage(ctx, namespace, next, accept, &page)
+		err := a.readPage(ctx, rights, next, accept, &page)
 		for i := 0; i < len(page.Items) && err == nil; i++ {
 			err = take(&page.Items[i])
 		}
@@ -239,10 +251,10 @@ func (a *kubeClient) listPages(ctx context.Context, namespace, path, accept stri
 	return "", fmt.Errorf("more than %d pages", maxPages)
 }
 
-func (a *kubeClient) readPage(ctx context.Context, namespace, path, accept string, into *listPage) error {
+func (a *kubeClient) readPage(ctx context.Context, rights, path, accept string, into any) error {
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 	defer cancel()
-	body, err := a.request(ctx, namespace, path, accept)
+	body, err := a.request(ctx, rights, path, accept)
 	if err != nil {
 		return err
 	}

@@ -15,12 +15,13 @@ import (
 	"kvca/state"
 )
 
-// endpointSlice is what is needed of an EndpointSlice of discovery.k8s.io/v1.
+// endpointSlice is what is needed of an EndpointSlice of discovery.k8s.io/v1. Pods are read into it too.
 type endpointSlice struct {
 	Metadata    objectMeta  `json:"metadata"`
 	AddressType string      `json:"addressType"`
 	Endpoints   []endpoint  `json:"endpoints"`
 	Ports       []slicePort `json:"ports"`
+	Status      podStatus   `json:"status"` // of a pod
 }
 
 type objectMeta struct {
@@ -28,6 +29,9 @@ type objectMeta struct {
 	ResourceVersion string            `json:"resourceVersion"`
 	Continue        string            `json:"continue"` // of a list that has more pages
 	Labels          map[string]string `json:"labels"`
+
+	UID               string `json:"uid"`
+	DeletionTimestamp string `json:"deletionTimestamp"`
 }
 
 type slicePort struct {

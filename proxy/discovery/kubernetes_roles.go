@@ -74,7 +74,7 @@ func (a *kubeClient) listPodRoles(ctx context.Context, namespace string) (map[st
 	defer cancel()
 	roles := make(map[string]string)
 	query := url.Values{"labelSelector": {roleLabel}, "limit": {strconv.Itoa(5 * pageItems)}}
-	_, err := a.listPages(ctx, namespace, "/api/v1/namespaces/"+namespace+"/pods?"+query.Encode(), metadataOnly, func(pod *endpointSlice) error {
+	_, err := a.listPages(ctx, "list on pods", "/api/v1/namespaces/"+namespace+"/pods?"+query.Encode(), metadataOnly, func(pod *endpointSlice) error {
 		roles[pod.Metadata.Name] = pod.Metadata.labelledRole()
 		return nil
 	})

@@ -20,19 +20,19 @@ type event struct {
 }
 
 // watch passes each event after version to take. It returns nil when the server ends the watch.
-func (a *kubeClient) watch(ctx context.Context, namespace, service, version string, take func(*event) error) error {
-	ctx, cancel := context.WithTimeout(ctx, watchDuration+watchSlack)
+func (a *kubeClient) watch(ctx context.Context, c collection, version string, take func(*event) error) error {
+	ctx, cancel := context.WithTimeout(ctx, c.watchFor+watchSlack)
 	defer cancel()
-	body, err := a.request(ctx, namespace, slicesPath(namespace, service, url.Values{
+	body, err := a.request(ctx, c.rights, c.target(url.Values{
 		"watch": {"1"}, "allowWatchBookmarks": {"true"}, "resourceVersion": {version},
-		"timeoutSeconds": {strconv.Itoa(int(timing.Jitter(watchDuration).Seconds()))},
+		"timeoutSeconds": {strconv.Itoa(int(timing.Jitter(c.watchFor).Seconds()))},
 	}), "application/json")
 	if err == nil {
 		defer body.Close()
 		err = readEvents(body, take)
 	}
 	if err != nil {
-		return fmt.Errorf("watch the slices of %s: %w", service, err)
+		return fmt.Errorf("watch %s: %w", c.what, err)
 	}
 	return nil
 }

@@ -44,13 +44,14 @@ var kinds = map[string]func(spec, rest string, q *query, o Options) (Source, err
 	"dns":  newDNS,
 	"srv":  newSRV,
 	"k8s":  newKubernetes,
+	"pool": newInferencePool,
 }
 
-const wantSpec = "want file:PATH, dns://NAME:PORT, srv://NAME or k8s://[NAMESPACE/]SERVICE[:PORT]"
+const wantSpec = "want file:PATH, dns://NAME:PORT, srv://NAME, pool://[NAMESPACE/]NAME or k8s://[NAMESPACE/]SERVICE[:PORT]"
 
 // Parse returns the source for a spec, without contacting it. The forms are file:PATH,
-// dns://NAME:PORT, srv://NAME and k8s://[NAMESPACE/]SERVICE[:PORT]. All but the first take common
-// backend settings as ?KEY=VALUE&....
+// dns://NAME:PORT, srv://NAME, pool://[NAMESPACE/]NAME and k8s://[NAMESPACE/]SERVICE[:PORT]. All but
+// the first take common backend settings as ?KEY=VALUE&....
 func Parse(spec string, o Options) (Source, error) {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Resolver == nil {

@@ -70,7 +70,7 @@ func (s *Settings) backendOptions() []*Option {
 
 func (s *Settings) discoveryOptions() []*Option {
 	return []*Option{
-		newOption("discover", "source of backends: file:PATH, dns://NAME:PORT, srv://NAME or k8s://[NAMESPACE/]SERVICE[:PORT]; common settings follow as ?KEY=VALUE").
+		newOption("discover", "source of backends: file:PATH, dns://NAME:PORT, srv://NAME, pool://[NAMESPACE/]NAME or k8s://[NAMESPACE/]SERVICE[:PORT]; common settings follow as ?KEY=VALUE").
 			list("SPEC", func(v string) error {
 				s.Discover = append(s.Discover, v)
 				_, err := discovery.Parse(v, discovery.Options{})

@@ -49,6 +49,9 @@ discovery:
       port: 8000
     - service: vllm
       port: 8000
+  # InferencePools, each as [NAMESPACE/]NAME. They take the place of the two services above.
+  # Their targetPorts must be in networkPolicy.enginePorts.
+  pools: []
   # Lets the gateway list the pods of these namespaces, to read their label llm-d.ai/role.
   # The same label on a service needs no such right.
   podRoles: false
@@ -140,6 +143,12 @@ httpRoute:
   parentRefs: []
   # The names that clients use; empty for all that the Gateway listens for.
   hostnames: []
+
+# The endpoint picker, for an InferencePool's endpointPickerRef: the service NAME-picker, port 9002.
+picker:
+  enabled: false
+  # The gateway's pods, as a list of Kubernetes' peers. The network policy needs it.
+  from: []
 
 serviceAccount:
   # Without it name has to be one that is there.

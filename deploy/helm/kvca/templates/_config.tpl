@@ -1,20 +1,24 @@
-{{/* The services that engines are found behind. Those that values.yaml has are for charts that are told of no engine: none beside the value backends. */}}
+{{/* The services that engines are found behind. Those that values.yaml has are for charts that are told of no engine: none beside backends or pools. */}}
 {{- define "kvca.services" -}}
 {{- $services := .Values.discovery.services | default list }}
 {{- $untouched := list (dict "service" "vllm-engines" "port" 8000) (dict "service" "vllm" "port" 8000) }}
-{{- if and .Values.backends (eq (toJson $services) (toJson $untouched)) }}
+{{- if and (or .Values.backends .Values.discovery.pools) (eq (toJson $services) (toJson $untouched)) }}
 {{- $services = list }}
 {{- end }}
 {{- toJson $services }}
 {{- end }}
 
-{{/* The services whose endpoints the pods may read: those above, and those in config.discover. */}}
+{{/* The services whose endpoints the pods may read: those above, and those in config.discover. Pools follow them. */}}
 {{- define "kvca.watched" -}}
 {{- $services := include "kvca.services" . | fromJsonArray }}
 {{- range regexFindAll `"k8s://[^"?]+` (toJson .Values.config.discover) -1 }}
 {{- $path := splitList "/" (trimPrefix `"k8s://` .) }}
 {{- $address := splitList ":" (last $path) }}
 {{- $services = append $services (dict "namespace" (join "" (initial $path)) "service" (first $address)) }}
+{{- end }}
+{{- range regexFindAll `"pool://[^"?]+` (toJson (include "kvca.settings" . | fromJson).discover) -1 }}
+{{- $path := splitList "/" (trimPrefix `"pool://` .) }}
+{{- $services = append $services (dict "namespace" (join "" (initial $path)) "pool" (last $path)) }}
 {{- end }}
 {{- toJson $services }}
 {{- end }}
@@ -37,6 +41,9 @@
 {{- $found := list }}
 {{- range (include "kvca.services" . | fromJsonArray) }}
 {{- $found = append $found (include "kvca.discover" .) }}
+{{- end }}
+{{- range .Values.discovery.pools }}
+{{- $found = append $found (printf "pool://%s" .) }}
 {{- end }}
 {{- with $found }}
 {{- $_ := set $made "discover" . }}

@@ -20,7 +20,7 @@ port can't be told. A policy applies to the pods' ports, so a service's port nam
 {{- $settings := first . }}
 {{- $namespace := last . }}
 {{- $ports := include "kvca.urlPorts" (pick $settings "backend" "discover" "events") | fromJsonArray }}
-{{- $unknown := regexFindAll `(srv|file):[^"?,\s]+` (toJson $settings.discover) -1 | default list }}
+{{- $unknown := regexFindAll `(srv|file|pool):[^"?,\s]+` (toJson $settings.discover) -1 | default list }}
 {{- range $source := regexFindAll `k8s://[^"?,\s]+` (toJson $settings.discover) -1 }}
 {{- $path := splitList "/" (trimPrefix "k8s://" $source) }}
 {{- $address := splitList ":" (last $path) }}

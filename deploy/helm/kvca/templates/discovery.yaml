@@ -1,8 +1,12 @@
 {{- include "kvca.fillDefaults" . }}
 {{- /* What discovery reads, once in each namespace that has engines. */}}
 {{- $spaces := list }}
+{{- $withPools := list }}
 {{- range (include "kvca.watched" . | fromJsonArray) }}
 {{- $spaces = append $spaces (default $.Release.Namespace .namespace) }}
+{{- if .pool }}
+{{- $withPools = append $withPools (last $spaces) }}
+{{- end }}
 {{- end }}
 {{- range uniq $spaces }}
 {{- $name := printf "%s-discovery" (include "kvca.fullname" $) }}
@@ -22,7 +26,14 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, list, watch]
-  {{- if $.Values.discovery.podRoles }}
+  {{- if has . $withPools }}
+  - apiGroups: [inference.networking.k8s.io]
+    resources: [inferencepools]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list, watch]
+  {{- else if $.Values.discovery.podRoles }}
   - apiGroups: [""]
     resources: [pods]
     verbs: [list]

@@ -47,6 +47,15 @@ spec:
         - port: gossip-udp
           protocol: UDP
         - port: link
+    {{- if (.Values.picker).enabled }}
+    {{- if not .Values.picker.from }}
+    {{- fail "picker.enabled is on and picker.from is empty: want the gateway's pods, such as [{podSelector: {}}] for this namespace" }}
+    {{- end }}
+    - from:
+        {{- toYaml .Values.picker.from | nindent 8 }}
+      ports:
+        - port: picker
+    {{- end }}
     {{- with $p.agentsFrom }}
     - from:
         {{- toYaml . | nindent 8 }}

@@ -66,3 +66,23 @@ spec:
     - name: link
       port: {{ .Values.ports.link }}
       targetPort: link
+{{- if (.Values.picker).enabled }}
+---
+# For an InferencePool's endpointPickerRef. Any node picks for any request.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kvca.fullname" . }}-picker
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "kvca.labels" . | nindent 4 }}
+    app.kubernetes.io/component: picker
+spec:
+  selector:
+    {{- include "kvca.selector" . | nindent 4 }}
+  ports:
+    - name: grpc-picker
+      port: 9002
+      targetPort: picker
+      appProtocol: http2
+{{- end }}

@@ -119,6 +119,10 @@ spec:
               value: {{ printf ":%v" .Values.ports.gossip | quote }}
             - name: KVCA_LINK
               value: {{ printf ":%v" .Values.ports.link | quote }}
+            {{- if (.Values.picker).enabled }}
+            - name: KVCA_PICKER
+              value: "[::]:9002"
+            {{- end }}
             {{- with .Values.goMemLimit }}
             - name: GOMEMLIMIT
               value: {{ . | quote }}
@@ -168,6 +172,10 @@ spec:
               protocol: UDP
             - name: link
               containerPort: {{ .Values.ports.link }}
+            {{- if (.Values.picker).enabled }}
+            - name: picker
+              containerPort: 9002
+            {{- end }}
           {{- $https := and .Values.tls.secret .Values.tls.admin }}
           # Ready takes up to 5 s beside peers, 3 s for backends that don't answer.
           startupProbe:
