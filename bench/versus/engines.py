@@ -56,6 +56,7 @@ def start_ollama(bed: Testbed, cores: str) -> Engine:
     server.wait_until(lambda: fetch(port, "/api/version"))
     (bed.scratch / "Modelfile").write_text(
         f"FROM {bed.tools}/model/model.gguf\nPARAMETER num_thread 1\n"
+        "PARAMETER num_predict 16\n"  # unless a request says more: random weights never stop
         f'TEMPLATE """{OLLAMA_TEMPLATE}"""\n'
     )
     bed.start(program, "create", MODEL, **variables).finish(START_SECONDS)

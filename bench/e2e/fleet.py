@@ -1,0 +1,145 @@
+"""What parts G and H share: stub engines, a cluster, and the command line TOOLS KVCA REPORT."""
+
+import hashlib
+import http.client
+import json
+import sys
+import tempfile
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass
+from functools import partial
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from checks import Admin, Checks
+from processes import HOST, PORTS, Process, Testbed
+from routers import linked
+
+WAIT_SECONDS = 120
+TOKEN = b'data: {"choices":[{"index":0,"delta":{"content":"x"}}]}\n\n'
+DONE = b"data: [DONE]\n\n"
+
+
+class StubEngine(ThreadingHTTPServer):
+    """Serves the model m. A stream sends one token, and ends when finish is set."""
+
+    request_queue_size = 256
+
+    def __init__(self) -> None:
+        super().__init__((HOST, next(PORTS)), StubHandler)
+        self.url = f"http://{HOST}:{self.server_port}"
+        self.flushes = 0
+        self.finish = threading.Event()
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+class StubHandler(BaseHTTPRequestHandler):
+    """Answers a POST with the engine's URL and the body's checksum."""
+
+    server: StubEngine
+    protocol_version = "HTTP/1.1"
+    wbufsize = -1  # one write for a whole answer
+
+    def log_message(self, format: str, *args: object) -> None:
+        """Log nothing."""
+
+    def handle(self) -> None:
+        """Serve a connection, which the client may cut."""
+        with suppress(ConnectionError):
+            super().handle()
+
+    def answer(self, content: object, status: int = 200) -> None:
+        """Send JSON."""
+        body = json.dumps(content).encode()
+        self.send_response(status)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def read_body(self) -> bytes:
+        """Read a body of known length, or a chunked one."""
+        if "Transfer-Encoding" not in self.headers:
+            return self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        chunks = []
+        while size := int(self.rfile.readline(), 16):
+            chunks.append(self.rfile.read(size + 2)[:-2])
+        self.rfile.readline()
+        return b"".join(chunks)
+
+    def do_GET(self) -> None:
+        """Answer what routers ask of SGLang."""
+        if self.path == "/v1/models":
+            self.answer({"data": [{"id": "m", "owned_by": "sglang"}]})
+        elif self.path.endswith("_info"):
+            self.answer({"model_path": "m", "served_model_name": "m"})
+        else:
+            self.answer({}, 200 if self.path.startswith("/health") else 404)
+
+    def do_POST(self) -> None:
+        """Answer a flush, a stream or any other request."""
+        body = self.read_body()
+        self.server.flushes += self.path == "/flush_cache"
+        if b'"stream": true' not in body:
+            checksum = hashlib.sha256(body).hexdigest()
+            self.answer({"engine": self.server.url, "sha256": checksum})
+            return
+        self.send_response(200)
+        self.send_header("Content-Type", "text/event-stream")
+        self.send_header("Connection", "close")
+        self.end_headers()
+        self.wfile.write(TOKEN)
+        self.wfile.flush()
+        self.server.finish.wait(WAIT_SECONDS)
+        self.connection.sendall(DONE)
+
+
+def connect(port: int) -> http.client.HTTPConnection:
+    """Return a connection to loopback whose waits end after WAIT_SECONDS."""
+    return http.client.HTTPConnection(HOST, port, timeout=WAIT_SECONDS)
+
+
+def call(port: int, method: str, path: str, body: object = None) -> tuple[int, bytes]:
+    """Send a request with a JSON body, or none. Return the status and the answer."""
+    with closing(connect(port)) as connection:
+        data = None if body is None else json.dumps(body)
+        connection.request(method, path, data, {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+@dataclass
+class Node:
+    """A running KVCA node and its client port."""
+
+    process: Process
+    port: int
+    admin: Admin
+
+
+def start_cluster(bed: Testbed, urls: list[str], flags: list[str]) -> list[Node]:
+    """Start node-0, node-1 and so on, one for each entry of flags, and wait for their links."""
+    nodes = {}
+    gossip = [f"{HOST}:{next(PORTS)}" for _ in flags]
+    backends = [f"--backend={url}" for url in urls]
+    for i, own in enumerate(flags):
+        port, admin = next(PORTS), next(PORTS)
+        options = f"""--node-name node-{i} --listen {HOST}:{port} --admin {HOST}:{admin}
+            --gossip {gossip[i]} --link {HOST}:{next(PORTS)} {own}""".split()
+        options += ["--join", gossip[0]] if i else []
+        process = bed.start(bed.kvca, "serve", *options, *backends)
+        nodes[admin] = Node(process, port, Admin(f"http://{HOST}:{admin}"))
+    for admin, node in nodes.items():
+        node.process.wait_until(partial(linked, admin, len(flags)))
+    return list(nodes.values())
+
+
+def run_part(part: Callable[[Testbed, Checks], None]) -> None:
+    """Run a part, end its processes, and exit with 1 if a check has failed."""
+    tools, kvca, report = (Path(path).resolve() for path in sys.argv[1:])
+    checks = Checks(report)
+    with tempfile.TemporaryDirectory() as scratch, ExitStack() as cleanup:
+        part(Testbed(tools, kvca, Path(scratch), cleanup), checks)
+    sys.exit(checks.failed > 0)
