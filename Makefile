@@ -26,6 +26,10 @@ test: format vet staticcheck deploy-check ## Check format, vet, staticcheck and 
 	$(GO) test -race -timeout 20m ./...
 	$(GO) test -timeout 10m -run 'FollowUpsStay|PublisherKnows|SourcesAgree|RefusalsPerRequest|PlaceBatches' ./cluster ./cluster/kvsync ./bench/sim
 
+.PHONY: lint
+lint: ## Lint the Python, shell and JavaScript files; needs Python and npm.
+	.ci/lint
+
 .PHONY: docs
 docs: ## Regenerate the manual's tables of flags, metrics and error codes, and check its links.
 	$(GO) test ./cmd/kvca -run '^TestManual' -update
@@ -133,12 +137,12 @@ kube: build ## The chart against a real Kubernetes control plane, under load; ta
 
 .PHONY: fuzz
 fuzz: ## Fuzz the decoders for a minute each.
-	for p in $$($(GO) list ./state/... ./cluster/...); do \
+	for p in $$($(GO) list ./...); do \
 	  for t in $$($(GO) test -list '^Fuzz' $$p | grep '^Fuzz'); do \
 	    $(GO) test -run '^$$' -fuzz "^$$t$$" -fuzztime 60s $$p || exit 1; done; done
 
 .PHONY: e2e
-e2e: ## The Python clients, and two real vLLM engines where they can be installed.
+e2e: ## Test with real clients, engines, routers and Envoy, where they can be installed.
 	OUT=$(RESULTS)/e2e.txt bash bench/e2e/run.sh
 
 VERSUS_TOOLS ?= $(TOOLS)/versus
