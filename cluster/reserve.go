@@ -109,8 +109,9 @@ type attempt struct {
 func (a *attempt) reserve(ctx context.Context) (ledger.Grant, bool) {
 	limit := a.validUpTo()
 	for refusals := 0; ; refusals++ {
-		if refusals > 0 && (refusals%refusalsPerPause == 0 || a.cheapest().Score > limit) {
-			a.backOff(ctx)
+		outdated := a.cheapest().Score > limit
+		if outdated || refusals > 0 && refusals%refusalsPerPause == 0 {
+			a.backOff(ctx, outdated)
 			limit = a.validUpTo()
 		}
 		best := a.cheapest()

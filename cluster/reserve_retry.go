@@ -17,7 +17,8 @@ const (
 	// to maxBackoff. That lets small requests go first.
 	backoffBytes = 8 << 10
 	maxBackoff   = 16 * time.Millisecond
-	// leadShare is the part of a backend's lead that may be used up before peers have heard of it.
+	// leadShare is the part of a backend's lead that may be used up before peers have heard of it. A
+	// request that asks uses half of it, since it starts from loads that are newer than its costs.
 	leadShare = 0.125
 )
 
@@ -26,12 +27,16 @@ func (a *attempt) isLastAsk(refusals int) bool {
 	return refusals >= maxRefusals || a.deadline-a.loads.cfg.Now() < 2*a.lastCall
 }
 
-// backOff pauses, and then reads costs and loads again.
-func (a *attempt) backOff(ctx context.Context) {
+// backOff pauses, and then reads costs and loads again. With outdated costs it waits for a flush of the
+// peers, which brings their announcements.
+func (a *attempt) backOff(ctx context.Context, outdated bool) {
 	cfg := &a.loads.cfg
-	bySize := time.Duration(a.o.Candidates[a.cheapest().Index].Novel) * time.Millisecond / backoffBytes
+	pause := time.Duration(a.o.Candidates[a.cheapest().Index].Novel) * time.Millisecond / backoffBytes
+	if outdated {
+		pause = max(pause, cfg.FlushEvery)
+	}
 	jitter := time.Duration(cfg.Rand() % uint64(maxJitter))
-	a.loads.waiter.wait(ctx, nil, min(bySize, maxBackoff)+jitter)
+	a.loads.waiter.wait(ctx, nil, min(pause, maxBackoff)+jitter)
 	a.reprice()
 	clear(a.reported[:])
 	a.survey()
@@ -54,5 +59,5 @@ func (a *attempt) validUpTo() float64 {
 			replica = min(replica, score)
 		}
 	}
-	return best.Score + max(leadShare*(replica-best.Score), clearMargin*a.step(lead))
+	return best.Score + max(leadShare/2*(replica-best.Score), clearMargin*a.step(lead))
 }
