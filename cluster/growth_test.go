@@ -100,3 +100,15 @@ func TestBackendAddedLateGetsItsLocations(t *testing.T) {
 		}
 	})
 }
+
+func TestNewBackendHasLoadOfAllNodesAtOnce(t *testing.T) {
+	inBubble(t, 103, func(w *world) {
+		w.startFronts(3, 0, time.Millisecond)
+		for _, n := range w.nodes {
+			n.c.Open(0, backendID(0)) // no list of backends has it yet
+			n.reserve(1, -1)
+		}
+		time.Sleep(2 * defaultFlush)
+		w.eventually("loads agree", 0, func() string { return w.loadsAgree(1) })
+	})
+}

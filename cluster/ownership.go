@@ -69,6 +69,11 @@ func (o *ownership) assignOwner(e *backendState) {
 	if int(e.slot) < len(v.ownerOf) {
 		v.ownerOf = slices.Clone(v.ownerOf) // readers may still use the old view, but not beyond its end
 	}
+	if v.backendOwner(e.key) == v.self && !v.alone() {
+		// Until their lists arrive, peers that get the backend at the same time own it too. Taking it over
+		// as from another owner makes their subtotals count.
+		e.role = ledger.Follower
+	}
 	o.setOwner(&v, e, o.cfg.Now())
 	o.view.Store(&v)
 }
