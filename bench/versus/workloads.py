@@ -38,7 +38,7 @@ def pinned(workload: Workload) -> Workload:
         concurrent=workload.concurrent // 2,
         conversations=workload.conversations // 2,
         pinned=True,
-        routers=SINGLE,
+        routers=tuple(router for router in workload.routers if router in SINGLE),
     )
 
 
@@ -47,20 +47,21 @@ DOCUMENTS = Workload(
 )
 ASSISTANT = Workload(1500, concurrent=16, conversations=32)
 FEW_USERS = Workload(2000, concurrent=4, conversations=4, turns=10, pause_ms=1000)
+NO_SIMILARITY = replace(
+    ASSISTANT, llama_flags="--slot-prompt-similarity 0", routers=("kvca", "smg")
+)
 WORKLOADS = {
     "documents": DOCUMENTS,
     "assistant": ASSISTANT,
     "few-users": FEW_USERS,
     # sglang-router does not become ready before Ollama.
     "few-users-ollama": replace(FEW_USERS, ollama=True, routers=("kvca", "smg")),
-    "assistant-no-similarity": replace(
-        ASSISTANT, llama_flags="--slot-prompt-similarity 0", routers=("kvca", "smg")
-    ),
+    "assistant-no-similarity": NO_SIMILARITY,
     "documents-no-cache-ram": replace(
         DOCUMENTS, llama_flags="--cache-ram 0", routers=("kvca",)
     ),
-    "documents-pinned": pinned(DOCUMENTS),
     "assistant-pinned": pinned(ASSISTANT),
+    "assistant-no-similarity-pinned": pinned(NO_SIMILARITY),
 }
 
 
