@@ -1,5 +1,6 @@
 // Package member tracks the nodes of the cluster by gossip (hashicorp/memberlist), and spreads
-// facts: small last-writer-wins entries that every node should know.
+// facts: small last-writer-wins entries that every node should know. It also carries an [Update]
+// to a member whose link is down. Both are MessagePack (codec.go).
 //
 // # Data
 //
