@@ -71,7 +71,7 @@ bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go rever
 	$(GO) run ./bench/run leavers -out leavers.txt
 
 .PHONY: bench-cluster
-bench-cluster: build ## Measure what a cluster costs, keeps and survives.
+bench-cluster: build ## Measure a cluster's CPU, traffic, affinity and recovery from faults.
 	$(GO) run ./bench/run cpu -nodes 3,8,16 -out cluster-cpu.txt
 	$(GO) run ./bench/run traffic -out cluster-traffic.txt
 	$(GO) run ./bench/run bystander -out cluster-bystander.txt
@@ -90,7 +90,7 @@ sim: build ## Play traces in virtual time against other routers' rules; TRACES=D
 	$(GO) run ./bench/run world -out world.txt
 
 .PHONY: bench-peers
-bench-peers: build ## Install the peers and measure them in the same run.
+bench-peers: build ## Install other routers, and compare their CPU per request with KVCA's.
 	$(GO) run ./bench/run peers-install
 	$(GO) run ./bench/run cpu -slice 2s -gateways all -out cpu-peers.txt
 
@@ -98,7 +98,7 @@ bench-peers: build ## Install the peers and measure them in the same run.
 SEED ?= 1
 
 .PHONY: soak
-soak: build ## Two million distinct prompts, a cluster that is parted, and an hour of one fault after the other.
+soak: build ## Two million distinct prompts, a network partition, and an hour of fault injection.
 	$(GO) run ./bench/run memory -count 2000000 -bytes 3072 -out soak.txt
 	$(GO) run ./bench/run partition -out cluster-partition.txt
 	$(GO) run ./bench/run endure -time 1h -pause 3s -seed $(SEED) -out endure.txt
@@ -108,7 +108,7 @@ soak-short: build ## Ninety seconds of fault injection in a busy cluster; SEED=N
 	$(GO) run ./bench/run endure -time 90s -seed $(SEED)
 
 .PHONY: operate
-operate: build ## What operators do and are promised: rolling restarts, limits over eight nodes, a saturated node.
+operate: build ## Test rolling restarts, rate limits over eight nodes, and a saturated node.
 	$(GO) run ./bench/run rolling -out rolling.txt
 	$(GO) run ./bench/run limits -out limits.txt
 	$(GO) run ./bench/run saturate -out saturate.txt
@@ -171,11 +171,11 @@ $(TOOLS)/cyclonedx-gomod:
 	GOBIN=$(TOOLS) $(GO) install $(CYCLONEDX)
 
 .PHONY: release-check
-release-check: $(TOOLS)/cyclonedx-gomod ## Make the last commit's release twice, in two places with nothing in common, and compare.
+release-check: $(TOOLS)/cyclonedx-gomod ## Check that the last commit's release is reproducible.
 	GO="$(GO)" TOOLS="$(TOOLS)" bash deploy/release/twice.sh
 
 .PHONY: deploy-check
-deploy-check: tools ## Hold manifests, chart, compose file and unit against Kubernetes' types, each other and kvca's flags.
+deploy-check: tools ## Validate the manifests, the chart, the Compose file and the systemd unit.
 	@out=$$($(TOOLS)/gofumpt -l deploy) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
 	cd deploy/release && $(GO) vet . && $(GO) test .

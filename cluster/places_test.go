@@ -72,7 +72,7 @@ func TestNodesBeyondTheMostWaitAndAreNamed(t *testing.T) {
 					t.Errorf("%s does not say that %s is refused", name, waiting)
 				}
 			}
-			if log.count("reason=full most=5") == 0 || log.count("--cluster-name") == 0 || log.count("nearly as many nodes as it can") == 0 || log.count("level=ERROR") > 0 {
+			if log.count("reason=full most=5") == 0 || log.count("--cluster-name") == 0 || log.count("near its limit of nodes") == 0 || log.count("level=ERROR") > 0 {
 				t.Errorf("%s says:\n%s", name, log.text())
 			}
 		}

@@ -57,7 +57,7 @@ func (cl *caller) authenticate(c *client, tenants Tenants) error {
 	if keyInQuery(c.r) {
 		return &apierror.Error{
 			Status: http.StatusUnauthorized, Code: "invalid_api_key",
-			Message: "The address has a key, and addresses stand in logs. Send it as Authorization: Bearer KEY.",
+			Message: "API keys are not accepted in the URL, since URLs are logged. Send the key as Authorization: Bearer KEY.",
 		}
 	}
 	t, err := tenants.Find(c.r.Header)

@@ -57,7 +57,7 @@ func (m *Members) activeMembers(live []Member) []Member {
 		}
 	}
 	if state.NearBound(m.activeCount, len(with), m.config.MaxMembers) {
-		m.log.Warn("the cluster has nearly as many nodes as it can: further nodes will serve alone",
+		m.log.Warn("the cluster is near its limit of nodes: further nodes will serve alone",
 			"nodes", len(with), "most", m.config.MaxMembers)
 	}
 	m.activeCount = len(with)

@@ -135,7 +135,7 @@ func (p *supervisor) run(ctx context.Context) error {
 		if time.Since(began) >= steadyRun {
 			wait = firstRestart
 		}
-		p.log.Error("the engine has ended: it is started again", "after", time.Since(began).Round(time.Second), "error", err, "in", wait)
+		p.log.Error("engine exited; restarting it", "after", time.Since(began).Round(time.Second), "error", err, "in", wait)
 		if !timing.Sleep(ctx, wait/2+rand.N(wait/2)) {
 			return nil
 		}
@@ -165,7 +165,7 @@ func (p *supervisor) runOnce(ctx context.Context) error {
 	case err := <-ended:
 		return err
 	case <-time.After(p.grace):
-		p.log.Warn("the engine does not end: it is killed", "grace", p.grace)
+		p.log.Warn("engine did not stop in time; killing it", "grace", p.grace)
 		killGroup(cmd)
 		return <-ended
 	}

@@ -75,7 +75,7 @@ func (s *fileSource) load(stamp filewatch.Stamp) error {
 		return err
 	}
 	if state.NearBound(s.bytes, len(text), maxFileBytes) {
-		s.log.Warn("backends file is nearly as long as it may be", "bytes", len(text), "most", maxFileBytes)
+		s.log.Warn("backends file is near its size limit", "bytes", len(text), "most", maxFileBytes)
 	}
 	s.read, s.readAt, s.bytes = stamp, time.Now(), len(text)
 	elements, err := readList(s.path, text)

@@ -174,7 +174,7 @@ func TestLongBackendsFileIsWarnedOf(t *testing.T) {
 		l := new(logs)
 		follow(t, mustParse(t, "file:"+path, Options{Logger: l.logger()})).want(t, "a:1")
 		advanceTime(time.Minute)
-		if n := l.count("nearly as long as it may be"); n != 1 {
+		if n := l.count("near its size limit"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, l)
 		}
 	})
@@ -227,7 +227,7 @@ func TestAFileIsFollowed(t *testing.T) {
 		write("- http://b:1\n- nonsense\n")
 		advanceTime(10 * filewatch.Interval)
 		to.want(t, "b:1 a:1")
-		if n := l.count("refuses faulty entries"); n != 1 {
+		if n := l.count("ignores invalid entries"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, l)
 		}
 		write("- http://b:1\n")

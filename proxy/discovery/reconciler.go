@@ -131,9 +131,9 @@ func (r *Reconciler) handleAnswer(source int, list []backend.Config) {
 	r.mu.Unlock()
 	switch name := r.sources[source].String(); change {
 	case emptied:
-		r.log.Warn("discovery source has no backends any more: those that it had are drained unless it names some again in time", "source", name, "backends", leaving, "drained_in", emptyGrace)
+		r.log.Warn("discovery source is empty; its backends will be drained unless it recovers", "source", name, "backends", leaving, "drained_in", emptyGrace)
 	case refilled:
-		r.log.Info("discovery source has backends again in time: none was drained for its being empty", "source", name, "backends", len(list))
+		r.log.Info("discovery source recovered; no backends drained", "source", name, "backends", len(list))
 	}
 	state.Wake(r.changed)
 }

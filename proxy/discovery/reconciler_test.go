@@ -167,7 +167,7 @@ func TestAnEmptyAnswerCountsOnceItHasStood(t *testing.T) {
 
 func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
 	inReconciler(t, 2, func(t *testing.T, k *runningReconciler) {
-		const gone, back = "level=WARN msg=\"discovery source has no backends any more", "level=INFO msg=\"discovery source has backends again in time"
+		const gone, back = "level=WARN msg=\"discovery source is empty", "level=INFO msg=\"discovery source recovered"
 		k.sources[0].say()
 		k.sources[0].say("a", "b", "c")
 		k.sources[1].say("c")
@@ -199,7 +199,7 @@ func TestSourceNearItsBoundIsWarnedOfOnce(t *testing.T) {
 	for _, n := range []int{3000, 3300, 4000, 3200, 3300} {
 		p.reportIfChanged(make([]backend.Config, n), func([]backend.Config) {})
 	}
-	if n := l.count("nearly as many backends"); n != 2 {
+	if n := l.count("near its limit of backends"); n != 2 {
 		t.Errorf("%d warnings, want 2:\n%s", n, l)
 	}
 }

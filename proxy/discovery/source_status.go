@@ -143,7 +143,7 @@ func (p *sourceStatus) warnInvalidEntries(err error) {
 		p.failures.Add(1)
 	}
 	if text != "" && text != p.lastWarning {
-		p.log.Warn("discovery refuses faulty entries, the backends that they mean stay as they were", "error", err)
+		p.log.Warn("discovery ignores invalid entries; their backends are unchanged", "error", err)
 	}
 	p.lastWarning = text
 }
@@ -175,7 +175,7 @@ func (p *sourceStatus) reportIfChanged(list []backend.Config, found func([]backe
 	}
 	p.over, list = over, list[:min(len(list), maxFound)]
 	if state.NearBound(len(p.last), len(list), maxFound) && !over {
-		p.log.Warn("discovery finds nearly as many backends as one source may have", "found", len(list), "most", maxFound)
+		p.log.Warn("discovery source is near its limit of backends", "found", len(list), "most", maxFound)
 	}
 	if p.reported && len(p.last) == len(list) && (len(list) == 0 || reflect.DeepEqual(p.last, list)) {
 		return

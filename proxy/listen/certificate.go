@@ -43,7 +43,7 @@ func newSnapshot(contents [][]byte) (*snapshot, error) {
 	if len(contents) > 2 {
 		config.ClientCAs = x509.NewCertPool()
 		if !config.ClientCAs.AppendCertsFromPEM(contents[2]) {
-			return nil, errors.New("no certificate of an authority in the file for those of clients")
+			return nil, errors.New("client CA file contains no certificates")
 		}
 		config.ClientAuth = tls.RequireAndVerifyClientCert
 		// A resumed session would outlive a change of the authorities.

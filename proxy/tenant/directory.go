@@ -135,7 +135,7 @@ func (d *Directory) warn(before, s *snapshot) {
 		{"keys", len(before.keys), len(s.keys), maxKeys},
 	} {
 		if state.NearBound(b.before, b.now, b.max) {
-			d.log.Warn("keys file is nearly as large as it may be", slog.String("file", d.path), slog.String("of", b.what), slog.Int("has", b.now), slog.Int("most", b.max))
+			d.log.Warn("keys file is near its size limit", slog.String("file", d.path), slog.String("of", b.what), slog.Int("has", b.now), slog.Int("most", b.max))
 		}
 	}
 	switch a := s.anonymous; {

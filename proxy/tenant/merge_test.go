@@ -171,7 +171,7 @@ func TestNearBoundsOfTheKeysFileAreWarnedOfOnce(t *testing.T) {
 		if err := d.Reload(); err != nil {
 			t.Fatal(err)
 		}
-		if text := log.take(); strings.Count(text, "nearly as large as it may be") != want || want > 0 && !strings.Contains(text, "of=tenants has=4") {
+		if text := log.take(); strings.Count(text, "near its size limit") != want || want > 0 && !strings.Contains(text, "of=tenants has=4") {
 			t.Errorf("reload %d: want %d warnings in %s", i, want, text)
 		}
 	}

@@ -104,7 +104,7 @@ func (s *Settings) Changes(next *Settings) (Changes, error) {
 // since before was read.
 func (s *Settings) WarnIfFileGrew(before *Settings, log *slog.Logger) {
 	if state.NearBound(before.file.bytes, s.file.bytes, maxFileBytes) {
-		log.Warn("configuration file is nearly as long as it may be: backends can stand in a file of their own, with --discover file:PATH",
+		log.Warn("configuration file is near its size limit: move the backends to --discover file:PATH",
 			"file", s.file.name, "bytes", s.file.bytes, "most", maxFileBytes)
 	}
 }

@@ -110,7 +110,7 @@ func (n *Node) warnUnknownBackends() {
 	}
 	if len(unknown) > 0 {
 		slices.Sort(unknown)
-		n.log.Warn("--events names backends that are not there: nothing is read for them", "backends", strings.Join(unknown, ","))
+		n.log.Warn("--events names unknown backends; no events are read for them", "backends", strings.Join(unknown, ","))
 	}
 }
 
