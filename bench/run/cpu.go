@@ -50,6 +50,7 @@ type cpuRun struct {
 	slice      time.Duration
 	chunkDelay time.Duration
 	strict     bool
+	earlier    string
 }
 
 // runCPU measures the CPU time of a request: the gateways take turns, so that other load on the
@@ -60,6 +61,7 @@ func runCPU(ctx context.Context, args []string) (err error) {
 	c.flags.DurationVar(&c.slice, "slice", 4*time.Second, "time of one gateway with one kind of request in one round")
 	c.flags.DurationVar(&c.chunkDelay, "chunk-delay", 0, "time between two chunks of a stream; 0 sends them back to back")
 	c.flags.BoolVar(&c.strict, "strict", false, "fail where kvca misses a goal")
+	c.flags.StringVar(&c.earlier, "earlier", "", "path of another kvca that takes turns with the gateways")
 	sizes := c.flags.String("nodes", "", "instead of gateways, clusters of these sizes, such as 3,8,16")
 	rate := c.flags.Float64("rate", 1000, "requests a second that each cluster gets")
 	if err := c.parse(args); err != nil {
@@ -87,6 +89,15 @@ func runCPU(ctx context.Context, args []string) (err error) {
 	defer closeAll(list)
 	if err != nil {
 		return err
+	}
+	if c.earlier != "" {
+		r.env.Kvca = c.earlier
+		earlier, err := c.startAll(ctx, r, []string{"kvca"})
+		defer closeAll(earlier)
+		if err != nil {
+			return err
+		}
+		list = append(list, earlier...)
 	}
 	if err := c.measure(ctx, list); err != nil {
 		return err
