@@ -49,6 +49,8 @@ type AdminConfig struct {
 	Discovery func() []state.SourceStatus
 	// LacksBackends says why the node can't serve what its peers serve, or returns ""; nil for never.
 	LacksBackends func() string
+	// Record answers the polls of `kvca record`; nil for no such route.
+	Record http.HandlerFunc
 }
 
 // NewAdmin makes the handler of the admin listener.
@@ -59,7 +61,7 @@ func NewAdmin(c AdminConfig) http.Handler {
 	}
 	handler := (&admin.API{
 		Pool: p.pool, Map: c.Map, Ledger: c.Ledger, BlockSize: p.router.BlockSize(), Cluster: c.Cluster, KVIndex: c.KVIndex,
-		Gatherer: c.Gatherer, Live: c.Live, Logger: p.services.Logger,
+		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, Logger: p.services.Logger,
 		Ready: c.Ready, NodeStatus: c.nodeStatus, Explain: c.explain, Command: p.Trusted(),
 	}).Handler()
 	p.admin.Store(&handler)

@@ -33,6 +33,8 @@ type Services struct {
 	Observers []observe.Observer
 	// WantsDetail reports whether the next decision should list its candidates for observers.
 	WantsDetail func() bool
+	// WantsPrompt reports whether the next record should have its observe.Prompt.
+	WantsPrompt func() bool
 	// Tracer makes a span of each request.
 	Tracer observe.Tracer
 	// Logger takes events; per-request lines are at debug level. Default: slog's.

@@ -65,6 +65,7 @@ func (x *admission) noteClientLeft(a *answer.Reader, writeErr error) bool {
 // error for an answer that is not whole, and else nil.
 func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 	a.End()
+	x.result.Chunks = a.Chunks
 	switch {
 	case err != io.EOF || a.StoppedShort():
 		x.chargeUsage(a)

@@ -3,16 +3,30 @@ package proxy
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	"kvca/proxy/observe"
+	"kvca/state/cbr"
 )
 
 // countAttempt counts an attempt. The first one ends the gateway's own time.
 func (x *admission) countAttempt() {
+	x.notePrompt()
 	if x.result.Attempts++; x.result.Attempts == 1 {
 		x.result.Gateway = time.Since(x.result.Began) - x.result.Queued
 		x.p.metrics.gateway(time.Since(x.routing.parsedAt) - x.result.Queued)
+	}
+}
+
+// notePrompt copies the prompt's hashes into the record, if observers want them.
+func (x *admission) notePrompt() {
+	q, e, wanted := &x.routing.request, x.client.endpoint, x.p.services.WantsPrompt
+	if wanted != nil && wanted() && e.computes && e.cbr != cbr.Other {
+		x.result.Prompt = &observe.Prompt{
+			Chain: slices.Clone(q.Chain), BlockSize: x.routing.blockSize, Bytes: q.Bytes, Marks: slices.Clone(q.Marks),
+			FollowUp: q.Phase == cbr.FollowUp, Session: q.Session,
+		}
 	}
 }
 

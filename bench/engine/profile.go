@@ -45,6 +45,8 @@ type Profile struct {
 	BlockTokens int
 	// MaxBatchedTokens is the token budget of one step; a longer prompt is computed in chunks.
 	MaxBatchedTokens int
+	// MaxChunkTokens caps one prompt's share of a step, as vLLM's --long-prefill-token-threshold does. 0 is no cap.
+	MaxChunkTokens int
 	// MaxSeqs is how many requests run at once.
 	MaxSeqs int
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -30,7 +31,7 @@ func (b *batch) cost(p Profile) time.Duration {
 
 // prefill gives s its next chunk. The blocks it fills can be hit from now on, also by others in the same step, as in vLLM.
 func (e *Engine) prefill(b *batch, s *seq) {
-	s.chunk = min(s.target-s.computed, b.budget)
+	s.chunk = min(s.target-s.computed, b.budget, cmp.Or(e.p.MaxChunkTokens, b.budget))
 	b.budget -= s.chunk
 	b.chunks++
 	b.prompts += e.p.promptCost(s.chunk, s.computed)

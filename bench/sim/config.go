@@ -66,6 +66,8 @@ type Config struct {
 	Slots int
 	// NoCachedTokens keeps the cached tokens out of answers, as vLLM does by default.
 	NoCachedTokens bool
+	// OnAnswer, unless it is nil, is called for each request that was answered.
+	OnAnswer func(Answer)
 }
 
 // Mirror is what nodes know of the sizes of their backends' caches.

@@ -32,6 +32,7 @@ type job struct {
 
 	sent     time.Duration // first
 	arrived  time.Duration // first, at a gateway
+	ttft     time.Duration // from then until the gateway saw the first token
 	cached   int           // prompt tokens that the engine had
 	reported int           // the same as its answer says, -1 if that does not
 	behind   int           // requests that still waited in the gateway when it left the queue
@@ -105,7 +106,7 @@ func (s *simulation) rejected(j *job) {
 func (s *simulation) firstToken(j *job) {
 	s.figures.prefilled(j)
 	s.later(j, hop, func() {
-		j.begun = true
+		j.begun, j.ttft = true, s.loop.now-j.arrived
 		s.gate.begin(j)
 		s.later(j, hop, func() { s.figures.seen(j, s.loop.now-j.arrived) })
 	})
@@ -114,6 +115,9 @@ func (s *simulation) firstToken(j *job) {
 func (s *simulation) done(j *job) {
 	s.later(j, hop, func() {
 		j.answered = true
+		if s.cfg.OnAnswer != nil {
+			s.cfg.OnAnswer(Answer{j.arrived, j.ttft, s.loop.now - j.arrived, j.request.PromptTokens, j.cached, j.request.OutputTokens})
+		}
 		j.reported = j.cached
 		if s.cfg.NoCachedTokens {
 			j.reported = -1

@@ -1,5 +1,7 @@
 package sim
 
+import "time"
+
 // Result is what a run came to. Its JSON form is what `kvca simulate` prints;
 // everything in it but WallS depends on the configuration and the trace alone.
 type Result struct {
@@ -87,4 +89,10 @@ func (s *simulation) result() *Result {
 	}
 	s.gate.report(r)
 	return r
+}
+
+// Answer is one request as its gateway saw it. TTFT and Duration count from Arrived.
+type Answer struct {
+	Arrived, TTFT, Duration                  time.Duration
+	PromptTokens, CachedTokens, OutputTokens int
 }

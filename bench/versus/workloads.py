@@ -68,8 +68,7 @@ WORKLOADS = {
 def play(bed: Testbed, port: int, load: Workload, seed: int) -> list[dict[str, Any]]:
     """Run aiperf, and return its record of each request. A seed fixes all prompts."""
     options = f"""
-        --url http://{HOST}:{port} --model {MODEL} --endpoint-type chat --streaming
-        --random-seed {seed} --prompt-corpus sonnet --extra-inputs temperature:0
+        --random-seed {seed} --extra-inputs temperature:0
         --shared-system-prompt-length {load.system}
         --isl {load.question} --isl-stddev {load.question // 4} --osl 8
         --concurrency {load.concurrent} --concurrency-ramp-duration 2
@@ -77,18 +76,40 @@ def play(bed: Testbed, port: int, load: Workload, seed: int) -> list[dict[str, A
         --conversation-num {load.conversations} --num-dataset-entries {load.conversations}
         --conversation-turn-mean {load.turns} --conversation-turn-stddev 1
         --conversation-turn-delay-mean {load.pause_ms}
-        --conversation-turn-delay-stddev {load.pause_ms // 2}
-        --use-legacy-max-tokens --use-server-token-count --artifact-dir aiperf
-        --workers-max 1 --record-processors 1 --ui none
-        --no-gpu-telemetry --no-server-metrics"""
+        --conversation-turn-delay-stddev {load.pause_ms // 2}"""
     if load.document:
         options += f" --user-context-prompt-length {load.document}"
+    return aiperf(bed, port, options)
+
+
+def cached_tokenizer(bed: Testbed) -> str:
+    """Give the tokenizer a name in the hub's cache: for traces, aiperf takes no path."""
+    cache, revision = (
+        bed.scratch / ".cache/huggingface/hub/models--local--tiny",
+        "0" * 40,
+    )
+    if not cache.exists():
+        (cache / "refs").mkdir(parents=True)
+        (cache / "refs/main").write_text(revision)
+        (cache / "snapshots").mkdir()
+        (cache / "snapshots" / revision).symlink_to(bed.tools / "model")
+    return "local/tiny"
+
+
+def aiperf(bed: Testbed, port: int, options: str) -> list[dict[str, Any]]:
+    """Send streamed chats as the options say, and return aiperf's record of each."""
+    options += f"""
+        --url http://{HOST}:{port} --model {MODEL} --endpoint-type chat --streaming
+        --use-legacy-max-tokens --use-server-token-count --artifact-dir aiperf
+        --workers-max 1 --record-processors 1 --ui none --prompt-corpus sonnet
+        --no-gpu-telemetry --no-server-metrics"""
     bed.start(
         bed.tools / "tools/bin/python",
         Path(__file__).with_name("start_aiperf.py"),
         "profile",
-        f"--tokenizer={bed.tools}/model",
+        f"--tokenizer={cached_tokenizer(bed)}",
         *options.split(),
+        HF_HUB_OFFLINE="1",
         # KVCA would read aiperf's session header, which ordinary clients don't send.
         AIPERF_HTTP_X_SESSION_AFFINITY_FROM_CORRELATION_ID="false",
     ).finish(LOAD_SECONDS)

@@ -45,6 +45,8 @@ const (
 	TrafficReports
 	// CacheSizes means that the node takes the sizes of caches that its peers have learned.
 	CacheSizes
+	// Recordings means that the node answers the polls of a recording.
+	Recordings
 )
 
 // Role is what a side of a link is.

@@ -1,5 +1,5 @@
-// Package trafficquery asks the peers for their recent traffic, for the dashboard. It sends nothing
-// unless it is asked, and does not read the reports that it carries.
+// Package trafficquery asks the peers for their recent traffic, for the dashboard and for recordings.
+// It sends nothing unless it is asked, and does not read the reports that it carries.
 package trafficquery
 
 import (
@@ -18,17 +18,20 @@ const (
 	answerTimeout = 500 * time.Millisecond
 	// maxQueries bounds the open queries. A further one gets no reports.
 	maxQueries = 16
-	// A TrafficQuery frame is an id (u64) and a number of seconds (u16). A TrafficReport frame is that
-	// id and the report.
-	idBytes    = 8
-	queryBytes = idBytes + 2
+	// A frame is an id (u64), and then the query or its report.
+	idBytes = 8
+	// MaxQueryBytes bounds a query. It has at least minQueryBytes: a number of seconds (u16), or JSON.
+	MaxQueryBytes = 32 << 10
+	minQueryBytes = 2
 )
 
 // Service is a cluster.Service that asks and answers. It is safe for concurrent use.
 type Service struct {
-	report  func(seconds uint16) []byte
-	host    *cluster.Host
-	mailbox func(*cluster.Peer) *cluster.Mailbox
+	queryKind, reportKind byte
+	feature               link.Features
+	report                func(query []byte) []byte
+	host                  *cluster.Host
+	mailbox               func(*cluster.Peer) *cluster.Mailbox
 
 	mu     sync.Mutex
 	lastID uint64
@@ -42,26 +45,33 @@ type answer struct {
 
 // New returns a Service. report describes this node's last seconds, in less than link.MaxFrame bytes.
 func New(report func(seconds uint16) []byte) *Service {
-	return &Service{report: report, open: make(map[uint64]chan answer)}
+	return &Service{
+		queryKind: wire.TrafficQuery, reportKind: wire.TrafficReport, feature: link.TrafficReports, open: make(map[uint64]chan answer),
+		report: func(query []byte) []byte { return report(binary.LittleEndian.Uint16(query)) },
+	}
+}
+
+// NewRecordings returns the Service for a recording's polls. poll answers one in less than link.MaxFrame bytes.
+func NewRecordings(poll func(query []byte) []byte) *Service {
+	return &Service{queryKind: wire.RecordQuery, reportKind: wire.RecordBatch, feature: link.Recordings, report: poll, open: make(map[uint64]chan answer)}
 }
 
 // Register implements cluster.Service.
 func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
 	s.mailbox = cluster.PeerState(host, func(p *cluster.Peer) *cluster.Mailbox {
-		return p.NewMailbox(maxQueries*queryBytes, func(query []byte) {
-			seconds := binary.LittleEndian.Uint16(query[idBytes:])
-			p.Send(link.Bulk, wire.TrafficReport, query[:idBytes], s.report(seconds))
+		return p.NewMailbox(2*MaxQueryBytes, func(query []byte) {
+			p.Send(link.Bulk, s.reportKind, query[:idBytes], s.report(query[idBytes:]))
 		})
 	})
-	return cluster.Hooks{Kinds: []byte{wire.TrafficQuery, wire.TrafficReport}, Handle: s.handleFrame}
+	return cluster.Hooks{Kinds: []byte{s.queryKind, s.reportKind}, Handle: s.handleFrame}
 }
 
 func (s *Service) handleFrame(from *cluster.Peer, kind byte, body []byte) {
 	switch {
-	case kind == wire.TrafficQuery && len(body) >= queryBytes:
-		s.mailbox(from).Put(kind, body[:queryBytes])
-	case kind == wire.TrafficReport && len(body) >= idBytes:
+	case kind == s.queryKind && len(body) >= idBytes+minQueryBytes:
+		s.mailbox(from).Put(kind, body)
+	case kind == s.reportKind && len(body) >= idBytes:
 		s.mu.Lock()
 		answers := s.open[binary.LittleEndian.Uint64(body)]
 		s.mu.Unlock()
@@ -74,14 +84,19 @@ func (s *Service) handleFrame(from *cluster.Peer, kind byte, body []byte) {
 	}
 }
 
-// Ask returns each live peer's report of its last seconds, by name. The report is nil for a peer that
-// is of an earlier version, has no link, or does not answer within half a second.
+// Ask is Query for the peers' last seconds.
 func (s *Service) Ask(ctx context.Context, seconds uint16) map[string][]byte {
+	return s.Query(ctx, binary.LittleEndian.AppendUint16(nil, seconds))
+}
+
+// Query returns each live peer's report, by name. The report is nil for a peer that
+// is of an earlier version, has no link, or does not answer within half a second.
+func (s *Service) Query(ctx context.Context, query []byte) map[string][]byte {
 	peers := s.host.View().Peers()
 	answers := make(chan answer, len(peers))
 	id, opened := s.openQuery(answers)
 	defer s.closeQuery(id)
-	query := binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint64(nil, id), seconds)
+	query = append(binary.LittleEndian.AppendUint64(nil, id), query...)
 	reports := make(map[string][]byte, len(peers))
 	asked := 0
 	for _, p := range peers {
@@ -89,7 +104,7 @@ func (s *Service) Ask(ctx context.Context, seconds uint16) map[string][]byte {
 			continue // this node
 		}
 		reports[p.Name()] = nil
-		if opened && s.host.Supports(p, link.TrafficReports) && p.Send(link.Deltas, wire.TrafficQuery, query) {
+		if opened && s.host.Supports(p, s.feature) && p.Send(link.Deltas, s.queryKind, query) {
 			asked++
 		}
 	}

@@ -71,4 +71,8 @@ const (
 	TrafficReport
 	// CacheSizes lists the sizes of caches that answers have shown.
 	CacheSizes
+	// RecordQuery asks for the receiver's latest requests, for `kvca record`.
+	RecordQuery
+	// RecordBatch answers RecordQuery.
+	RecordBatch
 )

@@ -24,6 +24,8 @@ var subcommands = []func() *cli.Command{
 	explainCommand,
 	statusCommand,
 	backendCommand,
+	recordCommand,
+	planCommand,
 	simulateCommand,
 	configCommand,
 	keyCommand,

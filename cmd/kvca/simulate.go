@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"kvca/bench/sim"
 	"kvca/bench/trace"
 	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/recording"
 	"kvca/router"
 )
 
@@ -37,6 +39,7 @@ type simulateSettings struct {
 	cpuTier         float64 // times the GPU cache
 	slots           int
 	noCachedTokens  bool
+	fitted          *engine.Profile // of a recording; nil for the one that profile names
 }
 
 func simulateCommand() *cli.Command {
@@ -54,7 +57,8 @@ func simulateCommand() *cli.Command {
 			"llm-d's cases of shared prefixes that take 37 and 73 % of the caches; burst, 200 questions about one document.\n\n" +
 			"Policies: " + strings.Join(sim.Policies(), ", ") + ".",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "trace", Usage: "`FILE` to play, .jsonl or .jsonl.gz: Mooncake requests, or agent sessions"},
+			&cli.StringFlag{Name: "trace", Usage: "`FILE` to play, .jsonl or .jsonl.gz: Mooncake requests, agent sessions, or from kvca record, which brings its own engines"},
+			modelFlag(),
 			&cli.StringFlag{Name: "workload", Usage: "`WORKLOAD` to generate where there is no file: " + strings.Join(workloadNames(), ", ")},
 			&cli.StringSliceFlag{Name: "policy", Usage: "`NAME` of a policy or of another router's rule; repeatable or with commas, one run each", Value: cli.NewStringSlice("cost")},
 			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes that route as one", Value: 1},
@@ -154,6 +158,9 @@ func (s *simulateSettings) open() (*trace.Trace, error) {
 // config is one run.
 func (s *simulateSettings) config(policy string) sim.Config {
 	profile, _ := engine.ProfileNamed(s.profile) // check has accepted it
+	if s.fitted != nil {
+		profile = *s.fitted
+	}
 	routing := router.DefaultConfig()
 	routing.Split.Mode, routing.Split.TransferRate = s.split, s.transferRate*1e9
 	return sim.Config{
@@ -165,7 +172,10 @@ func (s *simulateSettings) config(policy string) sim.Config {
 
 // simulate runs each policy in turn. It prints JSON after each run, or a table at the end.
 func simulate(c *cli.Context, s *simulateSettings) error {
-	t, err := s.open() // a signal ends the process, as nothing is to be tidied up yet
+	t, err := s.openRecording(c) // a signal ends the process, as nothing is to be tidied up yet
+	if errors.Is(err, recording.ErrOtherFormat) {
+		t, err = s.open()
+	}
 	if err != nil {
 		return fmt.Errorf("simulate: %w", err)
 	}

@@ -50,6 +50,10 @@ type Record struct {
 	// Decision is how it was routed, nil where no backend was chosen. It has no
 	// candidates unless details were asked for.
 	Decision *router.Decision
+	// Chunks counts the pieces of a stream, of about a token each.
+	Chunks int64
+	// Prompt is nil unless prompts were asked for, and engines cache this one.
+	Prompt *Prompt
 }
 
 // Observer receives each finished request on that request's goroutine. It must not block.

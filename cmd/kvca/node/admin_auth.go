@@ -133,7 +133,7 @@ func isPage(r *http.Request) bool {
 // refuseAdmin writes an access error in the admin API's format.
 func refuseAdmin(w http.ResponseWriter, status int, code, message string) {
 	kind := "permission_error"
-	if status == http.StatusUnauthorized {
+	if status != http.StatusForbidden {
 		kind = "invalid_request_error"
 	}
 	w.Header().Set("Content-Type", "application/json")

@@ -33,13 +33,13 @@ import (
 // closed.
 type peers struct {
 	*cluster.Cluster
-	quotas  *limits.Quotas
-	queue   *limits.QueueTransport
-	kvsync  *kvsync.Service
-	traffic *trafficquery.Service
-	fleet   *poolAdapter
-	link    string // where its links are accepted
-	ran     atomic.Bool
+	quotas              *limits.Quotas
+	queue               *limits.QueueTransport
+	kvsync              *kvsync.Service
+	traffic, recordings *trafficquery.Service
+	fleet               *poolAdapter
+	link                string // where its links are accepted
+	ran                 atomic.Bool
 }
 
 // openPeers opens the cluster's ports, unless gossip is off.
@@ -73,6 +73,7 @@ func (n *Node) openPeers() error {
 	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(n.services.Queue)
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
 	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) })
+	p.recordings = trafficquery.NewRecordings(n.pollTap)
 	sessions := sessionsync.New(n.locations)
 	s.Router.Sessions = sessions
 	sizes := sizesync.New(func(slot state.Slot, tokens int64) { n.router.SetLearnedCache(slot, tokens) })
@@ -85,7 +86,7 @@ func (n *Node) openPeers() error {
 		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
-		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, p.traffic, sessions, sizes},
+		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, sizes},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
 	if err != nil {

@@ -207,7 +207,7 @@ func (n *Node) adminConfig() proxy.AdminConfig {
 		Proxy: n.proxy, Map: n.locations, Ledger: n.loads, Gatherer: n.metrics,
 		KVIndex: n.kvLookup, Live: n.observers.history, Awaits: n.discovering, Draining: n.draining.Load, Boot: strconv.FormatUint(n.boot, 10),
 		Client: n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
-		Discovery: n.discovery.Status, LacksBackends: n.lacksBackends,
+		Discovery: n.discovery.Status, LacksBackends: n.lacksBackends, Record: n.serveRecord,
 	}
 	if n.peers != nil {
 		c.Cluster = n.peers

@@ -9,12 +9,14 @@ import (
 	"kvca/proxy/dashboard"
 	"kvca/proxy/observe"
 	"kvca/proxy/observe/accesslog"
+	"kvca/proxy/observe/tap"
 	"kvca/proxy/observe/trace"
 )
 
 // observers receive a record of every finished request.
 type observers struct {
 	history   *dashboard.History
+	tap       *tap.Tap
 	accessLog *accesslog.Log // nil without
 	tracer    *trace.Tracer  // nil without
 }
@@ -32,8 +34,9 @@ func (n *Node) openObservers() error {
 	if n.peers != nil {
 		history.AskPeers = n.peers.traffic.Ask
 	}
-	w.history = dashboard.NewHistory(history)
-	n.services.Observers, n.services.WantsDetail = []observe.Observer{w.history}, w.history.WantsDetail
+	w.history, w.tap = dashboard.NewHistory(history), tap.New()
+	n.services.WantsPrompt = w.tap.On
+	n.services.Observers, n.services.WantsDetail = []observe.Observer{w.history, w.tap}, w.history.WantsDetail
 	if c := s.Telemetry.AccessLog; c.Path != "" {
 		key := binary.LittleEndian.AppendUint64(nil, s.Proxy.Key.K0)
 		c.Key, c.MaxBytes, c.Logger, c.Registerer = binary.LittleEndian.AppendUint64(key, s.Proxy.Key.K1), accesslog.DefaultConfig().MaxBytes, n.log, n.metrics

@@ -25,7 +25,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// API is what the admin API shows and changes. KVIndex and Live may be nil.
+// API is what the admin API shows and changes. KVIndex, Live and Record may be nil.
 type API struct {
 	Pool      *backend.Pool
 	Map       *blockmap.Map
@@ -35,6 +35,7 @@ type API struct {
 	KVIndex   *kvlookup.Client
 	Gatherer  prometheus.Gatherer
 	Live      *dashboard.History
+	Record    http.HandlerFunc
 	Logger    *slog.Logger
 
 	// Ready reports whether the node may be sent requests.
@@ -63,6 +64,9 @@ func (a *API) Handler() http.Handler {
 	(&workers.API{Pool: a.Pool, Ready: a.Ready, Add: a.add, Remove: a.remove}).Register(mux)
 	for path := range control.Commands {
 		mux.HandleFunc("POST "+path, a.command)
+	}
+	if a.Record != nil {
+		mux.HandleFunc("POST /record", a.Record)
 	}
 	if a.Live != nil {
 		mux.HandleFunc("GET /live", a.Live.ServeLive)

@@ -1,0 +1,110 @@
+// Package recording writes and reads the traces of `kvca record`. docs/plan.md has the format.
+package recording
+
+import (
+	"errors"
+	"fmt"
+
+	"kvca/bench/sim"
+	"kvca/bench/trace"
+)
+
+const (
+	// Version is the format's. Readers ignore members that they don't know, so adding one needs no new version.
+	Version = 1
+	// hashTokens is what one of Mooncake's hash ids stands for.
+	hashTokens = 512
+	maxTokens  = 1 << 24
+	maxMillis  = 1e10
+)
+
+// Line is one request. Its first four members are Mooncake's. Times are in milliseconds.
+type Line struct {
+	Timestamp int64    `json:"timestamp"`
+	Input     int      `json:"input_length"`
+	Output    int      `json:"output_length"`
+	HashIDs   []uint64 `json:"hash_ids"`
+
+	Version int    `json:"kvca_version"`
+	ID      uint64 `json:"request"`
+	Model   string `json:"model"`
+	// Units names each 128 tokens of the prompt and the answer together, rounded to the nearest.
+	Units    []Run   `json:"units"`
+	Cached   int     `json:"cached_length"`
+	TTFT     float64 `json:"ttft_ms,omitempty"` // 0 unless it was streamed
+	Duration float64 `json:"duration_ms"`
+	// Estimated says that the engine did not report all token counts.
+	Estimated bool `json:"estimated,omitempty"`
+	FollowUp  bool `json:"follow_up,omitempty"`
+	// After is the ID of the turn that this one continues, 0 for none.
+	After   uint64 `json:"after,omitempty"`
+	Session uint64 `json:"session,omitempty"`
+	Parent  uint64 `json:"parent_session,omitempty"`
+	Agent   bool   `json:"agent,omitempty"`
+	// KVEvents says that the KV index took part in the decision.
+	KVEvents bool `json:"kv_events,omitempty"`
+	// Lost counts requests that the recording lacks, and that no earlier line has counted.
+	Lost int `json:"lost,omitempty"`
+	// Fleet is on a model's first line.
+	Fleet *Fleet `json:"fleet,omitempty"`
+}
+
+// Run is a first id, and how many consecutive ones there are.
+type Run [2]uint64
+
+// Fleet describes a model's engines. Sizes are the mean of one engine, 0 if unknown.
+type Fleet struct {
+	Engines   int    `json:"engines"`
+	Policy    string `json:"policy"`
+	GPUTokens int    `json:"gpu_tokens,omitempty"`
+	// Slots is 0 unless each slot caches one prompt.
+	Slots int `json:"slots,omitempty"`
+	// CPUTier says that engines keep further prompts in host memory.
+	CPUTier bool `json:"cpu_tier,omitempty"`
+}
+
+// Units returns the nearest number of units. Rounding down would make each turn compute half a unit again.
+func Units(tokens int) int { return (tokens + trace.UnitTokens/2) / trace.UnitTokens }
+
+// Names returns the id of each unit.
+func (l *Line) Names() []uint64 {
+	names := make([]uint64, 0, Units(l.Input+l.Output))
+	for _, run := range l.Units {
+		for i := range run[1] {
+			names = append(names, run[0]+i)
+		}
+	}
+	return names
+}
+
+// check returns what is wrong with a line that was read.
+func (l *Line) check() error {
+	if l.Version != Version {
+		return fmt.Errorf("kvca_version is %d: want %d; a later version needs a later kvca", l.Version, Version)
+	}
+	var faults []error
+	within := func(member string, value, least, most float64) {
+		if value < least || value > most {
+			faults = append(faults, fmt.Errorf("%s is %.0f: want %.0f to %.0f", member, value, least, most))
+		}
+	}
+	within("timestamp", float64(l.Timestamp), 0, maxMillis)
+	within("input_length", float64(l.Input), 1, maxTokens)
+	within("output_length", float64(l.Output), 1, maxTokens)
+	within("cached_length", float64(l.Cached), 0, float64(max(l.Input, 0)))
+	within("duration_ms", l.Duration, 0, maxMillis)
+	within("ttft_ms", l.TTFT, 0, l.Duration)
+	if f := l.Fleet; f != nil {
+		within("fleet.engines", float64(f.Engines), 1, sim.MaxBackends)
+		within("fleet.slots", float64(f.Slots), 0, sim.MaxSlots)
+		within("fleet.gpu_tokens", float64(f.GPUTokens), 0, 1<<30)
+	}
+	units := 0.0
+	for _, run := range l.Units {
+		units += float64(run[1])
+	}
+	if want := Units(l.Input + l.Output); faults == nil && units != float64(want) {
+		return fmt.Errorf("units has %.0f ids: want %d for these lengths", units, want)
+	}
+	return errors.Join(faults...)
+}

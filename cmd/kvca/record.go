@@ -1,0 +1,204 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"kvca/bench/sim"
+	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy/backend"
+	"kvca/proxy/observe/tap"
+	"kvca/proxy/timing"
+	"kvca/router"
+)
+
+const (
+	recordPollInterval = 500 * time.Millisecond
+	// recordPollTimeout bounds the reading of all that nodes have kept.
+	recordPollTimeout = 10 * time.Second
+	// recordOutage is how long the admin API may fail before the recording ends.
+	recordOutage = 2 * time.Minute
+	// silentPolls is how many polls in a row a node may miss without a warning.
+	silentPolls = 4
+)
+
+func recordCommand() *cli.Command {
+	connection := slices.DeleteFunc(adminFlags(), func(f cli.Flag) bool { return f.Names()[0] == "json" })
+	return &cli.Command{
+		Name:  "record",
+		Usage: "record the cluster's traffic, without its text, for kvca plan and kvca simulate",
+		Description: "Writes a trace in Mooncake's format: times, models, token counts, and renumbered ids of blocks and sessions.\n" +
+			"It needs the admin API's right to make changes. Ctrl-C ends it and leaves a whole file.",
+		Flags: append(connection,
+			&cli.DurationFlag{Name: "for", Usage: "`DURATION` of the recording", Value: time.Hour},
+			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "new `FILE`, gzipped if it ends in .gz; - for standard output", Value: "traffic.jsonl.gz"},
+		),
+		Action: record,
+	}
+}
+
+func record(c *cli.Context) error {
+	path, limit := c.String("output"), c.Duration("for")
+	if limit <= 0 {
+		return fmt.Errorf("record: --for %v: want more than 0s", limit)
+	}
+	ctx, stop := untilSignal(c.Context, slog.New(slog.DiscardHandler), hangup()...)
+	defer stop()
+	out, closeOutput, err := createTrace(path, c.App.Writer)
+	if err != nil {
+		return fmt.Errorf("record: %w", err)
+	}
+	r := &recorder{admin: newAdminClient(c), notes: c.App.ErrWriter, began: time.Now(), missed: make(map[string]int)}
+	r.trace = recording.NewWriter(out, r.fleetOf)
+	err = cmp.Or(r.run(ctx, limit), r.trace.Flush(), closeOutput())
+	if r.trace.Recorded == 0 && path != "-" {
+		err = cmp.Or(err, errors.New("no request was answered in that time, so there is no file: record while there is traffic"), os.Remove(path))
+	} else {
+		r.note("recorded %s to %s, lost %d", count(r.trace.Recorded, "request"), path, r.trace.Lost)
+	}
+	if err != nil {
+		return fmt.Errorf("record: %w", err)
+	}
+	return nil
+}
+
+// createTrace never overwrites a file, since a recording can't be made again.
+func createTrace(path string, stdout io.Writer) (out io.Writer, closeOutput func() error, err error) {
+	if path == "-" {
+		return stdout, func() error { return nil }, nil
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if errors.Is(err, fs.ErrExist) {
+		return nil, nil, fmt.Errorf("%s exists: remove it, or name another file with -o", path)
+	}
+	if err != nil || !strings.HasSuffix(path, ".gz") {
+		return f, f.Close, err
+	}
+	packed := gzip.NewWriter(f)
+	return packed, func() error { return cmp.Or(packed.Close(), f.Close()) }, nil
+}
+
+// recorder polls the admin API for all nodes' requests.
+type recorder struct {
+	admin    adminClient
+	notes    io.Writer
+	began    time.Time
+	answered time.Time // zero before the first answer
+	trace    *recording.Writer
+	backends []backend.Status
+	missed   map[string]int // polls in a row, by node
+}
+
+// run polls until limit or ctx's end, and then once more.
+func (r *recorder) run(ctx context.Context, limit time.Duration) error {
+	if err := r.readBackends(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for last := false; ; last = !timing.Sleep(ctx, recordPollInterval) {
+		first := r.answered.IsZero()
+		if err := r.poll(last); err != nil || last {
+			return err
+		}
+		if first {
+			r.note("recording %s for %v; Ctrl-C ends it", count(len(r.trace.Cursors), "node"), limit)
+		}
+		if isTerminal(r.notes) {
+			fmt.Fprintf(r.notes, "\r\x1b[K%v: %s, %d lost", time.Since(r.began).Round(time.Second), count(r.trace.Recorded, "request"), r.trace.Lost)
+		}
+	}
+}
+
+// poll takes all that the nodes have. It bears with a failing admin API, but not at the start or the end.
+func (r *recorder) poll(last bool) error {
+	for more, began := true, time.Now(); more && time.Since(began) < recordPollTimeout; {
+		var batches map[string]*tap.Batch
+		cursors, _ := json.Marshal(r.trace.Cursors) // plain data: can't fail
+		err := r.ask(context.Background(), http.MethodPost, "/record", bytes.NewReader(cursors), &batches)
+		if err != nil && (last || time.Since(r.answered) > recordOutage) {
+			return err
+		}
+		if err == nil {
+			r.answered = time.Now()
+		}
+		r.countMiss("the admin API", err != nil)
+		for node, batch := range batches {
+			r.countMiss("node "+printable(node), batch == nil)
+		}
+		if more, err = r.trace.Add(batches, time.Since(r.began)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *recorder) countMiss(who string, missed bool) {
+	if !missed {
+		delete(r.missed, who)
+		return
+	}
+	r.missed[who]++
+	if r.missed[who] == silentPolls {
+		r.note("warning: %s does not answer, so requests may be missing: is it down, or of an earlier version?", who)
+	}
+}
+
+func (r *recorder) ask(ctx context.Context, method, path string, body io.Reader, into any) error {
+	text, err := r.admin.call(ctx, method, path, body)
+	if err != nil {
+		return fmt.Errorf("%s %s: %w", method, path, err)
+	}
+	return json.Unmarshal(text, into)
+}
+
+// note prints a line in place of the progress.
+func (r *recorder) note(format string, args ...any) {
+	if isTerminal(r.notes) {
+		format = "\r\x1b[K" + format
+	}
+	fmt.Fprintf(r.notes, format+"\n", args...)
+}
+
+func (r *recorder) readBackends(ctx context.Context) error {
+	var list struct{ Backends []backend.Status }
+	err := r.ask(ctx, http.MethodGet, "/backends", nil, &list)
+	if err == nil {
+		r.backends = list.Backends
+	}
+	return err
+}
+
+// fleetOf describes the healthy backends of a model.
+func (r *recorder) fleetOf(model string) (f recording.Fleet) {
+	_ = r.readBackends(context.Background()) // else the last list will do
+	for _, b := range r.backends {
+		if c := &b.Capacity; b.Health == "healthy" && slices.Contains(b.Models, model) {
+			f.Engines++
+			f.CPUTier = f.CPUTier || c.SavesSlots || c.Kind.Value == router.CacheTiers
+			if c.Kind.Value == router.CacheSlots {
+				f.Slots += c.Slots.Value
+			} else {
+				f.GPUTokens += cmp.Or(c.GPUTokens, c.Tokens.Value)
+			}
+		}
+	}
+	f.Engines = max(f.Engines, 1)
+	f.GPUTokens, f.Slots = f.GPUTokens/f.Engines, min(f.Slots/f.Engines, sim.MaxSlots)
+	return f
+}

@@ -1,0 +1,86 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy/observe/tap"
+)
+
+func TestARecordingHasAllNodesAndNoSecrets(t *testing.T) {
+	const turns = 6
+	var trace bytes.Buffer
+	secrets := []string{"confidential", "sk-private", "session-name", "127.0.0.1"}
+	path := filepath.Join(t.TempDir(), "traffic.jsonl")
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	inFleet(t, smallDemo(), func(ctx context.Context, f *demoFleet) {
+		nodes := f.gateways[0].nodes
+		if _, errs, code := kvca(t, "", "record", "--admin", nodes[0].AdminURL(), "--for", "1ms", "-o", path); code != 1 || !strings.Contains(errs, "no request") {
+			t.Errorf("without traffic: exit code %d, %s", code, errs)
+		}
+		r := &recorder{admin: adminClient{base: nodes[0].AdminURL()}, notes: io.Discard, began: time.Now(), missed: make(map[string]int)}
+		r.trace = recording.NewWriter(&trace, r.fleetOf)
+		pollUntil := func(done func() bool) {
+			for limit := bounded(t); !done(); time.Sleep(10 * time.Millisecond) {
+				must(limit.Err())
+				must(r.poll(true))
+			}
+		}
+		pollUntil(func() bool { return len(r.trace.Cursors) == len(nodes) })
+		start, _ := json.Marshal(r.trace.Cursors)
+		question := fmt.Sprintf(`{"role":"user","content":%q}`, strings.Repeat("confidential ", 300))
+		for i := range turns {
+			messages := strings.Repeat(question+`,{"role":"assistant","content":"yes"},`, i) + question
+			request, _ := http.NewRequestWithContext(ctx, "POST", nodes[i%len(nodes)].ClientURL()+"/v1/chat/completions", strings.NewReader(`{"model":"sim","messages":[`+messages+`]}`))
+			request.Header, request.Close = http.Header{"Authorization": {"Bearer sk-private"}, "X-Session-Id": {"session-name"}}, true
+			resp, err := http.DefaultClient.Do(request)
+			must(err)
+			io.Copy(io.Discard, resp.Body)
+			resp.Body.Close()
+		}
+		pollUntil(func() bool { return r.trace.Recorded == turns })
+		must(r.trace.Flush())
+		var batches map[string]*tap.Batch
+		must(r.ask(ctx, "POST", "/record", bytes.NewReader(start), &batches))
+		last := batches[nodes[0].Name()].Requests[1]
+		for _, hash := range append(last.Chain, last.Marks[0].Hash, uint64(last.Session.Key)) {
+			secrets = append(secrets, fmt.Sprint(hash), fmt.Sprintf("%x", hash))
+		}
+	})
+	for _, secret := range secrets {
+		if strings.Contains(trace.String(), secret) {
+			t.Errorf("the trace has %q:\n%s", secret, &trace)
+		}
+	}
+	must(os.WriteFile(path, trace.Bytes()[:trace.Len()-9], 0o600))
+	for command, want := range map[string][]string{
+		"simulate --trace FILE":   {"cut off in line 6", "5 requests", "8 backends", "a cache of 400000 tokens"},
+		"plan FILE --ttft-p90 5s": {"cut off", "simulation: unknown", "within 5s", "round-robin"},
+		"plan FILE --json":        {`"engines_needed":1`},
+		"plan FILE --model x":     {`want one of ["sim"]`},
+		"plan FILE --html FILE":   {"is the recording"},
+		"record -o FILE":          {"exists"},
+	} {
+		out, errs, _ := kvca(t, "", strings.Fields(strings.ReplaceAll(command, "FILE", path))...)
+		for _, words := range want {
+			if !strings.Contains(out+errs, words) {
+				t.Errorf("%s does not say %q:\n%s%s", command, words, out, errs)
+			}
+		}
+	}
+}

@@ -1,0 +1,150 @@
+// Package tap keeps a node's latest requests for `kvca record`, while somebody polls for them. Requests
+// never wait for a reader: one that falls behind loses the oldest, and is told how many. The JSON forms
+// are between versions of kvca only.
+package tap
+
+import (
+	"crypto/rand"
+	"net/http"
+	"sort"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/proxy/observe"
+)
+
+const (
+	// lease is how long after a poll requests are kept.
+	lease = 30 * time.Second
+	// maxKeptBytes bounds the kept requests, and maxBatchBytes one answer, as JSON. A batch fits a peer's frame.
+	maxKeptBytes  = 32 << 20
+	maxBatchBytes = 900 << 10
+	// maxBlocks bounds one prompt's chain. What follows counts as new.
+	maxBlocks = 32 << 10
+)
+
+// Request is one answered request.
+type Request struct {
+	observe.Prompt
+	Model, Policy string
+	KVEvents      bool          // the KV index has answered
+	Began         time.Duration // on the clock of Batch.Now
+	TTFT          time.Duration // 0 unless it was streamed
+	Duration      time.Duration
+	// Token counts are the engine's, -1 if not reported. Chunks and MatchedShare are the gateway's own
+	// estimates of the output tokens and of the cached share.
+	PromptTokens, CachedTokens, OutputTokens int64
+	Chunks                                   int64
+	MatchedShare                             float64
+
+	number uint64
+}
+
+// Size is an upper bound of the request's bytes, as JSON and in memory.
+func (r *Request) Size() int { return 1024 + 21*len(r.Chain) + 6*len(r.Model) }
+
+// Cursor is how far a reader has come at one node. The zero value is the present.
+type Cursor struct {
+	Boot string
+	Next uint64
+}
+
+// Batch is a node's answer to a poll.
+type Batch struct {
+	Cursor   Cursor        // for the next poll
+	Now      time.Duration // since the node's start
+	Requests []*Request
+	Lost     int
+	More     bool
+}
+
+// Tap is an observe.Observer. It is safe for concurrent use.
+type Tap struct {
+	boot    string
+	started time.Time
+	on      atomic.Bool
+	next    atomic.Uint64 // numbers requests, also while none are kept
+
+	mu     sync.Mutex
+	kept   []*Request
+	bytes  int
+	expiry *time.Timer
+}
+
+// New returns a tap that is off.
+func New() *Tap { return &Tap{boot: rand.Text(), started: time.Now()} }
+
+// On reports whether records should have their prompts.
+func (t *Tap) On() bool { return t.on.Load() }
+
+// Ended keeps a successful request that has its prompt.
+func (t *Tap) Ended(r *observe.Record) {
+	switch {
+	case r.Status != http.StatusOK || r.Decision == nil:
+	case !t.On():
+		t.next.Add(1)
+	case r.Prompt != nil:
+		t.keep(t.describe(r))
+	}
+}
+
+func (t *Tap) describe(r *observe.Record) *Request {
+	d := r.Decision
+	q := &Request{
+		Prompt: *r.Prompt, Model: r.Model, Policy: d.Policy, KVEvents: d.BlockUnit == "tokens", Began: r.Began.Sub(t.started), Duration: r.Duration,
+		PromptTokens: r.PromptTokens, CachedTokens: r.CachedTokens, OutputTokens: r.OutputTokens,
+		Chunks: r.Chunks, MatchedShare: float64(d.MatchedBlocks) / float64(max(d.ChainBlocks, 1)),
+	}
+	q.Chain = q.Chain[:min(len(q.Chain), maxBlocks)]
+	if r.Streamed {
+		q.TTFT = r.FirstByte
+	}
+	return q
+}
+
+func (t *Tap) keep(r *Request) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r.number = t.next.Add(1) - 1
+	t.kept, t.bytes = append(t.kept, r), t.bytes+r.Size()
+	for t.bytes > maxKeptBytes {
+		t.bytes -= t.kept[0].Size()
+		t.kept[0], t.kept = nil, t.kept[1:]
+	}
+}
+
+// Poll returns the requests behind a cursor, and keeps the tap on for 30 s. A poll can be repeated.
+func (t *Tap) Poll(from Cursor) *Batch {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.on.Store(true)
+	if t.expiry == nil {
+		t.expiry = time.AfterFunc(lease, t.switchOff)
+	}
+	t.expiry.Reset(lease)
+	b := &Batch{Cursor: Cursor{t.boot, t.next.Load()}, Now: time.Since(t.started)}
+	switch {
+	case from.Boot == "":
+		return b
+	case from.Boot != t.boot: // the node has restarted
+		from.Next = 0
+	}
+	bytes := 0
+	for _, r := range t.kept[sort.Search(len(t.kept), func(i int) bool { return t.kept[i].number >= from.Next }):] {
+		if bytes += r.Size(); bytes > maxBatchBytes {
+			b.Cursor.Next, b.More = r.number, true
+			break
+		}
+		b.Requests = append(b.Requests, r)
+	}
+	b.Lost = max(int(b.Cursor.Next-from.Next)-len(b.Requests), 0)
+	return b
+}
+
+func (t *Tap) switchOff() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.on.Store(false)
+	t.kept, t.bytes = nil, 0
+}
