@@ -2,12 +2,13 @@ package backend
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"kvca/bench/simtest"
 )
 
 func TestDemandFallsToZeroAMinuteAfterTheLastRequest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		p := new(Pool)
 		p.SetSourceModels(map[string]bool{"m": true})
 		want := func(requests int64) {

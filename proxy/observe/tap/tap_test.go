@@ -5,15 +5,15 @@ import (
 	"math"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
 
 func TestEachRequestIsDeliveredOrCountedAsLost(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		tap := New()
 		var cursor Cursor
 		serve := func(requests, blocks int) {
