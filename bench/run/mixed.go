@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/testbed"
+	"kvca/proxy/timing"
 	"kvca/state"
 	"kvca/state/ledger"
 )
@@ -62,6 +63,7 @@ func (r *rig) checkVersions(ctx context.Context, earlier, current []*testbed.Nod
 		{"the earlier version", earlier, current},
 		{"this version", current, earlier},
 	} {
+		timing.Sleep(ctx, time.Second) // the last round's updates may still be on their way
 		before, errBefore := countLocations(ctx, round.others)
 		kept, _, err := r.converse(ctx, round.asked, mixes[0])
 		after, errAfter := countLocations(ctx, round.others)
