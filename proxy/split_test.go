@@ -198,6 +198,18 @@ func TestSplitRequestsSurviveRandomFailures(t *testing.T) {
 	}
 }
 
+// lacksSpareEngine reports whether the failures of earlier requests have taken all but one engine of a
+// role out of service.
+func (g *splitRig) lacksSpareEngine() bool {
+	available := make(map[byte]int)
+	for _, b := range g.pool.All() {
+		if isAvailable(b) {
+			available[b.ID[0]]++
+		}
+	}
+	return min(available['p'], available['d']) < 2
+}
+
 func (g *splitRig) sendWithRandomFailures(r *rand.Rand, i int) {
 	prefill, prefillFailures := randomFaults(r)
 	decode, decodeFailures := randomFaults(r)
@@ -208,7 +220,7 @@ func (g *splitRig) sendWithRandomFailures(r *rand.Rand, i int) {
 	if i == 22 { // a prefill engine dies before the decode engine has fetched the prompt
 		decode[0] = func(w http.ResponseWriter, r *http.Request, e http.Handler) { g.kill("p0"); e.ServeHTTP(w, r) }
 	}
-	if i >= 20 {
+	if i >= 20 || g.lacksSpareEngine() {
 		failures += 2
 	}
 	g.fail(prefill, decode)
@@ -240,7 +252,7 @@ func (g *splitRig) sendWithRandomFailures(r *rand.Rand, i int) {
 	case code == 200 && err == nil && !wroteIt(calls, string(text)):
 		g.Errorf("%s: after %s the client got what no decode engine wrote: %s", id, sent, text)
 	case !leaves && (ctx.Err() != nil || failures == 0 && err != nil || failures == 1 && err == nil && code != 200 && code != 500 || failures == 0 && code != 200):
-		g.Errorf("%s: with %d failures and %s the client got %d, %v: %s", id, failures, sent, code, err, text)
+		g.Errorf("%s: with %d failures and %s the client got %d, %v: %s\n%s", id, failures, sent, code, err, text, g.log)
 	}
 }
 

@@ -54,7 +54,7 @@ func TestRetriesReachTheLastBackend(t *testing.T) {
 	inVirtualFleet(t, "a new one, for all requests of a lost engine", func(f *virtualFleet) {
 		f.add("dies", delayed(time.Second, aborts))
 		time.AfterFunc(time.Second/2, func() { f.add("new", chatAnswer) })
-		if failed := f.flood(200, 0, "fine", func(i int) <-chan reply { return f.begin(chatPath, chat(long(i, 100))) }); failed > 0 {
+		if failed := f.flood(200, time.Millisecond, "fine", func(i int) <-chan reply { return f.begin(chatPath, chat(long(i, 100))) }); failed > 0 {
 			f.Errorf("%d of 200 requests failed", failed)
 		}
 	})
@@ -133,6 +133,7 @@ func TestAWaiterUsesAPrefillEngineThatCameMeanwhile(t *testing.T) {
 	inVirtualFleet(t, "always split", func(f *virtualFleet) {
 		f.start("d", delayed(time.Minute, chatAnswer))
 		f.register(backend.Config{ID: "d", Role: "decode"})
+		f.waitReady()
 		first, waiter := f.begin(chatPath, splitChat(1, false)), f.begin(chatPath, splitChat(2, false))
 		time.Sleep(time.Second)
 		var asked atomic.Bool
