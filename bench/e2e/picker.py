@@ -166,8 +166,8 @@ def main(bed: Testbed, checks: Checks) -> None:
         process.kill()
     [node] = start_cluster(bed, urls, [f"--picker :{PICKERS[0]}"])
     start_envoy(bed)
-    checks.run("CPU a request, 2 kB", cpu, node, 2000, 3200, seconds=200)
-    checks.run("CPU a request, 400 kB", cpu, node, 400_000, 640, seconds=200)
+    checks.run("CPU a request, 2 kB", cpu, node, 2000, 1600, seconds=200)
+    checks.run("CPU a request, 400 kB", cpu, node, 400_000, 320, seconds=200)
 
 
 if __name__ == "__main__":
