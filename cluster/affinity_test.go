@@ -144,9 +144,6 @@ func TestFollowUpsStayOverManyNodes(t *testing.T) {
 		counts, seeds = []int{3, 8}, 1
 	}
 	for _, nodes := range counts {
-		if nodes > 8 {
-			seeds = 1 // each takes seconds
-		}
 		for _, c := range []struct {
 			atOnce, shared, turn int
 			kept, most           float64
