@@ -2,8 +2,6 @@ package trace
 
 import (
 	"math"
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 )
@@ -30,18 +28,14 @@ func TestStatsCountsWhatAnEndlessCacheWouldHit(t *testing.T) {
 // The figures were computed from the files by other means; the reuse by blocks of 512 and 64 tokens, ours by units of 128. The agent
 // sessions here are 365 of the 710 that have 49,334 requests, mean 122k, median 104k, and .963 reuse.
 func TestPublishedTracesComeOutAsTheyWereMeasured(t *testing.T) {
-	folder := os.Getenv("KVCA_TRACES")
-	if folder == "" {
-		t.Skip("KVCA_TRACES names no folder with mooncake_conversation.jsonl.gz and agent_sessions.jsonl.gz")
-	}
-	got := Stats(open(t, filepath.Join(folder, "mooncake_conversation.jsonl.gz"), Options{}))
+	got := Stats(open(t, "testdata/mooncake_conversation.jsonl.gz", Options{}))
 	t.Logf("%+v", got)
 	near(t, "Mooncake", got, Summary{
 		Sessions: 12_031, Requests: 12_031, FollowUps: 4658, Span: 3539 * time.Second,
 		Prompt: Sizes{Mean: 12_035, P50: 6909, P90: 27_367, Max: 126_195}, Output: Sizes{Mean: 343, P50: 350, P90: 597, Max: 2000},
 		Reuse: .374, Units: 93_600_000 / UnitTokens,
 	})
-	got = Stats(open(t, filepath.Join(folder, "agent_sessions.jsonl.gz"), Options{MaxTokens: maxLength}))
+	got = Stats(open(t, "testdata/agent_sessions.jsonl.gz", Options{MaxTokens: maxLength}))
 	t.Logf("%+v", got)
 	near(t, "agents", got, Summary{
 		Sessions: 365, Requests: 25_350, FollowUps: 25_350 - 407,
