@@ -169,3 +169,16 @@ func TestNewPrefixAvoidsACacheThatRunningRequestsHold(t *testing.T) {
 		t.Errorf("it went to %s", at)
 	}
 }
+
+func TestFullMirrorStaysFullAfterAFollowUp(t *testing.T) {
+	g := newRig(t, 1, nil)
+	g.describeAll(Capacity{Tokens: Count(8000, FromConfig)})
+	for user := range 20 {
+		c := newChat(user, "system")
+		g.answer(c.next(), -1)
+		g.answer(c.next(), -1)
+	}
+	if _, full := g.blocks.Age(g.members[0].Slot, g.clock); !full {
+		t.Errorf("a mirror of %d blocks has room after 40 prompts", g.members[0].mirror.Load())
+	}
+}

@@ -76,16 +76,17 @@ func (t *Ticket) Begin() {
 // learn learns the chain with the request's own mark behind it, so that the mark
 // counts as one of the continuations of its last block and is evicted before it.
 // The mark of the request before has done its work: dropped, it is no longer
-// taken for another conversation that shares the prefix.
+// taken for another conversation that shares the prefix. It is dropped first, or
+// a full mirror would seem to have room afterwards.
 func (t *Ticket) learn(now time.Duration) {
 	l, slot := t.router.locations, t.Backend.Slot
+	if t.previousMark != 0 && t.mark != 0 && t.previousMark != t.mark {
+		l.Forget(slot, []uint64{t.previousMark}, 0)
+	}
 	if t.announced {
 		t.router.announcer.Confirm(slot, t.generation, t.chainWithMark(), now)
 	} else {
 		l.Learn(slot, t.generation, t.chainWithMark(), now)
-	}
-	if t.previousMark != 0 && t.mark != 0 && t.previousMark != t.mark {
-		l.Forget(slot, []uint64{t.previousMark}, 0)
 	}
 }
 
