@@ -16,6 +16,7 @@ import (
 type fakeBackend struct {
 	cfg     FakeConfig
 	index   int
+	started time.Time
 	answers *answers
 	cache   *cache
 	log     *requestLog
@@ -126,11 +127,14 @@ func (b *fakeBackend) models(w http.ResponseWriter, _ *http.Request) {
 	_, _ = w.Write(b.answers.models)
 }
 
+// metrics include the start time, as vLLM's do. It tells a restarted engine from one that was only
+// unreachable.
 func (b *fakeBackend) metrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	running := b.active.Load()
 	_, _ = fmt.Fprintf(w, "# TYPE vllm:num_requests_running gauge\nvllm:num_requests_running{model_name=%q} %d\n"+
 		"# TYPE vllm:num_requests_waiting gauge\nvllm:num_requests_waiting{model_name=%[1]q} 0\n", b.cfg.Model, running)
+	_, _ = fmt.Fprintf(w, "# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds %.2f\n", float64(b.started.UnixMilli())/1000)
 }
 
 func (b *fakeBackend) info(w http.ResponseWriter, _ *http.Request) {

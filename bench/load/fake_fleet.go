@@ -96,7 +96,7 @@ func (f *FakeFleet) add(cfg FakeConfig, index int) error {
 	if err != nil {
 		return fmt.Errorf("listen for fake backend %d: %w", index, err)
 	}
-	b := &fakeBackend{cfg: cfg, index: index, answers: newAnswers(strconv.Itoa(index), cfg.Model), cache: newCache(), log: &f.log}
+	b := &fakeBackend{cfg: cfg, index: index, started: time.Now(), answers: newAnswers(strconv.Itoa(index), cfg.Model), cache: newCache(), log: &f.log}
 	s := &http.Server{
 		Handler:           f.routes(b),
 		ReadHeaderTimeout: 10 * time.Second,
