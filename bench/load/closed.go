@@ -85,8 +85,11 @@ func (l Closed) runClient(ctx context.Context, began time.Time, client int, res 
 			due := began.Add(time.Duration(float64(n) / l.Rate * float64(time.Second)))
 			_ = Sleep(ctx, time.Until(due)) // ctx is checked below
 		}
+		if ctx.Err() != nil {
+			return
+		}
 		request := next()
-		if request == nil || ctx.Err() != nil {
+		if request == nil {
 			return
 		}
 		res.send(conns[rand.IntN(len(conns))], request)

@@ -56,6 +56,11 @@ func digits(b []byte) (n int, rest []byte) {
 
 // Marked puts the marker of a conversation's first turn in front of a chat's first message.
 func Marked(chat []byte, conversation int) []byte {
+	return prependText(chat, Marker(conversation, 0)+" ")
+}
+
+// prependText returns a copy of a chat with text in front of its first message.
+func prependText(chat []byte, text string) []byte {
 	const content = `"content":"`
-	return bytes.Replace(chat, []byte(content), []byte(content+Marker(conversation, 0)+" "), 1)
+	return bytes.Replace(chat, []byte(content), []byte(content+text), 1)
 }

@@ -3,6 +3,7 @@ package load
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"sync/atomic"
 )
@@ -65,6 +66,11 @@ func Distinct(model string, n int, count int64, seed uint64) Requests {
 // FollowUps sends a follow-up of each prompt that Distinct sends.
 func FollowUps(model string, n int, count int64, seed uint64) Requests {
 	return numbered(FollowUp(DistinctBody(model, n, 0, seed), "An answer.", "And then?"), count)
+}
+
+// NewChats sends a chat without end, each time with another start, so that no block is known.
+func NewChats(chat []byte) Requests {
+	return numbered(prependText(chat, fmt.Sprintf(serialFormat, 0)), math.MaxInt64)
 }
 
 // numbered sends the body of prompt 0 again and again, with another number each time.

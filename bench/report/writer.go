@@ -41,8 +41,28 @@ func (w *Writer) Printf(format string, args ...any) {
 	}
 }
 
+// Append adds the text of a part that was written apart, and takes over its failed checks.
+func (w *Writer) Append(part *Writer) {
+	w.Printf("%s", part)
+	w.Broken = w.Broken || part.Broken
+}
+
 // String is the report so far.
 func (w *Writer) String() string { return string(w.text) }
+
+// Distance says whether a value meets a goal of at most limit, and else by how much it misses it.
+func Distance(value, limit float64) string {
+	if value <= limit {
+		return "met"
+	}
+	return fmt.Sprintf("missed by %.1f %%", 100*(value/limit-1))
+}
+
+// Goal reports a value whose goal is at most limit, which is above zero. Unlike a check, a goal
+// never fails the command.
+func (w *Writer) Goal(value, limit float64, format string, args ...any) {
+	w.Printf("* goal %s: %s\n", Distance(value, limit), fmt.Sprintf(format, args...))
+}
 
 // Verdict is the word for a promise in a report.
 func Verdict(kept bool) string {

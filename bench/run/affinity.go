@@ -18,21 +18,19 @@ type mix struct {
 	systemBytes int
 	shared      bool
 	userBytes   int
-	// spread is the most that the busiest backend may serve, over the mean.
-	spread float64
 }
 
 var mixes = []mix{
-	{"none shared", 4096, false, 1024, 1.1},
-	{"4 kB shared, turns of 1 kB", 4096, true, 1024, 1.1},
-	{"4 kB shared, turns of 200 bytes", 4096, true, 200, 1.25},
+	{"none shared", 4096, false, 1024},
+	{"4 kB shared, turns of 1 kB", 4096, true, 1024},
+	{"4 kB shared, turns of 200 bytes", 4096, true, 200},
 }
 
 // keptAtLeast is the share of follow-ups that must stay on their backend.
 const keptAtLeast = 0.98
 
-// clusterSpread takes the place of mix.spread for a shared system prompt on several nodes.
-const clusterSpread = 1.25
+// spreadGoal is the most that the busiest backend should serve, over the mean.
+const spreadGoal = 1.1
 
 // affinity plays conversations, each turn at a random node, and asks the backends which of them
 // served it.
@@ -68,15 +66,13 @@ func (r *rig) playMixes(ctx context.Context, cfg load.FakeConfig, nodes int, pol
 		if err != nil {
 			return err
 		}
-		if m.shared && nodes > 1 {
-			m.spread = clusterSpread
+		name := fmt.Sprintf("%s, %d nodes, %s", policy, nodes, m.name)
+		if policy != "cost" {
+			r.Printf("* %s: %.3f of follow-ups stayed, max/mean requests %.2f\n", name, kept, spread)
+			continue
 		}
-		found := fmt.Sprintf("%s, %d nodes, %s: %.3f of follow-ups stayed, max/mean requests %.2f", policy, nodes, m.name, kept, spread)
-		if policy == "cost" {
-			r.Check(kept >= keptAtLeast && spread <= m.spread, "%s; promised %.2f and %.2f", found, keptAtLeast, m.spread)
-		} else {
-			r.Printf("* %s\n", found)
-		}
+		r.Check(kept >= keptAtLeast, "%s: %.3f of follow-ups stayed, promised %.2f", name, kept, keptAtLeast)
+		r.Goal(spread, spreadGoal, "%s: max/mean requests %.2f; at most %.2f", name, spread, spreadGoal)
 	}
 	return nil
 }

@@ -49,8 +49,8 @@ func bystander(f *flag.FlagSet) scenario {
 			r.Printf("%.0f requests a second: %.0f us of CPU each at the serving node, %.1f us at another, idle CPU included\n", n/took, 1e6*served/n, 1e6*each/n)
 		}
 		share := median(shares)
-		// The share depends on the rate that the machine reaches, so a miss does not fail the command.
-		_ = r.judge(share <= maxBystanderShare, "a node that serves nothing spends %.1f %% of the serving node's CPU, promised at most %.0f %%", 100*share, 100*maxBystanderShare)
+		// The share depends on the rate that the machine reaches, so it is a goal and no check.
+		r.Goal(share, maxBystanderShare, "a node that serves nothing spends %.1f %% of the serving node's CPU; at most %.0f %%", 100*share, 100*maxBystanderShare)
 		return nil
 	}
 }

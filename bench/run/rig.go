@@ -160,16 +160,6 @@ func (r *rig) close() error {
 	return err
 }
 
-// judge prints whether a promise was kept. Unlike Check it leaves it to the caller whether a broken
-// one fails the command, which suits times that depend on the machine.
-func (r *rig) judge(kept bool, format string, args ...any) error {
-	r.Printf("* %s: %s\n", report.Verdict(kept), fmt.Sprintf(format, args...))
-	if !kept {
-		return errBroken
-	}
-	return nil
-}
-
 // newPrompts are prompts of so many bytes that no load of this rig has sent before.
 func (r *rig) newPrompts(bytes int) load.Requests {
 	r.seed++

@@ -28,7 +28,7 @@ const (
 	decisions = 6000
 )
 
-// routingSizes are fleets, and the p99 of a decision that is promised for each.
+// routingSizes are fleets, and the goal for the p99 of a decision in each.
 var routingSizes = []struct {
 	backends int
 	most     time.Duration
@@ -48,12 +48,12 @@ var routingKinds = []routingKind{
 }
 
 // routing measures a decision alone: walk, choose and reserve, on a real router, block map and
-// ledger, without HTTP, encoding and hashing. Its verdicts don't fail the command, since on a shared
-// machine a p99 may be the scheduler's.
+// ledger, without HTTP, encoding and hashing. Its limits are goals, since on a shared machine a p99
+// may be the scheduler's.
 func routing(f *flag.FlagSet) scenario {
 	blocks := f.Int("blocks", 1<<20, "blocks in the map at the start")
 	return func(ctx context.Context, r *rig) error {
-		t := &report.Table{Header: []string{"backends", "goroutines", "request", "p50, us", "p99, us", "promised p99", ""}}
+		t := &report.Table{Header: []string{"backends", "goroutines", "request", "p50, us", "p99, us", "goal for p99", ""}}
 		for _, size := range routingSizes {
 			for _, goroutines := range []int{1, 2} {
 				fleet, err := newRoutingFleet(size.backends, *blocks)
@@ -66,7 +66,7 @@ func routing(f *flag.FlagSet) scenario {
 						return err
 					}
 					p99 := h.Quantile(0.99)
-					t.Add(size.backends, goroutines, kind.name, h.Quantile(0.5).Microseconds(), p99.Microseconds(), size.most, report.Verdict(p99 < size.most))
+					t.Add(size.backends, goroutines, kind.name, h.Quantile(0.5).Microseconds(), p99.Microseconds(), size.most, report.Distance(p99.Seconds(), size.most.Seconds()))
 				}
 			}
 		}

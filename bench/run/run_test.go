@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"errors"
 	"slices"
 	"strings"
@@ -27,21 +26,19 @@ func TestCell(t *testing.T) {
 	}
 }
 
-func TestBrokenPromiseIsAnError(t *testing.T) {
-	var screen bytes.Buffer
-	w, err := report.New(&screen, t.TempDir(), "", "test")
-	if err != nil {
-		t.Fatal(err)
+func TestOnlyChecksFailTheCommand(t *testing.T) {
+	r := &rig{Writer: &report.Writer{}}
+	r.Goal(1, 1, "first")
+	r.Goal(1.25, 1, "second")
+	if err := r.close(); err != nil {
+		t.Errorf("a missed goal gives %v", err)
 	}
-	r := &rig{Writer: w}
-	if err := r.judge(true, "%d of %d", 1, 1); err != nil {
-		t.Errorf("a kept promise gives %v", err)
+	r.Check(false, "third")
+	if err := r.close(); !errors.Is(err, errBroken) {
+		t.Errorf("a failed check gives %v", err)
 	}
-	if err := r.judge(false, "%d of %d", 0, 1); !errors.Is(err, errBroken) {
-		t.Errorf("a broken promise gives %v", err)
-	}
-	if !strings.HasSuffix(screen.String(), "* kept: 1 of 1\n* BROKEN: 0 of 1\n") {
-		t.Errorf("report %q", screen.String())
+	if want := "* goal met: first\n* goal missed by 25.0 %: second\n* BROKEN: third\n"; r.String() != want {
+		t.Errorf("report %q", r.String())
 	}
 }
 

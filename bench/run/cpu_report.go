@@ -1,0 +1,110 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+
+	"kvca/bench/report"
+	"kvca/bench/testbed"
+)
+
+// peerGoal is the most CPU that kvca should take, as a multiple of the cheapest cache-aware peer's.
+const peerGoal = 0.6
+
+// floorGoals are the same as multiples of the bare proxy's.
+var floorGoals = map[workload]float64{{growingPrompts, largeShape}: 1.6, {newPrompts, largeShape}: 2.3}
+
+// print writes a table for each kind of prompt, and then the checks and goals.
+func (c *cpuRun) print(r *rig, list []*contender) {
+	r.Printf("\nCPU microseconds of a request, medians of %d rounds of %v, %d connections, 4 backends; in parentheses times the floor (plain)\n\n",
+		c.rounds, c.slice, connections)
+	for _, kind := range promptKinds {
+		columns := slices.DeleteFunc(slices.Clone(c.workloads), func(w workload) bool { return w.kind != kind })
+		if len(columns) > 0 {
+			r.Printf("%s\n", costTable(list, columns))
+		}
+	}
+	first := c.workloads[0]
+	t := &report.Table{Header: []string{"gateway", fmt.Sprintf("p99 (%v), ms", first), "start, s", "RSS idle, MB", "RSS after, MB", "failed"}}
+	for _, g := range list {
+		t.Add(g.Name+" "+g.version, millis(g.latency[first]), fmt.Sprintf("%.2f", g.Started.Seconds()), megabytes(g.idle.RSS), megabytes(g.end.RSS), g.failed)
+	}
+	r.Printf("%s\n", t)
+	for _, g := range list {
+		if g.err != nil {
+			r.Printf("* %s, first failure: %.300v\n", g.Name, g.err)
+		}
+	}
+	for _, w := range c.workloads {
+		checkCost(r.Writer, list, w)
+	}
+}
+
+func costTable(list []*contender, columns []workload) *report.Table {
+	t := &report.Table{Header: []string{string(columns[0].kind) + " prompts"}}
+	for _, w := range columns {
+		t.Header = append(t.Header, w.shape.name)
+	}
+	for _, g := range list {
+		row := []any{g.Name + " " + g.version}
+		for _, w := range columns {
+			row = append(row, cell(median(g.cost[w]), costOf(list, "plain", w)))
+		}
+		t.Add(row...)
+	}
+	return t
+}
+
+// checkCost compares kvca with the floor and with the cheapest cache-aware peer, where those ran.
+func checkCost(out *report.Writer, list []*contender, w workload) {
+	if !slices.ContainsFunc(list, func(g *contender) bool { return g.Name == "kvca" }) {
+		return
+	}
+	own := costOf(list, "kvca", w)
+	if own == 0 {
+		out.Check(false, "%v: kvca served no request", w)
+		return
+	}
+	if floor, goal := costOf(list, "plain", w), floorGoals[w]; floor > 0 && goal > 0 {
+		out.Goal(own/floor, goal, "%v takes %.2f times the floor; at most %.1f", w, own/floor, goal)
+	}
+	cheapest, ratio := "", 0.0
+	for _, peer := range testbed.Peers() {
+		if cost := costOf(list, peer, w); cost > 0 && own/cost > ratio {
+			cheapest = peer
+			ratio = own / cost
+		}
+	}
+	if cheapest != "" {
+		out.Check(ratio < 1, "%v takes less than every cache-aware peer", w)
+		out.Goal(ratio, peerGoal, "%v takes %.2f times %s; at most %.1f", w, ratio, cheapest, peerGoal)
+	}
+}
+
+// costOf is the median cost of the first gateway of that name, 0 if it was not measured.
+func costOf(list []*contender, name string, w workload) float64 {
+	i := slices.IndexFunc(list, func(g *contender) bool { return g.Name == name })
+	if i < 0 {
+		return 0
+	}
+	return median(list[i].cost[w])
+}
+
+func cell(cost, floor float64) string {
+	switch {
+	case cost == 0:
+		return "none served"
+	case floor == 0:
+		return fmt.Sprintf("%.0f", cost)
+	}
+	return fmt.Sprintf("%.0f (%.2f)", cost, cost/floor)
+}
+
+// median is the middle value, the mean of both where there are two; 0 of none.
+func median(values []float64) float64 {
+	if len(values) == 0 {
+		return 0
+	}
+	v := slices.Sorted(slices.Values(values))
+	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
+}
