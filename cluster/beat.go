@@ -61,7 +61,7 @@ func (c *Cluster) maintainPeer(p *Peer, now time.Duration) {
 		c.services.expire(p)
 		c.metrics.leases.Inc()
 		if c.owners.isLive(p.name) {
-			c.cfg.Logger.Warn("a node is silent: its reservations are released", "peer", p.name, "lease", lease)
+			c.cfg.Logger.Warn("node is silent; releasing its reservations", "peer", p.name, "lease", lease)
 		}
 		if l := p.connected(); l != nil {
 			l.Close(fmt.Errorf("silent for %v", lease))

@@ -85,7 +85,7 @@ func backendDiffers(b *Backend, text string) bool {
 }
 
 func (fs *fleetSync) applyRemoval(b Backend) {
-	fs.cfg.Logger.Warn("an operator removed a backend, or replaced it, through the admin API of a node", "backend", b.ID, "url", b.URL)
+	fs.cfg.Logger.Warn("backend removed or replaced through a node's admin API", "backend", b.ID, "url", b.URL)
 	if err := fs.cfg.Fleet.Drop(b.ID); err != nil {
 		fs.cfg.Logger.Warn("cannot remove a backend that was removed at a peer", "backend", b.ID, "error", err)
 	}

@@ -39,7 +39,7 @@ func (fs *fleetSync) applyRoles() {
 		if b.Learned && len(others[b.ID]) > 0 && !confirmed[b.ID] {
 			b.BackendRole = others[b.ID][0].role
 			if err := fs.cfg.Fleet.SetRole(b.ID, b.BackendRole); err != nil {
-				fs.cfg.Logger.Warn("cannot apply a peer's role of a backend", "backend", b.ID, "error", err)
+				fs.cfg.Logger.Warn("cannot apply a backend role from a peer", "backend", b.ID, "error", err)
 			}
 		}
 		for _, other := range others[b.ID] {

@@ -19,15 +19,15 @@ func (h linkHandler) Check(peer *link.Hello) error {
 	}
 	own := h.c.hello()
 	var faults state.Faults
-	faults.Want(peer.Node != own.Node, "both nodes are named %q: give each a name of its own", own.Node)
+	faults.Want(peer.Node != own.Node, "both nodes are named %q: give each a unique name", own.Node)
 	faults.Want(peer.Cluster == own.Cluster, "cluster name %q here, %q at %s", own.Cluster, peer.Cluster, peer.Node)
 	for _, name := range []string{own.Node, peer.Node} {
-		faults.Want(!h.c.isWaiting(name), "the cluster has its %d nodes, the most, and %s waits for a place", h.c.cfg.MaxNodes, name)
+		faults.Want(!h.c.isWaiting(name), "the cluster is at its limit of %d nodes, and %s waits for a place", h.c.cfg.MaxNodes, name)
 	}
 	faults.Want(peer.KeyCheck == own.KeyCheck, "hash keys differ: check value %016x here, %016x at %s", own.KeyCheck, peer.KeyCheck, peer.Node)
 	if p := h.c.peers.get(peer.Node); p != nil {
 		l := p.connected()
-		faults.Want(l == nil || l.Boot() == peer.Boot, "another node named %q is linked with %s: give each a name of its own", peer.Node, own.Node)
+		faults.Want(l == nil || l.Boot() == peer.Boot, "another node named %q is linked with %s: give each a unique name", peer.Node, own.Node)
 	}
 	faults.Want(peer.BlockSize == own.BlockSize || h.c.cfg.MixedBlockSizes, "block size %d here, %d at %s", own.BlockSize, peer.BlockSize, peer.Node)
 	return errors.Join(faults...)
@@ -44,7 +44,7 @@ func (h linkHandler) Frame(l *link.Peer, kind byte, body []byte) { h.c.handleFra
 func (c *Cluster) linkUp(l peerLink) {
 	p := c.leasePeer(l)
 	if p == nil {
-		l.Close(errors.New("too many nodes: no number is left for its reservations"))
+		l.Close(errors.New("too many nodes: cannot track this node's reservations"))
 		return
 	}
 	p.in.begin()

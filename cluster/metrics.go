@@ -41,10 +41,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		deltaBytes:  f.Counter("kvca_cluster_delta_bytes_total", "Bytes of block map deltas sent, summed over peers."),
 		overflows:   f.Counter("kvca_cluster_delta_overflows_total", "Times that a delta could not be sent, which leaves the peer dirty until its next repair."),
 		gaps:        f.Counter("kvca_cluster_delta_gaps_total", "Gaps found in the deltas of peers."),
-		dropped:     f.Counter("kvca_cluster_frames_dropped_total", "Frames of peers that were dropped since too much waited to be applied."),
+		dropped:     f.Counter("kvca_cluster_frames_dropped_total", "Frames from peers that were dropped because the apply queue was full."),
 		malformed:   f.CounterVec("kvca_cluster_malformed_total", "Frames of peers that could not be read, wholly or in part, or are of unknown kind.", "reason"),
 		comparisons: f.Counter("kvca_cluster_comparisons_total", "Comparisons of block maps begun with peers."),
-		repaired:    f.Counter("kvca_cluster_repaired_locations_total", "Locations taken over from peers by comparison, a new node's snapshot included."),
+		repaired:    f.Counter("kvca_cluster_repaired_locations_total", "Locations copied from peers by comparison, a new node's snapshot included."),
 		divergence:  f.GaugeVec("kvca_cluster_divergence_locations", "Locations that the peer had and this node lacked, at the last comparison.", "peer"),
 	}
 	kinds := f.CounterVec("kvca_cluster_reservations_total", "Reservations by how they were decided: own (this node owns the backend), granted (another owner did), clear (one candidate led so far that its owner was told, not asked). Those without an owner are counted as degraded.", "kind")

@@ -93,7 +93,7 @@ func (p *Peer) Linked() bool { return p.link.Load() != nil }
 func (p *Peer) Malformed(kind byte) {
 	p.table.metrics.malformed.WithLabelValues("malformed").Inc()
 	if !p.loggedMalformed.Swap(true) {
-		p.table.log.Warn("a peer's frame can't be read and is skipped; further ones are only counted", "peer", p.name, "kind", kind)
+		p.table.log.Warn("skipped an unreadable frame from a peer; further ones are counted, not logged", "peer", p.name, "kind", kind)
 	}
 }
 

@@ -86,7 +86,7 @@ func (r *readiness) becomeReady(why string) {
 	r.ready.Store(true)
 	state.Wake(r.fleetChanged)
 	if len(r.activePeers()) == 0 {
-		r.cfg.Logger.Info("serving without peers: none is known, or the cluster is full", "after", (r.cfg.Now() - r.started).Round(time.Millisecond))
+		r.cfg.Logger.Info("serving without peers: no peer is known, or the cluster is full", "after", (r.cfg.Now() - r.started).Round(time.Millisecond))
 		return
 	}
 	r.cfg.Logger.Info("in the cluster", "members", len(r.activePeers())+1, "locations", r.cfg.Map.Stats().Locations, "because", why, "after", (r.cfg.Now() - r.started).Round(time.Millisecond))

@@ -103,7 +103,7 @@ func (c *Cluster) configDifferences(m *member.Member, urls map[string]string) st
 	if p := c.peers.get(m.Name); p != nil {
 		list = append(list, p.otherURLs(urls)...)
 		if l := p.connected(); l != nil && l.Hello().CBR != c.cfg.CBR {
-			list = append(list, fmt.Sprintf("prompts are named by version %d, here %d: locations are not shared", max(l.Hello().CBR, 1), c.cfg.CBR))
+			list = append(list, fmt.Sprintf("prompt hashing version %d, here %d: locations are not shared", max(l.Hello().CBR, 1), c.cfg.CBR))
 		}
 	}
 	if m.Meta.MaxProtocol != maxProtocol {

@@ -106,7 +106,7 @@ func (cl *caller) hasModelList() bool { return cl.tenant != nil && len(cl.tenant
 // modelNotAllowed refuses a model that exists and is not the tenant's to use.
 func modelNotAllowed(model string) *apierror.Error {
 	return apierror.Forbidden("model_not_allowed",
-		"The model "+apierror.Quote(model)+" may not be used with the key that was sent, or without one. GET /v1/models lists those that may.", "model")
+		"The model "+apierror.Quote(model)+" is not allowed for this client. GET /v1/models lists the allowed models.", "model")
 }
 
 // trustedKey marks the contexts of requests to a listener for trusted clients.

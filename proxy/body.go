@@ -245,7 +245,7 @@ func (x *admission) readBody() error {
 	c := &x.client
 	if coding := c.r.Header.Get("Content-Encoding"); coding != "" && coding != "identity" {
 		c.header["Accept-Encoding"] = []string{"identity"}
-		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it as it is, the gateway has to read it."}
+		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it uncompressed, since the gateway has to read it."}
 	}
 	if err := x.cfg.readBody(c.upload, c.r, &x.body); err != nil {
 		return err

@@ -70,7 +70,7 @@ func (c *client) checkRequest(pool *backend.Pool) error {
 		return &apierror.Error{Status: http.StatusMethodNotAllowed, Code: "method_not_allowed", Message: "The path " + e.path + " does not take " + apierror.Quote(c.r.Method) + "."}
 	case listen.AmbiguousLength(c.r):
 		// A proxy in front may see another end, so the next client's request could land in this body.
-		return apierror.BadRequest("ambiguous_length", "The request has a Transfer-Encoding beside a Content-Length, or in HTTP/1.0, so its end is in doubt: send one of them, by HTTP/1.1.", "")
+		return apierror.BadRequest("ambiguous_length", "The request has a Transfer-Encoding beside a Content-Length, or in HTTP/1.0, so its length is ambiguous: send one of them, by HTTP/1.1.", "")
 	}
 	return nil
 }

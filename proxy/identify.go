@@ -182,7 +182,7 @@ func (r *routing) identifyNonJSON() error {
 	}
 	if r.models.caller.hasModelList() && len(r.body.data) > 0 {
 		return apierror.Forbidden("model_not_allowed",
-			"The model of this body can't be read, and the key that was sent may not use all of them. Send JSON, or a form.", "model")
+			"The request's model can't be read, and this API key is limited to some models. Send JSON, or a form.", "model")
 	}
 	return r.identifyWithoutModel()
 }

@@ -32,7 +32,7 @@ func (r *routing) identifyForm(boundary string) error {
 	spans, clear := form.Fields(r.body.data, boundary, "model")
 	switch {
 	case !clear && r.models.caller.hasModelList():
-		return apierror.BadRequest("invalid_form", "The form has a part that engines may read in another way: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
+		return apierror.BadRequest("invalid_form", "The form has a part that engines may parse differently: give each one header line Content-Disposition: form-data; name=\"NAME\", and end the form with its boundary.", "")
 	case len(spans) == 0:
 		return r.identifyWithoutModel()
 	case len(spans) > 1:

@@ -24,7 +24,7 @@ func (m *modelResolver) checkModelFields(e *endpoint, body []byte) error {
 		return apierror.FromFilter(err)
 	}
 	if len(models) > 1 {
-		return apierror.BadRequest("ambiguous_model", "The request names its model more than once, in whatever spelling: send one \"model\".", "model")
+		return apierror.BadRequest("ambiguous_model", "The request names its model more than once, counting other spellings: send one \"model\".", "model")
 	}
 	adapters, err := bodyfilter.Find(body, adapterFields...)
 	if err != nil {

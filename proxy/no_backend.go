@@ -18,7 +18,7 @@ func noBackend(list []*router.Backend) *apierror.Error {
 	var message string
 	switch {
 	case len(list) == 0:
-		message = "No inference server is running for this request, or none has been found. Try again later. Those who run this gateway see why by `kvca status`."
+		message = "No inference server is running for this request, or none has been found. Try again later. Operators can see why with `kvca status`."
 	case count[router.Available] > 0:
 		message = "No backend can take the request now. Try again shortly."
 	case count[router.Starting]+count[router.Broken] > 0:
@@ -26,7 +26,7 @@ func noBackend(list []*router.Backend) *apierror.Error {
 	case count[router.Draining] == len(list):
 		message = fmt.Sprintf("All backends are being drained (%d): they are stopping, or an operator has taken them out of service.", len(list))
 	default:
-		message = fmt.Sprintf("No backend is up: 0 of %d are healthy. Those who run this gateway see why by `kvca status`.", len(list))
+		message = fmt.Sprintf("No backend is up: 0 of %d are healthy. Operators can see why with `kvca status`.", len(list))
 	}
 	return apierror.Unavailable("no_backend", message)
 }

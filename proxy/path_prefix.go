@@ -33,7 +33,7 @@ func (c *activeConfig) stripPrefix(u *url.URL) {
 // CheckPathPrefix reports why a text can't be one of Config.PathPrefixes.
 func CheckPathPrefix(prefix string) error {
 	if names, ok := strings.CutPrefix(strings.TrimSuffix(prefix, "/*"), "/"); !ok || !plainPath(names) {
-		return fmt.Errorf("%q is no path prefix: want one like /llm or /openai/deployments/*, without a slash at its end", prefix)
+		return fmt.Errorf("%q is not a path prefix: want one like /llm or /openai/deployments/*, without a slash at its end", prefix)
 	}
 	return nil
 }

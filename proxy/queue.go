@@ -75,7 +75,7 @@ func (x *admission) waitInQueue(ctx context.Context) error {
 	case errors.Is(err, tenant.ErrQueueFull):
 		return overloaded("queue_full", "All backends of this model are busy, and too many requests wait for them already. Try again later.")
 	case errors.Is(err, tenant.ErrWaited):
-		return overloaded("queue_timeout", "All backends of this model were busy for as long as a request may wait. Try again later.")
+		return overloaded("queue_timeout", "All backends of this model were busy until the request's queue timeout. Try again later.")
 	}
 	return errClientGone
 }

@@ -30,7 +30,7 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 		func(s blockmap.Stats) float64 { return float64(s.Tentative) })
 	blocks.Gauge("kvca_block_map_bytes", "Memory that the block map takes.",
 		func(s blockmap.Stats) float64 { return float64(s.Bytes) })
-	blocks.Gauge("kvca_block_map_max_bytes", "Bound on the memory of the block map.",
+	blocks.Gauge("kvca_block_map_max_bytes", "Memory limit of the block map.",
 		func(s blockmap.Stats) float64 { return float64(s.MaxBytes) })
 	blocks.Counter("kvca_block_map_expired_total", "Locations that expired or were voided.",
 		func(s blockmap.Stats) float64 { return float64(s.Expired) })
@@ -43,17 +43,17 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 		func(s blockmap.Stats) float64 { return float64(s.ExpectDropped) })
 
 	reserved := collect.One(l.Counters)
-	reserved.Gauge("kvca_reservations_held", "Requests that this node has reserved and that are not over.",
+	reserved.Gauge("kvca_reservations_held", "Unfinished requests that this node has reserved.",
 		func(ledger.Counters) float64 { return float64(l.Held()) })
 	reserved.Counter("kvca_reservations_granted_total", "Reservations booked by this node as the backend's owner, for its own requests and its peers'.",
 		func(c ledger.Counters) float64 { return float64(c.Granted + c.ForPeers) })
 
 	loads := collect.Rows(p.pool.All, func(b *router.Backend) []string { return []string{b.ID} }, "backend")
-	loads.Gauge("kvca_backend_active_requests", "Requests reserved on the backend and not over, by all nodes as far as this one knows.",
+	loads.Gauge("kvca_backend_active_requests", "Unfinished requests that all nodes have reserved on the backend, as far as this node knows.",
 		func(b *router.Backend) float64 { return float64(l.Load(b.Slot).Active) })
-	loads.Gauge("kvca_backend_own_requests", "Requests that this node has reserved on the backend and that are not over: to be added over nodes.",
+	loads.Gauge("kvca_backend_own_requests", "Unfinished requests that this node has reserved on the backend; sum it over nodes.",
 		func(b *router.Backend) float64 { return float64(l.Own(b.Slot).Active) })
-	loads.Gauge("kvca_backend_novel_bytes", "Novel-block load of the backend: prefill work in bytes of CBR that is reserved and has not begun to be answered.",
+	loads.Gauge("kvca_backend_novel_bytes", "Novel-block load of the backend: prefill work in bytes of CBR that is reserved and has no output yet.",
 		func(b *router.Backend) float64 { return float64(l.Load(b.Slot).Novel) })
 	return errors.Join(reg.Register(build), reg.Register(blocks), reg.Register(reserved), reg.Register(loads), reg.Register(p.demandCollector()))
 }

@@ -43,5 +43,5 @@ func checkFormForTransfers(body []byte, boundary string) error {
 		return nil
 	}
 	return apierror.Forbidden("field_not_allowed",
-		"The form has transfer parameters in vllm_xargs, or a part that engines may read in another way. Leave it out.", "vllm_xargs")
+		"The form has transfer parameters in vllm_xargs, or a part that engines may parse differently. Leave it out.", "vllm_xargs")
 }

@@ -25,7 +25,7 @@ func (r *routing) identifySocket() error {
 	r.rewrittenTarget = ""
 	query, err := url.ParseQuery(r.client.r.URL.RawQuery)
 	if err != nil {
-		return apierror.BadRequest("invalid_query", "The query can't be read without doubt: "+err.Error()+".", "")
+		return apierror.BadRequest("invalid_query", "The query string is ambiguous or malformed: "+err.Error()+".", "")
 	}
 	names := query["model"]
 	if len(names) > 1 {
@@ -53,7 +53,7 @@ func (x *exchange) acquireSocketSlot() error {
 		return nil
 	}
 	if x.hasSocketSlot = x.p.sockets.AcquireSlot(x.cfg.MaxSockets); !x.hasSocketSlot {
-		return apierror.Unavailable("gateway_busy", "The gateway has as many WebSockets open as it may. Try again shortly.")
+		return apierror.Unavailable("gateway_busy", "The gateway is at its limit of open WebSockets. Try again shortly.")
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	}
 	conn, buffered, err := x.out.rc.Hijack()
 	if err != nil {
-		return &apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The connection can't be made a WebSocket."}
+		return &apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The connection can't be upgraded to a WebSocket."}
 	}
 	x.client.status, x.out.started = http.StatusSwitchingProtocols, true
 	head["Connection"], head["Upgrade"] = []string{"Upgrade"}, []string{"websocket"}

@@ -96,7 +96,7 @@ func (c *CostConfig) validate() error {
 		return fmt.Errorf("cost: resume %v, resident %v, occupied %v and slot wait %v must not be negative", c.Resume, c.Resident, c.Occupied, c.SlotWait)
 	}
 	if !(c.CrossZone >= 0) || math.IsInf(c.CrossZone, 0) {
-		return fmt.Errorf("cost: cross zone %v must be a number of bytes from 0 on", c.CrossZone)
+		return fmt.Errorf("cost: cross zone %v must be 0 or more bytes", c.CrossZone)
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ func (g Guard) trips(q *selection) bool {
 
 func (g Guard) validate() error {
 	var faults state.Faults
-	faults.Want(g.Absolute >= 0, "guard: REQUESTS is %v: want a number from 0 on, 0 for no guard", g.Absolute)
-	faults.Want(g.Relative >= 0, "guard: FACTOR is %v: want a number from 0 on, such as 1.1", g.Relative)
+	faults.Want(g.Absolute >= 0, "guard: REQUESTS is %v: want a number of 0 or more, 0 for no guard", g.Absolute)
+	faults.Want(g.Relative >= 0, "guard: FACTOR is %v: want a number of 0 or more, such as 1.1", g.Relative)
 	return errors.Join(faults...)
 }

@@ -32,7 +32,7 @@ func (w Weights) validate() error {
 	var faults state.Faults
 	names := []string{"cache", "tier", "load"}
 	for i, value := range []float64{w.Cache, w.Tier, w.Load} {
-		faults.Want(value >= 0 && !math.IsInf(value, 0), "weights: %s is %v: want a number from 0 on", names[i], value)
+		faults.Want(value >= 0 && !math.IsInf(value, 0), "weights: %s is %v: want a number of 0 or more", names[i], value)
 	}
 	faults.Want(w.MinBlocks >= 0, "min_blocks: %d: want 0 or more", w.MinBlocks)
 	return errors.Join(faults...)

@@ -41,4 +41,4 @@ func MaybeSecret(stat Stat, given string) bool {
 }
 
 // ErrMaybeSecret replaces the error from opening a file if MaybeSecret is true.
-var ErrMaybeSecret = errors.New("there is no such file, and what was given is not shown since it may be the secret itself: want the path of a file that holds the secret")
+var ErrMaybeSecret = errors.New("no such file (the value is not shown, since it may be the secret itself): want the path of a file that holds the secret")

@@ -159,7 +159,7 @@ func (c Config) Validate() error {
 	want(c.Nodes >= 0 && c.Nodes <= MaxNodes, "nodes: %d: want 1 to %d", c.Nodes, MaxNodes)
 	want(c.Backends >= 0 && c.Backends <= MaxBackends, "backends: %d: want 1 to %d", c.Backends, MaxBackends)
 	want(c.Profile.KVTokens >= trace.UnitTokens, "profile: %d KV tokens: want at least the %d of a block", c.Profile.KVTokens, trace.UnitTokens)
-	want(!c.Precise || c.isProduct(), "precise: policy %q takes no notice of events: want one of the product's", c.Policy)
+	want(!c.Precise || c.isProduct(), "precise: policy %q ignores events: want one of the product's", c.Policy)
 	want(c.CPUTier >= 0 && c.CPUTier <= MaxCPUTier, "cpu tier: %v: want 0 to %d", c.CPUTier, MaxCPUTier)
 	want(c.Slots >= 0 && c.Slots <= MaxSlots, "slots: %d: want 0 to %d", c.Slots, MaxSlots)
 	want(!c.Precise || c.Slots == 0 && c.CPUTier == 0, "precise: only the GPU's shared cache has events here: want no slots and no CPU tier")

@@ -117,7 +117,7 @@ func (a *Agent) logFailure(err error) {
 		err = errors.New("the link ended")
 	}
 	if was := a.status.Swap(&Status{Problem: err.Error()}); was.Problem != err.Error() {
-		a.log.Warn("agent streams to no node", "error", err)
+		a.log.Warn("agent is not connected to any node", "error", err)
 	}
 }
 

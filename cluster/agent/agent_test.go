@@ -181,9 +181,9 @@ func TestLittleIsUnderWay(t *testing.T) {
 		}
 		after(ackTimeout)
 		if h.links != 2 {
-			t.Errorf("%d links: one whose node acknowledges nothing is to be given up", h.links)
+			t.Errorf("%d links: one whose node no acknowledgements is to be given up", h.links)
 		}
-		if !strings.Contains(a.Status().Problem, "acknowledges nothing") && a.Status().Node == "" {
+		if !strings.Contains(a.Status().Problem, "no acknowledgements") && a.Status().Node == "" {
 			t.Errorf("%+v", a.Status())
 		}
 	})

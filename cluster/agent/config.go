@@ -51,7 +51,7 @@ func (c *Config) validate() error {
 	c.MaxBytes = cmp.Or(c.MaxBytes, defaultMaxBytes)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	var faults state.Faults
-	faults.Want(len(c.Nodes) > 0, "agent: Nodes is empty, want the link address of a node at least")
+	faults.Want(len(c.Nodes) > 0, "agent: Nodes is empty, want at least one node's link address")
 	for _, n := range c.Nodes {
 		_, _, err := net.SplitHostPort(n)
 		faults.Want(err == nil, "agent: node %q: want HOST:PORT", n)
@@ -59,14 +59,14 @@ func (c *Config) validate() error {
 	faults.Want(c.Name != "" && len(c.Name) <= maxAgentName, "agent: Name has %d bytes, want 1 to %d", len(c.Name), maxAgentName)
 	faults.Want(len(c.Token) >= minToken && len(c.Token) <= maxToken, "agent: Token has %d bytes, want %d to %d, as in the nodes' file", len(c.Token), minToken, maxToken)
 	faults.Want(c.MaxBytes > 0, "agent: MaxBytes is %d, want more than 0", c.MaxBytes)
-	faults.Want(len(c.Backends) > 0, "agent: Backends is empty, want one at least")
+	faults.Want(len(c.Backends) > 0, "agent: Backends is empty, want at least one")
 	c.Backends = slices.Clone(c.Backends)
 	seen := make(map[string]bool)
 	for i := range c.Backends {
 		b := &c.Backends[i]
 		b.Ranks = cmp.Or(b.Ranks, 1)
 		faults.Want(b.ID != "" && len(b.ID) <= wire.MaxWord, "agent: a backend id of %d bytes, want 1 to %d", len(b.ID), wire.MaxWord)
-		faults.Want(!seen[b.ID], "agent: backend %q stands there twice", b.ID)
+		faults.Want(!seen[b.ID], "agent: backend %q is listed twice", b.ID)
 		faults.Want(b.Ranks > 0 && b.Ranks <= maxRanks, "agent: backend %q: Ranks is %d, want 1 to %d", b.ID, b.Ranks, maxRanks)
 		seen[b.ID] = true
 	}

@@ -65,11 +65,11 @@ func (c *Credentials) add(fields []string) error {
 	faults.Want(len(name) <= maxAgentName && utf8.ValidString(name), "a name of %d bytes, want at most %d, of UTF-8", len(name), maxAgentName)
 	faults.Want(len(token) >= minToken && len(token) <= maxToken, "a token of %d bytes, want %d to %d", len(token), minToken, maxToken)
 	_, twice := c.byName[name]
-	faults.Want(!twice, "agent %q stands there twice, want one line for each name", name)
+	faults.Want(!twice, "agent %q is listed twice, want one line for each name", name)
 	faults.Want(len(c.byName) < maxAgents, "more than %d agents", maxAgents)
 	backends := make(map[string]bool)
 	for id := range strings.SplitSeq(fields[2], ",") {
-		faults.Want(id != "", "an empty backend id in the list, want ids with commas between them")
+		faults.Want(id != "", "an empty backend id in the list, want comma-separated ids")
 		faults.Want(len(id) <= wire.MaxWord, "a backend id of %d bytes, want at most %d", len(id), wire.MaxWord)
 		backends[id] = true
 	}

@@ -58,7 +58,7 @@ func TestAllFaultsOfCredentialsAreNamedAndNoToken(t *testing.T) {
 	}
 	for _, want := range []string{
 		"line 1: a token of 8 bytes", "line 2: 2 words", "line 3: an empty backend id",
-		`line 5: agent "a3" stands there twice`, "line 6: a name of 2 bytes",
+		`line 5: agent "a3" is listed twice`, "line 6: a name of 2 bytes",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("not said: %q in\n%v", want, err)
@@ -86,7 +86,7 @@ func TestConfigNamesAllFaults(t *testing.T) {
 	if err == nil {
 		t.Fatal("taken")
 	}
-	for _, want := range []string{`node "n0": want HOST:PORT`, "Name has 0 bytes", "Token has 5 bytes", "MaxBytes is -1", "a backend id of 0 bytes", `"b" stands there twice`, "Ranks is -1"} {
+	for _, want := range []string{`node "n0": want HOST:PORT`, "Name has 0 bytes", "Token has 5 bytes", "MaxBytes is -1", "a backend id of 0 bytes", `"b" is listed twice`, "Ranks is -1"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("not said: %q in\n%v", want, err)
 		}

@@ -147,7 +147,7 @@ func (s *stream) sendLoop(ctx context.Context) {
 
 var (
 	errBehind = errors.New("the node is too far behind")
-	errSilent = errors.New("the node acknowledges nothing")
+	errSilent = errors.New("the node sends no acknowledgements")
 )
 
 // sendSource sends one source's changes, as far as its window allows.

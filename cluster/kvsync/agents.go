@@ -102,7 +102,7 @@ func (x *Service) handleAgentOffer(al *agentLink, r *wire.Reader) {
 	switch {
 	case !x.credentials().Allows(al.name, backend) || received.ID.Key != ring.Key(backend):
 		x.deferAgentOffer(al, backend, received)
-		x.countDropped(al, dropNotRegistered, fmt.Errorf("it describes backend %q, which its credential does not list: add it there, or take it from the agent", backend))
+		x.countDropped(al, dropNotRegistered, fmt.Errorf("it reports backend %q, which its credential does not list: add it there, or remove it from the agent", backend))
 		return
 	case x.tooMany(al, received.ID):
 		x.countDropped(al, dropTooMany, fmt.Errorf("it offers more than %d sources", maxAgentOffers))
@@ -180,10 +180,10 @@ func (x *Service) handleAgentPart(al *agentLink, r *wire.Reader) {
 	x.mu.Unlock()
 	switch {
 	case o == nil:
-		x.countDropped(al, dropNotRegistered, errors.New("it describes a backend that it may not describe, or has not offered"))
+		x.countDropped(al, dropNotRegistered, errors.New("it reports a backend that it may not report, or has not offered"))
 		return
 	case unwanted:
-		x.countDropped(al, dropUnwanted, errors.New("it describes a backend that is read here already, or that this node does not know"))
+		x.countDropped(al, dropUnwanted, errors.New("it reports a backend that this node already reads, or does not know"))
 		return
 	}
 	if x.applyPart(o, &part, func() bool { return x.applyEvents(o.feed, al, r) }) {

@@ -216,7 +216,7 @@ func TestAgentWithoutTheTokenIsNotHeard(t *testing.T) {
 		if why := y.known(&a.fakeEngine, false)(); why != "" || a.Status().Node != "" {
 			t.Errorf("%s, streams to %q", why, a.Status().Node)
 		}
-		if !strings.Contains(a.Status().Problem, "no agent of that name with that token") {
+		if !strings.Contains(a.Status().Problem, "unknown agent name or wrong token") {
 			t.Errorf("the agent says %q", a.Status().Problem)
 		}
 		y.admit("rack " + testToken + " b0")

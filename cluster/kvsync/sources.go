@@ -57,7 +57,7 @@ const ownGrace = 2 * time.Second
 // Errors of Feed.
 var (
 	errNoIndex    = errors.New("this node has no precise index")
-	errFeedExists = errors.New("it is read here already")
+	errFeedExists = errors.New("this node already reads its events")
 	errNoBackend  = errors.New("this node does not know the backend")
 )
 
@@ -146,7 +146,7 @@ func (x *Service) choosePublisher(pl *sourceState) {
 	if old := pl.chosen; old != nil {
 		x.unsubscribe(pl)
 		if old.agent != nil && best != nil && best.agent != nil {
-			x.host.Logger.Warn("another agent describes the backend: the newer one counts", "backend", x.backendName(pl.id),
+			x.host.Logger.Warn("two agents report the same backend; using the newer one", "backend", x.backendName(pl.id),
 				"rank", pl.id.Rank, "agent", best.publisher(), "instead_of", old.publisher())
 		}
 	}

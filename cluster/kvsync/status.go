@@ -87,7 +87,7 @@ type streamMetrics struct {
 
 func newStreamMetrics(f collect.Factory) (m streamMetrics) {
 	copies := f.CounterVec("kvca_index_copies_total",
-		"Copies of KV index sources that peers needed, by cause: first (they asked), again (they missed a part), overflow (a part could not be sent).", "cause")
+		"Full copies of KV index sources that peers needed, by cause: first (first request), again (the peer missed a part), overflow (a part could not be sent).", "cause")
 	m.copies.first, m.copies.again, m.copies.overflow = copies.WithLabelValues("first"), copies.WithLabelValues("again"), copies.WithLabelValues("overflow")
 	bytes := f.CounterVec("kvca_index_told_bytes_total",
 		"Bytes of KV index blocks sent, summed over peers, by kind: copy, changes.", "kind")
@@ -118,12 +118,12 @@ func (x *Service) totals() []sourceTotals {
 
 func newSourceMetrics(x *Service) prometheus.Collector {
 	m := collect.Rows(x.totals, func(t sourceTotals) []string { return []string{t.via} }, "via")
-	m.GaugeVec("kvca_index_sources", "Sources of the KV index, by how this node has them and whether lookups see them.", "state",
+	m.GaugeVec("kvca_index_sources", "Sources of the KV index, by how this node receives them and whether lookups use them.", "state",
 		func(t sourceTotals, emit collect.Emit) {
 			emit("live", t.live)
 			emit("down", t.down)
 		})
-	m.Gauge("kvca_index_source_blocks", "Blocks that all sources hold, by how this node has them.",
+	m.Gauge("kvca_index_source_blocks", "Blocks in all sources, by how this node receives them.",
 		func(t sourceTotals) float64 { return t.blocks })
 	return m
 }

@@ -73,7 +73,7 @@ func (h *handshake) authenticateAgent(agent *Hello) (*Peer, error) {
 		return nil, err
 	}
 	if !hmac.Equal(shown, h.computeProof(agentProof, token, agent, h.self.nonce)) || !known {
-		r := &refusal{code: refusedCredential, peer: "agent " + agent.Node, text: "there is no agent of that name with that token"}
+		r := &refusal{code: refusedCredential, peer: "agent " + agent.Node, text: "unknown agent name or wrong token"}
 		h.write(verdictFrame(r)) //nolint:errcheck // it is refused either way
 		return nil, r
 	}
@@ -88,7 +88,7 @@ func (h *handshake) authenticateAgent(agent *Hello) (*Peer, error) {
 // checkAgent checks an agent's hello, before its proof.
 func (h *handshake) checkAgent(agent *Hello) (*Peer, *refusal) {
 	if h.l.c.Agents == nil {
-		return nil, &refusal{code: refusedCredential, text: "this node lets no agents in: it was given no credentials of agents"}
+		return nil, &refusal{code: refusedCredential, text: "this node accepts no agents: it has no --agents-file"}
 	}
 	version, err := negotiateVersion(&h.self, agent)
 	if err != nil {
@@ -112,7 +112,7 @@ func (h *handshake) readProof(want byte) ([]byte, error) {
 	case kind == kindRefuse:
 		return nil, parseRefusal(body)
 	case kind != want:
-		return nil, fmt.Errorf("%w: kind %#x where a proof was due", errGarbage, kind)
+		return nil, fmt.Errorf("%w: kind %#x where a proof was expected", errGarbage, kind)
 	}
 	return body, nil
 }
@@ -177,7 +177,7 @@ func (h *handshake) callNode(token []byte) (*Peer, error) {
 		return nil, theirs
 	}
 	if node.nonce == (nonce{}) {
-		return nil, fmt.Errorf("node %s knows no agents: it is of an older version", node.Node)
+		return nil, fmt.Errorf("node %s does not support agents: it runs an older version", node.Node)
 	}
 	version, err := negotiateVersion(&h.self, node)
 	if err != nil {

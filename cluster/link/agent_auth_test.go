@@ -77,10 +77,10 @@ func TestAgentsThatProveNothingAreRefused(t *testing.T) {
 		node func(*recorder) func(*Config, *node)
 		want string
 	}{
-		"wrong token":  {wrong, agents, "no agent of that name with that token"},
-		"unknown name": {unknown, agents, "no agent of that name with that token"},
+		"wrong token":  {wrong, agents, "unknown agent name or wrong token"},
+		"unknown name": {unknown, agents, "unknown agent name or wrong token"},
 		"protocol":     {newer, agents, "no common protocol"},
-		"no agents":    {nil, func(*recorder) func(*Config, *node) { return none }, "lets no agents in"},
+		"no agents":    {nil, func(*recorder) func(*Config, *node) { return none }, "accepts no agents"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, h *hub) {

@@ -30,7 +30,7 @@ const (
 )
 
 // errGarbage ends a link that received an invalid or unexpected frame.
-var errGarbage = errors.New("garbage on the link")
+var errGarbage = errors.New("invalid data on the link")
 
 // appendFrame appends a frame of which size is the length of all parts together.
 func appendFrame(b []byte, kind byte, size int, parts ...[]byte) []byte {
@@ -79,7 +79,7 @@ func (f *frameReader) peek() (size int, whole bool, err error) {
 	}
 	n := binary.LittleEndian.Uint32(f.buf[f.start:])
 	if n == 0 || n > uint32(f.limit) {
-		return 0, false, fmt.Errorf("%w: a frame of %d bytes where 1 to %d may come", errGarbage, n, f.limit)
+		return 0, false, fmt.Errorf("%w: a frame of %d bytes, want 1 to %d", errGarbage, n, f.limit)
 	}
 	return int(n) + 4, have >= int(n)+4, nil
 }

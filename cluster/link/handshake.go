@@ -164,7 +164,7 @@ func (h *handshake) readHello() (*Hello, error) {
 		return nil, fmt.Errorf("read hello: %w", err)
 	}
 	if kind != kindHello {
-		return nil, fmt.Errorf("%w: kind %#x where a hello was due", errGarbage, kind)
+		return nil, fmt.Errorf("%w: kind %#x where a hello was expected", errGarbage, kind)
 	}
 	peer, err := decodeHello(body)
 	if err != nil {
@@ -184,5 +184,5 @@ func (h *handshake) readVerdict() (*refusal, error) {
 	case kindRefuse:
 		return parseRefusal(body), nil
 	}
-	return nil, fmt.Errorf("%w: kind %#x where a verdict was due", errGarbage, kind)
+	return nil, fmt.Errorf("%w: kind %#x where a verdict was expected", errGarbage, kind)
 }

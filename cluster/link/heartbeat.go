@@ -45,7 +45,7 @@ func (p *Peer) tick(now int64, probed *int64) time.Duration {
 		return Lease
 	}
 	if !p.confirmed.Load() && time.Duration(now) >= memberGrace {
-		p.end(endedf(byNotMember, "%q with boot %x is no member here", p.Name(), p.Boot()))
+		p.end(endedf(byNotMember, "%q with boot %x is not a member here", p.Name(), p.Boot()))
 		return Lease
 	}
 	p.observeQueue()

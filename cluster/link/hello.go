@@ -79,11 +79,11 @@ var errNotHello = errors.New("not a hello of this protocol")
 func (h *Hello) validate() error {
 	switch {
 	case !utf8.ValidString(h.Node) || !utf8.ValidString(h.Cluster): // they become labels
-		return errors.New("names must be of UTF-8")
+		return errors.New("names must be UTF-8")
 	case h.Node == "" || len(h.Node) > maxName:
-		return fmt.Errorf("node name of %d bytes: must be of 1 to %d", len(h.Node), maxName)
+		return fmt.Errorf("node name of %d bytes: must be 1 to %d", len(h.Node), maxName)
 	case len(h.Cluster) > maxName:
-		return fmt.Errorf("cluster name of %d bytes: must be of at most %d", len(h.Cluster), maxName)
+		return fmt.Errorf("cluster name of %d bytes: must be at most %d", len(h.Cluster), maxName)
 	case h.MinProtocol > h.MaxProtocol:
 		return fmt.Errorf("protocol range %d..%d is empty", h.MinProtocol, h.MaxProtocol)
 	case h.BlockSize < 0 || h.BlockSize > 1<<31-1:

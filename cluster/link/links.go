@@ -143,7 +143,7 @@ func (l *Links) confirm(p *Peer) {
 		return // membership may lag; the link has memberGrace
 	}
 	if t == nil {
-		p.end(endedf(byNotMember, "%q is no member any more", p.Name()))
+		p.end(endedf(byNotMember, "%q is no longer a member", p.Name()))
 		return
 	}
 	p.end(endedf(byReplaced, "%q has restarted", p.Name()))
@@ -167,7 +167,7 @@ func (l *Links) checkLinkLocked(p *Peer) *refusal {
 		return nil
 	}
 	if l.targets[p.Name()] == nil && l.countUnknownNodes() >= maxUnknownNodes {
-		return &refusal{code: refusedCrowded, text: fmt.Sprintf("%d links of nodes that are no members", maxUnknownNodes)}
+		return &refusal{code: refusedCrowded, text: fmt.Sprintf("%d links from nodes that are not members", maxUnknownNodes)}
 	}
 	return nil
 }

@@ -70,7 +70,7 @@ func (p *Peer) drain() error {
 		return err
 	}
 	if err := p.out.flush(); err != nil {
-		return fmt.Errorf("write what an attempt left: %w", err)
+		return fmt.Errorf("finish a partial write: %w", err)
 	}
 	for {
 		p.mu.Lock()

@@ -86,7 +86,7 @@ func (c *Config) addresses() (addresses, error) {
 	case c.Advertise != "":
 		a.advertise, err = parseAdvertise(c.Advertise, a.bind.Port())
 	case a.bind.Addr().IsUnspecified():
-		err = errors.New("gossip listens on all addresses: say which one to advertise")
+		err = errors.New("gossip listens on all addresses: choose one to advertise")
 	default:
 		a.advertise = a.bind
 	}

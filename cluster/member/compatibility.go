@@ -49,12 +49,12 @@ func checkCompatible(own, peer *Meta, name string) *refusal {
 	}
 	switch {
 	case peer.Cluster != own.Cluster:
-		return no(otherCluster, "node %q is of cluster %q, this one of %q: want the same --cluster-name", name, peer.Cluster, own.Cluster)
+		return no(otherCluster, "node %q is in cluster %q, this one in %q: want the same --cluster-name", name, peer.Cluster, own.Cluster)
 	case max(peer.MinProtocol, own.MinProtocol) > min(peer.MaxProtocol, own.MaxProtocol):
 		return no(otherProtocol, "node %q speaks protocols %d..%d, this one %d..%d",
 			name, peer.MinProtocol, peer.MaxProtocol, own.MinProtocol, own.MaxProtocol)
 	case peer.KeyCheck != own.KeyCheck:
-		return no(otherHashKey, "node %q has a hash key of check %016x, this one of %016x: want the same --hash-key-file", name, peer.KeyCheck, own.KeyCheck)
+		return no(otherHashKey, "node %q has a hash key with check value %016x, this one %016x: want the same --hash-key-file", name, peer.KeyCheck, own.KeyCheck)
 	case peer.BlockSize != own.BlockSize && !(peer.Mixed && own.Mixed):
 		return no(otherBlockSize, "node %q has block size %d, this one %d: want the same --block-size, or --mixed-block-sizes on both (there %t, here %t)",
 			name, peer.BlockSize, own.BlockSize, peer.Mixed, own.Mixed)
@@ -65,7 +65,7 @@ func checkCompatible(own, peer *Meta, name string) *refusal {
 // checkRawMeta decodes a node's metadata and checks it with checkCompatible.
 func checkRawMeta(own *Meta, name string, raw []byte) (Meta, *refusal) {
 	if name == "" || len(name) > maxName {
-		return Meta{}, &refusal{"", badMeta, fmt.Sprintf("a node's name has %d bytes, 1 to %d are right", len(name), maxName)}
+		return Meta{}, &refusal{"", badMeta, fmt.Sprintf("a node's name has %d bytes, want 1 to %d", len(name), maxName)}
 	}
 	peer, err := decodeMeta(raw)
 	if err != nil {

@@ -109,7 +109,7 @@ func (c *Config) validate() (addresses, error) {
 	} else if _, err := c.Meta.encode(); err != nil {
 		faults = append(faults, err)
 	}
-	faults.Want(c.MaxMembers >= 0 && c.MaxMembers <= maxKnown, "the most members are %d: want 1 to %d", c.MaxMembers, maxKnown)
+	faults.Want(c.MaxMembers >= 0 && c.MaxMembers <= maxKnown, "the member limit is %d: want 1 to %d", c.MaxMembers, maxKnown)
 	joins, err := c.joins()
 	faults = append(faults, err)
 	a, err := c.addresses()

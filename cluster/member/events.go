@@ -83,7 +83,7 @@ func (m *Members) checkNode(n *memberlist.Node) *refusal {
 	if r == nil {
 		m.mu.Lock()
 		if !m.known.hasRoomFor(n.Name) {
-			r = &refusal{n.Name, clusterFull, fmt.Sprintf("%d nodes are known, the most, and only %d of them have a place in the cluster: run fewer nodes, or give some another --cluster-name", maxKnown, m.config.MaxMembers)}
+			r = &refusal{n.Name, clusterFull, fmt.Sprintf("the limit of %d known nodes is reached, and only %d of them have a place in the cluster: run fewer nodes, or give some another --cluster-name", maxKnown, m.config.MaxMembers)}
 		}
 		m.mu.Unlock()
 	}
@@ -139,7 +139,7 @@ func (m *Members) handleLogEvent(e event, name string) {
 	case suspected:
 		m.setSuspect(name, true)
 	case undecrypted:
-		m.refuseUndecryptable(name, "none of this node's keys opens its gossip: want the same --cluster-secret-file; each logs what it has as \"cluster secret\"")
+		m.refuseUndecryptable(name, "none of this node's keys decrypts its gossip: want the same --cluster-secret-file; compare the nodes' log lines \"cluster secret\"")
 	case inClear:
 		m.refuseUndecryptable(name, "its gossip is not encrypted, and this node has a secret: want --cluster-secret-file there too")
 	case noKey:

@@ -134,7 +134,7 @@ func (j *joiner) resolve(ctx context.Context) (all []string, complete bool) {
 // logUnresolved logs a name that did not resolve, unless this node is shutting down.
 func (j *joiner) logUnresolved(ctx context.Context, t target, err error) {
 	if ctx.Err() == nil || errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		j.logFailure("join address does not resolve, will be tried again", t.String(), err)
+		j.logFailure("join address does not resolve; will retry", t.String(), err)
 	}
 }
 
@@ -190,7 +190,7 @@ func (j *joiner) warnLoopback(t target, ips []netip.Addr) {
 	}
 	for _, ip := range ips {
 		if !ip.IsLoopback() && j.m.logLimit.Allow("loopback "+t.String(), time.Now()) {
-			j.m.log.Warn("gossip advertises loopback: the nodes of the join address cannot reach it",
+			j.m.log.Warn("gossip advertises a loopback address, which the nodes at the join address cannot reach",
 				"join", t.String(), "resolved", ip.String(), "advertised", j.m.self)
 			return
 		}
@@ -229,7 +229,7 @@ func (j *joiner) recordJoin(ctx context.Context, addr string, err error) {
 		j.m.log.Debug("join refused", "address", addr, "error", err) // logged as a refusal
 		return
 	}
-	j.logFailure("join failed, will be tried again", addr, err)
+	j.logFailure("join failed; will retry", addr, err)
 }
 
 // logFailure logs the first failure of an address since it last worked, the others at debug.

@@ -80,6 +80,6 @@ func (m *Members) logWaiting(o *Member) {
 		which = "this node"
 	}
 	m.log.Warn("node refused", "node", o.Name, "address", o.Address, "reason", clusterFull, "most", m.config.MaxMembers,
-		"text", fmt.Sprintf("the cluster has %d nodes, the most that it can have, and all of them started before %s, which serves its clients by itself until one of them ends: "+
+		"text", fmt.Sprintf("the cluster is at its limit of %d nodes, all started before %s, which serves alone until one of them stops: "+
 			"run fewer nodes, or give some another --cluster-name", m.config.MaxMembers, which))
 }

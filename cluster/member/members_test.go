@@ -170,10 +170,10 @@ func TestTwoLiveNodesOfOneNameAreReported(t *testing.T) {
 		nodes := r.form(3)
 		second := r.start("x", "b", []string{"a"})
 		time.Sleep(2 * time.Minute)
-		if got := nodes[0].logs.lines("two live nodes have one name", "node=b"); len(got) != 1 {
+		if got := nodes[0].logs.lines("two live nodes have the same name", "node=b"); len(got) != 1 {
 			t.Errorf("a logged %d lines about it, want 1", len(got))
 		}
-		if got := second.logs.lines("two live nodes have one name"); len(got) != 1 {
+		if got := second.logs.lines("two live nodes have the same name"); len(got) != 1 {
 			t.Errorf("the second b logged %d lines about it, want 1", len(got))
 		}
 		if got := nodes[0].counter("name_conflicts_total", ""); got != 1 {

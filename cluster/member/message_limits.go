@@ -28,7 +28,7 @@ const (
 	maxStates = 16 * maxKnown // nodes in a state; the dead are in it for a while
 )
 
-var errOversized = errors.New("gossip stream claims more than a node of ours sends")
+var errOversized = errors.New("gossip stream declares a size above the limit")
 
 // isCompressed reports whether a packet holds something compressed.
 func isCompressed(b []byte) bool {

@@ -119,9 +119,9 @@ func decodeMeta(b []byte) (Meta, error) {
 func (m *Meta) validate() error {
 	switch {
 	case m.MinProtocol == 0 || m.MinProtocol > m.MaxProtocol:
-		return fmt.Errorf("protocol range %d..%d is none", m.MinProtocol, m.MaxProtocol)
+		return fmt.Errorf("protocol range %d..%d is invalid", m.MinProtocol, m.MaxProtocol)
 	case m.BlockSize <= 0 || m.BlockSize > maxBlockSize:
-		return fmt.Errorf("block size %d is none", m.BlockSize)
+		return fmt.Errorf("block size %d is invalid", m.BlockSize)
 	}
 	for _, s := range m.fields() {
 		if len(*s) > maxMetaString {

@@ -44,14 +44,14 @@ func newMetrics(reg prometheus.Registerer, m *Members) *metrics {
 	}
 	members(WaitingState, m.countWaiting)
 	return &metrics{
-		joins:     f.CounterBy("kvca_cluster_joins_total", "Exchanges of membership that this node began, to join or to compare, by result.", "result", "ok", "failed"),
-		refused:   f.CounterBy("kvca_cluster_refused_total", "Nodes, packets and streams kept out, by reason.", "reason", reasons...),
+		joins:     f.CounterBy("kvca_cluster_joins_total", "Membership exchanges that this node started, to join or to compare, by result.", "result", "ok", "failed"),
+		refused:   f.CounterBy("kvca_cluster_refused_total", "Nodes, packets and streams refused, by reason.", "reason", reasons...),
 		sent:      f.Counter("kvca_cluster_facts_sent_total", "Facts queued for gossip: published here or forwarded."),
 		received:  f.Counter("kvca_cluster_facts_received_total", "Facts that came by gossip, known ones included."),
 		dropped:   f.CounterBy("kvca_cluster_facts_dropped_total", "Facts dropped, by reason.", "reason", dropMalformed, dropInbox, dropTable, dropQueue),
 		malformed: f.CounterBy("kvca_cluster_gossip_malformed_total", "Malformed packets and streams on the gossip port.", "transport", "packet", "stream"),
 		busy:      f.Counter("kvca_cluster_gossip_streams_refused_total", "Streams to the gossip port closed at once because too many were open."),
-		conflicts: f.Counter("kvca_cluster_name_conflicts_total", "Pairs of live nodes found to have one name."),
+		conflicts: f.Counter("kvca_cluster_name_conflicts_total", "Pairs of live nodes found to have the same name."),
 		queueFull: f.Counter("kvca_cluster_gossip_messages_dropped_total", "Gossip messages dropped because memberlist's queue was full."),
 		tcpOnly:   f.Counter("kvca_cluster_udp_blocked_total", "Probes that failed by UDP and succeeded by TCP: the network loses UDP."),
 		rotations: f.Counter("kvca_cluster_gossip_key_rotations_total", "Times the gossip keys were changed while running."),

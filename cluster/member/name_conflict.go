@@ -53,7 +53,7 @@ func (m *Members) handleConflict(name, held, claimed string) {
 	if tell {
 		m.metrics.conflicts.Inc()
 		m.logLater(func() {
-			m.log.Error("two live nodes have one name: rename one", "node", name, "address", held, "other", claimed)
+			m.log.Error("two live nodes have the same name: rename one", "node", name, "address", held, "other", claimed)
 		})
 	}
 }

@@ -68,7 +68,7 @@ func newCertConfigs(contents [][]byte) (*certConfigs, error) {
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(contents[2]) {
-		return nil, errors.New("no certificate of an authority in it")
+		return nil, errors.New("it contains no CA certificate")
 	}
 	// A node both dials and accepts: better refused here than by every peer.
 	chain, err := x509.ParseCertificates(slices.Concat(cert.Certificate...))
@@ -77,7 +77,7 @@ func newCertConfigs(contents [][]byte) (*certConfigs, error) {
 	}
 	for usage, name := range map[x509.ExtKeyUsage]string{x509.ExtKeyUsageServerAuth: "server", x509.ExtKeyUsageClientAuth: "client"} {
 		if err := verifyChain(chain, roots, usage); err != nil {
-			return nil, fmt.Errorf("peers would refuse the certificate as a %s's: %w", name, err)
+			return nil, fmt.Errorf("peers would refuse it as a %s certificate: %w", name, err)
 		}
 	}
 	return &certConfigs{

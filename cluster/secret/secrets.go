@@ -29,13 +29,13 @@ func parse(content []byte) ([][]byte, error) {
 		switch {
 		case len(line) == 0 || line[0] == '#' || contains(secrets, line):
 		case len(line) < minSecret || len(line) > maxSecret:
-			faults = append(faults, fmt.Errorf("line %d: a secret of %d bytes, must be of %d to %d", number, len(line), minSecret, maxSecret))
+			faults = append(faults, fmt.Errorf("line %d: a secret of %d bytes, must be %d to %d", number, len(line), minSecret, maxSecret))
 		default:
 			secrets = append(secrets, line)
 		}
 	}
 	if len(secrets) == 0 && len(faults) == 0 {
-		faults = append(faults, errors.New("there is no secret in it"))
+		faults = append(faults, errors.New("it contains no secret"))
 	}
 	if len(secrets) > maxSecrets {
 		faults = append(faults, fmt.Errorf("%d secrets, must be at most %d", len(secrets), maxSecrets))

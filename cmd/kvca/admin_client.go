@@ -32,8 +32,8 @@ func adminFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "admin", Value: "http://127.0.0.1:8081", Usage: "`URL` or HOST[:PORT] of a node's admin API", EnvVars: []string{"KVCA_ADMIN"}},
 		&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the admin API's token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
-		&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with the certificates that the node's must be signed by, in place of the system's", EnvVars: []string{"KVCA_CA_FILE"}},
-		&cli.BoolFlag{Name: "json", Usage: "print the answer as it came", DisableDefaultText: true},
+		&cli.StringFlag{Name: "ca-file", Usage: "`FILE` with CA certificates to verify the node, instead of the system's", EnvVars: []string{"KVCA_CA_FILE"}},
+		&cli.BoolFlag{Name: "json", Usage: "print the node's JSON answer", DisableDefaultText: true},
 	}
 }
 
@@ -131,7 +131,7 @@ func (a adminClient) tls() (*tls.Config, error) {
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("--ca-file: %s holds no certificate in PEM", a.caFile)
+		return nil, fmt.Errorf("--ca-file: %s holds no PEM certificate", a.caFile)
 	}
 	return &tls.Config{RootCAs: roots}, nil
 }

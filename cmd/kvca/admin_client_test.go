@@ -44,7 +44,7 @@ func TestStatusReachesAnAdminAPIWithTLSAndAToken(t *testing.T) {
 		t.Errorf("with the token: %s", errs)
 	}
 	_, errs, _ := kvca(t, "", "status", "--admin", r.AdminURL(), "--ca-file", ca)
-	if !strings.Contains(errs, "asks for its token") || !strings.Contains(errs, "--token-file FILE, or KVCA_TOKEN_FILE") {
+	if !strings.Contains(errs, "requires a token") || !strings.Contains(errs, "--token-file FILE, or KVCA_TOKEN_FILE") {
 		t.Errorf("without the token: %s", errs)
 	}
 }

@@ -38,21 +38,21 @@ func agentCommand() *cli.Command {
 			"A command after --, such as vllm serve ..., is started and kept running as the backend --backend. The agent adds\n" +
 			"--kv-events-config with free loopback ports, and --enable-prefix-caching for vLLM, unless they are given. The engine\n" +
 			"stops with the agent, on Linux even if the agent is killed.\n\n" +
-			"The nodes' --agents-file lists the agent's token and backends. The token is proved, never sent.",
+			"The nodes' --agents-file lists the agent's token and backends. The token itself is never sent.",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "node", Usage: "a node's --link address, `HOST:PORT`; repeatable", EnvVars: []string{"KVCA_NODE"}},
 			&cli.StringFlag{Name: "name", Usage: "the agent's `NAME` in the nodes' --agents-file", DefaultText: "the host's name", EnvVars: []string{"KVCA_NAME"}},
 			&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the agent's token", EnvVars: []string{"KVCA_TOKEN_FILE"}},
 			&cli.StringSliceFlag{Name: "events", Usage: "`ID=ENDPOINT[,REPLAY]` of a backend, as in kvca serve; repeatable", EnvVars: []string{"KVCA_EVENTS"}},
-			&cli.StringSliceFlag{Name: "engine", Usage: "`ID=URL` of a backend's engine, which is asked where --events has ID=auto; repeatable", EnvVars: []string{"KVCA_ENGINE"}},
+			&cli.StringSliceFlag{Name: "engine", Usage: "`ID=URL` of a backend's engine, needed for --events ID=auto; repeatable", EnvVars: []string{"KVCA_ENGINE"}},
 			&cli.StringFlag{Name: "backend", Usage: "`ID` of the engine that the command starts", EnvVars: []string{"KVCA_BACKEND"}},
 			&cli.StringFlag{Name: "ranks", Usage: "`N` data-parallel ranks of each backend", Value: "1"},
 			&cli.StringFlag{Name: "max-bytes", Usage: "memory limit for all engines' blocks, `SIZE`; about 300 bytes each", Value: "512MiB"},
 			&cli.StringFlag{Name: "cluster-secret-file", Usage: "`FILE` with the cluster's secret, for TLS with its nodes", EnvVars: []string{"KVCA_CLUSTER_SECRET_FILE"}},
 			&cli.StringFlag{Name: "cluster-cert", Usage: "certificate `FILE` for TLS with the nodes, in place of the secret"},
 			&cli.StringFlag{Name: "cluster-key", Usage: "its key `FILE`"},
-			&cli.StringFlag{Name: "cluster-ca", Usage: "`FILE` with what the nodes' certificates are signed by"},
-			&cli.StringFlag{Name: "grace", Usage: "`DURATION` that the started engine has to end", Value: "1m"},
+			&cli.StringFlag{Name: "cluster-ca", Usage: "`FILE` with CA certificates to verify the nodes"},
+			&cli.StringFlag{Name: "grace", Usage: "`DURATION` to wait for the started engine to stop", Value: "1m"},
 			&cli.StringFlag{Name: "log-level", Usage: "lowest `LEVEL` to log: debug, info, warn or error", Value: "info"},
 			&cli.StringFlag{Name: "log-format", Usage: "`FORMAT` of the log: text or json", Value: "text"},
 		},
@@ -141,7 +141,7 @@ func openAgent(s *config.Agent, names *dns.Resolver, log *slog.Logger) (*agent.A
 		}
 		tls, watch = certs, certs.Run
 	default:
-		log.Warn("the link to the gateway is not encrypted: tokens of prompts can be read on the way; set --cluster-secret-file")
+		log.Warn("the link to the gateway is not encrypted: prompt tokens can be read in transit; set --cluster-secret-file")
 	}
 	dial := names.Dialer(new(net.Dialer).DialContext)
 	a, err := agent.New(agent.Config{

@@ -96,15 +96,15 @@ func TestAgentSaysWhatIsMissing(t *testing.T) {
 		want []string
 	}{
 		{nil, []string{"--node: none", "--token-file: none", "--events: none"}},
-		{[]string{"--node", "foo"}, []string{`--node: "foo" is no address of a node: want HOST:PORT that its --link is`}},
+		{[]string{"--node", "foo"}, []string{`--node: "foo" is not a node address: want the HOST:PORT of its --link`}},
 		{[]string{"--log-level", "loud"}, []string{`--log-level: "loud": want one of debug, info, warn, error`}},
-		{[]string{"--grace", "soon", "--ranks", "0"}, []string{`--grace: "soon" is no duration: want`, `--ranks: "0" is out of range: want 1 to`}},
-		{[]string{"--backend", "a"}, []string{"want -- and a command"}},
+		{[]string{"--grace", "soon", "--ranks", "0"}, []string{`--grace: "soon" is not a duration: want`, `--ranks: "0" is out of range: want 1 to`}},
+		{[]string{"--backend", "a"}, []string{"want -- followed by a command"}},
 		{[]string{"--", "sleep", "1"}, []string{"--backend"}},
 		{[]string{"--events", "a=auto"}, []string{"want a=URL"}},
-		{[]string{"--events", "*=auto"}, []string{"in place of *"}},
+		{[]string{"--events", "*=auto"}, []string{"instead of *"}},
 		{[]string{"--events", "a=tcp://h:1", "--backend", "a", "--", "sleep", "1"}, []string{"leave it out"}},
-		{[]string{"--engine", "nonsense", "--max-bytes", "lots"}, []string{"--engine: \"nonsense\": want ID=URL", "--max-bytes: \"lots\" is no size"}},
+		{[]string{"--engine", "nonsense", "--max-bytes", "lots"}, []string{"--engine: \"nonsense\": want ID=URL", "--max-bytes: \"lots\" is not a size"}},
 	} {
 		_, err := agentOf(t, c.args...)
 		for _, want := range c.want {

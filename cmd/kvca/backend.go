@@ -30,7 +30,7 @@ func backendCommand() *cli.Command {
 				Name: "add", Usage: "add a backend", ArgsUsage: "[ID=]URL",
 				Flags: append(adminFlags(),
 					&cli.Float64Flag{Name: "weight", Usage: "its capacity relative to the others, `X`", DefaultText: "1"},
-					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` that it serves, in place of what it lists itself; may be repeated"},
+					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` of a model that it serves, overriding its own list; may be repeated"},
 					&cli.StringFlag{Name: "role", Usage: "its `ROLE` in split requests: prefill, decode or both"},
 					&cli.StringFlag{Name: "kv-transfer", Usage: "`PROTOCOL` of its KV transfers, nixl or sglang, in place of the detected one"},
 					&cli.IntFlag{Name: "bootstrap-port", Usage: "bootstrap `PORT` of an SGLang prefill engine", DefaultText: "8998"},
@@ -43,14 +43,14 @@ func backendCommand() *cli.Command {
 				Action: func(c *cli.Context) error { return changeBackend(c, http.MethodDelete, "", "removed") },
 			},
 			{
-				Name: "drain", Usage: "send a backend no new requests", ArgsUsage: "ID",
+				Name: "drain", Usage: "stop sending new requests to a backend", ArgsUsage: "ID",
 				Flags: append(adminFlags(),
 					&cli.BoolFlag{Name: "wait", Usage: "wait until its requests have ended", DisableDefaultText: true},
-					&cli.DurationFlag{Name: "timeout", Usage: "bound on --wait, `DURATION`; the backend stays drained", Value: 10 * time.Minute}),
+					&cli.DurationFlag{Name: "timeout", Usage: "time limit for --wait, `DURATION`; the backend stays drained", Value: 10 * time.Minute}),
 				Action: drainBackend,
 			},
 			{
-				Name: "undrain", Usage: "send a drained backend requests again", ArgsUsage: "ID", Flags: adminFlags(),
+				Name: "undrain", Usage: "resume sending requests to a drained backend", ArgsUsage: "ID", Flags: adminFlags(),
 				Action: func(c *cli.Context) error {
 					return changeBackend(c, http.MethodPost, "/undrain", "gets requests again")
 				},

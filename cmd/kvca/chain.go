@@ -23,7 +23,7 @@ func chainCommand() *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},
 			&cli.IntFlag{Name: "block-size", Value: 512, Usage: "size of a block in `BYTES`, a multiple of 8"},
-			&cli.StringFlag{Name: "hash-key", Usage: "secret key of the hashes, `HEX32`: 32 hex digits", DefaultText: "that of the default cluster name"},
+			&cli.StringFlag{Name: "hash-key", Usage: "secret key of the hashes, `HEX32`: 32 hex digits", DefaultText: "derived from the default cluster name"},
 			&cli.StringFlag{Name: "cbr-order", Usage: "what the model's template prints first, `ORDER`: " + strings.Join(cbr.OrderNames, " or "), DefaultText: "by the model's name"},
 		},
 		Action: func(c *cli.Context) error {

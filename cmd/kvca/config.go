@@ -16,7 +16,7 @@ import (
 func configCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "config",
-		Usage:       "check settings, and show what is in force",
+		Usage:       "check settings, and show the effective ones",
 		Subcommands: []*cli.Command{checkCommand(), showCommand()},
 	}
 }
@@ -28,11 +28,11 @@ func checkCommand() *cli.Command {
 		Usage:     "list all errors in a configuration file and the files it names",
 		ArgsUsage: "[FILE]",
 		Description: "Run it as the user of the gateway: keys files, certificates and secrets are read as the node would.\n" +
-			"Flags of `kvca serve` are taken too, such as --keys-file FILE for a new keys file. Variables count only with --env.\n" +
+			"Flags of `kvca serve` are accepted too, such as --keys-file FILE for a new keys file. Variables count only with --env.\n" +
 			"The exit code is 0 if `kvca serve` would start, even with warnings.",
 		Flags: append([]cli.Flag{
 			&cli.BoolFlag{Name: "env", Usage: "also read KVCA_* variables, as kvca serve does", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "strict", Usage: "let warnings fail too, such as entries of files that would be refused", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "strict", Usage: "treat warnings as errors, such as invalid entries in a keys file", DisableDefaultText: true},
 		}, flags...),
 		Action: func(c *cli.Context) error { return checkConfig(c, given) },
 	}
@@ -81,7 +81,7 @@ func showCommand() *cli.Command {
 	flags, given := config.HiddenFlags()
 	return &cli.Command{
 		Name:  "show",
-		Usage: "print all settings that `kvca serve` would have, and where each is from",
+		Usage: "print the settings that `kvca serve` would use, and the source of each",
 		Description: "Give it the flags, the variables and the --config of the node. What it prints can be used as a configuration file;\n" +
 			"a comment gives each value's flag, variable or line. Secrets are shown only as file names.",
 		Flags: append([]cli.Flag{

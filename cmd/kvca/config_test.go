@@ -176,7 +176,7 @@ func TestErrorsNeverShowASecretThatCameForItsFile(t *testing.T) {
 		"admin-token-file", "admin-read-token-file", "keys-file", "tls-key", "admin-tls-key", "cluster-secret-file", "cluster-key", "hash-key-file", "agents-file", "trace-headers-file",
 	} {
 		_, err := config.Load(config.Sources{Flags: map[string][]string{flag: {secret}}})
-		if err == nil || strings.Contains(err.Error(), secret) || !strings.Contains(err.Error(), "--"+flag+": there is no such file") {
+		if err == nil || strings.Contains(err.Error(), secret) || !strings.Contains(err.Error(), "--"+flag+": no such file (the value is not shown") {
 			t.Errorf("--%s: %v", flag, err)
 		}
 	}
@@ -184,7 +184,7 @@ func TestErrorsNeverShowASecretThatCameForItsFile(t *testing.T) {
 		"backend: [{url: 'http://a:1', api_key_file: '" + secret + "'}]\n", "discover: ['dns://a:1?api_key_file=" + secret + "']\n",
 	} {
 		_, err := config.Load(config.Sources{File: simtest.WriteFile(t, "kvca.yaml", text)})
-		if err == nil || strings.Contains(err.Error(), secret[4:20]) || !strings.Contains(err.Error(), "there is no such file") {
+		if err == nil || strings.Contains(err.Error(), secret[4:20]) || !strings.Contains(err.Error(), "no such file (the value is not shown") {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -192,7 +192,7 @@ func TestErrorsNeverShowASecretThatCameForItsFile(t *testing.T) {
 		{"status", "--token-file", secret}, {"agent", "--node", "127.0.0.1:1", "--name", "a", "--token-file", secret, "--events", "a=tcp://127.0.0.1:1"},
 	} {
 		out, errs, code := kvca(t, "", args...)
-		if all := out + errs; code == 0 || strings.Contains(all, secret) || !strings.Contains(all, "--token-file: there is no such file") {
+		if all := out + errs; code == 0 || strings.Contains(all, secret) || !strings.Contains(all, "--token-file: no such file (the value is not shown") {
 			t.Errorf("%s: code %d, %q", args[0], code, all)
 		}
 	}
@@ -221,7 +221,7 @@ func TestCheckReadsVariablesOnlyOnRequest(t *testing.T) {
 
 func TestIncompleteTLSSettingsAreAllReported(t *testing.T) {
 	_, errs, code := kvca(t, "", "config", "check", simtest.WriteFile(t, "kvca.yaml", "tls_key: k\ntls_client_ca: ca\n"))
-	if code != 1 || !strings.Contains(errs, "want both or neither") || !strings.Contains(errs, "there is no TLS to ask for certificates") {
+	if code != 1 || !strings.Contains(errs, "want both or neither") || !strings.Contains(errs, "client certificates need TLS") {
 		t.Errorf("code %d: %s", code, errs)
 	}
 }

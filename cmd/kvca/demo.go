@@ -49,26 +49,26 @@ const (
 func demoCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "demo",
-		Usage: "show a gateway of three nodes at work on simulated backends, beside round-robin",
+		Usage: "run three nodes on simulated backends, and compare them with round-robin",
 		Description: "Runs two gateways in this process, each in front of simulated backends of its own, and holds the same conversations\n" +
 			"with both. One is a cluster of --nodes nodes with the policy cost, the first of them on --listen, where each turn of\n" +
 			"a conversation goes to a random node; the other is a single node with round-robin. The table shows what the\n" +
 			"clients of each see. Needs no engine and no GPU. Ctrl-C ends it.\n\n" +
-			"With --precise the backends publish KV cache events, as vLLM and SGLang do, and the cluster goes by those. A line\n" +
+			"With --precise the backends publish KV cache events, as vLLM and SGLang do, and the cluster routes by them. A line\n" +
 			"\"precise index\" then says how many blocks it knows, and how many cached tokens it predicted and engines reported.\n\n" +
 			"With --split half of the cluster's backends are prefill engines. They compute every prompt, as with `serve --split\n" +
 			"always`, and hand the KV cache to the backend that writes the answer. A line \"split\" counts these requests.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Usage: "`ADDRESS` for clients; another port if the default is taken", Value: "127.0.0.1:8080"},
 			&cli.StringFlag{Name: "admin", Usage: "`ADDRESS` of the admin API; another port if the default is taken", Value: "127.0.0.1:8081"},
-			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes that route as one", Value: demoNodes},
+			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes in the cluster", Value: demoNodes},
 			&cli.IntFlag{Name: "backends", Usage: "`N` simulated backends for each gateway", Value: demoBackends},
-			&cli.IntFlag{Name: "sessions", Usage: "`N` conversations at a time with each gateway", Value: demoSessions},
+			&cli.IntFlag{Name: "sessions", Usage: "`N` concurrent conversations per gateway", Value: demoSessions},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "8b"},
 			&cli.Float64Flag{Name: "speed", Usage: "the backends are `X` times as fast as real ones", Value: demoSpeed},
 			&cli.BoolFlag{Name: "precise", Usage: "route by the backends' KV events", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "split", Usage: "run prefill and decode on different backends", DisableDefaultText: true},
-			&cli.DurationFlag{Name: "duration", Usage: "`DURATION` to end after; 0 for none", DefaultText: "0s"},
+			&cli.DurationFlag{Name: "duration", Usage: "stop after `DURATION`; 0 to run until Ctrl-C", DefaultText: "0s"},
 			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` of the conversations", Value: 1},
 		},
 		Action: func(c *cli.Context) error {
@@ -102,7 +102,7 @@ func (d *demoSettings) check() error {
 	_, err := engine.ProfileNamed(d.profile)
 	want(d.nodes >= 1 && d.nodes <= maxDemoNodes, "nodes", "%d: want 1 to %d", d.nodes, maxDemoNodes)
 	want(d.backends >= 1 && d.backends <= maxDemoBackends, "backends", "%d: want 1 to %d", d.backends, maxDemoBackends)
-	want(!d.split || d.backends != 1, "split", "a prefill and a decode engine are two backends: want --backends 2 or more")
+	want(!d.split || d.backends != 1, "split", "a split needs a prefill and a decode backend: want --backends 2 or more")
 	want(d.sessions >= 1 && d.sessions <= maxDemoSessions, "sessions", "%d: want 1 to %d", d.sessions, maxDemoSessions)
 	want(err == nil, "profile", "%v", err)
 	want(d.speed > 0 && d.speed <= maxDemoSpeed, "speed", "%v: want more than 0, at most %d", d.speed, maxDemoSpeed)

@@ -37,7 +37,7 @@ func playDemo(ctx context.Context, d *demoSettings, f *demoFleet, screen *demo.S
 		playing.Go(func() { p.Run(ctx) })
 	}
 	b.show(ctx)
-	fmt.Fprintln(screen, "ending: waiting for answers that are under way")
+	fmt.Fprintln(screen, "stopping: waiting for requests in flight")
 	playing.Wait()
 	return b.draw()
 }

@@ -22,7 +22,7 @@ func explainCommand() *cli.Command {
 		Usage:     "ask a node where it would send a request, and why",
 		ArgsUsage: "[FILE]",
 		Description: "Reads the request's body from FILE, or from standard input. Nothing is sent to a backend,\n" +
-			"and nothing is booked.",
+			"and no load is reserved.",
 		Flags: append(adminFlags(),
 			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},
 			&cli.StringFlag{Name: "tenant", Usage: "`NAME` of the tenant whose settings, sessions and earlier turns count"}),
@@ -99,7 +99,7 @@ func writeDecision(out io.Writer, d *router.Decision) error {
 		fmt.Fprintf(w, "session\t%s\n", d.Session)
 	}
 	if d.PrefixChange != "" {
-		fmt.Fprintf(w, "prefix\tparts from the last turn at %s\n", d.PrefixChange)
+		fmt.Fprintf(w, "prefix\tdiffers from the last turn at %s\n", d.PrefixChange)
 	}
 	fmt.Fprintf(w, "owner\t%s%s\n\n", d.Owner, degraded)
 	fmt.Fprintln(w, "CANDIDATE\tELIGIBLE\tMATCHED\tLOAD\tCOST\tWHY")

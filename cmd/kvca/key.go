@@ -18,16 +18,16 @@ const minSafeKeyLength = 20
 func keyCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "key",
-		Usage: "make a key for a tenant, or hash one",
+		Usage: "generate an API key for a tenant, or hash an existing one",
 		Description: "Prints a new key on one line and its entry for the keys file on the next.\n" +
-			"The key goes to the tenant and is shown this once; the entry goes below keys: of the tenant in the file.",
+			"Give the key to the tenant: it is shown only once. Add the entry to the tenant's keys: list in the file.",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "hash", Usage: "read a key from standard input and print its entry only"},
-			&cli.StringFlag{Name: "note", Usage: "`TEXT` that says in the file whose key it is"},
+			&cli.StringFlag{Name: "note", Usage: "`TEXT` to store beside the hash, such as the key's holder"},
 		},
 		Action: func(c *cli.Context) error {
 			if c.Args().Present() { // the error omits the argument, which may be a key
-				return errors.New("key: unexpected argument: a key comes on standard input, where other users don't see it: kvca key --hash < FILE")
+				return errors.New("key: unexpected argument: pass the key on standard input, where other users can't see it: kvca key --hash < FILE")
 			}
 			note, err := checkNote(c.String("note"))
 			if err != nil {
@@ -59,7 +59,7 @@ func hashKey(c *cli.Context, note string) error {
 		return fmt.Errorf("standard input: %w", err)
 	}
 	if len(plain) < minSafeKeyLength {
-		fmt.Fprintf(c.App.ErrWriter, "kvca: key: warning: a key of %d characters can be guessed from its hash: want %d or more by chance, as `kvca key` makes them\n", len(plain), minSafeKeyLength)
+		fmt.Fprintf(c.App.ErrWriter, "kvca: key: warning: a key of %d characters can be guessed from its hash: want %d or more random ones, as `kvca key` generates\n", len(plain), minSafeKeyLength)
 	}
 	_, err = fmt.Fprintln(c.App.Writer, keyEntry(tenant.Hash(plain), note))
 	return err

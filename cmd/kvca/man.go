@@ -35,7 +35,7 @@ func renderManPage(app *cli.App) string {
 	for _, command := range app.Commands {
 		p.command("kvca ", command)
 	}
-	p.section("OPTIONS OF KVCA SERVE", roff("Each is also a variable, KVCA_NAME, and a key of the file of --config, with _ for -. The flag counts before the variable, that before the file."))
+	p.section("OPTIONS OF KVCA SERVE", roff("Each is also a variable, KVCA_NAME, and a key in the --config file, with _ for -. A flag overrides the variable, which overrides the file."))
 	for _, group := range config.Groups() {
 		fmt.Fprintf(p, ".SS %s\n", roff(group.Title))
 		for _, o := range group.Options {
@@ -43,12 +43,12 @@ func renderManPage(app *cli.App) string {
 		}
 	}
 	p.section("SIGNALS", "")
-	p.item("SIGTERM, SIGINT", "end the node: requests in flight have --drain-timeout to end; a second one ends it at once")
-	p.item("SIGHUP", "read settings, keys and certificates again, and open the access log anew")
+	p.item("SIGTERM, SIGINT", "stop the node: requests in flight have --drain-timeout to finish; a second signal stops it at once")
+	p.item("SIGHUP", "reload settings, keys and certificates, and reopen the access log")
 	p.section("EXIT STATUS", roff("0 for success, 1 for any error."))
 	p.section("FILES", "")
 	p.item("/etc/kvca/kvca.yaml", "settings of the service; kvca config check FILE says what is wrong with it")
-	p.item("/usr/share/doc/kvca", "README and a page for each topic, where the package has put them")
+	p.item("/usr/share/doc/kvca", "the manual, if installed from the Debian package")
 	return p.String()
 }
 

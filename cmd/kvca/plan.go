@@ -26,7 +26,7 @@ func modelFlag() cli.Flag {
 func planCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "plan",
-		Usage:     "tell from recorded traffic how many engines it needs, with KVCA and with round-robin",
+		Usage:     "estimate how many engines recorded traffic needs, with KVCA and with round-robin",
 		ArgsUsage: "FILE",
 		Description: "Fits simulated engines to a file of kvca record, shows how well they match it, and searches the smallest fleet that\n" +
 			"meets the target. It also tries a CPU tier, KV events and a cap on prefill chunks. Needs no engine and no GPU.",

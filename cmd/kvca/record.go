@@ -43,7 +43,7 @@ func recordCommand() *cli.Command {
 		Name:  "record",
 		Usage: "record the cluster's traffic, without its text, for kvca plan and kvca simulate",
 		Description: "Writes a trace in Mooncake's format: times, models, token counts, and renumbered ids of blocks and sessions.\n" +
-			"It needs the admin API's right to make changes. Ctrl-C ends it and leaves a whole file.",
+			"It needs write access to the admin API. Ctrl-C stops it and leaves a valid file.",
 		Flags: append(connection,
 			&cli.DurationFlag{Name: "for", Usage: "`DURATION` of the recording", Value: time.Hour},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "new `FILE`, gzipped if it ends in .gz; - for standard output", Value: "traffic.jsonl.gz"},
@@ -155,7 +155,7 @@ func (r *recorder) countMiss(who string, missed bool) {
 	}
 	r.missed[who]++
 	if r.missed[who] == silentPolls {
-		r.note("warning: %s does not answer, so requests may be missing: is it down, or of an earlier version?", who)
+		r.note("warning: %s does not answer, so requests may be missing: is it down, or running an earlier version?", who)
 	}
 }
 

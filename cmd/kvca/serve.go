@@ -20,7 +20,7 @@ func serveCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "serve",
 		Usage: "run a gateway node",
-		Description: "A setting is taken from its flag, else from its variable, else from the file of --config, else it has its default.\n" +
+		Description: "A flag overrides its variable, which overrides the --config file, which overrides the default.\n" +
 			"In variables, elements of a list are separated by commas. Keys of the file are the flags' names with _ for -.",
 		Flags:              append([]cli.Flag{configFlag()}, flags...),
 		CustomHelpTemplate: config.GroupedHelp(configFlag()),
@@ -57,11 +57,11 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 		log.Warn(w)
 	}
 	if s.HashKey == nil && !config.IsLoopback(s.Listen) {
-		log.Info("the hash key follows from the cluster's name: clients that know it can find out which prompts others send; set --hash-key-file")
+		log.Info("the hash key is derived from the cluster's name: clients that know it can find out which prompts others send; set --hash-key-file")
 	}
 	// A node without gossip logs this itself, with its admin address.
 	if s.HasNoBackends() && s.LearnsBackends() && s.Cluster.Gossip != "" && len(s.Cluster.Join) == 0 {
-		log.Warn("no backends, and no node to learn of any from: give --backend, --discover or --join, or add some by POST /backends of the admin API")
+		log.Warn("no backends, and no peer to learn them from: give --backend, --discover or --join, or add some by POST /backends of the admin API")
 	}
 	node.SetProcessLimits(log, s)
 	n, err := node.New(s, log)
@@ -88,7 +88,7 @@ func untilSignal(ctx context.Context, log *slog.Logger, further ...os.Signal) (c
 				if !first {
 					os.Exit(1)
 				}
-				log.Info("signal received: draining; another ends the process at once", "signal", s.String())
+				log.Info("signal received: draining; a second signal stops the process at once", "signal", s.String())
 				cancel()
 			case <-done:
 				return

@@ -52,8 +52,8 @@ func TestSignalDrainsTheProcess(t *testing.T) {
 
 func TestServeWithFaultsStartsNothing(t *testing.T) {
 	_, errs, code := kvca(t, "", "serve", "--listen", "8080", "--ttl", "soon")
-	if code != 1 || errs != "kvca: --listen: \"8080\" is no address: want HOST:PORT, such as 127.0.0.1:8080, or :8080 for every interface\n"+
-		"kvca: --ttl: \"soon\" is no duration: want one such as 500ms, 60s, 10m or 1d, or a number of seconds\n" {
+	if code != 1 || errs != "kvca: --listen: \"8080\" is not an address: want HOST:PORT, such as 127.0.0.1:8080, or :8080 for every interface\n"+
+		"kvca: --ttl: \"soon\" is not a duration: want one such as 500ms, 60s, 10m or 1d, or a number of seconds\n" {
 		t.Errorf("code %d, errors %q", code, errs)
 	}
 }

@@ -52,32 +52,32 @@ func simulateCommand() *cli.Command {
 			"HIT is the share of prompt tokens that engines had cached, FOLLOW-UP HIT the same of later turns, KEPT the share of\n" +
 			"later turns that went where the turn before went; TTFT is from the gateway to the client's first token; LOAD COV is\n" +
 			"the standard deviation of requests under way over their mean, MAX/MEAN the busiest backend's computed tokens over the\n" +
-			"mean; PEER B/S is what one node sends to others; DEGRADED are decisions without the word of a backend's owner.\n\n" +
+			"mean; PEER B/S is what one node sends to others; DEGRADED are decisions made without the backend's owner.\n\n" +
 			"Workloads: tenants, twenty tenants' conversations with a system prompt of 8,000 tokens each; ladder37 and ladder73,\n" +
 			"llm-d's cases of shared prefixes that take 37 and 73 % of the caches; burst, 200 questions about one document.\n\n" +
 			"Policies: " + strings.Join(sim.Policies(), ", ") + ".",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "trace", Usage: "`FILE` to play, .jsonl or .jsonl.gz: Mooncake requests, agent sessions, or from kvca record, which brings its own engines"},
 			modelFlag(),
-			&cli.StringFlag{Name: "workload", Usage: "`WORKLOAD` to generate where there is no file: " + strings.Join(workloadNames(), ", ")},
+			&cli.StringFlag{Name: "workload", Usage: "`WORKLOAD` to generate if there is no --trace: " + strings.Join(workloadNames(), ", ")},
 			&cli.StringSliceFlag{Name: "policy", Usage: "`NAME` of a policy or of another router's rule; repeatable or with commas, one run each", Value: cli.NewStringSlice("cost")},
-			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes that route as one", Value: 1},
+			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes in the cluster", Value: 1},
 			&cli.IntFlag{Name: "backends", Usage: "`N` simulated backends", Value: 8},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "70b"},
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
 			&cli.BoolFlag{Name: "no-cached-tokens", Usage: "answers don't say how many tokens were cached", DisableDefaultText: true},
-			&cli.Float64Flag{Name: "speed", Usage: "requests come `X` times as fast; a generated workload has as many more of them", Value: 1},
-			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` of all that is left to chance", Value: 1},
-			&cli.DurationFlag{Name: "delay", Usage: "`DURATION` between two nodes, one way", Value: time.Millisecond},
+			&cli.Float64Flag{Name: "speed", Usage: "requests arrive `X` times as fast; a generated workload also has X times as many", Value: 1},
+			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` for all random choices", Value: 1},
+			&cli.DurationFlag{Name: "delay", Usage: "one-way latency between two nodes, `DURATION`", Value: time.Millisecond},
 			&cli.StringFlag{Name: "sharing", Usage: "`WHAT` another router's nodes tell each other: nothing, map or map-and-loads", Value: "nothing"},
-			&cli.BoolFlag{Name: "precise", Usage: "engines publish what they hold, and this gateway's policies go by that", DisableDefaultText: true},
-			&cli.IntFlag{Name: "sessions", Usage: "`N` agent sessions side by side", DefaultText: "64"},
-			&cli.DurationFlag{Name: "max-think", Usage: "`DURATION` that an agent session thinks at most, for recorded ones contain nights; 0 for as recorded"},
+			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
+			&cli.IntFlag{Name: "sessions", Usage: "`N` concurrent agent sessions", DefaultText: "64"},
+			&cli.DurationFlag{Name: "max-think", Usage: "longest pause between an agent session's turns, `DURATION`; 0 keeps the recorded pauses"},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
-			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends only compute prompts, for the others"},
+			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends are prefill engines"},
 			&cli.StringFlag{Name: "split", Usage: "`WHEN` a request uses a prefill engine: cost, always or never", Value: string(router.SplitByCost)},
-			&cli.Float64Flag{Name: "transfer-rate", Usage: "`GB` of KV cache a second between two engines", Value: router.DefaultSplit().TransferRate / 1e9},
+			&cli.Float64Flag{Name: "transfer-rate", Usage: "KV cache transfer rate between two engines, in `GB` a second", Value: router.DefaultSplit().TransferRate / 1e9},
 			&cli.BoolFlag{Name: "json", Usage: "print one JSON object for each run", DisableDefaultText: true},
 		},
 		Action: func(c *cli.Context) error {
@@ -113,12 +113,12 @@ const (
 func (s *simulateSettings) check() error {
 	var wrong config.Faults
 	want := wrong.Want
-	want(s.file != "" || s.workload != "", "trace", "none is given: want a file, or --workload")
+	want(s.file != "" || s.workload != "", "trace", "missing: want a file, or --workload")
 	want(s.file == "" || s.workload == "", "workload", "%q: want it or --trace, not both", s.workload)
 	want(s.workload == "" || slices.Contains(workloadNames(), s.workload), "workload", "unknown %q: want one of %s", s.workload, strings.Join(workloadNames(), ", "))
 	for _, name := range s.policies {
 		want(slices.Contains(sim.Policies(), name), "policy", "unknown %q: want one of %s", name, strings.Join(sim.Policies(), ", "))
-		want(!s.precise || slices.Contains(router.PolicyNames(), name), "precise", "%s takes no notice of events: want it with %s only", name, strings.Join(router.PolicyNames(), ", "))
+		want(!s.precise || slices.Contains(router.PolicyNames(), name), "precise", "%s ignores events: want it with %s only", name, strings.Join(router.PolicyNames(), ", "))
 	}
 	_, err := engine.ProfileNamed(s.profile)
 	_, sharing := sharings[s.sharing]
@@ -129,9 +129,9 @@ func (s *simulateSettings) check() error {
 	want(s.delay >= 0 && s.delay <= maxSimulatedDelay, "delay", "%v: want 0s to %v", s.delay, maxSimulatedDelay)
 	want(sharing, "sharing", "%q: want nothing, map or map-and-loads", s.sharing)
 	want(s.sessions >= 0 && s.sessions <= maxSimulatedSessions, "sessions", "%d: want 1 to %d, or 0 for 64", s.sessions, maxSimulatedSessions)
-	want(s.maxThink == 0 || s.file != "", "max-think", "%v: a generated workload has its own: want --trace with it, or none", s.maxThink)
+	want(s.maxThink == 0 || s.file != "", "max-think", "%v: does not apply to a generated workload: want --trace with it, or leave it out", s.maxThink)
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
-	want(s.sessions == 0 || s.file != "", "sessions", "%d: a generated workload has a rate: want --trace with it, or none", s.sessions)
+	want(s.sessions == 0 || s.file != "", "sessions", "%d: a generated workload has a fixed rate: want --trace with it, or leave it out", s.sessions)
 	want(s.maxThink >= 0, "max-think", "%v: want 0s or more", s.maxThink)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)

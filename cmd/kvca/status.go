@@ -11,7 +11,7 @@ func statusCommand() *cli.Command {
 		Name:  "status",
 		Usage: "show a node's view of the cluster",
 		Flags: append(adminFlags(),
-			&cli.BoolFlag{Name: "watch", Usage: "show it again every second", DisableDefaultText: true}),
+			&cli.BoolFlag{Name: "watch", Usage: "refresh every second", DisableDefaultText: true}),
 		Action: func(c *cli.Context) error {
 			if !c.Bool("watch") {
 				return showStatus(c)

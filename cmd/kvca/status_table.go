@@ -100,7 +100,7 @@ func writeIndex(w io.Writer, s *proxy.Status) {
 		}
 	}
 	for _, model := range x.Distrusted {
-		fmt.Fprintf(w, "tokens of %s\tpredictions did not come true: the block map decides for a while\n", model)
+		fmt.Fprintf(w, "tokens of %s\tpredictions were wrong: the block map decides for a while\n", model)
 	}
 	for _, model := range x.Lost {
 		fmt.Fprintf(w, "cache of %s\tits KV events have stopped: the block map decides\n", model)
@@ -161,7 +161,7 @@ func backendProblems(s *proxy.Status) (list []string) {
 func backendProblem(b *proxy.BackendStatus) string {
 	switch {
 	case b.Standing == "broken":
-		return fmt.Sprintf("%s gets no requests for a moment: too many in a row have failed there", b.ID)
+		return fmt.Sprintf("%s is paused by its breaker: too many requests in a row failed", b.ID)
 	case b.Reason == backend.ReasonKeyRefused:
 		return fmt.Sprintf("%s wants another key: %s", b.ID, b.LastError)
 	case b.Health == "healthy", b.Health == "draining", b.LastError == "":

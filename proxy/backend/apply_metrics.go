@@ -72,7 +72,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 	if err == nil {
 		err = fmt.Errorf("status %d", status)
 	}
-	w.pool.log.Debug("backend metrics not read", "backend", w.config.ID, "error", err)
+	w.pool.log.Debug("cannot read backend metrics", "backend", w.config.ID, "error", err)
 	if isRefused(err) {
 		w.probeNow()
 	}

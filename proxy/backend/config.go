@@ -148,7 +148,7 @@ func (c Config) resolve() (Config, *url.URL, error) {
 		faults.Add("id: %.160q can't be used: %w", c.ID, err)
 	}
 	faults.Want(c.CacheTokens >= 0 && c.CacheTokens < maxCacheTokens,
-		"cache_tokens: %d can't be: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)
+		"cache_tokens: %d is out of range: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)
 	faults.Want(c.Slots >= 0 && c.Slots <= maxSlots, "slots: %d is out of range: want 1 to %d, or 0 to ask the engine", c.Slots, maxSlots)
 	faults.Want(!strings.ContainsAny(c.APIKey, "\r\n\x00"), "api_key: holds a line break: want one line")
 	if c.APIKeyHeader != "" && (c.APIKey == "" || !httpguts.ValidHeaderFieldName(c.APIKeyHeader)) {
@@ -178,7 +178,7 @@ func (c Config) checkModels() error {
 	}
 	for _, m := range c.Models {
 		if m == "" || len(m) > maxModelBytes {
-			return fmt.Errorf("models: %.40q is no model name: want 1 to %d bytes", m, maxModelBytes)
+			return fmt.Errorf("models: %.40q is not a model name: want 1 to %d bytes", m, maxModelBytes)
 		}
 	}
 	return nil
@@ -216,11 +216,11 @@ func parseBase(raw string) (*url.URL, error) {
 	u, err := url.Parse(raw)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("url: %q can't be read (%w): want like http://host:8000", raw, err)
+		return nil, fmt.Errorf("url: %q can't be read (%w): want something like http://host:8000", raw, err)
 	case !slices.Contains([]string{"http", "https", "h2c"}, u.Scheme):
 		return nil, fmt.Errorf("url: %q has scheme %q: want http, https or h2c", raw, u.Scheme)
 	case u.Hostname() == "":
-		return nil, fmt.Errorf("url: %q names no host: want like http://host:8000", raw)
+		return nil, fmt.Errorf("url: %q names no host: want something like http://host:8000", raw)
 	case !validPort(u.Port()):
 		return nil, fmt.Errorf("url: %q has port %s: want one from 1 to 65535", raw, u.Port())
 	case u.User != nil:

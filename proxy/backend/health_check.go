@@ -138,7 +138,7 @@ func (w *watcher) probe(ctx context.Context) {
 
 // errAsleep is why an engine that answers health checks gets no requests: they would wait
 // in it.
-var errAsleep = errors.New("the engine is asleep: POST /wake_up at it wakes it")
+var errAsleep = errors.New("the engine is asleep: send it POST /wake_up")
 
 func (w *watcher) recordProbe(ctx context.Context, v probeResult, err error) {
 	if v != probeOK && (ctx.Err() == context.Canceled || isOutOfResources(err)) {
@@ -227,7 +227,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	defer cancel()
 	cards, err := w.fetchCards(ctx)
 	if err != nil {
-		w.pool.log.Debug("backend models not read", "backend", w.config.ID, "error", err)
+		w.pool.log.Debug("cannot read backend models", "backend", w.config.ID, "error", err)
 		w.modelsRetry = min(max(2*w.modelsRetry, downInterval), modelsSlow)
 		w.nextModels = time.Now().Add(timing.Jitter(w.modelsRetry))
 		if len(w.modelNames()) == 0 {

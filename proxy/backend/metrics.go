@@ -22,13 +22,13 @@ func (p *Pool) register() error {
 				emit(standing.String(), collect.Bool(s.Standing == standing.String()))
 			}
 		})
-	t.Counter("kvca_backend_restarts_total", "Restarts of the engine that were noticed, each voiding its locations.",
+	t.Counter("kvca_backend_restarts_total", "Detected restarts of the engine; each invalidates its locations.",
 		func(s Status) float64 { return float64(s.Generation) })
-	t.Gauge("kvca_backend_engine_running_requests", "Requests the engine says it runs.",
+	t.Gauge("kvca_backend_engine_running_requests", "Running requests, as the engine reports them.",
 		func(s Status) float64 { return collect.If(s.hasLoad, s.Running) })
-	t.Gauge("kvca_backend_engine_waiting_requests", "Requests the engine says are queued.",
+	t.Gauge("kvca_backend_engine_waiting_requests", "Queued requests, as the engine reports them.",
 		func(s Status) float64 { return collect.If(s.hasLoad, s.Waiting) })
-	t.Gauge("kvca_backend_engine_kv_usage_ratio", "Share of the KV cache the engine says is in use.",
+	t.Gauge("kvca_backend_engine_kv_usage_ratio", "Share of the KV cache in use, as the engine reports it.",
 		func(s Status) float64 { return collect.If(s.hasLoad, s.KVUsage) })
 	t.Gauge("kvca_backend_engine_cache_tokens", "Size of the engine's KV cache in tokens, 0 if unknown.",
 		func(s Status) float64 { return float64(s.CacheTokens) })

@@ -45,7 +45,7 @@ func notAList(body []byte, err error) error {
 	if bytes.HasPrefix(bytes.TrimSpace(body), []byte("<")) {
 		return errors.New("the answer is a web page, not a list of models: is the address that of an inference server?")
 	}
-	return fmt.Errorf("the answer is no list of models: %w", err)
+	return fmt.Errorf("the answer is not a list of models: %w", err)
 }
 
 // readCard reads one card. Of one that has odd members the name is kept: it is

@@ -36,7 +36,7 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 		c, err = w.readOllama(ctx)
 	}
 	if err != nil {
-		w.pool.log.Debug("backend properties not read", "backend", w.config.ID, "error", err)
+		w.pool.log.Debug("cannot read backend properties", "backend", w.config.ID, "error", err)
 		return
 	}
 	if c.Loaded.From != "" {

@@ -42,11 +42,11 @@ const (
 func (c Config) checkRole() error {
 	var faults state.Faults
 	if _, ok := router.ParseRole(c.Role); !ok && c.Role != "" {
-		faults.Add("role: %.40q is no role: want prefill, decode or both", c.Role)
+		faults.Add("role: %.40q is not a role: want prefill, decode or both", c.Role)
 	}
 	faults.Want(slices.Contains([]string{"", TransferNIXL, TransferSGLang}, c.KVTransfer),
-		"kv_transfer: %.40q is no known protocol: want nixl or sglang", c.KVTransfer)
-	faults.Want(c.BootstrapPort >= 0 && c.BootstrapPort <= 65535, "bootstrap_port: %d is no port: want 1 to 65535", c.BootstrapPort)
+		"kv_transfer: %.40q is not a known protocol: want nixl or sglang", c.KVTransfer)
+	faults.Want(c.BootstrapPort >= 0 && c.BootstrapPort <= 65535, "bootstrap_port: %d is not a port: want 1 to 65535", c.BootstrapPort)
 	return errors.Join(faults...)
 }
 

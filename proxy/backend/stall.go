@@ -112,7 +112,7 @@ func (w *stallWatch) tick() {
 	}
 	lost := w.silence >= b.pool.config.LostAfter
 	if lost && !wasLost {
-		b.pool.log.Warn("backend answers nothing, so its requests are ended; raise --lost-after if it is only busy",
+		b.pool.log.Warn("backend is unresponsive, so its requests are ended; raise --lost-after if it is only busy",
 			"backend", b.config.ID, "silence", w.silence, "requests", len(w.requests))
 	}
 	for e := range w.requests {

@@ -23,7 +23,7 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
-	return fmt.Sprintf("the request body can't be read without doubt: expected %s at byte %d; send one JSON object in UTF-8", e.Want, e.Offset)
+	return fmt.Sprintf("the request body is ambiguous or malformed: expected %s at byte %d; send one JSON object in UTF-8", e.Want, e.Offset)
 }
 
 // What a byte is outside of strings.
@@ -151,7 +151,7 @@ func (s *scanner) nested() bool {
 		case closer:
 			depth--
 			if objects[depth] != (s.body[s.pos] == '}') {
-				return s.fail(CodeInvalidJSON, "the bracket that ends what was begun last")
+				return s.fail(CodeInvalidJSON, "the matching closing bracket")
 			}
 			if depth == 1 {
 				s.pos++

@@ -58,7 +58,7 @@ func loadStatic(from fs.FS) (map[string]*staticFile, error) {
 		}
 		kind := mediaTypes[path.Ext(name)]
 		if kind == "" {
-			return fmt.Errorf("embed %s: there is no type for its ending", name)
+			return fmt.Errorf("embed %s: unknown file extension", name)
 		}
 		sum := sha256.Sum256(content)
 		files["/page/"+strings.TrimPrefix(name, "static/")] = &staticFile{content, kind, `"` + hex.EncodeToString(sum[:12]) + `"`}

@@ -136,7 +136,7 @@ func splitShort(v document.Value) document.Value {
 func setField(fields []entryField, f document.Field, keys []string) error {
 	switch {
 	case f.First > 0:
-		return fmt.Errorf("is there on line %d already: keep one", f.First)
+		return fmt.Errorf("is already on line %d: keep one", f.First)
 	case !slices.Contains(keys, f.Key):
 		return fmt.Errorf("no such key: want one of %s", strings.Join(keys, ", "))
 	case f.Value.Kind == document.Nothing: // exporters write null for unset values
@@ -162,14 +162,14 @@ func readWeight(text string) (float64, error) {
 	if weight, err := strconv.ParseFloat(text, 64); err == nil && !math.IsNaN(weight) && !math.IsInf(weight, 0) {
 		return weight, nil
 	}
-	return 1, fmt.Errorf("%.40q is no number: want one such as 1.5", text)
+	return 1, fmt.Errorf("%.40q is not a number: want one such as 1.5", text)
 }
 
 func readCacheTokens(text string) (int, error) {
 	if n, err := document.Int(text); err == nil {
 		return n, nil
 	}
-	return 0, fmt.Errorf("%.40q is no whole number: want one such as 400000", text)
+	return 0, fmt.Errorf("%.40q is not a whole number: want one such as 400000", text)
 }
 
 // readKeyFile reads the API key from its file. Configurations never hold the key itself.

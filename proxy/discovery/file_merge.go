@@ -54,7 +54,7 @@ func mergeList(elements []element, last []backend.Config) ([]backend.Config, err
 		}
 	}
 	if len(missing) > 0 {
-		faults = append([]error{fmt.Errorf("a faulty element may mean any backend that is missing in the file, so these stay until it is mended: %s", document.JoinNames(missing))}, faults...)
+		faults = append([]error{fmt.Errorf("an invalid entry may refer to any backend missing from the file, so these stay until it is fixed: %s", document.JoinNames(missing))}, faults...)
 	}
 	return list, joinFaults(faults)
 }

@@ -36,7 +36,7 @@ func readList(place string, text []byte) ([]element, error) {
 	for i, v := range values {
 		c, keyFile, wrong := readBackend(v, keys)
 		if len(wrong) == 0 && lines[c.ID] > 0 {
-			wrong = []EntryFault{{v.Line, "id", fmt.Sprintf("%q is there on line %d already: want an id of its own", c.ID, lines[c.ID])}}
+			wrong = []EntryFault{{v.Line, "id", fmt.Sprintf("%q is already on line %d: want a unique id", c.ID, lines[c.ID])}}
 		}
 		e := element{config: c, key: keyFile}
 		if len(wrong) == 0 {

@@ -64,7 +64,7 @@ func TestEveryFaultOfAListIsTold(t *testing.T) {
 		"- a\n---\n- b\n":                                   {"second document"},
 		"- &x http://a:1\n- *x\n":                           {"not supported"},
 		"- url: !!str http://a:1\n":                         {"not supported"},
-		"- url: [http://a:1":                                {"no valid YAML"},
+		"- url: [http://a:1":                                {"invalid YAML"},
 		"- http://a:1\n- [x]\n":                             {"line 2"},
 		"- url: http://a:1\n  weight: heavy\n":              {"line 2", "weight"},
 		"- url: http://a:1\n  api_key_file: /nowhere/key\n": {"api_key_file"},
@@ -92,10 +92,10 @@ func TestFaultyElementsAreRefusedAlone(t *testing.T) {
 		{"a faulty element is known by the id that its URL gives", "- {url: \"https://c:1\", weight: -1}\n", "c:1", "weight"},
 		{"a faulty element is known by its URL", "- {id: b b, url: \"http://b:1/\"}\n", "b=http://b:1*2", "b b"},
 		{"a faulty text is known by its id", "- a=ftp://a:1\n", "a=http://a:1", "ftp"},
-		{"an element that can't be told keeps all that are missing", "- http://c:1\n- [x]\n", "c:1 a=http://a:1 b=http://b:1*2", "stay until it is mended: a, b"},
+		{"an element that can't be told keeps all that are missing", "- http://c:1\n- [x]\n", "c:1 a=http://a:1 b=http://b:1*2", "stay until it is fixed: a, b"},
 		{"a new faulty element beside all others", last + "- ftp://x\n", "a=http://a:1 b=http://b:1*2 c:1", "ftp"},
-		{"an id that stands there twice", "- a=http://z:1\n- a=http://a:1\n", "a=http://a:1", "is there on line 1 already"},
-		{"a copied id on another one's URL", "- a=http://a:1\n- a=http://b:1\n", "a=http://a:1 b=http://b:1*2", "is there on line 1 already"},
+		{"an id that is listed twice", "- a=http://z:1\n- a=http://a:1\n", "a=http://a:1", "is already on line 1"},
+		{"a copied id on another one's URL", "- a=http://a:1\n- a=http://b:1\n", "a=http://a:1 b=http://b:1*2", "is already on line 1"},
 		{"an anchor", "- a=http://a:1\n- &x http://b:1\n- http://c:1\n", "a=http://a:1 c:1 b=http://b:1*2", "not supported"},
 	} {
 		before, err := parseList("list", []byte(last))

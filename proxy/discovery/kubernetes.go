@@ -47,7 +47,7 @@ func newKubeSource(spec, rest string, q *query, o Options) *kubeSource {
 	s.backendTemplate = q.readTemplate("")
 	if namespace, name, found := strings.Cut(rest, "/"); found {
 		if s.namespace, s.name = namespace, name; !isKubeName(namespace) {
-			q.faults = append(q.faults, fmt.Errorf("namespace %q: want a name as Kubernetes has them", namespace))
+			q.faults = append(q.faults, fmt.Errorf("namespace %q: want a valid Kubernetes name", namespace))
 		}
 	}
 	return s
@@ -141,7 +141,7 @@ func (s *kubeSource) watch(ctx context.Context, found func([]backend.Config)) er
 		return nil
 	})
 	if err == nil && !gotEvent && time.Since(began) < briefWatch {
-		return errors.New("the watch ended as soon as it had begun")
+		return errors.New("the watch ended immediately")
 	}
 	if err == nil {
 		s.backoff = 0

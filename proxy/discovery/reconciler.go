@@ -162,7 +162,7 @@ func (r *Reconciler) Reconcile() {
 		r.planner.recordResult(s, err, time.Now())
 		r.mu.Unlock()
 		if err != nil && !errors.Is(err, backend.ErrUnknown) && !errors.Is(err, backend.ErrClosed) {
-			r.log.Warn("discovery: the pool refuses", "step", string(s.action), "backend", s.config.ID, "error", err)
+			r.log.Warn("discovery: the backend pool refused a change", "step", string(s.action), "backend", s.config.ID, "error", err)
 		}
 	}
 	r.mu.Lock()
@@ -194,7 +194,7 @@ func (r *Reconciler) warnConflicts(conflicts []conflict) {
 	now := make(map[conflict]bool, len(conflicts))
 	for _, c := range conflicts {
 		if now[c] = true; !r.warned[c] {
-			r.log.Warn("discovery: a backend's id is taken, the first one counts", "backend", c.id, "source", r.sources[c.source].String(), "taken_by", c.holderName(r.sources))
+			r.log.Warn("discovery: duplicate backend id; keeping the first", "backend", c.id, "source", r.sources[c.source].String(), "taken_by", c.holderName(r.sources))
 		}
 	}
 	r.warned = now

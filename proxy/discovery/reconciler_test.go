@@ -120,7 +120,7 @@ func TestBackendsOfOthersAreNotTouched(t *testing.T) {
 		k.sources[0].say("a")
 		advanceTime(time.Hour)
 		k.want(t, "")
-		if n := k.logs.count("id is taken"); n != 1 {
+		if n := k.logs.count("duplicate backend id"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, k.logs)
 		}
 	})
@@ -137,7 +137,7 @@ func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
 		k.sources[0].say("b", "c", "d")
 		k.sources[0].say("b", "c", "d", "e")
 		k.want(t, "add e")
-		if n := k.logs.count("id is taken"); n != 2 { // it began twice
+		if n := k.logs.count("duplicate backend id"); n != 2 { // it began twice
 			t.Errorf("%d warnings, want 2:\n%s", n, k.logs)
 		}
 		if !strings.Contains(k.logs.String(), "taken_by=source-0") {
@@ -238,7 +238,7 @@ func TestWhatThePoolRefusesIsTriedAgain(t *testing.T) {
 		k.pool.mu.Unlock()
 		advanceTime(retryAfter + 2*time.Second)
 		k.want(t, "add a")
-		if n := k.logs.count("the pool refuses"); n != 1 {
+		if n := k.logs.count("pool refused a change"); n != 1 {
 			t.Errorf("%d warnings, want one:\n%s", n, k.logs)
 		}
 	})

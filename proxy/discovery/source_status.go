@@ -94,7 +94,7 @@ func (p *sourceStatus) recordSuccess() {
 	p.lookupProblem.Store(nil)
 	if p.lastError != "" {
 		p.lastError = ""
-		p.log.Info("discovery answers again")
+		p.log.Info("discovery source answers again")
 	}
 }
 
@@ -107,7 +107,7 @@ func (p *sourceStatus) recordFailure(err error) {
 		level = slog.LevelDebug
 	}
 	p.lastError = err.Error()
-	p.log.Log(context.Background(), level, "discovery failed, the last backends stay", "error", err)
+	p.log.Log(context.Background(), level, "discovery failed; keeping the last known backends", "error", err)
 }
 
 // warnUnusable logs and counts an unusable part of an answer, once until err changes. nil clears it.
@@ -119,7 +119,7 @@ func (p *sourceStatus) warnUnusable(err error) {
 	}
 	if text != "" && text != p.lastWarning {
 		p.failures.Add(1)
-		p.log.Warn("discovery found what it can't use", "error", err)
+		p.log.Warn("discovery source returned unusable data", "error", err)
 	}
 	p.lastWarning = text
 }

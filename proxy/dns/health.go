@@ -56,6 +56,6 @@ func (h *health) setStale(name string, stale bool, err error) {
 	case stale && h.names == 1:
 		h.log.Warn("name lookups fail: last good addresses stay in use", "name", name, "error", err)
 	case !stale && h.names == 0:
-		h.log.Info("no name lookup fails any more")
+		h.log.Info("name lookups have recovered")
 	}
 }

@@ -128,7 +128,7 @@ func TestLastGoodAddressStaysWhileNameServersFail(t *testing.T) {
 		if got := finds(r, "engine", time.Nanosecond); got != two {
 			t.Errorf("found %v after the outage", got)
 		}
-		if text := log.String(); strings.Count(text, "name lookups fail") != 1 || strings.Count(text, "no name lookup fails any more") != 1 {
+		if text := log.String(); strings.Count(text, "name lookups fail") != 1 || strings.Count(text, "name lookups have recovered") != 1 {
 			t.Errorf("log:\n%s", text)
 		}
 	})

@@ -121,9 +121,9 @@ func Read(text []byte) (Value, []Fault) {
 	if err != nil {
 		line, message := syntaxFault(err)
 		if bytes.HasPrefix(bytes.TrimSpace(text), []byte("```")) {
-			message = ": it stands between ``` as in a chat: take those lines out"
+			message = ": it is wrapped in ``` lines: remove them"
 		}
-		return refused(line, "no valid YAML%s", message)
+		return refused(line, "invalid YAML%s", message)
 	}
 	var top Value
 	var faults []Fault
@@ -214,7 +214,7 @@ func (c converter) value(n ast.Node) Value {
 	}
 	switch {
 	case v.Kind == Scalar && c.damaged && strings.ContainsRune(v.Text, utf8.RuneError):
-		v.Kind, v.Text = Unreadable, "no UTF-8 (save the file as UTF-8)"
+		v.Kind, v.Text = Unreadable, "not UTF-8 (save the file as UTF-8)"
 	case len(v.Fields) > 0:
 		v.Line = v.Fields[0].Line // the node's own token is the colon
 	}

@@ -53,16 +53,16 @@ func TestCausesThatCannotBeSeenAreNamed(t *testing.T) {
 		"is UTF-16":                   encode("listen: :80\n", false),
 		"a second document":           []byte("a: b\n---\nc: d\n"),
 		"nests 40 deep":               []byte(strings.Repeat("[", 40)),
-		"no valid YAML":               []byte("a: ["),
+		"invalid YAML":               []byte("a: ["),
 		"indent by spaces":            []byte("a:\n\tb: c\n"),
-		"take those lines out":        []byte("```yaml\na: b\n```\n"),
+		"lines: remove them":        []byte("```yaml\na: b\n```\n"),
 	} {
 		if _, faults := Read(text); len(faults) != 1 || !strings.Contains(faults[0].Error(), want) {
 			t.Errorf("%.20q: got %v, want %q", text, faults, want)
 		}
 	}
 	for want, text := range map[string]string{
-		"no UTF-8": "a: caf\xe9\n", "YAML's Anchor": "a: &x b\n", "YAML's Tag": "a: !!str b\n", "YAML's Alias": "b: &x c\na: *x\n",
+		"not UTF-8": "a: caf\xe9\n", "YAML's Anchor": "a: &x b\n", "YAML's Tag": "a: !!str b\n", "YAML's Alias": "b: &x c\na: *x\n",
 	} {
 		if v, _ := Read([]byte(text)); v.Of("a").Kind != Unreadable || !strings.Contains(v.Of("a").Is(), want) {
 			t.Errorf("%q: got %q, want %q", text, v.Of("a").Is(), want)

@@ -51,7 +51,7 @@ func Duration(text string) (time.Duration, error) {
 	}
 	n, err := strconv.ParseFloat(number, 64)
 	if err != nil || !known || !(math.Abs(n)*float64(of) < math.MaxInt64) {
-		return 0, fmt.Errorf("%.40q is no duration: want one such as 500ms, 60s, 10m or 1d, or a number of seconds", text)
+		return 0, fmt.Errorf("%.40q is not a duration: want one such as 500ms, 60s, 10m or 1d, or a number of seconds", text)
 	}
 	return time.Duration(n * float64(of)), nil
 }
@@ -73,7 +73,7 @@ func Size(text string) (int64, error) {
 		n, of, err = int64(f*float64(of)), 1, nil // 1.5GiB
 	}
 	if err != nil || of == 0 || n < 0 || n > math.MaxInt64/of {
-		return 0, fmt.Errorf("%.40q is no size: want bytes, or a number of KiB, MiB or GiB such as 96MiB", text)
+		return 0, fmt.Errorf("%.40q is not a size: want bytes, or a number of KiB, MiB or GiB such as 96MiB", text)
 	}
 	return n * of, nil
 }

@@ -27,12 +27,12 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		tokens:     f.Histogram("kvca_index_tokens_seconds", "Time that a request waited for its tokens.", prometheus.ExponentialBuckets(5e-5, 2, 14)),
 		lookup:     f.Histogram("kvca_index_lookup_seconds", "Time to look a prompt up in the KV index, hashing included.", prometheus.ExponentialBuckets(2e-6, 2, 14)),
-		sources:    f.CounterBy("kvca_index_tokens_total", "Requests whose tokens were found, by how.", "source", tokens.Sources[:]...),
+		sources:    f.CounterBy("kvca_index_tokens_total", "Requests that were tokenized, by method.", "source", tokens.Sources[:]...),
 		predicted:  f.CounterVec("kvca_index_predicted_tokens_total", "Cached tokens that the KV index predicted, of answers that report them.", "backend"),
 		reported:   f.CounterVec("kvca_index_reported_tokens_total", "Cached tokens that engines reported of the same answers.", "backend"),
-		wrong:      f.CounterVec("kvca_index_wrong_total", "Predictions that were off by a block or more: the engine reported less, and was corrected, or more.", "backend", "reported"),
-		lengths:    f.Counter("kvca_index_length_mismatch_total", "Prompts that the engine counted other tokens of than were looked up."),
-		distrusted: f.Counter("kvca_index_distrusted_total", "Times that a model was left to the block map since predictions did not come true."),
+		wrong:      f.CounterVec("kvca_index_wrong_total", "Predictions that were off by a block or more, by whether the engine reported less (the index is then corrected) or more.", "backend", "reported"),
+		lengths:    f.Counter("kvca_index_length_mismatch_total", "Prompts whose token count at the engine differed from the one looked up."),
+		distrusted: f.Counter("kvca_index_distrusted_total", "Times that a model fell back to the block map because predictions were wrong."),
 		fallbacks: f.CounterBy("kvca_index_fallback_total", "Requests for models with a KV index that were decided by the block map or by load, by reason.",
 			"reason", append([]string{noSource, privateKey, distrusted}, tokens.Reasons[:]...)...),
 	}
@@ -48,7 +48,7 @@ func (c *Client) registerState(reg prometheus.Registerer) error {
 		func(s kvindex.Stats) float64 { return float64(s.Blocks) })
 	size.Gauge("kvca_index_bytes", "Memory that the KV index takes.",
 		func(s kvindex.Stats) float64 { return float64(s.Bytes) })
-	size.Gauge("kvca_index_max_bytes", "Bound on the memory of the KV index.",
+	size.Gauge("kvca_index_max_bytes", "Memory limit of the KV index.",
 		func(s kvindex.Stats) float64 { return float64(s.MaxBytes) })
 	size.Counter("kvca_index_dropped_total", "Blocks that the KV index had no room for.",
 		func(s kvindex.Stats) float64 { return float64(s.Dropped) })
@@ -61,13 +61,13 @@ func (c *Client) registerState(reg prometheus.Registerer) error {
 		func(s Source) float64 { return collect.Bool(s.State == "live") })
 	events.Counter("kvca_events_batches_total", "Batches of KV cache events that were applied.",
 		func(s Source) float64 { return float64(s.Batches) })
-	events.Counter("kvca_events_total", "KV cache events in them.",
+	events.Counter("kvca_events_total", "KV cache events in the applied batches.",
 		func(s Source) float64 { return float64(s.Events) })
-	events.Counter("kvca_events_gaps_total", "Times that batches were missing.",
+	events.Counter("kvca_events_gaps_total", "Gaps in the sequence of event batches.",
 		func(s Source) float64 { return float64(s.Gaps) })
-	events.Counter("kvca_events_replays_total", "Times that the engine was asked for them again.",
+	events.Counter("kvca_events_replays_total", "Replays of event batches requested from the engine.",
 		func(s Source) float64 { return float64(s.Replays) })
-	events.CounterVec("kvca_events_resets_total", "Times that what was known of the engine was forgotten.", "reason",
+	events.CounterVec("kvca_events_resets_total", "Times that the engine's blocks were cleared from the KV index.", "reason",
 		func(s Source, emit collect.Emit) {
 			for reason, n := range s.Resets {
 				emit(reason, float64(n))
@@ -75,7 +75,7 @@ func (c *Client) registerState(reg prometheus.Registerer) error {
 		})
 	events.Counter("kvca_events_damaged_total", "Batches that could not be read.",
 		func(s Source) float64 { return float64(s.Damaged) })
-	events.Counter("kvca_events_dropped_total", "Batches that this node had no room for; they are asked for again.",
+	events.Counter("kvca_events_dropped_total", "Batches that this node had no room for; they are requested again.",
 		func(s Source) float64 { return float64(s.Dropped) })
 	return errors.Join(reg.Register(size), reg.Register(events))
 }

@@ -26,7 +26,7 @@ func (q *Query) Observe(ticket *router.Ticket, promptTokens, cached int64) {
 	case !ok, q.tokens.Several: // the engine reports the sum over several prompts
 	case promptTokens != length:
 		q.client.metrics.lengths.Inc()
-		q.recordAccuracy(true, "the engine counts other tokens than were looked up", "counted", promptTokens, "looked_up", length)
+		q.recordAccuracy(true, "the engine's prompt token count differs from the gateway's", "counted", promptTokens, "looked_up", length)
 	case cached >= 0:
 		q.compare(ticket.Backend, predicted, cached)
 	}
@@ -60,7 +60,7 @@ func (q *Query) compare(b *router.Backend, predicted, cached int64) {
 		one.More = 1
 	}
 	c.predictions.add(b.ID, one)
-	q.recordAccuracy(max(predicted-cached, cached-predicted) > block, "engines report other cached tokens than the index predicts",
+	q.recordAccuracy(max(predicted-cached, cached-predicted) > block, "cached tokens reported by engines differ from the index's prediction",
 		"backend", b.ID, "predicted", predicted, "reported", cached)
 }
 

@@ -185,7 +185,7 @@ func (c *firstByteConn) Read(b []byte) (int, error) {
 
 func (c *firstByteConn) CloseWrite() error { return closeWrite(c.Conn) }
 
-var errNoHalfClose = errors.New("the connection has no halves to close")
+var errNoHalfClose = errors.New("the connection does not support half-close")
 
 func closeWrite(c net.Conn) error {
 	if half, ok := c.(interface{ CloseWrite() error }); ok {

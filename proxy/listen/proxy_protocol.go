@@ -70,7 +70,7 @@ func (l *proxyListener) trusts(peer net.Addr) bool {
 // warnRefused logs a refused connection, at most once a minute.
 func (l *proxyListener) warnRefused(peer net.Addr, err error) {
 	if l.logged.Allow("", time.Now()) {
-		l.log.Warn("connection closed for its PROXY header", slog.String("peer", peer.String()), slog.String("error", err.Error()))
+		l.log.Warn("connection closed: bad PROXY header", slog.String("peer", peer.String()), slog.String("error", err.Error()))
 	}
 }
 
@@ -168,7 +168,7 @@ func (c *trustedConn) SetDeadline(t time.Time) error {
 // CloseWrite half-closes the connection if it supports that.
 func (c *trustedConn) CloseWrite() error { return closeWrite(c.Conn) }
 
-var errNotTrusted = errors.New("a PROXY header of a peer in none of the trusted networks")
+var errNotTrusted = errors.New("PROXY header from outside the trusted networks")
 
 // untrustedConn is a connection from any other network. It closes if it starts with a PROXY signature, which
 // HTTP and TLS never do.

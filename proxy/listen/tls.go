@@ -151,7 +151,7 @@ func (t *TLS) apply(contents [][]byte) error {
 func (t *TLS) use(s *snapshot) {
 	t.current.Store(s)
 	t.cfg.Metrics.expiry.WithLabelValues(t.cfg.Listener).Set(float64(s.expires.Unix()))
-	t.log.Info("certificate in force", slog.String("file", t.cfg.CertFile), slog.Any("names", s.names),
+	t.log.Info("certificate loaded", slog.String("file", t.cfg.CertFile), slog.Any("names", s.names),
 		slog.String("sha256", s.fingerprint), slog.Time("expires", s.expires))
 }
 
@@ -170,7 +170,7 @@ func (t *TLS) warnIfExpiring(now time.Time) {
 		t.log.Error("clients will refuse the certificate", slog.String("error", err.Error()), slog.String("sha256", s.fingerprint))
 		return
 	}
-	t.log.Warn("certificate expires soon: replace its files, they are read again", slog.Time("expires", s.expires),
+	t.log.Warn("certificate expires soon: replace its files; no restart is needed", slog.Time("expires", s.expires),
 		slog.String("file", t.cfg.CertFile), slog.String("sha256", s.fingerprint))
 }
 

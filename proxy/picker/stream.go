@@ -15,11 +15,11 @@ import (
 // Why a stream ends. After a clean end the data plane goes on alone, so a request that has no
 // destination yet must end with an error.
 var (
-	errFinished     = errors.New("the picker has nothing more to say")
+	errFinished     = errors.New("the picker has finished with the stream")
 	errCutOff       = status.Error(codes.Aborted, "the response was cut off")
 	errClosedEarly  = status.Error(codes.Canceled, "the data plane closed the stream before the response's end")
 	errNoRequest    = status.Errorf(codes.DeadlineExceeded, "no request_headers came within %v", openTimeout)
-	errWriteStalled = status.Error(codes.DeadlineExceeded, "the data plane has taken nothing for the time of --write-idle")
+	errWriteStalled = status.Error(codes.DeadlineExceeded, "the data plane read nothing for --write-idle")
 )
 
 func malformed(format string, args ...any) error {

@@ -102,7 +102,7 @@ func (d *Directory) Reload() error {
 // logFaults logs what was refused of a file that is in force.
 func (d *Directory) logFaults(err error) {
 	if err != nil {
-		d.log.Error("keys file has faulty entries: their previous version stays in force, and the rest of the file is applied", slog.String("error", err.Error()))
+		d.log.Error("keys file has invalid entries: their previous version stays in force, and the rest of the file is applied", slog.String("error", err.Error()))
 	}
 }
 
@@ -142,7 +142,7 @@ func (d *Directory) warn(before, s *snapshot) {
 	case len(s.tenants) == 0:
 		d.log.Warn("keys file has no tenant: every request is refused, and a node that starts with this file ends at once", slog.String("file", d.path))
 	case a != nil && (len(a.Models) == 0 || slices.Contains(a.Models, "*")) && a.Limits == (Limits{}) && len(a.PerModel) == 0:
-		d.log.Warn("everyone is served every model without a key and without a limit: give anonymous models or limits in the keys file if that is not meant", slog.String("file", d.path))
+		d.log.Warn("anyone may use every model without a key or a limit: if that is not intended, set models or limits under anonymous in the keys file", slog.String("file", d.path))
 	}
 	if hasSalt(s) && !hasSalt(before) {
 		d.log.Warn("cache salts are set for chat, completions, responses and messages: at other endpoints, such as /generate, and at /v1/messages of engines older than vLLM 0.35 and SGLang 1.0, tenants share caches, and can tell by usage and time what others have sent", slog.String("file", d.path))
@@ -151,7 +151,7 @@ func (d *Directory) warn(before, s *snapshot) {
 		d.log.Warn("vLLM refuses these tenants' cache salts, and so their requests: want at most 128 characters without @, / and \\, such as `openssl rand -hex 16` prints", slog.String("tenants", document.JoinNames(names)))
 	}
 	if why := permissionProblem(d.path, s.salted); why != "" {
-		d.log.Warn("keys file is open to others", slog.String("file", d.path), slog.String("reason", why))
+		d.log.Warn("keys file permissions are too open", slog.String("file", d.path), slog.String("reason", why))
 	}
 	for _, file := range d.files[1:] { // the salt files
 		if state.OpenTo(os.Stat, file, 0o004) {
@@ -171,7 +171,7 @@ func (d *Directory) warn(before, s *snapshot) {
 		}
 	}
 	if len(idle) > 0 {
-		d.log.Warn("tenants have no key that is valid", slog.String("tenants", document.JoinNames(idle)))
+		d.log.Warn("tenants have no valid key", slog.String("tenants", document.JoinNames(idle)))
 	}
 }
 

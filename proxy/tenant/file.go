@@ -51,7 +51,7 @@ func checkSalt(salt string) error {
 		return fmt.Errorf("holds a salt of %d bytes: want 1 to %d", len(salt), maxSaltBytes)
 	}
 	if !utf8.ValidString(salt) || strings.IndexFunc(salt, unicode.IsControl) >= 0 {
-		return fmt.Errorf("holds a salt with bytes that are no text: want one line of it, such as `openssl rand -hex 32` prints")
+		return fmt.Errorf("holds a salt with non-text bytes: want one line of it, such as `openssl rand -hex 32` prints")
 	}
 	return nil
 }

@@ -65,7 +65,7 @@ func parseHash(text string) (digest, error) {
 	var d digest
 	digits, ok := strings.CutPrefix(text, hashPrefix)
 	if !ok {
-		return d, errors.New("is no hash, and keys don't belong into this file: want sha256: and 64 hex digits, as `kvca key --hash` prints them for the key on its standard input")
+		return d, errors.New("is not a hash, and keys don't belong in this file: want sha256: and 64 hex digits, as `kvca key --hash` prints them for the key on its standard input")
 	}
 	if len(digits) != 2*len(d) {
 		return d, fmt.Errorf("has %d characters after sha256:, want 64 hex digits", len(digits))

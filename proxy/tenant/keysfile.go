@@ -64,7 +64,7 @@ func (r *parsedFile) topLevel(top document.Value) {
 	for _, v := range top.Fields {
 		name, p := v.Key, position{line: v.Line}
 		if v.First > 0 {
-			r.fault(p.child(p.line, shorten(name)), "is there on line %d already: keep one", v.First)
+			r.fault(p.child(p.line, shorten(name)), "is already on line %d: keep one", v.First)
 		}
 		switch name {
 		case "tenants":

@@ -46,13 +46,13 @@ func newLimiterMetrics(reg prometheus.Registerer) *limiterMetrics {
 	f := collect.With(reg)
 	m := &limiterMetrics{
 		admitted: f.CounterVec("kvca_tenant_admitted_total", "Requests of the tenant that were within its limits; those of tenants without limits are not counted.", "tenant"),
-		refused:  f.CounterVec("kvca_tenant_refused_total", "Requests of the tenant that were refused, by what was short: requests, tokens or concurrency.", "tenant", "why"),
+		refused:  f.CounterVec("kvca_tenant_refused_total", "Requests of the tenant that were refused, by the limit that was hit: requests, tokens or concurrency.", "tenant", "why"),
 		tokens:   f.CounterVec("kvca_tenant_tokens_total", "Tokens of the tenant's requests that have ended: those used, or estimated where the engine reported none.", "tenant"),
 		inFlight: f.GaugeVec("kvca_tenant_in_flight",
 			"Requests of the tenant that are under way through this node.", "tenant"),
 		tenants: make(map[string]*tenantMetrics),
 	}
-	decisions := f.CounterVec("kvca_limit_decisions_total", "Requests of tenants with limits by result: granted, or refused_ and what was short; with degraded_ before it if the key's owner was unavailable and this node used its share.", "result")
+	decisions := f.CounterVec("kvca_limit_decisions_total", "Requests of tenants with limits by result: granted, or refused_ and the limit that was hit; with degraded_ before it if the key's owner was unavailable and this node used its share.", "result")
 	for degraded, row := range results {
 		for why, result := range row {
 			m.decisions[degraded][why] = decisions.WithLabelValues(result)

@@ -64,7 +64,7 @@ func (r *parsedFile) merge(before *snapshot) *snapshot {
 		return m.after
 	}
 	if r.faultCount() == 0 {
-		r.fault(position{}, "there is no tenant: want a list of them under tenants, or anonymous for whoever comes without a key")
+		r.fault(position{}, "there is no tenant: want a list of them under tenants, or anonymous for clients without a key")
 	}
 	return nil
 }
@@ -145,7 +145,7 @@ func (m *merger) addTenant(name string, group []*tenantEntry) {
 		return
 	}
 	if len(m.after.tenants) == maxTenants {
-		m.fault(position{line: group[0].line}, "one tenant more than %d: it is refused, want fewer", maxTenants)
+		m.fault(position{line: group[0].line}, "more than %d tenants: this one is refused", maxTenants)
 		return
 	}
 	m.after.tenants = append(m.after.tenants, t)
@@ -178,7 +178,7 @@ func (m *merger) addKey(t *Tenant, k *key, line int) {
 	switch {
 	case m.after.keys[k.digest] != nil:
 	case len(m.after.keys) == maxKeys:
-		m.fault(position{line, "keys"}, "one key more than %d: it is refused, want fewer", maxKeys)
+		m.fault(position{line, "keys"}, "more than %d keys: this one is refused", maxKeys)
 	default:
 		m.after.keys[k.digest] = &key{digest: k.digest, tenant: t, expires: k.expires, note: k.note}
 	}

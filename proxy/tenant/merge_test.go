@@ -56,22 +56,22 @@ func TestFaultyEntriesAreRefusedAloneAtReload(t *testing.T) {
 		{"a key is moved to a faulty tenant", before, "tenants:\n- {name: acme, models: [a], keys: [$k1]}\n- {name: beta, class: 99, keys: [$k2, $k3]}\n", "k1=acme[a] k2=beta[b] k3=beta[b]", "class"},
 		{"a key is moved to a new tenant that is faulty", before, "tenants:\n- {name: acme, models: [a], keys: [$k1]}\n" + beta + "- {name: new, class: 99, keys: [$k2]}\n", "k1=acme[a] k3=beta[b]", "class"},
 		{"a key is moved from a faulty tenant", before, "tenants:\n- {name: acme, class: 99, keys: [$k1]}\n- {name: beta, models: [b], keys: [$k2, $k3]}\n", "k1=acme[a] k2=beta[b] k3=beta[b]", "class"},
-		{"a key of two tenants stays with the one that had it", before, "tenants:\n- {name: beta, models: [b], keys: [$k1, $k3]}\n" + acme, "k1=acme[a] k2=acme[a] k3=beta[b]", "is the key on line 2 already"},
-		{"a new key of two tenants is nobody's", before, "tenants:\n- {name: acme, models: [a], keys: [$k1, $k4]}\n- {name: beta, models: [b], keys: [$k3, $k4]}\n", "k1=acme[a] k3=beta[b]", "is the key on line 2 already"},
-		{"a copied tenant with its old name changes nothing", before, "tenants:\n- {name: acme, keys: [$k4]}\n" + acme + beta, "k1=acme[a] k2=acme[a] k3=beta[b]", `"acme" is the tenant on line 2 already`},
-		{"a tenant whose name became faulty", before, "tenants:\n- {name: acme corp, keys: [$k1, $k4]}\n" + beta, "k1=acme[a] k3=beta[b]", `"acme corp" is no name`},
-		{"a key below a faulty name whose tenant is elsewhere", before, "tenants:\n- {name: acme, models: [a], keys: [$k1]}\n- {name: ac me, keys: [$k2]}\n" + beta, "k1=acme[a] k3=beta[b]", `"ac me" is no name`},
+		{"a key of two tenants stays with the one that had it", before, "tenants:\n- {name: beta, models: [b], keys: [$k1, $k3]}\n" + acme, "k1=acme[a] k2=acme[a] k3=beta[b]", "is already the key on line 2"},
+		{"a new key of two tenants is nobody's", before, "tenants:\n- {name: acme, models: [a], keys: [$k1, $k4]}\n- {name: beta, models: [b], keys: [$k3, $k4]}\n", "k1=acme[a] k3=beta[b]", "is already the key on line 2"},
+		{"a copied tenant with its old name changes nothing", before, "tenants:\n- {name: acme, keys: [$k4]}\n" + acme + beta, "k1=acme[a] k2=acme[a] k3=beta[b]", `"acme" is already the tenant on line 2`},
+		{"a tenant whose name became faulty", before, "tenants:\n- {name: acme corp, keys: [$k1, $k4]}\n" + beta, "k1=acme[a] k3=beta[b]", `"acme corp" is not a valid name`},
+		{"a key below a faulty name whose tenant is elsewhere", before, "tenants:\n- {name: acme, models: [a], keys: [$k1]}\n- {name: ac me, keys: [$k2]}\n" + beta, "k1=acme[a] k3=beta[b]", `"ac me" is not a valid name`},
 		{"an unreadable salt", before, "tenants:\n- {name: acme, cache_salt_file: none, keys: [$k1]}\n- {name: new, cache_salt_file: none, keys: [$k4]}\n" + beta, "k1=acme[a] k3=beta[b]", "can't be read"},
 		{"limits with nothing below them", before, "tenants:\n- name: acme\n  limits:\n  keys: [$k1]\n" + beta, "k1=acme[a] k3=beta[b]", "limits: has nothing below it"},
 		{"a key of the file that is not known", before, "version: 2\ntenants:\n" + beta, "k3=beta[b]", "version: no such key"},
-		{"two lists of tenants", before, "tenants:\n" + acme + "tenants:\n" + beta, "k1=acme[a] k2=acme[a] k3=beta[b]", "is there on line 1 already"},
+		{"two lists of tenants", before, "tenants:\n" + acme + "tenants:\n" + beta, "k1=acme[a] k2=acme[a] k3=beta[b]", "is already on line 1"},
 
 		{"a bare anonymous opens nothing", before, before + "anonymous:\n", "k1=acme[a] k2=acme[a] k3=beta[b]", "write `anonymous: {}`"},
 		{"a bare anonymous keeps its limits", "anonymous: {models: [s]}\n" + before, "anonymous:\n" + before, "k1=acme[a] k2=acme[a] k3=beta[b] =anonymous[s]", "write `anonymous: {}`"},
 		{"a misspelt anonymous", "anonymous: {models: [s]}\n" + before, "anonymus: {}\n" + before, "k1=acme[a] k2=acme[a] k3=beta[b] =anonymous[s]", "no such key"},
 		{"anonymous is gone though a tenant is faulty", "anonymous: {models: [s]}\n" + before, "tenants:\n- {name: acme, class: 99, keys: [$k1]}\n", "k1=acme[a]", "class"},
-		{"anonymous takes a tenant's name", before, before + "anonymous: {name: acme}\n", "k1=acme[a] k2=acme[a] k3=beta[b]", `"acme" is the tenant`},
-		{"a tenant takes the name of anonymous", "anonymous: {name: guests, models: [s]}\n" + before, "anonymous: {name: guests, models: [s]}\n" + before + "- {name: guests, keys: [$k4]}\n", "k1=acme[a] k2=acme[a] k3=beta[b] =guests[s]", `"guests" is the tenant`},
+		{"anonymous takes a tenant's name", before, before + "anonymous: {name: acme}\n", "k1=acme[a] k2=acme[a] k3=beta[b]", `"acme" is already the tenant`},
+		{"a tenant takes the name of anonymous", "anonymous: {name: guests, models: [s]}\n" + before, "anonymous: {name: guests, models: [s]}\n" + before + "- {name: guests, keys: [$k4]}\n", "k1=acme[a] k2=acme[a] k3=beta[b] =guests[s]", `"guests" is already the tenant`},
 
 		{"no tenant at all, on purpose", before, "tenants: []", "", ""},
 		{"no tenant at all, by a misspelt list", before, "anonymous: {models: [s]}\ntenant:\n" + acme, "k1=acme[a] k2=acme[a] k3=beta[b]", "tenant: no such key"},
@@ -82,7 +82,7 @@ func TestFaultyEntriesAreRefusedAloneAtReload(t *testing.T) {
 		{"null", before, "null", "k1=acme[a] k2=acme[a] k3=beta[b]", "there is no tenant"},
 		{"a list", before, "- acme\n", "k1=acme[a] k2=acme[a] k3=beta[b]", "is a list: want a mapping"},
 		{"a mapping of tenants", before, "tenants: {acme: {keys: [$k1]}}", "k1=acme[a] k2=acme[a] k3=beta[b]", "want a list of tenants"},
-		{"half a file", before, before[:len(before)-6], "k1=acme[a] k2=acme[a] k3=beta[b]", "no valid YAML"},
+		{"half a file", before, before[:len(before)-6], "k1=acme[a] k2=acme[a] k3=beta[b]", "invalid YAML"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d, log := openLogged(t, withKeys(c.before))
@@ -150,7 +150,7 @@ func TestRemovedKeyEndsInAFileWithTooManyKeys(t *testing.T) {
 			t.Errorf("key %d: want %v", i, want)
 		}
 	}
-	if text := log.take(); strings.Count(text, "one key more than 10000") != 2 || len(d.Tenants()) != 2 {
+	if text := log.take(); strings.Count(text, "more than 10000 keys") != 2 || len(d.Tenants()) != 2 {
 		t.Errorf("%d tenants, logged %s", len(d.Tenants()), text)
 	}
 }
@@ -183,7 +183,7 @@ func TestServingEveryoneWithoutALimitIsWarnedOf(t *testing.T) {
 		"anonymous: {models: [a]}": false, "anonymous: {limits: {concurrent: 1}}": false,
 	} {
 		d, log := openLogged(t, text)
-		if got := log.take(); strings.Contains(got, "level=WARN msg=\"everyone is served every model") != want || served(d) == "" {
+		if got := log.take(); strings.Contains(got, "level=WARN msg=\"anyone may use every model") != want || served(d) == "" {
 			t.Errorf("%s: serves %q, logged %s", text, served(d), got)
 		}
 	}

@@ -15,7 +15,7 @@ var (
 	// ErrQueueFull is for a request that found the queue full, or was evicted from it.
 	ErrQueueFull = errors.New("the queue is full")
 	// ErrWaited is for a request whose time in the queue ran out.
-	ErrWaited = errors.New("the wait for a turn took too long")
+	ErrWaited = errors.New("timed out in the queue")
 )
 
 const (

@@ -67,7 +67,7 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 		r.mapping(n, p, takers)
 	}
 	if salt.line > 0 && saltFile.line > 0 {
-		r.fault(saltFile, "cache_salt on line %d says it already: keep one", salt.line)
+		r.fault(saltFile, "cache_salt on line %d already sets it: keep one", salt.line)
 	}
 	r.checkPerModel(t, p)
 	e.faulty = r.faultCount()-before > inKeys
@@ -79,12 +79,12 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 func (r *parsedFile) checkUniqueName(t *Tenant, p position) {
 	if t.Name == "" {
 		if p.path == "" { // else the name itself has a fault
-			r.fault(p, "the tenant has no name: want name: and what logs and metrics shall call it")
+			r.fault(p, "the tenant has no name: want name: with its name for logs and metrics")
 		}
 		return
 	}
 	if line := r.nameLines[t.Name]; line > 0 {
-		r.fault(p, "%q is the tenant on line %d already: want another name, or its keys there", t.Name, line)
+		r.fault(p, "%q is already the tenant on line %d: want another name, or move the keys there", t.Name, line)
 		return
 	}
 	r.nameLines[t.Name] = max(p.line, 1)
@@ -96,7 +96,7 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9._+@:/-]{1,64}$`)
 
 func (t *Tenant) setName(text string) error {
 	if !validName.MatchString(text) {
-		return fmt.Errorf("%.80q is no name: want %s", text, wantName)
+		return fmt.Errorf("%.80q is not a valid name: want %s", text, wantName)
 	}
 	t.Name = text
 	return nil

@@ -87,14 +87,14 @@ func (r *parsedFile) hash(k *key, prefix string, n document.Value, p position) {
 			return err
 		}
 		if line := r.digestLine[k.digest]; line > 0 {
-			return fmt.Errorf("is the key on line %d already: a key stands for one tenant", line)
+			return fmt.Errorf("is already the key on line %d: a key belongs to one tenant", line)
 		}
 		r.digestLine[k.digest] = max(p.line, 1)
 		return nil
 	})(n, p)
 }
 
-const wantExpiry = "a day such as 2027-01-31, to whose end the key counts, or a time such as 2027-01-31T18:00:00Z"
+const wantExpiry = "a day such as 2027-01-31, through which the key is valid, or a time such as 2027-01-31T18:00:00Z"
 
 // setExpiry reads a time, or a date, which means the end of that day in UTC.
 func (k *key) setExpiry(text string) error {

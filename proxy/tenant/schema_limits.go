@@ -23,7 +23,7 @@ func (r *parsedFile) limits(n document.Value, p position) Limits {
 	})
 	rated := l.Requests > 0 || l.Tokens > 0
 	if burst.path != "" && !rated && r.faultCount() == before {
-		r.fault(burst, "has nothing to save up: want it beside requests_per_second or tokens_per_second")
+		r.fault(burst, "has no rate to apply to: want it beside requests_per_second or tokens_per_second")
 	}
 	if rated && l.Burst == 0 {
 		l.Burst = defaultBurst
@@ -35,7 +35,7 @@ func (r *parsedFile) rate(into *float64) decodeFunc {
 	take := r.number(into, minPerSecond, maxPerSecond)
 	return func(n document.Value, p position) {
 		if v, err := strconv.ParseFloat(n.Text, 64); err == nil && v == 0 {
-			r.fault(p, "0 would be no limit: leave it out for none; a tenant that shall send nothing gets no keys")
+			r.fault(p, "0 would be no limit: leave it out for none; to block a tenant, remove its keys")
 			return
 		}
 		take(n, p)
@@ -49,7 +49,7 @@ func (r *parsedFile) perModel(t *Tenant, n document.Value, p position) {
 			r.fault(p, "want the name of one model, without a *")
 		}
 		if len(t.PerModel) == maxModels {
-			r.fault(p, "one model more than %d: want fewer", maxModels)
+			r.fault(p, "more than %d models: want fewer", maxModels)
 			return
 		}
 		t.PerModel[model] = r.limits(n, p)
@@ -60,7 +60,7 @@ func (r *parsedFile) perModel(t *Tenant, n document.Value, p position) {
 func (r *parsedFile) checkPerModel(t *Tenant, p position) {
 	for _, model := range slices.Sorted(maps.Keys(t.PerModel)) {
 		if !t.Allows(model) {
-			r.fault(p, "per_model: %.80q is none of the tenant's models: want it among models, or not here", model)
+			r.fault(p, "per_model: %.80q is not one of the tenant's models: add it to models, or remove it here", model)
 		}
 	}
 }

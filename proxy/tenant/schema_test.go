@@ -141,9 +141,9 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{"tenants: {}", "keys.yaml:1: is a mapping: want a list of tenants"},
 		{"tenant: []", "keys.yaml:1: tenant: no such key: want one of anonymous, tenants"},
 		{"tenants:\n- class: 1", "keys.yaml:2: the tenant has no name"},
-		{"tenants:\n- name: a b", `keys.yaml:2: name: "a b" is no name: want 1 to 64`},
-		{head + "name: again", "keys.yaml:3: name: is there on line 2 already"},
-		{head + "class: 1\n- class: 2\n  name: acme", `keys.yaml:5: name: "acme" is the tenant on line 2 already`},
+		{"tenants:\n- name: a b", `keys.yaml:2: name: "a b" is not a valid name: want 1 to 64`},
+		{head + "name: again", "keys.yaml:3: name: is already on line 2"},
+		{head + "class: 1\n- class: 2\n  name: acme", `keys.yaml:5: name: "acme" is already the tenant on line 2`},
 		{head + "class: 10", `keys.yaml:3: class: "10": want a whole number from 0 to 9`},
 		{head + "class: [1]", "keys.yaml:3: class: is a list: want a whole number"},
 		{head + "priority: 50", `keys.yaml:3: priority: "50": want 0 or 100`},
@@ -164,15 +164,15 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{"tenants: []", "there is no tenant"},
 		{head + "limits: {requests_per_second: 0}", "keys.yaml:3: limits.requests_per_second: 0 would be no limit"},
 		{head + "limits: {concurrent: 0}", `keys.yaml:3: limits.concurrent: "0": want a whole number from 1`},
-		{head + "limits: {concurrent: 1, burst: 1s}", "keys.yaml:3: limits.burst: has nothing to save up"},
+		{head + "limits: {concurrent: 1, burst: 1s}", "keys.yaml:3: limits.burst: has no rate to apply to"},
 		{head + "limits: {requests_per_second: 1, burst: 1ms}", `keys.yaml:3: limits.burst: "1ms": want a duration from 10ms`},
 		{head + "per_model: {q*: {concurrent: 1}}", "keys.yaml:3: per_model.q*: want the name of one model"},
-		{head + "models: [a]\n  per_model: {b: {concurrent: 1}}", `per_model: "b" is none of the tenant's models`},
+		{head + "models: [a]\n  per_model: {b: {concurrent: 1}}", `per_model: "b" is not one of the tenant's models`},
 		{head + "cache_salt: ''", "keys.yaml:3: cache_salt: holds a salt of 0 bytes"},
-		{head + "cache_salt: a\n  cache_salt_file: b", "keys.yaml:4: cache_salt_file: cache_salt on line 3 says it already"},
+		{head + "cache_salt: a\n  cache_salt_file: b", "keys.yaml:4: cache_salt_file: cache_salt on line 3 already sets it"},
 		{head + "cache_salt_file: none", `none" can't be read`},
 		{head + "keys: {}", "keys.yaml:3: keys: is a mapping: want a list of hashes"},
-		{head + "keys: [" + one + ", " + one + "]", "keys.yaml:3: keys: is the key on line 3 already"},
+		{head + "keys: [" + one + ", " + one + "]", "keys.yaml:3: keys: is already the key on line 3"},
 		{head + "keys: [sha256:12]", "keys.yaml:3: keys: has 2 characters after sha256:, want 64"},
 		{head + "keys: [{hash: " + one + ", expires: soon}]", "keys.yaml:3: keys.expires: is not an ISO 8601 date: want a day such as 2027-01-31"},
 		{head + "keys: [{hash: " + one + ", sha256: " + two[7:] + "}]", "keys.yaml:3: keys.sha256: a second hash"},
@@ -181,7 +181,7 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 		{"anonymous: {keys: [" + two + "]}", "keys.yaml:1: anonymous.keys: no such key"},
 		{head + "class: &a 1", "YAML's Anchor"},
 		{head + "class: 1\n---\ntenants: []", "keys.yaml:5: a second document"},
-		{head + "class: [1", "keys.yaml:3: no valid YAML"},
+		{head + "class: [1", "keys.yaml:3: invalid YAML"},
 		{strings.Repeat("[", 40), "nests 40 deep"},
 		{strings.Repeat("- ", 500), "nests 500 deep"},
 	} {
@@ -247,7 +247,7 @@ func TestFileIsBounded(t *testing.T) {
 		fmt.Fprintf(&b, "- name: t%d\n", i)
 	}
 	s, err := read(t, b.String())
-	if err == nil || strings.Count(err.Error(), "one tenant more than 5000") != 2 || !strings.Contains(err.Error(), "keys.yaml:5003: ") || len(s.tenants) != maxTenants {
+	if err == nil || strings.Count(err.Error(), "more than 5000 tenants") != 2 || !strings.Contains(err.Error(), "keys.yaml:5003: ") || len(s.tenants) != maxTenants {
 		t.Errorf("%d tenants, %v", len(s.tenants), err)
 	}
 	b.Reset()
@@ -255,7 +255,7 @@ func TestFileIsBounded(t *testing.T) {
 	for i := range maxModels + 1 { // left out in silence, a model would have no limit
 		fmt.Fprintf(&b, "    m%d: {concurrent: 1}\n", i)
 	}
-	if _, err := read(t, b.String()); err == nil || !strings.Contains(err.Error(), "one model more than 1024") {
+	if _, err := read(t, b.String()); err == nil || !strings.Contains(err.Error(), "more than 1024 models") {
 		t.Errorf("got %v", err)
 	}
 	path := filepath.Join(t.TempDir(), "keys.yaml")

@@ -107,7 +107,7 @@ func (f *decoder) fields(n document.Value, p position, known func(name string) b
 			at = p.child(at.line, shorten(field.Key))
 		}
 		if field.First > 0 {
-			f.fault(at, "is there on line %d already: keep one", field.First)
+			f.fault(at, "is already on line %d: keep one", field.First)
 			continue
 		}
 		take(field.Key, field.Value, at)

@@ -127,7 +127,7 @@ func checkMovable(action, name string) error {
 	set := namesOf([]string{name})
 	for _, needed := range alwaysIn {
 		if set.has([]byte(needed)) {
-			return fmt.Errorf("%s %q: %s has to stay where it is, it tells prompts apart", action, name, needed)
+			return fmt.Errorf("%s %q: %s can't be moved or ignored, since it tells prompts apart", action, name, needed)
 		}
 	}
 	return nil

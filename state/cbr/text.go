@@ -129,7 +129,7 @@ func (e *Encoder) checkUTF8(from, to int) bool {
 		}
 		from += size
 	}
-	return e.fail(CodeInvalidUTF8, from, "the request body is not UTF-8: byte %d, %s, is no part of a character; encode the body in UTF-8", from, e.describeByte(from))
+	return e.fail(CodeInvalidUTF8, from, "the request body is not UTF-8: byte %d, %s, is not part of a character; encode the body in UTF-8", from, e.describeByte(from))
 }
 
 // unescaped holds, by the character after a backslash, what it stands for; zero

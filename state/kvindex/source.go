@@ -36,7 +36,7 @@ var (
 	ErrBlockSize = errors.New("stored blocks are of another size than the source's")
 	// ErrFull: the index is at its bound of memory. What there was no room for is
 	// not taken.
-	ErrFull = errors.New("stored blocks don't fit: the KV index is at its bound of memory; raise it")
+	ErrFull = errors.New("stored blocks don't fit: the KV index is at its memory limit; raise it")
 	// ErrClosed: the source was closed before.
 	ErrClosed = errors.New("stored blocks of a source that is closed")
 )

@@ -33,7 +33,7 @@ func (s *Settings) checkAddresses() (faults []error) {
 	for i, a := range list {
 		for _, b := range list[:i] {
 			if sameAddress(a.address, b.address) {
-				faults = append(faults, fmt.Errorf("%s: %s is the address of %s too: want another port", a.key, a.address, b.key))
+				faults = append(faults, fmt.Errorf("%s: %s is also the address of %s: want another port", a.key, a.address, b.key))
 				break
 			}
 		}
@@ -112,7 +112,7 @@ func resolveIP(ctx context.Context, host string) (string, error) {
 	}
 	all, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if err != nil {
-		return "", fmt.Errorf("%q has no address: %w: want one that peers reach this node by", host, err)
+		return "", fmt.Errorf("%q has no address: %w: want one that peers can reach", host, err)
 	}
 	for _, ip := range all {
 		if ip.Unmap().Is4() {

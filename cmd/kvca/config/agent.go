@@ -89,32 +89,32 @@ func (s *Agent) addEngine(v string) error {
 func (s *Agent) check() map[string]error {
 	wrong := make(map[string]error)
 	if len(s.Nodes) == 0 {
-		wrong["node"] = errors.New("none is given: want HOST:PORT that a node's --link is")
+		wrong["node"] = errors.New("missing: want the HOST:PORT of a node's --link")
 	}
 	for _, node := range s.Nodes {
 		if checkPeer(node) != nil {
-			wrong["node"] = fmt.Errorf("%q is no address of a node: want HOST:PORT that its --link is, such as gw-1:7947", node)
+			wrong["node"] = fmt.Errorf("%q is not a node address: want the HOST:PORT of its --link, such as gw-1:7947", node)
 		}
 	}
 	if s.TokenFile == "" {
-		wrong["token-file"] = errors.New("none is given: want a file with the agent's token")
+		wrong["token-file"] = errors.New("missing: want a file with the agent's token")
 	}
 	switch {
 	case len(s.Command) > 0 && s.Backend == "":
-		wrong["backend"] = errors.New("none is given: want the id that the started engine has at the gateway")
+		wrong["backend"] = errors.New("missing: want the id that the started engine has at the gateway")
 	case len(s.Command) == 0 && s.Backend != "":
-		wrong["backend"] = fmt.Errorf("%q: want -- and a command behind it, or --events", s.Backend)
+		wrong["backend"] = fmt.Errorf("%q: want -- followed by a command, or --events", s.Backend)
 	case len(s.Command) == 0 && len(s.Events) == 0:
-		wrong["events"] = errors.New("none is given: want ID=ENDPOINT, or an engine to start behind --")
+		wrong["events"] = errors.New("missing: want ID=ENDPOINT, or an engine's command after --")
 	case len(s.Command) > 0 && s.Events[s.Backend] != "":
-		wrong["events"] = fmt.Errorf("%s: the agent gives the engine that it starts an endpoint: leave it out", s.Backend)
+		wrong["events"] = fmt.Errorf("%s: the agent chooses the endpoint of the engine that it starts: leave it out", s.Backend)
 	}
 	for id, spec := range s.Events {
 		switch {
 		case id == EveryBackend:
-			wrong["events"] = errors.New("an agent describes the backends that are named: want their ids in place of *")
+			wrong["events"] = errors.New("an agent needs its backends by name: want their ids instead of *")
 		case spec == "auto" && s.Engines[id] == "":
-			wrong["engine"] = fmt.Errorf("none is given for %s: want %s=URL to ask where its events are", id, id)
+			wrong["engine"] = fmt.Errorf("missing for %s: want %s=URL to ask where its events are", id, id)
 		}
 	}
 	return wrong

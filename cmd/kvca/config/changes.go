@@ -77,11 +77,11 @@ func (list Changes) String() string {
 // that, and applying it would remove backends.
 func (s *Settings) checkEmptied(next *Settings) error {
 	if next.file.empty && !s.file.empty {
-		return fmt.Errorf("%s holds nothing any more: want the settings that it had, or {} to go back to the defaults", next.file.name)
+		return fmt.Errorf("%s has become empty: restore its settings, or write {} for the defaults", next.file.name)
 	}
 	for _, key := range next.file.bare {
 		if len(s.given[key]) > 0 && len(next.given[key]) == 0 {
-			return fmt.Errorf("%s: %s has nothing below it any more: want its elements, or [] for none", next.file.name, key)
+			return fmt.Errorf("%s: %s has become empty: restore its elements, or write [] for none", next.file.name, key)
 		}
 	}
 	return nil

@@ -44,7 +44,7 @@ func (s *Settings) checkStart() (faults []error) {
 		refused, err := tenant.Check(f.KeysFile)
 		note("keys_file", err)
 		for _, entry := range document.Faults(refused) {
-			s.warn("keys_file: %v: this entry is refused, the rest of the file is served", entry)
+			s.warn("keys_file: %v: this entry is refused, the rest of the file applies", entry)
 		}
 	}
 	if s.Telemetry.AccessLog.Path != "" {
@@ -67,7 +67,7 @@ func (s *Settings) checkStart() (faults []error) {
 	}
 	for _, spec := range s.Discover {
 		if err := discovery.CheckFile(spec); err != nil {
-			s.warn("discover: no backends come from %s until this is mended: %v", spec, err)
+			s.warn("discover: no backends come from %s until this is fixed: %v", spec, err)
 		}
 	}
 	// A node logs these itself when it opens the files.

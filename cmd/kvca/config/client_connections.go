@@ -17,7 +17,7 @@ func readConnections(text string) (int, error) {
 	}
 	n, err := document.Int(text)
 	if err != nil || n < 0 || n > 1<<24 {
-		return 0, fmt.Errorf("%q is no number of connections: want one up to %d such as 1000, 0 for no bound, or auto", text, 1<<24)
+		return 0, fmt.Errorf("%q is not a number of connections: want one up to %d such as 1000, 0 for no limit, or auto", text, 1<<24)
 	}
 	return n, nil
 }
@@ -62,7 +62,7 @@ func (f *Access) ClientConnections(openFiles uint64) int {
 func (f *Access) WarnTooManyConnections(log *slog.Logger, openFiles uint64) {
 	fits := maxClientConnections(openFiles) / f.clientListeners()
 	if openFiles > 0 && f.maxConnections > fits {
-		log.Warn("--max-client-connections does not fit the limit on open files, as a request takes two: lower it, or raise the limit (LimitNOFILE, ulimit -n)",
+		log.Warn("--max-client-connections is too high for the limit on open files (two per request): lower it, or raise the limit (LimitNOFILE, ulimit -n)",
 			"max_client_connections", f.maxConnections, "fits", fits, "file_descriptors", openFiles)
 	}
 }

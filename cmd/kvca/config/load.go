@@ -23,7 +23,7 @@ func (src *Sources) resolve(check bool) (*Settings, error) {
 	inFile, facts, wrong := src.readFile(table)
 	r.faults, r.settings.file, r.settings.Proxy.Version = wrong, facts, cmp.Or(src.Version, "dev")
 	if state.NearBound(0, facts.bytes, maxFileBytes) {
-		r.settings.warn("%s has %d bytes of the %d that it may have: backends can stand in a file of their own, with --discover file:PATH", src.File, facts.bytes, maxFileBytes)
+		r.settings.warn("%s has %d bytes of at most %d: move the backends to a separate file, with --discover file:PATH", src.File, facts.bytes, maxFileBytes)
 	}
 	r.reportForeignFlags(src)
 	for _, o := range table {

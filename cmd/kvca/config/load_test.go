@@ -99,7 +99,7 @@ func TestFileIsCheckedWhereItDoesNotCount(t *testing.T) {
 
 func TestFilesThatAreNoConfiguration(t *testing.T) {
 	for text, want := range map[string]string{
-		"listen: [":                  ":1: no valid YAML",
+		"listen: [":                  ":1: invalid YAML",
 		"- listen":                   ":1: the file holds a list",
 		"just text":                  "the file holds a single value",
 		"ttl: 1m\n---\nttl: 2m":      ":3: a second document",
@@ -227,7 +227,7 @@ func TestShippedConfigurationHasNoFaults(t *testing.T) {
 func TestLongConfigurationIsWarnedOf(t *testing.T) {
 	file := simtest.WriteFile(t, "kvca.yaml", "policy: p2c\n"+strings.Repeat("#", maxFileBytes-1000))
 	s, err := Load(Sources{File: file})
-	if err != nil || !strings.Contains(strings.Join(s.Warnings, "\n"), "bytes of the 1048576 that it may have") {
+	if err != nil || !strings.Contains(strings.Join(s.Warnings, "\n"), "bytes of at most 1048576") {
 		t.Errorf("got %v, %q", err, s.Warnings)
 	}
 }

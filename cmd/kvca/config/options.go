@@ -128,7 +128,7 @@ func (s *Settings) requestOptions() []*Option {
 		newOption("path", "extra engine path to open to clients; a control path such as /flush_cache goes to all engines").
 			list("/PATH", func(v string) error {
 				if !strings.HasPrefix(v, "/") || strings.ContainsAny(v, " ?#\t\r\n") {
-					return fmt.Errorf("%q is no path: want one such as /v1/audio/transcriptions", v)
+					return fmt.Errorf("%q is not a path: want one such as /v1/audio/transcriptions", v)
 				}
 				s.Proxy.Paths = append(s.Proxy.Paths, v)
 				return nil
@@ -153,7 +153,7 @@ func (s *Settings) requestOptions() []*Option {
 			duration(&s.Proxy.StreamKeepalive, 0, day).withDefault("15s").reloadable(),
 		newOption("stream-idle", "longest pause in a backend's answer after its first output; 0 for no limit").
 			duration(&s.Proxy.StreamIdle, 0, day).withDefault("10m").reloadable(),
-		newOption("first-output-timeout", "time from a stream's headers to its first output before the request moves on; 0 for none").
+		newOption("first-output-timeout", "timeout from a stream's headers to its first output, after which the request is retried elsewhere; 0 for none").
 			duration(&s.Proxy.FirstOutputTimeout, 0, day).withDefault("0s").reloadable(),
 		newOption("max-websockets", "limit on this node's WebSockets, including those being opened").
 			count(&s.Proxy.MaxSockets, 1, 1<<20).withDefault("1024").reloadable(),
@@ -191,7 +191,7 @@ func (s *Settings) simulateOptions() []*Option {
 			value("X", store(&s.SimulateSpeed, between(readFloat, math.SmallestNonzeroFloat32, 1e6))).withDefault("1"),
 		newOption("simulate-events", "let the simulated backends publish KV cache events, which the node reads").
 			toggle(&s.SimulateEvents),
-		newOption("simulate-prefill", "how many of the simulated backends are prefill engines, for which the others decode").
+		newOption("simulate-prefill", "how many of the simulated backends are prefill engines; the others decode").
 			count(&s.SimulatePrefill, 0, 1023).withDefault("0"),
 	}
 }

@@ -51,8 +51,8 @@ func (s *Settings) listenerTLSOptions() []*Option {
 func (s *Settings) accessOptions() []*Option {
 	return []*Option{
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change").
-			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("none: everyone is served"),
-		newOption("trusted-listen", "address for clients that need no key, and may steer engines and change the fleet; keep all others away from it").
+			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("none: no API key is needed"),
+		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; block all others").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
 			toggle(&s.Proxy.ShareResponses).reloadable(),
@@ -62,7 +62,7 @@ func (s *Settings) accessOptions() []*Option {
 			list("FIELD", func(v string) error {
 				s.Access.steeringFields = append(s.Access.steeringFields, v)
 				if v == "" || v == "*" {
-					return fmt.Errorf("%q is no field: want a name such as cache_salt, or one that ends in *", v)
+					return fmt.Errorf("%q is not a field name: want a name such as cache_salt, or one that ends in *", v)
 				}
 				return nil
 			}).reloadable(),
@@ -113,10 +113,10 @@ func tlsOptions(prefix, of string, t *TLSFiles) []*Option {
 func (f *Access) finish(s *Settings) (faults []error) {
 	for prefix, t := range map[string]TLSFiles{"tls": f.ListenTLS, "admin_tls": f.AdminTLS, "picker_tls": f.PickerTLS} {
 		if (t.Cert == "") != (t.Key == "") {
-			faults = append(faults, fmt.Errorf("%s_cert: a certificate and its key go together: want both or neither", prefix))
+			faults = append(faults, fmt.Errorf("%s_cert: a certificate needs its key: want both or neither", prefix))
 		}
 		if t.ClientCA != "" && t.Cert == "" {
-			faults = append(faults, fmt.Errorf("%s_client_ca: there is no TLS to ask for certificates: want %s_cert and %s_key too", prefix, prefix, prefix))
+			faults = append(faults, fmt.Errorf("%s_client_ca: client certificates need TLS: want %s_cert and %s_key too", prefix, prefix, prefix))
 		}
 	}
 	if f.ProxyProtocolRequired && len(f.ProxyProtocol) == 0 {

@@ -27,12 +27,12 @@ func (s *Settings) warnOpenListeners() {
 	switch {
 	case s.Admin == "" || IsLoopback(s.Admin) || f.AdminTLS.ClientCA != "":
 	case f.AdminTokenFile == "":
-		s.warn("the admin API has no token: whoever reaches %s can read the addresses of all backends and the traffic of all tenants; set --admin-token-file, or --admin 127.0.0.1:PORT", s.Admin)
+		s.warn("the admin API has no token: anyone who reaches %s can read the addresses of all backends and the traffic of all tenants; set --admin-token-file, or --admin 127.0.0.1:PORT", s.Admin)
 	case f.AdminTLS.Cert == "":
-		s.warn("the admin API's token crosses the network unencrypted: whoever sees the traffic of %s can change backends with it; set --admin-tls-cert and --admin-tls-key", s.Admin)
+		s.warn("the admin API's token crosses the network unencrypted: anyone who sees the traffic to %s can use it to change backends; set --admin-tls-cert and --admin-tls-key", s.Admin)
 	}
 	if f.TrustedListen != "" && !IsLoopback(f.TrustedListen) && f.ListenTLS.ClientCA == "" {
-		s.warn("whoever reaches %s, the address of --trusted-listen, is served without a key and without limits, and can steer engines; set --trusted-listen 127.0.0.1:PORT, or --tls-client-ca", f.TrustedListen)
+		s.warn("anyone who reaches %s, the address of --trusted-listen, is served without a key and without limits, and can steer engines; set --trusted-listen 127.0.0.1:PORT, or --tls-client-ca", f.TrustedListen)
 	}
 }
 

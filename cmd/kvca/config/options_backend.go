@@ -31,7 +31,7 @@ func (s *Settings) addBackend(v document.Value) (wrong []fault) {
 	}
 	for _, other := range s.Backends {
 		if other.ID == c.ID {
-			return []fault{{origin{line: v.Line}, "backend", fmt.Sprintf("%q has the id %s, as %q does: want an id of its own", c.URL, c.ID, other.URL)}}
+			return []fault{{origin{line: v.Line}, "backend", fmt.Sprintf("%q has the id %s, as %q does: want a unique id", c.URL, c.ID, other.URL)}}
 		}
 	}
 	s.Backends = append(s.Backends, c)
@@ -44,7 +44,7 @@ func (s *Settings) warnDuplicateServers() {
 	for _, b := range s.Backends {
 		at := b.Address()
 		if id := first[at]; id != "" {
-			s.warn("backends %s and %s are one server, %s: it gets twice its share of the requests; keep one", id, b.ID, at)
+			s.warn("backends %s and %s are the same server, %s: it gets twice its share of the requests; keep one", id, b.ID, at)
 			continue
 		}
 		first[at] = b.ID
@@ -61,7 +61,7 @@ func (s *Settings) backendOptions() []*Option {
 			duration(&s.Pool.HealthInterval, 10*time.Millisecond, time.Hour).withDefault("2s"),
 		newOption("connect-timeout", "timeout for each of name lookup, connect and TLS handshake with a backend").
 			duration(&s.Pool.ConnectTimeout, time.Millisecond, time.Hour).withDefault("2s"),
-		newOption("lost-after", "how long a backend may answer nothing at all, not even /v1/models, before its requests move on or end").
+		newOption("lost-after", "how long a backend may be unresponsive, even at /v1/models, before its requests are retried elsewhere or ended").
 			duration(&s.Pool.LostAfter, time.Second, day).withDefault("45s"),
 		newOption("header-timeout", "timeout for a backend's response headers; 0 for none, since a queued prefill may take minutes").
 			duration(&s.Pool.HeaderTimeout, 0, day).withDefault("0s"),
@@ -76,7 +76,7 @@ func (s *Settings) discoveryOptions() []*Option {
 				_, err := discovery.Parse(v, discovery.Options{})
 				return err
 			}),
-		newOption("zone", "where this node runs; backends of another zone cost --cross-zone-cost more").
+		newOption("zone", "this node's zone; backends in another zone cost --cross-zone-cost more").
 			text("NAME", &s.Pool.Zone, notEmpty).defaultNote("none"),
 		newOption("cross-zone-cost", "extra cost of a backend in another zone, in bytes of prompt").
 			value("BYTES", store(&s.Router.Cost.CrossZone, between(readFloat, 0, 1<<40))).withDefault("4096"),

@@ -142,7 +142,7 @@ func (c *Cluster) finish() (faults state.Faults) {
 		faults.Add("cluster_cert: %q, cluster_key: %q, cluster_ca: %q: want all three, or none", c.CertFile, c.KeyFile, c.CAFile)
 	}
 	if c.Gossip == "" {
-		faults.Want(len(c.Join) == 0, "join: %s: there is no gossip port to reach it from: want --gossip", strings.Join(c.Join, ", "))
+		faults.Want(len(c.Join) == 0, "join: %s: joining needs a gossip port: want --gossip", strings.Join(c.Join, ", "))
 		faults.Want(c.AgentsFile == "", "agents_file: %q: agents connect to --link, which --gossip off does not open: want --gossip", c.AgentsFile)
 		return faults
 	}
@@ -161,9 +161,9 @@ func (c *Cluster) checkReachable() (faults state.Faults) {
 	}
 	for _, own := range []struct{ key, address string }{{"gossip", c.Gossip}, {"link", c.Link}} {
 		if IsUnspecified(own.address) {
-			faults.Add("%s: %q is every interface, which is no address to reach it by: want --advertise with the host's", own.key, own.address)
+			faults.Add("%s: %q binds every interface, so peers can't dial it: want --advertise with this host's address", own.key, own.address)
 		} else if far := firstRemote(c.Join); far != "" && IsLoopback(own.address) {
-			faults.Add("%s: %q is reached from this host only, but %s is to be joined: want an address of the network", own.key, own.address, far)
+			faults.Add("%s: %q is reachable only from this host, but --join has %s: want a network address", own.key, own.address, far)
 		}
 	}
 	return faults
@@ -192,7 +192,7 @@ func checkPeer(text string) error {
 	}
 	host, port, err := net.SplitHostPort(text)
 	if checkAddress(text) != nil || err != nil || host == "" || port == "0" {
-		return fmt.Errorf("%q is no address of a peer: want HOST:PORT, such as gw-1:7946, or srv://NAME", text)
+		return fmt.Errorf("%q is not a peer address: want HOST:PORT, such as gw-1:7946, or srv://NAME", text)
 	}
 	return nil
 }
@@ -202,11 +202,11 @@ func checkHost(text string) error {
 	ip, err := netip.ParseAddr(text)
 	switch {
 	case err == nil && ip.IsUnspecified():
-		return fmt.Errorf("%q is every interface: want the address that peers reach this node by", text)
+		return fmt.Errorf("%q is every interface: want an address that peers can reach", text)
 	case err == nil:
 		return nil
 	case checkName(text) != nil || strings.ContainsAny(text, ":/[]"):
-		return fmt.Errorf("%q is no host: want an address or a name without a port, such as 10.0.0.5", text)
+		return fmt.Errorf("%q is not a host: want an address or a name without a port, such as 10.0.0.5", text)
 	}
 	return nil
 }

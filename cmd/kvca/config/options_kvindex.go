@@ -46,7 +46,7 @@ func (x *KVIndex) EventsOf(id, own string) string {
 // finish validates related settings. Each fault begins with its key.
 func (x *KVIndex) finish(backends []backend.Config) (faults []error) {
 	if x.Prompts.Preference == tokens.PreferLocal && len(x.Tokenizers) == 0 {
-		faults = append(faults, errors.New("tokens: local: there is no tokenizer here: want --tokenizer, or auto"))
+		faults = append(faults, errors.New("tokens: local: no tokenizer is configured: want --tokenizer, or auto"))
 	}
 	for _, b := range backends {
 		if b.Events != "" && x.Events[b.ID] != "" {
@@ -77,7 +77,7 @@ func (s *Settings) indexOptions() []*Option {
 				w := &s.Router.Weights
 				return readWeights(v, map[string]*float64{"cache": &w.Cache, "tier": &w.Tier, "load": &w.Load})
 			}).withDefault("cache=0.5,tier=0.3,load=0.2"),
-		newOption("min-blocks", "fewest cached blocks that the weighted policy takes into account").
+		newOption("min-blocks", "minimum number of cached blocks that the weighted policy counts").
 			count(&s.Router.Weights.MinBlocks, 0, 1<<20).withDefault("1"),
 		newOption("guard", "in the weighted and two-phase policies, route by load if the backends with the prompt exceed the least loaded one by both margins").
 			value("REQUESTS,FACTOR", s.setGuard).defaultNote("off"),
@@ -112,7 +112,7 @@ func (s *Settings) addEvents(v string) error {
 	x.Events[id], x.newest = spec, id
 	parsed, err := feed.ParseSpec(spec)
 	if err == nil && id == EveryBackend && !parsed.Auto {
-		err = fmt.Errorf("%q: one endpoint can't be every backend's: want *=auto", v)
+		err = fmt.Errorf("%q: backends can't share one endpoint: want *=auto", v)
 	}
 	return err
 }
@@ -166,7 +166,7 @@ func (s *Settings) addTokenizer(v string) error {
 		return fmt.Errorf("%q: want DIR or MODEL=DIR", v)
 	}
 	if s.Index.Tokenizers[model] != "" {
-		return fmt.Errorf("%q: there is one for that already: keep one", v)
+		return fmt.Errorf("%q: given twice for the same model: keep one", v)
 	}
 	s.Index.Tokenizers[model] = dir
 	f, err := os.Open(filepath.Join(dir, "tokenizer.json"))

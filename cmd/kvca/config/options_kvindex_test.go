@@ -34,8 +34,8 @@ func TestIndexSettingsThatDoNothingAreFaults(t *testing.T) {
 		flags map[string][]string
 		want  string
 	}{
-		{map[string][]string{"tokens": {"local"}}, "--tokens: local: there is no tokenizer"},
-		{map[string][]string{"simulate-events": {"true"}}, "--simulate-events: there is no simulated backend"},
+		{map[string][]string{"tokens": {"local"}}, "--tokens: local: no tokenizer is configured"},
+		{map[string][]string{"simulate-events": {"true"}}, "--simulate-events: there are no simulated backends"},
 		{map[string][]string{"agents-file": {agents}, "gossip": {Off}}, "--agents-file: "},
 		{map[string][]string{"agents-file": {"/nonexistent"}}, `--agents-file: "/nonexistent" can't be read`},
 		{map[string][]string{"agents-file": {simtest.WriteFile(t, "agents", "host short a")}}, "line 1: a token of 5 bytes"},
@@ -72,9 +72,9 @@ func TestAgentsFilesThatOthersReadAreWarnedOf(t *testing.T) {
 func TestIndexOptionsSayWhatIsWrong(t *testing.T) {
 	for flag, cases := range map[string]map[string]string{
 		"events":         {"tcp://h:1": "want ID=ENDPOINT", "a=http://h": "can't be used", "*=tcp://h:1": "want *=auto", "a=tcp://*:1": "bind:tcp://*:1"},
-		"weights":        {"cache=1,tape=2": "names cache, load, tier", "cache=x": `cache: "x" is no number: want`, "cache=-1": "from 0 on"},
+		"weights":        {"cache=1,tape=2": "names cache, load, tier", "cache=x": `cache: "x" is not a number: want`, "cache=-1": "0 or more"},
 		"tier-weights":   {"gpu=2": "--tier-weights: gpu is 2: want 0 to 1", "tape=1": "names cpu, gpu, remote, ssd"},
-		"guard":          {"32": "REQUESTS,FACTOR", "-1,1": "--guard: REQUESTS is -1: want", "1,-2": "FACTOR is -2", "5,x": `"5,x": FACTOR: "x" is no number`},
+		"guard":          {"32": "REQUESTS,FACTOR", "-1,1": "--guard: REQUESTS is -1: want", "1,-2": "FACTOR is -2", "5,x": `"5,x": FACTOR: "x" is not a number`},
 		"index-fallback": {"m=perhaps": "want [MODEL=]WAY", "=map": "want [MODEL=]WAY"},
 		"block-hashes":   {"a=sha256_cbor": "want ID=ALGORITHM/TOKENS", "a=sha256_cbor/0": "want 1 to", "a=md5/16": "md5", "a=xxhash_cbor/16": "seed"},
 		"tokens":         {"both": "want one of auto, engine, local"},

@@ -26,7 +26,7 @@ func (s *Settings) telemetryOptions() []*Option {
 			duration(&s.Telemetry.AccessLog.Slow, 0, day).withDefault("0s"),
 		newOption("access-log-client", "how to log the client's address: full, network (its /24 or /48), hash or none").
 			text("HOW", &s.Telemetry.AccessLog.Client, oneOf(accesslog.ClientFull, accesslog.ClientNetwork, accesslog.ClientHash, accesslog.ClientNone)).withDefault(accesslog.ClientNetwork),
-		newOption("trace-endpoint", "OpenTelemetry collector that spans are sent to, OTLP over HTTP, such as http://otel:4318").
+		newOption("trace-endpoint", "URL of an OpenTelemetry collector (OTLP over HTTP), such as http://otel:4318").
 			text("URL", &s.Telemetry.TraceEndpoint, notEmpty).defaultNote("OTEL_EXPORTER_OTLP_ENDPOINT, else none"),
 		newOption("trace-ratio", "share of requests to trace; a client's traceparent overrides it").
 			value("X", store(&s.Telemetry.TraceRatio, between(readFloat, -1, 1))).withDefault("-1").defaultNote("OTEL_TRACES_SAMPLER, else 1"),

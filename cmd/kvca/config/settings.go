@@ -86,7 +86,7 @@ func (s *Settings) finish() []error {
 	faults = append(faults, s.Access.finish(s)...)
 	faults = append(faults, s.Index.finish(s.Backends)...)
 	if s.SimulateEvents && s.Simulate == 0 {
-		faults = append(faults, errors.New("simulate_events: there is no simulated backend to publish any: want --simulate too"))
+		faults = append(faults, errors.New("simulate_events: there are no simulated backends to publish events: want --simulate too"))
 	}
 	if s.SimulatePrefill > 0 && s.SimulatePrefill >= s.Simulate {
 		faults = append(faults, fmt.Errorf("simulate_prefill: %d leaves no simulated backend to decode: want --simulate above it", s.SimulatePrefill))
@@ -94,7 +94,7 @@ func (s *Settings) finish() []error {
 	faults = append(faults, s.checkAddresses()...)
 	for i := range s.Simulate {
 		if slices.ContainsFunc(s.Backends, func(b backend.Config) bool { return b.ID == SimulatedID(i) }) {
-			faults = append(faults, fmt.Errorf("backend: %s is the id of a simulated backend too: want another one", SimulatedID(i)))
+			faults = append(faults, fmt.Errorf("backend: %s is also the id of a simulated backend: want another one", SimulatedID(i)))
 		}
 	}
 	s.warnOpenClusterPorts()

@@ -110,7 +110,7 @@ func (src *Sources) readFile(table []*Option) (byKey map[string]sourceValues, fa
 			continue
 		}
 		if f.First > 0 {
-			wrong = append(wrong, fault{at, f.Key, fmt.Sprintf("is there on line %d already: keep one", f.First)})
+			wrong = append(wrong, fault{at, f.Key, fmt.Sprintf("is already on line %d: keep one", f.First)})
 			continue
 		}
 		if o.Repeats && f.Value.Kind == document.Nothing {

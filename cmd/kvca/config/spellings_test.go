@@ -50,7 +50,7 @@ func TestVariableMayEndInAComma(t *testing.T) {
 
 func TestOneServerUnderTwoIDsIsWarnedOf(t *testing.T) {
 	s, err := Load(Sources{Flags: map[string][]string{"backend": {"a=http://h:80", "b=http://H/v1", "c=http://h:81"}}})
-	if err != nil || len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "backends a and b are one server") {
+	if err != nil || len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "backends a and b are the same server") {
 		t.Errorf("warnings %q, %v", s.Warnings, err)
 	}
 }

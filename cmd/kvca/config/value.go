@@ -71,7 +71,7 @@ func sizeBetween(least, most int64) parser[int64] {
 func readCount(text string) (int, error) {
 	n, err := document.Int(text)
 	if err != nil {
-		return 0, fmt.Errorf("%q is no whole number: want one such as 4", text)
+		return 0, fmt.Errorf("%q is not a whole number: want one such as 4", text)
 	}
 	return n, nil
 }
@@ -79,7 +79,7 @@ func readCount(text string) (int, error) {
 func readFloat(text string) (float64, error) {
 	f, err := strconv.ParseFloat(text, 64)
 	if err != nil || math.IsNaN(f) || math.IsInf(f, 0) {
-		return 0, fmt.Errorf("%q is no number: want one such as 1.5", text)
+		return 0, fmt.Errorf("%q is not a number: want one such as 1.5", text)
 	}
 	return f, nil
 }
@@ -91,10 +91,10 @@ func checkAddress(text string) error {
 		_, err = strconv.ParseUint(port, 10, 16)
 	}
 	if err != nil {
-		return fmt.Errorf("%q is no address: want HOST:PORT, such as 127.0.0.1:8080, or :8080 for every interface", text)
+		return fmt.Errorf("%q is not an address: want HOST:PORT, such as 127.0.0.1:8080, or :8080 for every interface", text)
 	}
 	if strings.HasPrefix(text, "*") {
-		return fmt.Errorf("%q: no host is called *: want :%s for every interface", text, port)
+		return fmt.Errorf("%q: * is not a host: want :%s for every interface", text, port)
 	}
 	return nil
 }
@@ -106,7 +106,7 @@ func readPrefix(text string) (netip.Prefix, error) {
 	}
 	prefix, err := netip.ParsePrefix(text)
 	if err != nil {
-		return netip.Prefix{}, fmt.Errorf("%q is no network: want a CIDR such as 10.0.0.0/8, or one address", text)
+		return netip.Prefix{}, fmt.Errorf("%q is not a network: want a CIDR such as 10.0.0.0/8, or one address", text)
 	}
 	return prefix.Masked(), nil
 }
@@ -115,7 +115,7 @@ func readPrefix(text string) (netip.Prefix, error) {
 func checkName(text string) error {
 	bad := func(r rune) bool { return r <= ' ' || r == 0x7f || r == '\ufffd' }
 	if text == "" || len(text) > 128 || strings.IndexFunc(text, bad) >= 0 {
-		return fmt.Errorf("%.160q is no name: want 1 to 128 bytes without spaces and control characters", text)
+		return fmt.Errorf("%.160q is not a valid name: want 1 to 128 bytes without spaces and control characters", text)
 	}
 	return nil
 }

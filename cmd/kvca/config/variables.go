@@ -28,9 +28,9 @@ func (s *Settings) WarnUnknownVariables(environ []string) {
 			continue
 		}
 		if near := suggest(name, known); near != "" {
-			s.warn("the variable %s is no setting and has no effect: want %s?", name, near)
+			s.warn("the variable %s is not a setting and has no effect: want %s?", name, near)
 			continue
 		}
-		s.warn("the variable %s is no setting and has no effect: kvca serve --help lists them", name)
+		s.warn("the variable %s is not a setting and has no effect: kvca serve --help lists them", name)
 	}
 }

@@ -64,7 +64,7 @@ func guardByToken(h http.Handler, all, reading func(token string) bool) http.Han
 			h.ServeHTTP(w, r)
 		case !bearer || !reading(token):
 			w.Header().Set("WWW-Authenticate", `Bearer realm="kvca admin"`)
-			refuseAdmin(w, http.StatusUnauthorized, "invalid_admin_token", "The admin API asks for its token: Authorization: Bearer TOKEN.")
+			refuseAdmin(w, http.StatusUnauthorized, "invalid_admin_token", "The admin API requires a token: Authorization: Bearer TOKEN.")
 		case !isReadOnly(r):
 			refuseAdmin(w, http.StatusForbidden, "admin_read_only", "This token may only read: changes and profiles need the token of --admin-token-file.")
 		default:
@@ -84,7 +84,7 @@ func guardByAddress(h http.Handler, s *config.Settings, at string) http.Handler 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path != "/metrics" && !names.permit(r):
-			refuseAdmin(w, http.StatusForbidden, "foreign_host", "This admin API has no token and was asked for under another name than this host's: use an address or localhost, or set --admin-name NAME or --admin-token-file.")
+			refuseAdmin(w, http.StatusForbidden, "foreign_host", "This admin API has no token and the request's Host is not a name of this host: use an address or localhost, or set --admin-name NAME or --admin-token-file.")
 		case config.IsLoopback(r.RemoteAddr):
 			h.ServeHTTP(w, r)
 		case !isReadOnly(r):

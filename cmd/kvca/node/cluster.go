@@ -129,12 +129,12 @@ func (n *Node) openAgents() (func() agent.Credentials, error) {
 	var now atomic.Pointer[agent.Credentials]
 	err := n.followFile("agents-file", file, func(content []byte) error {
 		if was := now.Load(); was != nil && len(was.Names()) > 0 && len(bytes.TrimSpace(content)) == 0 {
-			return errors.New("the agents' file is empty: want a line for each agent, or a comment such as # none to let none in")
+			return errors.New("the agents' file is empty: want a line for each agent, or a comment such as # none to accept no agents")
 		}
 		c, err := config.ParseAgents(content)
 		if err == nil {
 			now.Store(&c)
-			n.log.Info("agents that may describe backends", "agents", c.Names())
+			n.log.Info("agents file loaded", "agents", c.Names())
 		}
 		return err
 	})

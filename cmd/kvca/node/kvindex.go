@@ -134,7 +134,7 @@ func (n *Node) indexSources() []kvlookup.Source {
 	}
 	for _, s := range n.reader.Status() {
 		if inEvents, inMetrics := s.Held.BlockSize, scraped[s.Backend]; s.Problem == "" && inEvents > 0 && inMetrics > 0 && inEvents != inMetrics {
-			s.Problem = fmt.Sprintf("its events have blocks of %d tokens, its metrics say %d: right for hybrid models, else the endpoint is another engine's", inEvents, inMetrics)
+			s.Problem = fmt.Sprintf("its events have blocks of %d tokens, its metrics say %d: normal for hybrid models; otherwise the endpoint belongs to another engine", inEvents, inMetrics)
 		}
 		resets := make(map[string]uint64) // {} in JSON, never null
 		maps.Copy(resets, s.Feed.Resets)

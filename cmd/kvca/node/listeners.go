@@ -166,9 +166,9 @@ func listenError(flag string, err error) error {
 	switch {
 	case !inUse:
 	case flag != "gossip" && flag != "link":
-		return fmt.Errorf("open --%s: %w: another program has it, perhaps another node: want another port", flag, err)
+		return fmt.Errorf("open --%s: %w: another program uses it, perhaps another node: want another port", flag, err)
 	default:
-		return fmt.Errorf("open --%s: %w: want --gossip and --link of its own for each node of a host, or --gossip off", flag, err)
+		return fmt.Errorf("open --%s: %w: want separate --gossip and --link ports for each node on a host, or --gossip off", flag, err)
 	}
 	return fmt.Errorf("open --%s: %w", flag, err)
 }

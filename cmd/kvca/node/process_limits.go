@@ -25,7 +25,7 @@ func SetProcessLimits(log *slog.Logger, s *config.Settings) {
 	}
 	limit, err := memlimit.Set()
 	if err != nil {
-		log.Warn("memory limit not read from the control group: set GOMEMLIMIT", "error", err)
+		log.Warn("cannot read the control group's memory limit: set GOMEMLIMIT", "error", err)
 	}
 	soft, hard := descriptors()
 	log.Info("limits", "gomaxprocs", runtime.GOMAXPROCS(0), "gomemlimit", showLimit(limit),
@@ -33,7 +33,7 @@ func SetProcessLimits(log *slog.Logger, s *config.Settings) {
 		"max_client_connections", s.Access.ClientConnections(soft))
 	s.Access.WarnTooManyConnections(log, soft)
 	if soft > 0 && soft < fewDescriptors {
-		log.Warn("few file descriptors: a request takes two; raise the limit (LimitNOFILE, ulimit -n)", "file_descriptors", soft)
+		log.Warn("the limit on open files is low, and each request takes two; raise it (LimitNOFILE, ulimit -n)", "file_descriptors", soft)
 	}
 	if limit > 0 && limit != math.MaxInt64 && s.BlockMap.MaxBytes > limit/2 {
 		log.Warn("the block map may take more than half of the memory limit: lower --max-index-bytes or raise the limit",

@@ -77,7 +77,7 @@ func (n *Node) lacksBackends() string {
 	return ""
 }
 
-const awaitsPeerFleets = "it has no healthy backend, and waits to hear whether its peers have one"
+const awaitsPeerFleets = "it has no healthy backend, and is waiting to learn whether its peers have one"
 
 // reportReadiness tells the log and the peers while the node lacks backends. It returns when that
 // can't happen any more, or ctx ends.
@@ -96,7 +96,7 @@ func (n *Node) reportReadiness(ctx context.Context) {
 	}
 	n.peers.SetLacksBackends(false)
 	if logged != "" {
-		n.log.Info("ready: this node has the backends that it lacked")
+		n.log.Info("ready: the missing backends are available")
 	}
 }
 

@@ -69,7 +69,7 @@ func (n *Node) checkBackends(were, next []backend.Config) error {
 	was := byID(were)
 	for _, c := range next {
 		if _, own := was[c.ID]; !own && n.pool.Get(c.ID) != nil {
-			return fmt.Errorf("backend: %s is there already, by the admin API or from a peer: remove it there first, or leave it out", c.ID)
+			return fmt.Errorf("backend: %s was already added by the admin API or a peer: remove it there first, or leave it out", c.ID)
 		}
 	}
 	return nil
@@ -100,7 +100,7 @@ func (n *Node) applyBackends(were, next []backend.Config) {
 // logBackendError logs a backend change that lost a race with the admin API or a peer.
 func (n *Node) logBackendError(err error) {
 	if err != nil {
-		n.log.Warn("reload: a backend is not as configured", "error", err)
+		n.log.Warn("reload: cannot apply a backend's settings", "error", err)
 	}
 }
 
@@ -142,11 +142,11 @@ func (n *Node) reloadLogged(why string) {
 	case err == nil && len(list) == 0:
 		n.log.Info("reload: nothing has changed", "why", why)
 	case err != nil:
-		n.log.Error("reload: refused, everything stays as it is", "why", why, "error", err)
+		n.log.Error("reload: refused; settings are unchanged", "why", why, "error", err)
 		n.reloads.WithLabelValues("error").Inc()
 		return
 	default:
-		n.log.Info("reload: in force", "why", why, "changes", list.String())
+		n.log.Info("reload: applied", "why", why, "changes", list.String())
 	}
 	n.reloads.WithLabelValues("ok").Inc()
 }

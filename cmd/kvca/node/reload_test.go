@@ -146,12 +146,12 @@ func TestEmptiedConfigurationChangesNothing(t *testing.T) {
 	n.EnableReload(src, new(slog.LevelVar))
 	c := &configured{running: startUntilReady(t, n, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit}), file: file}
 	for _, bad := range []struct{ text, want string }{
-		{"", "holds nothing any more"},
-		{"\xef\xbb\xbf\r\n", "holds nothing any more"},
-		{"# backend: [a=http://127.0.0.1:1]\n\n", "or {} to go back to the defaults"},
-		{"---\nnull\n", "holds nothing any more"},
-		{"backend:\n# - a=http://127.0.0.1:1\nsteering_field: [seed]\n", "backend has nothing below it any more"},
-		{"backend: [a=http://127.0.0.1:1]\nsteering_field:\n", "steering_field has nothing below it any more"},
+		{"", "has become empty"},
+		{"\xef\xbb\xbf\r\n", "has become empty"},
+		{"# backend: [a=http://127.0.0.1:1]\n\n", "or write {} for the defaults"},
+		{"---\nnull\n", "has become empty"},
+		{"backend:\n# - a=http://127.0.0.1:1\nsteering_field: [seed]\n", "backend has become empty"},
+		{"backend: [a=http://127.0.0.1:1]\nsteering_field:\n", "steering_field has become empty"},
 	} {
 		c.write(t, bad.text)
 		if _, err := c.reload(); err == nil || !strings.Contains(err.Error(), bad.want) || !strings.Contains(err.Error(), file) {
@@ -183,7 +183,7 @@ func TestASignalReloads(t *testing.T) {
 	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	c.logs(t, "reload: in force", "policy: cost -> p2c; alias: none -> other=sim")
+	c.logs(t, "reload: applied", "policy: cost -> p2c; alias: none -> other=sim")
 	// The file that changed is noticed by itself, and one at fault is refused.
 	c.write(t, twoBackends+"policy: none\n")
 	c.logs(t, "reload: refused", "policy")
@@ -214,7 +214,7 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 	goodCert, otherCert := contentOf(t, one.cert), contentOf(t, other.cert)
 
 	for _, f := range []struct{ name, file, good, bad, fault string }{
-		{"a key in place of its hash", keys, tenants(oldHash), tenants(oldHash + `", "` + newKey), "keys.yaml:3: keys: is no hash"},
+		{"a key in place of its hash", keys, tenants(oldHash), tenants(oldHash + `", "` + newKey), "keys.yaml:3: keys: is not a hash"},
 		{"a limit that can't be", keys, tenants(oldHash), tenants(oldHash) + "  limits: {concurrent: -1}\n", "keys.yaml:4: limits"},
 		{"no certificate", one.cert, goodCert, "what is no certificate", "failed to find any PEM data in certificate"},
 		{"another key's certificate", one.cert, goodCert, otherCert, "private key does not match public key"},

@@ -38,7 +38,7 @@ func (n *Node) checkOrder(model string, m *localtokens.Model) {
 	}
 	rules := cmp.Or(n.settings.Proxy.Rules[model], n.settings.Proxy.Rules[""])
 	if order := rules.OrderOf(model); order != printed {
-		n.log.Warn("the model's chat template prints tools and system text in another order than requests are compared in: set it on all nodes",
+		n.log.Warn("the chat template's order of tools and system text differs from the gateway's: set --cbr-order on all nodes",
 			"model", model, "flag", fmt.Sprintf("--cbr-order %s=%s", model, printed), "in_force", order.String())
 	}
 }
@@ -86,7 +86,7 @@ func (n *Node) testTokenizer(ctx context.Context, model string, engines []tokens
 	}
 	logged[model] = text
 	if report.Method == "" {
-		n.log.Warn("prompts can't be tokenized: the block map decides", "model", model, "problem", report.Problem, "ways", report.Methods)
+		n.log.Warn("prompts can't be tokenized; routing by the block map", "model", model, "problem", report.Problem, "ways", report.Methods)
 		return
 	}
 	for _, way := range report.Methods {

@@ -35,7 +35,7 @@ export function factsOf(d) {
   ];
   if (d.prefill) list.splice(1, 0, ['Prompt computed by', d.prefill]);
   if (d.session) list.push(['Session', d.session]);
-  if (d.prefix_change) list.push(['Prefix', `parts from the last turn at ${d.prefix_change}`]);
+  if (d.prefix_change) list.push(['Prefix', `differs from the last turn at ${d.prefix_change}`]);
   if (d.degraded) list.push(['Degraded', 'decided without the owner']);
   if (d.index) list.push(['KV index', indexWords[d.index] + (d.fallback ? `: ${d.fallback}` : '')]);
   if (d.predicted_cached_tokens) list.push(['Predicted cached', plural(d.predicted_cached_tokens, 'token')]);

@@ -38,7 +38,7 @@ func indexFullProblem(held *kvindex.SourceStats) string {
 	if !held.Partial {
 		return ""
 	}
-	return fmt.Sprintf("the index is full: %d blocks were not taken; raise --max-kv-index-bytes", held.Dropped)
+	return fmt.Sprintf("the index is full: %d blocks were dropped; raise --max-kv-index-bytes", held.Dropped)
 }
 
 // resyncPartial requests a replay for one source that dropped blocks, if there is room. It reports

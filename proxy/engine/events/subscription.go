@@ -95,7 +95,7 @@ func (g *subscription) runFeeds(ctx context.Context) {
 		work.Go(func() {
 			if err := f.Run(ctx); err != nil && !errors.Is(err, context.Canceled) {
 				g.setProblem(err.Error())
-				g.reader.cfg.Logger.Warn("kv cache events are not read any more", "backend", g.backend.ID, "rank", f.rank, "error", err)
+				g.reader.cfg.Logger.Warn("stopped reading kv cache events", "backend", g.backend.ID, "rank", f.rank, "error", err)
 			}
 		})
 	}
@@ -172,7 +172,7 @@ func (g *subscription) status() []Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if len(g.feeds) == 0 {
-		return []Status{{Backend: g.backend.ID, Problem: cmp.Or(g.problem, "it is being found out where its events are"), Feed: feed.Status{State: "connecting"}}}
+		return []Status{{Backend: g.backend.ID, Problem: cmp.Or(g.problem, "looking up its event endpoint"), Feed: feed.Status{State: "connecting"}}}
 	}
 	var list []Status
 	for _, f := range g.feeds {

@@ -43,7 +43,7 @@ func (w *worker) publishStatus(dropped uint64) {
 	w.logged = loggedStatus{s.Problem != "", time.Now()}
 	log := w.config.Logger.With("endpoint", w.config.Endpoint, "rank", w.config.Rank)
 	if s.Problem == "" {
-		log.Info("event source is whole again")
+		log.Info("event source recovered")
 		return
 	}
 	log.Warn("event source has a problem", "problem", s.Problem)

@@ -234,7 +234,7 @@ func TestOfTwoEnginesAtOneEndpointTheNewestIsHeard(t *testing.T) {
 	second.Publish(payload(stored(8)))
 	r.untilHolds("7@gpu 8@gpu")
 	r.publish(stored(2))
-	r.until("a problem", func() bool { return strings.Contains(r.feed.Status().Problem, "another engine") })
+	r.until("a problem", func() bool { return strings.Contains(r.feed.Status().Problem, "the engine that connected last") })
 	r.untilHolds("7@gpu 8@gpu")
 
 	second.Close()

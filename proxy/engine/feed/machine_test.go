@@ -316,7 +316,7 @@ func TestWithReplaySocket(t *testing.T) {
 			"six are a failure", true,
 			"up r0 end 1 9 r1 r8 r1 r8 r1 r8 +500ms r1 r8 +1s r1 r8 +2s r1 r8 10",
 			"ask:0 0 live 1 ask:2 ask:2 ask:2 ask:2 ask:2 ask:2 reset:gap 9 10", live,
-			"failed 6 times in a row (its answers did not go on at batch 2",
+			"failed 6 times in a row (the replay lacks batch 2",
 		},
 	} {
 		t.Run(c.name, c.run)
@@ -419,7 +419,7 @@ func TestUselessAnswersBecomeRare(t *testing.T) {
 			if n := s.m.counts.Replays - asked; n > 20 {
 				t.Errorf("%d replays in ten seconds, want at most 20", n)
 			}
-			if p := s.m.problem(); !strings.Contains(p, "did not go on at batch") {
+			if p := s.m.problem(); !strings.Contains(p, "the replay lacks batch") {
 				t.Errorf("problem %q, want one about the answers", p)
 			}
 		})

@@ -11,7 +11,7 @@ func (m *machine) problem() string {
 	case m.mode == connecting && m.dropped:
 		return m.problemDown()
 	case m.silence.silent:
-		return fmt.Sprintf("requests flow and no event came at %s for %s: the engine publishes nothing there; "+
+		return fmt.Sprintf("requests are flowing, but no event arrived at %s for %s: the engine publishes nothing there; "+
 			"is prefix caching on, enable_kv_cache_events true and publisher zmq in --kv-events-config, and topic the same as here (%q)?",
 			m.config.Endpoint, m.config.SilentAfter, m.config.Topic)
 	case m.needsReplay && m.replay.err != nil:
@@ -61,19 +61,19 @@ func (m *machine) problemLateStart(seq uint64) string {
 }
 
 func (m *machine) problemGap(expected, came uint64) string {
-	missing := fmt.Sprintf("batch %d came, expected %d: those between are lost, and what was known with them", came, expected)
+	missing := fmt.Sprintf("batch %d came, expected %d: the batches between are lost, so this source's index is cleared", came, expected)
 	if m.canReplay() {
 		return missing + "; the replay socket did not have them: a larger hwm and buffer_steps in --kv-events-config lose less"
 	}
-	return missing + "; with replay_endpoint in --kv-events-config, set here too, they could be asked for"
+	return missing + "; with replay_endpoint in --kv-events-config, set here too, they could be replayed"
 }
 
 func (m *machine) problemRewind(seq uint64) string {
-	return fmt.Sprintf("batch %d came after later ones on one connection, so all is forgotten: "+
+	return fmt.Sprintf("batch %d came after later ones on one connection, so this source's index is cleared: "+
 		"do two engines publish to this endpoint? Each needs its own", seq)
 }
 
 func (m *machine) problemDamaged(seq uint64, why error) string {
-	return fmt.Sprintf("batch %d could not be read, so what was known is forgotten (%v): expected vLLM's or SGLang's KV events; "+
+	return fmt.Sprintf("batch %d could not be read, so this source's index is cleared (%v): expected vLLM's or SGLang's KV events; "+
 		"does this endpoint belong to another program, or to a later version of the engine?", seq, why)
 }

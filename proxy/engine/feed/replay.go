@@ -10,7 +10,7 @@ var errStalled = errors.New("no answer in time")
 
 // outOfOrderError is an answer in which no batch had the number that came next.
 func outOfOrderError(want uint64) error {
-	return fmt.Errorf("its answers did not go on at batch %d, which is missing", want)
+	return fmt.Errorf("the replay lacks batch %d", want)
 }
 
 // recovery is the time spent replaying, over all the replays that it takes.

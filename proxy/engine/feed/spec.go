@@ -37,7 +37,7 @@ func ParseSpec(value string) (Spec, error) {
 	s.Replay = replay
 	topic, named := strings.CutPrefix(query, "topic=")
 	if asked && !named {
-		return s, fmt.Errorf("%q: %q behind the endpoint: want ?topic=PREFIX, or nothing", value, "?"+query)
+		return s, fmt.Errorf("%q: %q after the endpoint: want ?topic=PREFIX, or nothing", value, "?"+query)
 	}
 	s.Topic = topic
 	return s, s.check(value, more)
@@ -60,7 +60,7 @@ func (s *Spec) check(value string, hasReplay bool) error {
 func (s *Spec) checkReplay() error {
 	switch {
 	case s.Replay == "":
-		return errors.New("is empty: want tcp://HOST:PORT behind the comma, or no comma")
+		return errors.New("is empty: want tcp://HOST:PORT after the comma, or no comma")
 	case strings.HasPrefix(s.Replay, "bind:"):
 		return fmt.Errorf("%q: the engine binds it: want it without bind:, with the engine's host", s.Replay)
 	case s.Replay == s.Endpoint:

@@ -54,7 +54,7 @@ func (m *machine) state() string {
 func (f *Feed) Status() Status {
 	status := *f.status.Load()
 	if n := f.listener.foreign.Load(); n > 0 {
-		status.Problem = fmt.Sprintf("%d messages at %s came from another engine than the one that connected last: they are not heard: "+
+		status.Problem = fmt.Sprintf("%d messages at %s were ignored because they did not come from the engine that connected last: "+
 			"give each engine an endpoint of its own", n, f.config.Endpoint)
 	}
 	return status

@@ -37,14 +37,14 @@ func (d *Decoder) Decode(payload []byte) (*Batch, error) {
 	}
 	n, b, ok := arrayHead(payload)
 	if !ok || n < 2 {
-		return nil, errors.New("decode event batch: want an array [time, events, rank]; the publisher may be no engine's")
+		return nil, errors.New("decode event batch: want an array [time, events, rank]; the publisher may not be an engine")
 	}
 	if d.batch.Time, b, ok = seconds(b); !ok {
-		return nil, errors.New("decode event batch: the first element is no time")
+		return nil, errors.New("decode event batch: the first element is not a time")
 	}
 	events, b, ok := arrayHead(b)
 	if !ok {
-		return nil, errors.New("decode event batch: the second element is no array of events, or the message was cut")
+		return nil, errors.New("decode event batch: the second element is not an array of events, or the message was cut")
 	}
 	if b, ok = d.events(b, events); ok && n > 2 {
 		d.rank(b)
@@ -65,7 +65,7 @@ func (d *Decoder) events(b []byte, n int) (rest []byte, ok bool) {
 	d.batch.Events = slices.Grow(d.batch.Events, min(n, MaxEvents, len(b)/minEventBytes))
 	for d.number = 0; d.number < n; d.number++ {
 		if d.number == MaxEvents {
-			d.countDamaged(n-d.number, "is beyond the most that a batch may have")
+			d.countDamaged(n-d.number, "exceeds the limit on events in a batch")
 			return b, false
 		}
 		if b, ok = d.decodeEvent(b); !ok {

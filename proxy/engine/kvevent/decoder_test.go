@@ -380,7 +380,7 @@ func TestRestOfACutBatchIsDamaged(t *testing.T) {
 func TestWhatIsNoBatchIsRefused(t *testing.T) {
 	for what, payload := range map[string]any{
 		"nothing": nil, "a number": 5, "a map": pairs{"ts", 1.5}, "an empty list": list{}, "only a time": list{1.5},
-		"no time": list{"x", list{}}, "no events": list{1.5, 5},
+		"not a time": list{"x", list{}}, "no events": list{1.5, 5},
 	} {
 		if b, err := new(kvevent.Decoder).Decode(appendAny(nil, payload)); err == nil {
 			t.Errorf("%s was taken for %+v", what, b)

@@ -117,7 +117,7 @@ func (s *Service) awaitFlight(ctx context.Context, f *flight, budget time.Durati
 	case <-f.done:
 	case <-timer.C:
 		if !s.leaveFlight(f, true) {
-			return newFailure(Deadline, "the tokens were not there within %v", budget)
+			return newFailure(Deadline, "the tokens did not arrive within %v", budget)
 		}
 	case <-ctx.Done():
 		if !s.leaveFlight(f, false) {

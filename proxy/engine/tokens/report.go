@@ -47,7 +47,7 @@ func (s *Service) Report(name string) Report {
 		}
 	}
 	if r.Method == "" {
-		r.Problem = "no way of finding tokens has answered"
+		r.Problem = "no tokenizing method has succeeded"
 	}
 	return r
 }

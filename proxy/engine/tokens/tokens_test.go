@@ -95,7 +95,7 @@ func TestReasons(t *testing.T) {
 		reason   string
 	}{
 		"no engine":           {nil, cbr.Chat, hi, NoTokenizer},
-		"no way":              {routes{}, cbr.Chat, hi, NoTokenizer},
+		"no tokenizing method":              {routes{}, cbr.Chat, hi, NoTokenizer},
 		"other endpoint":      {vllm(), cbr.Responses, hi, UnsupportedEndpoint},
 		"refused":             {always(http.StatusBadRequest, "no"), cbr.Chat, hi, EngineError},
 		"broken":              {always(http.StatusInternalServerError, "no"), cbr.Chat, hi, EngineError},

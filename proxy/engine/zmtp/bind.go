@@ -49,7 +49,7 @@ func (s *subscriber) accept(ctx context.Context, l net.Listener, publishers *syn
 			})
 		default:
 			nc.Close()
-			s.failed(ctx, fmt.Errorf("publisher at %s turned away: %d are connected, want at most that", s.Endpoint, maxPublishers))
+			s.failed(ctx, fmt.Errorf("publisher at %s refused: the limit of %d connections is reached", s.Endpoint, maxPublishers))
 		}
 	}
 }

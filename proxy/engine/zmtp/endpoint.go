@@ -18,7 +18,7 @@ func Address(endpoint string, bind bool) (network, address string, err error) {
 		return "tcp", address, err
 	case "ipc":
 		if rest == "" || rest == "@" || strings.Contains(rest, "*") {
-			return "", "", fmt.Errorf("endpoint: %q names no path: want like ipc:///run/engine/events", endpoint)
+			return "", "", fmt.Errorf("endpoint: %q names no path: want something like ipc:///run/engine/events", endpoint)
 		}
 		return "unix", rest, nil
 	}
@@ -35,7 +35,7 @@ func tcpAddress(endpoint, rest string, bind bool) (string, error) {
 		host = inner[:len(inner)-1]
 	}
 	if strings.ContainsAny(host, "/[] \t\r\n") {
-		return "", fmt.Errorf("endpoint: %q: %q is no host: want tcp://host:port", endpoint, host)
+		return "", fmt.Errorf("endpoint: %q: %q is not a host: want tcp://host:port", endpoint, host)
 	}
 	if bind && host == "*" {
 		host = ""
@@ -47,7 +47,7 @@ func tcpAddress(endpoint, rest string, bind bool) (string, error) {
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || (n == 0 && !bind) {
-		return "", fmt.Errorf("endpoint: %q: %q is no port: want 1 to 65535", endpoint, port)
+		return "", fmt.Errorf("endpoint: %q: %q is not a port: want 1 to 65535", endpoint, port)
 	}
 	return net.JoinHostPort(host, port), nil
 }

@@ -42,7 +42,7 @@ func Listen(ctx context.Context, network, address string) (net.Listener, error) 
 		return nil, err
 	}
 	if removeErr := os.Remove(address); removeErr != nil {
-		return nil, fmt.Errorf("take over a socket left behind: %w", removeErr)
+		return nil, fmt.Errorf("replace a stale socket: %w", removeErr)
 	}
 	return c.Listen(ctx, network, address)
 }

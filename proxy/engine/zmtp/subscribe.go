@@ -142,6 +142,6 @@ func (s *subscriber) failed(ctx context.Context, err error) {
 	}
 	s.mu.Unlock()
 	if fresh {
-		s.Logger.Warn("event socket can't be connected", "endpoint", s.Endpoint, "bind", s.Bind, "err", err)
+		s.Logger.Warn("cannot connect to event socket", "endpoint", s.Endpoint, "bind", s.Bind, "err", err)
 	}
 }

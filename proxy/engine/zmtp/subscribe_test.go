@@ -166,7 +166,7 @@ func TestBoundSocketHearsSeveralPublishers(t *testing.T) {
 		if _, err := w.tryConnectAs(t, "PUB"); err == nil {
 			t.Errorf("publisher %d was let in: want it closed at once", maxPublishers+1)
 		}
-		if got := r.wait(t, 2*maxPublishers); !strings.Contains(got, "turned away") {
+		if got := r.wait(t, 2*maxPublishers); !strings.Contains(got, "refused: the limit") {
 			t.Errorf("event %q: want that one was turned away", got)
 		}
 		publishers[3].Close()

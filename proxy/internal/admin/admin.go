@@ -94,7 +94,7 @@ func (a *API) command(w http.ResponseWriter, r *http.Request) {
 func refuseCrossSite(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if site := r.Header.Get("Sec-Fetch-Site"); site == "cross-site" || site == "same-site" {
-			apierror.WriteAdmin(w, http.StatusForbidden, "cross_site", "Profiles can't be asked for from pages of other sites: open the address by hand, or use go tool pprof.")
+			apierror.WriteAdmin(w, http.StatusForbidden, "cross_site", "Pages of other sites may not request profiles: open the address by hand, or use go tool pprof.")
 			return
 		}
 		h(w, r)
@@ -179,7 +179,7 @@ func (a *API) add(c backend.Config) error {
 		return err
 	}
 	if twin != nil {
-		a.Logger.Warn("two backends are one server, which gets twice its share: keep one", "backend", c.ID, "other", twin.ID())
+		a.Logger.Warn("two backends are the same server, which gets twice its share: keep one", "backend", c.ID, "other", twin.ID())
 	}
 	if err := a.Cluster.Added(c); err != nil {
 		return errors.Join(err, a.Pool.Drop(c.ID))

@@ -44,10 +44,10 @@ func (a *API) kvQuery(r *http.Request) (f kvindex.Filter, cursor uint64, limit i
 	}
 	limit, err := strconv.Atoi(cmp.Or(q.Get("limit"), strconv.Itoa(kvPage)))
 	if err != nil || limit < 1 || limit > maxKVPage {
-		return f, 0, 0, apierror.BadRequest("invalid_limit", "The limit "+apierror.Quote(q.Get("limit"))+" can't be: use 1 to "+strconv.Itoa(maxKVPage)+".", "limit")
+		return f, 0, 0, apierror.BadRequest("invalid_limit", "The limit "+apierror.Quote(q.Get("limit"))+" is invalid: use 1 to "+strconv.Itoa(maxKVPage)+".", "limit")
 	}
 	if cursor, err = strconv.ParseUint(cmp.Or(q.Get("cursor"), "0"), 10, 64); err != nil {
-		return f, 0, 0, apierror.BadRequest("invalid_cursor", "The cursor "+apierror.Quote(q.Get("cursor"))+" can't be: use the \"next\" of the page before.", "cursor")
+		return f, 0, 0, apierror.BadRequest("invalid_cursor", "The cursor "+apierror.Quote(q.Get("cursor"))+" is invalid: use the \"next\" of the page before.", "cursor")
 	}
 	return f, cursor, limit, nil
 }

@@ -70,7 +70,7 @@ func (r *Request) sendTo(ctx context.Context, b *backend.Backend) Result {
 		err = result.read(resp)
 	}
 	if err != nil {
-		result.Error = "the engine gave no whole answer, and may have run the command"
+		result.Error = "the engine's answer was incomplete, and may have run the command"
 	}
 	if r.VoidsCache && (result.Success || err != nil) {
 		b.ReportFlush()

@@ -74,7 +74,7 @@ func backendByID(among []*router.Backend, id string) *router.Backend {
 
 // Unavailable is the error where only a backend that is down can have the response.
 func Unavailable(id string) *apierror.Error {
-	e := apierror.Unavailable("response_unavailable", "The backend that keeps the response "+apierror.Quote(id)+" can't be asked now. Try again, or send the whole conversation instead.")
+	e := apierror.Unavailable("response_unavailable", "The backend that keeps the response "+apierror.Quote(id)+" is unavailable. Try again, or send the whole conversation instead.")
 	e.Param = "response_id"
 	return e
 }

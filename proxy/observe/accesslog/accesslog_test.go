@@ -382,7 +382,7 @@ func TestFileThatCannotBeWrittenIsReportedOnce(t *testing.T) {
 			time.Sleep(2 * flushAfter)
 			synctest.Wait()
 		}
-		if text := log.text(); strings.Count(text, "can't be written") != 1 || strings.Count(text, "is written again") != 1 {
+		if text := log.text(); strings.Count(text, "can't be written") != 1 || strings.Count(text, "writes have recovered") != 1 {
 			t.Errorf("logged %s", text)
 		}
 		if got := count(t, l.metrics.failed); got != 3 {

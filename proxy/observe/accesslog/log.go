@@ -152,6 +152,6 @@ func (l *Log) Close(ctx context.Context) error {
 	case <-l.done:
 		return l.sink.close()
 	case <-ctx.Done():
-		return fmt.Errorf("close access log: what is pending could not be written in time: %w", ctx.Err())
+		return fmt.Errorf("close access log: pending lines could not be written in time: %w", ctx.Err())
 	}
 }

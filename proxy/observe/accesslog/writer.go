@@ -60,7 +60,7 @@ func (l *Log) flush(batch []byte, failing bool) bool {
 	}
 	l.metrics.lines.Add(lines)
 	if failing {
-		l.cfg.Logger.Info("access log is written again", "path", l.cfg.Path)
+		l.cfg.Logger.Info("access log writes have recovered", "path", l.cfg.Path)
 	}
 	return false
 }

@@ -52,10 +52,10 @@ func readEnvironment(ownEndpoint bool) *environment {
 			return e
 		}
 	} else if protocol, from := variable("PROTOCOL"); protocol != "" && protocol != overHTTP {
-		e.fault("%s: %q is not %s, which spans are sent by", from, protocol, overHTTP)
+		e.fault("%s: %q is not supported: want %s", from, protocol, overHTTP)
 	}
 	if exporter := os.Getenv("OTEL_TRACES_EXPORTER"); exporter != "" && exporter != "otlp" {
-		e.fault("OTEL_TRACES_EXPORTER: %q is not otlp, which spans are sent by, nor none", exporter)
+		e.fault("OTEL_TRACES_EXPORTER: %q is not supported: want otlp or none", exporter)
 	}
 	e.readHeaders()
 	switch compression, from := variable("COMPRESSION"); compression {
@@ -124,7 +124,7 @@ func (e *environment) readHeaders() {
 		name, value, ok := strings.Cut(pair, "=")
 		value, err := url.PathUnescape(strings.TrimSpace(value))
 		if name = strings.TrimSpace(name); !ok || err != nil || !validHeader(name, value) {
-			e.fault("%s: expected NAME=VALUE pairs with commas between", from)
+			e.fault("%s: expected NAME=VALUE pairs separated by commas", from)
 			return
 		}
 		headers.Set(name, value)
@@ -140,7 +140,7 @@ func (e *environment) readTLS() {
 		if pem, err := os.ReadFile(ca); err != nil {
 			e.fault("%s: %w", from, err)
 		} else if !roots.AppendCertsFromPEM(pem) {
-			e.fault("%s: %s has no certificate in PEM", from, ca)
+			e.fault("%s: %s has no PEM certificate", from, ca)
 		} else {
 			c.RootCAs, e.tls = roots, c
 		}

@@ -53,7 +53,7 @@ func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) er
 	e.metrics.sent.Add(float64(len(spans)))
 	if e.failing {
 		e.failing = false
-		e.log.Info("traces are sent again")
+		e.log.Info("trace export has recovered")
 	}
 	return nil
 }

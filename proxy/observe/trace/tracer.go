@@ -72,7 +72,7 @@ func newResource(cfg *Config) *resource.Resource {
 	}
 	r, err := resource.New(context.Background(), options...)
 	if err != nil {
-		cfg.Logger.Warn("traces: OTEL_RESOURCE_ATTRIBUTES can't be read in whole", "error", err)
+		cfg.Logger.Warn("traces: OTEL_RESOURCE_ATTRIBUTES is partly invalid", "error", err)
 	}
 	return r
 }
@@ -110,7 +110,7 @@ func (t *Tracer) Close(ctx context.Context) error {
 		return fmt.Errorf("close traces: %w", err)
 	}
 	if err := ctx.Err(); err != nil {
-		return fmt.Errorf("close traces: the collector did not take what was left in time: %w", err)
+		return fmt.Errorf("close traces: the collector did not accept the remaining spans in time: %w", err)
 	}
 	return nil
 }

@@ -4,10 +4,10 @@ groups:
   rules:
   - alert: KVCANodeDown
     annotations:
-      action: Look at the node's log and its supervisor; `curl http://{{ $labels.instance
-        }}/healthz`. The load balancer must have taken it out (/readyz).
-      meaning: The node is gone or its admin port can't be reached. The others own
-        its backends by now, and requests at them go on.
+      action: Check the node's log and its supervisor, and try `curl http://{{ $labels.instance
+        }}/healthz`. Make sure that the load balancer has removed it (/readyz).
+      meaning: The node is gone, or its admin port is unreachable. If it is gone,
+        its peers have taken over its backends and keep serving.
       summary: '{{ $labels.instance }} can''t be scraped'
     expr: up == 0 and on (job) group by (job) (last_over_time(kvca_build_info[1d]))
     for: 2m
@@ -15,11 +15,11 @@ groups:
       severity: warning
   - alert: KVCAAllNodesDown
     annotations:
-      action: 'Ask a node for /readyz at --listen. Look at what they share: the last
-        rollout, configuration, network, the host. Where the job was shut down for
-        good, silence this alert: it ends after a day.'
-      meaning: 'Clients most likely get no answer at all: every node is gone, or none
-        lets Prometheus in. No other alert on them can fire meanwhile.'
+      action: 'Request /readyz at a node''s --listen address. Check what the nodes
+        have in common: the last rollout, configuration, network or host. If the job
+        was shut down on purpose, silence this alert; it ends after a day.'
+      meaning: 'Clients probably get no answers: every node is gone, or Prometheus
+        can reach none. No other KVCA alert can fire meanwhile.'
       summary: no node of {{ $labels.job }} can be scraped
     expr: group by (job) (last_over_time(kvca_build_info[1d])) unless on (job) group
       by (job) (kvca_build_info)
@@ -28,10 +28,10 @@ groups:
       severity: critical
   - alert: KVCAErrors
     annotations:
-      action: '`code` in the access log says who failed: backend_* and stream_broken
-        are the engines (their logs), no_backend is a fleet that is down, gateway_busy
-        is too little memory for bodies or too few connections.'
-      meaning: More than one request in fifty is answered with 5xx, after all attempts.
+      action: Check `code` in the access log. backend_* and stream_broken point to
+        the engines, so read their logs. no_backend means that the fleet is down.
+        gateway_busy means too little memory for bodies or too few connections.
+      meaning: More than 2 % of requests get a 5xx status, after all retries.
       summary: '{{ $value | humanizePercentage }} of requests fail'
     expr: |
       sum by (job) (rate(kvca_requests_total{code=~"5.."}[5m]))
@@ -41,10 +41,10 @@ groups:
       severity: critical
   - alert: KVCANoBackendOfModel
     annotations:
-      action: '`kvca status`: is a backend of the model healthy? Start or undrain
-        one. Where all are healthy and KVCAQueueShed fires too, the fleet is too small.'
-      meaning: No backend of the model can take requests, or there is no room to wait
-        for one.
+      action: Run `kvca status`. If no backend of the model is healthy, start or undrain
+        one. If all are healthy and KVCAQueueShed also fires, the fleet is too small.
+      meaning: No backend of the model can take requests, or the gateway has no room
+        for them.
       summary: '{{ $value | humanizePercentage }} of requests for {{ $labels.model
         }} get 503'
     expr: |
@@ -55,21 +55,21 @@ groups:
       severity: critical
   - alert: KVCAAllBackendsDown
     annotations:
-      action: If other nodes see them healthy, it is this node's network; else look
-        at the engines. `kvca status` names the state of each.
-      meaning: Every backend is starting, unhealthy, broken or draining, as this node
-        sees it. One is tried anyway.
-      summary: '{{ $labels.instance }} may choose no backend'
+      action: If other nodes see the backends as healthy, check this node's network.
+        Otherwise check the engines. `kvca status` shows the state of each.
+      meaning: This node sees every backend as starting, unhealthy, broken or draining.
+        It still tries one.
+      summary: '{{ $labels.instance }} has no usable backend'
     expr: max by (job, instance) (kvca_backend_up) == 0
     for: 1m
     labels:
       severity: critical
   - alert: KVCABackendDown
     annotations:
-      action: Look at the engine's log and `curl BACKEND/health`. It is used again
-        within 5 s of being healthy. If it is gone for good, remove it.
-      meaning: Its health checks fail or its breaker is open. Its requests go elsewhere
-        and pay their prefill again.
+      action: Check the engine's log and `curl BACKEND/health`. It is used again within
+        5 s of becoming healthy. If it is gone for good, remove it.
+      meaning: Its health checks fail or its breaker is open. Its requests go to other
+        backends, which must prefill them again.
       summary: backend {{ $labels.backend }} is down for every node
     expr: |
       max by (job, backend) (kvca_backend_up) == 0
@@ -79,8 +79,8 @@ groups:
       severity: warning
   - alert: KVCABackendViewsDiffer
     annotations:
-      action: '`kvca status` on each node shows who sees what; look for the route
-        or firewall between those nodes and the backend.'
+      action: Run `kvca status` on each node to find those that can't reach it. Check
+        the route and firewall between those nodes and the backend.
       meaning: Some nodes reach the backend and some do not, so its load is uneven.
       summary: nodes disagree on the health of {{ $labels.backend }}
     expr: max by (job, backend) (kvca_backend_health_differs) > 0
@@ -89,10 +89,10 @@ groups:
       severity: warning
   - alert: KVCABreakerOpens
     annotations:
-      action: The label reason of kvca_backend_breaker_opens_total says how it fails;
-        then the engine's log. Drain it if it does not stop.
-      meaning: 'The backend answers health checks and fails requests: out of memory,
-        a broken worker, too short a keep-alive.'
+      action: The label reason of kvca_backend_breaker_opens_total says how it fails.
+        Read the engine's log, and drain the backend if the failures continue.
+      meaning: 'The backend passes health checks but fails requests. Usual causes:
+        out of memory, a broken worker, or a short keep-alive timeout.'
       summary: the breaker of {{ $labels.backend }} opened {{ $value | humanize }}
         times in 10 minutes
     expr: sum by (job, backend) (increase(kvca_backend_breaker_opens_total[10m]))
@@ -101,20 +101,21 @@ groups:
       severity: warning
   - alert: KVCARetriesDenied
     annotations:
-      action: 'Find what refuses: KVCABackendDown, KVCABreakerOpens, 429 of engines.
-        It is a full fleet more often than a broken one: add backends or limits.'
-      meaning: More than a fifth of the traffic fails at its first backend, so clients
-        see errors that a second try might have spared them.
-      summary: '{{ $value | humanize }} requests were not tried elsewhere: the budget
-        of retries is spent'
+      action: 'Find the failing backends: see KVCABackendDown, KVCABreakerOpens, and
+        429 from engines. The fleet is more often full than broken: add backends or
+        set limits.'
+      meaning: More than a fifth of requests fail at their first backend, so clients
+        see errors that a retry might have avoided.
+      summary: '{{ $value | humanize }} requests were not retried: the retry budget
+        is spent'
     expr: sum by (job) (increase(kvca_retries_denied_total[5m])) > 0
     for: 5m
     labels:
       severity: warning
   - alert: KVCABrokenResponses
     annotations:
-      action: Engines that are killed (out of memory) or restarted without a drain;
-        a proxy between that limits the time of a response.
+      action: Look for engines that are killed (out of memory) or restarted without
+        a drain, and for a proxy before the engines with a response timeout.
       meaning: Engines end streams before they are complete; clients see an error
         event and a cut connection.
       summary: '{{ $value | humanizePercentage }} of answers break off'
@@ -126,21 +127,22 @@ groups:
       severity: warning
   - alert: KVCAPanics
     annotations:
-      action: 'The log has `request panicked` with its stack: please report it. Go
-        back to the version before if it repeats.'
-      meaning: A request was answered with internal_error; the others went on.
-      summary: '{{ $labels.instance }} met a fault of its own'
+      action: 'The log has `request panicked` with a stack trace: keep it for a bug
+        report. Roll back to the previous version if it repeats.'
+      meaning: A bug in KVCA failed a request with internal_error. Other requests
+        were not affected.
+      summary: '{{ $labels.instance }} recovered from a panic'
     expr: sum by (job, instance) (increase(kvca_panics_total[1h])) > 0
     labels:
       severity: critical
   - alert: KVCAGatewaySlow
     annotations:
-      action: 'Compare kvca_decision_seconds, kvca_index_tokens_seconds and kvca_cluster_owner_call_seconds:
-        the one that grew says which. Else give it CPU.'
-      meaning: 'Naming, tokenizing, deciding and connecting take long: the node has
-        too little CPU, or waits for tokens or for owners.'
-      summary: one request in a hundred spends {{ $value | humanizeDuration }} in
-        the gateway itself
+      action: See which of kvca_decision_seconds, kvca_index_tokens_seconds and kvca_cluster_owner_call_seconds
+        has grown. If none has, give the node more CPU.
+      meaning: Hashing, tokenizing, routing or connecting is slow. The node is short
+        of CPU, or waits for tokens or for backend owners.
+      summary: 1 % of requests spend {{ $value | humanizeDuration }} or more in the
+        gateway itself
     expr: |
       histogram_quantile(0.99, sum by (job, le) (rate(kvca_gateway_seconds_bucket[5m]))) > 0.05
     for: 10m
@@ -150,13 +152,13 @@ groups:
   rules:
   - alert: KVCASplitBrain
     annotations:
-      action: 'kvca_cluster_members of each node shows the halves. kvca_cluster_refused_total
-        grows: another secret, hash key, block size or name (its log: `node refused`).
-        Else the gossip port, TCP and UDP, or --join. It heals by itself once they
-        reach each other.'
-      meaning: 'A node sees fewer live members than there are: the network is parted,
-        or a node is kept out. It serves alone and is ready, and counts its own load
-        only.'
+      action: 'kvca_cluster_members on each node shows the groups. If kvca_cluster_refused_total
+        grows, the secret, hash key, block size or cluster name differs: see `node
+        refused` in the log. Otherwise check the gossip port (TCP and UDP) and --join.
+        The cluster heals once the nodes reach each other.'
+      meaning: 'A node sees fewer live members than there are: the network is partitioned,
+        or peers reject the node. It stays ready and serves alone, counting only its
+        own load.'
       summary: nodes of {{ $labels.job }} do not see the same cluster
     expr: |
       max by (job) (kvca_cluster_members{state="alive"}) != min by (job) (kvca_cluster_members{state="alive"})
@@ -166,20 +168,20 @@ groups:
       severity: critical
   - alert: KVCANotReady
     annotations:
-      action: 'Its links: kvca_link_up, and `kvca status`, column LINK. Is --link
-        reachable between nodes?'
+      action: Check kvca_link_up and the LINK column of `kvca status`. The nodes must
+        reach each other's --link port.
       meaning: The node still lacks the block map of its peers, so /readyz is 503.
-      summary: '{{ $labels.instance }} does not know what its peers know'
+      summary: '{{ $labels.instance }} has not synced with its peers'
     expr: kvca_cluster_ready == 0
     for: 2m
     labels:
       severity: warning
   - alert: KVCALinkDown
     annotations:
-      action: 'The --link port (TCP) between the two, certificates and secrets: kvca_link_handshake_failures_total
-        and the log say which.'
-      meaning: 'They see each other by gossip and can''t talk: reservations between
-        them are degraded and block maps drift apart.'
+      action: Check the --link port (TCP) between the two, and their certificates
+        and secrets. kvca_link_handshake_failures_total and the log give the cause.
+      meaning: The nodes see each other by gossip but have no TCP link. Reservations
+        between them are degraded, and their block maps drift apart.
       summary: '{{ $labels.instance }} has no link with {{ $labels.peer }}'
     expr: kvca_link_up == 0
     for: 5m
@@ -187,10 +189,11 @@ groups:
       severity: warning
   - alert: KVCADegraded
     annotations:
-      action: 'kvca_cluster_degraded_total by reason: `timeout` and `hung` are a node
-        without CPU or a slow network (--owner-budget), `down` is a link.'
-      meaning: Owners are down, hang or answer too late, so nodes may send to one
-        idle backend at once. Nothing fails, balance suffers.
+      action: Check kvca_cluster_degraded_total by reason. `timeout` and `hung` mean
+        a node short of CPU or a slow network (see --owner-budget). `down` means a
+        broken link.
+      meaning: Backend owners are down, hung or slow, so several nodes may pick the
+        same idle backend at once. No request fails, but load is less even.
       summary: '{{ $value | humanizePercentage }} of decisions are made without the
         owner'
     expr: |
@@ -201,11 +204,11 @@ groups:
       severity: warning
   - alert: KVCADivergence
     annotations:
-      action: 'kvca_cluster_delta_overflows_total, kvca_cluster_frames_dropped_total
-        and kvca_link_dropped_frames_total say where: a link too slow for the news,
-        or a node without CPU.'
-      meaning: Comparison again and again finds that news were lost on the way, so
-        the two nodes decide differently.
+      action: Check kvca_cluster_delta_overflows_total, kvca_cluster_frames_dropped_total
+        and kvca_link_dropped_frames_total. The link is too slow for the updates,
+        or a node is short of CPU.
+      meaning: Block map updates between the two nodes keep getting lost, so they
+        route differently.
       summary: '{{ $labels.instance }} lacked {{ $value | humanize }} locations that
         {{ $labels.peer }} had'
     expr: |
@@ -218,11 +221,11 @@ groups:
       severity: warning
   - alert: KVCAPeerDirty
     annotations:
-      action: 'Is the link up (kvca_link_up), does kvca_cluster_comparisons_total
-        grow? A peer that hangs: restart it.'
-      meaning: A comparison should have mended that within seconds and has not.
-      summary: '{{ $labels.peer }} lacks what {{ $labels.instance }} could not tell
-        it'
+      action: Check that the link is up (kvca_link_up) and that kvca_cluster_comparisons_total
+        grows. Restart the peer if it hangs.
+      meaning: The automatic repair should take seconds, and has not finished.
+      summary: '{{ $labels.peer }} has missed block map updates from {{ $labels.instance
+        }}'
     expr: kvca_cluster_peer_dirty == 1
     for: 5m
     labels:
@@ -230,8 +233,8 @@ groups:
   - alert: KVCANameConflict
     annotations:
       action: The log names both addresses; give one of them its own --node-name.
-      meaning: The second one is kept out by its peers and serves alone.
-      summary: two live nodes have one name
+      meaning: Peers reject the second node, which serves alone.
+      summary: two live nodes have the same name
     expr: sum by (job) (increase(kvca_cluster_name_conflicts_total[10m])) > 0
     labels:
       severity: critical
@@ -239,11 +242,11 @@ groups:
   rules:
   - alert: KVCAPredictionDrift
     annotations:
-      action: 'Predicted above: is cache_tokens of the backends right, --ttl too long,
-        does other traffic bypass the gateway? Below: --ttl is too short, or --max-index-bytes
-        too small. Events (--events) end the guessing.'
-      meaning: 'What the gateway believes of caches is wrong: engines evict sooner
-        than it thinks (predicted above reported), or keep longer.'
+      action: If predicted is higher, check the backends' cache_tokens, lower --ttl,
+        and look for traffic that bypasses the gateway. If it is lower, raise --ttl
+        or --max-index-bytes. KV events (--events) replace the estimate.
+      meaning: The gateway's estimate of the caches is wrong. Engines evict sooner
+        than it expects (predicted is higher), or later (predicted is lower).
       summary: predicted and reported cached tokens differ by {{ $value | humanizePercentage
         }} of all prompt tokens
     expr: |
@@ -254,11 +257,12 @@ groups:
       severity: warning
   - alert: KVCAIndexFallback
     annotations:
-      action: kvca_index_fallback_total by reason, and the table of reasons in docs/kv-index.md.
-      meaning: 'The index is not asked: no tokens in time, no source, or its predictions
-        do not come true.'
-      summary: '{{ $value | humanizePercentage }} of requests that the precise index
-        should decide are left to the block map'
+      action: Check kvca_index_fallback_total by reason. docs/kv-index.md explains
+        each reason.
+      meaning: 'The KV index can''t be used: tokens arrive too late, there is no event
+        source, or its predictions are wrong.'
+      summary: '{{ $value | humanizePercentage }} of requests fall back from the KV
+        index to the block map'
     expr: |
       sum by (job) (rate(kvca_index_fallback_total{reason!~"unsupported_endpoint|private_key"}[10m]))
         / (sum by (job) (rate(kvca_index_fallback_total[10m])) + sum by (job) (rate(kvca_index_tokens_total[10m]))) > 0.2
@@ -267,11 +271,11 @@ groups:
       severity: warning
   - alert: KVCAEventsSilent
     annotations:
-      action: '`kvca status`, last column of the sources, says what is wrong: the
-        event socket, its port, the engine''s --kv-events-config.'
-      meaning: The engine's KV cache events do not come, so the precise index counts
-        it as empty while others of its model are heard.
-      summary: nobody knows what {{ $labels.backend }} holds
+      action: The PROBLEM column of `kvca status` gives the cause. Check the event
+        socket, its port and the engine's --kv-events-config.
+      meaning: The KV index treats this engine's cache as empty while other engines
+        of its model send events.
+      summary: no KV cache events arrive from {{ $labels.backend }}
     expr: max by (job, backend, rank) (kvca_events_live) == 0
     for: 5m
     labels:
@@ -279,11 +283,10 @@ groups:
   - alert: KVCAMemoryNearBound
     annotations:
       action: Raise --max-index-bytes (the block map) or --max-kv-index-bytes (the
-        precise index) on all nodes; see docs/sizing.md.
-      meaning: What was learned is forgotten before its time, so follow-ups miss caches
-        that are still there.
-      summary: '{{ $labels.instance }} has {{ $value | humanizePercentage }} of the
-        memory for what it knows in use'
+        KV index) on all nodes; see docs/sizing.md.
+      meaning: Entries are dropped early, so follow-ups miss caches that still exist.
+      summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the
+        memory limit of its block map or KV index'
     expr: |
       (kvca_block_map_bytes / kvca_block_map_max_bytes > 0.95 and on (job, instance) sum by (job, instance) (rate(kvca_block_map_evicted_total{reason="bound"}[30m])) > 0)
         or (kvca_index_bytes / kvca_index_max_bytes > 0.95)
@@ -294,12 +297,13 @@ groups:
   rules:
   - alert: KVCAQueueShed
     annotations:
-      action: kvca_queue_waiting by class says who waits. Add backends, or limit the
-        tenant that floods; a longer queue only makes all wait longer.
-      meaning: More comes than the fleet serves, for longer than the queue can bridge.
-        The worst class and the longest queue of a tenant are shed first.
-      summary: '{{ $value | humanize }} requests a second are turned away from the
-        queue ({{ $labels.reason }})'
+      action: kvca_queue_waiting shows which classes wait. Add backends, or limit
+        the busiest tenant. A longer queue only adds latency.
+      meaning: Demand has exceeded the fleet's capacity for longer than the queue
+        can absorb. Requests of the lowest-priority class, and of the tenant with
+        the most waiting, are rejected first.
+      summary: the queue rejects {{ $value | humanize }} requests a second ({{ $labels.reason
+        }})
     expr: sum by (job, reason) (rate(kvca_queue_shed_total{reason!="client_gone"}[5m]))
       > 0
     for: 2m
@@ -309,30 +313,30 @@ groups:
   rules:
   - alert: KVCACertificateExpires
     annotations:
-      action: 'Put the new certificate and key in place: they are read within seconds,
-        all or nothing, without a restart. The log names fingerprint and expiry.'
-      meaning: Whoever renews it has not, or the new one could not be read.
+      action: Replace the certificate and key files. The node loads both within seconds,
+        without a restart, and logs the fingerprint and expiry.
+      meaning: The certificate has not been renewed, or the new one could not be read.
       summary: the certificate of {{ $labels.listener }} on {{ $labels.instance }}
-        ends in {{ $value | humanizeDuration }}
+        expires in {{ $value | humanizeDuration }}
     expr: kvca_tls_certificate_expiry_seconds - time() < 14 * 86400
     labels:
       severity: warning
   - alert: KVCACertificateExpiresSoon
     annotations:
-      action: Replace the files now; kvca_tls_reload_total says whether they were
-        taken.
-      meaning: After that clients refuse to connect.
+      action: Replace the files now. kvca_tls_reload_total shows whether they were
+        loaded.
+      meaning: Clients will refuse to connect once it expires.
       summary: the certificate of {{ $labels.listener }} on {{ $labels.instance }}
-        ends in {{ $value | humanizeDuration }}
+        expires in {{ $value | humanizeDuration }}
     expr: kvca_tls_certificate_expiry_seconds - time() < 2 * 86400
     labels:
       severity: critical
   - alert: KVCAReloadFailed
     annotations:
-      action: The log has every fault with its line; `kvca config check FILE` says
-        the same before the file is put in place.
-      meaning: A changed file has a fault, so the node goes on with what it had; a
-        restart would fail.
+      action: The log lists each error with its line. `kvca config check FILE` finds
+        the same errors before you install a file.
+      meaning: A changed file is invalid, so the node keeps its previous settings.
+        A restart would fail.
       summary: '{{ $labels.instance }} refused new settings'
     expr: |
       increase(kvca_config_reload_total{result!="ok"}[15m]) > 0
@@ -342,22 +346,23 @@ groups:
       severity: warning
   - alert: KVCADiscoveryFails
     annotations:
-      action: 'The log names the error: a name that does not resolve, an API server
-        that can''t be reached or forbids to list EndpointSlices, a file with a fault.'
-      meaning: Backends that come and go are not noticed; those that the source named
-        last stay in use.
-      summary: '{{ $labels.instance }} gets no answer of {{ $labels.source }}'
+      action: 'The log has the error. Usual causes: a name that does not resolve,
+        an API server that is unreachable or forbids listing EndpointSlices, or an
+        invalid file.'
+      meaning: The node does not notice added or removed backends. It keeps using
+        the source's last list.
+      summary: '{{ $labels.instance }} gets no answer from {{ $labels.source }}'
     expr: increase(kvca_discovery_errors_total[5m]) > 0
     for: 15m
     labels:
       severity: warning
   - alert: KVCANamesFail
     annotations:
-      action: The log names one of them with the error; ask the name servers of the
-        host's resolv.conf for it.
-      meaning: Name servers fail. Backends and peers are reached at their last good
-        addresses; those that move can't be found, nor can a node that restarts find
-        anybody.
+      action: The log has one of the names and its error. Query that name at the name
+        servers in the host's resolv.conf.
+      meaning: DNS lookups fail, so the node uses the last good addresses of backends
+        and peers. It can't find those that move, and after a restart it can't find
+        any.
       summary: '{{ $labels.instance }} can''t look up {{ $value }} names'
     expr: kvca_dns_stale_names > 0
     for: 5m
@@ -365,8 +370,10 @@ groups:
       severity: warning
   - alert: KVCATelemetryLost
     annotations:
-      action: Look at the collector or the disk; a smaller ratio makes less of both.
-      meaning: The collector or the disk is away or too slow. Requests do not notice.
+      action: Check the collector or the disk, or lower the share of requests that
+        are traced or logged.
+      meaning: The collector or the disk is unavailable or too slow. Requests are
+        not affected.
       summary: '{{ $labels.instance }} loses spans or lines of the access log ({{
         $labels.reason }})'
     expr: |

@@ -1,5 +1,7 @@
 package jinja
 
+import "slices"
+
 // expr is an expression.
 type expr interface{ eval(f *frame) Value }
 
@@ -36,8 +38,9 @@ type (
 )
 
 type argumentExprs struct {
-	list  []expr
-	names []string
+	list     []expr
+	names    []string
+	unpacked expr // the dict behind **, or nil
 }
 
 func (e *nameExpr) eval(f *frame) Value  { return f.get(e.name) }
@@ -70,10 +73,39 @@ func (e *testExpr) eval(f *frame) Value {
 }
 
 func (a *argumentExprs) eval(f *frame) arguments {
+	if a.unpacked != nil {
+		return a.evalUnpacked(f)
+	}
 	if len(a.list) == 0 {
 		return arguments{}
 	}
 	return arguments{evalAll(f, a.list), a.names}
+}
+
+// evalUnpacked returns the arguments, followed by the members of the dict behind ** as named ones. Each member
+// costs a step. It fails for anything but a dict, for a key that is no string, and for a name that is given twice.
+func (a *argumentExprs) evalUnpacked(f *frame) arguments {
+	args := arguments{evalAll(f, a.list), slices.Clone(a.names)}
+	v := a.unpacked.eval(f)
+	d, ok := v.(*Dict)
+	if !ok {
+		fail("got a %s behind **, want a dict", typeName(v))
+	}
+	f.run.step(d.Len())
+	for i := range d.Len() {
+		key, ok := d.key(i).(string)
+		switch {
+		case !ok:
+			fail("got a %s as a key behind **, want a string", typeName(d.key(i)))
+		case key == "caller": // macros expect it as the last argument
+			fail("caller behind ** is not supported")
+		case slices.Contains(a.names, key):
+			fail("argument %q is given twice", key)
+		}
+		args.names = append(args.names, key)
+		args.list = append(args.list, d.values[i])
+	}
+	return args
 }
 
 func evalAll(f *frame, list []expr) []Value {
@@ -97,7 +129,7 @@ func call(f *frame, of Value, a arguments) Value {
 	case Undefined:
 		fail("%q is undefined", of.name)
 	}
-	fail("a %s is no function", typeName(of))
+	fail("a %s is not a function", typeName(of))
 	return nil
 }
 
