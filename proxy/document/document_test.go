@@ -53,9 +53,9 @@ func TestCausesThatCannotBeSeenAreNamed(t *testing.T) {
 		"is UTF-16":                   encode("listen: :80\n", false),
 		"a second document":           []byte("a: b\n---\nc: d\n"),
 		"nests 40 deep":               []byte(strings.Repeat("[", 40)),
-		"invalid YAML":               []byte("a: ["),
+		"invalid YAML":                []byte("a: ["),
 		"indent by spaces":            []byte("a:\n\tb: c\n"),
-		"lines: remove them":        []byte("```yaml\na: b\n```\n"),
+		"lines: remove them":          []byte("```yaml\na: b\n```\n"),
 	} {
 		if _, faults := Read(text); len(faults) != 1 || !strings.Contains(faults[0].Error(), want) {
 			t.Errorf("%.20q: got %v, want %q", text, faults, want)

@@ -94,20 +94,20 @@ func TestReasons(t *testing.T) {
 		body     string
 		reason   string
 	}{
-		"no engine":           {nil, cbr.Chat, hi, NoTokenizer},
-		"no tokenizing method":              {routes{}, cbr.Chat, hi, NoTokenizer},
-		"other endpoint":      {vllm(), cbr.Responses, hi, UnsupportedEndpoint},
-		"refused":             {always(http.StatusBadRequest, "no"), cbr.Chat, hi, EngineError},
-		"broken":              {always(http.StatusInternalServerError, "no"), cbr.Chat, hi, EngineError},
-		"unauthorized":        {always(http.StatusUnauthorized, "no"), cbr.Chat, hi, EngineError},
-		"garbage":             {always(http.StatusOK, `{"token_ids":[1,"x"]}`), cbr.Chat, hi, EngineError},
-		"cut off":             {always(http.StatusOK, `{"token_ids":[1,2]`), cbr.Chat, hi, EngineError},
-		"too many tokens":     {always(http.StatusOK, `{"token_ids":[1`+strings.Repeat(",1", 9000)+`]}`), cbr.Chat, hi, EngineError},
-		"no messages":         {tokenizerOnly(), cbr.Chat, `{"model":"m"}`, UnsupportedEndpoint},
-		"truncation":          {tokenizerOnly(), cbr.Chat, `{"messages":[1],"truncate_prompt_tokens":-1}`, UnsupportedEndpoint},
-		"ids for the decoder": {tokenizerOnly(), cbr.Chat, `{"messages":[1],"kv_transfer_params":{"prompt_token_ids":[1]}}`, UnsupportedEndpoint},
-		"image, no renderer":  {tokenizerOnly(), cbr.Chat, image, MediaUnknown},
-		"image, unexpanded":   {vllm(), cbr.Chat, image, MediaUnknown},
+		"no engine":            {nil, cbr.Chat, hi, NoTokenizer},
+		"no tokenizing method": {routes{}, cbr.Chat, hi, NoTokenizer},
+		"other endpoint":       {vllm(), cbr.Responses, hi, UnsupportedEndpoint},
+		"refused":              {always(http.StatusBadRequest, "no"), cbr.Chat, hi, EngineError},
+		"broken":               {always(http.StatusInternalServerError, "no"), cbr.Chat, hi, EngineError},
+		"unauthorized":         {always(http.StatusUnauthorized, "no"), cbr.Chat, hi, EngineError},
+		"garbage":              {always(http.StatusOK, `{"token_ids":[1,"x"]}`), cbr.Chat, hi, EngineError},
+		"cut off":              {always(http.StatusOK, `{"token_ids":[1,2]`), cbr.Chat, hi, EngineError},
+		"too many tokens":      {always(http.StatusOK, `{"token_ids":[1`+strings.Repeat(",1", 9000)+`]}`), cbr.Chat, hi, EngineError},
+		"no messages":          {tokenizerOnly(), cbr.Chat, `{"model":"m"}`, UnsupportedEndpoint},
+		"truncation":           {tokenizerOnly(), cbr.Chat, `{"messages":[1],"truncate_prompt_tokens":-1}`, UnsupportedEndpoint},
+		"ids for the decoder":  {tokenizerOnly(), cbr.Chat, `{"messages":[1],"kv_transfer_params":{"prompt_token_ids":[1]}}`, UnsupportedEndpoint},
+		"image, no renderer":   {tokenizerOnly(), cbr.Chat, image, MediaUnknown},
+		"image, unexpanded":    {vllm(), cbr.Chat, image, MediaUnknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newService(t, Config{})
