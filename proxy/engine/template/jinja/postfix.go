@@ -59,8 +59,15 @@ func (p *parser) call(of expr) expr {
 // arguments reads those of a call, behind its parenthesis.
 func (p *parser) arguments() (a argumentExprs) {
 	p.commaList(")", func() {
-		if p.is(operator, "*") || p.is(operator, "**") {
+		if a.unpacked != nil {
+			p.fail("argument after one with **")
+		}
+		if p.is(operator, "*") {
 			p.fail("arguments with * are not supported")
+		}
+		if p.skip(operator, "**") {
+			a.unpacked = p.expression()
+			return
 		}
 		next := p.tokens[min(p.pos+1, len(p.tokens)-1)]
 		switch {
