@@ -3,12 +3,12 @@ package template
 import (
 	"bufio"
 	"encoding/json"
-	"errors"
 	"os"
 	"testing"
+	"time"
 )
 
-// golden is a template, a request, and the prompt that vLLM made of both.
+// golden is a template, a request, and the prompt that the reference made of both.
 type golden struct {
 	Template string  `json:"template"` // a file
 	Case     string  `json:"case"`
@@ -34,35 +34,50 @@ func eachGolden(t testing.TB, path string, check func(g golden)) {
 		}
 		check(g)
 	}
+	if err := lines.Err(); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // goldenTokens are the special tokens of the tokenizer that made the golden files.
 var goldenTokens = map[string]string{"eos_token": "<|im_end|>", "pad_token": "<|endoftext|>"}
 
+// goldenClock is the time that the reference gave to templates.
+func goldenClock() time.Time { return time.Date(2026, 11, 9, 7, 5, 3, 0, time.UTC) }
+
+func compileGolden(t *testing.T, path string) *Template {
+	t.Helper()
+	source, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tmpl, err := Compile(string(source), goldenTokens)
+	if err != nil {
+		t.Fatalf("%s: %v", path, err)
+	}
+	tmpl.now = goldenClock
+	return tmpl
+}
+
 func checkGolden(t *testing.T, path string) {
 	t.Helper()
-	var same, differ, unsupported, refused, lenient, raised int
+	var same, differ, refused, lenient, raised int
+	templates := map[string]*Template{}
 	eachGolden(t, path, func(g golden) {
-		source, err := os.ReadFile(g.Template)
-		if err != nil {
-			t.Fatal(err)
+		if templates[g.Template] == nil {
+			templates[g.Template] = compileGolden(t, g.Template)
 		}
-		var out string
-		tmpl, err := Compile(string(source), goldenTokens)
-		if err == nil {
-			if iterates := tmpl.compiled.IteratesContent(); g.Format != "" && iterates != (g.Format == "openai") {
-				t.Errorf("%s: iterates content: %v, but the format is %s", g.Template, iterates, g.Format)
-			}
-			out, err = tmpl.Render([]byte(g.Body))
+		tmpl := templates[g.Template]
+		if iterates := tmpl.compiled.IteratesContent(); g.Format != "" && iterates != (g.Format == "openai") {
+			t.Errorf("%s: iterates content: %v, but the format is %s", g.Template, iterates, g.Format)
 		}
+		out, err := tmpl.Render([]byte(g.Body))
 		switch {
 		case g.Out == nil && err == nil:
 			lenient++
 			t.Errorf("%s %s: rendered, where the engine refuses: %s", g.Template, g.Case, g.Err)
 		case g.Out == nil:
 			raised++
-		case errors.Is(err, ErrUnsupported):
-			unsupported++
 		case err != nil:
 			refused++
 			t.Errorf("%s %s: %v", g.Template, g.Case, err)
@@ -73,16 +88,18 @@ func checkGolden(t *testing.T, path string) {
 			same++
 		}
 	})
-	t.Logf("%d the same, %d differ, %d not rendered, %d unsupported; of those that the engine refuses %d refused, %d rendered",
-		same, differ, refused, unsupported, raised, lenient)
+	if same == 0 {
+		t.Errorf("no line of %s renders as it should", path)
+	}
+	t.Logf("%d the same, %d differ, %d not rendered; of those that the engine refuses %d refused, %d rendered",
+		same, differ, refused, raised, lenient)
 }
 
-// TestRealTemplatesRenderAsInVLLM checks the file that KVCA_RENDER_GOLD names, made
-// as testdata/README.md says.
-func TestRealTemplatesRenderAsInVLLM(t *testing.T) {
+// The reference is a Python model of vLLM, not vLLM itself: see testdata/README.md.
+func TestRealTemplatesRenderAsInModelOfVLLM(t *testing.T) {
 	path := os.Getenv("KVCA_RENDER_GOLD")
 	if path == "" {
-		t.Skip("KVCA_RENDER_GOLD names no file")
+		t.Skip("KVCA_RENDER_GOLD names no file: .ci/testdata makes one")
 	}
 	checkGolden(t, path)
 }

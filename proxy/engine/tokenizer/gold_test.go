@@ -15,11 +15,11 @@ func folder(t testing.TB, model string) string {
 	t.Helper()
 	dir := os.Getenv("KVCA_TOKENIZERS")
 	if dir == "" {
-		t.Skip("KVCA_TOKENIZERS names no folder of tokenizers")
+		t.Skip("KVCA_TOKENIZERS names no folder of tokenizers: .ci/testdata makes one")
 	}
 	dir = filepath.Join(dir, model)
 	if _, err := os.Stat(dir); err != nil {
-		t.Skipf("KVCA_TOKENIZERS has no %s: %v", model, err)
+		t.Fatalf("KVCA_TOKENIZERS has no %s: %v", model, err)
 	}
 	return dir
 }
@@ -93,10 +93,11 @@ func TestSameTokensAsReference(t *testing.T) {
 func TestSameTokensAsReferenceAtLength(t *testing.T) {
 	dir := os.Getenv("KVCA_TOKENIZERS_GOLD")
 	if dir == "" {
-		t.Skip("KVCA_TOKENIZERS_GOLD names no folder of MODEL.jsonl files")
+		t.Skip("KVCA_TOKENIZERS_GOLD names no folder of MODEL.jsonl files: .ci/testdata makes one")
 	}
 	for _, model := range []string{"qwen3", "llama3_1", "deepseek_v3", "gptoss"} {
 		t.Run(model, func(t *testing.T) {
+			t.Parallel()
 			checkGolden(t, loaded(t, model), filepath.Join(dir, model+".jsonl"))
 		})
 	}

@@ -42,6 +42,9 @@ func eachGolden(t testing.TB, path string, check func(g golden)) {
 		}
 		check(g)
 	}
+	if err := lines.Err(); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func variables(t testing.TB, data []byte) map[string]Value {
@@ -62,8 +65,12 @@ func variables(t testing.TB, data []byte) map[string]Value {
 	return vars
 }
 
-func (g *golden) render(t *testing.T) (string, error) {
+// render compiles a template that is a file only once, and keeps it in compiled.
+func (g *golden) render(t *testing.T, compiled map[string]*Template) (string, error) {
 	t.Helper()
+	if tmpl := compiled[g.Template]; tmpl != nil {
+		return tmpl.Render(variables(t, g.Vars), clock)
+	}
 	src := g.Source
 	if src == "" {
 		data, err := os.ReadFile(g.Template)
@@ -76,6 +83,9 @@ func (g *golden) render(t *testing.T) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if g.Source == "" {
+		compiled[g.Template] = tmpl
+	}
 	return tmpl.Render(variables(t, g.Vars), clock)
 }
 
@@ -84,7 +94,7 @@ func (g *golden) render(t *testing.T) (string, error) {
 func TestRealTemplatesRenderAsInPython(t *testing.T) {
 	path := os.Getenv("KVCA_TEMPLATES_GOLD")
 	if path == "" {
-		t.Skip("KVCA_TEMPLATES_GOLD names no file")
+		t.Skip("KVCA_TEMPLATES_GOLD names no file: .ci/testdata makes one")
 	}
 	checkGolden(t, path)
 }
@@ -94,8 +104,9 @@ func TestRendersAsPythonDoes(t *testing.T) { checkGolden(t, "testdata/python.jso
 func checkGolden(t *testing.T, path string) {
 	t.Helper()
 	var same, differ, refused, lenient, raised int
+	compiled := map[string]*Template{}
 	eachGolden(t, path, func(g golden) {
-		out, err := g.render(t)
+		out, err := g.render(t, compiled)
 		switch {
 		case g.Out == nil && err == nil:
 			lenient++
@@ -112,5 +123,8 @@ func checkGolden(t *testing.T, path string) {
 			same++
 		}
 	})
+	if same == 0 {
+		t.Errorf("no line of %s renders as it should", path)
+	}
 	t.Logf("%d the same, %d differ, %d not rendered; of those that Python refuses %d refused, %d rendered", same, differ, refused, raised, lenient)
 }
