@@ -95,7 +95,7 @@ func TestAgentSaysWhatIsMissing(t *testing.T) {
 		args []string
 		want []string
 	}{
-		{nil, []string{"--node: none", "--token-file: none", "--events: none"}},
+		{nil, []string{"--node: missing", "--token-file: missing", "--events: missing"}},
 		{[]string{"--node", "foo"}, []string{`--node: "foo" is not a node address: want the HOST:PORT of its --link`}},
 		{[]string{"--log-level", "loud"}, []string{`--log-level: "loud": want one of debug, info, warn, error`}},
 		{[]string{"--grace", "soon", "--ranks", "0"}, []string{`--grace: "soon" is not a duration: want`, `--ranks: "0" is out of range: want 1 to`}},
