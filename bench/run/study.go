@@ -12,13 +12,13 @@ import (
 	"kvca/bench/study"
 )
 
-// runStudy simulates policies in virtual time and prints a report. Broken promises stand in the
-// report and don't fail the command.
+// runStudy simulates policies in virtual time and prints a report. It returns errBroken if a check
+// has failed.
 func runStudy(ctx context.Context, args []string) error {
-	o := study.Options{Conversations: "bench/trace/testdata/mooncake_500.jsonl.gz", Agents: "bench/trace/testdata/agents_5.jsonl.gz"}
+	var o study.Options
 	f := flag.NewFlagSet("study", flag.ContinueOnError)
 	dir := f.String("out", "", "folder that also gets the report, as report.md")
-	traces := f.String("traces", "", "folder with mooncake_conversation.jsonl.gz and agent_sessions.jsonl.gz; the repository's excerpts if empty")
+	traces := f.String("traces", "bench/trace/testdata", "folder with mooncake_conversation.jsonl.gz and agent_sessions.jsonl.gz")
 	only := f.String("only", "", "sections, with commas between them; all if empty")
 	f.IntVar(&o.Seeds, "seeds", 3, "seeds, 1 to 100")
 	if err := f.Parse(args); err != nil {
@@ -36,13 +36,13 @@ func runStudy(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if *traces == "" {
-		out.Printf("**Only excerpts of the recorded traces were played, so their figures mean little.**\n\n")
-	} else {
-		o.Conversations, o.Agents = filepath.Join(*traces, "mooncake_conversation.jsonl.gz"), filepath.Join(*traces, "agent_sessions.jsonl.gz")
-	}
+	o.Conversations = filepath.Join(*traces, "mooncake_conversation.jsonl.gz")
+	o.Agents = filepath.Join(*traces, "agent_sessions.jsonl.gz")
 	if err := study.Run(ctx, o, out); err != nil {
 		return err
+	}
+	if out.Broken {
+		return errors.Join(out.Close(), errBroken)
 	}
 	return out.Close()
 }

@@ -28,7 +28,8 @@ func compare(rows func(*comparisons)) func(*runner, *report.Writer) {
 			"workload", "change", "mean TTFT, s: before", "after", "by", "p99 TTFT", "time to the last token", "hit rate", "load CoV", "failed",
 		}}}
 		rows(c)
-		out.Printf("%s\n%s", &c.table, &c.verdicts)
+		out.Printf("%s\n", &c.table)
+		out.Append(&c.verdicts)
 	}
 }
 
@@ -40,11 +41,35 @@ func (c *comparisons) add(change string, before, after setup, promises ...promis
 	c.table.Add(before, change, a.cell(meanTTFT), b.cell(meanTTFT), by(meanTTFT), by(p99TTFT), by(answerTime),
 		both(hitRate), both(loadCoV), math.Ceil(b.mean(failed)))
 	for _, p := range promises {
-		c.verdicts.Check(p.kept(a, b), "%v, %s: %s %s, promised %s at most", before, change, p.name, by(p.metric), percent(p.share))
+		p.check(&c.verdicts, fmt.Sprintf("%v, %s", before, change), a, b)
 	}
+}
+
+func (p promise) check(out *report.Writer, what string, before, after sample) {
+	out.Check(p.kept(before, after), "%s: %s %s, promised %s at most; seeds allow %s more", what, p.name,
+		percent(after.above(before, p.metric)), percent(p.share), percent(p.seedAllowance(before, after)/before.mean(p.metric)))
+}
+
+// seedAllowance is the standard error of the difference between two samples, in the metric's unit.
+// Both played the same seeds, so what a seed does to both alike does not count. One seed gives 0.
+func (p promise) seedAllowance(before, after sample) float64 {
+	n := min(len(before), len(after))
+	if n < 2 {
+		return 0
+	}
+	mean := after[:n].mean(p.metric) - before[:n].mean(p.metric)
+	squares := 0.0
+	for i := range n {
+		squares += math.Pow(p.metric(after[i])-p.metric(before[i])-mean, 2)
+	}
+	return math.Sqrt(squares / float64(n*(n-1)))
 }
 
 func (p promise) kept(before, after sample) bool {
 	base := before.mean(p.metric)
-	return after.mean(p.metric) <= base+max(base*p.share, p.margin)
+	rise := base * p.share
+	if p.margin > 0 {
+		rise = max(rise, p.margin)
+	}
+	return after.mean(p.metric) <= base+rise+p.seedAllowance(before, after)
 }

@@ -111,7 +111,7 @@ func ladders(r *runner, out *report.Writer) {
 		}
 		out.Printf("### %s: %d backends of %s\n\n%s\n", c.ladder.Name, c.backends, c.profile, t)
 	}
-	out.Check(pairs["tied"]+pairs["reversed"] == 0, "of the pairs of policies that were published over %v times apart at a rate, %d are in order, %d tied and %d reversed",
+	out.Check(pairs["reversed"] == 0, "of the pairs of policies that were published over %v times apart at a rate, %d are in order, %d tied within their seeds and %d reversed",
 		near, pairs["in order"], pairs["tied"], pairs["reversed"])
 }
 

@@ -55,7 +55,8 @@ func Run(ctx context.Context, o Options, out *report.Writer) error {
 	}
 	out.Printf("# Routing in virtual time\n\n"+preface, o.Seeds)
 	for i, s := range chosen {
-		out.Printf("\n## %s\n\n%s\n\n%s", s.name, s.intro, &pages[i])
+		out.Printf("\n## %s\n\n%s\n\n", s.name, s.intro)
+		out.Append(&pages[i])
 	}
 	return nil
 }
@@ -65,6 +66,8 @@ section says otherwise, there are eight backends and one node with the default p
 means of %d seeds, with the least and the largest in parentheses; those without had one seed. A
 workload's rate is the speed-up of the conversation trace, agent sessions side by side, or generated
 sessions a second.
+
+A check is "kept" or "BROKEN", and allows one standard error of the seeds' differences. A goal fails nothing.
 `
 
 // runner simulates setups, as many at a time as there are cores. It is safe for concurrent use.

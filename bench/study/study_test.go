@@ -37,6 +37,19 @@ func TestPromiseHoldsByItsShareOrItsMargin(t *testing.T) {
 	}
 }
 
+func TestPromiseAllowsOnlyForSeedsThatDisagree(t *testing.T) {
+	before := withTTFT(1, 2, 3)
+	if nearBest.kept(before, withTTFT(1.12, 2.12, 3.12)) {
+		t.Error("6 % more on every seed counts as within 5 %")
+	}
+	if !nearBest.kept(before, withTTFT(1, 2.36, 3)) {
+		t.Error("one seed of three breaks the promise")
+	}
+	if aheadOfBest.kept(before, before) || !aheadOfBest.kept(before, withTTFT(0.8, 1.8, 2.7)) {
+		t.Error("a promise to be ahead is judged wrongly")
+	}
+}
+
 func TestCellHasMeanAndSpread(t *testing.T) {
 	if got := withTTFT(1, 2, 6).cell(meanTTFT) + "; " + withTTFT(0.03561).cell(meanTTFT); got != "3.00 (1.00 to 6.00); 0.0356" {
 		t.Errorf("cells %q", got)
@@ -89,6 +102,9 @@ func TestComparisonHasItsRowAndVerdict(t *testing.T) {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the report lacks %q:\n%s", want, &out)
 		}
+	}
+	if !out.Broken {
+		t.Error("the broken promise does not fail the report")
 	}
 }
 
