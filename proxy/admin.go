@@ -13,17 +13,6 @@ import (
 	"kvca/state/ledger"
 )
 
-type (
-	// Status is the answer of /cluster/status.
-	Status = admin.Status
-	// BackendStatus is one backend in Status.
-	BackendStatus = admin.BackendStatus
-	// PrefixChange sums up the turns of one tenant and model that changed their own prefix.
-	PrefixChange = admin.PrefixChange
-	// Cluster is what the admin API needs of the node's cluster.
-	Cluster = admin.Cluster
-)
-
 // AdminConfig is what the admin API shows and changes.
 type AdminConfig struct {
 	Proxy  *Proxy
@@ -57,12 +46,13 @@ type AdminConfig struct {
 func NewAdmin(c AdminConfig) http.Handler {
 	p := c.Proxy
 	if c.Cluster == nil {
-		c.Cluster = admin.SingleNode(state.Member{Name: p.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}, p.pool)
+		self := state.Member{Name: p.config().Node, State: "alive", Boot: c.Boot, Link: "self", Client: c.Client, Admin: c.Admin}
+		c.Cluster = &singleNode{self: self, pool: p.pool}
 	}
 	handler := (&admin.API{
-		Pool: p.pool, Map: c.Map, Ledger: c.Ledger, BlockSize: p.router.BlockSize(), Cluster: c.Cluster, KVIndex: c.KVIndex,
+		Pool: p.pool, Cluster: c.Cluster, KVIndex: c.KVIndex,
 		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, Logger: p.services.Logger,
-		Ready: c.Ready, NodeStatus: c.nodeStatus, Explain: c.explain, Command: p.Trusted(),
+		Ready: c.Ready, Status: c.serveStatus, Explain: c.explain, Command: p.Trusted(),
 	}).Handler()
 	p.admin.Store(&handler)
 	return handler

@@ -21,27 +21,31 @@ import (
 	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/workers"
 	"kvca/proxy/kvlookup"
-	"kvca/state/blockmap"
-	"kvca/state/ledger"
 )
+
+// Cluster passes an operator's changes of the fleet on to the peers. Its methods may be called from
+// any goroutine.
+type Cluster interface {
+	Drained(id string, on bool)
+	// Added fails if the backend can't be sent to the peers.
+	Added(c backend.Config) error
+	Removed(id string)
+}
 
 // API is what the admin API shows and changes. KVIndex, Live and Record may be nil.
 type API struct {
-	Pool      *backend.Pool
-	Map       *blockmap.Map
-	Ledger    *ledger.Ledger
-	BlockSize int // bytes of CBR
-	Cluster   Cluster
-	KVIndex   *kvlookup.Client
-	Gatherer  prometheus.Gatherer
-	Live      *dashboard.History
-	Record    http.HandlerFunc
-	Logger    *slog.Logger
+	Pool     *backend.Pool
+	Cluster  Cluster
+	KVIndex  *kvlookup.Client
+	Gatherer prometheus.Gatherer
+	Live     *dashboard.History
+	Record   http.HandlerFunc
+	Logger   *slog.Logger
 
 	// Ready reports whether the node may be sent requests.
 	Ready func() bool
-	// NodeStatus returns the members of Status that the fields above don't tell.
-	NodeStatus func() Status
+	// Status answers /cluster/status.
+	Status http.HandlerFunc
 	// Explain and Command are doors to the request path: for /explain, and for control requests.
 	Explain http.HandlerFunc
 	Command http.Handler
@@ -53,7 +57,7 @@ func (a *API) Handler() http.Handler {
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.HandleFunc("GET /readyz", a.readyz)
 	mux.Handle("GET /metrics", MetricsHandler(a.Gatherer))
-	mux.HandleFunc("GET /cluster/status", a.status)
+	mux.HandleFunc("GET /cluster/status", a.Status)
 	mux.HandleFunc("GET /backends", a.backends)
 	mux.HandleFunc("POST /backends", a.addBackend)
 	mux.HandleFunc("DELETE /backends/{id}", a.change(a.remove))

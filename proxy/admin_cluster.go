@@ -1,4 +1,4 @@
-package admin
+package proxy
 
 import (
 	"kvca/proxy/backend"
@@ -25,9 +25,7 @@ type Cluster interface {
 	Status() state.ClusterStatus
 }
 
-// SingleNode returns the cluster of a node that has no peers and opens no ports for any.
-func SingleNode(self state.Member, pool *backend.Pool) Cluster { return &singleNode{self, pool} }
-
+// singleNode is the cluster of a node that has no peers and opens no ports for any.
 type singleNode struct {
 	self state.Member
 	pool *backend.Pool

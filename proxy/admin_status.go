@@ -1,4 +1,4 @@
-package admin
+package proxy
 
 import (
 	"net/http"
@@ -69,9 +69,10 @@ type reservations struct {
 	Degraded uint64 `json:"degraded"` // of this node's, decided without an owner
 }
 
-func (a *API) status(w http.ResponseWriter, _ *http.Request) {
-	s, cluster := a.NodeStatus(), a.Cluster.Status()
-	counters := a.Ledger.Counters()
+func (c *AdminConfig) serveStatus(w http.ResponseWriter, _ *http.Request) {
+	s := c.nodeStatus()
+	cluster := c.Cluster.Status()
+	counters := c.Ledger.Counters()
 	if len(cluster.Members) > 0 {
 		cluster.Members[0].Ready = s.Ready // a node that drains is not, whatever the cluster holds
 		cluster.Members[0].Version = s.Version
@@ -80,21 +81,21 @@ func (a *API) status(w http.ResponseWriter, _ *http.Request) {
 		cluster.Divergence = map[string]int64{}
 	}
 	s.Members = cluster.Members
-	s.Backends = a.backendStatus(&cluster)
-	s.BlockMap = a.blockMapStatus()
-	s.Index = a.KVIndex.Status()
-	s.Reservations = reservations{Held: a.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded}
+	s.Backends = c.backendStatus(&cluster)
+	s.BlockMap = c.blockMapStatus()
+	s.Index = c.KVIndex.Status()
+	s.Reservations = reservations{Held: c.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded}
 	s.Divergence = cluster.Divergence
-	s.Limits = a.Cluster.Limits(maxListedLimits)
+	s.Limits = c.Cluster.Limits(maxListedLimits)
 	apierror.WriteJSON(w, http.StatusOK, s)
 }
 
-func (a *API) backendStatus(cluster *state.ClusterStatus) []BackendStatus {
-	blockSize := int64(a.BlockSize)
-	all := a.Pool.Status()
+func (c *AdminConfig) backendStatus(cluster *state.ClusterStatus) []BackendStatus {
+	blockSize := int64(c.Proxy.router.BlockSize())
+	all := c.Proxy.pool.Status()
 	novelOf := make(map[string]int64, len(all))
-	for _, b := range a.Pool.All() {
-		novelOf[b.ID] = a.Ledger.Load(b.Slot).Novel
+	for _, b := range c.Proxy.pool.All() {
+		novelOf[b.ID] = c.Ledger.Load(b.Slot).Novel
 	}
 	list := make([]BackendStatus, 0, len(all))
 	for _, s := range all {
@@ -113,8 +114,8 @@ func (a *API) backendStatus(cluster *state.ClusterStatus) []BackendStatus {
 	return list
 }
 
-func (a *API) blockMapStatus() blockMapStatus {
-	s := a.Map.Stats()
+func (c *AdminConfig) blockMapStatus() blockMapStatus {
+	s := c.Map.Stats()
 	return blockMapStatus{
 		Blocks: s.Blocks, Locations: s.Locations, Tentative: s.Tentative,
 		Bytes: s.Bytes, MaxBytes: s.MaxBytes, Expired: s.Expired, Evicted: s.Evicted + s.MirrorEvicted,
