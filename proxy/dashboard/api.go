@@ -200,7 +200,7 @@ func queryNumber(q url.Values, name string, absent uint64) (uint64, error) {
 func badParameter(w http.ResponseWriter, code string, err error) {
 	param := strings.TrimPrefix(code, "invalid_")
 	writeStatus(w, http.StatusBadRequest, map[string]any{"error": map[string]string{
-		"message": "The parameter " + param + " can't be: " + err.Error() + ".",
+		"message": "The parameter " + param + " is invalid: " + err.Error() + ".",
 		"type":    "invalid_request_error", "param": param, "code": code,
 	}})
 }
