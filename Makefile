@@ -117,8 +117,19 @@ operate: build ## Test rolling restarts, rate limits over eight nodes, and a sat
 EARLIER ?= db6a8f5
 NODES ?= 8
 
+# The release whose flags, routes, metrics and exported Go names must keep working: 0.2.0.
+PROMISED ?= 94f437c
+APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
+
+$(TOOLS)/apidiff:
+	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
+
 .PHONY: mixed
-mixed: build ## Nodes of an earlier version and of this one in one cluster, under load; EARLIER=COMMIT for another one.
+mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.2.0, then run a cluster of two versions; EARLIER=COMMIT chooses the other.
+	rm -rf bin/earlier && mkdir -p bin/earlier
+	git archive $(PROMISED) | tar -x -C bin/earlier
+	cd bin/earlier && CGO_ENABLED=0 $(GO) build -trimpath -o ../kvca-earlier ./cmd/kvca
+	$(GO) run ./bench/internal/compat -release bin/kvca-earlier -release-tree bin/earlier -apidiff $(TOOLS)/apidiff
 	rm -rf bin/earlier && mkdir -p bin/earlier
 	git archive $(EARLIER) | tar -x -C bin/earlier
 	cd bin/earlier && CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(EARLIER)" -o ../kvca-earlier ./cmd/kvca
