@@ -1,0 +1,875 @@
+# Edit this file by hand. go test ./cmd/kvca -run OpenAPI compares it with a running node.
+openapi: 3.1.0
+info:
+  title: KVCA admin API
+  version: "1"
+  license: { name: Apache-2.0, identifier: Apache-2.0 }
+  description: >-
+    Status, metrics and changes of the fleet; admin-api.md explains them. Any operation that is not
+    open to all may also answer 401 or 403 with an Error. Each GET also takes HEAD. Later versions
+    may add members.
+servers:
+  - url: http://127.0.0.1:8081
+security:
+  - {} # a node without --admin-token-file
+  - adminToken: []
+paths:
+  /:
+    get: { summary: The dashboard, security: [], responses: { "200": { description: The page., content: { text/html: {} } } } }
+  /healthz:
+    get: { summary: Liveness, security: [], responses: { "200": { description: The process serves., content: { text/plain: {} } } } }
+  /readyz:
+    get:
+      summary: Readiness
+      security: []
+      responses:
+        "200": { description: Ready., content: { text/plain: {} } }
+        "503": { description: Starting or draining., content: { text/plain: {} } }
+  /metrics:
+    get: { summary: Prometheus metrics, responses: { "200": { description: See metrics.md., content: { text/plain: {} } } } }
+  /cluster/status:
+    get:
+      summary: This node's view of the cluster
+      responses:
+        "200": { description: The status., content: { application/json: { schema: { $ref: "#/components/schemas/Status" } } } }
+  /backends:
+    get:
+      summary: List the backends
+      responses:
+        "200": { description: The backends., content: { application/json: { schema: { $ref: "#/components/schemas/BackendList" } } } }
+    post:
+      summary: Add a backend on all nodes
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/NewBackend" } } } }
+      responses:
+        "201": { description: Added., content: { application/json: { schema: { $ref: "#/components/schemas/AddedBackend" } } } }
+        "400": { description: The body is invalid., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+        "409": { description: The id is taken., content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } } }
+  /backends/{id}:
+    delete:
+      summary: Remove a backend on all nodes
+      parameters:
+        - { name: id, in: path, required: true, schema: { type: string }, description: The backend's id. }
+      responses:
+        "204": { description: Done. }
+        "404":
+          description: No backend has this id.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /backends/{id}/drain:
+    post:
+      summary: Stop new requests to a backend, on all nodes
+      parameters:
+        - { name: id, in: path, required: true, schema: { type: string }, description: The backend's id. }
+      responses:
+        "204": { description: Done. }
+        "404":
+          description: No backend has this id.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /backends/{id}/undrain:
+    post:
+      summary: Resume requests to a backend, on all nodes
+      parameters:
+        - { name: id, in: path, required: true, schema: { type: string }, description: The backend's id. }
+      responses:
+        "204": { description: Done. }
+        "404":
+          description: No backend has this id.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /explain:
+    post:
+      summary: The decision that a request body would get
+      parameters:
+        - { name: endpoint, in: query, schema: { type: string }, description: A path of the client API; default /v1/chat/completions. }
+        - { name: tenant, in: query, schema: { type: string }, description: The tenant whose settings apply. }
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/AnyObject" } } } }
+      responses:
+        "200": { description: The decision., content: { application/json: { schema: { $ref: "#/components/schemas/Explanation" } } } }
+        "400":
+          description: The endpoint or the body is invalid.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+        default:
+          description: The error that a real request would get.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /internal/kv-index:
+    get:
+      summary: One page of the KV index
+      parameters:
+        - { name: model, in: query, schema: { type: string }, description: Only this model. }
+        - { name: worker, in: query, schema: { type: string }, description: Only this backend id. }
+        - { name: tier, in: query, schema: { type: string }, description: "gpu, cpu, ssd or remote." }
+        - { name: limit, in: query, schema: { type: integer }, description: "1 to 1000." }
+        - { name: cursor, in: query, schema: { type: string }, description: The member next of the previous page. }
+      responses:
+        "200": { description: The page., content: { application/json: { schema: { $ref: "#/components/schemas/KVIndexPage" } } } }
+        "400":
+          description: A parameter is invalid.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+        "404":
+          description: No backend has the id in worker.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /live:
+    get:
+      summary: Up to ten minutes of traffic
+      parameters:
+        - { name: since, in: query, schema: { type: integer }, description: Unix time in seconds. }
+        - { name: scope, in: query, schema: { type: string }, description: "node, the default, or cluster." }
+      responses:
+        "200": { description: The traffic., content: { application/json: { schema: { $ref: "#/components/schemas/Live" } } } }
+        "400":
+          description: A parameter is invalid.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /decisions:
+    get:
+      summary: This node's newest decisions
+      parameters:
+        - { name: after, in: query, schema: { type: integer }, description: Only those after this seq. }
+        - { name: limit, in: query, schema: { type: integer }, description: "1 to 200." }
+        - { name: seq, in: query, schema: { type: integer }, description: "Only this one, with its candidates." }
+        - { name: details, in: query, schema: { type: boolean }, description: Include the candidates. }
+      responses:
+        "200": { description: Oldest first., content: { application/json: { schema: { $ref: "#/components/schemas/DecisionList" } } } }
+        "400":
+          description: A parameter is invalid.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /record:
+    post:
+      summary: For kvca record only; its members may change
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/AnyObject" } } } }
+      responses:
+        "200":
+          description: A batch of requests for each node.
+          content: { application/json: { schema: { $ref: "#/components/schemas/AnyObject" } } }
+        "400":
+          description: The cursors are invalid.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Error" } } }
+  /debug/pprof/:
+    get:
+      summary: Index of Go's profiles, which are below this path
+      responses:
+        "200": { description: The index., content: { text/html: {} } }
+  /liveness:
+    get:
+      summary: Liveness, for other routers' scripts
+      responses:
+        "200": { description: The process serves., content: { text/plain: {} } }
+  /health:
+    get:
+      summary: Readiness without backends, for other routers' scripts
+      responses:
+        "200": { description: Ready., content: { text/plain: {} } }
+        "503": { description: Starting or draining., content: { text/plain: {} } }
+        "508": { description: The gateway is its own backend., content: { text/plain: {} } }
+  /readiness: { $ref: "#/components/pathItems/Readiness" }
+  /health_generate: { $ref: "#/components/pathItems/Readiness" }
+  /workers:
+    get:
+      summary: List the backends as workers
+      responses:
+        "200": { description: The workers., content: { application/json: { schema: { $ref: "#/components/schemas/WorkerList" } } } }
+    post:
+      summary: Add a worker on all nodes
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/NewWorker" } } } }
+      responses:
+        "200": { description: Added., content: { application/json: { schema: { $ref: "#/components/schemas/WorkerChange" } } } }
+        "400":
+          description: The body is invalid.
+          content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } }
+  /workers/{worker}:
+    get:
+      summary: One worker
+      parameters:
+        - { name: worker, in: path, required: true, schema: { type: string }, description: "An id, or a percent-encoded URL." }
+      responses:
+        "200": { description: The worker., content: { application/json: { schema: { $ref: "#/components/schemas/Worker" } } } }
+        "404": { description: No such worker., content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } } }
+    delete:
+      summary: Remove a worker on all nodes
+      parameters:
+        - { name: worker, in: path, required: true, schema: { type: string }, description: "An id, or a percent-encoded URL." }
+      responses:
+        "200": { description: Removed., content: { application/json: { schema: { $ref: "#/components/schemas/WorkerChange" } } } }
+        "404": { description: No such worker., content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } } }
+  /list_workers:
+    get:
+      summary: List the workers' URLs
+      responses:
+        "200": { description: The URLs., content: { application/json: { schema: { $ref: "#/components/schemas/WorkerURLs" } } } }
+  /add_worker:
+    post:
+      summary: Add a worker on all nodes
+      parameters:
+        - { name: url, in: query, required: true, schema: { type: string }, description: The engine's URL. }
+      responses:
+        "200": { description: Added., content: { text/plain: {} } }
+        "400":
+          description: The URL is invalid.
+          content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } }
+  /remove_worker:
+    post:
+      summary: Remove a worker on all nodes
+      parameters:
+        - { name: url, in: query, required: true, schema: { type: string }, description: The engine's URL. }
+      responses:
+        "200": { description: Removed., content: { text/plain: {} } }
+        "404": { description: No such worker., content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } } }
+  /get_loads:
+    get:
+      summary: Requests in flight, by worker
+      responses:
+        "200": { description: The loads., content: { application/json: { schema: { $ref: "#/components/schemas/WorkerLoads" } } } }
+  /model_info: { $ref: "#/components/pathItems/ModelInfo" }
+  /get_model_info: { $ref: "#/components/pathItems/ModelInfo" }
+  /server_info: { $ref: "#/components/pathItems/ServerInfo" }
+  /get_server_info: { $ref: "#/components/pathItems/ServerInfo" }
+  /flush_cache: { $ref: "#/components/pathItems/Control" }
+  /reset_prefix_cache: { $ref: "#/components/pathItems/Control" }
+  /reset_mm_cache: { $ref: "#/components/pathItems/Control" }
+  /reset_encoder_cache: { $ref: "#/components/pathItems/Control" }
+  /update_weights_from_disk: { $ref: "#/components/pathItems/Control" }
+  /update_weights_from_tensor: { $ref: "#/components/pathItems/Control" }
+  /update_weights_from_distributed: { $ref: "#/components/pathItems/Control" }
+  /update_weights_from_ipc: { $ref: "#/components/pathItems/Control" }
+  /update_weights: { $ref: "#/components/pathItems/Control" }
+  /end_weight_update: { $ref: "#/components/pathItems/Control" }
+  /finish_weight_update: { $ref: "#/components/pathItems/Control" }
+  /begin_weight_update: { $ref: "#/components/pathItems/Control" }
+  /start_weight_update: { $ref: "#/components/pathItems/Control" }
+  /update_weight_version: { $ref: "#/components/pathItems/Control" }
+  /load_lora_adapter: { $ref: "#/components/pathItems/Control" }
+  /load_lora_adapter_from_tensors: { $ref: "#/components/pathItems/Control" }
+  /unload_lora_adapter: { $ref: "#/components/pathItems/Control" }
+  /v1/load_lora_adapter: { $ref: "#/components/pathItems/Control" }
+  /v1/unload_lora_adapter: { $ref: "#/components/pathItems/Control" }
+  /abort_request: { $ref: "#/components/pathItems/Control" }
+  /abort_requests: { $ref: "#/components/pathItems/Control" }
+  /pause_generation: { $ref: "#/components/pathItems/Control" }
+  /continue_generation: { $ref: "#/components/pathItems/Control" }
+  /pause: { $ref: "#/components/pathItems/Control" }
+  /resume: { $ref: "#/components/pathItems/Control" }
+  /release_memory_occupation: { $ref: "#/components/pathItems/Control" }
+  /resume_memory_occupation: { $ref: "#/components/pathItems/Control" }
+  /sleep: { $ref: "#/components/pathItems/Control" }
+  /wake_up: { $ref: "#/components/pathItems/Control" }
+  /start_profile: { $ref: "#/components/pathItems/Control" }
+  /stop_profile: { $ref: "#/components/pathItems/Control" }
+components:
+  securitySchemes:
+    adminToken: { type: http, scheme: bearer }
+  pathItems:
+    Readiness:
+      get:
+        summary: Readiness that needs a healthy backend
+        responses:
+          "200": { description: Ready., content: { application/json: { schema: { $ref: "#/components/schemas/Readiness" } } } }
+          "503": { description: Not ready., content: { application/json: { schema: { $ref: "#/components/schemas/Readiness" } } } }
+    ModelInfo:
+      get:
+        summary: One engine's description of its model
+        parameters:
+          - { name: model, in: query, schema: { type: string }, description: Ask an engine of this model. }
+        responses:
+          "200":
+            description: Without secrets.
+            content: { application/json: { schema: { $ref: "#/components/schemas/ModelInfo" } } }
+          "502":
+            description: The engine failed.
+            content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } }
+          "503":
+            description: No healthy engine.
+            content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } }
+    ServerInfo:
+      get:
+        summary: One engine's description of itself
+        parameters:
+          - { name: model, in: query, schema: { type: string }, description: Ask an engine of this model. }
+        responses:
+          "200":
+            description: Without secrets.
+            content: { application/json: { schema: { $ref: "#/components/schemas/ServerInfo" } } }
+          "502":
+            description: The engine failed.
+            content: { application/json: { schema: { $ref: "#/components/schemas/FlatError" } } }
+    Control:
+      post:
+        summary: Send a control request to the engines; see migrate.md
+        requestBody: { required: false, content: { application/json: { schema: { $ref: "#/components/schemas/AnyObject" } } } }
+        responses:
+          "200":
+            description: All succeeded.
+            content: { application/json: { schema: { $ref: "#/components/schemas/ControlReport" } } }
+          "502":
+            description: At least one failed.
+            content: { application/json: { schema: { $ref: "#/components/schemas/ControlReport" } } }
+          default: { description: "A report with the engines' common 4xx status, or the gateway's own error." }
+  schemas:
+    Status:
+      type: object
+      required: [node, cluster, version, ready, in_flight, members, backends, block_map, index, reservations, divergence, queue]
+      properties:
+        node: { type: string }
+        cluster: { type: string }
+        version: { type: string }
+        ready: { type: boolean }
+        in_flight: { type: integer }
+        members: { type: array, items: { $ref: "#/components/schemas/Member" } }
+        backends: { type: array, items: { $ref: "#/components/schemas/ClusterBackend" } }
+        block_map:
+          type: object
+          required: [blocks, locations, tentative, bytes, max_bytes, expired, evicted]
+          properties:
+            blocks: { type: integer }
+            locations: { type: integer }
+            tentative: { type: integer }
+            bytes: { type: integer }
+            max_bytes: { type: integer }
+            expired: { type: integer }
+            evicted: { type: integer }
+        index: { $ref: "#/components/schemas/KVIndexStatus" }
+        reservations:
+          type: object
+          required: [held, granted, refused, degraded]
+          properties:
+            held: { type: integer }
+            granted: { type: integer }
+            refused: { type: integer }
+            degraded: { type: integer }
+        divergence:
+          type: [object, "null"]
+          additionalProperties: { type: integer }
+          description: "By peer: locations that it had and this node lacked at the last comparison."
+        limits: { type: array, items: { $ref: "#/components/schemas/Limit" } }
+        queue:
+          type: object
+          required: [waiting]
+          properties:
+            waiting: { type: integer }
+        prefix_changes:
+          type: array
+          items:
+            type: object
+            required: [model, where, requests, lost_tokens]
+            properties:
+              model: { type: string }
+              tenant: { type: string }
+              where: { type: string }
+              requests: { type: integer }
+              lost_tokens: { type: integer }
+        discovery: { type: array, items: { $ref: "#/components/schemas/DiscoverySource" } }
+        not_ready: { type: string, description: What the node lacks that its peers have. }
+    Member:
+      type: object
+      required: [name, address, state, ready, boot, lag_ms, dirty, link, rtt_ms, owned, held, client, admin, version, differs]
+      properties:
+        name: { type: string }
+        address: { type: string }
+        state: { type: string, description: "alive, suspect, left, dead, or waiting for a place in a full cluster." }
+        ready: { type: boolean }
+        boot: { type: string }
+        lag_ms: { type: number, description: How long the last block learned here took to reach the peer. }
+        dirty: { type: boolean, description: The peer missed updates and is being repaired. }
+        link: { type: string, description: "up, down or self." }
+        rtt_ms: { type: number }
+        owned: { type: integer, description: Backends that it owns. }
+        held: { type: integer, description: Its reservations on this node's backends. }
+        client: { type: string }
+        admin: { type: string }
+        version: { type: string }
+        differs: { type: string, description: Settings that differ from this node's. }
+        fallback: { type: string, description: "For a live member without a link: gossip or none." }
+    SourcedInteger:
+      type: object
+      required: [value, from]
+      properties:
+        value: { type: integer }
+        from: { type: string }
+    Capacity:
+      type: object
+      required: [kind]
+      properties:
+        kind:
+          type: object
+          required: [value, from]
+          properties:
+            value: { type: string }
+            from: { type: string }
+        tokens: { $ref: "#/components/schemas/SourcedInteger" }
+        gpu_tokens: { type: integer }
+        slots: { $ref: "#/components/schemas/SourcedInteger" }
+        shared_context: { $ref: "#/components/schemas/SourcedInteger" }
+        saves_slots: { type: boolean }
+        prefill_tokens_per_s: { $ref: "#/components/schemas/SourcedInteger" }
+        loaded_models:
+          type: object
+          required: [value, from]
+          properties:
+            value: { type: [array, "null"], items: { type: string } }
+            from: { type: string }
+        no_autoload: { type: boolean }
+    ClusterBackend:
+      type: object
+      required: [id, url, learned, models, health, standing, breaker, active, running, waiting, kv_usage, cache_tokens, block_tokens, weight, speed, role, owner, generation, novel_blocks, peers]
+      properties:
+        id: { type: string }
+        url: { type: string }
+        learned: { type: boolean, description: A peer configured it. }
+        models: { type: [array, "null"], items: { type: string } }
+        health: { type: string }
+        standing: { type: string }
+        breaker: { type: string }
+        active: { type: integer, description: Requests reserved by all nodes. }
+        running: { type: number, description: As the engine reports. }
+        waiting: { type: number, description: As the engine reports. }
+        kv_usage: { type: number }
+        cache_tokens: { type: integer }
+        block_tokens: { type: integer }
+        lora_adapters: { type: array, items: { type: string } }
+        last_error: { type: string }
+        reason: { type: string }
+        zone: { type: string }
+        weight: { type: number }
+        speed: { type: number }
+        role: { type: string }
+        role_waits_for: { type: array, items: { type: string } }
+        kv_transfer: { type: string }
+        engine_version: { type: string }
+        transfers_paused: { type: boolean }
+        capacity: { $ref: "#/components/schemas/Capacity" }
+        owner: { type: string, description: The node that counts its load. }
+        generation: { type: integer, description: How often its cache was found lost. }
+        novel_blocks: { type: integer, description: Uncached blocks reserved by all nodes. }
+        peers: { type: [object, "null"], additionalProperties: { type: string }, description: Its health as each peer sees it. }
+    EventSource:
+      type: object
+      required: [backend, rank, by, state, blocks, block_size, problem, batches, events, gaps, replays, resets, damaged, dropped]
+      properties:
+        backend: { type: string }
+        rank: { type: integer }
+        by: { type: string }
+        state: { type: string }
+        blocks: { type: integer }
+        block_size: { type: integer }
+        problem: { type: string }
+        batches: { type: integer }
+        events: { type: integer }
+        gaps: { type: integer }
+        replays: { type: integer }
+        resets: { type: [object, "null"], additionalProperties: { type: integer } }
+        damaged: { type: integer }
+        dropped: { type: integer }
+    KVIndexStatus:
+      type: object
+      required: [status, entries, blocks, bytes, max_bytes, dropped, sources, tokenizers, lost, distrusted]
+      properties:
+        status: { type: string }
+        entries: { type: integer }
+        blocks: { type: integer }
+        bytes: { type: integer }
+        max_bytes: { type: integer }
+        dropped: { type: integer }
+        sources: { type: array, items: { $ref: "#/components/schemas/EventSource" } }
+        tokenizers:
+          type: array
+          items:
+            type: object
+            required: [model, way, problem, ways]
+            properties:
+              model: { type: string }
+              way: { type: string }
+              problem: { type: string }
+              ways: { type: [object, "null"], additionalProperties: { type: string } }
+        lost: { type: [array, "null"], items: { type: string } }
+        distrusted: { type: [array, "null"], items: { type: string } }
+    Rates:
+      type: object
+      required: [requests_per_second, tokens_per_second, concurrent]
+      properties:
+        requests_per_second: { type: number }
+        tokens_per_second: { type: number }
+        concurrent: { type: integer }
+    Limit:
+      type: object
+      required: [tenant, owner, limit, here]
+      properties:
+        tenant: { type: string }
+        model: { type: string }
+        owner: { type: string }
+        limit: { $ref: "#/components/schemas/Rates" }
+        here: { $ref: "#/components/schemas/Rates" }
+        cluster: { $ref: "#/components/schemas/Rates" }
+        degraded: { type: boolean }
+    DiscoverySource:
+      type: object
+      required: [source, state, backends]
+      properties:
+        source: { type: string }
+        state: { type: string }
+        backends: { type: integer }
+        last_answer: { type: string }
+        error: { type: string }
+        borrowed_from: { type: string }
+        models: { type: array, items: { type: string } }
+    Backend:
+      type: object
+      required: [id, url, learned, models, health, standing, breaker, generation, active, running, waiting, kv_usage, cache_tokens, block_tokens, weight, speed, role]
+      properties:
+        id: { type: string }
+        url: { type: string }
+        learned: { type: boolean }
+        models: { type: [array, "null"], items: { type: string } }
+        health: { type: string }
+        standing: { type: string }
+        breaker: { type: string }
+        generation: { type: integer }
+        active: { type: integer }
+        running: { type: number }
+        waiting: { type: number }
+        kv_usage: { type: number }
+        cache_tokens: { type: integer }
+        block_tokens: { type: integer }
+        lora_adapters: { type: array, items: { type: string } }
+        last_error: { type: string }
+        reason: { type: string }
+        zone: { type: string }
+        weight: { type: number }
+        speed: { type: number }
+        role: { type: string }
+        role_waits_for: { type: array, items: { type: string } }
+        kv_transfer: { type: string }
+        engine_version: { type: string }
+        transfers_paused: { type: boolean }
+        capacity: { $ref: "#/components/schemas/Capacity" }
+    Explanation:
+      type: object
+      required: [phase, policy, reason, chain_blocks, matched_blocks, novel_blocks, backend, owner, degraded, block_unit, candidates]
+      properties:
+        phase: { type: string }
+        policy: { type: string }
+        reason: { type: string }
+        chain_blocks: { type: integer }
+        matched_blocks: { type: integer }
+        novel_blocks: { type: integer }
+        backend: { type: string }
+        owner: { type: string }
+        degraded: { type: boolean }
+        block_unit: { type: string }
+        index: { type: string }
+        fallback: { type: string }
+        session: { type: string }
+        prefill: { type: string }
+        prefix_change: { type: string }
+        predicted_cached_tokens: { type: integer }
+        candidates: { type: array, items: { $ref: "#/components/schemas/Candidate" } }
+        cached_tokens:
+          type: object
+          additionalProperties:
+            type: object
+            required: [predicted, reported, answers, less, more]
+            properties:
+              predicted: { type: integer }
+              reported: { type: integer }
+              answers: { type: integer }
+              less: { type: integer }
+              more: { type: integer }
+        note: { type: string, description: Why a real request may get another decision. }
+    Candidate:
+      type: object
+      required: [backend, eligible, why, matched_blocks, index, load, cost]
+      properties:
+        backend: { type: string }
+        eligible: { type: boolean }
+        why: { type: string }
+        matched_blocks: { type: integer }
+        index: { type: string }
+        load: { type: number }
+        cost: { type: number }
+    KVIndexPage:
+      type: object
+      required: [block_count, blocks, models, status]
+      properties:
+        block_count: { type: integer }
+        blocks:
+          type: array
+          items:
+            type: object
+            required: [model, tier, token_count, token_sample, workers]
+            properties:
+              model: { type: string }
+              tier: { type: string }
+              token_count: { type: integer }
+              token_sample: { type: [array, "null"], items: { type: integer } }
+              workers: { type: [array, "null"], items: { type: string } }
+        models: { type: [array, "null"], items: { type: string } }
+        next: { type: string, description: The cursor of the next page. }
+        status: { type: string, description: "disabled, learning, live or lost." }
+    Second:
+      type: object
+      required: [second, requests, errors, refused, degraded, prompt_tokens, cached_tokens, output_tokens, ttft_p50_ms, ttft_p90_ms, in_flight, queued, reasons]
+      properties:
+        second: { type: integer, description: Unix time. }
+        requests: { type: integer }
+        errors: { type: integer, description: Status 500 and above. }
+        refused: { type: integer, description: Status 400 to 499. }
+        degraded: { type: integer }
+        prompt_tokens: { type: integer }
+        cached_tokens: { type: integer }
+        output_tokens: { type: integer }
+        ttft_p50_ms: { type: [number, "null"] }
+        ttft_p90_ms: { type: [number, "null"] }
+        in_flight: { type: integer }
+        queued: { type: integer }
+        reasons: { type: [object, "null"], additionalProperties: { type: integer } }
+    Minute:
+      type: object
+      required: [over_s, requests, errors, refused, degraded, prompt_tokens, cached_tokens, output_tokens, ttft_p50_ms, ttft_p90_ms, in_flight, queued, reasons]
+      properties:
+        over_s: { type: integer }
+        requests: { type: integer }
+        errors: { type: integer }
+        refused: { type: integer }
+        degraded: { type: integer }
+        prompt_tokens: { type: integer }
+        cached_tokens: { type: integer }
+        output_tokens: { type: integer }
+        ttft_p50_ms: { type: [number, "null"] }
+        ttft_p90_ms: { type: [number, "null"] }
+        in_flight: { type: integer }
+        queued: { type: integer }
+        reasons: { type: [object, "null"], additionalProperties: { type: integer } }
+    RecentDecision:
+      type: object
+      required: [seq, time, request_id, endpoint, model, status, attempts, streamed, body_bytes, ttft_ms, duration_ms, gateway_ms, queued_ms, prompt_tokens, cached_tokens, output_tokens, decision, candidates_listed, candidates_left_out]
+      properties:
+        seq: { type: integer }
+        time: { type: string }
+        request_id: { type: string }
+        trace: { type: string }
+        endpoint: { type: string }
+        model: { type: string }
+        alias: { type: string }
+        tenant: { type: string }
+        status: { type: integer }
+        code: { type: string }
+        attempts: { type: integer }
+        streamed: { type: boolean }
+        body_bytes: { type: integer }
+        ttft_ms: { type: number }
+        duration_ms: { type: number }
+        gateway_ms: { type: number }
+        queued_ms: { type: number }
+        prompt_tokens: { type: integer }
+        cached_tokens: { type: integer }
+        output_tokens: { type: integer }
+        decision: { $ref: "#/components/schemas/Decision" }
+        candidates_listed: { type: integer }
+        candidates_left_out: { type: integer }
+    Decision:
+      type: object
+      required: [phase, policy, reason, chain_blocks, matched_blocks, novel_blocks, backend, owner, degraded, block_unit, candidates]
+      properties:
+        phase: { type: string }
+        policy: { type: string }
+        reason: { type: string }
+        chain_blocks: { type: integer }
+        matched_blocks: { type: integer }
+        novel_blocks: { type: integer }
+        backend: { type: string }
+        owner: { type: string }
+        degraded: { type: boolean }
+        block_unit: { type: string }
+        index: { type: string }
+        fallback: { type: string }
+        session: { type: string }
+        prefill: { type: string }
+        prefix_change: { type: string }
+        predicted_cached_tokens: { type: integer }
+        candidates: { type: array, items: { $ref: "#/components/schemas/Candidate" } }
+    ModelMinute:
+      type: object
+      required: [model, requests, errors, refused, degraded, prompt_tokens, cached_tokens, output_tokens, ttft_p50_ms, ttft_p90_ms, in_flight, queued, reasons]
+      properties:
+        model: { type: string }
+        requests: { type: integer }
+        errors: { type: integer }
+        refused: { type: integer }
+        degraded: { type: integer }
+        prompt_tokens: { type: integer }
+        cached_tokens: { type: integer }
+        output_tokens: { type: integer }
+        ttft_p50_ms: { type: [number, "null"] }
+        ttft_p90_ms: { type: [number, "null"] }
+        in_flight: { type: integer }
+        queued: { type: integer }
+        reasons: { type: [object, "null"], additionalProperties: { type: integer } }
+    Live:
+      type: object
+      required: [now, window_s, last_minute, seconds, models, nodes]
+      properties:
+        now: { type: integer }
+        window_s: { type: integer }
+        last_minute: { $ref: "#/components/schemas/Minute" }
+        seconds: { type: array, items: { $ref: "#/components/schemas/Second" } }
+        models: { type: array, items: { $ref: "#/components/schemas/ModelMinute" } }
+        nodes: { type: integer }
+        missing_nodes: { type: array, items: { type: string }, description: Nodes that did not answer. }
+    NewBackend:
+      type: object
+      required: [url]
+      properties:
+        url: { type: string }
+        id: { type: string }
+        weight: { type: number }
+        models: { type: array, items: { type: string } }
+        cache_tokens: { type: integer }
+        slots: { type: integer }
+        events: { type: string }
+        zone: { type: string }
+        role: { type: string }
+        kv_transfer: { type: string }
+        bootstrap_port: { type: integer }
+    Error:
+      type: object
+      required: [error]
+      properties:
+        error:
+          type: object
+          required: [message, type, param, code]
+          properties:
+            message: { type: string }
+            type: { type: string }
+            param: { type: [string, "null"] }
+            code: { type: string, description: Stable; see errors.md. }
+    FlatError:
+      type: object
+      required: [error, error_type, code]
+      properties:
+        error: { type: string }
+        error_type: { type: string }
+        code: { type: string }
+    Worker:
+      type: object
+      required: [id, url, model_id, worker_type, is_healthy, load, connection_mode, priority, cost, metadata, disable_health_check]
+      properties:
+        id: { type: string }
+        url: { type: string }
+        model_id: { type: string }
+        worker_type: { type: string }
+        is_healthy: { type: boolean }
+        load: { type: integer }
+        connection_mode: { type: string }
+        priority: { type: integer }
+        cost: { type: number }
+        metadata: { type: object, additionalProperties: { type: string } }
+        disable_health_check: { type: boolean }
+    WorkerChange:
+      type: object
+      required: [success, status, worker_id, url, location, message]
+      properties:
+        success: { type: boolean }
+        status: { type: string }
+        worker_id: { type: string }
+        url: { type: string }
+        location: { type: string }
+        message: { type: string }
+    Readiness:
+      type: object
+      required: [status, healthy_workers, total_workers]
+      properties:
+        status: { type: string }
+        healthy_workers: { type: integer }
+        total_workers: { type: integer }
+        reason: { type: string }
+    EngineResult:
+      type: object
+      required: [success]
+      properties:
+        backend: { type: string }
+        worker: { type: string }
+        success: { type: boolean }
+        status: { type: integer }
+        response: { description: "The engine's JSON, or its text as a string." }
+        error: { type: string }
+    ControlReport:
+      type: object
+      required: [success, status, message, results, total_workers]
+      properties:
+        success: { type: boolean }
+        status: { type: string }
+        message: { type: string }
+        results: { type: array, items: { $ref: "#/components/schemas/EngineResult" } }
+        total_workers: { type: integer }
+        workers_flushed: { type: integer }
+        total_http_workers: { type: integer }
+        error: { type: string }
+        failed: { type: array, items: { $ref: "#/components/schemas/EngineResult" } }
+      additionalProperties: { description: "After a success, the first engine's own members." }
+    BackendList:
+      type: object
+      required: [backends]
+      properties:
+        backends: { type: array, items: { $ref: "#/components/schemas/Backend" } }
+    AddedBackend:
+      type: object
+      required: [id, url, state]
+      properties:
+        id: { type: string }
+        url: { type: string }
+        state: { type: string }
+    DecisionList:
+      type: object
+      required: [newest, kept, decisions]
+      properties:
+        newest: { type: integer }
+        kept: { type: integer }
+        decisions: { type: array, items: { $ref: "#/components/schemas/RecentDecision" } }
+    WorkerList:
+      type: object
+      required: [workers, total, stats]
+      properties:
+        workers: { type: array, items: { $ref: "#/components/schemas/Worker" } }
+        total: { type: integer }
+        stats:
+          type: object
+          required: [prefill_count, decode_count, regular_count]
+          properties:
+            prefill_count: { type: integer }
+            decode_count: { type: integer }
+            regular_count: { type: integer }
+    WorkerURLs:
+      type: object
+      required: [urls]
+      properties:
+        urls: { type: array, items: { type: string } }
+    WorkerLoads:
+      type: object
+      required: [workers]
+      properties:
+        workers:
+          type: array
+          items:
+            type: object
+            required: [worker, load]
+            properties:
+              worker: { type: string }
+              load: { type: integer }
+    NewWorker:
+      type: object
+      required: [url]
+      properties:
+        url: { type: string }
+        worker_type: { type: string }
+        bootstrap_port: { type: integer }
+      additionalProperties: { description: "Ignored, but api_key is refused." }
+    ModelInfo:
+      type: object
+      properties:
+        model_path: { type: string }
+        served_model_name: { type: string }
+      additionalProperties: { description: The engine's own members. }
+    ServerInfo:
+      type: object
+      required: [router_manager, routers_count, workers_count]
+      properties:
+        router_manager: { type: boolean }
+        routers_count: { type: integer }
+        workers_count: { type: integer }
+      additionalProperties: { description: The engine's own members. }
+    AnyObject: { type: object, additionalProperties: { description: Any value. } }
