@@ -12,6 +12,7 @@ import (
 
 	"kvca/bench/simtest"
 	"kvca/cmd/kvca/config"
+	"kvca/proxy/bodyfilter"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -72,6 +73,15 @@ func TestManualListsFlags(t *testing.T) {
 		fmt.Fprintf(&b, "| `--%s %s` | %s |\n", o.Name, o.Placeholder, o.Usage)
 	}
 	checkGenerated(t, "docs/flags.md", b.String())
+}
+
+func TestManualListsSteeringFields(t *testing.T) {
+	page := readPage(t, repository+"docs/tenants.md")
+	for _, field := range bodyfilter.DefaultFields() {
+		if !strings.Contains(page, "`"+field+"`") {
+			t.Errorf("docs/tenants.md does not list the steering field %s", field)
+		}
+	}
 }
 
 // metricDescription parses prometheus.Desc.String, the only access to a description.
