@@ -21,10 +21,28 @@ run: build ## Start three nodes on eight simulated backends and show them at wor
 build: ## Build bin/kvca, one static binary.
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.epoch=$(EPOCH)" -o bin/kvca ./cmd/kvca
 
+# CI replaces this by a command that also fails when a test skips.
+GOTEST ?= $(GO) test
+
+# The flags are those of the binary, so that its packages are compiled once.
 .PHONY: test
-test: format vet staticcheck deploy-check ## Check format, vet, staticcheck and what is deployed, and run every test with the race detector.
-	$(GO) test -race -timeout 20m ./...
-	$(GO) test -timeout 10m -run 'FollowUpsStay|PublisherKnows|SourcesAgree|RefusalsPerRequest|PlaceBatches' ./cluster ./cluster/kvsync ./bench/sim
+test: ## Run all Go tests of the product; needs only Go.
+	CGO_ENABLED=0 GOFLAGS="$$GOFLAGS -trimpath" $(GOTEST) -timeout 20m ./...
+
+.PHONY: check
+check: format vet staticcheck lint deploy-check race ## Run the linters, the deployment checks and the race detector; needs a C compiler, Python and npm.
+
+.PHONY: race
+race:
+	$(GOTEST) -race -timeout 20m ./...
+
+# Those of deploy/release/main.go.
+PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
+
+.PHONY: platforms
+platforms: ## Compile kvca for each released platform.
+	for p in $(PLATFORMS); do \
+	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -trimpath -o /dev/null ./cmd/kvca || exit 1; done
 
 .PHONY: lint
 lint: ## Lint the Python, shell and JavaScript files; needs Python and npm.
@@ -62,9 +80,9 @@ RESULTS := bench/results
 # The KV index's benchmarks are slow to set up; docs/figures.md has their commands.
 .PHONY: bench
 bench: build ## Benchmark the core, and the gateway's CPU beside a bare Go reverse proxy.
-	$(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router | grep -v /kvindex) | tee $(RESULTS)/go.txt
+	set -o pipefail; $(GO) test -run '^$$' -bench . -benchtime 200ms -benchmem $$($(GO) list ./state/... ./router | grep -v /kvindex) | tee $(RESULTS)/go.txt
 	$(GO) run ./bench/run routing -out routing.txt
-	$(GO) run ./bench/run cpu -slice 2s -gateways plain,kvca -out cpu.txt
+	$(GO) run ./bench/run cpu -slice 1200ms -gateways plain,kvca -out cpu.txt
 	$(GO) run ./bench/run affinity -nodes 1 -backends 4 -policies cost,two-phase,round-robin -out affinity.txt
 	$(GO) run ./bench/run memory -out memory.txt
 	$(GO) run ./bench/run fleet -out fleet.txt
@@ -81,18 +99,18 @@ bench-cluster: build ## Measure a cluster's CPU, traffic, affinity and recovery 
 	$(GO) run ./bench/run affinity -nodes 1,3,8 -out cluster-affinity.txt
 	$(GO) run ./bench/run idle -out cluster-idle.txt
 
-# Where the recorded traces lie; without them the slices in bench/trace/testdata are played.
+# A folder with other recorded traces than those in bench/trace/testdata.
 TRACES ?=
 
 .PHONY: sim
-sim: build ## Play traces in virtual time against other routers' rules; TRACES=DIR has the recorded ones.
+sim: build ## Play traces in virtual time against other routers' rules; takes a quarter of an hour.
 	$(GO) run ./bench/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
 	$(GO) run ./bench/run world -out world.txt
 
 .PHONY: bench-peers
 bench-peers: build ## Install other routers, and compare their CPU per request with KVCA's.
 	$(GO) run ./bench/run peers-install
-	$(GO) run ./bench/run cpu -slice 2s -gateways all -out cpu-peers.txt
+	$(GO) run ./bench/run cpu -slice 1200ms -gateways all -out cpu-peers.txt
 
 # The order of faults and whom they meet; the report names it.
 SEED ?= 1
@@ -190,8 +208,8 @@ release-check: $(TOOLS)/cyclonedx-gomod ## Check that the last commit's release 
 deploy-check: tools ## Validate the manifests, the chart, the Compose file and the systemd unit.
 	@out=$$($(TOOLS)/gofumpt -l deploy) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
-	cd deploy/release && $(GO) vet . && $(GO) test .
-	cd deploy/check && $(GO) vet ./... && $(GO) test -count=1 . # it reads files that the cache does not look at
+	cd deploy/release && $(GO) vet . && $(GOTEST) .
+	cd deploy/check && $(GO) vet ./... && $(GOTEST) -count=1 . # it reads files that the cache does not look at
 
 .PHONY: deploy-update
 deploy-update: ## Copy the alerting rules into the manifests and the chart, and the settings' names into its schema.
