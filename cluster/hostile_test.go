@@ -144,7 +144,7 @@ func TestAPeerThatSpeaksGarbageIsHarmless(t *testing.T) {
 		if valueOf(c.metrics.malformed.WithLabelValues("malformed")) == 0 || valueOf(c.metrics.malformed.WithLabelValues("unknown_kind")) == 0 {
 			t.Error("garbage was not counted")
 		}
-		if n := log.count("can't be read"); n != 1 {
+		if n := log.count("unreadable frame"); n != 1 {
 			t.Errorf("garbage was logged %d times, want once", n)
 		}
 		if n := log.count("level=ERROR"); n != 0 {
@@ -211,7 +211,7 @@ func TestBackendsOfPeersWithIDsThatAreNoneAreDropped(t *testing.T) {
 		if got := len(n.c.facts.changes()); got != 0 {
 			t.Errorf("%d changes of operators are kept that are none", got)
 		}
-		if said := log.count("can't be read"); said != 1 {
+		if said := log.count("unreadable frame"); said != 1 {
 			t.Errorf("said %d times, want once", said)
 		}
 	})
