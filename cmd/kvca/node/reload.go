@@ -146,7 +146,7 @@ func (n *Node) reloadLogged(why string) {
 		n.reloads.WithLabelValues("error").Inc()
 		return
 	default:
-		n.log.Info("reload: applied", "why", why, "changes", list.String())
+		n.log.Info("reload: in force", "why", why, "changes", list.String())
 	}
 	n.reloads.WithLabelValues("ok").Inc()
 }

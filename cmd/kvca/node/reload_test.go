@@ -183,7 +183,7 @@ func TestASignalReloads(t *testing.T) {
 	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	c.logs(t, "reload: applied", "policy: cost -> p2c; alias: none -> other=sim")
+	c.logs(t, "reload: in force", "policy: cost -> p2c; alias: none -> other=sim")
 	// The file that changed is noticed by itself, and one at fault is refused.
 	c.write(t, twoBackends+"policy: none\n")
 	c.logs(t, "reload: refused", "policy")
