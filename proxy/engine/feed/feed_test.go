@@ -234,11 +234,12 @@ func TestOfTwoEnginesAtOneEndpointTheNewestIsHeard(t *testing.T) {
 	second.Publish(payload(stored(8)))
 	r.untilHolds("7@gpu 8@gpu")
 	r.publish(stored(2))
-	r.until("a problem", func() bool { return strings.Contains(r.feed.Status().Problem, "the engine that connected last") })
+	ignoresOne := func() bool { return strings.Contains(r.feed.Status().Problem, "the engine that connected last") }
+	r.until("a problem", ignoresOne)
 	r.untilHolds("7@gpu 8@gpu")
 
 	second.Close()
-	r.until("nobody else's", func() bool { return !strings.Contains(r.feed.Status().Problem, "another engine") })
+	r.until("nobody else's", func() bool { return !ignoresOne() })
 	r.publish(stored(3))
 	r.untilHolds("3@gpu")
 	first.Close()
