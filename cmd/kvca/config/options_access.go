@@ -52,7 +52,7 @@ func (s *Settings) accessOptions() []*Option {
 	return []*Option{
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change").
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("none: no API key is needed"),
-		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; block all others").
+		newOption("trusted-listen", "address for trusted clients, which need no key and may steer engines and change the fleet; let no other client reach it").
 			text("HOST:PORT", &s.Access.TrustedListen, checkAddress).defaultNote("none"),
 		newOption("share-responses", "let tenants retrieve and continue each other's stored responses").
 			toggle(&s.Proxy.ShareResponses).reloadable(),
