@@ -5,6 +5,9 @@ COMMIT ?= $(shell git rev-parse HEAD 2>/dev/null)
 # All times are the commit's, so that the same commit gives the same bytes.
 EPOCH ?= $(or $(SOURCE_DATE_EPOCH),$(shell git log -1 --format=%ct 2>/dev/null || echo 0))
 GO ?= go
+# The binary, the tests and the linters have the same flags, so each package is compiled once.
+export CGO_ENABLED := 0
+export GOFLAGS := $(GOFLAGS) -trimpath
 TOOLS := $(CURDIR)/.tools
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOFUMPT := mvdan.cc/gofumpt@v0.12.0
@@ -19,22 +22,21 @@ run: build ## Start three nodes on eight simulated backends and show them at wor
 
 .PHONY: build
 build: ## Build bin/kvca, one static binary.
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.epoch=$(EPOCH)" -o bin/kvca ./cmd/kvca
+	$(GO) build -ldflags "-s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.epoch=$(EPOCH)" -o bin/kvca ./cmd/kvca
 
 # CI replaces this by a command that also fails when a test skips.
 GOTEST ?= $(GO) test
 
-# The flags are those of the binary, so that its packages are compiled once.
 .PHONY: test
 test: ## Run all Go tests of the product; needs only Go.
-	CGO_ENABLED=0 GOFLAGS="$$GOFLAGS -trimpath" $(GOTEST) -timeout 20m ./...
+	$(GOTEST) -timeout 20m ./...
 
 .PHONY: check
 check: format vet staticcheck lint deploy-check race ## Run the linters, the deployment checks and the race detector; needs a C compiler, Python and npm.
 
 .PHONY: race
 race:
-	$(GOTEST) -race -timeout 20m ./...
+	CGO_ENABLED=1 $(GOTEST) -race -timeout 20m ./...
 
 # Those of deploy/release/main.go.
 PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
@@ -42,7 +44,7 @@ PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
 .PHONY: platforms
 platforms: ## Compile kvca for each released platform.
 	for p in $(PLATFORMS); do \
-	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -trimpath -o /dev/null ./cmd/kvca || exit 1; done
+	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -o /dev/null ./cmd/kvca || exit 1; done
 
 .PHONY: lint
 lint: ## Lint the Python, shell and JavaScript files; needs Python and npm.
@@ -146,11 +148,11 @@ $(TOOLS)/apidiff:
 mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.2.0, then run a cluster of two versions; EARLIER=COMMIT chooses the other.
 	rm -rf bin/earlier && mkdir -p bin/earlier
 	git archive $(PROMISED) | tar -x -C bin/earlier
-	cd bin/earlier && CGO_ENABLED=0 $(GO) build -trimpath -o ../kvca-earlier ./cmd/kvca
+	cd bin/earlier && $(GO) build -o ../kvca-earlier ./cmd/kvca
 	$(GO) run ./bench/internal/compat -release bin/kvca-earlier -release-tree bin/earlier -apidiff $(TOOLS)/apidiff
 	rm -rf bin/earlier && mkdir -p bin/earlier
 	git archive $(EARLIER) | tar -x -C bin/earlier
-	cd bin/earlier && CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(EARLIER)" -o ../kvca-earlier ./cmd/kvca
+	cd bin/earlier && $(GO) build -ldflags "-s -w -X main.version=$(EARLIER)" -o ../kvca-earlier ./cmd/kvca
 	rm -rf bin/earlier
 	$(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier
 
@@ -194,8 +196,7 @@ release: $(TOOLS)/cyclonedx-gomod ## Make archives, Debian packages, bills of ma
 deb: ## Make the Debian package for this machine in bin/release.
 	$(RUN_RELEASE) -deb
 
-# The flags are those of the binary, so that the standard library is compiled once.
-RUN_RELEASE = CGO_ENABLED=0 $(GO) -C deploy/release run -trimpath . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"
+RUN_RELEASE = $(GO) -C deploy/release run . -root "$(CURDIR)" -out "$(abspath $(RELEASE))" -version "$(VERSION)" -commit "$(COMMIT)" -epoch "$(EPOCH)"
 
 $(TOOLS)/cyclonedx-gomod:
 	GOBIN=$(TOOLS) $(GO) install $(CYCLONEDX)
