@@ -33,7 +33,8 @@
 // # Configuration
 //
 // Services stay for the life of a Proxy. Config is an immutable value that Proxy.Reconfigure
-// replaces. A request uses the one that it began with.
+// replaces. A request uses the one that it began with, except that waiters follow the current
+// MaxActive.
 //
 // # Concurrency
 //

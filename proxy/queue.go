@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -31,6 +32,16 @@ func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
 	return p.router.Room(members, cfg.MaxActive), len(members) > 0
 }
 
+// roomOf is how many more requests a model's backends take, or the pinned one. It follows the limit of
+// the moment: under an earlier, lower one, later requests would keep a waiter out for good.
+func (p *Proxy) roomOf(model string, pin *router.Backend) int {
+	most := p.config().MaxActive
+	if most == 0 {
+		return math.MaxInt
+	}
+	return p.router.Room(currentBackends(p.pool, model, pin), most)
+}
+
 // defaultClass is that of clients without a tenant.
 const defaultClass = 5
 
@@ -52,9 +63,9 @@ func (x *admission) waitInQueue(ctx context.Context) error {
 	if x.cfg.MaxActive == 0 || x.p.services.Queue == nil || !x.client.endpoint.computes && !x.client.endpoint.socket {
 		return nil // a request that computes nothing, such as a cancellation, does not wait
 	}
-	p, most := x.p, x.cfg.MaxActive
+	p := x.p
 	model, pin := x.routing.request.Model, x.routing.request.Pin
-	room := func() int { return p.router.Room(currentBackends(p.pool, model, pin), most) }
+	room := func() int { return p.roomOf(model, pin) }
 	w := tenant.Waiter{Class: defaultClass, Bytes: x.body.booked}
 	if t := x.caller.tenant; t != nil {
 		w.Tenant, w.Class, w.Weight = t.Name, t.Class, t.Weight

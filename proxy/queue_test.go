@@ -78,3 +78,25 @@ func TestQueueOrder(t *testing.T) {
 		}, withQueue(1), tenants)
 	}
 }
+
+func TestWaitersFollowAReloadedLimit(t *testing.T) {
+	for name, limit := range map[string]int{"lifted": 0, "raised": 3} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			engine := f.add("a", delayed(10*time.Second, chatAnswer))
+			var pending []<-chan reply
+			for i := range 3 {
+				pending = append(pending, f.begin(chatPath, chat(long(i, 600))))
+			}
+			next := f.proxy.config().Config
+			next.MaxActive = limit
+			f.must(f.proxy.Reconfigure(next))
+			time.Sleep(time.Second)
+			if n := engine.served.Load(); n != 3 {
+				f.Errorf("the engine has %d requests, want 3", n)
+			}
+			for _, done := range pending {
+				f.want(<-done, 200, "fine")
+			}
+		}, withQueue(1))
+	}
+}
