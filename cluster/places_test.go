@@ -66,12 +66,18 @@ func TestNodesBeyondTheMostWaitAndAreNamed(t *testing.T) {
 			c.Logger = slog.New(slog.NewTextHandler(logs[c.Node], nil))
 		})
 		w.eventually("the first five are the cluster", 15*time.Second, func() string { return w.placedAre(8, "n0", "n1", "n2", "n3", "n4") })
-		for name, log := range logs {
-			for _, waiting := range []string{"n5", "n6"} {
-				if !strings.Contains(log.text(), `msg="node refused" node=`+waiting) {
-					t.Errorf("%s does not say that %s is refused", name, waiting)
+		// A node can know the first five before gossip has told it of the others.
+		w.eventually("all nodes name the waiting ones", 15*time.Second, func() string {
+			for name, log := range logs {
+				for _, waiting := range []string{"n5", "n6"} {
+					if !strings.Contains(log.text(), `msg="node refused" node=`+waiting) {
+						return fmt.Sprintf("%s does not say that %s is refused", name, waiting)
+					}
 				}
 			}
+			return ""
+		})
+		for name, log := range logs {
 			if log.count("reason=full most=5") == 0 || log.count("--cluster-name") == 0 || log.count("near its limit of nodes") == 0 || log.count("level=ERROR") > 0 {
 				t.Errorf("%s says:\n%s", name, log.text())
 			}
