@@ -34,9 +34,13 @@ test: ## Run all Go tests of the product; needs only Go.
 .PHONY: check
 check: format vet staticcheck lint deploy-check race ## Run the linters, the deployment checks and the race detector; needs a C compiler, Python and npm.
 
+# Simulations run one goroutine at a time, and bench/run measures other processes. The race detector
+# would only make them slow.
+UNRACED := kvca/bench/(run|sim|rival|trace)
+
 .PHONY: race
 race:
-	CGO_ENABLED=1 $(GOTEST) -race -timeout 20m ./...
+	CGO_ENABLED=1 $(GOTEST) -race -timeout 20m $$($(GO) list ./... | grep -vxE '$(UNRACED)')
 
 # Those of deploy/release/main.go.
 PLATFORMS := linux/amd64 linux/arm64 darwin/arm64
