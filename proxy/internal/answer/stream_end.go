@@ -25,12 +25,15 @@ var nativeContinues = [...]struct{ member, value string }{
 // scanChoice reads a chunk of a chat or completion. Some servers send no [DONE] once every choice has
 // its finish_reason.
 func (s *streamEnd) scanChoice(data []byte) {
-	if bytes.HasPrefix(valueOf(data, `"choices"`), []byte("[]")) {
+	choices := valueOf(data, `"choices"`) // this runs for every token, so no search below starts before it
+	if bytes.HasPrefix(choices, []byte("[]")) {
 		return
 	}
-	own, _, _ := bytes.Cut(data, []byte(`_calls":`)) // a tool call has an index too
-	choice := uint64(1) << numberAfter(own, []byte(`index"`), 0)
-	reason := valueOf(data, `finish_reason"`)
+	if choices == nil {
+		choices = data
+	}
+	choice := uint64(1) << choiceIndex(choices)
+	reason := valueOf(choices, `finish_reason"`)
 	switch {
 	case len(reason) > 1 && reason[0] == '"' && reason[1] != '"':
 		s.openChoices &^= choice
@@ -39,6 +42,15 @@ func (s *streamEnd) scanChoice(data []byte) {
 		s.openChoices |= choice
 		s.complete = false
 	}
+}
+
+// choiceIndex returns the index of the first choice, or 0 if a tool call's index comes before it.
+func choiceIndex(choices []byte) int64 {
+	before, after, _ := bytes.Cut(choices, []byte(`index"`))
+	if bytes.Contains(before, []byte(`_calls":`)) {
+		return 0
+	}
+	return numberAfter(after, nil, 0)
 }
 
 // scanNative reads an event of an engine's own API. An unknown event may be the last.
