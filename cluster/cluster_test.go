@@ -51,11 +51,14 @@ func TestWhatOneNodeLearnsAllKnow(t *testing.T) {
 }
 
 func TestSimultaneousRequestsSpreadEvenly(t *testing.T) {
-	t.Run("3 nodes", func(t *testing.T) { checkBursts(t, 3) })
-	t.Run("8 nodes", func(t *testing.T) { checkBursts(t, 8) })
+	t.Run("3 nodes", func(t *testing.T) { checkBursts(t, 3, 3*BeatEvery, 1) })
+	t.Run("8 nodes", func(t *testing.T) { checkBursts(t, 8, 3*BeatEvery, 1) })
+	// Bursts in consecutive beats count as steady traffic, where owners accept more to save calls.
+	t.Run("8 nodes, without a pause", func(t *testing.T) { checkBursts(t, 8, 0, 3) })
 }
 
-func checkBursts(t *testing.T, nodes int) {
+// checkBursts allows each backend so many requests more or less than its share.
+func checkBursts(t *testing.T, nodes int, pause time.Duration, within int) {
 	inBubble(t, 3, func(w *world) {
 		w.start(nodes, 8, nil)
 		w.eventually("together", 10*time.Second, w.together)
@@ -72,8 +75,8 @@ func checkBursts(t *testing.T, nodes int) {
 				counts[<-chosen]++
 			}
 			for i, n := range counts {
-				if n < 4 || n > 6 {
-					t.Errorf("round %d: %s got %d of 40 on 8 backends, want 5 within one: %v", round, backendID(i), n, counts)
+				if n < 5-within || n > 5+within {
+					t.Errorf("round %d: %s got %d of 40 on 8 backends, want 5 within %d: %v", round, backendID(i), n, within, counts)
 				}
 			}
 			for _, n := range w.nodes {
@@ -85,6 +88,7 @@ func checkBursts(t *testing.T, nodes int) {
 				}
 			}
 			w.eventually("loads zero", time.Second, func() string { return w.loadsAgree(8) })
+			time.Sleep(pause)
 		}
 	})
 }
