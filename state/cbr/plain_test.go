@@ -46,8 +46,8 @@ func TestBothCopiesStopAtTheSameByte(t *testing.T) {
 				if wide := special >= 0x80 && at >= from && length > 0; wide && high&highs == 0 {
 					t.Fatalf("%s: byte %#x at %d was taken for ASCII", name, special, at)
 				}
-				if i := bytes.IndexFunc(dst[min(n+32, len(dst)):], func(r rune) bool { return r != rune(guard) && r != 0xFFFD }); i >= 0 {
-					t.Fatalf("%s: wrote %d bytes beyond the text", name, 32+i)
+				if i := bytes.IndexFunc(dst[min(n+slack, len(dst)):], func(r rune) bool { return r != rune(guard) && r != 0xFFFD }); i >= 0 {
+					t.Fatalf("%s: wrote %d bytes beyond the text", name, slack+i)
 				}
 			}
 		}
@@ -73,6 +73,31 @@ func TestEscapesAreDecodedWhereverTheyStand(t *testing.T) {
 		// The rest of the string lies behind the body's end, and must not be read.
 		if e := (Encoder{body: whole[:1+r.IntN(len(text))]}); e.text() {
 			t.Fatalf("%s is accepted without its end", e.body)
+		}
+	}
+}
+
+// Long runs of escapes cross the steps of the vector code at every offset.
+func TestDenseEscapesAreJudgedAsEncodingJSONJudgesThem(t *testing.T) {
+	pieces := []string{`\\`, `\\`, `\\`, `\"`, `\n`, "n", "x", "é"}
+	faults := []string{`\`, `"`, "\n", `\x`, `\é`, "\\\n", "\\\x00", `\u00e9`}
+	r := rand.New(rand.NewPCG(3, 4))
+	for range 20_000 {
+		body := []byte(`"`)
+		for range r.IntN(200) {
+			from := pieces
+			if r.IntN(150) == 0 {
+				from = faults
+			}
+			body = append(body, from[r.IntN(len(from))]...)
+		}
+		body = append(body, `"`+strings.Repeat(" ", r.IntN(100))...)
+		var want string
+		decoder := json.NewDecoder(bytes.NewReader(body))
+		err := decoder.Decode(&want)
+		e := Encoder{body: body}
+		if ok := e.text(); ok != (err == nil) || ok && (string(e.out) != want || int64(e.pos) != decoder.InputOffset()) {
+			t.Fatalf("%q: got %q up to byte %d, %v; want %q, %v", body, e.out, e.pos, e.err, want, err)
 		}
 	}
 }

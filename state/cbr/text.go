@@ -11,7 +11,7 @@ const (
 	highs = 0x8080808080808080
 
 	// slack is how far past its end the output may be written while a string is
-	// copied, which is done in steps of 32 bytes.
+	// copied, which is done in steps of up to 64 bytes.
 	slack = 64
 )
 
