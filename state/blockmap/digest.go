@@ -118,5 +118,5 @@ func (m *Map) hash(e *entry) uint64 {
 	if e.count == 0 {
 		e = m.entries.at(e.parent)
 	}
-	return e.hash
+	return e.hash()
 }

@@ -9,27 +9,23 @@
 // locations and children it has); further locations of that block are entries
 // of their own that refer to it. So there are always as many entries as
 // locations, removing any location frees exactly one entry, and no mix of
-// workloads can strand memory in a pool of the other kind. An entry is 40 bytes
-// and has one 4-byte bucket in the index: 44 bytes a location, whether a block
+// workloads can strand memory in a pool of the other kind. An entry is 36 bytes
+// and has 8 more in the index: 44 bytes a location, whether a block
 // has one of them or a thousand.
 //
-// Each entry is on up to four lists:
+// Each entry is on up to three lists:
 //
-//   - its bucket of the index, blocks by hash and further locations by block and
-//     backend, so that neither a refresh nor a removal ever searches through
-//     the holders of a popular block;
 //   - the locations of its block;
 //   - the locations of its backend, least recently used first, which is the
 //     order of deadlines too, but for what Merge found no place for nearby;
 //   - the free list, when it is not in use.
 //
-// The index is a linear hash table: it gains one bucket with each new entry
-// and splits one old one for it. It is never rehashed as a whole, and removal
-// leaves no tombstones. Blocks learned together mostly lie in a row, so a walk
-// looks beside the last block first, and asks the index only where a branch
-// begins; where it must, it loads what the next lookups need in one go, since
-// cache misses are most of the time there (see prefetch.go). Entries and buckets live in chunks without pointers
-// that are taken as the map fills and are kept.
+// The index finds blocks by hash, and further locations by block and backend, so neither a refresh
+// nor a removal searches through the holders of a popular block. Cache misses are most of the
+// time here. Blocks learned together mostly lie in a row, so a walk looks beside the last block
+// first, and asks the index only where a branch begins. There it loads what the next lookups need
+// in one go (see prefetch.go). Entries and buckets have no pointers; their memory is taken as the
+// map fills, and is kept.
 //
 // An incarnation holds a slot's locations between two calls of Void, which invalidates them all.
 // Void marks it dead and queues it, in constant time; walks skip what is dead, and the memory comes
@@ -120,9 +116,10 @@
 //     has freed none.
 //   - A hold of the lock: 64 locations, as above. The heap's lazy keys can add
 //     one correction for each backend refreshed since the last, a millisecond
-//     if all 16,384 were.
+//     if all 16,384 were. While the map fills, a location can make its shard of
+//     the index double, which moves up to 1,024 entries.
 //   - Beside MaxBytes: 24 bytes for each slot seen, in pages of 256, and 30 for
-//     each incarnation, in chunks of 1,024; under 3 MiB at worst.
+//     each incarnation, in chunks of 512; under 3 MiB at worst.
 //
 // # Adversaries
 //

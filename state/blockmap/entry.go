@@ -2,15 +2,14 @@ package blockmap
 
 // entry is one location. The first location of a block also carries the block;
 // further ones refer to it. So there are exactly as many entries as locations,
-// one pool serves both, and removing any location frees one entry. 40 bytes;
-// with its bucket in the index, a location takes 44.
+// one pool serves both, and removing any location frees one entry. 36 bytes;
+// with its share of the index, a location takes 44.
 type entry struct {
-	// hash is the block's. In a further location: the low half is its key in
-	// the index, the high half the previous further location of the block.
-	hash   uint64
-	chain  uint32 // next entry of the same bucket
-	parent uint32 // the block before this one, 0 if none is known; in a further location: its block
-	more   uint32 // next further location of the block
+	// key is the entry's key in the index. In a block, key and high are the low and the high half of
+	// its hash; in a further location, high is the previous further location of the block.
+	key, high uint32
+	parent    uint32 // the block before this one, 0 if none is known; in a further location: its block
+	more      uint32 // next further location of the block
 	// older and newer link the locations of one incarnation, least recently
 	// used first, which is also by deadline.
 	older, newer uint32
@@ -37,36 +36,27 @@ func furtherKey(hash uint64, inc uint16) uint32 {
 	return uint32(hash) ^ (uint32(inc)+1)*0x9E3779B1
 }
 
-func (e *entry) previous() uint32 { return uint32(e.hash >> 32) }
+// hash returns the hash of the block that e carries.
+func (e *entry) hash() uint64 { return uint64(e.high)<<32 | uint64(e.key) }
 
-func (e *entry) setPrevious(i uint32) { e.hash = e.hash&(1<<32-1) | uint64(i)<<32 }
+// carries reports whether e carries the block of that hash.
+func (e *entry) carries(hash uint64) bool { return e.hash() == hash && e.count != 0 }
 
-// links tells index.grow about entry i.
-func (m *Map) links(i uint32) (uint32, *uint32) {
-	e := m.entries.at(i)
-	return uint32(e.hash), &e.chain
-}
+func (e *entry) previous() uint32 { return e.high }
+
+func (e *entry) setPrevious(i uint32) { e.high = i }
 
 // lookup returns the block of that hash, 0 if it is unknown.
 func (m *Map) lookup(hash uint64) uint32 {
-	for i := *m.index.head(uint32(hash)); i != 0; {
-		e := m.entries.at(i)
-		if e.hash == hash && e.count != 0 {
-			return i
-		}
-		i = e.chain
-	}
-	return 0
+	return m.index.find(uint32(hash), func(i uint32) bool { return m.entries.at(i).carries(hash) })
 }
 
 // lookupNext is lookup for the block that comes after the one in entry last. Blocks learned together
 // nearly always got entries in a row, also out of the free list, so looking there first avoids the
 // index's cache misses.
 func (m *Map) lookupNext(last uint32, hash uint64) uint32 {
-	if i := last + 1; i < m.entries.used {
-		if e := m.entries.at(i); e.hash == hash && e.count != 0 {
-			return i
-		}
+	if i := last + 1; i < m.entries.used && m.entries.at(i).carries(hash) {
+		return i
 	}
 	return m.lookup(hash)
 }
@@ -80,14 +70,10 @@ func (m *Map) find(b uint32, inc uint16) uint32 {
 	if e.count == 1 {
 		return 0
 	}
-	for i := *m.index.head(furtherKey(e.hash, inc)); i != 0; {
+	return m.index.find(furtherKey(e.hash(), inc), func(i uint32) bool {
 		f := m.entries.at(i)
-		if f.count == 0 && f.parent == b && f.inc == inc {
-			return i
-		}
-		i = f.chain
-	}
-	return 0
+		return f.count == 0 && f.parent == b && f.inc == inc
+	})
 }
 
 // allocEntry returns an unused entry; makeRoom has seen to it that there is one.
@@ -97,9 +83,7 @@ func (m *Map) allocEntry() uint32 {
 		m.free = m.entries.at(i).newer
 		return i
 	}
-	i := m.entries.fresh()
-	m.index.grow(m.links)
-	return i
+	return m.entries.fresh()
 }
 
 func (m *Map) freeEntry(i uint32) {
@@ -109,25 +93,13 @@ func (m *Map) freeEntry(i uint32) {
 	m.locations--
 }
 
-func (m *Map) indexAdd(i uint32, e *entry) {
-	head := m.index.head(uint32(e.hash))
-	e.chain, *head = *head, i
-}
-
-func (m *Map) indexRemove(i uint32, e *entry) {
-	link := m.index.head(uint32(e.hash))
-	for *link != i {
-		link = &m.entries.at(*link).chain
-	}
-	*link = e.chain
-}
-
 // addBlock adds an unknown block with its first location.
 func (m *Map) addBlock(hash uint64, parent uint32, inc uint16, deadline uint32) uint32 {
 	i := m.allocEntry()
 	e := m.entries.at(i)
-	*e = entry{hash: hash, deadline: deadline, inc: inc, count: 1, version: e.version}
-	m.indexAdd(i, e)
+	e.key, e.high = uint32(hash), uint32(hash>>32) // the rest of a free entry is blank
+	e.deadline, e.inc, e.count = deadline, inc, 1
+	m.index.add(&m.entries, e.key, i)
 	m.adopt(i, parent)
 	m.append(i, e)
 	m.blocks++
@@ -139,7 +111,7 @@ func (m *Map) addFurther(b uint32, inc uint16, deadline uint32) uint32 {
 	i := m.allocEntry()
 	e, block := m.entries.at(i), m.entries.at(b)
 	*e = entry{
-		hash: uint64(furtherKey(block.hash, inc)), parent: b, more: block.more,
+		key: furtherKey(block.hash(), inc), parent: b, more: block.more,
 		deadline: deadline, inc: inc, version: e.version,
 	}
 	if e.more != 0 {
@@ -147,7 +119,7 @@ func (m *Map) addFurther(b uint32, inc uint16, deadline uint32) uint32 {
 	}
 	block.more = i
 	block.count++
-	m.indexAdd(i, e)
+	m.index.add(&m.entries, e.key, i)
 	m.append(i, e)
 	return i
 }
@@ -179,7 +151,7 @@ func (m *Map) removeFurther(i uint32, e *entry) {
 		block.more = e.more
 	}
 	block.count--
-	m.indexRemove(i, e)
+	m.index.remove(e.key, i)
 	m.freeEntry(i)
 }
 
@@ -203,7 +175,7 @@ func (m *Map) removeBlock(i uint32, e *entry) {
 		// their parent.
 		e.version = (e.version + 1) &^ incompletePrefix
 	}
-	m.indexRemove(i, e)
+	m.index.remove(e.key, i)
 	m.freeEntry(i)
 	m.blocks--
 }

@@ -64,7 +64,7 @@ func TestLongChainsAreLearnedAndForgottenWhole(t *testing.T) {
 		t.Fatalf("diverges at %d", w.Divergence)
 	}
 	if err := eachEntry(m, func(i uint32, e *entry) error {
-		if e.hash != chain[0] && m.parent(e) == 0 {
+		if e.hash() != chain[0] && m.parent(e) == 0 {
 			return errors.New("a block has no parent")
 		}
 		return nil

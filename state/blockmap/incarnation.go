@@ -59,7 +59,7 @@ func (m *Map) reclaim(n int) (reclaimed int) {
 	for reclaimed < n && m.firstDead != 0 {
 		in := m.incs.at(uint32(m.firstDead))
 		if reclaimed%prefetchGroup == 0 && n > 1 {
-			m.touched += m.prefetchOldest(in)
+			m.prefetchOldest(in, prefetchGroup)
 		}
 		m.remove(in.oldest)
 		reclaimed++

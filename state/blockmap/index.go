@@ -1,54 +1,172 @@
 package blockmap
 
-// index finds elements of a pool by hash: buckets of chained elements, one
-// bucket for each element the pool has ever handed out (linear hashing). It
-// grows by splitting one bucket whenever the pool grows by one, so there is no
-// moment at which everything is hashed again, and a removal leaves nothing
-// behind. Hashes must be uniform in their low 32 bits: those of blocks are
-// SipHash outputs under a secret key.
+import (
+	"encoding/binary"
+	"math/bits"
+	"math/rand/v2"
+)
+
+const (
+	// A bucket has bucketSlots places, of which a full map uses bucketLoad on average.
+	bucketSlots = 12
+	bucketLoad  = 8
+	// shardLen is the number of entries that a full map has for each shard of the index.
+	shardLen = 2048
+)
+
+// index finds entries by a 32-bit key. It is a hash table with open addressing, in shards that
+// double one by one, so no call rehashes more than one shard. Adding an entry, removing one and
+// looking for an unknown key each touch one cache line in most cases, and no other entry.
 type index struct {
-	heads pool[uint32] // first element of each bucket, 0 for none
-	mask  uint32       // heads.used <= mask+1, and > mask>>1
+	shards []shard
+	// multiplier mixes the keys. It is random, so that a client can't aim its prompts at one shard.
+	multiplier uint64
+	// entryMask covers the bits that an entry's number needs. A place keeps its key's bits in the
+	// others, so that two equal tags rarely make a search read an entry.
+	entryMask uint32
 }
 
-func newIndex(limit uint32) index { return index{heads: newPool[uint32](limit)} }
-
-func (x *index) bucket(hash uint32) uint32 {
-	b := hash & x.mask
-	if b >= x.heads.used {
-		b &= x.mask >> 1
-	}
-	return b
+// shard is a table of its own. An entry is in its home bucket, or in the next one that had room.
+type shard struct {
+	buckets []bucket // a power of two, or none
+	count   int
 }
 
-func (x *index) head(hash uint32) *uint32 { return x.heads.at(x.bucket(hash)) }
+// bucket fills one cache line.
+type bucket struct {
+	tags    [bucketSlots]uint8 // eight bits of each entry's key; 0 for a free place
+	passed  overflow
+	entries [bucketSlots]uint32
+}
 
-// grow adds a bucket and moves to it what belongs there. links tells an
-// element's hash and where its link to the next one of its bucket is.
-func (x *index) grow(links func(i uint32) (hash uint32, chain *uint32)) {
-	b := x.heads.fresh()
-	if b > x.mask {
-		x.mask = x.mask<<1 | 1
+// overflow counts the entries that found a bucket full and lie further on, in four bits for each of
+// eight classes of tags. A search ends where its class has none, so a removal needs no tombstone.
+// A counter that reaches 15 stays there, which only makes searches longer.
+type overflow uint32
+
+const maxOverflow = 15
+
+func (o overflow) count(tag uint8) uint32 { return uint32(o) >> (tag % 8 * 4) & maxOverflow }
+
+// add changes the counter of a tag's class by 1 or -1.
+func (o *overflow) add(tag uint8, delta int32) {
+	if o.count(tag) < maxOverflow {
+		*o += overflow(delta << (tag % 8 * 4))
 	}
-	from, to := x.heads.at(b&(x.mask>>1)), x.heads.at(b)
-	for i := *from; i != 0; {
-		hash, chain := links(i)
-		next := *chain
-		if x.bucket(hash) == b {
-			*from, *chain, *to = next, *to, i
-		} else {
-			from = chain
+}
+
+// newIndex makes an empty index for at most limit entries.
+func newIndex(limit uint32) index {
+	shards := (uint64(limit) + shardLen - 1) / shardLen
+	return index{shards: make([]shard, shards), multiplier: rand.Uint64() | 1, entryMask: 1<<bits.Len32(limit) - 1}
+}
+
+// locate returns a key's shard, its home there before wrapping, and its tag, which is never 0.
+func (x *index) locate(key uint32) (s *shard, home uint32, tag uint8) {
+	mixed := uint64(key) * x.multiplier
+	return &x.shards[mixed>>32*uint64(len(x.shards))>>32], uint32(mixed >> 24), max(uint8(mixed>>16), 1)
+}
+
+// at returns the bucket at a position, which wraps around. The shard must have buckets.
+func (s *shard) at(position uint32) *bucket { return &s.buckets[position&uint32(len(s.buckets)-1)] }
+
+// match returns one bit for each place that has the tag.
+func (b *bucket) match(tag uint8) uint32 {
+	pattern := uint64(tag) * 0x0101010101010101
+	first := zeroBytes(binary.LittleEndian.Uint64(b.tags[:]) ^ pattern)
+	last := zeroBytes(binary.LittleEndian.Uint64(b.tags[bucketSlots-8:]) ^ pattern)
+	return first | last<<(bucketSlots-8)
+}
+
+// zeroBytes returns one bit for each byte of word that is 0.
+func zeroBytes(word uint64) uint32 {
+	const low7 = 0x7F7F7F7F7F7F7F7F
+	highBits := ^((word&low7 + low7) | word | low7)
+	return uint32(highBits * 0x0002040810204081 >> 56) // gathers them in the top byte
+}
+
+// find returns the entry of that key for which wanted is true, 0 if there is none. wanted may also
+// be asked about entries of other keys.
+func (x *index) find(key uint32, wanted func(i uint32) bool) uint32 {
+	s, home, tag := x.locate(key)
+	for step := range uint32(len(s.buckets)) {
+		b := s.at(home + step)
+		for places := b.match(tag); places != 0; places &= places - 1 {
+			stored := b.entries[bits.TrailingZeros32(places)]
+			if (stored^key)&^x.entryMask == 0 && wanted(stored&x.entryMask) {
+				return stored & x.entryMask
+			}
 		}
-		i = next
+		if b.passed.count(tag) == 0 {
+			break
+		}
+	}
+	return 0
+}
+
+// add enters entry i, which is not in the index, under its key. A shard that grows reads the keys of
+// the others from entries.
+func (x *index) add(entries *pool[entry], key, i uint32) {
+	s, home, tag := x.locate(key)
+	if s.full() {
+		x.grow(entries, s)
+	}
+	s.count++
+	for position := home; ; position++ {
+		b := s.at(position)
+		if free := b.match(0); free != 0 {
+			place := bits.TrailingZeros32(free)
+			b.tags[place], b.entries[place] = tag, key&^x.entryMask|i
+			return
+		}
+		b.passed.add(tag, 1)
 	}
 }
 
-// splits returns the bucket that the k-th next grow splits, as a hash that is in
-// it.
-func (x *index) splits(k uint32) uint32 {
-	b := x.heads.used + k
-	if b > x.mask {
-		return b & x.mask
+// full reports whether the shard must grow before it takes another entry. At the size that the
+// memory bound allows for, it grows only if nearly all places are taken. That is 17 standard
+// deviations above the mean, and needs hundreds of equal keys.
+func (s *shard) full() bool {
+	if len(s.buckets) < shardLen/bucketLoad {
+		return s.count >= len(s.buckets)*bucketLoad
 	}
-	return b & (x.mask >> 1)
+	return s.count >= len(s.buckets)*(bucketSlots-1)
+}
+
+// grow doubles a shard.
+func (x *index) grow(entries *pool[entry], s *shard) {
+	moving := make([]uint32, 0, shardLen/2)
+	for k := range s.buckets {
+		b := &s.buckets[k]
+		for place, tag := range b.tags {
+			if tag != 0 {
+				moving = append(moving, b.entries[place]&x.entryMask)
+			}
+		}
+	}
+	// Reading the keys in a loop of their own has many cache misses under way at once.
+	keys := make([]uint32, 0, shardLen/2)
+	for _, i := range moving {
+		keys = append(keys, entries.at(i).key)
+	}
+	*s = shard{buckets: make([]bucket, max(2*len(s.buckets), 1))}
+	for k, i := range moving {
+		x.add(entries, keys[k], i)
+	}
+}
+
+// remove takes out entry i, which must be in the index under that key.
+func (x *index) remove(key, i uint32) {
+	s, home, tag := x.locate(key)
+	s.count--
+	for position := home; ; position++ {
+		b := s.at(position)
+		for places := b.match(tag); places != 0; places &= places - 1 {
+			if place := bits.TrailingZeros32(places); b.entries[place]&x.entryMask == i {
+				b.tags[place] = 0
+				return
+			}
+		}
+		b.passed.add(tag, -1)
+	}
 }

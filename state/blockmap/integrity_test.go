@@ -9,7 +9,7 @@ import (
 )
 
 func TestSizesAreWhatTheBoundAssumes(t *testing.T) {
-	if n := unsafe.Sizeof(entry{}) + 4; n != bytesPerLocation {
+	if n := unsafe.Sizeof(entry{}) + unsafe.Sizeof(bucket{})/bucketLoad; n != bytesPerLocation {
 		t.Errorf("a location takes %d bytes, the bound assumes %d", n, bytesPerLocation)
 	}
 	if n := 4 * unsafe.Sizeof(tentativeHolder{}); n != bytesPerHolder {
@@ -29,10 +29,16 @@ func check(m *Map) error {
 
 // eachEntry visits the entries of the index, which are all in use.
 func eachEntry(m *Map, f func(i uint32, e *entry) error) error {
-	for b := range m.index.heads.used {
-		for i := *m.index.heads.at(b); i != 0; i = m.entries.at(i).chain {
-			if err := f(i, m.entries.at(i)); err != nil {
-				return err
+	for _, s := range m.index.shards {
+		for _, b := range s.buckets {
+			for place, tag := range b.tags {
+				if tag == 0 {
+					continue
+				}
+				i := b.entries[place] & m.index.entryMask
+				if err := f(i, m.entries.at(i)); err != nil {
+					return err
+				}
 			}
 		}
 	}
@@ -41,23 +47,24 @@ func eachEntry(m *Map, f func(i uint32, e *entry) error) error {
 
 func checkIndex(m *Map) error {
 	seen, blocks := map[uint32]bool{}, map[uint64]bool{}
-	for b := range m.index.heads.used {
-		for i := *m.index.heads.at(b); i != 0; i = m.entries.at(i).chain {
-			e := m.entries.at(i)
-			if seen[i] {
-				return fmt.Errorf("entry %d is in the index twice", i)
-			}
-			seen[i] = true
-			if m.index.bucket(uint32(e.hash)) != b {
-				return fmt.Errorf("entry %d is in bucket %d", i, b)
-			}
-			if e.count > 0 {
-				if blocks[e.hash] {
-					return fmt.Errorf("block %x is there twice", e.hash)
-				}
-				blocks[e.hash] = true
-			}
+	err := eachEntry(m, func(i uint32, e *entry) error {
+		if seen[i] {
+			return fmt.Errorf("entry %d is in the index twice", i)
 		}
+		seen[i] = true
+		if !m.index.has(e.key, i) {
+			return fmt.Errorf("entry %d is not found by its key", i)
+		}
+		if e.count > 0 {
+			if blocks[e.hash()] {
+				return fmt.Errorf("block %x is there twice", e.hash())
+			}
+			blocks[e.hash()] = true
+		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	if len(seen) != m.locations || len(blocks) != m.blocks {
 		return fmt.Errorf("index has %d locations of %d blocks, counted are %d of %d", len(seen), len(blocks), m.locations, m.blocks)
@@ -72,7 +79,7 @@ func checkBlocks(m *Map) error {
 	fan := map[uint32]uint16{}
 	err := eachEntry(m, func(i uint32, e *entry) error {
 		if e.count == 0 {
-			if b := m.entries.at(e.parent); b.count < 2 || uint32(e.hash) != furtherKey(b.hash, e.inc) {
+			if b := m.entries.at(e.parent); b.count < 2 || e.key != furtherKey(b.hash(), e.inc) {
 				return fmt.Errorf("further location %d has no block", i)
 			}
 			return nil

@@ -52,10 +52,14 @@ func (m *Map) learnPiece(s state.Slot, gen uint64, chain []uint64, lo, hi int, n
 		return false
 	}
 	m.clock = max(m.clock, now)
+	likelyNew := hi < len(chain) && result.First == hi // the piece behind is new from its start
+	if likelyNew {
+		m.prefetchBuckets(chain[max(lo-1, 0):hi])
+	}
 	m.makeRoom(hi-lo, uint32(now), nil)
 
 	in := m.incs.at(uint32(inc))
-	l := learner{inc: inc, now: uint32(now), deadline: m.deadline(in, uint32(now))}
+	l := learner{inc: inc, now: uint32(now), deadline: m.deadline(in, uint32(now)), prefetched: likelyNew}
 	if lo > 0 {
 		l.parent = m.lookup(chain[lo-1])
 	}
@@ -84,6 +88,8 @@ type learner struct {
 	known    int              // blocks before the first that was added
 	idle     uint32           // of the last block
 	path     [maxPiece]uint32 // the locations so far
+
+	prefetched bool // the buckets of all blocks still to come
 }
 
 // deadline returns the deadline for locations learned now. It is never before the newest
@@ -101,16 +107,22 @@ func (m *Map) deadline(in *incarnation, now uint32) uint32 {
 // learnBlocks finds or adds the locations from the root on, where each block
 // has its parent at hand, then links them from the leaf on.
 func (m *Map) learnBlocks(l *learner, chain []uint64) {
-	prefetched := 1
+	ahead := lookahead{last: l.parent}
 	for i, hash := range chain {
-		last := l.parent
 		l.path[i] = m.learnBlock(l, hash)
 		if l.added == 0 {
 			l.known = i + 1
 		}
-		if i >= prefetched && (l.parent != last+1 || l.added > 0) {
-			m.touched += m.prefetch(chain[i+1:])
-			prefetched = i + prefetchGroup
+		if l.path[i] != l.parent && i%prefetchGroup == 0 { // other backends hold this prefix too
+			m.prefetchFurther(chain[i+1:], l.inc)
+		}
+		switch {
+		case l.prefetched:
+		case l.added > 0:
+			m.prefetchBuckets(chain[i+1:])
+			l.prefetched = true
+		default:
+			m.lookAhead(&ahead, l.parent, chain[i+1:])
 		}
 	}
 	l.idle = m.idle(m.entries.at(l.path[len(chain)-1]).deadline, l.now)
@@ -162,8 +174,8 @@ func (m *Map) makeRoom(n int, now uint32, keepFrom *uint32) {
 		if keepFrom != nil && !before(m.entries.at(i).deadline, *keepFrom) {
 			return
 		}
-		if k%prefetchGroup == 0 {
-			m.touched += m.prefetchOldest(in)
+		if k == 0 {
+			m.prefetchOldest(in, n-(m.capacity()-m.locations))
 		}
 		if expired(m.entries.at(i).deadline, now) {
 			m.expired++

@@ -30,14 +30,12 @@ type Map struct {
 
 	freeInc, firstDead, lastDead uint16
 
-	touched uint32 // see prefetch.go
-
 	blocks, locations                       int
 	expired, evicted, mirrorEvicted, voided uint64
 }
 
-// A location's share of the memory: an entry and its bucket.
-const bytesPerLocation = 40 + 4
+// A location's share of the memory: an entry, and its part of a bucket of 64 bytes.
+const bytesPerLocation = 36 + 64/bucketLoad
 
 // New makes an empty map. Memory is taken as it is needed.
 func New(c Config) (*Map, error) {
@@ -45,8 +43,8 @@ func New(c Config) (*Map, error) {
 		return nil, err
 	}
 	share := c.MaxBytes / 8
-	chunks := (c.MaxBytes - share) / (bytesPerLocation * chunkLen)
-	return newMap(c, uint32(chunks*chunkLen), share), nil
+	shards := (c.MaxBytes - share) / (bytesPerLocation * shardLen)
+	return newMap(c, uint32(shards*shardLen), share), nil
 }
 
 // newMap makes a map of at most entries locations, where the reserved 0 counts, and tentativeBytes

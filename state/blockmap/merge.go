@@ -123,15 +123,15 @@ func (m *Map) ancestors(path []uint64, r Run) []uint64 {
 	seen, turn := uint64(0), 1
 	for b := m.blockBefore(r); b != 0; {
 		e := m.entries.at(b)
-		if len(path) > 0 && e.hash == seen {
+		if len(path) > 0 && e.hash() == seen {
 			break // a chain that repeats a block can lead in a circle
 		}
-		if path = append(path, e.hash); len(path) == turn {
-			seen, turn = e.hash, 2*turn
+		if path = append(path, e.hash()); len(path) == turn {
+			seen, turn = e.hash(), 2*turn
 		}
 		b = m.parent(e)
 		if b != 0 && len(path)%walkPiece == 0 {
-			next := m.entries.at(b).hash
+			next := m.entries.at(b).hash()
 			m.mu.RUnlock()
 			m.mu.RLock()
 			b = m.lookup(next)
@@ -176,7 +176,7 @@ func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 	prefetched := 0
 	for i, hash := range chain[lo:hi] {
 		if i >= prefetched && (lo+i >= known || i > 0 && path[i-1] == 0) {
-			m.touched += m.prefetch(chain[lo+i : hi])
+			m.prefetchLookups(chain[lo+i : hi])
 			prefetched = i + prefetchGroup
 		}
 		path[i] = m.extendBlock(g, hash, lo+i >= known)

@@ -28,7 +28,7 @@ func (m *Map) repairPiece(g *merger, r Run, lo, hi int) bool {
 	more := true
 	for i, hash := range r.Hashes[lo:hi] {
 		if i%prefetchGroup == 0 {
-			m.touched += m.prefetch(r.Hashes[lo+i : hi])
+			m.prefetchLookups(r.Hashes[lo+i : hi])
 		}
 		if more = m.repairBlock(g, hash); !more {
 			break

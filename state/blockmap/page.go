@@ -117,14 +117,14 @@ func (m *Map) page(p *pager, e *entry) {
 	if e.count == 0 {
 		e = m.entries.at(e.parent)
 	}
-	if p.buckets != nil && !p.buckets.Has(Bucket(e.hash)) {
+	if p.buckets != nil && !p.buckets.Has(Bucket(e.hash())) {
 		return
 	}
 	l := &p.lines[p.n]
 	p.n++
-	l.hash, l.parent, l.idle = e.hash, 0, time.Duration(idle)<<tickBits
+	l.hash, l.parent, l.idle = e.hash(), 0, time.Duration(idle)<<tickBits
 	if parent := m.parent(e); parent != 0 {
-		l.parent = m.entries.at(parent).hash
+		l.parent = m.entries.at(parent).hash()
 	}
 }
 

@@ -1,10 +1,10 @@
 package blockmap
 
-// Pools grow by chunks of 1,024: small enough that zeroing one under the lock
+// Pools grow by chunks of 512: small enough that zeroing one under the lock
 // takes microseconds, and every element size here fills Go's size classes
 // without waste.
 const (
-	chunkBits = 10
+	chunkBits = 9
 	chunkLen  = 1 << chunkBits
 	chunkMask = chunkLen - 1
 )

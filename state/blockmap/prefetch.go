@@ -1,52 +1,78 @@
 package blockmap
 
-// Looking a hash up is a chain of cache misses: bucket, entry, perhaps the next entry of the
-// bucket. The lookups of several hashes do not depend on each other, though, so a processor that is
-// given the loads in a row has them all under way at once. The functions here do those loads ahead
-// of the work, a group at a time. Their results mean nothing; they are returned so that the
-// compiler keeps the loads.
+import (
+	"math/bits"
+	"unsafe"
+)
 
+// A lookup costs a cache miss for its bucket, and another for its entry. The lookups of several
+// hashes don't depend on each other, so the functions here start their loads together, ahead of the
+// work. They change no result. Starting one load in each step of the work is slower: the processor
+// then waits for each page table walk alone.
+
+// prefetchGroup is how many lookups or removals are prepared at a time.
 const prefetchGroup = 16
 
-// prefetch touches what lookups of the first hashes of chain will touch, and what the
-// index moves while it grows by as many.
-func (m *Map) prefetch(chain []uint64) (touched uint32) {
-	var keys [prefetchGroup]uint32
-	n := min(len(chain), prefetchGroup)
-	if m.free == 0 {
-		for k := range n {
-			keys[k] = m.index.splits(uint32(k))
-		}
-		touched = m.prefetchKeys(&keys, n)
-	}
-	for i, hash := range chain[:n] {
-		keys[i] = uint32(hash)
-	}
-	return touched + m.prefetchKeys(&keys, n)
+// lookahead follows a chain's blocks through the entries, to tell when they are scattered.
+type lookahead struct {
+	last     uint32 // entry of the block before
+	jumped   bool   // last was not beside the entry before it
+	prepared int    // lookups that are prefetched and still to come
 }
 
-// prefetchOldest touches what removing the oldest locations of an incarnation will.
-func (m *Map) prefetchOldest(in *incarnation) (touched uint32) {
-	var keys [prefetchGroup]uint32
-	n := 0
-	for i := in.oldest; i != 0 && n < prefetchGroup; n++ {
+// lookAhead notes that a block is in entry b, and prepares the lookups of rest after two jumps in a
+// row. One jump alone is where a turn begins, and the blocks behind it need no index.
+func (m *Map) lookAhead(a *lookahead, b uint32, rest []uint64) {
+	jumped := b != a.last+1
+	a.prepared--
+	if jumped && a.jumped && a.prepared <= 0 {
+		m.prefetchLookups(rest)
+		a.prepared = prefetchGroup
+	}
+	a.last = b
+	a.jumped = jumped
+}
+
+// prefetchLookups prepares the lookups of the first hashes of chain.
+func (m *Map) prefetchLookups(chain []uint64) {
+	chain = chain[:min(len(chain), prefetchGroup)]
+	m.prefetchBuckets(chain)
+	for _, hash := range chain {
+		if s, home, tag := m.index.locate(uint32(hash)); len(s.buckets) > 0 {
+			b := s.at(home)
+			if places := b.match(tag); places != 0 {
+				prefetchTwoLines(unsafe.Pointer(m.entries.at(b.entries[bits.TrailingZeros32(places)] & m.index.entryMask)))
+			}
+		}
+	}
+}
+
+// prefetchBuckets prepares for adding blocks, which reads no other entry.
+func (m *Map) prefetchBuckets(chain []uint64) {
+	for _, hash := range chain {
+		m.index.prefetch(uint32(hash))
+	}
+}
+
+// prefetchFurther prepares the lookups of an incarnation's further locations of the first hashes.
+func (m *Map) prefetchFurther(chain []uint64, inc uint16) {
+	for _, hash := range chain[:min(len(chain), prefetchGroup)] {
+		m.index.prefetch(furtherKey(hash, inc))
+	}
+}
+
+// prefetchOldest prepares for removing the n oldest locations of an incarnation.
+func (m *Map) prefetchOldest(in *incarnation, n int) {
+	for i := in.oldest; i != 0 && n > 0; n-- {
 		e := m.entries.at(i)
-		keys[n] = uint32(e.hash)
+		m.index.prefetch(e.key)
 		i = e.newer
 	}
-	return m.prefetchKeys(&keys, n)
 }
 
-// prefetchKeys touches the buckets of n keys, and the first two entries of each.
-func (m *Map) prefetchKeys(keys *[prefetchGroup]uint32, n int) (touched uint32) {
-	for i, key := range keys[:n] {
-		keys[i] = *m.index.head(key)
+// prefetch loads a key's home bucket and the next one, which one search in ten goes on to.
+func (x *index) prefetch(key uint32) {
+	if s, home, _ := x.locate(key); len(s.buckets) > 0 {
+		prefetchTwoLines(unsafe.Pointer(s.at(home)))
 	}
-	for k, i := range keys[:n] {
-		keys[k] = m.entries.at(i).chain
-	}
-	for _, i := range keys[:n] {
-		touched += m.entries.at(i).chain
-	}
-	return touched
 }

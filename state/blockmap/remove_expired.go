@@ -32,7 +32,7 @@ func (m *Map) removeExpiredPiece(now uint64, limit int) (removed int, more bool)
 			return removed, true
 		}
 		if removed%prefetchGroup == 0 {
-			m.touched += m.prefetchOldest(in)
+			m.prefetchOldest(in, prefetchGroup)
 		}
 		m.remove(i)
 		m.expired++

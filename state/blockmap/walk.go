@@ -29,7 +29,6 @@ type Walk struct {
 	slots   []depth
 	epoch   uint32 // a depth of another epoch is of another walk
 	path    []step
-	touched uint32 // see prefetch.go
 
 	tentative tentativeMatches
 }
@@ -137,17 +136,13 @@ func (m *Map) Walk(chain []uint64, now time.Duration, w *Walk) {
 
 // descend appends the known blocks to the path, and returns false at the first unknown one.
 func (m *Map) descend(chain []uint64, now uint32, w *Walk) bool {
-	last, prefetched := uint32(0), 1
+	var ahead lookahead
 	for i, hash := range chain {
-		b := m.lookupNext(last, hash)
+		b := m.lookupNext(ahead.last, hash)
 		if b == 0 {
 			return false
 		}
-		if b != last+1 && i >= prefetched {
-			w.touched += m.prefetch(chain[i+1:])
-			prefetched = i + prefetchGroup
-		}
-		last = b
+		m.lookAhead(&ahead, b, chain[i+1:])
 		e := m.entries.at(b)
 		if !m.hasLiveLocation(e, now) {
 			return false
@@ -202,7 +197,7 @@ func (m *Map) ascend(chain []uint64, now uint32, w *Walk) {
 // visit notes the holders of block i and reports whether one of them has expired.
 func (m *Map) visit(hash uint64, i int, now uint32, w *Walk) (again bool) {
 	e := m.entries.at(w.path[i].entry)
-	if e.hash != hash || e.count == 0 {
+	if !e.carries(hash) {
 		return true
 	}
 	for {
