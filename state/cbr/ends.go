@@ -1,5 +1,7 @@
 package cbr
 
+import "kvca/state/chain"
+
 // maxEnds is how many of the last message ends are reported to a Marker.
 const maxEnds = 8
 
@@ -15,7 +17,8 @@ type ends struct {
 	lead  int // end of the first message if that is system text, else 0
 	// head is the end of all leading system messages, opening that of the message behind them.
 	head, opening int
-	last          [maxEnds]int
+	last          [maxEnds]int // a ring
+	ordered       [maxEnds]int // scratch of writePrompt
 }
 
 func (e *Encoder) beginEnds() { e.ends = ends{start: len(e.out), head: 1} }
@@ -48,14 +51,29 @@ func (e *Encoder) markedMessage() bool {
 func (e *Encoder) writePrompt(out *paddingWriter, prompt, tools []byte, at int) {
 	out.write(prompt[:at])
 	out.write(tools)
-	marker, ok := out.w.(Marker)
-	for i := max(e.ends.count-maxEnds, 0); ok && i < e.ends.count; i++ {
-		end := e.ends.last[i%maxEnds]
-		out.write(prompt[at:end])
-		at = end
-		if out.err == nil {
-			marker.Mark()
+	ends := e.ends.ordered[:0]
+	for i := max(e.ends.count-maxEnds, 0); i < e.ends.count; i++ {
+		ends = append(ends, e.ends.last[i%maxEnds]-at)
+	}
+	out.writeMarked(prompt[at:], ends)
+}
+
+// writeMarked writes p, and sets a mark at each of the ascending offsets if the writer takes marks.
+func (c *paddingWriter) writeMarked(p []byte, ends []int) {
+	if hasher, ok := c.w.(*chain.Hasher); ok && !c.media && c.err == nil {
+		hasher.WriteMarked(p, ends)
+		c.bytes += int64(len(p))
+		return
+	}
+	written := 0
+	if marker, ok := c.w.(Marker); ok {
+		for _, end := range ends {
+			c.write(p[written:end])
+			written = end
+			if c.err == nil {
+				marker.Mark()
+			}
 		}
 	}
-	out.write(prompt[at:])
+	c.write(p[written:])
 }

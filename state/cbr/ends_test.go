@@ -45,3 +45,19 @@ func TestAFollowUpMeetsTheMarkOfTheRequestBefore(t *testing.T) {
 		}
 	}
 }
+
+func TestAnyMarkerGetsTheMarksThatAHasherGets(t *testing.T) {
+	for name, body := range bodies() {
+		var direct, wrapped chain.Hasher
+		direct.Reset(chain.Key{}, 512)
+		wrapped.Reset(chain.Key{}, 512)
+		want, err := New().Encode(endpointOfBench(name), body, nil, &direct)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := New().Encode(endpointOfBench(name), body, nil, struct{ *chain.Hasher }{&wrapped})
+		if err != nil || got != want || got.Bytes != wrapped.Bytes() || !slices.Equal(wrapped.Marks(), direct.Marks()) {
+			t.Errorf("%s: got %+v with marks %v, %v; want %+v with %v", name, got, wrapped.Marks(), err, want, direct.Marks())
+		}
+	}
+}

@@ -38,6 +38,8 @@ type Hasher struct {
 	bytes  int64
 	hashes []uint64
 	marks  []Mark
+
+	markLink []byte // scratch of WriteMarked
 }
 
 // Reset starts a new chain. It invalidates the slice that Hashes returned. A block size that

@@ -1,6 +1,10 @@
 package chain
 
-import "github.com/dchest/siphash"
+import (
+	"encoding/binary"
+
+	"github.com/dchest/siphash"
+)
 
 // maxMarks is how many marks one chain keeps: the last ones. Between two turns
 // of a conversation lie an answer and what follows it, rarely more than a few
@@ -23,11 +27,41 @@ func (h *Hasher) Mark() {
 	if h.filled == nameSize {
 		return
 	}
+	h.addMark(Mark{Bytes: h.bytes, Hash: h.Sum()})
+}
+
+func (h *Hasher) addMark(m Mark) {
 	if len(h.marks) == maxMarks {
 		h.marks = append(h.marks[:0], h.marks[1:]...)
 	}
-	h.marks = append(h.marks, Mark{Bytes: h.bytes, Hash: h.Sum()})
+	h.marks = append(h.marks, m)
 }
+
+// WriteMarked writes p with a mark at each of ends, which are ascending offsets in p. It gives the
+// same as Write and Mark in turns, but does not cut p into pieces that are too short for the Cache.
+func (h *Hasher) WriteMarked(p []byte, ends []int) {
+	start, blockSize, written := h.bytes, len(h.link)-nameSize, 0
+	for ; len(ends) > 0 && ends[0] < blockSize; ends = ends[1:] { // their block may begin before p
+		h.Write(p[written:ends[0]])
+		h.Mark()
+		written = ends[0]
+	}
+	h.Write(p[written:])
+	if blockSize <= 0 {
+		return
+	}
+	for _, end := range ends {
+		bytes := start + int64(end)
+		if rest := int(bytes % int64(blockSize)); rest > 0 {
+			h.markLink = binary.LittleEndian.AppendUint64(h.markLink[:0], h.hashes[bytes/int64(blockSize)-1])
+			h.markLink = append(h.markLink, p[end-rest:end]...)
+			h.addMark(Mark{Bytes: bytes, Hash: h.markHash(h.markLink)})
+		}
+	}
+}
+
+// markHash names a block's name and the piece of the next block that follows it in link.
+func (h *Hasher) markHash(link []byte) uint64 { return siphash.Hash(h.key.K0, ^h.key.K1, link) }
 
 // Sum names everything that has been written: the same as a mark here would, or, at a
 // block's end, the block itself.
@@ -35,7 +69,7 @@ func (h *Hasher) Sum() uint64 {
 	if h.filled == nameSize && len(h.hashes) > 0 {
 		return h.hashes[len(h.hashes)-1]
 	}
-	return siphash.Hash(h.key.K0, ^h.key.K1, h.link[:h.filled])
+	return h.markHash(h.link[:h.filled])
 }
 
 // Marks are the last marks that were set, first to last. The slice belongs to

@@ -1,6 +1,7 @@
 package chain
 
 import (
+	"math/rand/v2"
 	"slices"
 	"testing"
 )
@@ -60,5 +61,37 @@ func TestMarkIsNoBlocksName(t *testing.T) {
 	whole.Write([]byte("0123456789abcdef"))
 	if part.Marks()[0].Hash == whole.Hashes()[0] {
 		t.Error("a mark has a block's name")
+	}
+}
+
+func TestWriteMarkedEqualsWritesAndMarksInTurns(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	whole, inTurns := &Hasher{Cache: NewCache()}, new(Hasher)
+	for range 5000 {
+		size, text := 8*r.IntN(5), make([]byte, 1+r.IntN(1500)) // 0 is refused, and gives no blocks
+		for i := range text {
+			text[i] = byte(r.Uint32())
+		}
+		lead := text[:r.IntN(len(text))]
+		ends := make([]int, r.IntN(12))
+		for i := range ends {
+			ends[i] = r.IntN(len(text)+1) >> r.IntN(6)
+		}
+		slices.Sort(ends)
+		for _, h := range []*Hasher{whole, inTurns} {
+			h.Reset(Key{1, 2}, size)
+			h.Write(lead)
+		}
+		whole.WriteMarked(text, ends)
+		written := 0
+		for _, end := range ends {
+			inTurns.Write(text[written:end])
+			inTurns.Mark()
+			written = end
+		}
+		inTurns.Write(text[written:])
+		if !slices.Equal(whole.Marks(), inTurns.Marks()) || !slices.Equal(whole.Hashes(), inTurns.Hashes()) || whole.Sum() != inTurns.Sum() {
+			t.Fatalf("blocks of %d, %d bytes, then %d with ends %v: marks %v, want %v", size, len(lead), len(text), ends, whole.Marks(), inTurns.Marks())
+		}
 	}
 }
