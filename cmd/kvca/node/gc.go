@@ -9,9 +9,9 @@ import (
 const (
 	// gcPercent is GOGC for a large heap. The block map is most of that and holds no pointers, so
 	// collections are cheap, while 100 would let garbage grow as large as the map. With a full map of
-	// 96 MiB, 50 came within 6 MB of the 64 MB allowed beyond it.
-	gcPercent = 33
-	// minGarbageBytes may always pile up between two collections. A third of a small heap is used up
+	// 96 MiB, 33 comes within 2 MB of the 64 MB allowed beyond it.
+	gcPercent = 25
+	// minGarbageBytes may always pile up between two collections. A quarter of a small heap is used up
 	// by a hundred requests, and collecting that often takes a fifth of the CPU time.
 	minGarbageBytes = 24 << 20
 	// minHeapBytes is the least heap that the runtime applies GOGC to.
