@@ -3,6 +3,7 @@ package chain
 import (
 	"hash/maphash"
 	"sync"
+	"unsafe"
 )
 
 const (
@@ -32,7 +33,9 @@ func NewCache() *Cache { return &Cache{seed: maphash.MakeSeed()} }
 
 // tag covers all that the hashes of a segment depend on. previous is the hash of the block before.
 func (c *Cache) tag(key Key, previous uint64, segment []byte) uint64 {
-	return maphash.Comparable(c.seed, [...]uint64{key.K0, key.K1, previous, maphash.Bytes(c.seed, segment)})
+	// maphash.Bytes works in dependent pieces of 128 bytes. Comparable takes a string in one pass.
+	text := maphash.Comparable(c.seed, unsafe.String(unsafe.SliceData(segment), len(segment)))
+	return maphash.Comparable(c.seed, [...]uint64{key.K0, key.K1, previous, text})
 }
 
 // appendHashes appends the segment's hashes, if they are cached.
