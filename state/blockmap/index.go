@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	// A bucket has bucketSlots places, of which a full map uses bucketLoad on average.
-	bucketSlots = 12
-	bucketLoad  = 8
+	// A full map uses bucketLoad of the places in a bucket, on average.
+	bucketPlaces = 12
+	bucketLoad   = 8
 	// shardLen is the number of entries that a full map has for each shard of the index.
 	shardLen = 2048
 )
@@ -34,9 +34,9 @@ type shard struct {
 
 // bucket fills one cache line.
 type bucket struct {
-	tags    [bucketSlots]uint8 // eight bits of each entry's key; 0 for a free place
+	tags    [bucketPlaces]uint8 // eight bits of each entry's key; 0 for a free place
 	passed  overflow
-	entries [bucketSlots]uint32
+	entries [bucketPlaces]uint32
 }
 
 // overflow counts the entries that found a bucket full and lie further on, in four bits for each of
@@ -74,8 +74,8 @@ func (s *shard) at(position uint32) *bucket { return &s.buckets[position&uint32(
 func (b *bucket) match(tag uint8) uint32 {
 	pattern := uint64(tag) * 0x0101010101010101
 	first := zeroBytes(binary.LittleEndian.Uint64(b.tags[:]) ^ pattern)
-	last := zeroBytes(binary.LittleEndian.Uint64(b.tags[bucketSlots-8:]) ^ pattern)
-	return first | last<<(bucketSlots-8)
+	last := zeroBytes(binary.LittleEndian.Uint64(b.tags[bucketPlaces-8:]) ^ pattern)
+	return first | last<<(bucketPlaces-8)
 }
 
 // zeroBytes returns one bit for each byte of word that is 0.
@@ -130,7 +130,7 @@ func (s *shard) full() bool {
 	if len(s.buckets) < shardLen/bucketLoad {
 		return s.count >= len(s.buckets)*bucketLoad
 	}
-	return s.count >= len(s.buckets)*(bucketSlots-1)
+	return s.count >= len(s.buckets)*(bucketPlaces-1)
 }
 
 // grow doubles a shard.
