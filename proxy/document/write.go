@@ -26,8 +26,9 @@ func (v Value) String() string {
 	return "null"
 }
 
-// plainText matches text that never needs quotes.
-var plainText = regexp.MustCompile(`^[A-Za-z0-9_/][A-Za-z0-9_./:=@%+*-]*$`)
+// plainText matches text that never needs quotes. After a colon, the parser may take punctuation for
+// the start of a new token.
+var plainText = regexp.MustCompile(`^[A-Za-z0-9_/]([A-Za-z0-9_./=@%+*-]|:[A-Za-z0-9/])*$`)
 
 // key quotes every key with a colon: the parser may end it at the first one.
 func key(text string) string {
@@ -38,7 +39,7 @@ func key(text string) string {
 }
 
 func quoted(text string) string {
-	if plainText.MatchString(text) && !strings.EqualFold(text, "null") && !strings.HasSuffix(text, ":") {
+	if plainText.MatchString(text) && !strings.EqualFold(text, "null") {
 		return text
 	}
 	return strconv.Quote(text)
