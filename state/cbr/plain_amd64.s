@@ -18,12 +18,12 @@ DATA controls<>+16(SB)/8, $0x1f1f1f1f1f1f1f1f
 DATA controls<>+24(SB)/8, $0x1f1f1f1f1f1f1f1f
 GLOBL controls<>(SB), RODATA|NOPTR, $32
 
-// func copyPlainAVX2(dst, src *byte, n int) (read, written int, high uint64)
-TEXT ·copyPlainAVX2(SB), NOSPLIT, $0-48
+// func copyPlainAVX2(dst, src *byte, n int, escapes *[256]byte) (read, written int, high uint64)
+TEXT ·copyPlainAVX2(SB), NOSPLIT, $0-56
 	MOVQ    dst+0(FP), DI              // less one for each escape, so that AX serves both sides
 	MOVQ    src+8(FP), SI
 	MOVQ    n+16(FP), CX
-	LEAQ    ·unescaped(SB), R8
+	MOVQ    escapes+24(FP), R8
 	XORQ    AX, AX                     // bytes read
 	VMOVDQU quotes<>(SB), Y1
 	VMOVDQU backslashes<>(SB), Y2
@@ -68,10 +68,10 @@ special:
 done:
 	VPMOVMSKB Y7, DX
 	VZEROUPPER
-	MOVQ      AX, read+24(FP)
+	MOVQ      AX, read+32(FP)
 	SUBQ      dst+0(FP), DI
 	ADDQ      AX, DI
-	MOVQ      DI, written+32(FP)
+	MOVQ      DI, written+40(FP)
 	MOVLQZX   DX, DX
-	MOVQ      DX, high+40(FP)
+	MOVQ      DX, high+48(FP)
 	RET
