@@ -83,6 +83,25 @@ type Candidate struct {
 	Load float64 `json:"load"`
 	// Cost is the load as the policy counts it plus what the novel blocks cost.
 	Cost float64 `json:"cost"`
+	// Terms add up to Cost. Only the cost policy has them.
+	Terms CostTerms `json:"terms,omitzero"`
+}
+
+// CostTerms are the parts of a candidate's cost. Each is a time, given as the bytes of CBR that the
+// model prefills in that time.
+type CostTerms struct {
+	// Queue is the wait for other requests' prefill, for a slot, and for room in the cache.
+	Queue float64 `json:"queue,omitempty"`
+	// Prefill is the request's own novel work, with the delay that it causes to others.
+	Prefill float64 `json:"prefill,omitempty"`
+	// Decode is by how much the request and the backend's other requests slow each other's answers.
+	Decode float64 `json:"decode,omitempty"`
+	// Session is what the placement costs the later turns of this and other sessions.
+	Session float64 `json:"session,omitempty"`
+	// Loading is for a model or an adapter that the backend has to load first.
+	Loading float64 `json:"loading,omitempty"`
+	// Zone is for a backend in another zone than the node's.
+	Zone float64 `json:"zone,omitempty"`
 }
 
 // String is the decision's JSON form, for logs.

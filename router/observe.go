@@ -80,3 +80,11 @@ func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
 		t.model.prefill.reported.add(int64(bytes*t.Backend.slowness()), took)
 	}
 }
+
+// ObserveOutput tells how many tokens a whole, successful answer had in each of its choices. Pass an
+// estimate if the engine reported none. Call it as the answer ends, before Close.
+func (t *Ticket) ObserveOutput(tokens int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.timing.outputTokens = tokens
+}

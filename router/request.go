@@ -8,6 +8,19 @@ import (
 	"kvca/state/session"
 )
 
+// Work says what an engine has to do for a request.
+type Work uint8
+
+// The kinds of work.
+const (
+	// WorkAnswer computes the prompt and generates tokens.
+	WorkAnswer Work = iota
+	// WorkPrompt computes the prompt and generates nothing, as embeddings do.
+	WorkPrompt
+	// WorkNone does not run the model, as counting tokens does.
+	WorkNone
+)
+
 // Request is what a decision needs to know of a request. Chain must stay as it
 // is until the ticket is closed.
 type Request struct {
@@ -30,6 +43,17 @@ type Request struct {
 	// SkipsCache marks a request that computes its whole prompt whatever is
 	// cached (prompt logprobs): all of it is novel, and it teaches nothing.
 	SkipsCache bool
+	// Work is what the engine has to do for the request. Estimates learn only from requests whose work
+	// measures them.
+	Work Work
+	// Unstreamed says that the answer comes in one piece, so that its begin is its end and not the end
+	// of the prefill.
+	Unstreamed bool
+	// PartialPrompt says that the engine adds text which the body lacks, such as the history of a stored
+	// response. Its token counts then say nothing of Bytes.
+	PartialPrompt bool
+	// MaxOutputTokens is the client's limit on the length of the answer, 0 for none.
+	MaxOutputTokens int64
 	// Index is what the KV index holds of the prompt, nil where it was not asked.
 	Index *IndexAnswer
 	// Fallback says why the index was not asked though it covers the model; empty

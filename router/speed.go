@@ -44,6 +44,8 @@ type timing struct {
 	// departures is how many requests a full engine ends in the time that this one takes;
 	// 0 if its slots are unknown.
 	departures int64
+	// outputTokens is the length of the whole answer; 0 if it is unknown.
+	outputTokens int64
 }
 
 // startTiming begins to measure a request that was booked on the eligible backend i.

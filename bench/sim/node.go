@@ -223,6 +223,7 @@ func end(j *job) {
 	t := j.ticket.(*router.Ticket)
 	if j.answered {
 		t.Observe(int64(j.request.PromptTokens), int64(j.reported))
+		t.ObserveOutput(int64(j.request.OutputTokens))
 	}
 	t.Close()
 }
