@@ -17,6 +17,16 @@ type Disturbance struct {
 	Down time.Duration
 }
 
+// AddBackends returns the disturbances that keep the backends from first to below end out of the
+// fleet until a time.
+func AddBackends(first, end int, at time.Duration) []Disturbance {
+	var list []Disturbance
+	for number := first; number < end; number++ {
+		list = append(list, Disturbance{At: at, Kind: AddBackend, Target: number})
+	}
+	return list
+}
+
 // Kind is what happens.
 type Kind int
 

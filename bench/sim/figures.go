@@ -20,7 +20,8 @@ type figures struct {
 	stages         []stage
 	spread         float64   // sum of the samples' coefficients of variation
 	sessions       variation // of their lengths in seconds
-	answers        variation // of the seconds from arrival to the last token
+	lastTokens     []float64 // seconds from arrival to the last token
+	perToken       variation // of each answer's seconds between two tokens
 	samples        int
 }
 
@@ -59,7 +60,7 @@ func (f *figures) stageOf(j *job) *stage {
 func (f *figures) over(j *job) {
 	f.ended++
 	if j.answered {
-		f.answers.add((f.sim.loop.now - j.arrived).Seconds())
+		f.lastTokens = append(f.lastTokens, (f.sim.loop.now - j.arrived).Seconds())
 	}
 	s := f.stageOf(j)
 	if s == nil {
@@ -89,6 +90,13 @@ func (f *figures) prefilled(j *job) {
 	f.turns++
 	if served[after] == j.backend {
 		f.kept++
+	}
+}
+
+// decoded counts the speed of an answer, as the engine ends it.
+func (f *figures) decoded(j *job) {
+	if gaps := j.request.OutputTokens - 1; gaps > 0 {
+		f.perToken.add((f.sim.loop.now - j.firstToken).Seconds() / float64(gaps))
 	}
 }
 

@@ -30,12 +30,13 @@ type job struct {
 	prefilling bool // and has not answered yet
 	failed     bool // there will be no answer, or no more of it
 
-	sent     time.Duration // first
-	arrived  time.Duration // first, at a gateway
-	ttft     time.Duration // from then until the gateway saw the first token
-	cached   int           // prompt tokens that the engine had
-	reported int           // the same as its answer says, -1 if that does not
-	behind   int           // requests that still waited in the gateway when it left the queue
+	sent       time.Duration // first
+	arrived    time.Duration // first, at a gateway
+	ttft       time.Duration // from then until the gateway saw the first token
+	firstToken time.Duration // when the engine made it
+	cached     int           // prompt tokens that the engine had
+	reported   int           // the same as its answer says, -1 if that does not
+	behind     int           // requests that still waited in the gateway when it left the queue
 }
 
 // hop is the time between client and gateway, and between gateway and engine, one
@@ -104,6 +105,7 @@ func (s *simulation) rejected(j *job) {
 }
 
 func (s *simulation) firstToken(j *job) {
+	j.firstToken = s.loop.now
 	s.figures.prefilled(j)
 	s.later(j, hop, func() {
 		j.begun, j.ttft = true, s.loop.now-j.arrived
@@ -113,6 +115,7 @@ func (s *simulation) firstToken(j *job) {
 }
 
 func (s *simulation) done(j *job) {
+	s.figures.decoded(j)
 	s.later(j, hop, func() {
 		j.answered = true
 		if s.cfg.OnAnswer != nil {

@@ -28,6 +28,12 @@ type Result struct {
 	Split int `json:"split"`
 	// AnswerS is the mean time from the arrival at a gateway to the last token at the client.
 	AnswerS float64 `json:"answer_s"`
+	// LastToken is the distribution of that time, over the requests that had a whole answer.
+	LastToken Distribution `json:"last_token_s"`
+	// TPOTS is the time per output token after the first, as a mean over the answers that have one.
+	TPOTS float64 `json:"tpot_s"`
+	// RequestsPerS is whole answers a second, from the start of the run to the end of the last.
+	RequestsPerS float64 `json:"requests_per_s"`
 	// SessionS is the mean time from a session's start to its last answer.
 	SessionS float64 `json:"session_s"`
 	// LoadCoV is the coefficient of variation of active requests over the
@@ -78,8 +84,11 @@ func (s *simulation) result() *Result {
 		HitRate: f.all.hitRate(), FollowUpHitRate: f.followUps.hitRate(), Kept: ratio(float64(f.kept), float64(f.turns)),
 		TTFT: distributionOf(f.ttfts), TTFTs: f.ttfts,
 		LoadCoV: ratio(f.spread, float64(f.samples)), ServedCoV: f.servedCoV(), MaxMeanComputed: f.maxMean(),
-		VirtualS: s.loop.now.Seconds(), SessionS: f.sessions.mean(), AnswerS: f.answers.mean(), Split: f.split,
+		VirtualS: s.loop.now.Seconds(), SessionS: f.sessions.mean(), Split: f.split,
+		LastToken: distributionOf(f.lastTokens), TPOTS: f.perToken.mean(),
+		RequestsPerS: ratio(float64(len(f.lastTokens)), s.loop.now.Seconds()),
 	}
+	r.AnswerS = r.LastToken.Mean
 	for i := range f.stages {
 		p := &f.stages[i]
 		r.Stages = append(r.Stages, Stage{

@@ -42,6 +42,9 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		t.Sessions = t.Sessions[:min(k.limit, len(t.Sessions))]
 		return t, nil
 	}
+	if t := generateAnswers(k); t != nil {
+		return t, nil
+	}
 	for _, c := range climbs {
 		if c.workload == k.workload {
 			c.ladder.Seed = k.seed

@@ -28,6 +28,14 @@ func (d draw) size(mean int) int {
 	return min(max(int(math.Round(x)), 1), 16*mean)
 }
 
+// logNormal is a number of that median, whose logarithm has the standard deviation spread.
+func (d draw) logNormal(median, spread float64) float64 {
+	return median * math.Exp(spread*d.NormFloat64())
+}
+
+// around is a number that is uniform within mean ± most, and at least 1.
+func (d draw) around(mean, most int) int { return max(mean-most+d.IntN(2*max(most, 0)+1), 1) }
+
 // arrivals are the times of a Poisson process of that many a second, below duration; as many as a file may have at most.
 func (d draw) arrivals(rate float64, duration time.Duration) []time.Duration {
 	var times []time.Duration

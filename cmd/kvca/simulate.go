@@ -25,6 +25,8 @@ type simulateSettings struct {
 	file, workload  string // one of them
 	policies        []string
 	nodes, backends int
+	addBackends     int // beyond backends
+	addAfter        time.Duration
 	profile         string
 	speed           float64
 	seed            uint64
@@ -49,12 +51,17 @@ func simulateCommand() *cli.Command {
 		Description: "Plays the requests of a trace file or of a generated workload against this gateway's own routing code, or another\n" +
 			"router's rule, in front of simulated engines: an hour of traffic takes seconds, and the same seed gives the same\n" +
 			"figures. Needs no engine and no GPU.\n\n" +
+			"LAST TOKEN is the time from the gateway to the client's last token, and TTFT to its first. TPOT is the mean time per\n" +
+			"output token after the first. REQ/S is answers a second over the whole run.\n" +
 			"HIT is the share of prompt tokens that engines had cached, FOLLOW-UP HIT the same of later turns, KEPT the share of\n" +
-			"later turns that went where the turn before went; TTFT is from the gateway to the client's first token; LOAD COV is\n" +
+			"later turns that went where the turn before went; LOAD COV is\n" +
 			"the standard deviation of requests under way over their mean, MAX/MEAN the busiest backend's computed tokens over the\n" +
 			"mean; PEER B/S is what one node sends to others; DEGRADED are decisions made without the backend's owner.\n\n" +
 			"Workloads: tenants, twenty tenants' conversations with a system prompt of 8,000 tokens each; ladder37 and ladder73,\n" +
-			"llm-d's cases of shared prefixes that take 37 and 73 % of the caches; burst, 200 questions about one document.\n\n" +
+			"llm-d's cases of shared prefixes that take 37 and 73 % of the caches; burst, 200 questions about one document;\n" +
+			"long-answers, answers of some 2,200 tokens behind four system prompts; one-document, the same behind one document of\n" +
+			"30,000 tokens; long-sessions, 56 agents with contexts of 18,000 tokens, to try with --add-backends; rollouts, a batch\n" +
+			"of 96 prompts with 8 long answers each.\n\n" +
 			"Policies: " + strings.Join(sim.Policies(), ", ") + ".",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "trace", Usage: "`FILE` to play, .jsonl or .jsonl.gz: Mooncake requests, agent sessions, or from kvca record, which brings its own engines"},
@@ -63,6 +70,8 @@ func simulateCommand() *cli.Command {
 			&cli.StringSliceFlag{Name: "policy", Usage: "`NAME` of a policy or of another router's rule; repeatable or with commas, one run each", Value: cli.NewStringSlice("cost")},
 			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes in the cluster", Value: 1},
 			&cli.IntFlag{Name: "backends", Usage: "`N` simulated backends", Value: 8},
+			&cli.IntFlag{Name: "add-backends", Usage: "`N` more backends join during the run, as from an autoscaler"},
+			&cli.DurationFlag{Name: "add-after", Usage: "the backends of --add-backends join after `DURATION`", Value: 30 * time.Second},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "70b"},
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
@@ -72,7 +81,7 @@ func simulateCommand() *cli.Command {
 			&cli.DurationFlag{Name: "delay", Usage: "one-way latency between two nodes, `DURATION`", Value: time.Millisecond},
 			&cli.StringFlag{Name: "sharing", Usage: "`WHAT` another router's nodes tell each other: nothing, map or map-and-loads", Value: "nothing"},
 			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
-			&cli.IntFlag{Name: "sessions", Usage: "`N` concurrent agent sessions", DefaultText: "64"},
+			&cli.IntFlag{Name: "sessions", Usage: "`N` concurrent agent sessions of a trace, or concurrent requests of the workload rollouts", DefaultText: "64 sessions, all rollouts"},
 			&cli.DurationFlag{Name: "max-think", Usage: "longest pause between an agent session's turns, `DURATION`; 0 keeps the recorded pauses"},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
 			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends are prefill engines"},
@@ -88,6 +97,7 @@ func simulateCommand() *cli.Command {
 				sessions: c.Int("sessions"), maxThink: c.Duration("max-think"), limit: c.Int("limit"),
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
+				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"),
 			}
 			if err := s.check(); err != nil {
 				return err
@@ -104,6 +114,7 @@ var sharings = map[string]rival.Sharing{"nothing": rival.Nothing, "map": rival.M
 const (
 	maxSimulatedSpeed = 1000
 	maxSimulatedDelay = 10 * time.Second
+	maxAddAfter       = 1000 * time.Hour
 	// maxGeneratedSpeed bounds what is generated to some hundreds of MB.
 	maxGeneratedSpeed    = 50
 	maxSimulatedSessions = 1 << 20
@@ -124,14 +135,17 @@ func (s *simulateSettings) check() error {
 	_, sharing := sharings[s.sharing]
 	want(s.nodes >= 1 && s.nodes <= sim.MaxNodes, "nodes", "%d: want 1 to %d", s.nodes, sim.MaxNodes)
 	want(s.backends >= 1 && s.backends <= sim.MaxBackends, "backends", "%d: want 1 to %d", s.backends, sim.MaxBackends)
+	want(s.addBackends == 0 || s.addBackends > 0 && s.addBackends <= sim.MaxBackends-s.backends, "add-backends", "%d: want 0 or more, and at most %d with --backends", s.addBackends, sim.MaxBackends)
+	want(s.addBackends == 0 || s.prefillEngines == 0, "add-backends", "%d: a fleet with roles is fixed: want it without --prefill-engines", s.addBackends)
+	want(s.addAfter >= 0 && s.addAfter <= maxAddAfter, "add-after", "%v: want 0s to %v", s.addAfter, maxAddAfter)
 	want(err == nil, "profile", "%v", err)
 	want(s.speed >= 0.01 && s.speed <= maxSimulatedSpeed, "speed", "%v: want 0.01 to %d", s.speed, maxSimulatedSpeed)
 	want(s.delay >= 0 && s.delay <= maxSimulatedDelay, "delay", "%v: want 0s to %v", s.delay, maxSimulatedDelay)
 	want(sharing, "sharing", "%q: want nothing, map or map-and-loads", s.sharing)
-	want(s.sessions >= 0 && s.sessions <= maxSimulatedSessions, "sessions", "%d: want 1 to %d, or 0 for 64", s.sessions, maxSimulatedSessions)
+	want(s.sessions >= 0 && s.sessions <= maxSimulatedSessions, "sessions", "%d: want 1 to %d, or 0 for the default", s.sessions, maxSimulatedSessions)
 	want(s.maxThink == 0 || s.file != "", "max-think", "%v: does not apply to a generated workload: want --trace with it, or leave it out", s.maxThink)
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
-	want(s.sessions == 0 || s.file != "", "sessions", "%d: a generated workload has a fixed rate: want --trace with it, or leave it out", s.sessions)
+	want(s.sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: this workload has a fixed rate: want --trace or --workload rollouts with it, or leave it out", s.sessions)
 	want(s.maxThink >= 0, "max-think", "%v: want 0s or more", s.maxThink)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)
@@ -149,6 +163,7 @@ func (s *simulateSettings) open() (*trace.Trace, error) {
 		return trace.Open(s.file, trace.Options{Seed: s.seed, Speed: s.speed, Limit: s.limit, Lanes: s.sessions, MaxThink: s.maxThink})
 	}
 	t := workloads[s.workload](s.seed, s.speed)
+	t.Lanes = s.sessions
 	if err := keepFirst(t, s.limit); err != nil {
 		return nil, fmt.Errorf("generate %s: %w", s.workload, err)
 	}
@@ -163,10 +178,12 @@ func (s *simulateSettings) config(policy string) sim.Config {
 	}
 	routing := router.DefaultConfig()
 	routing.Split.Mode, routing.Split.TransferRate = s.split, s.transferRate*1e9
+	backends := s.backends + s.addBackends
 	return sim.Config{
-		Policy: policy, Nodes: s.nodes, Backends: s.backends, Profile: profile, Seed: s.seed, Delay: s.delay,
+		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 		CPUTier: s.cpuTier, Slots: s.slots, NoCachedTokens: s.noCachedTokens,
+		Disturb: sim.AddBackends(s.backends, backends, s.addAfter),
 	}
 }
 

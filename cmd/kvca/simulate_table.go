@@ -11,13 +11,15 @@ import (
 
 // writeResults writes what was played, and a line for each run.
 func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []*sim.Result) error {
-	fmt.Fprintf(out, "%s: %s; %s, %s of profile %s, seed %d\n\n",
-		t.Name, count(t.Requests(), "request"), count(s.nodes, "node"), count(s.backends, "backend"), s.profile, s.seed)
+	fmt.Fprintf(out, "%s: %s; %s, %s of profile %s%s, seed %d\n\n",
+		t.Name, count(t.Requests(), "request"), count(s.nodes, "node"), count(s.backends, "backend"), s.profile, s.addition(), s.seed)
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(w, "POLICY\tHIT\tFOLLOW-UP HIT\tKEPT\tTTFT MEAN\tP50\tP90\tP99\tLOAD COV\tMAX/MEAN\tPEER B/S\tDEGRADED\tFAILED\tWALL\t")
+	fmt.Fprintln(w, "POLICY\tLAST TOKEN MEAN\tP90\tTPOT\tREQ/S\tTTFT MEAN\tP50\tP90\tP99\tHIT\tFOLLOW-UP HIT\tKEPT\tLOAD COV\tMAX/MEAN\tPEER B/S\tDEGRADED\tFAILED\tWALL\t")
 	for _, r := range results {
-		fmt.Fprintf(w, "%s\t%.3f\t%s\t%s\t%.3f s\t%.3f s\t%.3f s\t%.3f s\t%s\t%.3f\t%.0f\t%d\t%d\t%.1f s\t\n",
-			named(r), r.HitRate, figure(r.FollowUpHitRate), figure(r.Kept), r.TTFT.Mean, r.TTFT.P50, r.TTFT.P90, r.TTFT.P99,
+		fmt.Fprintf(w, "%s\t%.2f s\t%.2f s\t%.1f ms\t%.2f\t", named(r), r.LastToken.Mean, r.LastToken.P90, 1000*r.TPOTS, r.RequestsPerS)
+		fmt.Fprintf(w, "%.3f s\t%.3f s\t%.3f s\t%.3f s\t", r.TTFT.Mean, r.TTFT.P50, r.TTFT.P90, r.TTFT.P99)
+		fmt.Fprintf(w, "%.3f\t%s\t%s\t%s\t%.3f\t%.0f\t%d\t%d\t%.1f s\t\n",
+			r.HitRate, figure(r.FollowUpHitRate), figure(r.Kept),
 			figure(r.LoadCoV), r.MaxMeanComputed, r.PeerBytesPerS, r.Degraded, r.Failed, r.WallS)
 	}
 	if s.prefillEngines > 0 {
@@ -26,6 +28,14 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 		}
 	}
 	return w.Flush()
+}
+
+// addition describes the backends that are added during the run, if there are any.
+func (s *simulateSettings) addition() string {
+	if s.addBackends == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" and %d more after %v", s.addBackends, s.addAfter)
 }
 
 // named returns the run's policy, marked if it used KV events.

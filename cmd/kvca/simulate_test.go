@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"encoding/json"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -30,6 +31,7 @@ func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
 		for _, name := range []string{
 			"policy", "nodes", "backends", "seed", "requests", "hit_rate", "follow_up_hit_rate", "ttft_s",
 			"load_cov", "max_mean_computed", "peer_bytes_per_s", "degraded", "wall_s",
+			"answer_s", "last_token_s", "tpot_s", "requests_per_s",
 		} {
 			if _, ok := object[name]; !ok {
 				t.Errorf("%s is missing in %s", name, lines.Text())
@@ -56,7 +58,7 @@ func TestSimulateShowsATable(t *testing.T) {
 func TestEveryWorkloadIsGeneratedBySeedAndSpeed(t *testing.T) {
 	for _, name := range workloadNames() {
 		slow, fast, other := workloads[name](1, 1), workloads[name](1, 2), workloads[name](2, 1)
-		if n := slow.Requests(); n < 500 || float64(fast.Requests()) < 1.5*float64(n) || other.Requests() == n && other.Sessions[0].Start == slow.Sessions[0].Start {
+		if n := slow.Requests(); n < 500 || float64(fast.Requests()) < 1.5*float64(n) || reflect.DeepEqual(other, slow) {
 			t.Errorf("%s: %d requests, twice as fast %d, of another seed %d", name, n, fast.Requests(), other.Requests())
 		}
 		if _, errs, code := kvca(t, "", "simulate", "--workload", name, "--limit", "60", "--json"); code != 0 {
