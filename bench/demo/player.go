@@ -88,7 +88,9 @@ func (p *Player) converse(ctx, turns context.Context, t *talk) {
 func (p *Player) turn(turns context.Context, t *talk) error {
 	ctx, cancel := context.WithTimeoutCause(turns, turnLimit, fmt.Errorf("no whole answer within %v", turnLimit))
 	defer cancel()
-	a, err := load.StreamChat(ctx, p.client, p.URLs[rand.IntN(len(p.URLs))], t.ask())
+	body := t.ask()
+	began := time.Now()
+	a, err := load.StreamChat(ctx, p.client, p.URLs[rand.IntN(len(p.URLs))], body)
 	if turns.Err() != nil {
 		return turns.Err()
 	}
@@ -101,7 +103,7 @@ func (p *Player) turn(turns context.Context, t *talk) error {
 	}
 	p.Tally.Add(Result{
 		Backend: a.Backend, FollowUp: t.backend != "", Kept: a.Backend == t.backend,
-		Prompt: a.Prompt, Cached: a.Cached, TTFT: a.TTFT,
+		Prompt: a.Prompt, Cached: a.Cached, TTFT: a.TTFT, AnswerTime: time.Since(began),
 	})
 	t.hear(a)
 	return nil

@@ -48,6 +48,22 @@ func TestPlayerCountsWhatItsClientsSee(t *testing.T) {
 	}
 }
 
+func TestAnswerTimeLastsUntilTheStreamEnds(t *testing.T) {
+	const decoding = 20 * time.Millisecond
+	s := play(t, 1, func(stop func(), w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, roleEvent+textEvent)
+		w.(http.Flusher).Flush()
+		time.Sleep(decoding) // a real socket has no virtual time
+		io.WriteString(w, usageEvent+doneEvent)
+		stop()
+	})
+	for _, c := range []*Counts{&s.Total, &s.Recent} {
+		if c.MeanAnswerTime() < decoding || c.MeanAnswerTime() <= c.MeanTTFT() || c.P90AnswerTime() < decoding*9/10 {
+			t.Errorf("answer time %v, p90 %v, TTFT %v", c.MeanAnswerTime(), c.P90AnswerTime(), c.MeanTTFT())
+		}
+	}
+}
+
 func TestConversationThatFailsIsNotContinued(t *testing.T) {
 	var served, followUps atomic.Int64
 	s := play(t, 2, func(stop func(), w http.ResponseWriter, r *http.Request) {

@@ -16,8 +16,8 @@ type Row struct {
 }
 
 const header = "" +
-	"               req/s  follow-ups  tokens from  TTFT ms        requests  errors\n" +
-	"                            kept        cache   mean    p90\n"
+	"                     follow-ups  tokens   answer ms      TTFT ms\n" +
+	"               req/s       kept  cached  mean   p90   mean   p90 requests errors\n"
 
 // Table shows gateways beside each other, in lines of at most 80 columns.
 func Table(rows []Row) string {
@@ -40,8 +40,9 @@ func Table(rows []Row) string {
 
 func line(b *strings.Builder, name string, c *Counts, span time.Duration) {
 	perSecond := float64(c.Requests) / max(span.Seconds(), 1e-3)
-	fmt.Fprintf(b, "  %-11s %6.1f  %10s  %11s  %s  %s  %8d  %6d\n", name, perSecond,
+	fmt.Fprintf(b, "  %-11s %6.1f %10s %7s %s %s  %s %s %8d %6d\n", name, perSecond,
 		percent(c.KeptShare(), c.FollowUps), percent(c.CachedShare(), c.Prompt),
+		millis(c.MeanAnswerTime(), c.Requests), millis(c.P90AnswerTime(), c.Requests),
 		millis(c.MeanTTFT(), c.Requests), millis(c.P90TTFT(), c.Requests), c.Requests, c.Errors)
 }
 

@@ -11,10 +11,10 @@ import (
 )
 
 // counts are of requests that had half of 100 tokens cached, all but one of which
-// were follow-ups.
+// were follow-ups. An answer takes four times as long as its first token.
 func counts(requests int64, ttft time.Duration) (c Counts) {
 	for i := range requests {
-		c.add(&Result{FollowUp: i > 0, Kept: i%2 == 0, Prompt: 100, Cached: 50, TTFT: ttft})
+		c.add(&Result{FollowUp: i > 0, Kept: i%2 == 0, Prompt: 100, Cached: 50, TTFT: ttft, AnswerTime: 4 * ttft})
 	}
 	return c
 }
@@ -28,14 +28,14 @@ func TestTable(t *testing.T) {
 		}},
 		{"round-robin", &Snapshot{Elapsed: 20 * time.Second, RecentSpan: 10 * time.Second, Total: two}},
 	})
-	want := `               req/s  follow-ups  tokens from  TTFT ms        requests  errors
-                            kept        cache   mean    p90
+	want := `                     follow-ups  tokens   answer ms      TTFT ms
+               req/s       kept  cached  mean   p90   mean   p90 requests errors
 last 10 s
-  kvca (cost)    2.0      47.4 %       50.0 %    128    128        20       0
-  round-robin    0.0           -            -      -      -         0       0
+  kvca (cost)    2.0     47.4 %  50.0 %   512   512    128   128       20      0
+  round-robin    0.0          -       -     -     -      -     -        0      0
 since the start, 20 s
-  kvca (cost)    2.0      50.0 %       50.0 %     64     64        41       0
-  round-robin    1.0      47.4 %       50.0 %    128    128        20       0
+  kvca (cost)    2.0     50.0 %  50.0 %   256   256     64    64       41      0
+  round-robin    1.0     47.4 %  50.0 %   512   512    128   128       20      0
 requests per backend, kvca (cost), in %
   sim-2 51  sim-10 49
 `
@@ -45,7 +45,7 @@ requests per backend, kvca (cost), in %
 }
 
 func TestTableFitsATerminal(t *testing.T) {
-	s := &Snapshot{Elapsed: time.Hour, RecentSpan: 10 * time.Second, Total: counts(100, time.Minute), Backends: make(map[string]int64)}
+	s := &Snapshot{Elapsed: time.Hour, RecentSpan: 10 * time.Second, Total: counts(100, turnLimit/4), Backends: make(map[string]int64)}
 	for i := range 8 {
 		s.Backends[fmt.Sprintf("sim-%d", i)] = 12
 	}

@@ -19,6 +19,8 @@ type Result struct {
 	Prompt, Cached int
 	// TTFT is the time to the first token.
 	TTFT time.Duration
+	// AnswerTime is the time from sending the request to the end of its answer.
+	AnswerTime time.Duration
 	// Err is what went wrong; then nothing else counts.
 	Err error
 }
@@ -31,6 +33,9 @@ type Counts struct {
 
 	waited time.Duration // sum of all times to the first token
 	ttft   load.Histogram
+
+	answerSum   time.Duration
+	answerTimes load.Histogram
 }
 
 func (c *Counts) add(r *Result) {
@@ -49,6 +54,8 @@ func (c *Counts) add(r *Result) {
 	c.Cached += int64(r.Cached)
 	c.waited += r.TTFT
 	c.ttft.Add(r.TTFT)
+	c.answerSum += r.AnswerTime
+	c.answerTimes.Add(r.AnswerTime)
 }
 
 func (c *Counts) merge(o *Counts) {
@@ -60,6 +67,8 @@ func (c *Counts) merge(o *Counts) {
 	c.Cached += o.Cached
 	c.waited += o.waited
 	c.ttft.Merge(&o.ttft)
+	c.answerSum += o.answerSum
+	c.answerTimes.Merge(&o.answerTimes)
 }
 
 // KeptShare is the share of follow-ups that the backend of the turn before
@@ -74,6 +83,14 @@ func (c *Counts) MeanTTFT() time.Duration { return c.waited / time.Duration(max(
 
 // P90TTFT is the time within which nine of ten had their first token, to 3 %.
 func (c *Counts) P90TTFT() time.Duration { return c.ttft.Quantile(0.9) }
+
+// MeanAnswerTime is the mean time to the end of an answer, 0 without any.
+func (c *Counts) MeanAnswerTime() time.Duration {
+	return c.answerSum / time.Duration(max(c.Requests, 1))
+}
+
+// P90AnswerTime is the time within which nine of ten answers ended, to 3 %.
+func (c *Counts) P90AnswerTime() time.Duration { return c.answerTimes.Quantile(0.9) }
 
 func share(part, whole int64) float64 { return float64(part) / float64(max(whole, 1)) }
 
