@@ -49,6 +49,8 @@ type Encoder struct {
 	toolResult bool    // the last content read has a tool's result
 	systemText bool    // the last message read is system text
 	media      bool    // something stands as a digest in out
+	references bool    // the last prompt read names a stored item
+	prompts    int64   // how many the last prompt read lists; 0 if it is no list of prompts
 }
 
 // Resolve turns the model's name as the client gave it into the one that backends know, and gives
@@ -64,7 +66,8 @@ func New() *Encoder { return new(Encoder) }
 //
 // The error is an *Error where the body is at fault, and otherwise that of resolve
 // or of w, as it is. Nothing has been written to w unless w has failed itself. The
-// body is neither kept nor changed.
+// body is neither kept nor changed. After an error about the model, the Request still says what the
+// other top-level members do.
 func (e *Encoder) Encode(ep Endpoint, body []byte, resolve Resolve, w io.Writer) (Request, error) {
 	defer e.release()
 	if !e.begin(ep, body) {
@@ -75,11 +78,11 @@ func (e *Encoder) Encode(ep Endpoint, body []byte, resolve Resolve, w io.Writer)
 		return Request{}, e.err
 	}
 	req := Request{Endpoint: e.endpoint, ModelSpan: e.modelSpan}
+	e.describe(&req, &f)
 	rules, err := e.resolve(&req, &f, resolve)
 	if err != nil {
 		return req, err
 	}
-	e.describe(&req, &f)
 	if e.endpoint != Other {
 		req.Bytes, err = e.write(w, &req, &f, rules)
 	}
@@ -96,6 +99,7 @@ func (e *Encoder) begin(ep Endpoint, body []byte) bool {
 	e.beginEnds()
 	e.outline = Outline{}
 	e.modelSpan, e.cutsPrompt, e.followUp, e.media = [2]int{}, false, false, false
+	e.references, e.prompts = false, 0
 	if !e.fits(len(body)) {
 		return false
 	}

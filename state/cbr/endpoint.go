@@ -3,7 +3,7 @@ package cbr
 // Endpoint is a client endpoint whose requests have a canonical form.
 type Endpoint uint8
 
-// The endpoints. Requests to Other have no chain: only their model and stream flag are read. Those
+// The endpoints. Requests to Other have no chain: only what Request says is read of them. Those
 // after Messages are engines' native endpoints.
 const (
 	Other Endpoint = iota

@@ -25,7 +25,7 @@ const (
 func (k mediaKind) tokens() int {
 	switch k {
 	case image:
-		return 1024
+		return imageTokens
 	case audio:
 		return 512
 	case video:
@@ -36,7 +36,11 @@ func (k mediaKind) tokens() int {
 	return 0
 }
 
+// ImageBytes is how many bytes of CBR an image counts as, whatever its size.
+const ImageBytes = imageTokens * bytesPerToken
+
 const (
+	imageTokens = 1024
 	// bytesPerToken is how many bytes of text a token of media stands for.
 	bytesPerToken = 4
 	// maxExpanded is how many media digests of a request are padded. Further ones are not, so that

@@ -59,7 +59,9 @@ func (e *Encoder) noteRole(f *schemaObject) {
 	case Messages:
 		e.followUp = e.followUp || e.toolResult
 	case Responses:
-		e.followUp = e.followUp || followsAnswer(textOf(e.find(f, "type")))
+		itemType := textOf(e.find(f, "type"))
+		e.followUp = e.followUp || followsAnswer(itemType)
+		e.references = e.references || string(itemType) == "item_reference"
 	}
 }
 

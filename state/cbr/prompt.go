@@ -5,7 +5,7 @@ import "bytes"
 // prompt reads the value of the member that holds the endpoint's prompt. A value of the wrong type
 // is encoded as configuration; rejecting it is left to the engine.
 func (e *Encoder) prompt() bool {
-	e.followUp = false
+	e.followUp, e.references, e.prompts = false, false, 0
 	e.beginEnds()
 	switch first := e.peek(); {
 	case endpoints[e.endpoint].text:
@@ -63,6 +63,7 @@ func (e *Encoder) startsWithNumber() bool {
 }
 
 func (e *Encoder) listedPrompt() bool {
+	e.prompts++
 	switch e.peek() {
 	case '[':
 		return e.list((*Encoder).fixedValue)

@@ -15,6 +15,17 @@ type Request struct {
 	// Stream asks for a streamed answer, IncludeUsage for a count of tokens at the
 	// end of it.
 	Stream, IncludeUsage bool
+	// StreamOff says that stream is false, not merely absent. Ollama's API streams otherwise.
+	StreamOff bool
+	// Background asks for a response that the engine goes on with after it has answered.
+	Background bool
+	// MaxOutputTokens is the limit on the length of each answer, 0 for none.
+	MaxOutputTokens int64
+	// Choices is how many answers the request asks for, over all its prompts; 0 for a single one.
+	Choices int64
+	// PartialPrompt says that the engine counts tokens whose text the body lacks: those of a stored
+	// response, item, prompt or session, Ollama's context, or embeddings in place of text.
+	PartialPrompt bool
 	// PreviousResponseID names the stored response that a responses request goes
 	// on from: only the backend that made it holds it.
 	PreviousResponseID string
@@ -31,6 +42,9 @@ type Request struct {
 	Media bool
 	// Bytes is the length of the CBR.
 	Bytes int64
+	// BytesWithMedia stands in for Bytes at Other, which has no CBR: about the length of the body with
+	// each medium at its fixed rate. It is 0 without media, and at all other endpoints.
+	BytesWithMedia int64
 }
 
 // describe fills in what the sorted top level says, the model aside.
@@ -40,7 +54,9 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 		value := e.valueOf(m)
 		switch string(e.keyOf(m)) {
 		case "stream":
-			req.Stream = value[0] == tagTrue
+			req.Stream, req.StreamOff = value[0] == tagTrue, value[0] == tagFalse
+		case "background":
+			req.Background = e.endpoint == Responses && value[0] == tagTrue
 		case "stream_options":
 			usage := field(value, "include_usage")
 			req.IncludeUsage = len(usage) > 0 && usage[0] == tagTrue
@@ -60,10 +76,33 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 			if e.endpoint == Responses {
 				req.PreviousResponseID = string(textOf(value))
 			}
+		default:
+			e.describeOutput(req, e.keyOf(m), value)
+			req.PartialPrompt = req.PartialPrompt || e.addsText(e.keyOf(m), value)
 		}
+	}
+	req.PartialPrompt = req.PartialPrompt || req.PreviousResponseID != "" || e.references
+	if e.endpoint == Other {
+		e.measureMedia(req, f)
 	}
 	req.SkipsCache = req.SkipsCache || echo && logprobs
 	req.Phase = e.phase(req, f)
+}
+
+// addsText reports whether a top-level member stands for tokens whose text the body lacks.
+func (e *Encoder) addsText(name, value []byte) bool {
+	if len(value) <= 2 { // a literal, or something empty
+		return false
+	}
+	switch string(name) {
+	case "conversation", "prompt":
+		return e.endpoint == Responses
+	case "context":
+		return e.endpoint == OllamaGenerate
+	case "session_params", "prompt_embeds", "input_embeds":
+		return true
+	}
+	return false
 }
 
 func (e *Encoder) phase(req *Request, f *schemaObject) Phase {
