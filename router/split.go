@@ -109,6 +109,7 @@ func (q *selection) planSplits(p policy) {
 	leg := *q.req
 	leg.Chain = slices.Clip(leg.Chain) // both tickets append their mark, perhaps at once
 	leg.Session, leg.Pin, leg.Detail, leg.prefillLeg = Session{}, nil, false, true
+	leg.Work, leg.MaxOutputTokens, leg.Unstreamed = WorkPrompt, 0, false // its answer begins as the prefill ends
 	for _, g := range q.groups {
 		if g.selection = r.newSelection(&leg, g.backends); g.selection.writeOrder(cost) {
 			g.best = r.loads.Peek(&g.selection.order)
