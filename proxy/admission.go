@@ -34,6 +34,7 @@ type admission struct {
 	queuePool string             // the pool in whose queue it waited
 	query     *kvlookup.Query    // nil unless the KV index was asked
 	ticket    *router.Ticket     // of the last attempt
+	opened    bool               // the answer's pauses are limited
 	begun     bool               // the router knows that the backend has begun its answer
 
 	span   observe.Span   // nil without traces
@@ -147,6 +148,11 @@ func (x *admission) beginAttempt(b *backend.Backend) (out attempt.Request, err e
 // minutes. No attempt may follow.
 func (x *admission) releaseRequest() {
 	x.body.release()
+	x.releaseSpentChain()
+}
+
+// releaseSpentChain releases the chain if it has been learned. No attempt may follow.
+func (x *admission) releaseSpentChain() {
 	if x.ticket.Spent() {
 		x.routing.releaseChain()
 	}

@@ -19,6 +19,9 @@ type endpoint struct {
 	style   apierror.Style
 	// computes says whether the prompt is prefill work; tokenizing is none.
 	computes bool
+	// promptOnly says that the engine computes the prompt and generates nothing.
+	promptOnly bool
+	streams    streaming
 	// needsModel says whether a body without a model is refused; else the only
 	// model there is answers.
 	needsModel bool
@@ -59,9 +62,9 @@ func init() {
 		{path: "/v1/responses/input_tokens", cbr: cbr.Responses, style: apierror.Responses, needsModel: true},
 		{path: "/v1/messages", cbr: cbr.Messages, style: apierror.Anthropic, computes: true, needsModel: true},
 		{path: "/v1/messages/count_tokens", style: apierror.Anthropic, needsModel: true},
-		{path: "/v1/embeddings", computes: true, needsModel: true},
-		{path: "/v1/rerank", computes: true, needsModel: true},
-		{path: "/v1/score", computes: true, needsModel: true},
+		{path: "/v1/embeddings", computes: true, promptOnly: true, needsModel: true},
+		{path: "/v1/rerank", computes: true, promptOnly: true, needsModel: true},
+		{path: "/v1/score", computes: true, promptOnly: true, needsModel: true},
 		{path: "/tokenize"},
 		{path: "/detokenize"},
 
@@ -73,26 +76,26 @@ func init() {
 		{path: "/v1/images/variations", computes: true, form: true},
 
 		{path: "/v1/chat/completions/batch", computes: true, takesSalt: true},
-		{path: "/v1/decisions", computes: true},
-		{path: "/v1/systemone", computes: true},
-		{path: "/v2/embed", computes: true},
-		{path: "/v1/classify", computes: true},
+		{path: "/v1/decisions", computes: true, promptOnly: true},
+		{path: "/v1/systemone", computes: true, promptOnly: true},
+		{path: "/v2/embed", computes: true, promptOnly: true},
+		{path: "/v1/classify", computes: true, promptOnly: true},
 		{path: "/v1/tokenize"},
 		{path: "/v1/detokenize"},
-		{path: "/v2/rerank", computes: true},
-		{path: "/rerank", computes: true},
-		{path: "/score", computes: true},
-		{path: "/classify", computes: true},
-		{path: "/pooling", computes: true},
+		{path: "/v2/rerank", computes: true, promptOnly: true},
+		{path: "/rerank", computes: true, promptOnly: true},
+		{path: "/score", computes: true, promptOnly: true},
+		{path: "/classify", computes: true, promptOnly: true},
+		{path: "/pooling", computes: true, promptOnly: true},
 
 		{path: "/inference/v1/generate", cbr: cbr.TokenIDs, computes: true, takesSalt: true},
-		{path: "/api/chat", cbr: cbr.OllamaChat, style: apierror.Ollama, native: true, computes: true},
-		{path: "/api/generate", cbr: cbr.OllamaGenerate, style: apierror.Ollama, native: true, computes: true},
-		{path: "/api/embed", style: apierror.Ollama, native: true, computes: true},
-		{path: "/api/embeddings", style: apierror.Ollama, native: true, computes: true},
+		{path: "/api/chat", cbr: cbr.OllamaChat, style: apierror.Ollama, native: true, computes: true, streams: streamsByDefault},
+		{path: "/api/generate", cbr: cbr.OllamaGenerate, style: apierror.Ollama, native: true, computes: true, streams: streamsByDefault},
+		{path: "/api/embed", style: apierror.Ollama, native: true, computes: true, promptOnly: true},
+		{path: "/api/embeddings", style: apierror.Ollama, native: true, computes: true, promptOnly: true},
 		{path: "/api/show", style: apierror.Ollama, native: true},
 		{path: "/generate", cbr: cbr.Generate, style: apierror.TGI, native: true, computes: true},
-		{path: "/generate_stream", cbr: cbr.Generate, style: apierror.TGI, native: true, computes: true},
+		{path: "/generate_stream", cbr: cbr.Generate, style: apierror.TGI, native: true, computes: true, streams: streamsAlways},
 		{path: "/completion", cbr: cbr.Complete, native: true, computes: true},
 		{path: "/infill", cbr: cbr.Complete, native: true, computes: true},
 	} {
@@ -109,7 +112,7 @@ var (
 	root = &endpoint{path: "/", methods: []string{http.MethodGet, http.MethodHead}, local: (*admission).serveRoot}
 	// engineVersion is what clients of Ollama ask first.
 	engineVersion = &endpoint{path: "/api/version", methods: []string{http.MethodGet}, style: apierror.Ollama, native: true, anyBackend: true}
-	realtime      = &endpoint{path: "/v1/realtime", methods: []string{http.MethodGet}, socket: true}
+	realtime      = &endpoint{path: "/v1/realtime", methods: []string{http.MethodGet}, socket: true, streams: streamsAlways}
 )
 
 // storedResponse serves /v1/responses/{id} and what lies below it: only the
@@ -170,5 +173,5 @@ func (e *endpoint) knownEvents() bool { return e.cbr != cbr.Other && !e.native }
 
 // api is what the reader of answers needs to know of the path.
 func (e *endpoint) api() answer.API {
-	return answer.API{Style: e.style, Native: e.native, KnownEvents: e.knownEvents(), Resumes: e.hasResponseID}
+	return answer.API{Style: e.style, Native: e.native, KnownEvents: e.knownEvents(), Resumes: e.hasResponseID, HasText: e.cbr != cbr.Other && e.computes}
 }

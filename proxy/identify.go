@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"hash/maphash"
 	"mime"
@@ -49,7 +50,7 @@ func (r *routing) identify() error {
 	e := r.client.endpoint
 	switch {
 	case e.hasResponseID, e.anyBackend:
-		r.backends, r.request = r.models.pool.All(), router.Request{}
+		r.backends, r.request = r.models.pool.All(), router.Request{Work: router.WorkNone, Unstreamed: true}
 		return nil
 	case e.socket:
 		return r.identifySocket()
@@ -62,7 +63,7 @@ func (r *routing) identify() error {
 // setModel makes the model's backends the candidates. work is the prefill work in bytes, which
 // counts only at endpoints that compute.
 func (r *routing) setModel(parsed cbr.Request, work int) {
-	r.parsed, r.request = parsed, router.Request{Model: parsed.Model, Phase: parsed.Phase}
+	r.parsed, r.request = parsed, r.newRequest(&parsed)
 	r.backends, _ = r.models.pool.Model(parsed.Model)
 	if r.client.endpoint.computes {
 		r.request.Bytes = int64(work)
@@ -87,11 +88,11 @@ func (r *routing) identifyBody() error {
 	}
 	if err != nil {
 		if fault, ok := err.(*cbr.Error); ok && fault.Code == "missing_model" && !e.needsModel {
-			return r.identifyWithoutModel()
+			return r.identifyWithoutModel(parsed, r.jsonWork(&parsed))
 		}
 		return err
 	}
-	r.setModel(parsed, len(r.body.data))
+	r.setModel(parsed, r.jsonWork(&parsed))
 	if parsed.PrivateKey {
 		r.identifyAdapter()
 	}
@@ -99,7 +100,7 @@ func (r *routing) identifyBody() error {
 		q.SkipsCache = parsed.SkipsCache
 	} else if e.computes { // counting tokens puts nothing into a cache
 		q.Chain, q.Marks = r.hasher.Hashes(), r.hasher.Marks()
-		q.Bytes, q.Media, q.SkipsCache = parsed.Bytes, parsed.Media, parsed.SkipsCache
+		q.Bytes, q.SkipsCache = parsed.Bytes, parsed.SkipsCache
 		r.identifyConversation()
 	}
 	if parsed.ClientModel != parsed.Model && parsed.ClientModel != "" { // an alias or a fallback
@@ -107,6 +108,11 @@ func (r *routing) identifyBody() error {
 		r.spliceModel(quoted)
 	}
 	return nil
+}
+
+// jsonWork is the prefill work of a JSON body that has no chain, in bytes.
+func (r *routing) jsonWork(parsed *cbr.Request) int {
+	return cmp.Or(int(parsed.BytesWithMedia), len(r.body.data))
 }
 
 // bodyParser is the pooled scratch memory for turning a body into canonical bytes.
@@ -184,14 +190,15 @@ func (r *routing) identifyNonJSON() error {
 		return apierror.Forbidden("model_not_allowed",
 			"The request's model can't be read, and this API key is limited to some models. Send JSON, or a form.", "model")
 	}
-	return r.identifyWithoutModel()
+	return r.identifyWithoutModel(r.describeRawBody())
 }
 
-// identifyWithoutModel handles a request that names no model.
-func (r *routing) identifyWithoutModel() error {
+// identifyWithoutModel handles a request that names no model. work is as for setModel.
+func (r *routing) identifyWithoutModel(parsed cbr.Request, work int) error {
 	model, err := r.models.onlyModel()
 	if err == nil {
-		r.setModel(cbr.Request{Model: model}, len(r.body.data))
+		parsed.Model = model
+		r.setModel(parsed, work)
 	}
 	return err
 }

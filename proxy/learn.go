@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"io"
 	"net/http"
+	"time"
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
+	"kvca/router"
 	"kvca/state/cbr"
 )
 
@@ -28,23 +30,30 @@ func (x *admission) noteHeaders(a *answer.Scanner) {
 	if a.Success && x.client.endpoint.style == apierror.Responses { // a client may leave and ask for it again
 		a.OnResponseID = func(id string) { x.p.responses.Put(id, x.ticket.Backend.ID, x.caller.name()) }
 	}
+	if a.Events == x.routing.request.Unstreamed || x.routing.parsed.Background && !a.Events {
+		x.ticket.IgnoreTimes()
+	}
 	if a.Success && !a.Events {
 		x.ticket.Begin()
 	}
 }
 
-// noteOutput tells the router and the pool once the backend has begun a successful response, and limits
-// its pauses from then on.
+// noteOutput tells the router and the pool once the backend has begun a successful response. It limits
+// the answer's pauses from its opening on, where the limit on the first output ends.
 func (x *admission) noteOutput(o *attempt.Outcome) {
+	if !x.opened && o.Answer.Opened() {
+		x.opened = true
+		backend.LimitPauses(o.RawBody, x.cfg.StreamIdle)
+	}
 	if x.begun || !o.Answer.Began() {
 		return
 	}
 	x.begun = true
+	x.result.FirstByte = time.Since(x.result.Began)
 	x.ticket.Begin()
 	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
 		b.ReportBegin()
 	}
-	backend.LimitPauses(o.RawBody, x.cfg.StreamIdle)
 }
 
 // noteClientLeft reports whether the client has left before the answer's end, and then charges what it
@@ -83,6 +92,7 @@ func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 	case a.Success:
 		x.reportSuccess()
 		x.learnUsage(a)
+		x.learnOutput(a)
 	}
 	return nil
 }
@@ -117,6 +127,9 @@ func (x *admission) learnUsage(a *answer.Scanner) {
 	}
 	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.Prompt, u.Cached, u.Completion
 	x.p.metrics.usage(model, u)
+	if x.routing.request.Work == router.WorkNone { // a stored response repeats its counts
+		return
+	}
 	if a.DecodeLeg { // the cached tokens are not this engine's
 		x.ticket.Observe(u.Prompt, -1)
 		return
@@ -126,4 +139,14 @@ func (x *admission) learnUsage(a *answer.Scanner) {
 	}
 	x.ticket.ObservePrefill(a.Prefill())
 	x.query.Observe(x.ticket, u.Prompt, u.Cached)
+}
+
+// learnOutput tells the router the length of a whole answer.
+func (x *admission) learnOutput(a *answer.Scanner) {
+	if x.routing.request.Work != router.WorkAnswer {
+		return
+	}
+	if tokens := a.OutputTokens(x.routing.parsed.Choices); tokens > 0 {
+		x.ticket.ObserveOutput(tokens)
+	}
 }

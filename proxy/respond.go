@@ -71,7 +71,10 @@ func (x *exchange) copyBody(o *attempt.Outcome) error {
 	err := c.sendChunk(a, out)
 	for err == nil && a.Err == nil {
 		a.Next()
-		x.noteOutput(o)
+		if !x.begun {
+			x.noteOutput(o)
+			x.releaseSpentChain()
+		}
 		err = c.sendChunk(a, out)
 	}
 	c.keepalive.stop()

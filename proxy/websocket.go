@@ -33,7 +33,7 @@ func (r *routing) identifySocket() error {
 	}
 	name := strings.Join(names, "")
 	if name == "" {
-		return r.identifyWithoutModel()
+		return r.identifyWithoutModel(cbr.Request{}, 0)
 	}
 	model, _, err := r.models.resolveModel(name)
 	if err != nil {
@@ -75,6 +75,7 @@ func (x *exchange) tunnel(resp *http.Response) error {
 	}
 	x.p.metrics.sockets.Inc()
 	defer x.p.metrics.sockets.Dec()
+	x.ticket.IgnoreTimes() // a handshake computes nothing
 	x.ticket.Begin()
 	x.reportToBreaker(backend.NoFailure)
 	x.result.FirstByte = time.Since(x.result.Began)

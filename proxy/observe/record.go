@@ -29,8 +29,9 @@ type Record struct {
 	Tenant string
 	// Began is when its headers had been read.
 	Began time.Time
-	// Duration runs to the last byte written and FirstByte to the backend's first. Gateway runs to the
-	// first attempt, excluding Queued, the wait in the queue. Each is 0 if not reached.
+	// Duration runs to the last byte written and FirstByte to the backend's first, which of a stream is
+	// its first output. Gateway runs to the first attempt,
+	// excluding Queued, the wait in the queue. Each is 0 if not reached.
 	Duration, FirstByte, Gateway, Queued time.Duration
 	// Status is 499 if the client left first. Code is the gateway's own error code, or "".
 	Status int

@@ -17,12 +17,14 @@ type API struct {
 	KnownEvents bool
 	// Resumes says that the path continues a stored response's stream, of which nothing may be left.
 	Resumes bool
+	// HasText says that answers are generated text, whose length in tokens can be estimated.
+	HasText bool
 }
 
 // NewScanner returns the scanner for a response. It does not read its body.
 func NewScanner(resp *http.Response, api API) Scanner {
 	kind, coding := resp.Header.Get("Content-Type"), resp.Header.Get("Content-Encoding")
-	w := Scanner{Success: resp.StatusCode/100 == 2, style: api.Style, Native: api.Native, knownEvents: api.KnownEvents}
+	w := Scanner{Success: resp.StatusCode/100 == 2, style: api.Style, Native: api.Native, knownEvents: api.KnownEvents, hasText: api.HasText}
 	w.jsonLines = strings.HasPrefix(kind, "application/x-ndjson")
 	w.Events = w.jsonLines || strings.HasPrefix(kind, "text/event-stream")
 	w.complete = !w.Native && !w.knownEvents && !(api.Resumes && endsByClosing(resp))
@@ -32,7 +34,11 @@ func NewScanner(resp *http.Response, api API) Scanner {
 
 // Began reports whether a successful answer has begun and not failed: with its headers if it is not
 // streamed, and with its first output if it is.
-func (w *Scanner) Began() bool { return w.Success && !w.Failed && (!w.Events || w.sawOutput) }
+func (w *Scanner) Began() bool { return w.Opened() && !w.onlyRoles }
+
+// Opened is Began, except that a chunk with only the role counts as output. Such a chunk goes to the
+// client at once, but some engines send it before they have computed the prompt.
+func (w *Scanner) Opened() bool { return w.Success && !w.Failed && (!w.Events || w.sawOutput) }
 
 // StoppedShort reports whether a stream that has ended lacks both its end and an error event.
 func (w *Scanner) StoppedShort() bool {

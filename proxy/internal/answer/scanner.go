@@ -28,6 +28,9 @@ type Scanner struct {
 	Native      bool // usage stands under an engine's own names
 	compressed  bool // encoded: can't be read
 	knownEvents bool // which events carry output, and which one is the last
+	hasText     bool // see API.HasText
+	// WantsStatus makes it read the status of a response that is not streamed.
+	WantsStatus bool
 	// DecodeLeg makes the chunk that opens a chat no output: vLLM sends it even if the transfer
 	// has failed, and the error behind it.
 	DecodeLeg bool
@@ -37,6 +40,7 @@ type Scanner struct {
 	streamEnd
 	apierror.Position
 	sawOutput  bool          // the first output of a stream went by
+	onlyRoles  bool          // but all of it were chunks with only the role
 	Failed     bool          // an error event went by
 	Cause      backend.Cause // what it says
 	sawLast    bool          // the last event of a stream went by
@@ -51,8 +55,10 @@ type Scanner struct {
 	ending      bool   // the event that is being read is the last one
 	scan        usageScanner
 	nativeUsage nativeUsage
-	usageText   []byte // what usage is read from
-	reported    Usage  // what was read already
+	output      outputEstimate // of a stream
+	body        textWalker     // of an answer that is not streamed
+	usageText   []byte         // what usage is read from
+	reported    Usage          // what was read already
 }
 
 // Feed takes the next bytes of the answer. They are not kept.
@@ -70,6 +76,7 @@ func (w *Scanner) Feed(b []byte) {
 	}
 	if !w.Events {
 		w.feedUsage(b)
+		w.walkBody(b)
 		return
 	}
 	for len(b) > 0 {
@@ -109,6 +116,7 @@ func (w *Scanner) bufferLine(b []byte) {
 		w.feedUsage(w.partialLine)
 		w.feedUsage(b)
 		w.partialLine, w.sawOutput = nil, w.sawOutput || !w.prelude
+		w.onlyRoles = false
 		return
 	}
 	w.partialLine = append(w.partialLine, b...)
@@ -189,10 +197,17 @@ var errorPrefixes = [][]byte{
 func (w *Scanner) scanData(b []byte) {
 	if string(b) == "[DONE]" {
 		w.complete, w.sawLast, w.sawOutput = true, true, true
+		w.onlyRoles = false
 		return
+	}
+	if w.onlyRoles || !w.sawOutput {
+		w.onlyRoles = w.style == apierror.OpenAI && hasOnlyRole(b)
 	}
 	w.sawOutput = w.sawOutput || !w.isPrelude(b)
 	w.Chunks++
+	if w.hasText {
+		w.output.add(b, w.style)
+	}
 	if w.style == apierror.Responses {
 		w.NextSequence = max(w.NextSequence, numberAfter(b, []byte(`"sequence_number":`), 0)) + 1
 	}

@@ -18,6 +18,16 @@ const MaxPartHeader = 8 << 10
 // is no well-formed form is read as far as it is. clear is whether every parser reads
 // the same fields.
 func Fields(body []byte, boundary, name string) (values [][2]int, clear bool) {
+	clear = Each(body, boundary, func(field string, start, end int) {
+		if field == name {
+			values = append(values, [2]int{start, end})
+		}
+	})
+	return values, clear
+}
+
+// Each is Fields for the fields of all names, which it passes to visit in order.
+func Each(body []byte, boundary string, visit func(name string, start, end int)) (clear bool) {
 	delimiter := []byte("\r\n--" + boundary)
 	at, last := afterDelimiter(body, delimiter, -len("\r\n"))
 	clear = at >= 0
@@ -27,19 +37,17 @@ func Fields(body []byte, boundary, name string) (values [][2]int, clear bool) {
 	for !last && at >= 0 {
 		head, start := partHeader(body, at)
 		if start < 0 {
-			return values, false
+			return false
 		}
 		var end int
 		// The line break that ends the header may be the one that begins the delimiter.
 		if end, at, last = nextDelimiter(body, delimiter, start-len("\r\n")); at < 0 {
-			return values, false
+			return false
 		}
 		clear = clear && plainHeader(head)
-		if fieldName(head) == name {
-			values = append(values, [2]int{start, max(start, end)})
-		}
+		visit(fieldName(head), start, max(start, end))
 	}
-	return values, clear && last
+	return clear && last
 }
 
 // A part's header as clients write it. Parsers agree on a field's name while it is there

@@ -1,0 +1,92 @@
+package answer
+
+import (
+	"bytes"
+
+	"kvca/proxy/internal/apierror"
+)
+
+const (
+	// bytesPerToken is that of English text in the large vocabularies.
+	bytesPerToken = 4
+	// An event is read again after remeasureAfter events, or if its length differs by more than
+	// maxLengthChange bytes from that of the last one read.
+	remeasureAfter  = 32
+	maxLengthChange = 16
+)
+
+// outputEstimate estimates the tokens of a stream whose engine may not count them. Events of one
+// stream differ in little but their text, so most are measured by their length alone.
+type outputEstimate struct {
+	events, textBytes int64 // of the events with text
+
+	length, text int // of the last event that was read
+	unread       int // events since
+}
+
+// add takes the data of one event.
+func (o *outputEstimate) add(data []byte, style apierror.Style) {
+	change := len(data) - o.length
+	text := o.text + change
+	o.unread++
+	if o.text == 0 || text <= 0 || max(change, -change) > maxLengthChange || o.unread > remeasureAfter {
+		walker := textWalker{inStream: true, deltasOnly: style == apierror.Responses}
+		walker.feed(data)
+		text = int(walker.textBytes)
+		o.length, o.text, o.unread = len(data), text, 0
+	}
+	if text > 0 {
+		o.events++
+		o.textBytes += int64(text)
+	}
+}
+
+// OutputTokens returns the length of an answer that has ended, for each of the choices that were asked
+// for. It estimates what the engine has not counted, and returns 0 if it can't.
+func (w *Scanner) OutputTokens(choices int64) int64 {
+	choices = max(choices, 1)
+	u, _ := w.Usage()
+	switch {
+	case u.Completion > 0 && w.Native: // each choice has its own count
+		return u.Completion
+	case u.Completion > 0:
+		return divideUp(u.Completion, choices)
+	}
+	tokens := max(w.output.events, divideUp(w.output.textBytes+w.body.textBytes, bytesPerToken))
+	return divideUp(tokens, choices)
+}
+
+func divideUp(a, b int64) int64 { return (a + b - 1) / b }
+
+// walkBody takes the next piece of an unstreamed answer, unless its counts make that needless.
+func (w *Scanner) walkBody(b []byte) {
+	counted := w.scan.found || w.scan.seen.Prompt > 0 || w.nativeUsage.seen[outputField]
+	if w.Success && (w.WantsStatus || w.hasText && !counted) {
+		w.body.feed(b)
+	}
+}
+
+// hasOnlyRole reports whether the chunk of a chat names the role, has no output, and does not end its choice.
+func hasOnlyRole(data []byte) bool {
+	delta, isObject := bytes.CutPrefix(valueOf(data, `"delta"`), []byte("{"))
+	members, _, _ := bytes.Cut(delta, []byte("}"))
+	if !isObject || !bytes.Contains(members, []byte(`"role"`)) {
+		return false
+	}
+	for member := range bytes.SplitSeq(members, []byte(",")) {
+		name, value, _ := bytes.Cut(member, []byte(":"))
+		if string(bytes.TrimSpace(name)) != `"role"` && !isEmptyValue(value) {
+			return false
+		}
+	}
+	reason := valueOf(data, `"finish_reason"`)
+	return len(reason) < 2 || reason[0] != '"' || reason[1] == '"'
+}
+
+func isEmptyValue(value []byte) bool {
+	switch string(bytes.TrimSpace(value)) {
+	case `""`, "null", "[]":
+		return true
+	}
+	return false
+}

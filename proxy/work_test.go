@@ -1,0 +1,176 @@
+package proxy
+
+import (
+	"cmp"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"reflect"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"kvca/proxy/internal/answer"
+	"kvca/router"
+)
+
+// inBothDoors runs a test at the HTTP door and behind a data plane.
+func inBothDoors(t *testing.T, name string, test func(f *virtualFleet), options ...rigOption) {
+	inVirtualFleet(t, "http/"+name, test, options...)
+	behindDataPlane(t, "picker/"+name, func(f *virtualFleet, _ *dataPlane) { test(f) }, options...)
+}
+
+// admit admits a request such as "POST /tokenize". The caller closes it.
+func (f *virtualFleet) admit(line, contentType, body string) *admission {
+	f.Helper()
+	method, path, _ := strings.Cut(line, " ")
+	r := httptest.NewRequest(method, path, strings.NewReader(body))
+	r.Header.Set("Content-Type", cmp.Or(contentType, "application/json"))
+	x := new(admission)
+	x.open(f.proxy, client{r: r, header: make(http.Header), upload: http.NewResponseController(httptest.NewRecorder())})
+	_, err := x.admit()
+	f.must(err)
+	return x
+}
+
+var withCustomPath = with(func(c *rigConfig) { c.Paths = []string{"/custom"} })
+
+func TestRequestTellsTheRouterItsWork(t *testing.T) {
+	type work struct {
+		kind              router.Work
+		streamed, partial bool
+		limit             int64
+	}
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.add("a", chatAnswer)
+		f.proxy.responses.Put("resp_1", "a", "")
+		for _, c := range []struct {
+			line, members string
+			want          work
+		}{
+			{"POST /v1/chat/completions", `,"max_tokens":9`, work{limit: 9}},
+			{"POST /v1/messages", `,"stream":true`, work{streamed: true}},
+			{"POST /v1/responses", `,"previous_response_id":"resp_1"`, work{partial: true}},
+			{"POST /api/chat", ``, work{streamed: true}},
+			{"POST /api/generate", `,"stream":false,"context":[1]`, work{partial: true}},
+			{"POST /generate_stream", ``, work{streamed: true}},
+			{"POST /v1/embeddings", ``, work{kind: router.WorkPrompt}},
+			{"POST /api/embed", ``, work{kind: router.WorkPrompt}},
+			{"POST /rerank", ``, work{kind: router.WorkPrompt}},
+			{"POST /api/show", ``, work{kind: router.WorkNone}},
+			{"POST /v1/responses/input_tokens", ``, work{kind: router.WorkNone}},
+			{"GET /v1/responses/resp_1", ``, work{kind: router.WorkNone}},
+			{"POST /custom", ``, work{}},
+			{"GET /custom", ``, work{kind: router.WorkNone}},
+		} {
+			x := f.admit(c.line, "", `{"model":"m"`+c.members+`}`)
+			q := x.routing.request
+			x.close()
+			if got := (work{q.Work, !q.Unstreamed, q.PartialPrompt, q.MaxOutputTokens}); got != c.want {
+				f.Errorf("%s %s: got %+v, want %+v", c.line, c.members, got, c.want)
+			}
+		}
+	}, withCustomPath)
+}
+
+func TestMediaCountAsMediaAtEveryEndpoint(t *testing.T) {
+	data := strings.Repeat("A", 1<<20)
+	part := `{"type":"image_url","image_url":{"url":"data:image/png;base64,` + data + `"}}`
+	form := func(field string) string {
+		return "--b\r\nContent-Disposition: form-data; name=\"stream\"\r\n\r\ntrue\r\n" +
+			"--b\r\nContent-Disposition: form-data; name=\"" + field + "\"\r\n\r\n" + data + "\r\n--b--\r\n"
+	}
+	const formType = "multipart/form-data; boundary=b"
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.add("a", chatAnswer)
+		for _, c := range []struct {
+			path, contentType, body string
+			tokens                  int64
+		}{
+			{"/v1/embeddings", "", `{"model":"m","messages":[{"content":[` + part + `]}]}`, 1024},
+			{"/v1/chat/completions/batch", "", `{"model":"m","messages":[[{"content":[` + part + `]}]]}`, 1024},
+			{"/score", "", `{"text_2":{"content":[` + part + `]}}`, 1024},
+			{"/v1/images/edits", formType, form("image[]"), 1024},
+			{"/v1/audio/transcriptions", formType, form("file"), 2048},
+			{"/custom", "image/png", data, 1024},
+			{"/custom", "audio/wav", data, 2048},
+		} {
+			x := f.admit("POST "+c.path, c.contentType, c.body)
+			q, tokens := x.routing.request, x.routing.estimateTokens()
+			x.close()
+			if !q.Media || tokens < c.tokens || tokens > c.tokens+30 || q.Unstreamed == (c.contentType == formType) {
+				f.Errorf("%s: media %v, unstreamed %v, %d tokens; want about %d", c.path, q.Media, q.Unstreamed, tokens, c.tokens)
+			}
+		}
+	}, withCustomPath)
+}
+
+func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
+	const counted = `{"usage":{"prompt_tokens":9,"completion_tokens":80}}`
+	inVirtualFleet(t, "", func(f *virtualFleet) {
+		f.add("a", chatAnswer)
+		for _, c := range []struct {
+			path string
+			end  error
+			want int64
+		}{{chatPath, io.EOF, 40}, {chatPath, io.ErrUnexpectedEOF, 0}, {"/v1/score", io.EOF, 0}} {
+			x := f.admit("POST "+c.path, "", `{"model":"m","n":2}`)
+			f.must(x.route(f.Context()))
+			a := answer.NewScanner(&http.Response{StatusCode: http.StatusOK}, x.client.endpoint.api())
+			x.noteHeaders(&a)
+			a.Feed([]byte(counted))
+			x.noteEnd(&a, c.end)
+			got := reflect.ValueOf(x.ticket).Elem().FieldByName("timing").FieldByName("outputTokens").Int()
+			x.close()
+			if got != c.want {
+				f.Errorf("%s, ended by %v: %d tokens, want %d", c.path, c.end, got, c.want)
+			}
+		}
+	})
+}
+
+func (f *virtualFleet) prefillSpeed(id string) router.Sourced[int] {
+	return f.router.Capacity(f.facts(id), "m").Prefill
+}
+
+func TestAnswerThatIsNotStreamedAsAskedTeachesNoPrefillSpeed(t *testing.T) {
+	inBothDoors(t, "", func(f *virtualFleet) {
+		f.add("a", delayed(time.Minute, chatAnswer))
+		f.want(f.ask(chatPath, streamAPIs["chat"].body(long(1, 40_000))), 200)
+		if speed := f.prefillSpeed("a"); speed.From != router.FromDefault {
+			f.Errorf("learned %+v", speed)
+		}
+	}, with(func(c *rigConfig) { c.StreamKeepalive = 0 }))
+}
+
+const roleChunk = `data: {"choices":[{"index":0,"delta":{"role":"assistant","content":""},"finish_reason":null}]}` + "\n\n"
+
+func TestChunkWithOnlyTheRoleIsSentAtOnceAndIsNoOutput(t *testing.T) {
+	api := streamAPIs["chat"]
+	rest := api.token + "data: [DONE]\n\n"
+	inBothDoors(t, "prefill", func(f *virtualFleet) {
+		f.add("a", api.sends(roleChunk, delayed(2*time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, rest) })))
+		began := time.Now()
+		resp, err := f.http.Post("http://gateway"+chatPath, "application/json", strings.NewReader(api.body(long(1, 40_000))))
+		f.must(err)
+		first := make([]byte, len(roleChunk))
+		_, err = io.ReadFull(resp.Body, first)
+		f.must(err)
+		synctest.Wait()
+		if load := f.ledger.Load(f.facts("a").Slot); load.Novel == 0 || time.Since(began) > time.Second {
+			f.Errorf("the role came after %v, with load %+v; want it at once, and the prompt still booked", time.Since(began), load)
+		}
+		if all := string(first) + read(f, resp); all != roleChunk+rest {
+			f.Errorf("the client got %q", all)
+		}
+		synctest.Wait()
+		if speed := f.prefillSpeed("a").Value; speed < 4500 || speed > 5500 {
+			f.Errorf("learned %d tokens a second, want 5,000", speed)
+		}
+	})
+	inBothDoors(t, "silence", func(f *virtualFleet) {
+		f.add("a", api.sends(roleChunk, staysSilent))
+		f.want(f.ask(chatPath, api.body("hi")), 200, roleChunk, "--stream-idle")
+	})
+}
