@@ -12,7 +12,7 @@ type LongSessionOptions struct {
 	Name string
 	Seed uint64
 
-	// Sessions start uniformly within Over.
+	// Sessions start at random within Over.
 	Sessions int
 	Over     time.Duration
 
