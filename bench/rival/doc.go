@@ -28,11 +28,11 @@
 //	session-hash       rendezvous hash of the session                                               none
 //	bounded-hash-100   KubeAI: ring by the first 100 characters, bounded load                       1.25, 256 replicas
 //	least-tokens       fewest prompt tokens not yet answered                                        none
-//	oracle             load + 4 novel, by the engines' true caches and all gateways' exact loads    128 tokens a request
+//	oracle             least time added to all answers, by true profiles, caches and lengths        a prefill counts 4 times
 //
 // The sources are named at each rule. SMG's library default is no good deployment:
-// 10,000 characters are 2,500 tokens of a worker's cache. The oracle is no product: it bounds what a
-// router could reach by what it knows, for this form of cost.
+// 10,000 characters are 2,500 tokens of a worker's cache. The oracle is no product: it shows what a
+// router could gain by knowing more.
 //
 // Smaller blocks than the simulator's unit are taken as units, at equal tokens kept. A router whose
 // list has no order in the source (a hash map) breaks ties at random.

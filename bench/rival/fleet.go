@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 )
 
@@ -51,6 +52,9 @@ const (
 type Config struct {
 	// Engines are the backends, by number.
 	Engines []Engine
+	// Internals are for the oracle, one for each engine. If they are nil, it takes all engines for
+	// the 70B profile, and all answers for just begun.
+	Internals []Internals
 	// PrefillRate is the prompt tokens that an engine computes in a second, 0 if unknown.
 	PrefillRate float64
 	// Gateways is how many gateways route; 0 is 1.
@@ -68,6 +72,10 @@ func (c *Config) check() error {
 	var faults []error
 	if n := len(c.Engines); n == 0 || n > math.MaxInt16 {
 		faults = append(faults, fmt.Errorf("engines: %d, must be 1 to %d", n, math.MaxInt16))
+	}
+	lacksSteps := func(i Internals) bool { return i.Steps == nil }
+	if c.Internals != nil && (len(c.Internals) != len(c.Engines) || slices.ContainsFunc(c.Internals, lacksSteps)) {
+		faults = append(faults, fmt.Errorf("internals: %d, must be none, or one with Steps for each engine", len(c.Internals)))
 	}
 	if c.Gateways < 0 {
 		faults = append(faults, fmt.Errorf("gateways: %d, must not be negative", c.Gateways))
@@ -126,6 +134,9 @@ func New(name string, cfg Config) (*Fleet, error) {
 			unit: cfg.UnitTokens, down: make([]bool, n), match: make([]int, n), busy: make([]int, n),
 			loads: make([]load, n), figures: make([]figure, n), rand: cfg.Rand,
 		},
+	}
+	if d.exact {
+		f.selection.batches = newBatches(&cfg)
 	}
 	f.initGateways(n)
 	f.listLive()

@@ -1,25 +1,28 @@
 package rival
 
-// oracle knows what no router can: the engines' caches as they are, and every
-// request on its way or at work, at once and whatever the number of gateways. It
-// chooses the lowest
+// oracle knows what no router can: the engines' profiles and caches as they are, every request on
+// its way or at work, and the length of every answer, at once and whatever the number of gateways.
+// It chooses the backend where the request adds the least time to its own answer and to the others':
 //
-//	load + factor x novel
+//	the wait for prefills ahead of it, and for room in the batch
+//	+ its own prefill x (reuse + the requests that this stalls)
+//	+ its own steps of decoding
+//	+ what it and each other request add to the steps that they share
 //
-// in tokens, where load is what requests without their first token had to compute
-// and a weight for each active request, and novel is what of the prompt the engine
-// neither holds nor has been sent.
-//
-// Nothing near it was found to be better: with factors from 2 to 8 and weights
-// from 32 to 2,048 tokens a request, eight 70B engines had mean times to the first
-// token within 3 % of each other on Mooncake's conversations, and within 4 % either
-// way on agents' sessions (one seed).
-type oracle struct{ factor, perRequest float64 }
+// It does not know the requests to come, so a router may beat it by a little.
+type oracle struct {
+	// reuse is how many times a prefill counts on an idle engine. It stands for the requests to come:
+	// a second copy of a prompt evicts what they would hit, and they wait behind its prefill.
+	reuse float64
+}
 
 func (o oracle) choose(q *selection) int {
 	return q.cheapest(func(b int) float64 {
-		l := &q.loads[b]
-		return float64(l.prefill) + o.perRequest*float64(l.requests) + o.factor*float64(q.novel(b))
+		batch := &q.batches[b]
+		prefill := batch.prefillTime(q.request.PromptTokens, q.novel(b))
+		unshared := q.request.PromptTokens - q.busy[b]*q.unit
+		wait := batch.prefillsAhead() + batch.waitForRoom(q.loads[b].blocks*q.unit+unshared)
+		return wait + prefill*(o.reuse+float64(len(batch.sequences))) + batch.decodeTime(q.request)
 	})
 }
 

@@ -23,7 +23,7 @@ type design struct {
 	counts counting
 	// tracks is how long the units of a request count as used.
 	tracks tracking
-	// exact makes all gateways share everything at once.
+	// exact makes all gateways share everything at once, and keeps the engines' batches.
 	exact bool
 	// scrape is how often engines' figures are read; 0 for never.
 	scrape time.Duration
@@ -67,7 +67,7 @@ var designs = []design{
 	{name: "session-hash", rule: fixed(sessionHash{})},
 	{name: "bounded-hash-100", rule: func(c *Config) rule { return newHashRing(len(c.Engines), 256, 1.25) }},
 	{name: "least-tokens", rule: fixed(leastTokens{})},
-	{name: "oracle", rule: fixed(oracle{4, 128}), counts: truth, tracks: untilFirstToken, exact: true},
+	{name: "oracle", rule: fixed(oracle{reuse: 4}), counts: truth, tracks: untilOver, exact: true},
 }
 
 func fixed(r rule) func(*Config) rule { return func(*Config) rule { return r } }

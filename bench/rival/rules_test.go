@@ -319,16 +319,6 @@ func TestTheOracleCountsWhatIsOnItsWay(t *testing.T) {
 	r.among(prompt(1, 20), 0, 1, 2)
 }
 
-func TestTheOracleWeighsLoadAgainstNovelty(t *testing.T) {
-	r := newRig(t, "oracle", 2)
-	q := prompt(1, 10)
-	r.hold(q, 0)
-	r.books.book(0, 0, load{prefill: 40*unit - 1}, 0)
-	r.only(q, 0)
-	r.books.book(0, 0, load{prefill: 2}, 0)
-	r.only(q, 1)
-}
-
 func TestRulesByEventsLeaveTheHolderAtTheirOwnPoint(t *testing.T) {
 	// 8,064 cached tokens outweigh seven requests of 1,024; the two tiers change at 33 requests.
 	for name, want := range map[string]int{"smg-prefill-cost": 8, "dynamo-two-tier": 33} {

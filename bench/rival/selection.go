@@ -18,6 +18,8 @@ type selection struct {
 	// loads are in the gateway's books, figures the engines' own as of the last scrape.
 	loads   []load
 	figures []figure
+	// batches are the requests at each engine; only the oracle has them.
+	batches []batch
 	// cold is when each backend last got a request that matched no backend, as a growing number; 0
 	// for never.
 	cold []uint64

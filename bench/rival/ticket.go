@@ -7,14 +7,15 @@ type Ticket struct {
 	// Backend is where the request goes, -1 for nowhere.
 	Backend int
 
-	fleet   *Fleet
-	gateway int
-	used    []int32 // its units at the backend
-	load    load    // what is still booked
-	partial int     // units beyond names that it uses
-	tracked bool
-	begun   bool
-	over    bool
+	fleet    *Fleet
+	gateway  int
+	used     []int32   // its units at the backend
+	load     load      // what is still booked
+	partial  int       // units beyond names that it uses
+	sequence *sequence // in the oracle's batch, nil for other rules
+	tracked  bool
+	begun    bool
+	over     bool
 }
 
 // book enters the request into the gateway's books and counts its units.
@@ -25,6 +26,7 @@ func (t *Ticket) book(r *Request, now time.Duration) {
 	switch {
 	case f.design.exact:
 		t.load.prefill = q.novel(t.Backend)
+		t.sequence = q.batches[t.Backend].add(r, t.load.prefill)
 	case f.design.counts != trunk:
 		t.load.prefill = q.unmatched(t.Backend)
 	}
@@ -43,11 +45,21 @@ func (t *Ticket) Begin(now time.Duration) {
 		return
 	}
 	t.begun = true
+	if t.sequence != nil {
+		t.fleet.selection.batches[t.Backend].startDecoding(t.sequence)
+	}
 	back := load{prefill: -t.load.prefill}
 	if t.fleet.design.tracks == untilFirstToken {
 		back.blocks = t.untrack()
 	}
 	t.settle(back, now)
+}
+
+// BeginUnseen records the first token of an answer that is not streamed. Only the oracle learns of it.
+func (t *Ticket) BeginUnseen(now time.Duration) {
+	if t.fleet.design.exact {
+		t.Begin(now)
+	}
 }
 
 // End records that the request is over, answered whole or failed.
@@ -56,6 +68,9 @@ func (t *Ticket) End(now time.Duration) {
 		return
 	}
 	t.over = true
+	if t.sequence != nil {
+		t.fleet.selection.batches[t.Backend].remove(t.sequence)
+	}
 	back := load{requests: -1, prompt: -t.load.prompt, prefill: -t.load.prefill, blocks: t.untrack()}
 	t.settle(back, now)
 }

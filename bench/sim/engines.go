@@ -28,6 +28,7 @@ type server struct {
 	emit     func(engine.Event)
 	computed int64         // prompt tokens that were not cached
 	linkFree time.Duration // when the transfers to it are over
+	oldSteps uint64        // taken before its last restart
 	served   int           // requests whose prompt it has computed
 }
 
@@ -89,6 +90,7 @@ func (e *engines) stop(backend int) []*job {
 		broken = append(broken, v.live[id])
 	}
 	clear(v.live)
+	v.oldSteps = v.steps()
 	v.up, v.Engine = false, e.sim.cfg.newEngine(backend)
 	if e.sim.events != nil {
 		e.sim.events.restarted(backend)
@@ -145,3 +147,6 @@ func (v *server) handleEvent(ev engine.Event) {
 
 // active is how many requests the engine has, running and waiting.
 func (v *server) active() int { return v.Running() + v.Waiting() }
+
+// steps is how many steps the engine has counted, over all its restarts.
+func (v *server) steps() uint64 { return v.oldSteps + v.Stats().Steps }

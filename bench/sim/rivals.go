@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -19,11 +20,14 @@ const scrape = 50 * time.Millisecond
 
 func newRivals(s *simulation) (*rivals, error) {
 	list := make([]rival.Engine, len(s.engines.servers))
+	internals := make([]rival.Internals, len(list))
 	for i, v := range s.engines.servers {
 		list[i] = v
+		internals[i] = rival.Internals{Profile: s.cfg.profileOf(i), Steps: v.steps}
+		internals[i].Profile.MaxSeqs = cmp.Or(s.cfg.Slots, s.cfg.Profile.MaxSeqs)
 	}
 	fleet, err := rival.New(s.cfg.Policy, rival.Config{
-		Engines: list, Gateways: s.cfg.Nodes, Sharing: s.cfg.Sharing,
+		Engines: list, Internals: internals, Gateways: s.cfg.Nodes, Sharing: s.cfg.Sharing,
 		Delay: s.cfg.Delay, UnitTokens: trace.UnitTokens, Rand: s.newRand(chanceRivals).Uint64,
 		PrefillRate: ratio(1, s.cfg.Profile.PerPromptToken.Seconds()),
 	})
