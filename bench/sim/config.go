@@ -66,6 +66,9 @@ type Config struct {
 	Slots int
 	// NoCachedTokens keeps the cached tokens out of answers, as vLLM does by default.
 	NoCachedTokens bool
+	// Unstreamed makes every answer come in one piece. Gateways and clients then see its first token
+	// with its last.
+	Unstreamed bool
 	// OnAnswer, unless it is nil, is called for each request that was answered.
 	OnAnswer func(Answer)
 }

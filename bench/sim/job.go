@@ -3,6 +3,7 @@ package sim
 import (
 	"time"
 
+	"kvca/bench/rival"
 	"kvca/bench/trace"
 )
 
@@ -107,16 +108,29 @@ func (s *simulation) rejected(j *job) {
 func (s *simulation) firstToken(j *job) {
 	j.firstToken = s.loop.now
 	s.figures.prefilled(j)
-	s.later(j, hop, func() {
-		j.begun, j.ttft = true, s.loop.now-j.arrived
-		s.gate.begin(j)
-		s.later(j, hop, func() { s.figures.seen(j, s.loop.now-j.arrived) })
-	})
+	if !s.cfg.Unstreamed {
+		s.later(j, hop, func() { s.begin(j) })
+		return
+	}
+	if t, ok := j.ticket.(*rival.Ticket); ok {
+		t.BeginUnseen(s.loop.now)
+	}
+}
+
+// begin passes the first byte of an answer to the gateway, and on to the client.
+func (s *simulation) begin(j *job) {
+	j.begun = true
+	j.ttft = s.loop.now - j.arrived
+	s.gate.begin(j)
+	s.later(j, hop, func() { s.figures.seen(j, s.loop.now-j.arrived) })
 }
 
 func (s *simulation) done(j *job) {
 	s.figures.decoded(j)
 	s.later(j, hop, func() {
+		if s.cfg.Unstreamed {
+			s.begin(j)
+		}
 		j.answered = true
 		if s.cfg.OnAnswer != nil {
 			s.cfg.OnAnswer(Answer{j.arrived, j.ttft, s.loop.now - j.arrived, j.request.PromptTokens, j.cached, j.request.OutputTokens})

@@ -30,6 +30,7 @@ type nodeConfig struct {
 	router         router.Config
 	backends       int
 	noSessions     bool
+	unstreamed     bool
 	prefillEngines int
 	// capacity is what the engines tell of their caches.
 	capacity router.Capacity
@@ -152,6 +153,7 @@ func (n *node) scrape(servers []*server) {
 		if b := n.members[number]; b != nil && v.up {
 			b.SetUsage(v.KVUsage(), int64(v.Running()))
 			b.SetQueue(int64(v.Running()), int64(v.Queued()))
+			b.SetBypass(int64(v.Running()+v.Queued()) - n.router.Active(b))
 		}
 	}
 }
@@ -189,6 +191,7 @@ func (n *node) void(number int) {
 func (n *node) routerRequest(j *job) *router.Request {
 	r := routerRequest(j.request)
 	r.MaySplit = true
+	r.Unstreamed = n.cfg.unstreamed
 	r.Waiting = j.behind
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)

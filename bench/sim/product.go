@@ -48,6 +48,7 @@ func (p *product) start() (err error) {
 // cluster adds.
 func (s *simulation) nodeConfig(number int) nodeConfig {
 	cfg := nodeConfig{router: s.cfg.Router, backends: s.cfg.Backends, weight: s.cfg.weightOf, events: s.events, noSessions: s.cfg.NoSessions, prefillEngines: s.cfg.PrefillEngines}
+	cfg.unstreamed = s.cfg.Unstreamed
 	cfg.router.Now = func() time.Duration { return s.loop.now }
 	cfg.router.Rand = s.newRand(chanceNodes + number).Uint64
 	cfg.router.Registerer = nil

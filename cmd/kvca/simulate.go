@@ -41,6 +41,7 @@ type simulateSettings struct {
 	cpuTier         float64 // times the GPU cache
 	slots           int
 	noCachedTokens  bool
+	unstreamed      bool
 	fitted          *engine.Profile // of a recording; nil for the one that profile names
 }
 
@@ -76,6 +77,7 @@ func simulateCommand() *cli.Command {
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
 			&cli.BoolFlag{Name: "no-cached-tokens", Usage: "answers don't say how many tokens were cached", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "unstreamed", Usage: "answers come in one piece, so the first token arrives with the last", DisableDefaultText: true},
 			&cli.Float64Flag{Name: "speed", Usage: "requests arrive `X` times as fast; a generated workload also has X times as many", Value: 1},
 			&cli.Uint64Flag{Name: "seed", Usage: "`SEED` for all random choices", Value: 1},
 			&cli.DurationFlag{Name: "delay", Usage: "one-way latency between two nodes, `DURATION`", Value: time.Millisecond},
@@ -97,7 +99,7 @@ func simulateCommand() *cli.Command {
 				sessions: c.Int("sessions"), maxThink: c.Duration("max-think"), limit: c.Int("limit"),
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
-				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"),
+				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
 			}
 			if err := s.check(); err != nil {
 				return err
@@ -182,7 +184,7 @@ func (s *simulateSettings) config(policy string) sim.Config {
 	return sim.Config{
 		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
-		CPUTier: s.cpuTier, Slots: s.slots, NoCachedTokens: s.noCachedTokens,
+		CPUTier: s.cpuTier, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
 		Disturb: sim.AddBackends(s.backends, backends, s.addAfter),
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/bench/sim"
 	"kvca/bench/simtest"
 )
 
@@ -50,7 +51,7 @@ func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
 func TestSimulateShowsATable(t *testing.T) {
 	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	out, errs, code := kvca(t, "", "simulate", "--trace", file, "--limit", "2")
-	if code != 0 || !strings.Contains(out, "2 requests; 1 node, 8 backends of profile 70b, seed 1") || !strings.Contains(out, "TTFT MEAN") || strings.Count(out, "cost") != 1 {
+	if code != 0 || !strings.Contains(out, "2 requests; 1 node, 8 backends of profile 70b, seed 1") || !strings.Contains(out, "POLICY  LAST TOKEN MEAN") || strings.Count(out, "cost") != 1 {
 		t.Errorf("code %d, errors %q, output %q", code, errs, out)
 	}
 }
@@ -67,10 +68,44 @@ func TestEveryWorkloadIsGeneratedBySeedAndSpeed(t *testing.T) {
 	}
 }
 
+// simulateOnce runs kvca simulate with one policy and returns its result.
+func simulateOnce(t *testing.T, args ...string) (r sim.Result) {
+	t.Helper()
+	out, errs, code := kvca(t, "", append([]string{"simulate", "--json"}, args...)...)
+	if err := json.Unmarshal([]byte(out), &r); err != nil || code != 0 {
+		t.Fatalf("code %d, errors %q, output %q", code, errs, out)
+	}
+	return r
+}
+
+func TestSimulateAddsBackendsAtTheirTime(t *testing.T) {
+	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
+	run := func(after string) sim.Result {
+		return simulateOnce(t, "--trace", file, "--policy", "round-robin", "--backends", "1", "--add-backends", "2", "--add-after", after)
+	}
+	if early, late := run("0s"), run("1h"); early.Backends != 3 || early.ServedCoV != 0 || late.MaxMeanComputed != 3 {
+		t.Errorf("added at once: %+v\nadded after the end: %+v", early, late)
+	}
+}
+
+func TestSimulateUnstreamedHasFirstAndLastTokenTogether(t *testing.T) {
+	if r := simulateOnce(t, "--workload", "long-answers", "--limit", "5", "--unstreamed"); r.TTFT != r.LastToken {
+		t.Errorf("first token %+v, last %+v", r.TTFT, r.LastToken)
+	}
+}
+
+func TestSimulateSessionsBoundsConcurrentRollouts(t *testing.T) {
+	r := simulateOnce(t, "--workload", "rollouts", "--limit", "16", "--sessions", "1")
+	if underWay := r.RequestsPerS * r.AnswerS; underWay < 0.99 || underWay > 1 {
+		t.Errorf("%.2f requests under way on average, want 1", underWay)
+	}
+}
+
 func TestFaultsOfASimulationComeTogether(t *testing.T) {
 	_, errs, code := kvca(t, "", "simulate", "--workload", "nothing", "--policy", "fastest", "--nodes", "0", "--backends", "0",
-		"--profile", "9b", "--speed", "0", "--delay", "-1s", "--sharing", "all", "--sessions", "5", "--limit", "-1", "--max-think", "-1s")
-	for _, flag := range []string{"workload", "policy", "nodes", "backends", "profile", "speed", "delay", "sharing", "sessions", "limit", "max-think"} {
+		"--profile", "9b", "--speed", "0", "--delay", "-1s", "--sharing", "all", "--sessions", "5", "--limit", "-1", "--max-think", "-1s",
+		"--add-backends", "-1", "--add-after", "-1s")
+	for _, flag := range []string{"workload", "policy", "nodes", "backends", "profile", "speed", "delay", "sharing", "sessions", "limit", "max-think", "add-backends", "add-after"} {
 		if !strings.Contains(errs, "kvca: --"+flag+": ") {
 			t.Errorf("nothing about --%s in %q", flag, errs)
 		}
