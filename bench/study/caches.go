@@ -13,22 +13,6 @@ what vLLM tells: the GPU's size, and that there is a tier. No policy has KV even
 saved prompts it stands for Ollama.`
 )
 
-// nearBest is what is promised against the best opponent, on every kind of cache.
-var nearBest = promise{"mean TTFT", meanTTFT, 0.05, 0}
-
-// againstBest adds rows for one and eight nodes against the best opponent without events on one.
-// The first seed chooses that opponent.
-func (c *comparisons) againstBest(what string, s setup) {
-	results := map[string]sample{}
-	for _, name := range []string{"smg", "llm-d", "llm-d-no-hit-lru", "llm-d-affinity", "dynamo", "dynamo-sessions", "aibrix", "bounded-hash-100", "least-request"} {
-		results[name] = c.run(s.with(policy(name), oneSeed))
-	}
-	best := bestOpponent(results, false)
-	change := fmt.Sprintf("%sfrom %s to cost", what, best)
-	c.add(change, s.with(policy(best)), s, nearBest)
-	c.add(change+" on eight nodes", s.with(policy(best)), s.with(eightNodes), nearBest)
-}
-
 func cpuTier(times float64) func(*setup) { return func(s *setup) { s.CPUTier = times } }
 
 func noCachedTokens(s *setup) { s.NoCachedTokens = true }

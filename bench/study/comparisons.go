@@ -25,7 +25,7 @@ type promise struct {
 func compare(rows func(*comparisons)) func(*runner, *report.Writer) {
 	return func(r *runner, out *report.Writer) {
 		c := &comparisons{runner: r, table: report.Table{Header: []string{
-			"workload", "change", "mean TTFT, s: before", "after", "by", "p99 TTFT", "time to the last token", "hit rate", "load CoV", "failed",
+			"workload", "change", "mean last token, s: before", "after", "by", "p90 last token", "mean TTFT, s", "by", "p99 TTFT", "hit rate", "load CoV", "failed",
 		}}}
 		rows(c)
 		out.Printf("%s\n", &c.table)
@@ -38,8 +38,8 @@ func (c *comparisons) add(change string, before, after setup, promises ...promis
 	a, b := c.run(before), c.run(after)
 	both := func(m metric) string { return fmt.Sprintf("%.3f to %.3f", a.mean(m), b.mean(m)) }
 	by := func(m metric) string { return percent(b.above(a, m)) }
-	c.table.Add(before, change, a.cell(meanTTFT), b.cell(meanTTFT), by(meanTTFT), by(p99TTFT), by(answerTime),
-		both(hitRate), both(loadCoV), math.Ceil(b.mean(failed)))
+	c.table.Add(before, change, a.cell(meanLastToken), b.cell(meanLastToken), by(meanLastToken), by(p90LastToken),
+		both(meanTTFT), by(meanTTFT), by(p99TTFT), both(hitRate), both(loadCoV), math.Ceil(b.mean(failed)))
 	for _, p := range promises {
 		p.check(&c.verdicts, fmt.Sprintf("%v, %s", before, change), a, b)
 	}

@@ -13,9 +13,11 @@ type sample []*sim.Result
 // metric is a figure of a result.
 type metric func(*sim.Result) float64
 
+func meanLastToken(r *sim.Result) float64 { return r.AnswerS }
+func p90LastToken(r *sim.Result) float64  { return r.LastToken.P90 }
+func requestRate(r *sim.Result) float64   { return r.RequestsPerS }
 func meanTTFT(r *sim.Result) float64      { return r.TTFT.Mean }
 func p99TTFT(r *sim.Result) float64       { return r.TTFT.P99 }
-func answerTime(r *sim.Result) float64    { return r.AnswerS }
 func hitRate(r *sim.Result) float64       { return r.HitRate }
 func computedShare(r *sim.Result) float64 { return 1 - r.HitRate }
 func maxMean(r *sim.Result) float64       { return r.MaxMeanComputed }
@@ -45,7 +47,10 @@ func (s sample) cell(m metric) string {
 	if low, high := s.spread(m); len(s) > 1 {
 		return fmt.Sprintf("%#.3g (%#.3g to %#.3g)", s.mean(m), low, high)
 	}
-	return fmt.Sprintf("%#.3g", s.mean(m))
+	return s.meanCell(m)
 }
+
+// meanCell prints the mean alone.
+func (s sample) meanCell(m metric) string { return fmt.Sprintf("%#.3g", s.mean(m)) }
 
 func percent(share float64) string { return fmt.Sprintf("%+.1f %%", 100*share) }

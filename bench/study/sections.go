@@ -2,6 +2,7 @@ package study
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"kvca/bench/rival"
@@ -12,6 +13,9 @@ import (
 // sections are all there are, in the report's order.
 var sections = []section{
 	{"opponents", opponentsIntro, opponents},
+	{"answers", answersIntro, answers},
+	{"unstreamed", unstreamedIntro, compare(unstreamed)},
+	{"release", releaseIntro, release},
 	{"precise", "What are KV events worth where caches are short? Every node has an engine's changes one hop later.", compare(precise)},
 	{"sessions", "What does each mechanism for sessions and queues gain? No request times out in the simulated queue.", compare(sessions)},
 	{"split", "What do prefill engines gain, against leaving them idle and against eight engines without roles?", compare(split)},
@@ -37,7 +41,7 @@ func precise(c *comparisons) {
 	ladder := place{"ladder-73", "32b"}
 	for _, s := range []setup{place{"agent", "8b"}.at(usualLoad), agents.at(usualLoad), ladder.play(10, 600), ladder.play(14, 840)} {
 		c.add("from the block map to events", s, s.with(kvEvents))
-		c.add("from the oracle to events", s.with(policy("oracle")), s.with(kvEvents), promise{"mean TTFT", meanTTFT, 0.05, 0})
+		c.add("from the oracle to events", s.with(policy("oracle")), s.with(kvEvents), promise{"mean last token", meanLastToken, 0.05, 0})
 	}
 }
 
@@ -76,17 +80,25 @@ func split(c *comparisons) {
 	}
 }
 
-// asOneNode is what is promised of eight nodes.
-var asOneNode = []promise{
+// asFastAsOneNode is what is promised of the times of eight nodes.
+var asFastAsOneNode = []promise{
+	{"mean last token", meanLastToken, 0.03, 0},
 	{"mean TTFT", meanTTFT, 0.03, 0},
+}
+
+// asOneNode is all that is promised of eight nodes.
+var asOneNode = slices.Concat(asFastAsOneNode, []promise{
 	{"prompt tokens computed", computedShare, 0.03, 0},
 	{"load CoV (or within 0.02)", loadCoV, 0.15, 0.02},
-}
+})
 
 func nodes(c *comparisons) {
 	s := conversations.at(usualLoad).with(limit(3000))
 	for _, s := range []setup{s, recordedAgents.play(56, 3000), agents.play(32, 3000)} {
 		c.add("eight nodes", s, s.with(eightNodes), asOneNode...)
+	}
+	for _, s := range answerSetups {
+		c.add("eight nodes", s, s.with(eightNodes), asFastAsOneNode...)
 	}
 	c.add("eight nodes that flush each 50 ms", s, s.with(eightNodes, slowFlush), asOneNode...)
 	for _, name := range []string{"smg", "llm-d", "dynamo"} {

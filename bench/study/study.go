@@ -63,9 +63,18 @@ func Run(ctx context.Context, o Options, out *report.Writer) error {
 
 const preface = `The gateway's own routing code and other routers' rules, in front of simulated engines. Unless a
 section says otherwise, there are eight backends and one node with the default policy. Figures are
-means of %d seeds, with the least and the largest in parentheses; those without had one seed. A
+means of %d seeds. A mean time has the least and the largest in parentheses, unless its row had one seed. A
 workload's rate is the speed-up of the conversation trace, agent sessions side by side, or generated
-sessions a second.
+sessions a second. "Last token" is the time from a request's arrival to the end of its answer.
+
+Opponents, least-request among them, first run with one seed. Those that lead in either time then run with all.
+The default policy is checked against the opponents without KV events:
+
+* Its mean last token is at most 3 %% later than that of the opponent whose answers end first.
+* On a recorded trace without a CPU tier, its mean TTFT is 5 %% below the lowest of any opponent.
+* Elsewhere its mean TTFT is at most 5 %% or 50 ms above an opponent's, unless its answers end sooner than that
+  same opponent's by more than the difference. This is checked against the opponent with the lowest TTFT, and
+  against the one whose answers end first: a slow opponent's quick first token must not excuse a loss to a fast one.
 
 A check is "kept" or "BROKEN", and allows one standard error of the seeds' differences. A goal fails nothing.
 `

@@ -39,13 +39,13 @@ func TestPromiseHoldsByItsShareOrItsMargin(t *testing.T) {
 
 func TestPromiseAllowsOnlyForSeedsThatDisagree(t *testing.T) {
 	before := withTTFT(1, 2, 3)
-	if nearBest.kept(before, withTTFT(1.12, 2.12, 3.12)) {
+	if ttftNearBest.kept(before, withTTFT(1.12, 2.12, 3.12)) {
 		t.Error("6 % more on every seed counts as within 5 %")
 	}
-	if !nearBest.kept(before, withTTFT(1, 2.36, 3)) {
+	if !ttftNearBest.kept(before, withTTFT(1, 2.36, 3)) {
 		t.Error("one seed of three breaks the promise")
 	}
-	if aheadOfBest.kept(before, before) || !aheadOfBest.kept(before, withTTFT(0.8, 1.8, 2.7)) {
+	if ttftAheadOfBest.kept(before, before) || !ttftAheadOfBest.kept(before, withTTFT(0.8, 1.8, 2.7)) {
 		t.Error("a promise to be ahead is judged wrongly")
 	}
 }
@@ -53,13 +53,6 @@ func TestPromiseAllowsOnlyForSeedsThatDisagree(t *testing.T) {
 func TestCellHasMeanAndSpread(t *testing.T) {
 	if got := withTTFT(1, 2, 6).cell(meanTTFT) + "; " + withTTFT(0.03561).cell(meanTTFT); got != "3.00 (1.00 to 6.00); 0.0356" {
 		t.Errorf("cells %q", got)
-	}
-}
-
-func TestBestOpponentIsNoneOfOurs(t *testing.T) {
-	results := map[string]sample{"cost": withTTFT(1), "oracle": withTTFT(1), "dynamo-events": withTTFT(2), "smg": withTTFT(3), "llm-d": withTTFT(4)}
-	if with, without := bestOpponent(results, true), bestOpponent(results, false); with != "dynamo-events" || without != "smg" {
-		t.Errorf("%s with events, %s without", with, without)
 	}
 }
 
@@ -98,7 +91,7 @@ func TestComparisonHasItsRowAndVerdict(t *testing.T) {
 		s := conversations.play(1, 100)
 		c.add("one backend", s, s.with(func(s *setup) { s.Backends = 1 }), asOneNode[0])
 	})(newRunner(t.Context(), excerpts), &out)
-	for _, want := range []string{"| conversation 70b at 1 | one backend |", "* BROKEN: conversation 70b at 1, one backend: mean TTFT +"} {
+	for _, want := range []string{"| conversation 70b at 1 | one backend |", "* BROKEN: conversation 70b at 1, one backend: mean last token +"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the report lacks %q:\n%s", want, &out)
 		}

@@ -60,6 +60,9 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 	return nil, fmt.Errorf("no workload is called %q", k.workload)
 }
 
+// isRecorded reports whether a workload is one of the two recorded traces that promises name.
+func isRecorded(workload string) bool { return workload == "conversation" || workload == "agent" }
+
 // chats are some 300 conversations that begin with one of so many system prompts.
 func chats(seed uint64, systemPrompts int) *trace.Trace {
 	return trace.Tenants(trace.TenantOptions{Seed: seed, Tenants: systemPrompts, SystemTokens: 2000, Rate: 1, Duration: 5 * time.Minute})

@@ -1,0 +1,118 @@
+package study
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+
+	"kvca/bench/report"
+)
+
+// ranking is the results of one setup, by policy.
+type ranking map[string]sample
+
+// hasEvents reports whether a rule sees what is in engines' caches at every moment, as from events
+// without a delay.
+func hasEvents(name string) bool {
+	return slices.Contains([]string{"llm-d-precise", "dynamo-events", "smg-prefill-cost", "dynamo-two-tier"}, name)
+}
+
+// lacksEvents reports whether a policy is an opponent that has to learn what engines hold, as the
+// default policy does.
+func lacksEvents(name string) bool {
+	return name != "cost" && name != "two-phase" && name != "oracle" && !hasEvents(name)
+}
+
+// runPolicies simulates a setup under each policy with the first seed, and under the finalists with all.
+func (r *runner) runPolicies(s setup, names []string) ranking {
+	results := r.runEach(s.with(oneSeed), names)
+	maps.Copy(results, r.runEach(s, results.finalists()))
+	return results
+}
+
+// runEach simulates a setup under several policies side by side.
+func (r *runner) runEach(s setup, names []string) ranking {
+	samples := make([]sample, len(names))
+	var running sync.WaitGroup
+	for i, name := range names {
+		running.Go(func() { samples[i] = r.run(s.with(policy(name))) })
+	}
+	running.Wait()
+	results := ranking{}
+	for i, name := range names {
+		results[name] = samples[i]
+	}
+	return results
+}
+
+// nearlyBest is how far, as a share, least-request may be behind the best opponent and still be a finalist.
+const nearlyBest = 0.05
+
+// finalists are the policies that a check or a goal may depend on: the default policy, the oracle,
+// and the opponents that lead in either time.
+func (k ranking) finalists() []string {
+	first := func(n int, m metric, keep func(string) bool) []string {
+		names := k.sorted(m, keep)
+		return names[:min(n, len(names))]
+	}
+	names := slices.Concat(first(3, meanLastToken, lacksEvents), first(2, meanTTFT, lacksEvents), first(1, meanLastToken, hasEvents))
+	for name, got := range k {
+		if name == "cost" || name == "oracle" || name == "least-request" && got.above(k[names[0]], meanLastToken) <= nearlyBest {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// sorted returns the policies that keep accepts, the one with the lowest mean first.
+func (k ranking) sorted(m metric, keep func(string) bool) []string {
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(k)), func(name string) bool { return !keep(name) })
+	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(k[a].mean(m), k[b].mean(m)) })
+	return names
+}
+
+// best returns the policy with the lowest mean among those that keep accepts, of which there must be
+// one. Only those with the most seeds count, since an easy first seed would favour the others.
+func (k ranking) best(m metric, keep func(string) bool) string {
+	return slices.MaxFunc(k.sorted(m, keep), func(a, b string) int { return cmp.Compare(len(k[a]), len(k[b])) })
+}
+
+// What is promised against opponents without events.
+var (
+	lastTokenNearBest = promise{"mean last token", meanLastToken, 0.03, 0}
+	ttftNearBest      = promise{"mean TTFT (or within 50 ms)", meanTTFT, 0.05, 0.05}
+	// ttftAheadOfBest is for recorded traces without a tier.
+	ttftAheadOfBest = promise{"mean TTFT", meanTTFT, -0.05, 0}
+)
+
+// check judges our results for a setup against the opponents without events. what names them in the
+// verdicts.
+func (k ranking) check(out *report.Writer, what string, s setup, ours sample) {
+	endsFirst, beginsFirst := k.best(meanLastToken, lacksEvents), k.best(meanTTFT, lacksEvents)
+	what += " against "
+	lastTokenNearBest.check(out, what+endsFirst, k[endsFirst], ours)
+	switch {
+	case s.Unstreamed: // the first token comes with the last
+	case isRecorded(s.workload) && s.CPUTier == 0:
+		ttftAheadOfBest.check(out, what+beginsFirst, k[beginsFirst], ours)
+	default:
+		for _, name := range slices.Compact([]string{beginsFirst, endsFirst}) {
+			checkTTFT(out, what+name, k[name], ours)
+		}
+	}
+}
+
+// checkTTFT accepts a first token later than ttftNearBest allows if the answer ends sooner by more
+// than that delay.
+func checkTTFT(out *report.Writer, what string, theirs, ours sample) {
+	later := ours.mean(meanTTFT) - theirs.mean(meanTTFT)
+	sooner := theirs.mean(meanLastToken) - ours.mean(meanLastToken)
+	if ttftNearBest.kept(theirs, ours) {
+		ttftNearBest.check(out, what, theirs, ours)
+		return
+	}
+	out.Check(sooner > later, "%s: mean TTFT %s or %+.3f s, which the last token must make up for: %+.3f s",
+		what, percent(ours.above(theirs, meanTTFT)), later, -sooner)
+}
