@@ -70,6 +70,23 @@ func TestScrapeReportsRequestsThatTheNodeDidNotSend(t *testing.T) {
 	}
 }
 
+func TestScrapeCountsNoneOfTheNodesOwnRequestsAsBypassing(t *testing.T) {
+	profile := round
+	profile.MaxBatchedTokens = 128
+	s, err := newSimulation(Config{Policy: "cost", Profile: profile}, singles(0, answered(1, 9), answered(2, 9), answered(3, 9), answered(4, 9)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, most := s.gate.(*product).node, int64(0)
+	s.loop.every(time.Millisecond, func() {
+		n.scrape(s.engines.servers)
+		most = max(most, n.members[0].Bypass())
+	})
+	if err := s.play(t.Context()); err != nil || most != 0 {
+		t.Errorf("up to %d requests bypass the node, error %v", most, err)
+	}
+}
+
 func TestOracleEndsLongAnswersNoLaterThanLeastRequest(t *testing.T) {
 	o := trace.SharedDocument
 	o.Requests = 300

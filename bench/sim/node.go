@@ -153,7 +153,9 @@ func (n *node) scrape(servers []*server) {
 		if b := n.members[number]; b != nil && v.up {
 			b.SetUsage(v.KVUsage(), int64(v.Running()))
 			b.SetQueue(int64(v.Running()), int64(v.Queued()))
-			b.SetBypass(int64(v.Running()+v.Queued()) - n.router.Active(b))
+			// Queued is of the last step, so it may count requests that run by now.
+			reported := min(v.Running()+v.Queued(), v.active())
+			b.SetBypass(int64(reported) - n.router.Active(b))
 		}
 	}
 }
