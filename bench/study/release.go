@@ -60,11 +60,17 @@ func againstRelease(r *runner, out *report.Writer, workload, path string) {
 		out.Printf("Skipped: the release was measured with %d seeds on the trace in bench/trace/testdata.\n\n", releaseSeeds)
 		return
 	}
+	compareWithRelease(out, workload, func(p place) sample { return r.run(p.at(usualLoad)) })
+}
+
+// compareWithRelease prints the table and the checks of one recorded trace. ours returns the default
+// policy's results.
+func compareWithRelease(out *report.Writer, workload string, ours func(place) sample) {
 	t := &report.Table{Header: []string{"profile", "mean last token, s: 0.3.0", "cost", "by", "mean TTFT, s: 0.3.0", "cost", "by"}}
 	var before, after []sample
 	for _, profile := range releaseProfiles {
 		p := place{workload, profile}
-		a, b := released(p), r.run(p.at(usualLoad))
+		a, b := released(p), ours(p)
 		t.Add(profile, a.cell(meanLastToken), b.cell(meanLastToken), percent(b.above(a, meanLastToken)),
 			a.cell(meanTTFT), b.cell(meanTTFT), percent(b.above(a, meanTTFT)))
 		before = append(before, a)

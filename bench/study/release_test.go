@@ -37,6 +37,26 @@ func TestReleaseIsSkippedForOtherTracesOrSeeds(t *testing.T) {
 	}
 }
 
+func TestReleaseChecksBothTimes(t *testing.T) {
+	for _, c := range []struct {
+		lastToken, ttft float64 // as multiples of the release's
+		broken          bool
+	}{{0.955, 1.045, false}, {0.965, 1, true}, {0.9, 1.055, true}} {
+		var out report.Writer
+		compareWithRelease(&out, "agent", func(p place) sample {
+			s := released(p)
+			for _, r := range s {
+				r.AnswerS *= c.lastToken
+				r.TTFT.Mean *= c.ttft
+			}
+			return s
+		})
+		if out.Broken != c.broken {
+			t.Errorf("%+v:\n%s", c, &out)
+		}
+	}
+}
+
 func TestRelativeMeanWeighsProfilesAlike(t *testing.T) {
 	got := relativeMean([]sample{times(0.8, 1), times(100, 12)}, []sample{times(1, 1), times(100, 10)})
 	if last, ttft := got.mean(meanLastToken), got.mean(meanTTFT); math.Abs(last-0.9) > 1e-9 || math.Abs(ttft-1.1) > 1e-9 {
