@@ -183,7 +183,7 @@ e2e: ## Test with real clients, engines, routers and Envoy, where they can be in
 VERSUS_TOOLS ?= $(TOOLS)/versus
 
 .PHONY: versus
-versus: build ## Real llama.cpp and Ollama behind KVCA, smg and sglang-router; takes 45 minutes, ARGS=--help for less.
+versus: build ## Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router; takes an hour, ARGS=--help for less.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)"
 	$(if $(ARGS),,unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/replay.py "$(VERSUS_TOOLS)" bin/kvca')
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus.py --tools "$(VERSUS_TOOLS)" $(ARGS)'

@@ -1,8 +1,10 @@
-"""Real llama.cpp and Ollama servers, and their own counts of the work they did."""
+"""Real llama.cpp, Ollama and SGLang servers, and their own counts of the work they did."""
 
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
 
 from processes import HOST, MODEL, PORTS, START_SECONDS, Testbed, fetch, greet
 
@@ -10,6 +12,9 @@ OLLAMA_TEMPLATE = """{{range .Messages}}<|im_start|>{{.Role}}
 {{.Content}}<|im_end|>
 {{end}}<|im_start|>assistant
 """
+SGLANG_MODEL = "tiny"  # SGLang takes what follows a colon for an adapter's name
+SGLANG_START_SECONDS = 600  # the first start also compiles its Python files
+FLUSH_SECONDS = 60  # for an engine to finish its requests
 
 
 @dataclass
@@ -63,3 +68,50 @@ def start_ollama(bed: Testbed, cores: str) -> Engine:
     greet(port)
     line = r"loading cache slot.*remaining=(\d+)"
     return Engine(port, lambda: total(line, server.log.read_text(errors="replace")))
+
+
+def sglang_computed(port: int) -> int:
+    """Return the prompt tokens that SGLang has not found in its cache."""
+    metrics = fetch(port, "/metrics")
+    prompt = total(r"^sglang:prompt_tokens_total\{.*\} (\S+)", metrics)
+    return prompt - total(r"^sglang:cached_tokens_total\{.*\} (\S+)", metrics)
+
+
+def start_sglang(bed: Testbed, cores: list[str]) -> list[Engine]:
+    """Start an SGLang engine on each core. They start at once, since one takes a minute."""
+    program = [bed.tools / "sglang/bin/python", "-P"]
+    program += [Path(__file__).with_name("start_sglang.py")]
+    program += ["--model-path", bed.tools / "sglang/model"]
+    variables = {
+        "SGLANG_USE_CPU_ENGINE": "1",
+        "SGLANG_HOST_IP": HOST,
+        "GLOO_SOCKET_IFNAME": "lo",
+        "HF_HUB_OFFLINE": "1",
+        "TORCHDYNAMO_DISABLE": "1",
+        "TOKENIZERS_PARALLELISM": "false",
+    }
+    servers = {}
+    for core in cores:
+        port = next(PORTS)
+        options = f"""--host {HOST} --port {port} --served-model-name {bed.model}
+            --device cpu --attention-backend torch_native --sampling-backend pytorch
+            --grammar-backend none --disable-overlap-schedule --sleep-on-idle
+            --max-total-tokens 16384 --context-length 4096 --page-size 64
+            --enable-metrics --enable-cache-report""".split()
+        servers[port] = bed.start(
+            "taskset", "-c", core, *program, *options, **variables
+        )
+    for port, server in servers.items():
+        server.wait_until(partial(answers_ready, port), SGLANG_START_SECONDS)
+    return [Engine(port, partial(sglang_computed, port)) for port in servers]
+
+
+def answers_ready(port: int) -> bool:
+    """Return True, or raise OSError while SGLang starts. Its answer may be empty."""
+    fetch(port, "/ready")
+    return True
+
+
+def flush_sglang(engine: Engine) -> None:
+    """Empty an engine's cache. Raise OSError if it stays busy for FLUSH_SECONDS."""
+    fetch(engine.port, f"/flush_cache?timeout={FLUSH_SECONDS}", {})

@@ -29,10 +29,10 @@ def fetch(port: int, path: str, body: object = None) -> str:
         return str(answer.read().decode())
 
 
-def greet(port: int) -> str:
+def greet(port: int, model: str = MODEL) -> str:
     """Send the shortest chat, which loads the model and is no part of the counts."""
     messages = [{"role": "user", "content": "Hello"}]
-    body = {"model": MODEL, "max_tokens": 1, "messages": messages}
+    body = {"model": model, "max_tokens": 1, "messages": messages}
     return fetch(port, "/v1/chat/completions", body)
 
 
@@ -48,9 +48,11 @@ class Process:
         output = self.log.read_text(errors="replace")[-2000:]
         return RuntimeError(f"{self.child.args!r} {what}:\n{output}")
 
-    def wait_until(self, ready: Callable[[], object]) -> None:
-        """Poll ready until it is true. Raise RuntimeError after START_SECONDS."""
-        deadline = time.monotonic() + START_SECONDS
+    def wait_until(
+        self, ready: Callable[[], object], seconds: float = START_SECONDS
+    ) -> None:
+        """Poll ready until it is true. Raise RuntimeError if the time or the process ends."""
+        deadline = time.monotonic() + seconds
         while self.child.poll() is None and time.monotonic() < deadline:
             with suppress(OSError):
                 if ready():
@@ -78,6 +80,7 @@ class Testbed:
     kvca: Path
     scratch: Path
     cleanup: ExitStack
+    model: str = MODEL  # the name that the engines serve
 
     def start(self, *command: object, **variables: str) -> Process:
         """Start a command with a minimal environment."""

@@ -3,10 +3,14 @@
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
+from math import sqrt
 from pathlib import Path
-from statistics import mean
+from statistics import mean, stdev
 
-from workloads import WORKLOADS
+from workloads import EARLIER, LEAST_REQUEST, WORKLOADS
+
+RIVALS = ("smg", "sglang-router")
+TOLERANCE = 0.03  # by which the tokens of two equally good routers differ
 
 
 @dataclass
@@ -19,7 +23,26 @@ class Run:
     requests: int
     failed: int
     computed: list[int]  # prompt tokens, by engine
-    ttft_ms: int  # the mean
+    ttft_ms: int | None  # the mean; None for unstreamed answers
+    answer_ms: int | None = None  # the mean, to the last token; None if not recorded
+
+    @property
+    def tokens(self) -> int:
+        """The prompt tokens that all engines computed."""
+        return sum(self.computed)
+
+
+def noise(ratios: list[float]) -> float:
+    """Return the standard error of the seeds' mean, or TOLERANCE for a single seed."""
+    return stdev(ratios) / sqrt(len(ratios)) if len(ratios) > 1 else TOLERANCE
+
+
+def mean_and_all(figures: list[int | None]) -> tuple[str, str]:
+    """Return two cells of the table. They are empty unless every seed has the figure."""
+    known = [figure for figure in figures if figure is not None]
+    if len(known) < len(figures):
+        return "", ""
+    return str(round(mean(known))), str(known)
 
 
 class Results:
@@ -35,57 +58,88 @@ class Results:
         return [self.runs[key] for key in keys]
 
     def ratios(
-        self, workload: str, router: str, base: str
-    ) -> tuple[float, float] | None:
-        """Return tokens and TTFT against base over their common seeds, if they have any."""
-        bases = {run.seed: run for run in self.select(workload, base)}
-        runs = [run for run in self.select(workload, router) if run.seed in bases]
-        if not runs:
-            return None
-        return (
-            mean(sum(run.computed) / sum(bases[run.seed].computed) for run in runs),
-            mean(run.ttft_ms / bases[run.seed].ttft_ms for run in runs),
-        )
+        self, workload: str, base: str, figure: str, router: str = "kvca"
+    ) -> list[float]:
+        """Divide a field of the router's runs by that of base, for each seed that has both."""
+        bases = {run.seed: getattr(run, figure) for run in self.select(workload, base)}
+        return [
+            getattr(run, figure) / bases[run.seed]
+            for run in self.select(workload, router)
+            if getattr(run, figure) is not None and bases.get(run.seed)
+        ]
 
     def table(self) -> Iterator[str]:
-        """Yield a Markdown table. It has times only for engines with a core each."""
-        yield "| workload | router | tokens computed | by seed | TTFT, ms | failed |"
-        yield "|---|---|---|---|---|---|"
+        """Yield a Markdown table. It has TTFT only for engines with a core each."""
+        yield "| workload | router | tokens computed | by seed | answer, ms | by seed | TTFT, ms | failed |"
+        yield "|---|---|---|---|---|---|---|---|"
         for name, workload in WORKLOADS.items():
-            for router in workload.routers:
+            for router in (*workload.routers, EARLIER):
                 if runs := self.select(name, router):
-                    tokens = [sum(run.computed) for run in runs]
-                    times = [run.ttft_ms for run in runs] if workload.pinned else ""
-                    failed = sum(run.failed for run in runs)
-                    cells = name, router, round(mean(tokens)), tokens, times, failed
-                    yield "| " + " | ".join(map(str, cells)) + " |"
+                    cells = [name, router]
+                    cells += mean_and_all([run.tokens for run in runs])
+                    cells += mean_and_all([run.answer_ms for run in runs])
+                    _, ttft = mean_and_all([run.ttft_ms for run in runs])
+                    cells.append(ttft if workload.pinned else "")
+                    cells.append(str(sum(run.failed for run in runs)))
+                    yield "| " + " | ".join(cells) + " |"
 
     def promises(self) -> Iterator[tuple[bool, str]]:
-        """Yield whether each promise is kept, and its figures."""
+        """Yield whether each promise is kept, and its figures. Each needs the runs it compares."""
         own = [run for run in self.runs.values() if run.router.startswith("kvca")]
+        own = [run for run in own if run.router != EARLIER]
         failed = sum(run.failed for run in own)
         yield (
             failed == 0,
             f"{failed} of {sum(run.requests for run in own)} requests failed",
         )
-        for name in WORKLOADS:
-            for rival in ("smg", "sglang-router"):
-                yield from self.against_rival(name, rival)
-            if ratios := self.ratios(name, "kvca:3", "kvca"):
-                text = f"{name}: three nodes compute {ratios[0]:.3f} of one, want 1.05 at most"
-                yield ratios[0] <= 1.05, text
+        for name, workload in WORKLOADS.items():
+            if workload.sglang:
+                yield from self.whole_answers(name)
+            else:
+                for rival in RIVALS:
+                    yield from self.against_rival(name, rival)
+            yield from self.against_earlier(name)
+            if ratios := self.ratios(name, "kvca", "tokens", router="kvca:3"):
+                text = f"{name}: three nodes compute {mean(ratios):.3f} of one, want 1.05 at most"
+                yield mean(ratios) <= 1.05, text
 
     def against_rival(self, name: str, rival: str) -> Iterator[tuple[bool, str]]:
         """Check one node's tokens. A TTFT that is lower by as much excuses more tokens."""
-        ratios = self.ratios(name, "kvca", rival)
+        ratios = self.ratios(name, rival, "tokens")
         if not ratios:
             return
-        tokens = ratios[0]
-        most = 2 / 3 if name == "few-users" else 1.03
+        tokens = mean(ratios)
+        most = 2 / 3 if name == "few-users" else 1 + TOLERANCE
         kept = tokens <= most
         text = f"{name}: kvca computes {tokens:.3f} of {rival}, want {most:.2f} at most"
-        timed = self.ratios(name.removesuffix("-pinned") + "-pinned", "kvca", rival)
-        if timed:
-            kept = kept or 1 - timed[1] >= tokens - 1
-            text += f" or as much less TTFT, which is {timed[1]:.3f} of its"
+        ttft = self.ratios(name.removesuffix("-pinned") + "-pinned", rival, "ttft_ms")
+        if ttft:
+            kept = kept or 1 - mean(ttft) >= tokens - 1
+            text += f" or as much less TTFT, which is {mean(ttft):.3f} of its"
         yield kept, text
+
+    def whole_answers(self, name: str) -> Iterator[tuple[bool, str]]:
+        """Check that answers take about as long as with least-request, and beat the rivals'."""
+        for base in (LEAST_REQUEST, *RIVALS):
+            ratios = self.ratios(name, base, "answer_ms")
+            if not ratios:
+                continue
+            text = f"{name}: kvca's answers take {mean(ratios):.3f} of the time with {base}"
+            if base == LEAST_REQUEST:
+                yield mean(ratios) <= 1.1, f"{text}, want 1.10 at most"
+            else:
+                yield mean(ratios) < 1, f"{text}, want less than 1"
+
+    def against_earlier(self, name: str) -> Iterator[tuple[bool, str]]:
+        """Check that tokens rise only where answers end sooner, both by more than the noise."""
+        tokens = self.ratios(name, EARLIER, "tokens")
+        times = self.ratios(name, EARLIER, "answer_ms")
+        if not times:
+            return
+        most = 1 + max(TOLERANCE, noise(tokens))
+        sooner = 1 - noise(times)
+        yield (
+            mean(tokens) <= most or mean(times) < sooner,
+            f"{name}: kvca computes {mean(tokens):.3f} of {EARLIER}, want {most:.3f} at most"
+            f" or answers in less than {sooner:.3f} of its time; they take {mean(times):.3f}",
+        )

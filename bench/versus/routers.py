@@ -4,8 +4,9 @@ import json
 import time
 from functools import partial
 
-from processes import HOST, PORTS, Testbed, fetch, greet
+from processes import HOST, PORTS, START_SECONDS, Testbed, fetch, greet
 
+KVCA_FLAGS = {"kvca-least-request": ["--policy=least-request"]}
 SETTLE_SECONDS = 3  # for the replicas of a router to find each other
 
 
@@ -16,10 +17,10 @@ def linked(admin: int, nodes: int) -> bool:
     return bool(status["ready"]) and links == nodes - 1
 
 
-def start_kvca(bed: Testbed, urls: list[str], ports: list[int]) -> None:
+def start_kvca(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> None:
     """Start a cluster with a node on each port."""
     gossip = {port: f"{HOST}:{next(PORTS)}" for port in ports}
-    backends = [f"--backend={url}" for url in urls]
+    flags = [f"--backend={url}" for url in urls] + KVCA_FLAGS.get(name, [])
     nodes = {}
     for port in ports:
         admin = next(PORTS)
@@ -27,16 +28,16 @@ def start_kvca(bed: Testbed, urls: list[str], ports: list[int]) -> None:
             --gossip {gossip[port]} --link {HOST}:{next(PORTS)} --access-log -"""
         if port != ports[0]:
             options += f" --join {gossip[ports[0]]}"
-        nodes[admin] = bed.start(bed.kvca, "serve", *options.split(), *backends)
+        nodes[admin] = bed.start(bed.kvca, "serve", *options.split(), *flags)
     for admin, node in nodes.items():
         node.wait_until(partial(linked, admin, len(ports)))
 
 
-def serves_all(port: int, engines: int) -> bool:
+def serves_all(port: int, model: str, engines: int) -> bool:
     """Report whether a rival answers and takes all engines for healthy."""
     workers = json.loads(fetch(port, "/workers"))["workers"]
     healthy = {worker["url"] for worker in workers if worker["is_healthy"]}
-    return len(healthy) == engines and bool(greet(port))
+    return len(healthy) == engines and bool(greet(port, model))
 
 
 def start_rival(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> None:
@@ -57,7 +58,7 @@ def start_rival(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> N
                 options += [f"--mesh-peer-urls={HOST}:{mesh[ports[0]]}"]
         path = bed.tools / program / "bin" / program
         replica = bed.start(path, *options, "--worker-urls", *urls, HF_HUB_OFFLINE="1")
-        replica.wait_until(partial(serves_all, port, len(urls)))
+        replica.wait_until(partial(serves_all, port, bed.model, len(urls)))
 
 
 def start_balancer(bed: Testbed, upstreams: list[int]) -> int:
@@ -73,7 +74,7 @@ def start_balancer(bed: Testbed, upstreams: list[int]) -> int:
             client_body_temp_path .; proxy_temp_path .;
             fastcgi_temp_path .; scgi_temp_path .; uwsgi_temp_path .;
             proxy_buffering off; proxy_http_version 1.1; proxy_next_upstream off;
-            proxy_set_header Host {HOST};
+            proxy_set_header Host {HOST}; proxy_read_timeout {START_SECONDS}s;
             upstream replicas {{ {servers} }}
             server {{
                 listen {HOST}:{port};
@@ -94,8 +95,8 @@ def start_router(bed: Testbed, router: str, engines: list[int]) -> int:
     name, _, replicas = router.partition(":")
     ports = [next(PORTS) for _ in range(int(replicas or 1))]
     urls = [f"http://{HOST}:{port}" for port in engines]
-    if name == "kvca":
-        start_kvca(bed, urls, ports)
+    if name.startswith("kvca"):
+        start_kvca(bed, name, urls, ports)
     else:
         start_rival(bed, name, urls, ports)
     if len(ports) > 1:

@@ -1,26 +1,37 @@
-"""Compares routers before real engines: aiperf -> nginx -> router -> llama.cpp or Ollama.
+"""Compares routers before real engines: clients -> nginx -> router -> llama.cpp, Ollama or SGLang.
 
-`make versus` runs it in a network namespace. Each run has fresh engines. The exit code is 1 if
-KVCA breaks a promise.
+`make versus` runs it in a network namespace. Each run has a fresh router and empty caches. The exit
+code is 1 if KVCA breaks a promise.
 """
 
 import argparse
-import itertools
 import json
 import os
 import signal
 import sys
-from contextlib import ExitStack
-from dataclasses import asdict
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict, replace
 from pathlib import Path
 from statistics import mean
 from tempfile import TemporaryDirectory
 
-from engines import Engine, start_llama, start_ollama
-from processes import Testbed
+from answers import ask
+from engines import (
+    SGLANG_MODEL,
+    Engine,
+    flush_sglang,
+    start_llama,
+    start_ollama,
+    start_sglang,
+)
+from processes import MODEL, Testbed
 from results import Results, Run
 from routers import start_balancer, start_router
-from workloads import ALL, WORKLOADS, Workload, play
+from workloads import ALL, EARLIER, LEAST_REQUEST, WORKLOADS, Workload, play
+
+ROUTERS = (*ALL, LEAST_REQUEST)
 
 
 def start_fleet(bed: Testbed, workload: Workload) -> list[Engine]:
@@ -29,26 +40,105 @@ def start_fleet(bed: Testbed, workload: Workload) -> list[Engine]:
     if len(cores) < 2:
         raise RuntimeError("this machine has one core: want two or more")
     places = cores[:2] if workload.pinned else [",".join(cores)] * 4
+    if workload.sglang:
+        return start_sglang(bed, places)
     if workload.ollama:
         return [start_ollama(bed, place) for place in places]
     return [start_llama(bed, place, workload.llama_flags) for place in places]
 
 
-def measure(bed: Testbed, name: str, router: str, seed: int) -> Run:
-    """Play one workload through one router."""
-    engines = start_fleet(bed, WORKLOADS[name])
+def reset_sglang(bed: Testbed, engines: list[Engine], workload: Workload) -> None:
+    """Give each engine the same few requests, then empty its cache.
+
+    Without them, an engine that the previous router left idle would start colder than the other.
+    """
+    warmup = replace(workload, concurrent=2, turns=2, answer=8)
+
+    def reset(engine: Engine) -> None:
+        if None in ask(bed, engine.port, warmup, seed=0):
+            raise RuntimeError(
+                f"warm up the engine on port {engine.port}: a request failed"
+            )
+        flush_sglang(engine)
+
+    with ThreadPoolExecutor(len(engines)) as pool:
+        list(pool.map(reset, engines))
+
+
+def send_load(
+    bed: Testbed, port: int, workload: Workload, seed: int
+) -> tuple[int, list[float], list[float]]:
+    """Return the number of requests, and the milliseconds to the last and first tokens."""
+    if workload.sglang:
+        times = ask(bed, port, workload, seed)
+        return len(times), [taken for taken in times if taken is not None], []
+    records = play(bed, port, workload, seed)
+    answers = [record["metrics"] for record in records if not record.get("error")]
+    last = [answer["request_latency"]["value"] for answer in answers]
+    first = [answer["time_to_first_token"]["value"] for answer in answers]
+    return len(records), last, first
+
+
+def measure(
+    bed: Testbed, engines: list[Engine], name: str, router: str, seed: int
+) -> Run:
+    """Play one workload through one router. Raise RuntimeError if no request is answered."""
+    workload = WORKLOADS[name]
     ports = [engine.port for engine in engines]
-    if WORKLOADS[name].ollama and not router.startswith("kvca"):
+    if workload.ollama and not router.startswith("kvca"):
         # The rivals accept no server without /health, so an nginx answers that for each.
         ports = [start_balancer(bed, [port]) for port in ports]
+    if workload.sglang:
+        reset_sglang(bed, engines, workload)
     port = start_router(bed, router, ports)
     before = {engine.port: engine.computed() for engine in engines}
-    records = play(bed, port, WORKLOADS[name], seed)
+    requests, last, first = send_load(bed, port, workload, seed)
+    if not last:
+        raise RuntimeError(f"{name}: {router} answered none of {requests} requests")
     computed = [engine.computed() - before[engine.port] for engine in engines]
-    answers = [record["metrics"] for record in records if not record.get("error")]
-    ttft = mean(answer["time_to_first_token"]["value"] for answer in answers)
-    failed = len(records) - len(answers)
-    return Run(name, router, seed, len(records), failed, computed, round(ttft))
+    failed = requests - len(last)
+    ttft = round(mean(first)) if first else None
+    return Run(name, router, seed, requests, failed, computed, ttft, round(mean(last)))
+
+
+def schedule(args: argparse.Namespace, workload: Workload) -> list[tuple[str, int]]:
+    """Return the router and seed of each run.
+
+    Every other seed reverses the routers' order, so a machine that gets slower or faster favours
+    none of them over two seeds.
+    """
+    routers = [router for router in workload.routers if router in args.routers]
+    if args.earlier:
+        routers.append(EARLIER)
+    runs = []
+    for seed in workload.seeds if args.seeds is None else args.seeds:
+        runs += [(router, seed) for router in routers]
+        routers.reverse()
+    return runs
+
+
+@contextmanager
+def testbed(tools: Path, kvca: Path, workload: Workload) -> Iterator[Testbed]:
+    """Yield a testbed, then end its processes and remove its scratch folder."""
+    model = SGLANG_MODEL if workload.sglang else MODEL
+    with TemporaryDirectory() as scratch, ExitStack() as cleanup:
+        yield Testbed(tools.resolve(), kvca.resolve(), Path(scratch), cleanup, model)
+
+
+def run_workload(args: argparse.Namespace, name: str) -> None:
+    """Append the workload's runs to --out. Only SGLang, which starts slowly, serves several."""
+    workload = WORKLOADS[name]
+    runs = schedule(args, workload)
+    with testbed(args.tools, args.kvca, workload) as shared:
+        reused = start_fleet(shared, workload) if workload.sglang and runs else []
+        for router, seed in runs:
+            kvca = args.earlier if router == EARLIER else args.kvca
+            with testbed(args.tools, kvca, workload) as bed:
+                engines = reused or start_fleet(bed, workload)
+                run = measure(bed, engines, name, router, seed)
+            print(run, flush=True)
+            with args.out.open("a") as out:
+                print(json.dumps(asdict(run)), file=out)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -57,30 +147,26 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("--tools", type=Path, required=True, help="the folder of install.sh")
     add("--kvca", type=Path, default="bin/kvca")
+    add("--earlier", type=Path, help=f"another kvca binary, to run as {EARLIER}")
     add("--out", type=Path, default="bench/results/versus.jsonl")
     add("--workloads", nargs="+", choices=WORKLOADS, default=WORKLOADS)
-    add("--routers", nargs="+", choices=ALL, default=ALL)
-    add("--seeds", nargs="*", type=int, default=[1, 2, 3])
+    add("--routers", nargs="+", choices=ROUTERS, default=ROUTERS)
+    add("--seeds", nargs="*", type=int, help="default: 1 2 3, and also 4 with SGLang")
     add("--append", action="store_true", help="keep the other runs that --out has")
-    return parser.parse_args()
+    args = parser.parse_args()
+    for program in (args.kvca, args.earlier):
+        if program and not (program.is_file() and os.access(program, os.X_OK)):
+            parser.error(f"{program} is not executable: want a kvca binary")
+    return args
 
 
 def main() -> int:
     """Make the runs, write the report beside their file, and return the exit code."""
     args = parse_arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    runs = itertools.product(args.seeds, args.workloads, args.routers)
-    with args.out.open("a" if args.append else "w") as out:
-        for seed, name, router in runs:
-            if router not in WORKLOADS[name].routers:
-                continue
-            with TemporaryDirectory() as scratch, ExitStack() as cleanup:
-                bed = Testbed(
-                    args.tools.resolve(), args.kvca.resolve(), Path(scratch), cleanup
-                )
-                run = measure(bed, name, router, seed)
-            print(run, flush=True)
-            print(json.dumps(asdict(run)), file=out, flush=True)
+    args.out.open("a" if args.append else "w").close()
+    for name in args.workloads:
+        run_workload(args, name)
     results = Results(args.out)
     promises = list(results.promises())
     verdicts = [f"* {'kept' if kept else 'BROKEN'}: {text}" for kept, text in promises]

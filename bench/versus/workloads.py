@@ -1,4 +1,4 @@
-"""The conversations that aiperf sends, and the fleets that they run on."""
+"""The workloads, the fleets that they run on, and aiperf, which sends the conversations."""
 
 import json
 from dataclasses import dataclass, replace
@@ -12,6 +12,8 @@ LOAD_SECONDS = 600
 MAX_RATE = 200
 SINGLE = ("kvca", "smg", "sglang-router")
 ALL = (*SINGLE, "kvca:3", "smg:3", "smg-mesh:3", "round-robin")
+LEAST_REQUEST = "kvca-least-request"
+EARLIER = "kvca-earlier"  # another binary, which --earlier adds to every workload
 
 
 @dataclass(frozen=True)
@@ -23,12 +25,15 @@ class Workload:
     conversations: int
     document: int = 0  # of each conversation alone
     question: int = 120
+    answer: int = 8
     turns: int = 6
     pause_ms: int = 500
     ollama: bool = False
+    sglang: bool = False  # with the clients of answers.py instead of aiperf
     llama_flags: str = ""
     pinned: bool = False  # two engines on a core each, instead of four on any core
     routers: tuple[str, ...] = (*SINGLE, "kvca:3")
+    seeds: tuple[int, ...] = (1, 2, 3)
 
 
 def pinned(workload: Workload) -> Workload:
@@ -50,6 +55,19 @@ FEW_USERS = Workload(2000, concurrent=4, conversations=4, turns=10, pause_ms=100
 NO_SIMILARITY = replace(
     ASSISTANT, llama_flags="--slot-prompt-similarity 0", routers=("kvca", "smg")
 )
+LONG_ANSWERS = Workload(
+    3000,
+    concurrent=8,
+    conversations=8,
+    question=20,
+    answer=150,
+    turns=4,
+    pause_ms=0,
+    sglang=True,
+    pinned=True,
+    routers=("kvca", LEAST_REQUEST, "smg", "sglang-router"),
+    seeds=(1, 2, 3, 4),
+)
 WORKLOADS = {
     "documents": DOCUMENTS,
     "assistant": ASSISTANT,
@@ -62,6 +80,7 @@ WORKLOADS = {
     ),
     "assistant-pinned": pinned(ASSISTANT),
     "assistant-no-similarity-pinned": pinned(NO_SIMILARITY),
+    "long-answers-sglang": LONG_ANSWERS,
 }
 
 
@@ -70,7 +89,7 @@ def play(bed: Testbed, port: int, load: Workload, seed: int) -> list[dict[str, A
     options = f"""
         --random-seed {seed} --extra-inputs temperature:0
         --shared-system-prompt-length {load.system}
-        --isl {load.question} --isl-stddev {load.question // 4} --osl 8
+        --isl {load.question} --isl-stddev {load.question // 4} --osl {load.answer}
         --concurrency {load.concurrent} --concurrency-ramp-duration 2
         --request-rate {MAX_RATE} --arrival-pattern constant
         --conversation-num {load.conversations} --num-dataset-entries {load.conversations}
