@@ -55,9 +55,9 @@ func simulateCommand() *cli.Command {
 			"LAST TOKEN is the time from the gateway to the client's last token, and TTFT to its first. TPOT is the mean time per\n" +
 			"output token after the first. REQ/S is answers a second over the whole run.\n" +
 			"HIT is the share of prompt tokens that engines had cached, FOLLOW-UP HIT the same of later turns, KEPT the share of\n" +
-			"later turns that went where the turn before went; LOAD COV is\n" +
-			"the standard deviation of requests under way over their mean, MAX/MEAN the busiest backend's computed tokens over the\n" +
-			"mean; PEER B/S is what one node sends to others; DEGRADED are decisions made without the backend's owner.\n\n" +
+			"later turns that went where the turn before went; LOAD COV is the standard deviation of requests under way over their\n" +
+			"mean, MAX/MEAN the busiest backend's computed tokens over the mean; PEER B/S is what one node sends to others;\n" +
+			"DEGRADED are decisions made without the backend's owner.\n\n" +
 			"Workloads: tenants, twenty tenants' conversations with a system prompt of 8,000 tokens each; ladder37 and ladder73,\n" +
 			"llm-d's cases of shared prefixes that take 37 and 73 % of the caches; burst, 200 questions about one document;\n" +
 			"long-answers, answers of some 2,200 tokens behind four system prompts; one-document, the same behind one document of\n" +
