@@ -35,6 +35,7 @@ type admission struct {
 	query     *kvlookup.Query    // nil unless the KV index was asked
 	ticket    *router.Ticket     // of the last attempt
 	opened    bool               // the answer's pauses are limited
+	job       *backgroundJob     // nil unless the ticket may outlast the request
 	begun     bool               // the router knows that the backend has begun its answer
 
 	span   observe.Span   // nil without traces
@@ -160,7 +161,9 @@ func (x *admission) releaseSpentChain() {
 
 // close releases all that the request holds, and publishes its record.
 func (x *admission) close() {
-	if x.ticket != nil {
+	if x.job != nil {
+		x.leaveJob()
+	} else if x.ticket != nil {
 		x.ticket.Close()
 	}
 	x.notifyQueue()

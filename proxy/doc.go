@@ -13,7 +13,7 @@
 //	awaitTurn  waitInQueue    until the model's backends have room   queue.go
 //	           lookupKVIndex  what the engines hold of the prompt    kvindex.go
 //	route                     among the backends of this moment      candidates.go
-//	note...                   what the answer teaches                learn.go, refusal.go
+//	note...                   what the answer teaches                learn.go, refusal.go, background.go
 //	close                     releases all, publishes the record     record.go
 //
 // Its state is split by subject: client, caller (the tenant), requestBody and routing.
@@ -55,5 +55,6 @@
 //   - WebSockets: MaxSockets, handshakes included; silent for SocketIdle at most.
 //   - Stored responses: a bounded cache; 32 searches at a time, each for 3 s and with 16 requests
 //     in flight (internal/stored).
+//   - Background responses: see backend.Backend.HoldJob.
 //   - Waiters: the bounds of Services.Queue.
 package proxy

@@ -28,13 +28,22 @@ func (x *admission) noteOutcome(o *attempt.Outcome) {
 func (x *admission) noteHeaders(a *answer.Scanner) {
 	x.result.Streamed = a.Events
 	if a.Success && x.client.endpoint.style == apierror.Responses { // a client may leave and ask for it again
-		a.OnResponseID = func(id string) { x.p.responses.Put(id, x.ticket.Backend.ID, x.caller.name()) }
+		a.OnResponseID = x.noteResponseID
+		a.WantsStatus = x.routing.parsed.Background || x.client.endpoint.hasResponseID
 	}
 	if a.Events == x.routing.request.Unstreamed || x.routing.parsed.Background && !a.Events {
 		x.ticket.IgnoreTimes()
 	}
 	if a.Success && !a.Events {
 		x.ticket.Begin()
+	}
+}
+
+// noteResponseID remembers where a response is stored, before the client gets its id.
+func (x *admission) noteResponseID(id string) {
+	x.p.responses.Put(id, x.ticket.Backend.ID, x.caller.name())
+	if x.routing.parsed.Background && x.client.endpoint.computes {
+		x.holdJob(id)
 	}
 }
 
@@ -75,6 +84,7 @@ func (x *admission) noteClientLeft(a *answer.Reader, writeErr error) bool {
 func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 	a.End()
 	x.result.Chunks = a.Chunks
+	x.noteJobStatus(a)
 	switch {
 	case err != io.EOF || a.StoppedShort():
 		x.chargeUsage(a)
@@ -127,7 +137,7 @@ func (x *admission) learnUsage(a *answer.Scanner) {
 	}
 	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.Prompt, u.Cached, u.Completion
 	x.p.metrics.usage(model, u)
-	if x.routing.request.Work == router.WorkNone { // a stored response repeats its counts
+	if !x.isMeasuredBy(a) {
 		return
 	}
 	if a.DecodeLeg { // the cached tokens are not this engine's
@@ -141,9 +151,15 @@ func (x *admission) learnUsage(a *answer.Scanner) {
 	x.query.Observe(x.ticket, u.Prompt, u.Cached)
 }
 
+// isMeasuredBy reports whether the answer's counts are of work that the request has had done. A stored
+// response repeats old counts, and a queued one has none yet.
+func (x *admission) isMeasuredBy(a *answer.Scanner) bool {
+	return x.routing.request.Work != router.WorkNone && !(a.WantsStatus && a.ResponseStatus() == answer.Running)
+}
+
 // learnOutput tells the router the length of a whole answer.
 func (x *admission) learnOutput(a *answer.Scanner) {
-	if x.routing.request.Work != router.WorkAnswer {
+	if x.routing.request.Work != router.WorkAnswer || !x.isMeasuredBy(a) {
 		return
 	}
 	if tokens := a.OutputTokens(x.routing.parsed.Choices); tokens > 0 {

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"net/http"
-	"strings"
 
 	"kvca/proxy/internal/stored"
 	"kvca/router"
@@ -13,7 +12,7 @@ func (x *admission) pinStoredResponse() error {
 	r, inPath := &x.routing, x.client.endpoint.hasResponseID
 	id, param := r.parsed.PreviousResponseID, "previous_response_id"
 	if inPath {
-		id, _, _ = strings.Cut(x.client.r.URL.Path[len(responsesPrefix):], "/")
+		id, _ = x.client.responsePath()
 		param = "response_id"
 	}
 	if id == "" {

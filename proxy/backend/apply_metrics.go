@@ -15,6 +15,7 @@ func (w *watcher) markRestarted(sign string) {
 	w.engine.generation++
 	w.mu.Unlock()
 	w.pool.slots.Void(w.facts)
+	w.releaseAllJobs()
 	w.pool.log.Warn("backend restarted", "backend", w.config.ID, "sign", sign)
 }
 
@@ -153,5 +154,9 @@ func (w *watcher) publishLoad(load engineLoad) {
 	const most = 1 << 20 // requests; what is beyond is no number to route by
 	w.facts.SetUsage(load.KVUsage, int64(min(load.Running, most)))
 	w.facts.SetQueue(int64(min(load.Running, most)), int64(min(load.Waiting, most)))
-	w.facts.SetBypass(int64(min(load.Running+load.Waiting, most)) - w.pool.slots.Active(w.facts))
+	reported := int64(min(load.Running+load.Waiting, most))
+	if load.Known {
+		w.releaseFinishedJobs(reported, time.Now())
+	}
+	w.facts.SetBypass(reported - w.pool.slots.Active(w.facts))
 }

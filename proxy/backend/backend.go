@@ -29,6 +29,7 @@ type Backend struct {
 
 	address           atomic.Pointer[string] // see PlainAddress
 	stalls            stallWatch
+	jobs              jobList
 	newProbeTransport func() transport
 
 	cancel       context.CancelFunc   // ends the watcher

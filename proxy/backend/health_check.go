@@ -59,6 +59,7 @@ type watcher struct {
 
 func (b *Backend) watch(ctx context.Context) {
 	defer close(b.done)
+	defer b.closeJobs()
 	w := &watcher{Backend: b, healthPath: healthPath, scrapeEvery: b.pool.config.ScrapeInterval}
 	w.withProbeSlot(ctx, w.firstProbe)
 	close(b.checked)
@@ -90,6 +91,7 @@ func (w *watcher) firstProbe(ctx context.Context) {
 
 func (w *watcher) tick(ctx context.Context) {
 	now := time.Now()
+	w.expireJobs(now)
 	if (w.pool.adding.Load() || w.pool.discovering.Load()) && w.isHealthy() {
 		w.postpone(now)
 	}

@@ -57,6 +57,7 @@ type Pool struct {
 	roleWaits    atomic.Pointer[RoleWaits] // nil for none
 	hadRoles     atomic.Bool
 	hadGuarded   atomic.Bool
+	jobCount     atomic.Int64 // of all backends
 	// loopName is this gateway's name in loopHeader.
 	loopName string
 
