@@ -404,6 +404,7 @@ components:
             value: { type: [array, "null"], items: { type: string } }
             from: { type: string }
         no_autoload: { type: boolean }
+        max_adapters: { type: integer, description: How many LoRA adapters the engine keeps in memory. }
     ClusterBackend:
       type: object
       required: [id, url, learned, models, health, standing, breaker, active, running, waiting, kv_usage, cache_tokens, block_tokens, weight, speed, role, owner, generation, novel_blocks, peers]

@@ -6,6 +6,7 @@ import (
 
 	"kvca/proxy/bodyfilter"
 	"kvca/router"
+	"kvca/state/session"
 )
 
 // identifyAdapter makes the engines that list the adapter of SGLang's lora_path the candidates. Of a
@@ -29,6 +30,14 @@ func (r *routing) identifyAdapter() {
 			r.request.Model, r.backends = adapterModel(base, name), list
 		}
 	}
+}
+
+// adapterKey is the router's name for the request's adapter, 0 for a base model.
+func (r *routing) adapterKey() session.Key {
+	if r.models.pool.Adapter(r.request.Model) == "" {
+		return 0
+	}
+	return session.AdapterKey(r.request.Model)
 }
 
 // adapterModel is the name under which SGLang's adapter of a base model is served.

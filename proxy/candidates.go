@@ -62,6 +62,7 @@ func currentBackends(pool *backend.Pool, model string, pin *router.Backend) []*r
 func (r *routing) readFleet() {
 	pool := r.models.pool
 	r.backends = currentBackends(pool, r.request.Model, r.request.Pin)
+	r.request.Adapter = r.adapterKey()
 	if r.outside != nil {
 		r.backends = slices.DeleteFunc(slices.Clone(r.backends), r.outside)
 	}

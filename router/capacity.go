@@ -65,6 +65,8 @@ type Capacity struct {
 	Loaded Sourced[[]string] `json:"loaded_models,omitzero"`
 	// NoAutoload says that a request for any other model fails.
 	NoAutoload bool `json:"no_autoload,omitempty"`
+	// MaxAdapters is how many LoRA adapters the engine keeps in memory; 0 is unknown.
+	MaxAdapters int `json:"max_adapters,omitempty"`
 }
 
 // assumedTierFactor is the size of a cache with tiers of unknown size, as a multiple of the GPU's.

@@ -155,7 +155,7 @@ func (p costPolicy) order(q *selection) {
 		if f.remote {
 			cost += p.c.CrossZone
 		}
-		q.addCandidate(i, cost)
+		q.addCandidate(i, cost+q.adapterCost(i, m))
 	}
 	p.addSessionCosts(q, own)
 	if slotted {

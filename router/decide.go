@@ -62,6 +62,7 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 	t.timing = q.startTiming(chosen)
 	q.openSession(t)
 	q.expect(t, chosen)
+	q.noteAdapter(t, chosen, g.Score)
 	return t
 }
 

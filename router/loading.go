@@ -12,7 +12,7 @@ const defaultLoadSeconds = 5.0
 type loading struct {
 	loads rate
 	// forgone is the waiting and the repeated prefill since the last load, in bytes of CBR, which
-	// an empty backend could have saved.
+	// an empty backend could have saved. For an adapter, see addForgone.
 	forgone atomic.Int64
 }
 

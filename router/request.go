@@ -26,6 +26,8 @@ const (
 type Request struct {
 	// Model is the name that its backends know it by.
 	Model string
+	// Adapter is session.AdapterKey of Model if that is a LoRA adapter, and else 0.
+	Adapter session.Key
 	// Phase is by the roles of its messages; Route makes a request without a
 	// complete block a bootstrap one.
 	Phase cbr.Phase

@@ -12,12 +12,13 @@ const maxSlots = 1 << 20
 // reportedCache is what metrics say of a cache. Unlike the load, it outlasts failed scrapes.
 type reportedCache struct {
 	gpuTokens, hostTokens, blockTokens int // 0 unknown
+	maxAdapters                        int // 0 unknown
 	offloads                           bool
 }
 
 // publishCache passes on what a scrape says of the cache, if that is new.
 func (w *watcher) publishCache(load engineLoad) {
-	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.Offloads}
+	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads}
 	w.mu.Lock()
 	changed := cache != w.engine.cache
 	w.engine.cache = cache
@@ -32,6 +33,7 @@ func (w *watcher) publishCache(load engineLoad) {
 func capacityOf(config *Config, engine *engineState) router.Capacity {
 	c := engine.properties
 	cache := engine.cache
+	c.MaxAdapters = cache.maxAdapters
 	if cache.gpuTokens > 0 {
 		c.Kind = fromEngine(router.CacheBlocks)
 		c.GPUTokens = cache.gpuTokens

@@ -19,6 +19,7 @@ type engineLoad struct {
 	HostTokens  int     // of the tier in CPU memory, 0 unknown
 	Offloads    bool    // there is a tier behind the GPU
 	LoRA        []string
+	MaxAdapters int     // that one scheduler keeps in memory, 0 unknown
 	Start       float64 // of the process, seconds since 1970; 0 unknown
 	Work        float64 // tokens or requests ever processed: falls only at a restart
 	Asleep      bool    // its weights are not in use: requests wait until it is woken
@@ -167,6 +168,10 @@ func (s *scraper) line(line []byte) {
 		s.cacheConfig(rest)
 	case "vllm:lora_requests_info":
 		s.lora(rest)
+	case "sglang:lora_pool_slots_total":
+		if v, ok := sample(rest); ok && v > 0 && v <= maxModels {
+			s.load.MaxAdapters = int(v)
+		}
 	case "vllm:engine_sleep_state":
 		s.sleepState(rest)
 	case "sglang:num_running_reqs":
@@ -274,6 +279,9 @@ func (s *scraper) sleepState(rest []byte) {
 func (s *scraper) lora(rest []byte) {
 	var names []string
 	after := eachLabel(rest, func(name, value []byte) {
+		if string(name) == "max_lora" {
+			s.load.MaxAdapters = min(number(value), maxModels)
+		}
 		if n := string(name); n != "running_lora_adapters" && n != "waiting_lora_adapters" {
 			return
 		}

@@ -68,12 +68,18 @@ type Table struct {
 	base      time.Duration
 	// recent has the latest turns of each backend, in the order in which they were recorded.
 	recent map[state.Slot][]*Turn
+
+	adapters adapterTable
 }
 
 // Record stores a turn, unless a later one of its session is known. Recording the same
 // turns again or in another order gives the same result, while their times differ.
 func (t *Table) Record(turn Turn) {
 	turn.Bytes = min(max(turn.Bytes, 0), maxBytes)
+	if turn.isAdapterUse() {
+		t.adapters.record(turn)
+		return
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.rebase(turn.At)
@@ -163,13 +169,15 @@ func (t *Table) Residents(scratch []Residents, except Key, now time.Duration) []
 	return scratch
 }
 
-// Recent returns the last turns of the n most recently used sessions, the oldest first.
+// Recent returns the last turns of the n most recently used sessions, the oldest first. Uses of
+// adapters follow them, and take up to half of n.
 func (t *Table) Recent(n int) []Turn {
+	uses := t.adapters.recent(n / 2)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	turns := make([]Turn, min(n, len(t.byKey)))
+	turns := make([]Turn, min(n-len(uses), len(t.byKey)))
 	for i, e := len(turns)-1, t.turns.Front(); i >= 0; i, e = i-1, e.Next() {
 		turns[i] = *e.Value.(*Turn)
 	}
-	return turns
+	return append(turns, uses...)
 }

@@ -1,0 +1,40 @@
+package proxy
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"kvca/proxy/backend"
+)
+
+func TestAdaptersStayOnTheEngineThatHasLoadedThem(t *testing.T) {
+	for _, engine := range []struct{ owner, metrics, request string }{
+		{"vllm", `vllm:lora_requests_info{max_lora="2",running_lora_adapters=""} 1`, `"model":"a%d"`},
+		{"sglang", `sglang:lora_pool_slots_total{tp_rank="0"} 2.0`, `"model":"m","lora_path":"a%d"`},
+	} {
+		inBothDoors(t, engine.owner, func(f *virtualFleet) {
+			cards := `{"id":"m"}`
+			for i := range 6 {
+				cards += fmt.Sprintf(`,{"id":"a%d","parent":"m","owned_by":%q}`, i, engine.owner)
+			}
+			for _, id := range []string{"x", "y", "z"} {
+				e := f.start(id, chatAnswer)
+				e.route("/v1/models", answers(200, "application/json", `{"data":[`+cards+`]}`))
+				e.route("/metrics", answers(200, "text/plain", engine.metrics+"\n"))
+				f.register(backend.Config{ID: id})
+			}
+			homes, adapters := map[int]string{}, map[string]int{}
+			for i := range 36 {
+				r := f.ask(chatPath, strings.Replace(chat(long(i, 1000)), `"model":"m"`, fmt.Sprintf(engine.request, i%6), 1))
+				if i < 6 {
+					homes[i] = r.backend
+					adapters[r.backend]++
+				}
+				if r.status != 200 || r.backend != homes[i%6] || adapters[r.backend] > 2 {
+					f.Fatalf("request %d got %v; the adapters are on %v", i, r, homes)
+				}
+			}
+		})
+	}
+}
