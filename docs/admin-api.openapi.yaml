@@ -582,6 +582,17 @@ components:
         index: { type: string }
         load: { type: number }
         cost: { type: number }
+        terms: { $ref: "#/components/schemas/CostTerms" }
+    CostTerms:
+      type: object
+      description: The parts of a cost under the policy `cost`. Each is a time, given as the bytes of prompt that the model computes in that time. Parts that are 0 are left out.
+      properties:
+        queue: { type: number, description: "The wait for other prompts, for a slot, and for room in the cache." }
+        prefill: { type: number, description: "The uncached part of the prompt, with the delay that it causes to others." }
+        decode: { type: number, description: How much this answer and the backend's others slow each other. }
+        session: { type: number, description: What the choice costs later turns. }
+        loading: { type: number, description: A model or an adapter that the backend has to load. }
+        zone: { type: number, description: A backend in another zone than the node's. }
     KVIndexPage:
       type: object
       required: [block_count, blocks, models, status]

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"text/tabwriter"
 
 	"github.com/urfave/cli/v2"
@@ -106,7 +107,22 @@ func writeDecision(out io.Writer, d *router.Decision) error {
 	for _, b := range d.Candidates {
 		fmt.Fprintf(w, "%s\t%s\t%d\t%.0f\t%.0f\t%s\n", b.Backend, yesNo(b.Eligible), b.MatchedBlocks, b.Load, b.Cost, b.Why)
 	}
+	writeCostTerms(w, d.Candidates)
 	return w.Flush()
+}
+
+// writeCostTerms prints what the eligible candidates' costs consist of. Only the cost policy has terms,
+// and nodes up to 0.3.0 tell none.
+func writeCostTerms(w io.Writer, candidates []router.Candidate) {
+	if !slices.ContainsFunc(candidates, func(c router.Candidate) bool { return c.Terms != router.CostTerms{} }) {
+		return
+	}
+	fmt.Fprintln(w, "\nCOST OF\tQUEUE\tPREFILL\tDECODE\tSESSION\tLOADING\tZONE")
+	for _, c := range candidates {
+		if t := c.Terms; c.Eligible {
+			fmt.Fprintf(w, "%s\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\n", c.Backend, t.Queue, t.Prefill, t.Decode, t.Session, t.Loading, t.Zone)
+		}
+	}
 }
 
 func yesNo(b bool) string {

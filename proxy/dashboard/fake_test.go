@@ -133,12 +133,14 @@ func (f *fakeNode) request() *observe.Record {
 
 func (f *fakeNode) candidates(d *router.Decision, n int) []router.Candidate {
 	list := []router.Candidate{{Backend: d.Backend, Eligible: true, Why: "chosen", MatchedBlocks: d.MatchedBlocks, Index: "map", Load: 21_000, Cost: 24_000}}
+	list[0].Terms = router.CostTerms{Queue: 21_000, Prefill: 1000, Decode: 5000, Session: -3000}
 	for i := 0; len(list) < n; i++ {
 		if name := backendName(i); name != d.Backend {
 			c := router.Candidate{Backend: name, Eligible: i%9 != 5, Why: "costs more", MatchedBlocks: d.MatchedBlocks * (i % 3) / 3, Index: "map", Load: float64(9000 * (i % 7))}
 			c.Cost = c.Load + float64(512*(d.ChainBlocks-c.MatchedBlocks)) + 25_000
+			c.Terms = router.CostTerms{Queue: c.Load, Prefill: c.Cost - c.Load - 25_000, Decode: 15_000, Loading: 10_000}
 			if !c.Eligible {
-				c.Why, c.Cost = "unhealthy", 0
+				c.Why, c.Cost, c.Terms = "unhealthy", 0, router.CostTerms{}
 			}
 			list = append(list, c)
 		}

@@ -174,6 +174,10 @@ func TestAnExplanationIsATable(t *testing.T) {
 	if got := b.text(`JSON.parse(document.querySelector('#explanation-detail pre').textContent).candidates.length`); got != "240" {
 		t.Errorf("the JSON has %s candidates", got)
 	}
+	const terms = `[...document.querySelectorAll('#explanation-detail tr')].slice(0, 2).map((r) => [...r.cells].slice(6).map((c) => c.textContent)).join(' / ')`
+	if got := b.text(terms); got != "Queue,Prefill,Decode,Session,Loading / 21 kB,1 kB,5 kB,−3 kB," {
+		t.Errorf("the terms of the chosen backend's cost are %q", got)
+	}
 	b.js(`document.getElementById('explain').scrollIntoView()`, nil)
 	b.shot("explanation", false)
 	b.clean()

@@ -61,27 +61,47 @@ const columns = [
 ];
 const page = 50;
 
+// The terms of a cost: the member, its column's title, and what it stands for.
+const costTerms = [
+  ['queue', 'Queue', 'the wait behind other requests'],
+  ['prefill', 'Prefill', 'computing the uncached part of the prompt'],
+  ['decode', 'Decode', 'answers that slow each other'],
+  ['session', 'Session', 'the effect on later turns'],
+  ['loading', 'Loading', 'a model or adapter that is not in memory'],
+  ['zone', 'Zone', 'a backend in another zone'],
+];
+const termColumn = { num: true, minor: true };
+
+const signedBytes = (n) => (n < 0 ? `−${bytes(-n)}` : bytes(n));
+
+function costNote(terms) {
+  const unit = 'Load and cost are in bytes of prompt text, which stand for the time to compute them. The lowest cost wins.';
+  return terms.length ? `${unit} It is the sum of: ${terms.map(([, title, what]) => `${title}, ${what}`).join('; ')}.` : unit;
+}
+
 const rank = (c, chosen) => (c.backend === chosen ? 0 : c.eligible ? 1 : 2);
 
-function candidateRow(c, d, dearest) {
+function candidateRow(c, d, dearest, terms) {
   const cells = [
     [c.eligible ? c.why : `not eligible: ${c.why}`], [shareBar(d.chain_blocks ? c.matched_blocks / d.chain_blocks : 0, count(c.matched_blocks))],
     [c.index === 'map' ? 'block map' : c.index], [bytes(c.load)],
     [c.eligible || c.backend === d.backend ? shareBar(dearest ? c.cost / dearest : 0, bytes(c.cost), 'cost') : ''],
   ];
   return h('tr', { class: c.backend === d.backend ? 'chosen' : c.eligible ? null : 'out' },
-    h('th', { scope: 'row', class: whole(c.backend) }, c.backend), cells.map((content, i) => h('td', { class: classOf(columns[i + 1]) }, content)));
+    h('th', { scope: 'row', class: whole(c.backend) }, c.backend), cells.map((content, i) => h('td', { class: classOf(columns[i + 1]) }, content)),
+    terms.map(([name]) => h('td', { class: classOf(termColumn) }, c.terms?.[name] ? signedBytes(c.terms[name]) : '')));
 }
 
 // candidateTable lists candidates by cost, a page at a time.
 export function candidateTable(d) {
   const list = [...d.candidates].sort((a, b) => rank(a, d.backend) - rank(b, d.backend) || a.cost - b.cost || a.backend.localeCompare(b.backend));
   const dearest = Math.max(...list.map((c) => c.cost), 0);
-  const { element, body } = table('Candidates, the chosen one first, then by cost', columns);
+  const terms = costTerms.filter(([name]) => list.some((c) => c.terms?.[name]));
+  const { element, body } = table('Candidates, the chosen one first, then by cost', [...columns, ...terms.map(([, title]) => ({ ...termColumn, title }))]);
   let shown = 0;
   const more = h('button', { type: 'button', on: { click: grow } });
   function grow() {
-    body.append(...list.slice(shown, shown + page).map((c) => candidateRow(c, d, dearest)));
+    body.append(...list.slice(shown, shown + page).map((c) => candidateRow(c, d, dearest, terms)));
     shown = Math.min(shown + page, list.length);
     more.hidden = shown >= list.length;
     more.textContent = `Show ${count(Math.min(page, list.length - shown))} more of ${count(list.length)}`;
@@ -89,7 +109,7 @@ export function candidateTable(d) {
   grow();
   return h('div', null,
     h('div', { class: 'scroll', role: 'region', 'aria-label': 'Candidates', tabindex: 0 }, element), more,
-    h('p', { class: 'note' }, 'Load and cost are in bytes of prompt text that a backend has yet to compute; the lowest cost wins. Besides load, the cost counts the uncached part of the prompt, cache pressure, another zone and moving a conversation, so a busier backend can win.'));
+    h('p', { class: 'note' }, costNote(terms)));
 }
 
 export function rawJSON(value) {
