@@ -212,6 +212,9 @@ func TestADecisionIsShownInDetail(t *testing.T) {
 	if got := b.text(`document.activeElement.id`); got != "dialog-title" {
 		t.Errorf("the focus is on %q, want the dialog's title", got)
 	}
+	if b.text(`(({scrollWidth, clientWidth}) => scrollWidth > clientWidth)(document.querySelector('#dialog-body .scroll'))`) != "false" {
+		t.Error("the terms of the costs do not fit the dialog")
+	}
 	b.shot("decision", false)
 	b.do(chromedp.KeyEvent(kb.Escape))
 	b.await(`!document.getElementById('dialog').open && document.getElementById('dialog-body').children.length === 0`)

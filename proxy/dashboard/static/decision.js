@@ -70,7 +70,7 @@ const costTerms = [
   ['loading', 'Loading', 'a model or adapter that is not in memory'],
   ['zone', 'Zone', 'a backend in another zone'],
 ];
-const termColumn = { num: true, minor: true };
+const termColumn = { num: true, minor: true, class: 'term' };
 
 const signedBytes = (n) => (n < 0 ? `−${bytes(-n)}` : bytes(n));
 
