@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"slices"
+
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state"
@@ -28,12 +30,16 @@ func (l *Loads) figuresOf(list []ledger.Subtotal) []wire.Figure {
 }
 
 func (l *Loads) encodeSubtotals(list []ledger.Subtotal, complete bool) []byte {
-	figures := l.figuresOf(list)
-	b := wire.AppendSubtotals(nil, complete, len(figures))
-	for i := range figures {
-		b = wire.AppendFigure(b, &figures[i])
+	var figures, batches []byte
+	n := 0
+	for _, s := range list {
+		if e := l.backends.atSlot(s.Slot); e != nil {
+			figures = wire.AppendFigure(figures, &wire.Figure{Key: e.key, Load: s.Load})
+			batches = wire.AppendBatch(batches, l.cfg.Ledger.SentBatch(s.Slot))
+			n++
+		}
 	}
-	return b
+	return slices.Concat(wire.AppendSubtotals(nil, complete, n), figures, batches)
 }
 
 // resendLoads makes the next flush send a peer all subtotals, and the next held set go out even if
@@ -58,15 +64,35 @@ func (l *Loads) handlePeerLoads(p, via *Peer, r *wire.Reader) {
 	} else if via != p && via.name != p.loadsVia {
 		return
 	}
-	for range n {
-		f := r.Figure()
-		if e := l.backends.withKey(f.Key); e != nil && !r.Bad() {
-			l.cfg.Ledger.SetPeerLoad(p.holder, e.slot, f.Load)
-		}
-	}
-	if r.Bad() {
+	if !l.applySubtotals(p, r, n) {
 		p.Malformed(wire.Subtotals)
 	}
+}
+
+// applySubtotals applies n figures and the batches behind them. It returns false if they are malformed.
+func (l *Loads) applySubtotals(p *Peer, figures *wire.Reader, n int) bool {
+	batches := *figures
+	for range n {
+		batches.Figure()
+	}
+	hasBatches := batches.Rest() > 0
+	for range n {
+		f := figures.Figure()
+		var batch ledger.Batch
+		if hasBatches {
+			batch = batches.Batch()
+		}
+		if e := l.backends.withKey(f.Key); e != nil && !batches.Bad() {
+			l.setPeerLoad(p, e.slot, f.Load, batch)
+		}
+	}
+	return !batches.Bad()
+}
+
+// setPeerLoad replaces what a peer has reported of one backend.
+func (l *Loads) setPeerLoad(p *Peer, s state.Slot, load ledger.Load, batch ledger.Batch) {
+	l.cfg.Ledger.SetPeerBatch(p.holder, s, batch, l.cfg.Now())
+	l.cfg.Ledger.SetPeerLoad(p.holder, s, load)
 }
 
 // handleRelayedLoads applies the loads that one node of 0.2.0 passes on for another. They count only

@@ -284,5 +284,23 @@ func (l *Loads) Release(id ledger.ID) bool {
 // Load returns the whole cluster's load on a slot, as known here.
 func (l *Loads) Load(s state.Slot) ledger.Load { return l.cfg.Ledger.Load(s) }
 
+// JoinBatch adds a reservation to its backend's batch, and tells the peers with the next flush.
+func (l *Loads) JoinBatch(id ledger.ID, contextBytes int64, now time.Duration) {
+	l.cfg.Ledger.JoinBatch(id, contextBytes, now)
+	if l.HasPeers() {
+		state.Wake(l.flushDue)
+	}
+}
+
+// BackendLoads appends the whole cluster's load on each slot to dst, as known here.
+func (l *Loads) BackendLoads(dst []ledger.BackendLoad, slots []state.Slot) []ledger.BackendLoad {
+	return l.cfg.Ledger.BackendLoads(dst, slots)
+}
+
+// Totals returns the whole cluster's totals on a slot, as known here.
+func (l *Loads) Totals(s state.Slot, now time.Duration) ledger.Totals {
+	return l.cfg.Ledger.Totals(s, now)
+}
+
 // Reset makes a slot a new backend without load.
 func (l *Loads) Reset(s state.Slot) { l.cfg.Ledger.Reset(s) }

@@ -1,6 +1,10 @@
 package wire
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"kvca/state/ledger"
+)
 
 // AppendSubtotals appends a Subtotals frame's body up to its n figures. A
 // complete one says that the sender holds nothing on any other backend.
@@ -11,6 +15,17 @@ func AppendSubtotals(b []byte, complete bool, n int) []byte {
 // Subtotals reads a Subtotals frame up to its figures, and how many follow.
 func (r *Reader) Subtotals() (complete bool, n int) {
 	return r.U8()&1 != 0, r.Count(figureBytes)
+}
+
+// AppendBatch appends the sender's part of one backend's batch. A Subtotals frame may end with one for
+// each of its figures, in their order. Releases up to 0.3.0 send none, and skip them.
+func AppendBatch(b []byte, batch ledger.Batch) []byte {
+	return appendAmount(appendAmount(b, batch.Requests), batch.ContextBytes)
+}
+
+// Batch reads one batch of a Subtotals frame.
+func (r *Reader) Batch() ledger.Batch {
+	return ledger.Batch{Requests: r.Amount(), ContextBytes: r.Amount()}
 }
 
 // AppendAge appends an element of an Ages frame. age is the idle time, in milliseconds plus one, of

@@ -148,6 +148,9 @@ func read(kind byte, body []byte) {
 		for range n {
 			r.Figure()
 		}
+		for i := 0; i < n && r.Rest() > 0; i++ {
+			r.Batch()
+		}
 	case Ages:
 		for r.Rest() > 0 {
 			r.Age()

@@ -33,6 +33,12 @@
 // this node's holds, so it stays right while those come and go. A view is updated whenever one of
 // its parts changes.
 //
+// # Batches
+//
+// The contexts of a backend's requests slow its steps. JoinBatch books one with a hold of Self, and
+// peers report theirs with their subtotals. Choosing does not read them: the routing node prices them
+// into the candidates' costs, so an owner need not know of them.
+//
 // # Healing
 //
 // Messages about holds may be lost, doubled and reordered; three rules heal that.
@@ -52,8 +58,8 @@
 //   - Holds: MaxHeld of this node, and again MaxHeld of all peers together, about
 //     100 bytes each. Beyond that Reserve still chooses but books nothing and says
 //     so; Adopt and Replace leave out what has no room.
-//   - Tables: a row and a view per slot seen (88 bytes), and for each of at most
-//     MaxHolders two loads per slot seen (32 bytes), grown when needed: 35 MB with
+//   - Tables: a row, a view and a batch per slot seen (144 bytes), and for each of at most
+//     MaxHolders two loads and a batch per slot seen (48 bytes), grown when needed: 53 MB with
 //     64 nodes and 16,384 backends. Drop frees a peer's.
 //   - Released ids: two generations of releasedPerGeneration, which is how long a booking
 //     may come later than its release and still book nothing.

@@ -2,12 +2,13 @@ package ledger
 
 import "kvca/state"
 
-// hold is one live reservation: 16 bytes, since there are many.
+// hold is one live reservation: 24 bytes, since there are many.
 type hold struct {
-	novel       int64
-	incarnation uint32
-	slot        state.Slot
-	prefilled   bool
+	novel        int64
+	contextBytes int64 // 0 unless it has joined the batch, which only holds of Self do
+	incarnation  uint32
+	slot         state.Slot
+	prefilled    bool
 }
 
 // load is what the hold adds to its backend.
@@ -17,6 +18,9 @@ func (n hold) load() Load {
 	}
 	return Load{Novel: n.novel, Active: 1}
 }
+
+// batch is what the hold adds to its backend's batch.
+func (n hold) batch() Batch { return Batch{min(n.contextBytes, 1), n.contextBytes} }
 
 // newHold is a hold on the backend that is now in slot s.
 func (l *Ledger) newHold(s state.Slot, novel int64) hold {
@@ -55,6 +59,7 @@ func (l *Ledger) setHold(h Holder, t *holder, id ID, n, was hold, held bool) boo
 	}
 	t.holds[id] = n
 	l.addLoad(h, t, n.slot, n.load())
+	l.addBatch(t, n.slot, n.batch())
 	return true
 }
 
@@ -71,6 +76,7 @@ func (l *Ledger) removeHold(h Holder, t *holder, id ID, n hold) {
 func (l *Ledger) subtractHold(h Holder, t *holder, n hold) {
 	if l.isCurrent(n) {
 		l.addLoad(h, t, n.slot, Load{}.minus(n.load()))
+		l.addBatch(t, n.slot, Batch{}.minus(n.batch()))
 	}
 }
 
@@ -83,6 +89,7 @@ func (l *Ledger) addLoad(h Holder, t *holder, s state.Slot, d Load) {
 	t.booked[s].add(d)
 	if h == Self {
 		l.views[s].add(d)
+		l.batches[s].totals.Novel += max(d.Novel, 0)
 		l.markChanged(s)
 		return
 	}

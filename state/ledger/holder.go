@@ -18,6 +18,7 @@ type holder struct {
 	holds    map[ID]hold
 	booked   []Load // what the holds add up to, earlier incarnations' left out
 	reported []Load
+	batches  []Batch // of the holds for Self, as reported for a peer
 }
 
 func newHolder() *holder { return &holder{holds: make(map[ID]hold)} }
@@ -28,6 +29,9 @@ func (t *holder) forget(s state.Slot) {
 		if int(s) < len(table) {
 			table[s] = Load{}
 		}
+	}
+	if int(s) < len(t.batches) {
+		t.batches[s] = Batch{}
 	}
 }
 
@@ -60,6 +64,7 @@ func (l *Ledger) Drop(h Holder) {
 	}
 	l.holders[h] = nil
 	l.forPeers -= len(t.holds)
+	l.clearBatches(t)
 	for s := range max(len(t.booked), len(t.reported)) {
 		slot := state.Slot(s)
 		r := l.row(slot)

@@ -35,8 +35,9 @@ func (c *Counters) granted(h Holder) {
 // methods may be called from any goroutine.
 type Ledger struct {
 	mu       sync.Mutex
-	views    []Load // by slot: all that choosing reads
-	rows     []row  // by slot: what a view is made of
+	views    []Load     // by slot: all that choosing reads
+	rows     []row      // by slot: what a view is made of
+	batches  []batchRow // by slot
 	holders  [MaxHolders]*holder
 	forPeers int          // live holds of all peers
 	changed  []state.Slot // where Self's subtotal may have changed since Changes
@@ -103,6 +104,7 @@ func (l *Ledger) Reset(s state.Slot) {
 		}
 	}
 	r.granted, r.reported, r.noteLeft = Load{}, Load{}, 0
+	l.batches[s].Batch = Batch{}
 	r.incarnation++
 	l.updateView(s)
 }

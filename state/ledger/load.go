@@ -40,11 +40,11 @@ func (l Load) clamped(most int64) Load {
 }
 
 // at is a table's entry for s, the zero value beyond its end.
-func at(table []Load, s state.Slot) Load {
+func at[T any](table []T, s state.Slot) (entry T) {
 	if int(s) < len(table) {
 		return table[s]
 	}
-	return Load{}
+	return entry
 }
 
 // grown is the table with an entry for s.

@@ -13,20 +13,22 @@ func (l *Ledger) SetPeerLoad(h Holder, s state.Slot, sub Load) {
 	t, r := l.ensureHolder(h), l.row(s)
 	sub = sub.clamped(maxReported)
 	t.reported = grown(t.reported, s)
+	l.batches[s].totals.Novel += max(sub.Novel-t.reported[s].Novel, 0)
 	r.reported = r.reported.minus(t.reported[s]).plus(sub)
 	t.reported[s] = sub
 	r.note = r.note.greater(r.reported)
 	l.updateView(s)
 }
 
-// ClearPeerLoads forgets all loads that peer h has reported.
+// ClearPeerLoads forgets all loads and batches that peer h has reported.
 func (l *Ledger) ClearPeerLoads(h Holder) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t := l.findHolder(h)
-	if t == nil {
+	if t == nil || h == Self {
 		return
 	}
+	l.clearBatches(t)
 	for s, load := range t.reported {
 		if load != (Load{}) {
 			l.rows[s].reported, t.reported[s] = l.rows[s].reported.minus(load), Load{}

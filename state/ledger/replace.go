@@ -36,6 +36,7 @@ func (l *Ledger) adopt(h Holder, d *Held) bool {
 	was, held := t.holds[d.ID]
 	if held && was.slot == n.slot && was.incarnation == n.incarnation {
 		n.prefilled = n.prefilled || was.prefilled
+		n.contextBytes = was.contextBytes
 		if n == was {
 			return true
 		}

@@ -28,10 +28,11 @@ var neverSent = Load{-1, -1}
 // incarnation tells a backend from an earlier one in the same slot: holds of an
 // earlier one no longer count.
 type row struct {
-	granted     Load // sum of what peers hold here
-	reported    Load // sum of what peers reported of themselves
-	note        Load // what the owner said of others
-	sent        Load // Self's subtotal at the last Changes
+	granted     Load  // sum of what peers hold here
+	reported    Load  // sum of what peers reported of themselves
+	note        Load  // what the owner said of others
+	sent        Load  // Self's subtotal at the last Changes
+	sentBatch   Batch // and its part of the batch
 	incarnation uint32
 	role        Role
 	noteLeft    uint8 // epochs that the note has still to live
@@ -65,6 +66,7 @@ func (l *Ledger) SetRole(s state.Slot, role Role) {
 func (l *Ledger) row(s state.Slot) *row {
 	if int(s) >= len(l.rows) {
 		l.rows, l.views = grown(l.rows, s), grown(l.views, s)
+		l.batches = grown(l.batches, s)
 	}
 	return &l.rows[s]
 }

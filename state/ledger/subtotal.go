@@ -8,15 +8,17 @@ type Subtotal struct {
 	Load
 }
 
-// Changes appends the subtotals that are no longer what the last call returned.
+// Changes appends the subtotals that are no longer what the last call returned, or whose SentBatch has
+// changed.
 func (l *Ledger) Changes(dst []Subtotal) []Subtotal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, s := range l.changed {
 		r, own := &l.rows[s], at(l.holders[Self].booked, s)
 		r.changed = false
-		if own != r.sent {
+		if batch := at(l.holders[Self].batches, s); own != r.sent || batch != r.sentBatch {
 			r.sent = own
+			r.sentBatch = batch
 			dst = append(dst, Subtotal{s, own})
 		}
 	}
@@ -35,6 +37,13 @@ func (l *Ledger) Subtotals(dst []Subtotal) []Subtotal {
 		}
 	}
 	return dst
+}
+
+// SentBatch returns this node's part of the batch on slot s, as of the last call of Changes.
+func (l *Ledger) SentBatch(s state.Slot) Batch {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return at(l.rows, s).sentBatch
 }
 
 // markChanged puts slot s, which has a row, among those that Changes looks at. There are never more
