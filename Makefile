@@ -141,15 +141,15 @@ operate: build ## Test rolling restarts, rate limits over eight nodes, and a sat
 EARLIER ?= db6a8f5
 NODES ?= 8
 
-# The release whose flags, routes, metrics and exported Go names must keep working: 0.2.0.
-PROMISED ?= 94f437c
+# The release whose flags, routes, metrics and exported Go names must keep working: 0.3.0.
+PROMISED ?= 19cec25
 APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
 
 $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.2.0, then run a cluster of two versions; EARLIER=COMMIT chooses the other.
+mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.3.0, then run a cluster of two versions; EARLIER=COMMIT chooses the other.
 	rm -rf bin/earlier && mkdir -p bin/earlier
 	git archive $(PROMISED) | tar -x -C bin/earlier
 	cd bin/earlier && $(GO) build -o ../kvca-earlier ./cmd/kvca
