@@ -38,6 +38,7 @@ func TestCopiesMeetWhenTheirHomeIsLate(t *testing.T) {
 			for fronts[0].c.owners.view.Load().ring.Owner(req.Chain[7]) != "n3" {
 				req = w.newPrompt(64)
 			}
+			req.MaxOutputTokens = 1 // six long answers would be worth a second backend
 			began := time.Now()
 			counts := routeTogether(fronts[:3], slices.Repeat([]*router.Request{req}, 6), 0)
 			if took := time.Since(began); len(counts) != 1 || took > 100*time.Millisecond {

@@ -58,7 +58,7 @@ func (q *selection) adapterLoadCost(i int, m *model) float64 {
 // adapterLoadBytes is the time to load the model as an adapter, in bytes of CBR.
 func (m *model) adapterLoadBytes() float64 {
 	seconds := 1 / m.loading.loads.perSecond(1/defaultAdapterSeconds)
-	return m.prefill.speed().Value * min(seconds, maxAdapterSeconds)
+	return m.prefillSpeed().Value * min(seconds, maxAdapterSeconds)
 }
 
 // adapterMemory looks the request's adapter up on the eligible backend i. tracked is false if the

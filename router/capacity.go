@@ -124,7 +124,7 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 		c.Kind = Sourced[CacheKind]{CacheTiers, FromTraffic}
 	}
 	m := r.models.get(model)
-	speed := m.prefill.speed()
+	speed := m.prefillSpeed()
 	c.Prefill = Count(int(speed.Value*b.Speed()/m.bytesPerToken()), speed.From)
 	return c
 }

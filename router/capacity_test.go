@@ -132,6 +132,7 @@ func TestWaitersInTheGatewayMakeACopyWorthwhile(t *testing.T) {
 		holder.SetBypass(4)
 		req := newChat(30, system).next()
 		req.Waiting = waiting
+		req.MaxOutputTokens = 1 // longer answers would be a reason of their own
 		if copied := g.serve(req) != holder.ID; copied != wantCopy {
 			t.Errorf("with %d waiters, copied is %v", waiting, copied)
 		}
@@ -164,6 +165,7 @@ func TestNewPrefixAvoidsACacheThatRunningRequestsHold(t *testing.T) {
 	g := newRig(t, 2, nil)
 	g.describeAll(Capacity{Tokens: Count(1<<20, FromEngine)})
 	g.members[0].SetUsage(0.4, 1)
+	g.members[0].SetBypass(1)
 	g.members[1].SetBypass(2)
 	if at := g.serve(request(cbr.Bootstrap, text(1, 24_000))); at != "b" {
 		t.Errorf("it went to %s", at)

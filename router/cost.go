@@ -16,6 +16,15 @@ type CostConfig struct {
 	// prefixes scatter over the fleet; far above 5 a full queue no longer
 	// drives requests away. Default 4.
 	NovelFactor float64
+	// Busy is what one novel byte costs more for each request that the eligible backends run on
+	// average: a busy fleet has no time to compute a prompt twice. At 0 conversations give up their cache
+	// for chance differences of load; far above 0.5 they stay on overloaded backends. Default 0.3.
+	Busy float64
+	// Interference is how much the time counts that running requests lose to each other, against the same
+	// time before a first token: by stalls during a prefill, and by slower steps. At 0 long answers behind one
+	// prompt gather on one backend; near 1 first tokens come later, since requests queue for prefill to join a
+	// smaller batch. Default 0.25.
+	Interference float64
 	// FanHalf (c) is how many continuations a KiB of shared prefix must have for a
 	// copy to another backend to cost half: the more is to be computed, the more
 	// must be there to make use of it. Small values copy whatever two conversations
@@ -37,20 +46,10 @@ type CostConfig struct {
 	// settle without regard to where there is room; far above 0.25 room outweighs
 	// queues. Default 0.1.
 	Evict float64
-	// Queue is the mean novel-block load of the eligible backends, in bytes of CBR,
-	// at which novel work costs twice as much: it delays as many as wait. Small
-	// values let one busy moment scatter load unevenly; with large ones a fleet at
-	// its limit computes what it could have hit. Default 200,000.
-	Queue float64
 	// Slow is how much of the time counts that a slower backend takes longer for the
 	// request's own novel work. At 0 an idle slow backend is as good as an idle fast
 	// one; far above 0.1 conversations crowd the caches of the fast. Default 0.05.
 	Slow float64
-	// Crowd is what each request costs beyond those that a backend's cache holds at
-	// once, in bytes of CBR: it waits for another one's answer to end. Small values
-	// let answers queue at one engine while others have room; from 2 KiB on
-	// prefixes are given up for it that a full fleet can't spare. Default 768.
-	Crowd float64
 	// CrossZone is what a backend of another zone than the node's costs, in bytes of
 	// CBR: the way there takes longer and is often paid for. It is one term among the
 	// others, so a prefix or a shorter queue there still draws requests over. At 0
@@ -62,8 +61,8 @@ type CostConfig struct {
 	// after the block map has expired it. At 0 a slightly busy backend loses a session that
 	// returns from a pause; at 1 a guess counts as much as a match. Default 0.25.
 	Resume float64
-	// Resident is what a new agent session pays for each byte of the sessions that live on
-	// a backend. At 0 sessions gather where the load happens to be low at their start; far
+	// Resident is what an agent's session pays for each byte of the sessions that live on a backend,
+	// when it starts or has lost its cache. At 0 sessions gather where the load happens to be low at their start; far
 	// above 0.3 they outweigh queues. Default 0.1.
 	Resident float64
 	// Occupied is what a new session pays on a backend that has sessions or requests, as a multiple of
@@ -75,25 +74,33 @@ type CostConfig struct {
 	// of prefill. At 0 a hot prefix fills an engine with few slots while others idle; far
 	// above 1 conversations give up their cache for a short wait. Default 0.5.
 	SlotWait float64
+
+	// Deprecated: Queue has no effect. Busy does its job.
+	Queue float64
+	// Deprecated: Crowd has no effect. Interference does its job.
+	Crowd float64
 }
 
 // DefaultCost are the constants that the defaults use: good on all workloads of bench/study,
-// not the best on any. The optimum is flat: in a sweep of the core's constants, Move and Crowd,
-// no other value lowered the mean TTFT over five workloads by more than 1 %.
+// not the best on any. The optimum is flat: with Interference from 0.2 to 0.4 and Busy from 0.15
+// to 0.4, the recorded agents' mean time to the last token differs by about 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
-		NovelFactor: 4, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Queue: 200_000, Slow: 0.05, Crowd: 768, CrossZone: 4096,
+		NovelFactor: 4, Busy: 0.3, Interference: 0.25, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Slow: 0.05, CrossZone: 4096,
 		Resume: 0.25, Resident: 0.1, Occupied: 1.25, SlotWait: 0.5,
 	}
 }
 
 func (c *CostConfig) validate() error {
-	if c.NovelFactor < 0 || c.FanHalf <= 0 || c.Move < 0 || c.Pressure <= 0 || c.Evict < 0 || c.Queue <= 0 || c.Slow < 0 || c.Crowd < 0 {
-		return fmt.Errorf("cost: novel factor %v, move %v, evict %v, slow %v and crowd %v must not be negative, fan half %v, pressure %v and queue %v must be above zero",
-			c.NovelFactor, c.Move, c.Evict, c.Slow, c.Crowd, c.FanHalf, c.Pressure, c.Queue)
+	if c.NovelFactor < 0 || c.FanHalf <= 0 || c.Move < 0 || c.Pressure <= 0 || c.Evict < 0 || c.Slow < 0 {
+		return fmt.Errorf("cost: novel factor %v, move %v, evict %v and slow %v must not be negative, fan half %v and pressure %v must be above zero",
+			c.NovelFactor, c.Move, c.Evict, c.Slow, c.FanHalf, c.Pressure)
 	}
 	if !(min(c.Resume, c.Resident, c.Occupied, c.SlotWait) >= 0) {
 		return fmt.Errorf("cost: resume %v, resident %v, occupied %v and slot wait %v must not be negative", c.Resume, c.Resident, c.Occupied, c.SlotWait)
+	}
+	if !(min(c.Busy, c.Interference) >= 0) {
+		return fmt.Errorf("cost: busy %v and interference %v must not be negative", c.Busy, c.Interference)
 	}
 	if !(c.CrossZone >= 0) || math.IsInf(c.CrossZone, 0) {
 		return fmt.Errorf("cost: cross zone %v must be 0 or more bytes", c.CrossZone)
@@ -101,29 +108,29 @@ func (c *CostConfig) validate() error {
 	return nil
 }
 
-// costPolicy is the default: one continuous cost in bytes of CBR, with no thresholds. A
-// backend that holds the prefix wins until waiting for it costs more than computing the
-// prefix elsewhere. Its core is
+// costPolicy is the default. Its cost is the time that a placement adds to this request and to those
+// beside it, given as the bytes of CBR that the model prefills in that time. It is continuous, with no
+// thresholds. A backend that holds the prefix wins until it is so much busier that computing the prefix
+// elsewhere takes less. CostTerms names the parts:
 //
-//	load(b) + K * (1 + Evict * p(b)) * sum over novel blocks i of 1 / (1 + (1 - p(b)) * (fan(i) - 1) / (FanHalf * S))
+//	Queue    the backend's novel-block load, and SlotWait times the wait for a slot (engine_queue.go)
+//	Prefill  the novel work, as below; Interference times the answers that it stalls; Slow on a slow backend
+//	Decode   ActiveBytes for each request, and Interference times the shared steps (cost_decode.go)
+//	Session  Move for leaving the last turn's backend; Resume, Resident and Occupied (cost_session.go);
+//	         the steps of later turns (cost_later.go); slots that are overwritten (cost_slots.go)
+//	Loading  a model or an adapter that is not in memory (loading.go, adapter.go)
+//	Zone     CrossZone
 //
-//	K       NovelFactor * (1 + mean novel-block load / Queue)
+// The novel work costs
+//
+//	K * (1 + Evict * p(b)) * sum over novel blocks i of 1 / (1 + (1 - p(b)) * (fan(i) - 1) / (FanHalf * S))
+//
+//	K       NovelFactor + Busy * mean number of running requests
 //	S       the shared part of the chain, in KiB
 //	fan(i)  the largest fan-out at or after block i
 //	p(b)    cache pressure: exp(-idle time of the next block to be evicted / Pressure), 0 with room
 //
-// These terms are added. The last column is the section of bench/study that measures one.
-//
-//	Move       for leaving the backend of the last turn
-//	Crowd      for each request beyond those that the cache holds
-//	Slow       times the extra time of the request on a slow backend     uneven
-//	SlotWait   times the wait in the engine's queue (engine_queue.go)    sessions
-//	Resume     for leaving a session's backend (cost_session.go)         sessions
-//	Resident   for the sessions that live on the backend                 sessions
-//	Occupied   for a backend that has sessions at all                    sessions
-//	CrossZone  for a backend in another zone
-//
-// Caches of slots use the same constants: see slot_cache.go and cost_slots.go.
+// less what a copy of the shared part saves later requests (cost_later.go).
 type costPolicy struct{ c CostConfig }
 
 func (costPolicy) usesPrompt() bool { return true }
@@ -131,83 +138,38 @@ func (costPolicy) usesPrompt() bool { return true }
 func (p costPolicy) order(q *selection) {
 	m := q.router.models.get(q.req.Model)
 	slotted := q.readSlots()
+	p.priceDecoding(q, m, q.readLoads())
 	if slotted {
 		q.correctForSlots(m)
 	}
-	d := &q.discount
-	d.prepare(q, p.c)
+	q.discount.prepare(q, p.c)
+	q.correctForThrashing()
 	// A backend that holds more than the shared prefix served the turn before.
-	own := q.req.Phase == cbr.FollowUp && q.longest > d.sharedBytes
-	sharers := q.copySharers()
+	own := q.req.Phase == cbr.FollowUp && q.longest > q.discount.sharedBytes
+	gains := copyGains{sharers: q.copySharers(), perSharer: q.gainPerSharer()}
+	q.terms = q.terms[:0]
 	for i := range q.states {
 		f, held := &q.states[i], q.held[i]
-		cost := p.novelCost(q, i, sharers)
-		if f.room > 0 {
-			cost += p.c.Crowd * float64(q.beyondRoom(f))
-		}
+		var queue, session, zone float64
 		if f.slots > 0 {
-			cost += p.c.SlotWait * q.slotWait(i, m)
+			queue = p.c.SlotWait * q.slotWait(i, m)
 		}
-		cost += p.c.Slow * (f.slowness - 1) * float64(q.novel(held))
 		if own && held < q.longest {
-			cost += p.c.Move
+			session = p.c.Move
 		}
 		if f.remote {
-			cost += p.c.CrossZone
+			zone = p.c.CrossZone
 		}
-		q.addCandidate(i, cost+q.adapterCost(i, m))
+		prefill := q.novelCost(i, gains) + q.stallCost(i) + p.c.Slow*(f.slowness-1)*float64(q.novel(held))
+		decode, loading := q.decodeBeyondLoad(i), q.adapterCost(i, m)
+		q.addCandidate(i, queue+prefill+decode+session+loading+zone)
+		if q.explains {
+			q.terms = append(q.terms, costTerms{queue, prefill, decode, session, loading, zone})
+		}
 	}
 	p.addSessionCosts(q, own)
+	q.addLaterTurns(m)
 	if slotted {
 		p.addSlotCosts(q, m)
 	}
-}
-
-// novelCost is what it costs the eligible backend i to compute what it lacks. The shared
-// prefix is split between sharers requests.
-func (p costPolicy) novelCost(q *selection, i int, sharers float64) float64 {
-	d := &q.discount
-	f, held, level := &q.states[i], q.held[i], 0
-	if f.mirrored {
-		level = q.pressure(i, p.c.Pressure)
-	}
-	cost := d.unsharedCost(held)
-	if held < d.sharedBytes {
-		cost += d.sharedCost(level, held) / sharers
-	}
-	pressure := float64(level) / pressureLevels
-	if q.longest == 0 && f.mirrored && !q.req.Session.Agent { // agents pay Resident
-		pressure += pinnedPressure * math.Float64frombits(q.eligible[i].usage.Load())
-	}
-	return cost * (1 + p.c.Evict*pressure)
-}
-
-// pinnedPressure is the pressure of a cache that running requests hold entirely, for a prefix that
-// no backend has. Later requests follow that prefix, so one engine would otherwise collect more
-// prefixes than it can run at once, long before its mirror is full.
-const pinnedPressure = 3
-
-// beyondRoom is how many requests a backend would have beyond those that its cache
-// holds.
-func (q *selection) beyondRoom(f *backendState) int64 {
-	return max(q.router.loads.Load(f.slot).Active+f.bypass+1-f.room, 0)
-}
-
-// meanLoadSample is how many of the eligible are looked at for the mean load.
-const meanLoadSample = 64
-
-// meanNovel is the mean novel-block load of the eligible, over their speed.
-func (q *selection) meanNovel() float64 {
-	n := len(q.states)
-	step, first := 1, 0
-	if n > meanLoadSample {
-		step = n / meanLoadSample
-		first = int(q.order.Tie % uint64(step))
-	}
-	sum, count := 0.0, 0
-	for i := first; i < n; i += step {
-		sum += float64(q.router.loads.Load(q.states[i].slot).Novel) * q.states[i].slowness
-		count++
-	}
-	return sum / float64(count)
 }

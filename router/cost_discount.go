@@ -51,7 +51,7 @@ type discount struct {
 func (d *discount) prepare(q *selection, c CostConfig) {
 	d.c, d.fan = c, q.walk.Fan
 	d.blockBytes, d.bytes, d.perByte = int64(q.router.cfg.BlockSize), q.req.Bytes, c.NovelFactor
-	d.perByte *= 1 + q.meanNovel()/c.Queue
+	d.perByte += c.Busy * q.meanRunning
 	d.shared = 0
 	for d.shared < len(d.fan) && d.fan[d.shared] > 1 {
 		d.shared++

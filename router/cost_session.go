@@ -3,6 +3,7 @@ package router
 import (
 	"math"
 
+	"kvca/state/cbr"
 	"kvca/state/session"
 )
 
@@ -31,37 +32,41 @@ func (p costPolicy) addSessionCosts(q *selection, continues bool) {
 		known := float64(q.longest - q.held[h.backend])
 		q.prefer(h.backend, p.c.Move+q.discount.perByte*(known+p.c.Resume*float64(h.expired-q.longest)))
 	case h.starts:
-		q.residents = q.router.cfg.Sessions.Residents(q.residents, q.req.Session.Key, q.now)
+		sessions := q.readResidents()
 		if q.longest > 0 {
 			p.addOccupiedCosts(q)
 		}
 		if q.req.Session.Agent {
-			p.addResidentCosts(q)
+			p.addResidentCosts(q, sessions)
 		}
 	case !continues && h.backend >= 0 && q.held[h.backend] == q.longest:
 		q.prefer(h.backend, min(p.c.Move, float64(q.req.Bytes))) // a short prompt has little to gain
 	}
+	if q.req.Session.Agent && q.continuesSession() && q.hint.expired == 0 && q.held[q.hint.backend] < q.req.Bytes/2 {
+		p.addResidentCosts(q, q.readResidents()) // it has lost its cache, and settles anew
+	}
+}
+
+// continuesSession reports whether the request is a later turn of a session whose backend is eligible.
+func (q *selection) continuesSession() bool {
+	return q.hint.known && !q.hint.starts && q.req.Phase == cbr.FollowUp
 }
 
 // prefer makes all candidates but the one at place i dearer by cost.
 func (q *selection) prefer(i int, cost float64) {
 	for k := range q.order.Candidates {
 		if k != i {
-			q.order.Candidates[k].Cost += cost
+			q.charge(k, termSession, cost)
 		}
 	}
 }
 
-// addResidentCosts charges an agent's new session for those that live on each backend.
-func (p costPolicy) addResidentCosts(q *selection) {
-	sessions := 0.0
-	for i := range q.states {
-		sessions += q.residentsOf(i).Sessions
-	}
+// addResidentCosts charges an agent's session for those that live on each backend. sessions is their sum.
+func (p costPolicy) addResidentCosts(q *selection, sessions float64) {
 	perByte := p.c.Resident / (1 + sessions/float64(len(q.states))/manySessions)
 	for i := range q.order.Candidates {
-		c, r := &q.order.Candidates[i], q.residentsOf(i)
-		c.Cost += perByte * c.Slowness * (r.Bytes + sessionGrowth*r.Sessions)
+		r := q.residentsOf(i)
+		q.charge(i, termSession, perByte*q.states[i].slowness*(r.Bytes+sessionGrowth*r.Sessions))
 	}
 }
 
@@ -84,12 +89,21 @@ func (p costPolicy) addOccupiedCosts(q *selection) {
 	}
 	perSession := p.c.Occupied * q.discount.perByte * float64(q.longest) / occupiedAt
 	for i := range q.order.Candidates {
-		c, sessions := &q.order.Candidates[i], min(excess(i), ofHolders)
-		if sessions < ofHolders && i != q.hint.backend && q.router.loads.Load(c.Slot).Active+c.Bypass > 0 {
+		sessions := min(excess(i), ofHolders)
+		if sessions < ofHolders && i != q.hint.backend && q.states[i].active > 0 {
 			sessions = ofHolders // busy with more than this session's title
 		}
-		c.Cost += perSession * sessions
+		q.charge(i, termSession, perSession*sessions)
 	}
+}
+
+// readResidents fills residents, and returns the number of other sessions on the eligible backends.
+func (q *selection) readResidents() (sessions float64) {
+	q.residents = q.router.cfg.Sessions.Residents(q.residents, q.req.Session.Key, q.now)
+	for i := range q.states {
+		sessions += q.residentsOf(i).Sessions
+	}
+	return sessions
 }
 
 // residentsOf returns the other sessions of the eligible backend i.

@@ -22,10 +22,9 @@ func (p costPolicy) addSlotCosts(q *selection, m *model) {
 		if !q.states[i].slotted {
 			continue
 		}
-		c := &q.order.Candidates[i]
-		c.Cost += q.loadingCost(i, m)
+		q.charge(i, termLoading, q.loadingCost(i, m))
 		if q.overfills(i, m) {
-			c.Cost += failureCost
+			q.charge(i, termQueue, failureCost)
 		}
 	}
 	switch view := &q.slotView; {
@@ -46,7 +45,7 @@ func (p costPolicy) preferVacant(q *selection) {
 	occupied := p.c.Occupied * (q.discount.perByte*float64(q.longest) + p.c.Move + stay)
 	for i := range q.order.Candidates {
 		if q.states[i].slotted && (q.states[i].active > 0 || q.othersSince(i, q.now-livePauses*view.pause) > 0) {
-			q.order.Candidates[i].Cost += occupied
+			q.charge(i, termSession, occupied)
 		}
 	}
 }
@@ -57,17 +56,17 @@ func (q *selection) addOverwriteCosts() {
 	each := q.discount.perByte * float64(q.novel(q.longest))
 	for i := range q.order.Candidates {
 		if f := &q.states[i]; f.slotted {
-			q.order.Candidates[i].Cost += each * f.slowness * float64(q.othersSince(i, q.now-liveTime)) / float64(max(f.slots, 1))
+			q.charge(i, termSession, each*f.slowness*float64(q.othersSince(i, q.now-liveTime))/float64(max(f.slots, 1)))
 		}
 	}
 }
 
 // chargeUnseenRequests makes a request that is booked between this decision and its reservation
 // weigh as much as the whole prompt: it takes the slot with the prefix. The requests that the
-// decision has seen keep their weight.
+// decision has seen keep their weight, so no term changes.
 func (q *selection) chargeUnseenRequests() {
 	extra := q.discount.perByte * float64(q.req.Bytes)
-	q.order.ActiveBytes = q.router.cfg.ActiveBytes + extra
+	q.order.ActiveBytes += extra
 	most := 0.0
 	for i := range q.order.Candidates {
 		c := &q.order.Candidates[i]

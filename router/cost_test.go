@@ -34,7 +34,7 @@ func TestNovelWorkGoesWhereThereIsRoom(t *testing.T) {
 // A queue that is worth leaving a prefix for while the others are idle is not
 // when they are all as busy: work that was saved is what they lack.
 func TestAPrefixIsWorthMoreWhereAllAreBusy(t *testing.T) {
-	const backlog, lead, prompt = 1_000_000, 40_000, 8192
+	const backlog, lead, prompt = 30, 40_000, 8192
 	leaves := func(everywhere int) bool {
 		g := newRig(t, 2, func(c *Config) { c.ActiveBytes = 0 })
 		req := request(cbr.Bootstrap, text(1, prompt))
@@ -46,8 +46,8 @@ func TestAPrefixIsWorthMoreWhereAllAreBusy(t *testing.T) {
 			open = append(open, g.route(req))
 		}
 		for _, b := range g.members {
-			if everywhere > 0 {
-				busy(b, everywhere)
+			for range everywhere {
+				busy(b, 1000)
 			}
 			if b.ID == holder {
 				busy(b, lead)
@@ -63,7 +63,7 @@ func TestAPrefixIsWorthMoreWhereAllAreBusy(t *testing.T) {
 		t.Errorf("%d bytes of prefix were kept behind a queue of %d, with the other backend idle", prompt, lead)
 	}
 	if leaves(backlog) {
-		t.Errorf("%d bytes of prefix were computed again at a backlog of %d everywhere", prompt, backlog)
+		t.Errorf("%d bytes of prefix were computed again with %d requests everywhere", prompt, backlog)
 	}
 }
 

@@ -34,6 +34,7 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 	t := &Ticket{
 		Decision: q.decision(g, chosen), Backend: b,
 		router: r, model: m, chain: req.Chain, id: q.order.ID, bytes: req.Bytes, media: req.Media,
+		partial: req.PartialPrompt, work: req.Work,
 		generation: r.locations.Generation(b.Slot),
 		cacheable:  !req.SkipsCache && len(req.Chain)+len(req.Marks) > 0,
 	}
@@ -59,7 +60,8 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 		t.predicted = int64(t.Decision.PredictedTokens)
 	}
 	t.announce(matched, q.walk.Idle)
-	t.timing = q.startTiming(chosen)
+	r.batches.JoinBatch(t.id, int64(m.contextBytes(req)), q.now)
+	t.timing = q.startTiming(chosen, m)
 	q.openSession(t)
 	q.expect(t, chosen)
 	q.noteAdapter(t, chosen, g.Score)
@@ -141,10 +143,11 @@ func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) 
 	case offer == nil:
 		c.Why = "passed over by the policy"
 	}
-	if offer != nil {
-		requests := float64(q.router.loads.Load(b.Slot).Active + offer.Bypass)
-		extra := (q.order.ActiveBytes - q.router.cfg.ActiveBytes) * requests * offer.Slowness // see chargeUnseenRequests
-		c.Cost = q.order.LoadScale*(c.Load+extra) + offer.Cost
+	if offer != nil && len(q.terms) > 0 {
+		c.Terms = q.termsOf(int(offer.Ref))
+		c.Cost = c.Terms.sum()
+	} else if offer != nil {
+		c.Cost = q.order.LoadScale*c.Load + offer.Cost
 	}
 	if q.lastResort && !chosen {
 		c.Eligible, c.Why = false, b.Standing().String()

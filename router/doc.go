@@ -12,15 +12,16 @@
 // The Ticket that Route returns carries these steps and takes each at most once,
 // so a handler that defers Close can't leak load, whatever happens to it.
 //
-// The router sees the rest of the system through three interfaces: Loads, Locations
+// The router sees the rest of the system through three main interfaces: Loads, Locations
 // and Sessions. On one node they are the ledger, the block map and the session table; in a
 // cluster the same interfaces ask owners and tell peers. Facts about backends
 // (standing, speed, traffic that bypasses us) are written into Backend by the
 // pool that watches the engines; the router only reads them.
 //
 // A backend's Capacity says what kind of cache it has; the router knows no engine by name.
-// Answers correct the description: the size in mirror_learn.go, the speed in speed.go, and what
-// survives in a slot in slot_cache.go.
+// Answers correct the description: the size in mirror_learn.go, the speed of prefill in speed.go, that
+// of decoding in step_time.go, and what survives in a slot in slot_cache.go. timing.go says which
+// requests measure what.
 //
 // There is one file per policy. A policy does not choose: it writes an order
 // (candidates with their costs, and how load counts), and the choice is made

@@ -3,8 +3,6 @@ package router
 import (
 	"cmp"
 	"sync"
-
-	"kvca/state/ledger"
 )
 
 // An engine runs a limited number of requests at once: its slots. Further ones wait in
@@ -72,28 +70,27 @@ func (b *Backend) publishSlots() { b.slots.Store(int32(min(b.knownSlots().Value,
 // is part of that wait and counts already, so it is taken off.
 func (q *selection) slotWait(i int, m *model) float64 {
 	f := &q.states[i]
-	load := q.router.loads.Load(f.slot)
-	ahead := f.ahead(load)
+	ahead := f.ahead()
 	if ahead == 0 {
 		return 0
 	}
-	return max(q.waitBytes(i, ahead, m)-float64(load.Novel)*f.slowness, 0)
+	return max(q.waitBytes(i, ahead, m)-float64(q.loads[i].Novel)*f.slowness, 0)
 }
 
 // waitBytes is the time in which the eligible backend i ends so many requests, in the same unit.
 // Its slots must be known.
 func (q *selection) waitBytes(i int, requests int64, m *model) float64 {
 	seconds := float64(requests) / q.eligible[i].queue.departures.perSecond(float64(q.states[i].slots))
-	return seconds * m.prefill.speed().Value
+	return seconds * m.prefillSpeed().Value
 }
 
 // ahead is how many requests must end before the backend has a slot for one more; 0 if its
 // slots are unknown.
-func (f *backendState) ahead(load ledger.Load) int64 {
+func (f *backendState) ahead() int64 {
 	if f.slots == 0 {
 		return 0
 	}
-	return max(load.Active+f.bypass+1-int64(f.slots), 0)
+	return max(f.active+1-int64(f.slots), 0)
 }
 
 // copySharers is between how many requests the cost of copying the shared prefix is
@@ -108,7 +105,7 @@ func (q *selection) copySharers() float64 {
 	sharers := int64(d.fan[d.shared-1]) - 1
 	for i := 0; i < len(q.states) && sharers > 1; i++ {
 		if f := &q.states[i]; q.held[i] >= d.sharedBytes {
-			waiting := f.ahead(q.router.loads.Load(f.slot))
+			waiting := f.ahead()
 			if waiting > 0 {
 				waiting += int64(q.req.Waiting)
 			}

@@ -24,6 +24,38 @@ type Loads interface {
 	Reset(s state.Slot)
 }
 
+// Batches is implemented by Loads that also book the contexts of requests; see ledger.Batch. Without
+// it, all requests count as having the same context, and the speed of decoding is not learned.
+type Batches interface {
+	// JoinBatch adds a reservation to its backend's batch until it is released.
+	JoinBatch(id ledger.ID, contextBytes int64, now time.Duration)
+	// BackendLoads appends the load of each slot to dst.
+	BackendLoads(dst []ledger.BackendLoad, slots []state.Slot) []ledger.BackendLoad
+	// Totals sums up a backend's load until now.
+	Totals(s state.Slot, now time.Duration) ledger.Totals
+}
+
+// noBatches stands in for Loads that book no contexts.
+type noBatches struct{ loads Loads }
+
+func batchesOf(loads Loads) Batches {
+	if batches, ok := loads.(Batches); ok {
+		return batches
+	}
+	return noBatches{loads}
+}
+
+func (noBatches) JoinBatch(ledger.ID, int64, time.Duration) {}
+
+func (noBatches) Totals(state.Slot, time.Duration) ledger.Totals { return ledger.Totals{} }
+
+func (n noBatches) BackendLoads(dst []ledger.BackendLoad, slots []state.Slot) []ledger.BackendLoad {
+	for _, s := range slots {
+		dst = append(dst, ledger.BackendLoad{Load: n.loads.Load(s)})
+	}
+	return dst
+}
+
 // Coordinator is implemented by Loads that a cluster shares. It lets copies of a prompt find each
 // other when they arrive at different nodes.
 type Coordinator interface {

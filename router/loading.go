@@ -41,7 +41,7 @@ func (q *selection) loadingCost(i int, m *model) float64 {
 	if q.req.Work == WorkNone {
 		return 0
 	}
-	bytes := m.prefill.speed().Value / m.loading.loads.perSecond(1/defaultLoadSeconds)
+	bytes := m.prefillSpeed().Value / m.loading.loads.perSecond(1/defaultLoadSeconds)
 	if b.isEmpty() {
 		return max(bytes-float64(m.loading.forgone.Load()), 1)
 	}
@@ -51,9 +51,6 @@ func (q *selection) loadingCost(i int, m *model) float64 {
 // noteLoading accounts for a request that was booked on the eligible backend i. A model that has to
 // be loaded counts as loaded there until the backend is described again.
 func (q *selection) noteLoading(t *Ticket, i int) {
-	if q.req.Work == WorkNone {
-		return
-	}
 	b := t.Backend
 	was := b.described()
 	if b.hasLoaded(q.req.Model) {

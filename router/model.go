@@ -20,9 +20,15 @@ const maxModels = 4096
 type model struct {
 	policy   atomic.Pointer[policy]
 	ratio    atomic.Uint64 // float64 bits: bytes of CBR per token
-	prefill  prefillSpeed
+	prefill  prefillRates
+	step     stepTime
 	loading  loading
 	survival [overwriteCauses]survival
+
+	outputTokens          movingMean
+	agentTurns, chatTurns movingMean // see continuations
+	// unstreamedUntil is the time up to which unstreamed answers may be running.
+	unstreamedUntil atomic.Int64
 }
 
 func newModel(p policy) *model {

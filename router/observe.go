@@ -21,26 +21,26 @@ func (q *selection) expect(t *Ticket, i int) {
 	e := &t.expectation
 	e.held = q.held[i]
 	// A conversation that is only partly evicted is too near the mirror's edge to reveal a tier.
-	if q.req.Phase == cbr.FollowUp && !q.hint.pastTTL && (e.held <= q.commonBytes() || t.Backend.mayHaveTiers()) {
+	if q.req.Phase == cbr.FollowUp && !q.hint.pastTTL && !q.thrashing && (e.held <= q.commonBytes() || t.Backend.mayHaveTiers()) {
 		e.forgotten = q.req.Bytes
 		// The last two messages are new, but the engine has cached the answer among them.
 		if marks := q.req.Marks; len(marks) >= 3 {
 			e.forgotten = marks[len(marks)-3].Bytes
 		}
 	}
-	if q.states[i].slotted {
+	if q.states[i].slotted && q.req.Work != WorkNone {
 		q.occupySlot(t, i)
 		q.noteLoading(t, i)
 	}
 }
 
 // observe learns the model's ratio and corrects what is believed of the backend's cache. Prompts
-// with media teach neither.
+// with media teach neither, and nor do those whose body lacks a part.
 func (r *Router) observe(t *Ticket, prompt, cached int64) {
-	if prompt <= 0 {
+	if prompt <= 0 || t.work == WorkNone {
 		return
 	}
-	if !t.media {
+	if t.knowsLength() {
 		t.model.learnRatio(t.bytes, prompt)
 	}
 	r.resize(t.Backend, t.model.bytesPerToken())
@@ -61,7 +61,7 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 		t.Backend.capacity.countsCached.Store(true)
 	}
 	// Some engines report a constant zero, which is no evidence.
-	if t.media || cached < 0 || !t.cacheable || !t.Backend.capacity.countsCached.Load() {
+	if !t.knowsLength() || cached < 0 || !t.cacheable || !t.Backend.capacity.countsCached.Load() {
 		return
 	}
 	t.expectation.slot.overwrite.learn(t.model, int64(float64(cached)/float64(prompt)*float64(t.bytes)))
@@ -69,11 +69,14 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	r.learnSize(t.Backend, evidence{prompt: prompt, believed: believed, cached: cached, unexpected: unexpected})
 }
 
+// knowsLength reports whether the ticket's bytes stand for all the tokens of its prompt.
+func (t *Ticket) knowsLength() bool { return !t.media && !t.partial }
+
 // ObservePrefill tells the time that the engine reports for the prompt, and how many tokens it
 // computed in that time; computed is -1 where it did not say.
 func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
 	bytes := float64(computed) * t.model.bytesPerToken()
-	if computed < 0 {
+	if computed < 0 && t.knowsLength() {
 		bytes = float64(t.bytes - t.expectation.held)
 	}
 	if took > 0 && bytes >= minShortSample {

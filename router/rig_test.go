@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -62,7 +63,7 @@ func (g *rig) atRest() {
 		g.Errorf("%d reservations leaked", n)
 	}
 	for _, b := range g.members {
-		if load := g.ledger.Load(b.Slot); load != (ledger.Load{}) {
+		if load := g.ledger.BackendLoads(nil, []state.Slot{b.Slot})[0]; load != (ledger.BackendLoad{}) {
 			g.Errorf("load %+v left on %s", load, b.ID)
 		}
 	}

@@ -32,7 +32,8 @@ type Config struct {
 	Policy string
 	// Policies names a policy per model.
 	Policies map[string]string
-	// ActiveBytes is what an active request weighs in the load, in bytes of CBR.
+	// ActiveBytes is what an active request weighs in the load, in bytes of CBR. The cost
+	// policy adds what the request's steps cost (CostConfig.Interference).
 	// Heavier scatters short conversations over the fleet, lighter lets many
 	// small requests pile up on one backend. Default 512.
 	ActiveBytes float64
@@ -107,6 +108,7 @@ type Router struct {
 	locations   Locations
 	announcer   Announcer   // the same as locations, nil without a cluster
 	coordinator Coordinator // the same as loads, nil without a cluster
+	batches     Batches     // the same as loads, or else noBatches
 	placements  placements
 	slots       registry
 	maxActive   atomic.Int64
@@ -127,6 +129,7 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	r := &Router{cfg: cfg, loads: loads, locations: locations, metrics: newMetrics(cfg.Registerer)}
 	r.announcer, _ = locations.(Announcer)
 	r.coordinator, _ = loads.(Coordinator)
+	r.batches = batchesOf(loads)
 	r.selections.New = func() any { return new(selection) }
 	r.policyNames.Store(&policyNames{cfg.Policy, cfg.Policies})
 	r.models = newModels(func(name string) policy { return policies[r.PolicyOf(name)](&r.cfg) })
@@ -227,6 +230,7 @@ func (q *selection) issueTickets(ctx context.Context, m *model, grant ledger.Gra
 	t := q.newTicket(m, grant)
 	t.Prefill, t.Decision.Prefill = prefill, prefill.Backend.ID
 	t.timing.prefill, t.predicted = 0, unpredicted
+	t.timing.steps = t.timing.steps && !t.timing.beginsLate // that time includes the other leg
 	return t, nil
 }
 
@@ -235,6 +239,7 @@ func (q *selection) issueTickets(ctx context.Context, m *model, grant ledger.Gra
 func (r *Router) Explain(req *Request, members []*Backend) (Decision, error) {
 	q := r.newSelection(req, members)
 	defer q.release()
+	q.explains = true
 	if !q.writeOrder(r.models.get(req.Model).currentPolicy()) {
 		return Decision{}, ErrNoBackend
 	}

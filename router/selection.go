@@ -41,9 +41,23 @@ type selection struct {
 	mark         mark
 	order        ledger.Order
 	discount     discount
+	decode       decodePrices
 	hint         sessionHint
 	slotView     slotView
 	residents    []session.Residents
+	// slots and loads are those of the eligible. meanRunning and leastActive sum up their numbers of
+	// requests. Only readLoads sets them.
+	leastActive int64
+	slots       []state.Slot
+	loads       []ledger.BackendLoad
+	meanRunning float64
+	// crowded says that one of them has more requests than its cache holds.
+	crowded bool
+	// thrashing says that held is less than what the block map has: see thrashing.go.
+	thrashing bool
+	// explains asks for terms, which are the parts of each candidate's cost under the cost policy.
+	explains bool
+	terms    []costTerms
 	// pairable are the available backends that are not meant for whole requests, groups the
 	// prefill engines among them, and splits the plans by candidate. All are empty without roles.
 	pairable []*Backend
@@ -55,7 +69,7 @@ type backendState struct {
 	slowness float64
 	pressure uint64 // as Backend has it
 	bypass   int64
-	active   int64 // requests before this one; only readSlots sets it
+	active   int64 // requests before this one; only readLoads sets it
 	room     int64 // requests that its cache holds at once, 0 for no limit
 	slots    int32 // requests that it runs at once, 0 unknown
 	slot     state.Slot
@@ -85,6 +99,7 @@ func (q *selection) computeCached() {
 	q.held = slices.Grow(q.held[:0], n)[:n]
 	clear(q.held)
 	q.longest = 0
+	q.thrashing = false
 	if q.readIndexAnswer(); len(q.indexMatches) > 0 {
 		q.ratio = q.bytesPerToken()
 	}
@@ -161,6 +176,8 @@ func extend[T any](list *[]T) *T {
 func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 	q := r.selections.Get().(*selection)
 	q.router, q.req, q.now, q.phase = r, req, r.now(), req.Phase
+	q.explains = req.Detail
+	q.terms = q.terms[:0]
 	if len(req.Chain) == 0 {
 		q.phase = cbr.Bootstrap
 	}

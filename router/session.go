@@ -121,6 +121,7 @@ func (q *selection) openSession(t *Ticket) {
 	if !q.req.inSession() || !q.hint.starts && q.hint.known && q.req.Phase != cbr.FollowUp {
 		return
 	}
+	t.model.countTurn(q.req.Session, q.continuesSession())
 	if q.req.Phase == cbr.FollowUp || q.req.Bytes >= MinSessionBytes { // a title's answer may come last
 		t.session = q.req.Session.Key
 	}

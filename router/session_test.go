@@ -121,7 +121,7 @@ func TestSessionReturnsAfterItsBlocksExpired(t *testing.T) {
 		want      string
 	}{
 		"idle":      {func(*rig, *Backend) {}, "kept"},
-		"busy":      {func(_ *rig, b *Backend) { b.SetBypass(20) }, "kept"},
+		"busy":      {func(_ *rig, b *Backend) { b.SetBypass(2) }, "kept"},
 		"swamped":   {func(_ *rig, b *Backend) { b.SetBypass(2000) }, "moved"},
 		"restarted": {func(g *rig, b *Backend) { g.Void(b) }, "new"},
 		"draining":  {func(_ *rig, b *Backend) { b.SetStanding(Draining) }, "new"},

@@ -166,9 +166,5 @@ func (q *selection) readSlots() (slotted bool) {
 			f.slots = int32(q.router.slotsOf(q.eligible[i]).Value)
 		}
 	}
-	for i := 0; slotted && i < len(q.states); i++ {
-		f := &q.states[i]
-		f.active = q.router.loads.Load(f.slot).Active + f.bypass
-	}
 	return slotted
 }

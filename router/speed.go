@@ -18,82 +18,24 @@ const (
 	rateMemory = 16
 )
 
-// prefillSpeed measures the bytes of CBR that a backend of ordinary speed computes of one model.
-type prefillSpeed struct {
+// prefillRates measure the bytes of CBR that a backend of ordinary speed computes of one model.
+type prefillRates struct {
 	reported    rate // by the engine's own clock
 	long, short rate // by the time to the first output
 }
 
-// speed returns the most exact of the rates that have samples, in bytes of CBR a second.
-func (p *prefillSpeed) speed() Sourced[float64] {
+// prefillSpeed returns the most exact of the measures that have samples, in bytes of CBR a second.
+func (m *model) prefillSpeed() Sourced[float64] {
+	p := &m.prefill
 	for _, r := range [...]*rate{&p.reported, &p.long, &p.short} {
 		if speed := r.perSecond(0); speed > 0 {
 			return Sourced[float64]{speed, FromTraffic}
 		}
 	}
+	if fit := m.step.fit.Load(); fit != nil && fit.prefillRate > 0 {
+		return Sourced[float64]{fit.prefillRate, FromTraffic}
+	}
 	return Sourced[float64]{defaultPrefillRate, FromDefault}
-}
-
-// timing is what a ticket needs to measure its engine.
-type timing struct {
-	routed, began time.Duration
-	// prefill is the backend's novel-block load with this request's, in bytes of CBR; 0
-	// if the time to the first output is no sample of the prefill rate.
-	prefill int64
-	short   bool // the request's own share of it is below minPrefillSample
-	// departures is how many requests a full engine ends in the time that this one takes;
-	// 0 if its slots are unknown.
-	departures int64
-	// outputTokens is the length of the whole answer; 0 if it is unknown.
-	outputTokens int64
-}
-
-// startTiming begins to measure a request that was booked on the eligible backend i.
-func (q *selection) startTiming(i int) timing {
-	f := &q.states[i]
-	novel := q.novel(q.held[i])
-	t := timing{routed: q.now, short: novel < minPrefillSample}
-	sample := novel >= minShortSample && q.hint.expired == 0
-	if !sample && f.slots == 0 {
-		return t
-	}
-	load := q.router.loads.Load(f.slot)
-	if f.slots > 0 {
-		t.departures = max(load.Active+f.bypass, int64(f.slots))
-	}
-	if queued := t.departures > int64(f.slots); sample && !queued {
-		t.prefill = int64(float64(load.Novel) * f.slowness)
-	}
-	return t
-}
-
-// measureBegin learns from the time to the first output. The caller holds the ticket's lock.
-func (t *Ticket) measureBegin(now time.Duration) {
-	t.timing.began = now
-	switch took := now - t.timing.routed; {
-	case t.expectation.loads:
-		t.model.loading.loads.add(1, took)
-	case t.timing.prefill > 0 && !t.timing.short:
-		t.model.prefill.long.add(t.timing.prefill, took)
-	}
-}
-
-// measureEnd learns from the time of a whole answer. The caller holds the ticket's lock.
-func (t *Ticket) measureEnd() {
-	now := t.router.now()
-	t.leaveSlot(now)
-	if !t.begun || t.expectation.loads {
-		return
-	}
-	if t.timing.departures > 0 {
-		t.Backend.queue.departures.add(t.timing.departures, now-t.timing.routed)
-	}
-	// An answer that ends as it begins was not streamed: most of its time was no prefill.
-	took := t.timing.began - t.timing.routed
-	streamed := now-t.timing.began > took/4
-	if t.timing.prefill > 0 && t.timing.short && streamed {
-		t.model.prefill.short.add(t.timing.prefill, took)
-	}
 }
 
 // rate is a moving average of an amount a second. The zero value has no samples.

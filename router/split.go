@@ -104,6 +104,7 @@ func (q *selection) planSplits(p policy) {
 	cost, byCost := p.(costPolicy)
 	if !byCost {
 		cost = costPolicy{r.cfg.Cost}
+		q.readLoads()
 		q.discount.prepare(q, cost.c)
 	}
 	leg := *q.req
@@ -128,22 +129,24 @@ func (q *selection) planSplits(p policy) {
 		if c.Mode == SplitNever && !transfer.Required {
 			continue
 		}
-		work := cost.novelCost(q, int(candidate.Ref), 1)
-		total := work + c.Stall*novel*float64(r.loads.Load(candidate.Slot).Active+candidate.Bypass)
+		// Both ways compute the prompt once, so the decode engines' Busy does not count between them.
+		work := q.novelCost(int(candidate.Ref), copyGains{sharers: 1})
+		alone := work*cost.c.NovelFactor/max(q.discount.perByte, math.SmallestNonzeroFloat64) + c.Stall*novel*float64(q.states[candidate.Ref].active)
 		if g != nil && role != RolePrefill && len(g.selection.eligible) > 0 {
 			handover := (c.Overhead.Seconds() + transferFactor*novel*secondsPerByte) * bytesPerSecond
-			s := split{group: g, maxScore: total - handover}
+			s := split{group: g, maxScore: alone - handover}
 			if transfer.Required || c.Mode == SplitAlways {
 				s.maxScore = math.Inf(1)
 			} else if g.bytes > c.MaxPrefill.Seconds()*bytesPerSecond {
 				s.maxScore = 0
 			}
 			if g.best.Score < s.maxScore {
-				q.splits[k], candidate.Novel, total = s, 0, g.best.Score+handover
+				q.splits[k] = s
+				candidate.Novel = 0
+				if byCost {
+					q.charge(k, termPrefill, g.best.Score+handover-work-q.stallCost(k))
+				}
 			}
-		}
-		if byCost {
-			candidate.Cost += total - work
 		}
 	}
 }

@@ -27,7 +27,9 @@ type Ticket struct {
 	id           ledger.ID
 	generation   uint64
 	bytes        int64
-	media        bool        // the bytes are in part a guess
+	media        bool // the bytes are in part a guess
+	partial      bool // the engine has more of the prompt than the bytes
+	work         Work
 	matched      int         // blocks of the chain that it was believed to hold
 	predicted    int64       // tokens that the index said it holds, unpredicted without it
 	cacheable    bool        // a success is worth learning

@@ -1,0 +1,67 @@
+package cluster
+
+import (
+	"testing"
+	"time"
+
+	"kvca/cluster/wire"
+	"kvca/state"
+	"kvca/state/ledger"
+	"kvca/state/ring"
+)
+
+func TestEveryNodeKnowsTheContextsOfABackend(t *testing.T) {
+	inBubble(t, 131, func(w *world) {
+		fronts := w.startFronts(3, 1, 100*time.Microsecond)
+		all := func(want ledger.Batch) func() string {
+			return func() string {
+				for _, f := range fronts {
+					if f.c.Loads().BackendLoads(nil, []state.Slot{0})[0].Batch != want {
+						return f.name + " has another batch"
+					}
+				}
+				return ""
+			}
+		}
+		req := w.newPrompt(64)
+		req.MaxOutputTokens = 10 // half of them, at four bytes each, count as context
+		first, second := fronts[0].route(req, fronts[0].members), fronts[1].route(req, fronts[1].members)
+		w.eventually("both contexts", 100*time.Millisecond, all(ledger.Batch{Requests: 2, ContextBytes: 2 * (req.Bytes + 20)}))
+		first.Close()
+		second.Close()
+		w.eventually("no context", 100*time.Millisecond, all(ledger.Batch{}))
+	})
+}
+
+func TestSubtotalsCountWithAndWithoutBatches(t *testing.T) {
+	load, batch := ledger.Load{Novel: 100, Active: 2}, ledger.Batch{Requests: 2, ContextBytes: 9000}
+	released := wire.AppendFigure(wire.AppendSubtotals(nil, false, 1), &wire.Figure{Key: ring.Key(backendID(0)), Load: load})
+	current := wire.AppendBatch(released[:len(released):len(released)], batch)
+	n := newSteppedCluster(t).nodes[0]
+	n.cfg.Ledger.SetRole(0, ledger.Follower)
+	for _, c := range []struct {
+		name  string
+		frame []byte
+		want  ledger.Batch
+	}{
+		{"with batches", current, batch},
+		{"from 0.3.0", released, ledger.Batch{}},
+		{"with batches again", current, batch},
+		{"cut off in a batch", current[:len(current)-1], batch},
+	} {
+		n.Deliver("n1", wire.Subtotals, c.frame)
+		if got := n.Loads().BackendLoads(nil, []state.Slot{0})[0]; got.Load != load || got.Batch != c.want {
+			t.Errorf("%s: %+v, want %+v and %+v", c.name, got, load, c.want)
+		}
+	}
+}
+
+func TestReleasedNodesCanReadSubtotalsWithBatches(t *testing.T) {
+	n := newSteppedCluster(t).nodes[0]
+	want := ledger.Load{Novel: 100, Active: 2}
+	r := wire.NewReader(n.Loads().encodeSubtotals([]ledger.Subtotal{{Slot: 0, Load: want}, {Slot: 0, Load: want}}, true))
+	complete, count := r.Subtotals()
+	if first, second := r.Figure(), r.Figure(); !complete || count != 2 || first.Load != want || second != first || r.Bad() {
+		t.Errorf("complete %v, %d figures: %+v, %+v", complete, count, first, second)
+	}
+}

@@ -1,0 +1,141 @@
+package router
+
+import (
+	"math"
+	"sync"
+	"sync/atomic"
+)
+
+// An engine writes one token of each running answer in a step. This file learns how long that takes,
+// from whole answers, as
+//
+//	seconds per output token = base + perContext * contexts in the batch + perPrefill * prefill per token
+//
+// The last part is there because prefill stalls the steps, and busy backends have more of both. For
+// unstreamed answers it is also the only measure of the speed of prefill.
+
+const (
+	// defaultContextShare is perContext over perPrefill until answers show better. Dense models of 8B to
+	// 70B on H100 have 0.0022 to 0.0004.
+	defaultContextShare = 0.001
+	// minContextShare keeps some weight on contexts, so that loads stay uneven enough to be measured.
+	minContextShare = defaultContextShare / 16
+	// stepMemory is over about how many answers the fit is made.
+	stepMemory = 512
+	// minStepTokens is the shortest answer whose time says more of steps than of overheads, and
+	// fullStepTokens the length from which an answer counts as a whole sample.
+	minStepTokens  = 8
+	fullStepTokens = 128
+	// stepNoise is the relative error that one answer is taken to have.
+	stepNoise = 0.2
+	// maxPrefillError is by what factor the guess for prefill may be wrong where answers meet little of it.
+	maxPrefillError = 100
+)
+
+// stepSample is one answer on a backend of ordinary speed.
+type stepSample struct {
+	tokens float64
+	// seconds and prefill, in bytes of CBR, are for each token.
+	seconds, prefill float64
+	contexts         float64 // mean of the batch, in bytes of CBR
+}
+
+// weight is how much the sample counts, up to 1. The stall is known only roughly, so an answer
+// that mostly stood still says little of the rest.
+func (s stepSample) weight(prefillRate float64) float64 {
+	stall := s.prefill / prefillRate
+	stalled := stall / max(s.seconds-stall, s.seconds/8)
+	return min(s.tokens/fullStepTokens, 1) / (1 + stalled*stalled)
+}
+
+// stepFit is what the samples say.
+type stepFit struct {
+	// perContext and perPrefill are the seconds that a byte of each adds to a step.
+	perContext, perPrefill float64
+	// prefillRate is the inverse of perPrefill if the samples settle it, and else 0.
+	prefillRate float64
+}
+
+// stepTime is a moving least-squares fit for one model. The zero value has no samples.
+type stepTime struct {
+	fit atomic.Pointer[stepFit] // nil without samples
+
+	mu sync.Mutex
+	// The means and the sums of products of deviations are indexed by the constants below.
+	weight   float64
+	mean     [3]float64
+	products [3][3]float64
+}
+
+const (
+	ofContexts = iota
+	ofPrefill
+	ofSeconds
+)
+
+// add learns from one answer. prefillRate is the best known speed, in bytes of CBR a second.
+func (s *stepTime) add(sample stepSample, prefillRate float64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	w := sample.weight(prefillRate)
+	keep := 1 - w/stepMemory
+	w *= s.credibility(sample)
+	s.weight = keep*s.weight + w
+	deviation := [3]float64{sample.contexts, sample.prefill, sample.seconds}
+	for i := range deviation {
+		deviation[i] -= s.mean[i]
+		s.mean[i] += deviation[i] * w / s.weight
+	}
+	for i := range deviation {
+		for k := range deviation {
+			s.products[i][k] = keep*s.products[i][k] + w*(1-w/s.weight)*deviation[i]*deviation[k]
+		}
+	}
+	if s.mean[ofSeconds] > 0 && s.mean[ofContexts] > 0 {
+		s.fit.Store(s.solve(prefillRate))
+	}
+}
+
+// credibility is 1 for an answer that was no slower than the fit predicts, and falls towards 0 for slower
+// ones. What the gateway can't see only adds time: a missed cache, a preemption, a slow client. Old samples
+// fade at the full rate, so the fit still follows an engine that has become slower.
+func (s *stepTime) credibility(sample stepSample) float64 {
+	fit := s.fit.Load()
+	if fit == nil {
+		return 1
+	}
+	predicted := s.mean[ofSeconds] + fit.perContext*(sample.contexts-s.mean[ofContexts]) + fit.perPrefill*(sample.prefill-s.mean[ofPrefill])
+	excess := max(sample.seconds-predicted, 0) / (stepNoise * s.mean[ofSeconds])
+	return 1 / (1 + excess*excess)
+}
+
+// solve finds both slopes by ridge regression: a slope that the samples leave open stays at its guess.
+// Each guess is trusted to within half of the slope that would explain the whole step, so that a
+// few answers suffice on engines far from the default, such as CPUs.
+func (s *stepTime) solve(prefillRate float64) *stepFit {
+	step, p := s.mean[ofSeconds], &s.products
+	guessPrefill := 1 / prefillRate
+	guessContext := defaultContextShare * guessPrefill
+	trustContext := math.Pow(2*stepNoise*s.mean[ofContexts], 2)
+	trustPrefill := math.Pow(2*stepNoise*max(s.mean[ofPrefill], step/guessPrefill/maxPrefillError), 2)
+
+	a, b, d := p[ofContexts][ofContexts]+trustContext, p[ofContexts][ofPrefill], p[ofPrefill][ofPrefill]+trustPrefill
+	u, v := p[ofContexts][ofSeconds]+trustContext*guessContext, p[ofPrefill][ofSeconds]+trustPrefill*guessPrefill
+	determinant := a*d - b*b
+	perContext, perPrefill := (d*u-b*v)/determinant, (a*v-b*u)/determinant
+
+	fit := &stepFit{perContext: min(perContext, step/s.mean[ofContexts]), perPrefill: perPrefill}
+	if standardError := stepNoise * step * math.Sqrt(a/determinant); perPrefill > 3*standardError {
+		fit.prefillRate = 1 / perPrefill
+	}
+	return fit
+}
+
+// contextShare returns the time that a byte of context adds to one step, as bytes of prefill at a speed.
+func (s *stepTime) contextShare(prefillRate float64) float64 {
+	fit := s.fit.Load()
+	if fit == nil {
+		return defaultContextShare
+	}
+	return max(fit.perContext*prefillRate, minContextShare)
+}

@@ -1,0 +1,93 @@
+package router
+
+import (
+	"math"
+	"math/rand/v2"
+	"testing"
+)
+
+// steps is an engine: the seconds of an empty step, of a byte of context, and of a byte of prefill.
+type steps struct{ base, perContext, perPrefill float64 }
+
+var (
+	gpuSteps = steps{0.011, 14e-9, 16e-6}
+	cpuSteps = steps{0.005, 1.2e-6, 150e-6}
+)
+
+// sample is an answer beside contexts of up to most bytes. Fuller batches also meet more prefill.
+func (e steps) sample(r *rand.Rand, most float64) stepSample {
+	s := stepSample{tokens: 200, contexts: most * (0.1 + 0.9*r.Float64())}
+	s.prefill = r.Float64() * s.contexts / 1000
+	s.seconds = (e.base + e.perContext*s.contexts + e.perPrefill*s.prefill) * (1 + 0.03*r.NormFloat64())
+	return s
+}
+
+func within(got, want, share float64) bool { return math.Abs(got/want-1) <= share }
+
+func TestStepTimeIsLearned(t *testing.T) {
+	for name, c := range map[string]struct {
+		engine  steps
+		most    float64
+		answers int
+		disturb func(r *rand.Rand, s *stepSample)
+	}{
+		"a GPU":                 {engine: gpuSteps, most: 1e6, answers: 200},
+		"a CPU, within seconds": {engine: cpuSteps, most: 1e5, answers: 16},
+		"full batches miss their cache": {gpuSteps, 1e6, 1000, func(r *rand.Rand, s *stepSample) {
+			if s.contexts > 7e5 && r.IntN(3) == 0 {
+				s.seconds *= 4
+			}
+		}},
+		"prefill is booked that the answer did not meet": {gpuSteps, 1e6, 200, func(r *rand.Rand, s *stepSample) {
+			if r.IntN(10) == 0 {
+				s.prefill = 50_000
+			}
+		}},
+	} {
+		r, fit := rand.New(rand.NewPCG(1, 2)), new(stepTime)
+		for range c.answers {
+			s := c.engine.sample(r, c.most)
+			if c.disturb != nil {
+				c.disturb(r, &s)
+			}
+			fit.add(s, defaultPrefillRate)
+		}
+		want := c.engine.perContext / c.engine.perPrefill
+		if got := fit.contextShare(1 / c.engine.perPrefill); !within(got, want, 0.25) {
+			t.Errorf("%s: a byte of context costs %.5f bytes of prefill, want %.5f", name, got, want)
+		}
+	}
+}
+
+func TestStepTimeKeepsItsDefaultWhileBatchesAreAlike(t *testing.T) {
+	var fit stepTime
+	for range 100 {
+		fit.add(stepSample{tokens: 200, seconds: 0.05, contexts: 1e5}, defaultPrefillRate)
+	}
+	if got := fit.contextShare(defaultPrefillRate); !within(got, defaultContextShare, 0.01) || fit.fit.Load().prefillRate != 0 {
+		t.Errorf("the share is %v and the fit %+v, want the defaults", got, fit.fit.Load())
+	}
+}
+
+func TestStepTimeFollowsAnEngineThatBecameSlower(t *testing.T) {
+	r, fit := rand.New(rand.NewPCG(1, 2)), new(stepTime)
+	slower := steps{2 * gpuSteps.base, 3 * gpuSteps.perContext, gpuSteps.perPrefill}
+	for _, engine := range []steps{gpuSteps, slower} {
+		for range 5000 {
+			fit.add(engine.sample(r, 1e6), 1/engine.perPrefill)
+		}
+	}
+	if got := fit.fit.Load().perContext; !within(got, slower.perContext, 0.25) {
+		t.Errorf("%v s for a byte of context, want %v", got, slower.perContext)
+	}
+}
+
+func TestContextsNeverCountNothing(t *testing.T) {
+	r, fit := rand.New(rand.NewPCG(1, 2)), new(stepTime)
+	for range 500 {
+		fit.add(steps{0.05, -2e-8, 0}.sample(r, 1e6), defaultPrefillRate)
+	}
+	if got := fit.contextShare(defaultPrefillRate); got != minContextShare {
+		t.Errorf("the share is %v, want %v", got, minContextShare)
+	}
+}

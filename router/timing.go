@@ -1,0 +1,141 @@
+package router
+
+import (
+	"time"
+
+	"kvca/state/ledger"
+)
+
+// A ticket times its request, and each estimate takes only the times that measure it:
+//
+//	speed of prefill  the begin, if it ends the prefill of a prompt whose length is known
+//	loading time      the begin, if it ends the prefill
+//	departures        the end of any request that computes
+//	time of a step    the end of a whole answer that did not wait for a slot or for room
+//
+// Answers' token counts teach the rest: see observe.go and answer_length.go.
+
+// timing is what a ticket needs to measure its engine. Ticket.mu guards it.
+type timing struct {
+	routed, began time.Duration
+	// prefill is the backend's novel-block load with this request's, in bytes of CBR; 0
+	// if the time to the first output is no sample of the prefill rate.
+	prefill int64
+	novel   int64 // the request's own share of it
+	// departures is how many requests a full engine ends in the time that this one takes;
+	// 0 if its slots are unknown.
+	departures int64
+	// beginsLate says that the answer begins only when it is whole.
+	beginsLate bool
+	// steps says that the answer is a sample of the time of a step. totals and slowness are the backend's at
+	// routing.
+	steps    bool
+	totals   ledger.Totals
+	slowness float64
+	// outputTokens is the length of the whole answer, 0 if it is unknown. outputLimit is the client's.
+	outputTokens, outputLimit int64
+}
+
+// unstreamedMemory is for how long an unstreamed answer is taken to be running.
+const unstreamedMemory = 10 * time.Minute
+
+// startTiming begins to measure a request that was booked on the eligible backend i.
+func (q *selection) startTiming(i int, m *model) timing {
+	f, req := &q.states[i], q.req
+	if req.Work == WorkNone {
+		return timing{}
+	}
+	t := timing{
+		routed: q.now, novel: q.novel(q.held[i]), beginsLate: req.Unstreamed && req.Work == WorkAnswer,
+		totals: q.router.batches.Totals(f.slot, q.now), slowness: f.slowness, outputLimit: req.MaxOutputTokens,
+	}
+	if t.beginsLate {
+		m.unstreamedUntil.Store(int64(q.now + unstreamedMemory))
+	}
+	load := q.router.loads.Load(f.slot)
+	active := load.Active + f.bypass
+	if f.slots > 0 {
+		t.departures = max(active, int64(f.slots))
+	}
+	hasSlot := t.departures <= int64(f.slots)
+	t.steps = hasSlot && (f.room == 0 || active <= f.room) && !req.PartialPrompt
+
+	knownWork := t.novel >= minShortSample && q.hint.expired == 0 && !req.PartialPrompt && !req.Media
+	// The load of an unstreamed request stays booked long after its prefill.
+	knownQueue := load.Novel <= t.novel || q.now >= time.Duration(m.unstreamedUntil.Load())
+	if hasSlot && knownWork && knownQueue && !t.beginsLate {
+		t.prefill = int64(float64(load.Novel) * f.slowness)
+	}
+	return t
+}
+
+// IgnoreTimes says that the request's begin and end measure nothing of its engine: the answer is only
+// a receipt, or it is streamed when the request said otherwise, or the reverse. No estimate learns
+// from a time that passes after this call.
+func (t *Ticket) IgnoreTimes() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.timing.prefill = 0
+	t.timing.departures = 0
+	t.timing.steps = false
+	t.expectation.loads = false
+}
+
+// measureBegin learns from the time to the first output. The caller holds the ticket's lock.
+func (t *Ticket) measureBegin(now time.Duration) {
+	t.timing.began = now
+	switch took := now - t.timing.routed; {
+	case t.timing.beginsLate:
+	case t.expectation.loads:
+		t.model.loading.loads.add(1, took)
+	case t.timing.prefill > 0 && t.timing.novel >= minPrefillSample:
+		t.model.prefill.long.add(t.timing.prefill, took)
+	}
+}
+
+// measureEnd learns from a request that is about to be released. The caller holds the ticket's lock.
+func (t *Ticket) measureEnd() {
+	now := t.router.now()
+	totals := t.router.batches.Totals(t.Backend.Slot, now)
+	t.leaveSlot(now)
+	if t.timing.outputTokens > 0 {
+		t.model.learnOutput(t.timing.outputTokens, t.timing.outputLimit)
+	}
+	if !t.begun || t.expectation.loads {
+		return
+	}
+	if t.timing.departures > 0 {
+		t.Backend.queue.departures.add(t.timing.departures, now-t.timing.routed)
+	}
+	// An answer that ends as it begins was buffered on its way: most of its time was no prefill.
+	took := t.timing.began - t.timing.routed
+	streamed := now-t.timing.began > took/4
+	if t.timing.prefill > 0 && t.timing.novel < minPrefillSample && streamed {
+		t.model.prefill.short.add(t.timing.prefill, took)
+	}
+	t.measureSteps(now, totals)
+}
+
+// measureSteps learns the time of a step from a whole answer. end are the backend's totals at now.
+func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
+	start := &t.timing
+	took, prefill := now-start.began, end.Novel-start.totals.Novel
+	if start.beginsLate {
+		took = now - start.routed
+		prefill += start.novel
+	}
+	contextSeconds := end.ContextSeconds - start.totals.ContextSeconds
+	if !start.steps || start.outputTokens < minStepTokens || took <= 0 || contextSeconds <= 0 {
+		return
+	}
+	if start.slowness != t.Backend.slowness() { // a slow start is no true speed
+		return
+	}
+	steps := float64(min(start.outputTokens, maxOutputTokens) - 1)
+	t.model.step.add(stepSample{
+		tokens:   steps,
+		seconds:  took.Seconds() / start.slowness / steps,
+		prefill:  float64(max(prefill, 0)) / steps,
+		contexts: contextSeconds / (now - start.routed).Seconds(),
+	}, t.model.prefillSpeed().Value)
+}

@@ -1,0 +1,152 @@
+package router
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/state/cbr"
+)
+
+// taught names the estimates of the model m that have left their defaults.
+func (g *rig) taught() (names []string) {
+	m, b := g.models.get("m"), g.members[0]
+	for name, learned := range map[string]bool{
+		"ratio":      m.bytesPerToken() != initialBytesPerToken,
+		"prefill":    m.prefillSpeed().From != FromDefault,
+		"loading":    m.loading.loads.perSecond(0) != 0,
+		"departures": b.queue.departures.perSecond(0) != 0,
+		"size":       b.capacity.size.learned.Load() != 0,
+		"output":     m.outputTokens.or(0) != 0,
+		"step":       m.step.fit.Load() != nil,
+	} {
+		if learned {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+func TestEstimatesLearnOnlyFromRequestsThatMeasureThem(t *testing.T) {
+	slots := Capacity{Slots: Count(4, FromEngine)}
+	unloaded := slotCache(4)
+	unloaded.Loaded = Sourced[[]string]{[]string{"other"}, FromEngine}
+	for name, c := range map[string]struct {
+		edit     func(*Request)
+		capacity Capacity
+		receipt  bool
+		want     []string
+	}{
+		"a stream":       {func(*Request) {}, slots, false, []string{"departures", "output", "prefill", "ratio", "size", "step"}},
+		"unstreamed":     {func(r *Request) { r.Unstreamed = true }, slots, false, []string{"departures", "output", "ratio", "size", "step"}},
+		"a stored turn":  {func(r *Request) { r.PartialPrompt = true }, slots, false, []string{"departures", "output"}},
+		"media":          {func(r *Request) { r.Media = true }, slots, false, []string{"departures", "output", "step"}},
+		"embeddings":     {func(r *Request) { r.Work, r.Unstreamed = WorkPrompt, true }, slots, false, []string{"departures", "prefill", "ratio", "size"}},
+		"counting":       {func(r *Request) { r.Work = WorkNone }, slots, false, nil},
+		"a receipt":      {func(*Request) {}, slots, true, []string{"output", "ratio", "size"}},
+		"a load":         {func(*Request) {}, unloaded, false, []string{"loading", "output", "ratio"}},
+		"a load, whole":  {func(r *Request) { r.Unstreamed = true }, unloaded, false, []string{"output", "ratio"}},
+		"a load, unseen": {func(*Request) {}, unloaded, true, []string{"output", "ratio"}},
+		"no load":        {func(r *Request) { r.Work = WorkNone }, unloaded, false, nil},
+	} {
+		g := newRig(t, 1, nil)
+		g.describeAll(c.capacity)
+		prefix := request(cbr.Bootstrap, text(1, 8000))
+		g.blocks.Learn(0, g.blocks.Generation(0), prefix.Chain, 0)
+		g.members[0].capacity.countsCached.Store(true)
+		req := request(cbr.Bootstrap, text(1, 8000), text(2, 32_000))
+		c.edit(req)
+		ticket := g.route(req)
+		if c.receipt {
+			ticket.IgnoreTimes()
+		}
+		g.clock += time.Second
+		ticket.Begin()
+		g.clock += time.Minute
+		ticket.Observe(20_000, 0)
+		if req.Work == WorkAnswer {
+			ticket.ObserveOutput(500)
+		}
+		ticket.Close()
+		if got := g.taught(); !slices.Equal(got, c.want) {
+			t.Errorf("%s taught %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestUnstreamedNeighboursAreNoPrefillQueue(t *testing.T) {
+	g := newRig(t, 1, nil)
+	whole := request(cbr.Bootstrap, text(1, 400_000))
+	whole.Unstreamed = true
+	defer g.route(whole).Close()
+	g.clock += time.Minute
+	ticket := g.route(request(cbr.Bootstrap, text(2, 40_000)))
+	g.clock += time.Second
+	ticket.Begin()
+	ticket.Close()
+	if speed := g.models.get("m").prefillSpeed(); speed.From != FromDefault {
+		t.Errorf("learned %v from a prefill that was long over", speed)
+	}
+}
+
+func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
+	const output = 101
+	g := newRig(t, 1, nil)
+	for i := range 100 {
+		known := text(i%5, 10_000*(1+i%5))
+		req := request(cbr.Bootstrap, known, text(100+i, 1+g.random.IntN(40_000)))
+		req.Unstreamed, req.MaxOutputTokens = true, output
+		ticket := g.route(req)
+		novel := float64(g.ledger.Load(0).Novel)
+		seconds := cpuSteps.perPrefill*novel + (output-1)*(cpuSteps.base+cpuSteps.perContext*float64(req.Bytes))
+		g.clock += time.Duration(seconds * float64(time.Second))
+		ticket.Begin()
+		ticket.ObserveOutput(output)
+		ticket.Close()
+	}
+	m := g.models.get("m")
+	speed := m.prefillSpeed()
+	share := m.step.contextShare(speed.Value)
+	if !within(speed.Value, 1/cpuSteps.perPrefill, 0.15) || !within(share, cpuSteps.perContext/cpuSteps.perPrefill, 0.25) {
+		t.Errorf("learned a prefill of %v and a share of %v", speed, share)
+	}
+}
+
+func TestAnswersThatWaitedTeachNoStepTime(t *testing.T) {
+	for name, prepare := range map[string]func(*Backend){
+		"for a slot": func(b *Backend) { b.Describe(Capacity{Slots: Count(2, FromEngine)}) },
+		"for room":   func(b *Backend) { b.SetUsage(1, 2) },
+	} {
+		g := newRig(t, 1, nil)
+		prepare(g.members[0])
+		g.members[0].SetBypass(5)
+		g.generate(request(cbr.Bootstrap, text(1, 4000)), 500)
+		if slices.Contains(g.taught(), "step") {
+			t.Errorf("an answer that waited %s taught the time of a step", name)
+		}
+	}
+}
+
+// generate serves a request with so many tokens in a second.
+func (g *rig) generate(req *Request, tokens int64) {
+	ticket := g.route(req)
+	ticket.Begin()
+	g.clock += time.Second
+	ticket.ObserveOutput(tokens)
+	ticket.Close()
+}
+
+func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
+	g := newRig(t, 1, nil)
+	g.generate(request(cbr.Bootstrap, "a question"), 2000)
+	probe := request(cbr.Bootstrap, "ping")
+	probe.MaxOutputTokens = 1
+	for range 50 {
+		g.generate(probe, 1)
+	}
+	m := g.models.get("m")
+	if unlimited, limited := m.expectedOutput(&Request{}), m.expectedOutput(probe); unlimited != 2000 || limited != 1 {
+		t.Errorf("expected %v tokens without a limit and %v with one, want 2,000 and 1", unlimited, limited)
+	}
+}
