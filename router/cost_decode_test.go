@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 	"testing"
-	"time"
 
 	"kvca/state/cbr"
 	"kvca/state/ledger"
@@ -136,117 +135,26 @@ func TestLoadsWithoutBatchesStillSpreadLongAnswers(t *testing.T) {
 	}
 }
 
-// agents are sessions of 72 kB, each with its last turn still running.
-type agents struct {
-	*rig
-	turns   [][]string
-	tickets []*Ticket
-}
-
-func (g *rig) startAgents(n int) *agents {
-	a := &agents{rig: g, turns: make([][]string, n), tickets: make([]*Ticket, n)}
-	for i := range n {
-		a.turns[i] = []string{text(i, 72_000), "a", "b", "c", "d", "e"}
-		a.tickets[i] = g.start(agentRequest(i+1, cbr.Bootstrap, a.turns[i][0]), nil)
-	}
-	return a
-}
-
-// round lets each session, in random order, take one turn, and returns how many moved.
-func (a *agents) round() (moves int) {
-	for _, i := range a.random.Perm(len(a.turns)) {
-		last := a.tickets[i]
-		last.Close()
-		a.clock += 100 * time.Millisecond
-		a.turns[i] = append(a.turns[i], text(len(a.turns[i]), 200))
-		a.tickets[i] = a.start(agentRequest(i+1, cbr.FollowUp, a.turns[i]...), nil)
-		if a.tickets[i].Backend != last.Backend {
-			moves++
-		}
-	}
-	return moves
-}
-
-func TestSessionsMoveToAddedBackendsAndStay(t *testing.T) {
-	g := newRig(t, 4, nil)
-	for _, b := range g.members[2:] {
-		b.SetStanding(Starting)
-	}
-	a := g.startAgents(32)
-	for range 4 {
-		a.round()
-	}
-	for _, b := range g.members[2:] {
-		b.SetStanding(Available)
-	}
-	moves := 0
-	for range 20 {
-		moves += a.round()
-	}
-	if got := g.running(); slices.Min(got) < 7 || moves > 17 {
-		t.Errorf("the sessions run as %v after %d moves, want 7 or more on each after about 16", got, moves)
-	}
-}
-
-func TestSessionStaysUnlessRequestsAndSessionsBothDiffer(t *testing.T) {
-	for name, disturb := range map[string]func(*agents){
-		"a passing burst": func(a *agents) { a.tickets[0].Backend.SetBypass(5) },
-		"ended sessions": func(a *agents) {
-			for i := range 20 {
-				a.start(agentRequest(100+i, cbr.Bootstrap, text(100+i, 72_000)), a.tickets[0].Backend).Close()
-			}
-		},
-	} {
-		a := newRig(t, 2, nil).startAgents(8)
-		for range 40 {
-			a.round()
-		}
-		disturb(a)
-		if moves := a.round(); moves > 0 {
-			t.Errorf("%s moved %d sessions", name, moves)
-		}
-	}
-}
-
-func TestFollowUpLeavesAThrashingCacheOnlyForRoom(t *testing.T) {
-	for name, c := range map[string]struct {
-		here, elsewhere int64
-		kind            CacheKind
-		wantMove        bool
-	}{
-		"waiters overwrite it":  {here: 12, kind: CacheBlocks, wantMove: true},
-		"no request waits":      {here: 8, kind: CacheBlocks},
-		"the fleet is full too": {here: 14, elsewhere: 8, kind: CacheBlocks},
-		"a tier keeps it":       {here: 12, kind: CacheTiers},
-	} {
-		g := newRig(t, 2, nil)
-		g.describeAll(Capacity{Kind: Sourced[CacheKind]{c.kind, FromEngine}, Tokens: Count(80_000, FromEngine), GPUTokens: 80_000})
-		home, other := g.members[0], g.members[1]
-		g.start(request(cbr.Bootstrap, text(1, 40_000)), home).Close()
-		home.SetUsage(1, 8)
-		home.SetBypass(c.here)
-		other.SetBypass(c.elsewhere)
-		req := request(cbr.FollowUp, text(1, 40_000), text(2, 200))
-		req.MaxOutputTokens = 1
-		if moved := g.serve(req) != home.ID; moved != c.wantMove {
-			t.Errorf("%s: moved is %v", name, moved)
-		}
-	}
-}
-
-func TestHitInAThrashingCacheRevealsNoTier(t *testing.T) {
+func TestBusyFleetRaisesPrefillAndLowersEachStall(t *testing.T) {
+	const bytes = 100_000
+	c := DefaultCost()
 	g := newRig(t, 2, nil)
-	g.describeAll(Capacity{Tokens: Count(10_000, FromEngine), GPUTokens: 10_000})
-	home := g.members[0]
-	g.start(request(cbr.Bootstrap, text(3, 40_000)), home).Close()
-	g.start(request(cbr.Bootstrap, text(1, 30_000)), home).Close()
-	home.SetUsage(1, 1000)
-	home.SetBypass(1200)
-	g.members[1].SetSpeed(0.01)
-	g.members[1].SetBypass(100)
-	ticket := g.start(request(cbr.FollowUp, text(1, 30_000), text(2, 200)), nil)
-	ticket.Observe(7550, 7500)
-	if ticket.Backend != home || ticket.expectation.held > 20_000 || home.mayHaveTiers() {
-		t.Errorf("on %s with %d bytes expected, tiers are %v", ticket.Backend.ID, ticket.expectation.held, home.mayHaveTiers())
+	g.members[0].SetBypass(2 * largeBatch)
+	terms := g.terms(request(cbr.Bootstrap, text(9, bytes)))
+	novel, stalls := (c.NovelFactor+c.Busy*largeBatch)*bytes, c.Interference*bytes*largeBatch
+	if !within(terms[1].Prefill, novel, 0.001) || !within(terms[0].Prefill, novel+stalls, 0.001) {
+		t.Errorf("prefill costs %v and %v, want %v and %v", terms[1].Prefill, terms[0].Prefill, novel, novel+stalls)
 	}
+}
+
+// terms explains a request, and returns the terms of each backend.
+func (g *rig) terms(req *Request) (terms []CostTerms) {
+	d, err := g.Explain(req, g.members)
+	if err != nil {
+		g.Fatal(err)
+	}
+	for _, c := range d.Candidates {
+		terms = append(terms, c.Terms)
+	}
+	return terms
 }

@@ -150,3 +150,17 @@ func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
 		t.Errorf("expected %v tokens without a limit and %v with one, want 2,000 and 1", unlimited, limited)
 	}
 }
+
+func TestSlowStartTeachesNoStepTime(t *testing.T) {
+	g := newRig(t, 1, nil)
+	g.members[0].SetSpeed(0.1)
+	ticket := g.route(request(cbr.Bootstrap, text(1, 4000)))
+	ticket.Begin()
+	g.clock += 10 * time.Second
+	g.members[0].SetSpeed(1)
+	ticket.ObserveOutput(500)
+	ticket.Close()
+	if slices.Contains(g.taught(), "step") {
+		t.Error("an answer during a slow start taught the time of a step")
+	}
+}
