@@ -147,13 +147,17 @@ func (v *variation) coefficient() float64 {
 	return ratio(math.Sqrt(max(ratio(v.squares, v.n)-mean*mean, 0)), mean)
 }
 
-// maxMean is the greatest of the engines' computed tokens over their mean.
+// maxMean is the greatest of the engines' computed tokens over their mean. Engines that never joined
+// do not count.
 func (f *figures) maxMean() float64 {
-	var most, sum int64
+	var most, sum, engines int64
 	for _, v := range f.sim.engines.servers {
 		most, sum = max(most, v.computed), sum+v.computed
+		if v.listed || v.served > 0 {
+			engines++
+		}
 	}
-	return ratio(float64(most)*float64(len(f.sim.engines.servers)), float64(sum))
+	return ratio(float64(most)*float64(engines), float64(sum))
 }
 
 // ratio is a/b, 0 where b is 0: a share of nothing.

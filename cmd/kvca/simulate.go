@@ -72,7 +72,7 @@ func simulateCommand() *cli.Command {
 			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes in the cluster", Value: 1},
 			&cli.IntFlag{Name: "backends", Usage: "`N` simulated backends", Value: 8},
 			&cli.IntFlag{Name: "add-backends", Usage: "`N` more backends join during the run, as from an autoscaler"},
-			&cli.DurationFlag{Name: "add-after", Usage: "the backends of --add-backends join after `DURATION`", Value: 30 * time.Second},
+			&cli.DurationFlag{Name: "add-after", Usage: "the backends of --add-backends join after `DURATION`", Value: defaultAddAfter},
 			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "70b"},
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
@@ -112,6 +112,9 @@ func simulateCommand() *cli.Command {
 // sharings are the kinds of state that a rival's nodes can share.
 var sharings = map[string]rival.Sharing{"nothing": rival.Nothing, "map": rival.Map, "map-and-loads": rival.MapAndLoads}
 
+// defaultAddAfter lets sessions take a few turns before backends are added.
+const defaultAddAfter = 30 * time.Second
+
 // Bounds of the simulation's size.
 const (
 	maxSimulatedSpeed = 1000
@@ -140,6 +143,7 @@ func (s *simulateSettings) check() error {
 	want(s.addBackends == 0 || s.addBackends > 0 && s.addBackends <= sim.MaxBackends-s.backends, "add-backends", "%d: want 0 or more, and at most %d with --backends", s.addBackends, sim.MaxBackends)
 	want(s.addBackends == 0 || s.prefillEngines == 0, "add-backends", "%d: a fleet with roles is fixed: want it without --prefill-engines", s.addBackends)
 	want(s.addAfter >= 0 && s.addAfter <= maxAddAfter, "add-after", "%v: want 0s to %v", s.addAfter, maxAddAfter)
+	want(s.addAfter == defaultAddAfter || s.addBackends != 0, "add-after", "%v: no backends are added: want --add-backends with it, or leave it out", s.addAfter)
 	want(err == nil, "profile", "%v", err)
 	want(s.speed >= 0.01 && s.speed <= maxSimulatedSpeed, "speed", "%v: want 0.01 to %d", s.speed, maxSimulatedSpeed)
 	want(s.delay >= 0 && s.delay <= maxSimulatedDelay, "delay", "%v: want 0s to %v", s.delay, maxSimulatedDelay)
@@ -147,7 +151,7 @@ func (s *simulateSettings) check() error {
 	want(s.sessions >= 0 && s.sessions <= maxSimulatedSessions, "sessions", "%d: want 1 to %d, or 0 for the default", s.sessions, maxSimulatedSessions)
 	want(s.maxThink == 0 || s.file != "", "max-think", "%v: does not apply to a generated workload: want --trace with it, or leave it out", s.maxThink)
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
-	want(s.sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: this workload has a fixed rate: want --trace or --workload rollouts with it, or leave it out", s.sessions)
+	want(s.sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: --speed sets the size of this workload: want --trace or --workload rollouts with it, or leave it out", s.sessions)
 	want(s.maxThink >= 0, "max-think", "%v: want 0s or more", s.maxThink)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"kvca/bench/sim"
 	"kvca/bench/simtest"
@@ -16,6 +17,19 @@ const fewRequests = `{"timestamp": 0, "input_length": 1500, "output_length": 5, 
 {"timestamp": 3000, "input_length": 1600, "output_length": 5, "hash_ids": [0, 1, 3, 4]}
 {"timestamp": 6000, "input_length": 700, "output_length": 5, "hash_ids": [5, 6]}
 `
+
+func TestSimulateIgnoresBackendsThatNeverJoin(t *testing.T) {
+	if r := simulateOnce(t, "--workload", "long-sessions", "--limit", "60", "--backends", "1", "--add-backends", "2", "--add-after", "100h"); r.MaxMeanComputed != 1 {
+		t.Errorf("max/mean is %v on one backend", r.MaxMeanComputed)
+	}
+}
+
+func TestAddAfterNeedsAddBackends(t *testing.T) {
+	s := simulateSettings{addAfter: time.Second}
+	if err := s.check(); err == nil || !strings.Contains(err.Error(), "want --add-backends") {
+		t.Errorf("the faults are %v", err)
+	}
+}
 
 func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
 	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
@@ -83,7 +97,7 @@ func TestSimulateAddsBackendsAtTheirTime(t *testing.T) {
 	run := func(after string) sim.Result {
 		return simulateOnce(t, "--trace", file, "--policy", "round-robin", "--backends", "1", "--add-backends", "2", "--add-after", after)
 	}
-	if early, late := run("0s"), run("1h"); early.Backends != 3 || early.ServedCoV != 0 || late.MaxMeanComputed != 3 {
+	if early, late := run("0s"), run("1h"); early.Backends != 3 || early.ServedCoV != 0 || late.ServedCoV < 1.4 {
 		t.Errorf("added at once: %+v\nadded after the end: %+v", early, late)
 	}
 }
