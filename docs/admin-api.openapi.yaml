@@ -397,6 +397,8 @@ components:
         shared_context: { $ref: "#/components/schemas/SourcedInteger" }
         saves_slots: { type: boolean }
         prefill_tokens_per_s: { $ref: "#/components/schemas/SourcedInteger" }
+        answer_tokens: { $ref: "#/components/schemas/SourcedInteger" }
+        context_per_prefill_token: { $ref: "#/components/schemas/SourcedInteger" }
         loaded_models:
           type: object
           required: [value, from]

@@ -5,7 +5,7 @@ const (
 	defaultOutputTokens = 300
 	// outputMemory is over about how many answers their length is averaged. Lengths vary widely.
 	outputMemory = 128
-	// maxOutputTokens bounds what one answer may claim.
+	// maxOutputTokens is more than any answer has. A greater count is a fault of the engine.
 	maxOutputTokens = 1 << 18
 )
 
@@ -14,7 +14,7 @@ const (
 func (m *model) learnOutput(tokens, limit int64) {
 	cutOff := limit > 0 && tokens >= limit
 	if !cutOff || float64(limit) >= m.outputTokens.or(defaultOutputTokens) {
-		m.outputTokens.add(float64(min(tokens, maxOutputTokens)), outputMemory)
+		m.outputTokens.add(float64(tokens), outputMemory)
 	}
 }
 

@@ -61,6 +61,11 @@ type Capacity struct {
 	SavesSlots bool `json:"saves_slots,omitempty"`
 	// Prefill is the speed in prompt tokens a second. Only Router.Capacity sets it.
 	Prefill Sourced[int] `json:"prefill_tokens_per_s,omitzero"`
+	// AnswerTokens is the mean length of an answer. Only Router.Capacity sets it.
+	AnswerTokens Sourced[int] `json:"answer_tokens,omitzero"`
+	// ContextPerPrefill is how many tokens of context slow a step by the time of one prompt token. Only
+	// Router.Capacity sets it.
+	ContextPerPrefill Sourced[int] `json:"context_per_prefill_token,omitzero"`
 	// Loaded lists the models in memory. If it is unknown, all count as loaded.
 	Loaded Sourced[[]string] `json:"loaded_models,omitzero"`
 	// NoAutoload says that a request for any other model fails.
@@ -114,7 +119,7 @@ func (r *Router) slotsOf(b *Backend) Sourced[int] {
 	return slots
 }
 
-// Capacity returns the description of b that decisions go by, with the speed for one of its models.
+// Capacity returns the description of b that decisions go by, with the estimates for one of its models.
 func (r *Router) Capacity(b *Backend, model string) Capacity {
 	c := *b.described()
 	c.Tokens = b.cacheTokens()
@@ -126,5 +131,16 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 	m := r.models.get(model)
 	speed := m.prefillSpeed()
 	c.Prefill = Count(int(speed.Value*b.Speed()/m.bytesPerToken()), speed.From)
+	c.AnswerTokens = roundedCount(m.outputTokens.or(defaultOutputTokens), m.outputTokens.known.Load())
+	c.ContextPerPrefill = roundedCount(1/m.step.contextShare(speed.Value), m.step.fit.Load() != nil)
 	return c
+}
+
+// roundedCount is an estimate as a count of at least 1.
+func roundedCount(estimate float64, learned bool) Sourced[int] {
+	n := max(int(math.Round(estimate)), 1)
+	if learned {
+		return Count(n, FromTraffic)
+	}
+	return Count(n, FromDefault)
 }

@@ -13,19 +13,18 @@ const (
 	turnMemory = 128
 )
 
-// ownRequest is what a request like this one adds to a backend's decodeCost. A move for less than that
-// would only turn the difference around.
+// ownRequest is what a request like this one adds to a backend's decodeCost.
 func (d *decodePrices) ownRequest() float64 { return 2 * d.perByte * d.context }
 
 // addLaterTurns charges a known session for the steps of its later turns. A backend counts as better
 // only as far as both its running requests and its resident sessions show: the first vary by chance,
-// and the second include sessions that have ended.
+// and the second include sessions that have ended. Half a request of either is no reason to move.
 func (q *selection) addLaterTurns(m *model) {
 	home, d := q.hint.backend, &q.decode
 	if !q.continuesSession() {
 		return
 	}
-	running := q.decodeCost(home) - d.ownRequest()
+	running := q.decodeCost(home) - d.ownRequest()/2
 	turns := m.laterTurns(q.req.Session)
 	if running <= 0 || turns == 0 {
 		return
@@ -36,7 +35,7 @@ func (q *selection) addLaterTurns(m *model) {
 		r := q.residentsOf(i)
 		return perByte * q.states[i].slowness * (r.Bytes + r.Sessions*d.context)
 	}
-	resident := residentCost(home) - d.ownRequest()
+	resident := residentCost(home) - perByte*d.context
 	gain := func(i int) float64 { return turns * max(min(running-q.decodeCost(i), resident-residentCost(i)), 0) }
 	most := 0.0
 	for i := 0; resident > 0 && i < len(q.states); i++ {

@@ -60,6 +60,21 @@ func TestSessionsMoveToAddedBackendsAndStay(t *testing.T) {
 	}
 }
 
+func TestTwoSessionsOnOneBackendPartForAnIdleOne(t *testing.T) {
+	g := newRig(t, 2, nil)
+	g.members[1].SetStanding(Starting)
+	g.generate(request(cbr.Bootstrap, "a question"), 1000)
+	a := g.startAgents(2)
+	g.members[1].SetStanding(Available)
+	moves := 0
+	for range 60 {
+		moves += a.round()
+	}
+	if got := g.running(); got[0] != 1 || moves != 1 {
+		t.Errorf("the sessions run as %v after %d moves, want one on each after one move", got, moves)
+	}
+}
+
 func TestSessionStaysUnlessRequestsAndSessionsBothDiffer(t *testing.T) {
 	for name, disturb := range map[string]func(*agents){
 		"a passing burst": func(a *agents) { a.tickets[0].Backend.SetBypass(5) },

@@ -87,10 +87,10 @@ type Candidate struct {
 	Terms CostTerms `json:"terms,omitzero"`
 }
 
-// CostTerms are the parts of a candidate's cost. Each is a time, given as the bytes of CBR that the
-// model prefills in that time.
+// CostTerms are the parts of a candidate's cost. Each is a weighted time, given as the bytes of CBR
+// that the model prefills in that time.
 type CostTerms struct {
-	// Queue is the wait for other requests' prefill, for a slot, and for room in the cache.
+	// Queue is the wait for other requests' prefill, and for a slot.
 	Queue float64 `json:"queue,omitempty"`
 	// Prefill is the request's own novel work, with the delay that it causes to others.
 	Prefill float64 `json:"prefill,omitempty"`

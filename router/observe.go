@@ -85,8 +85,12 @@ func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
 }
 
 // ObserveOutput tells how many tokens a whole, successful answer had in each of its choices. Pass an
-// estimate if the engine reported none. Call it as the answer ends, before Close.
+// estimate if the engine reported none. Call it as the answer ends, before Close. It ignores a count
+// above 262,144.
 func (t *Ticket) ObserveOutput(tokens int64) {
+	if tokens > maxOutputTokens {
+		return
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.timing.outputTokens = tokens

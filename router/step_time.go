@@ -73,10 +73,14 @@ const (
 	ofSeconds
 )
 
-// add learns from one answer. prefillRate is the best known speed, in bytes of CBR a second.
-func (s *stepTime) add(sample stepSample, prefillRate float64) {
+// add learns from one answer. prefill is the best known speed, in bytes of CBR a second.
+func (s *stepTime) add(sample stepSample, prefill Sourced[float64]) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	prefillRate := prefill.Value
+	if prefill.From == FromDefault && s.weight > 0 { // a fast engine: guess that prefill takes half the time
+		prefillRate = max(prefillRate, 2*s.mean[ofPrefill]/s.mean[ofSeconds])
+	}
 	w := sample.weight(prefillRate)
 	keep := 1 - w/stepMemory
 	w *= s.credibility(sample)
@@ -125,7 +129,8 @@ func (s *stepTime) solve(prefillRate float64) *stepFit {
 	perContext, perPrefill := (d*u-b*v)/determinant, (a*v-b*u)/determinant
 
 	fit := &stepFit{perContext: min(perContext, step/s.mean[ofContexts]), perPrefill: perPrefill}
-	if standardError := stepNoise * step * math.Sqrt(a/determinant); perPrefill > 3*standardError {
+	outweighsGuess := determinant/a > 2*trustPrefill
+	if standardError := stepNoise * step * math.Sqrt(a/determinant); outweighsGuess && perPrefill > 3*standardError {
 		fit.prefillRate = 1 / perPrefill
 	}
 	return fit

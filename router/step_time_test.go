@@ -50,7 +50,7 @@ func TestStepTimeIsLearned(t *testing.T) {
 			if c.disturb != nil {
 				c.disturb(r, &s)
 			}
-			fit.add(s, defaultPrefillRate)
+			fit.add(s, Sourced[float64]{defaultPrefillRate, FromTraffic})
 		}
 		want := c.engine.perContext / c.engine.perPrefill
 		if got := fit.contextShare(1 / c.engine.perPrefill); !within(got, want, 0.25) {
@@ -62,7 +62,7 @@ func TestStepTimeIsLearned(t *testing.T) {
 func TestStepTimeKeepsItsDefaultWhileBatchesAreAlike(t *testing.T) {
 	var fit stepTime
 	for range 100 {
-		fit.add(stepSample{tokens: 200, seconds: 0.05, contexts: 1e5}, defaultPrefillRate)
+		fit.add(stepSample{tokens: 200, seconds: 0.05, contexts: 1e5}, Sourced[float64]{defaultPrefillRate, FromTraffic})
 	}
 	if got := fit.contextShare(defaultPrefillRate); !within(got, defaultContextShare, 0.01) || fit.fit.Load().prefillRate != 0 {
 		t.Errorf("the share is %v and the fit %+v, want the defaults", got, fit.fit.Load())
@@ -74,7 +74,7 @@ func TestStepTimeFollowsAnEngineThatBecameSlower(t *testing.T) {
 	slower := steps{2 * gpuSteps.base, 3 * gpuSteps.perContext, gpuSteps.perPrefill}
 	for _, engine := range []steps{gpuSteps, slower} {
 		for range 5000 {
-			fit.add(engine.sample(r, 1e6), 1/engine.perPrefill)
+			fit.add(engine.sample(r, 1e6), Sourced[float64]{1 / engine.perPrefill, FromTraffic})
 		}
 	}
 	if got := fit.fit.Load().perContext; !within(got, slower.perContext, 0.25) {
@@ -85,7 +85,7 @@ func TestStepTimeFollowsAnEngineThatBecameSlower(t *testing.T) {
 func TestContextsNeverCountNothing(t *testing.T) {
 	r, fit := rand.New(rand.NewPCG(1, 2)), new(stepTime)
 	for range 500 {
-		fit.add(steps{0.05, -2e-8, 0}.sample(r, 1e6), defaultPrefillRate)
+		fit.add(steps{0.05, -2e-8, 0}.sample(r, 1e6), Sourced[float64]{defaultPrefillRate, FromTraffic})
 	}
 	if got := fit.contextShare(defaultPrefillRate); got != minContextShare {
 		t.Errorf("the share is %v, want %v", got, minContextShare)

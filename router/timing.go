@@ -131,11 +131,11 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 	if start.slowness != t.Backend.slowness() { // a slow start is no true speed
 		return
 	}
-	steps := float64(min(start.outputTokens, maxOutputTokens) - 1)
+	steps := float64(start.outputTokens - 1)
 	t.model.step.add(stepSample{
 		tokens:   steps,
 		seconds:  took.Seconds() / start.slowness / steps,
 		prefill:  float64(max(prefill, 0)) / steps,
 		contexts: contextSeconds / (now - start.routed).Seconds(),
-	}, t.model.prefillSpeed().Value)
+	}, t.model.prefillSpeed())
 }

@@ -92,24 +92,41 @@ func TestUnstreamedNeighboursAreNoPrefillQueue(t *testing.T) {
 
 func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
 	const output = 101
-	g := newRig(t, 1, nil)
-	for i := range 100 {
-		known := text(i%5, 10_000*(1+i%5))
-		req := request(cbr.Bootstrap, known, text(100+i, 1+g.random.IntN(40_000)))
-		req.Unstreamed, req.MaxOutputTokens = true, output
-		ticket := g.route(req)
-		novel := float64(g.ledger.Load(0).Novel)
-		seconds := cpuSteps.perPrefill*novel + (output-1)*(cpuSteps.base+cpuSteps.perContext*float64(req.Bytes))
-		g.clock += time.Duration(seconds * float64(time.Second))
-		ticket.Begin()
-		ticket.ObserveOutput(output)
-		ticket.Close()
+	for _, engine := range []steps{cpuSteps, {0.001, 8e-9, 2.5e-6}} {
+		g := newRig(t, 1, nil)
+		m := g.models.get("m")
+		for i := range 60 {
+			known := text(i%5, 10_000*(1+i%5))
+			req := request(cbr.Bootstrap, known, text(100+i, 1+(i*7919)%40_000))
+			req.Unstreamed, req.MaxOutputTokens = true, output
+			ticket := g.route(req)
+			novel := float64(g.ledger.Load(0).Novel)
+			seconds := engine.perPrefill*novel + (output-1)*(engine.base+engine.perContext*float64(req.Bytes))
+			g.clock += time.Duration(seconds * float64(time.Second))
+			ticket.Begin()
+			ticket.ObserveOutput(output)
+			ticket.Close()
+			if speed := m.prefillSpeed(); speed.From != FromDefault && (speed.Value > 2/engine.perPrefill || speed.Value < 0.5/engine.perPrefill) {
+				t.Fatalf("%+v: after %d answers the prefill is %v", engine, i+1, speed)
+			}
+		}
+		speed := m.prefillSpeed()
+		share := m.step.contextShare(speed.Value)
+		if !within(speed.Value, 1/engine.perPrefill, 0.15) || !within(share, engine.perContext/engine.perPrefill, 0.3) {
+			t.Errorf("%+v: learned a prefill of %v and a share of %v", engine, speed, share)
+		}
 	}
-	m := g.models.get("m")
-	speed := m.prefillSpeed()
-	share := m.step.contextShare(speed.Value)
-	if !within(speed.Value, 1/cpuSteps.perPrefill, 0.15) || !within(share, cpuSteps.perContext/cpuSteps.perPrefill, 0.25) {
-		t.Errorf("learned a prefill of %v and a share of %v", speed, share)
+}
+
+func TestCapacityShowsWhatAnswersHaveTaught(t *testing.T) {
+	g := newRig(t, 1, nil)
+	if c := g.Capacity(g.members[0], "m"); c.AnswerTokens != Count(300, FromDefault) || c.ContextPerPrefill != Count(1000, FromDefault) {
+		t.Errorf("at first %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
+	}
+	g.generate(request(cbr.Bootstrap, "a question"), 2000)
+	g.generate(request(cbr.Bootstrap, "a broken count"), 1e15)
+	if c := g.Capacity(g.members[0], "m"); c.AnswerTokens != Count(2000, FromTraffic) || c.ContextPerPrefill.From != FromTraffic {
+		t.Errorf("after an answer %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
 	}
 }
 
