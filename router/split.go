@@ -31,8 +31,8 @@ type SplitConfig struct {
 	// Overhead is what the second request and the handshake take. Default 40 ms.
 	Overhead time.Duration
 	// Stall is how much of a prefill's time counts for each answer that the same engine is
-	// writing, and that pauses for it. At 0 only first tokens matter; far above 0.2 prefill
-	// engines queue up while the others could help. Default 0.05.
+	// writing, and that pauses for it. At 0 only first tokens matter; far above 0.3 prefill
+	// engines queue up while the others could help. Default 0.2.
 	Stall float64
 	// MaxPrefill is the longest expected time of a prefill leg, its queue included. The proxy
 	// discards a leg that outlasts most of the engine's lease, and the prompt is then computed
@@ -42,7 +42,7 @@ type SplitConfig struct {
 
 // DefaultSplit splits where the cost says so.
 func DefaultSplit() SplitConfig {
-	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, Stall: 0.05, MaxPrefill: 15 * time.Second}
+	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, Stall: 0.2, MaxPrefill: 15 * time.Second}
 }
 
 func (c *SplitConfig) validate() error {
