@@ -18,7 +18,7 @@ type CostConfig struct {
 	NovelFactor float64
 	// Busy is what one novel byte costs more for each request that the eligible backends run on
 	// average: a busy fleet has no time to compute a prompt twice. At 0 conversations give up their cache
-	// for chance differences of load; far above 0.5 they stay on overloaded backends. Default 0.3.
+	// for chance differences of load; far above 1 they stay on overloaded backends. Default 0.45.
 	Busy float64
 	// Interference is how much the time counts that running requests lose to each other, against the same
 	// time before a first token: by stalls during a prefill, and by slower steps. At 0 long answers behind one
@@ -83,10 +83,10 @@ type CostConfig struct {
 
 // DefaultCost are the constants that the defaults use: good on all workloads of bench/study,
 // not the best on any. The optimum is flat: with Interference from 0.2 to 0.4 and Busy from 0.15
-// to 0.4, the recorded agents' mean time to the last token differs by about 1 %.
+// to 0.45, the recorded agents' mean time to the last token differs by about 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
-		NovelFactor: 4, Busy: 0.3, Interference: 0.25, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Slow: 0.05, CrossZone: 4096,
+		NovelFactor: 4, Busy: 0.45, Interference: 0.25, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Slow: 0.05, CrossZone: 4096,
 		Resume: 0.25, Resident: 0.1, Occupied: 1.25, SlotWait: 0.5,
 	}
 }
@@ -116,8 +116,9 @@ func (c *CostConfig) validate() error {
 //	Queue    the backend's novel-block load, and SlotWait times the wait for a slot (engine_queue.go)
 //	Prefill  the novel work, as below; Interference times the answers that it stalls; Slow on a slow backend
 //	Decode   ActiveBytes for each request, and Interference times the shared steps (cost_decode.go)
-//	Session  Move for leaving the last turn's backend; Resume, Resident and Occupied (cost_session.go);
-//	         the steps of later turns (cost_later.go); slots that are overwritten (cost_slots.go)
+//	Session  Move and a chance difference of Decode for leaving the last turn's backend; Resume,
+//	         Resident and Occupied (cost_session.go); the steps of later turns (cost_later.go); slots that
+//	         are overwritten (cost_slots.go)
 //	Loading  a model or an adapter that is not in memory (loading.go, adapter.go)
 //	Zone     CrossZone
 //
@@ -146,6 +147,7 @@ func (p costPolicy) order(q *selection) {
 	q.correctForThrashing()
 	// A backend that holds more than the shared prefix served the turn before.
 	own := q.req.Phase == cbr.FollowUp && q.longest > q.discount.sharedBytes
+	move := p.c.Move + q.chanceDifference()
 	gains := copyGains{sharers: q.copySharers(), perSharer: q.gainPerSharer()}
 	q.terms = q.terms[:0]
 	for i := range q.states {
@@ -155,7 +157,7 @@ func (p costPolicy) order(q *selection) {
 			queue = p.c.SlotWait * q.slotWait(i, m)
 		}
 		if own && held < q.longest {
-			session = p.c.Move
+			session = move
 		}
 		if f.remote {
 			zone = p.c.CrossZone

@@ -25,7 +25,7 @@ func (q *selection) addLaterTurns(m *model) {
 		return
 	}
 	running := q.decodeCost(home) - d.ownRequest()/2
-	turns := m.laterTurns(q.req.Session)
+	turns := min(m.laterTurns(q.req.Session), q.turnsSoFar()/2)
 	if running <= 0 || turns == 0 {
 		return
 	}
@@ -45,6 +45,16 @@ func (q *selection) addLaterTurns(m *model) {
 		q.charge(i, termSession, most-gain(i))
 	}
 }
+
+// turnsSoFar estimates the session's age from how much its last turn has added. It bounds the turns to come,
+// since all sessions seem endless to laterTurns while none starts.
+func (q *selection) turnsSoFar() float64 {
+	own := max(q.req.Bytes-q.discount.sharedBytes, 0)
+	return float64(own) / float64(max(q.req.Bytes-q.hint.lastBytes, 1))
+}
+
+// chanceDifference is by how much the decodeCost of two equal backends usually differs.
+func (q *selection) chanceDifference() float64 { return q.decode.perRequest * math.Sqrt(q.meanRunning) }
 
 // continuations is the share of a model's turns that continue a known session, for agents or for chats.
 func (m *model) continuations(s Session) *movingMean {

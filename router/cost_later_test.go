@@ -148,3 +148,31 @@ func TestAgentThatLostItsCacheAvoidsResidentSessions(t *testing.T) {
 		t.Errorf("it stayed on %s beside five sessions", at)
 	}
 }
+
+func TestYoungSessionCountsFewLaterTurns(t *testing.T) {
+	for lastTurn, wantMany := range map[int]bool{200: true, 72_000: false} {
+		g := newRig(t, 2, nil)
+		g.members[1].SetStanding(Starting)
+		a := g.startAgents(5)
+		for range 100 {
+			a.round()
+		}
+		g.members[1].SetStanding(Available)
+		a.tickets[0].Close()
+		terms := g.terms(agentRequest(1, cbr.FollowUp, append(a.turns[0], text(99, lastTurn))...))
+		if turns := terms[0].Session / terms[0].Decode; turns > 2 != wantMany {
+			t.Errorf("after a turn of %d bytes, about %.1f later turns count", lastTurn, turns)
+		}
+	}
+}
+
+func TestLeavingCostsMoreThanAChanceDifference(t *testing.T) {
+	g := newRig(t, 2, nil)
+	g.start(request(cbr.Bootstrap, text(1, 20_000)), g.members[0]).Close()
+	g.members[0].SetBypass(18)
+	g.members[1].SetBypass(14)
+	terms := g.terms(request(cbr.FollowUp, text(1, 20_000), text(2, 900)))
+	if gain := terms[0].Decode - terms[1].Decode; terms[1].Session < gain {
+		t.Errorf("leaving costs %v, and four of sixteen requests %v", terms[1].Session, gain)
+	}
+}

@@ -42,6 +42,8 @@ type sessionHint struct {
 	// expired is how many leading bytes that backend may still hold although the block
 	// map has forgotten them.
 	expired int64
+	// lastBytes is the length of the last turn's prompt, if that is known.
+	lastBytes int64
 	// pastTTL says that the last turn is older than any location.
 	pastTTL bool
 }
@@ -65,7 +67,7 @@ func (q *selection) findSession() {
 		q.hint.starts = q.hint.backend < 0 && (q.opensConversation() || q.req.Session.Agent && q.longest == 0)
 		return
 	}
-	q.hint = sessionHint{known: true, backend: i}
+	q.hint = sessionHint{known: true, backend: i, lastBytes: last.Bytes}
 	// Agents ask for a title before their first turn, under the same name.
 	q.hint.starts = q.opensConversation() && q.req.Bytes >= MinSessionBytes && last.Bytes < MinSessionBytes
 	// The KV index knows better. So does the block map within the TTL, unless the size of the
