@@ -86,8 +86,8 @@ type CostConfig struct {
 // to 0.45, the recorded agents' mean time to the last token differs by about 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
-		NovelFactor: 4, Busy: 0.45, Interference: 0.25, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1, Slow: 0.05, CrossZone: 4096,
-		Resume: 0.25, Resident: 0.1, Occupied: 1.25, SlotWait: 0.5,
+		NovelFactor: 4, Busy: 0.45, Interference: 0.25, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1,
+		Slow: 0.05, CrossZone: 4096, Resume: 0.25, Resident: 0.1, Occupied: 1.25, SlotWait: 0.5,
 	}
 }
 

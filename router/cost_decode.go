@@ -39,7 +39,7 @@ func (q *selection) readLoads() (all ledger.Batch) {
 	q.leastActive = math.MaxInt64
 	for i := range q.states {
 		f, load := &q.states[i], &q.loads[i]
-		f.active = load.Active + f.bypass
+		f.active = min(load.Active+f.bypass, maxRunning)
 		running += f.running()
 		q.leastActive = min(q.leastActive, f.active)
 		q.crowded = q.crowded || f.room > 0 && f.active > f.room

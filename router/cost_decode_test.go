@@ -158,3 +158,19 @@ func (g *rig) terms(req *Request) (terms []CostTerms) {
 	}
 	return terms
 }
+
+func TestAbsurdLoadsOfPeersLeaveCostsFinite(t *testing.T) {
+	g := newRig(t, 300, nil)
+	defer g.ledger.Drop(1)
+	for _, b := range g.members {
+		g.ledger.SetRole(b.Slot, ledger.Follower)
+		g.ledger.SetPeerBatch(1, b.Slot, ledger.Batch{Requests: 1, ContextBytes: math.MaxInt64}, 0)
+		g.ledger.SetPeerLoad(1, b.Slot, ledger.Load{Active: math.MaxInt64})
+	}
+	g.start(request(cbr.Bootstrap, text(1, 20_000)), g.members[0]).Close()
+	for _, terms := range g.terms(request(cbr.FollowUp, text(1, 20_000), text(2, 900))) {
+		if cost := terms.sum(); !(cost > 0) || math.IsInf(cost, 0) {
+			t.Fatalf("the terms are %+v", terms)
+		}
+	}
+}

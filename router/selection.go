@@ -47,10 +47,10 @@ type selection struct {
 	residents    []session.Residents
 	// slots and loads are those of the eligible. meanRunning and leastActive sum up their numbers of
 	// requests. Only readLoads sets them.
-	leastActive int64
 	slots       []state.Slot
 	loads       []ledger.BackendLoad
 	meanRunning float64
+	leastActive int64
 	// crowded says that one of them has more requests than its cache holds.
 	crowded bool
 	// thrashing says that held is less than what the block map has: see thrashing.go.

@@ -131,7 +131,8 @@ func (q *selection) planSplits(p policy) {
 		}
 		// Both ways compute the prompt once, so the decode engines' Busy does not count between them.
 		work := q.novelCost(int(candidate.Ref), copyGains{sharers: 1})
-		alone := work*cost.c.NovelFactor/max(q.discount.perByte, math.SmallestNonzeroFloat64) + c.Stall*novel*float64(q.states[candidate.Ref].active)
+		alone := work * cost.c.NovelFactor / max(q.discount.perByte, math.SmallestNonzeroFloat64)
+		alone += c.Stall * novel * float64(q.states[candidate.Ref].active)
 		if g != nil && role != RolePrefill && len(g.selection.eligible) > 0 {
 			handover := (c.Overhead.Seconds() + transferFactor*novel*secondsPerByte) * bytesPerSecond
 			s := split{group: g, maxScore: alone - handover}

@@ -6,6 +6,10 @@ import (
 	"kvca/state"
 )
 
+// maxContextBytes bounds what one hold and one peer's report may claim, so that the sum over all
+// backends can't overflow.
+const maxContextBytes = 1 << 40
+
 // Batch is the requests on one backend whose contexts are known. An engine reads all contexts of
 // its batch in every step. Nodes up to 0.3.0 tell no contexts, so Requests may be below Load.Active.
 type Batch struct {
@@ -56,7 +60,7 @@ func (l *Ledger) JoinBatch(id ID, contextBytes int64, now time.Duration) {
 		return
 	}
 	l.advanceTotals(n.slot, now)
-	n.contextBytes = min(max(contextBytes, 1), maxNovel)
+	n.contextBytes = min(max(contextBytes, 1), maxContextBytes)
 	t.holds[id] = n
 	l.addBatch(t, n.slot, n.batch())
 	l.markChanged(n.slot)
@@ -73,7 +77,7 @@ func (l *Ledger) SetPeerBatch(h Holder, s state.Slot, b Batch, now time.Duration
 	t := l.ensureHolder(h)
 	l.row(s)
 	l.advanceTotals(s, now)
-	b = Batch{min(max(b.Requests, 0), MaxHeld), min(max(b.ContextBytes, 0), maxReported)}
+	b = Batch{min(max(b.Requests, 0), MaxHeld), min(max(b.ContextBytes, 0), maxContextBytes)}
 	l.addBatch(t, s, b.minus(at(t.batches, s)))
 }
 
