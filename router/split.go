@@ -57,8 +57,9 @@ func (c *SplitConfig) validate() error {
 }
 
 // transferFactor is what a second of transfer costs beyond a second of waiting: like novel
-// work, it delays those behind it. At 1, a link of 1 GB/s makes first tokens 15 % later.
-const transferFactor = 3
+// work, it delays those behind it. At 3, transfers can queue on a link of 1 GB/s and double the
+// time to the first token.
+const transferFactor = 5
 
 // prefillGroup is the available prefill engines of one Transfer.
 type prefillGroup struct {
