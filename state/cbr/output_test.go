@@ -65,12 +65,14 @@ func TestMediaHaveTheirFixedRateWithoutACBR(t *testing.T) {
 		`"documents":{"content":[{"image_url":{"url":"https://x/1"}},{"video_url":"DATA"}]}`: 1024 + 4096,
 		`"messages":[[{"content":[{"input_audio":{"data":"DATA","format":"wav"}}]}]]`:        512,
 		`"input":[{"text":"a"},{"image":"DATA"}]`:                                            1024,
-		`"images":["DATA","DATA"]`:                                                           2048,
-		`"audio":[0.1,0.2,0.3]`:                                                              512,
-		`"ref_audio":"data:audio/wav;base64,DATA"`:                                           512,
-		`"input":["data:application/pdf;base64,DATA",{"file":{"file_data":"DATA"}}]`:         4096,
-		`"input":"data:image/png is a type DATA","images":[],"audio":false,"video":3`:        0,
-		`"documents":[{"document":"DATA"}],"input":[1,2]`:                                    0,
+
+		`"images":["DATA","DATA"]`:                 2048,
+		`"audio":[0.1,0.2,0.3]`:                    512,
+		`"ref_audio":"data:audio/wav;base64,DATA"`: 512,
+
+		`"input":["data:application/pdf;base64,DATA",{"file":{"file_data":"DATA"}}]`:  4096,
+		`"input":"data:image/png is a type DATA","images":[],"audio":false,"video":3`: 0,
+		`"documents":[{"document":"DATA"}],"input":[1,2]`:                             0,
 	} {
 		_, req := encoded(t, Other, `{"model":"m",`+strings.ReplaceAll(members, "DATA", strings.Repeat("A", 100_000))+`}`, nil)
 		if text := req.BytesWithMedia - tokens*bytesPerToken; req.Media != (tokens > 0) || text < 0 || text > 100 {
