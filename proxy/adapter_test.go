@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -35,6 +36,27 @@ func TestAdaptersStayOnTheEngineThatHasLoadedThem(t *testing.T) {
 					f.Fatalf("request %d got %v; the adapters are on %v", i, r, homes)
 				}
 			}
+		})
+	}
+}
+
+func TestUnloadedAdapterIsUnknown(t *testing.T) {
+	for owner, name := range map[string]string{"vllm": "sql", "sglang": "m:sql"} {
+		inBothDoors(t, owner, func(f *virtualFleet) {
+			list := func(cards string) http.HandlerFunc { return answersJSON(`{"data":[{"id":"m"}` + cards + `]}`) }
+			cards := fmt.Sprintf(`,{"id":"sql","parent":"m","owned_by":%q},{"id":"second"}`, owner)
+			a, b := f.addListing("a", `{"id":"m"}`+cards, chatAnswer), f.addListing("b", `{"id":"m"}`+cards, chatAnswer)
+			ask := func(model string) reply {
+				backend.ReadModels(f.pool.Backends())
+				return f.ask(chatPath, strings.Replace(chat("hi"), `"m"`, `"`+model+`"`, 1))
+			}
+			a.route("/v1/models", list(""))
+			f.want(ask(name), 200)
+			b.route("/v1/models", list(""))
+			f.want(ask(name), 404, "model_not_found")
+			f.want(ask("second"), 503, "no_backend") // a base model may come back
+			b.route("/v1/models", list(cards))
+			f.want(ask(name), 200)
 		})
 	}
 }

@@ -83,11 +83,25 @@ func (b *Backend) setCards(cards []ModelCard) (names, bases bool) {
 	bases = !slices.EqualFunc(b.engine.cards, cards, func(a, b ModelCard) bool {
 		return a.ID == b.ID && a.Parent == b.Parent && bytes.Equal(a.Extra["aliases"], b.Extra["aliases"])
 	})
-	b.engine.cards = cards
 	configured := len(b.config.Models) > 0
+	if !configured {
+		b.engine.forgetUnloadedAdapters(cards)
+	}
+	b.engine.cards = cards
 	b.mu.Unlock()
 	names = !configured && b.setModels(cardNames(cards))
 	return names, names || bases
+}
+
+// forgetUnloadedAdapters forgets the adapters that the engine's new list lacks. Unlike a base model, an
+// adapter does not come back by itself, so its clients are to get 404. b.mu is held.
+func (e *engineState) forgetUnloadedAdapters(cards []ModelCard) {
+	listed := distinct(cardNames(cards))
+	for _, c := range e.cards {
+		if _, stays := slices.BinarySearch(listed, c.ID); !stays && c.Parent != "" && c.Parent != c.ID {
+			delete(e.everServed, c.ID)
+		}
+	}
 }
 
 // isOtherEngine reports whether what the engine lists now comes from another engine
