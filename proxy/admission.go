@@ -142,7 +142,7 @@ func (x *admission) beginAttempt(b *backend.Backend) (out attempt.Request, err e
 		}
 	}
 	out.Header = x.query.WithRank(out.Header, b, out.Body)
-	return out, nil
+	return out, x.body.bookVariant(out.Body)
 }
 
 // releaseRequest releases the body, and the chain if it has been learned, since a stream may last for

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"kvca/proxy/internal/apierror"
@@ -54,30 +53,19 @@ func putBuffer(b *[]byte) {
 	}
 }
 
-// bodyBudget bounds the bytes that bodies take together.
-type bodyBudget struct {
-	limit int64
-	used  atomic.Int64
-}
-
-func (b *bodyBudget) reserve(n int64) bool {
-	if b.used.Add(n) <= b.limit {
-		return true
-	}
-	b.used.Add(-n)
-	return false
-}
-
-func (b *bodyBudget) release(n int64) { b.used.Add(-n) }
-
 // requestBody is one body that is being read or held.
 type requestBody struct {
-	data      []byte // what backends get; in buf unless it was edited
-	unspliced []byte // data before the model's name was replaced, if it was
+	data []byte // what backends get; in buf unless it was edited
 
-	buf    *[]byte
-	booked int64 // bytes of the budget
-	budget *bodyBudget
+	// clientModel is the model's name as the client wrote it, if data has another one at modelSpan.
+	clientModel []byte
+	modelSpan   [2]int
+
+	buf     *[]byte
+	booked  int64 // bytes of the budget for data
+	variant int64 // and for the form of it that one backend gets
+	working int64 // and for working copies
+	budget  *bodyBudget
 }
 
 // release frees the buffer and its share of the budget. The body must not be read afterwards. A
@@ -85,10 +73,26 @@ type requestBody struct {
 func (u *requestBody) release() {
 	if u.buf != nil {
 		putBuffer(u.buf)
-		u.buf = nil
 	}
-	u.budget.release(u.booked)
-	u.booked, u.data, u.unspliced = 0, nil, nil
+	u.releaseCopies()
+	u.budget.release(u.booked + u.variant)
+	*u = requestBody{budget: u.budget}
+}
+
+// bookCopies books n bytes for working copies, until releaseCopies or the next book. It returns 503 if
+// there is no room in time.
+func (u *requestBody) bookCopies(n int) error {
+	if !u.budget.reserveCopies(int64(n)) {
+		return u.budget.exhausted()
+	}
+	u.working = int64(n)
+	return nil
+}
+
+// releaseCopies ends what bookCopies has booked. A second call does nothing.
+func (u *requestBody) releaseCopies() {
+	u.budget.releaseCopies(u.working)
+	u.working = 0
 }
 
 // grow makes room for n bytes in all.
@@ -107,11 +111,24 @@ func (u *requestBody) grow(n int64) error {
 }
 
 // book sets the body's share of the budget to n bytes, or returns 503.
-func (u *requestBody) book(n int) error {
-	if !u.budget.reserve(int64(n) - u.booked) {
-		return apierror.Unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, its limit. Try again shortly.", u.budget.used.Load()))
+func (u *requestBody) book(n int) error { return u.resize(&u.booked, n) }
+
+// bookVariant books the body that the next attempt sends, unless that is data itself. It replaces that
+// of the attempt before, or returns 503.
+func (u *requestBody) bookVariant(sent []byte) error {
+	if len(sent) == 0 || &sent[0] == &u.data[0] {
+		return u.resize(&u.variant, 0)
 	}
-	u.booked = int64(n)
+	return u.resize(&u.variant, cap(sent))
+}
+
+// resize sets one of the body's shares to n bytes, or returns 503.
+func (u *requestBody) resize(share *int64, n int) error {
+	u.releaseCopies() // or it could wait for its own
+	if !u.budget.reserve(int64(n) - *share) {
+		return u.budget.exhausted()
+	}
+	*share = int64(n)
 	return nil
 }
 
@@ -126,6 +143,35 @@ func (u *requestBody) replace(b []byte) error {
 		u.buf = nil
 	}
 	return nil
+}
+
+// splice puts text in place of a span of the body. The error is a 503.
+func (u *requestBody) splice(span [2]int, text []byte) error {
+	size := len(u.data) - (span[1] - span[0]) + len(text)
+	if err := u.bookCopies(size); err != nil {
+		return err
+	}
+	edited := append(make([]byte, 0, size), u.data[:span[0]]...)
+	edited = append(edited, text...)
+	return u.replace(append(edited, u.data[span[1]:]...))
+}
+
+// replaceModel replaces the model's name at span, and changes no other byte. The error is a 503.
+func (u *requestBody) replaceModel(span [2]int, name []byte) error {
+	u.clientModel = bytes.Clone(u.data[span[0]:span[1]])
+	u.modelSpan = [2]int{span[0], span[0] + len(name)}
+	return u.splice(span, name)
+}
+
+// restoreModel undoes replaceModel, so that the body can be parsed for another model. The error is a 503.
+func (u *requestBody) restoreModel() error {
+	u.buf = nil // an attempt may still read it, so it must not return to the pool
+	name := u.clientModel
+	if name == nil {
+		return nil
+	}
+	u.clientModel = nil
+	return u.splice(u.modelSpan, name)
 }
 
 // maxReserveFactor limits a buffer to this multiple of the bytes received, whatever Content-Length

@@ -2,10 +2,16 @@ package proxy
 
 import (
 	"bytes"
+	"context"
 	"net/http"
 	"net/http/httptest"
 	"runtime"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"kvca/proxy/backend"
 )
 
 func TestALargeBodyTakesLittleMoreThanItsSize(t *testing.T) {
@@ -38,4 +44,85 @@ func TestALargeBodyTakesLittleMoreThanItsSize(t *testing.T) {
 			t.Errorf("%s: %d bytes stay booked", name, body.budget.used.Load())
 		}
 	}
+}
+
+func TestWorkingCopiesWaitForEachOtherAndBodiesAreRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &bodyBudget{limit: 100}
+		start := func(reserve func(int64) bool, n int64) <-chan bool {
+			done := make(chan bool, 1)
+			go func() { done <- reserve(n) }()
+			synctest.Wait()
+			return done
+		}
+		if !b.reserve(90) || !b.reserveCopies(60) {
+			t.Fatal("a full budget can't parse any of its bodies")
+		}
+		began := time.Now()
+		if b.reserve(11) || time.Since(began) > 0 {
+			t.Error("a body that has no room beside the others is not refused at once")
+		}
+		if b.reserveCopies(60) || time.Since(began) != maxCopyWait {
+			t.Errorf("a second copy beyond the limit was booked, or waited for %v", time.Since(began))
+		}
+		body := start(b.reserve, 10)
+		if len(body) > 0 {
+			t.Error("a body did not wait for the copy in its way")
+		}
+		if b.releaseCopies(60); !<-body || !b.reserveCopies(60) {
+			t.Fatal("no room after the copy's release")
+		}
+		copied := start(b.reserveCopies, 50)
+		if b.releaseCopies(60); !<-copied || b.used.Load() != 150 {
+			t.Errorf("%d bytes are booked, want 150", b.used.Load())
+		}
+	})
+}
+
+func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
+	const size = 3 << 20
+	padding := strings.Repeat("x", size)
+	form := "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nalias\r\n--b\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\n" + padding + "\r\n--b--\r\n"
+	for name, c := range map[string]struct{ path, kind, body string }{
+		"parsed":            {chatPath, "application/json", chat(padding)},
+		"by an alias":       {"/v1/embeddings", "application/json", `{"model":"alias","input":"` + padding + `"}`},
+		"a form's alias":    {"/v1/audio/transcriptions", "multipart/form-data; boundary=b", form},
+		"filtered, no JSON": {"/run", "text/plain", padding},
+	} {
+		inBothDoors(t, name, func(f *virtualFleet) {
+			budget := &f.proxy.budget
+			f.add("a", delayed(time.Minute, chatAnswer))
+			held := f.begin(c.path, c.body, "Content-Type", c.kind)
+			time.Sleep(time.Second)
+			if used := budget.used.Load(); used > size+1024 {
+				f.Errorf("a request that waits for its engine holds %d bytes, want at most its body's", used)
+			}
+			f.want(<-held, 200)
+			f.atRest()
+			others := budget.limit - size - 1024 // the body fits beside them, and no copy of it
+			budget.reserveCopies(others)
+			f.want(f.ask(c.path, c.body, "Content-Type", c.kind), 503, "gateway_busy")
+			budget.releaseCopies(others)
+		}, with(func(r *rigConfig) {
+			r.Aliases, r.Paths = map[string]string{"alias": "m"}, []string{"/run"}
+			if c.path == "/run" {
+				r.Steering.Strip = []string{"stripped"}
+			}
+		}))
+	}
+}
+
+func TestBodyWithoutTransferFieldsCountsBesideTheClients(t *testing.T) {
+	const size = 3 << 20
+	inVirtualFleet(t, "guarded", func(f *virtualFleet) {
+		f.start("a", delayed(time.Minute, chatAnswer)).route("/version", answersJSON(`{"version":"0.32.0"}`))
+		f.register(backend.Config{ID: "a", Role: "decode", KVTransfer: "nixl"})
+		f.must(f.pool.WaitReady(context.Background()))
+		held := f.begin(chatPath, `{"kv_transfer_params":{},`+chat(strings.Repeat("x", size))[1:])
+		time.Sleep(time.Second)
+		if used := f.proxy.budget.used.Load(); used < 2*size {
+			f.Errorf("%d bytes are booked for two bodies of %d", used, size)
+		}
+		f.want(<-held, 200)
+	})
 }

@@ -24,6 +24,10 @@ func (x *admission) filterBody() error {
 	if rules == nil && len(x.cfg.DropSystemLines) == 0 || len(x.body.data) == 0 || x.client.isForm() {
 		return nil // no engine parses a form as JSON
 	}
+	if err := x.body.bookCopies(2 * len(x.body.data)); err != nil { // one for the rules, one for the lines
+		return err
+	}
+	defer x.body.releaseCopies()
 	body, refused, err := rules.Apply(x.body.data)
 	switch {
 	case err != nil:

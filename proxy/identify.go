@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"hash/maphash"
 	"mime"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -105,7 +104,7 @@ func (r *routing) identifyBody() error {
 	}
 	if parsed.ClientModel != parsed.Model && parsed.ClientModel != "" { // an alias or a fallback
 		quoted, _ := json.Marshal(parsed.Model) // a string: can't fail
-		r.spliceModel(quoted)
+		return r.body.replaceModel(parsed.ModelSpan, quoted)
 	}
 	return nil
 }
@@ -138,6 +137,10 @@ var (
 
 // parse encodes the body and hashes its blocks.
 func (r *routing) parse() (cbr.Request, error) {
+	if err := r.body.bookCopies(cbr.ScratchBytes(r.body.data)); err != nil {
+		return cbr.Request{}, err
+	}
+	defer r.body.releaseCopies()
 	r.hasher.Reset(r.client.cfg.Key, r.blockSize)
 	parsed, err := r.parser.encoder.Encode(r.client.endpoint.cbr, r.body.data, r.parser.resolve, r.hasher)
 	r.parser.outline = r.parser.encoder.TakeOutline()
@@ -173,12 +176,6 @@ func (r *routing) hashPrompt() (hash uint64) {
 		return hash ^ r.request.Marks[n-1].Hash
 	}
 	return hash ^ maphash.Bytes(hashSeed, r.body.data[max(len(r.body.data)-2*r.blockSize, 0):])
-}
-
-// spliceModel replaces the model's name in the body, and changes no other byte.
-func (r *routing) spliceModel(name []byte) {
-	b, span := r.body, r.parsed.ModelSpan
-	b.unspliced, b.data = b.data, slices.Concat(b.data[:span[0]], name, b.data[span[1]:])
 }
 
 // identifyNonJSON handles a request whose body is empty or not JSON.

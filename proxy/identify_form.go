@@ -77,7 +77,7 @@ func (r *routing) identifyForm(boundary string) error {
 	parsed.Model, parsed.ClientModel, parsed.ModelSpan = model, name, spans[0]
 	r.setModel(parsed, work)
 	if name != model {
-		r.spliceModel([]byte(model))
+		return r.body.replaceModel(parsed.ModelSpan, []byte(model))
 	}
 	return nil
 }

@@ -49,8 +49,8 @@ func (x *admission) switchModel() error {
 	x.ticket.Close() // it refers to the old chain
 	x.closeQuery()
 	r.releaseChain()
-	if x.body.unspliced != nil {
-		x.body.data, x.body.unspliced = x.body.unspliced, nil
+	if err := x.body.restoreModel(); err != nil {
+		return err
 	}
 	detail := r.request.Detail
 	if err := x.identify(); err != nil {

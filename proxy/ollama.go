@@ -43,6 +43,10 @@ func (x *admission) listLoaded() (*localReply, error) {
 // acceptOldModelName lets /api/show name its model in "name".
 func (r *routing) acceptOldModelName() error {
 	if r.client.endpoint.path == "/api/show" {
+		if err := r.body.bookCopies(len(r.body.data)); err != nil {
+			return err
+		}
+		defer r.body.releaseCopies()
 		if moved := ollama.MoveNameToModel(r.body.data); moved != nil {
 			return r.body.replace(moved)
 		}

@@ -8,6 +8,7 @@ import (
 	"kvca/proxy/internal/split"
 	"kvca/proxy/kvtransfer"
 	"kvca/router"
+	"kvca/state/cbr"
 )
 
 // maySplit reports whether the model has prefill engines, and their protocols can split the request.
@@ -70,8 +71,12 @@ func (h splitHost) GuardedRequest() (out attempt.Request, release func(), err er
 	x := h.x
 	copies := &requestBody{budget: &x.p.budget}
 	out, err = x.caller.guardTransfers(&x.client, attempt.Request{Header: x.client.r.Header, Body: x.body.data})
+	size := len(out.Body)
+	if x.client.endpoint.cbr == cbr.Responses { // the legs are made from a copy with a new id
+		size *= 2
+	}
 	if err == nil {
-		err = copies.book(len(out.Body))
+		err = copies.book(size)
 	}
 	return out, copies.release, err
 }

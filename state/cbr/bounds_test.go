@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"unsafe"
 )
 
 // hostile are bodies made to hang or bloat a reader, with the fault they give, if
@@ -82,6 +83,27 @@ func TestHostileBodiesCostNoMoreThanTheirSize(t *testing.T) {
 				t.Errorf("%d bytes of CBR from %d", written, len(c.body))
 			}
 		})
+	}
+}
+
+func TestScratchBytesCoversWhatTheEncoderHolds(t *testing.T) {
+	bodies := map[string]string{
+		"type last": `{"model":"m","messages":[{"role":"user","content":[{"text":"` + strings.Repeat("x", 3<<20) + `","type":"text"}]}]}`,
+	}
+	for name, c := range hostile() {
+		if c.code == "" {
+			bodies[name] = c.body
+		}
+	}
+	for name, body := range bodies {
+		e, held := New(), 0
+		_, err := e.Encode(Chat, []byte(body), func(model string) (string, *Rules, error) {
+			held = cap(e.out) + cap(e.swap) + int(unsafe.Sizeof(member{}))*(cap(e.members)+cap(e.moved)) + int(unsafe.Sizeof(run{}))*cap(e.runs)
+			return model, nil, nil
+		}, io.Discard)
+		if estimate := ScratchBytes([]byte(body)); err != nil || held > estimate+64<<10 {
+			t.Errorf("%s: %d bytes held for a body of %d, estimated as %d: %v", name, held, len(body), estimate, err)
+		}
 	}
 }
 

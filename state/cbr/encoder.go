@@ -58,6 +58,16 @@ type Encoder struct {
 // "" if the body has none.
 type Resolve = func(model string) (string, *Rules, error)
 
+// scratchPerMember is the memory for locating and sorting one member of an object, in bytes, with the
+// room that its lists have to grow.
+const scratchPerMember = 56
+
+// ScratchBytes estimates the memory that Encode holds at most for a body: the encoded form, a second
+// one while members are sorted, and the lists of members.
+func ScratchBytes(body []byte) int {
+	return 2*len(body) + scratchPerMember*bytes.Count(body, []byte{':'})
+}
+
 // New makes an Encoder.
 func New() *Encoder { return new(Encoder) }
 

@@ -53,6 +53,7 @@ func (s *Splitter) sendInTurn(ctx context.Context, out attempt.Request) (o attem
 	}
 
 	l := s.newRankedLeg(s.host.Ticket().Prefill, out, t.id)
+	out.Body = nil // the decode leg's body takes its share of the body budget
 	limited, cancel := context.WithDeadline(ctx, t.deadline)
 	defer cancel()
 	s.prefills++
