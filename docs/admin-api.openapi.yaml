@@ -353,6 +353,17 @@ components:
               where: { type: string }
               requests: { type: integer }
               lost_tokens: { type: integer }
+        picker_refusals:
+          type: array
+          description: Why the endpoint picker has refused streams in the last 10 minutes.
+          items:
+            type: object
+            required: [reason, streams, from, message]
+            properties:
+              reason: { type: string, description: "no_path, wrong_mode, malformed, too_large, no_request or write_stalled." }
+              streams: { type: integer, description: Since the node started. }
+              from: { type: string, description: The data plane that sent the latest. }
+              message: { type: string }
         discovery: { type: array, items: { $ref: "#/components/schemas/DiscoverySource" } }
         not_ready: { type: string, description: What the node lacks that its peers have. }
     Member:

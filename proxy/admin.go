@@ -76,7 +76,7 @@ func (c *AdminConfig) nodeStatus() Status {
 	p, cfg := c.Proxy, c.Proxy.config()
 	s := Status{
 		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: c.Ready(), NotReady: c.lacksBackends(),
-		InFlight: p.InFlight(), PrefixChanges: p.prefixChanges.list(),
+		InFlight: p.InFlight(), PrefixChanges: p.prefixChanges.list(), PickerRefusals: p.pickerRefusals.list(),
 	}
 	s.Queue.Waiting = p.queueLength()
 	if c.Discovery != nil {

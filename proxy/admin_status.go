@@ -28,6 +28,8 @@ type Status struct {
 	Limits        []quota.Status   `json:"limits,omitempty"`
 	Queue         queueStatus      `json:"queue"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
+	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
+	PickerRefusals []PickerRefusal `json:"picker_refusals,omitempty"`
 	// Discovery has the node's discovery sources.
 	Discovery []state.SourceStatus `json:"discovery,omitempty"`
 	// NotReady says which of its peers' backends the node lacks, if that keeps it from being ready.

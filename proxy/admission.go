@@ -37,6 +37,9 @@ type admission struct {
 	opened    bool               // the answer's pauses are limited
 	job       *backgroundJob     // nil unless the ticket may outlast the request
 	begun     bool               // the router knows that the backend has begun its answer
+	// unknownSource says that the answer is not that of the ticket's backend, so it teaches nothing
+	// about a backend.
+	unknownSource bool
 
 	span   observe.Span   // nil without traces
 	result observe.Record // times and counts so far

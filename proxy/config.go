@@ -175,7 +175,7 @@ func (c *Config) Validate() error {
 		faults = append(faults, CheckPathPrefix(prefix))
 	}
 	for _, path := range c.Paths {
-		faults.Want(path != "" && path[0] == '/', "path %q: must begin with /", path)
+		faults = append(faults, CheckPath(path))
 	}
 	return errors.Join(faults...)
 }

@@ -31,12 +31,19 @@ type dataPlane struct {
 	picker  extproc.ExternalProcessorClient
 	engines http.RoundTripper
 	subset  any // the hint, nil for none
+	// routePrefix is the prefix that its route matches. Like Envoy up to 1.38, it cuts that many bytes off
+	// the path that the picker has left.
+	routePrefix string
+	// sendTo replaces the picked addresses, as Istio does for a pod that it does not know. It may be nil.
+	sendTo func(picked []string) []string
 }
 
 // behindDataPlane is inVirtualFleet for clients that reach engines through a data plane.
 func behindDataPlane(t *testing.T, name string, test func(*virtualFleet, *dataPlane), options ...rigOption) {
 	inVirtualFleet(t, name, func(f *virtualFleet) {
-		server, err := picker.New(picker.Config{Pick: f.proxy.Pick, Ready: f.proxy.Ready, WriteIdle: func() time.Duration { return time.Minute }})
+		server, err := picker.New(picker.Config{
+			Pick: f.proxy.Pick, Refused: f.proxy.NoteRefusedStream, Ready: f.proxy.Ready, WriteIdle: func() time.Duration { return time.Minute },
+		})
 		f.must(err)
 		defer server.Close()
 		go server.Serve(f.listen("picker"))
@@ -128,8 +135,15 @@ func (d *dataPlane) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // forward sends the request to an engine, and the engine's response to the picker.
 func (d *dataPlane) forward(stream pickerStream, r *http.Request, body []byte, responses chan<- *http.Response) {
 	addresses := strings.Split(r.Header.Get(destinationHeader), ",")
+	if d.sendTo != nil {
+		addresses = d.sendTo(addresses)
+	}
+	target := r.Header[":path"][0]
+	if strings.HasPrefix(r.RequestURI, d.routePrefix) {
+		target = target[len(d.routePrefix):]
+	}
 	for i, address := range addresses {
-		out, _ := http.NewRequestWithContext(r.Context(), r.Method, "http://"+address+r.Header[":path"][0], bytes.NewReader(body))
+		out, _ := http.NewRequestWithContext(r.Context(), r.Method, "http://"+address+target, bytes.NewReader(body))
 		out.Header = r.Header.Clone()
 		maps.DeleteFunc(out.Header, func(name string, _ []string) bool { return name[0] == ':' })
 		resp, err := d.engines.RoundTrip(out)

@@ -1,7 +1,9 @@
 package proxy
 
 import (
+	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"kvca/proxy/internal/answer"
@@ -130,6 +132,21 @@ func passThrough(path string) *endpoint {
 		e.command, e.local = &command, (*admission).serveCommand
 	}
 	return e
+}
+
+// CheckPath reports why a text can't be one of Config.Paths: no request would ever reach an engine by it.
+func CheckPath(path string) error {
+	switch {
+	case !strings.HasPrefix(path, "/") || strings.ContainsFunc(path, func(r rune) bool { return r <= ' ' || r == '?' || r == '#' }):
+		return fmt.Errorf("%q is not a path: want one such as /v1/audio/transcriptions", path)
+	case strings.ContainsAny(path, "*{}<>") || strings.Contains(path, "/:"):
+		return fmt.Errorf("%q is a pattern, but paths are compared exactly: list each path; those with an id in them, such as a video job's, are not supported", path)
+	case strings.Contains(path, "%"):
+		return fmt.Errorf("%q is encoded, but paths are compared after decoding: write the characters themselves", path)
+	case slices.Contains(reservedPaths, path):
+		return fmt.Errorf("%q is the gateway's own health check and never reaches an engine: want the engine's, such as /health", path)
+	}
+	return nil
 }
 
 const responsesPrefix = "/v1/responses/"

@@ -17,6 +17,11 @@ import (
 // noteOutcome tells the pool and the trace what an attempt's status, or the lack of one, shows.
 func (x *admission) noteOutcome(o *attempt.Outcome) {
 	o.Refused = o.Response != nil && x.noteRefusal(o.Source, o.Response)
+	x.noteFailure(o)
+}
+
+// noteFailure is the part of noteOutcome that does not look at the response.
+func (x *admission) noteFailure(o *attempt.Outcome) {
 	o.EndSpan(x.span)
 	if o.Failure != backend.NoFailure && (o.Err == nil || x.client.r.Context().Err() == nil) {
 		o.Source.ReportEnd(o.Failure, x.routing.origin())
@@ -41,6 +46,10 @@ func (x *admission) noteHeaders(a *answer.Scanner) {
 
 // noteResponseID remembers where a response is stored, before the client gets its id.
 func (x *admission) noteResponseID(id string) {
+	if x.unknownSource {
+		x.p.responses.Put(id, "", x.caller.name())
+		return
+	}
 	x.p.responses.Put(id, x.ticket.Backend.ID, x.caller.name())
 	if x.routing.parsed.Background && x.client.endpoint.computes {
 		x.holdJob(id)
@@ -48,8 +57,13 @@ func (x *admission) noteResponseID(id string) {
 }
 
 // noteOutput tells the router and the pool once the backend has begun a successful response. It limits
-// the answer's pauses from its opening on, where the limit on the first output ends.
+// the answer's pauses from its opening on, where the limit on the first output ends. An error event in
+// place of the first output is a refusal.
 func (x *admission) noteOutput(o *attempt.Outcome) {
+	if !x.begun && o.Cause == backend.UnknownCause {
+		o.Cause = o.Answer.Cause
+		x.noteCause(o)
+	}
 	if !x.opened && o.Answer.Opened() {
 		x.opened = true
 		backend.LimitPauses(o.RawBody, x.cfg.StreamIdle)
@@ -60,7 +74,7 @@ func (x *admission) noteOutput(o *attempt.Outcome) {
 	x.begun = true
 	x.result.FirstByte = time.Since(x.result.Began)
 	x.ticket.Begin()
-	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
+	if b := x.servingBackend(); b != nil {
 		b.ReportBegin()
 	}
 }
@@ -107,9 +121,17 @@ func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 	return nil
 }
 
+// servingBackend is the backend whose answer the client gets; nil if that is unknown or removed.
+func (x *admission) servingBackend() *backend.Backend {
+	if x.unknownSource {
+		return nil
+	}
+	return x.p.pool.Of(x.ticket.Backend)
+}
+
 // reportToBreaker tells the breaker of the ticket's backend how the request went.
 func (x *admission) reportToBreaker(f backend.Failure) {
-	if b := x.p.pool.Of(x.ticket.Backend); b != nil {
+	if b := x.servingBackend(); b != nil {
 		b.ReportEnd(f, x.routing.origin())
 	}
 }
@@ -137,7 +159,7 @@ func (x *admission) learnUsage(a *answer.Scanner) {
 	}
 	x.result.PromptTokens, x.result.CachedTokens, x.result.OutputTokens = u.Prompt, u.Cached, u.Completion
 	x.p.metrics.usage(model, u)
-	if !x.isMeasuredBy(a) {
+	if !x.isMeasuredBy(a) || x.unknownSource {
 		return
 	}
 	if a.DecodeLeg { // the cached tokens are not this engine's

@@ -41,18 +41,29 @@ func (c *client) checkOperator() error {
 
 // serveWorkerRoute passes the request to the admin API, which changes the fleet on all nodes.
 func (x *admission) serveWorkerRoute() (*localReply, error) {
-	admin, c := x.p.admin.Load(), &x.client
-	if admin == nil {
-		return nil, apierror.Unavailable("starting", "The gateway's admin API is not open yet. Try again shortly.")
-	}
 	if err := x.readBody(); err != nil {
 		return nil, err
 	}
+	c := &x.client
 	r := c.r.WithContext(c.r.Context())
 	r.Body = io.NopCloser(bytes.NewReader(x.body.data))
-	recorder := replyRecorder{localReply{Status: http.StatusOK, Header: c.header}}
+	reply, err := x.p.askAdmin(r, c.header)
+	if err != nil {
+		return nil, err
+	}
+	return c.reply(reply.Status, "", reply.Body), nil
+}
+
+// askAdmin returns the admin API's answer to a request, with its headers added to header. The error is
+// a 503 while the node starts.
+func (p *Proxy) askAdmin(r *http.Request, header http.Header) (*localReply, error) {
+	admin := p.admin.Load()
+	if admin == nil {
+		return nil, apierror.Unavailable("starting", "The gateway's admin API is not open yet. Try again shortly.")
+	}
+	recorder := replyRecorder{localReply{Status: http.StatusOK, Header: header}}
 	(*admin).ServeHTTP(&recorder, r)
-	return c.reply(recorder.reply.Status, "", recorder.reply.Body), nil
+	return &recorder.reply, nil
 }
 
 // replyRecorder turns another handler's answer into a localReply.

@@ -5,8 +5,14 @@ import "strings"
 // maxGuessed is the longest path, in bytes, that suggestPath looks at.
 const maxGuessed = 256
 
+// VideoJobsPath creates jobs that are then asked for by their ids, which no endpoint routes.
+const VideoJobsPath = "/v1/videos"
+
 // pathHint is the advice in the error for an unknown path.
 func (c *activeConfig) pathHint(path string) string {
+	if rest, isJob := strings.CutPrefix(path, VideoJobsPath+"/"); isJob && rest != "" {
+		return "Video jobs can't be polled, downloaded or deleted through this gateway, which does not know their engines. Use a route that answers with the video, such as " + VideoJobsPath + "/sync (--path)."
+	}
 	if meant := c.suggestPath(path); meant != "" {
 		return "Did you mean " + meant + "?"
 	}

@@ -26,3 +26,25 @@ func TestAWrongPathIsAnsweredWithTheOneThatWasMeant(t *testing.T) {
 		}
 	}
 }
+
+func TestPollOfAVideoJobSaysThatItIsNotSupported(t *testing.T) {
+	g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{VideoJobsPath} }))
+	if text := g.expect(404, VideoJobsPath+"/video_1/content", ""); !strings.Contains(text, "Video jobs can't") {
+		t.Error(text)
+	}
+}
+
+func TestPathThatCanNeverMatchIsRefused(t *testing.T) {
+	for path, word := range map[string]string{
+		"v1/x": "not a path", "/x?y=1": "not a path", "/x#y": "not a path", "/x y": "not a path", "": "not a path",
+		"/v1/videos/*": "pattern", "/v1/videos/{id}": "pattern", "/v1/videos/:id": "pattern", "/v1/videos/<id>": "pattern",
+		"/a%2Fb": "encoded", "/healthz": "own health check", "/readyz": "own health check",
+		"/health": "", "/v1/models/m:predict": "", "/v1/videos/sync": "",
+	} {
+		cfg := DefaultConfig()
+		cfg.Paths = []string{path}
+		if err := cfg.Validate(); (err == nil) != (word == "") || err != nil && !strings.Contains(err.Error(), word) {
+			t.Errorf("%q: %v, want %q", path, err, word)
+		}
+	}
+}

@@ -21,12 +21,20 @@ type pick struct {
 	admission
 	plane   dataplane.Stream
 	started bool // the client's status has been sent
+	// routePath is the client's path if it has a prefix that the data plane's route removes, and else "".
+	routePath string
 }
 
 // Pick serves one request that a data plane carries, and returns when its response has ended. It is
 // for package picker.
 func (p *Proxy) Pick(r *http.Request, plane dataplane.Stream) {
-	x := &pick{plane: plane}
+	x := &pick{plane: plane, routePath: p.config().cutRoutePrefix(r.URL)}
+	if p.AnswersHealth(r.URL.Path) {
+		if reply, err := p.askAdmin(r, make(http.Header)); err == nil {
+			_ = plane.Reply(reply.Status, reply.Header, reply.Body) // a checker that is gone needs no answer
+			return
+		}
+	}
 	x.open(p, client{r: r, header: make(http.Header), upload: plane})
 	defer x.end()
 	if e := x.client.endpoint; e != nil && e.socket {
@@ -68,6 +76,9 @@ func (x *pick) forward(ctx context.Context) error {
 	offered := x.withFallbacks(b)
 	to := dataplane.Destination{Body: out.Body}
 	to.Target, to.Header = b.Outgoing(x.routing.target(), out.Header)
+	if x.routePath != "" { // Envoy up to 1.38 cuts the prefix's length off any path, and may abort
+		to.Target = ""
+	}
 	for _, b := range offered {
 		to.Addresses = append(to.Addresses, b.PlainAddress())
 	}
@@ -119,38 +130,6 @@ func (x *pick) withFallbacks(chosen *backend.Backend) []*backend.Backend {
 	return offered
 }
 
-// awaitResponse waits for the response's headers, and moves the ticket to the backend that sent them.
-func (x *pick) awaitResponse(ctx context.Context, offered []*backend.Backend) (o attempt.Outcome) {
-	b, wait := offered[0], ctx
-	if len(offered) == 1 { // else the data plane may have left a lost backend for the next
-		watch := b.Delegate(ctx)
-		defer watch.Close()
-		wait = watch.Context()
-	}
-	var served string
-	if o.Response, served, o.Err = x.plane.AwaitResponse(wait); o.Err == nil {
-		if i := slices.IndexFunc(offered, func(b *backend.Backend) bool { return b.PlainAddress() == served }); i > 0 {
-			b = offered[i]
-			x.moveTicket(ctx, b)
-		}
-		watch := b.Delegate(ctx) // ends with the body
-		watch.SetBody(o.Response, x.plane.ResponseBody(watch.Context()))
-	}
-	o.Classify(b)
-	x.noteOutcome(&o)
-	if o.Cause == backend.QueueFull {
-		b.ReportFullQueue(x.routing.credentialScope())
-	}
-	return o
-}
-
-// moveTicket books the request on the fallback that has served it.
-func (x *pick) moveTicket(ctx context.Context, b *backend.Backend) {
-	x.routing.request.Pin, x.routing.request.Tried = b.Facts(), nil
-	x.countAttempt()
-	_ = x.reroute(ctx) // if b has been removed, the closed ticket stays, and learns nothing
-}
-
 // passAnswer hands the response back chunk by chunk, and learns from it.
 func (x *pick) passAnswer(o *attempt.Outcome) error {
 	if backend.IsIncompleteError(o.Response) {
@@ -163,17 +142,11 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 	x.p.metrics.countFallback(x.routing.models.fallbackFor)
 	x.setAnswerHeader(o.Response.Header, a.Events)
 	err := x.plane.WriteHeader(x.client.header)
+	if err == nil {
+		err = x.passUntilOutput(o)
+	}
 	for err == nil && a.Err == nil {
-		a.Next()
-		if !x.begun {
-			x.result.FirstByte = time.Since(x.result.Began)
-			x.noteOutput(o)
-			x.releaseRequest()
-		}
-		if a.Err == nil {
-			err = x.plane.WriteBody(a.Chunk, false)
-			a.Chunk = nil
-		}
+		err = x.passChunk(o)
 	}
 	if x.noteClientLeft(a, err) {
 		return errClientGone
@@ -183,6 +156,40 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 		a.Chunk, last = slices.Concat(a.Chunk, a.ErrorEvent(fault, x.client.id)), a.Events
 	}
 	_ = x.plane.WriteBody(a.Chunk, last) // a client that is gone loses nothing
+	return nil
+}
+
+// passUntilOutput passes a stream on up to its first output, and ends it if that takes longer than
+// Config.FirstOutputTimeout. The error is that of a write.
+func (x *pick) passUntilOutput(o *attempt.Outcome) (err error) {
+	if x.routing.parsed.Background { // it goes on without its stream
+		return nil
+	}
+	a := o.Answer
+	inTime := a.LimitFirst(x.cfg.FirstOutputTimeout)
+	for err == nil && a.Err == nil && !a.Opened() && !a.Failed {
+		err = x.passChunk(o)
+	}
+	if !inTime() {
+		a.Err = attempt.ErrNoFirstOutput
+	}
+	return err
+}
+
+// passChunk hands back the chunk that was read last, and reads the next. The error is that of the write.
+func (x *pick) passChunk(o *attempt.Outcome) error {
+	a := o.Answer
+	if len(a.Chunk) > 0 {
+		if err := x.plane.WriteBody(a.Chunk, false); err != nil {
+			return err
+		}
+	}
+	a.Next()
+	if !x.begun {
+		x.result.FirstByte = time.Since(x.result.Began)
+		x.noteOutput(o)
+		x.releaseRequest()
+	}
 	return nil
 }
 

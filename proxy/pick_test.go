@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -11,10 +12,14 @@ import (
 
 	filter "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_proc/v3"
 	extproc "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	grpcstatus "google.golang.org/grpc/status"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/picker"
 )
 
 func TestPickerChoosesAddresses(t *testing.T) {
@@ -81,31 +86,34 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 	sized, short := requestHeaders(post, false), requestPiece(`{"model":"m"}`, false)
 	large := responsePiece(strings.Repeat("x", 2<<20), false)
 	for name, c := range map[string]struct {
-		sent script
-		code codes.Code
-		last string // in the error, or else in the last message
+		sent   script
+		code   codes.Code
+		last   string // in the error, or else in the last message
+		reason string // of a refusal
 	}{
-		"silence":                 {nil, codes.DeadlineExceeded, "no request_headers"},
-		"an empty message":        {script{{}}, codes.InvalidArgument, "an empty message"},
-		"a body first":            {script{body}, codes.InvalidArgument, "want request_headers"},
-		"no path":                 {script{requestHeaders(nil, true)}, codes.InvalidArgument, ":path"},
-		"another mode":            {script{buffered}, codes.InvalidArgument, "FULL_DUPLEX_STREAMED"},
-		"headers twice":           {script{head, head}, codes.InvalidArgument, "want request_body"},
-		"a body behind its end":   {script{head, body, body}, codes.InvalidArgument, "want response_headers"},
-		"more than its length":    {script{sized, short, body}, codes.InvalidArgument, "content-length"},
-		"no status":               {script{head, body, responseHeaders("fine", nil, true)}, codes.InvalidArgument, ":status"},
-		"two responses":           {script{head, body, ok, ok}, codes.InvalidArgument, "want response_body"},
-		"closed in the upload":    {script{head, nil}, codes.Canceled, "closed"},
-		"closed in the answer":    {script{head, body, ok, nil}, codes.Canceled, "closed"},
-		"nothing is taken":        {script{head, body, ok, large}, codes.DeadlineExceeded, "--write-idle"},
-		"an upload that stalls":   {script{head, short}, codes.OK, "upload_timeout"},
-		"the data plane's answer": {script{head, responseHeaders("408", nil, true)}, codes.OK, ""},
+		"silence":                 {nil, codes.DeadlineExceeded, "no request_headers", "no_request"},
+		"an empty message":        {script{{}}, codes.InvalidArgument, "an empty message", "malformed"},
+		"a body first":            {script{body}, codes.InvalidArgument, "want request_headers", "malformed"},
+		"no path":                 {script{requestHeaders(nil, true)}, codes.InvalidArgument, ":path", "no_path"},
+		"NGINX Gateway Fabric":    {script{requestHeaders(http.Header{"Content-Type": {"application/json"}}, false), body, nil}, codes.InvalidArgument, "NGINX", "no_path"},
+		"a piece of 41 MiB":       {script{head, requestPiece(strings.Repeat("x", 41<<20), true)}, codes.ResourceExhausted, "", "too_large"},
+		"another mode":            {script{buffered}, codes.InvalidArgument, "FULL_DUPLEX_STREAMED", "wrong_mode"},
+		"headers twice":           {script{head, head}, codes.InvalidArgument, "want request_body", "malformed"},
+		"a body behind its end":   {script{head, body, body}, codes.InvalidArgument, "want response_headers", "malformed"},
+		"more than its length":    {script{sized, short, body}, codes.InvalidArgument, "content-length", "malformed"},
+		"no status":               {script{head, body, responseHeaders("fine", nil, true)}, codes.InvalidArgument, ":status", "malformed"},
+		"two responses":           {script{head, body, ok, ok}, codes.InvalidArgument, "want response_body", "malformed"},
+		"closed in the upload":    {script{head, nil}, codes.Canceled, "closed", ""},
+		"closed in the answer":    {script{head, body, ok, nil}, codes.Canceled, "closed", ""},
+		"nothing is taken":        {script{head, body, ok, large}, codes.DeadlineExceeded, "--write-idle", "write_stalled"},
+		"an upload that stalls":   {script{head, short}, codes.OK, "upload_timeout", ""},
+		"the data plane's answer": {script{head, responseHeaders("408", nil, true)}, codes.OK, "", ""},
 		"trailers": {script{
 			sized, short,
 			{Request: &extproc.ProcessingRequest_RequestTrailers{RequestTrailers: new(extproc.HttpTrailers)}},
 			ok, responsePiece("{}", false),
 			{Request: &extproc.ProcessingRequest_ResponseTrailers{ResponseTrailers: new(extproc.HttpTrailers)}},
-		}, codes.OK, "response_trailers"},
+		}, codes.OK, "response_trailers", ""},
 	} {
 		behindDataPlane(t, name, func(f *virtualFleet, plane *dataPlane) {
 			f.add("a", chatAnswer)
@@ -135,6 +143,62 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 			if code != c.code || !strings.Contains(last, c.last) {
 				f.Errorf("ended with %v, %.300q: want %v, %q", code, last, c.code, c.last)
 			}
+			f.wantRefusedStream(c.reason)
 		})
+	}
+}
+
+// wantRefusedStream checks that status, the log and the metric show one refused stream, or none for "".
+func (f *virtualFleet) wantRefusedStream(reason string) {
+	f.Helper()
+	admin := AdminConfig{Proxy: f.proxy}
+	listed, logged := admin.nodeStatus().PickerRefusals, strings.Contains(f.log.String(), "picker refused a stream")
+	if reason == "" {
+		if len(listed) > 0 || logged {
+			f.Errorf("status lists %v, and the log has %s: want no refusal", listed, f.log)
+		}
+		return
+	}
+	if len(listed) != 1 || listed[0].Reason != reason || listed[0].Streams != 1 || listed[0].From == "" || listed[0].Message == "" {
+		f.Errorf("status lists %v: want one stream with the reason %s", listed, reason)
+	}
+	if !logged || !strings.Contains(f.log.String(), "reason="+reason) {
+		f.Errorf("the log lacks the reason %s: %s", reason, f.log)
+	}
+	if counted := testutil.ToFloat64(f.proxy.pickerRefusals.streams.WithLabelValues(reason)); counted != 1 {
+		f.Errorf("the metric counts %v streams, want 1", counted)
+	}
+	time.Sleep(pickerRefusalTime)
+	if listed := admin.nodeStatus().PickerRefusals; len(listed) > 0 {
+		f.Errorf("status still lists %v", listed)
+	}
+}
+
+func TestPickerOnLoopbackRefusesForeignPages(t *testing.T) {
+	g := newRig(t, 1)
+	server, err := picker.New(picker.Config{Pick: g.proxy.Pick, WriteIdle: func() time.Duration { return time.Minute }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	go server.Serve(l)
+	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	for origin, want := range map[string]int{"https://evil.example": 403, "http://localhost:3000": 200} {
+		stream, err := extproc.NewExternalProcessorClient(conn).Process(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		stream.Send(requestHeaders(http.Header{":method": {"GET"}, ":path": {"/v1/models"}, "Origin": {origin}}, true))
+		if m, err := stream.Recv(); int(m.GetImmediateResponse().GetStatus().GetCode()) != want {
+			t.Errorf("%s: %v, %v: want status %d", origin, m, err, want)
+		}
 	}
 }

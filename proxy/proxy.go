@@ -30,6 +30,8 @@ type Proxy struct {
 	metrics           *metrics
 	splits            *split.Service
 	prefixChanges     *prefixChanges
+	pickerRefusals    *pickerRefusals
+	servedPaths       *servedPaths
 	inFlight          atomic.Int64
 	admin             atomic.Pointer[http.Handler] // nil until NewAdmin
 	installed, loaded ollama.List
@@ -44,6 +46,8 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: bodyBudget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
 	p.responses = stored.NewLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
+	p.pickerRefusals = newPickerRefusals(s.Logger, s.Registerer)
+	p.servedPaths = newServedPaths()
 	p.splits = split.NewService(s.Pool, s.Logger, s.Registerer)
 	p.installed.Path, p.loaded.Path = tagList.path, loadedList.path
 	p.current.Store(newActiveConfig(cfg))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/attempt"
 	"kvca/router"
 )
 
@@ -35,6 +36,18 @@ func (x *admission) noteRefusal(b *backend.Backend, resp *http.Response) bool {
 		b.ReportLoop()
 	}
 	return false
+}
+
+// noteCause makes later requests avoid an engine whose queue is full, or whose context is too short.
+// Call it once for an outcome's Cause.
+func (x *admission) noteCause(o *attempt.Outcome) {
+	switch {
+	case o.Source == nil:
+	case o.Cause == backend.QueueFull:
+		o.Source.ReportFullQueue(x.routing.credentialScope())
+	case o.Cause == backend.TooLong:
+		x.routing.avoidShortContext(o.Source.Facts())
+	}
 }
 
 // noteRefusedKey keeps requests with the same credentials from the backend for a while. It reports
@@ -67,11 +80,16 @@ func (r *routing) requireLongerContext(refusing *router.Backend) bool {
 	}
 	short := slices.DeleteFunc(slices.Clone(r.backends), func(b *router.Backend) bool { return r.contextLength(b) > length })
 	r.exclude(short...)
-	if !slices.Contains(r.request.Tried, refusing) {
-		return false
+	return slices.Contains(r.request.Tried, refusing)
+}
+
+// avoidShortContext keeps prompts that are clearly too long from a backend that has refused one, if
+// another has a longer context.
+func (r *routing) avoidShortContext(refusing *router.Backend) {
+	length := r.contextLength(refusing)
+	if length > 0 && slices.ContainsFunc(r.backends, func(b *router.Backend) bool { return r.contextLength(b) > length }) {
+		r.models.pool.Avoid(refusing, backend.Scope{LongPrompts: r.request.Model}, shortContextTime)
 	}
-	r.models.pool.Avoid(refusing, backend.Scope{LongPrompts: r.request.Model}, shortContextTime)
-	return true
 }
 
 // exceedsContext reports whether the prompt is clearly too long for b. The engine judges near cases.

@@ -66,9 +66,7 @@ func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, e
 	if o.Failure == backend.BrokenConnection && !x.client.endpoint.socket { // a handshake is no work
 		s.broken++
 	}
-	if o.Cause == backend.QueueFull {
-		o.Source.ReportFullQueue(x.routing.credentialScope())
-	}
+	x.noteCause(&o)
 	if !x.prepareRetry(&o, s) {
 		return false, x.respond(&o, s.refusal)
 	}

@@ -108,7 +108,7 @@ func healthOrder(b *proxy.BackendStatus) int {
 
 // notes returns the first few problems, for display below the tables.
 func (p *statusScreen) notes() []string {
-	notes := append(discoveryProblems(p.status), backendProblems(p.status)...)
+	notes := slices.Concat(discoveryProblems(p.status), pickerProblems(p.status), backendProblems(p.status))
 	for _, m := range p.status.Members {
 		if m.Differs != "" {
 			notes = append(notes, m.Name+" has other settings: "+m.Differs)

@@ -58,6 +58,7 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	}
 	fmt.Fprintln(w)
 	writeDiscovery(w, s)
+	writePicker(w, s)
 	writeCapacities(w, s)
 	writeRoles(w, s)
 	writeIndex(w, s)

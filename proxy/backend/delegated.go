@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"os"
 	"slices"
 )
 
@@ -62,6 +63,16 @@ func (b *Backend) Delegate(ctx context.Context) *Delegated {
 
 // Context ends with the cause ErrLost or ErrPaused when a wait for the backend is in vain.
 func (d *Delegated) Context() context.Context { return d.trip.ctx }
+
+// LimitHeaderWait returns a context for the wait for the response's headers. After
+// PoolConfig.HeaderTimeout, if that is set, it ends with an *Error as its cause.
+func (b *Backend) LimitHeaderWait(ctx context.Context) (context.Context, context.CancelFunc) {
+	limit := b.pool.config.HeaderTimeout
+	if limit <= 0 {
+		return ctx, func() {}
+	}
+	return context.WithTimeoutCause(ctx, limit, &Error{Backend: b.config.ID, Failure: HeaderTimeout, Err: os.ErrDeadlineExceeded})
+}
 
 // SetBody gives resp a body that behaves as one of Do. Reads of body must fail when Context ends.
 func (d *Delegated) SetBody(resp *http.Response, body io.Reader) {

@@ -2,6 +2,7 @@ package picker
 
 import (
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -48,8 +49,13 @@ func (s *stream) Allows(address string) bool {
 	return byAddress || byIP
 }
 
+// servedAddress returns the IP:PORT that has served a request, as netip writes it, or "" for none.
 func servedAddress(m *extproc.ProcessingRequest) string {
-	return metadataValue(m, balancerNamespace, servedKey).GetStringValue()
+	served, err := netip.ParseAddrPort(metadataValue(m, balancerNamespace, servedKey).GetStringValue())
+	if err != nil {
+		return ""
+	}
+	return netip.AddrPortFrom(served.Addr().Unmap(), served.Port()).String()
 }
 
 func destinationMetadata(addresses string) *structpb.Struct {

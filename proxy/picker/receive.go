@@ -12,7 +12,9 @@ import (
 
 	filter "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_proc/v3"
 	extproc "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 )
 
 // phase is the part of an exchange that a message belongs to. Trailers belong to their body.
@@ -65,6 +67,9 @@ func (s *stream) receive() {
 		switch {
 		case err == io.EOF:
 			s.end(errClosedEarly)
+		case status.Code(err) == codes.ResourceExhausted: // gRPC has ended the stream already
+			s.report(errTooLarge)
+			s.end(err)
 		case err != nil:
 			s.end(err)
 		case own == responseHeaders && !s.forwarded.Load(): // the data plane has answered by itself
@@ -85,15 +90,16 @@ func (s *stream) receive() {
 func checkMode(m *extproc.ProcessingRequest) error {
 	const duplex = filter.ProcessingMode_FULL_DUPLEX_STREAMED
 	if c := m.GetProtocolConfig(); c != nil && (c.GetRequestBodyMode() != duplex || c.GetResponseBodyMode() != duplex) {
-		return malformed("request_body_mode is %v and response_body_mode is %v: set both to %v", c.GetRequestBodyMode(), c.GetResponseBodyMode(), duplex)
+		return wrongMode("request_body_mode is %v and response_body_mode is %v: set both to %v", c.GetRequestBodyMode(), c.GetResponseBodyMode(), duplex)
 	}
 	if m.GetObservabilityMode() {
-		return malformed("observability_mode ignores the picker's answers: switch it off")
+		return wrongMode("observability_mode ignores the picker's answers: switch it off")
 	}
 	return nil
 }
 
-// readRequest makes the request of a stream's first message. Its remote address is the data plane's.
+// readRequest makes the request of a stream's first message. Its addresses are those of the data plane's
+// connection.
 func (s *stream) readRequest(ctx context.Context, m *extproc.ProcessingRequest) (*http.Request, error) {
 	if err := checkMode(m); err != nil {
 		return nil, err
@@ -102,16 +108,17 @@ func (s *stream) readRequest(ctx context.Context, m *extproc.ProcessingRequest) 
 	s.target, s.subset, s.request.body.ctx = pseudo.path, subsetHint(m), ctx
 	target, err := url.ParseRequestURI(pseudo.path)
 	if pseudo.path == "" || pseudo.method == "" {
-		return nil, malformed("request_headers lacks :method or :path: want both")
+		return nil, errNoPath
 	} else if err != nil { // the client's fault, so the request path refuses it as unknown
 		target = &url.URL{Path: pseudo.path}
 	}
 	r := http.Request{
 		Method: pseudo.method, URL: target, Host: pseudo.authority, Header: s.request.header.Clone(),
 		Proto: "HTTP/2.0", ProtoMajor: 2, Body: io.NopCloser(&s.request.body), ContentLength: s.request.length(),
+		RemoteAddr: remoteAddress(ctx),
 	}
-	if from, ok := peer.FromContext(ctx); ok {
-		r.RemoteAddr = from.Addr.String()
+	if connection, ok := peer.FromContext(ctx); ok {
+		ctx = context.WithValue(ctx, http.LocalAddrContextKey, connection.LocalAddr)
 	}
 	return r.WithContext(ctx), nil
 }

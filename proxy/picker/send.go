@@ -46,7 +46,7 @@ func (s *stream) Forward(to dataplane.Destination) error {
 	for _, name := range dataPlaneHeaders {
 		to.Header[name] = s.request.header[name]
 	}
-	if to.Target != s.target {
+	if to.Target != "" && to.Target != s.target {
 		to.Header[":path"] = []string{to.Target}
 	}
 	if s.request.hasBody {

@@ -30,10 +30,13 @@ const (
 	pingInterval = 15 * time.Second
 )
 
-// Config configures a Server. Only TLS may be left out.
+// Config configures a Server. Only TLS and Refused may be left out.
 type Config struct {
 	// Pick serves one request, and must not panic: Proxy.Pick of package proxy.
 	Pick func(*http.Request, dataplane.Stream)
+	// Refused gets each stream that ends through the data plane's fault, with one of six reasons, the data
+	// plane's address and the error: Proxy.NoteRefusedStream. Any goroutine may call it.
+	Refused func(reason, from, message string)
 	// Ready answers the health service.
 	Ready func() bool
 	// TLS is required of every connection. If it is nil, a connection may be plain, or use TLS with a

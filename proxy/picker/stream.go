@@ -9,30 +9,26 @@ import (
 
 	extproc "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 )
 
 // Why a stream ends. After a clean end the data plane goes on alone, so a request that has no
 // destination yet must end with an error.
 var (
-	errFinished     = errors.New("the picker has finished with the stream")
-	errCutOff       = status.Error(codes.Aborted, "the response was cut off")
-	errClosedEarly  = status.Error(codes.Canceled, "the data plane closed the stream before the response's end")
-	errNoRequest    = status.Errorf(codes.DeadlineExceeded, "no request_headers came within %v", openTimeout)
-	errWriteStalled = status.Error(codes.DeadlineExceeded, "the data plane read nothing for --write-idle")
+	errFinished    = errors.New("the picker has finished with the stream")
+	errCutOff      = status.Error(codes.Aborted, "the response was cut off")
+	errClosedEarly = status.Error(codes.Canceled, "the data plane closed the stream before the response's end")
 )
-
-func malformed(format string, args ...any) error {
-	return status.Errorf(codes.InvalidArgument, format, args...)
-}
 
 // stream is one request's dataplane.Stream.
 type stream struct {
 	grpc      extproc.ExternalProcessor_ProcessServer
 	ctx       context.Context // ends with the stream
 	end       context.CancelCauseFunc
-	messages  chan *extproc.ProcessingRequest // in a valid order
-	forwarded atomic.Bool                     // the request has its destination
+	messages  chan *extproc.ProcessingRequest    // in a valid order
+	refused   func(reason, from, message string) // may be nil
+	forwarded atomic.Bool                        // the request has its destination
 
 	// The rest belongs to the request path's goroutine.
 	writeIdle         time.Duration
@@ -58,15 +54,34 @@ type processor struct {
 
 // Process serves one request. It fails with InvalidArgument if the stream is malformed.
 func (p processor) Process(call extproc.ExternalProcessor_ProcessServer) error {
-	s := &stream{grpc: call, messages: make(chan *extproc.ProcessingRequest), writeIdle: p.server.cfg.WriteIdle()}
+	s := &stream{grpc: call, messages: make(chan *extproc.ProcessingRequest), refused: p.server.cfg.Refused, writeIdle: p.server.cfg.WriteIdle()}
 	s.ctx, s.end = context.WithCancelCause(call.Context())
 	p.server.work.Go(s.receive)
 	p.server.work.Go(func() { s.end(s.serve(p.server)) })
 	<-s.ctx.Done()
-	if cause := context.Cause(s.ctx); cause != errFinished {
-		return cause
+	cause := context.Cause(s.ctx)
+	if cause == errFinished {
+		return nil
 	}
-	return nil
+	if r, ok := cause.(*refusal); ok {
+		s.report(r)
+	}
+	return cause
+}
+
+// report tells Config.Refused.
+func (s *stream) report(r *refusal) {
+	if s.refused != nil {
+		s.refused(r.reason, remoteAddress(s.ctx), r.message)
+	}
+}
+
+// remoteAddress is the data plane's end of a stream's connection.
+func remoteAddress(ctx context.Context) string {
+	if from, ok := peer.FromContext(ctx); ok {
+		return from.Addr.String()
+	}
+	return ""
 }
 
 // serve runs the request path, and returns why the stream ends.

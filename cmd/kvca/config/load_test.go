@@ -2,12 +2,15 @@ package config
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/proxy/backend"
+	"kvca/state"
 )
 
 // envIs stands for an environment.
@@ -229,5 +232,25 @@ func TestLongConfigurationIsWarnedOf(t *testing.T) {
 	s, err := Load(Sources{File: file})
 	if err != nil || !strings.Contains(strings.Join(s.Warnings, "\n"), "bytes of at most 1048576") {
 		t.Errorf("got %v, %q", err, s.Warnings)
+	}
+}
+
+func TestMoreBackendsThanANodeKnowsAreRefused(t *testing.T) {
+	for extra, refused := range []bool{false, true} {
+		s := newSettings()
+		s.Simulate, s.Backends = 1, make([]backend.Config, state.MaxSlots-1+extra)
+		if err := errors.Join(s.finish()...); strings.Contains(fmt.Sprint(err), "want at most 16384") != refused {
+			t.Errorf("%d backends and a simulated one: %.300v", len(s.Backends), err)
+		}
+	}
+}
+
+func TestVideoJobsAreWarnedOfAndTheirPatternIsRefused(t *testing.T) {
+	s, err := Load(Sources{Flags: map[string][]string{"path": {"/v1/videos"}}})
+	if err != nil || !strings.Contains(strings.Join(s.Warnings, "\n"), "/v1/videos/sync") {
+		t.Errorf("got %v, %q", err, s.Warnings)
+	}
+	if _, err := Load(Sources{Flags: map[string][]string{"path": {"/v1/videos/*"}}}); err == nil || !strings.Contains(err.Error(), "video job") {
+		t.Errorf("a pattern: %v", err)
 	}
 }

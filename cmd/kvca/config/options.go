@@ -125,10 +125,10 @@ func (s *Settings) requestOptions() []*Option {
 				s.Proxy.AllowedOrigins = append(s.Proxy.AllowedOrigins, v)
 				return nil
 			}).reloadable(),
-		newOption("path", "extra engine path to open to clients; a control path such as /flush_cache goes to all engines").
+		newOption("path", "extra engine path to open to clients, without patterns; a control path such as /flush_cache goes to all engines").
 			list("/PATH", func(v string) error {
-				if !strings.HasPrefix(v, "/") || strings.ContainsAny(v, " ?#\t\r\n") {
-					return fmt.Errorf("%q is not a path: want one such as /v1/audio/transcriptions", v)
+				if err := proxy.CheckPath(v); err != nil {
+					return err
 				}
 				s.Proxy.Paths = append(s.Proxy.Paths, v)
 				return nil

@@ -13,6 +13,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/document"
 	"kvca/router"
+	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -96,6 +97,12 @@ func (s *Settings) finish() []error {
 		if slices.ContainsFunc(s.Backends, func(b backend.Config) bool { return b.ID == SimulatedID(i) }) {
 			faults = append(faults, fmt.Errorf("backend: %s is also the id of a simulated backend: want another one", SimulatedID(i)))
 		}
+	}
+	if n := len(s.Backends) + s.Simulate; n > state.MaxSlots {
+		faults = append(faults, fmt.Errorf("backend: %d are listed or simulated: want at most %d, the limit of a node", n, state.MaxSlots))
+	}
+	if slices.Contains(s.Proxy.Paths, proxy.VideoJobsPath) {
+		s.warn("--path %s creates video jobs that can't be polled or downloaded through the gateway: use %[1]s/sync", proxy.VideoJobsPath)
 	}
 	s.warnOpenClusterPorts()
 	s.warnWorldReadableSecrets()

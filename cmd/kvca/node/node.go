@@ -198,7 +198,7 @@ func (n *Node) openAdmin() error {
 	if err != nil {
 		return err
 	}
-	n.listeners.byFlag("admin").startup.open(withHealth(guarded, n.health))
+	n.listeners.byFlag("admin").startup.open(withHealth(guarded, n.health, proxy.IsHealthPath))
 	return nil
 }
 

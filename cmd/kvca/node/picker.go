@@ -27,7 +27,10 @@ func (n *Node) openPicker() error {
 		return nil
 	}
 	admin := n.adminConfig()
-	cfg := picker.Config{Pick: n.proxy.Pick, Ready: admin.Ready, WriteIdle: func() time.Duration { return n.current.Load().Proxy.WriteIdle }}
+	cfg := picker.Config{
+		Pick: n.proxy.Pick, Refused: n.proxy.NoteRefusedStream, Ready: admin.Ready,
+		WriteIdle: func() time.Duration { return n.current.Load().Proxy.WriteIdle },
+	}
 	certificates, err := n.followTLS("picker", access.PickerTLS)
 	if err != nil {
 		return err

@@ -70,9 +70,9 @@ func (n *Node) addBackends() error {
 // openClients begins to serve clients.
 func (n *Node) openClients() {
 	close(n.started)
-	n.listeners.byFlag("listen").startup.open(withHealth(n.proxy, n.health))
+	n.listeners.byFlag("listen").startup.open(withHealth(n.proxy, n.health, n.proxy.AnswersHealth))
 	if l := n.listeners.byFlag("trusted-listen"); l != nil {
-		l.startup.open(withHealth(n.proxy.Trusted(), n.health))
+		l.startup.open(withHealth(n.proxy.Trusted(), n.health, n.proxy.AnswersHealth))
 	}
 }
 

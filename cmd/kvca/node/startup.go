@@ -3,18 +3,13 @@ package node
 import (
 	"io"
 	"net/http"
-	"slices"
 	"time"
+
+	"kvca/proxy"
 )
 
 // startupWait bounds how long a request waits for a node that is starting.
 const startupWait = 30 * time.Second
-
-// The health checks, which every listener answers to everyone.
-var (
-	livenessPaths  = []string{"/healthz", "/liveness"}
-	readinessPaths = []string{"/readyz", "/health", "/readiness", "/health_generate"}
-)
 
 // startupHandler serves a listener while the node starts. It answers health checks itself (alive,
 // not ready) and holds other requests for up to startupWait.
@@ -39,10 +34,10 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 	}
 	switch {
-	case slices.Contains(livenessPaths, r.URL.Path):
+	case proxy.IsLivenessPath(r.URL.Path):
 		io.WriteString(w, "ok\n") // a checker that has gone needs no answer
 		return
-	case slices.Contains(readinessPaths, r.URL.Path):
+	case proxy.IsHealthPath(r.URL.Path):
 		http.Error(w, "not ready: the node is starting", http.StatusServiceUnavailable)
 		return
 	}
@@ -60,9 +55,9 @@ func (h *startupHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // withHealth answers health checks before any access control, because load balancers send any Host,
 // or none.
-func withHealth(next, health http.Handler) http.Handler {
+func withHealth(next, health http.Handler, isHealth func(path string) bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if slices.Contains(livenessPaths, r.URL.Path) || slices.Contains(readinessPaths, r.URL.Path) {
+		if isHealth(r.URL.Path) {
 			health.ServeHTTP(w, r)
 			return
 		}

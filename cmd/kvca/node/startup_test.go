@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -55,6 +56,30 @@ func TestHealthChecksAreAnsweredByAnyName(t *testing.T) {
 	}
 	if status := rawStatus(t, r.listeners.byFlag("admin").Addr().String(), "GET /cluster/status HTTP/1.1", "Host: 10.0.0.1:8080"); status != http.StatusForbidden {
 		t.Errorf("the admin API by another name: %d", status)
+	}
+}
+
+func TestHealthPathThatIsOpenedGoesToAnEngine(t *testing.T) {
+	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.RawQuery != "" { // the gateway's own checks have none
+			w.WriteHeader(http.StatusTeapot)
+		}
+		fmt.Fprint(w, `{"data":[{"id":"m"}]}`)
+	}))
+	t.Cleanup(engine.Close)
+	r := run(t, map[string][]string{
+		"trusted-listen": {"127.0.0.1:0"}, "simulate": {"0"}, "backend": {engine.URL}, "path": {"/health", "/health_generate"},
+	})
+	for _, l := range r.listeners.all {
+		for path, opened := range map[string]bool{"/health": true, "/health_generate": true, "/readiness": false, "/readyz": false} {
+			want := http.StatusOK
+			if opened && l.flag != "admin" {
+				want = http.StatusTeapot
+			}
+			if status := rawStatus(t, l.Addr().String(), "GET "+path+"?client HTTP/1.1", "Host: localhost"); status != want {
+				t.Errorf("--%s, %s: status %d, want %d", l.flag, path, status, want)
+			}
+		}
 	}
 }
 

@@ -55,6 +55,14 @@ function ofPrefixChanges(s) {
   }));
 }
 
+function ofPicker(s) {
+  return (s.picker_refusals ?? []).map((r) => ({
+    level: 'bad',
+    at: '#cluster',
+    text: `The picker refused ${plural(r.streams, 'stream')}, the latest from ${r.from}: ${r.message}`,
+  }));
+}
+
 function ofTraffic(minute) {
   const found = [];
   if (minute?.errors) found.push({ level: 'bad', text: `${plural(minute.errors, 'request')} of ${count(minute.requests)} failed in the last minute`, at: '#decisions' });
@@ -66,7 +74,7 @@ function ofTraffic(minute) {
 export function attention(s, minute) {
   const found = [];
   if (!s.ready) found.push({ level: 'bad', text: `${s.node} is not ready: ${s.not_ready ?? 'it gets no requests from a load balancer'}`, at: '#cluster' });
-  found.push(...discoveryProblems(s), ...ofMembers(s), ...ofBackends(s), ...ofTraffic(minute), ...ofIndex(s), ...ofPrefixChanges(s));
+  found.push(...discoveryProblems(s), ...ofMembers(s), ...ofBackends(s), ...ofPicker(s), ...ofTraffic(minute), ...ofIndex(s), ...ofPrefixChanges(s));
   const rank = { bad: 0, warn: 1 };
   return found.sort((a, b) => rank[a.level] - rank[b.level]).slice(0, 12);
 }

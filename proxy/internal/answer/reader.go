@@ -95,13 +95,18 @@ const MaxHeldBytes = 1 << 20
 // ReadFirst reads the first chunk, which of a stream is all up to its first output. If the request
 // can still move, and that takes longer than a limit above 0, it closes the response and returns false.
 func (a *Reader) ReadFirst(limit time.Duration) bool {
-	if limit == 0 || !a.CanMove() {
-		a.readFirst()
-		return true
-	}
-	timeout := time.AfterFunc(limit, func() { a.Response.Body.Close() })
+	inTime := a.LimitFirst(limit)
 	a.readFirst()
-	return timeout.Stop()
+	return inTime()
+}
+
+// LimitFirst closes the response after a limit above 0, if the request can still move. The function that
+// it returns lifts the limit, and reports whether that was in time.
+func (a *Reader) LimitFirst(limit time.Duration) (inTime func() bool) {
+	if limit == 0 || !a.CanMove() {
+		return func() bool { return true }
+	}
+	return time.AfterFunc(limit, func() { a.Response.Body.Close() }).Stop
 }
 
 // readFirst reads the first chunk. If the answer is held back, that is all up to the first output.

@@ -36,7 +36,7 @@ type Stream interface {
 type Destination struct {
 	// Addresses has the chosen IP:PORT, and then those for retries.
 	Addresses []string
-	// Target is the path and the query.
+	// Target is the path and the query; "" leaves the client's.
 	Target string
 	Header http.Header
 	Body   []byte
