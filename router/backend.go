@@ -11,7 +11,7 @@ import (
 type Standing uint32
 
 // The standings of a backend. Only Available backends are eligible; when a
-// model has none, the router tries one anyway (see Router.Route).
+// model has none, the router tries one anyway (see Eligibility).
 const (
 	Available Standing = iota
 	Starting           // not yet probed
@@ -52,7 +52,9 @@ type Backend struct {
 
 	// ID names the backend for people; it is unique in the fleet.
 	ID string
-	_  [128 - 104]byte // whole cache lines, so that none is shared
+
+	holdsRequests atomic.Bool
+	_             [128 - 108]byte // whole cache lines, so that none is shared
 }
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.

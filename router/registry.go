@@ -2,7 +2,6 @@ package router
 
 import (
 	"fmt"
-	"math"
 	"sync"
 
 	"kvca/state"
@@ -80,30 +79,3 @@ func (r *Router) Void(b *Backend) { r.locations.Void(b.Slot) }
 
 // Active is the number of requests reserved on b and not over.
 func (r *Router) Active(b *Backend) int64 { return r.loads.Load(b.Slot).Active }
-
-// Room is how many requests more members take until they have most for each unit of
-// their speed, all together: those of this node, of its peers, and those that the
-// engines have besides count. Where none can be chosen there is nothing to wait for.
-func (r *Router) Room(members []*Backend, most int) int {
-	// Prefill engines add no room for answers, unless no other is left.
-	if free := r.roomOf(members, most, false); free != math.MaxInt {
-		return free
-	}
-	return r.roomOf(members, most, true)
-}
-
-// roomOf is Room of the prefill engines alone, or of the others.
-func (r *Router) roomOf(members []*Backend, most int, prefill bool) int {
-	active, room := int64(0), 0.0
-	for _, b := range members {
-		if role, _ := b.Role(); b.Standing() != Available || (role == RolePrefill) != prefill {
-			continue
-		}
-		active += r.loads.Load(b.Slot).Active + b.Bypass()
-		room += float64(most) / b.slowness()
-	}
-	if room == 0 {
-		return math.MaxInt
-	}
-	return int(math.Ceil(room - float64(active))) // of a part of a slot the whole is used
-}

@@ -75,6 +75,8 @@ type Request struct {
 	Pin *Backend
 	// Tried holds the backends that failed this request before.
 	Tried []*Backend
+	// Rejects is the best kind of last resort that a retry does not accept. The zero value accepts all.
+	Rejects Eligibility
 	// Detail asks for the decision's candidates, which cost time to list.
 	Detail bool
 	// MaySplit says that the caller can send the request as a prefill leg and a decode leg.

@@ -222,32 +222,6 @@ func (q *selection) release() {
 	q.router.selections.Put(q)
 }
 
-// findEligible lists the backends that are available and were not tried before. If there is
-// none it lists those that are not draining, since one may have recovered. A pinned
-// backend counts even while it drains, because no other one can answer.
-func (q *selection) findEligible(members []*Backend) {
-	q.lastResort = false
-	for _, b := range members {
-		switch {
-		case b.Standing() != Available || q.req.tried(b):
-		case b.answersAlone() || q.req.prefillLeg || b == q.req.Pin:
-			q.addEligible(b)
-		default:
-			q.pairable = append(q.pairable, b)
-		}
-	}
-	q.addPairable()
-	if len(q.eligible) > 0 {
-		return
-	}
-	for _, b := range members {
-		if (b.Standing() != Draining || b == q.req.Pin) && !q.req.tried(b) && !q.needsPair(b) {
-			q.addEligible(b)
-		}
-	}
-	q.lastResort = len(q.eligible) > 0
-}
-
 func (q *selection) addEligible(b *Backend) {
 	if int(b.Slot) >= len(q.place) {
 		q.place = append(q.place, make([]int32, int(b.Slot)+1-len(q.place))...)
