@@ -85,7 +85,7 @@ func BenchmarkTurn(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				e := o.nextWaiter("p", start)
-				o.popWaiter(e, start)
+				o.popWaiter(e)
 				o.arrive(e, start)
 			}
 		})

@@ -38,13 +38,16 @@
 // A request waits on its own goroutine. A timer runs while any request waits: each tick drops
 // expired waiters and checks for room, which other nodes may have freed. An admitted request does
 // not show in the pool's load until it is booked, so it counts as occupying a slot until Booked is
-// called or bookingTimeout has passed.
+// called or bookingTimeout has passed. One that TryEnter admits counts until its Slot is released.
+//
+// Pools that have backends in common form a group (SetGroups). Admitted requests count against the
+// room of all its pools, and a free slot goes to the first waiter, by class and age, that can use it.
 //
 // The queue has two lists. The local list holds this node's waiters and enforces the bounds and
 // deadlines. The scheduled list decides who is next in the pools that this node schedules. On a
 // single node both hold the same waiters.
 //
-// After Share, each pool has one scheduler in the cluster, whose scheduled list holds the waiters
+// After Share, each group has one scheduler in the cluster, whose scheduled list holds the waiters
 // of all nodes (state/queuemsg has the messages). A request's memory and deadline stay with its own
 // node. That node schedules the waiter itself if the scheduler is unreachable, declines (for
 // example because it has other backends under the pool's name), or is silent for announceTTL. Two
@@ -52,9 +55,9 @@
 // drops a remote waiter when its link ends, or five seconds after its deadline. Other nodes learn
 // within a tick that a pool has waiters; until then their requests can overtake.
 //
-// One mutex guards both lists. It is not held while a waiter's Room is called, and not taken while
-// there are no waiters. Messages are sent under it to keep their order; sending never blocks.
-// Admitting costs one heap operation; an arrival at a full queue scans the waiting tenants.
+// One mutex guards both lists. It is not held while a waiter's Room is called. Messages are sent under
+// it to keep their order; sending never blocks. Admitting a waiter costs one heap operation and a look
+// at each pool with waiters; an arrival at a full queue scans the waiting tenants.
 //
 // # Bounds
 //

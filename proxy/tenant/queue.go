@@ -16,10 +16,13 @@ var (
 	ErrQueueFull = errors.New("the queue is full")
 	// ErrWaited is for a request whose time in the queue ran out.
 	ErrWaited = errors.New("timed out in the queue")
+	// ErrRequeue is for a request that has left the queue because of Waiter.Requeue.
+	ErrRequeue = errors.New("left the queue for another pool")
 )
 
 const (
 	pollRoomEvery   = 20 * time.Millisecond
+	askRequeueEvery = 250 * time.Millisecond
 	maxWaitingLimit = 16384
 )
 
@@ -63,6 +66,11 @@ type Waiter struct {
 	Cached func() float64
 	// Deadline ends the wait. Zero means MaxWait from now.
 	Deadline time.Time
+	// Since is when the request arrived, so that one which enters again keeps its age. Zero means now.
+	Since time.Time
+	// Requeue reports whether the request should wait elsewhere; nil means never. Enter calls it four
+	// times a second, on its caller's goroutine.
+	Requeue func() bool
 }
 
 // Room returns how many more requests a pool can take. The queue calls it from any goroutine, even
@@ -83,6 +91,8 @@ type Queue struct {
 	timer     *time.Timer
 	running   bool // the timer is set, or poll is running
 	remote    remoteQueue
+	admitted  admittedCounts
+	groupOf   func(pool string) string // see SetGroups
 }
 
 // NewQueue returns a queue for this node; reg may be nil. Share extends it to the cluster.
@@ -93,14 +103,17 @@ func NewQueue(c QueueConfig, reg prometheus.Registerer) *Queue {
 		local:     newWaitList(c.MaxWaiting, c.MaxBytes, c.MaxWait/2),
 		scheduled: newWaitList(c.MaxWaiting+maxRemoteWaiters, c.MaxBytes, c.MaxWait/2),
 		remote:    newRemoteQueue(),
+		admitted:  admittedCounts{entered: make(map[string]int), waited: make(map[string]unbooked)},
+		groupOf:   func(pool string) string { return pool },
 	}
 }
 
-// Enter blocks until the request is admitted, or returns ErrQueueFull, ErrWaited or the context's
-// error. It does not wait if the pool has room and no node has waiters for it; only then is an
-// admitted request's duration 0. After a wait, the caller must call Booked.
+// Enter blocks until the request is admitted, or returns ErrQueueFull, ErrWaited, ErrRequeue or the
+// context's error. It does not wait if TryEnter would succeed; only then is an admitted request's
+// duration 0. After a wait, the caller must call Booked.
 func (q *Queue) Enter(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
-	if !q.hasWaiters(pool) && room() > 0 {
+	if slot, ok := q.TryEnter(pool, room); ok {
+		slot.Release()
 		return 0, nil
 	}
 	if err := ctx.Err(); err != nil {
@@ -120,11 +133,11 @@ func (q *Queue) Freed(pool string) {
 // Booked reports that a request admitted after a wait now shows in the pool's load, or never will.
 // Without the call, one slot stays unused for bookingTimeout.
 func (q *Queue) Booked(pool string) {
-	if q.active.Load() == 0 || q.bookedElsewhere(pool) {
+	if q.bookedElsewhere(pool) {
 		return
 	}
 	q.mu.Lock()
-	q.scheduled.markBooked(pool)
+	q.admitted.markBooked(q.groupOf(pool))
 	q.mu.Unlock()
 	q.wakeWaiters(pool)
 }
@@ -135,14 +148,9 @@ func (q *Queue) MaxWait() time.Duration { return q.config.MaxWait }
 // WaitingAll returns the number of local waiters in all pools.
 func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
 
-// hasWaiters reports whether any node has a waiter for the pool.
-func (q *Queue) hasWaiters(pool string) bool {
-	if q.active.Load() == 0 {
-		return false
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.local.countWaiters(pool) > 0 || q.scheduled.countWaiters(pool) > 0 || q.remote.isContended(pool, time.Now())
+// hasWaiters reports whether any node has a waiter for the pool. q.mu is held.
+func (q *Queue) hasWaiters(pool string, now time.Time) bool {
+	return q.local.countWaiters(pool) > 0 || q.scheduled.countWaiters(pool) > 0 || q.remote.isContended(pool, now)
 }
 
 func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
@@ -155,17 +163,34 @@ func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (tim
 		return 0, err
 	}
 	q.wakeWaiters(pool) // room may have appeared before e was queued
-	var err error
-	select {
-	case err = <-e.done:
-	case <-ctx.Done():
-		err = q.cancelWaiter(e, ctx.Err())
-	}
+	err := q.awaitAdmission(ctx, e)
 	waited := max(time.Since(began), 1)
 	if err == nil {
 		q.metrics.waited.Observe(waited.Seconds())
 	}
 	return waited, err
+}
+
+// awaitAdmission returns when e has left the queue, for whatever reason.
+func (q *Queue) awaitAdmission(ctx context.Context, e *entry) error {
+	var ask <-chan time.Time
+	if e.Requeue != nil {
+		ticker := time.NewTicker(askRequeueEvery)
+		defer ticker.Stop()
+		ask = ticker.C
+	}
+	for {
+		select {
+		case err := <-e.done:
+			return err
+		case <-ctx.Done():
+			return q.cancelWaiter(e, ctx.Err())
+		case <-ask:
+			if e.Requeue() {
+				return q.cancelWaiter(e, ErrRequeue)
+			}
+		}
+	}
 }
 
 func (q *Queue) newEntry(pool string, w Waiter, room Room) *entry {
@@ -199,7 +224,7 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 		return ErrWaited
 	}
 	q.mu.Lock()
-	e.since = now
+	e.since = cmp.Or(e.Since, now)
 	out, ok := q.local.add(e)
 	for _, e := range out {
 		q.withdrawWaiter(e)
@@ -217,8 +242,8 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 	return nil
 }
 
-// cancelWaiter removes e because its client has left. If e was admitted at the same moment, its slot goes
-// to the next waiter.
+// cancelWaiter removes e because its client has left, or for ErrRequeue. If e was admitted at the same
+// moment, its slot goes to the next waiter.
 func (q *Queue) cancelWaiter(e *entry, cause error) error {
 	q.mu.Lock()
 	waited := q.local.drop(e)
@@ -233,7 +258,9 @@ func (q *Queue) cancelWaiter(e *entry, cause error) error {
 		}
 		q.Booked(e.pool)
 	}
-	q.countCancelled(cause)
+	if cause != ErrRequeue {
+		q.countCancelled(cause)
+	}
 	return cause
 }
 

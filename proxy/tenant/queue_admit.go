@@ -1,7 +1,6 @@
 package tenant
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -15,8 +14,8 @@ func (q *Queue) wakeWaiters(pool string) {
 	}
 }
 
-// admitWaiters drops expired waiters and admits the next ones while the pool has room. Requests that are
-// admitted but not yet booked count against the room.
+// admitWaiters drops expired waiters and admits the next ones of the pool's group while they have room.
+// Requests that are admitted but not yet booked count against the room.
 func (q *Queue) admitWaiters(pool string) {
 	for {
 		q.mu.Lock()
@@ -26,26 +25,40 @@ func (q *Queue) admitWaiters(pool string) {
 			q.withdrawWaiter(e)
 		}
 		q.expireScheduled(now)
-		e := q.scheduled.nextWaiter(pool, now)
-		entering := q.scheduled.countUnbooked(pool, now)
+		group := q.groupOf(pool)
+		if l := q.scheduled.pools[pool]; l != nil {
+			l.group = group // it changes with the fleet
+		}
+		next := q.scheduled.nextWaiters(group, now)
+		taken := q.admitted.count(group, now)
 		q.updateState()
 		q.mu.Unlock()
 		q.failWaiters(late, shedDeadline, ErrWaited)
-		if e == nil || e.room() <= entering {
+		i := slices.IndexFunc(next, func(e *entry) bool { return e.room() > taken })
+		if i < 0 {
 			return
 		}
 		q.mu.Lock()
-		switch {
-		case !q.scheduled.popWaiter(e, now): // another goroutine was faster, or the client left
-		case e.waiter == nil:
-			q.admitRemote(e)
-		default:
-			q.metrics.turns.WithLabelValues("own").Inc()
-			q.admitLocal(e.waiter)
+		if q.admitted.count(group, now) <= taken { // else another goroutine has given that room away
+			q.admitWaiter(next[i], group, now)
 		}
-		q.updateState()
 		q.mu.Unlock()
 	}
+}
+
+// admitWaiter admits a scheduled entry, unless it has left. q.mu is held.
+func (q *Queue) admitWaiter(e *entry, group string, now time.Time) {
+	if !q.scheduled.popWaiter(e) {
+		return
+	}
+	q.admitted.addWaiter(group, now)
+	if e.waiter == nil {
+		q.admitRemote(e)
+	} else {
+		q.metrics.turns.WithLabelValues("own").Inc()
+		q.admitLocal(e.waiter)
+	}
+	q.updateState()
 }
 
 // admitLocal admits a local waiter.
@@ -102,9 +115,12 @@ func (q *Queue) updateState() {
 func (q *Queue) poll() {
 	q.mu.Lock()
 	q.checkSchedulers(time.Now())
-	pools := slices.Collect(maps.Keys(q.scheduled.pools))
+	pools := q.scheduled.poolPerGroup()
 	q.mu.Unlock()
-	for _, pool := range append(pools, "") { // at least one call, to expire local waiters
+	if len(pools) == 0 {
+		q.admitWaiters("") // to expire local waiters
+	}
+	for _, pool := range pools {
 		q.admitWaiters(pool)
 	}
 	q.mu.Lock()

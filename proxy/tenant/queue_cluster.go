@@ -89,17 +89,18 @@ func (q *Queue) Share(peers Peers, room func(pool string, backends uint64) (free
 func (q *Queue) schedulerOf(pool string, now time.Time) *scheduler {
 	p := q.remote.schedulers[pool]
 	if p == nil {
-		p = &scheduler{node: q.remote.lookupScheduler(pool), lastSeen: now}
+		p = &scheduler{node: q.lookupScheduler(pool), lastSeen: now}
 		q.remote.schedulers[pool] = p
 	}
 	return p
 }
 
-func (s *remoteQueue) lookupScheduler(pool string) string {
-	if s.peers == nil {
+// lookupScheduler returns the node that schedules the pool's group, "" for this one. q.mu is held.
+func (q *Queue) lookupScheduler(pool string) string {
+	if q.remote.peers == nil {
 		return ""
 	}
-	return s.peers.Scheduler(pool)
+	return q.remote.peers.Scheduler(q.groupOf(pool))
 }
 
 // submitWaiter registers the local waiter e with its scheduler. q.mu is held.
@@ -116,7 +117,7 @@ func (q *Queue) submitWaiter(e *entry, now time.Time) {
 		return
 	}
 	if p.node == "" && e.scheduled == nil {
-		e.scheduled = &entry{Waiter: e.Waiter, pool: e.pool, since: e.since, headStart: e.headStart, room: e.room, waiter: e}
+		e.scheduled = &entry{Waiter: e.Waiter, pool: e.pool, group: q.groupOf(e.pool), since: e.since, headStart: e.headStart, room: e.room, waiter: e}
 		e.scheduled.Bytes, e.scheduled.Deadline = 0, e.Deadline.Add(time.Hour) // it is removed together with e
 		q.scheduled.add(e.scheduled)
 	}
@@ -181,7 +182,7 @@ func (q *Queue) checkSchedulers(now time.Time) {
 		}
 		node := ""
 		if !now.Before(p.fallbackUntil) {
-			node = q.remote.lookupScheduler(pool)
+			node = q.lookupScheduler(pool)
 		}
 		if node != p.node {
 			q.switchScheduler(pool, p, node, now)
@@ -228,7 +229,7 @@ func (q *Queue) notifyScheduler(pool string, op queuemsg.Op) bool {
 	if p := q.remote.schedulers[pool]; p != nil {
 		node = p.node
 	} else {
-		node = q.remote.lookupScheduler(pool)
+		node = q.lookupScheduler(pool)
 	}
 	return node != "" && q.remote.peers.Send(node, &queuemsg.Message{Op: op, Pool: pool})
 }

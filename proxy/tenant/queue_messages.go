@@ -22,7 +22,7 @@ func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
 	case queuemsg.Leave:
 		look = q.handleLeave(node, m)
 	case queuemsg.Started:
-		q.scheduled.markBooked(m.Pool)
+		q.admitted.markBooked(q.groupOf(m.Pool))
 		look = true
 	case queuemsg.Finished:
 		look = true
@@ -62,7 +62,7 @@ func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool
 	}
 	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Deadline: now.Add(m.Left + remoteGrace)}
 	pool, room := m.Pool, q.remote.room
-	e := &entry{Waiter: w.clamped(), pool: pool, since: now.Add(-m.Waited), headStart: min(m.HeadStart, q.scheduled.aging), node: node, id: m.ID, room: func() int {
+	e := &entry{Waiter: w.clamped(), pool: pool, group: q.groupOf(pool), since: now.Add(-m.Waited), headStart: min(m.HeadStart, q.scheduled.aging), node: node, id: m.ID, room: func() int {
 		if free, known := room(pool, 0); known {
 			return free
 		}
@@ -78,7 +78,7 @@ func (q *Queue) handleLeave(node string, m *queuemsg.Message) bool {
 	at := remoteID{node, m.ID}
 	e := q.remote.remoteWaiters[at]
 	if e == nil {
-		q.scheduled.markBooked(m.Pool)
+		q.admitted.markBooked(q.groupOf(m.Pool))
 		return true
 	}
 	delete(q.remote.remoteWaiters, at)

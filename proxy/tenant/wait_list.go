@@ -9,14 +9,13 @@ const (
 	classes = lowestClass + 1
 	// maxEvictions bounds the waiters that one arrival can evict.
 	maxEvictions = 8
-	// bookingTimeout is how long an admitted request holds a slot without being booked.
-	bookingTimeout = 100 * time.Millisecond
 )
 
 // entry is one request that waits.
 type entry struct {
 	Waiter
 	pool  string
+	group string // of the pool, when the entry was scheduled
 	since time.Time
 	seq   uint64 // in the order of arrival
 	// headStart moves it ahead within its flow; see HeadStart.
@@ -68,9 +67,7 @@ type poolQueue struct {
 	class         [classes]fairQueue
 	waiting       int
 	nextPromotion time.Time // no entry moves to class 0 before this
-	// unbooked counts admitted requests that are not booked yet.
-	unbooked     int
-	lastAdmitted time.Time
+	group         string    // see Queue.SetGroups
 }
 
 // entries yields the pool's waiters, in no particular order.
@@ -182,14 +179,11 @@ func (o *waitList) promoteOld(l *poolQueue, now time.Time) {
 }
 
 // popWaiter admits e and charges its tenant. It returns false if e no longer waits.
-func (o *waitList) popWaiter(e *entry, now time.Time) bool {
+func (o *waitList) popWaiter(e *entry) bool {
 	if e.queue == nil {
 		return false
 	}
 	e.queue.charge(e)
-	l := o.pools[e.pool]
-	l.unbooked++
-	l.lastAdmitted = now
 	o.remove(e)
 	return true
 }
@@ -224,25 +218,6 @@ func (o *waitList) expire(now time.Time) (late []*entry) {
 	return late
 }
 
-// countUnbooked returns the number of admitted requests that may not show in the pool's load yet.
-func (o *waitList) countUnbooked(pool string, now time.Time) int {
-	l := o.pools[pool]
-	if l == nil {
-		return 0
-	}
-	if now.Sub(l.lastAdmitted) >= bookingTimeout {
-		l.unbooked = 0 // Booked was never called
-	}
-	return l.unbooked
-}
-
-// markBooked records that an admitted request shows in the pool's load.
-func (o *waitList) markBooked(pool string) {
-	if l := o.pools[pool]; l != nil && l.unbooked > 0 {
-		l.unbooked--
-	}
-}
-
 func earlier(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b
@@ -253,7 +228,7 @@ func earlier(a, b time.Time) time.Time {
 func (o *waitList) insert(e *entry) {
 	l := o.pools[e.pool]
 	if l == nil {
-		l = &poolQueue{nextPromotion: e.since.Add(o.aging)}
+		l = &poolQueue{group: e.group, nextPromotion: e.since.Add(o.aging)}
 		o.pools[e.pool] = l
 	}
 	l.nextPromotion = earlier(l.nextPromotion, e.since.Add(o.aging))

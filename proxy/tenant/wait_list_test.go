@@ -137,7 +137,7 @@ func (s *waitListModel) takeNext(t *rapid.T) {
 	if !slices.Contains(s.waiting, e) || e.pool != pool {
 		t.Fatal("one is next who does not wait there")
 	}
-	if !s.o.popWaiter(e, s.now) || s.o.popWaiter(e, s.now) || s.o.drop(e) {
+	if !s.o.popWaiter(e) || s.o.popWaiter(e) || s.o.drop(e) {
 		t.Fatal("want one turn each")
 	}
 	s.forget(e)
@@ -199,7 +199,7 @@ func TestTurnsAreSharedByWeight(t *testing.T) {
 		served := make([]float64, len(weights))
 		serve := func() {
 			e := o.nextWaiter("p", start)
-			o.popWaiter(e, start)
+			o.popWaiter(e)
 			var i int
 			fmt.Sscan(e.Tenant, &i)
 			served[i]++
@@ -238,7 +238,7 @@ func TestNoClassStarvesAnother(t *testing.T) {
 				o.arrive(newEntry(fmt.Sprint(rapid.IntRange(1, tenants).Draw(t, "who")), "p", 0, 1), now)
 			}
 			e := o.nextWaiter("p", now)
-			o.popWaiter(e, now)
+			o.popWaiter(e)
 			if now.Sub(start) >= o.aging {
 				rounds++
 			}
@@ -266,14 +266,14 @@ func TestNoTenantStarvesBehindAFlood(t *testing.T) {
 		}
 		for range rapid.IntRange(0, 20).Draw(t, "before") {
 			if e := o.nextWaiter("p", start); e != nil {
-				o.popWaiter(e, start)
+				o.popWaiter(e)
 			}
 		}
 		quiet := newEntry("quiet", "p", 5, 1)
 		o.arrive(quiet, start)
 		for turns := 1; ; turns++ {
 			e := o.nextWaiter("p", start)
-			o.popWaiter(e, start)
+			o.popWaiter(e)
 			if e == quiet {
 				return
 			}
@@ -355,7 +355,7 @@ func TestIdleTenantsAreForgotten(t *testing.T) {
 	for i := range 3 * maxIdle {
 		e := newEntry(fmt.Sprint(i), "p", 5, 0.01)
 		o.arrive(e, start)
-		o.popWaiter(e, start)
+		o.popWaiter(e)
 	}
 	if err := o.audit(); err != nil {
 		t.Error(err)
@@ -372,7 +372,7 @@ func TestAllWhoHaveAgedAreOfClassZero(t *testing.T) {
 			who := fmt.Sprint(rapid.IntRange(1, 30).Draw(t, "who"))
 			o.arrive(newEntry(who, "p", 9, rapid.Float64Range(0.1, 10).Draw(t, "weight")), now)
 			if rapid.IntRange(0, 2).Draw(t, "serve") == 0 {
-				o.popWaiter(o.nextWaiter("p", now), now)
+				o.popWaiter(o.nextWaiter("p", now))
 			}
 			if o.nextWaiter("p", now) == nil {
 				continue
@@ -402,7 +402,7 @@ func TestWarmWaitersPassColdOnesOfTheirTenantForAWhile(t *testing.T) {
 	}
 	expect := func(second time.Duration, want *entry, why string) {
 		now := start.Add(second * time.Second)
-		if o.nextWaiter("m", now) != want || !o.popWaiter(want, now) {
+		if o.nextWaiter("m", now) != want || !o.popWaiter(want) {
 			t.Fatalf("at second %d: want %s", second, why)
 		}
 	}

@@ -1,0 +1,106 @@
+package tenant
+
+import (
+	"errors"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/state/queuemsg"
+)
+
+// firstLetter puts the pools "p" and "p2" into one group.
+func firstLetter(pool string) string { return pool[:min(len(pool), 1)] }
+
+func TestUnbookedRequestsHoldTheSlotsOfTheirGroup(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		q.SetGroups(firstLetter)
+		var f fakePool
+		f.free.Store(1)
+		slot, ok := q.TryEnter("p2", f.room)
+		if _, second := q.TryEnter("p", f.room); !ok || second {
+			t.Fatalf("entered: %t and %t, want only the first", ok, second)
+		}
+		if _, ok := q.TryEnter("other", f.room); !ok {
+			t.Error("another group has lost a slot")
+		}
+		waiter := enter(t, q, &f, Waiter{})
+		time.Sleep(time.Second)
+		if !waiter.waits() {
+			t.Fatal("a waiter has taken a slot that is held")
+		}
+		slot.Release()
+		slot.Release()
+		synctest.Wait()
+		if waiter.waits() || len(q.admitted.entered) != 1 || len(q.admitted.waited) != 0 {
+			t.Errorf("still waits: %t; counts %+v", waiter.waits(), q.admitted)
+		}
+	})
+}
+
+func TestPoolsOfAGroupDoNotGiveAwayOneSlotTwice(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		q.SetGroups(firstLetter)
+		var f fakePool
+		admitted := make(chan int, 8)
+		for i := range 8 {
+			go func() {
+				if _, err := q.Enter(t.Context(), "p"+strconv.Itoa(i), Waiter{Class: 7 - i/2}, f.room); err == nil {
+					admitted <- i
+				}
+			}()
+			synctest.Wait()
+		}
+		f.free.Store(1)
+		time.Sleep(bookingTimeout)
+		if n := len(admitted); n != 1 || <-admitted != 6 {
+			t.Errorf("%d admitted, want only the older one of the first class", n)
+		}
+	})
+}
+
+// schedulerLog is a cluster without peers, which records whose scheduler is asked for.
+type schedulerLog map[string]bool
+
+func (l schedulerLog) Scheduler(name string) string      { l[name] = true; return "" }
+func (schedulerLog) Send(string, *queuemsg.Message) bool { return false }
+func (schedulerLog) Broadcast(*queuemsg.Message)         {}
+
+func TestGroupHasOneScheduler(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q, asked := NewQueue(QueueConfig{}, nil), schedulerLog{}
+		q.SetGroups(firstLetter)
+		q.Share(asked, nil)
+		q.Enter(t.Context(), "p2", Waiter{}, new(fakePool).room)
+		if len(asked) != 1 || !asked["p"] {
+			t.Errorf("asked for the schedulers of %v, want that of p", asked)
+		}
+	})
+}
+
+func TestWaiterThatEntersAgainKeepsItsAge(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		var f fakePool
+		var leaves atomic.Bool
+		arrived := time.Now()
+		first := enter(t, q, &f, Waiter{Requeue: leaves.Load})
+		time.Sleep(time.Second)
+		later := enter(t, q, &f, Waiter{})
+		leaves.Store(true)
+		<-first.done
+		if !errors.Is(first.err, ErrRequeue) || first.waited > time.Second+askRequeueEvery || q.Waiting("p") != 1 {
+			t.Fatalf("%v after %v, and %d wait", first.err, first.waited, q.Waiting("p"))
+		}
+		again := enter(t, q, &f, Waiter{Since: arrived})
+		f.leave(q)
+		if again.waits() || !later.waits() {
+			t.Error("the later request went first")
+		}
+	})
+}
