@@ -583,6 +583,7 @@ components:
               answers: { type: integer }
               less: { type: integer }
               more: { type: integer }
+        room: { type: integer, description: "With --max-active, how many more requests the backends take before requests wait." }
         note: { type: string, description: Why a real request may get another decision. }
     Candidate:
       type: object

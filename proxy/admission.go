@@ -30,13 +30,13 @@ type admission struct {
 	body    requestBody
 	routing routing // the model, the prompt's chain and the candidates
 
-	demands   [2]*backend.Demand // see beginDemand
-	queuePool string             // the pool in whose queue it waited
-	query     *kvlookup.Query    // nil unless the KV index was asked
-	ticket    *router.Ticket     // of the last attempt
-	opened    bool               // the answer's pauses are limited
-	job       *backgroundJob     // nil unless the ticket may outlast the request
-	begun     bool               // the router knows that the backend has begun its answer
+	demands [2]*backend.Demand // see beginDemand
+	queue   queueState
+	query   *kvlookup.Query // nil unless the KV index was asked
+	ticket  *router.Ticket  // of the last attempt
+	opened  bool            // the answer's pauses are limited
+	job     *backgroundJob  // nil unless the ticket may outlast the request
+	begun   bool            // the router knows that the backend has begun its answer
 	// unknownSource says that the answer is not that of the ticket's backend, so it teaches nothing
 	// about a backend.
 	unknownSource bool
@@ -60,7 +60,7 @@ func (x *admission) open(p *Proxy, c client) {
 	x.body.budget = &p.budget
 	x.routing = routing{
 		client: &x.client, body: &x.body, blockSize: p.router.BlockSize(),
-		models: modelResolver{pool: p.pool, cfg: x.cfg, caller: &x.caller},
+		models: modelResolver{pool: p.pool, cfg: x.cfg, caller: &x.caller, excluded: &x.routing.exclusions},
 	}
 	x.result = observe.Record{Began: time.Now(), PromptTokens: -1, CachedTokens: -1, OutputTokens: -1}
 	if x.dryRun {
@@ -171,9 +171,7 @@ func (x *admission) close() {
 	}
 	x.notifyQueue()
 	x.caller.permit.Close()
-	for _, d := range x.demands {
-		d.End()
-	}
+	x.endDemand()
 	x.routing.releaseChain()
 	x.body.release()
 	x.closeQuery()

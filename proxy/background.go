@@ -36,7 +36,7 @@ func (j *backgroundJob) release(outputTokens int64) {
 // holdJob lets the reservation outlast the request. It runs before the client learns the id, so no
 // cancellation can overtake it.
 func (x *admission) holdJob(id string) {
-	job := &backgroundJob{ticket: x.ticket, queue: x.p.services.Queue, queuePool: x.queuePool}
+	job := &backgroundJob{ticket: x.ticket, queue: x.p.services.Queue, queuePool: x.queue.pool}
 	if b := x.p.pool.Of(x.ticket.Backend); b != nil && b.HoldJob(id, job.release) {
 		x.job = job
 	}

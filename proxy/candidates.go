@@ -18,9 +18,7 @@ func (x *admission) route(ctx context.Context) error {
 	r.excludeAvoided()
 	ticket, err := x.p.router.Route(ctx, &r.request, r.backends)
 	r.request.Tried = tried // an avoided backend may be the last one left for a retry
-	if x.ticket == nil && x.result.Queued > 0 {
-		x.p.services.Queue.Booked(x.queuePool) // it counts in the ledger now, or never will
-	}
+	x.releaseSlot()
 	if err == nil {
 		x.ticket = ticket
 	}
@@ -57,14 +55,24 @@ func currentBackends(pool *backend.Pool, model string, pin *router.Backend) []*r
 	return list
 }
 
+// exclusions are the backends that a request can't use, whichever model serves it.
+type exclusions struct {
+	outside func(*router.Backend) bool // tells the backends that the door can't use; may be nil
+	lost    []*router.Backend          // they gave it no answer, and may still work on it
+}
+
+func (e *exclusions) excludes(b *router.Backend) bool {
+	return e.outside != nil && e.outside(b) || slices.Contains(e.lost, b)
+}
+
 // readFleet lists the candidates anew, since a wait or an attempt may outlast a rolling update.
 // Engines that lack the path are no candidates, unless all do.
 func (r *routing) readFleet() {
 	pool := r.models.pool
 	r.backends = currentBackends(pool, r.request.Model, r.request.Pin)
 	r.request.Adapter = r.adapterKey()
-	if r.outside != nil {
-		r.backends = slices.DeleteFunc(slices.Clone(r.backends), r.outside)
+	if r.outside != nil || len(r.lost) > 0 {
+		r.backends = slices.DeleteFunc(slices.Clone(r.backends), r.excludes)
 	}
 	lacking := pool.BackendsWithoutPath(r.client.endpoint.path)
 	if len(lacking) > 0 && slices.ContainsFunc(r.backends, func(b *router.Backend) bool { return !slices.Contains(lacking, b) }) {
@@ -93,11 +101,8 @@ func (r *routing) exclude(unwanted ...*router.Backend) (excluded bool) {
 	if len(unwanted) == 0 {
 		return false
 	}
-	skip := make(map[*router.Backend]bool)
-	for _, b := range slices.Concat(unwanted, r.request.Tried) {
-		skip[b] = true
-	}
-	others := slices.DeleteFunc(slices.Clone(r.backends), func(b *router.Backend) bool { return skip[b] || !isAvailable(b) })
+	without := router.Request{Tried: slices.Concat(unwanted, r.request.Tried)}
+	others := slices.DeleteFunc(slices.Clone(r.backends), func(b *router.Backend) bool { return without.Eligibility(b) != router.Eligible })
 	for _, b := range unwanted {
 		if slices.ContainsFunc(others, func(other *router.Backend) bool { return canReplace(other, b) }) {
 			r.request.Tried = append(r.request.Tried, b)

@@ -28,6 +28,8 @@ func WithReadOnlyAccess(r *http.Request) *http.Request {
 type explanation struct {
 	router.Decision
 	CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`
+	// Room is how many more requests the model's backends take before requests wait; nil without a queue.
+	Room *int `json:"room,omitempty"`
 	// Note says why a real request may get another decision.
 	Note string `json:"note,omitempty"`
 }
@@ -67,6 +69,9 @@ func (x *admission) explain(query url.Values) (e explanation, err error) {
 	}
 	if e.Decision, err = x.explainRoute(); err != nil {
 		return e, x.upstreamError(err)
+	}
+	if x.usesQueue() {
+		e.Room = new(max(x.roomFunc()(), 0))
 	}
 	e.PrefixChange = x.p.prefixChanges.explain(&x.routing)
 	return e, nil

@@ -23,7 +23,7 @@ type routing struct {
 	body      *requestBody
 	models    modelResolver
 	blockSize int
-	outside   func(*router.Backend) bool // tells the backends that the door can't use; may be nil
+	exclusions
 
 	parser          *bodyParser   // nil once the request is forwarded
 	hasher          *chain.Hasher // owns request.Chain; nil unless a JSON body was parsed

@@ -7,56 +7,95 @@ import (
 	"strings"
 
 	"kvca/proxy/tenant"
+	"kvca/router"
 	"kvca/state"
 )
 
-// chooseFallback returns the model that answers in place of one without an available backend, or
-// "" if the model itself is to be tried.
+// chooseFallback returns the model that answers in place of one that can't serve the request, or "" if
+// the model itself is to be tried.
 func (m *modelResolver) chooseFallback(model string) string {
-	m.fallbackFor = ""
-	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.mayUse(model) || m.hasAvailableBackend(model) {
+	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.mayUse(model) || m.canServe(model) {
 		return ""
 	}
-	other := m.nextFallback(model)
-	if other != "" {
-		m.fallbackFor = model
-	}
-	return other
+	return m.firstFallback(model, model)
 }
 
-// nextFallback returns the first fallback, other than the current model, that can take the request,
+// firstFallback returns the first fallback of a model, other than except, that can serve the request,
 // or "".
-func (m *modelResolver) nextFallback(current string) string {
-	for _, other := range m.cfg.Fallbacks[cmp.Or(m.fallbackFor, current)] {
-		if other != current && m.mayUse(other) && m.hasAvailableBackend(other) {
+func (m *modelResolver) firstFallback(model, except string) string {
+	for _, other := range m.cfg.Fallbacks[model] {
+		if other != except && m.mayUse(other) && m.canServe(other) {
 			return other
 		}
 	}
 	return ""
 }
 
-// hasAvailableBackend reports whether the model has an available backend and has not failed this request.
-func (m *modelResolver) hasAvailableBackend(model string) bool {
+// canServe reports whether the model has an eligible backend, and has not failed this request.
+func (m *modelResolver) canServe(model string) bool {
 	members, _ := m.pool.Model(model)
-	return !slices.Contains(m.failed, model) && slices.ContainsFunc(members, isAvailable)
+	return !slices.Contains(m.failed, model) && slices.ContainsFunc(members, func(b *router.Backend) bool {
+		return isAvailable(b) && !m.excluded.excludes(b)
+	})
 }
 
-// switchModel gives up the current model. It parses the body again for the next fallback, and books
-// the request against that model's limits.
+// askedModel is the model that the client has named, whichever one serves it.
+func (r *routing) askedModel() string { return cmp.Or(r.models.fallbackFor, r.parsed.Model) }
+
+// hasOtherModel reports whether a model other than the current one can serve the request: a fallback,
+// or the model that was asked for.
+func (r *routing) hasOtherModel() bool {
+	m, asked := &r.models, r.askedModel()
+	if m.noFallback || r.request.Pin != nil || r.parsed.PreviousResponseID != "" {
+		return false
+	}
+	return m.fallbackFor != "" && m.canServe(asked) || m.firstFallback(asked, r.parsed.Model) != ""
+}
+
+// hasBetterModel reports whether another model can serve the request, and the current one can't.
+func (r *routing) hasBetterModel() bool {
+	return r.hasOtherModel() && !r.models.canServe(r.parsed.Model)
+}
+
+// servingModel names the model that an answer is from.
+type servingModel struct {
+	name        string
+	fallbackFor string // "" if it is the model that was asked for
+}
+
+func (r *routing) servingModel() servingModel {
+	return servingModel{r.parsed.Model, r.models.fallbackFor}
+}
+
+// reportModel makes headers, metrics and the record name an earlier model, whose answer the client
+// gets after all. No attempt may follow.
+func (r *routing) reportModel(m servingModel) {
+	r.parsed.Model = m.name
+	r.models.fallbackFor = m.fallbackFor
+}
+
+// switchModel parses the body again for the model that can serve it at this moment, and books the
+// request against that model's limits.
 func (x *admission) switchModel() error {
 	r := &x.routing
-	r.models.failed = append(r.models.failed, r.parsed.Model)
-	x.ticket.Close() // it refers to the old chain
+	if x.ticket != nil {
+		x.ticket.Close() // it refers to the old chain
+	}
 	x.closeQuery()
 	r.releaseChain()
 	if err := x.body.restoreModel(); err != nil {
 		return err
 	}
-	detail := r.request.Detail
+	detail, parsedAt, before := r.request.Detail, r.parsedAt, r.parsed.Model
 	if err := x.identify(); err != nil {
 		return err
 	}
+	r.releaseParser()
 	r.request.Detail = detail
+	r.parsedAt = parsedAt
+	r.models.noFallback = r.parsed.Model == before // or a request that names no model would switch for ever
+	x.endDemand()
+	x.beginDemand()
 	x.caller.permit.Close()
 	x.caller.permit, x.caller.admitted = tenant.Permit{}, false
 	return x.checkLimits()

@@ -15,13 +15,14 @@ import (
 // modelResolver turns the name that a client uses into the model that serves the request. It
 // applies aliases, the tenant's rights and fallback models.
 type modelResolver struct {
-	pool   *backend.Pool
-	cfg    *activeConfig
-	caller *caller
+	pool     *backend.Pool
+	cfg      *activeConfig
+	caller   *caller
+	excluded *exclusions
 
 	fallbackFor string   // the model that was asked for, if another serves the request
 	failed      []string // models whose backends have all failed this request
-	noFallback  bool     // the request continues a stored response
+	noFallback  bool     // no other model can serve the request, as for a stored response
 }
 
 // resolveModel returns the model for a name, which may be empty, and the rules of its CBR. An
@@ -33,7 +34,11 @@ func (m *modelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 		}
 	}
 	model = m.findModel(name)
-	model = cmp.Or(m.chooseFallback(model), model)
+	m.fallbackFor = ""
+	if other := m.chooseFallback(model); other != "" {
+		m.fallbackFor = model
+		model = other
+	}
 	if _, known := m.pool.Model(model); !known {
 		return "", nil, m.unknownModelError(name)
 	}
@@ -43,9 +48,15 @@ func (m *modelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 	return model, cmp.Or(m.cfg.Rules[model], m.cfg.Rules[""]), nil
 }
 
-// findModel is listedName, after the model lists have been read again if no backend serves the name.
+// findModel is listedName, after the model lists have been read again if no backend serves the name. A
+// request that a fallback model can serve does not wait for them.
 func (m *modelResolver) findModel(name string) string {
-	if model := m.listedName(name); m.isServed(model) || !m.mayUse(model) {
+	model := m.listedName(name)
+	if m.isServed(model) || !m.mayUse(model) {
+		return model
+	}
+	if m.chooseFallback(model) != "" {
+		m.pool.RefreshModels()
 		return model
 	}
 	m.pool.SearchModel(name, func() bool { return m.isServed(m.listedName(name)) })
@@ -70,6 +81,19 @@ func (m *modelResolver) allows(t *tenant.Tenant, model string) bool {
 	return t == nil || t.Allows(model) || slices.ContainsFunc(t.Models, func(name string) bool { return m.pool.ListedName(name) == model })
 }
 
+// modelFilter returns mayUse for many models: it reads the tenant's list once.
+func (m *modelResolver) modelFilter() (mayUse func(model string) bool) {
+	t := m.caller.tenant
+	if !m.caller.hasModelList() {
+		return func(string) bool { return true }
+	}
+	listed := make(map[string]bool, len(t.Models))
+	for _, name := range t.Models {
+		listed[m.pool.ListedName(name)] = true
+	}
+	return func(model string) bool { return listed[model] || t.Allows(model) }
+}
+
 // unknownModelError is the error for a model that no backend has listed.
 func (m *modelResolver) unknownModelError(name string) error {
 	if !m.pool.Ready() {
@@ -91,7 +115,8 @@ func (m *modelResolver) onlyModel() (string, error) {
 	if len(models) == 1 && m.mayUse(models[0]) {
 		return models[0], nil
 	}
-	models = slices.DeleteFunc(models, func(name string) bool { return !m.mayUse(name) })
+	mayUse := m.modelFilter()
+	models = slices.DeleteFunc(models, func(name string) bool { return !mayUse(name) })
 	if len(models) == 0 {
 		return "", noModels(m.pool.All())
 	}
@@ -107,7 +132,8 @@ func (m *modelResolver) visibleNames() []string {
 		}
 	}
 	slices.Sort(names)
-	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !m.mayUse(m.listedName(name)) })
+	mayUse := m.modelFilter()
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !mayUse(m.listedName(name)) })
 }
 
 // resolveAlias is the name that backends know a model by.

@@ -43,7 +43,8 @@ func (x *admission) listModels() (*localReply, error) {
 func (m *modelResolver) visibleCards() []backend.ModelCard {
 	cards := m.pool.ModelCards()
 	cards = append(cards, m.pool.ScaledToZeroCards()...)
-	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !m.mayUse(c.ID) })
+	mayUse := m.modelFilter()
+	cards = slices.DeleteFunc(cards, func(c backend.ModelCard) bool { return !mayUse(c.ID) })
 	own := len(cards)
 	for alias := range m.cfg.Aliases {
 		model := m.listedName(alias)

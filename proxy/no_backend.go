@@ -39,4 +39,4 @@ func noModels(list []*router.Backend) *apierror.Error {
 	return noBackend(list)
 }
 
-func isAvailable(b *router.Backend) bool { return b.Standing() == router.Available }
+func isAvailable(b *router.Backend) bool { return b.Eligibility() == router.Eligible }

@@ -52,6 +52,9 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.installed.Path, p.loaded.Path = tagList.path, loadedList.path
 	p.current.Store(newActiveConfig(cfg))
 	p.router.SetMaxActive(cfg.MaxActive)
+	if s.Queue != nil {
+		s.Queue.SetGroups(p.groupOf)
+	}
 	return p, nil
 }
 

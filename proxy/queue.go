@@ -7,46 +7,78 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
 
-// pinSeparator joins a model and a backend's ID into the name of a queue for that backend alone.
-const pinSeparator = "\n"
+const (
+	// pinSeparator joins a model and a backend's ID into the name of a queue for that backend alone.
+	pinSeparator = "\n"
+	// defaultClass is that of clients without a tenant.
+	defaultClass = 5
+)
 
 // Room returns how many more requests a pool can take. known is false if there is no queue or no
 // such pool here, or if its backends differ from the caller's. backends is their fingerprint; 0
 // skips that check.
 func (p *Proxy) Room(pool string, backends uint64) (free int, known bool) {
-	cfg := p.config()
-	model, id, pin := strings.Cut(pool, pinSeparator)
-	members, ok := p.pool.Model(model)
-	if cfg.MaxActive == 0 || !ok || backends != 0 && backends != p.pool.Fingerprint(model) {
+	model, id, pinned := strings.Cut(pool, pinSeparator)
+	members, _ := p.pool.Model(model)
+	if p.config().MaxActive == 0 || len(members) == 0 || backends != 0 && backends != p.pool.Fingerprint(model) {
 		return 0, false
 	}
-	if pin {
-		members = slices.DeleteFunc(slices.Clone(members), func(b *router.Backend) bool { return b.ID != id })
+	if !pinned {
+		return p.roomOf(&router.Request{Model: model}), true
 	}
-	return p.router.Room(members, cfg.MaxActive), len(members) > 0
+	i := slices.IndexFunc(members, func(b *router.Backend) bool { return b.ID == id })
+	if i < 0 {
+		return 0, false
+	}
+	return p.roomOf(&router.Request{Model: model, Pin: members[i]}), true
 }
 
-// roomOf is how many more requests a model's backends take, or the pinned one. It follows the limit of
+// roomOf is how many more requests like q its model's backends take. It follows the limit of
 // the moment: under an earlier, lower one, later requests would keep a waiter out for good.
-func (p *Proxy) roomOf(model string, pin *router.Backend) int {
+func (p *Proxy) roomOf(q *router.Request) int {
 	most := p.config().MaxActive
 	if most == 0 {
 		return math.MaxInt
 	}
-	return p.router.Room(currentBackends(p.pool, model, pin), most)
+	return p.router.RoomFor(q, currentBackends(p.pool, q.Model, q.Pin), most)
 }
 
-// defaultClass is that of clients without a tenant.
-const defaultClass = 5
+// roomFunc returns the room for the request, in a form that outlasts it. A model that awaits an engine
+// has none.
+func (x *admission) roomFunc() tenant.Room {
+	p, own := x.p, &x.routing.request
+	q := &router.Request{Model: own.Model, Pin: own.Pin}
+	if x.retriesLastResort() { // else retries would gather on the one that does not fail at once
+		q.Tried = slices.Clone(own.Tried)
+		q.Rejects = own.Rejects
+	}
+	return func() int {
+		if q.Pin == nil && p.awaitsEngine(q.Model) {
+			return 0
+		}
+		return p.roomOf(q)
+	}
+}
 
-func overloaded(code, message string) *apierror.Error {
-	return &apierror.Error{Status: http.StatusTooManyRequests, Code: code, Message: message, RetryAfter: 2}
+// isRetry reports whether a backend of the current model has failed the request.
+func (x *admission) isRetry() bool { return x.ticket != nil && len(x.routing.request.Tried) > 0 }
+
+// retriesLastResort reports whether the request is a retry for which no eligible backend is left.
+func (x *admission) retriesLastResort() bool {
+	return x.isRetry() && x.routing.request.BestEligibility(x.routing.backends) != router.Eligible
+}
+
+// groupOf is the function of tenant.Queue.SetGroups.
+func (p *Proxy) groupOf(pool string) string {
+	model, _, _ := strings.Cut(pool, pinSeparator)
+	return p.pool.SlotSharing(model).Group
 }
 
 // queueLength is the number of waiters.
@@ -57,32 +89,115 @@ func (p *Proxy) queueLength() int64 {
 	return 0
 }
 
-// waitInQueue waits until the pool has room for the request. Engines' queues know neither tenants nor
-// deadlines, so the request waits here, and is routed afterwards.
-func (x *admission) waitInQueue(ctx context.Context) error {
-	if x.cfg.MaxActive == 0 || x.p.services.Queue == nil || !x.client.endpoint.computes && !x.client.endpoint.socket {
-		return nil // a request that computes nothing, such as a cancellation, does not wait
-	}
-	p := x.p
+// queuePlace is where a request waits.
+type queuePlace struct {
+	// pool is shared by the models that have the same backends, so that their waiters have one order.
+	pool string
+	// awaitsEngine says that the pool has no room until an engine comes: see Proxy.awaitsEngine.
+	awaitsEngine bool
+}
+
+// queueState is what a request holds of the queue.
+type queueState struct {
+	queuePlace             // of the last wait
+	slot       tenant.Slot // if it was admitted without a wait
+	unbooked   bool        // it was admitted after a wait, and Queue.Booked has not been called
+}
+
+// currentPlace is where the request belongs at this moment.
+func (x *admission) currentPlace() queuePlace {
 	model, pin := x.routing.request.Model, x.routing.request.Pin
-	room := func() int { return p.roomOf(model, pin) }
-	w := tenant.Waiter{Class: defaultClass, Bytes: x.body.booked}
+	switch {
+	case pin != nil: // it waits for one backend, and must not block other waiters
+		return queuePlace{pool: model + pinSeparator + pin.ID}
+	case x.p.awaitsEngine(model):
+		return queuePlace{pool: model, awaitsEngine: true}
+	}
+	return queuePlace{pool: x.p.pool.SlotSharing(model).Pool}
+}
+
+// usesQueue reports whether the request needs a slot. One that computes nothing, such as a
+// cancellation, does not.
+func (x *admission) usesQueue() bool {
+	e := x.client.endpoint
+	return x.cfg.MaxActive > 0 && x.p.services.Queue != nil && (e.computes || e.socket)
+}
+
+// waitInQueue waits until backends have room for the request, for tenant.Queue.MaxWait at most. Engines'
+// queues know neither tenants nor deadlines, so the request waits here, and is routed afterwards. If
+// its model loses all eligible backends meanwhile, it goes on with a fallback model. Unless it fails,
+// releaseSlot must follow.
+func (x *admission) waitInQueue(ctx context.Context) error {
+	if !x.usesQueue() {
+		return nil
+	}
+	queue := x.p.services.Queue
+	deadline := time.Now().Add(queue.MaxWait())
+	for {
+		if x.routing.hasBetterModel() {
+			if err := x.switchModel(); err != nil {
+				return err
+			}
+		}
+		err := x.enterQueue(ctx, deadline)
+		switch {
+		case err == nil && (!x.queue.unbooked || !x.mustRequeue()):
+			x.routing.request.Waiting = queue.Waiting(x.queue.pool)
+			return nil
+		case err == nil:
+			x.releaseSlot()
+		case !errors.Is(err, tenant.ErrRequeue):
+			return x.queueError(ctx, err)
+		}
+	}
+}
+
+// mustRequeue reports whether the fleet has changed so that the request waits in the wrong place.
+func (x *admission) mustRequeue() bool {
+	return x.currentPlace() != x.queue.queuePlace || x.routing.hasBetterModel()
+}
+
+// enterQueue gets a slot in the request's current place. Its errors are those of tenant.Queue.Enter.
+func (x *admission) enterQueue(ctx context.Context, deadline time.Time) error {
+	queue := x.p.services.Queue
+	x.queue.queuePlace = x.currentPlace()
+	room := x.roomFunc()
+	var entered bool
+	x.queue.slot, entered = queue.TryEnter(x.queue.pool, room)
+	if entered {
+		return nil
+	}
+	waited, err := queue.Enter(ctx, x.queue.pool, x.newWaiter(deadline), room)
+	x.result.Queued += waited
+	x.queue.unbooked = err == nil && waited > 0
+	return err
+}
+
+// newWaiter describes the request to the queue. A retry has had its turn already, and goes first.
+func (x *admission) newWaiter(deadline time.Time) tenant.Waiter {
+	r := &x.routing
+	w := tenant.Waiter{
+		Class: defaultClass, Bytes: x.body.booked, Backends: x.p.pool.Fingerprint(r.request.Model),
+		Since: r.parsedAt, Deadline: deadline, Requeue: x.mustRequeue,
+		Cached: func() float64 { return x.p.router.CachedShare(&r.request, r.backends) },
+	}
 	if t := x.caller.tenant; t != nil {
 		w.Tenant, w.Class, w.Weight = t.Name, t.Class, t.Weight
 	}
-	x.queuePool, w.Backends = x.routing.request.Model, x.p.pool.Fingerprint(x.routing.request.Model)
-	if x.routing.request.Pin != nil { // it waits for one backend, and must not block other waiters
-		x.queuePool += pinSeparator + x.routing.request.Pin.ID
+	if x.isRetry() {
+		w.Class = 0
 	}
-	w.Cached = func() float64 { return p.router.CachedShare(&x.routing.request, x.routing.backends) }
-	var err error
-	x.result.Queued, err = x.enterQueue(ctx, w, room)
+	if x.queue.awaitsEngine || x.retriesLastResort() {
+		w.Backends = noFleet
+	}
+	return w
+}
+
+// queueError is the client's error for a wait that has failed.
+func (x *admission) queueError(ctx context.Context, err error) error {
 	switch {
-	case err == nil:
-		x.routing.request.Waiting = x.p.services.Queue.Waiting(x.queuePool)
-		return nil
-	case ctx.Err() == nil && pin == nil && p.awaitsEngine(model):
-		return noBackend(currentBackends(p.pool, model, nil))
+	case ctx.Err() == nil && x.currentPlace().awaitsEngine:
+		return noBackend(currentBackends(x.p.pool, x.routing.request.Model, nil))
 	case errors.Is(err, tenant.ErrQueueFull):
 		return overloaded("queue_full", "All backends of this model are busy, and too many requests wait for them already. Try again later.")
 	case errors.Is(err, tenant.ErrWaited):
@@ -91,9 +206,24 @@ func (x *admission) waitInQueue(ctx context.Context) error {
 	return errClientGone
 }
 
+func overloaded(code, message string) *apierror.Error {
+	return &apierror.Error{Status: http.StatusTooManyRequests, Code: code, Message: message, RetryAfter: 2}
+}
+
+// releaseSlot tells the queue that the admitted request counts in the ledger, or never will. A second
+// call does nothing.
+func (x *admission) releaseSlot() {
+	x.queue.slot.Release()
+	if x.queue.unbooked {
+		x.queue.unbooked = false
+		x.p.services.Queue.Booked(x.queue.pool)
+	}
+}
+
 // notifyQueue tells the queue that the request has ended.
 func (x *admission) notifyQueue() {
-	if x.cfg.MaxActive > 0 && x.p.services.Queue != nil && x.ticket != nil {
-		x.p.services.Queue.Freed(x.queuePool)
+	x.releaseSlot()
+	if x.usesQueue() && x.ticket != nil {
+		x.p.services.Queue.Freed(x.queue.pool)
 	}
 }

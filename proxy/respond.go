@@ -11,13 +11,8 @@ import (
 	"kvca/proxy/internal/attempt"
 )
 
-// respond gives the client the outcome of the last attempt. If that has no response, or only shows
-// that its backend is unfit, an earlier backend's refusal says more.
-func (x *exchange) respond(o *attempt.Outcome, refusal *http.Response) error {
-	if refusal != nil && (o.Response == nil || o.Refused) {
-		o.Close()
-		o.Response = refusal
-	}
+// respond gives the client an outcome.
+func (x *exchange) respond(o *attempt.Outcome) error {
 	if o.Response != nil && backend.IsIncompleteError(o.Response) {
 		return incompleteRefusal(o.Response)
 	}

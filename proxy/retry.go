@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"slices"
 	"time"
 
 	"kvca/proxy/backend"
@@ -29,10 +28,11 @@ const maxBrokenConnections = 2
 // retryState is what a request keeps from one attempt to the next. None of it refers to a
 // connection or to the request's body.
 type retryState struct {
-	attempts int             // that count toward Config.Attempts
-	broken   int             // connections that broke under the request
-	refusal  *http.Response  // a copy of the latest error response, for the client if nothing better comes
-	split    *split.Splitter // nil until the request is split
+	attempts  int             // that count toward Config.Attempts
+	broken    int             // connections that broke under the request
+	refusal   *http.Response  // a copy of the latest error response, for the client if nothing better comes
+	refusedBy servingModel    // of refusal
+	split     *split.Splitter // nil until the request is split
 }
 
 // retryLoop tries one backend after another, and answers the client.
@@ -45,11 +45,37 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 		if !again {
 			return err
 		}
-		noRoute = x.reroute(ctx)
+		noRoute = x.routeRetry(ctx, &s)
+	}
+	if noRoute == errClientGone {
+		return noRoute
 	}
 	last := attempt.Outcome{Err: noRoute}
 	defer last.Close()
-	return x.respond(&last, s.refusal)
+	return x.finishRetries(&last, &s)
+}
+
+// routeRetry reserves a backend for a retry. The slot of the attempt before may have gone with its
+// backend, so the request passes the queue again, unless its KV transfer would expire meanwhile.
+func (x *exchange) routeRetry(ctx context.Context, s *retryState) error {
+	if s.split == nil {
+		x.ticket.Close()
+		if err := x.waitInQueue(ctx); err != nil {
+			return err
+		}
+	}
+	return x.reroute(ctx)
+}
+
+// finishRetries gives the client the outcome of the last attempt. If that has no response, or only
+// shows that its backend is unfit, an earlier backend's refusal says more.
+func (x *exchange) finishRetries(o *attempt.Outcome, s *retryState) error {
+	if s.refusal != nil && (o.Response == nil || o.Refused) {
+		o.Close()
+		o.Response = s.refusal
+		x.routing.reportModel(s.refusedBy)
+	}
+	return x.respond(o)
 }
 
 // tryBackend makes one attempt, and answers the client unless the request is to be routed again. The
@@ -67,11 +93,17 @@ func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, e
 		s.broken++
 	}
 	x.noteCause(&o)
+	model := x.routing.servingModel()
 	if !x.prepareRetry(&o, s) {
-		return false, x.respond(&o, s.refusal)
+		x.routing.reportModel(model) // a switch to a fallback may have failed halfway
+		return false, x.finishRetries(&o, s)
 	}
-	if o.Response != nil {
-		s.refusal = cmp.Or(backend.CopyError(o.Response), s.refusal)
+	if o.Response == nil {
+		return true, nil
+	}
+	if refusal := backend.CopyError(o.Response); refusal != nil {
+		s.refusal = refusal
+		s.refusedBy = model
 	}
 	return true, nil
 }
@@ -100,32 +132,44 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 		return r.requireLongerContext(o.Source.Facts())
 	}
 	s.attempts++
-	next := x.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted())
+	r.markTried(x.ticket.Backend, o)
+	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted())
 	if next == noRetry || !x.p.spendRetry(o, next, s.attempts) {
 		return false
 	}
-	if next == retryModel {
-		s.split.Close()
-		s.split = nil // its transfer is of this model
-		if err := x.switchModel(); err != nil {
-			return false // the client gets its own model's failure
-		}
+	if next == retryBackend {
+		return true
 	}
-	r.request.Tried = append(r.request.Tried, x.ticket.Backend)
-	return true
+	s.split.Close()
+	s.split = nil // its transfer is of this model
+	r.models.failed = append(r.models.failed, r.parsed.Model)
+	return x.switchModel() == nil // else the client gets its own model's failure
 }
 
-// decideRetry chooses the step after a retryable failure. It changes nothing.
-func (x *exchange) decideRetry(attemptsLeft bool) step {
-	r := &x.routing
-	untried := func(b *router.Backend) bool {
-		return b != x.ticket.Backend && b.Standing() != router.Draining && !slices.Contains(r.request.Tried, b)
+// markTried keeps b out of the request's retries, and narrows its last resorts. An engine's refusal
+// is better than any last resort, and an error at once is better than an engine that holds requests.
+func (r *routing) markTried(b *router.Backend, o *attempt.Outcome) {
+	q := &r.request
+	q.Tried = append(q.Tried, b)
+	if o.Err == nil && !o.EngineLost() {
+		q.Rejects = router.LastResortFailing
+		return
 	}
+	r.lost = append(r.lost, b)
+	q.Rejects = cmp.Or(q.Rejects, router.LastResortHolding)
+}
+
+// decideRetry chooses the step after a retryable failure: an eligible backend, or else another model,
+// or else a last resort. It changes nothing.
+func (r *routing) decideRetry(attemptsLeft bool) step {
+	best := r.request.BestEligibility(r.backends)
 	switch {
-	case attemptsLeft && slices.ContainsFunc(r.backends, untried):
+	case attemptsLeft && best == router.Eligible:
 		return retryBackend
-	case r.request.Pin == nil && r.models.nextFallback(r.parsed.Model) != "":
+	case r.hasOtherModel():
 		return retryModel
+	case attemptsLeft && best != router.Ineligible:
+		return retryBackend
 	}
 	return noRetry
 }

@@ -172,6 +172,7 @@ var filledAnswers = map[string]reflect.Type{
 	"Explanation": reflect.TypeFor[struct {
 		router.Decision
 		CachedTokens map[string]kvlookup.Predictions `json:"cached_tokens,omitempty"`
+		Room         int                             `json:"room,omitempty"`
 	}](),
 }
 

@@ -182,6 +182,7 @@ func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 	f(&b.cond, now)
 	changed := b.cond.publicHealth() != shown
 	after, breaker, why := b.cond.standing(), b.cond.breaker.state, b.cond.errorText()
+	b.facts.SetHoldsRequests(b.cond.holdsRequests())
 	b.facts.SetStanding(after)
 	speed := b.cond.speed(b.config.Weight, b.pool.config.SlowStart, now)
 	b.facts.SetSpeed(speed)

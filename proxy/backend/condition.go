@@ -77,6 +77,11 @@ func (c *condition) standing() router.Standing {
 	return router.Available
 }
 
+// holdsRequests reports whether the engine would accept a request and leave it unanswered.
+func (c *condition) holdsRequests() bool {
+	return c.health == unhealthy && (c.lastProbe == probeAsleep || c.lastProbe == probeLoading)
+}
+
 // publicHealth is the health as people and peers see it.
 func (c *condition) publicHealth() string {
 	switch {

@@ -22,7 +22,8 @@ type directory struct {
 	owners sync.Map // *router.Backend to its *Backend
 	models sync.Map // model name to its *backendSet
 
-	sourceModels atomic.Pointer[map[string]bool] // see Pool.SetSourceModels
+	sourceModels atomic.Pointer[map[string]bool]        // see Pool.SetSourceModels
+	sharing      atomic.Pointer[map[string]SlotSharing] // by model; nil after a change of models
 }
 
 // backendSet is the backends of one model, or all. A model that no backend serves now
@@ -119,6 +120,7 @@ func (d *directory) setRole(b *router.Backend, name string, before, after modelR
 		s.remove(b)
 	}
 	s.copied.Store(nil)
+	d.sharing.Store(nil)
 	if s.known == 0 {
 		d.models.Delete(name)
 	}

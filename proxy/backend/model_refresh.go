@@ -19,6 +19,7 @@ const (
 // modelSearch limits how often unknown names have the model lists read.
 type modelSearch struct {
 	gate     refresh.Gate
+	unwaited refresh.Gate      // of RefreshModels
 	searched [64]atomic.Uint64 // hashes of names that were searched for
 }
 
@@ -41,10 +42,18 @@ func (p *Pool) SearchModel(name string, found func() bool) {
 	}})
 }
 
-// ReadModels has the model lists of those backends read that are up, and waits for that for a second
-// at most.
-func ReadModels(backends []*Backend) {
-	done, asked := make(chan struct{}, len(backends)), 0
+// RefreshModels has the model lists read anew, about once a second at most, and does not wait for that.
+func (p *Pool) RefreshModels() {
+	p.search.unwaited.Run(refresh.Round{Engines: len(p.All()), Routine: true, Read: func() bool {
+		requestModels(p.Backends())
+		return false
+	}})
+}
+
+// requestModels asks the watchers of those backends that are up to read their model lists. Each of them
+// then sends once on the channel, which has room for all.
+func requestModels(backends []*Backend) (done chan struct{}, asked int) {
+	done = make(chan struct{}, len(backends))
 	for _, b := range backends {
 		if s := b.facts.Standing(); s == router.Unhealthy || s == router.Starting {
 			continue
@@ -55,6 +64,13 @@ func ReadModels(backends []*Backend) {
 		default: // it has readings ahead of it already
 		}
 	}
+	return done, asked
+}
+
+// ReadModels has the model lists of those backends read that are up, and waits for that for a second
+// at most.
+func ReadModels(backends []*Backend) {
+	done, asked := requestModels(backends)
 	timeout := time.After(listTimeout)
 	for range asked {
 		select {

@@ -21,10 +21,14 @@ func (r *refusal) Error() string { return r.message }
 func (r *refusal) GRPCStatus() *status.Status { return status.New(r.code, r.message) }
 
 var (
-	errNoPath = &refusal{"no_path", codes.InvalidArgument,
-		"request_headers lacks :method or :path: want both; NGINX Gateway Fabric sends neither and is not supported, so route it to --listen"}
-	errTooLarge = &refusal{"too_large", codes.ResourceExhausted,
-		fmt.Sprintf("a message exceeds %d bytes: send bodies in pieces", maxMessageBytes)}
+	errNoPath = &refusal{
+		"no_path", codes.InvalidArgument,
+		"request_headers lacks :method or :path: want both; NGINX Gateway Fabric sends neither and is not supported, so route it to --listen",
+	}
+	errTooLarge = &refusal{
+		"too_large", codes.ResourceExhausted,
+		fmt.Sprintf("a message exceeds %d bytes: send bodies in pieces", maxMessageBytes),
+	}
 	errNoRequest    = &refusal{"no_request", codes.DeadlineExceeded, fmt.Sprintf("no request_headers came within %v", openTimeout)}
 	errWriteStalled = &refusal{"write_stalled", codes.DeadlineExceeded, "the data plane read nothing for --write-idle"}
 )

@@ -1,0 +1,451 @@
+package proxy
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
+	"kvca/proxy/backend"
+	"kvca/router"
+)
+
+// peakCounter has the most requests that an engine had at once.
+type peakCounter struct {
+	mu           sync.Mutex
+	active, most int
+}
+
+func (c *peakCounter) add(n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.active += n
+	c.most = max(c.most, c.active)
+}
+
+func (c *peakCounter) peak() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.most
+}
+
+// answers takes answerTime, and then answers.
+func (c *peakCounter) answers(then http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		c.add(1)
+		time.Sleep(answerTime)
+		c.add(-1)
+		then(w, r)
+	}
+}
+
+// atBothDoors runs a test with the HTTP door and with the endpoint picker.
+func atBothDoors(t *testing.T, name string, test func(*virtualFleet), options ...rigOption) {
+	inVirtualFleet(t, "http/"+name, test, options...)
+	behindDataPlane(t, "picker/"+name, func(f *virtualFleet, _ *dataPlane) { test(f) }, options...)
+}
+
+var withFallback = with(func(c *rigConfig) { c.Fallbacks = map[string][]string{"m": {"small"}} })
+
+// beginMany sends n different chats for a model.
+func (f *virtualFleet) beginMany(n int, model string) (pending []<-chan reply) {
+	for i := range n {
+		pending = append(pending, f.begin(chatPath, strings.Replace(chat(long(i, 600)), `"m"`, `"`+model+`"`, 1)))
+	}
+	return pending
+}
+
+// explain asks /explain about a body; the explanation is empty for an error.
+func (f *virtualFleet) explain(query, body string) (e explanation) {
+	w := httptest.NewRecorder()
+	(&AdminConfig{Proxy: f.proxy}).explain(w, httptest.NewRequest(http.MethodPost, "/explain"+query, strings.NewReader(body)))
+	f.must(json.Unmarshal(w.Body.Bytes(), &e))
+	return e
+}
+
+// kill closes an engine's port, and waits until the gateway knows.
+func (f *virtualFleet) kill(e *virtualEngine) {
+	e.listener.Close()
+	e.route("/health", aborts)
+	time.Sleep(10 * time.Second)
+}
+
+const asleepMetrics = `vllm:engine_sleep_state{sleep_state="awake"} 0` + "\n" + `vllm:engine_sleep_state{sleep_state="weights_offloaded"} 1` + "\n"
+
+// backendState is a way to bring a started engine of the model m into one state.
+type backendState struct {
+	eligibility router.Eligibility
+	enter       func(f *virtualFleet, e *virtualEngine)
+}
+
+// withRoute is the state of an engine that has answered well, and then answers one path otherwise.
+func withRoute(path string, answer http.HandlerFunc) func(*virtualFleet, *virtualEngine) {
+	return func(f *virtualFleet, e *virtualEngine) {
+		e.route("/metrics", answers(200, "text/plain", ""))
+		f.register(backend.Config{ID: e.id})
+		e.route(path, answer)
+		time.Sleep(30 * time.Second)
+	}
+}
+
+var backendStates = map[string]backendState{
+	"healthy": {router.Eligible, func(f *virtualFleet, e *virtualEngine) { f.register(backend.Config{ID: e.id}) }},
+	"breaker open": {router.LastResortFailing, func(f *virtualFleet, e *virtualEngine) {
+		f.register(backend.Config{ID: e.id})
+		f.kill(f.add("dead", nil)) // or the only backend would stay in service
+		for prompt := range uint64(3) {
+			f.pool.Get(e.id).Report(backend.BadStatus, prompt)
+		}
+	}},
+	"starting": {router.LastResortDown, func(f *virtualFleet, e *virtualEngine) {
+		e.route("/health", status(503))
+		f.register(backend.Config{ID: e.id, Models: []string{"m"}})
+		e.route("/health", staysSilent)
+	}},
+	"check fails": {router.LastResortDown, withRoute("/health", status(500))},
+	"not ready":   {router.LastResortHolding, withRoute("/health", status(503))},
+	"asleep":      {router.LastResortHolding, withRoute("/metrics", answers(200, "text/plain", asleepMetrics))},
+	"draining": {router.Ineligible, func(f *virtualFleet, e *virtualEngine) {
+		f.register(backend.Config{ID: e.id})
+		f.must(f.pool.Drain(e.id))
+	}},
+}
+
+// forEachSetup calls run with and without a queue of two slots a backend, and a fallback model.
+func forEachSetup(run func(name string, queue, fallback bool, options []rigOption)) {
+	for _, queue := range []bool{false, true} {
+		for _, fallback := range []bool{false, true} {
+			var options []rigOption
+			if queue {
+				options = append(options, withQueue(2))
+			}
+			if fallback {
+				options = append(options, withFallback)
+			}
+			run(fmt.Sprintf("queue %t/fallback %t", queue, fallback), queue, fallback, options)
+		}
+	}
+}
+
+func TestAllPartsAgreeOnWhichBackendTakesARequest(t *testing.T) {
+	const requests = 6
+	for state, s := range backendStates {
+		forEachSetup(func(name string, queue, fallback bool, options []rigOption) {
+			want, wantPeak := "a", requests
+			switch {
+			case fallback && s.eligibility != router.Eligible:
+				want = "spare"
+			case s.eligibility == router.Ineligible:
+				want, wantPeak = "", 0
+			}
+			if queue {
+				wantPeak = min(wantPeak, 2)
+			}
+			atBothDoors(t, state+"/"+name, func(f *virtualFleet) {
+				var engines peakCounter
+				f.addListing("spare", `{"id":"small"}`, engines.answers(chatAnswer))
+				s.enter(f, f.start("a", engines.answers(chatAnswer)))
+				if got := f.facts("a").Eligibility(); got != s.eligibility {
+					f.Fatalf("eligibility %d, want %d", got, s.eligibility)
+				}
+				e := f.explain("", chat("hi"))
+				if e.Backend != want || want != "" && (e.Room != nil) != queue || e.Room != nil && *e.Room != 2 {
+					f.Errorf("explained as %+v, want %q", e, want)
+				}
+				for _, done := range f.beginMany(requests, "m") {
+					r := <-done
+					if r.backend != want || (r.status == 503) != (want == "") || (r.header.Get("X-Kvca-Model") == "small") != (want == "spare") {
+						f.Errorf("%v, want an answer of %q", r, want)
+					}
+				}
+				if engines.peak() != wantPeak {
+					f.Errorf("%d requests at once, want %d", engines.peak(), wantPeak)
+				}
+			}, options...)
+		})
+	}
+}
+
+func TestRetryTakesALastResortOnlyInPlaceOfNoAnswer(t *testing.T) {
+	for state, s := range backendStates {
+		for failure, answer := range map[string]http.HandlerFunc{"refusal": status(429), "no answer": aborts} {
+			forEachSetup(func(name string, _, fallback bool, options []rigOption) {
+				want := "first" // its error
+				switch {
+				case s.eligibility == router.Eligible:
+					want = "a"
+				case fallback:
+					want = "spare"
+				case failure == "no answer" && s.eligibility < router.LastResortHolding:
+					want = "a"
+				}
+				inVirtualFleet(t, state+"/"+failure+"/"+name, func(f *virtualFleet) {
+					f.addListing("spare", `{"id":"small"}`, chatAnswer)
+					fail := make(chan struct{})
+					f.add("first", func(w http.ResponseWriter, r *http.Request) {
+						<-fail
+						answer(w, r)
+					})
+					done := f.begin(chatPath, chat("hi"))
+					s.enter(f, f.start("a", chatAnswer))
+					time.Sleep(100 * time.Millisecond) // or the connection would count as closed while idle
+					close(fail)
+					if r := <-done; (r.status == 200) == (want == "first") || r.status == 200 && r.backend != want {
+						f.Errorf("%v, want the outcome of %q", r, want)
+					}
+				}, options...)
+			})
+		}
+	}
+}
+
+func TestRetriesOfADeadEngineWaitForASlot(t *testing.T) {
+	inVirtualFleet(t, "four die", func(f *virtualFleet) {
+		var last peakCounter
+		f.add("last", last.answers(chatAnswer))
+		for i := range 4 {
+			var e *virtualEngine
+			e = f.add(fmt.Sprint("dies", i), delayed(100*time.Millisecond, func(w http.ResponseWriter, r *http.Request) {
+				f.pool.Drain(e.id)
+				time.Sleep(time.Millisecond)
+				aborts(w, r)
+			}))
+		}
+		pending := f.beginMany(14, "m")
+		for i, done := range pending {
+			if r := <-done; r.status != 200 || (r.took < 6*answerTime) != (i < 10) {
+				f.Errorf("request %d: %v, want the retries before the waiters", i, r)
+			}
+		}
+		if last.peak() != 2 {
+			f.Errorf("the last engine had %d requests at once, want 2", last.peak())
+		}
+	}, withQueue(2))
+}
+
+func TestRetriesDoNotGatherOnOneLastResort(t *testing.T) {
+	inVirtualFleet(t, "the other is dead", func(f *virtualFleet) {
+		var slow peakCounter
+		f.kill(f.add("dead", aborts))
+		backendStates["check fails"].enter(f, f.start("slow", slow.answers(chatAnswer)))
+		for _, done := range f.beginMany(20, "m") {
+			f.want(<-done, 200, "fine")
+		}
+		if slow.peak() > 4 {
+			f.Errorf("the engine had %d requests at once, want the slots of both at most", slow.peak())
+		}
+	}, withQueue(2))
+}
+
+func TestWaitersMoveToTheFallbackModel(t *testing.T) {
+	for name, api := range streamAPIs {
+		for _, discovered := range []bool{false, true} {
+			atBothDoors(t, fmt.Sprintf("%s/discovered %t", name, discovered), func(f *virtualFleet) {
+				var spare peakCounter
+				f.addListing("spare", `{"id":"small"}`, spare.answers(api.sends(api.whole(), nil)))
+				f.add("a", delayed(time.Minute, api.sends(api.whole(), nil)))
+				if discovered {
+					f.pool.SetSourceModels(map[string]bool{"m": false})
+				}
+				var pending []<-chan reply
+				for i := range 8 {
+					pending = append(pending, f.begin(api.path, api.body(long(i, 600))))
+				}
+				f.must(f.pool.Drain("a"))
+				time.Sleep(time.Second)
+				if demand := f.pool.Demands(); demand["m"] != 8 || demand["small"] != 6 {
+					f.Errorf("demand %v, want 8 for m and 6 for small", demand)
+				}
+				for _, done := range pending[2:] {
+					if r := <-done; r.text != api.whole() || r.header.Get("X-Kvca-Model") != "small" || r.took > 4*answerTime {
+						f.Error(r)
+					}
+				}
+				if spare.peak() != 2 {
+					f.Errorf("the fallback had %d requests at once, want 2", spare.peak())
+				}
+				<-pending[0]
+				<-pending[1]
+			}, withQueue(2), withFallback)
+		}
+	}
+}
+
+func TestRetriesEnterTheQueueOfTheFallbackModel(t *testing.T) {
+	inVirtualFleet(t, "429", func(f *virtualFleet) {
+		var spare peakCounter
+		f.addListing("spare", `{"id":"small"}`, spare.answers(chatAnswer))
+		f.add("a", status(429))
+		for _, done := range f.beginMany(8, "m") {
+			f.want(<-done, 200, "fine")
+		}
+		if spare.peak() != 2 {
+			f.Errorf("the fallback had %d requests at once, want 2", spare.peak())
+		}
+	}, withQueue(2), withFallback)
+}
+
+// byModel answers requests for the model small in one way, and others in another.
+func byModel(big, small http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), `"small"`) {
+			small(w, r)
+			return
+		}
+		big(w, r)
+	}
+}
+
+func TestFallbackOnTheSameServer(t *testing.T) {
+	breaks := delayed(time.Second, aborts)
+	for name, c := range map[string]struct {
+		big, small http.HandlerFunc
+		status     int
+		header     string
+		requests   int64
+	}{
+		"answers":                        {status(503), chatAnswer, 200, "small", 2},
+		"refuses too":                    {status(503), status(429), 429, "small", 2},
+		"gives no answer":                {status(503), breaks, 503, "", 2},
+		"may still work on the same one": {breaks, chatAnswer, 502, "", 1},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			e := f.addListing("a", `{"id":"m"},{"id":"small"}`, byModel(c.big, c.small))
+			r := f.ask(chatPath, chat("hi"))
+			if r.status != c.status || r.header.Get("X-Kvca-Model") != c.header || e.served.Load() != c.requests {
+				f.Errorf("%v of model %q in %d requests, want %+v", r, r.header.Get("X-Kvca-Model"), e.served.Load(), c)
+			}
+			if n := testutil.CollectAndCount(f.proxy.metrics.modelFallbacks); (n > 0) != (c.header != "") {
+				f.Errorf("%d models are counted as having used a fallback", n)
+			}
+		}, withFallback)
+	}
+}
+
+func TestFallbackDoesNotWaitForModelLists(t *testing.T) {
+	atBothDoors(t, "slow list", func(f *virtualFleet) {
+		f.addListing("spare", `{"id":"small"}`, chatAnswer)
+		third := f.addListing("third", `{"id":"third"}`, chatAnswer)
+		third.route("/v1/models", delayed(1500*time.Millisecond, answers(200, "application/json", `{"data":[{"id":"third"},{"id":"m"}]}`)))
+		if r := f.ask(chatPath, chat("hi")); r.backend != "spare" || r.took > 0 {
+			f.Errorf("%v, want the fallback's answer at once", r)
+		}
+		time.Sleep(1600 * time.Millisecond)
+		if r := f.ask(chatPath, chat("hi")); r.backend != "third" {
+			f.Errorf("%v, want the model that was found meanwhile", r)
+		}
+	}, withFallback)
+}
+
+// adapterCards lists the model m and the adapters with these numbers.
+func adapterCards(numbers ...int) string {
+	cards := `{"id":"m"}`
+	for _, n := range numbers {
+		cards += fmt.Sprintf(`,{"id":"a%d","parent":"m"}`, n)
+	}
+	return cards
+}
+
+func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
+	for name, c := range map[string]struct {
+		adapters [][]int // of each engine
+		most     int
+	}{
+		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2},
+		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6},
+	} {
+		atBothDoors(t, name, func(f *virtualFleet) {
+			var fleet peakCounter
+			for i, adapters := range c.adapters {
+				f.addListing(fmt.Sprint("e", i), adapterCards(adapters...), fleet.answers(chatAnswer))
+			}
+			var pending []<-chan reply
+			for i := range 7 {
+				pending = append(pending, f.beginMany(5, fmt.Sprint("a", 6-i))...)
+			}
+			for _, done := range pending {
+				f.want(<-done, 200, "fine")
+			}
+			if fleet.peak() != c.most {
+				f.Errorf("%d requests at once, want %d", fleet.peak(), c.most)
+			}
+		}, withQueue(2))
+	}
+}
+
+func TestAdapterIsNotStarvedByItsBaseModel(t *testing.T) {
+	inVirtualFleet(t, "on one of two engines", func(f *virtualFleet) {
+		f.addListing("a", adapterCards(0), delayed(answerTime, chatAnswer))
+		f.addListing("b", adapterCards(), delayed(answerTime+time.Millisecond, chatAnswer))
+		pending := f.beginMany(4, "m")
+		adapter := f.beginMany(1, "a0")[0]
+		pending = append(pending, f.beginMany(20, "m")...)
+		if r := <-adapter; r.status != 200 || r.took > 3*answerTime {
+			f.Errorf("%v, want it served in the order of arrival", r)
+		}
+		for _, done := range pending {
+			<-done
+		}
+	}, withQueue(1))
+}
+
+func TestTenantsShareAnEngineWhateverTheirAdapters(t *testing.T) {
+	inVirtualFleet(t, "flood", func(f *virtualFleet) {
+		f.addListing("a", adapterCards(0, 1), delayed(answerTime, chatAnswer))
+		var pending []<-chan reply
+		for range 10 {
+			pending = append(pending, f.begin(chatPath, `{"model":"a0"}`, "Authorization", "flood"))
+		}
+		if r := f.ask(chatPath, `{"model":"a1"}`, "Authorization", "quiet"); r.status != 200 || r.took > 3*answerTime {
+			f.Errorf("%v, want it served in the tenant's turn", r)
+		}
+		for _, done := range pending {
+			<-done
+		}
+	}, withQueue(1), with(func(c *rigConfig) { c.Tenants = people{"flood": {Name: "flood"}, "quiet": {Name: "quiet"}} }))
+}
+
+func TestWaiterWithoutAnEngineDoesNotBlockOtherModels(t *testing.T) {
+	inVirtualFleet(t, "unloaded adapter", func(f *virtualFleet) {
+		e := f.addListing("a", adapterCards(0), delayed(10*time.Second, chatAnswer))
+		f.pool.SetSourceModels(map[string]bool{"m": false, "a0": false})
+		first, adapter := f.begin(chatPath, chat("first")), f.beginMany(1, "a0")[0]
+		e.route("/v1/models", answers(200, "application/json", `{"data":[{"id":"m"}]}`))
+		if r := f.ask(chatPath, chat("behind it")); r.status != 200 || r.took > 21*time.Second {
+			f.Error(r)
+		}
+		f.want(<-first, 200)
+		f.want(<-adapter, 503, "no_backend")
+	}, withQueue(1))
+}
+
+func TestRouterLearnsHowManyRequestsWaitBehindOne(t *testing.T) {
+	inVirtualFleet(t, "three", func(f *virtualFleet) {
+		f.add("a", delayed(answerTime, chatAnswer))
+		pending := []<-chan reply{f.begin(chatPath, chat("first"))}
+		x := new(admission)
+		x.open(f.proxy, client{r: httptest.NewRequest(http.MethodPost, chatPath, strings.NewReader(chat("hi"))), header: http.Header{}, upload: http.NewResponseController(httptest.NewRecorder())})
+		_, err := x.admit()
+		f.must(err)
+		admitted := make(chan error)
+		go func() { admitted <- x.awaitTurn(f.Context()) }()
+		synctest.Wait()
+		pending = append(pending, f.beginMany(3, "m")...)
+		f.must(<-admitted)
+		if n := x.routing.request.Waiting; n != 3 {
+			f.Errorf("the router is told of %d waiters, want 3", n)
+		}
+		x.close()
+		for _, done := range pending {
+			<-done
+		}
+	}, withQueue(1))
+}
