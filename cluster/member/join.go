@@ -12,14 +12,16 @@ import (
 )
 
 const (
-	perRound     = 3                // addresses called in one round
-	maxResolved  = 256              // addresses taken of one name
-	resolveWait  = 2 * time.Second  // for the names of one round
-	idlePause    = 15 * time.Second // between rounds
-	missingPause = 3 * time.Second  // while a node is missing
-	fastPause    = time.Second      // while displaced, and after a change
-	settleRounds = 3                // after a change
-	displacedFor = 40 * time.Second // since that was last seen
+	perRound        = 3                      // addresses called in one round
+	firstRoundCalls = 64                     // and in the first one, at most
+	firstWait       = 500 * time.Millisecond // for the first perRound of them, before the others are called
+	maxResolved     = 256                    // addresses taken of one name
+	resolveWait     = 2 * time.Second        // for the names of one round
+	idlePause       = 15 * time.Second       // between rounds
+	missingPause    = 3 * time.Second        // while a node is missing
+	fastPause       = time.Second            // while displaced, and after a change
+	settleRounds    = 3                      // after a change
+	displacedFor    = 40 * time.Second       // since that was last seen
 )
 
 // joiner keeps looking for other nodes. Only its own goroutine uses it.
@@ -33,7 +35,7 @@ type joiner struct {
 
 // run does rounds until ctx ends. The first is over when m.joined closes.
 func (j *joiner) run(ctx context.Context) {
-	j.round(ctx)
+	j.firstRound(ctx)
 	close(j.m.joined)
 	last := time.Now()
 	for {
@@ -67,8 +69,38 @@ func jitter(d time.Duration) time.Duration {
 	return d/2 + rand.N(d)
 }
 
+// firstRound calls a few addresses, and then all others that have not turned out to be members. Nodes
+// that start together could otherwise meet only each other, and take themselves for the whole cluster.
+func (j *joiner) firstRound(ctx context.Context) {
+	wanted, _ := j.missingAddresses(ctx)
+	few := min(len(wanted), perRound)
+	called := make(chan struct{})
+	go func() {
+		defer close(called)
+		j.joinAll(ctx, wanted[:few])
+	}()
+	select {
+	case <-called:
+	case <-time.After(firstWait):
+	}
+	live, _ := j.m.memberAddresses()
+	others := slices.DeleteFunc(wanted[few:], func(a string) bool { return slices.Contains(live, a) })
+	j.joinAll(ctx, others[:min(len(others), firstRoundCalls-few)])
+	<-called
+	j.countRound()
+}
+
 // round calls up to perRound addresses that should be members and are not.
 func (j *joiner) round(ctx context.Context) {
+	wanted, live := j.missingAddresses(ctx)
+	wanted = append(j.syncTargets(live), wanted...)
+	j.joinAll(ctx, wanted[:min(len(wanted), perRound)])
+	j.countRound()
+}
+
+// missingAddresses returns the addresses that should be members and are not, in random order, and
+// those of the live members.
+func (j *joiner) missingAddresses(ctx context.Context) (wanted, live []string) {
 	live, lost := j.m.memberAddresses()
 	wanted, complete := j.resolve(ctx)
 	wanted = append(wanted, lost...)
@@ -77,8 +109,11 @@ func (j *joiner) round(ctx context.Context) {
 	wanted = slices.Compact(wanted)
 	j.missing = len(wanted) > 0 || !complete
 	shuffle(wanted)
-	wanted = append(j.syncTargets(live), wanted...)
-	j.joinAll(ctx, wanted[:min(len(wanted), perRound)])
+	return wanted, live
+}
+
+// countRound records whether a round has left this node alone.
+func (j *joiner) countRound() {
 	if j.m.liveCount() > 1 {
 		j.alone = 0
 	} else {

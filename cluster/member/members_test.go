@@ -220,6 +220,24 @@ func TestFirstRoundEndsThoughNobodyAnswers(t *testing.T) {
 	})
 }
 
+func TestFirstRoundFindsTheOnlyNodeThatRuns(t *testing.T) {
+	inVirtualTime(t, func(r *rig) {
+		hosts := []string{"old"}
+		for i := range 40 {
+			hosts = append(hosts, r.net.Host(fmt.Sprint("starting-", i)).Name())
+		}
+		r.start("old", "old", nil)
+		r.net.Name("svc", hosts...)
+		for _, name := range []string{"a", "b"} {
+			n := r.start(name, name, []string{"svc"})
+			<-n.Joined()
+			if n.liveCount() < 2 {
+				t.Errorf("%s is alone after its first round", name)
+			}
+		}
+	})
+}
+
 func TestNameThatResolvesToManyJoinsAll(t *testing.T) {
 	inVirtualTime(t, func(r *rig) {
 		var nodes []*node
