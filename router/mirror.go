@@ -36,7 +36,7 @@ func (r *Router) SetCache(b *Backend, tokens, _ int) {
 // Config.OnCacheLearned.
 func (r *Router) SetLearnedCache(s state.Slot, tokens int64) {
 	if b := r.slots.backend(s); b != nil {
-		b.capacity.size.learned.Store(min(tokens, maxLearnedTokens))
+		b.capacity.size.adopt(min(tokens, maxLearnedTokens), r.now())
 		r.resize(b, 0)
 	}
 }

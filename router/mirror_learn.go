@@ -54,6 +54,15 @@ func (r *Router) learnSize(b *Backend, e evidence) {
 	}
 }
 
+// adopt takes over a peer's correction. It counts as this node's step, so the size changes no faster
+// on many nodes than on one.
+func (size *cacheSize) adopt(tokens int64, now time.Duration) {
+	size.mu.Lock()
+	defer size.mu.Unlock()
+	size.learned.Store(tokens)
+	size.nextEvidence = now + learnEvery
+}
+
 // correctedSize returns the size in tokens after one answer; 0 is unknown. The caller holds the
 // size's lock.
 func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
