@@ -87,11 +87,11 @@
 // A location merged from another node has less than a full TTL left. Peers send its idle time, not
 // its deadline, since clocks differ. Its position in the backend's list is searched for from both
 // ends and next to its parent, 64 steps each; a snapshot arrives newest first and needs one step.
-// If the search fails, the list is marked unsorted: a location may then be nearer to either end
-// than its deadline warrants, and expiry and eviction reach some locations late. Two invariants
-// still hold. A block's position is more recent than its descendants', or the block is marked. A
-// heap key is never later than the deadline at the oldest end of its list. No location is used past
-// its deadline.
+// If the search fails, it goes near the end that is closer in time, and the list is marked
+// unsorted: a location may then be nearer to that end than its deadline warrants, and expiry and
+// eviction reach some locations late. Two invariants still hold. A block's position is more recent
+// than its descendants', or the block is marked. A heap key is never later than the deadline at the
+// oldest end of its list. No location is used past its deadline.
 //
 // # What nodes compare
 //

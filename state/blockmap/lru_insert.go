@@ -1,10 +1,10 @@
 package blockmap
 
 // A merged location is inserted into its backend's list by deadline. The search is bounded, since
-// the list may be as long as the map. If it fails, the location is put somewhere newer than its
-// descendants, and the list counts as unsorted until it is empty. A location may then be stuck
-// behind one with a later deadline, which delays its removal by the difference. It is still never
-// used past its deadline.
+// the list may be as long as the map. If it fails, the location is put near the end whose deadline
+// is closer to its own, and newer than its descendants. The list counts as unsorted until it is
+// empty. A location may then be stuck behind one with a later deadline, which delays its removal by the
+// difference. It is still never used past its deadline.
 
 // maxSteps bounds each search for a place, so that it takes microseconds.
 const maxSteps = 64
@@ -71,14 +71,24 @@ func (m *Map) positionBehindParent(in *incarnation, deadline, parent uint32) (at
 	if found {
 		return at
 	}
-	if at, found = m.fromOldest(in, deadline); found {
-		return at
+	nearOldest, found := m.fromOldest(in, deadline)
+	if found {
+		return nearOldest
 	}
 	in.unsorted = true
-	if parent != 0 {
+	switch {
+	case m.isInOlderHalf(in, deadline):
+		return nearOldest
+	case parent != 0:
 		return m.entries.at(parent).older
 	}
 	return at
+}
+
+// isInOlderHalf reports whether a deadline is nearer to that of a list's oldest location than to that
+// of its newest. The list must not be empty.
+func (m *Map) isInOlderHalf(in *incarnation, deadline uint32) bool {
+	return int32(deadline-m.entries.at(in.oldest).deadline) < int32(m.entries.at(in.newest).deadline-deadline)
 }
 
 func (m *Map) fromNewest(in *incarnation, deadline uint32) (at uint32, found bool) {

@@ -124,3 +124,27 @@ func TestRepairAddsNothingThatAFullMirrorWouldEvict(t *testing.T) {
 	}
 	ensure(t, m)
 }
+
+// A repair that finds no place within its steps must not put new blocks among the oldest, nor old ones
+// behind the prefix that all conversations share.
+func TestRepairFarFromBothEndsGoesToTheCloserOne(t *testing.T) {
+	for _, shared := range []bool{false, true} {
+		m, r := testMap(t, time.Hour), seeded()
+		prefix := random(r, 1)
+		for minute := range 10 {
+			learn(m, 1, append(prefix, random(r, 200)...), time.Duration(minute)*time.Minute)
+		}
+		now := 9 * time.Minute
+		recent, old := Run{Hashes: random(r, 10), Idle: 90 * time.Second}, Run{Hashes: random(r, 10), Idle: 450 * time.Second}
+		if shared {
+			recent.Parent, old.Parent = prefix[0], prefix[0]
+		}
+		merge(m, 1, recent, false, now)
+		merge(m, 1, old, false, now)
+		m.SetMirror(1, 1000)
+		ensure(t, m)
+		if hasRecent, hasOld := m.lookup(recent.Hashes[9]) != 0, m.lookup(old.Hashes[0]) != 0; !hasRecent || hasOld {
+			t.Errorf("shared prefix %v: the newer half has the recent run: %v, and the old one: %v", shared, hasRecent, hasOld)
+		}
+	}
+}
