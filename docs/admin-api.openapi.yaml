@@ -314,7 +314,7 @@ components:
         backends: { type: array, items: { $ref: "#/components/schemas/ClusterBackend" } }
         block_map:
           type: object
-          required: [blocks, locations, tentative, bytes, max_bytes, expired, evicted]
+          required: [blocks, locations, tentative, bytes, max_bytes, expired, evicted, full]
           properties:
             blocks: { type: integer }
             locations: { type: integer }
@@ -323,6 +323,7 @@ components:
             max_bytes: { type: integer }
             expired: { type: integer }
             evicted: { type: integer }
+            full: { type: boolean, description: New locations evict old ones. Raise --max-index-bytes. }
         index: { $ref: "#/components/schemas/KVIndexStatus" }
         reservations:
           type: object

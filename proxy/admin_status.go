@@ -62,6 +62,7 @@ type blockMapStatus struct {
 	MaxBytes  int64  `json:"max_bytes"`
 	Expired   uint64 `json:"expired"`
 	Evicted   uint64 `json:"evicted"`
+	Full      bool   `json:"full"`
 }
 
 type reservations struct {
@@ -120,7 +121,7 @@ func (c *AdminConfig) blockMapStatus() blockMapStatus {
 	s := c.Map.Stats()
 	return blockMapStatus{
 		Blocks: s.Blocks, Locations: s.Locations, Tentative: s.Tentative,
-		Bytes: s.Bytes, MaxBytes: s.MaxBytes, Expired: s.Expired, Evicted: s.Evicted + s.MirrorEvicted,
+		Bytes: s.Bytes, MaxBytes: s.MaxBytes, Expired: s.Expired, Evicted: s.Evicted + s.MirrorEvicted, Full: s.Full,
 	}
 }
 

@@ -62,6 +62,9 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	writeCapacities(w, s)
 	writeRoles(w, s)
 	writeIndex(w, s)
+	if m.Full {
+		fmt.Fprintln(w, "\nthe block map is full, so conversations are forgotten early: raise --max-index-bytes on all nodes")
+	}
 	for _, m := range s.Members {
 		if m.Fallback != "" {
 			fmt.Fprintf(w, "\n%s is alive but has no link (fallback: %s): check --link and the firewall\n", m.Name, m.Fallback)

@@ -47,7 +47,7 @@ func TestStatusTable(t *testing.T) {
 			{"id":"gpu-2","url":"http://10.1.0.2:8000","learned":true,"models":["a"],"health":"draining","peers":{},"owner":"gw-1","generation":4},
 			{"id":"gpu-3","url":"http://10.1.0.3:8000","models":[],"health":"unhealthy","standing":"unhealthy","last_error":"health check answered 404","owner":"gw-1"},
 			{"id":"gpu-4","url":"http://10.1.0.4:8000","models":["a"],"health":"healthy","standing":"broken","owner":"gw-1"}],
-		"block_map":{"blocks":5,"locations":7,"bytes":1048576,"max_bytes":100663296,"expired":1,"evicted":2},
+		"block_map":{"blocks":5,"locations":7,"bytes":88080384,"max_bytes":100663296,"expired":1,"evicted":2,"full":true},
 		"reservations":{"held":3,"granted":10,"refused":1,"degraded":2},"divergence":{"gw-2":40,"gw-3":0}}`)
 	out, errs, code := kvca(t, "", "status", "--admin", admin)
 	if code != 0 {

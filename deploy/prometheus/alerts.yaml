@@ -207,8 +207,9 @@ groups:
           meaning: "The KV index treats this engine's cache as empty while other engines of its model send events."
           action: "The PROBLEM column of `kvca status` gives the cause. Check the event socket, its port and the engine's --kv-events-config."
       - alert: KVCAMemoryNearBound
+        # The block map keeps an eighth of its limit for unanswered requests, so it is full at about 0.87.
         expr: |
-          (kvca_block_map_bytes / kvca_block_map_max_bytes > 0.95 and on (job, instance) sum by (job, instance) (rate(kvca_block_map_evicted_total{reason="bound"}[30m])) > 0)
+          (kvca_block_map_bytes / kvca_block_map_max_bytes > 0.8 and on (job, instance) sum by (job, instance) (rate(kvca_block_map_evicted_total{reason="bound"}[30m])) > 0)
             or (kvca_index_bytes / kvca_index_max_bytes > 0.95)
         for: 15m
         labels: { severity: warning }

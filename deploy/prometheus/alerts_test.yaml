@@ -18,7 +18,7 @@ tests:
       - { series: 'kvca_cluster_peer_dirty{job="kvca",instance="a",peer="b"}', values: '0+0x120' }
       - { series: 'kvca_cluster_divergence_locations{job="kvca",instance="a",peer="b"}', values: '2000+0x120' }
       - { series: 'kvca_block_map_locations{job="kvca",instance="a"}', values: '1000000+0x120' }
-      - { series: 'kvca_block_map_bytes{job="kvca",instance="a"}', values: '99+0x120' }
+      - { series: 'kvca_block_map_bytes{job="kvca",instance="a"}', values: '87+0x120' }
       - { series: 'kvca_block_map_max_bytes{job="kvca",instance="a"}', values: '100+0x120' }
       - { series: 'kvca_block_map_evicted_total{job="kvca",instance="a",reason="bound"}', values: '7+0x120' }
       - { series: 'kvca_requests_total{job="kvca",instance="a",model="m",code="200"}', values: '0+6000x120' }

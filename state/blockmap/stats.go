@@ -6,6 +6,7 @@ type Stats struct {
 	Tentative         int   // pairs of a block and a slot
 	Bytes             int64 // of all of these, never above MaxBytes
 	MaxBytes          int64
+	Full              bool   // locations take all but a 64th of their share of MaxBytes, so new ones evict old ones
 	Expired           uint64 // locations removed after their deadline
 	Evicted           uint64 // locations removed before it, since the map was full
 	MirrorEvicted     uint64 // locations removed before it, since their backend's mirror was full
@@ -20,6 +21,7 @@ func (m *Map) Stats() Stats {
 	s := Stats{
 		Blocks: m.blocks, Locations: m.locations,
 		Bytes: int64(m.locations) * bytesPerLocation, MaxBytes: m.maxBytes,
+		Full:    m.capacity()-m.locations <= m.capacity()/64,
 		Expired: m.expired, Evicted: m.evicted, MirrorEvicted: m.mirrorEvicted, Voided: m.voided,
 		ExpectDropped: m.tentative.dropped.Load(),
 	}

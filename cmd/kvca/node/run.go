@@ -24,6 +24,7 @@ func (n *Node) Run(ctx context.Context) error {
 	work.Go(func() { n.runKVIndex(background) })
 	work.Go(func() { n.observers.history.Run(background) })
 	work.Go(func() { n.reloadLoop(background) })
+	work.Go(func() { warnFullMap(background, n.locations, n.log) })
 	if n.discovery != nil {
 		work.Go(func() { n.discovery.Run(background) })
 	}

@@ -298,7 +298,7 @@ spec:
         summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of
           the memory limit of its block map or KV index'
       expr: |
-        (kvca_block_map_bytes / kvca_block_map_max_bytes > 0.95 and on (job, instance) sum by (job, instance) (rate(kvca_block_map_evicted_total{reason="bound"}[30m])) > 0)
+        (kvca_block_map_bytes / kvca_block_map_max_bytes > 0.8 and on (job, instance) sum by (job, instance) (rate(kvca_block_map_evicted_total{reason="bound"}[30m])) > 0)
           or (kvca_index_bytes / kvca_index_max_bytes > 0.95)
       for: 15m
       labels:

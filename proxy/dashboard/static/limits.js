@@ -56,7 +56,7 @@ export class Limits {
   showNode({ block_map: map, reservations: r, in_flight: inFlight, divergence }) {
     const apart = Object.entries(divergence ?? {}).filter(([, n]) => n > 0);
     facts($('facts'), [
-      ['Block map', `${bytes(map.bytes)} of ${bytes(map.max_bytes)} (${share(map.max_bytes ? map.bytes / map.max_bytes : 0)})`],
+      ['Block map', `${bytes(map.bytes)} of ${bytes(map.max_bytes)} (${map.full ? 'full: raise --max-index-bytes' : share(map.max_bytes ? map.bytes / map.max_bytes : 0)})`],
       ['Blocks', count(map.blocks)], ['Locations', count(map.locations)], ['Tentative', count(map.tentative)],
       ['Expired, evicted', `${count(map.expired)}, ${count(map.evicted)}`],
       ['In flight', count(inFlight)], ['Reservations held', count(r.held)], ['Granted as owner', count(r.granted)],
