@@ -137,6 +137,12 @@ operate: build ## Test rolling restarts, rate limits over eight nodes, and a sat
 	$(GO) run ./bench/run limits -out limits.txt
 	$(GO) run ./bench/run saturate -out saturate.txt
 
+REPEATS ?= 20
+
+.PHONY: restarts
+restarts: build ## Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
+	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
+
 # Nodes of every released version keep working beside those of this one.
 EARLIER ?= db6a8f5
 NODES ?= 8

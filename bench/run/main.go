@@ -39,6 +39,7 @@ var commands = []command{
 	onRig("bystander", "CPU of a node that serves nothing, beside one with long conversations", bystander),
 	onRig("unlinked", "follow-ups kept while all link ports are blocked", unlinked),
 	onRig("ready", "time until a new node is ready, and what it knows then", ready),
+	onRig("restarts", "what nodes know when a cluster grows, and when all are restarted after a pause", restarts),
 	onRig("drills", "recovery from a killed and from a stopped node", drills),
 	onRig("partition", "recovery from a partition of a lossy network", partition),
 	onRig("limits", "tenants' limits over eight nodes, and fairness beside a flood", limits),

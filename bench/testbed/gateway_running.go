@@ -79,8 +79,9 @@ func (r *Gateway) DrainBackend(ctx context.Context, id string, on bool) error {
 
 // Explained has the fields of an /explain answer that are used.
 type Explained struct {
-	ChainBlocks   int `json:"chain_blocks"`
-	MatchedBlocks int `json:"matched_blocks"`
+	Backend       string `json:"backend"`
+	ChainBlocks   int    `json:"chain_blocks"`
+	MatchedBlocks int    `json:"matched_blocks"`
 	Candidates    []struct {
 		Backend       string `json:"backend"`
 		Eligible      bool   `json:"eligible"`
