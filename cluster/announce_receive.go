@@ -42,42 +42,49 @@ func (a *announcedPart) unexpect(m *blockmap.Map) {
 }
 
 // applyStep applies one run of a peer's updates. An announcement ends after lifetime at the latest.
-func (bs *blockSync) applyStep(p *Peer, run *wire.Run, now, lifetime time.Duration) {
+// It returns false for the confirmation of an announcement that this node does not have.
+func (bs *blockSync) applyStep(p *Peer, run *wire.Run, now, lifetime time.Duration) (complete bool) {
 	if run.Step == wire.Learned {
-		bs.applyRun(run, true, now)
-		return
+		bs.applyRun(p, run, true, now)
+		return true
 	}
 	o := &p.announced
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if run.Step == wire.Announced {
-		e, _ := bs.backendOfRun(run)
-		if e != nil && len(run.Hashes) > 0 && !o.add(bs.cfg.Map, e.slot, run, now+lifetime) {
+		e, _ := bs.backendOfRun(p, run)
+		if len(run.Hashes) > 0 && !o.add(bs.cfg.Map, e, run, now+lifetime) {
 			bs.metrics.dropped.Inc()
 		}
-		return
+		return true
 	}
+	parts := o.open[run.Announcement]
 	if run.Step == wire.Confirmed {
-		for _, part := range o.open[run.Announcement] {
-			bs.applyRun(&part.run, true, now)
+		for _, part := range parts {
+			bs.applyRun(p, &part.run, true, now)
 		}
 	}
 	o.remove(bs.cfg.Map, run.Announcement)
+	return run.Step != wire.Confirmed || len(parts) > 0
 }
 
-// add expects a run's blocks on s, and reports whether it had room. The caller holds mu.
-func (o *peerAnnouncements) add(m *blockmap.Map, s state.Slot, run *wire.Run, expires time.Duration) bool {
+// add keeps a run and expects its blocks on e, and reports whether it had room. If e is nil, the run
+// is only kept: this node may have the backend by the time of the answer. The caller holds mu.
+func (o *peerAnnouncements) add(m *blockmap.Map, e *backendState, run *wire.Run, expires time.Duration) bool {
 	if o.bytes+runBytes(run) > 2*maxAnnouncedBytes {
 		return false
 	}
-	a := announcedPart{run: *run, slot: s, expires: expires, path: make([]uint64, 0, 1+len(run.Hashes))}
+	a := announcedPart{run: *run, expires: expires, path: make([]uint64, 0, 1+len(run.Hashes))}
 	if run.Parent != 0 {
 		a.path = append(a.path, run.Parent)
 	}
 	a.path = append(a.path, run.Hashes...)
 	a.run.Hashes = a.path[len(a.path)-len(run.Hashes):]
-	a.pathExpected = m.ExpectSuffix(s, a.path)
-	a.markExpected = len(a.path) > 1 && m.Expect(s, a.mark())
+	if e != nil {
+		a.slot = e.slot
+		a.pathExpected = m.ExpectSuffix(a.slot, a.path)
+		a.markExpected = len(a.path) > 1 && m.Expect(a.slot, a.mark())
+	}
 	if o.open == nil {
 		o.open = make(map[uint64][]announcedPart)
 	}

@@ -14,7 +14,7 @@ const (
 	// they are answered.
 	maxAnnouncedBytes = 2 << 20
 	// resendAfterWait is the time to the first output from which the whole chain is sent: peers may
-	// have evicted the blocks before the announced ones meanwhile.
+	// have evicted the blocks before the announced ones meanwhile, or have let the announcement expire.
 	resendAfterWait = 5 * time.Second
 )
 
@@ -91,8 +91,7 @@ func (l *Locations) Confirm(s state.Slot, generation uint64, chain []uint64, now
 	result := l.Map.Learn(s, generation, chain, now)
 	if now-a.at >= resendAfterWait {
 		result.First = 0
-	}
-	if result.OK && result.First >= len(chain)-len(a.run.Hashes) {
+	} else if result.OK && result.First >= len(chain)-len(a.run.Hashes) {
 		a.run.Step = wire.Confirmed
 		l.blocks.queueRun(a.run)
 		return

@@ -103,6 +103,16 @@ func (c *steppedCluster) settle() {
 	}
 }
 
+// finishRepairs runs the repairs that the nodes have found a need for.
+func (c *steppedCluster) finishRepairs() {
+	c.eachPair(func(n, from *SimNode) {
+		for n.peers.get(from.cfg.Node).repair.progress().outstanding != (repairNeeds{}) {
+			n.blocks.startRepairs(c.now)
+			c.settle()
+		}
+	})
+}
+
 // reconnect breaks a link, which loses the frames on it.
 func (c *steppedCluster) reconnect(a, b *SimNode) {
 	for _, end := range [][2]*SimNode{{a, b}, {b, a}} {
@@ -211,10 +221,7 @@ func TestEveryNodeLearnsWhatALoneNodeWould(t *testing.T) {
 		}
 		m.settle()
 		if breaksLinks {
-			m.eachPair(func(n, _ *SimNode) {
-				n.blocks.startRepairs(m.now)
-				m.settle()
-			})
+			m.finishRepairs()
 		}
 		m.check(t, true)
 		for _, n := range m.nodes {
@@ -240,6 +247,36 @@ func TestConfirmationRepeatsHashesOnlyOverNewLink(t *testing.T) {
 	}
 	if copies := int(valueOf(origin.metrics.deltaBytes)) / (8 * len(chain)); copies != 3 {
 		t.Errorf("the chain was sent %d times, want once to one peer and twice to the other", copies)
+	}
+}
+
+func TestAnswerTeachesNodeThatGotBackendAfterAnnouncement(t *testing.T) {
+	c, origin, n := newPair(t)
+	const slot = steppedBackends
+	origin.Open(slot, "new")
+	origin.Locations().Announce(slot, 0, path(1, 10), 0)
+	c.settle()
+	n.Open(slot, "new")
+	origin.Locations().Confirm(slot, 0, path(1, 10), 0)
+	c.settle()
+	if got := n.matched(slot, path(1, 10)); got != 10 {
+		t.Errorf("the node has learned %d of 10 blocks", got)
+	}
+}
+
+func TestAnswerTeachesNodeThatLostAnnouncement(t *testing.T) {
+	for wait, repairs := range map[time.Duration]float64{time.Second: 1, resendAfterWait: 0} {
+		c, origin, n := newPair(t)
+		origin.Locations().Announce(0, 0, path(1, 10), 0)
+		c.settle()
+		n.peers.get(origin.cfg.Node).announced.removeAll(n.cfg.Map)
+		c.now += wait
+		origin.Locations().Confirm(0, 0, path(1, 10), c.now)
+		c.settle()
+		c.finishRepairs()
+		if got, counted := n.matched(0, path(1, 10)), valueOf(n.metrics.runs.unannounced); got != 10 || counted != repairs {
+			t.Errorf("after %v the node has learned %d of 10 blocks, and counts %v lost announcements, want %v", wait, got, counted, repairs)
+		}
 	}
 }
 

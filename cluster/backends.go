@@ -25,8 +25,9 @@ type backendState struct {
 	// age is how long the oldest location in its full mirror has been idle, as
 	// the owner says, in milliseconds plus one; 0 if it is not full.
 	age atomic.Uint64
-	// fetched is whether a peer has sent all its locations of the backend.
-	fetched atomic.Bool
+	// requested is whether every peer is due to be asked for the backend's locations; fetched, whether
+	// one has sent them all, or all have been asked.
+	requested, fetched atomic.Bool
 
 	// ownership.mu guards the fields below.
 	role ledger.Role
@@ -115,6 +116,7 @@ func (c *Cluster) Open(s state.Slot, id string) {
 	for _, p := range c.peers.all() {
 		p.repair.requestNewBackends() // earlier deltas for this backend were dropped
 	}
+	e.requested.Store(true)
 }
 
 // Close removes the backend in a slot. Call it before the router frees the slot.

@@ -44,8 +44,17 @@ func (c *Cluster) beat(n uint64, now time.Duration) {
 		for _, p := range c.peers.all() {
 			c.blocks.acknowledge(p)
 		}
-		c.blocks.startRepairs(now)
 		c.removeGonePeers()
+	}
+	if every(4*BeatEvery) || !c.readiness.synced.Load() { // a new node takes several rounds to get ready
+		c.blocks.startRepairs(now)
+	}
+	if every(checkpointEvery) {
+		for _, p := range c.peers.all() {
+			if l := p.connected(); l != nil {
+				p.repair.checkpoint(now - l.Silence())
+			}
+		}
 	}
 	if every(agesEvery) {
 		c.blocks.sendAges(now)

@@ -48,8 +48,9 @@ func (bs *blockSync) handleAges(p *Peer, r *wire.Reader) {
 	}
 }
 
-// horizon returns the idle time beyond which a location is about to be evicted and is not worth
-// repairing. It is nine tenths of the owner's figure, since nodes differ slightly in recency.
+// horizon returns the idle time beyond which a location is about to be evicted and is not worth a
+// routine repair. It is nine tenths of the owner's figure, since nodes differ slightly in recency.
+// Other repairs ignore it: without traffic, every location ends up beyond it and none is evicted.
 func (e *backendState) horizon() time.Duration {
 	age := e.age.Load()
 	if age == 0 {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"container/heap"
 	"context"
 	"slices"
 	"sync"
@@ -48,6 +49,7 @@ func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, the
 	r := wire.NewReader(body)
 	round, limit := r.Digest(theirs)
 	keys, scoped := r.DigestScope()
+	maxIdle, requested := r.DigestMaxIdle()
 	if r.Bad() {
 		p.Malformed(wire.Digest)
 		return
@@ -64,24 +66,41 @@ func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, the
 		asked := peerFleet{keys: keys}
 		list = slices.DeleteFunc(list, func(e *backendState) bool { return !asked.has(e.key) })
 	}
-	bs.digestBackends(ours, list)
+	a := &pageSender{ctx: ctx, blocks: bs, p: p, round: round, limit: limit, since: beginningOfTime, horizons: !requested}
+	if requested {
+		a.since = bs.cfg.Now() - maxIdle
+	}
+	unsent := repairNeeds{}
+	if limit == 0 && requested && maxIdle < bs.cfg.Map.TTL() {
+		// The peer dates a loss by when it noticed it, which is late on a slow link.
+		if unsent = p.out.takeUnsent(); unsent.missed {
+			a.since = min(a.since, unsent.missedSince)
+		}
+	} else if limit == 0 {
+		a.horizons = false // also for a node of 0.3.0 or earlier
+		bs.beforeSnapshot(p)
+	}
+	bs.digestBackends(ours, list, a.horizons)
 	buckets, n := ours.Diff(theirs)
-	a := &pageSender{ctx: ctx, blocks: bs, p: p, round: round, limit: limit}
 	if n > 0 {
 		a.send(list, &buckets)
 	}
-	if ctx.Err() == nil && !a.failed {
-		p.Send(link.Bulk, wire.PageEnd, wire.AppendPageEnd(nil, round, n, a.locations, a.more))
+	if ctx.Err() != nil || a.failed {
+		p.out.addUnsent(unsent)
+		return
 	}
+	p.Send(link.Bulk, wire.PageEnd, wire.AppendPageEnd(nil, round, n, a.locations, a.more))
 }
 
 // pageSender sends the pages of one comparison.
 type pageSender struct {
-	ctx    context.Context
-	blocks *blockSync
-	p      *Peer
-	round  uint64
-	limit  int
+	ctx      context.Context
+	blocks   *blockSync
+	p        *Peer
+	round    uint64
+	limit    int
+	since    time.Duration // locations last used before it are left out
+	horizons bool          // and so are those beyond their backend's horizon
 
 	page      []byte
 	run       wire.Run
@@ -91,13 +110,16 @@ type pageSender struct {
 	failed    bool // the peer stopped acknowledging
 }
 
+// send sends the locations in the buckets, newest first over all backends. So a limit, or a peer that
+// can't wait, cuts off the oldest.
 func (a *pageSender) send(list []*backendState, buckets *blockmap.Buckets) {
 	a.p.window.begin(a.round)
-	for i := range list {
-		// Rotate the start, so that a limit does not always cut off the same backends.
-		a.sendBackend(list[(uint64(i)+a.round)%uint64(len(list))], buckets)
-		if a.stop() {
-			break
+	queue := newPageQueue(list, a.round)
+	for len(queue) > 0 && !a.stop() {
+		if done := a.sendStep(queue[0], buckets); done {
+			heap.Pop(&queue)
+		} else {
+			heap.Fix(&queue, 0)
 		}
 	}
 	a.flush()
@@ -108,24 +130,31 @@ func (a *pageSender) stop() bool {
 	return a.more || a.failed || a.ctx.Err() != nil
 }
 
-// sendBackend sends what is asked for of one backend, newest first.
-func (a *pageSender) sendBackend(e *backendState, buckets *blockmap.Buckets) {
-	var cursor blockmap.Cursor
-	a.run = wire.Run{Key: e.key, Generation: e.generation.Load(), Hashes: a.run.Hashes[:0]}
-	a.append() // an empty run tells the generation, whatever is held
-	for done := false; !done && !a.stop(); {
-		done = a.blocks.cfg.Map.Page(&cursor, e.slot, buckets, e.horizon(), a.blocks.cfg.Now(), pageStep, a.emit)
-		a.endRun()
-		if len(a.page) >= pageBytes {
-			a.flush()
-		}
+// sendStep sends the next locations of one backend, and reports whether they were its last.
+func (a *pageSender) sendStep(b *pagedBackend, buckets *blockmap.Buckets) (done bool) {
+	a.run = wire.Run{Key: b.key, Generation: b.generation, Hashes: a.run.Hashes[:0]}
+	if b.passed == 0 {
+		a.append() // an empty run tells the generation, whatever is held
 	}
+	m, now := a.blocks.cfg.Map, a.blocks.cfg.Now()
+	maxIdle := now - a.since
+	if a.horizons {
+		maxIdle = min(maxIdle, b.horizon())
+	}
+	step := min(max(b.passed, firstPageStep), pageStep)
+	done = m.Page(&b.cursor, b.slot, buckets, maxIdle, now, step, a.emit)
+	b.passed += step
+	b.lastUsed = now - m.IdleAt(&b.cursor, now)
+	a.endRun()
+	if len(a.page) >= pageBytes {
+		a.flush()
+	}
+	return done
 }
 
 // emit adds one location, extending the run if it is the last block's child and equally old.
 func (a *pageSender) emit(parent, hash uint64, idle time.Duration) {
-	// Whole seconds, rounded up: remaining time must not grow on its way.
-	idle = (idle + time.Second - 1).Truncate(time.Second)
+	idle = (idle + idleStep - 1).Truncate(idleStep)
 	a.locations++
 	if n := len(a.run.Hashes); n > 0 {
 		if a.run.Hashes[n-1] == parent && a.run.Idle == idle && n < wire.MaxRun {

@@ -65,16 +65,20 @@ func (bs *blockSync) applyDelta(p *Peer, r *wire.Reader, run *wire.Run) {
 			p.Malformed(wire.Delta)
 			return
 		}
-		bs.applyStep(p, run, now, bs.cfg.Map.TTL())
+		if !bs.applyStep(p, run, now, bs.cfg.Map.TTL()) {
+			bs.metrics.runs.unannounced.Inc()
+			p.repair.request()
+		}
 	}
 }
 
 // backendOfRun returns a run's backend and its generation in the block map. It returns nil for an
 // unknown backend or an older generation. A newer generation clears the backend's locations.
-func (bs *blockSync) backendOfRun(run *wire.Run) (e *backendState, generation uint64) {
+func (bs *blockSync) backendOfRun(p *Peer, run *wire.Run) (e *backendState, generation uint64) {
 	e = bs.backends.withKey(run.Key)
 	if e == nil {
 		bs.metrics.runs.unknown.Inc()
+		p.repair.usesUnknown.Store(true)
 		return nil, 0
 	}
 	bs.adoptGeneration(e, run.Generation)
@@ -87,8 +91,8 @@ func (bs *blockSync) backendOfRun(run *wire.Run) (e *backendState, generation ui
 }
 
 // applyRun merges a run into the block map and returns the number of new locations.
-func (bs *blockSync) applyRun(run *wire.Run, extend bool, now time.Duration) (added int) {
-	e, generation := bs.backendOfRun(run)
+func (bs *blockSync) applyRun(p *Peer, run *wire.Run, extend bool, now time.Duration) (added int) {
+	e, generation := bs.backendOfRun(p, run)
 	if e == nil {
 		return 0
 	}
@@ -103,9 +107,6 @@ func (bs *blockSync) applyRun(run *wire.Run, extend bool, now time.Duration) (ad
 	path := blockmap.Run{Parent: run.Parent, Hashes: run.Hashes, Idle: run.Idle}
 	if extend {
 		return bs.cfg.Map.MergeLazily(e.slot, generation, path, now)
-	}
-	if run.Idle > e.horizon() {
-		return 0
 	}
 	return bs.cfg.Map.Merge(e.slot, generation, path, false, now)
 }

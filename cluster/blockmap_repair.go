@@ -3,12 +3,12 @@ package cluster
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state"
-	"kvca/state/ring"
 )
 
 // Repair (anti-entropy) compares two block maps. A node sends a digest of its map, and the peer
@@ -32,68 +32,92 @@ const (
 	window = 512 << 10
 	// pageStep is how many locations are looked at in one hold of the map's lock.
 	pageStep = 512
+	// idleStep is what pages round idle times up to, so that the remaining time does not grow on its
+	// way. A longer step blurs the order in which a full map evicts, with each node that copies it.
+	idleStep = 20 * time.Millisecond
 	// retryEvery is the interval at which a blocked page is retried.
 	retryEvery = 5 * time.Millisecond
-	// fullShare is the fill level of the block map above which only requested repairs run. Full maps
-	// always differ in their oldest locations, which are spread over most buckets.
+	// fullShare is the fill level of the block map from which it counts as full. Full maps always differ
+	// in their oldest locations, which are spread over most buckets.
 	fullShare = 0.9
 )
 
 // repairState is the state of this node's repairs from one peer.
 type repairState struct {
-	mu           sync.Mutex
-	wanted       bool       // a full repair is requested
-	forNewLink   bool       // and only because the link is new
-	peerJoins    bool       // the peer was starting on this link
-	newBackends  bool       // a backend was opened here
+	// usesUnknown is whether the peer has sent runs of a backend that this node lacks, since this node
+	// last asked it for new backends.
+	usesUnknown atomic.Bool
+
+	mu sync.Mutex
+	repairHistory
+
+	// These are about the current link.
+	linkedAt  time.Duration
+	described bool // the peer's roster has come
+	source    bool // by that roster, the peer has the cluster's map
+	peerJoins bool // the peer was starting
+
 	plan         repairPlan // of the latest round
 	followUps    int        // remaining follow-ups
 	due          time.Duration
 	round        uint64 // 0 while none is in flight
+	started      time.Duration
 	lastProgress time.Duration
 	bytes        uint64
 	added        int
-	// found is the number of locations that the last repair added; done counts finished repairs.
+	// found is the number of locations that the last repair added.
 	found int
-	done  int
 }
 
-// request asks for a comparison as soon as possible.
+// request asks for the updates that have just been lost, as soon as possible.
 func (u *repairState) request() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.wanted, u.followUps = true, maxFollowUps
-	u.forNewLink = false
+	u.markMissed()
+	u.followUps = maxFollowUps
 }
 
-// begin starts over with a new link.
-func (u *repairState) begin() {
+// begin starts over with a new link to the process with that boot number.
+func (u *repairState) begin(boot uint64, now time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.round, u.wanted, u.followUps = 0, true, maxFollowUps
-	u.forNewLink = true
-	u.peerJoins = false
+	u.abandonRound()
+	u.beginLink(boot, now)
+	u.linkedAt = now
+	u.followUps = maxFollowUps
+	u.described, u.source, u.peerJoins = false, false, false
 }
 
-// complete reports whether a repair has finished and no other is pending.
-func (u *repairState) complete() bool {
+// describe records what the peer's roster says. A peer that is not ready is starting, so it knows
+// nothing that others do not.
+func (u *repairState) describe(ready, source bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.done > 0 && u.round == 0 && !u.wanted && !u.newBackends
+	u.described, u.source = true, source
+	u.peerJoins = u.peerJoins || !ready
+}
+
+// repairProgress is how far the repairs from one peer have come. Routine ones don't count.
+type repairProgress struct {
+	described, source bool
+	outstanding       repairNeeds // waiting or in flight
+}
+
+func (u *repairState) progress() repairProgress {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	outstanding := u.needs
+	if u.round != 0 {
+		outstanding.add(u.plan.covers)
+	}
+	return repairProgress{u.described, u.source, outstanding}
 }
 
 // requestNewBackends asks for the locations of backends that this node has never fetched.
 func (u *repairState) requestNewBackends() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.newBackends = true
-}
-
-// markPeerJoining records that the peer is starting, so it knows nothing that others do not.
-func (u *repairState) markPeerJoining() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.peerJoins = true
+	u.needs.newBackends = true
 }
 
 // isTransferring reports whether an unlimited repair is making progress.
@@ -105,11 +129,27 @@ func (u *repairState) isTransferring(now time.Duration) bool {
 
 // start begins a round. The caller holds mu.
 func (u *repairState) start(round uint64, plan repairPlan, now time.Duration) {
-	u.wanted, u.forNewLink = false, false
+	u.needs.remove(plan.covers)
 	u.added, u.bytes = 0, 0
 	u.round = round
 	u.plan = plan
-	u.lastProgress = now
+	u.started, u.lastProgress = now, now
+}
+
+// abandonRound ends the round in flight, if there is one. What it was for is needed again. The caller
+// holds mu.
+func (u *repairState) abandonRound() {
+	if u.round != 0 {
+		u.round = 0
+		u.needs.add(u.plan.covers)
+	}
+}
+
+// isRoutine reports whether a round leaves out what lies beyond the horizons. So does one that is over.
+func (u *repairState) isRoutine(round uint64) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.round != round || u.plan.isRoutine()
 }
 
 // isFull reports whether locations take more than fullShare of their seven eighths of the map.
@@ -123,27 +163,23 @@ func (bs *blockSync) linkedPeers() []*Peer {
 	return slices.DeleteFunc(slices.Clone(bs.peers.all()), func(p *Peer) bool { return !bs.sharesWith(p) })
 }
 
-// digestScope returns the key and the horizon under which a slot's locations enter a digest.
-func (bs *blockSync) digestScope(s state.Slot) (key uint64, horizon time.Duration, ok bool) {
-	e := bs.backends.atSlot(s)
-	if e == nil {
-		return 0, 0, false
-	}
-	return ring.Mix(e.key + e.generation.Load()), e.horizon(), true
-}
-
 func (bs *blockSync) applyPage(p *Peer, r *wire.Reader, run *wire.Run, size int) {
 	if !bs.sharesWith(p) {
 		return
 	}
 	round, now, added := r.Page(), bs.cfg.Now(), 0
+	u := &p.repair
+	routine := u.isRoutine(round)
 	for r.Rest() > 0 {
 		r.Run(run)
-		if !r.Bad() {
-			added += bs.applyRun(run, false, now)
+		if r.Bad() {
+			break
 		}
+		if e := bs.backends.withKey(run.Key); routine && e != nil && run.Idle > e.horizon() {
+			continue
+		}
+		added += bs.applyRun(p, run, false, now)
 	}
-	u := &p.repair
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.round != round {
@@ -166,11 +202,17 @@ func (bs *blockSync) handlePageEnd(p *Peer, r *wire.Reader) {
 	}
 	u.round = 0
 	u.found = u.added
-	u.done++
-	if u.plan.limit == 0 {
-		bs.markFetched(p, u.plan)
-	} else if more && u.added*escalateShare >= locations {
-		u.wanted = true
+	switch {
+	case u.plan.isSnapshot():
+		if u.plan.fromSource {
+			bs.markFetched(p, u.plan)
+		}
+		// Paging misses the locations that are used meanwhile, and their deltas have only the new blocks.
+		if locations > 0 && p.supports(link.RecentRepairs) {
+			u.needs.add(missedSince(u.started - checkpointMargin))
+		}
+	case more && u.added*escalateShare >= locations:
+		u.needs.whole = true
 	}
 	if !more && u.added > 0 && u.followUps > 0 {
 		u.followUps--

@@ -16,6 +16,8 @@ type deltaSender struct {
 	header [8]byte // scratch
 	// sent samples the unacknowledged deltas, to measure lag.
 	sent []sentDelta
+	// unsent dates the oldest update that the peer may not have got, until it asks for what it missed.
+	unsent repairNeeds
 	// dirty means that the peer missed a delta and has not repaired since.
 	dirty atomic.Bool
 	lag   atomic.Int64 // in nanoseconds
@@ -77,6 +79,7 @@ func (bs *blockSync) sendDelta(p *Peer, l peerLink, runs []byte, since time.Dura
 	defer s.mu.Unlock()
 	s.seq++
 	if !l.Send(updateLane(l, runs), wire.Delta, wire.AppendDelta(s.header[:0], s.seq), runs) {
+		s.unsent.add(missedSince(since))
 		if !s.dirty.Swap(true) {
 			bs.metrics.overflows.Inc()
 		}
@@ -96,6 +99,32 @@ func (bs *blockSync) skipDelta(p *Peer) {
 	p.out.mu.Lock()
 	defer p.out.mu.Unlock()
 	p.out.seq++
+}
+
+// endLink records that the link is down, and has lost the deltas that are not acknowledged.
+func (s *deltaSender) endLink() {
+	s.dirty.Store(true)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.sent) > 0 {
+		s.unsent.add(missedSince(s.sent[0].since))
+	}
+}
+
+// takeUnsent returns what the peer may not have got, for a repair that sends it.
+func (s *deltaSender) takeUnsent() repairNeeds {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	unsent := s.unsent
+	s.unsent = repairNeeds{}
+	return unsent
+}
+
+// addUnsent undoes takeUnsent, after the repair has failed.
+func (s *deltaSender) addUnsent(unsent repairNeeds) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unsent.add(unsent)
 }
 
 // handleAck takes an Ack: the peer has applied all up to seq.

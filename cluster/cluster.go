@@ -74,6 +74,7 @@ func newCluster(cfg Config) *Cluster {
 	s.backends.byKey = make(map[uint64]*backendState)
 	s.fleetChanged = make(chan struct{}, 1)
 	c := &Cluster{shared: s, owners: &ownership{shared: s}}
+	c.admission.departed = make(departedPeers)
 	c.readiness = &readiness{shared: s, started: cfg.Now(), progress: make(chan struct{}, 1)}
 	c.loads = &Loads{shared: s, owners: c.owners}
 	c.loads.claims.counts = make(map[claimKey]claimCount)
@@ -82,8 +83,9 @@ func newCluster(cfg Config) *Cluster {
 	c.loads.scratches.New = func() any { return &scratch{call: newCall()} }
 	c.blocks = &blockSync{
 		shared: s, owners: c.owners, loads: c.loads, readiness: c.readiness, digest: new(blockmap.Digest),
-		outbox:    outbox{full: make(chan struct{}, 1), unsent: make(map[uint64]int)},
-		announced: ownAnnouncements{open: make(map[chainOnSlot][]ownAnnouncement)},
+		beforeSnapshot: func(p *Peer) { c.services.beforeSnapshot(p) },
+		outbox:         outbox{full: make(chan struct{}, 1), unsent: make(map[uint64]int)},
+		announced:      ownAnnouncements{open: make(map[chainOnSlot][]ownAnnouncement)},
 	}
 	c.facts = &factStore{
 		shared: s, blocks: c.blocks, generations: make(map[string]uint64),
@@ -145,7 +147,8 @@ func (c *Cluster) hello() link.Hello {
 	return link.Hello{
 		Cluster: c.cfg.Cluster, Node: c.cfg.Node, Boot: c.cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey), CBR: c.cfg.CBR,
-		Features: link.Announcements | link.Claims | link.CacheSizes | link.TrafficReports | link.Recordings | link.PartialFleets,
+		Features: link.Announcements | link.Claims | link.CacheSizes | link.TrafficReports | link.Recordings | link.PartialFleets |
+			link.RecentRepairs,
 	}
 }
 

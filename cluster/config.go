@@ -86,6 +86,9 @@ type Config struct {
 	Ledger *ledger.Ledger
 	Map    *blockmap.Map
 	Fleet  Fleet
+	// FleetKnown is closed once the node's first backends are open. Until then the node can't have
+	// their locations, so it waits with being ready. Default: they are open before Run.
+	FleetKnown <-chan struct{}
 	// Services are the features that share their own state over the links. Default: none.
 	Services []Service
 	// AgentsOnly refuses the links of other nodes. Keys has to keep them out of the

@@ -46,10 +46,19 @@
 // answer. The runs of one flush form a numbered delta.
 //
 // A peer that missed a delta is dirty. It sees the gap and repairs: it sends a digest of 4,096
-// buckets and receives the locations in those that differ, newest first, in acknowledged pages.
-// Repair only adds locations and never extends their lifetime. It also runs on each new link, and
-// with one random peer about every ten seconds unless the map is full. A new node is ready after
-// its first repair. blockmap_schedule.go sees to it that a map is fetched only once.
+// buckets and receives the locations in those that differ, newest first over all backends, in
+// acknowledged pages. Repair only adds locations and never extends their lifetime. What it asks for
+// follows from why it runs (blockmap_needs.go):
+//
+//	a first link            all locations: a snapshot; 16,384 if one of the two has just joined
+//	a new backend           all locations of that backend
+//	a gap, a further link   the locations used since the loss began
+//	the end of a snapshot   the locations used since it began
+//	routine                 16,384 locations, from a random peer about every ten seconds
+//
+// A limited repair that finds a quarter missing is followed by a snapshot. blockmap_schedule.go sees
+// to it that a map is fetched only once. A new node is ready once it has the snapshot of a source,
+// which is a peer that has the cluster's map, or has asked every peer.
 //
 // Frames name a backend by the key of its id, since slots differ between nodes. A backend's
 // generation counts the losses of its cache. It travels with each run and as a fact, and the
@@ -74,6 +83,7 @@
 //   - 512 KiB of pages are in flight. A routine repair fetches at most 16,384 locations.
 //   - A call to an owner has its 64 cheapest candidates. The thirteenth call for an order has no bound.
 //   - 2 MiB of open announcements, and 4 MiB of each peer's.
+//   - 256 departed peers are remembered, so that their return is no first link.
 //   - A peer's list has 16,384 backends.
 //
 // # What is not promised

@@ -76,9 +76,10 @@ type PeerFleet struct {
 	Sources []state.SourceSummary
 }
 
-// PeerFleets returns the fleets of the live peers, sorted by node. complete is false while some peer
-// has not sent its fleet.
+// PeerFleets returns the fleets of the live peers, sorted by node. complete is false while this node
+// is still looking for its first peers, or some peer has not sent its fleet.
 func (c *Cluster) PeerFleets() (fleets []PeerFleet, complete bool) {
+	joined := isClosed(c.members.Joined())
 	live := c.readiness.activePeers()
 	for _, m := range live {
 		p := c.peers.get(m.Name)
@@ -92,7 +93,7 @@ func (c *Cluster) PeerFleets() (fleets []PeerFleet, complete bool) {
 		p.mu.Unlock()
 	}
 	slices.SortFunc(fleets, func(a, b PeerFleet) int { return strings.Compare(a.Node, b.Node) })
-	return fleets, len(fleets) == len(live)
+	return fleets, joined && len(fleets) == len(live)
 }
 
 // SetLacksBackends tells the peers whether this node is not ready for lack of backends.

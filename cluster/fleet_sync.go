@@ -33,7 +33,9 @@ type rosterFrame struct {
 	First bool `json:"first,omitempty"`
 	Last  bool `json:"last,omitempty"`
 	// Ready is the sender's readiness.
-	Ready    bool              `json:"ready,omitempty"`
+	Ready bool `json:"ready,omitempty"`
+	// Syncing says that it is ready only because its time ran out, and still lacks the cluster's map.
+	Syncing  bool              `json:"syncing,omitempty"`
 	Version  string            `json:"version,omitempty"`
 	Settings map[string]string `json:"settings,omitempty"`
 	Backends []Backend         `json:"backends"`
@@ -51,6 +53,7 @@ type fleetSync struct {
 	// The fields below belong to syncLoop.
 	roster          []Backend // the local backends, as last sent
 	rosterReady     bool
+	rosterSyncing   bool
 	rosterSources   []state.SourceSummary
 	roleWaits       RoleWaits         // as last passed to the fleet
 	probed          map[string]string // the peers' health reports that were acted on
@@ -88,8 +91,11 @@ func (fs *fleetSync) syncLoop(ctx context.Context) {
 func (fs *fleetSync) sendRoster() {
 	list, sources := fs.sources.tagBackends(fs.cfg.Fleet.Backends())
 	ready := fs.readiness.ready.Load() && !fs.readiness.lacksBackends.Load()
-	same := ready == fs.rosterReady && slices.EqualFunc(list, fs.roster, sameBackend) && slices.EqualFunc(sources, fs.rosterSources, sameSource)
+	syncing := ready && !fs.readiness.synced.Load()
+	same := ready == fs.rosterReady && syncing == fs.rosterSyncing &&
+		slices.EqualFunc(list, fs.roster, sameBackend) && slices.EqualFunc(sources, fs.rosterSources, sameSource)
 	fs.rosterSources = sources
+	fs.rosterSyncing = syncing
 	fs.roster, fs.rosterReady = list, ready
 	for _, p := range fs.peers.all() {
 		l := p.connected()
@@ -101,7 +107,8 @@ func (fs *fleetSync) sendRoster() {
 		for first := true; first || len(rest) > 0; first = false {
 			n := min(len(rest), rosterPart)
 			frame := rosterFrame{
-				First: first, Last: n == len(rest), Ready: ready, Version: fs.cfg.Version, Settings: fs.cfg.Settings, Backends: rest[:n],
+				First: first, Last: n == len(rest), Ready: ready, Syncing: syncing,
+				Version: fs.cfg.Version, Settings: fs.cfg.Settings, Backends: rest[:n],
 			}
 			if frame.Last {
 				frame.Sources = sources
@@ -147,6 +154,7 @@ func (fs *fleetSync) handleRoster(p *Peer, body []byte) {
 		p.settings, p.version = f.Settings, f.Version[:min(len(f.Version), maxVersion)]
 		p.sources = boundSources(f.Sources)
 		p.ready.Store(f.Ready)
+		p.syncing = f.Syncing
 		state.Wake(fs.fleetChanged)
 	}
 }

@@ -48,7 +48,7 @@ func (c *Cluster) linkUp(l peerLink) {
 		return
 	}
 	p.in.begin()
-	p.repair.begin()
+	p.repair.begin(l.Boot(), c.cfg.Now())
 	p.inbox.Clear()
 	p.link.Store(&attached{l})
 	c.endFallback(p)
@@ -78,7 +78,7 @@ func (c *Cluster) linkDown(l peerLink) {
 	p.lastSeen = c.cfg.Now() - l.Silence()
 	p.mu.Unlock()
 	p.announced.removeAll(c.cfg.Map)
-	p.out.dirty.Store(true)
+	p.out.endLink()
 	p.calls.abandon()
 	for _, s := range c.services {
 		notify(s.LinkDown, p)

@@ -210,6 +210,7 @@ func (n *testNode) run(backends int) {
 	}
 	if n.edit != nil {
 		n.edit(&cfg)
+		n.m = cfg.Map
 	}
 	if n.c, err = New(cfg); err != nil {
 		w.t.Fatal(err)
@@ -396,7 +397,7 @@ func (w *world) sameMaps() string {
 	var first blockmap.Digest
 	for i, n := range w.living() {
 		var d blockmap.Digest
-		n.m.Digest(&d, n.c.cfg.Now(), n.c.blocks.digestScope)
+		n.c.blocks.digestBackends(&d, n.c.backends.all(), true)
 		if i == 0 {
 			first = d
 			continue

@@ -13,9 +13,10 @@ import (
 // admission turns members and incoming links into peers.
 type admission struct {
 	// mu is held while peers are added and removed, so that none is removed before its lease begins.
-	mu      sync.Mutex
-	known   []member.Member // the live members, as last reported
-	leftOut map[string]bool // those for which no holder number is free yet
+	mu       sync.Mutex
+	known    []member.Member // the live members, as last reported
+	leftOut  map[string]bool // those for which no holder number is free yet
+	departed departedPeers
 }
 
 // membersChanged receives the live members, on the membership's goroutine.
@@ -61,6 +62,7 @@ func (c *Cluster) leasePeer(l peerLink) *Peer {
 	p := c.peers.getOrCreate(l.Name())
 	if p != nil {
 		c.startLease(p, l)
+		c.admission.departed.restore(p)
 	}
 	return p
 }
@@ -94,6 +96,7 @@ func (c *Cluster) removeGonePeers() {
 		}
 		c.workers.end(p)
 		c.peers.remove(p)
+		c.admission.departed.keep(p)
 		p.announced.removeAll(c.cfg.Map)
 		c.cfg.Ledger.Drop(p.holder)
 		c.services.expire(p)

@@ -23,7 +23,7 @@ type metrics struct {
 	gaps       prometheus.Counter
 	dropped    prometheus.Counter
 	malformed  *prometheus.CounterVec
-	runs       struct{ applied, void, unknown prometheus.Counter }
+	runs       struct{ applied, void, unknown, unannounced prometheus.Counter }
 
 	comparisons prometheus.Counter
 	repaired    prometheus.Counter
@@ -55,8 +55,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		"first", "copy", "expired", "unanswered")
 	m.fallback = f.CounterBy("kvca_cluster_fallback_packets_total", "Gossip packets with loads and locations for peers whose link is down: sent, received, limited (dropped at the rate limit), failed.", "result",
 		"sent", "received", "limited", "failed")
-	runs := f.CounterVec("kvca_cluster_runs_total", "Runs of locations received from peers: applied, void (of an older generation), unknown (of a backend that this node does not know).", "result")
+	runs := f.CounterVec("kvca_cluster_runs_total", "Runs of locations received from peers: applied, void (of an older generation), unknown (of a backend that this node does not know), unannounced (confirms an announcement that this node lost; a repair follows).", "result")
 	m.runs.applied, m.runs.void, m.runs.unknown = runs.WithLabelValues("applied"), runs.WithLabelValues("void"), runs.WithLabelValues("unknown")
+	m.runs.unannounced = runs.WithLabelValues("unannounced")
 	return m
 }
 

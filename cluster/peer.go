@@ -65,6 +65,7 @@ type Peer struct {
 	// roster is its last complete list of backends; partialRoster collects the next.
 	roster, partialRoster []Backend
 	hasRoster             bool // a list has come
+	syncing               bool // see rosterFrame.Syncing
 	sources               []state.SourceSummary
 	settings              map[string]string
 	version               string

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"kvca/cluster/link"
+	"kvca/state"
 	"kvca/state/ring"
 )
 
@@ -28,12 +29,10 @@ func (f *peerFleet) has(key uint64) bool {
 func (c *Cluster) followRoster(p *Peer) {
 	p.mu.Lock()
 	roster, complete := p.roster, p.hasRoster && p.partialRoster == nil
+	syncing := p.syncing
 	p.mu.Unlock()
 	if !complete {
 		return
-	}
-	if !p.ready.Load() && c.Ready() {
-		p.repair.markPeerJoining()
 	}
 	fleet := &peerFleet{standsIn: p.supports(link.PartialFleets)}
 	for _, b := range roster {
@@ -44,6 +43,12 @@ func (c *Cluster) followRoster(p *Peer) {
 	if old == nil || old.standsIn != fleet.standsIn || !slices.Equal(old.keys, fleet.keys) {
 		c.owners.rebuildView()
 	}
+	source := p.ready.Load() && !syncing
+	if source && !c.readiness.synced.Load() {
+		p.repair.requestNewBackends() // it may have had fewer, or no map, when it was last asked
+	}
+	p.repair.describe(p.ready.Load(), source)
+	state.Wake(c.readiness.progress)
 }
 
 // backendOwner returns the index of the owner of a backend that this node has: the first node in the

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -9,64 +10,125 @@ import (
 	"kvca/state"
 )
 
-// readyAfter bounds how long a new node waits for its initial sync.
-const readyAfter = 5 * time.Second
+const (
+	// readyAfter bounds how long a new node waits for its initial sync.
+	readyAfter = 5 * time.Second
+	// syncedAfter is when a node whose initial sync never ends offers its map to new nodes all the same.
+	// Its own traffic has taught it the current conversations by then.
+	syncedAfter = time.Minute
+)
 
-// readiness decides when a new node has enough of its peers' state to serve.
+// readiness decides when a new node has enough of its peers' state to serve. A node that has the
+// cluster's map is a source: other new nodes can be ready once they have copied it.
 type readiness struct {
 	*shared
 	started       time.Duration
 	ready         atomic.Bool
+	synced        atomic.Bool   // the node is a source; it may be ready before that
 	hasBackends   atomic.Bool   // a peer's backends have been learned
 	lacksBackends atomic.Bool   // see Cluster.SetLacksBackends
 	progress      chan struct{} // wakes awaitSync
 }
 
-// awaitSync marks the node ready once it has synced with one peer, has no peers, or readyAfter has
-// passed.
+// awaitSync marks the node ready once it is synced or readyAfter has passed, and returns when it is
+// synced or syncedAfter has passed.
 func (r *readiness) awaitSync(ctx context.Context) {
-	limit := time.NewTimer(readyAfter)
-	defer limit.Stop()
-	joined := r.members.Joined()
-	for {
+	if r.awaitSynced(ctx, readyAfter) {
+		r.becomeSynced()
+		r.becomeReady("the initial sync is complete")
+		return
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	r.becomeReady("the initial sync timed out")
+	if r.awaitSynced(ctx, syncedAfter-readyAfter) {
+		r.cfg.Logger.Info("the initial sync is complete", "locations", r.cfg.Map.Stats().Locations, "after", (r.cfg.Now() - r.started).Round(time.Millisecond))
+	}
+	r.becomeSynced()
+}
+
+// awaitSynced reports whether isSynced comes true within the limit, and before ctx ends.
+func (r *readiness) awaitSynced(ctx context.Context, limit time.Duration) bool {
+	timeout := time.NewTimer(limit)
+	defer timeout.Stop()
+	joined, fleetKnown := r.members.Joined(), r.cfg.FleetKnown
+	for fleetKnown != nil || !r.isSynced() {
 		select {
 		case <-ctx.Done():
-			return
-		case <-limit.C:
-			r.becomeReady("the initial sync timed out")
-			return
+			return false
+		case <-timeout.C:
+			return false
 		case <-joined:
 			joined = nil
+		case <-fleetKnown:
+			fleetKnown = nil
 		case <-r.progress:
 		}
-		if joined == nil && r.isSynced() {
-			r.becomeReady("the initial sync is complete")
-			return
+	}
+	return true
+}
+
+// isSynced reports whether the node has all that a source has, or all that every peer has. A peer
+// that is starting too proves nothing by itself: its map may be empty.
+func (r *readiness) isSynced() bool {
+	askedAll := isClosed(r.members.Joined())
+	live := r.activePeers() // the view may lag behind membership
+	if len(live) > 0 && r.cfg.LearnBackends && !r.hasBackends.Load() {
+		return false
+	}
+	askedSource := false
+	for _, m := range live {
+		progress, shares := r.progressWith(m.Name)
+		if progress.source && progress.outstanding.newBackends {
+			return false // it may have a backend that the other sources lack
 		}
+		asked := progress.described && progress.outstanding == repairNeeds{}
+		askedAll = askedAll && (asked || !shares)
+		askedSource = askedSource || asked && progress.source
+	}
+	return askedSource || askedAll
+}
+
+// awaitsSource reports whether the node is not ready, and some peer is a source or may turn out to
+// be one. Asking the others would then only delay the snapshot.
+func (r *readiness) awaitsSource() bool {
+	if r.ready.Load() || r.synced.Load() {
+		return false
+	}
+	return slices.ContainsFunc(r.activePeers(), func(m member.Member) bool {
+		progress, shares := r.progressWith(m.Name)
+		return shares && (progress.source || !progress.described)
+	})
+}
+
+// progressWith returns how far the repairs from a member are: nowhere, if it has no link. shares is
+// false if its block hashes are known to be incompatible.
+func (r *readiness) progressWith(name string) (progress repairProgress, shares bool) {
+	p := r.peers.get(name)
+	if p == nil {
+		return progress, true
+	}
+	l := p.connected()
+	if l == nil || !r.shares(l) {
+		return progress, l == nil
+	}
+	return p.repair.progress(), true
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
 	}
 }
 
-func (r *readiness) isSynced() bool {
-	live := r.activePeers() // the view may lag behind membership
-	if len(live) == 0 {
-		return true
-	}
-	if r.cfg.LearnBackends && !r.hasBackends.Load() {
-		return false
-	}
-	strangers := 0 // peers with incompatible block hashes
-	for _, m := range live {
-		p := r.peers.get(m.Name)
-		if p == nil {
-			continue
-		}
-		if l := p.connected(); l != nil && !r.shares(l) {
-			strangers++
-		} else if p.repair.complete() {
-			return true
-		}
-	}
-	return strangers == len(live)
+// becomeSynced makes the node a source.
+func (r *readiness) becomeSynced() {
+	r.synced.Store(true)
+	state.Wake(r.fleetChanged)
 }
 
 // activePeers returns the other active members, or none while this node is waiting.

@@ -33,6 +33,9 @@ type Hooks struct {
 	// Resync sends a peer everything that this node holds there: on a new link, after a change
 	// of members (in both cases changed is true), and every two seconds.
 	Resync func(to *Peer, changed bool, now time.Duration)
+	// BeforeSnapshot runs before a peer is sent all locations of some backends. What it sends on the
+	// bulk lane arrives before them.
+	BeforeSnapshot func(to *Peer)
 	// Tick runs every BeatEvery; n counts from 1.
 	Tick func(n uint64, now time.Duration)
 	// Flush runs before the core collects its load updates. If it returns a function, that is
@@ -64,6 +67,12 @@ func (s services) handle(p *Peer, kind byte, body []byte) bool {
 func (s services) expire(p *Peer) {
 	for i := range s {
 		notify(s[i].Expired, p)
+	}
+}
+
+func (s services) beforeSnapshot(p *Peer) {
+	for i := range s {
+		notify(s[i].BeforeSnapshot, p)
 	}
 }
 

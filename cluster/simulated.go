@@ -58,6 +58,7 @@ func NewSimNode(cfg Config, env Environment) (*SimNode, error) {
 	}
 	close(s.joined)
 	s.Cluster = newCluster(cfg)
+	s.readiness.synced.Store(true) // no roster tells its peers otherwise
 	s.members, s.links, s.waiter = simMembership{s}, simLinks{}, simWaiter{env}
 	return s, nil
 }
@@ -82,6 +83,9 @@ func (s *SimNode) Connect(peer link.Hello) {
 	l := &simLink{s: s, hello: peer, heard: s.cfg.Now()}
 	s.linksByPeer[peer.Node] = l
 	s.linkUp(l)
+	if p := s.peers.get(peer.Node); p != nil {
+		p.repair.describe(true, true) // in place of a roster
+	}
 }
 
 // Disconnect ends the link to a peer, if there is one.

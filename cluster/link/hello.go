@@ -47,6 +47,8 @@ const (
 	CacheSizes
 	// Recordings means that the node answers the polls of a recording.
 	Recordings
+	// RecentRepairs means that the node answers a digest with only the locations used since a time.
+	RecentRepairs
 )
 
 // Role is what a side of a link is.

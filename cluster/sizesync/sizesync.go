@@ -1,8 +1,9 @@
 // Package sizesync shares the cache sizes that nodes learn from answers, so that each answer
 // corrects the mirrors of all nodes.
 //
-// A node sends its corrections with the next tick, and the later one wins. Every two seconds one
-// peer in turn gets all sizes, which serves new nodes and makes up for lost frames.
+// A node sends its corrections with the next tick, and the later one wins. A new node gets all
+// sizes ahead of its snapshot, so that its mirrors have room for it. Every two seconds one peer in turn
+// gets them too, which makes up for lost frames.
 package sizesync
 
 import (
@@ -47,7 +48,7 @@ func New(apply func(slot state.Slot, tokens int64)) *Service {
 // Register implements [cluster.Service].
 func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
-	return cluster.Hooks{Kinds: []byte{wire.CacheSizes}, Handle: s.handle, Tick: s.tick, BackendClosed: s.forget}
+	return cluster.Hooks{Kinds: []byte{wire.CacheSizes}, Handle: s.handle, Tick: s.tick, BeforeSnapshot: s.sendAll, BackendClosed: s.forget}
 }
 
 // Publish tells the peers the size in tokens that this node has learned of a backend's cache.
@@ -79,6 +80,12 @@ func (s *Service) tick(n uint64, now time.Duration) {
 		next := n / repairTicks % uint64(len(peers))
 		s.send(peers[next:next+1], s.sizes, now)
 	}
+}
+
+func (s *Service) sendAll(to *cluster.Peer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.send([]*cluster.Peer{to}, s.sizes, s.host.Now())
 }
 
 func (s *Service) send(peers []*cluster.Peer, sizes map[uint64]size, now time.Duration) {

@@ -64,6 +64,11 @@ func TestLaterSizeWinsAndReleasedPeersGetNone(t *testing.T) {
 	if !slices.Equal(applied, []int64{200}) || !slices.Equal(sent["current"], []int64{100, 200}) || sent["released"] != nil {
 		t.Errorf("applied %v, sent %v", applied, sent)
 	}
+	node.Deliver("current", wire.Digest, wire.AppendDigest(nil, 1, 0, new(blockmap.Digest)))
+	node.AnswerDigest(t.Context(), "current")
+	if !slices.Equal(sent["current"], []int64{100, 200, 200}) {
+		t.Errorf("sent %v, want the size once more with a snapshot", sent)
+	}
 	node.Close(0)
 	if len(sizes.sizes) > 0 {
 		t.Error("a closed backend keeps its size")

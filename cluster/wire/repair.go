@@ -53,6 +53,21 @@ func (r *Reader) DigestScope() (keys []uint64, scoped bool) {
 	return r.hashes(nil), true
 }
 
+// AppendDigestMaxIdle appends to a Digest frame, after its scope, for how long the requested locations
+// may have been idle. It also says that the digest has all locations, whatever the Ages frames told.
+// Only peers with link.RecentRepairs read it.
+func AppendDigestMaxIdle(b []byte, idle time.Duration) []byte {
+	return appendAmount(b, idle.Milliseconds()+1)
+}
+
+// DigestMaxIdle reads the idle time after a digest's scope, rounded up. ok is false if there is none.
+func (r *Reader) DigestMaxIdle() (idle time.Duration, ok bool) {
+	if r.Rest() == 0 {
+		return 0, false
+	}
+	return time.Duration(min(r.Uvarint(), maxIdle)) * time.Millisecond, true
+}
+
 // AppendPage appends a Page frame's header; runs follow up to its end.
 func AppendPage(b []byte, round uint64) []byte { return appendU64(b, round) }
 

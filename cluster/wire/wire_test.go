@@ -167,6 +167,7 @@ func read(kind byte, body []byte) {
 		var d blockmap.Digest
 		r.Digest(&d)
 		r.DigestScope()
+		r.DigestMaxIdle()
 	case Claim:
 		r.Claim()
 	case Claimed:

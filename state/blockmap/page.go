@@ -22,6 +22,7 @@ type Cursor struct {
 	marks    [marks]pageMark // places passed, in this order
 	n        int
 	seen     int    // locations looked at
+	last     uint32 // deadline of the last of them
 	soonest  uint32 // deadline so far
 	resuming bool   // passing again what is later than soonest
 	restarts int
@@ -70,6 +71,20 @@ func (m *Map) Page(c *Cursor, s state.Slot, b *Buckets, horizon, now time.Durati
 	return done
 }
 
+// IdleAt returns for how long the last location that Page has looked at has been idle, whether it was
+// emitted or not. Those still to come are about as old, or older. It is 0 for the zero Cursor.
+func (m *Map) IdleAt(c *Cursor, now time.Duration) time.Duration {
+	if c.seen == 0 {
+		return 0
+	}
+	return m.idleFor(c.last, uint32(ticks(now)))
+}
+
+// idleFor returns for how long a location with that deadline has been idle, also if it has expired.
+func (m *Map) idleFor(deadline, now uint32) time.Duration {
+	return time.Duration(max(int32(now-(deadline-m.ttl)), 0)) << tickBits
+}
+
 // pager is the state of a Page.
 type pager struct {
 	soonest uint32 // the earliest deadline to emit
@@ -113,7 +128,7 @@ func (m *Map) pagePiece(c *Cursor, st *slotState, p *pager, limit int) (done boo
 
 // page adds a line for a location that is to be emitted.
 func (m *Map) page(p *pager, e *entry) {
-	idle := max(int32(p.now-(e.deadline-m.ttl)), 0)
+	idle := m.idleFor(e.deadline, p.now)
 	if e.count == 0 {
 		e = m.entries.at(e.parent)
 	}
@@ -122,7 +137,7 @@ func (m *Map) page(p *pager, e *entry) {
 	}
 	l := &p.lines[p.n]
 	p.n++
-	l.hash, l.parent, l.idle = e.hash(), 0, time.Duration(idle)<<tickBits
+	l.hash, l.parent, l.idle = e.hash(), 0, idle
 	if parent := m.parent(e); parent != 0 {
 		l.parent = m.entries.at(parent).hash()
 	}
@@ -133,6 +148,7 @@ func (c *Cursor) pass(deadline uint32) {
 		c.soonest = deadline
 		c.resuming = false
 	}
+	c.last = deadline
 	c.seen++
 }
 

@@ -85,7 +85,7 @@ func (n *Node) openPeers() error {
 		Settings: s.ComparedWithPeers(),
 		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
-		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet,
+		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet, FleetKnown: n.started,
 		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, sizes},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})

@@ -40,7 +40,7 @@ func (n *Node) awaitDiscovery(ctx context.Context) {
 			return true
 		}
 		_, complete := n.peers.PeerFleets()
-		return complete && n.peers.Ready()
+		return complete
 	})
 	n.discovery.Reconcile()
 	pollUntil(ctx, firstCheckTimeout, func() bool {

@@ -1,0 +1,213 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
+	"kvca/state"
+	"kvca/state/blockmap"
+)
+
+// newPair returns two nodes of a stepped cluster that have compared their maps.
+func newPair(t *testing.T) (c *steppedCluster, source, n *SimNode) {
+	c = newSteppedCluster(t)
+	c.finishRepairs()
+	return c, c.nodes[0], c.nodes[1]
+}
+
+// askForSnapshot begins an unlimited repair, and returns the frames of the answer undelivered.
+func (c *steppedCluster) askForSnapshot(n, source *SimNode) []queuedFrame {
+	n.peers.get(source.cfg.Node).repair.needs.whole = true
+	n.blocks.startRepairs(c.now)
+	c.deliver(n, source)
+	return c.takeFrames(source, n)
+}
+
+func (s *SimNode) deliverAll(from *SimNode, frames []queuedFrame) {
+	for _, f := range frames {
+		s.Deliver(from.cfg.Node, f.kind, f.body)
+	}
+}
+
+func (s *SimNode) matched(slot state.Slot, chain []uint64) int {
+	var w blockmap.Walk
+	s.cfg.Map.Walk(chain, s.cfg.Now(), &w)
+	return w.Matched(slot)
+}
+
+// pass lets time go by, in which the nodes beat and hear each other's heartbeats, but no frame arrives.
+func (c *steppedCluster) pass(d time.Duration, nodes ...*SimNode) {
+	for end := c.now + d; c.now < end; c.now += BeatEvery {
+		c.eachPair(func(a, b *SimNode) { a.Heartbeat(b.cfg.Node) })
+		for _, n := range nodes {
+			n.Beat()
+		}
+	}
+}
+
+func TestFirstPageHasNewestOfAllBackends(t *testing.T) {
+	c, source, n := newPair(t)
+	for s := range state.Slot(steppedBackends) {
+		source.cfg.Map.Learn(s, 0, path(uint64(s), 5000), 0)
+	}
+	c.now = time.Second
+	for s := range state.Slot(steppedBackends) {
+		source.cfg.Map.Learn(s, 0, path(uint64(10+s), 300), c.now)
+	}
+	n.deliverAll(source, c.askForSnapshot(n, source)[:1])
+	for s := range state.Slot(steppedBackends) {
+		if got := n.matched(s, path(uint64(10+s), 300)); got != 300 {
+			t.Errorf("the first page has %d of the 300 latest blocks of backend %d", got, s)
+		}
+	}
+}
+
+func TestInterruptedSnapshotIsFetchedAgain(t *testing.T) {
+	c, source, n := newPair(t)
+	source.cfg.Map.Learn(0, 0, path(1, 5000), 0)
+	c.pass(3 * time.Second)
+	for range 2 {
+		n.peers.get(source.cfg.Node).repair.checkpoint(c.now)
+	}
+	n.deliverAll(source, c.askForSnapshot(n, source)[:1])
+	c.reconnect(n, source)
+	c.finishRepairs()
+	if got := n.matched(0, path(1, 5000)); got != 5000 {
+		t.Errorf("the node has %d of 5000 blocks", got)
+	}
+}
+
+// The pages pass over a conversation that goes on while they are sent.
+func TestSnapshotIsFollowedByWhatWasUsedMeanwhile(t *testing.T) {
+	c, source, n := newPair(t)
+	source.cfg.Map.Learn(0, 0, path(1, 10), 0)
+	c.now = 3 * time.Second
+	pages := c.askForSnapshot(n, source)
+	source.cfg.Map.Learn(0, 0, path(2, 10), c.now)
+	n.deliverAll(source, pages)
+	c.finishRepairs()
+	if got := n.matched(0, path(2, 10)); got != 10 {
+		t.Errorf("the node has %d of the 10 blocks", got)
+	}
+}
+
+func TestReleasedPeerIsAskedForOneSnapshotInItsOwnForm(t *testing.T) {
+	c, source, n := newPair(t)
+	hello := source.Hello()
+	hello.Features &^= link.RecentRepairs
+	n.Connect(hello)
+	source.cfg.Map.Learn(0, 0, path(1, 10), 0)
+	u := &n.peers.get(source.cfg.Node).repair
+	u.needs.whole = true
+	n.blocks.startRepairs(c.now)
+	frames := c.frames[[2]string{n.cfg.Node, source.cfg.Node}]
+	r := wire.NewReader(frames[slices.IndexFunc(frames, func(f queuedFrame) bool { return f.kind == wire.Digest })].body)
+	r.Digest(new(blockmap.Digest))
+	r.DigestScope()
+	c.settle()
+	if more := u.progress().outstanding; r.Rest() > 0 || more != (repairNeeds{}) || n.cfg.Map.Held(0) != 10 {
+		t.Errorf("the digest has %d more bytes, %d of 10 blocks came, and %+v is still needed", r.Rest(), n.cfg.Map.Held(0), more)
+	}
+}
+
+// The receiver hears heartbeats while a delta is stuck, so only the sender knows how old the loss is.
+func TestRepairReachesBackToOldestUnacknowledgedDelta(t *testing.T) {
+	c, source, n := newPair(t)
+	source.Locations().Learn(0, 0, path(1, 10), 0)
+	source.Flush()
+	c.pass(4*time.Second, n)
+	c.reconnect(n, source)
+	n.peers.get(source.cfg.Node).repair.followUps = 0
+	c.finishRepairs()
+	if got := n.matched(0, path(1, 10)); got != 10 {
+		t.Errorf("the node has %d of the 10 blocks", got)
+	}
+}
+
+// After the longer pause the node counts as dead, and its peers have removed it.
+func TestPauseCostsWhatIsMissing(t *testing.T) {
+	for _, pause := range []time.Duration{2500 * time.Millisecond, 20 * time.Second} {
+		inBubble(t, 120, func(w *world) {
+			w.start(3, 4, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
+			w.eventually("together", 10*time.Second, w.together)
+			for i := 0; w.nodes[0].m.Stats().Evicted == 0; i++ {
+				w.nodes[0].learn(i%4, path(uint64(i), 1000))
+				time.Sleep(20 * time.Millisecond)
+			}
+			time.Sleep(joinPeriod)
+			paused := w.nodes[2]
+			paused.host.Pause()
+			time.Sleep(pause)
+			w.nodes[0].learn(0, path(1000, 5000))
+			time.Sleep(100 * time.Millisecond)
+			paused.host.Resume()
+			before, comparisons := w.receivedBytes(), w.comparisons()
+			w.eventually("together", time.Minute, w.together)
+			time.Sleep(time.Second)
+			digests := (w.comparisons() - comparisons) * float64(8*len(blockmap.Digest{}))
+			maps := (w.receivedBytes() - before - digests) / float64(8*paused.m.Stats().Locations)
+			if got := paused.matched(0, path(1000, 5000)); got != 5000 || maps > 0.7 {
+				t.Errorf("after %v the node has %d of 5000 new blocks, for which %.2f maps were sent", pause, got, maps)
+			}
+		})
+	}
+}
+
+func (w *world) comparisons() (sum float64) {
+	for _, n := range w.nodes {
+		sum += valueOf(n.c.metrics.comparisons)
+	}
+	return sum
+}
+
+func TestDepartedPeersAreBounded(t *testing.T) {
+	d := make(departedPeers)
+	for i := range maxDeparted + 1 {
+		p := &Peer{name: fmt.Sprint("n", i)}
+		p.repair.begin(1, time.Duration(i))
+		d.keep(p)
+	}
+	if _, first := d["n0"]; len(d) != maxDeparted || first {
+		t.Errorf("%d histories are kept, the oldest too: %v", len(d), first)
+	}
+}
+
+func TestNewBackendIsFetchedFromPeerThatHasUsedIt(t *testing.T) {
+	c, first, n := newPair(t)
+	holder := c.nodes[2]
+	const slot = steppedBackends
+	holder.Open(slot, "new")
+	c.finishRepairs()
+	holder.Locations().Learn(slot, 0, path(1, 10), 0)
+	c.settle()
+	first.Open(slot, "new")
+	n.Open(slot, "new")
+	for range 2 {
+		n.blocks.startRepairs(c.now)
+		c.settle()
+	}
+	if got := n.matched(slot, path(1, 10)); got != 10 {
+		t.Errorf("the node has %d of the 10 blocks", got)
+	}
+}
+
+func TestFirstNodeDoesNotFetchItsBackendsBack(t *testing.T) {
+	inBubble(t, 121, func(w *world) {
+		old := w.startKnowing()
+		n := w.addNode("a", 2, old, 0)
+		w.eventually("together", readyAfter, w.together)
+		time.Sleep(time.Second)
+		before := valueOf(old.c.metrics.comparisons)
+		old.fleet.Add(Backend{ID: "new"})
+		time.Sleep(time.Second)
+		if got := valueOf(old.c.metrics.comparisons) - before; got > 0 {
+			t.Errorf("%v comparisons with %s, which lacks the new backend", got, n.name)
+		}
+	})
+}

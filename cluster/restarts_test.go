@@ -1,0 +1,232 @@
+package cluster
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"kvca/state"
+	"kvca/state/blockmap"
+	"kvca/state/ring"
+)
+
+// To see one story again: go test ./cluster -run RestartsKeep -schedule SEED.
+var restartSeeds = flag.Uint64("restart-seeds", 9, "seeds of TestRestartsKeepWhatALoneNodeKnows")
+
+// Nodes join, leave and restart, singly and in groups, with busy and quiet spells and late links. One
+// ready node always remains.
+func TestRestartsKeepWhatALoneNodeKnows(t *testing.T) {
+	first, last := uint64(1), *restartSeeds
+	if *oneSchedule != 0 {
+		first, last = *oneSchedule, *oneSchedule
+	}
+	for seed := first; seed <= last; seed++ {
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
+			inBubble(t, seed, func(w *world) { newRestartStory(w, seed).play() })
+		})
+	}
+}
+
+const (
+	storyNodes    = 6
+	storyBackends = 4
+	// maxLinkDelay leaves a new node time to fetch the map before it is ready without.
+	maxLinkDelay = readyAfter / 2
+)
+
+// restartStory is one story, and the map of a lone node that has seen all its requests.
+type restartStory struct {
+	*schedule
+	seed     uint64
+	mirror   int // of every backend, 0 for none
+	maxBytes int64
+	lone     *blockmap.Map
+}
+
+// newRestartStory lets the seed choose what is full: nothing, the mirrors, or the map.
+func newRestartStory(w *world, seed uint64) *restartStory {
+	r := &restartStory{schedule: &schedule{world: w, backends: storyBackends}, seed: seed, maxBytes: 8 << 20}
+	switch seed % 3 {
+	case 1:
+		r.mirror = 4000
+	case 2:
+		r.maxBytes = blockmap.MinBytes
+	}
+	r.lone = r.newMap()
+	for i := range storyNodes {
+		name := fmt.Sprint("n", i)
+		w.nodes = append(w.nodes, &testNode{w: w, name: name, host: w.net.Host(name), edit: r.configure})
+	}
+	return r
+}
+
+func (r *restartStory) newMap() *blockmap.Map {
+	m, err := blockmap.New(blockmap.Config{MaxBytes: r.maxBytes, TTL: time.Hour})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	for s := range state.Slot(r.backends) {
+		m.SetMirror(s, r.mirror)
+	}
+	return m
+}
+
+// configure gives a node the story's map. A third of its links come up late.
+func (r *restartStory) configure(c *Config) {
+	c.Map = r.newMap()
+	c.Dial = lateDial(c.Dial, func(addr string) time.Duration {
+		if draw := ring.Mix(ring.Key(addr) + r.seed<<32 + c.Boot); draw%3 == 0 {
+			return time.Duration(draw % uint64(maxLinkDelay))
+		}
+		return 0
+	})
+}
+
+type dialFunc = func(context.Context, string) (net.Conn, error)
+
+// lateDial returns a dialer that waits before each attempt.
+func lateDial(dial dialFunc, delay func(addr string) time.Duration) dialFunc {
+	return func(ctx context.Context, addr string) (net.Conn, error) {
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(delay(addr)):
+			return dial(ctx, addr)
+		}
+	}
+}
+
+func (r *restartStory) play() {
+	defer func() {
+		if r.t.Failed() {
+			r.t.Logf("what happened: %q", r.happened)
+		}
+	}()
+	r.net.SetStreams(r.span(2*time.Millisecond), r.span(time.Millisecond))
+	r.boot(r.nodes[:1+r.rng.IntN(2)])
+	r.eventually("together", 20*time.Second, r.together)
+	r.serve(600)
+	for range 14 {
+		r.step()
+	}
+	r.eventually("together", time.Minute, r.together)
+	time.Sleep(time.Second)
+	for _, n := range r.living() {
+		if share := r.knownShare(n); share < 0.99 {
+			r.t.Errorf("%s knows %.3f of what a lone node knows, want 0.99", n.name, share)
+		}
+	}
+}
+
+func (r *restartStory) step() {
+	switch r.rng.IntN(6) {
+	case 0:
+		r.boot(r.some(slices.DeleteFunc(slices.Clone(r.nodes), func(n *testNode) bool { return n.alive })))
+	case 1:
+		r.end(r.some(r.dispensable()))
+	case 2:
+		group := r.some(r.dispensable())
+		r.end(group)
+		r.boot(group)
+	case 3:
+		r.restartOneByOne()
+	case 4:
+		pause := r.span(time.Minute)
+		r.note("quiet for %v", pause)
+		time.Sleep(pause)
+	case 5:
+		r.serve(r.rng.IntN(150))
+	}
+}
+
+// some returns one of the nodes, or a group of them.
+func (r *restartStory) some(list []*testNode) []*testNode {
+	r.rng.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	return list[:min(len(list), 1+r.rng.IntN(storyNodes))]
+}
+
+func (r *restartStory) ready() []*testNode {
+	return slices.DeleteFunc(r.living(), func(n *testNode) bool { return !n.c.Ready() })
+}
+
+// dispensable returns the living nodes but for one ready one.
+func (r *restartStory) dispensable() []*testNode {
+	ready := r.ready()
+	stays := ready[r.rng.IntN(len(ready))]
+	return slices.DeleteFunc(r.living(), func(n *testNode) bool { return n == stays })
+}
+
+func (r *restartStory) boot(group []*testNode) {
+	for _, n := range group {
+		r.note("%s starts at %v", n.name, time.Since(r.epoch))
+		n.restart(r.backends)
+	}
+}
+
+// end stops some of the nodes and kills the others.
+func (r *restartStory) end(group []*testNode) {
+	for _, n := range group {
+		r.note("%s ends at %v", n.name, time.Since(r.epoch))
+		if r.chance(70) {
+			n.c.Leave(r.t.Context())
+		}
+		n.kill()
+	}
+}
+
+// restartOneByOne restarts each node as soon as another one is ready, sometimes under load.
+func (r *restartStory) restartOneByOne() {
+	busy := r.chance(50)
+	for _, n := range r.living() {
+		if len(r.living()) == 1 {
+			return
+		}
+		for !slices.ContainsFunc(r.ready(), func(other *testNode) bool { return other != n }) {
+			if busy {
+				r.serve(1)
+			}
+			time.Sleep(20 * time.Millisecond)
+		}
+		r.end([]*testNode{n})
+		r.boot([]*testNode{n})
+	}
+}
+
+// serve plays turns at the ready nodes. Conversations share a system prompt, and some of the latest
+// go on.
+func (r *restartStory) serve(turns int) {
+	r.note("%d turns at %v", turns, time.Since(r.epoch))
+	for range turns {
+		at := len(r.talks) - 1 - r.rng.IntN(100)
+		if at < 0 || r.chance(60) {
+			at = len(r.talks)
+			r.talks = append(r.talks, talk{chain: path(0, 4), holder: r.rng.IntN(r.backends)})
+		}
+		t, ready := &r.talks[at], r.ready()
+		n := ready[r.rng.IntN(len(ready))]
+		t.chain = append(t.chain, path(r.rng.Uint64(), 1+r.rng.IntN(80))...)
+		s := n.fleet.slot(backendID(t.holder))
+		n.locs.Announce(s, 0, t.chain, n.matched(t.holder, t.chain))
+		time.Sleep(r.span(40 * time.Millisecond))
+		n.locs.Confirm(s, 0, t.chain, n.c.cfg.Now())
+		r.lone.Learn(state.Slot(t.holder), 0, t.chain, time.Since(r.epoch))
+	}
+	time.Sleep(2 * defaultFlush)
+}
+
+// knownShare returns how many of the blocks that the lone node would match a node matches.
+func (r *restartStory) knownShare(n *testNode) float64 {
+	known, all := 0, 0
+	for _, t := range r.talks {
+		var w blockmap.Walk
+		r.lone.Walk(t.chain, time.Since(r.epoch), &w)
+		want := w.Matched(state.Slot(t.holder))
+		known += min(n.matched(t.holder, t.chain), want)
+		all += want
+	}
+	return float64(known) / float64(all)
+}
