@@ -291,13 +291,15 @@ components:
     Control:
       post:
         summary: Send a control request to the engines; see migrate.md
+        parameters:
+          - { name: local, in: query, description: Leave out the engines that only other nodes have., schema: { type: boolean } }
         requestBody: { required: false, content: { application/json: { schema: { $ref: "#/components/schemas/AnyObject" } } } }
         responses:
           "200":
             description: All succeeded.
             content: { application/json: { schema: { $ref: "#/components/schemas/ControlReport" } } }
           "502":
-            description: At least one failed.
+            description: At least one failed, or did not get the request.
             content: { application/json: { schema: { $ref: "#/components/schemas/ControlReport" } } }
           default: { description: "A report with the engines' common 4xx status, or the gateway's own error." }
   schemas:
@@ -810,6 +812,7 @@ components:
       properties:
         backend: { type: string }
         worker: { type: string }
+        node: { type: string, description: "A peer that routes to the engine, if this node does not." }
         success: { type: boolean }
         status: { type: integer }
         response: { description: "The engine's JSON, or its text as a string." }

@@ -10,12 +10,31 @@ import (
 	"kvca/state/cbr"
 )
 
+// PeerBackend is an engine that another node of the cluster routes to.
+type PeerBackend = control.PeerBackend
+
 // serveCommand sends a control request to all engines of its model, or of the fleet.
 func (x *admission) serveCommand() (*localReply, error) {
 	if err := runStages(x.readBody, x.filterBody, x.routing.identifyCommand, x.checkLimits); err != nil {
 		return nil, err
 	}
-	return x.broadcast(*x.client.endpoint.command, x.routing.backends)
+	return x.broadcast(*x.client.endpoint.command, x.routing.backends, x.missedEngines()...)
+}
+
+// missedEngines returns a failure for each engine that a command may be meant for and does not reach.
+func (x *admission) missedEngines() (missed []control.Result) {
+	model, pool := x.routing.parsed.Model, x.p.pool
+	if model != "" {
+		missed = control.Unlisted(pool)
+	}
+	if x.p.services.PeerBackends == nil || x.client.r.URL.Query().Get("local") == "true" {
+		return missed
+	}
+	if bases := pool.BaseModels(); model == "" && x.client.endpoint.command.NeedsModel && len(bases) == 1 {
+		model = bases[0]
+	}
+	peers, complete := x.p.services.PeerBackends()
+	return append(missed, control.OnlyAtPeers(pool, model, peers, complete)...)
 }
 
 // identifyCommand finds the model in the query or the body. A command without one is for all engines,
@@ -35,14 +54,16 @@ func (r *routing) identifyCommand() error {
 	}
 	m.noFallback = true
 	model, _, err := m.resolveModel(name)
-	if err == nil {
-		r.setModel(cbr.Request{Model: model}, 0)
+	if err != nil {
+		return err
 	}
-	return err
+	r.setModel(cbr.Request{Model: model}, 0)
+	return m.checkAdapterCommand(e.command, model, r.body.data)
 }
 
-// broadcast answers with each engine's result. Only operators learn which engine is which.
-func (x *admission) broadcast(command control.Command, targets []*router.Backend) (*localReply, error) {
+// broadcast answers with each engine's result, and with those of the engines that it misses. Only
+// operators learn which engine is which.
+func (x *admission) broadcast(command control.Command, targets []*router.Backend, missed ...control.Result) (*localReply, error) {
 	c := &x.client
 	var backends []*backend.Backend
 	for _, facts := range targets {
@@ -50,7 +71,7 @@ func (x *admission) broadcast(command control.Command, targets []*router.Backend
 			backends = append(backends, b)
 		}
 	}
-	if len(backends) == 0 {
+	if len(backends) == 0 && len(missed) == 0 {
 		return nil, noBackend(x.routing.backends)
 	}
 	x.caller.prepareHeader(c)
@@ -59,6 +80,7 @@ func (x *admission) broadcast(command control.Command, targets []*router.Backend
 		Command: command, Method: c.r.Method, Target: x.routing.target(), Header: c.r.Header, Body: x.body.data,
 	})
 	x.result.Attempts = len(results)
+	results = append(results, missed...)
 	if !isTrusted(c.r) {
 		control.Anonymize(results)
 	}

@@ -29,6 +29,9 @@ type Services struct {
 	// Queue holds the requests beyond Config.MaxActive.
 	Queue   *tenant.Queue
 	KVIndex KVIndex
+	// PeerBackends lists the backends of the other nodes, and reports whether all have listed theirs. A
+	// control request fails if it misses one.
+	PeerBackends func() (list []PeerBackend, complete bool)
 	// Observers get a record of each finished request.
 	Observers []observe.Observer
 	// WantsDetail reports whether the next decision should list its candidates for observers.

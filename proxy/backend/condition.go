@@ -101,13 +101,16 @@ func (c *condition) errorText() string {
 	return cmp.Or(c.modelListErr, c.keyErr, c.lastErr)
 }
 
+// ReasonNoModelList is the Status.Reason of a backend whose list of models has never been read.
+const ReasonNoModelList = "no_model_list"
+
 // ReasonKeyRefused is the one Status.Reason that a healthy backend can have.
 const ReasonKeyRefused = "key_refused"
 
 // reason is why in one word of a closed set, for programs; "" if nothing is wrong.
 func (c *condition) reason() string {
 	if c.health == healthy && c.modelListErr != "" {
-		return "no_model_list"
+		return ReasonNoModelList
 	}
 	if c.health == healthy && c.keyErr != "" {
 		return ReasonKeyRefused

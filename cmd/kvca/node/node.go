@@ -149,6 +149,9 @@ func (n *Node) assemble() (err error) {
 		return err
 	}
 	n.services.Router, n.services.Pool = n.router, n.pool
+	if n.peers != nil {
+		n.services.PeerBackends = n.peers.peerBackends
+	}
 	if n.proxy, err = proxy.New(s.Proxy, n.services); err != nil {
 		return err
 	}

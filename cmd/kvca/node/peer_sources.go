@@ -3,6 +3,7 @@ package node
 import (
 	"slices"
 
+	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
 	"kvca/state"
@@ -28,4 +29,24 @@ func (p *peers) PeerSources(key uint64) []discovery.PeerSource {
 		list = append(list, source)
 	}
 	return list
+}
+
+// peerBackends lists the peers' backends, each with its configured models or else those of its source.
+// complete is false while some peer has not sent its list.
+func (p *peers) peerBackends() (list []proxy.PeerBackend, complete bool) {
+	fleets, complete := p.PeerFleets()
+	for _, fleet := range fleets {
+		bySource := make(map[uint64][]string, len(fleet.Sources))
+		for _, s := range fleet.Sources {
+			bySource[s.Key] = s.Models
+		}
+		for _, b := range fleet.Backends {
+			models := b.Models
+			if len(models) == 0 {
+				models = bySource[b.Source]
+			}
+			list = append(list, proxy.PeerBackend{Node: fleet.Node, ID: b.ID, URL: b.URL, Models: models})
+		}
+	}
+	return list, complete
 }

@@ -31,6 +31,7 @@ type Request struct {
 type Result struct {
 	Backend string `json:"backend,omitempty"`
 	Worker  string `json:"worker,omitempty"` // its URL
+	Node    string `json:"node,omitempty"`   // a peer that routes to it, if this node does not
 	Success bool   `json:"success"`
 	Status  int    `json:"status,omitempty"` // 0 if it did not answer
 	// Response is the engine's JSON, or its text as a JSON string.

@@ -10,14 +10,19 @@ type Command struct {
 	ChangesModels bool
 	// NeedsModel says that it would harm the engines of another model.
 	NeedsModel bool
+	// NamesAdapter says that the body's lora_name is an adapter to load or unload.
+	NamesAdapter bool
+	// UnderBase says that the engine serves that adapter as BASE:NAME, as SGLang does.
+	UnderBase bool
 	// Otherwise is the path of the same command at an engine that lacks this one; "" for none.
 	Otherwise string
 }
 
 var (
-	newWeights = Command{VoidsCache: true, NeedsModel: true}
-	adapters   = Command{ChangesModels: true, NeedsModel: true}
-	ofOneModel = Command{NeedsModel: true}
+	newWeights    = Command{VoidsCache: true, NeedsModel: true}
+	vllmAdapter   = Command{ChangesModels: true, NeedsModel: true, NamesAdapter: true}
+	sglangAdapter = Command{ChangesModels: true, NeedsModel: true, NamesAdapter: true, UnderBase: true}
+	ofOneModel    = Command{NeedsModel: true}
 )
 
 // Commands are the control paths of SGLang and vLLM. Those that set up a transfer group are left out:
@@ -39,11 +44,11 @@ var Commands = map[string]Command{
 	"/start_weight_update":             ofOneModel,
 	"/update_weight_version":           ofOneModel,
 
-	"/load_lora_adapter":              adapters,
-	"/load_lora_adapter_from_tensors": adapters,
-	"/unload_lora_adapter":            adapters,
-	"/v1/load_lora_adapter":           adapters,
-	"/v1/unload_lora_adapter":         adapters,
+	"/load_lora_adapter":              sglangAdapter,
+	"/load_lora_adapter_from_tensors": sglangAdapter,
+	"/unload_lora_adapter":            sglangAdapter,
+	"/v1/load_lora_adapter":           vllmAdapter,
+	"/v1/unload_lora_adapter":         vllmAdapter,
 
 	"/abort_request":       {},
 	"/abort_requests":      {},

@@ -44,10 +44,11 @@ func Report(c Command, results []Result) (status int, members map[string]any) {
 	return status, members
 }
 
-// Anonymize removes the engines' URLs and IDs, which are addresses by default.
+// Anonymize removes the engines' URLs and IDs, which are addresses by default, and the nodes' names.
 func Anonymize(results []Result) {
 	for i := range results {
 		results[i].Backend = ""
 		results[i].Worker = ""
+		results[i].Node = ""
 	}
 }

@@ -1,0 +1,69 @@
+package proxy
+
+import (
+	"encoding/json"
+	"path"
+	"slices"
+
+	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/control"
+)
+
+// checkAdapterCommand lets a tenant with a model list load and unload only adapters that are on it. model
+// is the one whose engines get the command. The error is a 403.
+func (m *modelResolver) checkAdapterCommand(command *control.Command, model string, body []byte) error {
+	if !command.NamesAdapter || !m.caller.hasModelList() {
+		return nil
+	}
+	names := findTexts(body, "lora_name")
+	if len(names) == 0 || slices.Contains(names, "") {
+		return apierror.Forbidden("model_not_allowed", `This API key is limited to some models: name the adapter in "lora_name", as a string in a JSON body.`, "lora_name")
+	}
+	for _, name := range names {
+		if !m.mayChangeAdapter(command, model, name) {
+			return apierror.Forbidden("model_not_allowed", "This API key may not load or unload "+apierror.Quote(name)+": want an adapter whose name is among its models.", "lora_name")
+		}
+	}
+	if slices.ContainsFunc(findTexts(body, "lora_path"), m.isForeignAdapterPath) {
+		return apierror.Forbidden("model_not_allowed", "The files at lora_path are those of an adapter that this API key may not use.", "lora_path")
+	}
+	return nil
+}
+
+// mayChangeAdapter reports whether the tenant may use the name under which the engines serve an adapter.
+func (m *modelResolver) mayChangeAdapter(command *control.Command, model, name string) bool {
+	bases := m.pool.BaseModels()
+	switch {
+	case slices.Contains(bases, name): // the adapter would answer in place of the base model
+		return false
+	case command.UnderBase && slices.Contains(bases, model) && m.mayUse(adapterModel(model, name)):
+		return true
+	}
+	return m.mayUse(name)
+}
+
+// isForeignAdapterPath reports whether engines list the files at a path only under adapters that the
+// tenant may not use.
+func (m *modelResolver) isForeignAdapterPath(files string) (foreign bool) {
+	for _, card := range m.pool.ModelCards() {
+		if card.Root == "" || path.Clean(card.Root) != path.Clean(files) {
+			continue
+		}
+		if m.mayUse(card.ID) || m.mayUse(m.pool.Adapter(card.ID)) {
+			return false
+		}
+		foreign = true
+	}
+	return foreign
+}
+
+// findTexts returns the values of a member in all its spellings, with "" for one that is no string.
+func findTexts(body []byte, member string) []string {
+	values, _ := bodyfilter.Find(body, member) // checkModelFields has refused a malformed body
+	texts := make([]string, len(values))
+	for i, value := range values {
+		_ = json.Unmarshal(value, &texts[i]) // which leaves ""
+	}
+	return texts
+}
