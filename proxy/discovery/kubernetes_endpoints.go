@@ -30,8 +30,9 @@ type objectMeta struct {
 	Continue        string            `json:"continue"` // of a list that has more pages
 	Labels          map[string]string `json:"labels"`
 
-	UID               string `json:"uid"`
-	DeletionTimestamp string `json:"deletionTimestamp"`
+	Annotations       portAnnotations `json:"annotations"`
+	UID               string          `json:"uid"`
+	DeletionTimestamp string          `json:"deletionTimestamp"`
 }
 
 type slicePort struct {
@@ -138,7 +139,7 @@ func backendsOf(slicesByName map[string]*endpointSlice, p portChoice, s backendT
 	return list, errors.Join(faults[:min(len(faults), maxFaults)]...)
 }
 
-// addBackends adds the slice's endpoints to byID.
+// addBackends adds the slice's endpoints to byID, except encoders.
 func (es *endpointSlice) addBackends(byID map[string]backend.Config, p portChoice, s backendTemplate) (faults []error) {
 	if len(es.Endpoints) == 0 {
 		return nil
@@ -149,7 +150,11 @@ func (es *endpointSlice) addBackends(byID map[string]backend.Config, p portChoic
 	}
 	s.config.Role = cmp.Or(es.Metadata.labelledRole(), s.config.Role)
 	for i := range es.Endpoints {
-		c, err := es.Endpoints[i].backend(port, s).Complete()
+		c := es.Endpoints[i].backend(port, s)
+		if c.Role == roleEncode {
+			continue
+		}
+		c, err := c.Complete()
 		if err != nil {
 			faults = append(faults, fmt.Errorf("slice %s: %w", es.Metadata.Name, err))
 			continue

@@ -1,11 +1,13 @@
 package discovery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -40,6 +42,21 @@ type podStatus struct {
 type podCondition struct {
 	Type   string `json:"type"`
 	Status string `json:"status"`
+}
+
+// portAnnotations are a pod's lists of the pool's ports on which it has an engine, such as "8000,8002".
+// One that is absent is nil.
+type portAnnotations struct {
+	LLMD *string `json:"llm-d.ai/active-ports"`
+	GAIE *string `json:"inference.networking.k8s.io/active-ports"`
+}
+
+// isActive reports whether the pod has an engine on a port. Without an annotation it has one on each.
+func (a portAnnotations) isActive(port uint16) bool {
+	list := cmp.Or(a.LLMD, a.GAIE)
+	return list == nil || slices.ContainsFunc(strings.Split(*list, ","), func(entry string) bool {
+		return strings.TrimSpace(entry) == strconv.Itoa(int(port))
+	})
 }
 
 func newInferencePool(spec, rest string, q *query, o Options) (Source, error) {
@@ -90,24 +107,33 @@ func (p *poolSpec) pods(namespace, name string) collection {
 	}
 }
 
-// backends makes one backend for each port of each running pod, sorted by ID. Invalid ones are skipped
-// and returned as errors.
-func (p *poolSpec) backends(pods map[string]*endpointSlice, namespace string, t backendTemplate) ([]backend.Config, error) {
-	var endpoints []endpoint
+// endpointsAt returns the running pods that have an engine on a port.
+func endpointsAt(port uint16, pods map[string]*endpointSlice, namespace string) (endpoints []endpoint) {
 	for name, pod := range pods {
-		if status := &pod.Status; status.PodIP != "" && status.Phase != "Succeeded" && status.Phase != "Failed" { // whose IP may be another pod's
-			endpoints = append(endpoints, endpoint{
-				Addresses:  []string{status.PodIP},
-				Conditions: conditions{Ready: new(slices.Contains(status.Conditions, podCondition{"Ready", "True"})), Terminating: new(pod.Metadata.DeletionTimestamp != "")},
-				TargetRef:  &objectRef{Kind: "Pod", Name: name, Namespace: namespace, UID: pod.Metadata.UID},
-				Zone:       pod.Metadata.Labels["topology.kubernetes.io/zone"], role: pod.Metadata.labelledRole(),
-			})
+		status := &pod.Status
+		ended := status.Phase == "Succeeded" || status.Phase == "Failed" // its IP may be another pod's
+		if status.PodIP == "" || ended || !pod.Metadata.Annotations.isActive(port) {
+			continue
 		}
+		endpoints = append(endpoints, endpoint{
+			Addresses:  []string{status.PodIP},
+			Conditions: conditions{Ready: new(slices.Contains(status.Conditions, podCondition{"Ready", "True"})), Terminating: new(pod.Metadata.DeletionTimestamp != "")},
+			TargetRef:  &objectRef{Kind: "Pod", Name: name, Namespace: namespace, UID: pod.Metadata.UID},
+			Zone:       pod.Metadata.Labels["topology.kubernetes.io/zone"], role: pod.Metadata.labelledRole(),
+		})
 	}
+	return endpoints
+}
+
+// backends makes one backend for each active port of each running pod, sorted by ID. Invalid ones are
+// skipped and returned as errors.
+func (p *poolSpec) backends(pods map[string]*endpointSlice, namespace string, t backendTemplate) ([]backend.Config, error) {
 	byPort := make(map[string]*endpointSlice)
 	for _, port := range p.TargetPorts {
 		name := fmt.Sprint("of port ", port.Number)
-		byPort[name] = &endpointSlice{Metadata: objectMeta{Name: name}, Endpoints: endpoints, Ports: []slicePort{{Port: int32(port.Number)}}}
+		byPort[name] = &endpointSlice{
+			Metadata: objectMeta{Name: name}, Endpoints: endpointsAt(port.Number, pods, namespace), Ports: []slicePort{{Port: int32(port.Number)}},
+		}
 	}
 	if p.AppProtocol == "kubernetes.io/h2c" {
 		t.scheme = "h2c"

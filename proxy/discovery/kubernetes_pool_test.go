@@ -51,6 +51,20 @@ func TestPoolIsFollowed(t *testing.T) {
 		want()
 		setPool(selector + `"appProtocol":"kubernetes.io/h2c","targetPorts":[{"number":1},{"number":2}]`)
 		want("a.models:1 h2c://10.1.0.1:1 false decode", "a.models:2 h2c://10.1.0.1:2 false decode")
+		const one, two = "a.models:1 h2c://10.1.0.1:1 false", "a.models:2 h2c://10.1.0.1:2 false"
+		for metadata, backends := range map[string][]string{
+			`"labels":{"llm-d.ai/role":"encode"}`:                nil,
+			`"labels":{"llm-d.ai/role":"encode-prefill"}`:        {one + " prefill", two + " prefill"},
+			`"labels":{"llm-d.ai/role":"encode-prefill-decode"}`: {one + " both", two + " both"},
+
+			`"annotations":{"inference.networking.k8s.io/active-ports":"11, 2,x"}`:                       {two},
+			`"annotations":{"inference.networking.k8s.io/active-ports":"2","llm-d.ai/active-ports":"1"}`: {one},
+			`"annotations":{"llm-d.ai/active-ports":""}`:                                                 nil,
+			`"annotations":{"other":"1"}`:                                                                {one, two},
+		} {
+			setPod("a", ","+metadata, "Running", "10.1.0.1", "True")
+			want(backends...)
+		}
 	})
 	for _, spec := range []string{"pool://", "pool://llama:8000", "pool://a/b/c"} {
 		if _, err := Parse(spec, Options{}); err == nil || !strings.Contains(err.Error(), "want pool://") {

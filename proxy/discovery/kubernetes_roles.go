@@ -11,12 +11,17 @@ import (
 // have the labels of their pods.
 const roleLabel = "llm-d.ai/role"
 
+// roleEncode is the role of an engine that only encodes media for others. It is no backend.
+const roleEncode = "encode"
+
 // labelledRole returns the role that an object's label names, "" for none or an unknown one.
 func (m *objectMeta) labelledRole() string {
 	switch value := m.Labels[roleLabel]; value {
-	case "prefill", "decode", "both":
+	case "prefill", "decode", "both", roleEncode:
 		return value
-	case "prefill-decode":
+	case "encode-prefill":
+		return "prefill"
+	case "prefill-decode", "encode-prefill-decode":
 		return "both"
 	}
 	return ""

@@ -14,6 +14,8 @@ func TestRolesComeFromPodsThenServicesThenTheSpec(t *testing.T) {
 	}{
 		{labelled, "", "prefill both decode ", 2},
 		{labelled, "prefill", "prefill both prefill ", 2},
+		{labelled, "encode", "prefill both ", 2},
+		{strings.Replace(labelled, `"prefill"`, `"encode"`, 1), "", "both decode ", 2},
 		{"", "", "decode decode decode ", 1}, // pods may not be listed
 	} {
 		inAPI(t, func(t *testing.T, a *fakeAPI) {
