@@ -434,3 +434,15 @@ func TestPodsMayBeListedOnlyForTheirRoles(t *testing.T) {
 		}
 	}
 }
+
+// Without keys, whoever reaches the client port goes around the gateway that checks them.
+func TestManualsPickerValuesCloseTheClientPort(t *testing.T) {
+	page := string(read(t, "../../docs/endpoint-picker.md"))
+	_, text, _ := strings.Cut(page, "```yaml\n")
+	text, _, _ = strings.Cut(text, "```")
+	for _, rule := range All[*networking.NetworkPolicy](charted(t, values(t, text)))[0].Spec.Ingress {
+		if len(rule.From) == 0 {
+			t.Errorf("anyone may reach %v", rule.Ports[0].Port)
+		}
+	}
+}

@@ -10,11 +10,12 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// What docs/sizing.md says of sizing, beside what settings bound: the program itself, and
-// tokens that are remembered.
+// What docs/sizing.md says of sizing, beside what settings bound: the program itself, tokens that are
+// remembered, and the working copies of one body that may exceed the body budget.
 const (
 	programBytes = 25 << 20
 	tokensBytes  = 64 << 20
+	copiesBytes  = 64 << 20
 )
 
 // afterDrain is what a node takes at most once its requests have ended or were cut.
@@ -48,7 +49,7 @@ func (s *Set) Fit() (faults []string, err error) {
 }
 
 func fit(w *apps.StatefulSet, s sizing) (faults []string, err error) {
-	needed := int64(programBytes + tokensBytes)
+	needed := int64(programBytes + tokensBytes + copiesBytes)
 	for _, text := range []string{s.MaxIndexBytes, s.MaxKVIndexBytes, s.BodyBudget} {
 		n, err := bytes(text)
 		if err != nil {

@@ -24,8 +24,9 @@ admin_name: [kvca-admin, kvca-admin.kvca, kvca-admin.kvca.svc, kvca-admin.kvca.s
 # for those who have one all the same; a service that is not there costs nothing.
 discover: ["k8s://vllm-engines:8000", "k8s://vllm:8000"]
 
-# Together with 25 MB for the program and 64 MiB of remembered tokens this is what
-# the container's memory has to hold: see the resources in statefulset.yaml.
+# Together with 25 MB for the program, 64 MiB of remembered tokens and 64 MiB for
+# copies of one body this is what the container's memory has to hold: see the
+# resources in statefulset.yaml.
 max_index_bytes: 96MiB
 max_kv_index_bytes: 256MiB
 body_budget: 512MiB

@@ -69,8 +69,8 @@ tls:
 # keys are the flags' names with _ for -.
 config:
   log_format: json
-  # Together with 25 MB for the program and 64 MiB of remembered tokens these have
-  # to fit into the memory limit.
+  # Together with 25 MB for the program, 64 MiB of remembered tokens and 64 MiB for
+  # copies of one body these have to fit into the memory limit.
   max_index_bytes: 96MiB
   max_kv_index_bytes: 256MiB
   body_budget: 512MiB
@@ -207,6 +207,8 @@ autoscaling:
 
 networkPolicy:
   enabled: true
+  # Who may reach the client port, as a list of Kubernetes' peers. Empty for anyone.
+  clientsFrom: []
   # Who may reach the admin API, as a list of Kubernetes' peers.
   adminFrom:
     - namespaceSelector:

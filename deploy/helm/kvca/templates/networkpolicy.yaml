@@ -28,9 +28,13 @@ spec:
       {{- include "kvca.selector" . | nindent 6 }}
   policyTypes: [Ingress, Egress]
   ingress:
-    # Clients: from anywhere, to this port only.
+    # Clients: to this port only.
     - ports:
         - port: client
+      {{- with $p.clientsFrom }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
     {{- with $p.adminFrom }}
     # Metrics and status; changes to the fleet with the admin API's token only.
     - from:
