@@ -6,6 +6,7 @@ import json
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ from processes import HOST, PORTS, Process, Testbed
 from routers import linked
 
 WAIT_SECONDS = 120
+SLOW_SECONDS = 2  # of a request with the member slow
 TOKEN = b'data: {"choices":[{"index":0,"delta":{"content":"x"}}]}\n\n'
 DONE = b"data: [DONE]\n\n"
 
@@ -36,7 +38,7 @@ class StubEngine(ThreadingHTTPServer):
 
 
 class StubHandler(BaseHTTPRequestHandler):
-    """Answers a POST with the engine's URL and the body's checksum."""
+    """Answers a POST with the engine's URL, the path and the body's checksum."""
 
     server: StubEngine
     protocol_version = "HTTP/1.1"
@@ -70,9 +72,11 @@ class StubHandler(BaseHTTPRequestHandler):
         return b"".join(chunks)
 
     def do_GET(self) -> None:
-        """Answer what routers ask of SGLang."""
+        """Answer what routers ask of SGLang, and keep one stored response."""
         if self.path == "/v1/models":
             self.answer({"data": [{"id": "m", "owned_by": "sglang"}]})
+        elif self.path == "/v1/responses/resp_1":
+            self.answer({"id": "resp_1"})
         elif self.path.endswith("_info"):
             self.answer({"model_path": "m", "served_model_name": "m"})
         else:
@@ -82,9 +86,12 @@ class StubHandler(BaseHTTPRequestHandler):
         """Answer a flush, a stream or any other request."""
         body = self.read_body()
         self.server.flushes += self.path == "/flush_cache"
+        if b'"slow": true' in body:
+            time.sleep(SLOW_SECONDS)
         if b'"stream": true' not in body:
             checksum = hashlib.sha256(body).hexdigest()
-            self.answer({"engine": self.server.url, "sha256": checksum})
+            seen = {"engine": self.server.url, "path": self.path, "sha256": checksum}
+            self.answer(seen)
             return
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")

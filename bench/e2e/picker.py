@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 
+import rewrite
 from checks import Checks, until, want
 from fleet import DONE, TOKEN, Node, StubEngine, call, connect, run_part, start_cluster
 from processes import Process, Testbed, fetch
@@ -142,12 +143,30 @@ def cpu(node: Node, size: int, requests: int) -> str:
     return f"picker {picker:.0f} us, proxy {proxy:.0f} us"
 
 
-def start_envoy(bed: Testbed) -> Process:
+def start_envoy(bed: Testbed, tool: str = "envoy", config: Path = CONFIG) -> Process:
     """Start Envoy, and wait until it reaches a picker."""
-    options = ["-c", CONFIG, "--concurrency", 1, "--disable-hot-restart"]
-    envoy = bed.start(bed.tools / "envoy/bin/envoy", *options)
+    options = ["-c", config, "--concurrency", 1, "--disable-hot-restart"]
+    envoy = bed.start(bed.tools / tool / "bin/envoy", *options)
     envoy.wait_until(lambda: fetch(ENVOY, "/v1/models"))
     return envoy
+
+
+def rewriting_routes(bed: Testbed, checks: Checks) -> None:
+    """Check Envoy 1.38, which cuts a route's prefix off whatever path the picker leaves."""
+    engines = [StubEngine() for _ in range(2)]
+    for engine in engines:
+        engine.finish.set()
+    [node] = start_cluster(bed, [e.url for e in engines], [f"--picker :{PICKERS[0]}"])
+    start_envoy(bed, "envoy-1.38", rewrite.write_config(CONFIG, bed.scratch))
+    for name, prefix in (
+        ("a rule for each API", rewrite.PER_API),
+        ("one prefix", rewrite.WHOLE),
+        ("a regular expression", rewrite.REGEX),
+    ):
+        checks.run(
+            f"1.38 rewrites: {name}", rewrite.all_apis, ENVOY, prefix, seconds=60
+        )
+    checks.run("1.38 times out", rewrite.route_timeouts, ENVOY, node, seconds=60)
 
 
 def main(bed: Testbed, checks: Checks) -> None:
@@ -165,9 +184,12 @@ def main(bed: Testbed, checks: Checks) -> None:
     for process in (envoy, *(node.process for node in nodes[:2])):
         process.kill()
     [node] = start_cluster(bed, urls, [f"--picker :{PICKERS[0]}"])
-    start_envoy(bed)
+    envoy = start_envoy(bed)
     checks.run("CPU a request, 2 kB", cpu, node, 2000, 1600, seconds=200)
     checks.run("CPU a request, 400 kB", cpu, node, 400_000, 320, seconds=200)
+    envoy.kill()
+    node.process.kill()
+    rewriting_routes(bed, checks)
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@
 #   part E  coding agents from npm, on simulated engines behind two nodes, in a network namespace with loopback only (needs root)
 #   part F  requests split between real vLLM engines by NIXL, pull and push: answers against a single engine's, killed engines
 #   part G  one script against sglang-router, vllm-router and KVCA; Ollama's program through two nodes (needs micromamba)
-#   part H  a real Envoy before three endpoint pickers, and their CPU beside the proxy's
+#   part H  a real Envoy before three endpoint pickers, and their CPU beside the proxy's; Envoy 1.38 with routes that rewrite the path
 #
 # Parts B to D and F are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
@@ -379,7 +379,7 @@ if wanted f; then
 fi
 
 on_testbed g migrate.py sglang-router vllm-router ollama model
-on_testbed h picker.py envoy
+on_testbed h picker.py envoy envoy-1.38
 
 version_of() { "$1/bin/python" -c "from importlib.metadata import version; print(version('$2'))" 2>/dev/null || echo "not run"; }
 
