@@ -19,6 +19,9 @@ const (
 	// claimBytes is the novel text from which a request claims: about a thousand tokens, whose
 	// prefill takes far longer than a round trip.
 	claimBytes = 4 << 10
+	// The prefill that a request queues behind on every backend counts towards claimBytes, down to
+	// minClaimBytes of its own. Such a fleet has no time to compute a prompt twice.
+	minClaimBytes = 1 << 10
 	// A request stops claiming after maxDecisions decisions or after maxClaimTime.
 	maxDecisions = 16
 	maxClaimTime = 250 * time.Millisecond
@@ -92,16 +95,19 @@ func (q *selection) mayClaim(p policy, c *copyState) bool {
 	if ignoresTentative || !p.usesPrompt() || q.req.SkipsCache || q.req.LoadOnly {
 		return false
 	}
-	return q.req.Bytes >= claimBytes && len(q.order.Candidates) > 1 && c.decisions < maxDecisions
+	return q.req.Bytes >= q.leastToClaim() && len(q.order.Candidates) > 1 && c.decisions < maxDecisions
 }
+
+// leastToClaim is the novel text in bytes of CBR from which this request claims.
+func (q *selection) leastToClaim() int64 { return max(claimBytes-q.leastQueued, minClaimBytes) }
 
 // blockToClaim returns the index of the block that stands for the text after the known blocks, or
 // false if that text is short. The index is rounded, so nodes that know slightly more or less agree.
 func (q *selection) blockToClaim(known int) (index int, ok bool) {
 	blockSize := q.router.cfg.BlockSize
 	stride := max(claimBytes/2/blockSize, 1)
-	index = (known/stride+2)*stride - 1
-	return index, (q.chainBlocks()-known)*blockSize >= claimBytes && index < q.chainBlocks()
+	index = min((known/stride+2)*stride, q.chainBlocks()) - 1
+	return index, int64((q.chainBlocks()-known)*blockSize) >= q.leastToClaim()
 }
 
 // reserveAmongCopies is reserve with a claim in the cluster. It returns false, with nothing booked,

@@ -37,11 +37,13 @@ func (q *selection) readLoads() (all ledger.Batch) {
 	running := int64(0)
 	q.crowded = false
 	q.leastActive = math.MaxInt64
+	q.leastQueued = math.MaxInt64
 	for i := range q.states {
 		f, load := &q.states[i], &q.loads[i]
 		f.active = min(load.Active+f.bypass, maxRunning)
 		running += f.running()
 		q.leastActive = min(q.leastActive, f.active)
+		q.leastQueued = min(q.leastQueued, load.Novel)
 		q.crowded = q.crowded || f.room > 0 && f.active > f.room
 		all.Requests += load.Requests
 		all.ContextBytes += load.ContextBytes

@@ -51,6 +51,8 @@ type selection struct {
 	loads       []ledger.BackendLoad
 	meanRunning float64
 	leastActive int64
+	// leastQueued is the least novel-block load among them, 0 for a policy that does not call readLoads.
+	leastQueued int64
 	// crowded says that one of them has more requests than its cache holds.
 	crowded bool
 	// thrashing says that held is less than what the block map has: see thrashing.go.
@@ -178,6 +180,7 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 	q.router, q.req, q.now, q.phase = r, req, r.now(), req.Phase
 	q.explains = req.Detail
 	q.terms = q.terms[:0]
+	q.leastQueued = 0
 	if len(req.Chain) == 0 {
 		q.phase = cbr.Bootstrap
 	}

@@ -55,6 +55,7 @@ func TestManyNodesPlaceBatchesAsOneNode(t *testing.T) {
 		{"copies at once", batch{prompts: 16, copies: 8, prompt: 8192}},
 		{"copies with different ends", batch{prompts: 16, copies: 8, prompt: 8192, own: 256, within: 20 * ms}},
 		{"copies after a new system prompt", batch{prompts: 16, copies: 8, system: 2048, prompt: 4096, within: 20 * ms}},
+		{"short copies, one a millisecond", batch{prompts: 64, copies: 8, system: 2048, prompt: 768, within: 512 * ms}},
 		{"32 questions on one document", batch{prompts: 1, copies: 32, prompt: 8192, own: 256, within: 5 * ms}},
 		{"256 questions on one document", batch{prompts: 1, copies: 256, prompt: 8192, own: 256, within: 5 * ms}},
 		{"256 prompts in 5 ms", batch{prompts: 256, copies: 1, prompt: 1024, within: 5 * ms}},
