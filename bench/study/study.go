@@ -141,5 +141,9 @@ func (r *runner) simulate(s setup) (_ *sim.Result, err error) {
 		}
 		r.traces.Add(key, t)
 	}
-	return sim.Run(r.ctx, s.Config, paced(t, s.rate))
+	t = paced(t, s.rate)
+	if s.workload == "agent-recorded" {
+		shuffleFirstSessions(t, s.Seed)
+	}
+	return sim.Run(r.ctx, s.Config, t)
 }

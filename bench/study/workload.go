@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"time"
 
 	"kvca/bench/trace"
@@ -104,6 +105,14 @@ func changeFirstLine(r *trace.Request, n uint64) {
 	for i := range r.Names {
 		r.Names[i] = ring.Mix(r.Names[i] + n)
 	}
+}
+
+// shuffleFirstSessions lets the seed order the sessions that start in the same instant. The order of their
+// first prompts changes the mean TTFT of a whole run by several percent. One node would take them in the
+// file's order under every seed, and a cluster in any.
+func shuffleFirstSessions(t *trace.Trace, seed uint64) {
+	t.Sessions = slices.Clone(t.Sessions)
+	rand.New(rand.NewPCG(seed, 0)).Shuffle(min(t.Lanes, len(t.Sessions)), reflect.Swapper(t.Sessions))
 }
 
 // paced is the trace at a rate. Requests are shared with base; clients' think
