@@ -9,11 +9,15 @@ import (
 	"kvca/state/ledger"
 )
 
-// clearMargin is the lead, in requests of this size, above which the owner is notified instead of
-// asked. That many unseen requests would have to arrive within one flush to change the choice. The
-// usual case is a follow-up whose backend is not busy. A wider margin makes more requests ask; at 2
-// the load becomes less even.
-const clearMargin = 3
+// The owner is notified instead of asked above a lead, in requests of this size. That many unseen
+// requests would have to arrive within one flush to change the choice.
+const (
+	// cachedMargin is for a backend that leads by what it has cached, as that of a follow-up does. It draws
+	// no other node's requests. A wider margin makes follow-ups ask, and the answer is nearly always yes.
+	cachedMargin = 1
+	// clearMargin is for any other. At 2 the load becomes less even.
+	clearMargin = 3
+)
 
 // clearWinner returns the candidate whose lead would last if every node did the same.
 func (a *attempt) clearWinner() (index int, ok bool) {
@@ -21,12 +25,12 @@ func (a *attempt) clearWinner() (index int, ok bool) {
 	best := &a.s.best[place]
 	cand := &a.o.Candidates[best.Index]
 	step, nodes := a.step(cand), float64(a.v.Size())
-	spare := min(next, best.Next) - best.Score - clearMargin*step
+	spare := min(next, best.Next) - best.Score - cachedMargin*step
 	if spare < 0 || a.o.Contested || cand.Novel > a.maxNovel {
 		return 0, false
 	}
 	if !a.leadsByCost(best.Index) {
-		spare -= nodes * step // an idle backend attracts the requests of all nodes
+		spare -= (clearMargin - cachedMargin + nodes) * step // an idle backend attracts the requests of all nodes
 	}
 	cfg := &a.loads.cfg
 	return best.Index, a.loads.unasked.add(cand.Slot, step, leadShare*spare/nodes, cfg.Now(), 2*cfg.FlushEvery)
@@ -74,11 +78,11 @@ func (u *unaskedBookings) add(s state.Slot, step, limit float64, now, window tim
 
 // localMargin is how much busier, in active requests, a backend of this node may be than the
 // cheapest and still be chosen without a call. It is below one, so requests stay evenly spread.
-// With short conversations on 240 backends and a flush every 50 ms, eight nodes add 1.9 % to mean
-// TTFT with this rule and 2.4 % without.
+// With short conversations on 240 backends and eight nodes, the rule saves a quarter of the calls to
+// owners. With 8 backends it saves up to a sixth.
 const localMargin = 0.9
 
-// preferLocal books a backend of this node if no other is much cheaper.
+// preferLocal books a backend of this node if no other is much cheaper, or has more of the prompt.
 func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 	if a.v.self >= len(a.s.best) || a.s.best[a.v.self].Index < 0 || a.o.Candidates[a.s.best[a.v.self].Index].Novel > a.maxNovel {
 		return g, false
@@ -89,7 +93,7 @@ func (a *attempt) preferLocal() (g ledger.Grant, ok bool) {
 	if a.o.ByRequests {
 		unit = 1
 	}
-	if place == a.v.self || a.o.Candidates[own.Index].Cost > a.o.Candidates[best.Index].Cost || own.Score-best.Score > localMargin*unit*a.o.LoadScale {
+	if place == a.v.self || a.o.Candidates[own.Index].Novel > a.o.Candidates[best.Index].Novel || own.Score-best.Score > localMargin*unit*a.o.LoadScale {
 		return g, false
 	}
 	a.collectForOwner(a.v.self)
