@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -30,7 +31,7 @@ func TestShortcutsSaveTheCallToAnOwner(t *testing.T) {
 			c.own.Slot, c.own.Slowness = slots[true], 1
 			c.other.Slot, c.other.Slowness = slots[false], 1
 			began := time.Now()
-			grant := f.loads.Reserve(t.Context(), &ledger.Order{
+			grant := f.loads.Reserve(context.Background(), &ledger.Order{
 				ID: ledger.ID{1, 2}, Candidates: []ledger.Candidate{c.own, c.other}, ActiveBytes: step, LoadScale: 1,
 			})
 			if own, called := grant.Index == 0, time.Since(began) > 0; own != c.wantOwn || called != c.wantCall {
