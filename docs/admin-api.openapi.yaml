@@ -449,6 +449,7 @@ components:
         kv_transfer: { type: string }
         engine_version: { type: string }
         transfers_paused: { type: boolean }
+        avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         capacity: { $ref: "#/components/schemas/Capacity" }
         owner: { type: string, description: The node that counts its load. }
         generation: { type: integer, description: How often its cache was found lost. }
@@ -553,7 +554,15 @@ components:
         kv_transfer: { type: string }
         engine_version: { type: string }
         transfers_paused: { type: boolean }
+        avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         capacity: { $ref: "#/components/schemas/Capacity" }
+    Avoidance:
+      type: object
+      description: Some requests go to other backends, although this one is in service.
+      required: [reason, detail]
+      properties:
+        reason: { type: string, description: "client_failures, queue_full, key_refused, missing_path or short_context." }
+        detail: { type: string, description: Which requests were the latest to be affected. }
     Explanation:
       type: object
       required: [phase, policy, reason, chain_blocks, matched_blocks, novel_blocks, backend, owner, degraded, block_unit, candidates]
@@ -595,6 +604,7 @@ components:
         backend: { type: string }
         eligible: { type: boolean }
         why: { type: string }
+        reason: { type: string, description: Why the backend is unhealthy or avoided. }
         matched_blocks: { type: integer }
         index: { type: string }
         load: { type: number }

@@ -31,6 +31,7 @@ type admission struct {
 	routing routing // the model, the prompt's chain and the candidates
 
 	demands [2]*backend.Demand // see beginDemand
+	work    backend.Work       // of the last attempt
 	queue   queueState
 	query   *kvlookup.Query // nil unless the KV index was asked
 	ticket  *router.Ticket  // of the last attempt

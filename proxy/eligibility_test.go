@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -113,6 +114,16 @@ var backendStates = map[string]backendState{
 	"check fails": {router.LastResortDown, withRoute("/health", status(500))},
 	"not ready":   {router.LastResortHolding, withRoute("/health", status(503))},
 	"asleep":      {router.LastResortHolding, withRoute("/metrics", answers(200, "text/plain", asleepMetrics))},
+	"stalled": {router.LastResortHolding, func(f *virtualFleet, e *virtualEngine) {
+		e.route("/metrics", answers(200, "text/plain", "vllm:generation_tokens_total 7\n"))
+		e.route("/v1/completions", staysSilent)
+		e.route("/is_paused", http.NotFound)
+		f.register(backend.Config{ID: e.id})
+		ctx, cancel := context.WithTimeout(backend.WithWork(f.Context(), &backend.Work{}), 20*time.Second)
+		defer cancel()
+		f.pool.Get(e.id).Do(ctx, http.MethodPost, "/v1/completions", nil, nil)
+		time.Sleep(30 * time.Second)
+	}},
 	"draining": {router.Ineligible, func(f *virtualFleet, e *virtualEngine) {
 		f.register(backend.Config{ID: e.id})
 		f.must(f.pool.Drain(e.id))

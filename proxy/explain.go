@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"slices"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/tenant"
@@ -70,11 +71,33 @@ func (x *admission) explain(query url.Values) (e explanation, err error) {
 	if e.Decision, err = x.explainRoute(); err != nil {
 		return e, x.upstreamError(err)
 	}
+	x.routing.addReasons(e.Candidates)
 	if x.usesQueue() {
 		e.Room = new(max(x.roomFunc()(), 0))
 	}
 	e.PrefixChange = x.p.prefixChanges.explain(&x.routing)
 	return e, nil
+}
+
+// addReasons says why candidates are unhealthy or avoided. A dry run has tried no backend, so those
+// that the router calls tried are the avoided ones.
+func (r *routing) addReasons(candidates []router.Candidate) {
+	pool := r.models.pool
+	scopes := []backend.Scope{{Path: r.client.endpoint.path}, r.credentialScope(), {Client: r.clientName()}, {LongPrompts: r.request.Model}}
+	for i := range candidates {
+		c := &candidates[i]
+		switch b := pool.Get(c.Backend); {
+		case b == nil:
+		case !isAvailable(b.Facts()):
+			c.Reason = b.Status().Reason
+			if !c.Eligible {
+				c.Why = b.Facts().Standing().String()
+			}
+		case slices.Contains(r.request.Tried, b.Facts()):
+			c.Why = "avoided"
+			c.Reason = pool.AvoidReason(b.Facts(), scopes...)
+		}
+	}
 }
 
 // tenantLister is implemented by Tenants that can be searched by name.

@@ -68,7 +68,7 @@ func (x *admission) upstreamError(err error) error {
 func stallReason(err error) string {
 	switch {
 	case errors.Is(err, backend.ErrLost):
-		return "The backend stopped answering: it is frozen, its host is gone, or it needs a longer --lost-after. Try again."
+		return "The backend stopped answering: it is frozen or makes no progress, its host is gone, or it needs a longer --lost-after. Try again."
 	case errors.Is(err, backend.ErrPaused):
 		return "The backend's stream paused for longer than --stream-idle. Try again."
 	case errors.Is(err, attempt.ErrNoFirstOutput):

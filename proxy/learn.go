@@ -74,6 +74,9 @@ func (x *admission) noteOutput(o *attempt.Outcome) {
 	x.begun = true
 	x.result.FirstByte = time.Since(x.result.Began)
 	x.ticket.Begin()
+	if !x.unknownSource {
+		backend.MarkOutput(o.RawBody)
+	}
 	if b := x.servingBackend(); b != nil {
 		b.ReportBegin()
 	}

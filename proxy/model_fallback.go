@@ -42,11 +42,25 @@ func (m *modelResolver) canServe(model string) bool {
 // askedModel is the model that the client has named, whichever one serves it.
 func (r *routing) askedModel() string { return cmp.Or(r.models.fallbackFor, r.parsed.Model) }
 
+// maySwitchModel is false for a request that only its current model can serve.
+func (r *routing) maySwitchModel() bool {
+	return !r.models.noFallback && r.request.Pin == nil && r.parsed.PreviousResponseID == ""
+}
+
+// usableFallbacks lists the fallback models that the request may use, whatever their backends' state.
+func (r *routing) usableFallbacks() []string {
+	all := r.models.cfg.Fallbacks[r.askedModel()]
+	if len(all) == 0 || !r.maySwitchModel() {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(model string) bool { return !r.models.mayUse(model) })
+}
+
 // hasOtherModel reports whether a model other than the current one can serve the request: a fallback,
 // or the model that was asked for.
 func (r *routing) hasOtherModel() bool {
 	m, asked := &r.models, r.askedModel()
-	if m.noFallback || r.request.Pin != nil || r.parsed.PreviousResponseID != "" {
+	if !r.maySwitchModel() {
 		return false
 	}
 	return m.fallbackFor != "" && m.canServe(asked) || m.firstFallback(asked, r.parsed.Model) != ""

@@ -86,7 +86,7 @@ func (x *pick) forward(ctx context.Context) error {
 		return errClientGone
 	}
 	x.body.release()
-	o := x.awaitResponse(ctx, offered)
+	o := x.awaitResponse(x.withWork(ctx), offered)
 	defer o.Close()
 	if o.Err != nil {
 		return x.upstreamError(o.Err)

@@ -13,9 +13,9 @@ import (
 // learns from them.
 func (x *pick) awaitResponse(ctx context.Context, offered []*backend.Backend) (o attempt.Outcome) {
 	b, wait := offered[0], ctx
+	watch := b.Delegate(ctx)
+	defer watch.Close()
 	if len(offered) == 1 { // else the data plane may have left a lost backend for the next
-		watch := b.Delegate(ctx)
-		defer watch.Close()
 		limited, cancel := b.LimitHeaderWait(watch.Context())
 		defer cancel()
 		wait = limited

@@ -81,7 +81,7 @@ func (x *exchange) finishRetries(o *attempt.Outcome, s *retryState) error {
 // tryBackend makes one attempt, and answers the client unless the request is to be routed again. The
 // attempt's connection and its use of the body end with this call.
 func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, err error) {
-	o := x.send(ctx, s)
+	o := x.send(x.withWork(ctx), s)
 	defer o.Close()
 	if ctx.Err() != nil {
 		return false, errClientGone

@@ -96,7 +96,7 @@ func newVirtualFleet(t *testing.T, options []rigOption) *virtualFleet {
 	f := &virtualFleet{rig: g, network: simtest.NewNetwork(1), scheme: "http"}
 	log := slog.New(slog.NewTextHandler(g.log, nil))
 	cfg, rc := rigConfig{Config: DefaultConfig()}, router.DefaultConfig()
-	pc := poolConfig{Logger: log, Dial: f.dialFrom("gateway")}
+	pc := poolConfig{Logger: log, Registerer: g.registry, Dial: f.dialFrom("gateway")}
 	cfg.Logger, cfg.Registerer, cfg.DebugHeaders = log, g.registry, true
 	rc.Rand = seeded(t)
 	for _, o := range options {

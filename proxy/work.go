@@ -1,8 +1,10 @@
 package proxy
 
 import (
+	"context"
 	"net/http"
 
+	"kvca/proxy/backend"
 	"kvca/router"
 	"kvca/state/cbr"
 )
@@ -41,4 +43,19 @@ func (c *client) work() router.Work {
 // streamsFor reports whether the request is to get a stream.
 func (e *endpoint) streamsFor(parsed *cbr.Request) bool {
 	return parsed.Stream || e.streams == streamsAlways || e.streams == streamsByDefault && !parsed.StreamOff
+}
+
+// withWork returns the context of an attempt, by which its backend tells whether it makes progress. A
+// request leaves a stalled engine only once: it may be so long that it seems to stall every one.
+func (x *admission) withWork(ctx context.Context) context.Context {
+	r := &x.routing
+	if r.request.Work == router.WorkNone {
+		return ctx
+	}
+	x.work = backend.Work{}
+	if r.request.Pin == nil && len(r.lost) == 0 {
+		x.work.Model = r.request.Model
+		x.work.Fallbacks = r.usableFallbacks()
+	}
+	return backend.WithWork(ctx, &x.work)
 }

@@ -74,7 +74,10 @@ type Candidate struct {
 	Backend  string `json:"backend"`
 	Eligible bool   `json:"eligible"`
 	// Why says why it was not eligible, or what became of it.
-	Why           string `json:"why"`
+	Why string `json:"why"`
+	// Reason is the word of the backend's status for why it is unhealthy or avoided. The proxy fills it
+	// in for explanations.
+	Reason        string `json:"reason,omitempty"`
 	MatchedBlocks int    `json:"matched_blocks"`
 	// Index says where that is known from: "index", "unheard" of a backend that the
 	// index covers and has heard nothing of, or "map".

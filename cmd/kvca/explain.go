@@ -105,7 +105,11 @@ func writeDecision(out io.Writer, d *router.Decision) error {
 	fmt.Fprintf(w, "owner\t%s%s\n\n", d.Owner, degraded)
 	fmt.Fprintln(w, "CANDIDATE\tELIGIBLE\tMATCHED\tLOAD\tCOST\tWHY")
 	for _, b := range d.Candidates {
-		fmt.Fprintf(w, "%s\t%s\t%d\t%.0f\t%.0f\t%s\n", b.Backend, yesNo(b.Eligible), b.MatchedBlocks, b.Load, b.Cost, b.Why)
+		why := b.Why
+		if b.Reason != "" {
+			why += " (" + b.Reason + ")"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%d\t%.0f\t%.0f\t%s\n", b.Backend, yesNo(b.Eligible), b.MatchedBlocks, b.Load, b.Cost, why)
 	}
 	writeCostTerms(w, d.Candidates)
 	return w.Flush()

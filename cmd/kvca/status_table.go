@@ -145,11 +145,14 @@ func backendRow(b *proxy.BackendStatus) string {
 		b.Active, b.NovelBlocks, b.Running, b.Waiting, 100*b.KVUsage, strings.Join(b.Models, ","), url)
 }
 
-// backendProblems returns a line for each backend that gets no requests, or whose role waits.
+// backendProblems returns a line for each backend that all or some requests avoid, or whose role waits.
 func backendProblems(s *proxy.Status) (list []string) {
 	for i := range s.Backends {
 		if why := backendProblem(&s.Backends[i]); why != "" {
 			list = append(list, why)
+		}
+		for _, a := range s.Backends[i].Avoided {
+			list = append(list, fmt.Sprintf("%s is avoided by some requests: %s", s.Backends[i].ID, a.Detail))
 		}
 		if b := &s.Backends[i]; b.TransfersPaused {
 			list = append(list, b.ID+" gets no prefill legs, because its transfers fail: check its NIXL connector and side channel")

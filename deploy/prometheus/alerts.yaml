@@ -75,6 +75,13 @@ groups:
           summary: "the breaker of {{ $labels.backend }} opened {{ $value | humanize }} times in 10 minutes"
           meaning: "The backend passes health checks but fails requests. Usual causes: out of memory, a broken worker, or a short keep-alive timeout."
           action: "The label reason of kvca_backend_breaker_opens_total says how it fails. Read the engine's log, and drain the backend if the failures continue."
+      - alert: KVCABackendFailsClient
+        expr: sum by (job, backend) (increase(kvca_backend_avoided_total{reason="client_failures"}[10m])) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.backend }} keeps failing the requests of a client"
+          meaning: "The breaker stays closed, since only one client has failed. Either that client sends bad requests, or it sends most of the traffic and the engine is broken."
+          action: "The gateway's log names the client. Read the engine's log, and drain the backend if the engine is at fault."
       - alert: KVCARetriesDenied
         expr: sum by (job) (increase(kvca_retries_denied_total[5m])) > 0
         for: 5m

@@ -16,6 +16,7 @@ func (w *watcher) markRestarted(sign string) {
 	w.mu.Unlock()
 	w.pool.slots.Void(w.facts)
 	w.releaseAllJobs()
+	w.stalls.markProgress()
 	w.pool.log.Warn("backend restarted", "backend", w.config.ID, "sign", sign)
 }
 
@@ -48,6 +49,7 @@ func (w *watcher) scrape(ctx context.Context) process {
 	}
 	if err == nil && noMetrics(status) {
 		w.asleep = false // another engine has the address
+		w.countsSteps = false
 		w.publishLoad(engineLoad{})
 		w.publishCache(engineLoad{})
 		return processUnknown
@@ -104,6 +106,7 @@ func (w *watcher) dueScrape() time.Time {
 
 // applyMetrics records what the engine said.
 func (w *watcher) applyMetrics(load engineLoad) process {
+	w.noteCounters(load)
 	p := w.detectRestart(load)
 	if p == processNew {
 		w.markRestarted("metrics")

@@ -33,27 +33,48 @@ type avoidList struct {
 	pairs atomic.Int32 // written under mu
 
 	mu        sync.Mutex
-	until     map[Scope]map[*router.Backend]time.Time
+	entries   map[Scope]map[*router.Backend]avoidEntry
 	nextSweep time.Time
 }
 
-// Avoid notes for a time that the requests of a scope should go to other backends.
+type avoidEntry struct {
+	until  time.Time
+	reason avoidReason
+}
+
+// Avoid notes for a time that the requests of a scope should go to other backends. Status, the log and
+// metrics show it.
 func (p *Pool) Avoid(b *router.Backend, s Scope, lasts time.Duration) {
-	l, now := &p.avoided, time.Now()
+	p.avoid(b, s, s.usualReason(), lasts)
+}
+
+func (p *Pool) avoid(facts *router.Backend, s Scope, reason avoidReason, lasts time.Duration) {
+	now := time.Now()
+	entry := avoidEntry{until: now.Add(lasts), reason: reason}
+	before, noted := p.avoided.add(facts, s, entry, now)
+	if b := p.Of(facts); b != nil && noted {
+		b.reportAvoided(s, reason, entry.until, !now.Before(before.until))
+	}
+}
+
+// add keeps the entry, unless the list is full or has one for the pair that lasts longer. It returns the
+// pair's earlier entry.
+func (l *avoidList) add(b *router.Backend, s Scope, e avoidEntry, now time.Time) (before avoidEntry, noted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.removeExpired(now)
-	until, known := l.until[s][b]
+	before, known := l.entries[s][b]
+	if before.until.After(e.until) || !known && l.pairs.Load() >= maxAvoided {
+		return before, false
+	}
 	if !known {
-		if l.pairs.Load() >= maxAvoided {
-			return
-		}
 		l.pairs.Add(1)
 	}
-	if l.until[s] == nil {
-		l.until[s] = make(map[*router.Backend]time.Time, 1)
+	if l.entries[s] == nil {
+		l.entries[s] = make(map[*router.Backend]avoidEntry, 1)
 	}
-	l.until[s][b] = now.Add(max(lasts, until.Sub(now)))
+	l.entries[s][b] = e
+	return before, true
 }
 
 // MayHaveAvoided is false if Avoided is empty for every scope. It takes no lock.
@@ -66,13 +87,26 @@ func (p *Pool) Avoided(scopes ...Scope) (list []*router.Backend) {
 	defer l.mu.Unlock()
 	l.removeExpired(now)
 	for _, s := range scopes {
-		for b, until := range l.until[s] {
-			if now.Before(until) {
+		for b, e := range l.entries[s] {
+			if now.Before(e.until) {
 				list = append(list, b)
 			}
 		}
 	}
 	return list
+}
+
+// AvoidReason returns the Avoidance.Reason of the first of the scopes that avoids b, or "".
+func (p *Pool) AvoidReason(b *router.Backend, scopes ...Scope) string {
+	l := &p.avoided
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range scopes {
+		if e := l.entries[s][b]; time.Now().Before(e.until) {
+			return e.reason.String()
+		}
+	}
+	return ""
 }
 
 // removeExpired does its work once in avoidSweep. l.mu is held.
@@ -82,11 +116,11 @@ func (l *avoidList) removeExpired(now time.Time) {
 	}
 	l.nextSweep = now.Add(avoidSweep)
 	pairs := 0
-	for s, backends := range l.until {
-		maps.DeleteFunc(backends, func(_ *router.Backend, until time.Time) bool { return !now.Before(until) })
+	for s, backends := range l.entries {
+		maps.DeleteFunc(backends, func(_ *router.Backend, e avoidEntry) bool { return !now.Before(e.until) })
 		pairs += len(backends)
 		if len(backends) == 0 {
-			delete(l.until, s)
+			delete(l.entries, s)
 		}
 	}
 	l.pairs.Store(int32(pairs))

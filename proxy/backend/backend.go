@@ -55,9 +55,10 @@ type Backend struct {
 
 	publishing sync.Mutex // orders publishCapacity; taken after Pool.mu, before mu
 
-	mu     sync.Mutex // guards what follows; taken after Pool.mu
-	cond   condition
-	engine engineState
+	mu           sync.Mutex // guards what follows; taken after Pool.mu
+	cond         condition
+	engine       engineState
+	avoidReports [avoidReasons]avoidReport
 	// rankActive counts this node's requests that name a data-parallel rank, by rank.
 	rankActive map[int]int
 }
@@ -68,6 +69,7 @@ type counters struct {
 	probeFailures  atomic.Uint64
 	scrapeFailures atomic.Uint64
 	opens          [len(failureNames)]atomic.Uint64 // by reason
+	avoided        [avoidReasons]atomic.Uint64
 }
 
 // engineState is what the engine said of itself.
@@ -182,6 +184,7 @@ func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 	f(&b.cond, now)
 	changed := b.cond.publicHealth() != shown
 	after, breaker, why := b.cond.standing(), b.cond.breaker.state, b.cond.errorText()
+	reason := b.cond.reason()
 	b.facts.SetHoldsRequests(b.cond.holdsRequests())
 	b.facts.SetStanding(after)
 	speed := b.cond.speed(b.config.Weight, b.pool.config.SlowStart, now)
@@ -191,7 +194,7 @@ func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 	}
 	b.degraded.Store(b.cond.keyErr != "" || !b.cond.breaker.clean())
 	b.mu.Unlock()
-	b.logTransition(before, after, why)
+	b.logTransition(before, after, reason, why)
 	if beforeBreaker == breakerOpen && breaker == breakerClosed && after == router.Available {
 		b.pool.log.Info("backend breaker closed", "backend", b.config.ID)
 	}
@@ -200,13 +203,13 @@ func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 	}
 }
 
-func (b *Backend) logTransition(before, after router.Standing, why string) {
+func (b *Backend) logTransition(before, after router.Standing, reason, why string) {
 	switch {
 	case before == after:
 	case after == router.Available:
 		b.pool.log.Info("backend healthy", "backend", b.config.ID, "was", before.String())
 	case after == router.Unhealthy:
-		b.pool.log.Warn("backend unhealthy", "backend", b.config.ID, "was", before.String(), "error", why)
+		b.pool.log.Warn("backend unhealthy", "backend", b.config.ID, "was", before.String(), "reason", reason, "error", why)
 	}
 }
 

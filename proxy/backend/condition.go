@@ -56,6 +56,8 @@ type condition struct {
 	// modelListErr is why it is not known which models it serves, "" where that is known. No
 	// request can go there then, whatever it answers to health checks.
 	modelListErr string
+	// stall is why the engine makes no progress, whatever it answers to health checks.
+	stall stall
 	// keyErr says that the engine refuses the gateway's key. The standing stays, since other paths or
 	// clients' own keys may work.
 	keyErr      string
@@ -69,7 +71,7 @@ func (c *condition) standing() router.Standing {
 		return router.Draining
 	case c.health == healthStarting:
 		return router.Starting
-	case c.health == unhealthy, c.modelListErr != "":
+	case c.health == unhealthy, c.modelListErr != "", c.stall != noStall:
 		return router.Unhealthy
 	case c.breaker.state == breakerOpen:
 		return router.Broken
@@ -79,7 +81,7 @@ func (c *condition) standing() router.Standing {
 
 // holdsRequests reports whether the engine would accept a request and leave it unanswered.
 func (c *condition) holdsRequests() bool {
-	return c.health == unhealthy && (c.lastProbe == probeAsleep || c.lastProbe == probeLoading)
+	return c.stall != noStall || c.health == unhealthy && (c.lastProbe == probeAsleep || c.lastProbe == probeLoading)
 }
 
 // publicHealth is the health as people and peers see it.
@@ -87,7 +89,7 @@ func (c *condition) publicHealth() string {
 	switch {
 	case c.drained:
 		return router.Draining.String()
-	case c.health == healthy && c.modelListErr != "":
+	case c.health == healthy && (c.modelListErr != "" || c.stall != noStall):
 		return unhealthy.String()
 	}
 	return c.health.String()
@@ -98,7 +100,7 @@ func (c *condition) errorText() string {
 	if c.health == unhealthy {
 		return c.lastErr
 	}
-	return cmp.Or(c.modelListErr, c.keyErr, c.lastErr)
+	return cmp.Or(c.modelListErr, stallTexts[c.stall], c.keyErr, c.lastErr)
 }
 
 // ReasonNoModelList is the Status.Reason of a backend whose list of models has never been read.
@@ -111,6 +113,9 @@ const ReasonKeyRefused = "key_refused"
 func (c *condition) reason() string {
 	if c.health == healthy && c.modelListErr != "" {
 		return ReasonNoModelList
+	}
+	if c.health == healthy && c.stall != noStall {
+		return c.stall.reason()
 	}
 	if c.health == healthy && c.keyErr != "" {
 		return ReasonKeyRefused

@@ -10,14 +10,14 @@
 //
 // Each backend has one goroutine, its watcher, which checks health, scrapes
 // metrics and reads the model list in turn. It starts in Add and ends before
-// Remove or Close returns. Requests have none, except for a slow upload and in net/http. Watchers
+// Remove or Close returns, and so does its canary. Requests have none, except for a slow upload and in net/http. Watchers
 // wake on a common beat, of 0.5 s while idle, since waking the process costs more than a
 // probe: a hundred idle backends take under a hundredth of a core.
 //
 // # What decides a standing
 //
 // condition and breaker are plain state machines: they take a result and a time, and return what
-// follows. Three inputs meet there:
+// follows. Four inputs meet there:
 //
 //   - the watcher's probes: two that fail in a row take a backend out, one that
 //     succeeds brings it back. A late answer counts only if the backend has begun
@@ -28,7 +28,11 @@
 //     prompts of two chains have failed, and no breaker opens if more than half of
 //     the backends of one of its models would be ejected. A whole answer closes it.
 //     Failures of one client, and refusals, keep only some requests away (Scope).
-//   - the operator's drain, which outranks both.
+//   - progress: output of requests that compute (Work), and counters that move. When requests have
+//     waited for a quarter of LostAfter without any, vLLM and SGLang get a canary. If that is
+//     unanswered at LostAfter, the backend is stalled and its requests are evicted. Other engines
+//     are stalled only when clients give up too, and keep their requests.
+//   - the operator's drain, which outranks all.
 //
 // In a cluster each node has its own view. What changes in it is told by
 // PoolConfig.OnChange; a peer that sees another health only causes a probe (Probe),

@@ -55,12 +55,19 @@ type watcher struct {
 	asleep       bool    // as its metrics said last
 	start        float64 // of the engine's process; 0 unknown
 	work         float64
+	kvUsage      float64
+	countsSteps  bool // see engineLoad.CountsSteps
+
+	check      progressCheck
+	canary     *canary // nil unless one was started and has not been collected
+	nextCanary time.Time
 }
 
 func (b *Backend) watch(ctx context.Context) {
 	defer close(b.done)
 	defer b.closeJobs()
 	w := &watcher{Backend: b, healthPath: healthPath, scrapeEvery: b.pool.config.ScrapeInterval}
+	defer w.awaitCanary()
 	w.withProbeSlot(ctx, w.firstProbe)
 	close(b.checked)
 	timer := time.NewTimer(w.untilNext())
@@ -76,6 +83,7 @@ func (b *Backend) watch(ctx context.Context) {
 			done <- struct{}{}
 		case <-timer.C:
 			w.withProbeSlot(ctx, w.tick)
+			w.checkProgress(ctx)
 		}
 		timer.Reset(w.untilNext())
 	}
@@ -149,6 +157,9 @@ func (w *watcher) recordProbe(ctx context.Context, v probeResult, err error) {
 	excused := w.servedSinceProbe.Swap(false)
 	if v != probeOK {
 		w.count.probeFailures.Add(1)
+	}
+	if v == probeOK && !w.isHealthy() {
+		w.stalls.markProgress() // what it left undone before its outage does not count
 	}
 	w.updateCondition(func(c *condition, now time.Time) {
 		if err != nil {

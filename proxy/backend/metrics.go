@@ -38,6 +38,18 @@ func (p *Pool) register() error {
 				emit(f.String(), float64(s.counts.opens[f].Load()))
 			}
 		})
+	t.GaugeVec("kvca_backend_problem", "1 for each reason that keeps all or some requests from the backend at the moment. Others are left out.", "reason",
+		func(s Status, emit collect.Emit) {
+			for _, reason := range s.problems() {
+				emit(reason, 1)
+			}
+		})
+	t.CounterVec("kvca_backend_avoided_total", "Times that some requests began to avoid the backend, while it stayed in service for others.", "reason",
+		func(s Status, emit collect.Emit) {
+			for reason := range avoidReasons {
+				emit(reason.String(), float64(s.counts.avoided[reason].Load()))
+			}
+		})
 	t.Counter("kvca_backend_probe_failures_total", "Health checks that failed.",
 		func(s Status) float64 { return float64(s.counts.probeFailures.Load()) })
 	t.Counter("kvca_backend_scrape_failures_total", "Readings of the engine's metrics that failed.",
@@ -49,6 +61,19 @@ func (p *Pool) register() error {
 		return fmt.Errorf("register metrics: %w", err)
 	}
 	return nil
+}
+
+// problems lists the reason of s and those of its avoidances, each once.
+func (s *Status) problems() (reasons []string) {
+	if s.Reason != "" {
+		reasons = append(reasons, s.Reason)
+	}
+	for _, a := range s.Avoided {
+		if a.Reason != s.Reason {
+			reasons = append(reasons, a.Reason)
+		}
+	}
+	return reasons
 }
 
 func (p *Pool) unregister() {

@@ -24,6 +24,8 @@ type engineLoad struct {
 	Work        float64 // tokens or requests ever processed: falls only at a restart
 	Asleep      bool    // its weights are not in use: requests wait until it is woken
 	Connector   connector
+	// CountsSteps says that Work or KVUsage changes with every step of the scheduler, as vLLM's do.
+	CountsSteps bool
 	// RankRequests are the running and waiting requests of each rank; nil for a single rank.
 	RankRequests rankValues
 	// HitAlignment is the step of cache hits in tokens, 0 unknown. In hybrid models it exceeds
@@ -160,7 +162,9 @@ func (s *scraper) line(line []byte) {
 	case "vllm:gpu_cache_usage_perc":
 		addMean(&s.oldUsage, rest)
 	case "vllm:prompt_tokens_total", "vllm:generation_tokens_total", "sglang:prompt_tokens_total",
-		"sglang:generation_tokens_total", "llamacpp:prompt_tokens_total", "llamacpp:tokens_predicted_total", "tgi_request_count":
+		"sglang:generation_tokens_total", "llamacpp:prompt_tokens_total", "llamacpp:tokens_predicted_total",
+		"llamacpp:n_decode_total", "tgi_request_count":
+		s.load.CountsSteps = s.load.CountsSteps || string(name) == "vllm:generation_tokens_total"
 		if v, ok := sample(rest); ok {
 			s.load.Work += v
 		}

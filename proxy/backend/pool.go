@@ -76,7 +76,7 @@ func NewPool(c PoolConfig, slots Slots) (*Pool, error) {
 		backends:     make(map[string]*Backend),
 		settled:      make(chan struct{}),
 		probeLimiter: newProbeLimiter(),
-		avoided:      avoidList{until: make(map[Scope]map[*router.Backend]time.Time)},
+		avoided:      avoidList{entries: make(map[Scope]map[*router.Backend]avoidEntry)},
 	}
 	if err := p.register(); err != nil {
 		return nil, fmt.Errorf("backend pool: %w", err)

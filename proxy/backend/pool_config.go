@@ -39,9 +39,9 @@ type PoolConfig struct {
 	// first.
 	HeaderTimeout time.Duration
 
-	// LostAfter is how long a backend with requests may answer nothing at all before they are ended.
-	// Default 45 s. Shorter cuts off servers that do one thing at a time; longer keeps clients waiting
-	// on a frozen engine.
+	// LostAfter is how long a backend with requests may answer nothing at all, or make no progress,
+	// before they are ended. Default 45 s. Shorter cuts off servers that do one thing at a time;
+	// longer keeps clients waiting on a frozen engine.
 	LostAfter time.Duration
 
 	// UpgradeTimeout bounds the wait for the answer to a WebSocket's handshake.

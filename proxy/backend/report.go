@@ -80,7 +80,7 @@ const fullQueuePause = 500 * time.Millisecond
 // requests of the scope avoid the backend briefly, or their retries would use up the budget.
 func (b *Backend) ReportFullQueue(s Scope) {
 	if b.fullInARow.Add(1) >= int64(b.pool.config.BreakerFailures) {
-		b.pool.Avoid(b.facts, s, fullQueuePause)
+		b.pool.avoid(b.facts, s, avoidQueueFull, fullQueuePause)
 	}
 }
 

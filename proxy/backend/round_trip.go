@@ -30,11 +30,16 @@ type roundTrip struct {
 	answered    atomic.Bool // the first byte of a response has arrived
 
 	// For the stall watch; probes have none.
-	watch    *stallWatch
-	ctx      context.Context
-	cancel   context.CancelCauseFunc
-	waited   atomic.Int64 // nanoseconds that the current read has waited, or notWaiting
-	maxPause atomic.Int64 // nanoseconds, 0 for no limit
+	watch     *stallWatch
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
+	waited    atomic.Int64 // nanoseconds that the current read has waited, or notWaiting
+	maxPause  atomic.Int64 // nanoseconds, 0 for no limit
+	computes  bool         // see Work
+	work      Work
+	succeeded bool        // its status is 2xx
+	hasOutput atomic.Bool // see MarkOutput
+	ticks     int         // that it has waited; guarded by stallWatch.mu
 
 	mu      sync.Mutex
 	conn    net.Conn // nil until it has one
@@ -90,6 +95,9 @@ func (e *roundTrip) Read(b []byte) (int, error) {
 	e.waited.Store(notWaiting)
 	if n > 0 {
 		e.watch.markAlive()
+	}
+	if n > 0 && e.hasOutput.Load() || err == io.EOF && e.computes && e.succeeded {
+		e.watch.markProgress()
 	}
 	if err != nil && err != io.EOF {
 		err = e.stallError(err)
@@ -171,6 +179,7 @@ func (b *Backend) attempt(ctx context.Context, method, target string, header htt
 // adopt puts the reads of a response's body under the stall watch.
 func (e *roundTrip) adopt(resp *http.Response) {
 	e.watch.markAlive()
+	e.succeeded = resp.StatusCode/100 == 2
 	e.responseBody, resp.Body = resp.Body, e
 	if resp.StatusCode >= http.StatusBadRequest {
 		resp.Body = readErrorBody(e)

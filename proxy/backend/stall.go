@@ -16,7 +16,7 @@ import (
 
 // Errors of Do, and of reading its response, for a wait that the gateway has ended.
 var (
-	// ErrLost says that the engine is frozen, or that its host is gone.
+	// ErrLost says that the engine is frozen or makes no progress, or that its host is gone.
 	ErrLost = errors.New("the backend has stopped answering")
 	// ErrPaused says that a response paused for longer than its limit: see LimitPauses.
 	ErrPaused = errors.New("the backend's answer paused for too long")
@@ -35,13 +35,15 @@ const (
 
 // stallWatch ends the waits of one backend's requests that would not end by themselves. A silent
 // request proves nothing, since a prefill may take minutes. So the backend counts as lost only if it
-// answers nothing at all: no request, no health check and no ping.
+// answers nothing at all: no request, no health check and no ping. For an engine that answers
+// those and computes nothing, see progress.
 //
 // It ticks only while there are requests, and also after the backend has left the pool. It counts
 // ticks, not time, so that a pause of the gateway's own process is not held against engines.
 type stallWatch struct {
-	backend *Backend
-	alive   atomic.Bool // there was a sign of life since the last tick
+	backend  *Backend
+	alive    atomic.Bool // there was a sign of life since the last tick
+	progress progress
 
 	mu       sync.Mutex
 	requests map[*roundTrip]struct{} // bounded by the requests in flight
@@ -70,6 +72,10 @@ func (w *stallWatch) interval() time.Duration {
 // add watches a request until remove, and returns the context to send it with.
 func (w *stallWatch) add(ctx context.Context, e *roundTrip) context.Context {
 	e.watch = w
+	if work, ok := ctx.Value(workKey{}).(*Work); ok {
+		e.computes = true
+		e.work = *work
+	}
 	e.ctx, e.cancel = context.WithCancelCause(ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -85,7 +91,10 @@ func (w *stallWatch) add(ctx context.Context, e *roundTrip) context.Context {
 func (w *stallWatch) remove(e *roundTrip) {
 	var unneeded *ping
 	w.mu.Lock()
-	delete(w.requests, e)
+	if _, watched := w.requests[e]; watched {
+		w.countAbandoned(e)
+		delete(w.requests, e)
+	}
 	if len(w.requests) == 0 {
 		unneeded, w.ping = w.ping, nil
 	}
@@ -118,6 +127,7 @@ func (w *stallWatch) tick() {
 	for e := range w.requests {
 		e.checkStall(step, lost)
 	}
+	w.tickProgress(step)
 	if w.silence >= pingAfterTicks*step {
 		w.startPing()
 	}
@@ -148,13 +158,8 @@ func (w *stallWatch) startPing() {
 // connection. Any status is an answer. So is a refused connect: an engine that shuts down closes its
 // port first, and then finishes its requests.
 func (b *Backend) ignoresPing(ctx context.Context) bool {
-	t := b.newProbeTransport()
-	defer t.CloseIdleConnections()
-	e := &roundTrip{method: http.MethodGet, header: b.probeHeader}
-	b.joinURL(&e.url, modelsPath)
-	resp, err := t.roundTrip(ctx, e)
-	if err == nil {
-		resp.Body.Close()
+	status, _, err := b.askAside(ctx, http.MethodGet, modelsPath, nil)
+	if status != 0 {
 		return false
 	}
 	if _, lookupFailed := errors.AsType[*net.DNSError](err); lookupFailed {

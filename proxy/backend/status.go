@@ -25,7 +25,7 @@ type Status struct {
 	BlockTokens int      `json:"block_tokens"`
 	LoRA        []string `json:"lora_adapters,omitempty"`
 	LastError   string   `json:"last_error,omitempty"` // why it gets no requests
-	Reason      string   `json:"reason,omitempty"`     // the same in a word: asleep, not_ready, unreachable, timeout, check_failed, no_model_list
+	Reason      string   `json:"reason,omitempty"`     // the same in a word: asleep, paused, stalled, not_ready, unreachable, timeout, check_failed, no_model_list
 	Zone        string   `json:"zone,omitempty"`
 	Weight      float64  `json:"weight"`
 	Speed       float64  `json:"speed"` // below the weight during a slow start
@@ -36,6 +36,9 @@ type Status struct {
 	EngineVersion string   `json:"engine_version,omitempty"` // with nixl, where only equal ones are paired
 	// TransfersPaused says that it gets no prefill legs, because its last transfers failed.
 	TransfersPaused bool `json:"transfers_paused,omitempty"`
+
+	// Avoided lists why some requests go to other backends, although this one is in service.
+	Avoided []Avoidance `json:"avoided,omitempty"`
 
 	// Capacity is what decisions go by, with the speed for the first of Models.
 	Capacity router.Capacity `json:"capacity,omitzero"`
@@ -73,6 +76,7 @@ func (b *Backend) Status() Status {
 	role, protocol := resolveRole(&b.config, b.engine.role)
 	s.Role, s.RoleWaitsFor, s.KVTransfer, s.EngineVersion = role.String(), b.roleWaitsFor(), protocol, b.engine.role.version
 	s.TransfersPaused = b.engine.transfers.paused()
+	s.Avoided = b.avoidances(time.Now())
 	s.Capacity = b.learnedCapacity()
 	if b.config.CacheTokens > 0 {
 		s.CacheTokens = b.config.CacheTokens

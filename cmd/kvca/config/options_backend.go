@@ -61,7 +61,7 @@ func (s *Settings) backendOptions() []*Option {
 			duration(&s.Pool.HealthInterval, 10*time.Millisecond, time.Hour).withDefault("2s"),
 		newOption("connect-timeout", "timeout for each of name lookup, connect and TLS handshake with a backend").
 			duration(&s.Pool.ConnectTimeout, time.Millisecond, time.Hour).withDefault("2s"),
-		newOption("lost-after", "how long a backend may be unresponsive, even at /v1/models, before its requests are retried elsewhere or ended").
+		newOption("lost-after", "how long a backend may be unresponsive, even at /v1/models, or make no progress, before its requests are retried elsewhere or ended").
 			duration(&s.Pool.LostAfter, time.Second, day).withDefault("45s"),
 		newOption("header-timeout", "timeout for a backend's response headers; 0 for none, since a queued prefill may take minutes").
 			duration(&s.Pool.HeaderTimeout, 0, day).withDefault("0s"),

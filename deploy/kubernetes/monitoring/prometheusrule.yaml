@@ -108,6 +108,18 @@ spec:
         > 3
       labels:
         severity: warning
+    - alert: KVCABackendFailsClient
+      annotations:
+        action: The gateway's log names the client. Read the engine's log, and drain
+          the backend if the engine is at fault.
+        meaning: The breaker stays closed, since only one client has failed. Either
+          that client sends bad requests, or it sends most of the traffic and the
+          engine is broken.
+        summary: '{{ $labels.backend }} keeps failing the requests of a client'
+      expr: sum by (job, backend) (increase(kvca_backend_avoided_total{reason="client_failures"}[10m]))
+        > 3
+      labels:
+        severity: warning
     - alert: KVCARetriesDenied
       annotations:
         action: 'Find the failing backends: see KVCABackendDown, KVCABreakerOpens,

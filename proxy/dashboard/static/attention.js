@@ -12,6 +12,7 @@ function ofBackends(s) {
   const { backends } = s;
   with_('bad', backends.filter((b) => b.health === 'unhealthy'), 'unhealthy');
   with_('warn', backends.filter((b) => b.health === 'healthy' && b.breaker !== 'closed'), 'with a breaker that is not closed');
+  with_('warn', backends.filter((b) => b.avoided), 'that some requests avoid');
   with_('warn', backends.filter((b) => b.health === 'starting'), 'starting');
   with_('warn', backends.filter((b) => b.health === 'draining'), 'draining');
   with_('warn', backends.filter((b) => b.role_waits_for), 'with a role that not all nodes know');

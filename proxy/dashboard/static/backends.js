@@ -186,6 +186,7 @@ export class Backends {
     show(b.id, factList([
       ['Address', b.url], ['Health', b.health], ['Standing', b.standing], ['Last error', b.last_error || 'none'],
       ['Role', (b.role ?? 'both') + (b.role_waits_for ? `, waits for ${b.role_waits_for.join(', ')}` : '')], ['KV transfer', b.kv_transfer ?? 'none'],
+      ['Avoided', (b.avoided ?? []).map((a) => a.detail).join('; ') || 'by no request'],
       ['Breaker', b.breaker], ['As peers see it', peers.join(', ') || 'no peer has said'],
       ['Active, all nodes', count(b.active)], ['Running, waiting', `${count(b.running)}, ${count(b.waiting)}`],
       ['Blocks to compute', count(b.novel_blocks)], ['Cache in use', share(b.kv_usage)],

@@ -83,7 +83,7 @@ const rank = (c, chosen) => (c.backend === chosen ? 0 : c.eligible ? 1 : 2);
 
 function candidateRow(c, d, dearest, terms) {
   const cells = [
-    [c.eligible ? c.why : `not eligible: ${c.why}`], [shareBar(d.chain_blocks ? c.matched_blocks / d.chain_blocks : 0, count(c.matched_blocks))],
+    [c.eligible ? c.why : `not eligible: ${c.why}${c.reason ? ` (${c.reason})` : ''}`], [shareBar(d.chain_blocks ? c.matched_blocks / d.chain_blocks : 0, count(c.matched_blocks))],
     [c.index === 'map' ? 'block map' : c.index], [bytes(c.load)],
     [c.eligible || c.backend === d.backend ? shareBar(dearest ? c.cost / dearest : 0, bytes(c.cost), 'cost') : ''],
   ];

@@ -1,0 +1,64 @@
+package proxy
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/proxy/backend"
+)
+
+func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
+	tenants := with(func(c *rigConfig) { c.Tenants = people{"main": {Name: "main"}, "monitor": {Name: "monitor"}} })
+	for reason, answer := range map[string]http.HandlerFunc{
+		"client_failures": answers(500, "application/json", `{"error":"CUDA error"}`),
+		"queue_full":      status(429),
+		"key_refused":     status(401),
+		"missing_path":    http.NotFound,
+		"short_context":   answers(400, "application/json", `{"error":{"message":"This model's maximum context length is 100 tokens."}}`),
+	} {
+		atBothDoors(t, reason, func(f *virtualFleet) {
+			e := f.addListing("a", `{"id":"m","max_model_len":100}`, chatAnswer)
+			turn := func(i int) string { return chat(long(0, 4000), "fine", long(i, 20)) }
+			f.want(f.ask(chatPath, turn(0), "Authorization", "monitor"), 200)
+			f.addListing("b", `{"id":"m","max_model_len":100000}`, status(400)) // so the prompt is not learned there
+			e.answer(answer)
+			for i := range 3 {
+				f.ask(chatPath, turn(i), "Authorization", "main")
+			}
+			s := f.pool.Get("a").Status()
+			if len(s.Avoided) != 1 || s.Avoided[0].Reason != reason || s.Health != "healthy" {
+				f.Errorf("%s, and avoided for %+v", s.Health, s.Avoided)
+			}
+			if n := strings.Count(f.log.String(), `level=WARN msg="some requests avoid a backend" backend=a reason=`+reason); n != 1 {
+				f.Errorf("%d warnings in\n%s", n, f.log)
+			}
+			if now, ever := f.backendMetric("kvca_backend_problem", reason), f.backendMetric("kvca_backend_avoided_total", reason); now != 1 || ever != 1 {
+				f.Errorf("the gauge is %v and the counter %v, want 1 and 1", now, ever)
+			}
+			if c := f.explain("?tenant=main", turn(9)).Candidates[0]; c.Eligible || c.Why != "avoided" || c.Reason != reason {
+				f.Errorf("explained as %+v", c)
+			}
+			time.Sleep(shortContextTime)
+			if s := f.pool.Get("a").Status(); len(s.Avoided) > 0 {
+				f.Errorf("still avoided for %+v", s.Avoided)
+			}
+		}, tenants)
+	}
+}
+
+func TestAvoidanceIsLoggedOnceAMinute(t *testing.T) {
+	inVirtualFleet(t, "90 s", func(f *virtualFleet) {
+		f.add("a", chatAnswer)
+		for range 45 {
+			f.pool.Avoid(f.facts("a"), backend.Scope{Client: "c"}, time.Second)
+			f.pool.Avoid(f.facts("a"), backend.Scope{Client: "c"}, time.Second)
+			time.Sleep(2 * time.Second)
+		}
+		lines, counted := strings.Count(f.log.String(), "avoid a backend"), f.backendMetric("kvca_backend_avoided_total", "client_failures")
+		if lines != 2 || counted != 45 {
+			f.Errorf("%d lines for %v times, want 2 for 45", lines, counted)
+		}
+	})
+}

@@ -1,0 +1,172 @@
+package backend
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+)
+
+const (
+	// canaryTimeout exceeds the 20 s after which SGLang's /health gives up.
+	canaryTimeout = 30 * time.Second
+	// canaryGap is the least time between the end of one canary and the start of the next.
+	canaryGap = 2 * time.Second
+	// maxCanaryBytes bounds what is read of an answer to a canary.
+	maxCanaryBytes = 4 << 10
+
+	completionsPath = "/v1/completions"
+	isPausedPath    = "/is_paused" // of vLLM, wherever it can be paused
+)
+
+// canaryResult is what a canary has shown. A canary is a request for one token, which tests an engine's
+// scheduler. Engines with slots get none: it would overwrite a cached prompt, or load a model.
+type canaryResult uint8
+
+const (
+	canaryUnanswered canaryResult = iota // not yet, or not in time
+	canaryAnswered
+	canaryRefused // by the engine's API, which says nothing of the scheduler
+	canaryPaused  // not sent, because the engine is paused
+)
+
+// canary is the goroutine that sends one. Its watcher waits for it.
+type canary struct {
+	result chan canaryResult // gets one value
+	epoch  uint64            // of the drought that it tests
+	tests  bool              // its result says something of that drought
+}
+
+// planCanary starts a canary if the engine is suspect and can be tested.
+//
+// SGLang also gets one while its /ready has failed for some time: after any failed /health, that
+// answers 503 until another /health succeeds. A short pause is left alone, since a /health that fails
+// during it would cause just that.
+func (w *watcher) planCanary(ctx context.Context, suspect bool, now time.Time) {
+	if w.canary != nil || now.Before(w.nextCanary) || w.asleep {
+		return
+	}
+	w.mu.Lock()
+	c := w.cond
+	w.mu.Unlock()
+	hasReady := w.isSGLang && w.healthPath == readyPath
+	switch {
+	case suspect && c.health == healthy && c.lastProbe == probeOK && (hasReady || w.countsSteps):
+		if w.check.testedAt.IsZero() {
+			w.check.testedAt = now
+		}
+		w.startCanary(ctx, true)
+	case hasReady && c.health == unhealthy && c.lastProbe == probeLoading && now.Sub(c.since) >= w.pool.config.LostAfter/suspicionShare:
+		w.startCanary(ctx, false)
+	}
+}
+
+func (w *watcher) startCanary(ctx context.Context, tests bool) {
+	send := w.sendVLLMCanary
+	if w.isSGLang {
+		send = w.sendSGLangCanary
+	}
+	result := make(chan canaryResult, 1)
+	w.canary = &canary{result: result, epoch: w.check.epoch, tests: tests}
+	go func() {
+		ctx, cancel := context.WithTimeout(ctx, canaryTimeout)
+		defer cancel()
+		r := send(ctx)
+		if r == canaryAnswered {
+			w.stalls.markProgress()
+		}
+		result <- r
+	}()
+}
+
+// collectCanary takes the result of a canary that has ended.
+func (w *watcher) collectCanary(now time.Time) {
+	if w.canary == nil || len(w.canary.result) == 0 {
+		return
+	}
+	result := <-w.canary.result
+	if w.canary.tests && w.canary.epoch == w.check.epoch {
+		w.check.result = result
+	}
+	w.canary = nil
+	w.nextCanary = now.Add(canaryGap)
+}
+
+// awaitCanary waits for a canary whose context has ended.
+func (w *watcher) awaitCanary() {
+	if w.canary != nil {
+		<-w.canary.result
+	}
+}
+
+// sendSGLangCanary asks /health, which generates a token unless the scheduler is seen to work.
+func (b *Backend) sendSGLangCanary(ctx context.Context) canaryResult {
+	status, _, err := b.askAside(ctx, http.MethodGet, healthPath, nil)
+	if err == nil && status == http.StatusServiceUnavailable {
+		return canaryUnanswered
+	}
+	return classifyCanary(ctx, status)
+}
+
+// sendVLLMCanary asks for one token of the base model.
+func (b *Backend) sendVLLMCanary(ctx context.Context) canaryResult {
+	if b.isPaused(ctx) {
+		return canaryPaused
+	}
+	body, _ := json.Marshal(map[string]any{"model": b.baseModel(), "prompt": "ping", "max_tokens": 1}) // can't fail
+	status, _, _ := b.askAside(ctx, http.MethodPost, completionsPath, body)
+	return classifyCanary(ctx, status)
+}
+
+// classifyCanary goes by the answer's status, which is 0 for none.
+func classifyCanary(ctx context.Context, status int) canaryResult {
+	switch {
+	case status == http.StatusOK:
+		return canaryAnswered
+	case ctx.Err() != nil:
+		return canaryUnanswered
+	}
+	return canaryRefused
+}
+
+// isPaused asks vLLM whether an operator has paused it. No answer means no.
+func (b *Backend) isPaused(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, b.pool.config.HealthTimeout)
+	defer cancel()
+	status, body, err := b.askAside(ctx, http.MethodGet, isPausedPath, nil)
+	var answer struct {
+		Paused bool `json:"is_paused"`
+	}
+	return err == nil && status == http.StatusOK && json.Unmarshal(body, &answer) == nil && answer.Paused
+}
+
+// baseModel is the first model of the engine that is no adapter, "" if it lists none.
+func (b *Backend) baseModel() string {
+	cards := b.servedCards()
+	if i := slices.IndexFunc(cards, func(c ModelCard) bool { return c.Parent == "" || c.Parent == c.ID }); i >= 0 {
+		return cards[i].ID
+	}
+	return ""
+}
+
+// askAside sends a request on a connection of its own, so that it waits behind no other. It returns the
+// answer's status, 0 for none, and up to maxCanaryBytes of its body. data is JSON, or nil.
+func (b *Backend) askAside(ctx context.Context, method, path string, data []byte) (status int, body []byte, err error) {
+	t := b.newProbeTransport()
+	defer t.CloseIdleConnections()
+	e := &roundTrip{method: method, header: b.probeHeader, data: data}
+	if data != nil {
+		e.header = b.probeHeader.Clone()
+		e.header.Set("Content-Type", "application/json")
+	}
+	b.joinURL(&e.url, path)
+	resp, err := t.roundTrip(ctx, e)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer resp.Body.Close()
+	body, err = io.ReadAll(io.LimitReader(resp.Body, maxCanaryBytes))
+	return resp.StatusCode, body, err
+}

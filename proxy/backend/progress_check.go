@@ -1,0 +1,105 @@
+package backend
+
+import (
+	"context"
+	"time"
+)
+
+const (
+	// suspicionShare is the part of PoolConfig.LostAfter after which a drought is tested.
+	suspicionShare = 4
+	// minAbandoned is how many clients must give up on an engine that can't be tested.
+	minAbandoned = 2
+)
+
+// stall says why an engine that passes its health checks gets no requests.
+type stall uint8
+
+const (
+	noStall     stall = iota
+	stallHung         // it leaves a canary unanswered
+	stallSilent       // it can't be tested, and its clients give up
+	stallPaused       // it says that it is paused
+)
+
+var stallTexts = [...]string{
+	stallHung:   "the engine's scheduler hangs: requests get no output, and neither does a test request; restart it, or raise --lost-after if one step takes that long",
+	stallSilent: "requests get no output, and their clients give up: restart the engine, or raise --lost-after if it is only busy",
+	stallPaused: "the engine is paused: send it POST /resume",
+}
+
+// reason is that of Status, "" for noStall.
+func (s stall) reason() string {
+	return [...]string{stallHung: "stalled", stallSilent: "stalled", stallPaused: "paused"}[s]
+}
+
+// progressCheck is what a watcher has found out about one drought. It is a plain state machine: its
+// owner brings the time.
+type progressCheck struct {
+	epoch    uint64 // of the drought
+	result   canaryResult
+	testedAt time.Time // when the first canary was sent; zero if none was
+	silentAt time.Time // when the engine became stallSilent; zero if it is not
+}
+
+// wantsCanary reports whether the drought is to be tested, for the first time or again.
+func (c *progressCheck) wantsCanary(d *drought, lostAfter time.Duration) bool {
+	return d.waited >= lostAfter/suspicionShare && c.result != canaryRefused
+}
+
+// judge returns the engine's stall. observable says that any progress would have been seen. An engine
+// that can't be tested gets requests again after lostAfter, until one more client gives up.
+func (c *progressCheck) judge(d *drought, observable bool, lostAfter time.Duration, now time.Time) stall {
+	unanswered := !c.testedAt.IsZero() && c.result == canaryUnanswered
+	switch {
+	case c.result == canaryPaused:
+		return stallPaused
+	case unanswered && observable && now.Sub(c.testedAt) >= lostAfter-lostAfter/suspicionShare:
+		return stallHung
+	case d.waited < lostAfter || d.abandoned < minAbandoned:
+		return noStall
+	case c.silentAt.IsZero():
+		c.silentAt = now
+	case now.Sub(c.silentAt) >= lostAfter:
+		c.silentAt = time.Time{}
+		d.abandoned = minAbandoned - 1
+		return noStall
+	}
+	return stallSilent
+}
+
+// checkProgress takes an engine that makes no progress out of service, and brings it back.
+func (w *watcher) checkProgress(ctx context.Context) {
+	now, lostAfter := time.Now(), w.pool.config.LostAfter
+	w.collectCanary(now)
+	var found stall
+	var suspect bool
+	observable := w.isSGLang || w.isHealthy() && w.scrapeMisses == 0
+	w.stalls.updateDrought(func(d *drought) {
+		if d.epoch != w.check.epoch {
+			w.check = progressCheck{epoch: d.epoch}
+		}
+		found = w.check.judge(d, observable, lostAfter, now)
+		suspect = w.check.wantsCanary(d, lostAfter)
+		switch {
+		case w.asleep && suspect:
+			d.evict = evictMovable
+		case found == stallHung && !w.asleep:
+			d.evict = evictBegun
+		default:
+			d.evict = evictNone
+		}
+	})
+	w.updateCondition(func(c *condition, _ time.Time) { c.stall = found })
+	w.planCanary(ctx, suspect, now)
+}
+
+// noteCounters records a change of the engine's counters as progress. During a long prefill only the
+// use of its cache grows.
+func (w *watcher) noteCounters(load engineLoad) {
+	if load.Work != w.work || load.KVUsage != w.kvUsage {
+		w.stalls.markProgress()
+	}
+	w.kvUsage = load.KVUsage
+	w.countsSteps = load.CountsSteps
+}

@@ -1,0 +1,393 @@
+package proxy
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvca/proxy/backend"
+)
+
+// scheduler is an engine whose API server keeps answering while its scheduler stands still.
+type scheduler struct {
+	*virtualEngine
+	stopped  atomic.Bool
+	paused   atomic.Bool  // an operator has stopped it
+	latched  atomic.Bool  // SGLang's last /health has failed
+	tokens   atomic.Int64 // generated so far
+	blocks   atomic.Int64 // of the cache that are in use, in thousandths
+	canaries atomic.Int64
+}
+
+// await waits while the scheduler is stopped, and reports whether the client has stayed.
+func (s *scheduler) await(r *http.Request) bool {
+	io.Copy(io.Discard, r.Body)
+	for s.stopped.Load() && r.Context().Err() == nil {
+		time.Sleep(100 * time.Millisecond)
+	}
+	return r.Context().Err() == nil
+}
+
+// scheduled gives an answer once the scheduler runs.
+func (s *scheduler) scheduled(then http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if s.await(r) {
+			s.tokens.Add(1)
+			then(w, r)
+		}
+	}
+}
+
+func (s *scheduler) pause(on bool) {
+	s.paused.Store(on)
+	s.stopped.Store(on)
+}
+
+func (s *scheduler) asVLLM() {
+	s.route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, "vllm:generation_tokens_total %d\nvllm:kv_cache_usage_perc %de-3\n", s.tokens.Load(), s.blocks.Load())
+	})
+	s.route("/is_paused", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintf(w, `{"is_paused":%t}`, s.paused.Load()) })
+	s.route("/v1/completions", func(w http.ResponseWriter, r *http.Request) {
+		s.canaries.Add(1)
+		s.scheduled(chatAnswer)(w, r)
+	})
+}
+
+func (s *scheduler) asSGLang() {
+	s.route("/v1/models", answers(200, "application/json", `{"data":[{"id":"m","owned_by":"sglang"}]}`))
+	for _, path := range []string{"/v1/loads", "/model_info", "/server_info", "/get_model_info", "/get_server_info"} {
+		s.route(path, http.NotFound)
+	}
+	s.route("/ready", func(w http.ResponseWriter, _ *http.Request) {
+		if s.paused.Load() || s.latched.Load() {
+			w.WriteHeader(503)
+		}
+	})
+	s.route("/health", func(w http.ResponseWriter, _ *http.Request) {
+		s.canaries.Add(1)
+		for i := 0; i < 20 && s.stopped.Load(); i++ {
+			time.Sleep(time.Second)
+		}
+		s.latched.Store(s.stopped.Load())
+		if s.latched.Load() {
+			w.WriteHeader(503)
+		}
+	})
+}
+
+var testableEngines = map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang}
+
+// addScheduler adds the engine "a". kind may be nil for one without metrics.
+func (f *virtualFleet) addScheduler(kind func(*scheduler)) *scheduler {
+	s := &scheduler{virtualEngine: f.start("a", nil)}
+	s.answer(s.scheduled(chatAnswer))
+	if kind != nil {
+		kind(s)
+	}
+	f.register(backend.Config{ID: "a"})
+	time.Sleep(5 * time.Second)
+	s.canaries.Store(0)
+	return s
+}
+
+// wantReason checks the reason of the backend "a" in its status and its metric.
+func (f *virtualFleet) wantReason(want string) {
+	f.Helper()
+	s := f.pool.Get("a").Status()
+	if s.Reason != want || (s.Health == "healthy") != (want == "") || (s.LastError == "") != (want == "") {
+		f.Errorf("%s for the reason %q (%s), want the reason %q", s.Health, s.Reason, s.LastError, want)
+	}
+	if want != "" && f.backendMetric("kvca_backend_problem", want) != 1 {
+		f.Errorf("kvca_backend_problem lacks %s", want)
+	}
+}
+
+// backendMetric is the value of a series of the backend "a" with a reason, 0 if there is none.
+func (f *virtualFleet) backendMetric(name, reason string) (value float64) {
+	families, err := f.registry.Gather()
+	f.must(err)
+	for _, family := range families {
+		for _, m := range family.Metric {
+			if family.GetName() == name && m.Label[0].GetValue() == "a" && m.Label[1].GetValue() == reason {
+				value = m.GetGauge().GetValue() + m.GetCounter().GetValue()
+			}
+		}
+	}
+	return value
+}
+
+func TestRequestLeavesAHungScheduler(t *testing.T) {
+	for engine, kind := range testableEngines {
+		for name, api := range streamAPIs {
+			for _, streamed := range []bool{true, false} {
+				inVirtualFleet(t, fmt.Sprintf("%s/%s/streamed %t", engine, name, streamed), func(f *virtualFleet) {
+					s := f.addScheduler(kind)
+					body, good, want := strings.Replace(api.body("hi"), "true", "false", 1), http.HandlerFunc(chatAnswer), "fine"
+					if streamed {
+						body, good, want = api.body("hi"), api.sends(api.whole(), nil), api.whole()
+						s.answer(api.sends(api.opening, staysSilent))
+					}
+					s.stopped.Store(true)
+					done := f.begin(api.path, body)
+					f.add("b", good)
+					if r := <-done; !r.has(200, want) || r.took > time.Minute || r.took < 45*time.Second {
+						f.Error(r)
+					}
+				})
+			}
+		}
+	}
+}
+
+func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
+	api := streamAPIs["chat"]
+	for engine, kind := range testableEngines {
+		atBothDoors(t, engine, func(f *virtualFleet) {
+			s := f.addScheduler(kind)
+			s.answer(api.sends(api.token, staysSilent))
+			begun := f.begin(api.path, api.body(long(1, 4000)))
+			time.Sleep(time.Second)
+			s.stopped.Store(true)
+			f.add("b", chatAnswer)
+			if r := <-begun; !r.has(200, api.token, "stream_broken", "no progress") || r.took > time.Minute {
+				f.Error(r)
+			}
+			time.Sleep(10 * time.Minute)
+			if r := f.ask(chatPath, chat(long(1, 4000))); r.backend != "b" {
+				f.Errorf("%v, want the other engine's answer", r)
+			}
+			if engine == "vllm" { // SGLang's /ready fails by then
+				f.wantReason("stalled")
+				if c := f.explain("", chat("hi")).Candidates[0]; c.Why != "unhealthy" || c.Reason != "stalled" || !strings.Contains(f.log.String(), "reason=stalled") {
+					f.Errorf("explained as %+v, with the log\n%s", c, f.log)
+				}
+			}
+			s.stopped.Store(false)
+			time.Sleep(6 * time.Second)
+			f.wantReason("")
+			if n := f.pool.Get("a").Status().Generation; n != 0 {
+				f.Errorf("its cache was forgotten %d times", n)
+			}
+		})
+	}
+}
+
+func TestClientsThatGiveUpReachAnotherEngine(t *testing.T) {
+	api := streamAPIs["chat"]
+	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
+		for _, streamed := range []bool{true, false} {
+			atBothDoors(t, fmt.Sprintf("%s/streamed %t", engine, streamed), func(f *virtualFleet) {
+				s := f.addScheduler(kind)
+				f.want(f.ask(chatPath, chat(long(1, 40000))), 200)
+				f.add("b", chatAnswer)
+				s.stopped.Store(true)
+				if streamed {
+					s.answer(api.sends("", staysSilent))
+				}
+				f.http.Timeout = 5 * time.Second
+				began := time.Now()
+				for !f.ask(chatPath, chat(long(1, 40000), "fine", "go on")).has(200, "fine") {
+					if time.Since(began) > time.Minute {
+						f.Fatal("the conversation is not served after a minute")
+					}
+				}
+				if s.served.Load() < 3 {
+					f.Error("the conversation did not keep to its engine at first")
+				}
+				s.stopped.Store(false)
+				time.Sleep(50 * time.Second)
+				f.wantReason("")
+			})
+		}
+	}
+}
+
+func TestUntestableEngineIsLeftAgainAfterOneMoreClient(t *testing.T) {
+	inVirtualFleet(t, "no metrics", func(f *virtualFleet) {
+		s := f.addScheduler(nil)
+		s.stopped.Store(true)
+		patient := f.begin(chatPath, chat("waits"))
+		f.http.Timeout = time.Second
+		for range 60 {
+			f.ask(chatPath, chat("leaves at once"))
+		}
+		f.http.Timeout = 5 * time.Second
+		for _, want := range []string{"", "stalled"} {
+			f.ask(chatPath, chat("gives up"))
+			time.Sleep(3 * time.Second)
+			f.wantReason(want)
+		}
+		time.Sleep(50 * time.Second)
+		f.wantReason("")
+		f.ask(chatPath, chat("gives up"))
+		time.Sleep(3 * time.Second)
+		f.wantReason("stalled")
+		f.add("b", status(500))
+		time.Sleep(10 * time.Second)
+		s.stopped.Store(false)
+		f.want(<-patient, 200, "fine")
+		time.Sleep(time.Second)
+		f.wantReason("")
+	})
+}
+
+func TestLongWorkIsNoStall(t *testing.T) {
+	const work = 11 * time.Minute
+	grows := func(counter func(*scheduler) *atomic.Int64) func(*scheduler) {
+		return func(s *scheduler) {
+			s.stopped.Store(true) // a canary would wait behind the request
+			for range work / (5 * time.Second) {
+				time.Sleep(5 * time.Second)
+				counter(s).Add(1)
+			}
+		}
+	}
+	waits := func(*scheduler) { time.Sleep(work) }
+	for name, c := range map[string]struct {
+		kind, works func(*scheduler)
+		canaries    bool
+	}{
+		"a prefill in chunks":  {(*scheduler).asVLLM, grows(func(s *scheduler) *atomic.Int64 { return &s.blocks }), false},
+		"an unstreamed answer": {(*scheduler).asVLLM, grows(func(s *scheduler) *atomic.Int64 { return &s.tokens }), false},
+		"a slow image":         {(*scheduler).asVLLM, waits, true},
+		"sglang":               {(*scheduler).asSGLang, waits, true},
+		"no metrics":           {nil, waits, false},
+		"metrics that fail": {(*scheduler).asVLLM, func(s *scheduler) {
+			s.route("/metrics", status(500))
+			s.stopped.Store(true)
+			waits(s)
+		}, true},
+		"a key that the gateway lacks": {(*scheduler).asVLLM, func(s *scheduler) {
+			s.route("/v1/completions", status(401))
+			waits(s)
+		}, false},
+	} {
+		atBothDoors(t, name, func(f *virtualFleet) {
+			s := f.addScheduler(c.kind)
+			s.answer(func(w http.ResponseWriter, r *http.Request) {
+				c.works(s)
+				chatAnswer(w, r)
+			})
+			done := f.begin(chatPath, chat("hi"))
+			f.add("b", status(500))
+			f.want(<-done, 200, "fine")
+			if strings.Contains(f.log.String(), "WARN") || (s.canaries.Load() > 0) != c.canaries {
+				f.Errorf("%d canaries, and the log\n%s", s.canaries.Load(), f.log)
+			}
+		})
+	}
+}
+
+func TestStreamThatFlowsIsProgress(t *testing.T) {
+	api := streamAPIs["chat"]
+	atBothDoors(t, "sglang", func(f *virtualFleet) {
+		s := f.addScheduler((*scheduler).asSGLang)
+		s.answer(func(w http.ResponseWriter, r *http.Request) {
+			for range 30 {
+				delayed(5*time.Second, api.sends(api.token, nil))(w, r)
+			}
+			io.WriteString(w, api.ending)
+		})
+		f.want(f.ask(api.path, api.body("hi")), 200, api.ending)
+		if n := s.canaries.Load(); n > 0 {
+			f.Errorf("%d canaries", n)
+		}
+	})
+}
+
+func TestTokenizingIsNoProgress(t *testing.T) {
+	inVirtualFleet(t, "vllm", func(f *virtualFleet) {
+		s := f.addScheduler((*scheduler).asVLLM)
+		s.route("/tokenize", answers(200, "application/json", `{"count":1}`))
+		s.stopped.Store(true)
+		done := f.begin(chatPath, chat("hi"))
+		for range 60 {
+			f.want(f.ask("/tokenize", `{"model":"m","prompt":"x"}`), 200)
+			time.Sleep(time.Second)
+		}
+		f.wantReason("stalled")
+		s.stopped.Store(false)
+		f.want(<-done, 200, "fine")
+	})
+}
+
+// One step of some minutes looks like a hang, wherever the request goes.
+func TestRequestThatStallsEveryEngineIsServed(t *testing.T) {
+	for engines := 1; engines <= 3; engines++ {
+		inVirtualFleet(t, fmt.Sprint(engines, " engines"), func(f *virtualFleet) {
+			var sent atomic.Int64
+			for i := range engines {
+				s := &scheduler{virtualEngine: f.start(fmt.Sprint("e", i), nil)}
+				s.asVLLM()
+				s.answer(func(w http.ResponseWriter, r *http.Request) {
+					sent.Add(1)
+					s.stopped.Store(true)
+					delayed(5*time.Minute, chatAnswer)(w, r)
+				})
+				f.register(backend.Config{ID: s.id})
+			}
+			f.want(f.ask(chatPath, chat("hi")), 200, "fine")
+			if n := int(sent.Load()); n != min(engines, 2) {
+				f.Errorf("sent %d times", n)
+			}
+		})
+	}
+}
+
+func TestPausedEngineKeepsItsRequests(t *testing.T) {
+	api := streamAPIs["chat"]
+	for engine, reason := range map[string]string{"vllm": "paused", "sglang": "not_ready"} {
+		atBothDoors(t, engine, func(f *virtualFleet) {
+			s := f.addScheduler(testableEngines[engine])
+			s.answer(api.sends(api.token, delayed(time.Second, s.scheduled(api.sends(api.ending, nil)))))
+			begun := f.begin(api.path, api.body("begun"))
+			time.Sleep(100 * time.Millisecond)
+			s.pause(true)
+			s.answer(s.scheduled(chatAnswer))
+			waiting := f.begin(chatPath, chat("waiting"))
+			f.add("b", status(500))
+			time.Sleep(9 * time.Second)
+			if n := s.canaries.Load(); n > 0 {
+				f.Errorf("%d canaries in a short pause", n)
+			}
+			time.Sleep(5 * time.Minute)
+			f.wantReason(reason)
+			s.pause(false)
+			f.want(<-begun, 200, api.ending)
+			f.want(<-waiting, 200, "fine")
+			time.Sleep(5 * time.Second)
+			f.wantReason("")
+		})
+	}
+}
+
+func TestSGLangReturnsAfterAnotherClientsFailedHealthCheck(t *testing.T) {
+	inVirtualFleet(t, "latched", func(f *virtualFleet) {
+		s := f.addScheduler((*scheduler).asSGLang)
+		s.latched.Store(true)
+		time.Sleep(10 * time.Second)
+		f.wantReason("not_ready")
+		time.Sleep(10 * time.Second)
+		f.wantReason("")
+	})
+}
+
+func TestRequestLeavesAnEngineThatHasGoneToSleep(t *testing.T) {
+	for name, cards := range map[string]string{"for another backend": `{"id":"m"}`, "for a fallback": `{"id":"small"}`} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			s := f.addScheduler((*scheduler).asVLLM)
+			s.stopped.Store(true)
+			s.route("/metrics", answers(200, "text/plain", asleepMetrics))
+			done := f.begin(chatPath, chat("hi"))
+			f.addListing("b", cards, chatAnswer)
+			if r := <-done; r.backend != "b" || r.took > 20*time.Second || s.canaries.Load() > 0 {
+				f.Errorf("%v, after %d canaries", r, s.canaries.Load())
+			}
+		}, withFallback)
+	}
+}
