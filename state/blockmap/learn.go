@@ -181,6 +181,7 @@ func (m *Map) makeRoom(n int, now uint32, keepFrom *uint32) {
 			m.expired++
 		} else {
 			m.evicted++
+			m.countEviction()
 		}
 		m.remove(i)
 	}

@@ -28,6 +28,8 @@ type Map struct {
 	expiry  expiryHeap
 	clock   uint64 // latest time seen, in ticks
 
+	turnover turnover
+
 	freeInc, firstDead, lastDead uint16
 
 	blocks, locations                       int

@@ -42,3 +42,18 @@ func TestMergeLazilyRefreshesWhatFullMirrorWouldEvict(t *testing.T) {
 	}
 	ensure(t, m)
 }
+
+func TestLazyMergeRefreshesWhenBurstFollowsQuietSpell(t *testing.T) {
+	const burst = 30 * time.Minute
+	m, r := testMap(t, time.Hour), seeded()
+	m.SetMirror(1, 4000)
+	learn(m, 1, random(r, 4000), 0)
+	chain := random(r, 101)
+	learn(m, 1, chain[:100], burst)
+	learn(m, 1, random(r, 2000), burst+time.Second)
+	m.MergeLazily(1, 0, Run{Parent: chain[99], Hashes: chain[100:]}, burst+2*time.Second)
+	learn(m, 1, random(r, 3000), burst+3*time.Second)
+	if got := walk(m, chain, burst+3*time.Second).Matched(1); got != len(chain) {
+		t.Errorf("%d of %d blocks outlast older ones", got, len(chain))
+	}
+}

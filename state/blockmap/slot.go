@@ -109,6 +109,7 @@ func (m *Map) trimToMirror(st *slotState, in *incarnation, limit int) bool {
 	for ; in.count > mirror && limit > 0; limit-- {
 		m.remove(in.oldest)
 		m.mirrorEvicted++
+		m.countEviction()
 	}
 	return in.count > mirror
 }
