@@ -109,7 +109,8 @@ func (bs *blockSync) beginRepair(p *Peer, turn repairTurn) (plan repairPlan, ok 
 		return plan, false
 	}
 	u.abandonRound()
-	if !u.described || turn.awaitsSource && !u.source {
+	awaitsRoster := !u.described && turn.now-u.linkedAt < repairTimeout // a full lane or mailbox can lose it
+	if awaitsRoster || turn.awaitsSource && !u.source {
 		return plan, false
 	}
 	if plan, ok = bs.planRepair(p, turn); ok {

@@ -109,6 +109,7 @@ func (s *deltaSender) endLink() {
 	if len(s.sent) > 0 {
 		s.unsent.add(missedSince(s.sent[0].since))
 	}
+	s.sent = s.sent[:0]
 }
 
 // takeUnsent returns what the peer may not have got, for a repair that sends it.

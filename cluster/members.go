@@ -77,6 +77,7 @@ func (c *Cluster) startLease(p *Peer, l peerLink) {
 			c.services.expire(p)
 		}
 		p.boot = l.Boot()
+		p.out.takeUnsent() // the new process fetches a snapshot
 	}
 	p.leased, p.lastSeen = true, c.cfg.Now()
 }

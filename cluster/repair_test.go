@@ -14,7 +14,7 @@ import (
 	"kvca/state/blockmap"
 )
 
-// newPair returns two nodes of a stepped cluster that have compared their maps.
+// newPair returns a stepped cluster whose nodes have compared their maps, and two of them.
 func newPair(t *testing.T) (c *steppedCluster, source, n *SimNode) {
 	c = newSteppedCluster(t)
 	c.finishRepairs()
@@ -125,6 +125,33 @@ func TestRepairReachesBackToOldestUnacknowledgedDelta(t *testing.T) {
 	c.reconnect(n, source)
 	n.peers.get(source.cfg.Node).repair.followUps = 0
 	c.finishRepairs()
+	if got := n.matched(0, path(1, 10)); got != 10 {
+		t.Errorf("the node has %d of the 10 blocks", got)
+	}
+}
+
+func TestLossOfEarlierProcessDoesNotWidenLaterRepairs(t *testing.T) {
+	_, source, n := newPair(t)
+	source.Locations().Learn(0, 0, path(1, 10), 0)
+	source.Flush()
+	restarted := n.Hello()
+	restarted.Boot++
+	for range 2 {
+		source.Disconnect(n.cfg.Node)
+		source.Connect(restarted)
+	}
+	if unsent := source.peers.get(n.cfg.Node).out.takeUnsent(); unsent.missed {
+		t.Errorf("the next repair would reach back to %v", unsent.missedSince)
+	}
+}
+
+func TestRepairDoesNotWaitForLostRoster(t *testing.T) {
+	c, source, n := newPair(t)
+	source.cfg.Map.Learn(0, 0, path(1, 10), 0)
+	n.peers.get(source.cfg.Node).repair.begin(source.cfg.Boot, 0)
+	c.now = repairTimeout
+	n.blocks.startRepairs(c.now)
+	c.settle()
 	if got := n.matched(0, path(1, 10)); got != 10 {
 		t.Errorf("the node has %d of the 10 blocks", got)
 	}
