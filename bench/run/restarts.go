@@ -36,49 +36,65 @@ func restarts(f *flag.FlagSet) scenario {
 		if *repeats < 1 {
 			return fmt.Errorf("-repeats is %d, want 1 or more", *repeats)
 		}
-		var grown, restarted nodeStarts
+		var all restartsResult
 		for i := range *repeats {
-			g, s, err := r.growAndRestart(ctx, *quiet)
+			one, err := r.growAndRestart(ctx, *quiet)
 			if err != nil {
 				return fmt.Errorf("repeat %d: %w", i+1, err)
 			}
-			r.Printf("%2d  added: %v\n    restarted: %v\n", i+1, g, s)
-			grown = append(grown, g...)
-			restarted = append(restarted, s...)
+			r.Printf("%2d  added: %v\n    restarted: %v\n    in the end: %v\n", i+1, one.added, one.restarted, one.end)
+			all.added = append(all.added, one.added...)
+			all.restarted = append(all.restarted, one.restarted...)
+			all.end.add(one.end)
 		}
 		r.Printf("\n")
-		r.Check(grown.holds(), "%d nodes grow to %d: %v", restartsFrom, restartsTo, grown)
-		r.Check(restarted.holds(), "all are restarted after %v without requests: %v", *quiet, restarted)
+		r.Check(all.added.smallestMap() > 0, "%d nodes grow to %d, and none is ready with an empty map: %v", restartsFrom, restartsTo, all.added)
+		r.Check(all.restarted.smallestMap() > 0, "nor when all are restarted after %v without requests: %v", *quiet, all.restarted)
+		r.Check(all.end.share() >= keptAtLeast, "in the end the nodes %v, promised %.2f", all.end, keptAtLeast)
 		return nil
 	}
 }
 
+// restartsResult is what one or more repeats came to. A node that is short of CPU is ready before it has
+// the oldest prompts, so only the follow-ups in the end are promised.
+type restartsResult struct {
+	added, restarted nodeStarts
+	end              followUpCount // at all nodes, after the last restart
+}
+
 // growAndRestart is one repeat. Each restart begins as soon as the node before has been examined.
-func (r *rig) growAndRestart(ctx context.Context, quiet time.Duration) (grown, restarted nodeStarts, err error) {
+func (r *rig) growAndRestart(ctx context.Context, quiet time.Duration) (res restartsResult, err error) {
 	if err := r.setUpSized(ctx); err != nil {
-		return nil, nil, err
+		return res, err
 	}
 	old, added := r.nodes[:restartsFrom], r.nodes[restartsFrom:]
 	(&testbed.Cluster{Nodes: added}).Close()
 	known, err := r.overfill(ctx, old)
 	if err != nil {
-		return nil, nil, fmt.Errorf("fill the block map: %w", err)
+		return res, fmt.Errorf("fill the block map: %w", err)
 	}
-	if grown, err = known.start(ctx, added); err != nil {
-		return nil, nil, err
+	if res.added, err = known.start(ctx, added); err != nil {
+		return res, err
 	}
 	if err := load.Sleep(ctx, quiet); err != nil {
-		return nil, nil, err
+		return res, err
 	}
 	for i, n := range r.nodes {
 		n.Close()
 		one, err := known.start(ctx, r.nodes[i:i+1])
 		if err != nil {
-			return nil, nil, err
+			return res, err
 		}
-		restarted = append(restarted, one...)
+		res.restarted = append(res.restarted, one...)
 	}
-	return grown, restarted, nil
+	for _, n := range r.nodes {
+		count, err := known.followUp(ctx, n)
+		if err != nil {
+			return res, err
+		}
+		res.end.add(count)
+	}
+	return res, nil
 }
 
 // setUpSized replaces the rig's backends and nodes. The nodes know the size of some of the caches.
@@ -164,24 +180,45 @@ func (k *knownPrompts) startNode(ctx context.Context, n *testbed.Node) (s nodeSt
 		return s, err
 	}
 	s.mapShare = float64(locations) / float64(k.locations)
+	s.followUps, err = k.followUp(ctx, n)
+	return s, err
+}
+
+// followUp asks a node where it would send the follow-ups. One is kept if the node knows its whole
+// prompt, and chooses the backend that has it.
+func (k *knownPrompts) followUp(ctx context.Context, n *testbed.Node) (count followUpCount, err error) {
 	for i, body := range k.followUps {
 		d, err := n.Explain(ctx, body)
 		if err != nil {
-			return s, err
+			return count, err
 		}
-		s.asked++
+		count.asked++
 		if d.MatchedBlocks >= fillBlocks && d.Backend == k.backends[i] {
-			s.kept++
+			count.kept++
 		}
 	}
-	return s, nil
+	return count, nil
+}
+
+type followUpCount struct{ kept, asked int }
+
+func (c *followUpCount) add(other followUpCount) {
+	c.kept += other.kept
+	c.asked += other.asked
+}
+
+func (c followUpCount) share() float64 { return float64(c.kept) / float64(max(c.asked, 1)) }
+
+// String is the count for the report.
+func (c followUpCount) String() string {
+	return fmt.Sprintf("kept %d of %d follow-ups (%.3f)", c.kept, c.asked, c.share())
 }
 
 // nodeStart is what one node knew when it became ready.
 type nodeStart struct {
-	took        time.Duration
-	mapShare    float64 // its locations over those of the first nodes
-	kept, asked int     // follow-ups
+	took      time.Duration
+	mapShare  float64 // its locations over those of the first nodes
+	followUps followUpCount
 }
 
 // nodeStarts are the starts of several nodes, at least one.
@@ -191,24 +228,13 @@ func (all nodeStarts) smallestMap() float64 {
 	return slices.MinFunc(all, func(a, b nodeStart) int { return cmp.Compare(a.mapShare, b.mapShare) }).mapShare
 }
 
-func (all nodeStarts) followUps() (kept, asked int) {
-	for _, s := range all {
-		kept += s.kept
-		asked += s.asked
-	}
-	return kept, asked
-}
-
-// holds reports whether no node was ready with an empty map, and enough follow-ups were kept.
-func (all nodeStarts) holds() bool {
-	kept, asked := all.followUps()
-	return all.smallestMap() > 0 && asked > 0 && float64(kept) >= keptAtLeast*float64(asked)
-}
-
 // String sums the starts up for the report.
 func (all nodeStarts) String() string {
-	slowest := slices.MaxFunc(all, func(a, b nodeStart) int { return cmp.Compare(a.took, b.took) })
-	kept, asked := all.followUps()
-	return fmt.Sprintf("%d nodes were ready within %s s, with at least %.3f of the map, and kept %d of %d follow-ups (%.3f)",
-		len(all), secs(slowest.took), all.smallestMap(), kept, asked, float64(kept)/float64(asked))
+	var slowest time.Duration
+	var count followUpCount
+	for _, s := range all {
+		slowest = max(slowest, s.took)
+		count.add(s.followUps)
+	}
+	return fmt.Sprintf("%d nodes were ready within %s s, with at least %.3f of the map, and at once %v", len(all), secs(slowest), all.smallestMap(), count)
 }
