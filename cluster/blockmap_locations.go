@@ -30,6 +30,7 @@ type blockSync struct {
 	digest    *blockmap.Digest
 	repairDue time.Duration
 	rounds    uint64
+	draws     uint64 // of a peer for a routine repair
 }
 
 // Locations is the block map with replication: its changes go to all peers.

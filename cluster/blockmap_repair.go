@@ -40,6 +40,9 @@ const (
 	// fullShare is the fill level of the block map from which it counts as full. Full maps always differ
 	// in their oldest locations, which are spread over most buckets.
 	fullShare = 0.9
+	// A full map takes only one in fullRepairEvery routine repairs, since its digest costs the most: about
+	// 30 ms at each end for the default size.
+	fullRepairEvery = 6
 )
 
 // repairState is the state of this node's repairs from one peer.

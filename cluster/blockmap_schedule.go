@@ -50,8 +50,8 @@ type repairTurn struct {
 // startRepairs begins the comparisons that are due.
 func (bs *blockSync) startRepairs(now time.Duration) {
 	peers := bs.linkedPeers()
-	routine := bs.drawRoutinePeer(peers, now)
 	turn := repairTurn{now: now, full: bs.isFull(), awaitsSource: bs.readiness.awaitsSource()}
+	routine := bs.drawRoutinePeer(peers, turn)
 	turn.busy = slices.ContainsFunc(peers, func(p *Peer) bool { return p.repair.isTransferring(now) })
 	slices.SortStableFunc(peers, func(a, b *Peer) int { return cmp.Compare(a.sourceCost(), b.sourceCost()) })
 	var digestIsWhole, digestHasHorizons bool
@@ -72,17 +72,22 @@ func (bs *blockSync) startRepairs(now time.Duration) {
 	bs.finishNewBackends()
 }
 
-// drawRoutinePeer returns a random peer about every repairEvery, and nil otherwise.
-func (bs *blockSync) drawRoutinePeer(peers []*Peer, now time.Duration) *Peer {
-	if now < bs.repairDue {
+// drawRoutinePeer returns a random peer about every repairEvery, more rarely if the map is full, and nil
+// otherwise.
+func (bs *blockSync) drawRoutinePeer(peers []*Peer, turn repairTurn) *Peer {
+	if turn.now < bs.repairDue {
 		return nil
 	}
-	bs.repairDue = now + repairEvery/2 + time.Duration(bs.cfg.Rand()%uint64(repairEvery))
+	bs.repairDue = turn.now + repairEvery/2 + time.Duration(bs.cfg.Rand()%uint64(repairEvery))
 	if len(peers) == 0 {
 		return nil
 	}
 	p := peers[bs.cfg.Rand()%uint64(len(peers))]
 	bs.loads.resendLoads(p) // this also repairs lost updates of loads
+	bs.draws++
+	if turn.full && bs.draws%fullRepairEvery != 0 {
+		return nil
+	}
 	return p
 }
 

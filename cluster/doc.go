@@ -54,7 +54,8 @@
 //	a new backend           all locations of that backend
 //	a gap, a further link   the locations used since the loss began
 //	the end of a snapshot   the locations used since it began
-//	routine                 16,384 locations, from a random peer about every ten seconds
+//	routine                 16,384 locations, from a random peer about every ten seconds, or
+//	                        every minute if the map is full
 //
 // A limited repair that finds a quarter missing is followed by a snapshot. blockmap_schedule.go sees
 // to it that a map is fetched only once. A new node is ready once it has the snapshot of a source,

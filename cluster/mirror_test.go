@@ -105,8 +105,13 @@ func TestFullMapsGetTheRecentBlocks(t *testing.T) {
 		w.net.Partition([]string{first.name}, []string{second.name})
 		time.Sleep(2 * lease)
 		learnsAfter(200, w.net.Heal)
+		before := valueOf(first.c.metrics.comparisons)
+		time.Sleep(2 * fullRepairEvery * repairEvery)
+		if n := valueOf(first.c.metrics.comparisons) - before; n > 6 {
+			t.Errorf("%v comparisons of full maps in two minutes, although no update was lost", n)
+		}
 		first.m.Learn(first.fleet.slot(backendID(0)), 0, path(300, 100), first.c.cfg.Now()) // no delta tells of it
-		w.eventually("a routine repair", 2*repairEvery, func() string {
+		w.eventually("a routine repair", fullRepairEvery*repairEvery*3/2, func() string {
 			if got := second.matched(0, path(300, 100)); got != 100 {
 				return fmt.Sprintf("%d of 100 blocks arrived", got)
 			}
