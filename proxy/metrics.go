@@ -40,7 +40,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		firstByte: f.HistogramVec("kvca_time_to_first_byte_seconds", "Time from a request's headers to the first byte of the backend's answer.", observe.SecondsBuckets(), "endpoint"),
 		duration:  f.HistogramVec("kvca_request_duration_seconds", "Time from a request's headers to the end of its answer.", observe.SecondsBuckets(), "endpoint"),
 		gatewayTime: f.Histogram("kvca_gateway_seconds", "Time that a request spends in the gateway itself, from hashing its body to having a backend connection.",
-			prometheus.ExponentialBuckets(5e-6, 2, 14)),
+			prometheus.ExponentialBuckets(5e-6, 2, 18)),
 		prompt:        f.CounterVec("kvca_usage_prompt_tokens_total", "Prompt tokens, as engines reported them.", "model"),
 		cached:        f.CounterVec("kvca_usage_cached_tokens_total", "Prompt tokens served from the cache, as engines reported them.", "model"),
 		completion:    f.CounterVec("kvca_usage_completion_tokens_total", "Generated tokens, as engines reported them.", "model"),
