@@ -69,6 +69,8 @@ func (c *Cluster) registerState(reg prometheus.Registerer) {
 	node := collect.One(func() *Cluster { return c })
 	node.Gauge("kvca_cluster_ready", "1 once the initial sync with peers has finished or timed out.",
 		func(c *Cluster) float64 { return collect.Bool(c.Ready()) })
+	node.Gauge("kvca_cluster_lacks_backends", "1 while a new node is not ready because it lacks the backends that its peers have.",
+		func(c *Cluster) float64 { return collect.Bool(c.readiness.lacksBackends.Load()) })
 	node.Gauge("kvca_cluster_owned_backends", "Backends that this node owns.",
 		func(c *Cluster) float64 { return float64(c.owners.countOwned()) })
 	peers := collect.Rows(c.peers.all, func(p *Peer) []string { return []string{p.name} }, "peer")

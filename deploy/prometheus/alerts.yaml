@@ -33,13 +33,14 @@ groups:
           meaning: "More than 2 % of requests get a 5xx status, after all retries."
           action: "Check `code` in the access log. backend_* and stream_broken point to the engines, so read their logs. no_backend means that the fleet is down. gateway_busy means too little memory for bodies or too few connections."
       - alert: KVCANoBackendOfModel
+        # If all backends are down, one is tried anyway, so the client gets 502.
         expr: |
-          sum by (job, model) (rate(kvca_requests_total{code="503",model!=""}[5m]))
+          sum by (job, model) (rate(kvca_requests_total{code=~"502|503",model!=""}[5m]))
             / sum by (job, model) (rate(kvca_requests_total{model!=""}[5m])) > 0.05
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of requests for {{ $labels.model }} get 503"
+          summary: "{{ $value | humanizePercentage }} of requests for {{ $labels.model }} get 502 or 503"
           meaning: "No backend of the model can take requests, or the gateway has no room for them."
           action: "Run `kvca status`. If no backend of the model is healthy, start or undrain one. If all are healthy and KVCAQueueShed also fires, the fleet is too small."
       - alert: KVCAAllBackendsDown
@@ -130,13 +131,13 @@ groups:
           meaning: "A node sees fewer live members than there are: the network is partitioned, or peers reject the node. It stays ready and serves alone, counting only its own load."
           action: "kvca_cluster_members on each node shows the groups. If kvca_cluster_refused_total grows, the secret, hash key, block size or cluster name differs: see `node refused` in the log. Otherwise check the gossip port (TCP and UDP) and --join. The cluster heals once the nodes reach each other."
       - alert: KVCANotReady
-        expr: kvca_cluster_ready == 0
+        expr: kvca_cluster_lacks_backends == 1 or kvca_cluster_ready == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has not synced with its peers"
-          meaning: "The node still lacks the block map of its peers, so /readyz is 503."
-          action: "Check kvca_link_up and the LINK column of `kvca status`. The nodes must reach each other's --link port."
+          summary: "{{ $labels.instance }} has started and does not become ready"
+          meaning: "The node lacks the backends that its peers have, or can reach none of them, so /readyz is 503. A rollout stops here."
+          action: "The log and `not_ready` in /cluster/status say what it lacks. Check its --backend and --discover settings, and its route to the engines."
       - alert: KVCALinkDown
         expr: kvca_link_up == 0
         for: 5m

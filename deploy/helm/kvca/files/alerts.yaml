@@ -46,9 +46,9 @@ groups:
       meaning: No backend of the model can take requests, or the gateway has no room
         for them.
       summary: '{{ $value | humanizePercentage }} of requests for {{ $labels.model
-        }} get 503'
+        }} get 502 or 503'
     expr: |
-      sum by (job, model) (rate(kvca_requests_total{code="503",model!=""}[5m]))
+      sum by (job, model) (rate(kvca_requests_total{code=~"502|503",model!=""}[5m]))
         / sum by (job, model) (rate(kvca_requests_total{model!=""}[5m])) > 0.05
     for: 2m
     labels:
@@ -180,11 +180,12 @@ groups:
       severity: critical
   - alert: KVCANotReady
     annotations:
-      action: Check kvca_link_up and the LINK column of `kvca status`. The nodes must
-        reach each other's --link port.
-      meaning: The node still lacks the block map of its peers, so /readyz is 503.
-      summary: '{{ $labels.instance }} has not synced with its peers'
-    expr: kvca_cluster_ready == 0
+      action: The log and `not_ready` in /cluster/status say what it lacks. Check
+        its --backend and --discover settings, and its route to the engines.
+      meaning: The node lacks the backends that its peers have, or can reach none
+        of them, so /readyz is 503. A rollout stops here.
+      summary: '{{ $labels.instance }} has started and does not become ready'
+    expr: kvca_cluster_lacks_backends == 1 or kvca_cluster_ready == 0
     for: 2m
     labels:
       severity: warning

@@ -1,0 +1,199 @@
+//go:build !race
+
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest"
+)
+
+const alertsFile = "../../deploy/prometheus/alerts.yaml"
+
+// untestedAlerts are those whose state a test can't bring a node into. Their rule tests use made-up
+// series.
+var untestedAlerts = map[string]string{
+	"KVCAPanics":     "it takes a bug",
+	"KVCANamesFail":  "it takes a failing name server in the host's resolv.conf",
+	"KVCADivergence": "the repair that finds a difference ends it, unless updates keep getting lost",
+}
+
+// alertState is a state of real nodes, and the alerts that it must fire.
+type alertState struct {
+	name  string
+	fires []string
+	// once says that the fault happens once. Otherwise it is taken to repeat every minute.
+	once bool
+	// enter starts nodes, calls watch while they are still well, and brings them into the state.
+	enter func(t *testing.T, watch func(...*running))
+}
+
+func TestEveryAlertHasAStateOrAReason(t *testing.T) {
+	tested := slices.Collect(maps.Keys(untestedAlerts))
+	for _, s := range alertStates {
+		tested = append(tested, s.fires...)
+	}
+	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(readRules(t), -1) {
+		if !slices.Contains(tested, m[1]) {
+			t.Errorf("no state fires %s: add one to alertStates", m[1])
+		}
+	}
+}
+
+// Two scrapes of real nodes are drawn out to an hour, on which Prometheus evaluates the shipped rules.
+// The race detector would only make that slow, hence the build constraint.
+func TestAlertsFireOnMetricsOfRealNodes(t *testing.T) {
+	promtool, err := exec.LookPath("promtool")
+	if err != nil {
+		t.Skip("promtool is not installed (Debian's package prometheus has it)")
+	}
+	var states sync.WaitGroup // some take seconds of waiting, so all run at once
+	for _, s := range alertStates {
+		states.Go(func() { t.Run(s.name, func(t *testing.T) { s.check(t, promtool) }) })
+	}
+	states.Wait()
+}
+
+func (s *alertState) check(t *testing.T, promtool string) {
+	var nodes []*running
+	var before []samples
+	s.enter(t, func(watched ...*running) {
+		nodes = watched
+		for _, n := range nodes {
+			before = append(before, n.scrape(t))
+		}
+	})
+	var series []map[string]string
+	for i, n := range nodes {
+		series = append(series, s.drawOut(t, fmt.Sprint("node-", i), before[i], n.scrape(t))...)
+	}
+	promtoolTurn.Lock()
+	defer promtoolTurn.Unlock()
+	if out, err := exec.CommandContext(t.Context(), promtool, "test", "rules", s.writeRuleTest(t, series)).CombinedOutput(); err != nil {
+		t.Errorf("promtool: %v\n%s\nseries: %v", err, out, series)
+	}
+}
+
+// promtoolTurn leaves CPU to the nodes of the other states.
+var promtoolTurn sync.Mutex
+
+func readRules(t *testing.T) string {
+	t.Helper()
+	text, err := os.ReadFile(alertsFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// samples are values by series, such as kvca_link_up{peer="gw-1"}.
+type samples map[string]float64
+
+// scrape returns a node's metrics and up, as Prometheus records them.
+func (r *running) scrape(t *testing.T) samples {
+	t.Helper()
+	text, err := adminClient{base: r.AdminURL()}.call(t.Context(), http.MethodGet, "/metrics", nil)
+	if err != nil {
+		return samples{"up": 0}
+	}
+	all := samples{"up": 1}
+	for line := range strings.Lines(string(text)) {
+		if at := strings.LastIndexByte(line, ' '); strings.HasPrefix(line, "kvca_") {
+			if all[line[:at]], err = strconv.ParseFloat(strings.TrimSpace(line[at:]), 64); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	return all
+}
+
+// repeatUntil calls act until a series that begins with prefix is above 0.
+func (r *running) repeatUntil(t *testing.T, prefix string, act func()) {
+	t.Helper()
+	r.eventually(t, "counting "+prefix, func() bool {
+		act()
+		for series, value := range r.scrape(t) {
+			if value > 0 && strings.HasPrefix(series, prefix) {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// drawOut returns promtool's input for the series that the rules name: ten minutes of the first scrape,
+// and then an hour in the state.
+func (s *alertState) drawOut(t *testing.T, instance string, before, after samples) (input []map[string]string) {
+	rules, all := readRules(t), maps.Clone(before)
+	maps.Copy(all, after)
+	for series := range all {
+		name, labels, _ := strings.Cut(strings.TrimSuffix(series, "}"), "{")
+		if !strings.Contains(rules, name) {
+			continue
+		}
+		offset := 0.0
+		if name == "kvca_tls_certificate_expiry_seconds" {
+			offset = float64(time.Now().Unix()) // promtool's clock begins at 0
+		}
+		first, rest := "_x10", "stale"
+		if value, ok := before[series]; ok {
+			first = fmt.Sprintf("%fx9", value-offset)
+		}
+		if value, ok := after[series]; ok {
+			growth := 0.0
+			if !s.once && (strings.HasSuffix(name, "_total") || strings.HasSuffix(name, "_bucket")) {
+				growth = value - before[series]
+			}
+			rest = fmt.Sprintf("%f+%fx60", value-offset, growth)
+		}
+		input = append(input, map[string]string{
+			"series": fmt.Sprintf(`%s{job="kvca",instance=%q,%s}`, name, instance, labels), "values": first + " " + rest,
+		})
+	}
+	return input
+}
+
+// writeRuleTest writes a file for promtool that expects the state's alerts, or none at all if it has none.
+func (s *alertState) writeRuleTest(t *testing.T, series []map[string]string) (file string) {
+	rules, err := filepath.Abs(alertsFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	at, selector := "65m", `alertstate="firing"`
+	if s.once {
+		at = "15m"
+	}
+	expected := []map[string]any{}
+	for _, name := range s.fires {
+		expected = append(expected, map[string]any{"labels": fmt.Sprintf("{alertname=%q}", name), "value": 1})
+	}
+	if len(s.fires) > 0 {
+		selector += fmt.Sprintf(",alertname=~%q", strings.Join(s.fires, "|"))
+	} else {
+		selector += `,alertname!="KVCAGatewaySlow"` // that would measure the machine
+	}
+	text, err := json.Marshal(map[string]any{
+		"rule_files": []string{rules},
+		"tests": []map[string]any{{
+			"interval": "1m", "input_series": series,
+			"promql_expr_test": []map[string]any{{"expr": "group by (alertname) (ALERTS{" + selector + "})", "eval_time": at, "exp_samples": expected}},
+		}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return simtest.WriteFile(t, "rules_test.yaml", string(text))
+}
