@@ -144,6 +144,25 @@ func TestAnswerThatIsNotStreamedAsAskedTeachesNoPrefillSpeed(t *testing.T) {
 	}, with(func(c *rigConfig) { c.StreamKeepalive = 0 }))
 }
 
+func TestEnginesOwnTimingsTeachThePrefillSpeed(t *testing.T) {
+	const timings = `{"choices":[],"usage":{"prompt_tokens":10000,"completion_tokens":1},"timings":{"cache_n":0,"prompt_n":10000,"prompt_ms":2000}}`
+	for name, c := range map[string]struct{ path, body, answer string }{
+		"llama.cpp": {chatPath, chat(long(1, 40_000)), timings},
+		"Ollama": {
+			"/api/generate", `{"model":"m","stream":false,"prompt":"` + long(1, 40_000) + `"}`,
+			`{"done":true,"prompt_eval_count":10000,"prompt_eval_duration":2000000000,"eval_count":1}`,
+		},
+	} {
+		inBothDoors(t, name, func(f *virtualFleet) {
+			f.add("a", delayed(time.Minute, answersJSON(c.answer)))
+			f.want(f.ask(c.path, c.body), 200)
+			if speed := f.prefillSpeed("a"); speed.From != router.FromTraffic || speed.Value < 4500 || speed.Value > 5500 {
+				f.Errorf("learned %+v, want about 5,000 tokens a second", speed)
+			}
+		}, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.SlowStart = -1 })
+	}
+}
+
 const roleChunk = `data: {"choices":[{"index":0,"delta":{"role":"assistant","content":""},"finish_reason":null}]}` + "\n\n"
 
 func TestChunkWithOnlyTheRoleIsSentAtOnceAndIsNoOutput(t *testing.T) {

@@ -93,6 +93,37 @@ func TestAnswersCorrectTheCacheSize(t *testing.T) {
 	}
 }
 
+func TestLearnedCacheSizeEndsWithANewSetup(t *testing.T) {
+	const gpu, learned = 4000, 40_000
+	for told, want := range map[int]int{gpu: learned, 2 * gpu: 2 * gpu} {
+		g := newRig(t, 1, nil)
+		g.describeAll(Capacity{Tokens: Count(gpu, FromEngine), GPUTokens: gpu})
+		g.SetLearnedCache(g.members[0].Slot, learned)
+		g.describeAll(Capacity{Tokens: Count(told, FromEngine), GPUTokens: told})
+		if got := g.Capacity(g.members[0], "m").Tokens; got.Value != want {
+			t.Errorf("after the engine reported %d tokens: %v, want %d", told, got, want)
+		}
+	}
+}
+
+func TestRequestThatSkipsTheCacheTeachesNoSize(t *testing.T) {
+	const gpu = 4000
+	for _, skips := range []bool{false, true} {
+		g := newRig(t, 1, nil)
+		g.describeAll(Capacity{Kind: Sourced[CacheKind]{CacheTiers, FromEngine}, Tokens: Count(gpu, FromEngine), GPUTokens: gpu})
+		for user := range 12 {
+			c := newChat(user, text(user, 4000))
+			g.answer(c.next(), -1)
+			followUp := c.next()
+			followUp.SkipsCache = skips
+			g.answer(followUp, 16)
+		}
+		if got := g.Capacity(g.members[0], "m").Tokens; (got.From == FromDefault) != skips {
+			t.Errorf("after misses of requests that skip the cache (%t): %v", skips, got)
+		}
+	}
+}
+
 func TestSlotsComeFromTheBestOrigin(t *testing.T) {
 	for _, c := range []struct {
 		described        Sourced[int]

@@ -19,3 +19,25 @@ func TestRequestWithoutWorkNeitherPaysForNorCountsAsALoad(t *testing.T) {
 		t.Error("the model counts as loaded")
 	}
 }
+
+func TestLoadSpendsTheTimeThatRequestsHaveLost(t *testing.T) {
+	g := newRig(t, 3, nil)
+	empty := slotCache(1)
+	empty.Loaded = Sourced[[]string]{nil, FromEngine}
+	g.describeAll(empty)
+	g.members[0].Describe(slotCache(1))
+	g.members[0].SetBypass(2)
+	loaded := "a"
+	for user := 0; loaded == "a" && user < 10; user++ {
+		loaded = g.serve(newChat(user, "system").next())
+	}
+	d, err := g.Explain(newChat(99, "system").next(), g.members)
+	if err != nil || loaded == "a" {
+		t.Fatalf("no second server has loaded the model: %v", err)
+	}
+	for _, c := range d.Candidates {
+		if whole := defaultLoadSeconds * defaultPrefillRate; c.Backend != "a" && c.Backend != loaded && float64(c.Cost) < whole {
+			t.Errorf("the third server costs %v, want at least a whole load, %v", c.Cost, whole)
+		}
+	}
+}

@@ -117,6 +117,26 @@ func TestSharedContextIsNotOverfilled(t *testing.T) {
 	}
 }
 
+func TestEndedRequestLeavesTheSharedContext(t *testing.T) {
+	g := newRig(t, 2, nil)
+	capacity := slotCache(4)
+	capacity.SharedContext = Count(8192, FromDefault)
+	g.describeAll(capacity)
+	c := newChat(1, text(0, 4000))
+	home := g.answer(c.next(), -1)
+	ended := request(cbr.Bootstrap, text(8, 30_000))
+	ended.Pin = home
+	g.serve(ended)
+	other := request(cbr.Bootstrap, text(9, 10_000))
+	other.Pin = home
+	running := g.route(other)
+	defer running.Close()
+	running.Begin()
+	if g.answer(c.next(), -1) != home {
+		t.Error("the conversation left a context that has room for it")
+	}
+}
+
 func TestModelIsLoadedOnlyWhenThatPaysOff(t *testing.T) {
 	for name, c := range map[string]struct {
 		loaded     []string
