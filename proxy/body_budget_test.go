@@ -3,6 +3,7 @@ package proxy
 import (
 	"bytes"
 	"context"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"runtime"
@@ -109,6 +110,24 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 				r.Steering.Strip = []string{"stripped"}
 			}
 		}))
+	}
+}
+
+// The failed attempt may still be sending the body when it is prepared for a fallback model.
+func TestFallbackModelLeavesTheBodyOfTheFailedAttemptIntact(t *testing.T) {
+	const sent = `{"model":"m","prompt":"hi"}`
+	body := requestBody{budget: &bodyBudget{limit: 1 << 20}}
+	if err := body.grow(int64(len(sent))); err != nil {
+		t.Fatal(err)
+	}
+	*body.buf = append(*body.buf, sent...)
+	body.data = *body.buf
+	sending := body.data
+	for _, fallback := range []string{`"a longer name"`, `"x"`} {
+		err := errors.Join(body.restoreModel(), body.replaceModel([2]int{9, 12}, []byte(fallback)))
+		if want := strings.Replace(sent, `"m"`, fallback, 1); err != nil || string(body.data) != want || string(sending) != sent {
+			t.Errorf("the next attempt sends %q and the failed one %q: %v", body.data, sending, err)
+		}
 	}
 }
 

@@ -110,16 +110,19 @@ func TestRequestThatSkipsTheCacheTeachesNoSize(t *testing.T) {
 	const gpu = 4000
 	for _, skips := range []bool{false, true} {
 		g := newRig(t, 1, nil)
-		g.describeAll(Capacity{Kind: Sourced[CacheKind]{CacheTiers, FromEngine}, Tokens: Count(gpu, FromEngine), GPUTokens: gpu})
-		for user := range 12 {
-			c := newChat(user, text(user, 4000))
-			g.answer(c.next(), -1)
+		g.describeAll(Capacity{Tokens: Count(gpu, FromEngine), GPUTokens: gpu})
+		var chats []*chat
+		for user := range 12 { // more than the mirror holds
+			chats = append(chats, newChat(user, text(user, 4000)))
+			g.answer(chats[user].next(), -1)
+		}
+		for _, c := range chats {
 			followUp := c.next()
 			followUp.SkipsCache = skips
-			g.answer(followUp, 16)
+			g.answer(followUp, (followUp.Bytes-2000)/4)
 		}
-		if got := g.Capacity(g.members[0], "m").Tokens; (got.From == FromDefault) != skips {
-			t.Errorf("after misses of requests that skip the cache (%t): %v", skips, got)
+		if got := g.Capacity(g.members[0], "m").Tokens; (got.Value == gpu) != skips {
+			t.Errorf("after unexpected hits of requests that skip the cache (%t): %v", skips, got)
 		}
 	}
 }
