@@ -561,7 +561,7 @@ components:
       description: Some requests go to other backends, although this one is in service.
       required: [reason, detail]
       properties:
-        reason: { type: string, description: "client_failures, queue_full, key_refused, missing_path or short_context." }
+        reason: { type: string, description: "client_failures, queue_full, key_refused, missing_path, short_context or skipped." }
         detail: { type: string, description: Which requests were the latest to be affected. }
     Explanation:
       type: object

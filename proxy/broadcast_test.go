@@ -32,9 +32,8 @@ func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
 		inBothDoors(t, name, func(f *virtualFleet) {
 			f.openOperatorPorts()
 			own := f.add("a", chatAnswer)
-			operator := &http.Client{Transport: &http.Transport{DialContext: f.dialFrom("client"), DisableKeepAlives: true}}
-			client := f.http
-			f.http = operator
+			client := f.http // which reaches only the data plane, if there is one
+			f.http = &http.Client{Transport: &http.Transport{DialContext: f.dialFrom("client"), DisableKeepAlives: true}}
 			f.want(f.request("POST", "http://admin"+c.target, "{}"), c.status, c.word)
 			f.http = client
 			if r := f.ask(c.target, "{}"); r.status != c.status || strings.Contains(r.text, "far") || strings.Contains(r.text, "gw-2") {

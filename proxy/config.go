@@ -53,8 +53,8 @@ type Fixed struct {
 	// Key is the chain's hash key. It is secret: with it a client could probe which prompts others
 	// have sent.
 	Key chain.Key
-	// BodyBudget bounds the bytes of all bodies in flight, each held until its answer has begun or
-	// failed for good. Beyond it requests get 503. Default 1 GiB.
+	// BodyBudget bounds the bytes of all bodies in flight and of their copies. A body is held until its
+	// answer has begun or failed for good. Beyond it requests get 503. Default 1 GiB.
 	BodyBudget int64
 }
 
@@ -115,7 +115,7 @@ type Config struct {
 	// SocketIdle is how long a WebSocket may be quiet. Too short cuts users who pause, too long
 	// keeps clients whose network is gone. Default 10 min.
 	SocketIdle time.Duration
-	// Paths are further engine paths that are passed through.
+	// Paths are further engine paths that are passed through: see CheckPath.
 	Paths []string
 	// PathPrefixes may stand before any path of the client API, and are not sent to backends:
 	// /llm serves /llm/v1/models. A last segment * stands for any one name.

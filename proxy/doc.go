@@ -45,7 +45,7 @@
 // # Bounds
 //
 //   - Headers: 64 KiB, 10 s from the first byte; 1,000 streams on an HTTP/2 connection.
-//   - Bodies: MaxBodyBytes each, BodyBudget together; pauses of UploadIdle, UploadLimit in all.
+//   - Bodies: MaxBodyBytes each, BodyBudget together with their copies; pauses of UploadIdle, UploadLimit in all.
 //   - Held back before a stream's first output: 1 MiB.
 //   - Kept of a passing answer: a line of 256 KiB, 2 KiB of its usage, or its last 16 KiB.
 //   - Each read from a backend after the first output: StreamIdle. Before it: see backend.ErrLost.

@@ -23,6 +23,7 @@ func (x *pick) awaitResponse(ctx context.Context, offered []*backend.Backend) (o
 	var served string
 	if o.Response, served, o.Err = x.plane.AwaitResponse(wait); o.Err == nil {
 		if served != "" && served != b.PlainAddress() {
+			b.ReportSkipped(x.routing.credentialScope())
 			b = x.moveTicket(ctx, b, served)
 		}
 		watch := b.Delegate(ctx) // ends with the body

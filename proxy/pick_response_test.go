@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -91,7 +92,28 @@ func TestPickerBelievesTheEndpointThatServed(t *testing.T) {
 	}
 }
 
-func TestAnswerOfAnUnknownEndpointTeachesNothing(t *testing.T) {
+func TestBackendThatTheDataPlaneSkipsIsPickedRarely(t *testing.T) {
+	behindDataPlane(t, "it lacks the pod", func(f *virtualFleet, plane *dataPlane) {
+		api := streamAPIs["chat"]
+		for _, id := range []string{"new", "a", "b", "c"} {
+			f.add(id, api.sends(api.token, delayed(time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, api.ending) })))
+		}
+		var skips atomic.Int64
+		plane.sendTo = func(picked []string) []string {
+			if picked[0] != f.pool.Get("new").PlainAddress() {
+				return picked
+			}
+			skips.Add(1)
+			return []string{f.pool.Get("a").PlainAddress()}
+		}
+		failed := f.flood(100, 20*time.Millisecond, "", func(i int) <-chan reply { return f.begin(chatPath, api.body(long(i, 2000))) })
+		if failed > 0 || skips.Load() > 20 || !strings.Contains(f.log.String(), "backend=new reason=skipped") {
+			f.Errorf("%d failed, and %d of 100 were picked for it: %s", failed, skips.Load(), f.log)
+		}
+	})
+}
+
+func TestAnswerOfAnUnknownEndpointIsNotThePickedBackends(t *testing.T) {
 	api := streamAPIs["chat"]
 	for name, answer := range map[string]http.HandlerFunc{
 		"success":       chatAnswer,
@@ -109,14 +131,16 @@ func TestAnswerOfAnUnknownEndpointTeachesNothing(t *testing.T) {
 				f.ask(chatPath, api.body(long(i, 2000)))
 			}
 			served := f.pool.Get("a").HasServed() || f.pool.Get("b").HasServed()
-			if blocks := f.blocks.Stats().Locations; stranger.served.Load() != 30 || blocks > 0 || served || f.breakerOpened() || f.pool.MayHaveAvoided() {
-				f.Errorf("%d locations, a success: %t, backends avoided: %t; %s", blocks, served, f.pool.MayHaveAvoided(), f.log)
+			log := f.log.String()
+			blamed := f.breakerOpened() || strings.Contains(log, "reason=queue_full") || strings.Contains(log, "reason=key_refused")
+			if blocks := f.blocks.Stats().Locations; stranger.served.Load() != 30 || blocks > 0 || served || blamed {
+				f.Errorf("%d locations, a success: %t; %s", blocks, served, log)
 			}
 		})
 	}
 }
 
-// The texts are those of Envoy 1.38. The engine's place stands in for Envoy's router.
+// The engines send Envoy's texts in its place.
 func TestDataPlanesOwnAnswersBlameOnlyLostEngines(t *testing.T) {
 	const lost = "upstream connect error or disconnect/reset before headers. reset reason: "
 	behindOwnEnvoy := func(w http.ResponseWriter, r *http.Request) {

@@ -14,10 +14,11 @@ const (
 	avoidKeyRefused
 	avoidMissingPath
 	avoidShortContext
+	avoidSkipped
 	avoidReasons
 )
 
-var avoidReasonNames = [avoidReasons]string{"client_failures", "queue_full", "key_refused", "missing_path", "short_context"}
+var avoidReasonNames = [avoidReasons]string{"client_failures", "queue_full", "key_refused", "missing_path", "short_context", "skipped"}
 
 // String is the name used in status, logs and metrics.
 func (r avoidReason) String() string { return avoidReasonNames[r] }
@@ -44,6 +45,8 @@ func (r avoidReason) describe(s Scope) string {
 		return fmt.Sprintf("its queue is full for requests to %s: add engines, or set --max-active", s.Path)
 	case avoidKeyRefused:
 		return fmt.Sprintf("it refuses the credentials of some requests to %s", s.Path)
+	case avoidSkipped:
+		return fmt.Sprintf("the data plane sends requests to %s elsewhere: it lacks this endpoint, or retries after its failures", s.Path)
 	case avoidMissingPath:
 		return fmt.Sprintf("it has no path %s", s.Path)
 	}
@@ -52,7 +55,7 @@ func (r avoidReason) describe(s Scope) string {
 
 // Avoidance says that some requests go to other backends, although this one is in service.
 type Avoidance struct {
-	// Reason is client_failures, queue_full, key_refused, missing_path or short_context.
+	// Reason is client_failures, queue_full, key_refused, missing_path, short_context or skipped.
 	Reason string `json:"reason"`
 	// Detail says for people which requests were the latest to be affected.
 	Detail string `json:"detail"`

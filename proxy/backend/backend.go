@@ -47,7 +47,7 @@ type Backend struct {
 	degraded         atomic.Bool  // a success would change the condition: take the lock
 	servedSinceProbe atomic.Bool  // has served a request since the last probe
 	hasServed        atomic.Bool  // see HasServed
-	fullInARow       atomic.Int64 // refusals for a full queue since an answer began
+	fullInARow       atomic.Int64 // refusals for a full queue, and skips, since an answer began
 	guarded          atomic.Bool  // see Guarded
 	count            counters
 

@@ -78,9 +78,15 @@ const fullQueuePause = 500 * time.Millisecond
 
 // ReportFullQueue counts a refusal for a full queue. After PoolConfig.BreakerFailures in a row the
 // requests of the scope avoid the backend briefly, or their retries would use up the budget.
-func (b *Backend) ReportFullQueue(s Scope) {
+func (b *Backend) ReportFullQueue(s Scope) { b.countRefusal(s, avoidQueueFull) }
+
+// ReportSkipped counts a request that was picked for the backend, and that a data plane has sent to
+// another. It is avoided as for a full queue, since it would always look idle.
+func (b *Backend) ReportSkipped(s Scope) { b.countRefusal(s, avoidSkipped) }
+
+func (b *Backend) countRefusal(s Scope, reason avoidReason) {
 	if b.fullInARow.Add(1) >= int64(b.pool.config.BreakerFailures) {
-		b.pool.avoid(b.facts, s, avoidQueueFull, fullQueuePause)
+		b.pool.avoid(b.facts, s, reason, fullQueuePause)
 	}
 }
 

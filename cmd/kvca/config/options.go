@@ -143,7 +143,7 @@ func (s *Settings) requestOptions() []*Option {
 			}).reloadable(),
 		newOption("max-body-bytes", "size limit of a request body").
 			size(&s.Proxy.MaxBodyBytes, 1<<10, 256<<30).withDefault("32MiB").reloadable(),
-		newOption("body-budget", "memory limit for all request bodies in flight").
+		newOption("body-budget", "memory limit for all request bodies in flight and their copies").
 			size(&s.Proxy.BodyBudget, 1<<10, 1<<50).withDefault("1GiB"),
 		newOption("upload-idle", "how long a request's body may pause").
 			duration(&s.Proxy.UploadIdle, time.Millisecond, time.Hour).withDefault("10s").reloadable(),
