@@ -110,14 +110,21 @@ func (r *restartStory) play() {
 	r.boot(r.nodes[:1+r.rng.IntN(2)])
 	r.eventually("together", 20*time.Second, r.together)
 	r.serve(600)
-	for range 14 {
+	for range 12 {
 		r.step()
 	}
+	time.Sleep(r.span(time.Minute))
+	r.restartOneByOne()
 	r.eventually("together", time.Minute, r.together)
 	time.Sleep(time.Second)
-	for _, n := range r.living() {
-		if share := r.knownShare(n); share < 0.99 {
-			r.t.Errorf("%s knows %.3f of what a lone node knows, want 0.99", n.name, share)
+	r.expectKnown(0.99)
+}
+
+// expectKnown fails unless every ready node knows that share of what the lone node knows.
+func (r *restartStory) expectKnown(least float64) {
+	for _, n := range r.ready() {
+		if share := r.knownShare(n); share < least {
+			r.t.Fatalf("at %v %s is ready with %.3f of what a lone node knows, want %v", time.Since(r.epoch), n.name, share, least)
 		}
 	}
 }
@@ -126,12 +133,14 @@ func (r *restartStory) step() {
 	switch r.rng.IntN(6) {
 	case 0:
 		r.boot(r.some(slices.DeleteFunc(slices.Clone(r.nodes), func(n *testNode) bool { return n.alive })))
+		time.Sleep(r.span(time.Second))
 	case 1:
 		r.end(r.some(r.dispensable()))
 	case 2:
 		group := r.some(r.dispensable())
 		r.end(group)
 		r.boot(group)
+		time.Sleep(r.span(time.Second))
 	case 3:
 		r.restartOneByOne()
 	case 4:
@@ -169,6 +178,7 @@ func (r *restartStory) boot(group []*testNode) {
 
 // end stops some of the nodes and kills the others.
 func (r *restartStory) end(group []*testNode) {
+	r.expectKnown(0.9) // the latest turns may still wait for a late link
 	for _, n := range group {
 		r.note("%s ends at %v", n.name, time.Since(r.epoch))
 		if r.chance(70) {
