@@ -70,15 +70,17 @@ func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, the
 	if requested {
 		a.since = bs.cfg.Now() - maxIdle
 	}
-	unsent := repairNeeds{}
-	if limit == 0 && requested && maxIdle < bs.cfg.Map.TTL() {
-		// The peer dates a loss by when it noticed it, which is late on a slow link.
-		if unsent = p.out.takeUnsent(); unsent.missed {
-			a.since = min(a.since, unsent.missedSince)
-		}
-	} else if limit == 0 {
-		a.horizons = false // also for a node of 0.3.0 or earlier
+	var unsent repairNeeds
+	switch {
+	case limit > 0:
+	case !requested || maxIdle >= bs.cfg.Map.TTL():
 		bs.beforeSnapshot(p)
+	default:
+		// The peer dates a loss by when it noticed it, which is late on a slow link.
+		unsent = p.out.takeUnsent()
+	}
+	if unsent.missed {
+		a.since = min(a.since, unsent.missedSince)
 	}
 	bs.digestBackends(ours, list, a.horizons)
 	buckets, n := ours.Diff(theirs)

@@ -43,7 +43,8 @@ func (r *readiness) awaitSync(ctx context.Context) {
 	}
 	r.becomeReady("the initial sync timed out")
 	if r.awaitSynced(ctx, syncedAfter-readyAfter) {
-		r.cfg.Logger.Info("the initial sync is complete", "locations", r.cfg.Map.Stats().Locations, "after", (r.cfg.Now() - r.started).Round(time.Millisecond))
+		r.cfg.Logger.Info("the initial sync is complete", "locations", r.cfg.Map.Stats().Locations,
+			"after", (r.cfg.Now() - r.started).Round(time.Millisecond))
 	}
 	r.becomeSynced()
 }

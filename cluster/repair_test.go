@@ -116,6 +116,22 @@ func TestReleasedPeerIsAskedForOneSnapshotInItsOwnForm(t *testing.T) {
 	}
 }
 
+// A released node leaves what lies beyond the horizon out of its digest.
+func TestDigestOfReleasedPeerWithSameMapGetsNoPages(t *testing.T) {
+	c, source, n := newPair(t)
+	for _, node := range []*SimNode{source, n} {
+		node.cfg.Map.Learn(0, 0, path(1, 10), 0)
+		node.backends.atSlot(0).age.Store(1000)
+	}
+	c.now = time.Second
+	hello := source.Hello()
+	hello.Features &^= link.RecentRepairs
+	n.Connect(hello)
+	if answer := c.askForSnapshot(n, source); slices.ContainsFunc(answer, func(f queuedFrame) bool { return f.kind == wire.Page }) {
+		t.Error("pages were sent")
+	}
+}
+
 // The receiver hears heartbeats while a delta is stuck, so only the sender knows how old the loss is.
 func TestRepairReachesBackToOldestUnacknowledgedDelta(t *testing.T) {
 	c, source, n := newPair(t)

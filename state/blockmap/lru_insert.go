@@ -3,8 +3,8 @@ package blockmap
 // A merged location is inserted into its backend's list by deadline. The search is bounded, since
 // the list may be as long as the map. If it fails, the location is put near the end whose deadline
 // is closer to its own, and newer than its descendants. The list counts as unsorted until it is
-// empty. A location may then be stuck behind one with a later deadline, which delays its removal by the
-// difference. It is still never used past its deadline.
+// empty. A location may then be stuck behind one with a later deadline, which delays its removal
+// by the difference. It is still never used past its deadline.
 
 // maxSteps bounds each search for a place, so that it takes microseconds.
 const maxSteps = 64
