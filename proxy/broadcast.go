@@ -13,6 +13,9 @@ import (
 // PeerBackend is an engine that another node of the cluster routes to.
 type PeerBackend = control.PeerBackend
 
+// EngineResult is one engine's entry in the answer to a control request.
+type EngineResult = control.Result
+
 // serveCommand sends a control request to all engines of its model, or of the fleet.
 func (x *admission) serveCommand() (*localReply, error) {
 	if err := runStages(x.readBody, x.filterBody, x.routing.identifyCommand, x.checkLimits); err != nil {
@@ -22,7 +25,7 @@ func (x *admission) serveCommand() (*localReply, error) {
 }
 
 // missedEngines returns a failure for each engine that a command may be meant for and does not reach.
-func (x *admission) missedEngines() (missed []control.Result) {
+func (x *admission) missedEngines() (missed []EngineResult) {
 	model, pool := x.routing.parsed.Model, x.p.pool
 	if model != "" {
 		missed = control.Unlisted(pool)
@@ -63,7 +66,7 @@ func (r *routing) identifyCommand() error {
 
 // broadcast answers with each engine's result, and with those of the engines that it misses. Only
 // operators learn which engine is which.
-func (x *admission) broadcast(command control.Command, targets []*router.Backend, missed ...control.Result) (*localReply, error) {
+func (x *admission) broadcast(command control.Command, targets []*router.Backend, missed ...EngineResult) (*localReply, error) {
 	c := &x.client
 	var backends []*backend.Backend
 	for _, facts := range targets {

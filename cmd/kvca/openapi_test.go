@@ -166,6 +166,7 @@ func adminCalls(url string) []adminCall {
 var filledAnswers = map[string]reflect.Type{
 	"Status":         reflect.TypeFor[proxy.Status](),
 	"Backend":        reflect.TypeFor[backend.Status](),
+	"EngineResult":   reflect.TypeFor[proxy.EngineResult](),
 	"KVIndexPage":    reflect.TypeFor[kvlookup.Page](),
 	"Second":         reflect.TypeFor[dashboard.Second](),
 	"RecentDecision": reflect.TypeFor[dashboard.Decision](),
@@ -302,6 +303,8 @@ func fill(v reflect.Value) {
 	switch {
 	case v.Type() == reflect.TypeFor[time.Time]():
 		v.Set(reflect.ValueOf(time.Unix(1, 0)))
+	case v.Type() == reflect.TypeFor[json.RawMessage]():
+		v.SetBytes([]byte(`"text"`))
 	case v.Kind() == reflect.Struct:
 		for field, value := range v.Fields() {
 			if (field.IsExported() || field.Anonymous) && field.Tag.Get("json") != "-" {
