@@ -171,6 +171,7 @@ func (p costPolicy) order(q *selection) {
 	}
 	p.addSessionCosts(q, own)
 	q.addLaterTurns(m)
+	q.addPlaceCosts()
 	if slotted {
 		p.addSlotCosts(q, m)
 	}

@@ -65,6 +65,10 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 	q.openSession(t)
 	q.expect(t, chosen)
 	q.noteAdapter(t, chosen, g.Score)
+	t.repeated = q.repeatedBytes()
+	if req.Place != nil && !req.prefillLeg {
+		req.Place.settle(t)
+	}
 	return t
 }
 

@@ -24,6 +24,7 @@ type model struct {
 	step     stepTime
 	loading  loading
 	survival [overwriteCauses]survival
+	repeats  repeats
 
 	outputTokens          movingMean
 	agentTurns, chatTurns movingMean // see continuations

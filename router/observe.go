@@ -20,6 +20,7 @@ type expectation struct {
 func (q *selection) expect(t *Ticket, i int) {
 	e := &t.expectation
 	e.held = q.held[i]
+	t.cached.Store(e.held)
 	// A conversation that is only partly evicted is too near the mirror's edge to reveal a tier.
 	if q.req.Phase == cbr.FollowUp && !q.hint.pastTTL && !q.thrashing && (e.held <= q.commonBytes() || t.Backend.mayHaveTiers()) {
 		e.forgotten = q.req.Bytes
@@ -64,7 +65,8 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	if !t.knowsLength() || cached < 0 || !t.cacheable || !t.Backend.capacity.countsCached.Load() {
 		return
 	}
-	t.expectation.slot.overwrite.learn(t.model, int64(float64(cached)/float64(prompt)*float64(t.bytes)))
+	t.cached.Store(int64(float64(cached) / float64(prompt) * float64(t.bytes)))
+	t.expectation.slot.overwrite.learn(t.model, t.cached.Load())
 	unexpected := min(cached, tokens(t.expectation.forgotten)) - tokens(t.expectation.held)
 	r.learnSize(t.Backend, evidence{prompt: prompt, believed: believed, cached: cached, unexpected: unexpected})
 }

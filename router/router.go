@@ -56,6 +56,9 @@ type Config struct {
 	Tiers TierWeights
 	// Sessions remembers where sessions were served; nil for a table of the router's own.
 	Sessions Sessions
+	// Places knows which sessions take room in the caches; nil for a table of the router's own. Only
+	// AskPlace fills it.
+	Places Places
 	// OnCacheLearned is called when an answer has corrected the size of a backend's cache, in
 	// tokens, so that peers can be told; nil for no call. It must not wait.
 	OnCacheLearned func(s state.Slot, tokens int64)
@@ -116,6 +119,11 @@ type Router struct {
 	models      *models
 	metrics     *metrics
 	selections  sync.Pool
+	recent      recentPrompts
+
+	// placing makes one step of reading the caches and taking a place. caches is its scratch.
+	placing sync.Mutex
+	caches  fleetCaches
 }
 
 // New makes a router that books on loads and learns into locations.
@@ -125,6 +133,9 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	}
 	if cfg.Sessions == nil {
 		cfg.Sessions = new(session.Table)
+	}
+	if cfg.Places == nil {
+		cfg.Places = new(session.Places)
 	}
 	r := &Router{cfg: cfg, loads: loads, locations: locations, metrics: newMetrics(cfg.Registerer)}
 	r.announcer, _ = locations.(Announcer)

@@ -2,6 +2,7 @@ package router
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kvca/state/ledger"
@@ -36,6 +37,10 @@ type Ticket struct {
 	session      session.Key // of which a success is the last turn, 0 for none
 	timing       timing
 	expectation  expectation
+	// cached is how many bytes of CBR the backend did not compute: as it has reported, or else as believed.
+	cached atomic.Int64
+	// repeated is how many bytes of CBR this node has routed a short while ago.
+	repeated int64
 
 	mu       sync.Mutex
 	begun    bool
@@ -141,6 +146,7 @@ func (t *Ticket) Close() {
 		t.router.announcer.Retract(t.Backend.Slot, t.generation, t.chainWithMark(), t.known)
 	}
 	t.measureEnd()
+	t.countRepeat()
 	t.router.loads.Release(t.id)
 }
 

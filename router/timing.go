@@ -25,6 +25,8 @@ type timing struct {
 	// departures is how many requests a full engine ends in the time that this one takes;
 	// 0 if its slots are unknown.
 	departures int64
+	// queued says that the backend had other prompts to compute.
+	queued bool
 	// beginsLate says that the answer begins only when it is whole.
 	beginsLate bool
 	// steps says that the answer is a sample of the time of a step. totals and slowness are the backend's at
@@ -53,6 +55,7 @@ func (q *selection) startTiming(i int, m *model) timing {
 		m.unstreamedUntil.Store(int64(q.now + unstreamedMemory))
 	}
 	load := q.router.loads.Load(f.slot)
+	t.queued = load.Novel > t.novel
 	active := load.Active + f.bypass
 	if f.slots > 0 {
 		t.departures = max(active, int64(f.slots))

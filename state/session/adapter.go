@@ -2,7 +2,6 @@ package session
 
 import (
 	"cmp"
-	"hash/fnv"
 	"slices"
 	"sync"
 	"time"
@@ -23,11 +22,7 @@ const (
 )
 
 // AdapterKey returns the key of the adapter that backends serve under this name. All nodes compute the same.
-func AdapterKey(model string) Key {
-	h := fnv.New64a()
-	h.Write([]byte(model))
-	return adapterTag | Key(h.Sum64())&^adapterMask
-}
+func AdapterKey(model string) Key { return adapterTag | NameKey(model)&^adapterMask }
 
 func (t *Turn) isAdapterUse() bool { return t.Bytes == 0 && t.Key&adapterMask == adapterTag }
 

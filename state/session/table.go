@@ -5,11 +5,15 @@
 // an engine with room keeps its cache as long. One small entry a session bridges that gap.
 // An entry is a hint: a wrong one costs a slower answer, never a wrong one.
 //
-// The table starts no goroutine and reads no clock. All methods are safe for concurrent use.
+// Places is a second table, for overload. It has the sessions that take room in the caches at this
+// moment, and those that wait for it.
+//
+// The tables start no goroutine and read no clock. All methods are safe for concurrent use.
 package session
 
 import (
 	"container/list"
+	"hash/fnv"
 	"math"
 	"sync"
 	"time"
@@ -35,6 +39,13 @@ const fadeTime = 10 * time.Minute
 
 // Key names a session of one tenant on one model. It is a keyed hash; 0 means no session.
 type Key uint64
+
+// NameKey returns the key of a model or a tenant, whose name is no secret. All nodes compute the same.
+func NameKey(name string) Key {
+	h := fnv.New64a()
+	h.Write([]byte(name))
+	return Key(h.Sum64())
+}
 
 // Turn is the last request of a session.
 type Turn struct {

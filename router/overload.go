@@ -1,0 +1,143 @@
+package router
+
+import (
+	"math/bits"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/state/session"
+)
+
+// A fleet is overloaded when it is busy computing prompts that it has just had. A node tells that from
+// its own requests, whether or not sessions may wait.
+
+const (
+	// recentPromptCount is the size of the table of recent prompts, at 8 bytes each. A prompt counts as
+	// recent for recentFor.
+	recentPromptCount = 1 << 14
+	recentFor         = 10 * time.Minute
+	stampBits         = 16
+	// minRepeatBlocks is the length of the shortest chain that is remembered.
+	minRepeatBlocks = 4
+
+	// repeatMemory is over about how many requests the sums go. They need minRepeats prompts that were
+	// recent, the last of them within repeatsValidFor.
+	repeatMemory    = 64
+	minRepeats      = 12
+	repeatsValidFor = 3 * time.Minute
+	// A fleet is overloaded if it computes overloadedLoss of the recent bytes again, that is as large a share of
+	// all that it computes, and overloadedQueue of the requests wait behind another prompt.
+	overloadedLoss  = 0.3
+	overloadedQueue = 0.5
+)
+
+// recentPrompts remembers one block of each prompt, with the second of its last use in the low stampBits.
+// A collision forgets the older one.
+type recentPrompts [recentPromptCount]atomic.Uint64
+
+func stampOf(now time.Duration) uint16 { return uint16(now / time.Second) }
+
+func (r *recentPrompts) add(hash uint64, now time.Duration) {
+	r[hash%recentPromptCount].Store(hash>>stampBits<<stampBits | uint64(stampOf(now)))
+}
+
+func (r *recentPrompts) has(hash uint64, now time.Duration) bool {
+	entry := r[hash%recentPromptCount].Load()
+	return entry>>stampBits == hash>>stampBits && stampOf(now)-uint16(entry) <= stampOf(recentFor)
+}
+
+// roundBlocks rounds n down to three significant bits, so that a prompt and its next turns agree on a block.
+func roundBlocks(n int) int {
+	shift := max(bits.Len(uint(n))-3, 0)
+	return n >> shift << shift
+}
+
+// repeatedBytes remembers the request's prompt, and returns how many of its first bytes of CBR are recent.
+func (q *selection) repeatedBytes() int64 {
+	chain, recent := q.req.Chain, &q.router.recent
+	if len(chain) < minRepeatBlocks || q.req.SkipsCache || q.req.prefillLeg {
+		return 0
+	}
+	last := roundBlocks(len(chain))
+	defer recent.add(chain[last-1], q.now)
+	for blocks := last; 2*blocks > last; blocks = roundBlocks(blocks - 1) {
+		if recent.has(chain[blocks-1], q.now) {
+			return int64(blocks * q.router.cfg.BlockSize)
+		}
+	}
+	return 0
+}
+
+// repeats sums up a model's latest requests, in bytes of CBR. The zero value has none.
+type repeats struct {
+	mu                       sync.Mutex
+	repeated, lost, computed float64
+	// requests are those that had repeated bytes, and queued those of them that waited behind another prompt.
+	requests, queued float64
+	last             time.Duration // when the latest of them ended
+}
+
+// countRepeat adds a request that ends to its model's sums. The caller holds the ticket's lock.
+func (t *Ticket) countRepeat() {
+	if !t.begun || !t.cacheable || t.Prefill != nil {
+		return
+	}
+	const fade = 1 - 1.0/repeatMemory
+	s, cached := &t.model.repeats, t.cached.Load()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.computed = s.computed*fade + float64(max(t.bytes-cached, 0))
+	s.lost = s.lost*fade + float64(max(t.repeated-cached, 0))
+	s.repeated = s.repeated*fade + float64(t.repeated)
+	if t.repeated == 0 {
+		return
+	}
+	s.requests = s.requests*fade + 1
+	s.queued *= fade
+	if t.timing.queued {
+		s.queued++
+	}
+	s.last = t.router.now()
+}
+
+// Overload is what a node's latest requests show of one model's caches.
+type Overload struct {
+	// Recomputed is the share of recently sent prompts that engines computed again, 0 to 1. It is 0 while there
+	// are too few of them to tell.
+	Recomputed float64
+	// Overloaded says that this takes much of the fleet's time.
+	Overloaded bool
+}
+
+// Overload returns the state of a model.
+func (r *Router) Overload(model string) Overload {
+	s := &r.models.get(model).repeats
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.requests < minRepeats || s.repeated == 0 || r.now()-s.last > repeatsValidFor {
+		return Overload{}
+	}
+	return Overload{
+		Recomputed: s.lost / s.repeated,
+		Overloaded: s.lost >= overloadedLoss*max(s.repeated, s.computed) && s.queued >= overloadedQueue*s.requests,
+	}
+}
+
+// PlaceCounts sums up the places of one pool, over all nodes.
+type PlaceCounts struct {
+	// Residents run or have paused for a moment. Waiters are held.
+	Residents, Waiters int
+	LongestWait        time.Duration
+}
+
+// PlaceCounts returns the sums of a pool. They are 0 unless AskPlace is called.
+func (r *Router) PlaceCounts(pool string) PlaceCounts {
+	key, now := session.NameKey(pool), r.now()
+	s := r.cfg.Places.Model(key, 0, now)
+	counts := PlaceCounts{Residents: s.Residents.Sessions, Waiters: s.Waiters.Sessions}
+	if counts.Waiters > 0 {
+		counts.LongestWait = r.cfg.Places.LongestWait(key, now)
+	}
+	return counts
+}

@@ -1,0 +1,58 @@
+package router
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"kvca/state/cbr"
+)
+
+func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
+	type traffic struct {
+		cacheTokens int
+		pause       time.Duration // after a round
+		busy        bool
+		changes     bool // each turn has another first line
+		questions   int  // single ones, for each turn
+	}
+	for _, c := range []struct {
+		name string
+		traffic
+		want bool
+	}{
+		{"the sessions exceed the cache", traffic{cacheTokens: 20_000, busy: true}, true},
+		{"they fit", traffic{cacheTokens: 200_000, busy: true}, false},
+		{"the fleet has time", traffic{cacheTokens: 20_000}, false},
+		{"they pause for long", traffic{cacheTokens: 20_000, busy: true, pause: time.Hour}, false},
+		{"their prompts change", traffic{cacheTokens: 20_000, busy: true, changes: true}, false},
+		{"most work is new", traffic{cacheTokens: 20_000, busy: true, questions: 4}, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			g := newRig(t, 1, nil)
+			g.SetCache(g.members[0], c.cacheTokens, 0)
+			if c.busy {
+				defer g.route(&Request{Model: "m", Bytes: 5000}).Close()
+			}
+			for turn := range 5 {
+				g.clock += c.pause
+				for s := range 10 {
+					prompt := text(s, 20_000+2000*turn)
+					if c.changes {
+						prompt = fmt.Sprint(turn) + prompt
+					}
+					g.serve(request(cbr.FollowUp, prompt))
+					for i := range c.questions {
+						g.serve(request(cbr.Bootstrap, text(1000*(turn+1)+10*s+i, 20_000)))
+					}
+				}
+			}
+			if got := g.Overload("m"); got.Overloaded != c.want {
+				t.Errorf("got %+v", got)
+			}
+			if g.clock += repeatsValidFor + time.Second; g.Overload("m") != (Overload{}) {
+				t.Error("the finding outlasts the traffic")
+			}
+		})
+	}
+}

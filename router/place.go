@@ -1,0 +1,239 @@
+package router
+
+import (
+	"time"
+
+	"kvca/state"
+	"kvca/state/cbr"
+	"kvca/state/session"
+)
+
+// Sessions that need more cache than the fleet has evict each other, and nearly every turn is computed
+// anew. So a session asks for a place in a cache before each turn:
+//
+//   - A resident runs on until it has to yield: its backend's residents have outgrown the cache, its
+//     tenant has more than its share, or it has had its stay while others wait.
+//   - Any other session waits until a backend has room.
+//   - Short prompts and first questions never wait.
+//
+// The caller does the waiting, and limits it. Package session keeps the places. It learns for how long a
+// paused session keeps its place, and how much of a cache the residents may take.
+
+const (
+	// A session has minStay turns before it yields to another tenant, and maxStay before it yields to any
+	// waiter. Each change costs a whole prefill.
+	minStay = 4
+	maxStay = 256
+	// sharedFan is from how many continuations a prefix takes no session's room. Retries and edits
+	// give a session's own prompt two or three.
+	sharedFan = 4
+	// missBelow is the share of the expected bytes under which a turn has missed the cache. Large blocks
+	// and checkpoints explain a smaller loss.
+	missBelow = 0.75
+)
+
+// Places is the table of places: a session.Places, or one that also tells the peers.
+type Places interface {
+	Record(p session.Place)
+	Previous(conversation session.Key, chain []uint64, promptBytes int64) (session.Place, bool)
+	Resident(key session.Key, now time.Duration) (session.Place, bool)
+	Usages(dst []session.BackendUsage, slots []state.Slot, now time.Duration) []session.BackendUsage
+	UsageAhead(p *session.Place, now time.Duration) session.Usage
+	OwesPlace(p *session.Place) bool
+	Model(model session.Key, refill, now time.Duration) session.ModelState
+	LongestWait(model session.Key, now time.Duration) time.Duration
+}
+
+// Applicant says who asks for a place, and where.
+type Applicant struct {
+	// Pool is the model that stands for all models with the same backends, such as its adapters.
+	Pool  string
+	Owner session.Owner
+}
+
+// Place is one turn's part of a cache. It belongs to the goroutine that serves the request.
+type Place struct {
+	router *Router
+	pool   string
+	record session.Place
+	keep   time.Duration // see session.ModelState
+	// home is the backend on which the session has kept its place since its last turn, or nil. expected
+	// is how many bytes of CBR it should still have, 0 if a miss would say nothing of the residents' share.
+	home     *Backend
+	expected int64
+	ticket   *Ticket // of the last attempt
+}
+
+// AskPlace decides whether a request may run on members, the backends of its model. It returns nil for
+// a request that takes no room worth counting. Otherwise set Request.Place to the result, wait and call
+// Enter if it Waits, and Close it in any case.
+func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place {
+	if req.Work != WorkAnswer || req.SkipsCache || req.PartialPrompt || len(req.Chain) == 0 {
+		return nil
+	}
+	own := req.Bytes - r.widelySharedBytes(req, members)
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	caches := r.readCaches(a.Pool, members)
+	if caches.isShort(own) {
+		return nil
+	}
+	p := &Place{router: r, pool: a.Pool, keep: caches.state.Keep}
+	p.record = session.Place{
+		ID: r.cfg.Rand(), Model: session.NameKey(a.Pool), Conversation: req.Conversation, Session: req.Session.Key, Owner: a.Owner,
+		Probe: session.ProbeOf(req.Chain), PromptBytes: req.Bytes, Bytes: own, At: caches.now, Since: caches.now,
+	}
+	p.continueSession(req, caches)
+	if p.mayRun(caches) {
+		p.record.Stage = session.Running
+	}
+	r.cfg.Places.Record(p.record)
+	return p
+}
+
+// widelySharedBytes is the length of the prefix that many requests have in common with this one.
+func (r *Router) widelySharedBytes(req *Request, members []*Backend) int64 {
+	q := r.newSelection(req, members)
+	defer q.release()
+	blocks := 0
+	for blocks < len(q.walk.Fan) && q.walk.Fan[blocks] >= sharedFan {
+		blocks++
+	}
+	return int64(blocks * r.cfg.BlockSize)
+}
+
+// continueSession takes over what the session's last turn has left.
+func (p *Place) continueSession(req *Request, caches *fleetCaches) {
+	rec, table := &p.record, p.router.cfg.Places
+	last, known := table.Previous(rec.Conversation, req.Chain, rec.PromptBytes)
+	if !known {
+		rec.Stay = p.firstStay(req)
+		return
+	}
+	rec.ID = last.ID
+	rec.Turn = last.Turn + 1
+	rec.Stay = last.Stay + 1
+	home := caches.find(last.Slot)
+	if home == nil || last.Stay == 0 || !last.IsResident(caches.now) {
+		return
+	}
+	rec.Slot = last.Slot
+	rec.Since = last.Since
+	p.home = home.backend
+	if home.fill(home.usage.Usage) <= 1 {
+		p.expected = int64(last.Probe.Index * p.router.cfg.BlockSize)
+	}
+}
+
+// firstStay is the Stay of a prompt that continues no other. A subagent, and an agent that has compacted
+// its history, go on with the stay of their session.
+func (p *Place) firstStay(req *Request) uint32 {
+	if !req.Session.Agent && req.Phase == cbr.Bootstrap {
+		return 0
+	}
+	for _, key := range []session.Key{req.Session.Key, req.Session.Parent} {
+		if kin, ok := p.router.cfg.Places.Resident(key, p.record.At); ok {
+			return kin.Stay + 1
+		}
+	}
+	return 1
+}
+
+// mayRun reports whether the turn may begin at once, and finds a backend for one that has none.
+func (p *Place) mayRun(caches *fleetCaches) bool {
+	rec := &p.record
+	if p.home != nil {
+		return !caches.holds() || !p.yields(caches)
+	}
+	rec.Slot = caches.roomiest(rec.Bytes)
+	return rec.Stay == 0 || !caches.holds() || caches.state.Waiters.Sessions == 0 && caches.hasRoom(rec.Bytes)
+}
+
+// yields reports whether a resident has to give up its place. One that yields to others ends its stay.
+func (p *Place) yields(caches *fleetCaches) bool {
+	rec, table := &p.record, p.router.cfg.Places
+	if caches.state.Waiters.Sessions > 0 && (rec.Stay > maxStay || rec.Stay > minStay && table.OwesPlace(rec)) {
+		rec.Stay = 1
+		return true
+	}
+	home := caches.find(rec.Slot)
+	if home.fill(home.usage.With(rec.Bytes)) <= 1 {
+		return false
+	}
+	ahead := table.UsageAhead(rec, caches.now)
+	return ahead.Sessions > 0 && home.fill(ahead.With(rec.Bytes)) > 1
+}
+
+// Waits reports whether the turn has to wait: until Router.HasPlace for its Bytes, or the caller's limit.
+func (p *Place) Waits() bool { return p.record.Stage == session.Waiting }
+
+// Bytes is the room that the turn needs, in bytes of CBR.
+func (p *Place) Bytes() int64 { return p.record.Bytes }
+
+// Resumes reports whether the session has to wait in the midst of its stay. It should go before the others,
+// or the longest sessions would wait most often and end last.
+func (p *Place) Resumes() bool { return p.record.Stay > 1 }
+
+// Enter ends the wait, whether or not one of members has room.
+func (p *Place) Enter(members []*Backend) {
+	r, rec := p.router, &p.record
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	caches := r.readCaches(p.pool, members)
+	rec.Slot = caches.roomiest(rec.Bytes)
+	rec.Stage = session.Running
+	rec.At = caches.now
+	rec.Since = caches.now
+	p.home = nil
+	r.cfg.Places.Record(*rec)
+}
+
+// settle moves the place to the backend of an attempt.
+func (p *Place) settle(t *Ticket) {
+	p.ticket = t
+	if p.record.Slot != t.Backend.Slot {
+		p.record.Slot = t.Backend.Slot
+		p.router.cfg.Places.Record(p.record)
+	}
+}
+
+// Close ends the turn. The session keeps its place for a while if it was answered, and else frees it.
+// Close does nothing on nil.
+func (p *Place) Close(answered bool) {
+	if p == nil {
+		return
+	}
+	rec := &p.record
+	rec.At = p.router.now()
+	rec.Stage = session.Ended
+	if answered && p.ticket != nil {
+		rec.Stage = session.Paused
+		rec.Evidence = p.evidence()
+	}
+	if rec.Stay > 0 {
+		rec.Keep = p.keep
+	}
+	p.router.cfg.Places.Record(*rec)
+}
+
+// evidence says whether the place that the session has kept did hold its prompt.
+func (p *Place) evidence() session.Evidence {
+	switch {
+	case p.ticket.Backend != p.home || p.expected == 0:
+		return session.NoEvidence
+	case float64(p.ticket.cached.Load()) < missBelow*float64(p.expected):
+		return session.Miss
+	}
+	return session.Hit
+}
+
+// FinishSession frees the place of a session on all nodes, and reports whether it had one.
+func (r *Router) FinishSession(key session.Key) bool {
+	p, ok := r.cfg.Places.Resident(key, r.now())
+	if ok {
+		p.Stage = session.Ended
+		p.At = r.now()
+		r.cfg.Places.Record(p)
+	}
+	return ok
+}

@@ -1,0 +1,189 @@
+package router
+
+import (
+	"math"
+	"time"
+
+	"kvca/state"
+	"kvca/state/session"
+)
+
+const (
+	// entryFill is how far a newcomer may fill the residents' share of a cache. The rest is for their growth.
+	entryFill = 0.9
+	// A prompt is short below MinSessionBytes, if a cache also holds shortPrompts of its like.
+	shortPrompts = 32
+	// slotBytes is the length of a prompt that is assumed where only the number of slots is known.
+	slotBytes = 64 << 10
+	// maxEvictionCost bounds what a session pays for the residents that it evicts, as a multiple of its own
+	// prefill. Beyond it a cache is lost anyway.
+	maxEvictionCost = 2
+)
+
+// backendCache is one backend's cache, and the sessions in it.
+type backendCache struct {
+	backend *Backend
+	// limit is what the residents may take, as either sessions or bytes. Both are 0 if that is unknown.
+	limit session.Usage
+	usage session.BackendUsage
+}
+
+// fill returns how much of the limit a usage takes. It is above 1 for one that does not fit.
+func (c *backendCache) fill(u session.Usage) float64 {
+	switch {
+	case c.limit.Sessions > 0:
+		return float64(u.Sessions) / float64(c.limit.Sessions)
+	case c.limit.Bytes > 0:
+		return float64(u.Bytes) / float64(c.limit.Bytes)
+	}
+	return 0
+}
+
+// excess returns how far a newcomer of so many bytes would overfill the cache beside others, as a multiple
+// of its own size. Slots may all be filled, since sessions do not outgrow them.
+func (c *backendCache) excess(others session.Usage, bytes int64) float64 {
+	most := entryFill
+	if c.limit.Sessions > 0 {
+		most = 1
+	}
+	if over := c.fill(others.With(bytes)) - most; over > 0 {
+		return over / c.fill(session.Usage{}.With(bytes))
+	}
+	return 0
+}
+
+// fleetCaches is a reading of the caches of one pool's backends. Router.placing guards it.
+type fleetCaches struct {
+	now    time.Duration
+	rate   float64 // of prefill, in bytes of CBR a second
+	caches []backendCache
+	// meanBytes is their mean size in bytes of CBR, 0 if the size of any is unknown.
+	meanBytes float64
+	state     session.ModelState
+
+	slots  []state.Slot // scratch, as is usages
+	usages []session.BackendUsage
+}
+
+// readCaches reads the members that can take a session. The caller holds r.placing for as long as it
+// uses the result.
+func (r *Router) readCaches(pool string, members []*Backend) *fleetCaches {
+	f, m := &r.caches, r.models.get(pool)
+	f.now = r.now()
+	f.rate = m.prefillSpeed().Value
+	f.caches = f.caches[:0]
+	f.slots = f.slots[:0]
+	for _, b := range members {
+		if role, _ := b.Role(); b.Eligibility() == Eligible && role != RolePrefill {
+			f.caches = append(f.caches, backendCache{backend: b, limit: r.cacheSize(b, m)})
+			f.slots = append(f.slots, b.Slot)
+		}
+	}
+	f.meanBytes = meanSize(f.caches)
+	f.state = r.cfg.Places.Model(session.NameKey(pool), f.prefillTime(f.meanBytes), f.now)
+	f.usages = r.cfg.Places.Usages(f.usages[:0], f.slots, f.now)
+	for i := range f.caches {
+		c := &f.caches[i]
+		c.usage = f.usages[i]
+		c.limit.Sessions = int(math.Round(f.state.Share * float64(c.limit.Sessions)))
+		c.limit.Bytes = int64(f.state.Share * float64(c.limit.Bytes))
+	}
+	return f
+}
+
+// cacheSize returns what a backend's cache holds, as backendCache.limit has it.
+func (r *Router) cacheSize(b *Backend, m *model) session.Usage {
+	bytes := int64(b.mirror.Load()) * int64(r.cfg.BlockSize)
+	saves := b.slotted.Load() && b.described().SavesSlots && m.survival[byLackOfSlots].share(1) >= 0.5
+	if b.slotted.Load() && !saves {
+		return session.Usage{Sessions: int(b.slots.Load())}
+	}
+	return session.Usage{Bytes: bytes}
+}
+
+func meanSize(caches []backendCache) (bytes float64) {
+	for i := range caches {
+		size := caches[i].limit
+		if size == (session.Usage{}) {
+			return 0
+		}
+		bytes += float64(size.Bytes+int64(size.Sessions)*slotBytes) / float64(len(caches))
+	}
+	return bytes
+}
+
+func (f *fleetCaches) prefillTime(bytes float64) time.Duration {
+	return time.Duration(bytes / f.rate * float64(time.Second))
+}
+
+// holds reports whether holding any session can pay. It never does while the size of a cache is unknown.
+func (f *fleetCaches) holds() bool { return f.state.Keep > 0 }
+
+func (f *fleetCaches) isShort(bytes int64) bool {
+	return bytes < MinSessionBytes && (f.meanBytes == 0 || float64(bytes)*shortPrompts < f.meanBytes)
+}
+
+// find returns the cache of the backend in a slot, or nil if that can take no session.
+func (f *fleetCaches) find(s state.Slot) *backendCache {
+	for i := range f.caches {
+		if f.slots[i] == s {
+			return &f.caches[i]
+		}
+	}
+	return nil
+}
+
+// roomiest returns the backend that a newcomer of so many bytes leaves least filled.
+func (f *fleetCaches) roomiest(bytes int64) (slot state.Slot) {
+	least := math.Inf(1)
+	for i := range f.caches {
+		c := &f.caches[i]
+		if fill := c.fill(c.usage.With(bytes)); fill < least {
+			slot, least = f.slots[i], fill
+		}
+	}
+	return slot
+}
+
+// hasRoom reports whether a newcomer of so many bytes may enter. It also may once a backend has idled for
+// as long as it would take to compute what the newcomer evicts.
+func (f *fleetCaches) hasRoom(bytes int64) bool {
+	longIdle := f.now - f.prefillTime(float64(bytes))
+	for i := range f.caches {
+		c := &f.caches[i]
+		if c.usage.Sessions == 0 || c.usage.Running == 0 && c.usage.IdleSince <= longIdle || c.excess(c.usage.Usage, bytes) == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// HasPlace reports whether one of members, the backends of a pool, has room for a waiting session of so
+// many bytes of CBR.
+func (r *Router) HasPlace(pool string, members []*Backend, bytes int64) bool {
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	caches := r.readCaches(pool, members)
+	return !caches.holds() || caches.hasRoom(bytes)
+}
+
+// addPlaceCosts charges a session for the residents' prompts that it would evict away from its home.
+func (q *selection) addPlaceCosts() {
+	p, r := q.req.Place, q.router
+	if p == nil || p.keep == 0 || q.req.prefillLeg {
+		return
+	}
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	rec := &p.record
+	for _, c := range r.readCaches(p.pool, q.eligible).caches {
+		others := c.usage.Usage
+		if c.backend.Slot == rec.Slot {
+			others = session.Usage{Sessions: others.Sessions - 1, Bytes: others.Bytes - rec.Bytes}
+		}
+		if c.backend != p.home {
+			evicted := min(c.excess(others, rec.Bytes), maxEvictionCost) * float64(rec.Bytes)
+			q.charge(q.placeOf(c.backend.Slot), termSession, evicted*q.discount.perByte)
+		}
+	}
+}

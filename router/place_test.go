@@ -1,0 +1,329 @@
+package router
+
+import (
+	"testing"
+	"time"
+
+	"kvca/state/cbr"
+	"kvca/state/session"
+)
+
+// The caches of placeRig hold five agents' prompts, and have room for four newcomers.
+const (
+	agentBytes      = 20_000
+	placeRigTokens  = 28_000
+	agentsThatEnter = 4
+)
+
+// placeRig is a rig whose sessions are known to come back after a second.
+type placeRig struct {
+	*rig
+	agents int
+}
+
+// agent is a session whose prompt grows by a few bytes a turn.
+type agent struct {
+	g        *placeRig
+	messages []string
+	session  Session
+	owner    session.Owner
+	request  *Request
+	ticket   *Ticket
+}
+
+func newPlaceRig(t *testing.T, backends int) *placeRig {
+	g := &placeRig{rig: newRig(t, backends, nil)}
+	for _, b := range g.members {
+		g.SetCache(b, placeRigTokens, 0)
+	}
+	teacher := g.agent(agentBytes)
+	for range 50 {
+		teacher.turn()
+		g.clock += time.Second
+	}
+	g.FinishSession(teacher.session.Key)
+	return g
+}
+
+func (g *placeRig) agent(bytes int) *agent {
+	g.agents++
+	return &agent{
+		g: g, messages: []string{text(g.agents, bytes)}, owner: session.Owner{Weight: 1},
+		session: Session{Key: session.Key(g.agents), Agent: true},
+	}
+}
+
+// fill starts the turns of as many agents as enter one backend, and ends them with the test.
+func (g *placeRig) fill() (running []*agent) {
+	for range agentsThatEnter {
+		a := g.agent(agentBytes)
+		a.begin()
+		running = append(running, a)
+		g.Cleanup(func() { a.ticket.Close() })
+	}
+	return running
+}
+
+// ask asks for the next turn's place, and reports whether it has to wait.
+func (a *agent) ask() (waits bool) {
+	phase := cbr.FollowUp
+	if len(a.messages) == 1 {
+		phase = cbr.Bootstrap
+	}
+	a.request = request(phase, a.messages...)
+	a.request.Session, a.request.Conversation = a.session, session.NameKey(a.messages[0][:100])
+	a.request.Place = a.g.AskPlace(a.request, a.g.members, Applicant{Pool: "m", Owner: a.owner})
+	a.messages = append(a.messages, "a", "q")
+	return a.request.Place != nil && a.request.Place.Waits()
+}
+
+func (a *agent) begin() {
+	a.g.Helper()
+	if a.ask() {
+		a.g.Fatalf("turn %d of agent %d waits", len(a.messages)/2, a.session.Key)
+	}
+	a.run()
+}
+
+func (a *agent) run() {
+	a.ticket = a.g.route(a.request)
+	a.ticket.Begin()
+}
+
+func (a *agent) end() {
+	a.ticket.Close()
+	a.request.Place.Close(true)
+}
+
+func (a *agent) turn() {
+	a.g.Helper()
+	a.begin()
+	a.end()
+}
+
+func (g *placeRig) hasPlace() bool { return g.HasPlace("m", g.members, agentBytes) }
+
+func TestNewSessionWaitsUntilAResidentFreesItsPlace(t *testing.T) {
+	for name, free := range map[string]func(*placeRig, *agent){
+		"it stays away": func(g *placeRig, a *agent) {
+			a.end()
+			if g.clock += time.Second; g.hasPlace() {
+				g.Error("a session lost its place in a usual pause")
+			}
+			g.clock += time.Second
+		},
+		"it is finished":             func(g *placeRig, a *agent) { a.end(); g.FinishSession(a.session.Key) },
+		"it is finished as it runs":  func(g *placeRig, a *agent) { g.FinishSession(a.session.Key); a.end() },
+		"its client leaves":          func(_ *placeRig, a *agent) { a.request.Place.Close(false) },
+		"its backend is not in use":  func(g *placeRig, _ *agent) { g.members[0].SetStanding(Unhealthy) },
+		"the cache turns out larger": func(g *placeRig, _ *agent) { g.SetCache(g.members[0], 2*placeRigTokens, 0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newPlaceRig(t, 1)
+			residents := g.fill()
+			if !g.agent(agentBytes).ask() || g.hasPlace() {
+				t.Fatal("a full cache takes another session")
+			}
+			g.clock += time.Minute
+			if got, want := g.PlaceCounts("m"), (PlaceCounts{agentsThatEnter, 1, time.Minute}); got != want {
+				t.Errorf("got %+v, want %+v", got, want)
+			}
+			if free(g, residents[0]); !g.hasPlace() {
+				t.Error("there is no place")
+			}
+		})
+	}
+}
+
+func TestNewSessionDoesNotOvertakeAWaiter(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	residents := g.fill()
+	g.agent(agentBytes).ask()
+	residents[0].request.Place.Close(false)
+	if !g.agent(agentBytes).ask() {
+		t.Error("it took the waiter's place")
+	}
+}
+
+func TestOnlyLongSessionsAreHeld(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.fill()
+	question, short := g.agent(agentBytes), g.agent(3000)
+	question.session = Session{}
+	question.turn()
+	short.turn()
+	if !question.ask() {
+		t.Error("a second turn got in by its first")
+	}
+	prefix := text(-1, agentBytes)
+	for i := range sharedFan + 1 {
+		a := g.agent(0)
+		a.messages[0] = prefix + text(-2-i, 1000)
+		if i < sharedFan {
+			g.serve(request(cbr.Bootstrap, a.messages...))
+		} else if a.ask() {
+			t.Error("a short prompt behind a widely shared prefix is held")
+		}
+	}
+}
+
+func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
+	for name, prepare := range map[string]func(*placeRig){
+		"sessions do not come back": func(g *placeRig) {
+			for range 100 {
+				g.agent(agentBytes).turn()
+				g.clock += time.Minute
+			}
+		},
+		"they pause for minutes": func(g *placeRig) {
+			for a := g.agent(agentBytes); len(a.messages) < 200; g.clock += 5 * time.Minute {
+				a.turn()
+			}
+		},
+		"the size of the cache is unknown": func(g *placeRig) { g.SetCache(g.members[0], 0, 0) },
+		"the engine saves its slots": func(g *placeRig) {
+			g.members[0].Describe(Capacity{Kind: Sourced[CacheKind]{CacheSlots, FromEngine}, Slots: Count(2, FromEngine), Tokens: Count(placeRigTokens, FromEngine), SavesSlots: true})
+			g.SetCache(g.members[0], placeRigTokens, 0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newPlaceRig(t, 1)
+			prepare(g)
+			g.fill()
+			g.fill()
+		})
+	}
+}
+
+func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.members[0].Describe(Capacity{Kind: Sourced[CacheKind]{CacheSlots, FromEngine}, Slots: Count(8, FromEngine)})
+	g.fill()
+	g.fill()
+	if g.hasPlace() {
+		t.Error("eight slots take a ninth session")
+	}
+}
+
+func TestIdleBackendTakesASession(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	for _, a := range g.fill() {
+		a.end()
+	}
+	const prefill = agentBytes * time.Second / defaultPrefillRate
+	if g.clock += prefill * 9 / 10; g.hasPlace() {
+		t.Error("a short lull lets a session in")
+	}
+	if g.clock += prefill * 2 / 10; !g.hasPlace() || g.PlaceCounts("m").Residents != agentsThatEnter {
+		t.Errorf("the backend stays idle, or for another reason: %+v", g.PlaceCounts("m"))
+	}
+}
+
+func TestLongestStayYieldsWhenResidentsOutgrowTheCache(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	var residents []*agent
+	for range agentsThatEnter {
+		residents = append(residents, g.agent(agentBytes))
+		residents[len(residents)-1].begin()
+		g.clock += time.Minute
+	}
+	for _, a := range residents {
+		a.end()
+	}
+	oldest, grown := residents[0], residents[agentsThatEnter-1]
+	grown.messages = append(grown.messages, text(0, 2*agentBytes))
+	grown.turn()
+	residents[1].turn()
+	if !oldest.ask() || !oldest.request.Place.Resumes() {
+		t.Error("the oldest does not wait, or has no head start")
+	}
+	residents[2].turn()
+}
+
+func TestSessionsTakeTurnsWithoutEnd(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	a := g.fill()[0]
+	g.agent(agentBytes).ask()
+	for turns := 1; turns < maxStay; turns++ {
+		a.end()
+		a.begin()
+	}
+	a.end()
+	if !a.ask() || a.request.Place.Resumes() || !g.hasPlace() {
+		t.Error("the session does not go to the end of the line")
+	}
+}
+
+func TestResidentYieldsToATenantWithLessThanItsShare(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		waiter session.Owner
+		yields bool
+	}{
+		{"the same tenant", session.Owner{Class: 5, Weight: 1}, false},
+		{"an equal one", session.Owner{Tenant: 1, Class: 5, Weight: 1}, true},
+		{"one of little weight", session.Owner{Tenant: 1, Class: 5, Weight: 0.25}, false},
+		{"one of little weight and an earlier class", session.Owner{Tenant: 1, Class: 4, Weight: 0.25}, true},
+		{"one of a later class", session.Owner{Tenant: 1, Class: 6, Weight: 9}, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			g := newPlaceRig(t, 1)
+			var a *agent
+			for range agentsThatEnter {
+				a = g.agent(agentBytes)
+				a.owner.Class = 5
+				a.turn()
+			}
+			waiter := g.agent(agentBytes)
+			waiter.owner = c.waiter
+			waiter.ask()
+			for range minStay - 1 {
+				a.turn()
+			}
+			if a.ask() != c.yields {
+				t.Errorf("want yields=%v", c.yields)
+			}
+		})
+	}
+}
+
+func TestSubagentGoesOnWithTheStayOfItsParent(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	parent, child, stranger := g.fill()[0], g.agent(agentBytes), g.agent(agentBytes)
+	child.session.Parent = parent.session.Key
+	child.ask()
+	stranger.ask()
+	if !child.request.Place.Resumes() || stranger.request.Place.Resumes() {
+		t.Error("want a head start for the subagent alone")
+	}
+}
+
+func TestSessionGoesToTheBackendThatHasRoom(t *testing.T) {
+	g := newPlaceRig(t, 2)
+	g.members[1].SetStanding(Unhealthy)
+	for _, a := range g.fill() {
+		a.end()
+	}
+	g.members[1].SetStanding(Available)
+	defer g.route(&Request{Model: "m", Bytes: agentBytes, Pin: g.members[1]}).Close()
+	a := g.agent(agentBytes)
+	if a.turn(); a.ticket.Backend != g.members[1] {
+		t.Error("it evicts the residents of the idle backend")
+	}
+}
+
+func TestReportedMissesLowerTheShareOfTheResidents(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	a := g.agent(agentBytes)
+	for i := range 40 {
+		a.begin()
+		a.ticket.Observe(a.request.Bytes/4, int64(i+1))
+		a.end()
+	}
+	for range 2 {
+		g.agent(agentBytes).turn()
+	}
+	if g.hasPlace() {
+		t.Error("the cache still takes a fourth session")
+	}
+}

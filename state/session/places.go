@@ -1,0 +1,228 @@
+package session
+
+import (
+	"container/heap"
+	"container/list"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// MaxPlaces bounds a Places table, to about 10 MiB. Beyond it the place that has not changed for
+	// longest is dropped.
+	MaxPlaces = 1 << 15
+	// maxSiblings bounds the places that one conversation's next turn can find: those of subagents, and
+	// of rollouts with one first message.
+	maxSiblings = 64
+)
+
+// Places knows which sessions take room in the backends' caches, and which wait for it. Every node
+// records the same places, so all of them learn the same of each model's sessions.
+//
+// The zero value is ready. All methods are safe for concurrent use.
+type Places struct {
+	mu             sync.Mutex
+	byID           map[uint64]*placeEntry
+	byConversation map[Key][]*placeEntry
+	bySession      map[Key]*placeEntry // the one that changed last
+	order          list.List           // of *placeEntry, the latest change first
+	// Each counted entry is either open, because it waits or runs, or in expiry.
+	open     map[*placeEntry]struct{}
+	expiry   expiryHeap
+	backends []backendPlaces // by slot
+	models   map[Key]*modelPlaces
+}
+
+// placeEntry is a place in the table.
+type placeEntry struct {
+	Place
+	node    string // that recorded it; empty for this one
+	element *list.Element
+	// counted says that the sums of its backend and its model include it.
+	counted     bool
+	expiryIndex int // while it is counted and paused
+}
+
+type backendPlaces struct {
+	BackendUsage
+	residents []*placeEntry
+}
+
+// Record stores a place of this node's, unless a later record of it is known.
+func (t *Places) Record(p Place) { t.RecordFrom("", p) }
+
+// RecordFrom is Record for a place that the peer of that name has recorded.
+func (t *Places) RecordFrom(node string, p Place) {
+	p.Bytes = min(max(p.Bytes, 0), maxBytes)
+	p.Keep = min(p.Keep, maxPause)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.expire(p.At)
+	e := t.byID[p.ID]
+	switch {
+	case e == nil:
+		e = t.insert(&p)
+	case p.isBefore(&e.Place), p.Model != e.Model, p.Conversation != e.Conversation:
+		return
+	case e.isBefore(&p):
+		t.models[p.Model].learn(&e.Place, &p)
+	}
+	t.uncount(e, p.At)
+	t.unname(e)
+	e.Place = p
+	e.node = node
+	if p.Session != 0 {
+		t.bySession[p.Session] = e
+	}
+	t.count(e)
+	t.order.MoveToFront(e.element)
+}
+
+// insert adds an entry for p that is not counted yet.
+func (t *Places) insert(p *Place) *placeEntry {
+	if t.byID == nil {
+		t.byID = make(map[uint64]*placeEntry)
+		t.byConversation = make(map[Key][]*placeEntry)
+		t.bySession = make(map[Key]*placeEntry)
+		t.open = make(map[*placeEntry]struct{})
+		t.models = make(map[Key]*modelPlaces)
+	}
+	if len(t.byID) == MaxPlaces {
+		t.remove(t.order.Back().Value.(*placeEntry), p.At)
+	}
+	e := &placeEntry{Place: *p}
+	e.element = t.order.PushFront(e)
+	t.byID[p.ID] = e
+	siblings := t.byConversation[p.Conversation]
+	if len(siblings) == maxSiblings {
+		oldest := max(slices.IndexFunc(siblings, func(e *placeEntry) bool { return !e.counted }), 0)
+		siblings = slices.Delete(siblings, oldest, oldest+1)
+	}
+	t.byConversation[p.Conversation] = append(siblings, e)
+	if t.models[p.Model] == nil {
+		t.models[p.Model] = newModelPlaces()
+	}
+	t.models[p.Model].entries++
+	return e
+}
+
+func (t *Places) remove(e *placeEntry, now time.Duration) {
+	t.uncount(e, now)
+	t.unname(e)
+	t.order.Remove(e.element)
+	delete(t.byID, e.ID)
+	t.byConversation[e.Conversation] = without(t.byConversation[e.Conversation], e)
+	if len(t.byConversation[e.Conversation]) == 0 {
+		delete(t.byConversation, e.Conversation)
+	}
+	m := t.models[e.Model]
+	m.entries--
+	if m.entries == 0 {
+		delete(t.models, e.Model)
+	}
+}
+
+func (t *Places) unname(e *placeEntry) {
+	if t.bySession[e.Session] == e {
+		delete(t.bySession, e.Session)
+	}
+}
+
+func without(entries []*placeEntry, e *placeEntry) []*placeEntry {
+	return slices.DeleteFunc(entries, func(other *placeEntry) bool { return other == e })
+}
+
+// count adds a place to the sums, unless it has ended.
+func (t *Places) count(e *placeEntry) {
+	e.counted = e.Stage == Waiting || e.IsResident(e.At)
+	if !e.counted {
+		return
+	}
+	t.models[e.Model].count(&e.Place, 1)
+	if e.Stage == Paused {
+		heap.Push(&t.expiry, e)
+	} else {
+		t.open[e] = struct{}{}
+	}
+	if e.Stage == Waiting {
+		return
+	}
+	if missing := int(e.Slot) + 1 - len(t.backends); missing > 0 {
+		t.backends = append(t.backends, make([]backendPlaces, missing)...)
+	}
+	b := &t.backends[e.Slot]
+	b.add(&e.Place, 1)
+	b.residents = append(b.residents, e)
+	if e.Stage == Running {
+		b.Running++
+	}
+}
+
+// uncount takes a place out of the sums.
+func (t *Places) uncount(e *placeEntry, now time.Duration) {
+	if !e.counted {
+		return
+	}
+	e.counted = false
+	t.models[e.Model].count(&e.Place, -1)
+	if e.Stage == Paused {
+		heap.Remove(&t.expiry, e.expiryIndex)
+	}
+	delete(t.open, e)
+	if e.Stage == Waiting {
+		return
+	}
+	b := &t.backends[e.Slot]
+	b.add(&e.Place, -1)
+	b.residents = without(b.residents, e)
+	if e.Stage == Running {
+		b.Running--
+		b.IdleSince = max(b.IdleSince, now)
+	}
+}
+
+// expire frees the places of sessions that have paused for too long.
+func (t *Places) expire(now time.Duration) {
+	for len(t.expiry) > 0 && !t.expiry[0].IsResident(now) {
+		t.uncount(t.expiry[0], now)
+	}
+}
+
+// DropOpen frees the places that wait or run at a peer, until it records them again.
+func (t *Places) DropOpen(node string, now time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for e := range t.open {
+		if e.node == node {
+			t.uncount(e, now)
+		}
+	}
+}
+
+// expiryHeap has the paused residents, the first to lose its place on top.
+type expiryHeap []*placeEntry
+
+func (h expiryHeap) Len() int           { return len(h) }
+func (h expiryHeap) Less(i, j int) bool { return h[i].At+h[i].Keep < h[j].At+h[j].Keep }
+
+func (h expiryHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].expiryIndex, h[j].expiryIndex = i, j
+}
+
+// Push implements heap.Interface.
+func (h *expiryHeap) Push(x any) {
+	e := x.(*placeEntry)
+	e.expiryIndex = len(*h)
+	*h = append(*h, e)
+}
+
+// Pop implements heap.Interface.
+func (h *expiryHeap) Pop() any {
+	last := len(*h) - 1
+	e := (*h)[last]
+	(*h)[last] = nil
+	*h = (*h)[:last]
+	return e
+}
