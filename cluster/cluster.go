@@ -147,7 +147,7 @@ func (c *Cluster) hello() link.Hello {
 	return link.Hello{
 		Cluster: c.cfg.Cluster, Node: c.cfg.Node, Boot: c.cfg.Boot, MinProtocol: minProtocol, MaxProtocol: maxProtocol,
 		BlockSize: c.cfg.BlockSize, KeyCheck: keyCheck(c.cfg.HashKey), CBR: c.cfg.CBR,
-		Features: link.Announcements | link.Claims | link.CacheSizes | link.TrafficReports | link.Recordings | link.PartialFleets |
+		Features: link.Announcements | link.Claims | link.CacheSizes | link.TrafficReports | link.Recordings | link.Places | link.PartialFleets |
 			link.RecentRepairs,
 	}
 }

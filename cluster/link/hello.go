@@ -49,6 +49,8 @@ const (
 	Recordings
 	// RecentRepairs means that the node answers a digest with only the locations used since a time.
 	RecentRepairs
+	// Places means that the node takes the places of sessions.
+	Places
 )
 
 // Role is what a side of a link is.

@@ -75,4 +75,6 @@ const (
 	RecordQuery
 	// RecordBatch answers RecordQuery.
 	RecordBatch
+	// Places lists the places that sessions have in the backends' caches, or wait for.
+	Places
 )

@@ -14,15 +14,15 @@ func TestTurnsComeAsTheyWent(t *testing.T) {
 			Op: queuemsg.Op(rapid.IntRange(1, int(queuemsg.Ops)-1).Draw(t, "op")), Pool: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "pool"),
 			ID: rapid.Uint64().Draw(t, "id"), Tenant: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "tenant"),
 			Class: rapid.Uint8().Draw(t, "class"), Weight: rapid.Float64().Draw(t, "weight"), Waited: drawSpan(t), Left: drawSpan(t), Backends: rapid.Uint64().Draw(t, "backends"),
-			HeadStart: drawSpan(t),
+			HeadStart: drawSpan(t), Size: rapid.Int64Min(0).Draw(t, "size"),
 		}
 		whole := AppendQueueMessage(nil, &want)
 		r := NewReader(append(whole[:len(whole):len(whole)], "what a later version appends"...))
 		if got := r.QueueMessage(); got != want || r.Bad() {
 			t.Fatalf("sent %+v, read %+v", want, got)
 		}
-		older := whole[:len(whole)-len(appendDuration(nil, want.HeadStart))]
-		r, want.HeadStart = NewReader(older), 0
+		older := whole[:len(whole)-len(appendAmount(appendDuration(nil, want.HeadStart), want.Size))]
+		r, want.HeadStart, want.Size = NewReader(older), 0, 0
 		if got := r.QueueMessage(); got != want || r.Bad() {
 			t.Fatalf("an older node sent %+v, read %+v", want, got)
 		}

@@ -42,6 +42,14 @@ func (r *Reader) duration() time.Duration {
 	return time.Duration(min(r.Uvarint(), uint64(time.Hour/time.Microsecond))) * time.Microsecond
 }
 
+// maxLongDuration is as long as a session's turn may be held.
+const maxLongDuration = 24 * time.Hour
+
+// longDuration is duration, capped at maxLongDuration.
+func (r *Reader) longDuration() time.Duration {
+	return time.Duration(min(r.Uvarint(), uint64(maxLongDuration/time.Microsecond))) * time.Microsecond
+}
+
 func appendDuration(b []byte, d time.Duration) []byte { return appendAmount(b, d.Microseconds()) }
 
 func appendLimit(b []byte, l *quota.Limit) []byte {

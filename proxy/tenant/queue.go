@@ -61,6 +61,8 @@ type Waiter struct {
 	// Backends is a fingerprint of the pool's backends, or 0 for any. A node that has other
 	// backends under the pool's name declines to schedule the waiter.
 	Backends uint64
+	// Size is how much room it needs, for the function of ShareSized.
+	Size int64
 	// Cached returns the share of the prompt that a backend holds, 0 to 1; nil means none. It is
 	// called once, and only if the request has to wait. See HeadStart.
 	Cached func() float64
@@ -79,11 +81,11 @@ type Room func() int
 
 // Queue lets requests in as their pool has room.
 type Queue struct {
-	config  QueueConfig
 	metrics *queueMetrics
 	// active counts local waiters, scheduled waiters and contended pools; at 0 the lock can be
 	// skipped. waiting counts local waiters.
 	active, waiting atomic.Int64
+	maxWait         atomic.Int64 // a time.Duration
 
 	mu        sync.Mutex
 	local     *waitList // this node's waiters: bounds, eviction and deadlines
@@ -98,14 +100,16 @@ type Queue struct {
 // NewQueue returns a queue for this node; reg may be nil. Share extends it to the cluster.
 func NewQueue(c QueueConfig, reg prometheus.Registerer) *Queue {
 	c = c.withDefaults()
-	return &Queue{
-		config: c, metrics: newQueueMetrics(reg),
+	q := &Queue{
+		metrics:   newQueueMetrics(reg),
 		local:     newWaitList(c.MaxWaiting, c.MaxBytes, c.MaxWait/2),
 		scheduled: newWaitList(c.MaxWaiting+maxRemoteWaiters, c.MaxBytes, c.MaxWait/2),
 		remote:    newRemoteQueue(),
 		admitted:  admittedCounts{entered: make(map[string]int), waited: make(map[string]unbooked)},
 		groupOf:   func(pool string) string { return pool },
 	}
+	q.maxWait.Store(int64(c.MaxWait))
+	return q
 }
 
 // Enter blocks until the request is admitted, or returns ErrQueueFull, ErrWaited, ErrRequeue or the
@@ -143,7 +147,16 @@ func (q *Queue) Booked(pool string) {
 }
 
 // MaxWait is how long a request may wait.
-func (q *Queue) MaxWait() time.Duration { return q.config.MaxWait }
+func (q *Queue) MaxWait() time.Duration { return time.Duration(q.maxWait.Load()) }
+
+// SetMaxWait replaces QueueConfig.MaxWait. Requests that wait keep their deadlines.
+func (q *Queue) SetMaxWait(d time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.maxWait.Store(int64(d))
+	q.local.aging = d / 2
+	q.scheduled.aging = d / 2
+}
 
 // WaitingAll returns the number of local waiters in all pools.
 func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
@@ -156,7 +169,7 @@ func (q *Queue) hasWaiters(pool string, now time.Time) bool {
 func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
 	e := q.newEntry(pool, w, room)
 	if w.Cached != nil {
-		e.headStart = HeadStart(w.Cached(), q.config.MaxWait)
+		e.headStart = HeadStart(w.Cached(), q.MaxWait())
 	}
 	began := time.Now()
 	if err := q.enqueue(e, began); err != nil {
@@ -216,7 +229,7 @@ func HeadStart(cached float64, maxWait time.Duration) time.Duration {
 
 // enqueue adds e to the queue, or returns why it can't wait.
 func (q *Queue) enqueue(e *entry, now time.Time) error {
-	if last := now.Add(q.config.MaxWait); e.Deadline.IsZero() || e.Deadline.After(last) {
+	if last := now.Add(q.MaxWait()); e.Deadline.IsZero() || e.Deadline.After(last) {
 		e.Deadline = last
 	}
 	if !e.Deadline.After(now) {

@@ -38,7 +38,7 @@ type Peers interface {
 type remoteQueue struct {
 	peers Peers // nil on a single node
 	// room returns the free slots of a pool with remote waiters; see Queue.Share.
-	room func(pool string, backends uint64) (int, bool)
+	room func(pool string, backends uint64, size int64) (int, bool)
 
 	// schedulers has the pools with local waiters; localByID has those waiters.
 	schedulers map[string]*scheduler
@@ -80,6 +80,11 @@ func newRemoteQueue() remoteQueue {
 // room follows the rules of [Room]. known is false if the pool does not exist here, or if backends
 // is neither 0 nor the fingerprint of its backends.
 func (q *Queue) Share(peers Peers, room func(pool string, backends uint64) (free int, known bool)) {
+	q.ShareSized(peers, func(pool string, backends uint64, _ int64) (int, bool) { return room(pool, backends) })
+}
+
+// ShareSized is Share for pools whose room depends on the waiter's Size.
+func (q *Queue) ShareSized(peers Peers, room func(pool string, backends uint64, size int64) (free int, known bool)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.remote.peers, q.remote.room = peers, room
@@ -126,7 +131,7 @@ func (q *Queue) submitWaiter(e *entry, now time.Time) {
 func (q *Queue) waitMessage(e *entry, now time.Time) *queuemsg.Message {
 	return &queuemsg.Message{
 		Op: queuemsg.Wait, Pool: e.pool, ID: e.id, Tenant: e.Tenant, Class: uint8(e.Class), Weight: e.Weight,
-		Waited: now.Sub(e.since), Left: e.Deadline.Sub(now), Backends: e.Backends, HeadStart: e.headStart,
+		Waited: now.Sub(e.since), Left: e.Deadline.Sub(now), Backends: e.Backends, HeadStart: e.headStart, Size: e.Size,
 	}
 }
 

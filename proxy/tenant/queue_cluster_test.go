@@ -371,3 +371,18 @@ func anySchedule(t *testing.T, seed uint64) {
 	}
 	s.close(t)
 }
+
+func TestSchedulerKnowsTheSizeOfARemoteWaiter(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		s := newQueueCluster(2, 0, time.Millisecond)
+		defer s.close(t)
+		var free atomic.Int64
+		s.nodes[0].ShareSized(end{s, 0}, func(_ string, _ uint64, size int64) (int, bool) { return int(free.Load() / size), true })
+		free.Store(99)
+		time.AfterFunc(5*time.Second, func() { free.Store(100) })
+		waited, err := s.nodes[1].Enter(t.Context(), "p", Waiter{Size: 100}, func() int { return 0 })
+		if err != nil || waited.Round(time.Second) != 5*time.Second {
+			t.Errorf("admitted after %v, error %v", waited, err)
+		}
+	})
+}

@@ -55,15 +55,15 @@ func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
 // handleWait schedules a remote waiter, or declines.
 func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool {
 	at := remoteID{node, m.ID}
-	_, known := q.remote.room(m.Pool, m.Backends)
+	_, known := q.remote.room(m.Pool, m.Backends, m.Size)
 	if !known || len(q.remote.remoteWaiters) >= maxRemoteWaiters || q.remote.remoteWaiters[at] != nil {
 		q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
 		return false
 	}
 	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Deadline: now.Add(m.Left + remoteGrace)}
-	pool, room := m.Pool, q.remote.room
+	pool, size, room := m.Pool, m.Size, q.remote.room
 	e := &entry{Waiter: w.clamped(), pool: pool, group: q.groupOf(pool), since: now.Add(-m.Waited), headStart: min(m.HeadStart, q.scheduled.aging), node: node, id: m.ID, room: func() int {
-		if free, known := room(pool, 0); known {
+		if free, known := room(pool, 0, size); known {
 			return free
 		}
 		return math.MaxInt // there is nothing to wait for any more

@@ -315,8 +315,8 @@ func TestTimerRunsOnlyWhileSomeoneWaits(t *testing.T) {
 
 func TestWaitersOutOfRangeAreBroughtBack(t *testing.T) {
 	q := NewQueue(QueueConfig{MaxWaiting: 1 << 30, MaxBytes: -1}, nil)
-	if q.config.MaxWaiting != maxWaitingLimit || q.config.MaxBytes != 256<<20 || q.config.MaxWait != 30*time.Second {
-		t.Errorf("got %+v", q.config)
+	if q.local.maxWaiting != maxWaitingLimit || q.local.maxBytes != 256<<20 || q.MaxWait() != 30*time.Second {
+		t.Errorf("got %+v and %v", q.local, q.MaxWait())
 	}
 	nan := 0.0
 	for in, want := range map[*Waiter]Waiter{

@@ -59,4 +59,6 @@ type Message struct {
 	Backends     uint64
 	// HeadStart moves the waiter ahead of its tenant's others. Older nodes neither send nor read it.
 	HeadStart time.Duration
+	// Size is how much room the waiter needs, in a unit of its pool's. Releases up to 0.3.0 have none.
+	Size int64
 }

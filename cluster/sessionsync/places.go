@@ -1,0 +1,140 @@
+package sessionsync
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kvca/cluster"
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
+	"kvca/state/session"
+)
+
+// placesPerFrame keeps a frame below 16 KiB.
+const placesPerFrame = 128
+
+// Places is a table of places that shares what it records. Register it with the cluster before its
+// first use.
+//
+// A node sends each change with the next flush. It is the authority on the places that wait or run there:
+// it sends them all every two seconds, and they go with its link. Paused places expire by themselves.
+type Places struct {
+	session.Places
+	host *cluster.Host
+	// toldOpen says whether a peer may believe that this node has open places.
+	toldOpen func(*cluster.Peer) *atomic.Bool
+
+	mu      sync.Mutex
+	pending []session.Place // at most maxPending
+}
+
+// NewPlaces returns an empty table.
+func NewPlaces() *Places { return new(Places) }
+
+// Register implements [cluster.Service].
+func (s *Places) Register(host *cluster.Host) cluster.Hooks {
+	s.host = host
+	s.toldOpen = cluster.PeerState(host, func(*cluster.Peer) *atomic.Bool { return new(atomic.Bool) })
+	return cluster.Hooks{
+		Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
+		LinkDown: func(p *cluster.Peer) { s.DropOpen(p.Name(), host.Now()) },
+	}
+}
+
+// Record stores a place here and at all peers.
+func (s *Places) Record(p session.Place) {
+	s.Places.Record(p)
+	if len(s.host.Peers()) == 0 {
+		return
+	}
+	s.mu.Lock()
+	if len(s.pending) < maxPending {
+		s.pending = append(s.pending, p)
+	}
+	s.mu.Unlock()
+	s.host.ScheduleFlush()
+}
+
+func (s *Places) flush() func(*cluster.Peer) {
+	s.mu.Lock()
+	pending := s.pending
+	s.pending = nil
+	s.mu.Unlock()
+	if len(pending) == 0 {
+		return nil
+	}
+	frames := s.encode(pending)
+	return func(to *cluster.Peer) {
+		s.toldOpen(to).Store(true)
+		s.send(to, 0, frames)
+	}
+}
+
+// resync replaces what a peer knows of this node's open places.
+func (s *Places) resync(to *cluster.Peer, _ bool, _ time.Duration) {
+	open := s.Open()
+	if s.toldOpen(to).Swap(len(open) > 0) || len(open) > 0 {
+		s.send(to, wire.ReplacesOpen, s.encode(open[:min(len(open), maxPending)]))
+	}
+}
+
+// encode returns the bodies of at least one frame, without their flags.
+func (s *Places) encode(places []session.Place) [][]byte {
+	if len(places) == 0 {
+		return [][]byte{nil}
+	}
+	var frames [][]byte
+	now := s.host.Now()
+	for part := range slices.Chunk(places, placesPerFrame) {
+		var frame []byte
+		for _, p := range part {
+			p.At = now - p.At
+			p.Since = now - p.Since
+			backend, _ := s.host.BackendKey(p.Slot) // peers find no backend for 0
+			frame = wire.AppendPlace(frame, &wire.Place{Place: p, Backend: backend})
+		}
+		frames = append(frames, frame)
+	}
+	return frames
+}
+
+// send gives the first frame the flags. The lane is that of the queue's messages, which must not overtake.
+func (s *Places) send(to *cluster.Peer, flags byte, frames [][]byte) {
+	if !s.host.Supports(to, link.Places) {
+		return
+	}
+	for _, frame := range frames {
+		to.Send(link.Urgent, wire.Places, []byte{flags}, frame)
+		flags = 0
+	}
+}
+
+func (s *Places) handle(from *cluster.Peer, kind byte, body []byte) {
+	now, r := s.host.Now(), wire.NewReader(body)
+	if r.U8()&wire.ReplacesOpen != 0 {
+		s.DropOpen(from.Name(), now)
+	}
+	for r.Rest() > 0 {
+		if p := r.Place(); !r.Bad() {
+			s.RecordFrom(from.Name(), s.localPlace(&p, now))
+		}
+	}
+	if r.Bad() {
+		from.Malformed(kind)
+	}
+}
+
+// localPlace translates a peer's place. A session on a backend that this node lacks takes no room here.
+func (s *Places) localPlace(told *wire.Place, now time.Duration) session.Place {
+	p := told.Place
+	p.At = now - p.At
+	p.Since = now - p.Since
+	var known bool
+	_, p.Slot, known = s.host.Backend(told.Backend)
+	if !known && p.Stage != session.Waiting {
+		p.Stage = session.Ended
+	}
+	return p
+}

@@ -1,0 +1,147 @@
+package sessionsync
+
+import (
+	"testing"
+	"time"
+
+	"kvca/cluster"
+	"kvca/cluster/link"
+	"kvca/cluster/wire"
+	"kvca/state"
+	"kvca/state/blockmap"
+	"kvca/state/chain"
+	"kvca/state/ledger"
+	"kvca/state/session"
+)
+
+// placesNode is one of two linked nodes, and its own environment. Their clocks and slots differ.
+type placesNode struct {
+	*Places
+	core  *cluster.SimNode
+	peer  *placesNode
+	slot  state.Slot
+	now   time.Duration
+	loses bool // its frames of places
+	queue [][]byte
+}
+
+func newPlacesNodes(t testing.TB) (a, b *placesNode) {
+	a, b = &placesNode{slot: 1, now: time.Hour}, &placesNode{slot: 2, now: time.Minute}
+	a.peer, b.peer = b, a
+	for name, n := range map[string]*placesNode{"a": a, "b": b} {
+		locations, err := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
+		if err != nil {
+			t.Fatal(err)
+		}
+		n.Places = NewPlaces()
+		n.core, err = cluster.NewSimNode(cluster.Config{
+			Node: name, Cluster: "test", Boot: 1, BlockSize: 512, HashKey: chain.DeriveKey("test"), Ledger: ledger.New(), Map: locations,
+			Services: []cluster.Service{n.Places}, Now: func() time.Duration { return n.now }, Rand: func() uint64 { return 1 },
+		}, n)
+		if err != nil {
+			t.Fatal(err)
+		}
+		n.core.Open(n.slot, backendID)
+	}
+	for _, n := range []*placesNode{a, b} {
+		n.core.SetMembers([]link.Hello{n.peer.core.Hello()})
+		n.core.Connect(n.peer.core.Hello())
+	}
+	return a, b
+}
+
+func (n *placesNode) Send(_ string, _ link.Lane, kind byte, body []byte) bool {
+	if kind == wire.Places && !n.loses {
+		n.queue = append(n.queue, body)
+	}
+	return true
+}
+
+func (*placesNode) Wait(<-chan struct{}, time.Duration) bool { return false }
+func (*placesNode) RTT(string) time.Duration                 { return time.Millisecond }
+func (*placesNode) CloseLink(string)                         {}
+
+// run lets time pass, and delivers this node's places to its peer.
+func (n *placesNode) run(d time.Duration) {
+	for range d / cluster.BeatEvery {
+		n.now += cluster.BeatEvery
+		n.peer.now += cluster.BeatEvery
+		n.core.Heartbeat(n.peer.core.Hello().Node)
+		n.core.Flush()
+		n.core.Beat()
+		for _, body := range n.queue {
+			n.peer.core.Deliver(n.core.Hello().Node, wire.Places, body)
+		}
+		n.queue = nil
+	}
+}
+
+func (n *placesNode) place(id uint64, stage session.Stage) session.Place {
+	return session.Place{
+		ID: id, Model: 2, Conversation: 3, Session: session.Key(id), Owner: session.Owner{Tenant: 5, Class: 6, Weight: 7},
+		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Slot: n.slot, PromptBytes: 12, Bytes: 13,
+		At: n.now, Since: n.now - 3*time.Hour, Keep: time.Minute, Evidence: session.Miss,
+	}
+}
+
+func (n *placesNode) counts() [2]int {
+	s := n.Model(2, 0, n.now)
+	return [2]int{s.Residents.Sessions, s.Waiters.Sessions}
+}
+
+func TestPeerGetsAPlaceInItsOwnTimeAndSlots(t *testing.T) {
+	a, b := newPlacesNodes(t)
+	want := b.place(1, session.Paused)
+	a.Record(a.place(1, session.Paused))
+	a.run(cluster.BeatEvery)
+	if got, _ := b.Resident(1, b.now); got != want {
+		t.Errorf("got  %+v\nwant %+v", got, want)
+	}
+}
+
+func TestOpenPlacesOfAPeerGoWithItsLinkAndComeBack(t *testing.T) {
+	a, b := newPlacesNodes(t)
+	for id := range uint64(3 * placesPerFrame) {
+		a.Record(a.place(id, session.Stage(id%3)))
+	}
+	a.run(cluster.BeatEvery)
+	all := [2]int{2 * placesPerFrame, placesPerFrame}
+	if got := b.counts(); got != all {
+		t.Fatalf("residents and waiters: %v", got)
+	}
+	b.core.Disconnect("a")
+	if got := b.counts(); got != [2]int{placesPerFrame, 0} {
+		t.Errorf("without the link: %v, want only those that pause", got)
+	}
+	b.core.Connect(a.core.Hello())
+	if a.run(3 * time.Second); b.counts() != all {
+		t.Errorf("with a new link: %v", b.counts())
+	}
+}
+
+func TestLostEndOfATurnIsRepaired(t *testing.T) {
+	a, b := newPlacesNodes(t)
+	a.Record(a.place(1, session.Running))
+	a.run(3 * time.Second)
+	a.loses = true
+	a.Record(a.place(1, session.Ended))
+	a.core.Flush()
+	a.loses = false
+	before := b.counts()
+	if a.run(3 * time.Second); before != [2]int{1, 0} || b.counts() != [2]int{} {
+		t.Errorf("residents and waiters: %v, and then %v", before, b.counts())
+	}
+}
+
+func FuzzPlacesFrame(f *testing.F) {
+	a, b := newPlacesNodes(f)
+	for stage := range session.Ended {
+		f.Add(append([]byte{wire.ReplacesOpen}, a.encode([]session.Place{a.place(1, stage)})[0]...))
+	}
+	f.Fuzz(func(t *testing.T, body []byte) {
+		b.core.Deliver("a", wire.Places, body)
+		if u := b.Usages(nil, []state.Slot{b.slot}, b.now)[0]; u.Bytes < 0 || u.Running < 0 || u.Running > u.Sessions {
+			t.Errorf("usage %+v", u)
+		}
+	})
+}

@@ -1,0 +1,53 @@
+package wire
+
+import (
+	"encoding/binary"
+	"math"
+	"time"
+
+	"kvca/state/session"
+)
+
+// A Places frame is one byte of flags, and then a list of places.
+const (
+	// ReplacesOpen says that the sender has no waiting or running places but those from this frame on.
+	ReplacesOpen byte = 1
+)
+
+// Place is a session.Place as it travels. Its Slot is not sent, and its At and Since are ages.
+type Place struct {
+	session.Place
+	Backend uint64 // the backend's key
+}
+
+// AppendPlace appends one element of a Places frame.
+func AppendPlace(b []byte, p *Place) []byte {
+	for _, key := range []uint64{p.ID, uint64(p.Model), uint64(p.Conversation), uint64(p.Session), uint64(p.Owner.Tenant), p.Probe.Hash, p.Backend} {
+		b = appendU64(b, key)
+	}
+	b = appendF64(append(b, byte(p.Stage), byte(p.Evidence), p.Owner.Class), p.Owner.Weight)
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.Turn)), uint64(p.Stay))
+	b = appendAmount(appendAmount(appendAmount(b, int64(p.Probe.Index)), p.PromptBytes), p.Bytes)
+	for _, d := range []time.Duration{p.At, p.Since, p.Keep} {
+		b = appendDuration(b, d)
+	}
+	return b
+}
+
+// Place reads one element of a Places frame.
+func (r *Reader) Place() (p Place) {
+	p.ID = r.U64()
+	for _, key := range []*session.Key{&p.Model, &p.Conversation, &p.Session, &p.Owner.Tenant} {
+		*key = session.Key(r.U64())
+	}
+	p.Probe.Hash, p.Backend = r.U64(), r.U64()
+	p.Stage, p.Evidence = session.Stage(r.U8()), session.Evidence(r.U8())
+	p.Owner.Class, p.Owner.Weight = r.U8(), r.F64()
+	p.Turn, p.Stay = uint32(r.bounded(math.MaxUint32)), uint32(r.bounded(math.MaxUint32))
+	p.Probe.Index, p.PromptBytes, p.Bytes = r.bounded(math.MaxInt32), r.Amount(), r.Amount()
+	p.At, p.Since, p.Keep = r.longDuration(), r.longDuration(), r.duration()
+	if p.Stage > session.Ended || p.Evidence > session.Miss || !(p.Owner.Weight > 0) {
+		r.fail()
+	}
+	return p
+}
