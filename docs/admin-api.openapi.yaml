@@ -345,6 +345,25 @@ components:
           required: [waiting]
           properties:
             waiting: { type: integer }
+        sessions:
+          type: object
+          required: [wait_s]
+          properties:
+            wait_s: { type: number, description: "--session-wait in seconds." }
+            models:
+              type: array
+              description: The models that have running or waiting sessions, or are overloaded.
+              items:
+                type: object
+                required: [model, running, waiting, longest_wait_s, recomputed, overloaded]
+                properties:
+                  model: { type: string }
+                  running: { type: integer, description: Sessions of the whole cluster that have a place in a cache. }
+                  waiting: { type: integer, description: Sessions of the whole cluster whose next turn is held. }
+                  longest_wait_s: { type: number }
+                  recomputed: { type: number, description: "Share of this node's recently sent prompts that engines computed again, 0 to 1." }
+                  overloaded: { type: boolean, description: That takes much of the fleet's time. }
+                  advice: { type: string, description: What to do about an overload. }
         prefix_changes:
           type: array
           items:

@@ -79,6 +79,7 @@ func (c *AdminConfig) nodeStatus() Status {
 		InFlight: p.InFlight(), PrefixChanges: p.prefixChanges.list(), PickerRefusals: p.pickerRefusals.list(),
 	}
 	s.Queue.Waiting = p.queueLength()
+	s.Sessions = p.Sessions()
 	if c.Discovery != nil {
 		s.Discovery = c.Discovery()
 	}

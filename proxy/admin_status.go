@@ -27,6 +27,7 @@ type Status struct {
 	Divergence    map[string]int64 `json:"divergence"`
 	Limits        []quota.Status   `json:"limits,omitempty"`
 	Queue         queueStatus      `json:"queue"`
+	Sessions      SessionsStatus   `json:"sessions"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
 	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
 	PickerRefusals []PickerRefusal `json:"picker_refusals,omitempty"`

@@ -41,6 +41,8 @@ type admission struct {
 	// unknownSource says that the answer is not that of the ticket's backend, so it teaches nothing
 	// about a backend.
 	unknownSource bool
+	placePool     string // the pool in which it asked for a place
+	answered      bool   // the client has had a whole, successful answer
 
 	span   observe.Span   // nil without traces
 	result observe.Record // times and counts so far
@@ -118,11 +120,14 @@ func (x *admission) checkAccess() error {
 // readPrompt finds the model, the chain and the candidates of the body as backends will get it.
 func (x *admission) readPrompt() error { return runStages(x.readBody, x.filterBody, x.identify) }
 
-// awaitTurn waits in the queue, and then asks the KV index. Unless it fails, route must follow.
+// awaitTurn waits for a place in a cache and in the queue, and then asks the KV index. Unless it fails, route must follow.
 func (x *admission) awaitTurn(ctx context.Context) error {
 	r, s := &x.routing, &x.p.services
 	if !x.dryRun {
 		r.request.Detail = s.Logger.Enabled(ctx, slog.LevelDebug) || s.WantsDetail != nil && s.WantsDetail()
+		if err := x.waitForPlace(ctx); err != nil {
+			return err
+		}
 		if err := x.waitInQueue(ctx); err != nil {
 			return err
 		}
@@ -170,6 +175,7 @@ func (x *admission) close() {
 	} else if x.ticket != nil {
 		x.ticket.Close()
 	}
+	x.closePlace()
 	x.notifyQueue()
 	x.caller.permit.Close()
 	x.endDemand()

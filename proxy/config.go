@@ -27,8 +27,10 @@ type Services struct {
 	// Limiter holds tenants to their limits.
 	Limiter *tenant.Limiter
 	// Queue holds the requests beyond Config.MaxActive.
-	Queue   *tenant.Queue
-	KVIndex KVIndex
+	Queue *tenant.Queue
+	// SessionQueue holds the turns that wait under Config.SessionWait; see NewSessionQueue.
+	SessionQueue *tenant.Queue
+	KVIndex      KVIndex
 	// PeerBackends lists the backends of the other nodes, and reports whether all have listed theirs. A
 	// control request fails if it misses one.
 	PeerBackends func() (list []PeerBackend, complete bool)
@@ -132,6 +134,10 @@ type Config struct {
 	// waits. Less than an engine runs at once wastes it, much more lets a flood
 	// queue up in the engine, which knows no tenants.
 	MaxActive int
+	// SessionWait is for how long a session's turn may be held while the caches have no room for it. It
+	// is then served anyway. Too short lets sessions evict each other; too long outlasts clients' timeouts.
+	// Default 0: none is held. At most MaxSessionWait.
+	SessionWait time.Duration
 	// EnginePriority tells engines each request's priority, 0 or 100, as the
 	// tenant's is, in the header X-Gateway-Priority.
 	EnginePriority bool
@@ -163,6 +169,7 @@ func (c *Config) Validate() error {
 	faults.Want(c.FirstOutputTimeout >= 0, "first_output_timeout: %v must not be negative", c.FirstOutputTimeout)
 	faults.Want(c.PickerFallbacks >= 0, "picker_fallbacks: %d must not be negative", c.PickerFallbacks)
 	faults.Want(c.MaxActive >= 0, "max_active: %d must not be negative", c.MaxActive)
+	faults.Want(c.SessionWait >= 0 && c.SessionWait <= MaxSessionWait, "session_wait: %v is not between 0s and %v", c.SessionWait, MaxSessionWait)
 	faults.Want(c.KVLease > 0, "kv_lease: %v must be above zero", c.KVLease)
 	faults.Want(c.Attempts >= 1, "attempts: %d must be at least 1", c.Attempts)
 	for alias, model := range c.Aliases {

@@ -104,7 +104,7 @@ func init() {
 		e.methods = post
 		endpoints[e.path] = e
 	}
-	for _, e := range []*endpoint{root, modelList, tagList, loadedList, engineVersion, realtime} {
+	for _, e := range []*endpoint{root, modelList, tagList, loadedList, engineVersion, realtime, finishSession} {
 		endpoints[e.path] = e
 	}
 }

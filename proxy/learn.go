@@ -117,6 +117,7 @@ func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 		}
 		x.p.metrics.engineErrors.Inc()
 	case a.Success:
+		x.answered = true
 		x.reportSuccess()
 		x.learnUsage(a)
 		x.learnOutput(a)

@@ -32,6 +32,7 @@ type Proxy struct {
 	prefixChanges     *prefixChanges
 	pickerRefusals    *pickerRefusals
 	servedPaths       *servedPaths
+	sessionWaits      *sessionWaits
 	inFlight          atomic.Int64
 	admin             atomic.Pointer[http.Handler] // nil until NewAdmin
 	installed, loaded ollama.List
@@ -50,8 +51,8 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.servedPaths = newServedPaths()
 	p.splits = split.NewService(s.Pool, s.Logger, s.Registerer)
 	p.installed.Path, p.loaded.Path = tagList.path, loadedList.path
-	p.current.Store(newActiveConfig(cfg))
-	p.router.SetMaxActive(cfg.MaxActive)
+	p.sessionWaits = newSessionWaits(s.Registerer)
+	p.apply(cfg)
 	if s.Queue != nil {
 		s.Queue.SetGroups(p.groupOf)
 	}
@@ -84,9 +85,16 @@ func (p *Proxy) Reconfigure(cfg Config) error {
 		return fmt.Errorf("reconfigure proxy: %w", err)
 	}
 	cfg.Fixed = p.config().Fixed
+	p.apply(cfg)
+	return nil
+}
+
+func (p *Proxy) apply(cfg Config) {
 	p.current.Store(newActiveConfig(cfg))
 	p.router.SetMaxActive(cfg.MaxActive)
-	return nil
+	if q := p.services.SessionQueue; q != nil {
+		q.SetMaxWait(cfg.SessionWait)
+	}
 }
 
 // InFlight is the number of requests that are being served.

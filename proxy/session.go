@@ -37,11 +37,15 @@ func (h keyHasher) with(name []byte) keyHasher {
 
 func (h keyHasher) key() session.Key { return session.Key(h.K0) }
 
+func sessionScope(secret chain.Key, tenant, model string) keyHasher {
+	return keyHasher(secret).with([]byte(tenant)).with([]byte(model))
+}
+
 // identifyConversation sets the request's session, and names its conversation by the first message.
 func (r *routing) identifyConversation() {
 	opening := r.parser.outline.Opening
 	n := min(len(opening), openingSample)
-	scope := keyHasher(r.client.cfg.Key).with([]byte(r.models.caller.name())).with([]byte(r.parsed.Model))
+	scope := sessionScope(r.client.cfg.Key, r.models.caller.name(), r.parsed.Model)
 	if r.conversation = 0; n > 0 {
 		r.conversation = scope.with(opening[:n]).with(opening[len(opening)-n:]).K0
 	}

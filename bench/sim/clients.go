@@ -184,6 +184,9 @@ func (s *simulation) over(j *job) {
 	delete(c.live, j)
 	c.left--
 	s.admitNext()
+	if s.held != nil {
+		s.held.admitNext()
+	}
 	s.figures.over(j)
 	c.follow(j.session, j.index)
 	if j.session.left--; j.session.left == 0 {

@@ -56,6 +56,9 @@ func newProductCluster(s *simulation) (*productCluster, error) {
 		}
 		m.nodes[i] = l
 	}
+	if s.cfg.SessionWait > 0 {
+		s.held = &heldTurns{sim: s, node: func(number int) *node { return m.nodes[number].node }, changed: m.settle}
+	}
 	m.busyUntil = readyAfter
 	m.meet()
 	for i, a := range m.nodes {
@@ -247,12 +250,14 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	cfg := s.nodeConfig(number)
 	sessions := sessionsync.New(blocks)
 	cfg.router.Sessions = sessions
+	places := sessionsync.NewPlaces()
+	cfg.router.Places = places
 	sizes := sizesync.New(func(slot state.Slot, tokens int64) { l.node.router.SetLearnedCache(slot, tokens) })
 	cfg.router.OnCacheLearned = sizes.Publish
 	l.step, err = cluster.NewSimNode(cluster.Config{
 		Node: l.name, Cluster: clusterName, Boot: m.boots, BlockSize: cfg.router.BlockSize, HashKey: chain.DeriveKey(clusterName),
 		FlushEvery: s.cfg.News, Ledger: l.ledger, Map: blocks, Now: cfg.router.Now, Rand: cfg.router.Rand,
-		Services: []cluster.Service{sessions, sizes},
+		Services: []cluster.Service{places, sessions, sizes},
 	}, l)
 	if err != nil {
 		return nil, err

@@ -55,6 +55,9 @@ type Config struct {
 	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival.
 	MaxActive int
 	QueueWait time.Duration
+	// SessionWait is the product's flag of this name, for a run in which nothing fails; 0 holds no session.
+	// Rivals without such a mechanism ignore it.
+	SessionWait time.Duration
 	// Disturb is what goes wrong, or is changed, in the course of the run.
 	Disturb []Disturbance
 	// TTL is how long a location is believed in without use, 10 minutes where 0.
@@ -171,6 +174,8 @@ func (c Config) Validate() error {
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)
 	want(c.MaxActive == 0 || c.MaxActive > 0 && c.isProduct() && c.Nodes <= 1 && len(c.Disturb) == 0,
 		"max active: %d: want 0, or more on one undisturbed node of the product", c.MaxActive)
+	want(c.SessionWait == 0 || c.SessionWait > 0 && !slices.ContainsFunc(c.Disturb, func(d Disturbance) bool { return d.Kind != AddBackend }),
+		"session wait: %v: want 0s, or more in a run whose only disturbances add backends", c.SessionWait)
 	want(c.PrefillEngines == 0 || c.PrefillEngines > 0 && c.PrefillEngines < c.Backends && c.isProduct() && len(c.Disturb) == 0,
 		"prefill engines: %d: want 0, or fewer than the backends with a policy of the product and no disturbance", c.PrefillEngines)
 	want(c.Router.BlockSize == 0 || c.Router.BlockSize == unitBytes, "block size: %d: want the %d bytes of the trace's unit", c.Router.BlockSize, unitBytes)

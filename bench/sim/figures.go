@@ -22,6 +22,7 @@ type figures struct {
 	sessions       variation // of their lengths in seconds
 	lastTokens     []float64 // seconds from arrival to the last token
 	perToken       variation // of each answer's seconds between two tokens
+	held           variation // seconds of each wait for a place
 	samples        int
 }
 

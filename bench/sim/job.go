@@ -5,6 +5,7 @@ import (
 
 	"kvca/bench/rival"
 	"kvca/bench/trace"
+	"kvca/router"
 )
 
 // job is one request of the trace on its way: from its client to a node, to an
@@ -19,6 +20,7 @@ type job struct {
 	backend int // where that sent it, nobody before
 	tried   []int
 	ticket  any // the gateway's own, of the decision that holds
+	place   *router.Place
 	id      uint64
 
 	// leg counts the turns that its course has taken. What was under way before a
@@ -65,6 +67,10 @@ func (s *simulation) arrive(j *job) {
 	}
 	if !s.clients.up[j.node] {
 		s.later(j, hop, func() { s.resend(j) })
+		return
+	}
+	if s.held != nil {
+		s.held.admit(j)
 		return
 	}
 	s.enqueue(j)

@@ -195,6 +195,7 @@ func (n *node) routerRequest(j *job) *router.Request {
 	r.MaySplit = true
 	r.Unstreamed = n.cfg.unstreamed
 	r.Waiting = j.behind
+	r.Place = j.place
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)
 		r.Conversation = conversationOf(j)
@@ -231,6 +232,7 @@ func end(j *job) {
 		t.ObserveOutput(int64(j.request.OutputTokens))
 	}
 	t.Close()
+	j.place.Close(j.answered)
 }
 
 // How often a node vacuums its map, and how much it takes at a time: as the

@@ -24,6 +24,9 @@ func newProduct(s *simulation) (*product, error) {
 	if err := p.start(); err != nil {
 		return nil, err
 	}
+	if s.cfg.SessionWait > 0 {
+		s.held = &heldTurns{sim: s, node: func(int) *node { return p.node }, changed: func(*job) {}}
+	}
 	s.loop.every(scrapeInterval, func() { p.node.scrape(s.engines.servers) })
 	s.loop.every(vacuumInterval, func() { p.node.vacuum(s.loop.now) })
 	return p, nil

@@ -30,8 +30,13 @@ func (s *simulation) enqueue(j *job) {
 	}
 	n := s.gate.(*product).node
 	rank := s.loop.now - tenant.HeadStart(n.router.CachedShare(n.routerRequest(j), n.present), s.cfg.QueueWait)
-	i, _ := slices.BinarySearchFunc(q.waiters, rank+1, func(w waiter, rank time.Duration) int { return cmp.Compare(w.rank, rank) })
-	q.waiters = slices.Insert(q.waiters, i, waiter{j, rank})
+	q.waiters = insertWaiter(q.waiters, waiter{j, rank})
+}
+
+// insertWaiter puts w behind all waiters of its rank or an earlier one.
+func insertWaiter(waiters []waiter, w waiter) []waiter {
+	i, _ := slices.BinarySearchFunc(waiters, w.rank+1, func(w waiter, rank time.Duration) int { return cmp.Compare(w.rank, rank) })
+	return slices.Insert(waiters, i, w)
 }
 
 // admitNext gives the place of a request that has ended to the next waiter.

@@ -36,6 +36,9 @@ type Result struct {
 	RequestsPerS float64 `json:"requests_per_s"`
 	// SessionS is the mean time from a session's start to its last answer.
 	SessionS float64 `json:"session_s"`
+	// Held is how many turns waited for a place in a cache, and HeldS their mean wait.
+	Held  int     `json:"held"`
+	HeldS float64 `json:"held_s"`
 	// LoadCoV is the coefficient of variation of active requests over the
 	// backends, averaged over time.
 	LoadCoV float64 `json:"load_cov"`
@@ -85,6 +88,7 @@ func (s *simulation) result() *Result {
 		TTFT: distributionOf(f.ttfts), TTFTs: f.ttfts,
 		LoadCoV: ratio(f.spread, float64(f.samples)), ServedCoV: f.servedCoV(), MaxMeanComputed: f.maxMean(),
 		VirtualS: s.loop.now.Seconds(), SessionS: f.sessions.mean(), Split: f.split,
+		Held: int(f.held.n), HeldS: f.held.mean(),
 		LastToken: distributionOf(f.lastTokens), TPOTS: f.perToken.mean(),
 		RequestsPerS: ratio(float64(len(f.lastTokens)), s.loop.now.Seconds()),
 	}

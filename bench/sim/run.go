@@ -35,6 +35,7 @@ type simulation struct {
 	gate    gateway
 	figures figures
 	queue   queue
+	held    *heldTurns // nil unless sessions wait
 	// starting are nodes that were started and are not ready.
 	starting []bool
 }

@@ -17,6 +17,7 @@ import (
 	"kvca/bench/trace"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy"
 	"kvca/router"
 )
 
@@ -38,6 +39,7 @@ type simulateSettings struct {
 	split           router.SplitMode
 	transferRate    float64 // GB/s
 	maxThink        time.Duration
+	sessionWait     time.Duration
 	cpuTier         float64 // times the GPU cache
 	slots           int
 	noCachedTokens  bool
@@ -85,6 +87,7 @@ func simulateCommand() *cli.Command {
 			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
 			&cli.IntFlag{Name: "sessions", Usage: "`N` concurrent agent sessions of a trace, or concurrent requests of the workload rollouts", DefaultText: "64 sessions, all rollouts"},
 			&cli.DurationFlag{Name: "max-think", Usage: "longest pause between an agent session's turns, `DURATION`; 0 keeps the recorded pauses"},
+			&cli.DurationFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; 0 holds none"},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
 			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends are prefill engines"},
 			&cli.StringFlag{Name: "split", Usage: "`WHEN` a request uses a prefill engine: cost, always or never", Value: string(router.SplitByCost)},
@@ -100,6 +103,7 @@ func simulateCommand() *cli.Command {
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
+				sessionWait: c.Duration("session-wait"),
 			}
 			if err := s.check(); err != nil {
 				return err
@@ -153,6 +157,7 @@ func (s *simulateSettings) check() error {
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
 	want(s.sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: --speed sets the size of this workload: want --trace or --workload rollouts with it, or leave it out", s.sessions)
 	want(s.maxThink >= 0, "max-think", "%v: want 0s or more", s.maxThink)
+	want(s.sessionWait >= 0 && s.sessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", s.sessionWait, proxy.MaxSessionWait)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)
 	want(s.split == router.SplitByCost || s.split == router.SplitAlways || s.split == router.SplitNever, "split", "%q: want cost, always or never", s.split)
@@ -189,7 +194,7 @@ func (s *simulateSettings) config(policy string) sim.Config {
 		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 		CPUTier: s.cpuTier, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
-		Disturb: sim.AddBackends(s.backends, backends, s.addAfter),
+		Disturb: sim.AddBackends(s.backends, backends, s.addAfter), SessionWait: s.sessionWait,
 	}
 }
 

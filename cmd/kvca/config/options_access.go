@@ -92,6 +92,8 @@ func (s *Settings) accessOptions() []*Option {
 			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB"),
 		newOption("queue-wait", "how long a request may wait in the queue").
 			duration(&s.Access.Queue.MaxWait, time.Millisecond, time.Hour).withDefault("30s"),
+		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; 0: none is held").
+			duration(&s.Proxy.SessionWait, 0, proxy.MaxSessionWait).withDefault("0s").reloadable(),
 	}
 }
 

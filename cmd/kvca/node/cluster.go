@@ -20,6 +20,7 @@ import (
 	"kvca/cluster/sizesync"
 	"kvca/cluster/trafficquery"
 	"kvca/cmd/kvca/config"
+	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/filewatch"
 	"kvca/proxy/socket"
@@ -70,12 +71,14 @@ func (n *Node) openPeers() error {
 	}
 	p.link = l.Addr().String()
 	s := n.settings
-	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(n.services.Queue)
+	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(proxy.Queues{Requests: n.services.Queue, Sessions: n.services.SessionQueue})
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
 	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) })
 	p.recordings = trafficquery.NewRecordings(n.pollTap)
 	sessions := sessionsync.New(n.locations)
 	s.Router.Sessions = sessions
+	places := sessionsync.NewPlaces()
+	s.Router.Places = places
 	sizes := sizesync.New(func(slot state.Slot, tokens int64) { n.router.SetLearnedCache(slot, tokens) })
 	s.Router.OnCacheLearned = sizes.Publish
 	p.Cluster, err = cluster.New(cluster.Config{
@@ -86,7 +89,8 @@ func (n *Node) openPeers() error {
 		Client:   n.advertisedAddress("listen"), Admin: n.advertisedAddress("admin"),
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet, FleetKnown: n.started,
-		Services: []cluster.Service{p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, sizes},
+		// The queue's messages follow the places that they tell of.
+		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, sizes},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
 	if err != nil {

@@ -23,6 +23,7 @@ const (
 // and leaves the cluster. The admin API stays up until the end.
 func (n *Node) drain(failed <-chan error) {
 	n.draining.Store(true)
+	n.proxy.ReleaseSessions()
 	s := n.current.Load()
 	n.log.Info("draining", "delay", s.DrainDelay, "timeout", s.DrainTimeout, "in_flight", n.proxy.InFlight())
 	if s.DrainDelay > 0 {

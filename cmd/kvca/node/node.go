@@ -123,6 +123,7 @@ func (n *Node) openState() (err error) {
 		return err
 	}
 	n.services.Queue = tenant.NewQueue(n.settings.Access.Queue, n.metrics)
+	n.services.SessionQueue = proxy.NewSessionQueue(n.settings.Proxy.BodyBudget)
 	n.index, err = kvindex.New(kvindex.Config{Key: n.settings.Proxy.Key, MaxBytes: n.settings.Index.MaxBytes})
 	return err
 }
@@ -163,6 +164,7 @@ func (n *Node) assemble() (err error) {
 	}
 	if n.peers != nil {
 		n.services.Queue.Share(n.peers.queue, n.proxy.Room)
+		n.services.SessionQueue.ShareSized(n.peers.queue, n.proxy.SessionRoom)
 		if err = n.proxy.RegisterCluster(n.metrics, n.peers); err != nil {
 			return err
 		}

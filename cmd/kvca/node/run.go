@@ -25,6 +25,7 @@ func (n *Node) Run(ctx context.Context) error {
 	work.Go(func() { n.observers.history.Run(background) })
 	work.Go(func() { n.reloadLoop(background) })
 	work.Go(func() { warnFullMap(background, n.locations, n.log) })
+	work.Go(func() { warnOverload(background, n.proxy.Sessions, n.log) })
 	if n.discovery != nil {
 		work.Go(func() { n.discovery.Run(background) })
 	}

@@ -1,0 +1,196 @@
+package proxy
+
+import (
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
+	"kvca/proxy/backend"
+)
+
+const (
+	heldFor       = 5 * time.Minute
+	sessionHeader = "X-Session-Id"
+	// answerWithoutUsage leaves the gateway to its own estimate of the cache.
+	answerWithoutUsage = chunk + "data: [DONE]\n\n"
+)
+
+func withSessionWait(bodyBudget int64) rigOption {
+	return with(func(c *rigConfig) {
+		c.SessionWait = heldFor
+		c.SessionQueue = NewSessionQueue(bodyBudget)
+		c.Tenants = people{
+			"usual": {Name: "usual", Class: 5, Weight: 1},
+			"first": {Name: "first", Class: 0, Weight: 1},
+		}
+	})
+}
+
+// fullCache is a fleet whose one cache is taken by the sessions r0 and r1, whose turns run until end is closed.
+type fullCache struct {
+	*virtualFleet
+	end   chan struct{}
+	seeds int
+}
+
+func inFullCache(t *testing.T, name string, bodyBudget int64, test func(*fullCache)) {
+	atBothDoors(t, name, func(f *virtualFleet) {
+		c := &fullCache{virtualFleet: f, end: make(chan struct{})}
+		f.start("a", func(w http.ResponseWriter, r *http.Request) {
+			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "takes long") {
+				<-c.end
+			}
+			time.Sleep(time.Second)
+			streamAPIs["chat"].sends(answerWithoutUsage, nil)(w, r)
+		})
+		f.register(backend.Config{ID: "a", CacheTokens: 14_000})
+		for messages := []string{long(-1, 20_000)}; len(messages) < 40; messages = append(messages, "a", "q") {
+			f.want(<-c.turn("usual", "teacher", chat(messages...)), 200)
+		}
+		time.Sleep(time.Second)
+		residents := []<-chan reply{c.session("usual", "r0", "takes long"), c.session("usual", "r1", "takes long")}
+		test(c)
+		close(c.end)
+		for _, r := range residents {
+			f.want(<-r, 200)
+		}
+		if time.Sleep(time.Minute); len(f.proxy.Sessions().Models) > 0 {
+			f.Errorf("places leaked: %+v", f.proxy.Sessions())
+		}
+	}, withSessionWait(bodyBudget))
+}
+
+func (c *fullCache) turn(tenant, name, body string) <-chan reply {
+	return c.begin(chatPath, body, "Authorization", tenant, sessionHeader, name)
+}
+
+// session begins the first turn of a session.
+func (c *fullCache) session(tenant, name, words string) <-chan reply {
+	c.seeds++
+	return c.turn(tenant, name, chat(long(c.seeds, 20_000)+words))
+}
+
+func (c *fullCache) finish(tenant, name string) reply {
+	return c.ask("/finish_session?session_id="+name, "", "Authorization", tenant)
+}
+
+// wantServed waits for a reply, which must be good and have been held for about that long.
+func (c *fullCache) wantServed(pending <-chan reply, held time.Duration) {
+	c.Helper()
+	if r := <-pending; r.status != 200 || r.took < held || r.took > held+2*time.Second {
+		c.Errorf("want an answer after a wait of %v: %v", held, r)
+	}
+}
+
+func (c *fullCache) wantWaits(reason string, want float64) {
+	c.Helper()
+	if got := testutil.ToFloat64(c.proxy.sessionWaits.ended.WithLabelValues(reason)); got != want {
+		c.Errorf("%v waits ended by %s, want %v", got, reason, want)
+	}
+}
+
+func (c *fullCache) setSessionWait(d time.Duration) {
+	cfg := c.proxy.config().Config
+	cfg.SessionWait = d
+	c.must(c.proxy.Reconfigure(cfg))
+}
+
+func TestHeldTurnIsServedWhenItsWaitEnds(t *testing.T) {
+	const at = time.Minute
+	for name, c := range map[string]struct {
+		event  func(*fullCache)
+		held   time.Duration
+		reason string
+	}{
+		"a session is finished":     {func(c *fullCache) { c.want(c.finish("usual", "r0"), 200, `"freed": true`) }, at, waitPlace},
+		"another tenant names it":   {func(c *fullCache) { c.want(c.finish("first", "r0"), 200, `"freed": false`) }, heldFor, waitLimit},
+		"a drain begins":            {func(c *fullCache) { c.proxy.ReleaseSessions() }, at, waitReleased},
+		"a reload switches it off":  {func(c *fullCache) { c.setSessionWait(0) }, at, waitReleased},
+		"a reload lowers the limit": {func(c *fullCache) { c.setSessionWait(2 * at) }, 2 * at, waitReleased},
+	} {
+		inFullCache(t, name, 1<<30, func(f *fullCache) {
+			pending := f.session("usual", "held", "")
+			time.Sleep(at)
+			want := ModelSessions{Model: "m", Running: 2, Waiting: 1, LongestWaitS: 60}
+			if got := f.proxy.Sessions().Models; len(got) != 1 || got[0] != want || f.pool.Demands()["m"] != 3 {
+				f.Errorf("status %+v, demand %v", got, f.pool.Demands())
+			}
+			c.event(f)
+			f.wantServed(pending, c.held)
+			f.wantWaits(c.reason, 1)
+		})
+	}
+}
+
+func TestShortRequestsAndQuestionsPassHeldSessions(t *testing.T) {
+	inFullCache(t, "", 1<<30, func(c *fullCache) {
+		pending := c.session("usual", "held", "")
+		c.wantServed(c.turn("usual", "short", chat(long(100, 1000), "a", "q")), 0)
+		c.wantServed(c.turn("usual", "", chat(long(101, 20_000))), 0)
+		c.wantServed(c.begin("/v1/embeddings", `{"model":"m","input":"`+long(102, 20_000)+`"}`, "Authorization", "usual"), 0)
+		c.proxy.ReleaseSessions()
+		c.wantServed(pending, 3*time.Second)
+	})
+}
+
+func TestHeldSessionsEnterByClass(t *testing.T) {
+	inFullCache(t, "", 1<<30, func(c *fullCache) {
+		usual := c.session("usual", "early", "")
+		time.Sleep(time.Minute) // more than the wait after which the queue of requests forgets classes
+		first := c.session("first", "late", "")
+		c.finish("usual", "r0")
+		c.wantServed(first, 0)
+		c.wantServed(usual, time.Minute+time.Second)
+	})
+}
+
+func TestTurnBeyondTheBoundOfHeldBodiesIsServed(t *testing.T) {
+	inFullCache(t, "", heldBudgetParts*40_000, func(c *fullCache) {
+		pending := c.session("usual", "held", "")
+		c.wantServed(c.session("usual", "too many", ""), 0)
+		c.wantWaits(waitFull, 1)
+		c.proxy.ReleaseSessions()
+		c.wantServed(pending, time.Second)
+	})
+}
+
+func TestClientThatLeavesGivesUpItsWait(t *testing.T) {
+	inFullCache(t, "", 1<<30, func(c *fullCache) {
+		c.http = &http.Client{Transport: c.http.Transport, Timeout: time.Minute}
+		<-c.session("usual", "impatient", "")
+		time.Sleep(time.Second)
+		synctest.Wait()
+		c.wantWaits(waitClientGone, 1)
+		if s := c.proxy.Sessions().Models[0]; s.Waiting != 0 || s.Running != 2 {
+			c.Errorf("%+v", s)
+		}
+	})
+}
+
+func TestHeldStreamGetsComments(t *testing.T) {
+	inFullCache(t, "", 1<<30, func(c *fullCache) {
+		if strings.Contains(c.Name(), "picker") {
+			return // the data plane owns the response
+		}
+		req, _ := http.NewRequest(http.MethodPost, "http://gateway"+chatPath, strings.NewReader(streamAPIs["chat"].body(long(9, 20_000))))
+		req.Header = http.Header{"Authorization": {"usual"}, sessionHeader: {"stream"}}
+		time.AfterFunc(time.Minute+time.Second, c.proxy.ReleaseSessions)
+		resp, err := c.http.Do(req)
+		c.must(err)
+		if got, want := read(c, resp), strings.Repeat(string(waitingComment), 4)+answerWithoutUsage; got != want {
+			c.Errorf("got %q", got)
+		}
+	})
+}
+
+func TestFinishSessionNeedsAName(t *testing.T) {
+	atBothDoors(t, "", func(f *virtualFleet) {
+		f.want(f.ask("/finish_session", ""), 400, "missing_session_id")
+		f.want(f.ask("/finish_session?session_id=unknown", ""), 200, `"freed": false`)
+	})
+}
