@@ -82,10 +82,16 @@ func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, the
 	if unsent.missed {
 		a.since = min(a.since, unsent.missedSince)
 	}
-	bs.digestBackends(ours, list, a.horizons)
-	buckets, n := ours.Diff(theirs)
+	// An empty node lacks every bucket. Its first page must not wait for a pass over the whole map.
+	var buckets *blockmap.Buckets
+	n := len(theirs)
+	if a.horizons || *theirs != (blockmap.Digest{}) {
+		bs.digestBackends(ours, list, a.horizons)
+		buckets = new(blockmap.Buckets)
+		*buckets, n = ours.Diff(theirs)
+	}
 	if n > 0 {
-		a.send(list, &buckets)
+		a.send(list, buckets)
 	}
 	if ctx.Err() != nil || a.failed {
 		p.out.addUnsent(unsent)
@@ -112,8 +118,8 @@ type pageSender struct {
 	failed    bool // the peer stopped acknowledging
 }
 
-// send sends the locations in the buckets, newest first over all backends. So a limit, or a peer that
-// can't wait, cuts off the oldest.
+// send sends the locations in the buckets (nil: all), newest first over all backends. So a limit, or a
+// peer that can't wait, cuts off the oldest.
 func (a *pageSender) send(list []*backendState, buckets *blockmap.Buckets) {
 	a.p.window.begin(a.round)
 	queue := newPageQueue(list, a.round)

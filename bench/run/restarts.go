@@ -236,5 +236,5 @@ func (all nodeStarts) String() string {
 		slowest = max(slowest, s.took)
 		count.add(s.followUps)
 	}
-	return fmt.Sprintf("%d nodes were ready within %s s, with at least %.3f of the map, and at once %v", len(all), secs(slowest), all.smallestMap(), count)
+	return fmt.Sprintf("%d nodes were ready within %s s, with at least %.3g of the map, and at once %v", len(all), secs(slowest), all.smallestMap(), count)
 }
