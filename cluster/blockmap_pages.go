@@ -85,7 +85,7 @@ func (bs *blockSync) answerDigest(ctx context.Context, p *Peer, body []byte, the
 	// An empty node lacks every bucket. Its first page must not wait for a pass over the whole map.
 	var buckets *blockmap.Buckets
 	n := len(theirs)
-	if a.horizons || *theirs != (blockmap.Digest{}) {
+	if a.horizons || *theirs != (blockmap.Digest{}) || bs.cfg.Map.Stats().Locations == 0 {
 		bs.digestBackends(ours, list, a.horizons)
 		buckets = new(blockmap.Buckets)
 		*buckets, n = ours.Diff(theirs)
