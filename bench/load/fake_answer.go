@@ -23,7 +23,11 @@ const (
 // AnswerText is what every unstreamed answer says, about 700 bytes.
 var AnswerText = strings.Repeat(sentence, answerWords/10)
 
-func newAnswers(id, model string) *answers {
+func newAnswers(id, model string, adapters []string) *answers {
+	var cards []byte
+	for _, name := range adapters {
+		cards = fmt.Appendf(cards, `,{"id":%q,"object":"model","created":1764400000,"owned_by":"fake","root":%[1]q,"parent":%q}`, name, model)
+	}
 	head := fmt.Sprintf(`"id":"chatcmpl-%s","created":1764400000,"model":%q`, id, model)
 	return &answers{
 		whole: fmt.Appendf(nil, `{%s,"object":"chat.completion","choices":[{"index":0,"message":{"role":"assistant","content":%q},`+
@@ -33,7 +37,7 @@ func newAnswers(id, model string) *answers {
 		last: fmt.Appendf(nil, "data: {%s,\"object\":\"chat.completion.chunk\",\"choices\":[{\"index\":0,\"delta\":{},"+
 			"\"finish_reason\":\"stop\"}],\"usage\":", head),
 		models: fmt.Appendf(nil, `{"object":"list","data":[{"id":%q,"object":"model","created":1764400000,"owned_by":"fake","root":%q,`+
-			`"max_model_len":262144}]}`, model, model),
+			`"max_model_len":262144}%s]}`, model, model, cards),
 	}
 }
 

@@ -2,6 +2,7 @@ package load
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -14,13 +15,14 @@ import (
 
 // fakeBackend is one of a fleet: a handler and its counts.
 type fakeBackend struct {
-	cfg     FakeConfig
-	index   int
-	started time.Time
-	answers *answers
-	cache   *cache
-	log     *requestLog
-	garbage atomic.Int32 // a Garbage
+	cfg       FakeConfig
+	index     int
+	started   time.Time
+	answers   *answers
+	cache     *cache
+	log       *requestLog
+	garbage   atomic.Int32 // a Garbage
+	scheduler scheduler
 	counters
 }
 
@@ -30,7 +32,7 @@ var streamFlag = []byte(`"stream":true`)
 
 // chat answers one request, or notices that its client has gone.
 func (b *fakeBackend) chat(w http.ResponseWriter, r *http.Request) {
-	b.active.Add(1)
+	b.addActive()
 	defer b.active.Add(-1)
 	body := bodies.Get().(*bytes.Buffer)
 	defer bodies.Put(body)
@@ -61,7 +63,7 @@ func (b *fakeBackend) answer(w http.ResponseWriter, r *http.Request, stream bool
 	if stream {
 		return b.stream(w, r, usage)
 	}
-	if Sleep(r.Context(), b.cfg.delay()) != nil {
+	if !b.prefill(r.Context()) {
 		return false
 	}
 	h := w.Header()
@@ -79,19 +81,24 @@ func (b *fakeBackend) stream(w http.ResponseWriter, r *http.Request, usage []byt
 	if b.cfg.Delay > 0 {
 		_ = flusher.Flush()
 	}
-	if Sleep(r.Context(), b.cfg.delay()) != nil {
+	if !b.prefill(r.Context()) {
 		return false
 	}
 	for range b.cfg.Chunks - 1 {
 		if _, err := w.Write(b.answers.chunk); err != nil {
 			return false
 		}
-		if err := flusher.Flush(); err != nil || Sleep(r.Context(), b.cfg.ChunkDelay) != nil {
+		if err := flusher.Flush(); err != nil || Sleep(r.Context(), b.cfg.ChunkDelay) != nil || !b.scheduler.step(r.Context(), false) {
 			return false
 		}
 	}
 	_, err := w.Write(append(append(append(make([]byte, 0, 512), b.answers.last...), usage...), "}\n\ndata: [DONE]\n\n"...))
 	return err == nil
+}
+
+// prefill returns when an answer can begin, and false if its client has left first.
+func (b *fakeBackend) prefill(ctx context.Context) bool {
+	return Sleep(ctx, b.cfg.delay()) == nil && b.scheduler.step(ctx, true)
 }
 
 // delay draws how long an answer takes to begin.
@@ -104,7 +111,7 @@ func (c *FakeConfig) delay() time.Duration {
 
 // embed answers with one vector.
 func (b *fakeBackend) embed(w http.ResponseWriter, r *http.Request) {
-	b.active.Add(1)
+	b.addActive()
 	defer b.active.Add(-1)
 	n, err := io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, b.cfg.MaxBodyBytes))
 	if err != nil {
@@ -113,7 +120,7 @@ func (b *fakeBackend) embed(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	b.requests.Add(1)
-	if Sleep(r.Context(), b.cfg.delay()) != nil {
+	if !b.prefill(r.Context()) {
 		b.cancelled.Add(1)
 		return
 	}
@@ -135,6 +142,7 @@ func (b *fakeBackend) metrics(w http.ResponseWriter, _ *http.Request) {
 	_, _ = fmt.Fprintf(w, "# TYPE vllm:num_requests_running gauge\nvllm:num_requests_running{model_name=%q} %d\n"+
 		"# TYPE vllm:num_requests_waiting gauge\nvllm:num_requests_waiting{model_name=%[1]q} 0\n", b.cfg.Model, running)
 	_, _ = fmt.Fprintf(w, "# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds %.2f\n", float64(b.started.UnixMilli())/1000)
+	b.scheduler.writeMetrics(w, b.cfg.Model)
 }
 
 func (b *fakeBackend) info(w http.ResponseWriter, _ *http.Request) {

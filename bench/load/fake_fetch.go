@@ -20,6 +20,11 @@ func SetGarbage(ctx context.Context, baseURL string, g Garbage) error {
 	return callFake(ctx, http.MethodPost, baseURL+"/fake/garbage?kind="+g.String(), nil)
 }
 
+// SetScheduler tells the backend at baseURL whether to compute from now on.
+func SetScheduler(ctx context.Context, baseURL string, s SchedulerState) error {
+	return callFake(ctx, http.MethodPost, baseURL+"/fake/scheduler?state="+string(s), nil)
+}
+
 // callFake calls a fake backend's control route, and decodes the JSON answer unless into is nil.
 func callFake(ctx context.Context, method, url string, into any) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)

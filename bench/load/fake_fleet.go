@@ -22,8 +22,9 @@ type FakeConfig struct {
 	Port int
 	// Backends is how many there are.
 	Backends int
-	// Model is the one model they serve.
-	Model string
+	// Model is the one base model they serve, and Adapters are its LoRA adapters.
+	Model    string
+	Adapters []string
 	// Delay is the time until an answer begins, more or less by up to Spread, since
 	// backends that all take the same time get into step.
 	Delay, Spread time.Duration
@@ -96,7 +97,7 @@ func (f *FakeFleet) add(cfg FakeConfig, index int) error {
 	if err != nil {
 		return fmt.Errorf("listen for fake backend %d: %w", index, err)
 	}
-	b := &fakeBackend{cfg: cfg, index: index, started: time.Now(), answers: newAnswers(strconv.Itoa(index), cfg.Model), cache: newCache(), log: &f.log}
+	b := &fakeBackend{cfg: cfg, index: index, started: time.Now(), answers: newAnswers(strconv.Itoa(index), cfg.Model, cfg.Adapters), cache: newCache(), log: &f.log}
 	s := &http.Server{
 		Handler:           f.routes(b),
 		ReadHeaderTimeout: 10 * time.Second,
@@ -113,6 +114,7 @@ func (f *FakeFleet) routes(b *fakeBackend) http.Handler {
 	m := http.NewServeMux()
 	m.HandleFunc("POST /v1/chat/completions", b.withGarbage(b.chat))
 	m.HandleFunc("POST /v1/embeddings", b.withGarbage(b.embed))
+	m.HandleFunc("POST /v1/completions", b.complete)
 	m.HandleFunc("GET /v1/models", b.models)
 	m.HandleFunc("GET /metrics", b.metrics)
 	m.HandleFunc("GET /health", b.healthy)
@@ -122,6 +124,7 @@ func (f *FakeFleet) routes(b *fakeBackend) http.Handler {
 	}
 	m.HandleFunc("GET /fake/stats", f.serveStats)
 	m.HandleFunc("POST /fake/garbage", b.setGarbage)
+	m.HandleFunc("POST /fake/scheduler", b.scheduler.setState)
 	return m
 }
 

@@ -28,6 +28,8 @@ func (s FakeStats) Active() (n int64) {
 type BackendStats struct {
 	Requests int64 `json:"requests"`
 	Active   int64 `json:"active"`
+	// Peak is the greatest Active so far.
+	Peak int64 `json:"peak"`
 	// Cancelled counts clients that left before their answer was complete,
 	// Broken those that left before their request was.
 	Cancelled int64 `json:"cancelled"`
@@ -48,13 +50,22 @@ type Served struct {
 }
 
 type counters struct {
-	requests, active, cancelled, broken, checked, corrupt atomic.Int64
+	requests, active, peak, cancelled, broken, checked, corrupt atomic.Int64
+}
+
+// addActive counts a request that has begun.
+func (c *counters) addActive() {
+	active := c.active.Add(1)
+	for peak := c.peak.Load(); active > peak && !c.peak.CompareAndSwap(peak, active); {
+		peak = c.peak.Load()
+	}
 }
 
 func (c *counters) stats() BackendStats {
 	return BackendStats{
 		Requests:  c.requests.Load(),
 		Active:    c.active.Load(),
+		Peak:      c.peak.Load(),
 		Cancelled: c.cancelled.Load(),
 		Broken:    c.broken.Load(),
 		Checked:   c.checked.Load(),

@@ -27,6 +27,7 @@ func (w *World) check(ctx context.Context) error {
 		return err
 	}
 	w.checkBodies()
+	w.checkPeaks()
 	for i, n := range w.Cluster.Nodes {
 		after, err := n.AwaitHandles(ctx, w.handles[i])
 		w.out.CheckNil(err, "%s had %+v before and %+v after", n.Place.Name, w.handles[i], after)
@@ -54,6 +55,9 @@ func (w *World) checkRequests() {
 		}
 	}
 	w.out.Printf("\n%s\n%d sent again on a new connection, %d lines in the access log of node-0\n", t, c.again.Load(), w.log.Lines())
+	if c.sent[OtherModel].Load() > 0 {
+		w.out.Check(c.fallbacks.Load() > 0, "%d answers were of a fallback model", c.fallbacks.Load())
+	}
 	v := c.History.Judge()
 	for why, n := range v.Excused {
 		w.out.Printf("%d failed since %s\n", n, why)
@@ -111,6 +115,25 @@ func (w *World) checkBodies() {
 		}
 	}
 	w.out.Check(checked > 0 && corrupt == 0, "%d of %d bodies at the engines differed from what their clients sent", corrupt, checked)
+}
+
+// peakFactor is by how much an engine may exceed its share of --max-active. The limit is of a model's
+// backends together, and each side of a partition admits up to all of it.
+const peakFactor = 3
+
+// checkPeaks checks the most requests that any engine had at once.
+func (w *World) checkPeaks() {
+	if w.MaxActive == 0 {
+		return
+	}
+	var peak int64
+	for _, backends := range w.bodies {
+		for _, b := range backends {
+			peak = max(peak, b.Peak)
+		}
+	}
+	share := int64(w.MaxActive * maxWeight)
+	w.out.Check(peak <= peakFactor*share, "an engine had at most %d requests at once, with %d slots for the greatest weight and %d allowed", peak, share, peakFactor*share)
 }
 
 // awaitAgreement waits until all nodes believe the same of each of the prompts, and that most of

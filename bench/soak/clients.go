@@ -22,16 +22,17 @@ const (
 	SlowUpload
 	Leaver
 	Garbage
+	OtherModel
 	kinds
 )
 
 // String is the kind's name in tables.
 func (k Kind) String() string {
-	return [...]string{"chat", "stream", "follow-up", "embedding", "400 kB", "slow upload", "leaver", "garbage"}[k]
+	return [...]string{"chat", "stream", "follow-up", "embedding", "400 kB", "slow upload", "leaver", "garbage", "other model"}[k]
 }
 
 // shares are how often each kind comes, in hundredths.
-var shares = [kinds]int{Chat: 26, Stream: 26, FollowUp: 18, Embedding: 10, Large: 4, SlowUpload: 3, Leaver: 9, Garbage: 4}
+var shares = [kinds]int{Chat: 19, Stream: 19, FollowUp: 16, Embedding: 8, Large: 4, SlowUpload: 3, Leaver: 9, Garbage: 4, OtherModel: 18}
 
 func (c *Clients) draw(r *rand.Rand) Kind {
 	if c.Only != nil {
@@ -52,6 +53,8 @@ const requestTime = 40 * time.Second
 // Clients are the traffic. Their requests go to nodes that are ready.
 type Clients struct {
 	Model string
+	// OtherModels are the names for requests of the kind OtherModel. Each has Model as its fallback.
+	OtherModels []string
 	// Ready returns the addresses of the ready nodes, and Why the errors of the others. Names maps
 	// an address to its node's name.
 	Ready func() []string
@@ -70,6 +73,8 @@ type Clients struct {
 	// their connection had been closed while it was idle.
 	sent, failed [kinds]atomic.Int64
 	again        atomic.Int64
+	// fallbacks counts the answers of a fallback model.
+	fallbacks atomic.Int64
 	// asked are the last chats that were answered.
 	mu     sync.Mutex
 	asked  []question

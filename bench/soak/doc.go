@@ -13,8 +13,9 @@
 // that overlaps a fault may have begun before it.
 //
 // Few failures are excused: requests at a node that was killed or out of descriptors, answers that
-// had already begun when their backend was killed or lost, and a backend's own errors forwarded
-// unchanged. Any other failure breaks a promise, as does a body that reaches a backend changed.
+// had already begun when their backend was killed, lost or hung, and a backend's own errors forwarded
+// unchanged. Any other failure breaks a promise, as does a body that reaches a backend changed,
+// or an engine that gets far more requests at once than --max-active allows.
 //
 // A World belongs to one goroutine, Clients have one each. Failures are kept up to
 // maxFailures, then only counted.

@@ -33,6 +33,8 @@ func (w *World) faults() []Fault {
 		{"a backend is stopped and goes on", stopBackend},
 		{BackendGarbage, serveGarbage},
 		{BackendFrozen, freezeBackend},
+		{SchedulerHangs, stopScheduler(load.Hung)},
+		{"a backend sleeps", stopScheduler(load.Asleep)},
 		{BackendFailsLate, answerWith(load.LateError)},
 		{"a backend refuses before it reads", answerWith(load.EarlyRefusal)},
 		{"the fleet is replaced under a full queue", replaceFleet},

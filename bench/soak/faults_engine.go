@@ -30,6 +30,18 @@ func dropHost(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
 	return errors.Join(err, w.lab.DropPort(ctx, b.Config.Port, false), b.Start(w.life, w.env))
 }
 
+// stopScheduler is the fault of an engine that passes its health checks and computes nothing, until the
+// nodes have ended or moved all its requests.
+func stopScheduler(state load.SchedulerState) func(context.Context, *World, *rand.Rand, *Event) error {
+	return func(ctx context.Context, w *World, r *rand.Rand, e *Event) error {
+		url := w.anyBackend(r, e).URLs[0]
+		if err := load.SetScheduler(ctx, url, state); err != nil {
+			return err
+		}
+		return errors.Join(w.awaitAbandoned(ctx, e), load.SetScheduler(ctx, url, load.Running))
+	}
+}
+
 // awaitAbandoned waits until the event's backend is unhealthy and has no requests, on all nodes.
 func (w *World) awaitAbandoned(ctx context.Context, e *Event) error {
 	err := testbed.AwaitNodes(ctx, w.Cluster.Nodes, testbed.EachBackend(func(b proxy.BackendStatus) bool {
@@ -68,7 +80,7 @@ func replaceFleet(ctx context.Context, w *World, _ *rand.Rand, e *Event) error {
 		func() error { return load.Sleep(ctx, 2*time.Second) },
 		func() error { return w.drainEngines(ctx, 0, false) },
 		func() error { return testbed.AwaitNodes(ctx, w.Cluster.Nodes, backendsHealthy) },
-		func() error { return w.reconfigure(ctx, 0, nil) },
+		func() error { return w.reconfigure(ctx, w.MaxActive, nil) },
 		func() error { return testbed.AwaitNodes(ctx, w.Cluster.Nodes, enginesIdle(spare)) },
 	} {
 		if err := step(); err != nil {

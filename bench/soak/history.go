@@ -24,6 +24,7 @@ const (
 	BackendKilled    = "a backend is killed"
 	BackendGarbage   = "a backend answers garbage"
 	BackendFrozen    = "a backend is frozen"
+	SchedulerHangs   = "a backend's scheduler hangs"
 	HostVanished     = "a backend's host vanishes"
 	BackendFailsLate = "a backend fails after the first token"
 )
@@ -69,7 +70,7 @@ func excuses(e *Event, f *Failure) bool {
 	switch e.Fault {
 	case NodeKilled, NoDescriptors:
 		return e.Target == f.Node && f.overlaps(e, 0)
-	case BackendKilled, BackendFrozen, HostVanished:
+	case BackendKilled, BackendFrozen, SchedulerHangs, HostVanished:
 		return e.Target == f.Backend && f.Begun && f.overlaps(e, aftermath)
 	case BackendGarbage, BackendFailsLate:
 		return e.Target == f.Backend && f.Garbage != "" && f.overlaps(e, 0)

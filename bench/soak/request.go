@@ -75,6 +75,8 @@ func (w *worker) send(f *Failure, addr string) error {
 		return w.upload(ctx, f, addr)
 	case Leaver:
 		return w.leave(ctx, f, addr)
+	case OtherModel:
+		return w.askOtherModel(ctx, f, addr)
 	default:
 		body := w.prompt(promptBytes, false)
 		_, err := checkObject(w.post(ctx, f, addr, "/v1/chat/completions", body))
@@ -85,9 +87,23 @@ func (w *worker) send(f *Failure, addr string) error {
 	}
 }
 
+// askOtherModel sends a chat or a stream for an adapter, or for a model that is not served.
+func (w *worker) askOtherModel(ctx context.Context, f *Failure, addr string) error {
+	model, stream := w.OtherModels[w.rand.IntN(len(w.OtherModels))], w.rand.IntN(2) == 0
+	r := w.post(ctx, f, addr, "/v1/chat/completions", load.Chat(model, promptBytes, stream, w.newSeed()))
+	if stream {
+		return checkStream(r)
+	}
+	_, err := checkObject(r)
+	return err
+}
+
+// newSeed returns the seed of a prompt that never came before.
+func (w *worker) newSeed() uint64 { return w.Seed<<32 + uint64(w.serial.Add(1)) }
+
 // prompt is one that never came before.
 func (w *worker) prompt(n int, stream bool) []byte {
-	return load.Chat(w.Model, n, stream, w.Seed<<32+uint64(w.serial.Add(1)))
+	return load.Chat(w.Model, n, stream, w.newSeed())
 }
 
 // reply is an answer that was read to its end, or as far as it went.
@@ -105,7 +121,9 @@ func (w *worker) post(ctx context.Context, f *Failure, addr, path string, body [
 			return reply{err: fmt.Errorf("make request: %w", err)}
 		}
 		req.Header.Set("Content-Type", "application/json")
-		req.Header.Set(load.ChecksumHeader, load.Checksums(body))
+		if f.Kind != OtherModel { // a fallback changes the model's name in the body
+			req.Header.Set(load.ChecksumHeader, load.Checksums(body))
+		}
 		r, stale := w.exchange(f, req)
 		if !stale || tries > 0 || ctx.Err() != nil {
 			return r
@@ -128,6 +146,9 @@ func (w *worker) exchange(f *Failure, req *http.Request) (r reply, stale bool) {
 	}
 	defer resp.Body.Close()
 	f.Status, f.Backend, f.Garbage = resp.StatusCode, resp.Header.Get("X-KVCA-Backend"), resp.Header.Get(load.GarbageHeader)
+	if resp.Header.Get("X-KVCA-Model") != "" {
+		w.fallbacks.Add(1)
+	}
 	text, err := io.ReadAll(resp.Body)
 	f.Begun = len(text) > 0
 	if err == nil && resp.StatusCode != http.StatusOK {

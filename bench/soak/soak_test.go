@@ -29,6 +29,7 @@ func TestOnlyWhatNobodyPromisedIsExcused(t *testing.T) {
 		{Fault: BackendKilled, Target: "fake-2", Began: at(20), Ended: at(20)},
 		{Fault: BackendGarbage, Target: "fake-3", Began: at(30), Ended: at(32)},
 		{Fault: "the network parts", Target: "node-0", Began: at(40), Ended: at(45)},
+		{Fault: SchedulerHangs, Target: "fake-4", Began: at(60), Ended: at(70)},
 		{Fault: NoDescriptors, Target: "node-2", Began: at(50), Ended: at(52)},
 	}
 	for _, c := range []struct {
@@ -46,6 +47,8 @@ func TestOnlyWhatNobodyPromisedIsExcused(t *testing.T) {
 		{"a stream after the kill", Failure{Backend: "fake-2", Begun: true, Began: at(23), Ended: at(24)}, ""},
 		{"garbage passed on", Failure{Backend: "fake-3", Garbage: "cut", Began: at(31), Ended: at(31.1)}, BackendGarbage},
 		{"the gateway's own error", Failure{Backend: "fake-3", Began: at(31), Ended: at(31.1)}, ""},
+		{"a stream at a hung scheduler", Failure{Backend: "fake-4", Begun: true, Began: at(59), Ended: at(68)}, SchedulerHangs},
+		{"a request without output there", Failure{Backend: "fake-4", Began: at(61), Ended: at(68)}, ""},
 		{"while parted", Failure{Node: "node-0", Began: at(41), Ended: at(42)}, ""},
 		{"without descriptors", Failure{Node: "node-2", Began: at(51), Ended: at(60)}, NoDescriptors},
 	} {

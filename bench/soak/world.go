@@ -26,6 +26,8 @@ const (
 	mapBytes = 96 << 20
 	// maxDescriptors is how many descriptors the last node may have.
 	maxDescriptors = 400
+	// maxWeight is the greatest weight of a backend.
+	maxWeight = 2
 )
 
 // World is a cluster, its backends and its clients, prepared for every fault.
@@ -34,6 +36,8 @@ type World struct {
 	Clients Clients
 	// Recent is the time before the end whose prompts all nodes must find cached, for the most part.
 	Recent time.Duration
+	// MaxActive is the nodes' --max-active; 0 for no queue.
+	MaxActive int
 
 	env     *testbed.Env
 	out     *report.Writer
@@ -41,7 +45,7 @@ type World struct {
 	lab     *testbed.Lab     // nil if the machine has no network namespaces
 	log     *Pipe            // the first node's access log
 	version int              // of the configuration file
-	// maxActive and spareURLs, further backends, are in that file while the fleet is replaced.
+	// maxActive and spareURLs, further backends, are in that file. They change while the fleet is replaced.
 	maxActive int
 	spareURLs []string
 	// bodies has the last counts of each engine process that there has been.
@@ -58,6 +62,8 @@ type World struct {
 func (w *World) Start(ctx context.Context, env *testbed.Env, out *report.Writer) (err error) {
 	w.life, w.env, w.out = ctx, env, out
 	w.bodies = make(map[*testbed.Child][]load.BackendStats)
+	w.maxActive = w.MaxActive
+	w.Clients.OtherModels = otherModels()
 	fakes := load.DefaultFakeConfig()
 	var places []testbed.Place
 	w.lab, err = testbed.NewLab(ctx, nodeCount, testbed.NetFaults{Delay: 200 * time.Microsecond})
@@ -87,6 +93,7 @@ func (w *World) startEngines(ctx context.Context, cfg load.FakeConfig) error {
 	for i, port := range ports {
 		cfg.Backends, cfg.Port = 1, port
 		cfg.Delay, cfg.ChunkDelay = unevenDelays(i)
+		cfg.Adapters = adaptersOf(i)
 		e := &testbed.Fakes{Config: cfg}
 		if err := e.Start(ctx, w.env); err != nil {
 			return err
@@ -141,7 +148,11 @@ func (w *World) writeConfig() error {
 		text = fmt.Appendf(text, "  - {id: spare-%d, url: %q}\n", i, url)
 	}
 	for i, e := range w.engines {
-		text = fmt.Appendf(text, "  - {id: %s, url: %q, weight: %d}\n", testbed.BackendID(i), e.URLs[0], 1+(w.version+i)%2)
+		text = fmt.Appendf(text, "  - {id: %s, url: %q, weight: %d}\n", testbed.BackendID(i), e.URLs[0], 1+(w.version+i)%maxWeight)
+	}
+	text = append(text, "fallback:\n"...)
+	for _, model := range w.Clients.OtherModels {
+		text = fmt.Appendf(text, "  - %s=%s\n", model, w.Clients.Model)
 	}
 	return os.WriteFile(w.configFile(), text, 0o600)
 }
