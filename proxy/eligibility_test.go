@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -352,6 +353,25 @@ func TestFallbackDoesNotWaitForModelLists(t *testing.T) {
 		time.Sleep(1600 * time.Millisecond)
 		if r := f.ask(chatPath, chat("hi")); r.backend != "third" {
 			f.Errorf("%v, want the model that was found meanwhile", r)
+		}
+	}, withFallback)
+}
+
+// Each reading keeps the engine's watcher from its health checks.
+func TestFallbackTrafficLeavesASilentModelListAlone(t *testing.T) {
+	inVirtualFleet(t, "a minute", func(f *virtualFleet) {
+		f.addListing("spare", `{"id":"small"}`, chatAnswer)
+		var readings atomic.Int64
+		f.addListing("third", `{"id":"third"}`, chatAnswer).route("/v1/models", func(w http.ResponseWriter, r *http.Request) {
+			readings.Add(1)
+			staysSilent(w, r)
+		})
+		for range 60 {
+			f.want(f.ask(chatPath, chat("hi")), 200)
+			time.Sleep(time.Second)
+		}
+		if n := readings.Load(); n > 8 {
+			f.Errorf("%d readings, want only those with growing pauses", n)
 		}
 	}, withFallback)
 }

@@ -391,3 +391,36 @@ func TestRequestLeavesAnEngineThatHasGoneToSleep(t *testing.T) {
 		}, withFallback)
 	}
 }
+
+// A prefill leg has no output that the gateway passes on: its whole answer is the progress.
+func TestWholeAnswerEndsADrought(t *testing.T) {
+	inVirtualFleet(t, "sglang", func(f *virtualFleet) {
+		s := f.addScheduler((*scheduler).asSGLang)
+		s.answer(delayed(5*time.Second, chatAnswer))
+		for range 10 {
+			resp, err := f.pool.Get("a").Do(backend.WithWork(f.Context(), &backend.Work{}), http.MethodPost, chatPath, nil, nil)
+			f.must(err)
+			read(f, resp)
+		}
+		if n := s.canaries.Load(); n > 0 {
+			f.Errorf("%d canaries", n)
+		}
+	})
+}
+
+func TestEngineReturnsFromAnOutageWithoutItsStall(t *testing.T) {
+	inVirtualFleet(t, "no metrics", func(f *virtualFleet) {
+		s := f.addScheduler(nil)
+		s.stopped.Store(true)
+		f.http.Timeout = 25 * time.Second
+		f.ask(chatPath, chat("gives up"))
+		f.ask(chatPath, chat("gives up too"))
+		time.Sleep(3 * time.Second)
+		f.wantReason("stalled")
+		for _, health := range []int{503, 200} {
+			s.route("/health", status(health))
+			time.Sleep(7 * time.Second)
+		}
+		f.wantReason("")
+	})
+}

@@ -143,7 +143,7 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	s.split.Close()
 	s.split = nil // its transfer is of this model
 	r.models.failed = append(r.models.failed, r.parsed.Model)
-	return x.switchModel() == nil // else the client gets its own model's failure
+	return x.switchModel() == nil && r.maySwitchModel() // else the client gets its own model's failure
 }
 
 // markTried keeps b out of the request's retries, and narrows its last resorts. An engine's refusal

@@ -49,6 +49,7 @@ type watcher struct {
 
 	nextOllamaCheck time.Time // for an engine that had no /api/ps
 
+	listTimedOut bool          // at its last reading
 	modelsRetry  time.Duration // doubles while the model list can't be read
 	scrapeEvery  time.Duration
 	scrapeMisses int
@@ -79,7 +80,9 @@ func (b *Backend) watch(ctx context.Context) {
 		case <-b.wake:
 			w.handleWake()
 		case done := <-b.listRequests:
-			w.withProbeSlot(ctx, func(ctx context.Context) { w.readModels(ctx, false) })
+			if !w.listTimedOut { // else each reading would put off the health check that finds it frozen
+				w.withProbeSlot(ctx, func(ctx context.Context) { w.readModels(ctx, false) })
+			}
 			done <- struct{}{}
 		case <-timer.C:
 			w.withProbeSlot(ctx, w.tick)
@@ -239,6 +242,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
 	defer cancel()
 	cards, err := w.fetchCards(ctx)
+	w.listTimedOut = err != nil && ctx.Err() != nil
 	if err != nil {
 		w.pool.log.Debug("cannot read backend models", "backend", w.config.ID, "error", err)
 		w.modelsRetry = min(max(2*w.modelsRetry, downInterval), modelsSlow)
