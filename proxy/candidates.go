@@ -16,6 +16,7 @@ func (x *admission) route(ctx context.Context) error {
 	r.readFleet()
 	tried := r.request.Tried
 	r.excludeAvoided()
+	x.excludeOverfull()
 	ticket, err := x.p.router.Route(ctx, &r.request, r.backends)
 	r.request.Tried = tried // an avoided backend may be the last one left for a retry
 	x.releaseSlot()
@@ -30,6 +31,7 @@ func (x *admission) explainRoute() (router.Decision, error) {
 	r := &x.routing
 	r.readFleet()
 	r.excludeAvoided()
+	x.excludeOverfull()
 	return x.p.router.Explain(&r.request, r.backends)
 }
 
@@ -93,6 +95,25 @@ func (r *routing) excludeAvoided() {
 		}
 	}
 	r.exclude(avoided...)
+}
+
+// overfullFactor is how many times its share of Config.MaxActive a backend may get while another has
+// less. Below that the policy decides, since a cached prompt can be worth a wait in the engine.
+const overfullFactor = 3
+
+// excludeOverfull excludes the backends that have far more than their share of the model's slots. An
+// engine that answers nothing would otherwise collect every conversation that it has cached.
+func (x *admission) excludeOverfull() {
+	if !x.usesQueue() {
+		return
+	}
+	var overfull []*router.Backend
+	for i, b := range x.routing.backends {
+		if x.p.router.Room(x.routing.backends[i:i+1], overfullFactor*x.cfg.MaxActive) <= 0 {
+			overfull = append(overfull, b)
+		}
+	}
+	x.routing.exclude(overfull...)
 }
 
 // exclude keeps each of the backends out of the request's further decisions, if one that is not among

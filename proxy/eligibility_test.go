@@ -257,6 +257,32 @@ func TestRetriesDoNotGatherOnOneLastResort(t *testing.T) {
 	}, withQueue(2))
 }
 
+func TestEngineGetsThreeTimesItsShareAtMost(t *testing.T) {
+	atBothDoors(t, "it has every prompt cached", func(f *virtualFleet) {
+		var home peakCounter
+		f.add("a", home.answers(answers(200, "application/json", "{}")))
+		for i := range 6 {
+			f.want(f.ask(chatPath, chat(long(i, 40000))), 200)
+		}
+		for i := range 5 {
+			f.add(fmt.Sprint("idle", i), delayed(answerTime, chatAnswer))
+		}
+		var pending []<-chan reply
+		for i := range 6 {
+			pending = append(pending, f.begin(chatPath, chat(long(i, 40000), "fine", "go on")))
+		}
+		if c := f.explain("", chat("hi")).Candidates[0]; c.Eligible || c.Why != "far over --max-active" {
+			f.Errorf("explained as %+v", c)
+		}
+		for _, done := range pending {
+			f.want(<-done, 200)
+		}
+		if home.peak() != 3 {
+			f.Errorf("%d requests at once, want 3", home.peak())
+		}
+	}, withQueue(1), func(_ *rigConfig, rc *router.Config, _ *poolConfig) { rc.Policy = "two-phase" })
+}
+
 func TestWaitersMoveToTheFallbackModel(t *testing.T) {
 	for name, api := range streamAPIs {
 		for _, discovered := range []bool{false, true} {

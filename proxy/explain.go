@@ -80,7 +80,7 @@ func (x *admission) explain(query url.Values) (e explanation, err error) {
 }
 
 // addReasons says why candidates are unhealthy or avoided. A dry run has tried no backend, so those
-// that the router calls tried are the avoided ones.
+// that the router calls tried are avoided or overfull.
 func (r *routing) addReasons(candidates []router.Candidate) {
 	pool := r.models.pool
 	scopes := []backend.Scope{{Path: r.client.endpoint.path}, r.credentialScope(), {Client: r.clientName()}, {LongPrompts: r.request.Model}}
@@ -94,8 +94,11 @@ func (r *routing) addReasons(candidates []router.Candidate) {
 				c.Why = b.Facts().Standing().String()
 			}
 		case slices.Contains(r.request.Tried, b.Facts()):
-			c.Why = "avoided"
 			c.Reason = pool.AvoidReason(b.Facts(), scopes...)
+			c.Why = "avoided"
+			if c.Reason == "" {
+				c.Why = "far over --max-active"
+			}
 		}
 	}
 }
