@@ -32,7 +32,7 @@ var streamFlag = []byte(`"stream":true`)
 
 // chat answers one request, or notices that its client has gone.
 func (b *fakeBackend) chat(w http.ResponseWriter, r *http.Request) {
-	b.addActive()
+	b.active.Add(1)
 	defer b.active.Add(-1)
 	body := bodies.Get().(*bytes.Buffer)
 	defer bodies.Put(body)
@@ -98,7 +98,11 @@ func (b *fakeBackend) stream(w http.ResponseWriter, r *http.Request, usage []byt
 
 // prefill returns when an answer can begin, and false if its client has left first.
 func (b *fakeBackend) prefill(ctx context.Context) bool {
-	return Sleep(ctx, b.cfg.delay()) == nil && b.scheduler.step(ctx, true)
+	if Sleep(ctx, b.cfg.delay()) != nil {
+		return false
+	}
+	b.notePeak()
+	return b.scheduler.step(ctx, true)
 }
 
 // delay draws how long an answer takes to begin.
@@ -111,7 +115,7 @@ func (c *FakeConfig) delay() time.Duration {
 
 // embed answers with one vector.
 func (b *fakeBackend) embed(w http.ResponseWriter, r *http.Request) {
-	b.addActive()
+	b.active.Add(1)
 	defer b.active.Add(-1)
 	n, err := io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, b.cfg.MaxBodyBytes))
 	if err != nil {

@@ -28,7 +28,8 @@ func (s FakeStats) Active() (n int64) {
 type BackendStats struct {
 	Requests int64 `json:"requests"`
 	Active   int64 `json:"active"`
-	// Peak is the greatest Active so far.
+	// Peak is the greatest Active at the end of a request's delay. By then a process that was stopped has
+	// dropped the requests whose clients left meanwhile.
 	Peak int64 `json:"peak"`
 	// Cancelled counts clients that left before their answer was complete,
 	// Broken those that left before their request was.
@@ -53,9 +54,9 @@ type counters struct {
 	requests, active, peak, cancelled, broken, checked, corrupt atomic.Int64
 }
 
-// addActive counts a request that has begun.
-func (c *counters) addActive() {
-	active := c.active.Add(1)
+// notePeak raises the peak to the requests of this moment.
+func (c *counters) notePeak() {
+	active := c.active.Load()
 	for peak := c.peak.Load(); active > peak && !c.peak.CompareAndSwap(peak, active); {
 		peak = c.peak.Load()
 	}

@@ -117,9 +117,9 @@ func (w *World) checkBodies() {
 	w.out.Check(checked > 0 && corrupt == 0, "%d of %d bodies at the engines differed from what their clients sent", corrupt, checked)
 }
 
-// peakFactor is by how much an engine may exceed its share of --max-active. The limit is of a model's
-// backends together, and each side of a partition admits up to all of it.
-const peakFactor = 3
+// peakFactor is by how much an engine may exceed its share of --max-active. Routing allows three times
+// the share, by loads that lag while nodes are stopped or parted.
+const peakFactor = 4
 
 // checkPeaks checks the most requests that any engine had at once.
 func (w *World) checkPeaks() {

@@ -1,10 +1,12 @@
 package soak
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"syscall"
 	"time"
 
@@ -38,8 +40,22 @@ func stopScheduler(state load.SchedulerState) func(context.Context, *World, *ran
 		if err := load.SetScheduler(ctx, url, state); err != nil {
 			return err
 		}
-		return errors.Join(w.awaitAbandoned(ctx, e), load.SetScheduler(ctx, url, load.Running))
+		return errors.Join(w.awaitNoticed(ctx, e), w.awaitAbandoned(ctx, e), load.SetScheduler(ctx, url, load.Running))
 	}
+}
+
+// awaitNoticed waits until one node finds the event's backend unhealthy. Another node may get a slot
+// there only afterwards, and needs as long again.
+func (w *World) awaitNoticed(ctx context.Context, e *Event) error {
+	return testbed.AwaitNodes(ctx, w.Cluster.Nodes, func(ctx context.Context, nodes []*testbed.Node) error {
+		statuses, err := testbed.Statuses(ctx, nodes)
+		for _, s := range statuses {
+			if s != nil && slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.ID == e.Target && b.Health == "unhealthy" }) {
+				return nil
+			}
+		}
+		return cmp.Or(err, fmt.Errorf("no node finds %s unhealthy", e.Target))
+	})
 }
 
 // awaitAbandoned waits until the event's backend is unhealthy and has no requests, on all nodes.
