@@ -28,6 +28,7 @@
 //	session-hash       rendezvous hash of the session                                               none
 //	bounded-hash-100   KubeAI: ring by the first 100 characters, bounded load                       1.25, 256 replicas
 //	least-tokens       fewest prompt tokens not yet answered                                        none
+//	thunderagent       pauses the smallest agents between turns, resumes them in order of size      .95 down to .80, resumes to .85; each 5 s
 //	oracle             least time added to all answers, by true profiles, caches and lengths        a prefill counts 4 times
 //
 // The sources are named at each rule. SMG's library default is no good deployment:

@@ -56,7 +56,7 @@ type Config struct {
 	MaxActive int
 	QueueWait time.Duration
 	// SessionWait is the product's flag of this name, for a run in which nothing fails; 0 holds no session.
-	// Rivals without such a mechanism ignore it.
+	// For ThunderAgent's rule it replaces the limit of 30 minutes. Other rivals ignore it.
 	SessionWait time.Duration
 	// Disturb is what goes wrong, or is changed, in the course of the run.
 	Disturb []Disturbance
@@ -147,7 +147,7 @@ func (c *Config) weightOf(number int) float64 {
 // Policies are the names that Config.Policy takes: the product's, then the
 // rivals', then those of published set-ups.
 func Policies() []string {
-	return slices.Concat(router.PolicyNames(), rival.Names(), rival.Published())
+	return slices.Concat(router.PolicyNames(), rival.Names(), []string{rival.ThunderAgentName}, rival.Published())
 }
 
 // isProduct is whether the product itself decides, not a rival's rule.

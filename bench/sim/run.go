@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"kvca/bench/rival"
 	"kvca/bench/trace"
 )
 
@@ -61,6 +62,8 @@ func newSimulation(cfg Config, t *trace.Trace) (*simulation, error) {
 
 func (s *simulation) newGateway() (gateway, error) {
 	switch {
+	case s.cfg.Policy == rival.ThunderAgentName:
+		return newThunderAgent(s), nil
 	case !s.cfg.isProduct():
 		return newRivals(s)
 	case s.cfg.Nodes > 1:

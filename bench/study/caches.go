@@ -34,13 +34,19 @@ func tiers(c *comparisons) {
 	c.add("the same on eight nodes", s, s.with(untoldTier, eightNodes))
 }
 
-func slots(c *comparisons) {
+func slotSetups() (setups []setup) {
 	for _, workload := range []string{"chats-1", "chats-20"} {
-		s := place{workload, "70b"}.play(0.15, 0)
-		s.Slots = 1
-		c.againstBest("1 slot: ", s)
-		s = place{workload, "70b"}.play(0.6, 0).with(cpuTier(0.1))
-		s.Slots = 4
-		c.againstBest("4 slots and saved prompts: ", s)
+		one, four := place{workload, "70b"}.play(0.15, 0), place{workload, "70b"}.play(0.6, 0).with(cpuTier(0.1))
+		one.Slots = 1
+		four.Slots = 4
+		setups = append(setups, one, four)
+	}
+	return setups
+}
+
+func slots(c *comparisons) {
+	names := map[int]string{1: "1 slot: ", 4: "4 slots and saved prompts: "}
+	for _, s := range slotSetups() {
+		c.againstBest(names[s.Slots], s)
 	}
 }

@@ -18,11 +18,14 @@ which backend has computed most.`
 
 // opponents compares the default policy with the best of the others at every place.
 func opponents(r *runner, out *report.Writer) {
-	places := slices.SortedFunc(maps.Keys(saturates), func(a, b place) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
-	for _, p := range places {
+	for _, p := range sortedPlaces() {
 		compareAll(r, out, p.at(usualLoad))
 		out.Printf("\n")
 	}
+}
+
+func sortedPlaces() []place {
+	return slices.SortedFunc(maps.Keys(saturates), func(a, b place) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
 }
 
 // compareAll prints a setup's results under each policy, and the default policy's checks and goals.

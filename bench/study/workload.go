@@ -18,6 +18,8 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return trace.Open(o.Conversations, trace.Options{Seed: k.seed, Limit: k.limit})
 	case "agent-recorded": // in their recorded order, with their whole pauses
 		return trace.Open(o.Agents, trace.Options{Limit: k.limit})
+	case "agent-busy":
+		return trace.Open(o.Agents, trace.Options{Limit: k.limit, MaxThink: 10 * time.Second})
 	case "agent-in-order":
 		return trace.Open(o.Agents, trace.Options{Seed: k.seed, Limit: k.limit, MaxThink: agentThink})
 	case "chats-1":
