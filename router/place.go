@@ -71,30 +71,40 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 	if req.Work != WorkAnswer || req.SkipsCache || req.PartialPrompt || len(req.Chain) == 0 {
 		return nil
 	}
-	own := req.Bytes - r.widelySharedBytes(req, members)
+	shared := r.sharedBytes(req, members)
 	r.placing.Lock()
 	defer r.placing.Unlock()
 	caches := r.readCaches(a.Pool, members)
-	if caches.isShort(own) {
+	if caches.isShort(req.Bytes) {
 		return nil
 	}
+	last, known := r.cfg.Places.Previous(req.Conversation, req.Chain, req.Bytes)
+	own := max(req.Bytes-max(shared, last.PromptBytes-last.Bytes), 0)
 	p := &Place{router: r, pool: a.Pool, keep: caches.state.Keep}
 	p.record = session.Place{
 		ID: r.cfg.Rand(), Model: session.NameKey(a.Pool), Conversation: req.Conversation, Session: req.Session.Key, Owner: a.Owner,
 		Probe: session.ProbeOf(req.Chain), PromptBytes: req.Bytes, Bytes: own, At: caches.now, Since: caches.now,
 	}
-	p.continueSession(req, caches)
-	if p.mayRun(caches) {
+	if known {
+		p.continueFrom(&last, caches)
+	} else {
+		p.record.Stay = p.firstStay(req)
+	}
+	if p.mayRun(caches) || caches.isShort(own) {
 		p.record.Stage = session.Running
 	}
 	r.cfg.Places.Record(p.record)
 	return p
 }
 
-// widelySharedBytes is the length of the prefix that many requests have in common with this one.
-func (r *Router) widelySharedBytes(req *Request, members []*Backend) int64 {
+// sharedBytes is the length of the prefix whose room other sessions account for: what many requests begin
+// with, and whatever is cached of a first turn.
+func (r *Router) sharedBytes(req *Request, members []*Backend) int64 {
 	q := r.newSelection(req, members)
 	defer q.release()
+	if req.Phase == cbr.Bootstrap {
+		return q.longest
+	}
 	blocks := 0
 	for blocks < len(q.walk.Fan) && q.walk.Fan[blocks] >= sharedFan {
 		blocks++
@@ -102,14 +112,9 @@ func (r *Router) widelySharedBytes(req *Request, members []*Backend) int64 {
 	return int64(blocks * r.cfg.BlockSize)
 }
 
-// continueSession takes over what the session's last turn has left.
-func (p *Place) continueSession(req *Request, caches *fleetCaches) {
-	rec, table := &p.record, p.router.cfg.Places
-	last, known := table.Previous(rec.Conversation, req.Chain, rec.PromptBytes)
-	if !known {
-		rec.Stay = p.firstStay(req)
-		return
-	}
+// continueFrom takes over what the session's last turn has left.
+func (p *Place) continueFrom(last *session.Place, caches *fleetCaches) {
+	rec := &p.record
 	rec.ID = last.ID
 	rec.Turn = last.Turn + 1
 	rec.Stay = last.Stay + 1

@@ -167,7 +167,7 @@ func (r *Router) HasPlace(pool string, members []*Backend, bytes int64) bool {
 	return !caches.holds() || caches.hasRoom(bytes)
 }
 
-// addPlaceCosts charges a session for the residents' prompts that it would evict away from its home.
+// addPlaceCosts charges a session for the residents' prompts that its novel work would evict.
 func (q *selection) addPlaceCosts() {
 	p, r := q.req.Place, q.router
 	if p == nil || p.keep == 0 || q.req.prefillLeg {
@@ -181,9 +181,8 @@ func (q *selection) addPlaceCosts() {
 		if c.backend.Slot == rec.Slot {
 			others = session.Usage{Sessions: others.Sessions - 1, Bytes: others.Bytes - rec.Bytes}
 		}
-		if c.backend != p.home {
-			evicted := min(c.excess(others, rec.Bytes), maxEvictionCost) * float64(rec.Bytes)
-			q.charge(q.placeOf(c.backend.Slot), termSession, evicted*q.discount.perByte)
-		}
+		i := q.placeOf(c.backend.Slot)
+		evicted := min(c.excess(others, rec.Bytes), maxEvictionCost) * float64(min(q.novel(q.held[i]), rec.Bytes))
+		q.charge(i, termSession, evicted*q.discount.perByte)
 	}
 }

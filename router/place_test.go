@@ -167,6 +167,34 @@ func TestOnlyLongSessionsAreHeld(t *testing.T) {
 	}
 }
 
+func TestSessionsBehindOneSystemPromptCountItOnce(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	for system := range 3 {
+		for range 2 {
+			a := g.agent(4000)
+			a.messages[0] = text(-1-system, agentBytes) + a.messages[0]
+			a.turn()
+			a.turn()
+		}
+	}
+}
+
+func TestResidentStaysWithItsPromptInAFullCache(t *testing.T) {
+	g := newPlaceRig(t, 2)
+	g.members[1].SetStanding(Unhealthy)
+	residents := g.fill()
+	for _, a := range residents {
+		a.end()
+	}
+	grown, a := residents[0], residents[1]
+	grown.messages = append(grown.messages, text(0, agentBytes*5/4))
+	grown.turn()
+	g.members[1].SetStanding(Available)
+	if a.turn(); a.ticket.Backend != g.members[0] {
+		t.Error("it computes its prompt again")
+	}
+}
+
 func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
 	for name, prepare := range map[string]func(*placeRig){
 		"sessions do not come back": func(g *placeRig) {
