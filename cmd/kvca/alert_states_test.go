@@ -75,6 +75,18 @@ var alertStates = []alertState{
 		watch(n)
 		n.repeatUntil(t, "kvca_queue_shed_total", func() { n.chatTogether(t, 5) })
 	}},
+	{name: "sessions evict each other", fires: []string{"KVCASessionsOverloaded", "KVCAPredictionDrift"}, enter: func(t *testing.T, watch func(...*running)) {
+		n := run(t, flagValues{"backend": {stubEngine(t, answerAfter(20*time.Millisecond)).URL}})
+		watch(n)
+		sessions := []string{distinctChat(4000), distinctChat(4000), distinctChat(4000), distinctChat(4000)}
+		n.repeatUntil(t, "kvca_sessions_overloaded", func() {
+			var turns sync.WaitGroup
+			for _, body := range sessions {
+				turns.Go(func() { n.postAndDiscard(t, body) })
+			}
+			turns.Wait()
+		})
+	}},
 	{name: "the block map is full", fires: []string{"KVCAMemoryNearBound"}, enter: func(t *testing.T, watch func(...*running)) {
 		engine := stubEngine(t, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "{}") })
 		n := run(t, flagValues{"backend": {engine.URL}, "max-index-bytes": {"1MiB"}, "block-size": {"64"}})

@@ -228,6 +228,15 @@ groups:
 
   - name: kvca-tenants
     rules:
+      - alert: KVCASessionsOverloaded
+        expr: max by (job, model) (avg_over_time(kvca_sessions_overloaded[10m])) > 0.5
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "the engines of {{ $labels.model }} compute the same sessions again and again"
+          meaning: "The sessions in use need more KV cache than the fleet has, so each evicts the others. Throughput falls to half or less."
+          action: "Set or raise --session-wait, so that sessions take turns, or add engines; see docs/overload.md."
+
       - alert: KVCAQueueShed
         expr: sum by (job, reason) (rate(kvca_queue_shed_total{reason!="client_gone"}[5m])) > 0
         for: 2m

@@ -387,6 +387,8 @@ func TestSentencesSayOneThing(t *testing.T) {
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 3, matched_blocks: 1}))`:  "gpu-1 holds the longest known prefix of the prompt. It is known to hold 1 of 3 blocks.",
 		`import('/page/attention.js').then((m) => m.attention({ready: true, members: [], backends: [], prefix_changes: [{model: 'm', where: 'tool 2', requests: 3, lost_tokens: 90}]})[0].text)`: "m: 3 requests " +
 			"parted from the last turn, the latest at tool 2. About 90 tokens lost",
+		`import('/page/attention.js').then((m) => m.attention({ready: true, members: [], backends: [], sessions: {models: [{model: 'm', running: 14, waiting: 26, longest_wait_s: 61.2, recomputed: 0.4, advice: 'add engines'}]}}).map((f) => f.text).join('. '))`: "m: sessions " +
+			"need more cache than the fleet has, and 40 % of their prompts are computed again: add engines. m: sessions take turns at the caches: 14 running, 26 waiting, the longest for 61 s",
 		`import('/page/attention.js').then((m) => { const [f] = m.attention({ready: true, members: [], backends: []}, {degraded: 8}); return f.word + ': ' + f.text; })`: "Note: 8 requests placed in the last minute " +
 			"without asking the node that counts the backend's load: harmless unless it lasts",
 	} {

@@ -318,6 +318,18 @@ spec:
         severity: warning
   - name: kvca-tenants
     rules:
+    - alert: KVCASessionsOverloaded
+      annotations:
+        action: Set or raise --session-wait, so that sessions take turns, or add engines;
+          see docs/overload.md.
+        meaning: The sessions in use need more KV cache than the fleet has, so each
+          evicts the others. Throughput falls to half or less.
+        summary: the engines of {{ $labels.model }} compute the same sessions again
+          and again
+      expr: max by (job, model) (avg_over_time(kvca_sessions_overloaded[10m])) > 0.5
+      for: 2m
+      labels:
+        severity: warning
     - alert: KVCAQueueShed
       annotations:
         action: kvca_queue_waiting shows which classes wait. Add backends, or limit

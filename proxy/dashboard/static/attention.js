@@ -2,7 +2,7 @@
 
 import { discoveryProblems } from './discovery.js';
 import { $, h, keyed, setAttr, setText } from './dom.js';
-import { count, names, plural } from './format.js';
+import { count, names, plural, share } from './format.js';
 
 const ids = (list) => names(list.map((b) => b.id));
 
@@ -56,6 +56,20 @@ function ofPrefixChanges(s) {
   }));
 }
 
+/**
+ * Models whose sessions do not fit the caches.
+ * @param {{sessions?: {models?: {model: string, running: number, waiting: number, longest_wait_s: number, recomputed: number, advice?: string}[]}}} s
+ */
+function ofSessions(s) {
+  return (s.sessions?.models ?? []).flatMap((m) => {
+    const found = [];
+    const say = (level, word, text) => found.push({ level, word, text: `${m.model}: ${text}`, at: '#backends' });
+    if (m.advice) say('warn', 'Look', `sessions need more cache than the fleet has, and ${share(m.recomputed)} of their prompts are computed again: ${m.advice}`);
+    if (m.waiting) say('warn', 'Note', `sessions take turns at the caches: ${count(m.running)} running, ${count(m.waiting)} waiting, the longest for ${count(Math.round(m.longest_wait_s))} s`);
+    return found;
+  });
+}
+
 function ofPicker(s) {
   return (s.picker_refusals ?? []).map((r) => ({
     level: 'bad',
@@ -75,7 +89,7 @@ function ofTraffic(minute) {
 export function attention(s, minute) {
   const found = [];
   if (!s.ready) found.push({ level: 'bad', text: `${s.node} is not ready: ${s.not_ready ?? 'it gets no requests from a load balancer'}`, at: '#cluster' });
-  found.push(...discoveryProblems(s), ...ofMembers(s), ...ofBackends(s), ...ofPicker(s), ...ofTraffic(minute), ...ofIndex(s), ...ofPrefixChanges(s));
+  found.push(...discoveryProblems(s), ...ofMembers(s), ...ofBackends(s), ...ofPicker(s), ...ofTraffic(minute), ...ofSessions(s), ...ofIndex(s), ...ofPrefixChanges(s));
   const rank = { bad: 0, warn: 1 };
   return found.sort((a, b) => rank[a.level] - rank[b.level]).slice(0, 12);
 }

@@ -53,7 +53,7 @@ export class Limits {
       });
   }
 
-  showNode({ block_map: map, reservations: r, in_flight: inFlight, divergence }) {
+  showNode({ block_map: map, reservations: r, in_flight: inFlight, divergence, sessions }) {
     const apart = Object.entries(divergence ?? {}).filter(([, n]) => n > 0);
     facts($('facts'), [
       ['Block map', `${bytes(map.bytes)} of ${bytes(map.max_bytes)} (${map.full ? 'full: raise --max-index-bytes' : share(map.max_bytes ? map.bytes / map.max_bytes : 0)})`],
@@ -61,6 +61,7 @@ export class Limits {
       ['Expired, evicted', `${count(map.expired)}, ${count(map.evicted)}`],
       ['In flight', count(inFlight)], ['Reservations held', count(r.held)], ['Granted as owner', count(r.granted)],
       ['Refused by owners', count(r.refused)], ['Decided without owner', count(r.degraded)],
+      ...(sessions?.wait_s ? [['Sessions running, waiting', ['running', 'waiting'].map((k) => count((sessions.models ?? []).reduce((sum, m) => sum + m[k], 0))).join(', ')]] : []),
       ['Maps that differ', apart.length ? names(apart.map(([node, n]) => `${node} by ${count(n)}`)) : 'none'],
     ]);
   }
