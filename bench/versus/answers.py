@@ -12,7 +12,7 @@ from functools import partial
 from http.client import HTTPException
 
 from processes import Testbed, fetch
-from workloads import Workload
+from workloads import LOAD_SECONDS, Workload
 
 # Between the starts of two clients. Where first requests arrive together, chance decides how many
 # of them an engine puts into one batch, and so how often it computes the system prompt.
@@ -30,7 +30,7 @@ def time_answer(port: int, body: dict[str, object]) -> float | None:
     """Return the milliseconds until the whole answer, or None if it fails or is too short."""
     start = time.monotonic()
     try:
-        answer = json.loads(fetch(port, "/v1/chat/completions", body))
+        answer = json.loads(fetch(port, "/v1/chat/completions", body, LOAD_SECONDS))
     except (OSError, HTTPException, ValueError) as error:
         print(f"request an answer: {error}", flush=True)
         return None

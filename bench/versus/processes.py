@@ -19,13 +19,15 @@ START_SECONDS = 120
 PORTS = itertools.count(20000)
 
 
-def fetch(port: int, path: str, body: object = None) -> str:
+def fetch(
+    port: int, path: str, body: object = None, seconds: int = START_SECONDS
+) -> str:
     """GET a path, or POST a JSON body. Raise OSError unless the answer is a success."""
     data = None if body is None else json.dumps(body).encode()
     headers = {"Content-Type": "application/json"}
     request = urllib.request.Request(f"http://{HOST}:{port}{path}", data, headers)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(request, timeout=START_SECONDS) as answer:
+    with opener.open(request, timeout=seconds) as answer:
         return str(answer.read().decode())
 
 

@@ -7,7 +7,7 @@ from math import sqrt
 from pathlib import Path
 from statistics import mean, stdev
 
-from workloads import EARLIER, LEAST_REQUEST, WORKLOADS
+from workloads import EARLIER, FEW_AT_ONCE, LEAST_REQUEST, SESSION_WAIT, WORKLOADS
 
 RIVALS = ("smg", "sglang-router")
 TOLERANCE = 0.03  # by which the tokens of two equally good routers differ
@@ -25,6 +25,7 @@ class Run:
     computed: list[int]  # prompt tokens, by engine
     ttft_ms: int | None  # the mean; None for unstreamed answers
     answer_ms: int | None = None  # the mean, to the last token; None if not recorded
+    seconds: float | None = None  # until all work is done; None if not recorded
 
     @property
     def tokens(self) -> int:
@@ -70,8 +71,8 @@ class Results:
 
     def table(self) -> Iterator[str]:
         """Yield a Markdown table. It has TTFT only for engines with a core each."""
-        yield "| workload | router | tokens computed | by seed | answer, ms | by seed | TTFT, ms | failed |"
-        yield "|---|---|---|---|---|---|---|---|"
+        yield "| workload | router | tokens computed | by seed | answer, ms | by seed | TTFT, ms | done, s | failed |"
+        yield "|---|---|---|---|---|---|---|---|---|"
         for name, workload in WORKLOADS.items():
             for router in (*workload.routers, EARLIER):
                 if runs := self.select(name, router):
@@ -80,6 +81,8 @@ class Results:
                     cells += mean_and_all([run.answer_ms for run in runs])
                     _, ttft = mean_and_all([run.ttft_ms for run in runs])
                     cells.append(ttft if workload.pinned else "")
+                    done = [run.seconds for run in runs] if workload.overload else []
+                    cells.append(", ".join(map(str, done)))
                     cells.append(str(sum(run.failed for run in runs)))
                     yield "| " + " | ".join(cells) + " |"
 
@@ -93,7 +96,9 @@ class Results:
             f"{failed} of {sum(run.requests for run in own)} requests failed",
         )
         for name, workload in WORKLOADS.items():
-            if workload.sglang:
+            if workload.overload:
+                yield from self.taking_turns(name)
+            elif workload.sglang:
                 yield from self.whole_answers(name)
             else:
                 for rival in RIVALS:
@@ -129,6 +134,16 @@ class Results:
                 yield mean(ratios) <= 1.1, f"{text}, want 1.10 at most"
             else:
                 yield mean(ratios) < 1, f"{text}, want less than 1"
+
+    def taking_turns(self, name: str) -> Iterator[tuple[bool, str]]:
+        """Check that sessions which may wait compute little again, and end sooner."""
+        for router in (SESSION_WAIT, f"{SESSION_WAIT}:3"):
+            if tokens := self.ratios(name, FEW_AT_ONCE, "tokens", router):
+                text = f"{name}: {router} computes {mean(tokens):.2f} of {FEW_AT_ONCE}"
+                yield mean(tokens) <= 2, f"{text}, want 2 at most"
+            if times := self.ratios(name, "kvca", "seconds", router):
+                text = f"{name}: {router} is done in {mean(times):.2f} of kvca's time"
+                yield mean(times) < 1, f"{text}, want less than 1"
 
     def against_earlier(self, name: str) -> Iterator[tuple[bool, str]]:
         """Check that tokens rise only where answers end sooner, both by more than the noise."""

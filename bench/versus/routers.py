@@ -4,9 +4,13 @@ import json
 import time
 from functools import partial
 
-from processes import HOST, PORTS, START_SECONDS, Testbed, fetch, greet
+from processes import HOST, PORTS, Testbed, fetch, greet
+from workloads import LEAST_REQUEST, LOAD_SECONDS, SESSION_WAIT
 
-KVCA_FLAGS = {"kvca-least-request": ["--policy=least-request"]}
+KVCA_FLAGS = {
+    LEAST_REQUEST: ["--policy=least-request"],
+    SESSION_WAIT: ["--session-wait=4m"],
+}
 SETTLE_SECONDS = 3  # for the replicas of a router to find each other
 
 
@@ -74,7 +78,7 @@ def start_balancer(bed: Testbed, upstreams: list[int]) -> int:
             client_body_temp_path .; proxy_temp_path .;
             fastcgi_temp_path .; scgi_temp_path .; uwsgi_temp_path .;
             proxy_buffering off; proxy_http_version 1.1; proxy_next_upstream off;
-            proxy_set_header Host {HOST}; proxy_read_timeout {START_SECONDS}s;
+            proxy_set_header Host {HOST}; proxy_read_timeout {LOAD_SECONDS}s;
             upstream replicas {{ {servers} }}
             server {{
                 listen {HOST}:{port};

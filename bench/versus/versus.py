@@ -9,6 +9,7 @@ import json
 import os
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -29,9 +30,10 @@ from engines import (
 from processes import MODEL, Testbed
 from results import Results, Run
 from routers import start_balancer, start_router
-from workloads import ALL, EARLIER, LEAST_REQUEST, WORKLOADS, Workload, play
+from sessions import converse
+from workloads import EARLIER, FEW_AT_ONCE, FEW_SESSIONS, WORKLOADS, Workload, play
 
-ROUTERS = (*ALL, LEAST_REQUEST)
+ROUTERS = sorted({router for load in WORKLOADS.values() for router in load.routers})
 
 
 def start_fleet(bed: Testbed, workload: Workload) -> list[Engine]:
@@ -70,7 +72,8 @@ def send_load(
 ) -> tuple[int, list[float], list[float]]:
     """Return the number of requests, and the milliseconds to the last and first tokens."""
     if workload.sglang:
-        times = ask(bed, port, workload, seed)
+        clients = converse if workload.overload else ask
+        times = clients(bed, port, workload, seed)
         return len(times), [taken for taken in times if taken is not None], []
     records = play(bed, port, workload, seed)
     answers = [record["metrics"] for record in records if not record.get("error")]
@@ -92,13 +95,18 @@ def measure(
         reset_sglang(bed, engines, workload)
     port = start_router(bed, router, ports)
     before = {engine.port: engine.computed() for engine in engines}
+    if router == FEW_AT_ONCE:
+        workload = replace(workload, concurrent=FEW_SESSIONS)
+    start = time.monotonic()
     requests, last, first = send_load(bed, port, workload, seed)
+    seconds = round(time.monotonic() - start, 1)
     if not last:
         raise RuntimeError(f"{name}: {router} answered none of {requests} requests")
     computed = [engine.computed() - before[engine.port] for engine in engines]
     failed = requests - len(last)
     ttft = round(mean(first)) if first else None
-    return Run(name, router, seed, requests, failed, computed, ttft, round(mean(last)))
+    answer = round(mean(last))
+    return Run(name, router, seed, requests, failed, computed, ttft, answer, seconds)
 
 
 def schedule(args: argparse.Namespace, workload: Workload) -> list[tuple[str, int]]:
@@ -151,7 +159,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--out", type=Path, default="bench/results/versus.jsonl")
     add("--workloads", nargs="+", choices=WORKLOADS, default=WORKLOADS)
     add("--routers", nargs="+", choices=ROUTERS, default=ROUTERS)
-    add("--seeds", nargs="*", type=int, help="default: 1 2 3, and also 4 with SGLang")
+    add("--seeds", nargs="*", type=int, help="default: those of each workload")
     add("--append", action="store_true", help="keep the other runs that --out has")
     args = parser.parse_args()
     for program in (args.kvca, args.earlier):

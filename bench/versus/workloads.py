@@ -13,6 +13,9 @@ MAX_RATE = 200
 SINGLE = ("kvca", "smg", "sglang-router")
 ALL = (*SINGLE, "kvca:3", "smg:3", "smg-mesh:3", "round-robin")
 LEAST_REQUEST = "kvca-least-request"
+SESSION_WAIT = "kvca-session-wait"
+FEW_AT_ONCE = "kvca-8-at-once"  # the clients run only FEW_SESSIONS side by side
+FEW_SESSIONS = 8
 EARLIER = "kvca-earlier"  # another binary, which --earlier adds to every workload
 
 
@@ -30,6 +33,7 @@ class Workload:
     pause_ms: int = 500
     ollama: bool = False
     sglang: bool = False  # with the clients of answers.py instead of aiperf
+    overload: bool = False  # with those of sessions.py
     llama_flags: str = ""
     pinned: bool = False  # two engines on a core each, instead of four on any core
     routers: tuple[str, ...] = (*SINGLE, "kvca:3")
@@ -68,6 +72,21 @@ LONG_ANSWERS = Workload(
     routers=("kvca", LEAST_REQUEST, "smg", "sglang-router"),
     seeds=(1, 2, 3, 4),
 )
+# Each cache holds six of these sessions.
+OVERLOAD = Workload(
+    0,
+    concurrent=32,
+    conversations=32,
+    document=2000,
+    question=50,
+    turns=10,
+    pause_ms=50,
+    sglang=True,
+    overload=True,
+    pinned=True,
+    routers=(FEW_AT_ONCE, SESSION_WAIT, f"{SESSION_WAIT}:3", *SINGLE),
+    seeds=(1,),
+)
 WORKLOADS = {
     "documents": DOCUMENTS,
     "assistant": ASSISTANT,
@@ -81,6 +100,7 @@ WORKLOADS = {
     "assistant-pinned": pinned(ASSISTANT),
     "assistant-no-similarity-pinned": pinned(NO_SIMILARITY),
     "long-answers-sglang": LONG_ANSWERS,
+    "overload-sglang": OVERLOAD,
 }
 
 
