@@ -23,9 +23,9 @@ const (
 // AnswerText is what every unstreamed answer says, about 700 bytes.
 var AnswerText = strings.Repeat(sentence, answerWords/10)
 
-func newAnswers(id, model string, adapters []string) *answers {
+func newAnswers(id, model, adapters string) *answers {
 	var cards []byte
-	for _, name := range adapters {
+	for name := range strings.FieldsSeq(adapters) {
 		cards = fmt.Appendf(cards, `,{"id":%q,"object":"model","created":1764400000,"owned_by":"fake","root":%[1]q,"parent":%q}`, name, model)
 	}
 	head := fmt.Sprintf(`"id":"chatcmpl-%s","created":1764400000,"model":%q`, id, model)

@@ -22,9 +22,9 @@ type FakeConfig struct {
 	Port int
 	// Backends is how many there are.
 	Backends int
-	// Model is the one base model they serve, and Adapters are its LoRA adapters.
-	Model    string
-	Adapters []string
+	// Model is the one base model they serve. Adapters are its LoRA adapters, with spaces between them:
+	// a slice would keep programs from comparing configs.
+	Model, Adapters string
 	// Delay is the time until an answer begins, more or less by up to Spread, since
 	// backends that all take the same time get into step.
 	Delay, Spread time.Duration

@@ -25,10 +25,7 @@ func runFake(ctx context.Context, args []string) error {
 	f.IntVar(&cfg.Port, "port", cfg.Port, "the first one's port, 0 for any")
 	f.IntVar(&cfg.Backends, "backends", cfg.Backends, "how many backends, each on a port of its own")
 	f.StringVar(&cfg.Model, "model", cfg.Model, "the model they serve")
-	f.Func("adapters", "the LoRA adapters that they list, separated by spaces", func(list string) error {
-		cfg.Adapters = strings.Fields(list)
-		return nil
-	})
+	f.StringVar(&cfg.Adapters, "adapters", "", "the LoRA adapters that they list, separated by spaces")
 	f.DurationVar(&cfg.Delay, "delay", cfg.Delay, "time until an answer begins")
 	f.IntVar(&cfg.Chunks, "chunks", cfg.Chunks, "events of a stream")
 	f.DurationVar(&cfg.Spread, "spread", cfg.Spread, "by how much the delay varies at most")

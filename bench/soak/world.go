@@ -93,7 +93,7 @@ func (w *World) startEngines(ctx context.Context, cfg load.FakeConfig) error {
 	for i, port := range ports {
 		cfg.Backends, cfg.Port = 1, port
 		cfg.Delay, cfg.ChunkDelay = unevenDelays(i)
-		cfg.Adapters = adaptersOf(i)
+		cfg.Adapters = strings.Join(adaptersOf(i), " ")
 		e := &testbed.Fakes{Config: cfg}
 		if err := e.Start(ctx, w.env); err != nil {
 			return err
