@@ -94,6 +94,10 @@ func (r *Router) readCaches(pool string, members []*Backend) *fleetCaches {
 // cacheSize returns what a backend's cache holds, as backendCache.limit has it.
 func (r *Router) cacheSize(b *Backend, m *model) session.Usage {
 	bytes := int64(b.mirror.Load()) * int64(r.cfg.BlockSize)
+	// The mirror assumes a large tier. If no answer will correct that, the smallest is the safe guess.
+	if b.cacheTokens().From == FromDefault && !b.capacity.countsCached.Load() {
+		bytes = int64(float64(bytes) * minTierFactor / assumedTierFactor)
+	}
 	saves := b.slotted.Load() && b.described().SavesSlots && m.survival[byLackOfSlots].share(1) >= 0.5
 	if b.slotted.Load() && !saves {
 		return session.Usage{Sessions: int(b.slots.Load())}

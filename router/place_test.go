@@ -233,6 +233,19 @@ func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
 	}
 }
 
+func TestTierOfUnknownSizeCountsAsSmallUntilAnswersReportHits(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.members[0].Describe(Capacity{Kind: Sourced[CacheKind]{CacheTiers, FromEngine}, Tokens: Count(placeRigTokens, FromEngine), GPUTokens: placeRigTokens})
+	g.SetCache(g.members[0], placeRigTokens, 0)
+	a := g.fill()[0]
+	if !g.HasPlace("m", g.members, 3*agentBytes) || g.HasPlace("m", g.members, 4*agentBytes) {
+		t.Error("want room for one and a half times the GPU's cache")
+	}
+	if a.ticket.Observe(agentBytes/4, 1); !g.HasPlace("m", g.members, 4*agentBytes) {
+		t.Error("the tier stays small")
+	}
+}
+
 func TestIdleBackendTakesASession(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	for _, a := range g.fill() {
