@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -27,7 +28,7 @@ type ModelSessions struct {
 	LongestWaitS float64 `json:"longest_wait_s"`
 	// Recomputed is the share of this node's recently sent prompts that engines computed again, 0 to 1.
 	Recomputed float64 `json:"recomputed"`
-	// Overloaded says that this takes much of the fleet's time, and Advice what to do then.
+	// Overloaded says that this takes much of the fleet's time and will not end by itself, and Advice what to do then.
 	Overloaded bool   `json:"overloaded"`
 	Advice     string `json:"advice,omitempty"`
 }
@@ -48,21 +49,36 @@ func (p *Proxy) modelSessions() (list []ModelSessions) {
 		places, overload := p.router.PlaceCounts(model), p.router.Overload(model)
 		m := ModelSessions{
 			Model: model, Running: places.Residents, Waiting: places.Waiters, LongestWaitS: places.LongestWait.Seconds(),
-			Recomputed: overload.Recomputed, Overloaded: overload.Overloaded,
+			Recomputed: overload.Recomputed,
 		}
-		if m.Overloaded {
-			m.Advice = p.overloadAdvice()
+		if overload.Overloaded {
+			m.Advice = p.overloadAdvice(model)
 		}
+		m.Overloaded = m.Advice != ""
 		list = append(list, m)
 	}
 	return list
 }
 
-func (p *Proxy) overloadAdvice() string {
-	if wait := p.config().SessionWait; wait > 0 {
-		return fmt.Sprintf("raise --session-wait above %v if clients wait that long, or add engines", wait)
+// cutShortMemory is for how long a turn that was served without a place explains an overload.
+const cutShortMemory = 3 * time.Minute
+
+// overloadAdvice says what to do about a model whose prompts are computed again and again. It is empty
+// while its sessions have only begun to take turns, which ends that.
+func (p *Proxy) overloadAdvice(model string) string {
+	wait, pool := p.config().SessionWait, p.pool.SlotSharing(model).Pool
+	members, _ := p.pool.Model(pool)
+	switch policy := p.router.PolicyOf(model); {
+	case policy != "cost":
+		return fmt.Sprintf("use --policy cost in place of %s, with --session-wait, or add engines", policy)
+	case wait == 0:
+		return "set --session-wait so that sessions take turns, or add engines"
+	case time.Since(time.Unix(0, p.sessionWaits.lastCutShort.Load())) < cutShortMemory:
+		return fmt.Sprintf("turns are served before they have a place: raise --session-wait above %v if clients wait that long, or add engines", wait)
+	case !p.router.CanHold(pool, members):
+		return "--session-wait holds nothing, since the size of a cache is unknown or sessions pause for long: set the backends' cache_tokens, or add engines"
 	}
-	return "set --session-wait so that sessions take turns, or add engines"
+	return ""
 }
 
 func (p *Proxy) sessionsCollector() prometheus.Collector {

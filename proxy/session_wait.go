@@ -63,8 +63,10 @@ func (q Queues) PeerDown(node string) {
 // sessionWaits is a proxy's own state about held turns.
 type sessionWaits struct {
 	released atomic.Bool
-	ended    *prometheus.CounterVec
-	seconds  prometheus.Histogram
+	// lastCutShort is when a turn was last served without a place, in Unix nanoseconds.
+	lastCutShort atomic.Int64
+	ended        *prometheus.CounterVec
+	seconds      prometheus.Histogram
 }
 
 func newSessionWaits(reg prometheus.Registerer) *sessionWaits {
@@ -75,6 +77,14 @@ func newSessionWaits(reg prometheus.Registerer) *sessionWaits {
 			"reason", waitPlace, waitLimit, waitFull, waitReleased, waitClientGone),
 		seconds: f.Histogram("kvca_session_wait_seconds", "Time for which --session-wait has held a turn.",
 			[]float64{.1, .5, 1, 2.5, 5, 10, 30, 60, 120, 240, 600, 1800, 3600}),
+	}
+}
+
+func (w *sessionWaits) count(reason string, waited time.Duration) {
+	w.ended.WithLabelValues(reason).Inc()
+	w.seconds.Observe(waited.Seconds())
+	if reason == waitLimit || reason == waitFull {
+		w.lastCutShort.Store(time.Now().UnixNano())
 	}
 }
 
@@ -128,8 +138,7 @@ func (x *admission) waitForPlace(ctx context.Context) error {
 		defer p.services.SessionQueue.Booked(sessionPoolPrefix + x.placePool)
 	}
 	if waited > 0 || err != nil {
-		p.sessionWaits.ended.WithLabelValues(waitReason(err)).Inc()
-		p.sessionWaits.seconds.Observe(waited.Seconds())
+		p.sessionWaits.count(waitReason(err), waited)
 	}
 	if ctx.Err() != nil {
 		return errClientGone
@@ -146,9 +155,7 @@ func (x *admission) heldWaiter(w tenant.Waiter) tenant.Waiter {
 	w.Size = place.Bytes()
 	w.Backends = x.p.pool.Fingerprint(x.placePool)
 	w.Requeue = func() bool { return x.p.sessionWait() < min(time.Since(began), limit) }
-	if place.Resumes() {
-		w.Cached = func() float64 { return 1 } // the whole head start
-	}
+	w.Cached = place.Precedence
 	return w
 }
 

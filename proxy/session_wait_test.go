@@ -188,6 +188,26 @@ func TestHeldStreamGetsComments(t *testing.T) {
 	})
 }
 
+func TestAdviceOnAnOverloadNamesItsCause(t *testing.T) {
+	for name, c := range map[string]struct {
+		cause func(*fullCache)
+		want  string
+	}{
+		"sessions begin to take turns": {func(*fullCache) {}, ""},
+		"the flag is off":              {func(c *fullCache) { c.setSessionWait(0) }, "set --session-wait"},
+		"turns reach the limit":        {func(c *fullCache) { <-c.session("usual", "held", "") }, "raise --session-wait above 5m"},
+		"the policy scatters them":     {func(c *fullCache) { c.must(c.router.SetPolicies("round-robin", nil)) }, "in place of round-robin"},
+		"a cache has no known size":    {func(c *fullCache) { c.add("b", chatAnswer) }, "cache_tokens"},
+	} {
+		inFullCache(t, name, 1<<30, func(f *fullCache) {
+			c.cause(f)
+			if got := f.proxy.overloadAdvice("m"); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+				f.Errorf("the advice is %q", got)
+			}
+		})
+	}
+}
+
 func TestFinishSessionNeedsAName(t *testing.T) {
 	atBothDoors(t, "", func(f *virtualFleet) {
 		f.want(f.ask("/finish_session", ""), 400, "missing_session_id")

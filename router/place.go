@@ -21,21 +21,27 @@ import (
 
 const (
 	// A session has minStay turns before it yields to another tenant, and maxStay before it yields to any
-	// waiter. Each change costs a whole prefill.
+	// waiter. Each change costs a whole prefill, and delays the sessions that end a batch: by 4 % at a
+	// maxStay of 256.
 	minStay = 4
-	maxStay = 256
+	maxStay = 512
+	// usualSessionBytes is the size in bytes of CBR at which a waiter has half the precedence of a tiny one.
+	usualSessionBytes = 128 << 10
 	// sharedFan is from how many continuations a prefix takes no session's room. Retries and edits
 	// give a session's own prompt two or three.
 	sharedFan = 4
-	// missBelow is the share of the expected bytes under which a turn has missed the cache. Large blocks
-	// and checkpoints explain a smaller loss.
-	missBelow = 0.75
+	// missBelow is the share of the expected bytes under which a turn has missed the cache. Those lack the
+	// prompt's last eighth, which large blocks and checkpoints may cost too.
+	missBelow = 0.95
+	// A miss on a backend that is fuller than evidenceUpToFill is due to turns that were served at their limit.
+	evidenceUpToFill = 1.1
 )
 
 // Places is the table of places: a session.Places, or one that also tells the peers.
 type Places interface {
 	Record(p session.Place)
 	Previous(conversation session.Key, chain []uint64, promptBytes int64) (session.Place, bool)
+	IsRunning(conversation session.Key, chain []uint64, promptBytes int64) bool
 	Resident(key session.Key, now time.Duration) (session.Place, bool)
 	Usages(dst []session.BackendUsage, slots []state.Slot, now time.Duration) []session.BackendUsage
 	UsageAhead(p *session.Place, now time.Duration) session.Usage
@@ -80,6 +86,9 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 	}
 	last, known := r.cfg.Places.Previous(req.Conversation, req.Chain, req.Bytes)
 	own := max(req.Bytes-max(shared, last.PromptBytes-last.Bytes), 0)
+	if !known && r.cfg.Places.IsRunning(req.Conversation, req.Chain, req.Bytes) {
+		own = 0 // samples of one prompt arrive together, before the block map has it
+	}
 	p := &Place{router: r, pool: a.Pool, keep: caches.state.Keep}
 	p.record = session.Place{
 		ID: r.cfg.Rand(), Model: session.NameKey(a.Pool), Conversation: req.Conversation, Session: req.Session.Key, Owner: a.Owner,
@@ -125,7 +134,7 @@ func (p *Place) continueFrom(last *session.Place, caches *fleetCaches) {
 	rec.Slot = last.Slot
 	rec.Since = last.Since
 	p.home = home.backend
-	if home.fill(home.usage.Usage) <= 1 {
+	if home.fill(home.usage.Usage) <= evidenceUpToFill {
 		p.expected = int64(last.Probe.Index * p.router.cfg.BlockSize)
 	}
 }
@@ -175,9 +184,16 @@ func (p *Place) Waits() bool { return p.record.Stage == session.Waiting }
 // Bytes is the room that the turn needs, in bytes of CBR.
 func (p *Place) Bytes() int64 { return p.record.Bytes }
 
-// Resumes reports whether the session has to wait in the midst of its stay. It should go before the others,
-// or the longest sessions would wait most often and end last.
-func (p *Place) Resumes() bool { return p.record.Stay > 1 }
+// Precedence says how far the turn should go ahead of others that wait, from 0 to 1. A session in the midst of
+// its stay has more than half, or the longest sessions would wait most often and end last. Apart from that, a
+// small one has more: it fits sooner, and costs less to compute.
+func (p *Place) Precedence() float64 {
+	precedence := 0.5 / (1 + float64(p.record.Bytes)/usualSessionBytes)
+	if p.record.Stay > 1 {
+		precedence += 0.5
+	}
+	return precedence
+}
 
 // Enter ends the wait, whether or not one of members has room.
 func (p *Place) Enter(members []*Backend) {

@@ -10,7 +10,7 @@ import (
 
 const (
 	// entryFill is how far a newcomer may fill the residents' share of a cache. The rest is for their growth.
-	entryFill = 0.9
+	entryFill = 0.85
 	// A prompt is short below MinSessionBytes, if a cache also holds shortPrompts of its like.
 	shortPrompts = 32
 	// slotBytes is the length of a prompt that is assumed where only the number of slots is known.
@@ -94,9 +94,9 @@ func (r *Router) readCaches(pool string, members []*Backend) *fleetCaches {
 // cacheSize returns what a backend's cache holds, as backendCache.limit has it.
 func (r *Router) cacheSize(b *Backend, m *model) session.Usage {
 	bytes := int64(b.mirror.Load()) * int64(r.cfg.BlockSize)
-	// The mirror assumes a large tier. If no answer will correct that, the smallest is the safe guess.
-	if b.cacheTokens().From == FromDefault && !b.capacity.countsCached.Load() {
-		bytes = int64(float64(bytes) * minTierFactor / assumedTierFactor)
+	// The mirror errs towards a large tier. Sessions that fill a small one keep the GPU busy already.
+	if tokens := b.cacheTokens(); b.hasTiers() && tokens.From != FromConfig {
+		bytes = int64(float64(bytes) * min(minTierFactor*float64(b.described().GPUTokens)/float64(tokens.Value), 1))
 	}
 	saves := b.slotted.Load() && b.described().SavesSlots && m.survival[byLackOfSlots].share(1) >= 0.5
 	if b.slotted.Load() && !saves {
@@ -169,6 +169,14 @@ func (r *Router) HasPlace(pool string, members []*Backend, bytes int64) bool {
 	defer r.placing.Unlock()
 	caches := r.readCaches(pool, members)
 	return !caches.holds() || caches.hasRoom(bytes)
+}
+
+// CanHold reports whether a pool's sessions wait when its caches are full. They don't while the size of a cache is
+// unknown, or most of them stay away for long.
+func (r *Router) CanHold(pool string, members []*Backend) bool {
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	return r.readCaches(pool, members).holds()
 }
 
 // addPlaceCosts charges a session for the residents' prompts that its novel work would evict.

@@ -233,16 +233,29 @@ func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
 	}
 }
 
-func TestTierOfUnknownSizeCountsAsSmallUntilAnswersReportHits(t *testing.T) {
+func TestTierCountsAsSmallUnlessItsSizeIsConfigured(t *testing.T) {
 	g := newPlaceRig(t, 1)
-	g.members[0].Describe(Capacity{Kind: Sourced[CacheKind]{CacheTiers, FromEngine}, Tokens: Count(placeRigTokens, FromEngine), GPUTokens: placeRigTokens})
-	g.SetCache(g.members[0], placeRigTokens, 0)
-	a := g.fill()[0]
-	if !g.HasPlace("m", g.members, 3*agentBytes) || g.HasPlace("m", g.members, 4*agentBytes) {
+	b := g.members[0]
+	b.Describe(Capacity{Kind: Sourced[CacheKind]{CacheTiers, FromEngine}, Tokens: Count(placeRigTokens, FromEngine), GPUTokens: placeRigTokens})
+	g.SetCache(b, placeRigTokens, 0)
+	g.fill()
+	if !g.HasPlace("m", g.members, 2*agentBytes) || g.HasPlace("m", g.members, 4*agentBytes) {
 		t.Error("want room for one and a half times the GPU's cache")
 	}
-	if a.ticket.Observe(agentBytes/4, 1); !g.HasPlace("m", g.members, 4*agentBytes) {
-		t.Error("the tier stays small")
+	b.Describe(Capacity{Tokens: Count(4*placeRigTokens, FromConfig), GPUTokens: placeRigTokens})
+	if g.SetCache(b, 4*placeRigTokens, 0); !g.HasPlace("m", g.members, 4*agentBytes) {
+		t.Error("the configured size does not count")
+	}
+}
+
+func TestSamplesOfOnePromptThatArriveTogetherCountItOnce(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	prompt := text(-1, agentBytes)
+	for i := range 3 * agentsThatEnter {
+		sample := g.agent(0)
+		if sample.messages[0] = prompt; sample.ask() {
+			t.Fatalf("sample %d waits", i)
+		}
 	}
 }
 
@@ -275,7 +288,7 @@ func TestLongestStayYieldsWhenResidentsOutgrowTheCache(t *testing.T) {
 	grown.messages = append(grown.messages, text(0, 2*agentBytes))
 	grown.turn()
 	residents[1].turn()
-	if !oldest.ask() || !oldest.request.Place.Resumes() {
+	if !oldest.ask() || oldest.request.Place.Precedence() < 0.5 {
 		t.Error("the oldest does not wait, or has no head start")
 	}
 	residents[2].turn()
@@ -290,7 +303,7 @@ func TestSessionsTakeTurnsWithoutEnd(t *testing.T) {
 		a.begin()
 	}
 	a.end()
-	if !a.ask() || a.request.Place.Resumes() || !g.hasPlace() {
+	if !a.ask() || a.request.Place.Precedence() > 0.5 || !g.hasPlace() {
 		t.Error("the session does not go to the end of the line")
 	}
 }
@@ -328,14 +341,17 @@ func TestResidentYieldsToATenantWithLessThanItsShare(t *testing.T) {
 	}
 }
 
-func TestSubagentGoesOnWithTheStayOfItsParent(t *testing.T) {
+func TestSubagentAndThenSmallSessionHavePrecedence(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	parent, child, stranger := g.fill()[0], g.agent(agentBytes), g.agent(agentBytes)
 	child.session.Parent = parent.session.Key
 	child.ask()
 	stranger.ask()
-	if !child.request.Place.Resumes() || stranger.request.Place.Resumes() {
-		t.Error("want a head start for the subagent alone")
+	large := g.agent(3 * agentBytes)
+	large.ask()
+	first, second, third := child.request.Place.Precedence(), stranger.request.Place.Precedence(), large.request.Place.Precedence()
+	if first <= second || second <= third {
+		t.Errorf("the subagent has the precedence %v, a new session %v, and a larger one %v", first, second, third)
 	}
 }
 
@@ -356,7 +372,7 @@ func TestSessionGoesToTheBackendThatHasRoom(t *testing.T) {
 func TestReportedMissesLowerTheShareOfTheResidents(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	a := g.agent(agentBytes)
-	for i := range 40 {
+	for i := range 30 {
 		a.begin()
 		a.ticket.Observe(a.request.Bytes/4, int64(i+1))
 		a.end()

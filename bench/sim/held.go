@@ -35,10 +35,7 @@ func (h *heldTurns) admit(j *job) {
 		s.enqueue(j)
 		return
 	}
-	rank := s.loop.now
-	if j.place.Resumes() {
-		rank -= tenant.HeadStart(1, s.cfg.SessionWait)
-	}
+	rank := s.loop.now - tenant.HeadStart(j.place.Precedence(), s.cfg.SessionWait)
 	h.turns = insertWaiter(h.turns, waiter{j, rank})
 	s.later(j, s.cfg.SessionWait, func() {
 		if i := slices.IndexFunc(h.turns, func(w waiter) bool { return w.job == j }); i >= 0 {

@@ -27,7 +27,7 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 			fmt.Fprintf(w, "\n%s: %s split, %.2f s to the last token\n", named(r), count(r.Split, "request"), r.AnswerS)
 		}
 	}
-	if s.sessionWait > 0 {
+	if s.sessionWait > 0 || s.sessions > 0 {
 		for _, r := range results {
 			fmt.Fprintf(w, "\n%s: %s held for %.1f s on average, all work done after %.0f s\n", named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS)
 		}

@@ -6,7 +6,7 @@ import "time"
 // before a session has lost its prompt, and grows only while sessions wait.
 const (
 	minShare = 0.5
-	// maxShare leaves room for prefixes that sessions share unnoticed.
+	// maxShare leaves room for a large tier, and for prefixes that sessions share unnoticed.
 	maxShare = 4
 	// The steps, as parts of the share. It settles where one resident's turn in a hundred misses.
 	missStep = 0.01

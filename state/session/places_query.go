@@ -26,6 +26,15 @@ func (t *Places) Previous(conversation Key, chain []uint64, promptBytes int64) (
 	return best.Place, true
 }
 
+// IsRunning reports whether a turn with the same prompt is under way.
+func (t *Places) IsRunning(conversation Key, chain []uint64, promptBytes int64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.ContainsFunc(t.byConversation[conversation], func(e *placeEntry) bool {
+		return e.counted && e.Stage == Running && e.PromptBytes == promptBytes && e.Probe.isIn(chain)
+	})
+}
+
 func (e *placeEntry) matchesBetterThan(other *placeEntry) bool {
 	if e.Probe.Index != other.Probe.Index {
 		return e.Probe.Index > other.Probe.Index
