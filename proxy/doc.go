@@ -16,6 +16,9 @@
 //	note...                   what the answer teaches                learn.go, refusal.go, background.go
 //	close                     releases all, publishes the record     record.go
 //
+// Routing, the queue, retries and fallback models all ask router.Eligibility whether a backend can take
+// the request. A retry passes waitInQueue again, and a waiter may leave it for a fallback model.
+//
 // Its state is split by subject: client, caller (the tenant), requestBody and routing.
 //
 // # Three doors
