@@ -56,6 +56,7 @@ var alertStates = []alertState{
 		n.repeatUntil(t, "kvca_retries_denied_total", func() { n.chatTogether(t, 20) })
 		n.repeatUntil(t, "kvca_backend_breaker_opens_total", func() { n.Chat(t, distinctChat(1000)) })
 	}},
+	{name: "an engine fails one client", fires: []string{"KVCABackendFailsClient"}, enter: enterFailingClient},
 	{name: "an engine breaks answers off", fires: []string{"KVCABrokenResponses"}, enter: func(t *testing.T, watch func(...*running)) {
 		n := run(t, flagValues{"backend": {stubEngine(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
@@ -153,6 +154,29 @@ var alertStates = []alertState{
 		watch(n)
 		n.repeatUntil(t, "kvca_trace_spans_dropped_total", func() { n.chatTogether(t, 10) })
 	}},
+}
+
+func enterFailingClient(t *testing.T, watch func(...*running)) {
+	const other = "192.0.2.1"
+	engine := stubEngine(t, func(w http.ResponseWriter, r *http.Request) {
+		if !strings.Contains(r.Header.Get("X-Forwarded-For"), other) {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+		answerAfter(0)(w, r)
+	})
+	n := run(t, flagValues{"backend": {engine.URL}, "trusted-proxy": {"127.0.0.1/32"}})
+	watch(n)
+	request := httptest.NewRequest(http.MethodPost, n.ClientURL()+"/v1/chat/completions", strings.NewReader(aChat))
+	request.RequestURI = ""
+	request.Header.Set("Content-Type", "application/json")
+	request.Header.Set("X-Forwarded-For", other)
+	answer, err := n.Client.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	io.Copy(io.Discard, answer.Body)
+	answer.Body.Close()
+	n.repeatUntil(t, "kvca_backend_avoided_total", func() { n.Chat(t, distinctChat(1000)) })
 }
 
 func enterNodeWithoutEngines(t *testing.T, watch func(...*running)) {
