@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/ring"
@@ -21,6 +22,9 @@ var restartSeeds = flag.Uint64("restart-seeds", 9, "seeds of TestRestartsKeepWha
 // ready node always remains.
 func TestRestartsKeepWhatALoneNodeKnows(t *testing.T) {
 	first, last := uint64(1), *restartSeeds
+	if simtest.Raced { // make test runs the others without the detector
+		last = min(last, 2)
+	}
 	if *oneSchedule != 0 {
 		first, last = *oneSchedule, *oneSchedule
 	}
