@@ -145,9 +145,10 @@ func (r *routing) origin() backend.Origin {
 	return backend.Origin{Prompt: r.fingerprint, Client: r.clientName()}
 }
 
-// clientName is the tenant of the request's key, or else the client's address.
-func (r *routing) clientName() string {
-	c, cl := r.client, r.models.caller
+func (r *routing) clientName() string { return r.client.name(r.models.caller) }
+
+// name is the tenant of the request's key, or else the client's address.
+func (c *client) name(cl *caller) string {
 	switch {
 	case cl.hasKey:
 		return cl.name()

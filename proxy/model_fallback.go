@@ -14,17 +14,20 @@ import (
 // chooseFallback returns the model that answers in place of one that can't serve the request, or "" if
 // the model itself is to be tried.
 func (m *modelResolver) chooseFallback(model string) string {
-	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.mayUse(model) || m.canServe(model) {
+	if len(m.cfg.Fallbacks[model]) == 0 || m.noFallback || !m.pool.Ready() || !m.mayUse(model) || m.servesWell(model) {
 		return ""
 	}
-	return m.firstFallback(model, model)
+	if other := m.firstFallback(model, model, m.servesWell); other != "" || m.canServe(model) {
+		return other
+	}
+	return m.firstFallback(model, model, m.canServe)
 }
 
-// firstFallback returns the first fallback of a model, other than except, that can serve the request,
-// or "".
-func (m *modelResolver) firstFallback(model, except string) string {
+// firstFallback returns the first fallback of a model, other than except, that the request may use and
+// that fits, or "".
+func (m *modelResolver) firstFallback(model, except string, fits func(model string) bool) string {
 	for _, other := range m.cfg.Fallbacks[model] {
-		if other != except && m.mayUse(other) && m.canServe(other) {
+		if other != except && m.mayUse(other) && fits(other) {
 			return other
 		}
 	}
@@ -36,6 +39,15 @@ func (m *modelResolver) canServe(model string) bool {
 	members, _ := m.pool.Model(model)
 	return !slices.Contains(m.failed, model) && slices.ContainsFunc(members, func(b *router.Backend) bool {
 		return isAvailable(b) && !m.excluded.excludes(b)
+	})
+}
+
+// servesWell is canServe without the backends that keep failing this client's requests.
+func (m *modelResolver) servesWell(model string) bool {
+	members, _ := m.pool.Model(model)
+	client := m.client.name(m.caller)
+	return !slices.Contains(m.failed, model) && slices.ContainsFunc(members, func(b *router.Backend) bool {
+		return isAvailable(b) && !m.excluded.excludes(b) && !m.pool.FailsClient(b, client)
 	})
 }
 
@@ -58,17 +70,22 @@ func (r *routing) usableFallbacks() []string {
 
 // hasOtherModel reports whether a model other than the current one can serve the request: a fallback,
 // or the model that was asked for.
-func (r *routing) hasOtherModel() bool {
+func (r *routing) hasOtherModel() bool { return r.otherModelFits(r.models.canServe) }
+
+// otherModelFits reports whether the request may switch to a model that fits.
+func (r *routing) otherModelFits(fits func(model string) bool) bool {
 	m, asked := &r.models, r.askedModel()
 	if !r.maySwitchModel() {
 		return false
 	}
-	return m.fallbackFor != "" && m.canServe(asked) || m.firstFallback(asked, r.parsed.Model) != ""
+	return m.fallbackFor != "" && fits(asked) || m.firstFallback(asked, r.parsed.Model, fits) != ""
 }
 
-// hasBetterModel reports whether another model can serve the request, and the current one can't.
+// hasBetterModel reports whether another model can serve the request, and the current one can't or keeps
+// failing.
 func (r *routing) hasBetterModel() bool {
-	return r.hasOtherModel() && !r.models.canServe(r.parsed.Model)
+	m, current := &r.models, r.parsed.Model
+	return r.hasOtherModel() && !m.canServe(current) || r.otherModelFits(m.servesWell) && !m.servesWell(current)
 }
 
 // servingModel names the model that an answer is from.

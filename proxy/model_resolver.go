@@ -17,6 +17,7 @@ import (
 type modelResolver struct {
 	pool     *backend.Pool
 	cfg      *activeConfig
+	client   *client
 	caller   *caller
 	excluded *exclusions
 

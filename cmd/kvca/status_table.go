@@ -170,6 +170,8 @@ func backendProblem(b *proxy.BackendStatus) string {
 	switch {
 	case b.Standing == "broken":
 		return fmt.Sprintf("%s is paused by its breaker: too many requests in a row failed", b.ID)
+	case b.Reason == backend.ReasonFailing:
+		return fmt.Sprintf("%s is failing: %s", b.ID, b.LastError)
 	case b.Reason == backend.ReasonKeyRefused:
 		return fmt.Sprintf("%s wants another key: %s", b.ID, b.LastError)
 	case b.Health == "healthy", b.Health == "draining", b.LastError == "":

@@ -32,7 +32,9 @@ type breaker struct {
 	backendAtFault bool   // another chain has failed since, or a failure that no prompt causes
 	client         string // of all the failures; "" if there are several, or no client can have caused one
 	backoff        time.Duration
-	until          time.Time // open at least till then
+	until          time.Time // open, or without a trial, at least till then
+	failing        bool      // it should have opened, but too few backends would have remained
+	lastClient     string    // whose failure has set until, while failing
 }
 
 // recordClient notes whose request has failed, before recordFailure. It reports whether that client
@@ -67,9 +69,36 @@ func (b *breaker) shouldOpen(threshold int) bool {
 // open ejects the backend for twice as long as the last time; spread, from 0 to
 // 1, keeps the breakers of a fleet from closing in step.
 func (b *breaker) open(now time.Time, spread float64) {
-	b.backoff = min(max(2*b.backoff, minBreakerBackoff), maxBreakerBackoff)
 	b.state = breakerOpen
+	b.backOff(now, spread)
+}
+
+func (b *breaker) backOff(now time.Time, spread float64) {
+	b.backoff = min(max(2*b.backoff, minBreakerBackoff), maxBreakerBackoff)
 	b.until = now.Add(time.Duration((0.9 + 0.1*spread) * float64(b.backoff)))
+}
+
+// markFailing takes the place of open for a backend that must stay in service. Its next trial is due
+// when an open breaker's would be.
+func (b *breaker) markFailing(client string, now time.Time, spread float64) {
+	b.failing = true
+	if !now.Before(b.until) {
+		b.lastClient = client
+		b.backOff(now, spread)
+	}
+}
+
+// failsClient reports whether the backend is failing for a client, and no trial is due. The failures of
+// one client say nothing about others. Among several, the client that failed last waits twice as long, or
+// its bad requests could take every trial.
+func (b *breaker) failsClient(client string, now time.Time) bool {
+	switch {
+	case !b.failing, b.client != "" && b.client != client:
+		return false
+	case b.client == "" && b.lastClient == client:
+		return now.Before(b.until.Add(b.backoff))
+	}
+	return now.Before(b.until)
 }
 
 // due reports whether a probe may half-open the breaker.

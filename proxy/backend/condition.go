@@ -62,6 +62,8 @@ type condition struct {
 	// clients' own keys may work.
 	keyErr      string
 	keyLoggedAt time.Time
+
+	failingLoggedAt time.Time
 }
 
 // standing is what decisions go by.
@@ -100,13 +102,17 @@ func (c *condition) errorText() string {
 	if c.health == unhealthy {
 		return c.lastErr
 	}
-	return cmp.Or(c.modelListErr, stallTexts[c.stall], c.keyErr, c.lastErr)
+	var failing string
+	if c.breaker.failing {
+		failing = failingText
+	}
+	return cmp.Or(c.modelListErr, stallTexts[c.stall], failing, c.keyErr, c.lastErr)
 }
 
 // ReasonNoModelList is the Status.Reason of a backend whose list of models has never been read.
 const ReasonNoModelList = "no_model_list"
 
-// ReasonKeyRefused is the one Status.Reason that a healthy backend can have.
+// ReasonKeyRefused is the Status.Reason of a healthy backend that wants a key, or another one.
 const ReasonKeyRefused = "key_refused"
 
 // reason is why in one word of a closed set, for programs; "" if nothing is wrong.
@@ -116,6 +122,9 @@ func (c *condition) reason() string {
 	}
 	if c.health == healthy && c.stall != noStall {
 		return c.stall.reason()
+	}
+	if c.health == healthy && c.breaker.failing {
+		return ReasonFailing
 	}
 	if c.health == healthy && c.keyErr != "" {
 		return ReasonKeyRefused

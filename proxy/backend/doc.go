@@ -26,7 +26,8 @@
 //     before any retry is decided. Other failures (Report) open a breaker after
 //     BreakerFailures in a row. Those that a prompt may cause count only once
 //     prompts of two chains have failed, and no breaker opens if more than half of
-//     the backends of one of its models would be ejected. A whole answer closes it.
+//     the backends of one of its models would be ejected: the backend is then failing, and
+//     stays in service (FailsClient). A whole answer ends both.
 //     Failures of one client, and refusals, keep only some requests away (Scope).
 //   - progress: output of requests that compute (Work), and counters that move. When requests have
 //     waited for a quarter of LostAfter without any, vLLM and SGLang get a canary. If that is

@@ -261,11 +261,12 @@ func (p *Pool) Probe(id string) {
 }
 
 // eject opens a backend's breaker, unless that would leave fewer than half of the
-// backends of one of its models.
-func (p *Pool) eject(b *Backend, f Failure) {
+// backends of one of its models. The backend is then marked as failing.
+func (p *Pool) eject(b *Backend, f Failure, client string) {
 	p.mu.Lock()
 	if !p.mayEject(b) {
 		p.mu.Unlock()
+		b.markFailing(f, client)
 		return
 	}
 	opened := false

@@ -69,7 +69,7 @@ func (b *Backend) recordFailure(f Failure, from Origin) {
 	case oneClient && b.pool.clients.hasOther(from.Client, time.Now()):
 		b.pool.Avoid(b.facts, Scope{Client: from.Client}, maxBreakerBackoff)
 	default:
-		b.pool.eject(b, f)
+		b.pool.eject(b, f, from.Client)
 	}
 }
 

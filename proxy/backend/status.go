@@ -25,7 +25,7 @@ type Status struct {
 	BlockTokens int      `json:"block_tokens"`
 	LoRA        []string `json:"lora_adapters,omitempty"`
 	LastError   string   `json:"last_error,omitempty"` // why it gets no requests
-	Reason      string   `json:"reason,omitempty"`     // the same in a word: asleep, paused, stalled, not_ready, unreachable, timeout, check_failed, no_model_list
+	Reason      string   `json:"reason,omitempty"`     // the same in a word: asleep, paused, stalled, not_ready, unreachable, timeout, check_failed, no_model_list, key_refused, failing
 	Zone        string   `json:"zone,omitempty"`
 	Weight      float64  `json:"weight"`
 	Speed       float64  `json:"speed"` // below the weight during a slow start
