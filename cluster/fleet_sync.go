@@ -57,6 +57,7 @@ type fleetSync struct {
 	rosterSources   []state.SourceSummary
 	roleWaits       RoleWaits         // as last passed to the fleet
 	probed          map[string]string // the peers' health reports that were acted on
+	disputes        map[dispute]bool  // those that were acted on; bounded by the peers' rosters
 	refusedBackends map[string]string // URLs that could not be added, by id
 	// configuredOn lists the backends configured on each peer, including departed peers.
 	configuredOn map[string]map[string]bool
@@ -189,7 +190,9 @@ func (fs *fleetSync) routesTo(id string) bool {
 func (fs *fleetSync) applyRosters() {
 	given, health := fs.readRosters()
 	own := make(map[string]bool)
-	for _, b := range fs.cfg.Fleet.Backends() { // the list may have changed since it was sent
+	backends := fs.cfg.Fleet.Backends() // the list may have changed since it was sent
+	fs.suspectDisputed(backends)
+	for _, b := range backends {
 		own[b.ID] = true
 		if b.Learned && !fs.isConfiguredOnPeer(b.ID) {
 			fs.removeLearned(b.ID)

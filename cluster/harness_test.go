@@ -69,6 +69,7 @@ type testFleet struct {
 	slots   map[string]state.Slot
 
 	roleWaits RoleWaits
+	suspected []string
 }
 
 func (f *testFleet) Backends() []Backend {

@@ -424,3 +424,65 @@ func TestEngineReturnsFromAnOutageWithoutItsStall(t *testing.T) {
 		f.wantReason("")
 	})
 }
+
+func TestNodeFollowsAPeerThatHasFoundAStall(t *testing.T) {
+	for engine, kind := range testableEngines {
+		atBothDoors(t, engine, func(f *virtualFleet) {
+			s := f.addScheduler(kind)
+			s.stopped.Store(true)
+			waiting := f.begin(chatPath, chat("waits"))
+			f.add("b", status(500))
+			f.pool.Suspect("a")
+			time.Sleep(8 * time.Second)
+			f.wantReason("stalled")
+			time.Sleep(5 * time.Second)
+			s.stopped.Store(false)
+			f.want(<-waiting, 200, "fine")
+			time.Sleep(3 * time.Second)
+			f.wantReason("")
+		})
+	}
+}
+
+func TestPeersWrongViewHarmsNoEngine(t *testing.T) {
+	for name, c := range map[string]struct {
+		kind     func(*scheduler)
+		busy     bool // a canary waits, while the counters move
+		canaries int64
+	}{
+		"vllm":       {(*scheduler).asVLLM, false, 1},
+		"busy vllm":  {(*scheduler).asVLLM, true, 1},
+		"sglang":     {(*scheduler).asSGLang, false, 1},
+		"no metrics": {nil, false, 0},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			s := f.addScheduler(c.kind)
+			time.Sleep(time.Minute)
+			s.stopped.Store(c.busy)
+			f.pool.Suspect("a")
+			for range 60 {
+				time.Sleep(time.Second)
+				if c.busy {
+					s.tokens.Add(1)
+				}
+			}
+			if strings.Contains(f.log.String(), "WARN") || s.canaries.Load() != c.canaries {
+				f.Errorf("%d canaries, and the log\n%s", s.canaries.Load(), f.log)
+			}
+		})
+	}
+}
+
+func TestSuspectedEngineThatSleepsGetsNoCanary(t *testing.T) {
+	inVirtualFleet(t, "idle vllm", func(f *virtualFleet) {
+		s := f.addScheduler((*scheduler).asVLLM)
+		time.Sleep(time.Minute)
+		s.route("/metrics", answers(200, "text/plain", asleepMetrics))
+		f.pool.Suspect("a")
+		time.Sleep(time.Second)
+		f.wantReason("asleep")
+		if n := s.canaries.Load(); n > 0 {
+			f.Errorf("%d canaries", n)
+		}
+	})
+}

@@ -41,7 +41,8 @@ type Backend struct {
 
 	published map[string]modelRole // its models in the pool's directory; guarded by Pool.mu
 
-	relist atomic.Bool // asks the watcher, once it is woken, for the model list
+	relist    atomic.Bool // asks the watcher, once it is woken, for the model list
+	suspected atomic.Bool // asks the watcher for a canary: see Pool.Suspect
 
 	nextPeerProbe    atomic.Int64 // when a hint may count again, since the pool's start
 	degraded         atomic.Bool  // a success would change the condition: take the lock

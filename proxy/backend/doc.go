@@ -37,7 +37,8 @@
 //
 // In a cluster each node has its own view. What changes in it is told by
 // PoolConfig.OnChange; a peer that sees another health only causes a probe (Probe),
-// at most one a second. Backends that were learned from peers are marked, and go by
+// at most one a second, and one that finds a backend unhealthy causes a canary (Suspect).
+// Backends that were learned from peers are marked, and go by
 // Forget, not by Remove.
 //
 // An open breaker waits 1 s, doubling to 4 s; then a probe that succeeds

@@ -260,6 +260,15 @@ func (p *Pool) Probe(id string) {
 	}
 }
 
+// Suspect asks for a canary now: a peer finds the backend unhealthy, and this node does not. If the engine
+// then shows no progress for a ninth of PoolConfig.LostAfter, it gets no new requests until it does.
+func (p *Pool) Suspect(id string) {
+	if b := p.Get(id); b != nil {
+		b.suspected.Store(true)
+		b.probeNow()
+	}
+}
+
 // eject opens a backend's breaker, unless that would leave fewer than half of the
 // backends of one of its models. The backend is then marked as failing.
 func (p *Pool) eject(b *Backend, f Failure, client string) {

@@ -8,6 +8,9 @@ import (
 const (
 	// suspicionShare is the part of PoolConfig.LostAfter after which a drought is tested.
 	suspicionShare = 4
+	// disputeShare is the part of PoolConfig.LostAfter for which a canary may stay unanswered once a peer
+	// finds the backend unhealthy.
+	disputeShare = 9
 	// minAbandoned is how many clients must give up on an engine that can't be tested.
 	minAbandoned = 2
 )
@@ -16,21 +19,23 @@ const (
 type stall uint8
 
 const (
-	noStall     stall = iota
-	stallHung         // it leaves a canary unanswered
-	stallSilent       // it can't be tested, and its clients give up
-	stallPaused       // it says that it is paused
+	noStall       stall = iota
+	stallHung           // it leaves a canary unanswered
+	stallSilent         // it can't be tested, and its clients give up
+	stallPaused         // it says that it is paused
+	stallDisputed       // a peer finds it unhealthy, and a canary is late; it keeps its requests
 )
 
 var stallTexts = [...]string{
-	stallHung:   "the engine's scheduler hangs: requests get no output, and neither does a test request; restart it, or raise --lost-after if one step takes that long",
-	stallSilent: "requests get no output, and their clients give up: restart the engine, or raise --lost-after if it is only busy",
-	stallPaused: "the engine is paused: send it POST /resume",
+	stallHung:     "the engine's scheduler hangs: requests get no output, and neither does a test request; restart it, or raise --lost-after if one step takes that long",
+	stallSilent:   "requests get no output, and their clients give up: restart the engine, or raise --lost-after if it is only busy",
+	stallPaused:   "the engine is paused: send it POST /resume",
+	stallDisputed: "another node finds the engine unhealthy, and a test request gets no output: read that node's status",
 }
 
 // reason is that of Status, "" for noStall.
 func (s stall) reason() string {
-	return [...]string{stallHung: "stalled", stallSilent: "stalled", stallPaused: "paused"}[s]
+	return [...]string{stallHung: "stalled", stallSilent: "stalled", stallPaused: "paused", stallDisputed: "stalled"}[s]
 }
 
 // progressCheck is what a watcher has found out about one drought. It is a plain state machine: its
@@ -40,11 +45,12 @@ type progressCheck struct {
 	result   canaryResult
 	testedAt time.Time // when the first canary was sent; zero if none was
 	silentAt time.Time // when the engine became stallSilent; zero if it is not
+	disputed bool      // a peer has found the backend unhealthy during the drought
 }
 
 // wantsCanary reports whether the drought is to be tested, for the first time or again.
 func (c *progressCheck) wantsCanary(d *drought, lostAfter time.Duration) bool {
-	return d.waited >= lostAfter/suspicionShare && c.result != canaryRefused
+	return (c.disputed || d.waited >= lostAfter/suspicionShare) && c.result != canaryRefused
 }
 
 // judge returns the engine's stall. observable says that any progress would have been seen. An engine
@@ -56,6 +62,8 @@ func (c *progressCheck) judge(d *drought, observable bool, lostAfter time.Durati
 		return stallPaused
 	case unanswered && observable && now.Sub(c.testedAt) >= lostAfter-lostAfter/suspicionShare:
 		return stallHung
+	case unanswered && observable && c.disputed && now.Sub(c.testedAt) >= lostAfter/disputeShare:
+		return stallDisputed
 	case d.waited < lostAfter || d.abandoned < minAbandoned:
 		return noStall
 	case c.silentAt.IsZero():
@@ -79,6 +87,9 @@ func (w *watcher) checkProgress(ctx context.Context) {
 		if d.epoch != w.check.epoch {
 			w.check = progressCheck{epoch: d.epoch}
 		}
+		if w.suspected.Swap(false) {
+			w.check.disputed = true
+		}
 		found = w.check.judge(d, observable, lostAfter, now)
 		suspect = w.check.wantsCanary(d, lostAfter)
 		switch {
@@ -92,6 +103,9 @@ func (w *watcher) checkProgress(ctx context.Context) {
 	})
 	w.updateCondition(func(c *condition, _ time.Time) { c.stall = found })
 	w.planCanary(ctx, suspect, now)
+	if soon := now.Add(w.pool.config.ScrapeInterval); w.check.disputed && w.canary != nil && soon.Before(w.nextScrape) {
+		w.nextScrape = soon // an idle backend's pace would miss its progress
+	}
 }
 
 // noteCounters records a change of the engine's counters as progress. During a long prefill only the

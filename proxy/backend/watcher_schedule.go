@@ -11,6 +11,9 @@ func (w *watcher) handleWake() {
 	if asked := w.probedAt.Add(leastProbeGap); asked.Before(w.nextHealth) {
 		w.nextHealth = asked
 	}
+	if w.suspected.Load() {
+		w.nextScrape = w.nextHealth // an engine that has gone to sleep must get no canary
+	}
 	if !w.relist.Swap(false) {
 		return
 	}

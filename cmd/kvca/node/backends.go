@@ -96,6 +96,11 @@ func (f *poolAdapter) Drain(id string, on bool) error {
 // Probe rechecks a backend whose health a peer disputes.
 func (f *poolAdapter) Probe(id string) { f.pool.Probe(id) }
 
+// Suspect tests the scheduler of a backend that a peer finds unhealthy.
+func (f *poolAdapter) Suspect(id string) { f.pool.Suspect(id) }
+
+var _ cluster.Suspecter = (*poolAdapter)(nil)
+
 // SetRole applies the role that a peer has for a learned backend.
 func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {
 	if b := f.pool.Get(id); b != nil {
