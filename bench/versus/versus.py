@@ -31,7 +31,15 @@ from processes import MODEL, Testbed
 from results import Results, Run
 from routers import start_balancer, start_router
 from sessions import converse
-from workloads import EARLIER, FEW_AT_ONCE, FEW_SESSIONS, WORKLOADS, Workload, play
+from workloads import (
+    EARLIER,
+    FEW_AT_ONCE,
+    FEW_SESSIONS,
+    LONG_ANSWERS,
+    WORKLOADS,
+    Workload,
+    play,
+)
 
 ROUTERS = sorted({router for load in WORKLOADS.values() for router in load.routers})
 
@@ -49,12 +57,13 @@ def start_fleet(bed: Testbed, workload: Workload) -> list[Engine]:
     return [start_llama(bed, place, workload.llama_flags) for place in places]
 
 
-def reset_sglang(bed: Testbed, engines: list[Engine], workload: Workload) -> None:
+def reset_sglang(bed: Testbed, engines: list[Engine]) -> None:
     """Give each engine the same few requests, then empty its cache.
 
     Without them, an engine that the previous router left idle would start colder than the other.
+    They also have a hit, before which SGLang reports no cached tokens.
     """
-    warmup = replace(workload, concurrent=2, turns=2, answer=8)
+    warmup = replace(LONG_ANSWERS, concurrent=2, turns=2, answer=8)
 
     def reset(engine: Engine) -> None:
         if None in ask(bed, engine.port, warmup, seed=0):
@@ -92,7 +101,7 @@ def measure(
         # The rivals accept no server without /health, so an nginx answers that for each.
         ports = [start_balancer(bed, [port]) for port in ports]
     if workload.sglang:
-        reset_sglang(bed, engines, workload)
+        reset_sglang(bed, engines)
     port = start_router(bed, router, ports)
     before = {engine.port: engine.computed() for engine in engines}
     if router == FEW_AT_ONCE:

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// MaxPlaces bounds a Places table, to about 10 MiB. Beyond it the place that has not changed for
+	// MaxPlaces bounds a Places table, to about 15 MiB. Beyond it the place that has not changed for
 	// longest is dropped.
 	MaxPlaces = 1 << 15
 	// maxSiblings bounds the places that one conversation's next turn can find: those of subagents, and
