@@ -420,6 +420,8 @@ func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6},
 	} {
 		atBothDoors(t, name, func(f *virtualFleet) {
+			// Another policy may overfill one engine, and so leave room for the adapters of the next.
+			f.must(f.router.SetPolicies("least-request", nil))
 			var fleet peakCounter
 			for i, adapters := range c.adapters {
 				f.addListing(fmt.Sprint("e", i), adapterCards(adapters...), fleet.answers(chatAnswer))
