@@ -62,6 +62,7 @@ type watcher struct {
 	check      progressCheck
 	canary     *canary // nil unless one was started and has not been collected
 	nextCanary time.Time
+	disputeDue bool // a peer suspects the backend, and its metrics have been read since
 }
 
 func (b *Backend) watch(ctx context.Context) {
@@ -110,6 +111,9 @@ func (w *watcher) tick(ctx context.Context) {
 		w.probe(ctx)
 	}
 	if w.isHealthy() && !now.Before(w.dueScrape()) {
+		if w.suspected.Swap(false) {
+			w.disputeDue = true
+		}
 		w.scrape(ctx)
 	}
 	if w.isHealthy() && !now.Before(w.nextModels) {

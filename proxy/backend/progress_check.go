@@ -87,7 +87,8 @@ func (w *watcher) checkProgress(ctx context.Context) {
 		if d.epoch != w.check.epoch {
 			w.check = progressCheck{epoch: d.epoch}
 		}
-		if w.suspected.Swap(false) {
+		if w.disputeDue {
+			w.disputeDue = false
 			w.check.disputed = true
 		}
 		found = w.check.judge(d, observable, lostAfter, now)
