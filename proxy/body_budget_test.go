@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/proxy/backend"
 )
 
@@ -48,7 +49,7 @@ func TestALargeBodyTakesLittleMoreThanItsSize(t *testing.T) {
 }
 
 func TestWorkingCopiesWaitForEachOtherAndBodiesAreRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		b := &bodyBudget{limit: 100}
 		start := func(reserve func(int64) bool, n int64) <-chan bool {
 			done := make(chan bool, 1)

@@ -414,14 +414,14 @@ func adapterCards(numbers ...int) string {
 func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 	for name, c := range map[string]struct {
 		adapters [][]int // of each engine
-		most     int
+		// most is above slots where requests that enter together may choose one engine, and so leave room on the next.
+		slots, most int
 	}{
-		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2},
-		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6},
+		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2, 2},
+		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6, 9},
 	} {
 		atBothDoors(t, name, func(f *virtualFleet) {
-			// Another policy may overfill one engine, and so leave room for the adapters of the next.
-			f.must(f.router.SetPolicies("least-request", nil))
+			f.must(f.router.SetPolicies("least-request", nil)) // cost may overfill an engine that has the prompt
 			var fleet peakCounter
 			for i, adapters := range c.adapters {
 				f.addListing(fmt.Sprint("e", i), adapterCards(adapters...), fleet.answers(chatAnswer))
@@ -433,8 +433,8 @@ func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 			for _, done := range pending {
 				f.want(<-done, 200, "fine")
 			}
-			if fleet.peak() != c.most {
-				f.Errorf("%d requests at once, want %d", fleet.peak(), c.most)
+			if fleet.peak() < c.slots || fleet.peak() > c.most {
+				f.Errorf("%d requests at once, want %d to %d", fleet.peak(), c.slots, c.most)
 			}
 		}, withQueue(2))
 	}

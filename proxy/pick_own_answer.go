@@ -1,4 +1,4 @@
-package dataplane
+package proxy
 
 import (
 	"io"
@@ -11,25 +11,25 @@ import (
 
 // What Envoy writes when it answers in place of an engine.
 var (
-	// ownDecisions say nothing about the engine: Envoy's limits, timeouts and filters.
-	ownDecisions = []string{
+	// envoyDecisions say nothing about the engine: Envoy's limits, timeouts and filters.
+	envoyDecisions = []string{
 		"reset reason: overflow", "no healthy upstream", "upstream request timeout", "stream timeout",
 		"upstream max stream duration reached", "drop overload", "local_rate_limited", "RBAC: access denied",
 	}
-	// connectFailures end the text of a connection that was never made.
-	connectFailures = []string{"connection failure", "connection timeout"}
+	// envoyConnectFailures end the text of a connection that was never made.
+	envoyConnectFailures = []string{"connection failure", "connection timeout"}
 )
 
 const (
-	// lostConnection begins the text of any failed connection.
-	lostConnection = "upstream connect error or disconnect/reset before headers"
+	// envoyLostConnection begins the text of any failed connection.
+	envoyLostConnection = "upstream connect error or disconnect/reset before headers"
 	// serviceTimeHeader is what Envoy adds to an engine's answer. An engine may be behind an Envoy of its own.
 	serviceTimeHeader = "X-Envoy-Upstream-Service-Time"
 )
 
-// OwnAnswer reports whether the data plane has made a response itself, and which failure of the engine
+// dataPlanesAnswer reports whether the data plane has made a response itself, and which failure of the engine
 // that shows, if any. The body must be that of backend.Delegated.SetBody, and stays unread.
-func OwnAnswer(resp *http.Response) (failure backend.Failure, own bool) {
+func dataPlanesAnswer(resp *http.Response) (failure backend.Failure, own bool) {
 	copied := backend.CopyError(resp)
 	if copied == nil || resp.Header[serviceTimeHeader] != nil {
 		return backend.NoFailure, false
@@ -44,11 +44,11 @@ func OwnAnswer(resp *http.Response) (failure backend.Failure, own bool) {
 	text := string(body)
 	says := func(words string) bool { return strings.Contains(text, words) }
 	switch {
-	case slices.ContainsFunc(ownDecisions, says):
+	case slices.ContainsFunc(envoyDecisions, says):
 		return backend.NoFailure, true
-	case !says(lostConnection):
+	case !says(envoyLostConnection):
 		return backend.NoFailure, false
-	case slices.ContainsFunc(connectFailures, says):
+	case slices.ContainsFunc(envoyConnectFailures, says):
 		return backend.ConnectFailure, true
 	}
 	return backend.BrokenConnection, true

@@ -6,7 +6,6 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/attempt"
-	"kvca/proxy/internal/dataplane"
 )
 
 // awaitResponse waits for the response's headers, moves the ticket to the backend that sent them, and
@@ -77,5 +76,5 @@ func (x *pick) foreignResponse(o *attempt.Outcome) (failure backend.Failure, for
 	case x.unknownSource, x.routePath != "" && backend.LacksPath(o.Response) && !x.p.servedPaths.Contains(x.routePath):
 		return backend.NoFailure, true
 	}
-	return dataplane.OwnAnswer(o.Response)
+	return dataPlanesAnswer(o.Response)
 }

@@ -168,7 +168,7 @@ func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
 				}
 			}
 			s.stopped.Store(false)
-			time.Sleep(6 * time.Second)
+			time.Sleep(8 * time.Second) // the gap between canaries, one canary, and the next health check
 			f.wantReason("")
 			if n := f.pool.Get("a").Status().Generation; n != 0 {
 				f.Errorf("its cache was forgotten %d times", n)

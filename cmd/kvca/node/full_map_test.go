@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"kvca/bench/simtest"
@@ -14,7 +13,7 @@ import (
 )
 
 func TestFullMapIsLoggedOnceAnHourWhileItDropsLocations(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
 		m, err := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: 24 * time.Hour})
 		if err != nil {
 			t.Fatal(err)
