@@ -63,6 +63,7 @@ type Place struct {
 	pool   string
 	record session.Place
 	keep   time.Duration // see session.ModelState
+	refill time.Duration // see session.Places.Model
 	// home is the backend on which the session has kept its place since its last turn, or nil. expected
 	// is how many bytes of CBR it should still have, 0 if a miss would say nothing of the residents' share.
 	home     *Backend
@@ -89,7 +90,7 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 	if !known && r.cfg.Places.IsRunning(req.Conversation, req.Chain, req.Bytes) {
 		own = 0 // samples of one prompt arrive together, before the block map has it
 	}
-	p := &Place{router: r, pool: a.Pool, keep: caches.state.Keep}
+	p := &Place{router: r, pool: a.Pool, keep: caches.state.Keep, refill: caches.prefillTime(caches.meanBytes)}
 	p.record = session.Place{
 		ID: r.cfg.Rand(), Model: session.NameKey(a.Pool), Conversation: req.Conversation, Session: req.Session.Key, Owner: a.Owner,
 		Probe: session.ProbeOf(req.Chain), PromptBytes: req.Bytes, Bytes: own, At: caches.now, Since: caches.now,
@@ -128,8 +129,11 @@ func (p *Place) continueFrom(last *session.Place, caches *fleetCaches) {
 	rec.Turn = last.Turn + 1
 	rec.Stay = last.Stay + 1
 	home := caches.find(last.Slot)
-	if home == nil || last.Stay == 0 || !last.IsResident(caches.now) {
+	if home == nil || !last.IsResident(caches.now) {
 		return
+	}
+	if last.Stay == 0 && home.fill(home.usage.Usage) > 1 {
+		return // a first question has not waited, so its session must not displace another
 	}
 	rec.Slot = last.Slot
 	rec.Since = last.Since
@@ -231,10 +235,20 @@ func (p *Place) Close(answered bool) {
 		rec.Stage = session.Paused
 		rec.Evidence = p.evidence()
 	}
-	if rec.Stay > 0 {
-		rec.Keep = p.keep
-	}
+	rec.Keep = p.keepAfterTurn()
 	p.router.cfg.Places.Record(*rec)
+}
+
+// keepAfterTurn is for how long the session keeps its place. A first question keeps one only where most of
+// them are followed up. A batch's first answers show that while its last questions still run.
+func (p *Place) keepAfterTurn() time.Duration {
+	if p.record.Stay > 0 {
+		return p.keep
+	}
+	if s := p.router.cfg.Places.Model(p.record.Model, p.refill, p.record.At); s.QuestionsGoOn {
+		return s.Keep
+	}
+	return 0
 }
 
 // evidence says whether the place that the session has kept did hold its prompt.

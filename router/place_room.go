@@ -18,6 +18,8 @@ const (
 	// maxEvictionCost bounds what a session pays for the residents that it evicts, as a multiple of its own
 	// prefill. Beyond it a cache is lost anyway.
 	maxEvictionCost = 2
+	// minIdle is the shortest time for which a backend counts as staying idle. Sessions of one batch pause together.
+	minIdle = time.Second
 )
 
 // backendCache is one backend's cache, and the sessions in it.
@@ -150,9 +152,9 @@ func (f *fleetCaches) roomiest(bytes int64) (slot state.Slot) {
 }
 
 // hasRoom reports whether a newcomer of so many bytes may enter. It also may once a backend has idled for
-// as long as it would take to compute what the newcomer evicts.
+// minIdle, and for as long as it would take to compute what the newcomer evicts.
 func (f *fleetCaches) hasRoom(bytes int64) bool {
-	longIdle := f.now - f.prefillTime(float64(bytes))
+	longIdle := f.now - max(f.prefillTime(float64(bytes)), minIdle)
 	for i := range f.caches {
 		c := &f.caches[i]
 		if c.usage.Sessions == 0 || c.usage.Running == 0 && c.usage.IdleSince <= longIdle || c.excess(c.usage.Usage, bytes) == 0 {

@@ -15,7 +15,7 @@ const (
 	agentsThatEnter = 4
 )
 
-// placeRig is a rig whose sessions are known to come back after a second.
+// placeRig is a rig whose sessions are known to come back after 1.2 s.
 type placeRig struct {
 	*rig
 	agents int
@@ -39,7 +39,7 @@ func newPlaceRig(t *testing.T, backends int) *placeRig {
 	teacher := g.agent(agentBytes)
 	for range 50 {
 		teacher.turn()
-		g.clock += time.Second
+		g.clock += 1200 * time.Millisecond
 	}
 	g.FinishSession(teacher.session.Key)
 	return g
@@ -167,6 +167,29 @@ func TestOnlyLongSessionsAreHeld(t *testing.T) {
 	}
 }
 
+func TestFirstQuestionKeepsAPlaceWhereMostAreFollowedUp(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	question := func() *agent {
+		a := g.agent(agentBytes)
+		a.session = Session{}
+		a.turn()
+		return a
+	}
+	first := question()
+	if n := g.PlaceCounts("m").Residents; n != 0 {
+		t.Errorf("%d places are kept before any question was followed up", n)
+	}
+	first.turn()
+	g.clock += time.Minute
+	for range agentsThatEnter {
+		question().turn()
+	}
+	fits, tooMany := question(), question()
+	if !g.agent(agentBytes).ask() || !tooMany.ask() || fits.ask() {
+		t.Error("want the place kept for one question, since the cache holds five sessions")
+	}
+}
+
 func TestSessionsBehindOneSystemPromptCountItOnce(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	for system := range 3 {
@@ -264,11 +287,13 @@ func TestIdleBackendTakesASession(t *testing.T) {
 	for _, a := range g.fill() {
 		a.end()
 	}
-	const prefill = agentBytes * time.Second / defaultPrefillRate
-	if g.clock += prefill * 9 / 10; g.hasPlace() {
+	if g.clock += minIdle * 9 / 10; g.hasPlace() {
 		t.Error("a short lull lets a session in")
 	}
-	if g.clock += prefill * 2 / 10; !g.hasPlace() || g.PlaceCounts("m").Residents != agentsThatEnter {
+	if g.clock += minIdle * 2 / 10; g.HasPlace("m", g.members, 3*agentBytes) {
+		t.Error("the lull is shorter than the prefill that a large session would cause")
+	}
+	if !g.hasPlace() || g.PlaceCounts("m").Residents != agentsThatEnter {
 		t.Errorf("the backend stays idle, or for another reason: %+v", g.PlaceCounts("m"))
 	}
 }

@@ -21,7 +21,9 @@ type modelPlaces struct {
 	// waiting are those of them that have waiters.
 	waiting map[Key]*tenantPlaces
 	pauses  pauses
-	share   float64
+	// questions are the latest requests that were not known to begin a session, and followed those that did.
+	questions, followed float64
+	share               float64
 }
 
 type tenantPlaces struct {
@@ -67,13 +69,21 @@ func (m *modelPlaces) learn(last, next *Place) {
 		if last.Stage != Paused || last.Stay == 0 { // its pause was not counted as it began
 			m.pauses.begin()
 		}
+		if last.Stay == 0 {
+			m.followed++
+		}
 		pause := time.Duration(0)
 		if last.Stage == Paused {
 			pause = next.At - last.At
 		}
 		m.pauses.end(pause)
 	}
-	if next.Stage != Paused || next.Stay == 0 {
+	if next.Stage != Paused {
+		return
+	}
+	if next.Stay == 0 {
+		m.questions = m.questions*pauseFade + 1
+		m.followed *= pauseFade
 		return
 	}
 	m.pauses.begin()
@@ -93,6 +103,8 @@ type ModelState struct {
 	// Keep is for how long a paused session should keep its place. It is 0 while sessions are not seen
 	// to come back soon enough for holding any to pay.
 	Keep time.Duration
+	// QuestionsGoOn says that most first questions turn out to begin a session.
+	QuestionsGoOn bool
 }
 
 // Model returns the state of a model. refill is the time in which a backend computes as much as its cache holds.
@@ -104,7 +116,10 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 	if m == nil {
 		return ModelState{Share: 1}
 	}
-	return ModelState{Residents: m.residents, Waiters: m.waiters, Share: m.share, Keep: m.pauses.bestKeep(refill)}
+	return ModelState{
+		Residents: m.residents, Waiters: m.waiters, Share: m.share, Keep: m.pauses.bestKeep(refill),
+		QuestionsGoOn: m.followed > minReturning*m.questions,
+	}
 }
 
 // OwesPlace reports whether a resident's tenant has more than its share, while another one waits: one of

@@ -10,8 +10,8 @@ const (
 	minPause     = time.Millisecond
 	pauseBuckets = 40
 	maxPause     = minPause << (pauseBuckets / 2)
-	// pauseMemory is over about how many pauses their lengths are learned.
-	pauseMemory = 512
+	// pauseFade is what each pause leaves of the counts, so they are of about the last 512.
+	pauseFade = 1 - 1.0/512
 	// minReturning is the share of sessions that must be back in time for holding any to pay.
 	minReturning = 0.5
 )
@@ -28,10 +28,9 @@ func pauseLimit(bucket int) time.Duration {
 }
 
 func (p *pauses) begin() {
-	const fade = 1 - 1.0/pauseMemory
-	p.begun = p.begun*fade + 1
+	p.begun = p.begun*pauseFade + 1
 	for i := range p.ended {
-		p.ended[i] *= fade
+		p.ended[i] *= pauseFade
 	}
 }
 
