@@ -394,6 +394,30 @@ func TestSessionGoesToTheBackendThatHasRoom(t *testing.T) {
 	}
 }
 
+func TestMissesInAnOverfullCacheLeaveTheShareAlone(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.fill()
+	g.clock += time.Minute
+	late := g.agent(3 * agentBytes)
+	late.ask()
+	late.request.Place.Enter(g.members)
+	late.run()
+	for range 3 {
+		late.end()
+		late.begin()
+		late.ticket.Observe(late.request.Bytes/4, 1)
+	}
+	late.end()
+	if share := g.cfg.Places.Model(session.NameKey("m"), 0, g.clock).Share; share < 1 {
+		t.Errorf("the share has fallen to %v", share)
+	}
+}
+
+func TestEmptyBackendTakesASessionOfAnySize(t *testing.T) {
+	g := newPlaceRig(t, 1)
+	g.agent(10 * agentBytes).turn()
+}
+
 func TestReportedMissesLowerTheShareOfTheResidents(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	a := g.agent(agentBytes)

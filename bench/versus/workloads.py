@@ -85,7 +85,7 @@ OVERLOAD = Workload(
     overload=True,
     pinned=True,
     routers=(FEW_AT_ONCE, SESSION_WAIT, f"{SESSION_WAIT}:3", *SINGLE),
-    seeds=(1, 2),
+    seeds=(1,),
 )
 WORKLOADS = {
     "documents": DOCUMENTS,
