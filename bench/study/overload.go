@@ -80,12 +80,9 @@ func overload(r *runner, out *report.Writer) {
 		fixed []int
 		// crowded is the number of sessions at which the limit for people is tried.
 		crowded int
-		// gain is the least throughput with that limit, as a multiple of the one without waiting. Each
-		// waiter costs a whole prefill every four minutes, and the tier's crowd has twice as many.
-		gain float64
 	}{
-		{"No CPU tier", 0, []int{12, 13, 14, 16}, 40, 1.7},
-		{"A CPU tier of twice the GPU's cache", 2, []int{20, 24, 28, 32}, 80, 1},
+		{"No CPU tier", 0, []int{12, 13, 14, 16}, 40},
+		{"A CPU tier of twice the GPU's cache", 2, []int{20, 24, 28, 32}, 80},
 	} {
 		t := &overloadTable{runner: r, table: report.Table{Header: []string{
 			"sessions", "gateway", "longest wait", "done, s", "hit rate", "mean last token, s", "p99 TTFT, s", "turns held",
@@ -101,7 +98,7 @@ func overload(r *runner, out *report.Writer) {
 		s := busyAgents(c.crowded).with(cpuTier(c.tier))
 		without, with := t.add("cost", s), t.addWaiting(s.with(sessionWait(minutesOfWait)))
 		gain := without.mean(timeToFinish) / with.mean(timeToFinish)
-		t.verdicts.Check(gain >= c.gain, "%d sessions, %v: %.2f times the throughput without waiting, promised %g", c.crowded, minutesOfWait, gain, c.gain)
+		t.verdicts.Check(gain >= 1.7, "%d sessions, %v: %.2f times the throughput without waiting, promised 1.7", c.crowded, minutesOfWait, gain)
 		s = s.with(sessionWait(hoursOfWait), noCachedTokens)
 		t.check("no cached tokens in answers, against the best fixed number", s, best, t.add("cost, answers have no cached tokens", s), 0.1)
 		out.Printf("### %s\n\n%s\n", c.title, &t.table)
