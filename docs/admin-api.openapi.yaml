@@ -466,6 +466,7 @@ components:
         role: { type: string }
         role_waits_for: { type: array, items: { type: string } }
         kv_transfer: { type: string }
+        engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
@@ -571,6 +572,7 @@ components:
         role: { type: string }
         role_waits_for: { type: array, items: { type: string } }
         kv_transfer: { type: string }
+        engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }

@@ -31,7 +31,7 @@ func fetchStatus(ctx context.Context, admin adminClient) (*proxy.Status, []byte,
 // The titles of the tables.
 const (
 	memberTitles  = "MEMBER\tSTATE\tREADY\tVERSION\tLINK\tRTT\tLAG\tDIVERGED\tOWNED\tHELD\tADDRESS\tCLIENTS"
-	backendTitles = "BACKEND\tHEALTH\tOWNER\tGENERATION\tACTIVE\tNOVEL\tRUNNING\tWAITING\tKV\tMODELS\tURL"
+	backendTitles = "BACKEND\tHEALTH\tOWNER\tGENERATION\tACTIVE\tNOVEL\tRUNNING\tWAITING\tKV\tENGINE\tMODELS\tURL"
 )
 
 // writeStatus prints the node, its peers and the backends, followed by any problems.
@@ -142,8 +142,8 @@ func backendRow(b *proxy.BackendStatus) string {
 	if b.Learned {
 		url += " (learned)"
 	}
-	return fmt.Sprintf("%s\t%s\t%s\t%d\t%d\t%d\t%.0f\t%.0f\t%.0f%%\t%s\t%s", b.ID, health, b.Owner, b.Generation,
-		b.Active, b.NovelBlocks, b.Running, b.Waiting, 100*b.KVUsage, strings.Join(b.Models, ","), url)
+	return fmt.Sprintf("%s\t%s\t%s\t%d\t%d\t%d\t%.0f\t%.0f\t%.0f%%\t%s\t%s\t%s", b.ID, health, b.Owner, b.Generation,
+		b.Active, b.NovelBlocks, b.Running, b.Waiting, 100*b.KVUsage, cmp.Or(b.Engine, "-"), strings.Join(b.Models, ","), url)
 }
 
 // backendProblems returns a line for each backend that all or some requests avoid, or whose role waits.

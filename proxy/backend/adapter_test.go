@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"kvca/proxy/internal/dialect"
 )
 
 // listing is /v1/models as vLLM writes it: a base model and adapters on top.
@@ -109,11 +111,11 @@ func TestWhatSaysThatThereIsNoSuchModel(t *testing.T) {
 		`{"error":{"message":"Response with id 'resp_french' not found.","type":"NotFoundError","code":404}}`:                        false,
 		`{"detail":"Not Found"}`: false, `french does not exist`: false, `{"error":"french"}`: false, `{"error":{"error":{"code":"model_not_found"}}}`: false, "": false, "null": false,
 	} {
-		if got := saysNoModel([]byte(body), "french"); got != want {
+		if got := dialect.SaysNoModel([]byte(body), "french"); got != want {
 			t.Errorf("%s: %v", body, got)
 		}
 	}
-	if saysNoModel([]byte("{\"error\":{\"message\":\"The model `` does not exist.\"}}"), "") {
+	if dialect.SaysNoModel([]byte("{\"error\":{\"message\":\"The model `` does not exist.\"}}"), "") {
 		t.Error("no model is no model to lack")
 	}
 }
@@ -142,7 +144,7 @@ func TestARefusalCanBeReadAfterItWasLookedAt(t *testing.T) {
 func FuzzSaysNoModel(f *testing.F) {
 	f.Add([]byte("{\"error\":{\"message\":\"The model `m` does not exist.\",\"code\":404}}"), "m")
 	f.Fuzz(func(t *testing.T, body []byte, model string) {
-		if saysNoModel(body, model) && !strings.Contains(string(body), "{") {
+		if dialect.SaysNoModel(body, model) && !strings.Contains(string(body), "{") {
 			t.Fatal("no object says so")
 		}
 	})

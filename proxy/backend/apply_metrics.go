@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"time"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/proxy/timing"
 )
 
@@ -32,15 +33,16 @@ const (
 // scrape reads the engine's metrics into the facts that decisions read.
 func (w *watcher) scrape(ctx context.Context) process {
 	if w.letsSleep() {
-		w.planScrape(http.StatusOK, engineLoad{})
+		w.planScrape(http.StatusOK, dialect.Load{})
 		return processUnknown
 	}
 	ctx, cancel := context.WithTimeout(ctx, w.pool.config.HealthTimeout)
 	defer cancel()
-	var load engineLoad
-	status, err := w.get(ctx, "/metrics", func(body []byte) error { load = parseMetrics(body); return nil })
-	if err == nil && noMetrics(status) && w.isSGLang {
-		status, err = w.get(ctx, loadsPath, func(body []byte) (err error) { load, err = parseLoads(body); return err })
+	var load dialect.Load
+	d := w.Dialect()
+	status, err := w.get(ctx, d.MetricsPath(), func(body []byte) error { load = dialect.ParseMetrics(body); return nil })
+	if err == nil && noMetrics(status) && d.LoadsPath != "" {
+		status, err = w.get(ctx, d.LoadsPath, func(body []byte) (err error) { load, err = d.ParseLoads(body); return err })
 	}
 	w.planScrape(status, load)
 	if err == nil && status == http.StatusOK {
@@ -50,8 +52,9 @@ func (w *watcher) scrape(ctx context.Context) process {
 	if err == nil && noMetrics(status) {
 		w.asleep = false // another engine has the address
 		w.countsSteps = false
-		w.publishLoad(engineLoad{})
-		w.publishCache(engineLoad{})
+		w.byMetrics = nil
+		w.publishLoad(dialect.Load{})
+		w.publishCache(dialect.Load{})
 		return processUnknown
 	}
 	w.scrapeFailed(ctx, status, err)
@@ -70,7 +73,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 	}
 	w.count.scrapeFailures.Add(1)
 	if w.scrapeMisses++; w.scrapeMisses >= staleScrapes {
-		w.publishLoad(engineLoad{})
+		w.publishLoad(dialect.Load{})
 	}
 	if err == nil {
 		err = fmt.Errorf("status %d", status)
@@ -83,7 +86,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 
 // planScrape sets the time of the next scrape: soon while the backend works, ever
 // later while it is idle.
-func (w *watcher) planScrape(status int, load engineLoad) {
+func (w *watcher) planScrape(status int, load dialect.Load) {
 	busy := load.Running+load.Waiting > 0 || w.pool.slots.Active(w.facts) > 0
 	switch {
 	case noMetrics(status):
@@ -105,13 +108,15 @@ func (w *watcher) dueScrape() time.Time {
 }
 
 // applyMetrics records what the engine said.
-func (w *watcher) applyMetrics(load engineLoad) process {
+func (w *watcher) applyMetrics(load dialect.Load) process {
 	w.noteCounters(load)
 	p := w.detectRestart(load)
 	if p == processNew {
 		w.markRestarted("metrics")
 	}
 	w.publishLoad(load)
+	w.byMetrics = load.Dialect
+	w.detectDialect(w.cards())
 	w.updateRole(func(e *engineRole) {
 		if p == processNew || load.Connector > e.connector { // a process keeps its connector
 			e.connector = load.Connector
@@ -130,7 +135,7 @@ const maxWorkerStartGap = 60
 // detectRestart compares the engine's process with that of the last scrape. An earlier start time
 // means another worker behind the same address, not a restart. After an outage, a much earlier one
 // means that an older engine has taken over the address.
-func (w *watcher) detectRestart(load engineLoad) (p process) {
+func (w *watcher) detectRestart(load dialect.Load) (p process) {
 	defer func() {
 		if w.work = load.Work; p == processNew {
 			w.start = load.Start
@@ -150,7 +155,7 @@ func (w *watcher) detectRestart(load engineLoad) (p process) {
 	return processUnknown
 }
 
-func (w *watcher) publishLoad(load engineLoad) {
+func (w *watcher) publishLoad(load dialect.Load) {
 	w.mu.Lock()
 	w.engine.load = load
 	w.mu.Unlock()

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"math/rand/v2"
@@ -10,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/router"
 	"kvca/state"
 )
@@ -27,7 +29,8 @@ type Backend struct {
 	authorization []string  // nil without a key
 	probeHeader   http.Header
 
-	address           atomic.Pointer[string] // see PlainAddress
+	dialect           atomic.Pointer[dialect.Dialect] // see Dialect; only the watcher writes it
+	address           atomic.Pointer[string]          // see PlainAddress
 	stalls            stallWatch
 	jobs              jobList
 	newProbeTransport func() transport
@@ -75,7 +78,7 @@ type counters struct {
 
 // engineState is what the engine said of itself.
 type engineState struct {
-	load       engineLoad
+	load       dialect.Load
 	cache      reportedCache
 	properties router.Capacity
 	generation uint64
@@ -126,6 +129,9 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 
 // Facts is what decisions read of the backend.
 func (b *Backend) Facts() *router.Backend { return b.facts }
+
+// Dialect says which engine the backend is. It is dialect.Generic until the engine's answers tell.
+func (b *Backend) Dialect() *dialect.Dialect { return cmp.Or(b.dialect.Load(), dialect.Generic) }
 
 // ID is the backend's stable name.
 func (b *Backend) ID() string { return b.config.ID }

@@ -120,7 +120,11 @@ func freeAddress(t *testing.T) string {
 }
 
 func idleEngine(t *testing.T, address string, life time.Duration) {
-	e := &engine{health: 200, models: []string{"m"}, metrics: string(capture(t, "vllm_idle.txt")), hits: map[string]int{}}
+	metrics, err := os.ReadFile("../internal/dialect/testdata/vllm_idle.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	e := &engine{health: 200, models: []string{"m"}, metrics: string(metrics), hits: map[string]int{}}
 	s := &http.Server{Addr: address, Handler: e}
 	time.AfterFunc(life, func() { _ = s.Close() })
 	_ = s.ListenAndServe()

@@ -2,11 +2,12 @@ package backend
 
 import (
 	"context"
-	"encoding/json"
 	"io"
 	"net/http"
 	"slices"
 	"time"
+
+	"kvca/proxy/internal/dialect"
 )
 
 const (
@@ -16,13 +17,10 @@ const (
 	canaryGap = 2 * time.Second
 	// maxCanaryBytes bounds what is read of an answer to a canary.
 	maxCanaryBytes = 4 << 10
-
-	completionsPath = "/v1/completions"
-	isPausedPath    = "/is_paused" // of vLLM, wherever it can be paused
 )
 
 // canaryResult is what a canary has shown. A canary is a request for one token, which tests an engine's
-// scheduler. Engines with slots get none: it would overwrite a cached prompt, or load a model.
+// scheduler.
 type canaryResult uint8
 
 const (
@@ -41,17 +39,17 @@ type canary struct {
 
 // planCanary starts a canary if the engine is suspect and can be tested.
 //
-// SGLang also gets one while its /ready has failed for some time: after any failed /health, that
+// An engine also gets one while its ReadyPath has failed for some time: after any failed /health, that
 // answers 503 until another /health succeeds. A short pause is left alone, since a /health that fails
 // during it would cause just that.
 func (w *watcher) planCanary(ctx context.Context, suspect bool, now time.Time) {
-	if w.canary != nil || now.Before(w.nextCanary) || w.asleep {
+	if w.canary != nil || now.Before(w.nextCanary) || w.asleep || w.Dialect().Canary == nil {
 		return
 	}
 	w.mu.Lock()
 	c := w.cond
 	w.mu.Unlock()
-	hasReady := w.isSGLang && w.healthPath == readyPath
+	hasReady := w.asksReadyPath()
 	switch {
 	case suspect && c.health == healthy && c.lastProbe == probeOK && (hasReady || w.countsSteps):
 		if w.check.testedAt.IsZero() {
@@ -64,16 +62,13 @@ func (w *watcher) planCanary(ctx context.Context, suspect bool, now time.Time) {
 }
 
 func (w *watcher) startCanary(ctx context.Context, tests bool) {
-	send := w.sendVLLMCanary
-	if w.isSGLang {
-		send = w.sendSGLangCanary
-	}
+	request := w.Dialect().Canary
 	result := make(chan canaryResult, 1)
 	w.canary = &canary{result: result, epoch: w.check.epoch, tests: tests}
 	go func() {
 		ctx, cancel := context.WithTimeout(ctx, canaryTimeout)
 		defer cancel()
-		r := send(ctx)
+		r := w.sendCanary(ctx, request)
 		if r == canaryAnswered {
 			w.stalls.markProgress()
 		}
@@ -101,45 +96,33 @@ func (w *watcher) awaitCanary() {
 	}
 }
 
-// sendSGLangCanary asks /health, which generates a token unless the scheduler is seen to work.
-func (b *Backend) sendSGLangCanary(ctx context.Context) canaryResult {
-	status, _, err := b.askAside(ctx, http.MethodGet, healthPath, nil)
-	if err == nil && status == http.StatusServiceUnavailable {
-		return canaryUnanswered
-	}
-	return classifyCanary(ctx, status)
-}
-
-// sendVLLMCanary asks for one token of the base model.
-func (b *Backend) sendVLLMCanary(ctx context.Context) canaryResult {
-	if b.isPaused(ctx) {
+// sendCanary asks for one token of the base model, unless the engine is paused.
+func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResult {
+	if c.PausedPath != "" && b.isPaused(ctx, c) {
 		return canaryPaused
 	}
-	body, _ := json.Marshal(map[string]any{"model": b.baseModel(), "prompt": "ping", "max_tokens": 1}) // can't fail
-	status, _, _ := b.askAside(ctx, http.MethodPost, completionsPath, body)
-	return classifyCanary(ctx, status)
-}
-
-// classifyCanary goes by the answer's status, which is 0 for none.
-func classifyCanary(ctx context.Context, status int) canaryResult {
+	method := http.MethodGet
+	var body []byte
+	if c.Body != nil {
+		method = http.MethodPost
+		body = c.Body(b.baseModel())
+	}
+	status, _, _ := b.askAside(ctx, method, c.Path, body)
 	switch {
 	case status == http.StatusOK:
 		return canaryAnswered
-	case ctx.Err() != nil:
+	case ctx.Err() != nil, c.Body == nil && status == http.StatusServiceUnavailable:
 		return canaryUnanswered
 	}
 	return canaryRefused
 }
 
-// isPaused asks vLLM whether an operator has paused it. No answer means no.
-func (b *Backend) isPaused(ctx context.Context) bool {
+// isPaused asks the engine whether an operator has paused it. No answer means no.
+func (b *Backend) isPaused(ctx context.Context, c *dialect.Canary) bool {
 	ctx, cancel := context.WithTimeout(ctx, b.pool.config.HealthTimeout)
 	defer cancel()
-	status, body, err := b.askAside(ctx, http.MethodGet, isPausedPath, nil)
-	var answer struct {
-		Paused bool `json:"is_paused"`
-	}
-	return err == nil && status == http.StatusOK && json.Unmarshal(body, &answer) == nil && answer.Paused
+	status, body, err := b.askAside(ctx, http.MethodGet, c.PausedPath, nil)
+	return err == nil && status == http.StatusOK && c.IsPaused(body)
 }
 
 // baseModel is the first model of the engine that is no adapter, "" if it lists none.

@@ -3,22 +3,21 @@ package backend
 import (
 	"cmp"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/router"
 )
-
-// maxSlots is more requests than any engine runs at once.
-const maxSlots = 1 << 20
 
 // reportedCache is what metrics say of a cache. Unlike the load, it outlasts failed scrapes.
 type reportedCache struct {
 	gpuTokens, hostTokens, blockTokens int // 0 unknown
 	maxAdapters                        int // 0 unknown
 	offloads                           bool
+	prefixCachingOff                   bool
 }
 
 // publishCache passes on what a scrape says of the cache, if that is new.
-func (w *watcher) publishCache(load engineLoad) {
-	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads}
+func (w *watcher) publishCache(load dialect.Load) {
+	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads, load.PrefixCachingOff}
 	w.mu.Lock()
 	changed := cache != w.engine.cache
 	w.engine.cache = cache
@@ -35,12 +34,12 @@ func capacityOf(config *Config, engine *engineState) router.Capacity {
 	cache := engine.cache
 	c.MaxAdapters = cache.maxAdapters
 	if cache.gpuTokens > 0 {
-		c.Kind = fromEngine(router.CacheBlocks)
+		c.Kind = dialect.FromEngine(router.CacheBlocks)
 		c.GPUTokens = cache.gpuTokens
-		c.Tokens = fromEngine(max(cache.gpuTokens, cache.hostTokens)) // the host has copies of the GPU's blocks
+		c.Tokens = dialect.FromEngine(max(cache.gpuTokens, cache.hostTokens)) // the host has copies of the GPU's blocks
 	}
 	if cache.offloads || cache.hostTokens > 0 {
-		c.Kind = fromEngine(router.CacheTiers)
+		c.Kind = dialect.FromEngine(router.CacheTiers)
 	}
 	if config.Slots > 0 {
 		if c.Slots.From == router.FromDefault {
@@ -56,10 +55,6 @@ func capacityOf(config *Config, engine *engineState) router.Capacity {
 	return c
 }
 
-func fromEngine[T any](value T) router.Sourced[T] {
-	return router.Sourced[T]{Value: value, From: router.FromEngine}
-}
-
 // publishCapacity passes the backend's description to the router.
 func (b *Backend) publishCapacity() {
 	b.publishing.Lock()
@@ -70,17 +65,6 @@ func (b *Backend) publishCapacity() {
 	b.mu.Unlock()
 	b.facts.Describe(c)
 	b.pool.slots.SetCache(b.facts, c.Tokens.Value, blockTokens)
-}
-
-// cachedBySource notices hits in a tier, whichever connector has served them.
-func (s *scraper) cachedBySource(rest []byte) {
-	tier := false
-	after := eachLabel(rest, func(name, value []byte) {
-		tier = tier || string(name) == "source" && (string(value) == "host" || string(value) == "disk")
-	})
-	if hits, ok := sampleValue(after); ok && tier && hits > 0 {
-		s.load.Offloads = true
-	}
 }
 
 // capacityReader is implemented by Slots that add what they learn from traffic, as the router does.
@@ -94,4 +78,11 @@ func (b *Backend) learnedCapacity() router.Capacity {
 		return reader.Capacity(b.facts, b.engine.models[0])
 	}
 	return capacityOf(&b.config, &b.engine)
+}
+
+// PrefixCachingOff reports whether the engine says that it reuses no prompt.
+func (b *Backend) PrefixCachingOff() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.engine.cache.prefixCachingOff
 }

@@ -46,7 +46,7 @@ func TestCapacityIsReadFromEachKindOfEngine(t *testing.T) {
 	}
 	gpu := vllm(1, 0, 0, 0)
 	ollama := map[string]string{
-		"/v1/models": `{"data":[{"id":"m:latest","owned_by":"me"},{"id":"n:latest"}]}`,
+		"/v1/models": `{"data":[{"id":"m:latest","owned_by":"library"},{"id":"n:latest"}]}`,
 		"/api/ps":    `{"models":[{"name":"m:latest","context_length":4096}]}`,
 	}
 	routerMode := map[string]string{
@@ -98,4 +98,23 @@ func TestIdleLlamaIsNotScraped(t *testing.T) {
 			t.Error("no scrape of a busy server")
 		}
 	})
+}
+
+func TestStatusNamesTheEngine(t *testing.T) {
+	for _, c := range []struct{ card, metrics, want string }{
+		{`{"id":"m","owned_by":"vllm"}`, "", "vllm"},
+		{`{"id":"sglang/m:adapter","owned_by":"sglang"}`, vllm(1, 0, 0, 0), "sglang"},
+		{`{"id":"m","owned_by":"llamacpp"}`, "", "llama.cpp"},
+		{`{"id":"me/m:latest","owned_by":"me"}`, "", "ollama"},
+		{`{"id":"org/m","owned_by":"org/m"}`, "tgi_queue_size 0\n", "tgi"},
+		{`{"id":"m","owned_by":"a-proxy"}`, vllm(1, 0, 0, 0), "vllm"},
+		{`{"id":"m:free","owned_by":"a-proxy"}`, "process_start_time_seconds 1\n", "generic"},
+	} {
+		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
+			f.addPages(t, Config{}, map[string]string{"/v1/models": `{"data":[` + c.card + `]}`, "/metrics": c.metrics})
+			if got := f.Status()[0].Engine; got != c.want {
+				t.Errorf("%s with metrics %q: engine %s, want %s", c.card, c.metrics, got, c.want)
+			}
+		})
+	}
 }

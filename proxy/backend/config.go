@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"net"
 	"net/url"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"kvca/proxy/engine/feed"
+	"kvca/proxy/internal/dialect"
 	"kvca/state"
 )
 
@@ -105,10 +105,10 @@ type Config struct {
 }
 
 const (
-	// A larger cache size is taken for an error.
-	maxCacheTokens = 1 << 40
+	maxCacheTokens = dialect.MaxCacheTokens
+	maxSlots       = dialect.MaxSlots
 	maxModelBytes  = 512
-	maxModels      = 1024 // names one backend may serve; what is beyond is ignored
+	maxModels      = dialect.MaxModels // names one backend may serve; what is beyond is ignored
 	maxZoneBytes   = 128
 )
 
@@ -258,6 +258,3 @@ func hostPort(u *url.URL) string {
 	}
 	return net.JoinHostPort(u.Hostname(), port)
 }
-
-// finite keeps what engines report out of arithmetic that NaN would poison.
-func finite(v float64) bool { return !math.IsNaN(v) && !math.IsInf(v, 0) }

@@ -1,10 +1,12 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/proxy/timing"
 )
 
@@ -35,7 +37,6 @@ type watcher struct {
 	*Backend
 	healthPath string
 	generates  bool // a health check has the engine generate something
-	isSGLang   bool // as its model list says
 	maySleep   bool // it can unload its model when idle
 	warned     bool // that it lists no models
 	returning  bool // is being inspected after an outage
@@ -47,8 +48,6 @@ type watcher struct {
 	modelsAt   time.Time // of the last reading
 	listedAt   time.Time // of the last reading that had models
 
-	nextOllamaCheck time.Time // for an engine that had no /api/ps
-
 	listTimedOut bool          // at its last reading
 	modelsRetry  time.Duration // doubles while the model list can't be read
 	scrapeEvery  time.Duration
@@ -57,7 +56,9 @@ type watcher struct {
 	start        float64 // of the engine's process; 0 unknown
 	work         float64
 	kvUsage      float64
-	countsSteps  bool // see engineLoad.CountsSteps
+	countsSteps  bool // see dialect.Load.CountsSteps
+
+	byMetrics *dialect.Dialect // see dialect.Load.Dialect; it outlasts failed scrapes
 
 	check      progressCheck
 	canary     *canary // nil unless one was started and has not been collected
@@ -68,7 +69,7 @@ type watcher struct {
 func (b *Backend) watch(ctx context.Context) {
 	defer close(b.done)
 	defer b.closeJobs()
-	w := &watcher{Backend: b, healthPath: healthPath, scrapeEvery: b.pool.config.ScrapeInterval}
+	w := &watcher{Backend: b, healthPath: dialect.HealthPath, scrapeEvery: b.pool.config.ScrapeInterval}
 	defer w.awaitCanary()
 	w.withProbeSlot(ctx, w.firstProbe)
 	close(b.checked)
@@ -143,7 +144,7 @@ func (w *watcher) probe(ctx context.Context) {
 	case w.isHealthy():
 	case v == probeOK:
 		w.inspectEngine(ctx)
-	case v == probeTimeout && w.healthPath == healthPath && !w.probedAt.Before(w.nextModels):
+	case v == probeTimeout && w.healthPath == dialect.HealthPath && !w.probedAt.Before(w.nextModels):
 		w.readModels(ctx, false) // its kind says how to ask
 	}
 	if v == probeOK && w.asleep {
@@ -180,13 +181,6 @@ func (w *watcher) recordProbe(ctx context.Context, v probeResult, err error) {
 	}
 }
 
-// Paths of health checks.
-const (
-	readyPath  = "/ready" // of SGLang, from 1.0.1 on
-	healthPath = "/health"
-	modelsPath = "/v1/models"
-)
-
 // generatingChecks is by how much longer a check may take that has the engine generate
 // something: SGLang's /health looks for the outcome once a second.
 const generatingChecks = 3
@@ -194,31 +188,36 @@ const generatingChecks = 3
 // checkHealth does the check. An engine without /health is asked for its models.
 func (w *watcher) checkHealth(ctx context.Context) (probeResult, error) {
 	status, err := w.get(ctx, w.healthPath, nil)
-	for err == nil && isMissingPath(status) && w.healthPath != modelsPath {
-		if w.healthPath == readyPath {
-			w.healthPath, w.generates = healthPath, true
+	for err == nil && isMissingPath(status) && w.healthPath != dialect.ModelsPath {
+		if w.asksReadyPath() {
+			w.healthPath, w.generates = dialect.HealthPath, true
 		} else {
-			w.healthPath = modelsPath
+			w.healthPath = dialect.ModelsPath
 		}
 		status, err = w.get(ctx, w.healthPath, nil)
 	}
 	return classifyProbe(status, err)
 }
 
-// chooseHealthPath goes by what engine it is. SGLang's /ready costs nothing, and says where it is
-// paused.
-func (w *watcher) chooseHealthPath(cards []ModelCard) {
-	isSGLang := len(cards) > 0 && cards[0].OwnedBy == sglangOwner
-	if isSGLang && !w.isSGLang && w.scrapeEvery == noMetricsRetry {
-		w.nextScrape = time.Now() // it may have loadsPath
+// asksReadyPath reports whether health checks go to the dialect's ReadyPath.
+func (w *watcher) asksReadyPath() bool { return w.healthPath == w.Dialect().ReadyPath }
+
+// detectDialect finds out which engine the backend is. If that is news, it is asked in its own way from
+// now on.
+func (w *watcher) detectDialect(cards []ModelCard) {
+	before := w.Dialect()
+	found := dialect.Detect(cards, w.byMetrics)
+	if found == before {
+		return
 	}
-	w.isSGLang = isSGLang
-	switch {
-	case isSGLang && w.healthPath == healthPath && !w.generates:
-		w.healthPath = readyPath
-	case !isSGLang && w.generates: // another engine has its address
-		w.generates = false
+	w.dialect.Store(found)
+	w.healthPath = cmp.Or(found.ReadyPath, dialect.HealthPath)
+	w.generates = false
+	w.maySleep = false
+	if found.MetricsPath() != before.MetricsPath() || found.LoadsPath != "" && w.scrapeEvery == noMetricsRetry {
+		w.nextScrape = time.Now()
 	}
+	w.pool.updateModels(w.Backend) // their spellings follow the dialect
 }
 
 // inspectEngine reads what a backend is before it is used, for the first time or again.
@@ -263,7 +262,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	} else if time.Since(w.listedAt) < emptyListGrace {
 		return
 	}
-	w.chooseHealthPath(cards)
+	w.detectDialect(cards)
 	w.readRole(ctx)
 	w.readProperties(ctx, cards)
 	if len(cards) == 0 && len(w.Config().Models) == 0 && !w.warned {

@@ -10,14 +10,15 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
+
+	"kvca/proxy/internal/dialect"
 )
 
 // fetchCards reads the engine's model list. One that has none answers an empty
 // list: its models are configured.
 func (b *Backend) fetchCards(ctx context.Context) ([]ModelCard, error) {
 	var list struct{ Data []json.RawMessage }
-	status, err := b.get(ctx, "/v1/models", func(body []byte) error {
+	status, err := b.get(ctx, dialect.ModelsPath, func(body []byte) error {
 		if err := json.Unmarshal(body, &list); err != nil {
 			return notAList(body, err)
 		}
@@ -33,7 +34,7 @@ func (b *Backend) fetchCards(ctx context.Context) ([]ModelCard, error) {
 	}
 	var cards []ModelCard
 	for _, raw := range list.Data {
-		if c := readCard(raw); c.ID != "" && len(c.ID) <= maxModelBytes && len(cards) < maxModels {
+		if c := dialect.ReadCard(raw); c.ID != "" && len(c.ID) <= maxModelBytes && len(cards) < maxModels {
 			cards = append(cards, c)
 		}
 	}
@@ -48,26 +49,6 @@ func notAList(body []byte, err error) error {
 	return fmt.Errorf("the answer is not a list of models: %w", err)
 }
 
-// readCard reads one card. Of one that has odd members the name is kept: it is
-// what requests go by, and no reason to doubt the others.
-func readCard(raw json.RawMessage) ModelCard {
-	var c ModelCard
-	if json.Unmarshal(raw, &c) == nil {
-		c.hideCommandLine()
-		// SGLang lists an adapter by its own name, and takes requests for BASE:NAME. For the
-		// name alone the base model answers, without a word.
-		if c.OwnedBy == sglangOwner && c.Parent != "" && c.Parent != c.ID && !strings.HasPrefix(c.ID, c.Parent+":") {
-			c.ID = c.Parent + ":" + c.ID
-		}
-		return c
-	}
-	var name struct{ ID string }
-	if json.Unmarshal(raw, &name) != nil {
-		return ModelCard{}
-	}
-	return ModelCard{ID: name.ID, Object: "model"}
-}
-
 func cardNames(cards []ModelCard) []string {
 	names := make([]string, 0, len(cards))
 	for _, c := range cards {
@@ -76,12 +57,25 @@ func cardNames(cards []ModelCard) []string {
 	return names
 }
 
+// distinct sorts names and drops repeated ones.
+func distinct(names []string) []string {
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// cards returns what the engine listed last. The slice must not be changed.
+func (b *Backend) cards() []ModelCard {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.engine.cards
+}
+
 // setCards records what the engine lists, and reports whether the names changed, and
 // whether they or what they stand on did. A configured list is the list, whatever the engine says.
 func (b *Backend) setCards(cards []ModelCard) (names, bases bool) {
 	b.mu.Lock()
 	bases = !slices.EqualFunc(b.engine.cards, cards, func(a, b ModelCard) bool {
-		return a.ID == b.ID && a.Parent == b.Parent && bytes.Equal(a.Extra["aliases"], b.Extra["aliases"])
+		return a.ID == b.ID && a.Parent == b.Parent && slices.Equal(a.Aliases(), b.Aliases())
 	})
 	configured := len(b.config.Models) > 0
 	if !configured {
@@ -220,9 +214,6 @@ func ownedBy(a, b ModelCard) string {
 	return cmp.Or(b.OwnedBy, ownerUnknown)
 }
 
-// sglangOwner is the owned_by of SGLang's model cards.
-const sglangOwner = "sglang"
-
 // ownerUnknown is the owned_by of models that no engine has described.
 const ownerUnknown = "kvca"
 
@@ -232,7 +223,7 @@ func mergeExtra(a, b ModelCard) map[string]json.RawMessage {
 	if len(a.Extra) == 0 {
 		return b.Extra
 	}
-	if length := b.contextLength(); length > 0 && length < a.contextLength() {
+	if length := b.ContextLength(); length > 0 && length < a.ContextLength() {
 		a, b = b, a
 	}
 	all := make(map[string]json.RawMessage)

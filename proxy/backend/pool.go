@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/router"
 )
 
@@ -53,8 +54,8 @@ type Pool struct {
 	avoided      avoidList
 	clients      recentClients
 	search       modelSearch
-	spellings    atomic.Pointer[spellings] // nil after a change of models; written under mu
-	roleWaits    atomic.Pointer[RoleWaits] // nil for none
+	spellings    atomic.Pointer[dialect.Spellings] // nil after a change of models; written under mu
+	roleWaits    atomic.Pointer[RoleWaits]         // nil for none
 	hadRoles     atomic.Bool
 	hadGuarded   atomic.Bool
 	jobCount     atomic.Int64 // of all backends

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/prometheus/common/expfmt"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/router"
 )
 
@@ -129,8 +130,8 @@ func TestModelCardsAreMerged(t *testing.T) {
 // Agents size their context by what engines say, each in members of its own.
 func TestModelCardsKeepEnginesOwnMembers(t *testing.T) {
 	const said = `{"id":"m","object":"model","created":5,"owned_by":"llamacpp","capabilities":["vision"],"meta":{"n_ctx":32768}}`
-	a := readCard([]byte(said))
-	b := readCard([]byte(`{"id":"m","context_length":32768,"meta":{"n_ctx":1},"permission":[{"id":"modelperm-1"}]}`))
+	a := dialect.ReadCard([]byte(said))
+	b := dialect.ReadCard([]byte(`{"id":"m","context_length":32768,"meta":{"n_ctx":1},"permission":[{"id":"modelperm-1"}]}`))
 	text, err := json.Marshal(mergeCards(a, b))
 	if want := `{"id":"m","object":"model","created":5,"owned_by":"llamacpp","capabilities":["vision"],"context_length":32768,"meta":{"n_ctx":1}}`; err != nil || string(text) != want {
 		t.Errorf("got %s, want %s (%v)", text, want, err)
@@ -138,7 +139,7 @@ func TestModelCardsKeepEnginesOwnMembers(t *testing.T) {
 	if text, err := json.Marshal(a); err != nil || string(text) != said {
 		t.Errorf("got %s, want %s (%v)", text, said, err)
 	}
-	if c := readCard([]byte(`{"id":"m","x":"` + strings.Repeat("x", maxCardBytes) + `"}`)); c.ID != "m" || c.Extra != nil {
+	if c := dialect.ReadCard([]byte(`{"id":"m","x":"` + strings.Repeat("x", 8<<10) + `"}`)); c.ID != "m" || c.Extra != nil {
 		t.Errorf("of a long card %d members were kept", len(c.Extra))
 	}
 }

@@ -3,6 +3,8 @@ package backend
 import (
 	"context"
 	"time"
+
+	"kvca/proxy/internal/dialect"
 )
 
 const (
@@ -82,7 +84,7 @@ func (w *watcher) checkProgress(ctx context.Context) {
 	w.collectCanary(now)
 	var found stall
 	var suspect bool
-	observable := w.isSGLang || w.isHealthy() && w.scrapeMisses == 0
+	observable := w.asksReadyPath() || w.isHealthy() && w.scrapeMisses == 0
 	w.stalls.updateDrought(func(d *drought) {
 		if d.epoch != w.check.epoch {
 			w.check = progressCheck{epoch: d.epoch}
@@ -111,7 +113,7 @@ func (w *watcher) checkProgress(ctx context.Context) {
 
 // noteCounters records a change of the engine's counters as progress. During a long prefill only the
 // use of its cache grows.
-func (w *watcher) noteCounters(load engineLoad) {
+func (w *watcher) noteCounters(load dialect.Load) {
 	if load.Work != w.work || load.KVUsage != w.kvUsage {
 		w.stalls.markProgress()
 	}

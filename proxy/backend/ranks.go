@@ -2,9 +2,6 @@ package backend
 
 import "kvca/state/kvindex"
 
-// maxRanks bounds the data-parallel ranks of one engine.
-const maxRanks = 1024
-
 // A rank is overloaded when it has more requests than the engine's least loaded rank by both
 // margins. Ranks of one engine often step together, so one that is far ahead slows all.
 const (

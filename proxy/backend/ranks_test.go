@@ -3,6 +3,7 @@ package backend
 import (
 	"testing"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/state/kvindex"
 )
 
@@ -11,21 +12,21 @@ func TestTheRankWithMostOfThePromptIsChosenUnlessOverloaded(t *testing.T) {
 		name     string
 		first    int
 		tokens   []int
-		reported rankValues
+		reported dialect.RankValues
 		want     int // -1: the engine chooses
 	}{
-		{"longest", 0, []int{16, 64, 32}, rankValues{0: 0, 1: 4, 2: 0}, 1},
-		{"longest is overloaded", 0, []int{16, 64, 32}, rankValues{0: 0, 1: 5, 2: 0}, 2},
-		{"all are busy", 0, []int{0, 64}, rankValues{0: 40, 1: 55}, 1},
-		{"the emptier of two", 0, []int{64, 64, 0}, rankValues{0: 2, 1: 1, 2: 0}, 1},
-		{"all hold the same", 0, []int{64, 64}, rankValues{0: 0, 1: 0}, -1},
-		{"only holder is overloaded", 0, []int{0, 64}, rankValues{0: 0, 1: 9}, -1},
+		{"longest", 0, []int{16, 64, 32}, dialect.RankValues{0: 0, 1: 4, 2: 0}, 1},
+		{"longest is overloaded", 0, []int{16, 64, 32}, dialect.RankValues{0: 0, 1: 5, 2: 0}, 2},
+		{"all are busy", 0, []int{0, 64}, dialect.RankValues{0: 40, 1: 55}, 1},
+		{"the emptier of two", 0, []int{64, 64, 0}, dialect.RankValues{0: 2, 1: 1, 2: 0}, 1},
+		{"all hold the same", 0, []int{64, 64}, dialect.RankValues{0: 0, 1: 0}, -1},
+		{"only holder is overloaded", 0, []int{0, 64}, dialect.RankValues{0: 0, 1: 9}, -1},
 		{"one rank", 3, []int{64}, nil, -1},
-		{"part of a group", 5, []int{0, 64}, rankValues{4: 0, 5: 0, 6: 0}, 2},
+		{"part of a group", 5, []int{0, 64}, dialect.RankValues{4: 0, 5: 0, 6: 0}, 2},
 		{"no metrics", 0, []int{0, 64}, nil, 1},
 		{"no metrics, unknown numbering", 4, []int{0, 64}, nil, -1},
 	} {
-		b := &Backend{engine: engineState{load: engineLoad{RankRequests: c.reported}}}
+		b := &Backend{engine: engineState{load: dialect.Load{RankRequests: c.reported}}}
 		var matches []kvindex.RankMatch
 		for i, n := range c.tokens {
 			matches = append(matches, kvindex.RankMatch{Rank: c.first + i, Tokens: n})

@@ -3,49 +3,31 @@ package backend
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"slices"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/router"
 	"kvca/state"
 )
 
-// The values of Config.KVTransfer.
-const (
-	TransferNIXL   = "nixl"
-	TransferSGLang = "sglang"
-)
-
-const (
-	defaultBootstrapPort = 8998
-	maxVersionBytes      = 64
-)
+const defaultBootstrapPort = 8998
 
 // engineRole is what an engine has said about its part in KV transfers.
 type engineRole struct {
-	sglang    bool   // as its model list says
-	mode      string // SGLang's disaggregation_mode, "" if unknown
-	version   string // vLLM's, "" if unknown
-	connector connector
+	transfer  string // see dialect.Dialect.Transfer
+	mode      string // see dialect.Dialect.ReadMode; "" if unknown
+	version   string // of an engine with NIXL, "" if unknown
+	connector dialect.Connector
 }
-
-// connector is the KV connector that an engine's metrics show.
-type connector uint8
-
-const (
-	noConnector connector = iota
-	otherConnector
-	nixlConnector
-)
 
 func (c Config) checkRole() error {
 	var faults state.Faults
 	if _, ok := router.ParseRole(c.Role); !ok && c.Role != "" {
 		faults.Add("role: %.40q is not a role: want prefill, decode or both", c.Role)
 	}
-	faults.Want(slices.Contains([]string{"", TransferNIXL, TransferSGLang}, c.KVTransfer),
-		"kv_transfer: %.40q is not a known protocol: want nixl or sglang", c.KVTransfer)
+	faults.Want(slices.Contains([]string{"", TransferNIXL, dialect.TransferBootstrap}, c.KVTransfer),
+		"kv_transfer: %.40q is not a known protocol: want %s or %s", c.KVTransfer, TransferNIXL, dialect.TransferBootstrap)
 	faults.Want(c.BootstrapPort >= 0 && c.BootstrapPort <= 65535, "bootstrap_port: %d is not a port: want 1 to 65535", c.BootstrapPort)
 	return errors.Join(faults...)
 }
@@ -54,15 +36,15 @@ func (c Config) checkRole() error {
 // that takes no part in transfers. An SGLang engine's own role wins: it can't work in another.
 func resolveRole(c *Config, e engineRole) (role router.Role, protocol string) {
 	if own, _ := router.ParseRole(e.mode); own != router.RoleBoth {
-		return own, TransferSGLang
+		return own, dialect.TransferBootstrap
 	}
 	role, configured := router.ParseRole(c.Role)
 	switch {
-	case c.KVTransfer == TransferSGLang, c.KVTransfer == "" && e.sglang:
+	case cmp.Or(c.KVTransfer, e.transfer) == dialect.TransferBootstrap:
 		if role != router.RoleBoth && e.mode == "" {
-			protocol = TransferSGLang
+			protocol = dialect.TransferBootstrap
 		}
-	case configured, c.KVTransfer == TransferNIXL, e.connector == nixlConnector:
+	case configured, c.KVTransfer == TransferNIXL, e.connector == dialect.NIXLConnector:
 		protocol = TransferNIXL
 	}
 	return role, protocol
@@ -106,14 +88,14 @@ func (b *Backend) updateRole(change func(*engineRole)) {
 	defer b.mu.Unlock()
 	change(&b.engine.role)
 	role, protocol := resolveRole(&b.config, b.engine.role)
-	guarded := b.config.Role != "" || b.config.KVTransfer != "" || protocol != "" || b.engine.role.connector != noConnector
+	guarded := b.config.Role != "" || b.config.KVTransfer != "" || protocol != "" || b.engine.role.connector != dialect.NoConnector
 	if b.guarded.Store(guarded); guarded {
 		b.pool.hadGuarded.Store(true)
 	}
 	if role != router.RoleBoth {
 		b.pool.hadRoles.Store(true)
 	}
-	transfer := router.Transfer{Group: protocol, Required: protocol == TransferSGLang}
+	transfer := router.Transfer{Group: protocol, Required: protocol == dialect.TransferBootstrap}
 	if protocol == TransferNIXL { // different versions refuse each other's handshake
 		transfer.Group += " " + b.engine.role.version
 	}
@@ -152,36 +134,27 @@ func (b *Backend) HostPort() string { return hostPort(b.base) }
 // BootstrapPort is where an SGLang prefill engine waits for decode engines.
 func (b *Backend) BootstrapPort() int { return cmp.Or(b.Config().BootstrapPort, defaultBootstrapPort) }
 
-// readRole asks SGLang for its role, and vLLM for its version if it may be paired. What was known
+// readRole asks the engine for its role, or for its version if it may be paired by NIXL. What was known
 // stays if the engine does not answer.
 func (w *watcher) readRole(ctx context.Context) {
 	w.mu.Lock()
 	known, config := w.engine.role, w.config
 	w.mu.Unlock()
-	next := engineRole{sglang: w.isSGLang, connector: known.connector}
+	d := w.Dialect().WithTransfer(config.KVTransfer)
+	next := engineRole{transfer: d.Transfer, connector: known.connector}
+	var err error
 	switch _, protocol := resolveRole(&config, next); {
-	case w.isSGLang, config.KVTransfer == TransferSGLang:
-		next.mode = w.readText(ctx, "/model_info", "disaggregation_mode", known.mode)
+	case d.ReadMode != nil:
+		next.mode, err = d.ReadMode(w.getter(ctx))
 	case protocol == TransferNIXL && w.pool.MayHaveRoles():
-		next.version = w.readText(ctx, "/version", "version", known.version)
+		next.version, err = dialect.ReadVersion(w.getter(ctx))
+	}
+	if err != nil {
+		next.mode = known.mode
+		next.version = known.version
 	}
 	if known.mode != "" && next.mode != "" && known.mode != next.mode {
 		w.markRestarted("other role")
 	}
 	w.updateRole(func(e *engineRole) { *e = next })
-}
-
-// readText returns a text member of the JSON object at a path: "" if the engine has none, and last
-// if that is unclear.
-func (w *watcher) readText(ctx context.Context, path, name, last string) (text string) {
-	status, err := w.get(ctx, path, func(body []byte) error {
-		var members map[string]any
-		err := json.Unmarshal(body, &members)
-		text, _ = members[name].(string)
-		return err
-	})
-	if err != nil || status >= 500 {
-		return last
-	}
-	return text[:min(len(text), maxVersionBytes)]
 }

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/proxy/socket"
 )
 
@@ -158,7 +159,7 @@ func (w *stallWatch) startPing() {
 // connection. Any status is an answer. So is a refused connect: an engine that shuts down closes its
 // port first, and then finishes its requests.
 func (b *Backend) ignoresPing(ctx context.Context) bool {
-	status, _, err := b.askAside(ctx, http.MethodGet, modelsPath, nil)
+	status, _, err := b.askAside(ctx, http.MethodGet, dialect.ModelsPath, nil)
 	if status != 0 {
 		return false
 	}

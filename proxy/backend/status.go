@@ -11,6 +11,7 @@ import (
 type Status struct {
 	ID          string   `json:"id"`
 	URL         string   `json:"url"`
+	Engine      string   `json:"engine"`  // such as vllm; generic if it is unknown
 	Learned     bool     `json:"learned"` // from a peer, not given to this node
 	Models      []string `json:"models"`
 	Health      string   `json:"health"`     // starting, healthy, unhealthy or draining
@@ -64,7 +65,7 @@ func (b *Backend) Status() Status {
 	defer b.mu.Unlock()
 	load := b.engine.load
 	s := Status{
-		ID: b.config.ID, URL: b.config.URL, Learned: b.config.Learned, Models: b.engine.models,
+		ID: b.config.ID, URL: b.config.URL, Engine: b.Dialect().Name, Learned: b.config.Learned, Models: b.engine.models,
 		Health: b.cond.publicHealth(), Standing: b.cond.standing().String(),
 		Breaker: b.cond.breaker.state.String(), Generation: b.engine.generation,
 		Active: active, Running: load.Running, Waiting: load.Waiting, KVUsage: load.KVUsage,

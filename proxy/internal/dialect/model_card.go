@@ -1,4 +1,4 @@
-package backend
+package dialect
 
 import (
 	"bytes"
@@ -61,4 +61,44 @@ func (c ModelCard) MarshalJSON() ([]byte, error) {
 		return nil, err
 	}
 	return bytes.Join([][]byte{text[:len(text)-1], further[1:]}, []byte(",")), nil
+}
+
+// ReadCard reads one card. Of one that has odd members the name is kept: it is what requests go by, and
+// no reason to doubt the others. The ID is "" if there is no name either.
+func ReadCard(raw json.RawMessage) ModelCard {
+	var c ModelCard
+	if json.Unmarshal(raw, &c) != nil {
+		var name struct{ ID string }
+		if json.Unmarshal(raw, &name) != nil {
+			return ModelCard{}
+		}
+		return ModelCard{ID: name.ID, Object: "model"}
+	}
+	for _, d := range all {
+		if d.fixCard != nil {
+			d.fixCard(&c)
+		}
+	}
+	return c
+}
+
+// ContextLength returns how many tokens of prompt and answer the model takes, or 0 if the card does not say.
+func (c ModelCard) ContextLength() int64 {
+	length := max(c.MaxModelLen, 0)
+	for _, d := range all {
+		if length == 0 && d.contextLength != nil {
+			length = d.contextLength(c)
+		}
+	}
+	return length
+}
+
+// Aliases returns up to 64 further names that the card lists.
+func (c ModelCard) Aliases() (aliases []string) {
+	for _, d := range all {
+		if d.aliases != nil {
+			aliases = append(aliases, d.aliases(c)...)
+		}
+	}
+	return aliases[:min(len(aliases), maxAliases)]
 }

@@ -1,4 +1,4 @@
-package backend
+package dialect
 
 import (
 	"bytes"
@@ -14,17 +14,17 @@ import (
 )
 
 func TestEveryEnginesMetricsAreRead(t *testing.T) {
-	cases := map[string]engineLoad{
-		"vllm_load.txt":       {Known: true, Running: 14, Waiting: 16, KVUsage: 0.9921259842519685, CacheTokens: 4096, BlockTokens: 32, Start: 1.79597746326e+09, CountsSteps: true},
-		"vllm_idle.txt":       {Known: true, CacheTokens: 4096, BlockTokens: 32, Start: 1.79597746326e+09, CountsSteps: true},
-		"vllm_ranks_lora.txt": {Known: true, Running: 7, Waiting: 2, KVUsage: 0.5, CacheTokens: 3200, BlockTokens: 16, Start: 1.7e9, LoRA: []string{"a", "b", "c"}, MaxAdapters: 4, RankRequests: rankValues{0: 4, 1: 5}},
-		"sglang.txt":          {Known: true, Running: 7, Waiting: 3, KVUsage: 0.28, CacheTokens: 454000, BlockTokens: 16, Work: 8128902},
-		"tgi.txt":             {Known: true, Running: 5, Waiting: 2, Work: 812},
-		"llamacpp.txt":        {Known: true, Running: 4, Waiting: 1, KVUsage: 0.5, Work: 9120},
+	cases := map[string]Load{
+		"vllm_load.txt":       {Dialect: vllm, Known: true, Running: 14, Waiting: 16, KVUsage: 0.9921259842519685, CacheTokens: 4096, BlockTokens: 32, Start: 1.79597746326e+09, CountsSteps: true},
+		"vllm_idle.txt":       {Dialect: vllm, Known: true, CacheTokens: 4096, BlockTokens: 32, Start: 1.79597746326e+09, CountsSteps: true},
+		"vllm_ranks_lora.txt": {Dialect: vllm, Known: true, Running: 7, Waiting: 2, KVUsage: 0.5, CacheTokens: 3200, BlockTokens: 16, Start: 1.7e9, LoRA: []string{"a", "b", "c"}, MaxAdapters: 4, RankRequests: RankValues{0: 4, 1: 5}},
+		"sglang.txt":          {Dialect: sglang, Known: true, Running: 7, Waiting: 3, KVUsage: 0.28, CacheTokens: 454000, BlockTokens: 16, Work: 8128902},
+		"tgi.txt":             {Dialect: tgi, Known: true, Running: 5, Waiting: 2, Work: 812},
+		"llamacpp.txt":        {Dialect: llamaCpp, Known: true, Running: 4, Waiting: 1, KVUsage: 0.5, Work: 9120},
 	}
 	for name, want := range cases {
 		t.Run(name, func(t *testing.T) {
-			got := parseMetrics(capture(t, name))
+			got := ParseMetrics(capture(t, name))
 			if want.Work == 0 {
 				got.Work = 0
 			}
@@ -48,7 +48,7 @@ func TestSGLangsRanksAreCountedOnce(t *testing.T) {
 			text.WriteString("sglang:num_queue_reqs{" + labels + "} 2\n")
 		}
 	}
-	if got := parseMetrics([]byte(text.String())); got.CacheTokens != 200000 || got.Running != 14 || got.Waiting != 4 || !got.Known {
+	if got := ParseMetrics([]byte(text.String())); got.CacheTokens != 200000 || got.Running != 14 || got.Waiting != 4 || !got.Known {
 		t.Errorf("got %+v, want 200000 tokens, 14 running, 4 waiting", got)
 	}
 }
@@ -82,7 +82,7 @@ func oracle(t testing.TB, text []byte, names ...string) float64 {
 func TestScannerAgreesWithTheClientLibrary(t *testing.T) {
 	for _, name := range []string{"vllm_load.txt", "vllm_idle.txt", "vllm_ranks_lora.txt", "sglang.txt", "llamacpp.txt", "tgi.txt"} {
 		text := capture(t, name)
-		got := parseMetrics(text)
+		got := ParseMetrics(text)
 		running := oracle(t, text, "vllm:num_requests_running", "sglang:num_running_reqs", "tgi_batch_current_size", "llamacpp:requests_processing")
 		waiting := oracle(t, text, "vllm:num_requests_waiting", "sglang:num_queue_reqs", "tgi_queue_size", "llamacpp:requests_deferred")
 		work := oracle(t, text, "vllm:prompt_tokens_total", "vllm:generation_tokens_total", "sglang:prompt_tokens_total", "llamacpp:prompt_tokens_total", "tgi_request_count")
@@ -111,20 +111,20 @@ func TestMalformedMetricsAreSkipped(t *testing.T) {
 		"\n\n{}\n",
 		"\xff\xfe\n",
 	} {
-		got := parseMetrics([]byte(bad + good))
-		want := engineLoad{Known: true, Running: 2}
+		got := ParseMetrics([]byte(bad + good))
+		want := Load{Dialect: vllm, Known: true, Running: 2}
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("%q: %+v", bad, got)
 		}
 	}
-	if got := parseMetrics([]byte("tgi_queue_size 3 1700000000000\r\ntgi_batch_current_size\t4")); got.Waiting != 3 || got.Running != 4 {
+	if got := ParseMetrics([]byte("tgi_queue_size 3 1700000000000\r\ntgi_batch_current_size\t4")); got.Waiting != 3 || got.Running != 4 {
 		t.Errorf("time stamp, tab, CR, no end of line: %+v", got)
 	}
 }
 
 func TestKVUsageStaysBetweenZeroAndOne(t *testing.T) {
 	for text, want := range map[string]float64{"1.5": 1, "-2": 0, "0.25": 0.25} {
-		if got := parseMetrics([]byte("sglang:token_usage " + text)).KVUsage; got != want {
+		if got := ParseMetrics([]byte("sglang:token_usage " + text)).KVUsage; got != want {
 			t.Errorf("%s: %v, want %v", text, got, want)
 		}
 	}
@@ -136,11 +136,11 @@ func FuzzParseMetrics(f *testing.F) {
 	}
 	f.Add([]byte("vllm:cache_config_info{a=\"\\\\\\n\\\"\",block_size = \"16\" , num_gpu_blocks=\"3\",} 1 5"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		got := parseMetrics(text)
+		got := ParseMetrics(text)
 		if got.KVUsage < 0 || got.KVUsage > 1 || got.Running < 0 || got.Waiting < 0 || got.CacheTokens < 0 || got.BlockTokens < 0 {
 			t.Fatalf("%+v", got)
 		}
-		if len(got.LoRA) > 2*maxModels {
+		if len(got.LoRA) > 2*MaxModels {
 			t.Fatal("adapters without bound")
 		}
 	})
@@ -151,6 +151,14 @@ func BenchmarkParseMetrics(b *testing.B) {
 	b.SetBytes(int64(len(text)))
 	b.ReportAllocs()
 	for b.Loop() {
-		parseMetrics(text)
+		ParseMetrics(text)
+	}
+}
+
+func TestPrefixCachingIsOffOnlyIfTheEngineSaysSo(t *testing.T) {
+	for labels, want := range map[string]bool{`enable_prefix_caching="False"`: true, `enable_prefix_caching="True"`: false, ``: false} {
+		if got := ParseMetrics([]byte("vllm:cache_config_info{" + labels + "} 1")).PrefixCachingOff; got != want {
+			t.Errorf("%s: off is %t, want %t", labels, got, want)
+		}
 	}
 }

@@ -1,8 +1,9 @@
-package backend
+package dialect
 
 import (
 	"bytes"
-	"slices"
+	"math"
+	"strconv"
 	"strings"
 )
 
@@ -60,8 +61,23 @@ func quoted(text []byte) (value, rest []byte, ok bool) {
 // unescaper undoes the three escapes of the text format.
 var unescaper = strings.NewReplacer(`\n`, "\n", `\\`, `\`, `\"`, `"`)
 
-// distinct sorts names and drops repeated ones.
-func distinct(names []string) []string {
-	slices.Sort(names)
-	return slices.Compact(names)
+// number is a count in a label; "None" and nonsense are 0, unknown.
+func number(text []byte) int {
+	n, err := strconv.ParseInt(string(text), 10, 40)
+	if err != nil || n < 0 {
+		return 0
+	}
+	return int(n)
+}
+
+// sample is the value behind a name, labels or not.
+func sample(rest []byte) (float64, bool) { return sampleValue(eachLabel(rest, nil)) }
+
+func sampleValue(rest []byte) (float64, bool) {
+	rest = bytes.TrimLeft(rest, " \t")
+	if i := bytes.IndexAny(rest, " \t\r"); i >= 0 {
+		rest = rest[:i] // a time stamp follows
+	}
+	v, err := strconv.ParseFloat(string(rest), 64)
+	return v, err == nil && !math.IsNaN(v) && !math.IsInf(v, 0)
 }

@@ -1,0 +1,133 @@
+// Package dialect holds what KVCA knows of each inference server, one file for each: how it is
+// recognized, where it reports health and load, how it spells models, and how it words its errors.
+// The package opens no socket and reads no clock. It gets an engine's answers from its caller.
+//
+// Detect gives a backend one Dialect, which says what to ask it. Metrics, model cards and errors are
+// read with the words of all dialects, because they may come before the engine is known, or through a
+// proxy that hides it.
+package dialect
+
+import (
+	"cmp"
+	"slices"
+
+	"kvca/router"
+)
+
+// all lists the dialects in the order in which Detect tries them.
+var all = []*Dialect{vllm, sglang, llamaCpp, tgi, Ollama, Generic}
+
+// Paths that most engines have.
+const (
+	HealthPath = "/health"
+	ModelsPath = "/v1/models"
+)
+
+// Bounds of what an engine may say of itself. Anything larger is taken for an error.
+const (
+	MaxCacheTokens = 1 << 40
+	MaxModels      = 1024    // names that one engine serves
+	MaxRanks       = 1024    // data-parallel ranks of one engine
+	MaxSlots       = 1 << 20 // requests that one engine runs at once
+)
+
+// Dialect describes one kind of engine. It never changes. Every member but Name is optional.
+type Dialect struct {
+	// Name is the engine's name in status.
+	Name string
+	// owner is the owned_by of its model cards.
+	owner string
+	// ownsCard recognizes a card whose owned_by is not fixed.
+	ownsCard func(ModelCard) bool
+
+	// ReadyPath is asked in place of HealthPath, which makes this engine generate a token. An engine
+	// whose HealthPath has failed may fail ReadyPath until HealthPath succeeds again.
+	ReadyPath string
+	// Canary tests the engine's scheduler. Engines with slots have none: it would overwrite a cached
+	// prompt, or load a model.
+	Canary *Canary
+
+	// metricsPath is where it has Prometheus metrics, if not at /metrics.
+	metricsPath string
+	// metricPrefixes are how the names of its metrics begin.
+	metricPrefixes []string
+	// metrics has a reader for each metric that matters. readOtherMetric gets the names of the rest.
+	metrics         map[string]sampleReader
+	readOtherMetric func(s *scraper, name []byte)
+	// LoadsPath is where it reports its load if it has no metrics, in the form that ParseLoads reads.
+	LoadsPath  string
+	ParseLoads func(body []byte) (Load, error)
+	// readProperties asks for what its metrics lack. cards is not empty.
+	readProperties func(get Getter, cards []ModelCard) (Properties, error)
+
+	// Transfer is the only protocol by which it can send or receive a KV cache.
+	Transfer string
+	// ReadMode asks for its fixed part in transfers: prefill, decode, or another word for none. It
+	// returns "" if the engine does not say.
+	ReadMode func(get Getter) (string, error)
+
+	// fixCard makes a model card fit for clients. It gets the cards of all engines.
+	fixCard func(*ModelCard)
+	// contextLength reads a card without max_model_len. It returns tokens, or 0.
+	contextLength func(ModelCard) int64
+	// aliases returns the further names that a card lists.
+	aliases func(ModelCard) []string
+	// nameKey is the same for all names that the engine takes for one model.
+	nameKey func(name string) string
+
+	errors errorWords
+}
+
+// Getter decodes an engine's JSON answer to a GET. It leaves into alone, and returns nil, if the engine
+// refuses the path with a 4xx.
+type Getter func(path string, into any) error
+
+// Canary is a request for one token.
+type Canary struct {
+	Path string
+	// Body makes the JSON to post. Without it the canary is a health check, sent by GET: that succeeds
+	// whenever the scheduler is seen to work, and answers 503 if it is not.
+	Body func(baseModel string) []byte
+	// PausedPath is asked first, and IsPaused reads its answer. Both are optional.
+	PausedPath string
+	IsPaused   func(body []byte) bool
+}
+
+// Properties is what an engine says of itself outside its metrics.
+type Properties struct {
+	Capacity router.Capacity
+	// MaySleep says that the engine unloads its model when idle, and takes a scrape for work.
+	MaySleep bool
+}
+
+// Detect returns the dialect of an engine by its first model card, or else byMetrics, which is the
+// Load.Dialect of its metrics. It returns Generic if neither tells.
+func Detect(cards []ModelCard, byMetrics *Dialect) *Dialect {
+	if len(cards) > 0 {
+		if i := slices.IndexFunc(all, func(d *Dialect) bool { return d.owns(cards[0]) }); i >= 0 {
+			return all[i]
+		}
+	}
+	return cmp.Or(byMetrics, Generic)
+}
+
+func (d *Dialect) owns(c ModelCard) bool {
+	return d.owner != "" && c.OwnedBy == d.owner || d.ownsCard != nil && d.ownsCard(c)
+}
+
+// MetricsPath returns where the engine has what ParseMetrics reads.
+func (d *Dialect) MetricsPath() string { return cmp.Or(d.metricsPath, "/metrics") }
+
+// ReadProperties asks the engine for what its metrics lack. Most engines are asked nothing, and have the
+// zero value.
+func (d *Dialect) ReadProperties(get Getter, cards []ModelCard) (Properties, error) {
+	if d.readProperties == nil || len(cards) == 0 {
+		return Properties{}, nil
+	}
+	return d.readProperties(get, cards)
+}
+
+// FromEngine marks a value as told by the engine.
+func FromEngine[T any](value T) router.Sourced[T] {
+	return router.Sourced[T]{Value: value, From: router.FromEngine}
+}

@@ -1,0 +1,76 @@
+package dialect
+
+import (
+	"bytes"
+	"net/http"
+	"slices"
+)
+
+// Cause is why an engine answered with an error, as far as its status and text tell.
+type Cause uint8
+
+// The causes. Only an error of an unknown cause may count toward the breaker.
+const (
+	UnknownCause Cause = iota
+	QueueFull          // the engine has too much work
+	TooLong            // the request exceeds this engine's context
+	BadRequest         // no engine would serve the request
+)
+
+// ParseCause returns the cause of an error with this status and text. status is 0 for an error event
+// that has no number.
+func ParseCause(status int, text []byte) Cause {
+	switch status {
+	case http.StatusTooManyRequests:
+		return QueueFull
+	case http.StatusServiceUnavailable:
+		if MeansFullQueue(text) {
+			return QueueFull
+		}
+	case http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity:
+		if mentions(text, allWords.tooLong) {
+			return TooLong
+		}
+		return BadRequest
+	case 0, http.StatusInternalServerError:
+		switch {
+		case mentions(text, allWords.tooLong):
+			return TooLong
+		case mentions(text, allWords.badRequest):
+			return BadRequest
+		case status == 0 && MeansFullQueue(text):
+			return QueueFull
+		}
+	}
+	return UnknownCause
+}
+
+// mentions reports whether text has one of the words, which are in lower case, in any case.
+func mentions(text []byte, words []string) bool {
+	text = bytes.ToLower(text)
+	return slices.ContainsFunc(words, func(word string) bool { return bytes.Contains(text, []byte(word)) })
+}
+
+// errorWords are how an engine words its errors. All but noPath are in lower case, and may stand anywhere
+// in the text.
+type errorWords struct {
+	fullQueue  []string // it has too much work
+	tooLong    []string // the request exceeds its context
+	badRequest []string // a client's mistake, where the status does not tell
+	// noPath is its 404 for an unknown path, without white space: the whole body, or a JSON string in it.
+	noPath []string
+}
+
+// allWords has the words of all dialects.
+var allWords = func() (w errorWords) {
+	for _, d := range all {
+		w.fullQueue = append(w.fullQueue, d.errors.fullQueue...)
+		w.tooLong = append(w.tooLong, d.errors.tooLong...)
+		w.badRequest = append(w.badRequest, d.errors.badRequest...)
+		w.noPath = append(w.noPath, d.errors.noPath...)
+	}
+	return w
+}()
+
+// MeansFullQueue reports whether the text of an engine's 503 or 429 says that it has too much work.
+func MeansFullQueue(text []byte) bool { return mentions(text, allWords.fullQueue) }

@@ -1,0 +1,119 @@
+package dialect
+
+import (
+	"encoding/json"
+
+	"kvca/router"
+)
+
+// llamaDefaultSlots is what llama.cpp has without --parallel. Only then do its slots share one context
+// by default.
+const llamaDefaultSlots = 4
+
+// llamaCpp is llama-server, with one model or in its router mode.
+var llamaCpp = &Dialect{
+	Name:  "llama.cpp",
+	owner: "llamacpp",
+
+	metricPrefixes: []string{"llamacpp:"},
+	metrics: map[string]sampleReader{
+		"llamacpp:requests_processing":    (*scraper).addRunning,
+		"llamacpp:requests_deferred":      (*scraper).addWaiting,
+		"llamacpp:kv_cache_usage_ratio":   (*scraper).addUsage,
+		"llamacpp:prompt_tokens_total":    (*scraper).addWork,
+		"llamacpp:tokens_predicted_total": (*scraper).addWork,
+		"llamacpp:n_decode_total":         (*scraper).addWork,
+	},
+	readProperties: readLlamaProperties,
+
+	fixCard:       hideLlamaCommandLine,
+	contextLength: llamaContextLength,
+	aliases:       llamaAliases,
+
+	errors: errorWords{
+		tooLong: []string{"exceed_context_size_error", "exceeds the available context size"},
+		badRequest: []string{ // it answers 500 to most requests that it can't parse or render
+			"input is not supported", "unsupported tool type", "unsupported content", "unsupported param", "requires --jinja",
+			"failed to parse tool", "failed to parse messages", "failed to load image", "invalid url", "too large to process",
+			"[json.exception", "jinja exception", "raise_exception",
+		},
+		noPath: []string{`"FileNotFound"`},
+	},
+}
+
+func readLlamaProperties(get Getter, cards []ModelCard) (Properties, error) {
+	var props struct {
+		Slots    int   `json:"total_slots"`
+		Sleeping *bool `json:"is_sleeping"`
+		Autoload *bool `json:"models_autoload"`
+		Slot     struct {
+			Context int32 `json:"n_ctx"`
+		} `json:"default_generation_settings"`
+	}
+	if err := get("/props", &props); err != nil {
+		return Properties{}, err
+	}
+	c := router.Capacity{
+		Kind:       FromEngine(router.CacheSlots),
+		Slots:      router.Count(llamaDefaultSlots, router.FromDefault),
+		SavesSlots: true,
+		Loaded:     llamaLoadedModels(cards),
+		NoAutoload: props.Autoload != nil && !*props.Autoload,
+	}
+	if props.Slots > 0 && props.Slots <= MaxSlots {
+		c.Slots = FromEngine(props.Slots)
+		c.Tokens = router.Count(props.Slots*int(props.Slot.Context), router.FromEngine)
+	}
+	if props.Slots == llamaDefaultSlots {
+		c.SharedContext = router.Count(int(props.Slot.Context), router.FromDefault)
+		c.Tokens = c.SharedContext
+	}
+	if props.Sleeping != nil && *props.Sleeping {
+		c.Loaded = FromEngine([]string{})
+	}
+	return Properties{Capacity: c, MaySleep: props.Sleeping != nil}, nil
+}
+
+// llamaLoadedModels reads the cards of the router mode. Other cards leave it unknown.
+func llamaLoadedModels(cards []ModelCard) router.Sourced[[]string] {
+	if llamaLoadStatus(cards[0]) == "" {
+		return router.Sourced[[]string]{}
+	}
+	names := []string{}
+	for _, card := range cards {
+		if status := llamaLoadStatus(card); status == "loaded" || status == "loading" {
+			names = append(names, card.ID)
+		}
+	}
+	return FromEngine(names)
+}
+
+// llamaLoadStatus returns the value of the status in a card of the router mode, or "" for other cards.
+func llamaLoadStatus(c ModelCard) string {
+	var status struct{ Value string }
+	if json.Unmarshal(c.Extra["status"], &status) != nil {
+		return ""
+	}
+	return status.Value
+}
+
+// hideLlamaCommandLine cuts a card's status down to its value. The rest has the engine's arguments and
+// files, which are not for clients.
+func hideLlamaCommandLine(c *ModelCard) {
+	if value := llamaLoadStatus(*c); value != "" {
+		c.Extra["status"], _ = json.Marshal(map[string]string{"value": value}) // strings can't fail
+	}
+}
+
+func llamaContextLength(c ModelCard) int64 {
+	var meta struct {
+		Context int64 `json:"n_ctx"`
+	}
+	_ = json.Unmarshal(c.Extra["meta"], &meta) // an odd member gives no length
+	return max(meta.Context, 0)
+}
+
+func llamaAliases(c ModelCard) (aliases []string) {
+	_ = json.Unmarshal(c.Extra["aliases"], &aliases) // most cards have none
+	return aliases
+}

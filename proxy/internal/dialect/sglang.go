@@ -1,0 +1,84 @@
+package dialect
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+)
+
+const (
+	sglangOwner = "sglang"
+	// sglangLoadsPath answers also without --enable-metrics.
+	sglangLoadsPath = "/v1/loads"
+)
+
+var sglang = &Dialect{
+	Name:  "sglang",
+	owner: sglangOwner,
+
+	ReadyPath: "/ready", // from 1.0.1 on; it costs nothing, and fails while the engine is paused
+	Canary:    &Canary{Path: HealthPath},
+
+	metricPrefixes: []string{"sglang:"},
+	metrics: map[string]sampleReader{
+		"sglang:num_running_reqs":          func(s *scraper, rest []byte) { s.running.add(rest) },
+		"sglang:num_queue_reqs":            func(s *scraper, rest []byte) { s.waiting.add(rest) },
+		"sglang:max_total_num_tokens":      func(s *scraper, rest []byte) { s.tokens.add(rest) },
+		"sglang:hicache_host_total_tokens": func(s *scraper, rest []byte) { s.hostTokens.add(rest) },
+		"sglang:token_usage":               (*scraper).addUsage,
+		"sglang:prompt_tokens_total":       (*scraper).addWork,
+		"sglang:generation_tokens_total":   (*scraper).addWork,
+		"sglang:page_size":                 (*scraper).readBlockTokens,
+		"sglang:lora_pool_slots_total":     readSGLangAdapterSlots,
+	},
+	LoadsPath:  sglangLoadsPath,
+	ParseLoads: parseSGLangLoads,
+
+	Transfer: TransferBootstrap,
+	ReadMode: func(get Getter) (string, error) { return readWord(get, "/model_info", "disaggregation_mode") },
+
+	fixCard: nameSGLangAdapter,
+
+	errors: errorWords{
+		fullQueue: []string{"queue", "higher priority"}, // --max-queued-requests
+		tooLong:   []string{"maximum allowed length", "is longer than the maximum"},
+	},
+}
+
+func readSGLangAdapterSlots(s *scraper, rest []byte) {
+	if v, ok := sample(rest); ok && v > 0 && v <= MaxModels {
+		s.load.MaxAdapters = int(v)
+	}
+}
+
+func parseSGLangLoads(body []byte) (Load, error) {
+	var page struct {
+		Start float64 `json:"process_start_time"`
+		Loads []struct {
+			Rank    uint16  `json:"dp_rank"`
+			Running uint32  `json:"num_running_reqs"`
+			Waiting uint32  `json:"num_waiting_reqs"`
+			Tokens  uint32  `json:"max_total_num_tokens"`
+			Usage   float64 `json:"token_usage"`
+		}
+	}
+	if err := json.Unmarshal(body, &page); err != nil {
+		return Load{}, fmt.Errorf("read %s: %w", sglangLoadsPath, err)
+	}
+	s := scraper{load: Load{Start: page.Start}}
+	for _, l := range page.Loads {
+		s.running.set(int(l.Rank), float64(l.Running))
+		s.waiting.set(int(l.Rank), float64(l.Waiting))
+		s.tokens.set(int(l.Rank), float64(l.Tokens))
+		s.usage.add(l.Usage)
+	}
+	return s.finish(), nil
+}
+
+// nameSGLangAdapter renames an adapter to BASE:NAME, which is what requests must say. SGLang lists it by
+// its own name, and silently answers that name from the base model.
+func nameSGLangAdapter(c *ModelCard) {
+	if c.OwnedBy == sglangOwner && c.Parent != "" && c.Parent != c.ID && !strings.HasPrefix(c.ID, c.Parent+":") {
+		c.ID = c.Parent + ":" + c.ID
+	}
+}

@@ -1,0 +1,155 @@
+package dialect
+
+import (
+	"bytes"
+	"encoding/json"
+	"slices"
+	"strings"
+)
+
+var vllm = &Dialect{
+	Name:  "vllm",
+	owner: "vllm",
+
+	Canary: &Canary{Path: "/v1/completions", Body: oneTokenCompletion, PausedPath: "/is_paused", IsPaused: vllmIsPaused},
+
+	metricPrefixes: []string{"vllm:", "lmcache:"},
+	metrics: map[string]sampleReader{
+		"vllm:num_requests_running":                 (*scraper).addRunning,
+		"vllm:num_requests_waiting":                 (*scraper).addWaiting,
+		"vllm:kv_cache_usage_perc":                  (*scraper).addUsage,
+		"vllm:gpu_cache_usage_perc":                 (*scraper).addOldUsage, // up to 0.11, beside the new name from 0.9.2
+		"vllm:prompt_tokens_total":                  (*scraper).addWork,
+		"vllm:generation_tokens_total":              readVLLMGenerated,
+		"vllm:cache_config_info":                    readVLLMCacheConfig,
+		"vllm:lora_requests_info":                   readVLLMAdapters,
+		"vllm:engine_sleep_state":                   readVLLMSleepState,
+		"vllm:prompt_tokens_cached_by_source_total": readVLLMCachedBySource,
+		"vllm:external_prefix_cache_queries_total":  readVLLMExternalQueries,
+	},
+	readOtherMetric: readVLLMConnector,
+
+	errors: errorWords{
+		fullQueue:  []string{"busy", "backlog"}, // --max-num-queued-reqs, --max-num-queued-tokens
+		tooLong:    []string{"maximum model length", "max_model_len"},
+		badRequest: []string{"badrequesterror"},
+	},
+}
+
+func oneTokenCompletion(model string) []byte {
+	body, _ := json.Marshal(map[string]any{"model": model, "prompt": "ping", "max_tokens": 1}) // can't fail
+	return body
+}
+
+func vllmIsPaused(body []byte) bool {
+	var answer struct {
+		Paused bool `json:"is_paused"`
+	}
+	return json.Unmarshal(body, &answer) == nil && answer.Paused
+}
+
+// readVLLMGenerated reads a counter that moves with every step of the scheduler.
+func readVLLMGenerated(s *scraper, rest []byte) {
+	s.load.CountsSteps = true
+	s.addWork(rest)
+}
+
+// readVLLMCacheConfig sizes the cache: in tokens where vLLM says so, else in blocks.
+func readVLLMCacheConfig(s *scraper, rest []byte) {
+	var tokens, blocks, block int
+	after := eachLabel(rest, func(name, value []byte) {
+		switch string(name) {
+		case "kv_cache_size_tokens":
+			tokens = number(value)
+		case "num_gpu_blocks":
+			blocks = number(value)
+		case "kv_offloading_size": // in GiB, and the size of a token is not told
+			size, _ := sampleValue(value)
+			s.load.Offloads = s.load.Offloads || size > 0
+		case "cache_hit_alignment_tokens":
+			s.load.HitAlignment = number(value)
+		case "block_size":
+			block = number(value)
+		case "enable_prefix_caching":
+			s.load.PrefixCachingOff = string(value) == "False"
+		}
+	})
+	if v, ok := sampleValue(after); !ok || v == 0 {
+		return
+	}
+	if tokens == 0 && block > 0 && blocks < MaxCacheTokens/block {
+		tokens = blocks * block
+	}
+	if tokens < MaxCacheTokens {
+		s.load.CacheTokens += tokens
+	}
+	s.load.BlockTokens = max(s.load.BlockTokens, block)
+}
+
+// readVLLMAdapters keeps the adapters of the newest series: vLLM leaves the old ones behind, each with
+// its time as the value.
+func readVLLMAdapters(s *scraper, rest []byte) {
+	var names []string
+	after := eachLabel(rest, func(name, value []byte) {
+		if string(name) == "max_lora" {
+			s.load.MaxAdapters = min(number(value), MaxModels)
+		}
+		if n := string(name); n != "running_lora_adapters" && n != "waiting_lora_adapters" {
+			return
+		}
+		for name := range strings.SplitSeq(string(value), ",") {
+			if name = strings.TrimSpace(name); name != "" && len(names) < MaxModels {
+				names = append(names, name)
+			}
+		}
+	})
+	if at, ok := sampleValue(after); ok && at >= s.adaptersAt {
+		slices.Sort(names)
+		s.adaptersAt = at
+		s.load.LoRA = slices.Compact(names)
+	}
+}
+
+// readVLLMSleepState reads whether one of the engine's schedulers is awake.
+func readVLLMSleepState(s *scraper, rest []byte) {
+	awake := false
+	after := eachLabel(rest, func(name, value []byte) {
+		awake = awake || string(name) == "sleep_state" && string(value) == "awake"
+	})
+	if v, ok := sampleValue(after); ok && awake {
+		s.awake = s.awake || v > 0
+		s.load.Asleep = !s.awake
+	}
+}
+
+// readVLLMCachedBySource notices hits in a tier, whichever connector has served them.
+func readVLLMCachedBySource(s *scraper, rest []byte) {
+	tier := false
+	after := eachLabel(rest, func(name, value []byte) {
+		tier = tier || string(name) == "source" && (string(value) == "host" || string(value) == "disk")
+	})
+	if hits, ok := sampleValue(after); ok && tier && hits > 0 {
+		s.load.Offloads = true
+	}
+}
+
+// readVLLMExternalQueries reads a counter that every vLLM has, and that only a connector moves.
+func readVLLMExternalQueries(s *scraper, rest []byte) {
+	if v, ok := sample(rest); ok && v > 0 {
+		s.load.Connector = max(s.load.Connector, OtherConnector)
+	}
+}
+
+// readVLLMConnector notices the KV connector that a metric belongs to.
+func readVLLMConnector(s *scraper, name []byte) {
+	has := func(prefix string) bool { return bytes.HasPrefix(name, []byte(prefix)) }
+	switch {
+	case has("vllm:nixl_"):
+		s.load.Connector = NIXLConnector
+	case has("vllm:kv_offload"), has("lmcache:"):
+		s.load.Offloads = true
+		s.load.Connector = max(s.load.Connector, OtherConnector)
+	case has("vllm:mooncake_"), has("vllm:hf3fs_"):
+		s.load.Connector = max(s.load.Connector, OtherConnector)
+	}
+}
