@@ -123,7 +123,7 @@ func TestWhatSaysThatThereIsNoSuchModel(t *testing.T) {
 func TestARefusalCanBeReadAfterItWasLookedAt(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
 		refusal := "{\"error\":{\"message\":\"The model `french` does not exist.\",\"code\":404}}"
-		for name, body := range map[string]string{"short": refusal, "long": refusal + strings.Repeat(" ", 3*maxRefusalBytes)} {
+		for name, body := range map[string]string{"short": refusal, "long": refusal + strings.Repeat(" ", 12<<10)} {
 			f.engines["a"].set(func(e *engine) { e.refusal = body })
 			resp, err := f.backend("a").Do(t.Context(), http.MethodPost, "/v1/chat/completions", http.Header{}, []byte("{}"))
 			if err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/upstream"
 	"kvca/proxy/timing"
 )
 
@@ -17,7 +18,7 @@ func (w *watcher) markRestarted(sign string) {
 	w.mu.Unlock()
 	w.pool.slots.Void(w.facts)
 	w.releaseAllJobs()
-	w.stalls.markProgress()
+	w.client.MarkProgress()
 	w.pool.log.Warn("backend restarted", "backend", w.config.ID, "sign", sign)
 }
 
@@ -79,7 +80,7 @@ func (w *watcher) scrapeFailed(ctx context.Context, status int, err error) {
 		err = fmt.Errorf("status %d", status)
 	}
 	w.pool.log.Debug("cannot read backend metrics", "backend", w.config.ID, "error", err)
-	if isRefused(err) {
+	if upstream.IsRefused(err) {
 		w.probeNow()
 	}
 }

@@ -3,7 +3,6 @@ package backend
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"math/rand/v2"
 	"net/http"
 	"net/url"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/upstream"
 	"kvca/router"
 	"kvca/state"
 )
@@ -23,17 +23,13 @@ type Backend struct {
 	base          *url.URL
 	pool          *Pool
 	facts         *router.Backend
-	data          transport // for requests
-	probes        transport // one connection for the watcher, which must not wait behind requests
-	keyHeader     string    // carries authorization
-	authorization []string  // nil without a key
+	client        *upstream.Client
+	keyHeader     string   // carries authorization
+	authorization []string // nil without a key
 	probeHeader   http.Header
 
-	dialect           atomic.Pointer[dialect.Dialect] // see Dialect; only the watcher writes it
-	address           atomic.Pointer[string]          // see PlainAddress
-	stalls            stallWatch
-	jobs              jobList
-	newProbeTransport func() transport
+	dialect atomic.Pointer[dialect.Dialect] // see Dialect; only the watcher writes it
+	jobs    jobList
 
 	cancel       context.CancelFunc   // ends the watcher
 	done         chan struct{}        // closed when it has ended
@@ -69,10 +65,9 @@ type Backend struct {
 
 // counters only grow.
 type counters struct {
-	staleRetries   atomic.Uint64
 	probeFailures  atomic.Uint64
 	scrapeFailures atomic.Uint64
-	opens          [len(failureNames)]atomic.Uint64 // by reason
+	opens          [LocalFailure + 1]atomic.Uint64 // by reason
 	avoided        [avoidReasons]atomic.Uint64
 }
 
@@ -90,30 +85,12 @@ type engineState struct {
 }
 
 func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
-	var secure *tls.Config
-	if base.Scheme == "https" {
-		var err error
-		if secure, err = tlsConfig(c); err != nil {
-			return nil, err
-		}
-	}
-	forProbes := p.config
-	forProbes.MaxConns, forProbes.HeaderTimeout = 1, 0
 	b := &Backend{
-		config: c, base: base, pool: p, data: newTransport(base, secure, p.config),
+		config: c, base: base, pool: p,
 		done:         make(chan struct{}),
 		wake:         make(chan struct{}, 1),
 		checked:      make(chan struct{}),
 		listRequests: make(chan chan<- struct{}, maxListRequests),
-	}
-	forProbes.Dial = b.recordAddress(forProbes.Dial)
-	b.newProbeTransport = func() transport { return newTransport(base, secure, forProbes) }
-	b.probes = b.newProbeTransport()
-	b.stalls = stallWatch{backend: b, requests: make(map[*roundTrip]struct{})}
-	if base.Scheme == "h2c" {
-		wire := *base
-		wire.Scheme = "http"
-		b.base = &wire
 	}
 	if c.APIKey != "" {
 		b.keyHeader, b.authorization = "Authorization", []string{"Bearer " + c.APIKey}
@@ -124,7 +101,9 @@ func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {
 	b.probeHeader = b.outgoingHeader(http.Header{"User-Agent": {"kvca-probe"}})
 	b.cond.since, b.cond.drained = time.Now(), c.Draining
 	b.setModels(c.Models)
-	return b, nil
+	var err error
+	b.client, err = b.newClient()
+	return b, err
 }
 
 // Facts is what decisions read of the backend.
@@ -157,7 +136,6 @@ func (b *Backend) markUnreachable(err error) {
 		c.markDown(now, true)
 		c.lastErr, c.lastProbe = err.Error(), probeRefused
 	})
-	b.data.CloseIdleConnections()
 	b.forgetAddress()
 	b.probeNow()
 }

@@ -40,7 +40,7 @@ type breaker struct {
 // recordClient notes whose request has failed, before recordFailure. It reports whether that client
 // alone may have caused all failures.
 func (b *breaker) recordClient(f Failure, client string) bool {
-	if !f.dependsOnPrompt() || b.failures > 0 && client != b.client {
+	if !dependsOnPrompt(f) || b.failures > 0 && client != b.client {
 		client = ""
 	}
 	b.client = client
@@ -57,7 +57,7 @@ func (b *breaker) recordFailure(f Failure, chain uint64, threshold int) bool {
 		b.chain = chain
 	}
 	b.failures++
-	b.backendAtFault = b.backendAtFault || chain != b.chain || !f.dependsOnPrompt()
+	b.backendAtFault = b.backendAtFault || chain != b.chain || !dependsOnPrompt(f)
 	return b.shouldOpen(threshold)
 }
 
@@ -112,3 +112,9 @@ func (b *breaker) reset() { *b = breaker{} }
 
 // clean reports whether a success would change nothing.
 func (b *breaker) clean() bool { return *b == breaker{} }
+
+// dependsOnPrompt reports whether the prompt may be at fault rather than the
+// backend, so that one prompt alone must not open a breaker.
+func dependsOnPrompt(f Failure) bool {
+	return f == BadStatus || f == StreamFailure || f == HeaderTimeout
+}

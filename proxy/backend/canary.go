@@ -2,7 +2,6 @@ package backend
 
 import (
 	"context"
-	"io"
 	"net/http"
 	"slices"
 	"time"
@@ -15,8 +14,6 @@ const (
 	canaryTimeout = 30 * time.Second
 	// canaryGap is the least time between the end of one canary and the start of the next.
 	canaryGap = 2 * time.Second
-	// maxCanaryBytes bounds what is read of an answer to a canary.
-	maxCanaryBytes = 4 << 10
 )
 
 // canaryResult is what a canary has shown. A canary is a request for one token, which tests an engine's
@@ -70,7 +67,7 @@ func (w *watcher) startCanary(ctx context.Context, tests bool) {
 		defer cancel()
 		r := w.sendCanary(ctx, request)
 		if r == canaryAnswered {
-			w.stalls.markProgress()
+			w.client.MarkProgress()
 		}
 		result <- r
 	}()
@@ -107,7 +104,7 @@ func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResul
 		method = http.MethodPost
 		body = c.Body(b.baseModel())
 	}
-	status, _, _ := b.askAside(ctx, method, c.Path, body)
+	status, _, _ := b.client.AskAside(ctx, method, c.Path, body)
 	switch {
 	case status == http.StatusOK:
 		return canaryAnswered
@@ -121,7 +118,7 @@ func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResul
 func (b *Backend) isPaused(ctx context.Context, c *dialect.Canary) bool {
 	ctx, cancel := context.WithTimeout(ctx, b.pool.config.HealthTimeout)
 	defer cancel()
-	status, body, err := b.askAside(ctx, http.MethodGet, c.PausedPath, nil)
+	status, body, err := b.client.AskAside(ctx, http.MethodGet, c.PausedPath, nil)
 	return err == nil && status == http.StatusOK && c.IsPaused(body)
 }
 
@@ -132,24 +129,4 @@ func (b *Backend) baseModel() string {
 		return cards[i].ID
 	}
 	return ""
-}
-
-// askAside sends a request on a connection of its own, so that it waits behind no other. It returns the
-// answer's status, 0 for none, and up to maxCanaryBytes of its body. data is JSON, or nil.
-func (b *Backend) askAside(ctx context.Context, method, path string, data []byte) (status int, body []byte, err error) {
-	t := b.newProbeTransport()
-	defer t.CloseIdleConnections()
-	e := &roundTrip{method: method, header: b.probeHeader, data: data}
-	if data != nil {
-		e.header = b.probeHeader.Clone()
-		e.header.Set("Content-Type", "application/json")
-	}
-	b.joinURL(&e.url, path)
-	resp, err := t.roundTrip(ctx, e)
-	if err != nil {
-		return 0, nil, err
-	}
-	defer resp.Body.Close()
-	body, err = io.ReadAll(io.LimitReader(resp.Body, maxCanaryBytes))
-	return resp.StatusCode, body, err
 }

@@ -2,10 +2,13 @@ package backend
 
 import (
 	"cmp"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"net/url"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -257,4 +260,25 @@ func hostPort(u *url.URL) string {
 		port = map[bool]string{true: "443", false: "80"}[u.Scheme == "https"]
 	}
 	return net.JoinHostPort(u.Hostname(), port)
+}
+
+func tlsConfig(c Config) (*tls.Config, error) {
+	config := &tls.Config{
+		MinVersion:         tls.VersionTLS12,
+		ServerName:         c.ServerName,
+		InsecureSkipVerify: c.InsecureSkipVerify, // the operator's own choice, off by default
+		ClientSessionCache: tls.NewLRUClientSessionCache(8),
+	}
+	if c.CAFile == "" {
+		return config, nil
+	}
+	pem, err := os.ReadFile(c.CAFile)
+	if err != nil {
+		return nil, fmt.Errorf("ca_file: %w", err)
+	}
+	config.RootCAs = x509.NewCertPool()
+	if !config.RootCAs.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("ca_file: %q holds no certificate: want PEM", c.CAFile)
+	}
+	return config, nil
 }

@@ -1,16 +1,15 @@
 // Package backend is the pool of inference servers: which there are, what they
-// serve, whether they may be chosen, and the connections to them.
+// serve, and whether they may be chosen. What differs between engines is in proxy/internal/dialect, and the
+// HTTP client is proxy/internal/upstream.
 //
 // # Who owns what
 //
-// A Pool owns its Backends. A Backend owns two transports: one for requests,
-// bounded by PoolConfig.MaxConns, and one of a single connection for its watcher,
-// so that a probe never queues behind requests. The router owns the facts
+// A Pool owns its Backends. A Backend owns its HTTP client. The router owns the facts
 // (router.Backend) and is told through Slots; only this package writes them.
 //
 // Each backend has one goroutine, its watcher, which checks health, scrapes
 // metrics and reads the model list in turn. It starts in Add and ends before
-// Remove or Close returns, and so does its canary. Requests have none, except for a slow upload and in net/http. Watchers
+// Remove or Close returns, and so does its canary. Watchers
 // wake on a common beat, of 0.5 s while idle, since waking the process costs more than a
 // probe: a hundred idle backends take under a hundredth of a core.
 //
@@ -30,7 +29,7 @@
 //     stays in service (FailsClient). A whole answer ends both.
 //     Failures of one client, and refusals, keep only some requests away (Scope).
 //   - progress: output of requests that compute (Work), and counters that move. When requests have
-//     waited for a quarter of LostAfter without any, vLLM and SGLang get a canary. If that is
+//     waited for a quarter of LostAfter without any, an engine gets its dialect's canary. If that is
 //     unanswered at LostAfter, the backend is stalled and its requests are evicted. Other engines
 //     are stalled only when clients give up too, and keep their requests.
 //   - the operator's drain, which outranks all.
@@ -66,18 +65,9 @@
 // Lock order: Pool.mu, then Backend.mu, then the directory's; Slots.Add is called with
 // Pool.mu held and must not call back, except for those three.
 //
-// Do speaks plain HTTP/1.1 on its caller's goroutine (http1Pool), and sends a long body without a
-// copy. TLS, HTTP/2 and WebSockets go through http.Transport. A request that meets
-// an idle connection which the engine has just closed is sent once more; one that
-// breaks later than a connect may take is not, since the engine may have worked on
-// it.
-//
 // # Bounds
 //
 // Watchers: 256 healthy backends are asked at the same time, and as many others (probeLimiter).
-// Connections: MaxConns and one a backend, up to 16 KiB of buffers each; requests beyond wait as long as
-// their context. Answers to probes: 4 MiB. Response headers: 1 MiB. Models: 1024 names of 512 bytes
-// a backend, served ones that are gone included. Every probe has HealthTimeout, every connect
-// ConnectTimeout. The first byte of an answer has no deadline unless HeaderTimeout is set, but
-// stallWatch ends the requests of a frozen engine or a vanished host. Errors' bodies: 64 KiB, 2 s.
+// Answers to probes: 4 MiB. Models: 1024 names of 512 bytes a backend, served ones that are gone
+// included. Every probe has HealthTimeout, every connect ConnectTimeout.
 package backend

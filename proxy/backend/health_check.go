@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/upstream"
 	"kvca/proxy/timing"
 )
 
@@ -159,7 +160,7 @@ func (w *watcher) probe(ctx context.Context) {
 var errAsleep = errors.New("the engine is asleep: send it POST /wake_up")
 
 func (w *watcher) recordProbe(ctx context.Context, v probeResult, err error) {
-	if v != probeOK && (ctx.Err() == context.Canceled || isOutOfResources(err)) {
+	if v != probeOK && (ctx.Err() == context.Canceled || upstream.IsOutOfResources(err)) {
 		return // it is the watcher that ends, or the gateway that lacks something
 	}
 	excused := w.servedSinceProbe.Swap(false)
@@ -167,7 +168,7 @@ func (w *watcher) recordProbe(ctx context.Context, v probeResult, err error) {
 		w.count.probeFailures.Add(1)
 	}
 	if v == probeOK && !w.isHealthy() {
-		w.stalls.markProgress() // what it left undone before its outage does not count
+		w.client.MarkProgress() // what it left undone before its outage does not count
 	}
 	w.updateCondition(func(c *condition, now time.Time) {
 		if err != nil {

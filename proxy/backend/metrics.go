@@ -55,7 +55,7 @@ func (p *Pool) register() error {
 	t.Counter("kvca_backend_scrape_failures_total", "Readings of the engine's metrics that failed.",
 		func(s Status) float64 { return float64(s.counts.scrapeFailures.Load()) })
 	t.Counter("kvca_backend_stale_connection_retries_total", "Requests sent again because the engine had closed an idle connection.",
-		func(s Status) float64 { return float64(s.counts.staleRetries.Load()) })
+		func(s Status) float64 { return float64(s.staleRetries) })
 	p.metrics = t
 	if err := p.config.Registerer.Register(t); err != nil {
 		return fmt.Errorf("register metrics: %w", err)

@@ -225,8 +225,7 @@ func (p *Pool) detachBackend(id string, may func(*Backend) error) (*Backend, err
 func (b *Backend) stop() {
 	b.cancel()
 	<-b.done
-	b.data.CloseIdleConnections()
-	b.probes.CloseIdleConnections()
+	b.client.CloseIdleConnections()
 }
 
 // Drain keeps new requests from a backend; those in flight go on.

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/proxy/internal/upstream"
 )
 
 // PoolConfig says how backends are watched and connected to. A zero value of a
@@ -120,7 +122,7 @@ func (c PoolConfig) withDefaults() PoolConfig {
 	c.MaxConns = cmp.Or(c.MaxConns, 1024)
 	c.BreakerFailures = cmp.Or(c.BreakerFailures, 3)
 	if c.Dial == nil {
-		c.Dial = (&net.Dialer{Timeout: c.ConnectTimeout, KeepAliveConfig: keepAlive}).DialContext
+		c.Dial = (&net.Dialer{Timeout: c.ConnectTimeout, KeepAliveConfig: upstream.KeepAlive}).DialContext
 	}
 	if c.OnChange == nil {
 		c.OnChange = func() {}

@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"os"
 	"sync"
+
+	"kvca/proxy/internal/upstream"
 )
 
 const (
@@ -24,14 +26,11 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 // get asks the engine for a path on the watcher's own connection and hands the
 // answer to read, whose argument is valid only during the call.
 func (b *Backend) get(ctx context.Context, path string, read func(body []byte) error) (status int, err error) {
-	e := &roundTrip{method: http.MethodGet, url: *b.base, header: b.probeHeader}
-	e.url.Path, e.url.RawPath = b.base.Path+path, ""
-	resp, err := b.probes.roundTrip(ctx, e)
+	resp, err := b.client.Probe(ctx, path)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { _ = resp.Body.Close() }()
-	b.stalls.markAlive()
 	if resp.StatusCode == http.StatusUnauthorized && !b.HasServed() {
 		b.ReportRefusedKey(path, resp.StatusCode)
 	}
@@ -67,7 +66,7 @@ func classifyProbe(status int, err error) (probeResult, error) {
 		return probeBad, errLoop
 	case err == nil:
 		return probeBad, fmt.Errorf("health check answered %d", status)
-	case isRefused(err):
+	case upstream.IsRefused(err):
 		return probeRefused, err
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
 		return probeTimeout, fmt.Errorf("health check: %w", err)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/upstream"
+	"kvca/router"
 )
 
 const (
@@ -51,13 +53,13 @@ type progressCheck struct {
 }
 
 // wantsCanary reports whether the drought is to be tested, for the first time or again.
-func (c *progressCheck) wantsCanary(d *drought, lostAfter time.Duration) bool {
-	return (c.disputed || d.waited >= lostAfter/suspicionShare) && c.result != canaryRefused
+func (c *progressCheck) wantsCanary(d *upstream.Drought, lostAfter time.Duration) bool {
+	return (c.disputed || d.Waited >= lostAfter/suspicionShare) && c.result != canaryRefused
 }
 
 // judge returns the engine's stall. observable says that any progress would have been seen. An engine
 // that can't be tested gets requests again after lostAfter, until one more client gives up.
-func (c *progressCheck) judge(d *drought, observable bool, lostAfter time.Duration, now time.Time) stall {
+func (c *progressCheck) judge(d *upstream.Drought, observable bool, lostAfter time.Duration, now time.Time) stall {
 	unanswered := !c.testedAt.IsZero() && c.result == canaryUnanswered
 	switch {
 	case c.result == canaryPaused:
@@ -66,13 +68,13 @@ func (c *progressCheck) judge(d *drought, observable bool, lostAfter time.Durati
 		return stallHung
 	case unanswered && observable && c.disputed && now.Sub(c.testedAt) >= lostAfter/disputeShare:
 		return stallDisputed
-	case d.waited < lostAfter || d.abandoned < minAbandoned:
+	case d.Waited < lostAfter || d.Abandoned < minAbandoned:
 		return noStall
 	case c.silentAt.IsZero():
 		c.silentAt = now
 	case now.Sub(c.silentAt) >= lostAfter:
 		c.silentAt = time.Time{}
-		d.abandoned = minAbandoned - 1
+		d.Abandoned = minAbandoned - 1
 		return noStall
 	}
 	return stallSilent
@@ -85,9 +87,9 @@ func (w *watcher) checkProgress(ctx context.Context) {
 	var found stall
 	var suspect bool
 	observable := w.asksReadyPath() || w.isHealthy() && w.scrapeMisses == 0
-	w.stalls.updateDrought(func(d *drought) {
-		if d.epoch != w.check.epoch {
-			w.check = progressCheck{epoch: d.epoch}
+	w.client.UpdateDrought(func(d *upstream.Drought) {
+		if d.Epoch != w.check.epoch {
+			w.check = progressCheck{epoch: d.Epoch}
 		}
 		if w.disputeDue {
 			w.disputeDue = false
@@ -97,11 +99,11 @@ func (w *watcher) checkProgress(ctx context.Context) {
 		suspect = w.check.wantsCanary(d, lostAfter)
 		switch {
 		case w.asleep && suspect:
-			d.evict = evictMovable
+			d.Evict = upstream.EvictMovable
 		case found == stallHung && !w.asleep:
-			d.evict = evictBegun
+			d.Evict = upstream.EvictBegun
 		default:
-			d.evict = evictNone
+			d.Evict = upstream.EvictNone
 		}
 	})
 	w.updateCondition(func(c *condition, _ time.Time) { c.stall = found })
@@ -115,8 +117,15 @@ func (w *watcher) checkProgress(ctx context.Context) {
 // use of its cache grows.
 func (w *watcher) noteCounters(load dialect.Load) {
 	if load.Work != w.work || load.KVUsage != w.kvUsage {
-		w.stalls.markProgress()
+		w.client.MarkProgress()
 	}
 	w.kvUsage = load.KVUsage
 	w.countsSteps = load.CountsSteps
+}
+
+// hasOtherBackend reports whether the model has an eligible backend other than this one.
+func (b *Backend) hasOtherBackend(model string) bool {
+	members, _ := b.pool.Model(model)
+	others := router.Request{Tried: []*router.Backend{b.facts}}
+	return others.BestEligibility(members) == router.Eligible
 }

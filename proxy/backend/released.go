@@ -1,8 +1,16 @@
 package backend
 
-import "kvca/proxy/internal/dialect"
+import (
+	"context"
+	"io"
+	"net/http"
+	"time"
 
-// This file forwards released names to the packages that implement them. It is the only one here whose
+	"kvca/proxy/internal/dialect"
+	"kvca/proxy/internal/upstream"
+)
+
+// This file forwards exported names to the packages that implement them. It is the only one here whose
 // code may name an engine.
 
 // The values of Config.KVTransfer.
@@ -34,3 +42,52 @@ func MeansFullQueue(text []byte) bool { return dialect.MeansFullQueue(text) }
 
 // IsOllama reports whether the engine is Ollama.
 func (b *Backend) IsOllama() bool { return b.Dialect() == dialect.Ollama }
+
+// Failure is the kind of a failed request, for the circuit breaker and for retries.
+type Failure = upstream.Failure
+
+// The kinds of failure.
+const (
+	NoFailure        = upstream.NoFailure
+	ConnectFailure   = upstream.ConnectFailure
+	BrokenConnection = upstream.BrokenConnection
+	HeaderTimeout    = upstream.HeaderTimeout
+	BadStatus        = upstream.BadStatus
+	StreamFailure    = upstream.StreamFailure
+	LocalFailure     = upstream.LocalFailure
+)
+
+// Error is a failed exchange with a backend.
+type Error = upstream.Error
+
+// Errors of Do, of PostOnce, and of reading their responses.
+var (
+	ErrLost            = upstream.ErrLost
+	ErrPaused          = upstream.ErrPaused
+	ErrIncompleteBody  = upstream.ErrIncompleteBody
+	ErrStaleConnection = upstream.ErrStaleConnection
+)
+
+// Delegated is a request that another proxy sends to a backend.
+type Delegated = upstream.Delegated
+
+// Work describes a request that makes an engine compute.
+type Work = upstream.Work
+
+// WithWork marks the requests that are sent with the returned context.
+func WithWork(ctx context.Context, w *Work) context.Context { return upstream.WithWork(ctx, w) }
+
+// MarkOutput says that a response has had its first output.
+func MarkOutput(body io.Reader) { upstream.MarkOutput(body) }
+
+// Classify names the failure of an exchange, by the error of Do or of a read, and the status if one came.
+func Classify(err error, status int) Failure { return upstream.Classify(err, status) }
+
+// LimitPauses makes a read of a response's body fail with ErrPaused once it has waited for limit.
+func LimitPauses(body io.Reader, limit time.Duration) { upstream.LimitPauses(body, limit) }
+
+// CopyError returns a copy of an error response of Do that lives in memory alone, or nil for another response.
+func CopyError(resp *http.Response) *http.Response { return upstream.CopyError(resp) }
+
+// IsIncompleteError reports whether reading the body of an error response would end in ErrIncompleteBody.
+func IsIncompleteError(resp *http.Response) bool { return upstream.IsIncompleteError(resp) }

@@ -84,8 +84,8 @@ func TestStaleConnectionIsTriedAgainOnAFreshOneAndIsNoFailure(t *testing.T) {
 				t.Fatalf("request %d: %d, %v", i, status, err)
 			}
 		}
-		if seen.Load() != 1 || b.Status().counts.staleRetries.Load() != 1 {
-			t.Fatalf("hung up on %d, retried %d, want 1 and 1", seen.Load(), b.Status().counts.staleRetries.Load())
+		if seen.Load() != 1 || b.Status().staleRetries != 1 {
+			t.Fatalf("hung up on %d, retried %d, want 1 and 1", seen.Load(), b.Status().staleRetries)
 		}
 		f.wantStanding("x", router.Available)
 	})

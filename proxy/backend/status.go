@@ -44,8 +44,9 @@ type Status struct {
 	// Capacity is what decisions go by, with the speed for the first of Models.
 	Capacity router.Capacity `json:"capacity,omitzero"`
 
-	counts  *counters
-	hasLoad bool // the engine exposes its load
+	counts       *counters
+	staleRetries uint64
+	hasLoad      bool // the engine exposes its load
 }
 
 // Status lists the backends by ID.
@@ -72,7 +73,7 @@ func (b *Backend) Status() Status {
 		CacheTokens: load.CacheTokens, BlockTokens: load.BlockTokens, LoRA: load.LoRA,
 		LastError: b.cond.errorText(), Reason: b.cond.reason(), Zone: b.config.Zone, Weight: b.config.Weight,
 		Speed:  b.cond.speed(b.config.Weight, b.pool.config.SlowStart, time.Now()),
-		counts: &b.count, hasLoad: load.Known,
+		counts: &b.count, staleRetries: b.client.StaleRetries(), hasLoad: load.Known,
 	}
 	role, protocol := resolveRole(&b.config, b.engine.role)
 	s.Role, s.RoleWaitsFor, s.KVTransfer, s.EngineVersion = role.String(), b.roleWaitsFor(), protocol, b.engine.role.version

@@ -197,10 +197,6 @@ func TestFailuresHaveNames(t *testing.T) {
 func TestLackOfDescriptorsIsNoBackendsFault(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
 		lack := &net.OpError{Op: "dial", Err: os.NewSyscallError("socket", syscall.EMFILE)}
-		e := new(roundTrip)
-		if got := e.failure(lack); got != LocalFailure {
-			t.Fatalf("got %v", got)
-		}
 		b := f.backend("a")
 		for range 9 {
 			b.Report(LocalFailure, 1)

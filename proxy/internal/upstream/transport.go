@@ -1,14 +1,11 @@
-package backend
+package upstream
 
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"net"
 	"net/http"
-	"net/url"
 	"os"
 	"strings"
 	"time"
@@ -24,9 +21,9 @@ const (
 	maxHeaderBytes = 1 << 20
 )
 
-// keepAlive finds out within half a minute that a host has vanished under a
+// KeepAlive finds out within half a minute that a host has vanished under a
 // request that waits for its first byte, for which there is no deadline.
-var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
+var KeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
 // transport is a set of connections to one backend.
 type transport struct {
@@ -49,30 +46,31 @@ func (t transport) CloseIdleConnections() {
 	t.netHTTP.CloseIdleConnections()
 }
 
-// newTransport makes a transport of at most MaxConns connections. secure is nil without TLS.
-func newTransport(base *url.URL, secure *tls.Config, pool PoolConfig) (t transport) {
-	connect := dial(pool)
+// newTransport makes a transport of at most MaxConns connections.
+func newTransport(c Config) (t transport) {
+	base := c.Base
+	connect := dial(c)
 	t.netHTTP = &http.Transport{
 		DialContext:            connect,
-		TLSClientConfig:        secure.Clone(),
+		TLSClientConfig:        c.TLS.Clone(),
 		DisableCompression:     true,
-		MaxConnsPerHost:        pool.MaxConns,
-		MaxIdleConnsPerHost:    pool.MaxConns,
-		IdleConnTimeout:        pool.IdleTimeout,
-		TLSHandshakeTimeout:    pool.ConnectTimeout,
-		ResponseHeaderTimeout:  pool.HeaderTimeout,
+		MaxConnsPerHost:        c.MaxConns,
+		MaxIdleConnsPerHost:    c.MaxConns,
+		IdleConnTimeout:        c.IdleTimeout,
+		TLSHandshakeTimeout:    c.ConnectTimeout,
+		ResponseHeaderTimeout:  c.HeaderTimeout,
 		MaxResponseHeaderBytes: maxHeaderBytes,
 		WriteBufferSize:        writeBufferBytes,
 		ReadBufferSize:         readBufferBytes,
 		Protocols:              protocols(base.Scheme),
-		HTTP2:                  &http.HTTP2Config{SendPingTimeout: keepAlive.Idle, PingTimeout: keepAlive.Idle},
+		HTTP2:                  &http.HTTP2Config{SendPingTimeout: KeepAlive.Idle, PingTimeout: KeepAlive.Idle},
 	}
 	// net/http knows how to spell an IPv6 zone and an international name.
 	plainHost := !strings.ContainsFunc(base.Host, func(r rune) bool { return r == '%' || r > '~' })
 	if base.Scheme == "http" && plainHost && socket.Supported {
 		t.http1 = &http1Pool{
 			dial: connect, address: net.JoinHostPort(base.Hostname(), cmp.Or(base.Port(), "80")),
-			idleTimeout: pool.IdleTimeout, headerTimeout: pool.HeaderTimeout, inUse: make(chan struct{}, pool.MaxConns),
+			idleTimeout: c.IdleTimeout, headerTimeout: c.HeaderTimeout, inUse: make(chan struct{}, c.MaxConns),
 		}
 	}
 	return t
@@ -100,16 +98,12 @@ type timedConn struct {
 
 // dial bounds the connect by ConnectTimeout also where a Dial of the caller's
 // own does not.
-func dial(pool PoolConfig) func(context.Context, string, string) (net.Conn, error) {
-	connect := pool.Dial
-	if pool.Resolver != nil {
-		connect = pool.Resolver.Dialer(connect)
-	}
+func dial(c Config) DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		ctx, cancel := context.WithTimeoutCause(ctx, pool.ConnectTimeout, errConnectTimeout)
+		ctx, cancel := context.WithTimeoutCause(ctx, c.ConnectTimeout, errConnectTimeout)
 		defer cancel()
 		began := time.Now()
-		conn, err := connect(ctx, network, address)
+		conn, err := c.Dial(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
@@ -118,24 +112,3 @@ func dial(pool PoolConfig) func(context.Context, string, string) (net.Conn, erro
 }
 
 var errConnectTimeout = fmt.Errorf("connect: %w", os.ErrDeadlineExceeded)
-
-func tlsConfig(c Config) (*tls.Config, error) {
-	config := &tls.Config{
-		MinVersion:         tls.VersionTLS12,
-		ServerName:         c.ServerName,
-		InsecureSkipVerify: c.InsecureSkipVerify, // the operator's own choice, off by default
-		ClientSessionCache: tls.NewLRUClientSessionCache(8),
-	}
-	if c.CAFile == "" {
-		return config, nil
-	}
-	pem, err := os.ReadFile(c.CAFile)
-	if err != nil {
-		return nil, fmt.Errorf("ca_file: %w", err)
-	}
-	config.RootCAs = x509.NewCertPool()
-	if !config.RootCAs.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("ca_file: %q holds no certificate: want PEM", c.CAFile)
-	}
-	return config, nil
-}

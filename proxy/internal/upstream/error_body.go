@@ -1,4 +1,4 @@
-package backend
+package upstream
 
 import (
 	"bytes"
@@ -11,7 +11,9 @@ import (
 const (
 	// maxErrorBytes is how much of an error's body Do reads into memory.
 	maxErrorBytes = 64 << 10
-	// errorBodyTimeout is how long that may take, and how long the rest of a longer body may pause.
+	// maxErrorTextBytes is how much of it is searched for its cause.
+	maxErrorTextBytes = 4 << 10
+	// errorBodyTimeout is how long the reading may take, and how long the rest of a longer body may pause.
 	errorBodyTimeout = 2 * time.Second
 )
 
@@ -86,11 +88,12 @@ func IsIncompleteError(resp *http.Response) bool {
 	return ok && b.rest == nil && b.err != io.EOF
 }
 
-// errorText returns the beginning of an error's body, unless that is compressed or never came.
-func errorText(resp *http.Response) (text []byte, ok bool) {
+// ErrorText returns the first 4 KiB of the body of an error response of Do, unless that is compressed or
+// never came.
+func ErrorText(resp *http.Response) (text []byte, ok bool) {
 	b, ours := resp.Body.(*errorBody)
 	if !ours || resp.Header.Get("Content-Encoding") != "" || len(b.text) == 0 && b.err != io.EOF {
 		return nil, false
 	}
-	return bytes.TrimSpace(b.text[:min(len(b.text), maxRefusalBytes)]), true
+	return bytes.TrimSpace(b.text[:min(len(b.text), maxErrorTextBytes)]), true
 }

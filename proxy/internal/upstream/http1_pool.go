@@ -1,8 +1,7 @@
-package backend
+package upstream
 
 import (
 	"context"
-	"net"
 	"net/http"
 	"net/http/httptrace"
 	"slices"
@@ -16,7 +15,7 @@ import (
 // its caller's goroutine. http.Transport has two more goroutines for each connection, and handing
 // a short request between them takes a fifth of the gateway's CPU time.
 type http1Pool struct {
-	dial          func(ctx context.Context, network, address string) (net.Conn, error)
+	dial          DialFunc
 	address       string
 	idleTimeout   time.Duration
 	headerTimeout time.Duration // 0 for none

@@ -1,4 +1,4 @@
-package backend
+package upstream
 
 import (
 	"context"
@@ -11,7 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"kvca/proxy/internal/dialect"
 	"kvca/proxy/socket"
 )
 
@@ -25,7 +24,7 @@ var (
 
 const (
 	maxStallTick = time.Second
-	// stallTicks is the least number of ticks in PoolConfig.LostAfter.
+	// stallTicks is the least number of ticks in Config.LostAfter.
 	stallTicks = 20
 	// pingAfterTicks is how many ticks a backend may be silent before it is pinged.
 	pingAfterTicks = 5
@@ -42,7 +41,7 @@ const (
 // It ticks only while there are requests, and also after the backend has left the pool. It counts
 // ticks, not time, so that a pause of the gateway's own process is not held against engines.
 type stallWatch struct {
-	backend  *Backend
+	client   *Client
 	alive    atomic.Bool // there was a sign of life since the last tick
 	progress progress
 
@@ -67,7 +66,7 @@ func (w *stallWatch) markAlive() {
 }
 
 func (w *stallWatch) interval() time.Duration {
-	return min(maxStallTick, w.backend.pool.config.LostAfter/stallTicks)
+	return min(maxStallTick, w.client.config.LostAfter/stallTicks)
 }
 
 // add watches a request until remove, and returns the context to send it with.
@@ -113,17 +112,18 @@ func (w *stallWatch) tick() {
 		w.ticking = false
 		return
 	}
-	b, step := w.backend, w.interval()
+	config := &w.client.config
+	step := w.interval()
 	time.AfterFunc(step, w.tick)
-	wasLost := w.silence >= b.pool.config.LostAfter
+	wasLost := w.silence >= config.LostAfter
 	w.silence += step
 	if w.alive.Swap(false) {
 		w.silence = 0
 	}
-	lost := w.silence >= b.pool.config.LostAfter
+	lost := w.silence >= config.LostAfter
 	if lost && !wasLost {
-		b.pool.log.Warn("backend is unresponsive, so its requests are ended; raise --lost-after if it is only busy",
-			"backend", b.config.ID, "silence", w.silence, "requests", len(w.requests))
+		config.Logger.Warn("backend is unresponsive, so its requests are ended; raise --lost-after if it is only busy",
+			"backend", config.Backend, "silence", w.silence, "requests", len(w.requests))
 	}
 	for e := range w.requests {
 		e.checkStall(step, lost)
@@ -143,23 +143,22 @@ func (w *stallWatch) startPing() {
 			return
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), w.backend.pool.config.LostAfter/2)
+	ctx, cancel := context.WithTimeout(context.Background(), w.client.config.LostAfter/2)
 	done := make(chan struct{})
 	w.ping = &ping{cancel, done}
 	go func() {
 		defer close(done)
 		defer cancel()
-		if !w.backend.ignoresPing(ctx) {
+		if !w.client.ignoresPing(ctx) {
 			w.markAlive()
 		}
 	}()
 }
 
-// ignoresPing asks for the model list, which engines answer without their scheduler, on a new
-// connection. Any status is an answer. So is a refused connect: an engine that shuts down closes its
-// port first, and then finishes its requests.
-func (b *Backend) ignoresPing(ctx context.Context) bool {
-	status, _, err := b.askAside(ctx, http.MethodGet, dialect.ModelsPath, nil)
+// ignoresPing asks for Config.PingPath on a new connection. Any status is an answer. So is a refused
+// connect: an engine that shuts down closes its port first, and then finishes its requests.
+func (c *Client) ignoresPing(ctx context.Context) bool {
+	status, _, err := c.AskAside(ctx, http.MethodGet, c.config.PingPath, nil)
 	if status != 0 {
 		return false
 	}

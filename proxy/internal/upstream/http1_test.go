@@ -1,4 +1,4 @@
-package backend
+package upstream
 
 import (
 	"bufio"
@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/proxy/socket"
 )
 
@@ -35,11 +36,18 @@ func fetch(ctx context.Context, via transport, method string, body []byte) (stri
 	return string(text) + resp.Trailer.Get("T"), err
 }
 
-func plainTransport(t *testing.T, address string, c PoolConfig) transport {
+func plainTransport(t *testing.T, address string, c Config) transport {
 	if !socket.Supported {
 		t.Skip("net/http carries all requests on this system")
 	}
-	via := newTransport(&url.URL{Scheme: "http", Host: address}, nil, c.withDefaults())
+	c.Base = &url.URL{Scheme: "http", Host: address}
+	c.MaxConns = cmp.Or(c.MaxConns, 8)
+	c.ConnectTimeout = time.Minute
+	c.IdleTimeout = time.Minute
+	if c.Dial == nil {
+		c.Dial = new(net.Dialer).DialContext
+	}
+	via := newTransport(c)
 	t.Cleanup(via.CloseIdleConnections)
 	return via
 }
@@ -66,20 +74,20 @@ func TestAConnectionIsReusedOnlyAfterACleanResponse(t *testing.T) {
 		"endless interim":  {response: strings.Repeat("HTTP/1.1 100 Continue\r\n\r\n", 50_000), wantErr: "headers exceed"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
-				defer script(f.network, "x:80", func(conn net.Conn, r *bufio.Reader) {
+			simtest.Test(t, func(t *testing.T) {
+				engine := script(t, func(conn net.Conn, r *bufio.Reader) {
 					request(r)
 					if io.WriteString(conn, c.response); !c.closes {
-						serve(1)(conn, r)
+						serveOne(conn, r)
 					}
-				}, serve(1))()
-				via := plainTransport(t, "x", PoolConfig{Dial: f.network.dial, MaxConns: 1})
+				}, serveOne)
+				via := plainTransport(t, "x", Config{Dial: engine.dial, MaxConns: 1})
 				got, err := fetch(t.Context(), via, cmp.Or(c.method, "POST"), nil)
 				if got != c.want || !strings.Contains(fmt.Sprint(err), cmp.Or(c.wantErr, "<nil>")) {
 					t.Errorf("got %q, %v", got, err)
 				}
 				got, err = fetch(t.Context(), via, "POST", nil)
-				if dials := f.network.dialled("x:80"); err != nil || got == "hi" || (dials == 1) != c.reused {
+				if dials := engine.dials; err != nil || got == "hi" || (dials == 1) != c.reused {
 					t.Errorf("the next request got %q, %v, after %d dials", got, err, dials)
 				}
 			})
@@ -97,7 +105,7 @@ func TestWhatArrivesOnAnIdleConnectionIsNoAnswer(t *testing.T) {
 		s.Config.ConnContext = func(ctx context.Context, c net.Conn) context.Context { conns <- c; return ctx }
 		s.Start()
 		defer s.Close()
-		via := plainTransport(t, s.Listener.Addr().String(), PoolConfig{})
+		via := plainTransport(t, s.Listener.Addr().String(), Config{})
 		fetch(t.Context(), via, "POST", []byte("first"))
 		disturb(<-conns)
 		time.Sleep(20 * time.Millisecond) // the way through the kernel
@@ -110,17 +118,17 @@ func TestWhatArrivesOnAnIdleConnectionIsNoAnswer(t *testing.T) {
 func TestASlowUploadArrivesWholeAndTheHeaderTimeoutStartsBehindIt(t *testing.T) {
 	body := bytes.Repeat([]byte("0123456"), 10_000)
 	for _, early := range []int64{0, 10, 5000} { // bytes read before the pause
-		inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
-			defer script(f.network, "x:80", func(conn net.Conn, r *bufio.Reader) {
+		simtest.Test(t, func(t *testing.T) {
+			engine := script(t, func(conn net.Conn, r *bufio.Reader) {
 				first, _ := io.ReadAll(io.LimitReader(conn, early))
 				time.Sleep(time.Minute)
 				if _, got, err := request(bufio.NewReader(io.MultiReader(bytes.NewReader(first), r))); !bytes.Equal(got, body) {
 					t.Errorf("the engine got %d bytes, %v", len(got), err)
 				}
 				io.Copy(io.Discard, r)
-			})()
+			})
 			began := time.Now()
-			_, err := fetch(t.Context(), plainTransport(t, "x", PoolConfig{Dial: f.network.dial, HeaderTimeout: time.Second}), "POST", body)
+			_, err := fetch(t.Context(), plainTransport(t, "x", Config{Dial: engine.dial, HeaderTimeout: time.Second}), "POST", body)
 			if took := time.Since(began); !isTimeout(err) || took != 61*time.Second {
 				t.Errorf("%v after %v", err, took)
 			}
@@ -131,7 +139,7 @@ func TestASlowUploadArrivesWholeAndTheHeaderTimeoutStartsBehindIt(t *testing.T) 
 func TestCancelledRequestsLeaveOthersTheirOwnAnswers(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(echo))
 	defer s.Close()
-	via := plainTransport(t, s.Listener.Addr().String(), PoolConfig{MaxConns: 4})
+	via := plainTransport(t, s.Listener.Addr().String(), Config{MaxConns: 4})
 	var clients sync.WaitGroup
 	for seed := range uint64(8) {
 		clients.Go(func() {
@@ -173,16 +181,16 @@ func TestAClientCannotChangeTheFramingOfItsRequest(t *testing.T) {
 
 // A split request tells by the cause why its decode leg ended.
 func TestAnInterruptedBodyReportsTheContextsCause(t *testing.T) {
-	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *fleet) {
-		defer script(f.network, "x:80", func(conn net.Conn, r *bufio.Reader) {
+	simtest.Test(t, func(t *testing.T) {
+		engine := script(t, func(conn net.Conn, r *bufio.Reader) {
 			request(r)
 			io.WriteString(conn, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhi")
 			io.Copy(io.Discard, r)
-		})()
+		})
 		cause := errors.New("the lease is over")
 		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, cause)
 		defer cancel()
-		if got, err := fetch(ctx, plainTransport(t, "x", PoolConfig{Dial: f.network.dial}), "POST", nil); got != "hi" || err != cause {
+		if got, err := fetch(ctx, plainTransport(t, "x", Config{Dial: engine.dial}), "POST", nil); got != "hi" || err != cause {
 			t.Errorf("%q, %v", got, err)
 		}
 	})
@@ -191,6 +199,13 @@ func TestAnInterruptedBodyReportsTheContextsCause(t *testing.T) {
 func TestAVanishedHostIsABrokenConnection(t *testing.T) {
 	e := &roundTrip{gotAt: time.Now()}
 	if got := e.failure(&net.OpError{Op: "read", Err: os.NewSyscallError("read", syscall.ETIMEDOUT)}); got != BrokenConnection {
+		t.Errorf("got %v", got)
+	}
+}
+
+func TestLackOfDescriptorsIsALocalFailure(t *testing.T) {
+	lack := &net.OpError{Op: "dial", Err: os.NewSyscallError("socket", syscall.EMFILE)}
+	if got := new(roundTrip).failure(lack); got != LocalFailure {
 		t.Errorf("got %v", got)
 	}
 }

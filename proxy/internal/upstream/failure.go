@@ -1,10 +1,9 @@
-package backend
+package upstream
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"syscall"
 )
 
@@ -16,7 +15,7 @@ const (
 	NoFailure        Failure = iota // served, or the client's own fault or doing
 	ConnectFailure                  // no connection: refused, unreachable, no answer in time, TLS
 	BrokenConnection                // the connection ended before the response's headers
-	HeaderTimeout                   // no response headers within PoolConfig.HeaderTimeout
+	HeaderTimeout                   // no response headers within Config.HeaderTimeout
 	BadStatus                       // a 5xx answer
 	StreamFailure                   // the response broke after its headers
 	LocalFailure                    // the gateway's own lack, of file descriptors or ports: no backend's fault
@@ -26,12 +25,6 @@ var failureNames = [...]string{"none", "connect", "broken", "header_timeout", "s
 
 // String is the name used in logs and as the reason label of metrics.
 func (f Failure) String() string { return failureNames[f] }
-
-// dependsOnPrompt reports whether the prompt may be at fault rather than the
-// backend, so that one prompt alone must not open a breaker.
-func (f Failure) dependsOnPrompt() bool {
-	return f == BadStatus || f == StreamFailure || f == HeaderTimeout
-}
 
 // Error is a failed exchange with a backend.
 type Error struct {
@@ -64,15 +57,6 @@ func Classify(err error, status int) Failure {
 	return BrokenConnection
 }
 
-// ClassifyAnswer names the failure that an answer of Do is, by its status and its text: an engine
-// that has a full queue, or finds fault with the request, is well.
-func ClassifyAnswer(resp *http.Response) Failure {
-	if CauseOf(resp) != UnknownCause {
-		return NoFailure
-	}
-	return classifyStatus(resp.StatusCode)
-}
-
 // classifyStatus: 501 says that the engine lacks what the client asked for.
 func classifyStatus(status int) Failure {
 	if status >= 500 && status != 501 {
@@ -88,13 +72,13 @@ func isTimeout(err error) bool {
 	return ok && timeout.Timeout() && !errors.Is(err, syscall.ETIMEDOUT)
 }
 
-// isRefused reports whether a connect was refused or had no route.
-func isRefused(err error) bool {
+// IsRefused reports whether a connect was refused or had no route.
+func IsRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// isOutOfResources reports whether err says that this process or host lacks something.
-func isOutOfResources(err error) bool {
+// IsOutOfResources reports whether err says that this process or host lacks something.
+func IsOutOfResources(err error) bool {
 	for _, lack := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM} {
 		if errors.Is(err, lack) {
 			return true

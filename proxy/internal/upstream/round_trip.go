@@ -1,14 +1,11 @@
-package backend
+package upstream
 
 import (
 	"context"
-	"fmt"
 	"io"
-	"maps"
 	"net"
 	"net/http"
 	"net/url"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -127,55 +124,6 @@ func (e *roundTrip) stale() bool {
 // justSent reports whether the request went out no more than a round trip ago.
 func (e *roundTrip) justSent() bool { return time.Since(e.gotAt) < noticeTime+2*e.connectTime }
 
-// Do sends a request and returns the response, whose body the caller closes.
-// target is the path and query as the client sent them; they are joined to the
-// backend's base URL. The body is read no more once Do has failed or the
-// response's body is closed. The header is not changed. The body of an error is
-// read at once (errorBody), and a wait on a lost backend ends with ErrLost.
-//
-// A request that meets a connection which the backend has just closed is sent
-// once more, on another one. Every other failure is returned as an *Error, for
-// Classify and Report, except for the context's own.
-func (b *Backend) Do(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
-	header = b.outgoingHeader(header)
-	resp, again, err := b.attempt(ctx, method, target, header, body)
-	if again {
-		b.dropIdle()
-		resp, _, err = b.attempt(ctx, method, target, header, body)
-	}
-	return resp, err
-}
-
-// attempt sends the request once, and reports whether it is worth another try on a fresh connection.
-func (b *Backend) attempt(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, bool, error) {
-	e := &roundTrip{method: method, header: header, data: body}
-	b.joinURL(&e.url, target)
-	resp, err := b.data.roundTrip(b.stalls.add(ctx, e), e)
-	if err == nil && resp.StatusCode == http.StatusSwitchingProtocols && e.isUpgrade() {
-		b.stalls.remove(e) // a WebSocket has an idle limit of its own
-		return resp, false, nil
-	}
-	if err == nil && resp.StatusCode >= 200 {
-		e.adopt(resp)
-		return resp, false, nil
-	}
-	if err == nil { // a 101 that was not asked for, and what is below 100 is no status
-		resp.Body.Close()
-		err = fmt.Errorf("status %d: want an answer of 200 to 599", resp.StatusCode)
-	}
-	err = e.stallError(err)
-	e.end()
-	if ctx.Err() != nil {
-		return nil, false, ctx.Err()
-	}
-	failure := e.failure(err)
-	if failure == ConnectFailure && isRefused(err) {
-		b.markUnreachable(err)
-	}
-	again := failure == BrokenConnection && e.stale() && !isStreamReset(err)
-	return nil, again, &Error{Backend: b.config.ID, Failure: failure, Err: err}
-}
-
 // adopt puts the reads of a response's body under the stall watch.
 func (e *roundTrip) adopt(resp *http.Response) {
 	e.watch.markAlive()
@@ -188,7 +136,7 @@ func (e *roundTrip) adopt(resp *http.Response) {
 
 func (e *roundTrip) failure(err error) Failure {
 	switch {
-	case e.gotAt.IsZero() && isOutOfResources(err):
+	case e.gotAt.IsZero() && IsOutOfResources(err):
 		return LocalFailure
 	case e.gotAt.IsZero():
 		return ConnectFailure
@@ -196,59 +144,4 @@ func (e *roundTrip) failure(err error) Failure {
 		return HeaderTimeout
 	}
 	return BrokenConnection
-}
-
-// dropIdle closes the idle connections, so that a second attempt gets a fresh
-// one, or one that has just served.
-func (b *Backend) dropIdle() {
-	b.count.staleRetries.Add(1)
-	b.data.CloseIdleConnections()
-}
-
-// outgoingHeader is the header as this backend is sent it: with the gateway's mark against
-// loops and the backend's key. The caller's map is left alone: it may go to another
-// backend next.
-func (b *Backend) outgoingHeader(header http.Header) http.Header {
-	marked := b.pool.HasPassed(header)
-	if marked && b.authorization == nil {
-		return header
-	}
-	if header = maps.Clone(header); header == nil {
-		header = make(http.Header, 2)
-	}
-	if !marked {
-		b.pool.MarkPassed(header)
-	}
-	if b.authorization != nil {
-		for _, name := range clientSecrets {
-			delete(header, name)
-		}
-		header[b.keyHeader] = b.authorization
-	}
-	return header
-}
-
-// clientSecrets are the headers that carry clients' credentials. A backend with a key of its own
-// has no use for them.
-var clientSecrets = [...]string{"Authorization", "X-Api-Key", "Api-Key", "Cookie"}
-
-// joinURL sets u to the base URL with the client's path and query behind it, as they
-// are spelled.
-func (b *Backend) joinURL(u *url.URL, target string) {
-	*u = *b.base
-	path, query, found := strings.Cut(target, "?")
-	u.RawQuery, u.ForceQuery = query, found && query == ""
-	if path == "" || path[0] != '/' {
-		path = "/" + path
-	}
-	if !strings.Contains(path, "%") && u.RawPath == "" {
-		u.Path += path
-		return
-	}
-	escaped := b.base.EscapedPath() + path
-	if plain, err := url.PathUnescape(escaped); err == nil {
-		u.Path, u.RawPath = plain, escaped
-		return
-	}
-	u.Path, u.RawPath = u.Path+path, ""
 }

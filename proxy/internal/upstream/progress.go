@@ -1,4 +1,4 @@
-package backend
+package upstream
 
 import (
 	"context"
@@ -6,8 +6,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
-
-	"kvca/router"
 )
 
 // Work describes a request that makes an engine compute. Only such requests show whether an engine
@@ -37,30 +35,31 @@ func MarkOutput(body io.Reader) {
 	}
 }
 
-// eviction says which requests have to leave an engine that makes no progress.
-type eviction uint8
+// Eviction says which requests have to leave an engine that makes no progress.
+type Eviction uint8
 
+// The evictions.
 const (
-	evictNone    eviction = iota
-	evictMovable          // those without output, if another backend can take them
-	evictBegun            // also those with output, which end with an error
+	EvictNone    Eviction = iota
+	EvictMovable          // those without output, if another backend can take them
+	EvictBegun            // also those with output, which end with an error
 )
 
 // abandonAfterTicks is how many ticks a client must have waited for its leaving to count.
 const abandonAfterTicks = 2
 
-// drought is what has happened at a backend since its last progress.
-type drought struct {
-	epoch     uint64        // grows with each progress
-	waited    time.Duration // for so long at least one request has waited
-	abandoned int           // requests whose clients left before any output
-	evict     eviction
+// Drought is what has happened at a backend since its last progress.
+type Drought struct {
+	Epoch     uint64        // grows with each progress
+	Waited    time.Duration // for so long at least one request has waited
+	Abandoned int           // requests whose clients left before any output
+	Evict     Eviction
 }
 
 // progress is the part of a stallWatch that follows its engine's progress.
 type progress struct {
 	made    atomic.Bool // since drought was last brought up to date
-	drought drought     // guarded by stallWatch.mu
+	drought Drought     // guarded by stallWatch.mu
 }
 
 // markProgress records that the engine has computed something.
@@ -71,19 +70,22 @@ func (w *stallWatch) markProgress() {
 }
 
 // currentDrought returns the drought for reading and writing. w.mu is held.
-func (w *stallWatch) currentDrought() *drought {
+func (w *stallWatch) currentDrought() *Drought {
 	p := &w.progress
 	if p.made.Swap(false) {
-		p.drought = drought{epoch: p.drought.epoch + 1}
+		p.drought = Drought{Epoch: p.drought.Epoch + 1}
 	}
 	return &p.drought
 }
 
-// updateDrought calls f with the drought, under the watch's lock.
-func (w *stallWatch) updateDrought(f func(*drought)) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	f(w.currentDrought())
+// MarkProgress records that the engine has computed something, which ends its drought.
+func (c *Client) MarkProgress() { c.stalls.markProgress() }
+
+// UpdateDrought calls f with the drought, under the stall watch's lock. f may change it.
+func (c *Client) UpdateDrought(f func(*Drought)) {
+	c.stalls.mu.Lock()
+	defer c.stalls.mu.Unlock()
+	f(c.stalls.currentDrought())
 }
 
 // tickProgress adds a tick to the drought, and evicts requests. w.mu is held.
@@ -95,32 +97,26 @@ func (w *stallWatch) tickProgress(step time.Duration) {
 		}
 		waits = true
 		e.ticks++
-		if w.mustLeave(e, d.evict) {
+		if w.mustLeave(e, d.Evict) {
 			e.cancel(ErrLost)
 		}
 	}
 	if waits {
-		d.waited += step
+		d.Waited += step
 	}
 }
 
 // mustLeave reports whether an eviction ends e. A request that no other backend can take stays, since
 // the engine may be at work on a very long step.
-func (w *stallWatch) mustLeave(e *roundTrip, evict eviction) bool {
+func (w *stallWatch) mustLeave(e *roundTrip, evict Eviction) bool {
 	switch {
-	case evict == evictNone:
+	case evict == EvictNone:
 		return false
 	case e.hasOutput.Load():
-		return evict == evictBegun
+		return evict == EvictBegun
 	}
-	return e.work.Model != "" && (w.hasOtherBackend(e.work.Model) || slices.ContainsFunc(e.work.Fallbacks, w.hasOtherBackend))
-}
-
-// hasOtherBackend reports whether the model has an eligible backend other than the watched one.
-func (w *stallWatch) hasOtherBackend(model string) bool {
-	members, _ := w.backend.pool.Model(model)
-	others := router.Request{Tried: []*router.Backend{w.backend.facts}}
-	return others.BestEligibility(members) == router.Eligible
+	hasOther := w.client.config.HasOtherBackend
+	return e.work.Model != "" && (hasOther(e.work.Model) || slices.ContainsFunc(e.work.Fallbacks, hasOther))
 }
 
 // countAbandoned counts a request that ends, if its client has given up on it. w.mu is held.
@@ -129,6 +125,6 @@ func (w *stallWatch) countAbandoned(e *roundTrip) {
 		return
 	}
 	if cause := context.Cause(e.ctx); cause != nil && cause != ErrLost {
-		w.currentDrought().abandoned++
+		w.currentDrought().Abandoned++
 	}
 }
