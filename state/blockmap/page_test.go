@@ -110,7 +110,7 @@ func TestPageOfAVoidedSlotEnds(t *testing.T) {
 // What is neither used nor removed while it is paged is told.
 func TestPageTellsAllThatStays(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := small(2*chunkLen, chunkLen)
+		m := small(8*chunkLen, 4*chunkLen) // so large that nothing is evicted
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		var chains [][]uint64
 		now := time.Duration(0)
