@@ -470,6 +470,7 @@ components:
         engine_version: { type: string }
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
+        ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
         owner: { type: string, description: The node that counts its load. }
         generation: { type: integer, description: How often its cache was found lost. }
@@ -576,7 +577,15 @@ components:
         engine_version: { type: string }
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
+        ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
+    Rank:
+      type: object
+      required: [rank, requests, cache_tokens]
+      properties:
+        rank: { type: integer, description: The number by which requests name it. }
+        requests: { type: integer, description: Those that run or wait there. }
+        cache_tokens: { type: integer, description: "Its part of the backend's cache, 0 if that is unknown." }
     Avoidance:
       type: object
       description: Some requests go to other backends, although this one is in service.
@@ -602,6 +611,7 @@ components:
         fallback: { type: string }
         session: { type: string }
         prefill: { type: string }
+        rank: { type: integer, description: The data-parallel rank that the gateway named. }
         prefix_change: { type: string }
         predicted_cached_tokens: { type: integer }
         candidates: { type: array, items: { $ref: "#/components/schemas/Candidate" } }
@@ -739,6 +749,7 @@ components:
         fallback: { type: string }
         session: { type: string }
         prefill: { type: string }
+        rank: { type: integer, description: The data-parallel rank that the gateway named. }
         prefix_change: { type: string }
         predicted_cached_tokens: { type: integer }
         candidates: { type: array, items: { $ref: "#/components/schemas/Candidate" } }

@@ -10,6 +10,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/rank"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/observe"
 	"kvca/router"
@@ -150,7 +151,8 @@ func (x *admission) beginAttempt(b *backend.Backend) (out attempt.Request, err e
 			return out, err
 		}
 	}
-	out.Header = x.query.WithRank(out.Header, b, out.Body)
+	x.query.SetBackend(b)
+	out = rank.Attempt{Ticket: x.ticket, Backend: b, Routing: &x.routing.request, Path: x.client.endpoint.path}.Name(out)
 	return out, x.body.bookVariant(out.Body)
 }
 

@@ -176,6 +176,9 @@ func (x *admission) setRoutingHeaders(h http.Header) {
 	if tokens, ok := x.ticket.Predicted(); ok {
 		h["X-Kvca-Predicted-Tokens"] = []string{strconv.FormatInt(tokens, 10)}
 	}
+	if d.Rank != nil {
+		h["X-Kvca-Rank"] = []string{strconv.Itoa(*d.Rank)}
+	}
 	if d.Prefill != "" {
 		h["X-Kvca-Prefill-Backend"] = []string{d.Prefill}
 	}

@@ -51,6 +51,7 @@ func (x *admission) noteResponseID(id string) {
 		return
 	}
 	x.p.responses.Put(id, x.ticket.Backend.ID, x.caller.name())
+	x.ticket.NameResponse(responseKey(x.cfg.Key, id))
 	if x.routing.parsed.Background && x.client.endpoint.computes {
 		x.holdJob(id)
 	}

@@ -114,8 +114,9 @@ func (x *pick) withFallbacks(chosen *backend.Backend) []*backend.Backend {
 		return offered
 	}
 	r := &x.routing
+	named, _ := x.ticket.Rank()
 	for _, facts := range r.backends {
-		if b := x.p.pool.Of(facts); b == nil || b == chosen || !b.TakesRequestFor(chosen) || !isAvailable(facts) {
+		if b := x.p.pool.Of(facts); b == nil || b == chosen || !b.TakesRequestFor(chosen) || !isAvailable(facts) || facts.Ranks() <= named.Local {
 			r.request.Tried = append(r.request.Tried, facts)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 
 	"kvca/proxy/internal/stored"
 	"kvca/router"
+	"kvca/state/chain"
+	"kvca/state/session"
 )
 
 // pinStoredResponse restricts a request that names a stored response to the backend that has it.
@@ -36,7 +38,13 @@ func (x *admission) pinStoredResponse() error {
 		return stored.Unavailable(id)
 	}
 	r.backends, r.request.Pin = []*router.Backend{b}, b
+	r.request.PreviousResponse = responseKey(x.cfg.Key, id)
 	return nil
+}
+
+// responseKey is the key under which the router remembers the rank of a stored response.
+func responseKey(secret chain.Key, id string) session.Key {
+	return keyHasher(secret).with([]byte(id)).key()
 }
 
 // searchHeader is what backends are asked with: engines may want the client's key.

@@ -82,6 +82,7 @@ type capacityState struct {
 	described atomic.Pointer[Capacity] // never nil; the value is never changed
 	size      cacheSize
 	occupancy occupancy
+	ranks     rankLoads
 	// countsCached says that an answer has reported cached tokens.
 	countsCached atomic.Bool
 }

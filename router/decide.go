@@ -64,6 +64,7 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 	t.timing = q.startTiming(chosen, m)
 	q.openSession(t)
 	q.expect(t, chosen)
+	q.noteRanks(t, chosen)
 	q.noteAdapter(t, chosen, g.Score)
 	t.repeated = q.repeatedBytes()
 	if req.Place != nil && !req.prefillLeg {

@@ -50,6 +50,8 @@ type Decision struct {
 	Session string `json:"session,omitempty"`
 	// Prefill is the backend that computes the prompt of a split request.
 	Prefill string `json:"prefill,omitempty"`
+	// Rank is the backend's data-parallel rank that computes the request; nil if the gateway names none.
+	Rank *int `json:"rank,omitempty"`
 	// PrefixChange is where the request parts from its conversation's last turn, if that is in
 	// its tools or system text. The proxy fills it in for explanations.
 	PrefixChange string `json:"prefix_change,omitempty"`

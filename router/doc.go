@@ -23,6 +23,8 @@
 // of decoding in step_time.go, and what survives in a slot in slot_cache.go. timing.go says which
 // requests measure what.
 //
+// On a backend with data-parallel ranks, Ticket.ChooseRank is a second, smaller decision: see rank.go.
+//
 // There is one file per policy. A policy does not choose: it writes an order
 // (candidates with their costs, and how load counts), and the choice is made
 // where the load is known exactly.

@@ -62,7 +62,7 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 		t.Backend.capacity.countsCached.Store(true)
 	}
 	// Some engines report a constant zero, which is no evidence.
-	if !t.knowsLength() || cached < 0 || !t.cacheable || !t.Backend.capacity.countsCached.Load() {
+	if !t.knowsLength() || !t.knowsCache() || cached < 0 || !t.cacheable || !t.Backend.capacity.countsCached.Load() {
 		return
 	}
 	t.cached.Store(int64(float64(cached) / float64(prompt) * float64(t.bytes)))

@@ -3,7 +3,6 @@ package router
 import (
 	"time"
 
-	"kvca/state"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -43,7 +42,7 @@ type Places interface {
 	Previous(conversation session.Key, chain []uint64, promptBytes int64) (session.Place, bool)
 	IsRunning(conversation session.Key, chain []uint64, promptBytes int64) bool
 	Resident(key session.Key, now time.Duration) (session.Place, bool)
-	Usages(dst []session.BackendUsage, slots []state.Slot, now time.Duration) []session.BackendUsage
+	Usages(dst []session.CacheUsage, caches []session.Cache, now time.Duration) []session.CacheUsage
 	UsageAhead(p *session.Place, now time.Duration) session.Usage
 	OwesPlace(p *session.Place) bool
 	Model(model session.Key, refill, now time.Duration) session.ModelState
@@ -64,9 +63,9 @@ type Place struct {
 	record session.Place
 	keep   time.Duration // see session.ModelState
 	refill time.Duration // see session.Places.Model
-	// home is the backend on which the session has kept its place since its last turn, or nil. expected
+	// home is the cache in which the session has kept its place since its last turn, or nil. expected
 	// is how many bytes of CBR it should still have, 0 if a miss would say nothing of the residents' share.
-	home     *Backend
+	home     *session.Cache
 	expected int64
 	ticket   *Ticket // of the last attempt
 }
@@ -78,7 +77,7 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 	if req.Work != WorkAnswer || req.SkipsCache || req.PartialPrompt || len(req.Chain) == 0 {
 		return nil
 	}
-	shared := r.sharedBytes(req, members)
+	shared := r.accountedBytes(req, members)
 	r.placing.Lock()
 	defer r.placing.Unlock()
 	caches := r.readCaches(a.Pool, members)
@@ -107,19 +106,24 @@ func (r *Router) AskPlace(req *Request, members []*Backend, a Applicant) *Place 
 	return p
 }
 
-// sharedBytes is the length of the prefix whose room other sessions account for: what many requests begin
+// accountedBytes is the length of the prefix whose room other sessions account for: what many requests begin
 // with, and whatever is cached of a first turn.
-func (r *Router) sharedBytes(req *Request, members []*Backend) int64 {
+func (r *Router) accountedBytes(req *Request, members []*Backend) int64 {
 	q := r.newSelection(req, members)
 	defer q.release()
 	if req.Phase == cbr.Bootstrap {
 		return q.longest
 	}
+	return q.sharedBytes()
+}
+
+// sharedBytes is the length of the prefix that many requests begin with.
+func (q *selection) sharedBytes() int64 {
 	blocks := 0
 	for blocks < len(q.walk.Fan) && q.walk.Fan[blocks] >= sharedFan {
 		blocks++
 	}
-	return int64(blocks * r.cfg.BlockSize)
+	return int64(blocks * q.router.cfg.BlockSize)
 }
 
 // continueFrom takes over what the session's last turn has left.
@@ -128,16 +132,16 @@ func (p *Place) continueFrom(last *session.Place, caches *fleetCaches) {
 	rec.ID = last.ID
 	rec.Turn = last.Turn + 1
 	rec.Stay = last.Stay + 1
-	home := caches.find(last.Slot)
+	home := caches.find(last.Cache)
 	if home == nil || !last.IsResident(caches.now) {
 		return
 	}
 	if last.Stay == 0 && home.fill(home.usage.Usage) > 1 {
 		return // a first question has not waited, so its session must not displace another
 	}
-	rec.Slot = last.Slot
+	rec.Cache = last.Cache
 	rec.Since = last.Since
-	p.home = home.backend
+	p.home = &last.Cache
 	if home.fill(home.usage.Usage) <= evidenceUpToFill {
 		p.expected = int64(last.Probe.Index * p.router.cfg.BlockSize)
 	}
@@ -163,7 +167,7 @@ func (p *Place) mayRun(caches *fleetCaches) bool {
 	if p.home != nil {
 		return !caches.holds() || !p.yields(caches)
 	}
-	rec.Slot = caches.roomiest(rec.Bytes)
+	rec.Cache = caches.roomiest(rec.Bytes)
 	return rec.Stay == 0 || !caches.holds() || caches.state.Waiters.Sessions == 0 && caches.hasRoom(rec.Bytes)
 }
 
@@ -174,7 +178,7 @@ func (p *Place) yields(caches *fleetCaches) bool {
 		rec.Stay = 1
 		return true
 	}
-	home := caches.find(rec.Slot)
+	home := caches.find(rec.Cache)
 	if home.fill(home.usage.With(rec.Bytes)) <= 1 {
 		return false
 	}
@@ -205,7 +209,7 @@ func (p *Place) Enter(members []*Backend) {
 	r.placing.Lock()
 	defer r.placing.Unlock()
 	caches := r.readCaches(p.pool, members)
-	rec.Slot = caches.roomiest(rec.Bytes)
+	rec.Cache = caches.roomiest(rec.Bytes)
 	rec.Stage = session.Running
 	rec.At = caches.now
 	rec.Since = caches.now
@@ -216,8 +220,23 @@ func (p *Place) Enter(members []*Backend) {
 // settle moves the place to the backend of an attempt.
 func (p *Place) settle(t *Ticket) {
 	p.ticket = t
-	if p.record.Slot != t.Backend.Slot {
-		p.record.Slot = t.Backend.Slot
+	if p.record.Slot == t.Backend.Slot {
+		return
+	}
+	r := p.router
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	p.record.Cache = session.Cache{Slot: t.Backend.Slot}
+	if t.Backend.Ranks() > 1 {
+		p.record.Rank = r.readCaches(p.pool, []*Backend{t.Backend}).roomiest(p.record.Bytes).Rank
+	}
+	r.cfg.Places.Record(p.record)
+}
+
+// settleRank moves the place to another rank of its backend.
+func (p *Place) settleRank(rank int) {
+	if p.record.Rank != rank && rank < p.ticket.Backend.Ranks() {
+		p.record.Rank = rank
 		p.router.cfg.Places.Record(p.record)
 	}
 }
@@ -254,7 +273,7 @@ func (p *Place) keepAfterTurn() time.Duration {
 // evidence says whether the place that the session has kept did hold its prompt.
 func (p *Place) evidence() session.Evidence {
 	switch {
-	case p.ticket.Backend != p.home || p.expected == 0:
+	case p.home == nil || p.record.Cache != *p.home || p.expected == 0 || !p.ticket.knowsCache():
 		return session.NoEvidence
 	case float64(p.ticket.cached.Load()) < missBelow*float64(p.expected):
 		return session.Miss

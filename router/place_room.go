@@ -4,7 +4,6 @@ import (
 	"math"
 	"time"
 
-	"kvca/state"
 	"kvca/state/session"
 )
 
@@ -22,12 +21,11 @@ const (
 	minIdle = time.Second
 )
 
-// backendCache is one backend's cache, and the sessions in it.
+// backendCache is the cache of one backend, or of one of its ranks, and the sessions in it.
 type backendCache struct {
-	backend *Backend
 	// limit is what the residents may take, as either sessions or bytes. Both are 0 if that is unknown.
 	limit session.Usage
-	usage session.BackendUsage
+	usage session.CacheUsage
 }
 
 // fill returns how much of the limit a usage takes. It is above 1 for one that does not fit.
@@ -63,8 +61,8 @@ type fleetCaches struct {
 	meanBytes float64
 	state     session.ModelState
 
-	slots  []state.Slot // scratch, as is usages
-	usages []session.BackendUsage
+	names  []session.Cache      // of caches
+	usages []session.CacheUsage // scratch
 }
 
 // readCaches reads the members that can take a session. The caller holds r.placing for as long as it
@@ -74,16 +72,21 @@ func (r *Router) readCaches(pool string, members []*Backend) *fleetCaches {
 	f.now = r.now()
 	f.rate = m.prefillSpeed().Value
 	f.caches = f.caches[:0]
-	f.slots = f.slots[:0]
+	f.names = f.names[:0]
 	for _, b := range members {
-		if role, _ := b.Role(); b.Eligibility() == Eligible && role != RolePrefill {
-			f.caches = append(f.caches, backendCache{backend: b, limit: r.cacheSize(b, m)})
-			f.slots = append(f.slots, b.Slot)
+		if role, _ := b.Role(); b.Eligibility() != Eligible || role == RolePrefill {
+			continue
+		}
+		limit, ranks := r.cacheSize(b, m), b.Ranks()
+		limit.Bytes /= int64(ranks)
+		for rank := range ranks {
+			f.caches = append(f.caches, backendCache{limit: limit})
+			f.names = append(f.names, session.Cache{Slot: b.Slot, Rank: rank})
 		}
 	}
 	f.meanBytes = meanSize(f.caches)
 	f.state = r.cfg.Places.Model(session.NameKey(pool), f.prefillTime(f.meanBytes), f.now)
-	f.usages = r.cfg.Places.Usages(f.usages[:0], f.slots, f.now)
+	f.usages = r.cfg.Places.Usages(f.usages[:0], f.names, f.now)
 	for i := range f.caches {
 		c := &f.caches[i]
 		c.usage = f.usages[i]
@@ -93,7 +96,7 @@ func (r *Router) readCaches(pool string, members []*Backend) *fleetCaches {
 	return f
 }
 
-// cacheSize returns what a backend's cache holds, as backendCache.limit has it.
+// cacheSize returns what a backend's ranks hold together, as backendCache.limit has it.
 func (r *Router) cacheSize(b *Backend, m *model) session.Usage {
 	bytes := int64(b.mirror.Load()) * int64(r.cfg.BlockSize)
 	// The mirror errs towards a large tier. Sessions that fill a small one keep the GPU busy already.
@@ -129,26 +132,26 @@ func (f *fleetCaches) isShort(bytes int64) bool {
 	return bytes < MinSessionBytes && (f.meanBytes == 0 || float64(bytes)*shortPrompts < f.meanBytes)
 }
 
-// find returns the cache of the backend in a slot, or nil if that can take no session.
-func (f *fleetCaches) find(s state.Slot) *backendCache {
+// find returns the cache of that name, or nil if it can take no session.
+func (f *fleetCaches) find(name session.Cache) *backendCache {
 	for i := range f.caches {
-		if f.slots[i] == s {
+		if f.names[i] == name {
 			return &f.caches[i]
 		}
 	}
 	return nil
 }
 
-// roomiest returns the backend that a newcomer of so many bytes leaves least filled.
-func (f *fleetCaches) roomiest(bytes int64) (slot state.Slot) {
+// roomiest returns the cache that a newcomer of so many bytes leaves least filled.
+func (f *fleetCaches) roomiest(bytes int64) (name session.Cache) {
 	least := math.Inf(1)
 	for i := range f.caches {
 		c := &f.caches[i]
 		if fill := c.fill(c.usage.With(bytes)); fill < least {
-			slot, least = f.slots[i], fill
+			name, least = f.names[i], fill
 		}
 	}
-	return slot
+	return name
 }
 
 // hasRoom reports whether a newcomer of so many bytes may enter. It also may once a backend has idled for
@@ -189,14 +192,40 @@ func (q *selection) addPlaceCosts() {
 	}
 	r.placing.Lock()
 	defer r.placing.Unlock()
-	rec := &p.record
-	for _, c := range r.readCaches(p.pool, q.eligible).caches {
-		others := c.usage.Usage
-		if c.backend.Slot == rec.Slot {
-			others = session.Usage{Sessions: others.Sessions - 1, Bytes: others.Bytes - rec.Bytes}
+	caches := r.readCaches(p.pool, q.eligible)
+	for k := 0; k < len(caches.names); {
+		slot, evicted := caches.names[k].Slot, math.Inf(1)
+		for ; k < len(caches.names) && caches.names[k].Slot == slot; k++ {
+			evicted = min(evicted, p.evicted(caches, k))
 		}
-		i := q.placeOf(c.backend.Slot)
-		evicted := min(c.excess(others, rec.Bytes), maxEvictionCost) * float64(min(q.novel(q.held[i]), rec.Bytes))
+		i := q.placeOf(slot)
+		evicted *= float64(min(q.novel(q.held[i]), p.record.Bytes))
 		q.charge(i, termSession, evicted*q.discount.perByte)
 	}
+}
+
+// evicted returns how much of other sessions the turn would evict from cache k, as a multiple of its novel work.
+func (p *Place) evicted(caches *fleetCaches, k int) float64 {
+	c, rec := &caches.caches[k], &p.record
+	others := c.usage.Usage
+	if caches.names[k] == rec.Cache {
+		others = session.Usage{Sessions: others.Sessions - 1, Bytes: others.Bytes - rec.Bytes}
+	}
+	return min(c.excess(others, rec.Bytes), maxEvictionCost)
+}
+
+// evictedOnRanks returns evicted for each of count ranks of the place's backend. It returns nil if no session is
+// held, or the backend has no such ranks.
+func (p *Place) evictedOnRanks(count int) (evicted []float64) {
+	r := p.router
+	r.placing.Lock()
+	defer r.placing.Unlock()
+	caches := r.readCaches(p.pool, []*Backend{p.ticket.Backend})
+	if p.keep == 0 || len(caches.caches) != count {
+		return nil
+	}
+	for k := range count {
+		evicted = append(evicted, p.evicted(caches, k))
+	}
+	return evicted
 }

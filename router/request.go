@@ -68,6 +68,9 @@ type Request struct {
 	// Conversation names the request's conversation whatever its length, 0 for none. On caches of
 	// slots it stands in for a missing Session.
 	Conversation session.Key
+	// PreviousResponse is the key that Ticket.NameResponse got for the stored response which the request goes
+	// on from, 0 for none.
+	PreviousResponse session.Key
 	// Place is the result of Router.AskPlace, nil if that was not called.
 	Place *Place
 	// Waiting is how many requests for the model wait in the gateway behind this one.

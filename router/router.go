@@ -59,6 +59,8 @@ type Config struct {
 	// Places knows which sessions take room in the caches; nil for a table of the router's own. Only
 	// AskPlace fills it.
 	Places Places
+	// Ranks remembers which data-parallel ranks have computed a prompt; nil for a table of the router's own.
+	Ranks Ranks
 	// OnCacheLearned is called when an answer has corrected the size of a backend's cache, in
 	// tokens, so that peers can be told; nil for no call. It must not wait.
 	OnCacheLearned func(s state.Slot, tokens int64)
@@ -136,6 +138,9 @@ func New(cfg Config, loads Loads, locations Locations) (*Router, error) {
 	}
 	if cfg.Places == nil {
 		cfg.Places = new(session.Places)
+	}
+	if cfg.Ranks == nil {
+		cfg.Ranks = new(session.Ranks)
 	}
 	r := &Router{cfg: cfg, loads: loads, locations: locations, metrics: newMetrics(cfg.Registerer)}
 	r.announcer, _ = locations.(Announcer)

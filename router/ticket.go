@@ -49,6 +49,7 @@ type Ticket struct {
 	// announced is whether peers were told of the chain from the block known on.
 	announced bool
 	known     int
+	ranks     rankView
 }
 
 // unpredicted is a prediction that was not made.
@@ -147,6 +148,9 @@ func (t *Ticket) Close() {
 	}
 	t.measureEnd()
 	t.countRepeat()
+	if t.ranks.chosen {
+		t.Backend.capacity.ranks.release(t.ranks.rank.Local)
+	}
 	t.router.loads.Release(t.id)
 }
 

@@ -49,7 +49,7 @@ const (
 	Recordings
 	// RecentRepairs means that the node answers a digest with only the locations used since a time.
 	RecentRepairs
-	// Places means that the node takes the places of sessions.
+	// Places means that the node takes the places of sessions, and the ranks of prefixes.
 	Places
 )
 

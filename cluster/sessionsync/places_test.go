@@ -17,12 +17,18 @@ import (
 // placesNode is one of two linked nodes, and its own environment. Their clocks and slots differ.
 type placesNode struct {
 	*Places
+	ranks *Ranks
 	core  *cluster.SimNode
 	peer  *placesNode
 	slot  state.Slot
 	now   time.Duration
 	loses bool // its frames of places
-	queue [][]byte
+	queue []placesFrame
+}
+
+type placesFrame struct {
+	kind byte
+	body []byte
 }
 
 func newPlacesNodes(t testing.TB) (a, b *placesNode) {
@@ -34,9 +40,10 @@ func newPlacesNodes(t testing.TB) (a, b *placesNode) {
 			t.Fatal(err)
 		}
 		n.Places = NewPlaces()
+		n.ranks = NewRanks()
 		n.core, err = cluster.NewSimNode(cluster.Config{
 			Node: name, Cluster: "test", Boot: 1, BlockSize: 512, HashKey: chain.DeriveKey("test"), Ledger: ledger.New(), Map: locations,
-			Services: []cluster.Service{n.Places}, Now: func() time.Duration { return n.now }, Rand: func() uint64 { return 1 },
+			Services: []cluster.Service{n.Places, n.ranks}, Now: func() time.Duration { return n.now }, Rand: func() uint64 { return 1 },
 		}, n)
 		if err != nil {
 			t.Fatal(err)
@@ -51,8 +58,8 @@ func newPlacesNodes(t testing.TB) (a, b *placesNode) {
 }
 
 func (n *placesNode) Send(_ string, _ link.Lane, kind byte, body []byte) bool {
-	if kind == wire.Places && !n.loses {
-		n.queue = append(n.queue, body)
+	if (kind == wire.Places || kind == wire.Ranks) && !n.loses {
+		n.queue = append(n.queue, placesFrame{kind, body})
 	}
 	return true
 }
@@ -69,8 +76,8 @@ func (n *placesNode) run(d time.Duration) {
 		n.core.Heartbeat(n.peer.core.Hello().Node)
 		n.core.Flush()
 		n.core.Beat()
-		for _, body := range n.queue {
-			n.peer.core.Deliver(n.core.Hello().Node, wire.Places, body)
+		for _, frame := range n.queue {
+			n.peer.core.Deliver(n.core.Hello().Node, frame.kind, frame.body)
 		}
 		n.queue = nil
 	}
@@ -79,7 +86,7 @@ func (n *placesNode) run(d time.Duration) {
 func (n *placesNode) place(id uint64, stage session.Stage) session.Place {
 	return session.Place{
 		ID: id, Model: 2, Conversation: 3, Session: session.Key(id), Owner: session.Owner{Tenant: 5, Class: 6, Weight: 7},
-		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Slot: n.slot, PromptBytes: 12, Bytes: 13,
+		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Cache: session.Cache{Slot: n.slot, Rank: 3}, PromptBytes: 12, Bytes: 13,
 		At: n.now, Since: n.now - 3*time.Hour, Keep: time.Minute, Evidence: session.Miss,
 	}
 }
@@ -140,7 +147,7 @@ func FuzzPlacesFrame(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		b.core.Deliver("a", wire.Places, body)
-		if u := b.Usages(nil, []state.Slot{b.slot}, b.now)[0]; u.Bytes < 0 || u.Running < 0 || u.Running > u.Sessions {
+		if u := b.Usages(nil, []session.Cache{{Slot: b.slot, Rank: 3}}, b.now)[0]; u.Bytes < 0 || u.Running < 0 || u.Running > u.Sessions {
 			t.Errorf("usage %+v", u)
 		}
 	})

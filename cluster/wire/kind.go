@@ -77,4 +77,6 @@ const (
 	RecordBatch
 	// Places lists the places that sessions have in the backends' caches, or wait for.
 	Places
+	// Ranks lists which data-parallel ranks have computed a prefix.
+	Ranks
 )

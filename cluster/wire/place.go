@@ -27,6 +27,7 @@ func AppendPlace(b []byte, p *Place) []byte {
 	}
 	b = appendF64(append(b, byte(p.Stage), byte(p.Evidence), p.Owner.Class), p.Owner.Weight)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.Turn)), uint64(p.Stay))
+	b = binary.AppendUvarint(b, uint64(p.Rank))
 	b = appendAmount(appendAmount(appendAmount(b, int64(p.Probe.Index)), p.PromptBytes), p.Bytes)
 	for _, d := range []time.Duration{p.At, p.Since, p.Keep} {
 		b = appendDuration(b, d)
@@ -44,6 +45,7 @@ func (r *Reader) Place() (p Place) {
 	p.Stage, p.Evidence = session.Stage(r.U8()), session.Evidence(r.U8())
 	p.Owner.Class, p.Owner.Weight = r.U8(), r.F64()
 	p.Turn, p.Stay = uint32(r.bounded(math.MaxUint32)), uint32(r.bounded(math.MaxUint32))
+	p.Rank = r.bounded(session.MaxRanks - 1)
 	p.Probe.Index, p.PromptBytes, p.Bytes = r.bounded(math.MaxInt32), r.Amount(), r.Amount()
 	p.At, p.Since, p.Keep = r.longDuration(), r.longDuration(), r.duration()
 	if p.Stage > session.Ended || p.Evidence > session.Miss || !(p.Owner.Weight > 0) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 
 	"kvca/proxy"
@@ -23,6 +24,24 @@ func writeCapacities(w io.Writer, s *proxy.Status) {
 		loaded := router.Sourced[string]{Value: cmp.Or(strings.Join(c.Loaded.Value, ","), "none"), From: c.Loaded.From}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", s.Backends[i].ID, withOrigin(c.Kind), withOrigin(c.Tokens),
 			withOrigin(c.Slots), withOrigin(c.SharedContext), withOrigin(c.Prefill), withOrigin(loaded))
+	}
+	writeRanks(w, s)
+}
+
+// writeRanks prints the backends that have data-parallel ranks, if there are any.
+func writeRanks(w io.Writer, s *proxy.Status) {
+	heading := "\nRANKS OF\tRANKS\tCACHE TOKENS EACH\tREQUESTS ON EACH\n"
+	for i := range s.Backends {
+		ranks := s.Backends[i].Ranks
+		if len(ranks) == 0 {
+			continue
+		}
+		requests := make([]string, len(ranks))
+		for k, rank := range ranks {
+			requests[k] = strconv.FormatInt(rank.Requests, 10)
+		}
+		fmt.Fprintf(w, "%s%s\t%d\t%d\t%s\n", heading, s.Backends[i].ID, len(ranks), ranks[0].CacheTokens, strings.Join(requests, " "))
+		heading = ""
 	}
 }
 

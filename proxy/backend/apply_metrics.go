@@ -167,5 +167,6 @@ func (w *watcher) publishLoad(load dialect.Load) {
 	if load.Known {
 		w.releaseFinishedJobs(reported, time.Now())
 	}
+	w.publishRanks()
 	w.facts.SetBypass(reported - w.pool.slots.Active(w.facts))
 }

@@ -59,7 +59,7 @@ type Backend struct {
 	cond         condition
 	engine       engineState
 	avoidReports [avoidReasons]avoidReport
-	// rankActive counts this node's requests that name a data-parallel rank, by rank.
+	// rankActive counts the requests of ReserveRank, by rank.
 	rankActive map[int]int
 }
 
@@ -76,6 +76,7 @@ type engineState struct {
 	load       dialect.Load
 	cache      reportedCache
 	properties router.Capacity
+	toldRanks  int // see dialect.Properties.Ranks
 	generation uint64
 	role       engineRole
 	transfers  transferBreaker

@@ -13,11 +13,12 @@ type reportedCache struct {
 	maxAdapters                        int // 0 unknown
 	offloads                           bool
 	prefixCachingOff                   bool
+	ranks                              rankRange
 }
 
 // publishCache passes on what a scrape says of the cache, if that is new.
 func (w *watcher) publishCache(load dialect.Load) {
-	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads, load.PrefixCachingOff}
+	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads, load.PrefixCachingOff, ranksInMetrics(&load)}
 	w.mu.Lock()
 	changed := cache != w.engine.cache
 	w.engine.cache = cache
@@ -32,6 +33,8 @@ func (w *watcher) publishCache(load dialect.Load) {
 func capacityOf(config *Config, engine *engineState) router.Capacity {
 	c := engine.properties
 	cache := engine.cache
+	cache.gpuTokens = engine.overAllRanks(cache.gpuTokens)
+	cache.hostTokens = engine.overAllRanks(cache.hostTokens)
 	c.MaxAdapters = cache.maxAdapters
 	if cache.gpuTokens > 0 {
 		c.Kind = dialect.FromEngine(router.CacheBlocks)
@@ -64,6 +67,7 @@ func (b *Backend) publishCapacity() {
 	blockTokens := b.engine.cache.blockTokens
 	b.mu.Unlock()
 	b.facts.Describe(c)
+	b.publishRanks()
 	b.pool.slots.SetCache(b.facts, c.Tokens.Value, blockTokens)
 }
 

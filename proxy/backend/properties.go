@@ -10,7 +10,7 @@ import (
 	"kvca/proxy/internal/dialect"
 )
 
-// readProperties asks engines with slots for what their metrics lack. What is known stays if the
+// readProperties asks the engine for what its metrics lack. What is known stays if the
 // engine does not answer.
 func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 	properties, err := w.Dialect().ReadProperties(w.getter(ctx), cards)
@@ -24,8 +24,9 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 		c.Loaded.Value = append(c.Loaded.Value, w.otherLoadedNames(c.Loaded.Value, cards)...)
 	}
 	w.mu.Lock()
-	changed := c.Kind.From != "" || w.engine.properties.Kind.From != ""
+	changed := c.Kind.From != "" || w.engine.properties.Kind.From != "" || w.engine.toldRanks != properties.Ranks
 	w.engine.properties = c
+	w.engine.toldRanks = properties.Ranks
 	w.mu.Unlock()
 	if changed {
 		w.publishCapacity()

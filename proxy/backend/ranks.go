@@ -1,64 +1,77 @@
 package backend
 
-import "kvca/state/kvindex"
+import (
+	"maps"
+	"math"
+	"slices"
 
-// A rank is overloaded when it has more requests than the engine's least loaded rank by both
-// margins. Ranks of one engine often step together, so one that is far ahead slows all.
-const (
-	rankMarginRequests = 4
-	rankMarginRatio    = 1.5
+	"kvca/proxy/internal/dialect"
 )
 
-// ReserveRank chooses the rank that holds most of a prompt and is not overloaded, and counts a
-// request there until ReleaseRank. matches has every rank that the KV index follows, by number.
-// local is the number for the request's header: a server that runs ranks 4 to 7 of a larger group
-// calls them 0 to 3. ok is false where the engine's own balancer does as well.
-func (b *Backend) ReserveRank(matches []kvindex.RankMatch) (best kvindex.RankMatch, local int, ok bool) {
+// rankRange is the data-parallel ranks of one engine, by its own numbers. The zero value is a single rank.
+type rankRange struct{ first, count int }
+
+// ranksInMetrics returns the range that a scrape has figures for.
+func ranksInMetrics(load *dialect.Load) rankRange {
+	if len(load.RankRequests) < 2 {
+		return rankRange{}
+	}
+	numbers := slices.Sorted(maps.Keys(load.RankRequests))
+	return rankRange{numbers[0], min(numbers[len(numbers)-1]-numbers[0]+1, dialect.MaxRanks)}
+}
+
+// ranks returns all ranks of the engine. The metrics of an engine over several hosts may cover only one of them.
+func (e *engineState) ranks() rankRange {
+	if e.toldRanks > e.cache.ranks.count {
+		return rankRange{0, e.toldRanks}
+	}
+	return e.cache.ranks
+}
+
+// overAllRanks scales a sum over the ranks in the metrics to the whole engine.
+func (e *engineState) overAllRanks(sum int) int {
+	if reported := max(e.cache.ranks.count, 1); e.toldRanks > reported {
+		return sum / reported * e.toldRanks
+	}
+	return sum
+}
+
+// publishRanks tells the router the engine's ranks and their requests. A rank that the metrics lack counts as
+// having the mean.
+func (b *Backend) publishRanks() {
 	b.mu.Lock()
-	defer b.mu.Unlock()
-	reported := b.engine.load.RankRequests
-	if len(matches) < 2 || reported == nil && matches[0].Rank != 0 {
-		return best, 0, false // without metrics, only rank 0 shows where the server's numbers begin
+	ranks, reported := b.engine.ranks(), b.engine.load.RankRequests
+	b.mu.Unlock()
+	mean := 0.0
+	for _, n := range reported {
+		mean += n / float64(len(reported))
 	}
-	first := matches[0].Rank
-	for rank := range reported {
-		first = min(first, rank)
-	}
-	// Metrics are up to a second old, so a burst shows in this node's own count first.
-	load := func(m kvindex.RankMatch) float64 { return max(reported[m.Rank], float64(b.rankActive[m.Rank])) }
-	leastLoad, leastTokens := load(matches[0]), matches[0].Tokens
-	for _, m := range matches {
-		leastLoad, leastTokens = min(leastLoad, load(m)), min(leastTokens, m.Tokens)
-	}
-	limit := max(leastLoad+rankMarginRequests, leastLoad*rankMarginRatio)
-	for _, m := range matches {
-		if load(m) <= limit && (m.Tokens > best.Tokens || m.Tokens == best.Tokens && load(m) < load(best)) {
-			best = m
+	requests := make([]int64, ranks.count)
+	for i := range requests {
+		n, known := reported[ranks.first+i]
+		if !known {
+			n = math.Round(mean)
 		}
+		requests[i] = int64(min(n, dialect.MaxSlots))
 	}
-	if best.Tokens <= leastTokens {
-		return kvindex.RankMatch{}, 0, false
-	}
-	if b.rankActive == nil {
-		b.rankActive = make(map[int]int)
-	}
-	b.rankActive[best.Rank]++
-	return best, best.Rank - first, true
+	b.facts.SetRanks(ranks.first, requests)
 }
 
-// ReleaseRank ends what ReserveRank counted.
-func (b *Backend) ReleaseRank(rank int) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.rankActive[rank]--; b.rankActive[rank] == 0 {
-		delete(b.rankActive, rank)
-	}
+// RankStatus describes one data-parallel rank of an engine.
+type RankStatus struct {
+	// Rank is the number by which requests name it.
+	Rank int `json:"rank"`
+	// Requests are those that run or wait there, as far as this node knows.
+	Requests int64 `json:"requests"`
+	// CacheTokens is its part of the backend's cache, 0 if that is unknown.
+	CacheTokens int `json:"cache_tokens"`
 }
 
-// CacheLayout reports what the engine's metrics say of its cache: whether several ranks have one
-// each, and the number of tokens that every hit is a multiple of (0 if unknown).
-func (b *Backend) CacheLayout() (severalRanks bool, hitAlignment int) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.load.RankRequests != nil, b.engine.load.HitAlignment
+// rankStatus lists the ranks of an engine whose cache has so many tokens in all; nil for a single rank.
+func (b *Backend) rankStatus(cacheTokens int) (list []RankStatus) {
+	requests := b.facts.RankRequests()
+	for rank, n := range requests {
+		list = append(list, RankStatus{Rank: rank, Requests: n, CacheTokens: cacheTokens / len(requests)})
+	}
+	return list
 }

@@ -41,6 +41,9 @@ type Status struct {
 	// Avoided lists why some requests go to other backends, although this one is in service.
 	Avoided []Avoidance `json:"avoided,omitempty"`
 
+	// Ranks lists the engine's data-parallel ranks, if it has several. Each has a cache of its own.
+	Ranks []RankStatus `json:"ranks,omitempty"`
+
 	// Capacity is what decisions go by, with the speed for the first of Models.
 	Capacity router.Capacity `json:"capacity,omitzero"`
 
@@ -70,7 +73,7 @@ func (b *Backend) Status() Status {
 		Health: b.cond.publicHealth(), Standing: b.cond.standing().String(),
 		Breaker: b.cond.breaker.state.String(), Generation: b.engine.generation,
 		Active: active, Running: load.Running, Waiting: load.Waiting, KVUsage: load.KVUsage,
-		CacheTokens: load.CacheTokens, BlockTokens: load.BlockTokens, LoRA: load.LoRA,
+		CacheTokens: b.engine.overAllRanks(load.CacheTokens), BlockTokens: load.BlockTokens, LoRA: load.LoRA,
 		LastError: b.cond.errorText(), Reason: b.cond.reason(), Zone: b.config.Zone, Weight: b.config.Weight,
 		Speed:  b.cond.speed(b.config.Weight, b.pool.config.SlowStart, time.Now()),
 		counts: &b.count, staleRetries: b.client.StaleRetries(), hasLoad: load.Known,
@@ -80,6 +83,7 @@ func (b *Backend) Status() Status {
 	s.TransfersPaused = b.engine.transfers.paused()
 	s.Avoided = b.avoidances(time.Now())
 	s.Capacity = b.learnedCapacity()
+	s.Ranks = b.rankStatus(s.Capacity.Tokens.Value)
 	if b.config.CacheTokens > 0 {
 		s.CacheTokens = b.config.CacheTokens
 	}

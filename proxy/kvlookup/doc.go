@@ -2,7 +2,7 @@
 // calls:
 //
 //	Client.Lookup   finds the prompt's tokens, and which backends hold them  lookup.go
-//	Query.WithRank  names the data-parallel rank for one attempt             rank.go
+//	Query.SetBackend  notes the backend of one attempt                       rank.go
 //	Query.Observe   checks the prediction against the engine's answer        prediction.go
 //	Query.Close
 //

@@ -28,17 +28,19 @@ func (q *Query) Observe(ticket *router.Ticket, promptTokens, cached int64) {
 		q.client.metrics.lengths.Inc()
 		q.recordAccuracy(true, "the engine's prompt token count differs from the gateway's", "counted", promptTokens, "looked_up", length)
 	case cached >= 0:
-		q.compare(ticket.Backend, predicted, cached)
+		q.compare(ticket, predicted, cached)
 	}
 }
 
 // compare checks a prediction of cached tokens. A difference of one block does not count against
 // the index: the block may have come or gone while the request waited.
-func (q *Query) compare(b *router.Backend, predicted, cached int64) {
-	c := q.client
+func (q *Query) compare(ticket *router.Ticket, predicted, cached int64) {
+	c, b := q.client, ticket.Backend
 	m, live := q.held.Of(b.Slot)
 	severalRanks, alignment := q.backend.CacheLayout()
-	if q.hasRank {
+	if rank, chosen := ticket.Rank(); chosen {
+		m.Rank = rank.Reported
+	} else if q.hasRank {
 		m.Rank, predicted = q.rank.Rank, int64(q.rank.Tokens)
 	} else if !live || severalRanks || len(q.ranks) > 0 {
 		return // the index does not know the cache that answered

@@ -14,6 +14,8 @@ const rankHeader = "X-Data-Parallel-Rank"
 
 // WithRank returns the header for an attempt on b. If one of b's data-parallel ranks holds the
 // prompt, that is a copy of h which names the rank. A rank that the client has named is kept.
+//
+// Deprecated: router.Ticket.ChooseRank also works without the KV index.
 func (q *Query) WithRank(h http.Header, b *backend.Backend, body []byte) http.Header {
 	if q == nil || q.answer.Held == nil {
 		return h
@@ -23,6 +25,7 @@ func (q *Query) WithRank(h http.Header, b *backend.Backend, body []byte) http.He
 		return h
 	}
 	var local int
+	//lint:ignore SA1019 both are kept for programs written against 0.3.0
 	if q.rank, local, q.hasRank = b.ReserveRank(q.ranks); q.hasRank {
 		h = maps.Clone(h)
 		h[rankHeader] = []string{strconv.Itoa(local)}
@@ -30,7 +33,7 @@ func (q *Query) WithRank(h http.Header, b *backend.Backend, body []byte) http.He
 	return h
 }
 
-// SetBackend notes that b computes the prompt, on a rank of its own choice.
+// SetBackend notes that b computes the prompt.
 func (q *Query) SetBackend(b *backend.Backend) {
 	if q == nil || q.answer.Held == nil {
 		return
@@ -42,6 +45,7 @@ func (q *Query) SetBackend(b *backend.Backend) {
 func (q *Query) releaseRank() {
 	if q.hasRank {
 		q.hasRank = false
+		//lint:ignore SA1019 see WithRank
 		q.backend.ReleaseRank(q.rank.Rank)
 	}
 }

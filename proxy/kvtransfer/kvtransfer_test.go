@@ -153,3 +153,17 @@ func FuzzRedact(f *testing.F) {
 		}
 	})
 }
+
+func TestRoomLeadsToThePrefillEnginesRank(t *testing.T) {
+	rooms := map[int64]bool{}
+	for range 50 {
+		body, err := Room{Host: "h", Port: 1, Rank: 2, Ranks: 3}.Body([]byte(`{"text":"a"}`))
+		var leg struct {
+			Room int64 `json:"bootstrap_room"`
+		}
+		if err != nil || json.Unmarshal(body, &leg) != nil || leg.Room%3 != 2 || rooms[leg.Room] {
+			t.Fatalf("%s, %v: want a new room with the remainder 2", body, err)
+		}
+		rooms[leg.Room] = true
+	}
+}

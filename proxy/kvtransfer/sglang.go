@@ -11,16 +11,41 @@ import (
 // maxRoom keeps rooms well inside the engine's signed 64-bit integers.
 const maxRoom = 1<<63 - 1<<32
 
-// RoomBody returns the body for both SGLang engines, with a new room for each prompt. host and port
-// are those of the prefill engine's bootstrap server.
+// promptMembers may each hold a batch of prompts.
+var promptMembers = []string{"prompt", "text", "input_ids"}
+
+// IsBatch reports whether a body has several prompts, which an engine spreads over its ranks.
+func IsBatch(body []byte) bool { return batchSize(body, promptMembers...) > 1 }
+
+// Room says where two SGLang engines meet for a transfer.
+type Room struct {
+	// Host and Port are those of the prefill engine's bootstrap server.
+	Host string
+	Port int
+	// Rank is the one of the prefill engine's Ranks that is to compute the prompt. With Ranks 0 any may.
+	Rank, Ranks int
+}
+
+// newNumber returns a random room. The engines take its remainder by the ranks for the prefill engine's rank.
+func (r Room) newNumber() int64 {
+	ranks := int64(max(r.Ranks, 1))
+	return rand.Int64N(maxRoom)/ranks*ranks + int64(r.Rank)
+}
+
+// RoomBody is Room.Body for any rank.
 func RoomBody(body []byte, host string, port int) ([]byte, error) {
-	values := [...]any{host, port, rand.Int64N(maxRoom)}
-	if n := batchSize(body, "prompt", "text", "input_ids"); n > 0 {
+	return Room{Host: host, Port: port}.Body(body)
+}
+
+// Body returns the body for both engines, with a new room for each prompt. It fails for invalid JSON.
+func (r Room) Body(body []byte) ([]byte, error) {
+	values := [...]any{r.Host, r.Port, r.newNumber()}
+	if n := batchSize(body, promptMembers...); n > 0 {
 		rooms := make([]int64, n)
 		for i := range rooms {
-			rooms[i] = rand.Int64N(maxRoom)
+			rooms[i] = r.newNumber()
 		}
-		values = [...]any{slices.Repeat([]string{host}, n), slices.Repeat([]int{port}, n), rooms}
+		values = [...]any{slices.Repeat([]string{r.Host}, n), slices.Repeat([]int{r.Port}, n), rooms}
 	}
 	var rules bodyfilter.Rules
 	for i, name := range [...]string{"bootstrap_host", "bootstrap_port", "bootstrap_room"} {

@@ -44,6 +44,12 @@ type Owner struct {
 	Weight float64
 }
 
+// Cache names one KV cache: a backend, and its data-parallel rank from 0 to MaxRanks-1.
+type Cache struct {
+	Slot state.Slot
+	Rank int
+}
+
 // Place is the part of a backend's cache that one session has, or waits for.
 type Place struct {
 	// ID is random, and stays from turn to turn.
@@ -61,8 +67,8 @@ type Place struct {
 	Stay uint32
 
 	Probe Probe
-	// Slot is the backend, unless the turn is waiting.
-	Slot state.Slot
+	// Cache is where the place is, unless the turn is waiting.
+	Cache
 	// PromptBytes is the prompt's length in bytes of CBR. Bytes is the part that no other session shares.
 	PromptBytes, Bytes int64
 
@@ -109,8 +115,8 @@ func (u *Usage) add(p *Place, sign int) {
 	u.Bytes += int64(sign) * p.Bytes
 }
 
-// BackendUsage is what the residents of one backend take.
-type BackendUsage struct {
+// CacheUsage is what the residents of one cache take.
+type CacheUsage struct {
 	Usage
 	// Running is how many of them have a turn under way. IdleSince is when the last of those ended.
 	Running   int

@@ -28,10 +28,10 @@ type Places struct {
 	bySession      map[Key]*placeEntry // the one that changed last
 	order          list.List           // of *placeEntry, the latest change first
 	// Each counted entry is either open, because it waits or runs, or in expiry.
-	open     map[*placeEntry]struct{}
-	expiry   expiryHeap
-	backends []backendPlaces // by slot
-	models   map[Key]*modelPlaces
+	open   map[*placeEntry]struct{}
+	expiry expiryHeap
+	caches [][]cachePlaces // by slot and rank
+	models map[Key]*modelPlaces
 }
 
 // placeEntry is a place in the table.
@@ -44,9 +44,20 @@ type placeEntry struct {
 	expiryIndex int // while it is counted and paused
 }
 
-type backendPlaces struct {
-	BackendUsage
+type cachePlaces struct {
+	CacheUsage
 	residents []*placeEntry
+}
+
+// placesOf returns the places of one cache. The result is valid until the next call.
+func (t *Places) placesOf(c Cache) *cachePlaces {
+	if missing := int(c.Slot) + 1 - len(t.caches); missing > 0 {
+		t.caches = append(t.caches, make([][]cachePlaces, missing)...)
+	}
+	if missing := c.Rank + 1 - len(t.caches[c.Slot]); missing > 0 {
+		t.caches[c.Slot] = append(t.caches[c.Slot], make([]cachePlaces, missing)...)
+	}
+	return &t.caches[c.Slot][c.Rank]
 }
 
 // Record stores a place of this node's, unless a later record of it is known.
@@ -148,10 +159,7 @@ func (t *Places) count(e *placeEntry) {
 	if e.Stage == Waiting {
 		return
 	}
-	if missing := int(e.Slot) + 1 - len(t.backends); missing > 0 {
-		t.backends = append(t.backends, make([]backendPlaces, missing)...)
-	}
-	b := &t.backends[e.Slot]
+	b := t.placesOf(e.Cache)
 	b.add(&e.Place, 1)
 	b.residents = append(b.residents, e)
 	if e.Stage == Running {
@@ -173,7 +181,7 @@ func (t *Places) uncount(e *placeEntry, now time.Duration) {
 	if e.Stage == Waiting {
 		return
 	}
-	b := &t.backends[e.Slot]
+	b := t.placesOf(e.Cache)
 	b.add(&e.Place, -1)
 	b.residents = without(b.residents, e)
 	if e.Stage == Running {

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"time"
-
-	"kvca/state"
 )
 
 // Previous returns the place of the turn that a prompt continues. It prefers the longest match, and then
@@ -42,32 +40,25 @@ func (e *placeEntry) matchesBetterThan(other *placeEntry) bool {
 	return e.Stage > other.Stage || e.Stage == other.Stage && e.At > other.At
 }
 
-// Usages appends the usage of each slot to dst.
-func (t *Places) Usages(dst []BackendUsage, slots []state.Slot, now time.Duration) []BackendUsage {
+// Usages appends the usage of each cache to dst.
+func (t *Places) Usages(dst []CacheUsage, caches []Cache, now time.Duration) []CacheUsage {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.expire(now)
-	for _, s := range slots {
-		var u BackendUsage
-		if int(s) < len(t.backends) {
-			u = t.backends[s].BackendUsage
-		}
-		dst = append(dst, u)
+	for _, c := range caches {
+		dst = append(dst, t.placesOf(c).CacheUsage)
 	}
 	return dst
 }
 
-// UsageAhead sums up the residents of p's backend that keep their place in preference to p: those that
+// UsageAhead sums up the residents of p's cache that keep their place in preference to p: those that
 // have stayed less long for their size. So each session's stay is in proportion to what its return costs.
 func (t *Places) UsageAhead(p *Place, now time.Duration) (u Usage) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.expire(now)
-	if int(p.Slot) >= len(t.backends) {
-		return u
-	}
 	stayPerByte := func(p *Place) float64 { return float64(now-p.Since) / float64(p.Bytes+1) }
-	for _, e := range t.backends[p.Slot].residents {
+	for _, e := range t.placesOf(p.Cache).residents {
 		if e.ID != p.ID && cmp.Or(cmp.Compare(stayPerByte(&e.Place), stayPerByte(p)), cmp.Compare(e.ID, p.ID)) < 0 {
 			u.add(&e.Place, 1)
 		}

@@ -14,7 +14,7 @@ func drawPlace(t *rapid.T) Place {
 	id, turn, stage := rapid.Uint64Range(1, 6).Draw(t, "id"), rapid.Uint32Range(0, 3).Draw(t, "turn"), Stage(rapid.IntRange(0, 3).Draw(t, "stage"))
 	return Place{ // one record for each ID, turn and stage
 		ID: id, Conversation: Key(id % 2), Session: Key(id), Owner: Owner{Tenant: Key(id % 3), Weight: 1}, Turn: turn, Stage: stage, Stay: 1,
-		Slot: state.Slot((id + uint64(turn)) % 2), Bytes: int64(100*id) + int64(turn), Keep: time.Minute,
+		Cache: Cache{Slot: state.Slot((id + uint64(turn)) % 2)}, Bytes: int64(100*id) + int64(turn), Keep: time.Minute,
 	}
 }
 
@@ -39,7 +39,7 @@ func TestTablesAgreeOnPlacesInAnyOrder(t *testing.T) {
 					waiters.add(&p, 1)
 				}
 			}
-			got := table.Usages(nil, []state.Slot{0, 1}, now)
+			got := table.Usages(nil, []Cache{{Slot: 0}, {Slot: 1}}, now)
 			if got[0].Usage != want[0] || got[1].Usage != want[1] || table.Model(0, 0, now).Waiters != waiters {
 				t.Fatalf("at %v got %+v, want %+v and the waiters %+v", now, got, want, waiters)
 			}
@@ -52,7 +52,7 @@ func TestPlacesAreBounded(t *testing.T) {
 	for id := range uint64(MaxPlaces + 1000) {
 		table.Record(Place{
 			ID: id, Model: Key(id), Conversation: Key(id % 2 * id), Session: Key(id), Owner: Owner{Tenant: Key(id)},
-			Slot: state.Slot(id % 1000), Stage: Stage(id % 4), Keep: time.Hour,
+			Cache: Cache{Slot: state.Slot(id % 1000)}, Stage: Stage(id % 4), Keep: time.Hour,
 		})
 	}
 	for name, n := range map[string]int{

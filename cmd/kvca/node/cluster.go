@@ -79,6 +79,8 @@ func (n *Node) openPeers() error {
 	s.Router.Sessions = sessions
 	places := sessionsync.NewPlaces()
 	s.Router.Places = places
+	ranks := sessionsync.NewRanks()
+	s.Router.Ranks = ranks
 	sizes := sizesync.New(func(slot state.Slot, tokens int64) { n.router.SetLearnedCache(slot, tokens) })
 	s.Router.OnCacheLearned = sizes.Publish
 	p.Cluster, err = cluster.New(cluster.Config{
@@ -90,7 +92,7 @@ func (n *Node) openPeers() error {
 		Keys: keys, TLS: tls, SharedSecret: c.CertFile == "",
 		Ledger: n.loads, Map: n.locations, AgentsOnly: c.AgentsOnly, Fleet: p.fleet, FleetKnown: n.started,
 		// The queue's messages follow the places that they tell of.
-		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, sizes},
+		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
 	})
 	if err != nil {

@@ -66,6 +66,10 @@ type Dialect struct {
 	// returns "" if the engine does not say.
 	ReadMode func(get Getter) (string, error)
 
+	// pathsWithoutRank and rankMembers are the paths at which it does not read RankHeader.
+	pathsWithoutRank []string
+	rankMembers      map[string]string
+
 	// fixCard makes a model card fit for clients. It gets the cards of all engines.
 	fixCard func(*ModelCard)
 	// contextLength reads a card without max_model_len. It returns tokens, or 0.
@@ -96,6 +100,8 @@ type Canary struct {
 // Properties is what an engine says of itself outside its metrics.
 type Properties struct {
 	Capacity router.Capacity
+	// Ranks is the number of its data-parallel ranks, up to MaxRanks; 0 if it does not say.
+	Ranks int
 	// MaySleep says that the engine unloads its model when idle, and takes a scrape for work.
 	MaySleep bool
 }

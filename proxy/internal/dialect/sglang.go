@@ -34,6 +34,9 @@ var sglang = &Dialect{
 	LoadsPath:  sglangLoadsPath,
 	ParseLoads: parseSGLangLoads,
 
+	readProperties: readSGLangRanks,
+	rankMembers:    map[string]string{"/generate": "routed_dp_rank"},
+
 	Transfer: TransferBootstrap,
 	ReadMode: func(get Getter) (string, error) { return readWord(get, "/model_info", "disaggregation_mode") },
 
@@ -49,6 +52,16 @@ func readSGLangAdapterSlots(s *scraper, rest []byte) {
 	if v, ok := sample(rest); ok && v > 0 && v <= MaxModels {
 		s.load.MaxAdapters = int(v)
 	}
+}
+
+// readSGLangRanks asks for the number of ranks. They are replicas of the model, or the groups of DP attention.
+func readSGLangRanks(get Getter, _ []ModelCard) (Properties, error) {
+	var info struct {
+		Replicas uint16 `json:"dp_size"`
+		Groups   uint16 `json:"attn_dp_size"`
+	}
+	err := get("/server_info", &info)
+	return Properties{Ranks: min(int(info.Replicas)*max(int(info.Groups), 1), MaxRanks)}, err
 }
 
 func parseSGLangLoads(body []byte) (Load, error) {

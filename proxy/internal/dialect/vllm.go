@@ -29,6 +29,8 @@ var vllm = &Dialect{
 	},
 	readOtherMetric: readVLLMConnector,
 
+	pathsWithoutRank: []string{"/v1/responses"}, // as of 0.32
+
 	errors: errorWords{
 		fullQueue:  []string{"busy", "backlog"}, // --max-num-queued-reqs, --max-num-queued-tokens
 		tooLong:    []string{"maximum model length", "max_model_len"},
@@ -77,11 +79,11 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 	if v, ok := sampleValue(after); !ok || v == 0 {
 		return
 	}
-	if tokens == 0 && block > 0 && blocks < MaxCacheTokens/block {
-		tokens = blocks * block
-	}
-	if tokens < MaxCacheTokens {
+	switch {
+	case tokens > 0 && tokens < MaxCacheTokens: // of one rank
 		s.load.CacheTokens += tokens
+	case tokens == 0 && block > 0 && blocks < MaxCacheTokens/block: // each rank repeats the sum over all
+		s.load.CacheTokens = blocks * block
 	}
 	s.load.BlockTokens = max(s.load.BlockTokens, block)
 }

@@ -10,6 +10,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/rank"
 	"kvca/proxy/kvtransfer"
 	"kvca/router"
 	"kvca/state/cbr"
@@ -87,9 +88,14 @@ func (s *Splitter) sendInTurn(ctx context.Context, out attempt.Request) (o attem
 func (s *Splitter) newRankedLeg(ticket *router.Ticket, out attempt.Request, id string) *leg {
 	l := s.newLeg(ticket, out, id)
 	if l.backend != nil {
-		l.Header = s.request.Query.WithRank(l.Header, l.backend, l.Body)
+		s.request.Query.SetBackend(l.backend)
+		l.Request = s.rankAttempt(ticket, l.backend).Name(l.Request)
 	}
 	return l
+}
+
+func (s *Splitter) rankAttempt(ticket *router.Ticket, b *backend.Backend) rank.Attempt {
+	return rank.Attempt{Ticket: ticket, Backend: b, Routing: s.request.Routing, Path: s.request.Path}
 }
 
 // recoverPrefill prepares the decision after a failed prefill leg: another prefill engine, or the

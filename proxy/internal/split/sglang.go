@@ -10,6 +10,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/rank"
 	"kvca/proxy/kvtransfer"
 )
 
@@ -48,7 +49,8 @@ func (s *Splitter) endPrefill(grace time.Duration) {
 	s.notePrefill(run.leg, &run.result)
 }
 
-// sendBoth sends SGLang's two legs at once. They name no rank: the engines take it from the room.
+// sendBoth sends SGLang's two legs at once. Both engines take the prefill engine's rank from the room,
+// unless that one has another load-balance method: it then obeys the header.
 func (s *Splitter) sendBoth(ctx context.Context, out attempt.Request) (o attempt.Outcome, again bool) {
 	s.prefills++
 	b := s.service.pool.Of(s.host.Ticket().Prefill.Backend)
@@ -56,13 +58,19 @@ func (s *Splitter) sendBoth(ctx context.Context, out attempt.Request) (o attempt
 		o = attempt.RemovedBackend()
 		return o, s.recoverPair(&o, splitPrefillFailed)
 	}
+	chosen, hasRank := s.rankAttempt(s.host.Ticket().Prefill, b).Choose(out)
+	room := kvtransfer.Room{Host: b.Host(), Port: b.BootstrapPort(), Rank: chosen.Local, Ranks: chosen.Count}
 	var err error
-	if out.Body, err = kvtransfer.RoomBody(out.Body, b.Host(), b.BootstrapPort()); err != nil {
+	if out.Body, err = room.Body(out.Body); err != nil {
 		return attempt.Outcome{Err: apierror.FromFilter(err)}, false
 	}
 	s.request.Query.SetBackend(b)
 	id := s.request.ID + "-" + rand.Text()
-	run, ctx := startPrefill(ctx, s.newLeg(s.host.Ticket().Prefill, out, id))
+	prefill := s.newLeg(s.host.Ticket().Prefill, out, id)
+	if hasRank {
+		prefill.Header = rank.WithHeader(prefill.Header, chosen)
+	}
+	run, ctx := startPrefill(ctx, prefill)
 	s.running = run
 	if o = s.postDecode(ctx, s.newLeg(s.host.Ticket(), out, id)); o.Status()/100 == 2 {
 		s.host.AwaitOutput(&o)

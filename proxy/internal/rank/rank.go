@@ -1,0 +1,72 @@
+// Package rank names a data-parallel rank in a request. The router chooses it: see
+// router.Ticket.ChooseRank.
+package rank
+
+import (
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/dialect"
+	"kvca/proxy/kvtransfer"
+	"kvca/router"
+)
+
+// The headers and members by which a client names a rank itself.
+var (
+	clientHeaders = []string{dialect.RankHeader, "X-Override-Routed-Dp-Rank"}
+	clientMembers = []string{"routed_dp_rank", "data_parallel_rank"}
+)
+
+// Attempt is a routed request on its way to its ticket's backend.
+type Attempt struct {
+	Ticket  *router.Ticket
+	Backend *backend.Backend
+	Routing *router.Request
+	Path    string // of the endpoint
+}
+
+// Choose returns the rank for out. It returns false where the engine is to choose: it has one rank or takes
+// none at this path, the client has named one, or the request is a batch of prompts.
+func (a Attempt) Choose(out attempt.Request) (router.Rank, bool) {
+	if !a.Ticket.HasRanks(a.Routing) || a.Backend.Dialect().IgnoresRank(a.Path) || namesRank(out) || kvtransfer.IsBatch(out.Body) {
+		return router.Rank{}, false
+	}
+	return a.Ticket.ChooseRank(a.Routing)
+}
+
+// Name returns out with the rank of Choose, if there is one. It changes neither the header nor the body that
+// it is given.
+func (a Attempt) Name(out attempt.Request) attempt.Request {
+	chosen, ok := a.Choose(out)
+	if !ok {
+		return out
+	}
+	out.Header = WithHeader(out.Header, chosen)
+	if name := a.Backend.Dialect().RankMember(a.Path); name != "" {
+		rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: name, Value: strconv.Itoa(chosen.Local), Raw: true}}}
+		if body, _, err := rules.Apply(out.Body); err == nil { // it has been parsed before
+			out.Body = body
+		}
+	}
+	return out
+}
+
+// WithHeader returns a copy of h that names the rank.
+func WithHeader(h http.Header, chosen router.Rank) http.Header {
+	h = maps.Clone(h)
+	h[dialect.RankHeader] = []string{strconv.Itoa(chosen.Local)}
+	return h
+}
+
+func namesRank(out attempt.Request) bool {
+	if slices.ContainsFunc(clientHeaders, func(name string) bool { return out.Header[name] != nil }) {
+		return true
+	}
+	values, _ := bodyfilter.Find(out.Body, clientMembers...)
+	return slices.ContainsFunc(values, func(value []byte) bool { return string(value) != "null" })
+}
