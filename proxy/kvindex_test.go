@@ -268,6 +268,31 @@ func TestOfSeveralPromptsNothingIsJudged(t *testing.T) {
 	}
 }
 
+// SGLang caches a prompt before it makes several choices, and has no renderer to tell of several prompts.
+func TestSeveralAnswersOfSGLangAreNotJudged(t *testing.T) {
+	g := newIndexRig(t, 1, nil)
+	for body, reported := range map[string]int{`{"model":"m","prompt":"text","n":4}`: 100, `{"model":"m","prompt":["text","more"]}`: 200} {
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			switch r.URL.Path {
+			case "/tokenize":
+				io.WriteString(w, `{"count":100,"tokens":[`+strings.Repeat("7,", 99)+`7]}`)
+			case "/v1/completions":
+				g.renders(t, reported, 96)(w, r)
+			default:
+				http.NotFound(w, r)
+			}
+		})
+		resp := g.post("/v1/completions", body)
+		g.atRest()
+		if why := resp.Header.Get("X-KVCA-Fallback"); why != "" {
+			t.Fatalf("%s was not looked up: %s", body, why)
+		}
+		if g.metric("kvca_index_length_mismatch_total") != 0 || strings.Contains(g.metrics(), "kvca_index_wrong_total{") {
+			t.Errorf("%s counts as a wrong prediction", body)
+		}
+	}
+}
+
 func TestLoadDecidesWhereNothingIsToBeBelieved(t *testing.T) {
 	g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.LoadOnly = map[string]bool{"m": true} })
 	g.post("/v1/chat/completions", aboutCaches)

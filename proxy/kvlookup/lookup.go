@@ -39,6 +39,8 @@ type Query struct {
 	tokens  tokens.Answer
 	held    kvindex.Result
 	answer  router.IndexAnswer // Held is nil if the index could not answer
+	// hasChoices says that the request asks for several answers.
+	hasChoices bool
 
 	// Of the last attempt:
 	backend *backend.Backend
@@ -87,6 +89,7 @@ func (q *Query) run(ctx context.Context, p *Prompt) (fallback string) {
 	}
 	began := c.cfg.Now()
 	q.setRequest(p)
+	q.hasChoices = p.Parsed.Choices > 1
 	found, failure := c.cfg.Prompts.Tokens(ctx, &q.request)
 	q.request.Body = nil
 	c.metrics.tokens.Observe((c.cfg.Now() - began).Seconds())

@@ -24,6 +24,7 @@ func (q *Query) Observe(ticket *router.Ticket, promptTokens, cached int64) {
 	predicted, ok := ticket.Predicted()
 	switch length := int64(q.answer.Tokens); {
 	case !ok, q.tokens.Several: // the engine reports the sum over several prompts
+	case q.hasChoices: // SGLang caches the prompt first, and reports the hits of its own choices
 	case promptTokens != length:
 		q.client.metrics.lengths.Inc()
 		q.recordAccuracy(true, "the engine's prompt token count differs from the gateway's", "counted", promptTokens, "looked_up", length)

@@ -11,6 +11,8 @@ type requirements struct {
 	media bool
 	// member is the last top-level member of that kind.
 	member string
+	// texts is how many prompts a completion gives as a list of texts.
+	texts int
 }
 
 // rendererOnlyFields are top-level members that change the prompt in ways only the engine
@@ -40,6 +42,9 @@ func inspect(endpoint cbr.Endpoint, body []byte) requirements {
 		case name == messageLists[endpoint] && name != "" && w.d.PeekKind() == '[':
 			t.media = false // of several, the last counts
 			return w.elements(func(int) error { return t.scanMessage(w) })
+		case name == "prompt" && endpoint == cbr.Completions && w.d.PeekKind() == '[':
+			t.texts = 0
+			return w.elements(func(int) error { return t.countText(w) })
 		case rendererOnlyFields[name] && !w.null():
 			t.member = name
 		case rendererOnlyFields[name]:
@@ -54,6 +59,13 @@ func inspect(endpoint cbr.Endpoint, body []byte) requirements {
 		return w.d.SkipValue()
 	})
 	return t
+}
+
+func (t *requirements) countText(w walker) error {
+	if w.d.PeekKind() == '"' {
+		t.texts++
+	}
+	return w.d.SkipValue()
 }
 
 func (t *requirements) scanMessage(w walker) error {

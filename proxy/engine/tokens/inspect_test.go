@@ -52,3 +52,11 @@ func TestTraits(t *testing.T) {
 		}
 	}
 }
+
+func TestTextsOfACompletionAreCounted(t *testing.T) {
+	for body, want := range map[string]int{`{"prompt":["a","b"]}`: 2, `{"prompt":[1,2]}`: 0, `{"prompt":["a","b"],"prompt":["c"]}`: 1} {
+		if got := inspect(cbr.Completions, []byte(body)).texts; got != want {
+			t.Errorf("%s: %d texts, want %d", body, got, want)
+		}
+	}
+}

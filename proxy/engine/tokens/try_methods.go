@@ -77,7 +77,7 @@ func (f *flight) newEntry(w method, epoch uint32, t requirements, got tokenResul
 	if t.media && !got.expanded {
 		return nil, newFailure(MediaUnknown, "%s does not count the tokens of media", w)
 	}
-	e := &entry{tokens: got.tokens, media: got.media, salt: got.salt, several: got.several, source: w.source()}
+	e := &entry{tokens: got.tokens, media: got.media, salt: got.salt, several: got.several || t.texts > 1, source: w.source()}
 	e.foundBy, e.epoch = &f.model.methods[w], epoch
 	return e, nil
 }
