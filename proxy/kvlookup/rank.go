@@ -25,7 +25,6 @@ func (q *Query) WithRank(h http.Header, b *backend.Backend, body []byte) http.He
 		return h
 	}
 	var local int
-	//lint:ignore SA1019 both are kept for programs written against 0.3.0
 	if q.rank, local, q.hasRank = b.ReserveRank(q.ranks); q.hasRank {
 		h = maps.Clone(h)
 		h[rankHeader] = []string{strconv.Itoa(local)}
@@ -45,7 +44,6 @@ func (q *Query) SetBackend(b *backend.Backend) {
 func (q *Query) releaseRank() {
 	if q.hasRank {
 		q.hasRank = false
-		//lint:ignore SA1019 see WithRank
 		q.backend.ReleaseRank(q.rank.Rank)
 	}
 }
