@@ -206,6 +206,20 @@ func TestEvictedBlocksAreForgotten(t *testing.T) {
 	}
 }
 
+// SGLang's events name no cache groups, so the index is an upper bound for a model with checkpoints.
+func TestShortHitsWithUntoldCheckpointsLeaveTheIndexAlone(t *testing.T) {
+	g := newIndexRig(t, 1, nil)
+	g.stores("e0", 5)
+	g.engines[0].answer(g.renders(t, 100, 0))
+	for range 30 {
+		g.pool.All()[0].Describe(router.Capacity{Layout: router.Layout{Checkpoints: true}})
+		g.post("/v1/chat/completions", aboutCaches)
+	}
+	if d := g.explain(aboutCaches); d.PredictedTokens != 80 || d.Fallback != "" {
+		t.Errorf("%+v, want all five blocks predicted by the index", d)
+	}
+}
+
 func TestAnIndexThatIsWrongAllTheTimeIsLeftAlone(t *testing.T) {
 	const answersUntilBan = 24
 	clock := time.Duration(0)

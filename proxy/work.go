@@ -23,7 +23,7 @@ func (r *routing) newRequest(parsed *cbr.Request) router.Request {
 	return router.Request{
 		Model: parsed.Model, Phase: parsed.Phase, Work: r.client.work(), Media: parsed.Media,
 		Unstreamed:    !r.client.endpoint.streamsFor(parsed),
-		PartialPrompt: parsed.PartialPrompt, MaxOutputTokens: parsed.MaxOutputTokens,
+		PartialPrompt: parsed.PartialPrompt, MaxOutputTokens: parsed.MaxOutputTokens, EndsToolLoop: parsed.EndsToolLoop,
 	}
 }
 

@@ -13,7 +13,9 @@ type CacheKind string
 const (
 	// CacheBlocks stores a prefix once, and keeps all its continuations until they are evicted.
 	CacheBlocks CacheKind = "blocks"
-	// CacheTiers is CacheBlocks with CPU memory or storage behind the GPU.
+	// CacheCheckpoints is CacheBlocks with Layout.Checkpoints. How much it holds depends on the prompts.
+	CacheCheckpoints CacheKind = "checkpoints"
+	// CacheTiers is either of those with CPU memory or storage behind the GPU.
 	CacheTiers CacheKind = "tiers"
 	// CacheSlots holds one whole prompt in each slot, and the next prompt overwrites it.
 	CacheSlots CacheKind = "slots"
@@ -51,8 +53,11 @@ type Capacity struct {
 	Kind Sourced[CacheKind] `json:"kind"`
 	// Tokens is the size of the cache. Answers correct it, unless it is configured.
 	Tokens Sourced[int] `json:"tokens,omitzero"`
-	// GPUTokens is the size of the first tier: the least that Tokens can be. 0 is unknown.
+	// GPUTokens is the size of the first tier; 0 is unknown. With full attention, Tokens can't be less. With
+	// checkpoints an engine tells it for its longest prompts, and Router.Capacity for those that it gets.
 	GPUTokens int `json:"gpu_tokens,omitempty"`
+	// Layout describes a cache of shared blocks further.
+	Layout Layout `json:"layout,omitzero"`
 	// Slots is how many requests the engine runs at once.
 	Slots Sourced[int] `json:"slots,omitzero"`
 	// SharedContext is how many tokens all running requests may have together before they fail.
@@ -83,6 +88,8 @@ type capacityState struct {
 	size      cacheSize
 	occupancy occupancy
 	ranks     rankLoads
+	// ownTokens is the mean length of prompts without their shared prefix, in a cache with checkpoints.
+	ownTokens movingMean
 	// countsCached says that an answer has reported cached tokens.
 	countsCached atomic.Bool
 }
@@ -126,8 +133,13 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 	c.Tokens = b.cacheTokens()
 	c.Slots = r.slotsOf(b)
 	c.Kind = cmp.Or(c.Kind, Sourced[CacheKind]{CacheBlocks, FromDefault})
-	if c.Kind.Value == CacheBlocks && b.hasTiers() {
+	c.GPUTokens = b.gpuTokens()
+	switch {
+	case c.Kind.Value != CacheBlocks && c.Kind.Value != CacheCheckpoints:
+	case b.hasTiers():
 		c.Kind = Sourced[CacheKind]{CacheTiers, FromTraffic}
+	case c.Kind.Value == CacheCheckpoints:
+		c.GPUTokens = c.Tokens.Value
 	}
 	m := r.models.get(model)
 	speed := m.prefillSpeed()

@@ -51,28 +51,35 @@ func (b *Backend) cacheTokens() Sourced[int] {
 	c := b.described()
 	told := Count(int(b.capacity.size.told.Load()), cmp.Or(c.Tokens.From, FromConfig))
 	learned := int(b.capacity.size.learned.Load())
+	gpu := b.gpuTokens()
 	switch {
 	case !b.learnsSize():
 		return told
-	case float64(learned) > minTierFactor*float64(c.GPUTokens), learned > c.GPUTokens && c.Kind.Value == CacheTiers:
+	case float64(learned) > minTierFactor*float64(gpu), learned > gpu && c.Kind.Value == CacheTiers,
+		learned > 0 && c.Kind.Value == CacheCheckpoints:
 		return Count(learned, FromTraffic)
 	case learned > 0:
-		return Count(c.GPUTokens, FromEngine)
-	case c.Kind.Value == CacheTiers && told.Value == c.GPUTokens:
-		return Count(assumedTierFactor*told.Value, FromDefault)
+		return Count(gpu, FromEngine)
+	case told.Value != c.GPUTokens:
+		return told
+	case c.Kind.Value == CacheTiers:
+		return Count(assumedTierFactor*gpu, FromDefault)
 	}
-	return told
+	return Count(gpu, told.From)
 }
 
 // hasTiers reports whether the cache is believed to be larger than the GPU's.
 func (b *Backend) hasTiers() bool {
-	gpu := b.described().GPUTokens
+	gpu := b.gpuTokens()
+	if c := b.described(); c.Kind.Value == CacheCheckpoints {
+		gpu = int(minTierFactor * float64(c.poolTokens()))
+	}
 	return gpu > 0 && b.cacheTokens().Value > gpu
 }
 
 // mayHaveTiers is hasTiers, or that an answer has given a first sign of a tier.
 func (b *Backend) mayHaveTiers() bool {
-	return b.hasTiers() || b.capacity.size.learned.Load() > int64(b.described().GPUTokens)
+	return b.hasTiers() || b.capacity.size.learned.Load() > int64(b.described().poolTokens())
 }
 
 // resize sets b's mirror to what its cache holds, at a ratio of CBR to tokens; 0 is the last ratio.

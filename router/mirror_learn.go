@@ -12,6 +12,8 @@ const (
 	// minTierFactor is by how much a learned size must exceed the GPU's to reveal a tier. Engine
 	// and mirror evict in slightly different orders, which looks like a small tier.
 	minTierFactor = 1.5
+	// maxCheckpointFactor is by how much a cache with checkpoints may turn out smaller than estimated.
+	maxCheckpointFactor = 8
 	// Steps, as parts of the size.
 	shrinkBy   = 32
 	probeBy    = 512
@@ -26,21 +28,28 @@ type evidence struct {
 	prompt, believed, cached int64
 	// unexpected were cached although the mirror had evicted them.
 	unexpected int64
+	verdict    Verdict
 }
 
-func (e evidence) missed() bool {
-	return e.believed >= minEvidenceTokens && float64(e.cached) < minHitShare*float64(e.believed)
+func (e evidence) missed() bool { return e.believed >= minEvidenceTokens && e.verdict == HitEvicted }
+
+// leastTokens is the size below which no answer takes b's cache.
+func (b *Backend) leastTokens() int64 {
+	if b.described().Kind.Value == CacheCheckpoints {
+		return int64(b.gpuTokens() / maxCheckpointFactor)
+	}
+	return int64(b.gpuTokens())
 }
 
 // learnSize corrects the size of a backend's cache by one answer, and tells the peers.
 func (r *Router) learnSize(b *Backend, e evidence) {
-	if !b.learnsSize() || max(e.believed, e.cached) < minEvidenceTokens {
+	if !b.learnsSize() || e.verdict == HitUnclear || max(e.believed, e.cached) < minEvidenceTokens {
 		return
 	}
 	size := &b.capacity.size
 	size.mu.Lock()
 	was := cmp.Or(size.learned.Load(), int64(b.cacheTokens().Value))
-	next := min(max(r.correctedSize(b, was, e), int64(b.described().GPUTokens)), maxLearnedTokens)
+	next := min(max(r.correctedSize(b, was, e), b.leastTokens()), maxLearnedTokens)
 	if next != was {
 		size.learned.Store(next)
 	}
@@ -69,7 +78,8 @@ func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
 	size := &b.capacity.size
 	now := r.now()
 	_, full := r.locations.Age(b.Slot, now)
-	hasFloor := b.described().GPUTokens > 0
+	c := b.described()
+	hasFloor := c.GPUTokens > 0 && c.Kind.Value != CacheCheckpoints
 	if hasFloor && full && e.unexpected >= max(minEvidenceTokens, e.prompt/4) {
 		return tokens + max(tokens/tierStepBy, min(2*e.unexpected, tokens))
 	}
@@ -79,7 +89,7 @@ func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
 	size.nextEvidence = now + learnEvery
 	switch {
 	case hasFloor && !b.hasTiers():
-		return int64(b.described().GPUTokens)
+		return b.leastTokens()
 	case hasFloor:
 		return tokens - min(2*(e.believed-e.cached), tokens/tierStepBy)
 	case e.missed():
@@ -88,7 +98,7 @@ func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
 		return max(tokens-tokens/shrinkBy, int64(float64(e.prompt)/r.cfg.MirrorShare)) // this prompt is there
 	case full && e.cached-e.believed >= minEvidenceTokens:
 		return tokens + tokens/shrinkBy
-	case full: // settles where about one prediction in seventeen is too high
+	case full && (c.GPUTokens == 0 || tokens < int64(c.poolTokens())): // settles where about one prediction in seventeen is too high
 		return tokens + tokens/probeBy + 1
 	}
 	return tokens

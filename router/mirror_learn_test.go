@@ -8,7 +8,7 @@ import (
 func TestPeersCorrectionCountsAsOwnStep(t *testing.T) {
 	const learned = 100_000
 	g := newRig(t, 1, nil)
-	b, miss := g.members[0], evidence{prompt: 1000, believed: 1000}
+	b, miss := g.members[0], evidence{prompt: 1000, believed: 1000, verdict: HitEvicted}
 	g.SetLearnedCache(b.Slot, learned)
 	for _, step := range []struct {
 		after time.Duration

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"math"
 	"time"
 
 	"kvca/state/cbr"
@@ -14,6 +15,10 @@ type expectation struct {
 	forgotten int64
 	loads     bool // the backend has to load the model first
 	slot      slotUse
+
+	// What judgeHit needs of the request.
+	shared              int64 // bytes of CBR that many prompts begin with
+	followUp, rewritten bool
 }
 
 // expect notes in a ticket what is believed of the eligible backend i.
@@ -21,8 +26,13 @@ func (q *selection) expect(t *Ticket, i int) {
 	e := &t.expectation
 	e.held = q.held[i]
 	t.cached.Store(e.held)
+	e.followUp = q.req.Phase == cbr.FollowUp
+	e.rewritten = q.req.EndsToolLoop
+	if t.Backend.described().Layout.Checkpoints {
+		e.shared = q.sharedBytes()
+	}
 	// A conversation that is only partly evicted is too near the mirror's edge to reveal a tier.
-	if q.req.Phase == cbr.FollowUp && !q.hint.pastTTL && !q.thrashing && (e.held <= q.commonBytes() || t.Backend.mayHaveTiers()) {
+	if e.followUp && !q.hint.pastTTL && !q.thrashing && (e.held <= q.commonBytes() || t.Backend.mayHaveTiers()) {
 		e.forgotten = q.req.Bytes
 		// The last two messages are new, but the engine has cached the answer among them.
 		if marks := q.req.Marks; len(marks) >= 3 {
@@ -44,15 +54,19 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	if t.knowsLength() {
 		t.model.learnRatio(t.bytes, prompt)
 	}
-	r.resize(t.Backend, t.model.bytesPerToken())
 	// By the prompt's own ratio: texts differ more than models do.
 	tokens := func(bytes int64) int64 {
 		return min(int64(float64(bytes)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
 	}
-	believed := tokens(int64(t.matched * r.cfg.BlockSize))
-	if t.Backend.slotted.Load() {
-		believed = tokens(t.expectation.held)
+	if t.cacheable && t.Backend.described().Layout.Checkpoints {
+		t.Backend.capacity.ownTokens.add(float64(prompt-tokens(t.expectation.shared)), promptMemory)
 	}
+	r.resize(t.Backend, t.model.bytesPerToken())
+	believedBytes := int64(t.matched * r.cfg.BlockSize)
+	if t.Backend.slotted.Load() {
+		believedBytes = t.expectation.held
+	}
+	believed := tokens(believedBytes)
 	if known, ok := t.Predicted(); ok {
 		r.metrics.countTokens(cached, known)
 	} else {
@@ -65,10 +79,12 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	if !t.knowsLength() || !t.knowsCache() || cached < 0 || !t.cacheable || !t.Backend.capacity.countsCached.Load() {
 		return
 	}
-	t.cached.Store(int64(float64(cached) / float64(prompt) * float64(t.bytes)))
+	t.cached.Store(int64(math.Ceil(float64(cached) / float64(prompt) * float64(t.bytes))))
+	t.promptTokens.Store(prompt)
 	t.expectation.slot.overwrite.learn(t.model, t.cached.Load())
+	verdict := t.judgeHit(int64(minHitShare * float64(believedBytes)))
 	unexpected := min(cached, tokens(t.expectation.forgotten)) - tokens(t.expectation.held)
-	r.learnSize(t.Backend, evidence{prompt: prompt, believed: believed, cached: cached, unexpected: unexpected})
+	r.learnSize(t.Backend, evidence{prompt: prompt, believed: believed, cached: cached, unexpected: unexpected, verdict: verdict})
 }
 
 // knowsLength reports whether the ticket's bytes stand for all the tokens of its prompt.

@@ -88,7 +88,10 @@ func (t *Ticket) countRepeat() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.computed = s.computed*fade + float64(max(t.bytes-cached, 0))
-	s.lost = s.lost*fade + float64(max(t.repeated-cached, 0))
+	s.lost *= fade
+	if t.repeated > cached && t.judgeHit(t.repeated) == HitEvicted {
+		s.lost += float64(t.repeated - cached)
+	}
 	s.repeated = s.repeated*fade + float64(t.repeated)
 	if t.repeated == 0 {
 		return

@@ -30,7 +30,7 @@ const (
 	// give a session's own prompt two or three.
 	sharedFan = 4
 	// missBelow is the share of the expected bytes under which a turn has missed the cache. Those lack the
-	// prompt's last eighth, which large blocks and checkpoints may cost too.
+	// prompt's last eighth.
 	missBelow = 0.95
 	// A miss on a backend that is fuller than evidenceUpToFill is due to turns that were served at their limit.
 	evidenceUpToFill = 1.1
@@ -272,13 +272,16 @@ func (p *Place) keepAfterTurn() time.Duration {
 
 // evidence says whether the place that the session has kept did hold its prompt.
 func (p *Place) evidence() session.Evidence {
-	switch {
-	case p.home == nil || p.record.Cache != *p.home || p.expected == 0 || !p.ticket.knowsCache():
+	if p.home == nil || p.record.Cache != *p.home || p.expected == 0 || !p.ticket.knowsCache() {
 		return session.NoEvidence
-	case float64(p.ticket.cached.Load()) < missBelow*float64(p.expected):
-		return session.Miss
 	}
-	return session.Hit
+	switch p.ticket.judgeHit(int64(missBelow * float64(p.expected))) {
+	case HitEvicted:
+		return session.Miss
+	case HitKept:
+		return session.Hit
+	}
+	return session.NoEvidence
 }
 
 // FinishSession frees the place of a session on all nodes, and reports whether it had one.

@@ -101,7 +101,7 @@ func (r *Router) cacheSize(b *Backend, m *model) session.Usage {
 	bytes := int64(b.mirror.Load()) * int64(r.cfg.BlockSize)
 	// The mirror errs towards a large tier. Sessions that fill a small one keep the GPU busy already.
 	if tokens := b.cacheTokens(); b.hasTiers() && tokens.From != FromConfig {
-		bytes = int64(float64(bytes) * min(minTierFactor*float64(b.described().GPUTokens)/float64(tokens.Value), 1))
+		bytes = int64(float64(bytes) * min(minTierFactor*float64(b.gpuTokens())/float64(tokens.Value), 1))
 	}
 	saves := b.slotted.Load() && b.described().SavesSlots && m.survival[byLackOfSlots].share(1) >= 0.5
 	if b.slotted.Load() && !saves {

@@ -54,6 +54,9 @@ type Request struct {
 	// PartialPrompt says that the engine adds text which the body lacks, such as the history of a stored
 	// response. Its token counts then say nothing of Bytes.
 	PartialPrompt bool
+	// EndsToolLoop says that the chat template may render earlier turns differently than last time; see
+	// cbr.Request.
+	EndsToolLoop bool
 	// MaxOutputTokens is the client's limit on the length of the answer, 0 for none.
 	MaxOutputTokens int64
 	// Index is what the KV index holds of the prompt, nil where it was not asked.

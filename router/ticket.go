@@ -39,6 +39,8 @@ type Ticket struct {
 	expectation  expectation
 	// cached is how many bytes of CBR the backend did not compute: as it has reported, or else as believed.
 	cached atomic.Int64
+	// promptTokens is the length of the prompt once the backend has reported cached, and 0 before.
+	promptTokens atomic.Int64
 	// repeated is how many bytes of CBR this node has routed a short while ago.
 	repeated int64
 

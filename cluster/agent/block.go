@@ -21,6 +21,8 @@ type block struct {
 	// but its tokens are now known.
 	sentTiers uint8
 	resend    bool
+	// hitEnd says whether it is a checkpoint, and sentHitEnd what the node knows of that.
+	hitEnd, sentHitEnd kvindex.HitEnd
 
 	links [2]links // by listID
 }

@@ -53,6 +53,7 @@ func (m *Replica) endStream() {
 	for b := m.order.first; b != nil; {
 		after := b.links[inOrder].next
 		b.sentTiers, b.resend = 0, false
+		b.sentHitEnd = kvindex.EndsAnywhere
 		m.forgetIfIdle(b) // and parents, which come before it
 		b = after
 	}
@@ -110,8 +111,18 @@ func (m *Replica) appendBlock(events []byte, b *block) []byte {
 			events = m.appendRemoved(events, b, t)
 		}
 	}
+	events = m.appendHitEnd(events, b)
 	m.forgetIfIdle(b)
 	return events
+}
+
+// appendHitEnd appends whether a block is a checkpoint, if the node has the block and does not know that.
+func (m *Replica) appendHitEnd(events []byte, b *block) []byte {
+	if b.sentTiers == 0 || b.hitEnd == b.sentHitEnd {
+		return events
+	}
+	b.sentHitEnd = b.hitEnd
+	return wire.AppendEvent(m.flush(events), &wire.Event{HitEnd: b.hitEnd, Stored: kvindex.Stored{Parent: b.hash, HasParent: true}})
 }
 
 // appendRetraction removes a block that the node knows only by hash, so that it can be sent with its tokens.
@@ -159,7 +170,7 @@ func (m *Replica) appendStored(events []byte, b *block, t kvindex.Tier) []byte {
 	if b.extras {
 		s.Extras = append(s.Extras, b.extra)
 	}
-	if b.sentTiers |= 1 << t; b.sentTiers != b.held() {
+	if b.sentTiers |= 1 << t; b.sentTiers != b.held() || b.hitEnd != b.sentHitEnd {
 		m.queue.push(b)
 	}
 	return events
@@ -193,6 +204,9 @@ func (m *Replica) appendRemoved(events []byte, b *block, t kvindex.Tier) []byte 
 	}
 	s.Hashes = append(s.Hashes, b.hash)
 	b.sentTiers &^= 1 << t
+	if b.sentTiers == 0 {
+		b.sentHitEnd = kvindex.EndsAnywhere // the node drops a checkpoint with its block
+	}
 	return events
 }
 

@@ -151,6 +151,9 @@ func (m *Replica) intern(s string) string {
 func (m *Replica) count(b *block, t kvindex.Tier, by int) {
 	before := b.held()
 	b.counts[t] += uint32(by)
+	if b.held() == 0 && b.hitEnd == kvindex.Checkpoint {
+		b.hitEnd = kvindex.NoCheckpoint
+	}
 	if m.streaming && before != b.held() {
 		m.queue.push(b)
 		m.wake()
@@ -186,6 +189,21 @@ func (m *Replica) Remove(hashes []uint64, t kvindex.Tier) (unknown int) {
 		m.count(b, min(t, kvindex.Remote), -1)
 	}
 	return unknown
+}
+
+// SetCheckpoint says whether a hit can end with a block, as kvindex.Source.SetCheckpoint does.
+func (m *Replica) SetCheckpoint(hash uint64, on bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	b := m.blocks[hash]
+	if b == nil || b.held() == 0 {
+		return
+	}
+	b.hitEnd = kvindex.HitEndOf(on)
+	if m.streaming {
+		m.queue.push(b)
+		m.wake()
+	}
 }
 
 // Reset forgets all blocks, because the engine's cache is empty or unknown.

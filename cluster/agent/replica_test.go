@@ -44,6 +44,9 @@ func holdings(s *kvindex.Source) map[uint64]kvindex.Held {
 		var page []kvindex.Held
 		page, cursor = s.Page(cursor, 100, nil)
 		for _, h := range page {
+			if h.HitEnd == kvindex.NoCheckpoint {
+				h.HitEnd = kvindex.EndsAnywhere // they differ only by whether there ever was a checkpoint
+			}
 			held[h.Key] = h
 		}
 	}
@@ -70,6 +73,8 @@ func (n *node) apply(t failer, part wire.Part, events []byte) {
 			if unknown := n.source.Remove(s.Hashes, s.Tier); unknown > 0 {
 				t.Fatalf("%d blocks are removed that were not told", unknown)
 			}
+		} else if n.event.HitEnd != kvindex.EndsAnywhere {
+			n.source.SetCheckpoint(s.Parent, n.event.HitEnd == kvindex.Checkpoint)
 		} else if err := n.source.Store(s); err != nil && len(s.Tokens) > 0 {
 			t.Fatalf("%d blocks: %v", len(s.Hashes), err)
 		}
@@ -141,7 +146,7 @@ func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 		e := &engine{T: t}
 		epoch := uint64(0)
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
-			switch rapid.IntRange(0, 12).Draw(t, "step") {
+			switch rapid.IntRange(0, 14).Draw(t, "step") {
 			case 0, 1, 2, 3:
 				s := e.store()
 				if s.Tokens == nil && m.hasGhost(s.Hashes) {
@@ -174,6 +179,14 @@ func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 				m.Store(s)
 			case 12:
 				n.drain(t, m, rapid.IntRange(1, 2).Draw(t, "parts"))
+			case 13, 14:
+				if len(e.hashes) > 0 {
+					hash, on := rapid.SampledFrom(e.hashes).Draw(t, "checkpoint"), rapid.Bool().Draw(t, "on")
+					if b := m.blocks[hash]; b != nil && b.tokens != nil { // a source takes none for a block without tokens
+						direct.SetCheckpoint(hash, on)
+						m.SetCheckpoint(hash, on)
+					}
+				}
 			}
 		}
 		if !m.streaming {

@@ -7,6 +7,7 @@ import (
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
+	"kvca/state/kvindex"
 	"kvca/state/ring"
 )
 
@@ -199,9 +200,12 @@ func (x *Service) applyEvents(f *Feed, al *agentLink, r *wire.Reader) bool {
 		if r.Event(&al.event); r.Bad() {
 			return false
 		}
-		if s := &al.event.Stored; al.event.Removed {
+		switch s := &al.event.Stored; {
+		case al.event.Removed:
 			f.Remove(s.Hashes, s.Tier)
-		} else {
+		case al.event.HitEnd != kvindex.EndsAnywhere:
+			f.SetCheckpoint(s.Parent, al.event.HitEnd == kvindex.Checkpoint)
+		default:
 			f.Store(s) //nolint:errcheck // the source counts what it can't take
 		}
 	}

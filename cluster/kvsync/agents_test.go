@@ -363,3 +363,32 @@ func TestGarbageOfAnAgentHarmsNobody(t *testing.T) {
 		}
 	})
 }
+
+func TestAgentsCheckpointsEndHitsOnAllNodes(t *testing.T) {
+	inVirtualTime(t, 1, func(w *world) {
+		y := newAgentWorld(w, 2, "rack "+testToken+" b1")
+		a := y.agent("rack", "engine0", "b1", w.Nodes...)
+		defer a.stop()
+		prompt := run(w.rng, 5)
+		hitsEndAfter := func(blocks int) func() string {
+			return func() string {
+				for _, n := range w.Nodes {
+					var result kvindex.Result
+					n.c.cfg.Index.Lookup(&kvindex.Prompt{Tokens: append(prompt.Tokens, 1)}, &result)
+					slot, _ := n.c.slot("b1")
+					if m, _ := result.Of(slot); !m.Checkpoints || m.Tokens != blocks*prompt.BlockSize {
+						return fmt.Sprintf("%s finds %+v", n.Name, m)
+					}
+				}
+				return ""
+			}
+		}
+		a.sink.Store(prompt)
+		a.sink.SetCheckpoint(prompt.Hashes[1], true)
+		a.sink.SetCheckpoint(prompt.Hashes[3], true)
+		a.sink.SetLive(true)
+		w.Eventually("the copy", 5*time.Second, hitsEndAfter(4))
+		a.sink.SetCheckpoint(prompt.Hashes[3], false)
+		w.Eventually("a change", time.Second, hitsEndAfter(2))
+	})
+}

@@ -13,6 +13,9 @@ type Event struct {
 	// unused.
 	Removed bool
 	Stored  kvindex.Stored
+	// HitEnd, unless it is EndsAnywhere, says whether the block Stored.Parent is a checkpoint. Such an
+	// event has no blocks of its own, so it changes nothing on an older node.
+	HitEnd kvindex.HitEnd
 }
 
 const (
@@ -21,10 +24,14 @@ const (
 	eventExtras
 )
 
+// eventHitEndAt is the first bit of HitEnd among an event's flags.
+const eventHitEndAt = 3
+
 // AppendEvent appends one event.
 func AppendEvent(b []byte, e *Event) []byte {
 	s := &e.Stored
-	b = append(b, flag(e.Removed, eventRemoved)|flag(s.HasParent, eventParent)|flag(s.Extras != nil, eventExtras), byte(s.Tier))
+	flags := flag(e.Removed, eventRemoved) | flag(s.HasParent, eventParent) | flag(s.Extras != nil, eventExtras)
+	b = append(b, flags|byte(e.HitEnd&hitEndMask)<<eventHitEndAt, byte(s.Tier))
 	b = appendHashes(b, s.Hashes)
 	if e.Removed {
 		return b
@@ -56,6 +63,7 @@ func appendHashes(b []byte, list []uint64) []byte {
 func (r *Reader) Event(dst *Event) {
 	flags, s := r.U8(), &dst.Stored
 	dst.Removed = flags&eventRemoved != 0
+	dst.HitEnd = kvindex.HitEnd(flags >> eventHitEndAt & hitEndMask)
 	*s = kvindex.Stored{Hashes: s.Hashes, Tokens: s.Tokens[:0], Tier: kvindex.Tier(r.U8())}
 	if s.Tier >= kvindex.Tiers {
 		r.fail()

@@ -168,12 +168,15 @@ func (r *Reader) KVAck() (id SourceID, epoch, seq uint64) {
 	return r.SourceID(), r.U64(), r.Uvarint()
 }
 
-// allTiers has a bit for each tier.
-const allTiers = 1<<kvindex.Tiers - 1
+// A block has one byte with a bit for each tier, and its HitEnd above those. Older nodes read only the tiers.
+const (
+	allTiers   = 1<<kvindex.Tiers - 1
+	hitEndMask = 3
+)
 
 // AppendHeld appends one block. A removed block has no token sample.
 func AppendHeld(b []byte, h *kvindex.Held) []byte {
-	b = append(appendU64(b, h.Key), h.Tiers&allTiers)
+	b = append(appendU64(b, h.Key), h.Tiers&allTiers|byte(h.HitEnd&hitEndMask)<<kvindex.Tiers)
 	if h.Tiers&allTiers == 0 {
 		return b
 	}
@@ -183,7 +186,8 @@ func AppendHeld(b []byte, h *kvindex.Held) []byte {
 
 // Held reads one block.
 func (r *Reader) Held() kvindex.Held {
-	h := kvindex.Held{Key: r.U64(), Tiers: r.U8() & allTiers}
+	key, flags := r.U64(), r.U8()
+	h := kvindex.Held{Key: key, Tiers: flags & allTiers, HitEnd: kvindex.HitEnd(flags >> kvindex.Tiers & hitEndMask)}
 	if h.Tiers != 0 {
 		h.Sample = [2]uint32{r.token(), r.token()}
 	}

@@ -52,10 +52,11 @@ func (q *Query) compare(ticket *router.Ticket, predicted, cached int64) {
 	c.metrics.predicted.WithLabelValues(b.ID).Add(float64(predicted))
 	c.metrics.reported.WithLabelValues(b.ID).Add(float64(cached))
 	block, one := int64(max(m.BlockSize, alignment, minTolerance)), Predictions{Predicted: predicted, Reported: cached}
+	verdict := b.JudgeHit(router.Hit{Expected: predicted, Cached: cached, AtCheckpoint: m.Checkpoints})
 	switch {
-	case cached+block <= predicted:
-		// The engine has evicted them, and the event was lost or is on its way.
-		c.cfg.Index.Forget(b.Slot, m.Rank, &q.tokens.Prompt, int(cached))
+	case verdict == router.HitEvicted && cached+block <= predicted:
+		// The event of the eviction was lost, or came after the lookup.
+		c.cfg.Index.ForgetStale(&q.held, b.Slot, m.Rank, &q.tokens.Prompt, int(cached))
 		c.metrics.wrong.WithLabelValues(b.ID, "less").Inc()
 		one.Less = 1
 	case predicted+block <= cached:
@@ -63,6 +64,9 @@ func (q *Query) compare(ticket *router.Ticket, predicted, cached int64) {
 		one.More = 1
 	}
 	c.predictions.add(b.ID, one)
+	if verdict == router.HitUnclear {
+		return // the engine tells no checkpoints, so the prediction was an upper bound
+	}
 	q.recordAccuracy(max(predicted-cached, cached-predicted) > block, "cached tokens reported by engines differ from the index's prediction",
 		"backend", b.ID, "predicted", predicted, "reported", cached)
 }

@@ -41,16 +41,17 @@ type Encoder struct {
 
 	endpoint   Endpoint
 	modelSpan  [2]int
-	lastModel  string  // of the request before, which often has the same
-	cutsPrompt bool    // the engine cuts the prompt to leave room for the answer
-	ends       ends    // of the last prompt read
-	outline    Outline // of the last request, until it is taken
-	followUp   bool    // of the last prompt read
-	toolResult bool    // the last content read has a tool's result
-	systemText bool    // the last message read is system text
-	media      bool    // something stands as a digest in out
-	references bool    // the last prompt read names a stored item
-	prompts    int64   // how many the last prompt read lists; 0 if it is no list of prompts
+	lastModel  string    // of the request before, which often has the same
+	cutsPrompt bool      // the engine cuts the prompt to leave room for the answer
+	ends       ends      // of the last prompt read
+	outline    Outline   // of the last request, until it is taken
+	followUp   bool      // of the last prompt read
+	turn       turnState // likewise
+	toolResult bool      // the last content read has a tool's result
+	systemText bool      // the last message read is system text
+	media      bool      // something stands as a digest in out
+	references bool      // the last prompt read names a stored item
+	prompts    int64     // how many the last prompt read lists; 0 if it is no list of prompts
 }
 
 // Resolve turns the model's name as the client gave it into the one that backends know, and gives
@@ -109,6 +110,7 @@ func (e *Encoder) begin(ep Endpoint, body []byte) bool {
 	e.beginEnds()
 	e.outline = Outline{}
 	e.modelSpan, e.cutsPrompt, e.followUp, e.media = [2]int{}, false, false, false
+	e.turn = turnState{}
 	e.references, e.prompts = false, 0
 	if !e.fits(len(body)) {
 		return false

@@ -49,7 +49,9 @@ func (e *Encoder) messageValue(key []byte) bool {
 // noteRole notes what a sorted message says about the request's phase.
 func (e *Encoder) noteRole(f *schemaObject) {
 	e.systemText = false
-	switch string(textOf(e.find(f, "role"))) {
+	role := textOf(e.find(f, "role"))
+	toolOutput := string(role) == "tool" || string(role) == "function"
+	switch string(role) {
 	case "assistant", "tool", "function":
 		e.followUp = true
 	case "system", "developer":
@@ -58,10 +60,30 @@ func (e *Encoder) noteRole(f *schemaObject) {
 	switch e.endpoint {
 	case Messages:
 		e.followUp = e.followUp || e.toolResult
+		toolOutput = e.toolResult
 	case Responses:
 		itemType := textOf(e.find(f, "type"))
 		e.followUp = e.followUp || followsAnswer(itemType)
 		e.references = e.references || string(itemType) == "item_reference"
+		toolOutput = bytes.HasSuffix(itemType, []byte("_output"))
+	}
+	e.turn.add(role, toolOutput)
+}
+
+// turnState follows the messages for Request.EndsToolLoop.
+type turnState struct {
+	usedTools bool // since the user last spoke
+	endsLoop  bool // the user has spoken after tools were used, and nothing has answered yet
+}
+
+func (t *turnState) add(role []byte, toolOutput bool) {
+	switch {
+	case toolOutput:
+		*t = turnState{usedTools: true}
+	case string(role) == "user":
+		*t = turnState{endsLoop: t.usedTools || t.endsLoop}
+	case string(role) == "assistant":
+		t.endsLoop = false
 	}
 }
 

@@ -6,6 +6,7 @@ import "bytes"
 // is encoded as configuration; rejecting it is left to the engine.
 func (e *Encoder) prompt() bool {
 	e.followUp, e.references, e.prompts = false, false, 0
+	e.turn = turnState{}
 	e.beginEnds()
 	switch first := e.peek(); {
 	case endpoints[e.endpoint].text:

@@ -26,6 +26,9 @@ type Request struct {
 	// PartialPrompt says that the engine counts tokens whose text the body lacks: those of a stored
 	// response, item, prompt or session, Ollama's context, or embeddings in place of text.
 	PartialPrompt bool
+	// EndsToolLoop says that the user speaks again after the model has used tools. Many chat templates
+	// then drop the reasoning of those steps, so the engine's prompt changes where the CBR does not.
+	EndsToolLoop bool
 	// PreviousResponseID names the stored response that a responses request goes
 	// on from: only the backend that made it holds it.
 	PreviousResponseID string
@@ -87,6 +90,7 @@ func (e *Encoder) describe(req *Request, f *schemaObject) {
 	}
 	req.SkipsCache = req.SkipsCache || echo && logprobs
 	req.Phase = e.phase(req, f)
+	req.EndsToolLoop = req.Phase == FollowUp && e.turn.endsLoop
 }
 
 // addsText reports whether a top-level member stands for tokens whose text the body lacks.

@@ -247,3 +247,33 @@ func (w *failingWriter) Write(p []byte) (int, error) {
 	w.room--
 	return len(p), nil
 }
+
+func TestUserMessageAfterToolsEndsToolLoop(t *testing.T) {
+	const (
+		user, assistant, tool = `{"role":"user"},`, `{"role":"assistant"},`, `{"role":"tool"},`
+		result                = `{"role":"user","content":[{"type":"tool_result"}]},`
+	)
+	for _, c := range []struct {
+		ep       Endpoint
+		messages string
+		want     bool
+	}{
+		{Chat, user + assistant + user, false},
+		{Chat, user + assistant + tool, false},
+		{Chat, user + assistant + tool + assistant + user, true},
+		{Chat, user + assistant + tool + assistant + user + user, true},
+		{Chat, user + assistant + tool + assistant + user + assistant + user, false},
+		{Messages, user + assistant + result + assistant + result, false},
+		{Messages, user + assistant + result + assistant + user, true},
+		{Responses, user + `{"type":"function_call"},{"type":"function_call_output"},` + assistant + user, true},
+	} {
+		list := c.messages[:len(c.messages)-1]
+		body := withMessages(list)
+		if c.ep == Responses {
+			body = `{"model":"m","input":[` + list + `]}`
+		}
+		if _, req := encoded(t, c.ep, body, nil); req.EndsToolLoop != c.want {
+			t.Errorf("%v %s: %v, want %v", c.ep, list, req.EndsToolLoop, c.want)
+		}
+	}
+}

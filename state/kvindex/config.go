@@ -60,6 +60,7 @@ type Index struct {
 
 	view    atomic.Pointer[view]
 	dropped atomic.Uint64
+	stores  atomic.Uint64 // calls of Store and Put, which tell what is newer than a lookup
 
 	sweeper sweeper
 

@@ -46,6 +46,12 @@
 // something that the events omit; the key is then held until the last of them is gone. A block
 // removed by Forget returns with the next Store, which restarts its count.
 //
+// # Checkpoints
+//
+// The tables hold the blocks of an engine's full-attention layers. A model that has other layers too
+// can use them only up to a checkpoint (see HitEnd). A source has a set of those, 32 bytes each, and a
+// lookup cuts its match back to the last one.
+//
 // # Concurrency
 //
 // Lookup, HasLiveSource, List and all Stats may be called by any goroutine at any time, Page and

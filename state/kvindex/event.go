@@ -65,4 +65,7 @@ type Held struct {
 	Tiers uint8
 	// Sample are the block's first two tokens, for the admin API.
 	Sample [2]uint32
+	// HitEnd says whether a hit can end with the block. Once one block of a source says so or denies
+	// it, EndsAnywhere counts as NoCheckpoint.
+	HitEnd HitEnd
 }

@@ -8,8 +8,7 @@ const batch = 16
 
 // Lookup finds out what each live source holds of a prompt. It may be called by any goroutine.
 func (x *Index) Lookup(p *Prompt, r *Result) {
-	v := x.view.Load()
-	r.begin(v)
+	v := r.begin(x)
 	r.work.key = x.key
 	for i := range v.families {
 		f := &v.families[i]
@@ -34,15 +33,15 @@ func (x *Index) follow(p *Prompt, r *Result, f *family, blocks int) {
 	e := extras{media: p.Media, blockSize: f.blockSize}
 	r.work.root(f.blockSize, p.LoRA, p.Salt)
 	tokens := p.Tokens
+	r.keys = r.keys[:0]
 	for blocks > 0 {
 		n := min(blocks, batch)
 		blocks -= n
-		r.keys = r.keys[:0]
 		for range n {
 			r.keys = append(r.keys, r.work.next(tokens[:f.blockSize], e.next()))
 			tokens = tokens[f.blockSize:]
 		}
-		if !x.walkBatch(r, r.keys) {
+		if !x.walkBatch(r, r.keys[len(r.keys)-n:]) {
 			return
 		}
 	}
@@ -129,8 +128,7 @@ func (x *Index) unlock(shards *shardSet) {
 // LookupKeys is Lookup with precomputed block keys, for sources that Put has filled with such keys.
 // tokens is the prompt's length.
 func (x *Index) LookupKeys(keys []uint64, blockSize, tokens int, r *Result) {
-	v := x.view.Load()
-	r.begin(v)
+	v := r.begin(x)
 	for i := range v.families {
 		f := &v.families[i]
 		if f.blockSize != blockSize || f.engineHash != nil {
@@ -138,7 +136,8 @@ func (x *Index) LookupKeys(keys []uint64, blockSize, tokens int, r *Result) {
 		}
 		r.size = blockSize
 		r.walk.begin(f, len(v.sources))
-		x.walkKeys(r, keys[:max(min((tokens-1)/blockSize, len(keys)), 0)])
+		r.keys = append(r.keys[:0], keys[:max(min((tokens-1)/blockSize, len(keys)), 0)]...)
+		x.walkKeys(r, r.keys)
 		r.walk.end(r)
 	}
 }

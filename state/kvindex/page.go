@@ -26,7 +26,7 @@ func (s *Source) pagePiece(cursor uint64, limit int, dst []Held) ([]Held, uint64
 		return dst, 0
 	}
 	if s.keyed {
-		return s.x.pageKeyed(s.id, cursor, limit, dst)
+		return s.pageKeyed(cursor, limit, dst)
 	}
 	place, ok := s.known.seek(cursor)
 	for range limit {
@@ -56,15 +56,16 @@ func (s *Source) pageOne(key uint64, dst []Held) []Held {
 	if tiers == 0 {
 		return dst
 	}
-	return append(dst, Held{Key: key, Tiers: tiers, Sample: unpackSample(sample)})
+	return append(dst, Held{Key: key, Tiers: tiers, Sample: unpackSample(sample), HitEnd: s.checkpoints.hitEnd(key)})
 }
 
 // pageKeyed scans all blocks for those of one source, since a source filled by Put has no table of
 // its own.
-func (x *Index) pageKeyed(n sourceID, cursor uint64, limit int, dst []Held) ([]Held, uint64) {
-	next := x.scan(cursor, pagePiece, sweepStep, func(s *shard, hash uint64) bool {
-		if tiers, sample := s.tiers(hash, n); tiers != 0 {
-			dst = append(dst, Held{Key: x.keyOf(hash), Tiers: tiers, Sample: unpackSample(sample)})
+func (s *Source) pageKeyed(cursor uint64, limit int, dst []Held) ([]Held, uint64) {
+	next := s.x.scan(cursor, pagePiece, sweepStep, func(in *shard, hash uint64) bool {
+		if tiers, sample := in.tiers(hash, s.id); tiers != 0 {
+			key := s.x.keyOf(hash)
+			dst = append(dst, Held{Key: key, Tiers: tiers, Sample: unpackSample(sample), HitEnd: s.checkpoints.hitEnd(key)})
 			limit--
 		}
 		return limit > 0

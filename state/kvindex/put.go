@@ -7,6 +7,7 @@ func (s *Source) Put(h []Held, blockSize int) {
 	s.x.blocks.prepare()
 	s.feed.Lock()
 	defer s.feed.Unlock()
+	s.lastStore.Store(s.x.stores.Add(1))
 	s.mu.Lock()
 	s.put(h, blockSize)
 	s.mu.Unlock()
@@ -45,6 +46,9 @@ func (s *Source) putOne(h *Held) bool {
 	if !ok && s.x.sweeper.due.Load() > 0 {
 		s.x.sweep(sweepWhenFull)
 		_, ok = s.changeTiers(key, 0, tiers, sample)
+	}
+	if ok && tiers != 0 && (h.HitEnd != EndsAnywhere || s.checkpoints.told.Load()) {
+		s.setCheckpoint(key, h.HitEnd == Checkpoint)
 	}
 	return ok
 }

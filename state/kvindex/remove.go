@@ -1,6 +1,8 @@
 package kvindex
 
 import (
+	"math"
+
 	"kvca/state"
 	"kvca/state/enginehash"
 )
@@ -65,7 +67,10 @@ func (s *Source) dropForMemory(key uint64) {
 
 // Forget removes a prompt's blocks from a token on, after an answer has shown that the engine
 // evicted them. The next Store adds them again.
-func (s *Source) Forget(p *Prompt, fromTokens int) {
+func (s *Source) Forget(p *Prompt, fromTokens int) { s.forget(p, fromTokens, math.MaxUint64) }
+
+// forget is Forget, unless the source has stored anything since Index.stores had the value asOf.
+func (s *Source) forget(p *Prompt, fromTokens int, asOf uint64) {
 	size := int(s.blockSize.Load())
 	if size == 0 {
 		return
@@ -74,7 +79,7 @@ func (s *Source) Forget(p *Prompt, fromTokens int) {
 	keys := s.x.keys(p, size, s.origin.Named, s.fingerprint)
 	s.feed.Lock()
 	defer s.feed.Unlock()
-	if int(s.blockSize.Load()) != size || from >= len(keys) {
+	if int(s.blockSize.Load()) != size || from >= len(keys) || s.lastStore.Load() > asOf {
 		return
 	}
 	s.mu.Lock()
@@ -109,15 +114,26 @@ func (x *Index) keys(p *Prompt, blockSize int, c *enginehash.Chain, fingerprint 
 
 // Forget is Source.Forget for the live source of a backend's rank.
 func (x *Index) Forget(s state.Slot, rank int, p *Prompt, fromTokens int) {
+	if found := x.liveSource(s, rank); found != nil {
+		found.Forget(p, fromTokens)
+	}
+}
+
+// ForgetStale is Forget for blocks that the lookup r has found. It does nothing if the source has
+// stored blocks since. Those may be the same ones, computed again, and no later event would bring them back.
+func (x *Index) ForgetStale(r *Result, s state.Slot, rank int, p *Prompt, fromTokens int) {
+	if found := x.liveSource(s, rank); found != nil {
+		found.forget(p, fromTokens, r.asOf)
+	}
+}
+
+func (x *Index) liveSource(s state.Slot, rank int) (found *Source) {
 	x.mu.Lock()
-	var found *Source
+	defer x.mu.Unlock()
 	for _, o := range x.ids.holders {
 		if o != nil && o.live && o.origin.Slot == s && o.origin.Rank == rank {
 			found = o
 		}
 	}
-	x.mu.Unlock()
-	if found != nil {
-		found.Forget(p, fromTokens)
-	}
+	return found
 }

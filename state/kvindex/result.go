@@ -18,6 +18,8 @@ type Match struct {
 	BlockSize int
 	// TierTokens splits Tokens by the fastest tier that each block is in.
 	TierTokens [Tiers]int
+	// Checkpoints says that the source tells its checkpoints, so that Tokens end at one.
+	Checkpoints bool
 }
 
 // Result is what is held of one prompt. The zero value is ready for Lookup, which
@@ -27,11 +29,12 @@ type Result struct {
 	view  *view
 	rows  []row // by slot
 	stamp uint32
+	asOf  uint64 // Index.stores before the lookup
 	// byRank has the matches of all backends with several ranks.
 	byRank []sourceMatch
 
 	walk walk
-	keys []uint64
+	keys []uint64 // of the prompt, as far as the walk has come
 	work keyer
 	size int // tokens a block of the family that is looked at
 }
@@ -50,8 +53,10 @@ func (r *Result) Of(s state.Slot) (m Match, ok bool) {
 	if r.view == nil || !r.view.hasLiveSource(s) {
 		return Match{}, false
 	}
-	if int(s) < len(r.view.sizes) {
-		m.BlockSize = int(r.view.sizes[s])
+	if int(s) < len(r.view.layouts) {
+		l := r.view.layouts[s]
+		m.BlockSize = int(l.blockSize)
+		m.Checkpoints = l.checkpoints != nil && l.checkpoints.told.Load()
 	}
 	if int(s) >= len(r.rows) || r.rows[s].stamp != r.stamp {
 		return m, true
@@ -93,13 +98,15 @@ func (r *Result) AppendRanks(dst []RankMatch, s state.Slot) []RankMatch {
 	return dst
 }
 
-// begin empties the result for a lookup in a view.
-func (r *Result) begin(v *view) {
-	r.view, r.byRank = v, r.byRank[:0]
+// begin empties the result for a lookup, and returns its view.
+func (r *Result) begin(x *Index) *view {
+	r.asOf = x.stores.Load()
+	r.view, r.byRank = x.view.Load(), r.byRank[:0]
 	if r.stamp++; r.stamp == 0 {
 		clear(r.rows)
 		r.stamp = 1
 	}
+	return r.view
 }
 
 // add notes what one source holds. The best of a backend counts: most tokens, then

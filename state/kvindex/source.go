@@ -42,8 +42,8 @@ var (
 )
 
 // Source is one stream of events: a backend's, or one of its data-parallel ranks. Store, Remove,
-// Put, Reset, SetLive and Close are called by its feeder, one at a time; all else by any goroutine.
-// Concurrent changes are safe too, but their order is undefined.
+// SetCheckpoint, Put, Reset, SetLive and Close are called by its feeder, one at a time; all else by any
+// goroutine. Concurrent changes are safe too, but their order is undefined.
 type Source struct {
 	x           *Index
 	origin      Origin
@@ -52,6 +52,9 @@ type Source struct {
 
 	blockSize atomic.Int64 // 0: not learned yet
 	counts    counts
+	// lastStore is Index.stores as of the source's latest Store or Put.
+	lastStore   atomic.Uint64
+	checkpoints checkpoints
 
 	// feed is held by whatever changes the source, the watcher's call included. mu
 	// guards what Page reads; it is never held while the watcher is called.
@@ -203,6 +206,7 @@ func (s *Source) empty() {
 	s.known.discard()
 	s.x.budget.give(int64(len(s.extraRefs)) * keyTierBytes)
 	s.extraRefs = nil
+	s.checkpoints.reset(&s.x.budget)
 	s.keyed = false
 	s.counts.blocks.Store(0)
 	s.counts.partial.Store(false)

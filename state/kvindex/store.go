@@ -9,6 +9,7 @@ func (s *Source) Store(e *Stored) error {
 	s.x.blocks.prepare()
 	s.feed.Lock()
 	defer s.feed.Unlock()
+	s.lastStore.Store(s.x.stores.Add(1))
 	s.mu.Lock()
 	err := s.store(e)
 	s.mu.Unlock()
@@ -245,9 +246,12 @@ func (s *Source) changeTiers(key uint64, keep, add uint8, sample uint64) (before
 		s.counts.blocks.Add(1)
 	case after == 0:
 		s.counts.blocks.Add(-1)
+		if s.checkpoints.told.Load() {
+			s.checkpoints.set(key, false, &s.x.budget)
+		}
 	}
 	if s.watch != nil {
-		s.changes = append(s.changes, Held{Key: key, Tiers: after, Sample: unpackSample(sample)})
+		s.changes = append(s.changes, Held{Key: key, Tiers: after, Sample: unpackSample(sample), HitEnd: s.checkpoints.hitEnd(key)})
 	}
 	return before, ok
 }

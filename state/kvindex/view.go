@@ -13,9 +13,15 @@ type view struct {
 	families []family
 	sources  []sourceRef // by number
 	slots    []uint64    // a bit for each backend with a live source
-	sizes    []int32     // by slot: tokens of a block there, 0 not learned yet
+	layouts  []layout    // by slot
 	// ranks has the live ranks of each backend, sorted; nil where none has several.
 	ranks map[state.Slot][]int
+}
+
+// layout describes the cache of a backend by one of its sources.
+type layout struct {
+	blockSize   int32 // in tokens, 0 if not learned yet
+	checkpoints *checkpoints
 }
 
 // sourceRef is the backend and rank that a sourceID stands for.
@@ -24,6 +30,7 @@ type sourceRef struct {
 	rank int32
 	// hasSiblings says that the backend has further live ranks.
 	hasSiblings bool
+	checkpoints *checkpoints
 }
 
 // family is a set of live sources with the same block size and hashing, and so the same keys for a
@@ -55,7 +62,7 @@ func (x *Index) publishView() {
 		if s == nil || !s.live {
 			continue
 		}
-		v.sources[n] = sourceRef{slot: s.origin.Slot, rank: int32(s.origin.Rank)}
+		v.sources[n] = sourceRef{slot: s.origin.Slot, rank: int32(s.origin.Rank), checkpoints: &s.checkpoints}
 		severalRanks = severalRanks || v.hasLiveSource(s.origin.Slot)
 		for len(v.slots) <= int(s.origin.Slot/64) {
 			v.slots = append(v.slots, 0)
@@ -63,10 +70,10 @@ func (x *Index) publishView() {
 		v.slots[s.origin.Slot/64] |= 1 << (s.origin.Slot % 64)
 		if size := int(s.blockSize.Load()); size > 0 {
 			v.join(s, size, sourceID(n))
-			for len(v.sizes) <= int(s.origin.Slot) {
-				v.sizes = append(v.sizes, 0)
+			for len(v.layouts) <= int(s.origin.Slot) {
+				v.layouts = append(v.layouts, layout{})
 			}
-			v.sizes[s.origin.Slot] = int32(size)
+			v.layouts[s.origin.Slot] = layout{int32(size), &s.checkpoints}
 		}
 	}
 	if severalRanks {

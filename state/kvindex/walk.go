@@ -145,7 +145,7 @@ func (w *walk) countSlowTiers() {
 	w.lower = w.lower[:0]
 }
 
-// recordMatches notes what sources of a group hold: the blocks so far.
+// recordMatches notes what sources of a group hold: the blocks so far, up to their last checkpoint.
 func (w *walk) recordMatches(r *Result, group, sources uint64) {
 	if w.blocks == 0 {
 		return
@@ -156,11 +156,18 @@ func (w *walk) recordMatches(r *Result, group, sources uint64) {
 		if int(n) < len(w.slow) {
 			slower = w.slow[n]
 		}
-		size := int32(r.size)
-		for t := range slower {
-			slower[t] *= size
+		source := r.view.sources[n]
+		blocks := source.checkpoints.usable(r.keys[:w.blocks])
+		if blocks == 0 {
+			continue
 		}
-		r.add(r.view.sources[n], w.blocks*r.size, slower)
+		unused := int32(w.blocks - blocks)
+		for t := len(slower) - 1; t >= 0; t-- { // a prompt's end is the first to leave a tier
+			cut := min(slower[t], unused)
+			unused -= cut
+			slower[t] = (slower[t] - cut) * int32(r.size)
+		}
+		r.add(source, blocks*r.size, slower)
 	}
 }
 

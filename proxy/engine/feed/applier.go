@@ -9,10 +9,13 @@ import (
 
 // applier decodes batches and applies them to the sink. It belongs to the worker.
 type applier struct {
-	sink    Sink
-	counts  *Counts
-	decoder kvevent.Decoder
-	groups  kvevent.Groups
+	sink        Sink
+	counts      *Counts
+	decoder     kvevent.Decoder
+	groups      kvevent.Groups
+	checkpoints kvevent.Checkpoints
+	// blockSize is the largest of the main group's blocks on the GPU, in tokens; 0 before the first.
+	blockSize int
 	// removed are hashes not yet passed to the sink, of one tier: an engine names each block that
 	// it evicts in an event of its own, and the index takes many at a time in half the time.
 	removed []uint64
@@ -29,26 +32,59 @@ func (k *applier) apply(payload []byte) (outcome, error) {
 	if b.Damaged > 0 {
 		return damaged, errors.New(b.Problem)
 	}
+	for i := range b.Events {
+		k.checkpoints.Learn(&b.Events[i])
+	}
 	result := applied
 	for i := range b.Events {
 		e := &b.Events[i]
 		k.counts.Events++
 		apply, reset := k.groups.Filter(e)
 		if reset {
-			k.flush()
 			k.counts.countReset(ResetGroups)
-			k.sink.Reset()
+			k.reset()
 			result = regrouped
 		}
-		if !apply {
+		if apply && k.skipsPartial(e) {
 			continue
 		}
-		if k.applyEvent(e) {
+		k.checkpoints.Add(e, apply)
+		if apply && k.applyEvent(e) {
 			result = cleared
 		}
 	}
 	k.flush()
+	k.checkpoints.Flush(k.setCheckpoint)
 	return result, nil
+}
+
+func (k *applier) setCheckpoint(hash uint64, on bool) {
+	if sink, ok := k.sink.(CheckpointSink); ok {
+		sink.SetCheckpoint(hash, on)
+	}
+}
+
+// reset empties the sink.
+func (k *applier) reset() {
+	k.removed = k.removed[:0]
+	k.blockSize = 0
+	k.checkpoints.Reset()
+	k.sink.Reset()
+}
+
+// skipsPartial reports whether an event of the main group stores only a part of a block, as vLLM does
+// with --prefix-match-unit. Only a whole block shows that: if parts came first, they are taken out of
+// the sink, which has learned its block size from them.
+func (k *applier) skipsPartial(e *kvevent.Event) bool {
+	size := e.Stored.BlockSize
+	if e.Kind != kvevent.Stored || e.Tier != kvindex.GPU || size == 0 {
+		return false
+	}
+	if k.blockSize > 0 && size > k.blockSize {
+		k.sink.Reset()
+	}
+	k.blockSize = max(k.blockSize, size)
+	return size < k.blockSize
 }
 
 // applyEvent applies one event and reports whether it cleared the cache. The sink counts the events
@@ -61,9 +97,8 @@ func (k *applier) applyEvent(e *kvevent.Event) (clears bool) {
 	case kvevent.Removed:
 		k.remove(e)
 	case kvevent.Cleared:
-		k.flush()
 		k.counts.countReset(ResetCleared)
-		k.sink.Reset()
+		k.reset()
 		return true
 	}
 	return false

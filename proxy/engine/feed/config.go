@@ -18,6 +18,12 @@ type Sink interface {
 	SetLive(bool)
 }
 
+// CheckpointSink is a Sink that also takes the blocks with which a hit can end, as
+// kvindex.Source.SetCheckpoint does. For any other Sink, a model's further cache groups are ignored.
+type CheckpointSink interface {
+	SetCheckpoint(hash uint64, on bool)
+}
+
 // Config configures a Feed.
 type Config struct {
 	// Endpoint is the engine's event socket, tcp://host:port or ipc:///path.

@@ -1,6 +1,10 @@
 package feed
 
-import "time"
+import (
+	"time"
+
+	"kvca/proxy/engine/kvevent"
+)
 
 // The worker implements the machine's effects.
 
@@ -10,7 +14,8 @@ func (w *worker) reset(why Reason) {
 	if why == ResetRestart || why == ResetDown || why == ResetWrapped {
 		w.applier.groups.Forget() // it may serve another model now
 	}
-	w.config.Sink.Reset()
+	w.applier.checkpoints = kvevent.Checkpoints{} // the next batch shows the layout again
+	w.applier.reset()
 	w.config.Logger.Debug("event source reset", "endpoint", w.config.Endpoint, "rank", w.config.Rank, "reason", string(why))
 }
 

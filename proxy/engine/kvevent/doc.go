@@ -61,6 +61,6 @@
 // # Groups
 //
 // Hybrid models have several groups of layers, each with blocks of its own under
-// the same hashes. Only one group tells how long a cached prefix is; Groups finds
-// out which.
+// the same hashes. Groups finds the main one, whose blocks go into the index. Checkpoints
+// reads the others, which decide where a hit can end.
 package kvevent

@@ -27,6 +27,7 @@ const (
 	fieldSalt
 	fieldRequestSalt
 	fieldOwnership
+	fieldWindow
 )
 
 var fieldNames = [...]string{
@@ -35,13 +36,14 @@ var fieldNames = [...]string{
 	fieldExtraKeys: "extra_keys", fieldGroup: "group_idx", fieldSpecKind: "kv_cache_spec_kind",
 	fieldLocality: "locality", fieldCounts: "remaining_copy_counts",
 	fieldSalt: "cache_salt", fieldRequestSalt: "request_cache_salt", fieldOwnership: "ownership",
+	fieldWindow: "kv_cache_spec_sliding_window",
 }
 
 // positions are the fields of events that are arrays, the tag left out.
 var positions = [...][]field{
 	Stored: {
 		fieldHashes, fieldParent, fieldTokens, fieldBlockSize, fieldLoRAID, fieldMedium, fieldLoRA,
-		fieldExtraKeys, fieldGroup, fieldSpecKind, fieldNone, fieldLocality,
+		fieldExtraKeys, fieldGroup, fieldSpecKind, fieldWindow, fieldLocality,
 	},
 	Removed: {fieldHashes, fieldMedium, fieldGroup, fieldLocality},
 	Cleared: {},
@@ -73,6 +75,8 @@ func fieldOf(key []byte) field {
 		return fieldGroup
 	case "kv_cache_spec_kind":
 		return fieldSpecKind
+	case "kv_cache_spec_sliding_window":
+		return fieldWindow
 	case "locality":
 		return fieldLocality
 	case "remaining_copy_counts":
@@ -107,6 +111,7 @@ type event struct {
 	extraKeys              []byte // unread, nil for none
 	group                  int
 	specKind               string
+	window                 int
 	remote                 bool
 }
 

@@ -20,7 +20,7 @@ const (
 func (d *Decoder) add(from offsets) bool {
 	e := &d.event
 	hashes := d.hashes[from.hashes:len(d.hashes):len(d.hashes)]
-	out := Event{Kind: e.kind, Tier: e.tier, Group: e.group, SpecKind: e.specKind, Remote: e.remote}
+	out := Event{Kind: e.kind, Tier: e.tier, Group: e.group, SpecKind: e.specKind, Window: e.window, Remote: e.remote}
 	switch e.kind {
 	case Removed:
 		out.Hashes = hashes

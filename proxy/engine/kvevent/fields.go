@@ -91,6 +91,8 @@ func (d *Decoder) value(f field, b []byte) (rest []byte, ok bool) {
 		e.blockSize, rest, ok = count(b, 0)
 	case fieldGroup:
 		e.group, rest, ok = count(b, -1)
+	case fieldWindow:
+		e.window, rest, ok = count(b, 0)
 	case fieldLoRAID:
 		e.loraID, rest, ok = count(b, 0)
 	case fieldExtraKeys:
