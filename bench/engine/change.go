@@ -21,6 +21,9 @@ const (
 // Change is something that happened to what an engine has cached. A block that is hit, pinned or released does not change.
 type Change struct {
 	Kind ChangeKind
+	// Group is 0 for the layers of full attention, and counts those of Checkpoints from 1. Their blocks are stored one by one,
+	// without a parent.
+	Group int
 	// Hashes are, of Stored, the run's names, each the child of the one before; of Removed, the lost ones in the order in which
 	// they went. Cleared has none.
 	Hashes []uint64
@@ -70,14 +73,14 @@ func (j *journal) stored(s *seq, i, promptBlocks int) {
 	j.changes, j.last = append(j.changes, c), s
 }
 
-func (j *journal) removed(hash uint64) {
+func (j *journal) removed(hash uint64, group int) {
 	j.last = nil
-	if n := len(j.changes); n > 0 && j.changes[n-1].Kind == Removed {
+	if n := len(j.changes); n > 0 && j.changes[n-1].Kind == Removed && j.changes[n-1].Group == group {
 		c := &j.changes[n-1]
 		c.Hashes = append(c.Hashes, hash)
 		return
 	}
-	j.changes = append(j.changes, Change{Kind: Removed, Hashes: []uint64{hash}})
+	j.changes = append(j.changes, Change{Kind: Removed, Group: group, Hashes: []uint64{hash}})
 }
 
 func (j *journal) cleared() {

@@ -25,8 +25,9 @@
 //   - A prompt takes all its blocks when it starts, not chunk by chunk.
 //   - A head of the queue that did not fit is looked at again when some request has left, not in every step.
 //   - If the same content is computed twice at once, only the first copy has a name, unless KeepCopies says otherwise.
-//   - There is no sliding window, no swapping and no speculative decoding, and a sequence costs what its context costs, whatever
-//     the kernel's tiles.
+//   - There is no swapping and no speculative decoding, and a sequence costs what its context costs, whatever the kernel's tiles.
+//   - With linear attention or a sliding window (checkpoints.go), a request holds the checkpoints that it hits and leaves until it
+//     ends, and no room for the chunks of its prompt. Steps cost what Profile says.
 //
 // While everything that runs only decodes, steps differ in nothing but the length of the contexts. Such a run of steps is taken
 // as one, whose end has a closed form in whole nanoseconds, and cut short when a request arrives or leaves. A test holds that this

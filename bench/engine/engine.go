@@ -28,6 +28,8 @@ type Engine struct {
 	offloaded *offloadTier // nil: no CPU tier
 	loadRate  float64      // from that tier, in bytes a second; 0 takes no time
 	slots     *slotCache   // nil: requests share their blocks
+
+	checkpoints Checkpoints
 }
 
 // New returns an idle engine with an empty cache.
@@ -47,7 +49,7 @@ func (e *Engine) Submit(now time.Duration, r Request) {
 	r.PromptTokens, r.OutputTokens = max(r.PromptTokens, 1), max(r.OutputTokens, 1)
 	s := &seq{Request: r, target: r.PromptTokens}
 	s.ready = max(now, e.clock) + e.p.Overhead + e.loadTime(&r)
-	if e.p.blocksFor(r.PromptTokens+r.OutputTokens) > e.pool.size {
+	if e.p.blocksFor(r.PromptTokens+r.OutputTokens)+e.checkpoints.mostStateBlocks() > e.pool.size {
 		e.refused = append(e.refused, s)
 		return
 	}
@@ -159,13 +161,13 @@ func (e *Engine) Blocks() int { return e.pool.size }
 // CachedBlocks is how many blocks have content that a prompt could hit.
 func (e *Engine) CachedBlocks() int { return e.pool.byHash.count }
 
-// Cached is how many leading blocks of a prompt are in the cache now. A prompt that ends with the last of them still computes
-// that one again.
+// Cached is how many leading blocks of a prompt are in the cache now, up to a checkpoint if it takes one. A prompt that ends with
+// the last of them still computes that one again.
 func (e *Engine) Cached(blocks []uint64) int {
 	if e.slots != nil {
 		return e.slots.leading(blocks)
 	}
-	return e.pool.leading(blocks)
+	return e.lastCheckpoint(blocks[:e.pool.leading(blocks)])
 }
 
 // Stats returns the counters.

@@ -12,6 +12,7 @@ type block struct {
 	refs       int32
 	prev, next int32
 	cached     bool
+	group      uint8 // see inGroup
 }
 
 // pool is the cache: a fixed number of blocks, found by the chained hash of their content. Blocks that were never used exist
@@ -79,7 +80,7 @@ func (p *pool) pin(i int32) {
 func (p *pool) take() int32 {
 	i := p.pick()
 	b := &p.blocks[i]
-	b.refs, b.cached = 1, false
+	b.refs, b.cached, b.group = 1, false, 0
 	p.held++
 	return i
 }
@@ -110,7 +111,8 @@ func (p *pool) evict(i int32) {
 		p.byHash.Remove(hash)
 	}
 	if p.journal != nil {
-		p.journal.removed(hash)
+		group := p.blocks[i].group
+		p.journal.removed(inGroup(hash, group), int(group))
 	}
 }
 

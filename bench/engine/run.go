@@ -209,5 +209,6 @@ func (e *Engine) name(s *seq, i int) {
 	case e.pool.register(s.held[i], h):
 		e.journal.stored(s, i, s.PromptTokens/e.p.BlockTokens)
 	}
+	e.nameStates(s, i, h)
 	e.offload(h)
 }

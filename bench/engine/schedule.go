@@ -121,6 +121,7 @@ func (e *Engine) leave(s *seq) {
 		e.slots.release(s, e.p.BlockTokens)
 	}
 	e.touchOffloaded(s.Blocks)
+	e.releaseStates(s)
 	e.pool.release(s.held)
 	s.held, s.running = s.held[:0], false
 	e.stuck = false
@@ -152,19 +153,25 @@ func (e *Engine) reserve(s *seq) bool {
 	if s.Anew {
 		limit = 0
 	}
-	found, idle := e.pool.find(s.held, s.chain(e.p.BlockTokens), limit)
-	hits := len(found)
-	if blocks-hits > e.pool.free()-idle {
+	chain := s.chain(e.p.BlockTokens)
+	found, idle := e.pool.find(s.held, chain, limit)
+	hits := e.lastCheckpoint(chain[:len(found)])
+	stateBlocks := e.planStates(s, chain, hits, len(found))
+	if e.pool.copies != nil && hits < len(found) { // what is computed again gets blocks of its own
+		found, idle = e.pool.find(s.held, chain, hits)
+	}
+	if blocks-len(found)+stateBlocks > e.pool.free()-idle {
 		return false
 	}
 	for _, i := range found {
 		e.pool.pin(i)
 	}
+	e.takeStates(s)
 	for s.held = found; len(s.held) < blocks; {
 		s.held = append(s.held, e.pool.take())
 	}
 	if e.slots != nil {
-		hits = min(e.slots.take(s.chain(e.p.BlockTokens)), limit)
+		hits = min(e.slots.take(chain), limit)
 	}
 	s.computed, s.running = e.loadOffloaded(s, hits, limit)*e.p.BlockTokens, true
 	if !s.admitted { // after a preemption they are gone

@@ -36,6 +36,9 @@ type seq struct {
 	admitted  bool          // has run before: a preempted one is not counted as a new query
 	running   bool
 	cancelled bool
+
+	states      []stateBlock // what it holds beside held, with Checkpoints
+	namedStates int          // of these, cached so far
 }
 
 // decoding says that all that is known has been computed but the last sampled token.

@@ -18,6 +18,7 @@ const tierBytesPerSecond = 50e9
 // newEngine returns the engine of that number with an empty cache of the configured kind.
 func (c *Config) newEngine(number int) *engine.Engine {
 	e := engine.New(c.profileOf(number))
+	e.UseCheckpoints(c.layout().Checkpoints)
 	tierBlocks := int(c.CPUTier * float64(c.Profile.KVTokens/trace.UnitTokens))
 	switch {
 	case c.Slots > 0:
@@ -44,6 +45,7 @@ func (c *Config) capacity() router.Capacity {
 	}
 	told.GPUTokens = c.Profile.KVTokens
 	told.Tokens = router.Count(told.GPUTokens, router.FromEngine)
+	c.layout().describe(&told)
 	if c.CPUTier > 0 && c.Mirror == Known {
 		told.Kind = router.Sourced[router.CacheKind]{Value: router.CacheTiers, From: router.FromEngine}
 	}

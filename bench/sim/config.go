@@ -20,7 +20,7 @@ type Config struct {
 	// Nodes are gateways, Backends engines; each 1 where 0.
 	Nodes, Backends int
 	// Profile is what the engines are. Its unit of the cache is set to that of
-	// the trace.
+	// the trace, or of Layout.
 	Profile engine.Profile
 	// Slower is how many times as long every second engine takes for its work; 0 and 1
 	// for equal ones. The product's nodes are given the backends' weights, unless
@@ -67,6 +67,8 @@ type Config struct {
 	CPUTier float64
 	// Slots gives each engine so many slots in place of a shared cache, up to MaxSlots.
 	Slots int
+	// Layout is the model's kind of attention. Only FullAttention goes with CPUTier and Slots.
+	Layout Layout
 	// NoCachedTokens keeps the cached tokens out of answers, as vLLM does by default.
 	NoCachedTokens bool
 	// Unstreamed makes every answer come in one piece. Gateways and clients then see its first token
@@ -114,7 +116,7 @@ func (c Config) withDefaults() Config {
 	if c.Slower == 0 {
 		c.Slower = 1
 	}
-	c.Profile.BlockTokens = trace.UnitTokens
+	c.Profile.BlockTokens = c.layout().blockTokens()
 	if c.Profile.TokenBytes > 0 {
 		c.Router.Split.TokenBytes = float64(c.Profile.TokenBytes)
 	}
@@ -122,6 +124,8 @@ func (c Config) withDefaults() Config {
 	c.Router.Policies = nil
 	return c
 }
+
+func (c *Config) layout() *layoutFacts { return &layouts[c.Layout] }
 
 // profileOf is what the engine of that number is.
 func (c *Config) profileOf(number int) engine.Profile {
@@ -169,6 +173,8 @@ func (c Config) Validate() error {
 	want(c.CPUTier >= 0 && c.CPUTier <= MaxCPUTier, "cpu tier: %v: want 0 to %d", c.CPUTier, MaxCPUTier)
 	want(c.Slots >= 0 && c.Slots <= MaxSlots, "slots: %d: want 0 to %d", c.Slots, MaxSlots)
 	want(!c.Precise || c.Slots == 0 && c.CPUTier == 0, "precise: only the GPU's shared cache has events here: want no slots and no CPU tier")
+	want(c.Layout == FullAttention || c.Layout > 0 && int(c.Layout) < len(layouts) && c.Slots == 0 && c.CPUTier == 0,
+		"layout: %d: want full attention, or a known layout without slots and CPU tier", c.Layout)
 	want(c.Slower >= 0 && c.Slower <= maxSlower, "slower: %v: want 0 to %d", c.Slower, maxSlower)
 	want(c.Delay >= 0 && c.Delay <= maxDelay, "delay: %v: want 0s to %v", c.Delay, maxDelay)
 	want(c.Loss >= 0 && c.Loss < 1, "loss: %v: want 0 to below 1", c.Loss)

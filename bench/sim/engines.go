@@ -55,9 +55,8 @@ func (e *engines) submit(backend int, j *job) {
 	v.live[j.id] = j
 	r := j.request
 	v.Advance(e.sim.loop.now, v.emit)
-	request := engine.Request{
-		ID: j.id, Blocks: r.Names, OutputBlocks: r.Answer, PromptTokens: r.PromptTokens, OutputTokens: r.OutputTokens,
-	}
+	request := engine.Request{ID: j.id, PromptTokens: r.PromptTokens, OutputTokens: r.OutputTokens}
+	request.Blocks, request.OutputBlocks = e.sim.cfg.layout().requestBlocks(r)
 	if j.prefilling {
 		request.OutputBlocks, request.OutputTokens = nil, 1
 	} else if j.split {
@@ -143,6 +142,12 @@ func (v *server) handleEvent(ev engine.Event) {
 		delete(v.live, ev.ID)
 		v.of.sim.rejected(j)
 	}
+}
+
+// Cached is how many of a prompt's leading units the engine need not compute.
+func (v *server) Cached(units []uint64) int {
+	layout := v.of.sim.cfg.layout()
+	return v.Engine.Cached(layout.blockNames(units)) * layout.blockUnits
 }
 
 // active is how many requests the engine has, running and waiting.

@@ -5,6 +5,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/trace"
+	"kvca/proxy/engine/kvevent"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/chain"
@@ -15,15 +16,16 @@ import (
 // the product that lives. A node that starts is told all there is, as the engines'
 // replay sockets would.
 type events struct {
-	sim     *simulation
-	held    []map[uint64]struct{} // by backend: what it has published
-	hearers []*node
+	sim         *simulation
+	held        []map[uint64]kvindex.HitEnd // by backend: what it has published
+	checkpoints []kvevent.Checkpoints       // by backend
+	hearers     []*node
 }
 
 func newEvents(s *simulation) *events {
-	e := &events{sim: s, held: make([]map[uint64]struct{}, s.cfg.Backends)}
+	e := &events{sim: s, held: make([]map[uint64]kvindex.HitEnd, s.cfg.Backends), checkpoints: make([]kvevent.Checkpoints, s.cfg.Backends)}
 	for i, v := range s.engines.servers {
-		e.held[i] = make(map[uint64]struct{})
+		e.held[i] = make(map[uint64]kvindex.HitEnd)
 		e.watch(v)
 	}
 	return e
@@ -42,22 +44,24 @@ func (e *events) publish(number int, changes []engine.Change) {
 	cleared := false
 	for i := range changes {
 		c := &changes[i]
-		switch c.Kind {
-		case engine.Stored:
+		switch {
+		case c.Group > 0:
+		case c.Kind == engine.Stored:
 			for _, name := range c.Hashes {
-				held[name] = struct{}{}
+				held[name] = kvindex.EndsAnywhere
 				told = append(told, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU})
 			}
-		case engine.Removed:
+		case c.Kind == engine.Removed:
 			for _, name := range c.Hashes {
 				delete(held, name)
 				told = append(told, kvindex.Held{Key: name})
 			}
-		case engine.Cleared:
+		case c.Kind == engine.Cleared:
 			clear(held)
 			told, cleared = nil, true
 		}
 	}
+	told = e.appendCheckpoints(told, number, changes)
 	e.sim.loop.after(hop, func() {
 		for _, n := range e.hearers {
 			n.hear(number, told, cleared)
@@ -65,9 +69,35 @@ func (e *events) publish(number int, changes []engine.Change) {
 	})
 }
 
+// appendCheckpoints appends the blocks that a batch has made checkpoints, or that are none any more, as the
+// product finds them.
+func (e *events) appendCheckpoints(told []kvindex.Held, number int, changes []engine.Change) []kvindex.Held {
+	layout, tracker := e.sim.cfg.layout(), &e.checkpoints[number]
+	if layout.Groups == 0 {
+		return told
+	}
+	for group := range layout.Groups {
+		tracker.Learn(layout.event(&engine.Change{Kind: engine.Stored, Group: group + 1}))
+	}
+	for i := range changes {
+		if c := &changes[i]; c.Kind == engine.Cleared {
+			tracker.Reset()
+		} else {
+			tracker.Add(layout.event(c), c.Group == 0)
+		}
+	}
+	tracker.Flush(func(name uint64, on bool) {
+		end := kvindex.HitEndOf(on)
+		e.held[number][name] = end
+		told = append(told, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU, HitEnd: end})
+	})
+	return told
+}
+
 // restarted is an engine that has lost its cache, and with it its connections.
 func (e *events) restarted(number int) {
 	clear(e.held[number])
+	e.checkpoints[number].Reset()
 	e.watch(e.sim.engines.servers[number])
 	e.sim.loop.after(hop, func() {
 		for _, n := range e.hearers {
@@ -82,8 +112,8 @@ func (e *events) join(n *node) { e.hearers = append(e.hearers, n) }
 // recall tells a node all that an engine holds.
 func (e *events) recall(n *node, number int) {
 	all := make([]kvindex.Held, 0, len(e.held[number]))
-	for name := range e.held[number] {
-		all = append(all, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU})
+	for name, end := range e.held[number] {
+		all = append(all, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU, HitEnd: end})
 	}
 	n.hear(number, all, true)
 }
@@ -143,13 +173,13 @@ func (n *node) hear(number int, told []kvindex.Held, cleared bool) {
 	if cleared {
 		n.index.sources[number].Reset()
 	}
-	n.index.sources[number].Put(told, trace.UnitTokens)
+	n.index.sources[number].Put(told, n.cfg.events.sim.cfg.layout().blockTokens())
 }
 
 // lookup is what the index says of a request. The answer is good until the next.
 func (n *node) lookup(r *trace.Request) *router.IndexAnswer {
-	h := n.index
-	h.index.LookupKeys(r.Names, trace.UnitTokens, r.PromptTokens, &h.held)
+	h, layout := n.index, n.cfg.events.sim.cfg.layout()
+	h.index.LookupKeys(layout.blockNames(r.Names), layout.blockTokens(), r.PromptTokens, &h.held)
 	h.answer = router.IndexAnswer{Held: &h.held, Tokens: r.PromptTokens, Whole: true}
 	return &h.answer
 }

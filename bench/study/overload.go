@@ -41,6 +41,17 @@ type overloadTable struct {
 	verdicts report.Writer
 }
 
+func newOverloadTable(r *runner) *overloadTable {
+	return &overloadTable{runner: r, table: report.Table{Header: []string{
+		"sessions", "gateway", "longest wait", "done, s", "hit rate", "mean last token, s", "p99 TTFT, s", "turns held",
+	}}}
+}
+
+func (t *overloadTable) write(out *report.Writer) {
+	out.Printf("%s\n", &t.table)
+	out.Append(&t.verdicts)
+}
+
 func (t *overloadTable) add(gateway string, s setup) sample {
 	got, limit := t.run(s), "-"
 	if s.SessionWait > 0 {
@@ -53,10 +64,10 @@ func (t *overloadTable) add(gateway string, s setup) sample {
 }
 
 // bestFixed adds rows without waiting, and returns the one that is done first.
-func (t *overloadTable) bestFixed(tier float64, sessions ...int) sample {
+func (t *overloadTable) bestFixed(cache func(*setup), sessions ...int) sample {
 	var samples []sample
 	for _, n := range sessions {
-		samples = append(samples, t.add("cost", busyAgents(n).with(cpuTier(tier))))
+		samples = append(samples, t.add("cost", busyAgents(n).with(cache)))
 	}
 	return slices.MinFunc(samples, func(a, b sample) int { return cmp.Compare(a.mean(timeToFinish), b.mean(timeToFinish)) })
 }
@@ -84,10 +95,8 @@ func overload(r *runner, out *report.Writer) {
 		{"No CPU tier", 0, []int{12, 13, 14, 16}, 40},
 		{"A CPU tier of twice the GPU's cache", 2, []int{20, 24, 28, 32}, 80},
 	} {
-		t := &overloadTable{runner: r, table: report.Table{Header: []string{
-			"sessions", "gateway", "longest wait", "done, s", "hit rate", "mean last token, s", "p99 TTFT, s", "turns held",
-		}}}
-		best := t.bestFixed(c.tier, c.fixed...)
+		t := newOverloadTable(r)
+		best := t.bestFixed(cpuTier(c.tier), c.fixed...)
 		for _, n := range []int{24, 40, 80} {
 			s := busyAgents(n).with(cpuTier(c.tier), sessionWait(hoursOfWait))
 			t.check("against the best fixed number", s, best, t.addWaiting(s), 0.1)
@@ -101,8 +110,8 @@ func overload(r *runner, out *report.Writer) {
 		t.verdicts.Check(gain >= 1.7, "%d sessions, %v: %.2f times the throughput without waiting, promised 1.7", c.crowded, minutesOfWait, gain)
 		s = s.with(sessionWait(hoursOfWait), noCachedTokens)
 		t.check("no cached tokens in answers, against the best fixed number", s, best, t.add("cost, answers have no cached tokens", s), 0.1)
-		out.Printf("### %s\n\n%s\n", c.title, &t.table)
-		out.Append(&t.verdicts)
+		out.Printf("### %s\n\n", c.title)
+		t.write(out)
 		out.Printf("\n")
 	}
 }

@@ -28,6 +28,8 @@ var sections = []section{
 	{"uneven", "What if every second backend is slower? Only cost is given the backends' weights.", compare(uneven)},
 	{"cache-size", "What does it cost to learn the size of the engines' caches from their answers?", compare(cacheSize)},
 	{"tiers", tiersIntro, compare(tiers)},
+	{"hybrid", hybridIntro, compare(hybrid)},
+	{"hybrid-overload", hybridOverloadIntro, hybridOverload},
 	{"slots", slotsIntro, compare(slots)},
 	{"ladders", laddersIntro, ladders},
 }
