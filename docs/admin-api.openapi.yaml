@@ -426,6 +426,15 @@ components:
             from: { type: string }
         tokens: { $ref: "#/components/schemas/SourcedInteger" }
         gpu_tokens: { type: integer }
+        layout:
+          type: object
+          properties:
+            block_tokens: { type: integer, description: The step in which cache hits grow. }
+            drafts: { type: boolean, description: The engine decodes speculatively. }
+            checkpoints: { type: boolean, description: Some layers have linear attention or a sliding window. }
+            pool_tokens: { type: integer, description: What the GPU would hold without checkpoints. }
+            checkpoint_tokens: { type: integer, description: How much of that a checkpoint takes. }
+            max_checkpoints: { type: integer, description: The size of a separate pool for checkpoints. }
         slots: { $ref: "#/components/schemas/SourcedInteger" }
         shared_context: { $ref: "#/components/schemas/SourcedInteger" }
         saves_slots: { type: boolean }

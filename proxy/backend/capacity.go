@@ -14,11 +14,12 @@ type reportedCache struct {
 	offloads                           bool
 	prefixCachingOff                   bool
 	ranks                              rankRange
+	layout                             router.Layout
 }
 
 // publishCache passes on what a scrape says of the cache, if that is new.
 func (w *watcher) publishCache(load dialect.Load) {
-	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads, load.PrefixCachingOff, ranksInMetrics(&load)}
+	cache := reportedCache{load.CacheTokens, load.HostTokens, load.BlockTokens, load.MaxAdapters, load.Offloads, load.PrefixCachingOff, ranksInMetrics(&load), load.Layout}
 	w.mu.Lock()
 	changed := cache != w.engine.cache
 	w.engine.cache = cache
@@ -36,8 +37,15 @@ func capacityOf(config *Config, engine *engineState) router.Capacity {
 	cache.gpuTokens = engine.overAllRanks(cache.gpuTokens)
 	cache.hostTokens = engine.overAllRanks(cache.hostTokens)
 	c.MaxAdapters = cache.maxAdapters
+	c.Layout = cache.layout
+	c.Layout.BlockTokens = cache.blockTokens
+	c.Layout.PoolTokens = engine.overAllRanks(c.Layout.PoolTokens)
+	c.Layout.MaxCheckpoints = engine.overAllRanks(c.Layout.MaxCheckpoints)
 	if cache.gpuTokens > 0 {
 		c.Kind = dialect.FromEngine(router.CacheBlocks)
+		if c.Layout.Checkpoints {
+			c.Kind.Value = router.CacheCheckpoints
+		}
 		c.GPUTokens = cache.gpuTokens
 		c.Tokens = dialect.FromEngine(max(cache.gpuTokens, cache.hostTokens)) // the host has copies of the GPU's blocks
 	}

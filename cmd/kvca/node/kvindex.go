@@ -130,11 +130,13 @@ func (n *Node) indexSources() []kvlookup.Source {
 	var list []kvlookup.Source
 	scraped := make(map[string]int)
 	for _, b := range n.pool.Status() {
-		scraped[b.ID] = b.BlockTokens
+		if !b.Capacity.Layout.Checkpoints { // such a model has blocks of several sizes
+			scraped[b.ID] = b.BlockTokens
+		}
 	}
 	for _, s := range n.reader.Status() {
 		if inEvents, inMetrics := s.Held.BlockSize, scraped[s.Backend]; s.Problem == "" && inEvents > 0 && inMetrics > 0 && inEvents != inMetrics {
-			s.Problem = fmt.Sprintf("its events have blocks of %d tokens, its metrics say %d: normal for hybrid models; otherwise the endpoint belongs to another engine", inEvents, inMetrics)
+			s.Problem = fmt.Sprintf("its events have blocks of %d tokens, its metrics say %d: check that the endpoint belongs to this engine", inEvents, inMetrics)
 		}
 		resets := make(map[string]uint64) // {} in JSON, never null
 		maps.Copy(resets, s.Feed.Resets)

@@ -47,7 +47,7 @@ func Open(dir string) (*Model, error) {
 }
 
 // modelsWithoutTemplate are the kinds of models that vLLM has renderers in code for.
-var modelsWithoutTemplate = []string{"gpt_oss", "deepseek_v32", "deepseek_v4", "kimi_k3"}
+var modelsWithoutTemplate = []string{"gpt_oss", "deepseek_v32", "deepseek_v4", "deepseek_v41", "kimi_k3", "kimi_k31"}
 
 func checkUsesTemplate(dir string) error {
 	config, err := readConfig(dir, "config.json")

@@ -1,6 +1,11 @@
 package dialect
 
-import "bytes"
+import (
+	"bytes"
+	"cmp"
+
+	"kvca/router"
+)
 
 // Load is what an engine's metrics say. Engines run several schedulers
 // behind one address (data parallel ranks): counts and sizes are their sums, use
@@ -27,9 +32,10 @@ type Load struct {
 	CountsSteps bool
 	// RankRequests are the running and waiting requests of each rank; nil for a single rank.
 	RankRequests RankValues
-	// HitAlignment is the step of cache hits in tokens, 0 unknown. In hybrid models it exceeds
-	// the block size of events.
+	// HitAlignment is the step of cache hits in tokens, 0 unknown. Few engines tell it.
 	HitAlignment int
+	// Layout lacks BlockTokens.
+	Layout router.Layout
 	// PrefixCachingOff says that the engine reuses no prompt, by its own account.
 	PrefixCachingOff bool
 }
@@ -103,6 +109,9 @@ type scraper struct {
 
 	running, waiting, tokens RankValues // for engines whose processes repeat a rank's figures
 	hostTokens               RankValues
+
+	pool  vllmPool
+	pools sglangPools
 }
 
 // sampleReader takes one line of a metric. rest follows the name: labels, if any, and the value.
@@ -144,6 +153,7 @@ func (s *scraper) finish() Load {
 	if tokens := s.hostTokens.sum(); tokens < MaxCacheTokens {
 		s.load.HostTokens += int(tokens)
 	}
+	s.load.Layout = cmp.Or(s.pool.layout(s.load.BlockTokens), s.pools.layout())
 	return s.load
 }
 

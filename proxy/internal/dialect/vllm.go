@@ -26,6 +26,8 @@ var vllm = &Dialect{
 		"vllm:engine_sleep_state":                   readVLLMSleepState,
 		"vllm:prompt_tokens_cached_by_source_total": readVLLMCachedBySource,
 		"vllm:external_prefix_cache_queries_total":  readVLLMExternalQueries,
+
+		"vllm:spec_decode_num_accepted_tokens_per_pos_total": readVLLMDraftPosition,
 	},
 	readOtherMetric: readVLLMConnector,
 
@@ -70,8 +72,14 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 			s.load.Offloads = s.load.Offloads || size > 0
 		case "cache_hit_alignment_tokens":
 			s.load.HitAlignment = number(value)
-		case "block_size":
-			block = number(value)
+		case "block_size", "effective_attention_block_size": // the first is that of the group with the smallest
+			block = max(block, number(value))
+		case "kv_cache_max_concurrency":
+			s.pool.concurrency, _ = sampleValue(value)
+		case "mamba_cache_mode":
+			s.pool.linear = string(value) == "align"
+		case "sliding_window":
+			s.pool.windows = number(value) > 0
 		case "enable_prefix_caching":
 			s.load.PrefixCachingOff = string(value) == "False"
 		}
@@ -86,6 +94,9 @@ func readVLLMCacheConfig(s *scraper, rest []byte) {
 		s.load.CacheTokens = blocks * block
 	}
 	s.load.BlockTokens = max(s.load.BlockTokens, block)
+	s.pool.ranks++
+	s.pool.tokens = tokens
+	s.pool.blocks = blocks
 }
 
 // readVLLMAdapters keeps the adapters of the newest series: vLLM leaves the old ones behind, each with

@@ -1,0 +1,44 @@
+package dialect
+
+import (
+	"strings"
+	"testing"
+
+	"kvca/router"
+)
+
+func TestLayoutIsReadFromMetrics(t *testing.T) {
+	// The labels of the first three are those of vLLM 0.32.
+	const (
+		linear = `block_size="544",kv_cache_max_concurrency="2.985074626865672",kv_cache_size_tokens="97814",mamba_cache_mode="align",num_gpu_blocks="200",sliding_window="None"`
+		window = `block_size="32",kv_cache_max_concurrency="2.6507620941020544",kv_cache_size_tokens="86860",mamba_cache_mode="none",num_gpu_blocks="4000",sliding_window="None"`
+		full   = `block_size="32",kv_cache_max_concurrency="1.953125",kv_cache_size_tokens="64000",mamba_cache_mode="none",num_gpu_blocks="2000",sliding_window="None"`
+		drafts = `vllm:spec_decode_num_accepted_tokens_per_pos_total{engine="0",position="1"} 0.0` + "\n"
+	)
+	config := func(labels string, edits ...string) string {
+		return "vllm:cache_config_info{" + strings.NewReplacer(edits...).Replace(labels) + "} 1.0\n"
+	}
+	for name, c := range map[string]struct {
+		metrics string
+		want    router.Layout
+	}{
+		"full attention":         {config(full), router.Layout{}},
+		"on two ranks":           {strings.Repeat(config(full, "2000", "4000"), 2), router.Layout{}},
+		"with a draft model":     {config(full, "2000", "4000") + drafts, router.Layout{Drafts: true}},
+		"linear attention":       {config(linear), router.Layout{Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
+		"linear, on two ranks":   {strings.Repeat(config(linear, "200", "400"), 2), router.Layout{Checkpoints: true, PoolTokens: 217_600, CheckpointTokens: 1632}},
+		"linear, drafting":       {config(linear, "2.985074626865672", "2.73972602739726", "97814", "89775") + drafts, router.Layout{Drafts: true, Checkpoints: true, PoolTokens: 108_800, CheckpointTokens: 1632}},
+		"linear, an older vLLM":  {config(`block_size="544",mamba_cache_mode="align",num_gpu_blocks="200"`), router.Layout{Checkpoints: true}},
+		"some windows":           {config(window), router.Layout{Checkpoints: true, PoolTokens: 128_000}},
+		"only windows":           {config(full, `window="None"`, `window="4096"`), router.Layout{Checkpoints: true}},
+		"a senseless size":       {config(full, "1.953125", "NaN"), router.Layout{}},
+		"SGLang, full attention": {"sglang:mamba_available_tokens 0.0\nsglang:spec_num_steps 0.0\n", router.Layout{}},
+		"SGLang, drafting":       {"sglang:spec_num_steps 3.0\n", router.Layout{Drafts: true}},
+		"SGLang, linear":         {"sglang:mamba_available_tokens 30\nsglang:mamba_evictable_tokens 8\nsglang:mamba_used_tokens 2\n", router.Layout{Checkpoints: true, MaxCheckpoints: 40}},
+		"SGLang, windows":        {"sglang:max_total_num_tokens_swa 51200\n", router.Layout{Checkpoints: true, MaxCheckpoints: 100}},
+	} {
+		if got := ParseMetrics([]byte(c.metrics)).Layout; got != c.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+		}
+	}
+}
