@@ -10,8 +10,9 @@
 #   part F  requests split between real vLLM engines by NIXL, pull and push: answers against a single engine's, killed engines
 #   part G  one script against sglang-router, vllm-router and KVCA; Ollama's program through two nodes (needs micromamba)
 #   part H  a real Envoy before three endpoint pickers, and their CPU beside the proxy's; Envoy 1.38 with routes that rewrite the path
+#   part J  real vLLM engines with linear attention, sliding windows and speculative decoding, with and without KV events
 #
-# Parts B to D and F are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
+# Parts B to D, F and J are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
 # E2E_PARTS=cd runs those only. Everything listens on 127.0.0.1, on free ports.
 set -euo pipefail
@@ -22,7 +23,7 @@ here=bench/e2e
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
-parts=${E2E_PARTS:-abcdefgh}
+parts=${E2E_PARTS:-abcdefghj}
 tools=${VERSUS_TOOLS:-$repo/.tools/versus}
 vllm_version=0.32.0
 nixl_version=1.5.1
@@ -299,6 +300,11 @@ part_f() {
     --vllm bash "$here/vllm.sh" "$here/.vllm" "$work/model"
 }
 
+part_j() {
+  checks 3000 "$here/.venv/bin/python" "$here/layouts.py" --kvca "$kvca" --work "$work" --model "$work/model" --report "$work/part-j.md" \
+    --vllm bash "$here/vllm.sh" "$here/.vllm"
+}
+
 # on_testbed PART SCRIPT TOOL... installs the tools, and runs the script in a network namespace with loopback only.
 on_testbed() {
   local part=$1 script=$2
@@ -327,7 +333,7 @@ venv "$here/.venv" "$(cksum <"$here/requirements.txt")" install_clients ||
 wanted() { [[ $parts == *$1* ]]; }
 
 declare -A reason
-for part in a b c d e f g h; do
+for part in a b c d e f g h j; do
   wanted "$part" || reason[$part]="left out by E2E_PARTS=$parts"
 done
 if wanted a; then
@@ -381,6 +387,16 @@ fi
 on_testbed g migrate.py sglang-router vllm-router ollama model
 on_testbed h picker.py envoy envoy-1.38
 
+if wanted j; then
+  reason[j]=$(no_engines)
+  if [[ -z ${reason[j]} ]]; then
+    say "part J: models with other cache layouts"
+    part_j
+  else
+    say "part J skipped: ${reason[j]}"
+  fi
+fi
+
 version_of() { "$1/bin/python" -c "from importlib.metadata import version; print(version('$2'))" 2>/dev/null || echo "not run"; }
 
 declare -A title=(
@@ -392,6 +408,7 @@ declare -A title=(
   [f]="prefill and decode on different vLLM engines (nixl $nixl_version), a tiny model with random weights"
   [g]="the scripts of other routers, and Ollama's program"
   [h]="Envoy before three endpoint pickers"
+  [j]="two vLLM engines each for tiny models with linear attention, sliding windows and speculative decoding"
 )
 
 report() {
@@ -404,7 +421,7 @@ report() {
     "$("$here/.venv/bin/python" --version)"
   wanted e && echo "Agents: ${agents[*]#*=}"
   echo '`bash bench/e2e/run.sh`, as `make e2e` runs it'
-  for part in a b c d e f g h; do
+  for part in a b c d e f g h j; do
     printf '\n## Part %s: %s\n\n' "${part^}" "${title[$part]}"
     if [[ -s $work/part-$part.md ]]; then
       cat "$work/part-$part.md"
