@@ -12,8 +12,14 @@ type Checkpoints struct {
 	Blocks int
 }
 
-// UseCheckpoints gives the model such layers. Call it before the first Submit, and not together with Offload or UseSlots.
-func (e *Engine) UseCheckpoints(c Checkpoints) { e.checkpoints = c }
+// UseCheckpoints gives the model such layers. It implies KeepCopies, since blocks that lack a checkpoint are computed again.
+// Call it before the first Submit, and not together with Offload or UseSlots.
+func (e *Engine) UseCheckpoints(c Checkpoints) {
+	e.checkpoints = c
+	if c.Groups > 0 {
+		e.KeepCopies()
+	}
+}
 
 // stateBlock is a block of a further group that a request holds.
 type stateBlock struct {

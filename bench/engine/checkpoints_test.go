@@ -51,7 +51,6 @@ func TestCheckpointsHitAndStoreAsRecordedOfVLLM(t *testing.T) {
 		}
 		e, stored := New(Profile{KVTokens: 100_000, BlockTokens: c.blockTokens}), make(map[int]int)
 		e.UseCheckpoints(c.Checkpoints)
-		e.KeepCopies()
 		e.Watch(func(_ time.Duration, changes []Change) {
 			for _, change := range changes {
 				stored[change.Group] += len(change.Hashes)

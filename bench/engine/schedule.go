@@ -157,7 +157,7 @@ func (e *Engine) reserve(s *seq) bool {
 	found, idle := e.pool.find(s.held, chain, limit)
 	hits := e.lastCheckpoint(chain[:len(found)])
 	stateBlocks := e.planStates(s, chain, hits, len(found))
-	if e.pool.copies != nil && hits < len(found) { // what is computed again gets blocks of its own
+	if hits < len(found) { // what is computed again gets blocks of its own
 		found, idle = e.pool.find(s.held, chain, hits)
 	}
 	if blocks-len(found)+stateBlocks > e.pool.free()-idle {

@@ -17,15 +17,21 @@ import (
 // replay sockets would.
 type events struct {
 	sim         *simulation
-	held        []map[uint64]kvindex.HitEnd // by backend: what it has published
+	held        []map[uint64]publishedBlock // by backend: what it has published
 	checkpoints []kvevent.Checkpoints       // by backend
 	hearers     []*node
 }
 
+// publishedBlock is a block of full attention that an engine has told of.
+type publishedBlock struct {
+	copies int32
+	end    kvindex.HitEnd
+}
+
 func newEvents(s *simulation) *events {
-	e := &events{sim: s, held: make([]map[uint64]kvindex.HitEnd, s.cfg.Backends), checkpoints: make([]kvevent.Checkpoints, s.cfg.Backends)}
+	e := &events{sim: s, held: make([]map[uint64]publishedBlock, s.cfg.Backends), checkpoints: make([]kvevent.Checkpoints, s.cfg.Backends)}
 	for i, v := range s.engines.servers {
-		e.held[i] = make(map[uint64]kvindex.HitEnd)
+		e.held[i] = make(map[uint64]publishedBlock)
 		e.watch(v)
 	}
 	return e
@@ -48,11 +54,16 @@ func (e *events) publish(number int, changes []engine.Change) {
 		case c.Group > 0:
 		case c.Kind == engine.Stored:
 			for _, name := range c.Hashes {
-				held[name] = kvindex.EndsAnywhere
-				told = append(told, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU})
+				b := held[name]
+				held[name] = publishedBlock{b.copies + 1, b.end}
+				told = append(told, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU, HitEnd: b.end})
 			}
 		case c.Kind == engine.Removed:
 			for _, name := range c.Hashes {
+				if b := held[name]; b.copies > 1 {
+					held[name] = publishedBlock{b.copies - 1, b.end}
+					continue
+				}
 				delete(held, name)
 				told = append(told, kvindex.Held{Key: name})
 			}
@@ -88,7 +99,7 @@ func (e *events) appendCheckpoints(told []kvindex.Held, number int, changes []en
 	}
 	tracker.Flush(func(name uint64, on bool) {
 		end := kvindex.HitEndOf(on)
-		e.held[number][name] = end
+		e.held[number][name] = publishedBlock{e.held[number][name].copies, end}
 		told = append(told, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU, HitEnd: end})
 	})
 	return told
@@ -112,8 +123,8 @@ func (e *events) join(n *node) { e.hearers = append(e.hearers, n) }
 // recall tells a node all that an engine holds.
 func (e *events) recall(n *node, number int) {
 	all := make([]kvindex.Held, 0, len(e.held[number]))
-	for name, end := range e.held[number] {
-		all = append(all, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU, HitEnd: end})
+	for name, b := range e.held[number] {
+		all = append(all, kvindex.Held{Key: name, Tiers: 1 << kvindex.GPU, HitEnd: b.end})
 	}
 	n.hear(number, all, true)
 }
