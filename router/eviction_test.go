@@ -102,6 +102,15 @@ func TestEvictionsTakeCheckpointCacheBelowItsToldSize(t *testing.T) {
 		t.Errorf("short hits of a shared prefix leave %d tokens, want %d", got, told)
 	}
 	talk := newChat(20, system)
+	g.members[0].SetUsage(1, 4)
+	g.members[0].SetBypass(4)
+	for range 5 {
+		g.answer(talk.next(), 992)
+	}
+	if got := g.members[0].cacheTokens().Value; got != told {
+		t.Errorf("misses while running requests fill the cache leave %d tokens, want %d", got, told)
+	}
+	g.members[0].SetBypass(0)
 	for range 20 {
 		g.answer(talk.next(), 992)
 	}

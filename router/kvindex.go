@@ -79,12 +79,16 @@ func (q *selection) bytesPerToken() float64 {
 // indexed is whether the index decides what the eligible backend i holds.
 func (q *selection) indexed(i int) bool { return len(q.indexMatches) > 0 && q.states[i].precise }
 
+// pastCheckpointWeight is what a block counts for that lacks a checkpoint. The request computes it again, but
+// leaves a checkpoint there for the next ones. At 0 a system prompt whose checkpoint was evicted spreads over the fleet.
+const pastCheckpointWeight = 0.5
+
 // heldByIndex is how many leading bytes the index says that the eligible backend i
 // need not compute. What is on its way there counts as well: the engine tells of it
 // when it is computed.
 func (q *selection) heldByIndex(i int) int64 {
 	k := &q.indexMatches[i]
-	held := int64(float64(k.Tokens) * k.tier * q.ratio)
+	held := int64((float64(k.Tokens)*k.tier + float64(k.PastCheckpoint)*pastCheckpointWeight) * q.ratio)
 	s := q.states[i].slot
 	if expected := q.walk.Expected(s); expected > q.walk.Matched(s) {
 		held = max(held, int64(expected)*int64(q.router.cfg.BlockSize))

@@ -9,8 +9,8 @@ import (
 )
 
 // indexed gives the rig's backends sources: what each holds of the prompt's tokens is
-// in held, by tier; a nil map leaves it unheard.
-func (g *rig) indexed(p *kvindex.Prompt, held []map[kvindex.Tier]int) *IndexAnswer {
+// in held, by tier; a nil map leaves it unheard. checkpoints are blocks, counted from 1.
+func (g *rig) indexed(p *kvindex.Prompt, held []map[kvindex.Tier]int, checkpoints ...uint64) *IndexAnswer {
 	g.Helper()
 	x, err := kvindex.New(kvindex.Config{Key: chain.Key{K0: 1, K1: 2}, MaxBytes: 1 << 20})
 	if err != nil {
@@ -40,6 +40,9 @@ func (g *rig) indexed(p *kvindex.Prompt, held []map[kvindex.Tier]int) *IndexAnsw
 				}
 			}
 			first += n
+		}
+		for _, block := range checkpoints {
+			s.SetCheckpoint(block, true)
 		}
 	}
 	a := &IndexAnswer{Held: new(kvindex.Result), Tokens: len(p.Tokens), Whole: true}
@@ -75,6 +78,18 @@ func TestTheIndexOutweighsBelief(t *testing.T) {
 			t.Errorf("%s: predicted %d, %v", policy, tokens, ok)
 		}
 		ticket.Close()
+	}
+}
+
+func TestBlocksWithoutCheckpointDrawRequestButPredictNoHit(t *testing.T) {
+	g := newRig(t, 2, nil)
+	g.members[1].SetBypass(1)
+	req := request(cbr.Bootstrap, text(1, 8192))
+	req.Index = g.indexed(promptOf(2048), []map[kvindex.Tier]int{{kvindex.GPU: 1}, {kvindex.GPU: 100}}, 1)
+	ticket := g.route(req)
+	defer ticket.Close()
+	if d := ticket.Decision; d.Backend != "b" || d.PredictedTokens != 16 {
+		t.Errorf("%+v, want b with 16 tokens", d)
 	}
 }
 

@@ -15,6 +15,8 @@ type expectation struct {
 	forgotten int64
 	loads     bool // the backend has to load the model first
 	slot      slotUse
+	// crowded says that running requests filled a cache with checkpoints. It then loses them whatever its size.
+	crowded bool
 
 	// What judgeHit needs of the request.
 	shared              int64 // bytes of CBR that many prompts begin with
@@ -29,6 +31,8 @@ func (q *selection) expect(t *Ticket, i int) {
 	e.followUp = q.req.Phase == cbr.FollowUp
 	e.rewritten = q.req.EndsToolLoop
 	if t.Backend.described().Layout.Checkpoints {
+		f := &q.states[i]
+		e.crowded = f.room > 0 && f.active >= f.room
 		e.shared = q.sharedBytes()
 	}
 	// A conversation that is only partly evicted is too near the mirror's edge to reveal a tier.
@@ -82,6 +86,9 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 	t.cached.Store(int64(math.Ceil(float64(cached) / float64(prompt) * float64(t.bytes))))
 	t.promptTokens.Store(prompt)
 	t.expectation.slot.overwrite.learn(t.model, t.cached.Load())
+	if t.expectation.crowded {
+		return
+	}
 	verdict := t.judgeHit(int64(minHitShare * float64(believedBytes)))
 	unexpected := min(cached, tokens(t.expectation.forgotten)) - tokens(t.expectation.held)
 	r.learnSize(t.Backend, evidence{prompt: prompt, believed: believed, cached: cached, unexpected: unexpected, verdict: verdict})

@@ -8,6 +8,7 @@ import json
 import random
 import shutil
 import sys
+import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -62,6 +63,9 @@ class Model:
     blocks: int
     layout: Json  # what the gateway must find out
     flags: tuple[str, ...] = ()
+    # So many short chats overfill one cache, and after so many follow-ups the gateway must know its size.
+    short_chats: int = 0
+    short_follow_ups: int = 0
 
     def write(self, base: Path, folder: Path) -> None:
         """Makes the model's folder, with the tokenizer and the sizes of the one in base."""
@@ -86,6 +90,7 @@ MODELS = [
         ["linear_attention"] * 3 + ["full_attention"],
         200,
         {"block_tokens": 544, "checkpoints": True, "checkpoint_tokens": 3 * 544},
+        short_chats=48,
     ),
     Model(
         "window",
@@ -93,6 +98,8 @@ MODELS = [
         ["sliding_attention"] * 5 + ["full_attention"],
         4000,
         {"block_tokens": 32, "checkpoints": True},
+        short_chats=32,
+        short_follow_ups=200,  # vLLM does not tell the length of a window
     ),
     Model(
         "drafting",
@@ -273,11 +280,19 @@ class Fleet:
     def knows_size(self) -> str:
         """Overfills one engine with short chats, and counts how many of them it holds."""
         engine = self.engines[0]
-        chats = [[message("user", (f"short {i}", 1200))] for i in range(48)]
+        count = self.model.short_chats
+        chats = [[message("user", (f"short {i}", 1200))] for i in range(count)]
         with self.gateway([engine]) as node:
             told = self.capacity(node)["tokens"]["value"]
             for chat in chats:
                 ask(node.base, chat)
+            for i in random.Random(1).choices(
+                range(count), k=self.model.short_follow_ups
+            ):
+                chat = chats.pop(i)
+                chats.append([*chat, message("assistant"), message("user", ("", 1))])
+                if ask(node.base, chats[-1]).cached == 0:
+                    time.sleep(0.5)  # the gateway takes no more corrections than that
             believed = self.capacity(node)["tokens"]["value"]
         held = 0
         for chat in reversed(chats):
@@ -306,7 +321,7 @@ def check_model(checks: Checks, fleet: Fleet) -> None:
     run("and with events", fleet.keeps_follow_ups, True)
     run("events cost at most 3 % more computed tokens", fleet.events_cost_little)
     run("0.95 of predictions are within a block, with no distrust", fleet.predicts)
-    if "checkpoint_tokens" in fleet.model.layout:
+    if fleet.model.short_chats:
         run("the size for short chats is right within a fifth", fleet.knows_size)
 
 

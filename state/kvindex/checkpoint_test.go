@@ -23,7 +23,7 @@ func TestMatchEndsAtLastCheckpoint(t *testing.T) {
 		var r Result
 		x.Lookup(promptOf(run), &r)
 		want := [Tiers]int{GPU: (step.blocks - step.cpu) * run.BlockSize, CPU: step.cpu * run.BlockSize}
-		if m, _ := r.Of(0); m.Tokens != step.blocks*run.BlockSize || m.TierTokens != want {
+		if m, _ := r.Of(0); m.Tokens != step.blocks*run.BlockSize || m.TierTokens != want || m.Tokens+m.PastCheckpoint != len(run.Tokens) {
 			t.Errorf("%s: %+v, want %v by tier", step.what, m, want)
 		}
 	}

@@ -20,6 +20,8 @@ type Match struct {
 	TierTokens [Tiers]int
 	// Checkpoints says that the source tells its checkpoints, so that Tokens end at one.
 	Checkpoints bool
+	// PastCheckpoint are the tokens after Tokens whose blocks are held too, but give no hit.
+	PastCheckpoint int
 }
 
 // Result is what is held of one prompt. The zero value is ready for Lookup, which
@@ -44,6 +46,7 @@ type row struct {
 	stamp  uint32
 	rank   int32
 	tokens int32
+	past   int32
 	slower [Tiers - 1]int32
 }
 
@@ -63,6 +66,7 @@ func (r *Result) Of(s state.Slot) (m Match, ok bool) {
 	}
 	row := &r.rows[s]
 	m.Tokens, m.Rank = int(row.tokens), int(row.rank)
+	m.PastCheckpoint = int(row.past)
 	m.TierTokens[GPU] = m.Tokens
 	for t, n := range row.slower {
 		m.TierTokens[t+1] = int(n)
@@ -109,9 +113,9 @@ func (r *Result) begin(x *Index) *view {
 	return r.view
 }
 
-// add notes what one source holds. The best of a backend counts: most tokens, then
-// least of them in slow tiers, then the lowest rank.
-func (r *Result) add(at sourceRef, tokens int, slower [Tiers - 1]int32) {
+// add notes what one source holds. The best of a backend counts: most tokens, most past its
+// checkpoint, least of them in slow tiers, then the lowest rank.
+func (r *Result) add(at sourceRef, tokens, pastCheckpoint int, slower [Tiers - 1]int32) {
 	for int(at.slot) >= len(r.rows) {
 		r.rows = append(r.rows, make([]row, int(at.slot)+1-len(r.rows))...)
 	}
@@ -119,7 +123,7 @@ func (r *Result) add(at sourceRef, tokens int, slower [Tiers - 1]int32) {
 		r.byRank = append(r.byRank, sourceMatch{at, tokens})
 	}
 	old := &r.rows[at.slot]
-	now := row{stamp: r.stamp, rank: at.rank, tokens: int32(tokens), slower: slower}
+	now := row{stamp: r.stamp, rank: at.rank, tokens: int32(tokens), past: int32(pastCheckpoint), slower: slower}
 	if old.stamp != r.stamp || now.better(old) {
 		*old = now
 	}
@@ -128,6 +132,9 @@ func (r *Result) add(at sourceRef, tokens int, slower [Tiers - 1]int32) {
 func (r *row) better(o *row) bool {
 	if r.tokens != o.tokens {
 		return r.tokens > o.tokens
+	}
+	if r.past != o.past {
+		return r.past > o.past
 	}
 	// The slowest tier decides first.
 	for t := Tiers - 2; t >= 0; t-- {

@@ -158,16 +158,13 @@ func (w *walk) recordMatches(r *Result, group, sources uint64) {
 		}
 		source := r.view.sources[n]
 		blocks := source.checkpoints.usable(r.keys[:w.blocks])
-		if blocks == 0 {
-			continue
-		}
 		unused := int32(w.blocks - blocks)
 		for t := len(slower) - 1; t >= 0; t-- { // a prompt's end is the first to leave a tier
 			cut := min(slower[t], unused)
 			unused -= cut
 			slower[t] = (slower[t] - cut) * int32(r.size)
 		}
-		r.add(source, blocks*r.size, slower)
+		r.add(source, blocks*r.size, (w.blocks-blocks)*r.size, slower)
 	}
 }
 
