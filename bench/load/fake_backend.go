@@ -45,7 +45,7 @@ func (b *fakeBackend) chat(w http.ResponseWriter, r *http.Request) {
 	b.requests.Add(1)
 	m, marked := findMark(body.Bytes())
 	usage := b.usage(body.Bytes(), m, marked)
-	done := b.answer(w, r, bytes.Contains(body.Bytes(), streamFlag), usage)
+	done := b.answer(w, r, body.Bytes(), usage)
 	if !done {
 		b.cancelled.Add(1)
 	}
@@ -59,9 +59,9 @@ func (b *fakeBackend) usage(body []byte, m mark, marked bool) []byte {
 	return appendUsage(nil, len(body)/bytesPerToken, held/bytesPerToken)
 }
 
-func (b *fakeBackend) answer(w http.ResponseWriter, r *http.Request, stream bool, usage []byte) (done bool) {
-	if stream {
-		return b.stream(w, r, usage)
+func (b *fakeBackend) answer(w http.ResponseWriter, r *http.Request, body, usage []byte) (done bool) {
+	if bytes.Contains(body, streamFlag) {
+		return b.stream(w, r, b.cfg.paceOf(body), usage)
 	}
 	if !b.prefill(r.Context()) {
 		return false
@@ -75,7 +75,7 @@ func (b *fakeBackend) answer(w http.ResponseWriter, r *http.Request, stream bool
 }
 
 // stream sends its headers at once, as vLLM does, and the chunks after the delay.
-func (b *fakeBackend) stream(w http.ResponseWriter, r *http.Request, usage []byte) bool {
+func (b *fakeBackend) stream(w http.ResponseWriter, r *http.Request, p pace, usage []byte) bool {
 	w.Header()["Content-Type"] = []string{"text/event-stream; charset=utf-8"}
 	flusher := http.NewResponseController(w)
 	if b.cfg.Delay > 0 {
@@ -84,11 +84,11 @@ func (b *fakeBackend) stream(w http.ResponseWriter, r *http.Request, usage []byt
 	if !b.prefill(r.Context()) {
 		return false
 	}
-	for range b.cfg.Chunks - 1 {
+	for range p.chunks - 1 {
 		if _, err := w.Write(b.answers.chunk); err != nil {
 			return false
 		}
-		if err := flusher.Flush(); err != nil || Sleep(r.Context(), b.cfg.ChunkDelay) != nil || !b.scheduler.step(r.Context(), false) {
+		if err := flusher.Flush(); err != nil || Sleep(r.Context(), p.delay) != nil || !b.scheduler.step(r.Context(), false) {
 			return false
 		}
 	}

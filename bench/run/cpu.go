@@ -175,12 +175,20 @@ const turnTime = 400 * time.Millisecond
 // measureRound gives each gateway one slice of a workload.
 func (c *cpuRun) measureRound(ctx context.Context, list []*contender, w workload) error {
 	turns := max(c.slice/turnTime, 1)
+	if w == pacedStreams { // a stream takes longer than a slice
+		turns = 1
+	}
 	cpu, results := make([]time.Duration, len(list)), make([]load.Result, len(list))
 	for turn := range int(turns) * len(list) {
 		k := turn % len(list)
 		loop := load.Closed{Addrs: []string{list[k].Addr}, Connections: connections, Requests: list[k].requests[w], Duration: c.slice / turns / 8, Timeout: requestTime}
-		loop.Run(ctx) // warms up
-		loop.Duration = c.slice / turns
+		if w == pacedStreams {
+			// Each client opens one stream within the first second, so their chunks don't come in step.
+			loop.Connections, loop.Rate, loop.Duration = pacedClients, pacedClients, time.Second
+		} else {
+			loop.Run(ctx) // warms up
+			loop.Duration = c.slice / turns
+		}
 		before, errBefore := testbed.UsageOf(list[k].PID)
 		results[k].Merge(loop.Run(ctx))
 		after, errAfter := testbed.UsageOf(list[k].PID)

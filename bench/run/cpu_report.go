@@ -4,12 +4,17 @@ import (
 	"fmt"
 	"slices"
 
+	"kvca/bench/load"
 	"kvca/bench/report"
 	"kvca/bench/testbed"
 )
 
 // peerGoal is the most CPU that kvca should take, as a multiple of the cheapest cache-aware peer's.
 const peerGoal = 0.6
+
+// The goals for paced streams, where the kernel does most of the work: as a multiple of the cheapest
+// cache-aware peer's CPU, and of nginx's.
+const pacedPeerGoal, pacedNginxGoal = 0.8, 1.25
 
 // floorGoals are the same as multiples of the bare proxy's.
 var floorGoals = map[workload]float64{{growingPrompts, largeShape}: 1.6, {newPrompts, largeShape}: 2.3}
@@ -18,6 +23,10 @@ var floorGoals = map[workload]float64{{growingPrompts, largeShape}: 1.6, {newPro
 func (c *cpuRun) print(r *rig, list []*contender) {
 	r.Printf("\nCPU microseconds of a request, medians of %d rounds of %v, %d connections, 4 backends; in parentheses times the floor (plain)\n\n",
 		c.rounds, c.slice, connections)
+	if slices.Contains(c.workloads, pacedStreams) {
+		r.Printf("A paced stream has %d chunks, %v apart; %d are open at once. Other streams have 20 chunks, %v apart.\n\n",
+			load.PacedChunks, load.PacedChunkDelay, pacedClients, c.chunkDelay)
+	}
 	for _, kind := range promptKinds {
 		columns := slices.DeleteFunc(slices.Clone(c.workloads), func(w workload) bool { return w.kind != kind })
 		if len(columns) > 0 {
@@ -68,6 +77,13 @@ func checkCost(out *report.Writer, list []*contender, w workload) {
 	if floor, goal := costOf(list, "plain", w), floorGoals[w]; floor > 0 && goal > 0 {
 		out.Goal(own/floor, goal, "%v takes %.2f times the floor; at most %.1f", w, own/floor, goal)
 	}
+	goal := peerGoal
+	if w == pacedStreams {
+		goal = pacedPeerGoal
+		if nginx := costOf(list, "nginx", w); nginx > 0 {
+			out.Goal(own/nginx, pacedNginxGoal, "%v takes %.2f times nginx; at most %.2f", w, own/nginx, pacedNginxGoal)
+		}
+	}
 	cheapest, ratio := "", 0.0
 	for _, peer := range testbed.Peers() {
 		if cost := costOf(list, peer, w); cost > 0 && own/cost > ratio {
@@ -77,7 +93,7 @@ func checkCost(out *report.Writer, list []*contender, w workload) {
 	}
 	if cheapest != "" {
 		out.Check(ratio < 1, "%v takes less than every cache-aware peer", w)
-		out.Goal(ratio, peerGoal, "%v takes %.2f times %s; at most %.1f", w, ratio, cheapest, peerGoal)
+		out.Goal(ratio, goal, "%v takes %.2f times %s; at most %.1f", w, ratio, cheapest, goal)
 	}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"kvca/bench/load"
@@ -30,6 +31,13 @@ var (
 	shapes     = []shape{{"2 kB", 2 << 10, false}, {"32 kB", 32 << 10, false}, largeShape, {"2 kB, streamed", 2 << 10, true}}
 )
 
+// pacedStreams is the workload that is most like real use. Its cost is that of the chunks, so one kind
+// of prompt is enough.
+var pacedStreams = workload{newPrompts, shape{"2 kB, paced stream", 2 << 10, true}}
+
+// pacedClients is how many paced streams are open at once.
+const pacedClients = 400
+
 // workload is one kind of request whose CPU is measured.
 type workload struct {
 	kind  promptKind
@@ -44,6 +52,9 @@ func (w workload) requests(seed uint64) load.Requests {
 		return load.Growing(model, w.shape.bytes, w.shape.stream, connections, seed)
 	}
 	chat := load.Chat(model, w.shape.bytes, w.shape.stream, seed)
+	if w == pacedStreams {
+		chat = load.Paced(chat)
+	}
 	if w.kind == newPrompts {
 		return load.NewChats(chat)
 	}
@@ -56,11 +67,10 @@ func chooseWorkloads(part string) ([]workload, error) {
 	var chosen []workload
 	for _, kind := range promptKinds {
 		for _, s := range shapes {
-			if w := (workload{kind, s}); strings.Contains(w.String(), part) {
-				chosen = append(chosen, w)
-			}
+			chosen = append(chosen, workload{kind, s})
 		}
 	}
+	chosen = slices.DeleteFunc(append(chosen, pacedStreams), func(w workload) bool { return !strings.Contains(w.String(), part) })
 	if len(chosen) == 0 {
 		return nil, fmt.Errorf("-only is %q, want a part of a name such as %q", part, workload{growingPrompts, largeShape})
 	}
