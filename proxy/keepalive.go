@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"net/http"
+	"sync"
 	"time"
 )
 
@@ -16,12 +17,15 @@ var waitingComment = []byte(": waiting\n\n")
 // It writes from a goroutine of its own. While it runs, write the response only through write, or
 // after pause or stop.
 type keepalive struct {
-	out      *clientWriter
+	out      clientWriter
 	interval time.Duration // without output, until a comment comes
 
-	// busy has an element while one goroutine writes or changes what is below. It is no mutex
+	// busy is set while one goroutine writes or changes what is below. It is no plain mutex
 	// since writes wait for the client, which tests in virtual time have to see.
-	busy    chan struct{}
+	busy     bool
+	busyMu   sync.Mutex
+	released sync.Cond
+
 	timer   *time.Timer
 	wrote   time.Time // when the client was last sent something
 	sent    bool      // the status and headers of an event stream have gone ahead of the answer
@@ -30,15 +34,29 @@ type keepalive struct {
 }
 
 func startKeepalive(out *clientWriter, interval time.Duration) *keepalive {
-	k := &keepalive{out: out, interval: interval, busy: make(chan struct{}, 1)}
+	k := &keepalive{out: *out, interval: interval}
+	k.released.L = &k.busyMu
 	k.lock()
 	defer k.unlock()
 	k.timer = time.AfterFunc(interval, k.tick)
 	return k
 }
 
-func (k *keepalive) lock()   { k.busy <- struct{}{} }
-func (k *keepalive) unlock() { <-k.busy }
+func (k *keepalive) lock() {
+	k.busyMu.Lock()
+	defer k.busyMu.Unlock()
+	for k.busy {
+		k.released.Wait()
+	}
+	k.busy = true
+}
+
+func (k *keepalive) unlock() {
+	k.busyMu.Lock()
+	defer k.busyMu.Unlock()
+	k.busy = false
+	k.released.Signal()
+}
 
 // tick sends a comment if one is due, and comes back when the next may be. A client that does
 // not take it has left; the request's context ends with it.

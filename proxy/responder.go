@@ -3,6 +3,8 @@ package proxy
 import (
 	"net/http"
 	"time"
+
+	"kvca/proxy/listen"
 )
 
 // responder writes the response of an HTTP request, and knows how far it has come.
@@ -65,10 +67,15 @@ type clientWriter struct {
 	// disarm says whether the deadline ends the answer even while nothing is being written:
 	// that of an HTTP/2 stream does.
 	disarm bool
+
+	r       *http.Request
+	flushed bool               // so the headers have gone
+	direct  bool               // chunks takes what is to be flushed
+	chunks  listen.ChunkWriter // valid if direct
 }
 
 func (c *responder) newWriter(flush bool) *clientWriter {
-	return &clientWriter{w: c.w, rc: &c.rc, idle: c.cfg.WriteIdle, flush: flush, disarm: flush && c.r.ProtoMajor > 1}
+	return &clientWriter{w: c.w, r: c.r, rc: &c.rc, idle: c.cfg.WriteIdle, flush: flush, disarm: flush && c.r.ProtoMajor > 1}
 }
 
 func (c *clientWriter) write(b []byte) error {
@@ -82,11 +89,18 @@ func (c *clientWriter) write(b []byte) error {
 		c.armed = now
 		c.rc.SetWriteDeadline(now.Add(c.idle))
 	}
-	if _, err := c.w.Write(b); err != nil {
+	if c.direct && c.flush {
+		return c.chunks.WriteChunk(b)
+	}
+	if _, err := c.w.Write(b); err != nil || !c.flush {
 		return err
 	}
-	if c.flush {
-		return c.rc.Flush()
+	if err := c.rc.Flush(); err != nil {
+		return err
+	}
+	if !c.flushed {
+		c.flushed = true
+		c.chunks, c.direct = listen.NewChunkWriter(c.w, c.r)
 	}
 	return nil
 }

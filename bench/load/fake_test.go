@@ -100,6 +100,17 @@ func TestAnswersWholeAndStreamed(t *testing.T) {
 	}
 }
 
+func TestPacedStreamsHaveTheirOwnPace(t *testing.T) {
+	cfg, chat := DefaultFakeConfig(), Chat("fake", 2000, true, 1)
+	if got, want := cfg.paceOf(chat), (pace{cfg.Chunks, 0}); got != want {
+		t.Errorf("a plain stream has %v, want %v", got, want)
+	}
+	request := NewChats(Paced(chat))()()
+	if got, want := cfg.paceOf(request), (pace{PacedChunks, PacedChunkDelay}); got != want {
+		t.Errorf("a paced stream has %v, want %v", got, want)
+	}
+}
+
 func TestLeavingClientIsCounted(t *testing.T) {
 	f := startFakes(t, func(c *FakeConfig) { c.Backends = 1; c.Delay = time.Minute })
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)

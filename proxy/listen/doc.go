@@ -1,5 +1,6 @@
 // Package listen sits between a socket and the HTTP server. It provides TLS with reloaded
-// certificates, the PROXY protocol, a connection limit, and detection of request smuggling.
+// certificates, the PROXY protocol, a connection limit, detection of request smuggling, and a
+// short path for the chunks of a stream.
 //
 // Stack them from the socket up:
 //

@@ -46,6 +46,9 @@ type http1Call struct {
 	readErr    error // of all further reads
 	ended      sync.Once
 
+	wholeChunks  bool // readChunks reads the body
+	afterHeaders bool // so the start of the body may be in the connection's reader
+
 	deadlineMu sync.Mutex
 	gotHeaders bool // so writeRest must not start the header timeout
 }
@@ -67,6 +70,8 @@ func (c *http1Call) do(e *roundTrip, head []byte) (*http.Response, error) {
 	c.reusable = writeErr == nil && !resp.Close && resp.StatusCode >= http.StatusOK
 	if c.body, resp.Body = resp.Body, c; c.body == http.NoBody {
 		c.end(true)
+	} else if len(resp.TransferEncoding) > 0 { // net/http accepts only "chunked"
+		c.wholeChunks, c.afterHeaders = true, true
 	}
 	return resp, nil
 }
@@ -162,7 +167,7 @@ func (c *http1Call) Read(b []byte) (int, error) {
 	if c.readErr != nil {
 		return 0, c.readErr
 	}
-	n, err := c.body.Read(b)
+	n, err := c.readBody(b)
 	if c.readErr = err; err == io.EOF {
 		c.end(true)
 	} else if err != nil {
@@ -170,6 +175,13 @@ func (c *http1Call) Read(b []byte) (int, error) {
 		c.readErr = cmp.Or(context.Cause(c.ctx), err)
 	}
 	return n, c.readErr
+}
+
+func (c *http1Call) readBody(b []byte) (int, error) {
+	if c.wholeChunks {
+		return c.readChunks(b)
+	}
+	return c.body.Read(b)
 }
 
 // Close closes the connection, unless the body has been read whole.
