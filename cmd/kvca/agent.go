@@ -33,7 +33,11 @@ func agentCommand() *cli.Command {
 		Name:      "agent",
 		Usage:     "forward the KV events of this host's engines to the gateway",
 		ArgsUsage: "[-- COMMAND [ARGUMENT...]]",
-		Description: "Use it if the nodes can't or should not reach the engines' event sockets. It streams the engines' cached blocks to\n" +
+		Description: examples(
+			"kvca agent --node 10.0.0.1:7947 --token-file token --events gpu-1=tcp://127.0.0.1:5557",
+			"kvca agent --node 10.0.0.1:7947 --token-file token --backend gpu-1 -- vllm serve Qwen/Qwen3-32B",
+		) + "\n\n" +
+			"Use it if the nodes can't or should not reach the engines' event sockets. It streams the engines' cached blocks to\n" +
 			"one node, which shares them with its peers, and fails over to the next node.\n\n" +
 			"A command after --, such as vllm serve ..., is started and kept running as the backend --backend. The agent adds\n" +
 			"--kv-events-config with free loopback ports, and --enable-prefix-caching for vLLM, unless they are given. The engine\n" +

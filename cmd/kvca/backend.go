@@ -28,6 +28,7 @@ func backendCommand() *cli.Command {
 		Subcommands: []*cli.Command{
 			{
 				Name: "add", Usage: "add a backend", ArgsUsage: "[ID=]URL",
+				Description: examples("kvca backend add gpu-3=http://10.0.0.13:8000"),
 				Flags: append(adminFlags(),
 					&cli.Float64Flag{Name: "weight", Usage: "its capacity relative to the others, `X`", DefaultText: "1"},
 					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` of a model that it serves, overriding its own list; may be repeated"},
@@ -40,10 +41,12 @@ func backendCommand() *cli.Command {
 			},
 			{
 				Name: "remove", Usage: "remove a backend; its requests in flight continue", ArgsUsage: "ID", Flags: adminFlags(),
-				Action: func(c *cli.Context) error { return changeBackend(c, http.MethodDelete, "", "removed") },
+				Description: examples("kvca backend remove gpu-3"),
+				Action:      func(c *cli.Context) error { return changeBackend(c, http.MethodDelete, "", "removed") },
 			},
 			{
 				Name: "drain", Usage: "stop sending new requests to a backend", ArgsUsage: "ID",
+				Description: examples("kvca backend drain gpu-1 --wait"),
 				Flags: append(adminFlags(),
 					&cli.BoolFlag{Name: "wait", Usage: "wait until its requests have ended", DisableDefaultText: true},
 					&cli.DurationFlag{Name: "timeout", Usage: "time limit for --wait, `DURATION`; the backend stays drained", Value: 10 * time.Minute}),
@@ -51,6 +54,7 @@ func backendCommand() *cli.Command {
 			},
 			{
 				Name: "undrain", Usage: "resume sending requests to a drained backend", ArgsUsage: "ID", Flags: adminFlags(),
+				Description: examples("kvca backend undrain gpu-1"),
 				Action: func(c *cli.Context) error {
 					return changeBackend(c, http.MethodPost, "/undrain", "gets requests again")
 				},

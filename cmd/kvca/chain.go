@@ -18,8 +18,9 @@ const maxInput = cbr.MaxBody
 
 func chainCommand() *cli.Command {
 	return &cli.Command{
-		Name:  "chain",
-		Usage: "print the block hashes of the request on standard input",
+		Name:        "chain",
+		Usage:       "print the block hashes of the request on standard input",
+		Description: examples("kvca chain < request.json"),
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},
 			&cli.IntFlag{Name: "block-size", Value: 512, Usage: "size of a block in `BYTES`, a multiple of 8"},

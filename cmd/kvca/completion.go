@@ -36,7 +36,7 @@ func completionCommand() *cli.Command {
 		Name:        "completion",
 		Usage:       "print a script that completes kvca's commands and flags",
 		ArgsUsage:   "bash|zsh|fish",
-		Description: "For this shell only: source <(kvca completion bash)",
+		Description: examples("kvca completion bash > /etc/bash_completion.d/kvca") + "\n\nFor this shell only: source <(kvca completion bash)",
 		Action: func(c *cli.Context) error {
 			if c.NArg() != 1 {
 				return errors.New("completion: want one argument, the shell: bash, zsh or fish")

@@ -27,7 +27,11 @@ func checkCommand() *cli.Command {
 		Name:      "check",
 		Usage:     "list all errors in a configuration file and the files it names",
 		ArgsUsage: "[FILE]",
-		Description: "Run it as the user of the gateway: keys files, certificates and secrets are read as the node would.\n" +
+		Description: examples(
+			"kvca config check /etc/kvca/kvca.yaml",
+			"kvca config check --keys-file keys.new.yaml",
+		) + "\n\n" +
+			"Run it as the user of the gateway: keys files, certificates and secrets are read as the node would.\n" +
 			"Flags of `kvca serve` are accepted too, such as --keys-file FILE for a new keys file. Variables count only with --env.\n" +
 			"The exit code is 0 if `kvca serve` would start, even with warnings.",
 		Flags: append([]cli.Flag{
@@ -82,7 +86,8 @@ func showCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "show",
 		Usage: "print the settings that `kvca serve` would use, and the source of each",
-		Description: "Give it the flags, the variables and the --config of the node. What it prints can be used as a configuration file;\n" +
+		Description: examples("kvca config show --config /etc/kvca/kvca.yaml --changed") + "\n\n" +
+			"Give it the flags, the variables and the --config of the node. What it prints can be used as a configuration file;\n" +
 			"a comment gives each value's flag, variable or line. Secrets are shown only as file names.",
 		Flags: append([]cli.Flag{
 			configFlag(),

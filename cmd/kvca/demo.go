@@ -50,7 +50,8 @@ func demoCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "demo",
 		Usage: "run three nodes on simulated backends, and compare them with round-robin",
-		Description: "Runs two gateways in this process, each in front of simulated backends of its own, and holds the same conversations\n" +
+		Description: examples("kvca demo --duration 1m") + "\n\n" +
+			"Runs two gateways in this process, each in front of simulated backends of its own, and holds the same conversations\n" +
 			"with both. One is a cluster of --nodes nodes with the policy cost, the first of them on --listen, where each turn of\n" +
 			"a conversation goes to a random node; the other is a single node with round-robin. The table shows what the\n" +
 			"clients of each see. Needs no engine and no GPU. Ctrl-C ends it.\n\n" +

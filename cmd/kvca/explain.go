@@ -22,7 +22,11 @@ func explainCommand() *cli.Command {
 		Name:      "explain",
 		Usage:     "ask a node where it would send a request, and why",
 		ArgsUsage: "[FILE]",
-		Description: "Reads the request's body from FILE, or from standard input. Nothing is sent to a backend,\n" +
+		Description: examples(
+			"kvca explain request.json",
+			"kvca explain --admin gw-1:8081 --endpoint /v1/messages request.json",
+		) + "\n\n" +
+			"Reads the request's body from FILE, or from standard input. Nothing is sent to a backend,\n" +
 			"and no load is reserved.",
 		Flags: append(adminFlags(),
 			&cli.StringFlag{Name: "endpoint", Value: cbr.Chat.String(), Usage: "`PATH` that the request is for"},

@@ -19,7 +19,11 @@ func keyCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "key",
 		Usage: "generate an API key for a tenant, or hash an existing one",
-		Description: "Prints a new key on one line and its entry for the keys file on the next.\n" +
+		Description: examples(
+			"kvca key --note alice",
+			"kvca key --hash < existing.key",
+		) + "\n\n" +
+			"Prints a new key on one line and its entry for the keys file on the next.\n" +
 			"Give the key to the tenant: it is shown only once. Add the entry to the tenant's keys: list in the file.",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "hash", Usage: "read a key from standard input and print its entry only"},

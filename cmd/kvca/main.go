@@ -52,6 +52,7 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 	app := &cli.App{
 		Name:                 "kvca",
 		Usage:                "route LLM requests to the server that holds their KV cache",
+		Description:          examples("kvca demo", "kvca serve --backend http://10.0.0.11:8000 --backend http://10.0.0.12:8000", "kvca status"),
 		Version:              buildInfo().Version,
 		HideVersion:          true, // the flag below says as much as the subcommand
 		Reader:               in,

@@ -15,7 +15,7 @@ func manCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "man",
 		Usage:       "print the manual page",
-		Description: "kvca man | man -l -",
+		Description: examples("kvca man | man -l -"),
 		Action: func(c *cli.Context) error {
 			_, err := io.WriteString(c.App.Writer, renderManPage(c.App))
 			return err
@@ -74,7 +74,8 @@ func (p *manPage) command(before string, c *cli.Command) {
 	}
 	name := before + c.Name
 	if len(c.Subcommands) == 0 {
-		p.item(strings.TrimSpace(name+" "+c.ArgsUsage), strings.TrimSpace(c.Usage+". "+strings.ReplaceAll(c.Description, "\n", " ")))
+		p.item(strings.TrimSpace(name+" "+c.ArgsUsage), c.Usage+".")
+		p.description(c.Description)
 		own := slices.DeleteFunc(slices.Clone(c.Flags), func(f cli.Flag) bool { return config.IsOption(f) || f.Names()[0] == "help" })
 		if len(own) > 0 {
 			p.WriteString(".RS\n")
@@ -86,6 +87,20 @@ func (p *manPage) command(before string, c *cli.Command) {
 	}
 	for _, sub := range c.Subcommands {
 		p.command(name+" ", sub)
+	}
+}
+
+// description adds a command's description to its item. Examples keep their own lines.
+func (p *manPage) description(text string) {
+	for line := range strings.Lines(text) {
+		switch trimmed := roff(strings.TrimSpace(line)); {
+		case trimmed == "":
+			p.WriteString(".sp\n")
+		case strings.HasPrefix(line, exampleIndent):
+			p.WriteString(".br\n" + trimmed + "\n.br\n")
+		default:
+			p.WriteString(trimmed + "\n")
+		}
 	}
 }
 

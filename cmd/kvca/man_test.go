@@ -24,7 +24,7 @@ func TestManualHasEveryCommandAndSetting(t *testing.T) {
 		}
 	}
 	for line := range strings.Lines(out) {
-		if strings.HasPrefix(line, ".") && !strings.Contains(".TH .SH .SS .TP .B .I .RS .RE", strings.Fields(line)[0]) {
+		if strings.HasPrefix(line, ".") && !strings.Contains(".TH .SH .SS .TP .B .I .RS .RE .br .sp", strings.Fields(line)[0]) {
 			t.Errorf("%q would be taken for a request", line)
 		}
 	}

@@ -20,7 +20,12 @@ func serveCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "serve",
 		Usage: "run a gateway node",
-		Description: "A flag overrides its variable, which overrides the --config file, which overrides the default.\n" +
+		Description: "In front of two engines:\n" +
+			exampleIndent + "kvca serve --backend http://10.0.0.11:8000 --backend http://10.0.0.12:8000\n\n" +
+			"Without GPUs, on two simulated engines with the model sim:\n" +
+			exampleIndent + "kvca serve --simulate 2\n\n" +
+			"Clients then use http://127.0.0.1:8080/v1, and the dashboard is at http://127.0.0.1:8081/.\n\n" +
+			"A flag overrides its variable, which overrides the --config file, which overrides the default.\n" +
 			"In variables, elements of a list are separated by commas. Keys of the file are the flags' names with _ for -.",
 		Flags:              append([]cli.Flag{configFlag()}, flags...),
 		CustomHelpTemplate: config.GroupedHelp(configFlag()),

@@ -3,8 +3,6 @@ package config
 import (
 	"flag"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -95,25 +93,3 @@ func (f *optionFlag) GetUsage() string       { return f.o.Usage }
 func (f *optionFlag) GetValue() string       { return "" }
 func (f *optionFlag) GetDefaultText() string { return f.o.DefaultText() }
 func (f *optionFlag) GetEnvVars() []string   { return nil }
-
-// GroupedHelp returns a help template that lists the given flags, then the options by group.
-func GroupedHelp(besides ...cli.Flag) string {
-	head, _, _ := strings.Cut(cli.CommandHelpTemplate, "{{if .VisibleFlagCategories}}")
-	var b strings.Builder
-	b.WriteString(head + "\n\nOPTIONS:\n")
-	for _, f := range besides {
-		b.WriteString("   " + f.String() + "\n")
-	}
-	for _, group := range Groups() {
-		b.WriteString("\n" + strings.ToUpper(group.Title) + ":\n")
-		for _, o := range group.Options {
-			b.WriteString("   " + o.Flag().String() + "\n")
-		}
-	}
-	b.WriteString("\n" + strings.ToUpper(RouterFlagsTitle) + ":\n")
-	for _, o := range RouterOptions() {
-		fmt.Fprintf(&b, "   --%s %s\t%s\n", o.Name, o.Placeholder, o.Usage)
-	}
-	b.WriteString("   --policy POLICY\talso takes " + strings.Join(slices.Sorted(maps.Keys(routerPolicies)), ", ") + "\n")
-	return b.String()
-}

@@ -32,16 +32,19 @@ func Groups() []Group { return newSettings().groups() }
 func (s *Settings) groups() []Group {
 	return []Group{
 		{"Addresses and names", s.addressOptions()},
+		{"Backends", append(s.backendOptions(), s.discoveryOptions()...)},
+		{"Cluster", s.clusterOptions()},
+		{"API keys and tenants", s.tenantOptions()},
+		{"Overload and queue", s.queueOptions()},
+		{"Routing", s.routingOptions()},
+		{"Matching prompts", s.promptOptions()},
+		{"Requests", s.requestOptions()},
+		{"Load balancers and client connections", s.connectionOptions()},
 		{"TLS", s.listenerTLSOptions()},
 		{"Admin API", s.adminOptions()},
-		{"Keys, limits and queue", s.accessOptions()},
-		{"Endpoint picker", s.pickerOptions()},
-		{"Cluster", s.clusterOptions()},
-		{"Backends", append(s.backendOptions(), s.discoveryOptions()...)},
-		{"Routing", s.routingOptions()},
-		{"Prefill and decode apart", s.splitOptions()},
 		{"KV index", s.indexOptions()},
-		{"Requests", s.requestOptions()},
+		{"Prefill and decode apart", s.splitOptions()},
+		{"Endpoint picker", s.pickerOptions()},
 		{"Shutdown and log", s.shutdownOptions()},
 		{"Access log and traces", s.telemetryOptions()},
 		{"Simulated backends", s.simulateOptions()},
@@ -70,8 +73,6 @@ func (s *Settings) addressOptions() []*Option {
 			text("NAME", &s.Proxy.Cluster, checkName).withDefault(chain.DefaultClusterName),
 		newOption("hash-key-file", "file with the secret key of the block hashes: 32 hex digits or 16 bytes").
 			value("FILE", s.setHashKey).defaultNote("derived from the cluster's name"),
-		newOption("trusted-proxy", "network whose X-Forwarded-* headers are trusted").
-			list("CIDR", appendTo(&s.Proxy.TrustedProxies, readPrefix)).reloadable(),
 	}
 }
 
@@ -86,15 +87,23 @@ func (s *Settings) routingOptions() []*Option {
 				s.Router.Policies[model] = policy
 				return again, err
 			}).reloadable(),
-		newOption("block-size", "block size in bytes of the canonical request (CBR); a multiple of 8, the same on all nodes").
-			value("BYTES", store(&s.Router.BlockSize, func(v string) (int, error) {
-				n, err := readCount(v)
-				return n, cmp.Or(err, chain.CheckBlockSize(n))
-			})).withDefault("512"),
 		newOption("ttl", "how long an unused entry stays in the block map").
 			duration(&s.BlockMap.TTL, blockmap.MinTTL, blockmap.MaxTTL).withDefault("10m"),
-		newOption("max-index-bytes", "memory limit of the block map").
+		newOption("max-index-bytes", "memory limit of the block map, which records what each backend has cached; for the KV index see --max-kv-index-bytes").
 			size(&s.BlockMap.MaxBytes, blockmap.MinBytes, blockmap.MaxBytes).withDefault("96MiB"),
+	}
+}
+
+func (s *Settings) promptOptions() []*Option {
+	return []*Option{
+		newOption("drop-system-line", "remove lines that start with this text, such as a time stamp, from system texts before they reach an engine").
+			list("TEXT", func(v string) error {
+				if v = strings.TrimLeft(v, " \t"); v == "" || strings.Contains(v, "\n") {
+					return fmt.Errorf("%q is not the start of a line: want a text such as \"Current time:\"", v)
+				}
+				s.Proxy.DropSystemLines = append(s.Proxy.DropSystemLines, v)
+				return nil
+			}).reloadable(),
 		newOption("cbr-out", "extra top-level field to ignore when matching prompts; a trailing * matches any suffix").
 			list("[MODEL=]FIELD", s.addField(fieldOut)).reloadable(),
 		newOption("cbr-in", "field to hash before the messages, because the engine renders it into the prompt").
@@ -103,6 +112,11 @@ func (s *Settings) routingOptions() []*Option {
 			list("[MODEL=]FIELD", s.addField(fieldBehind)).reloadable(),
 		newOption("cbr-order", "what the model's chat template prints first, if the default for its name is wrong; the same on all nodes: "+strings.Join(cbr.OrderNames, " or ")).
 			list("[MODEL=]ORDER", s.setOrder).reloadable(),
+		newOption("block-size", "size of the blocks that prompts are cut into for matching; a multiple of 8, the same on all nodes").
+			value("BYTES", store(&s.Router.BlockSize, func(v string) (int, error) {
+				n, err := readCount(v)
+				return n, cmp.Or(err, chain.CheckBlockSize(n))
+			})).withDefault("512"),
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"strings"
 	"time"
 
 	"kvca/proxy"
@@ -48,7 +47,7 @@ func (s *Settings) listenerTLSOptions() []*Option {
 		tlsOptions("admin-tls", "the admin API", &s.Access.AdminTLS)...)
 }
 
-func (s *Settings) accessOptions() []*Option {
+func (s *Settings) tenantOptions() []*Option {
 	return []*Option{
 		newOption("keys-file", "file with tenants, the hashes of their API keys, and their limits; reloaded on change").
 			text("FILE", &s.Access.KeysFile, CheckSecretFile).defaultNote("none: no API key is needed"),
@@ -66,16 +65,15 @@ func (s *Settings) accessOptions() []*Option {
 				}
 				return nil
 			}).reloadable(),
-		newOption("drop-system-line", "remove lines that start with this text, such as a time stamp, from system texts before they reach an engine").
-			list("TEXT", func(v string) error {
-				if v = strings.TrimLeft(v, " \t"); v == "" || strings.Contains(v, "\n") {
-					return fmt.Errorf("%q is not the start of a line: want a text such as \"Current time:\"", v)
-				}
-				s.Proxy.DropSystemLines = append(s.Proxy.DropSystemLines, v)
-				return nil
-			}).reloadable(),
 		newOption("engine-priority", "send the tenant's priority to engines, in X-Gateway-Priority and the headers that vLLM and SGLang read").
 			toggle(&s.Proxy.EnginePriority).reloadable(),
+	}
+}
+
+func (s *Settings) connectionOptions() []*Option {
+	return []*Option{
+		newOption("trusted-proxy", "network whose X-Forwarded-* headers are trusted").
+			list("CIDR", appendTo(&s.Proxy.TrustedProxies, readPrefix)).reloadable(),
 		newOption("proxy-protocol", "network of load balancers that send the client's address by the PROXY protocol").
 			list("CIDR", appendTo(&s.Access.ProxyProtocol, readPrefix)),
 		newOption("proxy-protocol-required", "close connections from the --proxy-protocol networks that send no PROXY header").
@@ -84,6 +82,13 @@ func (s *Settings) accessOptions() []*Option {
 			value("N", store(&s.Access.maxConnections, between(readConnections, autoConnections, 1<<24))).withDefault("auto"),
 		newOption("client-idle", "how long a client's connection stays open without a request; set it above the idle timeout of a load balancer in front").
 			duration(&s.Access.ClientIdle, time.Second, day).withDefault("2m"),
+	}
+}
+
+func (s *Settings) queueOptions() []*Option {
+	return []*Option{
+		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; 0: none is held").
+			duration(&s.Proxy.SessionWait, 0, proxy.MaxSessionWait).withDefault("0s").reloadable(),
 		newOption("max-active", "concurrent requests per backend of weight 1; when a model's backends together are full, further requests wait in the gateway; 0: no queue").
 			count(&s.Proxy.MaxActive, 0, 1<<20).withDefault("0").reloadable(),
 		newOption("queue-size", "limit on requests in this node's queue").
@@ -92,8 +97,6 @@ func (s *Settings) accessOptions() []*Option {
 			size(&s.Access.Queue.MaxBytes, 1<<20, 1<<40).withDefault("256MiB"),
 		newOption("queue-wait", "how long a request may wait in the queue").
 			duration(&s.Access.Queue.MaxWait, time.Millisecond, time.Hour).withDefault("30s"),
-		newOption("session-wait", "how long a session's next turn may be held while the caches have no room for it; it is then served anyway; 0: none is held").
-			duration(&s.Proxy.SessionWait, 0, proxy.MaxSessionWait).withDefault("0s").reloadable(),
 	}
 }
 
