@@ -176,11 +176,13 @@ surroundings: build ## Three nodes behind HAProxy and nginx, and with name serve
 kube: build ## The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.
 	GO="$(GO)" bash deploy/check/internal/lab/run.sh -test.run '$(RUN)'
 
+FUZZTIME ?= 60s
+
 .PHONY: fuzz
-fuzz: ## Fuzz the decoders for a minute each.
+fuzz: ## Fuzz the decoders, each for FUZZTIME.
 	for p in $$($(GO) list ./...); do \
 	  for t in $$($(GO) test -list '^Fuzz' $$p | grep '^Fuzz'); do \
-	    $(GO) test -run '^$$' -fuzz "^$$t$$" -fuzztime 60s $$p || exit 1; done; done
+	    $(GO) test -run '^$$' -fuzz "^$$t$$" -fuzztime $(FUZZTIME) $$p || exit 1; done; done
 
 .PHONY: e2e
 e2e: ## Test with real clients, engines, routers and Envoy, where they can be installed.
