@@ -477,6 +477,7 @@ components:
         kv_transfer: { type: string }
         engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
+        bootstrap_port: { type: integer, description: "Where an SGLang prefill engine meets its decode engines." }
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
@@ -584,6 +585,7 @@ components:
         kv_transfer: { type: string }
         engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
+        bootstrap_port: { type: integer, description: "Where an SGLang prefill engine meets its decode engines." }
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }

@@ -81,12 +81,15 @@ func (r *routing) identifyBody() error {
 	r.parser, r.hasher = bodyParsers.Get().(*bodyParser), hashers.Get().(*chain.Hasher)
 	r.parser.models = &r.models
 	parsed, err := r.parse()
+	if lacksModel(err) && e.needsModel {
+		parsed, err = r.parseWithDefaultModel(err)
+	}
 	if parsed.PreviousResponseID != "" && r.models.fallbackFor != "" {
 		r.models.noFallback = true // another model does not have the stored response
 		parsed, err = r.parse()
 	}
 	if err != nil {
-		if fault, ok := err.(*cbr.Error); ok && fault.Code == "missing_model" && !e.needsModel {
+		if lacksModel(err) && !e.needsModel {
 			return r.identifyWithoutModel(parsed, r.jsonWork(&parsed))
 		}
 		return err

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -58,6 +59,7 @@ type testEngine struct {
 	*httptest.Server
 	id     string
 	model  string
+	owner  string       // of its model card, which tells the kind of engine
 	served atomic.Int64 // requests beyond probes
 	serve  atomic.Pointer[http.HandlerFunc]
 }
@@ -66,10 +68,10 @@ func (e *testEngine) answer(f http.HandlerFunc) { e.serve.Store(&f) }
 
 func (e *testEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch r.URL.Path {
-	case "/health":
+	case "/health", "/ready":
 	case "/v1/models":
-		fmt.Fprintf(w, `{"object":"list","data":[{"id":%q,"object":"model","created":1,"owned_by":"test"}]}`, e.model)
-	case "/metrics", "/api/ps":
+		fmt.Fprintf(w, `{"object":"list","data":[{"id":%q,"object":"model","created":1,"owned_by":%q}]}`, e.model, cmp.Or(e.owner, "test"))
+	case "/metrics", "/api/ps", "/v1/loads", "/model_info", "/server_info":
 		http.NotFound(w, r)
 	default:
 		e.served.Add(1)
@@ -163,7 +165,12 @@ func start(t *testing.T, h http.Handler, log *slog.Logger) *httptest.Server {
 
 func (g *rig) addEngine(id, model string) *testEngine {
 	g.Helper()
-	e := &testEngine{id: id, model: model}
+	return g.startEngine(backend.Config{ID: id}, &testEngine{id: id, model: model})
+}
+
+// startEngine serves e, and adds it as a backend with this configuration.
+func (g *rig) startEngine(c backend.Config, e *testEngine) *testEngine {
+	g.Helper()
 	e.answer(chatAnswer)
 	e.Server = httptest.NewServer(e)
 	g.Cleanup(func() {
@@ -171,7 +178,8 @@ func (g *rig) addEngine(id, model string) *testEngine {
 		e.Close()
 	})
 	g.engines = append(g.engines, e)
-	if err := g.pool.Add(backend.Config{ID: id, URL: e.URL}); err != nil {
+	c.URL = e.URL
+	if err := g.pool.Add(c); err != nil {
 		g.Fatal(err)
 	}
 	return e

@@ -16,6 +16,7 @@ func (w *watcher) markRestarted(sign string) {
 	w.mu.Lock()
 	w.engine.generation++
 	w.mu.Unlock()
+	w.propertiesFixed = false
 	w.pool.slots.Void(w.facts)
 	w.releaseAllJobs()
 	w.client.MarkProgress()

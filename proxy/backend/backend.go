@@ -73,16 +73,17 @@ type counters struct {
 
 // engineState is what the engine said of itself.
 type engineState struct {
-	load       dialect.Load
-	cache      reportedCache
-	properties router.Capacity
-	toldRanks  int // see dialect.Properties.Ranks
-	generation uint64
-	role       engineRole
-	transfers  transferBreaker
-	cards      []ModelCard
-	models     []string // served now
-	everServed map[string]bool
+	load          dialect.Load
+	cache         reportedCache
+	properties    router.Capacity
+	toldRanks     int // see dialect.Properties.Ranks
+	bootstrapPort int // 0 if it has not told it
+	generation    uint64
+	role          engineRole
+	transfers     transferBreaker
+	cards         []ModelCard
+	models        []string // served now
+	everServed    map[string]bool
 }
 
 func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {

@@ -59,6 +59,10 @@ type Config struct {
 	// the engine: X-Api-Key, or Authorization with a key "Basic ...". Default: a bearer token.
 	APIKeyHeader string `json:"-"`
 
+	// AdminKey is sent as a bearer token with control requests, for an engine that takes another key for
+	// those. Default: none, they are sent like all others.
+	AdminKey string `json:"-"`
+
 	// CAFile holds the PEM certificates that the engine's certificate is checked
 	// against. Default: the system's. Only with https.
 	CAFile string `json:"ca_file,omitempty"`
@@ -90,8 +94,8 @@ type Config struct {
 	// Default: sglang for SGLang, and nixl for another engine that has a Role or NIXL's metrics.
 	KVTransfer string `json:"kv_transfer,omitempty"`
 
-	// BootstrapPort is an SGLang prefill engine's --disaggregation-bootstrap-port. Default 8998.
-	// With a wrong one its decode engines never get a prompt.
+	// BootstrapPort is an SGLang prefill engine's --disaggregation-bootstrap-port. Default: what the
+	// engine says, else 8998. With a wrong one its decode engines never get a prompt.
 	BootstrapPort int `json:"bootstrap_port,omitempty"`
 
 	// Instance tells one engine from the next under the same ID, where something
@@ -154,6 +158,7 @@ func (c Config) resolve() (Config, *url.URL, error) {
 		"cache_tokens: %d is out of range: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)
 	faults.Want(c.Slots >= 0 && c.Slots <= maxSlots, "slots: %d is out of range: want 1 to %d, or 0 to ask the engine", c.Slots, maxSlots)
 	faults.Want(!strings.ContainsAny(c.APIKey, "\r\n\x00"), "api_key: holds a line break: want one line")
+	faults.Want(!strings.ContainsAny(c.AdminKey, "\r\n\x00"), "admin_key: holds a line break: want one line")
 	if c.APIKeyHeader != "" && (c.APIKey == "" || !httpguts.ValidHeaderFieldName(c.APIKeyHeader)) {
 		faults.Add("api_key_header: want a header's name, such as X-Api-Key, and its value in api_key_file")
 	}

@@ -36,11 +36,12 @@ const (
 // turn. Its fields are its own.
 type watcher struct {
 	*Backend
-	healthPath string
-	generates  bool // a health check has the engine generate something
-	maySleep   bool // it can unload its model when idle
-	warned     bool // that it lists no models
-	returning  bool // is being inspected after an outage
+	healthPath      string
+	generates       bool // a health check has the engine generate something
+	maySleep        bool // it can unload its model when idle
+	propertiesFixed bool // they need not be read again: see dialect.Properties.Fixed
+	warned          bool // that it lists no models
+	returning       bool // is being inspected after an outage
 
 	probedAt   time.Time
 	nextHealth time.Time
@@ -215,6 +216,7 @@ func (w *watcher) detectDialect(cards []ModelCard) {
 	w.healthPath = cmp.Or(found.ReadyPath, dialect.HealthPath)
 	w.generates = false
 	w.maySleep = false
+	w.propertiesFixed = false
 	if found.MetricsPath() != before.MetricsPath() || found.LoadsPath != "" && w.scrapeEvery == noMetricsRetry {
 		w.nextScrape = time.Now()
 	}
@@ -231,6 +233,7 @@ func (w *watcher) inspectEngine(ctx context.Context) {
 	w.mu.Unlock()
 	same := w.scrape(ctx)
 	w.returning = false
+	w.propertiesFixed = false
 	if suspect && same == processUnknown {
 		w.markRestarted("refused connections")
 		same = processNew

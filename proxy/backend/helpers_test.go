@@ -180,7 +180,7 @@ type engine struct {
 	refusal string // body of a 404 to everything else
 	metrics string // empty: none
 	loads   string // of SGLang's /v1/loads
-	info    string // of /version and /model_info
+	info    string // of /version, /model_info and /server_info
 	// noMetrics is the status of /metrics where there are none; 0: 404.
 	noMetrics int
 	status    int           // of everything else
@@ -219,7 +219,7 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			cards = append(cards, fmt.Sprintf(`{"id":%q,"object":"model","created":7,"owned_by":"vllm","root":"/m","parent":null,"max_model_len":2048}`, m))
 		}
 		_, _ = io.WriteString(w, `{"object":"list","data":[`+strings.Join(cards, ",")+`]}`)
-	case "/version", "/model_info":
+	case "/version", "/model_info", "/server_info":
 		_, _ = io.WriteString(w, info)
 	case "/v1/loads":
 		_, _ = io.WriteString(w, loads)

@@ -18,6 +18,10 @@ func (p *Pool) ListedName(name string) string {
 	return p.currentSpellings().ListedName(name)
 }
 
+// DefaultModel returns the model for a request that names none: the only base model, if all engines would
+// serve such a request. Otherwise it returns "".
+func (p *Pool) DefaultModel() string { return p.currentSpellings().Default() }
+
 // currentSpellings builds the table at its first use after a change of models.
 func (p *Pool) currentSpellings() *dialect.Spellings {
 	if s := p.spellings.Load(); s != nil {
@@ -29,9 +33,16 @@ func (p *Pool) currentSpellings() *dialect.Spellings {
 		return s
 	}
 	s := new(dialect.Spellings)
+	dialects := make(map[*dialect.Dialect]bool)       // of the backends that serve a model
 	for _, b := range slices.Backward(p.Backends()) { // the first backend wins
 		for _, card := range b.servedCards() {
+			dialects[b.Dialect()] = true
 			s.Add(b.Dialect(), card)
+		}
+	}
+	if bases := p.BaseModels(); len(bases) == 1 && len(dialects) == 1 {
+		for d := range dialects {
+			s.SetDefault(d, bases[0])
 		}
 	}
 	p.spellings.Store(s)

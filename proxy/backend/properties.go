@@ -13,12 +13,16 @@ import (
 // readProperties asks the engine for what its metrics lack. What is known stays if the
 // engine does not answer.
 func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
+	if w.propertiesFixed {
+		return
+	}
 	properties, err := w.Dialect().ReadProperties(w.getter(ctx), cards)
 	if err != nil {
 		w.pool.log.Debug("cannot read backend properties", "backend", w.config.ID, "error", err)
 		return
 	}
 	w.maySleep = properties.MaySleep
+	w.propertiesFixed = properties.Fixed
 	c := properties.Capacity
 	if c.Loaded.From != "" {
 		c.Loaded.Value = append(c.Loaded.Value, w.otherLoadedNames(c.Loaded.Value, cards)...)
@@ -27,6 +31,7 @@ func (w *watcher) readProperties(ctx context.Context, cards []ModelCard) {
 	changed := c.Kind.From != "" || w.engine.properties.Kind.From != "" || w.engine.toldRanks != properties.Ranks
 	w.engine.properties = c
 	w.engine.toldRanks = properties.Ranks
+	w.engine.bootstrapPort = properties.BootstrapPort
 	w.mu.Unlock()
 	if changed {
 		w.publishCapacity()

@@ -20,12 +20,23 @@ func LacksModel(resp *http.Response, model string) bool {
 }
 
 // CauseOf returns the cause of an error response of Do, and UnknownCause for any other response.
+// It knows nothing of the backend: see Backend.ReadError.
 func CauseOf(resp *http.Response) Cause {
 	if resp.StatusCode < http.StatusBadRequest {
 		return UnknownCause
 	}
 	text, _ := upstream.ErrorText(resp)
 	return dialect.ParseCause(resp.StatusCode, text)
+}
+
+// ReadError is CauseOf for an answer of this backend. Where the engine has reported its own failure under
+// a client's status, it also corrects resp.StatusCode, so that the gateway and the client may try again.
+func (b *Backend) ReadError(resp *http.Response) (cause Cause) {
+	if resp.StatusCode >= http.StatusBadRequest {
+		text, _ := upstream.ErrorText(resp)
+		resp.StatusCode, cause = b.Dialect().ReadError(resp.StatusCode, text)
+	}
+	return cause
 }
 
 // ClassifyAnswer names the failure that an answer of Do is, by its status and its text: an engine

@@ -132,7 +132,16 @@ func (b *Backend) Host() string { return b.base.Hostname() }
 func (b *Backend) HostPort() string { return hostPort(b.base) }
 
 // BootstrapPort is where an SGLang prefill engine waits for decode engines.
-func (b *Backend) BootstrapPort() int { return cmp.Or(b.Config().BootstrapPort, defaultBootstrapPort) }
+func (b *Backend) BootstrapPort() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.bootstrapPort()
+}
+
+// bootstrapPort is BootstrapPort while b.mu is held.
+func (b *Backend) bootstrapPort() int {
+	return cmp.Or(b.config.BootstrapPort, b.engine.bootstrapPort, defaultBootstrapPort)
+}
 
 // readRole asks the engine for its role, or for its version if it may be paired by NIXL. What was known
 // stays if the engine does not answer.

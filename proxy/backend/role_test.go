@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -74,4 +75,29 @@ func TestFaultsOfARoleAreAllNamed(t *testing.T) {
 			t.Errorf("%v lacks %q", err, key)
 		}
 	}
+}
+
+func TestBootstrapPortIsTheEnginesOwnUnlessConfigured(t *testing.T) {
+	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *fleet) {
+		e := f.engines["a"]
+		for _, port := range []int{8999, 9000} {
+			e.kill()
+			time.Sleep(2 * modelsInterval)
+			e.set(func(e *engine) {
+				e.listing = `{"data":[{"id":"m","owned_by":"sglang"}]}`
+				e.info = fmt.Sprintf(`{"disaggregation_mode":"prefill","disaggregation_bootstrap_port":%d}`, port)
+			})
+			e.start()
+			time.Sleep(10 * modelsInterval)
+			if got := f.Status()[0].BootstrapPort; got != port || f.backend("a").BootstrapPort() != port {
+				t.Errorf("port %d, want %d", got, port)
+			}
+		}
+		if n := e.asked("/server_info"); n != 2 {
+			t.Errorf("/server_info, which waits for the scheduler, was asked %d times, want once for each start", n)
+		}
+		if err := f.Change(Config{ID: "a", URL: "http://a:80", BootstrapPort: 7000}); err != nil || f.backend("a").BootstrapPort() != 7000 {
+			t.Errorf("port %d, want the configured one: %v", f.backend("a").BootstrapPort(), err)
+		}
+	})
 }

@@ -39,6 +39,21 @@ func (b *Backend) Do(ctx context.Context, method, target string, header http.Hea
 	return b.client.Do(ctx, method, target, b.outgoingHeader(header), body)
 }
 
+// DoAsAdmin is Do for a control request: it carries Config.AdminKey, if there is one.
+func (b *Backend) DoAsAdmin(ctx context.Context, method, target string, header http.Header, body []byte) (*http.Response, error) {
+	if b.config.AdminKey == "" {
+		return b.Do(ctx, method, target, header, body)
+	}
+	admin := make(http.Header, len(header))
+	maps.Copy(admin, header)
+	for _, name := range clientSecrets {
+		delete(admin, name)
+	}
+	admin = b.outgoingHeader(admin)
+	admin["Authorization"] = []string{"Bearer " + b.config.AdminKey}
+	return b.client.Do(ctx, method, target, admin, body)
+}
+
 // PostOnce is Do for a request that must not arrive twice. Where Do would send it again, the error
 // wraps ErrStaleConnection.
 func (b *Backend) PostOnce(ctx context.Context, target string, header http.Header, body []byte) (*http.Response, error) {

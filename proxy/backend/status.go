@@ -3,6 +3,7 @@ package backend
 import (
 	"time"
 
+	"kvca/proxy/internal/dialect"
 	"kvca/router"
 )
 
@@ -35,6 +36,8 @@ type Status struct {
 	RoleWaitsFor  []string `json:"role_waits_for,omitempty"` // members that don't know it: until they do it has no effect
 	KVTransfer    string   `json:"kv_transfer,omitempty"`    // nixl or sglang
 	EngineVersion string   `json:"engine_version,omitempty"` // with nixl, where only equal ones are paired
+	// BootstrapPort is where decode engines meet this prefill engine, if its protocol has such a port.
+	BootstrapPort int `json:"bootstrap_port,omitempty"`
 	// TransfersPaused says that it gets no prefill legs, because its last transfers failed.
 	TransfersPaused bool `json:"transfers_paused,omitempty"`
 
@@ -80,6 +83,9 @@ func (b *Backend) Status() Status {
 	}
 	role, protocol := resolveRole(&b.config, b.engine.role)
 	s.Role, s.RoleWaitsFor, s.KVTransfer, s.EngineVersion = role.String(), b.roleWaitsFor(), protocol, b.engine.role.version
+	if role == router.RolePrefill && protocol == dialect.TransferBootstrap {
+		s.BootstrapPort = b.bootstrapPort()
+	}
 	s.TransfersPaused = b.engine.transfers.paused()
 	s.Avoided = b.avoidances(time.Now())
 	s.Capacity = b.learnedCapacity()

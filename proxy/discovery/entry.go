@@ -35,6 +35,7 @@ func (e *entry) fields() []entryField {
 		{"slots", scalar(&c.Slots, document.Int)},
 		{"api_key_file", scalar(&c.APIKey, e.readKeyFile)},
 		{"api_key_header", scalar(&c.APIKeyHeader, asText)},
+		{AdminKeyFileKey, scalar(&c.AdminKey, readKey)},
 		{"ca_file", scalar(&c.CAFile, asText)},
 		{"insecure_skip_verify", scalar(&c.InsecureSkipVerify, document.Bool)},
 		{"zone", scalar(&c.Zone, asText)},
@@ -46,6 +47,9 @@ func (e *entry) fields() []entryField {
 		{drainingKey, scalar(&c.Draining, document.Bool)},
 	}
 }
+
+// AdminKeyFileKey names the file with a backend's key for control requests.
+const AdminKeyFileKey = "admin_key_file"
 
 // drainingKey is allowed in discovery files, but not in the settings.
 const drainingKey = "draining"

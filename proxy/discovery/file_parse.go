@@ -10,9 +10,10 @@ import (
 
 // element is one backend of a list as its file has it.
 type element struct {
-	config backend.Config // if invalid, only the ID and URL that could be read
-	key    string         // its API key file, or ""
-	err    error          // nil if valid
+	config   backend.Config // if invalid, only the ID and URL that could be read
+	key      string         // its API key file, or ""
+	adminKey string         // its admin key file, or ""
+	err      error          // nil if valid
 }
 
 // readList parses a YAML or JSON list of backends. The error concerns the whole text; each element
@@ -38,7 +39,7 @@ func readList(place string, text []byte) ([]element, error) {
 		if len(wrong) == 0 && lines[c.ID] > 0 {
 			wrong = []EntryFault{{v.Line, "id", fmt.Sprintf("%q is already on line %d: want a unique id", c.ID, lines[c.ID])}}
 		}
-		e := element{config: c, key: keyFile}
+		e := element{config: c, key: keyFile, adminKey: v.Of(AdminKeyFileKey).Text}
 		if len(wrong) == 0 {
 			lines[c.ID] = v.Line
 		} else {

@@ -60,16 +60,17 @@ func TestEveryFaultOfAListIsTold(t *testing.T) {
 	for text, wants := range map[string][]string{
 		"": {"holds nothing", "[] for none"}, " \n": {"holds nothing"}, "# - http://a:1\n": {"holds nothing"}, "---\n": {"holds nothing"}, "null": {"holds nothing"},
 		"- url: ftp://a\n- url: http://b:1\n  wieght: 2\n- http://b:1\n- http://b:1\n": {"line 1: url", "line 3:", "wieght", "line 5: id"},
-		"backends: []\n":                                    {"holds a mapping", "want a list"},
-		"- a\n---\n- b\n":                                   {"second document"},
-		"- &x http://a:1\n- *x\n":                           {"not supported"},
-		"- url: !!str http://a:1\n":                         {"not supported"},
-		"- url: [http://a:1":                                {"invalid YAML"},
-		"- http://a:1\n- [x]\n":                             {"line 2"},
-		"- url: http://a:1\n  weight: heavy\n":              {"line 2", "weight"},
-		"- url: http://a:1\n  api_key_file: /nowhere/key\n": {"api_key_file"},
+		"backends: []\n":                                                 {"holds a mapping", "want a list"},
+		"- a\n---\n- b\n":                                                {"second document"},
+		"- &x http://a:1\n- *x\n":                                        {"not supported"},
+		"- url: !!str http://a:1\n":                                      {"not supported"},
+		"- url: [http://a:1":                                             {"invalid YAML"},
+		"- http://a:1\n- [x]\n":                                          {"line 2"},
+		"- url: http://a:1\n  weight: heavy\n":                           {"line 2", "weight"},
+		"- url: http://a:1\n  admin_key_file: /nowhere/key\n":            {"admin_key_file"},
+		"- url: http://a:1\n  api_key_file: /nowhere/key\n":              {"api_key_file"},
 		"- \"*=http://a:1\"\n- id: \"gpu\\u202e1\"\n  url: http://b:1\n": {"line 1: id", `"*"`, "line 2: id", "want 1 to 128 letters"},
-		strings.Repeat("[", 1000): {"nests 1000 deep"},
+		strings.Repeat("[", 1000):                                        {"nests 1000 deep"},
 	} {
 		_, err := parseList("fleet.yaml", []byte(text))
 		if err == nil {
@@ -265,7 +266,7 @@ func FuzzList(f *testing.F) {
 	f.Add([]byte(`[{"id":"a","url":"http://a:1"}]`))
 	f.Add([]byte("- &a [*a]\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if len(text) > 4<<10 || strings.Contains(string(text), "api_key_file") {
+		if len(text) > 4<<10 || strings.Contains(string(text), "_key_file") {
 			return
 		}
 		list, _ := parseList("list", text)

@@ -119,16 +119,8 @@ func (q *query) readTemplate(name string) backendTemplate {
 		s.config.Models = strings.Split(models, ",")
 	}
 	s.config.APIKeyHeader = q.readText("api_key_header", "")
-	if file := q.readText("api_key_file", ""); file != "" {
-		if warnIfWorldReadable(q.log, file); state.MaybeSecret(os.Stat, file) {
-			q.secret = true
-		}
-		key, err := readKey(file)
-		if err != nil {
-			q.faults = append(q.faults, fmt.Errorf("api_key_file: %w", err))
-		}
-		s.config.APIKey = key
-	}
+	s.config.APIKey = q.readKeyFile("api_key_file")
+	s.config.AdminKey = q.readKeyFile(AdminKeyFileKey)
 	if s.scheme == "https" && s.config.ServerName == "" {
 		s.config.ServerName = name
 	}
@@ -136,6 +128,21 @@ func (q *query) readTemplate(name string) backendTemplate {
 		q.faults = append(q.faults, err)
 	}
 	return s
+}
+
+// readKeyFile returns the key in the file that a parameter names, or "" without that parameter.
+func (q *query) readKeyFile(name string) string {
+	file := q.readText(name, "")
+	if file == "" {
+		return ""
+	}
+	warnIfWorldReadable(q.log, file)
+	q.secret = q.secret || state.MaybeSecret(os.Stat, file)
+	key, err := readKey(file)
+	if err != nil {
+		q.faults = append(q.faults, fmt.Errorf("%s: %w", name, err))
+	}
+	return key
 }
 
 // at is the backend at a host and port.

@@ -24,6 +24,7 @@ func TestSpecs(t *testing.T) {
 		{"dns://fleet:80?weight=-1", "weight: -1"},
 		{"dns://fleet:80?ca_file=x", "ca_file"},
 		{"dns://fleet:80?api_key_file=/nowhere", "api_key_file"},
+		{"dns://fleet:80?admin_key_file=/nowhere", "admin_key_file"},
 		{"dns://fleet:80?wieght=1", "wieght: no such key: want one of"},
 		{"dns://fleet:80?zone=a&zone=b", "zone: given 2 times"},
 		{"dns://fleet:80?%zz", "can't be read"},
@@ -62,7 +63,7 @@ func FuzzParse(f *testing.F) {
 	f.Add("k8s://a/b:http?scheme=https")
 	f.Add("dns://[::1]:80?interval=3s")
 	f.Fuzz(func(t *testing.T, spec string) {
-		if strings.Contains(spec, "api_key_file") {
+		if strings.Contains(spec, "_key_file") {
 			return // it would read any file
 		}
 		if s, err := Parse(spec, Options{}); err == nil && s.String() != spec {

@@ -16,6 +16,7 @@ const MaxKeyBytes = 64 << 10
 func (s *Settings) addBackend(v document.Value) (wrong []fault) {
 	c, keyFile, faults := discovery.ReadBackend(v)
 	s.warnIfWorldReadable("key of a backend", keyFile)
+	s.warnIfWorldReadable("admin key of a backend", v.Of(discovery.AdminKeyFileKey).Text)
 	for _, f := range faults {
 		switch {
 		case f.Key == "": // of the value as a whole

@@ -55,7 +55,7 @@ const ErrorGrace = time.Second
 
 // Next reads and scans the next chunk.
 func (a *Reader) Next() {
-	afterError := a.Failed && (a.knownEvents || a.Native) && a.sawOutput && !a.midEvent
+	afterError := a.Failed && !a.aborted && (a.knownEvents || a.Native) && a.sawOutput && !a.midEvent
 	if afterError {
 		defer time.AfterFunc(ErrorGrace, func() { a.Response.Body.Close() }).Stop()
 	}

@@ -11,6 +11,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/dialect"
 )
 
 // maxLine bounds the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage.
@@ -43,6 +44,7 @@ type Scanner struct {
 	onlyRoles  bool          // but all of it were chunks with only the role
 	Failed     bool          // an error event went by
 	Cause      backend.Cause // what it says
+	aborted    bool          // that error ends one answer, and the others of a batch go on
 	sawLast    bool          // the last event of a stream went by
 	cutInEvent bool          // the stream has ended inside an event
 	Chunks     int64         // pieces of a stream so far, of about a token each
@@ -220,8 +222,18 @@ func (w *Scanner) scanData(b []byte) {
 	w.scanForEnd(b)
 	if w.Native {
 		w.sawLast = slices.ContainsFunc(nativeEndMarkers, func(p []byte) bool { return bytes.Contains(b, p) })
+		w.scanAbort(b)
 	}
 	w.scanUsage(b)
+}
+
+// scanAbort notices an error that an engine's own API sends as the end of an answer.
+func (w *Scanner) scanAbort(b []byte) {
+	if !w.complete || w.Failed {
+		return
+	}
+	w.Cause, w.aborted = dialect.ParseAbort(b)
+	w.Failed = w.aborted
 }
 
 // scanForEnd notes whether the stream may end behind an event with this data.

@@ -42,8 +42,10 @@ func (o *Outcome) Classify(b *backend.Backend) {
 		return
 	}
 	o.RawBody = o.Response.Body
-	o.Failure = backend.ClassifyAnswer(o.Response)
-	o.Cause = backend.CauseOf(o.Response)
+	o.Cause = b.ReadError(o.Response)
+	if o.Cause == backend.UnknownCause { // an engine that is full, or finds fault with the request, is well
+		o.Failure = backend.Classify(nil, o.Response.StatusCode)
+	}
 }
 
 // Close releases the backend's response.

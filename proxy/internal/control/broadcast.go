@@ -25,6 +25,8 @@ type Request struct {
 	Method, Target string
 	Header         http.Header
 	Body           []byte
+	// AsAdmin sends it with each backend's admin key.
+	AsAdmin bool
 }
 
 // Result is what one engine made of a command.
@@ -58,10 +60,14 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []R
 
 func (r *Request) sendTo(ctx context.Context, b *backend.Backend) Result {
 	result := Result{Backend: b.ID(), Worker: b.Config().URL}
-	resp, err := b.Do(ctx, r.Method, r.Target, r.Header, r.Body)
+	send := b.Do
+	if r.AsAdmin {
+		send = b.DoAsAdmin
+	}
+	resp, err := send(ctx, r.Method, r.Target, r.Header, r.Body)
 	if err == nil && r.Otherwise != "" && backend.LacksPath(resp) {
 		resp.Body.Close()
-		resp, err = b.Do(ctx, http.MethodPost, r.Otherwise, r.Header, nil)
+		resp, err = send(ctx, http.MethodPost, r.Otherwise, r.Header, nil)
 	}
 	if backend.Classify(err, 0) == backend.ConnectFailure {
 		result.Error = "the engine could not be reached"

@@ -78,8 +78,15 @@ type Dialect struct {
 	aliases func(ModelCard) []string
 	// nameKey is the same for all names that the engine takes for one model.
 	nameKey func(name string) string
+	// DefaultModel is the name that its clients send for the engine's base model, and that it assumes
+	// where they send none.
+	DefaultModel string
 
 	errors errorWords
+	// unwrapError returns the error that an error response stands for, or 0 if it is what it says.
+	unwrapError func(status int, body []byte) (trueStatus int, text []byte)
+	// readAbort reads the last event of a stream at its own API. status is 0 unless the event is an error.
+	readAbort func(event []byte) (status int, text []byte)
 }
 
 // Getter decodes an engine's JSON answer to a GET. It leaves into alone, and returns nil, if the engine
@@ -104,6 +111,10 @@ type Properties struct {
 	Ranks int
 	// MaySleep says that the engine unloads its model when idle, and takes a scrape for work.
 	MaySleep bool
+	// BootstrapPort is where it meets decode engines if it is a prefill engine; 0 if it does not say.
+	BootstrapPort int
+	// Fixed says that all of this holds until the engine restarts.
+	Fixed bool
 }
 
 // Detect returns the dialect of an engine by its first model card, or else byMetrics, which is the

@@ -45,6 +45,31 @@ func ParseCause(status int, text []byte) Cause {
 	return UnknownCause
 }
 
+// ReadError returns the true status of an error response, and its cause. Some engines report their own
+// failures under a client's status.
+func (d *Dialect) ReadError(status int, body []byte) (trueStatus int, cause Cause) {
+	if d.unwrapError != nil {
+		if inner, text := d.unwrapError(status, body); inner != 0 {
+			return inner, ParseCause(inner, text)
+		}
+	}
+	return status, ParseCause(status, body)
+}
+
+// ParseAbort reports whether an event that ends an answer at an engine's own API is an error in the shape
+// of an answer, and its cause.
+func ParseAbort(event []byte) (cause Cause, failed bool) {
+	for _, d := range all {
+		if d.readAbort == nil {
+			continue
+		}
+		if status, text := d.readAbort(event); status != 0 {
+			return ParseCause(status, text), true
+		}
+	}
+	return UnknownCause, false
+}
+
 // mentions reports whether text has one of the words, which are in lower case, in any case.
 func mentions(text []byte, words []string) bool {
 	text = bytes.ToLower(text)

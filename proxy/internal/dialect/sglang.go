@@ -1,8 +1,11 @@
 package dialect
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"strconv"
 	"strings"
 )
 
@@ -39,18 +42,26 @@ var sglang = &Dialect{
 	LoadsPath:  sglangLoadsPath,
 	ParseLoads: parseSGLangLoads,
 
-	readProperties: readSGLangRanks,
+	readProperties: readSGLangProperties,
 	rankMembers:    map[string]string{"/generate": "routed_dp_rank"},
 
 	Transfer: TransferBootstrap,
 	ReadMode: func(get Getter) (string, error) { return readWord(get, "/model_info", "disaggregation_mode") },
 
-	fixCard: nameSGLangAdapter,
+	fixCard:      nameSGLangAdapter,
+	DefaultModel: "default",
 
 	errors: errorWords{
-		fullQueue: []string{"queue", "higher priority"}, // --max-queued-requests
-		tooLong:   []string{"maximum allowed length", "is longer than the maximum"},
+		// --max-queued-requests and SGLANG_REQ_WAITING_TIMEOUT
+		fullQueue: []string{"queue", "higher priority", "waiting timeout"},
+		tooLong:   []string{"maximum allowed length", "is longer than the maximum", "exceeds the maximum number of tokens"},
+		badRequest: []string{ // a streamed /v1/responses calls them server_error
+			"temperature must", "top_p must", "top_k must", "min_p must", "_penalty must", "_new_tokens must", "sampling_seed must",
+			"logit_bias must", "logit_bias values must", "only one of json_schema", "stop strings are allowed",
+		},
 	},
+	unwrapError: unwrapSGLangError,
+	readAbort:   readSGLangAbort,
 }
 
 func readSGLangAdapterSlots(s *scraper, rest []byte) {
@@ -59,14 +70,55 @@ func readSGLangAdapterSlots(s *scraper, rest []byte) {
 	}
 }
 
-// readSGLangRanks asks for the number of ranks. They are replicas of the model, or the groups of DP attention.
-func readSGLangRanks(get Getter, _ []ModelCard) (Properties, error) {
+// readSGLangProperties reads the engine's flags. Ranks are replicas of the model, or the groups of DP
+// attention. The answer waits for the scheduler, so it is asked for only once.
+func readSGLangProperties(get Getter, _ []ModelCard) (Properties, error) {
 	var info struct {
-		Replicas uint16 `json:"dp_size"`
-		Groups   uint16 `json:"attn_dp_size"`
+		Replicas      uint16 `json:"dp_size"`
+		Groups        uint16 `json:"attn_dp_size"`
+		BootstrapPort uint16 `json:"disaggregation_bootstrap_port"`
 	}
 	err := get("/server_info", &info)
-	return Properties{Ranks: min(int(info.Replicas)*max(int(info.Groups), 1), MaxRanks)}, err
+	return Properties{
+		Ranks:         min(int(info.Replicas)*max(int(info.Groups), 1), MaxRanks),
+		BootstrapPort: int(info.BootstrapPort),
+		Fixed:         info.Replicas > 0 || info.BootstrapPort > 0,
+	}, err
+}
+
+// unwrapSGLangError reads the 400 of an unstreamed /v1/responses. Where the engine has refused or failed,
+// the message begins with the true status, as in "503: The request queue is full."
+func unwrapSGLangError(status int, body []byte) (trueStatus int, text []byte) {
+	var answer struct{ Error struct{ Message string } }
+	if status != http.StatusBadRequest || json.Unmarshal(body, &answer) != nil {
+		return 0, nil
+	}
+	number, message, found := strings.Cut(answer.Error.Message, ": ")
+	trueStatus, _ = strconv.Atoi(number) // 0 for any other beginning
+	if !found || trueStatus/100 != 5 && trueStatus != http.StatusTooManyRequests {
+		return 0, nil
+	}
+	return trueStatus, []byte(message)
+}
+
+// readSGLangAbort reads an event of /generate. An abort without a status was asked for, by /abort_request.
+func readSGLangAbort(event []byte) (status int, text []byte) {
+	var answer struct {
+		Meta struct {
+			Reason struct {
+				Type, Message string
+				Status        int `json:"status_code"`
+			} `json:"finish_reason"`
+		} `json:"meta_info"`
+	}
+	if !bytes.Contains(event, []byte(`"abort"`)) || json.Unmarshal(event, &answer) != nil {
+		return 0, nil
+	}
+	reason := answer.Meta.Reason
+	if reason.Type != "abort" || reason.Status < http.StatusBadRequest {
+		return 0, nil
+	}
+	return reason.Status, []byte(reason.Message)
 }
 
 func parseSGLangLoads(body []byte) (Load, error) {

@@ -4,9 +4,10 @@ package dialect
 const maxAliases = 64
 
 // Spellings has the names that engines accept beside those that they list. The zero value is empty.
-// Several goroutines may call ListedName once Add is called no more.
+// Several goroutines may read it once it changes no more.
 type Spellings struct {
-	listed map[spelling]string
+	listed       map[spelling]string
+	defaultModel string
 }
 
 // spelling is an alias, or the nameKey of a dialect.
@@ -17,15 +18,31 @@ type spelling struct {
 
 // Add enters a card of an engine with this dialect. A later card wins.
 func (s *Spellings) Add(d *Dialect, c ModelCard) {
+	if d.nameKey != nil {
+		s.set(spelling{d, d.nameKey(c.ID)}, c.ID)
+	}
+	for _, alias := range c.Aliases() {
+		s.set(spelling{name: alias}, c.ID)
+	}
+}
+
+// SetDefault enters the one base model of a fleet whose engines all have this dialect. It does nothing
+// unless the dialect has a DefaultModel.
+func (s *Spellings) SetDefault(d *Dialect, model string) {
+	if d.DefaultModel != "" {
+		s.defaultModel = model
+		s.set(spelling{name: d.DefaultModel}, model)
+	}
+}
+
+// Default returns the model for requests that name none, or "".
+func (s *Spellings) Default() string { return s.defaultModel }
+
+func (s *Spellings) set(key spelling, model string) {
 	if s.listed == nil {
 		s.listed = make(map[spelling]string)
 	}
-	if d.nameKey != nil {
-		s.listed[spelling{d, d.nameKey(c.ID)}] = c.ID
-	}
-	for _, alias := range c.Aliases() {
-		s.listed[spelling{name: alias}] = c.ID
-	}
+	s.listed[key] = model
 }
 
 // ListedName returns the name under which an engine lists the model that it would serve for name. An

@@ -1,0 +1,204 @@
+package proxy
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+
+	"kvca/proxy/backend"
+)
+
+// sglangPaths has the path of each API, by its name in SGLang's recorded answers.
+var sglangPaths = map[string]string{
+	"chat": chatPath, "comp": "/v1/completions", "resp": "/v1/responses", "msg": "/v1/messages", "gen": "/generate",
+}
+
+// recordedAnswer is what a real SGLang has answered.
+type recordedAnswer struct {
+	Status int
+	Body   string
+}
+
+// recordedAnswers reads a file of answers. Their names begin with the API, and with whole or stream.
+func recordedAnswers(t *testing.T, file string) (answers map[string]recordedAnswer) {
+	text, err := os.ReadFile("internal/dialect/testdata/sglang/" + file)
+	if err == nil {
+		err = json.Unmarshal(text, &answers)
+	}
+	if err != nil || len(answers) < 2*len(sglangPaths) {
+		t.Fatalf("%s has %d answers: %v", file, len(answers), err)
+	}
+	return answers
+}
+
+func (a recordedAnswer) serve(w http.ResponseWriter, r *http.Request) {
+	io.Copy(io.Discard, r.Body)
+	w.Header().Set("Content-Type", "application/json")
+	if a.Status == http.StatusOK {
+		w.Header().Set("Content-Type", "text/event-stream")
+	}
+	w.WriteHeader(a.Status)
+	io.WriteString(w, a.Body)
+}
+
+// sglangRequest returns the path and a body for a recorded answer's name.
+func sglangRequest(name string, seed int) (path, body string) {
+	api, _, _ := strings.Cut(name, " ")
+	text := long(seed, 2000)
+	request := map[string]any{"model": "m", "stream": strings.Contains(name, "stream")}
+	switch api {
+	case "chat", "msg":
+		request["messages"] = []map[string]string{{"role": "user", "content": text}}
+	default:
+		request[map[string]string{"comp": "prompt", "resp": "input", "gen": "text"}[api]] = text
+	}
+	encoded, _ := json.Marshal(request)
+	return sglangPaths[api], string(encoded)
+}
+
+// addOwnedEngine adds an engine whose model list has this owner, and waits until it is in service.
+func (g *rig) addOwnedEngine(c backend.Config, owner, model string) *testEngine {
+	e := g.startEngine(c, &testEngine{id: c.ID, model: model, owner: owner})
+	g.waitReady()
+	return e
+}
+
+func (g *rig) addSGLang(id string) *testEngine {
+	return g.addOwnedEngine(backend.Config{ID: id}, "sglang", "m")
+}
+
+func (g *rig) wantNoFailure(id string) {
+	g.Helper()
+	g.atRest()
+	if s := g.pool.Get(id).Status(); s.Breaker != "closed" || s.Reason != "" {
+		g.Errorf("%s has the breaker %s and the reason %q, want it to count as well", id, s.Breaker, s.Reason)
+	}
+}
+
+func TestBusySGLangFailsNoRequestBesideAFreeOne(t *testing.T) {
+	for _, file := range []string{"full_queue.json", "waiting_timeout.json"} {
+		for name, refusal := range recordedAnswers(t, file) {
+			t.Run(file+" "+name, func(t *testing.T) {
+				g := newRig(t, 0)
+				busy := g.addSGLang("busy")
+				busy.answer(refusal.serve)
+				g.addSGLang("free")
+				for seed := 0; seed < 200 && busy.served.Load() < 3; seed++ {
+					path, body := sglangRequest(name, seed)
+					if text := g.expect(200, path, body); !strings.Contains(text, "fine") {
+						t.Fatalf("the client got %s", text)
+					}
+					g.atRest()
+				}
+				if busy.served.Load() < 3 {
+					t.Errorf("the busy engine got %d requests, too few to open a breaker", busy.served.Load())
+				}
+				g.wantNoFailure("busy")
+			})
+		}
+	}
+}
+
+func TestRefusalOfTheOnlySGLangReachesTheClientAndTeachesNothing(t *testing.T) {
+	for _, file := range []string{"full_queue.json", "errors.json"} {
+		for name, refusal := range recordedAnswers(t, file) {
+			t.Run(file+" "+name, func(t *testing.T) {
+				g := newRig(t, 0)
+				g.addSGLang("only").answer(refusal.serve)
+				want := refusal.Status
+				if strings.Contains(refusal.Body, `"503: `) { // so that the client tries again
+					want = http.StatusServiceUnavailable
+				}
+				for seed := range 3 {
+					path, body := sglangRequest(name, seed)
+					if text := g.expect(want, path, body); text != refusal.Body {
+						t.Fatalf("the client got %s", text)
+					}
+				}
+				g.wantNoFailure("only")
+				if n := g.blocks.Stats().Locations; n != 0 {
+					t.Errorf("%d locations were learned", n)
+				}
+			})
+		}
+	}
+}
+
+func TestFailuresOfSGLangCountInEachDisguise(t *testing.T) {
+	refusals := recordedAnswers(t, "full_queue.json")
+	lost := strings.NewReplacer("503", "500", "The request queue is full.", "Decode handshake failed")
+	for _, name := range []string{"resp whole", "resp stream", "gen stream"} {
+		g := newRig(t, 0)
+		g.addSGLang("only").answer(recordedAnswer{refusals[name].Status, lost.Replace(refusals[name].Body)}.serve)
+		for seed := range 3 {
+			path, body := sglangRequest(name, seed)
+			g.expect(map[bool]int{true: 500, false: 200}[name == "resp whole"], path, body)
+		}
+		g.atRest()
+		if reason := g.pool.Get("only").Status().Reason; reason != backend.ReasonFailing {
+			t.Errorf("%s: reason %q, want %q", name, reason, backend.ReasonFailing)
+		}
+	}
+}
+
+// An operator's /abort_request ends a stream in that way.
+func TestAbortWithoutAStatusIsAnAnswer(t *testing.T) {
+	g := newRig(t, 0)
+	event := strings.Replace(recordedAnswers(t, "full_queue.json")["gen stream"].Body, `"status_code":503`, `"status_code":null`, 1)
+	g.addSGLang("only").answer(recordedAnswer{200, event}.serve)
+	path, body := sglangRequest("gen stream", 1)
+	g.expect(200, path, body)
+	g.atRest()
+	if !g.pool.Get("only").HasServed() {
+		t.Error("the answer counts as a failure")
+	}
+}
+
+func TestOnlySGLangsStatusIsReadFromItsMessage(t *testing.T) {
+	g := newRig(t, 1)
+	g.engines[0].answer(recordedAnswers(t, "full_queue.json")["resp whole"].serve)
+	path, body := sglangRequest("resp whole", 1)
+	g.expect(400, path, body)
+}
+
+func TestDefaultModelIsTheOnlyOneOfSGLangEngines(t *testing.T) {
+	const named = `"model":"m",`
+	request := `{` + named + `"messages":[{"role":"user","content":"hi"}]}`
+	asDefault, unnamed := strings.Replace(request, `"m"`, `"default"`, 1), strings.Replace(request, named, "", 1)
+	for _, c := range []struct {
+		owner, model       string // of the second engine
+		asDefault, unnamed int
+	}{{"sglang", "m", 200, 200}, {"sglang", "other", 404, 400}, {"vllm", "m", 404, 400}} {
+		g := newRig(t, 0)
+		g.addSGLang("a")
+		g.addOwnedEngine(backend.Config{ID: "b"}, c.owner, c.model)
+		for _, e := range g.engines {
+			e.answer(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) })
+		}
+		if got := g.expect(c.asDefault, chatPath, asDefault); c.asDefault == 200 && got != request {
+			t.Errorf("the engine got %s, want %s", got, request)
+		}
+		g.expect(c.unnamed, chatPath, unnamed)
+		g.expect(400, chatPath, strings.Replace(request, `"m"`, `7`, 1))
+	}
+}
+
+func TestControlRequestsCarryTheAdminKey(t *testing.T) {
+	for _, c := range []backend.Config{{ID: "a", APIKey: "user", AdminKey: "admin"}, {ID: "a", AdminKey: "admin"}} {
+		g := newRig(t, 0, with(func(c *rigConfig) { c.Paths = []string{"/flush_cache"} }))
+		g.addOwnedEngine(c, "sglang", "m").answer(func(w http.ResponseWriter, r *http.Request) {
+			io.WriteString(w, `{"key":"`+r.Header.Get("Authorization")+r.Header.Get("X-Api-Key")+`"}`)
+		})
+		if got := g.expect(200, "/flush_cache", "{}", "X-Api-Key", "client"); !strings.Contains(got, `"Bearer admin"`) {
+			t.Errorf("a control request: %s", got)
+		}
+		for path, body := range map[string]string{chatPath: chat("hi"), "/api/generate": `{"model":"m","keep_alive":0}`} {
+			if got := g.expect(200, path, body); strings.Contains(got, "admin") {
+				t.Errorf("%s: %s", path, got)
+			}
+		}
+	}
+}
