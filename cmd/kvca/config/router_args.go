@@ -32,7 +32,7 @@ func (f routerFlag) repeats() bool    { return f.takesWords() || f.option == "ba
 func JoinRouterArguments(args []string) (joined []string) {
 	options := Options()
 	for len(args) > 0 && args[0] != "--" {
-		name, _, hasValue := strings.Cut(strings.TrimLeft(args[0], "-"), "=")
+		name, value, hasValue := strings.Cut(strings.TrimLeft(args[0], "-"), "=")
 		words := args[1:]
 		if end := slices.IndexFunc(words, func(word string) bool { return strings.HasPrefix(word, "--") }); end >= 0 {
 			words = words[:end]
@@ -42,7 +42,9 @@ func JoinRouterArguments(args []string) (joined []string) {
 		switch {
 		case !strings.HasPrefix(args[0], "-"):
 			joined, words = append(joined, args[0]), nil
-		case name == "backend" && slices.Equal(words, []string{"sglang"}): // sglang-router's kind of engine
+		case hasValue && slices.Contains(redundantValues[name], value):
+			words = nil
+		case !hasValue && len(words) == 1 && slices.Contains(redundantValues[name], words[0]):
 		case own != nil && !own.isSwitch() && !hasValue && len(args) > 1: // its value may look like a flag
 			joined, words = append(joined, args[:2]...), args[1:2]
 		case own == nil && advice != "": // the value is dropped: it may be a secret

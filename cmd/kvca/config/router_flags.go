@@ -63,6 +63,7 @@ var foreignFlags = []struct {
 }{
 	{"pd-disaggregation vllm-pd-disaggregation mini-lb", true, "requests are split once backends have roles, as by --prefill and --decode"},
 	{"enable-igw", true, "several models are always served"},
+	{"dp-aware intra-node-data-parallel-size", true, "each engine's data-parallel ranks are found and used without a flag"},
 	{"prefill-policy decode-policy", true, "one decision chooses both engines; see --policy and --split"},
 	{
 		"cache-threshold balance-*-threshold bucket-adjust-* assignment-mode max-idle-secs router-temperature kv-aware-* kv-penalty-*",
@@ -79,19 +80,28 @@ var foreignFlags = []struct {
 	{"prometheus-duration-buckets", true, "the buckets are fixed; see docs/metrics.md"},
 	{"model-path tokenizer-path tokenizer-cache-* chat-template", true, "routing needs no tokenizer; the KV index can use --tokenizer"},
 
-	{"api-key", false, "list clients' keys in --keys-file, and give each backend its own with api_key_file in --config"},
+	{"api-key api-key-validation-urls", false, "list clients' keys in --keys-file, and give each backend its own with api_key_file in --config"},
 	{"control-plane-* jwt-*", false, "protect the admin API with --admin-token-file or --admin-tls-client-ca"},
 	{"ca-cert-paths client-cert-path client-key-path", false, "give backends ca_file in --config; client certificates need a sidecar"},
 	{"service-discovery* *selector vllm-discovery-address", false, "give the pods a Service, and use --discover k8s://NAMESPACE/SERVICE"},
 	{"max-concurrent-requests", false, "set --max-active, which counts for each backend"},
 	{"rate-limit-tokens-per-second", false, "set limits in --keys-file"},
-	{"dp-aware intra-node-data-parallel-size", false, "list each rank's port as a backend, or use --events ID=auto"},
 	{"kv-event-* pd-kv-events", false, "use --events ID=ENDPOINT"},
-	{"kv-connector", false, "leave it out for NIXL, which is detected; other connectors are not supported"},
+	{"kv-connector", false, "only nixl is supported"},
 	{"enable-trace otlp-traces-endpoint", false, "use --trace-endpoint with the collector's OTLP/HTTP URL"},
 	{"reasoning-parser tool-call-parser mcp-config-path", false, "set it at the engines: answers pass unchanged"},
 	{"history-backend oracle-* postgres-* redis-*", false, "leave it out, and let the engines store responses"},
+	{"static-* routing-logic", false, "these are flags of production-stack's router: list each engine with --backend URL, and its models are found"},
 	{"wasm-middleware* *program-scheduling*", false, "leave it out, or keep that router; see docs/migrate.md"},
+}
+
+// redundantValues has, by flag, the values that ask for what the gateway does anyway. Such a use of the flag
+// is dropped. The routers' --backend is a kind of engine.
+var redundantValues = map[string][]string{
+	"backend":                 {"sglang", "vllm", "trtllm"},
+	"kv-connector":            {"nixl"},
+	"history-backend":         {"none"},
+	"max-concurrent-requests": {"-1"},
 }
 
 func seconds(words []string) []document.Value {
