@@ -109,6 +109,7 @@ type scraper struct {
 
 	running, waiting, tokens RankValues // for engines whose processes repeat a rank's figures
 	hostTokens               RankValues
+	blocks                   RankValues // the size of the cache, where it is not told in tokens
 
 	pool  vllmPool
 	pools sglangPools
@@ -147,7 +148,7 @@ func (s *scraper) finish() Load {
 	if len(s.load.RankRequests) < 2 {
 		s.load.RankRequests = nil
 	}
-	if tokens := s.tokens.sum(); tokens < MaxCacheTokens {
+	if tokens := s.tokens.sum() + s.blocks.sum()*float64(s.load.BlockTokens); tokens < MaxCacheTokens {
 		s.load.CacheTokens += int(tokens)
 	}
 	if tokens := s.hostTokens.sum(); tokens < MaxCacheTokens {
