@@ -4,10 +4,13 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
+	"kvca/bench/engine"
 	"kvca/proxy/backend"
 )
 
@@ -44,6 +47,18 @@ func (a recordedAnswer) serve(w http.ResponseWriter, r *http.Request) {
 	io.WriteString(w, a.Body)
 }
 
+// instead is serve as a fault of a splitRig.
+func (a recordedAnswer) instead(w http.ResponseWriter, r *http.Request, _ http.Handler) { a.serve(w, r) }
+
+// asLostTransfer turns a refusal for a full queue into the failure that has the same shape.
+func (a recordedAnswer) asLostTransfer() recordedAnswer {
+	if a.Status == http.StatusServiceUnavailable {
+		a.Status = http.StatusInternalServerError
+	}
+	lost := strings.NewReplacer("503", "500", "overloaded_error", "api_error", "The request queue is full.", "Decode handshake failed")
+	return recordedAnswer{a.Status, lost.Replace(a.Body)}
+}
+
 // sglangRequest returns the path and a body for a recorded answer's name.
 func sglangRequest(name string, seed int) (path, body string) {
 	api, _, _ := strings.Cut(name, " ")
@@ -51,6 +66,7 @@ func sglangRequest(name string, seed int) (path, body string) {
 	request := map[string]any{"model": "m", "stream": strings.Contains(name, "stream")}
 	switch api {
 	case "chat", "msg":
+		request["max_tokens"] = 4
 		request["messages"] = []map[string]string{{"role": "user", "content": text}}
 	default:
 		request[map[string]string{"comp": "prompt", "resp": "input", "gen": "text"}[api]] = text
@@ -129,10 +145,9 @@ func TestRefusalOfTheOnlySGLangReachesTheClientAndTeachesNothing(t *testing.T) {
 
 func TestFailuresOfSGLangCountInEachDisguise(t *testing.T) {
 	refusals := recordedAnswers(t, "full_queue.json")
-	lost := strings.NewReplacer("503", "500", "The request queue is full.", "Decode handshake failed")
 	for _, name := range []string{"resp whole", "resp stream", "gen stream"} {
 		g := newRig(t, 0)
-		g.addSGLang("only").answer(recordedAnswer{refusals[name].Status, lost.Replace(refusals[name].Body)}.serve)
+		g.addSGLang("only").answer(refusals[name].asLostTransfer().serve)
 		for seed := range 3 {
 			path, body := sglangRequest(name, seed)
 			g.expect(map[bool]int{true: 500, false: 200}[name == "resp whole"], path, body)
@@ -200,5 +215,47 @@ func TestControlRequestsCarryTheAdminKey(t *testing.T) {
 				t.Errorf("%s: %s", path, got)
 			}
 		}
+	}
+}
+
+// orderFault makes the next request to a simulated engine fail in that way.
+func orderFault(mode string) fault {
+	return func(w http.ResponseWriter, r *http.Request, engine http.Handler) {
+		engine.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("POST", "/sim/fail", strings.NewReader(`{"mode":"`+mode+`"}`)))
+		engine.ServeHTTP(w, r)
+	}
+}
+
+func TestPairTriesAgainAfterEachRefusalOnEachAPI(t *testing.T) {
+	for name, refusal := range recordedAnswers(t, "full_queue.json") {
+		for what, faults := range map[string][2][]fault{
+			"full prefill engine": {{orderFault("full-queue")}, nil},
+			"full decode engine":  {nil, {orderFault("waiting-timeout")}},
+			"lost transfer":       {nil, {refusal.asLostTransfer().instead}},
+		} {
+			t.Run(name+", "+what, func(t *testing.T) {
+				g := newSplitRig(t, engine.SGLangRooms, "p0 p1 d0 d1")
+				g.fail(faults[0], faults[1])
+				path, body := sglangRequest(name, 1)
+				text := g.expect(200, path, body)
+				if failed := regexp.MustCompile(`"error": ?\{|"abort"`); failed.MatchString(text) || g.fabric.Stats().Transfers != 1 {
+					t.Errorf("after %d transfers the client got %s", g.fabric.Stats().Transfers, text)
+				}
+			})
+		}
+	}
+}
+
+func TestPairGivesTheClientItsMistakeInTheEnginesWords(t *testing.T) {
+	for name, refusal := range recordedAnswers(t, "errors.json") {
+		t.Run(name, func(t *testing.T) {
+			g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
+			g.fail([]fault{refusal.instead}, nil)
+			path, body := sglangRequest(name, 1)
+			if text := g.expect(refusal.Status, path, body); text != refusal.Body {
+				t.Errorf("the client got %s", text)
+			}
+			g.wantNoFailure("p0")
+		})
 	}
 }

@@ -5,7 +5,7 @@ import "net/http"
 // scheduled wraps an endpoint whose requests go to a rank.
 func scheduled(h func(*call) error) func(*call) error {
 	return func(c *call) (err error) {
-		c.rank, err = c.s.chooseRank(c.r.Header)
+		c.rank, err = c.s.chooseRank(c.namedRank())
 		if err != nil {
 			c.discardBody()
 			return err
@@ -16,6 +16,12 @@ func scheduled(h func(*call) error) func(*call) error {
 
 // run has the call's rank compute the jobs, once the engine is awake. See driver.follow for step.
 func (c *call) run(jobs []*job, step func() error) error {
+	if c.dropped != nil {
+		return c.dropped
+	}
+	if c.s.playsSGLang() {
+		defer shareCachedTokens(jobs)
+	}
 	if woken := c.s.asleep.Load(); woken != nil {
 		select {
 		case <-*woken:

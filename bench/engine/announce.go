@@ -32,6 +32,7 @@ type origin struct {
 type announcer struct {
 	rank    int
 	unit    int
+	form    publish.Form
 	send    func(payload []byte) // nil until the sockets are open
 	batches uint64
 	// Scratch space of tell.
@@ -50,7 +51,7 @@ func (a *announcer) tell(_ time.Duration, changes []Change) {
 	}
 	b := publish.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Rank: a.rank, HasRank: true, Events: a.events}
 	a.batches++
-	a.buf = publish.AppendBatch(a.buf[:0], publish.VLLM(), &b)
+	a.buf = publish.AppendBatch(a.buf[:0], a.form, &b)
 	a.send(a.buf) // keeps none of it
 	clear(a.events)
 }

@@ -19,13 +19,23 @@ type call struct {
 	r         *http.Request
 	fault     string // what is to go wrong once the answer has begun
 	anthropic bool
-	rank      *rank  // computes the answer; nil for endpoints that compute nothing
-	leg       leg    // nil for a plain request
-	legFault  string // what is to go wrong with the blocks of a prefill leg
+	rank      *rank     // computes the answer; nil for endpoints that compute nothing
+	leg       leg       // nil for a plain request
+	legFault  string    // what is to go wrong with the blocks of a prefill leg
+	dropped   *apiError // what the scheduler is to refuse the request with
+	steering  steering  // only where SGLang is played
 }
 
-// ServeHTTP answers as vLLM's server would.
-func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.mux.ServeHTTP(w, r) }
+// ServeHTTP answers as the engine's server would.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if s.playsSGLang() {
+		if status := s.cfg.SGLang.checkKey(r); status != 0 {
+			(&call{w: w}).writeJSON(status, []byte(encode(map[string]string{"error": http.StatusText(status)})))
+			return
+		}
+	}
+	s.mux.ServeHTTP(w, r)
+}
 
 func (s *Server) routes() *http.ServeMux {
 	mux := http.NewServeMux()
@@ -43,21 +53,34 @@ func (s *Server) routes() *http.ServeMux {
 	} {
 		mux.HandleFunc("POST "+path, s.inference(&s.faults, scheduled(h)))
 	}
+	mux.HandleFunc("POST /tokenize", s.inference(&s.textFaults, (*call).tokenize))
+	mux.HandleFunc("POST /detokenize", s.inference(&s.textFaults, (*call).detokenize))
+	if s.playsSGLang() {
+		s.addSGLangRoutes(mux)
+	} else {
+		s.addVLLMRoutes(mux)
+	}
+	s.addPlainRoutes(mux)
+	s.addHooks(mux)
+	return mux
+}
+
+// addVLLMRoutes adds what SGLang lacks, or has in another form.
+func (s *Server) addVLLMRoutes(mux *http.ServeMux) {
 	for path, h := range map[string]func(*call) error{
 		"/v1/chat/completions/render": (*call).previewChat,
 		"/v1/completions/render":      (*call).previewCompletions,
 		"/v1/messages/render":         (*call).previewMessages,
 		"/v1/responses/render":        (*call).previewResponse,
-		"/tokenize":                   (*call).tokenize,
-		"/detokenize":                 (*call).detokenize,
 	} {
 		mux.HandleFunc("POST "+path, s.inference(&s.textFaults, h))
 	}
+	mux.HandleFunc("GET /version", s.plain(func(*call) (any, error) { return map[string]string{"version": version}, nil }))
+	mux.HandleFunc("GET /load", s.plain(func(*call) (any, error) { return map[string]int{"server_load": s.Live()}, nil }))
+	mux.HandleFunc("GET /metrics", s.metrics)
+	mux.HandleFunc("GET /kv_event_sources", s.plain(func(*call) (any, error) { return s.eventSources(), nil }))
+	mux.HandleFunc("POST /reset_prefix_cache", s.plain(func(*call) (any, error) { return map[string]bool{"success": s.clearIfIdle()}, nil }))
 	s.addSleepRoutes(mux)
-	s.addPlainRoutes(mux)
-	s.addEventRoutes(mux)
-	s.addHooks(mux)
-	return mux
 }
 
 // inference wraps an endpoint that does a model's work: these fail on demand, by the faults ordered for their kind, and need a
@@ -68,6 +91,12 @@ func (s *Server) inference(f *faults, h func(*call) error) http.HandlerFunc {
 		if !s.driver.running() {
 			c.refuse(&apiError{Status: http.StatusServiceUnavailable, Kind: "ServiceUnavailable", Message: "engine is not running"})
 			return
+		}
+		if s.playsSGLang() {
+			if err := c.readSteering(); err != nil {
+				c.end(err)
+				return
+			}
 		}
 		if f == &s.faults {
 			if err := c.receiveLeg(); err != nil {
@@ -98,7 +127,13 @@ func (c *call) end(err error) {
 	}
 }
 
-func (c *call) refuse(e *apiError) { c.writeJSON(e.Status, e.body(c.anthropic)) }
+func (c *call) refuse(e *apiError) {
+	if c.s.playsSGLang() {
+		c.refuseAsSGLang(e)
+		return
+	}
+	c.writeJSON(e.Status, e.body(c.anthropic))
+}
 
 func (c *call) writeJSON(status int, body []byte) {
 	c.w.Header().Set("Content-Type", "application/json")
@@ -150,7 +185,7 @@ func (c *call) decode(v any) error {
 // model resolves the name that a request gives; none means the first.
 func (c *call) model(name string) (string, error) {
 	known := c.s.models.names()
-	if name == "" && len(known) > 0 {
+	if (name == "" || name == "default" && c.s.playsSGLang()) && len(known) > 0 {
 		return known[0], nil
 	}
 	for _, k := range known {
@@ -161,10 +196,12 @@ func (c *call) model(name string) (string, error) {
 	return "", notFound("model", "The model `%s` does not exist. Valid aliases: %s.", name, strings.Join(known, ", "))
 }
 
-// checkLength refuses what the context cannot hold, in vLLM's words.
+// checkLength refuses what the context cannot hold, in the engine's words.
 func (c *call) checkLength(prompt, maxTokens int) error {
 	limit := c.s.cfg.MaxModelLen
 	switch {
+	case prompt >= limit && c.s.playsSGLang():
+		return sglangTooLong(prompt, limit)
 	case maxTokens > limit:
 		return badRequest("max_tokens", "max_tokens=%d cannot be greater than max_model_len=%d. Please request fewer output tokens. "+
 			"(parameter=max_tokens, value=%d)", maxTokens, limit, maxTokens)

@@ -65,6 +65,9 @@
 //
 // A server may have several data-parallel ranks (rank.go) and a CPU tier (offload.go). It can sleep (admission.go).
 //
+// With ServerConfig.SGLang it plays that engine: its routes, metrics and keys (sglang.go), /generate (sglang_generate.go), and the
+// forms of its errors on each API (sglang_errors.go).
+//
 // With ServerConfig.Turns a user's text can order what the model does (script.go): so agents run through sessions of several turns.
 //
 // Paths under /sim/ are for tests: order failures (fail), disturb events or restart in place (events), make the health check fail

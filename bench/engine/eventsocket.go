@@ -2,7 +2,6 @@ package engine
 
 import (
 	"fmt"
-	"net/http"
 	"strconv"
 	"strings"
 
@@ -21,7 +20,10 @@ func newAnnouncer(cfg ServerConfig, rank int, e *Engine) *announcer {
 	if !cfg.Events.on() {
 		return nil
 	}
-	a := &announcer{rank: cfg.Events.Rank + rank, unit: cfg.Profile.BlockTokens}
+	a := &announcer{rank: cfg.Events.Rank + rank, unit: cfg.Profile.BlockTokens, form: publish.VLLM()}
+	if cfg.SGLang != nil {
+		a.form = publish.SGLangMap()
+	}
 	e.Watch(a.tell)
 	e.KeepCopies()
 	return a
@@ -114,10 +116,4 @@ func (e Events) asConfigured(address string) string {
 
 func (e Events) bound() bool {
 	return e.Bind || strings.Contains(e.Endpoint, "*") || strings.Contains(e.Endpoint, "::") || strings.HasPrefix(e.Endpoint, "ipc://")
-}
-
-// addEventRoutes adds what reports the events, and what disturbs them.
-func (s *Server) addEventRoutes(mux *http.ServeMux) {
-	mux.HandleFunc("GET /kv_event_sources", s.plain(func(*call) (any, error) { return s.eventSources(), nil }))
-	mux.HandleFunc("POST /sim/events", s.plain((*call).disturbEvents))
 }

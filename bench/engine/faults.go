@@ -19,6 +19,10 @@ const (
 	failHang       = "hang"                  // no answer, ever
 	failSlow       = "slow"                  // the answer comes late
 
+	// SGLang's scheduler drops the request with these.
+	failFullQueue      = "full-queue"
+	failWaitingTimeout = "waiting-timeout"
+
 	// These change only a prefill leg, which is answered with 200.
 	failTransfer = "lose-transfer" // the blocks do not reach the decode engine
 	failNoParams = "no-params"     // vLLM keeps no blocks
@@ -27,7 +31,7 @@ const (
 
 var failModes = []string{
 	failNone, "429", "500", "502", "503", "504", failRefuse, failBreak, failErrorEvent, failHang, failSlow,
-	failTransfer, failNoParams, failEndToken,
+	failTransfer, failNoParams, failEndToken, failFullQueue, failWaitingTimeout,
 }
 
 // errBroken makes a handler cut the connection.
@@ -99,6 +103,9 @@ func (c *call) failFirst(f *faults) bool {
 		return false
 	case failTransfer, failNoParams, failEndToken:
 		c.legFault = mode
+		return false
+	case failFullQueue, failWaitingTimeout:
+		c.dropped = schedulerRefusals[mode]
 		return false
 	case failSlow:
 		return c.pause(delay)

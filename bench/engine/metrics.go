@@ -26,7 +26,7 @@ type transferCounts struct {
 
 // transferFamilies are the metrics of vLLM's NIXL connector. They are counted for the whole server and shown at the first rank.
 func (s *Server) transferFamilies(r *rank) []family {
-	if s.cfg.Transfer.Fabric == nil || s.speaksRooms() {
+	if s.cfg.Transfer.Fabric == nil {
 		return nil
 	}
 	counts := &s.transfers

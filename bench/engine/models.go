@@ -67,7 +67,7 @@ type modelPermission struct {
 
 func (s *Server) modelCards() []modelCard {
 	cards, owner := []modelCard{}, "vllm"
-	if s.speaksRooms() {
+	if s.playsSGLang() {
 		owner = "sglang"
 	}
 	for _, name := range s.models.names() {

@@ -13,8 +13,6 @@ func (s *Server) addPlainRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /v1/models", s.plain(func(*call) (any, error) {
 		return map[string]any{"object": "list", "data": s.modelCards()}, nil
 	}))
-	mux.HandleFunc("GET /version", s.plain(func(*call) (any, error) { return map[string]string{"version": version}, nil }))
-	mux.HandleFunc("GET /load", s.plain(func(*call) (any, error) { return map[string]int{"server_load": s.Live()}, nil }))
 	mux.HandleFunc("GET /v1/responses/{id}", s.plain(func(c *call) (any, error) {
 		r, ok := s.responses.get(c.r.PathValue("id"))
 		if !ok {
@@ -22,26 +20,25 @@ func (s *Server) addPlainRoutes(mux *http.ServeMux) {
 		}
 		return r.object, nil
 	}))
-	mux.HandleFunc("POST /reset_prefix_cache", s.plain(func(*call) (any, error) {
-		idle := false
-		s.Inspect(func(e *Engine) {
-			if idle = e.Running() == 0; idle {
-				e.Clear()
-			}
-		})
-		return map[string]bool{"success": idle}, nil
-	}))
-	if s.speaksRooms() {
-		mux.HandleFunc("GET /model_info", s.plain((*call).modelInfo))
-	}
 	mux.HandleFunc("GET /health", s.health)
 	mux.HandleFunc("GET /ping", s.health)
-	mux.HandleFunc("GET /metrics", s.metrics)
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusNotFound)
 		_, _ = w.Write([]byte(`{"detail":"Not Found"}`))
 	})
+}
+
+// clearIfIdle drops the cache of each rank that runs no request, and reports whether that was all of them.
+func (s *Server) clearIfIdle() bool {
+	cleared := 0
+	s.Inspect(func(e *Engine) {
+		if e.Running() == 0 {
+			e.Clear()
+			cleared++
+		}
+	})
+	return cleared == len(s.ranks)
 }
 
 func (s *Server) plain(h func(*call) (any, error)) http.HandlerFunc {
@@ -102,6 +99,7 @@ func (s *Server) addHooks(mux *http.ServeMux) {
 		s.models.add(o.Add...)
 		return map[string]any{"models": s.models.names()}, nil
 	}))
+	mux.HandleFunc("POST /sim/events", s.plain((*call).disturbEvents))
 	mux.HandleFunc("GET /sim/state", s.plain(func(*call) (any, error) { return s.state(), nil }))
 }
 

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,10 +28,10 @@ func newRanks(cfg ServerConfig) []*rank {
 	return ranks
 }
 
-// chooseRank returns the rank that the header X-data-parallel-rank names. Without one it returns the rank with the fewest
+// chooseRank returns the rank with a number, as a request spells it. Without one it returns the rank with the fewest
 // requests, taking equal ones in turn: like vLLM's balancer it does not look at caches.
-func (s *Server) chooseRank(h http.Header) (*rank, error) {
-	if n, err := strconv.Atoi(h.Get("X-Data-Parallel-Rank")); err == nil {
+func (s *Server) chooseRank(named string) (*rank, error) {
+	if n, err := strconv.Atoi(named); err == nil {
 		if n < 0 || n >= len(s.ranks) {
 			return nil, badRequest("", "data_parallel_rank %d is out of range [0, %d).", n, len(s.ranks))
 		}

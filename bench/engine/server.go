@@ -38,6 +38,8 @@ type ServerConfig struct {
 	Events Events
 	// Transfer lets it take legs of split requests. By default it takes none.
 	Transfer Transfer
+	// SGLang makes it play that engine in place of vLLM. A fabric of SGLangRooms implies it.
+	SGLang *SGLang
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {
@@ -49,6 +51,9 @@ func (c ServerConfig) withDefaults() ServerConfig {
 	}
 	c.Profile = c.Profile.withDefaults()
 	c.Ranks = max(c.Ranks, 1)
+	if f := c.Transfer.Fabric; c.SGLang == nil && f != nil && f.cfg.Protocol == SGLangRooms {
+		c.SGLang = new(SGLang)
+	}
 	if c.Speedup <= 0 {
 		c.Speedup = 1
 	}

@@ -81,18 +81,11 @@ func (st *stream) follow(jobs []*job, news func(*job)) error {
 // fail ends the stream with an error event, since its status has been sent.
 func (st *stream) fail(e *apiError) error {
 	st.c.fault = failNone
-	switch sglang := st.c.s.speaksRooms(); {
-	case e == errTransfer && !sglang && st.c.r.URL.Path == "/v1/responses":
+	switch {
+	case st.c.s.playsSGLang():
+		st.failAsSGLang(e)
+	case e == errTransfer && st.c.r.URL.Path == responsesPath:
 		return errBroken // vLLM has no event for it here, and its server cuts the stream
-	case st.c.anthropic && sglang: // it wraps the error in a whole message
-		if !st.begun {
-			st.event("message_start", `{"type":"message_start","message":{"type":"message","role":"assistant","content":[]}}`)
-		}
-		if err := st.flush(); err != nil {
-			return err
-		}
-		st.event("error", string(e.body(true)))
-		st.event("message_stop", `{"type":"message_stop"}`)
 	case st.c.anthropic:
 		st.event("error", string(e.body(true)))
 	default:

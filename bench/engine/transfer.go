@@ -77,7 +77,7 @@ func (c *call) receiveLeg() error {
 // generates reports whether the endpoint is one that takes transfer parameters.
 func (c *call) generates() bool {
 	path := c.r.URL.Path
-	return path == "/v1/chat/completions" || path == "/v1/completions" || path == "/v1/responses" || path == "/v1/messages"
+	return path == "/v1/chat/completions" || path == "/v1/completions" || path == responsesPath || path == "/v1/messages" || path == generatePath
 }
 
 // runLeg has the call's rank compute a leg. See driver.follow for step.

@@ -139,18 +139,3 @@ func (d roomDecode) begin(c *call, j *job) error {
 }
 
 func (roomDecode) end(*call, *job, error) {}
-
-// speaksRooms reports whether the server plays an SGLang engine in a fabric.
-func (s *Server) speaksRooms() bool {
-	f := s.cfg.Transfer.Fabric
-	return f != nil && f.cfg.Protocol == SGLangRooms
-}
-
-// modelInfo answers GET /model_info, where SGLang tells its role.
-func (c *call) modelInfo() (any, error) {
-	mode := string(c.s.cfg.Transfer.Role)
-	if mode == "" {
-		mode = "null"
-	}
-	return map[string]any{"model_path": c.s.cfg.Model, "is_generation": true, "disaggregation_mode": mode}, nil
-}

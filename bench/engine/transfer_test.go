@@ -165,7 +165,7 @@ func TestLostTransferFailsTheDecodeLeg(t *testing.T) {
 		for more, status := range map[string]int{"": 500, `,"stream":true`: 200} {
 			withPair(t, name+more, protocol, func(t *testing.T, x splitPair) {
 				x.order(x.p, failTransfer)
-				if w := x.split(more); w.Code != status || !strings.Contains(w.Body.String(), "InternalServerError") {
+				if w := x.split(more); w.Code != status || !strings.Contains(w.Body.String(), `"code":500`) {
 					t.Errorf("status %d: %s", w.Code, w.Body)
 				}
 				x.wantStats(FabricStats{PrefillLegs: 1, DecodeLegs: 1, Failed: 1})

@@ -14,9 +14,12 @@ func AppendBatch(dst []byte, f Form, b *Batch) []byte {
 	dst = msgp.AppendFloat64(msgp.AppendArrayHeader(dst, 3), b.Time)
 	dst = msgp.AppendArrayHeader(dst, uint32(len(b.Events)))
 	for i := range b.Events {
-		if f.style == asMap {
+		switch f.style {
+		case asMap:
 			dst = f.appendMap(dst, &b.Events[i])
-		} else {
+		case asSGLangMap:
+			dst = f.appendSGLangMap(dst, &b.Events[i])
+		default:
 			dst = f.appendArray(dst, &b.Events[i])
 		}
 	}
@@ -67,6 +70,25 @@ func (f Form) appendRemovedMap(dst []byte, e *Event) []byte {
 		for _, n := range e.Counts {
 			dst = msgp.AppendInt(dst, n)
 		}
+	}
+	return dst
+}
+
+// appendSGLangMap writes the members that SGLang has: no adapter, group or media.
+func (f Form) appendSGLangMap(dst []byte, e *Event) []byte {
+	if e.Kind != kvevent.Stored {
+		return f.appendMap(dst, &Event{Kind: e.Kind, Hashes: e.Hashes, Medium: e.Medium, Group: -1})
+	}
+	dst = msgp.AppendMapHeader(dst, 7+ones(e.Salt != ""))
+	dst = appendPair(dst, "type", e.Kind.String())
+	dst = f.appendHashes(msgp.AppendString(dst, "block_hashes"), e.Hashes)
+	dst = f.appendParent(msgp.AppendString(dst, "parent_block_hash"), e)
+	dst = appendTokens(msgp.AppendString(dst, "token_ids"), e.Tokens)
+	dst = msgp.AppendInt(msgp.AppendString(dst, "block_size"), e.BlockSize)
+	dst = msgp.AppendNil(msgp.AppendString(dst, "lora_id"))
+	dst = appendText(msgp.AppendString(dst, "medium"), e.Medium)
+	if e.Salt != "" {
+		dst = appendPair(dst, "cache_salt", e.Salt)
 	}
 	return dst
 }
@@ -142,7 +164,7 @@ func (f Form) appendHash(dst []byte, h uint64) []byte {
 			digest[i] = byte(h >> (8 * (7 - i%8))) // the last 8 bytes are the hash
 		}
 		return msgp.AppendBytes(dst, digest[:])
-	case f.style == asSGLang:
+	case f.style == asSGLang, f.style == asSGLangMap:
 		return msgp.AppendInt64(dst, int64(h))
 	}
 	return msgp.AppendUint64(dst, h)

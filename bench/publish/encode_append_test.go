@@ -78,7 +78,7 @@ func (f Form) seen(e *Event) kvevent.Event {
 		case e.LoRA != "" && f.style == asArray:
 			out.Stored.LoRA = "\x00lora_id 1" // only the number is written
 		}
-		if release > 8 || f.style == asSGLang {
+		if release > 8 || f.style == asSGLang || f.style == asSGLangMap {
 			out.Stored.Salt = e.Salt
 		}
 		if release > 8 && len(e.Media) > 0 {
@@ -93,7 +93,7 @@ func (f Form) seen(e *Event) kvevent.Event {
 
 func TestWhatIsWrittenIsRead(t *testing.T) {
 	var d kvevent.Decoder // one for all: nothing of one batch may be seen in the next
-	forms := []Form{VLLM(), VLLMArray(6), VLLMArray(7), VLLMArray(8), VLLMArray(9), VLLMArray(10), VLLMArray(12), SGLang()}
+	forms := []Form{VLLM(), VLLMArray(6), VLLMArray(7), VLLMArray(8), VLLMArray(9), VLLMArray(10), VLLMArray(12), SGLang(), SGLangMap()}
 	rapid.Check(t, func(t *rapid.T) {
 		f := rapid.SampledFrom(forms).Draw(t, "form")
 		if rapid.Bool().Draw(t, "digests") {

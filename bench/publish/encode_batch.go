@@ -58,6 +58,7 @@ const (
 	asMap style = iota
 	asArray
 	asSGLang
+	asSGLangMap
 )
 
 // VLLM is the form of vLLM 0.24 and later: maps.
@@ -68,7 +69,10 @@ func VLLM() Form { return Form{style: asMap} }
 // remaining fields.
 func VLLMArray(elements int) Form { return Form{style: asArray, stored: max(6, min(elements, 12))} }
 
-// SGLang is the form of SGLang: arrays, signed hashes, the salt in a map.
+// SGLangMap is the form of SGLang 1.0.1: maps, signed hashes, the salt as a member.
+func SGLangMap() Form { return Form{style: asSGLangMap, stored: 7} }
+
+// SGLang is the form of earlier releases of SGLang: arrays, signed hashes, the salt in a map.
 func SGLang() Form { return Form{style: asSGLang, stored: 7} }
 
 // Digests is the form with hashes written as whole digests, of which the last 8
