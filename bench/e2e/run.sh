@@ -10,9 +10,10 @@
 #   part F  requests split between real vLLM engines by NIXL, pull and push: answers against a single engine's, killed engines
 #   part G  one script against sglang-router, vllm-router and KVCA; Ollama's program through two nodes (needs micromamba)
 #   part H  a real Envoy before three endpoint pickers, and their CPU beside the proxy's; Envoy 1.38 with routes that rewrite the path
+#   part I  real SGLang on the CPU: five APIs, KV events, a full queue, control requests, two ranks, a prefill and decode pair
 #   part J  real vLLM engines with linear attention, sliding windows and speculative decoding, with and without KV events
 #
-# Parts B to D, F and J are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
+# Parts B to D, F, I and J are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
 # E2E_PARTS=cd runs those only. Everything listens on 127.0.0.1, on free ports.
 set -euo pipefail
@@ -23,7 +24,7 @@ here=bench/e2e
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
-parts=${E2E_PARTS:-abcdefghj}
+parts=${E2E_PARTS:-abcdefghij}
 tools=${VERSUS_TOOLS:-$repo/.tools/versus}
 vllm_version=0.32.0
 nixl_version=1.5.1
@@ -305,7 +306,8 @@ part_j() {
     --vllm bash "$here/vllm.sh" "$here/.vllm"
 }
 
-# on_testbed PART SCRIPT TOOL... installs the tools, and runs the script in a network namespace with loopback only.
+# on_testbed PART SCRIPT TOOL... installs the tools, and runs the script in a network namespace with loopback only, for at most
+# $limit seconds.
 on_testbed() {
   local part=$1 script=$2
   wanted "$part" || return 0
@@ -315,7 +317,7 @@ on_testbed() {
   elif ! timeout 1500 bash bench/versus/install.sh "$tools" "${@:3}" >"$work/$part.install.log" 2>&1; then
     reason[$part]="${*:3} could not be installed: see $part.install.log"
   else
-    checks 900 unshare -rn bash -c 'ip link set lo up && exec "$@"' bash \
+    checks "${limit:-900}" unshare -rn bash -c 'ip link set lo up && exec "$@"' bash \
       env PYTHONPATH=bench/versus python3 -B "$here/$script" "$tools" "$kvca" "$work/part-$part.md"
   fi
 }
@@ -333,7 +335,7 @@ venv "$here/.venv" "$(cksum <"$here/requirements.txt")" install_clients ||
 wanted() { [[ $parts == *$1* ]]; }
 
 declare -A reason
-for part in a b c d e f g h j; do
+for part in a b c d e f g h i j; do
   wanted "$part" || reason[$part]="left out by E2E_PARTS=$parts"
 done
 if wanted a; then
@@ -386,6 +388,13 @@ fi
 
 on_testbed g migrate.py sglang-router vllm-router ollama model
 on_testbed h picker.py envoy envoy-1.38
+if [[ ${E2E_ENGINES:-yes} == no ]]; then
+  reason[i]="left out by E2E_ENGINES=no"
+elif (($(awk '/^MemAvailable/{print $2}' /proc/meminfo) < 8 << 20)); then
+  reason[i]="two engines need 8 GB of free memory"
+else
+  limit=2400 on_testbed i sglang_checks.py sglang
+fi
 
 if wanted j; then
   reason[j]=$(no_engines)
@@ -408,6 +417,7 @@ declare -A title=(
   [f]="prefill and decode on different vLLM engines (nixl $nixl_version), a tiny model with random weights"
   [g]="the scripts of other routers, and Ollama's program"
   [h]="Envoy before three endpoint pickers"
+  [i]="SGLang 1.0.1 on the CPU, with a stand-in for the copying of KV bytes"
   [j]="two vLLM engines each for tiny models with linear attention, sliding windows and speculative decoding"
 )
 
@@ -421,7 +431,7 @@ report() {
     "$("$here/.venv/bin/python" --version)"
   wanted e && echo "Agents: ${agents[*]#*=}"
   echo '`bash bench/e2e/run.sh`, as `make e2e` runs it'
-  for part in a b c d e f g h j; do
+  for part in a b c d e f g h i j; do
     printf '\n## Part %s: %s\n\n' "${part^}" "${title[$part]}"
     if [[ -s $work/part-$part.md ]]; then
       cat "$work/part-$part.md"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from processes import HOST, MODEL, PORTS, START_SECONDS, Testbed, fetch, greet
+from processes import HOST, MODEL, PORTS, START_SECONDS, Process, Testbed, fetch, greet
 
 OLLAMA_TEMPLATE = """{{range .Messages}}<|im_start|>{{.Role}}
 {{.Content}}<|im_end|>
@@ -77,12 +77,15 @@ def sglang_computed(port: int) -> int:
     return prompt - total(r"^sglang:cached_tokens_total\{.*\} (\S+)", metrics)
 
 
-def start_sglang(bed: Testbed, cores: list[str]) -> list[Engine]:
-    """Start an SGLang engine on each core. They start at once, since one takes a minute."""
+def launch_sglang(
+    bed: Testbed, cores: str, *flags: str, **variables: str
+) -> tuple[int, Process]:
+    """Start SGLang without waiting for it. Return its port and its process."""
+    port = next(PORTS)
     program = [bed.tools / "sglang/bin/python", "-P"]
     program += [Path(__file__).with_name("start_sglang.py")]
     program += ["--model-path", bed.tools / "sglang/model"]
-    variables = {
+    variables |= {
         "SGLANG_USE_CPU_ENGINE": "1",
         "SGLANG_HOST_IP": HOST,
         "GLOO_SOCKET_IFNAME": "lo",
@@ -90,19 +93,25 @@ def start_sglang(bed: Testbed, cores: list[str]) -> list[Engine]:
         "TORCHDYNAMO_DISABLE": "1",
         "TOKENIZERS_PARALLELISM": "false",
     }
-    servers = {}
-    for core in cores:
-        port = next(PORTS)
-        options = f"""--host {HOST} --port {port} --served-model-name {bed.model}
-            --device cpu --attention-backend torch_native --sampling-backend pytorch
-            --grammar-backend none --disable-overlap-schedule --sleep-on-idle
-            --max-total-tokens 16384 --context-length 4096 --page-size 64
-            --enable-metrics --enable-cache-report""".split()
-        servers[port] = bed.start(
-            "taskset", "-c", core, *program, *options, **variables
-        )
+    options = f"""--host {HOST} --port {port} --served-model-name {bed.model}
+        --device cpu --attention-backend torch_native --sampling-backend pytorch
+        --grammar-backend none --disable-overlap-schedule --sleep-on-idle
+        --max-total-tokens 16384 --context-length 4096 --page-size 64
+        --enable-metrics --enable-cache-report""".split()
+    command = ["taskset", "-c", cores, *program, *options, *flags]
+    return port, bed.start(*command, **variables)
+
+
+def await_sglang(servers: dict[int, Process]) -> None:
+    """Wait until the engine at each port is ready. Raise RuntimeError if one fails."""
     for port, server in servers.items():
         server.wait_until(partial(answers_ready, port), SGLANG_START_SECONDS)
+
+
+def start_sglang(bed: Testbed, cores: list[str]) -> list[Engine]:
+    """Start an SGLang engine on each core. They start at once, since one takes a minute."""
+    servers = dict(launch_sglang(bed, core) for core in cores)
+    await_sglang(servers)
     return [Engine(port, partial(sglang_computed, port)) for port in servers]
 
 

@@ -1,0 +1,1 @@
+"""Stands in for the package of Mooncake, which needs a GPU's libraries."""
