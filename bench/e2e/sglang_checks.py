@@ -74,7 +74,7 @@ def gateway(bed: Testbed, engines: list[int], flags: str = "") -> Iterator[Gatew
 
         def subscribed() -> bool:
             sources = node.admin.status()["index"]["sources"]
-            return [s["state"] for s in sources] == ["live", "live"]  # two ranks
+            return sum(s["state"] == "live" for s in sources) == 2  # one for each rank
 
         until(ready, WAIT_SECONDS, "the engines are not healthy", 0.2)
         if EVENTS in flags:
