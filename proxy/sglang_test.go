@@ -48,7 +48,9 @@ func (a recordedAnswer) serve(w http.ResponseWriter, r *http.Request) {
 }
 
 // instead is serve as a fault of a splitRig.
-func (a recordedAnswer) instead(w http.ResponseWriter, r *http.Request, _ http.Handler) { a.serve(w, r) }
+func (a recordedAnswer) instead(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+	a.serve(w, r)
+}
 
 // asLostTransfer turns a refusal for a full queue into the failure that has the same shape.
 func (a recordedAnswer) asLostTransfer() recordedAnswer {

@@ -89,3 +89,23 @@ func TestSGLangReportsANewPromptWithSeveralChoicesAsCached(t *testing.T) {
 		t.Errorf("%v tokens were cached, want 96", cached)
 	}
 }
+
+func TestSGLangTakesTheRankOfGenerateFromTheBodyAlone(t *testing.T) {
+	s := started(t, ServerConfig{SGLang: &SGLang{}, Ranks: 2, Speedup: 1000})
+	for i, step := range []struct{ rank, cached int }{{1, 0}, {0, 0}, {1, 96}} {
+		r := httptest.NewRequest("POST", generatePath, strings.NewReader(encode(m{"text": words(100, 1), "routed_dp_rank": step.rank})))
+		r.Header.Set("X-Data-Parallel-Rank", "1")
+		w := newTimed()
+		s.ServeHTTP(w, r)
+		if cached := dig(t, object(t, w), "meta_info", "cached_tokens"); cached != float64(step.cached) {
+			t.Errorf("request %d: %v tokens were cached, want %d", i, cached, step.cached)
+		}
+	}
+	for path, want := range map[string]string{
+		"/server_info": `"dp_size":2`, "/v1/loads": `"dp_rank":1`, "/metrics": `sglang:num_running_reqs{dp_rank="1"`,
+	} {
+		if got := get(s, path).Body.String(); !strings.Contains(got, want) {
+			t.Errorf("%s lacks %s: %s", path, want, got)
+		}
+	}
+}
