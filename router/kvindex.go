@@ -79,9 +79,15 @@ func (q *selection) bytesPerToken() float64 {
 // indexed is whether the index decides what the eligible backend i holds.
 func (q *selection) indexed(i int) bool { return len(q.indexMatches) > 0 && q.states[i].precise }
 
-// pastCheckpointWeight is what a block counts for that lacks a checkpoint. The request computes it again, but
-// leaves a checkpoint there for the next ones. At 0 a system prompt whose checkpoint was evicted spreads over the fleet.
-const pastCheckpointWeight = 0.5
+// In a busy cache, checkpoints are evicted long before the prompt is out of use. If only they counted, system prompts
+// and conversations would spread over the fleet. These weights say what else counts, against a hit.
+const (
+	// pastCheckpointWeight is for blocks that lack a checkpoint. The request computes them again, but leaves one
+	// there for the next requests.
+	pastCheckpointWeight = 0.5
+	// mappedWeight is for what only the block map still places on the backend.
+	mappedWeight = 0.25
+)
 
 // heldByIndex is how many leading bytes the index says that the eligible backend i
 // need not compute. What is on its way there counts as well: the engine tells of it
@@ -92,6 +98,9 @@ func (q *selection) heldByIndex(i int) int64 {
 	s := q.states[i].slot
 	if expected := q.walk.Expected(s); expected > q.walk.Matched(s) {
 		held = max(held, int64(expected)*int64(q.router.cfg.BlockSize))
+	}
+	if k.Checkpoints && !q.req.LoadOnly {
+		held += int64(mappedWeight * float64(max(q.heldBy(s)-held, 0)))
 	}
 	return min(held, q.req.Bytes)
 }

@@ -93,6 +93,19 @@ func TestBlocksWithoutCheckpointDrawRequestButPredictNoHit(t *testing.T) {
 	}
 }
 
+func TestConversationThatLostItsCheckpointsStays(t *testing.T) {
+	g := newRig(t, 2, nil)
+	req := request(cbr.FollowUp, text(1, 8192))
+	req.Pin = g.members[1]
+	g.serve(req)
+	req.Pin = nil
+	g.members[1].SetBypass(1)
+	req.Index = g.indexed(promptOf(2048), []map[kvindex.Tier]int{{kvindex.GPU: 1}, {kvindex.GPU: 1}}, 1)
+	if at := g.serve(req); at != "b" {
+		t.Errorf("went to %s, want b, which served it before", at)
+	}
+}
+
 func TestABackendThatTheIndexDoesNotCoverIsBelievedIn(t *testing.T) {
 	g := newRig(t, 2, nil)
 	req := request(cbr.FollowUp, text(1, 8192))
