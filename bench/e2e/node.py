@@ -9,11 +9,12 @@ import subprocess
 import threading
 import time
 import urllib.request
+from typing import Any, Self
 
 from checks import Admin, fetch, until, want
 
 
-def ports(n):
+def ports(n: int) -> list[int]:
     """Free ports below those that the kernel gives to outgoing connections, since some are bound minutes later."""
     with open("/proc/sys/net/ipv4/ip_local_port_range") as f:
         top = int(f.read().split()[0])
@@ -34,16 +35,19 @@ def ports(n):
 class Process:
     """One process that leads a group of its own, with its number in WORK/NAME.pid: run.sh ends those that are left."""
 
-    def __init__(self, work, name):
+    def __init__(self, work: str, name: str) -> None:
         self.name = name
         self.log, self.pid_file, self.child = os.path.join(work, name + ".log"), os.path.join(work, name + ".pid"), None
 
-    def start(self, command, **env):
+    def start(self, command: list[str], **env: str) -> Self:
         with open(self.log, "ab") as log:
             self.child = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True, env={**os.environ, **env})
         with open(self.pid_file, "w") as f:
             f.write(str(self.child.pid))
         return self
+
+    def running(self) -> bool:
+        return self.child is not None and self.child.poll() is None
 
     def group(self):
         with open(self.pid_file) as f:
@@ -54,7 +58,7 @@ class Process:
         os.killpg(self.group(), signal.SIGKILL)
         self.forget()
 
-    def end(self, seconds=20):
+    def end(self, seconds: float = 20) -> bool:
         """Asks it to end, and ends it by force after that time. Returns whether it went by itself."""
         if not os.path.exists(self.pid_file):
             return True
@@ -82,13 +86,13 @@ class Process:
 class Node(Process):
     """A gateway node. Peers are joined by the gossip address of the first."""
 
-    def __init__(self, work, name, kvca):
+    def __init__(self, work: str, name: str, kvca: str) -> None:
         super().__init__(work, name)
         self.kvca = kvca
         self.listen, self.admin_port, self.gossip, self.link = ports(4)
         self.base, self.admin = f"http://127.0.0.1:{self.listen}", Admin(f"http://127.0.0.1:{self.admin_port}")
 
-    def run(self, *args):
+    def run(self, *args: str) -> Self:
         self.start([
             self.kvca, "serve", "--debug-headers", "--node-name", self.name, "--listen", f"127.0.0.1:{self.listen}",
             "--admin", f"127.0.0.1:{self.admin_port}", "--gossip", f"127.0.0.1:{self.gossip}", "--link", f"127.0.0.1:{self.link}", *args,
@@ -96,17 +100,17 @@ class Node(Process):
         self.begun = time.monotonic()
         return self
 
-    def ready(self):
+    def ready(self) -> None:
         until(self.answers, 15, f"{self.name} is not ready")
 
     def answers(self):
-        want(self.child.poll() is None, self.name, "has ended: see", self.log)
+        want(self.running(), self.name, "has ended: see", self.log)
         try:
             return fetch(self.admin.url + "/readyz", timeout=1) is not None
         except OSError:
             return False
 
-    def sources(self):
+    def sources(self) -> dict[str, Any]:
         """What the node's index is told, by backend: the newest word where there are several."""
         return {s["backend"]: s for s in sorted(self.admin.status()["index"]["sources"], key=lambda s: s["state"] == "live")}
 
