@@ -47,8 +47,11 @@ func hybridOverload(r *runner, out *report.Writer) {
 	s := busyAgents(40).with(linear)
 	t.add("cost", s)
 	s = s.with(sessionWait(hoursOfWait))
-	t.check("against the best fixed number", s, best, t.addWaiting(s), 0.1)
-	t.check("KV events, against the best fixed number", s, best, t.add("cost with events", s.with(kvEvents)), 0.1)
+	ours := t.addWaiting(s)
+	withEvents := t.add("cost with events", s.with(kvEvents))
+	t.check("against the best fixed number", s, best, ours, 0.1)
+	promise{"mean last token", meanLastToken, 0.03, 0}.check(&t.verdicts, "against ThunderAgent", t.run(s.with(policy(rival.ThunderAgentName))), ours)
+	promise{"mean last token", meanLastToken, 0, 0}.check(&t.verdicts, "from the block map to events", ours, withEvents)
 	t.check("no cached tokens in answers, against the best fixed number", s, best, t.add("cost, answers have no cached tokens", s.with(noCachedTokens)), 0.1)
 	t.write(out)
 }
