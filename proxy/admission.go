@@ -181,6 +181,9 @@ func (x *admission) close() {
 	x.notifyQueue()
 	x.caller.permit.Close()
 	x.endDemand()
+	if x.result.Attempts == 0 && x.routing.request.Model != "" { // a recording counts it as demand
+		x.notePrompt()
+	}
 	x.routing.releaseChain()
 	x.body.release()
 	x.closeQuery()

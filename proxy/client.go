@@ -14,6 +14,7 @@ import (
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/websocket"
 	"kvca/proxy/listen"
+	"kvca/proxy/observe"
 	"kvca/state/cbr"
 )
 
@@ -37,10 +38,6 @@ type readDeadline interface {
 	// SetReadDeadline makes reads fail with os.ErrDeadlineExceeded from that time on; zero is never.
 	SetReadDeadline(time.Time) error
 }
-
-// statusClientGone stands in metrics and logs for requests whose client left
-// before it was answered (nginx's number).
-const statusClientGone = 499
 
 // open finds the endpoint, and sets the request's id under each name that clients look for.
 func (c *client) open(cfg *activeConfig) {
@@ -104,7 +101,7 @@ func (c *client) faultFor(err error) *apierror.Error {
 	fault := apierror.From(err)
 	// A read deadline that passes ends the context too, but the client is there.
 	if errors.Is(err, errClientGone) || c.hasLeft() && fault.Status != http.StatusRequestTimeout {
-		c.status = statusClientGone
+		c.status = observe.StatusClientGone
 		return nil
 	}
 	return fault

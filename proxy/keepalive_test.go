@@ -284,7 +284,7 @@ func TestAClientThatHangsUpBeforeTheLastEventHasLeft(t *testing.T) {
 			t.Fatal(err)
 		}
 		resp.Body.Close()
-		if r := b.last(g, 1); r.Status != statusClientGone {
+		if r := b.last(g, 1); r.Status != 499 {
 			t.Errorf("%s: recorded with status %d", path, r.Status)
 		}
 	}

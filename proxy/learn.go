@@ -89,6 +89,8 @@ func (x *admission) noteClientLeft(a *answer.Reader, writeErr error) bool {
 	gone := x.client.hasLeft()
 	if (writeErr != nil || gone && !a.Delivered()) && !a.Failed { // clients leave at an error event, which still counts
 		x.chargeUsage(&a.Scanner)
+		x.result.Chunks = a.Chunks
+		x.result.Abandoned = true
 		return true
 	}
 	if gone || writeErr != nil {
@@ -107,6 +109,7 @@ func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 	case err != io.EOF || a.StoppedShort():
 		x.chargeUsage(a)
 		x.p.metrics.brokenStreams.Inc()
+		x.result.Broken = true
 		if x.client.isCutOff() {
 			return shuttingDown()
 		}
@@ -115,6 +118,7 @@ func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 	case a.Failed:
 		if a.Cause == backend.UnknownCause {
 			x.reportToBreaker(backend.StreamFailure)
+			x.result.Broken = true
 		}
 		x.p.metrics.engineErrors.Inc()
 	case a.Success:

@@ -139,7 +139,7 @@ func (s *simulation) done(j *job) {
 		}
 		j.answered = true
 		if s.cfg.OnAnswer != nil {
-			s.cfg.OnAnswer(Answer{j.arrived, j.ttft, s.loop.now - j.arrived, j.request.PromptTokens, j.cached, j.request.OutputTokens})
+			s.cfg.OnAnswer(Answer{j.arrived, j.ttft, s.loop.now - j.arrived, j.request.PromptTokens, j.cached, j.request.OutputTokens, j.request.After >= 0})
 		}
 		j.reported = j.cached
 		if s.cfg.NoCachedTokens {

@@ -108,4 +108,6 @@ func (s *simulation) result() *Result {
 type Answer struct {
 	Arrived, TTFT, Duration                  time.Duration
 	PromptTokens, CachedTokens, OutputTokens int
+	// Waited says that its client sent it only after an earlier answer.
+	Waited bool
 }

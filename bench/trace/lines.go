@@ -50,8 +50,17 @@ func unpacked(r io.Reader) (io.Reader, error) {
 	return gzip.NewReader(b)
 }
 
-// next returns io.EOF at the end. The line is valid until the next call.
+// next returns the next line that is not blank, or io.EOF at the end. It is valid until the next call.
 func (l *lines) next() ([]byte, error) {
+	for {
+		line, err := l.read()
+		if err != nil || len(bytes.TrimSpace(line)) > 0 {
+			return line, err
+		}
+	}
+}
+
+func (l *lines) read() ([]byte, error) {
 	more := l.scan.Scan()
 	l.n++
 	switch err := l.scan.Err(); {

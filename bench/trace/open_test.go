@@ -97,7 +97,8 @@ func TestBadInputSaysWhereAndWhatWasWanted(t *testing.T) {
 	agent := func(from, to string) string { return strings.Replace(goodAgent, from, to, 1) }
 	for _, c := range []struct{ text, want string }{
 		{"", "is empty"},
-		{"\n", "line 1: want a JSON object"},
+		{"\n", "is empty"},
+		{"\r\n3", "line 2: want a JSON object"},
 		{"3", "line 1: want a JSON object"},
 		{`{"x":1}`, `line 1: want a JSON object with "hash_ids" (Mooncake) or "s" (agent sessions), came "{\"x\":1}"`},
 		{goodMooncake + "\n" + goodAgent, "line 2: timestamp: want 0 to"},

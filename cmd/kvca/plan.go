@@ -6,37 +6,50 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/engine"
+	"kvca/bench/sim"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/internal/plan"
-	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy"
 )
 
-// fitProfile is what a fit starts from, unless --profile names another.
-const fitProfile = "32b"
-
-func modelFlag() cli.Flag {
-	return &cli.StringFlag{Name: "model", Usage: "`MODEL` of a recording whose requests are played", DefaultText: "the busiest"}
-}
+// The defaults of kvca plan.
+const (
+	// planProfile is what the engines are where nothing shows their speeds.
+	planProfile = "32b"
+	// planThroughput leaves a margin for the simulation's error, so that real fleets serve 0.95.
+	planThroughput  = 0.96
+	planSessionWait = 4 * time.Minute
+)
 
 func planCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "plan",
-		Usage:     "estimate how many engines recorded traffic needs, with KVCA and with round-robin",
+		Usage:     "estimate how many engines some traffic needs, with KVCA and with round-robin",
 		ArgsUsage: "FILE",
-		Description: "Fits simulated engines to a file of kvca record, shows how well they match it, and searches the smallest fleet that\n" +
-			"meets the target. It also tries a CPU tier, KV events and a cap on prefill chunks. Needs no engine and no GPU.",
-		Flags: []cli.Flag{
-			&cli.DurationFlag{Name: "ttft-p90", Usage: "the target: 90 % of first tokens come within this `DURATION`", Value: 2 * time.Second},
-			modelFlag(),
-			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of engines that the fit starts from: 8b, 32b or 70b", Value: fitProfile},
+		Description: "Examples:\n" +
+			"   kvca plan traffic.jsonl.gz --ttft-p90 2s --tpot-p90 30ms\n" +
+			"   kvca plan litellm.jsonl --profile 70b --cache-tokens 600000 --compare smg,llm-d\n\n" +
+			"Plays a file of traffic on simulated engines, and searches the smallest fleet that serves it at about its recorded\n" +
+			"rate and within the targets. It also tries a CPU tier, KV events, smaller prefill chunks and --session-wait.\n" +
+			"Needs no engine and no GPU.\n\n" +
+			traceFormatsHelp + "\n" + profilesHelp,
+		Flags: append([]cli.Flag{
+			&cli.DurationFlag{Name: "ttft-p90", Usage: "target: 90 % of first tokens come within this `DURATION`", Value: 2 * time.Second},
+			&cli.DurationFlag{Name: "tpot-p90", Usage: "target: 90 % of answers take at most this `DURATION` for each further token", DefaultText: "none"},
+			&cli.Float64Flag{Name: "min-throughput", Usage: "target: the fleet serves this `SHARE` of the recorded requests a second, 0 to 1", Value: planThroughput},
+			&cli.StringSliceFlag{Name: "compare", Usage: "also size a fleet for the router or policy `NAME`, such as smg, llm-d or dynamo; kvca simulate --help lists all"},
+			&cli.DurationFlag{Name: "session-wait", Usage: "try kvca serve's flag with this `DURATION`", Value: planSessionWait},
 			&cli.StringFlag{Name: "html", Usage: "also write a self-contained page with the curves to `FILE`"},
 			&cli.BoolFlag{Name: "json", Usage: "print one JSON object", DisableDefaultText: true},
-		},
+			&cli.IntFlag{Name: "backends", Usage: "`N` engines served this traffic", DefaultText: "from a recording"},
+			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` for what the file and the flags don't say of the engines: 8b, 32b or 70b", DefaultText: "the closest in speed, or " + planProfile},
+		}, traceFlags()...),
 		Action: func(c *cli.Context) error {
 			p, err := makePlan(c)
 			if err != nil {
@@ -53,27 +66,52 @@ func makePlan(c *cli.Context) (*plan.Plan, error) {
 		return nil, err
 	}
 	if len(files) != 1 {
-		return nil, fmt.Errorf("plan: got %s: want one, from kvca record", count(len(files), "file"))
+		return nil, fmt.Errorf("plan: got %s: want one with traffic, such as kvca record writes", count(len(files), "file"))
 	}
-	var wrong config.Faults
-	target := c.Duration("ttft-p90")
-	base, err := engine.ProfileNamed(c.String("profile"))
-	wrong.Want(err == nil, "profile", "%v", err)
-	wrong.Want(target >= time.Millisecond, "ttft-p90", "%v: want 1ms or more", target)
+	s := traceSettingsOf(c, planProfile)
+	s.engines.Count = c.Int("backends")
+	o := plan.Options{
+		Engines: s.engines, TTFT: c.Duration("ttft-p90"), TPOT: c.Duration("tpot-p90"), Throughput: c.Float64("min-throughput"),
+		Compare: c.StringSlice("compare"), SessionWait: c.Duration("session-wait"),
+	}
+	wrong := checkPlanOptions(&o)
+	s.check(&wrong)
 	trace, _ := os.Stat(files[0]) // a missing file is the same as no other
 	page, _ := os.Stat(c.String("html"))
 	wrong.Want(!os.SameFile(trace, page), "html", "%s is the recording: want another file", files[0])
 	if err := wrong.Err(); err != nil {
 		return nil, err
 	}
-	r, err := recording.Open(files[0], c.String("model"))
+	progress := new(plan.Progress)
+	defer showProgress(c.App.ErrWriter, func() string { return describeProgress(progress) })()
+	r, err := s.open(files[0])
 	if err != nil {
 		return nil, fmt.Errorf("plan: %w", err)
 	}
-	if isTerminal(c.App.ErrWriter) {
-		fmt.Fprintln(c.App.ErrWriter, "simulating; a long recording takes a minute or two")
+	return plan.New(c.Context, r, o, progress)
+}
+
+func checkPlanOptions(o *plan.Options) (wrong config.Faults) {
+	wrong.Want(o.TTFT >= time.Millisecond, "ttft-p90", "%v: want 1ms or more", o.TTFT)
+	wrong.Want(o.TPOT == 0 || o.TPOT >= time.Millisecond, "tpot-p90", "%v: want 1ms or more, or 0s for no target", o.TPOT)
+	wrong.Want(o.Throughput >= 0 && o.Throughput <= 1, "min-throughput", "%v: want a share from 0 to 1, such as 0.9", o.Throughput)
+	wrong.Want(o.SessionWait >= 0 && o.SessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", o.SessionWait, proxy.MaxSessionWait)
+	wrong.Want(o.Engines.Count >= 0 && o.Engines.Count <= sim.MaxBackends, "backends", "%d: want 1 to %d", o.Engines.Count, sim.MaxBackends)
+	for _, name := range o.Compare {
+		wrong.Want(slices.Contains(sim.Policies(), name), "compare", "unknown %q: want one of %s", name, strings.Join(sim.Policies(), ", "))
 	}
-	return plan.New(c.Context, r, base, target)
+	return wrong
+}
+
+func describeProgress(p *plan.Progress) string {
+	done := fmt.Sprintf("%d fleets and %d requests simulated", p.Runs.Load(), p.Requests.Load())
+	switch {
+	case p.Requests.Load() == 0:
+		return "reading the file"
+	case p.Setups.Load() == 0:
+		return "fitting the engines; " + done
+	}
+	return fmt.Sprintf("%d of %d set-ups sized; %s", p.SetupsDone.Load(), p.Setups.Load(), done)
 }
 
 func writePlan(c *cli.Context, p *plan.Plan) (err error) {

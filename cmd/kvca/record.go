@@ -22,6 +22,7 @@ import (
 	"kvca/bench/sim"
 	"kvca/cmd/kvca/internal/recording"
 	"kvca/proxy/backend"
+	"kvca/proxy/document"
 	"kvca/proxy/observe/tap"
 	"kvca/proxy/timing"
 	"kvca/router"
@@ -33,6 +34,8 @@ const (
 	recordPollTimeout = 10 * time.Second
 	// recordOutage is how long the admin API may fail before the recording ends.
 	recordOutage = 2 * time.Minute
+	// recordFleetInterval is how often the backends are listed again.
+	recordFleetInterval = 5 * time.Second
 	// silentPolls is how many polls in a row a node may miss without a warning.
 	silentPolls = 4
 )
@@ -42,10 +45,14 @@ func recordCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "record",
 		Usage: "record the cluster's traffic, without its text, for kvca plan and kvca simulate",
-		Description: "Writes a trace in Mooncake's format: times, models, token counts, and renumbered ids of blocks and sessions.\n" +
-			"It needs write access to the admin API. Ctrl-C stops it and leaves a valid file.",
+		Description: "Example:\n" +
+			"   kvca record --for 1h -o traffic.jsonl.gz\n" +
+			"   kvca plan traffic.jsonl.gz\n\n" +
+			"Writes a trace in Mooncake's format: times, models, token counts, and renumbered ids of blocks and sessions.\n" +
+			"It has the requests of all nodes, also those that were refused or abandoned. It needs write access to the admin\n" +
+			"API. Ctrl-C stops it and leaves a valid file.",
 		Flags: append(connection,
-			&cli.DurationFlag{Name: "for", Usage: "`DURATION` of the recording", Value: time.Hour},
+			&cli.StringFlag{Name: "for", Usage: "`DURATION` of the recording, such as 10m or 1d", Value: "1h"},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "new `FILE`, gzipped if it ends in .gz; - for standard output", Value: "traffic.jsonl.gz"},
 		),
 		Action: record,
@@ -53,7 +60,11 @@ func recordCommand() *cli.Command {
 }
 
 func record(c *cli.Context) error {
-	path, limit := c.String("output"), c.Duration("for")
+	path := c.String("output")
+	limit, err := document.Duration(c.String("for"))
+	if err != nil {
+		return fmt.Errorf("record: --for: %w", err)
+	}
 	if limit <= 0 {
 		return fmt.Errorf("record: --for %v: want more than 0s", limit)
 	}
@@ -65,11 +76,17 @@ func record(c *cli.Context) error {
 	}
 	r := &recorder{admin: newAdminClient(c), notes: c.App.ErrWriter, began: time.Now(), missed: make(map[string]int)}
 	r.trace = recording.NewWriter(out, r.fleetOf)
-	err = cmp.Or(r.run(ctx, limit), r.trace.Flush(), closeOutput())
-	if r.trace.Recorded == 0 && path != "-" {
-		err = cmp.Or(err, errors.New("no request was answered in that time, so there is no file: record while there is traffic"), os.Remove(path))
-	} else {
-		r.note("recorded %s to %s, lost %d", count(r.trace.Recorded, "request"), path, r.trace.Lost)
+	r.trace.OnResize = func(model string, from, to int) {
+		r.note("the fleet of %s has gone from %d to %s", printable(model), from, count(to, "engine"))
+	}
+	err = r.run(ctx, limit)
+	switch writeErr := cmp.Or(r.trace.Flush(), closeOutput()); {
+	case r.trace.Recorded == 0 && path != "-":
+		err = cmp.Or(err, errors.New("no request came in that time, so there is no file: record while there is traffic"), os.Remove(path))
+	case writeErr != nil:
+		err = fmt.Errorf("%s is incomplete: %w", path, writeErr)
+	default:
+		r.note("recorded %s to %s, of which %d got no answer; lost %d", count(r.trace.Recorded, "request"), path, r.trace.Unanswered, r.trace.Lost)
 	}
 	if err != nil {
 		return fmt.Errorf("record: %w", err)
@@ -101,6 +118,7 @@ type recorder struct {
 	answered time.Time // zero before the first answer
 	trace    *recording.Writer
 	backends []backend.Status
+	listed   time.Time      // when they were last asked for
 	missed   map[string]int // polls in a row, by node
 }
 
@@ -176,6 +194,7 @@ func (r *recorder) note(format string, args ...any) {
 }
 
 func (r *recorder) readBackends(ctx context.Context) error {
+	r.listed = time.Now()
 	var list struct{ Backends []backend.Status }
 	err := r.ask(ctx, http.MethodGet, "/backends", nil, &list)
 	if err == nil {
@@ -186,7 +205,9 @@ func (r *recorder) readBackends(ctx context.Context) error {
 
 // fleetOf describes the healthy backends of a model.
 func (r *recorder) fleetOf(model string) (f recording.Fleet) {
-	_ = r.readBackends(context.Background()) // else the last list will do
+	if time.Since(r.listed) >= recordFleetInterval {
+		_ = r.readBackends(context.Background()) // else the last list will do
+	}
 	for _, b := range r.backends {
 		if c := &b.Capacity; b.Health == "healthy" && slices.Contains(b.Models, model) {
 			f.Engines++

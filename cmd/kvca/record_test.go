@@ -4,15 +4,21 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
+	"kvca/bench/simtest"
 	"kvca/cmd/kvca/internal/recording"
 	"kvca/proxy/observe/tap"
 )
@@ -82,5 +88,61 @@ func TestARecordingHasAllNodesAndNoSecrets(t *testing.T) {
 				t.Errorf("%s does not say %q:\n%s%s", command, words, out, errs)
 			}
 		}
+	}
+}
+
+// fullDisk takes nothing.
+type fullDisk struct{}
+
+func (fullDisk) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
+
+// recordUnderLoad records a node that refuses most requests, until it has refused some. It returns what record said.
+func recordUnderLoad(t *testing.T, out io.Writer) (string, error) {
+	slow := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		if r.Method == http.MethodPost {
+			time.Sleep(50 * time.Millisecond)
+		}
+		io.WriteString(w, `{"data":[{"id":"sim"}]}`)
+	}))
+	t.Cleanup(slow.Close)
+	n := run(t, map[string][]string{"backend": {slow.URL}, "max-active": {"1"}, "queue-size": {"1"}})
+	ctx, stop := context.WithCancel(bounded(t))
+	defer stop()
+	notes, ended := new(simtest.Log), make(chan error, 1)
+	go func() {
+		ended <- newApp(strings.NewReader(""), out, notes).RunContext(ctx, []string{"kvca", "record", "--admin", n.AdminURL(), "--for", "1d", "-o", "-"})
+	}()
+	for !strings.Contains(notes.String(), "for 24h") && ctx.Err() == nil {
+		time.Sleep(10 * time.Millisecond)
+	}
+	var refused atomic.Bool
+	for !refused.Load() && ctx.Err() == nil {
+		var clients sync.WaitGroup
+		for range 5 {
+			clients.Go(func() {
+				if answer, err := n.Client.Post(n.ClientURL()+"/v1/chat/completions", "application/json", strings.NewReader(aChat)); err == nil {
+					refused.CompareAndSwap(false, answer.StatusCode == http.StatusTooManyRequests)
+					answer.Body.Close()
+				}
+			})
+		}
+		clients.Wait()
+	}
+	stop()
+	err := <-ended
+	return notes.String(), err
+}
+
+func TestRefusedRequestsAreRecorded(t *testing.T) {
+	var trace bytes.Buffer
+	if notes, err := recordUnderLoad(t, &trace); err != nil || !strings.Contains(trace.String(), `"unanswered":"refused"`) || strings.Contains(notes, "of which 0") {
+		t.Errorf("error %v, %s%s", err, notes, &trace)
+	}
+}
+
+func TestARecordingOnAFullDiskClaimsNothing(t *testing.T) {
+	if notes, err := recordUnderLoad(t, fullDisk{}); !errors.Is(err, syscall.ENOSPC) || strings.Contains(notes, "recorded") {
+		t.Errorf("error %v, %s", err, notes)
 	}
 }

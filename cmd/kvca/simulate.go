@@ -1,12 +1,14 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -16,7 +18,6 @@ import (
 	"kvca/bench/sim"
 	"kvca/bench/trace"
 	"kvca/cmd/kvca/config"
-	"kvca/cmd/kvca/internal/recording"
 	"kvca/proxy"
 	"kvca/router"
 )
@@ -28,32 +29,37 @@ type simulateSettings struct {
 	nodes, backends int
 	addBackends     int // beyond backends
 	addAfter        time.Duration
-	profile         string
+	trace           traceSettings
 	speed           float64
 	seed            uint64
 	delay           time.Duration
 	sharing         string
 	precise         bool
-	sessions, limit int // 0 for the trace's own, and for all
+	limit           int // 0 for all
 	prefillEngines  int
 	split           router.SplitMode
 	transferRate    float64 // GB/s
-	maxThink        time.Duration
 	sessionWait     time.Duration
 	cpuTier         float64 // times the GPU cache
 	slots           int
 	noCachedTokens  bool
 	unstreamed      bool
-	fitted          *engine.Profile // of a recording; nil for the one that profile names
+	// open sets these: what one backend is like, and that in words.
+	profile engine.Profile
+	engine  string
 }
 
 func simulateCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "simulate",
 		Usage: "play a trace against a gateway and simulated backends, in virtual time",
-		Description: "Plays the requests of a trace file or of a generated workload against this gateway's own routing code, or another\n" +
+		Description: "Examples:\n" +
+			"   kvca simulate --workload tenants --policy cost,round-robin,smg\n" +
+			"   kvca simulate --trace traffic.jsonl.gz --backends 6\n\n" +
+			"Plays the requests of a trace file or of a generated workload against this gateway's own routing code, or another\n" +
 			"router's rule, in front of simulated engines: an hour of traffic takes seconds, and the same seed gives the same\n" +
 			"figures. Needs no engine and no GPU.\n\n" +
+			traceFormatsHelp + "\nA recording brings its own engines, unless --profile names others.\n" + profilesHelp + "\n\n" +
 			"LAST TOKEN is the time from the gateway to the client's last token, and TTFT to its first. TPOT is the mean time per\n" +
 			"output token after the first. REQ/S is answers a second over the whole run.\n" +
 			"HIT is the share of prompt tokens that engines had cached, FOLLOW-UP HIT the same of later turns, KEPT the share of\n" +
@@ -66,16 +72,15 @@ func simulateCommand() *cli.Command {
 			"30,000 tokens; long-sessions, 56 agents with contexts of 18,000 tokens, to try with --add-backends; rollouts, a batch\n" +
 			"of 96 prompts with 8 long answers each.\n\n" +
 			"Policies: " + strings.Join(sim.Policies(), ", ") + ".",
-		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "trace", Usage: "`FILE` to play, .jsonl or .jsonl.gz: Mooncake requests, agent sessions, or from kvca record, which brings its own engines"},
-			modelFlag(),
+		Flags: append([]cli.Flag{
+			&cli.StringFlag{Name: "trace", Usage: "`FILE` to play"},
 			&cli.StringFlag{Name: "workload", Usage: "`WORKLOAD` to generate if there is no --trace: " + strings.Join(workloadNames(), ", ")},
 			&cli.StringSliceFlag{Name: "policy", Usage: "`NAME` of a policy or of another router's rule; repeatable or with commas, one run each", Value: cli.NewStringSlice("cost")},
 			&cli.IntFlag{Name: "nodes", Usage: "`N` nodes in the cluster", Value: 1},
 			&cli.IntFlag{Name: "backends", Usage: "`N` simulated backends", Value: 8},
 			&cli.IntFlag{Name: "add-backends", Usage: "`N` more backends join during the run, as from an autoscaler"},
 			&cli.DurationFlag{Name: "add-after", Usage: "the backends of --add-backends join after `DURATION`", Value: defaultAddAfter},
-			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: "70b"},
+			&cli.StringFlag{Name: "profile", Usage: "`PROFILE` of the backends: 8b, 32b or 70b", Value: simulateProfile},
 			&cli.Float64Flag{Name: "cpu-tier", Usage: "each backend has `X` times its GPU cache in CPU memory"},
 			&cli.IntFlag{Name: "slots", Usage: "each backend has `N` slots of one prompt each, as llama.cpp and Ollama do; 0 for a shared cache"},
 			&cli.BoolFlag{Name: "no-cached-tokens", Usage: "answers don't say how many tokens were cached", DisableDefaultText: true},
@@ -85,21 +90,19 @@ func simulateCommand() *cli.Command {
 			&cli.DurationFlag{Name: "delay", Usage: "one-way latency between two nodes, `DURATION`", Value: time.Millisecond},
 			&cli.StringFlag{Name: "sharing", Usage: "`WHAT` another router's nodes tell each other: nothing, map or map-and-loads", Value: "nothing"},
 			&cli.BoolFlag{Name: "precise", Usage: "engines publish KV cache events, and this gateway's policies route by them", DisableDefaultText: true},
-			&cli.IntFlag{Name: "sessions", Usage: "`N` concurrent agent sessions of a trace, or concurrent requests of the workload rollouts", DefaultText: "64 sessions, all rollouts"},
-			&cli.DurationFlag{Name: "max-think", Usage: "longest pause between an agent session's turns, `DURATION`; 0 keeps the recorded pauses"},
 			&cli.DurationFlag{Name: "session-wait", Usage: "hold a session's next turn for at most `DURATION` while the caches have no room for it, as kvca serve does; 0 holds none"},
 			&cli.IntFlag{Name: "limit", Usage: "`N` requests at most, in whole sessions; 0 for all"},
 			&cli.IntFlag{Name: "prefill-engines", Usage: "`N` of the backends are prefill engines"},
 			&cli.StringFlag{Name: "split", Usage: "`WHEN` a request uses a prefill engine: cost, always or never", Value: string(router.SplitByCost)},
 			&cli.Float64Flag{Name: "transfer-rate", Usage: "KV cache transfer rate between two engines, in `GB` a second", Value: router.DefaultSplit().TransferRate / 1e9},
 			&cli.BoolFlag{Name: "json", Usage: "print one JSON object for each run", DisableDefaultText: true},
-		},
+		}, traceFlags()...),
 		Action: func(c *cli.Context) error {
 			s := &simulateSettings{
 				file: c.String("trace"), workload: c.String("workload"), policies: c.StringSlice("policy"),
-				nodes: c.Int("nodes"), backends: c.Int("backends"), profile: c.String("profile"), speed: c.Float64("speed"),
+				nodes: c.Int("nodes"), backends: c.Int("backends"), trace: traceSettingsOf(c, simulateProfile), speed: c.Float64("speed"),
 				seed: c.Uint64("seed"), delay: c.Duration("delay"), sharing: c.String("sharing"), precise: c.Bool("precise"),
-				sessions: c.Int("sessions"), maxThink: c.Duration("max-think"), limit: c.Int("limit"),
+				limit:          c.Int("limit"),
 				prefillEngines: c.Int("prefill-engines"), split: router.SplitMode(c.String("split")), transferRate: c.Float64("transfer-rate"),
 				cpuTier: c.Float64("cpu-tier"), slots: c.Int("slots"), noCachedTokens: c.Bool("no-cached-tokens"),
 				addBackends: c.Int("add-backends"), addAfter: c.Duration("add-after"), unstreamed: c.Bool("unstreamed"),
@@ -115,6 +118,9 @@ func simulateCommand() *cli.Command {
 
 // sharings are the kinds of state that a rival's nodes can share.
 var sharings = map[string]rival.Sharing{"nothing": rival.Nothing, "map": rival.Map, "map-and-loads": rival.MapAndLoads}
+
+// simulateProfile is what the backends are unless a flag or the file says otherwise.
+const simulateProfile = "70b"
 
 // defaultAddAfter lets sessions take a few turns before backends are added.
 const defaultAddAfter = 30 * time.Second
@@ -140,7 +146,8 @@ func (s *simulateSettings) check() error {
 		want(slices.Contains(sim.Policies(), name), "policy", "unknown %q: want one of %s", name, strings.Join(sim.Policies(), ", "))
 		want(!s.precise || slices.Contains(router.PolicyNames(), name), "precise", "%s ignores events: want it with %s only", name, strings.Join(router.PolicyNames(), ", "))
 	}
-	_, err := engine.ProfileNamed(s.profile)
+	s.trace.check(&wrong)
+	sessions, maxThink := s.trace.file.Lanes, s.trace.file.MaxThink
 	_, sharing := sharings[s.sharing]
 	want(s.nodes >= 1 && s.nodes <= sim.MaxNodes, "nodes", "%d: want 1 to %d", s.nodes, sim.MaxNodes)
 	want(s.backends >= 1 && s.backends <= sim.MaxBackends, "backends", "%d: want 1 to %d", s.backends, sim.MaxBackends)
@@ -148,15 +155,12 @@ func (s *simulateSettings) check() error {
 	want(s.addBackends == 0 || s.prefillEngines == 0, "add-backends", "%d: a fleet with roles is fixed: want it without --prefill-engines", s.addBackends)
 	want(s.addAfter >= 0 && s.addAfter <= maxAddAfter, "add-after", "%v: want 0s to %v", s.addAfter, maxAddAfter)
 	want(s.addAfter == defaultAddAfter || s.addBackends != 0, "add-after", "%v: no backends are added: want --add-backends with it, or leave it out", s.addAfter)
-	want(err == nil, "profile", "%v", err)
 	want(s.speed >= 0.01 && s.speed <= maxSimulatedSpeed, "speed", "%v: want 0.01 to %d", s.speed, maxSimulatedSpeed)
 	want(s.delay >= 0 && s.delay <= maxSimulatedDelay, "delay", "%v: want 0s to %v", s.delay, maxSimulatedDelay)
 	want(sharing, "sharing", "%q: want nothing, map or map-and-loads", s.sharing)
-	want(s.sessions >= 0 && s.sessions <= maxSimulatedSessions, "sessions", "%d: want 1 to %d, or 0 for the default", s.sessions, maxSimulatedSessions)
-	want(s.maxThink == 0 || s.file != "", "max-think", "%v: does not apply to a generated workload: want --trace with it, or leave it out", s.maxThink)
+	want(maxThink == 0 || s.file != "", "max-think", "%v: does not apply to a generated workload: want --trace with it, or leave it out", maxThink)
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
-	want(s.sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: --speed sets the size of this workload: want --trace or --workload rollouts with it, or leave it out", s.sessions)
-	want(s.maxThink >= 0, "max-think", "%v: want 0s or more", s.maxThink)
+	want(sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: --speed sets the size of this workload: want --trace or --workload rollouts with it, or leave it out", sessions)
 	want(s.sessionWait >= 0 && s.sessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", s.sessionWait, proxy.MaxSessionWait)
 	want(s.limit >= 0, "limit", "%d: want 1 or more, or 0 for all", s.limit)
 	want(s.prefillEngines == 0 || s.prefillEngines > 0 && s.prefillEngines < s.backends, "prefill-engines", "%d: want 0 or more, and fewer than --backends", s.prefillEngines)
@@ -168,30 +172,13 @@ func (s *simulateSettings) check() error {
 	return wrong.Err()
 }
 
-// open reads or generates the trace.
-func (s *simulateSettings) open() (*trace.Trace, error) {
-	if s.file != "" {
-		return trace.Open(s.file, trace.Options{Seed: s.seed, Speed: s.speed, Limit: s.limit, Lanes: s.sessions, MaxThink: s.maxThink})
-	}
-	t := workloads[s.workload](s.seed, s.speed)
-	t.Lanes = s.sessions
-	if err := keepFirst(t, s.limit); err != nil {
-		return nil, fmt.Errorf("generate %s: %w", s.workload, err)
-	}
-	return t, nil
-}
-
 // config is one run.
 func (s *simulateSettings) config(policy string) sim.Config {
-	profile, _ := engine.ProfileNamed(s.profile) // check has accepted it
-	if s.fitted != nil {
-		profile = *s.fitted
-	}
 	routing := router.DefaultConfig()
 	routing.Split.Mode, routing.Split.TransferRate = s.split, s.transferRate*1e9
 	backends := s.backends + s.addBackends
 	return sim.Config{
-		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: profile, Seed: s.seed, Delay: s.delay,
+		Policy: policy, Nodes: s.nodes, Backends: backends, Profile: s.profile, Seed: s.seed, Delay: s.delay,
 		Sharing: sharings[s.sharing], Precise: s.precise, PrefillEngines: s.prefillEngines, Router: routing,
 		CPUTier: s.cpuTier, Slots: s.slots, NoCachedTokens: s.noCachedTokens, Unstreamed: s.unstreamed,
 		Disturb: sim.AddBackends(s.backends, backends, s.addAfter), SessionWait: s.sessionWait,
@@ -200,10 +187,7 @@ func (s *simulateSettings) config(policy string) sim.Config {
 
 // simulate runs each policy in turn. It prints JSON after each run, or a table at the end.
 func simulate(c *cli.Context, s *simulateSettings) error {
-	t, err := s.openRecording(c) // a signal ends the process, as nothing is to be tidied up yet
-	if errors.Is(err, recording.ErrOtherFormat) {
-		t, err = s.open()
-	}
+	t, err := s.open(c) // a signal ends the process, as nothing is to be tidied up yet
 	if err != nil {
 		return fmt.Errorf("simulate: %w", err)
 	}
@@ -211,7 +195,7 @@ func simulate(c *cli.Context, s *simulateSettings) error {
 	defer stop()
 	var results []*sim.Result
 	for _, policy := range s.policies {
-		r, err := sim.Run(ctx, s.config(policy), t)
+		r, err := runWithProgress(ctx, s.config(policy), t, c.App.ErrWriter)
 		switch {
 		case ctx.Err() != nil:
 			return fmt.Errorf("simulate %s: stopped by a signal", policy)
@@ -228,4 +212,15 @@ func simulate(c *cli.Context, s *simulateSettings) error {
 		return nil
 	}
 	return writeResults(c.App.Writer, s, t, results)
+}
+
+// runWithProgress is sim.Run that shows how far a long run has come.
+func runWithProgress(ctx context.Context, cfg sim.Config, t *trace.Trace, out io.Writer) (*sim.Result, error) {
+	var answered atomic.Int64
+	cfg.OnAnswer = func(sim.Answer) { answered.Add(1) }
+	requests := t.Requests()
+	defer showProgress(out, func() string {
+		return fmt.Sprintf("%s has answered %d of %d requests", cfg.Policy, answered.Load(), requests)
+	})()
+	return sim.Run(ctx, cfg, t)
 }

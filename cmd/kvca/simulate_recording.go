@@ -1,68 +1,72 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
-	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/urfave/cli/v2"
 
-	"kvca/bench/engine"
 	"kvca/bench/trace"
 	"kvca/cmd/kvca/internal/plan"
 	"kvca/cmd/kvca/internal/recording"
 )
 
-// openRecording reads a file of kvca record, and takes from it what no flag has set. For any other
-// input it returns recording.ErrOtherFormat, and so it does for a pipe, which can be read only once.
-func (s *simulateSettings) openRecording(c *cli.Context) (*trace.Trace, error) {
-	if info, err := os.Stat(s.file); err != nil || !info.Mode().IsRegular() {
-		return nil, recording.ErrOtherFormat
+// open reads or generates the trace, and sets the engines: from the flags, the file and the profile, in that order.
+func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
+	progress := new(plan.Progress)
+	stop := showProgress(c.App.ErrWriter, func() string { return describeProgress(progress) })
+	r, err := s.read()
+	var fit *plan.Fit
+	if err == nil {
+		e := s.trace.engines
+		e.Unfitted = e.Profile != "" || s.workload != ""
+		if r.Fleet.Engines == 0 && c.IsSet("backends") {
+			e.Count = s.backends
+		}
+		fit, err = plan.NewFit(c.Context, r, e, progress)
 	}
-	r, err := recording.Open(s.file, c.String("model"))
+	stop()
 	if err != nil {
 		return nil, err
 	}
-	if s.sessions != 0 || s.maxThink != 0 {
-		r.Warnings = append(r.Warnings, "a recording has its own times: --sessions and --max-think do not apply")
-	}
-	if s.limit > 0 {
-		r.Lines = r.Lines[:min(s.limit, len(r.Lines))]
-	}
-	if !c.IsSet("backends") {
-		s.backends = r.Fleet.Engines
-	}
-	if !c.IsSet("profile") {
-		if err := s.fitEngines(c, r); err != nil {
-			return nil, err
-		}
-	}
-	for _, warning := range r.Warnings {
+	s.takeEngines(c, r, fit)
+	for _, warning := range slices.Concat(r.Warnings, fit.Notes) {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", warning)
 	}
-	t, err := plan.Trace(r.Lines, s.speed)
-	if err != nil {
-		return nil, err
+	t, err := plan.Workload(r, s.speed)
+	if err == nil && s.file != "" {
+		name := strings.TrimSuffix(strings.TrimSuffix(filepath.Base(s.file), ".gz"), ".jsonl")
+		t.Name = fmt.Sprintf("%s (%s)", name, r.Format)
 	}
-	t.Name = filepath.Base(s.file)
-	return t, nil
+	return t, err
 }
 
-func (s *simulateSettings) fitEngines(c *cli.Context, r *recording.Recording) error {
-	base, _ := engine.ProfileNamed(fitProfile) // a known name
-	fit, err := plan.NewFit(c.Context, r, base)
-	if err != nil {
-		return err
+func (s *simulateSettings) read() (*recording.Recording, error) {
+	if s.file != "" {
+		s.trace.file.Seed, s.trace.file.Speed, s.trace.file.Limit = s.seed, s.speed, s.limit
+		return s.trace.open(s.file)
 	}
-	if !fit.SpeedsFitted {
-		r.Warnings = append(r.Warnings, "too few answers were streamed to fit speeds, so they are those of --profile "+fitProfile)
+	t := workloads[s.workload](s.seed, s.speed)
+	t.Lanes = s.trace.file.Lanes
+	if err := keepFirst(t, s.limit); err != nil {
+		return nil, fmt.Errorf("generate %s: %w", s.workload, err)
 	}
-	s.fitted, s.profile = &fit.Config.Profile, fmt.Sprintf("fitted (%v)", fit)
+	return &recording.Recording{Sessions: t}, nil
+}
+
+// takeEngines takes from a fit what no flag has set.
+func (s *simulateSettings) takeEngines(c *cli.Context, r *recording.Recording, fit *plan.Fit) {
+	s.profile, s.engine = fit.Config.Profile, fit.String()
+	if !c.IsSet("backends") {
+		s.backends = cmp.Or(r.Fleet.Engines, s.backends)
+	}
 	if !c.IsSet("slots") {
 		s.slots = fit.Config.Slots
 	}
 	if !c.IsSet("cpu-tier") {
 		s.cpuTier = fit.Config.CPUTier
 	}
-	return nil
 }

@@ -11,8 +11,8 @@ import (
 
 // writeResults writes what was played, and a line for each run.
 func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []*sim.Result) error {
-	fmt.Fprintf(out, "%s: %s; %s, %s of profile %s%s, seed %d\n\n",
-		t.Name, count(t.Requests(), "request"), count(s.nodes, "node"), count(s.backends, "backend"), s.profile, s.addition(), s.seed)
+	fmt.Fprintf(out, "%s: %s; %s, %s of profile %s%s, seed %d\nEach backend: %s.\n\n",
+		t.Name, count(t.Requests(), "request"), count(s.nodes, "node"), count(s.backends, "backend"), s.profile.Name, s.addition(), s.seed, s.engine)
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "POLICY\tLAST TOKEN MEAN\tP90\tTPOT\tREQ/S\tTTFT MEAN\tP50\tP90\tP99\tHIT\tFOLLOW-UP HIT\tKEPT\tLOAD COV\tMAX/MEAN\tPEER B/S\tDEGRADED\tFAILED\tWALL\t")
 	for _, r := range results {
@@ -27,7 +27,7 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 			fmt.Fprintf(w, "\n%s: %s split, %.2f s to the last token\n", named(r), count(r.Split, "request"), r.AnswerS)
 		}
 	}
-	if s.sessionWait > 0 || s.sessions > 0 {
+	if s.sessionWait > 0 || s.trace.file.Lanes > 0 {
 		for _, r := range results {
 			fmt.Fprintf(w, "\n%s: %s held for %.1f s on average, all work done after %.0f s\n", named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS)
 		}

@@ -13,6 +13,9 @@ import (
 	"kvca/router"
 )
 
+// StatusClientGone is the status of a request whose client left before any answer, as in nginx.
+const StatusClientGone = 499
+
 // Record describes one request. The request owns it, so an Observer must copy what it keeps.
 type Record struct {
 	// ID is the request's X-Request-Id.
@@ -48,6 +51,9 @@ type Record struct {
 	PromptTokens, CachedTokens, OutputTokens int64
 	// Streamed is whether the answer was a stream of events.
 	Streamed bool
+	// Abandoned says that the client left during the answer, and Broken that the backend did not finish
+	// it. Status is then still that of the answer's start.
+	Abandoned, Broken bool
 	// Decision is how it was routed, nil where no backend was chosen. It has no
 	// candidates unless details were asked for.
 	Decision *router.Decision

@@ -34,6 +34,9 @@ func (n *Node) pollTap(cursors []byte) []byte {
 	if json.Unmarshal(cursors, &byNode) != nil {
 		return nil
 	}
-	batch, _ := json.Marshal(n.observers.tap.Poll(byNode[n.settings.Proxy.Node])) // plain data: can't fail
-	return batch
+	s := &n.current.Load().Proxy
+	batch := n.observers.tap.Poll(byNode[s.Node])
+	batch.MaxActive, batch.SessionWait = s.MaxActive, s.SessionWait
+	text, _ := json.Marshal(batch) // plain data: can't fail
+	return text
 }

@@ -24,9 +24,17 @@ const (
 	maxBlocks = 32 << 10
 )
 
-// Request is one answered request.
+// Why a request got no whole answer.
+const (
+	Refused   = "refused"   // the fleet had no room for it
+	Abandoned = "abandoned" // its client left
+	Failed    = "failed"    // a backend failed, or there was none
+)
+
+// Request is one request that asked the fleet for work.
 type Request struct {
 	observe.Prompt
+	Unanswered    string // Refused, Abandoned or Failed; "" after a whole answer
 	Model, Policy string
 	KVEvents      bool          // the KV index has answered
 	Began         time.Duration // on the clock of Batch.Now
@@ -52,11 +60,16 @@ type Cursor struct {
 
 // Batch is a node's answer to a poll.
 type Batch struct {
-	Cursor   Cursor        // for the next poll
-	Now      time.Duration // since the node's start
-	Requests []*Request
-	Lost     int
-	More     bool
+	Cursor Cursor        // for the next poll
+	Now    time.Duration // since the node's start
+	// Requests were answered. The others have a list of their own, which earlier readers ignore. Only
+	// in the batches of earlier nodes is it nil.
+	Requests, Unanswered []*Request
+	Lost                 int
+	More                 bool
+	// MaxActive and SessionWait are the node's settings. Poll leaves them to its caller.
+	MaxActive   int
+	SessionWait time.Duration
 }
 
 // Tap is an observe.Observer. It is safe for concurrent use.
@@ -78,10 +91,10 @@ func New() *Tap { return &Tap{boot: rand.Text(), started: time.Now()} }
 // On reports whether records should have their prompts.
 func (t *Tap) On() bool { return t.on.Load() }
 
-// Ended keeps a successful request that has its prompt.
+// Ended keeps a request that has its prompt, if it was answered or a fleet with room would have answered it.
 func (t *Tap) Ended(r *observe.Record) {
-	switch {
-	case r.Status != http.StatusOK || r.Decision == nil:
+	switch answered := r.Status == http.StatusOK && r.Decision != nil; {
+	case !answered && whyUnanswered(r) == "":
 	case !t.On():
 		t.next.Add(1)
 	case r.Prompt != nil:
@@ -89,12 +102,32 @@ func (t *Tap) Ended(r *observe.Record) {
 	}
 }
 
+// whyUnanswered is "" for a whole answer, and for a refusal that more engines would not prevent: that of an
+// invalid request, or of a tenant over its limit.
+func whyUnanswered(r *observe.Record) string {
+	switch {
+	case r.Code == "rate_limit_exceeded":
+		return ""
+	case r.Abandoned, r.Status == observe.StatusClientGone:
+		return Abandoned
+	case r.Status == http.StatusTooManyRequests, r.Code == "queue_full", r.Code == "queue_timeout",
+		r.Status == http.StatusServiceUnavailable && r.Code == "": // an engine's own full queue
+		return Refused
+	case r.Broken, r.Status >= http.StatusInternalServerError, r.Status == http.StatusOK && r.Code != "":
+		return Failed
+	}
+	return ""
+}
+
 func (t *Tap) describe(r *observe.Record) *Request {
-	d := r.Decision
 	q := &Request{
-		Prompt: *r.Prompt, Model: r.Model, Policy: d.Policy, KVEvents: d.BlockUnit == "tokens", Began: r.Began.Sub(t.started), Duration: r.Duration,
-		PromptTokens: r.PromptTokens, CachedTokens: r.CachedTokens, OutputTokens: r.OutputTokens,
-		Chunks: r.Chunks, MatchedShare: float64(d.MatchedBlocks) / float64(max(d.ChainBlocks, 1)),
+		Prompt: *r.Prompt, Unanswered: whyUnanswered(r), Model: r.Model, Began: r.Began.Sub(t.started), Duration: r.Duration,
+		PromptTokens: r.PromptTokens, CachedTokens: r.CachedTokens, OutputTokens: r.OutputTokens, Chunks: r.Chunks,
+	}
+	if d := r.Decision; d != nil {
+		q.Policy = d.Policy
+		q.KVEvents = d.BlockUnit == "tokens"
+		q.MatchedShare = float64(d.MatchedBlocks) / float64(max(d.ChainBlocks, 1))
 	}
 	q.Chain = q.Chain[:min(len(q.Chain), maxBlocks)]
 	if r.Streamed {
@@ -123,7 +156,7 @@ func (t *Tap) Poll(from Cursor) *Batch {
 		t.expiry = time.AfterFunc(lease, t.switchOff)
 	}
 	t.expiry.Reset(lease)
-	b := &Batch{Cursor: Cursor{t.boot, t.next.Load()}, Now: time.Since(t.started)}
+	b := &Batch{Cursor: Cursor{t.boot, t.next.Load()}, Now: time.Since(t.started), Unanswered: []*Request{}}
 	switch {
 	case from.Boot == "":
 		return b
@@ -136,9 +169,13 @@ func (t *Tap) Poll(from Cursor) *Batch {
 			b.Cursor.Next, b.More = r.number, true
 			break
 		}
-		b.Requests = append(b.Requests, r)
+		if r.Unanswered == "" {
+			b.Requests = append(b.Requests, r)
+		} else {
+			b.Unanswered = append(b.Unanswered, r)
+		}
 	}
-	b.Lost = max(int(b.Cursor.Next-from.Next)-len(b.Requests), 0)
+	b.Lost = max(int(b.Cursor.Next-from.Next)-len(b.Requests)-len(b.Unanswered), 0)
 	return b
 }
 

@@ -50,3 +50,24 @@ func TestEachRequestIsDeliveredOrCountedAsLost(t *testing.T) {
 		want("a restart", 0, 2)
 	})
 }
+
+func TestOnlyWhatMoreEnginesWouldAnswerIsDemand(t *testing.T) {
+	for _, c := range []struct {
+		record observe.Record
+		want   string
+	}{
+		{observe.Record{Status: 200}, ""},
+		{observe.Record{Status: 400}, ""},
+		{observe.Record{Status: 429, Code: "rate_limit_exceeded"}, ""},
+		{observe.Record{Status: 429, Code: "queue_full"}, Refused},
+		{observe.Record{Status: 503}, Refused},
+		{observe.Record{Status: observe.StatusClientGone}, Abandoned},
+		{observe.Record{Status: 200, Abandoned: true}, Abandoned},
+		{observe.Record{Status: 200, Broken: true}, Failed},
+		{observe.Record{Status: 503, Code: "no_backend"}, Failed},
+	} {
+		if got := whyUnanswered(&c.record); got != c.want {
+			t.Errorf("%+v is %q, want %q", c.record, got, c.want)
+		}
+	}
+}

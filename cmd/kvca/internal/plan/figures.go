@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"kvca/bench/sim"
 	"kvca/bench/trace"
@@ -15,14 +16,17 @@ import (
 // recorded ones did not.
 const warmUpShare = 0.1
 
-// Figures sum up a recording or a run.
+// Figures sum up a recording or a run. Times are in seconds.
 type Figures struct {
 	// HitRate is the cached share of the prompt tokens, and ComputedTokens the rest.
 	HitRate        float64 `json:"hit_rate"`
 	ComputedTokens int     `json:"computed_tokens"`
-	// Times to the first token are in seconds, 0 if nothing was streamed.
+	// Times to the first token, and per output token after it, are 0 if nothing was streamed.
 	TTFTMean float64 `json:"ttft_mean_s"`
 	TTFTP90  float64 `json:"ttft_p90_s"`
+	TPOTP90  float64 `json:"tpot_p90_s"`
+	// AnswerMean runs from a request's arrival to the end of its answer.
+	AnswerMean float64 `json:"answer_mean_s"`
 }
 
 // answers are in the order of arrival, and lack the warm-up.
@@ -33,21 +37,31 @@ func afterWarmUp(all []sim.Answer) answers {
 	return all[int(warmUpShare*float64(len(all))):]
 }
 
+// recorded returns the answers of lines. The first one arrives at time 0.
 func recorded(lines []*recording.Line) answers {
 	all := make([]sim.Answer, len(lines))
 	for i, l := range lines {
 		all[i] = sim.Answer{
-			Arrived: millis(float64(l.Timestamp)), TTFT: millis(l.TTFT), Duration: millis(l.Duration),
-			PromptTokens: l.Input, CachedTokens: l.Cached, OutputTokens: l.Output,
+			Arrived: recording.Millis(float64(l.Timestamp - lines[0].Timestamp)), TTFT: recording.Millis(l.TTFT), Duration: recording.Millis(l.Duration),
+			PromptTokens: l.Input, CachedTokens: l.Cached, OutputTokens: l.Output, Waited: l.After != 0 && l.Unanswered == "",
 		}
 	}
 	return afterWarmUp(all)
 }
 
+// Progress counts the work that is done so far. Any goroutine may read it.
+type Progress struct {
+	// Runs are whole simulations of a fleet, and Requests the answers in all of them.
+	Runs, Requests atomic.Int64
+	// Setups is how many a plan compares, and SetupsDone how many of them it has sized.
+	Setups, SetupsDone atomic.Int64
+}
+
 // simulator makes runs until one fails. After that, each has no answers.
 type simulator struct {
-	ctx context.Context
-	err error
+	ctx      context.Context
+	progress *Progress
+	err      error
 }
 
 func (s *simulator) run(cfg sim.Config, t *trace.Trace) answers {
@@ -55,19 +69,37 @@ func (s *simulator) run(cfg sim.Config, t *trace.Trace) answers {
 		return nil
 	}
 	all := make([]sim.Answer, 0, t.Requests())
-	cfg.OnAnswer = func(a sim.Answer) { all = append(all, a) }
+	cfg.OnAnswer = func(a sim.Answer) {
+		all = append(all, a)
+		s.progress.Requests.Add(1)
+	}
 	var result *sim.Result
-	if result, s.err = sim.Run(s.ctx, cfg, t); s.err == nil && result.Failed > 0 {
+	result, s.err = sim.Run(s.ctx, cfg, t)
+	if s.err == nil && result.Failed > 0 {
 		s.err = fmt.Errorf("%d requests failed on %d simulated engines", result.Failed, cfg.Backends)
 	}
+	s.progress.Runs.Add(1)
 	return afterWarmUp(all)
 }
 
 func computed(a sim.Answer) float64 { return float64(a.PromptTokens - a.CachedTokens) }
 func ttft(a sim.Answer) float64     { return a.TTFT.Seconds() }
+func duration(a sim.Answer) float64 { return a.Duration.Seconds() }
+
+// tpot is for answers that were decoded.
+func tpot(a sim.Answer) float64 { return (a.Duration - a.TTFT).Seconds() / float64(a.OutputTokens-1) }
+
+func (all answers) where(holds func(sim.Answer) bool) answers {
+	return slices.DeleteFunc(slices.Clone(all), func(a sim.Answer) bool { return !holds(a) })
+}
 
 func (all answers) streamed() answers {
-	return slices.DeleteFunc(slices.Clone(all), func(a sim.Answer) bool { return a.TTFT == 0 })
+	return all.where(func(a sim.Answer) bool { return a.TTFT > 0 })
+}
+
+// decoded are the streamed answers of more than one token.
+func (all answers) decoded() answers {
+	return all.where(func(a sim.Answer) bool { return a.TTFT > 0 && a.OutputTokens > 1 })
 }
 
 // quantile is 0 without answers.
@@ -80,15 +112,25 @@ func (all answers) quantile(q float64, of func(sim.Answer) float64) float64 {
 	return values[int(q*float64(len(values)-1))]
 }
 
-func (all answers) figures() (f Figures) {
-	cached, streamed := 0, all.streamed()
+// mean is 0 without answers.
+func (all answers) mean(of func(sim.Answer) float64) (mean float64) {
+	for _, a := range all {
+		mean += of(a) / float64(len(all))
+	}
+	return mean
+}
+
+func (all answers) figures() Figures {
+	streamed := all.streamed()
+	f := Figures{
+		TTFTMean: streamed.mean(ttft), TTFTP90: streamed.quantile(0.9, ttft), TPOTP90: all.decoded().quantile(0.9, tpot),
+		AnswerMean: all.mean(duration),
+	}
+	cached := 0
 	for _, a := range all {
 		cached += a.CachedTokens
 		f.ComputedTokens += int(computed(a))
 	}
-	for _, a := range streamed {
-		f.TTFTMean += ttft(a) / float64(len(streamed))
-	}
-	f.HitRate, f.TTFTP90 = float64(cached)/float64(max(cached+f.ComputedTokens, 1)), streamed.quantile(0.9, ttft)
+	f.HitRate = float64(cached) / float64(max(cached+f.ComputedTokens, 1))
 	return f
 }

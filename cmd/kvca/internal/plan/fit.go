@@ -5,7 +5,6 @@ import (
 	"context"
 	"math"
 	"slices"
-	"time"
 
 	"kvca/bench/engine"
 	"kvca/bench/sim"
@@ -14,62 +13,190 @@ import (
 )
 
 const (
-	// minStreamed is how many times to a first token a fit of speeds needs.
-	minStreamed = 20
 	speedRounds = 3
 	// maxCorrection bounds the factor of one round. Queues amplify a change, so larger steps oscillate.
 	maxCorrection = 1.5
 	cacheRounds   = 6
 	// maxCacheRequests bounds an unknown GPU cache, in multiples of the longest request.
 	maxCacheRequests = 256
+	// A match is good within these differences of the hit rate, and of times relative to the recorded ones.
+	hitTolerance, meanTolerance, p90Tolerance = 0.03, 0.15, 0.25
 )
 
-// Fit is a simulated fleet that behaves like a recorded one.
-type Fit struct {
-	Config sim.Config
-	// SpeedsFitted is false if too few requests were streamed. CacheFitted says that engines did not tell
-	// a size, so that it was chosen by the recorded hit rate.
-	SpeedsFitted, CacheFitted bool
+// Where a figure of the simulated engines comes from.
+const (
+	given    = "given"    // by the user
+	reported = "reported" // by the recorded engines
+	fitted   = "fitted"   // to the recording
+	assumed  = "assumed"  // from the profile
+)
 
-	lines    []*recording.Line
-	trace    *trace.Trace
-	recorded answers
+// Engines is what the user says of the engines. Zero members are taken from the recording, or else assumed.
+type Engines struct {
+	// Count is how many served the traffic.
+	Count int
+	// Profile is the name of the one to start from. DefaultProfile is used if nothing shows a speed.
+	Profile, DefaultProfile string
+	// Unfitted keeps the profile, whatever the recording shows.
+	Unfitted    bool
+	CacheTokens int
+	// PrefillSpeed and DecodeSpeed are tokens a second, for one request on an idle engine.
+	PrefillSpeed, DecodeSpeed float64
 }
 
-// NewFit fits engines to the busiest part of a recording. base gives what that can't show, such as how
-// a step's cost grows with the batch. It fails if ctx ends, or with the errors of Trace and sim.Run.
-func NewFit(ctx context.Context, r *recording.Recording, base engine.Profile) (*Fit, error) {
-	f := &Fit{lines: busiest(r), Config: sim.Config{Policy: r.Fleet.Policy, Backends: r.Fleet.Engines, Profile: base, Slots: r.Fleet.Slots, Seed: 1}}
-	var err error
-	if f.trace, err = Trace(f.lines, 1); err != nil {
+// Sources say where the engines' figures come from: given, reported, fitted or assumed.
+type Sources struct {
+	Prefill string `json:"prefill_speed"`
+	Decode  string `json:"decode_speed"`
+	Cache   string `json:"cache_size"`
+}
+
+// Fit is a simulated fleet that behaves like a recorded one, as far as the recording shows that.
+type Fit struct {
+	// Config has no Backends if their number is unknown.
+	Config  sim.Config
+	Sources Sources
+	// Match is good, poor or unknown. Recorded and Simulated are zero if the recording could not be replayed.
+	Match               string
+	Recorded, Simulated Figures
+	// Notes say what is assumed, and what can't be trusted.
+	Notes []string
+
+	start               engine.Profile
+	longest             int // tokens that one request needs in a cache
+	trace               *trace.Trace
+	recorded, simulated answers
+}
+
+// NewFit fits engines to the busiest part of a recording in which the fleet kept its size. It fails for an
+// unknown profile, if ctx ends, or with the errors of Workload and sim.Run.
+func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Progress) (*Fit, error) {
+	lines, fleet := r.Steady()
+	fleet.Engines = cmp.Or(e.Count, fleet.Engines)
+	lines = slices.DeleteFunc(slices.Clone(lines), func(l *recording.Line) bool { return l.Unanswered != "" })
+	f := &Fit{Match: "unknown", longest: r.LongestRequest() + 2*trace.UnitTokens}
+	if len(lines) > 0 && fleet.Engines > 0 && r.HasCachedTokens && !e.Unfitted {
+		lines = busiest(lines, fleet.Engines)
+		var err error
+		if f.trace, err = traceOf(lines, 1); err != nil {
+			return nil, err
+		}
+		f.recorded = recorded(lines)
+	}
+	if e.Unfitted {
+		fleet = recording.Fleet{Engines: fleet.Engines}
+	}
+	f.describeFleet(fleet, lines)
+	if err := f.chooseSpeeds(e); err != nil {
 		return nil, err
 	}
-	longest := 0
-	for _, l := range r.Lines {
-		longest = max(longest, l.Input+l.Output+2*trace.UnitTokens)
+	s := &simulator{ctx: ctx, progress: progress}
+	f.chooseCache(s, e, fleet)
+	if f.trace != nil {
+		f.replay(s)
 	}
-	cfg, s := &f.Config, &simulator{ctx: ctx}
-	cfg.Profile.KVTokens = max(r.Fleet.GPUTokens, longest*max(cfg.Slots, 1))
-	cfg.Precise = cfg.Slots == 0 && !r.Fleet.CPUTier && f.mostly(func(l *recording.Line) bool { return l.KVEvents })
-	cfg.NoCachedTokens = f.mostly(func(l *recording.Line) bool { return l.Estimated })
-	f.recorded = recorded(f.lines)
-	f.SpeedsFitted = len(f.recorded.streamed()) >= minStreamed
-	// The first guess is too fast, since the figures of an overloaded simulation show nothing.
-	f.correctSpeeds(speeds{base.Overhead.Seconds(), maxCorrection * base.PerPromptToken.Seconds(), maxCorrection * base.DecodeStep.Seconds()}, math.Inf(1))
-	switch {
-	case cfg.Slots == 0 && r.Fleet.GPUTokens == 0:
-		f.fitCache(s, maxCacheRequests, func(size float64) { cfg.Profile.KVTokens = int(size * float64(longest)) })
-	case r.Fleet.CPUTier:
-		f.fitCache(s, sim.MaxCPUTier, func(size float64) { cfg.CPUTier = size - 1 })
-	}
-	for range speedRounds {
-		f.correctSpeeds(s.run(*cfg, f.trace).speeds(), maxCorrection)
-	}
+	f.explain(r, e)
 	return f, s.err
 }
 
-func (f *Fit) mostly(holds func(*recording.Line) bool) bool {
-	return 2*len(slices.DeleteFunc(slices.Clone(f.lines), holds)) < len(f.lines)
+// describeFleet sets all of Config but the engines' profile.
+func (f *Fit) describeFleet(fleet recording.Fleet, lines []*recording.Line) {
+	mostly := func(holds func(*recording.Line) bool) bool {
+		return 2*len(slices.DeleteFunc(slices.Clone(lines), holds)) < len(lines)
+	}
+	f.Config = sim.Config{
+		Policy: cmp.Or(fleet.Policy, "round-robin"), Backends: fleet.Engines, Slots: fleet.Slots, Seed: 1,
+		MaxActive: fleet.MaxActive, SessionWait: recording.Millis(float64(fleet.SessionWait)),
+		Precise:        fleet.Slots == 0 && !fleet.CPUTier && mostly(func(l *recording.Line) bool { return l.KVEvents }),
+		NoCachedTokens: f.trace != nil && mostly(func(l *recording.Line) bool { return l.Estimated }),
+	}
+}
+
+// chooseSpeeds sets the profile to start from, with the given speeds and a first guess at the others.
+func (f *Fit) chooseSpeeds(e Engines) (err error) {
+	f.Sources.Prefill, f.Sources.Decode = assumed, assumed
+	var promptToken, outputToken float64 // seconds
+	if f.recorded.showPrefillSpeed() {
+		f.Sources.Prefill = fitted
+		promptToken = f.recorded.speeds(true).promptToken
+	}
+	if decoded := f.recorded.decoded(); len(decoded) >= minStreamed {
+		f.Sources.Decode = fitted
+		outputToken = max(decoded.quantile(fasterShare, tpot)/maxCorrection, leastTime) // load has slowed them
+	}
+	if e.PrefillSpeed > 0 {
+		f.Sources.Prefill = given
+		promptToken = 1 / e.PrefillSpeed
+	}
+	if e.DecodeSpeed > 0 {
+		f.Sources.Decode = given
+		outputToken = 1 / e.DecodeSpeed
+	}
+	f.start = nearestProfile(promptToken, outputToken)
+	if e.Profile != "" || promptToken+outputToken == 0 {
+		if f.start, err = engine.ProfileNamed(cmp.Or(e.Profile, e.DefaultProfile)); err != nil {
+			return err
+		}
+	}
+	p := f.start
+	if f.Sources.Prefill == given {
+		scalePrefill(&p, promptToken/p.PerPromptToken.Seconds())
+	}
+	if f.Sources.Decode == given {
+		scaleDecode(&p, outputToken/p.DecodeStep.Seconds())
+	}
+	f.Config.Profile = p
+	// The first guess is too fast, since the figures of an overloaded simulation show nothing.
+	f.correctSpeeds(speeds{p.Overhead.Seconds(), maxCorrection * p.PerPromptToken.Seconds(), maxCorrection * p.DecodeStep.Seconds()}, math.Inf(1))
+	return nil
+}
+
+// correctSpeeds moves the profile, which has shown these speeds, toward the recorded ones. An assumed
+// prefill speed is the profile's, unless the recorded times prove a higher one.
+func (f *Fit) correctSpeeds(shown speeds, limit float64) {
+	streamed := f.recorded.streamed()
+	if len(streamed) < minStreamed {
+		return
+	}
+	want, p := f.recorded.speeds(f.Sources.Prefill == fitted), &f.Config.Profile
+	factor := func(want, shown float64) float64 {
+		return min(max(max(want, leastTime)/max(shown, leastTime), 1/limit), limit)
+	}
+	switch prefill := factor(want.promptToken, shown.promptToken); f.Sources.Prefill {
+	case fitted:
+		scalePrefill(p, prefill)
+	case assumed:
+		scalePrefill(p, min(max(want.promptToken, leastTime), f.start.PerPromptToken.Seconds())/p.PerPromptToken.Seconds())
+	}
+	if f.Sources.Decode == fitted {
+		scaleDecode(p, factor(want.outputToken, shown.outputToken))
+	}
+	fastest := streamed.quantile(0.01, ttft) // what lies above it is waiting, which more engines would end
+	p.Overhead = recording.Millis(1000 * min(max(p.Overhead.Seconds()+want.fixed-shown.fixed, 0), fastest))
+}
+
+// chooseCache sets the sizes of the GPU cache and of a CPU tier.
+func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
+	cfg := &f.Config
+	tokens := cmp.Or(e.CacheTokens, fleet.GPUTokens, f.start.KVTokens)
+	switch {
+	case e.CacheTokens > 0:
+		f.Sources.Cache = given
+	case fleet.GPUTokens > 0, fleet.Slots > 0:
+		f.Sources.Cache = reported
+		tokens = fleet.GPUTokens
+	case f.trace == nil:
+		f.Sources.Cache = assumed
+	default:
+		f.Sources.Cache = fitted
+		f.fitCache(s, maxCacheRequests, func(size float64) { cfg.Profile.KVTokens = int(size * float64(f.longest)) })
+		return
+	}
+	cfg.Profile.KVTokens = max(tokens, f.longest*max(cfg.Slots, 1))
+	f.note(cfg.Slots == 0 && tokens < f.longest, "the longest request does not fit a cache of %d tokens, so the simulated one is larger", tokens)
+	if fleet.CPUTier && f.trace != nil {
+		f.fitCache(s, sim.MaxCPUTier, func(size float64) { cfg.CPUTier = size - 1 })
+	}
 }
 
 // fitCache sets the smallest size from 1 to most at which engines compute about as little as recorded.
@@ -81,7 +208,7 @@ func (f *Fit) fitCache(s *simulator, most float64, set func(size float64)) {
 	enough := max(f.recorded.figures().ComputedTokens, computedAt(most)) * 102 / 100
 	_, size := bisect(1, most, cacheRounds, func(size float64) bool { return computedAt(size) <= enough })
 	set(size)
-	f.CacheFitted = true
+	f.note(true, "the cache size is fitted to the recorded hit rate, and the real one may be larger")
 }
 
 // bisect narrows the range in which a condition turns true, on a logarithmic scale.
@@ -96,43 +223,23 @@ func bisect(low, high float64, rounds int, holds func(float64) bool) (float64, f
 	return low, high
 }
 
-// speeds are in seconds: the fixed part of a time to the first token, and the time of one token.
-type speeds struct{ fixed, promptToken, outputToken float64 }
-
-// speeds compares the requests that computed least with those that computed most. Of each group it
-// takes the faster ones, which waited least.
-func (all answers) speeds() (s speeds) {
-	const faster = 0.25
-	all = all.streamed()
-	slices.SortStableFunc(all, func(a, b sim.Answer) int { return cmp.Compare(computed(a), computed(b)) })
-	small, large := all[:len(all)/2], all[len(all)*9/10:]
-	var baseTokens, baseTime float64
-	if tokens := small.quantile(0.5, computed); large.quantile(0, computed) > 1.25*tokens { // else all time counts as prefill
-		baseTokens, baseTime = tokens, small.quantile(faster, ttft)
+// replay corrects the speeds by simulations of the recording, and judges how well the last one matches it.
+func (f *Fit) replay(s *simulator) {
+	timed := len(f.recorded.streamed()) >= minStreamed
+	f.simulated = s.run(f.Config, f.trace)
+	for round := 0; timed && round < speedRounds; round++ {
+		f.correctSpeeds(f.simulated.speeds(f.Sources.Prefill == fitted), maxCorrection)
+		f.simulated = s.run(f.Config, f.trace)
 	}
-	large = large[len(large)/2:]
-	s.promptToken = large.quantile(faster, func(a sim.Answer) float64 { return (ttft(a) - baseTime) / max(computed(a)-baseTokens, 1) })
-	s.fixed = small.quantile(faster, func(a sim.Answer) float64 { return ttft(a) - s.promptToken*computed(a) })
-	all = slices.DeleteFunc(all, func(a sim.Answer) bool { return a.OutputTokens == 1 })
-	s.outputToken = all.quantile(0.5, func(a sim.Answer) float64 { return (a.Duration - a.TTFT).Seconds() / float64(a.OutputTokens-1) })
-	return s
-}
-
-// correctSpeeds moves the profile, which has shown these speeds, toward the recorded ones.
-func (f *Fit) correctSpeeds(shown speeds, limit float64) {
-	if !f.SpeedsFitted {
-		return
+	f.Recorded, f.Simulated = f.recorded.figures(), f.simulated.figures()
+	want, got := f.Recorded, f.Simulated
+	off := func(got, want float64) float64 { return math.Abs(got/want - 1) }
+	switch {
+	case !timed:
+	case math.Abs(got.HitRate-want.HitRate) > hitTolerance, off(got.TTFTP90, want.TTFTP90) > p90Tolerance,
+		off(got.TTFTMean, want.TTFTMean) > meanTolerance, off(got.AnswerMean, want.AnswerMean) > meanTolerance:
+		f.Match = "poor"
+	default:
+		f.Match = "good"
 	}
-	want, p := f.recorded.speeds(), &f.Config.Profile
-	factor := func(want, shown float64) float64 {
-		const least = 1e-7 // seconds; noise can make a slope negative
-		return min(max(max(want, least)/max(shown, least), 1/limit), limit)
-	}
-	prefill, decode := factor(want.promptToken, shown.promptToken), factor(want.outputToken, shown.outputToken)
-	p.PerPromptToken, p.PairPicos = time.Duration(float64(p.PerPromptToken)*prefill), int64(float64(p.PairPicos)*prefill)
-	for _, cost := range []*time.Duration{&p.PrefillStep, &p.DecodeStep, &p.PerSeq, &p.PerKVToken} {
-		*cost = time.Duration(math.Round(float64(*cost) * decode))
-	}
-	fastest := f.recorded.streamed().quantile(0.01, ttft) // what lies above it is waiting, which more engines would end
-	p.Overhead = millis(1000 * min(max(p.Overhead.Seconds()+want.fixed-shown.fixed, 0), fastest))
 }

@@ -1,190 +1,253 @@
 // Package plan sizes a fleet for recorded traffic. It fits the simulator's engines to the recording, and
-// then searches the number of engines and of users that meet a target. Equal input gives equal results.
+// then searches the number of engines and of users that meet the targets. Equal input gives equal results.
+//
+// A plan simulates at most 2,500 requests for each engine, and 20,000 for a small fleet: those that came
+// closest together. Their first tenth only warms the caches. Searches end at eight times today's engines,
+// or 512 if today's are unknown, and at eight times the users.
 package plan
 
 import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"runtime"
-	"slices"
-	"sort"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"kvca/bench/engine"
 	"kvca/bench/sim"
+	"kvca/bench/trace"
 	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy/observe/tap"
 )
 
 const (
 	// maxFactor bounds the searches: at most so many times today's engines, or the recorded users.
-	maxFactor     = 8
-	trafficRounds = 6
-	// A match is good within these differences of the hit rate, and of times relative to the recorded ones.
-	hitTolerance, meanTolerance, p90Tolerance = 0.03, 0.15, 0.25
+	maxFactor = 8
+	// mostUnknown bounds them where today's engines are unknown.
+	mostUnknown   = 512
+	trafficRounds = 5
 	// minRequests is how many requests a reliable 90th percentile needs.
 	minRequests = 200
-	// What the set-ups try: a CPU tier in GPU caches, and a prompt's tokens in one step.
-	cpuTier, chunkTokens = 4, 2048
+	// overloadShare is the part of the requests that an overloaded fleet refuses at least.
+	overloadShare = 0.01
 )
+
+// Options say what a plan is for.
+type Options struct {
+	Engines Engines
+	// TTFT and TPOT are targets for the 90th percentile of the time to the first token and of the time per
+	// output token. A TPOT of 0 is none.
+	TTFT, TPOT time.Duration
+	// Throughput is the least share of the recorded requests a second that a fleet must serve, 0 to 1.
+	Throughput float64
+	// Compare are policies and other routers' rules to size a fleet for, besides round-robin.
+	Compare []string
+	// SessionWait is the value of --session-wait to try.
+	SessionWait time.Duration
+}
 
 // Plan is the answer of `kvca plan`. Times are in seconds.
 type Plan struct {
-	Model string `json:"model"`
+	Model  string `json:"model"`
+	Format string `json:"format"`
 	// Requests and Seconds are of the part of the recording that was simulated.
 	Requests int     `json:"requests"`
 	Seconds  float64 `json:"duration_s"`
-	Engines  int     `json:"engines"`
+	// Engines is today's fleet, 0 if it is unknown. Set-ups are then compared on the fleet that KVCA needs.
+	Engines    int `json:"engines"`
+	ComparedOn int `json:"compared_on"`
 	// Fitted describes one simulated engine.
 	Fitted    string  `json:"fitted_engine"`
+	Sources   Sources `json:"sources"`
 	Recorded  Figures `json:"recorded"`
 	Simulated Figures `json:"simulated"`
 	// Match is good, poor or unknown.
-	Match  string  `json:"match"`
-	Target float64 `json:"target_ttft_p90_s"`
-	Setups []Setup `json:"setups"`
-	// Traffic is how many times the recorded users today's engines carry with KVCA, 0 for less than an eighth.
-	Traffic float64  `json:"traffic_factor"`
-	Notes   []string `json:"notes"`
+	Match            string  `json:"match"`
+	Target           float64 `json:"target_ttft_p90_s"`
+	TargetTPOT       float64 `json:"target_tpot_p90_s"`
+	TargetThroughput float64 `json:"target_throughput"`
+	Setups           []Setup `json:"setups"`
+	// Traffic is how many times the recorded users today's engines carry with KVCA. It is 0 for less than
+	// an eighth, for an unknown fleet, and for one that refused requests for a reason that is not simulated.
+	Traffic float64 `json:"traffic_factor"`
+	// Shortage compares KVCA without and with --session-wait on half the engines that it needs. It is
+	// empty if there is no such fleet.
+	Shortage []Point  `json:"session_wait_on_half,omitempty"`
+	Notes    []string `json:"notes"`
+
+	sessionWait time.Duration
+	// refusedUnexplained says that today's fleet refused requests which the simulated one answers in time.
+	refusedUnexplained bool
 }
 
-// Setup is one way to run the fleet.
-type Setup struct {
-	Name  string  `json:"name"`
-	Today Figures `json:"today"`
-	// Needed is the least number of engines that meets the target, 0 if none does.
-	Needed int `json:"engines_needed"`
-	// Curve has the runs of the search, by ascending engines.
-	Curve []Point `json:"curve"`
-
-	config sim.Config
+// sizing is a workload, and what a fleet must make of it.
+type sizing struct {
+	options *Options
+	trace   *trace.Trace
+	clients []client
+	want    timing
+	rate    float64 // recorded requests a second
+	// least and most bound the engines that are tried.
+	least, most int
 }
 
-// Point is one run.
-type Point struct {
-	Engines int `json:"engines"`
-	Figures
+// judge sums up a run that should have taken want.
+func (w *sizing) judge(engines int, run answers, want timing) Point {
+	p := Point{Engines: engines, Figures: run.figures(), Throughput: throughput(w.clients, want, run.timing())}
+	p.Rate = p.Throughput * w.rate
+	miss := func(target string, missed bool) {
+		if missed {
+			p.Misses = append(p.Misses, target)
+		}
+	}
+	o := w.options
+	miss("throughput", p.Throughput < o.Throughput)
+	miss("TTFT", p.TTFTP90 > o.TTFT.Seconds())
+	miss("TPOT", o.TPOT > 0 && p.TPOTP90 > o.TPOT.Seconds())
+	return p
 }
 
-// New plans for a target of the 90th percentile of the time to the first token. Its errors are those of NewFit.
-func New(ctx context.Context, r *recording.Recording, base engine.Profile, target time.Duration) (*Plan, error) {
-	f, err := NewFit(ctx, r, base)
+// New makes a plan. Its errors are those of NewFit.
+func New(ctx context.Context, r *recording.Recording, o Options, progress *Progress) (*Plan, error) {
+	f, err := NewFit(ctx, r, o.Engines, progress)
 	if err != nil {
 		return nil, err
 	}
 	p := &Plan{
-		Model: r.Model, Requests: len(f.lines), Seconds: span(f.lines).Seconds(), Engines: r.Fleet.Engines, Fitted: f.String(),
-		Recorded: f.recorded.figures(), Target: target.Seconds(), Setups: setups(f.Config),
+		Model: r.Model, Format: r.Format, Engines: cmp.Or(o.Engines.Count, r.Fleet.Engines), Setups: setups(f.Config, &o),
+		Fitted: f.String(), Sources: f.Sources, Recorded: f.Recorded, Simulated: f.Simulated, Match: f.Match,
+		Target: o.TTFT.Seconds(), TargetTPOT: o.TPOT.Seconds(), TargetThroughput: o.Throughput, sessionWait: o.SessionWait,
+		Notes: append(append([]string{}, r.Warnings...), f.Notes...),
 	}
+	progress.Setups.Store(int64(len(p.Setups)))
+	s := &simulator{ctx: ctx, progress: progress}
+	w, err := p.newSizing(s, r, f, &o)
+	if err != nil {
+		return nil, err
+	}
+	p.ComparedOn = p.Engines
+	if p.Engines == 0 {
+		p.Setups[0].search(minEngines, s, w)
+		p.ComparedOn = cmp.Or(p.Setups[0].Needed, minEngines)
+	}
+	if err := cmp.Or(s.err, p.searchAll(ctx, w, progress)); err != nil {
+		return nil, err
+	}
+	p.trySessionWait(s, w)
+	p.noteLimits()
+	return p, s.err
+}
+
+// newSizing takes the busiest part of a recording, and sets the time that it may take: the recorded one, but
+// no less than a fleet of idle engines needs.
+func (p *Plan) newSizing(s *simulator, r *recording.Recording, f *Fit, o *Options) (w *sizing, err error) {
+	w = &sizing{options: o, trace: r.Sessions, least: 1, most: min(cmp.Or(maxFactor*p.Engines, mostUnknown), sim.MaxBackends)}
+	var lines []*recording.Line
+	if r.Sessions == nil {
+		lines = busiest(r.Lines, p.Engines)
+		p.note(len(lines) < len(r.Lines), "this is the busiest part of %d recorded requests", len(r.Lines))
+		if w.trace, err = traceOf(lines, 1); err != nil {
+			return nil, err
+		}
+		p.Seconds = span(lines).Seconds()
+		w.want = recorded(lines).timing()
+	}
+	if f.Match != "unknown" {
+		w.want = f.onSimulatedEngines(w.want)
+	}
+	ample := p.Setups[0].config
+	ample.Backends = w.most
+	idle := s.run(ample, w.trace).timing()
+	w.want = timing{max(w.want.finish, idle.finish), max(w.want.turn, idle.turn)}
+	p.Requests = w.trace.Requests()
+	p.Seconds = cmp.Or(p.Seconds, w.want.finish)
+	w.clients = clientsOf(w.trace)
+	w.rate = float64(p.Requests) / p.Seconds
+	p.heedRefusals(s, w, lines)
+	return w, s.err
+}
+
+// heedRefusals keeps a fleet that refused requests from shrinking, if the simulation does not show it overloaded.
+func (p *Plan) heedRefusals(s *simulator, w *sizing, lines []*recording.Line) {
+	refused := 0
+	for _, l := range lines {
+		if l.Unanswered == tap.Refused {
+			refused++
+		}
+	}
+	if refused > 0 && float64(refused) >= overloadShare*float64(len(lines)) && len(p.Setups[0].on(p.Engines, s, w).Misses) == 0 {
+		w.least = p.Engines
+		p.refusedUnexplained = true
+		p.note(true, "today's fleet refused requests that the simulated one answers in time, so no smaller fleet is tried: "+
+			"raise --queue-size and --queue-wait or the engines' own limits, or add engines, and record again")
+	}
+}
+
+// searchAll sizes the set-ups side by side.
+func (p *Plan) searchAll(ctx context.Context, w *sizing, progress *Progress) error {
 	work, ctx := errgroup.WithContext(ctx)
 	work.SetLimit(runtime.GOMAXPROCS(0))
 	for i := range p.Setups {
 		work.Go(func() error {
-			s := &simulator{ctx: ctx}
-			p.Setups[i].search(s, f, p.Target)
-			if i == 0 {
-				p.Simulated, p.Traffic = s.run(f.Config, f.trace).figures(), p.Setups[i].traffic(s, f, p.Target)
+			s, u := &simulator{ctx: ctx, progress: progress}, &p.Setups[i]
+			if i > 0 || p.Engines > 0 {
+				u.search(p.ComparedOn, s, w)
+			}
+			u.Today = u.on(p.ComparedOn, s, w)
+			if i == 0 && p.Engines > 0 && !p.refusedUnexplained {
+				p.Traffic = p.traffic(s, w)
 			}
 			return s.err
 		})
 	}
-	if err := work.Wait(); err != nil {
-		return nil, err
-	}
-	p.judge(r, f)
-	return p, nil
-}
-
-// String describes one engine.
-func (f *Fit) String() string {
-	c, p := &f.Config, &f.Config.Profile
-	cache := fmt.Sprintf("a cache of %d tokens", p.KVTokens)
-	if c.Slots > 0 {
-		cache = fmt.Sprintf("slots: %d", c.Slots)
-	}
-	if c.CPUTier > 0 {
-		cache += fmt.Sprintf(", %.0f tokens in host memory", c.CPUTier*float64(p.KVTokens))
-	}
-	return fmt.Sprintf("%.0f prompt tokens/s, %.1f ms a decode step, %s", 1/p.PerPromptToken.Seconds(), 1000*p.DecodeStep.Seconds(), cache)
-}
-
-// setups lists KVCA first. It leaves out what the fleet has already, or can't be simulated with.
-func setups(today sim.Config) (list []Setup) {
-	today.Policy = "cost"
-	add := func(name string, applies bool, change func(*sim.Config)) {
-		if cfg := today; applies {
-			change(&cfg)
-			list = append(list, Setup{Name: name, config: cfg})
-		}
-	}
-	gpuOnly := today.Slots == 0 && today.CPUTier == 0
-	add("KVCA", true, func(*sim.Config) {})
-	add("round-robin", true, func(c *sim.Config) { c.Policy, c.Precise = "round-robin", false })
-	add(fmt.Sprintf("KVCA, CPU tier of %d GPU caches", cpuTier), gpuOnly, func(c *sim.Config) { c.CPUTier, c.Precise = cpuTier, false })
-	add("KVCA, KV events", gpuOnly && !today.Precise, func(c *sim.Config) { c.Precise = true })
-	add(fmt.Sprintf("KVCA, prefill chunks of %d", chunkTokens), today.Slots == 0, func(c *sim.Config) { c.Profile.MaxChunkTokens = chunkTokens })
-	return list
-}
-
-// search finds the least number of engines that meets the target.
-func (u *Setup) search(s *simulator, f *Fit, target float64) {
-	meets := func(engines int) bool {
-		cfg := u.config
-		cfg.Backends = engines
-		figures := s.run(cfg, f.trace).figures()
-		u.Curve = append(u.Curve, Point{engines, figures})
-		return figures.TTFTP90 <= target
-	}
-	tooFew, enough, most := 0, u.config.Backends, min(maxFactor*u.config.Backends, sim.MaxBackends)
-	for tooFew < most && !meets(enough) {
-		tooFew, enough = enough, min(2*enough, most)
-	}
-	if tooFew < most {
-		u.Needed = tooFew + 1 + sort.Search(enough-tooFew-1, func(i int) bool { return meets(tooFew + 1 + i) })
-	}
-	u.Today = u.Curve[0].Figures
-	slices.SortFunc(u.Curve, func(a, b Point) int { return a.Engines - b.Engines })
+	return work.Wait()
 }
 
 // traffic returns Plan.Traffic. If fewer engines than today's are needed, it fills those and scales the
 // result up, which is faster and errs low.
-func (u *Setup) traffic(s *simulator, f *Fit, target float64) float64 {
-	cfg, today := u.config, u.config.Backends
-	cfg.Backends = min(cmp.Or(u.Needed, today), today)
-	factor, _ := bisect(1.0/maxFactor, maxFactor, trafficRounds, func(factor float64) bool {
-		return s.run(cfg, multiply(f.trace, factor, span(f.lines)/10)).figures().TTFTP90 > target
+func (p *Plan) traffic(s *simulator, w *sizing) float64 {
+	kvca := &p.Setups[0]
+	cfg := kvca.config
+	cfg.Backends = min(cmp.Or(kvca.Needed, p.Engines), p.Engines)
+	spread := recording.Millis(1000 * p.Seconds / 10)
+	want := timing{w.want.finish + spread.Seconds(), w.want.turn}
+	low, high := 1.0, float64(maxFactor)
+	if len(kvca.Today.Misses) > 0 {
+		low, high = 1.0/maxFactor, 1
+	}
+	factor, _ := bisect(low, high, trafficRounds, func(factor float64) bool {
+		return len(w.judge(cfg.Backends, s.run(cfg, multiply(w.trace, factor, spread)), want).Misses) > 0
 	})
 	if factor == 1.0/maxFactor {
 		return 0
 	}
-	return factor * float64(today) / float64(cfg.Backends)
+	return factor * float64(p.Engines) / float64(cfg.Backends)
 }
 
-// judge sets Match and Notes.
-func (p *Plan) judge(r *recording.Recording, f *Fit) {
-	p.Notes = append([]string{}, r.Warnings...)
-	note := func(applies bool, format string, args ...any) {
-		if applies {
-			p.Notes = append(p.Notes, fmt.Sprintf(format, args...))
-		}
+// trySessionWait sets Shortage. The flag changes little on a fleet that is large enough.
+func (p *Plan) trySessionWait(s *simulator, w *sizing) {
+	half := cmp.Or(p.Setups[0].Needed, p.ComparedOn) / 2
+	if half == 0 || p.sessionWait == 0 {
+		return
 	}
-	switch want, got := p.Recorded, p.Simulated; {
-	case !f.SpeedsFitted:
-		p.Match = "unknown"
-	case math.Abs(got.HitRate-want.HitRate) > hitTolerance, math.Abs(got.TTFTMean/want.TTFTMean-1) > meanTolerance, math.Abs(got.TTFTP90/want.TTFTP90-1) > p90Tolerance:
-		p.Match = "poor"
-	default:
-		p.Match = "good"
+	for _, wait := range []time.Duration{0, p.sessionWait} {
+		u := Setup{config: p.Setups[0].config}
+		u.config.SessionWait = wait
+		p.Shortage = append(p.Shortage, u.on(half, s, w))
 	}
-	note(p.Match == "poor", "the match is poor, so do not size a fleet by this plan: try a longer recording, or another --profile")
-	note(!f.SpeedsFitted, "too few answers were streamed to fit speeds, so they are those of --profile %s", f.Config.Profile.Name)
-	note(p.Requests < minRequests, "there are fewer than %d requests: record for longer", minRequests)
-	note(p.Requests < len(r.Lines), "this is the busiest part of %d recorded requests", len(r.Lines))
-	note(f.CacheFitted, "the cache size is fitted to the recorded hit rate, and the real one may be larger")
-	note(f.Config.NoCachedTokens, "engines left out token counts, so the recorded hit rate is the gateway's estimate")
-	largest := p.Setups[0].Curve[len(p.Setups[0].Curve)-1]
-	note(p.Setups[0].Needed == 0, "the target can't be reached: %d engines give %s; it needs faster engines or shorter prompts", largest.Engines, seconds(largest.TTFTP90))
+}
+
+func (p *Plan) note(applies bool, format string, args ...any) {
+	if applies {
+		p.Notes = append(p.Notes, fmt.Sprintf(format, args...))
+	}
+}
+
+func (p *Plan) noteLimits() {
+	p.note(p.Requests < minRequests, "there are fewer than %d requests: record for longer", minRequests)
+	kvca := &p.Setups[0]
+	largest := kvca.Curve[len(kvca.Curve)-1]
+	p.note(kvca.Needed == 0, "the targets can't be reached: %d engines give a TTFT p90 of %s and a TPOT p90 of %s; that needs faster engines, shorter prompts or other targets",
+		largest.Engines, seconds(largest.TTFTP90), seconds(largest.TPOTP90))
 }

@@ -2,25 +2,30 @@ package plan
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"kvca/bench/engine"
 	"kvca/bench/sim"
+	"kvca/bench/trace"
 	"kvca/cmd/kvca/internal/recording"
+	"kvca/proxy/observe/tap"
 )
 
 // recordOn makes up questions about 100 documents, and times them on four engines of a profile.
 func recordOn(t *testing.T, profile engine.Profile) (*recording.Recording, sim.Config) {
 	const gap = 125 // ms
-	r := &recording.Recording{Model: "m", Fleet: recording.Fleet{Engines: 4, Policy: "cost", GPUTokens: profile.KVTokens}}
+	r := &recording.Recording{Model: "m", Fleet: recording.Fleet{Engines: 4, Policy: "cost", GPUTokens: profile.KVTokens}, HasCachedTokens: true}
 	random := rand.New(rand.NewPCG(1, 2))
 	for i := range uint64(400) {
 		document := random.Uint64N(100)
@@ -29,7 +34,7 @@ func recordOn(t *testing.T, profile engine.Profile) (*recording.Recording, sim.C
 			ID: i + 1, Timestamp: int64(gap * i), Input: int(128 * (units + 1)), Output: 20, Units: []recording.Run{{1 + 100*document, units}, {1e6 + i, 1}},
 		})
 	}
-	workload, _ := Trace(r.Lines, 1)
+	workload, _ := traceOf(r.Lines, 1)
 	cfg := sim.Config{Policy: "cost", Backends: 4, Profile: profile, Seed: 7, OnAnswer: func(a sim.Answer) {
 		l := r.Lines[a.Arrived.Milliseconds()/gap]
 		l.Cached, l.TTFT, l.Duration = a.CachedTokens, 1000*a.TTFT.Seconds(), 1000*a.Duration.Seconds()
@@ -40,8 +45,10 @@ func recordOn(t *testing.T, profile engine.Profile) (*recording.Recording, sim.C
 	return r, cfg
 }
 
-func mustPlan(t *testing.T, r *recording.Recording, target time.Duration) (*Plan, string) {
-	p, err := New(t.Context(), r, engine.Profile32B, target)
+func mustPlan(t *testing.T, r *recording.Recording, o Options) (*Plan, string) {
+	o.Engines.DefaultProfile = "32b"
+	o.TTFT = cmp.Or(o.TTFT, 2*time.Second)
+	p, err := New(t.Context(), r, o, new(Progress))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,11 +60,11 @@ func mustPlan(t *testing.T, r *recording.Recording, target time.Duration) (*Plan
 func TestAPlanPredictsWhatWasNotRecorded(t *testing.T) {
 	for _, profile := range []engine.Profile{engine.Profile8B, engine.Profile70B} {
 		r, truth := recordOn(t, profile)
-		p, text := mustPlan(t, r, time.Second)
+		p, text := mustPlan(t, r, Options{TTFT: time.Second})
 		kvca, roundRobin := p.Setups[0], p.Setups[1]
-		workload, _ := Trace(r.Lines, 1)
+		workload, _ := traceOf(r.Lines, 1)
 		truth.Policy = "round-robin"
-		want := (&simulator{ctx: t.Context()}).run(truth, workload).figures()
+		want := (&simulator{ctx: t.Context(), progress: new(Progress)}).run(truth, workload).figures()
 		if p.Match != "good" || p.Traffic < 1 || kvca.Needed > roundRobin.Needed || math.Abs(roundRobin.Today.TTFTMean/want.TTFTMean-1) > 0.15 {
 			t.Errorf("%s: round-robin gives %+v, and the plan %+v:\n%s", profile.Name, want, roundRobin.Today, text)
 		}
@@ -75,11 +82,111 @@ func TestAPlanSaysWhatItCannotTell(t *testing.T) {
 	for _, l := range r.Lines[300:] { // a stall that no load explains
 		l.TTFT, l.Duration = l.TTFT+5000, l.Duration+5000
 	}
-	p, text := mustPlan(t, r, time.Millisecond)
-	for _, words := range []string{"the match is poor", "can't be reached: 32 engines", "cache size is fitted", "misses the target"} {
-		if !strings.Contains(text, words) || math.Abs(p.Simulated.HitRate-p.Recorded.HitRate) > 0.03 {
-			t.Errorf("want %q, and the recorded hit rate:\n%s", words, text)
+	p, text := mustPlan(t, r, Options{TTFT: time.Millisecond})
+	for _, words := range []string{"matches the recording poorly", "can't be reached: 32 engines", "cache size is fitted"} {
+		if !strings.Contains(text, words) || strings.Contains(text, "carries") || math.Abs(p.Simulated.HitRate-p.Recorded.HitRate) > 0.03 {
+			t.Errorf("want %q, no headroom, and the recorded hit rate:\n%s", words, text)
 		}
+	}
+}
+
+// agents makes up 24 agents that each wait for an answer, pause for a second and ask again. They are timed on
+// four engines of the 8b profile, and all their turns add the same number of tokens.
+func agents(t *testing.T) *recording.Recording {
+	const count, turns, answerUnits = 24, 10, 2
+	work := new(trace.Trace)
+	for agent := range count {
+		s := trace.Session{Start: time.Duration(agent) * 100 * time.Millisecond}
+		var names []uint64
+		for turn := range turns {
+			for len(names) < 40+6*turn+answerUnits {
+				names = append(names, scramble(uint64(1+1000*agent+len(names))))
+			}
+			units := len(names) - answerUnits
+			s.Requests = append(s.Requests, trace.Request{
+				After: turn - 1, Think: time.Second, PromptTokens: 128*units + 1 + agent, OutputTokens: 128 * answerUnits,
+				Names: names[:units:units], Answer: slices.Clone(names[units:]),
+			})
+		}
+		work.Sessions = append(work.Sessions, s)
+	}
+	r := &recording.Recording{Model: "m", Fleet: recording.Fleet{Engines: 4, Policy: "cost", GPUTokens: engine.Profile8B.KVTokens}, HasCachedTokens: true}
+	var last [count]uint64
+	cfg := sim.Config{Policy: "cost", Backends: 4, Profile: engine.Profile8B, Seed: 7, OnAnswer: func(a sim.Answer) {
+		agent := (a.PromptTokens - 1) % 128
+		r.Lines = append(r.Lines, &recording.Line{
+			ID: uint64(len(r.Lines) + 1), After: last[agent], Timestamp: a.Arrived.Milliseconds(), Input: a.PromptTokens, Output: a.OutputTokens, Cached: a.CachedTokens,
+			TTFT: 1000 * a.TTFT.Seconds(), Duration: 1000 * a.Duration.Seconds(), Units: []recording.Run{{uint64(1 + 1000*agent), uint64(a.PromptTokens/128 + answerUnits)}},
+		})
+		last[agent] = uint64(len(r.Lines))
+	}}
+	if _, err := sim.Run(t.Context(), cfg, work); err != nil {
+		t.Fatal(err)
+	}
+	slices.SortStableFunc(r.Lines, func(a, b *recording.Line) int { return cmp.Compare(a.Timestamp, b.Timestamp) })
+	return r
+}
+
+func TestAFleetMustCarryTheTrafficAndMeetEachTarget(t *testing.T) {
+	r := agents(t)
+	firstTokenOnly, _ := mustPlan(t, r, Options{})
+	one := firstTokenOnly.Setups[0].find(1)
+	if firstTokenOnly.Setups[0].Needed != 1 || one.Throughput > 0.85 || one.AnswerMean < 1.2*firstTokenOnly.Recorded.AnswerMean {
+		t.Fatalf("one engine should keep the first token on time, and slow the agents down: %+v", one)
+	}
+	for target, o := range map[string]Options{
+		"throughput": {Throughput: 0.96},
+		"TPOT":       {TPOT: recording.Millis(900 * one.TPOTP90)},
+	} {
+		p, text := mustPlan(t, r, o)
+		if kvca := p.Setups[0]; kvca.Needed < 2 || kvca.Needed > 4 || !slices.Equal(kvca.find(kvca.Needed-1).Misses, []string{target}) {
+			t.Errorf("one engine fewer should miss the %s:\n%s", target, text)
+		}
+	}
+}
+
+func TestAPlanComparesWithOtherRoutersAndSessionWait(t *testing.T) {
+	small := Engines{CacheTokens: 60_000}
+	p, text := mustPlan(t, agents(t), Options{Engines: small, Throughput: 0.9, Compare: []string{"smg"}, SessionWait: time.Minute})
+	if p.Setups[2].Name != "smg" || p.Setups[2].Needed == 0 || !strings.Contains(text, "KVCA, --session-wait 1m") || p.Shortage[1].HitRate <= p.Shortage[0].HitRate {
+		t.Errorf("on too few engines: %+v\n%s", p.Shortage, text)
+	}
+}
+
+func TestASpeedThatTheDataCannotTellIsAssumedOrGiven(t *testing.T) {
+	r := agents(t)
+	r.Lines = slices.DeleteFunc(r.Lines, func(l *recording.Line) bool { return l.Input-l.Cached > 1000 })
+	for speed, want := range map[float64]string{0: "all requests computed about as many tokens, so the prefill speed is assumed", 25_000: "25000 prompt tokens/s (given)"} {
+		f, err := NewFit(t.Context(), r, Engines{PrefillSpeed: speed, DefaultProfile: "32b"}, new(Progress))
+		if text := fmt.Sprint(f, f.Notes); err != nil || !strings.Contains(text, want) || f.Sources.Decode != fitted {
+			t.Errorf("want %q, got %s, error %v", want, text, err)
+		}
+	}
+}
+
+func TestRefusedRequestsAreDemand(t *testing.T) {
+	r, _ := recordOn(t, engine.Profile70B)
+	answered, _ := mustPlan(t, r, Options{Throughput: 0.96})
+	for i, l := range slices.Clone(r.Lines) {
+		for k := range uint64(3) {
+			r.Lines = append(r.Lines, &recording.Line{
+				ID: 1000 + 3*l.ID + k, Timestamp: l.Timestamp + 30*int64(k+1), Input: 2048, Output: 20, Unanswered: tap.Refused, Units: []recording.Run{{2e6 + 100*(3*uint64(i)+k), 16}},
+			})
+		}
+	}
+	slices.SortFunc(r.Lines, func(a, b *recording.Line) int { return cmp.Compare(a.Timestamp, b.Timestamp) })
+	if p, text := mustPlan(t, r, Options{Throughput: 0.96}); p.Setups[0].Needed <= max(answered.Setups[0].Needed, 4) || p.Traffic >= 1 {
+		t.Errorf("%d engines serve the answered requests, and with the refused ones:\n%s", answered.Setups[0].Needed, text)
+	}
+}
+
+func TestAFleetThatRefusedRequestsIsNotToldToShrink(t *testing.T) {
+	r, _ := recordOn(t, engine.Profile8B)
+	for i := 0; i < len(r.Lines); i += 4 {
+		r.Lines[i].Unanswered = tap.Refused
+	}
+	if p, text := mustPlan(t, r, Options{}); p.Setups[0].Needed != 4 || p.Traffic != 0 || !strings.Contains(text, "no smaller fleet is tried") {
+		t.Error(text)
 	}
 }
 
@@ -88,7 +195,7 @@ func TestAModelsNameStaysTextInABrowser(t *testing.T) {
 		t.Skip("no Chromium is installed")
 	}
 	name := `</title><img src=x onerror="document.write(1)">`
-	p := &Plan{Model: name, Notes: []string{name}, Target: 1, Setups: []Setup{{Curve: []Point{{1, Figures{TTFTP90: 2}}}}}}
+	p := &Plan{Model: name, Notes: []string{name}, Target: 1, Setups: []Setup{{Curve: []Point{{Engines: 1, Figures: Figures{TTFTP90: 2}}}}}}
 	var page bytes.Buffer
 	path := filepath.Join(t.TempDir(), "plan.html")
 	if p.WriteHTML(&page) != nil || os.WriteFile(path, page.Bytes(), 0o600) != nil {

@@ -7,65 +7,142 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"kvca/cmd/kvca/internal/recording"
 )
 
 func seconds(s float64) string {
 	switch {
 	case s == 0:
 		return "-"
+	case s < 0.1:
+		return fmt.Sprintf("%.3g ms", 1000*s)
 	case s < 1:
 		return fmt.Sprintf("%.0f ms", 1000*s)
 	}
 	return fmt.Sprintf("%.1f s", s)
 }
 
+func rate(perSecond float64) string {
+	if perSecond < 10 {
+		return fmt.Sprintf("%.2f", perSecond)
+	}
+	return fmt.Sprintf("%.1f", perSecond)
+}
+
+func engines(n int) string {
+	if n == 1 {
+		return "1 engine"
+	}
+	return fmt.Sprintf("%d engines", n)
+}
+
 // section is a part of the answer, on the terminal and on the page.
 type section struct {
 	Title string
 	Rows  [][]string // the first has the columns' names
-	Text  string
+	Text  []string
+}
+
+// title names what the plan is for.
+func (p *Plan) title() string {
+	if p.Model == "" {
+		return "Traffic"
+	}
+	return fmt.Sprintf("Model %q", p.Model)
 }
 
 func (p *Plan) summary() string {
-	return fmt.Sprintf("%d requests in %v, on a fleet of %d", p.Requests, millis(1000*p.Seconds).Round(time.Second), p.Engines)
+	text := fmt.Sprintf("%d requests in %v, %s a second", p.Requests, recording.Millis(1000*p.Seconds).Round(time.Second), rate(float64(p.Requests)/p.Seconds))
+	if p.Engines > 0 {
+		text += ", on " + engines(p.Engines)
+	}
+	return text + " (" + p.Format + ")"
 }
 
 func (p *Plan) sections() []section {
-	compared := func(name string, f Figures) []string {
-		return []string{name, fmt.Sprintf("%.3f", f.HitRate), strconv.Itoa(f.ComputedTokens), seconds(f.TTFTMean), seconds(f.TTFTP90)}
-	}
-	match := section{
-		Title: "Match of the simulation: " + p.Match, Text: "Simulated engine: " + p.Fitted + ".",
-		Rows: [][]string{{"traffic", "hit rate", "computed tokens", "TTFT mean", "TTFT p90"}, compared("recorded", p.Recorded), compared("simulated", p.Simulated)},
-	}
-	target := section{
-		Title: "For 90 % of first tokens within " + millis(1000*p.Target).Round(time.Millisecond).String(),
-		Rows:  [][]string{{"set-up", "engines needed", fmt.Sprint("hit rate on ", p.Engines), fmt.Sprint("TTFT p90 on ", p.Engines)}},
-		Text:  fmt.Sprintf("With KVCA, today's fleet carries %.1f times this traffic.", p.Traffic),
-	}
-	if p.Traffic == 0 {
-		target.Text = "Today's fleet misses the target even with a fraction of this traffic."
-	}
-	for _, s := range p.Setups {
-		needed := strconv.Itoa(s.Needed)
-		if s.Needed == 0 {
-			needed = "out of reach"
-		}
-		target.Rows = append(target.Rows, []string{s.Name, needed, fmt.Sprintf("%.3f", s.Today.HitRate), seconds(s.Today.TTFTP90)})
-	}
-	return []section{match, target}
+	return []section{p.matchSection(), p.neededSection(), p.todaySection()}
 }
+
+var timeColumns = []string{"TTFT p90", "TPOT p90", "answer mean"}
+
+func (f *Figures) timeCells() []string {
+	return []string{seconds(f.TTFTP90), seconds(f.TPOTP90), seconds(f.AnswerMean)}
+}
+
+func (p *Plan) matchSection() section {
+	s := section{Title: "Match of the simulation: " + p.Match, Text: []string{"Simulated engine: " + p.Fitted + "."}}
+	if p.Recorded == (Figures{}) {
+		return s
+	}
+	row := func(name string, f Figures) []string {
+		return append([]string{name, fmt.Sprintf("%.3f", f.HitRate), strconv.Itoa(f.ComputedTokens), seconds(f.TTFTMean)}, f.timeCells()...)
+	}
+	s.Rows = [][]string{append([]string{"traffic", "hit rate", "computed tokens", "TTFT mean"}, timeColumns...), row("recorded", p.Recorded), row("simulated", p.Simulated)}
+	return s
+}
+
+func (p *Plan) neededSection() section {
+	s := section{
+		Title: fmt.Sprintf("To serve %.3g %% of the recorded requests a second, with 90 %% of first tokens within %v", 100*p.TargetThroughput, recording.Millis(1000*p.Target).Round(time.Microsecond)),
+		Rows:  [][]string{append(append([]string{"set-up", "engines needed", "requests/s"}, timeColumns...), "one fewer misses")},
+	}
+	if p.TargetTPOT > 0 {
+		s.Title += fmt.Sprintf(" and %v for each further one", recording.Millis(1000*p.TargetTPOT).Round(time.Microsecond))
+	}
+	for _, u := range p.Setups {
+		needed, at, misses := strconv.Itoa(u.Needed), u.find(u.Needed), "-"
+		if fewer := u.find(u.Needed - 1); fewer != nil {
+			misses = strings.Join(fewer.Misses, ", ")
+		}
+		if u.Needed == 0 {
+			at = &u.Curve[len(u.Curve)-1]
+			needed = fmt.Sprint("over ", at.Engines)
+			misses = strings.Join(at.Misses, ", ")
+		}
+		s.Rows = append(s.Rows, append(append([]string{u.Name, needed, rate(at.Rate)}, at.timeCells()...), misses))
+	}
+	if len(p.Shortage) == 2 {
+		without, with := p.Shortage[0], p.Shortage[1]
+		s.Text = []string{fmt.Sprintf("On only %s, KVCA serves %s requests/s at a TTFT p90 of %s; with --session-wait %s, %s at %s.",
+			engines(with.Engines), rate(without.Rate), seconds(without.TTFTP90), shortDuration(p.sessionWait), rate(with.Rate), seconds(with.TTFTP90))}
+	}
+	return s
+}
+
+func (p *Plan) todaySection() section {
+	s := section{Title: "On " + engines(p.ComparedOn), Rows: [][]string{append([]string{"set-up", "hit rate", "requests/s"}, timeColumns...)}}
+	for _, u := range p.Setups {
+		s.Rows = append(s.Rows, append([]string{u.Name, fmt.Sprintf("%.3f", u.Today.HitRate), rate(u.Today.Rate)}, u.Today.timeCells()...))
+	}
+	switch {
+	case p.Engines == 0, p.refusedUnexplained, p.Match == "poor":
+	case p.Traffic == 0:
+		s.Text = []string{"Today's fleet misses the targets even with a fraction of this traffic."}
+	default:
+		s.Text = []string{fmt.Sprintf("With KVCA, today's fleet carries %.2f times this traffic within the targets.", p.Traffic)}
+	}
+	return s
+}
+
+// legend explains the tables' abbreviations.
+const legend = "TTFT is the time to the first token, and TPOT the time per output token after it."
 
 // WriteText writes the plan for a terminal. Its errors are those of out.
 func (p *Plan) WriteText(out io.Writer) error {
 	w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
-	fmt.Fprintf(w, "Model %q: %s\n", p.Model, p.summary())
+	fmt.Fprintf(w, "%s: %s\n%s\n", p.title(), p.summary(), legend)
 	for _, s := range p.sections() {
 		fmt.Fprintf(w, "\n%s\n", s.Title)
 		for _, row := range s.Rows {
 			fmt.Fprintf(w, "  %s\n", strings.Join(row, "\t"))
 		}
-		fmt.Fprintln(w, s.Text)
+		for _, text := range s.Text {
+			fmt.Fprintln(w, text)
+		}
+	}
+	if len(p.Notes) > 0 {
+		fmt.Fprintln(w)
 	}
 	for _, note := range p.Notes {
 		fmt.Fprintf(w, "Note: %s.\n", note)

@@ -20,27 +20,34 @@ const (
 	maxUnits = 1 << 27
 )
 
-func millis(ms float64) time.Duration { return time.Duration(ms * float64(time.Millisecond)) }
-
 func span(lines []*recording.Line) time.Duration {
-	return millis(float64(lines[len(lines)-1].Timestamp - lines[0].Timestamp))
+	return recording.Millis(float64(lines[len(lines)-1].Timestamp - lines[0].Timestamp))
 }
 
 // busiest returns the lines, or of a long recording those that came closest together.
-func busiest(r *recording.Recording) []*recording.Line {
-	n := min(len(r.Lines), requestsPerEngine*max(r.Fleet.Engines, minEngines))
-	best := r.Lines[:n]
-	for i := range len(r.Lines) - n + 1 {
-		if part := r.Lines[i : i+n]; span(part) < span(best) {
+func busiest(lines []*recording.Line, engines int) []*recording.Line {
+	n := min(len(lines), requestsPerEngine*max(engines, minEngines))
+	best := lines[:n]
+	for i := range len(lines) - n + 1 {
+		if part := lines[i : i+n]; span(part) < span(best) {
 			best = part
 		}
 	}
 	return best
 }
 
-// Trace turns lines into a workload whose clients are speed times as fast. A turn waits for the answer
-// before it, and then for as long as it did when it was recorded. It fails beyond 2^34 tokens.
-func Trace(lines []*recording.Line, speed float64) (*trace.Trace, error) {
+// Workload returns all of a recording for the simulator, with clients that are speed times as fast. Agent
+// sessions got their speed when they were read. It fails beyond 2^34 tokens.
+func Workload(r *recording.Recording, speed float64) (*trace.Trace, error) {
+	if r.Sessions != nil {
+		return r.Sessions, nil
+	}
+	return traceOf(r.Lines, speed)
+}
+
+// traceOf is Workload for lines. A turn waits for the answer before it, and then for as long as it did when it
+// was recorded. If that answer has no recorded end, the turn comes at its recorded time.
+func traceOf(lines []*recording.Line, speed float64) (*trace.Trace, error) {
 	type place struct {
 		session, request int
 		end              float64 // ms
@@ -53,13 +60,15 @@ func Trace(lines []*recording.Line, speed float64) (*trace.Trace, error) {
 		}
 		before, continues := places[l.After]
 		if continues && l.After != 0 {
-			r.After, r.Think = before.request, millis(max(start-before.end, 0)/speed)
+			r.After, r.Think = before.request, recording.Millis(max(start-before.end, 0)/speed)
 		} else {
 			before.session = len(t.Sessions)
-			t.Sessions = append(t.Sessions, trace.Session{Start: millis(start / speed)})
+			t.Sessions = append(t.Sessions, trace.Session{Start: recording.Millis(start / speed)})
 		}
 		s := &t.Sessions[before.session]
-		places[l.ID] = place{before.session, len(s.Requests), start + l.Duration}
+		if l.Duration > 0 && l.Unanswered == "" {
+			places[l.ID] = place{before.session, len(s.Requests), start + l.Duration}
+		}
 		s.Requests = append(s.Requests, r)
 	}
 	return t, nil
@@ -71,9 +80,15 @@ func request(l *recording.Line) trace.Request {
 	for i, id := range names {
 		names[i] = scramble(id)
 	}
+	if l.PromptOnly {
+		return trace.Request{After: -1, PromptTokens: l.Input, OutputTokens: l.Output, FollowUp: l.FollowUp, Names: names}
+	}
 	r := trace.Request{
 		After: -1, PromptTokens: units*trace.UnitTokens + 1, OutputTokens: l.Output, FollowUp: l.FollowUp,
-		Names: names[:units:units], Answer: names[units:], Marks: []trace.Mark{},
+		Names: names[:units:units], Answer: names[units:],
+	}
+	if l.Duration > 0 { // else its turns are not one session, and the simulator must know them by their opening
+		r.Marks = []trace.Mark{}
 	}
 	if l.Output >= trace.UnitTokens/4 { // engines cache only whole units of an answer; the mean length stays
 		r.OutputTokens = max(len(r.Answer)*trace.UnitTokens, 1)
@@ -94,6 +109,9 @@ func scramble(id uint64) uint64 {
 // but for what several recorded ones share. Each starts up to spread after its original.
 func multiply(t *trace.Trace, factor float64, spread time.Duration) *trace.Trace {
 	shared, more, random := sharedNames(t), new(trace.Trace), rand.New(rand.NewPCG(1, 1))
+	if t.Lanes > 0 {
+		more.Lanes = max(int(math.Round(float64(t.Lanes)*factor)), 1)
+	}
 	for i, s := range t.Sessions {
 		copies := math.Ceil(float64(i+1)*factor) - math.Ceil(float64(i)*factor)
 		for number := range uint64(copies) {

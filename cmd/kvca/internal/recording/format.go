@@ -1,9 +1,9 @@
-// Package recording writes and reads the traces of `kvca record`. docs/plan.md has the format.
 package recording
 
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"kvca/bench/sim"
 	"kvca/bench/trace"
@@ -43,10 +43,18 @@ type Line struct {
 	Agent   bool   `json:"agent,omitempty"`
 	// KVEvents says that the KV index took part in the decision.
 	KVEvents bool `json:"kv_events,omitempty"`
+	// Unanswered says why there was no whole answer: tap.Refused, tap.Abandoned or tap.Failed. Output is
+	// then that of another answer.
+	Unanswered string `json:"unanswered,omitempty"`
+	// Retries is the ID of an unanswered request that this one repeats, 0 for none.
+	Retries uint64 `json:"retries,omitempty"`
 	// Lost counts requests that the recording lacks, and that no earlier line has counted.
 	Lost int `json:"lost,omitempty"`
-	// Fleet is on a model's first line.
+	// Fleet is on a model's first line, and on the first after its number of engines has changed.
 	Fleet *Fleet `json:"fleet,omitempty"`
+
+	// PromptOnly says that Units names only the prompt's whole units. Other formats know no more.
+	PromptOnly bool `json:"-"`
 }
 
 // Run is a first id, and how many consecutive ones there are.
@@ -61,7 +69,15 @@ type Fleet struct {
 	Slots int `json:"slots,omitempty"`
 	// CPUTier says that engines keep further prompts in host memory.
 	CPUTier bool `json:"cpu_tier,omitempty"`
+	// MaxActive and SessionWait, in ms, are the gateway's settings.
+	MaxActive   int   `json:"max_active,omitempty"`
+	SessionWait int64 `json:"session_wait_ms,omitempty"`
+	// WithUnanswered says that all nodes also reported the requests that got no answer.
+	WithUnanswered bool `json:"with_unanswered,omitempty"`
 }
+
+// Millis turns a line's time into a duration.
+func Millis(ms float64) time.Duration { return time.Duration(ms * float64(time.Millisecond)) }
 
 // Units returns the nearest number of units. Rounding down would make each turn compute half a unit again.
 func Units(tokens int) int { return (tokens + trace.UnitTokens/2) / trace.UnitTokens }
@@ -88,7 +104,7 @@ func (l *Line) check() error {
 			faults = append(faults, fmt.Errorf("%s is %.0f: want %.0f to %.0f", member, value, least, most))
 		}
 	}
-	within("timestamp", float64(l.Timestamp), 0, maxMillis)
+	within("timestamp", float64(l.Timestamp), 0, 1000*lastEpochSecond)
 	within("input_length", float64(l.Input), 1, maxTokens)
 	within("output_length", float64(l.Output), 1, maxTokens)
 	within("cached_length", float64(l.Cached), 0, float64(max(l.Input, 0)))
@@ -98,6 +114,8 @@ func (l *Line) check() error {
 		within("fleet.engines", float64(f.Engines), 1, sim.MaxBackends)
 		within("fleet.slots", float64(f.Slots), 0, sim.MaxSlots)
 		within("fleet.gpu_tokens", float64(f.GPUTokens), 0, 1<<30)
+		within("fleet.max_active", float64(f.MaxActive), 0, 1<<30)
+		within("fleet.session_wait_ms", float64(f.SessionWait), 0, maxMillis)
 	}
 	units := 0.0
 	for _, run := range l.Units {

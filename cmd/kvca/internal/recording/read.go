@@ -1,150 +1,210 @@
 package recording
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
-	"compress/gzip"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"os"
 	"slices"
+	"time"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
+	"kvca/bench/trace"
+	"kvca/proxy/observe/tap"
 )
 
-// Bounds of a file that is read.
-const (
-	maxLineBytes = 1 << 20
-	maxLines     = 16 << 20
-)
+const wantFormats = "want a file of kvca record, a Mooncake trace, JSON lines of request bodies with times, " +
+	"or CSV with columns for the time and the token counts"
 
-// ErrOtherFormat says that a file does not begin like a recording.
-var ErrOtherFormat = errors.New(`want a file of kvca record, whose lines are JSON objects with "kvca_version"`)
-
-// Recording is one model's part of a trace.
-type Recording struct {
+// Options say how to read a file. The zero value reads all of the busiest model.
+type Options struct {
+	// Model chooses among the models of a file that has several.
 	Model string
-	Fleet Fleet
-	// Lines has at least one, and ascends by Timestamp. They lack their HashIDs.
-	Lines []*Line
-	// Warnings say what the file lacks, or what of it was left out.
-	Warnings []string
+	// TimeUnit is that of times that are numbers, and BlockTokens what one hash id stands for. With 0 they
+	// are taken from the content.
+	TimeUnit    time.Duration
+	BlockTokens int
+	// Seed and Limit hold for all formats, the others only for agent sessions.
+	trace.Options
 }
 
-// Open reads a trace, gzipped or not, and returns the requests of a model: for "", of the busiest. A
-// file that is cut off is read up to the cut. Errors name their line.
-func Open(path, model string) (*Recording, error) {
+// entry is a line while its file is read.
+type entry struct {
+	Line
+	number int          // in the file
+	millis float64      // the arrival, from any start
+	prompt *tap.Request // of a request body
+}
+
+// bytes estimates the entry's memory.
+func (e *entry) bytes() int64 {
+	n := 256 + len(e.Model) + 16*cap(e.Units) + 8*cap(e.HashIDs)
+	if e.prompt != nil {
+		n += 1024 + 8*len(e.prompt.Chain)
+	}
+	return int64(n)
+}
+
+// format reads one kind of file.
+type format interface {
+	// parse fills e from a line, and reports whether that is a request to keep.
+	parse(line []byte, e *entry) (keep bool, err error)
+	// finish completes a model's entries, which ascend by time, and describes them in r.
+	finish(entries []*entry, r *Recording) error
+}
+
+// Open reads a trace in any format, gzipped or not, and returns the requests of one model. A file that is
+// cut off is read up to the cut. Errors name their line.
+func Open(path string, o Options) (*Recording, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("open trace: %w", err)
 	}
 	defer f.Close()
-	r, err := Read(f, model)
+	var size int64
+	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() && o.Limit == 0 {
+		size = info.Size()
+	}
+	r, err := read(f, size, o)
 	if err != nil {
 		return nil, fmt.Errorf("read trace %s: %w", path, err)
 	}
 	return r, nil
 }
 
-// Read is Open for a reader.
-func Read(in io.Reader, model string) (*Recording, error) {
-	buffered := bufio.NewReader(in)
-	in = buffered
-	if magic, _ := buffered.Peek(2); string(magic) == "\x1f\x8b" {
-		var err error
-		if in, err = gzip.NewReader(buffered); err != nil {
-			return nil, fmt.Errorf("unpack: %w", err)
-		}
-	}
-	f := file{models: make(map[string]*Recording)}
-	text := transform.NewReader(in, unicode.BOMOverride(transform.Nop)) // PowerShell's > writes UTF-16
-	if err := f.readLines(bufio.NewReaderSize(text, maxLineBytes)); err != nil {
+// read is Open for a reader of that size, 0 if it is unknown.
+func read(in io.Reader, size int64, o Options) (*Recording, error) {
+	t, err := newText(in, size)
+	if err != nil {
 		return nil, err
 	}
-	return f.choose(model)
+	first, err := t.next()
+	if err == io.EOF {
+		return nil, errors.New("it is empty: " + wantFormats)
+	}
+	f := &file{options: o, text: t, models: make(map[string][]*entry)}
+	if err == nil {
+		f.format, err = formatOf(first, o)
+	}
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("line %d: %w", t.number, err)
+	case f.format == nil:
+		return readAgentSessions(t.rest(first), o)
+	}
+	if err := f.readFrom(first); err != nil {
+		return nil, fmt.Errorf("line %d: %w", t.number, err)
+	}
+	return f.choose()
+}
+
+// formatOf recognizes a file by its first line. The format is nil for agent sessions.
+func formatOf(first []byte, o Options) (format, error) {
+	first = bytes.TrimSpace(first)
+	if first[0] != '{' && first[0] != '[' {
+		return newTable(o), nil
+	}
+	var members object
+	if err := json.Unmarshal(first, &members); err != nil {
+		return nil, fmt.Errorf("want one whole JSON object a line, as jq -c '.[]' makes of a list: %w", err)
+	}
+	switch {
+	case members.has("kvca_version"):
+		return newRecorded(), nil
+	case members.has("input_length"):
+		return newMooncake(o, members.has("chat_id")), nil
+	case members.has("s") && members.has("meta", "h"):
+		return nil, nil
+	}
+	return newRequestLog(o), nil
+}
+
+func readAgentSessions(in io.Reader, o Options) (*Recording, error) {
+	sessions, err := trace.Read("agent sessions", in, o.Options)
+	if err != nil {
+		return nil, err
+	}
+	return &Recording{Format: "agent sessions", Sessions: sessions}, nil
 }
 
 // file is what has been read so far.
 type file struct {
-	models   map[string]*Recording
-	lost     int
+	options  Options
+	text     *text
+	format   format
+	models   map[string][]*entry
+	kept     int64 // bytes
 	warnings []string
 }
 
-func (f *file) readLines(in *bufio.Reader) error {
-	for number := 1; number <= maxLines; number++ {
-		text, end := in.ReadSlice('\n')
-		text = bytes.TrimSpace(text)
-		var err error
-		switch cut := end == io.ErrUnexpectedEOF || end == io.EOF && len(text) > 0 && !json.Valid(text); {
-		case cut && len(f.models) > 0:
-			f.warnings = append(f.warnings, fmt.Sprintf("the file is cut off in line %d: the lines before it are used", number))
-			return nil
-		case end == bufio.ErrBufferFull:
-			err = fmt.Errorf("it has more than %d bytes: want one request a line", maxLineBytes)
-		case end != nil && end != io.EOF:
-			err = end
-		case len(text) > 0:
-			err = f.add(text)
-		}
-		if err != nil {
-			return fmt.Errorf("line %d: %w", number, err)
-		}
-		if end == io.EOF {
-			return nil
+// readFrom reads the line, and all that follow it.
+func (f *file) readFrom(line []byte) (err error) {
+	for full := false; err == nil && !full; {
+		full, err = f.add(line)
+		if err == nil && !full {
+			line, err = f.text.next()
 		}
 	}
-	return fmt.Errorf("it has more than %d lines: want a shorter recording", maxLines)
+	var syntax *json.SyntaxError
+	cut := err == errCutOff || f.text.unfinished && errors.As(err, &syntax)
+	if cut && len(f.models) > 0 {
+		f.warnings = append(f.warnings, fmt.Sprintf("the file is cut off in line %d: the lines before it are used", f.text.number))
+		return nil
+	}
+	if err == io.EOF {
+		return nil
+	}
+	return err
 }
 
-func (f *file) add(text []byte) error {
-	if len(f.models) == 0 && !bytes.Contains(text, []byte(`"kvca_version"`)) {
-		return ErrOtherFormat
+// add takes a line, and reports whether the limit of requests is reached.
+func (f *file) add(line []byte) (full bool, err error) {
+	e := &entry{number: f.text.number}
+	keep, err := f.format.parse(line, e)
+	if err != nil {
+		return false, err
 	}
-	l := new(Line)
-	if err := json.Unmarshal(text, l); err != nil && l.Version <= Version {
-		return fmt.Errorf("want a request as kvca record writes it: %w", err)
+	if keep {
+		f.models[e.Model] = append(f.models[e.Model], e)
+		f.kept += e.bytes()
+		wanted := f.options.Model == "" || f.options.Model == e.Model
+		full = wanted && len(f.models[e.Model]) == f.options.Limit
 	}
-	if err := l.check(); err != nil {
-		return err
-	}
-	r := f.models[l.Model]
-	if r == nil {
-		if l.Fleet == nil {
-			return fmt.Errorf(`the first line of the model %.80q lacks "fleet": keep that line when you shorten a file`, l.Model)
-		}
-		r = &Recording{Model: l.Model, Fleet: *l.Fleet}
-		f.models[l.Model] = r
-	}
-	l.HashIDs, l.Model = nil, r.Model
-	r.Lines, f.lost = append(r.Lines, l), f.lost+l.Lost
-	return nil
+	return full, f.text.checkSize(f.kept)
 }
 
-func (f *file) choose(model string) (*Recording, error) {
+// choose makes the recording of the wanted model, or else of the busiest.
+func (f *file) choose() (*Recording, error) {
 	names := slices.Sorted(maps.Keys(f.models))
 	if len(names) == 0 {
-		return nil, fmt.Errorf("it is empty: %w", ErrOtherFormat)
+		return nil, errors.New("it has no request: " + wantFormats)
 	}
-	if model == "" {
-		model = slices.MaxFunc(names, func(a, b string) int { return len(f.models[a].Lines) - len(f.models[b].Lines) })
-		if len(names) > 1 {
-			f.warnings = append(f.warnings, fmt.Sprintf("only the busiest of %d models is used: --model takes one of %q", len(names), names))
-		}
+	r := &Recording{Model: f.options.Model, Warnings: f.warnings}
+	listed := names[:min(len(names), 20)]
+	if r.Model == "" {
+		r.Model = slices.MaxFunc(names, func(a, b string) int { return len(f.models[a]) - len(f.models[b]) })
+		r.warn(len(names) > 1, "only the busiest of %d models is used: --model takes one of %.80q", len(names), listed)
 	}
-	r := f.models[model]
-	if r == nil {
-		return nil, fmt.Errorf("it has no model %q: want one of %q", model, names)
+	entries := f.models[r.Model]
+	switch {
+	case entries == nil && len(names) == 1 && names[0] == "":
+		return nil, errors.New("it names no models: want no --model")
+	case entries == nil:
+		return nil, fmt.Errorf("it has no model %q: want one of %.80q", r.Model, listed)
 	}
-	if f.lost > 0 {
-		f.warnings = append(f.warnings, fmt.Sprintf("the recording lost %d requests, so the real load was higher", f.lost))
+	slices.SortStableFunc(entries, func(a, b *entry) int { return cmp.Or(cmp.Compare(a.millis, b.millis), cmp.Compare(a.ID, b.ID)) })
+	for _, e := range entries {
+		e.Timestamp = int64(math.Round(e.millis - entries[0].millis))
+		r.Lines = append(r.Lines, &e.Line)
 	}
-	r.Warnings = f.warnings
+	if err := f.format.finish(entries, r); err != nil {
+		return nil, err
+	}
 	slices.SortStableFunc(r.Lines, func(a, b *Line) int { return cmp.Compare(a.Timestamp, b.Timestamp) })
+	r.dropRetried()
 	return r, nil
 }

@@ -2,6 +2,7 @@ package recording
 
 import (
 	"slices"
+	"time"
 
 	"kvca/bench/trace"
 	"kvca/proxy/observe/tap"
@@ -9,6 +10,9 @@ import (
 
 // generationKeys is half of what a recent holds. Of blocks, that is 1 GB of distinct prompts.
 const generationKeys = 2 << 20
+
+// retryWindow is how long after an unanswered request the same prompt counts as its retry.
+const retryWindow = time.Minute
 
 // recent is a map that forgets the keys that were set longest ago.
 type recent[V any] struct{ young, old map[uint64]V }
@@ -33,6 +37,8 @@ type earlier struct {
 	units         []Run
 	input, output int
 	bytes         int64
+	// gaveUp is when it ended without a whole answer, 0 if it had one.
+	gaveUp time.Duration
 }
 
 // renumberer turns requests into lines. Hashes stand for bytes and ids for tokens, so a request takes
@@ -49,7 +55,7 @@ func (n *renumberer) line(r *tap.Request) *Line {
 		Version: Version, ID: n.lastRequest, Model: r.Model, Timestamp: r.Began.Milliseconds(),
 		TTFT: float64(r.TTFT.Microseconds()) / 1000, Duration: float64(r.Duration.Microseconds()) / 1000,
 		Session: n.session(uint64(r.Session.Key)), Parent: n.session(uint64(r.Session.Parent)), Agent: r.Session.Agent,
-		FollowUp: r.FollowUp, KVEvents: r.KVEvents,
+		FollowUp: r.FollowUp, KVEvents: r.KVEvents, Unanswered: r.Unanswered,
 	}
 	count := func(reported, estimate int64, least, most int) int {
 		if reported < 0 {
@@ -62,6 +68,10 @@ func (n *renumberer) line(r *tap.Request) *Line {
 	l.Cached = count(r.CachedTokens, int64(r.MatchedShare*float64(l.Input)), 0, l.Input)
 	n.setIDs(l, r)
 	own := &earlier{id: l.ID, session: l.Session, units: l.Units, input: l.Input, output: l.Output, bytes: max(r.Bytes, 1)}
+	if r.Unanswered != "" {
+		own.output = 0
+		own.gaveUp = r.Began + r.Duration + 1
+	}
 	for _, hash := range r.Chain {
 		n.byBlock.set(hash, own)
 	}
@@ -106,7 +116,7 @@ func (n *renumberer) setIDs(l *Line, r *tap.Request) {
 }
 
 // longestPrefix returns the earlier request that shares most tokens with this one, and how many. It
-// sets After.
+// sets After and Retries.
 func (n *renumberer) longestPrefix(l *Line, r *tap.Request) (from *earlier, tokens int) {
 	blocks := 0
 	for ; blocks < len(r.Chain) && n.byBlock.get(r.Chain[blocks]) != nil; blocks++ {
@@ -122,6 +132,9 @@ func (n *renumberer) longestPrefix(l *Line, r *tap.Request) (from *earlier, toke
 		switch turn := n.byEnd.get(mark.Hash); {
 		case turn == nil || mark.Bytes < int64(blocks*r.BlockSize):
 		case i == len(r.Marks)-1: // the same prompt again
+			if turn.gaveUp != 0 && r.Began >= turn.gaveUp && r.Began < turn.gaveUp+retryWindow {
+				l.Retries = turn.id
+			}
 			return turn, turn.input
 		default:
 			l.After = turn.id

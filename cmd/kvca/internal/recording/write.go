@@ -23,13 +23,16 @@ const (
 type Writer struct {
 	// Cursors is the body of the next poll.
 	Cursors map[string]tap.Cursor
-	// Recorded and Lost count requests.
-	Recorded, Lost int
+	// Recorded and Lost count requests. Unanswered are a part of Recorded.
+	Recorded, Unanswered, Lost int
+	// OnResize, unless it is nil, is called when a model's number of engines changes.
+	OnResize func(model string, from, to int)
 
 	out       *json.Encoder
+	err       error // the first of out
 	fleetOf   func(model string) Fleet
-	described map[string]bool          // models whose fleet is known
-	fleets    map[string]*Fleet        // those that are not written yet
+	models    map[string]*model
+	gateway   Fleet                    // the members that the batches tell
 	offsets   map[string]time.Duration // from a node's clock to the recording's
 	held      []*tap.Request
 	heldBytes int
@@ -37,11 +40,24 @@ type Writer struct {
 	ids       renumberer
 }
 
-// NewWriter returns a Writer to out. It calls fleetOf once for each model, at its first request.
+// model is what a Writer knows of one model.
+type model struct {
+	policy  string
+	engines int           // of the latest fleet
+	fleets  []fleetChange // not written yet, oldest first
+	answers answerLengths
+}
+
+type fleetChange struct {
+	at    time.Duration
+	fleet Fleet
+}
+
+// NewWriter returns a Writer to out. It calls fleetOf for each model that it has seen, at each poll.
 func NewWriter(out io.Writer, fleetOf func(model string) Fleet) *Writer {
 	return &Writer{
 		Cursors: make(map[string]tap.Cursor), out: json.NewEncoder(out), fleetOf: fleetOf,
-		described: make(map[string]bool), fleets: make(map[string]*Fleet), offsets: make(map[string]time.Duration),
+		models: make(map[string]*model), offsets: make(map[string]time.Duration), gateway: Fleet{WithUnanswered: true},
 	}
 }
 
@@ -60,19 +76,45 @@ func (w *Writer) Add(batches map[string]*tap.Batch, now time.Duration) (more boo
 			w.offsets[node] = offset
 		}
 		w.Cursors[node], w.Lost, more = b.Cursor, w.Lost+b.Lost, more || b.More
-		for _, r := range b.Requests {
+		w.gateway.MaxActive = b.MaxActive
+		w.gateway.SessionWait = b.SessionWait.Milliseconds()
+		w.gateway.WithUnanswered = w.gateway.WithUnanswered && b.Unanswered != nil
+		w.Unanswered += len(b.Unanswered)
+		for _, r := range slices.Concat(b.Requests, b.Unanswered) {
 			r.Began = max(r.Began+w.offsets[node], 0)
 			w.hold(r)
 		}
 	}
+	w.readFleets(now)
 	return more, w.writeUpTo(now - holdTime)
 }
 
+// readFleets notes each fleet that is new or has changed its size.
+func (w *Writer) readFleets(now time.Duration) {
+	for name, m := range w.models {
+		change := fleetChange{now, w.fleetOf(name)}
+		switch {
+		case change.fleet.Engines == m.engines:
+			continue
+		case m.engines == 0:
+			change.at = 0
+		case w.OnResize != nil:
+			w.OnResize(name, m.engines, change.fleet.Engines)
+		}
+		m.engines = change.fleet.Engines
+		m.fleets = append(m.fleets, change)
+	}
+}
+
 func (w *Writer) hold(r *tap.Request) {
-	if !w.described[r.Model] {
-		fleet := w.fleetOf(r.Model)
-		fleet.Policy = r.Policy
-		w.described[r.Model], w.fleets[r.Model] = true, &fleet
+	m := w.models[r.Model]
+	if m == nil {
+		m = new(model)
+		w.models[r.Model] = m
+	}
+	m.policy = cmp.Or(r.Policy, m.policy)
+	if r.Unanswered == "" {
+		m.answers.add(int(cmp.Or(max(r.OutputTokens, 0), r.Chunks)))
 	}
 	place, _ := slices.BinarySearchFunc(w.held, r.Began+1, func(held *tap.Request, at time.Duration) int { return cmp.Compare(held.Began, at) })
 	w.held = slices.Insert(w.held, place, r)
@@ -84,15 +126,28 @@ func (w *Writer) hold(r *tap.Request) {
 func (w *Writer) Flush() error { return w.writeUpTo(math.MaxInt64) }
 
 func (w *Writer) writeUpTo(at time.Duration) error {
-	for len(w.held) > 0 && (w.held[0].Began <= at || w.heldBytes > maxHeldBytes) {
+	for w.err == nil && len(w.held) > 0 && (w.held[0].Began <= at || w.heldBytes > maxHeldBytes) {
 		r := w.held[0]
 		w.held[0], w.held, w.heldBytes = nil, w.held[1:], w.heldBytes-r.Size()
-		l := w.ids.line(r)
-		l.Fleet, l.Lost, w.lostNoted = w.fleets[r.Model], w.Lost-w.lostNoted, w.Lost
-		delete(w.fleets, r.Model)
-		if err := w.out.Encode(l); err != nil {
-			return err
-		}
+		w.err = w.out.Encode(w.line(r))
 	}
-	return nil
+	return w.err
+}
+
+func (w *Writer) line(r *tap.Request) *Line {
+	m := w.models[r.Model]
+	if r.Unanswered != "" {
+		r.Chunks = max(r.Chunks, int64(m.answers.draw(w.ids.lastRequest)))
+		r.OutputTokens = -1
+	}
+	l := w.ids.line(r)
+	l.Lost = w.Lost - w.lostNoted
+	w.lostNoted = w.Lost
+	for ; len(m.fleets) > 0 && m.fleets[0].at <= r.Began; m.fleets = m.fleets[1:] {
+		fleet := m.fleets[0].fleet
+		fleet.Policy = cmp.Or(m.policy, "cost")
+		fleet.MaxActive, fleet.SessionWait, fleet.WithUnanswered = w.gateway.MaxActive, w.gateway.SessionWait, w.gateway.WithUnanswered
+		l.Fleet = &fleet
+	}
+	return l
 }

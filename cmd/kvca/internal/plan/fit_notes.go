@@ -1,0 +1,68 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+
+	"kvca/cmd/kvca/internal/recording"
+)
+
+func (f *Fit) note(applies bool, format string, args ...any) {
+	if applies {
+		f.Notes = append(f.Notes, fmt.Sprintf(format, args...))
+	}
+}
+
+// explain adds the notes on the match, and on each speed that is assumed.
+func (f *Fit) explain(r *recording.Recording, e Engines) {
+	want, got := f.Recorded, f.Simulated
+	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not size a fleet by it: the hit rate is %.2f against a recorded %.2f, "+
+		"TTFT p90 %s against %s, a whole answer %s against %s; try a longer recording, or another --profile",
+		got.HitRate, want.HitRate, seconds(got.TTFTP90), seconds(want.TTFTP90), seconds(got.AnswerMean), seconds(want.AnswerMean))
+	f.note(f.Config.NoCachedTokens, "engines left out token counts, so the recorded hit rate is an estimate")
+	var which, flags string
+	switch prefill, decode := f.Sources.Prefill == assumed, f.Sources.Decode == assumed; {
+	case e.Unfitted, !prefill && !decode:
+		return
+	case prefill && decode:
+		which, flags = "the speeds are", "--prefill-speed and --decode-speed"
+	case prefill:
+		which, flags = "the prefill speed is", "--prefill-speed"
+	default:
+		which, flags = "the decode speed is", "--decode-speed"
+	}
+	f.note(true, "%s, so %s assumed: set %s, or name the closest --profile", f.whyUnfitted(r), which, flags)
+}
+
+// whyUnfitted says why the recording does not show a speed.
+func (f *Fit) whyUnfitted(r *recording.Recording) string {
+	switch {
+	case !slices.ContainsFunc(r.Lines, func(l *recording.Line) bool { return l.Duration > 0 }):
+		return "the file has no times of answers"
+	case !r.HasCachedTokens:
+		return "the file does not say how many tokens were cached"
+	case f.Config.Backends == 0:
+		return "--backends does not say how many engines served this traffic"
+	case len(f.recorded.streamed()) < minStreamed:
+		return "too few answers were streamed"
+	case f.Sources.Prefill != assumed:
+		return "nearly all answers have one token"
+	case !f.recorded.differInSize():
+		return "all requests computed about as many tokens"
+	}
+	return "times to the first token vary too much for their prompts' sizes to show"
+}
+
+// String describes one engine.
+func (f *Fit) String() string {
+	c, p := &f.Config, &f.Config.Profile
+	cache := fmt.Sprintf("a cache of %d tokens (%s)", p.KVTokens, f.Sources.Cache)
+	if c.Slots > 0 {
+		cache = fmt.Sprintf("slots: %d", c.Slots)
+	}
+	if c.CPUTier > 0 {
+		cache += fmt.Sprintf(", %.0f tokens in host memory", c.CPUTier*float64(p.KVTokens))
+	}
+	return fmt.Sprintf("%.0f prompt tokens/s (%s), %.0f output tokens/s for a lone request (%s), %s; otherwise as profile %s, %s",
+		1/p.PerPromptToken.Seconds(), f.Sources.Prefill, 1/p.DecodeStep.Seconds(), f.Sources.Decode, cache, p.Name, hardware[p.Name])
+}

@@ -1,0 +1,119 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"sort"
+	"strings"
+	"time"
+
+	"kvca/bench/sim"
+	"kvca/router"
+)
+
+// What the set-ups try: a CPU tier in GPU caches, and a prompt's tokens in one step.
+const cpuTier, chunkTokens = 4, 2048
+
+// Setup is one way to run the fleet.
+type Setup struct {
+	Name string `json:"name"`
+	// Today is the run on Plan.ComparedOn engines.
+	Today Point `json:"today"`
+	// Needed is the least number of engines that meets the targets, 0 if none does.
+	Needed int `json:"engines_needed"`
+	// Curve has the runs of the search, by ascending engines.
+	Curve []Point `json:"curve"`
+
+	config sim.Config
+}
+
+// Point is one run.
+type Point struct {
+	Engines int `json:"engines"`
+	Figures
+	// Throughput is the share of the recorded requests a second that the fleet serves, and Rate their number.
+	Throughput float64 `json:"throughput"`
+	Rate       float64 `json:"requests_per_s"`
+	// Misses lists the targets that it misses: throughput, TTFT or TPOT.
+	Misses []string `json:"misses,omitempty"`
+}
+
+// setups lists KVCA first. It leaves out what the fleet has already, or can't be simulated with.
+func setups(today sim.Config, o *Options) (list []Setup) {
+	today.Policy = "cost"
+	add := func(name string, applies bool, change func(*sim.Config)) {
+		if cfg := today; applies {
+			change(&cfg)
+			list = append(list, Setup{Name: name, config: cfg})
+		}
+	}
+	add("KVCA", true, func(*sim.Config) {})
+	for _, policy := range o.policies() {
+		add(policy, true, func(c *sim.Config) {
+			c.Policy = policy
+			c.Precise = false
+			c.SessionWait = 0
+			if !slices.Contains(router.PolicyNames(), policy) {
+				c.MaxActive = 0
+			}
+		})
+	}
+	gpuOnly := today.Slots == 0 && today.CPUTier == 0
+	add(fmt.Sprintf("KVCA, CPU tier of %d GPU caches", cpuTier), gpuOnly, func(c *sim.Config) { c.CPUTier, c.Precise = cpuTier, false })
+	add("KVCA, KV events", gpuOnly && !today.Precise, func(c *sim.Config) { c.Precise = true })
+	add(fmt.Sprintf("KVCA, prefill chunks of %d", chunkTokens), today.Slots == 0, func(c *sim.Config) { c.Profile.MaxChunkTokens = chunkTokens })
+	add("KVCA, no --max-active", today.MaxActive > 0, func(c *sim.Config) { c.MaxActive = 0 })
+	add("KVCA, --session-wait "+shortDuration(o.SessionWait), today.SessionWait != o.SessionWait, func(c *sim.Config) { c.SessionWait = o.SessionWait })
+	return list
+}
+
+// policies returns round-robin and those of Compare, each once.
+func (o *Options) policies() []string {
+	policies := []string{"round-robin"}
+	for _, policy := range o.Compare {
+		if policy != "cost" && !slices.Contains(policies, policy) {
+			policies = append(policies, policy)
+		}
+	}
+	return policies
+}
+
+// shortDuration writes 4m for 4m0s.
+func shortDuration(d time.Duration) string {
+	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
+}
+
+// find returns the run on that many engines, nil if there was none.
+func (u *Setup) find(engines int) *Point {
+	if i := slices.IndexFunc(u.Curve, func(p Point) bool { return p.Engines == engines }); i >= 0 {
+		return &u.Curve[i]
+	}
+	return nil
+}
+
+// on returns the run on that many engines, and makes it if there was none.
+func (u *Setup) on(engines int, s *simulator, w *sizing) Point {
+	if p := u.find(engines); p != nil {
+		return *p
+	}
+	cfg := u.config
+	cfg.Backends = engines
+	p := w.judge(engines, s.run(cfg, w.trace), w.want)
+	u.Curve = append(u.Curve, p)
+	slices.SortFunc(u.Curve, func(a, b Point) int { return a.Engines - b.Engines })
+	return p
+}
+
+// search finds the least number of engines that meets the targets. It begins with start.
+func (u *Setup) search(start int, s *simulator, w *sizing) {
+	meets := func(engines int) bool { return len(u.on(engines, s, w).Misses) == 0 }
+	tooFew, enough := w.least-1, start
+	for tooFew < w.most && !meets(enough) {
+		tooFew = enough
+		enough = min(2*enough, w.most)
+	}
+	if tooFew < w.most {
+		u.Needed = tooFew + 1 + sort.Search(enough-tooFew-1, func(i int) bool { return meets(tooFew + 1 + i) })
+	}
+	s.progress.SetupsDone.Add(1)
+}

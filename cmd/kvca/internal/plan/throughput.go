@@ -1,0 +1,82 @@
+package plan
+
+import (
+	"kvca/bench/sim"
+	"kvca/bench/trace"
+)
+
+// finishedShare is the part of the requests whose end counts as the end of the work. The last few would
+// only show the longest answer.
+const finishedShare = 0.95
+
+// timing is how long a fleet takes for a workload, in seconds.
+type timing struct {
+	// finish is when the work is done.
+	finish float64
+	// turn is the mean time of the answers whose clients had waited for an earlier one.
+	turn float64
+}
+
+func (all answers) timing() timing {
+	return timing{
+		finish: all.quantile(finishedShare, func(a sim.Answer) float64 { return (a.Arrived + a.Duration).Seconds() }),
+		turn:   all.where(func(a sim.Answer) bool { return a.Waited }).mean(duration),
+	}
+}
+
+// onSimulatedEngines returns how long the recorded fleet takes in the simulation, where it really took t. So the
+// fit's own error does not count against the fleets that are compared with it.
+func (f *Fit) onSimulatedEngines(t timing) timing {
+	simulated, recorded := f.simulated.timing(), f.recorded.timing()
+	if recorded.finish > 0 {
+		t.finish *= simulated.finish / recorded.finish
+	}
+	if recorded.turn > 0 {
+		t.turn *= simulated.turn / recorded.turn
+	}
+	return t
+}
+
+// client is one session, as far as its speed depends on the fleet.
+type client struct {
+	requests int
+	// pause is the mean time between an answer and the next request, in seconds. It is -1 if none waits.
+	pause float64
+}
+
+func clientsOf(t *trace.Trace) []client {
+	clients := make([]client, len(t.Sessions))
+	for i, s := range t.Sessions {
+		pauses, waits := 0.0, 0
+		for _, r := range s.Requests {
+			if r.After >= 0 {
+				pauses += r.Think.Seconds()
+				waits++
+			}
+		}
+		clients[i] = client{requests: len(s.Requests), pause: -1}
+		if waits > 0 {
+			clients[i].pause = pauses / float64(waits)
+		}
+	}
+	return clients
+}
+
+// throughput returns the share of the recorded requests a second that a fleet serves if it takes got in
+// place of want. A fleet falls short in two ways. Work piles up, and ends late. Or clients that wait for each
+// answer send less: a replay hides that, since it starts new sessions on time however slow the earlier ones are.
+func throughput(clients []client, want, got timing) float64 {
+	var sent, requests float64
+	for _, c := range clients {
+		share := 1.0
+		if c.pause >= 0 && want.turn > 0 && got.turn > 0 {
+			share = (c.pause + want.turn) / (c.pause + got.turn)
+		}
+		sent += share * float64(c.requests)
+		requests += float64(c.requests)
+	}
+	if got.finish == 0 { // the run has failed
+		return 0
+	}
+	return min(sent/requests, want.finish/got.finish)
+}

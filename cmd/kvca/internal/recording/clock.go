@@ -1,0 +1,105 @@
+package recording
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// maxSpanMillis bounds the distance of a time from the file's first one: three years.
+const maxSpanMillis = 1e11
+
+// Times since 1970 are recognized if they lie between 2001 and 2096.
+const firstEpochSecond, lastEpochSecond = 1e9, 4e9
+
+// dateLayouts are the forms of a date and time, once a space stands between them. Each may have a fraction.
+var dateLayouts = []string{time.DateTime, time.DateTime + "Z07:00", time.DateTime + "Z0700", time.DateTime + "Z07", time.DateTime + " Z07:00", time.DateTime + " Z0700", time.DateTime + " UTC"}
+
+// decimalComma matches a number whose comma can't separate thousands.
+var decimalComma = regexp.MustCompile(`^(\d+,(\d{1,2}|\d{4,})|(0|\d{4,}),\d{3})$`)
+
+// clock turns the times of one file into milliseconds from its first one.
+type clock struct {
+	// given is the user's unit of numbers, and usual the format's; 0 for none. Times since 1970 need neither.
+	given, usual time.Duration
+
+	form  string  // of the first time, in words; all others must have it too
+	first float64 // ms
+	// fraction is the first line with a fraction of the usual unit, 0 for none.
+	fraction int
+}
+
+// millis reads a time in the line of that number.
+func (c *clock) millis(value string, number int) (float64, error) {
+	ms, form, err := c.parse(strings.TrimSpace(value), number)
+	if err != nil {
+		return 0, fmt.Errorf("the time %.40q %w", value, err)
+	}
+	if c.form == "" {
+		c.form = form
+		c.first = ms
+	}
+	switch {
+	case form != c.form:
+		return 0, fmt.Errorf("the time %.40q is unlike the first one: want %s in all lines", value, c.form)
+	case !(math.Abs(ms-c.first) <= maxSpanMillis):
+		return 0, fmt.Errorf("the time %.40q is years away from the first one: want one unit and one start in all lines", value)
+	}
+	return ms - c.first, nil
+}
+
+func (c *clock) parse(value string, number int) (ms float64, form string, err error) {
+	if strings.Contains(value, ",") && decimalComma.MatchString(value) {
+		value = strings.Replace(value, ",", ".", 1)
+	}
+	n, err := strconv.ParseFloat(value, 64)
+	if err != nil {
+		return parseDate(value)
+	}
+	unit, form := c.given, "times in "
+	if epoch := epochUnit(n); unit == 0 && epoch != 0 {
+		unit, form = epoch, "times since 1970 in "
+	}
+	if unit == 0 {
+		unit = c.usual
+		if c.fraction == 0 && n != math.Trunc(n) {
+			c.fraction = number
+		}
+	}
+	switch {
+	case unit == 0:
+		return 0, "", errors.New("may be in any unit: want --time-unit s or --time-unit ms")
+	case !(n >= 0) || math.IsInf(n, 0):
+		return 0, "", errors.New("is out of range: want 0 or more")
+	}
+	return n * float64(unit) / float64(time.Millisecond), form + strings.TrimPrefix(unit.String(), "1"), nil
+}
+
+// epochUnit returns the unit in which a number is a time since 1970, 0 for none.
+func epochUnit(n float64) time.Duration {
+	for _, unit := range []time.Duration{time.Second, time.Millisecond, time.Microsecond, time.Nanosecond} {
+		if seconds := n * unit.Seconds(); seconds >= firstEpochSecond && seconds < lastEpochSecond {
+			return unit
+		}
+	}
+	return 0
+}
+
+func parseDate(value string) (ms float64, form string, err error) {
+	const day = len(time.DateOnly)
+	if len(value) > day {
+		value = strings.ReplaceAll(value[:day], "/", "-") + strings.Replace(value[day:day+1], "T", " ", 1) + value[day+1:]
+	}
+	form = "dates without a time zone"
+	for _, layout := range dateLayouts {
+		if t, err := time.Parse(layout, value); err == nil {
+			return float64(t.UnixMicro()) / 1000, form, nil
+		}
+		form = "dates with a time zone"
+	}
+	return 0, "", errors.New("can't be read: want a number, or a date and time such as 2026-01-31 09:30:00.250")
+}

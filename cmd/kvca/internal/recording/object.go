@@ -1,0 +1,75 @@
+package recording
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// object is a JSON object whose members are decoded when they are asked for. Where a method takes several
+// names, the first that the object has counts, and null is as good as absent.
+type object map[string]json.RawMessage
+
+func (o object) find(names ...string) (name string, value json.RawMessage) {
+	for _, name := range names {
+		if value := o[name]; value != nil && string(value) != "null" {
+			return name, value
+		}
+	}
+	return "", nil
+}
+
+func (o object) has(names ...string) bool {
+	_, value := o.find(names...)
+	return value != nil
+}
+
+// text returns a string's content, or any other value as it is written; "" if there is none.
+func (o object) text(names ...string) string {
+	_, value := o.find(names...)
+	var s string
+	if len(value) > 0 && value[0] == '"' && json.Unmarshal(value, &s) == nil {
+		return s
+	}
+	return string(value)
+}
+
+// child returns a member that is an object, also if a string holds its JSON; nil for any other.
+func (o object) child(names ...string) (child object) {
+	if json.Unmarshal([]byte(o.text(names...)), &child) != nil {
+		return nil
+	}
+	return child
+}
+
+// tokens returns a count of tokens, -1 if there is none.
+func (o object) tokens(names ...string) (int, error) {
+	name, value := o.find(names...)
+	if value == nil {
+		return -1, nil
+	}
+	return parseTokens(name, o.text(name))
+}
+
+// groupedDigits matches a whole number with separators of thousands. 1.000 might also be a one.
+var groupedDigits = regexp.MustCompile(`^[1-9]\d{0,2}([,.' \x{a0}\x{202f}]\d{3})+$`)
+
+// parseTokens reads a count of tokens. name is for the error.
+func parseTokens(name, value string) (int, error) {
+	value = strings.TrimSpace(value)
+	n, err := strconv.Atoi(value)
+	if err == nil && n >= 0 && n <= maxTokens {
+		return n, nil
+	}
+	if groupedDigits.MatchString(value) {
+		return 0, fmt.Errorf("%s is %q: want digits without a separator of thousands", name, value)
+	}
+	f, err := strconv.ParseFloat(strings.Replace(value, ",", ".", 1), 64)
+	if err != nil || f != math.Trunc(f) || f < 0 || f > maxTokens {
+		return 0, fmt.Errorf("%s is %.40q: want a whole number from 0 to %d", name, value, maxTokens)
+	}
+	return int(f), nil
+}

@@ -1,0 +1,163 @@
+package recording
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"kvca/proxy/observe/tap"
+)
+
+// The names that logs give to the start of a request, its first token and its end.
+var (
+	startNames      = []string{"startTime", "start_time", "timestamp", "@timestamp", "time", "ts", "created_at"}
+	firstTokenNames = []string{"completionStartTime", "completion_start_time"}
+	endNames        = []string{"endTime", "end_time"}
+)
+
+// requestLog reads JSON lines of request bodies with times, as LiteLLM and others log them.
+type requestLog struct {
+	options Options
+	clock   clock
+	bodies  bodyHasher
+	skipped int // lines that no engine generated an answer for
+}
+
+func newRequestLog(o Options) *requestLog {
+	return &requestLog{options: o, clock: clock{given: o.TimeUnit}}
+}
+
+func (f *requestLog) parse(line []byte, e *entry) (keep bool, err error) {
+	var members object
+	if err := json.Unmarshal(line, &members); err != nil {
+		return false, fmt.Errorf("want a JSON object: %w", err)
+	}
+	if !generates(members) {
+		f.skipped++
+		return false, nil
+	}
+	if err := errors.Join(f.readTimes(members, e), readUsage(members, e)); err != nil {
+		return false, err
+	}
+	body, endpoint := bodyOf(members)
+	e.Model = cmp.Or(members.text("model_group"), members.text("model"), body.text("model"))
+	if members.text("status") == "failure" {
+		e.Unanswered = tap.Failed
+		e.Output = 0
+	}
+	if body == nil && e.Input <= 0 && e.Unanswered != "" {
+		f.skipped++
+		return false, nil
+	}
+	if body == nil && e.Input <= 0 {
+		return false, errors.New(`it has no "messages", "prompt", "body" or "prompt_tokens": ` + wantFormats)
+	}
+	if body == nil {
+		return true, nil
+	}
+	if e.prompt, err = f.bodies.hash(body, endpoint, e.Model); err != nil {
+		return false, fmt.Errorf("the gateway would refuse this body: %w", err)
+	}
+	if e.prompt.Bytes < int64(e.Input) { // no token is shorter than a byte: the log has cut or redacted the text
+		e.prompt = nil
+	}
+	return true, nil
+}
+
+// generates is false for LiteLLM's lines of embeddings and the like, and for answers from its own cache.
+func generates(line object) bool {
+	kind := line.text("call_type")
+	known := kind == "" || slices.ContainsFunc([]string{"completion", "responses", "messages"}, func(word string) bool { return strings.Contains(kind, word) })
+	return known && !strings.EqualFold(line.text("cache_hit"), "true")
+}
+
+func (f *requestLog) readTimes(line object, e *entry) (err error) {
+	if !line.has(startNames...) {
+		return fmt.Errorf("it has no time: want one of %s beside each request body", strings.Join(startNames, ", "))
+	}
+	if e.millis, err = f.clock.millis(line.text(startNames...), e.number); err != nil {
+		return err
+	}
+	since := func(names []string) (float64, error) {
+		if !line.has(names...) {
+			return 0, nil
+		}
+		ms, err := f.clock.millis(line.text(names...), e.number)
+		return max(ms-e.millis, 0), err
+	}
+	if e.Duration, err = since(endNames); err != nil {
+		return err
+	}
+	e.TTFT, err = since(firstTokenNames)
+	if e.TTFT >= e.Duration || line.text("stream") == "false" { // an unstreamed answer's first token is its end
+		e.TTFT = 0
+	}
+	return err
+}
+
+// readUsage sets the token counts. Unknown ones are 0, but -1 for Cached.
+func readUsage(line object, e *entry) error {
+	usage := line.child("response").child("usage")
+	if usage == nil {
+		usage = line.child("usage")
+	}
+	if usage == nil {
+		usage = line
+	}
+	var faults [3]error
+	e.Input, faults[0] = usage.tokens("prompt_tokens", "input_tokens")
+	e.Output, faults[1] = usage.tokens("completion_tokens", "output_tokens")
+	e.Cached, faults[2] = usage.child("prompt_tokens_details", "input_tokens_details").tokens("cached_tokens")
+	if read, _ := usage.tokens("cache_read_input_tokens"); read >= 0 && !usage.has("prompt_tokens") { // Anthropic counts them apart
+		written, _ := usage.tokens("cache_creation_input_tokens")
+		e.Input += read + max(written, 0)
+		e.Cached = read
+	}
+	e.Input, e.Output = max(e.Input, 0), max(e.Output, 0)
+	return errors.Join(faults[:]...)
+}
+
+func (f *requestLog) finish(entries []*entry, r *Recording) error {
+	withoutOutput := assumeOutputs(entries)
+	var ids renumberer
+	var withoutPrompt, withoutInput, withCached int
+	for _, e := range entries {
+		if e.Cached >= 0 {
+			withCached++
+		}
+		if e.Input == 0 {
+			withoutInput++
+		}
+		if e.prompt == nil {
+			withoutPrompt++
+			e.Cached = min(max(e.Cached, 0), e.Input)
+			e.shareNothing()
+			continue
+		}
+		e.renumber(&ids)
+	}
+	r.Format = "log of requests, " + f.clock.form
+	r.HasCachedTokens = 2*withCached > len(entries)
+	r.warn(f.skipped > 0, "%d lines are left out, since they asked no engine for an answer", f.skipped)
+	r.warn(withoutInput > 0, "%d requests lack prompt_tokens, so a token is assumed to have 4 bytes", withoutInput)
+	r.warn(withoutOutput == len(entries), "the log lacks completion_tokens, so each answer is assumed to have %d tokens", assumedOutput)
+	r.warn(withoutOutput > 0 && withoutOutput < len(entries), "%d requests lack completion_tokens, so their answers are assumed to be as long as the others'", withoutOutput)
+	r.warnOfNoPrefixes(withoutPrompt)
+	if !slices.ContainsFunc(entries, func(e *entry) bool { return e.Duration > 0 }) {
+		spreadTies(entries, f.options.Seed)
+	}
+	return nil
+}
+
+// renumber turns the entry's hashes into ids, as a recording would have.
+func (e *entry) renumber(ids *renumberer) {
+	q := e.prompt
+	q.Model, q.Unanswered = e.Model, e.Unanswered
+	q.Began, q.TTFT, q.Duration = Millis(float64(e.Timestamp)), Millis(e.TTFT), Millis(e.Duration)
+	q.PromptTokens, q.CachedTokens, q.OutputTokens = int64(cmp.Or(e.Input, -1)), int64(e.Cached), int64(e.Output)
+	e.Line = *ids.line(q)
+	e.HashIDs, e.prompt = nil, nil
+}

@@ -1,0 +1,165 @@
+package recording
+
+import (
+	"bytes"
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"kvca/proxy/observe/tap"
+)
+
+// maxTitleLines is how many lines may stand above a table's header.
+const maxTitleLines = 10
+
+// The columns of a table. All but the model are required.
+const (
+	timeColumn = iota
+	inputColumn
+	outputColumn
+	modelColumn
+	columnCount
+)
+
+// columnsByName has the names of Azure's and BurstGPT's columns and some common ones, as lower-case letters.
+var columnsByName = map[string]int{
+	"timestamp": timeColumn, "timestampms": timeColumn, "timestamps": timeColumn, "time": timeColumn, "starttime": timeColumn,
+	"contexttokens": inputColumn, "requesttokens": inputColumn, "prompttokens": inputColumn, "inputtokens": inputColumn, "inputlength": inputColumn,
+	"generatedtokens": outputColumn, "responsetokens": outputColumn, "completiontokens": outputColumn, "outputtokens": outputColumn, "outputlength": outputColumn,
+	"model": modelColumn,
+}
+
+// table reads CSV files with a row for each request.
+type table struct {
+	options   Options
+	clock     clock
+	titles    int
+	separator rune
+	header    []string // nil until it is found
+	places    [columnCount]int
+	burstGPT  bool
+	empty     int // rows without a prompt
+}
+
+func newTable(o Options) *table { return &table{options: o, clock: clock{given: o.TimeUnit}} }
+
+func (f *table) parse(line []byte, e *entry) (keep bool, err error) {
+	if f.header == nil {
+		return false, f.findHeader(line)
+	}
+	cells, err := splitRow(line, f.separator)
+	switch {
+	case err != nil:
+		return false, err
+	case strings.Join(cells, "") == "", slices.Equal(cells, f.header): // joined files repeat their header
+		return false, nil
+	case len(cells) <= slices.Max(f.places[:]), strings.Join(cells[min(len(f.header), len(cells)):], "") != "":
+		return false, fmt.Errorf("it has %d cells: want the %d of the header", len(cells), len(f.header))
+	}
+	var faults [3]error
+	e.millis, faults[0] = f.clock.millis(cells[f.places[timeColumn]], e.number)
+	e.Input, faults[1] = parseTokens(f.header[f.places[inputColumn]], cells[f.places[inputColumn]])
+	e.Output, faults[2] = parseTokens(f.header[f.places[outputColumn]], cells[f.places[outputColumn]])
+	if err := errors.Join(faults[:]...); err != nil {
+		return false, err
+	}
+	if place := f.places[modelColumn]; place >= 0 {
+		e.Model = strings.Clone(cells[place])
+	}
+	switch {
+	case e.Input == 0:
+		f.empty++
+	case e.Output == 0 && f.burstGPT: // its mark for a failed request
+		e.Unanswered = tap.Failed
+	default:
+		e.Output = max(e.Output, 1)
+	}
+	return e.Input > 0, nil
+}
+
+// findHeader takes the line as the header if it names the columns with some separator.
+func (f *table) findHeader(line []byte) error {
+	for _, separator := range ",;\t|" {
+		cells, _ := splitRow(line, separator) // a title may have any quotes
+		places, twice := placesOf(cells)
+		if slices.Contains(places[:modelColumn], -1) {
+			continue
+		}
+		if twice != nil {
+			return twice
+		}
+		f.separator, f.header, f.places = separator, cells, places
+		f.burstGPT = letters(cells[places[inputColumn]]) == "requesttokens"
+		switch name := letters(cells[places[timeColumn]]); {
+		case name == "timestampms":
+			f.clock.usual = time.Millisecond
+		case name == "timestamps", f.burstGPT:
+			f.clock.usual = time.Second
+		}
+		return nil
+	}
+	f.titles++
+	if f.titles > maxTitleLines {
+		return errors.New("no line up to here is a header such as TIMESTAMP,ContextTokens,GeneratedTokens: " + wantFormats)
+	}
+	return nil
+}
+
+// placesOf returns where each column is, -1 for nowhere, and an error if a header has one twice.
+func placesOf(header []string) (places [columnCount]int, twice error) {
+	places = [columnCount]int{-1, -1, -1, -1}
+	for place, name := range header {
+		column, known := columnsByName[letters(name)]
+		if !known {
+			continue
+		}
+		if places[column] >= 0 {
+			twice = fmt.Errorf("the columns %.40q and %.40q mean the same: want one of them", header[places[column]], name)
+		}
+		places[column] = place
+	}
+	return places, twice
+}
+
+func letters(name string) string {
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsLetter(r) {
+			return -1
+		}
+		return unicode.ToLower(r)
+	}, name)
+}
+
+// splitRow returns a line's cells without the spaces around them.
+func splitRow(line []byte, separator rune) (cells []string, err error) {
+	if bytes.ContainsRune(line, '"') {
+		reader := csv.NewReader(bytes.NewReader(line))
+		reader.Comma = separator
+		reader.TrimLeadingSpace = separator != '\t'
+		if cells, err = reader.Read(); err != nil {
+			return nil, fmt.Errorf("want one row a line, with its quotes in pairs: %w", errors.Unwrap(err))
+		}
+	} else {
+		cells = strings.Split(string(line), string(separator))
+	}
+	for i := range cells {
+		cells[i] = strings.TrimSpace(cells[i])
+	}
+	return cells, nil
+}
+
+func (f *table) finish(entries []*entry, r *Recording) error {
+	assumeOutputs(entries)
+	for _, e := range entries {
+		e.shareNothing()
+	}
+	r.Format = "CSV table, " + f.clock.form
+	r.warn(f.empty > 0, "%d rows have no prompt tokens, and are left out", f.empty)
+	r.warnOfNoPrefixes(len(entries))
+	spreadTies(entries, f.options.Seed)
+	return nil
+}

@@ -1,0 +1,131 @@
+package recording
+
+import (
+	"bufio"
+	"bytes"
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+)
+
+// Bounds of a file that is read.
+const (
+	maxLineBytes = 64 << 20
+	maxLines     = 16 << 20
+	// maxTextBytes bounds the unpacked text, and maxKeptBytes the memory of its requests.
+	maxTextBytes = 16 << 30
+	maxKeptBytes = 1 << 30
+	// sampleBytes is how much text shows whether the whole file will stay within those two.
+	sampleBytes = 16 << 20
+)
+
+// errCutOff says that a gzipped file ends early.
+var errCutOff = errors.New("the file is cut off")
+
+// countingReader counts the bytes that were read.
+type countingReader struct {
+	io.Reader
+	bytes int64
+}
+
+func (c *countingReader) Read(p []byte) (int, error) {
+	n, err := c.Reader.Read(p)
+	c.bytes += int64(n)
+	return n, err
+}
+
+// text reads the lines of a file that may be gzipped, and in UTF-8 or UTF-16 with a byte order mark.
+type text struct {
+	in *bufio.Reader
+	// size is the file's, 0 if it is unknown or only a part will be read.
+	size           int64
+	file, unpacked countingReader
+	number         int // of the latest line, from 1
+	// unfinished says that the latest line ends the file without a line break.
+	unfinished bool
+	long       []byte // holds a line that exceeds the buffer
+}
+
+func newText(in io.Reader, size int64) (*text, error) {
+	t := &text{size: size, file: countingReader{Reader: in}}
+	buffered := bufio.NewReader(&t.file)
+	t.unpacked.Reader = buffered
+	if magic, _ := buffered.Peek(2); string(magic) == "\x1f\x8b" {
+		unpacker, err := gzip.NewReader(buffered)
+		if err != nil {
+			return nil, fmt.Errorf("unpack: %w", err)
+		}
+		t.unpacked.Reader = unpacker
+	}
+	decoded := transform.NewReader(&t.unpacked, unicode.BOMOverride(transform.Nop)) // PowerShell's > writes UTF-16
+	t.in = bufio.NewReaderSize(decoded, 64<<10)
+	return t, nil
+}
+
+// next returns the next line that is not blank, without its line break. It is valid until the next call.
+// The error is io.EOF at the end.
+func (t *text) next() ([]byte, error) {
+	for !t.unfinished {
+		t.number++
+		if t.number > maxLines {
+			return nil, fmt.Errorf("the file has more than %d lines: want a part of it", maxLines)
+		}
+		line, err := t.readLine()
+		t.unfinished = err == io.EOF
+		switch {
+		case err == io.ErrUnexpectedEOF:
+			return nil, errCutOff
+		case err != nil && err != io.EOF:
+			return nil, err
+		case len(bytes.TrimSpace(line)) > 0:
+			return bytes.TrimPrefix(bytes.TrimRight(line, "\r\n"), []byte("\ufeff")), nil // joined files have several marks
+		}
+		if err := t.checkSize(0); err != nil {
+			return nil, err
+		}
+	}
+	return nil, io.EOF
+}
+
+func (t *text) readLine() ([]byte, error) {
+	line, err := t.in.ReadSlice('\n')
+	if err != bufio.ErrBufferFull {
+		return line, err
+	}
+	t.long = append(t.long[:0], line...)
+	for err == bufio.ErrBufferFull {
+		if len(t.long) > maxLineBytes {
+			return nil, fmt.Errorf("it has more than %d MiB: want one request a line", maxLineBytes>>20)
+		}
+		line, err = t.in.ReadSlice('\n')
+		t.long = append(t.long, line...)
+	}
+	return t.long, err
+}
+
+// rest returns the file from the latest line on. Earlier lines are blank, so that all keep their numbers.
+func (t *text) rest(latest []byte) io.Reader {
+	start := append(bytes.Repeat([]byte("\n"), t.number-1), latest...)
+	return io.MultiReader(bytes.NewReader(append(start, '\n')), t.in)
+}
+
+// checkSize refuses a file as soon as its start shows that the whole is too large. kept is the memory
+// that its requests have taken so far.
+func (t *text) checkSize(kept int64) error {
+	if t.unpacked.bytes < sampleBytes && kept < maxKeptBytes {
+		return nil
+	}
+	toWhole := max(float64(t.size)/float64(t.file.bytes), 1)
+	textBytes, keptBytes := toWhole*float64(t.unpacked.bytes), toWhole*float64(kept)
+	excess := max(textBytes/maxTextBytes, keptBytes/maxKeptBytes)
+	if excess <= 1 {
+		return nil
+	}
+	const gib = 1 << 30
+	return fmt.Errorf("the file is too large: its %.1f GiB of text would take %.1f GiB of memory, and the limits are %d and %d GiB: "+
+		"want a part of it, such as the first %.0f lines", textBytes/gib, keptBytes/gib, maxTextBytes/gib, maxKeptBytes/gib, max(0.9*toWhole*float64(t.number)/excess, 1))
+}

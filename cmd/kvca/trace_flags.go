@@ -1,0 +1,93 @@
+package main
+
+import (
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"kvca/bench/engine"
+	"kvca/bench/trace"
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/internal/plan"
+	"kvca/cmd/kvca/internal/recording"
+)
+
+// What the help of plan and simulate says of their input.
+const (
+	traceFormatsHelp = "The file may be gzipped, and is recognized by its content: a recording of kvca record, a Mooncake trace, the CSV of\n" +
+		"Azure or BurstGPT, JSON lines of request bodies with times as LiteLLM logs them, or agent sessions."
+	profilesHelp = "Profiles: 8b is an 8B model on one H100, 32b a 32B model on two, and 70b a 70B model on four."
+)
+
+// Bounds of what the user may say of engines and files.
+const (
+	maxCacheTokens  = 1 << 30
+	maxTokenSpeed   = 1e7
+	maxHashIDTokens = 1 << 20
+)
+
+// timeUnits are the values of --time-unit.
+var timeUnits = map[string]time.Duration{"": 0, "s": time.Second, "ms": time.Millisecond, "us": time.Microsecond, "ns": time.Nanosecond}
+
+// traceFlags say how plan and simulate read a file, and what its engines are like.
+func traceFlags() []cli.Flag {
+	const fromFile = "from the file, or the profile's"
+	return []cli.Flag{
+		&cli.IntFlag{Name: "cache-tokens", Usage: "one engine's KV cache holds `N` tokens", DefaultText: fromFile},
+		&cli.Float64Flag{Name: "prefill-speed", Usage: "one engine computes `N` prompt tokens a second", DefaultText: fromFile},
+		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
+		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are played", DefaultText: "the busiest"},
+		&cli.StringFlag{Name: "time-unit", Usage: "`UNIT` of the file's times: s, ms, us or ns", DefaultText: "by its format"},
+		&cli.IntFlag{Name: "hash-id-tokens", Usage: "one id of a Mooncake trace stands for `N` tokens", DefaultText: "by its lengths"},
+		&cli.IntFlag{Name: "sessions", Usage: "`N` of a file's agent sessions, or of the workload rollouts' requests, run at once", DefaultText: "64 sessions, all rollouts"},
+		&cli.DurationFlag{Name: "max-think", Usage: "longest pause between an agent session's turns, `DURATION`; 0 keeps the recorded pauses"},
+	}
+}
+
+// traceSettings holds the values of traceFlags, and of --profile and --backends where they are set.
+type traceSettings struct {
+	file     recording.Options
+	engines  plan.Engines
+	timeUnit string
+}
+
+func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
+	s := traceSettings{
+		timeUnit: c.String("time-unit"),
+		file: recording.Options{
+			Model: c.String("model"), TimeUnit: timeUnits[c.String("time-unit")], BlockTokens: c.Int("hash-id-tokens"),
+			Options: trace.Options{Seed: 1, Lanes: c.Int("sessions"), MaxThink: c.Duration("max-think")},
+		},
+		engines: plan.Engines{
+			DefaultProfile: defaultProfile, CacheTokens: c.Int("cache-tokens"), PrefillSpeed: c.Float64("prefill-speed"), DecodeSpeed: c.Float64("decode-speed"),
+		},
+	}
+	if c.IsSet("profile") {
+		s.engines.Profile = c.String("profile")
+	}
+	return s
+}
+
+// check adds all that is wrong with the settings.
+func (s *traceSettings) check(wrong *config.Faults) {
+	want, e := wrong.Want, &s.engines
+	_, err := engine.ProfileNamed(e.Profile)
+	_, knownUnit := timeUnits[s.timeUnit]
+	want(err == nil || e.Profile == "", "profile", "%v", err)
+	want(e.CacheTokens == 0 || e.CacheTokens >= trace.UnitTokens && e.CacheTokens <= maxCacheTokens, "cache-tokens", "%d: want %d to %d", e.CacheTokens, trace.UnitTokens, maxCacheTokens)
+	want(e.PrefillSpeed == 0 || e.PrefillSpeed >= 1 && e.PrefillSpeed <= maxTokenSpeed, "prefill-speed", "%v: want 1 to %.0f tokens a second", e.PrefillSpeed, maxTokenSpeed)
+	want(e.DecodeSpeed == 0 || e.DecodeSpeed >= 0.1 && e.DecodeSpeed <= maxTokenSpeed, "decode-speed", "%v: want 0.1 to %.0f tokens a second", e.DecodeSpeed, maxTokenSpeed)
+	want(knownUnit, "time-unit", "%q: want s, ms, us or ns", s.timeUnit)
+	want(s.file.BlockTokens >= 0 && s.file.BlockTokens <= maxHashIDTokens, "hash-id-tokens", "%d: want 1 to %d", s.file.BlockTokens, maxHashIDTokens)
+	want(s.file.Lanes >= 0 && s.file.Lanes <= maxSimulatedSessions, "sessions", "%d: want 1 to %d, or 0 for the default", s.file.Lanes, maxSimulatedSessions)
+	want(s.file.MaxThink >= 0, "max-think", "%v: want 0s or more", s.file.MaxThink)
+}
+
+// open reads a trace file.
+func (s *traceSettings) open(path string) (*recording.Recording, error) {
+	r, err := recording.Open(path, s.file)
+	if err == nil && r.Sessions == nil && (s.file.Lanes != 0 || s.file.MaxThink != 0) {
+		r.Warnings = append(r.Warnings, "the file has its own arrival times: --sessions and --max-think do not apply")
+	}
+	return r, err
+}
