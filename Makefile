@@ -137,6 +137,10 @@ operate: build ## Test rolling restarts, rate limits over eight nodes, and a sat
 	$(GO) run ./bench/run limits -out limits.txt
 	$(GO) run ./bench/run saturate -out saturate.txt
 
+.PHONY: plans
+plans: build ## Record three workloads, and play each on the fleet that kvca plan names; takes about 12 minutes.
+	$(GO) run ./bench/run plans -out plans.txt
+
 REPEATS ?= 20
 
 .PHONY: restarts

@@ -47,6 +47,7 @@ var commands = []command{
 	onRig("rolling", "nodes and backends are restarted one by one under load", rolling),
 	onRig("endure", "one fault after another around a busy cluster", endure),
 	onRig("world", "one workload in the simulator and through real processes", world),
+	onRig("plans", "the fleets that kvca plan names, behind a real node", plans),
 	{"study", "policies, workloads and cluster sizes in the simulator", runStudy},
 	{"scripted", "serves simulated engines that call agents' tools", runScripted},
 	{"fake", "serves fake backends", runFake},
