@@ -375,6 +375,20 @@ components:
               where: { type: string }
               requests: { type: integer }
               lost_tokens: { type: integer }
+        findings:
+          type: array
+          description: All that the node finds wrong with caches and engines.
+          items:
+            type: object
+            required: [kind, problem, cost, advice]
+            properties:
+              kind: { type: string, description: "prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full or backend_avoided." }
+              backend: { type: string }
+              model: { type: string }
+              problem: { type: string, description: What is wrong and where. }
+              cost: { type: string }
+              advice: { type: string }
+        last_minute_lacks: { type: array, items: { type: string }, description: Peers whose requests are missing from the backends' last_minute. }
         picker_refusals:
           type: array
           description: Why the endpoint picker has refused streams in the last 10 minutes.
@@ -480,8 +494,20 @@ components:
         bootstrap_port: { type: integer, description: "Where an SGLang prefill engine meets its decode engines." }
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
+        prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
+        last_minute:
+          type: object
+          description: What it has answered for all nodes; absent if it was idle. Times are means, and null if no answer shows them.
+          required: [answers, errors, cached_share, ttft_ms, tpot_ms, answer_ms]
+          properties:
+            answers: { type: integer }
+            errors: { type: integer, description: "Attempts that failed there, also if another backend then answered." }
+            cached_share: { type: [number, "null"], description: "Of the prompt tokens, 0 to 1." }
+            ttft_ms: { type: [number, "null"], description: Time to the first token of a stream. }
+            tpot_ms: { type: [number, "null"], description: Time per later token of a stream. }
+            answer_ms: { type: [number, "null"], description: Time of a whole answer. }
         owner: { type: string, description: The node that counts its load. }
         generation: { type: integer, description: How often its cache was found lost. }
         novel_blocks: { type: integer, description: Uncached blocks reserved by all nodes. }
@@ -588,6 +614,7 @@ components:
         bootstrap_port: { type: integer, description: "Where an SGLang prefill engine meets its decode engines." }
         transfers_paused: { type: boolean }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
+        prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
     Rank:

@@ -6,6 +6,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/kvlookup"
 	"kvca/state"
 	"kvca/state/quota"
@@ -29,6 +30,10 @@ type Status struct {
 	Queue         queueStatus      `json:"queue"`
 	Sessions      SessionsStatus   `json:"sessions"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
+	// Findings is all that the node finds wrong with caches and engines.
+	Findings []Finding `json:"findings"`
+	// LastMinuteLacks names the peers whose requests are missing from the backends' LastMinute.
+	LastMinuteLacks []string `json:"last_minute_lacks,omitempty"`
 	// PickerRefusals has the reasons for which the endpoint picker has recently refused streams.
 	PickerRefusals []PickerRefusal `json:"picker_refusals,omitempty"`
 	// Discovery has the node's discovery sources.
@@ -53,6 +58,8 @@ type BackendStatus struct {
 	NovelBlocks int64  `json:"novel_blocks"`
 	// Peers is the backend's health as each peer sees it.
 	Peers map[string]string `json:"peers"`
+	// LastMinute is what it has answered for all nodes; zero if it was idle.
+	LastMinute BackendFigures `json:"last_minute,omitzero"`
 }
 
 type blockMapStatus struct {
@@ -85,7 +92,11 @@ func (c *AdminConfig) serveStatus(w http.ResponseWriter, _ *http.Request) {
 		cluster.Divergence = map[string]int64{}
 	}
 	s.Members = cluster.Members
-	s.Backends = c.backendStatus(&cluster)
+	backends := c.Proxy.pool.Status()
+	minute, missing := c.Proxy.backendStats.LastMinute()
+	s.Backends = c.backendStatus(backends, minute, &cluster)
+	s.Findings = c.Proxy.findings(backends, minute, c.Map)
+	s.LastMinuteLacks = missing
 	s.BlockMap = c.blockMapStatus()
 	s.Index = c.KVIndex.Status()
 	s.Reservations = reservations{Held: c.Ledger.Held(), Granted: counters.Granted + counters.ForPeers, Refused: cluster.Refused, Degraded: cluster.Degraded}
@@ -94,9 +105,8 @@ func (c *AdminConfig) serveStatus(w http.ResponseWriter, _ *http.Request) {
 	apierror.WriteJSON(w, http.StatusOK, s)
 }
 
-func (c *AdminConfig) backendStatus(cluster *state.ClusterStatus) []BackendStatus {
+func (c *AdminConfig) backendStatus(all []backend.Status, minute map[string]backendstats.Tally, cluster *state.ClusterStatus) []BackendStatus {
 	blockSize := int64(c.Proxy.router.BlockSize())
-	all := c.Proxy.pool.Status()
 	novelOf := make(map[string]int64, len(all))
 	for _, b := range c.Proxy.pool.All() {
 		novelOf[b.ID] = c.Ledger.Load(b.Slot).Novel
@@ -106,6 +116,9 @@ func (c *AdminConfig) backendStatus(cluster *state.ClusterStatus) []BackendStatu
 		b := BackendStatus{
 			Status: s, Owner: cluster.Owner(s.ID), Generation: s.Generation,
 			NovelBlocks: (novelOf[s.ID] + blockSize - 1) / blockSize, Peers: cluster.Health[s.ID],
+		}
+		if tally, busy := minute[s.ID]; busy {
+			b.LastMinute = tally.Figures()
 		}
 		if cluster.Generation != nil {
 			b.Generation = cluster.Generation(s.ID)

@@ -32,6 +32,7 @@ type routing struct {
 	request         router.Request
 	backends        []*router.Backend
 	conversation    uint64 // hash of tenant, model and first message; 0 without messages
+	lostTokens      int64  // by a change of its tools or system text since the last turn
 	fingerprint     uint64 // see hashPrompt
 	rewrittenTarget string // the path and query for backends, "" for the client's
 }

@@ -49,6 +49,7 @@ func (p *prefixChanges) observe(r *routing) {
 		Model: r.parsed.Model, Tenant: r.models.caller.name(), Where: change.Where, Requests: 1,
 		LostTokens: p.router.Tokens(r.parsed.Model, int64(change.LostBytes)), Last: time.Now(),
 	}
+	r.lostTokens = c.LostTokens
 	p.lostTokens.WithLabelValues(c.Model).Add(float64(c.LostTokens))
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/backendstats"
 	"kvca/proxy/internal/ollama"
 	"kvca/proxy/internal/split"
 	"kvca/proxy/internal/stored"
@@ -30,6 +31,7 @@ type Proxy struct {
 	metrics           *metrics
 	splits            *split.Service
 	prefixChanges     *prefixChanges
+	backendStats      *backendstats.Tracker
 	pickerRefusals    *pickerRefusals
 	servedPaths       *servedPaths
 	sessionWaits      *sessionWaits
@@ -47,6 +49,8 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p := &Proxy{services: s, pool: s.Pool, router: s.Router, budget: bodyBudget{limit: cfg.BodyBudget}, metrics: newMetrics(s.Registerer)}
 	p.responses = stored.NewLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
+	p.backendStats = backendstats.NewTracker()
+	s.Pool.ObserveFailures(p.backendStats.CountError)
 	p.pickerRefusals = newPickerRefusals(s.Logger, s.Registerer)
 	p.servedPaths = newServedPaths()
 	p.splits = split.NewService(s.Pool, s.Logger, s.Registerer)

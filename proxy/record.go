@@ -34,6 +34,7 @@ func (x *admission) notePrompt() {
 func (x *admission) publishRecord() {
 	r := x.finalRecord()
 	x.p.metrics.request(r)
+	x.countForBackend(r)
 	if x.span != nil {
 		x.span.End(r)
 	}

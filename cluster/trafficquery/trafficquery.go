@@ -1,4 +1,4 @@
-// Package trafficquery asks the peers for their recent traffic, for the dashboard and for recordings.
+// Package trafficquery asks the peers for their recent traffic, for the dashboard, the backends' figures and recordings.
 // It sends nothing unless it is asked, and does not read the reports that it carries.
 package trafficquery
 
@@ -23,6 +23,8 @@ const (
 	// MaxQueryBytes bounds a query. It has at least minQueryBytes: a number of seconds (u16), or JSON.
 	MaxQueryBytes = 32 << 10
 	minQueryBytes = 2
+	// backendsQuery asks for the backends' figures. An earlier version takes it as one for no seconds.
+	backendsQuery = "\x00\x00backends"
 )
 
 // Service is a cluster.Service that asks and answers. It is safe for concurrent use.
@@ -49,6 +51,19 @@ func New(report func(seconds uint16) []byte) *Service {
 		queryKind: wire.TrafficQuery, reportKind: wire.TrafficReport, feature: link.TrafficReports, open: make(map[uint64]chan answer),
 		report: func(query []byte) []byte { return report(binary.LittleEndian.Uint16(query)) },
 	}
+}
+
+// WithBackends has the Service answer its peers' AskBackends with a report of less than link.MaxFrame bytes.
+// Call it before Register.
+func (s *Service) WithBackends(report func() []byte) *Service {
+	traffic := s.report
+	s.report = func(query []byte) []byte {
+		if string(query) == backendsQuery {
+			return report()
+		}
+		return traffic(query)
+	}
+	return s
 }
 
 // NewRecordings returns the Service for a recording's polls. poll answers one in less than link.MaxFrame bytes.
@@ -87,6 +102,11 @@ func (s *Service) handleFrame(from *cluster.Peer, kind byte, body []byte) {
 // Ask is Query for the peers' last seconds.
 func (s *Service) Ask(ctx context.Context, seconds uint16) map[string][]byte {
 	return s.Query(ctx, binary.LittleEndian.AppendUint16(nil, seconds))
+}
+
+// AskBackends is Query for the figures of the peers' backends. An earlier version answers with its traffic.
+func (s *Service) AskBackends(ctx context.Context) map[string][]byte {
+	return s.Query(ctx, []byte(backendsQuery))
 }
 
 // Query returns each live peer's report, by name. The report is nil for a peer that

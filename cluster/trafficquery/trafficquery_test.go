@@ -22,7 +22,7 @@ func (n *testNode) NewServices() []cluster.Service {
 			time.Sleep(answerTimeout * 3 / 2)
 		}
 		return fmt.Appendf(nil, "%s/%d", n.Name, seconds)
-	})
+	}).WithBackends(func() []byte { return []byte(n.Name + "/backends") })
 	return []cluster.Service{n.service}
 }
 
@@ -33,6 +33,9 @@ func TestAskNamesASlowPeerAndDropsItsLateReport(t *testing.T) {
 		s := w.Nodes[0].service
 		if got := fmt.Sprintf("%s", s.Ask(w.T.Context(), slowQuery)); got != "map[n1:n1/9 n2:]" {
 			t.Errorf("beside a slow peer: %s", got)
+		}
+		if got := fmt.Sprintf("%s", s.AskBackends(w.T.Context())); got != "map[n1:n1/backends n2:n2/backends]" {
+			t.Errorf("for the backends: %s", got)
 		}
 		for range 2 * maxQueries {
 			if got := fmt.Sprintf("%s", s.Ask(w.T.Context(), 600)); got != "map[n1:n1/600 n2:n2/600]" {

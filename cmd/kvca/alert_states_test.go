@@ -71,6 +71,15 @@ var alertStates = []alertState{
 		body := distinctChat(4000)
 		n.repeatUntil(t, "kvca_predicted_cached_tokens_total", func() { n.Chat(t, body) })
 	}},
+	{name: "a system text has a time stamp", fires: []string{"KVCAFinding"}, enter: func(t *testing.T, watch func(...*running)) {
+		n := run(t, simulated)
+		watch(n)
+		turns := fmt.Sprintf(`{"role":"user","content":%q}`, strings.Repeat("sea ", 1000))
+		n.repeatUntil(t, `kvca_findings{kind="changing_prompt"}`, func() {
+			turns += `,{"role":"assistant","content":"yes"},{"role":"user","content":"and?"}`
+			n.Chat(t, fmt.Sprintf(`{"model":"sim","max_tokens":1,"messages":[{"role":"system","content":"It is %d."},%s]}`, len(turns), turns))
+		})
+	}},
 	{name: "the queue overflows", fires: []string{"KVCAQueueShed"}, enter: func(t *testing.T, watch func(...*running)) {
 		n := run(t, flagValues{"backend": {stubEngine(t, answerAfter(50*time.Millisecond)).URL}, "max-active": {"1"}, "queue-size": {"1"}})
 		watch(n)

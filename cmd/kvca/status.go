@@ -9,7 +9,13 @@ import (
 func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "status",
-		Usage: "show a node's view of the cluster",
+		Usage: "show what is wrong, each backend's figures, and the cluster",
+		Description: "Examples:\n" +
+			"   kvca status\n" +
+			"   kvca status --admin gw-1:8081 --watch\n\n" +
+			"Asks one node's admin API. Its findings come first: each says what is wrong, what that costs and what to do.\n" +
+			"LAST MINUTE has each backend's answers to all nodes: the share of prompt tokens that were cached, and the mean\n" +
+			"times to the first token (TTFT), per output token (TPOT) and of a whole answer.",
 		Flags: append(adminFlags(),
 			&cli.BoolFlag{Name: "watch", Usage: "refresh every second", DisableDefaultText: true}),
 		Action: func(c *cli.Context) error {

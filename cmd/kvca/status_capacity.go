@@ -18,7 +18,7 @@ func writeCapacities(w io.Writer, s *proxy.Status) {
 	if !slices.ContainsFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.Capacity.Kind.From != "" }) {
 		return
 	}
-	fmt.Fprintln(w, "\nCAPACITY OF\tCACHE\tTOKENS\tSLOTS\tSHARED CONTEXT\tPREFILL TOKENS/S\tLOADED")
+	fmt.Fprintln(w, "\nCAPACITY OF\tCACHE\tTOKENS\tSLOTS\tSHARED CONTEXT\tMODEL'S PREFILL TOKENS/S\tLOADED")
 	for i := range s.Backends {
 		c := &s.Backends[i].Capacity
 		loaded := router.Sourced[string]{Value: cmp.Or(strings.Join(c.Loaded.Value, ","), "none"), From: c.Loaded.From}

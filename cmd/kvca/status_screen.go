@@ -109,6 +109,9 @@ func healthOrder(b *proxy.BackendStatus) int {
 // notes returns the first few problems, for display below the tables.
 func (p *statusScreen) notes() []string {
 	notes := slices.Concat(discoveryProblems(p.status), pickerProblems(p.status), backendProblems(p.status))
+	for _, f := range p.status.Findings {
+		notes = append(notes, f.Problem)
+	}
 	for _, m := range p.status.Members {
 		if m.Differs != "" {
 			notes = append(notes, m.Name+" has other settings: "+m.Differs)

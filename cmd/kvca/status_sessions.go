@@ -8,7 +8,7 @@ import (
 	"kvca/proxy"
 )
 
-// writeSessions prints how many sessions run and wait, and the models that are overloaded.
+// writeSessions prints how many sessions run and wait.
 func writeSessions(w io.Writer, s *proxy.SessionsStatus) {
 	seconds := func(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
 	if s.WaitS > 0 && len(s.Models) > 0 {
@@ -16,12 +16,6 @@ func writeSessions(w io.Writer, s *proxy.SessionsStatus) {
 		for _, m := range s.Models {
 			fmt.Fprintf(w, "%s\t%d\t%d\t%v\t%v\t%.0f%%\n",
 				m.Model, m.Running, m.Waiting, seconds(m.LongestWaitS).Round(100*time.Millisecond), seconds(s.WaitS), 100*m.Recomputed)
-		}
-	}
-	for _, m := range s.Models {
-		if m.Overloaded {
-			fmt.Fprintf(w, "\nthe sessions of %s need more cache than the fleet has, and %.0f%% of their prompts are computed again: %s\n",
-				m.Model, 100*m.Recomputed, m.Advice)
 		}
 	}
 }

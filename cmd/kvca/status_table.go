@@ -34,7 +34,7 @@ const (
 	backendTitles = "BACKEND\tHEALTH\tOWNER\tGENERATION\tACTIVE\tNOVEL\tRUNNING\tWAITING\tKV\tENGINE\tMODELS\tURL"
 )
 
-// writeStatus prints the node, its peers and the backends, followed by any problems.
+// writeStatus prints the node and its findings, then the tables, each with its problems.
 func writeStatus(out io.Writer, s *proxy.Status) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	m, r := &s.BlockMap, &s.Reservations
@@ -44,8 +44,10 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	fmt.Fprintf(w, "ready\t%s\n", yesNo(s.Ready))
 	fmt.Fprintf(w, "block map\t%d blocks, %d locations, %.1f of %.1f MiB, %d expired, %d evicted\n",
 		m.Blocks, m.Locations, mebibytes(m.Bytes), mebibytes(m.MaxBytes), m.Expired, m.Evicted)
-	fmt.Fprintf(w, "reservations\t%d held, %d granted, %d refused, %d degraded\n\n", r.Held, r.Granted, r.Refused, r.Degraded)
-	fmt.Fprintln(w, memberTitles)
+	fmt.Fprintf(w, "reservations\t%d held, %d granted, %d refused, %d degraded\n", r.Held, r.Granted, r.Refused, r.Degraded)
+	writeFindings(w, s)
+	writeLastMinute(w, s)
+	fmt.Fprintln(w, "\n"+memberTitles)
 	for i := range s.Members {
 		fmt.Fprintln(w, memberRow(&s.Members[i], s.Divergence))
 	}
@@ -63,9 +65,6 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	writeCapacities(w, s)
 	writeRoles(w, s)
 	writeIndex(w, s)
-	if m.Full {
-		fmt.Fprintln(w, "\nthe block map is full, so conversations are forgotten early: raise --max-index-bytes on all nodes")
-	}
 	for _, m := range s.Members {
 		if m.Fallback != "" {
 			fmt.Fprintf(w, "\n%s is alive but has no link (fallback: %s): check --link and the firewall\n", m.Name, m.Fallback)
@@ -146,14 +145,11 @@ func backendRow(b *proxy.BackendStatus) string {
 		b.Active, b.NovelBlocks, b.Running, b.Waiting, 100*b.KVUsage, cmp.Or(b.Engine, "-"), strings.Join(b.Models, ","), url)
 }
 
-// backendProblems returns a line for each backend that all or some requests avoid, or whose role waits.
+// backendProblems returns a line for each backend that gets no requests, or whose role waits.
 func backendProblems(s *proxy.Status) (list []string) {
 	for i := range s.Backends {
 		if why := backendProblem(&s.Backends[i]); why != "" {
 			list = append(list, why)
-		}
-		for _, a := range s.Backends[i].Avoided {
-			list = append(list, fmt.Sprintf("%s is avoided by some requests: %s", s.Backends[i].ID, a.Detail))
 		}
 		if b := &s.Backends[i]; b.TransfersPaused {
 			list = append(list, b.ID+" gets no prefill legs, because its transfers fail: check its NIXL connector and side channel")

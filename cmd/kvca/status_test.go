@@ -43,10 +43,12 @@ func TestStatusTable(t *testing.T) {
 				"version":"1.3.0","link":"up","rtt_ms":0.12,"owned":0,"held":0,"client":"10.0.0.3:8080","admin":"10.0.0.3:8081","differs":"policy cost there, two-phase here"}],
 		"backends":[{"id":"gpu-1","url":"http://10.1.0.1:8000","learned":false,"models":["a","b"],"health":"healthy",
 				"peers":{"gw-3":"healthy","gw-2":"unhealthy"},"owner":"gw-2","generation":1,
-				"active":3,"novel_blocks":40,"running":2,"waiting":1,"kv_usage":0.25},
+				"active":3,"novel_blocks":40,"running":2,"waiting":1,"kv_usage":0.25,
+				"last_minute":{"answers":90,"errors":2,"cached_share":0.82,"ttft_ms":140.2,"tpot_ms":null,"answer_ms":2800}},
 			{"id":"gpu-2","url":"http://10.1.0.2:8000","learned":true,"models":["a"],"health":"draining","peers":{},"owner":"gw-1","generation":4},
 			{"id":"gpu-3","url":"http://10.1.0.3:8000","models":[],"health":"unhealthy","standing":"unhealthy","last_error":"health check answered 404","owner":"gw-1"},
 			{"id":"gpu-4","url":"http://10.1.0.4:8000","models":["a"],"health":"healthy","standing":"broken","owner":"gw-1"}],
+		"findings":[{"kind":"slow_engine","backend":"gpu-1","problem":"gpu-1 is slow.","cost":"That costs.","advice":"Drain it."}],"last_minute_lacks":["gw-2"],
 		"block_map":{"blocks":5,"locations":7,"bytes":88080384,"max_bytes":100663296,"expired":1,"evicted":2,"full":true},
 		"reservations":{"held":3,"granted":10,"refused":1,"degraded":2},"divergence":{"gw-2":40,"gw-3":0}}`)
 	out, errs, code := kvca(t, "", "status", "--admin", admin)

@@ -186,6 +186,15 @@ groups:
 
   - name: kvca-routing
     rules:
+      - alert: KVCAFinding
+        # The other kinds have alerts of their own.
+        expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt"}[10m])) > 0.5
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "the gateway finds {{ $labels.kind }}"
+          meaning: "An engine does not cache, an engine is far slower than its like, or prompts change at their start and defeat the cache."
+          action: "`kvca status` names the backend or model, what it costs and what to do; see docs/troubleshoot.md."
       - alert: KVCAPredictionDrift
         expr: |
           abs(sum by (job) (rate(kvca_predicted_cached_tokens_total[30m])) - sum by (job) (rate(kvca_reported_cached_tokens_total[30m])))
@@ -195,7 +204,7 @@ groups:
         annotations:
           summary: "predicted and reported cached tokens differ by {{ $value | humanizePercentage }} of all prompt tokens"
           meaning: "The gateway's estimate of the caches is wrong. Engines evict sooner than it expects (predicted is higher), or later (predicted is lower)."
-          action: "If predicted is higher, check the backends' cache_tokens, lower --ttl, and look for traffic that bypasses the gateway. If it is lower, raise --ttl or --max-index-bytes. KV events (--events) replace the estimate."
+          action: "If predicted is higher, look in `kvca status` for a backend that caches less than the others, check its cache_tokens, lower --ttl, and look for traffic that bypasses the gateway. If it is lower, raise --ttl or --max-index-bytes. KV events (--events) replace the estimate."
       - alert: KVCAIndexFallback
         expr: |
           sum by (job) (rate(kvca_index_fallback_total{reason!~"unsupported_endpoint|private_key"}[10m]))

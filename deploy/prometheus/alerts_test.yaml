@@ -223,6 +223,9 @@ tests:
       - { series: 'kvca_queue_shed_total{job="kvca",instance="a",reason="client_gone"}', values: '0+30x40' }
       - { series: 'kvca_sessions_overloaded{job="kvca",instance="a",model="m"}', values: '0x10 1x30' }
       - { series: 'kvca_sessions_overloaded{job="kvca",instance="b",model="blip"}', values: '0x30 1x2 0x7' }
+      - { series: 'kvca_findings{job="kvca",instance="a",kind="slow_engine"}', values: '0x10 1x30' }
+      - { series: 'kvca_findings{job="kvca",instance="a",kind="changing_prompt"}', values: '0x30 1x2 0x7' }
+      - { series: 'kvca_findings{job="kvca",instance="a",kind="thrashing"}', values: '0x10 1x30' }
       - { series: 'kvca_trace_spans_dropped_total{job="kvca",instance="a",reason="export"}', values: '0+50x40' }
       - { series: 'kvca_access_log_dropped_total{job="kvca",instance="b",reason="full"}', values: '0+50x40' }
     promql_expr_test:
@@ -231,6 +234,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="KVCAQueueShed"}', value: 1 }
           - { labels: '{alertname="KVCASessionsOverloaded"}', value: 1 }
+          - { labels: '{alertname="KVCAFinding"}', value: 1 }
           - { labels: '{alertname="KVCACertificateExpires",listener="client"}', value: 1 }
           - { labels: '{alertname="KVCACertificateExpires",listener="admin"}', value: 1 }
           - { labels: '{alertname="KVCACertificateExpiresSoon",listener="client"}', value: 1 }

@@ -91,10 +91,3 @@ func (b *Backend) learnedCapacity() router.Capacity {
 	}
 	return capacityOf(&b.config, &b.engine)
 }
-
-// PrefixCachingOff reports whether the engine says that it reuses no prompt.
-func (b *Backend) PrefixCachingOff() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.engine.cache.prefixCachingOff
-}

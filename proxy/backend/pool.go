@@ -56,6 +56,7 @@ type Pool struct {
 	search       modelSearch
 	spellings    atomic.Pointer[dialect.Spellings] // nil after a change of models; written under mu
 	roleWaits    atomic.Pointer[RoleWaits]         // nil for none
+	onFailure    atomic.Pointer[func(id string)]   // nil for none
 	hadRoles     atomic.Bool
 	hadGuarded   atomic.Bool
 	jobCount     atomic.Int64 // of all backends

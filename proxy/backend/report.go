@@ -42,8 +42,14 @@ func (b *Backend) ReportEnd(f Failure, from Origin) {
 		b.recordSuccess(from)
 	default:
 		b.recordFailure(f, from)
+		if observe := b.pool.onFailure.Load(); observe != nil {
+			(*observe)(b.config.ID)
+		}
 	}
 }
+
+// ObserveFailures has observe called for each request that fails at a backend, on that request's goroutine.
+func (p *Pool) ObserveFailures(observe func(id string)) { p.onFailure.Store(&observe) }
 
 func (b *Backend) recordSuccess(from Origin) {
 	b.ReportBegin()

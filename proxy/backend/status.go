@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"slices"
 	"time"
 
 	"kvca/proxy/internal/dialect"
@@ -47,6 +48,11 @@ type Status struct {
 	// Ranks lists the engine's data-parallel ranks, if it has several. Each has a cache of its own.
 	Ranks []RankStatus `json:"ranks,omitempty"`
 
+	// PrefixCachingOff says that the engine reuses no prompt, by its own account.
+	PrefixCachingOff bool `json:"prefix_caching_off,omitempty"`
+	// BaseModels are those of Models that are no adapters.
+	BaseModels []string `json:"-"`
+
 	// Capacity is what decisions go by, with the speed for the first of Models.
 	Capacity router.Capacity `json:"capacity,omitzero"`
 
@@ -87,6 +93,8 @@ func (b *Backend) Status() Status {
 		s.BootstrapPort = b.bootstrapPort()
 	}
 	s.TransfersPaused = b.engine.transfers.paused()
+	s.PrefixCachingOff = b.engine.cache.prefixCachingOff
+	s.BaseModels = b.engine.withoutAdapters()
 	s.Avoided = b.avoidances(time.Now())
 	s.Capacity = b.learnedCapacity()
 	s.Ranks = b.rankStatus(s.Capacity.Tokens.Value)
@@ -94,4 +102,15 @@ func (b *Backend) Status() Status {
 		s.CacheTokens = b.config.CacheTokens
 	}
 	return s
+}
+
+// withoutAdapters returns the models that are served now and have no parent.
+func (e *engineState) withoutAdapters() []string {
+	adapters := make(map[string]bool)
+	for _, c := range e.cards {
+		if c.Parent != "" && c.Parent != c.ID {
+			adapters[c.ID] = true
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(e.models), func(name string) bool { return adapters[name] })
 }

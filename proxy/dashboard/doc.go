@@ -17,6 +17,7 @@
 //	decisions.js  the last ones, in detail        explain.js  asks for a decision
 //	limits.js     tenants, index, this node       theme.js    light, dark
 //	discovery.js  sources and their errors        models.js   traffic by model
+//	findings.js   the node's diagnoses
 //
 // The page keeps ten minutes of seconds in arrays of fixed length, at most 200
 // decisions, and the last status; tables show a page of rows at a time. One request of

@@ -282,6 +282,7 @@ func (f *fakeNode) backendList() []object {
 			"health": "healthy", "standing": "available", "breaker": "closed", "generation": i % 3, "active": f.active[i], "running": f.active[i] * 3 / 4,
 			"waiting": f.active[i] / 4, "kv_usage": float64(f.active[i]*7+i%11) / 100, "cache_tokens": 240_000, "block_tokens": 16, "weight": 1, "speed": 1,
 			"owner": nodeName(i * 7 % f.nodes), "novel_blocks": f.active[i] * 11, "peers": object{"gw-2": "healthy"},
+			"last_minute": object{"answers": 1200 + i, "errors": 0, "cached_share": 0.82, "ttft_ms": 140, "tpot_ms": 12.4, "answer_ms": 4100},
 		}
 		switch {
 		case f.drained[backendName(i)]:

@@ -108,7 +108,7 @@ func TestNamesAndTimesStandOnOneLine(t *testing.T) {
 	b := openFake(t, newFake(t, 3, 8, ill), view{width: 1400, height: 900})
 	b.awaitLive()
 	b.await(`document.querySelectorAll('#decision-list tbody tr').length > 0`)
-	for _, part := range []string{"#decision-list td:first-child button", "#decision-list td:nth-child(2)", "#members th[scope=row] > span:first-child", "#backend-list th button", "#backend-list td:nth-child(9)"} {
+	for _, part := range []string{"#decision-list td:first-child button", "#decision-list td:nth-child(2)", "#members th[scope=row] > span:first-child", "#backend-list th button", "#backend-list td:nth-child(6)"} {
 		if got := b.text(lines + fmt.Sprintf("(%q)", part)); got != "1" {
 			t.Errorf("%s takes %s lines", part, got)
 		}
@@ -147,6 +147,22 @@ func TestAnExampleHasBlocks(t *testing.T) {
 			t.Errorf("%s: the example has %d characters, want more than two blocks", path, size)
 		}
 	}
+}
+
+func TestFindingsAreShownAndLeadToTheirBackend(t *testing.T) {
+	var findings []object
+	for i := range 8 {
+		findings = append(findings, object{"kind": "slow_engine", "backend": backendName(100 + i), "problem": "It is slow.", "cost": "That costs.", "advice": "Drain it."})
+	}
+	b := openFake(t, newFake(t, 3, 200, func(f *fakeNode) { f.extra = object{"findings": findings} }), desk)
+	b.awaitLive()
+	text := b.text(`document.getElementById('overview').innerText`)
+	if strings.Count(text, "It is slow.\nThat costs.\nWhat to do: Drain it.") != 6 || !strings.Contains(text, "2 more findings") || strings.Contains(text, "All is well") {
+		t.Errorf("the overview says %q", text)
+	}
+	b.js(`document.querySelector('#findings a').click()`, nil)
+	b.await(`document.querySelectorAll('#backend-list tbody tr').length === 1 && /gpu-101.*has a finding.*82 %.*140 ms/.test(document.querySelector('#backend-list tbody').textContent)`)
+	b.clean()
 }
 
 func TestANodeWithoutBackendsSaysWhatToDo(t *testing.T) {
@@ -367,6 +383,7 @@ func TestARealNodeIsShown(t *testing.T) {
 		`document.querySelectorAll('#decision-list .reason')[0].textContent`:               "Longest prefix",
 		`/undefined|NaN|null|\[object/.test(document.body.innerText)`:                      "false",
 		`document.querySelectorAll('#tiles .value')[2].textContent`:                        "60 %",
+		`document.querySelector('#backend-list tbody').textContent.includes('60 %')`:       "true",
 		`document.getElementById('index-state').textContent.startsWith('Off')`:             "true",
 	} {
 		b.await(`String(` + expression + `) === ` + fmt.Sprintf("%q", want))
@@ -385,10 +402,8 @@ func TestSentencesSayOneThing(t *testing.T) {
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss', chain_blocks: 2, matched_blocks: 0}))`: "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which has 2 blocks.",
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'miss'}))`:                                     "gpu-1 was the cheapest: no eligible backend is known to hold any of the prompt, which is shorter than a block.",
 		`import('/page/decision.js').then((m) => m.sentence({backend: 'gpu-1', reason: 'hit', chain_blocks: 3, matched_blocks: 1}))`:  "gpu-1 holds the longest known prefix of the prompt. It is known to hold 1 of 3 blocks.",
-		`import('/page/attention.js').then((m) => m.attention({ready: true, members: [], backends: [], prefix_changes: [{model: 'm', where: 'tool 2', requests: 3, lost_tokens: 90}]})[0].text)`: "m: 3 requests " +
-			"parted from the last turn, the latest at tool 2. About 90 tokens lost",
-		`import('/page/attention.js').then((m) => m.attention({ready: true, members: [], backends: [], sessions: {models: [{model: 'm', running: 14, waiting: 26, longest_wait_s: 61.2, recomputed: 0.4, advice: 'add engines'}]}}).map((f) => f.text).join('. '))`: "m: sessions " +
-			"need more cache than the fleet has, and 40 % of their prompts are computed again: add engines. m: sessions take turns at the caches: 14 running, 26 waiting, the longest for 61 s",
+		`import('/page/attention.js').then((m) => m.attention({ready: true, members: [], backends: [], sessions: {models: [{model: 'm', running: 14, waiting: 26, longest_wait_s: 61.2}]}}).map((f) => f.text).join('. '))`: "m: sessions " +
+			"take turns at the caches: 14 running, 26 waiting, the longest for 61 s",
 		`import('/page/attention.js').then((m) => { const [f] = m.attention({ready: true, members: [], backends: []}, {degraded: 8}); return f.word + ': ' + f.text; })`: "Note: 8 requests placed in the last minute " +
 			"without asking the node that counts the backend's load: harmless unless it lasts",
 	} {

@@ -73,7 +73,8 @@ func (n *Node) openPeers() error {
 	s := n.settings
 	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(proxy.Queues{Requests: n.services.Queue, Sessions: n.services.SessionQueue})
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
-	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) })
+	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) }).
+		WithBackends(func() []byte { return n.proxy.BackendReport() })
 	p.recordings = trafficquery.NewRecordings(n.pollTap)
 	sessions := sessionsync.New(n.locations)
 	s.Router.Sessions = sessions

@@ -24,8 +24,7 @@ func (n *Node) Run(ctx context.Context) error {
 	work.Go(func() { n.runKVIndex(background) })
 	work.Go(func() { n.observers.history.Run(background) })
 	work.Go(func() { n.reloadLoop(background) })
-	work.Go(func() { warnFullMap(background, n.locations, n.log) })
-	work.Go(func() { warnOverload(background, n.proxy.Sessions, n.log) })
+	work.Go(func() { n.diagnose(background) })
 	if n.discovery != nil {
 		work.Go(func() { n.discovery.Run(background) })
 	}
@@ -55,6 +54,15 @@ func (n *Node) Run(ctx context.Context) error {
 		n.drain(n.failed)
 		return nil
 	}
+}
+
+// diagnose logs the node's findings until ctx ends.
+func (n *Node) diagnose(ctx context.Context) {
+	if n.peers == nil {
+		n.proxy.Diagnose(ctx, n.locations, nil)
+		return
+	}
+	n.proxy.Diagnose(ctx, n.locations, n.peers.traffic.AskBackends)
 }
 
 // addBackends makes the backends known before the first client is served.

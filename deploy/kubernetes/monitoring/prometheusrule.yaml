@@ -263,11 +263,24 @@ spec:
         severity: critical
   - name: kvca-routing
     rules:
+    - alert: KVCAFinding
+      annotations:
+        action: '`kvca status` names the backend or model, what it costs and what
+          to do; see docs/troubleshoot.md.'
+        meaning: An engine does not cache, an engine is far slower than its like,
+          or prompts change at their start and defeat the cache.
+        summary: the gateway finds {{ $labels.kind }}
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt"}[10m]))
+        > 0.5
+      for: 2m
+      labels:
+        severity: warning
     - alert: KVCAPredictionDrift
       annotations:
-        action: If predicted is higher, check the backends' cache_tokens, lower --ttl,
-          and look for traffic that bypasses the gateway. If it is lower, raise --ttl
-          or --max-index-bytes. KV events (--events) replace the estimate.
+        action: If predicted is higher, look in `kvca status` for a backend that caches
+          less than the others, check its cache_tokens, lower --ttl, and look for
+          traffic that bypasses the gateway. If it is lower, raise --ttl or --max-index-bytes.
+          KV events (--events) replace the estimate.
         meaning: The gateway's estimate of the caches is wrong. Engines evict sooner
           than it expects (predicted is higher), or later (predicted is lower).
         summary: predicted and reported cached tokens differ by {{ $value | humanizePercentage

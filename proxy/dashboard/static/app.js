@@ -7,6 +7,7 @@ import { Decisions } from './decisions.js';
 import { Discovery } from './discovery.js';
 import { $, setAttr, setHidden, setText } from './dom.js';
 import { Explain } from './explain.js';
+import { showFindings } from './findings.js';
 import { timeOf } from './format.js';
 import { Limits } from './limits.js';
 import { ClusterMap } from './map.js';
@@ -55,6 +56,7 @@ function showStatus(said) {
   setText($('node'), said.node);
   setText($('where'), `${said.cluster}, ${said.ready ? 'ready' : 'not ready'}`);
   setText($('version'), `KVCA ${said.version}`);
+  showFindings(said, (id) => backends.find(id));
   backends.update(said);
   discovery.update(said);
   map.update(said);

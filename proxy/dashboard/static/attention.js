@@ -1,8 +1,8 @@
-// What an operator should look at, in sentences; nothing is said about what is well.
+// The state of nodes and backends that an operator should look at, in sentences. findings.js has the node's diagnoses.
 
 import { discoveryProblems } from './discovery.js';
 import { $, h, keyed, setAttr, setText } from './dom.js';
-import { count, names, plural, share } from './format.js';
+import { count, names, plural } from './format.js';
 
 const ids = (list) => names(list.map((b) => b.id));
 
@@ -12,7 +12,6 @@ function ofBackends(s) {
   const { backends } = s;
   with_('bad', backends.filter((b) => b.health === 'unhealthy'), 'unhealthy');
   with_('warn', backends.filter((b) => b.health === 'healthy' && b.breaker !== 'closed'), 'with a breaker that is not closed');
-  with_('warn', backends.filter((b) => b.avoided), 'that some requests avoid');
   with_('warn', backends.filter((b) => b.health === 'starting'), 'starting');
   with_('warn', backends.filter((b) => b.health === 'draining'), 'draining');
   with_('warn', backends.filter((b) => b.role_waits_for), 'with a role that not all nodes know');
@@ -48,26 +47,17 @@ function ofIndex(s) {
   return found;
 }
 
-function ofPrefixChanges(s) {
-  return (s.prefix_changes ?? []).slice(0, 3).map((c) => ({
-    level: 'warn',
-    at: '#decisions',
-    text: `${c.tenant ? `${c.tenant}, ` : ''}${c.model}: ${plural(c.requests, 'request')} parted from the last turn, the latest at ${c.where}. About ${plural(c.lost_tokens, 'token')} lost`,
-  }));
-}
-
 /**
- * Models whose sessions do not fit the caches.
- * @param {{sessions?: {models?: {model: string, running: number, waiting: number, longest_wait_s: number, recomputed: number, advice?: string}[]}}} s
+ * Models whose sessions wait for a place in the caches.
+ * @param {{sessions?: {models?: {model: string, running: number, waiting: number, longest_wait_s: number}[]}}} s
  */
 function ofSessions(s) {
-  return (s.sessions?.models ?? []).flatMap((m) => {
-    const found = [];
-    const say = (level, word, text) => found.push({ level, word, text: `${m.model}: ${text}`, at: '#backends' });
-    if (m.advice) say('warn', 'Look', `sessions need more cache than the fleet has, and ${share(m.recomputed)} of their prompts are computed again: ${m.advice}`);
-    if (m.waiting) say('warn', 'Note', `sessions take turns at the caches: ${count(m.running)} running, ${count(m.waiting)} waiting, the longest for ${count(Math.round(m.longest_wait_s))} s`);
-    return found;
-  });
+  return (s.sessions?.models ?? []).filter((m) => m.waiting).map((m) => ({
+    level: 'warn',
+    word: 'Note',
+    at: '#backends',
+    text: `${m.model}: sessions take turns at the caches: ${count(m.running)} running, ${count(m.waiting)} waiting, the longest for ${count(Math.round(m.longest_wait_s))} s`,
+  }));
 }
 
 function ofPicker(s) {
@@ -89,16 +79,16 @@ function ofTraffic(minute) {
 export function attention(s, minute) {
   const found = [];
   if (!s.ready) found.push({ level: 'bad', text: `${s.node} is not ready: ${s.not_ready ?? 'it gets no requests from a load balancer'}`, at: '#cluster' });
-  found.push(...discoveryProblems(s), ...ofMembers(s), ...ofBackends(s), ...ofPicker(s), ...ofTraffic(minute), ...ofSessions(s), ...ofIndex(s), ...ofPrefixChanges(s));
+  found.push(...discoveryProblems(s), ...ofMembers(s), ...ofBackends(s), ...ofPicker(s), ...ofTraffic(minute), ...ofSessions(s), ...ofIndex(s));
   const rank = { bad: 0, warn: 1 };
   return found.sort((a, b) => rank[a.level] - rank[b.level]).slice(0, 12);
 }
 
-const words = { bad: 'Fault', warn: 'Look' };
+const words = { bad: 'Fault', warn: 'Warning' };
 
 export function showAttention(s, minute) {
   const list = attention(s, minute);
-  if (!list.length) {
+  if (!list.length && !s.findings?.length) {
     const text = s.backends.length
       ? `All is well: ${plural(s.backends.length, 'backend')}, ${plural(s.members.length, 'node')}.`
       : 'No backend yet: see below how to add one.';

@@ -4,24 +4,39 @@ import { ask, Refused } from './api.js';
 import { factList } from './decision.js';
 import { close, question, show } from './dialog.js';
 import { $, bar, classOf, h, keyed, setAttr, setBar, setHidden, setText, whole } from './dom.js';
-import { count, names, plural, share } from './format.js';
+import { count, millis, names, plural, share } from './format.js';
 
 const page = 25;
 const bad = { unhealthy: 0, starting: 1, draining: 2, healthy: 3 };
 
-// A column's value is what it sorts by; show writes it into its cell.
+/**
+ * A column for one of the last minute's figures. The worst sort first, and unknown ones last.
+ * @param {string} id
+ * @param {string} title
+ * @param {(value: number | undefined) => string} format
+ * @param {{minor?: boolean, lowIsBad?: boolean}} [options]
+ */
+function figure(id, title, format, { minor = false, lowIsBad = false } = {}) {
+  const of = (b) => b.last_minute?.[id] ?? undefined;
+  return { id, title, num: true, minor, text: (b) => format(of(b)), value: (b) => (of(b) === undefined ? Number.MAX_VALUE : lowIsBad ? of(b) : -of(b)) };
+}
+
+// A column's value is what it sorts by. Its text is what its cell shows; fill writes those that have none.
 const columns = [
   { id: 'id', title: 'Backend', value: (b) => b.id },
-  { id: 'health', title: 'Health', value: (b) => bad[b.health] ?? 4 },
-  { id: 'active', title: 'Active', num: true, value: (b) => -b.active },
-  { id: 'running', title: 'Running', num: true, minor: true, value: (b) => -b.running },
-  { id: 'waiting', title: 'Waiting', num: true, value: (b) => -b.waiting },
-  { id: 'kv_usage', title: 'Cache in use', num: true, value: (b) => -b.kv_usage },
-  { id: 'breaker', title: 'Breaker', minor: true, value: (b) => b.breaker },
-  { id: 'generation', title: 'Generation', num: true, minor: true, value: (b) => -b.generation },
-  { id: 'owner', title: 'Owner', minor: true, value: (b) => b.owner },
-  { id: 'models', title: 'Models', minor: true, value: (b) => (b.models ?? []).join() },
+  { id: 'health', title: 'Health', value: (b) => (bad[b.health] ?? 4) - (b.hasFinding ? 0.5 : 0) },
+  figure('answers', 'Answers', count, { minor: true }),
+  figure('errors', 'Errors', count, { minor: true }),
+  figure('cached_share', 'Cached', share, { lowIsBad: true }),
+  figure('ttft_ms', 'First token', millis),
+  figure('tpot_ms', 'Per token', millis, { minor: true }),
+  figure('answer_ms', 'Answer', millis, { minor: true }),
+  { id: 'active', title: 'Active', num: true, minor: true, value: (b) => -b.active },
+  { id: 'waiting', title: 'Waiting', num: true, minor: true, value: (b) => -b.waiting, text: (b) => count(b.waiting) },
+  { id: 'kv_usage', title: 'Cache in use', num: true, minor: true, value: (b) => -b.kv_usage },
+  { id: 'models', title: 'Models', minor: true, value: (b) => (b.models ?? []).join(), text: (b) => names(b.models ?? [], 2) },
 ];
+const placeOf = (id) => columns.findIndex((c) => c.id === id);
 
 const compare = (a, b) => (typeof a === 'string' ? a.localeCompare(b, 'en', { numeric: true }) : a - b);
 
@@ -91,7 +106,9 @@ export class Backends {
 
   update(status) {
     this.discovers = Boolean(status.discovery?.length);
-    this.list = status.backends;
+    const found = new Set((status.findings ?? []).map((f) => f.backend));
+    this.list = status.backends.map((b) => ({ ...b, hasFinding: found.has(b.id) }));
+    setText($('backends-lack'), status.last_minute_lacks ? ` They lack the requests of ${names(status.last_minute_lacks)}.` : '');
     this.most = Math.max(...this.list.map((b) => b.active), 1);
     if (this.body.contains(document.activeElement)) this.refresh();
     else this.render();
@@ -143,33 +160,33 @@ export class Backends {
   }
 
   row(b) {
-    const cell = (i, ...content) => h('td', { class: classOf(columns[i]) }, ...content);
-    const row = h('tr', null,
+    const content = {
+      health: [h('span', { class: 'state' }), h('span', { class: 'address warn' })],
+      active: h('span', { class: 'with-bar' }, h('span'), bar()),
+      kv_usage: h('span', { class: 'with-bar' }, h('span'), bar('cache')),
+    };
+    return h('tr', null,
       h('th', { scope: 'row' }, h('button', { type: 'button', class: ['link', whole(b.id)].join(' ').trim(), on: { click: () => this.open(b.id) } }, b.id), h('span', { class: 'address' })),
-      cell(1, h('span', { class: 'state' })),
-      cell(2, h('span', { class: 'with-bar' }, h('span'), bar())), cell(3), cell(4),
-      cell(5, h('span', { class: 'with-bar' }, h('span'), bar('cache'))),
-      cell(6), cell(7), cell(8), cell(9),
+      columns.slice(1).map((c) => h('td', { class: classOf(c) }, content[c.id])),
       h('td', { class: 'end' }, h('button', { type: 'button', on: { click: () => this.ask(b.id) } })));
-    return row;
   }
 
   fill(row, b) {
-    const [, health, active, running, waiting, cache, breaker, generation, owner, models, action] = row.cells;
+    const health = row.cells[placeOf('health')];
+    const action = row.lastElementChild;
     setText(row.cells[0].lastElementChild, (b.role && b.role !== 'both' ? `${b.role}, ` : '') + b.url.replace(/^https?:\/\//, ''));
     setText(health.firstChild, b.health);
     setAttr(health.firstChild, 'class', `state ${b.health}`);
+    setText(health.lastChild, b.breaker !== 'closed' ? `breaker ${b.breaker}` : b.hasFinding ? 'has a finding' : '');
     setAttr(health, 'title', b.last_error || null);
-    const level = (cell, text, part) => {
-      setText(cell.firstChild.firstChild, text);
-      setBar(cell.firstChild.lastChild, part);
+    const level = (id, text, part) => {
+      const { firstChild: withBar } = row.cells[placeOf(id)];
+      setText(withBar.firstChild, text);
+      setBar(withBar.lastChild, part);
     };
-    level(active, count(b.active), b.active / this.most);
-    level(cache, share(b.kv_usage), b.kv_usage);
-    [[running, count(b.running)], [waiting, count(b.waiting)], [breaker, b.breaker], [generation, count(b.generation)], [owner, b.owner], [models, names(b.models ?? [], 2)]]
-      .forEach(([cell, text]) => setText(cell, text));
-    setAttr(owner, 'class', ['minor', whole(b.owner)].join(' ').trim());
-    setAttr(breaker, 'class', `minor${b.breaker === 'closed' ? '' : ' warn'}`);
+    level('active', count(b.active), b.active / this.most);
+    level('kv_usage', share(b.kv_usage), b.kv_usage);
+    columns.forEach((c, i) => c.text && setText(row.cells[i], c.text(b)));
     const draining = b.health === 'draining';
     setText(action.firstChild, draining ? 'Undrain' : 'Drain');
     setAttr(action.firstChild, 'aria-label', `${draining ? 'Undrain' : 'Drain'} ${b.id}`);
@@ -186,6 +203,7 @@ export class Backends {
     show(b.id, factList([
       ['Address', b.url], ['Health', b.health], ['Standing', b.standing], ['Last error', b.last_error || 'none'],
       ['Role', (b.role ?? 'both') + (b.role_waits_for ? `, waits for ${b.role_waits_for.join(', ')}` : '')], ['KV transfer', b.kv_transfer ?? 'none'],
+      ...columns.filter((c) => c.id in (b.last_minute ?? {})).map((c) => [`${c.title}, last minute`, c.text(b)]),
       ['Avoided', (b.avoided ?? []).map((a) => a.detail).join('; ') || 'by no request'],
       ['Breaker', b.breaker], ['As peers see it', peers.join(', ') || 'no peer has said'],
       ['Active, all nodes', count(b.active)], ['Running, waiting', `${count(b.running)}, ${count(b.waiting)}`],

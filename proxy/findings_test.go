@@ -1,0 +1,329 @@
+package proxy
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvca/bench/engine"
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/finding"
+	"kvca/router"
+)
+
+// diagnosed is a fleet whose node logs its findings, and whose status is read every two seconds.
+type diagnosed struct {
+	*virtualFleet
+	admin   http.Handler
+	ctx     context.Context
+	clients sync.WaitGroup
+	seeds   atomic.Int64
+}
+
+func inDiagnosedFleet(t *testing.T, name string, test func(*diagnosed), options ...rigOption) {
+	inVirtualFleet(t, name, func(f *virtualFleet) {
+		f.must(f.proxy.RegisterState(f.registry, f.blocks, f.ledger))
+		ctx, cancel := context.WithCancel(f.Context())
+		d := &diagnosed{virtualFleet: f, ctx: ctx, admin: NewAdmin(AdminConfig{Proxy: f.proxy, Map: f.blocks, Ledger: f.ledger, Gatherer: f.registry})}
+		d.clients.Go(func() { f.proxy.Diagnose(ctx, f.blocks, nil) })
+		defer d.clients.Wait()
+		defer cancel()
+		test(d)
+	}, options...)
+}
+
+var roundRobin rigOption = func(_ *rigConfig, c *router.Config, _ *poolConfig) { c.Policy = "round-robin" }
+
+// addSimulated adds a simulated engine. wrap may be nil.
+func (d *diagnosed) addSimulated(c backend.Config, s engine.ServerConfig, wrap func(http.Handler) http.HandlerFunc) {
+	s.Model = "m"
+	e := engine.NewServer(s)
+	e.Start(d.Context())
+	d.Cleanup(e.Close)
+	var handler http.Handler = e
+	if wrap != nil {
+		handler = wrap(e)
+	}
+	d.serve(d.listen(c.ID), &http.Server{Handler: handler})
+	d.register(c)
+}
+
+func (d *diagnosed) addHealthy(ids ...string) {
+	for _, id := range ids {
+		d.addSimulated(backend.Config{ID: id}, engine.ServerConfig{}, nil)
+	}
+}
+
+// talk describes conversations. Lengths are in bytes.
+type talk struct {
+	model                     string // "m" if it is empty
+	sessions, turns, document int
+	unstreamed                bool
+	// stamp is the first line of a turn's system text; nil for none.
+	stamp func(turn int) string
+}
+
+// hold keeps the conversations going until the test ends.
+func (d *diagnosed) hold(t talk) {
+	for i := range t.sessions {
+		d.clients.Go(func() {
+			time.Sleep(time.Duration(i) * time.Second / time.Duration(t.sessions))
+			for d.ctx.Err() == nil {
+				d.converse(t)
+			}
+		})
+	}
+}
+
+func (d *diagnosed) converse(t talk) {
+	seed := int(d.seeds.Add(1))
+	messages := []map[string]string{{"role": "system"}, {"role": "user", "content": long(seed, t.document)}}
+	for turn := 0; turn < t.turns && d.ctx.Err() == nil; turn++ {
+		messages[0]["content"] = "Be brief."
+		if t.stamp != nil {
+			messages[0]["content"] = t.stamp(turn) + fmt.Sprint(seed) + "\nBe brief."
+		}
+		body := map[string]any{"model": "m", "messages": messages, "max_tokens": 12}
+		if t.model != "" {
+			body["model"] = t.model
+		}
+		if !t.unstreamed {
+			body["stream"], body["stream_options"] = true, map[string]bool{"include_usage": true}
+		}
+		text, _ := json.Marshal(body)
+		if r := d.request(http.MethodPost, "http://gateway"+chatPath, string(text)); r.status != 200 {
+			d.Errorf("a turn got %v", r)
+		}
+		messages = append(messages, map[string]string{"role": "assistant", "content": "fine"}, map[string]string{"role": "user", "content": long(seed+turn, 200)})
+		time.Sleep(time.Second)
+	}
+}
+
+func (d *diagnosed) get(path string) string {
+	w := httptest.NewRecorder()
+	d.admin.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+	return w.Body.String()
+}
+
+func (d *diagnosed) status() (s Status) {
+	d.must(json.Unmarshal([]byte(d.get("/cluster/status")), &s))
+	return s
+}
+
+// wantOnly waits a minute at most for one finding with these words, in status, the metric and the log.
+func (d *diagnosed) wantOnly(kind, where string, words ...string) {
+	d.Helper()
+	var found []Finding
+	for end := time.Now().Add(time.Minute); len(found) == 0 && time.Now().Before(end); time.Sleep(2 * time.Second) {
+		found = d.status().Findings
+	}
+	time.Sleep(diagnoseEvery)
+	if found = d.status().Findings; len(found) != 1 || found[0].Kind != kind || found[0].Backend+found[0].Model != where {
+		d.Fatalf("want %s at %q, got %+v\n%s", kind, where, found, d.get("/cluster/status"))
+	}
+	f := found[0]
+	d.Logf("%+v", f)
+	for _, word := range append(words, where) {
+		if !strings.Contains(f.Problem+f.Cost+f.Advice, word) || f.Cost == "" || f.Advice == "" {
+			d.Errorf("want %q, a cost and advice in %+v", word, f)
+		}
+	}
+	if metric := fmt.Sprintf("kvca_findings{kind=%q} 1", kind); !strings.Contains(d.get("/metrics"), metric) {
+		d.Errorf("the metrics lack %s", metric)
+	}
+	if lines := strings.Count(d.log.String(), "level=WARN msg=finding kind="+kind); lines != 1 {
+		d.Errorf("%d lines about the finding, want 1:\n%s", lines, d.log)
+	}
+}
+
+// wantNone watches the status for that long.
+func (d *diagnosed) wantNone(watch time.Duration) {
+	d.Helper()
+	for end := time.Now().Add(watch); time.Now().Before(end); time.Sleep(2 * time.Second) {
+		if s := d.status(); s.Findings == nil || len(s.Findings) > 0 {
+			d.Fatalf("want an empty list, got %+v", s.Findings)
+		}
+	}
+}
+
+var usualTalk = talk{sessions: 6, turns: 6, document: 4000}
+
+func TestASlowEngineIsFound(t *testing.T) {
+	for name, c := range map[string]struct {
+		others     []string
+		unstreamed bool
+		options    []rigOption
+		says       string
+	}{
+		"among four":  {[]string{"a", "b", "c"}, false, nil, "for each output token"},
+		"beside one":  {[]string{"a"}, false, []rigOption{roundRobin}, "for each output token"},
+		"not streams": {[]string{"a", "b"}, true, []rigOption{roundRobin}, "for a whole answer"},
+	} {
+		inDiagnosedFleet(t, name, func(d *diagnosed) {
+			d.addHealthy(c.others...)
+			d.addSimulated(backend.Config{ID: "slow"}, engine.ServerConfig{Speedup: 1.0 / 6}, nil)
+			d.hold(talk{sessions: 12, turns: 6, document: 4000, unstreamed: c.unstreamed})
+			d.wantOnly(finding.SlowEngine, "slow", c.says)
+		}, c.options...)
+	}
+}
+
+// reporting answers with that share of cached tokens.
+func reporting(share float64) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		bytes, _ := io.Copy(io.Discard, r.Body)
+		answers(200, "application/json", fmt.Sprintf(`{"choices":[],"usage":{"prompt_tokens":%d,"completion_tokens":5,"prompt_tokens_details":{"cached_tokens":%.0f}}}`,
+			bytes/4, share*float64(bytes/4)))(w, r)
+	}
+}
+
+const cachingOffMetrics = `vllm:cache_config_info{block_size="16",enable_prefix_caching="False",num_gpu_blocks="60000"} 1.0` + "\nvllm:num_requests_running 0\n"
+
+func (d *diagnosed) addCachingOff(id string, answer http.HandlerFunc) {
+	d.start(id, answer).route("/metrics", answers(200, "text/plain", cachingOffMetrics))
+	d.register(backend.Config{ID: id})
+}
+
+func TestAnEngineThatDoesNotCacheIsFound(t *testing.T) {
+	unstreamed := talk{sessions: 6, turns: 6, document: 4000, unstreamed: true}
+	inDiagnosedFleet(t, "by its own word", func(d *diagnosed) {
+		d.addCachingOff("off", reporting(0))
+		d.hold(unstreamed)
+		d.wantOnly(finding.PrefixCachingOff, "off", "says that", "--enable-prefix-caching")
+	})
+	inDiagnosedFleet(t, "by its answers", func(d *diagnosed) {
+		d.add("on", reporting(0.9))
+		d.add("off", reporting(0))
+		d.hold(unstreamed)
+		d.wantOnly(finding.PrefixCachingOff, "off", "no cached token", "a cache would have held")
+	})
+}
+
+func TestAChangingLineIsFound(t *testing.T) {
+	inDiagnosedFleet(t, "a time stamp", func(d *diagnosed) {
+		d.addHealthy("a", "b")
+		d.hold(talk{sessions: 2, turns: 6, document: 4000, stamp: func(turn int) string { return fmt.Sprintf("It is 10:0%d. ", turn) }})
+		d.wantOnly(finding.ChangingPrompt, "m", "of the system text", "--drop-system-line")
+	})
+}
+
+func TestThrashingIsFound(t *testing.T) {
+	inDiagnosedFleet(t, "twice the sessions that fit", func(d *diagnosed) {
+		small := engine.Profile70B
+		small.KVTokens = 16_000
+		d.addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
+		d.hold(talk{sessions: 10, turns: 100, document: 12_000})
+		d.wantOnly(finding.Thrashing, "m", "--session-wait")
+	})
+}
+
+func TestAFullBlockMapIsFound(t *testing.T) {
+	inDiagnosedFleet(t, "long prompts", func(d *diagnosed) {
+		d.add("a", answers(200, "application/json", "{}"))
+		d.hold(talk{sessions: 2, turns: 1, document: 400_000, unstreamed: true})
+		d.wantOnly(finding.BlockMapFull, "", "--max-index-bytes")
+	})
+}
+
+func TestAnAvoidedBackendIsFound(t *testing.T) {
+	inDiagnosedFleet(t, "it lacks a path", func(d *diagnosed) {
+		d.add("a", chatAnswer)
+		d.add("old", answers(404, "application/json", `{"detail":"Not Found"}`))
+		d.hold(usualTalk)
+		d.wantOnly(finding.BackendAvoided, "old", chatPath)
+	}, roundRobin)
+}
+
+func TestAHealthyFleetHasNoFinding(t *testing.T) {
+	inDiagnosedFleet(t, "one engine alone has a busy adapter with long prompts", func(d *diagnosed) {
+		d.addHealthy("a", "b")
+		d.addSimulated(backend.Config{ID: "busy"}, engine.ServerConfig{Models: []string{"adapter"}}, func(e http.Handler) http.HandlerFunc {
+			routes := http.NewServeMux()
+			routes.Handle("/", e)
+			routes.Handle("/v1/models", answers(200, "application/json", `{"data":[{"id":"m","owned_by":"vllm"},{"id":"adapter","owned_by":"vllm","parent":"m"}]}`))
+			return routes.ServeHTTP
+		})
+		d.hold(usualTalk)
+		d.hold(talk{model: "adapter", sessions: 8, turns: 1, document: 30_000})
+		d.wantNone(30 * time.Second)
+		if b := d.status().Backends; *b[2].LastMinute.TTFT < 5**b[0].LastMinute.TTFT || !slices.Equal(d.pool.Get("busy").Status().BaseModels, []string{"m"}) {
+			d.Errorf("the traffic is not uneven among equals: %s", d.get("/cluster/status"))
+		}
+	}, roundRobin)
+	inDiagnosedFleet(t, "a slower engine has a lower weight", func(d *diagnosed) {
+		d.addHealthy("a", "b")
+		d.addSimulated(backend.Config{ID: "small", Weight: 0.5}, engine.ServerConfig{Speedup: 1.0 / 6}, nil)
+		d.hold(usualTalk)
+		d.wantNone(30 * time.Second)
+	}, roundRobin)
+	inDiagnosedFleet(t, "an engine's first answer takes long", func(d *diagnosed) {
+		d.addHealthy("a", "b")
+		var warm atomic.Bool
+		d.addSimulated(backend.Config{ID: "cold"}, engine.ServerConfig{}, func(e http.Handler) http.HandlerFunc {
+			return func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == chatPath && !warm.Swap(true) {
+					time.Sleep(12 * time.Second)
+				}
+				e.ServeHTTP(w, r)
+			}
+		})
+		d.hold(usualTalk)
+		d.wantNone(30 * time.Second)
+	}, roundRobin)
+	inDiagnosedFleet(t, "a few conversations change their system text once", func(d *diagnosed) {
+		d.addHealthy("a", "b")
+		d.hold(talk{sessions: 12, turns: 20, document: 4000})
+		d.hold(talk{sessions: 4, turns: 20, document: 4000, stamp: func(turn int) string { return fmt.Sprint(turn > 8) }})
+		d.wantNone(20 * time.Second)
+		if changes := d.status().PrefixChanges; len(changes) != 1 || changes[0].Requests != 4 {
+			d.Errorf("the node has noticed %+v, want 4 changes", changes)
+		}
+	})
+	inDiagnosedFleet(t, "all engines report a constant 0 of cached tokens", func(d *diagnosed) {
+		d.add("a", reporting(0))
+		d.add("b", reporting(0))
+		d.hold(talk{sessions: 6, turns: 6, document: 4000, unstreamed: true})
+		d.wantNone(20 * time.Second)
+	})
+	inDiagnosedFleet(t, "an engine for embeddings does not cache", func(d *diagnosed) {
+		d.addCachingOff("a", answers(200, "application/json", `{"data":[],"usage":{"prompt_tokens":9}}`))
+		d.want(d.ask("/v1/embeddings", `{"model":"m","input":"text"}`), 200)
+		d.wantNone(10 * time.Second)
+	})
+}
+
+func TestEachBackendHasItsOwnFigures(t *testing.T) {
+	inDiagnosedFleet(t, "a failure, and then another backend's answer", func(d *diagnosed) {
+		usage := `data: {"choices":[],"usage":{"prompt_tokens":1000,"completion_tokens":11,"prompt_tokens_details":{"cached_tokens":750}}}` + "\n\ndata: [DONE]\n\n"
+		d.add("bad", status(http.StatusBadGateway))
+		d.add("good", delayed(200*time.Millisecond, streamAPIs["chat"].sends(chunk, delayed(100*time.Millisecond, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, usage) }))))
+		for i := range 4 {
+			d.want(d.ask(chatPath, streamAPIs["chat"].body(long(i, 100))), 200)
+		}
+		backends := d.status().Backends
+		bad, good := backends[0].LastMinute, backends[1].LastMinute
+		near := func(got *float64, want float64) bool { return got != nil && *got >= want && *got < 1.05*want }
+		if bad.Errors == 0 || bad.Answers != 0 || bad.TTFT != nil || bad.CachedShare != nil ||
+			good.Errors != 0 || good.Answers != 4 || !near(good.CachedShare, 0.75) || !near(good.TTFT, 200) || !near(good.TPOT, 10) || !near(good.Answer, 300) {
+			d.Errorf("got %s", d.get("/cluster/status"))
+		}
+		for _, line := range []string{`kvca_backend_cached_tokens_total{backend="good"} 3000`, `kvca_backend_later_tokens_total{backend="good"} 40`} {
+			if !strings.Contains(d.get("/metrics"), line) {
+				d.Errorf("the metrics lack %s", line)
+			}
+		}
+		time.Sleep(time.Minute)
+		if idle := d.status().Backends[1].LastMinute; idle != (BackendFigures{}) {
+			d.Errorf("a minute later: %+v", idle)
+		}
+	}, roundRobin)
+}

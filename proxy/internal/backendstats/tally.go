@@ -1,0 +1,189 @@
+// Package backendstats counts what each backend has answered: since the node's start for the metrics, and
+// in the last minute, over the whole cluster, for status and the findings.
+//
+// A node counts its own requests. Every few seconds it takes the last minute of each peer, and adds the
+// two when it is asked.
+package backendstats
+
+import (
+	"math"
+	"time"
+
+	"kvca/proxy/observe"
+)
+
+// Counter is one number of a Tally. Peers exchange tallies as lists, so new counters go at the end.
+type Counter int
+
+// The counters of a Tally.
+const (
+	// Answers were whole and successful. Errors are attempts that failed, also if another backend then answered.
+	Answers Counter = iota
+	Errors
+	// PromptTokens and CachedTokens are of the answers whose engine reports what was cached.
+	PromptTokens
+	CachedTokens
+	// ExpectedHits are those of them that the router expected to find ExpectedTokens in the cache.
+	ExpectedHits
+	ExpectedTokens
+	// The work of all requests, also of abandoned ones, and estimated where the engine reports none.
+	// ContextTokens is each prompt's length times that of its answer: what decoding reads.
+	SentTokens
+	ComputedTokens
+	OutputTokens
+	ContextTokens
+	// Each time has a count, and a sum in microseconds.
+	FirstTokens
+	FirstTokenMicros
+	LaterTokens
+	LaterTokenMicros
+	TimedAnswers
+	AnswerMicros
+	// FirstTokenLogs and AnswerLogs sum logarithms of those times, for Geometric.
+	FirstTokenLogs
+	AnswerLogs
+	// ChangedPrompts lost LostTokens because their tools or system text differed from the turn before.
+	ChangedPrompts
+	LostTokens
+	// Slices is in how many parts of the minute, of five seconds each, something was counted.
+	Slices
+	counters
+)
+
+const (
+	// bytesPerToken stands in where an engine reports no tokens.
+	bytesPerToken = 4
+	// minExpectedTokens is the least match that every engine's blocks are small enough to hit.
+	minExpectedTokens = 512
+	// minLaterTokens is the least length of an answer whose time per token counts. Shorter ones come in one read.
+	minLaterTokens = 4
+	// logUnits is how many steps of a counter make a natural logarithm of 1.
+	logUnits = 100
+)
+
+// Tally holds one backend's counters. None is negative.
+type Tally [counters]int64
+
+// Add adds another tally's counters.
+func (t *Tally) Add(other *Tally) {
+	for i, n := range other {
+		t[i] += n
+	}
+}
+
+// Ratio divides two counters. It is 0 if the second one is.
+func (t *Tally) Ratio(sum, count Counter) float64 {
+	if t[count] == 0 {
+		return 0
+	}
+	return float64(t[sum]) / float64(t[count])
+}
+
+// Geometric returns the geometric mean of times, in microseconds. A few stalls hardly move it.
+func (t *Tally) Geometric(logs, count Counter) float64 {
+	return math.Exp(t.Ratio(logs, count) / logUnits)
+}
+
+// setTime counts one time.
+func (t *Tally) setTime(count, micros, logs Counter, d time.Duration) {
+	t[count] = 1
+	t[micros] = max(d.Microseconds(), 1)
+	t[logs] = int64(logUnits * math.Log(float64(t[micros])))
+}
+
+// Request is a request that has asked a backend for work, and has ended.
+type Request struct {
+	// Record has a Decision.
+	*observe.Record
+	// Answered says that the answer was whole and successful.
+	Answered bool
+	// LostTokens is what a change of its tools or system text has cost, 0 without one.
+	LostTokens int64
+}
+
+// promptTally counts the request for the backend that computed its prompt. reportsCached says that earlier
+// answers of that backend had a count of cached tokens: some engines leave out one that is 0.
+func (r *Request) promptTally(reportsCached bool) (t Tally) {
+	d, prompt, cached := r.Decision, r.promptTokens(), r.CachedTokens
+	expected := prompt * int64(d.MatchedBlocks) / int64(max(d.ChainBlocks, 1))
+	if r.PromptTokens > 0 && (cached >= 0 || reportsCached) {
+		cached = max(cached, 0)
+		t[PromptTokens], t[CachedTokens] = prompt, cached
+		if expected >= minExpectedTokens {
+			t[ExpectedHits], t[ExpectedTokens] = 1, expected
+		}
+	}
+	if cached < 0 {
+		cached = expected
+	}
+	t[SentTokens], t[ComputedTokens] = prompt, max(prompt-cached, 0)
+	if r.LostTokens > 0 {
+		t[ChangedPrompts], t[LostTokens] = 1, r.LostTokens
+	}
+	switch {
+	case r.Prefill > 0:
+		t.setTime(FirstTokens, FirstTokenMicros, FirstTokenLogs, r.Prefill)
+	case r.Streamed && r.isTimed():
+		t.setTime(FirstTokens, FirstTokenMicros, FirstTokenLogs, r.atBackend(r.FirstByte))
+	}
+	return t
+}
+
+// answerTally counts the request for the backend that wrote its answer.
+func (r *Request) answerTally() (t Tally) {
+	output := r.OutputTokens
+	if output <= 0 {
+		output = r.Chunks
+	}
+	t[OutputTokens], t[ContextTokens] = output, output*r.promptTokens()
+	if r.Answered {
+		t[Answers] = 1
+	}
+	if r.isTimed() {
+		t.setTime(TimedAnswers, AnswerMicros, AnswerLogs, r.atBackend(r.Duration))
+	}
+	if r.Answered && r.Streamed && r.FirstByte > 0 && output > minLaterTokens {
+		t[LaterTokens], t[LaterTokenMicros] = output-1, max(r.Duration-r.FirstByte, 0).Microseconds()
+	}
+	return t
+}
+
+func (r *Request) promptTokens() int64 {
+	if r.PromptTokens > 0 {
+		return r.PromptTokens
+	}
+	return r.BodyBytes / bytesPerToken
+}
+
+// isTimed is false after a retry, whose times include those of another backend.
+func (r *Request) isTimed() bool { return r.Answered && r.Attempts == 1 && r.FirstByte > 0 }
+
+// atBackend takes what was spent in the gateway from a time since the request's arrival.
+func (r *Request) atBackend(d time.Duration) time.Duration { return d - r.Queued - r.Gateway }
+
+// Figures are a backend's last minute, in /cluster/status. Times are means, without the wait in the gateway.
+// A figure is nil if no answer shows it.
+type Figures struct {
+	Answers int64 `json:"answers"`
+	Errors  int64 `json:"errors"`
+	// CachedShare is the share of the prompt tokens that came from the cache, 0 to 1.
+	CachedShare *float64 `json:"cached_share"`
+	// TTFT and TPOT are the times to the first token and per later token, of streamed answers.
+	TTFT   *float64 `json:"ttft_ms"`
+	TPOT   *float64 `json:"tpot_ms"`
+	Answer *float64 `json:"answer_ms"`
+}
+
+// Figures sums up the tally.
+func (t *Tally) Figures() Figures {
+	ratio := func(sum, count Counter, unit float64) *float64 {
+		if t[count] == 0 {
+			return nil
+		}
+		return new(t.Ratio(sum, count) / unit)
+	}
+	return Figures{
+		Answers: t[Answers], Errors: t[Errors], CachedShare: ratio(CachedTokens, PromptTokens, 1),
+		TTFT: ratio(FirstTokenMicros, FirstTokens, 1000), TPOT: ratio(LaterTokenMicros, LaterTokens, 1000), Answer: ratio(AnswerMicros, TimedAnswers, 1000),
+	}
+}

@@ -1,0 +1,115 @@
+package finding
+
+import (
+	"fmt"
+	"slices"
+
+	stats "kvca/proxy/internal/backendstats"
+)
+
+const (
+	// minMisses is how many expected hits an engine must miss, without one cached token, to count as not caching.
+	minMisses = 10
+	// explainingShare is the part of a model's engines that explains, if they don't cache, why prompts are computed again.
+	explainingShare = 0.25
+	// A changing prompt is a finding from minChanges requests on, if they lose minLostShare of all prompt tokens.
+	// Clients change their tools now and then, and that is no fault.
+	minChanges   = 3
+	minLostShare = 0.05
+)
+
+// cachingAdvice says by engine how prefix caching is switched on.
+var cachingAdvice = map[string]string{
+	"vllm":   "Start it with --enable-prefix-caching, and without --no-enable-prefix-caching.",
+	"sglang": "Start it without --disable-radix-cache.",
+}
+
+// cachingOff finds engines that say that they don't cache, or never hit where others of their kind do. Some
+// engines always report 0 cached tokens, so that alone proves nothing. Engines that only embed or only
+// decode need no cache.
+func cachingOff(backends []Backend) (found []Finding) {
+	hitting := make(map[kindOfEngine]bool)
+	for i := range backends {
+		if backends[i].Minute[stats.CachedTokens] > 0 {
+			hitting[kindOf(&backends[i])] = true
+		}
+	}
+	for i := range backends {
+		b, t := &backends[i], &backends[i].Minute
+		f := Finding{Kind: PrefixCachingOff, Backend: b.ID, Advice: cachingAdvice[b.Engine]}
+		switch {
+		case b.Role == "decode":
+			continue
+		case b.PrefixCachingOff && (t[stats.OutputTokens] > 0 || b.Role == "prefill"):
+			f.Problem = b.ID + " says that its prefix caching is off."
+		case t[stats.CachedTokens] == 0 && t[stats.ExpectedHits] >= minMisses && hitting[kindOf(b)]:
+			f.Problem = fmt.Sprintf("%s seems to have prefix caching off: it reported no cached token for %d prompts that it had seen before.", b.ID, t[stats.ExpectedHits])
+		default:
+			continue
+		}
+		f.Cost = fmt.Sprintf("It computes every prompt in full: %d tokens in the last minute.", t[stats.SentTokens])
+		if t[stats.ExpectedTokens] > 0 {
+			f.Cost = fmt.Sprintf("It computed %d tokens in the last minute that a cache would have held.", t[stats.ExpectedTokens])
+		}
+		if f.Advice == "" {
+			f.Advice = "Compare its start flags with those of the other engines."
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// thrashing reports the overloaded models, unless the engines that don't cache are the cause.
+func thrashing(f *Fleet, cachingOff []Finding) (found []Finding) {
+	for _, o := range f.Overloads {
+		var engines, off float64
+		for _, b := range f.serving(o.Model) {
+			engines++
+			if slices.ContainsFunc(cachingOff, func(c Finding) bool { return c.Backend == b.ID }) {
+				off++
+			}
+		}
+		if off > 0 && off >= explainingShare*engines {
+			continue
+		}
+		found = append(found, Finding{
+			Kind: Thrashing, Model: o.Model, Problem: fmt.Sprintf("The sessions of %s need more cache than the fleet has, so they evict each other.", o.Model),
+			Cost: fmt.Sprintf("%.0f %% of their prompts are computed again.", 100*o.Recomputed), Advice: sentence(o.Advice),
+		})
+	}
+	return found
+}
+
+// changingPrompts reports the latest change of each model whose engines lose much by such changes.
+func changingPrompts(f *Fleet) (found []Finding) {
+	for _, c := range f.Changes {
+		var t stats.Tally
+		for _, b := range f.serving(c.Model) {
+			t.Add(&b.Minute)
+		}
+		reported := slices.ContainsFunc(found, func(other Finding) bool { return other.Model == c.Model })
+		if reported || t[stats.ChangedPrompts] < minChanges || t.Ratio(stats.LostTokens, stats.SentTokens) < minLostShare {
+			continue
+		}
+		whose := c.Model
+		if c.Tenant != "" {
+			whose += " from the tenant " + c.Tenant
+		}
+		found = append(found, Finding{
+			Kind: ChangingPrompt, Model: c.Model,
+			Problem: fmt.Sprintf("The start of prompts for %s changes between the turns of a conversation, most recently at %s.", whose, c.Where),
+			Cost:    fmt.Sprintf("All that follows is computed again: about %d tokens in %d requests of the last minute.", t[stats.LostTokens], t[stats.ChangedPrompts]),
+			Advice:  "Move what changes, such as a time stamp, into the last message, or remove its line with --drop-system-line.",
+		})
+	}
+	return found
+}
+
+func (f *Fleet) serving(model string) (list []*Backend) {
+	for i := range f.Backends {
+		if slices.Contains(f.Backends[i].Models, model) {
+			list = append(list, &f.Backends[i])
+		}
+	}
+	return list
+}

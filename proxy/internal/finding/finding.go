@@ -1,0 +1,115 @@
+// Package finding diagnoses a fleet. It is the one place that decides what is wrong with caches and
+// engines, and puts that into words. Status, the dashboard, the log and the metric kvca_findings all show
+// what [Diagnose] returns.
+//
+// A false alarm costs more than a late one, so each rule asks for evidence that uneven traffic does not
+// give. The rules look at the last minute, and keep no state.
+package finding
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/backendstats"
+)
+
+// The kinds of finding.
+const (
+	PrefixCachingOff = "prefix_caching_off"
+	SlowEngine       = "slow_engine"
+	ChangingPrompt   = "changing_prompt"
+	Thrashing        = "thrashing"
+	BlockMapFull     = "block_map_full"
+	BackendAvoided   = "backend_avoided"
+)
+
+// Kinds lists all kinds, in the order of Diagnose's list.
+func Kinds() []string {
+	return []string{Thrashing, PrefixCachingOff, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided}
+}
+
+// Finding is one thing that is wrong. Its JSON form is part of /cluster/status.
+type Finding struct {
+	Kind string `json:"kind"`
+	// Backend or Model says where. A finding about the node itself has neither.
+	Backend string `json:"backend,omitempty"`
+	Model   string `json:"model,omitempty"`
+	// Problem, Cost and Advice are whole sentences: what is wrong and where, what that costs, and what to do.
+	Problem string `json:"problem"`
+	Cost    string `json:"cost"`
+	Advice  string `json:"advice"`
+}
+
+// Fleet is what a node knows.
+type Fleet struct {
+	Backends []Backend
+	// Overloads are the models whose sessions evict each other.
+	Overloads []Overload
+	// Changes are the recent changes of tools or system texts, the latest first.
+	Changes []Change
+	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
+	MapFull  bool
+	MapBytes int64
+}
+
+// Backend is one engine, and what it has done for the whole cluster in the last minute.
+type Backend struct {
+	*backend.Status
+	Minute backendstats.Tally
+}
+
+// Overload is a model whose engines compute a share of the recent prompts again, and what would end that.
+type Overload struct {
+	Model, Advice string
+	Recomputed    float64
+}
+
+// Change is the place, in words, where a model's turn differed from the one before. Tenant may be "".
+type Change struct{ Model, Tenant, Where string }
+
+// Diagnose returns all that is wrong with a fleet, which is nothing for a healthy one. It is never nil.
+func Diagnose(f *Fleet) []Finding {
+	off := cachingOff(f.Backends)
+	return append([]Finding{}, slices.Concat(thrashing(f, off), off, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends))...)
+}
+
+func fullMap(f *Fleet) []Finding {
+	if !f.MapFull {
+		return nil
+	}
+	return []Finding{{
+		Kind:    BlockMapFull,
+		Problem: fmt.Sprintf("The block map is full: the %.0f MiB in which this node notes what each engine has cached are used up.", float64(f.MapBytes)/(1<<20)),
+		Cost:    "Conversations are forgotten early, so their next turns may miss a cache that still holds them.",
+		Advice:  "Raise --max-index-bytes on all nodes.",
+	}}
+}
+
+// avoidAdvice has the advice for each reason of a backend.Avoidance.
+var avoidAdvice = map[string]string{
+	"client_failures": "Read the engine's log, and drain the backend if it is at fault.",
+	"queue_full":      "Add engines, or set --max-active so that requests wait in the gateway.",
+	"key_refused":     "Give all engines of the model the same API key.",
+	"missing_path":    "Run the same engine and version on all backends of the model.",
+	"short_context":   "Give all engines of the model the same context length.",
+	"skipped":         "Check that the proxy in front lists this backend and finds it healthy.",
+}
+
+func avoided(backends []Backend) (found []Finding) {
+	for _, b := range backends {
+		for _, a := range b.Avoided {
+			found = append(found, Finding{
+				Kind: BackendAvoided, Backend: b.ID, Problem: fmt.Sprintf("%s is avoided by some requests: %s.", b.ID, a.Detail),
+				Cost: "The other backends take those requests, without the prompts that this one has cached.", Advice: avoidAdvice[a.Reason],
+			})
+		}
+	}
+	return found
+}
+
+// sentence gives a phrase its capital letter and its full stop. A flag stays as it is.
+func sentence(phrase string) string {
+	return strings.ToUpper(phrase[:min(len(phrase), 1)]) + phrase[min(len(phrase), 1):] + "."
+}

@@ -1,0 +1,137 @@
+package finding
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	stats "kvca/proxy/internal/backendstats"
+)
+
+// An engine is slow if it takes slowFactor times as long as the median of its kind. More work explains a
+// longer time, and queues make times grow faster than work, so the factor rises with the square of the work.
+const (
+	slowFactor = 3
+	// An engine is compared if it has minAnswers, in minSlices parts of the minute. One stall ends many at once.
+	minAnswers = 5
+	minSlices  = 3
+)
+
+// kindOfEngine is equal for engines that should be equally fast.
+type kindOfEngine struct {
+	models, engine, role string
+	weight               float64
+	ranks                int
+}
+
+func kindOf(b *Backend) kindOfEngine {
+	return kindOfEngine{strings.Join(b.BaseModels, ","), b.Engine, b.Role, b.Weight, len(b.Ranks)}
+}
+
+// timing is one of the times by which engines are compared.
+type timing struct {
+	name       string
+	sum, count stats.Counter
+	// logs is the counter for a geometric mean, which must be slow too. 0 is none.
+	logs stats.Counter
+	// noticeable is the least difference that matters.
+	noticeable time.Duration
+	// sizes are the counters whose mean for a request makes this time longer.
+	sizes []stats.Counter
+}
+
+// timings begin with the one that says most about the hardware.
+var timings = []timing{
+	{"for each output token", stats.LaterTokenMicros, stats.LaterTokens, 0, 5 * time.Millisecond, nil},
+	{"to the first token", stats.FirstTokenMicros, stats.FirstTokens, stats.FirstTokenLogs, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens}},
+	{"for a whole answer", stats.AnswerMicros, stats.TimedAnswers, stats.AnswerLogs, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens, stats.OutputTokens}},
+}
+
+// slowEngines compares each engine with those of its kind. A server that loads models on demand is left out,
+// since its times are those of whatever models it was asked for.
+func slowEngines(backends []Backend) (found []Finding) {
+	kinds := make(map[kindOfEngine][]*Backend)
+	for i := range backends {
+		b := &backends[i]
+		switches := len(b.BaseModels) > 1 && b.Capacity.Loaded.From != ""
+		if !switches && b.Minute[stats.Answers] >= minAnswers && b.Minute[stats.Slices] >= minSlices {
+			kinds[kindOf(b)] = append(kinds[kindOf(b)], b)
+		}
+	}
+	for _, group := range kinds {
+		for _, t := range timings {
+			found = append(found, t.slowAmong(group)...)
+		}
+	}
+	slices.SortStableFunc(found, func(a, b Finding) int { return strings.Compare(a.Backend, b.Backend) })
+	return slices.CompactFunc(found, func(a, b Finding) bool { return a.Backend == b.Backend })
+}
+
+// slowAmong returns the engines of one kind for which this time is too long.
+func (t *timing) slowAmong(group []*Backend) (found []Finding) {
+	group = slices.DeleteFunc(slices.Clone(group), func(b *Backend) bool { return b.Minute[t.count] < minAnswers })
+	if len(group) < 2 {
+		return nil
+	}
+	usual := max(median(group, t.of), 1)
+	for _, b := range group {
+		own, factor := t.of(b), t.of(b)/usual
+		if factor < slowFactor || own-usual < float64(t.noticeable.Microseconds()) {
+			continue
+		}
+		if work := t.work(b, group, factor); factor < slowFactor*work*work || !t.isSteady(b, group) {
+			continue
+		}
+		found = append(found, Finding{
+			Kind: SlowEngine, Backend: b.ID,
+			Problem: fmt.Sprintf("%s takes %.1f times as long as other engines of its model, without more work: %s %s, against %s.", b.ID, factor, readable(own), t.name, readable(usual)),
+			Cost:    fmt.Sprintf("%d answers were that slow in the last minute.", b.Minute[stats.Answers]),
+			Advice:  "Look for a throttled or shared GPU, and compare its start flags. Drain it meanwhile, or give it a lower weight if its hardware is slower.",
+		})
+	}
+	return found
+}
+
+// of returns an engine's mean time in microseconds.
+func (t *timing) of(b *Backend) float64 { return b.Minute.Ratio(t.sum, t.count) }
+
+// isSteady is false if a few answers have made an engine's mean long, as after a cold start.
+func (t *timing) isSteady(b *Backend, group []*Backend) bool {
+	geometric := func(b *Backend) float64 { return b.Minute.Geometric(t.logs, t.count) }
+	return t.logs == 0 || geometric(b) >= slowFactor*median(group, geometric)
+}
+
+// work returns how many times the usual work an engine has, by the measure in which it has most, and at least 1.
+// Requests that have not ended count too: an engine that is factor times as slow holds that many times as many.
+func (t *timing) work(b *Backend, group []*Backend, factor float64) float64 {
+	times := func(of func(*Backend) float64) float64 { return (of(b) + 1) / (median(group, of) + 1) }
+	most := max(times(func(b *Backend) float64 { return max(float64(b.Active), b.Running+b.Waiting) })/factor, 1)
+	for _, c := range []stats.Counter{stats.ComputedTokens, stats.OutputTokens, stats.ContextTokens} {
+		most = max(most, times(func(b *Backend) float64 { return float64(b.Minute[c]) }))
+	}
+	for _, c := range t.sizes {
+		most = max(most, times(func(b *Backend) float64 { return b.Minute.Ratio(c, stats.Answers) }))
+	}
+	return most
+}
+
+// median takes the lower of two middle values, so that one of two engines can stand out.
+func median(group []*Backend, of func(*Backend) float64) float64 {
+	values := make([]float64, len(group))
+	for i, b := range group {
+		values[i] = of(b)
+	}
+	slices.Sort(values)
+	return values[(len(values)-1)/2]
+}
+
+func readable(micros float64) string {
+	switch {
+	case micros < 10e3:
+		return fmt.Sprintf("%.1f ms", micros/1e3)
+	case micros < 1e6:
+		return fmt.Sprintf("%.0f ms", micros/1e3)
+	}
+	return fmt.Sprintf("%.1f s", micros/1e6)
+}
