@@ -74,7 +74,9 @@ func (p *Proxy) findings(backends []backend.Status, minute map[string]backendsta
 	}
 	for _, s := range p.modelSessions() {
 		if s.Overloaded {
-			fleet.Overloads = append(fleet.Overloads, finding.Overload{Model: s.Model, Advice: s.Advice, Recomputed: s.Recomputed})
+			fleet.Overloads = append(fleet.Overloads, finding.Overload{
+				Model: s.Model, Advice: s.Advice, Recomputed: s.Recomputed, OtherPolicy: p.router.PolicyOf(s.Model) != "cost",
+			})
 		}
 	}
 	for _, c := range p.prefixChanges.list() {

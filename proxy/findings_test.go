@@ -217,12 +217,23 @@ func TestAChangingLineIsFound(t *testing.T) {
 }
 
 func TestThrashingIsFound(t *testing.T) {
-	inDiagnosedFleet(t, "twice the sessions that fit", func(d *diagnosed) {
-		small := engine.Profile70B
-		small.KVTokens = 16_000
-		d.addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
-		d.hold(talk{sessions: 10, turns: 100, document: 12_000})
-		d.wantOnly(finding.Thrashing, "m", "--session-wait")
+	for says, options := range map[string][]rigOption{"need more cache than": nil, "or their turns go": {roundRobin}} {
+		inDiagnosedFleet(t, says, func(d *diagnosed) {
+			small := engine.Profile70B
+			small.KVTokens = 16_000
+			d.addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
+			d.hold(talk{sessions: 10, turns: 100, document: 12_000})
+			d.wantOnly(finding.Thrashing, "m", says, "--session-wait")
+		}, options...)
+	}
+	inDiagnosedFleet(t, "but not where caching is off", func(d *diagnosed) {
+		d.addCachingOff("off", delayed(time.Second, reporting(0.001)))
+		d.hold(talk{sessions: 10, turns: 100, document: 12_000, unstreamed: true})
+		time.Sleep(20 * time.Second)
+		if !d.router.Overload("m").Overloaded {
+			d.Error("prompts are not computed again")
+		}
+		d.wantOnly(finding.PrefixCachingOff, "off")
 	})
 }
 
@@ -277,6 +288,19 @@ func TestAHealthyFleetHasNoFinding(t *testing.T) {
 			}
 		})
 		d.hold(usualTalk)
+		d.wantNone(30 * time.Second)
+	}, roundRobin)
+	inDiagnosedFleet(t, "one of an engine's answers stalls halfway", func(d *diagnosed) {
+		chat := streamAPIs["chat"]
+		var stalled atomic.Bool
+		d.add("a", chat.sends(strings.Repeat(chunk, 8)+answerWithoutUsage, nil))
+		d.add("b", chat.sends(strings.Repeat(chunk, 8), func(w http.ResponseWriter, _ *http.Request) {
+			if !stalled.Swap(true) {
+				time.Sleep(5 * time.Second)
+			}
+			io.WriteString(w, answerWithoutUsage)
+		}))
+		d.hold(talk{sessions: 2, turns: 6, document: 400})
 		d.wantNone(30 * time.Second)
 	}, roundRobin)
 	inDiagnosedFleet(t, "a few conversations change their system text once", func(d *diagnosed) {

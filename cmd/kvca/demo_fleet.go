@@ -60,7 +60,7 @@ func openFleet(d *demoSettings, logs, notes io.Writer) (*demoFleet, error) {
 		f.gateways[0].name = "kvca (precise)"
 	}
 	f.log.Set(slog.LevelWarn)
-	if err := f.open(d, slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: &f.log}))); err != nil {
+	if err := f.open(d, logs); err != nil {
 		f.close()
 		return nil, err
 	}
@@ -69,13 +69,16 @@ func openFleet(d *demoSettings, logs, notes io.Writer) (*demoFleet, error) {
 
 // open assembles the nodes. Those of the cluster share the backends of the first,
 // and join it.
-func (f *demoFleet) open(d *demoSettings, log *slog.Logger) error {
+func (f *demoFleet) open(d *demoSettings, logs io.Writer) error {
+	log := slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: &f.log}))
 	for i := range d.nodes {
 		if err := f.gateways[0].add(d, log, d.nodeFlags(i, f.gateways[0].nodes)); err != nil {
 			return err
 		}
 	}
-	return f.gateways[1].add(d, log, map[string][]string{
+	// Round-robin is there to waste the caches, so its warnings about that would only confuse.
+	errorsOnly := slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: slog.LevelError}))
+	return f.gateways[1].add(d, errorsOnly, map[string][]string{
 		"node-name": {"round-robin"}, "policy": {"round-robin"}, "gossip": {config.Off}, "simulate": {strconv.Itoa(d.backends)},
 	})
 }

@@ -32,9 +32,10 @@ func planCommand() *cli.Command {
 		Name:      "plan",
 		Usage:     "estimate how many engines some traffic needs, with KVCA and with round-robin",
 		ArgsUsage: "FILE",
-		Description: "Examples:\n" +
-			"   kvca plan traffic.jsonl.gz --ttft-p90 2s --tpot-p90 30ms\n" +
-			"   kvca plan litellm.jsonl --profile 70b --cache-tokens 600000 --compare smg,llm-d\n\n" +
+		Description: examples(
+			"kvca plan traffic.jsonl.gz --ttft-p90 2s --tpot-p90 30ms",
+			"kvca plan litellm.jsonl --profile 70b --cache-tokens 600000 --compare smg,llm-d",
+		) + "\n\n" +
 			"Plays a file of traffic on simulated engines, and searches the smallest fleet that serves it at about its recorded\n" +
 			"rate and within the targets. It also tries a CPU tier, KV events, smaller prefill chunks and --session-wait.\n" +
 			"Needs no engine and no GPU.\n\n" +

@@ -45,9 +45,10 @@ func recordCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "record",
 		Usage: "record the cluster's traffic, without its text, for kvca plan and kvca simulate",
-		Description: "Example:\n" +
-			"   kvca record --for 1h -o traffic.jsonl.gz\n" +
-			"   kvca plan traffic.jsonl.gz\n\n" +
+		Description: examples(
+			"kvca record --for 1h -o traffic.jsonl.gz",
+			"kvca plan traffic.jsonl.gz",
+		) + "\n\n" +
 			"Writes a trace in Mooncake's format: times, models, token counts, and renumbered ids of blocks and sessions.\n" +
 			"It has the requests of all nodes, also those that were refused or abandoned. It needs write access to the admin\n" +
 			"API. Ctrl-C stops it and leaves a valid file.",

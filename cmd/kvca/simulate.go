@@ -53,9 +53,10 @@ func simulateCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "simulate",
 		Usage: "play a trace against a gateway and simulated backends, in virtual time",
-		Description: "Examples:\n" +
-			"   kvca simulate --workload tenants --policy cost,round-robin,smg\n" +
-			"   kvca simulate --trace traffic.jsonl.gz --backends 6\n\n" +
+		Description: examples(
+			"kvca simulate --workload tenants --policy cost,round-robin,smg",
+			"kvca simulate --trace traffic.jsonl.gz --backends 6",
+		) + "\n\n" +
 			"Plays the requests of a trace file or of a generated workload against this gateway's own routing code, or another\n" +
 			"router's rule, in front of simulated engines: an hour of traffic takes seconds, and the same seed gives the same\n" +
 			"figures. Needs no engine and no GPU.\n\n" +

@@ -10,9 +10,10 @@ func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "status",
 		Usage: "show what is wrong, each backend's figures, and the cluster",
-		Description: "Examples:\n" +
-			"   kvca status\n" +
-			"   kvca status --admin gw-1:8081 --watch\n\n" +
+		Description: examples(
+			"kvca status",
+			"kvca status --admin gw-1:8081 --watch",
+		) + "\n\n" +
 			"Asks one node's admin API. Its findings come first: each says what is wrong, what that costs and what to do.\n" +
 			"LAST MINUTE has each backend's answers to all nodes: the share of prompt tokens that were cached, and the mean\n" +
 			"times to the first token (TTFT), per output token (TPOT) and of a whole answer.",

@@ -39,8 +39,10 @@ const (
 	LaterTokenMicros
 	TimedAnswers
 	AnswerMicros
-	// FirstTokenLogs and AnswerLogs sum logarithms of those times, for Geometric.
+	// These sum the logarithms of each answer's times, for Geometric. LaterTokenLogs has DecodedAnswers of them.
 	FirstTokenLogs
+	LaterTokenLogs
+	DecodedAnswers
 	AnswerLogs
 	// ChangedPrompts lost LostTokens because their tools or system text differed from the turn before.
 	ChangedPrompts
@@ -88,8 +90,10 @@ func (t *Tally) Geometric(logs, count Counter) float64 {
 func (t *Tally) setTime(count, micros, logs Counter, d time.Duration) {
 	t[count] = 1
 	t[micros] = max(d.Microseconds(), 1)
-	t[logs] = int64(logUnits * math.Log(float64(t[micros])))
+	t[logs] = logOf(t[micros])
 }
+
+func logOf(micros int64) int64 { return int64(logUnits * math.Log(float64(max(micros, 1)))) }
 
 // Request is a request that has asked a backend for work, and has ended.
 type Request struct {
@@ -144,6 +148,7 @@ func (r *Request) answerTally() (t Tally) {
 	}
 	if r.Answered && r.Streamed && r.FirstByte > 0 && output > minLaterTokens {
 		t[LaterTokens], t[LaterTokenMicros] = output-1, max(r.Duration-r.FirstByte, 0).Microseconds()
+		t[DecodedAnswers], t[LaterTokenLogs] = 1, logOf(t[LaterTokenMicros]/t[LaterTokens])
 	}
 	return t
 }

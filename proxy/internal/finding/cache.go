@@ -72,8 +72,12 @@ func thrashing(f *Fleet, cachingOff []Finding) (found []Finding) {
 		if off > 0 && off >= explainingShare*engines {
 			continue
 		}
+		problem := "The sessions of %s need more cache than the fleet has, so they evict each other."
+		if o.OtherPolicy {
+			problem = "The sessions of %s evict each other, or their turns go to engines that lack them."
+		}
 		found = append(found, Finding{
-			Kind: Thrashing, Model: o.Model, Problem: fmt.Sprintf("The sessions of %s need more cache than the fleet has, so they evict each other.", o.Model),
+			Kind: Thrashing, Model: o.Model, Problem: fmt.Sprintf(problem, o.Model),
 			Cost: fmt.Sprintf("%.0f %% of their prompts are computed again.", 100*o.Recomputed), Advice: sentence(o.Advice),
 		})
 	}

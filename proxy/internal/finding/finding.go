@@ -64,6 +64,8 @@ type Backend struct {
 type Overload struct {
 	Model, Advice string
 	Recomputed    float64
+	// OtherPolicy says that its policy is not cost, and may be the cause.
+	OtherPolicy bool
 }
 
 // Change is the place, in words, where a model's turn differed from the one before. Tenant may be "".

@@ -33,8 +33,8 @@ func kindOf(b *Backend) kindOfEngine {
 type timing struct {
 	name       string
 	sum, count stats.Counter
-	// logs is the counter for a geometric mean, which must be slow too. 0 is none.
-	logs stats.Counter
+	// logs and answers give the geometric mean, which must be slow too.
+	logs, answers stats.Counter
 	// noticeable is the least difference that matters.
 	noticeable time.Duration
 	// sizes are the counters whose mean for a request makes this time longer.
@@ -43,9 +43,9 @@ type timing struct {
 
 // timings begin with the one that says most about the hardware.
 var timings = []timing{
-	{"for each output token", stats.LaterTokenMicros, stats.LaterTokens, 0, 5 * time.Millisecond, nil},
-	{"to the first token", stats.FirstTokenMicros, stats.FirstTokens, stats.FirstTokenLogs, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens}},
-	{"for a whole answer", stats.AnswerMicros, stats.TimedAnswers, stats.AnswerLogs, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens, stats.OutputTokens}},
+	{"for each output token", stats.LaterTokenMicros, stats.LaterTokens, stats.LaterTokenLogs, stats.DecodedAnswers, 5 * time.Millisecond, nil},
+	{"to the first token", stats.FirstTokenMicros, stats.FirstTokens, stats.FirstTokenLogs, stats.FirstTokens, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens}},
+	{"for a whole answer", stats.AnswerMicros, stats.TimedAnswers, stats.AnswerLogs, stats.TimedAnswers, 200 * time.Millisecond, []stats.Counter{stats.ComputedTokens, stats.OutputTokens}},
 }
 
 // slowEngines compares each engine with those of its kind. A server that loads models on demand is left out,
@@ -55,7 +55,7 @@ func slowEngines(backends []Backend) (found []Finding) {
 	for i := range backends {
 		b := &backends[i]
 		switches := len(b.BaseModels) > 1 && b.Capacity.Loaded.From != ""
-		if !switches && b.Minute[stats.Answers] >= minAnswers && b.Minute[stats.Slices] >= minSlices {
+		if !switches && b.Minute[stats.Slices] >= minSlices {
 			kinds[kindOf(b)] = append(kinds[kindOf(b)], b)
 		}
 	}
@@ -70,7 +70,7 @@ func slowEngines(backends []Backend) (found []Finding) {
 
 // slowAmong returns the engines of one kind for which this time is too long.
 func (t *timing) slowAmong(group []*Backend) (found []Finding) {
-	group = slices.DeleteFunc(slices.Clone(group), func(b *Backend) bool { return b.Minute[t.count] < minAnswers })
+	group = slices.DeleteFunc(slices.Clone(group), func(b *Backend) bool { return b.Minute[t.answers] < minAnswers })
 	if len(group) < 2 {
 		return nil
 	}
@@ -98,8 +98,8 @@ func (t *timing) of(b *Backend) float64 { return b.Minute.Ratio(t.sum, t.count) 
 
 // isSteady is false if a few answers have made an engine's mean long, as after a cold start.
 func (t *timing) isSteady(b *Backend, group []*Backend) bool {
-	geometric := func(b *Backend) float64 { return b.Minute.Geometric(t.logs, t.count) }
-	return t.logs == 0 || geometric(b) >= slowFactor*median(group, geometric)
+	geometric := func(b *Backend) float64 { return b.Minute.Geometric(t.logs, t.answers) }
+	return geometric(b) >= slowFactor*median(group, geometric)
 }
 
 // work returns how many times the usual work an engine has, by the measure in which it has most, and at least 1.
