@@ -66,11 +66,12 @@ func gzipped(text string) string {
 
 // savings are the ways in which people save a file.
 var savings = map[string]func(string) string{
-	"as it is":        func(s string) string { return s },
-	"gzipped":         gzipped,
-	"from Windows":    func(s string) string { return "\ufeff" + strings.ReplaceAll(s, "\n", "\r\n") },
-	"blank lines":     func(s string) string { return "\n" + strings.ReplaceAll(s, "\n", "\n \n") },
-	"no last newline": strings.TrimSpace,
+	"as it is":         func(s string) string { return s },
+	"gzipped":          gzipped,
+	"from Windows":     func(s string) string { return "\ufeff" + strings.ReplaceAll(s, "\n", "\r\n") },
+	"from a Mac sheet": func(s string) string { return strings.ReplaceAll(s, "\n", "\r") },
+	"blank lines":      func(s string) string { return "\n" + strings.ReplaceAll(s, "\n", "\n \n") },
+	"no last newline":  strings.TrimSpace,
 	"out of order": func(s string) string {
 		lines := slices.Collect(strings.Lines(s))
 		slices.Reverse(lines[len(lines)-3:])
@@ -146,6 +147,7 @@ func TestWhatIsAmbiguousIsRefusedWithItsLine(t *testing.T) {
 		"line 1: one hash id may stand for":      `{"timestamp":0,"input_length":65,"output_length":1,"hash_ids":[1,2]}`,
 		"line 1: it has no time":                 `{"custom_id":"1","body":{"model":"m","messages":[{"role":"user","content":"hi"}]}}`,
 		"line 1: want one whole JSON object":     `[{"conversations":[]}]`,
+		"line 2: it is JSON, but a line above":   "# my trace\n" + mooncakeFile,
 		"line 1: the columns":                    "timestamp,time,input_tokens,output_tokens\n",
 	} {
 		if _, err := read(strings.NewReader(text), 0, Options{}); err == nil || !strings.Contains(err.Error(), want) {

@@ -83,6 +83,9 @@ func (f *table) parse(line []byte, e *entry) (keep bool, err error) {
 
 // findHeader takes the line as the header if it names the columns with some separator.
 func (f *table) findHeader(line []byte) error {
+	if line[0] == '{' {
+		return errors.New("it is JSON, but a line above it is not: want one JSON object in each line")
+	}
 	for _, separator := range ",;\t|" {
 		cells, _ := splitRow(line, separator) // a title may have any quotes
 		places, twice := placesOf(cells)

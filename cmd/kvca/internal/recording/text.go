@@ -41,6 +41,8 @@ func (c *countingReader) Read(p []byte) (int, error) {
 // text reads the lines of a file that may be gzipped, and in UTF-8 or UTF-16 with a byte order mark.
 type text struct {
 	in *bufio.Reader
+	// lineEnd is a carriage return for a file without line feeds, as spreadsheets on a Mac save it.
+	lineEnd byte
 	// size is the file's, 0 if it is unknown or only a part will be read.
 	size           int64
 	file, unpacked countingReader
@@ -51,7 +53,7 @@ type text struct {
 }
 
 func newText(in io.Reader, size int64) (*text, error) {
-	t := &text{size: size, file: countingReader{Reader: in}}
+	t := &text{size: size, lineEnd: '\n', file: countingReader{Reader: in}}
 	buffered := bufio.NewReader(&t.file)
 	t.unpacked.Reader = buffered
 	if magic, _ := buffered.Peek(2); string(magic) == "\x1f\x8b" {
@@ -63,6 +65,10 @@ func newText(in io.Reader, size int64) (*text, error) {
 	}
 	decoded := transform.NewReader(&t.unpacked, unicode.BOMOverride(transform.Nop)) // PowerShell's > writes UTF-16
 	t.in = bufio.NewReaderSize(decoded, 64<<10)
+	start, _ := t.in.Peek(t.in.Size()) // the decoder repeats an error at the next read
+	if bytes.IndexByte(start, '\n') < 0 && bytes.Count(start, []byte("\r")) > 1 {
+		t.lineEnd = '\r'
+	}
 	return t, nil
 }
 
@@ -92,7 +98,7 @@ func (t *text) next() ([]byte, error) {
 }
 
 func (t *text) readLine() ([]byte, error) {
-	line, err := t.in.ReadSlice('\n')
+	line, err := t.in.ReadSlice(t.lineEnd)
 	if err != bufio.ErrBufferFull {
 		return line, err
 	}
@@ -101,7 +107,7 @@ func (t *text) readLine() ([]byte, error) {
 		if len(t.long) > maxLineBytes {
 			return nil, fmt.Errorf("it has more than %d MiB: want one request a line", maxLineBytes>>20)
 		}
-		line, err = t.in.ReadSlice('\n')
+		line, err = t.in.ReadSlice(t.lineEnd)
 		t.long = append(t.long, line...)
 	}
 	return t.long, err
