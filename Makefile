@@ -184,8 +184,8 @@ FUZZTIME ?= 60s
 
 .PHONY: fuzz
 fuzz: ## Fuzz the decoders, each for FUZZTIME.
-	for p in $$($(GO) list ./...); do \
-	  for t in $$($(GO) test -list '^Fuzz' $$p | grep '^Fuzz'); do \
+	for p in $$($(GO) list -f '{{.Dir}}' ./...); do \
+	  for t in $$(grep -shoE '^func Fuzz[A-Za-z0-9_]+' $$p/*_test.go | cut -d' ' -f2); do \
 	    $(GO) test -run '^$$' -fuzz "^$$t$$" -fuzztime $(FUZZTIME) $$p || exit 1; done; done
 
 .PHONY: e2e
