@@ -35,6 +35,8 @@ const (
 type Dialect struct {
 	// Name is the engine's name in status.
 	Name string
+	// CachingAdvice is a sentence that tells an operator how to switch its prefix cache on.
+	CachingAdvice string
 	// owner is the owned_by of its model cards.
 	owner string
 	// ownsCard recognizes a card whose owned_by is not fixed.
@@ -115,6 +117,16 @@ type Properties struct {
 	BootstrapPort int
 	// Fixed says that all of this holds until the engine restarts.
 	Fixed bool
+}
+
+// Named returns the dialect with this Name, or Generic.
+func Named(name string) *Dialect {
+	for _, d := range all {
+		if d.Name == name {
+			return d
+		}
+	}
+	return Generic
 }
 
 // Detect returns the dialect of an engine by its first model card, or else byMetrics, which is the

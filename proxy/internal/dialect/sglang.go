@@ -16,8 +16,9 @@ const (
 )
 
 var sglang = &Dialect{
-	Name:  "sglang",
-	owner: sglangOwner,
+	Name:          "sglang",
+	CachingAdvice: "Start it without --disable-radix-cache.",
+	owner:         sglangOwner,
 
 	ReadyPath: "/ready", // from 1.0.1 on; it costs nothing, and fails while the engine is paused
 	Canary:    &Canary{Path: HealthPath},

@@ -8,8 +8,9 @@ import (
 )
 
 var vllm = &Dialect{
-	Name:  "vllm",
-	owner: "vllm",
+	Name:          "vllm",
+	CachingAdvice: "Start it with --enable-prefix-caching, and without --no-enable-prefix-caching.",
+	owner:         "vllm",
 
 	Canary: &Canary{Path: "/v1/completions", Body: oneTokenCompletion, PausedPath: "/is_paused", IsPaused: vllmIsPaused},
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	stats "kvca/proxy/internal/backendstats"
+	"kvca/proxy/internal/dialect"
 )
 
 const (
@@ -18,12 +19,6 @@ const (
 	minLostShare = 0.05
 )
 
-// cachingAdvice says by engine how prefix caching is switched on.
-var cachingAdvice = map[string]string{
-	"vllm":   "Start it with --enable-prefix-caching, and without --no-enable-prefix-caching.",
-	"sglang": "Start it without --disable-radix-cache.",
-}
-
 // cachingOff finds engines that say that they don't cache, or never hit where others of their kind do. Some
 // engines always report 0 cached tokens, so that alone proves nothing. Engines that only embed or only
 // decode need no cache.
@@ -36,7 +31,7 @@ func cachingOff(backends []Backend) (found []Finding) {
 	}
 	for i := range backends {
 		b, t := &backends[i], &backends[i].Minute
-		f := Finding{Kind: PrefixCachingOff, Backend: b.ID, Advice: cachingAdvice[b.Engine]}
+		f := Finding{Kind: PrefixCachingOff, Backend: b.ID, Advice: dialect.Named(b.Engine).CachingAdvice}
 		switch {
 		case b.Role == "decode":
 			continue
