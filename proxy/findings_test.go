@@ -67,7 +67,7 @@ func (d *diagnosed) addHealthy(ids ...string) {
 type talk struct {
 	model                     string // "m" if it is empty
 	sessions, turns, document int
-	unstreamed                bool
+	unstreamed, noUsage       bool
 	// stamp is the first line of a turn's system text; nil for none.
 	stamp func(turn int) string
 }
@@ -97,7 +97,7 @@ func (d *diagnosed) converse(t talk) {
 			body["model"] = t.model
 		}
 		if !t.unstreamed {
-			body["stream"], body["stream_options"] = true, map[string]bool{"include_usage": true}
+			body["stream"], body["stream_options"] = true, map[string]bool{"include_usage": !t.noUsage}
 		}
 		text, _ := json.Marshal(body)
 		if r := d.request(http.MethodPost, "http://gateway"+chatPath, string(text)); r.status != 200 {
@@ -208,6 +208,29 @@ func TestAnEngineThatDoesNotCacheIsFound(t *testing.T) {
 	})
 }
 
+func TestAnEngineIsNotBlamedWhileAllMiss(t *testing.T) {
+	inDiagnosedFleet(t, "one has a few hits", func(d *diagnosed) {
+		d.add("few", reporting(0.01))
+		d.add("none", reporting(0))
+		d.hold(talk{sessions: 6, turns: 6, document: 4000, unstreamed: true})
+		d.wantNone(time.Minute)
+	})
+}
+
+func TestTheEndOfAFindingIsLogged(t *testing.T) {
+	inDiagnosedFleet(t, "its backend is removed", func(d *diagnosed) {
+		d.addHealthy("a")
+		d.addCachingOff("off", reporting(0))
+		d.hold(talk{sessions: 6, turns: 6, document: 4000, unstreamed: true})
+		d.wantOnly(finding.PrefixCachingOff, "off")
+		d.must(d.pool.Remove("off"))
+		time.Sleep(4 * diagnoseEvery)
+		if lines := strings.Count(d.log.String(), `msg="finding has ended" kind=prefix_caching_off backend=off`); lines != 1 {
+			d.Errorf("%d lines about its end, want 1:\n%s", lines, d.log)
+		}
+	})
+}
+
 func TestAChangingLineIsFound(t *testing.T) {
 	inDiagnosedFleet(t, "a time stamp", func(d *diagnosed) {
 		d.addHealthy("a", "b")
@@ -226,6 +249,13 @@ func TestThrashingIsFound(t *testing.T) {
 			d.wantOnly(finding.Thrashing, "m", says, "--session-wait")
 		}, options...)
 	}
+	inDiagnosedFleet(t, "when prompts are evicted while they wait, and no answer reports a hit", func(d *diagnosed) {
+		small := engine.Profile70B
+		small.KVTokens = 100_000
+		d.addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
+		d.hold(talk{sessions: 20, turns: 100, document: 40_000, noUsage: true})
+		d.wantOnly(finding.Thrashing, "m", "--session-wait")
+	})
 	inDiagnosedFleet(t, "but not where caching is off", func(d *diagnosed) {
 		d.addCachingOff("off", delayed(time.Second, reporting(0.001)))
 		d.hold(talk{sessions: 10, turns: 100, document: 12_000, unstreamed: true})

@@ -76,7 +76,7 @@ func (p *Proxy) overloadAdvice(model string) string {
 	case time.Since(time.Unix(0, p.sessionWaits.lastCutShort.Load())) < cutShortMemory:
 		return fmt.Sprintf("turns are served before they have a place: raise --session-wait above %v if clients wait that long, or add engines", wait)
 	case !p.router.CanHold(pool, members):
-		return "--session-wait holds nothing, since the size of a cache is unknown or sessions pause for long: set the backends' cache_tokens, or add engines"
+		return "--session-wait holds nothing yet; if that lasts for minutes, the size of a cache is unknown or sessions pause for long: set the backends' cache_tokens, or add engines"
 	}
 	return ""
 }

@@ -69,6 +69,17 @@ func (q *selection) repeatedBytes() int64 {
 	return 0
 }
 
+// wasEvictedWaiting reports whether the prompts ahead in the engine's queue have pushed this one out. It stands
+// in for the cached tokens of an engine that has reported no hit, as under total overload. Call it before the
+// chain is learned. An unstreamed answer tells nothing, since it begins long after its prefill.
+func (t *Ticket) wasEvictedWaiting() bool {
+	b := t.Backend
+	if t.repeated == 0 || t.matched == 0 || !t.timing.queued || t.timing.beginsLate || b.capacity.countsCached.Load() || b.slotted.Load() {
+		return false
+	}
+	return !t.router.holds(b.Slot, t.chain[min(t.matched, len(t.chain))/2])
+}
+
 // repeats sums up a model's latest requests, in bytes of CBR. The zero value has none.
 type repeats struct {
 	mu                       sync.Mutex
@@ -85,11 +96,15 @@ func (t *Ticket) countRepeat() {
 	}
 	const fade = 1 - 1.0/repeatMemory
 	s, cached := &t.model.repeats, t.cached.Load()
+	evicted := t.evictedWaiting && t.promptTokens.Load() == 0
+	if evicted {
+		cached = 0
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.computed = s.computed*fade + float64(max(t.bytes-cached, 0))
 	s.lost *= fade
-	if t.repeated > cached && t.judgeHit(t.repeated) == HitEvicted {
+	if evicted || t.repeated > cached && t.judgeHit(t.repeated) == HitEvicted {
 		s.lost += float64(t.repeated - cached)
 	}
 	s.repeated = s.repeated*fade + float64(t.repeated)

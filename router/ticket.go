@@ -43,6 +43,8 @@ type Ticket struct {
 	promptTokens atomic.Int64
 	// repeated is how many bytes of CBR this node has routed a short while ago.
 	repeated int64
+	// evictedWaiting says that the backend's mirror dropped the prompt between routing and the first output.
+	evictedWaiting bool
 
 	mu       sync.Mutex
 	begun    bool
@@ -73,6 +75,7 @@ func (t *Ticket) Begin() {
 	t.begun = true
 	now := t.router.now()
 	if t.cacheable {
+		t.evictedWaiting = t.wasEvictedWaiting()
 		t.learn(now)
 	}
 	if t.session != 0 {

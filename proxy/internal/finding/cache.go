@@ -11,6 +11,8 @@ import (
 const (
 	// minMisses is how many expected hits an engine must miss, without one cached token, to count as not caching.
 	minMisses = 10
+	// minHitShare is the part of its expected hits that another engine must get. Where all miss, the caches are too small.
+	minHitShare = 0.5
 	// explainingShare is the part of a model's engines that explains, if they don't cache, why prompts are computed again.
 	explainingShare = 0.25
 	// A changing prompt is a finding from minChanges requests on, if they lose minLostShare of all prompt tokens.
@@ -25,7 +27,7 @@ const (
 func cachingOff(backends []Backend) (found []Finding) {
 	hitting := make(map[kindOfEngine]bool)
 	for i := range backends {
-		if backends[i].Minute[stats.CachedTokens] > 0 {
+		if t := &backends[i].Minute; t[stats.CachedTokens] > 0 && float64(t[stats.CachedTokens]) >= minHitShare*float64(t[stats.ExpectedTokens]) {
 			hitting[kindOf(&backends[i])] = true
 		}
 	}
