@@ -35,6 +35,9 @@ func (x *admission) filterBody() error {
 	case refused != "":
 		return apierror.Forbidden("field_not_allowed", "The field "+apierror.Quote(refused)+" steers the engine and is not allowed here. Leave it out.", refused)
 	}
+	if x.client.endpoint.cbr == cbr.Generate && len(body) < len(x.body.data) && hasPrompt(x.body.data) && !hasPrompt(body) {
+		return apierror.Forbidden("field_not_allowed", "The field \"input_ids\" is not allowed here, because of --steering. Send the prompt as text, or as a trusted client.", "input_ids")
+	}
 	if len(x.cfg.DropSystemLines) > 0 && x.client.endpoint.cbr != cbr.Other {
 		body = bodyfilter.DropSystemLines(body, x.cfg.DropSystemLines)
 	}
@@ -42,6 +45,12 @@ func (x *admission) filterBody() error {
 		return x.body.replace(body)
 	}
 	return nil
+}
+
+// hasPrompt reports whether a body for /generate has a prompt, as text or as tokens.
+func hasPrompt(body []byte) bool {
+	prompts, _ := bodyfilter.Find(body, "text", "inputs", "input_ids") // the filter has accepted the syntax
+	return len(prompts) > 0
 }
 
 // filterRules are the rules for this request, nil for none.

@@ -89,6 +89,13 @@ var doorScenarios = []struct {
 			f.Errorf("the engine got what steers it: %v", r)
 		}
 	}},
+	{"a prompt is not stripped", []rigOption{with(func(c *rigConfig) { c.Steering = Steering{Strip: []string{"input_ids"}} })}, func(f *virtualFleet) {
+		f.add("a", repeatsRequest)
+		f.want(f.ask("/generate", `{"input_ids":[1,2]}`), 403, "field_not_allowed")
+		if r := f.ask("/generate", `{"text":"hi","input_ids":[1,2]}`); r.status != 200 || r.has(200, "input_ids") {
+			f.Errorf("beside a text, the ids are to be stripped: %v", r)
+		}
+	}},
 	{"a backend's key and base path", nil, func(f *virtualFleet) {
 		f.start("a", repeatsRequest)
 		f.must(f.pool.Add(backend.Config{ID: "a", URL: "http://a/base", APIKey: "secret", Models: []string{"m"}}))
