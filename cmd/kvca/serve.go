@@ -6,8 +6,6 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"os/signal"
-	"syscall"
 
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
@@ -76,34 +74,4 @@ func serve(ctx context.Context, src config.Sources, logs io.Writer) error {
 	}
 	n.EnableReload(src, level)
 	return n.Run(ctx)
-}
-
-// untilSignal returns a context that ends on SIGTERM, SIGINT or one of further. A second signal
-// exits the process.
-func untilSignal(ctx context.Context, log *slog.Logger, further ...os.Signal) (context.Context, func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	signals := make(chan os.Signal, 2)
-	signal.Notify(signals, append(further, syscall.SIGTERM, os.Interrupt)...)
-	done, ended := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(ended)
-		for first := true; ; first = false {
-			select {
-			case s := <-signals:
-				if !first {
-					os.Exit(1)
-				}
-				log.Info("signal received: draining; a second signal stops the process at once", "signal", s.String())
-				cancel()
-			case <-done:
-				return
-			}
-		}
-	}()
-	return ctx, func() {
-		signal.Stop(signals)
-		close(done)
-		<-ended
-		cancel()
-	}
 }
