@@ -85,7 +85,7 @@ func (p *Plan) matchSection() section {
 func (p *Plan) neededSection() section {
 	s := section{
 		Title: fmt.Sprintf("To serve %.3g %% of the recorded requests a second, with 90 %% of first tokens within %v", 100*p.TargetThroughput, recording.Millis(1000*p.Target).Round(time.Microsecond)),
-		Rows:  [][]string{append(append([]string{"set-up", "engines needed", "requests/s"}, timeColumns...), "one fewer misses")},
+		Rows:  [][]string{append(append([]string{"set-up", "engines needed", "requests/s"}, timeColumns...), "limited by")},
 	}
 	if p.TargetTPOT > 0 {
 		s.Title += fmt.Sprintf(" and %v for each further one", recording.Millis(1000*p.TargetTPOT).Round(time.Microsecond))

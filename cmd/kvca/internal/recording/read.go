@@ -150,7 +150,8 @@ func (f *file) readFrom(line []byte) (err error) {
 		}
 	}
 	var syntax *json.SyntaxError
-	cut := err == errCutOff || f.text.unfinished && errors.As(err, &syntax)
+	var short shortRowError
+	cut := err == errCutOff || f.text.unfinished && (errors.As(err, &syntax) || errors.As(err, &short))
 	if cut && len(f.models) > 0 {
 		f.warnings = append(f.warnings, fmt.Sprintf("the file is cut off in line %d: the lines before it are used", f.text.number))
 		return nil

@@ -33,6 +33,9 @@ var columnsByName = map[string]int{
 	"model": modelColumn,
 }
 
+// usualNames are the names that an error suggests for the required columns.
+var usualNames = [modelColumn]string{"timestamp", "input_tokens", "output_tokens"}
+
 // table reads CSV files with a row for each request.
 type table struct {
 	options   Options
@@ -43,6 +46,13 @@ type table struct {
 	places    [columnCount]int
 	burstGPT  bool
 	empty     int // rows without a prompt
+}
+
+// shortRowError is a row that ends before a column that is needed.
+type shortRowError struct{ cells, want int }
+
+func (e shortRowError) Error() string {
+	return fmt.Sprintf("it has %d cells: want the %d of the header", e.cells, e.want)
 }
 
 func newTable(o Options) *table { return &table{options: o, clock: clock{given: o.TimeUnit}} }
@@ -57,7 +67,9 @@ func (f *table) parse(line []byte, e *entry) (keep bool, err error) {
 		return false, err
 	case strings.Join(cells, "") == "", slices.Equal(cells, f.header): // joined files repeat their header
 		return false, nil
-	case len(cells) <= slices.Max(f.places[:]), strings.Join(cells[min(len(f.header), len(cells)):], "") != "":
+	case len(cells) <= slices.Max(f.places[:]):
+		return false, shortRowError{len(cells), len(f.header)}
+	case strings.Join(cells[min(len(f.header), len(cells)):], "") != "":
 		return false, fmt.Errorf("it has %d cells: want the %d of the header", len(cells), len(f.header))
 	}
 	var faults [3]error
@@ -89,7 +101,10 @@ func (f *table) findHeader(line []byte) error {
 	for _, separator := range ",;\t|" {
 		cells, _ := splitRow(line, separator) // a title may have any quotes
 		places, twice := placesOf(cells)
-		if slices.Contains(places[:modelColumn], -1) {
+		if missing := slices.Index(places[:modelColumn], -1); missing >= 0 {
+			if !slices.Contains(places[missing+1:modelColumn], -1) { // the others are there
+				return fmt.Errorf("the header lacks a column such as %s: rename the one that has it", usualNames[missing])
+			}
 			continue
 		}
 		if twice != nil {
