@@ -23,6 +23,19 @@ func writeFindings(w io.Writer, s *proxy.Status) {
 	}
 }
 
+// writeUnhealthy adds a line to the node's summary if backends are down or draining, since those have no finding.
+func writeUnhealthy(w io.Writer, s *proxy.Status) {
+	out := 0
+	for i := range s.Backends {
+		if s.Backends[i].Health != "healthy" {
+			out++
+		}
+	}
+	if out > 0 {
+		fmt.Fprintf(w, "backends\t%d of %d are not healthy: see their table below\n", out, len(s.Backends))
+	}
+}
+
 // writeLastMinute prints the figures of the backends that were busy, if any was.
 func writeLastMinute(w io.Writer, s *proxy.Status) {
 	heading := "\nLAST MINUTE\tANSWERS\tERRORS\tCACHED\tTTFT\tTPOT\tWHOLE ANSWER\n"
