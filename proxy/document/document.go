@@ -203,9 +203,14 @@ func (c converter) value(n ast.Node) Value {
 		}
 	case *ast.MappingNode:
 		v.Kind, v.Fields = Mapping, c.fields(n.Values)
-		if len(n.Values) == 1 && n.Start.Type != token.MappingStartType && isOneWord(n.Values[0]) && v.Fields[0].Value.Kind == Scalar {
+		if len(n.Values) == 1 && n.Start.Type != token.MappingStartType && isOneWord(n.Values[0]) {
 			one := v.Fields[0]
-			return Value{Line: one.Line, Kind: Scalar, Text: one.Key + ":" + one.Value.Text}
+			if word := n.Values[0].Value.GetToken(); word.Type == token.NullType { // as in tiny:null
+				one.Value = Value{Kind: Scalar, Text: word.Value}
+			}
+			if one.Value.Kind == Scalar {
+				return Value{Line: one.Line, Kind: Scalar, Text: one.Key + ":" + one.Value.Text}
+			}
 		}
 	case *ast.MappingValueNode:
 		v.Kind, v.Fields = Mapping, c.fields([]*ast.MappingValueNode{n})

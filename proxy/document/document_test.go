@@ -91,6 +91,7 @@ func withoutLines(v Value) Value {
 
 func FuzzWhatIsWrittenIsReadBack(f *testing.F) {
 	f.Add("a: [b, {c: d}, 'e: f', \"\\x00\", null, 'null', :, a:]\n")
+	f.Add("0: [0,000000, '0:null', 'a:NULL', 'a:true', 'a:null:1', 'a:1:null']")
 	f.Add("- 1.10\n- ~\n- |\n  x\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		v, faults := Read([]byte(text))
