@@ -1,3 +1,7 @@
+// Minutes of simulated traffic would only be slow under the race detector.
+
+//go:build !race
+
 package proxy
 
 import (
