@@ -128,6 +128,7 @@ func TestJSONIsReadAsPythonReadsIt(t *testing.T) {
 }
 
 func FuzzRender(f *testing.F) {
+	f.Add("{{ '\xd70'.capitalize() }}")
 	eachGoldenSource(f, func(s string) { f.Add(s) })
 	f.Fuzz(func(t *testing.T, source string) {
 		tmpl, err := Compile(source)

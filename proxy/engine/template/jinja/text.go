@@ -51,11 +51,11 @@ func titledBySpace(s string) string {
 }
 
 func capitalized(s string) string {
-	for i, r := range s {
-		n := i + len(string(r))
-		return string(unicode.ToTitle(r)) + lowered(s[n:])
+	first, n := utf8.DecodeRuneInString(s)
+	if n == 0 {
+		return ""
 	}
-	return ""
+	return string(unicode.ToTitle(first)) + lowered(s[n:])
 }
 
 // split is split or, from the right, rsplit.
