@@ -136,6 +136,9 @@ func Read(text []byte) (Value, []Fault) {
 			top = converter{damaged: !utf8.Valid(text)}.value(doc.Body)
 		}
 	}
+	if top.Kind == Unreadable {
+		return refused(top.Line, "is %s", top.Text)
+	}
 	return top, faults
 }
 

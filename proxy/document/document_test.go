@@ -77,6 +77,14 @@ func TestKeyThatStandsThereTwiceIsMarked(t *testing.T) {
 	}
 }
 
+func TestAnUnreadableDocumentHasAFault(t *testing.T) {
+	for _, text := range []string{"!tag {a: b}", "&anchor\na: b", "\xff"} {
+		if v, faults := Read([]byte(text)); v.Kind != Unreadable || len(faults) != 1 {
+			t.Errorf("%q is read as %v, %v", text, v, faults)
+		}
+	}
+}
+
 // withoutLines is a value as another place in a file would have it.
 func withoutLines(v Value) Value {
 	v.Line = 0
