@@ -13,7 +13,7 @@ import (
 // chunkBytes is how much of an answer is read at a time.
 const chunkBytes = 32 << 10
 
-var chunkBuffers = sync.Pool{New: func() any { b := make([]byte, chunkBytes); return &b }}
+var chunkBuffers = sync.Pool{New: func() any { return new([chunkBytes]byte) }}
 
 // OnRelease gets each buffer that a Reader gives up. Tests overwrite it, so that a late read fails.
 var OnRelease = func([]byte) {}
@@ -26,14 +26,15 @@ type Reader struct {
 	Chunk []byte
 	Err   error
 
-	buf      *[]byte // from chunkBuffers
-	heldBack bool    // what comes before the first output is held back
-	length   int64   // bytes so far
+	body     io.Reader         // the Response's, so that a token does not touch that too
+	buf      *[chunkBytes]byte // from chunkBuffers
+	heldBack bool              // what comes before the first output is held back
+	length   int64             // bytes so far
 }
 
 // NewReader prepares the reading of the response to a request with this body. Call Release at the end.
 func NewReader(resp *http.Response, api API, body []byte) *Reader {
-	a := &Reader{Scanner: NewScanner(resp, api), Response: resp, buf: chunkBuffers.Get().(*[]byte)}
+	a := &Reader{Scanner: NewScanner(resp, api), Response: resp, body: resp.Body, buf: chunkBuffers.Get().(*[chunkBytes]byte)}
 	// A background response goes on without its connection: its client needs the id at once, and
 	// no other backend may make it again.
 	a.heldBack = a.Success && a.Events && !a.compressed && a.knownEvents && !(api.Style == apierror.Responses && inBackground(body))
@@ -45,7 +46,7 @@ func (a *Reader) CanMove() bool { return a.heldBack || a.Success && a.Native }
 
 // Release returns the buffer to its pool. The last chunk is invalid afterwards.
 func (a *Reader) Release() {
-	OnRelease(*a.buf)
+	OnRelease(a.buf[:])
 	chunkBuffers.Put(a.buf)
 }
 
@@ -59,8 +60,8 @@ func (a *Reader) Next() {
 	if afterError {
 		defer time.AfterFunc(ErrorGrace, func() { a.Response.Body.Close() }).Stop()
 	}
-	n, err := a.Response.Body.Read(*a.buf)
-	if a.Chunk, a.Err = (*a.buf)[:n], err; n > 0 {
+	n, err := a.body.Read(a.buf[:])
+	if a.Chunk, a.Err = a.buf[:n], err; n > 0 {
 		a.length += int64(n)
 		a.Feed(a.Chunk)
 	} else if afterError && err != nil {

@@ -46,8 +46,9 @@ type http1Call struct {
 	readErr    error // of all further reads
 	ended      sync.Once
 
-	wholeChunks  bool // readChunks reads the body
-	afterHeaders bool // so the start of the body may be in the connection's reader
+	// chunks is where readChunks reads next: the connection, or first what came with the headers. It is nil
+	// if body is to be read instead.
+	chunks io.Reader
 
 	deadlineMu sync.Mutex
 	gotHeaders bool // so writeRest must not start the header timeout
@@ -71,7 +72,10 @@ func (c *http1Call) do(e *roundTrip, head []byte) (*http.Response, error) {
 	if c.body, resp.Body = resp.Body, c; c.body == http.NoBody {
 		c.end(true)
 	} else if len(resp.TransferEncoding) > 0 { // net/http accepts only "chunked"
-		c.wholeChunks, c.afterHeaders = true, true
+		c.chunks = c.conn.Conn
+		if c.conn.reader.Buffered() > 0 {
+			c.chunks = c.conn.reader
+		}
 	}
 	return resp, nil
 }
@@ -178,7 +182,7 @@ func (c *http1Call) Read(b []byte) (int, error) {
 }
 
 func (c *http1Call) readBody(b []byte) (int, error) {
-	if c.wholeChunks {
+	if c.chunks != nil {
 		return c.readChunks(b)
 	}
 	return c.body.Read(b)

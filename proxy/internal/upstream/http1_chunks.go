@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"bufio"
 	"bytes"
 	"io"
 )
@@ -15,17 +16,13 @@ const lastChunk = "0\r\n\r\n"
 // in the caller's buffer spares it net/http's four readers and their buffer.
 func (c *http1Call) readChunks(b []byte) (int, error) {
 	if len(b) < readBufferBytes { // it may not hold what came with the headers
-		c.wholeChunks = false
+		c.chunks = nil
 		return c.body.Read(b)
 	}
-	var from io.Reader = c.conn.Conn
-	if c.afterHeaders {
-		c.afterHeaders = false
-		if c.conn.reader.Buffered() > 0 {
-			from = c.conn.reader
-		}
+	n, err := c.chunks.Read(b[:readBufferBytes])
+	if _, buffered := c.chunks.(*bufio.Reader); buffered {
+		c.chunks = c.conn.Conn
 	}
-	n, err := from.Read(b[:readBufferBytes])
 	if n == 0 && err == io.EOF {
 		return 0, io.ErrUnexpectedEOF
 	}
@@ -37,7 +34,7 @@ func (c *http1Call) readChunks(b []byte) (int, error) {
 		return n, io.EOF
 	}
 	if len(rest) > 0 {
-		c.wholeChunks = false
+		c.chunks = nil
 		c.conn.unread(rest)
 	}
 	if n == 0 {
