@@ -92,7 +92,7 @@ extraVolumeMounts: []
 # Pods get drain_delay, drain_timeout and 25 s to end, or this many seconds if that is more.
 terminationGracePeriodSeconds: 0
 
-# A core carries thousands of short requests a second. There is no limit on it: a
+# A core carries about 900 streams at once. There is no limit on it: a
 # gateway that is held back for the rest of a period delays every stream.
 resources:
   requests:
