@@ -36,6 +36,8 @@ func TestThePageIsAccessible(t *testing.T) {
 	b.js(`document.querySelectorAll('details').forEach((d) => { d.open = true; })`, nil)
 	b.js(`document.getElementById('example').click(); document.getElementById('explain-go').click()`, nil)
 	b.await(`document.querySelector('#explanation-detail tbody tr')`)
+	// The example has scrolled the page, and axe takes a row that is half under the top bar for a small target.
+	b.js(`scrollTo({ top: 0, behavior: 'instant' })`, nil)
 	b.checkAccess("html", "light")
 	b.look(view{width: 400, height: 800, dark: true})
 	b.checkAccess("html", "dark and narrow")
