@@ -15,6 +15,8 @@ var (
 	commandName    = regexp.MustCompile(`(?m)^   ([\w-]+)`)
 	// flagLine matches the spellings of a flag, such as "--output FILE, -o FILE", and its help text.
 	flagLine = regexp.MustCompile(`(?m)^   (--?\w.*?)(?:  +|\t)(.*)$`)
+	// wrapped matches the break in a flag's help text.
+	wrapped  = regexp.MustCompile(`\n {4,}`)
 	variable = regexp.MustCompile(`\$([A-Z][A-Z0-9_]*)[,\]]`)
 )
 
@@ -43,7 +45,7 @@ func (c commandLine) read(ctx context.Context, program string, command []string)
 func (c commandLine) parse(command []string, page string) (subcommands []string) {
 	prefix := strings.Join(slices.Concat([]string{"kvca"}, command), " ")
 	c.commands[prefix] = true
-	for _, line := range flagLine.FindAllStringSubmatch(page, -1) {
+	for _, line := range flagLine.FindAllStringSubmatch(wrapped.ReplaceAllString(page, " "), -1) {
 		for spelling := range strings.SplitSeq(line[1], ", ") {
 			name, _, takesValue := strings.Cut(spelling, " ")
 			if takesValue {

@@ -32,7 +32,8 @@ func TestHelpPageGivesSubcommandsAliasesAndVariables(t *testing.T) {
 
 OPTIONS:
    --output FILE, -o FILE  where to write, unlike --other
-   --wait                  wait [$KVCA_WAIT]
+   --wait                  wait
+                           [$KVCA_WAIT]
 `)
 	if !slices.Equal(subcommands, []string{"add"}) {
 		t.Errorf("subcommands are %v", subcommands)
@@ -42,6 +43,20 @@ OPTIONS:
 	}
 	if !maps.Equal(c.variables, names{"KVCA_WAIT for kvca backend --wait": true}) {
 		t.Errorf("variables are %v", c.variables)
+	}
+}
+
+func TestOnlyTheMoveOfAPinnedTypeIsExcused(t *testing.T) {
+	for line, want := range map[string]bool{
+		"- ./proxy/backend.Cause: changed from Cause to kvca/proxy/internal/dialect.Cause":         true,
+		"- ./proxy/backend.Classify: changed from func(error) Failure to func(error) Failure":      true,
+		"- ./proxy/backend.Classify: changed from func(error) Failure to func(error, int) Failure": false,
+		"- ./proxy/backend.Origin: changed from Origin to kvca/proxy/internal/upstream.Origin":     false,
+		"- ./proxy/backend.Cause: removed": false,
+	} {
+		if got := isMove(line); got != want {
+			t.Errorf("%s: got %v", line, got)
+		}
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -28,12 +30,26 @@ func compareGoNames(ctx context.Context, w io.Writer, apidiff, releaseTree, curr
 	if err != nil {
 		return err
 	}
+	changes = strings.Join(slices.DeleteFunc(strings.Split(changes, "\n"), isMove), "\n")
 	if changes == "" {
 		fmt.Fprintln(w, "ok      exported Go names: no incompatible change")
 		return nil
 	}
 	fmt.Fprintf(w, "BROKEN  exported Go names:\n%s\n", changes)
 	return errors.New("exported Go names of the release have changed")
+}
+
+// apidiff can't follow a type that has moved and left an alias. For these, proxy/backend/released_test.go
+// holds the fields, methods and constants of the release.
+var (
+	movedType = regexp.MustCompile(`(?:kvca/proxy/internal/\w+\.)?\b(Cause|Delegated|Error|Failure|ModelCard)\b`)
+	changed   = regexp.MustCompile(`^- \./proxy/backend\.\S+: changed from (.*) to (.*)$`)
+)
+
+// isMove reports whether a line of apidiff shows no more than the move of such a type.
+func isMove(line string) bool {
+	m := changed.FindStringSubmatch(line)
+	return m != nil && movedType.MatchString(m[1]) && m[1] == movedType.ReplaceAllString(m[2], "$1")
 }
 
 // runIn returns a program's trimmed standard output, or an error with its standard error.
