@@ -159,7 +159,7 @@ func (w *world) actions() map[string]func(*rapid.T) {
 		"lose": func(t *rapid.T) {
 			if len(w.wire) > 0 {
 				i := rapid.IntRange(0, len(w.wire)-1).Draw(t, "which")
-				w.unseen = w.unseen || i == len(w.wire)-1
+				w.unseen = w.unseen || w.wire[i].seq == w.engine.next-1 // after a swap the newest is not the last
 				w.wire = slices.Delete(w.wire, i, i+1)
 			}
 		},
