@@ -84,17 +84,29 @@ func (x *model) checkFan(t *rapid.T, blocks map[uint64]bool) {
 // blocks up to it.
 func (x *model) requests(chain []uint64) []int {
 	counts := make([]int, len(chain))
-	for i, h := range chain {
-		for s := range x.awaited {
-			if a := x.awaited[s][h]; a != nil {
-				counts[i] += a.live + a.stale
-			}
-		}
-		if counts[i] == 0 {
-			break
+	for _, p := range x.pending {
+		for i := range commonPrefix(p.chain, chain) {
+			counts[i]++
 		}
 	}
 	return counts
+}
+
+// awaited bounds the leading blocks of the chain that the requests under way bring to s.
+func (x *model) awaited(s state.Slot, chain []uint64) (least, most int) {
+	for _, p := range x.pending {
+		if p.s != s {
+			continue
+		}
+		n := commonPrefix(p.chain, chain)
+		if !p.void {
+			least = max(least, n)
+		}
+		if !p.void || p.overtaken {
+			most = max(most, n)
+		}
+	}
+	return least, most
 }
 
 func (x *model) Walk(t *rapid.T) {
@@ -127,23 +139,19 @@ func (x *model) Walk(t *rapid.T) {
 }
 
 func (x *model) checkDepth(t *rapid.T, w *Walk, s state.Slot, chain []uint64) {
-	matched, expected := 0, 0
+	matched := 0
 	for matched < len(chain) && x.holds(s, chain[matched]) {
 		matched++
 	}
-	for expected < len(chain) {
-		if a := x.awaited[s][chain[expected]]; a == nil || a.live == 0 {
-			break
-		}
-		expected++
-	}
+	expected, most := x.awaited(s, chain)
 	expected = max(expected, matched)
+	most = max(most, matched)
 	m, e := w.Matched(s), w.Expected(s)
 	if m < matched || e < expected || e < m || m > w.Divergence || e > len(chain) {
 		t.Fatalf("slot %d matches %d and is expected to match %d, want %d and %d", s, m, e, matched, expected)
 	}
-	if !x.forgot && (m != matched || e != expected) {
-		t.Fatalf("slot %d matches %d and is expected to match %d, want exactly %d and %d", s, m, e, matched, expected)
+	if !x.forgot && (m != matched || e > most) {
+		t.Fatalf("slot %d matches %d and is expected to match %d, want exactly %d and at most %d", s, m, e, matched, most)
 	}
 }
 

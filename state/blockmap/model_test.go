@@ -24,7 +24,6 @@ type model struct {
 	held    [modelSlots][]held
 	gen     [modelSlots]uint64
 	mirror  [modelSlots]int
-	awaited [modelSlots]map[uint64]*awaited
 	pending []pending
 	forgot  bool // then Matched may be too large
 }
@@ -34,19 +33,19 @@ type held struct {
 	deadline time.Duration
 }
 
-type awaited struct{ stale, live int }
-
+// pending is a request under way.
 type pending struct {
 	s     state.Slot
 	chain []uint64
+	// void says that s was voided since the request began.
+	void bool
+	// overtaken says that a request from after the void has ended first. Unexpect can't tell the two
+	// apart, so the map may take this one for live.
+	overtaken bool
 }
 
 func newModel(m *Map) *model {
-	x := &model{m: m, parent: map[uint64]uint64{}}
-	for s := range x.awaited {
-		x.awaited[s] = map[uint64]*awaited{}
-	}
-	return x
+	return &model{m: m, parent: map[uint64]uint64{}}
 }
 
 // mix stands for the keyed hash.
@@ -124,8 +123,11 @@ func (x *model) Void(t *rapid.T) {
 	x.m.Void(s)
 	x.gen[s]++
 	x.held[s] = nil
-	for _, a := range x.awaited[s] {
-		a.stale, a.live = a.stale+a.live, 0
+	for i := range x.pending {
+		if p := &x.pending[i]; p.s == s {
+			p.void = true
+			p.overtaken = false
+		}
 	}
 }
 
@@ -137,17 +139,11 @@ func (x *model) SetMirror(t *rapid.T) {
 }
 
 func (x *model) Expect(t *rapid.T) {
-	p := pending{x.slot(t), x.chain(t)}
+	p := pending{s: x.slot(t), chain: x.chain(t)}
 	if !x.m.Expect(p.s, p.chain) {
 		t.Fatal("not recorded")
 	}
 	x.pending = append(x.pending, p)
-	for _, h := range p.chain {
-		if x.awaited[p.s][h] == nil {
-			x.awaited[p.s][h] = &awaited{}
-		}
-		x.awaited[p.s][h].live++
-	}
 }
 
 func (x *model) Unexpect(t *rapid.T) {
@@ -158,11 +154,9 @@ func (x *model) Unexpect(t *rapid.T) {
 	p := x.pending[i]
 	x.pending = slices.Delete(x.pending, i, i+1)
 	x.m.Unexpect(p.s, p.chain)
-	for _, h := range p.chain {
-		if a := x.awaited[p.s][h]; a.stale > 0 {
-			a.stale--
-		} else {
-			a.live--
+	for i := range x.pending {
+		if older := &x.pending[i]; older.s == p.s && older.void && !p.void {
+			older.overtaken = true
 		}
 	}
 }
@@ -230,11 +224,8 @@ func TestFullMapStaysConsistent(t *testing.T) {
 		x.m.piece = rapid.SampledFrom([]int{1, 3, 15}).Draw(t, "piece")
 		actions := x.actions("Walk", "WalkMore", "VacuumAll", "Expect", "Learn", "LearnMore")
 		actions["Expect"] = func(t *rapid.T) {
-			if p := (pending{x.slot(t), x.chain(t)}); x.m.Expect(p.s, p.chain) {
+			if p := (pending{s: x.slot(t), chain: x.chain(t)}); x.m.Expect(p.s, p.chain) {
 				x.pending = append(x.pending, p)
-				for _, h := range p.chain {
-					x.awaited[p.s][h] = &awaited{live: 1 << 20}
-				}
 			}
 		}
 		actions["Learn"] = func(t *rapid.T) {
