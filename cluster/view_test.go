@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"runtime"
 	"testing"
 	"time"
@@ -62,4 +63,29 @@ func TestCostOfOpeningBackendsIsLinear(t *testing.T) {
 		t.Errorf("250 backends cost %d bytes, 1,000 cost %d: want at most six times as many", few, many)
 	}
 	t.Logf("250 backends: %d bytes; 1,000: %d", few, many)
+}
+
+// A backend may be removed, and the view built anew, while a request has it among its candidates.
+func TestNodeOwnsTheCandidatesThatItsViewLacks(t *testing.T) {
+	const step = 1000 // of an active request
+	for name, cost := range map[string]float64{"cheapest": 0, "equal": 2 * step, "dearest": 2.5 * step} {
+		inBubble(t, 83, func(w *world) {
+			for _, f := range w.startFronts(3, 16, time.Millisecond) {
+				view := f.loads.owners.view.Load()
+				removed := state.Slot(len(view.ownerOf))
+				f.loads.Reset(removed)
+				for i, b := range f.members {
+					gone := ledger.Candidate{Slot: removed, Slowness: 1, Cost: cost}
+					known := ledger.Candidate{Slot: b.Slot, Slowness: 1, Cost: 2 * step}
+					order := &ledger.Order{ID: ledger.ID{uint64(view.self), uint64(i + 1)}, Candidates: []ledger.Candidate{gone, known}, ActiveBytes: step, LoadScale: 1, Contested: true}
+					grant := f.loads.Reserve(context.Background(), order)
+					if !grant.Booked || grant.Degraded || cost == 0 && grant.Index != 0 || grant.Index == 0 && grant.Owner != view.names[view.self] {
+						t.Errorf("%s, at node %d beside %s: got %+v", name, view.self, b.ID, grant)
+					}
+					f.loads.Release(order.ID)
+					time.Sleep(100 * time.Millisecond)
+				}
+			}
+		})
+	}
 }

@@ -19,12 +19,20 @@ type Best struct {
 // owner of each slot, 0 for those beyond its end. The result is indexed by these numbers and
 // reaches to the highest one among the candidates; it reuses the memory of best. Nothing is booked.
 func (l *Ledger) BestPerOwner(o *Order, ownerOf []uint8, best []Best) []Best {
+	return l.BestPerOwnerOr(o, ownerOf, 0, best)
+}
+
+// BestPerOwnerOr is BestPerOwner with fallback as the owner of the slots beyond the end of ownerOf.
+func (l *Ledger) BestPerOwnerOr(o *Order, ownerOf []uint8, fallback uint8, best []Best) []Best {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	best, tie := best[:0], o.Tie
 	for i := range o.Candidates {
 		c := &o.Candidates[i]
-		owner := ownerNumber(ownerOf, c)
+		owner := fallback
+		if int(c.Slot) < len(ownerOf) {
+			owner = ownerOf[c.Slot]
+		}
 		for int(owner) >= len(best) {
 			best = append(best, Best{Index: -1})
 		}
@@ -46,13 +54,6 @@ func (l *Ledger) BestPerOwner(o *Order, ownerOf []uint8, best []Best) []Best {
 		}
 	}
 	return best
-}
-
-func ownerNumber(ownerOf []uint8, c *Candidate) uint8 {
-	if int(c.Slot) < len(ownerOf) {
-		return ownerOf[c.Slot]
-	}
-	return 0
 }
 
 // Score is what candidate i of the order costs as seen here.
