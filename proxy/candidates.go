@@ -101,15 +101,20 @@ func (r *routing) excludeAvoided() {
 // less. Below that the policy decides, since a cached prompt can be worth a wait in the engine.
 const overfullFactor = 3
 
-// excludeOverfull excludes the backends that have far more than their share of the model's slots. An
-// engine that answers nothing would otherwise collect every conversation that it has cached.
+// excludeOverfull excludes the backends that have far more than their share of the model's slots, or
+// have their share and make no progress. An engine that answers nothing would otherwise collect every
+// conversation that it has cached.
 func (x *admission) excludeOverfull() {
 	if !x.usesQueue() {
 		return
 	}
 	var overfull []*router.Backend
 	for i, b := range x.routing.backends {
-		if x.p.router.Room(x.routing.backends[i:i+1], overfullFactor*x.cfg.MaxActive) <= 0 {
+		most := x.cfg.MaxActive
+		if !b.NoProgress() {
+			most *= overfullFactor
+		}
+		if x.p.router.Room(x.routing.backends[i:i+1], most) <= 0 {
 			overfull = append(overfull, b)
 		}
 	}

@@ -96,7 +96,9 @@ func (r *routing) addReasons(candidates []router.Candidate) {
 		case slices.Contains(r.request.Tried, b.Facts()):
 			c.Reason = pool.AvoidReason(b.Facts(), scopes...)
 			c.Why = "avoided"
-			if c.Reason == "" {
+			if c.Reason == "" && b.Facts().NoProgress() {
+				c.Why = "at --max-active without progress"
+			} else if c.Reason == "" {
 				c.Why = "far over --max-active"
 			}
 		}

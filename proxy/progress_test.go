@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/router"
 )
 
 // scheduler is an engine whose API server keeps answering while its scheduler stands still.
@@ -485,4 +486,49 @@ func TestSuspectedEngineThatSleepsGetsNoCanary(t *testing.T) {
 			f.Errorf("%d canaries", n)
 		}
 	})
+}
+
+// Three times its share is more than all slots of two engines.
+func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
+	const share = 2
+	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
+		atBothDoors(t, engine, func(f *virtualFleet) {
+			s := f.addScheduler(kind)
+			for i := range 4 * share {
+				f.want(f.ask(chatPath, chat(long(i, 40000))), 200)
+			}
+			var other peakCounter
+			f.add("b", other.answers(answers(200, "application/json", "{}")))
+			s.stopped.Store(true)
+			var stuck, later []<-chan reply
+			for i := range 2 * share {
+				stuck = append(stuck, f.begin(chatPath, chat(long(i, 40000), "fine", "go on")))
+			}
+			if room := f.explain("", chat("hi")).Room; *room != 0 {
+				f.Fatalf("the hung engine leaves %d slots, want it to begin with all", *room)
+			}
+			for i := range 2 * share {
+				later = append(later, f.begin(chatPath, chat(long(2*share+i, 40000), "fine", "go on")))
+			}
+			for _, done := range later {
+				if r := <-done; r.status != 200 || r.backend != "b" || r.took > 25*time.Second {
+					f.Errorf("%v, want the other engine's answer long before --lost-after", r)
+				}
+			}
+			if other.peak() != share {
+				f.Errorf("the other engine had %d requests at once, want %d", other.peak(), share)
+			}
+			if c := f.explain("", chat("hi")).Candidates[0]; c.Why != "at --max-active without progress" {
+				f.Errorf("explained as %+v", c)
+			}
+			s.stopped.Store(false)
+			for _, done := range stuck {
+				f.want(<-done, 200)
+			}
+			time.Sleep(5 * time.Second)
+			if r := f.ask(chatPath, chat(long(0, 40000), "fine", "go on")); r.backend != "a" || f.pool.Get("a").Facts().NoProgress() {
+				f.Errorf("%v, want the engine back in full service", r)
+			}
+		}, withQueue(share), func(_ *rigConfig, rc *router.Config, _ *poolConfig) { rc.Policy = "two-phase" })
+	}
 }

@@ -54,7 +54,8 @@ type Backend struct {
 	ID string
 
 	holdsRequests atomic.Bool
-	_             [128 - 108]byte // whole cache lines, so that none is shared
+	noProgress    atomic.Bool
+	_             [128 - 112]byte // whole cache lines, so that none is shared
 }
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.

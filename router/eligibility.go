@@ -28,6 +28,14 @@ const (
 // or stalled. It counts only while the backend is Unhealthy.
 func (b *Backend) SetHoldsRequests(on bool) { b.holdsRequests.Store(on) }
 
+// SetNoProgress says whether requests have waited at the engine for a while without any output. It may
+// hang, or be at a long step. It stays eligible, but what it has beyond its own slots takes no room from
+// other backends.
+func (b *Backend) SetNoProgress(on bool) { b.noProgress.Store(on) }
+
+// NoProgress returns what SetNoProgress has set.
+func (b *Backend) NoProgress() bool { return b.noProgress.Load() }
+
 // Eligibility is that for a request which has no pin and has not been sent anywhere.
 func (b *Backend) Eligibility() Eligibility {
 	switch standing := b.Standing(); {
@@ -103,8 +111,13 @@ type slotCount struct {
 }
 
 func (c *slotCount) add(r *Router, b *Backend, most int) {
-	c.limit += float64(most) / b.slowness()
-	c.active += r.Active(b) + b.Bypass()
+	limit := float64(most) / b.slowness()
+	active := r.Active(b) + b.Bypass()
+	if b.NoProgress() && float64(active) > limit {
+		limit = float64(active)
+	}
+	c.limit += limit
+	c.active += active
 }
 
 // free counts a part of a slot as a whole one.

@@ -52,9 +52,9 @@ type progressCheck struct {
 	disputed bool      // a peer has found the backend unhealthy during the drought
 }
 
-// wantsCanary reports whether the drought is to be tested, for the first time or again.
-func (c *progressCheck) wantsCanary(d *upstream.Drought, lostAfter time.Duration) bool {
-	return (c.disputed || d.Waited >= lostAfter/suspicionShare) && c.result != canaryRefused
+// isLong reports whether the drought has lasted long enough for a test, or a peer gives cause for one.
+func (c *progressCheck) isLong(d *upstream.Drought, lostAfter time.Duration) bool {
+	return c.disputed || d.Waited >= lostAfter/suspicionShare
 }
 
 // judge returns the engine's stall. observable says that any progress would have been seen. An engine
@@ -96,7 +96,9 @@ func (w *watcher) checkProgress(ctx context.Context) {
 			w.check.disputed = true
 		}
 		found = w.check.judge(d, observable, lostAfter, now)
-		suspect = w.check.wantsCanary(d, lostAfter)
+		long := w.check.isLong(d, lostAfter)
+		w.facts.SetNoProgress(long)
+		suspect = long && w.check.result != canaryRefused
 		switch {
 		case w.asleep && suspect:
 			d.Evict = upstream.EvictMovable
