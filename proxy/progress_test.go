@@ -532,3 +532,33 @@ func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
 		}, withQueue(share), func(_ *rigConfig, rc *router.Config, _ *poolConfig) { rc.Policy = "two-phase" })
 	}
 }
+
+// The node that orders a cluster's queue may have no request of its own at the engine.
+func TestPeersRequestsAtAHungSchedulerLeaveTheOtherEngineItsSlots(t *testing.T) {
+	const share = 2
+	for _, hangs := range []bool{true, false} {
+		inVirtualFleet(t, fmt.Sprint("hangs ", hangs), func(f *virtualFleet) {
+			s := f.addScheduler((*scheduler).asVLLM)
+			f.add("b", chatAnswer)
+			time.Sleep(time.Minute) // idle time is no lack of progress
+			a := f.pool.Get("a").Facts()
+			for range 2 * share {
+				ticket, err := f.router.Route(f.Context(), &router.Request{Model: "m"}, []*router.Backend{a})
+				f.must(err)
+				defer ticket.Close()
+			}
+			for second := range 15 {
+				if !hangs {
+					s.tokens.Add(1)
+				}
+				if room, _ := f.proxy.Room("m", 0); second < 10 && room != 0 {
+					f.Fatalf("room for %d after %d s, want none", room, second)
+				}
+				time.Sleep(time.Second)
+			}
+			if room, _ := f.proxy.Room("m", 0); (room == share) != hangs {
+				f.Errorf("room for %d", room)
+			}
+		}, withQueue(share))
+	}
+}

@@ -50,11 +50,24 @@ type progressCheck struct {
 	testedAt time.Time // when the first canary was sent; zero if none was
 	silentAt time.Time // when the engine became stallSilent; zero if it is not
 	disputed bool      // a peer has found the backend unhealthy during the drought
+	busyAt   time.Time // since when the cluster has had requests there; zero if it has none
 }
 
 // isLong reports whether the drought has lasted long enough for a test, or a peer gives cause for one.
 func (c *progressCheck) isLong(d *upstream.Drought, lostAfter time.Duration) bool {
 	return c.disputed || d.Waited >= lostAfter/suspicionShare
+}
+
+// busyFor returns for how long of the drought the engine has had requests of any node.
+func (c *progressCheck) busyFor(busy bool, now time.Time) time.Duration {
+	if !busy {
+		c.busyAt = time.Time{}
+		return 0
+	}
+	if c.busyAt.IsZero() {
+		c.busyAt = now
+	}
+	return now.Sub(c.busyAt)
 }
 
 // judge returns the engine's stall. observable says that any progress would have been seen. An engine
@@ -87,6 +100,8 @@ func (w *watcher) checkProgress(ctx context.Context) {
 	var found stall
 	var suspect bool
 	observable := w.asksReadyPath() || w.isHealthy() && w.scrapeMisses == 0
+	// Only the engine's counters show whether the requests of peers get on.
+	busy := observable && (w.countsSteps || w.kvUsage > 0) && w.pool.slots.Active(w.facts) > 0
 	w.client.UpdateDrought(func(d *upstream.Drought) {
 		if d.Epoch != w.check.epoch {
 			w.check = progressCheck{epoch: d.Epoch}
@@ -97,7 +112,7 @@ func (w *watcher) checkProgress(ctx context.Context) {
 		}
 		found = w.check.judge(d, observable, lostAfter, now)
 		long := w.check.isLong(d, lostAfter)
-		w.facts.SetNoProgress(long)
+		w.facts.SetNoProgress(w.check.busyFor(busy, now) >= lostAfter/suspicionShare || long)
 		suspect = long && w.check.result != canaryRefused
 		switch {
 		case w.asleep && suspect:
