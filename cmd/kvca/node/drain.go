@@ -74,6 +74,17 @@ func shutdown(s *http.Server, limit time.Duration) error {
 	return s.Shutdown(ctx)
 }
 
+// closeConnectionsWhen makes a handler whose HTTP/1 answers end their connections while draining is set.
+// A client may send a request on a kept connection just as the server closes it, and that one is lost.
+func closeConnectionsWhen(draining *atomic.Bool, h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.ProtoMajor == 1 && draining.Load() {
+			w.Header().Set("Connection", "close")
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
 // inFlight counts running handlers. net/http waits only for connections, but handlers outlive a
 // closed connection and still use the node's parts.
 type inFlight struct{ running atomic.Int64 }

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"kvca/cmd/kvca/config"
@@ -61,7 +62,7 @@ func (n *Node) openListeners() error {
 		f.mu.Lock()
 		f.all = append(f.all, one)
 		f.mu.Unlock()
-		one.start(n.failed, n.log)
+		one.start(n.failed, &n.draining, n.log)
 	}
 	return nil
 }
@@ -117,9 +118,9 @@ func (f *listenerSet) closeIdle() {
 }
 
 // start serves in the background and sends the result to failed: nil after a shutdown or close.
-func (l *listener) start(failed chan<- error, log *slog.Logger) {
+func (l *listener) start(failed chan<- error, draining *atomic.Bool, log *slog.Logger) {
 	l.startup, l.served = newStartupHandler(), make(chan struct{})
-	l.server = proxy.NewHTTPServer(l.handlers.track(l.startup), log)
+	l.server = proxy.NewHTTPServer(l.handlers.track(closeConnectionsWhen(draining, l.startup)), log)
 	l.server.IdleTimeout = l.IdleTimeout()
 	requests, cut := context.WithCancelCause(context.Background())
 	l.cutRequests = cut

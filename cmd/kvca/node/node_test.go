@@ -130,6 +130,23 @@ func TestDrainDelayKeepsServing(t *testing.T) {
 	}
 }
 
+func TestDrainDelayEndsKeptConnections(t *testing.T) {
+	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}, "drain-delay": {"2s"}})
+	r.Client = &http.Client{Transport: new(http.Transport)}
+	defer r.Client.CloseIdleConnections()
+	if answer, _ := r.Chat(t, aChat); answer.Close {
+		t.Error("the connection is closed before the drain")
+	}
+	r.Stop()
+	r.WaitForStatus(t, "/readyz", http.StatusServiceUnavailable)
+	if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK || !answer.Close {
+		t.Errorf("%s, closed %t: %s; want an answer that closes its connection", answer.Status, answer.Close, text)
+	}
+	if err := r.WaitForEnd(t); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestNodeWithoutBackendsTakesThemAtRunTime(t *testing.T) {
 	other := run(t, simulated)
 	r := run(t, nil)
