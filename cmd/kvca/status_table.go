@@ -45,6 +45,9 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	fmt.Fprintf(w, "block map\t%d blocks, %d locations, %.1f of %.1f MiB, %d expired, %d evicted\n",
 		m.Blocks, m.Locations, mebibytes(m.Bytes), mebibytes(m.MaxBytes), m.Expired, m.Evicted)
 	fmt.Fprintf(w, "reservations\t%d held, %d granted, %d refused, %d degraded\n", r.Held, r.Granted, r.Refused, r.Degraded)
+	if s.Queue.Waiting > 0 {
+		fmt.Fprintf(w, "queue\t%d waiting in this node for a free slot\n", s.Queue.Waiting)
+	}
 	writeUnhealthy(w, s)
 	writeFindings(w, s)
 	writeLastMinute(w, s)

@@ -50,7 +50,7 @@ func TestStatusTable(t *testing.T) {
 			{"id":"gpu-4","url":"http://10.1.0.4:8000","models":["a"],"health":"healthy","standing":"broken","owner":"gw-1"}],
 		"findings":[{"kind":"slow_engine","backend":"gpu-1","problem":"gpu-1 is slow.","cost":"That costs.","advice":"Drain it."}],"last_minute_lacks":["gw-2"],
 		"block_map":{"blocks":5,"locations":7,"bytes":88080384,"max_bytes":100663296,"expired":1,"evicted":2,"full":true},
-		"reservations":{"held":3,"granted":10,"refused":1,"degraded":2},"divergence":{"gw-2":40,"gw-3":0}}`)
+		"queue":{"waiting":6},"reservations":{"held":3,"granted":10,"refused":1,"degraded":2},"divergence":{"gw-2":40,"gw-3":0}}`)
 	out, errs, code := kvca(t, "", "status", "--admin", admin)
 	if code != 0 {
 		t.Fatal(errs)
