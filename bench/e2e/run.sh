@@ -2,7 +2,7 @@
 # The end-to-end check: the gateway as users run it, behind the vendors' Python clients.
 #
 #   part A  simulated backends: every API, errors, a client that leaves
-#   part B  two real vLLM engines on the CPU: affinity, cached tokens, a killed and restarted engine
+#   part B  two real vLLM engines on the CPU: affinity, cached tokens, a killed and restarted engine, a scheduler that stands still
 #   part C  the same engines tell two nodes what they hold: predicted against reported cached tokens, evictions, resets, restarts, lost
 #           events, agents
 #   part D  llama.cpp's server with real weights, behind two nodes
@@ -257,6 +257,9 @@ part_b() {
     --engine "a=http://127.0.0.1:$a" --engine "b=http://127.0.0.1:$b" --pid-file "$work/a.pid" --log "$work/a2.log" \
     --restart env "EVENTS=$ae,$ar" "${vllm[@]}" "$a"
   leave gateway-b "$report"
+  checks 330 "$here/.venv/bin/python" "$here/stalls.py" --kvca "$kvca" --work "$work" --report "$work/part-b-stalls.md" \
+    --engine "a=http://127.0.0.1:$a" --engine "b=http://127.0.0.1:$b"
+  tail -n +3 "$work/part-b-stalls.md" >>"$report" || failed=1
 }
 
 part_c() {
