@@ -180,6 +180,13 @@ surroundings: build ## Three nodes behind HAProxy and nginx, and with name serve
 kube: build ## The chart against a real Kubernetes control plane, under load; takes ten minutes, needs root. RUN=REGEXP selects tests.
 	GO="$(GO)" bash deploy/check/internal/lab/run.sh -test.run '$(RUN)'
 
+CASES ?= 5000
+
+.PHONY: properties
+properties: ## Run each property test on CASES random cases, where make test runs 100; takes ten minutes.
+	RAPID_CHECKS=$(CASES) $(GO) test -count=1 -timeout 30m \
+	  $$($(GO) list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/pgregory.net\/rapid/{print $$1}')
+
 FUZZTIME ?= 60s
 
 .PHONY: fuzz
