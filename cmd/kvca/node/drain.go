@@ -75,7 +75,8 @@ func shutdown(s *http.Server, limit time.Duration) error {
 }
 
 // closeConnectionsWhen makes a handler whose HTTP/1 answers end their connections while draining is set.
-// A client may send a request on a kept connection just as the server closes it, and that one is lost.
+// A TCP balancer moves only new connections, and a request on a kept one is lost if the server closes it
+// at that moment.
 func closeConnectionsWhen(draining *atomic.Bool, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 1 && draining.Load() {
