@@ -39,6 +39,7 @@ func (x *pick) moveTicket(ctx context.Context, picked *backend.Backend, served s
 	r, all := &x.routing, x.p.pool.Backends()
 	if i := slices.IndexFunc(all, func(b *backend.Backend) bool { return b.PlainAddress() == served }); i >= 0 {
 		r.request.Pin, r.request.Tried, r.outside = all[i].Facts(), nil, nil
+		all[i].ReportReached(r.credentialScope())
 		x.countAttempt()
 		if x.reroute(ctx) == nil {
 			return all[i]

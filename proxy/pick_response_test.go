@@ -113,6 +113,29 @@ func TestBackendThatTheDataPlaneSkipsIsPickedRarely(t *testing.T) {
 	})
 }
 
+func TestSkippedBackendGetsTheFollowUpOfWhatItHasServed(t *testing.T) {
+	behindDataPlane(t, "it has found the pod", func(f *virtualFleet, plane *dataPlane) {
+		f.add("new", chatAnswer)
+		f.add("old", chatAnswer)
+		redirect := func(from, to string, prompt int) {
+			plane.subset = f.pool.Get(from).PlainAddress()
+			plane.sendTo = func([]string) []string { return []string{f.pool.Get(to).PlainAddress()} }
+			f.want(f.ask(chatPath, chat(long(prompt, 40000))), 200)
+		}
+		for i := range 3 {
+			redirect("new", "old", i)
+		}
+		if len(f.pool.Get("new").Status().Avoided) != 1 {
+			f.Fatal("the skipped backend is not avoided")
+		}
+		redirect("old", "new", 3)
+		plane.subset, plane.sendTo = nil, nil
+		if r := f.ask(chatPath, chat(long(3, 40000), "fine", "go on")); r.backend != "new" {
+			f.Errorf("%v, want the backend of the first turn", r)
+		}
+	})
+}
+
 func TestAnswerOfAnUnknownEndpointIsNotThePickedBackends(t *testing.T) {
 	api := streamAPIs["chat"]
 	for name, answer := range map[string]http.HandlerFunc{

@@ -77,6 +77,15 @@ func (l *avoidList) add(b *router.Backend, s Scope, e avoidEntry, now time.Time)
 	return before, true
 }
 
+// expire ends the pair's entry, if it has that reason.
+func (l *avoidList) expire(b *router.Backend, s Scope, reason avoidReason) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if e, known := l.entries[s][b]; known && e.reason == reason {
+		l.entries[s][b] = avoidEntry{reason: reason}
+	}
+}
+
 // MayHaveAvoided is false if Avoided is empty for every scope. It takes no lock.
 func (p *Pool) MayHaveAvoided() bool { return p.avoided.pairs.Load() > 0 }
 

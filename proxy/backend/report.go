@@ -90,6 +90,10 @@ func (b *Backend) ReportFullQueue(s Scope) { b.countRefusal(s, avoidQueueFull) }
 // another. It is avoided as for a full queue, since it would always look idle.
 func (b *Backend) ReportSkipped(s Scope) { b.countRefusal(s, avoidSkipped) }
 
+// ReportReached tells that a data plane has chosen the backend for a request, so that the requests of
+// the scope need not avoid it as skipped.
+func (b *Backend) ReportReached(s Scope) { b.pool.avoided.expire(b.facts, s, avoidSkipped) }
+
 func (b *Backend) countRefusal(s Scope, reason avoidReason) {
 	if b.fullInARow.Add(1) >= int64(b.pool.config.BreakerFailures) {
 		b.pool.avoid(b.facts, s, reason, fullQueuePause)
