@@ -183,7 +183,7 @@ kube: build ## The chart against a real Kubernetes control plane, under load; ta
 CASES ?= 5000
 
 .PHONY: properties
-properties: ## Run each property test on CASES random cases, where make test runs 100; takes ten minutes.
+properties: ## Run each property test on CASES random cases, where make test runs 100.
 	RAPID_CHECKS=$(CASES) $(GO) test -count=1 -timeout 30m \
 	  $$($(GO) list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/pgregory.net\/rapid/{print $$1}')
 
