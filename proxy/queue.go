@@ -223,7 +223,7 @@ func (x *admission) releaseSlot() {
 // notifyQueue tells the queue that the request has ended.
 func (x *admission) notifyQueue() {
 	x.releaseSlot()
-	if x.usesQueue() && x.ticket != nil {
+	if x.ticket != nil && x.usesQueue() {
 		x.p.services.Queue.Freed(x.queue.pool)
 	}
 }

@@ -1,12 +1,21 @@
 package proxy
 
 import (
+	"net/http"
 	"testing"
 	"time"
 )
 
 // answerTime is no multiple of the queue's polling interval.
 const answerTime = 1001 * time.Millisecond
+
+func TestQueueLeavesUnknownPathsAlone(t *testing.T) {
+	atBothDoors(t, "favicon", func(f *virtualFleet) {
+		f.add("a", chatAnswer)
+		f.want(f.request(http.MethodGet, "http://gateway/favicon.ico", ""), 404, "unknown_path")
+		f.want(f.ask(chatPath, chat("hi")), 200, "fine")
+	}, withQueue(2))
+}
 
 func TestWaitersReachTheEnginesOfARollingUpdate(t *testing.T) {
 	for _, end := range []string{"drained", "removed"} {
