@@ -123,7 +123,7 @@ var backendStates = map[string]backendState{
 		ctx, cancel := context.WithTimeout(backend.WithWork(f.Context(), &backend.Work{}), 20*time.Second)
 		defer cancel()
 		f.pool.Get(e.id).Do(ctx, http.MethodPost, "/v1/completions", nil, nil)
-		time.Sleep(30 * time.Second)
+		time.Sleep(40 * time.Second) // a stall is found within a minute: --lost-after, and two checks with jitter
 	}},
 	"draining": {router.Ineligible, func(f *virtualFleet, e *virtualEngine) {
 		f.register(backend.Config{ID: e.id})
