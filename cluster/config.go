@@ -177,6 +177,8 @@ type Backend struct {
 	Events string `json:"events,omitempty"`
 	// Health is the sender's view.
 	Health string `json:"health,omitempty"`
+	// Command is what the sender's control requests do to the engine: CommandRunning, CommandPaused or "".
+	Command string `json:"command,omitempty"`
 	// Learned means that the sender got the backend from a peer.
 	Learned bool `json:"learned,omitempty"`
 	// Source is the key of the sender's discovery source that lists the backend, or 0.

@@ -58,6 +58,7 @@ type fleetSync struct {
 	roleWaits       RoleWaits         // as last passed to the fleet
 	probed          map[string]string // the peers' health reports that were acted on
 	disputes        map[dispute]bool  // those that were acted on; bounded by the peers' rosters
+	commands        map[string]string // the peers' Backend.Command as last passed on, by id
 	refusedBackends map[string]string // URLs that could not be added, by id
 	// configuredOn lists the backends configured on each peer, including departed peers.
 	configuredOn map[string]map[string]bool
@@ -128,7 +129,7 @@ func sameBackend(a, b Backend) bool {
 	models := slices.Equal(a.Models, b.Models)
 	return models && a.ID == b.ID && a.URL == b.URL && a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Slots == b.Slots &&
 		a.Zone == b.Zone && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned &&
-		a.Source == b.Source && a.Instance == b.Instance
+		a.Source == b.Source && a.Instance == b.Instance && a.Command == b.Command
 }
 
 // handleRoster collects a part of a peer's list, skipping invalid backends.
@@ -191,6 +192,7 @@ func (fs *fleetSync) applyRosters() {
 	given, health := fs.readRosters()
 	own := make(map[string]bool)
 	backends := fs.cfg.Fleet.Backends() // the list may have changed since it was sent
+	fs.followCommands(backends)
 	fs.suspectDisputed(backends)
 	for _, b := range backends {
 		own[b.ID] = true

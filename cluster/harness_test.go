@@ -70,6 +70,7 @@ type testFleet struct {
 
 	roleWaits RoleWaits
 	suspected []string
+	commands  []string
 }
 
 func (f *testFleet) Backends() []Backend {

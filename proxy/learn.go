@@ -116,7 +116,7 @@ func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 		x.reportToBreaker(backend.StreamFailure)
 		return &apierror.Error{Status: http.StatusBadGateway, Code: "stream_broken", Message: cmp.Or(stallReason(err), "The backend's stream ended before it was complete.")}
 	case a.Failed:
-		if a.Cause == backend.UnknownCause {
+		if a.Cause == backend.UnknownCause || a.Cause == backend.Unavailable && x.begun {
 			x.reportToBreaker(backend.StreamFailure)
 			x.result.Broken = true
 		}

@@ -38,13 +38,19 @@ func (x *admission) noteRefusal(b *backend.Backend, resp *http.Response) bool {
 	return false
 }
 
-// noteCause makes later requests avoid an engine whose queue is full, or whose context is too short.
+// noteCause tells the pool why an engine has refused the request, so that later ones are spared that.
 // Call it once for an outcome's Cause.
 func (x *admission) noteCause(o *attempt.Outcome) {
 	switch {
 	case o.Source == nil:
 	case o.Cause == backend.QueueFull:
 		o.Source.ReportFullQueue(x.routing.credentialScope())
+	case o.Cause == backend.Paused:
+		o.Source.SuspectPause()
+	case o.Cause == backend.Unavailable:
+		o.Source.ReportEnd(backend.BadStatus, x.routing.origin())
+	case o.Cause == backend.NoSuchRank && o.Answer != nil:
+		o.Source.ReportRankRefusal(o.Answer.RankRefusal)
 	case o.Cause == backend.TooLong:
 		x.routing.avoidShortContext(o.Source.Facts())
 	}

@@ -34,14 +34,15 @@ func withSessionWait(bodyBudget int64) rigOption {
 // fullCache is a fleet whose one cache is taken by the sessions r0 and r1, whose turns run until end is closed.
 type fullCache struct {
 	*virtualFleet
-	end   chan struct{}
-	seeds int
+	engine *virtualEngine
+	end    chan struct{}
+	seeds  int
 }
 
 func inFullCache(t *testing.T, name string, bodyBudget int64, test func(*fullCache)) {
 	atBothDoors(t, name, func(f *virtualFleet) {
 		c := &fullCache{virtualFleet: f, end: make(chan struct{})}
-		f.start("a", func(w http.ResponseWriter, r *http.Request) {
+		c.engine = f.start("a", func(w http.ResponseWriter, r *http.Request) {
 			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "takes long") {
 				<-c.end
 			}

@@ -73,8 +73,12 @@ func (r *Router) readCaches(pool string, members []*Backend) *fleetCaches {
 	f.rate = m.prefillSpeed().Value
 	f.caches = f.caches[:0]
 	f.names = f.names[:0]
+	usable := Eligible
+	if new(Request).BestEligibility(members) == LastResortHolding { // a pause of all engines frees no room
+		usable = LastResortHolding
+	}
 	for _, b := range members {
-		if role, _ := b.Role(); b.Eligibility() != Eligible || role == RolePrefill {
+		if role, _ := b.Role(); b.Eligibility() != usable || role == RolePrefill {
 			continue
 		}
 		limit, ranks := r.cacheSize(b, m), b.Ranks()

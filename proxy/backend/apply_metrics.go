@@ -15,6 +15,7 @@ import (
 func (w *watcher) markRestarted(sign string) {
 	w.mu.Lock()
 	w.engine.generation++
+	w.engine.rankLimit = rankLimit{}
 	w.mu.Unlock()
 	w.propertiesFixed = false
 	w.pool.slots.Void(w.facts)

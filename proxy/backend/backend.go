@@ -77,7 +77,9 @@ type engineState struct {
 	cache         reportedCache
 	properties    router.Capacity
 	toldRanks     int // see dialect.Properties.Ranks
-	bootstrapPort int // 0 if it has not told it
+	rankLimit     rankLimit
+	version       string // see readVersion; "" if unknown
+	bootstrapPort int    // 0 if it has not told it
 	generation    uint64
 	role          engineRole
 	transfers     transferBreaker
@@ -167,9 +169,10 @@ func (b *Backend) allowPeerProbe(now time.Duration) bool {
 func (b *Backend) updateCondition(f func(c *condition, now time.Time)) {
 	now := time.Now()
 	b.mu.Lock()
-	before, beforeBreaker, shown := b.cond.standing(), b.cond.breaker.state, b.cond.publicHealth()
+	before, beforeBreaker := b.cond.standing(), b.cond.breaker.state
+	shown, effect := b.cond.publicHealth(), b.cond.pause.effect()
 	f(&b.cond, now)
-	changed := b.cond.publicHealth() != shown
+	changed := b.cond.publicHealth() != shown || b.cond.pause.effect() != effect
 	after, breaker, why := b.cond.standing(), b.cond.breaker.state, b.cond.errorText()
 	reason := b.cond.reason()
 	b.facts.SetHoldsRequests(b.cond.holdsRequests())
@@ -195,6 +198,8 @@ func (b *Backend) logTransition(before, after router.Standing, reason, why strin
 	case before == after:
 	case after == router.Available:
 		b.pool.log.Info("backend healthy", "backend", b.config.ID, "was", before.String())
+	case after == router.Unhealthy && reason == stallPaused.reason():
+		b.pool.log.Info("backend paused", "backend", b.config.ID, "reason", reason)
 	case after == router.Unhealthy:
 		b.pool.log.Warn("backend unhealthy", "backend", b.config.ID, "was", before.String(), "reason", reason, "error", why)
 	}

@@ -21,10 +21,9 @@ const (
 type canaryResult uint8
 
 const (
-	canaryUnanswered canaryResult = iota // not yet, or not in time
+	canaryUnanswered canaryResult = iota // not yet, not in time, or not admitted to a full queue
 	canaryAnswered
 	canaryRefused // by the engine's API, which says nothing of the scheduler
-	canaryPaused  // not sent, because the engine is paused
 )
 
 // canary is the goroutine that sends one. Its watcher waits for it.
@@ -95,8 +94,9 @@ func (w *watcher) awaitCanary() {
 
 // sendCanary asks for one token of the base model, unless the engine is paused.
 func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResult {
-	if c.PausedPath != "" && b.isPaused(ctx, c) {
-		return canaryPaused
+	b.askPaused(ctx)
+	if p := b.pauseState(); p.excusesDrought() {
+		return canaryUnanswered
 	}
 	method := http.MethodGet
 	var body []byte
@@ -104,22 +104,14 @@ func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResul
 		method = http.MethodPost
 		body = c.Body(b.baseModel())
 	}
-	status, _, _ := b.client.AskAside(ctx, method, c.Path, body)
+	status, text, _ := b.client.AskAside(ctx, method, c.Path, body)
 	switch {
 	case status == http.StatusOK:
 		return canaryAnswered
-	case ctx.Err() != nil, c.Body == nil && status == http.StatusServiceUnavailable:
+	case ctx.Err() != nil, c.Body == nil && status == http.StatusServiceUnavailable, dialect.ParseCause(status, text) == QueueFull:
 		return canaryUnanswered
 	}
 	return canaryRefused
-}
-
-// isPaused asks the engine whether an operator has paused it. No answer means no.
-func (b *Backend) isPaused(ctx context.Context, c *dialect.Canary) bool {
-	ctx, cancel := context.WithTimeout(ctx, b.pool.config.HealthTimeout)
-	defer cancel()
-	status, body, err := b.client.AskAside(ctx, http.MethodGet, c.PausedPath, nil)
-	return err == nil && status == http.StatusOK && c.IsPaused(body)
 }
 
 // baseModel is the first model of the engine that is no adapter, "" if it lists none.

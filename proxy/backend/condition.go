@@ -58,6 +58,7 @@ type condition struct {
 	modelListErr string
 	// stall is why the engine makes no progress, whatever it answers to health checks.
 	stall stall
+	pause pauseState
 	// keyErr says that the engine refuses the gateway's key. The standing stays, since other paths or
 	// clients' own keys may work.
 	keyErr      string
@@ -73,7 +74,7 @@ func (c *condition) standing() router.Standing {
 		return router.Draining
 	case c.health == healthStarting:
 		return router.Starting
-	case c.health == unhealthy, c.modelListErr != "", c.stall != noStall:
+	case c.health == unhealthy, c.modelListErr != "", c.currentStall() != noStall:
 		return router.Unhealthy
 	case c.breaker.state == breakerOpen:
 		return router.Broken
@@ -81,9 +82,17 @@ func (c *condition) standing() router.Standing {
 	return router.Available
 }
 
+// currentStall is stall, unless the engine is paused.
+func (c *condition) currentStall() stall {
+	if c.pause.paused {
+		return stallPaused
+	}
+	return c.stall
+}
+
 // holdsRequests reports whether the engine would accept a request and leave it unanswered.
 func (c *condition) holdsRequests() bool {
-	return c.stall != noStall || c.health == unhealthy && (c.lastProbe == probeAsleep || c.lastProbe == probeLoading)
+	return c.currentStall() != noStall || c.health == unhealthy && (c.lastProbe == probeAsleep || c.lastProbe == probeLoading)
 }
 
 // publicHealth is the health as people and peers see it.
@@ -91,7 +100,7 @@ func (c *condition) publicHealth() string {
 	switch {
 	case c.drained:
 		return router.Draining.String()
-	case c.health == healthy && (c.modelListErr != "" || c.stall != noStall):
+	case c.health == healthy && (c.modelListErr != "" || c.currentStall() != noStall):
 		return unhealthy.String()
 	}
 	return c.health.String()
@@ -106,7 +115,7 @@ func (c *condition) errorText() string {
 	if c.breaker.failing {
 		failing = failingText
 	}
-	return cmp.Or(c.modelListErr, stallTexts[c.stall], failing, c.keyErr, c.lastErr)
+	return cmp.Or(c.modelListErr, stallTexts[c.currentStall()], failing, c.keyErr, c.lastErr)
 }
 
 // ReasonNoModelList is the Status.Reason of a backend whose list of models has never been read.
@@ -120,8 +129,8 @@ func (c *condition) reason() string {
 	if c.health == healthy && c.modelListErr != "" {
 		return ReasonNoModelList
 	}
-	if c.health == healthy && c.stall != noStall {
-		return c.stall.reason()
+	if c.health == healthy && c.currentStall() != noStall {
+		return c.currentStall().reason()
 	}
 	if c.health == healthy && c.breaker.failing {
 		return ReasonFailing

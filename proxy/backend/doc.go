@@ -31,7 +31,8 @@
 //   - progress: output of requests that compute (Work), and counters that move. When requests have
 //     waited for a quarter of LostAfter without any, an engine gets its dialect's canary. If that is
 //     unanswered at LostAfter, the backend is stalled and its requests are evicted. Other engines
-//     are stalled only when clients give up too, and keep their requests.
+//     are stalled only when clients give up too, and keep their requests. A pause, or a command of
+//     any node that occupies the scheduler, suspends that judgement (pauseState).
 //   - the operator's drain, which outranks all.
 //
 // In a cluster each node has its own view. What changes in it is told by

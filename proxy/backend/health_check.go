@@ -62,10 +62,11 @@ type watcher struct {
 
 	byMetrics *dialect.Dialect // see dialect.Load.Dialect; it outlasts failed scrapes
 
-	check      progressCheck
-	canary     *canary // nil unless one was started and has not been collected
-	nextCanary time.Time
-	disputeDue bool // a peer suspects the backend, and its metrics have been read since
+	check        progressCheck
+	canary       *canary // nil unless one was started and has not been collected
+	nextCanary   time.Time
+	pauseVersion uint64 // of the pauseState at the last check
+	disputeDue   bool   // a peer suspects the backend, and its metrics have been read since
 }
 
 func (b *Backend) watch(ctx context.Context) {
@@ -151,6 +152,9 @@ func (w *watcher) probe(ctx context.Context) {
 	}
 	if v == probeOK && w.asleep {
 		v, err = probeAsleep, errAsleep
+	}
+	if v == probeOK {
+		w.checkPause(ctx)
 	}
 	w.recordProbe(ctx, v, err)
 	w.planHealth()
@@ -268,6 +272,7 @@ func (w *watcher) readModels(ctx context.Context, fresh bool) {
 	}
 	w.detectDialect(cards)
 	w.readRole(ctx)
+	w.readVersion(ctx)
 	w.readProperties(ctx, cards)
 	if len(cards) == 0 && len(w.Config().Models) == 0 && !w.warned {
 		w.warned = true

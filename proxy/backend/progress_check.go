@@ -26,7 +26,7 @@ const (
 	noStall       stall = iota
 	stallHung           // it leaves a canary unanswered
 	stallSilent         // it can't be tested, and its clients give up
-	stallPaused         // it says that it is paused
+	stallPaused         // see pauseState
 	stallDisputed       // a peer finds it unhealthy, and a canary is late; it keeps its requests
 )
 
@@ -49,6 +49,7 @@ type progressCheck struct {
 	result   canaryResult
 	testedAt time.Time // when the first canary was sent; zero if none was
 	silentAt time.Time // when the engine became stallSilent; zero if it is not
+	hung     bool      // it has been judged stallHung
 	disputed bool      // a peer has found the backend unhealthy during the drought
 	busyAt   time.Time // since when the cluster has had requests there; zero if it has none
 }
@@ -70,14 +71,23 @@ func (c *progressCheck) busyFor(busy bool, now time.Time) time.Duration {
 	return now.Sub(c.busyAt)
 }
 
+// excuse discards the evidence so far, because the drought has a known cause. A hang that was found before stands.
+func (c *progressCheck) excuse(d *upstream.Drought) {
+	if c.hung {
+		return
+	}
+	d.Epoch++
+	d.Abandoned = 0
+	*c = progressCheck{epoch: d.Epoch, busyAt: c.busyAt}
+}
+
 // judge returns the engine's stall. observable says that any progress would have been seen. An engine
 // that can't be tested gets requests again after lostAfter, until one more client gives up.
 func (c *progressCheck) judge(d *upstream.Drought, observable bool, lostAfter time.Duration, now time.Time) stall {
 	unanswered := !c.testedAt.IsZero() && c.result == canaryUnanswered
 	switch {
-	case c.result == canaryPaused:
-		return stallPaused
 	case unanswered && observable && now.Sub(c.testedAt) >= lostAfter-lostAfter/suspicionShare:
+		c.hung = true
 		return stallHung
 	case unanswered && observable && c.disputed && now.Sub(c.testedAt) >= lostAfter/disputeShare:
 		return stallDisputed
@@ -102,6 +112,9 @@ func (w *watcher) checkProgress(ctx context.Context) {
 	observable := w.asksReadyPath() || w.isHealthy() && w.scrapeMisses == 0
 	// Only the engine's counters show whether the requests of peers get on.
 	busy := observable && (w.countsSteps || w.kvUsage > 0) && w.pool.slots.Active(w.facts) > 0
+	pause := w.pauseState()
+	excused := pause.excusesDrought() || pause.version != w.pauseVersion
+	w.pauseVersion = pause.version
 	w.client.UpdateDrought(func(d *upstream.Drought) {
 		if d.Epoch != w.check.epoch {
 			w.check = progressCheck{epoch: d.Epoch}
@@ -109,6 +122,9 @@ func (w *watcher) checkProgress(ctx context.Context) {
 		if w.disputeDue {
 			w.disputeDue = false
 			w.check.disputed = true
+		}
+		if excused {
+			w.check.excuse(d)
 		}
 		found = w.check.judge(d, observable, lostAfter, now)
 		long := w.check.isLong(d, lostAfter)
@@ -124,7 +140,7 @@ func (w *watcher) checkProgress(ctx context.Context) {
 		}
 	})
 	w.updateCondition(func(c *condition, _ time.Time) { c.stall = found })
-	w.planCanary(ctx, suspect, now)
+	w.planCanary(ctx, suspect && !excused, now)
 	if soon := now.Add(w.pool.config.ScrapeInterval); w.check.disputed && w.canary != nil && soon.Before(w.nextScrape) {
 		w.nextScrape = soon // an idle backend's pace would miss its progress
 	}

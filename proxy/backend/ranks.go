@@ -1,9 +1,11 @@
 package backend
 
 import (
+	"context"
 	"maps"
 	"math"
 	"slices"
+	"time"
 
 	"kvca/proxy/internal/dialect"
 )
@@ -22,10 +24,71 @@ func ranksInMetrics(load *dialect.Load) rankRange {
 
 // ranks returns all ranks of the engine. The metrics of an engine over several hosts may cover only one of them.
 func (e *engineState) ranks() rankRange {
-	if e.toldRanks > e.cache.ranks.count {
-		return rankRange{0, e.toldRanks}
+	r := e.cache.ranks
+	if e.toldRanks > r.count {
+		r = rankRange{0, e.toldRanks}
 	}
-	return e.cache.ranks
+	if limit := e.rankLimit.at(time.Now()); limit > 0 {
+		r.count = min(r.count, limit)
+	}
+	return r
+}
+
+// rankLimitTime is how long refused ranks stay unused. Nothing says when an engine has grown again, so one
+// request then tries.
+const rankLimitTime = 5 * time.Minute
+
+// rankLimit is the number of ranks that an engine named when it refused one. Its start flags and its
+// metrics keep those that are gone.
+type rankLimit struct {
+	ranks int
+	until time.Time
+}
+
+// at returns the limit, 0 for none.
+func (l rankLimit) at(now time.Time) int {
+	if now.Before(l.until) {
+		return l.ranks
+	}
+	return 0
+}
+
+// ReportRankRefusal drops the ranks that the engine lacks by the text of an error whose cause is NoSuchRank.
+func (b *Backend) ReportRankRefusal(text []byte) {
+	ranks, refused := dialect.ParseRankRefusal(text)
+	if !refused {
+		return
+	}
+	b.mu.Lock()
+	before := b.engine.ranks().count
+	b.engine.rankLimit = rankLimit{ranks, time.Now().Add(rankLimitTime)}
+	b.mu.Unlock()
+	b.publishRanks()
+	if ranks < before {
+		b.pool.log.Warn("backend has fewer data-parallel ranks than it reports", "backend", b.config.ID, "ranks", ranks, "reported", before)
+	}
+}
+
+// TakesRank reports whether a request for a path may name one of the engine's ranks.
+func (b *Backend) TakesRank(path string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.engine.rankLimit.at(time.Now()) != 1 && !b.Dialect().IgnoresRank(path, b.engine.version)
+}
+
+// readVersion asks an engine with several ranks for its version, if that decides where it takes a rank.
+func (w *watcher) readVersion(ctx context.Context) {
+	if w.facts.Ranks() < 2 || !w.Dialect().RanksNeedVersion() {
+		return
+	}
+	version, err := dialect.ReadVersion(w.getter(ctx))
+	if err != nil {
+		w.pool.log.Debug("cannot read backend version", "backend", w.config.ID, "error", err)
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.engine.version = version
 }
 
 // overAllRanks scales a sum over the ranks in the metrics to the whole engine.

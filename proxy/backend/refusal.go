@@ -31,10 +31,14 @@ func CauseOf(resp *http.Response) Cause {
 
 // ReadError is CauseOf for an answer of this backend. Where the engine has reported its own failure under
 // a client's status, it also corrects resp.StatusCode, so that the gateway and the client may try again.
+// Ranks that the engine says it lacks are dropped.
 func (b *Backend) ReadError(resp *http.Response) (cause Cause) {
 	if resp.StatusCode >= http.StatusBadRequest {
 		text, _ := upstream.ErrorText(resp)
 		resp.StatusCode, cause = b.Dialect().ReadError(resp.StatusCode, text)
+		if cause == NoSuchRank {
+			b.ReportRankRefusal(text)
+		}
 	}
 	return cause
 }

@@ -25,12 +25,15 @@ type ModelCard = dialect.ModelCard
 // Cause is why an engine answered with an error, as far as its status and text tell.
 type Cause = dialect.Cause
 
-// The causes. Only an error of an unknown cause may count toward the breaker.
+// The causes. Only UnknownCause and Unavailable may count toward the breaker.
 const (
 	UnknownCause = dialect.UnknownCause
 	QueueFull    = dialect.QueueFull
 	TooLong      = dialect.TooLong
 	BadRequest   = dialect.BadRequest
+	Paused       = dialect.Paused
+	NoSuchRank   = dialect.NoSuchRank
+	Unavailable  = dialect.Unavailable
 )
 
 // ParseCause returns the cause of an error with this status and text. status is 0 for an error event

@@ -66,6 +66,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 		list = append(list, cluster.Backend{
 			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
 			Zone: c.Zone, BackendRole: roleOf(&c), Health: b.Health(), Learned: c.Learned, Instance: c.Instance,
+			Command: commandNames[b.Effect()],
 		})
 	}
 	return list
@@ -100,6 +101,24 @@ func (f *poolAdapter) Probe(id string) { f.pool.Probe(id) }
 func (f *poolAdapter) Suspect(id string) { f.pool.Suspect(id) }
 
 var _ cluster.Suspecter = (*poolAdapter)(nil)
+
+// commandNames has the names under which peers tell each other the effects of their control requests.
+var commandNames = map[backend.Effect]string{backend.Occupies: cluster.CommandRunning, backend.Pauses: cluster.CommandPaused}
+
+// FollowCommand takes what peers have done to a backend.
+func (f *poolAdapter) FollowCommand(id, command string) {
+	effect := backend.NoEffect
+	for e, name := range commandNames {
+		if name == command {
+			effect = e
+		}
+	}
+	if b := f.pool.Get(id); b != nil {
+		b.SetPeersEffect(effect)
+	}
+}
+
+var _ cluster.CommandFollower = (*poolAdapter)(nil)
 
 // SetRole applies the role that a peer has for a learned backend.
 func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/internal/upstream"
 )
 
 // chunkBytes is how much of an answer is read at a time.
@@ -69,6 +70,9 @@ func (a *Reader) Next() {
 	}
 	if a.Err == io.EOF {
 		a.endStream()
+	}
+	if a.Failed {
+		upstream.MarkError(a.body)
 	}
 }
 

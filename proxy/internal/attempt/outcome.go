@@ -94,7 +94,11 @@ func (o *Outcome) Retryable() bool {
 	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
 		return true
 	}
-	return o.Refused || o.Cause == backend.QueueFull || o.Err == ErrNoFirstOutput || o.EngineLost()
+	switch o.Cause {
+	case backend.QueueFull, backend.Paused, backend.Unavailable:
+		return true
+	}
+	return o.Refused || o.Err == ErrNoFirstOutput || o.EngineLost()
 }
 
 // EngineLost reports whether there was no engine to answer: the connection failed, or it led back
@@ -110,7 +114,7 @@ func (o *Outcome) BrokeUnderRequest() bool {
 
 // BlamesRequest reports whether the engine finds fault with the request itself.
 func (o *Outcome) BlamesRequest() bool {
-	return o.Cause == backend.BadRequest || o.Cause == backend.TooLong
+	return o.Cause == backend.BadRequest || o.Cause == backend.TooLong || o.Cause == backend.NoSuchRank
 }
 
 // Began reports whether the engine has begun a successful answer.

@@ -48,6 +48,9 @@ type Dialect struct {
 	// Canary tests the engine's scheduler. Engines with slots have none: it would overwrite a cached
 	// prompt, or load a model.
 	Canary *Canary
+	// PausedPath is where it says whether it is paused, and IsPaused reads that answer.
+	PausedPath string
+	IsPaused   func(body []byte) bool
 
 	// metricsPath is where it has Prometheus metrics, if not at /metrics.
 	metricsPath string
@@ -68,9 +71,10 @@ type Dialect struct {
 	// returns "" if the engine does not say.
 	ReadMode func(get Getter) (string, error)
 
-	// pathsWithoutRank and rankMembers are the paths at which it does not read RankHeader.
-	pathsWithoutRank []string
-	rankMembers      map[string]string
+	// rankSince has the paths at which it reads RankHeader only from some version on.
+	rankSince map[string]version
+	// rankMembers has the paths at which it reads a member of the body instead.
+	rankMembers map[string]string
 
 	// fixCard makes a model card fit for clients. It gets the cards of all engines.
 	fixCard func(*ModelCard)
@@ -101,9 +105,6 @@ type Canary struct {
 	// Body makes the JSON to post. Without it the canary is a health check, sent by GET: that succeeds
 	// whenever the scheduler is seen to work, and answers 503 if it is not.
 	Body func(baseModel string) []byte
-	// PausedPath is asked first, and IsPaused reads its answer. Both are optional.
-	PausedPath string
-	IsPaused   func(body []byte) bool
 }
 
 // Properties is what an engine says of itself outside its metrics.

@@ -9,17 +9,27 @@ import (
 // Cause is why an engine answered with an error, as far as its status and text tell.
 type Cause uint8
 
-// The causes. Only an error of an unknown cause may count toward the breaker.
+// The causes. Only UnknownCause and Unavailable may count toward the breaker.
 const (
 	UnknownCause Cause = iota
 	QueueFull          // the engine has too much work
 	TooLong            // the request exceeds this engine's context
 	BadRequest         // no engine would serve the request
+	Paused             // the engine takes no requests until it is resumed
+	NoSuchRank         // the request names a data-parallel rank that the engine lacks
+	// Unavailable is an error event that stands for 502, 503 or 504, and has no other cause.
+	Unavailable
 )
 
 // ParseCause returns the cause of an error with this status and text. status is 0 for an error event
 // that has no number.
 func ParseCause(status int, text []byte) Cause {
+	if _, refused := ParseRankRefusal(text); refused {
+		return NoSuchRank
+	}
+	if (status == 0 || status == http.StatusServiceUnavailable) && mentions(text, allWords.paused) {
+		return Paused
+	}
 	switch status {
 	case http.StatusTooManyRequests:
 		return QueueFull
@@ -45,6 +55,15 @@ func ParseCause(status int, text []byte) Cause {
 	return UnknownCause
 }
 
+// ParseEventCause is ParseCause for an error event in a stream of status 200.
+func ParseEventCause(status int, text []byte) Cause {
+	cause := ParseCause(status, text)
+	if cause == UnknownCause && status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout {
+		return Unavailable
+	}
+	return cause
+}
+
 // ReadError returns the true status of an error response, and its cause. Some engines report their own
 // failures under a client's status.
 func (d *Dialect) ReadError(status int, body []byte) (trueStatus int, cause Cause) {
@@ -64,7 +83,7 @@ func ParseAbort(event []byte) (cause Cause, failed bool) {
 			continue
 		}
 		if status, text := d.readAbort(event); status != 0 {
-			return ParseCause(status, text), true
+			return ParseEventCause(status, text), true
 		}
 	}
 	return UnknownCause, false
@@ -80,6 +99,7 @@ func mentions(text []byte, words []string) bool {
 // in the text.
 type errorWords struct {
 	fullQueue  []string // it has too much work
+	paused     []string // it refuses requests during a pause
 	tooLong    []string // the request exceeds its context
 	badRequest []string // a client's mistake, where the status does not tell
 	// noPath is its 404 for an unknown path, without white space: the whole body, or a JSON string in it.
@@ -90,6 +110,7 @@ type errorWords struct {
 var allWords = func() (w errorWords) {
 	for _, d := range all {
 		w.fullQueue = append(w.fullQueue, d.errors.fullQueue...)
+		w.paused = append(w.paused, d.errors.paused...)
 		w.tooLong = append(w.tooLong, d.errors.tooLong...)
 		w.badRequest = append(w.badRequest, d.errors.badRequest...)
 		w.noPath = append(w.noPath, d.errors.noPath...)

@@ -32,7 +32,7 @@ func (d *Dialect) WithTransfer(protocol string) *Dialect {
 	return d
 }
 
-// ReadVersion asks an engine with NIXL for its version. It returns "" if the engine does not say.
+// ReadVersion asks vLLM for its version. It returns "" if the engine does not say.
 func ReadVersion(get Getter) (string, error) { return readWord(get, "/version", "version") }
 
 // readWord returns a short text member of the JSON object at a path, or "" if there is none.

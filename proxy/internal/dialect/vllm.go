@@ -12,7 +12,9 @@ var vllm = &Dialect{
 	CachingAdvice: "Start it with --enable-prefix-caching, and without --no-enable-prefix-caching.",
 	owner:         "vllm",
 
-	Canary: &Canary{Path: "/v1/completions", Body: oneTokenCompletion, PausedPath: "/is_paused", IsPaused: vllmIsPaused},
+	Canary:     &Canary{Path: "/v1/completions", Body: oneTokenCompletion},
+	PausedPath: "/is_paused",
+	IsPaused:   vllmIsPaused,
 
 	metricPrefixes: []string{"vllm:", "lmcache:"},
 	metrics: map[string]sampleReader{
@@ -32,10 +34,11 @@ var vllm = &Dialect{
 	},
 	readOtherMetric: readVLLMConnector,
 
-	pathsWithoutRank: []string{"/v1/responses"}, // as of 0.32
+	rankSince: map[string]version{"/v1/responses": {0, 35}},
 
 	errors: errorWords{
-		fullQueue:  []string{"busy", "backlog"}, // --max-num-queued-reqs, --max-num-queued-tokens
+		fullQueue:  []string{"busy", "backlog"},      // --max-num-queued-reqs, --max-num-queued-tokens
+		paused:     []string{"generation is paused"}, // from 0.35 on; earlier versions hold the request
 		tooLong:    []string{"maximum model length", "max_model_len"},
 		badRequest: []string{"badrequesterror"},
 	},

@@ -33,7 +33,7 @@ type Attempt struct {
 // Choose returns the rank for out. It returns false where the engine is to choose: it has one rank or takes
 // none at this path, the client has named one, or the request is a batch of prompts.
 func (a Attempt) Choose(out attempt.Request) (router.Rank, bool) {
-	if !a.Ticket.HasRanks(a.Routing) || a.Backend.Dialect().IgnoresRank(a.Path) || namesRank(out) || kvtransfer.IsBatch(out.Body) {
+	if !a.Ticket.HasRanks(a.Routing) || !a.Backend.TakesRank(a.Path) || namesRank(out) || kvtransfer.IsBatch(out.Body) {
 		return router.Rank{}, false
 	}
 	return a.Ticket.ChooseRank(a.Routing)

@@ -26,12 +26,20 @@ func WithWork(ctx context.Context, w *Work) context.Context {
 	return context.WithValue(ctx, workKey{}, w)
 }
 
-// MarkOutput says that a response has had its first output, so that all its further bytes are
-// progress of its engine. body is as for LimitPauses.
+// MarkOutput says that a response has had its first output, so that all its further data is
+// progress of its engine. Comments are no data. body is as for LimitPauses.
 func MarkOutput(body io.Reader) {
 	if e, ok := body.(*roundTrip); ok && e.computes {
 		e.hasOutput.Store(true)
 		e.watch.markProgress()
+	}
+}
+
+// MarkError says that a response of status 2xx reports an error, so that its end is no progress. body is as
+// for LimitPauses.
+func MarkError(body io.Reader) {
+	if e, ok := body.(*roundTrip); ok {
+		e.hasError.Store(true)
 	}
 }
 

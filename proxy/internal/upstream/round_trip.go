@@ -30,13 +30,17 @@ type roundTrip struct {
 	watch     *stallWatch
 	ctx       context.Context
 	cancel    context.CancelCauseFunc
-	waited    atomic.Int64 // nanoseconds that the current read has waited, or notWaiting
+	waited    atomic.Int64 // silence and the current read's wait, or notWaiting
 	maxPause  atomic.Int64 // nanoseconds, 0 for no limit
 	computes  bool         // see Work
 	work      Work
 	succeeded bool        // its status is 2xx
 	hasOutput atomic.Bool // see MarkOutput
-	ticks     int         // that it has waited; guarded by stallWatch.mu
+	hasError  atomic.Bool // see MarkError
+	whole     atomic.Bool // its response has been read to the end
+	comments  commentFilter
+	silence   int64 // nanoseconds that reads have waited since the last data
+	ticks     int   // that it has waited; guarded by stallWatch.mu
 
 	mu      sync.Mutex
 	conn    net.Conn // nil until it has one
@@ -87,23 +91,33 @@ func (e *roundTrip) TryRelease() bool {
 
 // Read reads the response's body.
 func (e *roundTrip) Read(b []byte) (int, error) {
-	e.waited.Store(0)
+	e.waited.Store(e.silence)
 	n, err := e.responseBody.Read(b)
-	e.waited.Store(notWaiting)
+	e.silence = e.waited.Swap(notWaiting)
 	if n > 0 {
 		e.watch.markAlive()
 	}
-	if n > 0 && e.hasOutput.Load() || err == io.EOF && e.computes && e.succeeded {
-		e.watch.markProgress()
+	if e.comments.hasData(b[:n]) {
+		e.silence = 0
+		if e.hasOutput.Load() {
+			e.watch.markProgress()
+		}
 	}
-	if err != nil && err != io.EOF {
+	switch {
+	case err == io.EOF:
+		e.whole.Store(true)
+	case err != nil:
 		err = e.stallError(err)
 	}
 	return n, err
 }
 
-// Close closes the response's body, and with it ends the use of the request's.
+// Close closes the response's body, and with it ends the use of the request's. A whole answer is progress
+// even without MarkOutput, as that to a prefill leg.
 func (e *roundTrip) Close() error {
+	if e.whole.Swap(false) && e.computes && e.succeeded && !e.hasError.Load() {
+		e.watch.markProgress()
+	}
 	err := e.responseBody.Close()
 	e.end()
 	return err
@@ -128,6 +142,7 @@ func (e *roundTrip) justSent() bool { return time.Since(e.gotAt) < noticeTime+2*
 func (e *roundTrip) adopt(resp *http.Response) {
 	e.watch.markAlive()
 	e.succeeded = resp.StatusCode/100 == 2
+	e.comments = newCommentFilter(resp.Header)
 	e.responseBody, resp.Body = resp.Body, e
 	if resp.StatusCode >= http.StatusBadRequest {
 		resp.Body = readErrorBody(e)

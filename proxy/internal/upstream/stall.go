@@ -195,7 +195,7 @@ func (e *roundTrip) stallError(err error) error {
 	return err
 }
 
-// LimitPauses makes a read fail with ErrPaused once it has waited for limit, or up to 2 s longer. 0
+// LimitPauses makes a read fail with ErrPaused once no data has come for limit, or up to 2 s longer. 0
 // is no limit. body is that of a response of Do, before any wrapping; others are left alone.
 func LimitPauses(body io.Reader, limit time.Duration) {
 	if e, ok := body.(*roundTrip); ok {

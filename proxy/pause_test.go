@@ -1,0 +1,263 @@
+package proxy
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvca/proxy/backend"
+)
+
+// updateTime is how long a weight update occupies an engine: four times the default of --lost-after.
+const updateTime = 3 * time.Minute
+
+// takeCommands has the engine obey pauses and updates. Its core does one thing at a time, so it says whether
+// it is paused only between updates.
+func (s *scheduler) takeCommands() (update http.HandlerFunc) {
+	var busy atomic.Bool
+	update = func(http.ResponseWriter, *http.Request) {
+		busy.Store(true)
+		s.stopped.Store(true)
+		time.Sleep(updateTime)
+		s.stopped.Store(s.paused.Load())
+		busy.Store(false)
+	}
+	s.route("/update_weights", update)
+	s.route("/pause", func(http.ResponseWriter, *http.Request) { s.pause(true) })
+	s.route("/resume", func(http.ResponseWriter, *http.Request) { s.pause(false) })
+	s.route("/is_paused", func(w http.ResponseWriter, r *http.Request) {
+		for busy.Load() && r.Context().Err() == nil {
+			time.Sleep(100 * time.Millisecond)
+		}
+		fmt.Fprintf(w, `{"is_paused":%t}`, s.paused.Load())
+	})
+	return update
+}
+
+// command sends a control request to the node's admin API.
+func (f *virtualFleet) command(path string) reply {
+	client := &http.Client{Transport: &http.Transport{DialContext: f.dialFrom("operator"), DisableKeepAlives: true}}
+	operator := virtualFleet{http: client}
+	return operator.request(http.MethodPost, "http://admin"+path, "{}")
+}
+
+// beginStream returns when the engine has sent a stream's first token. The rest needs its scheduler.
+func (f *virtualFleet) beginStream(s *scheduler) <-chan reply {
+	api := streamAPIs["chat"]
+	s.answer(api.sends(api.token, delayed(time.Second, s.scheduled(api.sends(api.ending, nil)))))
+	begun := f.begin(api.path, api.body("begun"))
+	time.Sleep(100 * time.Millisecond)
+	return begun
+}
+
+func TestWeightUpdateEndsNoStream(t *testing.T) {
+	for name, updates := range map[string]func(f *virtualFleet, s *scheduler, update http.HandlerFunc){
+		"all through the gateway": func(f *virtualFleet, _ *scheduler, _ http.HandlerFunc) {
+			f.want(f.command("/pause?mode=keep"), 200)
+			f.wantReason("paused")
+			f.want(f.command("/update_weights"), 200)
+			f.want(f.command("/resume"), 200)
+			f.wantReason("")
+		},
+		"without a pause": func(f *virtualFleet, _ *scheduler, _ http.HandlerFunc) {
+			f.want(f.command("/update_weights"), 200)
+		},
+		"only the pause through the gateway": func(f *virtualFleet, s *scheduler, update http.HandlerFunc) {
+			f.want(f.command("/pause?mode=keep"), 200)
+			update(nil, nil)
+			s.pause(false)
+		},
+		"a pause that the gateway has seen": func(_ *virtualFleet, s *scheduler, update http.HandlerFunc) {
+			s.pause(true)
+			time.Sleep(20 * time.Second)
+			update(nil, nil)
+			s.pause(false)
+		},
+		"a peer's update": func(f *virtualFleet, _ *scheduler, update http.HandlerFunc) {
+			f.pool.Get("a").SetPeersEffect(backend.Occupies)
+			update(nil, nil)
+			f.pool.Get("a").SetPeersEffect(backend.NoEffect)
+		},
+		"a pause of a peer that then dies": func(f *virtualFleet, s *scheduler, update http.HandlerFunc) {
+			s.pause(true)
+			f.pool.Get("a").SetPeersEffect(backend.Pauses)
+			time.AfterFunc(time.Second, func() { f.pool.Get("a").SetPeersEffect(backend.NoEffect) })
+			update(nil, nil)
+			s.pause(false)
+		},
+	} {
+		atBothDoors(t, name, func(f *virtualFleet) {
+			f.openOperatorPorts()
+			s := f.addScheduler((*scheduler).asVLLM)
+			update := s.takeCommands()
+			begun := f.beginStream(s)
+			updates(f, s, update)
+			f.want(<-begun, 200, "[DONE]")
+			time.Sleep(5 * time.Second)
+			f.wantReason("")
+			if strings.Contains(f.log.String(), "WARN") {
+				f.Errorf("the log warns:\n%s", f.log)
+			}
+		})
+	}
+}
+
+func TestUpdateOfSGLangGetsNoCanary(t *testing.T) {
+	inVirtualFleet(t, "sglang", func(f *virtualFleet) {
+		f.openOperatorPorts()
+		s := f.addScheduler((*scheduler).asSGLang)
+		s.takeCommands()
+		begun := f.beginStream(s)
+		f.want(f.command("/update_weights"), 200)
+		f.want(<-begun, 200, "[DONE]")
+		if n := s.canaries.Load(); n > 1 || s.latched.Load() {
+			f.Errorf("%d canaries, and /ready fails: %t", n, s.latched.Load())
+		}
+	})
+}
+
+func TestHangIsFoundAfterACommand(t *testing.T) {
+	for name, commands := range map[string][]string{"a pause that is over": {"/pause", "/resume"}, "a pause that fails": {"/pause"}} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			f.openOperatorPorts()
+			s := f.addScheduler((*scheduler).asVLLM)
+			s.route("/pause", status(map[int]int{1: 500, 2: 200}[len(commands)]))
+			s.route("/resume", status(200))
+			s.route("/is_paused", staysSilent)
+			begun := f.beginStream(s)
+			s.stopped.Store(true)
+			for _, path := range commands {
+				f.command(path)
+			}
+			if r := <-begun; !r.has(200, "stream_broken") || r.took > time.Minute {
+				f.Error(r)
+			}
+			f.wantReason("stalled")
+		})
+	}
+}
+
+func TestPauseReleasesNoHeldSession(t *testing.T) {
+	inFullCache(t, "paused", 1<<20, func(c *fullCache) {
+		c.engine.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"vllm"}]}`))
+		c.engine.route("/is_paused", answersJSON(`{"is_paused":true}`))
+		time.Sleep(10 * time.Second)
+		c.pool.Get("a").SuspectPause()
+		time.Sleep(time.Second)
+		c.wantReason("paused")
+		waiting := c.session("usual", "new", "")
+		time.Sleep(time.Minute)
+		if len(waiting) > 0 {
+			c.Errorf("the session was not held: %v", <-waiting)
+			return
+		}
+		c.want(<-waiting, 200)
+	})
+}
+
+// sendsComments is an API server that writes a comment on an idle stream each second, in two pieces.
+func sendsComments(w http.ResponseWriter, r *http.Request) {
+	for r.Context().Err() == nil {
+		for _, piece := range []string{": keep", "-alive\n\n"} {
+			time.Sleep(500 * time.Millisecond)
+			io.WriteString(w, piece)
+			w.(http.Flusher).Flush()
+		}
+	}
+}
+
+func TestKeepAliveCommentsHideNoHang(t *testing.T) {
+	api := streamAPIs["chat"]
+	for name, c := range map[string]struct {
+		kind   func(*scheduler)
+		why    string
+		within time.Duration
+	}{
+		"from the canary":    {(*scheduler).asVLLM, "no progress", time.Minute},
+		"from --stream-idle": {nil, "--stream-idle", 11 * time.Minute},
+	} {
+		atBothDoors(t, name, func(f *virtualFleet) {
+			s := f.addScheduler(c.kind)
+			s.answer(api.sends(api.token, sendsComments))
+			s.stopped.Store(true)
+			if r := f.ask(api.path, api.body("hi")); !r.has(200, "keep-alive", c.why) || r.took > c.within {
+				f.Errorf("after %v: %.200q", r.took, r.text[max(len(r.text)-200, 0):])
+			}
+		})
+	}
+}
+
+func TestFullQueueHidesNoHang(t *testing.T) {
+	const busy = "The engine is currently busy. Please try again later."
+	api := streamAPIs["chat"]
+	inVirtualFleet(t, "vllm", func(f *virtualFleet) {
+		s := f.addScheduler((*scheduler).asVLLM)
+		s.stopped.Store(true)
+		queued := f.begin(chatPath, chat("queued"))
+		s.route("/v1/completions", answers(503, "application/json", `{"error":{"message":"`+busy+`"}}`))
+		s.answer(api.sends(fmt.Sprintf(api.failure, 503, "busy", busy), nil))
+		for range 55 {
+			f.want(f.ask(api.path, api.body("refused")), 200, busy)
+			time.Sleep(time.Second)
+		}
+		f.wantReason("stalled")
+		f.add("b", chatAnswer)
+		if r := <-queued; r.backend != "b" {
+			f.Error(r)
+		}
+	})
+}
+
+const pausedText = "Generation is paused. Please retry after it resumes."
+
+func TestRefusalInsideAStreamMovesOn(t *testing.T) {
+	for name, c := range map[string]struct {
+		api     string
+		code    int
+		message string
+		moves   bool
+		errors  int64
+	}{
+		"a pause":                {"chat", 503, pausedText, true, 0},
+		"a pause without a code": {"messages", 0, pausedText, true, 0},
+		"a pause of a response":  {"responses", 0, pausedText, true, 0},
+		"502":                    {"chat", 502, "no", true, 1},
+		"503":                    {"chat", 503, "no", true, 1},
+		"504":                    {"chat", 504, "no", true, 1},
+		"500":                    {"chat", 500, "no", false, 1},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			api := streamAPIs[c.api]
+			f.add("a", delayed(time.Second, api.sends(api.opening+fmt.Sprintf(api.failure, c.code, "error", c.message), nil)))
+			done := f.begin(api.path, api.body("hi"))
+			f.add("b", api.sends(api.whole(), nil))
+			if r := <-done; (r.text == api.whole()) != c.moves {
+				f.Errorf("%v, want it to move: %t", r, c.moves)
+			}
+			if minute, _ := f.proxy.backendStats.LastMinute(); new(minute["a"]).Figures().Errors != c.errors {
+				f.Errorf("%+v, want %d errors", new(minute["a"]).Figures(), c.errors)
+			}
+		})
+	}
+}
+
+func TestEngineThatRefusesAsPausedIsAsked(t *testing.T) {
+	api := streamAPIs["chat"]
+	for _, reason := range []string{"paused", ""} {
+		atBothDoors(t, "reason "+reason, func(f *virtualFleet) {
+			s := f.addScheduler((*scheduler).asVLLM)
+			s.pause(reason != "")
+			s.answer(api.sends(fmt.Sprintf(api.failure, 503, "error", pausedText), nil))
+			f.want(f.ask(api.path, api.body("hi")), 200, pausedText)
+			time.Sleep(time.Second)
+			f.wantReason(reason)
+			s.pause(false)
+			time.Sleep(3 * time.Second)
+			f.wantReason("")
+		})
+	}
+}
