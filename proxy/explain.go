@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"slices"
 
-	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/tenant"
@@ -71,7 +70,7 @@ func (x *admission) explain(query url.Values) (e explanation, err error) {
 	if e.Decision, err = x.explainRoute(); err != nil {
 		return e, x.upstreamError(err)
 	}
-	x.routing.addReasons(e.Candidates)
+	x.p.addHealthReasons(e.Candidates)
 	if x.usesQueue() {
 		e.Room = new(max(x.roomFunc()(), 0))
 	}
@@ -79,28 +78,12 @@ func (x *admission) explain(query url.Values) (e explanation, err error) {
 	return e, nil
 }
 
-// addReasons says why candidates are unhealthy or avoided. A dry run has tried no backend, so those
-// that the router calls tried are avoided or overfull.
-func (r *routing) addReasons(candidates []router.Candidate) {
-	pool := r.models.pool
-	scopes := []backend.Scope{{Path: r.client.endpoint.path}, r.credentialScope(), {Client: r.clientName()}, {LongPrompts: r.request.Model}}
+// addHealthReasons says why candidates are out of service.
+func (p *Proxy) addHealthReasons(candidates []router.Candidate) {
 	for i := range candidates {
 		c := &candidates[i]
-		switch b := pool.Get(c.Backend); {
-		case b == nil:
-		case !isAvailable(b.Facts()):
+		if b := p.pool.Get(c.Backend); b != nil && !isAvailable(b.Facts()) {
 			c.Reason = b.Status().Reason
-			if !c.Eligible {
-				c.Why = b.Facts().Standing().String()
-			}
-		case slices.Contains(r.request.Tried, b.Facts()):
-			c.Reason = pool.AvoidReason(b.Facts(), scopes...)
-			c.Why = "avoided"
-			if c.Reason == "" && b.Facts().NoProgress() {
-				c.Why = "at --max-active without progress"
-			} else if c.Reason == "" {
-				c.Why = "far over --max-active"
-			}
 		}
 	}
 }

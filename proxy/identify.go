@@ -65,6 +65,7 @@ func (r *routing) identify() error {
 func (r *routing) setModel(parsed cbr.Request, work int) {
 	r.parsed, r.request = parsed, r.newRequest(&parsed)
 	r.backends, _ = r.models.pool.Model(parsed.Model)
+	r.ruledOut = nil
 	if r.client.endpoint.computes {
 		r.request.Bytes = int64(work)
 	}

@@ -117,7 +117,7 @@ func (x *pick) withFallbacks(chosen *backend.Backend) []*backend.Backend {
 	named, _ := x.ticket.Rank()
 	for _, facts := range r.backends {
 		if b := x.p.pool.Of(facts); b == nil || b == chosen || !b.TakesRequestFor(chosen) || !isAvailable(facts) || facts.Ranks() <= named.Local {
-			r.request.Tried = append(r.request.Tried, facts)
+			r.ruleOut(facts, excludedNoFallback)
 		}
 	}
 	for range x.cfg.PickerFallbacks {
@@ -126,7 +126,8 @@ func (x *pick) withFallbacks(chosen *backend.Backend) []*backend.Backend {
 		if err != nil || next == nil || !next.TakesRequestFor(chosen) {
 			break
 		}
-		offered, r.request.Tried = append(offered, next), append(r.request.Tried, next.Facts())
+		offered = append(offered, next)
+		r.ruleOut(next.Facts(), excludedNoFallback)
 	}
 	return offered
 }

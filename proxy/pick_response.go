@@ -38,7 +38,9 @@ func (x *pick) awaitResponse(ctx context.Context, offered []*backend.Backend) (o
 func (x *pick) moveTicket(ctx context.Context, picked *backend.Backend, served string) *backend.Backend {
 	r, all := &x.routing, x.p.pool.Backends()
 	if i := slices.IndexFunc(all, func(b *backend.Backend) bool { return b.PlainAddress() == served }); i >= 0 {
-		r.request.Pin, r.request.Tried, r.outside = all[i].Facts(), nil, nil
+		r.request.Pin = all[i].Facts()
+		r.request.Tried = append(r.request.Tried, picked.Facts())
+		r.exclusions = exclusions{}
 		all[i].ReportReached(r.credentialScope())
 		x.countAttempt()
 		if x.reroute(ctx) == nil {

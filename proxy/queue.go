@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"maps"
 	"math"
 	"net/http"
 	"slices"
@@ -57,6 +58,7 @@ func (x *admission) roomFunc() tenant.Room {
 	q := &router.Request{Model: own.Model, Pin: own.Pin}
 	if x.retriesLastResort() { // else retries would gather on the one that does not fail at once
 		q.Tried = slices.Clone(own.Tried)
+		q.Excluded = maps.Clone(own.Excluded)
 		q.Rejects = own.Rejects
 	}
 	return func() int {
@@ -68,7 +70,7 @@ func (x *admission) roomFunc() tenant.Room {
 }
 
 // isRetry reports whether a backend of the current model has failed the request.
-func (x *admission) isRetry() bool { return x.ticket != nil && len(x.routing.request.Tried) > 0 }
+func (x *admission) isRetry() bool { return len(x.routing.request.Tried) > 0 }
 
 // retriesLastResort reports whether the request is a retry for which no eligible backend is left.
 func (x *admission) retriesLastResort() bool {

@@ -85,8 +85,16 @@ func (r *routing) requireLongerContext(refusing *router.Backend) bool {
 		return false
 	}
 	short := slices.DeleteFunc(slices.Clone(r.backends), func(b *router.Backend) bool { return r.contextLength(b) > length })
-	r.exclude(short...)
-	return slices.Contains(r.request.Tried, refusing)
+	short = r.replaceable(short...)
+	if !slices.Contains(short, refusing) {
+		return false
+	}
+	r.request.Tried = append(r.request.Tried, refusing)
+	for _, b := range short {
+		r.ruleOut(b, excludedTooShort)
+	}
+	r.readFleet()
+	return true
 }
 
 // avoidShortContext keeps prompts that are clearly too long from a backend that has refused one, if

@@ -63,8 +63,13 @@ func (h splitHost) SpendRetry(failed *attempt.Outcome, tries int) bool {
 }
 
 func (h splitHost) Exclude(b *router.Backend) bool {
-	h.x.routing.readFleet()
-	return h.x.routing.exclude(b)
+	r := &h.x.routing
+	r.readFleet()
+	if len(r.replaceable(b)) == 0 {
+		return false
+	}
+	r.request.Tried = append(r.request.Tried, b)
+	return true
 }
 
 func (h splitHost) GuardedRequest() (out attempt.Request, release func(), err error) {

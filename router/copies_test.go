@@ -62,3 +62,57 @@ func TestCopyThatOvertakesOnLoneNodeSharesBackend(t *testing.T) {
 		t.Errorf("the copies went to %s and %s with %d reservations, want one backend and 2", first, second, book.Held())
 	}
 }
+
+// claimCounter is a cluster in which every claim is the first.
+type claimCounter struct {
+	Loads
+	claims int
+}
+
+func (c *claimCounter) HasPeers() bool { return true }
+
+func (c *claimCounter) Claim(context.Context, []uint64, func() bool) []uint32 {
+	c.claims++
+	return nil
+}
+
+func (c *claimCounter) ReserveUpTo(ctx context.Context, o *ledger.Order, _ int64, _ func()) (ledger.Grant, bool) {
+	return c.Reserve(ctx, o), true
+}
+
+func TestOnlyARetrySkipsItsClaim(t *testing.T) {
+	for name, want := range map[string]int{"excluded": 1, "tried": 0} {
+		blocks, err := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
+		if err != nil {
+			t.Fatal(err)
+		}
+		cluster := &claimCounter{Loads: LocalLoads(ledger.New(), "node")}
+		r, err := New(DefaultConfig(), cluster, blocks)
+		if err != nil {
+			t.Fatal(err)
+		}
+		members := make([]*Backend, 3)
+		for i := range members {
+			members[i], _ = r.Add(fmt.Sprint("b", i))
+			members[i].SetStanding(Available)
+		}
+		req := &Request{Model: "m", Bytes: 64 * 512}
+		for i := range uint64(64) {
+			req.Chain = append(req.Chain, ring.Mix(i))
+		}
+		why := "tried before"
+		if name == "tried" {
+			req.Tried = members[:1]
+		} else {
+			why = "avoided"
+			req.Exclude(members[0], Exclusion{Why: why})
+		}
+		if _, err := r.Route(t.Context(), req, members); err != nil {
+			t.Fatal(err)
+		}
+		explained, _ := r.Explain(req, members)
+		if first := explained.Candidates[0]; cluster.claims != want || first.Eligible || first.Why != why {
+			t.Errorf("%s: %d claims and %+v, want %d claims and %q", name, cluster.claims, first, want, why)
+		}
+	}
+}

@@ -142,6 +142,9 @@ func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) 
 		c.Why = "tried before"
 	case offer == nil && b.Standing() != Available:
 		c.Why = b.Standing().String()
+	case q.req.excludes(b):
+		c.Why = q.req.Excluded[b].Why
+		c.Reason = q.req.Excluded[b].Reason
 	case offer == nil && !b.answersAlone():
 		role, _ := b.Role()
 		c.Why = "has the role " + role.String()
@@ -154,7 +157,7 @@ func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) 
 	} else if offer != nil {
 		c.Cost = q.order.LoadScale*c.Load + offer.Cost
 	}
-	if q.lastResort && !chosen {
+	if q.lastResort && !chosen && b.Standing() != Available {
 		c.Eligible, c.Why = false, b.Standing().String()
 	}
 	return c

@@ -77,8 +77,8 @@ type Candidate struct {
 	Eligible bool   `json:"eligible"`
 	// Why says why it was not eligible, or what became of it.
 	Why string `json:"why"`
-	// Reason is the word of the backend's status for why it is unhealthy or avoided. The proxy fills it
-	// in for explanations.
+	// Reason is the word of the backend's status for why it is unhealthy or avoided. For an unhealthy
+	// one only explanations have it.
 	Reason        string `json:"reason,omitempty"`
 	MatchedBlocks int    `json:"matched_blocks"`
 	// Index says where that is known from: "index", "unheard" of a backend that the

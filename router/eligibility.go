@@ -58,7 +58,7 @@ func (q *Request) Eligibility(b *Backend) Eligibility {
 	if b == q.Pin {
 		e = min(e, LastResortHolding)
 	}
-	if e >= cmp.Or(q.Rejects, Ineligible) || q.tried(b) {
+	if e >= cmp.Or(q.Rejects, Ineligible) || q.passesOver(b) {
 		return Ineligible
 	}
 	return e
@@ -127,7 +127,7 @@ func (c slotCount) free() int { return int(math.Ceil(c.limit - float64(c.active)
 func (q *selection) findEligible(members []*Backend) {
 	for _, b := range members {
 		switch {
-		case b.Standing() != Available || q.req.tried(b): // as Request.Eligibility, but inlined
+		case b.Standing() != Available || q.req.passesOver(b): // as Request.Eligibility, but inlined
 		case b.answersAlone() || q.req.prefillLeg || b == q.req.Pin:
 			q.addEligible(b)
 		default:

@@ -81,8 +81,10 @@ type Request struct {
 	// Pin is the backend that alone can answer (it keeps the response that this
 	// one continues), nil for none.
 	Pin *Backend
-	// Tried holds the backends that failed this request before.
+	// Tried holds the backends that failed this request before. With any, the request is a retry.
 	Tried []*Backend
+	// Excluded holds the backends that the caller keeps the request from for any other reason.
+	Excluded map[*Backend]Exclusion
 	// Rejects is the best kind of last resort that a retry does not accept. The zero value accepts all.
 	Rejects Eligibility
 	// Detail asks for the decision's candidates, which cost time to list.
@@ -94,3 +96,32 @@ type Request struct {
 }
 
 func (q *Request) tried(b *Backend) bool { return slices.Contains(q.Tried, b) }
+
+// passesOver reports whether the request has tried b, or excludes it.
+func (q *Request) passesOver(b *Backend) bool {
+	return q.tried(b) || len(q.Excluded) > 0 && q.excludes(b)
+}
+
+func (q *Request) excludes(b *Backend) bool {
+	_, excluded := q.Excluded[b]
+	return excluded
+}
+
+// Exclusion says why a request is kept from a backend. A decision shows it in the members of
+// Candidate that have the same names.
+type Exclusion struct {
+	// Why is a short text for people.
+	Why string
+	// Reason is the word of the backend's status, or "" if status does not show the cause.
+	Reason string
+}
+
+// Exclude keeps the request from b. Of several reasons the first one stays.
+func (q *Request) Exclude(b *Backend, why Exclusion) {
+	if q.Excluded == nil {
+		q.Excluded = make(map[*Backend]Exclusion)
+	}
+	if !q.excludes(b) {
+		q.Excluded[b] = why
+	}
+}

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"kvca/proxy/internal/dialect"
@@ -159,6 +160,7 @@ func (w *watcher) noteCounters(load dialect.Load) {
 // hasOtherBackend reports whether the model has an eligible backend other than this one.
 func (b *Backend) hasOtherBackend(model string) bool {
 	members, _ := b.pool.Model(model)
-	others := router.Request{Tried: []*router.Backend{b.facts}}
-	return others.BestEligibility(members) == router.Eligible
+	return slices.ContainsFunc(members, func(other *router.Backend) bool {
+		return other != b.facts && other.Eligibility() == router.Eligible
+	})
 }

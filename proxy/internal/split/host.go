@@ -19,7 +19,7 @@ type Host interface {
 	// Ticket is the current reservation. Reroute closes it and makes another.
 	Ticket() *router.Ticket
 	Reroute(ctx context.Context) error
-	// Exclude keeps a backend out of the next decision if another can take its place, and reports that.
+	// Exclude keeps a backend that has failed a leg out of further decisions if another can take its place, and reports that.
 	Exclude(b *router.Backend) bool
 	// SpendRetry takes a retry from the budget after so many tries, and reports whether there was one.
 	SpendRetry(failed *attempt.Outcome, tries int) bool

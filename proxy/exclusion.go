@@ -1,0 +1,162 @@
+package proxy
+
+import (
+	"maps"
+	"slices"
+
+	"kvca/proxy/backend"
+	"kvca/router"
+)
+
+// A request passes over a backend because that has failed it, which router.Request.Tried says, or for
+// one of these reasons, which router.Request.Excluded says. readFleet writes that anew each time.
+var (
+	excludedOutside    = router.Exclusion{Why: "out of the data plane's reach"}
+	excludedLost       = router.Exclusion{Why: "may still work on the request"}
+	excludedTooShort   = router.Exclusion{Why: "its context is too short"}
+	excludedOverfull   = router.Exclusion{Why: "far over --max-active"}
+	excludedNoProgress = router.Exclusion{Why: "at --max-active without progress"}
+	excludedNoFallback = router.Exclusion{Why: "no further fallback for the data plane"}
+)
+
+// exclusions are what a request itself knows of the backends that it can't use.
+type exclusions struct {
+	outside func(*router.Backend) bool // tells the backends that the door can't use; may be nil
+	lost    []*router.Backend          // they gave it no answer, and may still work on it
+	// ruledOut holds only for the request's current model.
+	ruledOut map[*router.Backend]router.Exclusion
+}
+
+// ruleOut excludes b from the next readFleet on, until the request changes its model.
+func (e *exclusions) ruleOut(b *router.Backend, why router.Exclusion) {
+	if e.ruledOut == nil {
+		e.ruledOut = make(map[*router.Backend]router.Exclusion)
+	}
+	e.ruledOut[b] = why
+}
+
+// excludes reports whether the request can't use b, whichever model serves it.
+func (e *exclusions) excludes(b *router.Backend) bool {
+	return e.outside != nil && e.outside(b) || slices.Contains(e.lost, b)
+}
+
+// readFleet lists the model's backends anew, since a wait or an attempt may outlast a rolling update,
+// and excludes those that can't serve the request. Engines that lack the path are among them, unless
+// all do.
+func (r *routing) readFleet() {
+	q := &r.request
+	r.backends = currentBackends(r.models.pool, q.Model, q.Pin)
+	q.Adapter = r.adapterKey()
+	q.Excluded = maps.Clone(r.ruledOut)
+	if r.outside != nil {
+		for _, b := range r.backends {
+			if r.outside(b) {
+				q.Exclude(b, excludedOutside)
+			}
+		}
+	}
+	for _, b := range r.lost {
+		q.Exclude(b, excludedLost)
+	}
+	r.excludeWithoutPath()
+}
+
+func (r *routing) excludeWithoutPath() {
+	path := r.client.endpoint.path
+	lacking := r.models.pool.BackendsWithoutPath(path)
+	hasPath := func(b *router.Backend) bool { return !r.excludes(b) && !slices.Contains(lacking, b) }
+	if len(lacking) == 0 || !slices.ContainsFunc(r.backends, hasPath) {
+		return
+	}
+	for _, b := range lacking {
+		r.request.Exclude(b, r.avoidance(b, backend.Scope{Path: path}))
+	}
+}
+
+// readCandidates is readFleet for a decision. It also excludes the backends that could serve the
+// request, but only as a last resort.
+func (x *admission) readCandidates() {
+	x.routing.readFleet()
+	x.routing.excludeAvoided()
+	x.excludeOverfull()
+}
+
+// excludeAvoided excludes the backends that have just refused similar requests.
+func (r *routing) excludeAvoided() {
+	pool := r.models.pool
+	if !pool.MayHaveAvoided() {
+		return
+	}
+	credentials := r.credentialScope()
+	client := backend.Scope{Client: r.clientName()}
+	longPrompts := backend.Scope{LongPrompts: r.request.Model}
+	avoided := pool.Avoided(credentials, client)
+	for _, b := range pool.Avoided(longPrompts) {
+		if r.exceedsContext(b) {
+			avoided = append(avoided, b)
+		}
+	}
+	for _, b := range r.replaceable(avoided...) {
+		r.request.Exclude(b, r.avoidance(b, credentials, client, longPrompts))
+	}
+}
+
+// avoidance is the exclusion of a backend that one of the scopes avoids.
+func (r *routing) avoidance(b *router.Backend, scopes ...backend.Scope) router.Exclusion {
+	return router.Exclusion{Why: "avoided", Reason: r.models.pool.AvoidReason(b, scopes...)}
+}
+
+// overfullFactor is how many times its share of Config.MaxActive a backend may get while another has
+// less. Below that the policy decides, since a cached prompt can be worth a wait in the engine.
+const overfullFactor = 3
+
+// excludeOverfull excludes the backends that have far more than their share of the model's slots, or
+// have their share and make no progress. An engine that answers nothing would otherwise collect every
+// conversation that it has cached.
+func (x *admission) excludeOverfull() {
+	if !x.usesQueue() {
+		return
+	}
+	r := &x.routing
+	var overfull []*router.Backend
+	for i, b := range r.backends {
+		most := x.cfg.MaxActive
+		if !b.NoProgress() {
+			most *= overfullFactor
+		}
+		if x.p.router.Room(r.backends[i:i+1], most) <= 0 {
+			overfull = append(overfull, b)
+		}
+	}
+	for _, b := range r.replaceable(overfull...) {
+		why := excludedOverfull
+		if b.NoProgress() {
+			why = excludedNoProgress
+		}
+		r.request.Exclude(b, why)
+	}
+}
+
+// replaceable returns those of the unwanted backends whose place an eligible one can take that is not
+// among them.
+func (r *routing) replaceable(unwanted ...*router.Backend) (list []*router.Backend) {
+	if len(unwanted) == 0 {
+		return nil
+	}
+	others := slices.DeleteFunc(slices.Clone(r.backends), func(b *router.Backend) bool {
+		return r.request.Eligibility(b) != router.Eligible || slices.Contains(unwanted, b)
+	})
+	for _, b := range unwanted {
+		if slices.ContainsFunc(others, func(other *router.Backend) bool { return canReplace(other, b) }) {
+			list = append(list, b)
+		}
+	}
+	return list
+}
+
+// canReplace reports whether other has the role of b, or serves whole requests.
+func canReplace(other, b *router.Backend) bool {
+	role, transfer := other.Role()
+	wantedRole, wantedTransfer := b.Role()
+	return role == wantedRole && transfer == wantedTransfer || role != router.RolePrefill && !transfer.Required
+}
