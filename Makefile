@@ -60,7 +60,7 @@ docs: ## Regenerate the manual's tables of flags, metrics and error codes, and c
 
 .PHONY: format
 format: tools
-	@out=$$($(TOOLS)/gofumpt -l cmd state router cluster proxy bench) || exit 1; \
+	@out=$$($(TOOLS)/gofumpt -l cmd internal state router cluster proxy bench) || exit 1; \
 	if [ -n "$$out" ]; then echo "not formatted (run gofumpt -w):"; echo "$$out"; exit 1; fi
 
 .PHONY: vet

@@ -59,16 +59,12 @@ func (r *routing) identifySession(scope keyHasher) router.Session {
 	header, outline, q := r.client.r.Header, &r.parser.outline, &r.request
 	name := cmp.Or(firstHeader(header, sessionHeaders...), string(sessionField(outline)))
 	if name == "" {
-		blocks := max(router.MinSessionBytes/r.blockSize, 1)
-		if len(q.Chain) < blocks || r.conversation == 0 {
-			return router.Session{}
-		}
 		opening := len(outline.Opening)
 		for _, part := range outline.Head {
 			opening += len(part.Encoded)
 		}
-		blocks = min(max(blocks, opening/r.blockSize), len(q.Chain))
-		return router.Session{Key: session.Key(r.conversation ^ q.Chain[blocks-1]), Agent: outline.HasTools}
+		key := router.UnnamedSessionKey(q.Conversation, q.Chain, opening, r.blockSize)
+		return router.Session{Key: key, Agent: key != 0 && outline.HasTools}
 	}
 	named := scope.with([]byte(name))
 	s := router.Session{Key: named.key(), Agent: true}

@@ -22,6 +22,17 @@ type Session struct {
 // client names none. Shorter prompts are cheap to compute anywhere.
 const MinSessionBytes = session.FullBytes
 
+// UnnamedSessionKey names a session by its conversation and by the chain up to the end of its first message,
+// at openingBytes of CBR. It is 0 without a conversation, and for a prompt below MinSessionBytes.
+func UnnamedSessionKey(conversation session.Key, chain []uint64, openingBytes, blockSize int) session.Key {
+	blocks := max(MinSessionBytes/blockSize, 1)
+	if len(chain) < blocks || conversation == 0 {
+		return 0
+	}
+	blocks = min(max(blocks, openingBytes/blockSize), len(chain))
+	return conversation ^ session.Key(chain[blocks-1])
+}
+
 // Sessions remembers the last turn of each session: a session.Table, or one that also
 // tells the peers.
 type Sessions interface {

@@ -12,12 +12,13 @@ import (
 // What each room of the house may import of the others, apart from itself.
 // Tests may look further: a test of the proxy may run a simulated engine.
 var mayImport = map[string][]string{
-	"state":   {},
-	"router":  {"state"},
-	"cluster": {"state"},
-	"proxy":   {"router", "state"},
-	"bench":   {"state", "router", "cluster", "proxy"},
-	"cmd":     {"state", "router", "cluster", "proxy", "bench"},
+	"state":    {},
+	"internal": {},
+	"router":   {"state"},
+	"cluster":  {"state"},
+	"proxy":    {"router", "state", "internal"},
+	"bench":    {"state", "internal", "router", "cluster", "proxy"},
+	"cmd":      {"state", "router", "cluster", "proxy", "bench"},
 }
 
 // Within its room, each of these packages may import only the listed ones.
@@ -97,7 +98,7 @@ func checkImport(t *testing.T, room, pkg, imported string) {
 	if !ours {
 		top, _, _ := strings.Cut(imported, "/")
 		for _, no := range coreMayNot {
-			if room == "state" && top == no {
+			if (room == "state" || room == "internal") && top == no {
 				t.Errorf("%s imports %s: the core does no I/O and reads no clock", pkg, imported)
 			}
 		}

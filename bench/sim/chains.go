@@ -7,6 +7,7 @@ import (
 	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"
+	"kvca/state/ring"
 	sessions "kvca/state/session"
 )
 
@@ -33,16 +34,60 @@ func routerRequest(r *trace.Request) *router.Request {
 // conversation's by its opening.
 func sessionOf(j *job) router.Session {
 	r := j.request
-	const opening = router.MinSessionBytes / unitBytes
-	switch {
-	case r.Agent != 0:
+	if r.Agent != 0 {
 		return router.Session{Key: sessions.Key(r.Agent), Parent: sessions.Key(r.Parent), Agent: true}
-	case len(r.Names) < opening:
-		return router.Session{}
-	case r.Marks == nil: // the trace knows neither messages nor conversations
-		return router.Session{Key: sessions.Key(r.Names[opening-1])}
 	}
-	return router.Session{Key: conversationOf(j)}
+	openingBytes := 0
+	if opening := j.opening(); opening != nil {
+		openingBytes = opening.PromptTokens * trace.BytesPerToken
+	}
+	return router.Session{Key: router.UnnamedSessionKey(j.conversation, r.Names, openingBytes, unitBytes)}
+}
+
+// openingsOf returns, for each request of a session, the one that ends with its conversation's first message.
+func openingsOf(requests []trace.Request) []*trace.Request {
+	openings := make([]*trace.Request, len(requests))
+	for i := range requests {
+		r := &requests[i]
+		openings[i] = r
+		if r.After >= 0 && continues(r, &requests[r.After]) {
+			openings[i] = openings[r.After]
+		}
+	}
+	return openings
+}
+
+// continues reports whether r is a later turn of before's conversation.
+func continues(r, before *trace.Request) bool {
+	n := len(before.Names)
+	extends := n > 0 && n <= len(r.Names) && r.Names[n-1] == before.Names[n-1]
+	return r.Agent == before.Agent && (r.FollowUp || extends)
+}
+
+// opening returns the first request of j's conversation. It is nil in a trace of single requests that
+// knows no messages.
+func (j *job) opening() *trace.Request {
+	if len(j.session.Requests) == 1 && j.request.Marks == nil {
+		return nil
+	}
+	return j.session.openings[j.index]
+}
+
+// conversationOf names a conversation by its tenant and its first message, so that two with the same
+// beginning have one name. Where the trace does not show that message, a long prompt's beginning stands for it.
+func conversationOf(j *job, t Tenant) sessions.Key {
+	const longUnits = router.MinSessionBytes / unitBytes
+	name := j.session.number
+	switch opening := j.opening(); {
+	case opening == nil && len(j.request.Names) >= longUnits:
+		name = j.request.Names[longUnits-1]
+	case opening == nil:
+	case len(opening.Marks) > 0:
+		name = opening.Marks[len(opening.Marks)-1].Name
+	case len(opening.Names) > 0:
+		name = ring.Mix(opening.Names[len(opening.Names)-1]) + uint64(opening.PromptTokens)
+	}
+	return sessions.Key(ring.Mix(name ^ uint64(sessions.NameKey(t.Name))))
 }
 
 // model is the one model that is served.
@@ -59,6 +104,3 @@ func marksOf(marks []trace.Mark, blockSize int) []chain.Mark {
 	}
 	return list[max(len(list)-maxMarks, 0):]
 }
-
-// conversationOf is the name that the proxy would derive from the first message.
-func conversationOf(j *job) sessions.Key { return sessions.Key(j.session.number + 1) }

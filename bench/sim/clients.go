@@ -35,6 +35,8 @@ type session struct {
 	began  time.Duration
 	left   int
 	served []int // by request: the backend that answered, nobody where none has
+	// openings has, by request, the first request of its conversation.
+	openings []*trace.Request
 }
 
 // clientTimeout is how long a client looks for a node before it gives up, and pause
@@ -106,6 +108,7 @@ func (c *clients) startNext() {
 		c.ended()
 		return
 	}
+	s.openings = openingsOf(s.Requests)
 	s.served = make([]int, s.left)
 	for i := range s.served {
 		s.served[i] = none
@@ -128,6 +131,7 @@ func (c *clients) send(j *job) {
 	c.lastJob++
 	j.number, j.sent = c.lastJob, c.sim.loop.now
 	c.live[j] = struct{}{}
+	j.conversation = conversationOf(j, c.sim.tenantOf(j))
 	c.sim.resend(j)
 }
 
@@ -183,7 +187,9 @@ func (s *simulation) over(j *job) {
 	c := s.clients
 	delete(c.live, j)
 	c.left--
-	s.admitNext()
+	if s.queue != nil {
+		s.queue.release(j)
+	}
 	if s.held != nil {
 		s.held.admitNext()
 	}

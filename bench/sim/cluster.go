@@ -57,7 +57,7 @@ func newProductCluster(s *simulation) (*productCluster, error) {
 		m.nodes[i] = l
 	}
 	if s.cfg.SessionWait > 0 {
-		s.held = &heldTurns{sim: s, node: func(number int) *node { return m.nodes[number].node }, changed: m.settle}
+		s.held = newHeldTurns(s, func(number int) *node { return m.nodes[number].node }, m.settle)
 	}
 	m.busyUntil = readyAfter
 	m.meet()

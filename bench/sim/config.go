@@ -55,6 +55,9 @@ type Config struct {
 	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival.
 	MaxActive int
 	QueueWait time.Duration
+	// Tenants take turns at the trace's sessions: the first sends the first session, and so on. Only the
+	// product's queues and places tell them apart. Nil is one tenant.
+	Tenants []Tenant
 	// SessionWait is the product's flag of this name, for a run in which nothing fails; 0 holds no session.
 	// For ThunderAgent's rule it replaces the limit of 30 minutes. Other rivals ignore it.
 	SessionWait time.Duration
@@ -190,7 +193,7 @@ func (c Config) Validate() error {
 			faults = append(faults, fmt.Errorf("disturbance %d: %w", i, err))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(append(faults, c.checkTenants())...)
 }
 
 // checkStages wants a request in each stage, or no stages.

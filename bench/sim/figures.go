@@ -24,6 +24,8 @@ type figures struct {
 	perToken       variation // of each answer's seconds between two tokens
 	held           variation // seconds of each wait for a place
 	samples        int
+
+	lastTokensOf map[string][]float64 // lastTokens by tenant, if there are tenants
 }
 
 // tokens are prompt tokens, and those of them that engines had cached.
@@ -61,7 +63,12 @@ func (f *figures) stageOf(j *job) *stage {
 func (f *figures) over(j *job) {
 	f.ended++
 	if j.answered {
-		f.lastTokens = append(f.lastTokens, (f.sim.loop.now - j.arrived).Seconds())
+		seconds := (f.sim.loop.now - j.arrived).Seconds()
+		f.lastTokens = append(f.lastTokens, seconds)
+		if len(f.sim.cfg.Tenants) > 0 {
+			name := f.sim.tenantOf(j).Name
+			f.lastTokensOf[name] = append(f.lastTokensOf[name], seconds)
+		}
 	}
 	s := f.stageOf(j)
 	if s == nil {

@@ -1,45 +1,45 @@
 package sim
 
 import (
-	"slices"
 	"time"
 
-	"kvca/proxy/tenant"
 	"kvca/router"
-	sessions "kvca/state/session"
 )
 
 // heldPollEvery is how often held turns look for room besides when a request ends. The product does so
 // more often, which makes no difference to turns of seconds.
 const heldPollEvery = 100 * time.Millisecond
 
-// heldTurns are the turns that wait for a place in a cache, in the order of their arrival. As in the
-// product, one node decides when the next may go, by what it has heard from the others.
+// heldTurns are the turns that wait for a place in a cache. As in the product, one node decides
+// when the next may go, by what it has heard from the others.
 type heldTurns struct {
 	sim  *simulation
 	node func(number int) *node
 	// changed tells that a node's places have changed.
 	changed func(j *job)
-	turns   []waiter
+	turns   waiters
 	// entering says that the deciding node does not know yet where the last turn went.
 	entering bool
 	polling  bool
 }
 
+func newHeldTurns(s *simulation, node func(number int) *node, changed func(*job)) *heldTurns {
+	return &heldTurns{sim: s, node: node, changed: changed, turns: newWaiters(s, s.cfg.SessionWait)}
+}
+
 // admit routes a request once it has a place, or has waited for Config.SessionWait.
 func (h *heldTurns) admit(j *job) {
 	s, n := h.sim, h.node(j.node)
-	j.place = n.router.AskPlace(n.routerRequest(j), n.present, router.Applicant{Pool: model, Owner: sessions.Owner{Weight: 1}})
+	j.place = n.router.AskPlace(n.routerRequest(j), n.present, router.Applicant{Pool: model, Owner: s.tenantOf(j).owner()})
 	h.changed(j)
 	if j.place == nil || !j.place.Waits() {
 		s.enqueue(j)
 		return
 	}
-	rank := s.loop.now - tenant.HeadStart(j.place.Precedence(), s.cfg.SessionWait)
-	h.turns = insertWaiter(h.turns, waiter{j, rank})
+	e := h.turns.entryOf(j, j.place.Precedence())
+	h.turns.list.Add(e, h.turns.now())
 	s.later(j, s.cfg.SessionWait, func() {
-		if i := slices.IndexFunc(h.turns, func(w waiter) bool { return w.job == j }); i >= 0 {
-			h.turns = slices.Delete(h.turns, i, i+1)
+		if h.turns.list.Drop(e) {
 			h.enter(j)
 		}
 	})
@@ -55,7 +55,7 @@ func (h *heldTurns) enter(j *job) {
 
 // poll looks for room for as long as turns wait.
 func (h *heldTurns) poll() {
-	if h.polling || len(h.turns) == 0 {
+	if h.polling || h.turns.list.Len() == 0 {
 		return
 	}
 	h.polling = true
@@ -66,14 +66,16 @@ func (h *heldTurns) poll() {
 	h.admitNext()
 }
 
-// admitNext lets the first turn go if there is room.
+// admitNext lets the next turn go if there is room.
 func (h *heldTurns) admitNext() {
 	s, first := h.sim, h.node(0)
-	if h.entering || len(h.turns) == 0 || !first.router.HasPlace(model, first.present, h.turns[0].job.place.Bytes()) {
+	if h.entering {
 		return
 	}
-	j := h.turns[0].job
-	h.turns = h.turns[1:]
+	j := h.turns.admitNext(nil, func(j *job) bool { return first.router.HasPlace(model, first.present, j.place.Bytes()) })
+	if j == nil {
+		return
+	}
 	h.entering = true
 	var there, back time.Duration
 	if j.node != 0 {

@@ -6,6 +6,7 @@ import (
 	"kvca/bench/rival"
 	"kvca/bench/trace"
 	"kvca/router"
+	sessions "kvca/state/session"
 )
 
 // job is one request of the trace on its way: from its client to a node, to an
@@ -15,6 +16,8 @@ type job struct {
 	session *session
 	index   int    // in the session
 	number  uint64 // in the order of sending, unique
+	// conversation is the name that the proxy would derive from its tenant and its first message.
+	conversation sessions.Key
 
 	node    int // where it was sent last
 	backend int // where that sent it, nobody before

@@ -198,7 +198,7 @@ func (n *node) routerRequest(j *job) *router.Request {
 	r.Place = j.place
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)
-		r.Conversation = conversationOf(j)
+		r.Conversation = j.conversation
 	}
 	if n.index != nil {
 		r.Index = n.lookup(j.request)

@@ -25,7 +25,10 @@ func newProduct(s *simulation) (*product, error) {
 		return nil, err
 	}
 	if s.cfg.SessionWait > 0 {
-		s.held = &heldTurns{sim: s, node: func(int) *node { return p.node }, changed: func(*job) {}}
+		s.held = newHeldTurns(s, func(int) *node { return p.node }, func(*job) {})
+	}
+	if s.cfg.MaxActive > 0 {
+		s.queue = newQueue(s)
 	}
 	s.loop.every(scrapeInterval, func() { p.node.scrape(s.engines.servers) })
 	s.loop.every(vacuumInterval, func() { p.node.vacuum(s.loop.now) })

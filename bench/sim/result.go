@@ -55,6 +55,8 @@ type Result struct {
 	VirtualS float64 `json:"virtual_s"`
 	WallS    float64 `json:"wall_s"`
 
+	// Tenants are in the order of Config.Tenants.
+	Tenants []TenantResult `json:"tenants,omitempty"`
 	// Stages are the stages of a trace that has several.
 	Stages []Stage `json:"stages,omitempty"`
 	// TTFTs are all times to the first token in seconds, ascending.
@@ -92,6 +94,7 @@ func (s *simulation) result() *Result {
 		LastToken: distributionOf(f.lastTokens), TPOTS: f.perToken.mean(),
 		RequestsPerS: ratio(float64(len(f.lastTokens)), s.loop.now.Seconds()),
 	}
+	r.Tenants = f.tenantResults()
 	r.AnswerS = r.LastToken.Mean
 	for i := range f.stages {
 		p := &f.stages[i]

@@ -35,7 +35,7 @@ type simulation struct {
 	clients *clients
 	gate    gateway
 	figures figures
-	queue   queue
+	queue   *queue     // nil without Config.MaxActive
 	held    *heldTurns // nil unless sessions wait
 	// starting are nodes that were started and are not ready.
 	starting []bool
@@ -48,6 +48,7 @@ func newSimulation(cfg Config, t *trace.Trace) (*simulation, error) {
 	s := &simulation{cfg: cfg.withDefaults()}
 	s.starting = make([]bool, s.cfg.Nodes)
 	s.figures.sim = s
+	s.figures.lastTokensOf = make(map[string][]float64)
 	s.engines = newEngines(s)
 	if s.cfg.Precise {
 		s.events = newEvents(s)

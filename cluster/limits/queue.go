@@ -39,7 +39,7 @@ func NewQueueTransport(queue Queue) *QueueTransport {
 // Register implements cluster.Service.
 func (t *QueueTransport) Register(host *cluster.Host) cluster.Hooks {
 	t.host = host
-	return cluster.Hooks{Kinds: []byte{wire.QueueMessage}, Handle: t.handleFrame, LinkDown: t.linkDown, Flush: t.flush}
+	return cluster.Hooks{Kinds: []byte{wire.QueueMessage, wire.SlotUsage}, Handle: t.handleFrame, LinkDown: t.linkDown, Flush: t.flush}
 }
 
 // Scheduler returns the node that schedules a pool, or "" if that is this node or its link is down.
@@ -64,7 +64,7 @@ func (t *QueueTransport) Send(node string, m *queuemsg.Message) bool {
 	}
 	frame := wire.AppendQueueMessage(nil, m)
 	if m.Op != queuemsg.Started && m.Op != queuemsg.Finished {
-		return p.Send(link.Urgent, wire.QueueMessage, frame)
+		return p.Send(link.Urgent, kindOf(m), frame)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -80,8 +80,16 @@ func (t *QueueTransport) Send(node string, m *queuemsg.Message) bool {
 func (t *QueueTransport) Broadcast(m *queuemsg.Message) {
 	frame := wire.AppendQueueMessage(nil, m)
 	for _, p := range t.host.Peers() {
-		p.Send(link.Urgent, wire.QueueMessage, frame)
+		p.Send(link.Urgent, kindOf(m), frame)
 	}
+}
+
+// kindOf returns the kind of frame that carries a message.
+func kindOf(m *queuemsg.Message) byte {
+	if m.Op == queuemsg.SlotUsage {
+		return wire.SlotUsage
+	}
+	return wire.QueueMessage
 }
 
 // flush takes the deferred messages, and returns the function that sends them.
@@ -100,11 +108,11 @@ func (t *QueueTransport) flush() func(*cluster.Peer) {
 	}
 }
 
-func (t *QueueTransport) handleFrame(p *cluster.Peer, _ byte, body []byte) {
+func (t *QueueTransport) handleFrame(p *cluster.Peer, kind byte, body []byte) {
 	r := wire.NewReader(body)
 	m := r.QueueMessage()
 	if r.Bad() {
-		p.Malformed(wire.QueueMessage)
+		p.Malformed(kind)
 		return
 	}
 	if q := t.queue; q != nil {

@@ -79,4 +79,6 @@ const (
 	Places
 	// Ranks lists which data-parallel ranks have computed a prefix.
 	Ranks
+	// SlotUsage carries the queue's message of that name, which earlier nodes would take for a malformed QueueMessage.
+	SlotUsage
 )

@@ -6,15 +6,27 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// AppendQueueMessage appends a Turn frame.
+// AppendQueueMessage appends a QueueMessage or SlotUsage frame.
 func AppendQueueMessage(b []byte, m *queuemsg.Message) []byte {
 	b = AppendBytes(append(b, byte(m.Op)), m.Pool)
 	b = AppendBytes(binary.AppendUvarint(b, m.ID), m.Tenant)
 	b = appendU64(appendDuration(appendDuration(appendF64(append(b, m.Class), m.Weight), m.Waited), m.Left), m.Backends)
-	return appendAmount(appendDuration(b, m.HeadStart), m.Size)
+	b = append(appendAmount(appendDuration(b, m.HeadStart), m.Size), flag(m.Leased, 1))
+	if m.Op == queuemsg.SlotUsage {
+		b = appendUsage(b, m.Usage)
+	}
+	return b
 }
 
-// QueueMessage reads a Turn frame.
+func appendUsage(b []byte, u *queuemsg.Usage) []byte {
+	b = binary.AppendUvarint(append(b, flag(u.Whole, 1)), uint64(len(u.Tenants)))
+	for _, t := range u.Tenants {
+		b = appendAmount(appendAmount(AppendBytes(b, t.Tenant), int64(t.Held)), int64(t.Waiting))
+	}
+	return b
+}
+
+// QueueMessage reads a QueueMessage or SlotUsage frame.
 func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	m.Op, m.Pool = queuemsg.Op(r.U8()), r.text(queuemsg.MaxName)
 	m.ID, m.Tenant = r.Uvarint(), r.text(queuemsg.MaxName)
@@ -25,8 +37,25 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	if r.Rest() > 0 {
 		m.Size = r.Amount()
 	}
+	if r.Rest() > 0 {
+		m.Leased = r.U8()&1 != 0
+	}
+	if m.Op == queuemsg.SlotUsage {
+		m.Usage = r.usage()
+	}
 	if m.Op == 0 || m.Op >= queuemsg.Ops {
 		r.bad = true
 	}
 	return m
+}
+
+func (r *Reader) usage() *queuemsg.Usage {
+	const leastTenantBytes = 3
+	u := &queuemsg.Usage{Whole: r.U8()&1 != 0}
+	for range r.Count(leastTenantBytes) {
+		u.Tenants = append(u.Tenants, queuemsg.TenantUsage{
+			Tenant: r.text(queuemsg.MaxName), Held: r.bounded(queuemsg.MaxRequests), Waiting: r.bounded(queuemsg.MaxRequests),
+		})
+	}
+	return u
 }

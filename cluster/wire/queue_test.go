@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"reflect"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -11,18 +12,18 @@ import (
 func TestTurnsComeAsTheyWent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := queuemsg.Message{
-			Op: queuemsg.Op(rapid.IntRange(1, int(queuemsg.Ops)-1).Draw(t, "op")), Pool: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "pool"),
+			Op: queuemsg.Op(rapid.IntRange(1, int(queuemsg.QueueEmpty)).Draw(t, "op")), Pool: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "pool"),
 			ID: rapid.Uint64().Draw(t, "id"), Tenant: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "tenant"),
 			Class: rapid.Uint8().Draw(t, "class"), Weight: rapid.Float64().Draw(t, "weight"), Waited: drawSpan(t), Left: drawSpan(t), Backends: rapid.Uint64().Draw(t, "backends"),
-			HeadStart: drawSpan(t), Size: rapid.Int64Min(0).Draw(t, "size"),
+			HeadStart: drawSpan(t), Size: rapid.Int64Min(0).Draw(t, "size"), Leased: rapid.Bool().Draw(t, "leased"),
 		}
 		whole := AppendQueueMessage(nil, &want)
 		r := NewReader(append(whole[:len(whole):len(whole)], "what a later version appends"...))
 		if got := r.QueueMessage(); got != want || r.Bad() {
 			t.Fatalf("sent %+v, read %+v", want, got)
 		}
-		older := whole[:len(whole)-len(appendAmount(appendDuration(nil, want.HeadStart), want.Size))]
-		r, want.HeadStart, want.Size = NewReader(older), 0, 0
+		older := whole[:len(whole)-len(appendAmount(appendDuration(nil, want.HeadStart), want.Size))-1]
+		r, want.HeadStart, want.Size, want.Leased = NewReader(older), 0, 0, false
 		if got := r.QueueMessage(); got != want || r.Bad() {
 			t.Fatalf("an older node sent %+v, read %+v", want, got)
 		}
@@ -34,4 +35,24 @@ func TestTurnsComeAsTheyWent(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestSlotUsageIsReadWholeOrNotAtAll(t *testing.T) {
+	want := queuemsg.Message{Op: queuemsg.SlotUsage, Pool: "m", Usage: &queuemsg.Usage{
+		Whole: true, Tenants: []queuemsg.TenantUsage{{Tenant: "team", Held: 300, Waiting: 2}, {Held: 1}},
+	}}
+	whole := AppendQueueMessage(nil, &want)
+	for n := range len(whole) + 1 {
+		r := NewReader(whole[:n])
+		got := r.QueueMessage()
+		if isWhole := n == len(whole); r.Bad() == isWhole || isWhole && !reflect.DeepEqual(got, want) {
+			t.Fatalf("%d of %d bytes: read %+v, bad: %t", n, len(whole), got, r.Bad())
+		}
+	}
+	want.Usage.Tenants[0].Held = queuemsg.MaxRequests + 1
+	r := NewReader(AppendQueueMessage(nil, &want))
+	r.QueueMessage()
+	if !r.Bad() {
+		t.Error("a count beyond the bound was read")
+	}
 }

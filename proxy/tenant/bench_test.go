@@ -3,7 +3,6 @@ package tenant
 import (
 	"context"
 	"fmt"
-	"math"
 	"net/http"
 	"strings"
 	"testing"
@@ -70,24 +69,4 @@ func BenchmarkEnterBesideAFullPool(b *testing.B) {
 	})
 	cancel()
 	simtest.Receive(b, ended)
-}
-
-// A turn in a full queue: one leaves, one comes, all bounds are at their default.
-func BenchmarkTurn(b *testing.B) {
-	for _, tenants := range []int{1, 10, 1024} {
-		b.Run(fmt.Sprintf("tenants=%d", tenants), func(b *testing.B) {
-			o := newWaitList(1024, math.MaxInt64, time.Hour)
-			entries := make([]*entry, 1024)
-			for i := range entries {
-				entries[i] = newEntry(fmt.Sprint(i%tenants), "p", 5, 1)
-				o.arrive(entries[i], start)
-			}
-			b.ReportAllocs()
-			for b.Loop() {
-				e := o.nextWaiter("p", start)
-				o.popWaiter(e)
-				o.arrive(e, start)
-			}
-		})
-	}
 }

@@ -24,16 +24,8 @@
 //
 // # Queue
 //
-// A Queue holds requests while their pool of backends is full. The order is decided by waitList, a
-// state machine without a clock:
-//
-//   - Lower classes go first. After half of MaxWait a waiter moves to class 0, so no class starves.
-//   - Within a class, tenants share by weight (start-time fair queueing, at a cost of 1 a request).
-//   - Within a tenant, the order is first come, first served.
-//
-// A full queue evicts from the lowest priority first, and there the newest request of the tenant
-// with the most waiters, so a flood evicts its own requests. An arrival evicts at most maxEvictions
-// others, and only if that makes room for it.
+// A Queue holds requests while their pool of backends is full. Package kvca/internal/waitlist decides
+// their order, and which of them a full queue evicts.
 //
 // A request waits on its own goroutine. A timer runs while any request waits: each tick drops
 // expired waiters and checks for room, which other nodes may have freed. An admitted request does
@@ -41,7 +33,11 @@
 // called or bookingTimeout has passed. One that TryEnter admits counts until its Slot is released.
 //
 // Pools that have backends in common form a group (SetGroups). Admitted requests count against the
-// room of all its pools, and a free slot goes to the first waiter, by class and age, that can use it.
+// room of all its pools, and a free slot goes to the first waiter that can use it.
+//
+// An admitted request has a Lease until its answer ends. Every node knows each tenant's leases on all nodes
+// (queue_usage.go), so weights and reserves hold over the cluster. Where a pool has reserves, every request
+// passes its scheduler, even while slots are free.
 //
 // The queue has two lists. The local list holds this node's waiters and enforces the bounds and
 // deadlines. The scheduled list decides who is next in the pools that this node schedules. On a
@@ -56,8 +52,7 @@
 // within a tick that a pool has waiters; until then their requests can overtake.
 //
 // One mutex guards both lists. It is not held while a waiter's Room is called. Messages are sent under
-// it to keep their order; sending never blocks. Admitting a waiter costs one heap operation and a look
-// at each pool with waiters; an arrival at a full queue scans the waiting tenants.
+// it to keep their order; sending never blocks.
 //
 // # Bounds
 //
@@ -66,6 +61,6 @@
 //     reported.
 //   - A key: 256 bytes.
 //   - The queue, over all pools: MaxWaiting requests (at most 16,384), MaxBytes of bodies, MaxWait
-//     each; 65,536 remote waiters; 4,096 contended pools; the shares of 4,096 idle tenants for each
-//     class of a pool.
+//     each; 65,536 remote waiters; 4,096 contended pools; 65,536 counts of peers' leases. Where a
+//     pool has reserves, one waiter for each free or reserved slot comes on top.
 package tenant

@@ -3,6 +3,7 @@ package tenant
 import (
 	"strconv"
 
+	"kvca/internal/waitlist"
 	"kvca/state/collect"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -62,7 +63,7 @@ const (
 
 // queueMetrics count waiting. Each series is there before its first event.
 type queueMetrics struct {
-	waiting [classes]prometheus.Gauge
+	waiting [waitlist.Classes]prometheus.Gauge
 	waited  prometheus.Histogram
 	shed    *prometheus.CounterVec // by reason
 	turns   *prometheus.CounterVec // by the waiter's node

@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/internal/waitlist"
 )
 
 var (
@@ -50,7 +53,7 @@ func (c QueueConfig) withDefaults() QueueConfig {
 
 // Waiter describes a waiting request.
 type Waiter struct {
-	// Tenant shares turns with others of its class, by Weight.
+	// Tenant shares the slots with others of its class, by Weight.
 	Tenant string
 	// Class is 0 for first to 9 for last.
 	Class int
@@ -73,6 +76,41 @@ type Waiter struct {
 	// Requeue reports whether the request should wait elsewhere; nil means never. Enter calls it four
 	// times a second, on its caller's goroutine.
 	Requeue func() bool
+	// Lease gets the slot of an admitted request. Without one, the queue can't know for how long the slot is
+	// held, so the tenant is charged alike for each request.
+	Lease *Lease
+}
+
+// entry is one request that waits.
+type entry struct {
+	Waiter
+	pool      string
+	headStart time.Duration
+	room      Room
+	// listed is its place in Queue.local, and scheduled that in Queue.scheduled.
+	listed, scheduled waitlist.Entry
+
+	// A local waiter has done and an id. A remote one has the name of its node, and its id there.
+	done chan error
+	id   uint64
+	node string
+}
+
+// listEntry describes e to a list.
+func (e *entry) listEntry(group string) waitlist.Entry {
+	return waitlist.Entry{
+		Pool: e.pool, Group: group, Tenant: e.Tenant, Class: e.Class, Weight: e.Weight,
+		Since: e.Since, Deadline: e.Deadline, HeadStart: e.headStart, Timed: e.Lease != nil, Owner: e,
+	}
+}
+
+// ownersOf returns the waiters of a list's entries. Queue.mu is held.
+func ownersOf(list []*waitlist.Entry) []*entry {
+	owners := make([]*entry, len(list))
+	for i, e := range list {
+		owners[i] = e.Owner.(*entry)
+	}
+	return owners
 }
 
 // Room returns how many more requests a pool can take. The queue calls it from any goroutine, even
@@ -87,26 +125,30 @@ type Queue struct {
 	active, waiting atomic.Int64
 	maxWait         atomic.Int64 // a time.Duration
 
-	mu        sync.Mutex
-	local     *waitList // this node's waiters: bounds, eviction and deadlines
-	scheduled *waitList // the waiters of all nodes in the pools that this node schedules
-	timer     *time.Timer
-	running   bool // the timer is set, or poll is running
-	remote    remoteQueue
-	admitted  admittedCounts
-	groupOf   func(pool string) string // see SetGroups
+	mu         sync.Mutex
+	local      *waitlist.List // this node's waiters: bounds, eviction and deadlines
+	scheduled  *waitlist.List // the waiters of all nodes in the pools that this node schedules, and all leases
+	timer      *time.Timer
+	running    bool // the timer is set, or poll is running
+	remote     remoteQueue
+	admitted   admittedCounts
+	usage      slotUsage
+	groupOf    func(pool string) string     // see SetGroups
+	reservesOf func(pool string) []Reserves // see SetReserves
 }
 
 // NewQueue returns a queue for this node; reg may be nil. Share extends it to the cluster.
 func NewQueue(c QueueConfig, reg prometheus.Registerer) *Queue {
 	c = c.withDefaults()
 	q := &Queue{
-		metrics:   newQueueMetrics(reg),
-		local:     newWaitList(c.MaxWaiting, c.MaxBytes, c.MaxWait/2),
-		scheduled: newWaitList(c.MaxWaiting+maxRemoteWaiters, c.MaxBytes, c.MaxWait/2),
-		remote:    newRemoteQueue(),
-		admitted:  admittedCounts{entered: make(map[string]int), waited: make(map[string]unbooked)},
-		groupOf:   func(pool string) string { return pool },
+		metrics:    newQueueMetrics(reg),
+		local:      waitlist.New(c.MaxWaiting, c.MaxBytes, c.MaxWait),
+		scheduled:  waitlist.New(math.MaxInt, math.MaxInt64, c.MaxWait),
+		remote:     newRemoteQueue(),
+		admitted:   admittedCounts{entered: make(map[string]int), waited: make(map[string]unbooked)},
+		groupOf:    func(pool string) string { return pool },
+		reservesOf: func(string) []Reserves { return nil },
+		usage:      newSlotUsage(),
 	}
 	q.maxWait.Store(int64(c.MaxWait))
 	return q
@@ -116,7 +158,7 @@ func NewQueue(c QueueConfig, reg prometheus.Registerer) *Queue {
 // context's error. It does not wait if TryEnter would succeed; only then is an admitted request's
 // duration 0. After a wait, the caller must call Booked.
 func (q *Queue) Enter(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
-	if slot, ok := q.TryEnter(pool, room); ok {
+	if slot, ok := q.TryLease(pool, w.Tenant, w.Lease, room); ok {
 		slot.Release()
 		return 0, nil
 	}
@@ -154,8 +196,8 @@ func (q *Queue) SetMaxWait(d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.maxWait.Store(int64(d))
-	q.local.aging = d / 2
-	q.scheduled.aging = d / 2
+	q.local.SetMaxWait(d)
+	q.scheduled.SetMaxWait(d)
 }
 
 // WaitingAll returns the number of local waiters in all pools.
@@ -163,7 +205,7 @@ func (q *Queue) WaitingAll() int64 { return q.waiting.Load() }
 
 // hasWaiters reports whether any node has a waiter for the pool. q.mu is held.
 func (q *Queue) hasWaiters(pool string, now time.Time) bool {
-	return q.local.countWaiters(pool) > 0 || q.scheduled.countWaiters(pool) > 0 || q.remote.isContended(pool, now)
+	return q.local.CountInPool(pool) > 0 || q.scheduled.CountInPool(pool) > 0 || q.remote.isContended(pool, now)
 }
 
 func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
@@ -224,7 +266,7 @@ func (w Waiter) clamped() Waiter {
 // A conversation that waits loses its cache to those that run, and then has to compute it again, so
 // serving warm ones first raises throughput. No waiter is passed for more than half of maxWait.
 func HeadStart(cached float64, maxWait time.Duration) time.Duration {
-	return time.Duration(min(max(cached, 0), 1) * float64(maxWait/2))
+	return waitlist.HeadStart(cached, maxWait)
 }
 
 // enqueue adds e to the queue, or returns why it can't wait.
@@ -237,13 +279,20 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 		return ErrWaited
 	}
 	q.mu.Lock()
-	e.since = cmp.Or(e.Since, now)
-	out, ok := q.local.add(e)
+	e.Since = cmp.Or(e.Since, now)
+	e.listed = e.listEntry(q.groupOf(e.pool))
+	e.listed.Bytes = e.Bytes
+	e.listed.Exempt = q.hasFreeSlot(e)
+	evicted, ok := q.local.Add(&e.listed, now)
+	out := ownersOf(evicted)
 	for _, e := range out {
 		q.withdrawWaiter(e)
 	}
 	if ok {
 		q.submitWaiter(e, now)
+	}
+	if e.Lease != nil {
+		q.scheduleReport()
 	}
 	q.updateState()
 	q.mu.Unlock()
@@ -259,7 +308,7 @@ func (q *Queue) enqueue(e *entry, now time.Time) error {
 // moment, its slot goes to the next waiter.
 func (q *Queue) cancelWaiter(e *entry, cause error) error {
 	q.mu.Lock()
-	waited := q.local.drop(e)
+	waited := q.local.Drop(&e.listed)
 	if waited {
 		q.withdrawWaiter(e)
 	}
@@ -269,6 +318,7 @@ func (q *Queue) cancelWaiter(e *entry, cause error) error {
 		if err := <-e.done; err != nil {
 			return err
 		}
+		e.Lease.Release()
 		q.Booked(e.pool)
 	}
 	if cause != ErrRequeue {
@@ -300,5 +350,5 @@ func (q *Queue) Waiting(pool string) int {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.local.countWaiters(pool)
+	return q.local.CountInPool(pool)
 }

@@ -20,17 +20,15 @@ func (q *Queue) admitWaiters(pool string) {
 	for {
 		q.mu.Lock()
 		now := time.Now()
-		late := q.local.expire(now)
+		late := ownersOf(q.local.Expire(now))
 		for _, e := range late {
 			q.withdrawWaiter(e)
 		}
 		q.expireScheduled(now)
 		group := q.groupOf(pool)
-		if l := q.scheduled.pools[pool]; l != nil {
-			l.group = group // it changes with the fleet
-		}
-		next := q.scheduled.nextWaiters(group, now)
-		taken := q.admitted.count(group, now)
+		q.scheduled.Regroup(pool, group, now) // it changes with the fleet
+		taken, admissions := q.admitted.count(group, now), q.admitted.waiters
+		next := ownersOf(q.scheduled.Candidates(group, now, func(pool string) []Reserves { return q.reservesBeside(pool, taken) }))
 		q.updateState()
 		q.mu.Unlock()
 		q.failWaiters(late, shedDeadline, ErrWaited)
@@ -39,63 +37,67 @@ func (q *Queue) admitWaiters(pool string) {
 			return
 		}
 		q.mu.Lock()
-		if q.admitted.count(group, now) <= taken { // else another goroutine has given that room away
-			q.admitWaiter(next[i], group, now)
+		if q.admitted.waiters == admissions && q.admitted.count(group, now) <= taken { // else that room may be gone
+			q.admitWaiter(next[i], time.Now())
 		}
 		q.mu.Unlock()
 	}
 }
 
 // admitWaiter admits a scheduled entry, unless it has left. q.mu is held.
-func (q *Queue) admitWaiter(e *entry, group string, now time.Time) {
-	if !q.scheduled.popWaiter(e) {
+func (q *Queue) admitWaiter(e *entry, now time.Time) {
+	group := q.groupOf(e.pool)
+	q.scheduled.Regroup(e.pool, group, now)
+	if !q.scheduled.Admit(&e.scheduled, now) {
 		return
 	}
 	q.admitted.addWaiter(group, now)
-	if e.waiter == nil {
-		q.admitRemote(e)
+	if e.node != "" {
+		q.admitRemote(e, group, now)
 	} else {
 		q.metrics.turns.WithLabelValues("own").Inc()
-		q.admitLocal(e.waiter)
+		q.admitLocal(e, group)
 	}
 	q.updateState()
 }
 
-// admitLocal admits a local waiter.
-func (q *Queue) admitLocal(e *entry) {
-	q.local.drop(e)
-	e.scheduled = nil
+// admitLocal admits a local waiter, whose lease q.scheduled has counted. q.mu is held.
+func (q *Queue) admitLocal(e *entry, group string) {
+	q.local.Drop(&e.listed)
 	delete(q.remote.localByID, e.id)
 	q.forgetScheduler(e.pool)
+	if e.Lease != nil {
+		q.grantLease(e.Lease, Lease{pool: e.pool, group: group, tenant: e.Tenant, waited: true})
+	}
 	e.done <- nil
 }
 
 // admitRemote admits a waiter on another node. q.mu is held.
-func (q *Queue) admitRemote(e *entry) {
+func (q *Queue) admitRemote(e *entry, group string, now time.Time) {
 	delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
 	q.metrics.turns.WithLabelValues("other").Inc()
-	q.remote.peers.Send(e.node, &queuemsg.Message{Op: queuemsg.Admit, Pool: e.pool, ID: e.id}) // if this fails, PeerDown follows
+	if e.scheduled.Timed {
+		q.usage.addToPeer(peerGroup{e.node, group}, TenantUsage{Tenant: e.Tenant, Held: 1}, now)
+		q.scheduleReport()
+	}
+	q.remote.peers.Send(e.node, &queuemsg.Message{Op: queuemsg.Admit, Pool: e.pool, ID: e.id, Tenant: e.Tenant}) // if this fails, PeerDown follows
 }
 
 // expireScheduled drops scheduled entries that were never withdrawn.
 func (q *Queue) expireScheduled(now time.Time) {
-	for _, e := range q.scheduled.expire(now) {
-		if e.waiter == nil {
-			delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
-		} else {
-			e.waiter.scheduled = nil
-		}
+	for _, e := range ownersOf(q.scheduled.Expire(now)) {
+		delete(q.remote.remoteWaiters, remoteID{e.node, e.id})
 	}
 }
 
 // updateState updates the counters and gauges, and keeps the timer running while there are waiters. q.mu
 // is held.
 func (q *Queue) updateState() {
-	n := q.local.waiting + q.scheduled.waiting
-	q.waiting.Store(int64(q.local.waiting))
+	n := q.local.Len() + q.scheduled.Len()
+	q.waiting.Store(int64(q.local.Len()))
 	q.active.Store(int64(n + len(q.remote.contended)))
 	for c, gauge := range q.metrics.waiting {
-		gauge.Set(float64(q.local.byClass[c]))
+		gauge.Set(float64(q.local.CountInClass(c)))
 	}
 	n += len(q.remote.announced)
 	switch {
@@ -115,7 +117,7 @@ func (q *Queue) updateState() {
 func (q *Queue) poll() {
 	q.mu.Lock()
 	q.checkSchedulers(time.Now())
-	pools := q.scheduled.poolPerGroup()
+	pools := q.poolPerGroup(time.Now())
 	q.mu.Unlock()
 	if len(pools) == 0 {
 		q.admitWaiters("") // to expire local waiters
@@ -126,7 +128,7 @@ func (q *Queue) poll() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.announce(time.Now())
-	if q.running = q.local.waiting+q.scheduled.waiting+len(q.remote.announced) > 0; q.running {
+	if q.running = q.local.Len()+q.scheduled.Len()+len(q.remote.announced) > 0; q.running {
 		q.timer.Reset(q.remote.pollEvery())
 	}
 }

@@ -1,9 +1,7 @@
 package tenant
 
 import (
-	"cmp"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"kvca/state/queuemsg"
@@ -121,26 +119,25 @@ func (q *Queue) submitWaiter(e *entry, now time.Time) {
 		q.switchScheduler(e.pool, p, "", now)
 		return
 	}
-	if p.node == "" && e.scheduled == nil {
-		e.scheduled = &entry{Waiter: e.Waiter, pool: e.pool, group: q.groupOf(e.pool), since: e.since, headStart: e.headStart, room: e.room, waiter: e}
-		e.scheduled.Bytes, e.scheduled.Deadline = 0, e.Deadline.Add(time.Hour) // it is removed together with e
-		q.scheduled.add(e.scheduled)
+	if p.node == "" && !e.scheduled.Waits() {
+		e.scheduled = e.listEntry(q.groupOf(e.pool))
+		e.scheduled.Deadline = e.Deadline.Add(time.Hour) // it is removed together with e.listed
+		q.scheduled.Add(&e.scheduled, now)
 	}
 }
 
 func (q *Queue) waitMessage(e *entry, now time.Time) *queuemsg.Message {
 	return &queuemsg.Message{
 		Op: queuemsg.Wait, Pool: e.pool, ID: e.id, Tenant: e.Tenant, Class: uint8(e.Class), Weight: e.Weight,
-		Waited: now.Sub(e.since), Left: e.Deadline.Sub(now), Backends: e.Backends, HeadStart: e.headStart, Size: e.Size,
+		Waited: now.Sub(e.Since), Left: e.Deadline.Sub(now), Backends: e.Backends, HeadStart: e.headStart, Size: e.Size, Leased: e.Lease != nil,
 	}
 }
 
 // withdrawWaiter removes e from its scheduler. q.mu is held.
 func (q *Queue) withdrawWaiter(e *entry) {
 	delete(q.remote.localByID, e.id)
-	if e.scheduled != nil {
-		q.scheduled.drop(e.scheduled)
-		e.scheduled = nil
+	if e.scheduled.Waits() {
+		q.scheduled.Drop(&e.scheduled)
 	} else if p := q.remote.schedulers[e.pool]; p != nil && p.node != "" {
 		q.remote.peers.Send(p.node, &queuemsg.Message{Op: queuemsg.Leave, Pool: e.pool, ID: e.id})
 	}
@@ -149,7 +146,7 @@ func (q *Queue) withdrawWaiter(e *entry) {
 
 // forgetScheduler forgets the scheduler of a pool without local waiters.
 func (q *Queue) forgetScheduler(pool string) {
-	if q.local.countWaiters(pool) == 0 {
+	if q.local.CountInPool(pool) == 0 {
 		delete(q.remote.schedulers, pool)
 	}
 }
@@ -158,16 +155,11 @@ func (q *Queue) forgetScheduler(pool string) {
 func (q *Queue) switchScheduler(pool string, p *scheduler, node string, now time.Time) {
 	old := p.node
 	p.node, p.lastSeen = node, now
-	l := q.local.pools[pool]
-	if l == nil {
-		return
-	}
-	all := slices.SortedFunc(l.entries, func(a, b *entry) int { return cmp.Compare(a.seq, b.seq) })
+	all := ownersOf(q.local.Entries(pool))
 	for _, e := range all {
 		switch {
-		case e.scheduled != nil:
-			q.scheduled.drop(e.scheduled)
-			e.scheduled = nil
+		case e.scheduled.Waits():
+			q.scheduled.Drop(&e.scheduled)
 		case old != "":
 			q.remote.peers.Send(old, &queuemsg.Message{Op: queuemsg.Leave, Pool: pool, ID: e.id})
 		}
@@ -255,14 +247,14 @@ func (q *Queue) announce(now time.Time) {
 	if s.peers == nil {
 		return
 	}
-	for pool := range q.scheduled.pools {
+	for pool := range q.scheduled.Pools() {
 		if now.Sub(s.announced[pool]) >= announceEvery {
 			s.announced[pool] = now
 			s.peers.Broadcast(&queuemsg.Message{Op: queuemsg.QueueNonEmpty, Pool: pool})
 		}
 	}
 	for pool := range s.announced {
-		if q.scheduled.countWaiters(pool) == 0 {
+		if q.scheduled.CountInPool(pool) == 0 {
 			delete(s.announced, pool)
 			s.peers.Broadcast(&queuemsg.Message{Op: queuemsg.QueueEmpty, Pool: pool})
 		}

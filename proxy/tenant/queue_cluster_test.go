@@ -127,16 +127,18 @@ func (s *queueCluster) part(a, b int, cut bool) {
 // audit finds what is left of those who don't wait any more.
 func (s *queueCluster) audit() error {
 	for i, q := range s.nodes {
-		if err := q.local.audit(); err != nil {
-			return fmt.Errorf("node %d: %w", i, err)
+		if usage := q.Usage(); len(usage) > 0 || q.usage.peerCount != 0 || q.usage.reporting {
+			return fmt.Errorf("node %d: left is the usage %v, %+v", i, usage, q.usage)
 		}
-		if err := q.scheduled.audit(); err != nil {
-			return fmt.Errorf("calls of node %d: %w", i, err)
+		for tenant := range 3 {
+			if n := q.scheduled.Held("p", fmt.Sprint(tenant)); n != 0 {
+				return fmt.Errorf("node %d: tenant %d still holds %d slots", i, tenant, n)
+			}
 		}
 		h := &q.remote
-		if q.local.waiting+q.scheduled.waiting+len(h.localByID)+len(h.schedulers)+len(h.remoteWaiters)+len(h.announced) > 0 {
+		if q.local.Len()+q.scheduled.Len()+len(h.localByID)+len(h.schedulers)+len(h.remoteWaiters)+len(h.announced) > 0 {
 			return fmt.Errorf("node %d: left are %d waiters, %d calls, %d numbers, %d callers, %d called, %d announced",
-				i, q.local.waiting, q.scheduled.waiting, len(h.localByID), len(h.schedulers), len(h.remoteWaiters), len(h.announced))
+				i, q.local.Len(), q.scheduled.Len(), len(h.localByID), len(h.schedulers), len(h.remoteWaiters), len(h.announced))
 		}
 	}
 	return nil
@@ -156,6 +158,7 @@ func (s *queueCluster) close(t *testing.T) {
 // long it waited.
 func (s *queueCluster) visit(ctx context.Context, node int, w Waiter, stay time.Duration) (time.Duration, error) {
 	q := s.nodes[node]
+	w.Lease = new(Lease)
 	waited, err := q.Enter(ctx, "p", w, s.room)
 	if err != nil {
 		return waited, err
@@ -168,6 +171,7 @@ func (s *queueCluster) visit(ctx context.Context, node int, w Waiter, stay time.
 		q.Booked("p")
 	}
 	time.Sleep(stay)
+	w.Lease.Release()
 	s.free.Add(1)
 	q.Freed("p")
 	return waited, nil

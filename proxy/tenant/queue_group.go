@@ -1,10 +1,6 @@
 package tenant
 
-import (
-	"cmp"
-	"slices"
-	"time"
-)
+import "time"
 
 // bookingTimeout is how long a request that has waited holds a slot without being booked.
 const bookingTimeout = 100 * time.Millisecond
@@ -27,11 +23,11 @@ type Slot struct {
 
 // TryEnter admits a request without a wait, if the pool has room and no node has waiters for it. The
 // slot counts against the room until it is released, so that requests which arrive together do not all
-// take the same one.
+// take the same one. A pool with reserves admits no request this way: only its scheduler can keep them.
 func (q *Queue) TryEnter(pool string, room Room) (s Slot, ok bool) {
 	now := time.Now()
 	q.mu.Lock()
-	if q.hasWaiters(pool, now) {
+	if q.hasWaiters(pool, now) || len(q.reservesOf(pool)) > 0 {
 		q.mu.Unlock()
 		return Slot{}, false
 	}
@@ -66,6 +62,7 @@ func (s *Slot) Release() {
 type admittedCounts struct {
 	entered map[string]int      // by TryEnter
 	waited  map[string]unbooked // after a wait, perhaps on another node, whose message may be lost
+	waiters uint64              // how many were ever admitted after a wait
 }
 
 // unbooked counts requests that have waited, and for which Booked has not been called.
@@ -91,6 +88,7 @@ func (c *admittedCounts) release(group string) {
 // addWaiter counts a waiter that has just been admitted.
 func (c *admittedCounts) addWaiter(group string, now time.Time) {
 	c.removeExpired(now)
+	c.waiters++
 	c.waited[group] = unbooked{c.waited[group].requests + 1, now.Add(bookingTimeout)}
 }
 
@@ -113,30 +111,13 @@ func (c *admittedCounts) removeExpired(now time.Time) {
 	}
 }
 
-// nextWaiters returns the next waiter of each pool of a group: by class, and then the oldest first.
-func (o *waitList) nextWaiters(group string, now time.Time) (next []*entry) {
-	for pool, l := range o.pools {
-		if l.group == group {
-			next = append(next, o.nextWaiter(pool, now))
-		}
-	}
-	class := func(e *entry) int {
-		if now.Sub(e.since) >= o.aging {
-			return 0
-		}
-		return e.Class
-	}
-	slices.SortFunc(next, func(a, b *entry) int {
-		return cmp.Or(cmp.Compare(class(a), class(b)), a.since.Compare(b.since), cmp.Compare(a.seq, b.seq))
-	})
-	return next
-}
-
-// poolPerGroup returns one pool with waiters of each group.
-func (o *waitList) poolPerGroup() map[string]string {
+// poolPerGroup returns one scheduled pool of each group. q.mu is held.
+func (q *Queue) poolPerGroup(now time.Time) map[string]string {
 	pools := make(map[string]string)
-	for pool, l := range o.pools {
-		pools[l.group] = pool
+	for pool := range q.scheduled.Pools() {
+		group := q.groupOf(pool)
+		q.scheduled.Regroup(pool, group, now)
+		pools[group] = pool
 	}
 	return pools
 }

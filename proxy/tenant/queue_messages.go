@@ -27,7 +27,9 @@ func (q *Queue) HandleMessage(node string, m *queuemsg.Message) {
 	case queuemsg.Finished:
 		look = true
 	case queuemsg.Admit:
-		q.handleAdmit(node, m)
+		q.handleAdmit(node, m, now)
+	case queuemsg.SlotUsage:
+		q.handleUsage(peerGroup{node, m.Pool}, m.Usage, now)
 	case queuemsg.Decline:
 		if p := q.remote.schedulers[m.Pool]; p != nil && p.node == node {
 			p.fallbackUntil = now.Add(fallbackFor)
@@ -60,16 +62,18 @@ func (q *Queue) handleWait(node string, m *queuemsg.Message, now time.Time) bool
 		q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Decline, Pool: m.Pool, ID: m.ID})
 		return false
 	}
-	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Deadline: now.Add(m.Left + remoteGrace)}
+	w := Waiter{Tenant: m.Tenant, Class: int(m.Class), Weight: m.Weight, Since: now.Add(-m.Waited), Deadline: now.Add(m.Left + remoteGrace)}
 	pool, size, room := m.Pool, m.Size, q.remote.room
-	e := &entry{Waiter: w.clamped(), pool: pool, group: q.groupOf(pool), since: now.Add(-m.Waited), headStart: min(m.HeadStart, q.scheduled.aging), node: node, id: m.ID, room: func() int {
+	e := &entry{Waiter: w.clamped(), pool: pool, headStart: min(m.HeadStart, HeadStart(1, q.MaxWait())), node: node, id: m.ID, room: func() int {
 		if free, known := room(pool, 0, size); known {
 			return free
 		}
 		return math.MaxInt // there is nothing to wait for any more
 	}}
 	q.remote.remoteWaiters[at] = e
-	q.scheduled.add(e)
+	e.scheduled = e.listEntry(q.groupOf(pool))
+	e.scheduled.Timed = m.Leased
+	q.scheduled.Add(&e.scheduled, now)
 	return true
 }
 
@@ -82,15 +86,23 @@ func (q *Queue) handleLeave(node string, m *queuemsg.Message) bool {
 		return true
 	}
 	delete(q.remote.remoteWaiters, at)
-	q.scheduled.drop(e)
+	q.scheduled.Drop(&e.scheduled)
 	return false
 }
 
-// handleAdmit admits a local waiter on its scheduler's word, unless it has left.
-func (q *Queue) handleAdmit(node string, m *queuemsg.Message) {
+// handleAdmit admits a local waiter on its scheduler's word, unless it has left. The scheduler has counted
+// a lease in either case, so it gets the true number.
+func (q *Queue) handleAdmit(node string, m *queuemsg.Message, now time.Time) {
+	group := q.groupOf(m.Pool)
 	e, p := q.remote.localByID[m.ID], q.remote.schedulers[m.Pool]
 	if e != nil && p != nil && p.node == node && e.pool == m.Pool {
-		q.admitLocal(e)
+		if e.Lease != nil {
+			q.scheduled.AddHeld(group, e.Tenant, 1, now)
+		}
+		q.admitLocal(e, group)
+	}
+	if e == nil || e.Lease != nil {
+		q.reportLeases(node, group, m.Tenant)
 	}
 }
 
@@ -104,17 +116,18 @@ func (q *Queue) handleNonEmpty(node, pool string, now time.Time) {
 	}
 }
 
-// PeerDown drops an unreachable node's waiters, and takes over the local waiters that it scheduled.
+// PeerDown drops an unreachable node's waiters and leases, and takes over the local waiters that it scheduled.
 func (q *Queue) PeerDown(node string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for at, e := range q.remote.remoteWaiters {
 		if at.node == node {
 			delete(q.remote.remoteWaiters, at)
-			q.scheduled.drop(e)
+			q.scheduled.Drop(&e.scheduled)
 		}
 	}
 	now := time.Now()
+	q.dropPeerUsage(now, func(from peerGroup, _ *peerUsage) bool { return from.node == node })
 	for pool, p := range q.remote.schedulers {
 		if p.node == node {
 			q.switchScheduler(pool, p, "", now)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"kvca/internal/waitlist"
 	"kvca/proxy/document"
 )
 
@@ -14,7 +15,7 @@ const (
 	maxKeys         = 10_000
 	maxModels       = 1024
 	maxModelBytes   = 512
-	lowestClass     = 9
+	lowestClass     = waitlist.Classes - 1
 	defaultClass    = 5
 	minWeight       = 0.01
 	maxWeight       = 1000

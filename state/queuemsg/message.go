@@ -6,6 +6,9 @@
 // it ends (Finished), each after the load update that shows it. The scheduler broadcasts whether a
 // pool has waiters (QueueNonEmpty, QueueEmpty), so that new requests do not overtake them.
 //
+// Each node broadcasts once a second how many slots its tenants hold (SlotUsage). While that decides who is
+// next, it also tells the scheduler of each change, before the load update that shows a slot as free.
+//
 // Any message may be lost. If the scheduler is silent for a second, a node schedules its own
 // waiters.
 package queuemsg
@@ -33,6 +36,9 @@ const (
 	QueueNonEmpty
 	// QueueEmpty is broadcast when the last waiter has gone.
 	QueueEmpty
+	// SlotUsage reports the sender's use of the group of pools that Message.Pool names. Releases up to
+	// 0.4.0 neither send nor read it.
+	SlotUsage
 
 	// Ops is more than any Op.
 	Ops
@@ -49,7 +55,7 @@ type Message struct {
 	// ID is the waiter's number on its node, for Wait, Leave and Admit.
 	ID uint64
 
-	// The remaining fields describe the waiter, for Wait only. Class 0 is first. Waited and Left
+	// The remaining fields describe the waiter, for Wait; Admit has its Tenant. Class 0 is first. Waited and Left
 	// are its elapsed and remaining time. Backends is the fingerprint of the pool's backends; a
 	// scheduler that has others declines.
 	Tenant       string
@@ -61,4 +67,26 @@ type Message struct {
 	HeadStart time.Duration
 	// Size is how much room the waiter needs, in a unit of its pool's. Releases up to 0.3.0 have none.
 	Size int64
+	// Leased says that the waiter's slot will show in SlotUsage. Releases up to 0.4.0 never set it.
+	Leased bool
+
+	// Usage is for SlotUsage only.
+	Usage *Usage
+}
+
+// MaxRequests bounds the counts of a TenantUsage.
+const MaxRequests = 1 << 24
+
+// Usage is what one node's tenants have of a group's slots.
+type Usage struct {
+	// Whole says that tenants which are not listed have nothing. Otherwise the report changes only the
+	// listed ones' Held.
+	Whole   bool
+	Tenants []TenantUsage
+}
+
+// TenantUsage counts a tenant's requests that hold a slot, and those that wait for one.
+type TenantUsage struct {
+	Tenant        string
+	Held, Waiting int
 }

@@ -1,0 +1,56 @@
+package waitlist
+
+import "time"
+
+// Classes is the number of classes. Class 0 is first.
+const Classes = 10
+
+// Entry is one request that waits. Its exported fields must not change while it is in a List.
+type Entry struct {
+	// Pool is where it waits, and Group the group of that pool at its arrival.
+	Pool, Group string
+	Tenant      string
+	// Class is 0 to Classes-1. Weight is the tenant's share of its class, above 0.
+	Class  int
+	Weight float64
+	// Bytes is the memory that it holds while it waits.
+	Bytes int64
+	// Since is its arrival, and Deadline when Expire removes it.
+	Since, Deadline time.Time
+	// HeadStart moves it ahead of its tenant's others; see the function of that name.
+	HeadStart time.Duration
+	// Timed says that it holds a slot from its admission until AddHeld gives that back. Without it, the
+	// tenant is charged for a slot of the usual duration.
+	Timed bool
+	// Exempt keeps it out of the list's bounds, so it neither evicts nor is evicted. It is for a request
+	// that has a free slot. The caller bounds their number.
+	Exempt bool
+	// Owner is the caller's.
+	Owner any
+
+	seq         uint64 // in the order of arrival
+	old         bool
+	tenantCount *int  // how many of its tenant wait
+	flow        *flow // where it waits, nil once it doesn't
+	prev, next  *Entry
+}
+
+// Waits reports whether the entry is in a List.
+func (e *Entry) Waits() bool { return e.flow != nil }
+
+// goesBefore reports whether e is served before another waiter of the same flow.
+func (e *Entry) goesBefore(other *Entry) bool {
+	if e.old != other.old {
+		return e.old
+	}
+	if lead := other.Since.Sub(e.Since) + e.HeadStart - other.HeadStart; lead != 0 {
+		return lead > 0
+	}
+	return e.seq < other.seq
+}
+
+// HeadStart is by how much a waiter counts as having arrived earlier than the others of its tenant.
+// precedence is clamped to 0 to 1, so no waiter is passed for more than half of maxWait.
+func HeadStart(precedence float64, maxWait time.Duration) time.Duration {
+	return time.Duration(min(max(precedence, 0), 1) * float64(maxWait/2))
+}

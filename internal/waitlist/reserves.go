@@ -1,0 +1,45 @@
+package waitlist
+
+import (
+	"math"
+	"slices"
+)
+
+// Reserves are the parts of one model's slots that are kept for tenants.
+type Reserves struct {
+	// Slots is how many the model has, and Free how many of them no request holds or is about to take.
+	Slots, Free int
+	// Percent is each tenant's part.
+	Percent map[string]float64
+}
+
+// Of returns the number of slots that are kept for a tenant, rounded up.
+func (r Reserves) Of(tenant string) int {
+	const rounding = 1e-9 // 8.8 % of 375 is 33, and a little more in floating point
+	return int(math.Ceil(r.Percent[tenant]*float64(r.Slots)/100 - rounding))
+}
+
+// unused returns how many reserved slots their tenants do not hold. One slot is never reserved, or
+// rounding would lock all other tenants out of a small fleet.
+func (g *group) unused(r Reserves) int {
+	reserved, used := 0, 0
+	for tenant := range r.Percent {
+		reserved += r.Of(tenant)
+		used += min(g.holdings[tenant].slots, r.Of(tenant))
+	}
+	return min(reserved, r.Slots-1) - used
+}
+
+// reserveFilter returns whether a waiter may take a free slot: one of its tenant's reserve, or one that is
+// in no reserve.
+func (g *group) reserveFilter(all []Reserves) (mayTake func(*Entry) bool) {
+	var tight []Reserves // those that have a claim on every free slot
+	for _, r := range all {
+		if unused := g.unused(r); unused > 0 && r.Free <= unused {
+			tight = append(tight, r)
+		}
+	}
+	return func(e *Entry) bool {
+		return !slices.ContainsFunc(tight, func(r Reserves) bool { return e.flow.held >= r.Of(e.Tenant) })
+	}
+}
