@@ -76,15 +76,15 @@ func TestPickerBelievesTheEndpointThatServed(t *testing.T) {
 			slow := api.sends(api.opening+api.token, delayed(time.Minute, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, api.ending) }))
 			f.add("picked", slow)
 			f.add("other", slow)
-			plane.subset = f.pool.Get("picked").PlainAddress()
-			plane.sendTo = func([]string) []string { return []string{f.pool.Get("other").PlainAddress()} }
+			plane.Subset = f.pool.Get("picked").PlainAddress()
+			plane.SendTo = func([]string) []string { return []string{f.pool.Get("other").PlainAddress()} }
 			moved := f.begin(api.path, api.body(long(1, 4000)))
 			time.Sleep(time.Second)
 			if picked, other := f.ledger.Load(f.facts("picked").Slot), f.ledger.Load(f.facts("other").Slot); picked.Active != 0 || other.Active != 1 {
 				f.Errorf("the picked backend has the load %+v, and the one that serves %+v", picked, other)
 			}
 			f.want(<-moved, 200, api.ending)
-			plane.subset, plane.sendTo = nil, nil
+			plane.Subset, plane.SendTo = nil, nil
 			if r := f.ask(api.path, api.body(long(1, 4000))); r.backend != "other" || r.header.Get("X-Kvca-Matched-Blocks") == "0" {
 				f.Errorf("the same prompt again: %v", r)
 			}
@@ -99,7 +99,7 @@ func TestBackendThatTheDataPlaneSkipsIsPickedRarely(t *testing.T) {
 			f.add(id, api.sends(api.token, delayed(time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, api.ending) })))
 		}
 		var skips atomic.Int64
-		plane.sendTo = func(picked []string) []string {
+		plane.SendTo = func(picked []string) []string {
 			if picked[0] != f.pool.Get("new").PlainAddress() {
 				return picked
 			}
@@ -118,8 +118,8 @@ func TestSkippedBackendGetsTheFollowUpOfWhatItHasServed(t *testing.T) {
 		f.add("new", chatAnswer)
 		f.add("old", chatAnswer)
 		redirect := func(from, to string, prompt int) {
-			plane.subset = f.pool.Get(from).PlainAddress()
-			plane.sendTo = func([]string) []string { return []string{f.pool.Get(to).PlainAddress()} }
+			plane.Subset = f.pool.Get(from).PlainAddress()
+			plane.SendTo = func([]string) []string { return []string{f.pool.Get(to).PlainAddress()} }
 			f.want(f.ask(chatPath, chat(long(prompt, 40000))), 200)
 		}
 		for i := range 3 {
@@ -129,7 +129,7 @@ func TestSkippedBackendGetsTheFollowUpOfWhatItHasServed(t *testing.T) {
 			f.Fatal("the skipped backend is not avoided")
 		}
 		redirect("old", "new", 3)
-		plane.subset, plane.sendTo = nil, nil
+		plane.Subset, plane.SendTo = nil, nil
 		if r := f.ask(chatPath, chat(long(3, 40000), "fine", "go on")); r.backend != "new" {
 			f.Errorf("%v, want the backend of the first turn", r)
 		}
@@ -149,7 +149,7 @@ func TestAnswerOfAnUnknownEndpointIsNotThePickedBackends(t *testing.T) {
 			f.add("a", chatAnswer)
 			f.add("b", chatAnswer)
 			stranger := f.start("stranger", answer)
-			plane.sendTo = func([]string) []string { return []string{stranger.listener.Addr().String()} }
+			plane.SendTo = func([]string) []string { return []string{stranger.listener.Addr().String()} }
 			for i := range 30 {
 				f.ask(chatPath, api.body(long(i, 2000)))
 			}

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	grpcstatus "google.golang.org/grpc/status"
 
+	"kvca/bench/simtest/simenvoy"
 	"kvca/proxy/backend"
 	"kvca/proxy/picker"
 )
@@ -27,21 +28,21 @@ func TestPickerChoosesAddresses(t *testing.T) {
 		f.add("a", chatAnswer)
 		f.add("b", chatAnswer)
 		address := f.pool.Get("b").PlainAddress()
-		for _, plane.subset = range []any{address, []any{"192.0.2.1:80", address}, "192.0.2.1, " + strings.TrimSuffix(address, ":80")} {
+		for _, plane.Subset = range []any{address, []any{"192.0.2.1:80", address}, "192.0.2.1, " + strings.TrimSuffix(address, ":80")} {
 			for i := range 8 {
 				if r := f.ask(chatPath, chat(long(i, 100))); r.backend != "b" {
-					f.Errorf("subset %v: %v", plane.subset, r)
+					f.Errorf("subset %v: %v", plane.Subset, r)
 				}
 			}
 		}
-		for _, plane.subset = range []any{"", []any{}, address + "1", 7} {
+		for _, plane.Subset = range []any{"", []any{}, address + "1", 7} {
 			f.want(f.ask(chatPath, chat("hi")), 503, "no_endpoint")
 		}
 	})
 	behindDataPlane(t, "never the client's", func(f *virtualFleet, _ *dataPlane) {
 		f.add("a", repeatsRequest)
 		f.start("private", status(418))
-		f.want(f.ask(chatPath, chat("hi"), destinationHeader, "private:80", "X-Forwarded-For", "192.0.2.9"), 200, "X-Forwarded-For:[192.0.2.9]")
+		f.want(f.ask(chatPath, chat("hi"), simenvoy.DestinationHeader, "private:80", "X-Forwarded-For", "192.0.2.9"), 200, "X-Forwarded-For:[192.0.2.9]")
 		f.want(f.request("GET", "http://gateway/v1/realtime?model=m", ""), 501, "--listen")
 	})
 	behindDataPlane(t, "none that needs TLS", func(f *virtualFleet, _ *dataPlane) {
@@ -58,7 +59,7 @@ func TestPickerChoosesAddresses(t *testing.T) {
 		f.register(backend.Config{ID: "keyed", APIKey: "other"})
 		f.add("b", api.sends(api.token, delayed(time.Minute, func(w http.ResponseWriter, r *http.Request) {
 			io.WriteString(w, api.ending)
-			if named := r.Header.Get(destinationHeader); strings.Count(named, ",") > 1 {
+			if named := r.Header.Get(simenvoy.DestinationHeader); strings.Count(named, ",") > 1 {
 				f.Errorf("%s includes a backend with another key", named)
 			}
 		})))
@@ -79,12 +80,12 @@ func TestPickerChoosesAddresses(t *testing.T) {
 func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 	type script = []*extproc.ProcessingRequest
 	post := http.Header{":method": {"POST"}, ":path": {chatPath}}
-	head, body, ok := requestHeaders(post, false), requestPiece(chat(long(1, 2000)), true), responseHeaders("200", nil, false)
-	buffered := requestHeaders(post, false)
+	head, body, ok := simenvoy.RequestHeaders(post, false), simenvoy.RequestPiece(chat(long(1, 2000)), true), simenvoy.ResponseHeaders("200", nil, false)
+	buffered := simenvoy.RequestHeaders(post, false)
 	buffered.ProtocolConfig = &extproc.ProtocolConfiguration{RequestBodyMode: filter.ProcessingMode_BUFFERED}
 	post.Set("Content-Length", "13")
-	sized, short := requestHeaders(post, false), requestPiece(`{"model":"m"}`, false)
-	large := responsePiece(strings.Repeat("x", 2<<20), false)
+	sized, short := simenvoy.RequestHeaders(post, false), simenvoy.RequestPiece(`{"model":"m"}`, false)
+	large := simenvoy.ResponsePiece(strings.Repeat("x", 2<<20), false)
 	for name, c := range map[string]struct {
 		sent   script
 		code   codes.Code
@@ -94,24 +95,24 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 		"silence":                 {nil, codes.DeadlineExceeded, "no request_headers", "no_request"},
 		"an empty message":        {script{{}}, codes.InvalidArgument, "an empty message", "malformed"},
 		"a body first":            {script{body}, codes.InvalidArgument, "want request_headers", "malformed"},
-		"no path":                 {script{requestHeaders(nil, true)}, codes.InvalidArgument, ":path", "no_path"},
-		"NGINX Gateway Fabric":    {script{requestHeaders(http.Header{"Content-Type": {"application/json"}}, false), body, nil}, codes.InvalidArgument, "NGINX", "no_path"},
-		"a piece of 41 MiB":       {script{head, requestPiece(strings.Repeat("x", 41<<20), true)}, codes.ResourceExhausted, "", "too_large"},
+		"no path":                 {script{simenvoy.RequestHeaders(nil, true)}, codes.InvalidArgument, ":path", "no_path"},
+		"NGINX Gateway Fabric":    {script{simenvoy.RequestHeaders(http.Header{"Content-Type": {"application/json"}}, false), body, nil}, codes.InvalidArgument, "NGINX", "no_path"},
+		"a piece of 41 MiB":       {script{head, simenvoy.RequestPiece(strings.Repeat("x", 41<<20), true)}, codes.ResourceExhausted, "", "too_large"},
 		"another mode":            {script{buffered}, codes.InvalidArgument, "FULL_DUPLEX_STREAMED", "wrong_mode"},
 		"headers twice":           {script{head, head}, codes.InvalidArgument, "want request_body", "malformed"},
 		"a body behind its end":   {script{head, body, body}, codes.InvalidArgument, "want response_headers", "malformed"},
 		"more than its length":    {script{sized, short, body}, codes.InvalidArgument, "content-length", "malformed"},
-		"no status":               {script{head, body, responseHeaders("fine", nil, true)}, codes.InvalidArgument, ":status", "malformed"},
+		"no status":               {script{head, body, simenvoy.ResponseHeaders("fine", nil, true)}, codes.InvalidArgument, ":status", "malformed"},
 		"two responses":           {script{head, body, ok, ok}, codes.InvalidArgument, "want response_body", "malformed"},
 		"closed in the upload":    {script{head, nil}, codes.Canceled, "closed", ""},
 		"closed in the answer":    {script{head, body, ok, nil}, codes.Canceled, "closed", ""},
 		"nothing is taken":        {script{head, body, ok, large}, codes.DeadlineExceeded, "--write-idle", "write_stalled"},
 		"an upload that stalls":   {script{head, short}, codes.OK, "upload_timeout", ""},
-		"the data plane's answer": {script{head, responseHeaders("408", nil, true)}, codes.OK, "", ""},
+		"the data plane's answer": {script{head, simenvoy.ResponseHeaders("408", nil, true)}, codes.OK, "", ""},
 		"trailers": {script{
 			sized, short,
 			{Request: &extproc.ProcessingRequest_RequestTrailers{RequestTrailers: new(extproc.HttpTrailers)}},
-			ok, responsePiece("{}", false),
+			ok, simenvoy.ResponsePiece("{}", false),
 			{Request: &extproc.ProcessingRequest_ResponseTrailers{ResponseTrailers: new(extproc.HttpTrailers)}},
 		}, codes.OK, "response_trailers", ""},
 	} {
@@ -119,7 +120,7 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 			f.add("a", chatAnswer)
 			ctx, cancel := context.WithCancel(context.Background())
 			defer time.AfterFunc(10*time.Minute, cancel).Stop()
-			stream, err := plane.picker.Process(ctx)
+			stream, err := plane.Picker.Process(ctx)
 			f.must(err)
 			for _, m := range c.sent {
 				if m == nil {
@@ -196,7 +197,7 @@ func TestPickerOnLoopbackRefusesForeignPages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		stream.Send(requestHeaders(http.Header{":method": {"GET"}, ":path": {"/v1/models"}, "Origin": {origin}}, true))
+		stream.Send(simenvoy.RequestHeaders(http.Header{":method": {"GET"}, ":path": {"/v1/models"}, "Origin": {origin}}, true))
 		if m, err := stream.Recv(); int(m.GetImmediateResponse().GetStatus().GetCode()) != want {
 			t.Errorf("%s: %v, %v: want status %d", origin, m, err, want)
 		}

@@ -10,7 +10,7 @@ const routePrefix = "/team-a/llama"
 
 func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
 	behindDataPlane(t, "every endpoint", func(f *virtualFleet, plane *dataPlane) {
-		plane.routePrefix = routePrefix
+		plane.RoutePrefix = routePrefix
 		f.add("a", repeatsRequest)
 		for path, e := range f.proxy.config().endpoints {
 			if e.local == nil && e.methods[0] == http.MethodPost {
@@ -37,7 +37,7 @@ func TestPickerServesRoutesThatRemoveAPrefix(t *testing.T) {
 
 func TestMissingPathIsLearnedOnlyFromAPrefixThatIsServed(t *testing.T) {
 	behindDataPlane(t, "chat", func(f *virtualFleet, plane *dataPlane) {
-		plane.routePrefix = routePrefix
+		plane.RoutePrefix = routePrefix
 		f.add("a", http.NotFound).route(chatPath, delayed(time.Second, chatAnswer))
 		f.add("lacking", http.NotFound)
 		f.want(f.ask("/v1"+chatPath, chat("a prefix that no route removes")), 404)
@@ -53,7 +53,7 @@ func TestMissingPathIsLearnedOnlyFromAPrefixThatIsServed(t *testing.T) {
 
 func TestPickerAnswersHealthChecksWithoutAKey(t *testing.T) {
 	behindDataPlane(t, "with tenants", func(f *virtualFleet, plane *dataPlane) {
-		plane.routePrefix = routePrefix
+		plane.RoutePrefix = routePrefix
 		f.openOperatorPorts()
 		f.want(f.request("GET", "http://gateway/readiness", ""), 503, "no worker")
 		f.add("a", status(418))
