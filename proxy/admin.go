@@ -54,6 +54,7 @@ func NewAdmin(c AdminConfig) http.Handler {
 		Gatherer: c.Gatherer, Live: c.Live, Record: c.Record, Logger: p.services.Logger,
 		Ready: c.Ready, Status: c.serveStatus, Explain: c.explain, Command: p.Trusted(),
 	}).Handler()
+	handler = p.guardHandler(handler)
 	p.admin.Store(&handler)
 	return handler
 }

@@ -4,11 +4,9 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
-	"runtime/debug"
 	"time"
 
 	"kvca/proxy/backend"
-	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/internal/rank"
 	"kvca/proxy/kvlookup"
@@ -18,7 +16,7 @@ import (
 
 // admission is the path of a request, whichever door it came by: admit, awaitTurn, route, the
 // observations of learn.go, and close. It sends nothing to the client. It belongs to the goroutine that
-// serves the request, and owns all that the stages reserve.
+// serves the request, and owns all that the stages reserve: see release.go.
 type admission struct {
 	p   *Proxy
 	cfg *activeConfig
@@ -31,19 +29,22 @@ type admission struct {
 	body    requestBody
 	routing routing // the model, the prompt's chain and the candidates
 
-	demands [2]*backend.Demand // see beginDemand
-	work    backend.Work       // of the last attempt
-	queue   queueState
-	query   *kvlookup.Query // nil unless the KV index was asked
-	ticket  *router.Ticket  // of the last attempt
-	opened  bool            // the answer's pauses are limited
-	job     *backgroundJob  // nil unless the ticket may outlast the request
-	begun   bool            // the router knows that the backend has begun its answer
+	demands     [2]*backend.Demand // see beginDemand
+	work        backend.Work       // of the last attempt
+	queue       queueState
+	query       *kvlookup.Query // nil unless the KV index was asked
+	ticket      *router.Ticket  // of the last attempt
+	holdsTicket bool            // releaseTicket is due
+	opened      bool            // the answer's pauses are limited
+	job         *backgroundJob  // nil unless the ticket may outlast the request
+	begun       bool            // the router knows that the backend has begun its answer
 	// unknownSource says that the answer is not that of the ticket's backend, so it teaches nothing
 	// about a backend.
 	unknownSource bool
 	placePool     string // the pool in which it asked for a place
 	answered      bool   // the client has had a whole, successful answer
+
+	hasSocketSlot bool // it counts toward Config.MaxSockets
 
 	span   observe.Span   // nil without traces
 	result observe.Record // times and counts so far
@@ -56,7 +57,7 @@ type localReply struct {
 	Body   []byte
 }
 
-// open connects the stages of a request. close must follow, whatever happens.
+// open connects the stages of a request. serve must follow.
 func (x *admission) open(p *Proxy, c client) {
 	x.p, x.cfg = p, p.config()
 	x.client = c
@@ -168,36 +169,6 @@ func (x *admission) releaseSpentChain() {
 	if x.ticket.Spent() {
 		x.routing.releaseChain()
 	}
-}
-
-// close releases all that the request holds, and publishes its record.
-func (x *admission) close() {
-	if x.job != nil {
-		x.leaveJob()
-	} else if x.ticket != nil {
-		x.ticket.Close()
-	}
-	x.closePlace()
-	x.notifyQueue()
-	x.caller.permit.Close()
-	x.endDemand()
-	if x.result.Attempts == 0 && x.routing.request.Model != "" { // a recording counts it as demand
-		x.notePrompt()
-	}
-	x.routing.releaseChain()
-	x.body.release()
-	x.closeQuery()
-	if !x.dryRun {
-		x.p.inFlight.Add(-1)
-		x.publishRecord()
-	}
-}
-
-// notePanic logs a fault in the gateway's own code, and returns the client's error for it.
-func (x *admission) notePanic(fault any) error {
-	x.p.metrics.panics.Inc()
-	x.p.services.Logger.Error("request panicked", "fault", fault, "request_id", x.client.id, "stack", string(debug.Stack()))
-	return &apierror.Error{Status: http.StatusInternalServerError, Code: "internal_error", Message: "The gateway failed on this request; it has been logged. Request id: " + x.client.id + "."}
 }
 
 // runStages stops at the first error.

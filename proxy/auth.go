@@ -28,7 +28,8 @@ type caller struct {
 	trusted bool           // it may steer engines and set its own priority
 
 	permit   tenant.Permit
-	admitted bool // permit is valid; it may be one without limits
+	admitted bool  // permit is valid; it may be one without limits
+	charged  int64 // tokens that engines have worked on
 
 	// Of a WebSocket:
 	keys         http.Header // the key headers, to check them again while it is open

@@ -17,6 +17,7 @@ func (x *admission) route(ctx context.Context) error {
 	x.releaseSlot()
 	if err == nil {
 		x.ticket = ticket
+		x.holdsTicket = true
 	}
 	return err
 }
@@ -30,7 +31,7 @@ func (x *admission) explainRoute() (router.Decision, error) {
 // reroute gives up the ticket for another one.
 func (x *admission) reroute(ctx context.Context) error {
 	x.p.metrics.retries.Inc()
-	x.ticket.Close()
+	x.ticket.Close() // the queue is not told, since the request keeps its turn
 	return x.route(ctx)
 }
 

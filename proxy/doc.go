@@ -14,12 +14,16 @@
 //	           lookupKVIndex  what the engines hold of the prompt    kvindex.go
 //	route                     among the backends of this moment      candidates.go, exclusion.go
 //	note...                   what the answer teaches                learn.go, refusal.go, background.go
-//	close                     releases all, publishes the record     record.go
+//	close                     releases all, publishes the record     release.go, record.go
 //
 // Routing, the queue, retries and fallback models all ask router.Eligibility whether a backend can take
 // the request. A retry passes waitInQueue again, and a waiter may leave it for a fallback model.
 //
 // Its state is split by subject: client, caller (the tenant), requestBody and routing.
+//
+// Every door runs its work in admission.serve, which gives back all that the request holds on every
+// way out. A panic ends its request with 500, and is logged and counted. Goroutines that a request starts
+// hand their panics to it (internal/panics).
 //
 // # Three doors
 //

@@ -38,16 +38,18 @@ type explanation struct {
 func (c *AdminConfig) explain(w http.ResponseWriter, r *http.Request) {
 	x := &admission{dryRun: true}
 	x.open(c.Proxy, client{r: r, header: w.Header(), upload: http.NewResponseController(w)})
-	defer x.close()
-	e, err := x.explain(r.URL.Query())
-	if err != nil {
-		apierror.From(err).Write(w, apierror.OpenAI, x.client.id)
-		return
+	answer := func() error {
+		e, err := x.explain(r.URL.Query())
+		if err != nil {
+			return err
+		}
+		if c.KVIndex != nil {
+			e.CachedTokens = c.KVIndex.Predictions(x.routing.backends)
+		}
+		apierror.WriteJSON(w, http.StatusOK, e)
+		return nil
 	}
-	if c.KVIndex != nil {
-		e.CachedTokens = c.KVIndex.Predictions(x.routing.backends)
-	}
-	apierror.WriteJSON(w, http.StatusOK, e)
+	x.serve(answer, func(err error) { apierror.From(err).Write(w, apierror.OpenAI, x.client.id) })
 }
 
 // explain runs the stages up to the decision, for the endpoint and the tenant that the query names.

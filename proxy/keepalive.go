@@ -33,12 +33,13 @@ type keepalive struct {
 	stopped bool
 }
 
-func startKeepalive(out *clientWriter, interval time.Duration) *keepalive {
+// startKeepalive begins the comments. guard is Proxy.Guard.
+func startKeepalive(out *clientWriter, interval time.Duration, guard func(func()) bool) *keepalive {
 	k := &keepalive{out: *out, interval: interval}
 	k.released.L = &k.busyMu
 	k.lock()
 	defer k.unlock()
-	k.timer = time.AfterFunc(interval, k.tick)
+	k.timer = time.AfterFunc(interval, func() { guard(k.tick) })
 	return k
 }
 

@@ -88,7 +88,9 @@ func (x *admission) noteOutput(o *attempt.Outcome) {
 func (x *admission) noteClientLeft(a *answer.Reader, writeErr error) bool {
 	gone := x.client.hasLeft()
 	if (writeErr != nil || gone && !a.Delivered()) && !a.Failed { // clients leave at an error event, which still counts
-		x.chargeUsage(&a.Scanner)
+		if a.Success {
+			x.chargeUsage(&a.Scanner)
+		}
 		x.result.Chunks = a.Chunks
 		x.result.Abandoned = true
 		return true
@@ -105,9 +107,11 @@ func (x *admission) noteEnd(a *answer.Scanner, err error) *apierror.Error {
 	a.End()
 	x.result.Chunks = a.Chunks
 	x.noteJobStatus(a)
+	if x.begun || a.HadOutput() {
+		x.chargeUsage(a)
+	}
 	switch {
 	case err != io.EOF || a.StoppedShort():
-		x.chargeUsage(a)
 		x.p.metrics.brokenStreams.Inc()
 		x.result.Broken = true
 		if x.client.isCutOff() {
@@ -153,10 +157,10 @@ func (x *admission) reportSuccess() {
 	}
 }
 
-// learnUsage passes the engine's token counts to the limits, the router, the KV index and metrics.
+// learnUsage passes the engine's token counts to the router, the KV index and metrics.
 func (x *admission) learnUsage(a *answer.Scanner) {
 	e, model := x.client.endpoint, x.routing.parsed.Model
-	u, reported := x.chargeUsage(a)
+	u, reported := a.Usage()
 	if !reported {
 		if e.computes && e.cbr != cbr.Other {
 			x.p.metrics.noUsage.WithLabelValues(model).Inc()

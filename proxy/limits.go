@@ -6,10 +6,11 @@ import (
 
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
+	"kvca/proxy/tenant"
 )
 
 // checkLimits books the request against its tenant's limits, once. Only the engine counts tokens, so it
-// books an estimate, which settle corrects.
+// books an estimate, which releasePermit corrects.
 func (x *admission) checkLimits() error {
 	cl, limiter := &x.caller, x.p.services.Limiter
 	if cl.tenant == nil || limiter == nil || cl.admitted || x.dryRun {
@@ -48,13 +49,31 @@ func (r *routing) estimateTokens() int64 {
 }
 
 // chargeUsage charges the tenant for an answer, whole or cut off: what the engine reported, or else the
-// estimate and a token for each event. It returns the engine's report.
-func (x *admission) chargeUsage(a *answer.Scanner) (u answer.Usage, reported bool) {
+// estimate and a token for each event.
+func (x *admission) chargeUsage(a *answer.Scanner) {
 	a.End()
-	if u, reported = a.Usage(); reported {
-		x.caller.permit.Settle(u.Prompt + max(u.Completion, 0))
+	if u, reported := a.Usage(); reported {
+		x.caller.charged = u.Prompt + max(u.Completion, 0)
 	} else {
-		x.caller.permit.Settle(x.routing.estimateTokens() + a.Chunks)
+		x.caller.charged = x.routing.estimateTokens() + a.Chunks
 	}
-	return u, reported
+}
+
+// chargeIfAbandoned charges the estimate if the client has left an attempt that had no answer yet. The
+// engine may have computed the prompt.
+func (x *admission) chargeIfAbandoned() {
+	if x.client.hasLeft() {
+		x.caller.charged = x.routing.estimateTokens()
+	}
+}
+
+// releasePermit replaces the estimate by what the request was charged, which is nothing unless an engine
+// has worked on it, and ends its part in the tenant's limits.
+func (x *admission) releasePermit() {
+	cl := &x.caller
+	permit := cl.permit
+	cl.permit = tenant.Permit{}
+	cl.admitted = false
+	defer permit.Close()
+	permit.Settle(cl.charged)
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"kvca/proxy/tenant"
 	"kvca/router"
 	"kvca/state"
 )
@@ -105,15 +104,12 @@ func (r *routing) reportModel(m servingModel) {
 	r.models.fallbackFor = m.fallbackFor
 }
 
-// switchModel parses the body again for the model that can serve it at this moment, and books the
-// request against that model's limits.
+// switchModel gives back what the request holds of its model, parses the body again for the model that
+// can serve it at this moment, and books the request against that model's limits and caches.
 func (x *admission) switchModel() error {
 	r := &x.routing
-	if x.ticket != nil {
-		x.ticket.Close() // it refers to the old chain
-	}
-	x.closeQuery()
-	r.releaseChain()
+	x.caller.permit.Cancel() // or the request would count twice
+	x.release(modelReleases)
 	if err := x.body.restoreModel(); err != nil {
 		return err
 	}
@@ -125,11 +121,12 @@ func (x *admission) switchModel() error {
 	r.request.Detail = detail
 	r.parsedAt = parsedAt
 	r.models.noFallback = r.parsed.Model == before // or a request that names no model would switch for ever
-	x.endDemand()
 	x.beginDemand()
-	x.caller.permit.Close()
-	x.caller.permit, x.caller.admitted = tenant.Permit{}, false
-	return x.checkLimits()
+	if err := x.checkLimits(); err != nil {
+		return err
+	}
+	x.takePlace()
+	return nil
 }
 
 // fallbackFaults are the faults of Config.Fallbacks.

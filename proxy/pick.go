@@ -36,21 +36,22 @@ func (p *Proxy) Pick(r *http.Request, plane dataplane.Stream) {
 		}
 	}
 	x.open(p, client{r: r, header: make(http.Header), upload: plane})
-	defer x.end()
+	x.serve(x.answer, x.fail)
+}
+
+// answer returns nil once the client has an answer.
+func (x *pick) answer() error {
 	if e := x.client.endpoint; e != nil && e.socket {
-		x.fail(&apierror.Error{Status: http.StatusNotImplemented, Code: "no_websocket", Message: "The endpoint picker serves no WebSockets: route " + e.path + " to the address of --listen."})
-		return
+		return &apierror.Error{Status: http.StatusNotImplemented, Code: "no_websocket", Message: "The endpoint picker serves no WebSockets: route " + e.path + " to the address of --listen."}
 	}
 	reply, err := x.admit()
-	switch {
-	case reply != nil:
-		err = plane.Reply(reply.Status, reply.Header, reply.Body)
-	case err == nil:
-		err = x.forward(r.Context())
-	}
 	if err != nil {
-		x.fail(err)
+		return err
 	}
+	if reply != nil {
+		return x.plane.Reply(reply.Status, reply.Header, reply.Body)
+	}
+	return x.forward(x.client.r.Context())
 }
 
 // forward returns nil once the client has a backend's answer.
@@ -89,6 +90,7 @@ func (x *pick) forward(ctx context.Context) error {
 	o := x.awaitResponse(x.withWork(ctx), offered)
 	defer o.Close()
 	if o.Err != nil {
+		x.chargeIfAbandoned()
 		return x.upstreamError(o.Err)
 	}
 	return x.passAnswer(&o)
@@ -206,12 +208,4 @@ func (x *pick) fail(err error) {
 	w := replyRecorder{localReply{Header: c.header}}
 	fault.Write(&w, c.style(), c.id)
 	_ = x.plane.Reply(w.reply.Status, w.reply.Header, w.reply.Body) // a client that is gone loses nothing
-}
-
-// end is deferred, so it also runs after a panic.
-func (x *pick) end() {
-	if fault := recover(); fault != nil {
-		x.fail(x.notePanic(fault))
-	}
-	x.close()
 }

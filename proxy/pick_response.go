@@ -47,7 +47,7 @@ func (x *pick) moveTicket(ctx context.Context, picked *backend.Backend, served s
 			return all[i]
 		}
 	}
-	x.ticket.Close()
+	x.releaseTicket()
 	x.unknownSource = true
 	return picked
 }

@@ -221,11 +221,3 @@ func (x *admission) releaseSlot() {
 		x.p.services.Queue.Booked(x.queue.pool)
 	}
 }
-
-// notifyQueue tells the queue that the request has ended.
-func (x *admission) notifyQueue() {
-	x.releaseSlot()
-	if x.ticket != nil && x.usesQueue() {
-		x.p.services.Queue.Freed(x.queue.pool)
-	}
-}

@@ -30,8 +30,18 @@ func (x *admission) notePrompt() {
 	}
 }
 
+// noteUnsentPrompt is notePrompt for a request that no backend has got. A recording counts it as demand.
+func (x *admission) noteUnsentPrompt() {
+	if x.result.Attempts == 0 && x.routing.request.Model != "" {
+		x.notePrompt()
+	}
+}
+
 // publishRecord reports the finished request to metrics, the trace, observers and the debug log.
 func (x *admission) publishRecord() {
+	if x.dryRun {
+		return
+	}
 	r := x.finalRecord()
 	x.p.metrics.request(r)
 	x.countForBackend(r)

@@ -18,6 +18,7 @@ func (x *exchange) respond(o *attempt.Outcome) error {
 	}
 	switch x.awaitOutput(o); {
 	case o.Err == errClientGone:
+		x.chargeIfAbandoned()
 		return o.Err
 	case o.Err != nil:
 		return x.upstreamError(o.Err)

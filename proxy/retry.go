@@ -59,7 +59,7 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 // backend, so the request passes the queue again, unless its KV transfer would expire meanwhile.
 func (x *exchange) routeRetry(ctx context.Context, s *retryState) error {
 	if s.split == nil {
-		x.ticket.Close()
+		x.ticket.Close() // the queue is not told, since the retry goes first
 		if err := x.waitInQueue(ctx); err != nil {
 			return err
 		}
@@ -84,6 +84,7 @@ func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, e
 	o := x.send(x.withWork(ctx), s)
 	defer o.Close()
 	if ctx.Err() != nil {
+		x.chargeIfAbandoned()
 		return false, errClientGone
 	}
 	if o.Status()/100 == 2 {

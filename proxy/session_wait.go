@@ -114,25 +114,42 @@ func (p *Proxy) SessionRoom(queuePool string, backends uint64, bytes int64) (fre
 	return 0, true
 }
 
-// waitForPlace holds a session's turn until a cache has room for it, or for Config.SessionWait. It fails
-// only if the client leaves. closePlace must follow.
-func (x *admission) waitForPlace(ctx context.Context) error {
+// askPlace asks for room in a cache, and reports whether the turn has to wait for it.
+func (x *admission) askPlace() (waits bool) {
 	p, r := x.p, &x.routing
 	if p.sessionWait() == 0 {
-		return nil
+		return false
 	}
-	w := tenant.Waiter{Class: defaultClass, Weight: 1}
-	if t := x.caller.tenant; t != nil {
-		w = tenant.Waiter{Tenant: t.Name, Class: t.Class, Weight: t.Weight}
-	}
+	w := x.placeOwner()
 	x.placePool = p.pool.SlotSharing(r.request.Model).Pool
 	owner := session.Owner{Tenant: session.NameKey(w.Tenant), Class: uint8(w.Class), Weight: w.Weight}
-	place := p.router.AskPlace(&r.request, r.backends, router.Applicant{Pool: x.placePool, Owner: owner})
-	r.request.Place = place
-	if place == nil || !place.Waits() {
+	r.request.Place = p.router.AskPlace(&r.request, r.backends, router.Applicant{Pool: x.placePool, Owner: owner})
+	return r.request.Place != nil && r.request.Place.Waits()
+}
+
+// placeOwner is the tenant's part of the turn's waiter.
+func (x *admission) placeOwner() tenant.Waiter {
+	if t := x.caller.tenant; t != nil {
+		return tenant.Waiter{Tenant: t.Name, Class: t.Class, Weight: t.Weight}
+	}
+	return tenant.Waiter{Class: defaultClass, Weight: 1}
+}
+
+// takePlace books the turn's room without a wait. It is for a turn that has been admitted for another model.
+func (x *admission) takePlace() {
+	if x.askPlace() {
+		x.routing.request.Place.Enter(x.routing.backends)
+	}
+}
+
+// waitForPlace holds a session's turn until a cache has room for it, or for Config.SessionWait. It fails
+// only if the client leaves.
+func (x *admission) waitForPlace(ctx context.Context) error {
+	p, r := x.p, &x.routing
+	if !x.askPlace() {
 		return nil
 	}
-	waited, err := p.services.SessionQueue.Enter(ctx, sessionPoolPrefix+x.placePool, x.heldWaiter(w), x.placeRoom())
+	waited, err := p.services.SessionQueue.Enter(ctx, sessionPoolPrefix+x.placePool, x.heldWaiter(x.placeOwner()), x.placeRoom())
 	x.result.Queued += waited
 	if err == nil && waited > 0 {
 		defer p.services.SessionQueue.Booked(sessionPoolPrefix + x.placePool)
@@ -143,7 +160,7 @@ func (x *admission) waitForPlace(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return errClientGone
 	}
-	place.Enter(currentBackends(p.pool, r.request.Model, nil))
+	r.request.Place.Enter(currentBackends(p.pool, r.request.Model, nil))
 	return nil
 }
 
@@ -185,5 +202,9 @@ func waitReason(err error) string {
 	return waitClientGone
 }
 
-// closePlace ends the request's turn, if it has asked for a place.
-func (x *admission) closePlace() { x.routing.request.Place.Close(x.answered) }
+// releasePlace ends the request's turn, if it has asked for a place.
+func (x *admission) releasePlace() {
+	place := x.routing.request.Place
+	x.routing.request.Place = nil
+	place.Close(x.answered)
+}

@@ -59,7 +59,7 @@ func (x *exchange) acquireSocketSlot() error {
 }
 
 // releaseSocketSlot undoes acquireSocketSlot. A second call does nothing.
-func (x *exchange) releaseSocketSlot() {
+func (x *admission) releaseSocketSlot() {
 	if x.hasSocketSlot {
 		x.hasSocketSlot = false
 		x.p.sockets.ReleaseSlot()

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"kvca/proxy/internal/dataplane"
+	"kvca/proxy/internal/panics"
 )
 
 const (
@@ -30,13 +31,15 @@ const (
 	pingInterval = 15 * time.Second
 )
 
-// Config configures a Server. Only TLS and Refused may be left out.
+// Config configures a Server. Only TLS, Refused and Guard may be left out.
 type Config struct {
-	// Pick serves one request, and must not panic: Proxy.Pick of package proxy.
+	// Pick serves one request: Proxy.Pick of package proxy.
 	Pick func(*http.Request, dataplane.Stream)
 	// Refused gets each stream that ends through the data plane's fault, with one of six reasons, the data
 	// plane's address and the error: Proxy.NoteRefusedStream. Any goroutine may call it.
 	Refused func(reason, from, message string)
+	// Guard calls a stream's work, and reports whether that has returned without a panic: Proxy.Guard.
+	Guard func(func()) bool
 	// Ready answers the health service.
 	Ready func() bool
 	// TLS is required of every connection. If it is nil, a connection may be plain, or use TLS with a
@@ -60,6 +63,9 @@ func New(cfg Config) (*Server, error) {
 	transport, err := newCredentials(cfg.TLS)
 	if err != nil {
 		return nil, err
+	}
+	if cfg.Guard == nil {
+		cfg.Guard = panics.Returns
 	}
 	s := &Server{cfg: cfg}
 	s.requests, s.cut = context.WithCancelCause(context.Background())

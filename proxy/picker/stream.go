@@ -18,6 +18,7 @@ import (
 var (
 	errFinished    = errors.New("the picker has finished with the stream")
 	errCutOff      = status.Error(codes.Aborted, "the response was cut off")
+	errPanicked    = status.Error(codes.Internal, "the picker failed on this request; it has been logged")
 	errClosedEarly = status.Error(codes.Canceled, "the data plane closed the stream before the response's end")
 )
 
@@ -56,8 +57,8 @@ type processor struct {
 func (p processor) Process(call extproc.ExternalProcessor_ProcessServer) error {
 	s := &stream{grpc: call, messages: make(chan *extproc.ProcessingRequest), refused: p.server.cfg.Refused, writeIdle: p.server.cfg.WriteIdle()}
 	s.ctx, s.end = context.WithCancelCause(call.Context())
-	p.server.work.Go(s.receive)
-	p.server.work.Go(func() { s.end(s.serve(p.server)) })
+	s.start(p.server, s.receive)
+	s.start(p.server, func() { s.end(s.serve(p.server)) })
 	<-s.ctx.Done()
 	cause := context.Cause(s.ctx)
 	if cause == errFinished {
@@ -67,6 +68,15 @@ func (p processor) Process(call extproc.ExternalProcessor_ProcessServer) error {
 		s.report(r)
 	}
 	return cause
+}
+
+// start calls f on a goroutine of the server. A panic there ends only the stream.
+func (s *stream) start(server *Server, f func()) {
+	server.work.Go(func() {
+		if !server.cfg.Guard(f) {
+			s.end(errPanicked)
+		}
+	})
 }
 
 // report tells Config.Refused.

@@ -124,9 +124,9 @@ type permit struct {
 	m    *tenantMetrics
 	keys [2]string // "": no limits of that kind
 
-	mu     sync.Mutex
-	tokens int64 // that are booked
-	closed atomic.Bool
+	mu                sync.Mutex
+	tokens            int64 // that are booked
+	closed, cancelled atomic.Bool
 }
 
 // acquire books with both keys or with none.
@@ -152,7 +152,7 @@ func (p *permit) acquire(ctx context.Context, limits ...quota.Limit) (v quota.Ve
 // Settle records the total tokens that the request has used so far. Without a call, the estimate is
 // charged.
 func (p Permit) Settle(actual int64) {
-	if p.permit == nil {
+	if p.permit == nil || p.cancelled.Load() {
 		return
 	}
 	actual = max(actual, 0)
@@ -181,4 +181,20 @@ func (p Permit) Close() {
 	defer p.mu.Unlock()
 	p.m.inFlight.Dec()
 	p.m.tokens.Add(float64(p.tokens))
+}
+
+// Cancel ends the request as if it had never been admitted. Later calls of any method do nothing.
+func (p Permit) Cancel() {
+	if p.permit == nil || p.closed.Swap(true) {
+		return
+	}
+	p.cancelled.Store(true)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, key := range p.keys {
+		if key != "" {
+			p.l.quotas.Cancel(key, p.tokens)
+		}
+	}
+	p.m.inFlight.Dec()
 }

@@ -28,7 +28,7 @@ func (n *Node) openPicker() error {
 	}
 	admin := n.adminConfig()
 	cfg := picker.Config{
-		Pick: n.proxy.Pick, Refused: n.proxy.NoteRefusedStream, Ready: admin.Ready,
+		Pick: n.proxy.Pick, Refused: n.proxy.NoteRefusedStream, Guard: n.proxy.Guard, Ready: admin.Ready,
 		WriteIdle: func() time.Duration { return n.current.Load().Proxy.WriteIdle },
 	}
 	certificates, err := n.followTLS("picker", access.PickerTLS)

@@ -27,6 +27,7 @@ func (n *Node) openTokenizers() (*tokens.Service, error) {
 		n.checkOrder(model, m)
 	}
 	c.Local = func(model string) tokens.Local { return cmp.Or(models[model], models[""]) }
+	c.Guard = func(f func()) bool { return n.proxy.Guard(f) } // the proxy is made later
 	return tokens.New(c), nil
 }
 

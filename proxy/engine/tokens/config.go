@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"kvca/proxy/internal/panics"
 	"kvca/state/cbr"
 )
 
@@ -49,6 +50,10 @@ type Config struct {
 	// delays every request by that much.
 	Budget time.Duration
 
+	// Guard calls the work of tokenizing, and reports whether that has returned without a panic. By
+	// default a panic is dropped.
+	Guard func(func()) bool
+
 	// CacheBytes bounds the memory of the tokens that are remembered; 64 MiB by
 	// default, some 16 million tokens.
 	CacheBytes int64
@@ -76,6 +81,9 @@ func (c Config) withDefaults() Config {
 	c.MaxPerEngine = cmp.Or(c.MaxPerEngine, 16)
 	c.MaxBodyBytes = cmp.Or(c.MaxBodyBytes, 256<<20)
 	c.Preference = cmp.Or(c.Preference, Auto)
+	if c.Guard == nil {
+		c.Guard = panics.Returns
+	}
 	if c.Local == nil {
 		c.Local = func(string) Local { return nil }
 	}

@@ -3,6 +3,7 @@ package tokens
 import (
 	"bytes"
 	"context"
+	"errors"
 	"time"
 
 	"kvca/state/cbr"
@@ -159,7 +160,11 @@ func (s *Service) removeFlight(f *flight) {
 
 func (s *Service) runFlight(f *flight) {
 	defer f.cancel()
-	e, failure := s.tryMethods(f)
+	var e *entry
+	var failure *Failure
+	if !s.cfg.Guard(func() { e, failure = s.tryMethods(f) }) {
+		failure = &Failure{Reason: EngineError, Err: errors.New("tokenizing panicked")}
+	}
 	if e != nil {
 		e.key = f.key
 		s.cache.put(f.cacheKey, e)

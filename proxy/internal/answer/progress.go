@@ -40,6 +40,9 @@ func (w *Scanner) Began() bool { return w.Opened() && !w.onlyRoles }
 // client at once, but some engines send it before they have computed the prompt.
 func (w *Scanner) Opened() bool { return w.Success && !w.Failed && (!w.Events || w.sawOutput) }
 
+// HadOutput is Began, but also true for a stream that has failed behind some text.
+func (w *Scanner) HadOutput() bool { return w.Began() || w.Success && w.output.events > 0 }
+
 // StoppedShort reports whether a stream that has ended lacks both its end and an error event.
 func (w *Scanner) StoppedShort() bool {
 	return w.Success && w.Events && !w.compressed && (w.cutInEvent || !w.complete && !w.sawLast)

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"sync"
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/panics"
 )
 
 const (
@@ -47,7 +47,7 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []R
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	results := make([]Result, len(backends))
-	var sending sync.WaitGroup
+	var sending panics.Group
 	for i, b := range backends {
 		sending.Go(func() { results[i] = r.sendTo(ctx, b) })
 	}

@@ -6,11 +6,11 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/panics"
 	"kvca/proxy/internal/refresh"
 	"kvca/router"
 )
@@ -73,7 +73,7 @@ func (l *List) fetch(pool *backend.Pool) map[string]Model {
 	defer cancel()
 	backends := pool.Backends()
 	answers := make([]struct{ Models []Model }, len(backends))
-	var asking sync.WaitGroup
+	var asking panics.Group
 	for i, b := range backends {
 		if b.IsOllama() && b.Facts().Standing() != router.Unhealthy {
 			asking.Go(func() { _, _ = b.GetJSON(ctx, l.Path, &answers[i]) }) // its health check reports a failure

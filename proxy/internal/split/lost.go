@@ -3,11 +3,12 @@ package split
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"kvca/proxy/internal/attempt"
 	"kvca/proxy/timing"
+
+	"kvca/proxy/internal/panics"
 )
 
 // pusherInterval is how often a request that waits for a push looks at its prefill engine's health.
@@ -26,7 +27,7 @@ func (s *Splitter) watchPusher(parent context.Context, t *transfer) (ctx context
 	ctx, cancel := context.WithCancelCause(parent)
 	watching, endWatch := context.WithCancel(parent)
 	pool := s.service.pool
-	var watcher sync.WaitGroup
+	var watcher panics.Group
 	watcher.Go(func() {
 		for timing.Sleep(watching, pusherInterval) {
 			if restarts, down := t.prefill.Liveness(); down || restarts != t.restarts || pool.Of(t.prefill.Facts()) != t.prefill {

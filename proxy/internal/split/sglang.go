@@ -10,6 +10,7 @@ import (
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/attempt"
+	"kvca/proxy/internal/panics"
 	"kvca/proxy/internal/rank"
 	"kvca/proxy/kvtransfer"
 )
@@ -20,8 +21,8 @@ type prefillRun struct {
 	cancel context.CancelFunc
 	// decided is set by what comes first: this leg's failure, or the decode leg's outcome.
 	decided atomic.Bool
-	done    chan struct{}
-	result  prefillResult // valid after done
+	sending panics.Group
+	result  prefillResult // valid after sending.Wait
 }
 
 // startPrefill sends the leg. The returned context is the decode leg's, and ends if this leg fails
@@ -29,13 +30,15 @@ type prefillRun struct {
 func startPrefill(parent context.Context, l *leg) (*prefillRun, context.Context) {
 	ctx, cancel := context.WithCancel(parent)
 	decode, cancelDecode := context.WithCancelCause(parent)
-	run := &prefillRun{leg: l, cancel: cancel, done: make(chan struct{})}
-	go func() {
-		defer close(run.done)
-		if run.result = l.prefill(ctx); !run.result.ok && !run.decided.Swap(true) {
-			cancelDecode(context.Canceled)
-		}
-	}()
+	run := &prefillRun{leg: l, cancel: cancel}
+	run.sending.Go(func() {
+		defer func() { // also after a panic
+			if !run.result.ok && !run.decided.Swap(true) {
+				cancelDecode(context.Canceled)
+			}
+		}()
+		run.result = l.prefill(ctx)
+	})
 	return run, decode
 }
 
@@ -45,7 +48,7 @@ func (s *Splitter) endPrefill(grace time.Duration) {
 	s.running = nil
 	defer run.cancel()
 	defer time.AfterFunc(grace, run.cancel).Stop()
-	<-run.done
+	run.sending.Wait()
 	s.notePrefill(run.leg, &run.result)
 }
 

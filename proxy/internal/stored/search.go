@@ -7,11 +7,11 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/panics"
 	"kvca/router"
 )
 
@@ -91,7 +91,7 @@ func (p *Locator) search(ctx context.Context, id string, among []*router.Backend
 		next    atomic.Int64
 		doubt   atomic.Bool
 		found   atomic.Pointer[router.Backend]
-		askers  sync.WaitGroup
+		askers  panics.Group
 		ask     = "/v1/responses/" + url.PathEscape(id)
 		workers = min(searchParallel, len(among))
 	)

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"kvca/proxy/internal/panics"
 )
 
 // keyRecheckInterval is how often a WebSocket's key is looked up again.
@@ -178,7 +180,7 @@ func (s *socketTunnel) sendHandshake(head http.Header, early []byte, limit time.
 
 // run carries bytes both ways until both sides have ended.
 func (s *socketTunnel) run(writeIdle time.Duration) {
-	var other sync.WaitGroup
+	var other panics.Group
 	other.Go(func() { s.copyOneWay(&timedWriter{s.client, writeIdle, time.Time{}}, s.backend) })
 	s.copyOneWay(s.backend, s.client)
 	other.Wait()
