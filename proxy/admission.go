@@ -152,6 +152,9 @@ func (x *admission) beginAttempt(b *backend.Backend) (out attempt.Request, err e
 			return out, err
 		}
 	}
+	if out.Body, err = x.withBodyPriority(out.Body, b); err != nil {
+		return out, err
+	}
 	x.query.SetBackend(b)
 	out = rank.Attempt{Ticket: x.ticket, Backend: b, Routing: &x.routing.request, Path: x.client.endpoint.path}.Name(out)
 	return out, x.body.bookVariant(out.Body)

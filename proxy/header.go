@@ -9,7 +9,9 @@ import (
 	"strconv"
 	"strings"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/apierror"
 )
 
 // hopByHop headers belong to one connection (RFC 9110, 7.6.1), in either
@@ -113,6 +115,25 @@ func (cl *caller) setPriority(h http.Header, enabled bool) {
 		h[priorityHeader], h[sglangPriority] = []string{high}, []string{high}
 		h[vllmPriority] = []string{strconv.Itoa(-cl.tenant.Priority)} // lower comes first there
 	}
+}
+
+// withBodyPriority returns the body with the tenant's priority, where b's engine reads no header for that. It
+// does not change the body that it is given. The error is a 400 for a body that could be read in several ways.
+func (x *admission) withBodyPriority(body []byte, b *backend.Backend) ([]byte, error) {
+	t := x.caller.tenant
+	if !x.cfg.EnginePriority || t == nil || x.caller.trusted || b == nil {
+		return body, nil
+	}
+	value, ok := b.Dialect().BodyPriority(x.client.endpoint.path, t.Priority)
+	if !ok {
+		return body, nil
+	}
+	rules := bodyfilter.Rules{Set: []bodyfilter.Member{{Name: "priority", Value: strconv.Itoa(value), Raw: true}}}
+	edited, _, err := rules.Apply(body)
+	if err != nil {
+		return nil, apierror.FromFilter(err)
+	}
+	return edited, nil
 }
 
 // attemptHeader is the header of the next attempt. It has an id of its own: vLLM takes

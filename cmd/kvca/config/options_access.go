@@ -65,7 +65,7 @@ func (s *Settings) tenantOptions() []*Option {
 				}
 				return nil
 			}).reloadable(),
-		newOption("engine-priority", "send the tenant's priority to engines, in X-Gateway-Priority and the headers that vLLM and SGLang read").
+		newOption("engine-priority", "send the tenant's priority to engines, in X-Gateway-Priority and the header or member of the body that vLLM or SGLang reads").
 			toggle(&s.Proxy.EnginePriority).reloadable(),
 	}
 }

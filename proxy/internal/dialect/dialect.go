@@ -76,6 +76,9 @@ type Dialect struct {
 	// rankMembers has the paths at which it reads a member of the body instead.
 	rankMembers map[string]string
 
+	// priority is where it reads no header for a request's priority.
+	priority bodyPriority
+
 	// fixCard makes a model card fit for clients. It gets the cards of all engines.
 	fixCard func(*ModelCard)
 	// contextLength reads a card without max_model_len. It returns tokens, or 0.

@@ -45,6 +45,9 @@ var sglang = &Dialect{
 
 	readProperties: readSGLangProperties,
 	rankMembers:    map[string]string{"/generate": "routed_dp_rank"},
+	priority: bodyPriority{paths: []string{ // as of 1.0.1
+		"/v1/completions", "/v1/responses", "/v1/embeddings", "/v2/embed", "/encode", "/classify", "/v1/classify",
+	}},
 
 	Transfer: TransferBootstrap,
 	ReadMode: func(get Getter) (string, error) { return readWord(get, "/model_info", "disaggregation_mode") },

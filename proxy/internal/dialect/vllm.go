@@ -36,6 +36,11 @@ var vllm = &Dialect{
 
 	rankSince: map[string]version{"/v1/responses": {0, 35}},
 
+	priority: bodyPriority{lowerFirst: true, paths: []string{ // as of 0.32
+		"/v1/embeddings", "/v2/embed", "/pooling", "/classify", "/score", "/v1/score", "/rerank", "/v1/rerank", "/v2/rerank",
+		"/v1/chat/completions/batch", "/v1/systemone", "/inference/v1/generate",
+	}},
+
 	errors: errorWords{
 		fullQueue:  []string{"busy", "backlog"},      // --max-num-queued-reqs, --max-num-queued-tokens
 		paused:     []string{"generation is paused"}, // from 0.35 on; earlier versions hold the request
