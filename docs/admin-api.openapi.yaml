@@ -345,6 +345,23 @@ components:
           required: [waiting]
           properties:
             waiting: { type: integer }
+            problem: { type: string, description: Why the tenants' reserves have no effect. }
+            shares:
+              type: array
+              description: "With --max-active and a keys file: the tenants that hold slots, wait for some, or have a reserve, over all nodes. At most 1,000."
+              items:
+                type: object
+                required: [model, slots, tenant, class, weight, reserved, held, waiting, due]
+                properties:
+                  model: { type: string, description: Stands for all models that share backends with it. }
+                  slots: { type: integer, description: Of all their backends. }
+                  tenant: { type: string, description: Empty for the clients of --trusted-listen. }
+                  class: { type: integer }
+                  weight: { type: number }
+                  reserved: { type: integer, description: Slots that other tenants can't take. }
+                  held: { type: integer, description: Slots that its requests hold. }
+                  waiting: { type: integer, description: Its requests in the queue. }
+                  due: { type: number, description: "Slots that it should hold on average, by the settings and the requests of all tenants." }
         sessions:
           type: object
           required: [wait_s]

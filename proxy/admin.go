@@ -79,7 +79,7 @@ func (c *AdminConfig) nodeStatus() Status {
 		Node: cfg.Node, Cluster: cfg.Cluster, Version: cfg.Version, Ready: c.Ready(), NotReady: c.lacksBackends(),
 		InFlight: p.InFlight(), PrefixChanges: p.prefixChanges.list(), PickerRefusals: p.pickerRefusals.list(),
 	}
-	s.Queue.Waiting = p.queueLength()
+	s.Queue = p.queueStatus()
 	s.Sessions = p.Sessions()
 	if c.Discovery != nil {
 		s.Discovery = c.Discovery()

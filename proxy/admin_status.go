@@ -42,10 +42,6 @@ type Status struct {
 	NotReady string `json:"not_ready,omitempty"`
 }
 
-type queueStatus struct {
-	Waiting int64 `json:"waiting"`
-}
-
 // maxListedLimits bounds the tenants that status lists.
 const maxListedLimits = 1000
 

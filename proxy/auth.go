@@ -11,7 +11,8 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// Tenants finds the tenant of a request by its API key. Its errors are shown to the client.
+// Tenants finds the tenant of a request by its API key. Its errors are shown to the client. Reserves, and
+// the classes' parts of shared limits, also need the method Roster of tenant.Directory.
 type Tenants interface {
 	Find(h http.Header) (*tenant.Tenant, error)
 	// FindAgain is Find for a request that was found before: nothing is counted.

@@ -16,7 +16,8 @@ type backgroundJob struct {
 	ticket    *router.Ticket
 	queue     *tenant.Queue // nil without one
 	queuePool string
-	released  atomic.Int32 // by how many holders
+	lease     *tenant.Lease // nil without one
+	released  atomic.Int32  // by how many holders
 }
 
 // release lets go for one holder. outputTokens is the length of the whole answer, 0 if it is unknown.
@@ -27,6 +28,7 @@ func (j *backgroundJob) release(outputTokens int64) {
 	if j.released.Add(1) < 2 {
 		return
 	}
+	j.lease.Release()
 	j.ticket.Close()
 	if j.queue != nil {
 		j.queue.Freed(j.queuePool)
@@ -36,7 +38,7 @@ func (j *backgroundJob) release(outputTokens int64) {
 // holdJob lets the reservation outlast the request. It runs before the client learns the id, so no
 // cancellation can overtake it.
 func (x *admission) holdJob(id string) {
-	job := &backgroundJob{ticket: x.ticket, queue: x.p.services.Queue, queuePool: x.queue.pool}
+	job := &backgroundJob{ticket: x.ticket, queue: x.p.services.Queue, queuePool: x.queue.pool, lease: x.queue.lease}
 	if b := x.p.pool.Of(x.ticket.Backend); b != nil && b.HoldJob(id, job.release) {
 		x.job = job
 	}

@@ -66,6 +66,8 @@ type requestBody struct {
 	variant int64 // and for the form of it that one backend gets
 	working int64 // and for working copies
 	budget  *bodyBudget
+	// headroom is the part of the budget that it must leave to more important tenants.
+	headroom float64
 }
 
 // release frees the buffer and its share of the budget. The body must not be read afterwards. A
@@ -125,7 +127,7 @@ func (u *requestBody) bookVariant(sent []byte) error {
 // resize sets one of the body's shares to n bytes, or returns 503.
 func (u *requestBody) resize(share *int64, n int) error {
 	u.releaseCopies() // or it could wait for its own
-	if !u.budget.reserve(int64(n) - *share) {
+	if !u.budget.reserve(booking{bytes: int64(n) - *share, headroom: u.headroom, own: u.booked + u.variant}) {
 		return u.budget.exhausted()
 	}
 	*share = int64(n)
@@ -293,6 +295,7 @@ func (x *admission) readBody() error {
 		c.header["Accept-Encoding"] = []string{"identity"}
 		return &apierror.Error{Status: http.StatusUnsupportedMediaType, Code: "unsupported_encoding", Message: "The request body is encoded as " + apierror.Quote(coding) + ": send it uncompressed, since the gateway has to read it."}
 	}
+	x.body.headroom = x.headroom()
 	if err := x.cfg.readBody(c.upload, c.r, &x.body); err != nil {
 		return err
 	}

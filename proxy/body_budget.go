@@ -28,14 +28,26 @@ type bodyBudget struct {
 	freed   chan struct{} // closed when working copies are released; nil while nothing waits
 }
 
-// reserve books n bytes of a body, and reports whether there was room. A negative n frees bytes.
-func (b *bodyBudget) reserve(n int64) bool { return n == 0 || b.awaitRoom(n, false) }
+// booking asks for room in a bodyBudget.
+type booking struct {
+	bytes   int64
+	working bool // for working copies
+	// headroom is the part of the limit that must stay free, unless the budget holds nothing but the
+	// request's own bytes. So a body of any permitted size can pass.
+	headroom float64
+	own      int64
+}
+
+// reserve books bytes of a body, and reports whether there was room. Negative ones are freed.
+func (b *bodyBudget) reserve(want booking) bool { return want.bytes == 0 || b.awaitRoom(want) }
 
 // release frees what reserve has booked.
-func (b *bodyBudget) release(n int64) { b.reserve(-n) }
+func (b *bodyBudget) release(n int64) { b.reserve(booking{bytes: -n}) }
 
 // reserveCopies books n bytes of working copies, and reports whether there was room within maxCopyWait.
-func (b *bodyBudget) reserveCopies(n int64) bool { return b.awaitRoom(n, true) }
+func (b *bodyBudget) reserveCopies(n int64) bool {
+	return b.awaitRoom(booking{bytes: n, working: true})
+}
 
 // releaseCopies frees what reserveCopies has booked.
 func (b *bodyBudget) releaseCopies(n int64) {
@@ -52,12 +64,12 @@ func (b *bodyBudget) releaseCopies(n int64) {
 	}
 }
 
-func (b *bodyBudget) awaitRoom(n int64, working bool) bool {
-	booked, freed := b.tryReserve(n, working)
+func (b *bodyBudget) awaitRoom(want booking) bool {
+	booked, freed := b.tryReserve(want)
 	if freed == nil {
 		return booked
 	}
-	for timeout := time.After(maxCopyWait); freed != nil; booked, freed = b.tryReserve(n, working) {
+	for timeout := time.After(maxCopyWait); freed != nil; booked, freed = b.tryReserve(want) {
 		select {
 		case <-freed:
 		case <-timeout:
@@ -67,11 +79,15 @@ func (b *bodyBudget) awaitRoom(n int64, working bool) bool {
 	return booked
 }
 
-// tryReserve books n bytes. If only working copies are in the way, it returns a channel to wait on.
-func (b *bodyBudget) tryReserve(n int64, working bool) (booked bool, freed <-chan struct{}) {
+// tryReserve makes a booking. If only working copies are in the way, it returns a channel to wait on.
+func (b *bodyBudget) tryReserve(want booking) (booked bool, freed <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	n, working := want.bytes, want.working
 	excess := b.used.Load() + n - b.limit
+	if b.used.Load() > want.own {
+		excess += int64(want.headroom * float64(b.limit))
+	}
 	switch {
 	case excess <= 0, n < 0, working && b.working == 0:
 		b.used.Add(n)
@@ -89,5 +105,5 @@ func (b *bodyBudget) tryReserve(n int64, working bool) (booked bool, freed <-cha
 
 // exhausted is the client's error when there is no room.
 func (b *bodyBudget) exhausted() error {
-	return apierror.Unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, its limit. Try again shortly.", b.used.Load()))
+	return apierror.Unavailable("gateway_busy", fmt.Sprintf("The gateway already holds %d bytes of request bodies, and has no room for this one. Try again shortly.", b.used.Load()))
 }

@@ -57,17 +57,18 @@ func TestWorkingCopiesWaitForEachOtherAndBodiesAreRefused(t *testing.T) {
 			synctest.Wait()
 			return done
 		}
-		if !b.reserve(90) || !b.reserveCopies(60) {
+		reserve := func(n int64) bool { return b.reserve(booking{bytes: n}) }
+		if !reserve(90) || !b.reserveCopies(60) {
 			t.Fatal("a full budget can't parse any of its bodies")
 		}
 		began := time.Now()
-		if b.reserve(11) || time.Since(began) > 0 {
+		if reserve(11) || time.Since(began) > 0 {
 			t.Error("a body that has no room beside the others is not refused at once")
 		}
 		if b.reserveCopies(60) || time.Since(began) != maxCopyWait {
 			t.Errorf("a second copy beyond the limit was booked, or waited for %v", time.Since(began))
 		}
-		body := start(b.reserve, 10)
+		body := start(reserve, 10)
 		if len(body) > 0 {
 			t.Error("a body did not wait for the copy in its way")
 		}

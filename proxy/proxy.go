@@ -35,6 +35,7 @@ type Proxy struct {
 	pickerRefusals    *pickerRefusals
 	servedPaths       *servedPaths
 	sessionWaits      *sessionWaits
+	reserves          atomic.Pointer[reserveTable] // see reservedPercent
 	inFlight          atomic.Int64
 	admin             atomic.Pointer[http.Handler] // nil until NewAdmin
 	installed, loaded ollama.List
@@ -59,6 +60,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.apply(cfg)
 	if s.Queue != nil {
 		s.Queue.SetGroups(p.groupOf)
+		s.Queue.SetReserves(p.reservesOf)
 	}
 	return p, nil
 }

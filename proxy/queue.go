@@ -101,9 +101,10 @@ type queuePlace struct {
 
 // queueState is what a request holds of the queue.
 type queueState struct {
-	queuePlace             // of the last wait
-	slot       tenant.Slot // if it was admitted without a wait
-	unbooked   bool        // it was admitted after a wait, and Queue.Booked has not been called
+	queuePlace               // of the last wait
+	slot       tenant.Slot   // if it was admitted without a wait
+	unbooked   bool          // it was admitted after a wait, and Queue.Booked has not been called
+	lease      *tenant.Lease // nil on a node without tenants
 }
 
 // currentPlace is where the request belongs at this moment.
@@ -128,7 +129,7 @@ func (x *admission) usesQueue() bool {
 // waitInQueue waits until backends have room for the request, for tenant.Queue.MaxWait at most. Engines'
 // queues know neither tenants nor deadlines, so the request waits here, and is routed afterwards. If
 // its model loses all eligible backends meanwhile, it goes on with a fallback model. Unless it fails,
-// releaseSlot must follow.
+// releaseSlot and releaseLease must follow.
 func (x *admission) waitInQueue(ctx context.Context) error {
 	if !x.usesQueue() {
 		return nil
@@ -147,6 +148,7 @@ func (x *admission) waitInQueue(ctx context.Context) error {
 			x.routing.request.Waiting = queue.Waiting(x.queue.pool)
 			return nil
 		case err == nil:
+			x.releaseLease()
 			x.releaseSlot()
 		case !errors.Is(err, tenant.ErrRequeue):
 			return x.queueError(ctx, err)
@@ -164,8 +166,11 @@ func (x *admission) enterQueue(ctx context.Context, deadline time.Time) error {
 	queue := x.p.services.Queue
 	x.queue.queuePlace = x.currentPlace()
 	room := x.roomFunc()
+	if x.p.services.Tenants != nil {
+		x.queue.lease = new(tenant.Lease)
+	}
 	var entered bool
-	x.queue.slot, entered = queue.TryEnter(x.queue.pool, room)
+	x.queue.slot, entered = queue.TryLease(x.queue.pool, x.caller.name(), x.queue.lease, room)
 	if entered {
 		return nil
 	}
@@ -180,7 +185,7 @@ func (x *admission) newWaiter(deadline time.Time) tenant.Waiter {
 	r := &x.routing
 	w := tenant.Waiter{
 		Class: defaultClass, Bytes: x.body.booked, Backends: x.p.pool.Fingerprint(r.request.Model),
-		Since: r.parsedAt, Deadline: deadline, Requeue: x.mustRequeue,
+		Since: r.parsedAt, Deadline: deadline, Requeue: x.mustRequeue, Lease: x.queue.lease,
 		Cached: func() float64 { return x.p.router.CachedShare(&r.request, r.backends) },
 	}
 	if t := x.caller.tenant; t != nil {
@@ -219,5 +224,12 @@ func (x *admission) releaseSlot() {
 	if x.queue.unbooked {
 		x.queue.unbooked = false
 		x.p.services.Queue.Booked(x.queue.pool)
+	}
+}
+
+// releaseLease ends the tenant's hold on its slot, unless a background job goes on with it.
+func (x *admission) releaseLease() {
+	if x.job == nil {
+		x.queue.lease.Release()
 	}
 }

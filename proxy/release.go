@@ -6,9 +6,11 @@ import "kvca/proxy/internal/panics"
 // reserves has a row here. Each function does nothing if the request holds no such thing, so a stage may
 // also call it early.
 var (
-	// modelReleases are for what belongs to the request's current model. The ticket comes first: it
-	// refers to the chain, and a waiter that is woken must find its load gone.
+	// modelReleases are for what belongs to the request's current model. The ticket comes early: it
+	// refers to the chain, and a waiter that is woken must find its load gone. The lease comes before it, or
+	// another tenant could take a reserved slot.
 	modelReleases = []func(*admission){
+		(*admission).releaseLease,
 		(*admission).releaseTicket,
 		(*admission).releasePlace,
 		(*admission).releaseSlot,

@@ -59,6 +59,7 @@ func (x *exchange) retryLoop(ctx context.Context) error {
 // backend, so the request passes the queue again, unless its KV transfer would expire meanwhile.
 func (x *exchange) routeRetry(ctx context.Context, s *retryState) error {
 	if s.split == nil {
+		x.releaseLease()
 		x.ticket.Close() // the queue is not told, since the retry goes first
 		if err := x.waitInQueue(ctx); err != nil {
 			return err
@@ -135,7 +136,7 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	s.attempts++
 	r.markTried(x.ticket.Backend, o)
 	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted())
-	if next == noRetry || !x.p.spendRetry(o, next, s.attempts) {
+	if next == noRetry || !x.spendRetry(o, next, s.attempts) {
 		return false
 	}
 	if next == retryBackend {
@@ -178,10 +179,10 @@ func (r *routing) decideRetry(attemptsLeft bool) step {
 // spendRetry takes a retry from the budget, and reports whether there was one. The first move away
 // from a lost engine is never denied, nor is a fallback model after one: an engine may die with any
 // number of requests in flight, and none of their clients should notice.
-func (p *Proxy) spendRetry(o *attempt.Outcome, next step, attempts int) bool {
-	allowed := p.retries.allow(time.Now(), o.EngineLost() && (attempts == 1 || next == retryModel))
+func (x *admission) spendRetry(o *attempt.Outcome, next step, attempts int) bool {
+	allowed := x.p.retries.allow(time.Now(), x.headroom(), o.EngineLost() && (attempts == 1 || next == retryModel))
 	if !allowed {
-		p.metrics.retriesDenied.Inc()
+		x.p.metrics.retriesDenied.Inc()
 	}
 	return allowed
 }

@@ -38,8 +38,8 @@ func (b *retryBudget) countRequest(now time.Time) {
 	b.seconds[b.slot(now)].requests++
 }
 
-// allow books one retry if the window has room for it, or if must is set.
-func (b *retryBudget) allow(now time.Time, must bool) bool {
+// allow books one retry if the window has room for it beside a part, headroom, that stays free, or if must is set.
+func (b *retryBudget) allow(now time.Time, headroom float64, must bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	current := b.slot(now)
@@ -50,7 +50,7 @@ func (b *retryBudget) allow(now time.Time, must bool) bool {
 			retries += s.retries
 		}
 	}
-	if !must && float64(retries) >= max(retryShare*float64(requests), retryFloor*retrySeconds) {
+	if !must && float64(retries) >= (1-headroom)*max(retryShare*float64(requests), retryFloor*retrySeconds) {
 		return false
 	}
 	b.seconds[current].retries++

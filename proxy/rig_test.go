@@ -231,6 +231,9 @@ func (g *rig) atRest() {
 	if n := g.blocks.Stats().Tentative; n != 0 {
 		g.Errorf("%d tentative locations leaked", n)
 	}
+	if q := g.proxy.services.Queue; q != nil && len(q.Usage()) > 0 {
+		g.Errorf("leases leaked: %v", q.Usage())
+	}
 	if used := g.proxy.budget.used.Load(); used != 0 {
 		g.Errorf("%d bytes of the body budget leaked", used)
 	}

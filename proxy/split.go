@@ -59,7 +59,7 @@ func (h splitHost) AwaitOutput(o *attempt.Outcome)                { h.x.awaitOut
 func (h splitHost) NoteRefusal(o *attempt.Outcome) bool { return h.x.noteRefusal(o.Source, o.Response) }
 
 func (h splitHost) SpendRetry(failed *attempt.Outcome, tries int) bool {
-	return h.x.p.spendRetry(failed, retryBackend, tries)
+	return h.x.spendRetry(failed, retryBackend, tries)
 }
 
 func (h splitHost) Exclude(b *router.Backend) bool {
@@ -74,8 +74,11 @@ func (h splitHost) Exclude(b *router.Backend) bool {
 
 func (h splitHost) GuardedRequest() (out attempt.Request, release func(), err error) {
 	x := h.x
-	copies := &requestBody{budget: &x.p.budget}
+	copies := &requestBody{budget: &x.p.budget, headroom: x.body.headroom}
 	out, err = x.caller.guardTransfers(&x.client, attempt.Request{Header: x.client.r.Header, Body: x.body.data})
+	if err == nil {
+		out.Body, err = x.withBodyPriority(out.Body, x.p.pool.Of(x.ticket.Backend))
+	}
 	size := len(out.Body)
 	if x.client.endpoint.cbr == cbr.Responses { // the legs are made from a copy with a new id
 		size *= 2

@@ -52,7 +52,8 @@ func (x *exchange) acquireSocketSlot() error {
 	if !x.client.endpoint.socket {
 		return nil
 	}
-	if x.hasSocketSlot = x.p.sockets.AcquireSlot(x.cfg.MaxSockets); !x.hasSocketSlot {
+	most := x.cfg.MaxSockets - int(x.headroom()*float64(x.cfg.MaxSockets))
+	if x.hasSocketSlot = x.p.sockets.AcquireSlot(most); !x.hasSocketSlot {
 		return apierror.Unavailable("gateway_busy", "The gateway is at its limit of open WebSockets. Try again shortly.")
 	}
 	return nil

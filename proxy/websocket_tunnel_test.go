@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -267,6 +268,20 @@ func TestWebSocketsHaveABound(t *testing.T) {
 	g.await("there is room", func() bool { return g.proxy.InFlight() == 0 })
 	if _, _, resp = g.dial("/v1/realtime", "", ""); resp.StatusCode != 101 {
 		t.Errorf("with room again: %d", resp.StatusCode)
+	}
+}
+
+func TestWebSocketsLeaveRoomForMoreImportantTenants(t *testing.T) {
+	tenants := withRoster(tenant.Tenant{Name: "team", Class: 1}, tenant.Tenant{Name: "job", Class: 9})
+	g := newRig(t, 1, tenants, with(func(c *rigConfig) { c.MaxSockets = 4 }))
+	g.engines[0].answer(socketEngine(echo))
+	var got []int
+	for _, name := range []string{"job", "job", "job", "job", "team"} {
+		_, _, resp := g.dial("/v1/realtime", "Authorization: Bearer "+name+"\r\n", "")
+		got = append(got, resp.StatusCode)
+	}
+	if want := []int{101, 101, 101, 503, 101}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }
 

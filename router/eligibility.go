@@ -90,6 +90,23 @@ func (r *Router) RoomFor(req *Request, members []*Backend, most int) int {
 	if best == Ineligible {
 		return math.MaxInt
 	}
+	return r.countSlots(req, members, best, most).free()
+}
+
+// Slots returns how many requests the members that Room counts take together, and their Room. Both are 0 if
+// all members are Ineligible.
+func (r *Router) Slots(members []*Backend, most int) (slots, free int) {
+	var req Request
+	best := req.BestEligibility(members)
+	if best == Ineligible {
+		return 0, 0
+	}
+	count := r.countSlots(&req, members, best, most)
+	return int(math.Ceil(count.limit)), count.free()
+}
+
+// countSlots sums up the members that have an eligibility for req.
+func (r *Router) countSlots(req *Request, members []*Backend, best Eligibility, most int) slotCount {
 	var answering, prefill slotCount
 	for _, b := range members {
 		switch role, _ := b.Role(); {
@@ -101,7 +118,7 @@ func (r *Router) RoomFor(req *Request, members []*Backend, most int) int {
 		}
 	}
 	// Prefill engines add no room for answers, unless no other is left.
-	return cmp.Or(answering, prefill).free()
+	return cmp.Or(answering, prefill)
 }
 
 // slotCount sums up the limits and the requests of backends.

@@ -68,9 +68,11 @@ func TestCheckPassesGoodFilesAndLeavesNothingBehind(t *testing.T) {
 
 func TestCheckWarnsOfWhatANodeStartsWithAllTheSame(t *testing.T) {
 	keys := simtest.WriteFile(t, "keys.yaml", "anonymous: {}\ntenants:\n- name: acme\n  wieght: 2\n")
+	reserving := simtest.WriteFile(t, "keys.yaml", "anonymous: {reserved_percent: 10}\n")
 	for want, args := range map[string][]string{
-		"wieght":           {"--keys-file", keys},
-		"no backends come": {"--discover", "file:" + keys + ".missing"},
+		"no effect without --max-active": {"--keys-file", reserving},
+		"wieght":                         {"--keys-file", keys},
+		"no backends come":               {"--discover", "file:" + keys + ".missing"},
 	} {
 		if _, errs, code := kvca(t, "", append([]string{"config", "check"}, args...)...); code != 0 || !strings.Contains(errs, want) {
 			t.Errorf("%v: code %d, errors %q; want a warning with %q", args, code, errs, want)

@@ -65,6 +65,7 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	fmt.Fprintln(w)
 	writeDiscovery(w, s)
 	writePicker(w, s)
+	writeShares(w, s)
 	writeSessions(w, &s.Sessions)
 	writeCapacities(w, s)
 	writeRoles(w, s)

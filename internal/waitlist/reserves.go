@@ -21,11 +21,11 @@ func (r Reserves) Of(tenant string) int {
 
 // unused returns how many reserved slots their tenants do not hold. One slot is never reserved, or
 // rounding would lock all other tenants out of a small fleet.
-func (g *group) unused(r Reserves) int {
+func (r Reserves) unused(held func(tenant string) int) int {
 	reserved, used := 0, 0
 	for tenant := range r.Percent {
 		reserved += r.Of(tenant)
-		used += min(g.holdings[tenant].slots, r.Of(tenant))
+		used += min(held(tenant), r.Of(tenant))
 	}
 	return min(reserved, r.Slots-1) - used
 }
@@ -35,7 +35,7 @@ func (g *group) unused(r Reserves) int {
 func (g *group) reserveFilter(all []Reserves) (mayTake func(*Entry) bool) {
 	var tight []Reserves // those that have a claim on every free slot
 	for _, r := range all {
-		if unused := g.unused(r); unused > 0 && r.Free <= unused {
+		if unused := r.unused(func(tenant string) int { return g.holdings[tenant].slots }); unused > 0 && r.Free <= unused {
 			tight = append(tight, r)
 		}
 	}

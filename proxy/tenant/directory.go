@@ -58,6 +58,9 @@ func (d *Directory) Register(reg prometheus.Registerer) error {
 // Tenants are all tenants, in the order of the file and the anonymous one last.
 func (d *Directory) Tenants() []*Tenant { return slices.Clone(d.snapshot.Load().tenants) }
 
+// Roster returns the tenants of the version that is in force.
+func (d *Directory) Roster() *Roster { return d.snapshot.Load().roster }
+
 // Run reloads the file when it changes, until ctx ends. It logs the faults of each version once.
 func (d *Directory) Run(ctx context.Context) {
 	filewatch.Poll(ctx, func() {

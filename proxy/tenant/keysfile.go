@@ -22,10 +22,11 @@ type parsedFile struct {
 
 // tenantEntry is one tenant as the file has it.
 type tenantEntry struct {
-	tenant *Tenant // its Name is "" where that is faulty; the other fields can be used only in an entry without faults
-	line   int
-	faulty bool // something is wrong with it; faults of single keys don't count
-	keys   []listedKey
+	tenant  *Tenant // its Name is "" where that is faulty; the other fields can be used only in an entry without faults
+	line    int
+	faulty  bool // something is wrong with it; faults of single keys don't count
+	keys    []listedKey
+	reserve position // of its reserved_percent
 }
 
 // listedKey is a key listed under a tenant. Duplicates are listed once.

@@ -1,10 +1,13 @@
 package tenant
 
+import "slices"
+
 // snapshot is an immutable version of the keys file.
 type snapshot struct {
 	tenants   []*Tenant // in the order of the file, the anonymous one last
 	anonymous *Tenant   // nil for none
 	keys      map[digest]*key
+	roster    *Roster
 	salted    bool // a salt stands in the keys file itself
 	bytes     int  // length of the keys file
 }
@@ -60,6 +63,8 @@ func (r *parsedFile) merge(before *snapshot) *snapshot {
 		m.after.anonymous = anonymous
 		m.after.tenants = append(m.after.tenants, anonymous)
 	}
+	m.checkReserves()
+	m.after.roster = NewRoster(m.after.tenants)
 	if len(m.after.tenants) > 0 || r.noTenants && !start && r.faultCount() == 0 {
 		return m.after
 	}
@@ -67,6 +72,33 @@ func (r *parsedFile) merge(before *snapshot) *snapshot {
 		r.fault(position{}, "there is no tenant: want a list of them under tenants, or anonymous for clients without a key")
 	}
 	return nil
+}
+
+// checkReserves refuses reserves of 100 % or more together. No single tenant is at fault, so all stay served, with
+// the reserves that they had before.
+func (m *merger) checkReserves() {
+	sum := 0.0
+	for _, t := range m.after.tenants {
+		sum += t.ReservedPercent
+	}
+	const rounding = 1e-9
+	if sum < 100-rounding {
+		return
+	}
+	var last position
+	for _, e := range append(slices.Clip(m.entries), m.anonymous) {
+		if e == nil {
+			continue
+		}
+		if e.reserve.line > last.line {
+			last = e.reserve
+		}
+		e.tenant.ReservedPercent = 0
+		if was := m.before.roster.Named(e.tenant.Name); was != nil {
+			e.tenant.ReservedPercent = was.ReservedPercent
+		}
+	}
+	m.fault(last, "the tenants reserve %.6g %% together: want less than 100, so that other requests can run; until then no reserve is added or changed", sum)
 }
 
 func (m *merger) add(name string, e *tenantEntry) {

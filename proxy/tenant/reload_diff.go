@@ -61,6 +61,7 @@ func (t *Tenant) changedFields(was *Tenant) (fields []string) {
 		{"class", t.Class != was.Class},
 		{"priority", t.Priority != was.Priority},
 		{"weight", t.Weight != was.Weight},
+		{"reserved_percent", t.ReservedPercent != was.ReservedPercent},
 		{"trusted", t.Trusted != was.Trusted},
 		{"limits", t.Limits != was.Limits},
 		{"per_model", !maps.Equal(t.PerModel, was.PerModel)},

@@ -39,16 +39,17 @@ func (r *parsedFile) tenant(n document.Value, p position, anonymous bool) *tenan
 	var salt, saltFile position
 	inKeys := 0 // faults of keys
 	takers := map[string]decodeFunc{
-		"name":            noting(&named, r.scalar(wantName, t.setName)),
-		"models":          func(n document.Value, p position) { r.models(t, n, p) },
-		"cache_salt":      noting(&salt, r.salt(t)),
-		"cache_salt_file": noting(&saltFile, r.saltFile(t)),
-		"class":           r.integer(&t.Class, 0, lowestClass),
-		"priority":        r.scalar("0 or 100", t.setPriority),
-		"weight":          r.number(&t.Weight, minWeight, maxWeight),
-		"trusted":         r.boolean(&t.Trusted),
-		"limits":          func(n document.Value, p position) { t.Limits = r.limits(n, p) },
-		"per_model":       func(n document.Value, p position) { r.perModel(t, n, p) },
+		"name":             noting(&named, r.scalar(wantName, t.setName)),
+		"models":           func(n document.Value, p position) { r.models(t, n, p) },
+		"cache_salt":       noting(&salt, r.salt(t)),
+		"cache_salt_file":  noting(&saltFile, r.saltFile(t)),
+		"class":            r.integer(&t.Class, 0, lowestClass),
+		"priority":         r.scalar("0 or 100", t.setPriority),
+		"weight":           r.number(&t.Weight, minWeight, maxWeight),
+		"reserved_percent": noting(&e.reserve, r.number(&t.ReservedPercent, 0, 100)),
+		"trusted":          r.boolean(&t.Trusted),
+		"limits":           func(n document.Value, p position) { t.Limits = r.limits(n, p) },
+		"per_model":        func(n document.Value, p position) { r.perModel(t, n, p) },
 	}
 	if !anonymous {
 		takers["keys"] = func(n document.Value, p position) {

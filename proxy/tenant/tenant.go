@@ -27,9 +27,13 @@ type Tenant struct {
 	// switched on: 0 or 100.
 	Priority int
 
-	// Weight is its share in the queue beside other tenants of its class: 2 gets
-	// twice the turns of 1. Default 1.
+	// Weight is its share of the slots beside other tenants of its class: 2 gets
+	// twice the time of 1. Default 1.
 	Weight float64
+
+	// ReservedPercent is the part of each of its models' slots that other tenants
+	// can't take. Those slots are idle while it does not use them. Default 0.
+	ReservedPercent float64
 
 	// Limits hold for the tenant as a whole.
 	Limits Limits

@@ -46,6 +46,7 @@ func (s *Settings) checkStart() (faults []error) {
 		for _, entry := range document.Faults(refused) {
 			s.warn("keys_file: %v: this entry is refused, the rest of the file applies", entry)
 		}
+		s.checkReserves()
 	}
 	if s.Telemetry.AccessLog.Path != "" {
 		note("access_log", accesslog.Check(s.Telemetry.AccessLog.Path))
@@ -77,6 +78,17 @@ func (s *Settings) checkStart() (faults []error) {
 	s.warnIfWorldReadable("picker's TLS key", f.PickerTLS.Key)
 	s.checkListening(note)
 	return faults
+}
+
+// checkReserves warns of reserves that have no effect.
+func (s *Settings) checkReserves() {
+	tenants, err := tenant.Open(s.Access.KeysFile, nil)
+	if err != nil {
+		return // a fault already
+	}
+	if problem := tenants.Roster().ReserveProblem(s.Proxy.MaxActive); problem != "" {
+		s.warn("keys_file: %s", problem)
+	}
 }
 
 // checkTLS loads a listener's certificates. It reports an unreadable file under that file's key.

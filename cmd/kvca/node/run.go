@@ -30,6 +30,7 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	if n.tenants != nil {
 		work.Go(func() { n.warnUnknownModels(background) })
+		work.Go(func() { n.warnQueueProblem(background) })
 	}
 	for _, follow := range n.fileWatchers {
 		work.Go(func() { follow(background) })

@@ -1,0 +1,94 @@
+package proxy
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+
+	"kvca/internal/waitlist"
+	"kvca/proxy/tenant"
+	"kvca/router"
+)
+
+type queueStatus struct {
+	Waiting int64 `json:"waiting"`
+	// Shares has the tenants that hold slots, wait for some, or have a reserve; maxListedLimits at most.
+	Shares []SlotShare `json:"shares,omitempty"`
+	// Problem says why the tenants' reserves have no effect.
+	Problem string `json:"problem,omitempty"`
+}
+
+// SlotShare is what one tenant has of a model's slots, on all nodes. Its JSON form is part of /cluster/status.
+type SlotShare struct {
+	// Model stands for all models that share backends with it. Slots are those of all their backends.
+	Model string `json:"model"`
+	Slots int    `json:"slots"`
+	// Tenant is "" for the clients of the trusted listener.
+	Tenant string  `json:"tenant"`
+	Class  int     `json:"class"`
+	Weight float64 `json:"weight"`
+	// Reserved and Held count slots, Waiting counts requests.
+	Reserved int `json:"reserved"`
+	Held     int `json:"held"`
+	Waiting  int `json:"waiting"`
+	// Due is how many slots it should hold on average, by the settings and the requests of all tenants.
+	Due float64 `json:"due"`
+}
+
+func (p *Proxy) queueStatus() queueStatus {
+	s := queueStatus{Waiting: p.queueLength(), Problem: p.QueueProblem()}
+	if p.services.Queue == nil || p.config().MaxActive == 0 {
+		return s
+	}
+	usage, percent, backends := p.services.Queue.Usage(), p.reservedPercent(), p.backendsByGroup()
+	for _, group := range slices.Sorted(maps.Keys(backends)) {
+		slots, _ := p.router.Slots(slices.Collect(maps.Keys(backends[group])), p.config().MaxActive)
+		s.Shares = append(s.Shares, p.slotShares(group, tenant.Reserves{Slots: slots, Percent: percent[group]}, usage[group])...)
+	}
+	s.Shares = s.Shares[:min(len(s.Shares), maxListedLimits)]
+	return s
+}
+
+// QueueProblem says why the tenants' reserves have no effect, or returns "".
+func (p *Proxy) QueueProblem() string { return p.roster().ReserveProblem(p.config().MaxActive) }
+
+func (p *Proxy) backendsByGroup() map[string]map[*router.Backend]bool {
+	groups := make(map[string]map[*router.Backend]bool)
+	for _, model := range p.pool.Models() {
+		group := p.groupOf(model)
+		if groups[group] == nil {
+			groups[group] = make(map[*router.Backend]bool)
+		}
+		members, _ := p.pool.Model(model)
+		for _, b := range members {
+			groups[group][b] = true
+		}
+	}
+	return groups
+}
+
+// slotShares returns the shares of one group, by class and name.
+func (p *Proxy) slotShares(group string, reserves tenant.Reserves, usage []tenant.TenantUsage) []SlotShare {
+	for name := range reserves.Percent {
+		if !slices.ContainsFunc(usage, func(u tenant.TenantUsage) bool { return u.Tenant == name }) {
+			usage = append(usage, tenant.TenantUsage{Tenant: name})
+		}
+	}
+	shares, demands := make([]SlotShare, len(usage)), make([]waitlist.Demand, len(usage))
+	for i, u := range usage {
+		t := cmp.Or(p.roster().Named(u.Tenant), &tenant.Tenant{Class: defaultClass, Weight: 1})
+		demands[i] = waitlist.Demand{Tenant: u.Tenant, Class: t.Class, Weight: t.Weight, Requests: u.Held + u.Waiting}
+		shares[i] = SlotShare{
+			Model: group, Slots: reserves.Slots, Tenant: u.Tenant, Class: t.Class, Weight: t.Weight,
+			Reserved: reserves.Of(u.Tenant), Held: u.Held, Waiting: u.Waiting,
+		}
+	}
+	for i, due := range waitlist.Due(reserves, demands) {
+		shares[i].Due = math.Round(100*due) / 100
+	}
+	slices.SortFunc(shares, func(a, b SlotShare) int {
+		return cmp.Or(cmp.Compare(a.Class, b.Class), cmp.Compare(a.Tenant, b.Tenant))
+	})
+	return shares
+}

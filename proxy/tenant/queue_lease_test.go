@@ -1,0 +1,89 @@
+package tenant
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"kvca/bench/simtest"
+	"kvca/state/queuemsg"
+)
+
+func TestFullQueueRefusesNoRequestThatHasASlot(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{MaxWaiting: 2}, nil)
+		var f fakePool
+		f.free.Store(4)
+		q.SetReserves(func(pool string) []Reserves {
+			if pool == "other" {
+				return nil
+			}
+			return []Reserves{{Slots: 4, Free: f.room(), Percent: map[string]float64{"team": 25}}}
+		})
+		for range 2 {
+			go q.Enter(t.Context(), "other", Waiter{Tenant: "important"}, new(fakePool).room)
+		}
+		time.Sleep(time.Second)
+		ask := func(name string) *pendingEnter {
+			return enter(t, q, &f, Waiter{Tenant: name, Class: 9, Lease: new(Lease)})
+		}
+		for range 3 {
+			if g := ask("job"); g.waits() || g.err != nil {
+				t.Fatalf("the job has free slots, and got %+v", g)
+			}
+		}
+		ask("job")
+		if g := ask("job"); g.waits() || !errors.Is(g.err, ErrQueueFull) {
+			t.Errorf("the job has no slot, and got %+v", g)
+		}
+		if g := ask("team"); g.waits() || g.err != nil || q.Waiting("other") != 2 {
+			t.Errorf("the team has a reserve, and got %+v; %d wait elsewhere", g, q.Waiting("other"))
+		}
+	})
+}
+
+func TestLeaseOfAWaiterThatLeftIsGivenBack(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		var f fakePool
+		gone := q.newEntry("p", Waiter{Tenant: "a", Lease: new(Lease)}, f.room)
+		if err := q.enqueue(gone, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+		f.leave(q)
+		admitted := q.scheduled.Held("p", "a")
+		q.cancelWaiter(gone, ErrRequeue)
+		if held := q.scheduled.Held("p", "a"); admitted != 1 || held != 0 {
+			t.Errorf("it held %d slots, and %d after it left", admitted, held)
+		}
+	})
+}
+
+func TestPeersLeasesEndWithItsReportsOrItsLink(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		q.Share(schedulerLog{}, nil)
+		report := func(node string, whole bool, tenants ...TenantUsage) {
+			q.HandleMessage(node, &queuemsg.Message{Op: queuemsg.SlotUsage, Pool: "p", Usage: &queuemsg.Usage{Whole: whole, Tenants: tenants}})
+		}
+		want := func(why string, a, b int) {
+			t.Helper()
+			q.mu.Lock()
+			defer q.mu.Unlock()
+			if gotA, gotB := q.scheduled.Held("p", "a"), q.scheduled.Held("p", "b"); gotA != a || gotB != b {
+				t.Errorf("%s: the tenants hold %d and %d, want %d and %d", why, gotA, gotB, a, b)
+			}
+		}
+		report("x", true, TenantUsage{Tenant: "a", Held: 2}, TenantUsage{Tenant: "b", Held: 1})
+		report("y", true, TenantUsage{Tenant: "a", Held: 4})
+		want("two nodes", 6, 1)
+		report("x", false, TenantUsage{Tenant: "a", Held: 1})
+		want("a change", 5, 1)
+		report("x", true, TenantUsage{Tenant: "a", Held: 1})
+		want("a whole report without b", 5, 0)
+		q.PeerDown("x")
+		want("a lost link", 4, 0)
+		time.Sleep(reportTTL + reportEvery)
+		want("silence", 0, 0)
+	})
+}

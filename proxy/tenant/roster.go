@@ -1,0 +1,80 @@
+package tenant
+
+import (
+	"fmt"
+	"math/bits"
+
+	"kvca/proxy/document"
+)
+
+// Roster is the tenants of one version of the keys file. It is immutable. Its methods take nil for
+// a node without tenants.
+type Roster struct {
+	byName    map[string]*Tenant
+	reserving []*Tenant
+	levels    uint32 // a bit for each level that a tenant has
+}
+
+// NewRoster returns the roster of tenants with different names.
+func NewRoster(tenants []*Tenant) *Roster {
+	r := &Roster{byName: make(map[string]*Tenant, len(tenants))}
+	for _, t := range tenants {
+		r.byName[t.Name] = t
+		r.levels |= 1 << t.level()
+		if t.ReservedPercent > 0 {
+			r.reserving = append(r.reserving, t)
+		}
+	}
+	return r
+}
+
+// level is lower for a more important tenant: one of a lower class, or one with a reserve in the same class.
+// A nil tenant has the default class.
+func (t *Tenant) level() int {
+	switch {
+	case t == nil:
+		return 2*defaultClass + 1
+	case t.ReservedPercent > 0:
+		return 2 * t.Class
+	}
+	return 2*t.Class + 1
+}
+
+// Named returns the tenant of that name, or nil.
+func (r *Roster) Named(name string) *Tenant {
+	if r == nil {
+		return nil
+	}
+	return r.byName[name]
+}
+
+// Reserving returns the tenants that have a reserve. The list is shared; it must not be changed.
+func (r *Roster) Reserving() []*Tenant {
+	if r == nil {
+		return nil
+	}
+	return r.reserving
+}
+
+// ReserveProblem says why the reserves have no effect under a value of --max-active, or returns "".
+func (r *Roster) ReserveProblem(maxActive int) string {
+	if maxActive > 0 || len(r.Reserving()) == 0 {
+		return ""
+	}
+	var names []string
+	for _, t := range r.reserving {
+		names = append(names, t.Name)
+	}
+	return fmt.Sprintf("reserved_percent of %s has no effect without --max-active: set that to the number of requests that one engine runs at once", document.JoinNames(names))
+}
+
+// Headroom returns the part of a node's shared limits that t must leave to more important tenants. It is 0
+// without such tenants, a quarter behind one level of them, a third behind two, and always below half. t is nil
+// for a client without a tenant.
+func (r *Roster) Headroom(t *Tenant) float64 {
+	if r == nil {
+		return 0
+	}
+	ahead := float64(bits.OnesCount32(r.levels & (1<<t.level() - 1)))
+	return ahead / (ahead + 1) / 2
+}
