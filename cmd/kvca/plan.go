@@ -36,9 +36,9 @@ func planCommand() *cli.Command {
 			"kvca plan traffic.jsonl.gz --ttft-p90 2s --tpot-p90 30ms",
 			"kvca plan litellm.jsonl --profile 70b --cache-tokens 600000 --compare smg,llm-d",
 		) + "\n\n" +
-			"Plays a file of traffic on simulated engines, and searches the smallest fleet that serves it at about its recorded\n" +
-			"rate and within the targets. It also tries a CPU tier, KV events, smaller prefill chunks and --session-wait.\n" +
-			"Needs no engine and no GPU.\n\n" +
+			"Plays the hour of a file that has the most work on simulated engines, and searches the smallest fleet that serves it\n" +
+			"at about its recorded rate and within the targets. It also tries a CPU tier, KV events, smaller prefill chunks and\n" +
+			"--session-wait. Needs no engine and no GPU.\n\n" +
 			traceFormatsHelp + "\n" + profilesHelp,
 		Flags: append([]cli.Flag{
 			&cli.DurationFlag{Name: "ttft-p90", Usage: "target: 90 % of first tokens come within this `DURATION`", Value: 2 * time.Second},
@@ -84,7 +84,15 @@ func makePlan(c *cli.Context) (*plan.Plan, error) {
 		return nil, err
 	}
 	progress := new(plan.Progress)
-	defer showProgress(c.App.ErrWriter, func() string { return describeProgress(progress) })()
+	describe := func() string { return describeProgress(progress) }
+	stop := showProgress(c.App.ErrWriter, describe)
+	defer func() { stop() }()
+	o.OnUnreachable = func(sentence string) {
+		stop()
+		fmt.Fprintf(c.App.ErrWriter, "warning: %s. Searching the fleet beyond which more engines gain little.\n", sentence)
+		stop = showProgress(c.App.ErrWriter, describe)
+	}
+	s.file.Progress = &progress.Lines
 	r, err := s.open(files[0])
 	if err != nil {
 		return nil, fmt.Errorf("plan: %w", err)
@@ -108,7 +116,7 @@ func describeProgress(p *plan.Progress) string {
 	done := fmt.Sprintf("%d fleets and %d requests simulated", p.Runs.Load(), p.Requests.Load())
 	switch {
 	case p.Requests.Load() == 0:
-		return "reading the file"
+		return fmt.Sprintf("reading the file; %d lines", p.Lines.Load())
 	case p.Setups.Load() == 0:
 		return "fitting the engines; " + done
 	}

@@ -47,6 +47,8 @@ type simulateSettings struct {
 	// open sets these: what one backend is like, and that in words.
 	profile engine.Profile
 	engine  string
+	// match is how well those backends play the file as it was recorded: good, poor or unknown.
+	match string
 }
 
 func simulateCommand() *cli.Command {
@@ -160,6 +162,7 @@ func (s *simulateSettings) check() error {
 	want(s.delay >= 0 && s.delay <= maxSimulatedDelay, "delay", "%v: want 0s to %v", s.delay, maxSimulatedDelay)
 	want(sharing, "sharing", "%q: want nothing, map or map-and-loads", s.sharing)
 	want(maxThink == 0 || s.file != "", "max-think", "%v: does not apply to a generated workload: want --trace with it, or leave it out", maxThink)
+	want(s.file != "" || !s.trace.choosesTime(), "from", "--from and --to do not apply to a generated workload: want --trace with them, or leave them out")
 	want(s.workload == "" || s.speed <= maxGeneratedSpeed, "speed", "%v: a generated workload grows with it: want at most %d", s.speed, maxGeneratedSpeed)
 	want(sessions == 0 || s.file != "" || s.workload == "rollouts", "sessions", "%d: --speed sets the size of this workload: want --trace or --workload rollouts with it, or leave it out", sessions)
 	want(s.sessionWait >= 0 && s.sessionWait <= proxy.MaxSessionWait, "session-wait", "%v: want 0s to %v", s.sessionWait, proxy.MaxSessionWait)
@@ -186,6 +189,12 @@ func (s *simulateSettings) config(policy string) sim.Config {
 	}
 }
 
+// matchedResult is a run as --json prints it.
+type matchedResult struct {
+	*sim.Result
+	Match string `json:"match"`
+}
+
 // simulate runs each policy in turn. It prints JSON after each run, or a table at the end.
 func simulate(c *cli.Context, s *simulateSettings) error {
 	t, err := s.open(c) // a signal ends the process, as nothing is to be tidied up yet
@@ -203,7 +212,7 @@ func simulate(c *cli.Context, s *simulateSettings) error {
 		case err != nil:
 			return fmt.Errorf("simulate: %w", err)
 		case c.Bool("json"):
-			if err := json.NewEncoder(c.App.Writer).Encode(r); err != nil {
+			if err := json.NewEncoder(c.App.Writer).Encode(matchedResult{r, s.match}); err != nil {
 				return fmt.Errorf("write the result: %w", err)
 			}
 		}

@@ -18,6 +18,7 @@ import (
 func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 	progress := new(plan.Progress)
 	stop := showProgress(c.App.ErrWriter, func() string { return describeProgress(progress) })
+	s.trace.file.Progress = &progress.Lines
 	r, err := s.read()
 	var fit *plan.Fit
 	if err == nil {
@@ -33,20 +34,25 @@ func (s *simulateSettings) open(c *cli.Context) (*trace.Trace, error) {
 		return nil, err
 	}
 	s.takeEngines(c, r, fit)
+	if r.Partial {
+		from, to := r.Period(r.Lines)
+		r.Warnings = append(r.Warnings, fmt.Sprintf("memory does not hold all %d requests, so only their peak is played, from %s to %s: --from and --to choose another time", r.FileRequests, from, to))
+	}
 	for _, warning := range slices.Concat(r.Warnings, fit.Notes) {
 		fmt.Fprintln(c.App.ErrWriter, "warning:", warning)
 	}
-	t, err := plan.Workload(r, s.speed)
-	if err == nil && s.file != "" {
+	t := plan.Workload(r, s.speed)
+	if s.file != "" {
 		name := strings.TrimSuffix(strings.TrimSuffix(filepath.Base(s.file), ".gz"), ".jsonl")
 		t.Name = fmt.Sprintf("%s (%s)", name, r.Format)
 	}
-	return t, err
+	return t, nil
 }
 
 func (s *simulateSettings) read() (*recording.Recording, error) {
 	if s.file != "" {
 		s.trace.file.Seed, s.trace.file.Speed, s.trace.file.Limit = s.seed, s.speed, s.limit
+		s.trace.file.Whole = true
 		return s.trace.open(s.file)
 	}
 	t := workloads[s.workload](s.seed, s.speed)
@@ -60,6 +66,7 @@ func (s *simulateSettings) read() (*recording.Recording, error) {
 // takeEngines takes from a fit what no flag has set.
 func (s *simulateSettings) takeEngines(c *cli.Context, r *recording.Recording, fit *plan.Fit) {
 	s.profile, s.engine = fit.Config.Profile, fit.String()
+	s.match = fit.Match
 	if !c.IsSet("backends") {
 		s.backends = cmp.Or(r.Fleet.Engines, s.backends)
 	}

@@ -13,10 +13,15 @@ import (
 func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []*sim.Result) error {
 	fmt.Fprintf(out, "%s: %s; %s, %s of profile %s%s, seed %d\nEach backend: %s.\n\n",
 		t.Name, count(t.Requests(), "request"), count(s.nodes, "node"), count(s.backends, "backend"), s.profile.Name, s.addition(), s.seed, s.engine)
+	doubt := ""
+	if s.match == "poor" {
+		doubt = " (poor match)"
+		fmt.Fprint(out, "These backends match the recording poorly, so the figures may be far off: see the warning.\n\n")
+	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "POLICY\tLAST TOKEN MEAN\tP90\tTPOT\tREQ/S\tTTFT MEAN\tP50\tP90\tP99\tHIT\tFOLLOW-UP HIT\tKEPT\tLOAD COV\tMAX/MEAN\tPEER B/S\tDEGRADED\tFAILED\tWALL\t")
 	for _, r := range results {
-		fmt.Fprintf(w, "%s\t%.2f s\t%.2f s\t%.1f ms\t%.2f\t", named(r), r.LastToken.Mean, r.LastToken.P90, 1000*r.TPOTS, r.RequestsPerS)
+		fmt.Fprintf(w, "%s\t%.2f s\t%.2f s\t%.1f ms\t%.2f\t", named(r)+doubt, r.LastToken.Mean, r.LastToken.P90, 1000*r.TPOTS, r.RequestsPerS)
 		fmt.Fprintf(w, "%.3f s\t%.3f s\t%.3f s\t%.3f s\t", r.TTFT.Mean, r.TTFT.P50, r.TTFT.P90, r.TTFT.P99)
 		fmt.Fprintf(w, "%.3f\t%s\t%s\t%s\t%.3f\t%.0f\t%d\t%d\t%.1f s\t\n",
 			r.HitRate, figure(r.FollowUpHitRate), figure(r.Kept),
@@ -29,7 +34,7 @@ func writeResults(out io.Writer, s *simulateSettings, t *trace.Trace, results []
 	}
 	if s.sessionWait > 0 || s.trace.file.Lanes > 0 {
 		for _, r := range results {
-			fmt.Fprintf(w, "\n%s: %s held for %.1f s on average, all work done after %.0f s\n", named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS)
+			fmt.Fprintf(w, "\n%s: %s held for %.1f s on average, all work done after %.0f s%s\n", named(r), count(r.Held, "turn"), r.HeldS, r.VirtualS, doubt)
 		}
 	}
 	return w.Flush()

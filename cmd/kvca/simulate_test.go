@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"encoding/json"
+	"fmt"
 	"reflect"
 	"strings"
 	"testing"
@@ -144,5 +145,33 @@ func TestPlanAndSimulateSayWhatTheyAssume(t *testing.T) {
 				t.Errorf("%s does not say %q: code %d\n%s%s", command[0], words, code, out, errs)
 			}
 		}
+	}
+}
+
+func TestPlanAndSimulatePlayTheChosenTime(t *testing.T) {
+	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
+	if r := simulateOnce(t, "--trace", file, "--from", "1s"); r.Requests != 2 {
+		t.Errorf("%d requests from 1s on", r.Requests)
+	}
+	if out, errs, _ := kvca(t, "", "plan", file, "--backends", "1", "--to", "4s", "--json"); !strings.Contains(out, `"from":"0s","to":"4s","file_requests":3`) {
+		t.Errorf("up to 4s:\n%s%s", out, errs)
+	}
+	if _, errs, code := kvca(t, "", "plan", file, "--from", "noon"); code != 1 || !strings.Contains(errs, `--from: "noon": want`) {
+		t.Errorf("from noon: code %d, errors %q", code, errs)
+	}
+}
+
+func TestSimulateWarnsOfAPoorMatchBesideItsFigures(t *testing.T) {
+	var lines strings.Builder
+	for i := range 40 { // the engine claims to have cached what no prompt before had
+		fmt.Fprintf(&lines, `{"timestamp":%d,"input_length":1280,"output_length":20,"kvca_version":1,"model":"m","units":[[%d,10]],"cached_length":640,`+
+			`"ttft_ms":100,"duration_ms":300,"fleet":{"engines":1,"gpu_tokens":9000}}`+"\n", 60_000*i, 100*i+1)
+	}
+	args := []string{"simulate", "--trace", simtest.WriteFile(t, "trace.jsonl", lines.String()), "--session-wait", "4m"}
+	if out, errs, _ := kvca(t, "", args...); !strings.Contains(out, "cost (poor match)") || !strings.HasSuffix(out, " s (poor match)\n") {
+		t.Errorf("%s%s", out, errs)
+	}
+	if out, errs, _ := kvca(t, "", append(args, "--json")...); !strings.Contains(out, `"match":"poor"`) {
+		t.Errorf("%s%s", out, errs)
 	}
 }

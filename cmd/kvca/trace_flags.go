@@ -14,8 +14,8 @@ import (
 
 // What the help of plan and simulate says of their input.
 const (
-	traceFormatsHelp = "The file may be gzipped, and is recognized by its content: a recording of kvca record, a Mooncake trace, the CSV of\n" +
-		"Azure or BurstGPT, JSON lines of request bodies with times as LiteLLM logs them, or agent sessions."
+	traceFormatsHelp = "The file may be gzipped, and is recognized by its content: a recording of kvca record, an access log of kvca serve, a\n" +
+		"Mooncake trace, the CSV of Azure or BurstGPT, JSON lines of request bodies as LiteLLM logs them, or agent sessions."
 	profilesHelp = "Profiles: 8b is an 8B model on one H100, 32b a 32B model on two, and 70b a 70B model on four."
 )
 
@@ -37,6 +37,8 @@ func traceFlags() []cli.Flag {
 		&cli.Float64Flag{Name: "prefill-speed", Usage: "one engine computes `N` prompt tokens a second", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
 		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are played", DefaultText: "the busiest"},
+		&cli.StringFlag{Name: "from", Usage: "leave out the requests before `TIME`: a date such as 2026-01-31T11:30, or 11h30m after the first request"},
+		&cli.StringFlag{Name: "to", Usage: "leave out the requests from `TIME` on"},
 		&cli.StringFlag{Name: "time-unit", Usage: "`UNIT` of the file's times: s, ms, us or ns", DefaultText: "by its format"},
 		&cli.IntFlag{Name: "hash-id-tokens", Usage: "one id of a Mooncake trace stands for `N` tokens", DefaultText: "by its lengths"},
 		&cli.IntFlag{Name: "sessions", Usage: "`N` of a file's agent sessions, or of the workload rollouts' requests, run at once", DefaultText: "64 sessions, all rollouts"},
@@ -49,6 +51,8 @@ type traceSettings struct {
 	file     recording.Options
 	engines  plan.Engines
 	timeUnit string
+	// fromErr and toErr are the faults of --from and --to.
+	fromErr, toErr error
 }
 
 func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
@@ -62,6 +66,8 @@ func traceSettingsOf(c *cli.Context, defaultProfile string) traceSettings {
 			DefaultProfile: defaultProfile, CacheTokens: c.Int("cache-tokens"), PrefillSpeed: c.Float64("prefill-speed"), DecodeSpeed: c.Float64("decode-speed"),
 		},
 	}
+	s.file.From, s.fromErr = recording.ParseMoment(c.String("from"))
+	s.file.To, s.toErr = recording.ParseMoment(c.String("to"))
 	if c.IsSet("profile") {
 		s.engines.Profile = c.String("profile")
 	}
@@ -77,10 +83,17 @@ func (s *traceSettings) check(wrong *config.Faults) {
 	want(e.CacheTokens == 0 || e.CacheTokens >= trace.UnitTokens && e.CacheTokens <= maxCacheTokens, "cache-tokens", "%d: want %d to %d", e.CacheTokens, trace.UnitTokens, maxCacheTokens)
 	want(e.PrefillSpeed == 0 || e.PrefillSpeed >= 1 && e.PrefillSpeed <= maxTokenSpeed, "prefill-speed", "%v: want 1 to %.0f tokens a second", e.PrefillSpeed, maxTokenSpeed)
 	want(e.DecodeSpeed == 0 || e.DecodeSpeed >= 0.1 && e.DecodeSpeed <= maxTokenSpeed, "decode-speed", "%v: want 0.1 to %.0f tokens a second", e.DecodeSpeed, maxTokenSpeed)
+	want(s.fromErr == nil, "from", "%v", s.fromErr)
+	want(s.toErr == nil, "to", "%v", s.toErr)
 	want(knownUnit, "time-unit", "%q: want s, ms, us or ns", s.timeUnit)
 	want(s.file.BlockTokens >= 0 && s.file.BlockTokens <= maxHashIDTokens, "hash-id-tokens", "%d: want 1 to %d", s.file.BlockTokens, maxHashIDTokens)
 	want(s.file.Lanes >= 0 && s.file.Lanes <= maxSimulatedSessions, "sessions", "%d: want 1 to %d, or 0 for the default", s.file.Lanes, maxSimulatedSessions)
 	want(s.file.MaxThink >= 0, "max-think", "%v: want 0s or more", s.file.MaxThink)
+}
+
+// choosesTime reports whether --from or --to is set.
+func (s *traceSettings) choosesTime() bool {
+	return s.file.From != recording.Moment{} || s.file.To != recording.Moment{}
 }
 
 // open reads a trace file.
@@ -88,6 +101,9 @@ func (s *traceSettings) open(path string) (*recording.Recording, error) {
 	r, err := recording.Open(path, s.file)
 	if err == nil && r.Sessions == nil && (s.file.Lanes != 0 || s.file.MaxThink != 0) {
 		r.Warnings = append(r.Warnings, "the file has its own arrival times: --sessions and --max-think do not apply")
+	}
+	if err == nil && r.Sessions != nil && s.choosesTime() {
+		r.Warnings = append(r.Warnings, "agent sessions have no arrival times: --from and --to do not apply")
 	}
 	return r, err
 }

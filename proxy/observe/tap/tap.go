@@ -94,7 +94,7 @@ func (t *Tap) On() bool { return t.on.Load() }
 // Ended keeps a request that has its prompt, if it was answered or a fleet with room would have answered it.
 func (t *Tap) Ended(r *observe.Record) {
 	switch answered := r.Status == http.StatusOK && r.Decision != nil; {
-	case !answered && whyUnanswered(r) == "":
+	case !answered && WhyUnanswered(r) == "":
 	case !t.On():
 		t.next.Add(1)
 	case r.Prompt != nil:
@@ -102,9 +102,9 @@ func (t *Tap) Ended(r *observe.Record) {
 	}
 }
 
-// whyUnanswered is "" for a whole answer, and for a refusal that more engines would not prevent: that of an
+// WhyUnanswered is "" for a whole answer, and for a refusal that more engines would not prevent: that of an
 // invalid request, or of a tenant over its limit.
-func whyUnanswered(r *observe.Record) string {
+func WhyUnanswered(r *observe.Record) string {
 	switch {
 	case r.Code == "rate_limit_exceeded":
 		return ""
@@ -121,7 +121,7 @@ func whyUnanswered(r *observe.Record) string {
 
 func (t *Tap) describe(r *observe.Record) *Request {
 	q := &Request{
-		Prompt: *r.Prompt, Unanswered: whyUnanswered(r), Model: r.Model, Began: r.Began.Sub(t.started), Duration: r.Duration,
+		Prompt: *r.Prompt, Unanswered: WhyUnanswered(r), Model: r.Model, Began: r.Began.Sub(t.started), Duration: r.Duration,
 		PromptTokens: r.PromptTokens, CachedTokens: r.CachedTokens, OutputTokens: r.OutputTokens, Chunks: r.Chunks,
 	}
 	if d := r.Decision; d != nil {

@@ -66,7 +66,7 @@ func TestOnlyWhatMoreEnginesWouldAnswerIsDemand(t *testing.T) {
 		{observe.Record{Status: 200, Broken: true}, Failed},
 		{observe.Record{Status: 503, Code: "no_backend"}, Failed},
 	} {
-		if got := whyUnanswered(&c.record); got != c.want {
+		if got := WhyUnanswered(&c.record); got != c.want {
 			t.Errorf("%+v is %q, want %q", c.record, got, c.want)
 		}
 	}

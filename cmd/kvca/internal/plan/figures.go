@@ -8,11 +8,10 @@ import (
 	"sync/atomic"
 
 	"kvca/bench/sim"
-	"kvca/bench/trace"
 	"kvca/cmd/kvca/internal/recording"
 )
 
-// warmUpShare is the part of the requests that no figure counts: simulated caches start empty, and the
+// warmUpShare is the part of the requests that no figure counts: simulated engines start idle, and the
 // recorded ones did not.
 const warmUpShare = 0.1
 
@@ -37,8 +36,10 @@ func afterWarmUp(all []sim.Answer) answers {
 	return all[int(warmUpShare*float64(len(all))):]
 }
 
-// recorded returns the answers of lines. The first one arrives at time 0.
-func recorded(lines []*recording.Line) answers {
+func recorded(lines []*recording.Line) answers { return afterWarmUp(answersOf(lines)) }
+
+// answersOf returns the answers of all lines. The first one arrives at time 0.
+func answersOf(lines []*recording.Line) []sim.Answer {
 	all := make([]sim.Answer, len(lines))
 	for i, l := range lines {
 		all[i] = sim.Answer{
@@ -46,11 +47,13 @@ func recorded(lines []*recording.Line) answers {
 			PromptTokens: l.Input, CachedTokens: l.Cached, OutputTokens: l.Output, Waited: l.After != 0 && l.Unanswered == "",
 		}
 	}
-	return afterWarmUp(all)
+	return all
 }
 
 // Progress counts the work that is done so far. Any goroutine may read it.
 type Progress struct {
+	// Lines are those of the file that were read.
+	Lines atomic.Int64
 	// Runs are whole simulations of a fleet, and Requests the answers in all of them.
 	Runs, Requests atomic.Int64
 	// Setups is how many a plan compares, and SetupsDone how many of them it has sized.
@@ -64,10 +67,11 @@ type simulator struct {
 	err      error
 }
 
-func (s *simulator) run(cfg sim.Config, t *trace.Trace) answers {
+func (s *simulator) run(cfg sim.Config, w workload) answers {
 	if s.err != nil {
 		return nil
 	}
+	t, warmUp := w.withWarmUp()
 	all := make([]sim.Answer, 0, t.Requests())
 	cfg.OnAnswer = func(a sim.Answer) {
 		all = append(all, a)
@@ -79,12 +83,13 @@ func (s *simulator) run(cfg sim.Config, t *trace.Trace) answers {
 		s.err = fmt.Errorf("%d requests failed on %d simulated engines", result.Failed, cfg.Backends)
 	}
 	s.progress.Runs.Add(1)
-	return afterWarmUp(all)
+	return afterWarmUp(all[min(warmUp, len(all)):])
 }
 
 func computed(a sim.Answer) float64 { return float64(a.PromptTokens - a.CachedTokens) }
 func ttft(a sim.Answer) float64     { return a.TTFT.Seconds() }
 func duration(a sim.Answer) float64 { return a.Duration.Seconds() }
+func end(a sim.Answer) float64      { return (a.Arrived + a.Duration).Seconds() }
 
 // tpot is for answers that were decoded.
 func tpot(a sim.Answer) float64 { return (a.Duration - a.TTFT).Seconds() / float64(a.OutputTokens-1) }

@@ -63,24 +63,23 @@ type Fit struct {
 	Notes []string
 
 	start               engine.Profile
-	longest             int // tokens that one request needs in a cache
-	trace               *trace.Trace
+	longest             int    // tokens that one request needs in a cache
+	least               speeds // that the recording proves; 0 where it proves none
+	played              workload
 	recorded, simulated answers
 }
 
-// NewFit fits engines to the busiest part of a recording in which the fleet kept its size. It fails for an
-// unknown profile, if ctx ends, or with the errors of Workload and sim.Run.
+// NewFit fits engines to the peak of the longest part of a recording in which the fleet kept its size. It fails for an
+// unknown profile, if ctx ends, or with the errors of sim.Run.
 func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Progress) (*Fit, error) {
 	lines, fleet := r.Steady()
 	fleet.Engines = cmp.Or(e.Count, fleet.Engines)
 	lines = slices.DeleteFunc(slices.Clone(lines), func(l *recording.Line) bool { return l.Unanswered != "" })
 	f := &Fit{Match: "unknown", longest: r.LongestRequest() + 2*trace.UnitTokens}
 	if len(lines) > 0 && fleet.Engines > 0 && r.HasCachedTokens && !e.Unfitted {
-		lines = busiest(lines, fleet.Engines)
-		var err error
-		if f.trace, err = traceOf(lines, 1); err != nil {
-			return nil, err
-		}
+		lines = recording.Densest(recording.Peak(lines), maxRequests(fleet.Engines))
+		f.played = workloadOf(lines, 1)
+		f.least = leastSpeeds(lines, fleet.Engines)
 		f.recorded = recorded(lines)
 	}
 	if e.Unfitted {
@@ -91,8 +90,11 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 		return nil, err
 	}
 	s := &simulator{ctx: ctx, progress: progress}
+	if f.recorded != nil && fleet.Policy == "" {
+		f.choosePolicy(s)
+	}
 	f.chooseCache(s, e, fleet)
-	if f.trace != nil {
+	if f.recorded != nil {
 		f.replay(s)
 	}
 	f.explain(r, e)
@@ -108,7 +110,7 @@ func (f *Fit) describeFleet(fleet recording.Fleet, lines []*recording.Line) {
 		Policy: cmp.Or(fleet.Policy, "round-robin"), Backends: fleet.Engines, Slots: fleet.Slots, Seed: 1,
 		MaxActive: fleet.MaxActive, SessionWait: recording.Millis(float64(fleet.SessionWait)),
 		Precise:        fleet.Slots == 0 && !fleet.CPUTier && mostly(func(l *recording.Line) bool { return l.KVEvents }),
-		NoCachedTokens: f.trace != nil && mostly(func(l *recording.Line) bool { return l.Estimated }),
+		NoCachedTokens: f.recorded != nil && mostly(func(l *recording.Line) bool { return l.Estimated }),
 	}
 }
 
@@ -148,11 +150,11 @@ func (f *Fit) chooseSpeeds(e Engines) (err error) {
 	f.Config.Profile = p
 	// The first guess is too fast, since the figures of an overloaded simulation show nothing.
 	f.correctSpeeds(speeds{p.Overhead.Seconds(), maxCorrection * p.PerPromptToken.Seconds(), maxCorrection * p.DecodeStep.Seconds()}, math.Inf(1))
+	f.heedLeastSpeeds()
 	return nil
 }
 
-// correctSpeeds moves the profile, which has shown these speeds, toward the recorded ones. An assumed
-// prefill speed is the profile's, unless the recorded times prove a higher one.
+// correctSpeeds moves the profile, which has shown these speeds, toward the recorded ones.
 func (f *Fit) correctSpeeds(shown speeds, limit float64) {
 	streamed := f.recorded.streamed()
 	if len(streamed) < minStreamed {
@@ -162,17 +164,23 @@ func (f *Fit) correctSpeeds(shown speeds, limit float64) {
 	factor := func(want, shown float64) float64 {
 		return min(max(max(want, leastTime)/max(shown, leastTime), 1/limit), limit)
 	}
-	switch prefill := factor(want.promptToken, shown.promptToken); f.Sources.Prefill {
-	case fitted:
-		scalePrefill(p, prefill)
-	case assumed:
-		scalePrefill(p, min(max(want.promptToken, leastTime), f.start.PerPromptToken.Seconds())/p.PerPromptToken.Seconds())
+	if f.Sources.Prefill == fitted {
+		scalePrefill(p, factor(want.promptToken, shown.promptToken))
 	}
 	if f.Sources.Decode == fitted {
 		scaleDecode(p, factor(want.outputToken, shown.outputToken))
 	}
 	fastest := streamed.quantile(0.01, ttft) // what lies above it is waiting, which more engines would end
 	p.Overhead = recording.Millis(1000 * min(max(p.Overhead.Seconds()+want.fixed-shown.fixed, 0), fastest))
+	f.heedLeastSpeeds()
+}
+
+// choosePolicy is for a file that does not name its router. That is taken to be round-robin, unless more was
+// cached than round-robin finds in the largest caches.
+func (f *Fit) choosePolicy(s *simulator) {
+	if f.hitRateWith(s, maxCacheRequests*f.longest) < f.recorded.figures().HitRate-hitTolerance {
+		f.Config.Policy = "cost"
+	}
 }
 
 // chooseCache sets the sizes of the GPU cache and of a CPU tier.
@@ -185,7 +193,9 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 	case fleet.GPUTokens > 0, fleet.Slots > 0:
 		f.Sources.Cache = reported
 		tokens = fleet.GPUTokens
-	case f.trace == nil:
+	case f.recorded == nil:
+		f.Sources.Cache = assumed
+	case e.Profile != "" && math.Abs(f.hitRateWith(s, max(tokens, f.longest))-f.recorded.figures().HitRate) <= hitTolerance:
 		f.Sources.Cache = assumed
 	default:
 		f.Sources.Cache = fitted
@@ -194,16 +204,23 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 	}
 	cfg.Profile.KVTokens = max(tokens, f.longest*max(cfg.Slots, 1))
 	f.note(cfg.Slots == 0 && tokens < f.longest, "the longest request does not fit a cache of %d tokens, so the simulated one is larger", tokens)
-	if fleet.CPUTier && f.trace != nil {
+	if fleet.CPUTier && f.recorded != nil {
 		f.fitCache(s, sim.MaxCPUTier, func(size float64) { cfg.CPUTier = size - 1 })
 	}
+}
+
+// hitRateWith returns the hit rate of engines with a cache of that size.
+func (f *Fit) hitRateWith(s *simulator, tokens int) float64 {
+	cfg := f.Config
+	cfg.Profile.KVTokens = tokens
+	return s.run(cfg, f.played).figures().HitRate
 }
 
 // fitCache sets the smallest size from 1 to most at which engines compute about as little as recorded.
 func (f *Fit) fitCache(s *simulator, most float64, set func(size float64)) {
 	computedAt := func(size float64) int {
 		set(size)
-		return s.run(f.Config, f.trace).figures().ComputedTokens
+		return s.run(f.Config, f.played).figures().ComputedTokens
 	}
 	enough := max(f.recorded.figures().ComputedTokens, computedAt(most)) * 102 / 100
 	_, size := bisect(1, most, cacheRounds, func(size float64) bool { return computedAt(size) <= enough })
@@ -223,19 +240,26 @@ func bisect(low, high float64, rounds int, holds func(float64) bool) (float64, f
 	return low, high
 }
 
-// replay corrects the speeds by simulations of the recording, and judges how well the last one matches it.
+// replay fits the speeds, and judges how well the simulation then matches the recording.
 func (f *Fit) replay(s *simulator) {
 	timed := len(f.recorded.streamed()) >= minStreamed
-	f.simulated = s.run(f.Config, f.trace)
+	f.simulated = s.run(f.Config, f.played)
 	for round := 0; timed && round < speedRounds; round++ {
 		f.correctSpeeds(f.simulated.speeds(f.Sources.Prefill == fitted), maxCorrection)
-		f.simulated = s.run(f.Config, f.trace)
+		f.simulated = s.run(f.Config, f.played)
 	}
+	f.judgeMatch()
+	if f.Sources.Prefill != given && f.Sources.Decode == fitted && f.looksOverloaded() {
+		f.fitOverloaded(s)
+	}
+}
+
+func (f *Fit) judgeMatch() {
 	f.Recorded, f.Simulated = f.recorded.figures(), f.simulated.figures()
 	want, got := f.Recorded, f.Simulated
 	off := func(got, want float64) float64 { return math.Abs(got/want - 1) }
 	switch {
-	case !timed:
+	case len(f.recorded.streamed()) < minStreamed:
 	case math.Abs(got.HitRate-want.HitRate) > hitTolerance, off(got.TTFTP90, want.TTFTP90) > p90Tolerance,
 		off(got.TTFTMean, want.TTFTMean) > meanTolerance, off(got.AnswerMean, want.AnswerMean) > meanTolerance:
 		f.Match = "poor"

@@ -20,6 +20,13 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 		"TTFT p90 %s against %s, a whole answer %s against %s; try a longer recording, or another --profile",
 		got.HitRate, want.HitRate, seconds(got.TTFTP90), seconds(want.TTFTP90), seconds(got.AnswerMean), seconds(want.AnswerMean))
 	f.note(f.Config.NoCachedTokens, "engines left out token counts, so the recorded hit rate is an estimate")
+	p := &f.Config.Profile
+	f.note(f.Sources.Prefill == given && f.least.promptToken > 0 && p.PerPromptToken.Seconds() > f.least.promptToken,
+		"--prefill-speed is too low: the recorded engines computed at least %.0f prompt tokens a second", 1/f.least.promptToken)
+	f.note(f.Sources.Decode == given && f.least.outputToken > 0 && p.DecodeStep.Seconds() > f.least.outputToken,
+		"--decode-speed is too low: the recorded engines wrote at least %.0f tokens a second for one request", 1/f.least.outputToken)
+	f.note(f.Sources.Prefill == assumed && p.PerPromptToken < f.start.PerPromptToken,
+		"the engines computed at least %.0f prompt tokens a second, more than profile %s, and may be faster still", 1/p.PerPromptToken.Seconds(), p.Name)
 	var which, flags string
 	switch prefill, decode := f.Sources.Prefill == assumed, f.Sources.Decode == assumed; {
 	case e.Unfitted, !prefill && !decode:

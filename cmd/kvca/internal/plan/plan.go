@@ -1,9 +1,10 @@
 // Package plan sizes a fleet for recorded traffic. It fits the simulator's engines to the recording, and
 // then searches the number of engines and of users that meet the targets. Equal input gives equal results.
 //
-// A plan simulates at most 2,500 requests for each engine, and 20,000 for a small fleet: those that came
-// closest together. Their first tenth only warms the caches. Searches end at eight times today's engines,
-// or 512 if today's are unknown, and at eight times the users.
+// A plan plays the peak of a recording: about 2,500 requests for each engine, and 20,000 for a small fleet, or
+// more if answers take long. What the recorded caches held is put into the simulated ones first, and the first
+// tenth of the requests is not counted. Searches end at eight times today's engines, or 512 if today's are
+// unknown, and at eight times the users.
 package plan
 
 import (
@@ -11,12 +12,12 @@ import (
 	"context"
 	"fmt"
 	"runtime"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"kvca/bench/sim"
-	"kvca/bench/trace"
 	"kvca/cmd/kvca/internal/recording"
 	"kvca/proxy/observe/tap"
 )
@@ -27,8 +28,9 @@ const (
 	// mostUnknown bounds them where today's engines are unknown.
 	mostUnknown   = 512
 	trafficRounds = 5
-	// minRequests is how many requests a reliable 90th percentile needs.
-	minRequests = 200
+	// workShare is the part of the answers whose end counts as that of traffic without arrival times. The last
+	// few would only show the longest session.
+	workShare = 0.95
 	// overloadShare is the part of the requests that an overloaded fleet refuses at least.
 	overloadShare = 0.01
 )
@@ -45,6 +47,9 @@ type Options struct {
 	Compare []string
 	// SessionWait is the value of --session-wait to try.
 	SessionWait time.Duration
+	// OnUnreachable, unless it is nil, gets a sentence as soon as it is known that no fleet meets the targets.
+	// It is called on the goroutine of New.
+	OnUnreachable func(sentence string)
 }
 
 // Plan is the answer of `kvca plan`. Times are in seconds.
@@ -54,6 +59,13 @@ type Plan struct {
 	// Requests and Seconds are of the part of the recording that was simulated.
 	Requests int     `json:"requests"`
 	Seconds  float64 `json:"duration_s"`
+	// From and To say when that part was, in the form of the flags. They are empty for agent sessions.
+	From string `json:"from,omitempty"`
+	To   string `json:"to,omitempty"`
+	// FileRequests is how many the whole file has for the model.
+	FileRequests int `json:"file_requests"`
+	// TooShort says why a longer file may give another plan, "" if there is no sign of that.
+	TooShort string `json:"too_short,omitempty"`
 	// Engines is today's fleet, 0 if it is unknown. Set-ups are then compared on the fleet that KVCA needs.
 	Engines    int `json:"engines"`
 	ComparedOn int `json:"compared_on"`
@@ -67,7 +79,9 @@ type Plan struct {
 	Target           float64 `json:"target_ttft_p90_s"`
 	TargetTPOT       float64 `json:"target_tpot_p90_s"`
 	TargetThroughput float64 `json:"target_throughput"`
-	Setups           []Setup `json:"setups"`
+	// Reachable is nil unless no fleet meets the targets. It has those for which the set-ups are then sized.
+	Reachable *Targets `json:"reachable_targets,omitempty"`
+	Setups    []Setup  `json:"setups"`
 	// Traffic is how many times the recorded users today's engines carry with KVCA. It is 0 for less than
 	// an eighth, for an unknown fleet, and for one that refused requests for a reason that is not simulated.
 	Traffic float64 `json:"traffic_factor"`
@@ -83,28 +97,24 @@ type Plan struct {
 
 // sizing is a workload, and what a fleet must make of it.
 type sizing struct {
-	options *Options
-	trace   *trace.Trace
-	clients []client
-	want    timing
-	rate    float64 // recorded requests a second
+	excerpt
+	// once is the workload of the excerpt, and played that of all its rounds.
+	once, played workload
+	clients      []client
+	targets      Targets
+	// reachable stands in for targets that no fleet meets. It is nil otherwise.
+	reachable *Targets
+	want      timing
+	rate      float64 // recorded requests a second
 	// least and most bound the engines that are tried.
 	least, most int
 }
 
 // judge sums up a run that should have taken want.
 func (w *sizing) judge(engines int, run answers, want timing) Point {
-	p := Point{Engines: engines, Figures: run.figures(), Throughput: throughput(w.clients, want, run.timing())}
+	p := Point{Engines: engines, Figures: run.figures(), Throughput: throughput(w.clients, want, run.timing(), w.settle)}
 	p.Rate = p.Throughput * w.rate
-	miss := func(target string, missed bool) {
-		if missed {
-			p.Misses = append(p.Misses, target)
-		}
-	}
-	o := w.options
-	miss("throughput", p.Throughput < o.Throughput)
-	miss("TTFT", p.TTFTP90 > o.TTFT.Seconds())
-	miss("TPOT", o.TPOT > 0 && p.TPOTP90 > o.TPOT.Seconds())
+	p.Misses = w.targets.misses(p)
 	return p
 }
 
@@ -122,61 +132,81 @@ func New(ctx context.Context, r *recording.Recording, o Options, progress *Progr
 	}
 	progress.Setups.Store(int64(len(p.Setups)))
 	s := &simulator{ctx: ctx, progress: progress}
-	w, err := p.newSizing(s, r, f, &o)
-	if err != nil {
-		return nil, err
+	w := p.newSizing(r, f)
+	p.runAmple(s, w)
+	if s.err == nil && p.Reachable != nil && o.OnUnreachable != nil {
+		o.OnUnreachable(p.unreachable())
 	}
+	p.heedRefusals(s, w)
 	p.ComparedOn = p.Engines
-	if p.Engines == 0 {
-		p.Setups[0].search(minEngines, s, w)
-		p.ComparedOn = cmp.Or(p.Setups[0].Needed, minEngines)
+	if kvca := &p.Setups[0]; p.Engines == 0 {
+		kvca.size(minEngines, s, w)
+		p.ComparedOn = cmp.Or(kvca.Needed, kvca.Useful, minEngines)
 	}
 	if err := cmp.Or(s.err, p.searchAll(ctx, w, progress)); err != nil {
 		return nil, err
 	}
 	p.trySessionWait(s, w)
-	p.noteLimits()
+	p.noteLimits(w)
 	return p, s.err
 }
 
-// newSizing takes the busiest part of a recording, and sets the time that it may take: the recorded one, but
-// no less than a fleet of idle engines needs.
-func (p *Plan) newSizing(s *simulator, r *recording.Recording, f *Fit, o *Options) (w *sizing, err error) {
-	w = &sizing{options: o, trace: r.Sessions, least: 1, most: min(cmp.Or(maxFactor*p.Engines, mostUnknown), sim.MaxBackends)}
-	var lines []*recording.Line
+// newSizing takes the peak of a recording, and the time that it took.
+func (p *Plan) newSizing(r *recording.Recording, f *Fit) *sizing {
+	w := &sizing{
+		once: workload{Trace: r.Sessions}, targets: p.targets(),
+		least: 1, most: min(cmp.Or(maxFactor*p.Engines, mostUnknown), sim.MaxBackends),
+	}
 	if r.Sessions == nil {
-		lines = busiest(r.Lines, p.Engines)
-		p.note(len(lines) < len(r.Lines), "this is the busiest part of %d recorded requests", len(r.Lines))
-		if w.trace, err = traceOf(lines, 1); err != nil {
-			return nil, err
-		}
-		p.Seconds = span(lines).Seconds()
-		w.want = recorded(lines).timing()
+		w.excerpt = newExcerpt(r, p.Engines, f.Config.Profile)
+		w.once = workloadOf(w.lines, 1)
+		w.want = recorded(w.lines).timing()
+		p.Seconds = span(w.lines).Seconds()
+		p.From, p.To = r.Period(w.lines)
 	}
 	if f.Match != "unknown" {
 		w.want = f.onSimulatedEngines(w.want)
 	}
-	ample := p.Setups[0].config
-	ample.Backends = w.most
-	idle := s.run(ample, w.trace).timing()
+	w.played = w.inRounds(w.once)
+	w.clients = clientsOf(w.once.Trace)
+	p.Requests = w.once.Requests()
+	p.TooShort = w.whyTooShort(p.Requests)
+	p.FileRequests = cmp.Or(r.FileRequests, p.Requests)
+	return w
+}
+
+// runAmple plays the workload on the largest fleet. No other need be faster, and a target that it misses for
+// another reason than its size is out of reach.
+func (p *Plan) runAmple(s *simulator, w *sizing) {
+	kvca := &p.Setups[0]
+	cfg := kvca.config
+	cfg.Backends = w.most
+	run := s.run(cfg, w.played)
+	idle := run.timing()
 	w.want = timing{max(w.want.finish, idle.finish), max(w.want.turn, idle.turn)}
-	p.Requests = w.trace.Requests()
-	p.Seconds = cmp.Or(p.Seconds, w.want.finish)
-	w.clients = clientsOf(w.trace)
+	p.Seconds = cmp.Or(p.Seconds, run.quantile(workShare, end))
 	w.rate = float64(p.Requests) / p.Seconds
-	p.heedRefusals(s, w, lines)
-	return w, s.err
+	if ample := w.judge(w.most, run, w.want); len(ample.Misses) > 0 {
+		kvca.Curve = []Point{ample}
+		w.reachable = kvca.reachable(s, w)
+		p.Reachable = w.reachable
+	}
+}
+
+func (p *Plan) targets() Targets {
+	return Targets{TTFT: p.Target, TPOT: p.TargetTPOT, Throughput: p.TargetThroughput}
 }
 
 // heedRefusals keeps a fleet that refused requests from shrinking, if the simulation does not show it overloaded.
-func (p *Plan) heedRefusals(s *simulator, w *sizing, lines []*recording.Line) {
+func (p *Plan) heedRefusals(s *simulator, w *sizing) {
 	refused := 0
-	for _, l := range lines {
+	for _, l := range w.lines {
 		if l.Unanswered == tap.Refused {
 			refused++
 		}
 	}
-	if refused > 0 && float64(refused) >= overloadShare*float64(len(lines)) && len(p.Setups[0].on(p.Engines, s, w).Misses) == 0 {
+	if refused > 0 && float64(refused) >= overloadShare*float64(len(w.lines)) && p.Engines > 0 &&
+		cmp.Or(w.reachable, &w.targets).metBy(p.Setups[0].on(p.Engines, s, w)) {
 		w.least = p.Engines
 		p.refusedUnexplained = true
 		p.note(true, "today's fleet refused requests that the simulated one answers in time, so no smaller fleet is tried: "+
@@ -192,10 +222,10 @@ func (p *Plan) searchAll(ctx context.Context, w *sizing, progress *Progress) err
 		work.Go(func() error {
 			s, u := &simulator{ctx: ctx, progress: progress}, &p.Setups[i]
 			if i > 0 || p.Engines > 0 {
-				u.search(p.ComparedOn, s, w)
+				u.size(p.ComparedOn, s, w)
 			}
 			u.Today = u.on(p.ComparedOn, s, w)
-			if i == 0 && p.Engines > 0 && !p.refusedUnexplained {
+			if i == 0 && p.Engines > 0 && !p.refusedUnexplained && p.Reachable == nil {
 				p.Traffic = p.traffic(s, w)
 			}
 			return s.err
@@ -216,8 +246,9 @@ func (p *Plan) traffic(s *simulator, w *sizing) float64 {
 	if len(kvca.Today.Misses) > 0 {
 		low, high = 1.0/maxFactor, 1
 	}
+	shared := w.once.sharedNames(2)
 	factor, _ := bisect(low, high, trafficRounds, func(factor float64) bool {
-		return len(w.judge(cfg.Backends, s.run(cfg, multiply(w.trace, factor, spread)), want).Misses) > 0
+		return len(w.judge(cfg.Backends, s.run(cfg, w.inRounds(w.once.multiply(factor, spread, shared))), want).Misses) > 0
 	})
 	if factor == 1.0/maxFactor {
 		return 0
@@ -227,7 +258,7 @@ func (p *Plan) traffic(s *simulator, w *sizing) float64 {
 
 // trySessionWait sets Shortage. The flag changes little on a fleet that is large enough.
 func (p *Plan) trySessionWait(s *simulator, w *sizing) {
-	half := cmp.Or(p.Setups[0].Needed, p.ComparedOn) / 2
+	half := cmp.Or(p.Setups[0].Needed, p.Setups[0].Useful, p.ComparedOn) / 2
 	if half == 0 || p.sessionWait == 0 {
 		return
 	}
@@ -244,10 +275,29 @@ func (p *Plan) note(applies bool, format string, args ...any) {
 	}
 }
 
-func (p *Plan) noteLimits() {
-	p.note(p.Requests < minRequests, "there are fewer than %d requests: record for longer", minRequests)
+func (p *Plan) noteLimits(w *sizing) {
+	p.note(p.Requests < p.FileRequests && !w.whole, "this is the peak of %d recorded requests, by the work for the engines: --from and --to choose another time", p.FileRequests)
+	p.note(w.rounds > 1, "the file is short for answers that take so long, so it was played %d times in a row, as if its traffic went on", w.rounds)
+	p.note(p.TooShort != "", "the file is too short to tell: %s", p.TooShort)
 	kvca := &p.Setups[0]
 	largest := kvca.Curve[len(kvca.Curve)-1]
-	p.note(kvca.Needed == 0, "the targets can't be reached: %d engines give a TTFT p90 of %s and a TPOT p90 of %s; that needs faster engines, shorter prompts or other targets",
+	if p.Reachable != nil {
+		p.Notes = append(p.Notes, p.unreachable())
+	}
+	p.note(kvca.Needed+kvca.Useful == 0, "the search ended at %d engines, which give a TTFT p90 of %s and a TPOT p90 of %s",
 		largest.Engines, seconds(largest.TTFTP90), seconds(largest.TPOTP90))
+}
+
+// unreachable says what the largest fleet makes of the targets that it misses.
+func (p *Plan) unreachable() string {
+	curve := p.Setups[0].Curve
+	largest := curve[len(curve)-1]
+	var figures []string
+	if largest.TTFTP90 > p.Target {
+		figures = append(figures, fmt.Sprintf("a TTFT p90 of %s against --ttft-p90 %v", seconds(largest.TTFTP90), exactly(p.Target)))
+	}
+	if p.TargetTPOT > 0 && largest.TPOTP90 > p.TargetTPOT {
+		figures = append(figures, fmt.Sprintf("a TPOT p90 of %s against --tpot-p90 %v", seconds(largest.TPOTP90), exactly(p.TargetTPOT)))
+	}
+	return fmt.Sprintf("the targets can't be reached: %d engines still give %s; that needs faster engines or shorter prompts", largest.Engines, strings.Join(figures, ", and "))
 }

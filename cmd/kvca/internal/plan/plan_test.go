@@ -34,12 +34,12 @@ func recordOn(t *testing.T, profile engine.Profile) (*recording.Recording, sim.C
 			ID: i + 1, Timestamp: int64(gap * i), Input: int(128 * (units + 1)), Output: 20, Units: []recording.Run{{1 + 100*document, units}, {1e6 + i, 1}},
 		})
 	}
-	workload, _ := traceOf(r.Lines, 1)
+	workload := workloadOf(r.Lines, 1)
 	cfg := sim.Config{Policy: "cost", Backends: 4, Profile: profile, Seed: 7, OnAnswer: func(a sim.Answer) {
 		l := r.Lines[a.Arrived.Milliseconds()/gap]
 		l.Cached, l.TTFT, l.Duration = a.CachedTokens, 1000*a.TTFT.Seconds(), 1000*a.Duration.Seconds()
 	}}
-	if _, err := sim.Run(t.Context(), cfg, workload); err != nil {
+	if _, err := sim.Run(t.Context(), cfg, workload.Trace); err != nil {
 		t.Fatal(err)
 	}
 	return r, cfg
@@ -62,7 +62,7 @@ func TestAPlanPredictsWhatWasNotRecorded(t *testing.T) {
 		r, truth := recordOn(t, profile)
 		p, text := mustPlan(t, r, Options{TTFT: time.Second})
 		kvca, roundRobin := p.Setups[0], p.Setups[1]
-		workload, _ := traceOf(r.Lines, 1)
+		workload := workloadOf(r.Lines, 1)
 		truth.Policy = "round-robin"
 		want := (&simulator{ctx: t.Context(), progress: new(Progress)}).run(truth, workload).figures()
 		if p.Match != "good" || p.Traffic < 1 || kvca.Needed > roundRobin.Needed || math.Abs(roundRobin.Today.TTFTMean/want.TTFTMean-1) > 0.15 {
@@ -83,7 +83,7 @@ func TestAPlanSaysWhatItCannotTell(t *testing.T) {
 		l.TTFT, l.Duration = l.TTFT+5000, l.Duration+5000
 	}
 	p, text := mustPlan(t, r, Options{TTFT: time.Millisecond})
-	for _, words := range []string{"matches the recording poorly", "can't be reached: 32 engines", "cache size is fitted"} {
+	for _, words := range []string{"matches the recording poorly", "can't be reached: 32 engines", "cache size is fitted", "engines (poor match)"} {
 		if !strings.Contains(text, words) || strings.Contains(text, "carries") || math.Abs(p.Simulated.HitRate-p.Recorded.HitRate) > 0.03 {
 			t.Errorf("want %q, no headroom, and the recorded hit rate:\n%s", words, text)
 		}

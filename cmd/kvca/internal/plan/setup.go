@@ -21,10 +21,13 @@ type Setup struct {
 	Today Point `json:"today"`
 	// Needed is the least number of engines that meets the targets, 0 if none does.
 	Needed int `json:"engines_needed"`
+	// Useful is, if Needed is 0, the fleet beyond which more engines gain little. It is 0 if there is none.
+	Useful int `json:"engines_useful,omitempty"`
 	// Curve has the runs of the search, by ascending engines.
 	Curve []Point `json:"curve"`
 
-	config sim.Config
+	config  sim.Config
+	targets Targets // of the latest search
 }
 
 // Point is one run.
@@ -98,22 +101,49 @@ func (u *Setup) on(engines int, s *simulator, w *sizing) Point {
 	}
 	cfg := u.config
 	cfg.Backends = engines
-	p := w.judge(engines, s.run(cfg, w.trace), w.want)
+	p := w.judge(engines, s.run(cfg, w.played), w.want)
 	u.Curve = append(u.Curve, p)
 	slices.SortFunc(u.Curve, func(a, b Point) int { return a.Engines - b.Engines })
 	return p
 }
 
-// search finds the least number of engines that meets the targets. It begins with start.
-func (u *Setup) search(start int, s *simulator, w *sizing) {
-	meets := func(engines int) bool { return len(u.on(engines, s, w).Misses) == 0 }
+// size sets Needed, or else Useful. Its searches begin with start.
+func (u *Setup) size(start int, s *simulator, w *sizing) {
+	defer s.progress.SetupsDone.Add(1)
+	if w.reachable == nil {
+		u.Needed = u.fewest(start, w.targets, s, w)
+	} else {
+		u.Useful = u.fewest(start, *w.reachable, s, w)
+	}
+	if u.Needed+u.Useful > 0 {
+		return
+	}
+	if own := u.reachable(s, w); own != nil {
+		u.Useful = u.fewest(start, *own, s, w)
+	}
+}
+
+// reachable returns targets that the largest fleet meets. It returns nil if the second half of that fleet's
+// engines gains much: still more engines may then meet the user's.
+func (u *Setup) reachable(s *simulator, w *sizing) *Targets {
+	near := w.targets.near(u.on(w.most, s, w))
+	if !near.metBy(u.on(w.most/2, s, w)) {
+		return nil
+	}
+	return &near
+}
+
+// fewest returns the least number of engines that meets some targets, 0 if none does.
+func (u *Setup) fewest(start int, t Targets, s *simulator, w *sizing) int {
+	u.targets = t
+	meets := func(engines int) bool { return t.metBy(u.on(engines, s, w)) }
 	tooFew, enough := w.least-1, start
-	for tooFew < w.most && !meets(enough) {
+	for !meets(enough) {
+		if enough >= w.most {
+			return 0
+		}
 		tooFew = enough
 		enough = min(2*enough, w.most)
 	}
-	if tooFew < w.most {
-		u.Needed = tooFew + 1 + sort.Search(enough-tooFew-1, func(i int) bool { return meets(tooFew + 1 + i) })
-	}
-	s.progress.SetupsDone.Add(1)
+	return tooFew + 1 + sort.Search(enough-tooFew-1, func(i int) bool { return meets(tooFew + 1 + i) })
 }

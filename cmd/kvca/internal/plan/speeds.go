@@ -45,18 +45,14 @@ func (all answers) differInSize() bool {
 	return large.quantile(0, computed) > minSpread*small.quantile(0.5, computed)
 }
 
-// speeds compares the requests that computed least with those that computed most. Without bySlope, all time
-// to the first token counts as prefill, which gives the least speed that engines can have.
+// speeds compares the requests that computed least with those that computed most. Without bySlope, the prefill
+// speed is left out.
 func (all answers) speeds(bySlope bool) (s speeds) {
 	small, large := all.bySize()
-	var baseTokens, baseTime float64
-	if bySlope {
-		baseTokens, baseTime = small.quantile(0.5, computed), small.quantile(fasterShare, ttft)
-	}
-	large = large[len(large)/2:]
-	s.promptToken = large.quantile(fasterShare, func(a sim.Answer) float64 { return (ttft(a) - baseTime) / max(computed(a)-baseTokens, 1) })
 	s.fixed = small.quantile(fasterShare, ttft)
 	if bySlope {
+		baseTokens, baseTime := small.quantile(0.5, computed), s.fixed
+		s.promptToken = large[len(large)/2:].quantile(fasterShare, func(a sim.Answer) float64 { return (ttft(a) - baseTime) / max(computed(a)-baseTokens, 1) })
 		s.fixed = small.quantile(fasterShare, func(a sim.Answer) float64 { return ttft(a) - s.promptToken*computed(a) })
 	}
 	s.outputToken = all.decoded().quantile(0.5, tpot)
@@ -106,4 +102,9 @@ func scaleDecode(p *engine.Profile, factor float64) {
 	for _, cost := range []*time.Duration{&p.PrefillStep, &p.DecodeStep, &p.PerSeq, &p.PerKVToken} {
 		*cost = time.Duration(math.Round(float64(*cost) * factor))
 	}
+}
+
+// scaleLoad makes a step grow factor times as much with the contexts of its batch.
+func scaleLoad(p *engine.Profile, factor float64) {
+	p.PerKVToken = max(time.Duration(math.Round(float64(p.PerKVToken)*factor)), 1)
 }

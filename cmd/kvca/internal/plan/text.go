@@ -1,8 +1,10 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -22,6 +24,9 @@ func seconds(s float64) string {
 	}
 	return fmt.Sprintf("%.1f s", s)
 }
+
+// exactly returns a target in seconds as the user has written it.
+func exactly(s float64) time.Duration { return recording.Millis(1000 * s).Round(time.Microsecond) }
 
 func rate(perSecond float64) string {
 	if perSecond < 10 {
@@ -54,6 +59,9 @@ func (p *Plan) title() string {
 
 func (p *Plan) summary() string {
 	text := fmt.Sprintf("%d requests in %v, %s a second", p.Requests, recording.Millis(1000*p.Seconds).Round(time.Second), rate(float64(p.Requests)/p.Seconds))
+	if p.From != "" {
+		text += fmt.Sprintf(", from %s to %s", p.From, p.To)
+	}
 	if p.Engines > 0 {
 		text += ", on " + engines(p.Engines)
 	}
@@ -83,44 +91,74 @@ func (p *Plan) matchSection() section {
 }
 
 func (p *Plan) neededSection() section {
+	t := cmp.Or(p.Reachable, new(p.targets()))
 	s := section{
-		Title: fmt.Sprintf("To serve %.3g %% of the recorded requests a second, with 90 %% of first tokens within %v", 100*p.TargetThroughput, recording.Millis(1000*p.Target).Round(time.Microsecond)),
+		Title: fmt.Sprintf("To serve %.3g %% of the recorded requests a second, with 90 %% of first tokens within %v", 100*t.Throughput, exactly(t.TTFT)),
 		Rows:  [][]string{append(append([]string{"set-up", "engines needed", "requests/s"}, timeColumns...), "limited by")},
 	}
-	if p.TargetTPOT > 0 {
-		s.Title += fmt.Sprintf(" and %v for each further one", recording.Millis(1000*p.TargetTPOT).Round(time.Microsecond))
+	if t.TPOT > 0 {
+		s.Title += fmt.Sprintf(" and %v for each further one", exactly(t.TPOT))
+	}
+	if p.Reachable != nil {
+		s.Title = "No fleet meets your targets. " + s.Title + " instead"
+		s.Text = []string{"Beyond these fleets, more engines gain little."}
 	}
 	for _, u := range p.Setups {
-		needed, at, misses := strconv.Itoa(u.Needed), u.find(u.Needed), "-"
-		if fewer := u.find(u.Needed - 1); fewer != nil {
-			misses = strings.Join(fewer.Misses, ", ")
-		}
-		if u.Needed == 0 {
-			at = &u.Curve[len(u.Curve)-1]
-			needed = fmt.Sprint("over ", at.Engines)
-			misses = strings.Join(at.Misses, ", ")
-		}
-		s.Rows = append(s.Rows, append(append([]string{u.Name, needed, rate(at.Rate)}, at.timeCells()...), misses))
+		s.Rows = append(s.Rows, u.neededRow(*t, p.doubt()))
+	}
+	if slices.ContainsFunc(p.Setups, func(u Setup) bool { return u.Useful > 0 && u.targets != *t }) {
+		s.Text = append(s.Text, "\"none\": no number of engines is enough. The row is for the fleet beyond which more engines gain little.")
 	}
 	if len(p.Shortage) == 2 {
 		without, with := p.Shortage[0], p.Shortage[1]
-		s.Text = []string{fmt.Sprintf("On only %s, KVCA serves %s requests/s at a TTFT p90 of %s; with --session-wait %s, %s at %s.",
-			engines(with.Engines), rate(without.Rate), seconds(without.TTFTP90), shortDuration(p.sessionWait), rate(with.Rate), seconds(with.TTFTP90))}
+		s.Text = append(s.Text, fmt.Sprintf("On only %s, KVCA serves %s requests/s at a TTFT p90 of %s; with --session-wait %s, %s at %s%s.",
+			engines(with.Engines), rate(without.Rate), seconds(without.TTFTP90), shortDuration(p.sessionWait), rate(with.Rate), seconds(with.TTFTP90), p.doubt()))
 	}
 	return s
 }
 
+// neededRow shows the set-up's fleet for the targets of the table. doubt stands behind its size.
+func (u *Setup) neededRow(t Targets, doubt string) []string {
+	size := u.Needed + u.Useful
+	needed, at, limit := strconv.Itoa(size), u.find(size), u.find(size-1)
+	switch {
+	case size == 0:
+		at = &u.Curve[len(u.Curve)-1]
+		limit = at
+		needed = fmt.Sprint("over ", at.Engines)
+	case u.targets != t:
+		limit = at
+		needed = fmt.Sprint("none; on ", size)
+	}
+	misses := "-"
+	if limit != nil {
+		misses = strings.Join(t.misses(*limit), ", ")
+	}
+	return append(append([]string{u.Name, needed + doubt, rate(at.Rate)}, at.timeCells()...), misses)
+}
+
+// doubt is what stands beside each figure that the notes warn of, "" if they don't.
+func (p *Plan) doubt() string {
+	switch {
+	case p.Match == "poor":
+		return " (poor match)"
+	case p.TooShort != "":
+		return " (short file)"
+	}
+	return ""
+}
+
 func (p *Plan) todaySection() section {
-	s := section{Title: "On " + engines(p.ComparedOn), Rows: [][]string{append([]string{"set-up", "hit rate", "requests/s"}, timeColumns...)}}
+	s := section{Title: "On " + engines(p.ComparedOn) + p.doubt(), Rows: [][]string{append([]string{"set-up", "hit rate", "requests/s"}, timeColumns...)}}
 	for _, u := range p.Setups {
 		s.Rows = append(s.Rows, append([]string{u.Name, fmt.Sprintf("%.3f", u.Today.HitRate), rate(u.Today.Rate)}, u.Today.timeCells()...))
 	}
 	switch {
-	case p.Engines == 0, p.refusedUnexplained, p.Match == "poor":
+	case p.Engines == 0, p.refusedUnexplained, p.Match == "poor", p.Reachable != nil:
 	case p.Traffic == 0:
 		s.Text = []string{"Today's fleet misses the targets even with a fraction of this traffic."}
 	default:
-		s.Text = []string{fmt.Sprintf("With KVCA, today's fleet carries %.2f times this traffic within the targets.", p.Traffic)}
+		s.Text = []string{fmt.Sprintf("With KVCA, today's fleet carries %.2f times this traffic within the targets%s.", p.Traffic, p.doubt())}
 	}
 	return s
 }

@@ -1,17 +1,19 @@
 package plan
 
 import (
+	"time"
+
 	"kvca/bench/sim"
 	"kvca/bench/trace"
 )
 
-// finishedShare is the part of the requests whose end counts as the end of the work. The last few would
-// only show the longest answer.
-const finishedShare = 0.95
+// edgeShare is the part of the answers at either end of a run whose time does not count. The fleet fills and
+// empties there, which takes as long in a short run as in a long one.
+const edgeShare = 0.1
 
 // timing is how long a fleet takes for a workload, in seconds.
 type timing struct {
-	// finish is when the work is done.
+	// finish is the time from the end of the first answers to that of the last, without the edges.
 	finish float64
 	// turn is the mean time of the answers whose clients had waited for an earlier one.
 	turn float64
@@ -19,7 +21,7 @@ type timing struct {
 
 func (all answers) timing() timing {
 	return timing{
-		finish: all.quantile(finishedShare, func(a sim.Answer) float64 { return (a.Arrived + a.Duration).Seconds() }),
+		finish: all.quantile(1-edgeShare, end) - all.quantile(edgeShare, end),
 		turn:   all.where(func(a sim.Answer) bool { return a.Waited }).mean(duration),
 	}
 }
@@ -65,7 +67,10 @@ func clientsOf(t *trace.Trace) []client {
 // throughput returns the share of the recorded requests a second that a fleet serves if it takes got in
 // place of want. A fleet falls short in two ways. Work piles up, and ends late. Or clients that wait for each
 // answer send less: a replay hides that, since it starts new sessions on time however slow the earlier ones are.
-func throughput(clients []client, want, got timing) float64 {
+//
+// Work that ends late counts against at least half the time to settle. In a shorter run, slower answers would
+// pass for a lower rate.
+func throughput(clients []client, want, got timing, settle time.Duration) float64 {
 	var sent, requests float64
 	for _, c := range clients {
 		share := 1.0
@@ -75,8 +80,6 @@ func throughput(clients []client, want, got timing) float64 {
 		sent += share * float64(c.requests)
 		requests += float64(c.requests)
 	}
-	if got.finish == 0 { // the run has failed
-		return 0
-	}
-	return min(sent/requests, want.finish/got.finish)
+	base := max(want.finish, settle.Seconds()/2, leastTime)
+	return min(sent/requests, base/max(base+got.finish-want.finish, base/2))
 }

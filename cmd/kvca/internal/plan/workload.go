@@ -1,77 +1,111 @@
 package plan
 
 import (
-	"cmp"
-	"fmt"
-	"math"
-	"math/rand/v2"
-	"slices"
 	"time"
 
 	"kvca/bench/trace"
 	"kvca/cmd/kvca/internal/recording"
 )
 
-const (
-	// requestsPerEngine bounds the part of a recording that is simulated, in a fleet of minEngines or more.
-	requestsPerEngine = 2500
-	minEngines        = 8
-	// maxUnits is 1 GiB of names.
-	maxUnits = 1 << 27
-)
+// warmTime is how far into a recording a prompt may come, and still be put into the caches before it starts.
+const warmTime = 5 * time.Minute
+
+// workload is a trace, and what the caches hold when it starts.
+type workload struct {
+	*trace.Trace
+	// cachedUnits has, for each session, how many units of its first prompt were computed before the start.
+	cachedUnits []int
+}
 
 func span(lines []*recording.Line) time.Duration {
 	return recording.Millis(float64(lines[len(lines)-1].Timestamp - lines[0].Timestamp))
 }
 
-// busiest returns the lines, or of a long recording those that came closest together.
-func busiest(lines []*recording.Line, engines int) []*recording.Line {
-	n := min(len(lines), requestsPerEngine*max(engines, minEngines))
-	best := lines[:n]
-	for i := range len(lines) - n + 1 {
-		if part := lines[i : i+n]; span(part) < span(best) {
-			best = part
-		}
-	}
-	return best
-}
-
 // Workload returns all of a recording for the simulator, with clients that are speed times as fast. Agent
-// sessions got their speed when they were read. It fails beyond 2^34 tokens.
-func Workload(r *recording.Recording, speed float64) (*trace.Trace, error) {
+// sessions got their speed when they were read.
+func Workload(r *recording.Recording, speed float64) *trace.Trace {
 	if r.Sessions != nil {
-		return r.Sessions, nil
+		return r.Sessions
 	}
-	return traceOf(r.Lines, speed)
+	return workloadOf(r.Lines, speed).Trace
 }
 
-// traceOf is Workload for lines. A turn waits for the answer before it, and then for as long as it did when it
+// workloadOf is Workload for lines. A turn waits for the answer before it, and then for as long as it did when it
 // was recorded. If that answer has no recorded end, the turn comes at its recorded time.
-func traceOf(lines []*recording.Line, speed float64) (*trace.Trace, error) {
+func workloadOf(lines []*recording.Line, speed float64) workload {
 	type place struct {
 		session, request int
 		end              float64 // ms
 	}
-	t, places, units := new(trace.Trace), make(map[uint64]place, len(lines)), 0
+	w, places, origins := workload{Trace: new(trace.Trace)}, make(map[uint64]place, len(lines)), make(origins)
 	for _, l := range lines {
 		r, start := request(l), float64(l.Timestamp-lines[0].Timestamp)
-		if units += len(r.Names) + len(r.Answer); units > maxUnits {
-			return nil, fmt.Errorf("the requests have more than %d tokens: want a shorter recording", int64(maxUnits)*trace.UnitTokens)
+		cached := 0
+		if recording.Millis(start) < warmTime {
+			cached = origins.cachedBefore(r.Names, l.Cached/trace.UnitTokens)
 		}
 		before, continues := places[l.After]
 		if continues && l.After != 0 {
 			r.After, r.Think = before.request, recording.Millis(max(start-before.end, 0)/speed)
 		} else {
-			before.session = len(t.Sessions)
-			t.Sessions = append(t.Sessions, trace.Session{Start: recording.Millis(start / speed)})
+			before.session = len(w.Sessions)
+			w.Sessions = append(w.Sessions, trace.Session{Start: recording.Millis(start / speed)})
+			w.cachedUnits = append(w.cachedUnits, cached)
 		}
-		s := &t.Sessions[before.session]
+		s := &w.Sessions[before.session]
 		if l.Duration > 0 && l.Unanswered == "" {
 			places[l.ID] = place{before.session, len(s.Requests), start + l.Duration}
 		}
 		s.Requests = append(s.Requests, r)
 	}
-	return t, nil
+	return w
+}
+
+// origins says of units whether they were computed before a recording began. Of those that were computed in it,
+// it has only the first of each prompt: a prompt that has a later one has that one too.
+type origins map[uint64]bool
+
+// cachedBefore takes the next prompt, and returns how many of its cached units no earlier prompt has computed.
+func (before origins) cachedBefore(names []uint64, cached int) int {
+	for i, name := range names {
+		old, known := before[name]
+		if !known {
+			old = i < cached
+			before[name] = old
+		}
+		if !old {
+			return i
+		}
+	}
+	return len(names)
+}
+
+// cachedNames returns the units of a session that were computed before the start.
+func (w workload) cachedNames(session int) []uint64 {
+	if len(w.cachedUnits) == 0 {
+		return nil
+	}
+	return w.Sessions[session].Requests[0].Names[:w.cachedUnits[session]]
+}
+
+// withWarmUp returns the trace behind a stage that fills the caches, and the number of that stage's requests.
+// They all come at once, so that the router spreads them.
+func (w workload) withWarmUp() (t *trace.Trace, requests int) {
+	t = new(trace.Trace)
+	sent := make(map[uint64]bool)
+	for i := range w.Sessions {
+		if names := w.cachedNames(i); len(names) > 0 && !sent[names[len(names)-1]] {
+			sent[names[len(names)-1]] = true
+			r := trace.Request{After: -1, PromptTokens: len(names)*trace.UnitTokens + 1, OutputTokens: 1, Names: names}
+			t.Sessions = append(t.Sessions, trace.Session{Requests: []trace.Request{r}})
+		}
+	}
+	if len(sent) == 0 {
+		return w.Trace, 0
+	}
+	t.Stages = []int{len(sent)}
+	t.Sessions = append(t.Sessions, w.Sessions...)
+	return t, len(sent)
 }
 
 // request rounds a prompt to whole units, and the one token that engines always compute.
@@ -103,60 +137,4 @@ func request(l *recording.Line) trace.Request {
 func scramble(id uint64) uint64 {
 	id *= 0x9e3779b97f4a7c15
 	return id ^ id>>32
-}
-
-// multiply returns the workload of factor times as many users. Added sessions have their own prompts,
-// but for what several recorded ones share. Each starts up to spread after its original.
-func multiply(t *trace.Trace, factor float64, spread time.Duration) *trace.Trace {
-	shared, more, random := sharedNames(t), new(trace.Trace), rand.New(rand.NewPCG(1, 1))
-	if t.Lanes > 0 {
-		more.Lanes = max(int(math.Round(float64(t.Lanes)*factor)), 1)
-	}
-	for i, s := range t.Sessions {
-		copies := math.Ceil(float64(i+1)*factor) - math.Ceil(float64(i)*factor)
-		for number := range uint64(copies) {
-			own := s
-			if number > 0 {
-				own.Start += time.Duration(random.Float64() * float64(spread))
-				own.Requests = renamed(s.Requests, 2*number+1, shared)
-			}
-			more.Sessions = append(more.Sessions, own)
-		}
-	}
-	slices.SortStableFunc(more.Sessions, func(a, b trace.Session) int { return cmp.Compare(a.Start, b.Start) })
-	return more
-}
-
-// sharedNames returns the units that several sessions have.
-func sharedNames(t *trace.Trace) map[uint64]bool {
-	first, shared := make(map[uint64]int), make(map[uint64]bool)
-	for i, s := range t.Sessions {
-		for _, r := range s.Requests {
-			for _, name := range r.Names {
-				if session, seen := first[name]; !seen {
-					first[name] = i
-				} else if session != i {
-					shared[name] = true
-				}
-			}
-		}
-	}
-	return shared
-}
-
-// renamed copies requests, and multiplies each name that is not shared by an odd salt.
-func renamed(requests []trace.Request, salt uint64, shared map[uint64]bool) []trace.Request {
-	requests = slices.Clone(requests)
-	for i := range requests {
-		r := &requests[i]
-		names := slices.Concat(r.Names, r.Answer)
-		for j, name := range names {
-			if !shared[name] {
-				names[j] *= salt
-			}
-		}
-		r.Names, r.Answer = names[:len(r.Names)], names[len(r.Names):]
-		r.Agent, r.Parent = r.Agent*salt, r.Parent*salt
-	}
-	return requests
 }

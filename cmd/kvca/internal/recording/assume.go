@@ -69,7 +69,7 @@ func (e *entry) shareNothing() {
 // warnOfNoPrefixes says for how many requests shareNothing was called.
 func (r *Recording) warnOfNoPrefixes(count int) {
 	r.warn(count == len(r.Lines), "the file does not say which prompts begin alike, so none are assumed to: routing by cache can't gain anything here, and real traffic may need fewer engines")
-	r.warn(count > 0 && count < len(r.Lines), "%d of %d requests lack their prompt or its ids, and are assumed to share nothing with others", count, len(r.Lines))
+	r.warn(count > 0 && count < len(r.Lines), "%d of %d requests lack a prompt, its ids or a session, and are assumed to share nothing with others", count, len(r.Lines))
 }
 
 // spreadTies moves entries of the same time to random times before the next one. Files round their times to

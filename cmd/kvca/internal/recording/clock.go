@@ -22,7 +22,7 @@ var dateLayouts = []string{time.DateTime, time.DateTime + "Z07:00", time.DateTim
 // decimalComma matches a number whose comma can't separate thousands.
 var decimalComma = regexp.MustCompile(`^(\d+,(\d{1,2}|\d{4,})|(0|\d{4,}),\d{3})$`)
 
-// clock turns the times of one file into milliseconds from its first one.
+// clock turns the times of one file into milliseconds. Those of dates count from 1970.
 type clock struct {
 	// given is the user's unit of numbers, and usual the format's; 0 for none. Times since 1970 need neither.
 	given, usual time.Duration
@@ -49,7 +49,7 @@ func (c *clock) millis(value string, number int) (float64, error) {
 	case !(math.Abs(ms-c.first) <= maxSpanMillis):
 		return 0, fmt.Errorf("the time %.40q is years away from the first one: want one unit and one start in all lines", value)
 	}
-	return ms - c.first, nil
+	return ms, nil
 }
 
 func (c *clock) parse(value string, number int) (ms float64, form string, err error) {

@@ -55,10 +55,27 @@ type Line struct {
 
 	// PromptOnly says that Units names only the prompt's whole units. Other formats know no more.
 	PromptOnly bool `json:"-"`
+	// Repeated estimates the prompt's tokens that a recent one began with, in formats that may lack Cached.
+	Repeated int `json:"-"`
 }
 
 // Run is a first id, and how many consecutive ones there are.
 type Run [2]uint64
+
+// SplitRuns returns copies of the runs of the first count ids, and of the others.
+func SplitRuns(runs []Run, count uint64) (first, others []Run) {
+	for _, run := range runs {
+		n := min(run[1], count)
+		count -= n
+		if n > 0 {
+			first = append(first, Run{run[0], n})
+		}
+		if n < run[1] {
+			others = append(others, Run{run[0] + n, run[1] - n})
+		}
+	}
+	return first, others
+}
 
 // Fleet describes a model's engines. Sizes are the mean of one engine, 0 if unknown.
 type Fleet struct {

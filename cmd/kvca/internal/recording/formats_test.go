@@ -23,6 +23,10 @@ const (
 2023-11-16 18:15:48.1805900,1200,20
 2023-11-16 18:15:50.6805900,300,30
 `
+	accessLogFile = `time=2027-01-15T00:00:00.000Z kept=sample method=POST endpoint=/v1/completions status=200 prompt_tokens=700 cached_tokens=0 output_tokens=10 duration=1
+time=2027-01-15T00:00:01.500Z kept=sample method=POST endpoint=/v1/completions status=200 prompt_tokens=1200 cached_tokens=704 output_tokens=20 phase=follow-up
+time=2027-01-15T00:00:04.000Z kept=sample method=POST endpoint=/v1/completions status=200 prompt_tokens=300 cached_tokens=0 output_tokens=30
+`
 	burstGPTFile = `Timestamp,Model,Request tokens,Response tokens,Total tokens,Log Type
 5,ChatGPT,700,10,710,Conversation log
 6.5,ChatGPT,1200,20,1220,Conversation log
@@ -99,6 +103,8 @@ func TestEachFormatIsReadHoweverItWasSaved(t *testing.T) {
 		"Azure":                {azureFile, 0},
 		"Azure in a sheet":     {"My trace\n" + strings.ReplaceAll(azureFile, ",", ";"), 0},
 		"BurstGPT":             {burstGPTFile, 0},
+		"Vidur":                {"arrived_at,num_prefill_tokens,num_decode_tokens\n0.0,700,10\n1.5,1200,20\n4,300,30\n", 0},
+		"access log":           {accessLogFile, 640},
 		"LiteLLM":              {logFile(liteLLMLine), 640},
 		"bodies":               {logFile(`{"ts":%s,"body":{"model":"m","messages":[%s]},"response":{"usage":{"prompt_tokens":%d,"completion_tokens":%d}}}`), 640},
 	} {
@@ -179,19 +185,8 @@ func TestBodiesAreHashedAsTheGatewayHashesThem(t *testing.T) {
 	}
 }
 
-func TestATooLargeFileIsRefusedByItsStart(t *testing.T) {
-	const runs, lines = 100_000, 3000
-	line := fmt.Sprintf(`{"timestamp":0,"input_length":%d,"output_length":1,"kvca_version":1,"model":"m","units":[%s[1,1]],"fleet":{"engines":1}}`+"\n",
-		128*runs, strings.Repeat("[1,1],", runs-1))
-	file := strings.NewReader(strings.Repeat(gzipped(line), lines))
-	_, err := read(file, file.Size(), Options{})
-	if err == nil || !strings.Contains(err.Error(), "too large") || int64(file.Len()) < file.Size()*9/10 {
-		t.Errorf("error %v, with %d of %d bytes left", err, file.Len(), file.Size())
-	}
-}
-
 func FuzzRead(f *testing.F) {
-	for _, text := range []string{version1, mooncakeFile, azureFile, burstGPTFile, bailianFile(), logFile(liteLLMLine)} {
+	for _, text := range []string{version1, mooncakeFile, azureFile, burstGPTFile, burstGPTSessions, accessLogFile, bailianFile(), logFile(liteLLMLine)} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

@@ -63,6 +63,7 @@ func (f *mooncake) parse(line []byte, e *entry) (keep bool, err error) {
 		return false, errors.New("input_length is 0: want 1 or more")
 	}
 	e.Output = max(e.Output, 1)
+	chainIDs(e.HashIDs)
 	e.FollowUp = members.has("parent_chat_id") && members.text("parent_chat_id") != "-1"
 	return true, f.narrowBlockSize(e)
 }
@@ -121,7 +122,7 @@ func (f *mooncake) finish(entries []*entry, r *Recording) error {
 			e.shareNothing()
 			continue
 		}
-		chained := chainIDs(e.HashIDs)
+		chained := e.HashIDs
 		if i := max((2*systemTokens-1)/size, 1); i < len(chained) {
 			e.FollowUp = e.FollowUp || conversations[chained[i]]
 			conversations[chained[i]] = true
@@ -152,13 +153,12 @@ func (f *mooncake) checkUnit(entries []*entry, r *Recording) error {
 }
 
 // chainIDs makes each id name its block together with all before it. Some files' ids name a block alone.
-func chainIDs(ids []uint64) []uint64 {
+func chainIDs(ids []uint64) {
 	var name uint64
 	for i, id := range ids {
 		name = ring.Mix(name ^ ring.Mix(id+1))
 		ids[i] = name
 	}
-	return ids
 }
 
 // nameUnits names each whole unit of the prompt after the block in which it ends.

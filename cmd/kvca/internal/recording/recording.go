@@ -1,6 +1,6 @@
 // Package recording writes the traces of `kvca record`, and reads all that `kvca plan` and `kvca simulate`
-// take: those traces, Mooncake's, CSV files, logs of request bodies and agent sessions. docs/plan.md
-// describes them.
+// take: those traces, Mooncake's, CSV files, access logs, logs of request bodies and agent sessions.
+// docs/traffic-files.md describes them.
 package recording
 
 import (
@@ -14,16 +14,23 @@ import (
 type Recording struct {
 	// Format says in words how the file was read. Model is "" if the file names none.
 	Format, Model string
-	// Fleet is the latest one. It is zero unless kvca record wrote the file.
+	// Fleet is the latest one. Only the files of kvca record have all of it, and access logs its Policy.
 	Fleet Fleet
 	// Lines has at least one, and ascends by Timestamp. They lack their HashIDs.
 	Lines []*Line
+	// FileRequests is how many requests the file has for the model.
+	FileRequests int
+	// Partial says that Lines has only the peak of the wanted requests, since memory would not hold them all.
+	Partial bool
 	// Sessions stands in for Lines in a file of agent sessions, which has pauses but no arrival times.
 	Sessions *trace.Trace
 	// HasCachedTokens says that the lines' Cached are known.
 	HasCachedTokens bool
 	// Warnings say what the file lacks, what is assumed in its place, and what was left out.
 	Warnings []string
+
+	// start is the time of the first line, and fileStart that of the file's first request, in ms as the file counts.
+	start, fileStart float64
 }
 
 func (r *Recording) warn(applies bool, format string, args ...any) {

@@ -99,9 +99,8 @@ func (n *renumberer) setIDs(l *Line, r *tap.Request) {
 	from, tokens := n.longestPrefix(l, r)
 	shared := uint64(Units(min(tokens, l.Input)))
 	fresh := uint64(Units(l.Input+l.Output)) - shared
-	for i := 0; shared > 0; i++ {
-		run := Run{from.units[i][0], min(from.units[i][1], shared)}
-		l.Units, shared = append(l.Units, run), shared-run[1]
+	if shared > 0 {
+		l.Units, _ = SplitRuns(from.units, shared)
 	}
 	l.Units = append(l.Units, Run{n.lastUnit + 1, fresh})
 	n.lastUnit += fresh

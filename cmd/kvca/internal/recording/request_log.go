@@ -23,7 +23,6 @@ type requestLog struct {
 	options Options
 	clock   clock
 	bodies  bodyHasher
-	skipped int // lines that no engine generated an answer for
 }
 
 func newRequestLog(o Options) *requestLog {
@@ -33,33 +32,31 @@ func newRequestLog(o Options) *requestLog {
 func (f *requestLog) parse(line []byte, e *entry) (keep bool, err error) {
 	var members object
 	if err := json.Unmarshal(line, &members); err != nil {
-		return false, fmt.Errorf("want a JSON object: %w", err)
+		return false, skipError{"no JSON object", err}
 	}
 	if !generates(members) {
-		f.skipped++
-		return false, nil
+		return false, skipError{reason: "no engine was asked for a completion"}
 	}
-	if err := errors.Join(f.readTimes(members, e), readUsage(members, e)); err != nil {
+	if err := readUsage(members, e); err != nil {
 		return false, err
 	}
 	body, endpoint := bodyOf(members)
+	if body == nil && e.Input == 0 {
+		return false, skipError{reason: `no "messages", "prompt", "body" or "prompt_tokens"`}
+	}
+	if err := f.readTimes(members, e); err != nil {
+		return false, err
+	}
 	e.Model = cmp.Or(members.text("model_group"), members.text("model"), body.text("model"))
 	if members.text("status") == "failure" {
 		e.Unanswered = tap.Failed
 		e.Output = 0
 	}
-	if body == nil && e.Input <= 0 && e.Unanswered != "" {
-		f.skipped++
-		return false, nil
-	}
-	if body == nil && e.Input <= 0 {
-		return false, errors.New(`it has no "messages", "prompt", "body" or "prompt_tokens": ` + wantFormats)
-	}
 	if body == nil {
 		return true, nil
 	}
 	if e.prompt, err = f.bodies.hash(body, endpoint, e.Model); err != nil {
-		return false, fmt.Errorf("the gateway would refuse this body: %w", err)
+		return false, skipError{reason: "a body that the gateway would refuse"}
 	}
 	if e.prompt.Bytes < int64(e.Input) { // no token is shorter than a byte: the log has cut or redacted the text
 		e.prompt = nil
@@ -141,7 +138,6 @@ func (f *requestLog) finish(entries []*entry, r *Recording) error {
 	}
 	r.Format = "log of requests, " + f.clock.form
 	r.HasCachedTokens = 2*withCached > len(entries)
-	r.warn(f.skipped > 0, "%d lines are left out, since they asked no engine for an answer", f.skipped)
 	r.warn(withoutInput > 0, "%d requests lack prompt_tokens, so a token is assumed to have 4 bytes", withoutInput)
 	r.warn(withoutOutput == len(entries), "the log lacks completion_tokens, so each answer is assumed to have %d tokens", assumedOutput)
 	r.warn(withoutOutput > 0 && withoutOutput < len(entries), "%d requests lack completion_tokens, so their answers are assumed to be as long as the others'", withoutOutput)
@@ -158,6 +154,8 @@ func (e *entry) renumber(ids *renumberer) {
 	q.Model, q.Unanswered = e.Model, e.Unanswered
 	q.Began, q.TTFT, q.Duration = Millis(float64(e.Timestamp)), Millis(e.TTFT), Millis(e.Duration)
 	q.PromptTokens, q.CachedTokens, q.OutputTokens = int64(cmp.Or(e.Input, -1)), int64(e.Cached), int64(e.Output)
+	repeated := e.Repeated
 	e.Line = *ids.line(q)
+	e.Repeated = repeated
 	e.HashIDs, e.prompt = nil, nil
 }

@@ -2,10 +2,12 @@ package recording
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/csv"
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -16,12 +18,14 @@ import (
 // maxTitleLines is how many lines may stand above a table's header.
 const maxTitleLines = 10
 
-// The columns of a table. All but the model are required.
+// The columns of a table. Those before the model are required.
 const (
 	timeColumn = iota
 	inputColumn
 	outputColumn
 	modelColumn
+	sessionColumn
+	elapsedColumn
 	columnCount
 )
 
@@ -30,8 +34,14 @@ var columnsByName = map[string]int{
 	"timestamp": timeColumn, "timestampms": timeColumn, "timestamps": timeColumn, "time": timeColumn, "starttime": timeColumn,
 	"contexttokens": inputColumn, "requesttokens": inputColumn, "prompttokens": inputColumn, "inputtokens": inputColumn, "inputlength": inputColumn,
 	"generatedtokens": outputColumn, "responsetokens": outputColumn, "completiontokens": outputColumn, "outputtokens": outputColumn, "outputlength": outputColumn,
-	"model": modelColumn,
+	"model": modelColumn, "sessionid": sessionColumn, "elapsedtime": elapsedColumn,
 }
+
+// vidurColumns are Vidur's names. They count only in a header that has none of the others for that column.
+var vidurColumns = [modelColumn]string{"arrivedat", "numprefilltokens", "numdecodetokens"}
+
+// emptyCells are what exports write for a value that is missing, in lower case.
+var emptyCells = []string{"", "-", "null", "nan", "none", "na", "n/a", `\n`}
 
 // usualNames are the names that an error suggests for the required columns.
 var usualNames = [modelColumn]string{"timestamp", "input_tokens", "output_tokens"}
@@ -45,7 +55,6 @@ type table struct {
 	header    []string // nil until it is found
 	places    [columnCount]int
 	burstGPT  bool
-	empty     int // rows without a prompt
 }
 
 // shortRowError is a row that ends before a column that is needed.
@@ -67,30 +76,53 @@ func (f *table) parse(line []byte, e *entry) (keep bool, err error) {
 		return false, err
 	case strings.Join(cells, "") == "", slices.Equal(cells, f.header): // joined files repeat their header
 		return false, nil
-	case len(cells) <= slices.Max(f.places[:]):
+	case len(cells) <= slices.Max(f.places[:sessionColumn]):
 		return false, shortRowError{len(cells), len(f.header)}
 	case strings.Join(cells[min(len(f.header), len(cells)):], "") != "":
 		return false, fmt.Errorf("it has %d cells: want the %d of the header", len(cells), len(f.header))
 	}
+	return true, f.readRow(cells, e)
+}
+
+// cell returns a row's value in a column, "" if it has none.
+func (f *table) cell(cells []string, column int) string {
+	place := f.places[column]
+	if place < 0 || place >= len(cells) || slices.ContainsFunc(emptyCells, func(empty string) bool { return strings.EqualFold(cells[place], empty) }) {
+		return ""
+	}
+	return cells[place]
+}
+
+func (f *table) readRow(cells []string, e *entry) error {
+	at, input, output := f.cell(cells, timeColumn), f.cell(cells, inputColumn), f.cell(cells, outputColumn)
+	if at == "" {
+		return skipError{reason: "no time"}
+	}
 	var faults [3]error
-	e.millis, faults[0] = f.clock.millis(cells[f.places[timeColumn]], e.number)
-	e.Input, faults[1] = parseTokens(f.header[f.places[inputColumn]], cells[f.places[inputColumn]])
-	e.Output, faults[2] = parseTokens(f.header[f.places[outputColumn]], cells[f.places[outputColumn]])
+	e.millis, faults[0] = f.clock.millis(at, e.number)
+	e.Input, faults[1] = parseTokens(f.header[f.places[inputColumn]], cmp.Or(input, "0"))
+	e.Output, faults[2] = parseTokens(f.header[f.places[outputColumn]], cmp.Or(output, "0"))
 	if err := errors.Join(faults[:]...); err != nil {
-		return false, err
+		return err
 	}
 	if place := f.places[modelColumn]; place >= 0 {
 		e.Model = strings.Clone(cells[place])
 	}
+	e.group = strings.Clone(f.cell(cells, sessionColumn))
+	if seconds, err := strconv.ParseFloat(cmp.Or(f.cell(cells, elapsedColumn), "0"), 64); f.burstGPT && err == nil && seconds > 0 { // the unit of others is unknown
+		e.Duration = min(1000*seconds, maxMillis)
+	}
 	switch {
 	case e.Input == 0:
-		f.empty++
+		return skipError{reason: "no prompt tokens"}
+	case output == "":
+		e.remark = "without output tokens: the answer is assumed to be as long as the others"
 	case e.Output == 0 && f.burstGPT: // its mark for a failed request
 		e.Unanswered = tap.Failed
 	default:
 		e.Output = max(e.Output, 1)
 	}
-	return e.Input > 0, nil
+	return nil
 }
 
 // findHeader takes the line as the header if it names the columns with some separator.
@@ -115,7 +147,7 @@ func (f *table) findHeader(line []byte) error {
 		switch name := letters(cells[places[timeColumn]]); {
 		case name == "timestampms":
 			f.clock.usual = time.Millisecond
-		case name == "timestamps", f.burstGPT:
+		case name == "timestamps", name == vidurColumns[timeColumn], f.burstGPT:
 			f.clock.usual = time.Second
 		}
 		return nil
@@ -129,7 +161,7 @@ func (f *table) findHeader(line []byte) error {
 
 // placesOf returns where each column is, -1 for nowhere, and an error if a header has one twice.
 func placesOf(header []string) (places [columnCount]int, twice error) {
-	places = [columnCount]int{-1, -1, -1, -1}
+	places = [columnCount]int{-1, -1, -1, -1, -1, -1}
 	for place, name := range header {
 		column, known := columnsByName[letters(name)]
 		if !known {
@@ -139,6 +171,11 @@ func placesOf(header []string) (places [columnCount]int, twice error) {
 			twice = fmt.Errorf("the columns %.40q and %.40q mean the same: want one of them", header[places[column]], name)
 		}
 		places[column] = place
+	}
+	for column, vidur := range vidurColumns {
+		if places[column] < 0 {
+			places[column] = slices.IndexFunc(header, func(name string) bool { return letters(name) == vidur })
+		}
 	}
 	return places, twice
 }
@@ -172,12 +209,10 @@ func splitRow(line []byte, separator rune) (cells []string, err error) {
 
 func (f *table) finish(entries []*entry, r *Recording) error {
 	assumeOutputs(entries)
-	for _, e := range entries {
-		e.shareNothing()
-	}
+	alone := joinSessions(entries)
 	r.Format = "CSV table, " + f.clock.form
-	r.warn(f.empty > 0, "%d rows have no prompt tokens, and are left out", f.empty)
-	r.warnOfNoPrefixes(len(entries))
+	r.warn(alone < len(entries), "each turn of a session is assumed to begin with the turn before it, and sessions to share nothing")
+	r.warnOfNoPrefixes(alone)
 	spreadTies(entries, f.options.Seed)
 	return nil
 }

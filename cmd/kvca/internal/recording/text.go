@@ -15,11 +15,12 @@ import (
 // Bounds of a file that is read.
 const (
 	maxLineBytes = 64 << 20
-	maxLines     = 16 << 20
-	// maxTextBytes bounds the unpacked text, and maxKeptBytes the memory of its requests.
-	maxTextBytes = 16 << 30
-	maxKeptBytes = 1 << 30
-	// sampleBytes is how much text shows whether the whole file will stay within those two.
+	// A file that unpacks to more than maxPacking times its size may have only so much text and so many lines.
+	// Recordings and logs unpack to less than 30 times.
+	maxPacking     = 100
+	maxPackedText  = 16 << 30
+	maxPackedLines = 16 << 20
+	// sampleBytes is how much text shows whether the whole file will stay within those.
 	sampleBytes = 16 << 20
 )
 
@@ -65,8 +66,7 @@ func newText(in io.Reader, size int64) (*text, error) {
 	}
 	decoded := transform.NewReader(&t.unpacked, unicode.BOMOverride(transform.Nop)) // PowerShell's > writes UTF-16
 	t.in = bufio.NewReaderSize(decoded, 64<<10)
-	start, _ := t.in.Peek(t.in.Size()) // the decoder repeats an error at the next read
-	if bytes.IndexByte(start, '\n') < 0 && bytes.Count(start, []byte("\r")) > 1 {
+	if start := t.start(); bytes.IndexByte(start, '\n') < 0 && bytes.Count(start, []byte("\r")) > 1 {
 		t.lineEnd = '\r'
 	}
 	return t, nil
@@ -77,9 +77,6 @@ func newText(in io.Reader, size int64) (*text, error) {
 func (t *text) next() ([]byte, error) {
 	for !t.unfinished {
 		t.number++
-		if t.number > maxLines {
-			return nil, fmt.Errorf("the file has more than %d lines: want a part of it", maxLines)
-		}
 		line, err := t.readLine()
 		t.unfinished = err == io.EOF
 		switch {
@@ -90,7 +87,7 @@ func (t *text) next() ([]byte, error) {
 		case len(bytes.TrimSpace(line)) > 0:
 			return bytes.TrimPrefix(bytes.TrimRight(line, "\r\n"), []byte("\ufeff")), nil // joined files have several marks
 		}
-		if err := t.checkSize(0); err != nil {
+		if err := t.checkPacking(0); err != nil {
 			return nil, err
 		}
 	}
@@ -119,19 +116,23 @@ func (t *text) rest(latest []byte) io.Reader {
 	return io.MultiReader(bytes.NewReader(append(start, '\n')), t.in)
 }
 
-// checkSize refuses a file as soon as its start shows that the whole is too large. kept is the memory
-// that its requests have taken so far.
-func (t *text) checkSize(kept int64) error {
-	if t.unpacked.bytes < sampleBytes && kept < maxKeptBytes {
+// start returns the file's first 64 KiB, if no line was read yet.
+func (t *text) start() []byte {
+	start, _ := t.in.Peek(t.in.Size()) // the decoder repeats an error at the next read
+	return start
+}
+
+// checkPacking refuses a crafted file as soon as its start shows it: one that is packed more tightly than any
+// traffic, and would take long to read. requestBytes is the memory that its requests so far would take.
+func (t *text) checkPacking(requestBytes int64) error {
+	if t.unpacked.bytes < sampleBytes || t.unpacked.bytes <= maxPacking*t.file.bytes {
 		return nil
 	}
 	toWhole := max(float64(t.size)/float64(t.file.bytes), 1)
-	textBytes, keptBytes := toWhole*float64(t.unpacked.bytes), toWhole*float64(kept)
-	excess := max(textBytes/maxTextBytes, keptBytes/maxKeptBytes)
-	if excess <= 1 {
+	textBytes := toWhole * float64(t.unpacked.bytes)
+	if textBytes <= maxPackedText && toWhole*float64(requestBytes) <= maxWholeBytes && toWhole*float64(t.number) <= maxPackedLines {
 		return nil
 	}
-	const gib = 1 << 30
-	return fmt.Errorf("the file is too large: its %.1f GiB of text would take %.1f GiB of memory, and the limits are %d and %d GiB: "+
-		"want a part of it, such as the first %.0f lines", textBytes/gib, keptBytes/gib, maxTextBytes/gib, maxKeptBytes/gib, max(0.9*toWhole*float64(t.number)/excess, 1))
+	return fmt.Errorf("the file is too large for its size: it unpacks to %d times as much, about %.1f GiB, which no real traffic does: "+
+		"want at most %d times; if you trust it, unpack it first", t.unpacked.bytes/t.file.bytes, textBytes/(1<<30), maxPacking)
 }

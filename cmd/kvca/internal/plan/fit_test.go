@@ -1,0 +1,109 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/bench/engine"
+	"kvca/bench/sim"
+	"kvca/cmd/kvca/internal/recording"
+)
+
+func mustFit(t *testing.T, r *recording.Recording, e Engines) *Fit {
+	e.DefaultProfile = "70b"
+	f, err := NewFit(t.Context(), r, e, new(Progress))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+// thrashing records 24 agents on two engines whose caches hold a third of them.
+func thrashing(t *testing.T, profile engine.Profile) *recording.Recording {
+	const agents, turns = 24, 12
+	random := rand.New(rand.NewPCG(1, 2))
+	r := &recording.Recording{Fleet: recording.Fleet{Engines: 2, Policy: "cost", GPUTokens: profile.KVTokens}, HasCachedTokens: true}
+	byLength := make(map[int]*recording.Line)
+	for i := range uint64(agents * turns) {
+		agent, turn := i%agents, i/agents
+		units := 80 + agent + 5*turn
+		l := &recording.Line{ID: i + 1, Timestamp: int64(500 * i), Input: int(128 * units), Output: 10 + random.IntN(20), Duration: 11_900, Units: []recording.Run{{1 + 1000*agent, units}}}
+		if turn > 0 {
+			l.After = l.ID - agents
+		}
+		r.Lines = append(r.Lines, l)
+	}
+	w, line := workloadOf(r.Lines, 1), 0
+	for turn := range turns { // answers are told apart by their prompts' lengths
+		for agent := range agents {
+			q := &w.Sessions[agent].Requests[turn]
+			q.PromptTokens += agent
+			byLength[q.PromptTokens] = r.Lines[line]
+			line++
+		}
+	}
+	cfg := sim.Config{Policy: "cost", Backends: 2, Profile: profile, Seed: 7, OnAnswer: func(a sim.Answer) {
+		l := byLength[a.PromptTokens]
+		l.Timestamp, l.Cached = a.Arrived.Milliseconds(), a.CachedTokens
+		l.TTFT, l.Duration = 1000*a.TTFT.Seconds(), 1000*a.Duration.Seconds()
+	}}
+	if _, err := sim.Run(t.Context(), cfg, w.Trace); err != nil {
+		t.Fatal(err)
+	}
+	slices.SortStableFunc(r.Lines, func(a, b *recording.Line) int { return cmp.Compare(a.Timestamp, b.Timestamp) })
+	return r
+}
+
+func TestThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
+	truth := engine.Profile70B
+	truth.KVTokens = 60_000
+	scalePrefill(&truth, 0.1)
+	scaleDecode(&truth, 8)
+	r := thrashing(t, truth)
+	r.Lines = r.Lines[50:240] // all of these have waited
+	f := mustFit(t, r, Engines{})
+	if off := f.Config.Profile.PerPromptToken.Seconds() / truth.PerPromptToken.Seconds(); off < 0.7 || off > 1.4 || f.Match != "good" {
+		t.Errorf("the engines compute %.0f tokens/s, and the match of %v is %s", float64(time.Second/truth.PerPromptToken), f, f.Match)
+	}
+}
+
+func TestEnginesAreAtLeastAsFastAsARecordingProves(t *testing.T) {
+	r, _ := recordOn(t, engine.Profile8B)
+	for _, l := range r.Lines {
+		l.TTFT = 0 // unstreamed, so no speed can be fitted
+	}
+	f := mustFit(t, r, Engines{})
+	if p := f.Config.Profile; p.PerPromptToken > 60*time.Microsecond || p.PerPromptToken < engine.Profile8B.PerPromptToken || p.DecodeStep > 10*time.Millisecond ||
+		!strings.Contains(fmt.Sprint(f.Notes), "may be faster still") {
+		t.Errorf("%v; %q", f, f.Notes)
+	}
+	slow := mustFit(t, r, Engines{PrefillSpeed: 5000, DecodeSpeed: 20})
+	if text := fmt.Sprint(slow, slow.Notes); !strings.Contains(text, "5000 prompt tokens/s (given)") || strings.Count(text, "is too low") != 2 {
+		t.Error(text)
+	}
+}
+
+func TestAFleetsOutputBoundsItsSpeedWhereAllRequestsWaited(t *testing.T) {
+	var lines []*recording.Line
+	for i := range 200 { // two engines compute 10,000 tokens in each 100 ms
+		lines = append(lines, &recording.Line{Timestamp: int64(100 * i), Input: 10_000, Output: 2, TTFT: 2000, Duration: 2100})
+	}
+	if speed := 1 / leastSpeeds(lines, 2).promptToken; speed < 40_000 || speed > 50_000 {
+		t.Errorf("one engine computes at least %.0f tokens/s", speed)
+	}
+}
+
+func TestALogThatNamesNoRouterKeepsTheProfilesCache(t *testing.T) {
+	r, _ := recordOn(t, engine.Profile8B)
+	r.Fleet = recording.Fleet{}
+	f := mustFit(t, r, Engines{Count: 4, Profile: "8b"})
+	if f.Config.Policy != "cost" || f.Config.Profile.KVTokens != engine.Profile8B.KVTokens || math.Abs(f.Simulated.HitRate-f.Recorded.HitRate) > hitTolerance {
+		t.Errorf("%s on %v: %+v, recorded %+v", f.Config.Policy, f, f.Simulated, f.Recorded)
+	}
+}

@@ -1,0 +1,223 @@
+package recording
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+)
+
+// Bounds of the memory of a file's requests, as entry.demand counts it.
+const (
+	// maxWholeBytes is for Options.Whole, and for a pipe, which can be read only once.
+	maxWholeBytes = 2 << 30
+	// maxOnePassBytes is how much the first pass keeps. A larger file is read a second time.
+	maxOnePassBytes = 32 << 20
+)
+
+// file reads the requests of a file. The first pass checks and surveys all lines. A second one, if it is
+// needed, fetches those that are wanted.
+type file struct {
+	options Options
+	// again is the file, nil if it is a pipe.
+	again    io.ReadSeeker
+	text     *text
+	format   format
+	survey   *survey
+	prefixes recentPrefixes
+	remarks  remarks
+	cutOff   int // the line, 0 for none
+	// entries has all requests so far, until they take more than maxKept bytes. It is nil from then on.
+	entries        []*entry
+	bytes, maxKept int64
+}
+
+// firstPass reads the line, and all that follow it.
+func (f *file) firstPass(line []byte) (err error) {
+	for full := false; err == nil && !full; {
+		full, err = f.add(line)
+		if err == nil && !full {
+			line, err = f.text.next()
+		}
+	}
+	switch {
+	case err == io.EOF:
+		return nil
+	case f.isCutOff(err) && len(f.survey.models) > 0:
+		f.cutOff = f.text.number
+		return nil
+	}
+	return err
+}
+
+// isCutOff reports whether the error of the latest line comes from the end of the file.
+func (f *file) isCutOff(err error) bool {
+	var syntax *json.SyntaxError
+	var short shortRowError
+	return err == errCutOff || f.text.unfinished && (errors.As(err, &syntax) || errors.As(err, &short))
+}
+
+// parse returns the request of the latest line, nil if it has none.
+func (f *file) parse(line []byte) (*entry, error) {
+	e := &entry{number: f.text.number}
+	if keep, err := f.format.parse(line, e); !keep || err != nil {
+		return nil, err
+	}
+	f.prefixes.setRepeated(e)
+	return e, nil
+}
+
+// add takes a line in the first pass, and reports whether the limit of requests is reached.
+func (f *file) add(line []byte) (full bool, err error) {
+	o := &f.options
+	if o.Progress != nil {
+		o.Progress.Add(1)
+	}
+	e, err := f.parse(line)
+	if skip, ok := errors.AsType[skipError](err); ok && !f.isCutOff(err) {
+		f.remarks.add("skipped: "+skip.reason, f.text.number)
+		err = nil
+	}
+	if e == nil {
+		return false, cmp.Or(err, f.text.checkPacking(f.bytes))
+	}
+	if e.remark != "" {
+		f.remarks.add(e.remark, e.number)
+	}
+	if err := cmp.Or(f.survey.add(e), f.keep(e)); err != nil {
+		return false, err
+	}
+	wanted := o.From == Moment{} && (o.Model == "" || o.Model == e.Model)
+	return wanted && f.survey.models[e.Model].requests == o.Limit, f.text.checkPacking(f.bytes)
+}
+
+func (f *file) keep(e *entry) error {
+	f.bytes += e.demand().bytes
+	switch {
+	case f.bytes <= f.maxKept:
+		f.entries = append(f.entries, e)
+	case f.again == nil:
+		return fmt.Errorf("the requests up to here take %d GiB of memory, and a pipe can't be read twice: want a file", maxWholeBytes>>30)
+	default:
+		f.entries = nil
+	}
+	return nil
+}
+
+// secondPass returns the requests of a part. It parses only the lines among which the survey found them.
+func (f *file) secondPass(p *part) (entries []*entry, err error) {
+	if _, err := f.again.Seek(0, io.SeekStart); err != nil {
+		return nil, err
+	}
+	if f.text, err = newText(f.again, 0); err != nil {
+		return nil, err
+	}
+	clear(f.prefixes)
+	for bytes := int64(0); f.text.number < p.lastLine && bytes < p.maxBytes; {
+		line, err := f.text.next()
+		var e *entry
+		if err == nil && f.text.number >= p.firstLine {
+			e, err = f.parse(line)
+		}
+		if _, skipped := errors.AsType[skipError](err); err != nil && !skipped {
+			return nil, fmt.Errorf("line %d has changed since it was first read: want a file that at most grows: %w", f.text.number, err)
+		}
+		if e != nil && p.has(e) {
+			entries = append(entries, e)
+			bytes += e.demand().bytes
+		}
+	}
+	return entries, nil
+}
+
+// chooseModel sets the recording's model: the wanted one, or else the busiest.
+func (f *file) chooseModel(r *Recording) error {
+	models := f.survey.models
+	names := slices.Sorted(maps.Keys(models))
+	if len(names) == 0 {
+		return errors.New(strings.Join(append(f.remarks.sentences(), "it has no request: "+wantFormats), "; "))
+	}
+	r.Model = f.options.Model
+	listed := names[:min(len(names), 20)]
+	if r.Model == "" {
+		r.Model = slices.MaxFunc(names, func(a, b string) int { return models[a].requests - models[b].requests })
+		r.warn(len(names) > 1, "only the busiest of %d models is used: --model takes one of %.80q", len(names), listed)
+	}
+	switch {
+	case models[r.Model] != nil:
+		return nil
+	case len(names) == 1 && names[0] == "":
+		return errors.New("it names no models: want no --model")
+	}
+	return fmt.Errorf("it has no model %q: want one of %.80q", r.Model, listed)
+}
+
+// wantedEntries returns the requests of the recording's model that the options ask for, by ascending time.
+func (f *file) wantedEntries(r *Recording) (entries []*entry, err error) {
+	s, o := f.survey, &f.options
+	from, fromErr := o.From.in(s.start, math.Inf(-1))
+	to, toErr := o.To.in(s.start, math.Inf(1))
+	if err := cmp.Or(fromErr, toErr); err != nil {
+		return nil, err
+	}
+	p := s.choosePart(r.Model, from, to, o.maxBytes())
+	entries = slices.DeleteFunc(f.entries, func(e *entry) bool { return !p.has(e) })
+	if f.entries == nil {
+		if entries, err = f.secondPass(p); err != nil {
+			return nil, err
+		}
+	}
+	if len(entries) == 0 {
+		first, last := formatMoments(s.start, s.start, s.end)
+		return nil, fmt.Errorf("it has no request between --from and --to: want a time with requests between %s and %s", first, last)
+	}
+	slices.SortStableFunc(entries, func(a, b *entry) int { return cmp.Or(cmp.Compare(a.millis, b.millis), cmp.Compare(a.ID, b.ID)) })
+	if o.Limit > 0 {
+		entries = entries[:min(len(entries), o.Limit)]
+	}
+	r.Partial = p.partial
+	r.FileRequests = s.models[r.Model].requests
+	return entries, nil
+}
+
+// recording makes the recording of what the first pass has found.
+func (f *file) recording() (*Recording, error) {
+	r := &Recording{Warnings: f.remarks.sentences(), fileStart: f.survey.start}
+	r.warn(f.cutOff > 0, "the file is cut off in line %d: the lines before it are used", f.cutOff)
+	if err := f.chooseModel(r); err != nil {
+		return nil, err
+	}
+	entries, err := f.wantedEntries(r)
+	if err != nil {
+		return nil, err
+	}
+	r.start = entries[0].millis
+	for _, e := range entries {
+		e.Timestamp = int64(math.Round(e.millis - r.start))
+		r.Lines = append(r.Lines, &e.Line)
+	}
+	f.describeFleet(r)
+	if err := f.format.finish(entries, r); err != nil {
+		return nil, err
+	}
+	slices.SortStableFunc(r.Lines, func(a, b *Line) int { return cmp.Compare(a.Timestamp, b.Timestamp) })
+	r.dropRetried()
+	return r, nil
+}
+
+// describeFleet sets the latest fleet, and that of the first line, if the file has any.
+func (f *file) describeFleet(r *Recording) {
+	t := f.survey.models[r.Model]
+	if t.most == 0 {
+		return
+	}
+	r.Fleet = *t.fleetAt(math.Inf(1))
+	r.Lines[0].Fleet = cmp.Or(r.Lines[0].Fleet, t.fleetAt(r.start))
+	r.warn(t.fewest < t.most, "the fleet had between %d and %d engines during the recording, and %d at its end", t.fewest, t.most, r.Fleet.Engines)
+	r.warn(f.survey.lost > 0, "the recording lost %d requests, so the real load was higher", f.survey.lost)
+}

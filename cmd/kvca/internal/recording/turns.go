@@ -1,0 +1,91 @@
+package recording
+
+import (
+	"slices"
+
+	"kvca/bench/trace"
+	"kvca/state/ring"
+)
+
+const (
+	// engineBlockTokens is by how much a cached prefix may fall short of the request that left it.
+	engineBlockTokens = 64
+	// maxOpenTurns is how many of the latest requests of one length a follow-up may continue.
+	maxOpenTurns = 8
+	// maxSharedRuns bounds the memory of a request: it shares at most so many earlier turns.
+	maxSharedRuns = 256
+)
+
+// nameAfter gives an entry an ID and its units: for its first tokens those of a prefix, and then its own.
+func (e *entry) nameAfter(prefix []Run, sharedTokens int) {
+	e.ID = uint64(e.number)
+	e.Units, _ = SplitRuns(prefix[:min(len(prefix), maxSharedRuns)], uint64(Units(sharedTokens)))
+	own := uint64(Units(e.Input + e.Output))
+	for _, run := range e.Units {
+		own -= run[1]
+	}
+	e.Units = append(e.Units, Run{ring.Mix(e.ID), own})
+}
+
+// joinSessions names the units of requests of which only the session is known, if any. A turn begins with the one
+// before it, and with its answer, as far as it is long enough. It returns how many have no session.
+func joinSessions(entries []*entry) (alone int) {
+	latest := make(map[string]*entry)
+	for _, e := range entries {
+		before := latest[e.group]
+		switch {
+		case e.group == "":
+			alone++
+			e.shareNothing()
+			continue
+		case before == nil:
+			e.nameAfter(nil, 0)
+		default:
+			e.FollowUp = true
+			e.After = before.ID
+			e.Repeated = repeatedTokens(before, e)
+			e.nameAfter(before.Units, e.Repeated)
+		}
+		latest[e.group] = e
+	}
+	return alone
+}
+
+// repeatedTokens is 0 for a turn that is shorter than the one before: its client has dropped the oldest messages.
+func repeatedTokens(before, next *entry) int {
+	switch {
+	case before.Unanswered == "" && next.Input >= before.Input+before.Output:
+		return before.Input + before.Output
+	case next.Input >= before.Input:
+		return before.Input
+	}
+	return 0
+}
+
+// guessPrefixes names the units of requests whose cached tokens are all that is known of their prompts. A
+// follow-up continues a finished request whose prompt or answer ends where its cached tokens do, on the same
+// backend. Other requests with equally many cached tokens share them, as they would a system prompt.
+func guessPrefixes(entries []*entry) {
+	type end struct {
+		backend string
+		units   int
+	}
+	open, continued := make(map[end][]*entry), make(map[*entry]bool)
+	for _, e := range entries {
+		cached := e.Cached / trace.UnitTokens
+		turns := open[end{e.group, cached}]
+		i := slices.IndexFunc(turns, func(turn *entry) bool { return !continued[turn] && turn.millis+turn.Duration <= e.millis })
+		if e.FollowUp && cached > 0 && i >= 0 {
+			continued[turns[i]] = true
+			e.After = turns[i].ID
+			e.nameAfter(turns[i].Units, e.Cached)
+		} else {
+			e.nameAfter([]Run{{ring.Mix(^uint64(e.Cached)), uint64(Units(e.Cached))}}, e.Cached)
+		}
+		for _, tokens := range []int{e.Input, e.Input + e.Output} {
+			for _, at := range slices.Compact([]end{{e.group, tokens / trace.UnitTokens}, {e.group, (tokens - engineBlockTokens) / trace.UnitTokens}}) {
+				open[at] = append([]*entry{e}, open[at][:min(len(open[at]), maxOpenTurns-1)]...)
+			}
+		}
+	}
+}
