@@ -32,6 +32,7 @@ type admission struct {
 	demands     [2]*backend.Demand // see beginDemand
 	work        backend.Work       // of the last attempt
 	queue       queueState
+	abort       abortState
 	query       *kvlookup.Query // nil unless the KV index was asked
 	ticket      *router.Ticket  // of the last attempt
 	holdsTicket bool            // releaseTicket is due
@@ -63,6 +64,7 @@ func (x *admission) open(p *Proxy, c client) {
 	x.client = c
 	x.client.open(x.cfg)
 	x.body.budget = &p.budget
+	x.abort.seen = p.aborts.Last()
 	x.routing = routing{
 		client: &x.client, body: &x.body, blockSize: p.router.BlockSize(),
 		models: modelResolver{pool: p.pool, cfg: x.cfg, client: &x.client, caller: &x.caller, excluded: &x.routing.exclusions},

@@ -21,7 +21,9 @@ func (x *admission) serveCommand() (*localReply, error) {
 	if err := runStages(x.readBody, x.filterBody, x.routing.identifyCommand, x.checkLimits); err != nil {
 		return nil, err
 	}
-	return x.broadcast(*x.client.endpoint.command, x.routing.backends, x.missedEngines()...)
+	command := x.client.endpoint.command
+	missed := append(x.abortWaiters(command), x.missedEngines()...)
+	return x.broadcast(*command, x.routing.backends, missed...)
 }
 
 // missedEngines returns a failure for each engine that a command may be meant for and does not reach.

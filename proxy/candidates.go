@@ -8,9 +8,12 @@ import (
 	"kvca/router"
 )
 
-// route reserves a backend for the next attempt, and makes that the request's ticket. The only error
-// is router.ErrNoBackend.
+// route reserves a backend for the next attempt, and makes that the request's ticket. The errors
+// are router.ErrNoBackend and errAborted.
 func (x *admission) route(ctx context.Context) error {
+	if x.isAborted() {
+		return errAborted
+	}
 	r := &x.routing
 	x.readCandidates()
 	ticket, err := x.p.router.Route(ctx, &r.request, r.backends)

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"net/netip"
@@ -34,6 +35,9 @@ type Services struct {
 	// PeerBackends lists the backends of the other nodes, and reports whether all have listed theirs. A
 	// control request fails if it misses one.
 	PeerBackends func() (list []PeerBackend, complete bool)
+	// AbortAtPeers passes a message to Proxy.HandleAbort on the other nodes, and returns the names of those
+	// that have not confirmed it in time.
+	AbortAtPeers func(ctx context.Context, message []byte) (silent []string)
 	// Observers get a record of each finished request.
 	Observers []observe.Observer
 	// WantsDetail reports whether the next decision should list its candidates for observers.

@@ -10,6 +10,7 @@ import (
 
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/backendstats"
+	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/ollama"
 	"kvca/proxy/internal/split"
 	"kvca/proxy/internal/stored"
@@ -36,6 +37,7 @@ type Proxy struct {
 	servedPaths       *servedPaths
 	sessionWaits      *sessionWaits
 	reserves          atomic.Pointer[reserveTable] // see reservedPercent
+	aborts            *control.AbortLog
 	inFlight          atomic.Int64
 	admin             atomic.Pointer[http.Handler] // nil until NewAdmin
 	installed, loaded ollama.List
@@ -57,6 +59,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.splits = split.NewService(s.Pool, s.Logger, s.Registerer)
 	p.installed.Path, p.loaded.Path = tagList.path, loadedList.path
 	p.sessionWaits = newSessionWaits(s.Registerer)
+	p.aborts = control.NewAbortLog()
 	p.apply(cfg)
 	if s.Queue != nil {
 		s.Queue.SetGroups(p.groupOf)

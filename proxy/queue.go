@@ -137,6 +137,9 @@ func (x *admission) waitInQueue(ctx context.Context) error {
 	queue := x.p.services.Queue
 	deadline := time.Now().Add(queue.MaxWait())
 	for {
+		if x.isAborted() {
+			return errAborted
+		}
 		if x.routing.hasBetterModel() {
 			if err := x.switchModel(); err != nil {
 				return err
@@ -156,9 +159,9 @@ func (x *admission) waitInQueue(ctx context.Context) error {
 	}
 }
 
-// mustRequeue reports whether the fleet has changed so that the request waits in the wrong place.
+// mustRequeue reports whether the request waits in the wrong place since the fleet has changed, or in vain.
 func (x *admission) mustRequeue() bool {
-	return x.currentPlace() != x.queue.queuePlace || x.routing.hasBetterModel()
+	return x.currentPlace() != x.queue.queuePlace || x.routing.hasBetterModel() || x.isAborted()
 }
 
 // enterQueue gets a slot in the request's current place. Its errors are those of tenant.Queue.Enter.

@@ -71,7 +71,7 @@ func (x *exchange) routeRetry(ctx context.Context, s *retryState) error {
 // finishRetries gives the client the outcome of the last attempt. If that has no response, or only
 // shows that its backend is unfit, an earlier backend's refusal says more.
 func (x *exchange) finishRetries(o *attempt.Outcome, s *retryState) error {
-	if s.refusal != nil && (o.Response == nil || o.Refused) {
+	if s.refusal != nil && o.Err != errAborted && (o.Response == nil || o.Refused) {
 		o.Close()
 		o.Response = s.refusal
 		x.routing.reportModel(s.refusedBy)

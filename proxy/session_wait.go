@@ -73,7 +73,7 @@ func newSessionWaits(reg prometheus.Registerer) *sessionWaits {
 	f := collect.With(reg)
 	return &sessionWaits{
 		ended: f.CounterBy("kvca_session_waits_total",
-			"Turns that --session-wait has held, by what ended the wait: a free place, the limit, full (too many were held), released (a drain or a reload), or client_gone.",
+			"Turns that --session-wait has held, by what ended the wait: a free place, the limit, full (too many were held), released (a drain, a reload or an abort), or client_gone.",
 			"reason", waitPlace, waitLimit, waitFull, waitReleased, waitClientGone),
 		seconds: f.Histogram("kvca_session_wait_seconds", "Time for which --session-wait has held a turn.",
 			[]float64{.1, .5, 1, 2.5, 5, 10, 30, 60, 120, 240, 600, 1800, 3600}),
@@ -143,7 +143,7 @@ func (x *admission) takePlace() {
 }
 
 // waitForPlace holds a session's turn until a cache has room for it, or for Config.SessionWait. It fails
-// only if the client leaves.
+// only if the client leaves, or for an abort.
 func (x *admission) waitForPlace(ctx context.Context) error {
 	p, r := x.p, &x.routing
 	if !x.askPlace() {
@@ -160,6 +160,9 @@ func (x *admission) waitForPlace(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return errClientGone
 	}
+	if x.isAborted() {
+		return errAborted
+	}
 	r.request.Place.Enter(currentBackends(p.pool, r.request.Model, nil))
 	return nil
 }
@@ -171,7 +174,7 @@ func (x *admission) heldWaiter(w tenant.Waiter) tenant.Waiter {
 	w.Bytes = x.body.booked
 	w.Size = place.Bytes()
 	w.Backends = x.p.pool.Fingerprint(x.placePool)
-	w.Requeue = func() bool { return x.p.sessionWait() < min(time.Since(began), limit) }
+	w.Requeue = func() bool { return x.p.sessionWait() < min(time.Since(began), limit) || x.isAborted() }
 	w.Cached = place.Precedence
 	return w
 }

@@ -1,4 +1,5 @@
 // Package trafficquery asks the peers for their recent traffic, for the dashboard, the backends' figures and recordings.
+// It also carries aborts, which need an answer from each peer in the same way.
 // It sends nothing unless it is asked, and does not read the reports that it carries.
 package trafficquery
 
@@ -17,7 +18,7 @@ const (
 	// answerTimeout bounds the wait for the peers.
 	answerTimeout = 500 * time.Millisecond
 	// maxQueries bounds the open queries. A further one gets no reports.
-	maxQueries = 16
+	maxQueries = 1024
 	// A frame is an id (u64), and then the query or its report.
 	idBytes = 8
 	// MaxQueryBytes bounds a query. It has at least minQueryBytes: a number of seconds (u16), or JSON.
@@ -75,7 +76,7 @@ func NewRecordings(poll func(query []byte) []byte) *Service {
 func (s *Service) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
 	s.mailbox = cluster.PeerState(host, func(p *cluster.Peer) *cluster.Mailbox {
-		return p.NewMailbox(2*MaxQueryBytes, func(query []byte) {
+		return p.NewMailbox(8*MaxQueryBytes, func(query []byte) {
 			p.Send(link.Bulk, s.reportKind, query[:idBytes], s.report(query[idBytes:]))
 		})
 	})

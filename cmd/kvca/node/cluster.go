@@ -74,7 +74,8 @@ func (n *Node) openPeers() error {
 	p.quotas, p.queue = limits.NewQuotas(), limits.NewQueueTransport(proxy.Queues{Requests: n.services.Queue, Sessions: n.services.SessionQueue})
 	p.kvsync = kvsync.New(kvsync.Config{Index: n.index, EngineHash: s.Index.HashesOf, Agents: agents, Fleet: p.fleet})
 	p.traffic = trafficquery.New(func(seconds uint16) []byte { return n.observers.history.Report(seconds) }).
-		WithBackends(func() []byte { return n.proxy.BackendReport() })
+		WithBackends(func() []byte { return n.proxy.BackendReport() }).
+		WithAborts(func(abort []byte) bool { return n.proxy.HandleAbort(abort) })
 	p.recordings = trafficquery.NewRecordings(n.pollTap)
 	sessions := sessionsync.New(n.locations)
 	s.Router.Sessions = sessions

@@ -152,6 +152,7 @@ func (n *Node) assemble() (err error) {
 	n.services.Router, n.services.Pool = n.router, n.pool
 	if n.peers != nil {
 		n.services.PeerBackends = n.peers.peerBackends
+		n.services.AbortAtPeers = n.peers.traffic.Abort
 	}
 	if n.proxy, err = proxy.New(s.Proxy, n.services); err != nil {
 		return err

@@ -2,6 +2,8 @@
 // reports each engine's result.
 package control
 
+import "net/url"
+
 // Command is what a control path does to an engine.
 type Command struct {
 	// VoidsCache says that the engine's cached prompts are gone, or useless, afterwards.
@@ -16,6 +18,8 @@ type Command struct {
 	UnderBase bool
 	// Otherwise is the path of the same command at an engine that lacks this one; "" for none.
 	Otherwise string
+	// ReadAbort returns which requests the command ends, without its model. It is nil if it never ends any.
+	ReadAbort func(query url.Values, body []byte) Abort
 }
 
 var (
@@ -50,11 +54,11 @@ var Commands = map[string]Command{
 	"/v1/load_lora_adapter":           vllmAdapter,
 	"/v1/unload_lora_adapter":         vllmAdapter,
 
-	"/abort_request":       {},
-	"/abort_requests":      {},
-	"/pause_generation":    {},
+	"/abort_request":       {ReadAbort: sglangAbort},
+	"/abort_requests":      {ReadAbort: vllmAbort},
+	"/pause_generation":    {ReadAbort: sglangPause},
 	"/continue_generation": {},
-	"/pause":               {VoidsCache: true}, // vLLM's default
+	"/pause":               {VoidsCache: true, ReadAbort: vllmPause}, // vLLM's default
 	"/resume":              {},
 
 	"/release_memory_occupation": {VoidsCache: true},
