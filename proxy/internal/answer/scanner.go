@@ -17,6 +17,9 @@ import (
 // maxLine bounds the bytes that the scanner keeps. Of a longer line of a stream it reads only the usage.
 const maxLine = 256 << 10
 
+// maxErrorText bounds the bytes that the scanner keeps of an error event.
+const maxErrorText = 4 << 10
+
 // Scanner inspects an answer as it passes, without delaying or changing it. It finds error
 // events, the first output, the end, the token counts, and the id of a stored response.
 type Scanner struct {
@@ -44,6 +47,7 @@ type Scanner struct {
 	onlyRoles bool          // but all of it were chunks with only the role
 	Failed    bool          // an error event went by
 	Cause     backend.Cause // what it says
+	ErrorText []byte        // its error object, cut to maxErrorText
 	// RankRefusal is its text if the Cause is NoSuchRank.
 	RankRefusal []byte
 	aborted     bool  // that error ends one answer, and the others of a batch go on
@@ -262,6 +266,9 @@ func (w *Scanner) scanError(b []byte) {
 		var object json.RawMessage
 		_ = json.NewDecoder(bytes.NewReader(value)).Decode(&object) // a malformed one tells no cause
 		b = object
+	}
+	if w.ErrorText == nil {
+		w.ErrorText = bytes.Clone(b[:min(len(b), maxErrorText)])
 	}
 	status := int(numberAfter(b, []byte(`"code"`), 0))
 	if status/100 == 4 && status != http.StatusTooManyRequests {

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/internal/dialect"
 	"kvca/state/cbr"
 )
 
@@ -25,6 +26,9 @@ type Error struct {
 	// RetryAfter is in seconds, 0 for none.
 	RetryAfter int
 }
+
+// CodeTooLong is OpenAI's code for a prompt that exceeds the model's context.
+const CodeTooLong = "context_length_exceeded"
 
 func (e *Error) Error() string { return e.Code + ": " + e.Message }
 
@@ -90,7 +94,8 @@ func FromFilter(err error) error {
 	return err
 }
 
-// ParseEngine reads an engine's refusal in the shapes that engines give it.
+// ParseEngine reads an engine's refusal in the shapes that engines give it. Its cause decides the status
+// and the code where the engine's own would mislead a client.
 func ParseEngine(status int, body []byte) *Error {
 	type detail struct {
 		Message string
@@ -114,6 +119,13 @@ func ParseEngine(status int, body []byte) *Error {
 	fault := &Error{Status: status, Code: "backend_refused", Message: message, Param: said.Param}
 	if code, ok := said.Code.(string); ok && code != "" {
 		fault.Code = code
+	}
+	cause := dialect.ParseCause(status, body)
+	if cause == dialect.TooLong {
+		fault.Code = CodeTooLong
+	}
+	if status/100 != 4 && (cause == dialect.TooLong || cause == dialect.BadRequest) {
+		fault.Status = http.StatusBadRequest
 	}
 	return fault
 }

@@ -119,7 +119,7 @@ func (e *Error) Event(s Style, requestID string, before Position) []byte {
 func (e *Error) responseFailed(before Position) []byte {
 	response := map[string]any{
 		"id": nil, "object": "response", "status": "failed",
-		"error": map[string]string{"code": e.Code, "message": e.Message},
+		"error": map[string]string{"code": e.responseCode(), "message": e.Message},
 	}
 	event := map[string]any{"type": "response.failed", "sequence_number": before.NextSequence, "response": response}
 	if before.ResponseID != "" {
@@ -129,6 +129,16 @@ func (e *Error) responseFailed(before Position) []byte {
 	}
 	b, _ := json.Marshal(event) // strings and numbers only: can't fail
 	return []byte("event: response.failed\ndata: " + string(b) + "\n\n")
+}
+
+// responseCode is the code of a failed response. Clients of that API have no status to go by. They repeat a
+// request after any code that they don't know, so a refusal of the request itself gets one of OpenAI's.
+func (e *Error) responseCode() string {
+	transient := e.Status == http.StatusRequestTimeout || e.Status == http.StatusConflict || e.Status == http.StatusTooManyRequests
+	if e.Status/100 != 4 || transient || e.Code == CodeTooLong {
+		return e.Code
+	}
+	return "invalid_prompt"
 }
 
 // Write sends the error as a whole answer.

@@ -80,10 +80,11 @@ func (s *Splitter) postDecode(ctx context.Context, l *leg) attempt.Outcome {
 // prefillResult is how a prefill leg ended. Its response is in memory.
 type prefillResult struct {
 	attempt.Outcome
-	ok       bool
-	text     []byte // the response's body
-	usage    answer.Usage
-	duration time.Duration
+	ok        bool
+	text      []byte // the response's body
+	errorText []byte // of an error event
+	usage     answer.Usage
+	duration  time.Duration
 }
 
 // maxPrefillAnswer is by how many bytes the answer to a prefill leg may exceed its request, parts of
@@ -128,6 +129,7 @@ func (r *prefillResult) read(api answer.API, limit int64) {
 	a.End()
 	r.usage, _ = a.Usage()
 	r.Cause = cmp.Or(r.Cause, a.Cause)
+	r.errorText = a.ErrorText
 	r.ok = a.Success && !a.Failed
 }
 

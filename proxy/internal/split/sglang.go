@@ -88,10 +88,16 @@ func (s *Splitter) sendBoth(ctx context.Context, out attempt.Request) (o attempt
 		return o, false
 	}
 	s.endPrefill(0)
-	if result == splitPrefillFailed && o.Status()/100 == 2 && o.Cause == backend.UnknownCause { // its stream is no answer for the client
-		o = attempt.Outcome{Err: o.Why()}
+	if result != splitPrefillFailed || o.Status()/100 != 2 || o.Cause != backend.UnknownCause {
+		return o, s.recoverPair(&o, result)
 	}
-	return o, s.recoverPair(&o, result)
+	// The prefill engine's stream is no answer for the client, but its words are. The log gets none of them.
+	o = attempt.Outcome{Err: o.Why()}
+	again = s.recoverPair(&o, result)
+	if text := run.result.errorText; text != nil {
+		o.Err = apierror.ParseEngine(http.StatusBadGateway, text)
+	}
+	return o, again
 }
 
 // recoverPair prepares the decision after a leg has failed: both are sent again, with a new room. It

@@ -1,0 +1,48 @@
+package proxy
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/bench/engine"
+)
+
+func TestRefusalBehindACommentKeepsItsMeaning(t *testing.T) {
+	const tooLong = "This model's maximum context length is 8192 tokens."
+	for name, c := range map[string]struct {
+		status                     int
+		message                    string
+		responses, chat, anthropic string
+	}{
+		"too long":           {400, tooLong, "context_length_exceeded", "context_length_exceeded", "invalid_request_error"},
+		"too long, as a 500": {500, tooLong, "context_length_exceeded", "invalid_request_error", "invalid_request_error"},
+		"malformed":          {422, "no such role", "invalid_prompt", "invalid_request_error", "invalid_request_error"},
+		"full":               {429, "later", "backend_refused", "rate_limit_error", "rate_limit_error"},
+		"broken":             {500, "out of memory", "backend_refused", "server_error", "api_error"},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			refusal := fmt.Sprintf(`{"error":{"message":%q,"code":%d}}`, c.message, c.status)
+			f.add("a", delayed(20*time.Second, answers(c.status, "application/json", refusal)))
+			for api, word := range map[string]string{"responses": `"error":{"code":"` + c.responses, "chat": c.chat, "messages": c.anthropic} {
+				f.want(f.ask(streamAPIs[api].path, streamAPIs[api].body("hi")), 200, word, c.message)
+			}
+		})
+	}
+}
+
+func TestPairGivesTheClientThePrefillEnginesLastError(t *testing.T) {
+	g := newSplitRig(t, engine.SGLangRooms, "p1 d1")
+	api := streamAPIs["responses"]
+	failing := func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+		io.Copy(io.Discard, r.Body)
+		api.sends(api.opening+fmt.Sprintf(api.failure, 0, "server_error", "no known words"), nil)(w, r)
+	}
+	g.fail([]fault{failing, failing}, []fault{hangs, hangs})
+	if text := g.expect(502, api.path, strings.Replace(api.body("hi"), `"m"`, `"sim"`, 1)); !strings.Contains(text, "no known words") {
+		t.Errorf("the client got %s", text)
+	}
+}
