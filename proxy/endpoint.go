@@ -46,6 +46,9 @@ type endpoint struct {
 	operator bool
 	// command is nil unless the path changes the state of engines.
 	command *control.Command
+	// yieldsToPath says that Config.Paths replaces the route: an operator who names its path means the
+	// engine's. Set it for each new route that the gateway answers itself.
+	yieldsToPath bool
 	// local serves a request that is not routed to one backend; nil for those that are.
 	local func(*admission) (*localReply, error)
 }
@@ -134,11 +137,20 @@ func passThrough(path string) *endpoint {
 	return e
 }
 
-// CheckPath reports why a text can't be one of Config.Paths: no request would ever reach an engine by it.
+// CheckPath reports why a text can't be one of Config.Paths.
 func CheckPath(path string) error {
-	switch {
-	case !strings.HasPrefix(path, "/") || strings.ContainsFunc(path, func(r rune) bool { return r <= ' ' || r == '?' || r == '#' }):
+	if !strings.HasPrefix(path, "/") || strings.ContainsAny(path, " ?#\t\r\n") {
 		return fmt.Errorf("%q is not a path: want one such as /v1/audio/transcriptions", path)
+	}
+	return nil
+}
+
+// CheckPathEffect reports why no request would reach an engine by one of Config.Paths. Such an entry does
+// no harm, so the error is for a warning.
+func CheckPathEffect(path string) error {
+	switch e := endpoints[path]; {
+	case e != nil && e.local != nil && !e.yields():
+		return fmt.Errorf("%q is answered by the gateway itself and never reaches an engine: remove it", path)
 	case strings.ContainsAny(path, "*{}<>") || strings.Contains(path, "/:"):
 		return fmt.Errorf("%q is a pattern, but paths are compared exactly: list each path; those with an id in them, such as a video job's, are not supported", path)
 	case strings.Contains(path, "%"):
@@ -148,6 +160,9 @@ func CheckPath(path string) error {
 	}
 	return nil
 }
+
+// yields reports whether an entry of Config.Paths replaces the endpoint.
+func (e *endpoint) yields() bool { return e.operator || e.yieldsToPath }
 
 const responsesPrefix = "/v1/responses/"
 

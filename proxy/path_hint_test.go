@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 )
@@ -34,17 +35,30 @@ func TestPollOfAVideoJobSaysThatItIsNotSupported(t *testing.T) {
 	}
 }
 
-func TestPathThatCanNeverMatchIsRefused(t *testing.T) {
+func TestPathThatCanNeverMatchIsReported(t *testing.T) {
 	for path, word := range map[string]string{
 		"v1/x": "not a path", "/x?y=1": "not a path", "/x#y": "not a path", "/x y": "not a path", "": "not a path",
 		"/v1/videos/*": "pattern", "/v1/videos/{id}": "pattern", "/v1/videos/:id": "pattern", "/v1/videos/<id>": "pattern",
 		"/a%2Fb": "encoded", "/healthz": "own health check", "/readyz": "own health check",
-		"/health": "", "/v1/models/m:predict": "", "/v1/videos/sync": "",
+		"/v1/models": "gateway itself", "/finish_session": "", "/health": "", "/v1/models/m:predict": "", "/v1/videos/sync": "",
 	} {
 		cfg := DefaultConfig()
 		cfg.Paths = []string{path}
-		if err := cfg.Validate(); (err == nil) != (word == "") || err != nil && !strings.Contains(err.Error(), word) {
+		if refused := cfg.Validate() != nil; refused != (word == "not a path") {
+			t.Errorf("%q: refused %t", path, refused)
+		}
+		if err := cmp.Or(CheckPath(path), CheckPathEffect(path)); (err == nil) != (word == "") || err != nil && !strings.Contains(err.Error(), word) {
 			t.Errorf("%q: %v, want %q", path, err, word)
 		}
 	}
+}
+
+func TestPathOfTheOperatorReplacesALaterRoute(t *testing.T) {
+	atBothDoors(t, "finish_session", func(f *virtualFleet) {
+		f.add("a", chatAnswer).route("/finish_session", answers(200, "text/plain", "the engine's own"))
+		f.want(f.ask("/finish_session?session_id=s", "{}"), 200, "the engine's own")
+		if !f.proxy.AnswersHealth("/readyz") {
+			f.Error("an engine is to answer /readyz")
+		}
+	}, with(func(c *rigConfig) { c.Paths = []string{"/finish_session", "/readyz"} }))
 }

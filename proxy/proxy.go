@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"slices"
 	"sync/atomic"
 
 	"kvca/proxy/backend"
@@ -78,7 +79,7 @@ type activeConfig struct {
 func newActiveConfig(cfg Config) *activeConfig {
 	c := &activeConfig{cfg, maps.Clone(endpoints)}
 	for _, path := range cfg.Paths {
-		if e := c.endpoints[path]; e == nil || e.operator {
+		if e := c.endpoints[path]; e == nil && !slices.Contains(reservedPaths, path) || e != nil && e.yields() {
 			c.endpoints[path] = passThrough(path)
 		}
 	}

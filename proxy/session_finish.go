@@ -7,7 +7,7 @@ import (
 )
 
 // finishSession is the route by which clients of vllm-router say that a session has ended.
-var finishSession = &endpoint{path: "/finish_session", methods: post, local: (*admission).finishSession}
+var finishSession = &endpoint{path: "/finish_session", methods: post, yieldsToPath: true, local: (*admission).finishSession}
 
 // finishSession frees the places of the caller's session of that name, on every model. An unknown session is
 // no error: its place may have expired.

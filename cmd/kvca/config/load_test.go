@@ -245,12 +245,13 @@ func TestMoreBackendsThanANodeKnowsAreRefused(t *testing.T) {
 	}
 }
 
-func TestVideoJobsAreWarnedOfAndTheirPatternIsRefused(t *testing.T) {
+func TestVideoJobsAndTheirPatternAreWarnedOf(t *testing.T) {
 	s, err := Load(Sources{Flags: map[string][]string{"path": {"/v1/videos"}}})
 	if err != nil || !strings.Contains(strings.Join(s.Warnings, "\n"), "/v1/videos/sync") {
 		t.Errorf("got %v, %q", err, s.Warnings)
 	}
-	if _, err := Load(Sources{Flags: map[string][]string{"path": {"/v1/videos/*"}}}); err == nil || !strings.Contains(err.Error(), "video job") {
+	s, err = Load(Sources{Flags: map[string][]string{"path": {"/v1/videos/*"}}})
+	if err != nil || !strings.Contains(strings.Join(s.Warnings, "\n"), "is a pattern") {
 		t.Errorf("a pattern: %v", err)
 	}
 }

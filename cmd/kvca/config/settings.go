@@ -104,6 +104,11 @@ func (s *Settings) finish() []error {
 	if slices.Contains(s.Proxy.Paths, proxy.VideoJobsPath) {
 		s.warn("--path %s creates video jobs that can't be polled or downloaded through the gateway: use %[1]s/sync", proxy.VideoJobsPath)
 	}
+	for _, path := range s.Proxy.Paths {
+		if err := proxy.CheckPathEffect(path); err != nil {
+			s.warn("--path %v", err)
+		}
+	}
 	s.warnOpenClusterPorts()
 	s.warnWorldReadableSecrets()
 	s.warnDuplicateServers()
