@@ -50,7 +50,7 @@ func (x *admission) noteCause(o *attempt.Outcome) {
 	case o.Cause == backend.Unavailable:
 		o.Source.ReportEnd(backend.BadStatus, x.routing.origin())
 	case o.Cause == backend.NoSuchRank && o.Answer != nil:
-		o.Source.ReportRankRefusal(o.Answer.RankRefusal)
+		o.Source.ReportRankRefusal(o.Answer.ErrorText)
 	case o.Cause == backend.TooLong:
 		x.routing.avoidShortContext(o.Source.Facts())
 	}

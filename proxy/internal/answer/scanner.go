@@ -43,17 +43,15 @@ type Scanner struct {
 
 	streamEnd
 	apierror.Position
-	sawOutput bool          // the first output of a stream went by
-	onlyRoles bool          // but all of it were chunks with only the role
-	Failed    bool          // an error event went by
-	Cause     backend.Cause // what it says
-	ErrorText []byte        // its error object, cut to maxErrorText
-	// RankRefusal is its text if the Cause is NoSuchRank.
-	RankRefusal []byte
-	aborted     bool  // that error ends one answer, and the others of a batch go on
-	sawLast     bool  // the last event of a stream went by
-	cutInEvent  bool  // the stream has ended inside an event
-	Chunks      int64 // pieces of a stream so far, of about a token each
+	sawOutput  bool          // the first output of a stream went by
+	onlyRoles  bool          // but all of it were chunks with only the role
+	Failed     bool          // an error event went by
+	Cause      backend.Cause // what it says
+	ErrorText  []byte        // its error object, cut to maxErrorText
+	aborted    bool          // that error ends one answer, and the others of a batch go on
+	sawLast    bool          // the last event of a stream went by
+	cutInEvent bool          // the stream has ended inside an event
+	Chunks     int64         // pieces of a stream so far, of about a token each
 
 	midEvent    bool   // the bytes so far end inside an event
 	partialLine []byte // an event line whose end has not come yet
@@ -275,9 +273,6 @@ func (w *Scanner) scanError(b []byte) {
 		status = http.StatusBadRequest // the engine has accepted the path, the key and the model
 	}
 	w.Cause = cmp.Or(w.Cause, dialect.ParseEventCause(status, b))
-	if w.Cause == dialect.NoSuchRank && w.RankRefusal == nil {
-		w.RankRefusal = bytes.Clone(b)
-	}
 }
 
 // mergeUsage takes what one of several reports says.
