@@ -174,6 +174,7 @@ mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names wit
 surroundings: build ## Three nodes behind HAProxy and nginx, and with name servers that fail; takes ten minutes, needs root.
 	$(GO) build -o bin/bench ./bench/run
 	python3 bench/surroundings/check.py balancers
+	python3 bench/surroundings/check.py restarts 180
 	python3 bench/surroundings/check.py names
 
 .PHONY: kube

@@ -2,6 +2,7 @@
 """Runs three nodes among what surrounds gateways elsewhere, each part in a network namespace of its own.
 
     check.py balancers [SECONDS]   HAProxy and nginx, configured as docs/load-balancers.md says: no node is taken out, but the one that drains
+    check.py restarts [SECONDS]    nginx, configured as that page says: the nodes are restarted in turn for SECONDS, and no request fails
     check.py names [SECONDS]       backends, peers and sources by name: name servers are silent, then they fail, SECONDS each
 
 Needs root, bin/kvca, bin/bench, iproute2, and for balancers haproxy and nginx. The exit status is 1 where something is not as promised.
@@ -19,14 +20,14 @@ from hosts import FAKE, KVCA, Processes, Traffic, ask, run_inside, status, until
 from nameserver import NameServer
 
 NODES = (1, 2, 3)
-RESOLV = {"balancers": "", "names": "nameserver 10.0.0.52\nnameserver 10.0.0.53\nsearch cluster.example\n"}
+RESOLV = {"balancers": "", "restarts": "", "names": "nameserver 10.0.0.52\nnameserver 10.0.0.53\nsearch cluster.example\n"}
 
 
 def main(part, seconds):
     with tempfile.TemporaryDirectory(prefix="kvca-surroundings-") as folder, Processes(folder) as p:
         with open(folder + "/cluster.secret", "w", opener=lambda path, flags: os.open(path, flags, 0o600)) as f:
             f.write("a secret of these nodes, as long as one must be\n")
-        faults = {"balancers": balancers, "names": names}[part](p, seconds)
+        faults = {"balancers": balancers, "restarts": restarts, "names": names}[part](p, seconds)
         for fault in faults:
             print("BROKEN:", fault)
         if faults:
@@ -64,18 +65,46 @@ def haproxy_checks(path):
     return {r[1]: (r[header.index("status")].split()[0], int(r[header.index("chkfail")])) for r in rows if r[1].startswith("gw-")}
 
 
-def balancers(p, seconds):
+def start_balanced_node(p, n):
+    start_node(p, n, [f"10.0.0.{i}:7946" for i in NODES], "--drain-delay", "10s", "--backend", "gpu-1=http://10.0.0.11:8000", "--backend", "gpu-2=http://10.0.0.12:8000")
+
+
+def start_cluster(p):
     start_engines(p, (1, 2))
     for n in NODES:
-        start_node(p, n, [f"10.0.0.{i}:7946" for i in NODES], "--drain-delay", "10s", "--backend", "gpu-1=http://10.0.0.11:8000", "--backend", "gpu-2=http://10.0.0.12:8000")
+        start_balanced_node(p, n)
     until("three nodes that see each other", lambda: whole(NODES, ["gpu-1", "gpu-2"]))
+
+
+def start_nginx(p):
+    with open(p.folder + "/nginx.conf", "w") as f:
+        f.write(f"daemon off; pid {p.folder}/nginx.pid; error_log stderr warn; events {{}} http {{ access_log off;\n{manual('nginx')}}}")
+    p.start("nginx", "nginx", "-c", p.folder + "/nginx.conf")
+
+
+def restarts(p, seconds):
+    start_cluster(p)
+    start_nginx(p)
+    until("nginx serves", lambda: ask("10.0.0.1", 81, "GET", "/v1/models")[0] == 200)
+    traffic, stops, end = Traffic([("10.0.0.1", 81)], clients=12, pause=0.05), 0, time.monotonic() + seconds
+    while time.monotonic() < end:
+        n = NODES[stops % len(NODES)]
+        p.stop(f"gw-{n}")
+        p.running[f"gw-{n}"].wait(90)
+        start_balanced_node(p, n)
+        until("the node is back", lambda: whole(NODES, ["gpu-1", "gpu-2"]))
+        stops += 1
+    print(f"restarts: {stops} nodes were restarted behind nginx; {traffic.end()}")
+    return ["requests failed"] if traffic.failures else []
+
+
+def balancers(p, seconds):
+    start_cluster(p)
     stats = p.folder + "/haproxy.sock"
     with open(p.folder + "/haproxy.cfg", "w") as f:
         f.write(f"global\n  stats socket {stats}\n" + manual("haproxy"))
-    with open(p.folder + "/nginx.conf", "w") as f:
-        f.write(f"daemon off; pid {p.folder}/nginx.pid; error_log stderr warn; events {{}} http {{ access_log off;\n{manual('nginx')}}}")
     p.start("haproxy", "haproxy", "-f", p.folder + "/haproxy.cfg")
-    p.start("nginx", "nginx", "-c", p.folder + "/nginx.conf")
+    start_nginx(p)
     until("both balancers serve", lambda: all(ask("10.0.0.1", port, "GET", "/v1/models")[0] == 200 for port in (80, 81)))
     traffic, faults = Traffic([("10.0.0.1", 80), ("10.0.0.1", 81)], clients=8, pause=0.2), []
     time.sleep(seconds)

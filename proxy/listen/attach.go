@@ -43,6 +43,7 @@ func (h attached) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.next.ServeHTTP(w, r)
 		return
 	}
+	c.markUsed()
 	r.TLS = c.tlsState
 	if AmbiguousLength(r) {
 		w.Header()["Connection"] = []string{"close"}

@@ -43,6 +43,8 @@ type Conn struct {
 	hijacked bool
 	// unauthorized is whether the last answer was a 401.
 	unauthorized atomic.Bool
+	// used is whether it has had a request, or is closed.
+	used atomic.Bool
 
 	// The listener's lock guards the remaining fields.
 
@@ -141,6 +143,7 @@ func looksLikeHTTP(start [5]byte) bool {
 // Close closes the connection and frees its slot.
 func (c *Conn) Close() error {
 	err := c.Conn.Close()
+	c.markUsed()
 	l := c.listener
 	l.mu.Lock()
 	first := !c.released
@@ -151,6 +154,13 @@ func (c *Conn) Close() error {
 		l.notify()
 	}
 	return err
+}
+
+// markUsed takes the connection out of Listener.Unused.
+func (c *Conn) markUsed() {
+	if c.used.CompareAndSwap(false, true) {
+		c.listener.unused.Add(-1)
+	}
 }
 
 // CloseWrite half-closes the connection. net/http does that if the client is still sending, so that

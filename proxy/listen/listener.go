@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -45,6 +46,8 @@ type Listener struct {
 	// changed wakes a waiting Accept when a slot may be free.
 	changed chan struct{}
 
+	unused atomic.Int64 // see Unused
+
 	mu    sync.Mutex
 	slots connSlots
 
@@ -76,6 +79,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	c := newConn(transport, l)
+	l.unused.Add(1)
 	l.mu.Lock()
 	l.slots.setIdle(c, time.Now())
 	l.mu.Unlock()
@@ -179,6 +183,9 @@ func (l *Listener) Close() error {
 	l.closing.Do(func() { close(l.closed) })
 	return l.Listener.Close()
 }
+
+// Unused is the number of open connections whose first request has not reached the handler yet.
+func (l *Listener) Unused() int64 { return l.unused.Load() }
 
 // notify wakes a waiting Accept.
 func (l *Listener) notify() { state.Wake(l.changed) }

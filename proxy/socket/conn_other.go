@@ -18,3 +18,6 @@ func HasInput(net.Conn) bool { return false }
 
 // Unacknowledged returns 0.
 func Unacknowledged(net.Conn) time.Duration { return 0 }
+
+// IgnoreNewHandshakes returns false.
+func IgnoreNewHandshakes(net.Listener) bool { return false }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/proxy"
+	"kvca/proxy/socket"
 )
 
 // Fixed shutdown timeouts: for the errors of requests that are cut off, for handlers whose connections
@@ -17,6 +18,13 @@ const (
 	handlerGrace = 5 * time.Second
 	adminGrace   = time.Second
 	leaveGrace   = 2 * time.Second
+)
+
+const (
+	// handshakeGrace is for the handshakes that are under way as a port closes, and for accepting them.
+	handshakeGrace = 50 * time.Millisecond
+	// firstRequestGrace is for the first request of an accepted connection. Some are opened ahead of need.
+	firstRequestGrace = 3 * time.Second
 )
 
 // drain fails readiness, waits for load balancers to notice, lets requests finish or cuts them off,
@@ -53,7 +61,8 @@ func (n *Node) drainClients(limit time.Duration) {
 			continue
 		}
 		ending.Go(func() {
-			err := shutdown(l.server, limit)
+			l.stopAccepting(min(limit, firstRequestGrace))
+			err := shutdown(l.server, time.Until(end))
 			if err == nil && l.handlers.wait(time.Until(end)) {
 				return
 			}
@@ -66,6 +75,17 @@ func (n *Node) drainClients(limit time.Duration) {
 		})
 	}
 	ending.Wait()
+}
+
+// stopAccepting closes the port, and waits up to limit until each accepted connection has brought a request.
+// Server.Shutdown drops a request that it reads, and a balancer without health checks sends them to the last.
+func (l *listener) stopAccepting(limit time.Duration) {
+	if socket.IgnoreNewHandshakes(l.port) {
+		time.Sleep(handshakeGrace)
+	}
+	l.Listener.Close()
+	<-l.served
+	pollUntil(context.Background(), limit, func() bool { return l.Unused() == 0 })
 }
 
 func shutdown(s *http.Server, limit time.Duration) error {
@@ -102,10 +122,7 @@ func (v *inFlight) track(h http.Handler) http.Handler {
 // wait reports whether all handlers returned within limit. It polls, as Server.Shutdown does, so
 // that requests take no lock.
 func (v *inFlight) wait(limit time.Duration) bool {
-	for end := time.Now().Add(limit); v.running.Load() > 0; time.Sleep(5 * time.Millisecond) {
-		if !time.Now().Before(end) {
-			return false
-		}
-	}
-	return true
+	returned := func() bool { return v.running.Load() == 0 }
+	pollUntil(context.Background(), limit, returned)
+	return returned()
 }

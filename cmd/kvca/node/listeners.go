@@ -15,6 +15,7 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/listen"
+	"kvca/proxy/socket"
 )
 
 // listenerSet holds the node's HTTP listeners.
@@ -32,7 +33,8 @@ const maxListeners = 4
 type listener struct {
 	flag string
 	*listen.Listener
-	tls         *listen.TLS // nil without
+	port        net.Listener // beneath it
+	tls         *listen.TLS  // nil without
 	server      *http.Server
 	startup     *startupHandler // in front of what the node serves
 	handlers    inFlight
@@ -74,10 +76,11 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles) (*liste
 		return nil, err
 	}
 	l := &listener{flag: flag, tls: certificates}
-	raw, err := net.Listen("tcp", address)
+	raw, err := socket.Listen(address)
 	if err != nil {
 		return nil, listenError(flag, err)
 	}
+	l.port = raw
 	openFiles, _ := descriptors()
 	cfg := listen.Config{Name: flag, IdleTimeout: s.Access.ClientIdle, OutOfDescriptors: f.closeIdle, Logger: n.log}
 	if l.tls != nil {
@@ -127,7 +130,7 @@ func (l *listener) start(failed chan<- error, draining *atomic.Bool, log *slog.L
 	l.server.BaseContext = func(net.Listener) context.Context { return requests }
 	go func() {
 		defer close(l.served)
-		if err := l.server.Serve(l.Listener); errors.Is(err, http.ErrServerClosed) {
+		if err := l.server.Serve(l.Listener); errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed) {
 			failed <- nil
 		} else {
 			failed <- fmt.Errorf("serve --%s: %w", l.flag, err)

@@ -147,6 +147,24 @@ func TestDrainDelayEndsKeptConnections(t *testing.T) {
 	}
 }
 
+func TestDrainAnswersAnAcceptedConnection(t *testing.T) {
+	r := run(t, simulated)
+	address := strings.TrimPrefix(r.ClientURL(), "http://")
+	accepted, err := net.Dial("tcp", address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Stop()
+	<-r.listeners.byFlag("listen").served // the port is closed
+	r.Client = &http.Client{Transport: &http.Transport{Dial: func(string, string) (net.Conn, error) { return accepted, nil }}}
+	if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK || !answer.Close {
+		t.Errorf("%s, closed %t: %s; want an answer that closes its connection", answer.Status, answer.Close, text)
+	}
+	if err := r.WaitForEnd(t); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestNodeWithoutBackendsTakesThemAtRunTime(t *testing.T) {
 	other := run(t, simulated)
 	r := run(t, nil)
