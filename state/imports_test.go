@@ -45,7 +45,7 @@ var mayImportInRoom = map[string][]string{
 		"proxy/backend", "proxy/bodyfilter", "proxy/dashboard", "proxy/kvlookup", "proxy/kvtransfer", "proxy/listen", "proxy/observe", "proxy/tenant",
 		"proxy/timing",
 	},
-	"proxy/picker":             {"proxy/internal/dataplane"},
+	"proxy/picker":             {"proxy/internal/dataplane", "proxy/internal/panics"},
 	"proxy/internal/dataplane": {},
 	"proxy/kvlookup":           {"proxy/backend", "proxy/engine/tokens"},
 	"proxy/dashboard":          {"proxy/observe", "proxy/timing"},

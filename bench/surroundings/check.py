@@ -167,5 +167,5 @@ if __name__ == "__main__":
         sys.exit(main(sys.argv[1], int(sys.argv[2])))
     if len(sys.argv) < 2 or sys.argv[1] not in RESOLV:
         sys.exit(__doc__)
-    part, seconds = sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else {"balancers": "300", "names": "120"}[sys.argv[1]]
+    part, seconds = sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else {"balancers": "300", "restarts": "180", "names": "120"}[sys.argv[1]]
     sys.exit(run_inside(part, [sys.executable, __file__, part, seconds, "inside"], RESOLV[part]))
