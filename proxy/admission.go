@@ -44,6 +44,7 @@ type admission struct {
 	unknownSource bool
 	placePool     string // the pool in which it asked for a place
 	answered      bool   // the client has had a whole, successful answer
+	answeredEmpty bool   // but it had no text
 
 	hasSocketSlot bool // it counts toward Config.MaxSockets
 

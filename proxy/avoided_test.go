@@ -31,8 +31,9 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 			if len(s.Avoided) != 1 || s.Avoided[0].Reason != reason || s.Health != "healthy" {
 				f.Errorf("%s, and avoided for %+v", s.Health, s.Avoided)
 			}
-			if n := strings.Count(f.log.String(), `level=WARN msg="some requests avoid a backend" backend=a reason=`+reason); n != 1 {
-				f.Errorf("%d warnings in\n%s", n, f.log)
+			level := map[bool]string{true: "INFO", false: "WARN"}[reason == "short_context"]
+			if n := strings.Count(f.log.String(), level+` msg="some requests avoid a backend" backend=a reason=`+reason); n != 1 {
+				f.Errorf("%d lines in\n%s", n, f.log)
 			}
 			if now, ever := f.backendMetric("kvca_backend_problem", reason), f.backendMetric("kvca_backend_avoided_total", reason); now != 1 || ever != 1 {
 				f.Errorf("the gauge is %v and the counter %v, want 1 and 1", now, ever)

@@ -15,6 +15,7 @@ func (x *admission) route(ctx context.Context) error {
 		return errAborted
 	}
 	r := &x.routing
+	x.p.pool.AwaitReplacement(ctx, r.request.Model)
 	x.readCandidates()
 	ticket, err := x.p.router.Route(ctx, &r.request, r.backends)
 	x.releaseSlot()

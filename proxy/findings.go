@@ -34,7 +34,7 @@ const (
 func (x *admission) countForBackend(r *observe.Record) {
 	reached := x.answered || r.Abandoned || r.Broken || r.Status == observe.StatusClientGone
 	if reached && r.Decision != nil && !x.unknownSource && x.routing.request.Work != router.WorkNone {
-		x.p.backendStats.CountRequest(&backendstats.Request{Record: r, Answered: x.answered, LostTokens: x.routing.lostTokens})
+		x.p.backendStats.CountRequest(&backendstats.Request{Record: r, Answered: x.answered, Empty: x.answeredEmpty, LostTokens: x.routing.lostTokens})
 	}
 }
 
@@ -87,10 +87,10 @@ func (p *Proxy) findings(backends []backend.Status, minute map[string]backendsta
 
 func (p *Proxy) findingsCollector(m *blockmap.Map) prometheus.Collector {
 	table := collect.One(func() []Finding { return p.currentFindings(m) })
-	table.GaugeVec("kvca_findings", "Findings that kvca status lists, by kind; take the maximum over the nodes.", "kind", func(list []Finding, emit collect.Emit) {
+	table.GaugeVec("kvca_findings", "Findings that kvca status lists, by kind, and once for each backend that they name; take the maximum over the nodes.", "kind", func(list []Finding, emit collect.Emit) {
 		counts := make(map[string]float64)
 		for _, f := range list {
-			counts[f.Kind]++
+			counts[f.Kind] += float64(max(len(f.Backends), 1))
 		}
 		for _, kind := range finding.Kinds() {
 			emit(kind, counts[kind])

@@ -197,6 +197,7 @@ func (x *admission) learnOutput(a *answer.Scanner) {
 	if x.routing.request.Work != router.WorkAnswer || !x.isMeasuredBy(a) {
 		return
 	}
+	x.answeredEmpty = a.LacksText() && x.routing.request.MaxOutputTokens != 1
 	if tokens := a.OutputTokens(x.routing.parsed.Choices); tokens > 0 {
 		x.ticket.ObserveOutput(tokens)
 	}

@@ -52,6 +52,7 @@ func (m *modelResolver) resolveModel(name string) (model string, rules *cbr.Rule
 // findModel is listedName, after the model lists have been read again if no backend serves the name. A
 // request that a fallback model can serve does not wait for them.
 func (m *modelResolver) findModel(name string) string {
+	m.pool.AwaitReplacement(m.client.r.Context(), m.listedName(name))
 	model := m.listedName(name)
 	if m.isServed(model) || !m.mayUse(model) {
 		return model

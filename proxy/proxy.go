@@ -54,7 +54,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.responses = stored.NewLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
 	p.backendStats = backendstats.NewTracker()
-	s.Pool.ObserveFailures(p.backendStats.CountError)
+	s.Pool.ObserveFailureKinds(p.backendStats.CountError)
 	p.pickerRefusals = newPickerRefusals(s.Logger, s.Registerer)
 	p.servedPaths = newServedPaths()
 	p.splits = split.NewService(s.Pool, s.Logger, s.Registerer)

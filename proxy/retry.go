@@ -129,6 +129,7 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 		return false
 	}
 	r := &x.routing
+	x.p.pool.AwaitReplacement(x.client.r.Context(), r.request.Model)
 	r.readFleet()
 	if o.Cause == backend.TooLong { // needs no budget: it cost no prefill, and each move is to a longer context
 		return r.requireLongerContext(o.Source.Facts())

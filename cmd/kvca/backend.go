@@ -2,9 +2,7 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -16,20 +14,22 @@ import (
 	"kvca/proxy"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
-	"kvca/proxy/timing"
 )
+
+// loadTimeout is how long --wait gives an engine to load its model.
+const loadTimeout = 30 * time.Minute
 
 func backendCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "backend",
 		Usage: "add, remove and drain backends while the gateway runs",
 		Description: "Changes apply to all nodes, and are lost when the last node stops. To restart an engine:\n" +
-			"kvca backend drain ID --wait, restart it, kvca backend undrain ID.",
+			"kvca backend drain ID --wait, restart it, kvca backend undrain ID --wait.",
 		Subcommands: []*cli.Command{
 			{
 				Name: "add", Usage: "add a backend", ArgsUsage: "[ID=]URL",
-				Description: examples("kvca backend add gpu-3=http://10.0.0.13:8000"),
-				Flags: append(adminFlags(),
+				Description: examples("kvca backend add gpu-3=http://10.0.0.13:8000 --wait"),
+				Flags: append(slices.Concat(adminFlags(), waitFlags("it serves on all nodes", loadTimeout, "added")),
 					&cli.Float64Flag{Name: "weight", Usage: "its capacity relative to the others, `X`", DefaultText: "1"},
 					&cli.StringSliceFlag{Name: "model", Usage: "`NAME` of a model that it serves, overriding its own list; may be repeated"},
 					&cli.StringFlag{Name: "role", Usage: "its `ROLE` in split requests: prefill, decode or both"},
@@ -47,17 +47,14 @@ func backendCommand() *cli.Command {
 			{
 				Name: "drain", Usage: "stop sending new requests to a backend", ArgsUsage: "ID",
 				Description: examples("kvca backend drain gpu-1 --wait"),
-				Flags: append(adminFlags(),
-					&cli.BoolFlag{Name: "wait", Usage: "wait until its requests have ended", DisableDefaultText: true},
-					&cli.DurationFlag{Name: "timeout", Usage: "time limit for --wait, `DURATION`; the backend stays drained", Value: 10 * time.Minute}),
-				Action: drainBackend,
+				Flags:       append(adminFlags(), waitFlags("its requests have ended", 10*time.Minute, "drained")...),
+				Action:      drainBackend,
 			},
 			{
-				Name: "undrain", Usage: "resume sending requests to a drained backend", ArgsUsage: "ID", Flags: adminFlags(),
-				Description: examples("kvca backend undrain gpu-1"),
-				Action: func(c *cli.Context) error {
-					return changeBackend(c, http.MethodPost, "/undrain", "gets requests again")
-				},
+				Name: "undrain", Usage: "resume sending requests to a drained backend", ArgsUsage: "ID",
+				Description: examples("kvca backend undrain gpu-1 --wait"),
+				Flags:       append(adminFlags(), waitFlags("it serves on all nodes", loadTimeout, "undrained")...),
+				Action:      undrainBackend,
 			},
 		},
 	}
@@ -94,7 +91,10 @@ func addBackendByAdmin(c *cli.Context) error {
 	if err != nil {
 		return fmt.Errorf("backend add: %w", err)
 	}
-	return reportChange(c, answer, fmt.Sprintf("%s added: %s", b.ID, b.URL))
+	if err := reportChange(c, answer, fmt.Sprintf("%s added: %s", b.ID, b.URL)); err != nil {
+		return err
+	}
+	return reportService(c, b.ID, notServingEverywhere, "gets requests")
 }
 
 // changeBackend sends one admin request about the backend that the argument names.
@@ -114,65 +114,69 @@ func reportChange(c *cli.Context, answer []byte, done string) error {
 	if c.Bool("json") {
 		return writeRaw(c.App.Writer, answer)
 	}
-	_, err := fmt.Fprintln(c.App.Writer, done)
+	return say(c, done)
+}
+
+// say prints a line for people, unless the node's JSON is asked for.
+func say(c *cli.Context, words ...any) (err error) {
+	if !c.Bool("json") {
+		_, err = fmt.Fprintln(c.App.Writer, words...)
+	}
 	return err
 }
 
 func drainBackend(c *cli.Context) error {
-	if err := changeBackend(c, http.MethodPost, "/drain", "gets no new requests"); err != nil || !c.Bool("wait") {
-		return err
-	}
 	id, err := oneArgument(c, "the backend's id")
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
-	defer cancel()
-	if err := waitUntilIdle(ctx, newAdminClient(c), id); err != nil {
-		return fmt.Errorf("backend drain: %w", err)
+	before, _, statusErr := fetchStatus(c.Context, newAdminClient(c)) // without it the drain still counts
+	if err := changeBackend(c, http.MethodPost, "/drain", "gets no new requests"); err != nil {
+		return err
 	}
-	if !c.Bool("json") {
-		_, err = fmt.Fprintln(c.App.Writer, id, "has no requests any more")
+	if statusErr == nil {
+		warnOfLastBackend(c, before, id)
 	}
-	return err
+	if !c.Bool("wait") {
+		return nil
+	}
+	if err := awaitBackend(c, id, notIdle, "it stays drained; run the command again to keep waiting"); err != nil {
+		return err
+	}
+	return say(c, id, "has no requests any more")
 }
 
-// drainPollInterval is how often a draining backend is polled. It must be idle twice in a row, because a
-// peer may send a last request before it learns of the drain.
-const drainPollInterval = 500 * time.Millisecond
+func warnOfLastBackend(c *cli.Context, s *proxy.Status, id string) {
+	if models := modelsLeftWithout(s, id); models != "" {
+		fmt.Fprintf(c.App.ErrWriter, "warning: %s was the last healthy backend of %s: requests for that fail until one serves; kvca backend undrain %[1]s takes the drain back\n", id, models)
+	}
+}
 
-// waitUntilIdle waits until no node has a request at a drained backend, or ctx ends.
-func waitUntilIdle(ctx context.Context, admin adminClient, id string) error {
-	left, idle := int64(0), 0
-	for range timing.Ticks(ctx, drainPollInterval) {
-		s, _, err := fetchStatus(ctx, admin)
-		if ctx.Err() != nil {
-			break
-		} else if err != nil {
+func undrainBackend(c *cli.Context) error {
+	id, err := oneArgument(c, "the backend's id")
+	if err != nil {
+		return err
+	}
+	if err := changeBackend(c, http.MethodPost, "/undrain", "is no longer drained"); err != nil {
+		return err
+	}
+	return reportService(c, id, notServing, "gets requests again")
+}
+
+// reportService says whether a backend serves. With --wait it waits for that, and fails if the time runs out.
+func reportService(c *cli.Context, id string, find obstacle, serves string) error {
+	if c.Bool("wait") {
+		if err := awaitBackend(c, id, find, "it gets requests as soon as it is healthy; read the engine's log"); err != nil {
 			return err
 		}
-		i := slices.IndexFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.ID == id })
-		if i < 0 {
-			return fmt.Errorf("%s was removed during the wait", id)
-		}
-		if left = s.Backends[i].Active; left > 0 || !drainedEverywhere(&s.Backends[i]) {
-			idle = 0
-		} else if idle++; idle == 2 {
-			return nil
-		}
+		return say(c, id, serves)
 	}
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("%s still has %d requests: it stays drained; run the command again to keep waiting, or see kvca status", id, left)
+	s, _, err := fetchStatus(c.Context, newAdminClient(c))
+	if err != nil || backendNamed(s, id) == nil {
+		return nil // the change was made, and nothing more is known
 	}
-	return ctx.Err()
-}
-
-// drainedEverywhere reports whether all peers see the backend as draining.
-func drainedEverywhere(b *proxy.BackendStatus) bool {
-	for _, health := range b.Peers {
-		if health != "draining" {
-			return false
-		}
+	if found := notServingHere(backendNamed(s, id)); found != "" {
+		return say(c, id, found+", so it gets no requests yet: --wait waits until it does")
 	}
-	return true
+	return say(c, id, serves)
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -27,7 +28,7 @@ func TestBackendsAreChangedByCommand(t *testing.T) {
 	}{
 		{[]string{"add", "extra=http://127.0.0.1:1/v1", "--weight", "2", "--model=m:8b"}, "extra added: http://127.0.0.1:1", "unhealthy"},
 		{[]string{"drain", "extra", "--wait"}, "extra has no requests any more", "draining"},
-		{[]string{"undrain", "extra"}, "extra gets requests again", "unhealthy"},
+		{[]string{"undrain", "extra"}, "extra is unhealthy (unreachable), so it gets no requests yet", "unhealthy"},
 		{[]string{"remove", "extra"}, "extra removed", "none"},
 	} {
 		args := append([]string{"backend", c.args[0]}, append(slices.Clone(c.args[1:]), at...)...)
@@ -79,9 +80,54 @@ func TestDrainWaitsForRequestsAndNoLongerThanItMay(t *testing.T) {
 	}
 }
 
-func backendNamed(s *proxy.Status, id string) *proxy.BackendStatus {
-	if i := slices.IndexFunc(s.Backends, func(b proxy.BackendStatus) bool { return b.ID == id }); i >= 0 {
-		return &s.Backends[i]
+func TestWaitEndsOnlyWhenTheEngineServes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for health checks in real time")
 	}
-	return nil
+	var up atomic.Bool
+	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if !up.Load() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		fmt.Fprint(w, `{"data":[{"id":"lone"}]}`)
+	}))
+	defer engine.Close()
+	r := run(t, map[string][]string{"simulate": {"1"}})
+	for _, step := range []struct {
+		up    bool
+		args  string
+		code  int
+		says  string
+		warns bool
+	}{
+		{true, "add e=" + engine.URL + " --wait", 0, "e gets requests\n", false},
+		{true, "drain e", 0, "e was the last healthy backend of lone", true},
+		{false, "undrain e --wait --timeout 600ms", 1, "e is unhealthy (not_ready)", false}, // it was healthy a moment ago
+		{false, "drain e", 0, "no new requests", false},
+		{true, "undrain e --wait", 0, "e gets requests again", false},
+	} {
+		up.Store(step.up)
+		out, errs, code := kvca(t, "", strings.Fields("backend "+step.args+" --admin "+r.AdminURL())...)
+		if code != step.code || !strings.Contains(out+errs, step.says) || strings.Contains(errs, "warning") != step.warns {
+			t.Errorf("%s: code %d, output %q, errors %q", step.args, code, out, errs)
+		}
+	}
+}
+
+func TestWaitHeedsEveryNode(t *testing.T) {
+	for peers, want := range map[string]string{
+		`{}`:                  "is not known to the node gw-2",
+		`{"gw-2":"starting"}`: "is starting for the node gw-2",
+		`{"gw-2":"healthy"}`:  "",
+	} {
+		var s proxy.Status
+		text := `{"node":"gw-1","members":[{"name":"gw-1","state":"alive"},{"name":"gw-2","state":"alive"},{"name":"gw-3","state":"left"}],
+			"backends":[{"health":"healthy","models":["m"],"peers":` + peers + `}]}`
+		if err := json.Unmarshal([]byte(text), &s); err != nil {
+			t.Fatal(err)
+		}
+		if got := notServingEverywhere(&s, &s.Backends[0]); got != want {
+			t.Errorf("peers %s: %q, want %q", peers, got, want)
+		}
+	}
 }

@@ -113,9 +113,10 @@ func (w *watcher) dueScrape() time.Time {
 // applyMetrics records what the engine said.
 func (w *watcher) applyMetrics(load dialect.Load) process {
 	w.noteCounters(load)
+	w.noteProcess(load.Start)
 	p := w.detectRestart(load)
 	if p == processNew {
-		w.markRestarted("metrics")
+		w.markNewProcess("metrics")
 	}
 	w.publishLoad(load)
 	w.byMetrics = load.Dialect

@@ -1,7 +1,9 @@
 package backend
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"time"
 )
 
@@ -88,8 +90,12 @@ func (b *Backend) reportAvoided(s Scope, reason avoidReason, until time.Time, be
 		r.loggedAt = time.Now()
 	}
 	b.mu.Unlock()
+	level := slog.LevelWarn
+	if reason == avoidShortContext { // a fleet may mix lengths on purpose
+		level = slog.LevelInfo
+	}
 	if isNews {
-		b.pool.log.Warn("some requests avoid a backend", "backend", b.config.ID, "reason", reason.String(), "detail", reason.describe(s))
+		b.pool.log.Log(context.Background(), level, "some requests avoid a backend", "backend", b.config.ID, "reason", reason.String(), "detail", reason.describe(s))
 	}
 }
 

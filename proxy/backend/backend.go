@@ -73,19 +73,21 @@ type counters struct {
 
 // engineState is what the engine said of itself.
 type engineState struct {
-	load          dialect.Load
-	cache         reportedCache
-	properties    router.Capacity
-	toldRanks     int // see dialect.Properties.Ranks
-	rankLimit     rankLimit
-	version       string // see readVersion; "" if unknown
-	bootstrapPort int    // 0 if it has not told it
-	generation    uint64
-	role          engineRole
-	transfers     transferBreaker
-	cards         []ModelCard
-	models        []string // served now
-	everServed    map[string]bool
+	load            dialect.Load
+	cache           reportedCache
+	properties      router.Capacity
+	toldRanks       int // see dialect.Properties.Ranks
+	rankLimit       rankLimit
+	version         string // see readVersion; "" if unknown
+	bootstrapPort   int    // 0 if it has not told it
+	generation      uint64
+	restarts        recentEvents // see Status.RecentRestarts
+	processSwitches recentEvents
+	role            engineRole
+	transfers       transferBreaker
+	cards           []ModelCard
+	models          []string // served now
+	everServed      map[string]bool
 }
 
 func newBackend(c Config, base *url.URL, p *Pool) (*Backend, error) {

@@ -45,6 +45,7 @@ type condition struct {
 	health       health
 	breaker      breaker
 	drained      bool
+	undrainedAt  time.Time // zero if it has never been drained
 	wasAvailable bool      // was available once: what comes after is a return
 	misses       int       // failed probes in a row
 	since        time.Time // of the health
@@ -163,6 +164,20 @@ func (c *condition) applyProbe(v probeResult, excused bool, now time.Time) {
 			c.markDown(now, v == probeRefused)
 		}
 	}
+}
+
+// setDrained reports whether that changes anything. The first check after a drain decides alone, since the
+// engine may have been stopped meanwhile.
+func (c *condition) setDrained(on bool, now time.Time) (changed bool) {
+	if c.drained == on {
+		return false
+	}
+	c.drained = on
+	if !on {
+		c.undrainedAt = now
+		c.misses = unhealthyAfter - 1
+	}
+	return true
 }
 
 // markUp makes the backend healthy, and half-opens a breaker whose time is over.

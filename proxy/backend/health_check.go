@@ -56,6 +56,7 @@ type watcher struct {
 	scrapeMisses int
 	asleep       bool    // as its metrics said last
 	start        float64 // of the engine's process; 0 unknown
+	lastStart    float64 // in the last scrape, which may have reached another process
 	work         float64
 	kvUsage      float64
 	countsSteps  bool // see dialect.Load.CountsSteps
@@ -157,6 +158,7 @@ func (w *watcher) probe(ctx context.Context) {
 		w.checkPause(ctx)
 	}
 	w.recordProbe(ctx, v, err)
+	w.pool.entering.end(w.Backend, w.probedAt)
 	w.planHealth()
 }
 
@@ -239,7 +241,7 @@ func (w *watcher) inspectEngine(ctx context.Context) {
 	w.returning = false
 	w.propertiesFixed = false
 	if suspect && same == processUnknown {
-		w.markRestarted("refused connections")
+		w.markNewProcess("refused connections")
 		same = processNew
 	}
 	w.readModels(ctx, same == processNew)

@@ -54,9 +54,10 @@ type Pool struct {
 	avoided      avoidList
 	clients      recentClients
 	search       modelSearch
-	spellings    atomic.Pointer[dialect.Spellings] // nil after a change of models; written under mu
-	roleWaits    atomic.Pointer[RoleWaits]         // nil for none
-	onFailure    atomic.Pointer[func(id string)]   // nil for none
+	entering     entryChecks
+	spellings    atomic.Pointer[dialect.Spellings]          // nil after a change of models; written under mu
+	roleWaits    atomic.Pointer[RoleWaits]                  // nil for none
+	onFailure    atomic.Pointer[func(id string, f Failure)] // nil for none
 	hadRoles     atomic.Bool
 	hadGuarded   atomic.Bool
 	jobCount     atomic.Int64 // of all backends
@@ -162,6 +163,7 @@ func (p *Pool) insertBackend(b *Backend) error {
 		p.pending++
 		p.discovering.Store(true)
 	}
+	p.entering.begin(b)
 	p.directory.add(b)
 	p.publishModels(b)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -226,13 +228,14 @@ func (p *Pool) detachBackend(id string, may func(*Backend) error) (*Backend, err
 func (b *Backend) stop() {
 	b.cancel()
 	<-b.done
+	b.pool.entering.end(b, time.Now())
 	b.client.CloseIdleConnections()
 }
 
 // Drain keeps new requests from a backend; those in flight go on.
 func (p *Pool) Drain(id string) error { return p.setDrained(id, true) }
 
-// Undrain ends a drain.
+// Undrain ends a drain, and has the engine checked at once: it may have been stopped meanwhile.
 func (p *Pool) Undrain(id string) error { return p.setDrained(id, false) }
 
 func (p *Pool) setDrained(id string, drained bool) error {
@@ -243,9 +246,13 @@ func (p *Pool) setDrained(id string, drained bool) error {
 		return fmt.Errorf("drain backend %s: %w", id, ErrUnknown)
 	}
 	changed := false
-	b.updateCondition(func(c *condition, _ time.Time) { c.drained, changed = drained, c.drained != drained })
-	if changed {
-		p.log.Info("backend drain changed", "backend", id, "draining", drained)
+	b.updateCondition(func(c *condition, now time.Time) { changed = c.setDrained(drained, now) })
+	if !changed {
+		return nil
+	}
+	p.log.Info("backend drain changed", "backend", id, "draining", drained)
+	if !drained {
+		p.recheck(b)
 	}
 	return nil
 }

@@ -43,13 +43,18 @@ func (b *Backend) ReportEnd(f Failure, from Origin) {
 	default:
 		b.recordFailure(f, from)
 		if observe := b.pool.onFailure.Load(); observe != nil {
-			(*observe)(b.config.ID)
+			(*observe)(b.config.ID, f)
 		}
 	}
 }
 
 // ObserveFailures has observe called for each request that fails at a backend, on that request's goroutine.
-func (p *Pool) ObserveFailures(observe func(id string)) { p.onFailure.Store(&observe) }
+func (p *Pool) ObserveFailures(observe func(id string)) {
+	p.ObserveFailureKinds(func(id string, _ Failure) { observe(id) })
+}
+
+// ObserveFailureKinds is ObserveFailures with the kind of each failure. Either replaces the earlier observer.
+func (p *Pool) ObserveFailureKinds(observe func(id string, f Failure)) { p.onFailure.Store(&observe) }
 
 func (b *Backend) recordSuccess(from Origin) {
 	b.ReportBegin()

@@ -52,6 +52,10 @@ type Status struct {
 	PrefixCachingOff bool `json:"prefix_caching_off,omitempty"`
 	// BaseModels are those of Models that are no adapters.
 	BaseModels []string `json:"-"`
+	// RecentRestarts are those of the last ten minutes that came without a drain. ProcessSwitches are the scrapes in
+	// that time which reached a far older process than the one before.
+	RecentRestarts  int `json:"-"`
+	ProcessSwitches int `json:"-"`
 
 	// Capacity is what decisions go by, with the speed for the first of Models.
 	Capacity router.Capacity `json:"capacity,omitzero"`
@@ -95,6 +99,8 @@ func (b *Backend) Status() Status {
 	s.TransfersPaused = b.engine.transfers.paused()
 	s.PrefixCachingOff = b.engine.cache.prefixCachingOff
 	s.BaseModels = b.engine.withoutAdapters()
+	s.RecentRestarts = b.engine.restarts.count(time.Now())
+	s.ProcessSwitches = b.engine.processSwitches.count(time.Now())
 	s.Avoided = b.avoidances(time.Now())
 	s.Capacity = b.learnedCapacity()
 	s.Ranks = b.rankStatus(s.Capacity.Tokens.Value)

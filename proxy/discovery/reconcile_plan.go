@@ -177,7 +177,14 @@ func (b *planner) plan(now time.Time, pool map[string]backend.Status) ([]step, [
 			delete(b.retry, id)
 		}
 	}
-	return steps, conflicts
+	return drainsLast(steps), conflicts
+}
+
+// drainsLast orders steps so that a model's next backend is there before its last one is drained.
+func drainsLast(steps []step) []step {
+	isDrain := func(s step) bool { return s.action == actionDrain }
+	drains := slices.DeleteFunc(slices.Clone(steps), func(s step) bool { return !isDrain(s) })
+	return append(slices.DeleteFunc(steps, isDrain), drains...)
 }
 
 // expireGrace drops an empty source's backends after emptyGrace, or as soon as failed health checks

@@ -69,7 +69,7 @@ func TestWhatDrainsIsKeptWhileItIsNamed(t *testing.T) {
 		k.sources[0].say("a", "new!")
 		k.want(t, "add a")
 		k.sources[0].say("a!", "new")
-		k.want(t, "drain a, add new")
+		k.want(t, "add new, drain a")
 		advanceTime(time.Hour)
 		k.want(t, "")
 		k.pool.Undrain("a") // by mistake: it is not ready
@@ -131,7 +131,7 @@ func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
 		k.sources[1].say("a", "b")
 		k.want(t, "add a, add b")
 		k.sources[0].say("b!", "c")
-		k.want(t, "drain b, add c")
+		k.want(t, "add c, drain b")
 		k.sources[0].say("c", "d")
 		k.want(t, "undrain b, add d")
 		k.sources[0].say("b", "c", "d")

@@ -75,24 +75,27 @@ func (n *Node) checkBackends(were, next []backend.Config) error {
 	return nil
 }
 
-// applyBackends removes, changes and adds backends. One that can't change in place, such as for a
-// new address, is replaced.
+// applyBackends adds and changes backends, and then removes those that they replace. One that can't change
+// in place, such as for a new address, is removed and added.
 func (n *Node) applyBackends(were, next []backend.Config) {
 	was, now := byID(were), byID(next)
-	for _, id := range slices.Sorted(maps.Keys(was)) {
-		if c, stays := now[id]; !stays || !was[id].Tunable(c) {
-			n.logBackendError(n.pool.Remove(id))
-		}
-	}
 	for _, c := range next {
 		switch old, known := was[c.ID]; {
 		case !known || !old.Tunable(c):
+			if known {
+				n.logBackendError(n.pool.Remove(c.ID))
+			}
 			if n.peers != nil {
 				n.peers.EndRemoval(c.ID)
 			}
 			n.logBackendError(n.pool.Add(c))
 		case !reflect.DeepEqual(old, c):
 			n.logBackendError(n.pool.Change(c))
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(was)) {
+		if _, stays := now[id]; !stays {
+			n.logBackendError(n.pool.Remove(id))
 		}
 	}
 }

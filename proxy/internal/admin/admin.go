@@ -61,8 +61,8 @@ func (a *API) Handler() http.Handler {
 	mux.HandleFunc("GET /backends", a.backends)
 	mux.HandleFunc("POST /backends", a.addBackend)
 	mux.HandleFunc("DELETE /backends/{id}", a.change(a.remove))
-	mux.HandleFunc("POST /backends/{id}/drain", a.setDrained(true, a.Pool.Drain))
-	mux.HandleFunc("POST /backends/{id}/undrain", a.setDrained(false, a.Pool.Undrain))
+	mux.HandleFunc("POST /backends/{id}/drain", a.change(a.drain))
+	mux.HandleFunc("POST /backends/{id}/undrain", a.undrain)
 	mux.HandleFunc("POST /explain", a.Explain)
 	mux.HandleFunc("GET /internal/kv-index", a.kvIndex)
 	(&workers.API{Pool: a.Pool, Ready: a.Ready, Add: a.add, Remove: a.remove}).Register(mux)
@@ -204,15 +204,27 @@ func (a *API) remove(id string) error {
 	return nil
 }
 
-// setDrained begins or ends a drain: here with apply, and then at the peers.
-func (a *API) setDrained(on bool, apply func(id string) error) http.HandlerFunc {
-	return a.change(func(id string) error {
-		err := apply(id)
-		if err == nil {
-			a.Cluster.Drained(id, on)
+// drain begins a drain here, and then at the peers.
+func (a *API) drain(id string) error {
+	err := a.Pool.Drain(id)
+	if err == nil {
+		a.Cluster.Drained(id, true)
+	}
+	return err
+}
+
+// undrain ends a drain, and answers once the engine has been checked: status then says whether it serves.
+func (a *API) undrain(w http.ResponseWriter, r *http.Request) {
+	a.change(func(id string) error {
+		if err := a.Pool.Undrain(id); err != nil {
+			return err
 		}
-		return err
-	})
+		a.Cluster.Drained(id, false)
+		if b := a.Pool.Get(id); b != nil {
+			b.AwaitCheck(r.Context())
+		}
+		return nil
+	})(w, r)
 }
 
 // MetricsHandler serves the metrics. Exemplars are only in the OpenMetrics format,

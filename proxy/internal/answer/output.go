@@ -13,6 +13,8 @@ const (
 	// maxLengthChange bytes from that of the last one read.
 	remeasureAfter  = 32
 	maxLengthChange = 16
+	// textSearchBytes is the step in which an answer is searched for its first text.
+	textSearchBytes = 64
 )
 
 // outputEstimate estimates the tokens of a stream whose engine may not count them. Events of one
@@ -58,11 +60,29 @@ func (w *Scanner) OutputTokens(choices int64) int64 {
 
 func divideUp(a, b int64) int64 { return (a + b - 1) / b }
 
-// walkBody takes the next piece of an unstreamed answer, unless its counts make that needless.
+// LacksText reports whether an answer that has ended has no generated text, as far as that can be told. An
+// engine's own API may answer in token ids.
+func (w *Scanner) LacksText() bool {
+	if !w.hasText || w.compressed || w.output.textBytes+w.body.textBytes > 0 {
+		return false
+	}
+	return !w.Native || w.ReportedOutputTokens() <= 1
+}
+
+// walkBody takes the next piece of an unstreamed answer. If its counts make an estimate needless, it reads
+// only up to the first text.
 func (w *Scanner) walkBody(b []byte) {
 	counted := w.scan.found || w.scan.seen.Prompt > 0 || w.nativeUsage.seen[outputField]
-	if w.Success && (w.WantsStatus || w.hasText && !counted) {
+	switch {
+	case !w.Success:
+	case w.WantsStatus || w.hasText && !counted:
 		w.body.feed(b)
+	case w.hasText:
+		for len(b) > 0 && w.body.textBytes == 0 {
+			n := min(len(b), textSearchBytes)
+			w.body.feed(b[:n])
+			b = b[n:]
+		}
 	}
 }
 

@@ -49,6 +49,15 @@ const (
 	LostTokens
 	// Slices is in how many parts of the minute, of five seconds each, something was counted.
 	Slices
+	// CutAnswers are the Errors that came after the response's headers. ErrorSlices is Slices for Errors.
+	CutAnswers
+	ErrorSlices
+	// EmptyAnswers are the Answers that lack the text which was asked for.
+	EmptyAnswers
+	// FoundTokens are those of ExpectedTokens that were cached. Nodes up to 0.4.0 don't count them, so
+	// SoughtTokens repeats ExpectedTokens.
+	FoundTokens
+	SoughtTokens
 	counters
 )
 
@@ -101,6 +110,8 @@ type Request struct {
 	*observe.Record
 	// Answered says that the answer was whole and successful.
 	Answered bool
+	// Empty says that it had no text, although text was asked for.
+	Empty bool
 	// LostTokens is what a change of its tools or system text has cost, 0 without one.
 	LostTokens int64
 }
@@ -115,6 +126,7 @@ func (r *Request) promptTally(reportsCached bool) (t Tally) {
 		t[PromptTokens], t[CachedTokens] = prompt, cached
 		if expected >= minExpectedTokens {
 			t[ExpectedHits], t[ExpectedTokens] = 1, expected
+			t[FoundTokens], t[SoughtTokens] = min(cached, expected), expected
 		}
 	}
 	if cached < 0 {
@@ -142,6 +154,9 @@ func (r *Request) answerTally() (t Tally) {
 	t[OutputTokens], t[ContextTokens] = output, output*r.promptTokens()
 	if r.Answered {
 		t[Answers] = 1
+	}
+	if r.Empty {
+		t[EmptyAnswers] = 1
 	}
 	if r.isTimed() {
 		t.setTime(TimedAnswers, AnswerMicros, AnswerLogs, r.atBackend(r.Duration))

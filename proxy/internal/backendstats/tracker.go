@@ -10,6 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/proxy/internal/upstream"
 	"kvca/state/collect"
 )
 
@@ -17,7 +18,7 @@ const (
 	// The last minute is the slice under way and the eleven before it.
 	sliceLength = 5 * time.Second
 	sliceCount  = 12
-	// maxBackends bounds the backends that are counted, at 2 kB each. Their report fits a link's frame.
+	// maxBackends bounds the backends that are counted, at 3 kB each. Their report fits a link's frame.
 	maxBackends = 5000
 	// maxCount bounds a peer's counter, so that no sum overflows.
 	maxCount = 1 << 50
@@ -63,10 +64,14 @@ func (t *Tracker) CountRequest(r *Request) {
 }
 
 // CountError counts an attempt that failed at the backend.
-func (t *Tracker) CountError(id string) {
+func (t *Tracker) CountError(id string, f upstream.Failure) {
+	tally := Tally{Errors: 1}
+	if f == upstream.StreamFailure {
+		tally[CutAnswers] = 1
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.add(id, &Tally{Errors: 1})
+	t.add(id, &tally)
 }
 
 // add needs t.mu.
@@ -87,6 +92,7 @@ func (t *Tracker) add(id string, tally *Tally) {
 	}
 	h.slices[i].Add(tally)
 	h.slices[i][Slices] = 1
+	h.slices[i][ErrorSlices] = min(h.slices[i][Errors], 1)
 	h.total.Add(tally)
 }
 
@@ -153,9 +159,11 @@ func addNode(sum, node map[string]Tally) {
 			tally[i] = min(max(n, 0), maxCount)
 		}
 		both := sum[id]
-		spread := max(both[Slices], tally[Slices])
+		before := both
 		both.Add(&tally)
-		both[Slices] = spread
+		for _, c := range []Counter{Slices, ErrorSlices} {
+			both[c] = max(before[c], tally[c])
+		}
 		sum[id] = both
 	}
 }

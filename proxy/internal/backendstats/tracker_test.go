@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/proxy/internal/upstream"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
@@ -27,7 +28,7 @@ func TestTheLastMinuteIsThatOfAllNodes(t *testing.T) {
 	own, peer := NewTracker(), NewTracker()
 	own.CountRequest(answer(1000, 100*time.Millisecond))
 	peer.CountRequest(answer(0, 300*time.Millisecond))
-	peer.CountError("a")
+	peer.CountError("a", upstream.BadStatus)
 	own.SetPeers(map[string][]byte{
 		"peer": peer.Report(), "idle": NewTracker().Report(), "silent": nil, "earlier": []byte(`{"seconds":{},"over_s":0}`),
 		"later": []byte(`{"backends":{"b":[2,-5,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,7]}}`),

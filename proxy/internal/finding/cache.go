@@ -56,13 +56,13 @@ func cachingOff(backends []Backend) (found []Finding) {
 	return found
 }
 
-// thrashing reports the overloaded models, unless the engines that don't cache are the cause.
-func thrashing(f *Fleet, cachingOff []Finding) (found []Finding) {
+// thrashing reports the overloaded models, unless the backends with another finding about their cache are the cause.
+func thrashing(f *Fleet, missing []Finding) (found []Finding) {
 	for _, o := range f.Overloads {
 		var engines, off float64
 		for _, b := range f.serving(o.Model) {
 			engines++
-			if slices.ContainsFunc(cachingOff, func(c Finding) bool { return c.Backend == b.ID }) {
+			if names(missing, b) {
 				off++
 			}
 		}

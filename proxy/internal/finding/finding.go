@@ -3,7 +3,7 @@
 // what [Diagnose] returns.
 //
 // A false alarm costs more than a late one, so each rule asks for evidence that uneven traffic does not
-// give. The rules look at the last minute, and keep no state.
+// give. The rules look at the last minute, or ten for restarts, and keep no state.
 package finding
 
 import (
@@ -23,11 +23,19 @@ const (
 	Thrashing        = "thrashing"
 	BlockMapFull     = "block_map_full"
 	BackendAvoided   = "backend_avoided"
+	EngineErrors     = "engine_errors"
+	CutStreams       = "cut_streams"
+	EmptyAnswers     = "empty_answers"
+	RepeatedRestarts = "repeated_restarts"
+	BalancerBackend  = "balancer_backend"
 )
 
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
-	return []string{Thrashing, PrefixCachingOff, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided}
+	return []string{
+		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts,
+		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided,
+	}
 }
 
 // Finding is one thing that is wrong. Its JSON form is part of /cluster/status.
@@ -36,6 +44,8 @@ type Finding struct {
 	// Backend or Model says where. A finding about the node itself has neither.
 	Backend string `json:"backend,omitempty"`
 	Model   string `json:"model,omitempty"`
+	// Backends lists all that have this finding, if there are too many for one each. The texts describe Backend, the first.
+	Backends []string `json:"backends,omitempty"`
 	// Problem, Cost and Advice are whole sentences: what is wrong and where, what that costs, and what to do.
 	Problem string `json:"problem"`
 	Cost    string `json:"cost"`
@@ -74,7 +84,12 @@ type Change struct{ Model, Tenant, Where string }
 // Diagnose returns all that is wrong with a fleet, which is nothing for a healthy one. It is never nil.
 func Diagnose(f *Fleet) []Finding {
 	off := cachingOff(f.Backends)
-	return append([]Finding{}, slices.Concat(thrashing(f, off), off, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends))...)
+	balancing := balancers(f.Backends)
+	missing := slices.Concat(off, balancing)
+	return mergeAlike(slices.Concat(
+		failingEngines(f.Backends), restartingEngines(f.Backends, balancing),
+		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends),
+	))
 }
 
 func fullMap(f *Fleet) []Finding {
@@ -89,19 +104,22 @@ func fullMap(f *Fleet) []Finding {
 	}}
 }
 
-// avoidAdvice has the advice for each reason of a backend.Avoidance.
+// avoidAdvice has the advice for each reason of a backend.Avoidance that is a fault. A short context is none: a
+// fleet may keep one engine for its long prompts.
 var avoidAdvice = map[string]string{
 	"client_failures": "Read the engine's log, and drain the backend if it is at fault.",
 	"queue_full":      "Add engines, or set --max-active so that requests wait in the gateway.",
 	"key_refused":     "Give all engines of the model the same API key.",
 	"missing_path":    "Run the same engine and version on all backends of the model.",
-	"short_context":   "Give all engines of the model the same context length.",
 	"skipped":         "Check that the proxy in front lists this backend and finds it healthy.",
 }
 
 func avoided(backends []Backend) (found []Finding) {
 	for _, b := range backends {
 		for _, a := range b.Avoided {
+			if avoidAdvice[a.Reason] == "" {
+				continue
+			}
 			found = append(found, Finding{
 				Kind: BackendAvoided, Backend: b.ID, Problem: fmt.Sprintf("%s is avoided by some requests: %s.", b.ID, a.Detail),
 				Cost: "The other backends take those requests, without the prompts that this one has cached.", Advice: avoidAdvice[a.Reason],

@@ -26,6 +26,9 @@ func (l *Log) Write(to *slog.Logger, findings []Finding, now time.Time) {
 	maps.DeleteFunc(l.written, func(_ [3]string, at time.Time) bool { return now.Sub(at) >= logGap })
 	for _, f := range findings {
 		key := [3]string{f.Kind, f.Backend, f.Model}
+		if f.Backends != nil {
+			key[1] = "many" // the first of them may change
+		}
 		if _, written := l.written[key]; !written {
 			l.written[key] = now
 			to.Warn("finding", "kind", f.Kind, "problem", f.Problem, "cost", f.Cost, "advice", f.Advice)

@@ -1,0 +1,61 @@
+package backend
+
+import (
+	"slices"
+	"time"
+)
+
+const (
+	// recentTime is how long restarts count as recent.
+	recentTime = 10 * time.Minute
+	// maxRecent bounds those that are kept.
+	maxRecent = 100
+	// plannedOutageGap is how long after a drain an outage still belongs to it. A script may end the drain before
+	// the gateway has noticed the restart.
+	plannedOutageGap = 30 * time.Second
+)
+
+// recentEvents holds the times of the latest events of one kind, the oldest first.
+type recentEvents []time.Time
+
+func (r *recentEvents) add(now time.Time) {
+	kept := min(r.count(now), maxRecent-1)
+	*r = append(slices.Delete(*r, 0, len(*r)-kept), now)
+}
+
+// count returns how many lie within recentTime.
+func (r recentEvents) count(now time.Time) int {
+	old, _ := slices.BinarySearchFunc(r, now.Add(-recentTime), time.Time.Compare)
+	return len(r) - old
+}
+
+// isOutagePlanned reports whether the outage that lasts until now, however short, began with a drain.
+func (c *condition) isOutagePlanned(now time.Time) bool {
+	began := now
+	if c.health == unhealthy {
+		began = c.since
+	}
+	return c.drained || began.Sub(c.undrainedAt) < plannedOutageGap
+}
+
+// markNewProcess is markRestarted for an engine whose process has ended. An engine that unloads its model
+// when idle only seems to have.
+func (w *watcher) markNewProcess(sign string) {
+	now := time.Now()
+	w.mu.Lock()
+	if !w.cond.isOutagePlanned(now) && !w.maySleep {
+		w.engine.restarts.add(now)
+	}
+	w.mu.Unlock()
+	w.markRestarted(sign)
+}
+
+// noteProcess counts a scrape that has reached a far older process than the one before. start is 0 if unknown.
+func (w *watcher) noteProcess(start float64) {
+	if start > 0 && start < w.lastStart-maxWorkerStartGap {
+		w.mu.Lock()
+		w.engine.processSwitches.add(time.Now())
+		w.mu.Unlock()
+	}
+	w.lastStart = start
+}

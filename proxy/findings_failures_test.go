@@ -1,0 +1,163 @@
+// Minutes of simulated traffic would only be slow under the race detector.
+
+//go:build !race
+
+package proxy
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"kvca/proxy/backend"
+	"kvca/proxy/internal/finding"
+)
+
+// keepAsking sends eight different chats a second until the test ends, whatever becomes of them.
+func (d *diagnosed) keepAsking() {
+	d.clients.Go(func() {
+		for i := 0; d.ctx.Err() == nil; i++ {
+			d.request(http.MethodPost, "http://gateway"+chatPath, streamAPIs["chat"].body(long(i, 100)))
+			time.Sleep(time.Second / 8)
+		}
+	})
+}
+
+// everyThird answers each third request in one way, and the others in another.
+func everyThird(third, others http.HandlerFunc) http.HandlerFunc {
+	var requests atomic.Int64
+	return func(w http.ResponseWriter, r *http.Request) {
+		if requests.Add(1)%3 == 0 {
+			third(w, r)
+			return
+		}
+		others(w, r)
+	}
+}
+
+func TestAFailingEngineIsFoundAgainstItsLike(t *testing.T) {
+	chat := streamAPIs["chat"]
+	whole := chat.sends(chat.whole(), nil)
+	for name, c := range map[string]struct {
+		kind    string
+		failure http.HandlerFunc
+	}{
+		"500":           {finding.EngineErrors, status(500)},
+		"502":           {finding.EngineErrors, status(502)},
+		"cut":           {finding.CutStreams, chat.sends(chat.token, nil)},
+		"empty stream":  {finding.EmptyAnswers, chat.sends(`data: {"choices":[{"delta":{"content":""},"finish_reason":"stop"}]}`+"\n\ndata: [DONE]\n\n", nil)},
+		"empty message": {finding.EmptyAnswers, answersJSON(`{"choices":[{"message":{"content":""}}],"usage":{"prompt_tokens":9,"completion_tokens":5}}`)},
+	} {
+		inDiagnosedFleet(t, name+" at one engine", func(d *diagnosed) {
+			d.add("a", whole)
+			d.add("b", answersJSON(`{"choices":[{"message":{"content":"fine"}}],"usage":{"prompt_tokens":9,"completion_tokens":1}}`))
+			d.add("bad", everyThird(c.failure, whole))
+			d.keepAsking()
+			d.wantOnly(c.kind, "bad", "the other engines of its model 0 of")
+		}, roundRobin)
+		inDiagnosedFleet(t, name+" at all engines", func(d *diagnosed) {
+			d.add("a", everyThird(c.failure, whole))
+			d.add("b", everyThird(c.failure, whole))
+			d.keepAsking()
+			d.wantNone(time.Minute)
+		}, roundRobin)
+	}
+}
+
+func TestOneCrashIsNoFinding(t *testing.T) {
+	inDiagnosedFleet(t, "it cuts many streams", func(d *diagnosed) {
+		chat := streamAPIs["chat"]
+		crashing := d.add("a", chat.sends(chat.token, delayed(time.Second, status(200))))
+		for _, done := range d.beginMany(20, "m") {
+			<-done
+		}
+		crashing.answer(chat.sends(chat.whole(), nil))
+		d.add("b", chat.sends(chat.whole(), nil))
+		d.keepAsking()
+		d.wantNone(time.Minute)
+	}, roundRobin)
+}
+
+// addStartedAt adds an engine whose metrics have that start time, in seconds.
+func (d *diagnosed) addStartedAt(id string, start func() int64) {
+	d.start(id, chatAnswer).route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, "vllm:num_requests_running 1\nprocess_start_time_seconds %d\n", start())
+	})
+	d.register(backend.Config{ID: id})
+}
+
+func TestRepeatedRestartsAreFound(t *testing.T) {
+	crashes := func() int64 { return time.Now().Unix() / 12 * 12 }
+	inDiagnosedFleet(t, "one engine crashes", func(d *diagnosed) {
+		d.add("a", chatAnswer)
+		d.addStartedAt("crashing", crashes)
+		d.wantOnly(finding.RepeatedRestarts, "crashing", "3 times")
+	})
+	inDiagnosedFleet(t, "an operator restarts it", func(d *diagnosed) {
+		var start atomic.Int64
+		d.addStartedAt("a", func() int64 { return 1000 + start.Load() })
+		for range 5 {
+			d.must(d.pool.Drain("a"))
+			start.Add(60)
+			d.must(d.pool.Undrain("a"))
+			d.wantNone(time.Minute)
+		}
+		if n := d.pool.Get("a").Status().Generation; n != 5 {
+			d.Errorf("%d restarts were seen, want 5", n)
+		}
+	})
+}
+
+func TestABalancerIsFound(t *testing.T) {
+	unstreamed := talk{sessions: 12, turns: 6, document: 4000, unstreamed: true}
+	inDiagnosedFleet(t, "by its hits", func(d *diagnosed) {
+		d.add("a", reporting(0.95))
+		d.add("service", everyThird(reporting(0.95), reporting(0)))
+		d.hold(unstreamed)
+		d.wantOnly(finding.BalancerBackend, "service", "of the prompts cached", "k8s://")
+	})
+	inDiagnosedFleet(t, "by its metrics", func(d *diagnosed) {
+		var scrapes atomic.Int64
+		d.addStartedAt("service", func() int64 { return 1000 * (1 + scrapes.Add(1)%4) })
+		time.Sleep(30 * time.Second)
+		if found := d.status().Findings; len(found) != 1 || found[0].Kind != finding.BalancerBackend {
+			d.Errorf("got %+v", found)
+		}
+	})
+}
+
+func TestAShortContextIsNoFinding(t *testing.T) {
+	inDiagnosedFleet(t, "beside a long one", func(d *diagnosed) {
+		d.addListing("long", `{"id":"m","max_model_len":100000}`, chatAnswer)
+		d.addListing("short", `{"id":"m","max_model_len":100}`, func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			answers(400, "application/json", `{"error":{"message":"This model's maximum context length is 100 tokens."}}`)(w, r)
+		})
+		d.hold(usualTalk)
+		d.wantNone(10 * time.Second)
+		if len(d.pool.Get("short").Status().Avoided) != 1 || strings.Contains(d.log.String(), "WARN") {
+			d.Errorf("want it avoided without a warning:\n%s", d.log)
+		}
+	}, roundRobin)
+}
+
+func TestManyFindingsOfOneKindAreOne(t *testing.T) {
+	inDiagnosedFleet(t, "six engines don't cache", func(d *diagnosed) {
+		for i := range 6 {
+			d.addCachingOff(fmt.Sprint("e", i), reporting(0))
+		}
+		d.hold(talk{sessions: 6, turns: 1, document: 400, unstreamed: true})
+		time.Sleep(3 * diagnoseEvery)
+		found := d.status().Findings
+		if len(found) != 1 || len(found[0].Backends) != 6 || !strings.Contains(found[0].Problem, "5 more backends have the same finding: e1, e2, e3 and others.") {
+			d.Errorf("got %+v", found)
+		}
+		if !strings.Contains(d.get("/metrics"), `kvca_findings{kind="prefix_caching_off"} 6`) || strings.Count(d.log.String(), "msg=finding ") != 1 {
+			d.Errorf("want 6 in the metric, and one line in the log:\n%s", d.log)
+		}
+	}, roundRobin)
+}
