@@ -399,8 +399,9 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full or backend_avoided." }
+              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full or backend_avoided." }
               backend: { type: string }
+              backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
               problem: { type: string, description: What is wrong and where. }
               cost: { type: string }

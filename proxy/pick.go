@@ -139,6 +139,9 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 	if backend.IsIncompleteError(o.Response) {
 		return incompleteRefusal(o.Response)
 	}
+	if o.Cause == backend.NoSuchRank && x.dropRank() { // the client is not to blame, and its next try is served
+		return &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: "The backend has lost the data-parallel rank that the gateway chose. Try again."}
+	}
 	a := answer.NewReader(o.Response, x.client.endpoint.api(), nil)
 	o.Answer = a
 	x.noteHeaders(&a.Scanner)

@@ -103,7 +103,7 @@ func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, e
 	if o.Response == nil {
 		return true, nil
 	}
-	if refusal := backend.CopyError(o.Response); refusal != nil {
+	if refusal := backend.CopyError(o.Response); refusal != nil && o.Cause != backend.NoSuchRank {
 		s.refusal = refusal
 		s.refusedBy = model
 	}
@@ -125,6 +125,9 @@ func (x *exchange) send(ctx context.Context, s *retryState) attempt.Outcome {
 
 // prepareRetry reports whether the request goes on to another backend, and prepares that decision.
 func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
+	if o.Cause == backend.NoSuchRank {
+		return !o.Spent && x.dropRank()
+	}
 	if o.Spent || s.broken >= maxBrokenConnections || !o.Retryable() && o.Cause != backend.TooLong {
 		return false
 	}
@@ -147,6 +150,17 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	s.split = nil // its transfer is of this model
 	r.models.failed = append(r.models.failed, r.parsed.Model)
 	return x.switchModel() == nil && r.maySwitchModel() // else the client gets its own model's failure
+}
+
+// dropRank reports whether the gateway has named a rank in the last attempt, and names none from now on. The
+// next attempt needs no budget: the engine has done no work, and would have served the client's own request.
+func (x *admission) dropRank() bool {
+	_, named := x.ticket.Rank()
+	if !named && x.ticket.Prefill != nil {
+		_, named = x.ticket.Prefill.Rank()
+	}
+	x.routing.request.AnyRank = true
+	return named
 }
 
 // markTried keeps b out of the request's retries, and narrows its last resorts. An engine's refusal

@@ -75,9 +75,10 @@ func (q *selection) noteRanks(t *Ticket, i int) {
 	}
 }
 
-// HasRanks reports whether ChooseRank can choose: the backend has several ranks, and the prompt may be cached.
+// HasRanks reports whether ChooseRank can choose: the backend has several ranks, the prompt may be cached, and
+// the request does not leave that to the engine.
 func (t *Ticket) HasRanks(req *Request) bool {
-	return t.cacheable && t.work != WorkNone && (t.Backend.Ranks() > 1 || len(t.indexedRanks(req)) > 0)
+	return t.cacheable && t.work != WorkNone && !req.AnyRank && (t.Backend.Ranks() > 1 || len(t.indexedRanks(req)) > 0)
 }
 
 // indexedRanks returns what the KV index says of each rank, or nothing if it can't tell them apart.

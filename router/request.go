@@ -87,6 +87,8 @@ type Request struct {
 	Excluded map[*Backend]Exclusion
 	// Rejects is the best kind of last resort that a retry does not accept. The zero value accepts all.
 	Rejects Eligibility
+	// AnyRank leaves the choice of a data-parallel rank to the engine.
+	AnyRank bool
 	// Detail asks for the decision's candidates, which cost time to list.
 	Detail bool
 	// MaySplit says that the caller can send the request as a prefill leg and a decode leg.

@@ -267,10 +267,11 @@ spec:
       annotations:
         action: '`kvca status` names the backend or model, what it costs and what
           to do; see docs/troubleshoot.md.'
-        meaning: An engine does not cache, an engine is far slower than its like,
-          or prompts change at their start and defeat the cache.
+        meaning: An engine does not cache, is far slower than its like or fails far
+          more often, a backend is a balancer, or prompts change at their start and
+          defeat the cache.
         summary: the gateway finds {{ $labels.kind }}
-      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt"}[10m]))
+      expr: max by (job, kind) (avg_over_time(kvca_findings{kind=~"prefix_caching_off|slow_engine|changing_prompt|engine_errors|cut_streams|empty_answers|repeated_restarts|balancer_backend"}[10m]))
         > 0.5
       for: 2m
       labels:
