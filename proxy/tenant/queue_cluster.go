@@ -61,7 +61,7 @@ type remoteID struct {
 // scheduler is the node that decides who is next in a pool with local waiters.
 type scheduler struct {
 	node          string    // "" for this one
-	lastSeen      time.Time // its last announcement, or when it was chosen
+	lastSeen      time.Time // its last announcement or admission, or when it was chosen
 	fallbackUntil time.Time // this node schedules the pool itself until then
 }
 

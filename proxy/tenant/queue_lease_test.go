@@ -2,6 +2,7 @@ package tenant
 
 import (
 	"errors"
+	"sync"
 	"testing"
 	"time"
 
@@ -85,5 +86,38 @@ func TestPeersLeasesEndWithItsReportsOrItsLink(t *testing.T) {
 		want("a lost link", 4, 0)
 		time.Sleep(reportTTL + reportEvery)
 		want("silence", 0, 0)
+	})
+}
+
+const roundTrip = 40 * time.Millisecond
+
+// promptScheduler is another node that admits each waiter at once, and so has none to announce.
+type promptScheduler struct{ queue *Queue }
+
+func (promptScheduler) Scheduler(string) string     { return "peer" }
+func (promptScheduler) Broadcast(*queuemsg.Message) {}
+
+func (s promptScheduler) Send(node string, m *queuemsg.Message) bool {
+	if m.Op == queuemsg.Wait {
+		time.AfterFunc(roundTrip, func() { s.queue.HandleMessage(node, &queuemsg.Message{Op: queuemsg.Admit, Pool: m.Pool, ID: m.ID}) })
+	}
+	return true
+}
+
+func TestAdmissionsShowThatTheSchedulerIsAlive(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		q.Share(promptScheduler{q}, nil)
+		var all sync.WaitGroup
+		for range 3 * announceTTL / (roundTrip / 2) {
+			all.Go(func() { q.Enter(t.Context(), "p", Waiter{}, new(fakePool).room) })
+			time.Sleep(roundTrip / 2)
+		}
+		time.Sleep(roundTrip)
+		left := q.Waiting("p")
+		all.Wait()
+		if left > 0 {
+			t.Errorf("%d requests were taken from the scheduler", left)
+		}
 	})
 }

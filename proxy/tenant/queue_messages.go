@@ -96,6 +96,7 @@ func (q *Queue) handleAdmit(node string, m *queuemsg.Message, now time.Time) {
 	group := q.groupOf(m.Pool)
 	e, p := q.remote.localByID[m.ID], q.remote.schedulers[m.Pool]
 	if e != nil && p != nil && p.node == node && e.pool == m.Pool {
+		p.lastSeen = now
 		if e.Lease != nil {
 			q.scheduled.AddHeld(group, e.Tenant, 1, now)
 		}
