@@ -158,11 +158,11 @@ func TestHoursOfStreamsAreNotHeldAgainstATenantForHours(t *testing.T) {
 	f := newFleet(4)
 	f.add(3, client{tenant: "streams", weight: 1, answer: 2 * time.Hour})
 	f.add(20, client{tenant: "chat", weight: 1, answer: time.Second})
+	f.add(20, client{tenant: "streams", weight: 1, answer: time.Second})
 	f.run(time.Hour)
 	for _, r := range f.running {
 		r.answer, r.ends = time.Second, f.now
 	}
-	f.add(20, client{tenant: "streams", weight: 1, answer: time.Second})
 	f.run(2 * minMemory)
 	f.resetFigures()
 	f.run(time.Minute)
