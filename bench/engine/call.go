@@ -80,6 +80,7 @@ func (s *Server) addVLLMRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /metrics", s.metrics)
 	mux.HandleFunc("GET /kv_event_sources", s.plain(func(*call) (any, error) { return s.eventSources(), nil }))
 	mux.HandleFunc("POST /reset_prefix_cache", s.plain(func(*call) (any, error) { return map[string]bool{"success": s.clearIfIdle()}, nil }))
+	mux.HandleFunc("POST /abort_requests", s.plain((*call).abort))
 	s.addSleepRoutes(mux)
 }
 

@@ -21,6 +21,7 @@ type ticket struct {
 	note               chan<- struct{}
 	produced, cached   int
 	started, done, bad bool
+	aborted            bool
 }
 
 // driver runs an Engine against the clock. Its goroutine takes the steps as they fall due; handlers enter and withdraw requests
@@ -163,6 +164,9 @@ func (d *driver) read(list []*ticket, jobs []*job) (done bool) {
 	for i, t := range list {
 		j := jobs[i]
 		j.produced, j.cached, j.started, j.done, j.bad = t.produced, t.cached, t.started, t.done, t.bad
+		if t.aborted {
+			j.endAsAborted()
+		}
 		if j.prefillCached != nil {
 			j.cached = *j.prefillCached
 		}

@@ -39,7 +39,7 @@ func (s *Server) OpenEvents() error {
 	}
 	for i, r := range s.ranks {
 		p, err := publish.New(publish.Config{
-			Endpoint: rankEndpoint(cfg.Endpoint, i), Bind: cfg.Bind, Replay: rankEndpoint(cfg.Replay, i),
+			Endpoint: rankEndpoint(cfg.Endpoint, i), Bind: cfg.Bind, Replay: rankEndpoint(cfg.Replay, i), Listen: s.cfg.ListenEvents,
 		})
 		if err != nil {
 			for _, opened := range s.ranks[:i] {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"encoding/json"
 )
 
@@ -16,6 +17,7 @@ type responsesRequest struct {
 	Tools           []tool          `json:"tools"`
 	ToolChoice      json.RawMessage `json:"tool_choice"`
 	CacheSalt       *string         `json:"cache_salt"`
+	RequestID       string          `json:"request_id"` // becomes the response's id
 }
 
 // inputItem is one element of a list given as input.
@@ -95,7 +97,7 @@ func (c *call) createResponse() error {
 		return err
 	}
 	j := c.s.newJob(0, w)
-	reply := responsesReply{c: c, id: c.id("resp_"), item: c.id("msg_"), created: c.created(), model: w.model, q: &q, turns: turns, job: j}
+	reply := responsesReply{c: c, id: cmp.Or(q.RequestID, c.id("resp_")), item: c.id("msg_"), created: c.created(), model: w.model, q: &q, turns: turns, job: j}
 	if q.Stream {
 		return reply.stream(c.stream())
 	}

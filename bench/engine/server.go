@@ -36,6 +36,8 @@ type ServerConfig struct {
 	Turns func(Turn)
 	// Events announce what the cache holds. By default they do not.
 	Events Events
+	// ListenEvents binds the sockets of Events. By default they are TCP or Unix sockets.
+	ListenEvents func(ctx context.Context, network, address string) (net.Listener, error)
 	// Transfer lets it take legs of split requests. By default it takes none.
 	Transfer Transfer
 	// SGLang makes it play that engine in place of vLLM. A fabric of SGLangRooms implies it.

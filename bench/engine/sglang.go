@@ -28,6 +28,7 @@ func (s *Server) playsSGLang() bool { return s.cfg.SGLang != nil }
 
 func (s *Server) addSGLangRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+generatePath, s.inference(&s.faults, scheduled((*call).generate)))
+	mux.HandleFunc("POST /abort_request", s.plain((*call).abort))
 	mux.HandleFunc("GET /ready", s.health)
 	mux.HandleFunc("GET /model_info", s.plain((*call).modelInfo))
 	mux.HandleFunc("GET /server_info", s.plain((*call).serverInfo))
