@@ -64,12 +64,16 @@ func byID(list []backend.Config) map[string]backend.Config {
 	return index
 }
 
-// checkBackends refuses new backends whose IDs are already in the pool.
+// checkBackends refuses new backends whose IDs are already in the pool. One that was learned from a peer
+// is no obstacle: that peer has only read the same change sooner.
 func (n *Node) checkBackends(were, next []backend.Config) error {
 	was := byID(were)
 	for _, c := range next {
-		if _, own := was[c.ID]; !own && n.pool.Get(c.ID) != nil {
-			return fmt.Errorf("backend: %s was already added by the admin API or a peer: remove it there first, or leave it out", c.ID)
+		if _, own := was[c.ID]; own {
+			continue
+		}
+		if b := n.pool.Get(c.ID); b != nil && !b.Config().Learned {
+			return fmt.Errorf("backend: %s was already added by the admin API or by discovery: remove it there first, or leave it out", c.ID)
 		}
 	}
 	return nil
@@ -87,6 +91,7 @@ func (n *Node) applyBackends(were, next []backend.Config) {
 			}
 			if n.peers != nil {
 				n.peers.EndRemoval(c.ID)
+				_ = n.pool.Forget(c.ID) // it fails unless the backend was learned
 			}
 			n.logBackendError(n.pool.Add(c))
 		case !reflect.DeepEqual(old, c):

@@ -309,3 +309,15 @@ func (l *lockedBuffer) String() string {
 	defer l.mu.Unlock()
 	return l.b.String()
 }
+
+func TestReloadTakesOverABackendThatWasLearned(t *testing.T) {
+	c := runFile(t, strings.Replace(twoBackends, `gossip: "off"`, "gossip: 127.0.0.1:0\nlink: 127.0.0.1:0", 1))
+	if err := c.pool.Add(backend.Config{ID: "c", URL: "http://127.0.0.1:3", Learned: true}); err != nil {
+		t.Fatal(err)
+	}
+	text, _ := os.ReadFile(c.file)
+	c.write(t, string(text)+"  - c=http://127.0.0.1:3\n")
+	if _, err := c.reload(); err != nil || c.pool.Get("c").Config().Learned {
+		t.Errorf("error %v; the backend is %+v, want the file's", err, c.pool.Get("c").Config())
+	}
+}
