@@ -148,7 +148,7 @@ func (x *pick) passAnswer(o *attempt.Outcome) error {
 	x.client.status, x.started = o.Status(), true
 	x.p.metrics.countFallback(x.routing.models.fallbackFor)
 	x.setAnswerHeader(o.Response.Header, a.Events)
-	err := x.plane.WriteHeader(x.client.header)
+	err := x.plane.WriteHeader(o.Status(), x.client.header)
 	if err == nil {
 		err = x.passUntilOutput(o)
 	}

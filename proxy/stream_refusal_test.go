@@ -46,3 +46,10 @@ func TestPairGivesTheClientThePrefillEnginesLastError(t *testing.T) {
 		t.Errorf("the client got %s", text)
 	}
 }
+
+func TestDisguisedFailureGetsItsTrueStatus(t *testing.T) {
+	atBothDoors(t, "SGLang", func(f *virtualFleet) {
+		f.addListing("a", `{"id":"m","owned_by":"sglang"}`, recordedAnswers(t, "full_queue.json")["resp whole"].serve)
+		f.want(f.ask(sglangRequest("resp whole", 1)), 503)
+	})
+}

@@ -137,6 +137,7 @@ func (s *stream) AwaitResponse(ctx context.Context) (*http.Response, string, err
 		s.end(malformed("response_headers has the :status %.20q: want 200 to 599", pseudo.status))
 		return nil, "", context.Cause(s.ctx)
 	}
+	s.status = code
 	return &http.Response{StatusCode: code, ProtoMajor: 2, Header: s.response.header.Clone(), ContentLength: s.response.length()}, servedAddress(m), nil
 }
 

@@ -72,7 +72,11 @@ func (s *stream) Reply(status int, header http.Header, body []byte) error {
 }
 
 // WriteHeader implements dataplane.Stream.
-func (s *stream) WriteHeader(header http.Header) error {
+func (s *stream) WriteHeader(status int, header http.Header) error {
+	if status != s.status { // the engine has disguised its own failure
+		header = header.Clone()
+		header[":status"] = []string{strconv.Itoa(status)}
+	}
 	return s.send(&extproc.ProcessingResponse{Response: &extproc.ProcessingResponse_ResponseHeaders{ResponseHeaders: s.response.changeHeader(header)}})
 }
 

@@ -37,6 +37,7 @@ type stream struct {
 	target            string   // the client's :path
 	subset            []string // nil without a hint
 	request, response message
+	status            int  // of the response, as the data plane has it
 	finished          bool // the client has a whole answer
 }
 

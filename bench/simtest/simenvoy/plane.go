@@ -110,10 +110,15 @@ func (d *Plane) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 				go forward()
 			}
 		case m.GetResponseHeaders() != nil:
-			resp := <-responses
+			resp := *<-responses
 			maps.Copy(w.Header(), resp.Header)
 			mutate(w.Header(), m.GetResponseHeaders().Response.HeaderMutation)
-			if w.WriteHeader(resp.StatusCode); resp.ContentLength == 0 {
+			if changed, err := strconv.Atoi(w.Header().Get(":status")); err == nil {
+				w.Header().Del(":status")
+				resp.StatusCode = changed
+			}
+			w.WriteHeader(resp.StatusCode)
+			if resp.ContentLength == 0 {
 				return
 			}
 		default:

@@ -26,8 +26,8 @@ type Stream interface {
 	ResponseBody(ctx context.Context) io.Reader
 	// Reply answers the client in place of an engine. It may come at any time before WriteHeader.
 	Reply(status int, header http.Header, body []byte) error
-	// WriteHeader gives the client the response's status, with this header.
-	WriteHeader(http.Header) error
+	// WriteHeader gives the client this status and header in place of the response's.
+	WriteHeader(status int, header http.Header) error
 	// WriteBody gives the client a piece of the body. A response without a last piece is cut off.
 	WriteBody(piece []byte, last bool) error
 }
