@@ -188,6 +188,14 @@ properties: ## Run each property test on CASES random cases, where make test run
 	RAPID_CHECKS=$(CASES) $(GO) test -count=1 -timeout 30m \
 	  $$($(GO) list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/pgregory.net\/rapid/{print $$1}')
 
+TIME ?= 2m
+# The first seed of make combinations; 0 for a random one.
+FROM ?= 0
+
+.PHONY: combinations
+combinations: ## Test whole gateways with random features, traffic and faults, for TIME=2m.
+	$(GO) test -count=1 -timeout 0 -v -run '^TestCombinations' ./cmd/kvca/internal/combinations -time $(TIME) -seed $(FROM) -workers $$(getconf _NPROCESSORS_ONLN)
+
 FUZZTIME ?= 60s
 
 .PHONY: fuzz

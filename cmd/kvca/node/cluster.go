@@ -65,7 +65,7 @@ func (n *Node) openPeers() error {
 	if err != nil {
 		return err
 	}
-	l, err := net.Listen("tcp", c.Link)
+	l, err := n.listen(c.Link)
 	if err != nil {
 		return listenError("link", err)
 	}
@@ -85,7 +85,7 @@ func (n *Node) openPeers() error {
 	s.Router.Ranks = ranks
 	sizes := sizesync.New(func(slot state.Slot, tokens int64) { n.router.SetLearnedCache(slot, tokens) })
 	s.Router.OnCacheLearned = sizes.Publish
-	p.Cluster, err = cluster.New(cluster.Config{
+	cfg := cluster.Config{
 		Node: s.Proxy.Node, Version: s.Proxy.Version, Cluster: s.Proxy.Cluster, Boot: n.boot, BlockSize: s.Router.BlockSize, HashKey: s.Proxy.Key,
 		Gossip: gossip, Link: l, WrapConn: socket.Wrap, Advertise: advertise, Join: c.Join, Resolver: n.resolver,
 		MixedBlockSizes: c.MixedBlockSizes, LearnBackends: s.LearnsBackends(), OwnerBudget: c.OwnerBudget,
@@ -96,7 +96,14 @@ func (n *Node) openPeers() error {
 		// The queue's messages follow the places that they tell of.
 		Services: []cluster.Service{places, p.quotas, p.queue, p.kvsync, p.traffic, p.recordings, sessions, ranks, sizes},
 		Logger:   n.log, Registerer: n.metrics, Now: s.Router.Now, Rand: s.Router.Rand,
-	})
+	}
+	if n.network != nil {
+		cfg.Transport = n.network.Gossip(gossip)
+		cfg.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+			return n.network.Dial(ctx, "tcp", address)
+		}
+	}
+	p.Cluster, err = cluster.New(cfg)
 	if err != nil {
 		l.Close()
 		return listenError("gossip", err)

@@ -15,7 +15,6 @@ import (
 	"kvca/cmd/kvca/config"
 	"kvca/proxy"
 	"kvca/proxy/listen"
-	"kvca/proxy/socket"
 )
 
 // listenerSet holds the node's HTTP listeners.
@@ -76,7 +75,7 @@ func (n *Node) openListener(flag, address string, files config.TLSFiles) (*liste
 		return nil, err
 	}
 	l := &listener{flag: flag, tls: certificates}
-	raw, err := socket.Listen(address)
+	raw, err := n.listen(address)
 	if err != nil {
 		return nil, listenError(flag, err)
 	}

@@ -36,6 +36,7 @@ import (
 type Node struct {
 	settings *config.Settings
 	log      *slog.Logger
+	network  Network // nil for the host's
 
 	listeners listenerSet
 	picker    *pickerListener // nil without --picker
@@ -80,10 +81,13 @@ type Node struct {
 }
 
 // New assembles a node without changing s. The caller must call Run or Close.
-func New(s *config.Settings, log *slog.Logger) (*Node, error) {
+func New(s *config.Settings, log *slog.Logger) (*Node, error) { return NewOn(nil, s, log) }
+
+// NewOn is New on a network. nil is the host's.
+func NewOn(network Network, s *config.Settings, log *slog.Logger) (*Node, error) {
 	own := *s
 	n := &Node{
-		settings: &own, log: log, boot: uint64(time.Now().UnixNano()), created: time.Now(),
+		settings: &own, log: log, network: network, boot: uint64(time.Now().UnixNano()), created: time.Now(),
 		failed: make(chan error, maxListeners+1), started: make(chan struct{}),
 	}
 	n.current.Store(n.settings)
@@ -134,11 +138,16 @@ func (n *Node) assemble() (err error) {
 	s.Router.Registerer, s.Pool.Registerer, n.services.Registerer = n.metrics, n.metrics, n.metrics
 	s.Pool.Logger, n.services.Logger = n.log, n.log
 	s.Pool.Resolver = n.resolver
+	dialEvents := zmtp.Connect
+	if n.network != nil {
+		s.Pool.Dial = n.network.Dial
+		dialEvents = n.network.Dial
+	}
 	loads, locations, quotas := n.sharedState()
 	if n.router, err = router.New(s.Router, loads, locations); err != nil {
 		return err
 	}
-	n.reader = events.New(events.Config{Fleet: n.eventBackends, Open: n.openSource, Room: n.indexHasRoom, Dial: n.resolver.Dialer(zmtp.Connect), Logger: n.log})
+	n.reader = events.New(events.Config{Fleet: n.eventBackends, Open: n.openSource, Room: n.indexHasRoom, Dial: n.resolver.Dialer(dialEvents), Logger: n.log})
 	if n.pool, err = n.openPool(); err != nil {
 		return err
 	}

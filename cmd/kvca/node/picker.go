@@ -42,7 +42,7 @@ func (n *Node) openPicker() error {
 	if err != nil {
 		return err
 	}
-	l, err := net.Listen("tcp", access.Picker)
+	l, err := n.listen(access.Picker)
 	if err != nil {
 		return listenError("picker", err)
 	}

@@ -1,0 +1,265 @@
+package combinations
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+)
+
+// accessLine is what the checks read of the access log.
+type accessLine struct {
+	ID       string `json:"request_id"`
+	Status   int
+	Code     string
+	Model    string
+	Queued   float64 // in seconds
+	Attempts int
+	Split    string
+	Prompt   int64 `json:"prompt_tokens"`
+	Output   int64 `json:"output_tokens"`
+}
+
+// checkHistory runs when all nodes have stopped.
+func (w *world) checkHistory() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, g := range w.gateways {
+		w.readLogs(g)
+	}
+	for _, r := range w.requests {
+		w.checkVisits(r)
+		if r.gateway == nil || r.gateway.killed {
+			continue
+		}
+		w.checkLogged(r)
+		w.checkOutcome(r)
+		if r.fresh {
+			w.checkFresh(r)
+		}
+	}
+	w.checkPayment()
+	w.checkLimits()
+	w.checkTransfers()
+}
+
+// checkTransfers asks the engines for legs that do not fit. SGLang's pairs refuse what can't be split, as the
+// manual says.
+func (w *world) checkTransfers() {
+	err := w.fabric.Check()
+	if err == nil {
+		return
+	}
+	sentWhole := slices.ContainsFunc(w.requests, func(r *request) bool { return len(r.visits) > 0 && !w.maySplit(r) })
+	for violation := range strings.Lines(err.Error()) {
+		if !sentWhole || !strings.Contains(violation, "without bootstrap_room") {
+			w.fail(promiseTransfer, "%s", violation)
+		}
+	}
+}
+
+// readLogs gives each request its lines of a node's access log, and looks for errors in the other log.
+func (w *world) readLogs(g *gateway) {
+	lines := 0
+	for text := range strings.Lines(g.accessLog) {
+		var line accessLine
+		w.must(json.Unmarshal([]byte(text), &line))
+		lines++
+		if n, err := strconv.Atoi(strings.TrimPrefix(line.ID, "request-")); err == nil && strings.HasPrefix(line.ID, "request-") {
+			w.requests[n].lines = append(w.requests[n].lines, line)
+		}
+	}
+	if counted := g.sum("kvca_requests_total"); g.metrics != "" && int(counted) != lines {
+		w.fail(promiseOnce, "%s has counted %v requests and logged %d", g.name, counted, lines)
+	}
+	for line := range strings.Lines(g.log.String()) {
+		if strings.Contains(line, "level=ERROR") && !g.killed || strings.Contains(line, "panic") {
+			w.fail(promiseNoPanic, "%s has logged %.2000s", g.name, line)
+		}
+	}
+}
+
+func (w *world) checkLogged(r *request) {
+	switch {
+	case len(r.lines) == 0 && r.left(): // perhaps before the node had it
+	case len(r.lines) != 1:
+		w.fail(promiseOnce, "%v", r)
+	case r.err == nil && r.status != http.StatusOK && r.status != r.lines[0].Status:
+		w.fail(promiseOnce, "the statuses differ: %v", r)
+	}
+}
+
+// checkOutcome compares what the client got with what engines have sent.
+func (w *world) checkOutcome(r *request) {
+	switch {
+	case r.left():
+	case r.to-r.from >= patience || r.to-r.from > w.longestTime():
+		w.fail(promiseInTime, "%v", r)
+	case r.succeeded && r.refusals != nil:
+		w.fail(promiseRights, "it was not refused: %v", r)
+	case r.succeeded:
+	case r.status == 0 && len(r.body) > 64<<10 && len(r.visits) == 0 && len(r.lines) == 1 && r.lines[0].Code != "": // refused during its upload
+	case !r.hasEnginesFailure() && r.gatewayCode() == "":
+		w.fail(promiseAnswer, "%v", r)
+	case slices.Contains(r.refusals, r.finalStatus()):
+	case w.excuse(r) == "":
+		w.fail(promiseService, "%v", r)
+	}
+}
+
+// finalStatus is the status that the client would have got without keep-alive comments.
+func (r *request) finalStatus() int {
+	if r.status != http.StatusOK || len(r.lines) != 1 {
+		return r.status
+	}
+	if r.lines[0].Status == http.StatusOK && bytes.Contains(r.answer, []byte("longer than the")) { // SGLang refuses in a stream
+		return http.StatusBadRequest
+	}
+	return r.lines[0].Status
+}
+
+var (
+	errorEvent = regexp.MustCompile(`data: \{"error"|event: error|event: response.failed|"status_code": ?[45]|"type": ?"abort"|"finish_reason": ?"abort"`)
+	answerID   = regexp.MustCompile(`"id": ?"[^"]+"`)
+)
+
+// hasWholeAnswer reports whether the client has the whole of a good answer that an engine gave to this request.
+// The answer of a decode engine loses its transfer parameters on the way.
+func (r *request) hasWholeAnswer() bool {
+	if r.status != http.StatusOK || r.err != nil || errorEvent.Match(r.answer) {
+		return false
+	}
+	return slices.ContainsFunc(r.visits, func(v *visit) bool {
+		edited := v.engine.role != "" && answerID.Match(v.answer) && bytes.Equal(answerID.Find(v.answer), answerID.Find(r.answer))
+		return v.status == http.StatusOK && (edited || bytes.Equal(v.answer, r.answer))
+	})
+}
+
+// hasEnginesFailure reports whether the client has got what an engine, or the Envoy before it, made of this request.
+func (r *request) hasEnginesFailure() bool {
+	if r.door == pickerDoor && bytes.HasPrefix(r.answer, []byte("upstream connect error")) {
+		return true
+	}
+	return slices.ContainsFunc(r.visits, func(v *visit) bool {
+		var refusal struct {
+			Error           struct{ Message string }
+			Message, Detail string
+		}
+		json.Unmarshal(v.answer, &refusal) // behind comments only its text is passed on
+		quoted, _ := json.Marshal(refusal.Error.Message + refusal.Message + refusal.Detail)
+		switch {
+		case r.err != nil: // a body that is no stream can't take an error event
+			return !v.whole && bytes.HasPrefix(v.answer, r.answer)
+		case v.status >= 400 && r.status == http.StatusOK:
+			return len(quoted) > 2 && bytes.Contains(r.answer, quoted)
+		}
+		return bytes.Equal(v.answer, r.answer)
+	})
+}
+
+var errorCode = regexp.MustCompile(`"code":"([a-z_]+)"`)
+
+// gatewayCode returns the documented code of the gateway's own error, or "".
+func (r *request) gatewayCode() string {
+	for _, code := range slices.Backward(errorCode.FindAllSubmatch(r.answer, -1)) {
+		statuses := documentedErrors()[string(code[1])]
+		if slices.Contains(statuses, r.status) || len(statuses) > 0 && (r.status == http.StatusOK || string(code[1]) == "backend_refused") {
+			return string(code[1])
+		}
+	}
+	if r.err != nil && len(r.lines) == 1 && r.lines[0].Status == http.StatusOK && !bytes.Contains(r.answer, []byte("data:")) {
+		return "stream_broken" // of an answer that is no stream
+	}
+	return ""
+}
+
+// documentedErrors has the statuses of each code in the manual.
+var documentedErrors = sync.OnceValue(func() map[string][]int {
+	page, err := os.ReadFile("../../../../docs/errors.md")
+	if err != nil {
+		panic(err)
+	}
+	codes := map[string][]int{}
+	for _, row := range regexp.MustCompile("(?m)^\\| (\\d+) \\| `(\\w+)`").FindAllSubmatch(page, -1) {
+		status, _ := strconv.Atoi(string(row[1]))
+		codes[string(row[2])] = append(codes[string(row[2])], status)
+	}
+	return codes
+})
+
+// checkVisits looks at what engines have got of a request, and when.
+func (w *world) checkVisits(r *request) {
+	for _, v := range r.visits {
+		var body struct {
+			Model string
+			Salt  string `json:"cache_salt"`
+			Knob  any    `json:"engine_knob"`
+		}
+		json.Unmarshal(v.body, &body) // a malformed one has nothing forbidden
+		t := r.tenant
+		switch {
+		case t != nil && v.header.Get("Authorization") != "":
+			w.fail(promiseRights, "the engine got the tenant's key: %v", r)
+		case t != nil && r.api != nil && r.api.salted && r.refusals == nil && body.Salt != t.Salt:
+			w.fail(promiseRights, "the salt is %q: %v", body.Salt, r)
+		case body.Model != "" && !mayUse(t, body.Model):
+			w.fail(promiseRights, "the model is %q: %v", body.Model, r)
+		case body.Knob != nil && !w.ever("steering", "pass"):
+			w.fail(promiseRights, "the engine got a steering field: %v", r)
+		}
+		w.checkControl(r, v)
+	}
+}
+
+func mayUse(t *tenantSpec, model string) bool {
+	return t == nil || t.Models == nil || slices.Contains(t.Models, model)
+}
+
+// checkControl looks for a visit that an operator's command should have prevented.
+func (w *world) checkControl(r *request, v *visit) {
+	if r.api == nil || !r.api.computes || r.gateway == nil || r.gateway.killed || w.hadIncident(v.engine.id, span{r.from, v.from}, "frozen") {
+		return
+	}
+	byEnvoy := r.door == pickerDoor && (v != r.visits[0] || len(r.lines) == 1 && r.lines[0].Attempts > 1)
+	if byEnvoy { // it retries by itself, at addresses that it got earlier
+		return
+	}
+	for _, abort := range w.aborts {
+		if r.from < abort.from-onItsWay && v.from > abort.to+onItsWay {
+			w.fail(promiseControl, "it reached an engine after the abort of %v: %v", abort, r)
+		}
+	}
+	for _, i := range w.incidents {
+		isOut := i.host == v.engine.id && (i.what == drained || i.what == removed)
+		if isOut && !r.pinned && r.from > i.from+spreadTime && v.from < i.to && !w.nodeChanged(i.span) {
+			w.fail(promiseControl, "it reached an engine that was %s from %v: %v", i.what, i.span, r)
+		}
+	}
+}
+
+// countOutcomes says what a run has exercised.
+func (w *world) countOutcomes() map[string]int {
+	counts := map[string]int{}
+	for _, r := range w.requests {
+		if len(r.lines) != 1 {
+			continue
+		}
+		line := r.lines[0]
+		for what, happened := range map[string]bool{
+			"sent": true, "served": r.succeeded, "left": r.left(), "waited": line.Queued > freshWait, "retried": line.Attempts > 1,
+			"split": line.Split != "", "by a fallback": r.succeeded && line.Model != w.realModel(r.model),
+			fmt.Sprint("got ", line.Code): line.Code != "",
+		} {
+			if happened {
+				counts[what]++
+			}
+		}
+	}
+	return counts
+}

@@ -1,0 +1,198 @@
+package combinations
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"kvca/bench/engine"
+)
+
+// estimate is at least the tokens that a request is booked with, or costs if no engine counts them.
+func (r *request) estimate() int64 { return int64(len(r.body))/4 + 100 }
+
+// cost is the most that the request may be charged.
+func (r *request) cost() int64 {
+	worked := slices.ContainsFunc(r.visits, func(v *visit) bool { return v.status == http.StatusOK && len(v.answer) > 0 })
+	switch {
+	case len(r.lines) == 1 && r.lines[0].Prompt > 0 && worked:
+		return r.lines[0].Prompt + r.lines[0].Output
+	case worked && r.pinned:
+		return r.estimate() + 500 // the stored prompt
+	case worked:
+		return 2 * r.estimate() // a query may be scored against two documents
+	case r.left() && len(r.lines) == 1 && r.lines[0].Attempts > 0:
+		return r.estimate()
+	}
+	return 0
+}
+
+func (w *world) checkPayment() {
+	for _, t := range w.tenants {
+		for _, g := range w.gateways {
+			var most int64
+			for _, r := range w.requests {
+				if r.tenant == t && r.gateway == g {
+					most += r.cost()
+				}
+			}
+			if paid := g.sum(fmt.Sprintf("kvca_tenant_tokens_total{tenant=%q}", t.Name)); t.Name != "" && int64(paid) > most {
+				w.fail(promisePayment, "%s has paid %v tokens at %s, and engines have worked on %d at most", t.Name, paid, g.name, most)
+			}
+		}
+	}
+}
+
+// wasNearLimit reports whether the tenant's traffic can explain a refusal. Each node of a cluster has a
+// part of the budget, so a node may refuse early.
+func (w *world) wasNearLimit(r *request) bool {
+	t := r.tenant
+	if t == nil {
+		return false
+	}
+	if w.nodes > 1 && w.nodeChanged(r.span) {
+		return t.Limits != limits{} || t.PerModel != nil
+	}
+	concurrent := 0
+	for _, other := range w.beside(r) {
+		if other.tenant == t {
+			concurrent++
+		}
+	}
+	for _, l := range []limits{t.Limits, t.PerModel[mainModel], t.PerModel[spareModel]} {
+		if l.Concurrent > 0 && concurrent >= l.Concurrent {
+			return true
+		}
+	}
+	return w.wasNearRate(r, t.Limits.Requests, func(*request) float64 { return 1 }) ||
+		w.wasNearRate(r, t.Limits.Tokens, func(other *request) float64 {
+			if other.to+spreadTime > r.from { // its estimate may still be booked
+				return float64(max(other.estimate(), other.cost()))
+			}
+			return float64(other.cost())
+		})
+}
+
+// wasNearRate reports whether the tenant has used half of a rate over some time before the refusal.
+func (w *world) wasNearRate(r *request, rate float64, use func(*request) float64) bool {
+	if rate == 0 {
+		return false
+	}
+	for window := time.Second; window < r.to+time.Second; window *= 2 {
+		used := 0.0
+		for _, other := range w.requests {
+			if other != r && other.tenant == r.tenant && other.gateway != nil && other.overlaps(span{r.from - window, r.to}) {
+				used += use(other)
+			}
+		}
+		if used >= rate*window.Seconds()/float64(2*w.nodes) {
+			return true
+		}
+	}
+	return false
+}
+
+// answering returns the visit that has given a successful request its answer, or nil.
+func (w *world) answering(r *request) *visit {
+	if !r.succeeded || r.api == nil || !r.api.computes {
+		return nil
+	}
+	for _, v := range slices.Backward(r.visits) {
+		if v.engine.role != engine.RolePrefill || len(r.visits) == 1 {
+			return v
+		}
+	}
+	return nil
+}
+
+// peak returns the most answers that were in the making at once, of those that count, while no node changed.
+func (w *world) peak(counts func(*request, *visit) bool) (most int, at time.Duration) {
+	var visits []*visit
+	for _, r := range w.requests {
+		if v := w.answering(r); v != nil && counts(r, v) && !w.nodeChanged(r.span) {
+			visits = append(visits, v)
+		}
+	}
+	for _, v := range visits {
+		n := 0
+		for _, other := range visits {
+			if other.from <= v.from && v.from < other.to-onItsWay/10 {
+				n++
+			}
+		}
+		if n > most {
+			most, at = n, v.from
+		}
+	}
+	return most, at
+}
+
+func (w *world) checkLimits() {
+	for _, t := range w.tenants {
+		w.checkConcurrency(t, "", t.Limits.Concurrent)
+		for model, l := range t.PerModel {
+			w.checkConcurrency(t, model, l.Concurrent)
+		}
+		w.checkRequestRate(t)
+	}
+	w.checkSlots(mainModel)
+	w.checkSlots(spareModel)
+}
+
+// checkConcurrency is for one model, or for all if model is "".
+func (w *world) checkConcurrency(t *tenantSpec, model string, limit int) {
+	most, at := w.peak(func(r *request, _ *visit) bool {
+		return r.tenant == t && (model == "" || len(r.lines) == 1 && r.lines[0].Model == model)
+	})
+	if limit > 0 && most > limit {
+		w.fail(promiseLimits, "%s had %d requests for %q at %v, want %d at most", t.Name, most, model, at, limit)
+	}
+}
+
+func (w *world) checkRequestRate(t *tenantSpec) {
+	var served []time.Duration
+	for _, r := range w.requests {
+		if r.tenant == t && r.succeeded && !w.nodeChanged(r.span) {
+			served = append(served, r.from)
+		}
+	}
+	slices.Sort(served)
+	rate := t.Limits.Requests
+	for i, first := range served {
+		for n, last := range served[i:] {
+			// Rates hold within 5 %, beside a second's burst and a request for each node's part.
+			if allowed := 1.05*rate*((last-first).Seconds()+1) + float64(w.nodes); rate > 0 && float64(n+1) > allowed {
+				w.fail(promiseLimits, "%s had %d requests served in %v, at %v a second", t.Name, n+1, span{first, last}, rate)
+				return
+			}
+		}
+	}
+}
+
+// checkSlots compares the answers of a model's engines with --max-active.
+func (w *world) checkSlots(model string) {
+	maxActive := 0
+	for _, value := range w.values("max-active", "0") {
+		n, _ := strconv.Atoi(value)
+		if n == 0 {
+			return
+		}
+		maxActive = max(maxActive, n)
+	}
+	slots := 0
+	for _, e := range w.fleet {
+		weight, _ := e.keys["weight"].(int)
+		if e.model == model {
+			slots += maxActive * max(weight, 1)
+		}
+	}
+	most, at := w.peak(func(_ *request, v *visit) bool {
+		// What a troubled engine holds takes no slots from the others.
+		return v.engine.model == model && !w.hadIncident(v.engine.id, v.span)
+	})
+	if most > slots*w.nodes {
+		w.fail(promiseLimits, "%s had %d requests at %v on %d slots", model, most, at, slots)
+	}
+}

@@ -1,0 +1,142 @@
+package combinations
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// The promises, as failures name them.
+const (
+	promiseNoPanic  = "nothing panics"
+	promiseInTime   = "every request ends in time"
+	promiseAnswer   = "a client gets its own answer or a documented error"
+	promiseOnce     = "every request is logged and counted once"
+	promiseService  = "a request succeeds if an engine could serve it"
+	promiseRights   = "engines get only what a tenant may send"
+	promisePayment  = "a tenant pays only for work"
+	promiseLimits   = "no limit is passed"
+	promiseControl  = "a control request has its effect"
+	promiseRest     = "nothing is held when traffic has ended"
+	promiseFresh    = "a new request is served as by a fresh node"
+	promiseTransfer = "the legs of a split request fit together"
+)
+
+// restTime is how long a node may hold something after the last request: a paused session keeps its place
+// for a while.
+const restTime = 5 * time.Minute
+
+// checkRest waits until no node and no engine holds anything.
+func (w *world) checkRest() {
+	var held []string
+	atRest := w.await(restTime, func() bool {
+		held = nil
+		for _, g := range w.running() {
+			held = append(held, w.status(g).holdings(g.name, len(w.fleet))...)
+		}
+		for _, e := range w.fleet {
+			var state struct{ Live int }
+			if json.Unmarshal(e.order(http.MethodGet, "/sim/state", ""), &state); state.Live > 0 {
+				held = append(held, fmt.Sprintf("%s works on %d requests", e.id, state.Live))
+			}
+		}
+		return len(held) == 0
+	})
+	if !atRest {
+		w.fail(promiseRest, "after %v: %s", restTime, strings.Join(held, "; "))
+	}
+}
+
+// holdings lists what differs from a node that has had no traffic.
+func (s nodeStatus) holdings(node string, engines int) (held []string) {
+	note := func(n int, what string) {
+		if n != 0 {
+			held = append(held, fmt.Sprintf("%s has %d %s", node, n, what))
+		}
+	}
+	note(s.InFlight, "requests in flight")
+	note(s.Reservations.Held, "reservations")
+	note(s.BlockMap.Tentative, "tentative locations")
+	note(s.Queue.Waiting, "waiters")
+	for _, b := range s.Backends {
+		note(b.Active, "requests on "+b.ID)
+		note(b.NovelBlocks, "novel blocks on "+b.ID)
+		if b.Health == "healthy" {
+			engines--
+		}
+	}
+	note(engines, "backends that are not healthy")
+	for _, l := range s.Limits {
+		note(l.Here.Concurrent, "requests of "+l.Tenant)
+	}
+	for _, m := range s.Sessions.Models {
+		note(m.Running+m.Waiting, "places in "+m.Model)
+	}
+	return held
+}
+
+// checkFreshRequests sends a new session to each node, door and model, one at a time. None may wait or fail.
+func (w *world) checkFreshRequests() {
+	time.Sleep(recoveryTime)
+	d := newDice(w.seed, "fresh")
+	for _, g := range w.running() {
+		for _, door := range w.doors {
+			r := w.newRequest(d)
+			r.door, r.leaveAfter, r.fresh = door, 0, true
+			if len(w.tenants) > 0 {
+				r.tenant = w.tenants[2] // which has no rates to wait for
+			}
+			r.header.Set("X-Session-Id", fmt.Sprint("fresh-", r.number))
+			r.setPrompt(d, chatAPI, []string{d.words(6000)}, nil)
+			w.sendTo(g, r, false)
+			w.checkRest()
+		}
+	}
+}
+
+// freshWait is the longest wait of a fresh request, which may ask another node for its turn.
+const freshWait = 0.1
+
+func (w *world) checkFresh(r *request) {
+	if len(r.lines) == 1 && r.lines[0].Queued > freshWait {
+		w.fail(promiseFresh, "it has waited: %v", r)
+	}
+}
+
+// readMetrics keeps each node's last metrics, and checks the gauges that status lacks.
+func (w *world) readMetrics() {
+	for _, g := range w.running() {
+		_, text := w.askAdmin(g, http.MethodGet, "/metrics", "")
+		g.metrics = string(text)
+		for _, gauge := range []string{"kvca_tenant_in_flight", "kvca_websockets", "kvca_backend_own_requests", "kvca_cluster_peer_reservations", "kvca_queue_waiting"} {
+			if n := g.sum(gauge); n != 0 {
+				w.fail(promiseRest, "%s has %s at %v", g.name, gauge, n)
+			}
+		}
+		if most := slices.Max(append(g.samples("kvca_model_demand_requests"), 0)); most > 1 {
+			w.fail(promiseRest, "%s has a demand of %v", g.name, most)
+		}
+	}
+}
+
+// samples returns the values of the metrics' lines that begin with prefix.
+func (g *gateway) samples(prefix string) (values []float64) {
+	for line := range strings.Lines(g.metrics) {
+		if strings.HasPrefix(line, prefix) {
+			value, _ := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64)
+			values = append(values, value)
+		}
+	}
+	return values
+}
+
+func (g *gateway) sum(prefix string) (sum float64) {
+	for _, value := range g.samples(prefix) {
+		sum += value
+	}
+	return sum
+}

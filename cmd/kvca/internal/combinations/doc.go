@@ -1,0 +1,15 @@
+// Package combinations tests whole gateways with random features. It has only tests.
+//
+// A seed draws some features (features_test.go): options of kvca serve, kinds of engines and tenants, kinds of
+// traffic, and events such as faults, reloads and drains. Real nodes and simulated engines then run on an in-memory
+// network in virtual time. Clients and engines note what they see, and the checks compare that with what the manual
+// promises. No check knows of a particular fault.
+//
+// Each run is a process of its own, so a crash or a hang is a failure like any other. A failing seed is run again
+// with fewer and fewer features. Goroutines are scheduled freely, so a failure may need several runs to come back.
+//
+//	make combinations TIME=30m
+//	go test ./cmd/kvca/internal/combinations -run Combinations -seed 7 -features queue,fallback -v
+//
+// A new option of kvca serve needs a feature that draws it, or a reason in options_test.go.
+package combinations

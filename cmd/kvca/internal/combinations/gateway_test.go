@@ -1,0 +1,335 @@
+package combinations
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"kvca/bench/simtest"
+	"kvca/bench/simtest/simenvoy"
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node"
+)
+
+const (
+	clientPort  = ":8080"
+	adminPort   = ":8081"
+	trustedPort = ":8082"
+	pickerPort  = ":9002"
+
+	adminToken   = "the-token-of-the-admin-api-0123456789"
+	backendsFile = "backends.yaml"
+)
+
+// gateway is one run of a node, with the Envoy that asks its picker.
+type gateway struct {
+	index int
+	name  string
+	log   simtest.Log
+	envoy string // HOST:PORT
+	stop  context.CancelFunc
+	done  chan struct{}
+	// accessLog is the file of this run.
+	accessLog string
+
+	// world.mu guards these.
+	ready, stopping, killed bool
+	metrics                 string // at the end; "" if it stopped before
+}
+
+func nodeName(index int) string { return fmt.Sprint("gw-", index) }
+
+func keyOf(tenant string) string { return "key-of-" + tenant + "-0123456789abcdef0123456789abcdef" }
+
+func hashOfKey(tenant string) string {
+	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(keyOf(tenant))))
+}
+
+// nodeSettings adds a node's own settings to those that were drawn.
+func (s *scenario) nodeSettings(index int, address func(host string) string) map[string]any {
+	host := address(nodeName(index))
+	settings := map[string]any{
+		"node-name": nodeName(index), "listen": host + clientPort, "admin": host + adminPort, "trusted-listen": host + trustedPort,
+		"admin-token-file": folderMark + "/admin.token", "access-log": folderMark + "/" + nodeName(index) + ".log",
+		"gossip": "off", "max-index-bytes": "4MiB", "max-kv-index-bytes": "16MiB",
+	}
+	if s.nodes > 1 {
+		var peers []string
+		for i := range s.nodes {
+			peers = append(peers, address(nodeName(i))+":7946")
+		}
+		settings["gossip"], settings["link"], settings["join"] = host+":7946", host+":7947", peers
+	}
+	if s.has("picker") {
+		settings["picker"] = host + pickerPort
+	}
+	if len(s.tenants) > 0 {
+		settings["keys-file"] = folderMark + "/keys.yaml"
+	}
+	if !s.has("discovery") {
+		settings["backend"] = nil // see writeFiles
+	}
+	maps.Copy(settings, s.settings)
+	return settings
+}
+
+// writeFiles writes all that the nodes read, which they then reload.
+func (w *world) writeFiles() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.allSettings = append(w.allSettings, maps.Clone(w.settings))
+	if len(w.allSettings) == 1 {
+		w.writeFixedFiles()
+	}
+	backends := []map[string]any{}
+	for _, e := range w.fleet {
+		if !e.removed {
+			backends = append(backends, e.entry())
+		}
+	}
+	w.write(backendsFile, backends)
+	for i := range w.nodes {
+		file := map[string]any{}
+		for option, value := range w.nodeSettings(i, w.address) {
+			if option == "backend" {
+				value = backends
+			}
+			file[strings.ReplaceAll(option, "-", "_")] = value
+		}
+		w.write(nodeName(i)+".yaml", file)
+	}
+}
+
+func (w *world) writeFixedFiles() {
+	w.write("admin.token", adminToken)
+	for name, content := range w.files {
+		w.write(name, content)
+	}
+	keys := map[string]any{}
+	var named []*tenantSpec
+	for _, t := range w.tenants {
+		if t.Name == "" {
+			keys["anonymous"] = t
+		} else {
+			named = append(named, t)
+		}
+	}
+	keys["tenants"] = named
+	w.write("keys.yaml", keys)
+}
+
+// entry is the engine's part of the settings.
+func (e *engineHost) entry() map[string]any {
+	entry := map[string]any{"id": e.id, "url": fmt.Sprintf("http://%s:%d", e.host.IP(), enginePort)}
+	if e.role != "" {
+		entry["role"] = string(e.role)
+	}
+	maps.Copy(entry, e.keys)
+	return entry
+}
+
+// startGateway starts a node as kvca serve does.
+func (w *world) startGateway(index int) *gateway {
+	g := &gateway{index: index, name: nodeName(index), done: make(chan struct{})}
+	host := w.network.Host(g.name)
+	host.Restart()
+	sources := config.Sources{File: filepath.Join(w.folder, g.name+".yaml")}
+	settings, err := config.Load(sources)
+	w.must(err)
+	level := new(slog.LevelVar)
+	level.Set(settings.LogLevel)
+	n, err := node.NewOn(hostNetwork{host}, settings, slog.New(slog.NewTextHandler(&g.log, &slog.HandlerOptions{Level: level})))
+	w.must(err)
+	n.EnableReload(sources, level)
+	closeEnvoy := w.startEnvoy(g)
+	ctx, stop := context.WithCancel(context.Background())
+	g.stop = stop
+	w.servers.Go(func() {
+		if err := n.Run(ctx); err != nil && ctx.Err() == nil {
+			w.fail(promiseNoPanic, "%s has ended: %v", g.name, err)
+		}
+		g.accessLog = w.takeFile(g.name + ".log")
+		close(g.done)
+		time.Sleep(time.Second) // its clients read their last bytes
+		closeEnvoy()
+	})
+	w.locked(func() { w.gateways = append(w.gateways, g) })
+	return g
+}
+
+// takeFile reads and removes a file.
+func (w *world) takeFile(name string) string {
+	path := filepath.Join(w.folder, name)
+	text, err := os.ReadFile(path)
+	w.must(err)
+	w.must(os.Remove(path))
+	return string(text)
+}
+
+func (w *world) startEnvoy(g *gateway) (stop func()) {
+	if !w.has("picker") {
+		return func() {}
+	}
+	host := w.network.Host("envoy")
+	plane, err := simenvoy.New(host, w.address(g.name)+pickerPort, func(format string, args ...any) { w.fail(promiseAnswer, format, args...) })
+	w.must(err)
+	port, err := host.Listen(0)
+	w.must(err)
+	g.envoy = port.Addr().String()
+	server := &http.Server{Handler: plane}
+	w.servers.Go(func() { server.Serve(port) })
+	return func() {
+		server.Close()
+		plane.Close()
+	}
+}
+
+// running lists the nodes that have been ready and have not begun to stop.
+func (w *world) running() (list []*gateway) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, g := range w.gateways {
+		if g.ready && !g.stopping {
+			list = append(list, g)
+		}
+	}
+	return list
+}
+
+// awaitReady waits until the nodes that have just started are ready, and see each other.
+func (w *world) awaitReady() {
+	var all []*gateway
+	w.locked(func() { all = w.gateways })
+	for _, g := range all {
+		starting := false
+		w.locked(func() { starting = !g.ready && !g.stopping })
+		if !starting {
+			continue
+		}
+		if !w.await(time.Minute, func() bool { return w.status(g).whole(w.nodes) }) {
+			w.fail(promiseService, "%s is not ready among its peers after a minute: %+v", g.name, w.status(g))
+		}
+		w.locked(func() { g.ready = true })
+	}
+}
+
+// await reports whether done became true within limit.
+func (w *world) await(limit time.Duration, done func() bool) bool {
+	pause := 100 * time.Millisecond
+	for end := w.now() + limit; !done(); pause *= 2 {
+		if w.now() > end {
+			return false
+		}
+		time.Sleep(min(pause, limit/10))
+	}
+	return true
+}
+
+func (w *world) stopGateways() {
+	for _, g := range w.gateways {
+		g.stop()
+	}
+	for _, g := range w.gateways {
+		<-g.done
+	}
+}
+
+// askAdmin returns status 0 if the node does not answer.
+func (w *world) askAdmin(g *gateway, method, path, body string) (status int, answer []byte) {
+	return w.ask(method, "http://"+w.address(g.name)+adminPort+path, body, adminToken)
+}
+
+func (w *world) ask(method, url, body, key string) (status int, answer []byte) {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	defer cancel()
+	r, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
+	w.must(err)
+	r.Header.Set("Content-Type", "application/json")
+	if key != "" {
+		r.Header.Set("Authorization", "Bearer "+key)
+	}
+	resp, err := w.client.Do(r)
+	if err != nil {
+		return 0, []byte(err.Error())
+	}
+	defer resp.Body.Close()
+	answer, _ = io.ReadAll(resp.Body)
+	return resp.StatusCode, answer
+}
+
+// nodeStatus is what the checks read of /cluster/status.
+type nodeStatus struct {
+	Ready    bool
+	InFlight int `json:"in_flight"`
+	Members  []struct{ Name, Link string }
+	Backends []struct {
+		ID, Health  string
+		Active      int
+		NovelBlocks int `json:"novel_blocks"`
+	}
+	BlockMap     struct{ Tentative int } `json:"block_map"`
+	Reservations struct{ Held int }
+	Queue        struct{ Waiting int }
+	Limits       []struct {
+		Tenant string
+		Here   struct{ Concurrent int }
+	}
+	Sessions struct {
+		Models []struct {
+			Model            string
+			Running, Waiting int
+		}
+	}
+}
+
+func (w *world) status(g *gateway) (s nodeStatus) {
+	if status, answer := w.askAdmin(g, http.MethodGet, "/cluster/status", ""); status == http.StatusOK {
+		w.must(json.NewDecoder(bytes.NewReader(answer)).Decode(&s))
+	}
+	return s
+}
+
+// whole reports whether the node is ready, and linked with all others.
+func (s nodeStatus) whole(nodes int) bool {
+	linked := 1
+	for _, m := range s.Members {
+		if m.Link == "up" {
+			linked++
+		}
+	}
+	return s.Ready && linked == nodes
+}
+
+// hostNetwork is a node.Network.
+type hostNetwork struct{ host *simtest.Host }
+
+func portOf(address string) int {
+	port, _ := strconv.Atoi(address[strings.LastIndexByte(address, ':')+1:])
+	return port
+}
+
+func (n hostNetwork) Listen(address string) (net.Listener, error) {
+	return n.host.Listen(portOf(address))
+}
+
+func (n hostNetwork) Gossip(address string) memberlist.Transport {
+	return n.host.Packet(portOf(address))
+}
+
+func (n hostNetwork) Dial(ctx context.Context, _, address string) (net.Conn, error) {
+	return n.host.Dial(ctx, address)
+}

@@ -1,0 +1,185 @@
+package combinations
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"kvca/bench/engine"
+	"kvca/bench/simtest"
+)
+
+// world plays a scenario, and keeps its history.
+type world struct {
+	*scenario
+	t       *testing.T
+	folder  string
+	network *simtest.Network
+	fabric  *engine.Fabric
+	client  *http.Client
+	began   time.Time
+	fleet   []*engineHost
+	servers sync.WaitGroup
+
+	// mu guards what follows, the scenario's settings, and the records that these lists point to.
+	mu        sync.Mutex
+	gateways  []*gateway // every run of a node, the latest last
+	requests  []*request // by number
+	incidents []*incident
+	aborts    []span // of those that succeeded
+	// allSettings has each version of the settings.
+	allSettings []map[string]any
+	failures    int
+}
+
+// span is a stretch of time since the world began.
+type span struct{ from, to time.Duration }
+
+func (s span) overlaps(o span) bool { return s.from <= o.to && o.from <= s.to }
+func (s span) String() string       { return fmt.Sprintf("%.3f to %.3f s", s.from.Seconds(), s.to.Seconds()) }
+
+// widened begins and ends so much earlier and later.
+func (s span) widened(before, after time.Duration) span { return span{s.from - before, s.to + after} }
+
+// forever is the end of what has not ended.
+const forever = 1000 * time.Hour
+
+// incident is something that keeps an engine or a node from serving.
+type incident struct {
+	what, host string
+	span
+}
+
+func newWorld(t *testing.T, folder string, s *scenario) *world {
+	w := &world{
+		scenario: s, t: t, folder: folder, network: simtest.NewNetwork(s.seed), began: time.Now(),
+		fabric: engine.NewFabric(engine.FabricConfig{Protocol: s.protocol}),
+	}
+	w.network.SetStreams(s.networkDelay, s.networkDelay/2)
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
+		return w.network.Host("client").Dial(ctx, address)
+	}
+	w.client = &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true, DisableCompression: true}}
+	return w
+}
+
+// play runs the activities to their end, and makes all checks.
+func (w *world) play() {
+	for _, spec := range w.engines {
+		e := &engineHost{engineSpec: spec, w: w, host: w.network.Host(spec.id)}
+		e.start()
+		w.fleet = append(w.fleet, e)
+	}
+	w.writeFiles()
+	for i := range w.nodes {
+		w.startGateway(i)
+	}
+	w.awaitReady()
+	var running sync.WaitGroup
+	for _, a := range w.activities {
+		running.Go(func() { a.run(w, newDice(a.seed, "")) })
+	}
+	running.Wait()
+	w.checkRest()
+	w.checkFreshRequests()
+	w.checkRest()
+	w.readMetrics()
+	w.stopGateways()
+	w.checkHistory()
+}
+
+func (w *world) close() {
+	w.stopGateways()
+	for _, e := range w.fleet {
+		e.kill()
+	}
+	w.network.Close()
+	w.servers.Wait()
+	time.Sleep(time.Hour) // a goroutine that is left after this fails the test
+}
+
+func (w *world) now() time.Duration { return time.Since(w.began) }
+
+// maxFailures bounds what a run prints.
+const maxFailures = 5
+
+// fail reports a broken promise. The caller may hold w.mu.
+func (w *world) fail(promise, format string, args ...any) {
+	reporting.Lock()
+	defer reporting.Unlock()
+	if w.failures++; w.failures <= maxFailures {
+		w.t.Errorf("broken promise %q: %s", promise, fmt.Sprintf(format, args...))
+	}
+}
+
+// reporting guards world.failures.
+var reporting sync.Mutex
+
+func (w *world) must(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+// during notes an incident for as long as f runs.
+func (w *world) during(what, host string, f func()) {
+	i := &incident{what, host, span{w.now(), forever}}
+	w.locked(func() { w.incidents = append(w.incidents, i) })
+	f()
+	w.locked(func() { i.to = w.now() })
+}
+
+func (w *world) locked(f func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f()
+}
+
+// folderMark stands for the world's folder in settings.
+const folderMark = "$FOLDER"
+
+// write replaces a file in one step. A value other than a string is written as JSON, which is YAML too.
+func (w *world) write(name string, content any) {
+	text, isText := content.(string)
+	if !isText {
+		encoded, err := json.Marshal(content)
+		w.must(err)
+		text = strings.ReplaceAll(string(encoded), folderMark, w.folder)
+	}
+	path := filepath.Join(w.folder, name)
+	w.must(os.WriteFile(path+".new", []byte(text), 0o600))
+	w.must(os.Rename(path+".new", path))
+}
+
+func (w *world) address(host string) string { return w.network.Host(host).IP().String() }
+
+// printHistory is for the person who looks into a failure.
+func (w *world) printHistory() {
+	for _, settings := range w.allSettings {
+		fmt.Println("settings:", settings)
+	}
+	for _, e := range w.engines {
+		fmt.Printf("engine: %+v\n", *e)
+	}
+	for _, t := range w.tenants {
+		fmt.Printf("tenant: %+v\n", *t)
+	}
+	for _, i := range w.incidents {
+		fmt.Println("incident:", i.what, i.host, i.span)
+	}
+	fmt.Println("aborts:", w.aborts)
+	for _, r := range w.requests {
+		fmt.Println(r)
+	}
+	for _, g := range w.gateways {
+		fmt.Printf("--- log of %s\n%s", g.name, &g.log)
+	}
+}
