@@ -80,7 +80,7 @@ func (fs *fleetSync) applyChanges(followed map[string]member.Fact) {
 // missed a removal in between.
 func backendDiffers(b *Backend, text string) bool {
 	var added Backend
-	return json.Unmarshal([]byte(text), &added) == nil && (added.URL != b.URL || added.Weight != b.Weight || added.Zone != b.Zone ||
+	return json.Unmarshal([]byte(text), &added) == nil && (added.URL != b.URL || added.Weight != b.Weight || added.Zone != b.Zone || added.Group != b.Group ||
 		added.CacheTokens != b.CacheTokens || added.Slots != b.Slots || added.BackendRole != b.BackendRole || !slices.Equal(added.Models, b.Models))
 }
 

@@ -128,7 +128,7 @@ func (fs *fleetSync) sendRoster() {
 func sameBackend(a, b Backend) bool {
 	models := slices.Equal(a.Models, b.Models)
 	return models && a.ID == b.ID && a.URL == b.URL && a.Weight == b.Weight && a.CacheTokens == b.CacheTokens && a.Slots == b.Slots &&
-		a.Zone == b.Zone && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned &&
+		a.Zone == b.Zone && a.Group == b.Group && a.BackendRole == b.BackendRole && a.Health == b.Health && a.Learned == b.Learned &&
 		a.Source == b.Source && a.Instance == b.Instance && a.Command == b.Command
 }
 
@@ -192,6 +192,7 @@ func (fs *fleetSync) applyRosters() {
 	given, health := fs.readRosters()
 	own := make(map[string]bool)
 	backends := fs.cfg.Fleet.Backends() // the list may have changed since it was sent
+	fs.followGroups(backends, given)
 	fs.followCommands(backends)
 	fs.suspectDisputed(backends)
 	for _, b := range backends {

@@ -392,6 +392,20 @@ components:
               where: { type: string }
               requests: { type: integer }
               lost_tokens: { type: integer }
+        groups:
+          type: array
+          description: The groups of each base model that has any.
+          items:
+            type: object
+            required: [model, group, share_percent, rest, backends, eligible, last_minute]
+            properties:
+              model: { type: string }
+              group: { type: string, description: Empty for the backends without a group. }
+              share_percent: { type: number, description: "Of the conversations, on this node." }
+              rest: { type: boolean, description: "It has no share of its own, and divides what is left with the others that have none." }
+              backends: { type: integer }
+              eligible: { type: integer, description: Those that are in service. }
+              last_minute: { $ref: "#/components/schemas/LastMinute" }
         findings:
           type: array
           description: All that the node finds wrong with caches and engines.
@@ -399,7 +413,7 @@ components:
             type: object
             required: [kind, problem, cost, advice]
             properties:
-              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full or backend_avoided." }
+              kind: { type: string, description: "engine_errors, cut_streams, empty_answers, repeated_restarts, balancer_backend, prefix_caching_off, slow_engine, changing_prompt, thrashing, block_map_full, backend_avoided or empty_group." }
               backend: { type: string }
               backends: { type: array, items: { type: string }, description: "All that have this finding, if they are more than three. The texts describe the first." }
               model: { type: string }
@@ -502,6 +516,7 @@ components:
         last_error: { type: string }
         reason: { type: string }
         zone: { type: string }
+        group: { type: string }
         weight: { type: number }
         speed: { type: number }
         role: { type: string }
@@ -515,17 +530,7 @@ components:
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
-        last_minute:
-          type: object
-          description: What it has answered for all nodes; absent if it was idle. Times are means, and null if no answer shows them.
-          required: [answers, errors, cached_share, ttft_ms, tpot_ms, answer_ms]
-          properties:
-            answers: { type: integer }
-            errors: { type: integer, description: "Attempts that failed there, also if another backend then answered." }
-            cached_share: { type: [number, "null"], description: "Of the prompt tokens, 0 to 1." }
-            ttft_ms: { type: [number, "null"], description: Time to the first token of a stream. }
-            tpot_ms: { type: [number, "null"], description: Time per later token of a stream. }
-            answer_ms: { type: [number, "null"], description: Time of a whole answer. }
+        last_minute: { $ref: "#/components/schemas/LastMinute" }
         owner: { type: string, description: The node that counts its load. }
         generation: { type: integer, description: How often its cache was found lost. }
         novel_blocks: { type: integer, description: Uncached blocks reserved by all nodes. }
@@ -622,6 +627,7 @@ components:
         last_error: { type: string }
         reason: { type: string }
         zone: { type: string }
+        group: { type: string }
         weight: { type: number }
         speed: { type: number }
         role: { type: string }
@@ -635,6 +641,17 @@ components:
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
         capacity: { $ref: "#/components/schemas/Capacity" }
+    LastMinute:
+      type: object
+      description: What a backend or a group has answered for all nodes; absent for an idle backend. Times are means, and null if no answer shows them.
+      required: [answers, errors, cached_share, ttft_ms, tpot_ms, answer_ms]
+      properties:
+        answers: { type: integer }
+        errors: { type: integer, description: "Attempts that failed there, also if another backend then answered." }
+        cached_share: { type: [number, "null"], description: "Of the prompt tokens, 0 to 1." }
+        ttft_ms: { type: [number, "null"], description: Time to the first token of a stream. }
+        tpot_ms: { type: [number, "null"], description: Time per later token of a stream. }
+        answer_ms: { type: [number, "null"], description: Time of a whole answer. }
     Rank:
       type: object
       required: [rank, requests, cache_tokens]
@@ -849,6 +866,7 @@ components:
         slots: { type: integer }
         events: { type: string }
         zone: { type: string }
+        group: { type: string }
         role: { type: string }
         kv_transfer: { type: string }
         bootstrap_port: { type: integer }

@@ -30,6 +30,8 @@ type Status struct {
 	Queue         queueStatus      `json:"queue"`
 	Sessions      SessionsStatus   `json:"sessions"`
 	PrefixChanges []PrefixChange   `json:"prefix_changes,omitempty"`
+	// Groups has the groups of each model that has any.
+	Groups []GroupStatus `json:"groups,omitempty"`
 	// Findings is all that the node finds wrong with caches and engines.
 	Findings []Finding `json:"findings"`
 	// LastMinuteLacks names the peers whose requests are missing from the backends' LastMinute.
@@ -92,6 +94,7 @@ func (c *AdminConfig) serveStatus(w http.ResponseWriter, _ *http.Request) {
 	minute, missing := c.Proxy.backendStats.LastMinute()
 	s.Backends = c.backendStatus(backends, minute, &cluster)
 	s.Findings = c.Proxy.findings(backends, minute, c.Map)
+	s.Groups = c.Proxy.groupStatus(minute)
 	s.LastMinuteLacks = missing
 	s.BlockMap = c.blockMapStatus()
 	s.Index = c.KVIndex.Status()

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"kvca/proxy/backend"
+	"kvca/proxy/internal/group"
 	"kvca/proxy/observe"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -111,6 +112,10 @@ type Config struct {
 	// Fallbacks are, for a model's own name, other models that answer in its place
 	// while none of its backends can, in order. Their answers say so in X-KVCA-Model.
 	Fallbacks map[string][]string
+	// GroupShares gives the backends of a group, by its name, a percentage of each model's conversations, whatever
+	// the load. The other backends get the rest. They add up to 100 at most. Nodes with other shares send some
+	// conversations back and forth.
+	GroupShares map[string]float64
 	// AllowedOrigins are the origins whose pages may use the API from a browser, such
 	// as https://chat.example.com, or * for all. On loopback those of this host may in
 	// any case, and without keys no others.
@@ -184,7 +189,7 @@ func (c *Config) Validate() error {
 	}
 	faults.Want(c.MaxSockets >= 0 && c.SocketIdle > 0,
 		"max_websockets %d must not be negative and websocket_idle %v must be above zero", c.MaxSockets, c.SocketIdle)
-	faults = append(faults, c.fallbackFaults(), c.originFaults())
+	faults = append(faults, c.fallbackFaults(), group.Shares(c.GroupShares).Validate(), c.originFaults())
 	for _, prefix := range c.PathPrefixes {
 		faults = append(faults, CheckPathPrefix(prefix))
 	}

@@ -12,7 +12,7 @@
 //	           checkLimits    the tenant's rate limits               limits.go
 //	awaitTurn  waitInQueue    until the model's backends have room   queue.go
 //	           lookupKVIndex  what the engines hold of the prompt    kvindex.go
-//	route                     among the backends of this moment      candidates.go, exclusion.go
+//	route                     among the backends of this moment      candidates.go, exclusion.go, groups.go
 //	note...                   what the answer teaches                learn.go, refusal.go, background.go
 //	close                     releases all, publishes the record     release.go, record.go
 //

@@ -59,6 +59,7 @@ func (r *routing) readFleet() {
 		q.Exclude(b, excludedLost)
 	}
 	r.excludeWithoutPath()
+	r.excludeWithoutShare()
 }
 
 func (r *routing) excludeWithoutPath() {
@@ -78,6 +79,7 @@ func (r *routing) excludeWithoutPath() {
 func (x *admission) readCandidates() {
 	x.routing.readFleet()
 	x.routing.excludeAvoided()
+	x.excludeOtherGroups()
 	x.excludeOverfull()
 }
 
@@ -157,6 +159,11 @@ func (r *routing) replaceable(unwanted ...*router.Backend) (list []*router.Backe
 // canReplace reports whether other has the role of b, or serves whole requests.
 func canReplace(other, b *router.Backend) bool {
 	role, transfer := other.Role()
-	wantedRole, wantedTransfer := b.Role()
-	return role == wantedRole && transfer == wantedTransfer || role != router.RolePrefill && !transfer.Required
+	return sameRole(other, b) || role != router.RolePrefill && !transfer.Required
+}
+
+func sameRole(a, b *router.Backend) bool {
+	role, transfer := a.Role()
+	otherRole, otherTransfer := b.Role()
+	return role == otherRole && transfer == otherTransfer
 }

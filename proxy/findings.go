@@ -69,6 +69,7 @@ func (p *Proxy) currentFindings(m *blockmap.Map) []Finding {
 func (p *Proxy) findings(backends []backend.Status, minute map[string]backendstats.Tally, m *blockmap.Map) []Finding {
 	blocks := m.Stats()
 	fleet := finding.Fleet{Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes}
+	fleet.EmptyGroups = p.groupsWithoutBackend()
 	for i := range backends {
 		fleet.Backends[i] = finding.Backend{Status: &backends[i], Minute: minute[backends[i].ID]}
 	}

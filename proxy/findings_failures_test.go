@@ -161,3 +161,31 @@ func TestManyFindingsOfOneKindAreOne(t *testing.T) {
 		}
 	}, roundRobin)
 }
+
+func TestGroupsAreShownSideBySide(t *testing.T) {
+	inDiagnosedFleet(t, "both engines of a trial fail", func(d *diagnosed) {
+		whole := streamAPIs["chat"].sends(streamAPIs["chat"].whole(), nil)
+		d.add("old", whole)
+		d.wantOnly(finding.EmptyGroup, "", "next")
+		for _, id := range []string{"new-1", "new-2"} {
+			d.start(id, everyThird(status(500), whole))
+			d.register(backend.Config{ID: id, Group: "next"})
+		}
+		d.keepAsking()
+		time.Sleep(time.Minute)
+		s := d.status()
+		if len(s.Findings) != 2 || len(s.Groups) != 2 {
+			d.Fatalf("findings %+v, groups %+v", s.Findings, s.Groups)
+		}
+		rest, next := s.Groups[0], s.Groups[1]
+		if !rest.Rest || rest.SharePercent != 20 || rest.LastMinute.Errors != 0 || rest.LastMinute.TTFT == nil ||
+			next.Rest || next.SharePercent != 80 || next.Eligible != 2 || next.LastMinute.Errors < next.LastMinute.Answers/3 {
+			d.Errorf("got %+v", s.Groups)
+		}
+		for _, line := range []string{`kvca_group_share_ratio{group="next",model="m"} 0.8`, `kvca_group_errors_total{group="(none)",model="m"} 0`, `kvca_group_errors_total{group="next",model="m"} 1`} {
+			if !strings.Contains(d.get("/metrics"), line) {
+				d.Errorf("the metrics lack %s", line)
+			}
+		}
+	}, roundRobin, withShare(80))
+}

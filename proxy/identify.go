@@ -32,6 +32,7 @@ type routing struct {
 	request         router.Request
 	backends        []*router.Backend
 	conversation    uint64 // hash of tenant, model and first message; 0 without messages
+	groupKey        groupKey
 	lostTokens      int64  // by a change of its tools or system text since the last turn
 	fingerprint     uint64 // see hashPrompt
 	rewrittenTarget string // the path and query for backends, "" for the client's
@@ -41,6 +42,7 @@ type routing struct {
 func (x *admission) identify() error {
 	err := runStages(x.routing.acceptOldModelName, x.routing.identify, x.pinStoredResponse)
 	x.routing.request.MaySplit = err == nil && x.routing.maySplit()
+	x.routing.identifyGroup()
 	x.routing.fingerprint = x.routing.hashPrompt()
 	x.routing.parsedAt = time.Now()
 	return err

@@ -33,10 +33,10 @@ func (m *modelResolver) firstFallback(model, except string, fits func(model stri
 	return ""
 }
 
-// canServe reports whether the model has an eligible backend, and has not failed this request.
+// canServe reports whether the model has an eligible backend with a share, and has not failed this request.
 func (m *modelResolver) canServe(model string) bool {
 	members, _ := m.pool.Model(model)
-	return !slices.Contains(m.failed, model) && slices.ContainsFunc(members, func(b *router.Backend) bool {
+	return !slices.Contains(m.failed, model) && slices.ContainsFunc(m.cfg.shares().Serving(members), func(b *router.Backend) bool {
 		return isAvailable(b) && !m.excluded.excludes(b)
 	})
 }
@@ -45,7 +45,7 @@ func (m *modelResolver) canServe(model string) bool {
 func (m *modelResolver) servesWell(model string) bool {
 	members, _ := m.pool.Model(model)
 	client := m.client.name(m.caller)
-	return !slices.Contains(m.failed, model) && slices.ContainsFunc(members, func(b *router.Backend) bool {
+	return !slices.Contains(m.failed, model) && slices.ContainsFunc(m.cfg.shares().Serving(members), func(b *router.Backend) bool {
 		return isAvailable(b) && !m.excluded.excludes(b) && !m.pool.FailsClient(b, client)
 	})
 }

@@ -54,6 +54,7 @@ func New(cfg Config, s Services) (*Proxy, error) {
 	p.responses = stored.NewLocator(s.Pool, p.metrics.searches)
 	p.prefixChanges = newPrefixChanges(s.Router, s.Registerer)
 	p.backendStats = backendstats.NewTracker()
+	p.backendStats.GroupOf = p.groupOfBackend
 	s.Pool.ObserveFailureKinds(p.backendStats.CountError)
 	p.pickerRefusals = newPickerRefusals(s.Logger, s.Registerer)
 	p.servedPaths = newServedPaths()

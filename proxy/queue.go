@@ -48,7 +48,7 @@ func (p *Proxy) roomOf(q *router.Request) int {
 	if most == 0 {
 		return math.MaxInt
 	}
-	return p.router.RoomFor(q, currentBackends(p.pool, q.Model, q.Pin), most)
+	return p.router.RoomFor(q, p.config().withRoom(currentBackends(p.pool, q.Model, q.Pin)), most)
 }
 
 // roomFunc returns the room for the request, in a form that outlasts it. A model that awaits an engine

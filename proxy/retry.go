@@ -139,6 +139,7 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	}
 	s.attempts++
 	r.markTried(x.ticket.Backend, o)
+	r.readFleet() // a group without a share may be all that is left
 	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted())
 	if next == noRetry || !x.spendRetry(o, next, s.attempts) {
 		return false

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"bytes"
-	"cmp"
 	"net/http"
 
 	"github.com/dchest/siphash"
@@ -57,7 +56,7 @@ func (r *routing) identifyConversation() {
 // without a name is known by its beginning.
 func (r *routing) identifySession(scope keyHasher) router.Session {
 	header, outline, q := r.client.r.Header, &r.parser.outline, &r.request
-	name := cmp.Or(firstHeader(header, sessionHeaders...), string(sessionField(outline)))
+	name := r.sessionName()
 	if name == "" {
 		opening := len(outline.Opening)
 		for _, part := range outline.Head {
@@ -74,6 +73,15 @@ func (r *routing) identifySession(scope keyHasher) router.Session {
 		s.Parent = scope.with([]byte(parent)).key()
 	}
 	return s
+}
+
+// sessionName is the name that the client gives its session, "" for none.
+func (r *routing) sessionName() string {
+	name := firstHeader(r.client.r.Header, sessionHeaders...)
+	if name == "" && r.parser != nil {
+		return string(sessionField(&r.parser.outline))
+	}
+	return name
 }
 
 // sessionField is the session's name in the body, which survives proxies that drop headers.

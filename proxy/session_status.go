@@ -46,7 +46,7 @@ func (p *Proxy) Sessions() SessionsStatus {
 
 func (p *Proxy) modelSessions() (list []ModelSessions) {
 	for _, model := range p.pool.Models() {
-		places, overload := p.router.PlaceCounts(model), p.router.Overload(model)
+		places, overload := p.placeCounts(model), p.router.Overload(model)
 		m := ModelSessions{
 			Model: model, Running: places.Residents, Waiting: places.Waiters, LongestWaitS: places.LongestWait.Seconds(),
 			Recomputed: overload.Recomputed,

@@ -104,8 +104,8 @@ func (p *Proxy) sessionWait() time.Duration {
 // so many bytes of CBR enter at a time.
 func (p *Proxy) SessionRoom(queuePool string, backends uint64, bytes int64) (free int, known bool) {
 	pool := strings.TrimPrefix(queuePool, sessionPoolPrefix)
-	members, _ := p.pool.Model(pool)
-	if p.sessionWait() == 0 || len(members) == 0 || backends != 0 && backends != p.pool.Fingerprint(pool) {
+	members, fingerprint := p.placeMembers(pool)
+	if p.sessionWait() == 0 || len(members) == 0 || backends != 0 && backends != fingerprint {
 		return 0, false
 	}
 	if p.router.HasPlace(pool, members, bytes) {
@@ -121,9 +121,9 @@ func (x *admission) askPlace() (waits bool) {
 		return false
 	}
 	w := x.placeOwner()
-	x.placePool = p.pool.SlotSharing(r.request.Model).Pool
+	x.placePool = sidePool(p.pool.SlotSharing(r.request.Model).Pool, x.ownSide())
 	owner := session.Owner{Tenant: session.NameKey(w.Tenant), Class: uint8(w.Class), Weight: w.Weight}
-	r.request.Place = p.router.AskPlace(&r.request, r.backends, router.Applicant{Pool: x.placePool, Owner: owner})
+	r.request.Place = p.router.AskPlace(&r.request, x.onOwnSide(r.backends), router.Applicant{Pool: x.placePool, Owner: owner})
 	return r.request.Place != nil && r.request.Place.Waits()
 }
 
@@ -138,7 +138,7 @@ func (x *admission) placeOwner() tenant.Waiter {
 // takePlace books the turn's room without a wait. It is for a turn that has been admitted for another model.
 func (x *admission) takePlace() {
 	if x.askPlace() {
-		x.routing.request.Place.Enter(x.routing.backends)
+		x.routing.request.Place.Enter(x.onOwnSide(x.routing.backends))
 	}
 }
 
@@ -163,7 +163,7 @@ func (x *admission) waitForPlace(ctx context.Context) error {
 	if x.isAborted() {
 		return errAborted
 	}
-	r.request.Place.Enter(currentBackends(p.pool, r.request.Model, nil))
+	r.request.Place.Enter(x.onOwnSide(currentBackends(p.pool, r.request.Model, nil)))
 	return nil
 }
 
@@ -173,7 +173,7 @@ func (x *admission) heldWaiter(w tenant.Waiter) tenant.Waiter {
 	limit := x.p.sessionWait()
 	w.Bytes = x.body.booked
 	w.Size = place.Bytes()
-	w.Backends = x.p.pool.Fingerprint(x.placePool)
+	_, w.Backends = x.p.placeMembers(x.placePool)
 	w.Requeue = func() bool { return x.p.sessionWait() < min(time.Since(began), limit) || x.isAborted() }
 	w.Cached = place.Precedence
 	return w
@@ -183,7 +183,7 @@ func (x *admission) heldWaiter(w tenant.Waiter) tenant.Waiter {
 func (x *admission) placeRoom() tenant.Room {
 	p, pool, bytes := x.p, x.placePool, x.routing.request.Place.Bytes()
 	return func() int {
-		if members, _ := p.pool.Model(pool); p.router.HasPlace(pool, members, bytes) {
+		if members, _ := p.placeMembers(pool); p.router.HasPlace(pool, members, bytes) {
 			return 1
 		}
 		return 0

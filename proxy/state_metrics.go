@@ -56,5 +56,6 @@ func (p *Proxy) RegisterState(reg prometheus.Registerer, m *blockmap.Map, l *led
 	loads.Gauge("kvca_backend_novel_bytes", "Novel-block load of the backend: prefill work in bytes of CBR that is reserved and has no output yet.",
 		func(b *router.Backend) float64 { return float64(l.Load(b.Slot).Novel) })
 	return errors.Join(reg.Register(build), reg.Register(blocks), reg.Register(reserved), reg.Register(loads), reg.Register(p.demandCollector()),
-		reg.Register(p.sessionsCollector()), reg.Register(p.backendStats.Collector()), reg.Register(p.findingsCollector(m)))
+		reg.Register(p.sessionsCollector()), reg.Register(p.backendStats.Collector()), reg.Register(p.findingsCollector(m)),
+		reg.Register(p.backendStats.GroupCollector()), reg.Register(p.groupsCollector()))
 }

@@ -55,7 +55,8 @@ type Backend struct {
 
 	holdsRequests atomic.Bool
 	noProgress    atomic.Bool
-	_             [128 - 112]byte // whole cache lines, so that none is shared
+	group         atomic.Pointer[string]
+	_             [128 - 120]byte // whole cache lines, so that none is shared
 }
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.

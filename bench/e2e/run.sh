@@ -2,7 +2,8 @@
 # The end-to-end check: the gateway as users run it, behind the vendors' Python clients.
 #
 #   part A  simulated backends: every API, errors, a client that leaves
-#   part B  two real vLLM engines on the CPU: affinity, cached tokens, a killed and restarted engine, a scheduler that stands still
+#   part B  two real vLLM engines on the CPU: affinity, cached tokens, a killed and restarted engine, a scheduler that stands still,
+#           a pause through the gateway
 #   part C  the same engines tell two nodes what they hold: predicted against reported cached tokens, evictions, resets, restarts, lost
 #           events, agents
 #   part D  llama.cpp's server with real weights, behind two nodes
@@ -12,6 +13,7 @@
 #   part H  a real Envoy before three endpoint pickers, and their CPU beside the proxy's; Envoy 1.38 with routes that rewrite the path
 #   part I  real SGLang on the CPU: five APIs, KV events, a full queue, control requests, two ranks, a prefill and decode pair
 #   part J  real vLLM engines with linear attention, sliding windows and speculative decoding, with and without KV events
+#   part K  the manual's scripts for a trial and a rolling restart, under load on three nodes and simulated engines
 #
 # Parts B to D, F, I and J are left out, with the reason in the report, where an engine cannot be installed or the machine is too small;
 # E2E_ENGINES=no leaves them out on purpose. OUT=FILE writes the report there too, KVCA=FILE takes that binary in place of building one,
@@ -24,7 +26,7 @@ here=bench/e2e
 work=$here/.work
 out=${OUT:-}
 kvca=${KVCA:-bin/kvca}
-parts=${E2E_PARTS:-abcdefghij}
+parts=${E2E_PARTS:-abcdefghijk}
 tools=${VERSUS_TOOLS:-$repo/.tools/versus}
 vllm_version=0.32.0
 nixl_version=1.5.1
@@ -240,7 +242,7 @@ engines() {
   read -r a b ae ar be br < <(ports 6)
   vllm=(bash "$here/vllm.sh" "$here/.vllm" "$work/model")
   EVENTS=$ae,$ar spawn a "${vllm[@]}" "$a"
-  EVENTS=$be,$br spawn b "${vllm[@]}" "$b"
+  EVENTS=$be,$br spawn b "${vllm[@]}" "$b" --sse-keep-alive-interval 2
   say "starting two engines"
   answers a "http://127.0.0.1:$a/health" 400 && answers b "http://127.0.0.1:$b/health" 120 || return 1
   say "both engines answer after $((SECONDS - from)) s"
@@ -260,6 +262,9 @@ part_b() {
   checks 330 "$here/.venv/bin/python" "$here/stalls.py" --kvca "$kvca" --work "$work" --report "$work/part-b-stalls.md" \
     --engine "a=http://127.0.0.1:$a" --engine "b=http://127.0.0.1:$b"
   tail -n +3 "$work/part-b-stalls.md" >>"$report" || failed=1
+  checks 330 "$here/.venv/bin/python" "$here/pauses.py" --kvca "$kvca" --work "$work" --report "$work/part-b-pauses.md" \
+    --engine "http://127.0.0.1:$b" --pid-file "$work/b.pid"
+  tail -n +3 "$work/part-b-pauses.md" >>"$report" || failed=1
 }
 
 part_c() {
@@ -309,6 +314,11 @@ part_j() {
     --vllm bash "$here/vllm.sh" "$here/.vllm"
 }
 
+part_k() {
+  go build -o "$work/bench" ./bench/run
+  checks 2000 python3 -B "$here/changes.py" --kvca "$kvca" --bench "$work/bench" --work "$work" --report "$work/part-k.md"
+}
+
 # on_testbed PART SCRIPT TOOL... installs the tools, and runs the script in a network namespace with loopback only, for at most
 # $limit seconds.
 on_testbed() {
@@ -338,7 +348,7 @@ venv "$here/.venv" "$(cksum <"$here/requirements.txt")" install_clients ||
 wanted() { [[ $parts == *$1* ]]; }
 
 declare -A reason
-for part in a b c d e f g h i j; do
+for part in a b c d e f g h i j k; do
   wanted "$part" || reason[$part]="left out by E2E_PARTS=$parts"
 done
 if wanted a; then
@@ -409,6 +419,11 @@ if wanted j; then
   fi
 fi
 
+if wanted k; then
+  say "part K: changing engines"
+  part_k
+fi
+
 version_of() { "$1/bin/python" -c "from importlib.metadata import version; print(version('$2'))" 2>/dev/null || echo "not run"; }
 
 declare -A title=(
@@ -422,6 +437,7 @@ declare -A title=(
   [h]="Envoy before three endpoint pickers"
   [i]="SGLang 1.0.1 on the CPU, with a stand-in for the copying of KV bytes"
   [j]="two vLLM engines each for tiny models with linear attention, sliding windows and speculative decoding"
+  [k]="the scripts of docs/changing-engines.md on three nodes and simulated engines"
 )
 
 report() {
@@ -434,7 +450,7 @@ report() {
     "$("$here/.venv/bin/python" --version)"
   wanted e && echo "Agents: ${agents[*]#*=}"
   echo '`bash bench/e2e/run.sh`, as `make e2e` runs it'
-  for part in a b c d e f g h i j; do
+  for part in a b c d e f g h i j k; do
     printf '\n## Part %s: %s\n\n' "${part^}" "${title[$part]}"
     if [[ -s $work/part-$part.md ]]; then
       cat "$work/part-$part.md"

@@ -49,6 +49,7 @@ var commands = []command{
 	onRig("world", "one workload in the simulator and through real processes", world),
 	onRig("plans", "the fleets that kvca plan names, behind a real node", plans),
 	{"study", "policies, workloads and cluster sizes in the simulator", runStudy},
+	{"engine", "serves one simulated engine", runEngine},
 	{"scripted", "serves simulated engines that call agents' tools", runScripted},
 	{"fake", "serves fake backends", runFake},
 	{"plain", "serves a bare Go reverse proxy", runPlain},

@@ -35,6 +35,7 @@ func backendCommand() *cli.Command {
 					&cli.StringFlag{Name: "role", Usage: "its `ROLE` in split requests: prefill, decode or both"},
 					&cli.StringFlag{Name: "kv-transfer", Usage: "`PROTOCOL` of its KV transfers, nixl or sglang, in place of the detected one"},
 					&cli.IntFlag{Name: "bootstrap-port", Usage: "bootstrap `PORT` of an SGLang prefill engine", DefaultText: "8998"},
+					&cli.StringFlag{Name: "group", Usage: "`NAME` of its group, for --group-share"},
 					&cli.StringFlag{Name: "zone", Usage: "`NAME` of its zone"},
 					&cli.StringFlag{Name: "events", Usage: "`ENDPOINT` of its KV cache events, or auto"}),
 				Action: addBackendByAdmin,
@@ -83,6 +84,7 @@ func addBackendByAdmin(c *cli.Context) error {
 	}
 	b.Weight, b.Models, b.Zone, b.Events = c.Float64("weight"), c.StringSlice("model"), c.String("zone"), c.String("events")
 	b.Role, b.KVTransfer, b.BootstrapPort = c.String("role"), c.String("kv-transfer"), c.Int("bootstrap-port")
+	b.Group = c.String("group")
 	body, err := json.Marshal(b)
 	if err != nil {
 		return fmt.Errorf("backend add: %w", err)

@@ -38,22 +38,29 @@ func writeUnhealthy(w io.Writer, s *proxy.Status) {
 
 // writeLastMinute prints the figures of the backends that were busy, if any was.
 func writeLastMinute(w io.Writer, s *proxy.Status) {
-	heading := "\nLAST MINUTE\tANSWERS\tERRORS\tCACHED\tTTFT\tTPOT\tWHOLE ANSWER\n"
+	heading := "\nLAST MINUTE\t" + figureTitles + "\n"
 	for i := range s.Backends {
 		f := &s.Backends[i].LastMinute
 		if *f == (proxy.BackendFigures{}) {
 			continue
 		}
-		cached := "-"
-		if f.CachedShare != nil {
-			cached = fmt.Sprintf("%.0f%%", 100**f.CachedShare)
-		}
-		fmt.Fprintf(w, "%s%s\t%d\t%d\t%s\t%s\t%s\t%s\n", heading, s.Backends[i].ID, f.Answers, f.Errors, cached, meanTime(f.TTFT), meanTime(f.TPOT), meanTime(f.Answer))
+		fmt.Fprintf(w, "%s%s\t%s\n", heading, s.Backends[i].ID, figureCells(f))
 		heading = ""
 	}
 	if heading == "" && len(s.LastMinuteLacks) > 0 {
 		fmt.Fprintf(w, "without the requests of %s, which did not answer or run an earlier version\n", strings.Join(s.LastMinuteLacks, ", "))
 	}
+}
+
+// figureTitles are those of figureCells.
+const figureTitles = "ANSWERS\tERRORS\tCACHED\tTTFT\tTPOT\tWHOLE ANSWER"
+
+func figureCells(f *proxy.BackendFigures) string {
+	cached := "-"
+	if f.CachedShare != nil {
+		cached = fmt.Sprintf("%.0f%%", 100**f.CachedShare)
+	}
+	return fmt.Sprintf("%d\t%d\t%s\t%s\t%s\t%s", f.Answers, f.Errors, cached, meanTime(f.TTFT), meanTime(f.TPOT), meanTime(f.Answer))
 }
 
 // meanTime formats milliseconds, which may be unknown.

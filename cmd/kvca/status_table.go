@@ -50,6 +50,7 @@ func writeStatus(out io.Writer, s *proxy.Status) error {
 	}
 	writeUnhealthy(w, s)
 	writeFindings(w, s)
+	writeGroups(w, s)
 	writeLastMinute(w, s)
 	fmt.Fprintln(w, "\n"+memberTitles)
 	for i := range s.Members {

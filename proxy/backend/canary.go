@@ -102,7 +102,7 @@ func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResul
 	var body []byte
 	if c.Body != nil {
 		method = http.MethodPost
-		body = c.Body(b.baseModel())
+		body = c.Body(b.BaseModel())
 	}
 	status, text, _ := b.client.AskAside(ctx, method, c.Path, body)
 	switch {
@@ -114,8 +114,8 @@ func (b *Backend) sendCanary(ctx context.Context, c *dialect.Canary) canaryResul
 	return canaryRefused
 }
 
-// baseModel is the first model of the engine that is no adapter, "" if it lists none.
-func (b *Backend) baseModel() string {
+// BaseModel is the first model of the engine that is no adapter, "" if it lists none.
+func (b *Backend) BaseModel() string {
 	cards := b.servedCards()
 	if i := slices.IndexFunc(cards, func(c ModelCard) bool { return c.Parent == "" || c.Parent == c.ID }); i >= 0 {
 		return cards[i].ID

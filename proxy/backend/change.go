@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Change gives a backend another weight, cache size, slots, zone, role and other models, as c
+// Change gives a backend another weight, cache size, slots, zone, group, role and other models, as c
 // says. What else c says is fixed as long as the backend is there: remove it and
 // add it again.
 func (p *Pool) Change(c Config) error {
@@ -18,7 +18,7 @@ func (p *Pool) Change(c Config) error {
 	if err := p.applyChange(c); err != nil {
 		return fmt.Errorf("change backend %s: %w", c.ID, err)
 	}
-	p.log.Info("backend changed", "backend", c.ID, "weight", c.Weight, "models", c.Models, "cache_tokens", c.CacheTokens, "zone", c.Zone, "role", c.Role)
+	p.log.Info("backend changed", "backend", c.ID, "weight", c.Weight, "models", c.Models, "cache_tokens", c.CacheTokens, "zone", c.Zone, "group", c.Group, "role", c.Role)
 	p.config.OnChange()
 	return nil
 }
@@ -28,6 +28,7 @@ func (c Config) Tunable(next Config) bool {
 	next.Weight, next.Zone, next.Models, next.CacheTokens = c.Weight, c.Zone, c.Models, c.CacheTokens
 	next.Role, next.KVTransfer, next.BootstrapPort = c.Role, c.KVTransfer, c.BootstrapPort
 	next.Slots = c.Slots
+	next.Group = c.Group
 	return reflect.DeepEqual(c, next)
 }
 
@@ -49,6 +50,7 @@ func (p *Pool) applyChange(c Config) error {
 	roleChanged := b.config.Role != c.Role || b.config.KVTransfer != c.KVTransfer
 	b.config.Role, b.config.KVTransfer, b.config.BootstrapPort = c.Role, c.KVTransfer, c.BootstrapPort
 	b.config.Slots = c.Slots
+	b.config.Group = c.Group
 	cards := b.engine.cards
 	b.mu.Unlock()
 	b.updateCondition(func(*condition, time.Time) {}) // the speed follows the weight
@@ -58,6 +60,7 @@ func (p *Pool) applyChange(c Config) error {
 		b.probeNow()
 	}
 	b.facts.SetRemote(p.remote(c.Zone))
+	b.publishGroup(c.Group)
 	b.publishCapacity()
 	names := c.Models
 	if len(names) == 0 {
@@ -67,6 +70,16 @@ func (p *Pool) applyChange(c Config) error {
 	p.publishModels(b)
 	return nil
 }
+
+func (b *Backend) publishGroup(name string) {
+	b.facts.SetGroup(name)
+	if name != "" {
+		b.pool.hadGroups.Store(true)
+	}
+}
+
+// MayHaveGroups is false as long as no backend has had a group.
+func (p *Pool) MayHaveGroups() bool { return p.hadGroups.Load() }
 
 // remote reports whether a backend's zone is known to be another than the node's.
 func (p *Pool) remote(zone string) bool {

@@ -86,6 +86,10 @@ type Config struct {
 	// all.
 	Zone string `json:"zone,omitempty"`
 
+	// Group names the backends that get a share of the conversations together, such as those of a new version, and
+	// whose figures are shown together. Default: none.
+	Group string `json:"group,omitempty"`
+
 	// Role is the half of split requests that the engine takes: prefill, decode or both. Default:
 	// what an SGLang engine says of itself, else both.
 	Role string `json:"role,omitempty"`
@@ -153,6 +157,9 @@ func (c Config) resolve() (Config, *url.URL, error) {
 	faults := state.Faults{urlErr, c.checkWeight(), c.checkModels(), CheckZone(c.Zone), c.checkRole()}
 	if err := state.CheckBackendID(c.ID); err != nil && (c.ID != "" || urlErr == nil) {
 		faults.Add("id: %.160q can't be used: %w", c.ID, err)
+	}
+	if err := state.CheckGroupName(c.Group); err != nil && c.Group != "" {
+		faults.Add("group: %w", err)
 	}
 	faults.Want(c.CacheTokens >= 0 && c.CacheTokens < maxCacheTokens,
 		"cache_tokens: %d is out of range: want the size in tokens, less than %d, or 0 to scrape it", c.CacheTokens, maxCacheTokens)

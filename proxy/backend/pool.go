@@ -59,6 +59,7 @@ type Pool struct {
 	roleWaits    atomic.Pointer[RoleWaits]                  // nil for none
 	onFailure    atomic.Pointer[func(id string, f Failure)] // nil for none
 	hadRoles     atomic.Bool
+	hadGroups    atomic.Bool
 	hadGuarded   atomic.Bool
 	jobCount     atomic.Int64 // of all backends
 	// loopName is this gateway's name in loopHeader.
@@ -157,6 +158,7 @@ func (p *Pool) insertBackend(b *Backend) error {
 	facts.SetSpeed(b.config.Weight)
 	facts.SetStanding(b.cond.standing())
 	facts.SetRemote(p.remote(b.config.Zone))
+	b.publishGroup(b.config.Group)
 	b.publishCapacity()
 	p.backends[b.config.ID] = b
 	if b.blocksReady = p.adding.Load() || time.Since(p.started) < p.config.DiscoveryTimeout; b.blocksReady {

@@ -107,6 +107,9 @@ func (p *poolSpec) pods(namespace, name string) collection {
 	}
 }
 
+// groupLabel gives a pod of a pool its group. A pool has one selector for all its versions.
+const groupLabel = "kvca/group"
+
 // endpointsAt returns the running pods that have an engine on a port.
 func endpointsAt(port uint16, pods map[string]*endpointSlice, namespace string) (endpoints []endpoint) {
 	for name, pod := range pods {
@@ -119,7 +122,7 @@ func endpointsAt(port uint16, pods map[string]*endpointSlice, namespace string) 
 			Addresses:  []string{status.PodIP},
 			Conditions: conditions{Ready: new(slices.Contains(status.Conditions, podCondition{"Ready", "True"})), Terminating: new(pod.Metadata.DeletionTimestamp != "")},
 			TargetRef:  &objectRef{Kind: "Pod", Name: name, Namespace: namespace, UID: pod.Metadata.UID},
-			Zone:       pod.Metadata.Labels["topology.kubernetes.io/zone"], role: pod.Metadata.labelledRole(),
+			Zone:       pod.Metadata.Labels["topology.kubernetes.io/zone"], role: pod.Metadata.labelledRole(), group: pod.Metadata.Labels[groupLabel],
 		})
 	}
 	return endpoints

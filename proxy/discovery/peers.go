@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"cmp"
 	"net/url"
 	"slices"
 
@@ -24,7 +25,7 @@ type Peers interface {
 type PeerSource struct {
 	state.SourceSummary
 	Node string
-	// Backends have only ID, URL, Zone, Role, Instance and Draining.
+	// Backends have only ID, URL, Zone, Group, Role, Instance and Draining.
 	Backends []backend.Config
 }
 
@@ -48,6 +49,7 @@ func (s backendTemplate) adopt(theirs []backend.Config) []backend.Config {
 		c.ID = b.ID
 		c.URL = s.scheme + "://" + address.Host
 		c.Zone = b.Zone
+		c.Group = cmp.Or(b.Group, c.Group)
 		c.Role = b.Role
 		c.Instance = b.Instance
 		c.Draining = b.Draining

@@ -100,7 +100,7 @@ func (q *query) readTemplate(name string) backendTemplate {
 	s := backendTemplate{scheme: q.oneOf("scheme", "http", "http", "https", "h2c")}
 	s.config = backend.Config{
 		Weight: q.readNumber("weight"), CAFile: q.readText("ca_file", ""), ServerName: q.readText("server_name", ""),
-		Events: q.readText("events", ""), Zone: q.readText("zone", ""),
+		Events: q.readText("events", ""), Zone: q.readText("zone", ""), Group: q.readText("group", ""),
 		Role: q.readText("role", ""), KVTransfer: q.readText("kv_transfer", ""),
 	}
 	if text := q.readText("bootstrap_port", ""); text != "" {

@@ -2,9 +2,12 @@ package config
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/discovery"
 	"kvca/proxy/document"
 )
@@ -52,10 +55,35 @@ func (s *Settings) warnDuplicateServers() {
 	}
 }
 
+func (s *Settings) addGroupShare(group, text string) (again bool, err error) {
+	percent, err := between(readFloat, 0, 100)(strings.TrimSpace(strings.TrimSuffix(text, "%")))
+	if err != nil {
+		return false, err
+	}
+	_, again = s.Proxy.GroupShares[group]
+	s.Proxy.GroupShares[group] = percent
+	return again, nil
+}
+
+// warnGroupsWithoutBackend warns about shares that no listed backend gets. What a source brings, only a running
+// node knows.
+func (s *Settings) warnGroupsWithoutBackend() {
+	if len(s.Discover) > 0 {
+		return
+	}
+	for _, group := range slices.Sorted(maps.Keys(s.Proxy.GroupShares)) {
+		if !slices.ContainsFunc(s.Backends, func(b backend.Config) bool { return b.Group == group }) {
+			s.warn("--group-share names the group %s, which no listed backend is in: the others get its share until one is added", group)
+		}
+	}
+}
+
 func (s *Settings) backendOptions() []*Option {
 	return []*Option{
 		newOption("backend", "inference server to route to; in a file also a mapping of "+strings.Join(discovery.BackendKeys(), ", ")).
 			mappings("[ID=]URL", s.addBackend).reloadable(),
+		newOption("group-share", "percentage of each model's conversations for the backends of a group; the others get the rest; the same on all nodes").
+			pairs("GROUP", "PERCENT", false, s.addGroupShare).reloadable(),
 		newOption("max-connections", "limit on connections to one backend").
 			count(&s.Pool.MaxConns, 1, 1<<20).withDefault("1024"),
 		newOption("health-interval", "time between two health checks of a backend").

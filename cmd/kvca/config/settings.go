@@ -65,6 +65,7 @@ func newSettings() *Settings {
 	s.Proxy.Node = hostName()
 	s.Router.Policies = make(map[string]string)
 	s.Proxy.Aliases, s.Proxy.Fallbacks = make(map[string]string), make(map[string][]string)
+	s.Proxy.GroupShares = make(map[string]float64)
 	s.Index = KVIndex{
 		Events: make(map[string]string), hashes: make(map[string]blockHashes), Tokenizers: make(map[string]string), LoadOnly: make(map[string]bool),
 	}
@@ -112,6 +113,7 @@ func (s *Settings) finish() []error {
 	s.warnOpenClusterPorts()
 	s.warnWorldReadableSecrets()
 	s.warnDuplicateServers()
+	s.warnGroupsWithoutBackend()
 	s.warnSecretEncoding()
 	if s.file.empty {
 		s.warn("%s holds no settings, so the defaults apply: write {} if that is intended", s.file.name)

@@ -66,7 +66,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 		list = append(list, cluster.Backend{
 			ID: c.ID, URL: c.URL, Models: c.Models, Weight: c.Weight, CacheTokens: c.CacheTokens, Slots: c.Slots,
 			Zone: c.Zone, BackendRole: roleOf(&c), Health: b.Health(), Learned: c.Learned, Instance: c.Instance,
-			Command: commandNames[b.Effect()],
+			Group: c.Group, Command: commandNames[b.Effect()],
 		})
 	}
 	return list
@@ -76,7 +76,7 @@ func (f *poolAdapter) Backends() []cluster.Backend {
 func (f *poolAdapter) Add(b cluster.Backend) error {
 	return f.pool.Add(backend.Config{
 		ID: b.ID, URL: b.URL, Models: b.Models, Weight: b.Weight, CacheTokens: b.CacheTokens, Slots: b.Slots, Zone: b.Zone, Events: b.Events, Learned: b.Learned,
-		Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort,
+		Group: b.Group, Role: b.Role, KVTransfer: b.KVTransfer, BootstrapPort: b.BootstrapPort,
 	})
 }
 
@@ -129,6 +129,19 @@ func (f *poolAdapter) SetRole(id string, role cluster.BackendRole) error {
 	}
 	return backend.ErrUnknown
 }
+
+// FollowGroup applies the group that a peer has for a learned backend.
+func (f *poolAdapter) FollowGroup(id, group string) error {
+	b := f.pool.Get(id)
+	if b == nil {
+		return backend.ErrUnknown
+	}
+	c := b.Config()
+	c.Group = group
+	return f.pool.Change(c)
+}
+
+var _ cluster.GroupFollower = (*poolAdapter)(nil)
 
 // SetRoleWaits suspends the roles that some members don't know.
 func (f *poolAdapter) SetRoleWaits(w cluster.RoleWaits) { f.pool.SetRoleWaits(backend.RoleWaits(w)) }

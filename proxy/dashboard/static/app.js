@@ -9,6 +9,7 @@ import { $, setAttr, setHidden, setText } from './dom.js';
 import { Explain } from './explain.js';
 import { showFindings } from './findings.js';
 import { timeOf } from './format.js';
+import { Groups } from './groups.js';
 import { Limits } from './limits.js';
 import { ClusterMap } from './map.js';
 import { Models } from './models.js';
@@ -25,6 +26,7 @@ const discovery = new Discovery();
 const explain = new Explain();
 const limits = new Limits();
 const backends = new Backends((locked) => (locked ? lock() : poller.now()));
+const groups = new Groups((words) => backends.find(words));
 const map = new ClusterMap((owner) => backends.find(`owner:${owner}`));
 
 let status = null;
@@ -57,6 +59,7 @@ function showStatus(said) {
   setText($('where'), `${said.cluster}, ${said.ready ? 'ready' : 'not ready'}`);
   setText($('version'), `KVCA ${said.version}`);
   showFindings(said, (id) => backends.find(id));
+  groups.update(said);
   backends.update(said);
   discovery.update(said);
   map.update(said);

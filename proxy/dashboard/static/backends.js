@@ -40,10 +40,13 @@ const placeOf = (id) => columns.findIndex((c) => c.id === id);
 
 const compare = (a, b) => (typeof a === 'string' ? a.localeCompare(b, 'en', { numeric: true }) : a - b);
 
-// matches is whether a backend has every word; owner:NAME is exact.
+// matches is whether a backend has every word; owner:NAME and group:NAME are exact.
 function matches(b, words) {
-  const text = [b.id, b.url, b.owner, b.health, b.breaker, b.role, ...(b.models ?? [])].join('\n').toLowerCase();
-  return words.every((w) => (w.startsWith('owner:') ? b.owner.toLowerCase() === w.slice(6) : text.includes(w)));
+  const text = [b.id, b.url, b.owner, b.health, b.breaker, b.role, b.group, ...(b.models ?? [])].join('\n').toLowerCase();
+  return words.every((w) => {
+    const [, member, name] = /^(owner|group):(.*)$/.exec(w) ?? [];
+    return member ? (b[member] ?? '').toLowerCase() === name : text.includes(w);
+  });
 }
 
 export class Backends {
@@ -106,7 +109,7 @@ export class Backends {
 
   update(status) {
     this.discovers = Boolean(status.discovery?.length);
-    const found = new Set((status.findings ?? []).map((f) => f.backend));
+    const found = new Set((status.findings ?? []).flatMap((f) => f.backends ?? f.backend));
     this.list = status.backends.map((b) => ({ ...b, hasFinding: found.has(b.id) }));
     setText($('backends-lack'), status.last_minute_lacks ? ` They lack the requests of ${names(status.last_minute_lacks)}.` : '');
     this.most = Math.max(...this.list.map((b) => b.active), 1);

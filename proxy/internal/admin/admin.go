@@ -133,6 +133,7 @@ func (a *API) addBackend(w http.ResponseWriter, r *http.Request) {
 		Slots         int      `json:"slots"`
 		Events        string   `json:"events"`
 		Zone          string   `json:"zone"`
+		Group         string   `json:"group"`
 		Role          string   `json:"role"`
 		KVTransfer    string   `json:"kv_transfer"`
 		BootstrapPort int      `json:"bootstrap_port"`
@@ -145,7 +146,7 @@ func (a *API) addBackend(w http.ResponseWriter, r *http.Request) {
 	}
 	b, err := backend.Config{
 		ID: c.ID, URL: c.URL, Weight: c.Weight, Models: c.Models, CacheTokens: c.CacheTokens, Slots: c.Slots, Events: c.Events, Zone: c.Zone,
-		Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
+		Group: c.Group, Role: c.Role, KVTransfer: c.KVTransfer, BootstrapPort: c.BootstrapPort,
 	}.Complete()
 	if err == nil {
 		err = a.add(b)

@@ -4,14 +4,10 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"kvca/proxy/internal/upstream"
-	"kvca/state/collect"
 )
 
 const (
@@ -34,15 +30,23 @@ type history struct {
 // Tracker counts for each backend, by its id. It is safe for concurrent use.
 type Tracker struct {
 	started time.Time
+	// GroupOf returns a backend's group, or false if it is not to be counted in any. Set it before the first count.
+	GroupOf func(id string) (Group, bool)
 
 	mu      sync.Mutex
 	own     map[string]*history
+	groups  map[Group]*Tally // since the start; those of the backends in own
 	peers   map[string]Tally // their sum; replaced, never changed
 	missing []string
 }
 
 // NewTracker returns a Tracker that has counted nothing.
-func NewTracker() *Tracker { return &Tracker{started: time.Now(), own: make(map[string]*history)} }
+func NewTracker() *Tracker {
+	return &Tracker{
+		started: time.Now(), own: make(map[string]*history), groups: make(map[Group]*Tally),
+		GroupOf: func(string) (Group, bool) { return Group{}, false },
+	}
+}
 
 func (t *Tracker) slice() int64 { return int64(time.Since(t.started) / sliceLength) }
 
@@ -94,13 +98,28 @@ func (t *Tracker) add(id string, tally *Tally) {
 	h.slices[i][Slices] = 1
 	h.slices[i][ErrorSlices] = min(h.slices[i][Errors], 1)
 	h.total.Add(tally)
+	if g, counted := t.GroupOf(id); counted {
+		if t.groups[g] == nil {
+			t.groups[g] = new(Tally)
+		}
+		t.groups[g].Add(tally)
+	}
 }
 
-// Forget drops the backends that are gone.
+// Forget drops the backends that are gone, and the groups that no other one is in.
 func (t *Tracker) Forget(isGone func(id string) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	maps.DeleteFunc(t.own, func(id string, _ *history) bool { return isGone(id) })
+	if len(t.groups) == 0 {
+		return
+	}
+	present := make(map[Group]bool)
+	for id := range t.own {
+		g, _ := t.GroupOf(id)
+		present[g] = true
+	}
+	maps.DeleteFunc(t.groups, func(g Group, _ *Tally) bool { return !present[g] })
 }
 
 // ownMinute has the backends for which this node has counted something in the last minute.
@@ -176,37 +195,4 @@ func (t *Tracker) LastMinute() (byBackend map[string]Tally, missing []string) {
 	t.mu.Unlock()
 	addNode(byBackend, peers)
 	return byBackend, missing
-}
-
-// total is a row of the metrics.
-type total struct {
-	id string
-	Tally
-}
-
-func (t *Tracker) totals() (list []total) {
-	t.mu.Lock()
-	for id, h := range t.own {
-		list = append(list, total{id, h.total})
-	}
-	t.mu.Unlock()
-	slices.SortFunc(list, func(a, b total) int { return strings.Compare(a.id, b.id) })
-	return list
-}
-
-// Collector has this node's counters since its start.
-func (t *Tracker) Collector() prometheus.Collector {
-	table := collect.Rows(t.totals, func(row total) []string { return []string{row.id} }, "backend")
-	add := func(name string, c Counter, unit float64, help string) {
-		table.Counter(name, help, func(row total) float64 { return float64(row.Tally[c]) / unit })
-	}
-	add("kvca_backend_answers_total", Answers, 1, "Whole, successful answers of the backend to this node.")
-	add("kvca_backend_errors_total", Errors, 1, "Attempts of this node that failed at the backend, also if another backend then answered.")
-	add("kvca_backend_prompt_tokens_total", PromptTokens, 1, "Prompt tokens of the backend's answers, if it reports cached tokens.")
-	add("kvca_backend_cached_tokens_total", CachedTokens, 1, "Prompt tokens that the backend took from its cache; divide by kvca_backend_prompt_tokens_total.")
-	add("kvca_backend_first_tokens_total", FirstTokens, 1, "Streamed answers of the backend whose first token was timed.")
-	add("kvca_backend_first_token_seconds_total", FirstTokenMicros, 1e6, "Time from sending a request to its first token; divide by kvca_backend_first_tokens_total.")
-	add("kvca_backend_later_tokens_total", LaterTokens, 1, "Tokens after the first one in the backend's streamed answers.")
-	add("kvca_backend_later_token_seconds_total", LaterTokenMicros, 1e6, "Time from first to last tokens; divide by kvca_backend_later_tokens_total for the time per output token.")
-	return table
 }

@@ -21,10 +21,13 @@ const (
 	minRestarts = 3
 )
 
-// likeness is equal for engines that get the same requests, whatever their software and speed.
-type likeness struct{ models, role string }
+// likeness is equal for engines that get the same requests, whatever their software and speed. With a group
+// it names only those that are in it.
+type likeness struct{ models, role, group string }
 
-func likenessOf(b *Backend) likeness { return likeness{strings.Join(b.BaseModels, ","), b.Role} }
+func likenessOf(b *Backend, group string) likeness {
+	return likeness{strings.Join(b.BaseModels, ","), b.Role, group}
+}
 
 // comparison sums a pair of figures over engines, so that each can be held against the rest of its like.
 type comparison map[likeness]ratio
@@ -40,14 +43,24 @@ func (r ratio) plus(o ratio, sign float64) ratio {
 func compare(backends []Backend, of func(*Backend) ratio) comparison {
 	c := make(comparison)
 	for i := range backends {
-		like := likenessOf(&backends[i])
-		c[like] = c[like].plus(of(&backends[i]), 1)
+		b := &backends[i]
+		for _, group := range slices.Compact([]string{"", b.Group}) {
+			like := likenessOf(b, group)
+			c[like] = c[like].plus(of(b), 1)
+		}
 	}
 	return c
 }
 
-// others returns the sum over the like of b, whose own figures are given.
-func (c comparison) others(b *Backend, own ratio) ratio { return c[likenessOf(b)].plus(own, -1) }
+// others returns the sum over the like of b, whose own figures are given. Its group may share its fault, and is
+// left out if other engines have figures.
+func (c comparison) others(b *Backend, own ratio) ratio {
+	all := c[likenessOf(b, "")]
+	if outside := all.plus(c[likenessOf(b, b.Group)], -1); outside.whole > 0 {
+		return outside
+	}
+	return all.plus(own, -1)
+}
 
 // failureRule finds one way in which requests fail.
 type failureRule struct {

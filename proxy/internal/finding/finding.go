@@ -28,13 +28,14 @@ const (
 	EmptyAnswers     = "empty_answers"
 	RepeatedRestarts = "repeated_restarts"
 	BalancerBackend  = "balancer_backend"
+	EmptyGroup       = "empty_group"
 )
 
 // Kinds lists all kinds, in the order of Diagnose's list.
 func Kinds() []string {
 	return []string{
 		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts,
-		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided,
+		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
 	}
 }
 
@@ -59,6 +60,8 @@ type Fleet struct {
 	Overloads []Overload
 	// Changes are the recent changes of tools or system texts, the latest first.
 	Changes []Change
+	// EmptyGroups have a share of the conversations, and no backend.
+	EmptyGroups []string
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
 	MapFull  bool
 	MapBytes int64
@@ -88,7 +91,7 @@ func Diagnose(f *Fleet) []Finding {
 	missing := slices.Concat(off, balancing)
 	return mergeAlike(slices.Concat(
 		failingEngines(f.Backends), restartingEngines(f.Backends, balancing),
-		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends),
+		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
 	))
 }
 
@@ -101,6 +104,18 @@ func fullMap(f *Fleet) []Finding {
 		Problem: fmt.Sprintf("The block map is full: the %.0f MiB in which this node notes what each engine has cached are used up.", float64(f.MapBytes)/(1<<20)),
 		Cost:    "Conversations are forgotten early, so their next turns may miss a cache that still holds them.",
 		Advice:  "Raise --max-index-bytes on all nodes.",
+	}}
+}
+
+func emptyGroups(f *Fleet) []Finding {
+	if len(f.EmptyGroups) == 0 {
+		return nil
+	}
+	return []Finding{{
+		Kind:    EmptyGroup,
+		Problem: fmt.Sprintf("--group-share gives a share to %s, but no backend has that group.", listSome(f.EmptyGroups)),
+		Cost:    "The other backends get those conversations, so nothing is tried.",
+		Advice:  "Give the new engines that group, correct its name, or remove the share.",
 	}}
 }
 

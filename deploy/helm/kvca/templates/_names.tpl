@@ -36,6 +36,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{/* Where one service's engines are found: k8s://[NAMESPACE/]SERVICE[:PORT][?models=...]. */}}
 {{- define "kvca.discover" -}}
 k8s://{{ with .namespace }}{{ . }}/{{ end }}{{ .service }}{{ with .port }}:{{ . }}{{ end }}{{ with .models }}?models={{ join "," . | urlquery | replace "%2C" "," | replace "%2F" "/" }}{{ end }}
+{{- if .group }}{{ empty .models | ternary "?" "&" }}group={{ .group }}{{ end }}
 {{- end }}
 
 {{/* The image's tag. Helm reads one of digits as a number, and prints a long one with an exponent. */}}

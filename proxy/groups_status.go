@@ -1,0 +1,103 @@
+package proxy
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/proxy/internal/backendstats"
+	"kvca/proxy/internal/group"
+	"kvca/router"
+	"kvca/state/collect"
+)
+
+// GroupStatus describes the backends of one model that are in one group. Its JSON form is part of /cluster/status.
+type GroupStatus struct {
+	Model string `json:"model"`
+	// Group is "" for the backends without one.
+	Group string `json:"group"`
+	// SharePercent is the group's share of the conversations on this node. Rest says that it has none of its own, and
+	// divides what is left with the others that have none.
+	SharePercent float64 `json:"share_percent"`
+	Rest         bool    `json:"rest"`
+	// Backends counts them all, and Eligible those that are in service.
+	Backends int `json:"backends"`
+	Eligible int `json:"eligible"`
+	// LastMinute is what they have answered for all nodes, whichever model was asked for.
+	LastMinute BackendFigures `json:"last_minute"`
+}
+
+// groupStatus lists the groups of the base models that have any, by model and name. minute may be nil.
+func (p *Proxy) groupStatus(minute map[string]backendstats.Tally) (list []GroupStatus) {
+	if !p.pool.MayHaveGroups() {
+		return nil
+	}
+	for _, model := range p.pool.BaseModels() {
+		members, _ := p.pool.Model(model)
+		if !slices.ContainsFunc(members, func(b *router.Backend) bool { return b.Group() != "" }) {
+			continue
+		}
+		for _, side := range p.config().shares().Divide(members) {
+			list = append(list, describeGroups(model, side, minute)...)
+		}
+	}
+	slices.SortFunc(list, func(a, b GroupStatus) int {
+		return cmp.Or(cmp.Compare(a.Model, b.Model), cmp.Compare(a.Group, b.Group))
+	})
+	return list
+}
+
+// describeGroups returns the groups of one side.
+func describeGroups(model string, side group.Side, minute map[string]backendstats.Tally) (list []GroupStatus) {
+	byName := make(map[string][]*router.Backend)
+	for _, b := range side.Backends {
+		byName[b.Group()] = append(byName[b.Group()], b)
+	}
+	for name, backends := range byName {
+		g := GroupStatus{Model: model, Group: name, SharePercent: side.Percent, Rest: side.Name == group.Rest, Backends: len(backends)}
+		var sum backendstats.Tally
+		for _, b := range backends {
+			sum.Add(new(minute[b.ID]))
+			if isAvailable(b) {
+				g.Eligible++
+			}
+		}
+		g.LastMinute = sum.Figures()
+		list = append(list, g)
+	}
+	return list
+}
+
+// groupsWithoutBackend lists the groups that have a share above 0 and no backend, by name.
+func (p *Proxy) groupsWithoutBackend() []string {
+	shares := maps.Clone(p.config().GroupShares)
+	for _, b := range p.pool.All() {
+		delete(shares, b.Group())
+	}
+	maps.DeleteFunc(shares, func(_ string, percent float64) bool { return percent == 0 })
+	return slices.Sorted(maps.Keys(shares))
+}
+
+// groupOfBackend returns where the group metrics count a backend. It returns false while no backend has had a group.
+func (p *Proxy) groupOfBackend(id string) (backendstats.Group, bool) {
+	if !p.pool.MayHaveGroups() {
+		return backendstats.Group{}, false
+	}
+	b := p.pool.Get(id)
+	if b == nil {
+		return backendstats.Group{}, false
+	}
+	return backendstats.Group{Model: b.BaseModel(), Name: b.Facts().Group()}, true
+}
+
+func (p *Proxy) groupsCollector() prometheus.Collector {
+	rows := func() []GroupStatus { return p.groupStatus(nil) }
+	table := collect.Rows(rows, func(g GroupStatus) []string { return backendstats.Group{Model: g.Model, Name: g.Group}.Labels() }, "model", "group")
+	table.Gauge("kvca_group_share_ratio", "Share of the model's conversations that this node gives the group; groups without --group-share show the rest, which they divide.",
+		func(g GroupStatus) float64 { return g.SharePercent / 100 })
+	table.Gauge("kvca_group_eligible_backends", "Backends of the group that decisions may choose.",
+		func(g GroupStatus) float64 { return float64(g.Eligible) })
+	return table
+}

@@ -1,0 +1,140 @@
+package proxy
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"kvca/proxy/backend"
+)
+
+func withShare(percent float64) rigOption {
+	return with(func(c *rigConfig) { c.GroupShares = map[string]float64{"next": percent} })
+}
+
+func (f *virtualFleet) setShare(percent float64) {
+	cfg := f.proxy.config().Config
+	cfg.GroupShares = map[string]float64{"next": percent}
+	f.must(f.proxy.Reconfigure(cfg))
+}
+
+// addTrial adds the engine "old", and "new" in the group next.
+func (f *virtualFleet) addTrial(answer http.HandlerFunc) (old, next *virtualEngine) {
+	old = f.add("old", answer)
+	next = f.start("new", answer)
+	f.register(backend.Config{ID: "new", Group: "next"})
+	return old, next
+}
+
+func TestConversationsStayInTheirGroup(t *testing.T) {
+	const conversations = 100
+	system := long(-1, 2000)
+	for name, turn := range map[string]func(f *virtualFleet, i, turn int) reply{
+		"chats that differ only in their middle": func(f *virtualFleet, i, turn int) reply {
+			messages := []string{system + fmt.Sprint(i) + system, "a", "q", "b", "r"}
+			return f.ask(chatPath, chat(messages[:1+2*turn]...))
+		},
+		"named sessions whose first message changes": func(f *virtualFleet, i, turn int) reply {
+			return f.ask(chatPath, chat(fmt.Sprint("summary ", turn)), sessionHeader, fmt.Sprint("s", i))
+		},
+		"completions that grow": func(f *virtualFleet, i, turn int) reply {
+			return f.ask("/v1/completions", fmt.Sprintf(`{"model":"m","prompt":%q}`, system+long(i, 4000)[:1200*(turn+1)]))
+		},
+	} {
+		atBothDoors(t, name, func(f *virtualFleet) {
+			f.addTrial(chatAnswer)
+			tried := 0
+			for i := range conversations {
+				first := turn(f, i, 0).backend
+				if second, third := turn(f, i, 1).backend, turn(f, i, 2).backend; second != first || third != first {
+					f.Fatalf("conversation %d went to %q, %q and %q", i, first, second, third)
+				}
+				tried += strings.Count(first, "new")
+			}
+			if tried < 15 || tried > 45 {
+				f.Errorf("the group got %d of %d conversations, want about 30", tried, conversations)
+			}
+		}, withShare(30))
+	}
+}
+
+func TestChangedShareMovesConversationsInSpiteOfTheirCache(t *testing.T) {
+	atBothDoors(t, "there and back", func(f *virtualFleet) {
+		f.addTrial(chatAnswer)
+		for _, step := range []struct {
+			percent float64
+			want    string
+			why     string
+		}{{0, "old", "its group has the share 0"}, {100, "new", ""}, {0.0001, "old", "in another group"}} {
+			f.setShare(step.percent)
+			body := chat(long(1, 40000), "a", "q")
+			if r := f.ask(chatPath, body); r.backend != step.want {
+				f.Errorf("at %v %%: %v", step.percent, r)
+			}
+			if c := f.explain("", body).Candidates[0]; step.why != "" && c.Why != step.why {
+				f.Errorf("at %v %% explained as %+v", step.percent, c)
+			}
+		}
+	})
+}
+
+func TestOtherSideServesWhereOneCannot(t *testing.T) {
+	const always = 99.9999
+	for name, c := range map[string]struct {
+		percent float64
+		disturb func(f *virtualFleet, old, next *virtualEngine)
+		want    string
+	}{
+		"the group is drained": {always, func(f *virtualFleet, _, _ *virtualEngine) { f.must(f.pool.Drain("new")) }, "old"},
+		"the group is full":    {always, func(_ *virtualFleet, _, next *virtualEngine) { next.answer(status(429)) }, "old"},
+		"the rest is down":     {0, func(f *virtualFleet, old, _ *virtualEngine) { f.kill(old) }, "new"},
+		"the rest breaks": {0, func(_ *virtualFleet, old, _ *virtualEngine) {
+			old.answer(delayed(time.Second, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+		}, "new"},
+		"a refusal beats the share 0": {0, func(_ *virtualFleet, old, _ *virtualEngine) { old.answer(status(429)) }, "old"},
+		"a fallback beats the share 0": {0, func(f *virtualFleet, old, _ *virtualEngine) {
+			f.addListing("fallback", `{"id":"small"}`, chatAnswer)
+			f.kill(old)
+		}, "fallback"},
+	} {
+		inVirtualFleet(t, name, func(f *virtualFleet) {
+			old, next := f.addTrial(chatAnswer)
+			c.disturb(f, old, next)
+			if r := f.ask(chatPath, chat("hi")); r.backend != c.want {
+				f.Errorf("%v, want %s", r, c.want)
+			}
+		}, withShare(c.percent), withFallback)
+	}
+}
+
+func TestGroupWithoutAShareAddsNoRoom(t *testing.T) {
+	inVirtualFleet(t, "to the queue", func(f *virtualFleet) {
+		f.addTrial(chatAnswer)
+		for percent, want := range map[float64]int{0: 4, 10: 8, 100: 4} {
+			f.setShare(percent)
+			if room, _ := f.proxy.Room("m", 0); room != want {
+				f.Errorf("at %v %%: room for %d, want %d", percent, room, want)
+			}
+		}
+	}, withQueue(4))
+}
+
+func TestSessionWaitsForTheRoomOfItsOwnGroup(t *testing.T) {
+	inFullCache(t, "beside an idle trial", 1<<20, func(c *fullCache) {
+		c.start("new", chatAnswer)
+		c.register(backend.Config{ID: "new", Group: "next", CacheTokens: 1 << 20})
+		c.setShare(0.0001)
+		waiting := c.session("usual", "late", "")
+		time.Sleep(time.Minute)
+		if len(waiting) > 0 {
+			c.Errorf("the session was not held")
+		}
+		c.setShare(99.9999)
+		if r := <-c.session("usual", "tried", ""); r.backend != "new" || r.took > time.Second {
+			c.Errorf("a session of the trial got %v", r)
+		}
+		c.want(<-waiting, 200)
+	})
+}
