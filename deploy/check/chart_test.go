@@ -101,8 +101,9 @@ func TestChartSettingsTakeThePlaceOfItsOwn(t *testing.T) {
 // Whoever names backends does not mean services that they have never heard of, too.
 func TestBackendsTakeThePlaceOfTheServicesThatAreExpected(t *testing.T) {
 	for set, want := range map[string]string{
-		"backends: ['http://10.0.0.11:8000']": "<nil>",
-		"discovery: {pools: [gpus/llama]}":    "[pool://gpus/llama]",
+		"backends: ['http://10.0.0.11:8000']":                                                         "<nil>",
+		"discovery: {services: [{service: a, group: next}, {service: b, models: [m], group: next}]}":  "[k8s://a?group=next k8s://b?models=m&group=next]",
+		"discovery: {pools: [gpus/llama]}":                                                            "[pool://gpus/llama]",
 		"{backends: ['http://10.0.0.11:8000'], discovery: {services: [{service: mine, port: 8000}]}}": "[k8s://mine:8000]",
 	} {
 		if got := values(t, settingsOf(t, charted(t, values(t, set))))["discover"]; fmt.Sprint(got) != want {

@@ -1,0 +1,25 @@
+package dashboard
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestGroupsAreShownSideBySide(t *testing.T) {
+	b := openFake(t, newFake(t, 3, 4, func(f *fakeNode) {
+		f.extra = object{"groups": []object{
+			{"model": "llama", "group": "", "share_percent": 90, "rest": true, "backends": 3, "eligible": 3, "last_minute": object{"answers": 900, "errors": 0}},
+			{"model": "llama", "group": "next", "share_percent": 10, "backends": 1, "eligible": 1, "last_minute": object{
+				"answers": 75, "errors": 25, "cached_share": 0.5, "ttft_ms": 120, "tpot_ms": 14,
+			}},
+		}}
+	}), desk)
+	b.awaitLive()
+	got := b.text(`document.getElementById('groups').innerText`)
+	for _, want := range []string{"No group", "the rest, 90 %", "next", "1 of 1", "25 (25 %)", "50 %", "120 ms", "14 ms"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the table lacks %q: %s", want, got)
+		}
+	}
+	b.clean()
+}
