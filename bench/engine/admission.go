@@ -22,35 +22,31 @@ func (c *call) run(jobs []*job, step func() error) error {
 	if c.s.playsSGLang() {
 		defer shareCachedTokens(jobs)
 	}
-	if woken := c.s.asleep.Load(); woken != nil {
-		select {
-		case <-*woken:
-		case <-c.r.Context().Done():
-			return errClientGone
-		case <-c.rank.driver.stopped:
-			return errStopped
+	if err := c.pass(&c.s.asleep, &c.s.updating, &c.s.paused); err != nil {
+		return err
+	}
+	unlessPaused := func() error {
+		if err := c.pass(&c.s.updating, &c.s.paused); err != nil {
+			return err
 		}
+		return step()
 	}
 	if c.leg != nil {
-		return c.runLeg(jobs, step)
+		return c.runLeg(jobs, unlessPaused)
 	}
-	return c.rank.driver.follow(c.r.Context(), jobs, step)
+	return c.rank.driver.follow(c.r.Context(), jobs, unlessPaused)
 }
 
 // addSleepRoutes adds vLLM's sleep mode. A sleeping engine has dropped its cache, passes health checks, and holds new requests
 // until it is woken.
 func (s *Server) addSleepRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST /sleep", func(http.ResponseWriter, *http.Request) {
-		if woken := make(chan struct{}); s.asleep.CompareAndSwap(nil, &woken) {
+		if s.asleep.shut() {
 			s.Inspect((*Engine).Clear)
 		}
 	})
-	mux.HandleFunc("POST /wake_up", func(http.ResponseWriter, *http.Request) {
-		if woken := s.asleep.Swap(nil); woken != nil {
-			close(*woken)
-		}
-	})
+	mux.HandleFunc("POST /wake_up", func(http.ResponseWriter, *http.Request) { s.asleep.open() })
 	mux.HandleFunc("GET /is_sleeping", s.plain(func(*call) (any, error) {
-		return map[string]bool{"is_sleeping": s.asleep.Load() != nil}, nil
+		return map[string]bool{"is_sleeping": s.asleep.isShut()}, nil
 	}))
 }

@@ -82,6 +82,7 @@ func (s *Server) addVLLMRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST /reset_prefix_cache", s.plain(func(*call) (any, error) { return map[string]bool{"success": s.clearIfIdle()}, nil }))
 	mux.HandleFunc("POST /abort_requests", s.plain((*call).abort))
 	s.addSleepRoutes(mux)
+	s.addPauseRoutes(mux)
 }
 
 // inference wraps an endpoint that does a model's work: these fail on demand, by the faults ordered for their kind, and need a

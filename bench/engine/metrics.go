@@ -87,7 +87,7 @@ func (s *Server) families(r *rank) []family {
 	if r != s.rank {
 		ends = new(endings)
 	}
-	if s.asleep.Load() != nil {
+	if s.asleep.isShut() {
 		awake = 0
 	}
 	return []family{

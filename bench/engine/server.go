@@ -85,8 +85,9 @@ type Server struct {
 
 	*rank    // the first of ranks
 	ranks    []*rank
-	balanced atomic.Uint64                 // requests that named no rank
-	asleep   atomic.Pointer[chan struct{}] // closed on waking; nil while awake
+	balanced atomic.Uint64 // requests that named no rank
+
+	asleep, paused, updating gate
 }
 
 // NewServer returns a server that has not been started.

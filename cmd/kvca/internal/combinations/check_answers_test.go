@@ -47,6 +47,7 @@ func (w *world) checkHistory() {
 	w.checkPayment()
 	w.checkLimits()
 	w.checkTransfers()
+	w.checkUpdates()
 }
 
 // checkTransfers asks the engines for legs that do not fit. SGLang's pairs refuse what can't be split, as the

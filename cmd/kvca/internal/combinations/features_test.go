@@ -85,6 +85,7 @@ var fleetFeatures = []feature{
 		s.settings["zone"] = "east"
 		s.set(d, "cross-zone-cost", 4096, 1000000)
 	}},
+	{"groups", 2, drawGroups},
 	{"short-context", 1, func(s *scenario, d dice) { oneOf(d, s.engines...).context = 2000 }},
 	{"missing-path", 1, func(s *scenario, d dice) {
 		oneOf(d, s.engines...).lacks = oneOf(d, chatAPI.path, "/v1/responses", "/v1/messages")
@@ -256,6 +257,7 @@ var eventFeatures = []feature{
 		s.settings["path"] = []string{"/abort_request", "/abort_requests"}
 		s.start(d, (*world).abortAll)
 	}},
+	{"weight-update", 1.5, starts((*world).updateWeights)},
 	{"flush", 1, starts((*world).flushCaches)},
 	{"reload", 2, starts((*world).reloadSettings)},
 	{"node-drains", 2, func(s *scenario, d dice) {

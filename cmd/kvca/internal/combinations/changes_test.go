@@ -1,0 +1,120 @@
+package combinations
+
+import (
+	"bytes"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	trialGroup = "next"
+	updating   = "updating"
+
+	promiseGroup  = "a conversation stays in its group"
+	promiseUpdate = "a pause or an update is no stall"
+)
+
+// drawGroups puts some engines into a trial. A side without a share takes no request that another has refused, so
+// the shares 0 and 100 are for runs in which no engine has a reason to.
+func drawGroups(s *scenario, d dice) {
+	for i, e := range s.engines {
+		if i == 0 || d.chance(0.3) {
+			e.keys["group"] = trialGroup
+		}
+	}
+	shares := []int{10, 50, 90}
+	if !slices.ContainsFunc(s.features, func(name string) bool {
+		return strings.HasPrefix(name, "engine-") || slices.Contains([]string{"outage", "short-context", "missing-path", "fallback", "roles"}, name)
+	}) {
+		shares = append(shares, 0, 100)
+	}
+	s.settings["group-share"] = []string{fmt.Sprint(trialGroup, "=", oneOf(d, shares...))}
+	s.start(d, (*world).talkInTrial)
+}
+
+// talkInTrial holds unnamed conversations, whose turns go through any node and door.
+func (w *world) talkInTrial(d dice) {
+	w.repeat(d, 3*time.Second, func(d dice) {
+		turns := []string{d.words(d.between(20, 2000))}
+		var sent []*request
+		for range 3 {
+			turns = append(turns, "fine", d.words(100))
+			r := w.newRequest(d)
+			r.model = mainModel
+			if sent != nil {
+				r.tenant = sent[0].tenant
+			}
+			r.setPrompt(d, chatAPI, turns, nil)
+			w.send(d, r)
+			sent = append(sent, r)
+		}
+		w.locked(func() { w.checkOneGroup(sent) })
+	})
+}
+
+// checkOneGroup wants all turns in one group, unless an engine had to be replaced by one of the other side.
+func (w *world) checkOneGroup(turns []*request) {
+	whole := span{turns[0].from, w.now()}.widened(recoveryTime, 0)
+	for _, e := range w.fleet {
+		if e.model == mainModel && (e.role != "" || !e.fits(turns[len(turns)-1]) || w.hadIncident(e.id, whole)) {
+			return
+		}
+	}
+	groups := map[any]bool{}
+	for _, r := range turns {
+		for _, v := range r.visits {
+			if v.engine.model == mainModel {
+				groups[v.engine.keys["group"]] = true
+			}
+		}
+	}
+	if len(groups) > 1 {
+		w.fail(promiseGroup, "%v", turns)
+	}
+}
+
+// updateWeights gives vLLM new weights as a trainer does, through any nodes, for longer than --lost-after may be.
+func (w *world) updateWeights(d dice) {
+	time.Sleep(d.duration(time.Second, busyTime/2))
+	if w.has("sglang") {
+		return
+	}
+	update := fmt.Sprintf(`{"update_info":{"sim_delay_ms":%d}}`, oneOf(d, 500, 20_000, 70_000))
+	steps := func() {
+		if _, paused := w.command(d, "/pause?mode=keep&model="+mainModel, ""); paused {
+			w.command(d, "/update_weights?model="+mainModel, update)
+		}
+		if _, resumed := w.command(d, "/resume?model="+mainModel, ""); resumed {
+			return
+		}
+		for _, e := range w.fleet {
+			e.order(http.MethodPost, "/resume", "")
+		}
+	}
+	for _, e := range w.fleet {
+		if inner := steps; e.model == mainModel {
+			steps = func() { w.during(updating, e.id, inner) }
+		}
+	}
+	steps()
+}
+
+// checkUpdates wants no request ended as stalled by an engine whose only incidents were updates. A node that
+// starts in the midst of one may miss it.
+func (w *world) checkUpdates() {
+	for _, r := range w.requests {
+		if len(r.visits) == 0 || !bytes.Contains(r.answer, []byte("makes no progress")) || w.nodeChanged(r.span) {
+			continue
+		}
+		e := r.visits[len(r.visits)-1].engine
+		otherCause := slices.ContainsFunc(w.incidents, func(i *incident) bool {
+			return i.what != updating && (i.host == e.id || e.role != "") && i.overlaps(r.widened(recoveryTime, 0))
+		})
+		if w.hadIncident(e.id, r.span, updating) && !otherCause {
+			w.fail(promiseUpdate, "%v", r)
+		}
+	}
+}
