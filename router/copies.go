@@ -169,7 +169,7 @@ func (q *selection) reserveReplica(ctx context.Context, target ledger.Candidate,
 }
 
 // claim reports whether this request is the first to give a block one more holder. If not, it
-// returns when that holder is known or the claim has ended.
+// returns when that holder is known, the claim has ended, or maxClaimTime is over.
 func (q *selection) claim(ctx context.Context, index int, c *copyState) (first bool) {
 	chain := q.req.Chain
 	holders := countHolders(&q.walk, index)
@@ -180,8 +180,9 @@ func (q *selection) claim(ctx context.Context, index int, c *copyState) (first b
 	}
 	var w blockmap.Walk
 	earlier := q.router.coordinator.Claim(ctx, samples, func() bool {
-		q.router.locations.Walk(chain, q.router.now(), &w)
-		return countHolders(&w, index) > holders
+		now := q.router.now()
+		q.router.locations.Walk(chain, now, &w)
+		return countHolders(&w, index) > holders || now-c.began > maxClaimTime
 	})
 	shared := q.deepestExpected(&w)
 	for i, requests := range earlier {

@@ -67,12 +67,16 @@ func TestCopyThatOvertakesOnLoneNodeSharesBackend(t *testing.T) {
 type claimCounter struct {
 	Loads
 	claims int
+	waits  func(placed func() bool) // may be nil
 }
 
 func (c *claimCounter) HasPeers() bool { return true }
 
-func (c *claimCounter) Claim(context.Context, []uint64, func() bool) []uint32 {
+func (c *claimCounter) Claim(_ context.Context, _ []uint64, placed func() bool) []uint32 {
 	c.claims++
+	if c.waits != nil {
+		c.waits(placed)
+	}
 	return nil
 }
 
@@ -80,26 +84,47 @@ func (c *claimCounter) ReserveUpTo(ctx context.Context, o *ledger.Order, _ int64
 	return c.Reserve(ctx, o), true
 }
 
+// newClaimRig returns a router in that cluster, its backends, and a large unknown prompt.
+func newClaimRig(t *testing.T, cfg Config, cluster *claimCounter) (*Router, []*Backend, *Request) {
+	blocks, err := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
+	if err != nil {
+		t.Fatal(err)
+	}
+	cluster.Loads = LocalLoads(ledger.New(), "node")
+	r, err := New(cfg, cluster, blocks)
+	if err != nil {
+		t.Fatal(err)
+	}
+	members := make([]*Backend, 3)
+	for i := range members {
+		members[i], _ = r.Add(fmt.Sprint("b", i))
+		members[i].SetStanding(Available)
+	}
+	req := &Request{Model: "m", Bytes: 64 * 512}
+	for i := range uint64(64) {
+		req.Chain = append(req.Chain, ring.Mix(i))
+	}
+	return r, members, req
+}
+
+func TestCopyWaitsNoLongerThanMaxClaimTime(t *testing.T) {
+	var now time.Duration
+	cfg := DefaultConfig()
+	cfg.Now = func() time.Duration { return now }
+	r, members, req := newClaimRig(t, cfg, &claimCounter{waits: func(placed func() bool) {
+		for now < time.Minute && !placed() {
+			now += time.Millisecond
+		}
+	}})
+	if _, err := r.Route(t.Context(), req, members); err != nil || now != maxClaimTime+time.Millisecond {
+		t.Errorf("error %v after a wait of %v, want one of %v", err, now, maxClaimTime)
+	}
+}
+
 func TestOnlyARetrySkipsItsClaim(t *testing.T) {
 	for name, want := range map[string]int{"excluded": 1, "tried": 0} {
-		blocks, err := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
-		if err != nil {
-			t.Fatal(err)
-		}
-		cluster := &claimCounter{Loads: LocalLoads(ledger.New(), "node")}
-		r, err := New(DefaultConfig(), cluster, blocks)
-		if err != nil {
-			t.Fatal(err)
-		}
-		members := make([]*Backend, 3)
-		for i := range members {
-			members[i], _ = r.Add(fmt.Sprint("b", i))
-			members[i].SetStanding(Available)
-		}
-		req := &Request{Model: "m", Bytes: 64 * 512}
-		for i := range uint64(64) {
-			req.Chain = append(req.Chain, ring.Mix(i))
-		}
+		cluster := new(claimCounter)
+		r, members, req := newClaimRig(t, DefaultConfig(), cluster)
 		why := "tried before"
 		if name == "tried" {
 			req.Tried = members[:1]
