@@ -11,9 +11,6 @@ import (
 // route reserves a backend for the next attempt, and makes that the request's ticket. The errors
 // are router.ErrNoBackend and errAborted.
 func (x *admission) route(ctx context.Context) error {
-	if x.isAborted() {
-		return errAborted
-	}
 	r := &x.routing
 	x.p.pool.AwaitReplacement(ctx, r.request.Model)
 	x.readCandidates()
@@ -22,6 +19,9 @@ func (x *admission) route(ctx context.Context) error {
 	if err == nil {
 		x.ticket = ticket
 		x.holdsTicket = true
+	}
+	if x.isAborted() { // last, since routing may wait
+		return errAborted
 	}
 	return err
 }

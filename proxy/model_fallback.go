@@ -33,20 +33,33 @@ func (m *modelResolver) firstFallback(model, except string, fits func(model stri
 	return ""
 }
 
-// canServe reports whether the model has an eligible backend with a share, and has not failed this request.
+// canServe reports whether the model has eligible backends with a share that can answer, and has not failed
+// this request.
 func (m *modelResolver) canServe(model string) bool {
-	members, _ := m.pool.Model(model)
-	return !slices.Contains(m.failed, model) && slices.ContainsFunc(m.cfg.shares().Serving(members), func(b *router.Backend) bool {
-		return isAvailable(b) && !m.excluded.excludes(b)
-	})
+	return m.canServeWithout(model, func(*router.Backend) bool { return false })
 }
 
 // servesWell is canServe without the backends that keep failing this client's requests.
 func (m *modelResolver) servesWell(model string) bool {
-	members, _ := m.pool.Model(model)
 	client := m.client.name(m.caller)
-	return !slices.Contains(m.failed, model) && slices.ContainsFunc(m.cfg.shares().Serving(members), func(b *router.Backend) bool {
-		return isAvailable(b) && !m.excluded.excludes(b) && !m.pool.FailsClient(b, client)
+	return m.canServeWithout(model, func(b *router.Backend) bool { return m.pool.FailsClient(b, client) })
+}
+
+// canServeWithout is canServe without some backends. An engine that takes only legs needs a partner.
+func (m *modelResolver) canServeWithout(model string, without func(*router.Backend) bool) bool {
+	if slices.Contains(m.failed, model) {
+		return false
+	}
+	members, _ := m.pool.Model(model)
+	members = m.cfg.shares().Serving(members)
+	usable := func(b *router.Backend) bool { return isAvailable(b) && !m.excluded.excludes(b) && !without(b) }
+	return slices.ContainsFunc(members, func(b *router.Backend) bool {
+		role, transfer := b.Role()
+		isPartner := func(other *router.Backend) bool {
+			otherRole, otherTransfer := other.Role()
+			return otherRole != role && otherTransfer == transfer && usable(other)
+		}
+		return usable(b) && (!transfer.Required || slices.ContainsFunc(members, isPartner))
 	})
 }
 

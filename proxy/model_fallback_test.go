@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"kvca/bench/engine"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -164,5 +165,17 @@ func TestAKeyAmongSubprotocolsOpensAWebSocket(t *testing.T) {
 	_, r, resp := g.dial("/v1/realtime", "Sec-WebSocket-Protocol: realtime, openai-insecure-api-key.k\r\n", "")
 	if text, _ := io.ReadAll(r); resp.StatusCode != 101 || string(text) != "realtime" {
 		t.Errorf("%d, the engine was offered %q", resp.StatusCode, text)
+	}
+}
+
+func TestFallbackAnswersForAPairWithoutItsPrefillEngine(t *testing.T) {
+	g := newSplitRig(t, engine.SGLangRooms, "p0 d0", withFallback)
+	g.addEngine("spare", "small")
+	g.await("both models", func() bool { return len(g.pool.Models()) == 2 })
+	g.kill("p0")
+	for seed := range 3 { // the first finds the engine dead
+		if text := g.expect(200, chatPath, splitChat(seed, false)); !strings.Contains(text, "fine") {
+			t.Errorf("request %d got %s, want the fallback's answer", seed, text)
+		}
 	}
 }

@@ -128,7 +128,8 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	if o.Cause == backend.NoSuchRank {
 		return !o.Spent && x.dropRank()
 	}
-	if o.Spent || s.broken >= maxBrokenConnections || !o.Retryable() && o.Cause != backend.TooLong {
+	noPair := o.Err == router.ErrNoBackend // the model has none left for a split request
+	if o.Spent || s.broken >= maxBrokenConnections || !o.Retryable() && o.Cause != backend.TooLong && !noPair {
 		return false
 	}
 	r := &x.routing
@@ -140,7 +141,7 @@ func (x *exchange) prepareRetry(o *attempt.Outcome, s *retryState) bool {
 	s.attempts++
 	r.markTried(x.ticket.Backend, o)
 	r.readFleet() // a group without a share may be all that is left
-	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted())
+	next := r.decideRetry(s.attempts < x.cfg.Attempts && !s.split.Exhausted() && !noPair)
 	if next == noRetry || !x.spendRetry(o, next, s.attempts) {
 		return false
 	}
