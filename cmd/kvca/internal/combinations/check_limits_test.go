@@ -187,6 +187,9 @@ func (w *world) checkSlots(model string) {
 		if e.model == model {
 			slots += maxActive * max(weight, 1)
 		}
+		if e.model == model && e.adapters != nil { // an adapter has room there while other engines are above their share
+			slots += maxActive * max(weight, 1)
+		}
 	}
 	most, at := w.peak(func(_ *request, v *visit) bool {
 		// What a troubled engine holds takes no slots from the others.

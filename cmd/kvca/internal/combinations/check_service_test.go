@@ -177,8 +177,13 @@ func (w *world) canServe(r *request, model string, without []*engineHost) bool {
 			roles[e.role] = true
 		}
 	}
-	if w.protocol != engine.SGLangRooms || roles[""] {
-		return len(roles) > 0
+	if roles[""] || w.protocol != engine.SGLangRooms && roles[engine.RoleDecode] {
+		return true
+	}
+	if w.protocol != engine.SGLangRooms { // a prefill engine answers only while no other is in service
+		return roles[engine.RolePrefill] && !slices.ContainsFunc(w.fleet, func(e *engineHost) bool {
+			return e.serves(model) && e.role == engine.RoleDecode && !slices.Contains(without, e)
+		})
 	}
 	return w.maySplit(r) && roles[engine.RolePrefill] && roles[engine.RoleDecode]
 }

@@ -114,7 +114,7 @@ func (w *world) drainForAWhile(d dice, e *engineHost) {
 		return
 	}
 	w.during("draining", e.id, func() {
-		if status, _ := w.askAdmin(oneOf(d, running...), http.MethodPost, "/backends/"+e.id+"/drain", ""); status == http.StatusOK {
+		if status, _ := w.askAdmin(oneOf(d, running...), http.MethodPost, "/backends/"+e.id+"/drain", ""); status/100 == 2 {
 			w.during(drained, e.id, func() { aWhile(d) })
 		}
 		w.await(time.Minute, func() bool { return w.undrain(d, e) })
@@ -128,7 +128,7 @@ func (w *world) undrain(d dice, e *engineHost) bool {
 		return false
 	}
 	status, _ := w.askAdmin(oneOf(d, running...), http.MethodPost, "/backends/"+e.id+"/undrain", "")
-	return status == http.StatusOK
+	return status/100 == 2
 }
 
 func (w *world) removeForAWhile(d dice, e *engineHost) {

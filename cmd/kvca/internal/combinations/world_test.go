@@ -83,6 +83,7 @@ func (w *world) play() {
 		w.startGateway(i)
 	}
 	w.awaitReady()
+	time.Sleep(spreadTime) // the tenants' budgets start empty in a new cluster
 	var running sync.WaitGroup
 	for _, a := range w.activities {
 		running.Go(func() { a.run(w, newDice(a.seed, "")) })
