@@ -232,7 +232,12 @@ def main() -> None:
         try:
             for percent in (0, 10, 50, 100, 0):
                 checks.run(
-                    f"share.sh {percent}", check_share, fleet, load, percent, seconds=300
+                    f"share.sh {percent}",
+                    check_share,
+                    fleet,
+                    load,
+                    percent,
+                    seconds=300,
                 )
             successor = f"gpu-5=http://127.0.0.1:{fleet.ports['gpu-5']}"
             for script in (

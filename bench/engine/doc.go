@@ -63,7 +63,7 @@
 // What a request's tokens are is answered by the render endpoints, /tokenize and return_token_ids, and what of them was cached by
 // the usage.
 //
-// A server may have several data-parallel ranks (rank.go) and a CPU tier (offload.go). It can sleep (admission.go), and abort its
+// A server may have several data-parallel ranks (rank.go) and a CPU tier (offload.go). It can sleep (admission.go), pause (pause.go), and abort its
 // requests (abort.go).
 //
 // With ServerConfig.SGLang it plays that engine: its routes, metrics and keys (sglang.go), /generate (sglang_generate.go), and the

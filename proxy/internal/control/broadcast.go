@@ -60,7 +60,7 @@ func Broadcast(ctx context.Context, backends []*backend.Backend, r *Request) []R
 
 func (r *Request) sendTo(ctx context.Context, b *backend.Backend) Result {
 	result := Result{Backend: b.ID(), Worker: b.Config().URL}
-	end := b.BeginCommand(r.effect())
+	end := b.BeginCommand(r.Effect)
 	defer func() { end(result.Success) }()
 	send := b.Do
 	if r.AsAdmin {

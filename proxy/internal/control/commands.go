@@ -2,12 +2,19 @@
 // reports each engine's result.
 package control
 
-import "net/url"
+import (
+	"net/url"
+
+	"kvca/proxy/backend"
+)
 
 // Command is what a control path does to an engine.
 type Command struct {
 	// VoidsCache says that the engine's cached prompts are gone, or useless, afterwards.
 	VoidsCache bool
+	// Effect is what it does to the engine's scheduler. Quick commands have none: they hang with a scheduler that
+	// hangs, and would excuse it.
+	Effect backend.Effect
 	// ChangesModels says that the engine's model list changes.
 	ChangesModels bool
 	// NeedsModel says that it would harm the engines of another model.
@@ -23,10 +30,9 @@ type Command struct {
 }
 
 var (
-	newWeights    = Command{VoidsCache: true, NeedsModel: true}
+	newWeights    = Command{VoidsCache: true, NeedsModel: true, Effect: backend.Occupies}
 	vllmAdapter   = Command{ChangesModels: true, NeedsModel: true, NamesAdapter: true}
 	sglangAdapter = Command{ChangesModels: true, NeedsModel: true, NamesAdapter: true, UnderBase: true}
-	ofOneModel    = Command{NeedsModel: true}
 )
 
 // Commands are the control paths of SGLang and vLLM. Those that set up a transfer group are left out:
@@ -44,9 +50,9 @@ var Commands = map[string]Command{
 	"/update_weights":                  newWeights,
 	"/end_weight_update":               newWeights,
 	"/finish_weight_update":            newWeights,
-	"/begin_weight_update":             ofOneModel,
-	"/start_weight_update":             ofOneModel,
-	"/update_weight_version":           ofOneModel,
+	"/begin_weight_update":             {NeedsModel: true, Effect: backend.Occupies},
+	"/start_weight_update":             {NeedsModel: true, Effect: backend.Occupies},
+	"/update_weight_version":           {NeedsModel: true},
 
 	"/load_lora_adapter":              sglangAdapter,
 	"/load_lora_adapter_from_tensors": sglangAdapter,
@@ -56,16 +62,16 @@ var Commands = map[string]Command{
 
 	"/abort_request":       {ReadAbort: sglangAbort},
 	"/abort_requests":      {ReadAbort: vllmAbort},
-	"/pause_generation":    {ReadAbort: sglangPause},
-	"/continue_generation": {},
-	"/pause":               {VoidsCache: true, ReadAbort: vllmPause}, // vLLM's default
-	"/resume":              {},
+	"/pause_generation":    {ReadAbort: sglangPause, Effect: backend.Pauses},
+	"/continue_generation": {Effect: backend.Resumes},
+	"/pause":               {VoidsCache: true, ReadAbort: vllmPause, Effect: backend.Pauses}, // vLLM's default
+	"/resume":              {Effect: backend.Resumes},
 
-	"/release_memory_occupation": {VoidsCache: true},
-	"/resume_memory_occupation":  {},
-	"/sleep":                     {VoidsCache: true},
-	"/wake_up":                   {},
+	"/release_memory_occupation": {VoidsCache: true, Effect: backend.Occupies},
+	"/resume_memory_occupation":  {Effect: backend.Occupies},
+	"/sleep":                     {VoidsCache: true, Effect: backend.Occupies},
+	"/wake_up":                   {Effect: backend.Occupies},
 
 	"/start_profile": {},
-	"/stop_profile":  {},
+	"/stop_profile":  {Effect: backend.Occupies},
 }

@@ -2,6 +2,7 @@ package dialect
 
 import (
 	"bytes"
+	"cmp"
 	"net/http"
 	"slices"
 )
@@ -57,6 +58,11 @@ func ParseCause(status int, text []byte) Cause {
 
 // ParseEventCause is ParseCause for an error event in a stream of status 200.
 func ParseEventCause(status int, text []byte) Cause {
+	hidden, refusesRank := readVLLMMessagesError(text)
+	if refusesRank {
+		return NoSuchRank
+	}
+	status = cmp.Or(status, hidden)
 	cause := ParseCause(status, text)
 	if cause == UnknownCause && status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout {
 		return Unavailable

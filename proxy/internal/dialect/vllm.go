@@ -3,6 +3,8 @@ package dialect
 import (
 	"bytes"
 	"encoding/json"
+	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -59,6 +61,21 @@ func vllmIsPaused(body []byte) bool {
 		Paused bool `json:"is_paused"`
 	}
 	return json.Unmarshal(body, &answer) == nil && answer.Paused
+}
+
+// vllmMessagesError is how a stream of /v1/messages reports any refusal. vLLM fails to read its own error as a
+// chunk, and quotes two letters of the message, and the code.
+var vllmMessagesError = regexp.MustCompile(`for ChatCompletionStreamResponse.*?\{'error': \{'message': '(..)\.\.\.[^{}]*'code': (\d{3})\}`)
+
+// readVLLMMessagesError returns the status in such an error, 0 for another text. The message that refuses a rank
+// begins with data_parallel_rank.
+func readVLLMMessagesError(text []byte) (status int, refusesRank bool) {
+	match := vllmMessagesError.FindSubmatch(text)
+	if match == nil {
+		return 0, false
+	}
+	status = number(match[2])
+	return status, status == http.StatusBadRequest && string(match[1]) == "da"
 }
 
 // readVLLMGenerated reads a counter that moves with every step of the scheduler.

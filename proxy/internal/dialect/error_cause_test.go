@@ -1,0 +1,24 @@
+package dialect
+
+import (
+	"fmt"
+	"testing"
+)
+
+// The texts are those of vLLM 0.32 for a rank that it lacks. Only the start of the message and the code are varied.
+func TestVLLMsErrorEventsHaveTheirCause(t *testing.T) {
+	const ofMessages = `{"type":"internal_error","message":"2 validation errors for ChatCompletionStreamResponse\nmodel\n  Field required ` +
+		`[type=missing, input_value={'error': {'message': '%s...am': None, 'code': %d}}, input_type=dict]"}`
+	for text, want := range map[string]Cause{
+		`{"message": "data_parallel_rank 3 is out of range [0, 1).", "type": "BadRequestError", "param": null, "code": 400}`: NoSuchRank,
+
+		fmt.Sprintf(ofMessages, "da", 400): NoSuchRank,
+		fmt.Sprintf(ofMessages, "te", 400): BadRequest,
+		fmt.Sprintf(ofMessages, "Ge", 503): Unavailable,
+		fmt.Sprintf(ofMessages, "En", 500): UnknownCause,
+	} {
+		if got := ParseEventCause(0, []byte(text)); got != want {
+			t.Errorf("%s: cause %d, want %d", text, got, want)
+		}
+	}
+}
