@@ -69,8 +69,8 @@ type Fit struct {
 	recorded, simulated answers
 }
 
-// NewFit fits engines to the peak of the longest part of a recording in which the fleet kept its size. It fails for an
-// unknown profile, if ctx ends, or with the errors of sim.Run.
+// NewFit fits engines to a recording: to the peak of the longest part in which the fleet kept its size. It fails
+// for an unknown profile, if ctx ends, or with the errors of sim.Run.
 func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Progress) (*Fit, error) {
 	lines, fleet := r.Steady()
 	fleet.Engines = cmp.Or(e.Count, fleet.Engines)

@@ -82,7 +82,7 @@ func (before origins) cachedBefore(names []uint64, cached int) int {
 
 // cachedNames returns the units of a session that were computed before the start.
 func (w workload) cachedNames(session int) []uint64 {
-	if len(w.cachedUnits) == 0 {
+	if w.cachedUnits == nil || w.cachedUnits[session] == 0 {
 		return nil
 	}
 	return w.Sessions[session].Requests[0].Names[:w.cachedUnits[session]]
