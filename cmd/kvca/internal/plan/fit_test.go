@@ -61,6 +61,9 @@ func thrashing(t *testing.T, profile engine.Profile) *recording.Recording {
 }
 
 func TestThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates the recording some forty times")
+	}
 	truth := engine.Profile70B
 	truth.KVTokens = 60_000
 	scalePrefill(&truth, 0.1)

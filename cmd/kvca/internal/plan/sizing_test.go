@@ -137,6 +137,9 @@ func TestAPlanSaysWhereAFileIsTooShort(t *testing.T) {
 }
 
 func TestAnUnreachableTargetIsSaidBeforeTheSearch(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes a whole plan for long prompts")
+	}
 	r := openTable(t, steadyRows(0, 200, 1, 30_000, 10))
 	progress, runs := new(Progress), int64(0)
 	o := Options{Engines: Engines{Count: 4, Profile: "70b"}, TTFT: 2 * time.Second, Throughput: 0.96}
