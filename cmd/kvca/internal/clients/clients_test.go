@@ -1,10 +1,11 @@
-package proxy
+package clients
 
 import (
-	"context"
 	"errors"
-	"net"
-	"sync"
+	"log/slog"
+	"net/http"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/anthropics/anthropic-sdk-go"
@@ -13,43 +14,45 @@ import (
 	"github.com/openai/openai-go/v3/option"
 	"github.com/openai/openai-go/v3/responses"
 
-	"kvca/bench/engine"
-	"kvca/proxy/backend"
+	"kvca/bench/simtest"
+	"kvca/cmd/kvca/config"
+	"kvca/cmd/kvca/node"
 )
 
-// newSimulatedRig is a gateway in front of simulated engines that serve "sim".
-func newSimulatedRig(t *testing.T, engines int) *rig {
+// gateway is a node in front of simulated engines that serve "sim".
+type gateway struct {
+	url    string
+	client *http.Client
+}
+
+func startGateway(t *testing.T, engines int) *gateway {
 	t.Helper()
-	g := newRig(t, 0)
-	ctx, stop := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	t.Cleanup(func() { stop(); running.Wait() })
-	for range engines {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		s := engine.NewServer(engine.ServerConfig{Profile: engine.Profile8B, Speedup: 100})
-		running.Go(func() { engine.Serve(ctx, listener, s) })
-		if err := g.pool.Add(backend.Config{URL: "http://" + listener.Addr().String()}); err != nil {
-			t.Fatal(err)
-		}
+	settings, err := config.Load(config.Sources{Flags: map[string][]string{
+		"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}, "simulate": {strconv.Itoa(engines)}, "simulate-speed": {"100"},
+	}})
+	if err != nil {
+		t.Fatal(err)
 	}
-	g.waitReady()
-	g.await("the model is known", func() bool { members, _ := g.pool.Model("sim"); return len(members) == engines })
-	return g
+	n, err := node.New(settings, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &gateway{n.ClientURL(), simtest.StartGateway(t, n, &http.Client{Transport: new(http.Transport)}).Client}
 }
 
-func (g *rig) openAI() openai.Client {
-	return openai.NewClient(option.WithBaseURL(g.client.URL+"/v1"), option.WithAPIKey("none"), option.WithHTTPClient(g.client.Client()), option.WithMaxRetries(0))
+// long returns a text of about n bytes.
+func long(seed, n int) string { return strconv.Itoa(seed) + strings.Repeat(" some words", n/11) }
+
+func (g *gateway) openAI() openai.Client {
+	return openai.NewClient(option.WithBaseURL(g.url+"/v1"), option.WithAPIKey("none"), option.WithHTTPClient(g.client), option.WithMaxRetries(0))
 }
 
-func (g *rig) anthropic() anthropic.Client {
-	return anthropic.NewClient(anthropicoption.WithBaseURL(g.client.URL), anthropicoption.WithAPIKey("none"), anthropicoption.WithHTTPClient(g.client.Client()), anthropicoption.WithMaxRetries(0))
+func (g *gateway) anthropic() anthropic.Client {
+	return anthropic.NewClient(anthropicoption.WithBaseURL(g.url), anthropicoption.WithAPIKey("none"), anthropicoption.WithHTTPClient(g.client), anthropicoption.WithMaxRetries(0))
 }
 
 func TestOpenAIsClientChats(t *testing.T) {
-	g := newSimulatedRig(t, 2)
+	g := startGateway(t, 2)
 	client := g.openAI()
 	messages := []openai.ChatCompletionMessageParamUnion{openai.SystemMessage(long(1, 4000)), openai.UserMessage("hello")}
 	for turn := range 3 {
@@ -74,7 +77,7 @@ func TestOpenAIsClientChats(t *testing.T) {
 }
 
 func TestOpenAIsClientCallsToolsAndSeesErrors(t *testing.T) {
-	g := newSimulatedRig(t, 2)
+	g := startGateway(t, 2)
 	client := g.openAI()
 	answer, err := client.Chat.Completions.New(t.Context(), openai.ChatCompletionNewParams{
 		Model: "sim", Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage("hello")},
@@ -101,7 +104,7 @@ func TestOpenAIsClientCallsToolsAndSeesErrors(t *testing.T) {
 }
 
 func TestOpenAIsClientContinuesAResponse(t *testing.T) {
-	g := newSimulatedRig(t, 4)
+	g := startGateway(t, 4)
 	client := g.openAI()
 	for range 5 {
 		first, err := client.Responses.New(t.Context(), responses.ResponseNewParams{
@@ -130,7 +133,7 @@ func TestOpenAIsClientContinuesAResponse(t *testing.T) {
 }
 
 func TestAnthropicsClientChatsCallsToolsAndSeesErrors(t *testing.T) {
-	g := newSimulatedRig(t, 2)
+	g := startGateway(t, 2)
 	client := g.anthropic()
 	hello := []anthropic.MessageParam{anthropic.NewUserMessage(anthropic.NewTextBlock("hello"))}
 	stream := client.Messages.NewStreaming(t.Context(), anthropic.MessageNewParams{Model: "sim", MaxTokens: 30, Messages: hello})
