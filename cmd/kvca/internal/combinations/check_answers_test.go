@@ -35,7 +35,7 @@ func (w *world) checkHistory() {
 	}
 	for _, r := range w.requests {
 		w.checkVisits(r)
-		if r.gateway == nil || r.gateway.killed {
+		if r.gateway == nil || r.gateway.killed || w.metClosedPicker(r) {
 			continue
 		}
 		w.checkLogged(r)
@@ -48,6 +48,11 @@ func (w *world) checkHistory() {
 	w.checkLimits()
 	w.checkTransfers()
 	w.checkUpdates()
+}
+
+// metClosedPicker reports whether Envoy had the request just as the node began to stop.
+func (w *world) metClosedPicker(r *request) bool {
+	return r.door == pickerDoor && len(r.lines) == 0 && w.hadIncident(r.gateway.name, span{r.from, r.from + onItsWay})
 }
 
 // checkTransfers asks the engines for legs that do not fit. SGLang's pairs refuse what can't be split, as the

@@ -109,8 +109,18 @@ func (s *search) work() {
 		if !*keepGoing {
 			names, output = reduce(seed, names, output, failure)
 		}
-		s.t.Errorf("seed %d fails. Run it with\n  -seed %d -features %s\n%.3000s", seed, seed, featureList(names), output)
+		s.t.Errorf("seed %d fails. Run it with\n  -seed %d -features %s\n%.12000s", seed, seed, featureList(names), withoutIdleStacks(output))
 	}
+}
+
+// idleStack is that of a goroutine which only waits for virtual time, of which a hang prints hundreds.
+var idleStack = regexp.MustCompile(`goroutine \d+ \[[^\]]*\(durable\)[^\]]*\]:\n(.+\n)+\n?`)
+
+func withoutIdleStacks(output string) string {
+	if !strings.Contains(output, "test timed out") {
+		return output
+	}
+	return idleStack.ReplaceAllString(output, "")
 }
 
 func (s *search) count(names []string, output string) {
