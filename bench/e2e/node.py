@@ -53,7 +53,7 @@ class Process:
         with open(self.pid_file) as f:
             return int(f.read())
 
-    def kill(self):
+    def kill(self) -> None:
         """SIGKILL for the whole group."""
         os.killpg(self.group(), signal.SIGKILL)
         self.forget()
