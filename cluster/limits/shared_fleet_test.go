@@ -21,6 +21,8 @@ const (
 	fleetSlots = 8
 	queueWait  = 10 * time.Second
 	floodLasts = 5 * queueWait
+	// handover bounds the time from the end of an answer to the start of the next, over two links.
+	handover = 10 * time.Millisecond
 )
 
 // queueNode has the real queue, on the real links and loads, in front of one backend.
@@ -47,11 +49,11 @@ type sharedFleet struct {
 
 	mu      sync.Mutex
 	rand    *rand.Rand
-	freed   int
+	freed   []time.Time // when slots became free
 	running map[string]int
-	// By tenant: its seconds in slots, the most slots that it held, and the most that became free during one wait.
-	seconds           map[string]float64
-	most, longestWait map[string]int
+	// By tenant: its seconds in slots, the most slots that it held, and the most that it missed in one wait.
+	seconds          map[string]float64
+	most, mostMissed map[string]int
 }
 
 func onOneNodeAndThree(t *testing.T, reserves map[string]float64, test func(*sharedFleet)) {
@@ -91,7 +93,7 @@ func (f *sharedFleet) locked(do func()) {
 func (f *sharedFleet) resetFigures() {
 	f.locked(func() {
 		f.seconds = make(map[string]float64)
-		f.most, f.longestWait = make(map[string]int), make(map[string]int)
+		f.most, f.mostMissed = make(map[string]int), make(map[string]int)
 	})
 }
 
@@ -114,7 +116,7 @@ func (f *sharedFleet) request(n *queueNode, w tenant.Waiter, answer time.Duratio
 	f.locked(func() {
 		id = ledger.ID{f.rand.Uint64()}
 		answer = time.Duration(float64(answer) * (0.8 + 0.4*f.rand.Float64()))
-		freedBefore = f.freed
+		freedBefore = len(f.freed)
 	})
 	w.Lease = new(tenant.Lease)
 	slot, entered := n.queue.TryLease("p", w.Tenant, w.Lease, n.room)
@@ -123,7 +125,10 @@ func (f *sharedFleet) request(n *queueNode, w tenant.Waiter, answer time.Duratio
 	if !entered {
 		waited, err = n.queue.Enter(f.ctx, "p", w, n.room)
 	}
-	f.locked(func() { f.longestWait[w.Tenant] = max(f.longestWait[w.Tenant], f.freed-freedBefore) })
+	f.locked(func() {
+		missed, _ := slices.BinarySearchFunc(f.freed[freedBefore:], time.Now().Add(-handover), time.Time.Compare)
+		f.mostMissed[w.Tenant] = max(f.mostMissed[w.Tenant], missed)
+	})
 	if err != nil {
 		return
 	}
@@ -148,7 +153,7 @@ func (f *sharedFleet) run(name string, answer time.Duration) {
 	f.locked(func() {
 		f.running[name]--
 		f.seconds[name] += answer.Seconds()
-		f.freed++
+		f.freed = append(f.freed, time.Now())
 	})
 }
 
@@ -174,9 +179,9 @@ func TestBetterClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
 		f.start(1, tenant.Waiter{Tenant: "team", Class: 1}, 500*time.Millisecond, 100*time.Millisecond)
 		time.Sleep(floodLasts)
 		f.locked(func() {
-			f.t.Logf("the team waited for %d slots at most", f.longestWait["team"])
-			if f.longestWait["team"] > 2 || f.seconds["team"] < floodLasts.Seconds()/2 {
-				f.t.Errorf("waited for %v slots, and had %v seconds", f.longestWait, f.seconds)
+			f.t.Logf("the team missed %d free slots at most", f.mostMissed["team"])
+			if f.mostMissed["team"] > 1 || f.seconds["team"] < floodLasts.Seconds()/2 {
+				f.t.Errorf("missed %v slots, and had %v seconds", f.mostMissed, f.seconds)
 			}
 		})
 	})
