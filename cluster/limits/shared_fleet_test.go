@@ -188,6 +188,9 @@ func TestBetterClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
 }
 
 func TestWeightsShareTheSlotsTimeOverAllNodes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("plays six floods, which takes two seconds")
+	}
 	for _, weight := range []float64{1, 3, 1. / 3} {
 		onOneNodeAndThree(t, nil, func(f *sharedFleet) {
 			f.start(40, tenant.Waiter{Tenant: "chat", Weight: weight}, 250*time.Millisecond, 0)

@@ -139,6 +139,8 @@ func (w *world) checkLimits() {
 	}
 	w.checkSlots(mainModel)
 	w.checkSlots(spareModel)
+	w.checkReserves(mainModel)
+	w.checkReserves(spareModel)
 }
 
 // checkConcurrency is for one model, or for all if model is "".

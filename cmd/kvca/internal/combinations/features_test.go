@@ -204,6 +204,12 @@ var tenantFeatures = []feature{
 		}
 	}},
 	{"model-lists", 1, func(s *scenario, d dice) { s.withTenants()[1].Models = []string{oneOf(d, s.engines...).model} }},
+	{"reserves", 2, func(s *scenario, d dice) {
+		tenants := s.withTenants()
+		tenants[0].Reserved = oneOf(d, 25, 50)
+		tenants[1].Reserved = oneOf(d, 0, 0, 20)
+		s.set(d, "max-active", 2, 4)
+	}},
 	{"token-limits", 2, func(s *scenario, d dice) {
 		for _, t := range s.withTenants()[:2] {
 			t.Limits.Tokens = oneOf(d, 2000.0, 100000)

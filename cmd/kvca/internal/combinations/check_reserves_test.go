@@ -1,0 +1,53 @@
+package combinations
+
+import (
+	"slices"
+	"strconv"
+)
+
+// checkReserves compares the answers for tenants without a reserve with the slots that are left to them. Unlike
+// --max-active alone, that holds exactly in a cluster too. A request uses its tenant's reserve also on a prefill
+// engine or a troubled one, where it takes no slot, so the others may have more then.
+func (w *world) checkReserves(model string) {
+	values := w.values("max-active", "0")
+	maxActive, _ := strconv.Atoi(values[0])
+	for _, value := range values {
+		if value != values[0] || maxActive == 0 {
+			return
+		}
+	}
+	var percents []int
+	for _, t := range w.tenants {
+		if t.Reserved > 0 && mayUse(t, model) {
+			percents = append(percents, t.Reserved)
+		}
+	}
+	if len(percents) == 0 || w.has("roles") {
+		return
+	}
+	slots := 0
+	for _, e := range w.fleet {
+		if weight, _ := e.keys["weight"].(int); e.model == model {
+			slots += maxActive * max(weight, 1)
+		}
+	}
+	left := unreserved(slots, percents)
+	most, at := w.peak(func(r *request, v *visit) bool {
+		troubled := slices.ContainsFunc(w.fleet, func(e *engineHost) bool {
+			return e.model == model && w.hadIncident(e.id, v.widened(recoveryTime, 0))
+		})
+		return r.tenant != nil && r.tenant.Reserved == 0 && v.engine.model == model && !troubled
+	})
+	if most > left {
+		w.fail(promiseLimits, "tenants without a reserve had %d requests for %s at %v, and %v %% leave them %d slots", most, model, at, percents, left)
+	}
+}
+
+// unreserved returns how many slots the reserves leave: one at least.
+func unreserved(slots int, percents []int) int {
+	left := slots
+	for _, percent := range percents {
+		left -= (slots*percent + 99) / 100
+	}
+	return max(left, 1)
+}
