@@ -20,7 +20,7 @@ func Due(r Reserves, demands []Demand) []float64 {
 		due[i] = float64(min(d.Requests, r.Of(d.Tenant)))
 		left -= due[i]
 	}
-	left -= float64(max(r.unused(func(tenant string) int { return requests[tenant] }), 0))
+	left -= float64(r.unused(func(tenant string) int { return requests[tenant] }))
 	for class := range Classes {
 		left -= shareOut(max(left, 0), class, demands, due)
 	}

@@ -27,15 +27,15 @@ func (r Reserves) unused(held func(tenant string) int) int {
 		reserved += r.Of(tenant)
 		used += min(held(tenant), r.Of(tenant))
 	}
-	return min(reserved, r.Slots-1) - used
+	return max(min(reserved, r.Slots-1)-used, 0)
 }
 
 // reserveFilter returns whether a waiter may take a free slot: one of its tenant's reserve, or one that is
 // in no reserve.
 func (g *group) reserveFilter(all []Reserves) (mayTake func(*Entry) bool) {
-	var tight []Reserves // those that have a claim on every free slot
+	var tight []Reserves // those that leave no free slot to others
 	for _, r := range all {
-		if unused := r.unused(func(tenant string) int { return g.holdings[tenant].slots }); unused > 0 && r.Free <= unused {
+		if r.Free <= r.unused(func(tenant string) int { return g.holdings[tenant].slots }) {
 			tight = append(tight, r)
 		}
 	}

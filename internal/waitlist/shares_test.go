@@ -250,3 +250,19 @@ func TestTenantWithAReserveCompetesForTheOtherSlots(t *testing.T) {
 	f.run(10 * time.Minute)
 	f.wantShare(t, "team", 0.5)
 }
+
+// A request for one backend may have room there while others are above their share. It would hold what is the
+// reserve once the team's answers have ended.
+func TestNoOtherTenantEntersAFullModelWhoseReserveIsInUse(t *testing.T) {
+	l := New(10, 10, testMaxWait)
+	l.AddHeld("g", "team", 4, start)
+	l.arrive(&Entry{Pool: "one backend", Group: "g", Tenant: "job", Weight: 1}, start)
+	for free, want := range []int{0, 1} {
+		reserves := func(string) []Reserves {
+			return []Reserves{{Slots: 8, Free: free, Percent: map[string]float64{"team": 50}}}
+		}
+		if got := len(l.Candidates("g", start, reserves)); got != want {
+			t.Errorf("%d candidates at %d free slots, want %d", got, free, want)
+		}
+	}
+}
