@@ -148,18 +148,18 @@ restarts: build ## Grow a cluster with a full block map, and restart every node 
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
 # Nodes of every released version keep working beside those of this one.
-EARLIER ?= db6a8f5
+EARLIER ?= 52f0c41
 NODES ?= 8
 
-# The release whose flags, routes, metrics and exported Go names must keep working: 0.3.0.
-PROMISED ?= 19cec25
+# The release whose flags, routes, metrics and exported Go names must keep working: 0.4.0.
+PROMISED ?= 52f0c41
 APIDIFF := golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
 
 $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.3.0, then run a cluster of two versions; EARLIER=COMMIT chooses the other.
+mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.4.0, then run a cluster of two versions; EARLIER=COMMIT chooses the other.
 	rm -rf bin/earlier && mkdir -p bin/earlier
 	git archive $(PROMISED) | tar -x -C bin/earlier
 	cd bin/earlier && $(GO) build -o ../kvca-earlier ./cmd/kvca

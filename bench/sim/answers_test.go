@@ -39,7 +39,7 @@ func TestUnstreamedAnswerBeginsAtItsEnd(t *testing.T) {
 func TestUnstreamedRequestSaysSoToTheRouter(t *testing.T) {
 	tr := singles(0, answered(1, 11))
 	s, _ := play(t, Config{Policy: "cost", Profile: round, Unstreamed: true}, tr)
-	j := &job{request: &tr.Sessions[0].Requests[0], session: &session{}}
+	j := &job{request: &tr.Sessions[0].Requests[0], session: &session{Session: &tr.Sessions[0]}}
 	if !s.gate.(*product).node.routerRequest(j).Unstreamed {
 		t.Error("the router takes the request for a stream")
 	}
