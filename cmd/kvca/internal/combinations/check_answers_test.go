@@ -232,8 +232,7 @@ func (w *world) checkControl(r *request, v *visit) {
 	if r.api == nil || !r.api.computes || r.gateway == nil || r.gateway.killed || w.hadIncident(v.engine.id, span{r.from, v.from}, "frozen") {
 		return
 	}
-	byEnvoy := r.door == pickerDoor && (v != r.visits[0] || len(r.lines) == 1 && r.lines[0].Attempts > 1)
-	if byEnvoy { // it retries by itself, at addresses that it got earlier
+	if r.retriedByEnvoy() {
 		return
 	}
 	for _, abort := range w.aborts {

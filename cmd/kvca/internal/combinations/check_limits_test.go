@@ -193,9 +193,9 @@ func (w *world) checkSlots(model string) {
 			slots += maxActive * max(weight, 1)
 		}
 	}
-	most, at := w.peak(func(_ *request, v *visit) bool {
+	most, at := w.peak(func(r *request, v *visit) bool {
 		// What a troubled engine holds takes no slots from the others.
-		return v.engine.model == model && !w.hadIncident(v.engine.id, v.span)
+		return v.engine.model == model && !w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy()
 	})
 	if most > slots*w.nodes {
 		w.fail(promiseLimits, "%s had %d requests at %v on %d slots", model, most, at, slots)

@@ -92,7 +92,7 @@ func (w *world) excuse(r *request) string {
 	case code == "gateway_busy":
 		return reasonIf(w.has("small-limits") && w.bytesBeside(r) > 64<<10, "--body-budget")
 	case code == "queue_full":
-		return reasonIf(w.has("small-queue") && len(w.beside(r)) > 2, "--queue-size")
+		return reasonIf(w.has("small-queue") && len(w.beside(r)) > 2 || w.has("small-limits") && w.bytesBeside(r) > 128<<10, "the queue's bounds")
 	case code == "queue_timeout":
 		return reasonIf(r.to-r.from >= w.longest("queue-wait", "30s") && !w.hadIdleEngines(r), "--queue-wait")
 	case w.hadIncident(r.gateway.name, r.span) && (code == "shutting_down" || code == "stream_broken"):
@@ -130,7 +130,7 @@ func (w *world) enginesExcuse(r *request) string {
 		return "the engine had begun its work"
 	case faulty > 0 && r.door == pickerDoor:
 		return "Envoy does not retry"
-	case faulty > 1:
+	case faulty > 1, faulty > 0 && r.brokenConnections() > 1:
 		return "attempts are limited"
 	case faulty > 0 && r.gateway.metrics == "", faulty > 0 && r.gateway.sum("kvca_retries_denied_total") > 0:
 		return "retries are limited"
@@ -197,6 +197,21 @@ func (r *request) failedForGood() bool {
 	return slices.ContainsFunc(r.visits, func(v *visit) bool {
 		return v.status == http.StatusInternalServerError || v.status == http.StatusOK && len(v.answer) > 0 && (!v.whole || errorEvent.Match(v.answer))
 	})
+}
+
+// brokenConnections counts the engines' connections that ended without an answer.
+func (r *request) brokenConnections() (n int) {
+	for _, v := range r.visits {
+		if len(v.answer) == 0 && !v.whole {
+			n++
+		}
+	}
+	return n
+}
+
+// retriedByEnvoy reports whether Envoy went on to another address, which it got earlier, without asking.
+func (r *request) retriedByEnvoy() bool {
+	return r.door == pickerDoor && (len(r.visits) > 1 || len(r.lines) == 1 && r.lines[0].Attempts > 1)
 }
 
 // beside returns the other requests that were under way at the same time.

@@ -132,6 +132,9 @@ func (w *world) undrain(d dice, e *engineHost) bool {
 }
 
 func (w *world) removeForAWhile(d dice, e *engineHost) {
+	if w.has("discovery") && len(w.fleet) == 1 { // a source that lists nothing keeps its backends for a while
+		return
+	}
 	w.during("leaving", e.id, func() {
 		w.locked(func() { e.removed = true })
 		w.writeFiles()
