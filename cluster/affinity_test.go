@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 	"kvca/state/cbr"
 	"kvca/state/chain"
@@ -139,6 +140,7 @@ func randomText(rng *rand.Rand, n int) []byte {
 // The affinity table for clusters: with every turn to a random node, follow-ups
 // stay where the turn before was served, and load spreads.
 func TestFollowUpsStayOverManyNodes(t *testing.T) {
+	longtest.SkipIfShort(t)
 	counts, seeds := []int{1, 3, 8, 16}, uint64(3)
 	if simtest.Raced {
 		counts, seeds = []int{3, 8}, 1

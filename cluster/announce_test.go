@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state"
@@ -189,6 +190,7 @@ func (m *announceModel) check(t *rapid.T, settled bool) {
 }
 
 func TestEveryNodeLearnsWhatALoneNodeWould(t *testing.T) {
+	longtest.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		m := &announceModel{steppedCluster: newSteppedCluster(t), lone: newSmallMap(t)}
 		breaksLinks := rapid.Bool().Draw(t, "breaks links")
@@ -311,6 +313,7 @@ func TestLoadsFromRelayOfReleasedNodesCount(t *testing.T) {
 }
 
 func TestRunThatOutboxDropsIsRepairedAtOnce(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 70, func(w *world) {
 		w.startFronts(3, 2, 100*time.Microsecond)
 		w.nodes[0].learn(0, path(1, batchBytes/8))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -51,6 +52,7 @@ func routeTogether(fronts []*front, requests []*router.Request, gap time.Duratio
 }
 
 func TestBurstDoesNotHerdOnEmptyBackend(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, entries := range []int{16, 1} {
 		inBubble(t, 80, func(w *world) {
 			fronts := w.startFronts(16, 8, 500*time.Microsecond)
@@ -71,6 +73,7 @@ func TestBurstDoesNotHerdOnEmptyBackend(t *testing.T) {
 }
 
 func TestRefusalsPerRequestStayBoundedAsTrafficGrows(t *testing.T) {
+	longtest.SkipIfShort(t)
 	rates := []int{500, 5000, 20000}
 	if simtest.Raced {
 		rates = rates[:1] // the others take a minute there; make test runs them without the detector

@@ -7,10 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state/ledger"
 )
 
 func TestNodesFindEachOther(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, count := range []int{1, 3, 5} {
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
 			inBubble(t, 1, func(w *world) {
@@ -51,6 +53,7 @@ func TestWhatOneNodeLearnsAllKnow(t *testing.T) {
 }
 
 func TestSimultaneousRequestsSpreadEvenly(t *testing.T) {
+	longtest.SkipIfShort(t)
 	t.Run("3 nodes", func(t *testing.T) { checkBursts(t, 3, 3*BeatEvery, 1) })
 	t.Run("8 nodes", func(t *testing.T) { checkBursts(t, 8, 3*BeatEvery, 1) })
 	// Bursts in consecutive beats count as steady traffic, where owners accept more to save calls.
@@ -160,6 +163,7 @@ func TestNoOwnerIsWaitedForLongerThanItsLink(t *testing.T) {
 }
 
 func TestAPartitionHeals(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 6, func(w *world) {
 		w.start(3, 8, nil)
 		w.eventually("together", 5*time.Second, w.together)
@@ -183,6 +187,7 @@ func TestAPartitionHeals(t *testing.T) {
 }
 
 func TestANewNodeIsReadyOnlyWhenItKnowsWhatOthersKnow(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 7, func(w *world) {
 		w.start(2, 4, nil)
 		w.eventually("together", 5*time.Second, w.together)
@@ -272,6 +277,7 @@ func TestBackendsAndDrainsAreLearned(t *testing.T) {
 }
 
 func TestANameIsOneNodes(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 10, func(w *world) {
 		w.start(2, 3, nil)
 		w.eventually("together", 5*time.Second, w.together)
@@ -291,6 +297,7 @@ func TestANameIsOneNodes(t *testing.T) {
 }
 
 func TestLearnedBackendsOutliveTheirGiver(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 11, func(w *world) {
 		learns := func(c *Config) { c.LearnBackends = c.Node != "n0" }
 		w.start(1, 3, learns)

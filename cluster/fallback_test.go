@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/member"
 	"kvca/cluster/secret"
 	"kvca/cluster/wire"
@@ -35,6 +36,7 @@ func (w *world) startUnlinked(edit func(*Config)) (fronts []*front, open *atomic
 }
 
 func TestGossipCarriesLocationsAndLoadsWithoutLinks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 90, func(w *world) {
 		var log lines
 		w.log = slog.New(slog.NewTextHandler(&log, nil))
@@ -67,6 +69,7 @@ func TestGossipCarriesLocationsAndLoadsWithoutLinks(t *testing.T) {
 }
 
 func TestFallbackIsBoundedInRate(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 91, func(w *world) {
 		fronts, _ := w.startUnlinked(nil)
 		for i := range 100 {

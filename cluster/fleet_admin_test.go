@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/member"
 )
 
@@ -37,6 +38,7 @@ func (w *world) have(t *testing.T, want ...string) {
 }
 
 func TestAnOperatorsChangesReachEveryNode(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 31, func(w *world) {
 		w.start(3, 2, nil)
 		learner := &testNode{w: w, name: "learner", host: w.net.Host("learner"), edit: func(c *Config) { c.LearnBackends = true }}

@@ -6,9 +6,12 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestOwnerIsNodeThatHasBackend(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 100, func(w *world) {
 		w.start(4, 4, nil)
 		for i := 4; i < 16; i++ {
@@ -55,6 +58,7 @@ func (w *world) receivedBytes() (sum float64) {
 }
 
 func TestJoiningNodeGetsOneMapAndNewBackendNone(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const locations = 120_000
 	for _, configured := range []int{4, 0} { // without backends the node learns its peers'
 		inBubble(t, 101, func(w *world) {
@@ -88,6 +92,7 @@ func TestJoiningNodeGetsOneMapAndNewBackendNone(t *testing.T) {
 }
 
 func TestBackendAddedLateGetsItsLocations(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 102, func(w *world) {
 		w.startFronts(3, 1, time.Millisecond)
 		w.nodes[2].fleet.Add(Backend{ID: "b1"})

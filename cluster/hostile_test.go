@@ -17,6 +17,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"github.com/vmihailenco/msgpack/v5"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/member"
 	"kvca/cluster/wire"
@@ -109,6 +110,7 @@ func valueOf(c prometheus.Counter) float64 {
 }
 
 func TestAPeerThatSpeaksGarbageIsHarmless(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 20, func(w *world) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
@@ -323,6 +325,7 @@ func TestMixedBlockSizesShareLoadsOnly(t *testing.T) {
 
 // A node with a full inbox drops, notices, and catches up.
 func TestWhatIsDroppedIsFetched(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 24, func(w *world) {
 		w.start(2, 2, nil)
 		w.eventually("together", 5*time.Second, w.together)
@@ -349,6 +352,7 @@ func TestWhatIsDroppedIsFetched(t *testing.T) {
 
 // A link that takes no more makes the peer dirty, which it notices by the gap.
 func TestADirtyPeerComparesAndIsClean(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 25, func(w *world) {
 		w.start(2, 2, nil)
 		w.eventually("together", 5*time.Second, w.together)

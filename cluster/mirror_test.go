@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state/blockmap"
 )
 
@@ -23,6 +24,7 @@ func (n *testNode) heldSet(b int) map[uint64]bool {
 // Caches that are full: every node evicts by recency as it knows it. They agree on
 // nearly all that a backend holds, and do not bring back what others evict.
 func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 70, func(w *world) {
 		w.start(3, 2, nil)
 		w.eventually("together", 5*time.Second, w.together)
@@ -75,6 +77,7 @@ func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
 func (w *world) chance(percent int) bool { return w.rng.IntN(100) < percent }
 
 func TestFullMapsGetTheRecentBlocks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const backends = 16
 	inBubble(t, 71, func(w *world) {
 		w.start(2, backends, nil)

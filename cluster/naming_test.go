@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state/blockmap"
@@ -14,6 +15,7 @@ import (
 
 // Nodes that make other canonical bytes of a prompt name its blocks otherwise.
 func TestNodesThatNamePromptsOtherwiseShareLoadsOnly(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 31, func(w *world) {
 		w.start(4, 3, func(c *Config) {
 			if c.Node < "n2" {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/member"
 )
 
@@ -56,6 +57,7 @@ func (w *world) placedAre(backends int, names ...string) string {
 }
 
 func TestNodesBeyondTheMostWaitAndAreNamed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 31, func(w *world) {
 		logs := make(map[string]*lines)
 		for i := range 7 {
@@ -103,6 +105,7 @@ func (n *testNode) reserveOne(backends int) int {
 }
 
 func TestHealedPartitionsAgreeWhoHasAPlace(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 32, func(w *world) {
 		w.start(1, 8, places(4))
 		even, odd := []string{"n0", "n2", "n4"}, []string{"n1", "n3", "n5"}
@@ -128,6 +131,7 @@ func TestHealedPartitionsAgreeWhoHasAPlace(t *testing.T) {
 // An older node takes in whom it can and knows no places. Those that do agree all the same,
 // and it goes on being one of them.
 func TestAnOlderNodeStaysInAFullCluster(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 33, func(w *world) {
 		w.start(6, 8, func(c *Config) {
 			if c.MaxNodes = 4; c.Node == "n1" {

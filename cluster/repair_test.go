@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state"
@@ -175,6 +176,7 @@ func TestRepairDoesNotWaitForLostRoster(t *testing.T) {
 
 // After the longer pause the node counts as dead, and its peers have removed it.
 func TestPauseCostsWhatIsMissing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, pause := range []time.Duration{2500 * time.Millisecond, 20 * time.Second} {
 		inBubble(t, 120, func(w *world) {
 			w.start(3, 4, func(c *Config) { c.Registerer = prometheus.NewRegistry() })

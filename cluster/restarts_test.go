@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/ring"
@@ -21,6 +22,7 @@ var restartSeeds = flag.Uint64("restart-seeds", 9, "seeds of TestRestartsKeepWha
 // Nodes join, leave and restart, singly and in groups, with busy and quiet spells and late links. One
 // ready node always remains.
 func TestRestartsKeepWhatALoneNodeKnows(t *testing.T) {
+	longtest.SkipIfShort(t)
 	first, last := uint64(1), *restartSeeds
 	if simtest.Raced { // make test runs the others without the detector
 		last = min(last, 2)

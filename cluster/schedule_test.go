@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // Random schedules: requests and faults in any order. Whatever happened, when it
@@ -17,6 +19,7 @@ var oneSchedule = flag.Uint64("schedule", 0, "run only the schedule of this seed
 const schedules = 120
 
 func TestSchedules(t *testing.T) {
+	longtest.SkipIfShort(t)
 	first, last := uint64(1), uint64(schedules)
 	if *oneSchedule != 0 {
 		first, last = *oneSchedule, *oneSchedule
@@ -215,6 +218,7 @@ func (s *schedule) check() {
 }
 
 func TestSchedulesOfLargerClusters(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			inBubble(t, seed, func(w *world) { newSchedule(w).play(6) })

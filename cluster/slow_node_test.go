@@ -5,10 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
 func TestSlowNodeCostsOthersNoFollowUps(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 110, func(w *world) {
 		fronts := w.startFronts(8, 8, 250*time.Microsecond)
 		for i, slow := range fronts {
@@ -30,6 +32,7 @@ func TestSlowNodeCostsOthersNoFollowUps(t *testing.T) {
 }
 
 func TestCopiesMeetWhenTheirHomeIsLate(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, 111, func(w *world) {
 		fronts := w.startFronts(4, 16, 250*time.Microsecond)
 		fronts[3].host.SetStreamDelay(300 * time.Millisecond)

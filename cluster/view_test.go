@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 	"kvca/state/ledger"
 )
@@ -67,6 +68,7 @@ func TestCostOfOpeningBackendsIsLinear(t *testing.T) {
 
 // A backend may be removed, and the view built anew, while a request has it among its candidates.
 func TestNodeOwnsTheCandidatesThatItsViewLacks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const step = 1000 // of an active request
 	for name, cost := range map[string]float64{"cheapest": 0, "equal": 2 * step, "dearest": 2.5 * step} {
 		inBubble(t, 83, func(w *world) {

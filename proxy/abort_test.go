@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func withAbortPaths(c *rigConfig) {
@@ -13,6 +15,7 @@ func withAbortPaths(c *rigConfig) {
 }
 
 func TestAbortEndsTheWaitersThatItNames(t *testing.T) {
+	longtest.SkipIfShort(t)
 	waiters := []string{`"rid":"one"`, `"request_id":"two"`, `"rid":["three","x"]`}
 	for name, c := range map[string]struct{ target, body, ends string }{
 		"all of SGLang":      {"/abort_request", `{"abort_all":true}`, "yyy"},

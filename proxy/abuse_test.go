@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/router"
 )
@@ -58,6 +59,7 @@ func TestAnswersThatAreNoneMoveOn(t *testing.T) {
 // A backend that dies with more requests in flight than the budget of retries
 // has room for: none of its clients notices.
 func TestADyingBackendIsNoticedByNobody(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 2)
 	const requests = 300
 	all := make(chan struct{})

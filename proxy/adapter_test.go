@@ -6,10 +6,12 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
 func TestAdaptersStayOnTheEngineThatHasLoadedThem(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, engine := range []struct{ owner, metrics, request string }{
 		{"vllm", `vllm:lora_requests_info{max_lora="2",running_lora_adapters=""} 1`, `"model":"a%d"`},
 		{"sglang", `sglang:lora_pool_slots_total{tp_rank="0"} 2.0`, `"model":"m","lora_path":"a%d"`},

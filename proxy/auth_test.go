@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/apierror"
 	"kvca/proxy/internal/websocket"
 	"kvca/proxy/observe"
@@ -180,6 +181,7 @@ func TestSteeringFieldsGoWhateverTheBodyCallsItself(t *testing.T) {
 }
 
 func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, with(func(c *rigConfig) {
 		c.Tenants = people{"a": {Name: "a", Models: []string{"small"}}}
 		c.Paths = []string{"/own"}

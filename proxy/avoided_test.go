@@ -6,10 +6,12 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
 func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tenants := with(func(c *rigConfig) { c.Tenants = people{"main": {Name: "main"}, "monitor": {Name: "monitor"}} })
 	for reason, answer := range map[string]http.HandlerFunc{
 		"client_failures": answers(500, "application/json", `{"error":"CUDA error"}`),

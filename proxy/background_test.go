@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/router"
 )
@@ -48,6 +49,7 @@ func (f *virtualFleet) wantReserved(when string, want int) {
 }
 
 func TestBackgroundResponseIsLoadUntilAnAnswerShowsItsEnd(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["responses"]
 	for name, c := range map[string]struct {
 		method, below string
@@ -130,6 +132,7 @@ func TestBackgroundResponsesFollowTheEnginesMetrics(t *testing.T) {
 }
 
 func TestPollsKeepABackgroundResponseForAnHourAtMost(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		f.add("a", responseIn("queued"))
 		f.ask("/v1/responses", backgroundRequest)
@@ -144,6 +147,7 @@ func TestPollsKeepABackgroundResponseForAnHourAtMost(t *testing.T) {
 }
 
 func TestBackgroundResponsesSpreadOverIdleEngines(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "", func(f *virtualFleet) {
 		engines := []*jobEngine{f.addJobEngine("a"), f.addJobEngine("b"), f.addJobEngine("c"), f.addJobEngine("d")}
 		for i := range 200 {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -71,6 +72,7 @@ func TestWhatEnginesJudgePasses(t *testing.T) {
 }
 
 func TestBodiesBeyondTheLimit(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1)
 	for _, announced := range []bool{true, false} {
 		req, _ := http.NewRequest(http.MethodPost, g.client.URL+"/v1/chat/completions", io.LimitReader(zeros{}, 64<<20))
@@ -97,6 +99,7 @@ func (zeros) Read(b []byte) (int, error) {
 }
 
 func TestBodiesShareABudget(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 1<<20 })
 	inside, goOn := make(chan struct{}), make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
@@ -172,6 +175,7 @@ func TestTheRequestIDHasTheNameThatTheClientLooksFor(t *testing.T) {
 }
 
 func TestHeadersHaveABound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1)
 	resp, err := g.try("/v1/chat/completions", chat("hi"), "X-Big", strings.Repeat("x", 200<<10))
 	if err == nil {

@@ -13,10 +13,12 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
 func TestALargeBodyTakesLittleMoreThanItsSize(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const size = 17_000_000
 	sent := bytes.Repeat([]byte("0123456789"), size/10)
 	for name, c := range map[string]struct {
@@ -83,6 +85,7 @@ func TestWorkingCopiesWaitForEachOtherAndBodiesAreRefused(t *testing.T) {
 }
 
 func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const size = 3 << 20
 	padding := strings.Repeat("x", size)
 	form := "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nalias\r\n--b\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\n" + padding + "\r\n--b--\r\n"

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 )
@@ -181,6 +182,7 @@ var doorScenarios = []struct {
 }
 
 func TestBothDoorsServeAlike(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, s := range doorScenarios {
 		inVirtualFleet(t, "http/"+s.name, s.run, s.options...)
 		behindDataPlane(t, "picker/"+s.name, func(f *virtualFleet, _ *dataPlane) { s.run(f) }, s.options...)

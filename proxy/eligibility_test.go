@@ -16,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/router"
 )
@@ -148,6 +149,7 @@ func forEachSetup(run func(name string, queue, fallback bool, options []rigOptio
 }
 
 func TestAllPartsAgreeOnWhichBackendTakesARequest(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const requests = 6
 	for state, s := range backendStates {
 		forEachSetup(func(name string, queue, fallback bool, options []rigOption) {
@@ -187,6 +189,7 @@ func TestAllPartsAgreeOnWhichBackendTakesARequest(t *testing.T) {
 }
 
 func TestRetryTakesALastResortOnlyInPlaceOfNoAnswer(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for state, s := range backendStates {
 		for failure, answer := range map[string]http.HandlerFunc{"refusal": status(429), "no answer": aborts} {
 			forEachSetup(func(name string, _, fallback bool, options []rigOption) {
@@ -284,6 +287,7 @@ func TestEngineGetsThreeTimesItsShareAtMost(t *testing.T) {
 }
 
 func TestWaitersMoveToTheFallbackModel(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		for _, discovered := range []bool{false, true} {
 			atBothDoors(t, fmt.Sprintf("%s/discovered %t", name, discovered), func(f *virtualFleet) {
@@ -412,6 +416,7 @@ func adapterCards(numbers ...int) string {
 }
 
 func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		adapters [][]int // of each engine
 		// most is above slots where requests that enter together may choose one engine, and so leave room on the next.
@@ -473,6 +478,7 @@ func TestTenantsShareAnEngineWhateverTheirAdapters(t *testing.T) {
 }
 
 func TestWaiterWithoutAnEngineDoesNotBlockOtherModels(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "unloaded adapter", func(f *virtualFleet) {
 		e := f.addListing("a", adapterCards(0), delayed(10*time.Second, chatAnswer))
 		f.pool.SetSourceModels(map[string]bool{"m": false, "a0": false})

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/answer"
 )
 
@@ -22,6 +23,7 @@ func answers(code int, contentType, text string) http.HandlerFunc {
 }
 
 func TestEachEnginesFullQueueMovesTheRequestOn(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const chats, plain, stream = "/v1/chat/completions", "application/json", "text/event-stream"
 	for name, c := range map[string]struct {
 		path   string
@@ -50,6 +52,7 @@ func TestEachEnginesFullQueueMovesTheRequestOn(t *testing.T) {
 }
 
 func TestAStreamLeftOpenBehindAnErrorEventIsEnded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, event := range []string{`data: {"error":{"message":"busy","code":400}}` + "\n\n", `error: {"code":500}` + "\n\n"} {
 		g := newRig(t, 1)
 		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {

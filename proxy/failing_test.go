@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 var (
@@ -24,6 +26,7 @@ func (f *virtualFleet) askInTurn(n int, tenants ...string) (failed int) {
 }
 
 func TestFailingEnginesGiveWayToTheFallbackAndReturn(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, ids := range [][]string{{"a"}, {"a", "b"}} {
 		for _, tenants := range [][]string{{"one"}, {"one", "two"}} {
 			atBothDoors(t, fmt.Sprint(ids, tenants), func(f *virtualFleet) {

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/finding"
 )
@@ -40,6 +41,7 @@ func everyThird(third, others http.HandlerFunc) http.HandlerFunc {
 }
 
 func TestAFailingEngineIsFoundAgainstItsLike(t *testing.T) {
+	longtest.SkipIfShort(t)
 	chat := streamAPIs["chat"]
 	whole := chat.sends(chat.whole(), nil)
 	for name, c := range map[string]struct {
@@ -69,6 +71,7 @@ func TestAFailingEngineIsFoundAgainstItsLike(t *testing.T) {
 }
 
 func TestOneCrashIsNoFinding(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "it cuts many streams", func(d *diagnosed) {
 		chat := streamAPIs["chat"]
 		crashing := d.add("a", chat.sends(chat.token, delayed(time.Second, status(200))))
@@ -113,6 +116,7 @@ func TestRepeatedRestartsAreFound(t *testing.T) {
 }
 
 func TestABalancerIsFound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	unstreamed := talk{sessions: 12, turns: 6, document: 4000, unstreamed: true}
 	inDiagnosedFleet(t, "by its hits", func(d *diagnosed) {
 		d.add("a", reporting(0.95))
@@ -163,6 +167,7 @@ func TestManyFindingsOfOneKindAreOne(t *testing.T) {
 }
 
 func TestGroupsAreShownSideBySide(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "both engines of a trial fail", func(d *diagnosed) {
 		whole := streamAPIs["chat"].sends(streamAPIs["chat"].whole(), nil)
 		d.add("old", whole)

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/finding"
 	"kvca/router"
@@ -162,6 +163,7 @@ func (d *diagnosed) wantNone(watch time.Duration) {
 var usualTalk = talk{sessions: 6, turns: 6, document: 4000}
 
 func TestASlowEngineIsFound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		others     []string
 		unstreamed bool
@@ -213,6 +215,7 @@ func TestAnEngineThatDoesNotCacheIsFound(t *testing.T) {
 }
 
 func TestAnEngineIsNotBlamedWhileAllMiss(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "one has a few hits", func(d *diagnosed) {
 		d.add("few", reporting(0.01))
 		d.add("none", reporting(0))
@@ -244,6 +247,7 @@ func TestAChangingLineIsFound(t *testing.T) {
 }
 
 func TestThrashingIsFound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for says, options := range map[string][]rigOption{"need more cache than": nil, "or their turns go": {roundRobin}} {
 		inDiagnosedFleet(t, says, func(d *diagnosed) {
 			small := engine.Profile70B
@@ -272,6 +276,7 @@ func TestThrashingIsFound(t *testing.T) {
 }
 
 func TestAFullBlockMapIsFound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "long prompts", func(d *diagnosed) {
 		d.add("a", answers(200, "application/json", "{}"))
 		d.hold(talk{sessions: 2, turns: 1, document: 400_000, unstreamed: true})
@@ -289,6 +294,7 @@ func TestAnAvoidedBackendIsFound(t *testing.T) {
 }
 
 func TestAHealthyFleetHasNoFinding(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "one engine alone has a busy adapter with long prompts", func(d *diagnosed) {
 		d.addHealthy("a", "b")
 		d.addSimulated(backend.Config{ID: "busy"}, engine.ServerConfig{Models: []string{"adapter"}}, func(e http.Handler) http.HandlerFunc {

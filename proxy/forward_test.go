@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/kvlookup"
 	"kvca/proxy/observe"
 	"kvca/router"
@@ -106,6 +107,7 @@ func TestTrustedProxyTellsTheClient(t *testing.T) {
 // the turn before, and no backend with much more than its share, with and
 // without a system prompt that all conversations begin with.
 func TestFollowUpsStayAndLoadSpreads(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, c := range []struct {
 		name   string
 		shared string
@@ -174,6 +176,7 @@ func (g *rig) converse(seed, turns int, shared string, turnBytes int) (kept int)
 }
 
 func TestLightLoadSpreadsEvenly(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, text := range map[string]func(int) string{
 		"different":          func(i int) string { return long(i, 2000) },
 		"one short question": func(int) string { return "hi" },
@@ -211,6 +214,7 @@ func TestA500IsPassedOnAtOnce(t *testing.T) {
 }
 
 func TestRefusalsMoveOnUnseen(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, fault := range map[string]http.HandlerFunc{
 		"closed before headers": hangUp,
 		"502":                   status(502), "503": status(503), "504": status(504), "429": status(429),
@@ -260,6 +264,7 @@ func TestFullQueuesOpenNoBreaker(t *testing.T) {
 
 // One engine of two is older and lacks a path: no client may find that out by chance.
 func TestAPathThatSomeEnginesLackIsServedByTheOthers(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const message = `{"model":"m","max_tokens":9,"messages":[{"role":"user","content":"hi %d"}]}`
 	for name, refusal := range map[string]string{"FastAPI": `{"detail":"Not Found"}`, "Go": "404 page not found\n", "axum": "", "llama.cpp": `{"error":{"code":404,"message":"File Not Found","type":"not_found_error"}}`} {
 		t.Run(name, func(t *testing.T) {
@@ -371,6 +376,7 @@ func TestTheFirstRequestAfterAnOutageIsServed(t *testing.T) {
 }
 
 func TestRetriesStayInTheirBudget(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 2)
 	for _, e := range g.engines {
 		e.answer(status(429)) // opens no breaker

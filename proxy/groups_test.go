@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -29,6 +30,7 @@ func (f *virtualFleet) addTrial(answer http.HandlerFunc) (old, next *virtualEngi
 }
 
 func TestConversationsStayInTheirGroup(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const conversations = 100
 	system := long(-1, 2000)
 	for name, turn := range map[string]func(f *virtualFleet, i, turn int) reply{
@@ -122,6 +124,7 @@ func TestGroupWithoutAShareAddsNoRoom(t *testing.T) {
 }
 
 func TestSessionWaitsForTheRoomOfItsOwnGroup(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inFullCache(t, "beside an idle trial", 1<<20, func(c *fullCache) {
 		c.start("new", chatAnswer)
 		c.register(backend.Config{ID: "new", Group: "next", CacheTokens: 1 << 20})

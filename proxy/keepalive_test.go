@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/tenant"
 	"kvca/router"
 )
@@ -116,6 +117,7 @@ func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
 
 // What would have been an answer of its own is an event of the stream that has begun.
 func TestErrorsBehindAComment(t *testing.T) {
+	longtest.SkipIfShort(t)
 	refusals := map[string]struct {
 		status int
 		body   string
@@ -220,6 +222,7 @@ func TestAStreamThatPausesHasCommentsBetweenItsEvents(t *testing.T) {
 
 // Comments are for event streams only, and for who wants them.
 func TestOtherAnswersHaveNoComments(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		path, body string
 		option     rigOption
@@ -307,6 +310,7 @@ func TestAWebSocketOnResponsesIsRefusedForGood(t *testing.T) {
 // An HTTP/2 stream has a timer of its own for writes, which ends it although nothing is
 // being written.
 func TestAnHTTP2StreamMayPauseForLongerThanAWrite(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, with(func(c *rigConfig) { c.WriteIdle, c.StreamKeepalive = 50*time.Millisecond, 20*time.Millisecond }))
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/tenant"
 )
 
@@ -25,6 +26,7 @@ func echoBody(w http.ResponseWriter, r *http.Request) {
 }
 
 func TestEachSpellingOfAModelHasItsRightsAndLimits(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for model, names := range map[string][]string{
 		"tiny:latest": {"tiny", "TINY:Latest", "library/tiny", "registry.ollama.ai/library/tiny:latest", "tiny:latest"},
 		"Team/Big:7B": {"team/big:7b", "Team/Big:7B"},
@@ -58,6 +60,7 @@ func TestEachSpellingOfAModelHasItsRightsAndLimits(t *testing.T) {
 }
 
 func TestAdapterIsServedAsSoonAsItIsLoaded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for path, body := range map[string]string{"/generate": `{"text":"hi","lora_path":"step-%d"}`, chatPath: `{"model":"m:step-%d"}`} {
 		inVirtualFleet(t, path, func(f *virtualFleet) {
 			f.addListing("without", sglangBase, answersJSON(`"base"`))
@@ -76,6 +79,7 @@ func TestAdapterIsServedAsSoonAsItIsLoaded(t *testing.T) {
 }
 
 func TestClientsCannotFloodEnginesWithListRequests(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "10 s", func(f *virtualFleet) {
 		var models, tags atomic.Int64
 		e := f.addListing("a", ollamaCards, chatAnswer)

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/goccy/go-yaml"
+
+	"kvca/bench/simtest/longtest"
 )
 
 const (
@@ -177,10 +179,12 @@ func promtool(t *testing.T, stdin string, args ...string) {
 }
 
 func TestPromtoolAcceptsAlerts(t *testing.T) {
+	longtest.SkipIfShort(t)
 	promtool(t, "", "check", "rules", alertsFile)
 }
 
 func TestAlertsFireOnWhatTheyAreFor(t *testing.T) {
+	longtest.SkipIfShort(t)
 	promtool(t, "", "test", "rules", alertTestsFile)
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/control"
 	"kvca/proxy/internal/workers"
@@ -108,6 +109,7 @@ func TestServerInfoHasTheEnginesSettingsWithoutItsKeys(t *testing.T) {
 }
 
 func TestCommandReachesEveryEngineAndVoidsItsCache(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, target := range []string{"admin/flush_cache", "trusted/reset_prefix_cache", "gateway/update_weights_from_disk"} {
 		for name, c := range map[string]struct {
 			second http.HandlerFunc

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -55,6 +56,7 @@ func (f *virtualFleet) beginStream(s *scheduler) <-chan reply {
 }
 
 func TestWeightUpdateEndsNoStream(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, updates := range map[string]func(f *virtualFleet, s *scheduler, update http.HandlerFunc){
 		"all through the gateway": func(f *virtualFleet, _ *scheduler, _ http.HandlerFunc) {
 			f.want(f.command("/pause?mode=keep"), 200)
@@ -142,6 +144,7 @@ func TestHangIsFoundAfterACommand(t *testing.T) {
 }
 
 func TestPauseReleasesNoHeldSession(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inFullCache(t, "paused", 1<<20, func(c *fullCache) {
 		c.engine.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"vllm"}]}`))
 		c.engine.route("/is_paused", answersJSON(`{"is_paused":true}`))
@@ -171,6 +174,7 @@ func sendsComments(w http.ResponseWriter, r *http.Request) {
 }
 
 func TestKeepAliveCommentsHideNoHang(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for name, c := range map[string]struct {
 		kind   func(*scheduler)

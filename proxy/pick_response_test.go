@@ -9,12 +9,14 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/router"
 )
 
 // An engine that refuses at once always looks idle.
 func TestEngineThatRefusesDrawsFewRequestsAtBothDoors(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const requests, full, tooLong = 100, "The request queue is full.", "Input length exceeds the maximum allowed length"
 	for name, api := range streamAPIs {
 		for kind, refusal := range map[string]http.HandlerFunc{
@@ -38,6 +40,7 @@ func TestEngineThatRefusesDrawsFewRequestsAtBothDoors(t *testing.T) {
 }
 
 func TestTimeoutsEndAWaitAndOpenTheBreakerAtBothDoors(t *testing.T) {
+	longtest.SkipIfShort(t)
 	limits := func(c *rigConfig, _ *router.Config, p *backend.PoolConfig) {
 		c.FirstOutputTimeout, p.HeaderTimeout = 7*time.Second, 5*time.Second
 	}
@@ -93,6 +96,7 @@ func TestPickerBelievesTheEndpointThatServed(t *testing.T) {
 }
 
 func TestBackendThatTheDataPlaneSkipsIsPickedRarely(t *testing.T) {
+	longtest.SkipIfShort(t)
 	behindDataPlane(t, "it lacks the pod", func(f *virtualFleet, plane *dataPlane) {
 		api := streamAPIs["chat"]
 		for _, id := range []string{"new", "a", "b", "c"} {
@@ -137,6 +141,7 @@ func TestSkippedBackendGetsTheFollowUpOfWhatItHasServed(t *testing.T) {
 }
 
 func TestAnswerOfAnUnknownEndpointIsNotThePickedBackends(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for name, answer := range map[string]http.HandlerFunc{
 		"success":       chatAnswer,
@@ -165,6 +170,7 @@ func TestAnswerOfAnUnknownEndpointIsNotThePickedBackends(t *testing.T) {
 
 // The engines send Envoy's texts in its place.
 func TestDataPlanesOwnAnswersBlameOnlyLostEngines(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const lost = "upstream connect error or disconnect/reset before headers. reset reason: "
 	behindOwnEnvoy := func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Envoy-Upstream-Service-Time", "1")

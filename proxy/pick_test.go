@@ -18,12 +18,14 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	grpcstatus "google.golang.org/grpc/status"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/simtest/simenvoy"
 	"kvca/proxy/backend"
 	"kvca/proxy/picker"
 )
 
 func TestPickerChoosesAddresses(t *testing.T) {
+	longtest.SkipIfShort(t)
 	behindDataPlane(t, "within the subset", func(f *virtualFleet, plane *dataPlane) {
 		f.add("a", chatAnswer)
 		f.add("b", chatAnswer)
@@ -78,6 +80,7 @@ func TestPickerChoosesAddresses(t *testing.T) {
 }
 
 func TestPickerStreamsEndWithoutLoad(t *testing.T) {
+	longtest.SkipIfShort(t)
 	type script = []*extproc.ProcessingRequest
 	post := http.Header{":method": {"POST"}, ":path": {chatPath}}
 	head, body, ok := simenvoy.RequestHeaders(post, false), simenvoy.RequestPiece(chat(long(1, 2000)), true), simenvoy.ResponseHeaders("200", nil, false)

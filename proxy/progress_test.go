@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/router"
 )
@@ -123,6 +124,7 @@ func (f *virtualFleet) backendMetric(name, reason string) (value float64) {
 }
 
 func TestRequestLeavesAHungScheduler(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for engine, kind := range testableEngines {
 		for name, api := range streamAPIs {
 			for _, streamed := range []bool{true, false} {
@@ -146,6 +148,7 @@ func TestRequestLeavesAHungScheduler(t *testing.T) {
 }
 
 func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for engine, kind := range testableEngines {
 		atBothDoors(t, engine, func(f *virtualFleet) {
@@ -179,6 +182,7 @@ func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
 }
 
 func TestClientsThatGiveUpReachAnotherEngine(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
 		for _, streamed := range []bool{true, false} {
@@ -238,6 +242,7 @@ func TestUntestableEngineIsLeftAgainAfterOneMoreClient(t *testing.T) {
 }
 
 func TestLongWorkIsNoStall(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const work = 11 * time.Minute
 	grows := func(counter func(*scheduler) *atomic.Int64) func(*scheduler) {
 		return func(s *scheduler) {
@@ -319,6 +324,7 @@ func TestTokenizingIsNoProgress(t *testing.T) {
 
 // One step of some minutes looks like a hang, wherever the request goes.
 func TestRequestThatStallsEveryEngineIsServed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for engines := 1; engines <= 3; engines++ {
 		inVirtualFleet(t, fmt.Sprint(engines, " engines"), func(f *virtualFleet) {
 			var sent atomic.Int64
@@ -341,6 +347,7 @@ func TestRequestThatStallsEveryEngineIsServed(t *testing.T) {
 }
 
 func TestPausedEngineKeepsItsRequests(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for engine, reason := range map[string]string{"vllm": "paused", "sglang": "not_ready"} {
 		atBothDoors(t, engine, func(f *virtualFleet) {
@@ -490,6 +497,7 @@ func TestSuspectedEngineThatSleepsGetsNoCanary(t *testing.T) {
 
 // Three times its share is more than all slots of two engines.
 func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const share = 2
 	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
 		atBothDoors(t, engine, func(f *virtualFleet) {

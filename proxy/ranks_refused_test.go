@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/dialect"
 )
@@ -46,6 +47,7 @@ func badRequest(text string) http.HandlerFunc {
 }
 
 func TestRefusedRankIsDropped(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	inStream := func(text string) http.HandlerFunc {
 		return api.sends(fmt.Sprintf(api.failure, 400, "BadRequestError", text), nil)

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -75,6 +76,7 @@ func (g *rankRig) rankOf(path, body string, header ...string) string {
 }
 
 func TestFollowUpsReachTheirRankOnEachAPIWithoutEvents(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const turns = `[{"role":"user","content":%q}%s]`
 	more := `,{"role":"assistant","content":"a"},{"role":"user","content":"q"}`
 	for path, form := range map[string]string{

@@ -8,12 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
 func aborts(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 
 func TestEngineThatFailsLateDrawsFewRequests(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		for kind, broken := range map[string]http.HandlerFunc{
 			"error event": api.sends(api.opening+api.token+fmt.Sprintf(api.failure, 500, "server_error", "decode failed"), nil),
@@ -101,6 +103,7 @@ func TestFailuresOfOneClientMoveOnlyThatClient(t *testing.T) {
 }
 
 func TestFullEngineFailsNoRequestBesideAFreeOne(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		for kind, full := range map[string]http.HandlerFunc{
 			"429":         status(429),
@@ -208,6 +211,7 @@ func TestOllamasMissingModelMovesTheRequestOn(t *testing.T) {
 
 // The engine refuses by the headers, and reads the body when the gateway has released its buffer.
 func TestRefusedAttemptKeepsNeitherBodyNorConnection(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api, body := streamAPIs["chat"], streamed(chat(long(1, 1_500_000)))
 	for _, scheme := range schemes {
 		for code, size := range map[int]int{429: 10, 503: 10, 502: 100_000} {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -39,6 +40,7 @@ func TestEngineGetsABrokenRequestOnce(t *testing.T) {
 }
 
 func TestRetryBudgetIsAFifthOfTheTraffic(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "900 requests", func(f *virtualFleet) {
 		a, b := f.add("a", chatAnswer), f.add("b", chatAnswer)
 		request := func(int) <-chan reply { return f.begin(chatPath, chat("hi")) }

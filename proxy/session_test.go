@@ -3,9 +3,12 @@ package proxy
 import (
 	"fmt"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestSessionIsFoundAsEachAgentNamesIt(t *testing.T) {
+	longtest.SkipIfShort(t)
 	type request struct {
 		member string
 		header []string

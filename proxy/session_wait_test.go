@@ -10,6 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -102,6 +103,7 @@ func (c *fullCache) setSessionWait(d time.Duration) {
 }
 
 func TestHeldTurnIsServedWhenItsWaitEnds(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const at = time.Minute
 	for name, c := range map[string]struct {
 		event  func(*fullCache)
@@ -161,6 +163,7 @@ func TestTurnBeyondTheBoundOfHeldBodiesIsServed(t *testing.T) {
 }
 
 func TestClientThatLeavesGivesUpItsWait(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		c.http = &http.Client{Transport: c.http.Transport, Timeout: time.Minute}
 		<-c.session("usual", "impatient", "")
@@ -190,6 +193,7 @@ func TestHeldStreamGetsComments(t *testing.T) {
 }
 
 func TestAdviceOnAnOverloadNamesItsCause(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		cause func(*fullCache)
 		want  string

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -97,6 +98,7 @@ func (g *rig) wantNoFailure(id string) {
 }
 
 func TestBusySGLangFailsNoRequestBesideAFreeOne(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, file := range []string{"full_queue.json", "waiting_timeout.json"} {
 		for name, refusal := range recordedAnswers(t, file) {
 			t.Run(file+" "+name, func(t *testing.T) {
@@ -121,6 +123,7 @@ func TestBusySGLangFailsNoRequestBesideAFreeOne(t *testing.T) {
 }
 
 func TestRefusalOfTheOnlySGLangReachesTheClientAndTeachesNothing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, file := range []string{"full_queue.json", "errors.json"} {
 		for name, refusal := range recordedAnswers(t, file) {
 			t.Run(file+" "+name, func(t *testing.T) {
@@ -229,6 +232,7 @@ func orderFault(mode string) fault {
 }
 
 func TestPairTriesAgainAfterEachRefusalOnEachAPI(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, refusal := range recordedAnswers(t, "full_queue.json") {
 		for what, faults := range map[string][2][]fault{
 			"full prefill engine": {{orderFault("full-queue")}, nil},
@@ -249,6 +253,7 @@ func TestPairTriesAgainAfterEachRefusalOnEachAPI(t *testing.T) {
 }
 
 func TestPairGivesTheClientItsMistakeInTheEnginesWords(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, refusal := range recordedAnswers(t, "errors.json") {
 		t.Run(name, func(t *testing.T) {
 			g := newSplitRig(t, engine.SGLangRooms, "p0 d0")

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/engine/events"
 	"kvca/proxy/internal/answer"
@@ -110,6 +111,7 @@ func (g *simulated) wantHit(path, body string) {
 }
 
 func TestARequestGoesToTheRankThatHoldsItsPrefix(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, first := range []int{0, 4} {
 		g := newSimulated(t, engine.ServerConfig{Ranks: 4, Events: engine.Events{Rank: first}})
 		for i := range 5 {

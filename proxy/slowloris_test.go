@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/listen"
 	"kvca/router"
@@ -328,6 +329,7 @@ func TestRapidResetIsBounded(t *testing.T) {
 
 // Streams beyond the limit are refused, and those of others are not touched.
 func TestStreamsOfOneConnectionHaveABound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, func(b *bubble) {
 		c := b.dial(8080)
 		go io.Copy(io.Discard, c)
@@ -352,6 +354,7 @@ func TestStreamsOfOneConnectionHaveABound(t *testing.T) {
 
 // Frames that cost the sender nothing end the connection before they cost us much.
 func TestFloodsOfFramesEndTheConnection(t *testing.T) {
+	longtest.SkipIfShort(t)
 	start := h2Preface + h2Frame(h2Settings, 0, 0, "")
 	for name, c := range map[string]struct {
 		begin, repeat string

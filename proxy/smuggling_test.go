@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 const (
@@ -113,6 +115,7 @@ func TestFramingIsUnderstoodInOneWay(t *testing.T) {
 // A request whose end is in doubt ends its connection, and no other: what stands before
 // it is served, however it comes, and what stands behind it is never read.
 func TestARequestWithTwoLengthsEndsItsConnection(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g, engine := newWireRig(t)
 	request := func(header, body string) string {
 		return chatLine + "\r\nHost: x\r\n" + header + "\r\n" + body
@@ -278,6 +281,7 @@ func TestNoHeaderOfAClientPassesForOneOfTheGateways(t *testing.T) {
 
 // The bound is on all headers together, however many they are.
 func TestManySmallHeadersHaveABound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g, engine := newWireRig(t)
 	many := func(n int) string { return strings.Repeat("a: b\r\n", n) }
 	g.raw(post1(many(1000)+"Content-Length: 27\r\n", smallChat))

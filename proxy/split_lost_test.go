@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -49,6 +50,7 @@ func TestRequestsThatFailAnywayPauseNoPrefillEngine(t *testing.T) {
 }
 
 func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, stream := range []bool{false, true} {
 		g := newSplitRig(t, engine.NIXLPush, "p0 d0", func(_ *rigConfig, _ *router.Config, pc *poolConfig) {
 			pc.HealthInterval = time.Second
@@ -67,6 +69,7 @@ func TestARequestDoesNotWaitForThePushOfADeadEngine(t *testing.T) {
 }
 
 func TestLostTransferIsBlamedOnThePrefillEngineInEachAPI(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, name := range []string{"chat", "messages", "responses"} {
 		api, g := streamAPIs[name], newSplitRig(t, engine.NIXLPull, "p0 d0 d1")
 		g.order("p0", "lose-transfer")

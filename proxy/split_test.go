@@ -13,12 +13,14 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/kvlookup"
 	"kvca/router"
 )
 
 func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
+	longtest.SkipIfShort(t)
 	bodies := map[string]string{
 		chatPath:          `"max_completion_tokens":5,"min_tokens":2,"messages":[{"role":"user","content":%q}]`,
 		"/v1/completions": `"max_tokens":5,"prompt":%q`,
@@ -51,6 +53,7 @@ func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
 }
 
 func TestEachFailureOfAVLLMPairHasItsAnswer(t *testing.T) {
+	longtest.SkipIfShort(t)
 	quotes := func(w http.ResponseWriter, r *http.Request, _ http.Handler) { w.WriteHeader(400); io.Copy(w, r.Body) }
 	for name, c := range map[string]struct {
 		prefill, decode []fault
@@ -120,6 +123,7 @@ func TestALegIsNotSentAgainOnAFreshConnection(t *testing.T) {
 }
 
 func TestParametersDoNotWaitForAConnectionBeyondTheLease(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newSplitRig(t, engine.NIXLPull, "p0 d0", withLease(1500*time.Millisecond), func(_ *rigConfig, _ *router.Config, pc *poolConfig) { pc.MaxConns = 1 })
 	busy, done := make(chan struct{}), make(chan struct{})
 	g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
@@ -139,6 +143,7 @@ func TestParametersDoNotWaitForAConnectionBeyondTheLease(t *testing.T) {
 }
 
 func TestAnSGLangPairIsSentAgainAsAWhole(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		prefill, decode []fault
 		rooms, status   int
@@ -185,6 +190,7 @@ func randomFaults(r *rand.Rand) (list []fault, failures int) {
 }
 
 func TestSplitRequestsSurviveRandomFailures(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, protocol := range protocols {
 		for round := range 10 {
 			t.Run(fmt.Sprint(name, round), func(t *testing.T) {

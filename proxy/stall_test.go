@@ -6,9 +6,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestRequestWithoutOutputLeavesALostEngine(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["responses"]
 	for _, scheme := range schemes {
 		for loss, lose := range map[string]func(*virtualFleet, *virtualEngine){
@@ -56,6 +59,7 @@ func TestFrozenEngineEndsItsRequestsWithAnError(t *testing.T) {
 }
 
 func TestPrefillOfMinutesIsServed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for name, change := range map[string]func(*virtualFleet, *virtualEngine){
 		"healthy":        func(*virtualFleet, *virtualEngine) {},
@@ -116,6 +120,7 @@ func TestStreamTimeouts(t *testing.T) {
 }
 
 func TestRefusalWithAStalledBodyEnds(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, scheme := range schemes {
 		for code, want := range map[int]int{400: 400, 404: 404, 500: 500, 429: 200, 502: 200, 503: 200} {
 			inVirtualFleet(t, scheme+" "+http.StatusText(code), func(f *virtualFleet) {

@@ -6,9 +6,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestStreamThatStopsAtAnyByteGetsAnError(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		inVirtualFleet(t, name, func(f *virtualFleet) {
 			e, whole := f.add("a", nil), api.whole()

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -275,6 +276,7 @@ func TestAClientThatLeavesCancelsTheBackend(t *testing.T) {
 }
 
 func TestManyClientsThatLeaveLeakNothing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 4)
 	for _, e := range g.engines {
 		e.answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {

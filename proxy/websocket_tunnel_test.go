@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/internal/websocket"
 	"kvca/proxy/tenant"
@@ -198,6 +199,7 @@ func TestAClientThatLeavesBeforeItsWebSocketIsOpen(t *testing.T) {
 // A backend that takes the handshake and never answers holds no place for ever, and
 // counts as failed.
 func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.UpgradeTimeout = 50 * time.Millisecond })
 	told := make(chan struct{})
 	g.engines[0].answer(func(_ http.ResponseWriter, r *http.Request) {
@@ -334,6 +336,7 @@ func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 }
 
 func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 2, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
 	over := make(chan struct{})
 	defer close(over)
@@ -390,6 +393,7 @@ func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
 // What a client sends waits in the gateway while its backend takes none of it: one buffer
 // of it, and no longer than a client may keep an answer waiting.
 func TestABackendThatReadsNothingOfAWebSocketIsCut(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const most = 256 << 20 // far more than the buffers of all connections on the way
 	for _, c := range []struct {
 		name                 string
@@ -519,6 +523,7 @@ func (w *withdrawn) FindAgain(h http.Header) (*tenant.Tenant, error) {
 }
 
 func TestAWebSocketEndsWithItsKey(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tenants := &withdrawn{people: people{"stolen": {Name: "thief"}, "good": {Name: "acme"}}}
 	g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = tenants }))
 	g.engines[0].answer(socketEngine(echo))

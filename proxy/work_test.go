@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/answer"
 	"kvca/router"
 )
@@ -166,6 +167,7 @@ func TestEnginesOwnTimingsTeachThePrefillSpeed(t *testing.T) {
 const roleChunk = `data: {"choices":[{"index":0,"delta":{"role":"assistant","content":""},"finish_reason":null}]}` + "\n\n"
 
 func TestChunkWithOnlyTheRoleIsSentAtOnceAndIsNoOutput(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	rest := api.token + "data: [DONE]\n\n"
 	inBothDoors(t, "prefill", func(f *virtualFleet) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state/cbr"
 )
 
@@ -89,6 +90,7 @@ func (g *rig) converse(conversations, atOnce, shared, turn int) (kept, most floa
 // light load a shared prefix is copied late, since the one backend that has it
 // can take it all; that is the rule's choice, and its bound is stated here too.
 func TestFollowUpsStayAndLoadSpreads(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, c := range []struct {
 		atOnce, shared, turn int
 		kept, most           float64

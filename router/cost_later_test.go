@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state/cbr"
 )
 
@@ -40,6 +41,7 @@ func (a *agents) round() (moves int) {
 }
 
 func TestSessionsMoveToAddedBackendsAndStay(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 4, nil)
 	for _, b := range g.members[2:] {
 		b.SetStanding(Starting)
@@ -76,6 +78,7 @@ func TestTwoSessionsOnOneBackendPartForAnIdleOne(t *testing.T) {
 }
 
 func TestSessionStaysUnlessRequestsAndSessionsBothDiffer(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, disturb := range map[string]func(*agents){
 		"a passing burst": func(a *agents) { a.tickets[0].Backend.SetBypass(5) },
 		"ended sessions": func(a *agents) {
@@ -150,6 +153,7 @@ func TestAgentThatLostItsCacheAvoidsResidentSessions(t *testing.T) {
 }
 
 func TestYoungSessionCountsFewLaterTurns(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for lastTurn, wantMany := range map[int]bool{200: true, 72_000: false} {
 		g := newRig(t, 2, nil)
 		g.members[1].SetStanding(Starting)

@@ -5,10 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state/cbr"
 )
 
 func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
+	longtest.SkipIfShort(t)
 	type traffic struct {
 		cacheTokens int
 		pause       time.Duration // after a round

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -219,6 +220,7 @@ func TestResidentStaysWithItsPromptInAFullCache(t *testing.T) {
 }
 
 func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, prepare := range map[string]func(*placeRig){
 		"sessions do not come back": func(g *placeRig) {
 			for range 100 {
@@ -320,6 +322,7 @@ func TestLongestStayYieldsWhenResidentsOutgrowTheCache(t *testing.T) {
 }
 
 func TestSessionsTakeTurnsWithoutEnd(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newPlaceRig(t, 1)
 	a := g.fill()[0]
 	g.agent(agentBytes).ask()

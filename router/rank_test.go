@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -35,6 +36,7 @@ func (g *rig) serveOnRank(req *Request) int {
 }
 
 func TestFollowUpReachesTheRankOfItsLastTurn(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct{ ranks, system, own, growth int }{
 		"long chats":                     {4, 0, 8000, 1000},
 		"chats without a complete block": {4, 0, 100, 50},
@@ -64,6 +66,7 @@ func TestFollowUpReachesTheRankOfItsLastTurn(t *testing.T) {
 }
 
 func TestNewWorkBehindOneSystemTextSpreadsOverTheRanks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		phase       cbr.Phase
 		agent, open bool

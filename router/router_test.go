@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/state/cbr"
 	"kvca/state/ledger"
 )
@@ -392,6 +393,7 @@ func locked(f func() uint64) func() uint64 {
 }
 
 func TestRunVacuumsUntilItsContextEnds(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, func(c *Config) { c.Now = func() time.Duration { return time.Hour } })
 	g.blocks.Learn(0, g.blocks.Generation(0), []uint64{1, 2, 3}, 0)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -460,6 +462,7 @@ func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 // Texts of many bytes a token and of few are no evidence against each other, and a
 // mirror that an engine's lies have made small grows again.
 func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, nil)
 	slot := g.members[0].Slot
 	prompts := make([]*Request, 50)

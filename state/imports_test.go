@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // What each room of the house may import of the others, apart from itself.
@@ -60,6 +62,7 @@ var mayImportInRoom = map[string][]string{
 var coreMayNot = []string{"net", "os", "log", "context", "syscall"}
 
 func TestImportsPointOneWay(t *testing.T) {
+	longtest.SkipIfShort(t)
 	root, err := filepath.Abs("..")
 	if err != nil {
 		t.Fatal(err)

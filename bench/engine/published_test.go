@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // sharedPrefixes replays llm-d's published test "37-capacity": 83 groups of prompts with a prefix of 8,000 tokens each and a question
@@ -48,6 +50,7 @@ func sharedPrefixes(qps float64, length time.Duration, route func(*rand.Rand, in
 // form from 4 requests a second on; with routing by prefix nothing waits even at 8. An overloaded queue grows with the length of
 // the test, which was not published: a minute is assumed.
 func TestPublishedFiguresComeOutInOrderOfMagnitude(t *testing.T) {
+	longtest.SkipIfShort(t)
 	random := func(rng *rand.Rand, _ int) int { return rng.IntN(4) }
 	prefix := func(_ *rand.Rand, group int) int { return group % 4 }
 	for _, c := range []struct {

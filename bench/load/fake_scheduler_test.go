@@ -7,9 +7,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestStoppedSchedulerHoldsRequestsBehindAHealthyAPI(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for state, awake := range map[SchedulerState]string{Asleep: "0", Hung: "1"} {
 		f := startFakes(t, func(c *FakeConfig) { c.Backends = 1 })
 		url := f.URLs()[0]

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func bodyOf(request []byte) []byte {
@@ -12,6 +14,7 @@ func bodyOf(request []byte) []byte {
 }
 
 func TestGrowingConversationsGoOnInTheNextLoop(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, n := range []int{2 << 10, 32 << 10, 400_000} {
 		requests := Growing("m", n, false, 1, 1)
 		var previous []byte

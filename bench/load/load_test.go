@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -124,6 +126,7 @@ func TestClosedLoopCountsEveryRequest(t *testing.T) {
 }
 
 func TestPacedLoopKeepsItsRate(t *testing.T) {
+	longtest.SkipIfShort(t)
 	f, addr := fleet(t, func(c *FakeConfig) { c.Backends = 1 })
 	l := Closed{Addrs: []string{addr}, Connections: 4, Requests: Same(Chat("fake", 300, false, 1)), Rate: 100, Duration: 300 * time.Millisecond, Timeout: 5 * time.Second}
 	res := l.Run(t.Context())
@@ -219,6 +222,7 @@ func TestScriptPlaysEveryTurnAndRepeatsWhatWasSaid(t *testing.T) {
 }
 
 func TestBackendSeesClientsStayAndLeave(t *testing.T) {
+	longtest.SkipIfShort(t)
 	f, addr := fleet(t, func(c *FakeConfig) { c.Backends, c.ChunkDelay = 1, time.Minute })
 	body := Marked(Chat("fake", 300, true, 1), 7)
 	leave, err := Hold(addr, body, 5*time.Second)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/engine/zmtp"
 )
 
@@ -62,6 +63,7 @@ func expectBatches(t *testing.T, s *simtest.ZMQScript, first, end int) {
 }
 
 func TestLibzmqHearsAPublisherThatBinds(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, endpoint := range map[string]string{"tcp": "tcp://*:0", "ipc": "ipc://" + filepath.Join(t.TempDir(), "kv")} {
 		t.Run(name, func(t *testing.T) {
 			p := opened(t, Config{Endpoint: endpoint})
@@ -79,6 +81,7 @@ func TestLibzmqHearsAPublisherThatBinds(t *testing.T) {
 }
 
 func TestLibzmqHearsAPublisherThatConnects(t *testing.T) {
+	longtest.SkipIfShort(t)
 	s := simtest.StartZMQ(t, subscribe, "bind", "tcp://127.0.0.1:*", "0")
 	p := opened(t, Config{Endpoint: s.Line()})
 	awaitSubscriber(t, p)
@@ -102,6 +105,7 @@ func (l counting) Accept() (net.Conn, error) {
 
 // A subscriber with heartbeats drops a publisher that doesn't answer its PINGs.
 func TestLibzmqHasItsHeartbeatsAnswered(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var accepted atomic.Int32
 	p := opened(t, Config{
 		Endpoint: "tcp://*:0",
@@ -133,6 +137,7 @@ while True:
 `
 
 func TestLibzmqGetsItsReplay(t *testing.T) {
+	longtest.SkipIfShort(t)
 	p := opened(t, Config{Endpoint: "tcp://*:0", Replay: "tcp://*:0"})
 	publish(p, 0, 4)
 	s := simtest.StartZMQ(t, askFromTwo, p.ReplayEndpoint())

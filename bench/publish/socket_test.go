@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/engine/zmtp"
 )
 
 // The same over the kernel's sockets as the other tests have in memory.
 func TestRealSocketsCarryBatchesAndReplays(t *testing.T) {
+	longtest.SkipIfShort(t)
 	endpoints := map[string]struct{ endpoint, replay string }{
 		"tcp": {"tcp://*:0", "tcp://127.0.0.1:0"},
 		"ipc": {"ipc://" + filepath.Join(t.TempDir(), "pub"), "ipc://" + filepath.Join(t.TempDir(), "router")},

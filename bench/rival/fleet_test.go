@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestGatewaysKnowWhatTheyShare(t *testing.T) {
@@ -50,6 +52,7 @@ func TestGatewaysKnowWhatTheyShare(t *testing.T) {
 
 // Every rival gives back all that it books, and two runs of one seed are alike.
 func TestEachRivalIsDeterministicAndKeepsItsBooks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, name := range Names() {
 		for sharing := Nothing; sharing <= MapAndLoads; sharing++ {
 			if a, b := play(t, name, sharing, 1), play(t, name, sharing, 1); !slices.Equal(a, b) {

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/bench/load"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 )
 
@@ -66,6 +67,7 @@ func TestFailedCheckFailsTheCommand(t *testing.T) {
 
 // The times are wider than promised, since other tests want the same cores.
 func TestLostNodesFailNoRequestAndReturn(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := testRig(t)
 	if err := r.setUp(t.Context(), drillFakes(), clusterNodes); err != nil {
 		t.Fatal(err)
@@ -84,6 +86,7 @@ func TestLostNodesFailNoRequestAndReturn(t *testing.T) {
 // Chance moves the hit rate of this short workload by about 0.014 with round-robin. The tolerance is
 // four times that, while the policies are 0.29 apart.
 func TestSimulatorAgreesWithProcesses(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := testRig(t)
 	for policy, nodes := range map[string]int{"cost": 3, "round-robin": 1} {
 		c := worldCase{policy: policy, nodes: nodes, speedup: 10, cacheTokens: 6000, workload: trace.TenantOptions{

@@ -6,10 +6,12 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 )
 
 func TestEightNodesSpreadABurstOfUnequalPromptsByWork(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for seed := range uint64(3) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		var burst []trace.Request
@@ -60,6 +62,7 @@ func TestSessionsKeepTheirEngineAtAnyNodeAfterAPause(t *testing.T) {
 // Peers learn a prompt when it is routed and its own node when it is answered, so after a
 // long prefill it would expire earlier at the peers.
 func TestPeersKeepAPromptAsLongAsItsOwnNode(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tr := pausingAgents(8, 100_000, 50*time.Second, time.Second, time.Second)
 	cfg := Config{Policy: "two-phase", Nodes: 4, Backends: 8, Profile: engine.Profile70B, Delay: time.Millisecond, TTL: time.Minute}
 	if _, r := play(t, cfg, tr); r.Kept != 1 {
@@ -68,6 +71,7 @@ func TestPeersKeepAPromptAsLongAsItsOwnNode(t *testing.T) {
 }
 
 func TestWarmFirstShortensSessionsWhenCachesAreTooSmall(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tr := pausingAgents(12, 100_000, make([]time.Duration, 6)...)
 	cfg := Config{Policy: "cost", Profile: engine.Profile70B, MaxActive: 2}
 	_, byArrival := play(t, cfg, tr)

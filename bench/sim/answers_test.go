@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 )
 
@@ -88,6 +89,7 @@ func TestScrapeCountsNoneOfTheNodesOwnRequestsAsBypassing(t *testing.T) {
 }
 
 func TestOracleEndsLongAnswersNoLaterThanLeastRequest(t *testing.T) {
+	longtest.SkipIfShort(t)
 	o := trace.SharedDocument
 	o.Requests = 300
 	run := func(policy string) float64 {

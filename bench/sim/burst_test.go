@@ -6,6 +6,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 	"kvca/state/ring"
 )
@@ -41,6 +42,7 @@ func (b batch) trace() *trace.Trace {
 }
 
 func TestManyNodesPlaceBatchesAsOneNode(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const limit, ms = 1.1, time.Millisecond
 	sizes, delays := []int{8, 16}, []time.Duration{ms, 250 * time.Microsecond}
 	if simtest.Raced { // make test runs the others without the detector

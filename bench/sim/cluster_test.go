@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 	"kvca/state/ledger"
 )
@@ -62,6 +63,7 @@ func tenants(seed uint64) *trace.Trace {
 }
 
 func TestManyNodesDecideAsOne(t *testing.T) {
+	longtest.SkipIfShort(t)
 	cfg := Config{Policy: "cost", Backends: 8, Profile: engine.Profile70B, Seed: 1, Delay: time.Millisecond}
 	_, one := play(t, cfg, tenants(1))
 	for _, nodes := range []int{2, 8} {
@@ -80,6 +82,7 @@ func TestManyNodesDecideAsOne(t *testing.T) {
 }
 
 func TestManyNodesRepeatThemselves(t *testing.T) {
+	longtest.SkipIfShort(t)
 	run := func(seed uint64) string {
 		_, r := play(t, Config{
 			Policy: "cost", Nodes: 4, Backends: 6, Profile: engine.Profile32B, Seed: seed, Delay: 2 * time.Millisecond, Loss: 0.02,
@@ -103,6 +106,7 @@ func TestManyNodesRepeatThemselves(t *testing.T) {
 
 // Whatever is lost and whoever dies, all load is given back everywhere.
 func TestLoadsComeToRestOnManyNodes(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for seed := range uint64(4) {
 		r, why := playAndSettle(t, Config{
 			Policy: "cost", Nodes: 3, Backends: 4, Profile: engine.Profile8B, Seed: seed, Delay: time.Millisecond, Loss: 0.05,

@@ -10,6 +10,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/rival"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 )
 
@@ -57,6 +58,7 @@ var everything = []Disturbance{
 }
 
 func TestEveryRequestEndsWhateverIsDisturbed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tr := talks(9, 80)
 	for _, policy := range Policies() {
 		for seed := range uint64(2) {
@@ -108,6 +110,7 @@ func TestClientsWaitForTheOnlyNode(t *testing.T) {
 }
 
 func TestEveryRequestEndsOnceInAnySchedule(t *testing.T) {
+	longtest.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, backends := rapid.IntRange(1, 3).Draw(t, "nodes"), rapid.IntRange(1, 3).Draw(t, "backends")
 		disturbance := rapid.Custom(func(t *rapid.T) Disturbance {

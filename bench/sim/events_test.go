@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 )
 
 // With events the product knows what the engines hold, on any number of nodes, also
 // after an engine or a node was away.
 func TestEventsTellWhatEnginesHold(t *testing.T) {
+	longtest.SkipIfShort(t)
 	profile, err := engine.ProfileNamed("70b")
 	if err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/rival"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 	"kvca/state/ring"
 )
@@ -104,6 +105,7 @@ func TestThreeRequestsByHand(t *testing.T) {
 }
 
 func TestSameSeedSameResult(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, policy := range Policies() {
 		run := func(seed uint64) string {
 			cfg := Config{Policy: policy, Backends: 4, Profile: engine.Profile8B, Seed: seed}
@@ -132,6 +134,7 @@ func TestSameSeedSameResult(t *testing.T) {
 }
 
 func TestEveryRequestEndsOnceAndGivesItsLoadBack(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tr := talks(3, 80)
 	for _, policy := range Policies() {
 		s, r := play(t, Config{Policy: policy, Backends: 4, Profile: engine.Profile8B, Seed: 5}, tr)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -24,6 +25,7 @@ func TestSplitRequestIsComputedOnceAndWaitsForItsTransfer(t *testing.T) {
 }
 
 func TestClusterLeavesNoLoadOfEitherLeg(t *testing.T) {
+	longtest.SkipIfShort(t)
 	cfg := Config{Policy: "cost", Nodes: 4, Backends: 5, PrefillEngines: 2, Profile: engine.Profile70B, Delay: time.Millisecond}
 	cfg.Router = router.DefaultConfig()
 	cfg.Router.Split.TransferRate = 50e9

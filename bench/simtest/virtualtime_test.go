@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // Timers of one bubble that are due at the same moment, run by whoever comes first: on
@@ -63,6 +65,7 @@ func TestParallelBubblesShareTheProcessor(t *testing.T) {
 
 // A test that takes synctest.Test itself brings the crash back, once in many runs.
 func TestEveryBubbleIsStartedHere(t *testing.T) {
+	longtest.SkipIfShort(t)
 	seen := 0
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, "_test.go") {

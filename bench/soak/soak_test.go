@@ -17,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/bench/load"
+	"kvca/bench/simtest/longtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -80,6 +81,7 @@ func clientsOf(addr string) *Clients {
 }
 
 func TestClientsFindNoFaultWithASoundServer(t *testing.T) {
+	longtest.SkipIfShort(t)
 	fleet, err := load.StartFakes(load.DefaultFakeConfig())
 	if err != nil {
 		t.Fatal(err)
@@ -98,6 +100,7 @@ func TestClientsFindNoFaultWithASoundServer(t *testing.T) {
 }
 
 func TestClientsSeeWhatIsWrong(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, answer := range map[string]string{
 		"an error":          "",
 		"half of an object": `{"choices":[`,
@@ -123,6 +126,7 @@ func TestClientsSeeWhatIsWrong(t *testing.T) {
 }
 
 func TestNoiseReachesBothTransports(t *testing.T) {
+	longtest.SkipIfShort(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 
 	"kvca/bench/report"
 	"kvca/bench/sim"
+	"kvca/bench/simtest/longtest"
 )
 
 // times is a sample of one seed with these mean seconds to the last and the first token.
@@ -78,6 +79,7 @@ func TestOpponentsTableLeadsWithTheLastToken(t *testing.T) {
 }
 
 func TestAnswerSetupsHaveAWorkloadForEachSeed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, s := range answerSetups {
 		first, second := generateAnswers(traceKey{s.workload, s.limit, 1}), generateAnswers(traceKey{s.workload, s.limit, 2})
 		if first == nil || first.Sessions[0].Requests[0].OutputTokens == second.Sessions[0].Requests[0].OutputTokens {

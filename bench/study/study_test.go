@@ -12,6 +12,7 @@ import (
 
 	"kvca/bench/report"
 	"kvca/bench/sim"
+	"kvca/bench/simtest/longtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -102,6 +103,7 @@ func TestComparisonHasItsRowAndVerdict(t *testing.T) {
 }
 
 func TestFailureLeavesNoReport(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var out report.Writer
 	if err := Run(t.Context(), Options{Seeds: 1, Only: []string{"delay"}}, &out); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("without traces: %v", err)

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestPartitionCutsBetweenPartsOnly(t *testing.T) {
@@ -49,6 +51,7 @@ func TestForeignPacketsAreNotCarried(t *testing.T) {
 }
 
 func TestNamespacesReachEachOtherOverTheWire(t *testing.T) {
+	longtest.SkipIfShort(t)
 	l, err := NewLab(t.Context(), 2, NetFaults{Delay: time.Millisecond})
 	if errors.Is(err, ErrNoNamespaces) {
 		t.Skipf("needs root, iproute2 and /dev/net/tun: %v", err)
@@ -89,6 +92,7 @@ func (l *Lab) exchange(t *testing.T) error {
 
 // A namespace outlives its name while anything refers to it, such as a connection that is closing.
 func TestClosedLabLeavesNoInterface(t *testing.T) {
+	longtest.SkipIfShort(t)
 	l, err := NewLab(t.Context(), 1, NetFaults{})
 	if errors.Is(err, ErrNoNamespaces) {
 		t.Skipf("needs root, iproute2 and /dev/net/tun: %v", err)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"kvca/bench/simtest/longtest"
 )
 
 var tenantOptions = rapid.Custom(func(t *rapid.T) TenantOptions {
@@ -90,6 +92,7 @@ func TestRateMovesSessionsAndLeavesThemAsTheyAre(t *testing.T) {
 }
 
 func TestTenantsComeOutAsOrdered(t *testing.T) {
+	longtest.SkipIfShort(t)
 	o := TenantWorkloads[1]
 	o.Seed, o.Duration = 1, time.Hour
 	got := Tenants(o)
@@ -161,6 +164,7 @@ func TestLadderAsksEachPromptAsOften(t *testing.T) {
 }
 
 func TestClimbBeginsEachStageWithTheSamePrompts(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, c := range []struct {
 		o      LadderOptions
 		stages []Stage

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 const (
@@ -178,6 +180,7 @@ func TestSpeedDividesTimes(t *testing.T) {
 }
 
 func TestLimitKeepsWholeSessionsFromTheFirst(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, path := range []string{mooncakeFile, agentFile} {
 		all := open(t, path, Options{}).Sessions
 		for _, limit := range []int{5, 36, 37, 38, 130, 500, 501} {
@@ -198,6 +201,7 @@ func TestLimitKeepsWholeSessionsFromTheFirst(t *testing.T) {
 }
 
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, path := range []string{mooncakeFile, agentFile} {
 		if a, b := open(t, path, Options{Seed: 3}), open(t, path, Options{Seed: 3}); !reflect.DeepEqual(a, b) {
 			t.Errorf("%s: two traces of one seed differ", path)

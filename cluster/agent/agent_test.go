@@ -13,6 +13,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state/kvindex"
@@ -172,6 +173,7 @@ func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
 }
 
 func TestLittleIsUnderWay(t *testing.T) {
+	longtest.SkipIfShort(t)
 	h := &fakeNode{wants: true}
 	withAgentAndNode(t, h, func(a *Agent) {
 		sinkOf(t, a).Store(chainOf(50_000))

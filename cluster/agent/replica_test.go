@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/wire"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
@@ -237,6 +238,7 @@ func chainOf(n int) *kvindex.Stored {
 }
 
 func TestLongChainIsToldInBoundedParts(t *testing.T) {
+	longtest.SkipIfShort(t)
 	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 30}, func() {})
 	s := chainOf(60_000) // a prompt of a million tokens
 	if err := m.Store(s); err != nil {

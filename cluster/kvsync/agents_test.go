@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/simtest/simcluster"
 	"kvca/cluster/agent"
 	"kvca/cluster/link"
@@ -184,6 +185,7 @@ func TestSilentAgentIsForgotten(t *testing.T) {
 }
 
 func TestCopyThatIsCutBeginsAnew(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualTime(t, 3, func(w *world) {
 		w.Net.SetStreams(5*time.Millisecond, time.Millisecond)
 		y := newAgentWorld(w, 2, "rack "+testToken+" b0")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/link"
 	"kvca/cluster/wire"
 	"kvca/state/kvindex"
@@ -88,6 +89,7 @@ func TestOldNodesAreToldOffersAndNothingElse(t *testing.T) {
 }
 
 func TestBurstBeyondTheBoundCostsOneCopy(t *testing.T) {
+	longtest.SkipIfShort(t)
 	f, e, feed := pair(t)
 	longest := 0
 	f.refuse = func(kind byte, body []byte) bool {
@@ -189,6 +191,7 @@ func TestNodeWhoseOwnFeedIsDownIsToldByAPeer(t *testing.T) {
 }
 
 func TestOffersWithoutEndAreBounded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	f, _, _ := pair(t)
 	n := f.nodes[1]
 	for i := range uint64(2 * maxPeerOffers) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/simtest/simcluster"
 	"kvca/state/kvindex"
 )
@@ -65,6 +66,7 @@ func (d *liveEngine) lose(n *testNode) {
 // The same as with SimNode nodes, with goroutines, links and clocks: engines change
 // while their blocks are copied.
 func TestSourcesAgreeAfterRandomFaults(t *testing.T) {
+	longtest.SkipIfShort(t)
 	seeds := uint64(12)
 	if simtest.Raced {
 		seeds = 6

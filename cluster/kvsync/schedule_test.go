@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/simtest/simcluster"
 	"kvca/state"
 	"kvca/state/kvindex"
@@ -192,6 +193,7 @@ func (s *simSchedule) disagrees() string {
 // Whatever happens to nodes, links and lanes, when it is over every node knows of
 // each engine what it holds, if anybody reads it, and else nothing.
 func TestEveryNodeKnowsWhatThePublisherKnows(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tales := uint64(60)
 	if simtest.Raced {
 		tales = 20

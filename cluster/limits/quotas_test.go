@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster"
 	"kvca/state/quota"
 	"kvca/state/ring"
@@ -167,6 +168,7 @@ func (w *world) play(meanwhile func(), loads ...*quotaLoad) {
 // The clients of eight nodes, however they are spread, get what is configured for
 // all of them together.
 func TestLimitsHoldOverEightNodes(t *testing.T) {
+	longtest.SkipIfShort(t)
 	small := &quotaLoad{key: "small", limit: quota.Limit{Requests: 2}, rate: evenRate(30), span: 22 * time.Second, tick: 100 * time.Millisecond}
 	large := &quotaLoad{key: "large", limit: quota.Limit{Requests: 10_000, Burst: 200 * time.Millisecond}, rate: evenRate(16_000), span: 2000 * time.Millisecond, tick: 10 * time.Millisecond}
 	one := &quotaLoad{key: "one", limit: quota.Limit{Requests: 1000}, rate: onNode(5, 1600), span: 4 * time.Second, tick: 5 * time.Millisecond}
@@ -212,6 +214,7 @@ func (w *world) ownerOf(key string) (owner *testNode, others []*testNode) {
 
 // Without its owner a key is held to the limit by shares, and then by the next owner.
 func TestAKeysOwnerIsKilled(t *testing.T) {
+	longtest.SkipIfShort(t)
 	rate := &quotaLoad{key: "rate", limit: quota.Limit{Requests: 200}, rate: evenRate(500), span: 12 * time.Second, tick: 20 * time.Millisecond}
 	slow := &quotaLoad{key: "slow", limit: quota.Limit{Requests: 2}, rate: evenRate(40), span: 12 * time.Second, tick: 50 * time.Millisecond}
 	slots := &quotaLoad{key: "slots", limit: quota.Limit{Concurrent: 16}, rate: evenRate(100), service: 500 * time.Millisecond, span: 12 * time.Second, tick: 20 * time.Millisecond}
@@ -305,6 +308,7 @@ func TestAHolderOfSlotsIsKilled(t *testing.T) {
 // A node that is cut off goes by its share at first, and by itself when nobody else is
 // left for it. When all is whole again the limit is that of all.
 func TestLimitsOverAPartition(t *testing.T) {
+	longtest.SkipIfShort(t)
 	l := &quotaLoad{key: "key", limit: quota.Limit{Requests: 100}, rate: evenRate(400), span: 26 * time.Second, tick: 40 * time.Millisecond}
 	slots := &quotaLoad{key: "slots", limit: quota.Limit{Concurrent: 8}, rate: evenRate(60), service: 300 * time.Millisecond, span: 26 * time.Second, tick: 40 * time.Millisecond}
 	var parted, healed, whole time.Duration
@@ -380,6 +384,7 @@ func TestAHangingOwnerIsDoneWithout(t *testing.T) {
 
 // Many requests at once are one question.
 func TestABurstIsOneQuestion(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualTime(t, 45, func(w *world) {
 		w.Net.SetStreams(200*time.Microsecond, 0)
 		w.Start(2, 1)

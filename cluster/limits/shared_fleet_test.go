@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/simtest/simcluster"
 	"kvca/cluster"
 	"kvca/proxy/tenant"
@@ -173,6 +174,7 @@ func (f *sharedFleet) wantUsage(want string) {
 }
 
 func TestBetterClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
+	longtest.SkipIfShort(t)
 	onOneNodeAndThree(t, nil, func(f *sharedFleet) {
 		f.start(150, tenant.Waiter{Tenant: "job", Class: 9}, time.Second, 0)
 		time.Sleep(2 * time.Second)
@@ -188,9 +190,7 @@ func TestBetterClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
 }
 
 func TestWeightsShareTheSlotsTimeOverAllNodes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("plays six floods, which takes two seconds")
-	}
+	longtest.SkipIfShort(t)
 	for _, weight := range []float64{1, 3, 1. / 3} {
 		onOneNodeAndThree(t, nil, func(f *sharedFleet) {
 			f.start(40, tenant.Waiter{Tenant: "chat", Weight: weight}, 250*time.Millisecond, 0)
@@ -211,6 +211,7 @@ func TestWeightsShareTheSlotsTimeOverAllNodes(t *testing.T) {
 }
 
 func TestReserveHoldsOverAllNodes(t *testing.T) {
+	longtest.SkipIfShort(t)
 	onOneNodeAndThree(t, map[string]float64{"team": 25}, func(f *sharedFleet) {
 		f.start(30, tenant.Waiter{Tenant: "job"}, 300*time.Millisecond, 0)
 		f.start(2, tenant.Waiter{Tenant: "team", Class: 9}, 20*time.Millisecond, 5*time.Millisecond)
@@ -224,6 +225,7 @@ func TestReserveHoldsOverAllNodes(t *testing.T) {
 }
 
 func TestEveryNodeShowsTheUsageOfAll(t *testing.T) {
+	longtest.SkipIfShort(t)
 	onOneNodeAndThree(t, map[string]float64{"team": 25}, func(f *sharedFleet) {
 		f.start(10, tenant.Waiter{Tenant: "job"}, 8*time.Second, 0)
 		f.start(1, tenant.Waiter{Tenant: "team"}, 8*time.Second, 0)

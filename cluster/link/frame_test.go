@@ -8,9 +8,12 @@ import (
 	"testing/iotest"
 
 	"pgregory.net/rapid"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestFramesAreReadHoweverTheyCome(t *testing.T) {
+	longtest.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		type frame struct {
 			kind byte

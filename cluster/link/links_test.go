@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 func pair(t *testing.T, h *hub) (a, b *node) {
@@ -459,6 +460,7 @@ func comeAndGo(t *testing.T, h *hub, name string) {
 }
 
 func TestStrangersDoNotFillTheLog(t *testing.T) {
+	longtest.SkipIfShort(t)
 	bubble(t, func(t *testing.T, h *hub) {
 		b := h.start(t, "b", nil)
 		for i := range 100 {

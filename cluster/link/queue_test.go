@@ -6,9 +6,12 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestQueueKeepsEachLanesOrderAndCount(t *testing.T) {
+	longtest.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		var q queue
 		var pushed, popped [lanes]uint32

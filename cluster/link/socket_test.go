@@ -15,6 +15,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/secret"
 	"kvca/proxy/filewatch"
 )
@@ -50,6 +51,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 }
 
 func TestAllFramesArriveWhoeverWrites(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, tlsOf := range map[string]func(string) TLS{
 		"plain": plain,
 		"TLS": func() func(string) TLS {
@@ -166,6 +168,7 @@ func (s *switched) Server() *tls.Config { return s.now().Server() }
 func (s *switched) Client() *tls.Config { return s.now().Client() }
 
 func TestSecretIsRotatedWithoutAnInterruption(t *testing.T) {
+	longtest.SkipIfShort(t)
 	before := secretSource(t, oldSecret)
 	keys := map[string]*switched{"a": {TLS: before}, "b": {TLS: before}}
 	a, b := &recorder{}, &recorder{}

@@ -13,6 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 )
 
@@ -68,6 +69,7 @@ func TestTableTellsWhetherAFactWasNews(t *testing.T) {
 }
 
 func TestTableIsBounded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var table Table
 	long := strings.Repeat("x", maxFactString-8)
 	refused := 0
@@ -195,6 +197,7 @@ func sorted(facts []Fact) []Fact {
 }
 
 func TestFactsReachEveryoneOnce(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(8)
 		time.Sleep(10 * time.Second)

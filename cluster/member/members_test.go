@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestNodesFormOneCluster(t *testing.T) {
@@ -30,6 +32,7 @@ func TestLoneNodeIsLiveAtOnce(t *testing.T) {
 }
 
 func TestCrashIsKnownSoon(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, size := range []int{2, 3, 5, 8} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			inVirtualTime(t, func(r *rig) {
@@ -60,6 +63,7 @@ func TestDoubtShowsBeforeDeath(t *testing.T) {
 }
 
 func TestPartitionHealsByItself(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, lasts := range []time.Duration{5 * time.Second, time.Minute} {
 		t.Run(lasts.String(), func(t *testing.T) {
 			inVirtualTime(t, func(r *rig) {
@@ -89,6 +93,7 @@ func TestAllPeersMayRestart(t *testing.T) {
 }
 
 func TestNodeThatLeavesIsSeenAsLeft(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(4)
 		if err := nodes[3].Leave(2 * time.Second); err != nil {
@@ -120,6 +125,7 @@ func TestNodeThatLeavesIsSeenAsLeft(t *testing.T) {
 }
 
 func TestSameNameReturns(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, c := range []struct {
 		name   string
 		host   string // where it returns
@@ -166,6 +172,7 @@ func TestSameNameReturns(t *testing.T) {
 }
 
 func TestTwoLiveNodesOfOneNameAreReported(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(3)
 		second := r.start("x", "b", []string{"a"})

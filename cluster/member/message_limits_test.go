@@ -13,6 +13,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"github.com/vmihailenco/msgpack/v5"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // message is one of memberlist's, without a label.
@@ -71,6 +73,7 @@ const most = 16 << 20
 
 // What a message says of its size costs nothing until it has come.
 func TestStreamsThatClaimMuchAreClosed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, claim := range claims(t) {
 		t.Run(name, func(t *testing.T) {
 			inVirtualTime(t, func(r *rig) {
@@ -100,6 +103,7 @@ func TestStreamsThatClaimMuchAreClosed(t *testing.T) {
 }
 
 func TestAnswersThatClaimMuchAreNotRead(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, claim := range claims(t) {
 		t.Run(name, func(t *testing.T) {
 			inVirtualTime(t, func(r *rig) {
@@ -135,6 +139,7 @@ func TestAnswersThatClaimMuchAreNotRead(t *testing.T) {
 }
 
 func TestCompressedPacketsAreNotUnpacked(t *testing.T) {
+	longtest.SkipIfShort(t)
 	small := inflated(t)
 	for name, packet := range map[string][]byte{
 		"alone": small, "in a compound": compound([]byte{0}, small), "in a compound of a compound": compound(compound(small)),

@@ -12,9 +12,12 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestDisagreeingNodeIsRefusedOnBothSides(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, c := range []struct {
 		reason reason
 		change func(*Config)

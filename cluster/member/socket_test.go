@@ -14,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 // eventually waits in real time; only the test with sockets needs it.
@@ -27,6 +28,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 }
 
 func TestThreeNodesMeetOverSockets(t *testing.T) {
+	longtest.SkipIfShort(t)
 	others := goleak.IgnoreCurrent()
 	defer eventually(t, "memberlist's last probes are over, and no goroutine is left", func() bool { return goleak.Find(others) == nil })
 	secret := &fakeKeys{keys: [][]byte{key(3)}}

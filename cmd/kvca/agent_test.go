@@ -17,6 +17,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
 )
@@ -52,6 +53,7 @@ func agentOf(t *testing.T, args ...string) (s *config.Agent, err error) {
 const agentToken = "a-token-of-more-than-16-bytes"
 
 func TestAnAgentTellsTheClusterAndIsForgotten(t *testing.T) {
+	longtest.SkipIfShort(t)
 	agents := simtest.WriteFile(t, "agents", "host "+agentToken+" sim-0,sim-1\n")
 	engines := runMember(t, "engines", nil, map[string][]string{"simulate-events": {"true"}, "gossip": {config.Off}, "link": nil})
 	var nodes []*running
@@ -145,6 +147,7 @@ func TestEnginesAreStartedWithTheirEvents(t *testing.T) {
 // An engine that ends is started again, and one that is told to end takes its
 // children along.
 func TestAnEngineIsKeptRunningAndEndedWhole(t *testing.T) {
+	longtest.SkipIfShort(t)
 	dir := t.TempDir()
 	script := simtest.WriteFile(t, "engine.sh", `echo run >> "$1/runs"
 if [ "$(wc -l < "$1/runs")" -lt 2 ]; then exit 3; fi
@@ -186,6 +189,7 @@ func waitFor(t *testing.T, what string, done func() bool) {
 
 // A node that has ports for agents alone takes what an agent says, and no peer.
 func TestNodeForAgentsTakesNoPeers(t *testing.T) {
+	longtest.SkipIfShort(t)
 	engine := runMember(t, "engines", nil, map[string][]string{"simulate": {"1"}, "simulate-events": {"true"}, "gossip": {config.Off}, "link": nil}).SimulatedBackends()[0]
 	s, err := config.Load(config.Sources{Flags: map[string][]string{
 		"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "backend": {engine.ID + "=" + engine.URL}, "agents-file": {simtest.WriteFile(t, "agents", "host "+agentToken+" sim-0\n")},

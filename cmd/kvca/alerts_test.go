@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 const alertsFile = "../../deploy/prometheus/alerts.yaml"
@@ -56,6 +57,7 @@ func TestEveryAlertHasAStateOrAReason(t *testing.T) {
 // Two scrapes of real nodes are drawn out to an hour, on which Prometheus evaluates the shipped rules.
 // The race detector would only make that slow, hence the build constraint.
 func TestAlertsFireOnMetricsOfRealNodes(t *testing.T) {
+	longtest.SkipIfShort(t)
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {
 		t.Skip("promtool is not installed (Debian's package prometheus has it)")

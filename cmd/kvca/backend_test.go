@@ -10,10 +10,12 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy"
 )
 
 func TestBackendsAreChangedByCommand(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}})
 	at := []string{"--admin", r.AdminURL()}
 	health := func(id string) string {
@@ -68,6 +70,7 @@ func draining(t *testing.T, requests, least int64) string {
 }
 
 func TestDrainWaitsForRequestsAndNoLongerThanItMay(t *testing.T) {
+	longtest.SkipIfShort(t)
 	if out, errs, code := kvca(t, "", "backend", "drain", "--wait", "--admin", draining(t, 2, 0), "gpu-1"); code != 0 || !strings.Contains(out, "no requests any more") {
 		t.Errorf("code %d, output %q, errors %q", code, out, errs)
 	}
@@ -81,9 +84,7 @@ func TestDrainWaitsForRequestsAndNoLongerThanItMay(t *testing.T) {
 }
 
 func TestWaitEndsOnlyWhenTheEngineServes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for health checks in real time")
-	}
+	longtest.SkipIfShort(t)
 	var up atomic.Bool
 	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if !up.Load() {

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy"
 	"kvca/state"
 )
@@ -82,6 +83,7 @@ func (r *running) backend(t *testing.T, id string) *proxy.BackendStatus {
 }
 
 func TestNodesFindEachOtherAndAgreeOnOwners(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := runCluster(t, 3, nil)
 	owners := make(map[string]string)
 	owned := 0
@@ -118,6 +120,7 @@ func TestNodesFindEachOtherAndAgreeOnOwners(t *testing.T) {
 }
 
 func TestFollowUpAtAnotherNodeReachesTheBackendOfItsConversation(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := runCluster(t, 3, nil)
 	first, text := nodes[0].Chat(t, conversation(4000, false))
 	if first.StatusCode != http.StatusOK {
@@ -144,6 +147,7 @@ func TestFollowUpAtAnotherNodeReachesTheBackendOfItsConversation(t *testing.T) {
 }
 
 func TestOperatorOfOneNodeDrainsForAll(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := runCluster(t, 2, nil)
 	for _, step := range []struct{ path, health string }{{"drain", "draining"}, {"undrain", "healthy"}} {
 		answer, err := nodes[0].Client.Post(nodes[0].AdminURL()+"/backends/sim-1/"+step.path, "", nil)
@@ -158,6 +162,7 @@ func TestOperatorOfOneNodeDrainsForAll(t *testing.T) {
 }
 
 func TestNodeWithoutBackendsLearnsThoseOfItsPeers(t *testing.T) {
+	longtest.SkipIfShort(t)
 	giver := runCluster(t, 1, nil)[0]
 	learner := runMember(t, "gw-1", []*running{giver}, map[string][]string{"backend": nil})
 	learner.eventually(t, "told of the backends", func() bool {
@@ -183,6 +188,7 @@ func TestNodeWithoutBackendsLearnsThoseOfItsPeers(t *testing.T) {
 }
 
 func TestARoleGivenAtOneNodeReachesTheOthers(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := runCluster(t, 2, nil)
 	body := fmt.Sprintf(`{"id":"p","url":%q,"role":"prefill"}`, nodes[0].SimulatedBackends()[0].URL)
 	if _, err := (adminClient{base: nodes[0].AdminURL()}).call(t.Context(), http.MethodPost, "/backends", strings.NewReader(body)); err != nil {
@@ -200,6 +206,7 @@ func TestARoleGivenAtOneNodeReachesTheOthers(t *testing.T) {
 }
 
 func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := runCluster(t, 3, map[string][]string{
 		"cluster-secret-file": {simtest.WriteFile(t, "secret", strings.Repeat("s", 32)+"\n")},
 	})
@@ -223,6 +230,7 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 // What `promtool check metrics` checks, of a node with peers, and that each metric
 // has its line in the manual.
 func TestMetricsOfPeersAreCleanAndListed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := runCluster(t, 2, nil)
 	nodes[0].Chat(t, conversation(4000, false))
 	manual, err := os.ReadFile("../../docs/metrics.md")
@@ -266,6 +274,7 @@ func (r *running) waitLinked(t *testing.T, members int) {
 }
 
 func TestLinksTakeCertificatesOfTheirOwn(t *testing.T) {
+	longtest.SkipIfShort(t)
 	cert, key, ca := simtest.CertificateFiles(t)
 	runCluster(t, 2, map[string][]string{"cluster-cert": {cert}, "cluster-key": {key}, "cluster-ca": {ca}})
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"kvca/bench/demo"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/node"
 )
 
@@ -59,6 +60,7 @@ func (g *demoGateway) routed() (n uint64) {
 }
 
 func TestDemoShowsWhatTheCacheIsWorth(t *testing.T) {
+	longtest.SkipIfShort(t)
 	d := smallDemo()
 	var out bytes.Buffer
 	var rows []demo.Row
@@ -92,6 +94,7 @@ func TestDemoShowsWhatTheCacheIsWorth(t *testing.T) {
 }
 
 func TestDemoSplitsRequestsAtEveryNode(t *testing.T) {
+	longtest.SkipIfShort(t)
 	d := smallDemo()
 	d.split = true
 	var out bytes.Buffer
@@ -128,6 +131,7 @@ func TestSimulatedPrefillNeedsADecodeEngine(t *testing.T) {
 }
 
 func TestDemoPrintsACurlLineThatWorks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	d := smallDemo()
 	inFleet(t, d, func(ctx context.Context, f *demoFleet) {
 		var out bytes.Buffer
@@ -164,6 +168,7 @@ func (w *interrupter) Write(p []byte) (int, error) {
 }
 
 func TestDemoThatIsInterruptedEndsWithASummary(t *testing.T) {
+	longtest.SkipIfShort(t)
 	ctx, interrupt := context.WithCancel(bounded(t))
 	out := interrupter{interrupt: interrupt}
 	var errs bytes.Buffer
@@ -214,6 +219,7 @@ func (w *closing) Write(p []byte) (int, error) {
 var smallArgs = []string{"kvca", "demo", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--nodes", "1", "--backends", "1", "--sessions", "1"}
 
 func TestDemoThatNobodySeesEnds(t *testing.T) {
+	longtest.SkipIfShort(t)
 	err := newApp(strings.NewReader(""), new(closing), io.Discard).RunContext(bounded(t), smallArgs)
 	if !errors.Is(err, syscall.EIO) {
 		t.Errorf("error %v, want that of the terminal", err)
@@ -221,6 +227,7 @@ func TestDemoThatNobodySeesEnds(t *testing.T) {
 }
 
 func TestDemoEndsWithItsTerminal(t *testing.T) {
+	longtest.SkipIfShort(t)
 	heard := make(chan os.Signal, 1)
 	signal.Notify(heard, syscall.SIGHUP) // it is ignored where the tests were started by nohup
 	defer signal.Stop(heard)

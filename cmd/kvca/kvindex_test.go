@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // clusterWithKVEvents starts that many nodes on backends that publish events; the first reads
@@ -52,6 +54,7 @@ func (r *running) predicts(t *testing.T, body string) (tokens int) {
 }
 
 func TestNodesRouteByWhatEnginesSay(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, all := range map[string]bool{"each node reads": true, "one node reads for all": false} {
 		t.Run(name, func(t *testing.T) {
 			nodes := clusterWithKVEvents(t, 2, all)
@@ -80,6 +83,7 @@ func TestNodesRouteByWhatEnginesSay(t *testing.T) {
 }
 
 func TestAClearedCacheIsForgotten(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := clusterWithKVEvents(t, 1, true)
 	r, body := nodes[0], conversation(4000, false)
 	r.Chat(t, body)

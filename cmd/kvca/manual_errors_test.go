@@ -14,11 +14,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // The codes and their statuses come from the source. The meanings are written in the
 // page, and -update keeps them.
 func TestManualListsErrorCodes(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const page = "docs/errors.md"
 	meanings := make(map[string]string)
 	for _, row := range regexp.MustCompile("(?m)^\\| \\d+ \\| `(\\w+)` \\| (.*) \\|$").FindAllStringSubmatch(readPage(t, repository+page), -1) {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/bodyfilter"
 
@@ -153,6 +154,7 @@ func manualPages(t *testing.T) []string {
 }
 
 func TestManualLinksResolve(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, page := range append(manualPages(t), repository+"README.md", repository+"CHANGELOG.md") {
 		for _, link := range markdownLink.FindAllStringSubmatch(codeBlock.ReplaceAllString(readPage(t, page), ""), -1) {
 			target, anchor := page, link[2]
@@ -190,6 +192,7 @@ func TestManualPagesAreLinkedFromReadme(t *testing.T) {
 }
 
 func TestManualListsPackagesAndDependencies(t *testing.T) {
+	longtest.SkipIfShort(t)
 	page := readPage(t, repository+"docs/development.md")
 	for folder := range parsePackages(t, "cluster", "cmd", "proxy", "router", "state") {
 		if name := strings.TrimPrefix(folder, repository); strings.Count(name, "/") <= 1 && !strings.Contains(page, "`"+name+"`") {

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
@@ -57,6 +58,7 @@ var (
 
 // A ServeMux can't list its routes, so a node is asked for every path that the source or the file names.
 func TestOpenAPIHasTheRoutesOfTheAdminAPI(t *testing.T) {
+	longtest.SkipIfShort(t)
 	documented := make(map[string]bool)
 	paths := make(map[string]bool)
 	for route := range readOpenAPI(t).operations() {
@@ -178,6 +180,7 @@ var filledAnswers = map[string]reflect.Type{
 }
 
 func TestOpenAPIHasTheMembersOfAnswers(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := readOpenAPI(t)
 	operations := api.operations()
 	uncalled := maps.Clone(operations)

@@ -6,9 +6,11 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 func TestFlushesAtDifferentNodesEachStartAGenerationOnAll(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := runCluster(t, 2, nil)
 	for i, at := range nodes {
 		answer, err := at.Client.Post(at.AdminURL()+"/flush_cache", "", nil)

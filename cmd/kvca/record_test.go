@@ -19,11 +19,13 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/internal/recording"
 	"kvca/proxy/observe/tap"
 )
 
 func TestARecordingHasAllNodesAndNoSecrets(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const turns = 6
 	var trace bytes.Buffer
 	secrets := []string{"confidential", "sk-private", "session-name", "127.0.0.1"}
@@ -135,6 +137,7 @@ func recordUnderLoad(t *testing.T, out io.Writer) (string, error) {
 }
 
 func TestRefusedRequestsAreRecorded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var trace bytes.Buffer
 	if notes, err := recordUnderLoad(t, &trace); err != nil || !strings.Contains(trace.String(), `"unanswered":"refused"`) || strings.Contains(notes, "of which 0") {
 		t.Errorf("error %v, %s%s", err, notes, &trace)
@@ -142,6 +145,7 @@ func TestRefusedRequestsAreRecorded(t *testing.T) {
 }
 
 func TestARecordingOnAFullDiskClaimsNothing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	if notes, err := recordUnderLoad(t, fullDisk{}); !errors.Is(err, syscall.ENOSPC) || strings.Contains(notes, "recorded") {
 		t.Errorf("error %v, %s", err, notes)
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 // TestSignalDrainsTheProcess runs the subcommand as it is, signal included.
@@ -59,6 +60,7 @@ func TestServeWithFaultsStartsNothing(t *testing.T) {
 }
 
 func TestServeWithoutAnyBackendSaysSo(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, c := range []struct {
 		warned int
 		more   []string

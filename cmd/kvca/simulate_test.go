@@ -11,6 +11,7 @@ import (
 
 	"kvca/bench/sim"
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 // fewRequests is a Mooncake trace: two requests that begin alike, and a third.
@@ -72,6 +73,7 @@ func TestSimulateShowsATable(t *testing.T) {
 }
 
 func TestEveryWorkloadIsGeneratedBySeedAndSpeed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, name := range workloadNames() {
 		slow, fast, other := workloads[name](1, 1), workloads[name](1, 2), workloads[name](2, 1)
 		if n := slow.Requests(); n < 500 || float64(fast.Requests()) < 1.5*float64(n) || reflect.DeepEqual(other, slow) {
@@ -162,6 +164,7 @@ func TestPlanAndSimulatePlayTheChosenTime(t *testing.T) {
 }
 
 func TestSimulateWarnsOfAPoorMatchBesideItsFigures(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var lines strings.Builder
 	for i := range 40 { // the engine claims to have cached what no prompt before had
 		fmt.Fprintf(&lines, `{"timestamp":%d,"input_length":1280,"output_length":20,"kvca_version":1,"model":"m","units":[[%d,10]],"cached_length":640,`+

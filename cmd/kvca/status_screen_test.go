@@ -9,6 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy"
 	"kvca/proxy/backend"
 	"kvca/proxy/dashboard"
@@ -40,6 +41,7 @@ func TestPicture(t *testing.T) {
 }
 
 func TestPictureFitsEveryTerminal(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, size := range [][2]int{{0, 0}, {1, 1}, {10, 3}, {40, 6}, {80, 10}, {80, 24}, {200, 60}} {
 		for _, n := range [][2]int{{1, 0}, {1, 1}, {3, 8}, {64, 1000}} {
 			p := busy(n[0], n[1])

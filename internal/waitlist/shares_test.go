@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"kvca/bench/simtest/longtest"
 )
 
 const testMaxWait = 30 * time.Second
@@ -115,6 +117,7 @@ func (f *fleet) wantShare(t rapid.TB, tenant string, want float64) {
 }
 
 func TestWeightsShareTheTimeOfSlots(t *testing.T) {
+	longtest.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		f := newFleet(rapid.SampledFrom([]int{1, 2, 3, 8}).Draw(t, "slots"))
 		weights := rapid.SliceOfN(rapid.Float64Range(1, 4), 2, 3).Draw(t, "weights")
@@ -178,6 +181,7 @@ func TestPoolsOfAGroupShareByWeight(t *testing.T) {
 }
 
 func TestLowerClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, slots := range []int{1, 4, 16} {
 		f := newFleet(slots)
 		for class := 5; class < Classes; class++ {
@@ -192,6 +196,7 @@ func TestLowerClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
 }
 
 func TestOldRequestsGetASmallShare(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, slots := range []int{1, 4, 20} {
 		for _, pool := range []string{"", "another"} {
 			for _, answer := range []time.Duration{time.Second / 8, time.Second, 8 * time.Second} {

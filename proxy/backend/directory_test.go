@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 	"kvca/state"
 	"kvca/state/ring"
@@ -170,6 +171,7 @@ func bytesToAdd(t *testing.T, n int) uint64 {
 // TestCostOfAddingBackendsIsLinear counts allocated bytes, not time: whatever is made
 // anew of the whole fleet for each backend shows in them.
 func TestCostOfAddingBackendsIsLinear(t *testing.T) {
+	longtest.SkipIfShort(t)
 	few, many := bytesToAdd(t, 250), bytesToAdd(t, 1000)
 	if many > 6*few {
 		t.Errorf("250 backends cost %d bytes, 1,000 cost %d: want at most six times as many", few, many)

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -20,6 +21,7 @@ func TestBackendIsAvailableAfterItsFirstDiscovery(t *testing.T) {
 }
 
 func TestNoRequestAfterTheFirstRefusedConnectUntilHealthyAgain(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
 		e, b := f.engines["a"], f.backend("a")
 		e.kill()

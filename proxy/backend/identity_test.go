@@ -5,11 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
 // Another engine at an address that is known starts with nothing.
 func TestAnotherEngineAtTheSameAddressStartsWithNothing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	down := 10 * time.Second
 	for name, c := range map[string]struct {
 		before, after   string // metrics

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/prometheus/common/expfmt"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/dialect"
 	"kvca/router"
 )
@@ -286,6 +287,7 @@ func gather(t *testing.T, reg *prometheus.Registry) string {
 // Readers, reports, drains, additions and removals at the same time: the race
 // detector looks on.
 func TestPoolUnderChange(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *fleet) {
 		stop := time.Now().Add(20 * time.Second)
 		for i := range 4 {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -17,6 +18,7 @@ import (
 // as on a machine that has no more CPU time. 500 at once would take 3 s, and their
 // deadlines are 2 s.
 func TestGatewayShortOfCPUBlamesNoEngine(t *testing.T) {
+	longtest.SkipIfShort(t)
 	simtest.Test(t, func(t *testing.T) {
 		n, log, cpu := newNetwork(), new(strings.Builder), make(chan struct{}, 1)
 		dial := func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -61,6 +63,7 @@ func TestGatewayShortOfCPUBlamesNoEngine(t *testing.T) {
 
 // TestBackendsThatHangDelayNoOthers has more of them than there are turns.
 func TestBackendsThatHangDelayNoOthers(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *fleet) {
 		f.network.mu.Lock()
 		f.network.black["hangs:80"] = true

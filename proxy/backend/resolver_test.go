@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // countingResolver is a resolver that knows all names and counts those that it is to forget.
@@ -33,6 +35,7 @@ func (r *countingResolver) count(host string) int {
 
 // An address that failed may belong to another engine when it answers again.
 func TestAddressOfABackendIsForgottenOnlyWhenItFails(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := &countingResolver{forgotten: map[string]int{}}
 	inFleet(t, 2, PoolConfig{Resolver: r}, func(t *testing.T, f *fleet) {
 		time.Sleep(time.Hour)

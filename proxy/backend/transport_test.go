@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -52,6 +53,7 @@ func echo(w http.ResponseWriter, r *http.Request) {
 }
 
 func TestSchemes(t *testing.T) {
+	longtest.SkipIfShort(t)
 	h2 := func(s *httptest.Server) {
 		s.EnableHTTP2 = true
 		s.StartTLS()

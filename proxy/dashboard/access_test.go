@@ -9,6 +9,8 @@ import (
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // axe is the accessibility checker, where it has been fetched: it is not ours to keep.
@@ -56,6 +58,7 @@ func TestThePageIsAccessible(t *testing.T) {
 }
 
 func TestANarrowPageDoesNotScrollSideways(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 8, 240, ill), desk)
 	b.awaitLive()
 	b.js(`document.getElementById('example').click(); document.getElementById('explain-go').click()`, nil)
@@ -78,6 +81,7 @@ func TestANarrowPageDoesNotScrollSideways(t *testing.T) {
 }
 
 func TestDarkAndLightFollowTheSystemAndTheToggle(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 8), view{width: 1440, height: 900, dark: true})
 	b.awaitLive()
 	light := func() int {
@@ -119,6 +123,7 @@ const where = `(() => {
 })()`
 
 func TestEverythingIsReachedByKeyboard(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 4), desk)
 	b.awaitLive()
 	b.js(`document.getElementById('hold').click(); document.body.focus()`, nil)
@@ -141,6 +146,7 @@ func TestEverythingIsReachedByKeyboard(t *testing.T) {
 }
 
 func TestEnterExplains(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 4), desk)
 	b.awaitLive()
 	b.js(`document.getElementById('endpoint').focus()`, nil)

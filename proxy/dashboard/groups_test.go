@@ -3,9 +3,12 @@ package dashboard
 import (
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestGroupsAreShownSideBySide(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 4, func(f *fakeNode) {
 		f.extra = object{"groups": []object{
 			{"model": "llama", "group": "", "share_percent": 90, "rest": true, "backends": 3, "eligible": 3, "last_minute": object{"answers": 900, "errors": 0}},

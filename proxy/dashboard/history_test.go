@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
@@ -137,6 +138,7 @@ func TestDurationsBeyondTheBinsAreInTheOuterOnes(t *testing.T) {
 }
 
 func TestTheLastDecisionsAreKeptAsTheyWere(t *testing.T) {
+	longtest.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		l, _ := newLive()
 		n := rapid.IntRange(1, 2*keptDecisions).Draw(t, "requests")

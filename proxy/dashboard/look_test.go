@@ -12,6 +12,8 @@ import (
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func ill(f *fakeNode) { f.ill = true }
@@ -29,6 +31,7 @@ func (f *fakeNode) requests() int {
 }
 
 func TestALargeClusterIsShown(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 8, 240, ill), desk)
 	b.awaitLive()
 	for expression, want := range map[string]string{
@@ -57,6 +60,7 @@ func TestALargeClusterIsShown(t *testing.T) {
 }
 
 func TestOneNodeAndManyNodesFitTheMap(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, c := range []struct{ nodes, backends int }{{1, 4}, {1, 1000}, {3, 8}, {64, 1000}} {
 		t.Run(fmt.Sprintf("nodes=%d,backends=%d", c.nodes, c.backends), func(t *testing.T) {
 			b := openFake(t, newFake(t, c.nodes, c.backends), desk)
@@ -78,6 +82,7 @@ func TestOneNodeAndManyNodesFitTheMap(t *testing.T) {
 }
 
 func TestTheTableIsSortedFilteredAndPaged(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 1000, ill), desk)
 	b.awaitLive()
 	rows := `[...document.querySelectorAll('#backend-list tbody tr')]`
@@ -105,6 +110,7 @@ const lines = `((select) => Math.max(...[...document.querySelectorAll(select)].m
 	return new Set([...r.getClientRects()].map((c) => Math.round(c.top))).size; })))`
 
 func TestNamesAndTimesStandOnOneLine(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 8, ill), view{width: 1400, height: 900})
 	b.awaitLive()
 	b.await(`document.querySelectorAll('#decision-list tbody tr').length > 0`)
@@ -123,6 +129,7 @@ func TestNamesAndTimesStandOnOneLine(t *testing.T) {
 }
 
 func TestAPageThatDoesNotStartSaysSo(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.missing = "/page/series.js" }), view{width: 1440, height: 900, query: "?speed=50"})
 	b.await(`!document.getElementById('late').hidden && document.getElementById('loading').hidden`)
 	b.await(`document.getElementById('loading').textContent.startsWith('Still waiting')`)
@@ -138,6 +145,7 @@ func TestAPageThatDoesNotStartSaysSo(t *testing.T) {
 }
 
 func TestAnExampleHasBlocks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4), desk)
 	b.awaitLive()
 	for _, path := range []string{"/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/messages"} {
@@ -150,6 +158,7 @@ func TestAnExampleHasBlocks(t *testing.T) {
 }
 
 func TestFindingsAreShownAndLeadToTheirBackend(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var findings []object
 	for i := range 8 {
 		findings = append(findings, object{"kind": "slow_engine", "backend": backendName(100 + i), "problem": "It is slow.", "cost": "That costs.", "advice": "Drain it."})
@@ -166,6 +175,7 @@ func TestFindingsAreShownAndLeadToTheirBackend(t *testing.T) {
 }
 
 func TestANodeWithoutBackendsSaysWhatToDo(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 0), desk)
 	b.awaitLive()
 	if got := b.text(`document.querySelector('#backend-list .empty').innerText`); !strings.Contains(got, "--backend") || !strings.Contains(got, b.node.URL+"/backends") {
@@ -176,6 +186,7 @@ func TestANodeWithoutBackendsSaysWhatToDo(t *testing.T) {
 }
 
 func TestAnExplanationIsATable(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 240), desk)
 	b.awaitLive()
 	b.js(`document.getElementById('example').click()`, nil)
@@ -200,6 +211,7 @@ func TestAnExplanationIsATable(t *testing.T) {
 }
 
 func TestARefusedBodyIsAnsweredInWords(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4), desk)
 	b.awaitLive()
 	b.js(`document.getElementById('explain-go').click()`, nil)
@@ -210,6 +222,7 @@ func TestARefusedBodyIsAnsweredInWords(t *testing.T) {
 }
 
 func TestADecisionIsShownInDetail(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 12), desk)
 	b.awaitLive()
 	// The rows are held while one of them has the focus; a quarter has candidates.
@@ -238,6 +251,7 @@ func TestADecisionIsShownInDetail(t *testing.T) {
 }
 
 func TestABackendIsDrainedOnceItIsConfirmed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 4), desk)
 	b.awaitLive()
 	press := `document.querySelector('[aria-label="Drain gpu-002"]').click()`
@@ -261,6 +275,7 @@ func TestABackendIsDrainedOnceItIsConfirmed(t *testing.T) {
 }
 
 func TestChangeThatIsRefusedSaysWhy(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.readOnly = true }), desk)
 	b.awaitLive()
 	b.js(`document.querySelector('[aria-label="Drain gpu-002"]').click()`, nil)
@@ -272,6 +287,7 @@ func TestChangeThatIsRefusedSaysWhy(t *testing.T) {
 }
 
 func TestATokenIsAskedForAndKept(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4, func(f *fakeNode) { f.token = "secret" }), desk)
 	b.await(`!document.getElementById('login').hidden`)
 	b.shot("token", false)
@@ -287,6 +303,7 @@ func TestATokenIsAskedForAndKept(t *testing.T) {
 }
 
 func TestAnOutageKeepsWhatWasKnown(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 8), view{width: 1440, height: 900, query: "?speed=5"})
 	b.awaitLive()
 	b.node.set(func() { b.node.down = true })
@@ -304,6 +321,7 @@ func TestAnOutageKeepsWhatWasKnown(t *testing.T) {
 }
 
 func TestAHiddenPageDoesNotAsk(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4), view{width: 1440, height: 900, query: "?speed=20"})
 	b.awaitLive()
 	hide := func(hidden bool) {
@@ -323,6 +341,7 @@ func TestAHiddenPageDoesNotAsk(t *testing.T) {
 }
 
 func TestAMinuteOfTrafficLeavesNothingBehind(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 100, func(f *fakeNode) { f.stepped = true }), view{width: 1440, height: 900, query: "?speed=100"})
 	b.awaitLive()
 	newest := func() (seq int) {
@@ -373,6 +392,7 @@ func (b *tab) memory() (heap float64, nodes int64) {
 
 // The fake's answers are what we believe that a node says; this one is a node.
 func TestARealNodeIsShown(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := open(t, RealNode(t), desk)
 	b.awaitLive()
 	b.await(`document.querySelectorAll('#decision-list tbody tr').length === 3`)
@@ -396,6 +416,7 @@ func TestARealNodeIsShown(t *testing.T) {
 }
 
 func TestSentencesSayOneThing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4), desk)
 	b.awaitLive()
 	for expression, want := range map[string]string{

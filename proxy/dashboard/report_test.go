@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/observe"
 )
 
@@ -84,6 +85,7 @@ func FuzzAddPeer(f *testing.F) {
 }
 
 func TestPageShowsTheClustersModelsAsTextAndFitsItsCharts(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const hostile = `<img src=x onerror=alert(1)>`
 	f := newFake(t, 3, 8, func(f *fakeNode) { f.stepped = true })
 	f.set(func() {

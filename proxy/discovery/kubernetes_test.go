@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -166,6 +167,7 @@ func TestAFailingAPIIsAskedEverMoreSeldomAndTheLastSetStays(t *testing.T) {
 }
 
 func TestWhatComesFromTheAPIIsBounded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, text := range map[string]string{
 		"endless event": `{"type":"ADDED","object":{"metadata":{"name":"` + strings.Repeat("x", maxEventBytes+1<<20),
 		"no JSON":       "<html>",

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -38,6 +39,7 @@ func (w *world) turn() []step {
 // Whatever sources, operators and peers do, discovery touches only what it has added,
 // and once all is quiet the pool is what the sources name.
 func TestThePoolBecomesWhatTheSourcesName(t *testing.T) {
+	longtest.SkipIfShort(t)
 	ids := []string{"a", "b", "c", "d"}
 	rapid.Check(t, func(t *rapid.T) {
 		w := &world{book: newPlanner(2, defaultDrainTimeout), pool: newPool(), now: time.Unix(1e9, 0), foreign: map[string]bool{}}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/net/nettest"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func connect(t *testing.T) (near net.Conn, far *net.TCPConn) {
@@ -32,6 +34,7 @@ func connect(t *testing.T) (near net.Conn, far *net.TCPConn) {
 }
 
 func TestAWrappedConnectionIsANetConn(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nettest.TestConn(t, func() (net.Conn, net.Conn, func(), error) {
 		near, far := connect(t)
 		return near, Wrap(far), func() { near.Close(); far.Close() }, nil
@@ -39,6 +42,7 @@ func TestAWrappedConnectionIsANetConn(t *testing.T) {
 }
 
 func TestWritesToAFullSocketArriveWhole(t *testing.T) {
+	longtest.SkipIfShort(t)
 	near, far := connect(t)
 	sent := make([]byte, 16<<20)
 	rand.Read(sent)

@@ -7,9 +7,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestUnacknowledgedTellsAVanishedHostFromOneThatDoesNotRead(t *testing.T) {
+	longtest.SkipIfShort(t)
 	toBusy, _ := connect(t)
 	toVanished, far := connect(t)
 	raw, err := far.SyscallConn()

@@ -10,6 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"pgregory.net/rapid"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // withKeys writes the hashes of the keys k1 to k4 and anon where a text names them.
@@ -131,6 +133,7 @@ func TestFaultyEntriesDoNotStopTheStart(t *testing.T) {
 
 // A file that grows beyond the bounds must not keep a key alive that was taken out of it.
 func TestRemovedKeyEndsInAFileWithTooManyKeys(t *testing.T) {
+	longtest.SkipIfShort(t)
 	file := func(first, n int) string {
 		var b strings.Builder
 		b.WriteString("tenants:\n- name: acme\n  keys:\n")
@@ -156,6 +159,7 @@ func TestRemovedKeyEndsInAFileWithTooManyKeys(t *testing.T) {
 }
 
 func TestNearBoundsOfTheKeysFileAreWarnedOfOnce(t *testing.T) {
+	longtest.SkipIfShort(t)
 	file := func(tenants int) string {
 		var b strings.Builder
 		b.WriteString("anonymous: {models: [a]}\ntenants:\n")

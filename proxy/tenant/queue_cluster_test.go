@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/state/queuemsg"
 )
 
@@ -305,6 +306,7 @@ func TestPoolsThatTheCallerDoesNotKnow(t *testing.T) {
 // ends as it should, slots are used twice only where nodes can't know, and nothing is
 // left. KVCA_SEED repeats one run.
 func TestSharedQueuesUnderAnySchedule(t *testing.T) {
+	longtest.SkipIfShort(t)
 	first, runs := rand.Uint64(), 30
 	if text := os.Getenv("KVCA_SEED"); text != "" {
 		first, _ = strconv.ParseUint(text, 10, 64)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // someHash is the hash of a key that tests don't need.
@@ -241,6 +243,7 @@ func TestPlainKeyIsRefusedWithTheCommandToRun(t *testing.T) {
 }
 
 func TestFileIsBounded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var b strings.Builder
 	b.WriteString("tenants:\n")
 	for i := range maxTenants + 2 {

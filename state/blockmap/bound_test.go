@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 )
 
@@ -20,6 +21,7 @@ func heapAlloc() int64 {
 
 // One location a block is the dearest case, since further ones need no block.
 func TestLocationTakesAtMost48BytesAllIncluded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const maxBytes = 32 << 20
 	before := heapAlloc()
 	m, err := New(Config{MaxBytes: maxBytes, TTL: time.Hour})
@@ -43,6 +45,7 @@ func TestLocationTakesAtMost48BytesAllIncluded(t *testing.T) {
 }
 
 func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const maxBytes, base = 4 << 20, 256 << 10
 	before := heapAlloc()
 	m, err := New(Config{MaxBytes: maxBytes, TTL: time.Hour})
@@ -84,6 +87,7 @@ func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
 
 // What a peer tells is bounded as what clients send.
 func TestFloodOfMergedRunsStaysWithinTheBound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const maxBytes, base = 4 << 20, 256 << 10
 	before := heapAlloc()
 	m, err := New(Config{MaxBytes: maxBytes, TTL: time.Hour})
@@ -179,6 +183,7 @@ func TestDeadlinesComeRound(t *testing.T) {
 }
 
 func TestConcurrentUseLeavesNothingBehind(t *testing.T) {
+	longtest.SkipIfShort(t)
 	m, err := New(Config{MaxBytes: MinBytes, TTL: 50 * tick})
 	if err != nil {
 		t.Fatal(err)

@@ -3,6 +3,8 @@ package blockmap
 import (
 	"math/rand/v2"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func (x *index) has(key, i uint32) bool {
@@ -10,6 +12,7 @@ func (x *index) has(key, i uint32) bool {
 }
 
 func TestIndexFindsExactlyWhatWasAddedAndNotRemoved(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const limit = 3 * shardLen
 	for name, newKey := range map[string]func(*rand.Rand) uint32{
 		"uniform keys": (*rand.Rand).Uint32,

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 )
 
@@ -151,6 +152,7 @@ func TestPageTellsAllThatStays(t *testing.T) {
 }
 
 func TestPagesMakeAnEmptyMapTheSame(t *testing.T) {
+	longtest.SkipIfShort(t)
 	a, b := testMap(t, time.Hour), testMap(t, time.Hour)
 	r := seeded()
 	now := time.Duration(0)
@@ -183,6 +185,7 @@ func TestPagesMakeAnEmptyMapTheSame(t *testing.T) {
 // While both nodes learn, their differences are repaired again and again. Once
 // they are at rest, one round each way makes them the same.
 func TestRepairMakesTwoMapsTheSameOnceTheyAreAtRest(t *testing.T) {
+	longtest.SkipIfShort(t)
 	nodes := [2]*Map{testMap(t, time.Hour), testMap(t, time.Hour)}
 	const slots = 5
 	repair := func(to, from *Map, now time.Duration) {

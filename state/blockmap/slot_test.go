@@ -3,6 +3,8 @@ package blockmap
 import (
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestVoidForgetsABackendAtOnce(t *testing.T) {
@@ -41,6 +43,7 @@ func TestVoidForgetsABackendAtOnce(t *testing.T) {
 }
 
 func TestVoidsBeyondTheIncarnationsThereAre(t *testing.T) {
+	longtest.SkipIfShort(t)
 	m := testMap(t, time.Minute)
 	for i := range uint64(70_000) {
 		if n := learn(m, 1, []uint64{i + 1}, 0); n != 1 {

@@ -5,12 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 )
 
 // A long walk lets writers in between its pieces, and they may bring backends
 // that it has made no room for.
 func TestLongWalkMeetsNewBackends(t *testing.T) {
+	longtest.SkipIfShort(t)
 	chain := random(seeded(), walkPiece+10)
 	for range 20 {
 		m := testMap(t, time.Minute)

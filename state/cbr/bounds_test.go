@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 	"unsafe"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // hostile are bodies made to hang or bloat a reader, with the fault they give, if
@@ -58,6 +60,7 @@ var hostile = sync.OnceValue(func() map[string]struct{ body, code string } {
 })
 
 func TestHostileBodiesCostNoMoreThanTheirSize(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range hostile() {
 		t.Run(name, func(t *testing.T) {
 			var before, after runtime.MemStats
@@ -87,6 +90,7 @@ func TestHostileBodiesCostNoMoreThanTheirSize(t *testing.T) {
 }
 
 func TestScratchBytesCoversWhatTheEncoderHolds(t *testing.T) {
+	longtest.SkipIfShort(t)
 	bodies := map[string]string{
 		"type last": `{"model":"m","messages":[{"role":"user","content":[{"text":"` + strings.Repeat("x", 3<<20) + `","type":"text"}]}]}`,
 	}
@@ -108,6 +112,7 @@ func TestScratchBytesCoversWhatTheEncoderHolds(t *testing.T) {
 }
 
 func TestAllocationsDoNotGrowWithTheBody(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, body := range bodies() {
 		var e Encoder
 		ep := endpointOfBench(name)
@@ -139,6 +144,7 @@ func TestFirstUseAllocatesAFewTimes(t *testing.T) {
 }
 
 func TestEncoderDoesNotKeepTheScratchOfAHugeBody(t *testing.T) {
+	longtest.SkipIfShort(t)
 	e := New()
 	bodies := hostile()
 	for _, name := range []string{"no end", "100k members", "duplicates at each level", "2 MB of model"} {

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // The vector step and the step in Go alone must stop at the same byte, whatever
@@ -79,6 +81,7 @@ func TestEscapesAreDecodedWhereverTheyStand(t *testing.T) {
 
 // Long runs of escapes cross the steps of the vector code at every offset.
 func TestDenseEscapesAreJudgedAsEncodingJSONJudgesThem(t *testing.T) {
+	longtest.SkipIfShort(t)
 	pieces := []string{`\\`, `\\`, `\\`, `\"`, `\n`, "n", "x", "é"}
 	faults := []string{`\`, `"`, "\n", `\x`, `\é`, "\\\n", "\\\x00", `\u00e9`}
 	r := rand.New(rand.NewPCG(3, 4))

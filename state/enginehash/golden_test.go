@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // goldenCase is a case of testdata/golden.json.
@@ -192,6 +194,7 @@ func TestPlainHashesAreThoseOfEarlierEngines(t *testing.T) {
 }
 
 func TestPickleIsPythons(t *testing.T) {
+	longtest.SkipIfShort(t)
 	python, err := exec.LookPath("python3")
 	if err != nil {
 		t.Skip("no python3 here; golden.json holds what it says")

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 	"kvca/state/enginehash"
 )
@@ -144,6 +145,7 @@ func TestEnginesOwnHashesAreMatched(t *testing.T) {
 }
 
 func TestNothingIsTakenAtTheBoundAndMemoryIsUsedAgain(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, how := range []string{"reset", "close", "remove", "many"} {
 		t.Run(how, func(t *testing.T) {
 			x := newIndex(t, MinBytes)
@@ -215,6 +217,7 @@ func TestClosedSourceTakesNothing(t *testing.T) {
 }
 
 func TestNumbersAreUsedAgain(t *testing.T) {
+	longtest.SkipIfShort(t)
 	x := newIndex(t, 8<<20)
 	sources := make([]*Source, MaxSources)
 	for i := range sources {
@@ -315,6 +318,7 @@ func TestCopyByPagesAndChanges(t *testing.T) {
 // TestLookupsWhileEverythingChanges looks up what one source holds all the while,
 // and what others come and go with.
 func TestLookupsWhileEverythingChanges(t *testing.T) {
+	longtest.SkipIfShort(t)
 	x := newIndex(t, 4<<20)
 	steady := open(t, x, Origin{Slot: 1})
 	e := &Stored{BlockSize: 2}
@@ -409,6 +413,7 @@ func feedWildly(t *testing.T, x *Index, p *Prompt, e *Stored, f int) {
 }
 
 func TestEnginesHashesStayApart(t *testing.T) {
+	longtest.SkipIfShort(t)
 	x := newIndex(t, MinBytes)
 	seen := make(map[uint64]uint64)
 	r := rand.New(rand.NewPCG(5, 5))

@@ -7,6 +7,8 @@ import (
 	"unsafe"
 
 	"pgregory.net/rapid"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // checkTable fails unless the entries lie in order, none before its home, with no
@@ -116,6 +118,7 @@ type failer interface {
 }
 
 func TestTableGivesMemoryBackAsItShrinks(t *testing.T) {
+	longtest.SkipIfShort(t)
 	b := &budget{limit: 1 << 30}
 	p := newPool[uint64](b)
 	tab := newTable(p)

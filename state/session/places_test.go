@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 )
 
@@ -48,6 +49,7 @@ func TestTablesAgreeOnPlacesInAnyOrder(t *testing.T) {
 }
 
 func TestPlacesAreBounded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var table Places
 	for id := range uint64(MaxPlaces + 1000) {
 		table.Record(Place{

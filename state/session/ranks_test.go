@@ -3,6 +3,8 @@ package session
 import (
 	"slices"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestRanksKeepAllHoldersOfAPrefix(t *testing.T) {
@@ -17,6 +19,7 @@ func TestRanksKeepAllHoldersOfAPrefix(t *testing.T) {
 }
 
 func TestRanksForgetWhatIsNotRecordedAgain(t *testing.T) {
+	longtest.SkipIfShort(t)
 	var table Ranks
 	table.Record([]RankEntry{{1, 1}, {2, 1}})
 	for key := range uint64(2 * generationEntries) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/state"
 )
@@ -228,6 +229,7 @@ func TestShippedConfigurationHasNoFaults(t *testing.T) {
 }
 
 func TestLongConfigurationIsWarnedOf(t *testing.T) {
+	longtest.SkipIfShort(t)
 	file := simtest.WriteFile(t, "kvca.yaml", "policy: p2c\n"+strings.Repeat("#", maxFileBytes-1000))
 	s, err := Load(Sources{File: file})
 	if err != nil || !strings.Contains(strings.Join(s.Warnings, "\n"), "bytes of at most 1048576") {

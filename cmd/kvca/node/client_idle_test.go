@@ -5,9 +5,12 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestIdleConnectionsAreClosedAfterClientIdle(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := run(t, map[string][]string{"client-idle": {"1s"}})
 	for _, request := range []string{"", "GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n"} {
 		conn, err := net.Dial("tcp", r.listeners.byFlag("listen").Addr().String())

@@ -3,9 +3,12 @@ package node
 import (
 	"encoding/json"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func TestLiveWithClusterScopeCountsAPeersRequests(t *testing.T) {
+	longtest.SkipIfShort(t)
 	t.Parallel()
 	anyPort := []string{"127.0.0.1:0"}
 	busy := run(t, map[string][]string{"simulate": {"1"}, "node-name": {"a"}, "gossip": anyPort, "link": anyPort})

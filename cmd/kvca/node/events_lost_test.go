@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"kvca/bench/engine"
+	"kvca/bench/simtest/longtest"
 )
 
 func TestBlocksGoWhenTheEventSocketStaysClosed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	sim := engine.NewServer(engine.ServerConfig{Speedup: 100, Events: engine.Events{Endpoint: "tcp://127.0.0.1:0", Bind: true, Replay: "tcp://127.0.0.1:0"}})
 	if err := sim.OpenEvents(); err != nil {
 		t.Fatal(err)

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster/secret"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/filewatch"
@@ -36,6 +37,7 @@ type followed struct {
 // Whatever becomes of a file that is followed, what it said last stays in force, and one
 // line at ERROR says so.
 func TestDamagedFilesLeaveInForceWhatTheyHeld(t *testing.T) {
+	longtest.SkipIfShort(t)
 	damages := []struct {
 		name string
 		do   func(good string) (string, bool) // false: the file is deleted

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/tenant"
 )
@@ -106,6 +107,7 @@ func runSecured(t *testing.T, more map[string][]string) (*running, *secured) {
 const aChat = `{"model":"sim","max_tokens":1,"messages":[{"role":"user","content":"hi"}]}`
 
 func TestNobodyGetsInWithoutAKey(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r, s := runSecured(t, nil)
 	chat := r.ClientURL() + "/v1/chat/completions"
 	for _, c := range []struct {
@@ -139,6 +141,7 @@ func TestNobodyGetsInWithoutAKey(t *testing.T) {
 }
 
 func TestATenantIsHeldToItsLimits(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r, s := runSecured(t, nil)
 	refused := 0
 	for range 6 { // two a second saved up, and one each second
@@ -155,6 +158,7 @@ func TestATenantIsHeldToItsLimits(t *testing.T) {
 }
 
 func TestTheAdminAPIAsksForItsToken(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r, s := runSecured(t, nil)
 	for _, c := range []struct {
 		path, token string
@@ -188,6 +192,7 @@ func TestTheAdminAPIAsksForItsToken(t *testing.T) {
 // What a client sends is its own, and what protects the node is the operator's:
 // neither is in any log, at its most talkative, nor in what the admin API shows.
 func TestSecretsAndPromptsAreNotLogged(t *testing.T) {
+	longtest.SkipIfShort(t)
 	accessLog := filepath.Join(t.TempDir(), "access.log")
 	s := newSecured(t)
 	log := new(lockedBuffer)

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"io"
 	"log/slog"
@@ -16,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
 )
 
@@ -70,6 +72,7 @@ var simulated = map[string][]string{"simulate": {"2"}, "simulate-speed": {"100"}
 
 // The stream is so slow that it lasts until the drain has begun.
 func TestDrainLetsAStreamEnd(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"2"}})
 	answer, stream := openStream(t, r, 600)
 	defer answer.Body.Close()
@@ -85,6 +88,7 @@ func TestDrainLetsAStreamEnd(t *testing.T) {
 }
 
 func TestDrainTimeoutCutsAStream(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := run(t, map[string][]string{"simulate": {"1"}, "drain-timeout": {"50ms"}})
 	answer, stream := openStream(t, r, 100_000)
 	defer answer.Body.Close()
@@ -119,6 +123,7 @@ func openStream(t *testing.T, r *running, tokens int) (*http.Response, io.Reader
 }
 
 func TestDrainDelayKeepsServing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}, "drain-delay": {"1s"}})
 	r.Stop()
 	r.WaitForStatus(t, "/readyz", http.StatusServiceUnavailable)
@@ -131,6 +136,7 @@ func TestDrainDelayKeepsServing(t *testing.T) {
 }
 
 func TestDrainDelayEndsKeptConnections(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := run(t, map[string][]string{"simulate": {"1"}, "simulate-speed": {"100"}, "drain-delay": {"2s"}})
 	r.Client = &http.Client{Transport: new(http.Transport)}
 	defer r.Client.CloseIdleConnections()
@@ -156,7 +162,7 @@ func TestDrainAnswersAnAcceptedConnection(t *testing.T) {
 	}
 	r.Stop()
 	<-r.listeners.byFlag("listen").served // the port is closed
-	r.Client = &http.Client{Transport: &http.Transport{Dial: func(string, string) (net.Conn, error) { return accepted, nil }}}
+	r.Client = &http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return accepted, nil }}}
 	if answer, text := r.Chat(t, aChat); answer.StatusCode != http.StatusOK || !answer.Close {
 		t.Errorf("%s, closed %t: %s; want an answer that closes its connection", answer.Status, answer.Close, text)
 	}
@@ -166,6 +172,7 @@ func TestDrainAnswersAnAcceptedConnection(t *testing.T) {
 }
 
 func TestNodeWithoutBackendsTakesThemAtRunTime(t *testing.T) {
+	longtest.SkipIfShort(t)
 	other := run(t, simulated)
 	r := run(t, nil)
 	if answer, _ := r.Chat(t, aChat); answer.StatusCode != http.StatusServiceUnavailable {

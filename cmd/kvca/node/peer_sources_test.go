@@ -8,9 +8,11 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 func TestCommandFailsForEnginesOfItsModelThatOnlyAPeerHas(t *testing.T) {
+	longtest.SkipIfShort(t)
 	t.Parallel()
 	engineOf := func(model string) string {
 		e := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintf(w, `{"data":[{"id":%q}]}`, model) }))

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cluster"
 	"kvca/proxy"
 	"kvca/proxy/backend"
@@ -83,6 +84,7 @@ func writeBackendsFile(t *testing.T, path string, urls ...string) {
 }
 
 func TestNodeWithAWrongSourceIsReadyOnlyOnceItIsCorrected(t *testing.T) {
+	longtest.SkipIfShort(t)
 	t.Parallel()
 	anyPort := []string{"127.0.0.1:0"}
 	first := run(t, map[string][]string{"simulate": {"1"}, "node-name": {"a"}, "gossip": anyPort, "link": anyPort})

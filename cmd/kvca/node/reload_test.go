@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
@@ -70,6 +71,7 @@ func (c *configured) backendIDs() []string {
 }
 
 func TestReloadPutsAllChangesInForce(t *testing.T) {
+	longtest.SkipIfShort(t)
 	c := runFile(t, twoBackends)
 	changed := strings.Replace(twoBackends, "a=http://127.0.0.1:1", "c=http://127.0.0.1:3", 1)
 	changed = strings.Replace(changed, "weight: 2", "weight: 5", 1)
@@ -178,6 +180,7 @@ func TestEmptiedConfigurationChangesNothing(t *testing.T) {
 }
 
 func TestASignalReloads(t *testing.T) {
+	longtest.SkipIfShort(t)
 	c := runFile(t, twoBackends)
 	c.write(t, twoBackends+"policy: p2c\nalias: [other=sim]\n")
 	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
@@ -192,6 +195,7 @@ func TestASignalReloads(t *testing.T) {
 // A file with a fault must not take from clients what they have: what was read before
 // stays in force, and one line says which file it is and what is wrong with it.
 func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
+	longtest.SkipIfShort(t)
 	one, other := newSecured(t), newSecured(t)
 	tenants := func(key string) string {
 		return "tenants:\n- name: acme\n  keys: [\"" + key + "\"]\n"

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -22,6 +23,7 @@ func hasMetric(r *running, line string) bool {
 }
 
 func TestModelScaledToZeroIsListedRefusedAndCounted(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, flags := range map[string]map[string][]string{
 		"no queue":      {"simulate": {"1"}},
 		"queue timeout": {"max-active": {"1"}, "queue-wait": {"100ms"}},
@@ -58,6 +60,7 @@ func TestFallbackCountsAsDemandForTheModelAskedFor(t *testing.T) {
 
 // Either node may schedule the model's queue, so each is the first to find the engine once.
 func TestQueueWaitsUntilItsOwnNodeHasTheFirstEngine(t *testing.T) {
+	longtest.SkipIfShort(t)
 	t.Parallel()
 	engine := backend.Config{ID: "first", URL: run(t, simulated).SimulatedBackends()[0].URL}
 	for _, names := range [][]string{{"a", "b"}, {"b", "a"}} {

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // rawStatus sends the lines of a request as they are and returns the answer's status, 0
@@ -86,6 +88,7 @@ func TestHealthPathThatIsOpenedGoesToAnEngine(t *testing.T) {
 // The node is assembled and not run yet, as while it reads large files and adds
 // thousands of backends.
 func TestHealthChecksAreAnsweredWhileTheNodeStarts(t *testing.T) {
+	longtest.SkipIfShort(t)
 	n, err := New(standaloneSettings(t, simulated), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)

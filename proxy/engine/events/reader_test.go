@@ -9,6 +9,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kvca/bench/publish"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/engine/kvevent"
 	"kvca/state"
 	"kvca/state/chain"
@@ -141,6 +142,7 @@ func below90(x *kvindex.Index) func() bool {
 func never(*kvindex.Index) func() bool { return nil }
 
 func TestASourceThatWasNotGivenAllSaysSoAndHealsOnceThereIsRoom(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := newRig(t, "tcp://127.0.0.1:0", below90)
 	r.fill()
 	r.publish(blocks)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/bench/publish"
+	"kvca/bench/simtest/longtest"
 	"kvca/state"
 	"kvca/state/chain"
 	"kvca/state/kvindex"
@@ -60,6 +61,7 @@ func TestOldRepliesAreReadAlike(t *testing.T) {
 }
 
 func TestARestartIsForgottenAndLearnedAnew(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, replay := range []bool{true, false} {
 		r := run(t, engine(t, replay), nil)
 		r.live()

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"kvca/bench/publish"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/engine/kvevent"
 )
 
@@ -56,6 +57,7 @@ func TestAnnouncedCountsAreNotBelieved(t *testing.T) {
 }
 
 func TestDeepNestingCostsNothing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const depth = 1 << 20
 	// A recursion of this depth needs more stack than that, and ends the process.
 	defer debug.SetMaxStack(debug.SetMaxStack(1 << 20))

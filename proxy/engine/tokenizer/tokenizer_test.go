@@ -12,6 +12,8 @@ import (
 
 	"golang.org/x/text/unicode/norm"
 	"pgregory.net/rapid"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func small(t testing.TB) *Tokenizer {
@@ -82,6 +84,7 @@ func TestUnknownPatternsSplitLikeKnownOnes(t *testing.T) {
 }
 
 func TestPatternThatTakesTooLongIsAnError(t *testing.T) {
+	longtest.SkipIfShort(t)
 	s, err := patternStep(`(a|aa|a?)+$b`, false)
 	if err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/state/cbr"
 )
 
@@ -68,6 +69,7 @@ func TestAnswersMayBeAsLongAsTheirPromptsNeed(t *testing.T) {
 }
 
 func TestTensorsOfAPictureAreReadOver(t *testing.T) {
+	longtest.SkipIfShort(t)
 	picture := strings.Repeat("A", 4<<20)
 	e := &fakeEngine{id: "a", handler: always(http.StatusOK, `{"features":{"kwargs_data":{"image":["`+strings.Repeat(picture, 10)+`"]},
 		"mm_placeholders":{"image":[{"offset":1,"length":2}]},"mm_hashes":{"image":["b"]}},"token_ids":[1,2,3]}`)}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 // publish is an engine's publisher. Arguments: bind or connect, endpoint, PING
@@ -108,6 +109,7 @@ func expectLine(t *testing.T, s *simtest.ZMQScript, want string) {
 }
 
 func TestLibzmqPublisherThatBindsIsHeard(t *testing.T) {
+	longtest.SkipIfShort(t)
 	endpoints := map[string]string{
 		"tcp":  "tcp://127.0.0.1:*",
 		"ipc":  "ipc://" + filepath.Join(t.TempDir(), "kv"),
@@ -147,6 +149,7 @@ func bound(t *testing.T, h Handler) (endpoint string) {
 }
 
 func TestLibzmqPublisherThatConnectsIsHeard(t *testing.T) {
+	longtest.SkipIfShort(t)
 	c := newCounter(t)
 	s := simtest.StartZMQ(t, publish, "connect", bound(t, c), "0", "0")
 	s.Line()
@@ -156,6 +159,7 @@ func TestLibzmqPublisherThatConnectsIsHeard(t *testing.T) {
 }
 
 func TestLibzmqPublisherIsHeardAgainAfterItsRestart(t *testing.T) {
+	longtest.SkipIfShort(t)
 	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
 	endpoint := s.Line()
 	subscribe(t, libConfig(endpoint), c)
@@ -173,6 +177,7 @@ func TestLibzmqPublisherIsHeardAgainAfterItsRestart(t *testing.T) {
 
 // A publisher with heartbeats drops whoever doesn't answer its PINGs in 2 s.
 func TestLibzmqHeartbeatsAreAnswered(t *testing.T) {
+	longtest.SkipIfShort(t)
 	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "300", "2000"), newCounter(t)
 	conf := libConfig(s.Line())
 	conf.Heartbeat = 700 * time.Millisecond // ours, which libzmq has to answer within 2.1 s
@@ -190,6 +195,7 @@ func TestLibzmqHeartbeatsAreAnswered(t *testing.T) {
 
 // A publisher that is stopped, as on a host that hangs, is noticed by our PINGs.
 func TestLibzmqPublisherThatHangsIsDropped(t *testing.T) {
+	longtest.SkipIfShort(t)
 	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
 	conf := libConfig(s.Line())
 	conf.Heartbeat = 100 * time.Millisecond
@@ -218,6 +224,7 @@ while True:
 `
 
 func TestLibzmqRouterReplaysToOurDealer(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const batches = 10000
 	s := simtest.StartZMQ(t, replay, fmt.Sprint(batches))
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -260,6 +267,7 @@ func TestLibzmqSocketOfAnotherTypeIsRefused(t *testing.T) {
 }
 
 func TestLibzmqThroughput(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const messages = 100_000
 	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
 	subscribe(t, libConfig(s.Line()), c)

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/socket"
 )
 
@@ -137,6 +138,7 @@ func TestASlowUploadArrivesWholeAndTheHeaderTimeoutStartsBehindIt(t *testing.T) 
 }
 
 func TestCancelledRequestsLeaveOthersTheirOwnAnswers(t *testing.T) {
+	longtest.SkipIfShort(t)
 	s := httptest.NewServer(http.HandlerFunc(echo))
 	defer s.Close()
 	via := plainTransport(t, s.Listener.Addr().String(), Config{MaxConns: 4})

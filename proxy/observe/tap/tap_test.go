@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
 
 func TestEachRequestIsDeliveredOrCountedAsLost(t *testing.T) {
+	longtest.SkipIfShort(t)
 	simtest.Test(t, func(t *testing.T) {
 		tap := New()
 		var cursor Cursor

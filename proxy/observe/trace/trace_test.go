@@ -24,6 +24,7 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/protobuf/proto"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/observe"
 	"kvca/router"
 )
@@ -462,6 +463,7 @@ func TestCollectorThatRefusesIsReportedOnce(t *testing.T) {
 }
 
 func TestCollectorThatIsBusyIsAskedAgain(t *testing.T) {
+	longtest.SkipIfShort(t)
 	c := newCollector(t)
 	c.status, c.once = http.StatusServiceUnavailable, true
 	tracer := begin(t, c, nil)

@@ -15,6 +15,7 @@ import (
 	"github.com/openai/openai-go/v3/responses"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
 	"kvca/cmd/kvca/node"
 )
@@ -104,6 +105,7 @@ func TestOpenAIsClientCallsToolsAndSeesErrors(t *testing.T) {
 }
 
 func TestOpenAIsClientContinuesAResponse(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := startGateway(t, 4)
 	client := g.openAI()
 	for range 5 {

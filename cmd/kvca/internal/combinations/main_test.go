@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 )
 
 var (
@@ -50,9 +51,7 @@ func TestCombinationsKeepTheGatewaysPromises(t *testing.T) {
 		runHere(t, *firstSeed, strings.Split(*only, ","))
 		return
 	}
-	if testing.Short() {
-		t.Skip("draws seeds for ten seconds")
-	}
+	longtest.SkipIfShort(t)
 	s := &search{t: t, next: *firstSeed, end: time.Now().Add(*budget), seen: map[string]int{}, pairs: map[[2]string]bool{}}
 	if s.next == 0 {
 		s.next = rand.Uint64N(1 << 48)

@@ -12,6 +12,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/sim"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/internal/recording"
 )
 
@@ -61,9 +62,7 @@ func thrashing(t *testing.T, profile engine.Profile) *recording.Recording {
 }
 
 func TestThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates the recording some forty times")
-	}
+	longtest.SkipIfShort(t)
 	truth := engine.Profile70B
 	truth.KVTokens = 60_000
 	scalePrefill(&truth, 0.1)
@@ -103,6 +102,7 @@ func TestAFleetsOutputBoundsItsSpeedWhereAllRequestsWaited(t *testing.T) {
 }
 
 func TestALogThatNamesNoRouterKeepsTheProfilesCache(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r, _ := recordOn(t, engine.Profile8B)
 	r.Fleet = recording.Fleet{}
 	f := mustFit(t, r, Engines{Count: 4, Profile: "8b"})

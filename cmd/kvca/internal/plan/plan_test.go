@@ -17,6 +17,7 @@ import (
 
 	"kvca/bench/engine"
 	"kvca/bench/sim"
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 	"kvca/cmd/kvca/internal/recording"
 	"kvca/proxy/observe/tap"
@@ -58,6 +59,7 @@ func mustPlan(t *testing.T, r *recording.Recording, o Options) (*Plan, string) {
 }
 
 func TestAPlanPredictsWhatWasNotRecorded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, profile := range []engine.Profile{engine.Profile8B, engine.Profile70B} {
 		r, truth := recordOn(t, profile)
 		p, text := mustPlan(t, r, Options{TTFT: time.Second})
@@ -77,6 +79,7 @@ func TestAPlanPredictsWhatWasNotRecorded(t *testing.T) {
 }
 
 func TestAPlanSaysWhatItCannotTell(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r, _ := recordOn(t, engine.Profile8B)
 	r.Fleet.GPUTokens = 0
 	for _, l := range r.Lines[300:] { // a stall that no load explains
@@ -128,6 +131,7 @@ func agents(t *testing.T) *recording.Recording {
 }
 
 func TestAFleetMustCarryTheTrafficAndMeetEachTarget(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := agents(t)
 	firstTokenOnly, _ := mustPlan(t, r, Options{})
 	one := firstTokenOnly.Setups[0].find(1)
@@ -146,6 +150,7 @@ func TestAFleetMustCarryTheTrafficAndMeetEachTarget(t *testing.T) {
 }
 
 func TestAPlanComparesWithOtherRoutersAndSessionWait(t *testing.T) {
+	longtest.SkipIfShort(t)
 	small := Engines{CacheTokens: 60_000}
 	p, text := mustPlan(t, agents(t), Options{Engines: small, Throughput: 0.9, Compare: []string{"smg"}, SessionWait: time.Minute})
 	if p.Setups[2].Name != "smg" || p.Setups[2].Needed == 0 || !strings.Contains(text, "KVCA, --session-wait 1m") || p.Shortage[1].HitRate <= p.Shortage[0].HitRate {
@@ -154,6 +159,7 @@ func TestAPlanComparesWithOtherRoutersAndSessionWait(t *testing.T) {
 }
 
 func TestASpeedThatTheDataCannotTellIsAssumedOrGiven(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r := agents(t)
 	r.Lines = slices.DeleteFunc(r.Lines, func(l *recording.Line) bool { return l.Input-l.Cached > 1000 })
 	for speed, want := range map[float64]string{0: "all requests computed about as many tokens, so the prefill speed is assumed", 25_000: "25000 prompt tokens/s (given)"} {
@@ -165,6 +171,7 @@ func TestASpeedThatTheDataCannotTellIsAssumedOrGiven(t *testing.T) {
 }
 
 func TestRefusedRequestsAreDemand(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r, _ := recordOn(t, engine.Profile70B)
 	answered, _ := mustPlan(t, r, Options{Throughput: 0.96})
 	for i, l := range slices.Clone(r.Lines) {
@@ -181,6 +188,7 @@ func TestRefusedRequestsAreDemand(t *testing.T) {
 }
 
 func TestAFleetThatRefusedRequestsIsNotToldToShrink(t *testing.T) {
+	longtest.SkipIfShort(t)
 	r, _ := recordOn(t, engine.Profile8B)
 	for i := 0; i < len(r.Lines); i += 4 {
 		r.Lines[i].Unanswered = tap.Refused
@@ -191,6 +199,7 @@ func TestAFleetThatRefusedRequestsIsNotToldToShrink(t *testing.T) {
 }
 
 func TestAModelsNameStaysTextInABrowser(t *testing.T) {
+	longtest.SkipIfShort(t)
 	if _, err := exec.LookPath("chromium"); err != nil {
 		t.Skip("no Chromium is installed")
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/internal/recording"
 )
 
@@ -48,6 +49,7 @@ func sizeKVCA(t *testing.T, r *recording.Recording) (*Plan, *sizing) {
 }
 
 func TestAPlanIsForTheTimeWithTheMostWork(t *testing.T) {
+	longtest.SkipIfShort(t)
 	noon := steadyRows(12*3600, 50, 5, 6000, 20)
 	alone, _ := sizeKVCA(t, openTable(t, noon))
 	day, w := sizeKVCA(t, openTable(t, steadyRows(0, 500, 10, 40, 2)+noon))
@@ -59,9 +61,7 @@ func TestAPlanIsForTheTimeWithTheMostWork(t *testing.T) {
 }
 
 func TestTheLengthOfALogDoesNotChangeThePlan(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates a quarter of an hour of long answers some twenty times")
-	}
+	longtest.SkipIfShort(t)
 	const rate, input, output = 3, 4000, 2400
 	long, _ := sizeKVCA(t, openTable(t, steadyRows(0, 900, rate, input, output)))
 	for name, rows := range map[string]string{
@@ -104,6 +104,7 @@ func ongoingSessions() *recording.Recording {
 }
 
 func TestWhatWasCachedBeforeARecordingIsCachedInItsPlan(t *testing.T) {
+	longtest.SkipIfShort(t)
 	p, w := sizeKVCA(t, ongoingSessions())
 	kvca := p.Setups[0]
 	if kvca.Needed == 0 || kvca.find(kvca.Needed).HitRate < 0.85 {
@@ -119,6 +120,7 @@ func TestWhatWasCachedBeforeARecordingIsCachedInItsPlan(t *testing.T) {
 }
 
 func TestAPlanSaysWhereAFileIsTooShort(t *testing.T) {
+	longtest.SkipIfShort(t)
 	warming := ongoingSessions()
 	for _, l := range warming.Lines[:100] {
 		l.Cached = 0
@@ -137,9 +139,7 @@ func TestAPlanSaysWhereAFileIsTooShort(t *testing.T) {
 }
 
 func TestAnUnreachableTargetIsSaidBeforeTheSearch(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes a whole plan for long prompts")
-	}
+	longtest.SkipIfShort(t)
 	r := openTable(t, steadyRows(0, 200, 1, 30_000, 10))
 	progress, runs := new(Progress), int64(0)
 	o := Options{Engines: Engines{Count: 4, Profile: "70b"}, TTFT: 2 * time.Second, Throughput: 0.96}
@@ -161,6 +161,7 @@ func TestAnUnreachableTargetIsSaidBeforeTheSearch(t *testing.T) {
 }
 
 func TestATargetThatNeedsManyEnginesIsNotCalledUnreachable(t *testing.T) {
+	longtest.SkipIfShort(t)
 	p, text := mustPlan(t, openTable(t, steadyRows(0, 10, 25, 10_000, 10)), Options{Engines: Engines{Count: 1}})
 	if p.Reachable != nil || !strings.Contains(text, "over 8") {
 		t.Error(text)

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 	"unicode/utf16"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // The same three requests in each format: at 0, 1.5 and 4 s, with 700, 1,200 and 300 prompt tokens. Where
@@ -91,6 +93,7 @@ var savings = map[string]func(string) string{
 }
 
 func TestEachFormatIsReadHoweverItWasSaved(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		text string
 		// shared is the least number of tokens that the second request shares with the first.

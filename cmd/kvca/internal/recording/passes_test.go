@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/bench/trace"
 )
 
@@ -46,6 +47,7 @@ func mustMoment(t *testing.T, text string) Moment {
 }
 
 func TestPeakIsWhereTheMostWorkIs(t *testing.T) {
+	longtest.SkipIfShort(t)
 	night := rows(midnight, 0.1, 5000, 40, 1)
 	for name, c := range map[string]struct{ rows, want string }{
 		"few long prompts":     {night + rows(midnight+12*hour, 0.2, 400, 12000, 20), "400 from 2027-01-15T12:00:00"},
@@ -134,6 +136,7 @@ func longRecording() string {
 }
 
 func TestOfAFileThatMemoryDoesNotHoldThePeakIsRead(t *testing.T) {
+	longtest.SkipIfShort(t)
 	text := longRecording()
 	for _, text := range []string{text, gzipped(text)} {
 		r := mustRead(t, text, Options{Whole: true})
@@ -159,9 +162,7 @@ func TestOfAFileThatMemoryDoesNotHoldThePeakIsRead(t *testing.T) {
 }
 
 func TestASurveysMemoryDoesNotGrowWithTheFile(t *testing.T) {
-	if testing.Short() {
-		t.Skip("surveys a million requests")
-	}
+	longtest.SkipIfShort(t)
 	const requests = 4 * maxBuckets
 	s := newSurvey()
 	for i := range requests {
@@ -176,9 +177,7 @@ func TestASurveysMemoryDoesNotGrowWithTheFile(t *testing.T) {
 }
 
 func TestCraftedFilesAreRefusedByTheirStart(t *testing.T) {
-	if testing.Short() {
-		t.Skip("parses 16 MiB of each file")
-	}
+	longtest.SkipIfShort(t)
 	const runs = 100_000
 	line := fmt.Sprintf(`{"timestamp":0,"input_length":%d,"output_length":1,"kvca_version":1,"model":"m","units":[%s[1,1]],"fleet":{"engines":1}}`+"\n",
 		128*runs, strings.Repeat("[1,1],", runs-1))

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 func render(source string, vars map[string]Value) (string, error) {
@@ -17,6 +19,7 @@ func render(source string, vars map[string]Value) (string, error) {
 }
 
 func TestRenderingIsBounded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, source := range map[string]string{
 		"loops in loops":     `{% for a in range(99999) %}{% for b in range(99999) %}{% endfor %}{% endfor %}`,
 		"recursion":          `{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}`,
