@@ -129,6 +129,12 @@ func (c *activeConfig) withRoom(members []*router.Backend) []*router.Backend {
 	return members
 }
 
+// backendsWithSlots is withRoom for all backends of a model.
+func (p *Proxy) backendsWithSlots(model string) []*router.Backend {
+	members, _ := p.pool.Model(model)
+	return p.config().withRoom(members)
+}
+
 // sideSeparator joins a pool and a group into the name of a pool of places. Sessions can't take the room of
 // another side, so each side holds its own. That of group.Rest has the pool's plain name.
 const sideSeparator = "\t"

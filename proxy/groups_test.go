@@ -9,6 +9,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
+	"kvca/proxy/tenant"
 )
 
 func withShare(percent float64) rigOption {
@@ -121,6 +122,18 @@ func TestGroupWithoutAShareAddsNoRoom(t *testing.T) {
 			}
 		}
 	}, withQueue(4))
+}
+
+func TestReserveHoldsBesideASideWithoutAShare(t *testing.T) {
+	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
+	for _, percent := range []float64{0, 100} {
+		inVirtualFleet(t, fmt.Sprint(percent), func(f *virtualFleet) {
+			f.addTrial(delayed(answerTime, chatAnswer))
+			defer f.beginAs(8, "job", "m")()
+			defer f.beginAs(1, "team", "m")()
+			f.wantShares("m: job holds 3 of 4, reserved 0, waiting 5, due 3", "m: team holds 1 of 4, reserved 1, waiting 0, due 1")
+		}, withQueue(4), withShare(percent), tenants)
+	}
 }
 
 func TestSessionWaitsForTheRoomOfItsOwnGroup(t *testing.T) {

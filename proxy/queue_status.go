@@ -60,8 +60,7 @@ func (p *Proxy) backendsByGroup() map[string]map[*router.Backend]bool {
 		if groups[group] == nil {
 			groups[group] = make(map[*router.Backend]bool)
 		}
-		members, _ := p.pool.Model(model)
-		for _, b := range members {
+		for _, b := range p.backendsWithSlots(model) {
 			groups[group][b] = true
 		}
 	}

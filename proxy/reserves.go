@@ -76,12 +76,12 @@ func (p *Proxy) reservesOf(pool string) (all []tenant.Reserves) {
 			all = append(all, tenant.Reserves{Slots: slots, Free: free, Percent: byGroup[sharing.Group]})
 		}
 	}
-	own, _ := p.pool.Model(model)
+	own := p.backendsWithSlots(model)
 	add(own)
 	if sharing.Pool == sharing.Group {
 		return all
 	}
-	first, _ := p.pool.Model(sharing.Group)
+	first := p.backendsWithSlots(sharing.Group)
 	if !slices.ContainsFunc(own, func(b *router.Backend) bool { return !slices.Contains(first, b) }) {
 		add(first)
 	}
