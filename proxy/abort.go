@@ -68,7 +68,7 @@ func (x *admission) abortWaiters(command *control.Command) (missed []EngineResul
 	}
 	for _, node := range silent {
 		missed = append(missed, EngineResult{
-			Node:  node,
+			Node: node, OfNode: true,
 			Error: "another node has not confirmed the abort, so requests that wait there may still start; ?local=true leaves it out",
 		})
 	}

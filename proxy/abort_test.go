@@ -72,7 +72,7 @@ func TestAbortFailsWhileAPeerMayHoldWaiters(t *testing.T) {
 	var sent []byte
 	inVirtualFleet(t, "silent peer", func(f *virtualFleet) {
 		f.add("a", delayed(answerTime, chatAnswer)).route("/abort_request", status(200))
-		f.want(f.ask("/abort_request", `{"abort_all":true}`), 502, "has not confirmed")
+		f.want(f.ask("/abort_request", `{"abort_all":true}`), 502, "has not confirmed", "at 1 of 1 engines", `"total_workers":1`)
 		f.want(f.ask("/abort_request?local=true", `{"abort_all":true}`), 200)
 		running, waiter := f.begin(chatPath, chat("first")), f.begin(chatPath, chat("second"))
 		if !f.proxy.HandleAbort(sent) || f.proxy.HandleAbort([]byte("{")) {

@@ -27,7 +27,7 @@ func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
 		"another model's":        {[]PeerBackend{ofOther}, false, weights, 200, `"total_workers":1`},
 		"another model's, named": {[]PeerBackend{ofOther}, false, flush + "?model=m", 200, `"total_workers":1`},
 		"for every model":        {[]PeerBackend{ofOther}, false, flush, 502, `"workers_flushed":1`},
-		"a peer's list is late":  {nil, true, flush, 502, "has not listed its engines"},
+		"a peer's list is late":  {nil, true, flush, 502, "1 of 1 engines. First failure: another node has not listed its engines"},
 	} {
 		inBothDoors(t, name, func(f *virtualFleet) {
 			f.openOperatorPorts()

@@ -39,6 +39,8 @@ type Result struct {
 	// Response is the engine's JSON, or its text as a JSON string.
 	Response json.RawMessage `json:"response,omitempty"`
 	Error    string          `json:"error,omitempty"` // names no address
+	// OfNode marks a failure of Node itself, or of an unnamed peer. It does not count as an engine.
+	OfNode bool `json:"-"`
 }
 
 // Broadcast sends the request to all backends and returns their results in that order. They get it at

@@ -50,7 +50,7 @@ func OnlyAtPeers(pool *backend.Pool, model string, peers []PeerBackend, complete
 		})
 	}
 	if !complete {
-		missed = append(missed, Result{Error: "another node has not listed its engines yet, so some may not have got the command; ?local=true leaves them out"})
+		missed = append(missed, Result{OfNode: true, Error: "another node has not listed its engines yet, so some may not have got the command; ?local=true leaves them out"})
 	}
 	return missed
 }

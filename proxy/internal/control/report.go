@@ -13,7 +13,8 @@ import (
 func Report(c Command, results []Result) (status int, members map[string]any) {
 	failed := slices.DeleteFunc(slices.Clone(results), func(r Result) bool { return r.Success })
 	succeeded := len(results) - len(failed)
-	message := fmt.Sprintf("The command succeeded at %d of %d engines.", succeeded, len(results))
+	engines := len(slices.DeleteFunc(slices.Clone(results), func(r Result) bool { return r.OfNode }))
+	message := fmt.Sprintf("The command succeeded at %d of %d engines.", succeeded, engines)
 	members = map[string]any{"success": len(failed) == 0, "status": "success", "message": message}
 	if len(failed) == 0 {
 		var own map[string]json.RawMessage
@@ -23,10 +24,10 @@ func Report(c Command, results []Result) (status int, members map[string]any) {
 		}
 	}
 	members["results"] = results
-	members["total_workers"] = len(results)
+	members["total_workers"] = engines
 	if c.VoidsCache { // sglang-router's names
 		members["workers_flushed"] = succeeded
-		members["total_http_workers"] = len(results)
+		members["total_http_workers"] = engines
 	}
 	if len(failed) == 0 {
 		return http.StatusOK, members
