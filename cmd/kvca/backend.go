@@ -150,7 +150,7 @@ func drainBackend(c *cli.Context) error {
 
 func warnOfLastBackend(c *cli.Context, s *proxy.Status, id string) {
 	if models := modelsLeftWithout(s, id); models != "" {
-		fmt.Fprintf(c.App.ErrWriter, "warning: %s was the last healthy backend of %s: requests for that fail until one serves; kvca backend undrain %[1]s takes the drain back\n", id, models)
+		fmt.Fprintf(c.App.ErrWriter, "warning: %s was the last healthy backend of %s: requests for that go to its fallback model, or fail, until one serves; kvca backend undrain %[1]s takes the drain back\n", id, models)
 	}
 }
 
