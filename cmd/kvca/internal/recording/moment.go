@@ -23,8 +23,10 @@ func ParseMoment(text string) (Moment, error) {
 	if after, err := time.ParseDuration(text); err == nil && after >= 0 {
 		return Moment{text: text, millis: float64(after.Milliseconds())}, nil
 	}
-	for _, rest := range []string{"", ":00", " 00:00:00"} {
-		if ms, _, err := parseDate(text + rest); err == nil {
+	minuteEnd := min(len(text), len("2026-01-31T11:30"))
+	withSeconds := text[:minuteEnd] + ":00" + text[minuteEnd:]
+	for _, date := range []string{text, withSeconds, text + " 00:00:00"} {
+		if ms, _, err := parseDate(date); err == nil {
 			return Moment{text: text, millis: ms, isDate: true}, nil
 		}
 	}

@@ -96,6 +96,7 @@ func TestFromAndToChooseATime(t *testing.T) {
 	for _, c := range []struct{ text, from, to, want string }{
 		{dated, "2027-01-15T11:30", "2027-01-15 12:00:00", "30 from 2027-01-15T11:30:00 to 2027-01-15T11:59:01"},
 		{dated, "2027-01-15T13:00:00+02:00", "12h", "60 from 2027-01-15T11:00:00"},
+		{dated, "2027-01-15T13:00+02:00", "2027-01-15T12:00Z", "60 from 2027-01-15T11:00:00"},
 		{dated, "23h", "", "60 from 2027-01-15T23:00:00"},
 		{dated, "2027-01-16", "", "between 2027-01-15T00:00:00 and 2027-01-15T23:59:01"},
 		{dated, "2h", "1h", "no request between"},
