@@ -67,7 +67,8 @@ func makePlan(c *cli.Context) (*plan.Plan, error) {
 		return nil, err
 	}
 	if len(files) != 1 {
-		return nil, fmt.Errorf("plan: got %s: want one with traffic, such as kvca record writes", count(len(files), "file"))
+		return nil, fmt.Errorf("plan: got %s: want one with traffic, such as kvca record writes; if you have several access logs, join them with cat",
+			count(len(files), "file"))
 	}
 	s := traceSettingsOf(c, planProfile)
 	s.engines.Count = c.Int("backends")

@@ -158,6 +158,9 @@ func TestPlanAndSimulatePlayTheChosenTime(t *testing.T) {
 	if out, errs, _ := kvca(t, "", "plan", file, "--backends", "1", "--to", "4s", "--json"); !strings.Contains(out, `"from":"0s","to":"4s","file_requests":3`) {
 		t.Errorf("up to 4s:\n%s%s", out, errs)
 	}
+	if _, errs, code := kvca(t, "", "plan", file, file); code != 1 || !strings.Contains(errs, "join them with cat") {
+		t.Errorf("two files: exit code %d, %s", code, errs)
+	}
 	if _, errs, code := kvca(t, "", "plan", file, "--from", "noon"); code != 1 || !strings.Contains(errs, `--from: "noon": want`) {
 		t.Errorf("from noon: code %d, errors %q", code, errs)
 	}

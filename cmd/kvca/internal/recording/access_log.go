@@ -116,5 +116,6 @@ func (f *accessLog) finish(entries []*entry, r *Recording) error {
 		r.Fleet.Policy = f.policy
 	}
 	r.warn(true, "an access log has no prompts, so which of them begin alike is guessed from their cached tokens: kvca record knows that, and also what the caches missed")
+	r.warn(true, "each node logs only its own requests: for a cluster, the file must have the access logs of all nodes")
 	return nil
 }
