@@ -65,7 +65,8 @@ func (v *visit) String() string {
 func (e *engineHost) start() {
 	cfg := engine.ServerConfig{
 		Model: e.model, Models: e.adapters, Profile: slowProfile, MaxModelLen: e.context, Ranks: e.ranks,
-		Seed: uint64(e.host.IP().As4()[3]),
+		Seed: uint64(e.host.IP().As4()[3]) << 48, // so that no two engines invent the same id
+
 		ListenEvents: func(_ context.Context, _, address string) (net.Listener, error) {
 			return hostNetwork{e.host}.Listen(address)
 		},

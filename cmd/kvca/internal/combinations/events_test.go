@@ -44,7 +44,10 @@ func (w *world) refuseForAWhile(d dice, e *engineHost) {
 		modes = append(modes, "full-queue", "waiting-timeout")
 	}
 	if e.role == engine.RolePrefill {
-		modes = append(modes, "lose-transfer", "no-params")
+		modes = append(modes, "no-params")
+	}
+	if e.role == engine.RolePrefill && w.protocol != engine.NIXLPush { // vLLM waits eight minutes for a push that is lost
+		modes = append(modes, "lose-transfer")
 	}
 	w.failAs(d, e, oneOf(d, modes...))
 }
