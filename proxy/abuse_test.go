@@ -18,6 +18,7 @@ import (
 // Clients who announce bodies and send none must not take the budget from those
 // who send theirs.
 func TestAnnouncedBodiesBookNothing(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 4<<20 })
 	for range 100 {
 		conn, err := net.Dial("tcp", g.client.Listener.Addr().String())
@@ -34,6 +35,7 @@ func TestAnnouncedBodiesBookNothing(t *testing.T) {
 // What no HTTP status can be, and a change of protocols that nobody asked for, is
 // a broken connection: the request moves on.
 func TestAnswersThatAreNoneMoveOn(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, line := range []string{"099 X", "000 X", "101 Switching Protocols"} {
 		t.Run(line, func(t *testing.T) {
 			g := newRig(t, 3)

@@ -91,6 +91,7 @@ func TestBackgroundResponseThatEndsWithItsRequestIsNotHeld(t *testing.T) {
 }
 
 func TestBackgroundStreamIsLoadWhileItsClientStaysAndAfterItLeaves(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["responses"]
 	for stay, left := range map[time.Duration]int{time.Second: 1, 5 * time.Minute: 0} {
 		inBothDoors(t, stay.String(), func(f *virtualFleet) {

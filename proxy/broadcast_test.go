@@ -6,10 +6,12 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
 func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const weights, flush = "/update_weights_from_disk", "/flush_cache"
 	far := PeerBackend{Node: "gw-2", ID: "far", URL: "http://far"}
 	ofOther := PeerBackend{Node: "gw-2", ID: "far", URL: "http://far", Models: []string{"other"}}
@@ -75,6 +77,7 @@ func TestCommandForAModelNamesEnginesWhoseModelsAreUnknown(t *testing.T) {
 }
 
 func TestTenantLoadsAndUnloadsOnlyItsOwnAdapters(t *testing.T) {
+	longtest.SkipIfShort(t)
 	paths := map[string][]string{
 		"vllm":   {"/v1/load_lora_adapter", "/v1/unload_lora_adapter"},
 		"sglang": {"/load_lora_adapter", "/unload_lora_adapter", "/load_lora_adapter_from_tensors"},

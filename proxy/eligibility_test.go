@@ -261,6 +261,7 @@ func TestRetriesDoNotGatherOnOneLastResort(t *testing.T) {
 }
 
 func TestEngineGetsThreeTimesItsShareAtMost(t *testing.T) {
+	longtest.SkipIfShort(t)
 	atBothDoors(t, "it has every prompt cached", func(f *virtualFleet) {
 		var home peakCounter
 		f.add("a", home.answers(answers(200, "application/json", "{}")))

@@ -125,6 +125,7 @@ func TestPromptThatAlwaysFailsCausesNoFallback(t *testing.T) {
 }
 
 func TestFailingFallbackComesBeforeALastResort(t *testing.T) {
+	longtest.SkipIfShort(t)
 	atBothDoors(t, "asleep", func(f *virtualFleet) {
 		f.addListing("spare", `{"id":"small"}`, cudaError)
 		backendStates["asleep"].enter(f, f.start("a", chatAnswer))

@@ -94,6 +94,7 @@ func (d *diagnosed) addStartedAt(id string, start func() int64) {
 }
 
 func TestRepeatedRestartsAreFound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	crashes := func() int64 { return time.Now().Unix() / 12 * 12 }
 	inDiagnosedFleet(t, "one engine crashes", func(d *diagnosed) {
 		d.add("a", chatAnswer)
@@ -135,6 +136,7 @@ func TestABalancerIsFound(t *testing.T) {
 }
 
 func TestAShortContextIsNoFinding(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "beside a long one", func(d *diagnosed) {
 		d.addListing("long", `{"id":"m","max_model_len":100000}`, chatAnswer)
 		d.addListing("short", `{"id":"m","max_model_len":100}`, func(w http.ResponseWriter, r *http.Request) {
@@ -150,6 +152,7 @@ func TestAShortContextIsNoFinding(t *testing.T) {
 }
 
 func TestManyFindingsOfOneKindAreOne(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "six engines don't cache", func(d *diagnosed) {
 		for i := range 6 {
 			d.addCachingOff(fmt.Sprint("e", i), reporting(0))

@@ -200,6 +200,7 @@ func (d *diagnosed) addCachingOff(id string, answer http.HandlerFunc) {
 }
 
 func TestAnEngineThatDoesNotCacheIsFound(t *testing.T) {
+	longtest.SkipIfShort(t)
 	unstreamed := talk{sessions: 6, turns: 6, document: 4000, unstreamed: true}
 	inDiagnosedFleet(t, "by its own word", func(d *diagnosed) {
 		d.addCachingOff("off", reporting(0))
@@ -225,6 +226,7 @@ func TestAnEngineIsNotBlamedWhileAllMiss(t *testing.T) {
 }
 
 func TestTheEndOfAFindingIsLogged(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "its backend is removed", func(d *diagnosed) {
 		d.addHealthy("a")
 		d.addCachingOff("off", reporting(0))

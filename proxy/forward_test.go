@@ -240,6 +240,7 @@ func TestRefusalsMoveOnUnseen(t *testing.T) {
 
 // Overload must take no engine away from those that are left.
 func TestFullQueuesOpenNoBreaker(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 4)
 	full := func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)

@@ -48,6 +48,7 @@ func afterComments(t testing.TB, lines *bufio.Reader) string {
 }
 
 func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, phase := range []string{"before headers", "after headers", "after the opening"} {
 		t.Run(phase, func(t *testing.T) {
 			g := newRig(t, 2, quick)
@@ -188,6 +189,7 @@ func TestTheGatewaysOwnErrorBehindAComment(t *testing.T) {
 // Some engines are silent while they write a long call of a tool. A comment in the middle of
 // an event would break it.
 func TestAStreamThatPausesHasCommentsBetweenItsEvents(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, quick)
 	step := make(chan struct{})
 	g.engines[0].answer(sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 )
 
@@ -43,6 +44,7 @@ func TestAGatewayIsNoBackendOfItself(t *testing.T) {
 // Each of two gateways has the other one as a backend: what one can't serve goes to the
 // other, and not back.
 func TestARequestDoesNotComeBackThroughAnotherGateway(t *testing.T) {
+	longtest.SkipIfShort(t)
 	first, second := newRig(t, 0), newRig(t, 1)
 	var passed atomic.Pointer[[]string]
 	second.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/router"
 )
 
@@ -61,6 +62,7 @@ func TestOllamaChatsStayWhereTheirPrefixIs(t *testing.T) {
 }
 
 func TestTextsForEnginesStayWhereTheirPrefixIs(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for path, body := range map[string]string{
 		"/api/generate": `{"model":"m","stream":false,"prompt":"`, "/generate": `{"parameters":{"max_new_tokens":9},"inputs":"`,
 		"/generate_stream": `{"inputs":"`, "/completion": `{"n_predict":5,"prompt":"`, "/infill": `{"n_predict":5,"input_suffix":"","prompt":"`,

@@ -189,6 +189,7 @@ func TestAlertsFireOnWhatTheyAreFor(t *testing.T) {
 }
 
 func TestPromtoolAcceptsLiveMetrics(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 2)
 	g.expect(200, "/v1/chat/completions", chat(long(1, 2000)))
 	promtool(t, g.metrics(), "check", "metrics")

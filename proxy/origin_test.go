@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // askFrom posts a request that came to an address of the gateway.
@@ -24,6 +26,7 @@ func (g *rig) askFrom(address, path, host string, header http.Header) *httptest.
 }
 
 func TestWebPagesNeedPermission(t *testing.T) {
+	longtest.SkipIfShort(t)
 	const (
 		here, network = "127.0.0.1", "10.0.0.1"
 		elsewhere     = "https://elsewhere.example"

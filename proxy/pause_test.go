@@ -250,6 +250,7 @@ func TestRefusalInsideAStreamMovesOn(t *testing.T) {
 }
 
 func TestEngineThatRefusesAsPausedIsAsked(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for _, reason := range []string{"paused", ""} {
 		atBothDoors(t, "reason "+reason, func(f *virtualFleet) {

@@ -74,6 +74,7 @@ func TestTimeoutsEndAWaitAndOpenTheBreakerAtBothDoors(t *testing.T) {
 }
 
 func TestPickerBelievesTheEndpointThatServed(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		behindDataPlane(t, name, func(f *virtualFleet, plane *dataPlane) {
 			slow := api.sends(api.opening+api.token, delayed(time.Minute, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, api.ending) }))

@@ -290,6 +290,7 @@ func TestLongWorkIsNoStall(t *testing.T) {
 }
 
 func TestStreamThatFlowsIsProgress(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	atBothDoors(t, "sglang", func(f *virtualFleet) {
 		s := f.addScheduler((*scheduler).asSGLang)
@@ -307,6 +308,7 @@ func TestStreamThatFlowsIsProgress(t *testing.T) {
 }
 
 func TestTokenizingIsNoProgress(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "vllm", func(f *virtualFleet) {
 		s := f.addScheduler((*scheduler).asVLLM)
 		s.route("/tokenize", answers(200, "application/json", `{"count":1}`))

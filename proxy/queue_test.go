@@ -4,6 +4,8 @@ import (
 	"net/http"
 	"testing"
 	"time"
+
+	"kvca/bench/simtest/longtest"
 )
 
 // answerTime is no multiple of the queue's polling interval.
@@ -56,6 +58,7 @@ func TestWaiterTakesAFreedSlotAtOnce(t *testing.T) {
 
 // Six requests of the tenant "usual" wait when three more arrive.
 func TestQueueOrder(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tenants := with(func(c *rigConfig) {
 		c.Tenants = people{
 			"usual": {Name: "usual", Class: 5}, "equal": {Name: "equal", Class: 5},

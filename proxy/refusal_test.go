@@ -127,6 +127,7 @@ func TestFullEngineFailsNoRequestBesideAFreeOne(t *testing.T) {
 }
 
 func TestRefusedKeyShowsInStatusAndFailsNoRequest(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, key := range []string{"", "wrong"} {
 		for _, code := range []int{401, 403} {
 			inVirtualFleet(t, fmt.Sprint(key, code), func(f *virtualFleet) {
@@ -167,6 +168,7 @@ func TestClientsOwnWrongKeyIsNotTheBackendsFault(t *testing.T) {
 }
 
 func TestLongPromptMovesToALongerContext(t *testing.T) {
+	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for name, c := range map[string]struct {
 		card    string

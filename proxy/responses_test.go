@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"kvca/bench/simtest"
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/internal/stored"
 	"kvca/proxy/tenant"
 	"kvca/router"
@@ -97,6 +98,7 @@ func TestBackendsAreAskedOnceForAResponseThatNobodyKeeps(t *testing.T) {
 }
 
 func TestAFollowUpWhoseKeeperIsAwayIsToldSo(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 3)
 	g.keepers()
 	first := g.post("/v1/responses", `{"model":"m","input":"hi"}`)

@@ -142,6 +142,7 @@ func TestShortRequestsAndQuestionsPassHeldSessions(t *testing.T) {
 }
 
 func TestHeldSessionsEnterByClass(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		usual := c.session("usual", "early", "")
 		time.Sleep(time.Minute) // more than the wait after which the queue of requests forgets classes
@@ -177,6 +178,7 @@ func TestClientThatLeavesGivesUpItsWait(t *testing.T) {
 }
 
 func TestHeldStreamGetsComments(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		if strings.Contains(c.Name(), "picker") {
 			return // the data plane owns the response

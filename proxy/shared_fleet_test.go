@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/tenant"
 )
@@ -76,6 +77,7 @@ func TestReserveKeepsSlotsOfTheTenantsModels(t *testing.T) {
 }
 
 func TestAdapterDoesNotTakeTheReserveOfItsBaseModel(t *testing.T) {
+	longtest.SkipIfShort(t)
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
 	inVirtualFleet(t, "on one of two engines", func(f *virtualFleet) {
 		f.add("a", delayed(time.Minute, chatAnswer))

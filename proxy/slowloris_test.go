@@ -306,6 +306,7 @@ func TestReadersThatAreSlowAreCutOff(t *testing.T) {
 
 // Streams that are begun and reset run no more handlers than streams that stay.
 func TestRapidResetIsBounded(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inBubble(t, func(b *bubble) {
 		c := b.dial(8080)
 		go io.Copy(io.Discard, c)

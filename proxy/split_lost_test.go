@@ -25,6 +25,7 @@ func (g *splitRig) order(id, mode string) {
 }
 
 func TestAPrefillEngineThatLosesItsTransfersIsLeftOut(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, mode := range []string{"lose-transfer", "no-params"} {
 		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
 		g.order("p0", mode)
@@ -39,6 +40,7 @@ func TestAPrefillEngineThatLosesItsTransfersIsLeftOut(t *testing.T) {
 }
 
 func TestRequestsThatFailAnywayPauseNoPrefillEngine(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newSplitRig(t, engine.NIXLPull, "p0 d0")
 	for range 8 {
 		g.fail(nil, []fault{failsInStream, failsInStream})
@@ -84,6 +86,7 @@ func TestLostTransferIsBlamedOnThePrefillEngineInEachAPI(t *testing.T) {
 }
 
 func TestSGLangPairPassesOnTheClientsOwnFault(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, name := range []string{"chat", "messages", "responses"} {
 		api := streamAPIs[name]
 		event := api.opening + fmt.Sprintf(api.failure, 400, "invalid_request_error", "bad grammar")

@@ -90,6 +90,7 @@ func TestPrefillOfMinutesIsServed(t *testing.T) {
 }
 
 func TestStreamTimeouts(t *testing.T) {
+	longtest.SkipIfShort(t)
 	limits := with(func(c *rigConfig) { c.StreamIdle, c.FirstOutputTimeout = 10*time.Second, time.Minute })
 	for name, api := range streamAPIs {
 		inVirtualFleet(t, name+" pauses", func(f *virtualFleet) {

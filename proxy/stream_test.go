@@ -343,6 +343,7 @@ func TestASlowUploadIsRefused(t *testing.T) {
 }
 
 func TestAClientThatTakesNothingIsCut(t *testing.T) {
+	longtest.SkipIfShort(t)
 	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.WriteIdle = 100 * time.Millisecond })
 	stopped := make(chan struct{})
 	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {

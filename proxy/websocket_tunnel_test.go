@@ -549,6 +549,7 @@ func TestAWebSocketEndsWithItsKey(t *testing.T) {
 
 // Browsers close a WebSocket whose engine chose none of the subprotocols that they offered.
 func TestASubprotocolIsChosenWhereTheEngineChoseNone(t *testing.T) {
+	longtest.SkipIfShort(t)
 	for _, c := range []struct{ offered, chosen, want string }{
 		{"", "", ""},
 		{"realtime, openai-insecure-api-key.k", "", "realtime"},

@@ -12,6 +12,7 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 
+	"kvca/bench/simtest/longtest"
 	"kvca/proxy/backend"
 	"kvca/proxy/observe"
 )
@@ -51,6 +52,7 @@ func TestRetriesEnd(t *testing.T) {
 }
 
 func TestRetriesReachTheLastBackend(t *testing.T) {
+	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "a new one, for all requests of a lost engine", func(f *virtualFleet) {
 		f.add("dies", delayed(time.Second, aborts))
 		time.AfterFunc(time.Second/2, func() { f.add("new", chatAnswer) })
