@@ -67,8 +67,9 @@ type Pool struct {
 
 	mu       sync.Mutex // guards what follows; taken before Backend.mu
 	backends map[string]*Backend
-	pending  int           // early backends whose first discovery goes on
-	settled  chan struct{} // closed and replaced when pending falls to zero
+	leaving  map[string]chan struct{} // by ID; each is closed when a removed backend's slot is free
+	pending  int                      // early backends whose first discovery goes on
+	settled  chan struct{}            // closed and replaced when pending falls to zero
 	closed   bool
 }
 
@@ -77,7 +78,7 @@ func NewPool(c PoolConfig, slots Slots) (*Pool, error) {
 	c = c.withDefaults()
 	p := &Pool{
 		config: c, slots: slots, log: c.Logger, started: time.Now(), loopName: newLoopName(),
-		backends:     make(map[string]*Backend),
+		backends: make(map[string]*Backend), leaving: make(map[string]chan struct{}),
 		settled:      make(chan struct{}),
 		probeLimiter: newProbeLimiter(),
 		avoided:      avoidList{entries: make(map[Scope]map[*router.Backend]avoidEntry)},
@@ -140,9 +141,16 @@ func (p *Pool) Add(c Config) error {
 	return nil
 }
 
+// insertBackend waits for a removal of the same ID that is under way. The cluster knows a backend by its ID,
+// and would take the new one for a twin.
 func (p *Pool) insertBackend(b *Backend) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	for gone := p.leaving[b.config.ID]; gone != nil; gone = p.leaving[b.config.ID] {
+		p.mu.Unlock()
+		<-gone // its watcher is cancelled, and ends at once
+		p.mu.Lock()
+	}
 	switch {
 	case p.closed:
 		return ErrClosed
@@ -203,12 +211,20 @@ func (p *Pool) remove(id string, may func(*Backend) error) error {
 	}
 	b.stop()
 	p.slots.Remove(b.facts)
+	p.endLeaving(id)
 	p.log.Info("backend removed", "backend", id, "learned", b.config.Learned)
 	p.config.OnChange()
 	return nil
 }
 
 // detachBackend takes a backend out of the pool's lists, if it may.
+func (p *Pool) endLeaving(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	close(p.leaving[id])
+	delete(p.leaving, id)
+}
+
 func (p *Pool) detachBackend(id string, may func(*Backend) error) (*Backend, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -220,6 +236,7 @@ func (p *Pool) detachBackend(id string, may func(*Backend) error) (*Backend, err
 		return nil, err
 	}
 	delete(p.backends, id)
+	p.leaving[id] = make(chan struct{})
 	p.directory.setModels(b, b.published, nil)
 	p.directory.remove(b)
 	p.spellings.Store(nil)
