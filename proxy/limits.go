@@ -6,10 +6,9 @@ import (
 
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
-	"kvca/proxy/tenant"
 )
 
-// checkLimits books the request against its tenant's limits, once. Only the engine counts tokens, so it
+// checkLimits books the request against its tenant's limits, once for each model. Only the engine counts tokens, so it
 // books an estimate, which releasePermit corrects.
 func (x *admission) checkLimits() error {
 	cl, limiter := &x.caller, x.p.services.Limiter
@@ -21,7 +20,7 @@ func (x *admission) checkLimits() error {
 	if adapter := r.request.Model; adapter != model && len(r.models.limitedNames(adapter)) > 0 {
 		model = adapter
 	}
-	permit, refusal := limiter.Admit(x.client.r.Context(), cl.tenant, model, r.models.limitedNames, r.estimateTokens())
+	permit, refusal := limiter.Move(x.client.r.Context(), cl.permit, cl.tenant, model, r.models.limitedNames, r.estimateTokens())
 	if refusal != nil {
 		return &apierror.Error{
 			Status: http.StatusTooManyRequests, Code: "rate_limit_exceeded", RetryAfter: int(refusal.RetryAfter / time.Second),
@@ -70,10 +69,6 @@ func (x *admission) chargeIfAbandoned() {
 // releasePermit replaces the estimate by what the request was charged, which is nothing unless an engine
 // has worked on it, and ends its part in the tenant's limits.
 func (x *admission) releasePermit() {
-	cl := &x.caller
-	permit := cl.permit
-	cl.permit = tenant.Permit{}
-	cl.admitted = false
-	defer permit.Close()
-	permit.Settle(cl.charged)
+	defer x.caller.permit.Close()
+	x.caller.permit.Settle(x.caller.charged)
 }

@@ -121,8 +121,8 @@ func (r *routing) reportModel(m servingModel) {
 // can serve it at this moment, and books the request against that model's limits and caches.
 func (x *admission) switchModel() error {
 	r := &x.routing
-	x.caller.permit.Cancel() // or the request would count twice
 	x.release(modelReleases)
+	x.caller.admitted = false
 	if err := x.body.restoreModel(); err != nil {
 		return err
 	}

@@ -14,13 +14,13 @@ var (
 		(*admission).releaseTicket,
 		(*admission).releasePlace,
 		(*admission).releaseSlot,
-		(*admission).releasePermit,
 		(*admission).endDemand,
 		(*admission).closeQuery,
 		func(x *admission) { x.routing.releaseChain() },
 	}
 	// requestReleases are for what lasts as long as the request.
 	requestReleases = []func(*admission){
+		(*admission).releasePermit,
 		(*admission).releaseSocketSlot,
 		func(x *admission) { x.body.release() },
 		(*admission).endInFlight,

@@ -118,3 +118,20 @@ func TestSwitchToAFallbackMovesThePlaceAndTheCharge(t *testing.T) {
 		c.Limiter = tenant.NewLimiter(p, nil)
 	}))
 }
+
+func TestFallbackNeedsNoSecondAdmissionToOverallLimits(t *testing.T) {
+	p := newPurse()
+	inVirtualFleet(t, "the limit is reached meanwhile", func(f *virtualFleet) {
+		f.addListing("spare", `{"id":"small"}`, chatAnswer)
+		f.add("a", delayed(time.Second, status(503)))
+		pending := f.begin(chatPath, chat("hi"), "Authorization", "a")
+		p.mu.Lock()
+		p.under["a"]++
+		p.most["a"] = 1
+		p.mu.Unlock()
+		f.want(<-pending, 200, "fine")
+	}, withFallback, with(func(c *rigConfig) {
+		c.Tenants = people{"a": {Name: "a", Limits: tenant.Limits{Concurrent: 1}}}
+		c.Limiter = tenant.NewLimiter(p, nil)
+	}))
+}

@@ -76,6 +76,30 @@ func (l *Limiter) Admit(ctx context.Context, t *Tenant, model string, others fun
 	return Permit{p}, nil
 }
 
+// Move is Admit for a request that may have a permit for another model. It stays admitted to the tenant's
+// overall limits, whatever they would say now. The permit must be closed also after a refusal. No other
+// goroutine may use it meanwhile.
+func (l *Limiter) Move(ctx context.Context, p Permit, t *Tenant, model string, others func(model string) []string, tokens int64) (Permit, *Refusal) {
+	if p.permit == nil {
+		return l.Admit(ctx, t, model, others, tokens)
+	}
+	if p.keys[1] != "" {
+		l.quotas.Cancel(p.keys[1], p.tokens)
+		p.keys[1] = ""
+	}
+	part := t.limitsOf(model, others)
+	if part.None() {
+		return p, nil
+	}
+	key := l.key(t.Name, model)
+	if v := l.quotas.Acquire(ctx, key, part, p.tokens); !v.OK {
+		l.metrics.decided(p.m, v)
+		return p, &Refusal{RetryAfter: wholeSeconds(v.RetryAfter), Why: v.Why.String()}
+	}
+	p.keys[1] = key
+	return p, nil
+}
+
 // limitsOf returns the limits under the model's canonical name, or else under its first alias that
 // has any.
 func (t *Tenant) limitsOf(model string, others func(model string) []string) Limits {
@@ -124,9 +148,9 @@ type permit struct {
 	m    *tenantMetrics
 	keys [2]string // "": no limits of that kind
 
-	mu                sync.Mutex
-	tokens            int64 // that are booked
-	closed, cancelled atomic.Bool
+	mu     sync.Mutex
+	tokens int64 // that are booked
+	closed atomic.Bool
 }
 
 // acquire books with both keys or with none.
@@ -152,7 +176,7 @@ func (p *permit) acquire(ctx context.Context, limits ...quota.Limit) (v quota.Ve
 // Settle records the total tokens that the request has used so far. Without a call, the estimate is
 // charged.
 func (p Permit) Settle(actual int64) {
-	if p.permit == nil || p.cancelled.Load() {
+	if p.permit == nil {
 		return
 	}
 	actual = max(actual, 0)
@@ -181,20 +205,4 @@ func (p Permit) Close() {
 	defer p.mu.Unlock()
 	p.m.inFlight.Dec()
 	p.m.tokens.Add(float64(p.tokens))
-}
-
-// Cancel ends the request as if it had never been admitted. Later calls of any method do nothing.
-func (p Permit) Cancel() {
-	if p.permit == nil || p.closed.Swap(true) {
-		return
-	}
-	p.cancelled.Store(true)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, key := range p.keys {
-		if key != "" {
-			p.l.quotas.Cancel(key, p.tokens)
-		}
-	}
-	p.m.inFlight.Dec()
 }
