@@ -84,13 +84,18 @@ func (w *world) updateWeights(d dice) {
 	}
 	update := fmt.Sprintf(`{"update_info":{"sim_delay_ms":%d}}`, oneOf(d, 500, 20_000, 70_000))
 	steps := func() {
+		began := w.now()
 		if _, paused := w.command(d, "/pause?mode=keep&model="+mainModel, ""); paused {
 			w.command(d, "/update_weights?model="+mainModel, update)
 		}
-		if _, resumed := w.command(d, "/resume?model="+mainModel, ""); resumed {
-			return
-		}
+		_, resumed := w.command(d, "/resume?model="+mainModel, "")
 		for _, e := range w.fleet {
+			if e.model != mainModel || resumed && !w.hadFault(e, began) {
+				continue
+			}
+			// The engine may have missed the command, or get the pause late.
+			w.await(time.Hour, func() bool { return !e.busy.Load() })
+			time.Sleep(time.Second)
 			e.order(http.MethodPost, "/resume", "")
 		}
 	}
@@ -100,6 +105,13 @@ func (w *world) updateWeights(d dice) {
 		}
 	}
 	steps()
+}
+
+// hadFault reports whether something other than an update has met the engine since a time.
+func (w *world) hadFault(e *engineHost, since time.Duration) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.ContainsFunc(w.incidents, func(i *incident) bool { return i.host == e.id && i.what != updating && i.to >= since })
 }
 
 // checkUpdates wants no request ended as stalled by an engine whose only incidents were updates. A node that

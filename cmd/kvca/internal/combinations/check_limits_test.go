@@ -23,7 +23,7 @@ func (r *request) cost() int64 {
 		return r.estimate() + 500 // the stored prompt
 	case worked:
 		return 2 * r.estimate() // a query may be scored against two documents
-	case r.left() && len(r.lines) == 1 && r.lines[0].Attempts > 0:
+	case len(r.lines) == 1 && r.lines[0].Attempts > 0 && (r.left() || r.door == pickerDoor && r.err != nil):
 		return r.estimate()
 	}
 	return 0
@@ -194,8 +194,8 @@ func (w *world) checkSlots(model string) {
 		}
 	}
 	most, at := w.peak(func(r *request, v *visit) bool {
-		// What a troubled engine holds takes no slots from the others.
-		return v.engine.model == model && !w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy()
+		// What a troubled engine holds takes no slots from the others. A pinned request needs only its own engine's.
+		return v.engine.model == model && !w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy() && !r.pinned
 	})
 	if most > slots*w.nodes {
 		w.fail(promiseLimits, "%s had %d requests at %v on %d slots", model, most, at, slots)

@@ -109,6 +109,7 @@ func (w *world) checkFresh(r *request) {
 
 // readMetrics keeps each node's last metrics, and checks the gauges that status lacks.
 func (w *world) readMetrics() {
+	time.Sleep(time.Second) // a request is counted just after it has left the flight
 	for _, g := range w.running() {
 		_, text := w.askAdmin(g, http.MethodGet, "/metrics", "")
 		g.metrics = string(text)

@@ -130,6 +130,8 @@ func (w *world) enginesExcuse(r *request) string {
 		return "the engine had begun its work"
 	case faulty > 0 && r.door == pickerDoor:
 		return "Envoy does not retry"
+	case faulty > 0 && len(models) > 1 && r.tenant != nil && r.tenant.PerModel != nil && w.wasNearLimit(r):
+		return "the tenant's limit for the fallback model"
 	case faulty > 1, faulty > 0 && r.brokenConnections() > 1:
 		return "attempts are limited"
 	case faulty > 0 && r.gateway.metrics == "", faulty > 0 && r.gateway.sum("kvca_retries_denied_total") > 0:
