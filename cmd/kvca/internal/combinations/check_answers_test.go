@@ -78,7 +78,9 @@ func (w *world) readLogs(g *gateway) {
 		w.must(json.Unmarshal([]byte(text), &line))
 		lines++
 		if n, err := strconv.Atoi(strings.TrimPrefix(line.ID, "request-")); err == nil && strings.HasPrefix(line.ID, "request-") {
-			w.requests[n].lines = append(w.requests[n].lines, line)
+			r := w.requests[n]
+			r.lines = append(r.lines, line)
+			r.gateway = g // a connection to a node that had stopped may have reached its next run
 		}
 	}
 	if counted := g.sum("kvca_requests_total"); g.metrics != "" && int(counted) != lines {

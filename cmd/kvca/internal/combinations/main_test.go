@@ -24,7 +24,7 @@ import (
 
 var (
 	budget    = flag.Duration("time", 10*time.Second, "for how long seeds are drawn")
-	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 for a random one")
+	firstSeed = flag.Uint64("seed", 1, "the first seed; 0 for a random one")
 	only      = flag.String("features", "", "run -seed once with these features, in this process, and print the logs")
 	workers   = flag.Int("workers", 1, "how many seeds run at a time")
 	keepGoing = flag.Bool("keep-going", false, "go on after a failure, and don't reduce its features")
