@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"kvca/bench/engine"
+
 	"kvca/bench/simtest/longtest"
 )
 
@@ -86,4 +88,16 @@ func TestAbortFailsWhileAPeerMayHoldWaiters(t *testing.T) {
 			return []string{"gw-2"}
 		}
 	}))
+}
+
+func TestAbortBetweenTheLegsEndsASplitRequest(t *testing.T) {
+	g := newSplitRig(t, engine.NIXLPull, "p0 d0")
+	g.fail([]fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
+		g.proxy.HandleAbort([]byte(`{"all":true}`))
+		e.ServeHTTP(w, r)
+	}}, nil)
+	g.expect(410, chatPath, splitChat(1, false))
+	if legs := g.fabric.Stats().DecodeLegs; legs != 0 {
+		t.Errorf("%d decode legs were sent", legs)
+	}
 }

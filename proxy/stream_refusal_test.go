@@ -42,7 +42,7 @@ func TestPairGivesTheClientThePrefillEnginesLastError(t *testing.T) {
 		api.sends(api.opening+fmt.Sprintf(api.failure, 0, "server_error", "no known words"), nil)(w, r)
 	}
 	g.fail([]fault{failing, failing}, []fault{hangs, hangs})
-	if text := g.expect(502, api.path, api.body("hi")); !strings.Contains(text, "no known words") {
+	if text := g.expect(502, api.path, api.body("hi")); !strings.Contains(text, "no known words") || codeOf(t, text) != "backend_failed" {
 		t.Errorf("the client got %s", text)
 	}
 }

@@ -19,6 +19,8 @@ type Host interface {
 	// Ticket is the current reservation. Reroute closes it and makes another.
 	Ticket() *router.Ticket
 	Reroute(ctx context.Context) error
+	// Aborted reports whether a control request has ended the request. Reroute then fails.
+	Aborted() bool
 	// Exclude keeps a backend that has failed a leg out of further decisions if another can take its place, and reports that.
 	Exclude(b *router.Backend) bool
 	// SpendRetry takes a retry from the budget after so many tries, and reports whether there was one.

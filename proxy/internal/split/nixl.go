@@ -64,6 +64,8 @@ func (s *Splitter) sendInTurn(ctx context.Context, out attempt.Request) (o attem
 	case !time.Now().Before(t.deadline), ctx.Err() != nil:
 		s.count(backend.TransferNIXL, splitLate, errLeaseOver)
 		return attempt.Outcome{Err: errLeaseOver}, true
+	case s.host.Aborted():
+		return attempt.Outcome{Err: context.Canceled}, true
 	case !r.ok:
 		return r.Outcome, s.recoverPrefill(&r.Outcome)
 	}
