@@ -50,9 +50,16 @@ func (w *world) checkHistory() {
 	w.checkUpdates()
 }
 
-// metClosedPicker reports whether Envoy had the request just as the node began to stop.
+// metClosedPicker reports whether Envoy had the request just as the node began to stop, or lost its stream
+// together with the picker's last answer, at --drain-timeout.
 func (w *world) metClosedPicker(r *request) bool {
-	return r.door == pickerDoor && len(r.lines) == 0 && w.hadIncident(r.gateway.name, span{r.from, r.from + onItsWay})
+	if r.door != pickerDoor {
+		return false
+	}
+	if len(r.lines) == 0 {
+		return w.hadIncident(r.gateway.name, span{r.from, r.from + onItsWay})
+	}
+	return r.status == 0 && r.lines[0].Code == "shutting_down"
 }
 
 // checkTransfers asks the engines for legs that do not fit. SGLang's pairs refuse what can't be split, as the
