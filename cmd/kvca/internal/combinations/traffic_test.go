@@ -140,7 +140,7 @@ var mistakes = []func(w *world, r *request){
 		r.body, r.refusals = []byte(`{"model":"unheard-of"}`), []int{http.StatusNotFound}
 	},
 	func(_ *world, r *request) {
-		r.body, r.refusals = []byte(`{"model":"main","messages":7}`), []int{http.StatusBadRequest}
+		r.body, r.refusals = fmt.Appendf(nil, `{"model":%q,"messages":7}`, r.model), []int{http.StatusBadRequest}
 	},
 	func(_ *world, r *request) {
 		r.header.Set("Content-Encoding", "gzip")
