@@ -14,7 +14,8 @@ import (
 type queueStatus struct {
 	Waiting int64 `json:"waiting"`
 	// Shares has the tenants that hold slots, wait for some, or have a reserve; maxListedLimits at most.
-	Shares []SlotShare `json:"shares,omitempty"`
+	// It is nil for none. A pointer keeps the type comparable, as it is released.
+	Shares *[]SlotShare `json:"shares,omitempty"`
 	// Problem says why the tenants' reserves have no effect.
 	Problem string `json:"problem,omitempty"`
 }
@@ -42,11 +43,14 @@ func (p *Proxy) queueStatus() queueStatus {
 		return s
 	}
 	usage, percent, backends := p.services.Queue.Usage(), p.reservedPercent(), p.backendsByGroup()
+	var shares []SlotShare
 	for _, group := range slices.Sorted(maps.Keys(backends)) {
 		slots, _ := p.router.Slots(slices.Collect(maps.Keys(backends[group])), p.config().MaxActive)
-		s.Shares = append(s.Shares, p.slotShares(group, tenant.Reserves{Slots: slots, Percent: percent[group]}, usage[group])...)
+		shares = append(shares, p.slotShares(group, tenant.Reserves{Slots: slots, Percent: percent[group]}, usage[group])...)
 	}
-	s.Shares = s.Shares[:min(len(s.Shares), maxListedLimits)]
+	if len(shares) > 0 {
+		s.Shares = new(shares[:min(len(shares), maxListedLimits)])
+	}
 	return s
 }
 

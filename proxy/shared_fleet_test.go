@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -50,7 +51,7 @@ func (f *virtualFleet) beginAs(n int, name, model string) (await func()) {
 func (f *virtualFleet) wantShares(want ...string) {
 	f.Helper()
 	var got []string
-	for _, s := range f.proxy.queueStatus().Shares {
+	for _, s := range *cmp.Or(f.proxy.queueStatus().Shares, new([]SlotShare)) {
 		got = append(got, fmt.Sprintf("%s: %s holds %d of %d, reserved %d, waiting %d, due %g", s.Model, s.Tenant, s.Held, s.Slots, s.Reserved, s.Waiting, s.Due))
 	}
 	if !slices.Equal(got, want) {

@@ -139,7 +139,7 @@ func TestFramesAboutTurnsThatAreNone(t *testing.T) {
 	n := newScriptedNode(t)
 	for name, body := range map[string][]byte{
 		"empty":       nil,
-		"unknown":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Ops}),
+		"unknown":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.SlotUsage + 1}),
 		"cut off":     wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: "p"})[:5],
 		"a long name": wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: strings.Repeat("x", queuemsg.MaxName+1)}),
 	} {

@@ -43,7 +43,7 @@ func (r *Reader) QueueMessage() (m queuemsg.Message) {
 	if m.Op == queuemsg.SlotUsage {
 		m.Usage = r.usage()
 	}
-	if m.Op == 0 || m.Op >= queuemsg.Ops {
+	if !m.Op.Known() {
 		r.bad = true
 	}
 	return m

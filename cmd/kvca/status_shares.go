@@ -10,10 +10,12 @@ import (
 
 // writeShares prints each tenant's share of the slots beside what it is due.
 func writeShares(w io.Writer, s *proxy.Status) {
-	if len(s.Queue.Shares) > 0 {
+	var shares []proxy.SlotShare
+	if s.Queue.Shares != nil {
+		shares = *s.Queue.Shares
 		fmt.Fprintln(w, "\nSLOTS OF\tTENANT\tCLASS\tWEIGHT\tRESERVED\tHELD\tWAITING\tSHARE\tDUE")
 	}
-	for _, t := range s.Queue.Shares {
+	for _, t := range shares {
 		slots := float64(max(t.Slots, 1))
 		fmt.Fprintf(w, "%s\t%s\t%d\t%g\t%d\t%d of %d\t%d\t%.0f%%\t%.0f%%\n",
 			t.Model, cmp.Or(t.Tenant, "-"), t.Class, t.Weight, t.Reserved, t.Held, t.Slots, t.Waiting, 100*float64(t.Held)/slots, 100*t.Due/slots)

@@ -9,7 +9,7 @@ import (
 
 func TestStatusShowsEachTenantsShareBesideItsDue(t *testing.T) {
 	var s proxy.Status
-	s.Queue.Shares = []proxy.SlotShare{{Model: "m", Slots: 8, Tenant: "team", Class: 1, Weight: 2, Reserved: 2, Held: 3, Waiting: 7, Due: 4}}
+	s.Queue.Shares = &[]proxy.SlotShare{{Model: "m", Slots: 8, Tenant: "team", Class: 1, Weight: 2, Reserved: 2, Held: 3, Waiting: 7, Due: 4}}
 	s.Queue.Problem = "set --max-active"
 	var out strings.Builder
 	err := writeStatus(&out, &s)

@@ -39,10 +39,15 @@ const (
 	// SlotUsage reports the sender's use of the group of pools that Message.Pool names. Releases up to
 	// 0.4.0 neither send nor read it.
 	SlotUsage
-
-	// Ops is more than any Op.
-	Ops
 )
+
+// Ops is more than any Op of release 0.4.0.
+//
+// Deprecated: use Op.Known.
+const Ops Op = 9
+
+// Known reports whether this version has the Op.
+func (o Op) Known() bool { return o >= Wait && o <= SlotUsage }
 
 // MaxName bounds the name of a pool or of a tenant in a message, in bytes.
 const MaxName = 1024
