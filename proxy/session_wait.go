@@ -142,8 +142,8 @@ func (x *admission) takePlace() {
 	}
 }
 
-// waitForPlace holds a session's turn until a cache has room for it, or for Config.SessionWait. It fails
-// only if the client leaves, or for an abort.
+// waitForPlace holds a session's turn until a cache has room for it, or for Config.SessionWait. If its model
+// can't serve it meanwhile, it goes on with a fallback model. It is never refused for having waited.
 func (x *admission) waitForPlace(ctx context.Context) error {
 	p, r := x.p, &x.routing
 	if !x.askPlace() {
@@ -163,6 +163,9 @@ func (x *admission) waitForPlace(ctx context.Context) error {
 	if x.isAborted() {
 		return errAborted
 	}
+	if r.hasBetterModel() {
+		return x.switchModel()
+	}
 	r.request.Place.Enter(x.onOwnSide(currentBackends(p.pool, r.request.Model, nil)))
 	return nil
 }
@@ -174,7 +177,9 @@ func (x *admission) heldWaiter(w tenant.Waiter) tenant.Waiter {
 	w.Bytes = x.body.booked
 	w.Size = place.Bytes()
 	_, w.Backends = x.p.placeMembers(x.placePool)
-	w.Requeue = func() bool { return x.p.sessionWait() < min(time.Since(began), limit) || x.isAborted() }
+	w.Requeue = func() bool {
+		return x.p.sessionWait() < min(time.Since(began), limit) || x.isAborted() || x.routing.hasBetterModel()
+	}
 	w.Cached = place.Precedence
 	return w
 }

@@ -221,3 +221,16 @@ func TestFinishSessionNeedsAName(t *testing.T) {
 		f.want(f.ask("/finish_session?session_id=unknown", ""), 200, `"freed": false`)
 	})
 }
+
+func TestHeldTurnMovesToTheFallbackModel(t *testing.T) {
+	inFullCache(t, "its engine is drained", 1<<30, func(c *fullCache) {
+		cfg := c.proxy.config().Config
+		cfg.Fallbacks = map[string][]string{"m": {"small"}}
+		c.must(c.proxy.Reconfigure(cfg))
+		c.addListing("spare", `{"id":"small"}`, chatAnswer)
+		held := c.session("usual", "late", "")
+		time.Sleep(10 * time.Second)
+		c.must(c.pool.Drain("a"))
+		c.wantServed(held, 10*time.Second)
+	})
+}
