@@ -197,7 +197,8 @@ func (w *world) maySplit(r *request) bool {
 // failedForGood reports whether an engine has failed the request in a way that is not retried.
 func (r *request) failedForGood() bool {
 	return slices.ContainsFunc(r.visits, func(v *visit) bool {
-		return v.status == http.StatusInternalServerError || v.status == http.StatusOK && len(v.answer) > 0 && (!v.whole || errorEvent.Match(v.answer))
+		disguised := v.status == http.StatusBadRequest && r.finalStatus() == http.StatusInternalServerError // by SGLang
+		return disguised || v.status == http.StatusInternalServerError || v.status == http.StatusOK && len(v.answer) > 0 && (!v.whole || errorEvent.Match(v.answer))
 	})
 }
 
