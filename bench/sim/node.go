@@ -194,6 +194,7 @@ func (n *node) routerRequest(j *job) *router.Request {
 	r := routerRequest(j.request)
 	r.MaySplit = true
 	r.Unstreamed = n.cfg.unstreamed
+	r.MaxOutputTokens = int64(j.request.MaxOutputTokens)
 	r.Waiting = j.behind
 	r.Place = j.place
 	if !n.cfg.noSessions {

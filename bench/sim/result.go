@@ -79,6 +79,8 @@ type Stage struct {
 	TTFT Distribution `json:"ttft_s"`
 	// TokensPerS is of answers, from the first sending to the end of the last answer.
 	TokensPerS float64 `json:"tokens_per_s"`
+	// DurationS is from the first sending to the end of the last answer: the time that a step of rollouts takes.
+	DurationS float64 `json:"duration_s"`
 }
 
 func (s *simulation) result() *Result {
@@ -100,7 +102,7 @@ func (s *simulation) result() *Result {
 		p := &f.stages[i]
 		r.Stages = append(r.Stages, Stage{
 			Requests: p.requests, HitRate: p.hitRate(), TTFT: distributionOf(p.ttfts),
-			TokensPerS: ratio(float64(p.output), (p.to - p.from).Seconds()),
+			TokensPerS: ratio(float64(p.output), (p.to - p.from).Seconds()), DurationS: (p.to - p.from).Seconds(),
 		})
 	}
 	s.gate.report(r)

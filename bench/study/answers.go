@@ -74,6 +74,10 @@ func generateAnswers(k traceKey) *trace.Trace {
 		return generateRollouts(k.seed, 8, 0)
 	case "rollouts-in-lanes":
 		return generateRollouts(k.seed, 16, 1) // the setup's rate replaces the one lane
+	case trace.ReasoningSteps.Name:
+		return generateSteps(trace.ReasoningSteps, k.seed)
+	case trace.EpisodeGroups.Name:
+		return generateSteps(trace.EpisodeGroups, k.seed)
 	}
 	return nil
 }
@@ -97,4 +101,9 @@ func generateRollouts(seed uint64, samples, lanes int) *trace.Trace {
 	o.Samples = samples
 	o.Lanes = lanes
 	return trace.Rollouts(o)
+}
+
+func generateSteps(o trace.RolloutStepOptions, seed uint64) *trace.Trace {
+	o.Seed = seed
+	return trace.RolloutSteps(o)
 }

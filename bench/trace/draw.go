@@ -33,6 +33,16 @@ func (d draw) logNormal(median, spread float64) float64 {
 	return median * math.Exp(spread*d.NormFloat64())
 }
 
+// tokens is a log-normal count of that median, from 1 to most.
+func (d draw) tokens(median, spread float64, most int) int {
+	return int(min(d.logNormal(median, spread)+1, float64(most)))
+}
+
+// pareto is a number from least to most with a heavy tail, which is the heavier the lower shape is.
+func (d draw) pareto(least, shape, most float64) float64 {
+	return min(least*math.Exp(d.ExpFloat64()/shape), most)
+}
+
 // around is a number that is uniform within mean ± most, and at least 1.
 func (d draw) around(mean, most int) int { return max(mean-most+d.IntN(2*max(most, 0)+1), 1) }
 

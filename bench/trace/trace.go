@@ -23,9 +23,11 @@ type Request struct {
 	// PromptTokens and OutputTokens are at least 1.
 	PromptTokens int
 	OutputTokens int
+	// MaxOutputTokens is the limit that the client sets on the answer, 0 for none.
+	MaxOutputTokens int
 	// Names are of the prompt's complete units, PromptTokens/UnitTokens of them. Names[i] names units 0 to i together.
 	Names []uint64
-	// Answer names the units that prompt and answer complete beyond Names, where a later request repeats them. Else it is nil.
+	// Answer names the units that prompt and answer complete beyond Names, where a later request repeats them. Else it may be nil.
 	Answer []uint64
 	// Marks are the ends of the prompt's messages, ascending; the last is the end of the prompt. Nil where the trace doesn't say.
 	Marks []Mark

@@ -1,0 +1,59 @@
+package trace
+
+import (
+	"slices"
+	"time"
+)
+
+// speaker writes the turns of one conversation or agent into a session. Each turn repeats the earlier
+// ones with their answers.
+type speaker struct {
+	draw    draw
+	session *Session
+	history text
+	// content names the text that only this speaker writes.
+	content uint64
+	// agent is the name in its session headers, 0 for none.
+	agent uint64
+	// last is the index in the session of the request that the next turn waits for, or -1.
+	last  int
+	turns int
+}
+
+// newSpeaker begins a session at start. Its first prompt begins with opening. serial is unique in a
+// trace, and above 0.
+func newSpeaker(seed, serial uint64, start time.Duration, opening text) *speaker {
+	opening.names = slices.Clone(opening.names)
+	opening.marks = slices.Clone(opening.marks)
+	return &speaker{
+		draw: seeded(seed, serial), session: &Session{Start: start}, history: opening,
+		content: mix(questionKind, seed, serial), last: -1,
+	}
+}
+
+// named gives the speaker session headers.
+func (s *speaker) named() *speaker {
+	s.agent = s.content
+	return s
+}
+
+// turn adds a request that is sent so long after the last answer, with a new message of questionTokens,
+// unless that is 0. A turn that would outgrow what engines take is left out.
+func (s *speaker) turn(think time.Duration, questionTokens, answerTokens int) {
+	if s.history.tokens+questionTokens+answerTokens > defaultMaxTokens {
+		return
+	}
+	if questionTokens > 0 {
+		s.history.message(mix(s.content, uint64(s.turns)), questionTokens)
+	}
+	r := s.history.request(answerTokens)
+	r.After = s.last
+	r.Think = think
+	r.FollowUp = s.turns > 0
+	r.Agent = s.agent
+	s.history.message(mix(answerKind, s.content, uint64(s.turns)), answerTokens)
+	r.Answer = slices.Clip(s.history.names[len(r.Names):])
+	s.last = len(s.session.Requests)
+	s.turns++
+	s.session.Requests = append(s.session.Requests, r)
+}
