@@ -16,12 +16,17 @@
 //	                   share of the prompt; else fewest requests                                    a worker, trimmed each 120 s
 //	smg-library        the same                                                                     .5, 32, 1.1; 10,000 characters, 30 s
 //	smg-prefill-cost   seconds of prefill and KV pressure, by the engines' events                   1,024 tokens a request, .15 s
-//	llm-d              3 prefix + 2 queue + 2 (1 - KV usage), scraped                               31,250 x 64 tokens a pod; 50 ms
+//	llm-d              3 prefix + 2 queue + 2 (1 - KV usage), scraped; as in all rules of llm-d,    lists of the caches' size; 50 ms;
+//	                   saturated pods are passed over while others remain                           5 waiting, or 80 % KV usage
 //	llm-d-no-hit-lru   and + 2 (who had a cold request the longest ago)                             the same
-//	llm-d-affinity     fewest uncached tokens in flight, among who has 80 % of the prompt                   286,720 tokens more break it
-//	llm-d-precise      as llm-d, prefix by the engines' events                                      no delay of events
+//	llm-d-affinity     fewest uncached tokens in flight, among who has 80 % of the prompt           286,704 tokens more break it
+//	llm-d-requests     fewest requests, among the same                                              the same
+//	llm-d-precise      as llm-d-affinity, by the engines' events                                    no delay of events
 //	dynamo             blocks to prefill + blocks in use                                            overlap credit 1, temperature 0, TTL 120 s
-//	dynamo-events      the same by the engines' events                                              no delay of events
+//	dynamo-events      the same by the engines' events, which is Dynamo's default                   no delay of events
+//	dynamo-prefill-4   as dynamo-events, with more weight on blocks to prefill                      4
+//	dynamo-requests    as dynamo-events, + a weight for each request                                12,288 tokens
+//	dynamo-queue       as dynamo-events; while all are busy, requests wait, shortest prefill first  busy above 8,192 tokens to prefill
 //	dynamo-two-tier    as smg, by the engines' events                                               .5, 32, 1.1
 //	dynamo-sessions    as dynamo for a session's first request; the others follow it                no expiry
 //	aibrix             uneven load: fewest requests; else best match within mean + sigma            8, 1 sigma; 200,000 x 128 characters, 20 min

@@ -7,16 +7,27 @@ import (
 
 // blockCost is Dynamo's cost in blocks, the lowest of which wins (temperature 0):
 //
-//	max(blocks to prefill of those at the worker + blocks of the prompt - overlap, 0) + decode blocks
+//	prefillScale x max(blocks to prefill of those at the worker + blocks of the prompt - overlap, 0)
+//	+ decode blocks + requestTokens in blocks x requests at the worker
 //
 // Blocks to prefill count from routing to the first token, less their overlap;
 // decode blocks are those that the worker's requests and this one use, each once,
 // from routing to the end. Output is not counted (router-track-output-blocks is
-// off by default).
+// off by default), and the overlap's credit is 1.
 //
 // Source: ai-dynamo/dynamo, docs/components/router/router-concepts.md and
-// lib/kv-router/src/scheduling/selector.rs; prefill_load_scale 1, overlap credit 1.
-type blockCost struct{ credit, prefillScale float64 }
+// lib/kv-router/src/scheduling/selector.rs; the defaults are those of release 1.6.1.
+type blockCost struct {
+	prefillScale  float64 // prefill_load_scale
+	requestTokens float64 // decode_active_request_weight, times the tokens of an engine's block
+}
+
+// Dynamo's defaults, and the weights with which its real router did best: for agents, and for long answers.
+var (
+	dynamoDefaults      = blockCost{prefillScale: 1}
+	dynamoPrefillWeight = blockCost{prefillScale: 4}
+	dynamoRequestWeight = blockCost{prefillScale: 1, requestTokens: 192 * 64}
+)
 
 // dynamoTTL is how long the approximate indexer believes in a block
 // (router-ttl-secs).
@@ -31,8 +42,9 @@ func (d blockCost) choose(q *selection) int {
 	blocks := (prompt + q.unit - 1) / q.unit
 	return q.cheapest(func(b int) float64 {
 		l := &q.loads[b]
-		prefill := float64(l.prefill+prompt)/float64(q.unit) - d.credit*float64(q.match[b])
-		return d.prefillScale*max(prefill, 0) + float64(l.blocks+blocks-q.busy[b])
+		prefill := float64(l.prefill+prompt)/float64(q.unit) - float64(q.match[b])
+		requests := d.requestTokens / float64(q.unit) * float64(l.requests)
+		return d.prefillScale*max(prefill, 0) + float64(l.blocks+blocks-q.busy[b]) + requests
 	})
 }
 
@@ -68,7 +80,7 @@ type stickySessions map[uint64]int
 func (s stickySessions) choose(q *selection) int {
 	b, bound := s[q.request.Session]
 	if !bound || q.down[b] {
-		b = blockCost{1, 1}.choose(q)
+		b = dynamoDefaults.choose(q)
 		s[q.request.Session] = b
 	}
 	return b

@@ -57,6 +57,8 @@ type Config struct {
 	Internals []Internals
 	// PrefillRate is the prompt tokens that an engine computes in a second, 0 if unknown.
 	PrefillRate float64
+	// CacheTokens is how many tokens an engine caches, 0 if unknown.
+	CacheTokens int
 	// Gateways is how many gateways route; 0 is 1.
 	Gateways int
 	Sharing  Sharing
@@ -111,6 +113,7 @@ type gateway struct {
 	active *active // nil where the rule wants none
 	cold   []uint64
 	colds  uint64
+	queue  []waiter // ascending by prefill
 }
 
 // New makes a fleet of the rival of that name.
@@ -246,7 +249,7 @@ func (f *Fleet) fillSelection(g *gateway, number int, r *Request, now time.Durat
 
 // noteColdRequest records which backend got a request that matched no backend.
 func (f *Fleet) noteColdRequest(g *gateway, backend int) {
-	if f.design.counts == counted && !f.selection.anyMatch() {
+	if !f.selection.anyMatch() {
 		g.colds++
 		g.cold[backend] = g.colds
 	}

@@ -17,20 +17,44 @@ import (
 // Source: llm-d/llm-d-router, pkg/epp/framework/plugins/scheduling/scorer
 // (prefix, queuedepth, kvcacheutilization, nohitlru) and
 // .../requestcontrol/dataproducer/approximateprefix; weights of
-// config/charts/routerlib/templates/_config.yaml (2, 2, 3) and of the optimized
+// config/charts/routerlib/templates/_config.yaml (2, 2, 3) and of an earlier optimized
 // baseline, which adds no-hit-lru-scorer with 2.
 type scorers struct{ prefix, queue, kv, cold float64 }
 
-// llm-d keeps a list of hashes of 64 tokens for each pod. A prompt is put into it
-// from its beginning on, so that the beginning is dropped first, and is matched by
-// counting the blocks that a pod has as long as any pod has one.
+// The size of llm-d's list for a pod that reports none, and the least size of its blocks.
 const (
 	llmdBlocks      = 31_250
 	llmdBlockTokens = 64
 )
 
+// llmdLists is llm-d 1.0.0's list of hashes for each pod, which drops the end of a prompt first. It has as
+// many hashes as the engine reports blocks. The engines are taken to have blocks of 64 tokens, which is the
+// best case: with vLLM's default of 16, llm-d believes in four times the cache. The model also matches
+// whole prompts, where llm-d's default stops after 131,072 tokens.
+//
+// Source: llm-d/llm-d-router, pkg/epp/framework/plugins/requestcontrol/dataproducer/approximateprefix.
 func llmdLists(c *Config) retention {
-	return retention{units: max(1, llmdBlocks*llmdBlockTokens/c.UnitTokens), forgets: true}
+	tokens := cmp.Or(c.CacheTokens, llmdBlocks*llmdBlockTokens)
+	return retention{units: max(1, tokens/c.UnitTokens), tailFirst: true, forgets: true}
+}
+
+// A pod is saturated from this many waiting requests on, or from this share of its KV cache in use.
+const (
+	saturatedQueue = 5
+	saturatedUsage = 0.8
+)
+
+// unsaturated applies a rule to the pods that are not saturated, or to all if all are. llm-d 1.0.0 adds
+// this filter to every profile, behind the profile's own filters.
+//
+// Source: llm-d/llm-d-router, pkg/epp/config/loader/defaults.go and
+// pkg/epp/framework/plugins/flowcontrol/saturationdetector/utilization.
+type unsaturated struct{ rule }
+
+func (u unsaturated) choose(q *selection) int {
+	return u.rule.choose(q.filter(func(b int) bool {
+		return q.figures[b].waiting < saturatedQueue && q.figures[b].usage < saturatedUsage
+	}))
 }
 
 func (s scorers) choose(q *selection) int {

@@ -78,8 +78,8 @@ func TestOracleKnowsTheEnginesSpeedsAndLimits(t *testing.T) {
 	}
 }
 
-func TestOnlyTheOracleLearnsOfAnUnseenBegin(t *testing.T) {
-	for name, want := range map[string]int{"oracle": 0, "dynamo": 10 * unit} {
+func TestOnlyTheOracleAndDynamoLearnOfAnUnseenBegin(t *testing.T) {
+	for name, want := range map[string]int{"oracle": 0, "dynamo": 0, "llm-d-affinity": 10 * unit} {
 		r := newRig(t, name, 1)
 		r.route(prompt(1, 10)).BeginUnseen(0)
 		loads := make([]load, 1)

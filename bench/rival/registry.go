@@ -23,6 +23,10 @@ type design struct {
 	counts counting
 	// tracks is how long the units of a request count as used.
 	tracks tracking
+	// streams is whether it sees the first token of an answer that the client wants in one piece.
+	streams bool
+	// queueTokens is the prefill that a backend may have booked and still count as free; 0 for no queue.
+	queueTokens int
 	// exact makes all gateways share everything at once, and keeps the engines' batches.
 	exact bool
 	// scrape is how often engines' figures are read; 0 for never.
@@ -55,25 +59,36 @@ var designs = []design{
 	{name: "smg", rule: fixed(thresholds{.3, 64, 1.5}), keeps: smgTree(smgCLIChars, 120*time.Second), counts: trunk},
 	{name: "smg-library", rule: fixed(thresholds{.5, 32, 1.1}), keeps: smgTree(smgLibraryChars, 30*time.Second), counts: trunk},
 	{name: "smg-prefill-cost", rule: newPrefillCost, counts: truth, scrape: figuresEvery},
-	{name: "llm-d", rule: fixed(scorers{3, 2, 2, 0}), keeps: llmdLists, counts: counted, scrape: figuresEvery},
-	{name: "llm-d-no-hit-lru", rule: fixed(scorers{3, 2, 2, 2}), keeps: llmdLists, counts: counted, scrape: figuresEvery},
-	{name: "llm-d-affinity", rule: fixed(affinity{.8, 286_720, 4 << 20}), keeps: llmdLists, counts: counted},
-	{name: "llm-d-precise", rule: fixed(scorers{3, 2, 2, 0}), counts: truth, scrape: figuresEvery},
-	{name: "dynamo", rule: fixed(blockCost{1, 1}), keeps: dynamoTree, counts: leading, tracks: untilOver},
-	{name: "dynamo-events", rule: fixed(blockCost{1, 1}), counts: truth, tracks: untilOver},
+	{name: "llm-d", rule: fixed(unsaturated{scorers{3, 2, 2, 0}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
+	{name: "llm-d-no-hit-lru", rule: fixed(unsaturated{scorers{3, 2, 2, 2}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
+	{name: "llm-d-affinity", rule: fixed(affinity{unsaturated{tokenLoad{}}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
+	{name: "llm-d-requests", rule: fixed(affinity{unsaturated{activeRequests{}}}), keeps: llmdLists, counts: leading, scrape: figuresEvery},
+	{name: "llm-d-precise", rule: fixed(affinity{unsaturated{tokenLoad{}}}), counts: truth, scrape: figuresEvery},
+	{name: "dynamo", rule: fixed(dynamoDefaults), keeps: dynamoTree, counts: leading, tracks: untilOver, streams: true},
+	{name: "dynamo-events", rule: fixed(dynamoDefaults), counts: truth, tracks: untilOver, streams: true},
+	{name: "dynamo-prefill-4", rule: fixed(dynamoPrefillWeight), counts: truth, tracks: untilOver, streams: true},
+	{name: "dynamo-requests", rule: fixed(dynamoRequestWeight), counts: truth, tracks: untilOver, streams: true},
+	{name: "dynamo-queue", rule: fixed(dynamoDefaults), counts: truth, tracks: untilOver, streams: true, queueTokens: dynamoQueueTokens},
 	{name: "dynamo-two-tier", rule: fixed(twoTier{.5, 32, 1.1}), counts: truth},
-	{name: "dynamo-sessions", rule: func(*Config) rule { return stickySessions{} }, keeps: dynamoTree, counts: leading, tracks: untilOver},
+	{name: "dynamo-sessions", rule: func(*Config) rule { return stickySessions{} }, keeps: dynamoTree, counts: leading, tracks: untilOver, streams: true},
 	{name: "aibrix", rule: fixed(deviation{8, 1}), keeps: aibrixTable, counts: deepest},
 	{name: "session-hash", rule: fixed(sessionHash{})},
 	{name: "bounded-hash-100", rule: func(c *Config) rule { return newHashRing(len(c.Engines), 256, 1.25) }},
 	{name: "least-tokens", rule: fixed(leastTokens{})},
-	{name: "oracle", rule: fixed(oracle{reuse: 4}), counts: truth, tracks: untilOver, exact: true},
+	{name: "oracle", rule: fixed(oracle{reuse: 4}), counts: truth, tracks: untilOver, streams: true, exact: true},
 }
 
 func fixed(r rule) func(*Config) rule { return func(*Config) rule { return r } }
 
 // Names are the names of all rivals.
 func Names() []string { return namesOf(designs) }
+
+// HasEvents reports whether the rival of that name sees what the engines hold at every moment, as from
+// KV events without a delay. It is false for the oracle and for unknown names.
+func HasEvents(name string) bool {
+	d, err := find(name)
+	return err == nil && d.counts == truth && !d.exact
+}
 
 // Published returns the names of the historical setups behind the routers' published figures. They
 // are not opponents in the study; their current versions are.

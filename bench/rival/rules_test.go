@@ -80,7 +80,7 @@ func TestLLMDWeighsPrefixQueueAndUsage(t *testing.T) {
 	r.only(fork(1, 2, 7, 10), 0)
 	r.among(fork(1, 2, 6, 10), 1, 2)
 	// Queue and usage together outweigh a whole prompt.
-	set([]int{9, 0, 8}, []float64{.6, 0, 0})
+	set([]int{4, 0, 3}, []float64{.6, 0, 0})
 	r.only(prompt(1, 10), 1)
 	set([]int{0, 0, 0}, []float64{.9, .5, .2})
 	r.only(prompt(3, 10), 2)
@@ -114,7 +114,7 @@ func TestAffinityHoldsUntilThePenalty(t *testing.T) {
 	r := newRig(t, "llm-d-affinity", 3)
 	r.teach(prompt(1, 10), 0)
 	r.teach(fork(1, 2, 7, 10), 1)
-	r.books.book(0, 0, load{prefill: 286_720}, 0)
+	r.books.book(0, 0, load{prefill: 286_704}, 0)
 	r.only(prompt(1, 10), 0)
 	r.only(fork(1, 3, 8, 10), 0) // 8 of 10 are enough
 	r.only(fork(1, 3, 7, 10), 1) // 7 are not: 3 to compute against 10
@@ -133,8 +133,58 @@ func TestAffinityHoldsUntilThePenalty(t *testing.T) {
 	}
 }
 
-func TestLLMDCountsBehindAGap(t *testing.T) {
-	r := newRig(t, "llm-d", 2)
+func TestLLMDKeepsTheBeginningsThatFitTheCache(t *testing.T) {
+	r := newRig(t, "llm-d", 1, func(c *Config) { c.CacheTokens = 10 * unit })
+	r.route(prompt(1, 8))
+	r.route(prompt(2, 6))
+	r.fillSelection(&r.gateways[0], 0, prompt(1, 8), 0)
+	if got := r.selection.match[0]; got != 4 {
+		t.Errorf("%d units match, want 4", got)
+	}
+}
+
+func TestLLMDPassesOverSaturatedPods(t *testing.T) {
+	for _, c := range []struct {
+		name          string
+		holder, other figure
+		want          int
+	}{
+		{"llm-d", figure{4, .79}, figure{4, .7}, 0},
+		{"llm-d", figure{5, .7}, figure{4, .7}, 1},
+		{"llm-d", figure{4, .8}, figure{4, .7}, 1},
+		{"llm-d", figure{5, .8}, figure{5, .7}, 0},
+		{"llm-d-affinity", figure{5, .8}, figure{}, 0}, // its own filter has left only the holder
+	} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			r := newRig(t, c.name, 2)
+			r.teach(prompt(1, 10), 0)
+			copy(r.selection.figures, []figure{c.holder, c.other})
+			r.only(prompt(1, 10), c.want)
+		})
+	}
+}
+
+func TestLLMDGuidesChooseAmongHoldersByTheirOwnLoad(t *testing.T) {
+	for name, want := range map[string]int{"llm-d-affinity": 0, "llm-d-precise": 0, "llm-d-requests": 1} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, name, 4)
+			for holder := range 3 {
+				r.hold(prompt(1, 10), holder)
+				if !HasEvents(name) {
+					r.teach(prompt(1, 10), holder)
+				}
+			}
+			r.books.book(0, 0, load{requests: 2, prefill: 1}, 0)
+			r.books.book(0, 1, load{requests: 1, prefill: 20 * unit}, 0)
+			r.engines[2].usage = .8
+			r.Tick(0)
+			r.only(prompt(1, 10), want)
+		})
+	}
+}
+
+func TestPublishedEstimateCountsBehindAGap(t *testing.T) {
+	r := newRig(t, "llm-d-73-estimated", 2)
 	r.gateways[0].belief.units = 4
 	r.teach(prompt(1, 6), 0) // has lost its first two units
 	r.teach(prompt(1, 2), 1)
@@ -214,6 +264,26 @@ func TestDynamoAddsPrefillAndDecodeBlocks(t *testing.T) {
 	first.End(0)
 	r.only(prompt(1, 10), held)
 	r.among(prompt(2, 10), 0, 1)
+}
+
+func TestDynamoWeightsMoveThePointAtWhichItLeavesTheHolder(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		most load // at which the holder of 100 units still wins
+	}{
+		{"dynamo-events", load{requests: 9, blocks: 99}},
+		{"dynamo-prefill-4", load{requests: 9, blocks: 399}},
+		{"dynamo-requests", load{requests: 1, blocks: 3}}, // a request weighs 96 units
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			r := newRig(t, c.name, 2)
+			r.hold(prompt(1, 100), 0)
+			r.books.book(0, 0, c.most, 0)
+			r.only(prompt(1, 100), 0)
+			r.books.book(0, 0, load{blocks: 2}, 0)
+			r.only(prompt(1, 100), 1)
+		})
+	}
 }
 
 func TestDynamoForgetsAfterItsTTL(t *testing.T) {

@@ -1,5 +1,7 @@
 package rival
 
+import "slices"
+
 // selection is the input of one routing decision. Fields that the rule does not use are not filled
 // in.
 type selection struct {
@@ -34,6 +36,16 @@ type figure struct {
 
 // rule chooses a backend among q.live.
 type rule interface{ choose(q *selection) int }
+
+// filter returns a selection with only the live backends that keep accepts, or q if it accepts none.
+func (q *selection) filter(keep func(backend int) bool) *selection {
+	kept := *q
+	kept.live = slices.DeleteFunc(slices.Clone(q.live), func(b int) bool { return !keep(b) })
+	if len(kept.live) == 0 {
+		return q
+	}
+	return &kept
+}
 
 // cheapest returns the live backend of the lowest cost, a random one of equals.
 func (q *selection) cheapest(cost func(backend int) float64) int {

@@ -55,9 +55,10 @@ func (t *Ticket) Begin(now time.Duration) {
 	t.settle(back, now)
 }
 
-// BeginUnseen records the first token of an answer that is not streamed. Only the oracle learns of it.
+// BeginUnseen records the first token of an answer that is not streamed. The oracle learns of it, and so
+// does Dynamo, whose workers always stream to the frontend.
 func (t *Ticket) BeginUnseen(now time.Duration) {
-	if t.fleet.design.exact {
+	if t.fleet.design.streams {
 		t.Begin(now)
 	}
 }

@@ -29,31 +29,50 @@ func newRivals(s *simulation) (*rivals, error) {
 	fleet, err := rival.New(s.cfg.Policy, rival.Config{
 		Engines: list, Internals: internals, Gateways: s.cfg.Nodes, Sharing: s.cfg.Sharing,
 		Delay: s.cfg.Delay, UnitTokens: trace.UnitTokens, Rand: s.newRand(chanceRivals).Uint64,
-		PrefillRate: ratio(1, s.cfg.Profile.PerPromptToken.Seconds()),
+		PrefillRate: ratio(1, s.cfg.Profile.PerPromptToken.Seconds()), CacheTokens: s.cfg.rivalCacheTokens(),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("make rival: %w", err)
 	}
-	s.loop.every(scrape, func() { fleet.Tick(s.loop.now) })
+	s.loop.every(scrape, func() {
+		fleet.Tick(s.loop.now)
+		fleet.Release(s.loop.now)
+	})
 	return &rivals{sim: s, fleet: fleet}, nil
 }
 
-func (r *rivals) route(j *job, decided decided) {
-	t := r.fleet.Route(j.node, &rival.Request{
-		ID: j.number, Session: j.session.number, Names: j.request.Names,
-		PromptTokens: j.request.PromptTokens, OutputTokens: j.request.OutputTokens,
-	}, r.sim.loop.now)
-	if t == nil {
-		decided(none, nil)
-		return
+// rivalCacheTokens is the size of a cache as an operator would give it to a rival, a CPU tier included.
+// It is 0 for engines with slots, which have no such size.
+func (c *Config) rivalCacheTokens() int {
+	if c.Slots > 0 {
+		return 0
 	}
-	decided(t.Backend, t)
+	return int(float64(c.Profile.KVTokens) * max(c.CPUTier, 1))
 }
 
-func (r *rivals) begin(j *job) { j.ticket.(*rival.Ticket).Begin(r.sim.loop.now) }
+func (r *rivals) route(j *job, decided decided) {
+	request := &rival.Request{
+		ID: j.number, Session: j.session.number, Names: j.request.Names,
+		PromptTokens: j.request.PromptTokens, OutputTokens: j.request.OutputTokens,
+	}
+	leg := j.leg
+	r.fleet.Admit(j.node, request, r.sim.loop.now, func() {
+		if j.leg != leg { // its node was killed while it waited
+			return
+		}
+		t := r.fleet.Route(j.node, request, r.sim.loop.now)
+		decided(t.Backend, t)
+	})
+}
+
+func (r *rivals) begin(j *job) {
+	j.ticket.(*rival.Ticket).Begin(r.sim.loop.now)
+	r.fleet.Release(r.sim.loop.now)
+}
 
 func (r *rivals) end(j *job) {
 	j.ticket.(*rival.Ticket).End(r.sim.loop.now)
+	r.fleet.Release(r.sim.loop.now)
 }
 
 func (r *rivals) lost(backend int)    { r.fleet.Remove(backend) }

@@ -21,7 +21,7 @@ eight nodes.
 * added-for-cache: 112 such sessions outgrow the first four caches. The others join after a minute.
 * rollouts-together: 96 prompts with 8 samples each, sent within a second. Answers have 2,000 tokens at the median.
 * rollouts-in-lanes: 96 prompts with 16 samples each. The rate is the number of requests under way.`
-	unstreamedIntro = `Answers come in one piece, so no router sees when a prefill ends. The first token arrives with the last.`
+	unstreamedIntro = `Answers come in one piece, so only Dynamo sees when a prefill ends. The first token arrives with the last.`
 )
 
 // answerSetups are the workloads in which decoding takes most of the time.

@@ -66,8 +66,8 @@ func reportGoals(out *report.Writer, results ranking) {
 
 // shortList are the opponents without events that are best somewhere.
 var shortList = []string{
-	"smg", "llm-d", "llm-d-no-hit-lru", "llm-d-affinity", "dynamo", "dynamo-sessions", "aibrix", "bounded-hash-100", "least-request",
-	"least-tokens",
+	"smg", "llm-d", "llm-d-no-hit-lru", "llm-d-affinity", "llm-d-requests", "dynamo", "dynamo-sessions", "aibrix",
+	"bounded-hash-100", "least-request", "least-tokens",
 }
 
 // againstBest adds rows for one and eight nodes against the best opponent without events on one.

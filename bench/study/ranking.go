@@ -7,16 +7,14 @@ import (
 	"sync"
 
 	"kvca/bench/report"
+	"kvca/bench/rival"
 )
 
 // ranking is the results of one setup, by policy.
 type ranking map[string]sample
 
-// hasEvents reports whether a rule sees what is in engines' caches at every moment, as from events
-// without a delay.
-func hasEvents(name string) bool {
-	return slices.Contains([]string{"llm-d-precise", "dynamo-events", "smg-prefill-cost", "dynamo-two-tier"}, name)
-}
+// hasEvents reports whether a policy is an opponent that follows the engines' KV events.
+func hasEvents(name string) bool { return rival.HasEvents(name) }
 
 // lacksEvents reports whether a policy is an opponent that has to learn what engines hold, as the
 // default policy does.

@@ -74,6 +74,7 @@ func simulateCommand() *cli.Command {
 			"long-answers, answers of some 2,200 tokens behind four system prompts; one-document, the same behind one document of\n" +
 			"30,000 tokens; long-sessions, 56 agents with contexts of 18,000 tokens, to try with --add-backends; rollouts, a batch\n" +
 			"of 96 prompts with 8 long answers each.\n\n" +
+			rivalsHelp + "\n\n" +
 			"Policies: " + strings.Join(sim.Policies(), ", ") + ".",
 		Flags: append([]cli.Flag{
 			&cli.StringFlag{Name: "trace", Usage: "`FILE` to play"},
