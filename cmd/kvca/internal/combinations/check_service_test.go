@@ -95,10 +95,22 @@ func (w *world) excuse(r *request) string {
 		return reasonIf(w.has("small-queue") && len(w.beside(r)) > 2 || w.has("small-limits") && w.bytesBeside(r) > 128<<10, "the queue's bounds")
 	case code == "queue_timeout":
 		return reasonIf(r.to-r.from >= w.longest("queue-wait", "30s") && !w.hadIdleEngines(r), "--queue-wait")
+	case w.retryTimedOut(r) && !w.hadIdleEngines(r):
+		return "--queue-wait"
 	case w.hadIncident(r.gateway.name, r.span) && (code == "shutting_down" || code == "stream_broken"):
 		return "--drain-timeout"
 	}
 	return w.enginesExcuse(r)
+}
+
+// retryTimedOut reports whether the request waited its whole time for a slot after an engine had refused it. The
+// client then gets that refusal, and not queue_timeout.
+func (w *world) retryTimedOut(r *request) bool {
+	if len(r.visits) == 0 || len(r.lines) != 1 {
+		return false
+	}
+	last, wait := r.visits[len(r.visits)-1], w.longest("queue-wait", "30s")
+	return last.status != http.StatusOK && r.to-last.to >= wait && r.lines[0].Queued >= wait.Seconds()
 }
 
 func reasonIf(holds bool, reason string) string {
