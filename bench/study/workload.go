@@ -26,6 +26,10 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return chats(k.seed, 1), nil
 	case "chats-20":
 		return chats(k.seed, 20), nil
+	case "short-answers":
+		return shortAnswers(k.seed), nil
+	case "burst":
+		return burst(k.seed), nil
 	case "agent":
 		return o.openAgents(k, func(*trace.Request, uint64) {})
 	case "agent-team":
@@ -69,6 +73,21 @@ func isRecorded(workload string) bool { return workload == "conversation" || wor
 // chats are some 300 conversations that begin with one of so many system prompts.
 func chats(seed uint64, systemPrompts int) *trace.Trace {
 	return trace.Tenants(trace.TenantOptions{Seed: seed, Tenants: systemPrompts, SystemTokens: 2000, Rate: 1, Duration: 5 * time.Minute})
+}
+
+// shortAnswers are some 1,500 chats behind one system prompt, with answers of a few words.
+func shortAnswers(seed uint64) *trace.Trace {
+	return trace.Tenants(trace.TenantOptions{
+		Seed: seed, SystemTokens: 12_000, Rate: 1, Duration: 25 * time.Minute, Turns: 2, Think: 2 * time.Second, QuestionTokens: 100, AnswerTokens: 16,
+	})
+}
+
+// burst has 400 questions about a new document within 20 s, amid chats.
+func burst(seed uint64) *trace.Trace {
+	return trace.Burst(trace.BurstOptions{
+		Background: trace.TenantOptions{Seed: seed, Tenants: 20, SystemTokens: 2000, Rate: 1, Duration: 2 * time.Minute},
+		At:         time.Minute, Over: 20 * time.Second, Requests: 400, PrefixTokens: 16_000, QuestionTokens: 100, OutputTokens: 100,
+	})
 }
 
 // fleetSessions a second make 820 requests, as in SMG's largest published run.
