@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"kvca/router/internal/cost"
 	"kvca/state/ledger"
 	"kvca/state/session"
 )
@@ -31,41 +32,29 @@ type adapterTracker interface {
 	AdapterMemory(use session.Turn, places int) session.AdapterMemory
 }
 
-// adapterCost is what it costs the eligible backend i to load the request's adapter, as the bytes of CBR
-// that the model computes in that time. It is 0 for a request without an adapter.
-func (q *selection) adapterCost(i int, m *model) float64 {
-	if q.req.Adapter == 0 {
-		return 0
-	}
-	return q.adapterLoadCost(i, m)
-}
-
-// adapterLoadCost discounts the load itself by what requests have lost without it, so a hot adapter
-// spreads once that pays. It never discounts an eviction.
-func (q *selection) adapterLoadCost(i int, m *model) float64 {
+// adapterLoad says what the eligible backend i has to load for the request's adapter.
+func (q *selection) adapterLoad(i int, m *model) cost.Load {
 	memory, tracked := q.adapterMemory(i)
 	if !tracked || memory.Loaded {
-		return 0
+		return cost.Load{}
 	}
-	load := m.adapterLoadBytes()
-	cost := max(load-float64(m.loading.forgone.Load()), 1)
+	load := cost.Load{Seconds: m.adapterSeconds()}
 	if memory.Full {
-		cost += evictionLoads * load * math.Exp(-float64(max(q.now-memory.LastUse, 0))/float64(adapterFade))
+		load.Evicts = evictionLoads * math.Exp(-float64(max(q.now-memory.LastUse, 0))/float64(adapterFade))
 	}
-	return cost
+	return load
 }
 
-// adapterLoadBytes is the time to load the model as an adapter, in bytes of CBR.
-func (m *model) adapterLoadBytes() float64 {
-	seconds := 1 / m.loading.loads.perSecond(1/defaultAdapterSeconds)
-	return m.prefillSpeed().Value * min(seconds, maxAdapterSeconds)
+// adapterSeconds is the time to load the model as an adapter.
+func (m *model) adapterSeconds() float64 {
+	return min(1/m.Loads.Or(1/defaultAdapterSeconds), maxAdapterSeconds)
 }
 
 // adapterMemory looks the request's adapter up on the eligible backend i. tracked is false if the
 // request loads no adapter there. Caches of slots list their loaded models themselves: see loading.go.
 func (q *selection) adapterMemory(i int) (memory session.AdapterMemory, tracked bool) {
 	tracker, ok := q.router.cfg.Sessions.(adapterTracker)
-	if !ok || q.req.Work == WorkNone || q.states[i].slotted {
+	if !ok || q.req.Adapter == 0 || q.req.Work == WorkNone || q.states[i].slotted {
 		return memory, false
 	}
 	b := q.eligible[i]
@@ -76,9 +65,6 @@ func (q *selection) adapterMemory(i int) (memory session.AdapterMemory, tracked 
 // noteAdapter records that the request was booked on the eligible backend i, at a score before that
 // booking. The adapter counts as loaded at once, so that requests which arrive together share one load.
 func (q *selection) noteAdapter(t *Ticket, i int, score float64) {
-	if q.req.Adapter == 0 {
-		return
-	}
 	memory, tracked := q.adapterMemory(i)
 	if !tracked {
 		return
@@ -87,7 +73,7 @@ func (q *selection) noteAdapter(t *Ticket, i int, score float64) {
 		q.addForgone(t.model, score)
 	} else {
 		t.expectation.loads = true
-		t.model.loading.forgone.Store(0)
+		t.model.Forgone.Store(0)
 	}
 	t.recordTurn(q.req.Adapter, 0, q.now)
 }
@@ -95,17 +81,17 @@ func (q *selection) noteAdapter(t *Ticket, i int, score float64) {
 // addForgone compares the score of a request that stays with its adapter to that of a random candidate,
 // as if that had the adapter too. Gains count against losses, so chance differences of load cancel out.
 func (q *selection) addForgone(m *model, score float64) {
-	if _, byCost := m.currentPolicy().(costPolicy); !byCost {
+	if _, byCost := m.currentPolicy().(costPolicy); !byCost || !q.priced() {
 		return
 	}
 	rival := q.order.Candidates[q.router.cfg.Rand()%uint64(len(q.order.Candidates))]
-	loading := q.adapterLoadCost(int(rival.Ref), m)
+	loading := q.prices.Loading(int(rival.Ref))
 	if loading == 0 {
 		return
 	}
 	rival.Cost -= loading
 	order := q.order
 	order.Candidates = []ledger.Candidate{rival}
-	lost := float64(m.loading.forgone.Load()) + score - q.router.loads.Peek(&order).Score
-	m.loading.forgone.Store(int64(min(max(lost, 0), m.adapterLoadBytes()))) // a race loses one sample
+	lost := float64(m.Forgone.Load()) + score - q.router.loads.Peek(&order).Score
+	m.Forgone.Store(int64(min(max(lost, 0), m.adapterSeconds()*q.input.Model.PrefillRate))) // a race loses one sample
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/router/internal/estimate"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -86,15 +87,14 @@ func TestAdapterCostsItsMeasuredLoadingTime(t *testing.T) {
 		cost := func(work Work) float64 {
 			req := adapterRequest(1, 2)
 			req.Work = work
-			q := g.newSelection(req, g.members)
-			defer q.release()
-			return q.adapterCost(0, ticket.model) + q.adapterCost(1, ticket.model)
+			terms := g.terms(req)
+			return terms[0].Loading + terms[1].Loading
 		}
-		if want := seconds * defaultPrefillRate; cost(WorkAnswer) != want || cost(WorkNone) != 0 {
+		if want := seconds * estimate.DefaultPrefillRate; cost(WorkAnswer) != want || cost(WorkNone) != 0 {
 			t.Errorf("after a load of %v the next costs %v, want %v, and without work %v", took, cost(WorkAnswer), want, cost(WorkNone))
 		}
 		g.Void(ticket.Backend)
-		if want := 2 * seconds * defaultPrefillRate; cost(WorkAnswer) != want {
+		if want := 2 * seconds * estimate.DefaultPrefillRate; cost(WorkAnswer) != want {
 			t.Errorf("after a restart two loads cost %v, want %v", cost(WorkAnswer), want)
 		}
 	}

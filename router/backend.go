@@ -43,7 +43,7 @@ type Backend struct {
 	mirror   atomic.Int32  // bound on its locations in blocks, 0 none
 	slow     atomic.Uint64 // 1/speed, as float64 bits
 	bypass   atomic.Int64
-	pressure atomic.Uint64           // on its cache: when, in milliseconds, and in levels (see cost_discount.go)
+	pressure atomic.Uint64           // on its cache: when, in milliseconds, and in levels (see cost_input.go)
 	pairing  atomic.Pointer[pairing] // nil without a role
 
 	usage    atomic.Uint64 // share of its cache in use, as float64 bits

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"math"
 	"sync/atomic"
+
+	"kvca/router/internal/estimate"
 )
 
 // CacheKind says how an engine keeps prompts.
@@ -89,7 +91,7 @@ type capacityState struct {
 	occupancy occupancy
 	ranks     rankLoads
 	// ownTokens is the mean length of prompts without their shared prefix, in a cache with checkpoints.
-	ownTokens movingMean
+	ownTokens estimate.Mean
 	// countsCached says that an answer has reported cached tokens.
 	countsCached atomic.Bool
 }
@@ -143,15 +145,16 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 	}
 	m := r.models.get(model)
 	speed := m.prefillSpeed()
-	c.Prefill = Count(int(speed.Value*b.Speed()/m.bytesPerToken()), speed.From)
-	c.AnswerTokens = roundedCount(m.outputTokens.or(defaultOutputTokens), m.outputTokens.known.Load())
-	c.ContextPerPrefill = roundedCount(1/m.step.contextShare(speed.Value), m.step.fit.Load() != nil)
+	c.Prefill = Count(int(speed.Value*b.Speed()/m.BytesPerToken()), speed.From)
+	estimates := m.Snapshot()
+	c.AnswerTokens = roundedCount(estimates.OutputTokens, m.KnowsOutput())
+	c.ContextPerPrefill = roundedCount(1/estimates.ContextShare, m.KnowsSteps())
 	return c
 }
 
 // roundedCount is an estimate as a count of at least 1.
-func roundedCount(estimate float64, learned bool) Sourced[int] {
-	n := max(int(math.Round(estimate)), 1)
+func roundedCount(value float64, learned bool) Sourced[int] {
+	n := max(int(math.Round(value)), 1)
 	if learned {
 		return Count(n, FromTraffic)
 	}

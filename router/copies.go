@@ -68,7 +68,7 @@ type placement struct {
 // was seen. It then gives the grant back and returns errCopyPlaced.
 func (q *selection) issueOnce(ctx context.Context, m *model, grant ledger.Grant, seen uint64) (*Ticket, error) {
 	r := q.router
-	index, large := q.blockToClaim(q.walk.Expected(q.slotOf(grant)))
+	index, large := q.blockToClaim(q.walk.Expected(q.numberOf(grant)))
 	// In a cluster a prefill leg may wait for its owner, which must not happen under the lock.
 	if !large || q.splitOf(grant).group != nil && r.hasPeers() {
 		return q.issueTickets(ctx, m, grant)
@@ -204,7 +204,7 @@ func countHolders(w *blockmap.Walk, index int) (n int) {
 // deepestExpected returns the most leading blocks that an eligible backend holds or will hold.
 func (q *selection) deepestExpected(w *blockmap.Walk) (blocks int) {
 	for _, s := range w.Holders() {
-		if q.placeOf(s) >= 0 {
+		if q.indexOf(s) >= 0 {
 			blocks = max(blocks, w.Expected(s))
 		}
 	}
@@ -219,4 +219,4 @@ func (q *selection) leastNovel() int64 {
 	return least
 }
 
-func (q *selection) slotOf(g ledger.Grant) state.Slot { return q.order.Candidates[g.Index].Slot }
+func (q *selection) numberOf(g ledger.Grant) state.Slot { return q.order.Candidates[g.Index].Slot }

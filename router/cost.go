@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"kvca/state/cbr"
+	"kvca/router/internal/cost"
 )
 
 // CostConfig are the constants of the cost policy. The zero value is not
@@ -108,71 +108,46 @@ func (c *CostConfig) validate() error {
 	return nil
 }
 
-// costPolicy is the default. Its cost is the time that a placement adds to this request and to those
-// beside it, given as the bytes of CBR that the model prefills in that time. It is continuous, with no
-// thresholds. A backend that holds the prefix wins until it is so much busier that computing the prefix
-// elsewhere takes less. CostTerms names the parts:
-//
-//	Queue    the backend's novel-block load, and SlotWait times the wait for a slot (engine_queue.go)
-//	Prefill  the novel work, as below; Interference times the answers that it stalls; Slow on a slow backend
-//	Decode   ActiveBytes for each request, and Interference times the shared steps (cost_decode.go)
-//	Session  Move and a chance difference of Decode for leaving the last turn's backend; Resume,
-//	         Resident and Occupied (cost_session.go); the steps of later turns (cost_later.go); slots that
-//	         are overwritten (cost_slots.go)
-//	Loading  a model or an adapter that is not in memory (loading.go, adapter.go)
-//	Zone     CrossZone
-//
-// The novel work costs
-//
-//	K * (1 + Evict * p(b)) * sum over novel blocks i of 1 / (1 + (1 - p(b)) * (fan(i) - 1) / (FanHalf * S))
-//
-//	K       NovelFactor + Busy * mean number of running requests
-//	S       the shared part of the chain, in KiB
-//	fan(i)  the largest fan-out at or after block i
-//	p(b)    cache pressure: exp(-idle time of the next block to be evicted / Pressure), 0 with room
-//
-// less what a copy of the shared part saves later requests (cost_later.go).
+// weights returns the constants that the rules read, with Config.ActiveBytes.
+func (c *CostConfig) weights(activeBytes float64) cost.Weights {
+	return cost.Weights{
+		ActiveBytes: activeBytes, NovelFactor: c.NovelFactor, Busy: c.Busy, Interference: c.Interference, FanHalf: c.FanHalf,
+		Move: c.Move, Evict: c.Evict, Slow: c.Slow, CrossZone: c.CrossZone, Resume: c.Resume, Resident: c.Resident,
+		Occupied: c.Occupied, SlotWait: c.SlotWait,
+	}
+}
+
+// costPolicy is the default. It reads what is known of the request and the eligible backends, and package
+// cost prices that.
 type costPolicy struct{ c CostConfig }
 
 func (costPolicy) usesPrompt() bool { return true }
 
 func (p costPolicy) order(q *selection) {
 	m := q.router.models.get(q.req.Model)
-	slotted := q.readSlots()
-	p.priceDecoding(q, m, q.readLoads())
-	if slotted {
-		q.correctForSlots(m)
-	}
-	q.discount.prepare(q, p.c)
+	q.readSlots()
+	q.readLoads()
+	q.correctForSlots(m)
 	q.correctForThrashing()
-	// A backend that holds more than the shared prefix served the turn before.
-	own := q.req.Phase == cbr.FollowUp && q.longest > q.discount.sharedBytes
-	move := p.c.Move + q.chanceDifference()
-	gains := copyGains{sharers: q.copySharers(), perSharer: q.gainPerSharer()}
-	q.terms = q.terms[:0]
-	for i := range q.states {
-		f, held := &q.states[i], q.held[i]
-		var queue, session, zone float64
-		if f.slots > 0 {
-			queue = p.c.SlotWait * q.slotWait(i, m)
-		}
-		if own && held < q.longest {
-			session = move
-		}
-		if f.remote {
-			zone = p.c.CrossZone
-		}
-		prefill := q.novelCost(i, gains) + q.stallCost(i) + p.c.Slow*(f.slowness-1)*float64(q.novel(held))
-		decode, loading := q.decodeBeyondLoad(i), q.adapterCost(i, m)
-		q.addCandidate(i, queue+prefill+decode+session+loading+zone)
-		if q.explains {
-			q.terms = append(q.terms, costTerms{queue, prefill, decode, session, loading, zone})
-		}
+	q.readInput(&p.c, m)
+	q.prices.Price(&q.input)
+	q.order.ActiveBytes = q.prices.PerRequest
+	for i, price := range q.prices.Costs {
+		q.addCandidate(i, price)
 	}
-	p.addSessionCosts(q, own)
-	q.addLaterTurns(m)
-	q.addPlaceCosts()
-	if slotted {
-		p.addSlotCosts(q, m)
+	if q.explains {
+		q.terms = q.prices.Terms()
 	}
+}
+
+// publicTerms gives terms their names.
+func publicTerms(t *cost.Terms) CostTerms {
+	return CostTerms{
+		Queue: t[cost.Queue], Prefill: t[cost.Prefill], Decode: t[cost.Decode],
+		Session: t[cost.Sessions], Loading: t[cost.Loading], Zone: t[cost.Zone],
+	}
+}
+
+func (t *CostTerms) sum() float64 {
+	return t.Queue + t.Prefill + t.Decode + t.Session + t.Loading + t.Zone
 }

@@ -136,7 +136,7 @@ func TestLoadsWithoutBatchesStillSpreadLongAnswers(t *testing.T) {
 }
 
 func TestBusyFleetRaisesPrefillAndLowersEachStall(t *testing.T) {
-	const bytes = 100_000
+	const bytes, largeBatch = 100_000, 8
 	c := DefaultCost()
 	g := newRig(t, 2, nil)
 	g.members[0].SetBypass(2 * largeBatch)

@@ -132,7 +132,7 @@ func TestCopyIsCreditedOnlyForALastingGain(t *testing.T) {
 		t.Errorf("a copy to an idle backend costs %v", idle)
 	}
 	const discounted = 3 * 48_000
-	stalls := DefaultCost().Interference * 48_000 * 6 / (1 + 9.0/largeBatch)
+	stalls := DefaultCost().Interference * 48_000 * 6 / (1 + 9.0/8)
 	if halfAsBusy := prefill(6, false); halfAsBusy < discounted+stalls {
 		t.Errorf("a copy to a backend with half the load costs only %v", halfAsBusy)
 	}

@@ -1,11 +1,11 @@
 package router
 
 import (
-	"math"
 	"testing"
 	"time"
 	"unsafe"
 
+	"kvca/router/internal/cost"
 	"kvca/state/cbr"
 )
 
@@ -67,27 +67,6 @@ func TestAPrefixIsWorthMoreWhereAllAreBusy(t *testing.T) {
 	}
 }
 
-// The longer a shared prefix, the more continuations pay for its copy.
-func TestTheDiscountIsPerKiBOfSharedPrefix(t *testing.T) {
-	for _, c := range []struct{ blocks, fan, half int }{{8, 5, 4}, {64, 33, 32}} {
-		q := &selection{req: &Request{Bytes: int64(c.blocks) * 512}, router: &Router{cfg: Config{BlockSize: 512}}}
-		q.states = []backendState{{}}
-		q.router.loads = LocalLoads(newRig(t, 1, nil).ledger, "here")
-		for range c.blocks {
-			q.walk.Fan = append(q.walk.Fan, uint32(c.fan))
-		}
-		var d discount
-		d.prepare(q, DefaultCost())
-		whole := DefaultCost().NovelFactor * float64(c.blocks) * 512
-		if got := d.sharedCost(0, 0); math.Abs(got-whole/2) > 1e-6 {
-			t.Errorf("%d shared blocks with %d continuations more cost %v, want half of %v", c.blocks, c.half, got, whole)
-		}
-		if got := d.sharedCost(pressureLevels, 0); math.Abs(got-whole) > 1e-6 {
-			t.Errorf("under full pressure they cost %v, want %v", got, whole)
-		}
-	}
-}
-
 // Of two idle backends a new conversation goes to the faster one, and a follow-up to
 // the one that holds it all the same.
 func TestAnIdleFasterBackendIsPreferred(t *testing.T) {
@@ -134,7 +113,7 @@ func TestNewWorkAvoidsACacheFullOfRequests(t *testing.T) {
 }
 
 func TestPressureFallsWithAge(t *testing.T) {
-	last := pressureLevels + 1
+	last := uint8(cost.MaxPressure + 1)
 	for _, age := range []time.Duration{0, time.Minute, 10 * time.Minute, time.Hour, 24 * time.Hour} {
 		level := pressureLevel(age, DefaultCost().Pressure)
 		if level >= last {
@@ -142,8 +121,8 @@ func TestPressureFallsWithAge(t *testing.T) {
 		}
 		last = level
 	}
-	if pressureLevel(0, time.Minute) != pressureLevels || last != 0 {
-		t.Errorf("from %d to %d, want %d to 0", pressureLevel(0, time.Minute), last, pressureLevels)
+	if pressureLevel(0, time.Minute) != cost.MaxPressure || last != 0 {
+		t.Errorf("from %d to %d, want %d to 0", pressureLevel(0, time.Minute), last, cost.MaxPressure)
 	}
 }
 

@@ -60,7 +60,9 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 		t.predicted = int64(t.Decision.PredictedTokens)
 	}
 	t.announce(matched, q.walk.Idle)
-	r.batches.JoinBatch(t.id, int64(m.contextBytes(req)), q.now)
+	estimates := m.Snapshot()
+	_, contextBytes := expectedAnswer(req, &estimates)
+	r.batches.JoinBatch(t.id, int64(contextBytes), q.now)
 	t.timing = q.startTiming(chosen, m)
 	q.openSession(t)
 	q.expect(t, chosen)
@@ -152,7 +154,7 @@ func (q *selection) candidate(b *Backend, offer *ledger.Candidate, chosen bool) 
 		c.Why = "passed over by the policy"
 	}
 	if offer != nil && len(q.terms) > 0 {
-		c.Terms = q.termsOf(int(offer.Ref))
+		c.Terms = publicTerms(&q.terms[offer.Ref])
 		c.Cost = c.Terms.sum()
 	} else if offer != nil {
 		c.Cost = q.order.LoadScale*c.Load + offer.Cost

@@ -51,7 +51,7 @@ func (b *Backend) JudgeHit(h Hit) Verdict {
 // judgeHit is JudgeHit for a prefix of so many bytes of CBR. Without cached tokens in the answer it judges
 // what the decision believed.
 func (t *Ticket) judgeHit(expected int64) Verdict {
-	e, perByte := &t.expectation, 1/t.model.bytesPerToken()
+	e, perByte := &t.expectation, 1/t.model.BytesPerToken()
 	if prompt := t.promptTokens.Load(); prompt > 0 {
 		perByte = float64(prompt) / float64(max(t.bytes, 1))
 	}

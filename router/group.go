@@ -21,7 +21,7 @@ func (r *Router) Continues(req *Request, members []*Backend) *Backend {
 		return nil
 	}
 	for _, slot := range q.walk.Replicas {
-		if i := q.placeOf(slot); i >= 0 {
+		if i := q.indexOf(slot); i >= 0 {
 			return q.eligible[i]
 		}
 	}

@@ -40,7 +40,7 @@ func (q *selection) readIndexAnswer() {
 	for i := range q.states {
 		var k indexMatch
 		if q.states[i].precise {
-			if m, heard := q.req.Index.Held.Of(q.states[i].slot); heard {
+			if m, heard := q.req.Index.Held.Of(q.states[i].number); heard {
 				k = indexMatch{m, q.router.cfg.Tiers.mean(&m)}
 			}
 		}
@@ -73,7 +73,7 @@ func (q *selection) bytesPerToken() float64 {
 	if a := q.req.Index; a.Whole && a.Tokens > 0 {
 		return float64(q.req.Bytes) / float64(a.Tokens)
 	}
-	return q.router.models.get(q.req.Model).bytesPerToken()
+	return q.router.models.get(q.req.Model).BytesPerToken()
 }
 
 // indexed is whether the index decides what the eligible backend i holds.
@@ -95,7 +95,7 @@ const (
 func (q *selection) heldByIndex(i int) int64 {
 	k := &q.indexMatches[i]
 	held := int64((float64(k.Tokens)*k.tier + float64(k.PastCheckpoint)*pastCheckpointWeight) * q.ratio)
-	s := q.states[i].slot
+	s := q.states[i].number
 	if expected := q.walk.Expected(s); expected > q.walk.Matched(s) {
 		held = max(held, int64(expected)*int64(q.router.cfg.BlockSize))
 	}

@@ -33,10 +33,10 @@ func (c *Capacity) poolTokens() int { return max(c.Layout.PoolTokens, c.GPUToken
 func (b *Backend) gpuTokens() int {
 	c := b.described()
 	layout := &c.Layout
-	if !layout.Checkpoints || !b.capacity.ownTokens.known.Load() {
+	if !layout.Checkpoints || !b.capacity.ownTokens.Known() {
 		return c.GPUTokens
 	}
-	prompt := max(b.capacity.ownTokens.or(0), float64(layout.BlockTokens), minEvidenceTokens)
+	prompt := max(b.capacity.ownTokens.Or(0), float64(layout.BlockTokens), minEvidenceTokens)
 	switch {
 	case layout.CheckpointTokens > 0:
 		return int(float64(c.poolTokens()) * prompt / (prompt + float64(layout.CheckpointTokens)))

@@ -2,19 +2,12 @@ package router
 
 import (
 	"slices"
-	"sync/atomic"
+
+	"kvca/router/internal/cost"
 )
 
 // defaultLoadSeconds is the time to load a model until one was measured.
 const defaultLoadSeconds = 5.0
-
-// loading is what is known of loading one model.
-type loading struct {
-	loads rate
-	// forgone is the waiting and the repeated prefill since the last load, in bytes of CBR, which
-	// an empty backend could have saved. For an adapter, see addForgone.
-	forgone atomic.Int64
-}
 
 func (b *Backend) hasLoaded(model string) bool {
 	loaded := b.described().Loaded
@@ -27,25 +20,33 @@ func (b *Backend) isEmpty() bool {
 	return loaded.From != "" && len(loaded.Value) == 0
 }
 
-// loadingCost is the time that the eligible backend i needs to load the model, as the bytes of CBR
-// that the model computes in that time. An empty backend unloads nothing, so its load pays off once
-// requests have lost as much time without it.
-func (q *selection) loadingCost(i int, m *model) float64 {
-	b := q.eligible[i]
-	if b.hasLoaded(q.req.Model) {
-		return 0
+// readLoading fills what the input says of models and adapters that have to be loaded.
+func (q *selection) readLoading(m *model) {
+	in := &q.input
+	in.Loads = in.Loads[:0]
+	if !q.slotted && q.req.Adapter == 0 {
+		return
 	}
-	if b.described().NoAutoload {
-		return 2 * failureCost // an overfilled context is only an estimate
+	for i := range q.states {
+		if q.states[i].slotted {
+			in.Loads = append(in.Loads, q.modelLoad(q.eligible[i], m))
+		} else {
+			in.Loads = append(in.Loads, q.adapterLoad(i, m))
+		}
 	}
-	if q.req.Work == WorkNone {
-		return 0
+}
+
+// modelLoad says what b has to load for the request.
+func (q *selection) modelLoad(b *Backend, m *model) cost.Load {
+	switch {
+	case b.hasLoaded(q.req.Model):
+		return cost.Load{}
+	case b.described().NoAutoload:
+		return cost.Load{Refuses: true}
+	case q.req.Work == WorkNone:
+		return cost.Load{}
 	}
-	bytes := m.prefillSpeed().Value / m.loading.loads.perSecond(1/defaultLoadSeconds)
-	if b.isEmpty() {
-		return max(bytes-float64(m.loading.forgone.Load()), 1)
-	}
-	return q.discount.perByte * bytes // like novel work, it evicts what others would have used
+	return cost.Load{Seconds: 1 / m.Loads.Or(1/defaultLoadSeconds), Unloads: !b.isEmpty()}
 }
 
 // noteLoading accounts for a request that was booked on the eligible backend i. A model that has to
@@ -54,13 +55,13 @@ func (q *selection) noteLoading(t *Ticket, i int) {
 	b := t.Backend
 	was := b.described()
 	if b.hasLoaded(q.req.Model) {
-		if slices.ContainsFunc(q.eligible, (*Backend).isEmpty) {
-			t.model.loading.forgone.Add(q.forgoneOn(i, t.model))
+		if q.priced() && slices.ContainsFunc(q.eligible, (*Backend).isEmpty) {
+			t.model.Forgone.Add(q.forgoneOn(i))
 		}
 		return
 	}
 	t.expectation.loads = true
-	t.model.loading.forgone.Store(0)
+	t.model.Forgone.Store(0)
 	if !was.NoAutoload {
 		next := *was
 		next.Loaded.Value = append(slices.Clip(was.Loaded.Value), q.req.Model)
@@ -69,13 +70,10 @@ func (q *selection) noteLoading(t *Ticket, i int) {
 }
 
 // forgoneOn is what the request loses by sharing the eligible backend i, in bytes of CBR.
-func (q *selection) forgoneOn(i int, m *model) int64 {
-	bytes := int64(0)
+func (q *selection) forgoneOn(i int) int64 {
+	bytes := int64(q.input.SlotWait(&q.input.Candidates[i]))
 	if q.slotView.lost {
-		bytes = q.novel(q.held[i])
-	}
-	if slots := int64(q.states[i].slots); slots > 0 {
-		bytes += int64(q.waitBytes(i, max(q.states[i].active+1-slots, 0), m))
+		bytes += q.novel(q.held[i])
 	}
 	return bytes
 }

@@ -2,6 +2,8 @@ package router
 
 import (
 	"testing"
+
+	"kvca/router/internal/estimate"
 )
 
 func TestRequestWithoutWorkNeitherPaysForNorCountsAsALoad(t *testing.T) {
@@ -36,7 +38,7 @@ func TestLoadSpendsTheTimeThatRequestsHaveLost(t *testing.T) {
 		t.Fatalf("no second server has loaded the model: %v", err)
 	}
 	for _, c := range d.Candidates {
-		if whole := defaultLoadSeconds * defaultPrefillRate; c.Backend != "a" && c.Backend != loaded && float64(c.Cost) < whole {
+		if whole := defaultLoadSeconds * estimate.DefaultPrefillRate; c.Backend != "a" && c.Backend != loaded && float64(c.Cost) < whole {
 			t.Errorf("the third server costs %v, want at least a whole load, %v", c.Cost, whole)
 		}
 	}

@@ -41,7 +41,7 @@ func (q *selection) findMark() {
 	}
 }
 
-// holds is whether slot s is known to hold the block or mark of that hash.
+// holds is whether backend s is known to hold the block or mark of that hash.
 func (r *Router) holds(s state.Slot, hash uint64) bool {
 	q := r.selections.Get().(*selection)
 	defer r.selections.Put(q)

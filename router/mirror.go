@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/router/internal/estimate"
 	"kvca/state"
 )
 
@@ -35,7 +36,7 @@ func (r *Router) SetCache(b *Backend, tokens, _ int) {
 // SetLearnedCache takes over the size in tokens that a peer has learned of the cache in a slot. See
 // Config.OnCacheLearned.
 func (r *Router) SetLearnedCache(s state.Slot, tokens int64) {
-	if b := r.slots.backend(s); b != nil {
+	if b := r.registry.backend(s); b != nil {
 		b.capacity.size.adopt(min(tokens, maxLearnedTokens), r.now())
 		r.resize(b, 0)
 	}
@@ -87,7 +88,7 @@ func (r *Router) resize(b *Backend, bytesPerToken float64) {
 	size := &b.capacity.size
 	size.mu.Lock()
 	defer size.mu.Unlock()
-	size.bytesPerToken = cmp.Or(bytesPerToken, size.bytesPerToken, initialBytesPerToken)
+	size.bytesPerToken = cmp.Or(bytesPerToken, size.bytesPerToken, estimate.DefaultBytesPerToken)
 	blocks := int64(0)
 	// How many prompts an engine saves beside its slots is unknown.
 	if tokens := b.cacheTokens(); tokens.Value > 0 && (!b.described().SavesSlots || tokens.From == FromConfig) {

@@ -2,14 +2,11 @@ package router
 
 import (
 	"cmp"
-	"math"
 	"sync"
 	"sync/atomic"
-)
 
-// Bytes of CBR per token until a model's answers have taught better: English
-// text in a byte-pair vocabulary of 100,000 and more.
-const initialBytesPerToken = 4.0
+	"kvca/router/internal/estimate"
+)
 
 // maxModels bounds how many models have a state of their own. Models come from
 // configuration and from the engines, never from clients; adapters that come
@@ -18,16 +15,10 @@ const maxModels = 4096
 
 // model is what the router keeps per model.
 type model struct {
+	estimate.Model
 	policy   atomic.Pointer[policy]
-	ratio    atomic.Uint64 // float64 bits: bytes of CBR per token
-	prefill  prefillRates
-	step     stepTime
-	loading  loading
-	survival [overwriteCauses]survival
+	survival [overwriteCauses]estimate.Rate // how often a conversation was cached in spite of each cause
 	repeats  repeats
-
-	outputTokens          movingMean
-	agentTurns, chatTurns movingMean // see continuations
 	// unstreamedUntil is the time up to which unstreamed answers may be running.
 	unstreamedUntil atomic.Int64
 }
@@ -79,32 +70,14 @@ func (m *models) renewPolicies() {
 
 // Tokens estimates how many tokens of a model so many bytes of CBR are.
 func (r *Router) Tokens(model string, bytes int64) int64 {
-	return int64(float64(bytes) / r.models.get(model).bytesPerToken())
+	return int64(float64(bytes) / r.models.get(model).BytesPerToken())
 }
 
-func (m *model) bytesPerToken() float64 {
-	if bits := m.ratio.Load(); bits != 0 {
-		return math.Float64frombits(bits)
+// prefillSpeed is in bytes of CBR a second.
+func (m *model) prefillSpeed() Sourced[float64] {
+	rate, learned := m.PrefillRate()
+	if learned {
+		return Sourced[float64]{rate, FromTraffic}
 	}
-	return initialBytesPerToken
-}
-
-// learnRatio moves the ratio by a sixteenth of the way towards one prompt's,
-// the first prompt sets it. Prompts under 64 tokens are mostly template.
-func (m *model) learnRatio(bytes, tokens int64) {
-	if tokens < 64 || bytes <= 0 {
-		return
-	}
-	seen := min(max(float64(bytes)/float64(tokens), 0.25), 64)
-	for {
-		old := m.ratio.Load()
-		next := seen
-		if old != 0 {
-			was := math.Float64frombits(old)
-			next = was + (seen-was)/16
-		}
-		if m.ratio.CompareAndSwap(old, math.Float64bits(next)) {
-			return
-		}
-	}
+	return Sourced[float64]{rate, FromDefault}
 }

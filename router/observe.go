@@ -7,6 +7,9 @@ import (
 	"kvca/state/cbr"
 )
 
+// maxOutputTokens is more than any answer has. A greater count is a fault of the engine.
+const maxOutputTokens = 1 << 18
+
 // expectation is what a decision believed of the chosen backend. The answer is compared with it.
 type expectation struct {
 	held int64 // bytes of CBR that need no prefill
@@ -56,16 +59,16 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 		return
 	}
 	if t.knowsLength() {
-		t.model.learnRatio(t.bytes, prompt)
+		t.model.AddPrompt(t.bytes, prompt)
 	}
 	// By the prompt's own ratio: texts differ more than models do.
 	tokens := func(bytes int64) int64 {
 		return min(int64(float64(bytes)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
 	}
 	if t.cacheable && t.Backend.described().Layout.Checkpoints {
-		t.Backend.capacity.ownTokens.add(float64(prompt-tokens(t.expectation.shared)), promptMemory)
+		t.Backend.capacity.ownTokens.Add(float64(prompt-tokens(t.expectation.shared)), promptMemory)
 	}
-	r.resize(t.Backend, t.model.bytesPerToken())
+	r.resize(t.Backend, t.model.BytesPerToken())
 	believedBytes := int64(t.matched * r.cfg.BlockSize)
 	if t.Backend.slotted.Load() {
 		believedBytes = t.expectation.held
@@ -100,12 +103,12 @@ func (t *Ticket) knowsLength() bool { return !t.media && !t.partial }
 // ObservePrefill tells the time that the engine reports for the prompt, and how many tokens it
 // computed in that time; computed is -1 where it did not say.
 func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
-	bytes := float64(computed) * t.model.bytesPerToken()
+	bytes := float64(computed) * t.model.BytesPerToken()
 	if computed < 0 && t.knowsLength() {
 		bytes = float64(t.bytes - t.expectation.held)
 	}
 	if took > 0 && bytes >= minShortSample {
-		t.model.prefill.reported.add(int64(bytes*t.Backend.slowness()), took)
+		t.model.Prefill.Reported.Add(bytes*t.Backend.slowness(), took.Seconds())
 	}
 }
 

@@ -107,7 +107,7 @@ func (r *Router) cacheSize(b *Backend, m *model) session.Usage {
 	if tokens := b.cacheTokens(); b.hasTiers() && tokens.From != FromConfig {
 		bytes = int64(float64(bytes) * min(minTierFactor*float64(b.gpuTokens())/float64(tokens.Value), 1))
 	}
-	saves := b.slotted.Load() && b.described().SavesSlots && m.survival[byLackOfSlots].share(1) >= 0.5
+	saves := b.slotted.Load() && b.described().SavesSlots && m.survival[byLackOfSlots].With(1) >= 0.5
 	if b.slotted.Load() && !saves {
 		return session.Usage{Sessions: int(b.slots.Load())}
 	}
@@ -188,12 +188,14 @@ func (r *Router) CanHold(pool string, members []*Backend) bool {
 	return r.readCaches(pool, members).holds()
 }
 
-// addPlaceCosts charges a session for the residents' prompts that its novel work would evict.
-func (q *selection) addPlaceCosts() {
+// evictedPlaces returns cost.Input.Evicted in the memory of dst, which is empty: how much of the residents' prompts
+// the session's novel work would evict.
+func (q *selection) evictedPlaces(dst []float64) []float64 {
 	p, r := q.req.Place, q.router
 	if p == nil || p.keep == 0 || q.req.prefillLeg {
-		return
+		return dst
 	}
+	dst = append(dst, make([]float64, len(q.eligible))...)
 	r.placing.Lock()
 	defer r.placing.Unlock()
 	caches := r.readCaches(p.pool, q.eligible)
@@ -202,10 +204,10 @@ func (q *selection) addPlaceCosts() {
 		for ; k < len(caches.names) && caches.names[k].Slot == slot; k++ {
 			evicted = min(evicted, p.evicted(caches, k))
 		}
-		i := q.placeOf(slot)
-		evicted *= float64(min(q.novel(q.held[i]), p.record.Bytes))
-		q.charge(i, termSession, evicted*q.discount.perByte)
+		i := q.indexOf(slot)
+		dst[i] = evicted * float64(min(q.novel(q.held[i]), p.record.Bytes))
 	}
+	return dst
 }
 
 // evicted returns how much of other sessions the turn would evict from cache k, as a multiple of its novel work.

@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"kvca/router/internal/cost"
 	"kvca/state/cbr"
 	"kvca/state/kvindex"
 	"kvca/state/session"
@@ -66,7 +67,7 @@ func (q *selection) noteRanks(t *Ticket, i int) {
 	if q.hint.backend == i {
 		v.held = max(v.held, q.hint.expired)
 	}
-	if s := q.states[i].slot; q.indexed(i) {
+	if s := q.states[i].number; q.indexed(i) {
 		v.bytesPerToken = q.ratio
 		v.held = 0
 		if q.walk.Expected(s) > q.walk.Matched(s) {
@@ -217,15 +218,15 @@ func (c *rankChoice) reserve(l *rankLoads, r *Router) (best int) {
 	for i := range count {
 		rank := (start + i) % count
 		load := &l.ranks[rank]
-		if cost := c.cost(rank, float64(load.requests()), leastRequests, load.placed-leastPlaced); cost < least {
+		if price := c.cost(rank, float64(load.requests()), leastRequests, load.placed-leastPlaced); price < least {
 			best = rank
-			least = cost
+			least = price
 		}
 	}
 	l.ranks[best].active++
 	l.ranks[best].placed += c.novel(best)
 	if !c.continues && c.agent {
-		l.ranks[best].placed += sessionGrowth
+		l.ranks[best].placed += cost.SessionGrowth
 	}
 	return best
 }

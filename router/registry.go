@@ -7,24 +7,24 @@ import (
 	"kvca/state"
 )
 
-// registry hands out slots, the lowest free one first, so that tables indexed by
-// slot stay short.
+// registry hands out the numbers of backends (Backend.Slot), the lowest free one first, so that tables
+// indexed by them stay short.
 type registry struct {
 	mu    sync.Mutex
 	taken []bool
-	full  int // all slots below this one are taken
+	full  int // all numbers below this one are taken
 
 	backends sync.Map // of *Backend, by state.Slot
 }
 
-// backend returns the backend in a slot, or nil.
+// backend returns the backend with a number, or nil.
 func (g *registry) backend(s state.Slot) *Backend {
 	found, _ := g.backends.Load(s)
 	b, _ := found.(*Backend)
 	return b
 }
 
-func (g *registry) acquireSlot() (state.Slot, error) {
+func (g *registry) acquireNumber() (state.Slot, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for g.full < len(g.taken) && g.taken[g.full] {
@@ -40,7 +40,7 @@ func (g *registry) acquireSlot() (state.Slot, error) {
 	return state.Slot(g.full), nil
 }
 
-func (g *registry) releaseSlot(s state.Slot) {
+func (g *registry) releaseNumber(s state.Slot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.taken[s] = false
@@ -50,7 +50,7 @@ func (g *registry) releaseSlot(s state.Slot) {
 // Add makes a backend known. It starts without load or locations, with the
 // standing Starting. It fails only when state.MaxSlots backends are known.
 func (r *Router) Add(id string) (*Backend, error) {
-	s, err := r.slots.acquireSlot()
+	s, err := r.registry.acquireNumber()
 	if err != nil {
 		return nil, fmt.Errorf("add backend %s: %w", id, err)
 	}
@@ -58,18 +58,18 @@ func (r *Router) Add(id string) (*Backend, error) {
 	r.locations.Void(s)
 	r.locations.SetMirror(s, 0)
 	b := NewBackend(id, s)
-	r.slots.backends.Store(s, b)
+	r.registry.backends.Store(s, b)
 	return b, nil
 }
 
-// Remove forgets a backend: its locations are void and its slot is free. Tickets
+// Remove forgets a backend: its locations are void and its number is free. Tickets
 // that are still open on it may be used and closed as before.
 func (r *Router) Remove(b *Backend) {
 	b.SetStanding(Draining)
 	r.locations.Void(b.Slot)
 	r.loads.Reset(b.Slot)
-	r.slots.backends.Delete(b.Slot)
-	r.slots.releaseSlot(b.Slot)
+	r.registry.backends.Delete(b.Slot)
+	r.registry.releaseNumber(b.Slot)
 }
 
 // Void begins a new generation of b: its engine restarted or dropped its cache,

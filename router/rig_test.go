@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -110,6 +111,8 @@ func (g *rig) serve(req *Request) string {
 	t.Close()
 	return t.Backend.ID
 }
+
+func within(got, want, share float64) bool { return math.Abs(got/want-1) <= share }
 
 // name is a, b, c, ... for the first backends.
 func name(i int) string {

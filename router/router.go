@@ -115,7 +115,7 @@ type Router struct {
 	coordinator Coordinator // the same as loads, nil without a cluster
 	batches     Batches     // the same as loads, or else noBatches
 	placements  placements
-	slots       registry
+	registry    registry
 	maxActive   atomic.Int64
 	policyNames atomic.Pointer[policyNames]
 	models      *models

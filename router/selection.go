@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvca/router/internal/cost"
 	"kvca/state"
 	"kvca/state/blockmap"
 	"kvca/state/cbr"
@@ -28,8 +29,8 @@ type selection struct {
 	// longest the greatest of them.
 	held    []int64
 	longest int64
-	// place is where among the eligible a slot stands, if it does.
-	place []int32
+	// indexes has the index among the eligible for a backend's number, if it is eligible.
+	indexes []int32
 	// lastResort is true if no backend was eligible and the list holds those
 	// that may be tried anyway.
 	lastResort bool
@@ -40,26 +41,23 @@ type selection struct {
 	walk         blockmap.Walk
 	mark         mark
 	order        ledger.Order
-	discount     discount
-	decode       decodePrices
 	hint         sessionHint
 	slotView     slotView
-	residents    []session.Residents
-	// slots and loads are those of the eligible. meanRunning and leastActive sum up their numbers of
-	// requests. Only readLoads sets them.
-	slots       []state.Slot
-	loads       []ledger.BackendLoad
-	meanRunning float64
-	leastActive int64
+	// slotted says that one of the eligible has a cache of slots. Only readSlots sets it.
+	slotted bool
+	// input and prices are those of the cost policy, and the rest is scratch for reading the input.
+	input     cost.Input
+	prices    cost.Prices
+	residents []session.Residents
+	numbers   []state.Slot
+	loads     []ledger.BackendLoad
 	// leastQueued is the least novel-block load among them, 0 for a policy that does not call readLoads.
 	leastQueued int64
-	// crowded says that one of them has more requests than its cache holds.
-	crowded bool
 	// thrashing says that held is less than what the block map has: see thrashing.go.
 	thrashing bool
 	// explains asks for terms, which are the parts of each candidate's cost under the cost policy.
 	explains bool
-	terms    []costTerms
+	terms    []cost.Terms
 	// pairable are the available backends that are not meant for whole requests, groups the
 	// prefill engines among them, and splits the plans by candidate. All are empty without roles.
 	pairable []*Backend
@@ -71,20 +69,23 @@ type backendState struct {
 	slowness float64
 	pressure uint64 // as Backend has it
 	bypass   int64
-	active   int64 // requests before this one; only readLoads sets it
-	room     int64 // requests that its cache holds at once, 0 for no limit
-	slots    int32 // requests that it runs at once, 0 unknown
-	slot     state.Slot
-	mirrored bool // its mirror has a bound, and may be full
-	precise  bool // the index covers it
-	remote   bool // in another zone
-	slotted  bool // its kind of cache is CacheSlots
+	active   int64      // requests before this one; only readLoads sets it
+	room     int64      // requests that its cache holds at once, 0 for no limit
+	slots    int32      // requests that it runs at once, 0 unknown
+	number   state.Slot // Backend.Slot
+	mirrored bool       // its mirror has a bound, and may be full
+	precise  bool       // the index covers it
+	remote   bool       // in another zone
+	slotted  bool       // its kind of cache is CacheSlots
 }
+
+// priced reports whether input and prices are those of this decision.
+func (q *selection) priced() bool { return len(q.input.Candidates) > 0 }
 
 // chainBlocks is the number of blocks that may be matched.
 func (q *selection) chainBlocks() int { return len(q.req.Chain) }
 
-// heldBy is how many leading bytes of the CBR slot s need not compute: its blocks,
+// heldBy is how many leading bytes of the CBR backend s need not compute: its blocks,
 // and the rest of the request before this one, where it served that.
 func (q *selection) heldBy(s state.Slot) int64 {
 	blocks := int64(q.walk.Expected(s)) * int64(q.router.cfg.BlockSize)
@@ -123,16 +124,16 @@ func (q *selection) computeCached() {
 
 func (q *selection) computeCachedOfHolders(holders []state.Slot) {
 	for _, s := range holders {
-		if i := q.placeOf(s); i >= 0 {
+		if i := q.indexOf(s); i >= 0 {
 			q.computeCachedOf(i)
 		}
 	}
 }
 
-// placeOf is the place of slot s among the eligible, -1 if it is not eligible.
-func (q *selection) placeOf(s state.Slot) int {
-	if int(s) < len(q.place) {
-		if i := int(q.place[s]); i < len(q.states) && q.states[i].slot == s {
+// indexOf is the index among the eligible of the backend with the number s, -1 if it is not eligible.
+func (q *selection) indexOf(s state.Slot) int {
+	if int(s) < len(q.indexes) {
+		if i := int(q.indexes[s]); i < len(q.states) && q.states[i].number == s {
 			return i
 		}
 	}
@@ -144,7 +145,7 @@ func (q *selection) computeCachedOf(i int) {
 	case q.indexed(i):
 		q.held[i] = q.heldByIndex(i)
 	case !q.req.LoadOnly:
-		q.held[i] = q.heldBy(q.states[i].slot)
+		q.held[i] = q.heldBy(q.states[i].number)
 	}
 	q.longest = max(q.longest, q.held[i])
 }
@@ -153,7 +154,7 @@ func (q *selection) computeCachedOf(i int) {
 // there already.
 func (q *selection) novel(held int64) int64 { return max(q.req.Bytes-held, 0) }
 
-// loadOf is the load of slot s in bytes of CBR over its speed, as known here.
+// loadOf is the load of backend s in bytes of CBR over its speed, as known here.
 func (q *selection) loadOf(s state.Slot, bypass int64, slowness float64) float64 {
 	load := q.router.loads.Load(s)
 	load.Active += bypass
@@ -162,8 +163,14 @@ func (q *selection) loadOf(s state.Slot, bypass int64, slowness float64) float64
 
 // addCandidate makes the eligible backend i a candidate that costs cost beyond its load.
 func (q *selection) addCandidate(i int, cost float64) {
-	f, c := &q.states[i], extend(&q.order.Candidates)
-	c.Slot, c.Ref, c.Cost, c.Slowness, c.Bypass, c.Novel = f.slot, int32(i), cost, f.slowness, f.bypass, q.novel(q.held[i])
+	f := &q.states[i]
+	c := extend(&q.order.Candidates)
+	c.Slot = f.number
+	c.Ref = int32(i)
+	c.Cost = cost
+	c.Slowness = f.slowness
+	c.Bypass = f.bypass
+	c.Novel = q.novel(q.held[i])
 }
 
 // extend appends a zero element and returns it. Filling it in place is faster than appending a
@@ -181,6 +188,8 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 	q.explains = req.Detail
 	q.terms = q.terms[:0]
 	q.leastQueued = 0
+	q.slotted = false
+	q.input.Candidates = q.input.Candidates[:0]
 	if len(req.Chain) == 0 {
 		q.phase = cbr.Bootstrap
 	}
@@ -226,13 +235,20 @@ func (q *selection) release() {
 }
 
 func (q *selection) addEligible(b *Backend) {
-	if int(b.Slot) >= len(q.place) {
-		q.place = append(q.place, make([]int32, int(b.Slot)+1-len(q.place))...)
+	if int(b.Slot) >= len(q.indexes) {
+		q.indexes = append(q.indexes, make([]int32, int(b.Slot)+1-len(q.indexes))...)
 	}
-	q.place[b.Slot] = int32(len(q.eligible))
+	q.indexes[b.Slot] = int32(len(q.eligible))
 	q.eligible = append(q.eligible, b)
 	f := extend(&q.states)
-	f.slowness, f.pressure, f.bypass, f.slot, f.room = b.slowness(), b.pressure.Load(), b.Bypass(), b.Slot, int64(b.room.Load())
-	f.mirrored, f.precise, f.remote, f.slots = b.mirror.Load() != 0, b.precise.Load(), b.remote.Load(), b.slots.Load()
+	f.slowness = b.slowness()
+	f.pressure = b.pressure.Load()
+	f.bypass = b.Bypass()
+	f.number = b.Slot
+	f.room = int64(b.room.Load())
+	f.mirrored = b.mirror.Load() != 0
+	f.precise = b.precise.Load()
+	f.remote = b.remote.Load()
+	f.slots = b.slots.Load()
 	f.slotted = b.slotted.Load()
 }

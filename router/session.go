@@ -47,7 +47,7 @@ type sessionHint struct {
 	known bool
 	// starts says that the request is the first turn of a session without a known parent.
 	starts bool
-	// backend is the place among the eligible of that backend, or else of the parent's;
+	// backend is the index among the eligible of that backend, or else of the parent's;
 	// -1 for neither.
 	backend int
 	// expired is how many leading bytes that backend may still hold although the block
@@ -91,6 +91,11 @@ func (q *selection) findSession() {
 	}
 }
 
+// continuesSession reports whether the request is a later turn of a session whose backend is eligible.
+func (q *selection) continuesSession() bool {
+	return q.hint.known && !q.hint.starts && q.req.Phase == cbr.FollowUp
+}
+
 // maxOpeningMessages is how many messages an agent's first request has at most. Some open
 // with a made-up greeting or examples, and so look like a follow-up.
 const maxOpeningMessages = 5
@@ -101,14 +106,14 @@ func (q *selection) opensConversation() bool {
 	return q.req.Session.Agent && (q.req.Phase == cbr.Bootstrap || n > 0 && n <= maxOpeningMessages && q.mark.bytes == 0)
 }
 
-// lastTurn returns a session's last turn and its backend's place among the eligible: -1
+// lastTurn returns a session's last turn and its backend's index among the eligible: -1
 // if there is none, or the backend has lost its cache since.
 func (q *selection) lastTurn(key session.Key) (session.Turn, int) {
 	last, ok := q.router.cfg.Sessions.Last(key, q.now)
 	if !ok || last.Generation != q.router.locations.Generation(last.Slot) {
 		return last, -1
 	}
-	return last, q.placeOf(last.Slot)
+	return last, q.indexOf(last.Slot)
 }
 
 // sessionOutcome is Decision.Session for the eligible backend i.
@@ -134,7 +139,7 @@ func (q *selection) openSession(t *Ticket) {
 	if !q.req.inSession() || !q.hint.starts && q.hint.known && q.req.Phase != cbr.FollowUp {
 		return
 	}
-	t.model.countTurn(q.req.Session, q.continuesSession())
+	t.model.AddTurn(q.req.Session.Agent, q.continuesSession())
 	if q.req.Phase == cbr.FollowUp || q.req.Bytes >= MinSessionBytes { // a title's answer may come last
 		t.session = q.req.Session.Key
 	}

@@ -2,9 +2,9 @@ package router
 
 import (
 	"cmp"
-	"sync"
 	"time"
 
+	"kvca/router/internal/cost"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -12,6 +12,13 @@ import (
 // The block map believes that all continuations of a prefix stay cached. For backends of the kind
 // CacheSlots, this file corrects that belief by the conversations that used them since. The
 // session table has those, from all nodes.
+
+const (
+	// livePauses is for how many of this conversation's pauses another one counts as going on.
+	livePauses = 4
+	// liveTime is the same for a first turn, which has had no pause.
+	liveTime = 2 * time.Minute
+)
 
 // turnCounter is implemented by Sessions that are built on session.Table.
 type turnCounter interface {
@@ -35,33 +42,16 @@ type overwrite struct {
 	from, to int64
 }
 
-// survival is how often answers found a conversation cached in spite of one overwriteCause. That
-// depends on flags which engines do not tell.
-type survival struct {
-	mu         sync.Mutex
-	found, all float64 // moving counts
-}
-
-// share returns the chance from 0 to 1. The guess counts as one answer.
-func (s *survival) share(guess float64) float64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return (s.found + guess) / (s.all + 1)
-}
-
-// learn counts an answer that had so many bytes of CBR cached.
+// learn counts an answer that had so many bytes of CBR cached. What survives depends on flags that engines do not tell.
 func (o overwrite) learn(m *model, cached int64) {
 	if o.cause == notOverwritten || o.to-o.from < 2*minShortSample {
 		return
 	}
-	s := &m.survival[o.cause]
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.all += 1 - s.all/rateMemory
-	s.found -= s.found / rateMemory
+	found := 0.0
 	if cached > (o.from+o.to)/2 {
-		s.found++
+		found = 1
 	}
+	m.survival[o.cause].Add(found, 1)
 }
 
 // slotView is what one decision knows of the request's conversation on caches of slots.
@@ -91,7 +81,7 @@ func (q *selection) othersSince(i int, at time.Duration) int {
 	if !ok {
 		return 0
 	}
-	s := q.states[i].slot
+	s := q.states[i].number
 	return turns.CountSince(session.Turn{Key: q.req.conversation(), Slot: s, Generation: q.router.locations.Generation(s), At: at})
 }
 
@@ -107,6 +97,9 @@ func (q *selection) commonBytes() int64 {
 
 // correctForSlots lowers held and longest to what idle slots are expected to hold.
 func (q *selection) correctForSlots(m *model) {
+	if !q.slotted {
+		return
+	}
 	common := q.commonBytes()
 	q.findHome(m, common)
 	view := &q.slotView
@@ -149,22 +142,49 @@ func (q *selection) findHome(m *model, common int64) {
 	default:
 		return
 	}
-	survives := m.survival[o.cause].share(guess)
+	survives := m.survival[o.cause].With(guess)
 	view.overwrite = o
 	view.lost = survives < 0.5
 	q.held[i] = o.from + int64(survives*float64(o.to-o.from))
 }
 
-// readSlots completes the states by what is known of slots, and reports whether any of the
-// eligible has a cache of slots.
-func (q *selection) readSlots() (slotted bool) {
+// readSlots completes the states by what is known of slots, and sets slotted.
+func (q *selection) readSlots() {
 	limited := q.router.maxActive.Load() > 0
 	for i := range q.states {
 		f := &q.states[i]
-		slotted = slotted || f.slotted
+		q.slotted = q.slotted || f.slotted
 		if limited {
 			f.slots = int32(q.router.slotsOf(q.eligible[i]).Value)
 		}
 	}
-	return slotted
+}
+
+// readSlotCaches fills what the input says of caches of slots.
+func (q *selection) readSlotCaches(m *model) {
+	in, view := &q.input, &q.slotView
+	in.SlotCaches = in.SlotCaches[:0]
+	if !q.slotted {
+		return
+	}
+	live := liveTime
+	switch {
+	case view.lost:
+		in.Session.Slot = cost.SlotLost
+		in.Session.SlotHome = view.home
+		live = livePauses * view.pause
+	case !view.known && q.req.Phase != cbr.FollowUp:
+		in.Session.Slot = cost.SlotNeeded
+	}
+	for i := range q.states {
+		cache := extend(&in.SlotCaches)
+		if !q.states[i].slotted {
+			continue
+		}
+		cache.Slotted = true
+		cache.Overfilled = q.overfills(i, m)
+		if in.Session.Slot != cost.SlotKept {
+			cache.Others = q.othersSince(i, q.now-live)
+		}
+	}
 }

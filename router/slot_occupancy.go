@@ -91,6 +91,6 @@ func (q *selection) overfills(i int, m *model) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	bytes := o.bytes + max(requests-o.requests, 1)*q.req.Bytes
-	each := float64(bytes)/float64(requests)/m.bytesPerToken() + answerTokens
+	each := float64(bytes)/float64(requests)/m.BytesPerToken() + answerTokens
 	return each*float64(min(requests, int64(q.states[i].slots))) > float64(context)
 }

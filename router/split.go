@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"kvca/router/internal/cost"
+	"kvca/router/internal/estimate"
 	"kvca/state/ledger"
 )
 
@@ -102,26 +104,28 @@ type split struct {
 // Under the cost policy a candidate then costs the lesser. Other policies choose as ever.
 func (q *selection) planSplits(p policy) {
 	r := q.router
-	cost, byCost := p.(costPolicy)
+	m := r.models.get(q.req.Model)
+	_, byCost := p.(costPolicy)
 	if !byCost {
-		cost = costPolicy{r.cfg.Cost}
 		q.readLoads()
-		q.discount.prepare(q, cost.c)
+		q.readInput(&r.cfg.Cost, m)
+		q.prices.Price(&q.input)
 	}
 	leg := *q.req
 	leg.Chain = slices.Clip(leg.Chain) // both tickets append their mark, perhaps at once
 	leg.Session, leg.Pin, leg.Detail, leg.prefillLeg = Session{}, nil, false, true
 	leg.Work, leg.MaxOutputTokens, leg.Unstreamed = WorkPrompt, 0, false // its answer begins as the prefill ends
 	for _, g := range q.groups {
-		if g.selection = r.newSelection(&leg, g.backends); g.selection.writeOrder(cost) {
+		g.selection = r.newSelection(&leg, g.backends)
+		if g.selection.writeOrder(costPolicy{r.cfg.Cost}) {
 			g.best = r.loads.Peek(&g.selection.order)
 			best := &g.selection.order.Candidates[g.best.Index]
 			g.bytes = float64(r.loads.Load(best.Slot).Novel+best.Novel) * best.Slowness
 		}
 	}
-	c, m := &r.cfg.Split, r.models.get(q.req.Model)
-	bytesPerSecond := m.prefill.long.perSecond(defaultPrefillRate)
-	secondsPerByte := c.TokenBytes / m.bytesPerToken() / c.TransferRate
+	c := &r.cfg.Split
+	bytesPerSecond := m.Prefill.Long.Or(estimate.DefaultPrefillRate)
+	secondsPerByte := c.TokenBytes / m.BytesPerToken() / c.TransferRate
 	q.splits = make([]split, len(q.order.Candidates))
 	for k := range q.order.Candidates {
 		candidate := &q.order.Candidates[k]
@@ -131,8 +135,8 @@ func (q *selection) planSplits(p policy) {
 			continue
 		}
 		// Both ways compute the prompt once, so the decode engines' Busy does not count between them.
-		work := q.novelCost(int(candidate.Ref), copyGains{sharers: 1})
-		alone := work * cost.c.NovelFactor / max(q.discount.perByte, math.SmallestNonzeroFloat64)
+		work, perNovel := q.prices.NovelWork(int(candidate.Ref))
+		alone := work * r.cfg.Cost.NovelFactor / max(perNovel, math.SmallestNonzeroFloat64)
 		alone += c.Stall * novel * float64(q.states[candidate.Ref].active)
 		if g != nil && role != RolePrefill && len(g.selection.eligible) > 0 {
 			handover := (c.Overhead.Seconds() + transferFactor*novel*secondsPerByte) * bytesPerSecond
@@ -146,10 +150,18 @@ func (q *selection) planSplits(p policy) {
 				q.splits[k] = s
 				candidate.Novel = 0
 				if byCost {
-					q.charge(k, termPrefill, g.best.Score+handover-work-q.stallCost(k))
+					q.chargePrefill(k, g.best.Score+handover-work-q.prices.Stall(k))
 				}
 			}
 		}
+	}
+}
+
+// chargePrefill adds to the cost of the eligible backend i, under the term Prefill.
+func (q *selection) chargePrefill(i int, bytes float64) {
+	q.order.Candidates[i].Cost += bytes
+	if q.explains {
+		q.terms[i][cost.Prefill] += bytes
 	}
 }
 

@@ -11,29 +11,24 @@ const waitersToOverwrite = 2
 // prefix, and a tier keeps what the GPU drops. The correction fades as the emptiest backend fills up,
 // since the small chance of a hit is then better than none.
 func (q *selection) correctForThrashing() {
-	shared := q.discount.sharedBytes
-	if !q.crowded || q.longest <= shared {
+	shared := int64(len(q.sharedFan()) * q.router.cfg.BlockSize)
+	if q.longest <= shared {
 		return
+	}
+	leastActive := int64(maxRunning)
+	for i := range q.states {
+		leastActive = min(leastActive, q.states[i].active)
 	}
 	q.longest = 0
 	for i := range q.states {
 		if f := &q.states[i]; q.held[i] > shared && f.room > 0 && f.active > f.room && !q.eligible[i].hasTiers() {
 			room := float64(f.room)
 			waiters := max(float64(f.active)-room/fullUsage, 0)
-			roomElsewhere := min(max(2*(1-float64(q.leastActive)/room), 0), 1)
+			roomElsewhere := min(max(2*(1-float64(leastActive)/room), 0), 1)
 			lost := int64(min(waiters/waitersToOverwrite, 1) * roomElsewhere * float64(q.held[i]-shared))
 			q.held[i] -= lost
 			q.thrashing = q.thrashing || lost > 0
 		}
 		q.longest = max(q.longest, q.held[i])
 	}
-}
-
-// usefulShare is how much of what the backend would evict could still have been hit, 0 to 1. In an
-// overloaded fleet new work thus goes where the cache is lost anyway, and spares those that work.
-func (f *backendState) usefulShare() float64 {
-	if f.room == 0 || f.active <= f.room {
-		return 1
-	}
-	return max(2-float64(f.active)/float64(f.room), 0)
 }

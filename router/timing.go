@@ -3,6 +3,7 @@ package router
 import (
 	"time"
 
+	"kvca/router/internal/estimate"
 	"kvca/state/ledger"
 )
 
@@ -13,7 +14,17 @@ import (
 //	departures        the end of any request that computes
 //	time of a step    the end of a whole answer that did not wait for a slot or for room
 //
-// Answers' token counts teach the rest: see observe.go and answer_length.go.
+// Answers' token counts teach the rest: see observe.go.
+
+const (
+	// minPrefillSample is the least novel work, in bytes of CBR, whose time says more of
+	// the engine's speed than of overheads.
+	minPrefillSample = 8 << 10
+	// minShortSample is the least that counts while a model has had no such sample.
+	minShortSample = 512
+	// minStepTokens is the shortest answer whose time says more of steps than of overheads.
+	minStepTokens = 8
+)
 
 // timing is what a ticket needs to measure its engine. Ticket.mu guards it.
 type timing struct {
@@ -49,12 +60,12 @@ func (q *selection) startTiming(i int, m *model) timing {
 	}
 	t := timing{
 		routed: q.now, novel: q.novel(q.held[i]), beginsLate: req.Unstreamed && req.Work == WorkAnswer,
-		totals: q.router.batches.Totals(f.slot, q.now), slowness: f.slowness, outputLimit: req.MaxOutputTokens,
+		totals: q.router.batches.Totals(f.number, q.now), slowness: f.slowness, outputLimit: req.MaxOutputTokens,
 	}
 	if t.beginsLate {
 		m.unstreamedUntil.Store(int64(q.now + unstreamedMemory))
 	}
-	load := q.router.loads.Load(f.slot)
+	load := q.router.loads.Load(f.number)
 	t.queued = load.Novel > t.novel
 	active := load.Active + f.bypass
 	if f.slots > 0 {
@@ -90,9 +101,9 @@ func (t *Ticket) measureBegin(now time.Duration) {
 	switch took := now - t.timing.routed; {
 	case t.timing.beginsLate:
 	case t.expectation.loads:
-		t.model.loading.loads.add(1, took)
+		t.model.Loads.Add(1, took.Seconds())
 	case t.timing.prefill > 0 && t.timing.novel >= minPrefillSample:
-		t.model.prefill.long.add(t.timing.prefill, took)
+		t.model.Prefill.Long.Add(float64(t.timing.prefill), took.Seconds())
 	}
 }
 
@@ -102,19 +113,19 @@ func (t *Ticket) measureEnd() {
 	totals := t.router.batches.Totals(t.Backend.Slot, now)
 	t.leaveSlot(now)
 	if t.timing.outputTokens > 0 {
-		t.model.learnOutput(t.timing.outputTokens, t.timing.outputLimit)
+		t.model.AddOutput(t.timing.outputTokens, t.timing.outputLimit)
 	}
 	if !t.begun || t.expectation.loads {
 		return
 	}
 	if t.timing.departures > 0 {
-		t.Backend.queue.departures.add(t.timing.departures, now-t.timing.routed)
+		t.Backend.queue.departures.Add(float64(t.timing.departures), (now - t.timing.routed).Seconds())
 	}
 	// An answer that ends as it begins was buffered on its way: most of its time was no prefill.
 	took := t.timing.began - t.timing.routed
 	streamed := now-t.timing.began > took/4
 	if t.timing.prefill > 0 && t.timing.novel < minPrefillSample && streamed {
-		t.model.prefill.short.add(t.timing.prefill, took)
+		t.model.Prefill.Short.Add(float64(t.timing.prefill), took.Seconds())
 	}
 	t.measureSteps(now, totals)
 }
@@ -135,10 +146,10 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 		return
 	}
 	steps := float64(start.outputTokens - 1)
-	t.model.step.add(stepSample{
-		tokens:   steps,
-		seconds:  took.Seconds() / start.slowness / steps,
-		prefill:  float64(max(prefill, 0)) / steps,
-		contexts: contextSeconds / (now - start.routed).Seconds(),
-	}, t.model.prefillSpeed())
+	t.model.AddStep(estimate.StepSample{
+		Tokens:   steps,
+		Seconds:  took.Seconds() / start.slowness / steps,
+		Prefill:  float64(max(prefill, 0)) / steps,
+		Contexts: contextSeconds / (now - start.routed).Seconds(),
+	})
 }

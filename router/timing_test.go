@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"kvca/router/internal/estimate"
 	"kvca/state/cbr"
 )
 
@@ -12,13 +13,13 @@ import (
 func (g *rig) taught() (names []string) {
 	m, b := g.models.get("m"), g.members[0]
 	for name, learned := range map[string]bool{
-		"ratio":      m.bytesPerToken() != initialBytesPerToken,
+		"ratio":      m.BytesPerToken() != estimate.DefaultBytesPerToken,
 		"prefill":    m.prefillSpeed().From != FromDefault,
-		"loading":    m.loading.loads.perSecond(0) != 0,
-		"departures": b.queue.departures.perSecond(0) != 0,
+		"loading":    m.Loads.Or(0) != 0,
+		"departures": b.queue.departures.Or(0) != 0,
 		"size":       b.capacity.size.learned.Load() != 0,
-		"output":     m.outputTokens.or(0) != 0,
-		"step":       m.step.fit.Load() != nil,
+		"output":     m.KnowsOutput(),
+		"step":       m.KnowsSteps(),
 	} {
 		if learned {
 			names = append(names, name)
@@ -92,7 +93,7 @@ func TestUnstreamedNeighboursAreNoPrefillQueue(t *testing.T) {
 
 func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
 	const output = 101
-	for _, engine := range []steps{cpuSteps, {0.001, 8e-9, 2.5e-6}} {
+	for _, engine := range []struct{ base, perContext, perPrefill float64 }{{0.005, 1.2e-6, 150e-6}, {0.001, 8e-9, 2.5e-6}} {
 		g := newRig(t, 1, nil)
 		m := g.models.get("m")
 		for i := range 60 {
@@ -111,7 +112,7 @@ func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
 			}
 		}
 		speed := m.prefillSpeed()
-		share := m.step.contextShare(speed.Value)
+		share := m.Snapshot().ContextShare
 		if !within(speed.Value, 1/engine.perPrefill, 0.15) || !within(share, engine.perContext/engine.perPrefill, 0.3) {
 			t.Errorf("%+v: learned a prefill of %v and a share of %v", engine, speed, share)
 		}
@@ -162,8 +163,10 @@ func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
 	for range 50 {
 		g.generate(probe, 1)
 	}
-	m := g.models.get("m")
-	if unlimited, limited := m.expectedOutput(&Request{}), m.expectedOutput(probe); unlimited != 2000 || limited != 1 {
+	m := g.models.get("m").Snapshot()
+	unlimited, _ := expectedAnswer(&Request{}, &m)
+	limited, _ := expectedAnswer(probe, &m)
+	if unlimited != 2000 || limited != 1 {
 		t.Errorf("expected %v tokens without a limit and %v with one, want 2,000 and 1", unlimited, limited)
 	}
 }

@@ -83,7 +83,7 @@ func (q *selection) tier(i int) float64 {
 func (q *selection) idleScore(i int) (idle, slope float64) {
 	f := &q.states[i]
 	free := 1 - math.Float64frombits(q.eligible[i].usage.Load())
-	requests := float64(q.router.loads.Load(f.slot).Active+f.bypass) * f.slowness
+	requests := float64(q.router.loads.Load(f.number).Active+f.bypass) * f.slowness
 	idle = free / (1 + requests)
 	return idle, idle - free/(1+requests+f.slowness)
 }

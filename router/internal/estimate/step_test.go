@@ -1,4 +1,4 @@
-package router
+package estimate
 
 import (
 	"math"
@@ -15,10 +15,10 @@ var (
 )
 
 // sample is an answer beside contexts of up to most bytes. Fuller batches also meet more prefill.
-func (e steps) sample(r *rand.Rand, most float64) stepSample {
-	s := stepSample{tokens: 200, contexts: most * (0.1 + 0.9*r.Float64())}
-	s.prefill = r.Float64() * s.contexts / 1000
-	s.seconds = (e.base + e.perContext*s.contexts + e.perPrefill*s.prefill) * (1 + 0.03*r.NormFloat64())
+func (e steps) sample(r *rand.Rand, most float64) StepSample {
+	s := StepSample{Tokens: 200, Contexts: most * (0.1 + 0.9*r.Float64())}
+	s.Prefill = r.Float64() * s.Contexts / 1000
+	s.Seconds = (e.base + e.perContext*s.Contexts + e.perPrefill*s.Prefill) * (1 + 0.03*r.NormFloat64())
 	return s
 }
 
@@ -29,18 +29,18 @@ func TestStepTimeIsLearned(t *testing.T) {
 		engine  steps
 		most    float64
 		answers int
-		disturb func(r *rand.Rand, s *stepSample)
+		disturb func(r *rand.Rand, s *StepSample)
 	}{
 		"a GPU":                 {engine: gpuSteps, most: 1e6, answers: 200},
 		"a CPU, within seconds": {engine: cpuSteps, most: 1e5, answers: 16},
-		"full batches miss their cache": {gpuSteps, 1e6, 1000, func(r *rand.Rand, s *stepSample) {
-			if s.contexts > 7e5 && r.IntN(3) == 0 {
-				s.seconds *= 4
+		"full batches miss their cache": {gpuSteps, 1e6, 1000, func(r *rand.Rand, s *StepSample) {
+			if s.Contexts > 7e5 && r.IntN(3) == 0 {
+				s.Seconds *= 4
 			}
 		}},
-		"prefill is booked that the answer did not meet": {gpuSteps, 1e6, 200, func(r *rand.Rand, s *stepSample) {
+		"prefill is booked that the answer did not meet": {gpuSteps, 1e6, 200, func(r *rand.Rand, s *StepSample) {
 			if r.IntN(10) == 0 {
-				s.prefill = 50_000
+				s.Prefill = 50_000
 			}
 		}},
 	} {
@@ -50,7 +50,7 @@ func TestStepTimeIsLearned(t *testing.T) {
 			if c.disturb != nil {
 				c.disturb(r, &s)
 			}
-			fit.add(s, Sourced[float64]{defaultPrefillRate, FromTraffic})
+			fit.add(s, DefaultPrefillRate, true)
 		}
 		want := c.engine.perContext / c.engine.perPrefill
 		if got := fit.contextShare(1 / c.engine.perPrefill); !within(got, want, 0.25) {
@@ -62,9 +62,9 @@ func TestStepTimeIsLearned(t *testing.T) {
 func TestStepTimeKeepsItsDefaultWhileBatchesAreAlike(t *testing.T) {
 	var fit stepTime
 	for range 100 {
-		fit.add(stepSample{tokens: 200, seconds: 0.05, contexts: 1e5}, Sourced[float64]{defaultPrefillRate, FromTraffic})
+		fit.add(StepSample{Tokens: 200, Seconds: 0.05, Contexts: 1e5}, DefaultPrefillRate, true)
 	}
-	if got := fit.contextShare(defaultPrefillRate); !within(got, defaultContextShare, 0.01) || fit.fit.Load().prefillRate != 0 {
+	if got := fit.contextShare(DefaultPrefillRate); !within(got, defaultContextShare, 0.01) || fit.fit.Load().prefillRate != 0 {
 		t.Errorf("the share is %v and the fit %+v, want the defaults", got, fit.fit.Load())
 	}
 }
@@ -74,7 +74,7 @@ func TestStepTimeFollowsAnEngineThatBecameSlower(t *testing.T) {
 	slower := steps{2 * gpuSteps.base, 3 * gpuSteps.perContext, gpuSteps.perPrefill}
 	for _, engine := range []steps{gpuSteps, slower} {
 		for range 5000 {
-			fit.add(engine.sample(r, 1e6), Sourced[float64]{1 / engine.perPrefill, FromTraffic})
+			fit.add(engine.sample(r, 1e6), 1/engine.perPrefill, true)
 		}
 	}
 	if got := fit.fit.Load().perContext; !within(got, slower.perContext, 0.25) {
@@ -85,9 +85,9 @@ func TestStepTimeFollowsAnEngineThatBecameSlower(t *testing.T) {
 func TestContextsNeverCountNothing(t *testing.T) {
 	r, fit := rand.New(rand.NewPCG(1, 2)), new(stepTime)
 	for range 500 {
-		fit.add(steps{0.05, -2e-8, 0}.sample(r, 1e6), Sourced[float64]{defaultPrefillRate, FromTraffic})
+		fit.add(steps{0.05, -2e-8, 0}.sample(r, 1e6), DefaultPrefillRate, true)
 	}
-	if got := fit.contextShare(defaultPrefillRate); got != minContextShare {
+	if got := fit.contextShare(DefaultPrefillRate); got != minContextShare {
 		t.Errorf("the share is %v, want %v", got, minContextShare)
 	}
 }

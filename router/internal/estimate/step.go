@@ -1,4 +1,4 @@
-package router
+package estimate
 
 import (
 	"math"
@@ -22,9 +22,7 @@ const (
 	minContextShare = defaultContextShare / 16
 	// stepMemory is over about how many answers the fit is made.
 	stepMemory = 512
-	// minStepTokens is the shortest answer whose time says more of steps than of overheads, and
-	// fullStepTokens the length from which an answer counts as a whole sample.
-	minStepTokens  = 8
+	// fullStepTokens is the length from which an answer counts as a whole sample.
 	fullStepTokens = 128
 	// stepNoise is the relative error that one answer is taken to have.
 	stepNoise = 0.2
@@ -32,20 +30,21 @@ const (
 	maxPrefillError = 100
 )
 
-// stepSample is one answer on a backend of ordinary speed.
-type stepSample struct {
-	tokens float64
-	// seconds and prefill, in bytes of CBR, are for each token.
-	seconds, prefill float64
-	contexts         float64 // mean of the batch, in bytes of CBR
+// StepSample is one answer on a backend of ordinary speed.
+type StepSample struct {
+	Tokens float64
+	// Seconds and the backend's Prefill, in bytes, are for each token.
+	Seconds, Prefill float64
+	// Contexts is the mean sum of the batch's contexts, in bytes.
+	Contexts float64
 }
 
 // weight is how much the sample counts, up to 1. The stall is known only roughly, so an answer
 // that mostly stood still says little of the rest.
-func (s stepSample) weight(prefillRate float64) float64 {
-	stall := s.prefill / prefillRate
-	stalled := stall / max(s.seconds-stall, s.seconds/8)
-	return min(s.tokens/fullStepTokens, 1) / (1 + stalled*stalled)
+func (s StepSample) weight(prefillRate float64) float64 {
+	stall := s.Prefill / prefillRate
+	stalled := stall / max(s.Seconds-stall, s.Seconds/8)
+	return min(s.Tokens/fullStepTokens, 1) / (1 + stalled*stalled)
 }
 
 // stepFit is what the samples say.
@@ -73,19 +72,18 @@ const (
 	ofSeconds
 )
 
-// add learns from one answer. prefill is the best known speed, in bytes of CBR a second.
-func (s *stepTime) add(sample stepSample, prefill Sourced[float64]) {
+// add learns from one answer. prefillRate is in bytes a second, and a guess unless it is learned.
+func (s *stepTime) add(sample StepSample, prefillRate float64, learned bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	prefillRate := prefill.Value
-	if prefill.From == FromDefault && s.weight > 0 { // a fast engine: guess that prefill takes half the time
+	if !learned && s.weight > 0 { // a fast engine: guess that prefill takes half the time
 		prefillRate = max(prefillRate, 2*s.mean[ofPrefill]/s.mean[ofSeconds])
 	}
 	w := sample.weight(prefillRate)
 	keep := 1 - w/stepMemory
 	w *= s.credibility(sample)
 	s.weight = keep*s.weight + w
-	deviation := [3]float64{sample.contexts, sample.prefill, sample.seconds}
+	deviation := [3]float64{sample.Contexts, sample.Prefill, sample.Seconds}
 	for i := range deviation {
 		deviation[i] -= s.mean[i]
 		s.mean[i] += deviation[i] * w / s.weight
@@ -103,13 +101,13 @@ func (s *stepTime) add(sample stepSample, prefill Sourced[float64]) {
 // credibility is 1 for an answer that was no slower than the fit predicts, and falls towards 0 for slower
 // ones. What the gateway can't see only adds time: a missed cache, a preemption, a slow client. Old samples
 // fade at the full rate, so the fit still follows an engine that has become slower.
-func (s *stepTime) credibility(sample stepSample) float64 {
+func (s *stepTime) credibility(sample StepSample) float64 {
 	fit := s.fit.Load()
 	if fit == nil {
 		return 1
 	}
-	predicted := s.mean[ofSeconds] + fit.perContext*(sample.contexts-s.mean[ofContexts]) + fit.perPrefill*(sample.prefill-s.mean[ofPrefill])
-	excess := max(sample.seconds-predicted, 0) / (stepNoise * s.mean[ofSeconds])
+	predicted := s.mean[ofSeconds] + fit.perContext*(sample.Contexts-s.mean[ofContexts]) + fit.perPrefill*(sample.Prefill-s.mean[ofPrefill])
+	excess := max(sample.Seconds-predicted, 0) / (stepNoise * s.mean[ofSeconds])
 	return 1 / (1 + excess*excess)
 }
 

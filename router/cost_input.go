@@ -1,0 +1,135 @@
+package router
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"kvca/router/internal/cost"
+	"kvca/router/internal/estimate"
+	"kvca/state/cbr"
+	"kvca/state/session"
+)
+
+// pressureCacheTime is how long a pressure is taken from what it was: it moves on a scale
+// of minutes, and working it out for thousands of backends takes longer than all else.
+const pressureCacheTime = 250 * time.Millisecond
+
+// readLoads fills loads, and completes the states by them.
+func (q *selection) readLoads() {
+	q.numbers = q.numbers[:0]
+	for i := range q.states {
+		q.numbers = append(q.numbers, q.states[i].number)
+	}
+	q.loads = q.router.batches.BackendLoads(q.loads[:0], q.numbers)
+	q.leastQueued = math.MaxInt64
+	for i := range q.states {
+		f, load := &q.states[i], &q.loads[i]
+		f.active = min(load.Active+f.bypass, maxRunning)
+		q.leastQueued = min(q.leastQueued, load.Novel)
+	}
+}
+
+// readInput fills input with all that the cost depends on. Call readLoads first.
+func (q *selection) readInput(c *CostConfig, m *model) {
+	in := &q.input
+	in.Weights = c.weights(q.router.cfg.ActiveBytes)
+	in.Model = m.Snapshot()
+	in.Request = cost.Request{Bytes: q.req.Bytes, FollowUp: q.req.Phase == cbr.FollowUp, Waiting: q.req.Waiting}
+	in.Request.OutputTokens, in.Request.Context = expectedAnswer(q.req, &in.Model)
+	in.Prefix = cost.Prefix{Longest: q.longest, Fan: q.sharedFan(), BlockBytes: int64(q.router.cfg.BlockSize)}
+	in.Session = cost.Session{
+		Agent: q.req.Session.Agent, Starts: q.hint.starts, Continues: q.continuesSession(),
+		Home: q.hint.backend, Expired: q.hint.expired, LastBytes: q.hint.lastBytes,
+	}
+	q.readCandidates(c.Pressure)
+	q.readResidents()
+	q.readSlotCaches(m)
+	q.readLoading(m)
+	in.Evicted = q.evictedPlaces(in.Evicted[:0])
+}
+
+// expectedAnswer returns how many tokens the request's answer is expected to have, and what the request adds to each
+// step halfway through it, in bytes of CBR.
+func expectedAnswer(req *Request, m *estimate.Snapshot) (tokens, contextBytes float64) {
+	if req.Work != WorkAnswer {
+		return 0, 0
+	}
+	tokens = m.OutputTokens
+	if req.MaxOutputTokens > 0 {
+		tokens = min(tokens, float64(req.MaxOutputTokens))
+	}
+	return tokens, float64(req.Bytes) + tokens*m.BytesPerToken/2
+}
+
+// sharedFan returns the fan-outs of the blocks that have several continuations.
+func (q *selection) sharedFan() []uint32 {
+	blocks := 0
+	for blocks < len(q.walk.Fan) && q.walk.Fan[blocks] > 1 {
+		blocks++
+	}
+	return q.walk.Fan[:blocks]
+}
+
+// readCandidates fills the input's candidates. pressure is CostConfig.Pressure.
+func (q *selection) readCandidates(pressure time.Duration) {
+	candidates := slices.Grow(q.input.Candidates[:0], len(q.states))[:len(q.states)]
+	for i := range candidates {
+		c, f, load := &candidates[i], &q.states[i], &q.loads[i]
+		*c = cost.Candidate{}
+		c.Slowness = f.slowness
+		c.Held = q.held[i]
+		c.Queued = load.Novel
+		c.Active = f.active
+		c.KnownContexts = load.Requests
+		c.ContextBytes = load.ContextBytes
+		c.Slots = f.slots
+		c.Room = int32(f.room)
+		c.Remote = f.remote
+		if c.Ahead() > 0 {
+			c.Departures = q.eligible[i].queue.departures.Or(float64(f.slots))
+		}
+		if f.mirrored {
+			c.Pressure = q.pressure(i, pressure)
+			c.Pinned = math.Float64frombits(q.eligible[i].usage.Load())
+		}
+	}
+	q.input.Candidates = candidates
+}
+
+// pressure is cost.Candidate.Pressure of the eligible backend i.
+func (q *selection) pressure(i int, scale time.Duration) uint8 {
+	f := &q.states[i]
+	now := uint64(q.now/time.Millisecond) + 1 // 0 stands for never
+	if was := f.pressure >> 8; was != 0 && now-was < uint64(pressureCacheTime/time.Millisecond) {
+		return uint8(f.pressure)
+	}
+	level := uint8(0)
+	if age, full := q.router.locations.Age(f.number, q.now); full {
+		level = pressureLevel(age, scale)
+	}
+	q.eligible[i].pressure.Store(now<<8 | uint64(level))
+	return level
+}
+
+// pressureLevel is the pressure of a full cache whose next block to be evicted has been idle for age.
+func pressureLevel(age, scale time.Duration) uint8 {
+	return uint8(math.Round(cost.MaxPressure * math.Exp(-float64(age)/float64(scale))))
+}
+
+// readResidents fills the input's residents, if its session needs them.
+func (q *selection) readResidents() {
+	in := &q.input
+	in.Residents = in.Residents[:0]
+	if !in.Session.Starts && !in.Session.Continues {
+		return
+	}
+	q.residents = q.router.cfg.Sessions.Residents(q.residents, q.req.Session.Key, q.now)
+	for i := range q.states {
+		var others session.Residents
+		if s := q.states[i].number; int(s) < len(q.residents) && q.residents[s].Generation == q.router.locations.Generation(s) {
+			others = q.residents[s]
+		}
+		in.Residents = append(in.Residents, others)
+	}
+}

@@ -1,0 +1,62 @@
+package cost
+
+// failureCost outweighs all else for a backend on which the request would fail.
+const failureCost = 1 << 30
+
+// priceQueue is the wait for the prompts that a backend has to compute first.
+func priceQueue(p *Prices, costs []float64) {
+	for i := range costs {
+		c := &p.Candidates[i]
+		costs[i] += float64(c.Queued) * c.Slowness
+	}
+}
+
+// priceSlotWait is the wait for a slot, as far as it is longer than that for the prompts ahead.
+func priceSlotWait(p *Prices, costs []float64) {
+	for i := range costs {
+		c := &p.Candidates[i]
+		if c.Ahead() > 0 {
+			costs[i] += p.Weights.SlotWait * max(p.SlotWait(c)-float64(c.Queued)*c.Slowness, 0)
+		}
+	}
+}
+
+// SlotWait is how long the request would wait for a slot of the candidate.
+func (in *Input) SlotWait(c *Candidate) float64 {
+	if c.Ahead() == 0 {
+		return 0
+	}
+	return float64(c.Ahead()) / c.Departures * in.Model.PrefillRate
+}
+
+// priceLoading is the time to load the model or the adapter.
+func priceLoading(p *Prices, costs []float64) {
+	for i := range p.Loads {
+		costs[i] += p.Loading(i)
+	}
+}
+
+// Loading is the price of what candidate i has to load. A load is discounted by what requests have lost without
+// it, so a hot model spreads once that pays. What it evicts is never discounted.
+func (p *Prices) Loading(i int) float64 {
+	load := &p.Loads[i]
+	bytes := load.Seconds * p.Model.PrefillRate
+	switch {
+	case load.Refuses:
+		return 2 * failureCost // an overfilled context is only an estimate
+	case load.Seconds == 0:
+		return 0
+	case load.Unloads:
+		return p.perNovel * bytes
+	}
+	return max(bytes-p.Model.Forgone, 1) + load.Evicts*bytes
+}
+
+// priceZone is the way to another zone.
+func priceZone(p *Prices, costs []float64) {
+	for i := range costs {
+		if p.Candidates[i].Remote {
+			costs[i] += p.Weights.CrossZone
+		}
+	}
+}

@@ -1,0 +1,151 @@
+package cost
+
+import (
+	"kvca/router/internal/estimate"
+	"kvca/state/session"
+)
+
+// Weights are the constants of the rules. router.CostConfig describes them.
+type Weights struct {
+	ActiveBytes, NovelFactor, Busy, Interference, FanHalf, Move, Evict, Slow float64
+	CrossZone, Resume, Resident, Occupied, SlotWait                          float64
+}
+
+// Input is all that a price depends on. Lengths are bytes of CBR.
+type Input struct {
+	Weights Weights
+	Model   estimate.Snapshot
+	Request Request
+	Prefix  Prefix
+	Session Session
+	// Candidates are the eligible backends, at least one.
+	Candidates []Candidate
+
+	// Each of the following is empty, or has an entry for each candidate.
+
+	// Residents are the other sessions. They are needed if Session.Starts or Session.Continues.
+	Residents []session.Residents
+	// Evicted is how much of other sessions' places the request would evict.
+	Evicted []float64
+	// Loads is needed if a candidate may lack the model or the adapter.
+	Loads []Load
+	// SlotCaches is needed if a candidate keeps one prompt in each slot.
+	SlotCaches []SlotCache
+}
+
+// Request is the request to be priced.
+type Request struct {
+	Bytes int64
+	// OutputTokens is the expected length of the answer, and Context what the request adds to each step halfway
+	// through it. Both are 0 for a request that generates nothing.
+	OutputTokens, Context float64
+	// FollowUp says that the prompt has an earlier answer in it.
+	FollowUp bool
+	// Waiting is how many requests for the model wait in the gateway behind this one.
+	Waiting int
+}
+
+// Prefix is what is known of the prompt's beginning.
+type Prefix struct {
+	// Longest is the most that a candidate holds.
+	Longest int64
+	// Fan has the fan-out of each block of the shared prefix, and BlockBytes is a block's length.
+	Fan        []uint32
+	BlockBytes int64
+}
+
+func (p *Prefix) sharedBytes() int64 { return int64(len(p.Fan)) * p.BlockBytes }
+
+// Session is what is known of the request's session.
+type Session struct {
+	// Agent says that more turns are expected.
+	Agent bool
+	// Starts says that the request is the first turn of a session without a known parent.
+	Starts bool
+	// Continues says that the request is a later turn of a session whose last turn ran on Home.
+	Continues bool
+	// Home is the candidate that served the last turn, or else the parent; -1 for neither.
+	Home int
+	// Expired is how many leading bytes Home may still hold although the block map has forgotten them.
+	Expired int64
+	// LastBytes is the length of the last turn's prompt, if that is known.
+	LastBytes int64
+	// Slot says what has become of the conversation's slot, on caches of slots.
+	Slot SlotState
+	// SlotHome is the candidate of that slot, if Slot is SlotLost.
+	SlotHome int
+}
+
+// SlotState is a conversation's standing on caches of slots.
+type SlotState uint8
+
+// The states.
+const (
+	// SlotKept means that nothing shows a need for another slot.
+	SlotKept SlotState = iota
+	// SlotNeeded is the state of a first turn.
+	SlotNeeded
+	// SlotLost means that another prompt has probably overwritten the conversation.
+	SlotLost
+)
+
+// Candidate is one eligible backend.
+type Candidate struct {
+	// Slowness is 1 over its speed.
+	Slowness float64
+	// Held is how many leading bytes of the prompt it need not compute.
+	Held int64
+	// Queued is its novel-block load.
+	Queued int64
+	// Active is the number of its requests, those that bypass the gateway included.
+	Active int64
+	// KnownContexts of those have a known context, and these sum up to ContextBytes.
+	KnownContexts, ContextBytes int64
+	// Departures is how many requests it ends in a second. It is needed if Active is at least Slots.
+	Departures float64
+	// Pinned is the share of its cache that running requests hold.
+	Pinned float64
+	// Slots is how many requests it runs at once, and Room how many its cache holds; 0 is unknown.
+	Slots, Room int32
+	// Pressure is from 0, for a cache with room, to MaxPressure, for one that evicts blocks in use.
+	Pressure uint8
+	// Remote says that it is in another zone than the node.
+	Remote bool
+}
+
+// Running is how many of the candidate's active requests have a slot.
+func (c *Candidate) Running() int64 {
+	if c.Slots == 0 {
+		return c.Active
+	}
+	return min(c.Active, int64(c.Slots))
+}
+
+// Ahead is how many requests must end before the candidate has a slot for one more; 0 if its slots are unknown.
+func (c *Candidate) Ahead() int64 {
+	if c.Slots == 0 {
+		return 0
+	}
+	return max(c.Active+1-int64(c.Slots), 0)
+}
+
+// Load says what a candidate has to load first. The zero value is nothing.
+type Load struct {
+	// Seconds is how long that takes.
+	Seconds float64
+	// Evicts is how many further loads it causes, by evicting an adapter that is in use.
+	Evicts float64
+	// Unloads says that another model may have to leave its memory.
+	Unloads bool
+	// Refuses says that it fails a request for a model that it has not loaded.
+	Refuses bool
+}
+
+// SlotCache describes a candidate that keeps one whole prompt in each slot. The zero value is any other candidate.
+type SlotCache struct {
+	Slotted bool
+	// Overfilled says that the request would exceed the context that its slots share.
+	Overfilled bool
+	// Others is the number of other conversations that go on there. It is needed unless Session.Slot is SlotKept.
+	Others int
+}

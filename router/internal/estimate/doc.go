@@ -1,0 +1,7 @@
+// Package estimate holds what a node learns from the answers that it forwards: how long prompts and answers
+// are, and how fast engines compute them. The router decides which requests measure what, and a decision
+// reads one Snapshot.
+//
+// Lengths are bytes of CBR unless a name says tokens. All types are safe for concurrent use, read no clock,
+// and are ready as zero values.
+package estimate
