@@ -39,6 +39,8 @@ type Services struct {
 	// AbortAtPeers passes a message to Proxy.HandleAbort on the other nodes, and returns the names of those
 	// that have not confirmed it in time.
 	AbortAtPeers func(ctx context.Context, message []byte) (silent []string)
+	// RefusedFiles returns the flags, such as --keys-file, whose files have changes that are not in force.
+	RefusedFiles func() []string
 	// Observers get a record of each finished request.
 	Observers []observe.Observer
 	// WantsDetail reports whether the next decision should list its candidates for observers.

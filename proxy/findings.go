@@ -70,6 +70,9 @@ func (p *Proxy) findings(backends []backend.Status, minute map[string]backendsta
 	blocks := m.Stats()
 	fleet := finding.Fleet{Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes}
 	fleet.EmptyGroups = p.groupsWithoutBackend()
+	if p.services.RefusedFiles != nil {
+		fleet.RefusedFiles = p.services.RefusedFiles()
+	}
 	for i := range backends {
 		fleet.Backends[i] = finding.Backend{Status: &backends[i], Minute: minute[backends[i].ID]}
 	}

@@ -27,6 +27,7 @@ type Directory struct {
 	now      func() time.Time
 	metrics  *authMetrics
 	snapshot atomic.Pointer[snapshot]
+	faulty   atomic.Bool // the last read refused the file or an entry
 
 	mu    sync.Mutex      // guards reloading, not requests
 	files []string        // the files of the last read, successful or not
@@ -45,6 +46,7 @@ func Open(path string, log *slog.Logger) (*Directory, error) {
 		return nil, err
 	}
 	d.snapshot.Store(s)
+	d.faulty.Store(err != nil)
 	d.logFaults(err)
 	d.warn(&snapshot{}, s)
 	return d, nil
@@ -60,6 +62,9 @@ func (d *Directory) Tenants() []*Tenant { return slices.Clone(d.snapshot.Load().
 
 // Roster returns the tenants of the version that is in force.
 func (d *Directory) Roster() *Roster { return d.snapshot.Load().roster }
+
+// HasFaults reports whether the latest version of the file was refused, wholly or in part.
+func (d *Directory) HasFaults() bool { return d.faulty.Load() }
 
 // Run reloads the file when it changes, until ctx ends. It logs the faults of each version once.
 func (d *Directory) Run(ctx context.Context) {
@@ -92,6 +97,7 @@ func (d *Directory) Reload() error {
 	before := d.snapshot.Load()
 	s, err := d.read(before)
 	d.metrics.reloaded(err)
+	d.faulty.Store(err != nil)
 	if s == nil {
 		return err
 	}

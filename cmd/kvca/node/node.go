@@ -72,6 +72,8 @@ type Node struct {
 	reloadFrom *config.Sources // nil without EnableReload
 	level      *slog.LevelVar  // likewise
 	reloads    *prometheus.CounterVec
+	// reloadRefused says that the last reload failed.
+	reloadRefused atomic.Bool
 
 	boot     uint64        // identifies this run of the process
 	failed   chan error    // results of the listeners and the cluster
@@ -159,6 +161,7 @@ func (n *Node) assemble() (err error) {
 		return err
 	}
 	n.services.Router, n.services.Pool = n.router, n.pool
+	n.services.RefusedFiles = n.refusedFiles
 	if n.peers != nil {
 		n.services.PeerBackends = n.peers.peerBackends
 		n.services.AbortAtPeers = n.peers.traffic.Abort

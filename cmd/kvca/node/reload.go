@@ -146,6 +146,7 @@ func (n *Node) reloadLoop(ctx context.Context) {
 
 func (n *Node) reloadLogged(why string) {
 	list, err := n.reload()
+	n.reloadRefused.Store(err != nil)
 	switch {
 	case err == nil && len(list) == 0:
 		n.log.Info("reload: nothing has changed", "why", why)
@@ -157,6 +158,17 @@ func (n *Node) reloadLogged(why string) {
 		n.log.Info("reload: in force", "why", why, "changes", list.String())
 	}
 	n.reloads.WithLabelValues("ok").Inc()
+}
+
+// refusedFiles returns the flags whose files have changes that are not in force.
+func (n *Node) refusedFiles() (flags []string) {
+	if n.reloadRefused.Load() {
+		flags = append(flags, "--config")
+	}
+	if n.tenants != nil && n.tenants.HasFaults() {
+		flags = append(flags, "--keys-file")
+	}
+	return flags
 }
 
 // followFile passes a secret file's content to apply, and again on each change while the node runs.

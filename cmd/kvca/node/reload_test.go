@@ -179,6 +179,31 @@ func TestEmptiedConfigurationChangesNothing(t *testing.T) {
 	}
 }
 
+func TestStatusNamesARefusedFileUntilItIsCorrected(t *testing.T) {
+	_, hash := tenant.NewKey()
+	goodKeys := "tenants:\n- name: acme\n  keys: [\"" + hash + "\"]\n"
+	keys := simtest.WriteFile(t, "keys.yaml", goodKeys)
+	goodSettings := "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\nsimulate: 1\nkeys_file: " + keys + "\n"
+	c := runFile(t, goodSettings)
+	for _, f := range []struct{ name, flag, file, good, bad string }{
+		{"no YAML", "--keys-file", keys, goodKeys, "tenants: ["},
+		{"an invalid entry", "--keys-file", keys, goodKeys, goodKeys + "  weight: heavy\n"},
+		{"an invalid setting", "--config", c.file, goodSettings, goodSettings + "policy: none\n"},
+		{"a setting that needs a restart", "--config", c.file, goodSettings, goodSettings + "ttl: 1m\n"},
+	} {
+		for _, text := range []string{f.bad, f.good} {
+			overwrite(t, f.file, text)
+			_ = c.tenants.Reload() // status tells the result
+			c.reloadLogged("test")
+			status := getAdmin(c.Node, "/cluster/status").Body.String()
+			named := strings.Contains(status, `"refused_file"`) && strings.Contains(status, "from "+f.flag+",")
+			if named != (text == f.bad) {
+				t.Errorf("%s: status names %s: %t, with the file\n%s", f.name, f.flag, named, text)
+			}
+		}
+	}
+}
+
 func TestASignalReloads(t *testing.T) {
 	longtest.SkipIfShort(t)
 	c := runFile(t, twoBackends)

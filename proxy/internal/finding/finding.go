@@ -29,6 +29,7 @@ const (
 	RepeatedRestarts = "repeated_restarts"
 	BalancerBackend  = "balancer_backend"
 	EmptyGroup       = "empty_group"
+	RefusedFile      = "refused_file"
 )
 
 // Kinds lists all kinds, in the order of Diagnose's list.
@@ -36,6 +37,7 @@ func Kinds() []string {
 	return []string{
 		EngineErrors, CutStreams, EmptyAnswers, RepeatedRestarts,
 		Thrashing, PrefixCachingOff, BalancerBackend, SlowEngine, ChangingPrompt, BlockMapFull, BackendAvoided, EmptyGroup,
+		RefusedFile,
 	}
 }
 
@@ -62,6 +64,8 @@ type Fleet struct {
 	Changes []Change
 	// EmptyGroups have a share of the conversations, and no backend.
 	EmptyGroups []string
+	// RefusedFiles are the flags whose files have changes that are not in force.
+	RefusedFiles []string
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
 	MapFull  bool
 	MapBytes int64
@@ -92,6 +96,7 @@ func Diagnose(f *Fleet) []Finding {
 	return mergeAlike(slices.Concat(
 		failingEngines(f.Backends), restartingEngines(f.Backends, balancing),
 		thrashing(f, missing), missing, slowEngines(f.Backends), changingPrompts(f), fullMap(f), avoided(f.Backends), emptyGroups(f),
+		refusedFiles(f),
 	))
 }
 
@@ -116,6 +121,19 @@ func emptyGroups(f *Fleet) []Finding {
 		Problem: fmt.Sprintf("--group-share gives a share to %s, but no backend has that group.", listSome(f.EmptyGroups)),
 		Cost:    "The other backends get those conversations, so nothing is tried.",
 		Advice:  "Give the new engines that group, correct its name, or remove the share.",
+	}}
+}
+
+// refusedFiles leaves the faults to the log. They quote the file, and status has more readers than that.
+func refusedFiles(f *Fleet) []Finding {
+	if len(f.RefusedFiles) == 0 {
+		return nil
+	}
+	return []Finding{{
+		Kind:    RefusedFile,
+		Problem: fmt.Sprintf("This node has refused what it last read from %s, wholly or in part.", listSome(f.RefusedFiles)),
+		Cost:    "What it refused is not in force, and a restart may fail.",
+		Advice:  "Correct the file. The node's log names each fault, or the setting that needs a restart.",
 	}}
 }
 
