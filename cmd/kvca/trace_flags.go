@@ -39,7 +39,7 @@ func traceFlags() []cli.Flag {
 		&cli.IntFlag{Name: "cache-tokens", Usage: "one engine's KV cache holds `N` tokens", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "prefill-speed", Usage: "one engine computes `N` prompt tokens a second", DefaultText: fromFile},
 		&cli.Float64Flag{Name: "decode-speed", Usage: "an idle engine writes `N` tokens a second for one request", DefaultText: fromFile},
-		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are played", DefaultText: "the busiest"},
+		&cli.StringFlag{Name: "model", Usage: "`MODEL` whose requests are played, by its name in the file: no alias", DefaultText: "the busiest"},
 		&cli.StringFlag{Name: "from", Usage: "leave out the requests before `TIME`: a date such as 2026-01-31T11:30, or 11h30m after the first request"},
 		&cli.StringFlag{Name: "to", Usage: "leave out the requests from `TIME` on"},
 		&cli.StringFlag{Name: "time-unit", Usage: "`UNIT` of the file's times: s, ms, us or ns", DefaultText: "by its format"},

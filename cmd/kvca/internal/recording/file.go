@@ -154,7 +154,7 @@ func (f *file) chooseModel(r *Recording) error {
 	case len(names) == 1 && names[0] == "":
 		return errors.New("it names no models: want no --model")
 	}
-	return fmt.Errorf("it has no model %q: want one of %.80q", r.Model, listed)
+	return fmt.Errorf("it has no model %q: want one of %.80q, since a file knows no aliases", r.Model, listed)
 }
 
 // wantedEntries returns the requests of the recording's model that the options ask for, by ascending time.

@@ -162,6 +162,14 @@ func TestOfAFileThatMemoryDoesNotHoldThePeakIsRead(t *testing.T) {
 	}
 }
 
+func TestUnknownModelIsRefusedWithTheNamesInTheFile(t *testing.T) {
+	text := "timestamp,input_tokens,output_tokens,model\n1799971200,100,10,llama\n"
+	_, err := read(strings.NewReader(text), 0, Options{Model: "gpt-4"})
+	if err == nil || !strings.Contains(err.Error(), `["llama"]`) || !strings.Contains(err.Error(), "alias") {
+		t.Errorf("got %v, want the file's models and a word on aliases", err)
+	}
+}
+
 func TestASurveysMemoryDoesNotGrowWithTheFile(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const requests = 4 * maxBuckets
