@@ -3,11 +3,10 @@
 listen: 0.0.0.0:8080
 admin: 127.0.0.1:8081
 
-backend:
-  - gpu-1=http://10.0.0.11:8000
-  - id: gpu-2
-    url: http://10.0.0.12:8000
-    weight: 2 # twice as fast as gpu-1
+# Your engines, each with its own address: no load balancer in front of several.
+#backend:
+#  - gpu-1=http://10.0.0.11:8000
+#  - {id: gpu-2, url: "http://10.0.0.12:8000", weight: 2} # twice as fast as gpu-1
 
 # Name the key's file once there is more than one node, or a client that may not
 # be trusted: head -c 16 /dev/urandom > /etc/kvca/hash.key

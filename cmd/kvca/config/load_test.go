@@ -222,9 +222,13 @@ func TestHashKeyFiles(t *testing.T) {
 	}
 }
 
-func TestShippedConfigurationHasNoFaults(t *testing.T) {
-	if _, err := Load(Sources{File: "../../../deploy/kvca.yaml"}); err != nil {
-		t.Error(err)
+func TestShippedConfigurationIsValidAndNamesNoBackend(t *testing.T) {
+	s, err := Load(Sources{File: "../../../deploy/kvca.yaml"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(s.Backends) > 0 || len(s.Discover) > 0 {
+		t.Errorf("an installed node would call %v and %v", s.Backends, s.Discover)
 	}
 }
 
