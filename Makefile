@@ -11,6 +11,7 @@ export GOFLAGS := $(GOFLAGS) -trimpath
 TOOLS := $(CURDIR)/.tools
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOFUMPT := mvdan.cc/gofumpt@v0.12.0
+GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 
 .PHONY: help
 help: ## Print the targets.
@@ -70,6 +71,15 @@ vet:
 .PHONY: staticcheck
 staticcheck: tools
 	$(TOOLS)/staticcheck ./...
+
+# It is no part of make check: its result changes with its database, which it downloads.
+.PHONY: vulncheck
+vulncheck: $(TOOLS)/govulncheck ## Look for known vulnerabilities in the Go modules; VULNDB=URL names another database.
+	for module in . deploy/release deploy/check; do \
+	  $(TOOLS)/govulncheck -C $$module $(if $(VULNDB),-db $(VULNDB)) ./... || exit 1; done
+
+$(TOOLS)/govulncheck:
+	GOBIN=$(TOOLS) $(GO) install $(GOVULNCHECK)
 
 # The tools are built by whatever Go builds the project, at fixed versions.
 .PHONY: tools
@@ -147,8 +157,8 @@ REPEATS ?= 20
 restarts: build ## Grow a cluster with a full block map, and restart every node after a quiet minute; takes 90 s for each of REPEATS=20.
 	$(GO) run ./bench/run restarts -repeats $(REPEATS) -out cluster-restarts.txt
 
-# Nodes of every released version keep working beside those of this one.
-EARLIER ?= 52f0c41
+# Nodes of every released version keep working beside those of this one. These are 0.4.0 and 0.3.0.
+EARLIER ?= 52f0c41 19cec25
 NODES ?= 8
 
 # The release whose flags, routes, metrics and exported Go names must keep working: 0.4.0.
@@ -159,16 +169,17 @@ $(TOOLS)/apidiff:
 	GOBIN=$(TOOLS) $(GO) install $(APIDIFF)
 
 .PHONY: mixed
-mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.4.0, then run a cluster of two versions; EARLIER=COMMIT chooses the other.
+mixed: build $(TOOLS)/apidiff ## Compare flags, routes, metrics and Go names with 0.4.0, then run clusters of this version with 0.4.0 and with 0.3.0, or the commits of EARLIER.
 	rm -rf bin/earlier && mkdir -p bin/earlier
 	git archive $(PROMISED) | tar -x -C bin/earlier
 	cd bin/earlier && $(GO) build -o ../kvca-earlier ./cmd/kvca
 	$(GO) run ./bench/internal/compat -release bin/kvca-earlier -release-tree bin/earlier -apidiff $(TOOLS)/apidiff
-	rm -rf bin/earlier && mkdir -p bin/earlier
-	git archive $(EARLIER) | tar -x -C bin/earlier
-	cd bin/earlier && $(GO) build -ldflags "-s -w -X main.version=$(EARLIER)" -o ../kvca-earlier ./cmd/kvca
-	rm -rf bin/earlier
-	$(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier
+	set -eo pipefail; for commit in $(EARLIER); do \
+	  rm -rf bin/earlier; mkdir -p bin/earlier; \
+	  git archive $$commit | tar -x -C bin/earlier; \
+	  $(GO) -C bin/earlier build -ldflags "-s -w -X main.version=$$commit" -o ../kvca-earlier ./cmd/kvca; \
+	  rm -rf bin/earlier; \
+	  $(GO) run ./bench/run mixed -nodes $(NODES) -earlier bin/kvca-earlier; done
 
 .PHONY: surroundings
 surroundings: build ## Three nodes behind HAProxy and nginx, and with name servers that fail; takes ten minutes, needs root.

@@ -15,6 +15,9 @@ import (
 
 var cluster *Lab
 
+// releases are the versions that an upgrade starts from. run.sh prepares the chart and the image of each.
+var releases = []string{"0.3.0", "0.4.0"}
+
 func TestMain(m *testing.M) {
 	dir := os.Getenv("KUBE_LAB")
 	if dir == "" {
@@ -23,8 +26,12 @@ func TestMain(m *testing.M) {
 	}
 	// 0.1.0 is the default tag, TAG the manual's, and 20261 a build number.
 	current := dir + "/images/kvca"
+	images := map[string]string{"0.1.0": current, "TAG": current, "20261": current, "engine": dir + "/images/engine"}
+	for _, version := range releases {
+		images[version] = current + "-" + version
+	}
 	var err error
-	cluster, err = Start(dir, map[string]string{"0.1.0": current, "TAG": current, "20261": current, "released": dir + "/images/released", "engine": dir + "/images/engine"})
+	cluster, err = Start(dir, images)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -33,11 +40,10 @@ func TestMain(m *testing.M) {
 }
 
 const (
-	chart         = "deploy/helm/kvca"
-	releasedChart = "chart-0.2.0"
-	upgrade       = "helm upgrade kvca " + chart + " --reuse-values --wait "
-	startEngines  = "kubectl apply -f deploy/check/internal/lab/testdata/engines.yaml; kubectl rollout status deployment/llama --timeout 3m"
-	rollGateways  = "kubectl rollout restart statefulset/kvca; kubectl rollout status statefulset/kvca --timeout 10m"
+	chart        = "deploy/helm/kvca"
+	upgrade      = "helm upgrade kvca " + chart + " --reuse-values --wait "
+	startEngines = "kubectl apply -f deploy/check/internal/lab/testdata/engines.yaml; kubectl rollout status deployment/llama --timeout 3m"
+	rollGateways = "kubectl rollout restart statefulset/kvca; kubectl rollout status statefulset/kvca --timeout 10m"
 )
 
 // namespace is where one test installs its release.

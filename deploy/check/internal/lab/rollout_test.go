@@ -40,20 +40,30 @@ func TestRolloutCutsNoLongAnswer(t *testing.T) {
 	n.underLoad("rollout under answers of 90 s", Traffic{Interval: time.Second, AnswerTime: 90 * time.Second}, func(*Load) { n.run(rollGateways) })
 }
 
-func TestUpgradeFromTheReleaseAndRollback(t *testing.T) {
+func TestUpgradeFromEachReleaseAndRollback(t *testing.T) {
 	t.Parallel()
-	n := installed(t, "upgrade", releasedChart+" --set image.tag=released")
+	for _, version := range releases {
+		t.Run(version, func(t *testing.T) {
+			t.Parallel()
+			upgradeAndRollBack(t, version)
+		})
+	}
+}
+
+func upgradeAndRollBack(t *testing.T, version string) {
+	name := "upgrade-" + strings.ReplaceAll(version, ".", "-")
+	n := installed(t, name, "chart-"+version+" --set image.tag="+version)
 	n.underLoad("upgrade and rollback", shortAnswers, func(*Load) {
 		n.run(upgrade + "--set image.tag=20261")
-		n.awaitAll(func(s status) bool { return s.Version != "released" })
+		n.awaitAll(func(s status) bool { return s.Version != version })
 		n.run("helm rollback kvca --wait")
-		n.awaitAll(func(s status) bool { return s.Version == "released" })
+		n.awaitAll(func(s status) bool { return s.Version == version })
 	})
 	n.underLoad("wrong setting in the upgrade from the release", shortAnswers, func(*Load) {
 		failUpgrade(n, "--set image.tag=20261,config.policy=cots")
 		recreateOldPod(n)
 	})
-	if strings.Contains(n.run("cat logs/kvca-?.upgrade"), "reload: ") {
+	if strings.Contains(n.run("cat logs/kvca-?."+name), "reload: ") {
 		t.Error("a running pod got the settings of another revision")
 	}
 }

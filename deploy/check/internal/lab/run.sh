@@ -22,17 +22,22 @@ if [[ ! -x $tools/bin/helm ]]; then
 fi
 
 rm -rf "$lab"
-mkdir -p "$lab"/{images,source,chart-0.1.0}
+mkdir -p "$lab"/{images,chart-0.1.0}
 trap 'rm -rf "$lab/source"' EXIT
 git archive db6a8f5:.deploy/helm/kvca | tar -x -C "$lab/chart-0.1.0"
-git archive 94f437c | tar -x -C "$lab/source"
-mv "$lab/source/deploy/helm/kvca" "$lab/chart-0.2.0"
+# The releases of main_test.go, each with its commit.
+for release in 0.3.0=19cec25 0.4.0=52f0c41; do
+  version=${release%=*}
+  mkdir "$lab/source"
+  git archive "${release#*=}" | tar -x -C "$lab/source"
+  mv "$lab/source/deploy/helm/kvca" "$lab/chart-$version"
+  CGO_ENABLED=0 "$go" -C "$lab/source" build -trimpath -ldflags "-s -w -X main.version=$version" -o "$lab/images/kvca-$version" ./cmd/kvca
+  rm -rf "$lab/source"
+done
 ln -s "$PWD"/{deploy,docs} "$lab"
 cp bin/kvca "$lab/images"
-CGO_ENABLED=0 "$go" -C "$lab/source" build -trimpath -ldflags "-s -w -X main.version=released" -o "$lab/images/released" ./cmd/kvca
 CGO_ENABLED=0 "$go" -C deploy/check build -trimpath -o "$lab/images/engine" ./internal/lab/engine
 "$go" -C deploy/check test -c -o "$lab/lab.test" ./internal/lab
-rm -rf "$lab/source" # exec skips the trap
 
 KUBE_LAB=$lab PATH=$lab/images:$tools/bin:$PATH exec unshare --net --pid --mount-proc --kill-child \
   "$lab/lab.test" -test.v -test.parallel 3 -test.timeout 40m "$@"
