@@ -57,9 +57,14 @@
 //	routine                 16,384 locations, from a random peer about every ten seconds, or
 //	                        every minute if the map is full
 //
+// Without a link, gossip carries the hashes of about 25 MB of new prompt text a second from each of three nodes.
+//
 // A limited repair that finds a quarter missing is followed by a snapshot. blockmap_schedule.go sees
 // to it that a map is fetched only once. A new node is ready once it has the snapshot of a source,
 // which is a peer that has the cluster's map, or has asked every peer.
+//
+// A node is also ready if no --join address answers, and after 5 s with the most recent part of the map. A backend that
+// was learned from a peer stays while that peer is down, and goes when the peer removes it or restarts without it.
 //
 // Frames name a backend by the key of its id, since slots differ between nodes. A backend's
 // generation counts the losses of its cache. It travels with each run and as a fact, and the

@@ -331,10 +331,10 @@ components:
           type: object
           required: [held, granted, refused, degraded]
           properties:
-            held: { type: integer }
-            granted: { type: integer }
-            refused: { type: integer }
-            degraded: { type: integer }
+            held: { type: integer, description: Held by this node. }
+            granted: { type: integer, description: "Granted by this node as owner, to itself and to peers." }
+            refused: { type: integer, description: Refused to this node by an owner. The node then asks the next one. }
+            degraded: { type: integer, description: Decided without the owner. }
         divergence:
           type: [object, "null"]
           additionalProperties: { type: integer }
@@ -520,12 +520,12 @@ components:
         weight: { type: number }
         speed: { type: number }
         role: { type: string }
-        role_waits_for: { type: array, items: { type: string } }
+        role_waits_for: { type: array, items: { type: string }, description: Members that keep its role from taking effect. }
         kv_transfer: { type: string }
         engine: { type: string, description: "Which engine it is, such as vllm; generic if that is unknown." }
         engine_version: { type: string }
         bootstrap_port: { type: integer, description: "Where an SGLang prefill engine meets its decode engines." }
-        transfers_paused: { type: boolean }
+        transfers_paused: { type: boolean, description: "It gets no prefill legs, because its transfers fail." }
         avoided: { type: array, items: { $ref: "#/components/schemas/Avoidance" } }
         prefix_caching_off: { type: boolean, description: The engine says that it reuses no prompt. }
         ranks: { type: array, items: { $ref: "#/components/schemas/Rank" }, description: "Its data-parallel ranks, if it has several." }
@@ -541,7 +541,7 @@ components:
       properties:
         backend: { type: string }
         rank: { type: integer }
-        by: { type: string }
+        by: { type: string, description: "events (read by this node), agent NAME or peer NAME." }
         state: { type: string }
         blocks: { type: integer }
         block_size: { type: integer }
@@ -603,7 +603,7 @@ components:
         backends: { type: integer }
         last_answer: { type: string }
         error: { type: string }
-        borrowed_from: { type: string }
+        borrowed_from: { type: string, description: The peer whose list is used until the source answers. }
         models: { type: array, items: { type: string } }
     Backend:
       type: object
@@ -711,7 +711,7 @@ components:
         reason: { type: string, description: Why the backend is unhealthy or avoided. }
         matched_blocks: { type: integer }
         index: { type: string }
-        load: { type: number }
+        load: { type: number, description: "Bytes of its reserved prefill and 512 for each active request, divided by its weight." }
         cost: { type: number }
         terms: { $ref: "#/components/schemas/CostTerms" }
     CostTerms:
@@ -738,7 +738,7 @@ components:
               model: { type: string }
               tier: { type: string }
               token_count: { type: integer }
-              token_sample: { type: [array, "null"], items: { type: integer } }
+              token_sample: { type: [array, "null"], items: { type: integer }, description: Its first two tokens. }
               workers: { type: [array, "null"], items: { type: string } }
         models: { type: [array, "null"], items: { type: string } }
         next: { type: string, description: The cursor of the next page. }

@@ -24,17 +24,18 @@ func TestManualListsErrorCodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const page = "docs/errors.md"
 	meanings := make(map[string]string)
-	for _, row := range regexp.MustCompile("(?m)^\\| \\d+ \\| `(\\w+)` \\| (.*) \\|$").FindAllStringSubmatch(readPage(t, repository+page), -1) {
+	for _, row := range regexp.MustCompile("(?m)^(\\| \\d+ \\| `\\w+`) \\| (.*) \\|$").FindAllStringSubmatch(readPage(t, repository+page), -1) {
 		meanings[row[1]] = row[2]
 	}
 	rows := make(map[string]bool)
 	packages := parsePackages(t, "cmd", "proxy", "state/cbr")
 	for _, files := range packages {
 		findErrorCodes(slices.Concat(files, packages[repository+"proxy/internal/apierror"]), func(status int, code string) {
-			if meanings[code] == "" {
+			start := fmt.Sprintf("| %d | `%s`", status, code)
+			if meanings[start] == "" {
 				t.Errorf("%s does not explain %s: run make docs and fill in its row", page, code)
 			}
-			rows[fmt.Sprintf("| %d | `%s` | %s |\n", status, code, meanings[code])] = true
+			rows[start+" | "+meanings[start]+" |\n"] = true
 		})
 	}
 	checkGenerated(t, page, "\n| status | code | meaning |\n|---|---|---|\n"+strings.Join(slices.Sorted(maps.Keys(rows)), ""))

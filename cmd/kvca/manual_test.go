@@ -14,6 +14,7 @@ import (
 	"kvca/bench/simtest/longtest"
 	"kvca/cmd/kvca/config"
 	"kvca/proxy/bodyfilter"
+	"kvca/proxy/discovery"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -81,6 +82,15 @@ func TestManualListsSteeringFields(t *testing.T) {
 	for _, field := range bodyfilter.DefaultFields() {
 		if !strings.Contains(page, "`"+field+"`") {
 			t.Errorf("docs/tenants.md does not list the steering field %s", field)
+		}
+	}
+}
+
+func TestManualListsTheKeysOfABackend(t *testing.T) {
+	page := readPage(t, repository+"docs/backends.md")
+	for _, key := range discovery.BackendKeys() {
+		if !regexp.MustCompile("(?m)^\\| [^|]*`" + key + "`").MatchString(page) {
+			t.Errorf("docs/backends.md has no row for the key %s", key)
 		}
 	}
 }

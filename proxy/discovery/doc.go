@@ -7,8 +7,19 @@
 //
 // # Rules
 //
-// docs/backends.md describes backend IDs and when a backend is added, drained and removed. In
-// addition:
+// docs/backends.md lists the sources. A backend's ID is address:port from DNS, target:port from SRV records and
+// POD.NAMESPACE:PORT from Kubernetes. DNS gives A records, or AAAA if there are none. Without a port in the spec, a
+// service's only port counts, or the one named http.
+//
+// A backend that disappears is drained, and removed when its requests have ended or after --drain-timeout. If it
+// returns before that, its cache is still known. One that an operator has removed or drained stays so until the
+// source drops it, or lists another address or pod under its ID. If two sources list one ID, the first wins. No source
+// changes backends of the settings, the admin API or peers.
+//
+// A pool is read every 10 s, and its pods, up to 1,000, are watched. A pod's annotation llm-d.ai/active-ports or
+// inference.networking.k8s.io/active-ports limits it to those target ports. The label llm-d.ai/role of a pod, or else
+// of its service, wins over the spec's role: prefill-decode and encode-prefill-decode mean both, encode-prefill means
+// prefill, and a pod with encode is no backend. Behind a service, a running pod's new label takes about 15 minutes.
 //
 // A new weight, cache size, zone or model list changes a backend in place. A new address or pod UID
 // means another engine: the old backend is removed at once and the new one starts empty. An
@@ -16,10 +27,11 @@
 // Reconciler never undoes an operator's drain.
 //
 // An empty answer counts only after 30 s, because a DNS glitch must not empty a fleet and health
-// checks find dead backends sooner. mergeList handles invalid elements of a file.
+// checks find dead backends sooner. It counts at once if all backends are unhealthy. mergeList handles invalid elements of a file.
 //
 // A source keeps its models known while it has no backend (models.go). One that has been unreachable
-// since the start uses a peer's list (peers.go).
+// since the start uses a peer's list, with this node's own settings and keys (peers.go). To forget a model,
+// take its source out or restart the nodes.
 //
 // # Kubernetes without client-go
 //

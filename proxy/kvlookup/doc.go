@@ -9,5 +9,10 @@
 // A lookup never fails a request. If the index can't answer, the router gets the reason and uses
 // the block map. The same holds for a model whose predictions are often wrong (accuracy.go).
 //
+// A request waits for its tokens for --token-budget, or 3 % of its expected prefill if that is longer. It is then routed
+// by the tokens of an earlier turn, or by the block map. A distrusted model is tried again after a minute, and then at
+// longer intervals. The blocks of a prompt are forgotten if an answer shows that they were evicted. A request with a
+// client's own rank is not checked against its prediction.
+//
 // Status, List and Predictions serve the admin API. The package starts no goroutine.
 package kvlookup

@@ -2,6 +2,14 @@
 // Inference Extension. It only translates: each gRPC stream becomes an http.Request and a
 // dataplane.Stream, and the request path of package proxy makes all decisions.
 //
+// # What answers teach
+//
+// Later requests avoid an engine that fails, has a full queue or has too short a context, as behind the proxy. Envoy's
+// own answers, such as for its request limit or its route timeout, do not count against an engine. Those for a failed
+// connection do. If the data plane names another backend in x-gateway-destination-endpoint-served, that one gets the
+// load and the prompt. A backend that is passed over again and again is avoided. Fallback addresses are the next best
+// backends with the same API key and base path.
+//
 // # Data and ownership
 //
 // A stream has three goroutines. One receives messages and checks their order, one runs the request

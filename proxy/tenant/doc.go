@@ -12,7 +12,8 @@
 //
 // A file that is not a mapping of tenants is refused as a whole, and the previous snapshot stays.
 // Otherwise only the faulty entries are refused (see merger) and the rest takes effect. In
-// particular, removing a key's line always revokes it. Likely oversights, such as a tenant without
+// particular, removing a key's line revokes it even in a faulty entry. A request with two different keys, a key of another
+// scheme or a key in its URL is refused, and never counts as anonymous. Likely oversights, such as a tenant without
 // a valid key, are warnings.
 //
 // Run polls the keys file and the salt files every two seconds, and logs the names of the tenants
@@ -22,10 +23,25 @@
 //
 // A Limiter holds a tenant to its Limits, across nodes (limiter.go).
 //
+// Tokens are estimated from the prompt's length and corrected by the engine's count, or by the events of a stream
+// without usage. A request may overdraw the budget by 15 seconds' worth. One that is refused or fails before any
+// output costs no tokens. One whose client leaves while an engine has it costs the estimate, and the endpoint picker
+// can't tell that from a stream that Envoy cuts. The limit on concurrency counts open requests only, and so no
+// background responses.
+//
 // # Queue
 //
 // A Queue holds requests while their pool of backends is full. Package kvca/internal/waitlist decides
 // their order, and which of them a full queue evicts.
+//
+// All models and adapters of a backend share its slots. A backend may get three times its share, but only its share
+// while its requests make no progress; in a cluster that needs an engine with token counters. A retry that finds no
+// slot waits again, in class 0 and for another MaxWait. A request for which a reserved slot is free is not refused.
+//
+// A reserve is rounded up to whole slots, follows the number of healthy backends, and leaves one slot to the other
+// tenants. A request uses it wherever it runs, also on a prefill engine or a draining backend. If the reserves add up
+// to 100 %, none is added or changed. While the scheduler is unreachable, or the cluster has nodes of 0.4.0 or earlier,
+// reserves and weights hold only in part.
 //
 // A request waits on its own goroutine. A timer runs while any request waits: each tick drops
 // expired waiters and checks for room, which other nodes may have freed. An admitted request does

@@ -91,7 +91,7 @@ var foreignFlags = []struct {
 	{"enable-trace otlp-traces-endpoint", false, "use --trace-endpoint with the collector's OTLP/HTTP URL"},
 	{"reasoning-parser tool-call-parser mcp-config-path", false, "set it at the engines: answers pass unchanged"},
 	{"history-backend oracle-* postgres-* redis-*", false, "leave it out, and let the engines store responses"},
-	{"static-* routing-logic", false, "these are flags of production-stack's router: list each engine with --backend URL, and its models are found"},
+	{"static-* routing-logic", false, "these are flags of production-stack's router: list each engine with --backend URL, and its models are found; see docs/migrate.md"},
 	{"wasm-middleware* *program-scheduling*", false, "leave it out, or keep that router; see docs/migrate.md"},
 }
 

@@ -1,4 +1,3 @@
-// Package attempt holds what one try at a backend sends, and how it ends.
 package attempt
 
 import (

@@ -1,5 +1,10 @@
 // Package control sends a request that changes an engine's state to all engines of a model, and
 // reports each engine's result.
+//
+// Of each result 16 KiB are kept. All nodes forget an engine's cache when it is flushed, gets new weights or frees
+// its memory. If the request names a model, an engine that has not listed its models counts as missed. An abort knows
+// a request by its rid, request_id or X-Request-Id. Through --path a command also takes GET, and its results leave
+// out the engines' names.
 package control
 
 import (

@@ -5,6 +5,11 @@
 // A conversation orders the sides by weighted rendezvous hashing. Between two sides, a changed share moves just
 // the conversations that it must, and changing it back returns them. With more sides, a few also move between
 // those whose ratio has changed.
+//
+// A conversation is known by its session's name, or else by its first message after the system prompt. A prompt with
+// neither stays with the one that it extends by a block or more. A group without an engine of a model leaves its
+// share of that model to the others. --max-active and reserves count the slots of all sides with a share together,
+// and --session-wait holds each side's sessions by its own caches.
 package group
 
 import (

@@ -1,5 +1,13 @@
 // Package rank names a data-parallel rank in a request. The router chooses it: see
 // router.Ticket.ChooseRank.
+//
+// A request whose prompt has a block or more gets the header X-Data-Parallel-Rank. For SGLang the rank is also
+// routed_dp_rank in the body of /generate, and decides the bootstrap_room of a prefill leg. The engine chooses for
+// batches of prompts and for requests that are not cached. A rank that the client names is kept, unless the body filter
+// removes it.
+//
+// If an engine refuses a rank, the request is sent again without one, and only the remaining ranks are used for five
+// minutes. Through the endpoint picker that request gets 502.
 package rank
 
 import (

@@ -1,5 +1,3 @@
-// Package split sends a request as a prefill leg and a decode leg, by vLLM's or SGLang's protocol, and
-// recovers from the failures that only a pair of engines has. Package kvtransfer writes the bodies.
 package split
 
 import (

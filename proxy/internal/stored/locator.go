@@ -1,4 +1,8 @@
 // Package stored knows which backend keeps a response of /v1/responses, and which tenant made it.
+//
+// A node that does not know the backend asks all of them. If none has the response, a retrieval gets 404 and a
+// follow-up the engine's own error. For vLLM and SGLang the tenant is marked in the id, by request_id. For other
+// engines only the node that forwarded the response knows its tenant.
 package stored
 
 import (

@@ -9,7 +9,25 @@
 // backend is sent a traceparent of ours, sampled or not, so that an engine that traces
 // decides alike; the client's tracestate and baggage pass as they came.
 //
-// docs/monitoring.md lists the spans' attributes and the OpenTelemetry variables.
+// # Attributes
+//
+// A request's span is named "OPERATION MODEL", or by its endpoint. It has gen_ai.*, http.*, url.*, error.type, and below
+// kvca: request_id, tenant, phase, policy, reason, chain_blocks, matched_blocks, novel_blocks, block_unit, backend, owner,
+// degraded, prefill_backend, split, index, fallback, predicted_cached_tokens, attempts, and in seconds queued and gateway.
+//
+// Its children, "attempt" and "prefill", are the parents of the engines' spans. They have kvca.backend, server.address,
+// server.port, http.request.resend_count, http.response.status_code and error.type.
+//
+// # Variables
+//
+// These apply unless a flag says otherwise. An unsupported value, such as a protocol other than http/protobuf, is
+// ignored with a warning.
+//
+//   - OTEL_EXPORTER_OTLP_[TRACES_] with ENDPOINT, HEADERS, TIMEOUT, COMPRESSION, PROTOCOL, CERTIFICATE,
+//     CLIENT_CERTIFICATE or CLIENT_KEY
+//   - OTEL_TRACES_SAMPLER and OTEL_TRACES_SAMPLER_ARG
+//   - OTEL_SERVICE_NAME, OTEL_RESOURCE_ATTRIBUTES, OTEL_BSP_* and OTEL_SPAN_*_LIMIT
+//   - OTEL_SDK_DISABLED=true and OTEL_TRACES_EXPORTER=none, which switch traces off
 //
 // # States and bounds
 //

@@ -5,6 +5,14 @@
 // more if answers take long. What the recorded caches held is put into the simulated ones first, and the first
 // tenth of the requests is not counted. Searches end at eight times today's engines, or 512 if today's are
 // unknown, and at eight times the users.
+//
+// The peak is the hour with the most uncached prompt tokens and output tokens, or 15 or 5 minutes that have over one and a
+// half times as many a second. A file is too short if it has fewer than 200 requests, lasts under 45 s and ends before the
+// engines have filled up, or has prompts that repeat ever more toward its end.
+//
+// A fitted or assumed speed is never below what the recording proves. In an overloaded fleet all requests wait, so the
+// prefill speed is read from how much prefills slow the answers beside them. That is too high for engines whose prefills
+// run apart from their answers, which need --prefill-speed.
 package plan
 
 import (

@@ -1,6 +1,3 @@
-// Package recording writes the traces of `kvca record`, and reads all that `kvca plan` and `kvca simulate`
-// take: those traces, Mooncake's, CSV files, access logs, logs of request bodies and agent sessions.
-// docs/traffic-files.md describes them.
 package recording
 
 import (

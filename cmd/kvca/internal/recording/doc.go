@@ -1,0 +1,40 @@
+// Package recording writes the traces of `kvca record`, and reads all that `kvca plan` and `kvca simulate`
+// take: those traces, Mooncake's, CSV files, access logs, logs of request bodies and agent sessions.
+// docs/traffic-files.md describes them.
+//
+// # The trace format
+//
+// Each line is one request as JSON, in the order of arrival; one that took more than two minutes may come later. The
+// first four members are Mooncake's. Ids are counted up for each file. Members from ttft_ms on may be absent, which
+// means zero or false.
+//
+//	timestamp                    the arrival, in ms from the recording's start
+//	input_length, output_length  tokens
+//	hash_ids                     an id for each 512 tokens of the prompt; equal ids mean equal prefixes
+//	cached_length                tokens
+//	kvca_version                 1
+//	request, model               the line's id; the model's real name
+//	units                        ids for each 128 tokens of prompt and answer, rounded, as runs of [first, count]
+//	ttft_ms, duration_ms         times to the first token, if it was streamed, and to the end
+//	follow_up, after             the prompt contains an answer; the request that it continues
+//	session, parent_session      its session, and that of its parent
+//	agent                        the session is an agent's
+//	estimated, kv_events         a token count is an estimate; the KV index took part
+//	unanswered                   refused, abandoned or failed; output_length is then that of another answer
+//	retries                      the unanswered request that this one repeats; the two count once
+//	lost                         requests that the file lacks, beyond those of earlier lines
+//	fleet                        on a model's first line, and after its engines have changed in number
+//
+// A fleet has engines; one engine's gpu_tokens, slots and cpu_tier; the gateway's policy, max_active and
+// session_wait_ms; and with_unanswered if all nodes reported such requests.
+//
+// Unanswered requests count as demand. Those that a tenant's limit refused are not recorded, since more engines would
+// not help them. A recording that falls behind loses requests and says how many, and kill -9 loses its last two minutes.
+//
+// # Reading
+//
+// A long file is read twice: once to find its peak, and once to fetch that. What is kept must fit into 2 GiB, and so
+// must all requests of a pipe. A large file that gzip has shrunk to less than a hundredth is refused as crafted. A file
+// that is cut off is read up to the cut. A row that lacks only its output tokens gets an answer as long as the others.
+// With BurstGPT's "Elapsed time", a turn waits for the answer before it.
+package recording

@@ -1,0 +1,48 @@
+// Package attempt holds what one try at a backend sends, and how it ends.
+//
+// # Which failure is whose
+//
+// Each entry says what the engine does, what becomes of the request, and what of the backend. A request
+// "moves on" if it is retried at another backend, including one that was added while it waited. An error
+// event before a stream's first output counts like its status.
+//
+//   - Its queue is full: 429, or a 503 that says so. The request moves on. After three in a row such
+//     requests avoid the backend for 0.5 s. If all are full, the client gets the engine's refusal.
+//   - It says that it is paused. The request moves on, and the backend is asked whether it is.
+//   - Another 502, 503 or 504. The request moves on, and the breaker counts it.
+//   - 500. The client gets it, since the engine accepted the work. The breaker counts it unless the text
+//     names a client's mistake. A 500 or 503 that SGLang reports as 400 gets its true status.
+//   - The prompt is too long. It moves on to a backend that lists a longer context. Prompts that clearly
+//     exceed this one's avoid it for 10 minutes.
+//   - 401, or 403 before its first success. The request moves on, and that key and path avoid the backend
+//     for 10 s. If the key was the client's own, the client gets the 401; a request without any key moves
+//     on only to a backend that is known to need none.
+//   - 404 for the path. The request moves on, and that path avoids the backend for a minute.
+//   - 404 for the model. The request moves on, and the backend loses the model until it lists it again.
+//   - Another 4xx, even before the whole body was sent. The client gets it.
+//   - It refuses the connection. The request moves on, and the backend is unhealthy at once.
+//   - It breaks the connection before any output. The request moves on only once, since it may be what
+//     kills engines. The breaker counts it.
+//   - A later error event. The client gets it, and a stream that stays open is ended after 1 s. The breaker
+//     counts it unless the event blames the request.
+//   - A stream ends without its last event, or inside one. The client gets stream_broken, and the breaker
+//     counts it. A chat may lack [DONE] once each choice has a finish_reason.
+//
+// A chat's first chunk is output, even if it has only the role. Idempotency-Key changes nothing. Retries are
+// limited to a fifth of the traffic, but at least 10 a second.
+//
+// # Which backend takes a request
+//
+// The first of these that exists, for routing, the queue, retries and /explain alike:
+//
+//  1. An eligible backend. If there is none and one has just been added or undrained, the request waits
+//     up to 3 s for its health check.
+//  2. An eligible backend of a fallback model. It comes first while all of step 1 are failing, or all fail
+//     this client. A waiter that has moved to a fallback model stays there.
+//  3. One of a group with the share 0, then one with an open breaker, then one that is unhealthy or not
+//     checked yet. A retry goes to these only if no engine has answered.
+//  4. One that would hold the request: asleep, paused, loading or stalled. No retry goes there.
+//
+// --max-active holds in every step. With it, a request for a discovered model waits for an engine instead of
+// trying an unhealthy one. A draining backend gets only the requests for its stored responses.
+package attempt

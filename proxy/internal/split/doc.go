@@ -1,0 +1,33 @@
+// Package split sends a request as a prefill leg and a decode leg, by vLLM's or SGLang's protocol, and
+// recovers from the failures that only a pair of engines has. Package kvtransfer writes the bodies.
+//
+// # vLLM
+//
+// A prefill is used only if the decode leg can start within two thirds of the lease, counted from the start of the
+// prefill. So a request whose prefill is expected to take over half of the lease is not split. Only engines of the same
+// version are paired. When a split fails, the decode engine usually gets the whole request:
+//
+//   - The prefill engine finds fault with the request (400, 413, 422): the client gets that error. Responses and
+//     messages are sent whole instead.
+//   - It answers 429 or 5xx, or can't be reached: one other is tried, and then the request is sent whole.
+//   - It refuses in another way, breaks off, is too slow, or gives no complete kv_transfer_params: sent whole.
+//   - The decode engine can't be reached: the leg goes to another one.
+//   - It fails or reports a lost transfer before its first output: sent whole, once. Later, the stream ends with an
+//     error event.
+//   - With push, the prefill engine turns unhealthy, restarts or is removed before the first output: the decode leg,
+//     which would wait without end, is cancelled, and the request is sent whole.
+//   - Five transfers of one prefill engine fail in a row, and the whole requests succeed: it gets no legs for 30 s, and
+//     again after the next failure.
+//
+// Answers lose their kv_transfer_params. Metrics and logs take cached_tokens from the prefill engine, and clients get
+// the decode engine's. After a split, both engines count as holding the prompt.
+//
+// # SGLang
+//
+// Both legs go out at once. If one fails before the first output, the other is cancelled and another pair is tried,
+// which counts twice in the retry budget. If the request itself is at fault, the client gets the engine's error. A
+// changed role counts as a restart.
+//
+// A trusted request with transfer fields or routing headers of its own is never split, and is retried only if it
+// reached no engine.
+package split
