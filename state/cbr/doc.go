@@ -32,7 +32,8 @@
 //
 // A part with an image, audio, video or a file is encoded as a digest, padded to the length of a
 // text with as many tokens, at a fixed rate for each kind (media.go): a photo of 3 MB in base64 is
-// a thousand tokens to an engine.
+// a thousand tokens to an engine. Of a body without a chain, such as embeddings, media count for its load: members
+// such as image, image_url and input_audio, and base64 data URLs, at any depth.
 //
 // # What counts as the same
 //
