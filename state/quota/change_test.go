@@ -113,6 +113,23 @@ func TestClaimsAreWhatHoldersHave(t *testing.T) {
 	})
 }
 
+func TestRefundReachesAnOwnerThatTookOverEarlier(t *testing.T) {
+	const estimate = 30_000
+	h := &NodeShare{}
+	h.OwnerChanged(0)
+	h.RecordDemand(time.Minute, Limit{Tokens: 2000}, estimate)
+	a := h.Ask(time.Minute, estimate, Amount{})
+	h.Apply(time.Minute, &Grant{Seq: a.Seq, Limit: a.Limit, Given: a.Need})
+	h.Take(time.Minute, estimate)
+	h.Settle(time.Minute, -estimate)
+	h.Release(time.Minute)
+	first, _ := h.Return(2 * time.Minute)
+	rest, _ := h.Return(3 * time.Minute)
+	if back := first.Back.Tokens + rest.Back.Tokens; back != estimate {
+		t.Errorf("%d tokens go back to the owner, want %d", back, estimate)
+	}
+}
+
 func TestWhatAnotherOwnerGaveIsUsedUpAndNotGivenBack(t *testing.T) {
 	h := &NodeShare{}
 	h.RecordDemand(0, Limit{Requests: 100}, 1)

@@ -28,7 +28,7 @@ type NodeShare struct {
 	requests, tokens int64 // available; tokens may be negative
 	slots, inUse     int   // slots includes those in use
 	grantedAt        time.Duration
-	fromOldOwner     bool // the quota came from a previous owner
+	fromOldOwner     bool // the last grant came from a previous owner
 
 	demand, demandTokens meter // all requests, including refused ones
 	spent, spentTokens   meter // what was admitted
@@ -168,6 +168,7 @@ func (h *NodeShare) Apply(now time.Duration, g *Grant) {
 	h.requests = min(h.requests+given.Requests, maxTokens)
 	h.tokens = min(h.tokens+given.Tokens, maxTokens)
 	h.grantedAt = now
+	h.fromOldOwner = false
 	if g.Scarce {
 		h.scarceUntil = now + scarceFor
 	}
