@@ -54,28 +54,31 @@ func (p *Proxy) roomOf(q *router.Request) int {
 // roomFunc returns the room for the request, in a form that outlasts it. A model that awaits an engine
 // has none.
 func (x *admission) roomFunc() tenant.Room {
-	p, own := x.p, &x.routing.request
-	q := &router.Request{Model: own.Model, Pin: own.Pin}
-	if x.retriesLastResort() { // else retries would gather on the one that does not fail at once
-		q.Tried = slices.Clone(own.Tried)
-		q.Excluded = maps.Clone(own.Excluded)
-		q.Rejects = own.Rejects
-	}
+	p, r := x.p, &x.routing.request
+	anyRequest := &router.Request{Model: r.Model, Pin: r.Pin}
+	own := &router.Request{Model: r.Model, Pin: r.Pin, Tried: slices.Clone(r.Tried), Excluded: maps.Clone(r.Excluded), Rejects: r.Rejects}
 	return func() int {
-		if q.Pin == nil && p.awaitsEngine(q.Model) {
+		switch {
+		case own.Pin == nil && p.awaitsEngine(own.Model):
 			return 0
+		case needsOwnRoom(own, currentBackends(p.pool, own.Model, own.Pin)):
+			return p.roomOf(own)
 		}
-		return p.roomOf(q)
+		return p.roomOf(anyRequest)
 	}
+}
+
+// needsOwnRoom reports whether the request passes over all backends that give its model room. Their slots would stay
+// free, however many such requests gather on a last resort or a prefill engine.
+func needsOwnRoom(q *router.Request, backends []*router.Backend) bool {
+	return len(q.Tried)+len(q.Excluded) > 0 && !slices.ContainsFunc(backends, func(b *router.Backend) bool {
+		role, _ := b.Role()
+		return role != router.RolePrefill && q.Eligibility(b) == router.Eligible
+	})
 }
 
 // isRetry reports whether a backend of the current model has failed the request.
 func (x *admission) isRetry() bool { return len(x.routing.request.Tried) > 0 }
-
-// retriesLastResort reports whether the request is a retry for which no eligible backend is left.
-func (x *admission) retriesLastResort() bool {
-	return x.isRetry() && x.routing.request.BestEligibility(x.routing.backends) != router.Eligible
-}
 
 // groupOf is the function of tenant.Queue.SetGroups.
 func (p *Proxy) groupOf(pool string) string {
@@ -168,6 +171,7 @@ func (x *admission) mustRequeue() bool {
 func (x *admission) enterQueue(ctx context.Context, deadline time.Time) error {
 	queue := x.p.services.Queue
 	x.queue.queuePlace = x.currentPlace()
+	x.routing.readFleet()
 	room := x.roomFunc()
 	if x.p.services.Tenants != nil {
 		x.queue.lease = new(tenant.Lease)
@@ -197,7 +201,7 @@ func (x *admission) newWaiter(deadline time.Time) tenant.Waiter {
 	if x.isRetry() {
 		w.Class = 0
 	}
-	if x.queue.awaitsEngine || x.retriesLastResort() {
+	if x.queue.awaitsEngine || needsOwnRoom(&r.request, r.backends) {
 		w.Backends = noFleet
 	}
 	return w

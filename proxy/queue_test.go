@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvca/bench/simtest/longtest"
+	"kvca/proxy/backend"
 )
 
 // answerTime is no multiple of the queue's polling interval.
@@ -42,6 +43,26 @@ func TestWaitersReachTheEnginesOfARollingUpdate(t *testing.T) {
 			}
 		}, withQueue(2))
 	}
+}
+
+func TestEngineThatLacksThePathGivesItsWaitersNoRoom(t *testing.T) {
+	inVirtualFleet(t, "only a prefill engine has the path", func(f *virtualFleet) {
+		f.add("lacks", http.NotFound)
+		f.pool.ReportMissingPath(f.pool.All()[0], chatPath)
+		prefill := f.start("prefill", delayed(answerTime, chatAnswer))
+		f.register(backend.Config{ID: "prefill", Role: "prefill"})
+		var pending []<-chan reply
+		for i := range 6 {
+			pending = append(pending, f.begin(chatPath, chat(long(i, 600))))
+		}
+		time.Sleep(answerTime / 2)
+		if n := prefill.served.Load(); n != 2 {
+			f.Errorf("the prefill engine has %d requests, want 2", n)
+		}
+		for _, done := range pending {
+			f.want(<-done, 200, "fine")
+		}
+	}, withQueue(2))
 }
 
 func TestWaiterTakesAFreedSlotAtOnce(t *testing.T) {
