@@ -92,25 +92,30 @@ func (w *world) excuse(r *request) string {
 	case code == "gateway_busy":
 		return reasonIf(w.has("small-limits") && w.bytesBeside(r) > 64<<10, "--body-budget")
 	case code == "queue_full":
-		return reasonIf(w.has("small-queue") && len(w.beside(r)) > 2 || w.has("small-limits") && w.bytesBeside(r) > 128<<10, "the queue's bounds")
+		return reasonIf(w.mayFillQueue(r), "the queue's bounds")
 	case code == "queue_timeout":
 		return reasonIf(r.to-r.from >= w.longest("queue-wait", "30s") && !w.hadIdleEngines(r), "--queue-wait")
-	case w.retryTimedOut(r) && !w.hadIdleEngines(r):
-		return "--queue-wait"
+	case w.retryFailedInQueue(r):
+		return "the queue's bounds hold for a retry"
 	case w.hadIncident(r.gateway.name, r.span) && (code == "shutting_down" || code == "stream_broken"):
 		return "--drain-timeout"
 	}
 	return w.enginesExcuse(r)
 }
 
-// retryTimedOut reports whether the request waited its whole time for a slot after an engine had refused it. The
-// client then gets that refusal, and not queue_timeout.
-func (w *world) retryTimedOut(r *request) bool {
-	if len(r.visits) == 0 || len(r.lines) != 1 {
+func (w *world) mayFillQueue(r *request) bool {
+	return w.has("small-queue") && len(w.beside(r)) > 2 || w.has("small-limits") && w.bytesBeside(r) > 128<<10
+}
+
+// retryFailedInQueue reports whether an engine has refused the request, and the queue was then full or had no slot
+// in time. The client gets the engine's refusal, and not the queue's error.
+func (w *world) retryFailedInQueue(r *request) bool {
+	if len(r.visits) == 0 || len(r.lines) != 1 || !r.hasEnginesFailure() {
 		return false
 	}
-	last, wait := r.visits[len(r.visits)-1], w.longest("queue-wait", "30s")
-	return last.status != http.StatusOK && r.to-last.to >= wait && r.lines[0].Queued >= wait.Seconds()
+	wait := w.longest("queue-wait", "30s")
+	timedOut := r.to-r.visits[len(r.visits)-1].to >= wait && r.lines[0].Queued >= wait.Seconds()
+	return timedOut && !w.hadIdleEngines(r) || w.mayFillQueue(r)
 }
 
 func reasonIf(holds bool, reason string) string {
