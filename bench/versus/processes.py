@@ -1,5 +1,6 @@
 """Starts and ends the processes of one run. All listen on loopback."""
 
+import argparse
 import itertools
 import json
 import os
@@ -7,10 +8,11 @@ import signal
 import subprocess
 import time
 import urllib.request
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 HOST = "127.0.0.1"
 MODEL = "tiny:latest"
@@ -106,3 +108,19 @@ class Testbed:
         process = Process(child, log)
         self.cleanup.callback(process.kill)
         return process
+
+
+@contextmanager
+def testbed(tools: Path, kvca: Path, model: str = MODEL) -> Iterator[Testbed]:
+    """Yield a testbed, then end its processes and remove its scratch folder."""
+    with TemporaryDirectory() as scratch, ExitStack() as cleanup:
+        yield Testbed(tools.resolve(), kvca.resolve(), Path(scratch), cleanup, model)
+
+
+def executable(path: str) -> Path:
+    """Read an argument that names a kvca binary."""
+    if not (os.path.isfile(path) and os.access(path, os.X_OK)):
+        raise argparse.ArgumentTypeError(
+            f"{path} is not executable: want a kvca binary"
+        )
+    return Path(path).resolve()

@@ -3,11 +3,9 @@
 import json
 import signal
 import sys
-from contextlib import ExitStack
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
-from processes import HOST, MODEL, PORTS, START_SECONDS, Testbed, fetch
+from processes import HOST, MODEL, PORTS, START_SECONDS, Testbed, fetch, testbed
 from versus import start_fleet
 from workloads import DOCUMENTS, aiperf, play
 
@@ -51,6 +49,6 @@ def check(bed: Testbed) -> bool:
 
 
 if __name__ == "__main__":
-    tools, program = (Path(path).resolve() for path in sys.argv[1:])
-    with TemporaryDirectory() as scratch, ExitStack() as cleanup:
-        sys.exit(not check(Testbed(tools, program, Path(scratch), cleanup)))
+    tools, program = map(Path, sys.argv[1:])
+    with testbed(tools, program) as bed:
+        sys.exit(not check(bed))

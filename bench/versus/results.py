@@ -1,7 +1,7 @@
 """The results of runs: their file, their table, and the promises that they must keep."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from math import sqrt
 from pathlib import Path
@@ -31,6 +31,26 @@ class Run:
     def tokens(self) -> int:
         """The prompt tokens that all engines computed."""
         return sum(self.computed)
+
+
+def append_run(path: Path, run: dict[str, object]) -> None:
+    """Print the fields of a run, and add them to a file of JSON lines."""
+    line = json.dumps(run)
+    print(line, flush=True)
+    with path.open("a") as out:
+        print(line, file=out)
+
+
+def write_report(
+    runs: Path, table: Iterable[str], promises: Iterable[tuple[bool, str]]
+) -> int:
+    """Print the report, and write it beside the file of runs. Return 1 if a promise is broken."""
+    promises = list(promises)
+    verdicts = [f"* {'kept' if kept else 'BROKEN'}: {text}" for kept, text in promises]
+    report = "\n".join(["# make versus", "", *table, "", *verdicts, ""])
+    runs.with_suffix(".md").write_text(report)
+    print(report)
+    return 0 if all(kept for kept, _ in promises) else 1
 
 
 def noise(ratios: list[float]) -> float:

@@ -5,11 +5,12 @@ import time
 from functools import partial
 
 from processes import HOST, PORTS, Testbed, fetch, greet
-from workloads import LEAST_REQUEST, LOAD_SECONDS, SESSION_WAIT
+from workloads import KVCA_QUEUE, LEAST_REQUEST, LOAD_SECONDS, SESSION_WAIT
 
 KVCA_FLAGS = {
     LEAST_REQUEST: ["--policy=least-request"],
     SESSION_WAIT: ["--session-wait=4m"],
+    KVCA_QUEUE: ["--max-active=6", "--queue-wait=10m"],
 }
 SETTLE_SECONDS = 3  # for the replicas of a router to find each other
 
@@ -21,10 +22,10 @@ def linked(admin: int, nodes: int) -> bool:
     return bool(status["ready"]) and links == nodes - 1
 
 
-def start_kvca(bed: Testbed, name: str, urls: list[str], ports: list[int]) -> None:
-    """Start a cluster with a node on each port."""
+def start_kvca(bed: Testbed, name: str, backends: list[str], ports: list[int]) -> None:
+    """Start a cluster with a node on each port. backends are the flags that name the engines."""
     gossip = {port: f"{HOST}:{next(PORTS)}" for port in ports}
-    flags = [f"--backend={url}" for url in urls] + KVCA_FLAGS.get(name, [])
+    flags = backends + KVCA_FLAGS.get(name, [])
     nodes = {}
     for port in ports:
         admin = next(PORTS)
@@ -100,7 +101,7 @@ def start_router(bed: Testbed, router: str, engines: list[int]) -> int:
     ports = [next(PORTS) for _ in range(int(replicas or 1))]
     urls = [f"http://{HOST}:{port}" for port in engines]
     if name.startswith("kvca"):
-        start_kvca(bed, name, urls, ports)
+        start_kvca(bed, name, [f"--backend={url}" for url in urls], ports)
     else:
         start_rival(bed, name, urls, ports)
     if len(ports) > 1:

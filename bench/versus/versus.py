@@ -5,18 +5,14 @@ code is 1 if KVCA breaks a promise.
 """
 
 import argparse
-import json
 import os
 import signal
 import sys
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
 from statistics import mean
-from tempfile import TemporaryDirectory
 
 from answers import ask
 from engines import (
@@ -27,8 +23,8 @@ from engines import (
     start_ollama,
     start_sglang,
 )
-from processes import MODEL, Testbed
-from results import Results, Run
+from processes import MODEL, Testbed, executable, testbed
+from results import Results, Run, append_run, write_report
 from routers import start_balancer, start_router
 from sessions import converse
 from workloads import (
@@ -134,28 +130,19 @@ def schedule(args: argparse.Namespace, workload: Workload) -> list[tuple[str, in
     return runs
 
 
-@contextmanager
-def testbed(tools: Path, kvca: Path, workload: Workload) -> Iterator[Testbed]:
-    """Yield a testbed, then end its processes and remove its scratch folder."""
-    model = SGLANG_MODEL if workload.sglang else MODEL
-    with TemporaryDirectory() as scratch, ExitStack() as cleanup:
-        yield Testbed(tools.resolve(), kvca.resolve(), Path(scratch), cleanup, model)
-
-
 def run_workload(args: argparse.Namespace, name: str) -> None:
     """Append the workload's runs to --out. Only SGLang, which starts slowly, serves several."""
     workload = WORKLOADS[name]
     runs = schedule(args, workload)
-    with testbed(args.tools, args.kvca, workload) as shared:
+    model = SGLANG_MODEL if workload.sglang else MODEL
+    with testbed(args.tools, args.kvca, model) as shared:
         reused = start_fleet(shared, workload) if workload.sglang and runs else []
         for router, seed in runs:
             kvca = args.earlier if router == EARLIER else args.kvca
-            with testbed(args.tools, kvca, workload) as bed:
+            with testbed(args.tools, kvca, model) as bed:
                 engines = reused or start_fleet(bed, workload)
                 run = measure(bed, engines, name, router, seed)
-            print(run, flush=True)
-            with args.out.open("a") as out:
-                print(json.dumps(asdict(run)), file=out)
+            append_run(args.out, asdict(run))
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -163,18 +150,14 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("--tools", type=Path, required=True, help="the folder of install.sh")
-    add("--kvca", type=Path, default="bin/kvca")
-    add("--earlier", type=Path, help=f"another kvca binary, to run as {EARLIER}")
+    add("--kvca", type=executable, default="bin/kvca")
+    add("--earlier", type=executable, help=f"another kvca binary, to run as {EARLIER}")
     add("--out", type=Path, default="bench/results/versus.jsonl")
     add("--workloads", nargs="+", choices=WORKLOADS, default=WORKLOADS)
     add("--routers", nargs="+", choices=ROUTERS, default=ROUTERS)
     add("--seeds", nargs="*", type=int, help="default: those of each workload")
     add("--append", action="store_true", help="keep the other runs that --out has")
-    args = parser.parse_args()
-    for program in (args.kvca, args.earlier):
-        if program and not (program.is_file() and os.access(program, os.X_OK)):
-            parser.error(f"{program} is not executable: want a kvca binary")
-    return args
+    return parser.parse_args()
 
 
 def main() -> int:
@@ -185,12 +168,7 @@ def main() -> int:
     for name in args.workloads:
         run_workload(args, name)
     results = Results(args.out)
-    promises = list(results.promises())
-    verdicts = [f"* {'kept' if kept else 'BROKEN'}: {text}" for kept, text in promises]
-    report = "\n".join(["# make versus", "", *results.table(), "", *verdicts, ""])
-    args.out.with_suffix(".md").write_text(report)
-    print(report)
-    return 0 if all(kept for kept, _ in promises) else 1
+    return write_report(args.out, results.table(), results.promises())
 
 
 if __name__ == "__main__":

@@ -1,0 +1,182 @@
+"""Clients that play sessions and read streamed answers. Each session has a thread.
+
+The clients of each router have a process of their own: in a common one, they would wait for each
+other. As a program, this file reads pickled Clients, and prints their figures as its last line.
+"""
+
+import json
+import pickle
+import random
+import re
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import asdict, dataclass
+from http.client import HTTPConnection, HTTPException, HTTPResponse
+from pathlib import Path
+from statistics import mean, quantiles
+from typing import Any
+
+from machine_load import watch_machine
+from mock_workloads import Session, Text
+from processes import HOST, Process, Testbed
+from workloads import LOAD_SECONDS
+
+SILENCE_SECONDS = 300  # after which a request fails; KVCA may hold a turn for 240
+TOKEN = re.compile(rb'"content":"[^"]')
+TAIL_BYTES = 2000  # enough of a stream's end for the event with its usage
+
+
+@dataclass(frozen=True)
+class Answer:
+    """A whole answer. Its times are those of time.monotonic."""
+
+    start: float
+    first_token: float
+    end: float
+    prompt_tokens: int
+    cached_tokens: int
+
+
+@dataclass(frozen=True)
+class Script:
+    """A session with its text, which is written before the run so that it delays no client."""
+
+    session: Session
+    prompts: list[list[str]]  # the messages of each turn, in JSON
+
+
+def write_script(session: Session, words: list[str]) -> Script:
+    """Give a session its text, from words of one token each."""
+
+    def spell(text: Text) -> str:
+        return " ".join(random.Random(text.key).choices(words, k=text.tokens))
+
+    prompts, messages = [], []
+    for turn in session.turns:
+        for role, texts in turn.messages:
+            content = " ".join(map(spell, texts))
+            messages.append(json.dumps({"role": role, "content": content}))
+        prompts.append(messages.copy())
+    return Script(session, prompts)
+
+
+def read_answer(stream: HTTPResponse, start: float, tokens: int) -> Answer:
+    """Read a stream to its end. Raise ValueError unless it has so many tokens."""
+    first_token, tail = None, b""
+    while piece := stream.read1():
+        tail = tail[-TAIL_BYTES:] + piece
+        if first_token is None and TOKEN.search(tail):
+            first_token = time.monotonic()
+    end = time.monotonic()
+    events = [line for line in tail.splitlines() if b'"usage":{' in line]
+    usage = json.loads(events[-1].removeprefix(b"data:"))["usage"] if events else {}
+    if usage.get("completion_tokens") != tokens:
+        raise ValueError(f"want {tokens} tokens, got {stream.status}: {tail[-200:]!r}")
+    cached = (usage.get("prompt_tokens_details") or {}).get("cached_tokens", 0)
+    # A short answer may have only special tokens, and so no text.
+    return Answer(start, first_token or end, end, usage["prompt_tokens"], cached)
+
+
+@dataclass(frozen=True)
+class Clients:
+    """The clients of one router."""
+
+    router: str
+    ports: list[int]  # each request goes to a random one
+    model: str
+    scripts: list[Script]
+    concurrent: int  # the most sessions side by side; 0 for no limit
+
+    def start(self, bed: Testbed) -> Process:
+        """Start the clients' process, for wait_for_figures."""
+        (bed.scratch / "clients.pickle").write_bytes(pickle.dumps(self))
+        return bed.start(sys.executable, "-B", __file__, "clients.pickle")
+
+    def headers(self, session: int, last: bool) -> dict[str, str]:
+        """Name a session in the router's own way. Only Dynamo needs to be told of its end."""
+        if self.router.startswith("kvca"):
+            return {"X-Session-Id": f"session-{session}"}
+        end = {"X-Dynamo-Session-Final": "true"} if last else {}
+        return {"X-Dynamo-Session-ID": f"session-{session}"} | end
+
+    def send(
+        self, port: int, messages: list[str], tokens: int, headers: dict[str, str]
+    ) -> Answer:
+        """Send one request. Raise OSError, HTTPException or ValueError if it fails."""
+        body = f"""{{"model": "{self.model}", "max_tokens": {tokens}, "ignore_eos": true,
+            "stream": true, "stream_options": {{"include_usage": true}},
+            "messages": [{",".join(messages)}]}}""".encode()
+        headers = headers | {"Content-Type": "application/json"}
+        start = time.monotonic()
+        with closing(HTTPConnection(HOST, port, SILENCE_SECONDS)) as connection:
+            connection.request("POST", "/v1/chat/completions", body, headers)
+            return read_answer(connection.getresponse(), start, tokens)
+
+    def play_session(self, number: int) -> list[Answer]:
+        """Return the answers. A failed request is printed, and the session goes on."""
+        script = self.scripts[number]
+        session = script.session
+        chance = random.Random(number)
+        answers = []
+        for turn, messages in zip(session.turns, script.prompts, strict=True):
+            time.sleep(turn.pause_seconds)
+            port = chance.choice(self.ports)
+            last = turn is session.turns[-1]
+            headers = self.headers(number, last) if len(session.turns) > 1 else {}
+            try:
+                answers.append(self.send(port, messages, turn.answer_tokens, headers))
+            except (OSError, HTTPException, ValueError) as error:
+                print(f"{self.router}, session {number}: {error!r}", flush=True)
+        return answers
+
+    def play(self, start: float) -> list[Answer]:
+        """Return all answers. The sessions' times count from start."""
+        plays = []
+        with ThreadPoolExecutor(self.concurrent or len(self.scripts)) as pool:
+            for number, script in enumerate(self.scripts):
+                due = start + script.session.start_seconds
+                time.sleep(max(0, due - time.monotonic()))
+                plays.append(pool.submit(self.play_session, number))
+        return [answer for play in plays for answer in play.result()]
+
+
+def summarize(answers: list[Answer], start: float) -> dict[str, float]:
+    """Return the fields of MockRun that come from answers. Raise StatisticsError for under two."""
+    seconds = [answer.end - answer.start for answer in answers]
+    ttfts = [answer.first_token - answer.start for answer in answers]
+    cached = sum(answer.cached_tokens for answer in answers)
+    prompts = sum(answer.prompt_tokens for answer in answers)
+    return {
+        "answer_seconds": round(mean(seconds), 3),
+        "p90_seconds": round(quantiles(seconds, n=10)[-1], 3),
+        "ttft_seconds": round(mean(ttfts), 3),
+        "cached_percent": round(100 * cached / prompts, 1),
+        "seconds": round(max(answer.end for answer in answers) - start, 1),
+    }
+
+
+def main(clients: Clients) -> None:
+    """Play the sessions, and print the measured fields of MockRun."""
+    start = time.monotonic()
+    with ThreadPoolExecutor(1) as pool:
+        play = pool.submit(clients.play, start)
+        machine = watch_machine(play.done)
+    answers = play.result()
+    requests = sum(len(script.prompts) for script in clients.scripts)
+    counts = {"requests": requests, "failed": requests - len(answers)}
+    print(json.dumps(counts | summarize(answers, start) | asdict(machine)))
+
+
+def wait_for_figures(clients: Process) -> dict[str, Any]:
+    """Print the failed requests, and return the figures. Raise as Process.finish does."""
+    clients.finish(LOAD_SECONDS)
+    *failures, figures = clients.log.read_text().splitlines()
+    for failure in failures:
+        print(failure)
+    return dict(json.loads(figures))
+
+
+if __name__ == "__main__":
+    main(pickle.loads(Path(sys.argv[1]).read_bytes()))
