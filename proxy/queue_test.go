@@ -48,19 +48,19 @@ func TestWaitersReachTheEnginesOfARollingUpdate(t *testing.T) {
 func TestEngineThatLacksThePathGivesItsWaitersNoRoom(t *testing.T) {
 	inVirtualFleet(t, "only a prefill engine has the path", func(f *virtualFleet) {
 		f.add("lacks", http.NotFound)
-		f.pool.ReportMissingPath(f.pool.All()[0], chatPath)
-		prefill := f.start("prefill", delayed(answerTime, chatAnswer))
+		lacks := f.pool.All()[0]
+		f.start("prefill", delayed(answerTime, chatAnswer))
 		f.register(backend.Config{ID: "prefill", Role: "prefill"})
+		time.Sleep(5 * answerTime) // it is as slow to tell its role
+		f.pool.ReportMissingPath(lacks, chatPath)
 		var pending []<-chan reply
 		for i := range 6 {
 			pending = append(pending, f.begin(chatPath, chat(long(i, 600))))
 		}
-		time.Sleep(answerTime / 2)
-		if n := prefill.served.Load(); n != 2 {
-			f.Errorf("the prefill engine has %d requests, want 2", n)
-		}
-		for _, done := range pending {
-			f.want(<-done, 200, "fine")
+		for i, done := range pending {
+			if r, turn := <-done, time.Duration(i/2+1); !r.has(200, "fine") || r.took < turn*answerTime {
+				f.Errorf("request %d: %v, want an answer in turn %d", i, r, turn)
+			}
 		}
 	}, withQueue(2))
 }
