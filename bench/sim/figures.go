@@ -26,6 +26,7 @@ type figures struct {
 	samples        int
 
 	lastTokensOf map[string][]float64 // lastTokens by tenant, if there are tenants
+	clients      clientFigures
 }
 
 // tokens are prompt tokens, and those of them that engines had cached.
@@ -65,6 +66,7 @@ func (f *figures) over(j *job) {
 	if j.answered {
 		seconds := (f.sim.loop.now - j.arrived).Seconds()
 		f.lastTokens = append(f.lastTokens, seconds)
+		f.clients.add(j, f.sim.loop.now)
 		if len(f.sim.cfg.Tenants) > 0 {
 			name := f.sim.tenantOf(j).Name
 			f.lastTokensOf[name] = append(f.lastTokensOf[name], seconds)

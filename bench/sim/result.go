@@ -57,6 +57,8 @@ type Result struct {
 
 	// Tenants are in the order of Config.Tenants.
 	Tenants []TenantResult `json:"tenants,omitempty"`
+	// Clients are the kinds of client of a trace that names them, by their names.
+	Clients map[string]ClientResult `json:"clients,omitempty"`
 	// Stages are the stages of a trace that has several.
 	Stages []Stage `json:"stages,omitempty"`
 	// TTFTs are all times to the first token in seconds, ascending.
@@ -97,6 +99,7 @@ func (s *simulation) result() *Result {
 		RequestsPerS: ratio(float64(len(f.lastTokens)), s.loop.now.Seconds()),
 	}
 	r.Tenants = f.tenantResults()
+	r.Clients = f.clients.results()
 	r.AnswerS = r.LastToken.Mean
 	for i := range f.stages {
 		p := &f.stages[i]

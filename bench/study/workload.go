@@ -52,6 +52,9 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 	if t := generateAnswers(k); t != nil {
 		return t, nil
 	}
+	if t := generateMixed(k); t != nil {
+		return t, nil
+	}
 	for _, c := range climbs {
 		if c.workload == k.workload {
 			c.ladder.Seed = k.seed

@@ -13,8 +13,9 @@ type speaker struct {
 	history text
 	// content names the text that only this speaker writes.
 	content uint64
-	// agent is the name in its session headers, 0 for none.
-	agent uint64
+	// agent and parent are the names in its session headers, 0 for none.
+	agent, parent uint64
+	client        string
 	// last is the index in the session of the request that the next turn waits for, or -1.
 	last  int
 	turns int
@@ -23,10 +24,8 @@ type speaker struct {
 // newSpeaker begins a session at start. Its first prompt begins with opening. serial is unique in a
 // trace, and above 0.
 func newSpeaker(seed, serial uint64, start time.Duration, opening text) *speaker {
-	opening.names = slices.Clone(opening.names)
-	opening.marks = slices.Clone(opening.marks)
 	return &speaker{
-		draw: seeded(seed, serial), session: &Session{Start: start}, history: opening,
+		draw: seeded(seed, serial), session: &Session{Start: start}, history: opening.fork(),
 		content: mix(questionKind, seed, serial), last: -1,
 	}
 }
@@ -35,6 +34,22 @@ func newSpeaker(seed, serial uint64, start time.Duration, opening text) *speaker
 func (s *speaker) named() *speaker {
 	s.agent = s.content
 	return s
+}
+
+// read adds a message that no other prompt has.
+func (s *speaker) read(tokens int) { s.history.message(s.draw.Uint64(), tokens) }
+
+// restart drops the history. The next turn is the first of a prompt that begins with opening.
+func (s *speaker) restart(opening text) {
+	s.history = opening.fork()
+	s.content = s.draw.Uint64()
+	s.turns = 0
+}
+
+// spawn returns a sub-agent in the same session, which begins when s has had its last answer.
+func (s *speaker) spawn(opening text) *speaker {
+	child := &speaker{draw: s.draw, session: s.session, history: opening.fork(), content: s.draw.Uint64(), parent: s.agent, last: s.last}
+	return child.named()
 }
 
 // turn adds a request that is sent so long after the last answer, with a new message of questionTokens,
@@ -51,6 +66,8 @@ func (s *speaker) turn(think time.Duration, questionTokens, answerTokens int) {
 	r.Think = think
 	r.FollowUp = s.turns > 0
 	r.Agent = s.agent
+	r.Parent = s.parent
+	r.Client = s.client
 	s.history.message(mix(answerKind, s.content, uint64(s.turns)), answerTokens)
 	r.Answer = slices.Clip(s.history.names[len(r.Names):])
 	s.last = len(s.session.Requests)

@@ -1,6 +1,10 @@
 package trace
 
-import "kvca/state/ring"
+import (
+	"slices"
+
+	"kvca/state/ring"
+)
 
 // text builds a prompt piece by piece. Its name is a hash of all pieces so far.
 type text struct {
@@ -27,6 +31,13 @@ func (t *text) write(content uint64, tokens int) {
 func (t *text) message(content uint64, tokens int) {
 	t.write(content, tokens)
 	t.marks = append(t.marks, Mark{Name: t.name, Tokens: t.tokens})
+}
+
+// fork returns a copy that can be continued by itself.
+func (t text) fork() text {
+	t.names = slices.Clip(t.names)
+	t.marks = slices.Clip(t.marks)
+	return t
 }
 
 // request asks for an answer to what has been written.

@@ -35,6 +35,8 @@ type Request struct {
 	FollowUp bool
 	// Agent names the agent or sub-agent, as its session headers do, and Parent the agent that started a sub-agent. 0: none.
 	Agent, Parent uint64
+	// Client is the kind of client that sends it, in a trace that mixes several. Else it is empty.
+	Client string
 }
 
 // Mark names the first Tokens tokens of a prompt.
