@@ -132,6 +132,9 @@ func (h *Host) Backend(key uint64) (id string, slot state.Slot, ok bool) {
 // BackendKey returns the key of the backend in a slot, if it is open.
 func (h *Host) BackendKey(slot state.Slot) (key uint64, ok bool) { return h.c.backends.keyAt(slot) }
 
+// Generation returns the generation of the backend in a slot, as this node's block map has it.
+func (h *Host) Generation(slot state.Slot) uint64 { return h.c.cfg.Map.Generation(slot) }
+
 // Supports reports whether a peer is linked and knows an addition to the protocol.
 func (h *Host) Supports(p *Peer, feature link.Features) bool { return p.supports(feature) }
 

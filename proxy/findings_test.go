@@ -253,12 +253,19 @@ func TestThrashingIsFound(t *testing.T) {
 	for says, options := range map[string][]rigOption{"need more cache than": nil, "or their turns go": {roundRobin}} {
 		inDiagnosedFleet(t, says, func(d *diagnosed) {
 			small := engine.Profile70B
-			small.KVTokens = 16_000
+			small.KVTokens = 64_000
 			d.addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
-			d.hold(talk{sessions: 10, turns: 100, document: 12_000})
+			d.hold(talk{sessions: 10, turns: 100, document: 48_000})
 			d.wantOnly(finding.Thrashing, "m", says, "--session-wait")
 		}, options...)
 	}
+	inDiagnosedFleet(t, "without advising the flag where a cache is refilled in little more than a pause", func(d *diagnosed) {
+		small := engine.Profile70B
+		small.KVTokens = 16_000
+		d.addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)
+		d.hold(talk{sessions: 10, turns: 100, document: 12_000})
+		d.wantOnly(finding.Thrashing, "m", "would not raise throughput")
+	})
 	inDiagnosedFleet(t, "when prompts are evicted while they wait, and no answer reports a hit", func(d *diagnosed) {
 		small := engine.Profile70B
 		small.KVTokens = 100_000

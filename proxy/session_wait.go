@@ -63,10 +63,10 @@ func (q Queues) PeerDown(node string) {
 // sessionWaits is a proxy's own state about held turns.
 type sessionWaits struct {
 	released atomic.Bool
-	// lastCutShort is when a turn was last served without a place, in Unix nanoseconds.
-	lastCutShort atomic.Int64
-	ended        *prometheus.CounterVec
-	seconds      prometheus.Histogram
+	// lastAtLimit and lastFull are when a wait last ended for these reasons, in Unix nanoseconds.
+	lastAtLimit, lastFull atomic.Int64
+	ended                 *prometheus.CounterVec
+	seconds               prometheus.Histogram
 }
 
 func newSessionWaits(reg prometheus.Registerer) *sessionWaits {
@@ -83,8 +83,11 @@ func newSessionWaits(reg prometheus.Registerer) *sessionWaits {
 func (w *sessionWaits) count(reason string, waited time.Duration) {
 	w.ended.WithLabelValues(reason).Inc()
 	w.seconds.Observe(waited.Seconds())
-	if reason == waitLimit || reason == waitFull {
-		w.lastCutShort.Store(time.Now().UnixNano())
+	switch reason {
+	case waitLimit:
+		w.lastAtLimit.Store(time.Now().UnixNano())
+	case waitFull:
+		w.lastFull.Store(time.Now().UnixNano())
 	}
 }
 
@@ -155,7 +158,7 @@ func (x *admission) waitForPlace(ctx context.Context) error {
 		defer p.services.SessionQueue.Booked(sessionPoolPrefix + x.placePool)
 	}
 	if waited > 0 || err != nil {
-		p.sessionWaits.count(waitReason(err), waited)
+		p.sessionWaits.count(waitReason(err, r.request.Place), waited)
 	}
 	if ctx.Err() != nil {
 		return errClientGone
@@ -178,7 +181,7 @@ func (x *admission) heldWaiter(w tenant.Waiter) tenant.Waiter {
 	w.Size = place.Bytes()
 	_, w.Backends = x.p.placeMembers(x.placePool)
 	w.Requeue = func() bool {
-		return x.p.sessionWait() < min(time.Since(began), limit) || x.isAborted() || x.routing.hasBetterModel()
+		return x.p.sessionWait() < min(time.Since(began), limit) || x.isAborted() || x.routing.hasBetterModel() || place.NeedsNoRoom()
 	}
 	w.Cached = place.Precedence
 	return w
@@ -195,10 +198,10 @@ func (x *admission) placeRoom() tenant.Room {
 	}
 }
 
-// waitReason names the result of tenant.Queue.Enter.
-func waitReason(err error) string {
+// waitReason names the result of tenant.Queue.Enter for a place.
+func waitReason(err error, place *router.Place) string {
 	switch {
-	case err == nil:
+	case err == nil, errors.Is(err, tenant.ErrRequeue) && place.NeedsNoRoom():
 		return waitPlace
 	case errors.Is(err, tenant.ErrWaited):
 		return waitLimit

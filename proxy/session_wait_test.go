@@ -38,6 +38,8 @@ type fullCache struct {
 	engine *virtualEngine
 	end    chan struct{}
 	seeds  int
+	// unfinished are the turns that run until end is closed.
+	unfinished []<-chan reply
 }
 
 func inFullCache(t *testing.T, name string, bodyBudget int64, test func(*fullCache)) {
@@ -55,10 +57,10 @@ func inFullCache(t *testing.T, name string, bodyBudget int64, test func(*fullCac
 			f.want(<-c.turn("usual", "teacher", chat(messages...)), 200)
 		}
 		time.Sleep(time.Second)
-		residents := []<-chan reply{c.session("usual", "r0", "takes long"), c.session("usual", "r1", "takes long")}
+		c.unfinished = []<-chan reply{c.session("usual", "r0", "takes long"), c.session("usual", "r1", "takes long")}
 		test(c)
 		close(c.end)
-		for _, r := range residents {
+		for _, r := range c.unfinished {
 			f.want(<-r, 200)
 		}
 		if time.Sleep(time.Minute); len(f.proxy.Sessions().Models) > 0 {
@@ -141,6 +143,23 @@ func TestShortRequestsAndQuestionsPassHeldSessions(t *testing.T) {
 	})
 }
 
+func TestSampleFollowsItsGroupPastOtherWaiters(t *testing.T) {
+	inFullCache(t, "", 1<<30, func(c *fullCache) {
+		task := chat(long(100, 20_000) + "takes long")
+		first := c.turn("usual", "sample-1", task)
+		time.Sleep(time.Second)
+		stranger := c.session("usual", "stranger", "")
+		time.Sleep(time.Second)
+		second := c.turn("usual", "sample-2", strings.Replace(task, "takes long", "is quick", 1))
+		c.finish("usual", "r0")
+		c.wantServed(second, 0)
+		c.wantWaits(waitPlace, 2)
+		c.proxy.ReleaseSessions()
+		c.want(<-stranger, 200)
+		c.unfinished = append(c.unfinished, first)
+	})
+}
+
 func TestHeldSessionsEnterByClass(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
@@ -158,6 +177,9 @@ func TestTurnBeyondTheBoundOfHeldBodiesIsServed(t *testing.T) {
 		pending := c.session("usual", "held", "")
 		c.wantServed(c.session("usual", "too many", ""), 0)
 		c.wantWaits(waitFull, 1)
+		if advice := c.proxy.overloadAdvice("m", true); !strings.Contains(advice, "raise --body-budget") {
+			c.Errorf("the advice is %q", advice)
+		}
 		c.proxy.ReleaseSessions()
 		c.wantServed(pending, time.Second)
 	})
@@ -202,13 +224,13 @@ func TestAdviceOnAnOverloadNamesItsCause(t *testing.T) {
 	}{
 		"sessions begin to take turns": {func(*fullCache) {}, ""},
 		"the flag is off":              {func(c *fullCache) { c.setSessionWait(0) }, "set --session-wait"},
-		"turns reach the limit":        {func(c *fullCache) { <-c.session("usual", "held", "") }, "raise --session-wait above 5m"},
+		"turns reach the limit":        {func(c *fullCache) { <-c.session("usual", "held", "") }, "too short for this load, so turns are served before they have a place: raise --session-wait to 10m"},
 		"the policy scatters them":     {func(c *fullCache) { c.must(c.router.SetPolicies("round-robin", nil)) }, "in place of round-robin"},
 		"a cache has no known size":    {func(c *fullCache) { c.add("b", chatAnswer) }, "cache_tokens"},
 	} {
 		inFullCache(t, name, 1<<30, func(f *fullCache) {
 			c.cause(f)
-			if got := f.proxy.overloadAdvice("m"); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			if got := f.proxy.overloadAdvice("m", true); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 				f.Errorf("the advice is %q", got)
 			}
 		})

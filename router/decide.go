@@ -68,9 +68,9 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 	q.expect(t, chosen)
 	q.noteRanks(t, chosen)
 	q.noteAdapter(t, chosen, g.Score)
-	t.repeated = q.repeatedBytes()
-	if req.Place != nil && !req.prefillLeg {
-		req.Place.settle(t)
+	t.repeat = q.findRepeat()
+	if req.Place != nil {
+		req.Place.settle(t, req.prefillLeg)
 	}
 	return t
 }

@@ -123,3 +123,16 @@ func (t *Ticket) ObserveOutput(tokens int64) {
 	defer t.mu.Unlock()
 	t.timing.outputTokens = tokens
 }
+
+// sharedFan is from how many continuations a prefix counts as shared. Retries and edits give a session's own
+// prompt two or three.
+const sharedFan = 4
+
+// sharedBytes is the length of the prefix that many requests begin with.
+func (q *selection) sharedBytes() int64 {
+	blocks := 0
+	for blocks < len(q.walk.Fan) && q.walk.Fan[blocks] >= sharedFan {
+		blocks++
+	}
+	return int64(blocks * q.router.cfg.BlockSize)
+}

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"kvca/router/internal/holding"
 	"kvca/state/session"
 )
 
@@ -17,7 +18,8 @@ const (
 	// recent for recentFor.
 	recentPromptCount = 1 << 14
 	recentFor         = 10 * time.Minute
-	stampBits         = 16
+	stampBits         = 24
+	stampUnit         = 10 * time.Millisecond
 	// minRepeatBlocks is the length of the shortest chain that is remembered.
 	minRepeatBlocks = 4
 
@@ -32,19 +34,28 @@ const (
 	overloadedQueue = 0.5
 )
 
-// recentPrompts remembers one block of each prompt, with the second of its last use in the low stampBits.
+// recentPrompts remembers one block of each prompt, with the time of its last use in the low stampBits.
 // A collision forgets the older one.
 type recentPrompts [recentPromptCount]atomic.Uint64
 
-func stampOf(now time.Duration) uint16 { return uint16(now / time.Second) }
+func stampOf(now time.Duration) uint64 { return uint64(now/stampUnit) % (1 << stampBits) }
 
 func (r *recentPrompts) add(hash uint64, now time.Duration) {
-	r[hash%recentPromptCount].Store(hash>>stampBits<<stampBits | uint64(stampOf(now)))
+	r[hash%recentPromptCount].Store(hash>>stampBits<<stampBits | stampOf(now))
 }
 
-func (r *recentPrompts) has(hash uint64, now time.Duration) bool {
+// age returns the time since a block's last use, and whether that is recent.
+func (r *recentPrompts) age(hash uint64, now time.Duration) (time.Duration, bool) {
 	entry := r[hash%recentPromptCount].Load()
-	return entry>>stampBits == hash>>stampBits && stampOf(now)-uint16(entry) <= stampOf(recentFor)
+	age := time.Duration((stampOf(now)-entry)%(1<<stampBits)) * stampUnit
+	return age, entry>>stampBits == hash>>stampBits && age <= recentFor
+}
+
+// repeat says what a request repeats of a prompt that this node has routed a short while ago.
+type repeat struct {
+	bytes int64         // of CBR, 0 for nothing
+	pause time.Duration // since that prompt's answer
+	hash  uint64        // by which the request's own prompt is remembered, 0 if it is not
 }
 
 // roundBlocks rounds n down to three significant bits, so that a prompt and its next turns agree on a block.
@@ -53,20 +64,21 @@ func roundBlocks(n int) int {
 	return n >> shift << shift
 }
 
-// repeatedBytes remembers the request's prompt, and returns how many of its first bytes of CBR are recent.
-func (q *selection) repeatedBytes() int64 {
+// findRepeat looks for a recent prompt that the request begins with, and remembers the request's own.
+func (q *selection) findRepeat() repeat {
 	chain, recent := q.req.Chain, &q.router.recent
 	if len(chain) < minRepeatBlocks || q.req.SkipsCache || q.req.prefillLeg {
-		return 0
+		return repeat{}
 	}
 	last := roundBlocks(len(chain))
-	defer recent.add(chain[last-1], q.now)
+	hash := chain[last-1]
+	defer recent.add(hash, q.now)
 	for blocks := last; 2*blocks > last; blocks = roundBlocks(blocks - 1) {
-		if recent.has(chain[blocks-1], q.now) {
-			return int64(blocks * q.router.cfg.BlockSize)
+		if pause, ok := recent.age(chain[blocks-1], q.now); ok {
+			return repeat{bytes: int64(blocks * q.router.cfg.BlockSize), pause: pause, hash: hash}
 		}
 	}
-	return 0
+	return repeat{hash: hash}
 }
 
 // wasEvictedWaiting reports whether the prompts ahead in the engine's queue have pushed this one out. It stands
@@ -74,7 +86,7 @@ func (q *selection) repeatedBytes() int64 {
 // chain is learned. An unstreamed answer tells nothing, since it begins long after its prefill.
 func (t *Ticket) wasEvictedWaiting() bool {
 	b := t.Backend
-	if t.repeated == 0 || t.matched == 0 || !t.timing.queued || t.timing.beginsLate || b.capacity.countsCached.Load() || b.slotted.Load() {
+	if t.repeat.bytes == 0 || t.matched == 0 || !t.timing.queued || t.timing.beginsLate || b.capacity.countsCached.Load() || b.slotted.Load() {
 		return false
 	}
 	return !t.router.holds(b.Slot, t.chain[min(t.matched, len(t.chain))/2])
@@ -86,13 +98,20 @@ type repeats struct {
 	repeated, lost, computed float64
 	// requests are those that had repeated bytes, and queued those of them that waited behind another prompt.
 	requests, queued float64
-	last             time.Duration // when the latest of them ended
+	last             time.Duration  // when the latest of them ended
+	pauses           session.Pauses // before each of them
+	// refill is the time in which the latest one's backend computes as much as its cache holds, 0 if that is unknown.
+	refill time.Duration
 }
 
 // countRepeat adds a request that ends to its model's sums. The caller holds the ticket's lock.
 func (t *Ticket) countRepeat() {
 	if !t.begun || !t.cacheable || t.Prefill != nil {
 		return
+	}
+	now := t.router.now()
+	if t.repeat.hash != 0 {
+		t.router.recent.add(t.repeat.hash, now)
 	}
 	const fade = 1 - 1.0/repeatMemory
 	s, cached := &t.model.repeats, t.cached.Load()
@@ -104,11 +123,11 @@ func (t *Ticket) countRepeat() {
 	defer s.mu.Unlock()
 	s.computed = s.computed*fade + float64(max(t.bytes-cached, 0))
 	s.lost *= fade
-	if evicted || t.repeated > cached && t.judgeHit(t.repeated) == HitEvicted {
-		s.lost += float64(t.repeated - cached)
+	if evicted || t.repeat.bytes > cached && t.judgeHit(t.repeat.bytes) == HitEvicted {
+		s.lost += float64(t.repeat.bytes - cached)
 	}
-	s.repeated = s.repeated*fade + float64(t.repeated)
-	if t.repeated == 0 {
+	s.repeated = s.repeated*fade + float64(t.repeat.bytes)
+	if t.repeat.bytes == 0 {
 		return
 	}
 	s.requests = s.requests*fade + 1
@@ -116,7 +135,9 @@ func (t *Ticket) countRepeat() {
 	if t.timing.queued {
 		s.queued++
 	}
-	s.last = t.router.now()
+	s.last = now
+	s.pauses.Add(t.repeat.pause)
+	s.refill = holding.Refill(t.router.cacheSize(t.Backend, t.model), t.model.prefillSpeed().Value)
 }
 
 // Overload is what a node's latest requests show of one model's caches.
@@ -126,6 +147,9 @@ type Overload struct {
 	Recomputed float64
 	// Overloaded says that this takes much of the fleet's time.
 	Overloaded bool
+	// HoldingPays says that the sessions' pauses are short enough for --session-wait to raise throughput. It is true
+	// as well while the size of the caches is unknown.
+	HoldingPays bool
 }
 
 // Overload returns the state of a model.
@@ -137,8 +161,9 @@ func (r *Router) Overload(model string) Overload {
 		return Overload{}
 	}
 	return Overload{
-		Recomputed: s.lost / s.repeated,
-		Overloaded: s.lost >= overloadedLoss*max(s.repeated, s.computed) && s.queued >= overloadedQueue*s.requests,
+		Recomputed:  s.lost / s.repeated,
+		Overloaded:  s.lost >= overloadedLoss*max(s.repeated, s.computed) && s.queued >= overloadedQueue*s.requests,
+		HoldingPays: s.refill == 0 || s.pauses.BestKeep(s.refill) > 0,
 	}
 }
 

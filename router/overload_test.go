@@ -9,6 +9,24 @@ import (
 	"kvca/state/cbr"
 )
 
+func TestHoldingPaysOnlyForPausesThatAreShortAgainstTheRefill(t *testing.T) {
+	for pause, want := range map[time.Duration]bool{100 * time.Millisecond: true, 5 * time.Second: false} {
+		g := newRig(t, 1, nil)
+		g.SetCache(g.members[0], 20_000, 0) // two seconds of prefill
+		for turn := range 2 * minRepeats {
+			ticket := g.route(request(cbr.FollowUp, text(1, 20_000+100*turn)))
+			g.clock += time.Second
+			ticket.Begin()
+			g.clock += time.Minute // the answer is no pause
+			ticket.Close()
+			g.clock += pause
+		}
+		if got := g.Overload("m"); got.HoldingPays != want {
+			t.Errorf("pauses of %v: got %+v", pause, got)
+		}
+	}
+}
+
 func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 	longtest.SkipIfShort(t)
 	type traffic struct {

@@ -16,7 +16,14 @@ const (
 	agentsThatEnter = 4
 )
 
-// placeRig is a rig whose sessions are known to come back after 1.2 s.
+// What package holding promises.
+const (
+	minIdle = time.Second
+	minStay = 4
+	maxStay = 512
+)
+
+// placeRig is a rig whose sessions are known to come back after 1.2 s. It refills a cache in 5.6 s.
 type placeRig struct {
 	*rig
 	agents int
@@ -39,7 +46,9 @@ func newPlaceRig(t *testing.T, backends int) *placeRig {
 	}
 	teacher := g.agent(agentBytes)
 	for range 50 {
-		teacher.turn()
+		teacher.begin()
+		teacher.ticket.ObservePrefill(5000, time.Second)
+		teacher.end()
 		g.clock += 1200 * time.Millisecond
 	}
 	g.FinishSession(teacher.session.Key)
@@ -148,7 +157,7 @@ func TestNewSessionDoesNotOvertakeAWaiter(t *testing.T) {
 
 func TestOnlyLongSessionsAreHeld(t *testing.T) {
 	g := newPlaceRig(t, 1)
-	g.fill()
+	residents := g.fill()
 	question, short := g.agent(agentBytes), g.agent(3000)
 	question.session = Session{}
 	question.turn()
@@ -156,15 +165,10 @@ func TestOnlyLongSessionsAreHeld(t *testing.T) {
 	if !question.ask() {
 		t.Error("a second turn got in by its first")
 	}
-	prefix := text(-1, agentBytes)
-	for i := range sharedFan + 1 {
-		a := g.agent(0)
-		a.messages[0] = prefix + text(-2-i, 1000)
-		if i < sharedFan {
-			g.serve(request(cbr.Bootstrap, a.messages...))
-		} else if a.ask() {
-			t.Error("a short prompt behind a widely shared prefix is held")
-		}
+	sharer := g.agent(0)
+	sharer.messages[0] = residents[0].messages[0] + text(-1, 1000)
+	if sharer.ask() {
+		t.Error("a short prompt behind a resident's prefix is held")
 	}
 }
 
@@ -233,6 +237,15 @@ func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
 				a.turn()
 			}
 		},
+		"prefill is cheap": func(g *placeRig) {
+			a := g.agent(agentBytes)
+			for range 100 {
+				a.begin()
+				a.ticket.ObservePrefill(12_000, time.Second)
+				a.end()
+				g.clock += 1200 * time.Millisecond
+			}
+		},
 		"the size of the cache is unknown": func(g *placeRig) { g.SetCache(g.members[0], 0, 0) },
 		"the engine saves its slots": func(g *placeRig) {
 			g.members[0].Describe(Capacity{Kind: Sourced[CacheKind]{CacheSlots, FromEngine}, Slots: Count(2, FromEngine), Tokens: Count(placeRigTokens, FromEngine), SavesSlots: true})
@@ -258,7 +271,7 @@ func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
 	}
 }
 
-func TestTierCountsAsSmallUnlessItsSizeIsConfigured(t *testing.T) {
+func TestTierCountsAsSmallUnlessItsSizeIsTold(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	b := g.members[0]
 	b.Describe(Capacity{Kind: Sourced[CacheKind]{CacheTiers, FromEngine}, Tokens: Count(placeRigTokens, FromEngine), GPUTokens: placeRigTokens})
@@ -267,9 +280,11 @@ func TestTierCountsAsSmallUnlessItsSizeIsConfigured(t *testing.T) {
 	if !g.HasPlace("m", g.members, 2*agentBytes) || g.HasPlace("m", g.members, 4*agentBytes) {
 		t.Error("want room for one and a half times the GPU's cache")
 	}
-	b.Describe(Capacity{Tokens: Count(4*placeRigTokens, FromConfig), GPUTokens: placeRigTokens})
-	if g.SetCache(b, 4*placeRigTokens, 0); !g.HasPlace("m", g.members, 4*agentBytes) {
-		t.Error("the configured size does not count")
+	for _, from := range []Origin{FromConfig, FromEngine} {
+		b.Describe(Capacity{Kind: Sourced[CacheKind]{CacheTiers, FromEngine}, Tokens: Count(4*placeRigTokens, from), GPUTokens: placeRigTokens})
+		if g.SetCache(b, 4*placeRigTokens, 0); !g.HasPlace("m", g.members, 4*agentBytes) {
+			t.Errorf("a size from %q does not count", from)
+		}
 	}
 }
 

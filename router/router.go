@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"kvca/router/internal/holding"
 	"kvca/state"
 	"kvca/state/chain"
 	"kvca/state/ledger"
@@ -125,7 +126,7 @@ type Router struct {
 
 	// placing makes one step of reading the caches and taking a place. caches is its scratch.
 	placing sync.Mutex
-	caches  fleetCaches
+	caches  holding.Fleet
 }
 
 // New makes a router that books on loads and learns into locations.

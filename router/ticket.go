@@ -41,8 +41,7 @@ type Ticket struct {
 	cached atomic.Int64
 	// promptTokens is the length of the prompt once the backend has reported cached, and 0 before.
 	promptTokens atomic.Int64
-	// repeated is how many bytes of CBR this node has routed a short while ago.
-	repeated int64
+	repeat       repeat
 	// evictedWaiting says that the backend's mirror dropped the prompt between routing and the first output.
 	evictedWaiting bool
 

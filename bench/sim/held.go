@@ -10,6 +10,9 @@ import (
 // more often, which makes no difference to turns of seconds.
 const heldPollEvery = 100 * time.Millisecond
 
+// releaseDelay is the time after which a held turn notices that it needs no room.
+const releaseDelay = 250 * time.Millisecond
+
 // heldTurns are the turns that wait for a place in a cache. As in the product, one node decides
 // when the next may go, by what it has heard from the others.
 type heldTurns struct {
@@ -19,8 +22,8 @@ type heldTurns struct {
 	changed func(j *job)
 	turns   waiters
 	// entering says that the deciding node does not know yet where the last turn went.
-	entering bool
-	polling  bool
+	entering           bool
+	polling, releasing bool
 }
 
 func newHeldTurns(s *simulation, node func(number int) *node, changed func(*job)) *heldTurns {
@@ -51,6 +54,23 @@ func (h *heldTurns) enter(j *job) {
 	h.sim.figures.held.add((h.sim.loop.now - j.arrived).Seconds())
 	h.changed(j)
 	h.sim.enqueue(j)
+	h.releaseSharers()
+}
+
+// releaseSharers lets the turns go whose prompts others have brought. The product looks for them four times a second.
+func (h *heldTurns) releaseSharers() {
+	if h.releasing {
+		return
+	}
+	h.releasing = true
+	h.sim.loop.after(releaseDelay, func() {
+		for _, e := range h.turns.list.Entries(model) {
+			if j := e.Owner.(*job); j.place.NeedsNoRoom() && h.turns.list.Drop(e) {
+				h.enter(j)
+			}
+		}
+		h.releasing = false
+	})
 }
 
 // poll looks for room for as long as turns wait.

@@ -28,9 +28,10 @@ def vocabulary(bed: Testbed) -> list[str]:
 
 def time_answer(port: int, body: dict[str, object]) -> float | None:
     """Return the milliseconds until the whole answer, or None if it fails or is too short."""
+    path = "/v1/completions" if "prompt" in body else "/v1/chat/completions"
     start = time.monotonic()
     try:
-        answer = json.loads(fetch(port, "/v1/chat/completions", body, LOAD_SECONDS))
+        answer = json.loads(fetch(port, path, body, LOAD_SECONDS))
     except (OSError, HTTPException, ValueError) as error:
         print(f"request an answer: {error}", flush=True)
         return None

@@ -7,7 +7,14 @@ from math import sqrt
 from pathlib import Path
 from statistics import mean, stdev
 
-from workloads import EARLIER, FEW_AT_ONCE, LEAST_REQUEST, SESSION_WAIT, WORKLOADS
+from workloads import (
+    EARLIER,
+    FEW_AT_ONCE,
+    LEAST_REQUEST,
+    MANY_CHATS,
+    SESSION_WAIT,
+    WORKLOADS,
+)
 
 RIVALS = ("smg", "sglang-router")
 TOLERANCE = 0.03  # by which the tokens of two equally good routers differ
@@ -116,7 +123,9 @@ class Results:
             f"{failed} of {sum(run.requests for run in own)} requests failed",
         )
         for name, workload in WORKLOADS.items():
-            if workload.overload:
+            if workload.completions:
+                yield from self.against_chats(name)
+            elif workload.overload:
                 yield from self.taking_turns(name)
             elif workload.sglang:
                 yield from self.whole_answers(name)
@@ -164,6 +173,15 @@ class Results:
             if times := self.ratios(name, "kvca", "seconds", router):
                 text = f"{name}: {router} is done in {mean(times):.2f} of kvca's time"
                 yield mean(times) < 1, f"{text}, want less than 1"
+
+    def against_chats(self, name: str) -> Iterator[tuple[bool, str]]:
+        """Check that sessions without messages take turns as well as the same chats do."""
+        texts = [run.tokens for run in self.select(name, SESSION_WAIT)]
+        chats = [run.tokens for run in self.select(MANY_CHATS, SESSION_WAIT)]
+        if texts and chats:
+            ratio = mean(texts) / mean(chats)
+            text = f"{name}: {SESSION_WAIT} computes {ratio:.2f} of {MANY_CHATS}"
+            yield ratio <= 1.2, f"{text}, want 1.2 at most"
 
     def against_earlier(self, name: str) -> Iterator[tuple[bool, str]]:
         """Check that tokens rise only where answers end sooner, both by more than the noise."""

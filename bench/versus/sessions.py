@@ -28,12 +28,17 @@ def converse(bed: Testbed, port: int, load: Workload, seed: int) -> list[float |
             messages.append(message("user", load.question))
         return messages
 
+    def prompt(messages: list[dict[str, str]]) -> dict[str, object]:
+        if load.completions:
+            return {"prompt": "\n".join(each["content"] for each in messages)}
+        return {"messages": messages}
+
     def session(messages: list[dict[str, str]]) -> list[float | None]:
         times = []
         for turn in range(load.turns):
             body: dict[str, object] = {
                 "model": bed.model,
-                "messages": messages[: 2 * turn + 1],
+                **prompt(messages[: 2 * turn + 1]),
                 "max_tokens": load.answer,
                 "ignore_eos": True,
                 "temperature": 0,

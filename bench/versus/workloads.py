@@ -35,6 +35,7 @@ class Workload:
     ollama: bool = False
     sglang: bool = False  # with the clients of answers.py instead of aiperf
     overload: bool = False  # with those of sessions.py
+    completions: bool = False  # they send each chat as one text to /v1/completions
     llama_flags: str = ""
     pinned: bool = False  # two engines on a core each, instead of four on any core
     routers: tuple[str, ...] = (*SINGLE, "kvca:3")
@@ -88,6 +89,11 @@ OVERLOAD = Workload(
     routers=(FEW_AT_ONCE, SESSION_WAIT, f"{SESSION_WAIT}:3", *SINGLE),
     seeds=(1,),
 )
+# Sessions without messages or names are known only by their prompts.
+MANY_SESSIONS = replace(
+    OVERLOAD, concurrent=96, conversations=96, turns=6, routers=(SESSION_WAIT,)
+)
+MANY_CHATS = "many-chats-sglang"
 WORKLOADS = {
     "documents": DOCUMENTS,
     "assistant": ASSISTANT,
@@ -102,6 +108,8 @@ WORKLOADS = {
     "assistant-no-similarity-pinned": pinned(NO_SIMILARITY),
     "long-answers-sglang": LONG_ANSWERS,
     "overload-sglang": OVERLOAD,
+    MANY_CHATS: MANY_SESSIONS,
+    "many-completions-sglang": replace(MANY_SESSIONS, completions=True),
 }
 
 

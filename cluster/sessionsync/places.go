@@ -13,7 +13,7 @@ import (
 )
 
 // placesPerFrame keeps a frame below 16 KiB.
-const placesPerFrame = 128
+const placesPerFrame = 32
 
 // Places is a table of places that shares what it records. Register it with the cluster before its
 // first use.
@@ -23,11 +23,18 @@ const placesPerFrame = 128
 type Places struct {
 	session.Places
 	host *cluster.Host
-	// toldOpen says whether a peer may believe that this node has open places.
-	toldOpen func(*cluster.Peer) *atomic.Bool
+	peer func(*cluster.Peer) *placesPeer
 
 	mu      sync.Mutex
 	pending []session.Place // at most maxPending
+}
+
+// placesPeer is what is known of one peer.
+type placesPeer struct {
+	// toldOpen says that it may believe that this node has open places.
+	toldOpen atomic.Bool
+	// takesLandmarks says that it has sent wire.TakesLandmarks over its present link.
+	takesLandmarks atomic.Bool
 }
 
 // NewPlaces returns an empty table.
@@ -36,10 +43,15 @@ func NewPlaces() *Places { return new(Places) }
 // Register implements [cluster.Service].
 func (s *Places) Register(host *cluster.Host) cluster.Hooks {
 	s.host = host
-	s.toldOpen = cluster.PeerState(host, func(*cluster.Peer) *atomic.Bool { return new(atomic.Bool) })
+	s.peer = cluster.PeerState(host, func(*cluster.Peer) *placesPeer { return new(placesPeer) })
 	return cluster.Hooks{
 		Kinds: []byte{wire.Places}, Handle: s.handle, Flush: s.flush, Resync: s.resync,
-		LinkDown: func(p *cluster.Peer) { s.DropOpen(p.Name(), host.Now()) },
+		// An empty frame tells the peer what this node can read.
+		LinkUp: func(p *cluster.Peer) { s.send(p, 0, s.encoder(nil)) },
+		LinkDown: func(p *cluster.Peer) {
+			s.peer(p).takesLandmarks.Store(false)
+			s.DropOpen(p.Name(), host.Now())
+		},
 	}
 }
 
@@ -65,9 +77,9 @@ func (s *Places) flush() func(*cluster.Peer) {
 	if len(pending) == 0 {
 		return nil
 	}
-	frames := s.encode(pending)
+	frames := s.encoder(pending)
 	return func(to *cluster.Peer) {
-		s.toldOpen(to).Store(true)
+		s.peer(to).toldOpen.Store(true)
 		s.send(to, 0, frames)
 	}
 }
@@ -75,13 +87,27 @@ func (s *Places) flush() func(*cluster.Peer) {
 // resync replaces what a peer knows of this node's open places.
 func (s *Places) resync(to *cluster.Peer, _ bool, _ time.Duration) {
 	open := s.Open()
-	if s.toldOpen(to).Swap(len(open) > 0) || len(open) > 0 {
-		s.send(to, wire.ReplacesOpen, s.encode(open[:min(len(open), maxPending)]))
+	if s.peer(to).toldOpen.Swap(len(open) > 0) || len(open) > 0 {
+		s.send(to, wire.ReplacesOpen, s.encoder(open[:min(len(open), maxPending)]))
+	}
+}
+
+// placeFrames returns the frames of some places, with or without their landmarks.
+type placeFrames func(withLandmarks bool) [][]byte
+
+// encoder encodes each form once, when a peer needs it.
+func (s *Places) encoder(places []session.Place) placeFrames {
+	forms := make(map[bool][][]byte)
+	return func(withLandmarks bool) [][]byte {
+		if forms[withLandmarks] == nil {
+			forms[withLandmarks] = s.encode(places, withLandmarks)
+		}
+		return forms[withLandmarks]
 	}
 }
 
 // encode returns the bodies of at least one frame, without their flags.
-func (s *Places) encode(places []session.Place) [][]byte {
+func (s *Places) encode(places []session.Place, withLandmarks bool) [][]byte {
 	if len(places) == 0 {
 		return [][]byte{nil}
 	}
@@ -94,6 +120,9 @@ func (s *Places) encode(places []session.Place) [][]byte {
 			p.Since = now - p.Since
 			backend, _ := s.host.BackendKey(p.Slot) // peers find no backend for 0
 			frame = wire.AppendPlace(frame, &wire.Place{Place: p, Backend: backend})
+			if withLandmarks {
+				frame = wire.AppendLandmarks(frame, p.Landmarks)
+			}
 		}
 		frames = append(frames, frame)
 	}
@@ -101,23 +130,33 @@ func (s *Places) encode(places []session.Place) [][]byte {
 }
 
 // send gives the first frame the flags. The lane is that of the queue's messages, which must not overtake.
-func (s *Places) send(to *cluster.Peer, flags byte, frames [][]byte) {
+func (s *Places) send(to *cluster.Peer, flags byte, frames placeFrames) {
 	if !s.host.Supports(to, link.Places) {
 		return
 	}
-	for _, frame := range frames {
+	flags |= wire.TakesLandmarks
+	if s.peer(to).takesLandmarks.Load() {
+		flags |= wire.HasLandmarks
+	}
+	for _, frame := range frames(flags&wire.HasLandmarks != 0) {
 		to.Send(link.Urgent, wire.Places, []byte{flags}, frame)
-		flags = 0
+		flags &^= wire.ReplacesOpen
 	}
 }
 
 func (s *Places) handle(from *cluster.Peer, kind byte, body []byte) {
 	now, r := s.host.Now(), wire.NewReader(body)
-	if r.U8()&wire.ReplacesOpen != 0 {
+	flags := r.U8()
+	s.peer(from).takesLandmarks.Store(flags&wire.TakesLandmarks != 0)
+	if flags&wire.ReplacesOpen != 0 {
 		s.DropOpen(from.Name(), now)
 	}
 	for r.Rest() > 0 {
-		if p := r.Place(); !r.Bad() {
+		p := r.Place()
+		if flags&wire.HasLandmarks != 0 {
+			p.Landmarks = r.Landmarks()
+		}
+		if !r.Bad() {
 			s.RecordFrom(from.Name(), s.localPlace(&p, now))
 		}
 	}
@@ -133,6 +172,7 @@ func (s *Places) localPlace(told *wire.Place, now time.Duration) session.Place {
 	p.Since = now - p.Since
 	var known bool
 	_, p.Slot, known = s.host.Backend(told.Backend)
+	p.Generation = s.host.Generation(p.Slot)
 	if !known && p.Stage != session.Waiting {
 		p.Stage = session.Ended
 	}

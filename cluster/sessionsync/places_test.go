@@ -87,7 +87,7 @@ func (n *placesNode) place(id uint64, stage session.Stage) session.Place {
 	return session.Place{
 		ID: id, Model: 2, Conversation: 3, Session: session.Key(id), Owner: session.Owner{Tenant: 5, Class: 6, Weight: 7},
 		Turn: 8, Stage: stage, Stay: 9, Probe: session.Probe{Index: 10, Hash: 11}, Cache: session.Cache{Slot: n.slot, Rank: 3}, PromptBytes: 12, Bytes: 13,
-		At: n.now, Since: n.now - 3*time.Hour, Keep: time.Minute, Evidence: session.Miss,
+		At: n.now, Since: n.now - 3*time.Hour, Keep: time.Minute, Evidence: session.Miss, Landmarks: "abcdefgh",
 	}
 }
 
@@ -98,11 +98,24 @@ func (n *placesNode) counts() [2]int {
 
 func TestPeerGetsAPlaceInItsOwnTimeAndSlots(t *testing.T) {
 	a, b := newPlacesNodes(t)
+	b.run(cluster.BeatEvery)
 	want := b.place(1, session.Paused)
+	want.Generation = b.host.Generation(b.slot)
 	a.Record(a.place(1, session.Paused))
 	a.run(cluster.BeatEvery)
 	if got, _ := b.Resident(1, b.now); got != want {
 		t.Errorf("got  %+v\nwant %+v", got, want)
+	}
+}
+
+func TestPeerOfAnEarlierReleaseGetsNoLandmarks(t *testing.T) {
+	a, b := newPlacesNodes(t)
+	b.run(cluster.BeatEvery)
+	a.core.Deliver("b", wire.Places, []byte{wire.ReplacesOpen}) // as 0.4.0 sends it
+	a.Record(a.place(1, session.Paused))
+	a.run(cluster.BeatEvery)
+	if got, ok := b.Resident(1, b.now); !ok || got.Landmarks != "" {
+		t.Errorf("got %+v, want a place without landmarks", got)
 	}
 }
 
@@ -143,7 +156,7 @@ func TestLostEndOfATurnIsRepaired(t *testing.T) {
 func FuzzPlacesFrame(f *testing.F) {
 	a, b := newPlacesNodes(f)
 	for stage := range session.Ended {
-		f.Add(append([]byte{wire.ReplacesOpen}, a.encode([]session.Place{a.place(1, stage)})[0]...))
+		f.Add(append([]byte{wire.ReplacesOpen | wire.HasLandmarks}, a.encode([]session.Place{a.place(1, stage)}, true)[0]...))
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		b.core.Deliver("a", wire.Places, body)

@@ -12,9 +12,14 @@ import (
 const (
 	// ReplacesOpen says that the sender has no waiting or running places but those from this frame on.
 	ReplacesOpen byte = 1
+	// TakesLandmarks says that the sender can read frames that have HasLandmarks. Release 0.4.0 can't, and ignores
+	// this flag.
+	TakesLandmarks byte = 2
+	// HasLandmarks says that each place is followed by its landmarks.
+	HasLandmarks byte = 4
 )
 
-// Place is a session.Place as it travels. Its Slot is not sent, and its At and Since are ages.
+// Place is a session.Place as it travels. Its Slot and Generation are not sent, and its At and Since are ages.
 type Place struct {
 	session.Place
 	Backend uint64 // the backend's key
@@ -52,4 +57,18 @@ func (r *Reader) Place() (p Place) {
 		r.fail()
 	}
 	return p
+}
+
+// AppendLandmarks appends what follows a place in a frame that has HasLandmarks.
+func AppendLandmarks(b []byte, l session.Landmarks) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(l))), l...)
+}
+
+// Landmarks reads what AppendLandmarks has written.
+func (r *Reader) Landmarks() session.Landmarks {
+	hashes := r.Bytes()
+	if len(hashes) > session.MaxLandmarks*session.LandmarkBytes {
+		r.fail()
+	}
+	return session.Landmarks(hashes)
 }

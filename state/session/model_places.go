@@ -20,10 +20,13 @@ type modelPlaces struct {
 	tenants map[Key]*tenantPlaces // that have counted places
 	// waiting are those of them that have waiters.
 	waiting map[Key]*tenantPlaces
-	pauses  pauses
-	// questions are the latest requests that were not known to begin a session, and followed those that did.
-	questions, followed float64
-	share               float64
+	// prompts are those of the residents of all caches.
+	prompts promptUnion
+	// questions are the residents and waiters whose Stay is 0.
+	questions tenantPlaces
+	// afterTurn are the pauses of sessions, and afterQuestion those that follow a Stay of 0.
+	afterTurn, afterQuestion Pauses
+	share                    float64
 }
 
 type tenantPlaces struct {
@@ -32,7 +35,7 @@ type tenantPlaces struct {
 }
 
 func newModelPlaces() *modelPlaces {
-	return &modelPlaces{tenants: make(map[Key]*tenantPlaces), waiting: make(map[Key]*tenantPlaces), share: 1}
+	return &modelPlaces{tenants: make(map[Key]*tenantPlaces), waiting: make(map[Key]*tenantPlaces), prompts: make(promptUnion), share: 1}
 }
 
 func (t *tenantPlaces) add(p *Place, sign int) {
@@ -46,6 +49,12 @@ func (t *tenantPlaces) add(p *Place, sign int) {
 // count adds a place to the sums, or with the sign -1 takes it away.
 func (m *modelPlaces) count(p *Place, sign int) {
 	m.add(p, sign)
+	if p.Stay == 0 {
+		m.questions.add(p, sign)
+	}
+	if p.Stage != Waiting {
+		m.prompts.add(p, sign)
+	}
 	key := p.Owner.Tenant
 	if m.tenants[key] == nil {
 		m.tenants[key] = new(tenantPlaces)
@@ -63,30 +72,31 @@ func (m *modelPlaces) count(p *Place, sign int) {
 	}
 }
 
-// learn takes what the step from one record of a place to a later one shows.
-func (m *modelPlaces) learn(last, next *Place) {
-	if next.Turn > last.Turn && last.Stage != Ended {
-		if last.Stage != Paused || last.Stay == 0 { // its pause was not counted as it began
-			m.pauses.begin()
+// pausesAfter returns the pauses that follow turns like p.
+func (m *modelPlaces) pausesAfter(p *Place) *Pauses {
+	if p.Stay == 0 {
+		return &m.afterQuestion
+	}
+	return &m.afterTurn
+}
+
+// learn takes what the step from one record of a place to a later one shows. A pause counts only once it has ended
+// or outlasted its place. So the first pauses of a batch do not look endless, and a session that its client
+// finishes in time costs nothing.
+func (m *modelPlaces) learn(last *placeEntry, next *Place) {
+	if next.Turn > last.Turn {
+		switch pauses := m.pausesAfter(&last.Place); {
+		case last.Stage == Running: // the end of that turn is still on its way
+			pauses.Add(0)
+		case last.Stage == Paused && last.counted:
+			pauses.Add(next.At - last.At)
+		case last.Stage == Paused:
+			pauses.end(next.At - last.At)
 		}
-		if last.Stay == 0 {
-			m.followed++
-		}
-		pause := time.Duration(0)
-		if last.Stage == Paused {
-			pause = next.At - last.At
-		}
-		m.pauses.end(pause)
 	}
 	if next.Stage != Paused {
 		return
 	}
-	if next.Stay == 0 {
-		m.questions = m.questions*pauseFade + 1
-		m.followed *= pauseFade
-		return
-	}
-	m.pauses.begin()
 	switch {
 	case next.Evidence == Miss:
 		m.share = max(m.share*(1-missStep), minShare)
@@ -98,12 +108,15 @@ func (m *modelPlaces) learn(last, next *Place) {
 // ModelState is what is known of the sessions of one model, over all nodes.
 type ModelState struct {
 	Residents, Waiters Usage
+	// Questions are the residents that are not known to be sessions, and WaitingQuestions such waiters.
+	Questions, WaitingQuestions Usage
 	// Share is how much of each cache the residents may take.
 	Share float64
-	// Keep is for how long a paused session should keep its place. It is 0 while sessions are not seen
-	// to come back soon enough for holding any to pay.
+	// Keep is for how long a paused session should keep its place, 0 if that does not pay. Until their pauses are
+	// known, sessions are taken to come back soon.
 	Keep time.Duration
-	// QuestionsGoOn says that most first questions turn out to begin a session.
+	// QuestionKeep is the same after a first question. QuestionsGoOn says that it is above 0.
+	QuestionKeep  time.Duration
 	QuestionsGoOn bool
 }
 
@@ -114,24 +127,32 @@ func (t *Places) Model(model Key, refill, now time.Duration) ModelState {
 	t.expire(now)
 	m := t.models[model]
 	if m == nil {
-		return ModelState{Share: 1}
+		m = &modelPlaces{share: 1}
 	}
-	return ModelState{
-		Residents: m.residents, Waiters: m.waiters, Share: m.share, Keep: m.pauses.bestKeep(refill),
-		QuestionsGoOn: m.followed > minReturning*m.questions,
+	s := ModelState{
+		Residents: m.residents, Waiters: m.waiters, Questions: m.questions.residents, WaitingQuestions: m.questions.waiters,
+		Share: m.share, Keep: m.afterTurn.BestKeep(refill), QuestionKeep: m.afterQuestion.BestKeep(refill),
 	}
+	if m.afterTurn.counted < minPauses {
+		s.Keep = time.Duration(float64(refill) / SavingMargin)
+	}
+	s.QuestionsGoOn = s.QuestionKeep > 0
+	return s
 }
 
-// OwesPlace reports whether a resident's tenant has more than its share, while another one waits: one of
+// OwesPlace reports whether a place's tenant has more than its share, while another one waits: one of
 // an earlier class, or one of the same class that has less for its weight even with one more place.
 func (t *Places) OwesPlace(p *Place) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.models[p.Model]
-	if m == nil || m.tenants[p.Owner.Tenant] == nil {
+	if m == nil {
 		return false
 	}
-	own := float64(m.tenants[p.Owner.Tenant].residents.Bytes-p.Bytes) / p.Owner.Weight
+	own := 0.0
+	if tenant := m.tenants[p.Owner.Tenant]; tenant != nil {
+		own = float64(tenant.residents.Bytes-p.Bytes) / p.Owner.Weight
+	}
 	for _, other := range m.waiting {
 		with := other.residents.Bytes + other.waiters.Bytes/int64(other.waiters.Sessions)
 		if other.owner.Class < p.Owner.Class || other.owner.Class == p.Owner.Class && float64(with)/other.owner.Weight <= own {

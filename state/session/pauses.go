@@ -10,15 +10,24 @@ const (
 	minPause     = time.Millisecond
 	pauseBuckets = 40
 	maxPause     = minPause << (pauseBuckets / 2)
+	// bucketMiddle is the usual pause of a bucket, as a share of its limit.
+	bucketMiddle = 0.84
 	// pauseFade is what each pause leaves of the counts, so they are of about the last 512.
 	pauseFade = 1 - 1.0/512
-	// minReturning is the share of sessions that must be back in time for holding any to pay.
+	// minPauses is how many pauses it takes to judge a model's sessions.
+	minPauses = 32
+	// minReturning is the share of sessions that must be back in time. The others run at once, and would evict the few.
 	minReturning = 0.5
 )
 
-// pauses is how long a model's sessions stay away between their turns. Older pauses count less.
-type pauses struct {
-	begun float64
+// SavingMargin is how many times its cost a kept place must save. The cost leaves out the room that stays free for
+// growth and the ragged end of a batch, and without holding not every prompt would be lost.
+const SavingMargin = 2.5
+
+// Pauses is how long sessions stay away between their turns. Older pauses count less. The zero value has none.
+type Pauses struct {
+	// counted are the pauses that have ended, or have outlasted their place.
+	counted float64
 	// ended[i] lasted up to pauseLimit(i). The others go on, or their sessions are over.
 	ended [pauseBuckets]float64
 }
@@ -27,32 +36,43 @@ func pauseLimit(bucket int) time.Duration {
 	return time.Duration(float64(minPause) * math.Exp2(float64(bucket+1)/2))
 }
 
-func (p *pauses) begin() {
-	p.begun = p.begun*pauseFade + 1
+// Add counts a pause that has ended.
+func (p *Pauses) Add(pause time.Duration) {
+	p.count()
+	p.end(pause)
+}
+
+// count adds a pause as one that goes on.
+func (p *Pauses) count() {
+	p.counted = p.counted*pauseFade + 1
 	for i := range p.ended {
 		p.ended[i] *= pauseFade
 	}
 }
 
-func (p *pauses) end(pause time.Duration) {
+// end records the length of a pause that was counted.
+func (p *Pauses) end(pause time.Duration) {
 	if pause < maxPause {
 		p.ended[int(2*math.Log2(float64(max(pause, minPause))/float64(minPause)))]++
 	}
 }
 
-// bestKeep returns for how long it pays to keep the place of a paused session, or 0 if it never does.
+// BestKeep returns for how long it pays to keep the place of a paused session, or 0 if it never does. refill is
+// the time in which a backend computes as much as its cache holds.
 //
-// Sessions that fill a cache keep its engine busy. So a place of a tenth of the cache costs a tenth of
-// the engine's time while it is kept, and saves a tenth of refill if the session comes back in time.
-func (p *pauses) bestKeep(refill time.Duration) (keep time.Duration) {
+// While sessions wait, a place of a tenth of a cache keeps a tenth of the engine's batch empty for as long as its
+// session is away. It saves a tenth of refill if the session comes back in time.
+func (p *Pauses) BestKeep(refill time.Duration) (keep time.Duration) {
 	var back, away, best float64 // sessions that are back, and the sum of their pauses
 	for i, sessions := range p.ended {
 		limit := pauseLimit(i)
 		back += sessions
-		away += sessions * float64(limit)
-		gain := back*float64(refill) - away - max(p.begun-back, 0)*float64(limit)
-		if gain > best && back >= minReturning*p.begun {
-			best, keep = gain, limit
+		away += sessions * float64(limit) * bucketMiddle
+		saving := back * float64(refill)
+		cost := away + max(p.counted-back, 0)*float64(limit)
+		if saving-cost > best && saving >= SavingMargin*cost && back >= minReturning*p.counted {
+			best = saving - cost
+			keep = limit
 		}
 	}
 	return keep

@@ -34,8 +34,6 @@ func ProbeOf(chain []uint64) Probe {
 	return Probe{index, chain[index]}
 }
 
-func (p Probe) isIn(chain []uint64) bool { return p.Index < len(chain) && chain[p.Index] == p.Hash }
-
 // Owner is the tenant of a session, with what decides its share of the caches.
 type Owner struct {
 	Tenant Key
@@ -63,13 +61,16 @@ type Place struct {
 	Turn  uint32
 	Stage Stage
 	// Stay is how many turns the session has had since it last let others have theirs. It is 0 for a
-	// request that is not known to begin a session.
+	// question: a request that is not known to be followed up soon.
 	Stay uint32
 
-	Probe Probe
+	Probe     Probe
+	Landmarks Landmarks
 	// Cache is where the place is, unless the turn is waiting.
 	Cache
-	// PromptBytes is the prompt's length in bytes of CBR. Bytes is the part that no other session shares.
+	// Generation is that of the backend in this node's block map, when the turn began there.
+	Generation uint64
+	// PromptBytes is the prompt's length in bytes of CBR. Bytes is the part that no resident shared when the turn began.
 	PromptBytes, Bytes int64
 
 	// At is when the stage began, and Since when the stay did, as times since the node's epoch.
@@ -115,7 +116,7 @@ func (u *Usage) add(p *Place, sign int) {
 	u.Bytes += int64(sign) * p.Bytes
 }
 
-// CacheUsage is what the residents of one cache take.
+// CacheUsage is what the residents of one cache take. A prefix that they share counts once.
 type CacheUsage struct {
 	Usage
 	// Running is how many of them have a turn under way. IdleSince is when the last of those ended.

@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// MaxPlaces bounds a Places table, to about 15 MiB. Beyond it the place that has not changed for
+	// MaxPlaces bounds a Places table, to about 25 MiB. Beyond it the place that has not changed for
 	// longest is dropped.
 	MaxPlaces = 1 << 15
-	// maxSiblings bounds the places that one conversation's next turn can find: those of subagents, and
-	// of rollouts with one first message.
+	// maxSiblings bounds the places that one probe can find: those of a conversation's samples, while their
+	// prompts are the same.
 	maxSiblings = 64
 )
 
@@ -22,17 +22,25 @@ const (
 //
 // The zero value is ready. All methods are safe for concurrent use.
 type Places struct {
-	mu             sync.Mutex
-	byID           map[uint64]*placeEntry
-	byConversation map[Key][]*placeEntry
-	bySession      map[Key]*placeEntry // the one that changed last
-	order          list.List           // of *placeEntry, the latest change first
+	mu        sync.Mutex
+	byID      map[uint64]*placeEntry
+	byProbe   map[probeKey][]*placeEntry
+	bySession map[Key]*placeEntry // the one that changed last
+	order     list.List           // of *placeEntry, the latest change first
 	// Each counted entry is either open, because it waits or runs, or in expiry.
 	open   map[*placeEntry]struct{}
 	expiry expiryHeap
 	caches [][]cachePlaces // by slot and rank
 	models map[Key]*modelPlaces
 }
+
+// probeKey is what a turn looks for, with each block of its prompt.
+type probeKey struct {
+	conversation Key
+	hash         uint64
+}
+
+func (p *Place) probeKey() probeKey { return probeKey{p.Conversation, p.Probe.Hash} }
 
 // placeEntry is a place in the table.
 type placeEntry struct {
@@ -47,6 +55,19 @@ type placeEntry struct {
 type cachePlaces struct {
 	CacheUsage
 	residents []*placeEntry
+	prompts   promptUnion
+}
+
+// count adds a resident to the sums, or with the sign -1 takes it away.
+func (c *cachePlaces) count(p *Place, sign int) {
+	if c.prompts == nil {
+		c.prompts = make(promptUnion)
+	}
+	c.Sessions += sign
+	c.Bytes += c.prompts.add(p, sign)
+	if p.Stage == Running {
+		c.Running += sign
+	}
 }
 
 // placesOf returns the places of one cache. The result is valid until the next call.
@@ -66,6 +87,7 @@ func (t *Places) Record(p Place) { t.RecordFrom("", p) }
 // RecordFrom is Record for a place that the peer of that name has recorded.
 func (t *Places) RecordFrom(node string, p Place) {
 	p.Bytes = min(max(p.Bytes, 0), maxBytes)
+	p.PromptBytes = min(p.PromptBytes, maxBytes)
 	p.Keep = min(p.Keep, maxPause)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -77,15 +99,16 @@ func (t *Places) RecordFrom(node string, p Place) {
 	case p.isBefore(&e.Place), p.Model != e.Model, p.Conversation != e.Conversation:
 		return
 	case e.isBefore(&p):
-		t.models[p.Model].learn(&e.Place, &p)
+		t.models[p.Model].learn(e, &p)
+	}
+	if e.Stage == Running && e.Turn == p.Turn && e.Cache == p.Cache {
+		p.Generation = e.Generation // a peer's records have the generation at their arrival
 	}
 	t.uncount(e, p.At)
-	t.unname(e)
+	t.unindex(e)
 	e.Place = p
 	e.node = node
-	if p.Session != 0 {
-		t.bySession[p.Session] = e
-	}
+	t.index(e)
 	t.count(e)
 	t.order.MoveToFront(e.element)
 }
@@ -94,7 +117,7 @@ func (t *Places) RecordFrom(node string, p Place) {
 func (t *Places) insert(p *Place) *placeEntry {
 	if t.byID == nil {
 		t.byID = make(map[uint64]*placeEntry)
-		t.byConversation = make(map[Key][]*placeEntry)
+		t.byProbe = make(map[probeKey][]*placeEntry)
 		t.bySession = make(map[Key]*placeEntry)
 		t.open = make(map[*placeEntry]struct{})
 		t.models = make(map[Key]*modelPlaces)
@@ -105,12 +128,6 @@ func (t *Places) insert(p *Place) *placeEntry {
 	e := &placeEntry{Place: *p}
 	e.element = t.order.PushFront(e)
 	t.byID[p.ID] = e
-	siblings := t.byConversation[p.Conversation]
-	if len(siblings) == maxSiblings {
-		oldest := max(slices.IndexFunc(siblings, func(e *placeEntry) bool { return !e.counted }), 0)
-		siblings = slices.Delete(siblings, oldest, oldest+1)
-	}
-	t.byConversation[p.Conversation] = append(siblings, e)
 	if t.models[p.Model] == nil {
 		t.models[p.Model] = newModelPlaces()
 	}
@@ -120,13 +137,9 @@ func (t *Places) insert(p *Place) *placeEntry {
 
 func (t *Places) remove(e *placeEntry, now time.Duration) {
 	t.uncount(e, now)
-	t.unname(e)
+	t.unindex(e)
 	t.order.Remove(e.element)
 	delete(t.byID, e.ID)
-	t.byConversation[e.Conversation] = without(t.byConversation[e.Conversation], e)
-	if len(t.byConversation[e.Conversation]) == 0 {
-		delete(t.byConversation, e.Conversation)
-	}
 	m := t.models[e.Model]
 	m.entries--
 	if m.entries == 0 {
@@ -134,7 +147,25 @@ func (t *Places) remove(e *placeEntry, now time.Duration) {
 	}
 }
 
-func (t *Places) unname(e *placeEntry) {
+// index lets the session's next turn and its client find the entry.
+func (t *Places) index(e *placeEntry) {
+	siblings := t.byProbe[e.probeKey()]
+	if len(siblings) == maxSiblings {
+		oldest := max(slices.IndexFunc(siblings, func(e *placeEntry) bool { return !e.counted }), 0)
+		siblings = slices.Delete(siblings, oldest, oldest+1)
+	}
+	t.byProbe[e.probeKey()] = append(siblings, e)
+	if e.Session != 0 {
+		t.bySession[e.Session] = e
+	}
+}
+
+func (t *Places) unindex(e *placeEntry) {
+	key := e.probeKey()
+	t.byProbe[key] = without(t.byProbe[key], e)
+	if len(t.byProbe[key]) == 0 {
+		delete(t.byProbe, key)
+	}
 	if t.bySession[e.Session] == e {
 		delete(t.bySession, e.Session)
 	}
@@ -144,9 +175,9 @@ func without(entries []*placeEntry, e *placeEntry) []*placeEntry {
 	return slices.DeleteFunc(entries, func(other *placeEntry) bool { return other == e })
 }
 
-// count adds a place to the sums, unless it has ended.
+// count adds a place to the sums, unless it has ended. One that is not kept expires at the next call.
 func (t *Places) count(e *placeEntry) {
-	e.counted = e.Stage == Waiting || e.IsResident(e.At)
+	e.counted = e.Stage != Ended
 	if !e.counted {
 		return
 	}
@@ -160,11 +191,8 @@ func (t *Places) count(e *placeEntry) {
 		return
 	}
 	b := t.placesOf(e.Cache)
-	b.add(&e.Place, 1)
+	b.count(&e.Place, 1)
 	b.residents = append(b.residents, e)
-	if e.Stage == Running {
-		b.Running++
-	}
 }
 
 // uncount takes a place out of the sums.
@@ -182,10 +210,9 @@ func (t *Places) uncount(e *placeEntry, now time.Duration) {
 		return
 	}
 	b := t.placesOf(e.Cache)
-	b.add(&e.Place, -1)
+	b.count(&e.Place, -1)
 	b.residents = without(b.residents, e)
 	if e.Stage == Running {
-		b.Running--
 		b.IdleSince = max(b.IdleSince, now)
 	}
 }
@@ -193,7 +220,9 @@ func (t *Places) uncount(e *placeEntry, now time.Duration) {
 // expire frees the places of sessions that have paused for too long.
 func (t *Places) expire(now time.Duration) {
 	for len(t.expiry) > 0 && !t.expiry[0].IsResident(now) {
-		t.uncount(t.expiry[0], now)
+		e := t.expiry[0]
+		t.models[e.Model].pausesAfter(&e.Place).count()
+		t.uncount(e, now)
 	}
 }
 

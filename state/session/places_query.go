@@ -11,33 +11,53 @@ import (
 func (t *Places) Previous(conversation Key, chain []uint64, promptBytes int64) (Place, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	var best *placeEntry
-	for _, e := range t.byConversation[conversation] {
-		over := e.Stage == Paused || e.Stage == Running && promptBytes > e.PromptBytes
-		if over && e.Probe.isIn(chain) && (best == nil || e.matchesBetterThan(best)) {
-			best = e
+	for _, hash := range slices.Backward(chain) {
+		var best *placeEntry
+		for _, e := range t.byProbe[probeKey{conversation, hash}] {
+			over := e.Stage == Paused || e.Stage == Running && promptBytes > e.PromptBytes
+			if over && (best == nil || e.Stage > best.Stage || e.Stage == best.Stage && e.At > best.At) {
+				best = e
+			}
+		}
+		if best != nil {
+			return best.Place, true
 		}
 	}
-	if best == nil {
-		return Place{}, false
-	}
-	return best.Place, true
+	return Place{}, false
 }
 
 // IsRunning reports whether a turn with the same prompt is under way.
+//
+// Deprecated: SharedBytes tells how much of a prompt the residents have.
 func (t *Places) IsRunning(conversation Key, chain []uint64, promptBytes int64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.ContainsFunc(t.byConversation[conversation], func(e *placeEntry) bool {
-		return e.counted && e.Stage == Running && e.PromptBytes == promptBytes && e.Probe.isIn(chain)
-	})
+	for e := range t.open {
+		isInChain := e.Probe.Index < len(chain) && chain[e.Probe.Index] == e.Probe.Hash
+		if e.Stage == Running && e.Conversation == conversation && e.PromptBytes == promptBytes && isInChain {
+			return true
+		}
+	}
+	return false
 }
 
-func (e *placeEntry) matchesBetterThan(other *placeEntry) bool {
-	if e.Probe.Index != other.Probe.Index {
-		return e.Probe.Index > other.Probe.Index
+// SharedBytes returns the length in bytes of CBR of the longest prefix of p's prompt that another resident has: in
+// one cache, or with nil in any cache of its model.
+func (t *Places) SharedBytes(p *Place, cache *Cache, now time.Duration) int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.expire(now)
+	var own Landmarks
+	if e := t.byID[p.ID]; e != nil && e.counted && e.Stage != Waiting && (cache == nil || e.Cache == *cache) {
+		own = e.Landmarks
 	}
-	return e.Stage > other.Stage || e.Stage == other.Stage && e.At > other.At
+	if cache != nil {
+		return t.placesOf(*cache).prompts.sharedBytes(p.Landmarks, own)
+	}
+	if m := t.models[p.Model]; m != nil {
+		return m.prompts.sharedBytes(p.Landmarks, own)
+	}
+	return 0
 }
 
 // Usages appends the usage of each cache to dst.
@@ -53,14 +73,17 @@ func (t *Places) Usages(dst []CacheUsage, caches []Cache, now time.Duration) []C
 
 // UsageAhead sums up the residents of p's cache that keep their place in preference to p: those that
 // have stayed less long for their size. So each session's stay is in proportion to what its return costs.
+// A prefix that p shares counts too, so the result With p.Bytes is what p and they take together.
 func (t *Places) UsageAhead(p *Place, now time.Duration) (u Usage) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.expire(now)
 	stayPerByte := func(p *Place) float64 { return float64(now-p.Since) / float64(p.Bytes+1) }
+	prompts := make(promptUnion)
+	u.Bytes = prompts.add(p, 1) - p.Bytes
 	for _, e := range t.placesOf(p.Cache).residents {
 		if e.ID != p.ID && cmp.Or(cmp.Compare(stayPerByte(&e.Place), stayPerByte(p)), cmp.Compare(e.ID, p.ID)) < 0 {
-			u.add(&e.Place, 1)
+			u = u.With(prompts.add(&e.Place, 1))
 		}
 	}
 	return u

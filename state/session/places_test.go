@@ -59,13 +59,13 @@ func TestPlacesAreBounded(t *testing.T) {
 	}
 	for name, n := range map[string]int{
 		"places": len(table.byID), "order": table.order.Len(), "models": len(table.models), "sessions": len(table.bySession),
-		"conversations": len(table.byConversation), "counted": len(table.open) + len(table.expiry),
+		"probes": len(table.byProbe), "counted": len(table.open) + len(table.expiry),
 	} {
 		if n > MaxPlaces {
 			t.Errorf("%d %s", n, name)
 		}
 	}
-	if n := len(table.byConversation[0]); n > maxSiblings {
+	if n := len(table.byProbe[probeKey{}]); n > maxSiblings {
 		t.Errorf("%d siblings", n)
 	}
 }
@@ -127,13 +127,13 @@ func TestKeepCoversThePausesThatPay(t *testing.T) {
 		{[]time.Duration{s, -1, -1}, time.Minute, 0, 0},
 		{[]time.Duration{5 * time.Minute, time.Hour}, time.Minute, 0, 0},
 	} {
-		var p pauses
+		var p Pauses
 		for _, pause := range slices.Repeat(c.pauses, 100) {
-			if p.begin(); pause > 0 {
+			if p.count(); pause > 0 {
 				p.end(pause)
 			}
 		}
-		if got := p.bestKeep(c.refill); got < c.least || got > c.most {
+		if got := p.BestKeep(c.refill); got < c.least || got > c.most {
 			t.Errorf("%+v: got %v", c, got)
 		}
 	}

@@ -1,0 +1,143 @@
+package holding
+
+import (
+	"kvca/state/session"
+)
+
+const (
+	// A session has minStay turns before it yields to another tenant, and maxStay before it yields to any
+	// waiter. Each change costs a whole prefill, and delays the sessions that end a batch: by 4 % at a
+	// maxStay of 256.
+	minStay = 4
+	maxStay = 512
+	// A pause is short if the refill time has room for shortPausesPerRefill of them. It then shows a session, even if no
+	// place was kept for it.
+	shortPausesPerRefill = 8
+	// questionShare is how much of the caches single questions may take ahead of the waiters.
+	questionShare = 0.25
+	// A miss in a cache that is fuller than evidenceUpToFill is due to turns that ran without room.
+	evidenceUpToFill = 1.1
+)
+
+// Request is a turn that asks for a place.
+type Request struct {
+	// ID is random. It names the place if the turn continues none.
+	ID uint64
+	// Conversation and Session are as in session.Place. Parent is the session that started a sub-agent, or 0.
+	Conversation, Session, Parent session.Key
+	// Agent says that more turns are expected: the client has named the session, or offers tools.
+	Agent bool
+	Owner session.Owner
+	// Chain is not empty, and its blocks have BlockSize bytes. Bytes is the prompt's length in bytes of CBR.
+	Chain     []uint64
+	BlockSize int
+	Bytes     int64
+}
+
+// Ask records a turn as running or waiting. It returns nil for a prompt that takes no room worth counting.
+func (f *Fleet) Ask(req *Request) *Turn {
+	if isShort(req.Bytes, f.meanBytes) {
+		return nil
+	}
+	t := &Turn{table: f.Table, cacheBytes: f.meanBytes, pays: f.Pays()}
+	p := &t.place
+	*p = session.Place{
+		ID: req.ID, Model: f.Model, Conversation: req.Conversation, Session: req.Session, Owner: req.Owner,
+		Landmarks: session.LandmarksOf(req.Chain, req.BlockSize), PromptBytes: req.Bytes, At: f.Now, Since: f.Now,
+	}
+	isLate := false
+	if last, known := f.Table.Previous(req.Conversation, req.Chain, req.Bytes); known {
+		isLate = last.Stage == session.Paused && f.Now-last.At > max(last.Keep, f.refill()/shortPausesPerRefill)
+		t.continueFrom(f, &last, req.BlockSize)
+	} else if req.Agent {
+		p.Stay = f.firstStay(req)
+	}
+	if isLate && !req.Agent {
+		p.Stay = 0
+	}
+	shared := f.Table.SharedBytes(p, nil, f.Now)
+	p.Bytes = max(req.Bytes-shared, 0)
+	p.Probe = ownProbe(req.Chain, int(shared)/req.BlockSize)
+	if t.home == nil {
+		t.moveTo(t.roomiest(f))
+	}
+	if t.mayRun(f, isLate) {
+		p.Stage = session.Running
+	}
+	f.Table.Record(*p)
+	return t
+}
+
+// ownProbe returns a probe behind the shared blocks of a chain, so that it finds no other session's place.
+func ownProbe(chain []uint64, sharedBlocks int) session.Probe {
+	from := min(sharedBlocks, len(chain)-1)
+	probe := session.ProbeOf(chain[from:])
+	probe.Index += from
+	return probe
+}
+
+// continueFrom takes over what the session's last turn has left.
+func (t *Turn) continueFrom(f *Fleet, last *session.Place, blockSize int) {
+	p := &t.place
+	p.ID = last.ID
+	p.Turn = last.Turn + 1
+	p.Stay = last.Stay + 1
+	home := f.find(last.Cache)
+	if home == nil || !last.IsResident(f.Now) {
+		return
+	}
+	fill := home.fill(home.usage.Usage)
+	if last.Stay == 0 && fill > 1 {
+		return // a question has not waited, so its session must not displace another
+	}
+	t.moveTo(home)
+	t.home = &Cache{Name: last.Cache, Generation: last.Generation}
+	p.Since = last.Since
+	if fill <= evidenceUpToFill {
+		t.expectedBytes = int64(last.Probe.Index * blockSize)
+	}
+}
+
+// firstStay is the Stay of an agent's prompt that continues no other. A sub-agent, and an agent that has compacted
+// its history, go on with the stay of their session.
+func (f *Fleet) firstStay(req *Request) uint32 {
+	for _, key := range []session.Key{req.Session, req.Parent} {
+		if kin, ok := f.Table.Resident(key, f.Now); ok {
+			return kin.Stay + 1
+		}
+	}
+	return 1
+}
+
+// mayRun reports whether the turn may begin at once. isLate says that it is back from a pause that did not pay.
+func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
+	p := &t.place
+	othersWait := f.state.Waiters.Sessions > 0
+	switch {
+	case !f.Pays(), isShort(p.Bytes, f.meanBytes), !f.canEverHold(p.PromptBytes):
+		return true
+	case t.home != nil:
+		return !t.yields(f)
+	case isLate:
+		return !f.Table.OwesPlace(p)
+	case p.Stay == 0:
+		withinShare := float64(f.state.Questions.Bytes) < questionShare*f.meanBytes*float64(len(f.Caches))
+		return !othersWait || withinShare && !f.Table.OwesPlace(p)
+	}
+	return !othersWait && f.hasRoom(p.Bytes)
+}
+
+// yields reports whether a resident has to give up its place. One that yields to others ends its stay.
+func (t *Turn) yields(f *Fleet) bool {
+	p := &t.place
+	if f.state.Waiters.Sessions > 0 && (p.Stay > maxStay || p.Stay > minStay && f.Table.OwesPlace(p)) {
+		p.Stay = 1
+		return true
+	}
+	home := f.find(p.Cache)
+	if home.fill(home.usage.With(p.Bytes)) <= 1 {
+		return false
+	}
+	ahead := f.Table.UsageAhead(p, f.Now)
+	return ahead.Sessions > 0 && home.fill(ahead.With(p.Bytes)) > 1
+}

@@ -1,0 +1,36 @@
+// Package holding decides which turns --session-wait holds. It has no clock, no lock and no goroutine. The
+// caller does the waiting, and limits it. Package session keeps the places, and learns from them.
+//
+// Sessions that need more cache than the fleet has evict each other, and nearly every turn is computed anew.
+// So a session asks for a place in a cache before each turn. All decisions follow from three things.
+//
+// # Room
+//
+// A cache holds the prompts of its residents: turns that run, single questions among them, and sessions that
+// have paused and keep their place. A prefix that residents share counts once. A newcomer needs room for the
+// rest of its prompt, and must leave some for the residents' growth. Their share of a cache falls when they miss
+// it, and rises while they hit it and others wait.
+//
+// # Saving
+//
+// A session that keeps its place through a pause need not compute its prompt again. For a place of a tenth of a
+// cache, that saves a tenth of the refill time, in which an engine computes as much as its cache holds.
+//
+// # Cost
+//
+// While others wait, the same place leaves a tenth of the engine's batch empty for as long as the pause lasts.
+// So the size cancels out: a pause pays if it is short against the refill time. See session.Pauses.
+//
+// # What follows
+//
+//   - Nothing is held unless the pauses of a model's sessions pay. They don't where prefill is cheap, pauses are
+//     long, or sessions do not come back. A model whose pauses are not known yet is held, as its operator has asked.
+//   - A turn waits only so that its session can keep a place. It saves nothing to hold a session that is back from a
+//     pause that did not pay, such as a person's, or a prompt that is longer than any cache. They run at once, and
+//     so does a prompt that needs next to no room.
+//   - Holding a single question saves nothing for itself either, but questions could take all the room. While
+//     others wait, they have questionShare of the caches, and beyond that wait too.
+//   - A resident runs on until it has to yield: the residents of its cache have outgrown that, its tenant has more
+//     than its share, or it has had its stay while others wait.
+//   - Any other turn waits until a cache has room, or its engine has idled for longer than the turn can cost.
+package holding

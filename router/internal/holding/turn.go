@@ -1,0 +1,148 @@
+package holding
+
+import (
+	"math"
+	"time"
+
+	"kvca/state/session"
+)
+
+const (
+	// usualSessionBytes is the size in bytes of CBR at which a waiter has half the precedence of a tiny one.
+	usualSessionBytes = 128 << 10
+	// maxEvicted bounds what a turn is charged for the residents that it evicts, as a multiple of its own
+	// prefill. Beyond it a cache is lost anyway.
+	maxEvicted = 2
+)
+
+// Turn is one turn's part of a cache, from Fleet.Ask until Pause or End. It belongs to one goroutine.
+type Turn struct {
+	table Table
+	place session.Place
+	// cacheBytes and pays are the fleet's meanBytes and Pays when the turn asked.
+	cacheBytes float64
+	pays       bool
+	// home is the cache in which the session has kept its place since its last turn, or nil. expectedBytes
+	// is how much of the prompt that should still have, 0 if a miss would say nothing of the residents' share.
+	home          *Cache
+	expectedBytes int64
+}
+
+// Waits reports whether the turn has to wait.
+func (t *Turn) Waits() bool { return t.place.Stage == session.Waiting }
+
+// Bytes is the room that the turn needed when it asked, in bytes of CBR.
+func (t *Turn) Bytes() int64 { return t.place.Bytes }
+
+// Cache is where the turn's place is.
+func (t *Turn) Cache() session.Cache { return t.place.Cache }
+
+// Pays reports whether the model's sessions were worth holding when the turn asked.
+func (t *Turn) Pays() bool { return t.pays }
+
+// NeedsNoRoom reports whether residents have come to hold nearly all of a waiter's prompt, as when another sample
+// of its group has entered. It may then enter out of order.
+func (t *Turn) NeedsNoRoom(now time.Duration) bool {
+	shared := t.table.SharedBytes(&t.place, nil, now)
+	return isShort(t.place.PromptBytes-shared, t.cacheBytes)
+}
+
+// Precedence says how far the turn should go ahead of others that wait, from 0 to 1. A session in the midst of
+// its stay has more than half, or the longest sessions would wait most often and end last. Apart from that, a
+// small one has more: it fits sooner, and costs less to compute.
+func (t *Turn) Precedence() float64 {
+	precedence := 0.5 / (1 + float64(t.place.Bytes)/usualSessionBytes)
+	if t.place.Stay > 1 {
+		precedence += 0.5
+	}
+	return precedence
+}
+
+// Enter ends the wait, whether or not a cache has room.
+func (t *Turn) Enter(f *Fleet) {
+	p := &t.place
+	p.Stage = session.Running
+	p.At = f.Now
+	p.Since = f.Now
+	t.home = nil
+	t.Settle(f)
+}
+
+// Settle moves the place to the cache of f that it leaves least filled.
+func (t *Turn) Settle(f *Fleet) {
+	t.moveTo(t.roomiest(f))
+	t.table.Record(t.place)
+}
+
+// SettleRank moves the place to another rank of its backend.
+func (t *Turn) SettleRank(rank int) {
+	t.place.Rank = rank
+	t.table.Record(t.place)
+}
+
+// moveTo does nothing for nil.
+func (t *Turn) moveTo(c *Cache) {
+	if c != nil {
+		t.place.Cache = c.Name
+		t.place.Generation = c.Generation
+	}
+}
+
+// needIn returns the bytes of CBR that the turn takes in a cache beside the other residents.
+func (t *Turn) needIn(f *Fleet, c *Cache) int64 {
+	return t.place.PromptBytes - t.table.SharedBytes(&t.place, &c.Name, f.Now)
+}
+
+// roomiest returns the cache that a newcomer leaves least filled, or nil if there is none.
+func (t *Turn) roomiest(f *Fleet) (best *Cache) {
+	least := math.Inf(1)
+	for i := range f.Caches {
+		c := &f.Caches[i]
+		if fill := c.fill(c.usage.With(t.needIn(f, c))); fill < least {
+			best = c
+			least = fill
+		}
+	}
+	return best
+}
+
+// Evicted returns how much of other sessions a running turn would evict from one of f's caches, as a multiple of
+// what it has to compute there.
+func (t *Turn) Evicted(f *Fleet, c *Cache) float64 {
+	need, others := t.needIn(f, c), c.usage.Usage
+	if c.Name == t.place.Cache {
+		others = session.Usage{Sessions: others.Sessions - 1, Bytes: others.Bytes - need}
+	}
+	return min(c.excess(others, need), maxEvicted)
+}
+
+// ExpectedBytes is how many bytes of CBR the turn should have found in its cache, which has that generation by now. It
+// is 0 unless the session has kept its place there, and a miss would show that the residents take too much.
+func (t *Turn) ExpectedBytes(generation uint64) int64 {
+	if t.home == nil || t.home.Name != t.place.Cache || t.home.Generation != generation {
+		return 0
+	}
+	return t.expectedBytes
+}
+
+// Pause ends a turn that was answered at a time. The session keeps its place for as long as that pays.
+// prefillRate is as in Fleet: a new gateway knows it only from the first answers on.
+func (t *Turn) Pause(at time.Duration, prefillRate float64, e session.Evidence) {
+	p := &t.place
+	state := t.table.Model(p.Model, prefillTime(t.cacheBytes, prefillRate), at)
+	p.Stage = session.Paused
+	p.At = at
+	p.Evidence = e
+	p.Keep = state.Keep
+	if p.Stay == 0 {
+		p.Keep = state.QuestionKeep
+	}
+	t.table.Record(*p)
+}
+
+// End frees the place of a turn that was not answered.
+func (t *Turn) End(now time.Duration) {
+	t.place.Stage = session.Ended
+	t.place.At = now
+	t.table.Record(t.place)
+}
