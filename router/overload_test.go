@@ -27,6 +27,30 @@ func TestHoldingPaysOnlyForPausesThatAreShortAgainstTheRefill(t *testing.T) {
 	}
 }
 
+func TestWaitInAnOverfullEngineWithoutMetricsIsNoPrefill(t *testing.T) {
+	g := newRig(t, 1, nil)
+	b := g.members[0]
+	g.SetCache(b, 20_000, 0)
+	begin := func(seed int, after time.Duration) *Ticket {
+		ticket := g.route(request(cbr.Bootstrap, text(seed, 30_000)))
+		g.clock += after
+		ticket.Begin()
+		g.clock += after
+		return ticket
+	}
+	for seed := range 10 {
+		begin(seed, 100*time.Millisecond).Close()
+	}
+	defer begin(10, 100*time.Millisecond).Close()
+	defer begin(11, 100*time.Millisecond).Close()
+	for seed := range 10 {
+		begin(12+seed, 10*time.Second).Close()
+	}
+	if got := g.Capacity(b, "m").Prefill; got.Value < 50_000 {
+		t.Errorf("the speed of prefill is %+v, want that of the requests that had room", got)
+	}
+}
+
 func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 	longtest.SkipIfShort(t)
 	type traffic struct {

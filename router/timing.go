@@ -80,6 +80,9 @@ func (q *selection) startTiming(i int, m *model) timing {
 	if hasSlot && knownWork && knownQueue && !t.beginsLate {
 		t.prefill = int64(float64(load.Novel) * f.slowness)
 	}
+	if q.router.seemsOverfull(q.eligible[i]) {
+		t.prefill = 0
+	}
 	return t
 }
 

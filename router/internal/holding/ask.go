@@ -1,6 +1,8 @@
 package holding
 
 import (
+	"time"
+
 	"kvca/state/session"
 )
 
@@ -10,9 +12,10 @@ const (
 	// maxStay of 256.
 	minStay = 4
 	maxStay = 512
-	// A pause is short if the refill time has room for shortPausesPerRefill of them. It then shows a session, even if no
-	// place was kept for it.
+	// A short pause shows a session, even if no place was kept for it. The refill time has room for
+	// shortPausesPerRefill of them, and no person reads an answer within maxShortPause.
 	shortPausesPerRefill = 8
+	maxShortPause        = 5 * time.Second
 	// questionShare is how much of the caches single questions may take ahead of the waiters.
 	questionShare = 0.25
 	// A miss in a cache that is fuller than evidenceUpToFill is due to turns that ran without room.
@@ -47,7 +50,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	}
 	isLate := false
 	if last, known := f.Table.Previous(req.Conversation, req.Chain, req.Bytes); known {
-		isLate = last.Stage == session.Paused && f.Now-last.At > max(last.Keep, f.refill()/shortPausesPerRefill)
+		isLate = last.Stage == session.Paused && f.Now-last.At > max(last.Keep, min(f.refill()/shortPausesPerRefill, maxShortPause))
 		t.continueFrom(f, &last, req.BlockSize)
 	} else if req.Agent {
 		p.Stay = f.firstStay(req)
