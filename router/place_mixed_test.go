@@ -88,6 +88,10 @@ func TestQuestionsDoNotWaitOnceNoSessionIsLeft(t *testing.T) {
 	for range 2 * agentsThatEnter {
 		g.question().ask()
 	}
+	q := g.question()
+	if q.ask(); q.request.Place.turn.Pays() {
+		t.Error("a question is charged for evicting other questions")
+	}
 	waiter := g.agent(agentBytes)
 	if !waiter.ask() || !g.question().ask() || g.hasPlace() {
 		t.Fatal("questions do not fill the cache")

@@ -42,7 +42,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	if isShort(req.Bytes, f.meanBytes) {
 		return nil
 	}
-	t := &Turn{table: f.Table, cacheBytes: f.meanBytes, pays: f.Pays()}
+	t := &Turn{table: f.Table, cacheBytes: f.meanBytes}
 	p := &t.place
 	*p = session.Place{
 		ID: req.ID, Model: f.Model, Conversation: req.Conversation, Session: req.Session, Owner: req.Owner,
@@ -58,6 +58,7 @@ func (f *Fleet) Ask(req *Request) *Turn {
 	if isLate && !req.Agent {
 		p.Stay = 0
 	}
+	t.pays = f.Pays() && (p.Stay > 0 || f.hasSessions())
 	shared := f.Table.SharedBytes(p, nil, f.Now)
 	p.Bytes = max(req.Bytes-shared, 0)
 	p.Probe = ownProbe(req.Chain, int(shared)/req.BlockSize)

@@ -166,10 +166,14 @@ func (f *Fleet) find(name session.Cache) *Cache {
 
 // Admits reports whether the next waiter may enter, which needs so many bytes of CBR.
 func (f *Fleet) Admits(bytes int64) bool {
-	s := &f.state
-	sessions := s.Residents.Sessions + s.Waiters.Sessions - s.Questions.Sessions - s.WaitingQuestions.Sessions
-	onlyQuestionsWait := sessions == 0 && s.WaitingQuestions.Sessions > 0
+	onlyQuestionsWait := !f.hasSessions() && f.state.Waiters.Sessions > 0
 	return !f.Pays() || onlyQuestionsWait || f.hasRoom(bytes)
+}
+
+// hasSessions reports whether any resident or waiter is more than a question. Only then is there a prompt to protect.
+func (f *Fleet) hasSessions() bool {
+	s := &f.state
+	return s.Residents.Sessions+s.Waiters.Sessions > s.Questions.Sessions+s.WaitingQuestions.Sessions
 }
 
 // hasRoom reports whether a cache has room for a newcomer of so many bytes. It also has once its backend has idled for

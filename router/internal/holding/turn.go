@@ -19,7 +19,7 @@ const (
 type Turn struct {
 	table Table
 	place session.Place
-	// cacheBytes and pays are the fleet's meanBytes and Pays when the turn asked.
+	// cacheBytes is the fleet's meanBytes when the turn asked.
 	cacheBytes float64
 	pays       bool
 	// home is the cache in which the session has kept its place since its last turn, or nil. expectedBytes
@@ -37,7 +37,7 @@ func (t *Turn) Bytes() int64 { return t.place.Bytes }
 // Cache is where the turn's place is.
 func (t *Turn) Cache() session.Cache { return t.place.Cache }
 
-// Pays reports whether the model's sessions were worth holding when the turn asked.
+// Pays reports whether the model had sessions, and they were worth holding, when the turn asked.
 func (t *Turn) Pays() bool { return t.pays }
 
 // NeedsNoRoom reports whether residents have come to hold nearly all of a waiter's prompt, as when another sample
