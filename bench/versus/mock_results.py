@@ -11,6 +11,7 @@ from mock_workloads import MOCK_WORKLOADS
 MOST_TIME = (
     1.03  # of KVCA's mean answer, as a multiple of that of Dynamo's best setting
 )
+MOST_LAG_MS = 30  # a run with 40 was a tenth slower than its like with 7
 # The table's columns with a mean of the seeds: the field of MockRun, and its digits.
 MEANS = {
     "answer, s": ("answer_seconds", 2),
@@ -69,6 +70,14 @@ class MockResults:
 
     def promises(self) -> Iterator[tuple[bool, str]]:
         """Yield whether each promise is kept, and its figures. Each needs the runs it compares."""
+        late = [run for run in self.runs.values() if run.lag_ms > MOST_LAG_MS]
+        for name, seed in sorted({(run.workload, run.seed) for run in late}):
+            text = f"{name}: the clients' timers were over {MOST_LAG_MS} ms late"
+            again = f"--workloads {name} --seeds {seed} --append"
+            yield (
+                False,
+                f"{text}, so the times are unsound: run {again} on an idler machine",
+            )
         for name, workload in MOCK_WORKLOADS.items():
             if workload.checked:
                 yield from self.against_best_setting(name)

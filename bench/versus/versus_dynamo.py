@@ -2,7 +2,7 @@
 
 `make versus-dynamo` runs it in a network namespace. The routers of a workload run side by side, each
 with four fresh engines, so that the machine's other load meets all alike. The exit code is 1 if
-KVCA breaks a promise.
+KVCA breaks a promise, or if the machine was too busy for a run.
 """
 
 import argparse
