@@ -222,14 +222,14 @@ e2e: ## Test with real clients, engines, routers and Envoy, where they can be in
 VERSUS_TOOLS ?= $(TOOLS)/versus
 
 .PHONY: versus
-versus: build ## Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router, then versus-dynamo; takes 90 minutes, ARGS=--help for less.
+versus: build ## Real llama.cpp, Ollama and SGLang behind KVCA, smg and sglang-router, then versus-dynamo; takes 100 minutes, ARGS=--help for less.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)"
 	$(if $(ARGS),,unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/replay.py "$(VERSUS_TOOLS)" bin/kvca')
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 	$(if $(ARGS),,$(MAKE) versus-dynamo)
 
 .PHONY: versus-dynamo
-versus-dynamo: build ## KVCA and Dynamo's real router before Dynamo's mock engines; takes 30 minutes, ARGS=--help for less.
+versus-dynamo: build ## KVCA and Dynamo's real router before Dynamo's mock engines; takes 40 minutes, ARGS=--help for less.
 	bash bench/versus/install.sh "$(VERSUS_TOOLS)" dynamo
 	unshare --map-root-user --net sh -c 'ip link set lo up && exec python3 -B bench/versus/versus_dynamo.py --tools "$(VERSUS_TOOLS)" $(ARGS)'
 

@@ -156,13 +156,13 @@ class MockWorkload:
 
 AGENTS = MockWorkload(
     partial(agents, count=48, turns=16),
-    cache_tokens=131_072,  # the sessions fill about 80 % of the caches
+    cache_tokens=131_072,  # the sessions fill 70 to 85 % of the caches
     routers=("kvca", LEAST_REQUEST, "dynamo", "dynamo-prefill-4"),
     concurrent=24,
 )
 OVERLOAD = MockWorkload(
     partial(agents, count=60, turns=12),
-    cache_tokens=98_304,  # the sessions need 2.5 times the caches
+    cache_tokens=98_304,  # the sessions need over twice the caches
     routers=(
         *("kvca", SESSION_WAIT, KVCA_QUEUE),
         *("dynamo", "dynamo-thunderagent", "dynamo-queue"),
