@@ -78,7 +78,8 @@ func TestQuestionsPassWaitersOnlyWithinTheirShareAndClass(t *testing.T) {
 	if !lessImportant.ask() {
 		t.Error("a question passes a waiter of an earlier class")
 	}
-	if g.question().ask() || g.question().ask() || !g.question().ask() {
+	first, second, third := g.question(), g.question(), g.question()
+	if first.ask() || second.ask() || !third.ask() {
 		t.Error("want two questions in a quarter of the cache")
 	}
 }
