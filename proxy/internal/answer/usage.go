@@ -33,7 +33,7 @@ func (w *Scanner) scanUsage(b []byte) {
 		w.nativeUsage.read(b)
 		return
 	}
-	w.nativeUsage.readTimings(b)
+	w.readTimings(b)
 	switch {
 	case !hasTokenCounts(b):
 	case w.style == apierror.OpenAI:
@@ -50,7 +50,15 @@ func (w *Scanner) feedUsage(b []byte) {
 		return
 	}
 	w.scan.feed(b)
-	w.nativeUsage.readTimings(b)
+	w.readTimings(b)
+}
+
+// readTimings reads llama.cpp's timings where only the engine can have written them. Answers of the other APIs repeat a
+// client's tools, or have a tool's arguments as JSON.
+func (w *Scanner) readTimings(b []byte) {
+	if w.style == apierror.OpenAI {
+		w.nativeUsage.readTimings(b)
+	}
 }
 
 // Usage is what the answer said, once it has gone by.

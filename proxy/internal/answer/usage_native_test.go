@@ -65,3 +65,15 @@ func TestEnginesUsageIsReadUnderItsOwnNames(t *testing.T) {
 		}
 	}
 }
+
+func TestTimingsInAnEchoedToolAreNotTheEngines(t *testing.T) {
+	const answer = `{"tools":[{"parameters":{"timings":{"cache_n":0,"prompt_n":900000,"prompt_ms":1}}}],"output":[]}`
+	for _, style := range []apierror.Style{apierror.Responses, apierror.Anthropic} {
+		w := Scanner{style: style}
+		w.feedUsage([]byte(answer))
+		_, took := w.Prefill()
+		if u, reported := w.Usage(); reported || took > 0 {
+			t.Errorf("style %d: usage %+v and a prefill of %v", style, u, took)
+		}
+	}
+}
