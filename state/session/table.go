@@ -14,7 +14,6 @@ package session
 import (
 	"container/list"
 	"hash/fnv"
-	"math"
 	"sync"
 	"time"
 
@@ -33,9 +32,6 @@ const (
 	// maxBytes bounds the size of one prompt, whatever a peer reports.
 	maxBytes = 1 << 30
 )
-
-// fadeTime is the idle time after which a session counts 37 % towards Residents.
-const fadeTime = 10 * time.Minute
 
 // Key names a session of one tenant on one model. It is a keyed hash; 0 means no session.
 type Key uint64
@@ -60,23 +56,12 @@ type Turn struct {
 	At time.Duration
 }
 
-// Residents sums up the sessions of one backend. Each counts less the longer it is idle.
-type Residents struct {
-	Sessions float64
-	Bytes    float64 // of CBR
-	// Generation is the backend's generation that the sums belong to.
-	Generation uint64
-}
-
 // Table holds the last turn of each session. The zero value is ready.
 type Table struct {
-	mu    sync.Mutex
-	byKey map[Key]*list.Element
-	turns list.List // of *Turn, the most recently used first
-	// residents are indexed by slot. All sums are as of the time base, so that reading
-	// thousands of them takes one exponential.
-	residents []Residents
-	base      time.Duration
+	mu        sync.Mutex
+	byKey     map[Key]*list.Element
+	turns     list.List // of *Turn, the most recently used first
+	residents [len(fadeTimes)]residentSums
 	// recent has the latest turns of each backend, in the order in which they were recorded.
 	recent map[state.Slot][]*Turn
 
@@ -93,7 +78,6 @@ func (t *Table) Record(turn Turn) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.rebase(turn.At)
 	e := t.byKey[turn.Key]
 	switch {
 	case e != nil && e.Value.(*Turn).At > turn.At:
@@ -121,41 +105,6 @@ func (t *Table) remove(turn *Turn) {
 	delete(t.byKey, turn.Key)
 }
 
-// count adds a turn to its backend's residents, or with the sign -1 takes it away.
-func (t *Table) count(turn *Turn, sign float64) {
-	if missing := int(turn.Slot) + 1 - len(t.residents); missing > 0 {
-		t.residents = append(t.residents, make([]Residents, missing)...)
-	}
-	t.residents[turn.Slot].add(turn, sign*fade(t.base-turn.At))
-}
-
-func (r *Residents) add(turn *Turn, weight float64) {
-	if turn.Generation > r.Generation {
-		*r = Residents{Generation: turn.Generation}
-	}
-	if turn.Generation == r.Generation {
-		r.Sessions = max(r.Sessions+weight*min(float64(turn.Bytes)/FullBytes, 1), 0)
-		r.Bytes = max(r.Bytes+weight*float64(turn.Bytes), 0)
-	}
-}
-
-// rebase moves the sums to now, before new weights would grow beyond a float's precision.
-func (t *Table) rebase(now time.Duration) {
-	if now-t.base > fadeTime {
-		scale(t.residents, fade(now-t.base))
-		t.base = now
-	}
-}
-
-func fade(idle time.Duration) float64 { return math.Exp(-float64(idle) / float64(fadeTime)) }
-
-func scale(residents []Residents, factor float64) {
-	for i := range residents {
-		residents[i].Sessions *= factor
-		residents[i].Bytes *= factor
-	}
-}
-
 // Last returns a session's last turn; false if it is unknown or idle for more than MaxIdle.
 func (t *Table) Last(key Key, now time.Duration) (Turn, bool) {
 	t.mu.Lock()
@@ -164,20 +113,6 @@ func (t *Table) Last(key Key, now time.Duration) (Turn, bool) {
 		return *e.Value.(*Turn), true
 	}
 	return Turn{}, false
-}
-
-// Residents returns the residents of all backends by slot, in the memory of scratch. Slots
-// beyond the result's end have none. The session except is left out.
-func (t *Table) Residents(scratch []Residents, except Key, now time.Duration) []Residents {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	scratch = append(scratch[:0], t.residents...)
-	if e := t.byKey[except]; e != nil {
-		turn := e.Value.(*Turn)
-		scratch[turn.Slot].add(turn, -fade(t.base-turn.At))
-	}
-	scale(scratch, fade(now-t.base))
-	return scratch
 }
 
 // Recent returns the last turns of the n most recently used sessions, the oldest first. Uses of
