@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
@@ -490,28 +489,5 @@ func TestWaiterWithoutAnEngineDoesNotBlockOtherModels(t *testing.T) {
 		}
 		f.want(<-first, 200)
 		f.want(<-adapter, 503, "no_backend")
-	}, withQueue(1))
-}
-
-func TestRouterLearnsHowManyRequestsWaitBehindOne(t *testing.T) {
-	inVirtualFleet(t, "three", func(f *virtualFleet) {
-		f.add("a", delayed(answerTime, chatAnswer))
-		pending := []<-chan reply{f.begin(chatPath, chat("first"))}
-		x := new(admission)
-		x.open(f.proxy, client{r: httptest.NewRequest(http.MethodPost, chatPath, strings.NewReader(chat("hi"))), header: http.Header{}, upload: http.NewResponseController(httptest.NewRecorder())})
-		_, err := x.admit()
-		f.must(err)
-		admitted := make(chan error)
-		go func() { admitted <- x.awaitTurn(f.Context()) }()
-		synctest.Wait()
-		pending = append(pending, f.beginMany(3, "m")...)
-		f.must(<-admitted)
-		if n := x.routing.request.Waiting; n != 3 {
-			f.Errorf("the router is told of %d waiters, want 3", n)
-		}
-		x.close()
-		for _, done := range pending {
-			<-done
-		}
 	}, withQueue(1))
 }

@@ -151,7 +151,6 @@ func (x *admission) waitInQueue(ctx context.Context) error {
 		err := x.enterQueue(ctx, deadline)
 		switch {
 		case err == nil && (!x.queue.unbooked || !x.mustRequeue()):
-			x.routing.request.Waiting = queue.Waiting(x.queue.pool)
 			return nil
 		case err == nil:
 			x.releaseLease()

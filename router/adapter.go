@@ -20,9 +20,6 @@ const (
 	defaultAdapterSeconds = 0.25
 	// maxAdapterSeconds bounds the measured time, which includes the request's wait and its prefill.
 	maxAdapterSeconds = 1.0
-	// evictionLoads is how many further loads it costs to evict an adapter that is in use: it comes
-	// back, and evicts the next.
-	evictionLoads = 2
 	// adapterFade is the idle time after which an adapter counts as 37 % in use.
 	adapterFade = time.Minute
 )
@@ -40,14 +37,14 @@ func (q *selection) adapterLoad(i int, m *model) cost.Load {
 	}
 	load := cost.Load{Seconds: m.adapterSeconds()}
 	if memory.Full {
-		load.Evicts = evictionLoads * math.Exp(-float64(max(q.now-memory.LastUse, 0))/float64(adapterFade))
+		load.Evicts = math.Exp(-float64(max(q.now-memory.LastUse, 0)) / float64(adapterFade))
 	}
 	return load
 }
 
 // adapterSeconds is the time to load the model as an adapter.
 func (m *model) adapterSeconds() float64 {
-	return min(1/m.Loads.Or(1/defaultAdapterSeconds), maxAdapterSeconds)
+	return min(m.LoadSeconds.Or(defaultAdapterSeconds), maxAdapterSeconds)
 }
 
 // adapterMemory looks the request's adapter up on the eligible backend i. tracked is false if the

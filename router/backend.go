@@ -3,7 +3,9 @@ package router
 import (
 	"math"
 	"sync/atomic"
+	"time"
 
+	"kvca/router/internal/cost"
 	"kvca/state"
 )
 
@@ -80,6 +82,14 @@ func (b *Backend) Speed() float64 { return 1 / b.slowness() }
 // slowness is 1 over the speed, which decisions multiply loads by.
 func (b *Backend) slowness() float64 { return math.Float64frombits(b.slow.Load()) }
 
+// slownessAt is slowness for a backend with a weight or in its slow start, and else what its answers have shown.
+func (b *Backend) slownessAt(now time.Duration) float64 {
+	if set := b.slowness(); set != 1 {
+		return set
+	}
+	return b.capacity.slowness.At(now)
+}
+
 // SetSpeed sets the relative speed, clamped to [0.01, 1000]. Load counts for
 // less on a faster backend; a slow start is a speed that grows to its weight.
 func (b *Backend) SetSpeed(s float64) {
@@ -105,11 +115,10 @@ func (b *Backend) Remote() bool { return b.remote.Load() }
 // Bypass is the number of requests the engine reports beyond ours.
 func (b *Backend) Bypass() int64 { return b.bypass.Load() }
 
-// Above crowdedUsage of its cache in use an engine is near the point where requests
-// wait for others to end, though it could compute; at fullUsage it is there.
 const (
+	// Above crowdedUsage of its cache in use an engine is near the point where requests wait for others to end,
+	// though it could compute.
 	crowdedUsage = 0.5
-	fullUsage    = 0.9
 	// maxRunning is more than any engine runs at once.
 	maxRunning = 1 << 20
 )
@@ -120,7 +129,7 @@ func (b *Backend) SetUsage(usage float64, running int64) {
 	b.usage.Store(math.Float64bits(min(max(usage, 0), 1)))
 	room := int64(0)
 	if usage > crowdedUsage && running > 0 {
-		room = max(int64(fullUsage*float64(min(running, maxRunning))/min(usage, 1)), 1)
+		room = max(int64(cost.FullUsage*float64(min(running, maxRunning))/min(usage, 1)), 1)
 	}
 	b.room.Store(int32(room))
 }

@@ -94,6 +94,11 @@ type capacityState struct {
 	ownTokens estimate.Mean
 	// countsCached says that an answer has reported cached tokens.
 	countsCached atomic.Bool
+	// hitStep divides the tokens of all hits that ended before their prompt did. It is 0 until there was one.
+	hitStep atomic.Int64
+	// timesPrefill says that answers report the time of their prefill.
+	timesPrefill atomic.Bool
+	slowness     estimate.Slowness
 }
 
 // Describe records what configuration and engine say of the backend, and keeps c.Loaded. Call
@@ -145,10 +150,9 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 	}
 	m := r.models.get(model)
 	speed := m.prefillSpeed()
-	c.Prefill = Count(int(speed.Value*b.Speed()/m.BytesPerToken()), speed.From)
-	estimates := m.Snapshot()
-	c.AnswerTokens = roundedCount(estimates.OutputTokens, m.KnowsOutput())
-	c.ContextPerPrefill = roundedCount(1/estimates.ContextShare, m.KnowsSteps())
+	c.Prefill = Count(int(speed.Value/b.slownessAt(r.now())/m.BytesPerToken()), speed.From)
+	c.AnswerTokens = roundedCount(m.OutputTokens(0))
+	c.ContextPerPrefill = roundedCount(1/m.Snapshot().ContextShare, m.KnowsSteps())
 	return c
 }
 

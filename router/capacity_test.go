@@ -152,27 +152,6 @@ func TestSlotsComeFromTheBestOrigin(t *testing.T) {
 	}
 }
 
-func TestWaitersInTheGatewayMakeACopyWorthwhile(t *testing.T) {
-	for waiting, wantCopy := range map[int]bool{0: false, 100: true} {
-		g := newRig(t, 2, nil)
-		g.SetMaxActive(4)
-		system := text(0, 40_000)
-		holder := g.members[0]
-		for user := range 30 {
-			req := newChat(user, system).next()
-			req.Pin = holder
-			g.serve(req)
-		}
-		holder.SetBypass(4)
-		req := newChat(30, system).next()
-		req.Waiting = waiting
-		req.MaxOutputTokens = 1 // longer answers would be a reason of their own
-		if copied := g.serve(req) != holder.ID; copied != wantCopy {
-			t.Errorf("with %d waiters, copied is %v", waiting, copied)
-		}
-	}
-}
-
 func TestPrefillSpeedIsLearnedFromShortChats(t *testing.T) {
 	for name, c := range map[string]struct {
 		decode, reported time.Duration

@@ -37,17 +37,18 @@ type copyState struct {
 	decisions int
 	// sharers are the requests that claimed before this one. A lone node would see them as
 	// continuations, but their announcements may not have arrived yet.
-	sharers []sharedPrefix
+	sharers []claimedPrefix
 }
 
-type sharedPrefix struct {
+type claimedPrefix struct {
 	blocks   int
 	requests uint32
 }
 
-func (c *copyState) raiseFan(w *blockmap.Walk) {
+func (c *copyState) raiseFan(q *selection) {
 	for _, s := range c.sharers {
-		w.RaiseFan(s.blocks, s.requests)
+		q.walk.RaiseFan(s.blocks, s.requests)
+		q.findSharedPrefix()
 	}
 }
 
@@ -142,7 +143,7 @@ func (q *selection) reserveUpTo(ctx context.Context, maxNovel int64, c copyState
 	return q.router.coordinator.ReserveUpTo(ctx, &q.order, maxNovel, func() {
 		if len(q.groups) == 0 {
 			q.lookUpPrompt()
-			c.raiseFan(&q.walk)
+			c.raiseFan(q)
 			q.clearCandidates()
 			q.writeOrder(q.router.models.get(q.req.Model).currentPolicy())
 		}
@@ -186,7 +187,7 @@ func (q *selection) claim(ctx context.Context, index int, c *copyState) (first b
 	})
 	shared := q.deepestExpected(&w)
 	for i, requests := range earlier {
-		c.sharers = append(c.sharers, sharedPrefix{min(sampleIndex(i+1), shared), requests})
+		c.sharers = append(c.sharers, claimedPrefix{min(sampleIndex(i+1), shared), requests})
 	}
 	return len(earlier) == 0
 }

@@ -3,6 +3,8 @@ package router
 import (
 	"fmt"
 	"math"
+	"slices"
+	"strings"
 	"time"
 
 	"kvca/router/internal/cost"
@@ -25,18 +27,6 @@ type CostConfig struct {
 	// prompt gather on one backend; near 1 first tokens come later, since requests queue for prefill to join a
 	// smaller batch. Default 0.25.
 	Interference float64
-	// FanHalf (c) is how many continuations a KiB of shared prefix must have for a
-	// copy to another backend to cost half: the more is to be computed, the more
-	// must be there to make use of it. Small values copy whatever two conversations
-	// share; large ones send a popular system prompt to one backend. Default 1.
-	FanHalf float64
-	// Move is what leaving the backend that served a conversation's last turn
-	// costs, in bytes of CBR, beyond the novel work itself: the turns to come
-	// would find their cache in two places. Without it the first turns of short
-	// conversations scatter whenever one backend is a request or two ahead; far
-	// above 8 KiB a busy backend keeps conversations that would be better off
-	// elsewhere. Default 6 KiB.
-	Move float64
 	// Pressure is the idle time of the block that a full cache would evict next
 	// at which its pressure has fallen to 37 %. Too short, and caches that thrash
 	// still take copies; too long, and idle ones refuse them. Default 1000 s.
@@ -47,7 +37,7 @@ type CostConfig struct {
 	// queues. Default 0.1.
 	Evict float64
 	// Slow is how much of the time counts that a slower backend takes longer for the
-	// request's own novel work. At 0 an idle slow backend is as good as an idle fast
+	// request's own prefill and answer. At 0 an idle slow backend is as good as an idle fast
 	// one; far above 0.1 conversations crowd the caches of the fast. Default 0.05.
 	Slow float64
 	// CrossZone is what a backend of another zone than the node's costs, in bytes of
@@ -75,6 +65,13 @@ type CostConfig struct {
 	// above 1 conversations give up their cache for a short wait. Default 0.5.
 	SlotWait float64
 
+	// Without names one of CostRules that is left out, to measure what it gains. Default: none.
+	Without string
+
+	// Deprecated: FanHalf has no effect. The rule "copy" does its job.
+	FanHalf float64
+	// Deprecated: Move has no effect. The rule "stay" does its job.
+	Move float64
 	// Deprecated: Queue has no effect. Busy does its job.
 	Queue float64
 	// Deprecated: Crowd has no effect. Interference does its job.
@@ -86,15 +83,15 @@ type CostConfig struct {
 // to 0.45, the recorded agents' mean time to the last token differs by about 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
-		NovelFactor: 4, Busy: 0.45, Interference: 0.25, FanHalf: 1, Move: 6144, Pressure: 1000 * time.Second, Evict: 0.1,
+		NovelFactor: 4, Busy: 0.45, Interference: 0.25, Pressure: 1000 * time.Second, Evict: 0.1,
 		Slow: 0.05, CrossZone: 4096, Resume: 0.25, Resident: 0.1, Occupied: 1.25, SlotWait: 0.5,
 	}
 }
 
 func (c *CostConfig) validate() error {
-	if c.NovelFactor < 0 || c.FanHalf <= 0 || c.Move < 0 || c.Pressure <= 0 || c.Evict < 0 || c.Slow < 0 {
-		return fmt.Errorf("cost: novel factor %v, move %v, evict %v and slow %v must not be negative, fan half %v and pressure %v must be above zero",
-			c.NovelFactor, c.Move, c.Evict, c.Slow, c.FanHalf, c.Pressure)
+	if c.NovelFactor < 0 || c.Pressure <= 0 || c.Evict < 0 || c.Slow < 0 {
+		return fmt.Errorf("cost: novel factor %v, evict %v and slow %v must not be negative, pressure %v must be above zero",
+			c.NovelFactor, c.Evict, c.Slow, c.Pressure)
 	}
 	if !(min(c.Resume, c.Resident, c.Occupied, c.SlotWait) >= 0) {
 		return fmt.Errorf("cost: resume %v, resident %v, occupied %v and slot wait %v must not be negative", c.Resume, c.Resident, c.Occupied, c.SlotWait)
@@ -105,14 +102,20 @@ func (c *CostConfig) validate() error {
 	if !(c.CrossZone >= 0) || math.IsInf(c.CrossZone, 0) {
 		return fmt.Errorf("cost: cross zone %v must be 0 or more bytes", c.CrossZone)
 	}
+	if c.Without != "" && !slices.Contains(CostRules(), c.Without) {
+		return fmt.Errorf("cost: without %q: want one of %s", c.Without, strings.Join(CostRules(), ", "))
+	}
 	return nil
 }
+
+// CostRules returns the names of the rules whose sum is the cost.
+func CostRules() []string { return cost.Names() }
 
 // weights returns the constants that the rules read, with Config.ActiveBytes.
 func (c *CostConfig) weights(activeBytes float64) cost.Weights {
 	return cost.Weights{
-		ActiveBytes: activeBytes, NovelFactor: c.NovelFactor, Busy: c.Busy, Interference: c.Interference, FanHalf: c.FanHalf,
-		Move: c.Move, Evict: c.Evict, Slow: c.Slow, CrossZone: c.CrossZone, Resume: c.Resume, Resident: c.Resident,
+		ActiveBytes: activeBytes, NovelFactor: c.NovelFactor, Busy: c.Busy, Interference: c.Interference, Without: c.Without,
+		Evict: c.Evict, Slow: c.Slow, CrossZone: c.CrossZone, Resume: c.Resume, Resident: c.Resident,
 		Occupied: c.Occupied, SlotWait: c.SlotWait,
 	}
 }
@@ -128,7 +131,6 @@ func (p costPolicy) order(q *selection) {
 	q.readSlots()
 	q.readLoads()
 	q.correctForSlots(m)
-	q.correctForThrashing()
 	q.readInput(&p.c, m)
 	q.prices.Price(&q.input)
 	q.order.ActiveBytes = q.prices.PerRequest

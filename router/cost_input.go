@@ -6,16 +6,22 @@ import (
 	"time"
 
 	"kvca/router/internal/cost"
-	"kvca/router/internal/estimate"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
 
-// pressureCacheTime is how long a pressure is taken from what it was: it moves on a scale
-// of minutes, and working it out for thousands of backends takes longer than all else.
-const pressureCacheTime = 250 * time.Millisecond
+const (
+	// pressureCacheTime is how long a pressure is taken from what it was: it moves on a scale
+	// of minutes, and working it out for thousands of backends takes longer than all else.
+	pressureCacheTime = 250 * time.Millisecond
+	// maxPressure stands for a pressure of 1 in the byte that Backend has for it.
+	maxPressure = math.MaxUint8
+	// residentTurns is after how many of a model's usual turns an idle session counts 37 % as a resident. Most
+	// sessions end without saying so.
+	residentTurns = 8
+)
 
-// readLoads fills loads, and completes the states by them.
+// readLoads fills loads, and completes the states by them and by the speeds that answers have shown.
 func (q *selection) readLoads() {
 	q.numbers = q.numbers[:0]
 	for i := range q.states {
@@ -25,6 +31,7 @@ func (q *selection) readLoads() {
 	q.leastQueued = math.MaxInt64
 	for i := range q.states {
 		f, load := &q.states[i], &q.loads[i]
+		f.slowness = q.eligible[i].slownessAt(q.now)
 		f.active = min(load.Active+f.bypass, maxRunning)
 		q.leastQueued = min(q.leastQueued, load.Novel)
 	}
@@ -35,15 +42,15 @@ func (q *selection) readInput(c *CostConfig, m *model) {
 	in := &q.input
 	in.Weights = c.weights(q.router.cfg.ActiveBytes)
 	in.Model = m.Snapshot()
-	in.Request = cost.Request{Bytes: q.req.Bytes, FollowUp: q.req.Phase == cbr.FollowUp, Waiting: q.req.Waiting}
-	in.Request.OutputTokens, in.Request.Context = expectedAnswer(q.req, &in.Model)
-	in.Prefix = cost.Prefix{Longest: q.longest, Fan: q.sharedFan(), BlockBytes: int64(q.router.cfg.BlockSize)}
+	in.Request = cost.Request{Bytes: q.req.Bytes, FollowUp: q.req.Phase == cbr.FollowUp}
+	in.Request.OutputTokens, in.Request.Context = m.expectedAnswer(q.req)
+	in.Prefix = cost.Prefix{Longest: q.longest, Shared: q.shared, Sharers: q.sharers}
 	in.Session = cost.Session{
 		Agent: q.req.Session.Agent, Starts: q.hint.starts, Continues: q.continuesSession(),
 		Home: q.hint.backend, Expired: q.hint.expired, LastBytes: q.hint.lastBytes,
 	}
 	q.readCandidates(c.Pressure)
-	q.readResidents()
+	q.readResidents(m)
 	q.readSlotCaches(m)
 	q.readLoading(m)
 	in.Evicted = q.evictedPlaces(in.Evicted[:0])
@@ -51,24 +58,12 @@ func (q *selection) readInput(c *CostConfig, m *model) {
 
 // expectedAnswer returns how many tokens the request's answer is expected to have, and what the request adds to each
 // step halfway through it, in bytes of CBR.
-func expectedAnswer(req *Request, m *estimate.Snapshot) (tokens, contextBytes float64) {
+func (m *model) expectedAnswer(req *Request) (tokens, contextBytes float64) {
 	if req.Work != WorkAnswer {
 		return 0, 0
 	}
-	tokens = m.OutputTokens
-	if req.MaxOutputTokens > 0 {
-		tokens = min(tokens, float64(req.MaxOutputTokens))
-	}
-	return tokens, float64(req.Bytes) + tokens*m.BytesPerToken/2
-}
-
-// sharedFan returns the fan-outs of the blocks that have several continuations.
-func (q *selection) sharedFan() []uint32 {
-	blocks := 0
-	for blocks < len(q.walk.Fan) && q.walk.Fan[blocks] > 1 {
-		blocks++
-	}
-	return q.walk.Fan[:blocks]
+	tokens, _ = m.OutputTokens(req.MaxOutputTokens)
+	return tokens, float64(req.Bytes) + tokens*m.BytesPerToken()/2
 }
 
 // readCandidates fills the input's candidates. pressure is CostConfig.Pressure.
@@ -84,20 +79,22 @@ func (q *selection) readCandidates(pressure time.Duration) {
 		c.KnownContexts = load.Requests
 		c.ContextBytes = load.ContextBytes
 		c.Slots = f.slots
-		c.Room = int32(f.room)
+		if f.room > 0 && f.active > f.room && !q.eligible[i].hasTiers() {
+			c.Room = int32(f.room)
+		}
 		c.Remote = f.remote
 		if c.Ahead() > 0 {
-			c.Departures = q.eligible[i].queue.departures.Or(float64(f.slots))
+			c.SecondsPerSlot = q.eligible[i].queue.secondsPerSlot.Or(1 / float64(f.slots))
 		}
 		if f.mirrored {
-			c.Pressure = q.pressure(i, pressure)
+			c.Pressure = float64(q.pressure(i, pressure)) / maxPressure
 			c.Pinned = math.Float64frombits(q.eligible[i].usage.Load())
 		}
 	}
 	q.input.Candidates = candidates
 }
 
-// pressure is cost.Candidate.Pressure of the eligible backend i.
+// pressure is cost.Candidate.Pressure of the eligible backend i, from 0 to maxPressure.
 func (q *selection) pressure(i int, scale time.Duration) uint8 {
 	f := &q.states[i]
 	now := uint64(q.now/time.Millisecond) + 1 // 0 stands for never
@@ -114,17 +111,21 @@ func (q *selection) pressure(i int, scale time.Duration) uint8 {
 
 // pressureLevel is the pressure of a full cache whose next block to be evicted has been idle for age.
 func pressureLevel(age, scale time.Duration) uint8 {
-	return uint8(math.Round(cost.MaxPressure * math.Exp(-float64(age)/float64(scale))))
+	return uint8(math.Round(maxPressure * math.Exp(-float64(age)/float64(scale))))
 }
 
 // readResidents fills the input's residents, if its session needs them.
-func (q *selection) readResidents() {
+func (q *selection) readResidents(m *model) {
 	in := &q.input
 	in.Residents = in.Residents[:0]
 	if !in.Session.Starts && !in.Session.Continues {
 		return
 	}
-	q.residents = q.router.cfg.Sessions.Residents(q.residents, q.req.Session.Key, q.now)
+	if sessions, ok := q.router.cfg.Sessions.(residentCounter); ok {
+		q.residents = sessions.ResidentsWithin(q.residents, q.req.Session.Key, residentTurns*m.TurnInterval(), q.now)
+	} else {
+		q.residents = q.router.cfg.Sessions.Residents(q.residents, q.req.Session.Key, q.now)
+	}
 	for i := range q.states {
 		var others session.Residents
 		if s := q.states[i].number; int(s) < len(q.residents) && q.residents[s].Generation == q.router.locations.Generation(s) {

@@ -7,6 +7,7 @@ import (
 
 	"kvca/bench/simtest/longtest"
 	"kvca/state/cbr"
+	"kvca/state/session"
 )
 
 // agents are sessions of 72 kB, each with its last turn still running.
@@ -170,13 +171,30 @@ func TestYoungSessionCountsFewLaterTurns(t *testing.T) {
 	}
 }
 
-func TestLeavingCostsMoreThanAChanceDifference(t *testing.T) {
-	g := newRig(t, 2, nil)
-	g.start(request(cbr.Bootstrap, text(1, 20_000)), g.members[0]).Close()
-	g.members[0].SetBypass(18)
-	g.members[1].SetBypass(14)
-	terms := g.terms(request(cbr.FollowUp, text(1, 20_000), text(2, 900)))
-	if gain := terms[0].Decode - terms[1].Decode; terms[1].Session < gain {
-		t.Errorf("leaving costs %v, and four of sixteen requests %v", terms[1].Session, gain)
+func TestLastSessionsOfAStepLeaveForIdleBackends(t *testing.T) {
+	for name, c := range map[string]struct {
+		finish bool
+		rounds int
+	}{"the others say that they have ended": {true, 4}, "the others just stop": {false, 32}} {
+		g := newRig(t, 2, nil)
+		g.members[1].SetStanding(Starting)
+		g.generate(request(cbr.Bootstrap, "a question"), 1000)
+		a := g.startAgents(8)
+		for range 20 {
+			a.round()
+		}
+		g.members[1].SetStanding(Available)
+		for i := 100; i < 124; i++ {
+			g.start(agentRequest(i, cbr.Bootstrap, text(i, 72_000)), g.members[1]).Close()
+			if c.finish {
+				g.FinishSession(session.Key(i))
+			}
+		}
+		for range c.rounds {
+			a.round()
+		}
+		if got := g.running(); got[1] < 2 {
+			t.Errorf("%s: the sessions run as %v after %d turns", name, got, c.rounds)
+		}
 	}
 }

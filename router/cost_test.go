@@ -1,11 +1,11 @@
 package router
 
 import (
+	"strings"
 	"testing"
 	"time"
 	"unsafe"
 
-	"kvca/router/internal/cost"
 	"kvca/state/cbr"
 )
 
@@ -113,16 +113,16 @@ func TestNewWorkAvoidsACacheFullOfRequests(t *testing.T) {
 }
 
 func TestPressureFallsWithAge(t *testing.T) {
-	last := uint8(cost.MaxPressure + 1)
+	last := maxPressure + 1
 	for _, age := range []time.Duration{0, time.Minute, 10 * time.Minute, time.Hour, 24 * time.Hour} {
-		level := pressureLevel(age, DefaultCost().Pressure)
+		level := int(pressureLevel(age, DefaultCost().Pressure))
 		if level >= last {
 			t.Errorf("level %d at %v, not below %d", level, age, last)
 		}
 		last = level
 	}
-	if pressureLevel(0, time.Minute) != cost.MaxPressure || last != 0 {
-		t.Errorf("from %d to %d, want %d to 0", pressureLevel(0, time.Minute), last, cost.MaxPressure)
+	if pressureLevel(0, time.Minute) != maxPressure || last != 0 {
+		t.Errorf("from %d to %d, want %d to 0", pressureLevel(0, time.Minute), last, maxPressure)
 	}
 }
 
@@ -168,5 +168,13 @@ func TestAHotBackendKeepsToItsCacheLines(t *testing.T) {
 	}
 	if end := unsafe.Offsetof(b.pairing) + unsafe.Sizeof(b.pairing); end > 64 {
 		t.Errorf("what every decision reads ends at byte %d, want one line", end)
+	}
+}
+
+func TestOnlyARuleCanBeLeftOut(t *testing.T) {
+	c := DefaultConfig()
+	c.Cost.Without = "queues"
+	if err := c.Validate(); err == nil || !strings.Contains(err.Error(), "queue, ") {
+		t.Errorf("error %v, want one that lists the rules", err)
 	}
 }

@@ -60,8 +60,7 @@ func (q *selection) newTicket(m *model, g ledger.Grant) *Ticket {
 		t.predicted = int64(t.Decision.PredictedTokens)
 	}
 	t.announce(matched, q.walk.Idle)
-	estimates := m.Snapshot()
-	_, contextBytes := expectedAnswer(req, &estimates)
+	_, contextBytes := m.expectedAnswer(req)
 	r.batches.JoinBatch(t.id, int64(contextBytes), q.now)
 	t.timing = q.startTiming(chosen, m)
 	q.openSession(t)

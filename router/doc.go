@@ -19,9 +19,14 @@
 // pool that watches the engines; the router only reads them.
 //
 // A backend's Capacity says what kind of cache it has; the router knows no engine by name.
-// Answers correct the description: the size in mirror_learn.go, the speed of prefill in speed.go, that
-// of decoding in step_time.go, and what survives in a slot in slot_cache.go. timing.go says which
-// requests measure what.
+// Answers correct the description: the size in mirror_learn.go, what survives in a slot in slot_cache.go, and
+// speeds and lengths in package estimate. timing.go says which requests measure what.
+//
+// The default policy reads what is known into one cost.Input (cost_input.go). Package cost has the rules that
+// price it.
+//
+// A slot is one of the requests that an engine runs at once, and a place is a session's room in a cache. A backend's
+// number has the released name state.Slot. prefix.go defines the shared prefix.
 //
 // On a backend with data-parallel ranks, Ticket.ChooseRank is a second, smaller decision: see rank.go.
 //

@@ -28,7 +28,7 @@ type engineQueue struct {
 	slots    int   // learned, 0 unknown
 	readings int   // in a row with a queue behind that many
 
-	departures estimate.Rate // requests a second, while all slots are taken
+	secondsPerSlot estimate.Mean // from the end of one request to the next, while all slots are taken
 }
 
 // SetQueue records one reading of how many requests the engine runs and how many wait in

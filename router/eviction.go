@@ -31,7 +31,7 @@ type Hit struct {
 // room of sessions asks it.
 func (b *Backend) JudgeHit(h Hit) Verdict {
 	layout := &b.described().Layout
-	block := int64(max(layout.BlockTokens, 1))
+	block := b.blockTokens()
 	least := h.Expected / block * block
 	if layout.Drafts {
 		least -= block
@@ -46,6 +46,34 @@ func (b *Backend) JudgeHit(h Hit) Verdict {
 		return HitUnclear
 	}
 	return HitEvicted
+}
+
+// maxBlockTokens is more than the block of any engine. Hits with a greater common divisor are those of one prefix.
+const maxBlockTokens = 4096
+
+// blockTokens is the step in which the backend's hits grow, as it tells or else as its hits show. It is at least 1.
+func (b *Backend) blockTokens() int64 {
+	if told := b.described().Layout.BlockTokens; told > 0 {
+		return int64(told)
+	}
+	if step := b.capacity.hitStep.Load(); step > 0 && step <= maxBlockTokens {
+		return step
+	}
+	return 1
+}
+
+// countHit notes that so many tokens of a prompt were cached, above 0. A hit of the whole prompt shows no step, since
+// all prompts may have the same length. A race loses one hit.
+func (b *Backend) countHit(prompt, cached int64) {
+	b.capacity.countsCached.Store(true)
+	if prompt-cached < minEvidenceTokens {
+		return
+	}
+	step := b.capacity.hitStep.Load()
+	for rest := cached; rest > 0; {
+		step, rest = rest, step%rest
+	}
+	b.capacity.hitStep.Store(step)
 }
 
 // judgeHit is JudgeHit for a prefix of so many bytes of CBR. Without cached tokens in the answer it judges

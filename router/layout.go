@@ -19,8 +19,6 @@ type Layout struct {
 }
 
 const (
-	// promptMemory is over about how many requests the mean length of a backend's prompts goes.
-	promptMemory = 128
 	// checkpointsPerPrompt is what a conversation takes of a separate pool: SGLang keeps the state at the end
 	// of the prompt, and at the end of the answer.
 	checkpointsPerPrompt = 2

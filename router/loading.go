@@ -46,7 +46,11 @@ func (q *selection) modelLoad(b *Backend, m *model) cost.Load {
 	case q.req.Work == WorkNone:
 		return cost.Load{}
 	}
-	return cost.Load{Seconds: 1 / m.Loads.Or(1/defaultLoadSeconds), Unloads: !b.isEmpty()}
+	load := cost.Load{Seconds: m.LoadSeconds.Or(defaultLoadSeconds)}
+	if !b.isEmpty() {
+		load.Evicts = 1
+	}
+	return load
 }
 
 // noteLoading accounts for a request that was booked on the eligible backend i. A model that has to

@@ -26,9 +26,9 @@ const (
 // evidence compares one answer with the mirror. All figures are tokens.
 type evidence struct {
 	prompt, believed, cached int64
-	// unexpected were cached although the mirror had evicted them.
-	unexpected int64
-	verdict    Verdict
+	// forgotten are those that the mirror had evicted, and unexpected those of them that were cached.
+	forgotten, unexpected int64
+	verdict               Verdict
 }
 
 func (e evidence) missed() bool { return e.believed >= minEvidenceTokens && e.verdict == HitEvicted }
@@ -43,7 +43,7 @@ func (b *Backend) leastTokens() int64 {
 
 // learnSize corrects the size of a backend's cache by one answer, and tells the peers.
 func (r *Router) learnSize(b *Backend, e evidence) {
-	if !b.learnsSize() || e.verdict == HitUnclear || max(e.believed, e.cached) < minEvidenceTokens {
+	if !b.learnsSize() || e.verdict == HitUnclear || max(e.believed, e.cached, e.forgotten) < minEvidenceTokens {
 		return
 	}
 	size := &b.capacity.size
@@ -80,7 +80,13 @@ func (r *Router) correctedSize(b *Backend, tokens int64, e evidence) int64 {
 	_, full := r.locations.Age(b.Slot, now)
 	c := b.described()
 	hasFloor := c.GPUTokens > 0 && c.Kind.Value != CacheCheckpoints
-	if hasFloor && full && e.unexpected >= max(minEvidenceTokens, e.prompt/4) {
+	switch enough := max(minEvidenceTokens, e.prompt/4); {
+	case !hasFloor || !full || e.forgotten < enough:
+	case !b.hasTiers():
+		// Hits and misses weigh alike. Some prompts are at the edge of any cache, but a tier has most of what the mirror lacks.
+		missed := e.forgotten - e.unexpected
+		return tokens + min(2*(e.unexpected-missed), tokens)
+	case e.unexpected >= enough:
 		return tokens + max(tokens/tierStepBy, min(2*e.unexpected, tokens))
 	}
 	if now < size.nextEvidence || hasFloor && !e.missed() {

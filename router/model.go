@@ -17,7 +17,7 @@ const maxModels = 4096
 type model struct {
 	estimate.Model
 	policy   atomic.Pointer[policy]
-	survival [overwriteCauses]estimate.Rate // how often a conversation was cached in spite of each cause
+	survival [overwriteCauses]estimate.Mean // how often a conversation was cached in spite of each cause
 	repeats  repeats
 	// unstreamedUntil is the time up to which unstreamed answers may be running.
 	unstreamedUntil atomic.Int64

@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"kvca/router/internal/estimate"
 	"kvca/state/cbr"
 )
 
@@ -36,10 +37,10 @@ func (q *selection) expect(t *Ticket, i int) {
 	if t.Backend.described().Layout.Checkpoints {
 		f := &q.states[i]
 		e.crowded = f.room > 0 && f.active >= f.room
-		e.shared = q.sharedBytes()
+		e.shared = q.shared
 	}
 	// A conversation that is only partly evicted is too near the mirror's edge to reveal a tier.
-	if e.followUp && !q.hint.pastTTL && !q.thrashing && (e.held <= q.commonBytes() || t.Backend.mayHaveTiers()) {
+	if e.followUp && !q.hint.pastTTL && (e.held <= q.shared || t.Backend.mayHaveTiers()) {
 		e.forgotten = q.req.Bytes
 		// The last two messages are new, but the engine has cached the answer among them.
 		if marks := q.req.Marks; len(marks) >= 3 {
@@ -66,7 +67,7 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 		return min(int64(float64(bytes)*float64(prompt)/float64(max(t.bytes, 1))), prompt)
 	}
 	if t.cacheable && t.Backend.described().Layout.Checkpoints {
-		t.Backend.capacity.ownTokens.Add(float64(prompt-tokens(t.expectation.shared)), promptMemory)
+		t.Backend.capacity.ownTokens.Add(estimate.Tokens, float64(prompt-tokens(t.expectation.shared)))
 	}
 	r.resize(t.Backend, t.model.BytesPerToken())
 	believedBytes := int64(t.matched * r.cfg.BlockSize)
@@ -80,7 +81,7 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 		r.metrics.countTokens(cached, believed)
 	}
 	if cached > 0 {
-		t.Backend.capacity.countsCached.Store(true)
+		t.Backend.countHit(prompt, cached)
 	}
 	// Some engines report a constant zero, which is no evidence.
 	if !t.knowsLength() || !t.knowsCache() || cached < 0 || !t.cacheable || !t.Backend.capacity.countsCached.Load() {
@@ -93,23 +94,31 @@ func (r *Router) observe(t *Ticket, prompt, cached int64) {
 		return
 	}
 	verdict := t.judgeHit(int64(minHitShare * float64(believedBytes)))
-	unexpected := min(cached, tokens(t.expectation.forgotten)) - tokens(t.expectation.held)
-	r.learnSize(t.Backend, evidence{prompt: prompt, believed: believed, cached: cached, unexpected: unexpected, verdict: verdict})
+	forgotten := tokens(t.expectation.forgotten) - tokens(t.expectation.held)
+	r.learnSize(t.Backend, evidence{
+		prompt: prompt, believed: believed, cached: cached, verdict: verdict,
+		forgotten: forgotten, unexpected: min(cached-tokens(t.expectation.held), forgotten),
+	})
 }
 
 // knowsLength reports whether the ticket's bytes stand for all the tokens of its prompt.
 func (t *Ticket) knowsLength() bool { return !t.media && !t.partial }
 
 // ObservePrefill tells the time that the engine reports for the prompt, and how many tokens it
-// computed in that time; computed is -1 where it did not say.
+// computed in that time; computed is -1 where it did not say. From then on, that backend's times to the first output
+// teach no speed.
 func (t *Ticket) ObservePrefill(computed int64, took time.Duration) {
 	bytes := float64(computed) * t.model.BytesPerToken()
 	if computed < 0 && t.knowsLength() {
 		bytes = float64(t.bytes - t.expectation.held)
 	}
-	if took > 0 && bytes >= minShortSample {
-		t.model.Prefill.Reported.Add(bytes*t.Backend.slowness(), took.Seconds())
+	if took <= 0 {
+		return
 	}
+	t.Backend.capacity.timesPrefill.Store(true)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.measurePrefill(bytes, bytes, took)
 }
 
 // ObserveOutput tells how many tokens a whole, successful answer had in each of its choices. Pass an
@@ -122,17 +131,4 @@ func (t *Ticket) ObserveOutput(tokens int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.timing.outputTokens = tokens
-}
-
-// sharedFan is from how many continuations a prefix counts as shared. Retries and edits give a session's own
-// prompt two or three.
-const sharedFan = 4
-
-// sharedBytes is the length of the prefix that many requests begin with.
-func (q *selection) sharedBytes() int64 {
-	blocks := 0
-	for blocks < len(q.walk.Fan) && q.walk.Fan[blocks] >= sharedFan {
-		blocks++
-	}
-	return int64(blocks * q.router.cfg.BlockSize)
 }

@@ -155,6 +155,7 @@ func (p *Place) evidence() session.Evidence {
 
 // FinishSession frees the place of a session on all nodes, and reports whether it had one.
 func (r *Router) FinishSession(key session.Key) bool {
+	r.endSession(key)
 	p, ok := r.cfg.Places.Resident(key, r.now())
 	if ok {
 		p.Stage = session.Ended

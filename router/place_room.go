@@ -56,7 +56,7 @@ func (r *Router) readCaches(pool string, backends ...*Backend) *holding.Fleet {
 // cacheSize returns what one of a backend's ranks holds, as holding.Cache has it.
 func (r *Router) cacheSize(b *Backend, m *model) session.Usage {
 	told := b.described()
-	saves := told.SavesSlots && m.survival[byLackOfSlots].With(1) >= 0.5
+	saves := told.SavesSlots && m.survival[byLackOfSlots].With(1, 1) >= 0.5
 	if b.slotted.Load() && !saves {
 		return session.Usage{Sessions: int(b.slots.Load())}
 	}

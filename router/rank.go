@@ -63,7 +63,7 @@ type rankView struct {
 func (q *selection) noteRanks(t *Ticket, i int) {
 	v := &t.ranks
 	v.held = q.held[i]
-	v.shared = q.sharedBytes()
+	v.shared = q.shared
 	if q.hint.backend == i {
 		v.held = max(v.held, q.hint.expired)
 	}

@@ -76,7 +76,7 @@ type Request struct {
 	PreviousResponse session.Key
 	// Place is the result of Router.AskPlace, nil if that was not called.
 	Place *Place
-	// Waiting is how many requests for the model wait in the gateway behind this one.
+	// Deprecated: Waiting has no effect.
 	Waiting int
 	// Pin is the backend that alone can answer (it keeps the response that this
 	// one continues), nil for none.

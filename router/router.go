@@ -218,7 +218,7 @@ func (r *Router) decide(ctx context.Context, req *Request, members []*Backend, c
 	seen := r.placements.count.Load()
 	q := r.newSelection(req, members)
 	defer q.release()
-	copies.raiseFan(&q.walk)
+	copies.raiseFan(q)
 	m := r.models.get(req.Model)
 	if !q.writeOrder(m.currentPolicy()) {
 		return nil, ErrNoBackend

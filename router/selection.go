@@ -29,6 +29,9 @@ type selection struct {
 	// longest the greatest of them.
 	held    []int64
 	longest int64
+	// shared is the length in bytes of CBR of the shared prefix, and sharers the number of its continuations.
+	shared  int64
+	sharers int
 	// indexes has the index among the eligible for a backend's number, if it is eligible.
 	indexes []int32
 	// lastResort is true if no backend was eligible and the list holds those
@@ -53,8 +56,6 @@ type selection struct {
 	loads     []ledger.BackendLoad
 	// leastQueued is the least novel-block load among them, 0 for a policy that does not call readLoads.
 	leastQueued int64
-	// thrashing says that held is less than what the block map has: see thrashing.go.
-	thrashing bool
 	// explains asks for terms, which are the parts of each candidate's cost under the cost policy.
 	explains bool
 	terms    []cost.Terms
@@ -102,7 +103,6 @@ func (q *selection) computeCached() {
 	q.held = slices.Grow(q.held[:0], n)[:n]
 	clear(q.held)
 	q.longest = 0
-	q.thrashing = false
 	if q.readIndexAnswer(); len(q.indexMatches) > 0 {
 		q.ratio = q.bytesPerToken()
 	}
@@ -207,6 +207,7 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 // lookUpPrompt finds out what the eligible backends hold of the request.
 func (q *selection) lookUpPrompt() {
 	q.router.locations.Walk(q.req.Chain, q.now, &q.walk)
+	q.findSharedPrefix()
 	q.findMark()
 	q.computeCached()
 	q.findSession()

@@ -18,6 +18,34 @@ type Session struct {
 	Agent bool
 }
 
+// ofPrefillLeg returns the session as prefill engines have it. They keep its prompt too, so it lives on one of them
+// as it does on a decode engine.
+func (s Session) ofPrefillLeg() Session {
+	return Session{Key: prefillKey(s.Key), Parent: prefillKey(s.Parent), Agent: s.Agent}
+}
+
+// prefillKey is the key of a session on prefill engines, and 0 for none.
+func prefillKey(key session.Key) session.Key {
+	if key == 0 {
+		return 0
+	}
+	return key ^ prefillSalt
+}
+
+var prefillSalt = session.NameKey("prefill")
+
+// endSession takes a session out of the residents of its backends, on all nodes.
+func (r *Router) endSession(key session.Key) {
+	now := r.now()
+	for _, key := range []session.Key{key, prefillKey(key)} {
+		if last, known := r.cfg.Sessions.Last(key, now); known {
+			last.Bytes = 0
+			last.At = now
+			r.cfg.Sessions.Record(last)
+		}
+	}
+}
+
 // MinSessionBytes is the least CBR of a conversation that gets a Session although its
 // client names none. Shorter prompts are cheap to compute anywhere.
 const MinSessionBytes = session.FullBytes
@@ -41,6 +69,11 @@ type Sessions interface {
 	Residents(scratch []session.Residents, except session.Key, now time.Duration) []session.Residents
 }
 
+// residentCounter is implemented by Sessions that are built on session.Table.
+type residentCounter interface {
+	ResidentsWithin(scratch []session.Residents, except session.Key, fade, now time.Duration) []session.Residents
+}
+
 // sessionHint is what the session table knows of one request.
 type sessionHint struct {
 	// known says that the session has a last turn on an eligible backend.
@@ -55,7 +88,8 @@ type sessionHint struct {
 	expired int64
 	// lastBytes is the length of the last turn's prompt, if that is known.
 	lastBytes int64
-	// pastTTL says that the last turn is older than any location.
+	// idle is the time since the last turn, and pastTTL says that no location is that old.
+	idle    time.Duration
 	pastTTL bool
 }
 
@@ -78,12 +112,12 @@ func (q *selection) findSession() {
 		q.hint.starts = q.hint.backend < 0 && (q.opensConversation() || q.req.Session.Agent && q.longest == 0)
 		return
 	}
-	q.hint = sessionHint{known: true, backend: i, lastBytes: last.Bytes}
+	q.hint = sessionHint{known: true, backend: i, lastBytes: last.Bytes, idle: q.now - last.At}
 	// Agents ask for a title before their first turn, under the same name.
 	q.hint.starts = q.opensConversation() && q.req.Bytes >= MinSessionBytes && last.Bytes < MinSessionBytes
 	// The KV index knows better. So does the block map within the TTL, unless the size of the
 	// cache is an estimate.
-	q.hint.pastTTL = q.now-last.At >= q.router.locations.TTL()
+	q.hint.pastTTL = q.hint.idle >= q.router.locations.TTL()
 	evicted := q.held[i] < min(last.Bytes, q.req.Bytes)/2 && q.eligible[i].hasTiers() && q.eligible[i].learnsSize()
 	expired := (q.hint.pastTTL || evicted) && !q.indexed(i)
 	if bytes := min(last.Bytes, q.req.Bytes); expired && q.req.Phase == cbr.FollowUp && bytes > q.longest {
@@ -139,7 +173,13 @@ func (q *selection) openSession(t *Ticket) {
 	if !q.req.inSession() || !q.hint.starts && q.hint.known && q.req.Phase != cbr.FollowUp {
 		return
 	}
-	t.model.AddTurn(q.req.Session.Agent, q.continuesSession())
+	switch {
+	case q.req.prefillLeg: // the decode leg counts the turn
+	case q.continuesSession():
+		t.model.AddLaterTurn(q.req.Session.Agent, q.hint.idle)
+	default:
+		t.model.AddFirstTurn(q.req.Session.Agent)
+	}
 	if q.req.Phase == cbr.FollowUp || q.req.Bytes >= MinSessionBytes { // a title's answer may come last
 		t.session = q.req.Session.Key
 	}

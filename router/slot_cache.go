@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"kvca/router/internal/cost"
+	"kvca/router/internal/estimate"
 	"kvca/state/cbr"
 	"kvca/state/session"
 )
@@ -13,12 +13,8 @@ import (
 // CacheSlots, this file corrects that belief by the conversations that used them since. The
 // session table has those, from all nodes.
 
-const (
-	// livePauses is for how many of this conversation's pauses another one counts as going on.
-	livePauses = 4
-	// liveTime is the same for a first turn, which has had no pause.
-	liveTime = 2 * time.Minute
-)
+// livePauses is for how many of this conversation's pauses another one counts as going on.
+const livePauses = 4
 
 // turnCounter is implemented by Sessions that are built on session.Table.
 type turnCounter interface {
@@ -44,14 +40,14 @@ type overwrite struct {
 
 // learn counts an answer that had so many bytes of CBR cached. What survives depends on flags that engines do not tell.
 func (o overwrite) learn(m *model, cached int64) {
-	if o.cause == notOverwritten || o.to-o.from < 2*minShortSample {
+	if o.cause == notOverwritten || o.to-o.from < 2*estimate.MinPromptBytes {
 		return
 	}
 	found := 0.0
 	if cached > (o.from+o.to)/2 {
 		found = 1
 	}
-	m.survival[o.cause].Add(found, 1)
+	m.survival[o.cause].Add(estimate.Share, found)
 }
 
 // slotView is what one decision knows of the request's conversation on caches of slots.
@@ -85,23 +81,13 @@ func (q *selection) othersSince(i int, at time.Duration) int {
 	return turns.CountSince(session.Turn{Key: q.req.conversation(), Slot: s, Generation: q.router.locations.Generation(s), At: at})
 }
 
-// commonBytes is the length of the prefix that most of the prompts with this beginning share.
-func (q *selection) commonBytes() int64 {
-	fan := q.walk.Fan
-	blocks := 0
-	for blocks < len(fan) && fan[blocks] > max(fan[0]/2, 1) {
-		blocks++
-	}
-	return int64(blocks * q.router.cfg.BlockSize)
-}
-
 // correctForSlots lowers held and longest to what idle slots are expected to hold.
 func (q *selection) correctForSlots(m *model) {
 	if !q.slotted {
 		return
 	}
-	common := q.commonBytes()
-	q.findHome(m, common)
+	shared := q.shared
+	q.findHome(m, shared)
 	view := &q.slotView
 	q.longest = 0
 	for i := range q.states {
@@ -110,17 +96,17 @@ func (q *selection) correctForSlots(m *model) {
 		case !q.eligible[i].hasLoaded(q.req.Model):
 			q.held[i] = 0
 		case view.known && i == view.home:
-		case (view.known || q.req.Phase != cbr.FollowUp || q.held[i] <= common) && q.prefixIsBusy(i):
+		case (view.known || q.req.Phase != cbr.FollowUp || q.held[i] <= shared) && q.prefixIsBusy(i):
 			q.held[i] = 0
 		case view.known:
-			q.held[i] = min(q.held[i], common)
+			q.held[i] = min(q.held[i], shared)
 		}
 		q.longest = max(q.longest, q.held[i])
 	}
 }
 
 // findHome fills slotView, and takes off held what the home backend is expected to have lost.
-func (q *selection) findHome(m *model, common int64) {
+func (q *selection) findHome(m *model, shared int64) {
 	last, i := q.lastTurn(q.req.conversation())
 	// Conversations that open alike share a name, so the block map has to agree.
 	if i < 0 || !q.states[i].slotted || q.req.Phase != cbr.FollowUp || q.held[i] < q.longest {
@@ -129,10 +115,10 @@ func (q *selection) findHome(m *model, common int64) {
 	view := &q.slotView
 	*view = slotView{known: true, home: i, pause: q.now - last.At}
 	others := q.othersSince(i, last.At)
-	o := overwrite{from: min(common, q.held[i]), to: q.held[i]}
+	o := overwrite{from: min(shared, q.held[i]), to: q.held[i]}
 	guess := 0.0
 	switch {
-	case others > 0 && 2*common >= last.Bytes:
+	case others > 0 && 2*shared >= last.Bytes:
 		o.cause = bySimilarPrompt
 	case max(others, int(q.states[i].active)) >= int(max(q.states[i].slots, 1)):
 		o.cause = byLackOfSlots
@@ -142,7 +128,7 @@ func (q *selection) findHome(m *model, common int64) {
 	default:
 		return
 	}
-	survives := m.survival[o.cause].With(guess)
+	survives := m.survival[o.cause].With(guess, 1)
 	view.overwrite = o
 	view.lost = survives < 0.5
 	q.held[i] = o.from + int64(survives*float64(o.to-o.from))
@@ -167,24 +153,13 @@ func (q *selection) readSlotCaches(m *model) {
 	if !q.slotted {
 		return
 	}
-	live := liveTime
-	switch {
-	case view.lost:
-		in.Session.Slot = cost.SlotLost
-		in.Session.SlotHome = view.home
-		live = livePauses * view.pause
-	case !view.known && q.req.Phase != cbr.FollowUp:
-		in.Session.Slot = cost.SlotNeeded
-	}
+	in.Session.LostSlot = view.lost
+	in.Session.SlotHome = view.home
 	for i := range q.states {
 		cache := extend(&in.SlotCaches)
-		if !q.states[i].slotted {
-			continue
-		}
-		cache.Slotted = true
-		cache.Overfilled = q.overfills(i, m)
-		if in.Session.Slot != cost.SlotKept {
-			cache.Others = q.othersSince(i, q.now-live)
+		if q.states[i].slotted {
+			cache.Overfilled = q.overfills(i, m)
+			cache.Occupied = view.lost && (q.states[i].active > 0 || q.othersSince(i, q.now-livePauses*view.pause) > 0)
 		}
 	}
 }

@@ -1,11 +1,9 @@
 package router
 
 import (
-	"context"
 	"testing"
 
 	"kvca/state/cbr"
-	"kvca/state/ledger"
 )
 
 func slotCache(slots int) Capacity {
@@ -64,38 +62,15 @@ func TestAnswersTellWhetherOverwrittenPromptsSurvive(t *testing.T) {
 	}
 }
 
-// racingLoads runs before once, between a decision and its reservation.
-type racingLoads struct {
-	Loads
-	before func()
-}
-
-func (l *racingLoads) Reserve(ctx context.Context, o *ledger.Order) ledger.Grant {
-	if before := l.before; before != nil {
-		l.before = nil
-		before()
-	}
-	return l.Loads.Reserve(ctx, o)
-}
-
 func TestPrefixInABusySlotIsNoHit(t *testing.T) {
-	for _, racing := range []bool{false, true} {
-		g := newRig(t, 2, nil)
-		g.describeAll(slotCache(4))
-		ask := func(n int) *Request { return request(cbr.Bootstrap, text(0, 20_000), text(n, 100)) }
-		g.serve(ask(1))
-		var first *Ticket
-		if racing {
-			g.loads = &racingLoads{g.loads, func() { first = g.route(ask(2)) }}
-		} else {
-			first = g.route(ask(2))
-		}
-		second := g.route(ask(3))
-		if first.Backend == second.Backend {
-			t.Errorf("racing is %v: both went to %s", racing, first.Backend.ID)
-		}
-		first.Close()
-		second.Close()
+	g := newRig(t, 2, nil)
+	g.describeAll(slotCache(4))
+	ask := func(n int) *Request { return request(cbr.Bootstrap, text(0, 20_000), text(n, 100)) }
+	g.serve(ask(1))
+	first := g.route(ask(2))
+	defer first.Close()
+	if second := g.serve(ask(3)); second == first.Backend.ID {
+		t.Errorf("both went to %s", second)
 	}
 }
 

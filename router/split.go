@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"kvca/router/internal/cost"
-	"kvca/router/internal/estimate"
 	"kvca/state/ledger"
 )
 
@@ -32,36 +31,35 @@ type SplitConfig struct {
 	TokenBytes float64
 	// Overhead is what the second request and the handshake take. Default 40 ms.
 	Overhead time.Duration
-	// Stall is how much of a prefill's time counts for each answer that the same engine is
-	// writing, and that pauses for it. At 0 only first tokens matter; far above 0.3 prefill
-	// engines queue up while the others could help. Default 0.2.
-	Stall float64
 	// MaxPrefill is the longest expected time of a prefill leg, its queue included. The proxy
 	// discards a leg that outlasts most of the engine's lease, and the prompt is then computed
 	// twice. Default 15 s, half of vLLM's lease.
 	MaxPrefill time.Duration
+
+	// Deprecated: Stall has no effect. CostConfig.Interference does its job.
+	Stall float64
 }
 
 // DefaultSplit splits where the cost says so.
 func DefaultSplit() SplitConfig {
-	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, Stall: 0.2, MaxPrefill: 15 * time.Second}
+	return SplitConfig{Mode: SplitByCost, TransferRate: 10e9, TokenBytes: 320 << 10, Overhead: 40 * time.Millisecond, MaxPrefill: 15 * time.Second}
 }
 
 func (c *SplitConfig) validate() error {
 	if c.Mode != SplitByCost && c.Mode != SplitAlways && c.Mode != SplitNever {
 		return fmt.Errorf("split: %q: want cost, always or never", c.Mode)
 	}
-	if !(c.TransferRate > 0 && c.TokenBytes > 0 && c.Overhead >= 0 && c.Stall >= 0) {
-		return fmt.Errorf("split: transfer rate %v and token bytes %v must be above zero, overhead %v and stall %v not negative",
-			c.TransferRate, c.TokenBytes, c.Overhead, c.Stall)
+	if !(c.TransferRate > 0 && c.TokenBytes > 0 && c.Overhead >= 0) {
+		return fmt.Errorf("split: transfer rate %v and token bytes %v must be above zero, overhead %v not negative",
+			c.TransferRate, c.TokenBytes, c.Overhead)
 	}
 	return nil
 }
 
-// transferFactor is what a second of transfer costs beyond a second of waiting: like novel
+// handoverFactor is what a second of overhead or transfer costs beyond a second of waiting: like novel
 // work, it delays those behind it. At 3, transfers can queue on a link of 1 GB/s and double the
 // time to the first token.
-const transferFactor = 5
+const handoverFactor = 5
 
 // prefillGroup is the available prefill engines of one Transfer.
 type prefillGroup struct {
@@ -96,25 +94,51 @@ type split struct {
 }
 
 // planSplits compares, for each candidate, computing the prompt there with having the best
-// prefill engine compute it:
+// prefill engine compute it. Both have the prices of the cost policy:
 //
-//	alone  novel work there + the answers there that it stalls
-//	pair   the prefill engine's load and novel work + overhead and transfer
+//	alone  the term Prefill there
+//	pair   the prefill engine's whole cost + overhead and transfer
 //
 // Under the cost policy a candidate then costs the lesser. Other policies choose as ever.
 func (q *selection) planSplits(p policy) {
 	r := q.router
-	m := r.models.get(q.req.Model)
 	_, byCost := p.(costPolicy)
 	if !byCost {
 		q.readLoads()
-		q.readInput(&r.cfg.Cost, m)
+		q.readInput(&r.cfg.Cost, r.models.get(q.req.Model))
 		q.prices.Price(&q.input)
 	}
+	q.choosePrefillEngines()
+	terms := q.prices.Terms()
+	q.splits = make([]split, len(q.order.Candidates))
+	for k := range q.order.Candidates {
+		candidate := &q.order.Candidates[k]
+		alone := terms[candidate.Ref][cost.Prefill]
+		handover := q.handoverCost(candidate.Novel)
+		s := q.splitFor(q.eligible[candidate.Ref], alone-handover)
+		if s.group == nil {
+			continue
+		}
+		q.splits[k] = s
+		candidate.Novel = 0
+		if byCost {
+			q.chargePrefill(k, s.group.best.Score+handover-alone)
+		}
+	}
+}
+
+// choosePrefillEngines finds the best engine of each group for the request's prefill leg.
+func (q *selection) choosePrefillEngines() {
+	r := q.router
 	leg := *q.req
 	leg.Chain = slices.Clip(leg.Chain) // both tickets append their mark, perhaps at once
-	leg.Session, leg.Pin, leg.Detail, leg.prefillLeg = Session{}, nil, false, true
-	leg.Work, leg.MaxOutputTokens, leg.Unstreamed = WorkPrompt, 0, false // its answer begins as the prefill ends
+	leg.Session = leg.Session.ofPrefillLeg()
+	leg.Pin = nil
+	leg.Detail = false
+	leg.prefillLeg = true
+	leg.Work = WorkPrompt
+	leg.MaxOutputTokens = 0
+	leg.Unstreamed = false // its answer begins as the prefill ends
 	for _, g := range q.groups {
 		g.selection = r.newSelection(&leg, g.backends)
 		if g.selection.writeOrder(costPolicy{r.cfg.Cost}) {
@@ -123,38 +147,29 @@ func (q *selection) planSplits(p policy) {
 			g.bytes = float64(r.loads.Load(best.Slot).Novel+best.Novel) * best.Slowness
 		}
 	}
-	c := &r.cfg.Split
-	bytesPerSecond := m.Prefill.Long.Or(estimate.DefaultPrefillRate)
-	secondsPerByte := c.TokenBytes / m.BytesPerToken() / c.TransferRate
-	q.splits = make([]split, len(q.order.Candidates))
-	for k := range q.order.Candidates {
-		candidate := &q.order.Candidates[k]
-		role, transfer := q.eligible[candidate.Ref].Role()
-		g, novel := q.groupOf(transfer, false), float64(candidate.Novel)
-		if c.Mode == SplitNever && !transfer.Required {
-			continue
-		}
-		// Both ways compute the prompt once, so the decode engines' Busy does not count between them.
-		work, perNovel := q.prices.NovelWork(int(candidate.Ref))
-		alone := work * r.cfg.Cost.NovelFactor / max(perNovel, math.SmallestNonzeroFloat64)
-		alone += c.Stall * novel * float64(q.states[candidate.Ref].active)
-		if g != nil && role != RolePrefill && len(g.selection.eligible) > 0 {
-			handover := (c.Overhead.Seconds() + transferFactor*novel*secondsPerByte) * bytesPerSecond
-			s := split{group: g, maxScore: alone - handover}
-			if transfer.Required || c.Mode == SplitAlways {
-				s.maxScore = math.Inf(1)
-			} else if g.bytes > c.MaxPrefill.Seconds()*bytesPerSecond {
-				s.maxScore = 0
-			}
-			if g.best.Score < s.maxScore {
-				q.splits[k] = s
-				candidate.Novel = 0
-				if byCost {
-					q.chargePrefill(k, g.best.Score+handover-work-q.prices.Stall(k))
-				}
-			}
-		}
+}
+
+// handoverCost is the price of a second request, and of transferring the cache of so many bytes of CBR.
+func (q *selection) handoverCost(bytes int64) float64 {
+	c, m := &q.router.cfg.Split, &q.input.Model
+	transferSeconds := float64(bytes) / m.BytesPerToken * c.TokenBytes / c.TransferRate
+	return handoverFactor * (c.Overhead.Seconds() + transferSeconds) * m.PrefillRate
+}
+
+// splitFor returns the plan for b, for which a prefill engine is worth a score of maxScore at most.
+func (q *selection) splitFor(b *Backend, maxScore float64) split {
+	c := &q.router.cfg.Split
+	role, transfer := b.Role()
+	g := q.groupOf(transfer, false)
+	switch {
+	case g == nil || role == RolePrefill || len(g.selection.eligible) == 0:
+		return split{}
+	case transfer.Required || c.Mode == SplitAlways:
+		return split{group: g, maxScore: math.Inf(1)}
+	case c.Mode == SplitNever || g.bytes > c.MaxPrefill.Seconds()*q.input.Model.PrefillRate || g.best.Score >= maxScore:
+		return split{}
 	}
+	return split{group: g, maxScore: maxScore}
 }
 
 // chargePrefill adds to the cost of the eligible backend i, under the term Prefill.

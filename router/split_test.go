@@ -115,3 +115,25 @@ func TestDecodeIsGivenBackWhenPrefillIsRefused(t *testing.T) {
 		t.Errorf("%v, with %d reservations and %+v on the decode engine", &ticket.Decision, g.ledger.Held(), load)
 	}
 }
+
+func TestSessionsSpreadOverPrefillEngines(t *testing.T) {
+	g := newRig(t, 4, nil)
+	transfer := Transfer{Group: "sglang", Required: true}
+	for _, b := range g.members {
+		b.SetRole(RolePrefill, transfer)
+	}
+	g.members[3].SetRole(RoleDecode, transfer)
+	seen := map[string]bool{}
+	for agent := 1; agent <= 3; agent++ {
+		req := agentRequest(agent, cbr.Bootstrap, text(0, 60_000), text(agent, 200))
+		req.MaySplit = true
+		ticket := g.route(req)
+		ticket.Prefill.Begin()
+		ticket.Begin()
+		ticket.Close()
+		seen[ticket.Decision.Prefill] = true
+	}
+	if len(seen) != 3 {
+		t.Errorf("three agents with one system prompt are computed on %v", seen)
+	}
+}

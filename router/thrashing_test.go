@@ -31,35 +31,3 @@ func TestFollowUpLeavesAThrashingCacheOnlyForRoom(t *testing.T) {
 		}
 	}
 }
-
-func TestHitInAThrashingCacheRevealsNoTier(t *testing.T) {
-	g := newRig(t, 2, nil)
-	g.describeAll(Capacity{Tokens: Count(10_000, FromEngine), GPUTokens: 10_000})
-	home := g.members[0]
-	g.start(request(cbr.Bootstrap, text(3, 40_000)), home).Close()
-	g.start(request(cbr.Bootstrap, text(1, 30_000)), home).Close()
-	home.SetUsage(1, 1000)
-	home.SetBypass(1200)
-	g.members[1].SetSpeed(0.01)
-	g.members[1].SetBypass(100)
-	ticket := g.start(request(cbr.FollowUp, text(1, 30_000), text(2, 200)), nil)
-	ticket.Observe(7550, 7500)
-	if ticket.Backend != home || ticket.expectation.held > 20_000 || home.mayHaveTiers() {
-		t.Errorf("on %s with %d bytes expected, tiers are %v", ticket.Backend.ID, ticket.expectation.held, home.mayHaveTiers())
-	}
-}
-
-func TestEvictionCostsNothingInACacheThatThrashes(t *testing.T) {
-	g := newRig(t, 2, func(c *Config) { c.Cost.Interference = 0 })
-	for i, b := range g.members {
-		g.SetCache(b, 1280, 16)
-		g.start(request(cbr.Bootstrap, text(i, 8000)), b).Close()
-		b.SetUsage(1, 5)
-	}
-	g.members[1].SetBypass(8)
-	g.clock += pressureCacheTime
-	terms := g.terms(agentRequest(1, cbr.Bootstrap, text(9, 400_000)))
-	if !within(terms[0].Prefill/terms[1].Prefill, 1+DefaultCost().Evict, 0.01) {
-		t.Errorf("new work costs %v in a cache that works, and %v in one that thrashes", terms[0].Prefill, terms[1].Prefill)
-	}
-}

@@ -4,27 +4,22 @@ import (
 	"time"
 
 	"kvca/router/internal/estimate"
+	"kvca/state"
 	"kvca/state/ledger"
 )
 
 // A ticket times its request, and each estimate takes only the times that measure it:
 //
-//	speed of prefill  the begin, if it ends the prefill of a prompt whose length is known
+//	speed of prefill  the begin, if it ends the prefill of a known length that did not wait for a slot or for room
 //	loading time      the begin, if it ends the prefill
 //	departures        the end of any request that computes
 //	time of a step    the end of a whole answer that did not wait for a slot or for room
+//	backend's speed   the time of a step, or for a request without an answer the speed of prefill
 //
 // Answers' token counts teach the rest: see observe.go.
 
-const (
-	// minPrefillSample is the least novel work, in bytes of CBR, whose time says more of
-	// the engine's speed than of overheads.
-	minPrefillSample = 8 << 10
-	// minShortSample is the least that counts while a model has had no such sample.
-	minShortSample = 512
-	// minStepTokens is the shortest answer whose time says more of steps than of overheads.
-	minStepTokens = 8
-)
+// minStepTokens is the shortest answer whose time says more of steps than of overheads.
+const minStepTokens = 8
 
 // timing is what a ticket needs to measure its engine. Ticket.mu guards it.
 type timing struct {
@@ -40,8 +35,8 @@ type timing struct {
 	queued bool
 	// beginsLate says that the answer begins only when it is whole.
 	beginsLate bool
-	// steps says that the answer is a sample of the time of a step. totals and slowness are the backend's at
-	// routing.
+	// steps says that the answer is a sample of the time of a step. totals and slowness, as SetSpeed has set it, are
+	// the backend's at routing.
 	steps    bool
 	totals   ledger.Totals
 	slowness float64
@@ -60,30 +55,40 @@ func (q *selection) startTiming(i int, m *model) timing {
 	}
 	t := timing{
 		routed: q.now, novel: q.novel(q.held[i]), beginsLate: req.Unstreamed && req.Work == WorkAnswer,
-		totals: q.router.batches.Totals(f.number, q.now), slowness: f.slowness, outputLimit: req.MaxOutputTokens,
+		totals: q.router.batches.Totals(f.number, q.now), slowness: q.eligible[i].slowness(), outputLimit: req.MaxOutputTokens,
 	}
 	if t.beginsLate {
 		m.unstreamedUntil.Store(int64(q.now + unstreamedMemory))
 	}
-	load := q.router.loads.Load(f.number)
+	load := q.bookedLoad(f.number)
 	t.queued = load.Novel > t.novel
 	active := load.Active + f.bypass
 	if f.slots > 0 {
 		t.departures = max(active, int64(f.slots))
 	}
-	hasSlot := t.departures <= int64(f.slots)
-	t.steps = hasSlot && (f.room == 0 || active <= f.room) && !req.PartialPrompt
+	startsAtOnce := t.departures <= int64(f.slots) && (f.room == 0 || active <= f.room)
+	t.steps = startsAtOnce && !req.PartialPrompt
 
-	knownWork := t.novel >= minShortSample && q.hint.expired == 0 && !req.PartialPrompt && !req.Media
+	knownWork := q.hint.expired == 0 && !req.PartialPrompt && !req.Media
 	// The load of an unstreamed request stays booked long after its prefill.
 	knownQueue := load.Novel <= t.novel || q.now >= time.Duration(m.unstreamedUntil.Load())
-	if hasSlot && knownWork && knownQueue && !t.beginsLate {
-		t.prefill = int64(float64(load.Novel) * f.slowness)
+	// Metrics show a full cache up to a second late, which is nothing against an answer but much against a prefill.
+	mirror := int64(q.eligible[i].mirror.Load()) * int64(q.router.cfg.BlockSize)
+	surelyFits := mirror == 0 || active <= 1 || load.ContextBytes <= mirror
+	if startsAtOnce && surelyFits && knownWork && knownQueue && !t.beginsLate {
+		t.prefill = load.Novel
 	}
 	if q.router.seemsOverfull(q.eligible[i]) {
 		t.prefill = 0
 	}
 	return t
+}
+
+// bookedLoad reads one backend's load anew, in the memory of loads.
+func (q *selection) bookedLoad(number state.Slot) ledger.BackendLoad {
+	q.numbers = append(q.numbers[:0], number)
+	q.loads = q.router.batches.BackendLoads(q.loads[:0], q.numbers)
+	return q.loads[0]
 }
 
 // IgnoreTimes says that the request's begin and end measure nothing of its engine: the answer is only
@@ -101,12 +106,8 @@ func (t *Ticket) IgnoreTimes() {
 // measureBegin learns from the time to the first output. The caller holds the ticket's lock.
 func (t *Ticket) measureBegin(now time.Duration) {
 	t.timing.began = now
-	switch took := now - t.timing.routed; {
-	case t.timing.beginsLate:
-	case t.expectation.loads:
-		t.model.Loads.Add(1, took.Seconds())
-	case t.timing.prefill > 0 && t.timing.novel >= minPrefillSample:
-		t.model.Prefill.Long.Add(float64(t.timing.prefill), took.Seconds())
+	if t.expectation.loads && !t.timing.beginsLate && now > t.timing.routed {
+		t.model.LoadSeconds.Add(estimate.Duration, (now - t.timing.routed).Seconds())
 	}
 }
 
@@ -121,16 +122,29 @@ func (t *Ticket) measureEnd() {
 	if !t.begun || t.expectation.loads {
 		return
 	}
-	if t.timing.departures > 0 {
-		t.Backend.queue.departures.Add(float64(t.timing.departures), (now - t.timing.routed).Seconds())
+	if t.timing.departures > 0 && now > t.timing.routed {
+		t.Backend.queue.secondsPerSlot.AddRatio(estimate.Duration, (now - t.timing.routed).Seconds(), float64(t.timing.departures), 1)
 	}
-	// An answer that ends as it begins was buffered on its way: most of its time was no prefill.
+	// An answer that ends as it begins may have been buffered on its way. After a short prompt, most of its time was then
+	// no prefill.
 	took := t.timing.began - t.timing.routed
-	streamed := now-t.timing.began > took/4
-	if t.timing.prefill > 0 && t.timing.novel < minPrefillSample && streamed {
-		t.model.Prefill.Short.Add(float64(t.timing.prefill), took.Seconds())
+	buffered := now-t.timing.began < took/4 && t.timing.novel < estimate.WholePromptBytes
+	if t.timing.prefill > 0 && !buffered && !t.Backend.capacity.timesPrefill.Load() {
+		t.measurePrefill(float64(t.timing.prefill), float64(t.timing.novel), took)
 	}
 	t.measureSteps(now, totals)
+}
+
+// measurePrefill learns from the time in which the backend has computed so many bytes of CBR, of which some were the
+// request's own. The caller holds the ticket's lock.
+func (t *Ticket) measurePrefill(bytes, own float64, took time.Duration) {
+	b, now := t.Backend, t.router.now()
+	sample := estimate.PrefillSample{Bytes: bytes, OwnBytes: own, Seconds: took.Seconds() / b.slownessAt(now)}
+	// Steps say more: a byte of prefill takes longer in a long prompt, and backends differ in the prompts that they get.
+	if rate, learned := t.model.PrefillRate(); learned && t.work == WorkPrompt && b.slowness() == 1 {
+		b.capacity.slowness.Add(took.Seconds(), bytes/rate, sample.Weight(), now)
+	}
+	t.model.AddPrefill(sample)
 }
 
 // measureSteps learns the time of a step from a whole answer. end are the backend's totals at now.
@@ -149,10 +163,14 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 		return
 	}
 	steps := float64(start.outputTokens - 1)
-	t.model.AddStep(estimate.StepSample{
+	sample := estimate.StepSample{
 		Tokens:   steps,
 		Seconds:  took.Seconds() / start.slowness / steps,
 		Prefill:  float64(max(prefill, 0)) / steps,
 		Contexts: contextSeconds / (now - start.routed).Seconds(),
-	})
+	}
+	ordinary, weight := t.model.AddStep(sample)
+	if start.slowness == 1 {
+		t.Backend.capacity.slowness.Add(sample.Seconds, ordinary, weight, now)
+	}
 }

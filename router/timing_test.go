@@ -12,13 +12,14 @@ import (
 // taught names the estimates of the model m that have left their defaults.
 func (g *rig) taught() (names []string) {
 	m, b := g.models.get("m"), g.members[0]
+	_, knowsOutput := m.OutputTokens(0)
 	for name, learned := range map[string]bool{
 		"ratio":      m.BytesPerToken() != estimate.DefaultBytesPerToken,
 		"prefill":    m.prefillSpeed().From != FromDefault,
-		"loading":    m.Loads.Or(0) != 0,
-		"departures": b.queue.departures.Or(0) != 0,
+		"loading":    m.LoadSeconds.Known(),
+		"departures": b.queue.secondsPerSlot.Known(),
 		"size":       b.capacity.size.learned.Load() != 0,
-		"output":     m.KnowsOutput(),
+		"output":     knowsOutput,
 		"step":       m.KnowsSteps(),
 	} {
 		if learned {
@@ -163,9 +164,9 @@ func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
 	for range 50 {
 		g.generate(probe, 1)
 	}
-	m := g.models.get("m").Snapshot()
-	unlimited, _ := expectedAnswer(&Request{}, &m)
-	limited, _ := expectedAnswer(probe, &m)
+	m := g.models.get("m")
+	unlimited, _ := m.expectedAnswer(&Request{})
+	limited, _ := m.expectedAnswer(probe)
 	if unlimited != 2000 || limited != 1 {
 		t.Errorf("expected %v tokens without a limit and %v with one, want 2,000 and 1", unlimited, limited)
 	}

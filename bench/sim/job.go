@@ -42,7 +42,6 @@ type job struct {
 	firstToken time.Duration // when the engine made it
 	cached     int           // prompt tokens that the engine had
 	reported   int           // the same as its answer says, -1 if that does not
-	behind     int           // requests that still waited in the gateway when it left the queue
 }
 
 // hop is the time between client and gateway, and between gateway and engine, one

@@ -195,7 +195,6 @@ func (n *node) routerRequest(j *job) *router.Request {
 	r.MaySplit = true
 	r.Unstreamed = n.cfg.unstreamed
 	r.MaxOutputTokens = int64(j.request.MaxOutputTokens)
-	r.Waiting = j.behind
 	r.Place = j.place
 	if !n.cfg.noSessions {
 		r.Session = sessionOf(j)

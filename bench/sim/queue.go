@@ -85,7 +85,6 @@ func (q *queue) fillSlots() {
 			return
 		}
 		q.active++
-		j.behind = q.list.Len()
 		q.sim.route(j)
 	}
 }

@@ -77,7 +77,7 @@ func TestEveryRateHasItsPublishedFigures(t *testing.T) {
 
 func TestOnlyEqualSetupsShareAResult(t *testing.T) {
 	r, s := newRunner(t.Context(), excerpts), conversations.play(1, 50)
-	first, again, other := r.run(s), r.run(s.with(oneSeed)), r.run(s.with(func(s *setup) { s.Router.Cost.Move++ }))
+	first, again, other := r.run(s), r.run(s.with(oneSeed)), r.run(s.with(func(s *setup) { s.Router.Cost.Busy++ }))
 	if err := context.Cause(r.ctx); err != nil || first[0].Requests != 50 || first[1].Seed != 2 {
 		t.Fatalf("%+v, %v", first[0], err)
 	}

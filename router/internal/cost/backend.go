@@ -1,10 +1,18 @@
 package cost
 
-// failureCost outweighs all else for a backend on which the request would fail.
-const failureCost = 1 << 30
+const (
+	// failureCost outweighs all else for a backend on which the request would fail.
+	failureCost = 1 << 30
+	// evictionLoads is how many further loads it costs to evict a model or an adapter that is in use: it comes
+	// back, and evicts the next.
+	evictionLoads = 2
+)
 
 // priceQueue is the wait for the prompts that a backend has to compute first.
 func priceQueue(p *Prices, costs []float64) {
+	if !p.fleet.hasQueued {
+		return
+	}
 	for i := range costs {
 		c := &p.Candidates[i]
 		costs[i] += float64(c.Queued) * c.Slowness
@@ -13,20 +21,29 @@ func priceQueue(p *Prices, costs []float64) {
 
 // priceSlotWait is the wait for a slot, as far as it is longer than that for the prompts ahead.
 func priceSlotWait(p *Prices, costs []float64) {
+	if !p.fleet.hasFull {
+		return
+	}
 	for i := range costs {
 		c := &p.Candidates[i]
-		if c.Ahead() > 0 {
-			costs[i] += p.Weights.SlotWait * max(p.SlotWait(c)-float64(c.Queued)*c.Slowness, 0)
-		}
+		costs[i] += p.Weights.SlotWait * max(p.SlotWait(c)-float64(c.Queued)*c.Slowness, 0)
 	}
 }
 
 // SlotWait is how long the request would wait for a slot of the candidate.
 func (in *Input) SlotWait(c *Candidate) float64 {
-	if c.Ahead() == 0 {
-		return 0
+	return float64(c.Ahead()) * c.SecondsPerSlot * in.Model.PrefillRate
+}
+
+// priceSlow is the time that a slower backend takes longer for the request's own prefill and answer.
+func priceSlow(p *Prices, costs []float64) {
+	if !p.fleet.hasOtherSpeed {
+		return
 	}
-	return float64(c.Ahead()) / c.Departures * in.Model.PrefillRate
+	answer := p.Request.OutputTokens * p.Model.StepSeconds * p.Model.PrefillRate
+	for i, novel := range p.novel {
+		costs[i] += p.Weights.Slow * (p.Candidates[i].Slowness - 1) * (novel + answer)
+	}
 }
 
 // priceLoading is the time to load the model or the adapter.
@@ -46,14 +63,15 @@ func (p *Prices) Loading(i int) float64 {
 		return 2 * failureCost // an overfilled context is only an estimate
 	case load.Seconds == 0:
 		return 0
-	case load.Unloads:
-		return p.perNovel * bytes
 	}
-	return max(bytes-p.Model.Forgone, 1) + load.Evicts*bytes
+	return max(bytes-p.Model.Forgone, 1) + evictionLoads*load.Evicts*bytes
 }
 
 // priceZone is the way to another zone.
 func priceZone(p *Prices, costs []float64) {
+	if !p.fleet.hasRemote {
+		return
+	}
 	for i := range costs {
 		if p.Candidates[i].Remote {
 			costs[i] += p.Weights.CrossZone

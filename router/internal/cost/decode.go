@@ -19,20 +19,23 @@ type decodePrices struct {
 	meanContext float64
 }
 
-// prepareDecode sets the prices. The candidates have so many known contexts of so many bytes in all.
-func (p *Prices) prepareDecode(contexts, bytes int64) {
+func (p *Prices) prepareDecode() {
 	d := &p.decode
-	d.meanContext = (float64(bytes) + p.Request.Context) / float64(contexts+1)
+	d.meanContext = (float64(p.fleet.contextBytes) + p.Request.Context) / float64(p.fleet.knownContexts+1)
 	d.perByte = p.Weights.Interference * p.Request.OutputTokens * p.Model.ContextShare
 	d.perRequest = d.perByte * (p.Request.Context + d.meanContext)
-	d.perStall = p.Weights.Interference / (1 + p.meanRunning/largeBatch)
+	d.perStall = p.Weights.Interference / (1 + p.fleet.meanRunning/largeBatch)
 }
 
-// priceDecode is by how much the request and a backend's other requests slow each other's steps.
+// priceDecode is by how much the request and a backend's other requests slow each other's steps. Each of them
+// weighs ActiveBytes at least.
 func priceDecode(p *Prices, costs []float64) {
-	for i := range costs {
+	if p.fleet.meanRunning == 0 {
+		return
+	}
+	for i, steps := range p.steps {
 		c := &p.Candidates[i]
-		costs[i] += p.Weights.ActiveBytes*float64(c.Active)*c.Slowness + p.sharedSteps(c)
+		costs[i] += p.Weights.ActiveBytes*float64(c.Active)*c.Slowness + steps
 	}
 }
 
@@ -52,13 +55,10 @@ func (p *Prices) ownSteps() float64 { return 2 * p.decode.perByte * p.Request.Co
 
 // priceStall is the pause of a backend's answers during the request's prefill.
 func priceStall(p *Prices, costs []float64) {
-	for i := range costs {
-		costs[i] += p.Stall(i)
+	if p.fleet.meanRunning == 0 {
+		return
 	}
-}
-
-// Stall is what priceStall charges candidate i.
-func (p *Prices) Stall(i int) float64 {
-	c := &p.Candidates[i]
-	return p.decode.perStall * (p.novel(c) * float64(c.Running()))
+	for i, novel := range p.novel {
+		costs[i] += p.decode.perStall * novel * float64(p.Candidates[i].Running())
+	}
 }

@@ -7,8 +7,10 @@ import (
 
 // Weights are the constants of the rules. router.CostConfig describes them.
 type Weights struct {
-	ActiveBytes, NovelFactor, Busy, Interference, FanHalf, Move, Evict, Slow float64
-	CrossZone, Resume, Resident, Occupied, SlotWait                          float64
+	ActiveBytes, NovelFactor, Busy, Interference, Evict, Slow float64
+	CrossZone, Resume, Resident, Occupied, SlotWait           float64
+	// Without names a rule that is left out, or is empty.
+	Without string
 }
 
 // Input is all that a price depends on. Lengths are bytes of CBR.
@@ -41,20 +43,16 @@ type Request struct {
 	OutputTokens, Context float64
 	// FollowUp says that the prompt has an earlier answer in it.
 	FollowUp bool
-	// Waiting is how many requests for the model wait in the gateway behind this one.
-	Waiting int
 }
 
 // Prefix is what is known of the prompt's beginning.
 type Prefix struct {
 	// Longest is the most that a candidate holds.
 	Longest int64
-	// Fan has the fan-out of each block of the shared prefix, and BlockBytes is a block's length.
-	Fan        []uint32
-	BlockBytes int64
+	// Shared is the length of what other conversations begin with too, and Sharers how many those are.
+	Shared  int64
+	Sharers int
 }
-
-func (p *Prefix) sharedBytes() int64 { return int64(len(p.Fan)) * p.BlockBytes }
 
 // Session is what is known of the request's session.
 type Session struct {
@@ -70,24 +68,13 @@ type Session struct {
 	Expired int64
 	// LastBytes is the length of the last turn's prompt, if that is known.
 	LastBytes int64
-	// Slot says what has become of the conversation's slot, on caches of slots.
-	Slot SlotState
-	// SlotHome is the candidate of that slot, if Slot is SlotLost.
+	// LostSlot says that another prompt has probably overwritten the conversation in a slot of the candidate SlotHome.
+	LostSlot bool
 	SlotHome int
 }
 
-// SlotState is a conversation's standing on caches of slots.
-type SlotState uint8
-
-// The states.
-const (
-	// SlotKept means that nothing shows a need for another slot.
-	SlotKept SlotState = iota
-	// SlotNeeded is the state of a first turn.
-	SlotNeeded
-	// SlotLost means that another prompt has probably overwritten the conversation.
-	SlotLost
-)
+// FullUsage is the share of its cache in use from which an engine lets requests wait for room.
+const FullUsage = 0.9
 
 // Candidate is one eligible backend.
 type Candidate struct {
@@ -101,14 +88,17 @@ type Candidate struct {
 	Active int64
 	// KnownContexts of those have a known context, and these sum up to ContextBytes.
 	KnownContexts, ContextBytes int64
-	// Departures is how many requests it ends in a second. It is needed if Active is at least Slots.
-	Departures float64
+	// SecondsPerSlot is the time in which one of its requests ends. It is needed if Ahead is above 0.
+	SecondsPerSlot float64
 	// Pinned is the share of its cache that running requests hold.
 	Pinned float64
-	// Slots is how many requests it runs at once, and Room how many its cache holds; 0 is unknown.
-	Slots, Room int32
-	// Pressure is from 0, for a cache with room, to MaxPressure, for one that evicts blocks in use.
-	Pressure uint8
+	// Pressure is from 0, for a cache with room, to 1, for one that evicts blocks in use.
+	Pressure float64
+	// Slots is how many requests it runs at once; 0 is unknown.
+	Slots int32
+	// Room is how many running requests take FullUsage of its cache. It is 0 if that is unknown, or a tier keeps
+	// what they evict.
+	Room int32
 	// Remote says that it is in another zone than the node.
 	Remote bool
 }
@@ -129,23 +119,23 @@ func (c *Candidate) Ahead() int64 {
 	return max(c.Active+1-int64(c.Slots), 0)
 }
 
+// isCrowded reports whether requests wait for room in the candidate's cache.
+func (c *Candidate) isCrowded() bool { return c.Room > 0 && c.Active > int64(c.Room) }
+
 // Load says what a candidate has to load first. The zero value is nothing.
 type Load struct {
 	// Seconds is how long that takes.
 	Seconds float64
-	// Evicts is how many further loads it causes, by evicting an adapter that is in use.
+	// Evicts is the chance that a model or adapter in use has to make room, 0 to 1.
 	Evicts float64
-	// Unloads says that another model may have to leave its memory.
-	Unloads bool
 	// Refuses says that it fails a request for a model that it has not loaded.
 	Refuses bool
 }
 
 // SlotCache describes a candidate that keeps one whole prompt in each slot. The zero value is any other candidate.
 type SlotCache struct {
-	Slotted bool
 	// Overfilled says that the request would exceed the context that its slots share.
 	Overfilled bool
-	// Others is the number of other conversations that go on there. It is needed unless Session.Slot is SlotKept.
-	Others int
+	// Occupied says that other conversations go on there. It is needed if Session.LostSlot.
+	Occupied bool
 }

@@ -11,21 +11,30 @@ type Prices struct {
 	PerRequest float64
 
 	*Input
-	meanRunning float64 // requests on a candidate
-	perNovel    float64 // the price of a novel byte
-	decode      decodePrices
-	discount    discount
+	fleet    fleet
+	perNovel float64 // the price of a novel byte
+	decode   decodePrices
+	// novel has what each candidate has to compute of the prompt, and steps its sharedSteps.
+	novel, steps []float64
+}
+
+// fleet sums up the candidates. With it, most rules need no pass over thousands of them.
+type fleet struct {
+	meanRunning                         float64 // requests on a candidate
+	leastActive                         int64
+	knownContexts, contextBytes         int64
+	hasFull, hasCrowded, hasPressure    bool // has no free slot; has more requests than room; is short of room
+	hasOtherSpeed, hasRemote, hasQueued bool
 }
 
 // Price prices the candidates of in, which must not change while p is in use.
 func (p *Prices) Price(in *Input) {
 	p.prepare(in)
-	p.Costs = slices.Grow(p.Costs[:0], len(in.Candidates))[:len(in.Candidates)]
-	clear(p.Costs)
 	for i := range rules {
-		rules[i].price(p, p.Costs)
+		if rules[i].name != in.Weights.Without {
+			rules[i].price(p, p.Costs)
+		}
 	}
-	p.subtractLoads()
 }
 
 // Terms returns the whole cost of each candidate, with its load, by terms. Call Price first.
@@ -33,6 +42,9 @@ func (p *Prices) Terms() []Terms {
 	terms := make([]Terms, len(p.Candidates))
 	costs := make([]float64, len(p.Candidates))
 	for _, r := range rules {
+		if r.name == p.Weights.Without {
+			continue
+		}
 		clear(costs)
 		r.price(p, costs)
 		for i, cost := range costs {
@@ -42,40 +54,48 @@ func (p *Prices) Terms() []Terms {
 	return terms
 }
 
-// prepare works out what several rules need.
+// prepare works out what several rules need. Costs start below 0 by the load, which the rules add again.
 func (p *Prices) prepare(in *Input) {
 	p.Input = in
-	var running, contexts, contextBytes int64
+	p.fleet = sumUp(in.Candidates)
+	p.perNovel = in.Weights.NovelFactor + in.Weights.Busy*p.fleet.meanRunning
+	p.prepareDecode()
+	p.PerRequest = in.Weights.ActiveBytes + p.decode.perRequest
+
+	n := len(in.Candidates)
+	p.Costs = slices.Grow(p.Costs[:0], n)[:n]
+	p.novel = slices.Grow(p.novel[:0], n)[:n]
+	p.steps = slices.Grow(p.steps[:0], n)[:n]
 	for i := range in.Candidates {
 		c := &in.Candidates[i]
+		p.Costs[i] = -(float64(c.Queued) + p.PerRequest*float64(c.Active)) * c.Slowness
+		p.novel[i] = float64(max(in.Request.Bytes-c.Held, 0))
+		p.steps[i] = 0
+		if c.Active > 0 {
+			p.steps[i] = p.sharedSteps(c)
+		}
+	}
+}
+
+func sumUp(candidates []Candidate) fleet {
+	f := fleet{leastActive: candidates[0].Active}
+	running := int64(0)
+	for i := range candidates {
+		c := &candidates[i]
 		running += c.Running()
-		contexts += c.KnownContexts
-		contextBytes += c.ContextBytes
+		f.leastActive = min(f.leastActive, c.Active)
+		f.knownContexts += c.KnownContexts
+		f.contextBytes += c.ContextBytes
+		f.hasFull = f.hasFull || c.Ahead() > 0
+		f.hasCrowded = f.hasCrowded || c.isCrowded()
+		f.hasPressure = f.hasPressure || c.Pressure+c.Pinned > 0
+		f.hasOtherSpeed = f.hasOtherSpeed || c.Slowness != 1
+		f.hasRemote = f.hasRemote || c.Remote
+		f.hasQueued = f.hasQueued || c.Queued > 0
 	}
-	p.meanRunning = float64(running) / float64(len(in.Candidates))
-	p.perNovel = in.Weights.NovelFactor + in.Weights.Busy*p.meanRunning
-	p.prepareDecode(contexts, contextBytes)
-	p.discount.known = [MaxPressure + 1]bool{}
+	f.meanRunning = float64(running) / float64(len(candidates))
+	return f
 }
-
-// subtractLoads takes the loads that the rules have seen out of Costs.
-func (p *Prices) subtractLoads() {
-	p.PerRequest = p.Weights.ActiveBytes + p.decode.perRequest
-	unseen := p.unseenRequest()
-	p.PerRequest += unseen
-	most := 0.0
-	for i := range p.Candidates {
-		c := &p.Candidates[i]
-		p.Costs[i] -= (float64(c.Queued) + p.PerRequest*float64(c.Active)) * c.Slowness
-		most = max(most, unseen*c.Slowness*float64(c.Active))
-	}
-	for i := range p.Costs {
-		p.Costs[i] += most
-	}
-}
-
-// novel is what the candidate has to compute of the prompt.
-func (p *Prices) novel(c *Candidate) float64 { return float64(max(p.Request.Bytes-c.Held, 0)) }
 
 // addToOthers makes all candidates but one dearer.
 func addToOthers(costs []float64, except int, cost float64) {

@@ -24,22 +24,33 @@ type rule struct {
 	price func(p *Prices, costs []float64)
 }
 
+// rules are all there are. Each has a row in the section "rules" of bench/study, which shows why it is needed.
 var rules = [...]rule{
 	{"queue", Queue, priceQueue},
 	{"slot-wait", Queue, priceSlotWait},
 	{"overfill", Queue, priceOverfill},
 	{"prefill", Prefill, pricePrefill},
 	{"stall", Prefill, priceStall},
+	{"eviction", Prefill, priceEviction},
+	{"thrashing", Prefill, priceThrashing},
+	{"copy", Prefill, priceCopy},
 	{"slow", Prefill, priceSlow},
 	{"decode", Decode, priceDecode},
-	{"move", Sessions, priceMove},
-	{"home", Sessions, priceHome},
+	{"stay", Sessions, priceStay},
 	{"occupied", Sessions, priceOccupied},
 	{"residents", Sessions, priceResidents},
 	{"later-turns", Sessions, priceLaterTurns},
 	{"places", Sessions, pricePlaces},
 	{"vacant", Sessions, priceVacant},
-	{"overwrite", Sessions, priceOverwrite},
 	{"loading", Loading, priceLoading},
 	{"zone", Zone, priceZone},
+}
+
+// Names returns the names of the rules.
+func Names() []string {
+	names := make([]string, len(rules))
+	for i := range rules {
+		names[i] = rules[i].name
+	}
+	return names
 }

@@ -6,7 +6,7 @@ const (
 	// SessionGrowth is by how many bytes a session is expected to grow, so that one that has just begun counts too.
 	SessionGrowth = 100_000
 	// occupiedAt is how many resident sessions make a backend fully occupied: one that
-	// was used within the last seven minutes.
+	// has been idle for 0.7 of the time in which residents fade.
 	occupiedAt = 0.5
 	// unevenAbove times the sessions of the emptiest backend count as none for an agent, so
 	// that a second team spreads over a fleet that the first one uses.
@@ -16,36 +16,28 @@ const (
 	manySessions = 8
 )
 
-// holdsLastTurn reports whether a backend holds more than the shared prefix, and so served the turn before.
-func (p *Prices) holdsLastTurn() bool {
-	return p.Request.FollowUp && p.Prefix.Longest > p.Prefix.sharedBytes()
-}
-
-// priceMove is for leaving the backend that holds the turn before.
-func priceMove(p *Prices, costs []float64) {
-	if !p.holdsLastTurn() {
-		return
-	}
-	chance := p.decode.perRequest * math.Sqrt(p.meanRunning)
-	for i := range costs {
-		if p.Candidates[i].Held < p.Prefix.Longest {
-			costs[i] += p.Weights.Move + chance
-		}
-	}
-}
-
-// priceHome is for leaving the session's backend where the block map does not show it.
-func priceHome(p *Prices, costs []float64) {
-	s, w, longest := &p.Session, &p.Weights, p.Prefix.Longest
+// priceStay keeps a conversation on the backend of its last turn, and a subagent with its parent, while loads differ only
+// by chance. That backend may hold the session long after the block map has forgotten it.
+func priceStay(p *Prices, costs []float64) {
+	s, longest := &p.Session, p.Prefix.Longest
+	chance := p.stay()
 	switch {
 	case s.Expired > 0:
-		// A system prompt that only another backend is known to hold must not draw it away.
-		known := float64(longest - p.Candidates[s.Home].Held)
-		addToOthers(costs, s.Home, w.Move+p.perNovel*(known+w.Resume*float64(s.Expired-longest)))
-	case !s.Starts && !p.holdsLastTurn() && s.Home >= 0 && p.Candidates[s.Home].Held == longest:
-		addToOthers(costs, s.Home, min(w.Move, float64(p.Request.Bytes))) // a short prompt has little to gain
+		known := float64(longest - p.Candidates[s.Home].Held) // a system prompt elsewhere must not draw it away
+		addToOthers(costs, s.Home, chance+p.perNovel*(known+p.Weights.Resume*float64(s.Expired-longest)))
+	case p.Request.FollowUp && longest > p.Prefix.Shared:
+		for i := range costs {
+			if p.Candidates[i].Held < longest {
+				costs[i] += chance
+			}
+		}
+	case s.Home >= 0 && !s.Starts && p.Candidates[s.Home].Held == longest:
+		addToOthers(costs, s.Home, chance)
 	}
 }
+
+// stay is by how much the loads of two equal backends rarely differ. It is one request in an idle fleet.
+func (p *Prices) stay() float64 { return p.PerRequest * (1 + 2*math.Sqrt(p.fleet.meanRunning)) }
 
 // priceResidents charges an agent that starts, or has lost its cache, for the sessions that live on each backend.
 func priceResidents(p *Prices, costs []float64) {
@@ -98,24 +90,24 @@ func priceOccupied(p *Prices, costs []float64) {
 
 // priceLaterTurns charges a known session for the steps of its later turns. A backend counts as better
 // only as far as both its running requests and its resident sessions show: the first vary by chance,
-// and the second include sessions that have ended. Half a request of either is no reason to move.
+// and the second include sessions that have just ended. Half a request of either is no reason to move.
 func priceLaterTurns(p *Prices, costs []float64) {
 	if !p.Session.Continues {
 		return
 	}
-	running := p.sharedSteps(&p.Candidates[p.Session.Home]) - p.ownSteps()/2
+	running := p.steps[p.Session.Home] - p.ownSteps()/2
 	turns := p.laterTurns()
 	if running <= 0 || turns == 0 {
 		return
 	}
-	perByte := p.decode.perByte * min(p.meanRunning*float64(len(costs))/max(p.residentSessions(), 1), 1) // sessions pause
+	perByte := p.decode.perByte * min(p.fleet.meanRunning*float64(len(costs))/max(p.residentSessions(), 1), 1) // sessions pause
 	residentCost := func(i int) float64 {
 		r := &p.Residents[i]
 		return perByte * p.Candidates[i].Slowness * (r.Bytes + r.Sessions*p.Request.Context)
 	}
 	resident := residentCost(p.Session.Home) - perByte*p.Request.Context
 	gain := func(i int) float64 {
-		return turns * max(min(running-p.sharedSteps(&p.Candidates[i]), resident-residentCost(i)), 0)
+		return turns * max(min(running-p.steps[i], resident-residentCost(i)), 0)
 	}
 	most := 0.0
 	for i := range costs {
@@ -133,7 +125,7 @@ func (p *Prices) laterTurns() float64 {
 	if p.Session.Agent {
 		goesOn = p.Model.AgentsGoOn
 	}
-	own := max(p.Request.Bytes-p.Prefix.sharedBytes(), 0)
+	own := max(p.Request.Bytes-p.Prefix.Shared, 0)
 	soFar := float64(own) / float64(max(p.Request.Bytes-p.Session.LastBytes, 1))
 	return min(goesOn/max(1-goesOn, 1.0/maxLaterRequests), soFar/2)
 }

@@ -3,33 +3,53 @@ package estimate
 import (
 	"math"
 	"sync/atomic"
+	"time"
+)
+
+// These hold until answers have taught better.
+const (
+	// DefaultBytesPerToken is that of English text in a byte-pair vocabulary of 100,000 and more.
+	DefaultBytesPerToken = 4.0
+	// DefaultPrefillRate, in bytes a second, is 10,000 tokens: a large model on four GPUs.
+	DefaultPrefillRate = 40_000
+	// defaultOutputTokens is a chat's reply.
+	defaultOutputTokens = 300
 )
 
 const (
-	// DefaultBytesPerToken holds until answers have taught better: English text in a byte-pair vocabulary of
-	// 100,000 and more.
-	DefaultBytesPerToken = 4.0
-	// defaultOutputTokens is the length of an answer until one has ended: a chat's reply.
-	defaultOutputTokens = 300
-	// outputMemory is over about how many answers their length is averaged. Lengths vary widely.
-	outputMemory = 128
-	// turnMemory is over about how many turns the length of sessions is learned.
-	turnMemory = 128
+	// A text below MinPromptBytes measures nothing. Its tokens are mostly the template's, and its time is overhead.
+	MinPromptBytes = 512
+	// WholePromptBytes is the length from which a text is a whole sample.
+	WholePromptBytes = 8 << 10
+)
+
+// The kinds of estimates.
+var (
+	bytesPerToken = Kind{Memory: 16, Min: 0.25, Max: 64}
+	prefillRate   = Kind{Memory: 16, Min: 1, Max: 1 << 26}
+	outputTokens  = Kind{Memory: 128, Max: 1 << 18} // lengths vary widely
+	sessionGoesOn = Kind{Memory: 128, Max: 1}
+	logInterval   = Kind{Memory: 128, Min: -3, Max: 7} // from 50 ms to 18 minutes
+
+	// Duration is for times in seconds, and Share for chances.
+	Duration = Kind{Memory: 16, Min: 1e-6, Max: 3600}
+	Share    = Kind{Memory: 16, Max: 1}
+	// Tokens is for the lengths of prompts.
+	Tokens = Kind{Memory: 128, Max: 1 << 24}
 )
 
 // Model is what is learned of one model.
 type Model struct {
-	Prefill Prefill
-	// Loads is how often a second a backend can load the model.
-	Loads Rate
+	// LoadSeconds is the time that a backend takes to load the model.
+	LoadSeconds Mean
 	// Forgone is the time that requests have lost since the last load, because no further backend had the
 	// model. It is in bytes of prefill.
 	Forgone atomic.Int64
 
-	ratio                 atomic.Uint64 // float64 bits: bytes per token
-	step                  stepTime
-	outputTokens          Mean
-	agentTurns, chatTurns Mean // the share of turns that continue a known session
+	bytesPerToken, prefillRate, outputTokens Mean
+	step                                     stepTime
+	agentsGoOn, chatsGoOn                    Mean
+	logInterval                              Mean // of the seconds between a session's turns
 }
 
 // Snapshot is a model's estimates at one moment.
@@ -37,10 +57,10 @@ type Snapshot struct {
 	BytesPerToken float64
 	// PrefillRate is in bytes a second, on a backend of ordinary speed.
 	PrefillRate float64
+	// StepSeconds is the mean time for an output token there, 0 if it is unknown.
+	StepSeconds float64
 	// ContextShare is the time that a byte of context adds to one step, in bytes of prefill.
 	ContextShare float64
-	// OutputTokens is the length of an answer that has no limit.
-	OutputTokens float64
 	// AgentsGoOn and ChatsGoOn are the chances that a turn has another one after it.
 	AgentsGoOn, ChatsGoOn float64
 	// Forgone is as in Model.
@@ -50,43 +70,74 @@ type Snapshot struct {
 // Snapshot reads the estimates.
 func (m *Model) Snapshot() Snapshot {
 	rate, _ := m.PrefillRate()
-	return Snapshot{
+	s := Snapshot{
 		BytesPerToken: m.BytesPerToken(),
 		PrefillRate:   rate,
 		ContextShare:  m.step.contextShare(rate),
-		OutputTokens:  m.outputTokens.Or(defaultOutputTokens),
-		AgentsGoOn:    m.agentTurns.Or(0),
-		ChatsGoOn:     m.chatTurns.Or(0),
+		AgentsGoOn:    m.agentsGoOn.Or(0),
+		ChatsGoOn:     m.chatsGoOn.Or(0),
 		Forgone:       float64(m.Forgone.Load()),
 	}
+	if fit := m.step.fit.Load(); fit != nil {
+		s.StepSeconds = fit.mean[ofSeconds]
+	}
+	return s
+}
+
+// promptWeight is how much a text of so many bytes counts as a sample, 0 to 1. Template and overhead make the error
+// of a short one larger in proportion.
+func promptWeight(bytes float64) float64 {
+	if bytes < MinPromptBytes {
+		return 0
+	}
+	share := min(bytes/WholePromptBytes, 1)
+	return share * share
 }
 
 // BytesPerToken is how many bytes stand for one of the model's tokens.
-func (m *Model) BytesPerToken() float64 {
-	if bits := m.ratio.Load(); bits != 0 {
-		return math.Float64frombits(bits)
-	}
-	return DefaultBytesPerToken
+func (m *Model) BytesPerToken() float64 { return m.bytesPerToken.Or(DefaultBytesPerToken) }
+
+// AddPrompt learns from a prompt of so many bytes and tokens.
+func (m *Model) AddPrompt(bytes, tokens int64) {
+	m.bytesPerToken.AddRatio(bytesPerToken, float64(bytes), float64(tokens), promptWeight(float64(bytes)))
 }
 
-// AddPrompt moves BytesPerToken by a sixteenth of the way towards one prompt's. The first prompt sets it.
-// Prompts under 64 tokens are mostly template.
-func (m *Model) AddPrompt(bytes, tokens int64) {
-	if tokens < 64 || bytes <= 0 {
-		return
+// PrefillRate is the bytes a second that a backend of ordinary speed computes. Without a measured prefill it
+// follows from the time of whole answers. learned is false for the default.
+func (m *Model) PrefillRate() (rate float64, learned bool) {
+	if m.prefillRate.Known() {
+		return m.prefillRate.Or(0), true
 	}
-	seen := min(max(float64(bytes)/float64(tokens), 0.25), 64)
-	for {
-		old := m.ratio.Load()
-		next := seen
-		if old != 0 {
-			was := math.Float64frombits(old)
-			next = was + (seen-was)/16
-		}
-		if m.ratio.CompareAndSwap(old, math.Float64bits(next)) {
-			return
-		}
+	if fit := m.step.fit.Load(); fit != nil && fit.prefillRate > 0 {
+		return fit.prefillRate, true
 	}
+	return DefaultPrefillRate, false
+}
+
+// PrefillSample is the time in which a backend has computed a prompt and those ahead of it.
+type PrefillSample struct {
+	// Bytes is all that it computed, and OwnBytes the request's part.
+	Bytes, OwnBytes float64
+	// Seconds is the time divided by the backend's slowness.
+	Seconds float64
+}
+
+// Weight is how much the sample counts, 0 to 1.
+func (s PrefillSample) Weight() float64 { return promptWeight(s.OwnBytes) }
+
+// AddPrefill learns from one prefill.
+func (m *Model) AddPrefill(s PrefillSample) {
+	m.prefillRate.AddRatio(prefillRate, s.Bytes, s.Seconds, s.Weight())
+}
+
+// OutputTokens is the expected length of an answer with the client's limit, which is 0 for none. Until an answer has
+// ended, the limit is all that is known, and half of it is expected. learned is false then.
+func (m *Model) OutputTokens(limit int64) (tokens float64, learned bool) {
+	tokens = m.outputTokens.Or(max(defaultOutputTokens, min(float64(limit), outputTokens.Max)/2))
+	if limit > 0 {
+		tokens = min(tokens, float64(limit))
+	}
+	return tokens, m.outputTokens.Known()
 }
 
 // AddOutput learns from an answer of so many tokens, with the client's limit or 0. An answer that a low
@@ -94,31 +145,43 @@ func (m *Model) AddPrompt(bytes, tokens int64) {
 func (m *Model) AddOutput(tokens, limit int64) {
 	cutOff := limit > 0 && tokens >= limit
 	if !cutOff || float64(limit) >= m.outputTokens.Or(defaultOutputTokens) {
-		m.outputTokens.Add(float64(tokens), outputMemory)
+		m.outputTokens.Add(outputTokens, float64(tokens))
 	}
 }
 
-// KnowsOutput reports whether an answer has taught Snapshot.OutputTokens.
-func (m *Model) KnowsOutput() bool { return m.outputTokens.Known() }
-
-// AddStep learns from one whole answer.
-func (m *Model) AddStep(sample StepSample) {
+// AddStep learns from one whole answer. It returns the seconds a token that an ordinary backend would have taken, and
+// how much the sample counts. Both are 0 for the first one.
+func (m *Model) AddStep(sample StepSample) (ordinary, weight float64) {
 	rate, learned := m.PrefillRate()
+	if fit := m.step.fit.Load(); fit != nil {
+		ordinary = fit.predict(sample)
+		weight = sample.weight(rate)
+	}
 	m.step.add(sample, rate, learned)
+	return ordinary, weight
 }
 
 // KnowsSteps reports whether an answer has taught Snapshot.ContextShare.
 func (m *Model) KnowsSteps() bool { return m.step.fit.Load() != nil }
 
-// AddTurn learns how long sessions last, from a turn that continues a known session or starts one.
-func (m *Model) AddTurn(agent, continues bool) {
-	turns := &m.chatTurns
+// AddFirstTurn counts a turn that starts a session.
+func (m *Model) AddFirstTurn(agent bool) { m.goOn(agent).Add(sessionGoesOn, 0) }
+
+// AddLaterTurn counts a turn that comes so long after the begin of its session's last answer.
+func (m *Model) AddLaterTurn(agent bool, interval time.Duration) {
+	m.goOn(agent).Add(sessionGoesOn, 1)
+	m.logInterval.Add(logInterval, math.Log(max(interval, time.Millisecond).Seconds()))
+}
+
+func (m *Model) goOn(agent bool) *Mean {
 	if agent {
-		turns = &m.agentTurns
+		return &m.agentsGoOn
 	}
-	sample := 0.0
-	if continues {
-		sample = 1
-	}
-	turns.Add(sample, turnMemory)
+	return &m.chatsGoOn
+}
+
+// TurnInterval is the usual time between two turns of a session: a geometric mean, since some pauses last a
+// night. It is the longest possible until a session has gone on.
+func (m *Model) TurnInterval() time.Duration {
+	return time.Duration(math.Exp(m.logInterval.Or(logInterval.Max)) * float64(time.Second))
 }

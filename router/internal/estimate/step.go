@@ -51,8 +51,15 @@ func (s StepSample) weight(prefillRate float64) float64 {
 type stepFit struct {
 	// perContext and perPrefill are the seconds that a byte of each adds to a step.
 	perContext, perPrefill float64
+	// mean is that of the samples.
+	mean [3]float64
 	// prefillRate is the inverse of perPrefill if the samples settle it, and else 0.
 	prefillRate float64
+}
+
+// predict returns the seconds for each token of an answer with the sample's contexts and prefill.
+func (f *stepFit) predict(s StepSample) float64 {
+	return f.mean[ofSeconds] + f.perContext*(s.Contexts-f.mean[ofContexts]) + f.perPrefill*(s.Prefill-f.mean[ofPrefill])
 }
 
 // stepTime is a moving least-squares fit for one model. The zero value has no samples.
@@ -106,8 +113,7 @@ func (s *stepTime) credibility(sample StepSample) float64 {
 	if fit == nil {
 		return 1
 	}
-	predicted := s.mean[ofSeconds] + fit.perContext*(sample.Contexts-s.mean[ofContexts]) + fit.perPrefill*(sample.Prefill-s.mean[ofPrefill])
-	excess := max(sample.Seconds-predicted, 0) / (stepNoise * s.mean[ofSeconds])
+	excess := max(sample.Seconds-fit.predict(sample), 0) / (stepNoise * s.mean[ofSeconds])
 	return 1 / (1 + excess*excess)
 }
 
@@ -126,7 +132,7 @@ func (s *stepTime) solve(prefillRate float64) *stepFit {
 	determinant := a*d - b*b
 	perContext, perPrefill := (d*u-b*v)/determinant, (a*v-b*u)/determinant
 
-	fit := &stepFit{perContext: min(perContext, step/s.mean[ofContexts]), perPrefill: perPrefill}
+	fit := &stepFit{mean: s.mean, perContext: min(perContext, step/s.mean[ofContexts]), perPrefill: perPrefill}
 	outweighsGuess := determinant/a > 2*trustPrefill
 	if standardError := stepNoise * step * math.Sqrt(a/determinant); outweighsGuess && perPrefill > 3*standardError {
 		fit.prefillRate = 1 / perPrefill

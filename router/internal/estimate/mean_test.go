@@ -1,0 +1,65 @@
+package estimate
+
+import (
+	"math"
+	"testing"
+	"time"
+)
+
+func TestMeanRecoversFromAnySample(t *testing.T) {
+	for _, wild := range []float64{0, -1, 1e300, math.Inf(1), math.NaN()} {
+		var m Mean
+		m.Add(Duration, wild)
+		for range 200 {
+			m.Add(Duration, 2)
+		}
+		if got := m.Or(0); !within(got, 2, 0.01) {
+			t.Errorf("after a sample of %v the mean is %v, want 2", wild, got)
+		}
+	}
+}
+
+func TestShortPromptsDoNotDisplaceLongOnes(t *testing.T) {
+	var m Model
+	m.AddPrompt(40_000, 10_000)
+	for range 100 {
+		m.AddPrompt(60, 201)
+		m.AddPrompt(600, 350)
+	}
+	if got := m.BytesPerToken(); !within(got, 4, 0.02) {
+		t.Errorf("%v bytes a token after pings behind a long template, want 4", got)
+	}
+}
+
+func TestLimitIsTheGuessUntilAnAnswerHasEnded(t *testing.T) {
+	var m Model
+	before, _ := m.OutputTokens(24_000)
+	m.AddOutput(500, 24_000)
+	if after, _ := m.OutputTokens(24_000); before != 12_000 || after != 500 {
+		t.Errorf("expected %v tokens and then %v, want 12,000 and 500", before, after)
+	}
+}
+
+func TestSlownessCountsOnlyClearDifferences(t *testing.T) {
+	for factor, want := range map[float64]float64{0.5: 1, 1.2: 1, 3: 3} {
+		var s Slowness
+		for range 200 {
+			s.Add(factor, 1, 1, 0)
+		}
+		if got := s.At(0); !within(got, want, 0.1) {
+			t.Errorf("answers that take %v times as long give a slowness of %v, want %v", factor, got, want)
+		}
+	}
+}
+
+func TestSlownessFadesWithoutAnswers(t *testing.T) {
+	var s Slowness
+	for range 200 {
+		s.Add(8, 1, 1, 0)
+	}
+	idle := s.At(15 * time.Minute)
+	s.Add(1, 1, 1, 15*time.Minute)
+	if after := s.At(15 * time.Minute); idle != 1 || after != 1 {
+		t.Errorf("the slowness is %v after a quiet time, and %v after one ordinary answer", idle, after)
+	}
+}
