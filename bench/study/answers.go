@@ -31,13 +31,16 @@ var answerSetups = []setup{
 	place{"long-answers", "70b"}.play(1, 0),
 	place{"long-answers", "8b"}.play(2, 0),
 	place{"one-document", "32b"}.play(1, 0),
-	place{"added-for-decoding", "8b"}.play(1, 0).with(halfAddedAt(30 * time.Second)),
+	addedForDecoding,
 	place{"added-for-cache", "8b"}.play(1, 0).with(halfAddedAt(time.Minute)),
 	place{"rollouts-together", "32b"}.play(1, 0),
 	place{"rollouts-in-lanes", "32b"}.play(256, 0),
 }
 
-var longAnswers = place{"long-answers", "32b"}.play(1, 0)
+var (
+	longAnswers      = place{"long-answers", "32b"}.play(1, 0)
+	addedForDecoding = place{"added-for-decoding", "8b"}.play(1, 0).with(halfAddedAt(30 * time.Second))
+)
 
 func answers(r *runner, out *report.Writer) {
 	for _, s := range answerSetups {
@@ -76,6 +79,8 @@ func generateAnswers(k traceKey) *trace.Trace {
 		return generateRollouts(k.seed, 16, 1) // the setup's rate replaces the one lane
 	case trace.ReasoningSteps.Name:
 		return generateSteps(trace.ReasoningSteps, k.seed)
+	case episodeSteps.Name:
+		return generateSteps(episodeSteps, k.seed)
 	case trace.EpisodeGroups.Name:
 		return generateSteps(trace.EpisodeGroups, k.seed)
 	}

@@ -14,6 +14,8 @@ import (
 var sections = []section{
 	{"opponents", opponentsIntro, opponents},
 	{"answers", answersIntro, answers},
+	{"steps", stepsIntro, steps},
+	{"rules", rulesIntro, rules},
 	{"unstreamed", unstreamedIntro, compare(unstreamed)},
 	{"release", releaseIntro, release},
 	{"precise", "What are KV events worth where caches are short? Every node has an engine's changes one hop later.", compare(precise)},
@@ -23,10 +25,11 @@ var sections = []section{
 	{"session-wait", sessionWaitIntro, compare(sessionWaitElsewhere)},
 	{"split", "What do prefill engines gain, against leaving them idle and against eight engines without roles?", compare(split)},
 	{"nodes", "What is lost when eight nodes decide instead of one? KVCA's are 1 ms apart; others' shared loads are 50 ms old.", compare(nodes)},
+	{"start", "Do nodes that have just started place their first twenty agents as well as one node? Each row has other agents.", compare(start)},
 	{"fleet", "The same in front of 240 backends, at 820 requests a second.", compare(fleet)},
 	{"delay", "How far apart may eight nodes be?", compare(delay)},
 	{"disturb", "What do faults cost eight nodes over a run of five minutes?", compare(disturb)},
-	{"uneven", "What if every second backend is slower? Only cost is given the backends' weights.", compare(uneven)},
+	{"uneven", "What if every second backend is slower? Cost learns that, unless a row gives it the true weights.", compare(uneven)},
 	{"cache-size", "What does it cost to learn the size of the engines' caches from their answers?", compare(cacheSize)},
 	{"tiers", tiersIntro, compare(tiers)},
 	{"hybrid", hybridIntro, compare(hybrid)},
@@ -55,12 +58,7 @@ func sessions(c *comparisons) {
 	for _, s := range []setup{recordedAgents.play(16, 3000), recordedAgents.play(40, 6000), recordedAgents.play(64, 6000)} {
 		gain("sessions are known", s, func(s *setup) { s.NoSessions = true })
 	}
-	gain("new sessions avoid full backends", recordedAgents.play(40, 6000), func(s *setup) { s.Router.Cost.Resident = 0 })
-	gain("a team spreads over idle engines", place{"agent-team", "70b"}.play(8, 3000), func(s *setup) { s.Router.Cost.Occupied = 0 })
 	gain("a line that changes each turn is dropped", agents.play(16, 3000), func(s *setup) { s.workload = "agent-stamped" })
-	fewSlots := place{"tenants-20", "70b"}.play(3, 0)
-	fewSlots.Profile.MaxSeqs = 12
-	gain("engines' queues count, at 12 slots", fewSlots, func(s *setup) { s.Router.Cost.SlotWait = 0 })
 	for _, load := range []float64{1.25, 2} {
 		for _, wait := range []time.Duration{30 * time.Second, 10 * time.Minute} {
 			s := agents.at(load).with(limit(7600))
@@ -116,6 +114,15 @@ func nodes(c *comparisons) {
 	}
 }
 
+func start(c *comparisons) {
+	for _, workload := range agentSlices {
+		s := place{workload, "70b"}.play(sliceSessions, 0)
+		for _, n := range []int{2, 8} {
+			c.add(fmt.Sprintf("%d nodes", n), s, s.with(eightNodes, func(s *setup) { s.Nodes = n }), asFastAsOneNode...)
+		}
+	}
+}
+
 func fleet(c *comparisons) {
 	s := place{"fleet", "8b"}.play(fleetSessions, 0).with(oneSeed)
 	s.Backends = 240
@@ -144,20 +151,23 @@ func disturb(c *comparisons) {
 	c.add("1 % of messages are lost", s, s.with(func(s *setup) { s.Loss = 0.01 }))
 }
 
-// uneven shows why weights are the operator's to give: even exact ones don't win on every workload,
-// so measured ones would be no good default.
+// unevenFleet has no weights, and every second backend is so many times slower.
+func unevenFleet(p place, slower float64) setup {
+	s := p.at(0.5)
+	s.Slower = slower
+	s.Unweighted = true
+	return s
+}
+
 func uneven(c *comparisons) {
 	for _, p := range []place{conversations, agents, tenants} {
 		for _, slower := range []float64{2, 3} {
-			s := p.at(0.5).with(oneSeed)
-			s.Slower = slower
-			add := func(from string, edit func(*setup)) {
-				c.add(fmt.Sprintf("%g times slower: from %s to cost", slower, from), s.with(edit), s)
-			}
-			add("no weights", func(s *setup) { s.Unweighted = true })
-			add("no term Slow", func(s *setup) { s.Router.Cost.Slow = 0 })
-			for _, name := range []string{"two-phase", "llm-d", "dynamo", "oracle"} {
-				add(name, policy(name))
+			s := unevenFleet(p, slower)
+			from := fmt.Sprintf("%g times slower: from ", slower)
+			weighted := s.with(func(s *setup) { s.Unweighted = false })
+			c.add(from+"true weights to none", weighted, s, promise{"mean last token", meanLastToken, 0.03, 0})
+			for _, name := range []string{"llm-d", "dynamo", "oracle"} {
+				c.add(from+name+" to cost", s.with(policy(name), oneSeed), s.with(oneSeed))
 			}
 		}
 	}

@@ -142,7 +142,7 @@ func (r *runner) simulate(s setup) (_ *sim.Result, err error) {
 		r.traces.Add(key, t)
 	}
 	t = paced(t, s.rate)
-	if s.workload == "agent-recorded" || s.workload == "agent-busy" {
+	if s.workload == "agent-recorded" || s.workload == "agent-busy" || slices.Contains(agentSlices, s.workload) {
 		shuffleFirstSessions(t, s.Seed)
 	}
 	return sim.Run(r.ctx, s.Config, t)

@@ -26,8 +26,6 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		return chats(k.seed, 1), nil
 	case "chats-20":
 		return chats(k.seed, 20), nil
-	case "short-answers":
-		return shortAnswers(k.seed), nil
 	case "burst":
 		return burst(k.seed), nil
 	case "agent":
@@ -48,6 +46,9 @@ func (o Options) open(k traceKey) (*trace.Trace, error) {
 		t := trace.Ladder(l)
 		t.Sessions = t.Sessions[:min(k.limit, len(t.Sessions))]
 		return t, nil
+	}
+	if slice := slices.Index(agentSlices, k.workload); slice >= 0 {
+		return o.openSlice(slice)
 	}
 	if t := generateAnswers(k); t != nil {
 		return t, nil
@@ -78,13 +79,6 @@ func chats(seed uint64, systemPrompts int) *trace.Trace {
 	return trace.Tenants(trace.TenantOptions{Seed: seed, Tenants: systemPrompts, SystemTokens: 2000, Rate: 1, Duration: 5 * time.Minute})
 }
 
-// shortAnswers are some 1,500 chats behind one system prompt, with answers of a few words.
-func shortAnswers(seed uint64) *trace.Trace {
-	return trace.Tenants(trace.TenantOptions{
-		Seed: seed, SystemTokens: 12_000, Rate: 1, Duration: 25 * time.Minute, Turns: 2, Think: 2 * time.Second, QuestionTokens: 100, AnswerTokens: 16,
-	})
-}
-
 // burst has 400 questions about a new document within 20 s, amid chats.
 func burst(seed uint64) *trace.Trace {
 	return trace.Burst(trace.BurstOptions{
@@ -113,6 +107,27 @@ func (o Options) openAgents(k traceKey, edit func(r *trace.Request, n uint64)) (
 			n++
 			edit(&s.Requests[i], n)
 		}
+	}
+	return t, nil
+}
+
+// agentSlices are the first sliceTurns requests of sliceSessions recorded agents each.
+var agentSlices = []string{"agent-slice-1", "agent-slice-2", "agent-slice-3"}
+
+const sliceSessions, sliceTurns = 20, 40
+
+// openSlice reads one of agentSlices. A trace with too few sessions repeats its first ones.
+func (o Options) openSlice(slice int) (*trace.Trace, error) {
+	t, err := trace.Open(o.Agents, trace.Options{MaxThink: agentThink})
+	if err != nil {
+		return nil, err
+	}
+	all := t.Sessions
+	t.Sessions = nil
+	for i := range min(sliceSessions, len(all)) {
+		s := all[(slice*sliceSessions+i)%len(all)]
+		s.Requests = slices.Clone(s.Requests[:min(sliceTurns, len(s.Requests))])
+		t.Sessions = append(t.Sessions, s)
 	}
 	return t, nil
 }
