@@ -58,7 +58,8 @@ type Backend struct {
 	holdsRequests atomic.Bool
 	noProgress    atomic.Bool
 	group         atomic.Pointer[string]
-	_             [128 - 120]byte // whole cache lines, so that none is shared
+	wasSlow       atomic.Bool     // at its last answer. Decisions need not look at the others' capacity.
+	_             [128 - 124]byte // whole cache lines, so that none is shared
 }
 
 // NewBackend makes the facts of a backend that is starting. Router.Add also registers them.
@@ -88,6 +89,14 @@ func (b *Backend) slownessAt(now time.Duration) float64 {
 		return set
 	}
 	return b.capacity.slowness.At(now)
+}
+
+// learnSlowness is estimate.Slowness.Add, for a backend without a weight.
+func (b *Backend) learnSlowness(seconds, ordinary, weight float64, now time.Duration) {
+	if b.slowness() == 1 {
+		b.capacity.slowness.Add(seconds, ordinary, weight, now)
+		b.wasSlow.Store(b.capacity.slowness.At(now) > 1)
+	}
 }
 
 // SetSpeed sets the relative speed, clamped to [0.01, 1000]. Load counts for

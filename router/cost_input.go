@@ -23,15 +23,13 @@ const (
 
 // readLoads fills loads, and completes the states by them and by the speeds that answers have shown.
 func (q *selection) readLoads() {
-	q.numbers = q.numbers[:0]
-	for i := range q.states {
-		q.numbers = append(q.numbers, q.states[i].number)
-	}
 	q.loads = q.router.batches.BackendLoads(q.loads[:0], q.numbers)
 	q.leastQueued = math.MaxInt64
 	for i := range q.states {
 		f, load := &q.states[i], &q.loads[i]
-		f.slowness = q.eligible[i].slownessAt(q.now)
+		if b := q.eligible[i]; b.wasSlow.Load() {
+			f.slowness = b.slownessAt(q.now)
+		}
 		f.active = min(load.Active+f.bypass, maxRunning)
 		q.leastQueued = min(q.leastQueued, load.Novel)
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"kvca/router/internal/holding"
-	"kvca/state"
 	"kvca/state/session"
 )
 
@@ -80,16 +79,6 @@ func (q *selection) findRepeat() repeat {
 		}
 	}
 	return repeat{hash: hash}
-}
-
-// seemsOverfull reports whether the contexts of an engine's requests exceed its cache, although it reports no usage.
-// A request then waits for room, and taking that time for prefill would make holding look worth it.
-func (r *Router) seemsOverfull(b *Backend) bool {
-	cacheBytes := int64(b.mirror.Load()) * int64(r.cfg.BlockSize)
-	if b.usage.Load() != 0 || cacheBytes == 0 {
-		return false
-	}
-	return r.batches.BackendLoads(nil, []state.Slot{b.Slot})[0].ContextBytes > cacheBytes
 }
 
 // wasEvictedWaiting reports whether the prompts ahead in the engine's queue have pushed this one out. It stands

@@ -518,3 +518,19 @@ func (c *lru) touch(prompt []uint64) (hits int) {
 	}
 	return hits
 }
+
+// BenchmarkRouteBusy decides among backends that all have requests and a mirror.
+func BenchmarkRouteBusy(b *testing.B) {
+	g := newBench(b, 1000)
+	for i, m := range g.members {
+		g.SetCache(m, 100_000, 0)
+		for k := range 1 + i%3 {
+			g.start(request(cbr.Bootstrap, text(10*i+k, 2000)), m)
+		}
+	}
+	req := request(cbr.FollowUp, text(1, 32<<10), text(2, 300))
+	b.ReportAllocs()
+	for b.Loop() {
+		g.serve(req)
+	}
+}

@@ -22,6 +22,7 @@ type selection struct {
 	now      time.Duration
 	phase    cbr.Phase
 	eligible []*Backend
+	numbers  []state.Slot // of the eligible
 	// states are what a policy needs of each of the eligible, side by side: with
 	// thousands of them cache misses take most of the time.
 	states []backendState
@@ -46,13 +47,12 @@ type selection struct {
 	order        ledger.Order
 	hint         sessionHint
 	slotView     slotView
-	// slotted says that one of the eligible has a cache of slots. Only readSlots sets it.
+	// slotted says that one of the eligible has a cache of slots.
 	slotted bool
 	// input and prices are those of the cost policy, and the rest is scratch for reading the input.
 	input     cost.Input
 	prices    cost.Prices
 	residents []session.Residents
-	numbers   []state.Slot
 	loads     []ledger.BackendLoad
 	// leastQueued is the least novel-block load among them, 0 for a policy that does not call readLoads.
 	leastQueued int64
@@ -173,12 +173,12 @@ func (q *selection) addCandidate(i int, cost float64) {
 	c.Novel = q.novel(q.held[i])
 }
 
-// extend appends a zero element and returns it. Filling it in place is faster than appending a
-// literal, which is built on the stack and then copied.
+// extend lengthens a list that has room for one more, and returns that element, which has old contents. Filling it in
+// place is faster than appending a literal, which is built on the stack and then copied.
 func extend[T any](list *[]T) *T {
-	var zero T
-	*list = append(*list, zero)
-	return &(*list)[len(*list)-1]
+	n := len(*list)
+	*list = (*list)[:n+1]
+	return &(*list)[n]
 }
 
 // newSelection prepares a selection: it finds the eligible backends and walks the chain.
@@ -193,6 +193,8 @@ func (r *Router) newSelection(req *Request, members []*Backend) *selection {
 	if len(req.Chain) == 0 {
 		q.phase = cbr.Bootstrap
 	}
+	q.states = slices.Grow(q.states[:0], len(members))
+	q.numbers = q.numbers[:0]
 	q.findEligible(members)
 	q.lookUpPrompt()
 	q.order = ledger.Order{
@@ -241,6 +243,7 @@ func (q *selection) addEligible(b *Backend) {
 	}
 	q.indexes[b.Slot] = int32(len(q.eligible))
 	q.eligible = append(q.eligible, b)
+	q.numbers = append(q.numbers, b.Slot)
 	f := extend(&q.states)
 	f.slowness = b.slowness()
 	f.pressure = b.pressure.Load()
@@ -252,4 +255,6 @@ func (q *selection) addEligible(b *Backend) {
 	f.remote = b.remote.Load()
 	f.slots = b.slots.Load()
 	f.slotted = b.slotted.Load()
+	f.active = 0
+	q.slotted = q.slotted || f.slotted
 }

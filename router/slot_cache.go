@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"kvca/router/internal/cost"
 	"kvca/router/internal/estimate"
 	"kvca/state/cbr"
 	"kvca/state/session"
@@ -134,15 +135,13 @@ func (q *selection) findHome(m *model, shared int64) {
 	q.held[i] = o.from + int64(survives*float64(o.to-o.from))
 }
 
-// readSlots completes the states by what is known of slots, and sets slotted.
+// readSlots completes the states by the slots that Router.SetMaxActive stands for.
 func (q *selection) readSlots() {
-	limited := q.router.maxActive.Load() > 0
+	if q.router.maxActive.Load() == 0 {
+		return
+	}
 	for i := range q.states {
-		f := &q.states[i]
-		q.slotted = q.slotted || f.slotted
-		if limited {
-			f.slots = int32(q.router.slotsOf(q.eligible[i]).Value)
-		}
+		q.states[i].slots = int32(q.router.slotsOf(q.eligible[i]).Value)
 	}
 }
 
@@ -156,10 +155,11 @@ func (q *selection) readSlotCaches(m *model) {
 	in.Session.LostSlot = view.lost
 	in.Session.SlotHome = view.home
 	for i := range q.states {
-		cache := extend(&in.SlotCaches)
+		var cache cost.SlotCache
 		if q.states[i].slotted {
 			cache.Overfilled = q.overfills(i, m)
 			cache.Occupied = view.lost && (q.states[i].active > 0 || q.othersSince(i, q.now-livePauses*view.pause) > 0)
 		}
+		in.SlotCaches = append(in.SlotCaches, cache)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"kvca/router/internal/estimate"
-	"kvca/state"
 	"kvca/state/ledger"
 )
 
@@ -60,7 +59,7 @@ func (q *selection) startTiming(i int, m *model) timing {
 	if t.beginsLate {
 		m.unstreamedUntil.Store(int64(q.now + unstreamedMemory))
 	}
-	load := q.bookedLoad(f.number)
+	load := q.bookedLoad(i)
 	t.queued = load.Novel > t.novel
 	active := load.Active + f.bypass
 	if f.slots > 0 {
@@ -78,16 +77,12 @@ func (q *selection) startTiming(i int, m *model) timing {
 	if startsAtOnce && surelyFits && knownWork && knownQueue && !t.beginsLate {
 		t.prefill = load.Novel
 	}
-	if q.router.seemsOverfull(q.eligible[i]) {
-		t.prefill = 0
-	}
 	return t
 }
 
-// bookedLoad reads one backend's load anew, in the memory of loads.
-func (q *selection) bookedLoad(number state.Slot) ledger.BackendLoad {
-	q.numbers = append(q.numbers[:0], number)
-	q.loads = q.router.batches.BackendLoads(q.loads[:0], q.numbers)
+// bookedLoad reads the load of the eligible backend i anew, in the memory of loads.
+func (q *selection) bookedLoad(i int) ledger.BackendLoad {
+	q.loads = q.router.batches.BackendLoads(q.loads[:0], q.numbers[i:i+1])
 	return q.loads[0]
 }
 
@@ -141,8 +136,8 @@ func (t *Ticket) measurePrefill(bytes, own float64, took time.Duration) {
 	b, now := t.Backend, t.router.now()
 	sample := estimate.PrefillSample{Bytes: bytes, OwnBytes: own, Seconds: took.Seconds() / b.slownessAt(now)}
 	// Steps say more: a byte of prefill takes longer in a long prompt, and backends differ in the prompts that they get.
-	if rate, learned := t.model.PrefillRate(); learned && t.work == WorkPrompt && b.slowness() == 1 {
-		b.capacity.slowness.Add(took.Seconds(), bytes/rate, sample.Weight(), now)
+	if rate, learned := t.model.PrefillRate(); learned && t.work == WorkPrompt {
+		b.learnSlowness(took.Seconds(), bytes/rate, sample.Weight(), now)
 	}
 	t.model.AddPrefill(sample)
 }
@@ -170,7 +165,5 @@ func (t *Ticket) measureSteps(now time.Duration, end ledger.Totals) {
 		Contexts: contextSeconds / (now - start.routed).Seconds(),
 	}
 	ordinary, weight := t.model.AddStep(sample)
-	if start.slowness == 1 {
-		t.Backend.capacity.slowness.Add(sample.Seconds, ordinary, weight, now)
-	}
+	t.Backend.learnSlowness(sample.Seconds, ordinary, weight, now)
 }

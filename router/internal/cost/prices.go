@@ -82,15 +82,18 @@ func sumUp(candidates []Candidate) fleet {
 	running := int64(0)
 	for i := range candidates {
 		c := &candidates[i]
-		running += c.Running()
 		f.leastActive = min(f.leastActive, c.Active)
+		f.hasPressure = f.hasPressure || c.Pressure+c.Pinned > 0
+		f.hasOtherSpeed = f.hasOtherSpeed || c.Slowness != 1
+		f.hasRemote = f.hasRemote || c.Remote
+		if c.Active|c.Queued|c.KnownContexts == 0 {
+			continue
+		}
+		running += c.Running()
 		f.knownContexts += c.KnownContexts
 		f.contextBytes += c.ContextBytes
 		f.hasFull = f.hasFull || c.Ahead() > 0
 		f.hasCrowded = f.hasCrowded || c.isCrowded()
-		f.hasPressure = f.hasPressure || c.Pressure+c.Pinned > 0
-		f.hasOtherSpeed = f.hasOtherSpeed || c.Slowness != 1
-		f.hasRemote = f.hasRemote || c.Remote
 		f.hasQueued = f.hasQueued || c.Queued > 0
 	}
 	f.meanRunning = float64(running) / float64(len(candidates))

@@ -26,8 +26,9 @@ func priceStay(p *Prices, costs []float64) {
 		known := float64(longest - p.Candidates[s.Home].Held) // a system prompt elsewhere must not draw it away
 		addToOthers(costs, s.Home, chance+p.perNovel*(known+p.Weights.Resume*float64(s.Expired-longest)))
 	case p.Request.FollowUp && longest > p.Prefix.Shared:
-		for i := range costs {
-			if p.Candidates[i].Held < longest {
+		least := float64(max(p.Request.Bytes-longest, 0))
+		for i, novel := range p.novel {
+			if novel > least {
 				costs[i] += chance
 			}
 		}

@@ -23,7 +23,7 @@ var logSlowness = Kind{Memory: 32, Min: -1, Max: 3}
 // Slowness is how many times as long one backend takes as the ordinary ones of its models. These are the fast
 // ones, so it is at least 1.
 type Slowness struct {
-	// measured is the logarithm of the slowness at the time last, as float64 bits. It is 0 within sameSlowness.
+	// measured is the logarithm of the slowness at the time last, as float64 bits.
 	measured atomic.Uint64
 	last     atomic.Int64
 	logs     Mean
@@ -37,22 +37,12 @@ func (s *Slowness) Add(seconds, ordinary, weight float64, now time.Duration) {
 	s.logs.fade(s.left(now))
 	s.logs.AddRatio(logSlowness, math.Log(seconds/ordinary), 1, weight)
 	measured := s.logs.With(0, ordinarySamples)
-	if measured < math.Log(sameSlowness) {
-		measured = 0
-	}
 	s.last.Store(int64(now))
 	s.measured.Store(math.Float64bits(measured))
 }
 
 // At returns the slowness at a time.
 func (s *Slowness) At(now time.Duration) float64 {
-	if s.measured.Load() == 0 {
-		return 1
-	}
-	return s.fadedAt(now)
-}
-
-func (s *Slowness) fadedAt(now time.Duration) float64 {
 	measured := math.Float64frombits(s.measured.Load()) * s.left(now)
 	beyondSame := max(measured-math.Log(sameSlowness), 0)
 	return math.Exp(min(measured, 2*beyondSame))
