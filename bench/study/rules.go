@@ -30,7 +30,7 @@ var needs = []need{
 	{rule: "overfill", situation: "llama.cpp's slots share a context", test: "TestSharedContextIsNotOverfilled"},
 	{rule: "prefill", setup: tenants.at(usualLoad)},
 	{rule: "stall", setup: conversations.at(usualLoad)},
-	{rule: "eviction", setup: place{"tenants-1000", "70b"}.at(usualLoad)},
+	{rule: "eviction", setup: place{"tenants-200", "32b"}.play(15, 0)},
 	{rule: "thrashing", situation: "one engine's requests wait for room while another has some", test: "TestFollowUpLeavesAThrashingCacheOnlyForRoom"},
 	{rule: "copy", setup: place{"burst", "70b"}.play(1, 0)},
 	{rule: "slow", setup: unevenFleet(conversations, 3)},
