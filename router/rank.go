@@ -18,6 +18,9 @@ import (
 //   - for new work, the rank's requests and how full its cache is. A shared prefix is copied once its holder has
 //     had more work than the copy costs.
 //   - under --session-wait, the sessions that it would evict.
+//
+// The prices of package cost do not fit here. They are for engines that step apart, and that each have a known queue of
+// prefill and a mirror. Ranks have neither, and often step together.
 
 const (
 	// A rank is overloaded when it has more requests than the least loaded one by both margins. Ranks of one

@@ -11,7 +11,7 @@ import (
 //
 //	speed of prefill  the begin, if it ends the prefill of a known length that did not wait for a slot or for room
 //	loading time      the begin, if it ends the prefill
-//	departures        the end of any request that computes
+//	wait for a slot   the end of any request that computes
 //	time of a step    the end of a whole answer that did not wait for a slot or for room
 //	backend's speed   the time of a step, or for a request without an answer the speed of prefill
 //
