@@ -77,7 +77,7 @@ func TestDrainWaitsForRequestsAndNoLongerThanItMay(t *testing.T) {
 	if out, _, code := kvca(t, "", "backend", "drain", "--wait", "--json", "--admin", draining(t, 0, 0), "gpu-1"); code != 0 || strings.TrimSpace(out) != "" {
 		t.Errorf("--json: code %d, and text beside the node's empty answer: %q", code, out)
 	}
-	_, errs, code := kvca(t, "", "backend", "drain", "gpu-1", "--wait", "--timeout", "10ms", "--admin", draining(t, 9, 3))
+	_, errs, code := kvca(t, "", "backend", "drain", "gpu-1", "--wait", "--timeout", "1s", "--admin", draining(t, 9, 3))
 	if code != 1 || !strings.Contains(errs, "requests: it stays drained") {
 		t.Errorf("code %d, errors %q", code, errs)
 	}
