@@ -44,8 +44,8 @@ func (s *Slowness) Add(seconds, ordinary, weight float64, now time.Duration) {
 // At returns the slowness at a time.
 func (s *Slowness) At(now time.Duration) float64 {
 	measured := math.Float64frombits(s.measured.Load()) * s.left(now)
-	beyondSame := max(measured-math.Log(sameSlowness), 0)
-	return math.Exp(min(measured, 2*beyondSame))
+	beyondSame := measured - math.Log(sameSlowness)
+	return math.Exp(max(min(measured, 2*beyondSame), 0))
 }
 
 // left is the share of the evidence that has not faded, 0 to 1. It falls slowly at first, since a slow backend
