@@ -487,6 +487,7 @@ components:
         prefill_tokens_per_s: { $ref: "#/components/schemas/SourcedInteger" }
         answer_tokens: { $ref: "#/components/schemas/SourcedInteger" }
         context_per_prefill_token: { $ref: "#/components/schemas/SourcedInteger" }
+        slowness: { type: number }
         loaded_models:
           type: object
           required: [value, from]

@@ -170,7 +170,7 @@ func TestASlowEngineIsFound(t *testing.T) {
 		options    []rigOption
 		says       string
 	}{
-		"among four":  {[]string{"a", "b", "c"}, false, nil, "for each output token"},
+		"among four":  {[]string{"a", "b", "c"}, false, []rigOption{roundRobin}, "for each output token"},
 		"beside one":  {[]string{"a"}, false, []rigOption{roundRobin}, "for each output token"},
 		"not streams": {[]string{"a", "b"}, true, []rigOption{roundRobin}, "for a whole answer"},
 	} {

@@ -68,6 +68,9 @@ type Capacity struct {
 	SavesSlots bool `json:"saves_slots,omitempty"`
 	// Prefill is the speed in prompt tokens a second. Only Router.Capacity sets it.
 	Prefill Sourced[int] `json:"prefill_tokens_per_s,omitzero"`
+	// Slowness is how many times as long the backend takes as the fast ones, by its answers. It is 0 for an ordinary
+	// backend, and for one with a weight. Only Router.Capacity sets it.
+	Slowness float64 `json:"slowness,omitempty"`
 	// AnswerTokens is the mean length of an answer. Only Router.Capacity sets it.
 	AnswerTokens Sourced[int] `json:"answer_tokens,omitzero"`
 	// ContextPerPrefill is how many tokens of context slow a step by the time of one prompt token. Only
@@ -151,6 +154,9 @@ func (r *Router) Capacity(b *Backend, model string) Capacity {
 	m := r.models.get(model)
 	speed := m.prefillSpeed()
 	c.Prefill = Count(int(speed.Value/b.slownessAt(r.now())/m.BytesPerToken()), speed.From)
+	if slowness := b.slownessAt(r.now()); b.slowness() == 1 && slowness > 1 {
+		c.Slowness = slowness
+	}
 	c.AnswerTokens = roundedCount(m.OutputTokens(0))
 	c.ContextPerPrefill = roundedCount(1/m.Snapshot().ContextShare, m.KnowsSteps())
 	return c
