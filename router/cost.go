@@ -27,6 +27,11 @@ type CostConfig struct {
 	// prompt gather on one backend; near 1 first tokens come later, since requests queue for prefill to join a
 	// smaller batch. Default 0.25.
 	Interference float64
+	// FanHalf (c) is how many continuations a KiB of shared prefix must have for a
+	// copy to another backend to cost half: the more is to be computed, the more
+	// must be there to make use of it. Small values copy whatever three conversations
+	// share; large ones send a popular system prompt to one backend. Default 1.
+	FanHalf float64
 	// Pressure is the idle time of the block that a full cache would evict next
 	// at which its pressure has fallen to 37 %. Too short, and caches that thrash
 	// still take copies; too long, and idle ones refuse them. Default 1000 s.
@@ -68,8 +73,6 @@ type CostConfig struct {
 	// Without names one of CostRules that is left out, to measure what it gains. Default: none.
 	Without string
 
-	// Deprecated: FanHalf has no effect. The rule "copy" does its job.
-	FanHalf float64
 	// Deprecated: Move has no effect. The rule "stay" does its job.
 	Move float64
 	// Deprecated: Queue has no effect. Busy does its job.
@@ -83,15 +86,15 @@ type CostConfig struct {
 // to 0.45, the recorded agents' mean time to the last token differs by about 1 %.
 func DefaultCost() CostConfig {
 	return CostConfig{
-		NovelFactor: 4, Busy: 0.45, Interference: 0.25, Pressure: 1000 * time.Second, Evict: 0.1,
+		NovelFactor: 4, Busy: 0.45, Interference: 0.25, FanHalf: 1, Pressure: 1000 * time.Second, Evict: 0.1,
 		Slow: 0.05, CrossZone: 4096, Resume: 0.25, Resident: 0.1, Occupied: 1.25, SlotWait: 0.5,
 	}
 }
 
 func (c *CostConfig) validate() error {
-	if c.NovelFactor < 0 || c.Pressure <= 0 || c.Evict < 0 || c.Slow < 0 {
-		return fmt.Errorf("cost: novel factor %v, evict %v and slow %v must not be negative, pressure %v must be above zero",
-			c.NovelFactor, c.Evict, c.Slow, c.Pressure)
+	if c.NovelFactor < 0 || c.FanHalf <= 0 || c.Pressure <= 0 || c.Evict < 0 || c.Slow < 0 {
+		return fmt.Errorf("cost: novel factor %v, evict %v and slow %v must not be negative, fan half %v and pressure %v must be above zero",
+			c.NovelFactor, c.Evict, c.Slow, c.FanHalf, c.Pressure)
 	}
 	if !(min(c.Resume, c.Resident, c.Occupied, c.SlotWait) >= 0) {
 		return fmt.Errorf("cost: resume %v, resident %v, occupied %v and slot wait %v must not be negative", c.Resume, c.Resident, c.Occupied, c.SlotWait)
@@ -115,7 +118,7 @@ func CostRules() []string { return cost.Names() }
 func (c *CostConfig) weights(activeBytes float64) cost.Weights {
 	return cost.Weights{
 		ActiveBytes: activeBytes, NovelFactor: c.NovelFactor, Busy: c.Busy, Interference: c.Interference, Without: c.Without,
-		Evict: c.Evict, Slow: c.Slow, CrossZone: c.CrossZone, Resume: c.Resume, Resident: c.Resident,
+		FanHalf: c.FanHalf, Evict: c.Evict, Slow: c.Slow, CrossZone: c.CrossZone, Resume: c.Resume, Resident: c.Resident,
 		Occupied: c.Occupied, SlotWait: c.SlotWait,
 	}
 }

@@ -12,7 +12,7 @@ import (
 const rulesIntro = `Each rule of the default policy is left out in turn, on the workload that needs it. A rule has earned its place if
 the mean last token then comes 2 % later, or a p99 is 5 % higher, by more than a standard error of the seeds' differences.
 
-Some rules are for situations that these workloads lack. Their row names the test of package router that fails without
+Some rules are for situations that these workloads lack. Their row names the test that fails without
 them. Two more decisions stand outside the sum: whether to split a request (section "split"), and that copies of a prompt
 wait for the first one's backend (section "nodes").`
 
@@ -32,6 +32,7 @@ var needs = []need{
 	{rule: "stall", setup: conversations.at(usualLoad)},
 	{rule: "eviction", setup: place{"tenants-200", "32b"}.play(15, 0)},
 	{rule: "thrashing", situation: "one engine's requests wait for room while another has some", test: "TestFollowUpLeavesAThrashingCacheOnlyForRoom"},
+	{rule: "popular", situation: "a burst behind a new system prompt reaches many nodes", test: "TestManyNodesPlaceBatchesAsOneNode"},
 	{rule: "copy", setup: place{"burst", "70b"}.play(1, 0)},
 	{rule: "slow", setup: unevenFleet(conversations, 3)},
 	{rule: "decode", setup: longAnswers},

@@ -13,7 +13,7 @@ import (
 func TestEveryRuleHasItsWorkloadOrItsTest(t *testing.T) {
 	var tests []byte
 	files, _ := filepath.Glob("../../router/*_test.go")
-	for _, file := range files {
+	for _, file := range append(files, "../sim/burst_test.go") {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -24,7 +24,7 @@ func TestEveryRuleHasItsWorkloadOrItsTest(t *testing.T) {
 	for _, n := range needs {
 		listed = append(listed, n.rule)
 		if n.setup.workload == "" && !bytes.Contains(tests, []byte("func "+n.test+"(")) {
-			t.Errorf("%s has no workload, and package router has no test %q", n.rule, n.test)
+			t.Errorf("%s has no workload, and there is no test %q", n.rule, n.test)
 		}
 	}
 	if !slices.Equal(listed, router.CostRules()) {

@@ -7,8 +7,8 @@ import (
 
 // Weights are the constants of the rules. router.CostConfig describes them.
 type Weights struct {
-	ActiveBytes, NovelFactor, Busy, Interference, Evict, Slow float64
-	CrossZone, Resume, Resident, Occupied, SlotWait           float64
+	ActiveBytes, NovelFactor, Busy, Interference, FanHalf, Evict, Slow float64
+	CrossZone, Resume, Resident, Occupied, SlotWait                    float64
 	// Without names a rule that is left out, or is empty.
 	Without string
 }

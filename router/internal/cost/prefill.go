@@ -37,6 +37,25 @@ func priceEviction(p *Prices, costs []float64) {
 	}
 }
 
+// pricePopular divides the cost of the shared prefix between the requests to come, so that it spreads before queues form.
+// The longer it is, the more continuations it takes. A cache under pressure would not keep the copy.
+func pricePopular(p *Prices, costs []float64) {
+	if p.Prefix.Shared == 0 {
+		return
+	}
+	for i := range costs {
+		if c := &p.Candidates[i]; c.Held < p.Prefix.Shared {
+			costs[i] -= p.perNovel*float64(p.Prefix.Shared-c.Held) - p.copyCost(c)
+		}
+	}
+}
+
+// copyCost is the request's part of computing the shared prefix on a candidate that lacks some of it.
+func (p *Prices) copyCost(c *Candidate) float64 {
+	half := max(p.Weights.FanHalf*float64(p.Prefix.Shared)/1024, 1)
+	return p.perNovel * float64(p.Prefix.Shared-c.Held) / (1 + (1-c.Pressure)*float64(p.Prefix.Sharers-1)/half)
+}
+
 // priceCopy credits a copy of the shared prefix with what it saves the steps of the requests to come, up to its whole
 // cost. These are taken to be as many as there were. A difference of load counts as lasting where it is more than
 // twofold, and a cache under pressure would not keep the copy.
@@ -57,9 +76,10 @@ func priceCopy(p *Prices, costs []float64) {
 	}
 	requests := min(float64(p.Prefix.Sharers-1), maxLaterRequests)
 	for i, steps := range p.steps {
-		c := &p.Candidates[i]
-		gain := p.Weights.NovelFactor * requests * max(atHolder-2*steps, 0) * (1 - c.Pressure)
-		costs[i] -= min(gain, p.perNovel*float64(max(shared-c.Held, 0)))
+		if c := &p.Candidates[i]; c.Held < shared {
+			gain := p.Weights.NovelFactor * requests * max(atHolder-2*steps, 0) * (1 - c.Pressure)
+			costs[i] -= min(gain, p.copyCost(c))
+		}
 	}
 }
 

@@ -33,6 +33,7 @@ var rules = [...]rule{
 	{"stall", Prefill, priceStall},
 	{"eviction", Prefill, priceEviction},
 	{"thrashing", Prefill, priceThrashing},
+	{"popular", Prefill, pricePopular},
 	{"copy", Prefill, priceCopy},
 	{"slow", Prefill, priceSlow},
 	{"decode", Decode, priceDecode},
