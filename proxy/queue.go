@@ -166,7 +166,7 @@ func (x *admission) mustRequeue() bool {
 	return x.currentPlace() != x.queue.queuePlace || x.routing.hasBetterModel() || x.isAborted()
 }
 
-// enterQueue gets a slot in the request's current place. Its errors are those of tenant.Queue.Enter.
+// enterQueue gets a slot in the request's current place. Its errors are those of tenant.Queue.Wait.
 func (x *admission) enterQueue(ctx context.Context, deadline time.Time) error {
 	queue := x.p.services.Queue
 	x.queue.queuePlace = x.currentPlace()
@@ -180,9 +180,9 @@ func (x *admission) enterQueue(ctx context.Context, deadline time.Time) error {
 	if entered {
 		return nil
 	}
-	waited, err := queue.Enter(ctx, x.queue.pool, x.newWaiter(deadline), room)
+	waited, err := queue.Wait(ctx, x.queue.pool, x.newWaiter(deadline), room)
 	x.result.Queued += waited
-	x.queue.unbooked = err == nil && waited > 0
+	x.queue.unbooked = err == nil
 	return err
 }
 

@@ -154,19 +154,14 @@ func NewQueue(c QueueConfig, reg prometheus.Registerer) *Queue {
 	return q
 }
 
-// Enter blocks until the request is admitted, or returns ErrQueueFull, ErrWaited, ErrRequeue or the
-// context's error. It does not wait if TryEnter would succeed; only then is an admitted request's
-// duration 0. After a wait, the caller must call Booked.
+// Enter is TryLease, and then Wait if that fails. Only without a wait is an admitted request's duration 0. Such a
+// request holds no Slot, so requests that arrive together may get the same room.
 func (q *Queue) Enter(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
 	if slot, ok := q.TryLease(pool, w.Tenant, w.Lease, room); ok {
 		slot.Release()
 		return 0, nil
 	}
-	if err := ctx.Err(); err != nil {
-		q.countCancelled(err)
-		return 0, err
-	}
-	return q.wait(ctx, pool, w, room)
+	return q.Wait(ctx, pool, w, room)
 }
 
 // Freed reports that a request of the pool has ended. Without waiters it costs one atomic load.
@@ -208,7 +203,13 @@ func (q *Queue) hasWaiters(pool string, now time.Time) bool {
 	return q.local.CountInPool(pool) > 0 || q.scheduled.CountInPool(pool) > 0 || q.remote.isContended(pool, now)
 }
 
-func (q *Queue) wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
+// Wait queues a request and blocks until it is admitted, or returns ErrQueueFull, ErrWaited, ErrRequeue or the
+// context's error. An admitted request counts against the room until the caller calls Booked.
+func (q *Queue) Wait(ctx context.Context, pool string, w Waiter, room Room) (time.Duration, error) {
+	if err := ctx.Err(); err != nil {
+		q.countCancelled(err)
+		return 0, err
+	}
 	e := q.newEntry(pool, w, room)
 	if w.Cached != nil {
 		e.headStart = HeadStart(w.Cached(), q.MaxWait())

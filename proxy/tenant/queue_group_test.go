@@ -104,3 +104,21 @@ func TestWaiterThatEntersAgainKeepsItsAge(t *testing.T) {
 		}
 	})
 }
+
+func TestWaitHoldsFreeRoomUntilBooked(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		var f fakePool
+		f.free.Store(1)
+		if _, err := q.Wait(t.Context(), "p", Waiter{}, f.room); err != nil {
+			t.Fatal(err)
+		}
+		if _, ok := q.TryEnter("p", f.room); ok {
+			t.Error("a second request got the only slot")
+		}
+		q.Booked("p")
+		if _, ok := q.TryEnter("p", f.room); !ok {
+			t.Error("the slot stays taken after Booked")
+		}
+	})
+}
