@@ -145,7 +145,7 @@ func NewQueue(c QueueConfig, reg prometheus.Registerer) *Queue {
 		local:      waitlist.New(c.MaxWaiting, c.MaxBytes, c.MaxWait),
 		scheduled:  waitlist.New(math.MaxInt, math.MaxInt64, c.MaxWait),
 		remote:     newRemoteQueue(),
-		admitted:   admittedCounts{entered: make(map[string]int), waited: make(map[string]unbooked)},
+		admitted:   admittedCounts{entered: make(map[string]int), waited: make(map[string][]time.Time)},
 		groupOf:    func(pool string) string { return pool },
 		reservesOf: func(string) []Reserves { return nil },
 		usage:      newSlotUsage(),

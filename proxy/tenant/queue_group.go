@@ -1,9 +1,13 @@
 package tenant
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
-// bookingTimeout is how long a request that has waited holds a slot without being booked.
-const bookingTimeout = 100 * time.Millisecond
+// bookingTimeout is how long a request that has waited holds a slot without being booked. It must outlast routing,
+// which may wait for a copy of the prompt and for peers. It ends a booking whose message is lost.
+const bookingTimeout = time.Second
 
 // SetGroups tells the queue which pools have backends in common: group returns the same name for all
 // of them, on all nodes. The pools of a group have one scheduler, and take turns at their slots. group
@@ -60,22 +64,23 @@ func (s *Slot) Release() {
 // admittedCounts counts, by group, the admitted requests that may not show in any load yet. It has
 // entries only while there are such requests.
 type admittedCounts struct {
-	entered map[string]int      // by TryEnter
-	waited  map[string]unbooked // after a wait, perhaps on another node, whose message may be lost
-	waiters uint64              // how many were ever admitted after a wait
-}
-
-// unbooked counts requests that have waited, and for which Booked has not been called.
-type unbooked struct {
-	requests int
-	expires  time.Time
+	entered map[string]int // by TryEnter
+	// waited has when each admission after a wait expires, the oldest first. The request may be on another node.
+	waited  map[string][]time.Time
+	waiters uint64 // how many were ever admitted after a wait
 }
 
 func (c *admittedCounts) count(group string, now time.Time) int {
-	if u := c.waited[group]; now.Before(u.expires) {
-		return c.entered[group] + u.requests
+	return c.entered[group] + len(unexpired(c.waited[group], now))
+}
+
+// unexpired returns those of a sorted list of times that are after now.
+func unexpired(times []time.Time, now time.Time) []time.Time {
+	first := slices.IndexFunc(times, now.Before)
+	if first < 0 {
+		return nil
 	}
-	return c.entered[group]
+	return times[first:]
 }
 
 func (c *admittedCounts) release(group string) {
@@ -89,25 +94,27 @@ func (c *admittedCounts) release(group string) {
 func (c *admittedCounts) addWaiter(group string, now time.Time) {
 	c.removeExpired(now)
 	c.waiters++
-	c.waited[group] = unbooked{c.waited[group].requests + 1, now.Add(bookingTimeout)}
+	c.waited[group] = append(c.waited[group], now.Add(bookingTimeout))
 }
 
-// markBooked records that an admitted waiter shows in the load.
+// markBooked records that an admitted waiter shows in the load. It ends the latest admission, so that a lost one
+// expires however many follow it.
 func (c *admittedCounts) markBooked(group string) {
-	u := c.waited[group]
-	u.requests--
-	if u.requests > 0 {
-		c.waited[group] = u
-	} else {
-		delete(c.waited, group)
-	}
+	times := c.waited[group]
+	c.setWaited(group, times[:max(len(times)-1, 0)])
 }
 
 func (c *admittedCounts) removeExpired(now time.Time) {
-	for group, u := range c.waited {
-		if !now.Before(u.expires) {
-			delete(c.waited, group)
-		}
+	for group, times := range c.waited {
+		c.setWaited(group, unexpired(times, now))
+	}
+}
+
+func (c *admittedCounts) setWaited(group string, times []time.Time) {
+	if len(times) == 0 {
+		delete(c.waited, group)
+	} else {
+		c.waited[group] = times
 	}
 }
 

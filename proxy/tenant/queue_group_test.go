@@ -122,3 +122,40 @@ func TestWaitHoldsFreeRoomUntilBooked(t *testing.T) {
 		}
 	})
 }
+
+// A request may wait 250 ms for a copy of its prompt, and as long for a peer.
+func TestSlotStaysTakenWhileRoutingWaits(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		var f fakePool
+		f.free.Store(1)
+		if _, err := q.Wait(t.Context(), "p", Waiter{}, f.room); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(500 * time.Millisecond)
+		if _, ok := q.TryEnter("p", f.room); ok {
+			t.Error("a second request got the slot of one that is being routed")
+		}
+	})
+}
+
+func TestLostBookingExpiresInABusyPool(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		q := NewQueue(QueueConfig{}, nil)
+		var f fakePool
+		f.free.Store(2)
+		for i := range 21 {
+			if _, err := q.Wait(t.Context(), "p", Waiter{}, f.room); err != nil {
+				t.Fatal(err)
+			}
+			if i > 0 {
+				q.Booked("p")
+			}
+			time.Sleep(bookingTimeout / 10)
+		}
+		f.free.Store(1)
+		if _, ok := q.TryEnter("p", f.room); !ok {
+			t.Error("the request that was never booked still holds a slot")
+		}
+	})
+}
