@@ -61,6 +61,10 @@ func (c *SplitConfig) validate() error {
 // time to the first token.
 const handoverFactor = 5
 
+// sharedQueueFactor is how much more a prefill engine's queue costs than another, since all decode engines share it.
+// At 0 first tokens can come later than with idle prefill engines; at 2 answers end a tenth later.
+const sharedQueueFactor = 0.5
+
 // prefillGroup is the available prefill engines of one Transfer.
 type prefillGroup struct {
 	transfer  Transfer
@@ -91,13 +95,15 @@ type split struct {
 	group *prefillGroup // nil: the candidate works alone
 	// maxScore is the prefill engine's score up to which the pair is the cheaper way.
 	maxScore float64
+	// handover is what the pair costs beyond that score.
+	handover float64
 }
 
 // planSplits compares, for each candidate, computing the prompt there with having the best
 // prefill engine compute it. Both have the prices of the cost policy:
 //
 //	alone  the term Prefill there
-//	pair   the prefill engine's whole cost + overhead and transfer
+//	pair   the prefill engine's whole cost + the handover
 //
 // Under the cost policy a candidate then costs the lesser. Other policies choose as ever.
 func (q *selection) planSplits(p policy) {
@@ -114,15 +120,14 @@ func (q *selection) planSplits(p policy) {
 	for k := range q.order.Candidates {
 		candidate := &q.order.Candidates[k]
 		alone := terms[candidate.Ref][cost.Prefill]
-		handover := q.handoverCost(candidate.Novel)
-		s := q.splitFor(q.eligible[candidate.Ref], alone-handover)
+		s := q.splitFor(q.eligible[candidate.Ref], alone, candidate.Novel)
 		if s.group == nil {
 			continue
 		}
 		q.splits[k] = s
 		candidate.Novel = 0
 		if byCost {
-			q.chargePrefill(k, s.group.best.Score+handover-alone)
+			q.chargePrefill(k, s.group.best.Score+s.handover-alone)
 		}
 	}
 }
@@ -149,27 +154,31 @@ func (q *selection) choosePrefillEngines() {
 	}
 }
 
-// handoverCost is the price of a second request, and of transferring the cache of so many bytes of CBR.
-func (q *selection) handoverCost(bytes int64) float64 {
+// handoverCost is the price of a second request, of transferring the cache of so many bytes of CBR, and of
+// lengthening the group's queue.
+func (q *selection) handoverCost(g *prefillGroup, bytes int64) float64 {
 	c, m := &q.router.cfg.Split, &q.input.Model
 	transferSeconds := float64(bytes) / m.BytesPerToken * c.TokenBytes / c.TransferRate
-	return handoverFactor * (c.Overhead.Seconds() + transferSeconds) * m.PrefillRate
+	return handoverFactor*(c.Overhead.Seconds()+transferSeconds)*m.PrefillRate + sharedQueueFactor*g.bytes
 }
 
-// splitFor returns the plan for b, for which a prefill engine is worth a score of maxScore at most.
-func (q *selection) splitFor(b *Backend, maxScore float64) split {
+// splitFor returns the plan for b, on which computing the novel bytes of CBR costs alone.
+func (q *selection) splitFor(b *Backend, alone float64, novel int64) split {
 	c := &q.router.cfg.Split
 	role, transfer := b.Role()
 	g := q.groupOf(transfer, false)
-	switch {
-	case g == nil || role == RolePrefill || len(g.selection.eligible) == 0:
-		return split{}
-	case transfer.Required || c.Mode == SplitAlways:
-		return split{group: g, maxScore: math.Inf(1)}
-	case c.Mode == SplitNever || g.bytes > c.MaxPrefill.Seconds()*q.input.Model.PrefillRate || g.best.Score >= maxScore:
+	if g == nil || role == RolePrefill || len(g.selection.eligible) == 0 {
 		return split{}
 	}
-	return split{group: g, maxScore: maxScore}
+	s := split{group: g, handover: q.handoverCost(g, novel)}
+	s.maxScore = alone - s.handover
+	switch {
+	case transfer.Required || c.Mode == SplitAlways:
+		s.maxScore = math.Inf(1)
+	case c.Mode == SplitNever || g.bytes > c.MaxPrefill.Seconds()*q.input.Model.PrefillRate || g.best.Score >= s.maxScore:
+		return split{}
+	}
+	return s
 }
 
 // chargePrefill adds to the cost of the eligible backend i, under the term Prefill.
