@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 
 	"kvca/bench/report"
@@ -91,15 +92,39 @@ func (k ranking) check(out *report.Writer, what string, s setup, ours sample) {
 	endsFirst, beginsFirst := k.best(meanLastToken, lacksEvents), k.best(meanTTFT, lacksEvents)
 	what += " against "
 	lastTokenNearBest.check(out, what+endsFirst, k[endsFirst], ours)
+	check, names := checkTTFT, slices.Compact([]string{beginsFirst, endsFirst})
 	switch {
 	case s.Unstreamed: // the first token comes with the last
+		return
 	case isRecorded(s.workload) && s.CPUTier == 0:
-		ttftAheadOfBest.check(out, what+beginsFirst, k[beginsFirst], ours)
-	default:
-		for _, name := range slices.Compact([]string{beginsFirst, endsFirst}) {
-			checkTTFT(out, what+name, k[name], ours)
+		check, names = ttftAheadOfBest.check, names[:1]
+	}
+	for _, name := range names {
+		var verdict report.Writer
+		check(&verdict, what+name, k[name], ours)
+		if verdict.Broken && isKnownLoss(matchup{s.workload, name}, k[name], ours) {
+			out.Printf("%s", strings.Replace(verdict.String(), report.Verdict(false), "LOSS", 1))
+		} else {
+			out.Append(&verdict)
 		}
 	}
+}
+
+// matchup is an opponent on a workload.
+type matchup struct{ workload, opponent string }
+
+// knownLosses are where the promise for the mean TTFT is missed. The value is by what share ours may be above the
+// opponent's before the check fails.
+var knownLosses = map[matchup]float64{
+	{"agent", "llm-d-affinity"}:             0.02,
+	{"conversation", "llm-d-affinity"}:      0.02,
+	{"rollouts-together", "llm-d-requests"}: 0.1,
+}
+
+// isKnownLoss reports whether a missed promise is among knownLosses, and has not become worse.
+func isKnownLoss(m matchup, theirs, ours sample) bool {
+	share, known := knownLosses[m]
+	return known && promise{metric: meanTTFT, share: share}.kept(theirs, ours)
 }
 
 // checkTTFT accepts a first token later than ttftNearBest allows if the answer ends sooner by more

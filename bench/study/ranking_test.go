@@ -67,6 +67,17 @@ func TestChecksAgainstOpponents(t *testing.T) {
 	}
 }
 
+func TestKnownLossIsReportedAndFailsIfItGrows(t *testing.T) {
+	k := ranking{"llm-d-affinity": times(10, 1)}
+	for ttft, want := range map[float64]string{0.9: "kept", 1: "LOSS", 1.05: "BROKEN"} {
+		var out report.Writer
+		k.check(&out, "cost", conversations.at(usualLoad), times(10, ttft))
+		if !strings.Contains(out.String(), want+": cost against llm-d-affinity: mean TTFT") || out.Broken != (want == "BROKEN") {
+			t.Errorf("a mean TTFT of %v s against 1 s: want %s, got broken %v:\n%s", ttft, want, out.Broken, &out)
+		}
+	}
+}
+
 func TestOpponentsTableLeadsWithTheLastToken(t *testing.T) {
 	var out report.Writer
 	compareAll(newRunner(t.Context(), excerpts), &out, longAnswers.with(limit(20)))

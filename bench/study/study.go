@@ -77,6 +77,7 @@ The default policy is checked against the opponents without KV events:
   against the one whose answers end first: a slow opponent's quick first token must not excuse a loss to a fast one.
 
 A check is "kept" or "BROKEN", and allows one standard error of the seeds' differences. A goal fails nothing.
+"LOSS" marks a promise that is known to be missed against that opponent. It fails the command only if it grows.
 `
 
 // runner simulates setups, as many at a time as there are cores. It is safe for concurrent use.
