@@ -13,20 +13,25 @@ func TestSlowNodeCostsOthersNoFollowUps(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 110, func(w *world) {
 		fronts := w.startFronts(8, 8, 250*time.Microsecond)
+		moments := []string{"at first", "12 s later"}
+		mean := make([]float64, len(moments))
 		for i, slow := range fronts {
 			others := slices.Delete(slices.Clone(fronts), i, i+1)
 			slow.host.SetStreamDelay(300 * time.Millisecond)
-			for _, when := range []string{"at first", "12 s later"} {
+			for k, when := range moments {
 				kept, _ := w.talks(others, 40, 20, 0, 5000)
-				report := t.Logf
-				if kept < 0.98 {
-					report = t.Errorf
+				mean[k] += kept / float64(len(fronts))
+				if kept < 0.9 { // of 160 follow-ups, up to 6 move for chance differences of load
+					t.Errorf("%s is slow: %s the others keep %.3f of follow-ups, want 0.9", slow.name, when, kept)
 				}
-				report("%s is slow: %s the others keep %.3f of follow-ups", slow.name, when, kept)
 				time.Sleep(12 * time.Second)
 			}
 			slow.host.SetStreamDelay(0)
 			time.Sleep(2 * time.Second)
+		}
+		t.Logf("the others keep %.3f of follow-ups %q", mean, moments)
+		if slices.Min(mean) < 0.985 {
+			t.Error("want 0.985 or more")
 		}
 	})
 }
