@@ -17,8 +17,9 @@ func (f *Fit) note(applies bool, format string, args ...any) {
 func (f *Fit) explain(r *recording.Recording, e Engines) {
 	want, got := f.Recorded, f.Simulated
 	f.note(f.Match == "poor", "the simulation matches the recording poorly, so do not size a fleet by it: the hit rate is %.2f against a recorded %.2f, "+
-		"TTFT p90 %s against %s, a whole answer %s against %s; try a longer recording, or another --profile",
-		got.HitRate, want.HitRate, seconds(got.TTFTP90), seconds(want.TTFTP90), seconds(got.AnswerMean), seconds(want.AnswerMean))
+		"the mean TTFT %s against %s, its p90 %s against %s, a whole answer %s against %s; try a longer recording, or another --profile",
+		got.HitRate, want.HitRate, seconds(got.TTFTMean), seconds(want.TTFTMean), seconds(got.TTFTP90), seconds(want.TTFTP90),
+		seconds(got.AnswerMean), seconds(want.AnswerMean))
 	f.note(f.Config.NoCachedTokens, "engines left out token counts, so the recorded hit rate is an estimate")
 	p := &f.Config.Profile
 	f.note(f.Sources.Prefill == given && f.least.promptToken > 0 && p.PerPromptToken.Seconds() > f.least.promptToken,
@@ -39,6 +40,18 @@ func (f *Fit) explain(r *recording.Recording, e Engines) {
 		which, flags = "the decode speed is", "--decode-speed"
 	}
 	f.note(true, "%s, so %s assumed: set %s, or name the closest --profile", f.whyUnfitted(r), which, flags)
+	f.noteSlowerAnswers(r)
+}
+
+// noteSlowerAnswers warns if even the faster recorded answers took twice as long for a token as an assumed speed says.
+func (f *Fit) noteSlowerAnswers(r *recording.Recording) {
+	decoded := recorded(r.Lines).decoded()
+	if f.Sources.Decode != assumed || len(decoded) < minStreamed {
+		return
+	}
+	shown, assumedStep := decoded.quantile(fasterShare, tpot), f.Config.Profile.DecodeStep.Seconds()
+	f.note(shown > 2*assumedStep, "the faster recorded answers had only %.0f tokens a second, against an assumed %.0f, so this plan may be far too small: "+
+		"unless the fleet was overloaded, set --decode-speed %.0[1]f", 1/shown, 1/assumedStep)
 }
 
 // whyUnfitted says why the recording does not show a speed.

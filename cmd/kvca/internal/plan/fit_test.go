@@ -110,3 +110,16 @@ func TestALogThatNamesNoRouterKeepsTheProfilesCache(t *testing.T) {
 		t.Errorf("%s on %v: %+v, recorded %+v", f.Config.Policy, f, f.Simulated, f.Recorded)
 	}
 }
+
+func TestAnAssumedSpeedThatTheFileContradictsHasANote(t *testing.T) {
+	for perToken, want := range map[float64]bool{15: false, 50: true} {
+		r := new(recording.Recording)
+		for i := range 100 {
+			r.Lines = append(r.Lines, &recording.Line{Timestamp: int64(500 * i), Input: 1000, Output: 101, TTFT: 100, Duration: 100 + 100*perToken})
+		}
+		notes := fmt.Sprint(mustFit(t, r, Engines{Count: 4}).Notes)
+		if strings.Contains(notes, "far too small") != want || want && !strings.Contains(notes, "--decode-speed 20") {
+			t.Errorf("%v ms for a token: %s", perToken, notes)
+		}
+	}
+}
