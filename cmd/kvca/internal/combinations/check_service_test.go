@@ -103,8 +103,12 @@ func (w *world) excuse(r *request) string {
 	return w.enginesExcuse(r)
 }
 
+// mayFillQueue reports whether enough other requests were there to fill the queue. None of them need run: an engine's
+// last metrics may count a request that has just ended.
 func (w *world) mayFillQueue(r *request) bool {
-	return w.has("small-queue") && len(w.beside(r)) > 2 || w.has("small-limits") && w.bytesBeside(r) > 128<<10
+	others := len(w.beside(r))
+	return w.ever("queue-size", 2) && others >= 2 || w.ever("queue-size", 8) && others >= 8 ||
+		w.has("small-limits") && w.bytesBeside(r) > 128<<10
 }
 
 // retryFailedInQueue reports whether an engine has refused the request, and the queue was then full or had no slot
