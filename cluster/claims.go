@@ -100,6 +100,9 @@ func (c *claimCalls) remove(number uint64) *claimCall {
 // HasPeers reports whether the cluster has other live nodes.
 func (l *Loads) HasPeers() bool { return !l.owners.view.Load().alone() }
 
+// NodeCount returns the number of live nodes, this one included.
+func (l *Loads) NodeCount() int { return l.owners.view.Load().Size() }
+
 // claimLifetime is enough for the first request to get its answer, reserve and be announced.
 func (l *Loads) claimLifetime() time.Duration {
 	return 5*HealthyFactor*l.cfg.OwnerBudget + l.cfg.FlushEvery

@@ -80,7 +80,7 @@ func (p *Proxy) overloadAdvice(model string, holdingPays bool) string {
 		return fmt.Sprintf("turns are served at once because this node holds all that it may, %d turns or bodies of a quarter of --body-budget: raise --body-budget, or add nodes or engines", maxHeldTurns)
 	case policy != "cost":
 		return fmt.Sprintf("use --policy cost in place of %s, with --session-wait, or add engines", policy)
-	case !holdingPays:
+	case wait == 0 && !holdingPays: // with the flag, the places of all nodes tell
 		return "add engines or cache: sessions pause for too long against the time of a prefill, so holding their turns would not raise throughput"
 	case wait == 0:
 		return "set --session-wait so that sessions take turns, or add engines"

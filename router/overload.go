@@ -160,11 +160,21 @@ func (r *Router) Overload(model string) Overload {
 	if s.requests < minRepeats || s.repeated == 0 || r.now()-s.last > repeatsValidFor {
 		return Overload{}
 	}
+	// Where the turn before went through another node, its whole time is part of what this node took for a pause.
+	pauses := s.pauses.Shortest(1 / float64(r.nodeCount()))
 	return Overload{
 		Recomputed:  s.lost / s.repeated,
 		Overloaded:  s.lost >= overloadedLoss*max(s.repeated, s.computed) && s.queued >= overloadedQueue*s.requests,
-		HoldingPays: s.refill == 0 || s.pauses.BestKeep(s.refill) > 0,
+		HoldingPays: s.refill == 0 || pauses.BestKeep(s.refill) > 0,
 	}
+}
+
+// nodeCount is how many nodes route requests, as far as the Loads say.
+func (r *Router) nodeCount() int {
+	if cluster, ok := r.loads.(interface{ NodeCount() int }); ok {
+		return cluster.NodeCount()
+	}
+	return 1
 }
 
 // PlaceCounts sums up the places of one pool, over all nodes.

@@ -27,6 +27,32 @@ func TestHoldingPaysOnlyForPausesThatAreShortAgainstTheRefill(t *testing.T) {
 	}
 }
 
+// amongNodes is the loads of a cluster of that size.
+type amongNodes struct {
+	Loads
+	nodes int
+}
+
+func (a amongNodes) NodeCount() int { return a.nodes }
+
+func TestHoldingPaysThoughMostTurnsGoThroughOtherNodes(t *testing.T) {
+	for pause, want := range map[time.Duration]bool{100 * time.Millisecond: true, 5 * time.Second: false} {
+		g := newRig(t, 1, nil)
+		g.loads = amongNodes{g.loads, 3}
+		g.SetCache(g.members[0], 20_000, 0)
+		for turn := range 4 * minRepeats {
+			ticket := g.route(request(cbr.FollowUp, text(1, 20_000+100*turn)))
+			g.clock += time.Second
+			ticket.Begin()
+			ticket.Close()
+			g.clock += pause + time.Duration(turn%3)*10*time.Second // for turns elsewhere
+		}
+		if got := g.Overload("m"); got.HoldingPays != want {
+			t.Errorf("pauses of %v: got %+v", pause, got)
+		}
+	}
+}
+
 func TestWaitInAnOverfullEngineWithoutMetricsIsNoPrefill(t *testing.T) {
 	g := newRig(t, 1, nil)
 	b := g.members[0]

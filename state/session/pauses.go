@@ -57,6 +57,17 @@ func (p *Pauses) end(pause time.Duration) {
 	}
 }
 
+// Shortest returns the shortest pauses, which are that share of all, from 0 to 1.
+func (p *Pauses) Shortest(share float64) *Pauses {
+	shortest := &Pauses{counted: share * p.counted}
+	left := shortest.counted
+	for i, sessions := range p.ended {
+		shortest.ended[i] = min(sessions, left)
+		left -= shortest.ended[i]
+	}
+	return shortest
+}
+
 // BestKeep returns for how long it pays to keep the place of a paused session, or 0 if it never does. refill is
 // the time in which a backend computes as much as its cache holds.
 //
