@@ -119,7 +119,7 @@ bench-cluster: build ## Measure a cluster's CPU, traffic, affinity and recovery 
 TRACES ?=
 
 .PHONY: sim
-sim: build ## Play traces in virtual time against other routers' rules; takes 20 minutes.
+sim: build ## Play traces in virtual time against other routers' rules; takes about 40 minutes.
 	$(GO) run ./bench/run study -out $(RESULTS)/sim $(if $(TRACES),-traces $(TRACES))
 	$(GO) run ./bench/run world -out world.txt
 

@@ -116,9 +116,8 @@ type matchup struct{ workload, opponent string }
 // knownLosses are where the promise for the mean TTFT is missed. The value is by what share ours may be above the
 // opponent's before the check fails.
 var knownLosses = map[matchup]float64{
-	{"agent", "llm-d-affinity"}:             0.02,
-	{"conversation", "llm-d-affinity"}:      0.02,
-	{"rollouts-together", "llm-d-requests"}: 0.1,
+	{"agent", "llm-d-affinity"}:        0.02,
+	{"conversation", "llm-d-affinity"}: 0.02,
 }
 
 // isKnownLoss reports whether a missed promise is among knownLosses, and has not become worse.
