@@ -79,8 +79,10 @@ func (r *routing) excludeWithoutPath() {
 func (x *admission) readCandidates() {
 	x.routing.readFleet()
 	x.routing.excludeAvoided()
+	// Before the groups, since the queue admits requests for the other side's slots while an engine answers nothing.
+	x.excludeFull(excludedNoProgress, 1, (*router.Backend).NoProgress)
 	x.excludeOtherGroups()
-	x.excludeOverfull()
+	x.excludeFull(excludedOverfull, overfullFactor, func(b *router.Backend) bool { return !b.NoProgress() })
 }
 
 // excludeAvoided excludes the backends that have just refused similar requests.
@@ -112,29 +114,20 @@ func (r *routing) avoidance(b *router.Backend, scopes ...backend.Scope) router.E
 // less. Below that the policy decides, since a cached prompt can be worth a wait in the engine.
 const overfullFactor = 3
 
-// excludeOverfull excludes the backends that have far more than their share of the model's slots, or
-// have their share and make no progress. An engine that answers nothing would otherwise collect every
-// conversation that it has cached.
-func (x *admission) excludeOverfull() {
+// excludeFull excludes those backends that applies accepts, and that have factor times their share of the model's
+// slots. An engine that is slow or answers nothing would otherwise collect every conversation that it has cached.
+func (x *admission) excludeFull(why router.Exclusion, factor int, applies func(*router.Backend) bool) {
 	if !x.usesQueue() {
 		return
 	}
 	r := &x.routing
-	var overfull []*router.Backend
+	var full []*router.Backend
 	for i, b := range r.backends {
-		most := x.cfg.MaxActive
-		if !b.NoProgress() {
-			most *= overfullFactor
-		}
-		if x.p.router.Room(r.backends[i:i+1], most) <= 0 {
-			overfull = append(overfull, b)
+		if applies(b) && x.p.router.Room(r.backends[i:i+1], factor*x.cfg.MaxActive) <= 0 {
+			full = append(full, b)
 		}
 	}
-	for _, b := range r.replaceable(overfull...) {
-		why := excludedOverfull
-		if b.NoProgress() {
-			why = excludedNoProgress
-		}
+	for _, b := range r.replaceable(full...) {
 		r.request.Exclude(b, why)
 	}
 }

@@ -124,6 +124,22 @@ func TestGroupWithoutAShareAddsNoRoom(t *testing.T) {
 	}, withQueue(4))
 }
 
+func TestGroupWithoutProgressGetsNoMoreThanItsSlots(t *testing.T) {
+	inVirtualFleet(t, "its only engine is silent", func(f *virtualFleet) {
+		old, next := f.addTrial(delayed(30*time.Second, chatAnswer))
+		pending := f.beginMany(2, "m")
+		time.Sleep(20 * time.Second)
+		pending = append(pending, f.beginMany(6, "m")...)
+		time.Sleep(time.Second)
+		if got := []int64{next.served.Load(), old.served.Load()}; got[0] != 2 || got[1] != 2 {
+			f.Errorf("the group and the rest have %v requests, want 2 each", got)
+		}
+		for _, done := range pending {
+			<-done
+		}
+	}, withQueue(2), withShare(99.9999))
+}
+
 func TestReserveHoldsBesideASideWithoutAShare(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
 	for _, percent := range []float64{0, 100} {
