@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -14,10 +15,14 @@ func TestFlushesAtDifferentNodesEachStartAGenerationOnAll(t *testing.T) {
 	nodes := runCluster(t, 2, nil)
 	for i, at := range nodes {
 		answer, err := at.Client.Post(at.AdminURL()+"/flush_cache", "", nil)
-		if err != nil || answer.StatusCode != http.StatusOK {
-			t.Fatal(answer, err)
+		if err != nil {
+			t.Fatal(err)
 		}
+		text, err := io.ReadAll(answer.Body)
 		answer.Body.Close()
+		if err != nil || answer.StatusCode != http.StatusOK {
+			t.Fatalf("%s: %s, %v", answer.Status, text, err)
+		}
 		for _, r := range nodes {
 			r.eventually(t, "a new generation", func() bool { return r.backend(t, "sim-1").Generation == uint64(i+1) })
 		}

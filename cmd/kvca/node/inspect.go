@@ -83,12 +83,13 @@ func (n *Node) WaitReady(ctx context.Context, members int) error {
 	return context.Cause(ctx)
 }
 
-// readyWith reports whether the node is ready in a cluster of that many linked members.
+// readyWith reports whether the node is ready in a cluster of that many linked members, and knows their backends.
 func (n *Node) readyWith(members int) bool {
 	if n.peers == nil {
 		return members == 1
 	}
-	return n.peers.Ready() && CountLinked(n.peers.Status().Members) == members
+	_, knowsBackends := n.peers.PeerFleets()
+	return n.peers.Ready() && knowsBackends && CountLinked(n.peers.Status().Members) == members
 }
 
 // CountLinked counts the live, linked members of a node's view, including the node itself.
