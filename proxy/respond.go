@@ -31,7 +31,7 @@ func (x *exchange) respond(o *attempt.Outcome) error {
 	x.releaseBody(a.Response)
 	x.releaseSocketSlot() // a refusal may be long, and is no WebSocket
 	if !a.TakesComments() && x.out.keepalive.stop() {
-		x.out.refuseInStream(a)
+		x.out.refuseInStream(a, o.Cause)
 		return nil
 	}
 	x.sendHeader(a)

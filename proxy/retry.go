@@ -28,11 +28,12 @@ const maxBrokenConnections = 2
 // retryState is what a request keeps from one attempt to the next. None of it refers to a
 // connection or to the request's body.
 type retryState struct {
-	attempts  int             // that count toward Config.Attempts
-	broken    int             // connections that broke under the request
-	refusal   *http.Response  // a copy of the latest error response, for the client if nothing better comes
-	refusedBy servingModel    // of refusal
-	split     *split.Splitter // nil until the request is split
+	attempts   int             // that count toward Config.Attempts
+	broken     int             // connections that broke under the request
+	refusal    *http.Response  // a copy of the latest error response, for the client if nothing better comes
+	refusedBy  servingModel    // of refusal
+	refusedFor backend.Cause   // of refusal
+	split      *split.Splitter // nil until the request is split
 }
 
 // retryLoop tries one backend after another, and answers the client.
@@ -74,6 +75,7 @@ func (x *exchange) finishRetries(o *attempt.Outcome, s *retryState) error {
 	if s.refusal != nil && o.Err != errAborted && (o.Response == nil || o.Refused) {
 		o.Close()
 		o.Response = s.refusal
+		o.Cause = s.refusedFor
 		x.routing.reportModel(s.refusedBy)
 	}
 	return x.respond(o)
@@ -106,6 +108,7 @@ func (x *exchange) tryBackend(ctx context.Context, s *retryState) (again bool, e
 	if refusal := backend.CopyError(o.Response); refusal != nil && o.Cause != backend.NoSuchRank {
 		s.refusal = refusal
 		s.refusedBy = model
+		s.refusedFor = o.Cause
 	}
 	return true, nil
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strconv"
 
+	"kvca/proxy/backend"
 	"kvca/proxy/internal/answer"
 	"kvca/proxy/internal/apierror"
 )
@@ -15,13 +16,13 @@ const maxRefusal = 64 << 10
 
 // refuseInStream sends an answer that is no stream to a client that already has a stream's headers:
 // as the API's error event, with the engine's own text.
-func (c *responder) refuseInStream(a *answer.Reader) {
+func (c *responder) refuseInStream(a *answer.Reader, cause backend.Cause) {
 	resp, first := a.Response, a.Chunk
 	if a.Err == nil {
 		rest, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal)) // a part of the text says more than none
 		first = append(first[:len(first):len(first)], rest...)
 	}
-	fault := apierror.ParseEngine(resp.StatusCode, first)
+	fault := apierror.ParseEngine(resp.StatusCode, first, cause)
 	if resp.StatusCode < 400 {
 		fault = &apierror.Error{Status: http.StatusBadGateway, Code: "not_streamed", Message: "The backend answered a streamed request with " + apierror.Quote(resp.Header.Get("Content-Type")) + "."}
 		c.code = fault.Code

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -45,6 +46,38 @@ func TestPairGivesTheClientThePrefillEnginesLastError(t *testing.T) {
 	if text := g.expect(502, api.path, api.body("hi")); !strings.Contains(text, "no known words") || codeOf(t, text) != "backend_failed" {
 		t.Errorf("the client got %s", text)
 	}
+}
+
+func TestDisguisedFailureBehindACommentIsNoInvalidPrompt(t *testing.T) {
+	const failure = `{"error":{"message":"500: out of memory","type":"invalid_request_error","code":400}}`
+	inVirtualFleet(t, "SGLang", func(f *virtualFleet) {
+		f.addListing("a", `{"id":"m","owned_by":"sglang"}`, delayed(20*time.Second, answers(400, "application/json", failure)))
+		api := streamAPIs["responses"]
+		f.want(f.ask(api.path, api.body("hi")), 200, `"error":{"code":"backend_refused`, "out of memory")
+	})
+}
+
+func TestEarlierRefusalBehindACommentKeepsItsMeaning(t *testing.T) {
+	const tooLong = `{"error":{"message":"This model's maximum context length is 8192 tokens."}}`
+	inVirtualFleet(t, "the longer engine breaks", func(f *virtualFleet) {
+		var asked atomic.Int64
+		answer := delayed(20*time.Second, func(w http.ResponseWriter, r *http.Request) {
+			if asked.Add(1) > 1 {
+				aborts(w, r)
+			}
+			answers(400, "application/json", tooLong)(w, r)
+		})
+		f.addListing("short", `{"id":"m","max_model_len":8192}`, answer)
+		f.addListing("long", `{"id":"m","max_model_len":99999}`, answer)
+		f.must(f.pool.Drain("long"))
+		api := streamAPIs["responses"]
+		done := f.begin(api.path, api.body("hi"))
+		f.must(f.pool.Undrain("long"))
+		f.want(<-done, 200, `"error":{"code":"context_length_exceeded`)
+		if asked.Load() != 2 {
+			f.Errorf("%d engines were asked, want 2", asked.Load())
+		}
+	})
 }
 
 func TestDisguisedFailureGetsItsTrueStatus(t *testing.T) {

@@ -96,7 +96,7 @@ func FromFilter(err error) error {
 
 // ParseEngine reads an engine's refusal in the shapes that engines give it. Its cause decides the status
 // and the code where the engine's own would mislead a client.
-func ParseEngine(status int, body []byte) *Error {
+func ParseEngine(status int, body []byte, cause dialect.Cause) *Error {
 	type detail struct {
 		Message string
 		Code    any
@@ -120,7 +120,6 @@ func ParseEngine(status int, body []byte) *Error {
 	if code, ok := said.Code.(string); ok && code != "" {
 		fault.Code = code
 	}
-	cause := dialect.ParseCause(status, body)
 	if cause == dialect.TooLong {
 		fault.Code = CodeTooLong
 	}

@@ -95,7 +95,7 @@ func (s *Splitter) sendBoth(ctx context.Context, out attempt.Request) (o attempt
 	o = attempt.Outcome{Err: o.Why()}
 	again = s.recoverPair(&o, result)
 	if text := run.result.errorText; text != nil {
-		message := apierror.ParseEngine(http.StatusBadGateway, text).Message
+		message := apierror.ParseEngine(http.StatusBadGateway, text, backend.UnknownCause).Message
 		o.Err = &apierror.Error{Status: http.StatusBadGateway, Code: "backend_failed", Message: message}
 	}
 	return o, again
