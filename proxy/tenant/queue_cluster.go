@@ -42,6 +42,9 @@ type remoteQueue struct {
 	schedulers map[string]*scheduler
 	localByID  map[uint64]*entry
 	lastID     uint64
+	// admittedBy has, for each pool, the peers that have admitted a local waiter that is not booked yet, at most
+	// maxWaitingLimit. The pool's scheduler may have changed since.
+	admittedBy map[string][]string
 
 	// remoteWaiters are the remote waiters that this node schedules. announced is when each pool was last
 	// announced as having waiters.
@@ -68,7 +71,7 @@ type scheduler struct {
 func newRemoteQueue() remoteQueue {
 	return remoteQueue{
 		schedulers: make(map[string]*scheduler), localByID: make(map[uint64]*entry), remoteWaiters: make(map[remoteID]*entry),
-		announced: make(map[string]time.Time), contended: make(map[string]time.Time),
+		announced: make(map[string]time.Time), contended: make(map[string]time.Time), admittedBy: make(map[string][]string),
 	}
 }
 
@@ -210,25 +213,43 @@ func (q *Queue) inFallback(pool string) bool {
 func (q *Queue) freedElsewhere(pool string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return (q.remote.schedulers[pool] != nil || q.remote.isContended(pool, time.Now())) && q.notifyScheduler(pool, queuemsg.Finished)
+	return (q.remote.schedulers[pool] != nil || q.remote.isContended(pool, time.Now())) && q.notifyScheduler(pool)
 }
 
+// noteAdmission records that a peer has admitted a local waiter. q.mu is held.
+func (s *remoteQueue) noteAdmission(pool, node string) {
+	if len(s.admittedBy[pool]) < maxWaitingLimit {
+		s.admittedBy[pool] = append(s.admittedBy[pool], node)
+	}
+}
+
+// bookedElsewhere tells a peer that has admitted a waiter of the pool that it is booked. It returns false if none has.
 func (q *Queue) bookedElsewhere(pool string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.notifyScheduler(pool, queuemsg.Started)
+	nodes := q.remote.admittedBy[pool]
+	if len(nodes) == 0 {
+		return false
+	}
+	last := len(nodes) - 1
+	q.remote.admittedBy[pool] = nodes[:last]
+	if last == 0 {
+		delete(q.remote.admittedBy, pool)
+	}
+	q.remote.peers.Send(nodes[last], &queuemsg.Message{Op: queuemsg.Started, Pool: pool}) // if this fails, the booking expires
+	return true
 }
 
-// notifyScheduler sends op to the pool's scheduler. It returns false if that is this node or
+// notifyScheduler tells the pool's scheduler that a request has ended. It returns false if that is this node or
 // unreachable. q.mu is held.
-func (q *Queue) notifyScheduler(pool string, op queuemsg.Op) bool {
+func (q *Queue) notifyScheduler(pool string) bool {
 	node := ""
 	if p := q.remote.schedulers[pool]; p != nil {
 		node = p.node
 	} else {
 		node = q.lookupScheduler(pool)
 	}
-	return node != "" && q.remote.peers.Send(node, &queuemsg.Message{Op: op, Pool: pool})
+	return node != "" && q.remote.peers.Send(node, &queuemsg.Message{Op: queuemsg.Finished, Pool: pool})
 }
 
 // isContended reports whether another scheduler has waiters for the pool. q.mu is held.

@@ -137,7 +137,7 @@ func (s *queueCluster) audit() error {
 			}
 		}
 		h := &q.remote
-		if q.local.Len()+q.scheduled.Len()+len(h.localByID)+len(h.schedulers)+len(h.remoteWaiters)+len(h.announced) > 0 {
+		if q.local.Len()+q.scheduled.Len()+len(h.localByID)+len(h.schedulers)+len(h.remoteWaiters)+len(h.announced)+len(h.admittedBy) > 0 {
 			return fmt.Errorf("node %d: left are %d waiters, %d calls, %d numbers, %d callers, %d called, %d announced",
 				i, q.local.Len(), q.scheduled.Len(), len(h.localByID), len(h.schedulers), len(h.remoteWaiters), len(h.announced))
 		}
@@ -389,6 +389,23 @@ func TestSchedulerKnowsTheSizeOfARemoteWaiter(t *testing.T) {
 		waited, err := s.nodes[1].Enter(t.Context(), "p", Waiter{Size: 100}, func() int { return 0 })
 		if err != nil || waited.Round(time.Second) != 5*time.Second {
 			t.Errorf("admitted after %v, error %v", waited, err)
+		}
+		s.nodes[1].Booked("p")
+	})
+}
+
+func TestBookingEndsAtTheNodeThatAdmitted(t *testing.T) {
+	simtest.Test(t, func(t *testing.T) {
+		s := newQueueCluster(2, 1, time.Millisecond)
+		defer s.close(t)
+		q := s.nodes[1]
+		if _, err := q.Wait(t.Context(), "p", Waiter{Backends: 2}, s.room); err != nil { // the scheduler declines it
+			t.Fatal(err)
+		}
+		q.Booked("p")
+		time.Sleep(100 * time.Millisecond)
+		if _, ok := q.TryEnter("p", s.room); !ok {
+			t.Error("the node still counts the request that it has admitted itself")
 		}
 	})
 }

@@ -100,6 +100,7 @@ func (q *Queue) handleAdmit(node string, m *queuemsg.Message, now time.Time) {
 		if e.Lease != nil {
 			q.scheduled.AddHeld(group, e.Tenant, 1, now)
 		}
+		q.remote.noteAdmission(m.Pool, node)
 		q.admitLocal(e, group)
 	}
 	if e == nil || e.Lease != nil {
