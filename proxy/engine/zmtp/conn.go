@@ -32,8 +32,10 @@ type Conn struct {
 	answered bool // the peer has ever sent a PONG
 	nextPing time.Time
 
-	mu  sync.Mutex // serializes writes, guards out
-	out []byte
+	// writing has an element during a write, and guards out. A wait for a mutex would stop virtual time, in which
+	// the write's deadline has to pass.
+	writing chan struct{}
+	out     []byte
 }
 
 // Dial makes one connection: a DEALER for a replay, a PUB for an engine that
@@ -97,7 +99,7 @@ func open(ctx context.Context, nc net.Conn, c Config, socketType string) (*Conn,
 }
 
 func newConn(ctx context.Context, nc net.Conn, c Config, socketType string) *Conn {
-	conn := &Conn{c: c, net: nc, socketType: socketType, ctx: ctx, unhook: func() bool { return true }}
+	conn := &Conn{c: c, net: nc, socketType: socketType, ctx: ctx, writing: make(chan struct{}, 1), unhook: func() bool { return true }}
 	conn.in = reader{
 		src:        bufio.NewReaderSize(heartbeatReader{conn}, readBuffer),
 		maxFrame:   c.MaxFrame,
@@ -168,8 +170,8 @@ func (c *Conn) Send(frames ...[]byte) error {
 	for _, f := range frames {
 		total += len(f)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.writing <- struct{}{}
+	defer func() { <-c.writing }()
 	c.out = c.out[:0]
 	for i, f := range frames {
 		flags := byte(flagMore)
@@ -192,8 +194,8 @@ func (c *Conn) Send(frames ...[]byte) error {
 }
 
 func (c *Conn) sendCommand(name string, rest []byte) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.writing <- struct{}{}
+	defer func() { <-c.writing }()
 	c.out = appendCommand(c.out[:0], name, rest)
 	return c.flush()
 }
