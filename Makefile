@@ -36,12 +36,13 @@ test: ## Run all Go tests of the product; needs only Go.
 check: format vet staticcheck lint deploy-check race ## Run the linters, the deployment checks and the race detector; needs a C compiler, Python and npm.
 
 # Simulations run one goroutine at a time, and bench/run measures other processes. The race detector
-# would only make them slow.
-UNRACED := kvca/bench/(run|sim|rival|trace)
+# would only make them slow. A plan runs several simulations side by side, which one of its tests covers.
+UNRACED := kvca/bench/(run|sim|rival|trace)|kvca/cmd/kvca/internal/plan
 
 .PHONY: race
 race:
 	CGO_ENABLED=1 $(GOTEST) -race -timeout 20m $$($(GO) list ./... | grep -vxE '$(UNRACED)')
+	CGO_ENABLED=1 $(GOTEST) -race -run '^TestAPlanComparesWithOtherRouters' ./cmd/kvca/internal/plan
 
 # Those of deploy/release/main.go.
 PLATFORMS := linux/amd64 linux/arm64 darwin/arm64

@@ -1,3 +1,7 @@
+//go:build !race
+
+// These tests run the page's JavaScript before a fake node, so the race detector has nothing to check.
+
 package dashboard
 
 import (

@@ -296,3 +296,9 @@ func (f *fakeNode) backendList() []object {
 	}
 	return list
 }
+
+func (f *fakeNode) set(change func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	change()
+}
