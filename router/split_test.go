@@ -51,6 +51,21 @@ func TestRequestIsSplitWhereThePairIsCheaper(t *testing.T) {
 	}
 }
 
+// All decode engines share the prefill engine's queue, so it costs more than its own length. By its length alone,
+// the prompt would be split from 14 answers on.
+func TestSplitJoinsAPrefillQueueOnlyForAClearGain(t *testing.T) {
+	g := newPair(t, Transfer{Group: "nixl"}, nil)
+	g.members[1].SetBypass(100)
+	queued := g.route(splittable(text(2, 100_000)))
+	defer queued.Close()
+	for answers, want := range map[int64]string{17: "", 25: "a"} {
+		g.members[1].SetBypass(answers)
+		if d, _ := g.Explain(splittable(text(1, 20_000)), g.members); d.Prefill != want {
+			t.Errorf("beside %d answers: prefill on %q, want %q", answers, d.Prefill, want)
+		}
+	}
+}
+
 func TestEachLegHasItsOwnLoadAndBothLearn(t *testing.T) {
 	g := newPair(t, Transfer{Group: "nixl"}, nil)
 	g.members[1].SetBypass(30)
