@@ -69,7 +69,7 @@ func (p *Proxy) currentFindings(m *blockmap.Map) []Finding {
 func (p *Proxy) findings(backends []backend.Status, minute map[string]backendstats.Tally, m *blockmap.Map) []Finding {
 	blocks := m.Stats()
 	fleet := finding.Fleet{Backends: make([]finding.Backend, len(backends)), MapFull: blocks.Full, MapBytes: blocks.MaxBytes}
-	fleet.EmptyGroups = p.groupsWithoutBackend()
+	fleet.EmptyGroups, fleet.UnsharedGroups = p.unmatchedGroups()
 	if p.services.RefusedFiles != nil {
 		fleet.RefusedFiles = p.services.RefusedFiles()
 	}

@@ -169,6 +169,21 @@ func TestManyFindingsOfOneKindAreOne(t *testing.T) {
 	}, roundRobin)
 }
 
+func TestMisspelledGroupIsFoundAtTheShareZero(t *testing.T) {
+	inDiagnosedFleet(t, "nxet for next", func(d *diagnosed) {
+		d.add("old", chatAnswer)
+		if found := d.status().Findings; len(found) > 0 {
+			d.Errorf("a share of 0 without its trial gives %+v", found)
+		}
+		d.start("new", chatAnswer)
+		d.register(backend.Config{ID: "new", Group: "nxet"})
+		d.wantOnly(finding.EmptyGroup, "", "next")
+		if cost := d.status().Findings[0].Cost; !strings.Contains(cost, "nxet") {
+			d.Errorf("the cost is %q, want the group that gets ordinary traffic", cost)
+		}
+	}, withShare(0))
+}
+
 func TestGroupsAreShownSideBySide(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "both engines of a trial fail", func(d *diagnosed) {

@@ -70,14 +70,19 @@ func describeGroups(model string, side group.Side, minute map[string]backendstat
 	return list
 }
 
-// groupsWithoutBackend lists the groups that have a share above 0 and no backend, by name.
-func (p *Proxy) groupsWithoutBackend() []string {
-	shares := maps.Clone(p.config().GroupShares)
+// unmatchedGroups lists, by name, the groups that have a share and no backend, and those that have backends and no share.
+// The share 0 may outlast its trial, so it is listed only beside one of the latter, which may be a misspelling of it.
+func (p *Proxy) unmatchedGroups() (withoutBackend, withoutShare []string) {
+	shares := p.config().GroupShares
+	empty, unshared := maps.Clone(shares), make(map[string]bool)
 	for _, b := range p.pool.All() {
-		delete(shares, b.Group())
+		delete(empty, b.Group())
+		if _, hasShare := shares[b.Group()]; !hasShare && b.Group() != "" {
+			unshared[b.Group()] = true
+		}
 	}
-	maps.DeleteFunc(shares, func(_ string, percent float64) bool { return percent == 0 })
-	return slices.Sorted(maps.Keys(shares))
+	maps.DeleteFunc(empty, func(_ string, percent float64) bool { return percent == 0 && len(unshared) == 0 })
+	return slices.Sorted(maps.Keys(empty)), slices.Sorted(maps.Keys(unshared))
 }
 
 // groupOfBackend returns where the group metrics count a backend. It returns false while no backend has had a group.

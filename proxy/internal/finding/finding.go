@@ -62,8 +62,8 @@ type Fleet struct {
 	Overloads []Overload
 	// Changes are the recent changes of tools or system texts, the latest first.
 	Changes []Change
-	// EmptyGroups have a share of the conversations, and no backend.
-	EmptyGroups []string
+	// EmptyGroups have a share of the conversations, and no backend. UnsharedGroups have backends, and no share.
+	EmptyGroups, UnsharedGroups []string
 	// RefusedFiles are the flags whose files have changes that are not in force.
 	RefusedFiles []string
 	// MapFull says that the block map drops locations for lack of room. MapBytes is its limit.
@@ -116,10 +116,14 @@ func emptyGroups(f *Fleet) []Finding {
 	if len(f.EmptyGroups) == 0 {
 		return nil
 	}
+	cost := "The other backends get those conversations. New engines without a group get ordinary traffic."
+	if len(f.UnsharedGroups) > 0 {
+		cost = fmt.Sprintf("No share limits the backends in %s: they get ordinary traffic.", listSome(f.UnsharedGroups))
+	}
 	return []Finding{{
 		Kind:    EmptyGroup,
 		Problem: fmt.Sprintf("--group-share gives a share to %s, but no backend has that group.", listSome(f.EmptyGroups)),
-		Cost:    "The other backends get those conversations, so nothing is tried.",
+		Cost:    cost,
 		Advice:  "Give the new engines that group, correct its name, or remove the share.",
 	}}
 }
